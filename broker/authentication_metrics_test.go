@@ -19,6 +19,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"kagami/internal/clock"
+	"kagami/test/testkit"
 )
 
 func withLogs(logs **observer.ObservedLogs) nodeOption {
@@ -30,7 +31,7 @@ func withLogs(logs **observer.ObservedLogs) nodeOption {
 
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	require.Eventually(t, ok, 30*time.Second, 5*time.Millisecond, what)
+	testkit.Eventually(t, ok, what)
 }
 
 // The authentication counters must count the same events as Kafka's, and each failure must be
@@ -60,7 +61,7 @@ func TestAuthenticationsAreCountedAndLogged(t *testing.T) {
 	clk.add(2 * time.Hour)
 	idle.send(kmsg.NewPtrMetadataRequest())
 	idle.requireClosed()
-	eventually(t, "counts", func() bool { return w.srv.AuthStats()[0].ExpiredKilled == 1 && w.srv.AuthStats()[0].Failed.Total == 4 })
+	testkit.Eventually(t, func() bool { return w.srv.AuthStats()[0].ExpiredKilled == 1 && w.srv.AuthStats()[0].Failed.Total == 4 }, "counts")
 	got := w.srv.AuthStats()[0]
 	require.Equal(t, "PLAINTEXT", got.Listener)
 	require.EqualValues(t, 2, got.Successful.Total)
@@ -161,7 +162,7 @@ func TestFailedTLSHandshakesAreCountedAndLogged(t *testing.T) {
 			require.NoError(t, nc.Close())
 		}
 	}
-	eventually(t, "counts", func() bool { return w.srv.AuthStats()[0].Failed.Total == 2 && w.srv.Connections() == 0 })
+	testkit.Eventually(t, func() bool { return w.srv.AuthStats()[0].Failed.Total == 2 && w.srv.Connections() == 0 }, "counts")
 	got := w.srv.AuthStats()[0]
 	require.EqualValues(t, 1, got.Successful.Total)
 	require.EqualValues(t, 2, got.HandshakeFailures)
@@ -233,5 +234,5 @@ func TestDelayedConnectionsCanBeEvicted(t *testing.T) {
 		}
 	}
 	w.dial().authenticate("alice")
-	eventually(t, "evicted connections close", func() bool { return w.srv.Connections() <= limit })
+	testkit.Eventually(t, func() bool { return w.srv.Connections() <= limit }, "evicted connections close")
 }

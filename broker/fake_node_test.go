@@ -23,6 +23,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/logtest"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // fakeNode runs a real Server and fakes its dependencies: metadata, controller, partitions and
@@ -197,10 +198,7 @@ func (fn *fakeNode) partition(topic string, n int32) *fakePartition {
 // client returns a kgo client that can also send the mirror APIs.
 func (fn *fakeNode) client(opts ...kgo.Opt) *kgo.Client {
 	fn.t.Helper()
-	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(fn.addr), kgo.MaxVersions(mirrorVersions())}, opts...)...)
-	require.NoError(fn.t, err)
-	fn.t.Cleanup(cl.Close)
-	return cl
+	return testkit.Client(fn.t, fn.addr, append([]kgo.Opt{kgo.MaxVersions(mirrorVersions())}, opts...)...)
 }
 
 // The methods below implement the interfaces in Deps.

@@ -14,6 +14,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // rackNode starts node 1 in rack "a". Nodes 2 and 3 are in racks "b" and "c", and node 3 is out of
@@ -133,7 +134,7 @@ func TestTrailingFollowerWaitsForTheOffset(t *testing.T) {
 	req.Rack, req.MinBytes, req.MaxWaitMillis, req.Topics[0].Partitions[0].FetchOffset = "a", 1, 300_000, 4
 	c := w.dial()
 	correlation := c.send(req)
-	require.Eventually(t, func() bool { return p.watcherCount() == 1 }, time.Minute, time.Millisecond)
+	testkit.Eventually(t, func() bool { return p.watcherCount() == 1 })
 	p.appendMirrored(t, storedBatch(3, 0, "c"), storedBatch(4, 0, "d"))
 	require.Equal(t, storedBatch(4, 0, "d"), onlyPartition(t, c.receive(req, correlation)).RecordBatches)
 }

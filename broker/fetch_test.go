@@ -3,7 +3,6 @@ package broker
 import (
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
@@ -15,6 +14,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 type fetchPart struct {
@@ -366,7 +366,7 @@ func TestLongPollEndsOnDataTimeoutOrDisconnect(t *testing.T) {
 	p := w.partition("t", 0)
 	c := w.dial()
 	waitWatched := func(n int) {
-		require.Eventually(t, func() bool { return p.watcherCount() == n }, 10*time.Second, time.Millisecond)
+		testkit.Eventually(t, func() bool { return p.watcherCount() == n })
 	}
 
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
@@ -380,7 +380,7 @@ func TestLongPollEndsOnDataTimeoutOrDisconnect(t *testing.T) {
 	req.Topics[0].Partitions[0].FetchOffset, req.MaxWaitMillis = 1, 20
 	require.Empty(t, onlyPartition(t, c.call(req)).RecordBatches)
 
-	req.MaxWaitMillis, req.MinBytes = 60_000, 1000
+	req.MaxWaitMillis, req.MinBytes = 600_000, 1000 // longer than the test waits for the disconnect
 	correlation = c.send(req)
 	waitWatched(1)
 	for i := int64(1); i < 20; i++ { // each append wakes the fetch, which keeps waiting for MinBytes
@@ -410,7 +410,7 @@ func TestRevokedReadAppliesToPendingFetch(t *testing.T) {
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
 	req.MaxWaitMillis, req.MinBytes, req.SessionEpoch = 60_000, 1, 0
 	correlation := c.send(req)
-	require.Eventually(t, func() bool { return p.watcherCount() == 1 }, 10*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return p.watcherCount() == 1 })
 	forbid(true)
 	p.appendMirrored(t, storedBatch(0, 0, "secret"))
 	resp := c.receive(req, correlation)

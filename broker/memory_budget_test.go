@@ -7,13 +7,13 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // heapBytes returns the live heap size after a garbage collection.
@@ -130,11 +130,11 @@ func TestLargeRequestHoldsDecodeSemaphore(t *testing.T) {
 	w.dial().requireMetadataResponse() // a small request is still served, because it does not need the semaphore
 	close(resume)
 	c.receive(big, correlation)
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, func() bool {
 		if !w.srv.decoding.TryAcquire(decodeBytesMax) {
 			return false
 		}
 		w.srv.decoding.Release(decodeBytesMax)
 		return true
-	}, 10*time.Second, time.Millisecond)
+	})
 }

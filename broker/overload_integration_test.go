@@ -6,10 +6,11 @@ import (
 	"encoding/binary"
 	"math/rand/v2"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/test/testkit"
 )
 
 // TestHostileClientsCannotExhaustBrokerMemory attacks the server with partial requests, unread responses and garbage.
@@ -74,10 +75,10 @@ func TestHostileClientsCannotExhaustBrokerMemory(t *testing.T) {
 		require.Less(t, heapBytes()-before, int64(memBound), "bytes of memory for the hostile clients")
 	}
 	// A large request succeeds once the stalled connections have been closed.
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, func() bool {
 		resp, ok := w.tryRequest(produceRequest(9, 1, "t", topic.ID, 0, oneBatch(value)))
 		return ok && resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode == 0
-	}, time.Minute, 50*time.Millisecond)
+	})
 }
 
 // tryRequest sends one request on a new connection. ok is false if the server closed it.

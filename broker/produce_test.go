@@ -15,6 +15,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 func produceOne(tb testing.TB, c *rawConn, req *kmsg.ProduceRequest) kmsg.ProduceResponseTopicPartition {
@@ -231,7 +232,7 @@ func TestProduceWithAcksZeroStoresRecordsWithoutResponding(t *testing.T) {
 	// The record must be stored even if the client disconnects immediately.
 	c.send(produceRequest(9, 0, "t", messages.TopicID{}, 0, oneBatch("v")))
 	require.NoError(t, c.Close())
-	require.Eventually(t, func() bool { return w.partition("t", 0).log.End() == 6 }, 10*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return w.partition("t", 0).log.End() == 6 })
 }
 
 func TestProducerIDsAreUnique(t *testing.T) {
@@ -324,7 +325,7 @@ func TestProduceWaitsForMirrorStateDuringLeaderChange(t *testing.T) {
 	req := produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))
 	req.TimeoutMillis = 60_000
 	correlation := c.send(req)
-	require.Eventually(t, func() bool { return p.watcherCount() > 0 }, 10*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return p.watcherCount() > 0 })
 	p.updateState(func(s *persistence.ReplicaState) { s.ReadOnly = false })
 	got := c.receive(req, correlation).(*kmsg.ProduceResponse)
 	require.Zero(t, got.Topics[0].Partitions[0].ErrorCode)

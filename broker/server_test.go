@@ -31,6 +31,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence"
+	"kagami/test/testkit"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -114,7 +115,7 @@ func TestConnectionOverPerIPLimitIsClosed(t *testing.T) {
 	b.call(sampleRequest(w, keyAPIVersions, 3, 0))
 	w.dial().requireClosed()
 	require.NoError(t, a.Close())
-	require.Eventually(t, func() bool { return w.srv.Connections() == 1 }, 10*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return w.srv.Connections() == 1 })
 	w.dial().call(sampleRequest(w, keyAPIVersions, 3, 0))
 }
 
@@ -174,7 +175,7 @@ func TestCloseIsGraceful(t *testing.T) {
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
 	req.MaxWaitMillis, req.MinBytes = 200_000, 1
 	correlation := polling.send(req)
-	require.Eventually(t, func() bool { return w.partition("t", 0).watcherCount() == 1 }, 10*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return w.partition("t", 0).watcherCount() == 1 })
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	require.NoError(t, w.srv.Close(ctx))
@@ -199,7 +200,7 @@ func TestCloseAbortsStuckConnections(t *testing.T) {
 	req.MaxBytes = 50 << 20
 	req.Topics[0].Partitions[0].PartitionMaxBytes = 50 << 20
 	c.send(req) // the response is too large for the socket buffers
-	require.Eventually(t, func() bool { return w.srv.Connections() == 1 }, 10*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return w.srv.Connections() == 1 })
 	_, err := c.Read(make([]byte, 1)) // wait until the server starts writing
 	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)

@@ -14,6 +14,7 @@ import (
 	"kagami/broker/quota"
 	"kagami/messages"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // manualClock moves only when advance is called.
@@ -83,11 +84,11 @@ func (c *manualClock) advance(d time.Duration) {
 // awaitTimers waits until at least n timers are pending.
 func (c *manualClock) awaitTimers(t *testing.T, n int) {
 	t.Helper()
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, func() bool {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		return len(c.timers) >= n
-	}, 10*time.Second, time.Millisecond)
+	})
 }
 
 func withClock(clk *manualClock) nodeOption {
@@ -213,11 +214,11 @@ func TestConnectionOverRateQuotaIsDelayedThenClosed(t *testing.T) {
 	clk.advance(time.Second)
 	require.ErrorIs(t, <-closed, io.EOF)
 	works()
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, func() bool {
 		w.srv.mu.Lock()
 		defer w.srv.mu.Unlock()
 		return w.srv.throttled == 0
-	}, 10*time.Second, time.Millisecond)
+	})
 
 	again, err := net.Dial("tcp", w.addr)
 	require.NoError(t, err)

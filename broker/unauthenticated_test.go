@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/test/kafka/pki"
+	"kagami/test/testkit"
 )
 
 // Unauthenticated clients that send incomplete large tokens must stay within their own memory
@@ -40,7 +41,7 @@ func TestUnauthenticatedMemoryIsBounded(t *testing.T) {
 		w.sendWithoutReading(bare)
 		w.sendWithoutReading(framed)
 	}
-	require.Eventually(t, func() bool { return w.srv.preAuthBudget.waiting.Load() > 0 }, time.Minute, 10*time.Millisecond, "the budget is exhausted")
+	testkit.Eventually(t, func() bool { return w.srv.preAuthBudget.waiting.Load() > 0 }, "the budget is exhausted")
 	large := oneBatch(string(make([]byte, 500<<10)))
 	for range 5 {
 		resp := good.call(produceRequest(9, 1, "t", topic.ID, 0, large)).(*kmsg.ProduceResponse)
@@ -58,20 +59,20 @@ func TestConnectionLimitEvictsOnlyUnauthenticated(t *testing.T) {
 	known := w.dial()
 	known.authenticate("alice")
 	first, second := w.dial(), w.dial()
-	require.Eventually(t, func() bool { return w.srv.Connections() == 3 }, 10*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return w.srv.Connections() == 3 })
 	bob := w.dial()
 	bob.authenticate("bob")
 	first.requireClosed()
 	carol := w.dial()
 	carol.authenticate("alice")
 	second.requireClosed()
-	require.Eventually(t, func() bool { return w.srv.Connections() == 3 }, 10*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return w.srv.Connections() == 3 })
 	w.dial().requireClosed() // the new connection is refused, because all three open ones are authenticated
 	for _, c := range []*rawConn{known, bob, carol} {
 		c.requireMetadataResponse()
 	}
 	_ = carol.Close()
-	require.Eventually(t, func() bool { return w.srv.Connections() == 2 }, 10*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return w.srv.Connections() == 2 })
 	next := w.dial()
 	next.authenticate("alice")
 	next.requireMetadataResponse()

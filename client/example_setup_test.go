@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -15,6 +14,7 @@ import (
 	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 func check(errs ...error) {
@@ -35,7 +35,7 @@ type clusters struct {
 func startClusters(ctx context.Context) clusters {
 	source, stopSource := startNode(ctx)
 	destination, stopDestination := startNode(ctx)
-	producer, err := kgo.NewClient(kgo.SeedBrokers(source.Addr("PLAINTEXT")), kgo.DefaultProduceTopic("orders"))
+	producer, err := testkit.NewClient(source.Addr("PLAINTEXT"), kgo.DefaultProduceTopic("orders"))
 	check(err)
 	defer producer.Close()
 	created, err := kadm.NewClient(producer).CreateTopic(ctx, 1, 1, nil, "orders")
@@ -70,16 +70,16 @@ func (c clusters) mirrorOrders(ctx context.Context) {
 }
 
 // awaitState polls until the only partition of the mirror "dr" is in state and has all three records.
-func awaitState(ctx context.Context, cl *client.Client, state string) client.DescribedPartition {
-	for poll := time.Tick(20 * time.Millisecond); ; <-poll {
+func awaitState(ctx context.Context, cl *client.Client, state string) (found client.DescribedPartition) {
+	check(testkit.Poll(ctx, func() error {
 		d, err := cl.DescribeClusterMirrors(ctx, []string{"dr"}, client.DescribeOptions{})
-		if err != nil {
-			panic(fmt.Errorf("wait for %s: %w", state, err))
-		}
-		for _, p := range d.Mirrors["dr"].Partitions {
-			if p.State == state && p.LogEnd >= 3 {
-				return p
+		check(err)
+		for _, found = range d.Mirrors["dr"].Partitions {
+			if found.State == state && found.LogEnd >= 3 {
+				return nil
 			}
 		}
-	}
+		return fmt.Errorf("wait for %s: %+v", state, found)
+	}))
+	return found
 }

@@ -13,6 +13,7 @@ import (
 	"kagami/fetch"
 	"kagami/messages/batch"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // waitingSink is an in-memory log whose appends block until the test closes gate.open.
@@ -73,7 +74,7 @@ func TestAppendConcurrencyDependsOnSize(t *testing.T) {
 				sinks = append(sinks, s)
 				require.NoError(t, w.Add(t.Context(), a))
 			}
-			require.Eventually(t, func() bool { return gate.count() >= row.want }, 20*time.Second, time.Millisecond)
+			testkit.Eventually(t, func() bool { return gate.count() >= row.want })
 			require.Never(t, func() bool { return gate.count() > row.want }, 100*time.Millisecond, 10*time.Millisecond)
 			close(gate.open)
 			for _, s := range sinks {
@@ -98,7 +99,7 @@ func TestResponseIsSplitIntoAppends(t *testing.T) {
 		a := assignment(s.memSink, 0)
 		a.Sink = s
 		require.NoError(t, w.Add(t.Context(), a))
-		require.Eventually(t, func() bool { return s.gate.count() == 1 }, 20*time.Second, time.Millisecond)
+		testkit.Eventually(t, func() bool { return s.gate.count() == 1 })
 		return w, s
 	}
 	t.Run("every batch arrives", func(t *testing.T) {
@@ -167,8 +168,8 @@ func TestFetchingWaitsForSaturatedAppenders(t *testing.T) {
 		a.Sink = waitingSink{s, gate}
 		require.NoError(t, w.Add(t.Context(), a))
 	}
-	require.Eventually(t, func() bool { return budget.Used() > fetch.AppendersBytes }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return budget.Used() > fetch.AppendersBytes })
 	require.Never(t, func() bool { return budget.Used() > 2*fetch.AppendersBytes }, 100*time.Millisecond, 10*time.Millisecond)
 	open()
-	require.Eventually(t, func() bool { return gate.count() == partitions }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return gate.count() == partitions })
 }

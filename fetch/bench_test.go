@@ -17,6 +17,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // discardSink drops all batches and tracks only the log end offset.
@@ -117,8 +118,7 @@ func BenchmarkBareFetch(b *testing.B) {
 			b.SetBytes(total)
 			b.ReportAllocs()
 			for b.Loop() {
-				cl, err := kgo.NewClient(kgo.SeedBrokers(c.Address()))
-				require.NoError(b, err)
+				cl := testkit.Client(b, c.Address())
 				bareFetch(b, cl, shape.partitions, goal)
 				cl.Close()
 			}

@@ -11,6 +11,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func TestPartitionFailsIfItMayHaveMissedTombstones(t *testing.T) {
@@ -91,7 +92,7 @@ func TestCompactionGapsArePreserved(t *testing.T) {
 	_, lag := startMirroring(t, c, s, nil)
 	s.waitEnd(t, 13)
 	require.Equal(t, sourceBytes(c, 0), s.bytes())
-	require.Eventually(t, func() bool { return lag.Snapshot().Lag == 0 }, 5*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return lag.Snapshot().Lag == 0 })
 	c.Update(func(st *stub.State) { st.Topics["t"].Partitions[0].Fill(1) })
 	s.waitEnd(t, 14)
 	require.Equal(t, sourceBytes(c, 0), s.bytes())

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strconv"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -15,6 +14,7 @@ import (
 	"kagami/fetch/auth"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func TestConnectionErrorSuggestsConfig(t *testing.T) {
@@ -60,7 +60,7 @@ func TestPartitionRecoversFromErrorCodes(t *testing.T) {
 			c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5); topic.Partitions[0].Code = code })
 			s := newMemSink()
 			w, lag := startMirroring(t, c, s, nil)
-			require.Eventually(t, func() bool { return lag.Snapshot().LastError != nil }, 10*time.Second, time.Millisecond)
+			testkit.Eventually(t, func() bool { return lag.Snapshot().LastError != nil })
 			require.Equal(t, 1, w.Len())
 			c.Update(func(st *stub.State) { st.Topics["t"].Partitions[0].Code = 0 })
 			s.waitEnd(t, 5)

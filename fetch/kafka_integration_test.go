@@ -21,6 +21,7 @@ import (
 	"kagami/fetch"
 	"kagami/messages"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // For every supported Apache Kafka release, the mirrored log must equal the source's segment files
@@ -117,8 +118,7 @@ func fillRealTopic(t *testing.T, c *kafka.Cluster) {
 	admin, err := c.Client()
 	require.NoError(t, err)
 	defer admin.Close()
-	_, err = kadm.NewClient(admin).CreateTopic(t.Context(), 2, 1, map[string]*string{"segment.bytes": new("1000000000"), "max.message.bytes": new("9000000")}, "t")
-	require.NoError(t, err)
+	testkit.CreateTopic(t, admin, "t", 2, 1, "segment.bytes=1000000000", "max.message.bytes=9000000")
 	codecs := []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()}
 	for i, codec := range codecs {
 		cl, err := c.Client(kgo.ProducerBatchCompression(codec), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(20*time.Millisecond), kgo.ProducerBatchMaxBytes(9000000-1000), kgo.DefaultProduceTopic("t"))
@@ -146,7 +146,7 @@ func fillRealTopic(t *testing.T, c *kafka.Cluster) {
 	// transactional records and two markers.
 	waiting, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	require.NoError(t, kafka.Poll(waiting, func() error {
+	require.NoError(t, testkit.Poll(waiting, func() error {
 		ends, err := kadm.NewClient(admin).ListEndOffsets(waiting, "t")
 		if o, ok := ends.Lookup("t", 0); err == nil && (!ok || o.Offset != 254) {
 			err = fmt.Errorf("log end is %d, want 254", o.Offset)
@@ -175,8 +175,7 @@ func TestWorkerFollowsApacheKafkaLeaderChange(t *testing.T) {
 	cl, err := c.Client(kgo.DefaultProduceTopic("t"))
 	require.NoError(t, err)
 	defer cl.Close()
-	_, err = kadm.NewClient(cl).CreateTopic(t.Context(), 1, 2, nil, "t")
-	require.NoError(t, err)
+	testkit.CreateTopic(t, cl, "t", 1, 2)
 	for range 20 {
 		require.NoError(t, cl.ProduceSync(t.Context(), kgo.StringRecord("before")).FirstErr())
 	}
@@ -216,10 +215,10 @@ func TestWorkerDetectsRecreatedApacheKafkaTopic(t *testing.T) {
 			defer cl.Close()
 			admin := kadm.NewClient(cl)
 			fill := func(n int) {
-				require.Eventually(t, func() bool { // The deletion may still be in progress.
+				testkit.Eventually(t, func() bool { // The deletion may still be in progress.
 					_, err := admin.CreateTopic(t.Context(), 1, 1, nil, "t")
 					return err == nil
-				}, 20*time.Second, 100*time.Millisecond)
+				})
 				producer, err := c.Client(kgo.DefaultProduceTopic("t"))
 				require.NoError(t, err)
 				defer producer.Close()
@@ -239,10 +238,10 @@ func TestWorkerDetectsRecreatedApacheKafkaTopic(t *testing.T) {
 			before := s.bytes()
 			_, err = admin.DeleteTopic(t.Context(), "t")
 			require.NoError(t, err)
-			require.Eventually(t, func() bool {
+			testkit.Eventually(t, func() bool {
 				got, err := src.Topics(t.Context(), []string{"t"})
 				return err == nil && got.Topics["t"].Err != nil
-			}, 20*time.Second, 50*time.Millisecond)
+			})
 			fill(15)
 			s.waitFor(t, "removal of the partition", func() bool {
 				for _, e := range s.events {
@@ -285,11 +284,11 @@ func TestWorkerTruncatesAfterApacheKafkaUncleanElection(t *testing.T) {
 	s := newMemSink()
 	at := func(id messages.NodeID) {
 		var topic fetch.SourceTopic
-		require.Eventually(t, func() bool {
+		testkit.Eventually(t, func() bool {
 			got, err := src.Topics(t.Context(), []string{"t"})
 			topic = got.Topics["t"]
 			return err == nil && topic.Err == nil && len(topic.Partitions) == 1 && topic.Partitions[0].Leader.ID == id
-		}, 60*time.Second, 100*time.Millisecond)
+		})
 		l := topic.Partitions[0].Leader
 		w := newWorker(t, l.Address(), func(cfg *fetch.WorkerConfig) { cfg.SourceBroker = l.ID })
 		require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("t", 0), TopicID: topic.ID, LeaderEpoch: l.Epoch, Sink: s, Notify: s.notify}))

@@ -10,6 +10,7 @@ import (
 	"kagami/internal/clock"
 	"kagami/messages/batch"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func TestStatsCountRequestsAndBytesPerWorker(t *testing.T) {
@@ -30,11 +31,11 @@ func TestStatsCountRequestsAndBytesPerWorker(t *testing.T) {
 	case <-timeoutContext(t, 10*time.Second).Done():
 		t.Fatal("nothing was copied")
 	}
-	require.Eventually(t, func() bool { // The metrics may be updated after the batches are appended.
+	testkit.Eventually(t, func() bool { // The metrics may be updated after the batches are appended.
 		of := stats.Workers()
 		return len(of) == 1 && of[0].ClientID == "broker-7-fetcher-0-mirror-m" && of[0].Mirror == "m" && of[0].Host == "127.0.0.1" &&
 			of[0].Requests > 0 && of[0].Rate > 0 && of[0].Bytes == int64(3*len(one)) && stats.Bytes() == int64(3*len(one))
-	}, 10*time.Second, time.Millisecond)
+	})
 	require.NoError(t, w.Close())
 	require.Empty(t, stats.Workers())
 	require.EqualValues(t, 3*len(one), stats.Bytes(), "the total outlives the worker")

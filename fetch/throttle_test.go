@@ -13,6 +13,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // A throttled response contains no topics. The worker must wait, and must treat it neither as an
@@ -82,7 +83,7 @@ func TestThrottledPartitionsShareTheQuota(t *testing.T) {
 		a.Throttled = true
 		require.NoError(t, w.Add(t.Context(), a))
 	}
-	require.Eventually(t, meter.Exceeded, time.Minute, time.Millisecond)
+	testkit.Eventually(t, meter.Exceeded)
 	var copied int
 	for _, s := range sinks {
 		copied += int(s.State().End)
@@ -107,13 +108,13 @@ func TestIdleResponsesRefreshLagAndThrottledOnesDoNot(t *testing.T) {
 	_, lag := startMirroring(t, c, newMemSink(), nil)
 	advances := func() {
 		before := lag.Snapshot().Progress.CompleteAt
-		require.Eventually(t, func() bool { return lag.Snapshot().Progress.CompleteAt > before }, 20*time.Second, time.Millisecond)
+		testkit.Eventually(t, func() bool { return lag.Snapshot().Progress.CompleteAt > before })
 	}
 	advances()
 	advances()
 
 	throttling.Store(true)
-	require.Eventually(t, func() bool { return strings.Contains(lag.Snapshot().Delay, "quota") }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return strings.Contains(lag.Snapshot().Delay, "quota") })
 	before, requests := lag.Snapshot().Progress, len(c.Seen(keyFetch))
 	require.NoError(t, c.Wait(timeoutContext(t, 20*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= requests+3 }))
 	require.Equal(t, before, lag.Snapshot().Progress)

@@ -12,6 +12,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/test/kafka/stub"
 	"kagami/test/kafka/wan"
+	"kagami/test/testkit"
 )
 
 // The fetch size grows on a high-latency link, unless the partition is throttled or WindowMaxBytes
@@ -110,7 +111,7 @@ func TestLaggingPartitionsArePipelinedOnHighLatencyLink(t *testing.T) {
 				require.Equal(t, sourceBytes(c, p), s.bytes())
 			}
 			require.Equal(t, row.want, pipelined.Load() >= 2)
-			require.Eventually(t, func() bool { return len(c.Broker(0).Sessions()) == 1 }, 20*time.Second, time.Millisecond, "a worker that has caught up uses a fetch session")
+			testkit.Eventually(t, func() bool { return len(c.Broker(0).Sessions()) == 1 }, "a worker that has caught up uses a fetch session")
 			require.NoError(t, w.Close())
 			require.Zero(t, budget.Used())
 		})

@@ -12,6 +12,7 @@ import (
 	"kagami/fetch"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func TestMirrorsFromKafka21Protocol(t *testing.T) {
@@ -63,7 +64,7 @@ func TestUnreachableBrokerAffectsOnlyItsPartitions(t *testing.T) {
 	a := assignment(bad, 1)
 	require.NoError(t, w.Add(t.Context(), a))
 	good.waitEnd(t, 5)
-	require.Eventually(t, func() bool { return a.Lag.Snapshot().LastError != nil }, 20*time.Second, 5*time.Millisecond)
+	testkit.Eventually(t, func() bool { return a.Lag.Snapshot().LastError != nil })
 	err = a.Lag.Snapshot().LastError.Err
 	require.ErrorContains(t, err, "internal.invalid:9092")
 	require.True(t, fetch.IsConnection(err))
@@ -85,7 +86,7 @@ func TestPartitionCatchesUpAfterSourceOutage(t *testing.T) {
 	w, lag := startMirroring(t, c, s, nil)
 	s.waitEnd(t, 5)
 	c.Broker(0).Down()
-	require.Eventually(t, func() bool { return lag.Snapshot().LastError != nil }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return lag.Snapshot().LastError != nil })
 	require.Equal(t, 1, w.Len())
 	require.NoError(t, c.Broker(0).Up())
 	c.Update(func(st *stub.State) { st.Topics["t"].Partitions[0].Fill(5) })
@@ -147,7 +148,7 @@ func TestRemoveWaitsForTheAppend(t *testing.T) {
 	gate := make(chan struct{})
 	s.gate = gate
 	w, lag := startMirroring(t, c, s, nil)
-	require.Eventually(t, func() bool { s.mu.Lock(); defer s.mu.Unlock(); return s.inAppend }, 10*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { s.mu.Lock(); defer s.mu.Unlock(); return s.inAppend })
 	c.Update(func(st *stub.State) { st.Topics["t"].Partitions[0].Fill(5) })
 	removed := make(chan error, 1)
 	go func() { removed <- w.Remove(t.Context(), tp("t", 0)) }()
@@ -234,8 +235,7 @@ func TestWorkerMirrorsOverIPv6(t *testing.T) {
 
 func produce(tb testing.TB, address string, topic string, partition int32, from, n int) {
 	tb.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	require.NoError(tb, err)
+	cl := testkit.Client(tb, address, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	defer cl.Close()
 	for i := range n {
 		r := &kgo.Record{Topic: topic, Partition: partition, Value: fmt.Appendf(nil, "v%d", from+i)}

@@ -19,6 +19,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // sharedLog is one metadata log that several nodes follow, each at its own pace.
@@ -234,13 +235,12 @@ func (cs *controllers) forward(ctx context.Context, to messages.NodeID, f messag
 
 func (cs *controllers) awaitController(id messages.NodeID) {
 	cs.t.Helper()
-	for range 400 {
-		if cs.views[id].Image().Controller() == id && cs.nodes[id].submitLocal(cs.t.Context(), alice, messages.AllocateProducerIDs{}).Err == nil {
-			return
+	testkit.Await(cs.t, fmt.Sprint("controller ", id), func() error {
+		if now := cs.views[id].Image().Controller(); now != id {
+			return fmt.Errorf("node %d is the controller", now)
 		}
-		time.Sleep(50 * time.Millisecond)
-	}
-	cs.t.Fatalf("node %d did not become the controller; node %d is", id, cs.log.tip.Controller())
+		return cs.nodes[id].submitLocal(cs.t.Context(), alice, messages.AllocateProducerIDs{}).Err
+	})
 }
 
 func TestControllerEligibility(t *testing.T) {

@@ -19,6 +19,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // controllerNode runs a controller with the real metadata log on a file system that can simulate
@@ -99,9 +100,12 @@ func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 	claimed, stop := context.WithCancel(ctx)
 	defer stop()
 	go func() { // cancel the wait for the election if the file system crashes
-		for !fsys.Crashed() && claimed.Err() == nil {
-			_ = clock.Wall{}.Sleep(claimed, 5*time.Millisecond)
-		}
+		_ = testkit.Poll(claimed, func() error {
+			if !fsys.Crashed() {
+				return errors.New("no crash")
+			}
+			return nil
+		})
 		stop()
 	}()
 	return n.c.WaitClaimed(claimed)

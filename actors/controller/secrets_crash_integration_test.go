@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
@@ -25,6 +24,7 @@ import (
 	"kagami/messages"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 const (
@@ -155,7 +155,7 @@ func crashAtEveryEncryptionStep(t *testing.T, before *faultfs.FS, ring *secrets.
 		purged := func() bool { return logged.FilterMessage(secretsPurgedMessage).Len() > 0 }
 		n := &controllerNode{secrets: ring, log: zap.New(core)}
 		if err := n.open(t.Context(), fsys); err == nil {
-			require.Eventually(t, func() bool { return purged() || fsys.Crashed() }, 30*time.Second, time.Millisecond, "the old secrets were not purged")
+			testkit.Eventually(t, func() bool { return purged() || fsys.Crashed() }, "the old secrets were not purged")
 		} else {
 			require.True(t, fsys.Crashed(), err)
 		}
@@ -171,7 +171,7 @@ func crashAtEveryEncryptionStep(t *testing.T, before *faultfs.FS, ring *secrets.
 			require.NoError(t, again.open(t.Context(), after), name)
 			require.Empty(t, cmp.Diff(want, decryptedImage(t, again.store.Image(), ring)), name)
 			var left []string
-			require.Eventually(t, func() bool { left = filesContaining(t, after, "/", texts...); return len(left) == 0 }, 30*time.Second, time.Millisecond, "%s: %v", name, &left)
+			testkit.Eventually(t, func() bool { left = filesContaining(t, after, "/", texts...); return len(left) == 0 }, "%s: %v", name, &left)
 			again.shutdown()
 		}
 		if done {

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -14,6 +13,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // encryptedFixture returns a fixture with a mirror whose password is encrypted with ring.
@@ -108,6 +108,6 @@ func TestManySecretsAreEncryptedInSeveralAppends(t *testing.T) {
 	ring := secretstest.Ring(t, 1)
 	c := startController(t, s, func(o *Options) { o.Secrets = ring })
 	require.NoError(t, c.Submit(t.Context(), alice, newTopic("t")).Err)
-	require.Eventually(t, func() bool { return maps.Equal(s.Image().SecretCounts(), map[string]int{ring.Primary(): 2 * users}) }, time.Minute, 10*time.Millisecond)
+	testkit.Eventually(t, func() bool { return maps.Equal(s.Image().SecretCounts(), map[string]int{ring.Primary(): 2 * users}) })
 	require.NotNil(t, s.Image().Topic("t"))
 }

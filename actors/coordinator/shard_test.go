@@ -23,6 +23,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // testShard is a mirror coordinator for a single __mirror_state partition, backed by an in-memory
@@ -50,18 +51,17 @@ func newTestShard(t *testing.T, log *actortest.StateLog) *testShard {
 }
 
 // request sends a bus request and retries it until the coordinator responds.
-func (s *testShard) request(subject string, body []byte) []byte {
+func (s *testShard) request(subject string, body []byte) (out []byte) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(s.t.Context(), testkit.Timeout)
 	defer cancel()
-	for {
-		out, err := s.bus.Request(ctx, subject, body)
-		if err == nil && out != nil {
-			return out
+	require.NoError(s.t, testkit.Poll(ctx, func() (err error) {
+		if out, err = s.bus.Request(ctx, subject, body); err == nil && out == nil {
+			err = errors.New("the shard is not served")
 		}
-		require.NoError(s.t, ctx.Err())
-		require.NoError(s.t, clock.Wall{}.Sleep(ctx, time.Millisecond))
-	}
+		return err
+	}))
+	return out
 }
 
 func (s *testShard) write(states ...int8) *wire.WriteMirrorStatesResponse {
@@ -241,7 +241,7 @@ func TestCoordinatorServesOnlyWhileLeading(t *testing.T) {
 
 	// This node loses leadership. Another node takes over and stores MIRRORING.
 	log.ToggleLeadership(1)
-	require.Eventually(t, unserved, time.Minute, time.Millisecond)
+	testkit.Eventually(t, unserved)
 	other := new(actortest.StateLog).CopyFrom(log)
 	second := newTestShard(t, other)
 	require.Zero(t, second.write(int8(messages.StateMirroring)).Topics[0].Partitions[0].ErrorCode)
@@ -257,7 +257,7 @@ func TestCoordinatorServesOnlyWhileLeading(t *testing.T) {
 	s.Apply(d.New, d.Topics)
 	s.epoch = 9
 	require.Equal(t, messages.StateMirroring, s.read(0).State)
-	require.Eventually(t, unserved, time.Minute, time.Millisecond)
+	testkit.Eventually(t, unserved)
 }
 
 // If an append that timed out reaches the log later, the coordinator reloads its state before it

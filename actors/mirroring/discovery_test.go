@@ -10,6 +10,7 @@ import (
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func TestDiscoveryResumesWhileATopicStaysStopped(t *testing.T) {
@@ -23,7 +24,7 @@ func TestDiscoveryResumesWhileATopicStaysStopped(t *testing.T) {
 	n.awaitState(messages.StateStopped, actortest.TP("t", 0), actortest.TP("stays", 0))
 	n.startTopics(src, "t")
 	src.Update(func(s *stub.State) { s.NewTopic("later", messages.TopicID{6}, 1).Partitions[0].Fill(3) })
-	n.await("the new topic", func() error { return n.matchesSource(src, "later") })
+	testkit.Await(t, "the new topic", func() error { return n.matchesSource(src, "later") })
 	require.Equal(t, messages.DesiredStopped, n.store.Image().Topic("stays").Desired)
 }
 
@@ -33,7 +34,7 @@ func TestTopicThatTheSourceMirrorsFromHereIsNoConflict(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	n.submit(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", ID: messages.TopicID{1, 2, 3}, Partitions: 1, ReplicationFactor: 1}}})
 	n.createMirror(src, config.MirrorTopicsInclude+"=.*")
-	n.await("conflict", func() error {
+	testkit.Await(t, "conflict", func() error {
 		view, err := n.Mirrors.Client().AwaitRefresh(t.Context(), "m")
 		if err == nil && len(view.Conflicts) == 0 {
 			err = errors.New("none yet")

@@ -34,6 +34,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func TestMain(m *testing.M) {
@@ -183,7 +184,7 @@ func (n *testNode) stop() error {
 }
 
 func (n *testNode) trySubmit(cmd messages.Command) error {
-	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
 	defer cancel()
 	return actors.OutcomeError(n.controller.Submit(ctx, messages.Requester{Principal: "User:test"}, cmd))
 }
@@ -223,7 +224,7 @@ func (n *testNode) startTopics(src *stub.Cluster, topics ...string) {
 	})
 	n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: start})
 	for _, name := range topics {
-		n.await("all of "+name, func() error { return n.matchesSource(src, name) })
+		testkit.Await(n.t, "all of "+name, func() error { return n.matchesSource(src, name) })
 	}
 }
 
@@ -302,14 +303,14 @@ func (n *testNode) inState(state messages.State, tp messages.TopicPartition) err
 func (n *testNode) awaitState(state messages.State, tps ...messages.TopicPartition) {
 	n.t.Helper()
 	for _, tp := range tps {
-		n.await(state.String(), func() error { return n.inState(state, tp) })
+		testkit.Await(n.t, state.String(), func() error { return n.inState(state, tp) })
 	}
 }
 
 // await polls f until it returns nil.
 func (n *testNode) await(what string, f func() error) {
 	n.t.Helper()
-	for until := time.Now().Add(waitTimeout); ; time.Sleep(5 * time.Millisecond) {
+	for until := time.Now().Add(testkit.Timeout); ; time.Sleep(5 * time.Millisecond) {
 		err := f()
 		if err == nil {
 			return
@@ -322,7 +323,7 @@ func (n *testNode) await(what string, f func() error) {
 
 // refresh waits for a metadata refresh that starts after the call.
 func (n *testNode) refresh() error {
-	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
 	defer cancel()
 	_, err := n.Mirrors.Client().AwaitRefresh(ctx, "m")
 	return err
@@ -333,7 +334,7 @@ func (n *testNode) refresh() error {
 func (n *testNode) awaitSync() {
 	n.t.Helper()
 	at := n.Mirrors.SyncCycles()
-	n.await("two cycles", func() error {
+	testkit.Await(n.t, "two cycles", func() error {
 		if now := n.Mirrors.SyncCycles(); now < at+2 {
 			return fmt.Errorf("%d of %d", now, at+2)
 		}
@@ -374,7 +375,7 @@ func (n *testNode) restartActors(name string) {
 			p.SendSystemMessage(pid, &actor.Restart{})
 		}
 	}
-	n.await("fetchers gone", func() error {
+	testkit.Await(n.t, "fetchers gone", func() error {
 		for _, now := range n.findActors("fetcher-") {
 			if slices.ContainsFunc(fetchers, func(old *actor.PID) bool { return old.Id == now.Id }) {
 				return fmt.Errorf("%s is still there", now.Id)

@@ -13,6 +13,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // checkOnHold returns nil if the partition is FAILED, its automatic retries are suspended and its
@@ -50,17 +51,17 @@ func TestMirroringResumesWhenLoopEnds(t *testing.T) {
 			n.createMirror(src)
 			n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{1, 2, 3}, NumPartitions: 1}}})
 			held := func() error { return n.checkOnHold(actortest.TP("t", 0), "mirror back") }
-			n.await("held", held)
+			testkit.Await(t, "held", held)
 			if restart {
 				require.NoError(t, n.stop())
 				n = startNode(t, dir)
-				n.await("held again", held)
+				testkit.Await(t, "held again", held)
 			}
 			require.NoError(t, n.refresh())
 			require.NoError(t, n.refresh())
-			n.await("still held", held)
+			testkit.Await(t, "still held", held)
 			src.Update(withReverseMirror(messages.StateStopped))
-			n.await("mirroring continues", func() error { return n.matchesSource(src, "t") })
+			testkit.Await(t, "mirroring continues", func() error { return n.matchesSource(src, "t") })
 			require.Zero(t, n.Partitions.Get(actortest.TP("t", 0)).Status().RetryAttempt)
 		})
 	}
@@ -78,13 +79,13 @@ func TestHoldSurvivesRestart(t *testing.T) {
 	old, recreated := messages.TopicID{1, 2, 3}, messages.TopicID{9, 9}
 	src.Update(func(s *stub.State) { s.Topics["t"].ID = recreated })
 	held := func() error { return n.checkOnHold(actortest.TP("t", 0), recreated.String()) }
-	n.await("held", held)
+	testkit.Await(t, "held", held)
 	require.NoError(t, n.stop())
 	n = startNode(t, dir, config.MirrorFailedRetryInitial+"=600000", config.MirrorFailedRetryMax+"=600000")
-	n.await("held again", held)
+	testkit.Await(t, "held again", held)
 	src.Update(func(s *stub.State) { s.Topics["t"].ID = old })
 	appendToSource(src, 3)
-	n.await("mirroring resumes", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(t, "mirroring resumes", func() error { return n.matchesSource(src, "t") })
 }
 
 // While a partition's leader moves on the source, no source broker reports the partition's last
@@ -110,7 +111,7 @@ func TestFailbackWhileTheSourceMovesALeader(t *testing.T) {
 	}
 	src.Update(listing(nil))
 	n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t", NumPartitions: 1}}})
-	n.await("first attempt fails with a retry scheduled", func() error {
+	testkit.Await(t, "first attempt fails with a retry scheduled", func() error {
 		if h := n.Partitions.Get(actortest.TP("t", 0)); h == nil || h.Status().RetryAttempt == 0 || h.Status().Permanent {
 			return errors.New("not yet")
 		}
@@ -120,7 +121,7 @@ func TestFailbackWhileTheSourceMovesALeader(t *testing.T) {
 	lastMirrorEpoch := int32(0)
 	src.Read(func(s *stub.State) { lastMirrorEpoch = s.Topics["t"].Partitions[0].Epoch })
 	src.Update(listing(map[messages.TopicPartition]int32{actortest.TP("t", 0): lastMirrorEpoch}))
-	n.await("mirroring continues", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(t, "mirroring continues", func() error { return n.matchesSource(src, "t") })
 	truncation := n.Partitions.Get(actortest.TP("t", 0)).Status().TruncatedRecords
 	require.LessOrEqual(t, truncation, int64(1), fmt.Sprint("only the MIRROR_PID_RESET marker may be truncated, not ", truncation, " records"))
 }

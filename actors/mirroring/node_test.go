@@ -18,6 +18,7 @@ import (
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func TestTopicsAreDiscovered(t *testing.T) {
@@ -25,7 +26,7 @@ func TestTopicsAreDiscovered(t *testing.T) {
 	src := stubSource(t, 2, 2)
 	n := startNode(t, t.TempDir())
 	n.createMirror(src, config.MirrorTopicsInclude+"=t.*")
-	n.await("t discovered", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(t, "t discovered", func() error { return n.matchesSource(src, "t") })
 	id := messages.TopicID{7}
 	src.Update(func(s *stub.State) {
 		for i, p := range s.NewTopic("t-new", id, 3).Partitions {
@@ -34,7 +35,7 @@ func TestTopicsAreDiscovered(t *testing.T) {
 		}
 		s.NewTopic("other", messages.TopicID{8}, 1)
 	})
-	n.await("t-new discovered", func() error { return n.matchesSource(src, "t-new") })
+	testkit.Await(t, "t-new discovered", func() error { return n.matchesSource(src, "t-new") })
 	require.Equal(t, id, n.store.Image().Topic("t-new").ID)
 	require.Nil(t, n.store.Image().Topic("other"))
 	n.requireNoPartitionFailed()
@@ -52,7 +53,7 @@ func TestPartitionCountFollowsSource(t *testing.T) {
 		p.Fill(5)
 		topic.Partitions = append(topic.Partitions, p, &stub.Partition{Leader: 0, Epoch: 1})
 	})
-	n.await("three partitions", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(t, "three partitions", func() error { return n.matchesSource(src, "t") })
 	n.requireNoPartitionFailed()
 }
 
@@ -66,7 +67,7 @@ func TestMissingSourceTopicIsHeldUntilItReturns(t *testing.T) {
 	src.Update(func(s *stub.State) { missing = s.Topics["t"]; delete(s.Topics, "t") })
 	r, err := n.replicas.Get(actortest.TP("t", 0))
 	require.NoError(t, err)
-	n.await("held and sealed", func() error {
+	testkit.Await(t, "held and sealed", func() error {
 		if mode := r.State().Mode; mode != messages.ModeSealed {
 			return fmt.Errorf("mode is %v", mode)
 		}
@@ -88,7 +89,7 @@ func TestRecreatedSourceTopicIsHeld(t *testing.T) {
 	n.startTopics(src, "t")
 	old, recreated := messages.TopicID{1, 2, 3}, messages.TopicID{9, 9}
 	src.Update(func(s *stub.State) { s.Topics["t"].ID = recreated })
-	n.await("fault with both ids", func() error {
+	testkit.Await(t, "fault with both ids", func() error {
 		if err := n.inState(messages.StateFailed, actortest.TP("t", 0)); err != nil {
 			return err
 		}
@@ -100,7 +101,7 @@ func TestRecreatedSourceTopicIsHeld(t *testing.T) {
 	})
 	src.Update(func(s *stub.State) { s.Topics["t"].ID = old })
 	appendToSource(src, 3)
-	n.await("mirroring resumes", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(t, "mirroring resumes", func() error { return n.matchesSource(src, "t") })
 }
 
 // Partitions stay FAILED without retries while a different cluster responds at the source's
@@ -127,18 +128,18 @@ func TestWrongSourceClusterHoldsPartitions(t *testing.T) {
 		}
 		return nil
 	}
-	n.await("held", held)
+	testkit.Await(t, "held", held)
 	appendToSource(src, 3)
 	require.ErrorIs(t, n.refresh(), mirror.ErrWrongCluster)
 	require.Nil(t, n.store.Image().Topic("t-impostor"), "no discovery")
 	n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}})
-	n.await("held again after recover", held)
+	testkit.Await(t, "held again after recover", held)
 	r, err := n.replicas.Get(actortest.TP("t", 0))
 	require.NoError(t, err)
 	require.Equal(t, int64(20), r.State().End, "nothing of the impostor was copied")
 	require.Equal(t, "source", n.store.Image().Mirror("m").Configs[config.MirrorSourceClusterID])
 	src.Update(func(s *stub.State) { s.ClusterID = "source"; delete(s.Topics, "t-impostor") })
-	n.await("mirroring again", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(t, "mirroring again", func() error { return n.matchesSource(src, "t") })
 }
 
 // A different cluster at the source's address has no last mirror epoch for the topic. The start
@@ -170,7 +171,7 @@ func TestChangingBootstrapServersReconnects(t *testing.T) {
 	n.startTopics(src, "t")
 	old := n.findActors("fetcher-")
 	n.alter(messages.ResourceClusterMirror, "m", config.BootstrapServers, src.Broker(1).Address())
-	n.await("other fetchers", func() error {
+	testkit.Await(t, "other fetchers", func() error {
 		now := n.findActors("fetcher-")
 		if len(now) == 0 || slices.ContainsFunc(now, func(a *actor.PID) bool { return a.Id == old[0].Id }) {
 			return fmt.Errorf("fetchers %v", now)
@@ -178,8 +179,8 @@ func TestChangingBootstrapServersReconnects(t *testing.T) {
 		return nil
 	})
 	appendToSource(src, 5)
-	n.await("mirroring continues", func() error { return n.matchesSource(src, "t") })
-	n.await("id learned", func() error { return n.hasSourceID("source") })
+	testkit.Await(t, "mirroring continues", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(t, "id learned", func() error { return n.hasSourceID("source") })
 	n.requireNoPartitionFailed()
 }
 
@@ -191,9 +192,9 @@ func TestChangingConnectionRelearnsClusterID(t *testing.T) {
 	n.startTopics(src, "t")
 	other := stubSourceWithOptions(t, stub.Options{ClusterID: "other"}, 1)
 	n.alter(messages.ResourceClusterMirror, "m", config.BootstrapServers, other.Address())
-	n.await("new id", func() error { return n.hasSourceID("other") })
+	testkit.Await(t, "new id", func() error { return n.hasSourceID("other") })
 	appendToSource(other, 4)
-	n.await("mirroring continues from the new source", func() error { return n.matchesSource(other, "t") })
+	testkit.Await(t, "mirroring continues from the new source", func() error { return n.matchesSource(other, "t") })
 }
 
 // After every change of the fetcher count, each partition is assigned to exactly one fetcher.
@@ -211,13 +212,13 @@ func TestChangingFetcherCountReassignsPartitions(t *testing.T) {
 	for _, count := range []string{"4", "1", "3"} {
 		n.alter(messages.ResourceBroker, "", config.MirrorNumReplicaFetchers, count)
 		appendToSource(src, 10)
-		n.await("copied by "+count, func() error { return n.matchesSource(src, "t") })
+		testkit.Await(t, "copied by "+count, func() error { return n.matchesSource(src, "t") })
 		want := map[string]bool{}
 		for p := range int32(8) {
 			number := messages.FetcherNumber(actortest.TP("t", p), int32(count[0]-'0'))
 			want[fetcher.Key{Broker: messages.NodeID(p % 2), Number: number}.String()] = true
 		}
-		n.await("fetchers for "+count, func() error {
+		testkit.Await(t, "fetchers for "+count, func() error {
 			got := n.Mirrors.Fetchers("m")
 			if len(got) != len(want) || slices.ContainsFunc(got, func(f string) bool { return !want[f] }) {
 				return fmt.Errorf("fetchers %v, want %v", got, want)
@@ -243,7 +244,7 @@ func TestMirroringContinuesAfterSourceLeaderChange(t *testing.T) {
 						p.Fill(4)
 					}
 				})
-				n.await(fmt.Sprintf("round %d", round), func() error { return n.matchesSource(src, "t") })
+				testkit.Await(t, fmt.Sprintf("round %d", round), func() error { return n.matchesSource(src, "t") })
 			}
 			if !noHint {
 				n.requireNoPartitionFailed()
@@ -265,7 +266,7 @@ func TestFetchersReconnectWhenSourceBrokerAddressChanges(t *testing.T) {
 	n.startTopics(src, "t")
 	old := src.Broker(1).Address()
 	src.Broker(1).Advertise("127.0.0.1:1") // nothing listens on this port
-	n.await("fetching from the closed port fails", func() error {
+	testkit.Await(t, "fetching from the closed port fails", func() error {
 		appendToSource(src, 1)
 		if l := n.Partitions.Get(actortest.TP("t", 0)).Lag().Snapshot().LastError; l == nil {
 			return errors.New("no error yet")
@@ -274,8 +275,8 @@ func TestFetchersReconnectWhenSourceBrokerAddressChanges(t *testing.T) {
 	})
 	require.NoError(t, n.inState(messages.StateMirroring, actortest.TP("t", 0)))
 	src.Broker(1).Advertise(old)
-	n.await("copied", func() error { return n.matchesSource(src, "t") })
-	n.await("all partitions assigned", func() error { return n.checkFetchingCount(4) })
+	testkit.Await(t, "copied", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(t, "all partitions assigned", func() error { return n.checkFetchingCount(4) })
 	n.requireNoPartitionFailed()
 }
 
@@ -287,7 +288,7 @@ func TestMirroringCatchesUpAfterSourceOutage(t *testing.T) {
 	n.startTopics(src, "t")
 	src.Broker(0).Down()
 	appendToSource(src, 5)
-	n.await("refresh fails", func() error {
+	testkit.Await(t, "refresh fails", func() error {
 		if n.refresh() == nil {
 			return errors.New("the refresh succeeded")
 		}
@@ -295,7 +296,7 @@ func TestMirroringCatchesUpAfterSourceOutage(t *testing.T) {
 	})
 	require.NoError(t, n.inState(messages.StateMirroring, actortest.TP("t", 0)))
 	require.NoError(t, src.Broker(0).Up())
-	n.await("caught up", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(t, "caught up", func() error { return n.matchesSource(src, "t") })
 	n.requireNoPartitionFailed()
 }
 
@@ -320,7 +321,7 @@ func TestHangingSourceBlocksNoOperation(t *testing.T) {
 		n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "u"}}})
 		n.awaitState(messages.StatePaused, actortest.TP("u", 0))
 		n.submit(messages.ResumeMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "u"}}})
-		n.await("resumed or failed", func() error {
+		testkit.Await(t, "resumed or failed", func() error {
 			if n.inState(messages.StateMirroring, actortest.TP("u", 0)) == nil {
 				return nil
 			}
@@ -352,7 +353,7 @@ func TestMirrorCanBeRecreated(t *testing.T) {
 	_, refusal := n.CheckDelete(t.Context(), "m")
 	require.NoError(t, refusal)
 	n.submit(messages.DeleteMirror{Name: "m"})
-	n.await("all gone", func() error {
+	testkit.Await(t, "all gone", func() error {
 		if n.Mirrors.PID("m") != nil || n.Partitions.Get(actortest.TP("t", 0)) != nil {
 			return errors.New("an actor is left")
 		}
@@ -379,8 +380,8 @@ func TestMirroringSurvivesActorRestarts(t *testing.T) {
 	for _, who := range []string{"fetcher-", "mirror-m", "mirrors"} {
 		n.restartActors(who)
 		appendToSource(src, 5)
-		n.await("copied after restarting "+who, func() error { return n.matchesSource(src, "t") })
-		n.await("partitions assigned after restarting "+who, func() error { return n.checkFetchingCount(6) })
+		testkit.Await(t, "copied after restarting "+who, func() error { return n.matchesSource(src, "t") })
+		testkit.Await(t, "partitions assigned after restarting "+who, func() error { return n.checkFetchingCount(6) })
 	}
 	n.requireNoPartitionFailed()
 }
@@ -390,7 +391,7 @@ func TestDeletedMirrorFailsPendingRequests(t *testing.T) {
 	src := stubSource(t, 1, 1)
 	n := startNode(t, t.TempDir(), config.ReplicaSocketTimeout+"=60000")
 	n.createMirror(src)
-	n.await("reachable", n.refresh)
+	testkit.Await(t, "reachable", n.refresh)
 	src.Broker(0).BlackHole(true)
 	responses := make(chan error, 3)
 	link := n.Mirrors.Client()
@@ -421,7 +422,7 @@ func TestRestartedNodeResumesMirroringWithoutFailures(t *testing.T) {
 	require.NoError(t, n.stop())
 	appendToSource(src, 5)
 	again := startNode(t, dir)
-	again.await("mirroring continues", func() error { return again.matchesSource(src, "t") })
+	testkit.Await(t, "mirroring continues", func() error { return again.matchesSource(src, "t") })
 	again.requireNoPartitionFailed()
 }
 
@@ -433,7 +434,7 @@ func TestThrottleChangesApplyToRunningFetchers(t *testing.T) {
 	n.startTopics(src, "t")
 	n.alter(messages.ResourceTopic, "t", config.MirrorThrottledReplicas, "*")
 	appendToSource(src, 400) // enough data to exceed the throttle's initial burst allowance
-	n.await("throttled", func() error {
+	testkit.Await(t, "throttled", func() error {
 		if n.throttle.Exceeded() {
 			return nil
 		}
@@ -441,7 +442,7 @@ func TestThrottleChangesApplyToRunningFetchers(t *testing.T) {
 		return errors.New("the rate is below its limit")
 	})
 	n.alter(messages.ResourceTopic, "t", config.MirrorThrottledReplicas, "")
-	n.await("throttle removed", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(t, "throttle removed", func() error { return n.matchesSource(src, "t") })
 }
 
 // If the source has no topic ids, only a lower leader epoch reveals that a topic was recreated. The

@@ -9,6 +9,7 @@ import (
 
 	"kagami/actors/actortest"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // mirrorThenStopSource mirrors the 20 records of t-0, then takes the source down.
@@ -22,7 +23,7 @@ func mirrorThenStopSource(t *testing.T) (n *testNode, progress func(*testNode) m
 	progress = func(n *testNode) messages.Progress {
 		return n.Partitions.Get(actortest.TP("t", 0)).Lag().Snapshot().Progress
 	}
-	require.Eventually(t, func() bool { return progress(n).CompleteAt != 0 }, time.Minute, time.Millisecond)
+	testkit.Eventually(t, func() bool { return progress(n).CompleteAt != 0 })
 	src.Broker(0).Down()
 	return n, progress
 }

@@ -13,6 +13,7 @@ import (
 	"kagami/messages"
 	pb "kagami/messages/proto"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func sendQuery(t *testing.T, n *testNode, name string, q *pb.Query) (*pb.QueryResult, error) {
@@ -42,7 +43,7 @@ func TestQueriesDescribePartitionsMirrorsAndActors(t *testing.T) {
 	n.createMirror(src)
 	n.startTopics(src, "t")
 	id := messages.TopicID{1, 2, 3}
-	n.await("lag is known", func() error {
+	testkit.Await(t, "lag is known", func() error {
 		res, err := sendQuery(t, n, PartitionActor(id, 1), partitionQuery)
 		if err != nil {
 			return err
@@ -54,7 +55,7 @@ func TestQueriesDescribePartitionsMirrorsAndActors(t *testing.T) {
 		}
 		return nil
 	})
-	n.await("mirror is reachable", func() error {
+	testkit.Await(t, "mirror is reachable", func() error {
 		res, err := sendQuery(t, n, MirrorActor("m"), mirrorQuery)
 		if err != nil {
 			return err

@@ -26,7 +26,7 @@ func mirrorOldSource(t *testing.T) (*testNode, *stub.Cluster) {
 	})
 	n := startNode(t, t.TempDir())
 	n.createMirror(src, config.MirrorTopicsInclude+"=t")
-	n.await("mirroring", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(n.t, "mirroring", func() error { return n.matchesSource(src, "t") })
 	return n, src
 }
 
@@ -49,7 +49,7 @@ func (n *testNode) awaitSourceTopicID(id messages.TopicID) {
 func (n *testNode) requireMirroringContinues(src *stub.Cluster) {
 	n.t.Helper()
 	appendToSource(src, 2)
-	n.await("mirroring continues", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(n.t, "mirroring continues", func() error { return n.matchesSource(src, "t") })
 }
 
 func TestMirroringContinuesWhenSourceTopicsGetIDs(t *testing.T) {
@@ -122,7 +122,7 @@ func TestAcceptedSourceClusterIsComparedBeforeMirroringContinues(t *testing.T) {
 			}
 			n.alter(messages.ResourceClusterMirror, "m", config.MirrorSourceClusterID, "rebuilt")
 			src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Fill(5) })
-			n.await("the shorter partition is held", func() error { return n.checkOnHold(actortest.TP("t", 1), "diverges") })
+			testkit.Await(t, "the shorter partition is held", func() error { return n.checkOnHold(actortest.TP("t", 1), "diverges") })
 			r, err := n.replicas.Get(actortest.TP("t", 0))
 			require.NoError(t, err)
 			testkit.Eventually(t, func() bool { return r.State().End == 25 })

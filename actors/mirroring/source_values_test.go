@@ -15,11 +15,12 @@ import (
 	"kagami/messages/batch"
 	"kagami/persistence"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func (n *testNode) awaitHold(hold messages.Hold, tp messages.TopicPartition) {
 	n.t.Helper()
-	n.await("hold", func() error { return n.checkOnHold(tp, "") })
+	testkit.Await(n.t, "hold", func() error { return n.checkOnHold(tp, "") })
 	require.Equal(n.t, hold, n.Partitions.Get(tp).Status().Hold)
 }
 
@@ -38,12 +39,12 @@ func (n *testNode) write(tp messages.TopicPartition) error {
 func (n *testNode) requireFailover(tp messages.TopicPartition) {
 	n.t.Helper()
 	n.stopTopics("t")
-	n.await("writable", func() error { return n.write(tp) })
+	testkit.Await(n.t, "writable", func() error { return n.write(tp) })
 	bump := messages.EpochBump{TopicID: n.store.Image().Topic("t").ID, Partition: tp.Partition, MinLeaderEpoch: messages.NoEpoch}
 	n.submit(messages.BumpLeaderEpochs{Bumps: slices.Repeat([]messages.EpochBump{bump}, 1000)})
 	require.NoError(n.t, n.stop())
 	n = startNode(n.t, n.dir)
-	n.await("writable after a restart", func() error { return n.write(tp) })
+	testkit.Await(n.t, "writable after a restart", func() error { return n.write(tp) })
 }
 
 func TestInvalidSourceValueHoldsOnlyItsPartition(t *testing.T) {
@@ -127,7 +128,7 @@ func TestPartitionWithInvalidEpochRecoversOnceTheSourceIsValid(t *testing.T) {
 	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Epoch = 1 })
 	require.NoError(t, n.refresh())
 	require.NoError(t, n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}})[0].Err)
-	n.await("mirroring", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(t, "mirroring", func() error { return n.matchesSource(src, "t") })
 }
 
 func TestLargestValidSourceValuesAllowAFailover(t *testing.T) {

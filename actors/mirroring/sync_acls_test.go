@@ -16,6 +16,7 @@ import (
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // setACLs replaces the source's ACLs.
@@ -62,10 +63,10 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 	setACLs(src, copied, actortest.MirrorACL("of the source"))
 	n.createMirror(src)
 	n.startTopics(src, "t")
-	n.await("copied", n.hasACLs(own, actortest.MirrorACL("m"), copied))
+	testkit.Await(t, "copied", n.hasACLs(own, actortest.MirrorACL("m"), copied))
 	require.Equal(t, []string{"m"}, n.store.Image().ACL(copied).Mirrors)
 	setACLs(src, copied, later, own)
-	n.await("copied as well", n.hasACLs(own, actortest.MirrorACL("m"), copied, later))
+	testkit.Await(t, "copied as well", n.hasACLs(own, actortest.MirrorACL("m"), copied, later))
 
 	// Make the source's ACLs unreadable, and restart the node to check that it remembers which
 	// ACLs the mirror copied.
@@ -79,7 +80,7 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 		}
 	})
 	n = startNode(t, dir, withAuthorizer)
-	n.await("counted", func() error {
+	testkit.Await(t, "counted", func() error {
 		if n.Mirrors.SyncErrors(mirror.SyncACLs) == 0 {
 			return fmt.Errorf("no error is counted")
 		}
@@ -104,12 +105,12 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 	require.NoError(t, n.refresh())
 	require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
 	n.submit(messages.ResumeMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
-	n.await("removed", n.hasACLs(own, actortest.MirrorACL("m"), later))
+	testkit.Await(t, "removed", n.hasACLs(own, actortest.MirrorACL("m"), later))
 	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "")
 	n.awaitSync()
 	require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), later)())
 	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "*")
-	n.await("removed as well", n.hasACLs(own, actortest.MirrorACL("m")))
+	testkit.Await(t, "removed as well", n.hasACLs(own, actortest.MirrorACL("m")))
 	var logged []string
 	for _, e := range n.logs.FilterMessage("synced ACLs from the source").All() {
 		logged = append(logged, fmt.Sprint(slices.Collect(maps.Values(e.ContextMap()))))
@@ -127,7 +128,7 @@ func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
 	setACLs(src, first)
 	n.createMirror(src)
 	n.startTopics(src, "t")
-	n.await("copied", n.hasACLs(first))
+	testkit.Await(t, "copied", n.hasACLs(first))
 	before := n.store.Image().ACL(first).ID
 	var mode atomic.Int32
 	src.Edit(29, func(r *stub.Request, resp kmsg.Response) {
@@ -156,7 +157,7 @@ func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
 			return nil
 		}
 	}
-	n.await("requests to the lagging broker", requested(0, 3))
+	testkit.Await(t, "requests to the lagging broker", requested(0, 3))
 	n.awaitSync()
 	require.NotNil(t, n.store.Image().ACL(first))
 	require.Equal(t, before, n.store.Image().ACL(first).ID, "the ACL must never have been removed")
@@ -164,13 +165,13 @@ func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
 
 	mode.Store(1)
 	setACLs(src, second)
-	n.await("new ACL copied", n.hasACLs(first, second))
-	n.await("requests to the failing broker", requested(1, 3))
+	testkit.Await(t, "new ACL copied", n.hasACLs(first, second))
+	testkit.Await(t, "requests to the failing broker", requested(1, 3))
 	n.awaitSync()
 	require.NoError(t, n.hasACLs(first, second)())
 	require.Positive(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
 	mode.Store(2)
-	n.await("gone", n.hasACLs(second))
+	testkit.Await(t, "gone", n.hasACLs(second))
 }
 
 func TestSourceACLsAreNotRequestedWithoutLocalAuthorizer(t *testing.T) {

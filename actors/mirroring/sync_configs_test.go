@@ -18,6 +18,7 @@ import (
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 const unsupportedConfigsWarning = "skipping source topic configs that Kagami does not support"
@@ -38,7 +39,7 @@ func TestTieredAndVendorTopicsAreMirrored(t *testing.T) {
 	n.createMirror(src)
 	n.startTopics(src, "t", "u")
 	for _, topic := range []string{"t", "u"} {
-		n.await("the records", func() error { return n.matchesSource(src, topic) })
+		testkit.Await(t, "the records", func() error { return n.matchesSource(src, topic) })
 	}
 	n.awaitSync()
 	for _, topic := range []string{"t", "u"} {
@@ -85,9 +86,9 @@ func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 	first := map[string]string{
 		"segment.ms": "3600000", "cleanup.policy": "compact", throttled: "0:1", "segment.bytes": "1048576", config.MirrorCopiedConfigs: "cleanup.policy,segment.ms",
 	}
-	n.await("copied", current(first))
+	testkit.Await(t, "copied", current(first))
 	n.alter(messages.ResourceTopic, "t", "segment.ms", "7") // the next config sync must restore the source's value
-	n.await("copied again", current(first))
+	testkit.Await(t, "copied again", current(first))
 
 	// After a restart the node still knows which configs it copied, so it removes the one that the
 	// source has deleted.
@@ -97,7 +98,7 @@ func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 	second := maps.Clone(first)
 	delete(second, "segment.ms")
 	second[config.MirrorCopiedConfigs] = "cleanup.policy"
-	n.await("removed here too", current(second))
+	testkit.Await(t, "removed here too", current(second))
 	n.awaitSync()
 	require.Len(t, n.logs.FilterMessage(unsupportedConfigsWarning).All(), 1, "the warning must be logged once")
 
@@ -133,13 +134,13 @@ func TestConfigSyncContinuesPastUnreadableTopic(t *testing.T) {
 		}
 	})
 	n.alter(messages.ResourceTopic, "u", "retention.ms", "3")
-	n.await("u is copied", func() error {
+	testkit.Await(t, "u is copied", func() error {
 		if v := n.store.Image().Topic("u").Configs["retention.ms"]; v != "2" {
 			return fmt.Errorf("retention.ms is %q", v)
 		}
 		return nil
 	})
-	n.await("counted", func() error {
+	testkit.Await(t, "counted", func() error {
 		if n.Mirrors.SyncErrors(mirror.SyncTopicConfigs) == 0 {
 			return fmt.Errorf("no error is counted")
 		}
@@ -152,7 +153,7 @@ func TestConfigSyncContinuesPastUnreadableTopic(t *testing.T) {
 
 func (n *testNode) awaitConfig(key, want string) {
 	n.t.Helper()
-	n.await(key, func() error {
+	testkit.Await(n.t, key, func() error {
 		if got := n.store.Image().Topic("t").Configs[key]; got != want {
 			return fmt.Errorf("%q, want %q", got, want)
 		}
@@ -175,8 +176,22 @@ func (n *testNode) runRetention() (start int64, compacted bool) {
 	return r.State().LogStart, compacted
 }
 
-// Local retention and compaction use the source's settings, unless the mirror excludes them. The
-// source's 20 records date from 1970, so any finite retention time has expired.
+// expiredSource is like stubSource with one partition, but its records are a year old, so every
+// finite retention time in these tests has passed.
+func expiredSource(t *testing.T) *stub.Cluster {
+	t.Helper()
+	src, old := stubSource(t, 1, 1), time.Now().AddDate(-1, 0, 0).UnixMilli()
+	src.Update(func(s *stub.State) {
+		p := s.Topics["t"].Partitions[0]
+		p.Truncate(0)
+		for offset := range int64(20) {
+			p.Put(stub.Build(stub.Spec{Base: offset, Epoch: p.Epoch, Timestamp: old, Records: []stub.Record{{Value: []byte("value")}}}))
+		}
+	})
+	return src
+}
+
+// Local retention and compaction use the source's settings, unless the mirror excludes them.
 func TestLocalCleanupUsesSourceRetentionSettings(t *testing.T) {
 	t.Parallel()
 	type m = map[string]string
@@ -196,7 +211,7 @@ func TestLocalCleanupUsesSourceRetentionSettings(t *testing.T) {
 		{name: "retention excluded", defaults: m{"cleanup.policy": "delete", "retention.ms": "-1"}, mirror: []string{exclude + "retention.ms"}, mirroring: 20, stopped: 20},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			src := stubSource(t, 1, 1)
+			src := expiredSource(t)
 			src.Update(func(s *stub.State) { s.TopicDefaults = row.defaults })
 			if row.defaults == nil {
 				src.Edit(32, func(_ *stub.Request, resp kmsg.Response) {
@@ -216,7 +231,7 @@ func TestLocalCleanupUsesSourceRetentionSettings(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, r.Roll(t.Context()))
 			n.stopTopics("t")
-			require.Eventually(t, func() bool { return !r.State().ReadOnly }, waitTimeout, time.Millisecond)
+			testkit.Eventually(t, func() bool { return !r.State().ReadOnly })
 			start, _ = n.runRetention()
 			require.Equal(t, row.stopped, start, "after the failover")
 		})
@@ -225,13 +240,13 @@ func TestLocalCleanupUsesSourceRetentionSettings(t *testing.T) {
 
 func TestLocalRetentionStopsAtSourceLogStart(t *testing.T) {
 	t.Parallel()
-	src := stubSource(t, 1, 1)
+	src := expiredSource(t)
 	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"retention.ms": "1000"} })
 	n := startNode(t, t.TempDir(), "log.segment.bytes=14") // segments this small hold one batch each
 	n.createMirror(src, config.MirrorLogStartFollow+"=false")
 	n.startTopics(src, "t")
 	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Trim(10) })
-	n.await("expired records go up to the source's log start", func() error {
+	testkit.Await(t, "expired records go up to the source's log start", func() error {
 		if start, _ := n.runRetention(); start != 10 {
 			return fmt.Errorf("log start %d", start)
 		}
@@ -241,7 +256,7 @@ func TestLocalRetentionStopsAtSourceLogStart(t *testing.T) {
 
 func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 	t.Parallel()
-	src, dir, at := stubSource(t, 1, 1), t.TempDir(), actortest.TP("t", 0)
+	src, dir, at := expiredSource(t), t.TempDir(), actortest.TP("t", 0)
 	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"cleanup.policy": "compact,delete"} })
 	commitOnSource(src, "synced", at, 18)
 	setSourceShareOffsets(src, "share", map[messages.TopicPartition]int64{at: 18})
@@ -250,7 +265,7 @@ func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 	n.startTopics(src, "t")
 	n.awaitConfig(config.MirrorConfigsPending, "")
 	n.awaitPosition("synced", at, 18)
-	n.await("share", func() error { return n.checkShareStartOffset("share", at, 18) })
+	testkit.Await(t, "share", func() error { return n.checkShareStartOffset("share", at, 18) })
 	n.commitLocally("ahead", at, 20)
 	n.commitLocally("behind", at, 4)
 
@@ -275,7 +290,7 @@ func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 	n.awaitPosition("synced", at, 18)
 
 	require.NoError(t, n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}, Force: true})[0].Err)
-	n.await("recovered", func() error { return n.matchesSource(src, "t") })
+	testkit.Await(t, "recovered", func() error { return n.matchesSource(src, "t") })
 	require.EqualValues(t, 12, n.committedPosition("ahead", at).Offset)
 	require.EqualValues(t, 4, n.committedPosition("behind", at).Offset)
 	require.NoError(t, n.checkShareStartOffset("share", at, 12))
@@ -316,7 +331,7 @@ func TestHangingConfigSyncBlocksNothingElse(t *testing.T) {
 	address := other.Address()
 	n.submit(messages.CreateMirror{Name: "m2", Configs: []messages.ConfigChange{{Name: config.BootstrapServers, Op: messages.ConfigSet, Value: &address}}})
 	n.submit(messages.StartMirrorTopics{Mirror: "m2", Topics: []messages.MirrorTopic{{Name: "u", ID: messages.TopicID{8}, NumPartitions: 1}}})
-	n.await("u has its configs", func() error {
+	testkit.Await(t, "u has its configs", func() error {
 		if v := n.store.Image().Topic("u").Configs["retention.ms"]; v != "5" {
 			return fmt.Errorf("retention.ms is %q", v)
 		}

@@ -16,6 +16,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func commitOnSource(src *stub.Cluster, group string, tp messages.TopicPartition, offset int64) {
@@ -42,7 +43,7 @@ func (n *testNode) committedPosition(group string, tp messages.TopicPartition) g
 
 func (n *testNode) awaitPosition(group string, tp messages.TopicPartition, offset int64) {
 	n.t.Helper()
-	n.await(group, func() error {
+	testkit.Await(n.t, group, func() error {
 		if p := n.committedPosition(group, tp); p.Offset != offset || p.Err != nil {
 			return fmt.Errorf("%s is at %d of %s, want %d: %w", group, p.Offset, tp, offset, p.Err)
 		}
@@ -209,7 +210,7 @@ func TestOffsetSyncContinuesPastUnreadableGroup(t *testing.T) {
 	for _, g := range []string{"g0", "g1", "g3", "g4"} {
 		n.awaitPosition(g, actortest.TP("t", 0), 3)
 	}
-	n.await("counted", func() error {
+	testkit.Await(t, "counted", func() error {
 		if n.Mirrors.SyncErrors(mirror.SyncGroups) == 0 {
 			return fmt.Errorf("no error is counted")
 		}
@@ -256,7 +257,7 @@ func TestOffsetsOfManyGroupsAreFetchedInFewRequests(t *testing.T) {
 	for _, i := range []int{0, 1, 999, count - 1} {
 		n.awaitPosition(fmt.Sprintf("g%04d", i), actortest.TP("t", int32(i%4)), int64(i%20))
 	}
-	n.await("all groups", func() error {
+	testkit.Await(t, "all groups", func() error {
 		listed, err := n.groups.List(t.Context())
 		if len(listed) != count {
 			err = fmt.Errorf("%d groups", len(listed))
@@ -299,13 +300,13 @@ func TestFinalOffsetSyncReportsWhichTopicsWereSynced(t *testing.T) {
 		got = n.FinalOffsetSync(t.Context(), "m")
 		return got["t"].Final
 	}
-	require.Eventually(t, sync, waitTimeout, time.Millisecond)
+	testkit.Eventually(t, sync)
 	require.Contains(t, n.Mirrors.OffsetSyncAges(), "m")
 
 	n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "paused"}}})
 	src.Update(func(s *stub.State) { s.Topics["recreated"].ID = messages.TopicID{10} })
 	commitOnSource(src, "g", at, 17)
-	require.Eventually(t, sync, waitTimeout, time.Millisecond)
+	testkit.Eventually(t, sync)
 	require.EqualValues(t, 17, n.committedPosition("g", at).Offset)
 	for _, topic := range []string{"paused", "recreated"} {
 		require.Contains(t, got, topic)

@@ -12,6 +12,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func setSourceShareOffsets(src *stub.Cluster, group string, starts map[messages.TopicPartition]int64) {
@@ -50,10 +51,10 @@ func TestShareStartOffsetsAreSynced(t *testing.T) {
 	n := startNode(t, dir)
 	n.createMirror(src)
 	n.startTopics(src, "t")
-	n.await("s", func() error {
+	testkit.Await(t, "s", func() error {
 		return errors.Join(n.checkShareStartOffset("s", actortest.TP("t", 0), 7), n.checkShareStartOffset("s", actortest.TP("t", 1), 0), n.checkShareStartOffset("s", actortest.TP("t", 2), 20))
 	})
-	n.await("the second group", func() error { return n.checkShareStartOffset("other-kind-here", actortest.TP("t", 0), 7) })
+	testkit.Await(t, "the second group", func() error { return n.checkShareStartOffset("other-kind-here", actortest.TP("t", 0), 7) })
 	listed, err := n.groups.List(t.Context())
 	require.NoError(t, err)
 	for _, l := range listed {
@@ -66,7 +67,7 @@ func TestShareStartOffsetsAreSynced(t *testing.T) {
 	require.NoError(t, n.stop())
 	n = startNode(t, dir)
 	n.awaitSync()
-	n.await("start offset unchanged", func() error { return n.checkShareStartOffset("s", actortest.TP("t", 0), 7) })
+	testkit.Await(t, "start offset unchanged", func() error { return n.checkShareStartOffset("s", actortest.TP("t", 0), 7) })
 
 	image := n.store.Image()
 	had, err := n.shares.DeleteOffsets(t.Context(), "s", []messages.TopicID{image.Topic("t").ID})
@@ -97,7 +98,7 @@ func TestShareMemberJoinsDuringDeletion(t *testing.T) {
 		"group": func(group string) error { return n.shares.Delete(t.Context(), group) },
 	} {
 		key := groups.ShareKey{Group: group, Topic: topic}
-		n.await("the group", func() error { return n.shares.Alter(t.Context(), group, []groups.ShareSet{{Key: key}}) })
+		testkit.Await(t, "the group", func() error { return n.shares.Alter(t.Context(), group, []groups.ShareSet{{Key: key}}) })
 		heartbeat := groups.ShareHeartbeat{Group: group, Member: "m", Topics: []string{"t"}}
 		joined := make(chan *groups.ShareHeartbeatResponse, 1)
 		n.beforeShareQuery.Store(new(func() { joined <- n.shares.Heartbeat(t.Context(), heartbeat) }))
@@ -124,7 +125,7 @@ func TestOffsetSyncSkipsGroupsOfDifferentType(t *testing.T) {
 	n.awaitPosition("a", actortest.TP("t", 0), 5)
 	setSourceShareOffsets(src, "a", map[messages.TopicPartition]int64{actortest.TP("t", 0): 9})
 	setSourceShareOffsets(src, "b", map[messages.TopicPartition]int64{actortest.TP("t", 0): 9})
-	n.await("b", func() error { return n.checkShareStartOffset("b", actortest.TP("t", 0), 9) })
+	testkit.Await(t, "b", func() error { return n.checkShareStartOffset("b", actortest.TP("t", 0), 9) })
 	commitOnSource(src, "c", actortest.TP("t", 0), 5)
 	src.Update(func(s *stub.State) { s.Groups["b"] = s.Groups["c"] }) // "b" becomes a consumer group on the source
 	n.awaitPosition("c", actortest.TP("t", 0), 5)

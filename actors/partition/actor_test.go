@@ -25,6 +25,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // fakeSource returns the values in its fields. If hang is set, calls block until they are
@@ -250,20 +251,20 @@ func (n *node) status() Status {
 
 func (n *node) awaitState(s messages.State) {
 	n.t.Helper()
-	n.await(s.String(), func() bool {
+	testkit.Eventually(n.t, func() bool {
 		h := n.partitions.Get(tp0)
 		return h != nil && h.Status().State == s && h.Status().Loaded && !h.Status().Writing
-	})
+	}, s.String())
 }
 
 func (n *node) awaitFetching() fetch.Assignment {
 	n.t.Helper()
 	var a fetch.Assignment
-	n.await("fetching", func() bool {
+	testkit.Eventually(n.t, func() bool {
 		var ok bool
 		a, ok = n.fetchers.get(tp0)
 		return ok
-	})
+	}, "fetching")
 	return a
 }
 
@@ -309,7 +310,7 @@ func TestMirrorFailoverAndFailback(t *testing.T) {
 
 	n.setDesired(messages.DesiredStopped)
 	n.awaitState(messages.StateStopped)
-	n.await("writable", func() bool { return produce(n) == nil })
+	testkit.Eventually(t, func() bool { return produce(n) == nil }, "writable")
 	_, fetching := n.fetchers.get(tp0)
 	require.False(t, fetching)
 	log := n.replica().Log()
@@ -349,10 +350,10 @@ func TestRestartKeepsLogAndStoredState(t *testing.T) {
 		_, err := a.Sink.AppendMirror(t.Context(), 0, sourceBatch(0, 3, false))
 		require.NoError(t, err)
 		a.Notify(fetch.GapSkipped{From: 1, To: 9})
-		n.await("gap is stored", func() bool {
+		testkit.Eventually(t, func() bool {
 			states, err := n.partitions.ReadStates(t.Context(), "m", []messages.TopicPartition{tp0})
 			return err == nil && states[tp0].GapTo == 9
-		})
+		}, "gap is stored")
 	})
 	t.Run("after restart", func(t *testing.T) {
 		n := newNode(t, dir, image)
@@ -384,10 +385,10 @@ func TestUnrecordedGapIsStoredAfterRestart(t *testing.T) {
 	t.Run("after restart", func(t *testing.T) {
 		n := newNode(t, dir, image)
 		n.awaitFetching()
-		n.await("gap is stored", func() bool {
+		testkit.Eventually(t, func() bool {
 			states, err := n.partitions.ReadStates(t.Context(), "m", []messages.TopicPartition{tp0})
 			return err == nil && states[tp0].GapFrom == 1 && states[tp0].GapTo == 9
-		})
+		}, "gap is stored")
 	})
 }
 
@@ -399,7 +400,7 @@ func TestStopCompletesWhileSourceHangs(t *testing.T) {
 	n.awaitState(messages.StateLogTruncation)
 	n.setDesired(messages.DesiredStopped)
 	n.awaitState(messages.StateStopped)
-	n.await("writable", func() bool { return produce(n) == nil })
+	testkit.Eventually(t, func() bool { return produce(n) == nil }, "writable")
 }
 
 // The local leader epoch is raised as soon as a fetch response shows that the source's epoch is
@@ -412,27 +413,27 @@ func TestLocalEpochStaysAheadOfIdleSource(t *testing.T) {
 	a = n.awaitFetching()
 	require.Equal(t, first, n.replica().State().LeaderEpoch, "far enough ahead")
 	a.Notify(fetch.SourceLeaderMoved{Leader: fetch.Leader{ID: 1, Epoch: first - 2}})
-	n.await("raised", func() bool { return n.replica().State().LeaderEpoch == first-2+10+1 })
+	testkit.Eventually(t, func() bool { return n.replica().State().LeaderEpoch == first-2+10+1 }, "raised")
 	require.Equal(t, messages.StateMirroring, n.status().State)
 	a = n.awaitFetching()
 	a.Notify(fetch.NearEpoch{SourceEpoch: 40, LeaderEpoch: first}) // the source's epoch rose, but the same broker is still its leader
-	n.await("raised again", func() bool { return n.replica().State().LeaderEpoch == 51 })
+	testkit.Eventually(t, func() bool { return n.replica().State().LeaderEpoch == 51 }, "raised again")
 }
 
 func TestPartitionRecoversFromSourceFailures(t *testing.T) {
 	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredActive))
 	a := n.awaitFetching()
 	a.Notify(fetch.LeaderUnknown{Err: actors.ErrLeaderUnknown})
-	n.await("retried", func() bool { s := n.status(); return s.State == messages.StateMirroring && s.RetryAttempt == 1 })
+	testkit.Eventually(t, func() bool { s := n.status(); return s.State == messages.StateMirroring && s.RetryAttempt == 1 }, "retried")
 	a = n.awaitFetching()
 	a.Notify(fetch.FirstSuccess{})
-	n.await("healthy", func() bool { return n.status().RetryAttempt == 0 })
+	testkit.Eventually(t, func() bool { return n.status().RetryAttempt == 0 }, "healthy")
 
 	// A batch whose epoch exceeds the local leader epoch moves the partition through EPOCH_FENCING
 	// and back to MIRRORING.
 	n.source.set(func(s *fakeSource) { s.epoch = 8 })
 	a.Notify(fetch.BatchEpochAboveLocal{BatchEpoch: 8, LeaderEpoch: 5})
-	n.await("raised", func() bool { s := n.status(); return s.State == messages.StateMirroring && s.LeaderEpoch == 19 })
+	testkit.Eventually(t, func() bool { s := n.status(); return s.State == messages.StateMirroring && s.LeaderEpoch == 19 }, "raised")
 	n.awaitFetching()
 	require.Equal(t, int32(19), n.replica().State().LeaderEpoch, "max(8 + 10, 5) + 1")
 
@@ -441,7 +442,7 @@ func TestPartitionRecoversFromSourceFailures(t *testing.T) {
 	n.fetchers.err = actors.ErrLeaderUnknown
 	n.fetchers.mu.Unlock()
 	n.partitions.Reconnect("m")
-	n.await("permanent", func() bool { return n.status().Permanent })
+	testkit.Eventually(t, func() bool { return n.status().Permanent }, "permanent")
 	require.Contains(t, n.status().Error, "reports no leader")
 	n.fetchers.mu.Lock()
 	n.fetchers.err = nil

@@ -12,6 +12,7 @@ import (
 	"kagami/fsm"
 	"kagami/messages"
 	"kagami/persistence"
+	"kagami/test/testkit"
 )
 
 // fillingFS runs out of space as soon as a segment of t-0 is truncated.
@@ -59,7 +60,7 @@ func TestPartitionRecoversFromFullDiskDuringTruncation(t *testing.T) {
 			}
 			n.setDesired(messages.DesiredStopped)
 			n.awaitState(messages.StateStopped)
-			n.await("writable", func() bool { return produce(n) == nil })
+			testkit.Eventually(t, func() bool { return produce(n) == nil }, "writable")
 			end := n.replica().Log().End()
 
 			if by == "retry" {
@@ -68,11 +69,11 @@ func TestPartitionRecoversFromFullDiskDuringTruncation(t *testing.T) {
 			fsys.armed.Store(true)
 			n.source.set(func(s *fakeSource) { s.lastMirrorEpoch = 3 })
 			n.setDesired(messages.DesiredActive)
-			n.await("FAILED", func() bool { return n.status().State == messages.StateFailed })
+			testkit.Eventually(t, func() bool { return n.status().State == messages.StateFailed }, "FAILED")
 			require.Contains(t, n.status().Error, "no space left on device")
 			require.ErrorIs(t, produce(n), messages.ErrReadOnlyTopic)
 			if by == "recover" {
-				n.await("retries exhausted", func() bool { return n.status().RetryAttempt >= 3 })
+				testkit.Eventually(t, func() bool { return n.status().RetryAttempt >= 3 }, "retries exhausted")
 			}
 			c, err := n.replica().Log().Read(0, 1<<20, 3, true)
 			require.NoError(t, err)
@@ -82,14 +83,14 @@ func TestPartitionRecoversFromFullDiskDuringTruncation(t *testing.T) {
 			fsys.armed.Store(false)
 			fsys.full.Store(false)
 			if by == "recover" {
-				n.await("recovered", func() bool {
+				testkit.Eventually(t, func() bool {
 					_, err := n.partitions.Recover(t.Context(), fsm.Recover{}, "m", "t")
 					return err == nil && n.status().State != messages.StateFailed
-				})
+				}, "recovered")
 			}
 			n.awaitFetching()
 			require.EqualValues(t, 3, n.replica().Log().End())
-			n.await("counted", func() bool { return n.status().TruncatedRecords == end-3 })
+			testkit.Eventually(t, func() bool { return n.status().TruncatedRecords == end-3 }, "counted")
 			require.NoError(t, n.replica().Flush(t.Context()))
 			a = n.awaitFetching()
 			a.Sink.State()

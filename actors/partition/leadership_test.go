@@ -11,6 +11,7 @@ import (
 	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // toggledReplica lets a test simulate leadership changes on a real replica.
@@ -68,10 +69,10 @@ func TestBriefLeadershipLossRestartsActor(t *testing.T) {
 	before := n.partitions.Get(tp0)
 	first := n.awaitFetching()
 	n.toggledReplicaOf(tp0).toggleLeadership(2)
-	n.await("a fetcher of the new leadership", func() bool {
+	testkit.Eventually(t, func() bool {
 		a, ok := n.fetchers.get(tp0)
 		return ok && a.Sink != first.Sink
-	})
+	}, "a fetcher of the new leadership")
 	n.awaitState(messages.StateMirroring)
 	if after := n.partitions.Get(tp0); after == before || after.term == before.term {
 		t.Fatal("the old actor is still running")
@@ -90,19 +91,19 @@ func TestIsolatedLeaderDoesNotFetch(t *testing.T) {
 	n.awaitState(messages.StateMirroring)
 	for range 3 {
 		n.toggledReplicaOf(tp0).toggleLeadership(1)
-		n.await("no fetcher", func() bool {
+		testkit.Eventually(t, func() bool {
 			_, ok := n.fetchers.get(tp0)
 			return !ok && n.partitions.Get(tp0) == nil
-		})
+		}, "no fetcher")
 		// An unrelated metadata change must not restart the actor.
 		n.applyRecords(metadata.ConfigRecord(messages.ResourceTopic, "t", "retention.ms", new(string)))
 		require.NoError(t, n.replicas.WaitApplied(t.Context(), n.image.Offset()))
 		require.Nil(t, n.partitions.Get(tp0))
 		n.toggledReplicaOf(tp0).toggleLeadership(1)
-		n.await("a fetcher again", func() bool {
+		testkit.Eventually(t, func() bool {
 			_, ok := n.fetchers.get(tp0)
 			return ok && n.partitions.Get(tp0) != nil
-		})
+		}, "a fetcher again")
 		n.awaitState(messages.StateMirroring)
 	}
 }
@@ -118,17 +119,16 @@ func TestActorStartsOnlyOnceReplicaLeads(t *testing.T) {
 	ps := c.partitions
 	ps.Apply(image, nil)
 	ps.Apply(image, map[string]struct{}{"t": {}})
-	wait := &node{t: t, partitions: ps}
-	wait.await("watched", func() bool {
+	testkit.Eventually(t, func() bool {
 		waiting.mu.Lock()
 		defer waiting.mu.Unlock()
 		return waiting.watch != nil
-	})
+	}, "watched")
 	require.Nil(t, ps.Get(tp0))
 	require.Zero(t, c.requests.Load())
 	waiting.term.Store(1)
 	waiting.raiseEpoch(5)
-	wait.await("started by the claim", func() bool { _, ok := fetchers.get(tp0); return ok })
+	testkit.Eventually(t, func() bool { _, ok := fetchers.get(tp0); return ok }, "started by the claim")
 }
 
 type unclaimedReplica struct {

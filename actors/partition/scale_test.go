@@ -23,6 +23,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // idleReplica is a stub replica with an empty log.
@@ -176,10 +177,9 @@ func TestManyPartitionsUseLittleMemoryAndBatchRequests(t *testing.T) {
 	}
 	before := memoryInUse()
 	c.start(t, func(tp messages.TopicPartition) (Replica, error) { return c.replicas[tp.Partition], nil })
-	wait := &node{t: t, partitions: c.partitions}
 
 	c.partitions.Apply(c.image, nil)
-	wait.await("all mirror", func() bool { return c.countInState(messages.StateMirroring) == many })
+	testkit.Eventually(t, func() bool { return c.countInState(messages.StateMirroring) == many }, "all mirror")
 	each := (memoryInUse() - before) / many
 	t.Logf("%d bytes a partition, %d requests, %d appends", each, c.requests.Load(), c.log.Appends())
 	require.Less(t, each, int64(20<<10))
@@ -190,7 +190,7 @@ func TestManyPartitionsUseLittleMemoryAndBatchRequests(t *testing.T) {
 	d, err := c.image.Apply(c.image.Offset()+1, []metadata.Record{metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, &value)})
 	require.NoError(t, err)
 	c.partitions.Apply(d.New, d.Topics)
-	wait.await("all stopped", func() bool { return c.countInState(messages.StateStopped) == many })
+	testkit.Eventually(t, func() bool { return c.countInState(messages.StateStopped) == many }, "all stopped")
 	t.Logf("stop: %d requests, %d appends, %d bumps", c.requests.Load(), c.log.Appends()-appends, c.bumps.Load())
 	// Without batching, stopping all partitions would take 20,000 coordinator requests and 5,000
 	// epoch bump requests.
@@ -207,14 +207,13 @@ func TestDeletingATopicStopsItsActorsWhenPartitionZeroIsLedElsewhere(t *testing.
 	c.image.Topic("t").Partitions[0].Leader = 2
 	c.replicas[1].epoch.Store(5)
 	c.start(t, func(tp messages.TopicPartition) (Replica, error) { return c.replicas[tp.Partition], nil })
-	wait := &node{t: t, partitions: c.partitions}
 	c.partitions.Apply(c.image, nil)
-	wait.await("partition 1 mirrors", func() bool { return c.countInState(messages.StateMirroring) == 1 })
+	testkit.Eventually(t, func() bool { return c.countInState(messages.StateMirroring) == 1 }, "partition 1 mirrors")
 
 	d, err := c.image.Apply(c.image.Offset()+1, []metadata.Record{&wire.RemoveTopicRecord{TopicID: c.image.Topic("t").ID}})
 	require.NoError(t, err)
 	c.partitions.Apply(d.New, d.Topics)
-	wait.await("its actor is gone", func() bool { return c.countInState(messages.StateMirroring) == 0 })
+	testkit.Eventually(t, func() bool { return c.countInState(messages.StateMirroring) == 0 }, "its actor is gone")
 }
 
 // memoryInUse returns the heap and stack bytes in use after garbage collection.

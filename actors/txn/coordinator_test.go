@@ -6,7 +6,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
@@ -21,6 +20,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // fixture runs a coordinator on an in-memory log and records the markers that it sends.
@@ -100,7 +100,7 @@ func txnImage(t *testing.T, epoch int32, mirror string) *metadata.Image {
 func (f *fixture) call(req txns.Request) txns.Response {
 	f.t.Helper()
 	var a txns.Response
-	require.Eventually(f.t, func() bool {
+	testkit.Eventually(f.t, func() bool {
 		a = f.coordinator.Handle(f.t.Context(), req)
 		var err error
 		switch a := a.(type) {
@@ -115,15 +115,15 @@ func (f *fixture) call(req txns.Request) txns.Response {
 		}
 		return !errors.Is(err, messages.ErrCoordinatorLoading) && !errors.Is(err, messages.ErrNotCoordinator) &&
 			!errors.Is(err, messages.ErrConcurrentTransactions) && !errors.Is(err, messages.ErrCoordinatorNotAvailable)
-	}, 10*time.Second, time.Millisecond)
+	})
 	return a
 }
 
 func (f *fixture) awaitStatus(want txns.Status) {
 	f.t.Helper()
-	require.Eventually(f.t, func() bool {
+	testkit.Eventually(f.t, func() bool {
 		return f.call(txns.Describe{Txn: "x"}).(*txns.Described).Status == want
-	}, 10*time.Second, time.Millisecond)
+	})
 }
 
 func (f *fixture) begin() txns.Producer {
@@ -166,11 +166,11 @@ func TestMarkersAreRetried(t *testing.T) {
 func (f *fixture) initError(req txns.Request) error {
 	f.t.Helper()
 	var err error
-	require.Eventually(f.t, func() bool {
+	testkit.Eventually(f.t, func() bool {
 		in, ok := f.coordinator.Handle(f.t.Context(), req).(*txns.Initialized)
 		err = in.Err
 		return ok && !errors.Is(err, messages.ErrCoordinatorLoading) && !errors.Is(err, messages.ErrNotCoordinator)
-	}, 10*time.Second, time.Millisecond)
+	})
 	return err
 }
 
@@ -189,7 +189,7 @@ func TestTxnDecisionOutlivesItsCoordinator(t *testing.T) {
 	require.NoError(t, w.call(txns.End{Txn: "x", Producer: p, Version: txns.V2, Commit: true}).(*txns.Ended).Err)
 	require.Equal(t, int64(2), w.coordinator.Counts().Pending)
 	log.ToggleLeadership(1) // this node loses leadership of the __transaction_state partition
-	require.Eventually(t, func() bool { return len(w.coordinator.shards.Running()) == 0 && w.coordinator.Counts().Pending == 0 }, 10*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return len(w.coordinator.shards.Running()) == 0 && w.coordinator.Counts().Pending == 0 })
 	w.mu.Lock()
 	w.markerErrs, w.markers = nil, nil
 	w.mu.Unlock()

@@ -16,6 +16,7 @@ import (
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/bustest"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // silentProxy is a TCP proxy that can blackhole its current connections while it still forwards
@@ -122,10 +123,10 @@ func TestSilentRouteIsReplaced(t *testing.T) {
 		_, err := two.Request("ask", nil, 200*time.Millisecond)
 		return err == nil
 	}
-	require.Eventually(t, reaches, 20*time.Second, 10*time.Millisecond)
+	testkit.Eventually(t, reaches)
 	for _, p := range proxies {
 		p.silenceAll()
 	}
 	require.False(t, reaches())
-	require.Eventually(t, reaches, 20*time.Second, 10*time.Millisecond)
+	testkit.Eventually(t, reaches)
 }

@@ -26,6 +26,7 @@ import (
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/bustest"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 func TestSingleNodeServerHasNoListener(t *testing.T) {
@@ -50,18 +51,18 @@ func TestLargestRequestPassesBetweenNodes(t *testing.T) {
 		require.Nil(t, s.NATS().Addr(), "node %d listens for clients", id)
 		require.True(t, s.NATS().JetStreamEnabled())
 		require.Equal(t, c.Peers[id], s.ListenAddress())
-		bustest.Eventually(t, "routes", func() bool { return len(s.Connected()) == 2 })
+		testkit.Eventually(t, func() bool { return len(s.Connected()) == 2 }, "routes")
 	}
 	require.Equal(t, []messages.NodeID{1, 3}, c.Servers[2].Connected())
 	from, to := c.Bus(1), c.Bus(3)
 	bustest.Serve(t, to, "echo", func(_ context.Context, p []byte) []byte { return p })
 	want := bytes.Repeat([]byte("k"), 20<<20)
 	var got []byte
-	bustest.Eventually(t, "the other node's subscription", func() bool {
+	testkit.Eventually(t, func() bool {
 		var err error
 		got, err = from.Request(bustest.Context(t), "echo", want)
 		return err == nil
-	})
+	}, "the other node's subscription")
 	require.True(t, bytes.Equal(want, got))
 	for _, e := range logs.All() {
 		if text, _ := e.ContextMap()["text"].(string); e.Level == zap.WarnLevel && strings.Contains(text, "connect to route") {
@@ -97,10 +98,10 @@ func TestServerRejectsUnauthenticatedPeers(t *testing.T) {
 			for id, link := range map[string]*bus.Bus{"right": right, "outsider": outsider} {
 				bustest.Serve(t, link, id, func(context.Context, []byte) []byte { return nil })
 			}
-			bustest.Eventually(t, "the correctly configured nodes to connect", func() bool {
+			testkit.Eventually(t, func() bool {
 				_, err := both.Request(bustest.Context(t), "right", nil)
 				return err == nil
-			})
+			}, "the correctly configured nodes to connect")
 			// Do not check the connections of node 3, the misconfigured node. Its server can
 			// briefly list connections that the other nodes are about to reject.
 			require.Equal(t, []messages.NodeID{2}, c.Servers[1].Connected())
@@ -125,7 +126,7 @@ func TestServerReportsDuplicateNodeID(t *testing.T) {
 			}
 		}
 	})
-	bustest.Eventually(t, "routes", func() bool { return len(c.Servers[1].Connected()) == 2 })
+	testkit.Eventually(t, func() bool { return len(c.Servers[1].Connected()) == 2 }, "routes")
 	o := c.Options(1)
 	o.Cluster.Listen, o.Cluster.StoreDir = bustest.FreeAddress(t), t.TempDir()
 	twin, err := bus.OpenServer(t.Context(), o)
@@ -135,7 +136,7 @@ func TestServerReportsDuplicateNodeID(t *testing.T) {
 	case err := <-taken:
 		require.ErrorIs(t, err, cluster.ErrNodeIDTaken)
 		require.ErrorContains(t, err, "node 1")
-	case <-time.After(bustest.WaitMax):
+	case <-time.After(testkit.Timeout):
 		t.Fatal("the duplicate node ID was not reported")
 	}
 }

@@ -24,6 +24,7 @@ import (
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/bustest"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // issueUntil writes a certificate that expires at until.
@@ -70,7 +71,7 @@ func TestServerLogsWhyPeerWasRejected(t *testing.T) {
 					tc.change(o.Cluster, o.Node)
 				}
 			})
-			bustest.Eventually(t, "the correctly configured nodes to connect", func() bool { return len(c.Servers[1].Connected()) == 1 })
+			testkit.Eventually(t, func() bool { return len(c.Servers[1].Connected()) == 1 }, "the correctly configured nodes to connect")
 			logged := func(at messages.NodeID) bool {
 				for _, e := range logs.FilterFieldKey("text").All() {
 					if e.ContextMap()["at"] == int32(at) && strings.Contains(e.Message, "between nodes refused") && strings.Contains(fmt.Sprint(e.ContextMap()["hint"]), tc.want) {
@@ -79,8 +80,8 @@ func TestServerLogsWhyPeerWasRejected(t *testing.T) {
 				}
 				return false
 			}
-			bustest.Eventually(t, "a log entry on a rejecting node", func() bool { return logged(1) || logged(2) })
-			bustest.Eventually(t, "a log entry on the rejected node", func() bool { return logged(3) })
+			testkit.Eventually(t, func() bool { return logged(1) || logged(2) }, "a log entry on a rejecting node")
+			testkit.Eventually(t, func() bool { return logged(3) }, "a log entry on the rejected node")
 			for _, e := range logs.All() {
 				line := fmt.Sprint(e.Message, e.ContextMap())
 				require.NotContains(t, line, secret)
@@ -144,27 +145,27 @@ func TestExpiredCertificatesBlockOnlyNewConnections(t *testing.T) {
 		o.Cluster.TLSCA, o.Cluster.TLSCert, o.Cluster.TLSKey = filepath.Join(ca.dir, "ca.pem"), file+".pem", file+".key"
 	})
 	for id := range c.Peers {
-		bustest.Eventually(t, "routes", func() bool { return len(c.Servers[id].Connected()) == 2 })
+		testkit.Eventually(t, func() bool { return len(c.Servers[id].Connected()) == 2 }, "routes")
 	}
 	for id := range c.Peers {
 		ca.issueUntil(name(id), time.Now().Add(-time.Hour))
 	}
 	c.Stop(3)
 	c.Start(3)
-	bustest.Eventually(t, "a log entry about the expiry", func() bool {
+	testkit.Eventually(t, func() bool {
 		for _, e := range logs.FilterFieldKey("text").All() {
 			if strings.Contains(e.Message, "between nodes refused") && strings.Contains(fmt.Sprint(e.ContextMap()["text"]), "expired") {
 				return true
 			}
 		}
 		return false
-	})
+	}, "a log entry about the expiry")
 	require.Empty(t, c.Servers[3].Connected())
 	require.Equal(t, []messages.NodeID{2}, c.Servers[1].Connected())
 	for id := range c.Peers {
 		ca.issueUntil(name(id), inAnHour)
 	}
 	for id := range c.Peers {
-		bustest.Eventually(t, "routes again", func() bool { return len(c.Servers[id].Connected()) == 2 })
+		testkit.Eventually(t, func() bool { return len(c.Servers[id].Connected()) == 2 }, "routes again")
 	}
 }

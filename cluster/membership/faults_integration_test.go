@@ -14,6 +14,7 @@ import (
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/bustest"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // Nodes without data create the cluster only when all of them are running. They keep its cluster ID
@@ -59,10 +60,10 @@ func TestBootstrapRaceHasOneWinner(t *testing.T) {
 		s := openStreams(t, c.Servers[messages.NodeID(i+1)])
 		creators[i] = newBootstrapper(BootstrapOptions{Streams: s, Logger: zap.NewNop()})
 	}
-	bustest.Eventually(t, "three servers", func() bool {
+	testkit.Eventually(t, func() bool {
 		v, _, err := creators[0].collectView(bustest.Context(t))
 		return err == nil && v.streamKnown && len(c.Servers[1].Connected()) == 2
-	})
+	}, "three servers")
 	ids := []string{"one", "two"}
 	var got [2]string
 	var creating sync.WaitGroup
@@ -109,10 +110,10 @@ func TestBootstrapSurvivesLossOfCreator(t *testing.T) {
 	t.Run("after", func(t *testing.T) {
 		c := bustest.StartCluster(t, 3, nil)
 		creator := newBootstrapper(BootstrapOptions{Streams: openStreams(t, c.Servers[1]), Logger: zap.NewNop()})
-		bustest.Eventually(t, "creation of the metadata stream", func() bool {
+		testkit.Eventually(t, func() bool {
 			id, _, err := creator.tryCreate(bustest.Context(t), "new")
 			return err == nil && id != ""
-		})
+		}, "creation of the metadata stream")
 		c.Stop(1) // node 1 has not stored the cluster ID yet
 		id, creators := requireSameCluster(t, startBootstrap(t, c.Servers[2], "", ""), startBootstrap(t, c.Servers[3], "", ""))
 		require.Equal(t, "new", id)
@@ -129,14 +130,14 @@ func TestMembershipDetectsStoppedProcess(t *testing.T) {
 	c.Start(1)
 	second := c.StartChild(2)
 	m := openTestMembership(t, c.Bus(1), func(o *Options) { o.DeadAfter = 3 * time.Second })
-	bustest.Eventually(t, "node 2 to be alive", func() bool { return m.IsLive(2) })
+	testkit.Eventually(t, func() bool { return m.IsLive(2) }, "node 2 to be alive")
 	second.Signal(syscall.SIGSTOP)
-	bustest.Eventually(t, "node 2 to time out", func() bool { return !m.IsLive(2) })
+	testkit.Eventually(t, func() bool { return !m.IsLive(2) }, "node 2 to time out")
 	second.Signal(syscall.SIGCONT)
 	second.ExpectLine("away")
-	bustest.Eventually(t, "node 2 to return", func() bool { return m.IsLive(2) })
+	testkit.Eventually(t, func() bool { return m.IsLive(2) }, "node 2 to return")
 	require.NoError(t, second.Stdin.Close())
-	bustest.Eventually(t, "the final heartbeat of node 2", func() bool { return !m.IsLive(2) })
+	testkit.Eventually(t, func() bool { return !m.IsLive(2) }, "the final heartbeat of node 2")
 	b, _, _ := m.LastHeartbeat(2)
 	require.True(t, b.final)
 }

@@ -19,6 +19,7 @@ import (
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/persistence"
+	"kagami/test/testkit"
 )
 
 func TestClusterIDIsStoredConfiguredOrRandom(t *testing.T) {
@@ -90,9 +91,9 @@ func TestMembershipTracksJoinsAndLeaves(t *testing.T) {
 	all := []messages.NodeID{1, 2, 3}
 	for id, m := range members {
 		require.Equal(t, id, m.Self())
-		bustest.Eventually(t, "all alive", func() bool { return slices.Equal(all, m.Live()) })
+		testkit.Eventually(t, func() bool { return slices.Equal(all, m.Live()) }, "all alive")
 	}
-	bustest.Eventually(t, "the heartbeat payload", func() bool { b, _, _ := members[1].LastHeartbeat(2); return b.Leads == 5 })
+	testkit.Eventually(t, func() bool { b, _, _ := members[1].LastHeartbeat(2); return b.Leads == 5 }, "the heartbeat payload")
 	b, _, ok := members[1].LastHeartbeat(2)
 	require.True(t, ok)
 	require.Equal(t, Heartbeat{
@@ -145,9 +146,9 @@ func TestMembershipExpiresSilentNode(t *testing.T) {
 	m := openTestMembership(t, c.Bus(1), func(o *Options) { o.DeadAfter = 300 * time.Millisecond })
 	dying := c.Bus(2)
 	openTestMembership(t, dying, nil)
-	bustest.Eventually(t, "both alive", func() bool { return len(m.Live()) == 2 })
+	testkit.Eventually(t, func() bool { return len(m.Live()) == 2 }, "both alive")
 	require.NoError(t, dying.Close()) // simulates a crash: node 2 cannot announce its shutdown
-	bustest.Eventually(t, "death", func() bool { return !m.IsLive(2) })
+	testkit.Eventually(t, func() bool { return !m.IsLive(2) }, "death")
 	_, age, ok := m.LastHeartbeat(2)
 	require.True(t, ok, "a dead node's last heartbeat stays available")
 	require.GreaterOrEqual(t, age, 300*time.Millisecond)
@@ -187,7 +188,7 @@ func TestMembershipReportsSuspension(t *testing.T) {
 		o.Clock, o.OnSuspended = jump, func(d time.Duration) { suspended <- d }
 	})
 	openTestMembership(t, c.Bus(2), nil)
-	bustest.Eventually(t, "both alive", func() bool { return len(m.Live()) == 2 })
+	testkit.Eventually(t, func() bool { return len(m.Live()) == 2 }, "both alive")
 	var fewer atomic.Bool
 	defer m.Watch(func() { fewer.Store(true) })()
 	jump.SetAhead(time.Hour)

@@ -21,6 +21,7 @@ import (
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/test/kafka/proxy"
+	"kagami/test/testkit"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -74,11 +75,11 @@ func requireSwap(t *testing.T, from *Transport, header, body []byte) {
 // awaitDirect waits until a request to node 2 succeeds without a message on the bus.
 func awaitDirect(t *testing.T, from *Transport) {
 	t.Helper()
-	bustest.Eventually(t, "a direct request", func() bool {
+	testkit.Eventually(t, func() bool {
 		before := from.bus.Conn().Stats().OutMsgs
 		requireSwap(t, from, []byte("header"), []byte("body"))
 		return from.bus.Conn().Stats().OutMsgs == before
-	})
+	}, "a direct request")
 }
 
 func selfSigned(o *Options) { o.Network.SelfSigned = true }
@@ -95,7 +96,7 @@ func forEachPath(t *testing.T, test func(t *testing.T, from, to *Transport)) {
 			open := newCluster(t)
 			from := open(1, change)
 			test(t, from, open(2, change))
-			bustest.Eventually(t, "the expected path", func() bool { return from.Relayed()[2] == (name == "relayed") })
+			testkit.Eventually(t, func() bool { return from.Relayed()[2] == (name == "relayed") }, "the expected path")
 		})
 	}
 }
@@ -225,12 +226,12 @@ func TestRequestsUseTheBusWhileThePortIsUnreachable(t *testing.T) {
 	awaitDirect(t, from)
 
 	dropping.Store(true)
-	bustest.Eventually(t, "several failed probes", func() bool {
+	testkit.Eventually(t, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		_, err := from.Request(ctx, 2, Stage, nil, nil)
 		return err == nil && rejected.Load() > 8
-	})
+	}, "several failed probes")
 	require.True(t, from.Relayed()[2])
 	require.Equal(t, 1, logs.Len())
 	require.Contains(t, logs.All()[0].ContextMap()["hint"], "cluster.replication.listen")

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -20,6 +19,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/logtest"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 func TestCompactionSettingsComeFromTopicConfigs(t *testing.T) {
@@ -108,10 +108,10 @@ func (c *testCluster) awaitEnds(reference messages.NodeID, topic string) {
 		if !n.running || !c.nodes[reference].isAssigned(id, c.nodes[reference].get(topic).Key()) {
 			continue
 		}
-		require.Eventually(c.t, func() bool {
+		testkit.Eventually(c.t, func() bool {
 			r, err := n.replicas.Get(messages.TopicPartition{Topic: topic})
 			return err == nil && r.order.ready() && r.order.State().LogEnd == want.LogEnd && r.Log().End() == want.LogEnd
-		}, 20*time.Second, time.Millisecond, "node %d of %s: %d", id, topic, want.LogEnd)
+		}, "node %d of %s: %d", id, topic, want.LogEnd)
 	}
 }
 

@@ -5,12 +5,12 @@ package replica
 import (
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/test/testkit"
 )
 
 // All writes fail while fsync fails. Afterwards the metadata, checkpoints and logs recover without
@@ -33,11 +33,11 @@ func TestSingleNodeStorageRecoversWithoutRestart(t *testing.T) {
 	require.Error(t, put())
 	require.ErrorIs(t, n.checkpoints.Put(true, checkpointAt(1)), messages.ErrStorage)
 	n.unsynced.Store(nil)
-	require.Eventually(t, func() bool { return put() == nil && n.checkpoints.Put(true, checkpointAt(1)) == nil }, 60*time.Second, 10*time.Millisecond)
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, func() bool { return put() == nil && n.checkpoints.Put(true, checkpointAt(1)) == nil })
+	testkit.Eventually(t, func() bool {
 		_, err := n.store.Append(t.Context(), topicRecords("u", 2, 1), messages.Requester{Principal: "User:test"})
 		return err == nil
-	}, 60*time.Second, 10*time.Millisecond)
+	})
 	require.NoError(t, n.get("t", 0).Flush(t.Context()))
 	end := n.get("t", 0).State().End
 	n.stop()
@@ -70,10 +70,10 @@ func TestFailedFlushBlocksJournalTrimUntilPeerHasData(t *testing.T) {
 		require.False(t, n.get(name).order.ready(), name)
 		if name == "t" {
 			require.Equal(t, before, n.firstNeededSequence(id), "the record stays pinned at first")
-			require.Eventually(t, func() bool {
+			testkit.Eventually(t, func() bool {
 				n.advanceAndCheckpoint()
 				return n.firstNeededSequence(id) > before
-			}, 30*time.Second, time.Millisecond, "the pin is released because a peer has the data")
+			}, "the pin is released because a peer has the data")
 		} else {
 			for range pinnedRoundsMin + 3 {
 				n.advanceAndCheckpoint()
@@ -81,7 +81,7 @@ func TestFailedFlushBlocksJournalTrimUntilPeerHasData(t *testing.T) {
 			require.Equal(t, before, n.firstNeededSequence(id), "the only replica keeps its pin")
 		}
 		n.broken.unsynced.Store(nil)
-		require.Eventually(t, n.get(name).order.ready, 20*time.Second, time.Millisecond, name)
+		testkit.Eventually(t, n.get(name).order.ready, name)
 		n.advanceAndCheckpoint()
 		require.Greater(t, n.firstNeededSequence(id), before)
 	}

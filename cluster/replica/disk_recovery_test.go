@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
@@ -19,6 +18,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
+	"kagami/test/testkit"
 )
 
 // After any failed disk operation, Renew restores exactly the checkpoints whose Put succeeded, and
@@ -170,7 +170,7 @@ func TestReplicatedLogRecoversFromFailedFsync(t *testing.T) {
 				n.advanceAndCheckpoint()
 				require.False(t, n.get(name).order.ready(), "the disk is still failing")
 				s.unsynced.Store(nil)
-				require.Eventually(t, n.get(name).order.ready, 20*time.Second, time.Millisecond)
+				testkit.Eventually(t, n.get(name).order.ready)
 				require.Equal(t, want, n.logBytes(name))
 				n.awaitLeader(name)
 				n.append(name, "more")

@@ -10,6 +10,7 @@ import (
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/wire"
+	"kagami/test/testkit"
 )
 
 // LeadershipVersion changes when another node takes over the partition, even without a metadata
@@ -20,8 +21,8 @@ func TestLeadershipVersionTracksChanges(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.createTopic("t", 7, 1, 2)
 	one, two := s.nodes[1].get("t"), s.nodes[2].get("t")
-	require.Eventually(t, one.Leads, 20*time.Second, time.Millisecond)
-	require.Eventually(t, func() bool { return !two.order.(*replicatedOrderer).isBehind() }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, one.Leads)
+	testkit.Eventually(t, func() bool { return !two.order.(*replicatedOrderer).isBehind() })
 	require.Equal(t, uint64(1), one.LeadershipVersion())
 	require.Equal(t, uint64(0), two.LeadershipVersion())
 	require.NoError(t, one.Claim(t.Context(), one.State().LeaderEpoch+3)) // the current leader raises its epoch
@@ -30,22 +31,22 @@ func TestLeadershipVersionTracksChanges(t *testing.T) {
 	reported := make(chan uint64, 100)
 	defer one.Watch(func() { reported <- one.LeadershipVersion() })()
 	require.NoError(t, two.Claim(t.Context(), one.State().LeaderEpoch+1)) // node 2 takes over, although the metadata still names node 1
-	require.Eventually(t, func() bool { return !one.Leads() }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return !one.Leads() })
 	require.NoError(t, one.Claim(t.Context(), two.State().LeaderEpoch+1))
 	require.True(t, one.Leads())
 	require.Equal(t, uint64(3), one.LeadershipVersion())
-	require.Eventually(t, func() bool { return !two.Leads() }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return !two.Leads() })
 	for seen := uint64(0); seen != 3; seen = <-reported {
 		require.LessOrEqual(t, seen, uint64(3))
 	}
 	for _, st := range s.streams {
 		st.Stall(true)
 	}
-	require.Eventually(t, func() bool { return !one.Leads() && one.LeadershipVersion() == 4 }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return !one.Leads() && one.LeadershipVersion() == 4 })
 	for _, st := range s.streams {
 		st.Stall(false)
 	}
-	require.Eventually(t, func() bool { return one.Leads() && one.LeadershipVersion() == 5 }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return one.Leads() && one.LeadershipVersion() == 5 })
 }
 
 // A replica stops leading if it sees that the journal heartbeats are overdue, even if they recover
@@ -54,13 +55,13 @@ func TestLeadershipResumesAfterBriefIsolation(t *testing.T) {
 	s := (&testCluster{t: t, noTimers: true}).startNodes(1, 2)
 	s.createTopic("t", 7, 1, 2)
 	one := s.nodes[1].get("t")
-	require.Eventually(t, one.Leads, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, one.Leads)
 	s.nodes[1].clock.SetAhead(2 * time.Hour)
 	one.publishState()
 	s.nodes[1].clock.SetAhead(0)
 	require.Equal(t, uint64(2), one.LeadershipVersion())
 	s.nodes[1].journal.Heartbeat()
-	require.Eventually(t, func() bool { return one.Leads() && one.LeadershipVersion()%2 == 1 }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return one.Leads() && one.LeadershipVersion()%2 == 1 })
 }
 
 // slowOrder wraps a replica's orderer to run a callback in the middle of each leadership claim,
@@ -141,7 +142,7 @@ func TestClaimIsRetriedWhenIsolationEnds(t *testing.T) {
 	s.nodes[2].journal.Heartbeat()
 	require.False(t, two.Leads())
 	st.Stall(false)
-	require.Eventually(t, two.Leads, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, two.Leads)
 	s.nodes[2].append("t", "a")
 	s.awaitEqual(2, "t")
 }
@@ -162,12 +163,12 @@ func TestClaimIsRetriedAfterRepair(t *testing.T) {
 	s.nodes[2].start()
 	require.NoError(t, s.nodes[2].replicas.WaitApplied(t.Context(), s.nodes[1].store.Image().Offset()))
 	two := s.nodes[2].get("t")
-	require.Eventually(t, two.order.(*replicatedOrderer).isBehind, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, two.order.(*replicatedOrderer).isBehind)
 
 	s.moveLeader(1, 7, 2) // returns after node 2 has tried to take over as leader
 	require.False(t, two.Leads())
 	s.noCopies.Store(false)
-	require.Eventually(t, two.Leads, 90*time.Second, time.Millisecond)
+	testkit.Eventually(t, two.Leads)
 	s.nodes[2].append("t", "a")
 	s.awaitEqual(2, "t")
 }

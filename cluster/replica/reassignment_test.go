@@ -16,6 +16,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // The old leader commits a batch that the new replica lacks, just before a reassignment switches to
@@ -133,7 +134,7 @@ func TestMovedUnopenedReplicaAllowsJournalTrim(t *testing.T) {
 	n.broken.unopened.Store(new("t"))
 	n.start()
 	shard := n.journal.shardOf(n.store.Image().Topic("t").Key(0))
-	require.Eventually(t, func() bool { return len(shard.unopenedKeys()) == 1 }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return len(shard.unopenedKeys()) == 1 })
 	before := n.firstNeededSequence(7)
 
 	unsynced.Store(&n.dir)

@@ -21,6 +21,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/quarantine"
+	"kagami/test/testkit"
 )
 
 var (
@@ -241,7 +242,7 @@ func TestRepairDoesNotQuarantineRecordsThatExpiredBySize(t *testing.T) {
 	s.purgeDataShards()
 	s.nodes[3].start()
 	s.awaitEqual(1, "t")
-	require.Eventually(t, func() bool { return s.nodes[3].get("t").State().LogStart == 30 }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return s.nodes[3].get("t").State().LogStart == 30 })
 	require.Empty(t, s.nodes[3].quarantine.List())
 }
 
@@ -254,7 +255,7 @@ func TestRecordsExpiredByShortenedRetentionAreQuarantined(t *testing.T) {
 	require.NoError(t, err)
 	s.nodes[1].replicas.RetainNow(t.Context())
 	for _, n := range s.nodes {
-		require.Eventually(t, func() bool { return n.get("t").State().LogStart == 40 }, 20*time.Second, time.Millisecond)
+		testkit.Eventually(t, func() bool { return n.get("t").State().LogStart == 40 })
 		require.Equal(t, batchRange(0, 40), quarantinedBatches(t, n.quarantine))
 	}
 	require.EqualValues(t, 40, s.nodes[1].replicas.EarlyRemovals())

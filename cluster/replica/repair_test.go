@@ -4,7 +4,6 @@ import (
 	"context"
 	"math"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
@@ -15,6 +14,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // If no replica of a partition has any state, a replica starts with an empty log only if that
@@ -125,14 +125,14 @@ func TestTopicCreatedAfterTrimStartsEmpty(t *testing.T) {
 	for range 20 {
 		s.nodes[1].append("t", "b")
 	}
-	require.Eventually(t, func() bool { // wait until every shard has messages to trim
+	testkit.Eventually(t, func() bool { // wait until every shard has messages to trim
 		for id, st := range s.streams {
 			if _, last, _ := st.Bounds(t.Context()); id != journal.MetadataShard && s.nodes[1].journal.shards[id].Applied() < 30 || last < 30 {
 				return false
 			}
 		}
 		return true
-	}, 20*time.Second, time.Millisecond)
+	})
 	s.nodes[1].trimAll()
 	for i, name := range []string{"u", "v", "w", "x"} {
 		s.nodes[1].createTopic(name, byte(20+i), 2, 3)
@@ -142,10 +142,10 @@ func TestTopicCreatedAfterTrimStartsEmpty(t *testing.T) {
 	for _, name := range []string{"u", "v", "w", "x"} {
 		s.nodes[2].awaitLeader(name)
 		s.nodes[2].append(name, "first")
-		require.Eventually(t, func() bool {
+		testkit.Eventually(t, func() bool {
 			r, err := s.nodes[3].replicas.Get(messages.TopicPartition{Topic: name})
 			return err == nil && r.order.ready() && r.order.State().LogEnd == 1
-		}, 20*time.Second, time.Millisecond, name)
+		}, name)
 	}
 	require.Positive(t, s.nodes[2].journal.Shard(0).Stats().Gaps, "node 2 must have skipped a gap")
 }

@@ -7,12 +7,12 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"kagami/messages"
 	"kagami/persistence"
+	"kagami/test/testkit"
 )
 
 // brokenLogs is a LogStore that can fail to open or flush a topic's logs.
@@ -77,7 +77,7 @@ func (n *clusterNode) advanceAndCheckpoint() {
 	n.s.t.Helper()
 	for id, s := range n.journal.shards {
 		at := s.Applied()
-		require.Eventually(n.s.t, func() bool { return s.Applied() > at+2 }, 20*time.Second, time.Millisecond, "shard %d", id)
+		testkit.Eventually(n.s.t, func() bool { return s.Applied() > at+2 }, "shard %d", id)
 	}
 	require.NoError(n.s.t, n.journal.Checkpoint())
 }
@@ -99,21 +99,21 @@ func (n *clusterNode) pauseCheckpoint(s *shardReplicas) (finish func()) {
 		require.NoError(t, <-result)
 	})
 	t.Cleanup(finish)
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, func() bool {
 		s.dirtyMu.Lock()
 		defer s.dirtyMu.Unlock()
 		_, waiting := s.dirty[blocker]
 		return !waiting
-	}, 20*time.Second, time.Millisecond)
+	})
 	return finish
 }
 
 func (n *clusterNode) awaitLeader(topic string) {
 	n.s.t.Helper()
-	require.Eventually(n.s.t, func() bool {
+	testkit.Eventually(n.s.t, func() bool {
 		r, err := n.replicas.Get(messages.TopicPartition{Topic: topic})
 		return err == nil && r.Leads()
-	}, 20*time.Second, time.Millisecond, topic)
+	}, topic)
 }
 
 // After a crash, the latest acknowledged records of a partition's only replica exist only in the
@@ -179,7 +179,7 @@ func TestReplicaThatOpensDuringCheckpointKeepsJournalPosition(t *testing.T) {
 	n.broken.unsynced.Store(new("t")) // keeps the repair from writing a checkpoint
 	n.broken.unopened.Store(nil)
 	n.replicas.retryUnopened()
-	require.Eventually(t, func() bool { return len(shard.unopenedKeys()) == 0 }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return len(shard.unopenedKeys()) == 0 })
 	finish()
 
 	n.kill()
@@ -199,11 +199,11 @@ func TestRollbackDuringCheckpointBlocksJournalTrim(t *testing.T) {
 	n.append("t", "checkpointed")
 	o := n.get("t").order.(*replicatedOrderer)
 	finish := n.pauseCheckpoint(o.shard)
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, func() bool {
 		o.mu.Lock()
 		defer o.mu.Unlock()
 		return o.local.durable.LogEnd == 1
-	}, 20*time.Second, time.Millisecond)
+	})
 	n.append("t", "lost by the disk")
 	want := n.logBytes("t")
 
@@ -244,10 +244,10 @@ func TestUnopenedReplicaWithPeerAllowsJournalTrim(t *testing.T) {
 	require.NoError(t, n.replicas.WaitOpened(t.Context(), n.store.Image().Offset()))
 	before := n.firstNeededSequence(7)
 	n.replicas.retryUnopened()
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, func() bool {
 		n.advanceAndCheckpoint()
 		return n.firstNeededSequence(7) > before
-	}, 20*time.Second, time.Millisecond)
+	})
 
 	n.broken.unopened.Store(nil)
 	n.replicas.retryUnopened()

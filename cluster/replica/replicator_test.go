@@ -24,6 +24,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 	"kagami/persistence/quarantine"
+	"kagami/test/testkit"
 )
 
 // testCluster is a multi-node cluster with real segments and in-memory streams.
@@ -240,7 +241,7 @@ func (c *testCluster) createTopic(name string, id byte, replicas ...messages.Nod
 	leader.writeMetadata(r, p)
 	// A node that finds the topic in its first metadata image asks its peers for the log before it leads.
 	if replica, err := leader.replicas.Get(messages.TopicPartition{Topic: name}); err == nil {
-		require.Eventually(c.t, replica.Leads, 20*time.Second, time.Millisecond)
+		testkit.Eventually(c.t, replica.Leads)
 	}
 }
 
@@ -292,14 +293,14 @@ func (c *testCluster) awaitEqual(reference messages.NodeID, topic string) {
 		if !n.running {
 			continue
 		}
-		require.Eventually(c.t, func() bool {
+		testkit.Eventually(c.t, func() bool {
 			r, err := n.replicas.Get(messages.TopicPartition{Topic: topic})
 			if err != nil {
 				return false
 			}
 			got := r.order.State()
 			return got.Generation == want.Generation && got.LogEnd == want.LogEnd && got.Mode == want.Mode && r.order.ready()
-		}, 20*time.Second, time.Millisecond, "node %d of %s", id, topic)
+		}, "node %d of %s", id, topic)
 		require.True(c.t, bytes.Equal(c.nodes[reference].logBytes(topic), n.logBytes(topic)), "node %d of %s", id, topic)
 	}
 }
@@ -315,8 +316,8 @@ func TestAppendsReplicateAcrossLeaderChange(t *testing.T) {
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 
 	s.moveLeader(1, 7, 2)
-	require.Eventually(t, s.nodes[2].get("t").Leads, 20*time.Second, time.Millisecond)
-	require.Eventually(t, func() bool { return s.nodes[1].get("t").order.State().Node == 2 }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, s.nodes[2].get("t").Leads)
+	testkit.Eventually(t, func() bool { return s.nodes[1].get("t").order.State().Node == 2 })
 	_, err = s.nodes[1].get("t").SetMode(t.Context(), messages.ModeSealed)
 	require.ErrorIs(t, err, messages.ErrNotLeader, "a former leader must not use the new leader's generation")
 	_, err = s.nodes[1].get("t").AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
@@ -411,7 +412,7 @@ func TestNewReplicaIsCopiedDuringWrites(t *testing.T) {
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.Replicas = messages.TopicID{7}, 0, []int32{1, 2, 3}
 	s.nodes[2].writeMetadata(r)
-	require.Eventually(t, func() bool { return s.nodes[2].get("t").order.ready() && s.nodes[3].get("t").order.ready() }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return s.nodes[2].get("t").order.ready() && s.nodes[3].get("t").order.ready() })
 	close(stop)
 	writer.Wait()
 	s.awaitEqual(1, "t")
@@ -427,11 +428,11 @@ func TestIsolatedLeaderStopsLeading(t *testing.T) {
 	r := s.nodes[1].get("t")
 	st := s.streams[s.nodes[1].journal.shardOf(r.Key()).id]
 	st.Stall(true)
-	require.Eventually(t, func() bool { return !r.Leads() }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return !r.Leads() })
 	_, err := r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 	st.Stall(false)
-	require.Eventually(t, r.Leads, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, r.Leads)
 	s.nodes[1].append("t", "b")
 	s.awaitEqual(1, "t")
 	require.EqualValues(t, 2, r.State().End)
@@ -464,7 +465,7 @@ func TestResumedProcessIsIsolatedImmediately(t *testing.T) {
 	_, err := r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 	st.Stall(false)
-	require.Eventually(t, r.Leads, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, r.Leads)
 }
 
 func TestSingleNodeLogIsReplicatedToAddedNode(t *testing.T) {

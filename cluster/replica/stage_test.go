@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -15,6 +14,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
+	"kagami/test/testkit"
 )
 
 func largeValue(s string) string { return strings.Repeat(s, stageBytesMin) }
@@ -36,19 +36,19 @@ func (n *clusterNode) kill() {
 func (n *clusterNode) copyDirectory() (dir string) {
 	t := n.s.t
 	t.Helper()
-	require.Eventually(t, func() bool { // retry, because the copy fails if a background flush renames a file meanwhile
+	testkit.Eventually(t, func() bool { // retry, because the copy fails if a background flush renames a file meanwhile
 		dir = t.TempDir()
 		return os.CopyFS(dir, os.DirFS(n.dir)) == nil
-	}, 20*time.Second, time.Millisecond)
+	})
 	return dir
 }
 
 func (n *clusterNode) awaitEnd(topic string, end int64) {
 	n.s.t.Helper()
-	require.Eventually(n.s.t, func() bool {
+	testkit.Eventually(n.s.t, func() bool {
 		r, err := n.replicas.Get(messages.TopicPartition{Topic: topic})
 		return err == nil && r.State().End == end && r.order.ready()
-	}, 20*time.Second, time.Millisecond)
+	})
 }
 
 func TestLargeAppendIsStagedIfAMajorityStoresIt(t *testing.T) {
@@ -132,7 +132,7 @@ func TestStagedBatchesAreKeptForALateCommit(t *testing.T) {
 		_, err := leader.AppendClient(ctx, b, anyEpoch)
 		failed <- err
 	}()
-	require.Eventually(t, func() bool { return s.nodes[1].journal.Shard(id).Stats().InFlightMessages > 0 }, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, func() bool { return s.nodes[1].journal.Shard(id).Stats().InFlightMessages > 0 })
 	cancel()
 	require.ErrorIs(t, <-failed, messages.ErrTimedOut)
 	clear(b)
@@ -163,7 +163,7 @@ func TestLogIsRepairedAfterStagingFailedToSync(t *testing.T) {
 		s.unsynced.Store(new(filepath.Join(n.dir, "t-0")))
 		require.False(t, produce())
 		s.unsynced.Store(nil)
-		require.Eventually(t, produce, 10*time.Second, time.Millisecond)
+		testkit.Eventually(t, produce)
 		s.awaitEqual(1, "t")
 	}
 	require.EqualValues(t, 3, s.nodes[1].get("t").State().End)

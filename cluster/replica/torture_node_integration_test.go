@@ -25,6 +25,7 @@ import (
 	"kagami/persistence/faultfs"
 	"kagami/persistence/metadata"
 	"kagami/persistence/quarantine"
+	"kagami/test/testkit"
 )
 
 // tortureLog returns a logger that adds to the trace and fails the test on messages that indicate
@@ -242,9 +243,7 @@ func (n *tortureNode) start() bool {
 		return true
 	}
 	// Another node's Copy may still be crashing this node, and will then replace its disk.
-	for n.crashing.Load() > 0 {
-		time.Sleep(time.Millisecond)
-	}
+	testkit.Eventually(n.x.t, func() bool { return n.crashing.Load() == 0 })
 	x, log := n.x, n.x.tortureLog(n.id)
 	ctx, cancel := x.withTimeout(x.t.Context(), 10*time.Minute)
 	defer cancel()

@@ -4,13 +4,13 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // loseHolders returns a cluster in which only node 3 is running, and an unclean election for that
@@ -121,12 +121,12 @@ func TestOnlyReplicaWaitsForAnUncleanElection(t *testing.T) {
 			require.NoError(t, n.replicas.WaitApplied(t.Context(), n.store.Image().Offset()))
 			// Retry, because the election fails if the replica's first repair attempt changes the
 			// replica's state at the same time.
-			require.Eventually(t, func() bool {
+			testkit.Eventually(t, func() bool {
 				c, err := n.journal.Candidate(t.Context(), key)
 				s.moveLeader(1, 7, 1)
 				e := UncleanElection{Candidate: c, Epoch: n.store.Image().Topic("t").Partitions[0].LeaderEpoch}
 				return err == nil && n.journal.ElectUnclean(t.Context(), key, e) == nil
-			}, 20*time.Second, time.Millisecond)
+			})
 			n.awaitLeader("t")
 			n.append("t", "b")
 			n.awaitEnd("t", row.end+1)

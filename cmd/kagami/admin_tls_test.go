@@ -18,6 +18,7 @@ import (
 	"kagami/client"
 	"kagami/test/kafka/pki"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // adminFiles holds the CAs and PEM files for testing the admin server's TLS.
@@ -188,11 +189,11 @@ func TestEncryptedPrivateKeysWorkForServersAndClients(t *testing.T) {
 			settings["ssl.keystore.location"] = &both
 		}
 		require.NoError(t, mirrors.CreateClusterMirror(t.Context(), name, settings))
-		require.Eventually(t, func() bool {
+		testkit.Eventually(t, func() bool {
 			all, err := mirrors.ListClusterMirrors(t.Context())
 			i := slices.IndexFunc(all, func(m client.ListedMirror) bool { return m.Name == name })
 			return err == nil && i >= 0 && all[i].SourceClusterID == n.ClusterID()
-		}, nodetest.Timeout, 50*time.Millisecond, listener)
+		}, listener)
 	}
 	wrong := map[string]*string{
 		"bootstrap.servers": new(n.Addr("TEXT")), "security.protocol": new("SSL"), "ssl.keystore.type": new("PEM"), "ssl.key.password": new("wrong-0815"),

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -21,6 +20,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // auditRow holds the partition fields that audit --at --json, DescribeClusterMirrors and
@@ -117,7 +117,7 @@ func coordinatorRows(t *testing.T, n *nodetest.Node, like []auditRow) ([]auditRo
 // changing the state of failed partitions.
 func requireAuditMatchesLiveState(t *testing.T, p *nodetest.Pair, adm *client.Client, wantStates ...string) {
 	t.Helper()
-	nodetest.Await(t, "audit equals the live state", func() error {
+	testkit.Await(t, "audit equals the live state", func() error {
 		live := describedRows(t, adm)
 		stored, err := coordinatorRows(t, p.Dst, live)
 		if err != nil {
@@ -147,7 +147,7 @@ func requireAuditMatchesLiveState(t *testing.T, p *nodetest.Pair, adm *client.Cl
 func requireSameAuditFromFilesAndCluster(t *testing.T, p *nodetest.Pair) {
 	t.Helper()
 	for _, more := range [][]string{nil, {"--json"}, {"--at", fmt.Sprint(time.Now().UnixMilli())}} {
-		nodetest.Await(t, fmt.Sprintf("the same output %v", more), func() error { // retry, because the state may change between the two audits
+		testkit.Await(t, fmt.Sprintf("the same output %v", more), func() error { // retry, because the state may change between the two audits
 			args := append([]string{"audit", "--mirror", "m"}, more...)
 			code1, files, notes1 := runKagami(t, append(args, "--data", p.Dst.Config.DataDir)...)
 			code2, protocol, notes2 := runKagami(t, append(args, "--bootstrap-server", p.Dst.Kafka())...)
@@ -185,9 +185,7 @@ func TestAuditMatchesLiveState(t *testing.T) {
 	changeTopics(t, adm.PauseMirrorTopics, "t")
 	requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "PAUSED", "PAUSED")
 	paused := time.Now().UnixMilli()
-	for time.Now().UnixMilli() == paused { // wait for the next millisecond, so that the resume gets a later timestamp
-		runtime.Gosched()
-	}
+	testkit.Eventually(t, func() bool { return time.Now().UnixMilli() != paused }) // so that the resume gets a later timestamp
 	changeTopics(t, adm.ResumeMirrorTopics, "t")
 	requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
 	addr := p.Src.Kafka()
@@ -282,7 +280,7 @@ func (w lineWriter) Write(b []byte) (int, error) {
 // awaitLine discards lines until one contains text.
 func (w lineWriter) awaitLine(t *testing.T, text string) {
 	t.Helper()
-	for end := time.After(nodetest.Timeout); ; {
+	for end := time.After(testkit.Timeout); ; {
 		select {
 		case line := <-w:
 			if strings.Contains(line, text) {
@@ -332,7 +330,7 @@ func TestAuditShowsTruncations(t *testing.T) {
 	requireAuditMatchesLiveState(t, q, back, "MIRRORING", "MIRRORING")
 	// Poll, because the truncation may come after the partition reaches MIRRORING: logs that
 	// diverge within one leader epoch are truncated only after the first fetch.
-	nodetest.Await(t, "the truncation is recorded", func() error {
+	testkit.Await(t, "the truncation is recorded", func() error {
 		rows, err := auditRows(t, "--data", p.Src.Config.DataDir)
 		if slices.ContainsFunc(rows, func(r auditRow) bool { return r.CutRecords == 7 }) {
 			return nil
@@ -402,7 +400,7 @@ sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule require
 `)
 	requireOutput := func(code int, text string) {
 		t.Helper()
-		nodetest.Await(t, "audit prints "+text, func() error {
+		testkit.Await(t, "audit prints "+text, func() error {
 			got, _, errs := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", n.Addr("SASL_PLAINTEXT"), "--command-config", credentials)
 			if got != code || !strings.Contains(errs, text) {
 				return fmt.Errorf("exit code %d: %s", got, errs)

@@ -16,7 +16,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -25,6 +24,7 @@ import (
 	"kagami/messages"
 	"kagami/test/kafka/stub"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // runCheck runs kagami check and returns its warnings and failures as "status check: message" lines.
@@ -62,8 +62,7 @@ func TestCheckNamesEachMissingACL(t *testing.T) {
 	t.Parallel()
 	src, dst := nodetest.StartWithUsers(t, t.TempDir()), nodetest.Start(t, t.TempDir(), nodetest.EnableACLs, "super.users=User:ANONYMOUS")
 	admin := src.DialAs(t, "admin")
-	_, err := kadm.NewClient(admin).CreateTopic(t.Context(), 1, 1, nil, "t")
-	require.NoError(t, err)
+	testkit.CreateTopic(t, admin, "t", 1, 1)
 	mirrors, _, _ := nodetest.Connect(t, dst.Kafka())
 	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "dr", nodetest.PlainMirrorConfig(src, "alice", "alice-4711")))
 	require.Contains(t, runCheck(t, dst), "warning topics: no source topic is selected")
@@ -157,7 +156,7 @@ func TestCheckAndStatusWarnAboutStreamsGroups(t *testing.T) {
 	require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(src.Address()), "mirror.groups.exclude": new("excluded")}))
 	b.mustRunTool("--start --topics t")
 	require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "warning groups: Kagami does not support group.protocol=streams, which the source uses for 2 groups (app, secret)\n")
-	out, err := b.runKagami("status", "--wait", nodetest.Timeout.String())
+	out, err := b.runKagami("status", "--wait", testkit.Timeout.String())
 	require.NoError(t, err, "the warning must not change the exit code")
 	require.Contains(t, out, "group(s) app, secret. After a failover, restart these Kafka Streams applications with group.protocol=classic.")
 	resp, err := http.Get(b.node.AdminURL() + "/api/console/overview")
@@ -169,7 +168,7 @@ func TestCheckAndStatusWarnAboutStreamsGroups(t *testing.T) {
 	// The warning outlasts the source, and omits groups that the user may not describe.
 	stopSource()
 	b.denyOperation(messages.ACLGroup, "secret", kmsg.ACLOperationDescribe)
-	nodetest.Await(t, "a failed offset sync", func() error {
+	testkit.Await(t, "a failed offset sync", func() error {
 		if b.node.SyncErrors(t, "consumer_group_offset") == 0 {
 			return errors.New("none yet")
 		}
@@ -240,7 +239,7 @@ func (s *site) serve(args ...string) (stop func()) {
 
 func awaitDesired(t *testing.T, c *client.Client, topic string, want messages.Desired) {
 	t.Helper()
-	nodetest.Await(t, fmt.Sprint(topic, " is ", want), func() error {
+	testkit.Await(t, fmt.Sprint(topic, " is ", want), func() error {
 		members, err := c.MirrorTopics(t.Context())
 		if members[topic].Desired != want {
 			return errors.Join(err, fmt.Errorf("it is %v", members[topic].Desired))
@@ -259,7 +258,7 @@ func TestMirrorFromNeverUndoesAFailover(t *testing.T) {
 		require.NoError(t, err)
 	}
 	requireWritable := func() {
-		nodetest.Await(t, "a write", func() error { return b.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr() })
+		testkit.Await(t, "a write", func() error { return b.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr() })
 	}
 
 	// The node must start even with a wrong source address, at which nothing listens.
@@ -267,7 +266,7 @@ func TestMirrorFromNeverUndoesAFailover(t *testing.T) {
 	// A restart with the correct address replaces the wrong one in the mirror's settings.
 	stop := b.serve("--mirror-from", a.address, "--topics", "t")
 	awaitDesired(t, b.mirrors, "t", messages.DesiredActive)
-	nodetest.Await(t, "the copy", func() error { _, err := b.runKagami("verify", "--mirror", "dr"); return err })
+	testkit.Await(t, "the copy", func() error { _, err := b.runKagami("verify", "--mirror", "dr"); return err })
 	members, err := b.mirrors.MirrorTopics(t.Context())
 	require.NoError(t, err)
 	require.NotContains(t, members, "other")
@@ -290,7 +289,7 @@ func TestMirrorFromNeverUndoesAFailover(t *testing.T) {
 	require.Contains(t, errs, "already exists with a different source: "+a.address+", not elsewhere:9092")
 
 	stop = b.serve("--mirror-from", a.address)
-	nodetest.Await(t, "the deletion", func() error { return b.mirrors.DeleteClusterMirror(t.Context(), "dr") })
+	testkit.Await(t, "the deletion", func() error { return b.mirrors.DeleteClusterMirror(t.Context(), "dr") })
 	stop()
 	b.serve("--mirror-from", a.address)
 	listed, err := b.mirrors.ListClusterMirrors(t.Context())

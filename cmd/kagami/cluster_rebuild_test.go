@@ -23,6 +23,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/persistence"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // runClusterCommand runs kagami cluster, requires an exit code and returns the output with single
@@ -57,7 +58,7 @@ func filesIn(t *testing.T, dir string) map[string][]byte {
 // all keys concatenated.
 func committedKeys(t *testing.T, addr, topic, last string) (keys string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	cl := nodetest.Dial(t, addr, kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	defer cl.Close()
@@ -249,9 +250,7 @@ func TestRebuildReconcilesCoordinatorsAndCanBeRepeated(t *testing.T) {
 	s.start()
 	nodetest.CreateTopic(t, s.cl, "t", 1, 0, nil)
 	begin := func(key string) *kgo.Client {
-		cl, err := kgo.NewClient(kgo.SeedBrokers(s.address), kgo.TransactionalID(key))
-		require.NoError(t, err)
-		t.Cleanup(cl.Close)
+		cl := testkit.Client(t, s.address, kgo.TransactionalID(key))
 		require.NoError(t, cl.BeginTransaction())
 		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Key: []byte(key)}).FirstErr())
 		return cl

@@ -17,6 +17,7 @@ import (
 	"kagami/cluster/membership"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // produceStaged writes one record for each letter in keys, with that letter as its key. Each record
@@ -24,7 +25,7 @@ import (
 // journal.
 func produceStaged(t *testing.T, addr, topic, keys string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	_, cl, _ := nodetest.Connect(t, addr)
 	defer cl.Close()
@@ -40,8 +41,8 @@ func produceStaged(t *testing.T, addr, topic, keys string) {
 func startMirroringCluster(t *testing.T, settings ...string) (c *nodetest.Cluster, source *site) {
 	t.Helper()
 	c, source = nodetest.StartCluster(t, settings...), newSite(t)
-	mirrors, _, adm := c.Connect(1)
-	c.CreateTopic(adm, "t", 1)
+	mirrors, cl, adm := c.Connect(1)
+	testkit.CreateTopic(t, cl, "t", 1, 3)
 	nodetest.CreateTopic(t, source.cl, "u", 1, 0, nil)
 	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &source.address}))
 	nodetest.StartTopics(t, mirrors, source.node, "m", "u")
@@ -85,7 +86,7 @@ func TestRebuiltClusterGrowsBackAndRefusesOldNodes(t *testing.T) {
 	// crashed is a copy of node 3's directory as a crash would leave it: the records are in the
 	// logs, but were written after the last checkpoint.
 	var crashed string
-	nodetest.Await(t, "a copy of node 3", func() error {
+	testkit.Await(t, "a copy of node 3", func() error {
 		crashed = t.TempDir()
 		return os.CopyFS(crashed, os.DirFS(c.DataDir(3)))
 	})
@@ -139,7 +140,7 @@ func TestUncleanElectionContinuesWithTheLongestSurvivingLog(t *testing.T) {
 	addr := c.Nodes[2].Kafka()
 	_, _, adm = c.Connect(2)
 	for range 2 { // without --execute the command changes nothing, so both runs print the same
-		nodetest.Await(t, "both partitions are reported as unavailable", func() error {
+		testkit.Await(t, "both partitions are reported as unavailable", func() error {
 			topics, err := adm.ListTopics(t.Context(), "t", "u")
 			for _, topic := range topics {
 				if p := topic.Partitions[0]; p.Leader != -1 || len(p.ISR) > 0 {

@@ -15,6 +15,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // truncation describes the records that a start removes from a partition, as predicted by
@@ -78,7 +79,7 @@ func endOffsets(t *testing.T, cl *kgo.Client) map[string]string {
 func failOver(t *testing.T, adm *client.Client) {
 	t.Helper()
 	nodetest.StopTopics(t, adm, "t")
-	nodetest.Await(t, "t is stopped", func() error {
+	testkit.Await(t, "t is stopped", func() error {
 		d, err := adm.DescribeClusterMirrors(t.Context(), []string{"m"}, client.DescribeOptions{})
 		require.NoError(t, err)
 		for _, p := range d.Mirrors["m"].Partitions {
@@ -113,7 +114,7 @@ func TestDryRunPredictsTruncation(t *testing.T) {
 			back, _, _ := nodetest.Connect(t, p.Src.Kafka())
 			bootstrap := p.Dst.Kafka()
 			require.NoError(t, back.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
-			nodetest.Await(t, "the source's id is learned", func() error {
+			testkit.Await(t, "the source's id is learned", func() error {
 				if m := p.Src.Store.Image().Mirror("m"); m == nil || m.Configs["mirror.source.cluster.id"] == "" {
 					return errors.New("not yet")
 				}
@@ -141,7 +142,7 @@ func TestDryRunPredictsTruncation(t *testing.T) {
 			code, out, errs := runMirrorsTool(t, p.Src, "--start", "--topics", "t")
 			require.Equal(t, exitOK, code, out+errs)
 			var got map[string]truncation
-			nodetest.Await(t, "the copy is complete", func() (err error) {
+			testkit.Await(t, "the copy is complete", func() (err error) {
 				if got, err = describedTruncations(t, p.Src); err == nil && fmt.Sprint(endOffsets(t, p.SrcClient)) != fmt.Sprint(endOffsets(t, p.DstClient)) {
 					err = errors.New("the logs differ")
 				}

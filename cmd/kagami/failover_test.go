@@ -13,6 +13,7 @@ import (
 
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 func TestStartAfterLocalWritesNeedsForce(t *testing.T) {
@@ -256,7 +257,7 @@ func TestFailbackQuarantinesHistoryThatOnlyTheOriginalRetains(t *testing.T) {
 	require.NoError(t, err)
 	a.createMirrorOf(b)
 	a.mustRunTool("--start --topics t")
-	nodetest.Await(t, "the shorter retention is copied", func() error {
+	testkit.Await(t, "the shorter retention is copied", func() error {
 		image := a.node.Store.Image()
 		if got := image.Topic("t").Configs["retention.ms"]; got != "86400000" {
 			return errors.New(got)
@@ -265,7 +266,7 @@ func TestFailbackQuarantinesHistoryThatOnlyTheOriginalRetains(t *testing.T) {
 	})
 	_, err = b.adm.DeleteRecords(t.Context(), kadm.Offsets{"t": {0: {Topic: "t", At: 1}}})
 	require.NoError(t, err)
-	nodetest.Await(t, "the old record is quarantined", func() error {
+	testkit.Await(t, "the old record is quarantined", func() error {
 		if out, err := a.runKagami("quarantine", "export", "--topic", "t"); !strings.Contains(out, "history") {
 			return errors.Join(err, errors.New(out))
 		}

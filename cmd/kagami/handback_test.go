@@ -14,6 +14,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 func TestHandbackRejectsInvalidOptions(t *testing.T) {
@@ -41,7 +42,7 @@ func TestStuckHandbackIsReportedAndCanBeAbandoned(t *testing.T) {
 	}
 	require.Contains(t, kagami(exitFailed, "handback status"), "has no handback")
 	p.StoreStuckHandback("secret")
-	nodetest.Await(t, "the status shows a problem", func() error {
+	testkit.Await(t, "the status shows a problem", func() error {
 		if code, out, _ := runKagami(t, "handback", "status", "-b", p.Dst.Kafka()); code != exitFailed || !strings.Contains(out, "PREPARING, but has a problem") {
 			return errors.New(out)
 		}

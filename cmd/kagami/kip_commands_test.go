@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // kipShell runs the command lines of KIP-1279, in which port 9091 is cluster a and port 9094 is
@@ -58,7 +59,7 @@ func (sh *kipShell) createMirror(on, source string) {
 
 func (sh *kipShell) await(on, state string) {
 	sh.t.Helper()
-	nodetest.Await(sh.t, state, func() error {
+	testkit.Await(sh.t, state, func() error {
 		if out := sh.run("kafka-cluster-mirrors.sh --bootstrap-server "+on+" --describe --mirror my-mirror", ""); !strings.Contains(out, state) {
 			return errors.New(out)
 		}
@@ -79,7 +80,7 @@ func TestKIPCommandLinesFailOverAndBack(t *testing.T) {
 	sh.await(":9094", "PAUSED")
 	sh.run(onB+"--resume --topics my-topic --mirror my-mirror", "Resumed mirroring for 1 topic(s) in mirror my-mirror: [my-topic]\n")
 	sh.await(":9094", "MIRRORING")
-	sh.run("status -b :9094 --wait "+nodetest.Timeout.String(), "is protected")
+	sh.run("status -b :9094 --wait "+testkit.Timeout.String(), "is protected")
 	sh.run(onB+"--stop --dry-run --topics '.*' --mirror my-mirror", "my-topic")
 	// The KIP's failover samples abbreviate --topics.
 	sh.run(onB+"--stop --topic '.*' --mirror my-mirror", "Stopped mirroring for 1 topic(s) in mirror my-mirror: [my-topic]\n")

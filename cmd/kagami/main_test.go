@@ -14,6 +14,7 @@ import (
 	"kagami/cmd/internal/demo"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // childEnv makes the test binary run main instead of the tests.
@@ -31,7 +32,7 @@ func TestMain(m *testing.M) {
 func runKagami(t *testing.T, args ...string) (code int, out, errs string) {
 	t.Helper()
 	var stdout, stderr bytes.Buffer
-	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	code = run(ctx, args, &stdout, &stderr)
 	return code, stdout.String(), stderr.String()

@@ -9,13 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 func TestQueryPrintsAndFiltersClusterState(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
 	admin := p.Dst.Admin.Addr()
-	nodetest.Await(t, "the mirror's first refresh", func() error {
+	testkit.Await(t, "the mirror's first refresh", func() error {
 		if _, out, _ := runKagami(t, "query", "mirrors", "--admin", admin); !strings.Contains(out, p.Src.ClusterID()) {
 			return errors.New(out)
 		}

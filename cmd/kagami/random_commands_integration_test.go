@@ -24,6 +24,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // randomCommand is an operation or fault that TestRandomOperations can apply to a topic. Running
@@ -147,7 +148,7 @@ func (s *siteTopic) startMatching(pattern, force string) {
 // stop might merely cancel the start, while the test's model would treat it as a failover.
 func (s *siteTopic) awaitStarted() {
 	for p := range int32(randomPartitions) {
-		nodetest.Await(s.t, fmt.Sprint("invariant convergence: start of ", s), func() error {
+		testkit.Await(s.t, fmt.Sprint("invariant convergence: start of ", s), func() error {
 			status, err := s.status(p)
 			if err == nil && slices.Contains([]string{"", client.StateUnavailable, "UNKNOWN", "STOPPED"}, status.State) {
 				return fmt.Errorf("status is %+v", status)
@@ -190,7 +191,7 @@ func (s *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
 			continue
 		}
 		for p := range int32(randomPartitions) {
-			nodetest.Await(s.t, "invariant stop", func() error {
+			testkit.Await(s.t, "invariant stop", func() error {
 				if !y.acceptsWrites(p) {
 					return fmt.Errorf("%s is still read-only: %s", y, s.site.mustRunTool("--describe --json"))
 				}
@@ -367,7 +368,7 @@ func (s *siteTopic) produceBatch(p int32, records []byte) (base int64, err error
 
 // transact writes a transaction and may leave it open, or ends the one that is open.
 func (s *siteTopic) transact() {
-	ctx, cancel := context.WithTimeout(s.t.Context(), nodetest.Timeout)
+	ctx, cancel := context.WithTimeout(s.t.Context(), testkit.Timeout)
 	defer cancel()
 	if s.transaction == nil {
 		s.transaction = dialTransactional(s)
@@ -393,12 +394,9 @@ func (s *siteTopic) transact() {
 }
 
 func dialTransactional(x *siteTopic) *kgo.Client {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(x.site.address), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+	return testkit.Client(x.t, x.site.address, kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.TransactionalID(fmt.Sprint("txn", x.nextSerial())), kgo.TransactionTimeout(15*time.Minute),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }))
-	require.NoError(x.t, err)
-	x.t.Cleanup(cl.Close)
-	return cl
 }
 
 // forgetRecordsBelow removes deliberately deleted records from the partition's expected contents.
@@ -424,7 +422,7 @@ func (s *siteTopic) expireRecords() {
 	s.peer.mayExpire = true
 	s.setRetention("1")
 	if s.chance(50) && s.peer.shouldBeMirroring() && s.peer.awaitCaughtUp() {
-		nodetest.Await(s.t, fmt.Sprint("invariant convergence: retention of ", s.peer), func() error {
+		testkit.Await(s.t, fmt.Sprint("invariant convergence: retention of ", s.peer), func() error {
 			if got := s.peer.site.node.Store.Image().Topic(s.name).Configs["retention.ms"]; got != "1" {
 				return fmt.Errorf("retention.ms is %q", got)
 			}
@@ -432,7 +430,7 @@ func (s *siteTopic) expireRecords() {
 		})
 	}
 	for p := range int32(randomPartitions) {
-		nodetest.Await(s.t, fmt.Sprint("retention empties ", s), func() error {
+		testkit.Await(s.t, fmt.Sprint("retention empties ", s), func() error {
 			s.site.node.Replicas.RetainNow(s.t.Context())
 			if log := s.readLog(p); log.start < log.end {
 				return fmt.Errorf("the log has %v", log)

@@ -14,7 +14,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/messages/batch"
-	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // This file checks the invariants of TestRandomOperations. It derives the permitted outcomes from
@@ -148,7 +148,7 @@ func (s *siteTopic) updateModelIfDiscovered() {
 func (s *siteTopic) acceptsWrites(p int32) (accepts bool) {
 	corrupt := batch.Single(0, []byte("k"), []byte("probe"))
 	corrupt[len(corrupt)-1]++
-	nodetest.Await(s.t, fmt.Sprint("invariant access: probe ", s), func() error {
+	testkit.Await(s.t, fmt.Sprint("invariant access: probe ", s), func() error {
 		_, err := s.produceBatch(p, corrupt)
 		if accepts = errors.Is(err, kerr.CorruptMessage); accepts || errors.Is(err, kerr.PolicyViolation) {
 			return nil
@@ -205,7 +205,7 @@ func (s *siteTopic) checkQuarantine() {
 	if len(s.quarantined) == 0 {
 		return
 	}
-	nodetest.Await(s.t, "invariant durability", func() error {
+	testkit.Await(s.t, "invariant durability", func() error {
 		q, err := s.site.mirrors.ListQuarantine(s.t.Context(), s.name)
 		if err != nil {
 			return err
@@ -235,7 +235,7 @@ func (r *randomRun) awaitConvergence() {
 		}
 		for p := range int32(randomPartitions) {
 			var hold messages.Hold
-			nodetest.Await(r.t, fmt.Sprintf("invariant convergence: partition %d of %s", p, x), func() (err error) {
+			testkit.Await(r.t, fmt.Sprintf("invariant convergence: partition %d of %s", p, x), func() (err error) {
 				hold, err = x.checkConverged(p)
 				return err
 			})
@@ -297,7 +297,7 @@ func (s *siteTopic) compareWithSource(p int32) error {
 // readLog returns a partition's data records, committed or not.
 func (s *siteTopic) readLog(p int32) (c logContents) {
 	var batches []byte
-	nodetest.Await(s.t, fmt.Sprint("read ", s), func() error {
+	testkit.Await(s.t, fmt.Sprint("read ", s), func() error {
 		replica, err := s.site.node.Replicas.Get(messages.TopicPartition{Topic: s.name, Partition: p})
 		if err != nil {
 			return err

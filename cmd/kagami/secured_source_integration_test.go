@@ -19,6 +19,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // A mirror works over TLS and SCRAM with only the minimum ACLs, while its SASL session expires
@@ -104,7 +105,7 @@ func TestACLSyncNeedsDescribeOnSource(t *testing.T) {
 		return out
 	}
 	own := dstACLs()
-	nodetest.Await(t, "the sync error is counted", func() error {
+	testkit.Await(t, "the sync error is counted", func() error {
 		if dst.SyncErrors(t, "acl") == 0 {
 			return errors.New("the count is 0")
 		}
@@ -112,7 +113,7 @@ func TestACLSyncNeedsDescribeOnSource(t *testing.T) {
 	})
 	require.Equal(t, own, dstACLs())
 	nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe))
-	nodetest.Await(t, "copied", func() error {
+	testkit.Await(t, "copied", func() error {
 		var want []string
 		for _, s := range src.Store.Image().ACLs() {
 			if s.Type != messages.ACLClusterMirror {
@@ -129,8 +130,8 @@ func TestACLSyncNeedsDescribeOnSource(t *testing.T) {
 		return nil
 	})
 	nodetest.StopTopics(t, adm, "t")
-	nodetest.Await(t, "deleted", func() error { return adm.DeleteClusterMirror(t.Context(), "m") })
-	nodetest.Await(t, "no ACL is owned by a mirror", func() error {
+	testkit.Await(t, "deleted", func() error { return adm.DeleteClusterMirror(t.Context(), "m") })
+	testkit.Await(t, "no ACL is owned by a mirror", func() error {
 		for _, s := range dst.Store.Image().ACLs() {
 			if len(s.Mirrors) > 0 {
 				return fmt.Errorf("%s is owned by %v", s.ACL, s.Mirrors)

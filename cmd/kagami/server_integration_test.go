@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // nodeKillCount returns how many times TestTxnExactlyOnceUnderKill kills the node.
@@ -32,9 +32,9 @@ func nodeKillCount() int {
 // starts a new session, as an application would.
 func runTransformLoop(ctx context.Context, addr, id string, errs *atomic.Int64) {
 	for ctx.Err() == nil {
-		s, err := kgo.NewGroupTransactSession(kgo.SeedBrokers(addr), kgo.TransactionalID(id), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
+		s, err := kgo.NewGroupTransactSession(testkit.Options(addr, kgo.TransactionalID(id), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
 			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.SessionTimeout(6*time.Second),
-			kgo.HeartbeatInterval(500*time.Millisecond), kgo.TransactionTimeout(20*time.Second), kgo.FetchMaxWait(200*time.Millisecond))
+			kgo.HeartbeatInterval(500*time.Millisecond), kgo.TransactionTimeout(20*time.Second), kgo.FetchMaxWait(200*time.Millisecond))...)
 		if err != nil {
 			return
 		}
@@ -64,19 +64,16 @@ func runTransformLoop(ctx context.Context, addr, id string, errs *atomic.Int64) 
 // read_committed consumer sees each input exactly once.
 func TestTxnExactlyOnceUnderKill(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), 3*nodetest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	dir, addr := filepath.Join(t.TempDir(), "data"), nodetest.FreeAddr(t)
 	start := func() *child {
 		return startChild(t, dir, nodetest.NoRebalanceDelay, "transaction.state.log.num.partitions=3", "listeners=PLAINTEXT://"+addr)
 	}
 	node := start()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	require.NoError(t, err)
-	defer cl.Close()
-	created, err := kadm.NewClient(cl).CreateTopics(ctx, 4, 1, nil, "in", "out")
-	require.NoError(t, err)
-	require.NoError(t, created.Error())
+	cl := testkit.Client(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	testkit.CreateTopic(t, cl, "in", 4, 1)
+	testkit.CreateTopic(t, cl, "out", 4, 1)
 	working, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	var errs atomic.Int64
@@ -95,10 +92,8 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 		}
 	}
 	seen := map[string]int{}
-	reader, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumeTopics("out"), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+	reader := testkit.Client(t, addr, kgo.ConsumeTopics("out"), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
-	require.NoError(t, err)
-	defer reader.Close()
 	read := func() {
 		polling, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
@@ -107,7 +102,7 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 	for range nodeKillCount() {
 		feed(60)
 		at := len(seen)
-		nodetest.Await(t, "work", func() error {
+		testkit.Await(t, "work", func() error {
 			if read(); len(seen) == at {
 				return fmt.Errorf("still %d output records", at)
 			}
@@ -118,7 +113,7 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 		node = start()
 	}
 	feed(20)
-	nodetest.Await(t, "all output records", func() error {
+	testkit.Await(t, "all output records", func() error {
 		if read(); len(seen) < count {
 			return fmt.Errorf("%d of %d records; %d transactions failed", len(seen), count, errs.Load())
 		}

@@ -13,6 +13,7 @@ import (
 
 	"kagami/persistence"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 func TestDataDirectoryInUseIsRejected(t *testing.T) {
@@ -80,7 +81,7 @@ func TestCrashBumpsLeaderEpochs(t *testing.T) {
 		t.Helper()
 		_, cl, adm := nodetest.Connect(t, c.kafka)
 		defer cl.Close()
-		nodetest.Await(t, "metadata", func() error {
+		testkit.Await(t, "metadata", func() error {
 			list, err := adm.ListTopics(t.Context(), "t")
 			if err != nil || list["t"].Err != nil {
 				return fmt.Errorf("%w, %w", err, list["t"].Err)

@@ -17,6 +17,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // site is a cluster whose mirror "m" is operated through kafka-cluster-mirrors.
@@ -55,7 +56,7 @@ func (s *site) mustRunTool(args string) string { s.t.Helper(); return s.runTool(
 
 func (s *site) awaitOutput(args, want string) {
 	s.t.Helper()
-	nodetest.Await(s.t, args+" shows "+want, func() error {
+	testkit.Await(s.t, args+" shows "+want, func() error {
 		if out := s.mustRunTool(args); !strings.Contains(out, want) {
 			return errors.New(out)
 		}
@@ -73,7 +74,7 @@ func (s *site) runKagami(args ...string) (string, error) {
 
 func (s *site) awaitCopyOf(source *site) {
 	s.t.Helper()
-	nodetest.Await(s.t, "the copy is complete", func() error {
+	testkit.Await(s.t, "the copy is complete", func() error {
 		if _, err := describedTruncations(s.t, s.node); err != nil {
 			return fmt.Errorf("%w: %s", err, s.mustRunTool("--describe --failed"))
 		}
@@ -128,7 +129,7 @@ func (s *site) deleteRecordsBelow(offset int64) {
 
 func (s *site) awaitQuarantined(records int) {
 	s.t.Helper()
-	nodetest.Await(s.t, fmt.Sprint("at least ", records, " records are in quarantine"), func() error {
+	testkit.Await(s.t, fmt.Sprint("at least ", records, " records are in quarantine"), func() error {
 		out, err := s.runKagami("quarantine", "export", "--topic", "t")
 		if got := strings.Count(out, "\n"); err == nil && got < records {
 			return fmt.Errorf("it has %d", got)

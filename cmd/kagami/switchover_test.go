@@ -19,6 +19,7 @@ import (
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // tryKagami runs a kagami command line against the site. It returns standard output and standard
@@ -42,7 +43,7 @@ func (s *site) kagami(wantCode int, input, line string, want ...string) string {
 
 func (s *site) awaitStatus(wantCode int, want string) {
 	s.t.Helper()
-	nodetest.Await(s.t, "the status says "+want, func() error {
+	testkit.Await(s.t, "the status says "+want, func() error {
 		if code, out := s.tryKagami("", "status"); code != wantCode || !strings.Contains(out, want) {
 			return errors.New(out)
 		}
@@ -54,7 +55,7 @@ func (s *site) awaitStatus(wantCode int, want string) {
 // on the source, the source's nodes apply that config change asynchronously.
 func (s *site) awaitWritable() {
 	s.t.Helper()
-	nodetest.Await(s.t, "t is writable", func() error {
+	testkit.Await(s.t, "t is writable", func() error {
 		if code, out := s.tryKagami("x\n", "topic produce t"); code != exitOK {
 			return errors.New(out)
 		}
@@ -86,7 +87,7 @@ func (w *triggerWriter) Write(p []byte) (int, error) {
 // switchoverUntil runs a switchover, and calls f when the command has printed text. The command does
 // not continue until f returns. f may interrupt the command.
 func (s *site) switchoverUntil(text string, f func(interrupt func()), options ...string) (code int, output string) {
-	ctx, interrupt := context.WithTimeout(s.t.Context(), 2*nodetest.Timeout)
+	ctx, interrupt := context.WithTimeout(s.t.Context(), testkit.Timeout)
 	defer interrupt()
 	out := &triggerWriter{text: text, f: func() { f(interrupt) }}
 	// Expose only Write. The embedded builder's WriteString would skip the check for text.
@@ -242,7 +243,7 @@ func TestSwitchoverWaitsForClientsAndLiftsItsFence(t *testing.T) {
 	join := func(t *testing.T, s *site, options ...kgo.Opt) (leave func()) {
 		t.Helper()
 		cl := nodetest.Dial(t, s.address, append(options, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableAutoCommit())...)
-		nodetest.Await(t, "the member has joined", func() error { return cl.PollFetches(t.Context()).Err() })
+		testkit.Await(t, "the member has joined", func() error { return cl.PollFetches(t.Context()).Err() })
 		return cl.Close
 	}
 	for name, tc := range map[string]struct {
@@ -256,9 +257,7 @@ func TestSwitchoverWaitsForClientsAndLiftsItsFence(t *testing.T) {
 		}},
 		"open transaction": {"t-0 has an open transaction from offset 20", func(t *testing.T, a, _ *site) func() {
 			t.Helper()
-			cl, err := kgo.NewClient(kgo.SeedBrokers(a.address), kgo.TransactionalID("x"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-			require.NoError(t, err)
-			t.Cleanup(cl.Close)
+			cl := testkit.Client(t, a.address, kgo.TransactionalID("x"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 			require.NoError(t, cl.BeginTransaction())
 			require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr())
 			return func() { require.NoError(t, cl.EndTransaction(t.Context(), kgo.TryCommit)) }
@@ -400,10 +399,10 @@ func TestSwitchoverWaitsForShareGroupOffsets(t *testing.T) {
 	a, b := mirroredSites(t)
 	// Create a consumer group "g" on the destination. It prevents the source's share group "g" from
 	// being copied.
-	nodetest.Await(t, "the group has committed", func() error {
+	testkit.Await(t, "the group has committed", func() error {
 		return b.adm.CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "t", At: 1}}.Offsets())
 	})
-	nodetest.Await(t, "the share group has a start offset", func() error {
+	testkit.Await(t, "the share group has a start offset", func() error {
 		altered, err := a.adm.AlterShareGroupOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "t", At: 7}}.Offsets())
 		return errors.Join(err, altered.Error())
 	})

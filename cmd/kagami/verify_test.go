@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 func TestVerifyReportsEqualDifferentOrInconclusive(t *testing.T) {
@@ -41,7 +42,7 @@ func TestVerifyReportsEqualDifferentOrInconclusive(t *testing.T) {
 		})
 	}
 	nodetest.StopTopics(t, p.Mirrors, "t")
-	nodetest.Await(t, "t is writable", func() error {
+	testkit.Await(t, "t is writable", func() error {
 		r := &kgo.Record{Topic: "t", Value: []byte("local write")}
 		return p.DstClient.ProduceSync(t.Context(), r).FirstErr()
 	})

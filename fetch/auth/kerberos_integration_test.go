@@ -8,13 +8,12 @@ import (
 	"runtime"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
-
 	"github.com/twmb/franz-go/pkg/sasl/kerberos"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // Every SASL session reloads the keytab and obtains a new ticket. No ticket renewal goroutine may
@@ -48,13 +47,9 @@ func TestKerberosSessionsReloadKeytab(t *testing.T) {
 		require.NoError(t, os.WriteFile(kdc.Keytabs["mirror"], right, 0o600))
 		require.NoError(t, session())
 	}
-	for until := time.Now().Add(30 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+	testkit.Eventually(t, func() bool {
 		runtime.GC()
 		stacks := make([]byte, 4<<20)
-		left := strings.Count(string(stacks[:runtime.Stack(stacks, true)]), "enableAutoSessionRenewal")
-		if left == 0 {
-			break
-		}
-		require.True(t, time.Now().Before(until), "%d ticket renewal goroutines are still running", left)
-	}
+		return !strings.Contains(string(stacks[:runtime.Stack(stacks, true)]), "enableAutoSessionRenewal")
+	}, "ticket renewal goroutines are still running")
 }

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"kagami/test/testkit"
 )
 
 // hangingEndpoint is a fake token endpoint that does not respond while hangs is set.
@@ -231,12 +233,12 @@ func TestMalformedTokenResponsesProduceRedactedErrors(t *testing.T) {
 	_, err := tokens.currentToken(t.Context())
 	require.NoError(t, err)
 	server.CloseClientConnections()
-	for until := time.Now().Add(30 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+	// The limit is below the 90 s after which net/http closes an idle connection by itself.
+	testkit.AwaitWithin(t, time.Minute, "the connections to the endpoint to close", func() error {
 		stacks := make([]byte, 1<<20)
-		left := strings.Count(string(stacks[:runtime.Stack(stacks, true)]), "http.(*persistConn)")
-		if left == 0 {
-			break
+		if left := strings.Count(string(stacks[:runtime.Stack(stacks, true)]), "http.(*persistConn)"); left > 0 {
+			return fmt.Errorf("%d are still open", left)
 		}
-		require.True(t, time.Now().Before(until), "%d connections to the endpoint are still open", left)
-	}
+		return nil
+	})
 }

@@ -26,6 +26,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // bootstrapAndCrash simulates a node that crashes after bootstrapping the cluster but before
@@ -58,10 +59,8 @@ func TestClusterFormsWithoutBootstrapNode(t *testing.T) {
 	formed := bootstrapAndCrash(c, 1)
 	require.NoError(t, <-started)
 	require.Equal(t, formed.ClusterID, c.Nodes[2].ClusterID())
-	_, cl, adm := c.Connect(2)
-	resp, err := adm.CreateTopic(t.Context(), 4, 2, nil, "t")
-	require.NoError(t, err)
-	require.NoError(t, resp.Err)
+	_, cl, _ := c.Connect(2)
+	testkit.CreateTopic(t, cl, "t", 4, 2)
 	nodetest.Produce(t, cl, "t", 10)
 	c.Start(1)
 	require.Equal(t, formed.ClusterID, c.Nodes[1].ClusterID())
@@ -83,7 +82,7 @@ func TestClusterWaitsForBootstrapNodeWithData(t *testing.T) {
 	}
 	started := c.StartAsync(2, 3)
 	formed := bootstrapAndCrash(c, 1)
-	nodetest.Await(t, "the other nodes log why they wait", func() error {
+	testkit.Await(t, "the other nodes log why they wait", func() error {
 		for _, e := range c.Logs.FilterMessage("waiting for the cluster metadata").All() {
 			if strings.Contains(fmt.Sprint(e.ContextMap()["reason"]), "start it with its data directory") {
 				return nil
@@ -100,7 +99,7 @@ func TestClusterWaitsForBootstrapNodeWithData(t *testing.T) {
 	c.Start(1)
 	require.NoError(t, <-started)
 	require.Equal(t, formed.ClusterID, c.Nodes[3].ClusterID())
-	nodetest.Await(t, "the data on all nodes", func() error {
+	testkit.Await(t, "the data on all nodes", func() error {
 		if n := len(c.Nodes[2].Store.Image().Topic("t").Partitions[0].Replicas); n != 3 {
 			return fmt.Errorf("%d replicas", n)
 		}
@@ -115,10 +114,8 @@ func TestJournalGainsReplicaOnNewNode(t *testing.T) {
 	t.Parallel()
 	c := nodetest.NewCluster(t, []messages.NodeID{1, 2}, "kagami.journal.shards=3")
 	c.Start(1, 2)
-	_, cl, adm := c.Connect(1)
-	resp, err := adm.CreateTopic(t.Context(), 2, 2, nil, "t")
-	require.NoError(t, err)
-	require.NoError(t, resp.Err)
+	_, cl, _ := c.Connect(1)
+	testkit.CreateTopic(t, cl, "t", 2, 2)
 	nodetest.Produce(t, cl, "t", 10)
 	id := c.Nodes[1].ClusterID()
 	c.Stop(1)
@@ -127,7 +124,7 @@ func TestJournalGainsReplicaOnNewNode(t *testing.T) {
 	c.Start(1, 2, 3)
 	require.Equal(t, id, c.Nodes[3].ClusterID())
 	for _, shard := range []int32{journal.MetadataShard, 0, 2} {
-		nodetest.Await(t, "three copies of the journal", func() error {
+		testkit.Await(t, "three copies of the journal", func() error {
 			st, err := c.Nodes[1].Streams.Lookup(t.Context(), journal.ShardName(shard))
 			if err != nil {
 				return err
@@ -159,7 +156,7 @@ func TestSingleNodeExpandsToCluster(t *testing.T) {
 	c.Start(1, 2, 3)
 	require.Equal(t, id, c.Nodes[2].ClusterID())
 	_, cl, adm := c.Connect(2)
-	nodetest.Await(t, "the existing partition has a leader", func() error {
+	testkit.Await(t, "the existing partition has a leader", func() error {
 		offsets, err := adm.ListEndOffsets(t.Context(), "t")
 		if o, ok := offsets.Lookup("t", 0); err != nil || !ok || o.Err != nil || o.Offset != 30 {
 			return fmt.Errorf("end offset of t-0: %+v, there: %t: %w", o, ok, err)
@@ -167,7 +164,7 @@ func TestSingleNodeExpandsToCluster(t *testing.T) {
 		return nil
 	})
 	nodetest.Produce(t, cl, "t", 10)
-	c.CreateTopic(adm, "new", 2)
+	testkit.CreateTopic(t, cl, "new", 2, 3)
 	nodetest.Produce(t, cl, "new", 10)
 	c.AwaitEqualReplicas("new", 2, 1, 3)
 	c.Stop(3)
@@ -199,13 +196,11 @@ func TestExpansionRebalancesLeaders(t *testing.T) {
 	c := nodetest.NewCluster(t, nil, "offsets.topic.replication.factor=3", "offsets.topic.num.partitions=9")
 	c.Start(1)
 	_, cl, adm := c.Connect(1)
-	resp, err := adm.CreateTopic(t.Context(), 60, 1, nil, "t")
-	require.NoError(t, err)
-	require.NoError(t, resp.Err)
+	testkit.CreateTopic(t, cl, "t", 60, 1)
 	nodetest.Produce(t, cl, "t", 10)
 	find := kmsg.NewPtrFindCoordinatorRequest()
 	find.CoordinatorKeys = []string{"g"}
-	_, err = find.RequestWith(t.Context(), cl) // the first FindCoordinator request creates __consumer_offsets
+	_, err := find.RequestWith(t.Context(), cl) // the first FindCoordinator request creates __consumer_offsets
 	require.NoError(t, err)
 	c.Stop(1)
 
@@ -215,9 +210,7 @@ func TestExpansionRebalancesLeaders(t *testing.T) {
 	c.Start(1, 2, 3)
 	producing, stop := context.WithCancel(t.Context())
 	sent := make(chan int, 1)
-	producer, err := kgo.NewClient(kgo.SeedBrokers(c.Nodes[1].Kafka()), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
-	require.NoError(t, err)
-	defer producer.Close()
+	producer := testkit.Client(t, c.Nodes[1].Kafka(), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
 	var failed error
 	go func() {
 		n := 0
@@ -226,7 +219,7 @@ func TestExpansionRebalancesLeaders(t *testing.T) {
 		}
 		sent <- n
 	}()
-	nodetest.Await(t, "leaders on all nodes", func() error {
+	testkit.Await(t, "leaders on all nodes", func() error {
 		img := c.Nodes[1].Store.Image()
 		for _, topic := range []string{"t", messages.ConsumerOffsetsTopic} {
 			for i, p := range img.Topic(topic).Partitions {
@@ -240,7 +233,7 @@ func TestExpansionRebalancesLeaders(t *testing.T) {
 		}
 		return nil
 	})
-	nodetest.Await(t, "leaders that serve", func() error {
+	testkit.Await(t, "leaders that serve", func() error {
 		for i, p := range c.Nodes[1].Store.Image().Topic("t").Partitions {
 			if _, err := c.Nodes[p.Leader].Replicas.Leading(messages.TopicPartition{Topic: "t", Partition: int32(i)}, messages.TopicID{}); err != nil {
 				return err
@@ -263,9 +256,9 @@ func TestExpansionRebalancesLeaders(t *testing.T) {
 
 	// A restarted node automatically gets its leaderships back.
 	c.Stop(3)
-	nodetest.Await(t, "leaders move to the remaining nodes", func() error { return checkLeaderBalance(c.Nodes[1].Store.Image(), "t", 1, 2) })
+	testkit.Await(t, "leaders move to the remaining nodes", func() error { return checkLeaderBalance(c.Nodes[1].Store.Image(), "t", 1, 2) })
 	c.Start(3)
-	nodetest.Await(t, "every partition is led by its preferred leader", func() error {
+	testkit.Await(t, "every partition is led by its preferred leader", func() error {
 		for i, p := range c.Nodes[1].Store.Image().Topic("t").Partitions {
 			if p.Leader != p.Replicas[0] {
 				return fmt.Errorf("partition %d is led by %d, not by %d", i, p.Leader, p.Replicas[0])

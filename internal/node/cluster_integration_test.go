@@ -22,13 +22,14 @@ import (
 	"kagami/messages"
 	"kagami/persistence/metadata"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // awaitMetadataTrimmed waits until both the metadata journal and the metadata log have been
 // trimmed.
 func awaitMetadataTrimmed(c *nodetest.Cluster, by messages.NodeID) {
 	c.T.Helper()
-	nodetest.Await(c.T, "trimmed metadata journal", func() error {
+	testkit.Await(c.T, "trimmed metadata journal", func() error {
 		st, err := c.Nodes[by].Streams.Lookup(c.T.Context(), membership.MetadataJournal)
 		if err != nil {
 			return err
@@ -46,9 +47,9 @@ func awaitMetadataTrimmed(c *nodetest.Cluster, by messages.NodeID) {
 func TestNodeJoinsAfterJournalTrim(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartCluster(t, "metadata.log.max.record.bytes.between.snapshots=3000")
-	_, cl, adm := c.Connect(1)
+	_, cl, _ := c.Connect(1)
 	for i := range 30 {
-		c.CreateTopic(adm, fmt.Sprint("old-", i), 2)
+		testkit.CreateTopic(t, cl, fmt.Sprint("old-", i), 2, 3)
 	}
 	nodetest.Produce(t, cl, "old-0", 20)
 	awaitMetadataTrimmed(c, 1)
@@ -57,7 +58,7 @@ func TestNodeJoinsAfterJournalTrim(t *testing.T) {
 	c.Start(4)
 	require.NotZero(t, c.Nodes[4].MetadataReplica.Log().LogStart())
 	require.NotNil(t, c.Nodes[4].Store.Image().Topic("old-7"))
-	nodetest.Await(t, "all nodes know node 4", func() error {
+	testkit.Await(t, "all nodes know node 4", func() error {
 		for id, n := range c.Nodes {
 			if n.Store.Image().Node(4) == nil || !slices.Contains(n.Members.Live(), 4) {
 				return fmt.Errorf("node %d doesn't know it", id)
@@ -65,8 +66,8 @@ func TestNodeJoinsAfterJournalTrim(t *testing.T) {
 		}
 		return nil
 	})
-	c.CreateTopic(adm, "new", 64) // leaders are placed at random, so use enough partitions for node 4 to lead one
-	nodetest.Await(t, "the new topic on node 4", func() error {
+	testkit.CreateTopic(t, cl, "new", 64, 3) // leaders are placed at random, so use enough partitions for node 4 to lead one
+	testkit.Await(t, "the new topic on node 4", func() error {
 		if c.Nodes[4].Store.Image().Topic("new") == nil {
 			return errors.New("unknown topic")
 		}
@@ -76,7 +77,7 @@ func TestNodeJoinsAfterJournalTrim(t *testing.T) {
 	for p, part := range c.Nodes[4].Store.Image().Topic("new").Partitions {
 		if part.Leader == 4 {
 			has++
-			nodetest.Await(t, "leader of its partition", func() error {
+			testkit.Await(t, "leader of its partition", func() error {
 				_, err := c.Nodes[4].Replicas.Leading(messages.TopicPartition{Topic: "new", Partition: int32(p)}, messages.TopicID{})
 				return err
 			})
@@ -85,7 +86,7 @@ func TestNodeJoinsAfterJournalTrim(t *testing.T) {
 	require.Positive(t, has)
 
 	c.Stop(4)
-	c.CreateTopic(adm, "while-away", 2)
+	testkit.CreateTopic(t, cl, "while-away", 2, 3)
 	c.Start(4)
 	require.NotNil(t, c.Nodes[4].Store.Image().Topic("while-away"))
 }
@@ -96,7 +97,7 @@ func TestNodeRejoinsWithEmptyDisk(t *testing.T) {
 	c := nodetest.StartCluster(t, "metadata.log.max.record.bytes.between.snapshots=3000")
 	_, cl, adm := c.Connect(1)
 	for i := range 20 {
-		c.CreateTopic(adm, fmt.Sprint("t-", i), 2)
+		testkit.CreateTopic(t, cl, fmt.Sprint("t-", i), 2, 3)
 	}
 	nodetest.Produce(t, cl, "t-0", 50)
 	awaitMetadataTrimmed(c, 1)
@@ -111,7 +112,7 @@ func TestNodeRejoinsWithEmptyDisk(t *testing.T) {
 		c.AwaitEqualReplicas(fmt.Sprint("t-", i), 2, 1, 2)
 	}
 	require.EqualValues(t, 100, nodetest.EndOffset(t, adm, "t-0"))
-	nodetest.Await(t, "node 2 leads a partition", func() error {
+	testkit.Await(t, "node 2 leads a partition", func() error {
 		for i := range 20 {
 			for p := range c.Nodes[1].Store.Image().Topic(fmt.Sprint("t-", i)).Partitions {
 				if _, err := c.Nodes[2].Replicas.Leading(messages.TopicPartition{Topic: fmt.Sprint("t-", i), Partition: int32(p)}, messages.TopicID{}); err == nil {
@@ -169,8 +170,8 @@ func TestDirectoriesOfAnotherClusterAreRejected(t *testing.T) {
 func TestRestartedNodeRecoversFromSnapshot(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartCluster(t, "metadata.log.max.record.bytes.between.snapshots=20000", "kagami.journal.max.bytes=1048576")
-	_, cl, adm := c.Connect(1)
-	c.CreateTopic(adm, "t", 1)
+	_, cl, _ := c.Connect(1)
+	testkit.CreateTopic(t, cl, "t", 1, 3)
 	c.Stop(3)
 	has := c.Nodes[1].Store.Image().Offset()
 	st, err := c.Nodes[1].Streams.Lookup(t.Context(), membership.MetadataJournal)
@@ -184,7 +185,7 @@ func TestRestartedNodeRecoversFromSnapshot(t *testing.T) {
 		out := c.Nodes[1].Controller.Submit(t.Context(), messages.Requester{}, messages.RegisterNode{Node: big})
 		require.NoError(t, errors.Join(out.Err, node.ItemErrors(out.Items)))
 	}
-	nodetest.Await(t, "the journal and the metadata log are trimmed past node 3", func() error {
+	testkit.Await(t, "the journal and the metadata log are trimmed past node 3", func() error {
 		first, _, err := st.Bounds(t.Context())
 		if start := c.Nodes[1].MetadataReplica.Log().LogStart(); err == nil && (start <= has || first <= had+1) {
 			err = fmt.Errorf("they begin at %d and %d, node 3 has %d and %d", first, start, had, has)
@@ -205,7 +206,7 @@ func TestRunningNodeRecoversFromSnapshot(t *testing.T) {
 	c := nodetest.StartCluster(t, "metadata.log.max.record.bytes.between.snapshots=20000")
 	_, cl, adm := c.Connect(1)
 	for _, name := range []string{"stays", "goes", "again"} {
-		c.CreateTopic(adm, name, 3)
+		testkit.CreateTopic(t, cl, name, 3, 3)
 		nodetest.Produce(t, cl, name, 5)
 	}
 	slow := messages.NodeID(3)
@@ -227,18 +228,22 @@ func TestRunningNodeRecoversFromSnapshot(t *testing.T) {
 		}
 	})
 	defer cancel()
-	c.CreateTopic(adm, "comes", 3)
+	create := func(name string) { // without waiting for every node, because the slow one applies no metadata
+		_, err := adm.CreateTopic(t.Context(), 3, 3, nil, name)
+		require.NoError(t, err, name)
+	}
+	create("comes")
 	<-held
 	at := n.Store.Image().Offset()
 	for _, name := range []string{"goes", "again"} {
 		_, err := adm.DeleteTopic(t.Context(), name)
 		require.NoError(t, err)
 	}
-	c.CreateTopic(adm, "again", 3)
+	create("again")
 	big := *c.Nodes[1].Store.Image().Node(1)
 	var start int64
 	change := 0
-	nodetest.Await(t, "the metadata log is trimmed past the slow node's image", func() error {
+	testkit.Await(t, "the metadata log is trimmed past the slow node's image", func() error {
 		// Keep changing the metadata, because a snapshot starts only at a change that arrives
 		// while no other snapshot is being written.
 		big.Rack = strings.Repeat(fmt.Sprint(change%10), 15000)
@@ -250,7 +255,7 @@ func TestRunningNodeRecoversFromSnapshot(t *testing.T) {
 		}
 		return nil
 	})
-	nodetest.Await(t, "the slow node's metadata log catches up", func() error {
+	testkit.Await(t, "the slow node's metadata log catches up", func() error {
 		if end := n.MetadataReplica.Log().End(); end <= start {
 			return fmt.Errorf("it ends at %d", end)
 		}
@@ -260,7 +265,7 @@ func TestRunningNodeRecoversFromSnapshot(t *testing.T) {
 	// snapshot.
 	require.NoError(t, n.MetadataReplica.RaiseLogStart(t.Context(), start))
 	release()
-	nodetest.Await(t, "the slow node's image catches up", func() error {
+	testkit.Await(t, "the slow node's image catches up", func() error {
 		if img := n.Store.Image(); img.Offset() < c.Nodes[1].Store.Image().Offset() {
 			return fmt.Errorf("it is at %d", img.Offset())
 		}
@@ -285,7 +290,7 @@ func TestUnregisterReassignsReplicas(t *testing.T) {
 	c := nodetest.NewCluster(t, []messages.NodeID{1, 2, 3, 4})
 	c.Start(1, 2, 3, 4)
 	_, cl, adm := c.Connect(1)
-	c.CreateTopic(adm, "t", 8)
+	testkit.CreateTopic(t, cl, "t", 8, 3)
 	nodetest.Produce(t, cl, "t", 50)
 	unregister := func() error {
 		req := kmsg.NewPtrUnregisterBrokerRequest()
@@ -301,9 +306,9 @@ func TestUnregisterReassignsReplicas(t *testing.T) {
 	}
 	require.ErrorContains(t, unregister(), "node 4 is alive")
 	c.Stop(4)
-	nodetest.Await(t, "the controller unregisters node 4", func() error { return unregister() })
+	testkit.Await(t, "the controller unregisters node 4", func() error { return unregister() })
 	require.ErrorIs(t, unregister(), kerr.BrokerIDNotRegistered)
-	nodetest.Await(t, "three replicas on the others", func() error {
+	testkit.Await(t, "three replicas on the others", func() error {
 		for p, part := range c.Nodes[1].Store.Image().Topic("t").Partitions {
 			if slices.Contains(part.Replicas, 4) || part.Leader == 4 || len(part.Replicas) != 3 {
 				return fmt.Errorf("partition %d is on %v", p, part.Replicas)
@@ -316,7 +321,7 @@ func TestUnregisterReassignsReplicas(t *testing.T) {
 	nodetest.Produce(t, cl, "t", 10)
 	require.EqualValues(t, 60, nodetest.EndOffset(t, adm, "t"))
 
-	nodetest.Await(t, "the journal without node 4's server", func() error {
+	testkit.Await(t, "the journal without node 4's server", func() error {
 		has, err := c.Nodes[2].NATS.JournalServers([]messages.NodeID{1, 2, 3, 4})
 		if err == nil && slices.Contains(has, 4) {
 			err = fmt.Errorf("it is on %v", has)
@@ -326,7 +331,7 @@ func TestUnregisterReassignsReplicas(t *testing.T) {
 	for _, name := range []string{membership.MetadataJournal, "0"} {
 		st, err := c.Nodes[1].Streams.Lookup(t.Context(), name)
 		require.NoError(t, err)
-		nodetest.Await(t, "three copies of journal "+name, func() error {
+		testkit.Await(t, "three copies of journal "+name, func() error {
 			state, err := st.State(t.Context())
 			if err == nil && (len(state.Current) != 3 || slices.Contains(state.Current, 4)) {
 				err = fmt.Errorf("copies on %v", state.Current)
@@ -345,7 +350,7 @@ func TestUnregisterReassignsReplicas(t *testing.T) {
 	require.ErrorIs(t, c.TryStart(4), membership.ErrNodeRemoved)
 	require.NoError(t, os.RemoveAll(c.DataDir(4)))
 	c.Start(4)
-	nodetest.Await(t, "node 4's server in the journal", func() error {
+	testkit.Await(t, "node 4's server in the journal", func() error {
 		has, err := c.Nodes[2].NATS.JournalServers([]messages.NodeID{4})
 		if err == nil && len(has) == 0 {
 			err = errors.New("not a member yet")
@@ -372,7 +377,7 @@ func TestRolledBackJournalBlocksStartup(t *testing.T) {
 	kept := func(what string, id messages.NodeID) string { return filepath.Join(c.Dir, fmt.Sprint(what, id)) }
 	c.Start(ids...)
 	_, cl, adm := c.Connect(1)
-	c.CreateTopic(adm, "t", 3)
+	testkit.CreateTopic(t, cl, "t", 3, 3)
 	nodetest.Produce(t, cl, "t", 20)
 	for _, id := range ids {
 		c.Stop(id)
@@ -402,7 +407,7 @@ func TestRolledBackJournalBlocksStartup(t *testing.T) {
 			}
 		})
 	}
-	nodetest.AwaitFor(t, nodetest.ClusterTimeout, "all nodes log the journal mismatch", func() error {
+	testkit.Await(t, "all nodes log the journal mismatch", func() error {
 		logged := map[any]bool{}
 		for _, e := range c.Logs.All() {
 			if strings.Contains(e.Message, "journal shard was rewound") && strings.Contains(e.Message, "restored from a backup, undo that") {

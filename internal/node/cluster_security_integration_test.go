@@ -21,6 +21,7 @@ import (
 
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // testCertificates issues node certificates from a new CA. It returns a function that gives a
@@ -59,7 +60,7 @@ func requireEncryptedReplication(t *testing.T, c *nodetest.Cluster, cl *kgo.Clie
 		}
 		return size
 	}
-	nodetest.Await(t, "large records bypass NATS", func() error {
+	testkit.Await(t, "large records bypass NATS", func() error {
 		before := received()
 		if size := produceLarge(t, cl); received()-before > size/10 {
 			return fmt.Errorf("%d bytes passed through NATS for %d bytes of records", received()-before, size)
@@ -72,8 +73,8 @@ func requireEncryptedReplication(t *testing.T, c *nodetest.Cluster, cl *kgo.Clie
 func TestClusterReplicatesAndRepairsWithBlockedReplicationPorts(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartCluster(t, "cluster.replication.advertised.listen="+nodetest.FreeAddr(t))
-	_, cl, adm := c.Connect(1)
-	c.CreateTopic(adm, "t", 3)
+	_, cl, _ := c.Connect(1)
+	testkit.CreateTopic(t, cl, "t", 3, 3)
 	produceLarge(t, cl)
 	c.Stop(3)
 	produceLarge(t, cl)
@@ -91,8 +92,8 @@ func TestJoiningSecuredClusterRequiresTLSAndPassword(t *testing.T) {
 	c := nodetest.NewCluster(t, []messages.NodeID{1, 2, 3}, "cluster.user=between", "cluster.password=right-4711")
 	c.PerNode = certificates
 	c.Start(1, 2, 3)
-	_, cl, adm := c.Connect(1)
-	c.CreateTopic(adm, "t", 3)
+	_, cl, _ := c.Connect(1)
+	testkit.CreateTopic(t, cl, "t", 3, 3)
 	nodetest.Produce(t, cl, "t", 10)
 	requireEncryptedReplication(t, c, cl)
 	c.AwaitEqualReplicas("t", 3, 1, 2)
@@ -133,19 +134,18 @@ func TestACLsApplyOnAllNodes(t *testing.T) {
 		return nodetest.Dial(t, c.Nodes[id].Addr("CLIENTS"), opts...)
 	}
 	admin := at(2, nodetest.Plain("admin", "admin-4711"))
-	_, err := kadm.NewClient(admin).CreateTopic(t.Context(), 3, 1, nil, "t")
-	require.NoError(t, err)
-	_, err = kadm.NewClient(admin).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "carol", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "carol-4711"}})
+	testkit.CreateTopic(t, admin, "t", 3, 1)
+	_, err := kadm.NewClient(admin).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "carol", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "carol-4711"}})
 	require.NoError(t, err)
 	nodetest.CreateACLs(t, admin, nodetest.Allow("carol", messages.ACLTopic, "t", messages.ACLDescribe))
 	for _, id := range []messages.NodeID{1, 2, 3} {
-		require.Eventually(t, func() bool {
+		testkit.Eventually(t, func() bool {
 			carol := at(id, kgo.SASL(scram.Auth{User: "carol", Pass: "carol-4711"}.AsSha256Mechanism()))
 			topics, err := kadm.NewClient(carol).ListTopics(t.Context())
 			return err == nil && len(topics.Names()) == 1
-		}, nodetest.Timeout, 50*time.Millisecond, "node %d", id)
+		}, "node %d", id)
 		var brokers kadm.BrokerDetails
-		nodetest.Await(t, fmt.Sprintf("node %d lists all brokers", id), func() (err error) { // poll, because a node omits brokers whose heartbeat is late
+		testkit.Await(t, fmt.Sprintf("node %d lists all brokers", id), func() (err error) { // poll, because a node omits brokers whose heartbeat is late
 			if brokers, err = kadm.NewClient(at(id, nodetest.Plain("admin", "admin-4711"))).ListBrokers(t.Context()); err == nil && len(brokers) != 3 {
 				err = fmt.Errorf("brokers %v", brokers)
 			}

@@ -15,12 +15,13 @@ import (
 
 	"kagami/internal/node"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // awaitConsole waits until the JSON of a console view matches a regular expression.
 func awaitConsole(t *testing.T, n *nodetest.Node, view, pattern string) {
 	t.Helper()
-	nodetest.AwaitFor(t, nodetest.ClusterTimeout, fmt.Sprintf("%s in %s of node %d", pattern, view, n.Config.NodeID), func() error {
+	testkit.Await(t, fmt.Sprintf("%s in %s of node %d", pattern, view, n.Config.NodeID), func() error {
 		resp, err := http.Get(n.AdminURL() + "/api/console/" + view)
 		require.NoError(t, err)
 		defer resp.Body.Close()
@@ -42,7 +43,7 @@ func TestConsoleShowsTheWholeClusterFromAnyNode(t *testing.T) {
 	_, _, source := nodetest.Connect(t, src.Kafka())
 	var offsets kadm.Offsets
 	offsets.AddOffset("t", 0, 20, -1)
-	nodetest.Await(t, "an offset commit", func() error { return source.CommitAllOffsets(t.Context(), "billing", offsets) })
+	testkit.Await(t, "an offset commit", func() error { return source.CommitAllOffsets(t.Context(), "billing", offsets) })
 	awaitConsole(t, c.Nodes[1], "partitions", `"endOffset":20`)
 	_, err := source.DeleteRecords(t.Context(), offsets)
 	require.NoError(t, err)

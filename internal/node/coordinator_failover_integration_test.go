@@ -16,6 +16,7 @@ import (
 
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // A group keeps its members and committed offsets when its coordinator's node stops.
@@ -23,10 +24,10 @@ func TestClassicGroupSurvivesCoordinatorShutdown(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartCluster(t, nodetest.NoRebalanceDelay)
 	_, cl, adm := c.Connect(1)
-	c.CreateTopic(adm, "t", 1)
+	testkit.CreateTopic(t, cl, "t", 1, 3)
 	nodetest.Produce(t, cl, "t", 10)
 	seeds := c.Addrs()
-	member := groupClient(t, seeds[0], "g", "t", kgo.SeedBrokers(seeds...), kgo.Dialer(dialRetriably), kgo.SessionTimeout(nodetest.Timeout))
+	member := groupClient(t, seeds[0], "g", "t", kgo.SeedBrokers(seeds...), kgo.Dialer(dialRetriably), kgo.SessionTimeout(30*time.Second))
 	first := consume(t, member, 10)
 	require.NoError(t, member.CommitRecords(t.Context(), first[:7]...))
 
@@ -43,13 +44,13 @@ func TestClassicGroupSurvivesCoordinatorShutdown(t *testing.T) {
 	require.Len(t, replicas, 3)
 	c.Stop(before)
 	_, cl, adm = nodetest.Connect(t, c.Addrs()[0])
-	nodetest.Await(t, "another coordinator", func() error {
+	testkit.Await(t, "another coordinator", func() error {
 		if now := coordinator(); now == messages.NoNode || now == before {
 			return fmt.Errorf("the coordinator is %d", now)
 		}
 		return nil
 	})
-	nodetest.Await(t, "a commit on the new coordinator", func() error { return member.CommitRecords(t.Context(), first[7]) })
+	testkit.Await(t, "a commit on the new coordinator", func() error { return member.CommitRecords(t.Context(), first[7]) })
 	nodetest.Produce(t, cl, "t", 5)
 	require.Equal(t, int64(10), consume(t, member, 5)[0].Offset, "the member keeps its position")
 	member.CloseAllowingRebalance()
@@ -73,7 +74,7 @@ func TestConsumerGroupSurvivesCoordinatorShutdown(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartCluster(t, nodetest.NoRebalanceDelay, fastHeartbeat, "group.consumer.session.timeout.ms=15000")
 	_, cl, adm := c.Connect(1)
-	c.CreateTopic(adm, "t", 4)
+	testkit.CreateTopic(t, cl, "t", 4, 3)
 	nodetest.Produce(t, cl, "t", 8)
 	seeds := c.Addrs()
 	a, b := consumerProtocolMember(t, seeds[0], "t", kgo.SeedBrokers(seeds...)), consumerProtocolMember(t, seeds[0], "t", kgo.SeedBrokers(seeds...))
@@ -92,7 +93,7 @@ func TestConsumerGroupSurvivesCoordinatorShutdown(t *testing.T) {
 	third := consumerProtocolMember(t, seeds[0], "t", kgo.SeedBrokers(seeds...), kgo.ClientID("third"))
 	stopThird := pollInBackground(t, third)
 	defer stopThird()
-	nodetest.Await(t, "an assignment for the third member", func() error {
+	testkit.Await(t, "an assignment for the third member", func() error {
 		// Only the new member is checked. franz-go does not reliably rediscover the coordinator,
 		// so the sessions of a and b may expire.
 		groups, err := adm.DescribeConsumerGroups(t.Context(), "g")
@@ -112,10 +113,10 @@ func TestConsumerGroupSurvivesCoordinatorShutdown(t *testing.T) {
 func TestTxnSurvivesCoordinatorShutdown(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartCluster(t, "transaction.state.log.num.partitions=3")
-	_, _, adm := c.Connect(1)
-	c.CreateTopic(adm, "t", 6)
+	_, cl, adm := c.Connect(1)
+	testkit.CreateTopic(t, cl, "t", 6, 3)
 	seeds := c.Addrs()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*nodetest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	p := txnClient(t, "x", time.Minute, seeds...)
 	want := []string{}
@@ -144,7 +145,7 @@ func TestTxnSurvivesCoordinatorShutdown(t *testing.T) {
 		write(fmt.Sprintf("b%d", i), i%2 == 0)
 	}
 	left := c.Addrs()
-	nodetest.Await(t, "all markers", func() error {
+	testkit.Await(t, "all markers", func() error {
 		for part, got := range readCommitted(t, "t", 6, left...) {
 			if strings.Join(got, " ") != strings.Join(want, " ") {
 				return fmt.Errorf("partition %d: %v", part, got)

@@ -24,6 +24,7 @@ import (
 	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // startNATSCluster starts three NATS servers with TLS, an account for Kagami and an unrelated
@@ -65,8 +66,8 @@ func TestNodesFormClusterOnExternalNATS(t *testing.T) {
 	c.Start(1, 2, 3)
 	id := c.Nodes[1].ClusterID()
 	require.Equal(t, id, c.Nodes[3].ClusterID())
-	_, cl, adm := c.Connect(1)
-	c.CreateTopic(adm, "t", 6)
+	_, cl, _ := c.Connect(1)
+	testkit.CreateTopic(t, cl, "t", 6, 3)
 	nodetest.Produce(t, cl, "t", 20)
 	requireEncryptedReplication(t, c, cl)
 	c.AwaitEqualReplicas("t", 6, 1, 2)
@@ -75,7 +76,7 @@ func TestNodesFormClusterOnExternalNATS(t *testing.T) {
 
 	servers[0].Shutdown()
 	c.Stop(2)
-	nodetest.Await(t, "leaders move off node 2", func() error {
+	testkit.Await(t, "leaders move off node 2", func() error {
 		for p := range int32(6) {
 			if part := c.Nodes[1].Store.Image().Topic("t").Partitions[p]; part.Leader == 2 {
 				return fmt.Errorf("partition %d is led by node 2", p)
@@ -216,7 +217,7 @@ func TestNodeSurvivesNATSAuthenticationOutage(t *testing.T) {
 	s.Shutdown()
 	s.WaitForShutdown()
 	s = startNATS(t, dir, address, `authorization { token: "another" }`)
-	nodetest.Await(t, "the rejection is logged", func() error {
+	testkit.Await(t, "the rejection is logged", func() error {
 		for _, e := range c.Logs.FilterMessage("connection to NATS lost; reconnecting").All() {
 			if text := fmt.Sprint(e.ContextMap()); strings.Contains(text, "authorization violation") {
 				require.NotContains(t, text, "-4711")

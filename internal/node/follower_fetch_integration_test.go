@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,6 +18,7 @@ import (
 
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // lastBatchSource records the node from which a consumer read its latest batch.
@@ -31,23 +33,21 @@ func TestConsumerReadsFromFollowerInItsRack(t *testing.T) {
 	c.PerNode = func(id messages.NodeID) []string { return []string{fmt.Sprint("broker.rack=r", id)} }
 	c.Start(1, 2, 3)
 	_, producer, adm := c.Connect(1)
-	c.CreateTopic(adm, "t", 1)
+	testkit.CreateTopic(t, producer, "t", 1, 3)
 	nodetest.Produce(t, producer, "t", 1)
 	leader := c.Nodes[1].Store.Image().Topic("t").Partitions[0].Leader
 	follower := leader%3 + 1
 	rack := fmt.Sprint("r", follower)
 
 	var source lastBatchSource
-	consumer, err := kgo.NewClient(kgo.SeedBrokers(c.Addrs()...), kgo.Rack(rack), kgo.WithHooks(&source), kgo.ConsumeTopics("t"),
-		kgo.FetchMaxWait(200*time.Millisecond), kgo.MetadataMinAge(50*time.Millisecond))
-	require.NoError(t, err)
-	defer consumer.Close()
+	consumer := testkit.Client(t, strings.Join(c.Addrs(), ","), kgo.Rack(rack), kgo.WithHooks(&source), kgo.ConsumeTopics("t"),
+		kgo.FetchMaxWait(200*time.Millisecond))
 	var next int64
 	consumeFrom := func(want messages.NodeID) {
 		t.Helper()
-		nodetest.AwaitFor(t, nodetest.ClusterTimeout, fmt.Sprint("a batch from node ", want), func() error {
+		testkit.Await(t, fmt.Sprint("a batch from node ", want), func() error {
 			nodetest.Produce(t, producer, "t", 1)
-			ctx, cancel := context.WithTimeout(t.Context(), nodetest.ClusterTimeout)
+			ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 			defer cancel()
 			for end := nodetest.EndOffset(t, adm, "t"); next < end; {
 				fetches := consumer.PollFetches(ctx)
@@ -80,7 +80,7 @@ func TestConsumerReadsFromFollowerInItsRack(t *testing.T) {
 	req.Rack, req.Topics = fmt.Sprint("r", third), []kmsg.FetchRequestTopic{{TopicID: r.Key().TopicID, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 	awaitResponse := func(want error, highWatermark int64) {
 		t.Helper()
-		nodetest.AwaitFor(t, nodetest.ClusterTimeout, fmt.Sprint("fetch error ", want), func() error {
+		testkit.Await(t, fmt.Sprint("fetch error ", want), func() error {
 			resp, err := req.RequestWith(t.Context(), direct)
 			if err != nil {
 				return err

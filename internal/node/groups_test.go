@@ -17,16 +17,16 @@ import (
 
 	"kagami/internal/node"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // groupClient returns a group consumer with auto-commit disabled.
 func groupClient(t *testing.T, addr, group, topic string, more ...kgo.Opt) *kgo.Client {
 	t.Helper()
-	cl, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(addr), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
+	cl := testkit.Client(t, addr, append([]kgo.Opt{
+		kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.SessionTimeout(6 * time.Second), kgo.HeartbeatInterval(200 * time.Millisecond),
 	}, more...)...)
-	require.NoError(t, err)
 	t.Cleanup(cl.CloseAllowingRebalance)
 	return cl
 }
@@ -35,7 +35,7 @@ func groupClient(t *testing.T, addr, group, topic string, more ...kgo.Opt) *kgo.
 // the client rejoins automatically.
 func consume(t *testing.T, cl *kgo.Client, n int) []*kgo.Record {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	var out []*kgo.Record
 	for len(out) < n {
@@ -71,7 +71,7 @@ func TestGroupResumesAfterRestart(t *testing.T) {
 func awaitBalanced(t *testing.T, partitions int, clients ...*kgo.Client) {
 	t.Helper()
 	defer pollInBackground(t, clients...)()
-	nodetest.Await(t, "partitions spread over the members", func() error {
+	testkit.Await(t, "partitions spread over the members", func() error {
 		_, generation := clients[0].GroupMetadata()
 		n := 0
 		for _, cl := range clients {
@@ -116,7 +116,7 @@ func TestGroupRebalancesWhenMembersJoinDisconnectOrLeave(t *testing.T) {
 	b.LeaveGroup()
 	awaitBalanced(t, 4, a)
 	a.LeaveGroup()
-	nodetest.Await(t, "empty group", func() error {
+	testkit.Await(t, "empty group", func() error {
 		groups, err := adm.DescribeGroups(t.Context(), "g")
 		if err != nil || groups["g"].State != "Empty" {
 			return fmt.Errorf("%w: %s", errors.Join(err, errNotYet), groups["g"].State)
@@ -202,7 +202,7 @@ func TestAdminClientDeletesOffsetsAndGroups(t *testing.T) {
 	require.NoError(t, gone.Error())
 	_, err = adm.DeleteTopic(t.Context(), "v")
 	require.NoError(t, err)
-	nodetest.Await(t, "offsets of the deleted topic are gone", func() error {
+	testkit.Await(t, "offsets of the deleted topic are gone", func() error {
 		got, err := adm.FetchOffsets(t.Context(), "g")
 		if err != nil || len(got) != 1 {
 			return fmt.Errorf("%w: %v", errors.Join(err, errNotYet), got)
@@ -242,7 +242,7 @@ func TestGroupConsumesAcrossFailover(t *testing.T) {
 			require.NoError(t, member.CommitRecords(t.Context(), mirrored...))
 			_, generation := member.GroupMetadata()
 			nodetest.StopTopics(t, p.Mirrors, "t")
-			nodetest.Await(t, "a stopped topic", func() error {
+			testkit.Await(t, "a stopped topic", func() error {
 				return p.DstClient.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("ours")}).FirstErr()
 			})
 			ours := consume(t, member, 1)
@@ -291,7 +291,7 @@ func pollInBackground(t *testing.T, clients ...*kgo.Client) (stop func()) {
 func awaitStableGroup(t *testing.T, adm *kadm.Client, members, partitions int) kadm.DescribedConsumerGroup {
 	t.Helper()
 	var g kadm.DescribedConsumerGroup
-	nodetest.Await(t, "a stable assignment", func() error {
+	testkit.Await(t, "a stable assignment", func() error {
 		groups, err := adm.DescribeConsumerGroups(t.Context(), "g")
 		if err != nil {
 			return err
@@ -360,7 +360,7 @@ func TestConsumerProtocolGroupRebalancesAndSurvivesRestart(t *testing.T) {
 	a.CloseAllowingRebalance()
 	dead.setOffline(false)
 	c.CloseAllowingRebalance()
-	nodetest.Await(t, "empty group", func() error {
+	testkit.Await(t, "empty group", func() error {
 		groups, err := adm.DescribeConsumerGroups(t.Context(), "g")
 		if err != nil || groups["g"].State != "Empty" {
 			return fmt.Errorf("%w: %s", errNotYet, groups["g"].State)

@@ -13,6 +13,7 @@ import (
 	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 func TestThreeNodesCreateAndCheckOneMirror(t *testing.T) {
@@ -30,7 +31,7 @@ func TestThreeNodesCreateAndCheckOneMirror(t *testing.T) {
 		require.NoError(t, nodes.Wait())
 	}
 	ensureOnAll()
-	nodetest.Await(t, "discovery", func() error {
+	testkit.Await(t, "discovery", func() error {
 		for id, n := range c.Nodes {
 			if n.Store.Image().Topic("t") == nil {
 				return fmt.Errorf("node %d lacks the topic", id)

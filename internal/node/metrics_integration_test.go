@@ -12,18 +12,19 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 func TestMetricsCountPartitionsOfAStoppedNode(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartCluster(t)
-	_, _, adm := c.Connect(1)
-	c.CreateTopic(adm, "replicated", 1)
+	_, cl, adm := c.Connect(1)
+	testkit.CreateTopic(t, cl, "replicated", 1, 3)
 	_, err := adm.CreateTopic(t.Context(), 3, 1, nil, "unreplicated") // one partition on each node
 	require.NoError(t, err)
 	await := func(metric string, ok func(int) bool) {
 		t.Helper()
-		nodetest.AwaitFor(t, nodetest.ClusterTimeout, metric, func() error {
+		testkit.Await(t, metric, func() error {
 			resp, err := http.Get(c.Nodes[1].AdminURL() + "/metrics")
 			require.NoError(t, err)
 			defer resp.Body.Close()

@@ -21,6 +21,7 @@ import (
 	"kagami/messages"
 	"kagami/persistence/metadata"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // sourceACLCount returns how many ACLs the source gets: enough that one sync needs several
@@ -122,7 +123,7 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 	own := []messages.ACL{numberedACL(0), first[1], {Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: "here", Principal: "User:op", Host: "*", Operation: messages.ACLWrite, Permission: messages.ACLDeny}}
 	nodetest.CreateACLs(t, dstCl, aclCreations(own)...)
 	guard := &aclGuard{kept: map[messages.ACL]keptACL{}}
-	nodetest.Await(t, "the operator's ACLs on node 1", func() error {
+	testkit.Await(t, "the operator's ACLs on node 1", func() error {
 		if n := len(c.Nodes[1].Store.Image().ACLs()); n < len(own) {
 			return fmt.Errorf("%d entries", n)
 		}
@@ -152,7 +153,7 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 		t.Helper()
 		began := time.Now()
 		for id, n := range c.Nodes {
-			nodetest.Await(t, fmt.Sprintf("%s on node %d", what, id), func() error {
+			testkit.Await(t, fmt.Sprintf("%s on node %d", what, id), func() error {
 				got := n.Store.Image().ACLs()
 				if !slices.EqualFunc(got, want, func(s metadata.StoredACL, a messages.ACL) bool { return s.ACL == a }) {
 					return fmt.Errorf("%d entries, want %d", len(got), len(want))
@@ -172,7 +173,7 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 	// Pick a name for the second mirror that puts its coordinator on a node other than the
 	// controller.
 	all := ""
-	nodetest.Await(t, "a mirror whose coordinator is not the controller", func() error {
+	testkit.Await(t, "a mirror whose coordinator is not the controller", func() error {
 		image := c.Nodes[1].Store.Image()
 		for i := range 100 {
 			all = fmt.Sprint("all-", i)
@@ -201,7 +202,7 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 	change := func(what string, victim func() messages.NodeID, from, to []messages.ACL) {
 		t.Helper()
 		createAll(to[:len(to)/2])
-		nodetest.Await(t, "the sync has begun", begun(to))
+		testkit.Await(t, "the sync has begun", begun(to))
 		id := victim()
 		var ending sync.WaitGroup
 		ending.Go(func() { c.Stop(id) })
@@ -225,7 +226,7 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 
 	// An ACL that matches the rules of both mirrors must be recorded as copied by both.
 	for id := range c.Nodes {
-		nodetest.Await(t, "owners", func() error {
+		testkit.Await(t, "owners", func() error {
 			for _, s := range c.Nodes[id].Store.Image().ACLs() {
 				want := []string{all}
 				switch {
@@ -310,9 +311,9 @@ func TestOffsetSyncSurvivesCoordinatorShutdown(t *testing.T) {
 	for i := range 12 {
 		names = append(names, fmt.Sprint("g", i))
 	}
-	nodetest.Await(t, "commits on the source", func() error { return commitGroups(t.Context(), source, names, partitions, 7) })
+	testkit.Await(t, "commits on the source", func() error { return commitGroups(t.Context(), source, names, partitions, 7) })
 	_, _, adm := c.Connect(1)
-	nodetest.Await(t, "offsets are synced", func() error { return checkGroupOffsets(t.Context(), adm, names, partitions, 7) })
+	testkit.Await(t, "offsets are synced", func() error { return checkGroupOffsets(t.Context(), adm, names, partitions, 7) })
 	leaders := map[messages.NodeID]bool{}
 	for _, topic := range []string{"t", messages.ConsumerOffsetsTopic, messages.ShareGroupStateTopic} {
 		for _, p := range c.Nodes[1].Store.Image().Topic(topic).Partitions {
@@ -325,5 +326,5 @@ func TestOffsetSyncSurvivesCoordinatorShutdown(t *testing.T) {
 	c.Stop(coordinator)
 	_, _, adm = nodetest.Connect(t, c.Addrs()[0])
 	require.NoError(t, commitGroups(t.Context(), source, names, partitions, 9))
-	nodetest.Await(t, "the new coordinator syncs offsets", func() error { return checkGroupOffsets(t.Context(), adm, names, partitions, 9) })
+	testkit.Await(t, "the new coordinator syncs offsets", func() error { return checkGroupOffsets(t.Context(), adm, names, partitions, 9) })
 }

@@ -3,7 +3,6 @@ package node_test
 import (
 	"errors"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -12,6 +11,7 @@ import (
 	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 func TestMirroringWorksAfterRecreatingMirrorAndTopic(t *testing.T) {
@@ -19,7 +19,7 @@ func TestMirroringWorksAfterRecreatingMirrorAndTopic(t *testing.T) {
 	p, ctx := nodetest.StartPair(t), t.Context()
 	_, err := p.Mirrors.StopMirrorTopics(ctx, "m", []string{"t", "c"})
 	require.NoError(t, err)
-	nodetest.Await(t, "STOPPED", func() error { _, err := p.Dst.Mirroring.CheckDelete(ctx, "m"); return err })
+	testkit.Await(t, "STOPPED", func() error { _, err := p.Dst.Mirroring.CheckDelete(ctx, "m"); return err })
 	p.RestartDestination()
 	require.NoError(t, p.Mirrors.DeleteClusterMirror(ctx, "m"))
 	_, err = kadm.NewClient(p.DstClient).DeleteTopic(ctx, "t")
@@ -46,11 +46,11 @@ func TestMirrorVersionZeroSuspendsMirroring(t *testing.T) {
 		if restart {
 			p.RestartDestination()
 		}
-		require.Eventually(t, func() bool {
+		testkit.Eventually(t, func() bool {
 			return p.Dst.Mirroring.Mirrors.PID("m") == nil && len(p.Dst.Mirroring.Fetches().Workers()) == 0
-		}, 30*time.Second, 5*time.Millisecond)
+		})
 		nodetest.Produce(t, p.SrcClient, "t", 10)
-		nodetest.Await(t, "the stopped topic is writable", func() error { return p.WriteDestination("c") })
+		testkit.Await(t, "the stopped topic is writable", func() error { return p.WriteDestination("c") })
 		require.Error(t, p.WriteDestination("t"))
 		require.Equal(t, copied, nodetest.EndOffset(t, kadm.NewClient(p.DstClient), "t"))
 
@@ -66,7 +66,7 @@ func TestStoppedTopicIsWritableRightAfterRestart(t *testing.T) {
 	p := nodetest.StartPair(t)
 	_, err := p.Mirrors.StopMirrorTopics(t.Context(), "m", []string{"t"})
 	require.NoError(t, err)
-	nodetest.Await(t, "STOPPED", func() error {
+	testkit.Await(t, "STOPPED", func() error {
 		return p.DstClient.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("first")}).FirstErr()
 	})
 	dir := p.Dst.Config.DataDir

@@ -12,6 +12,7 @@ import (
 	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // startMirroringCluster starts a source and a three-node destination whose mirror m copies topic
@@ -26,7 +27,7 @@ func startMirroringCluster(t *testing.T, partitions int32, options ...string) (*
 	bootstrap := src.Kafka()
 	require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
 	nodetest.StartTopics(t, adm, src, "m", "t")
-	nodetest.Await(t, "all partitions mirror", func() error {
+	testkit.Await(t, "all partitions mirror", func() error {
 		for id := range c.Nodes {
 			rows, err := c.Nodes[id].Queries().Query(t.Context(), "partitions", url.Values{})
 			if err != nil {
@@ -80,7 +81,7 @@ func TestQueriesSeeTheWholeClusterFromAnyNode(t *testing.T) {
 	}
 	// Queries still succeed with a dead node, and mark its rows unreachable.
 	c.Stop(3)
-	nodetest.Await(t, "node 3 is reported dead", func() error {
+	testkit.Await(t, "node 3 is reported dead", func() error {
 		nodes := one(1, "nodes")
 		if nodes[2]["node"] != messages.NodeID(3) || nodes[2]["live"] != false {
 			return fmt.Errorf("%v", nodes[2])
@@ -92,7 +93,7 @@ func TestQueriesSeeTheWholeClusterFromAnyNode(t *testing.T) {
 		}
 		return fmt.Errorf("no row marks node 3 unreachable")
 	})
-	nodetest.Await(t, "its partitions resume on other nodes", func() error {
+	testkit.Await(t, "its partitions resume on other nodes", func() error {
 		for _, r := range one(2, "partitions") {
 			if r["state"] != "MIRRORING" || r["node"] == messages.NodeID(3) {
 				return fmt.Errorf("%v", r)

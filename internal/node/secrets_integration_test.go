@@ -20,6 +20,7 @@ import (
 	"kagami/messages"
 	"kagami/test/kafka/leak"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // secretsLongEnv names an environment variable that makes TestRollingRestartEnablesEncryption also
@@ -68,7 +69,7 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 	clean := func(what string, scanner *leak.Scanner, key string) {
 		t.Helper()
 		_, cl, _ := nodetest.Connect(t, c.Nodes[1].Kafka())
-		nodetest.AwaitFor(t, 4*nodetest.ClusterTimeout, what, func() error {
+		testkit.AwaitWithin(t, testkit.Timeout, what, func() error {
 			// Write filler data, because JetStream removes purged data from disk only after another
 			// 2 MiB of writes. Heartbeats alone would take too long to write that much.
 			for range filling {
@@ -131,8 +132,8 @@ func TestNodeCatchesUpAfterMissingKeyRotation(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartCluster(t, withSCRAMListener("authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users=User:ANONYMOUS;User:u")...)
 	writeSecrets(t, c.Nodes[1].Kafka(), "m")
-	_, _, kadmin := c.Connect(1)
-	c.CreateTopic(kadmin, "before", 2)
+	_, cl, kadmin := c.Connect(1)
+	testkit.CreateTopic(t, cl, "before", 2, 3)
 	acl := func(topic string) {
 		b := kadm.NewACLs().Topics(topic).Allow("User:a").AllowHosts("*").ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpRead)
 		res, err := kadmin.CreateACLs(t.Context(), b)
@@ -144,7 +145,7 @@ func TestNodeCatchesUpAfterMissingKeyRotation(t *testing.T) {
 	acl("before")
 	scanner := secretScanner(t, c.Nodes[1], nil)
 	first, second := newSecretsKey(t), newSecretsKey(t)
-	nodetest.Await(t, "node 3 to know the ACL", func() error {
+	testkit.Await(t, "node 3 to know the ACL", func() error {
 		if len(c.Nodes[3].Store.Image().ACLs()) == 0 {
 			return errors.New("none")
 		}
@@ -160,7 +161,7 @@ func TestNodeCatchesUpAfterMissingKeyRotation(t *testing.T) {
 	}
 	awaitPurged := func(id messages.NodeID) {
 		t.Helper()
-		nodetest.AwaitFor(t, 2*nodetest.ClusterTimeout, fmt.Sprint("node ", id, " purges old secrets"), func() error {
+		testkit.AwaitWithin(t, testkit.Timeout, fmt.Sprint("node ", id, " purges old secrets"), func() error {
 			img := c.Nodes[id].Store.Image()
 			if counts := img.SecretCounts(); !maps.Equal(counts, map[string]int{keyID(t, second): 4}) {
 				return fmt.Errorf("secrets under %v", counts)
@@ -178,7 +179,7 @@ func TestNodeCatchesUpAfterMissingKeyRotation(t *testing.T) {
 	acl("while")
 	c.Start(3)
 	awaitPurged(3)
-	nodetest.Await(t, "the same image", func() error {
+	testkit.Await(t, "the same image", func() error {
 		a, b := c.Nodes[1].Store.Image(), c.Nodes[3].Store.Image()
 		if len(a.ACLs()) != 2 || fmt.Sprint(a.ACLs()) != fmt.Sprint(b.ACLs()) || b.Topic("before") == nil || len(b.Topic("before").Partitions) != 2 {
 			return fmt.Errorf("ACLs %v and %v, topic %v", a.ACLs(), b.ACLs(), b.Topic("before"))

@@ -23,6 +23,7 @@ import (
 	"kagami/persistence/metadata"
 	"kagami/test/kafka/leak"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 const (
@@ -153,7 +154,7 @@ func TestEncryptionLeavesNoPlaintextSecretsOnDisk(t *testing.T) {
 	first, second := newSecretsKey(t), newSecretsKey(t)
 	awaitClean := func(n *nodetest.Node, scanner *leak.Scanner) {
 		t.Helper()
-		nodetest.Await(t, "the secrets disappear from disk", func() error {
+		testkit.Await(t, "the secrets disappear from disk", func() error {
 			if found := scanner.ScanDir(t, dir); len(found) > 0 {
 				return errors.New(leak.Describe(found))
 			}
@@ -218,7 +219,7 @@ func TestSecretsCanBeSetAgainAfterKeyIsLost(t *testing.T) {
 
 	n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.unreadable.allow=true")...)
 	requireAuthentication(t, n.Addr("SCRAM"), false)
-	nodetest.Await(t, "the mirror's error", func() error {
+	testkit.Await(t, "the mirror's error", func() error {
 		result, err := n.Queries().Query(t.Context(), "mirrors", url.Values{})
 		if text := fmt.Sprint(result); err != nil || !strings.Contains(text, secrets.ErrNoKey.Error()) || !strings.Contains(text, "sasl.jaas.config") {
 			return fmt.Errorf("%s: %w", text, err)

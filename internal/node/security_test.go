@@ -15,6 +15,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // responseErrorCodes returns the top-level error code of a response and that of its first item.
@@ -126,8 +127,7 @@ func TestACLsPersistAndFilterListings(t *testing.T) {
 	n := nodetest.StartWithUsers(t, dir)
 	admin := n.DialAs(t, "admin")
 	for _, name := range []string{"seen", "hidden"} {
-		_, err := kadm.NewClient(admin).CreateTopic(t.Context(), 1, 1, nil, name)
-		require.NoError(t, err)
+		testkit.CreateTopic(t, admin, name, 1, 1)
 		m := "mirror-" + name
 		resp, err := admin.SeedBrokers()[0].Request(t.Context(), &wire.CreateClusterMirrorRequest{MirrorName: m, Config: []wire.CreateClusterMirrorRequestClusterMirrorConfig{{Name: "bootstrap.servers", Value: new("127.0.0.1:1")}}})
 		require.NoError(t, err)

@@ -15,6 +15,7 @@ import (
 
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 func setShareStart(t *testing.T, cl *kgo.Client, start int64) (code int16) {
@@ -22,7 +23,7 @@ func setShareStart(t *testing.T, cl *kgo.Client, start int64) (code int16) {
 	req := &kmsg.AlterShareGroupOffsetsRequest{GroupID: "g", Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{
 		{Topic: "t", Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: start}}},
 	}}
-	nodetest.Await(t, "the group's coordinator responds", func() error {
+	testkit.Await(t, "the group's coordinator responds", func() error {
 		resp, err := req.RequestWith(t.Context(), cl)
 		if err != nil {
 			return err
@@ -47,7 +48,7 @@ func TestShareConsumerContinuesAfterARestart(t *testing.T) {
 	consume := func(want int) (got []string) {
 		consumer := nodetest.Dial(t, n.Kafka(), kgo.ShareGroup("g"), kgo.ConsumeTopics("t"), kgo.ShareMaxRecords(100))
 		defer consumer.Close()
-		ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 		defer cancel()
 		for len(got) < want {
 			fetches := consumer.PollFetches(ctx)
@@ -120,11 +121,11 @@ func TestShareGroupReadsAnAddedPartitionFromItsBeginning(t *testing.T) {
 	require.Zero(t, setShareStart(t, cl, 0))
 	_, err := kadm.NewClient(cl).UpdatePartitions(t.Context(), 2, "t")
 	require.NoError(t, err)
-	nodetest.Await(t, "the new partition accepts a record", func() error {
+	testkit.Await(t, "the new partition accepts a record", func() error {
 		cl.ForceMetadataRefresh()
 		return cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Partition: 1}).FirstErr()
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	fetches := nodetest.Dial(t, n.Kafka(), kgo.ShareGroup("g"), kgo.ConsumeTopics("t")).PollFetches(ctx)
 	require.NoError(t, fetches.Err())

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // During a rolling restart each node hands over its leaderships, and a producer neither loses nor
@@ -24,17 +26,9 @@ import (
 func TestRollingRestartHandsOverLeadership(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartCluster(t)
-	_, _, adm := c.Connect(1)
+	_, cl, _ := c.Connect(1)
 	const partitions = 3
-	c.CreateTopic(adm, "t", partitions)
-	nodetest.Await(t, "every node knows the topic", func() error {
-		for id, n := range c.Nodes {
-			if n.Store.Image().Topic("t") == nil {
-				return fmt.Errorf("node %d does not know it", id)
-			}
-		}
-		return nil
-	})
+	testkit.CreateTopic(t, cl, "t", partitions, 3)
 	addresses := c.Addrs()
 	p := startProducer(t, addresses, partitions)
 	for _, id := range []messages.NodeID{1, 2, 3} {
@@ -44,7 +38,7 @@ func TestRollingRestartHandsOverLeadership(t *testing.T) {
 		for _, n := range c.Nodes {
 			other = n
 		}
-		nodetest.Await(t, "leadership has moved", func() error {
+		testkit.Await(t, "leadership has moved", func() error {
 			for _, topic := range other.Store.Image().Topics() {
 				for i, part := range topic.Partitions {
 					if part.Leader == id {
@@ -57,7 +51,7 @@ func TestRollingRestartHandsOverLeadership(t *testing.T) {
 		t.Logf("node %d led %d partitions; longest gap so far %s", id, led, p.maxLatency())
 		require.NotEmpty(t, c.Logs.FilterMessage("handed over leadership to other nodes").All())
 		c.Start(id)
-		nodetest.Await(t, "preferred leaders are restored", func() error {
+		testkit.Await(t, "preferred leaders are restored", func() error {
 			img := other.Store.Image()
 			for i, part := range img.Topic("t").Partitions {
 				if part.Leader != part.Replicas[0] {
@@ -69,11 +63,9 @@ func TestRollingRestartHandsOverLeadership(t *testing.T) {
 	}
 	acked := p.stop()
 	t.Logf("%d records acknowledged, longest gap %s", len(acked), p.maxLatency())
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.Nodes[1].Kafka()), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
-	require.NoError(t, err)
-	defer cl.Close()
+	cl = testkit.Client(t, c.Nodes[1].Kafka(), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	count := map[string]int{}
-	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	for len(count) < len(acked) {
 		fetches := cl.PollFetches(ctx)
@@ -99,9 +91,8 @@ type steadyProducer struct {
 func startProducer(t *testing.T, addresses []string, partitions int) *steadyProducer {
 	t.Helper()
 	slices.Sort(addresses)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(addresses...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(50*time.Millisecond),
+	cl := testkit.Client(t, strings.Join(addresses, ","), kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }))
-	require.NoError(t, err)
 	p := &steadyProducer{cl: cl}
 	ctx, cancel := context.WithCancel(t.Context())
 	p.cancel = cancel

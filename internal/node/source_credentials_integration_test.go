@@ -27,6 +27,7 @@ import (
 	"kagami/messages"
 	"kagami/test/kafka/pki"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // reauthSecondsEnv overrides how many seconds TestReauthenticationIsTransparent produces.
@@ -184,7 +185,7 @@ func TestReauthenticationIsTransparent(t *testing.T) {
 	}
 	var start kadm.Offsets
 	start.AddOffset("t", 0, 0, -1)
-	nodetest.Await(t, "the source's coordinator", func() error { return kadm.NewClient(w.SrcClient).CommitAllOffsets(t.Context(), "g", start) })
+	testkit.Await(t, "the source's coordinator", func() error { return kadm.NewClient(w.SrcClient).CommitAllOffsets(t.Context(), "g", start) })
 	producer := app(kgo.DefaultProduceTopic("t"))
 	consumer := app(kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	const first = 10 // records that newRelayedPair produced
@@ -203,7 +204,7 @@ func TestReauthenticationIsTransparent(t *testing.T) {
 		require.Zero(t, p.RetryAttempt)
 	}
 	for len(seen) < first+sent {
-		ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 		polled := consumer.PollFetches(ctx)
 		cancel()
 		require.NoError(t, polled.Err())
@@ -244,11 +245,11 @@ func TestMirrorReloadsRotatedCertificates(t *testing.T) {
 	ends := time.Now().Add(2 * time.Second)
 	put(old, ends)
 	w.relay.closeAll()
-	require.Eventually(t, func() bool { return time.Now().After(ends) }, nodetest.Timeout, 50*time.Millisecond)
+	testkit.Eventually(t, func() bool { return time.Now().After(ends) })
 	w.relay.closeAll() // force the mirror to reconnect, which fails now that the certificates have expired
 	nodetest.Produce(t, w.SrcClient, "t", 5)
 	before := w.relay.connections()
-	require.Eventually(t, func() bool { return w.relay.connections() > before }, nodetest.Timeout, 10*time.Millisecond, "the mirror reconnects")
+	testkit.Eventually(t, func() bool { return w.relay.connections() > before }, "the mirror reconnects")
 	require.EqualValues(t, 10, nodetest.EndOffset(t, kadm.NewClient(w.DstClient), "t"))
 	for range 2 { // rotate twice: first while the mirror cannot connect, then while it is connected
 		put(pki.NewAuthority(t), time.Now().Add(time.Hour))
@@ -271,7 +272,7 @@ func TestMirrorResumesAfterPasswordRotation(t *testing.T) {
 	w.relay.closeAll()
 	nodetest.Produce(t, w.SrcClient, "t", 5)
 	reason := ""
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, func() bool {
 		for _, e := range w.logs.All() {
 			for _, f := range e.Context {
 				if f.Key == "error" && strings.Contains(strings.ToUpper(fmt.Sprint(f.Interface)), "SASL") {
@@ -281,7 +282,7 @@ func TestMirrorResumesAfterPasswordRotation(t *testing.T) {
 			}
 		}
 		return false
-	}, nodetest.Timeout, 50*time.Millisecond)
+	})
 	t.Log(reason, w.describePartition().State, w.describePartition().ErrorText)
 	require.EqualValues(t, 10, nodetest.EndOffset(t, kadm.NewClient(w.DstClient), "t"), "nothing is mirrored while authentication fails")
 	altered := nodetest.AlterMirror(t, w.DstClient, "m", map[string]*string{"sasl.jaas.config": new(scramConfigs("mirror", "other-0815")["sasl.jaas.config"])})

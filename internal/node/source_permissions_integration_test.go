@@ -15,6 +15,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // restrictedMirror is a source and a destination node whose mirror has limited permissions on the
@@ -50,7 +51,7 @@ func (m *restrictedMirror) commitOffset() func() error {
 	want := m.value
 	var offsets kadm.Offsets
 	offsets.AddOffset("t", 0, want, -1)
-	nodetest.Await(m.T, "the source's coordinator", func() error { return m.source.CommitAllOffsets(m.T.Context(), "g", offsets) })
+	testkit.Await(m.T, "the source's coordinator", func() error { return m.source.CommitAllOffsets(m.T.Context(), "g", offsets) })
 	here := kadm.NewClient(m.DstClient)
 	return func() error {
 		got, err := here.FetchOffsets(m.T.Context(), "g")
@@ -117,13 +118,13 @@ func TestRevokedSourceACLStopsOnlyTheSyncThatNeedsIt(t *testing.T) {
 			}
 		}
 		for name, f := range mirrored {
-			nodetest.Await(t, name, f)
+			testkit.Await(t, name, f)
 		}
 	}
 	awaitAllExcept("")
 	awaitError := func(mirror, topic, want string) {
 		t.Helper()
-		nodetest.Await(t, want, func() error {
+		testkit.Await(t, want, func() error {
 			if got := l.errorOf(mirror, topic); !strings.Contains(got, want) {
 				return fmt.Errorf("the error is %q", got)
 			}
@@ -138,12 +139,12 @@ func TestRevokedSourceACLStopsOnlyTheSyncThatNeedsIt(t *testing.T) {
 	awaitAllExcept("data")
 	require.Error(t, mirrored(), "no data without READ")
 	nodetest.CreateACLs(t, admin, read)
-	nodetest.Await(t, "data again", mirrored)
+	testkit.Await(t, "data again", mirrored)
 
 	before := dst.SyncErrors(t, "topic_config")
 	nodetest.DeleteACLs(t, admin, configs)
 	mirrored = l.changeConfig()
-	nodetest.Await(t, "failed syncs of configs are counted", func() error {
+	testkit.Await(t, "failed syncs of configs are counted", func() error {
 		if now := dst.SyncErrors(t, "topic_config"); now < before+2 {
 			return fmt.Errorf("the count is %d, was %d", now, before)
 		}
@@ -152,14 +153,14 @@ func TestRevokedSourceACLStopsOnlyTheSyncThatNeedsIt(t *testing.T) {
 	awaitAllExcept("configs")
 	require.Error(t, mirrored(), "no configs without DESCRIBE_CONFIGS")
 	nodetest.CreateACLs(t, admin, configs)
-	nodetest.Await(t, "configs again", mirrored)
+	testkit.Await(t, "configs again", mirrored)
 
 	nodetest.DeleteACLs(t, admin, groups)
 	mirrored = l.commitOffset()
 	awaitAllExcept("groups")
 	require.Error(t, mirrored(), "no offsets without DESCRIBE on the group")
 	nodetest.CreateACLs(t, admin, groups)
-	nodetest.Await(t, "offsets again", mirrored)
+	testkit.Await(t, "offsets again", mirrored)
 
 	nodetest.DeleteACLs(t, admin, mirror)
 	awaitAllExcept("")
@@ -176,7 +177,7 @@ func TestRevokedSourceACLStopsOnlyTheSyncThatNeedsIt(t *testing.T) {
 	awaitError("m", "t", "TOPIC_AUTHORIZATION_FAILED")
 	require.Equal(t, had, nodetest.EndOffset(t, kadm.NewClient(l.DstClient), "t"))
 	nodetest.CreateACLs(t, admin, read, configs)
-	nodetest.Await(t, "data again", mirrored)
+	testkit.Await(t, "data again", mirrored)
 	awaitAllExcept("")
 }
 
@@ -206,7 +207,7 @@ func TestMirrorCredentialsAreIndependent(t *testing.T) {
 	// topic.
 	for _, row := range []struct{ user, password, want string }{{"alice", "wrong-0815", "SASL_AUTHENTICATION_FAILED"}, {"bob", "bob-4711", "AUTHORIZATION_FAILED"}} {
 		alter("by-alice", nodetest.PlainMirrorConfig(src, row.user, row.password))
-		nodetest.Await(t, row.want, func() error {
+		testkit.Await(t, row.want, func() error {
 			if got := l.errorOf("by-alice", "of-alice"); !strings.Contains(got, row.want) || strings.Contains(got, "0815") || strings.Contains(got, "4711") {
 				return fmt.Errorf("the error is %q", got)
 			}

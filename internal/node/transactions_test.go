@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -19,15 +20,13 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // txnClient returns a transactional producer.
 func txnClient(t *testing.T, id string, timeout time.Duration, seeds ...string) *kgo.Client {
 	t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.TransactionalID(id), kgo.TransactionTimeout(timeout), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	require.NoError(t, err)
-	t.Cleanup(cl.Close)
-	return cl
+	return testkit.Client(t, strings.Join(seeds, ","), kgo.TransactionalID(id), kgo.TransactionTimeout(timeout), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 }
 
 // writeTxn writes one record into each partition, in a transaction.
@@ -55,11 +54,10 @@ func writeTxn(ctx context.Context, cl *kgo.Client, topic string, partitions int3
 // the current last stable offset.
 func readCommitted(t *testing.T, topic string, partitions int32, seeds ...string) [][]string {
 	t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+	cl := testkit.Client(t, strings.Join(seeds, ","), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.KeepControlRecords())
-	require.NoError(t, err)
 	defer cl.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	ends, err := kadm.NewClient(cl).ListCommittedOffsets(ctx, topic)
 	require.NoError(t, err)
@@ -93,10 +91,10 @@ func TestTxnOutputIsExactlyOnceAcrossRestarts(t *testing.T) {
 	nodetest.CreateTopic(t, cl, "out", 1, 0, nil)
 	var want []string
 	for round := range 3 {
-		s, err := kgo.NewGroupTransactSession(kgo.SeedBrokers(n.Kafka()), kgo.TransactionalID("eos"), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
-			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxBytes(100), kgo.SessionTimeout(6*time.Second))
+		s, err := kgo.NewGroupTransactSession(testkit.Options(n.Kafka(), kgo.TransactionalID("eos"), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
+			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxBytes(100), kgo.SessionTimeout(6*time.Second))...)
 		require.NoError(t, err)
-		ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 		for done, tried := 0, 0; done < 20; tried++ {
 			fetches := s.PollRecords(ctx, 7)
 			require.NoError(t, fetches.Err0())
@@ -128,7 +126,7 @@ func TestTxnOutputIsExactlyOnceAcrossRestarts(t *testing.T) {
 	}
 	require.Equal(t, [][]string{want}, readCommitted(t, "out", 1, n.Kafka()))
 	_, _, adm := nodetest.Connect(t, n.Kafka())
-	nodetest.Await(t, "the offset commit completes", func() error {
+	testkit.Await(t, "the offset commit completes", func() error {
 		offsets, err := adm.FetchOffsets(t.Context(), "g")
 		if err != nil {
 			return err
@@ -180,7 +178,7 @@ func TestTxnOffsetsAreInvisibleUntilCommit(t *testing.T) {
 			require.ErrorIs(t, err, kerr.UnstableOffsetCommit)
 		}
 		p.end(commit)
-		nodetest.Await(t, "stable offsets", func() error { _, err := at(true); return err })
+		testkit.Await(t, "stable offsets", func() error { _, err := at(true); return err })
 	}
 	got, err := at(true)
 	require.NoError(t, err)
@@ -201,7 +199,7 @@ func newRawTxn(t *testing.T, cl *kgo.Client, id string) *rawTxn {
 	p := &rawTxn{t: t, cl: cl, id: id}
 	req := kmsg.NewPtrInitProducerIDRequest()
 	req.TransactionalID, req.TransactionTimeoutMillis = &id, 60_000
-	nodetest.Await(t, "a producer id", func() error {
+	testkit.Await(t, "a producer id", func() error {
 		resp, err := req.RequestWith(t.Context(), cl)
 		if err != nil {
 			return err
@@ -224,7 +222,7 @@ func (r *rawTxn) commitOffset(group, topic string, offset int64) {
 		t.TopicID = img[topic].ID
 	}
 	req.Topics = append(req.Topics, t)
-	nodetest.Await(r.t, "a transactional commit", func() error {
+	testkit.Await(r.t, "a transactional commit", func() error {
 		resp, err := req.RequestWith(r.t.Context(), r.cl)
 		if err != nil {
 			return err
@@ -237,7 +235,7 @@ func (r *rawTxn) end(commit bool) {
 	r.t.Helper()
 	req := kmsg.NewPtrEndTxnRequest()
 	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = r.id, r.pid, r.epoch, commit
-	nodetest.Await(r.t, "end of transaction", func() error {
+	testkit.Await(r.t, "end of transaction", func() error {
 		resp, err := req.RequestWith(r.t.Context(), r.cl)
 		if err == nil {
 			if err = kerr.ErrorForCode(resp.ErrorCode); err == nil {
@@ -258,7 +256,7 @@ func TestTimedOutTxnIsAbortedAndProducerFenced(t *testing.T) {
 	require.NoError(t, p.BeginTransaction())
 	require.NoError(t, p.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("b")}).FirstErr())
 	require.Equal(t, [][]string{{"a"}}, readCommitted(t, "t", 1, n.Kafka()))
-	nodetest.Await(t, "the abort", func() error {
+	testkit.Await(t, "the abort", func() error {
 		stable, err := adm.ListCommittedOffsets(t.Context(), "t")
 		if err != nil {
 			return err
@@ -281,7 +279,7 @@ func TestTimedOutTxnIsAbortedAndProducerFenced(t *testing.T) {
 func TestMirrorTopicAcceptsTxnsOnlyAfterStop(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*nodetest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	srcProducer := txnClient(t, "there", time.Minute, p.Src.Kafka())
 	require.NoError(t, writeTxn(ctx, srcProducer, "t", 2, "committed", true))
@@ -301,19 +299,17 @@ func TestMirrorTopicAcceptsTxnsOnlyAfterStop(t *testing.T) {
 	add.Version = 3
 	add.TransactionalID, add.ProducerID, add.ProducerEpoch = raw.id, raw.pid, raw.epoch
 	add.Topics = []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "t", Partitions: []int32{0}}}
-	old, err := kgo.NewClient(kgo.SeedBrokers(p.Dst.Kafka()), kgo.MaxVersions(kversion.V3_0_0()))
-	require.NoError(t, err)
-	defer old.Close()
+	old := testkit.Client(t, p.Dst.Kafka(), kgo.MaxVersions(kversion.V3_0_0()))
 	added, err := add.RequestWith(ctx, old)
 	require.NoError(t, err)
 	require.Equal(t, kerr.PolicyViolation.Code, added.Topics[0].Partitions[0].ErrorCode)
 
 	res, err := p.Mirrors.StopMirrorTopics(ctx, "m", []string{"t"})
 	require.NoError(t, errors.Join(err, res.Err()))
-	nodetest.Await(t, "a stopped topic", func() error {
+	testkit.Await(t, "a stopped topic", func() error {
 		return p.DstClient.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: 0, Value: []byte("plain")}).FirstErr()
 	})
-	nodetest.Await(t, "a stopped topic", func() error {
+	testkit.Await(t, "a stopped topic", func() error {
 		return p.DstClient.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: 1, Value: []byte("plain")}).FirstErr()
 	})
 	dstProducer = txnClient(t, "here", time.Minute, p.Dst.Kafka())
@@ -322,7 +318,7 @@ func TestMirrorTopicAcceptsTxnsOnlyAfterStop(t *testing.T) {
 	for n := range before {
 		before[n] = append(before[n], "plain", "ours")
 	}
-	nodetest.Await(t, "what is committed after the stop", func() error {
+	testkit.Await(t, "what is committed after the stop", func() error {
 		if got := readCommitted(t, "t", 2, p.Dst.Kafka()); !slices.EqualFunc(got, before, slices.Equal) {
 			return fmt.Errorf("%v, want %v", got, before)
 		}
@@ -337,7 +333,7 @@ func TestMirrorTopicAcceptsTxnsOnlyAfterStop(t *testing.T) {
 	res, err = p.Mirrors.StartMirrorTopics(ctx, "m", []string{"t"}, client.StartOptions{Force: true})
 	require.NoError(t, errors.Join(err, res.Err()))
 	require.NoError(t, dstProducer.EndTransaction(ctx, kgo.TryCommit))
-	nodetest.Await(t, "the end of the transaction", func() error {
+	testkit.Await(t, "the end of the transaction", func() error {
 		described, err := kadm.NewClient(p.DstClient).DescribeTransactions(ctx, "here")
 		if err != nil {
 			return err
@@ -370,15 +366,15 @@ func TestOnlyTxnVersion2BumpsEpochPerTransaction(t *testing.T) {
 		{"feature disabled", 0, nil, 0},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+			ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 			defer cancel()
 			setFeature(ctx, t, n, cl, "transaction.version", row.level)
 			out := fmt.Sprintf("out-%d-%d", row.level, len(row.opts))
 			nodetest.CreateTopic(t, cl, out, 1, 0, nil)
-			s, err := kgo.NewGroupTransactSession(append([]kgo.Opt{
-				kgo.SeedBrokers(n.Kafka()), kgo.TransactionalID(out), kgo.ConsumerGroup(out), kgo.ConsumeTopics("in"),
+			s, err := kgo.NewGroupTransactSession(testkit.Options(n.Kafka(), append([]kgo.Opt{
+				kgo.TransactionalID(out), kgo.ConsumerGroup(out), kgo.ConsumeTopics("in"),
 				kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.SessionTimeout(6 * time.Second),
-			}, row.opts...)...)
+			}, row.opts...)...)...)
 			require.NoError(t, err)
 			defer s.Close()
 			for txn := range 4 {
@@ -395,7 +391,7 @@ func TestOnlyTxnVersion2BumpsEpochPerTransaction(t *testing.T) {
 			for i, value := range readCommitted(t, out, 1, n.Kafka())[0] {
 				require.Equal(t, fmt.Sprint(i), value, "each input is committed once and in order")
 			}
-			nodetest.Await(t, "the end of the last transaction", func() error {
+			testkit.Await(t, "the end of the last transaction", func() error {
 				described, err := adm.DescribeTransactions(ctx, out)
 				if err == nil && described[out].State != "CompleteCommit" {
 					err = fmt.Errorf("state is %s", described[out].State)
@@ -430,7 +426,7 @@ func setFeature(ctx context.Context, t *testing.T, n *nodetest.Node, cl *kgo.Cli
 	resp, err := req.RequestWith(ctx, cl)
 	require.NoError(t, err)
 	require.NoError(t, kerr.ErrorForCode(resp.ErrorCode))
-	nodetest.Await(t, "the feature's level", func() error {
+	testkit.Await(t, "the feature's level", func() error {
 		if got := n.Store.Image().FeatureLevel(f); got != level {
 			return fmt.Errorf("%s is %d", name, got)
 		}
@@ -448,7 +444,7 @@ func TestIdleProducersExpire(t *testing.T) {
 	nodetest.CreateTopic(t, cl, "default", 1, 0, nil)
 	nodetest.CreateTopic(t, cl, "forever", 1, 0, map[string]*string{"retention.ms": new("-1")})
 	nodetest.CreateTopic(t, cl, "compacted", 1, 0, map[string]*string{"cleanup.policy": new("compact")})
-	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	producers := func(name string) int {
 		t.Helper()
@@ -458,9 +454,7 @@ func TestIdleProducersExpire(t *testing.T) {
 		require.NoError(t, err)
 		return len(got[name].Partitions[0].ActiveProducers)
 	}
-	idle, err := kgo.NewClient(kgo.SeedBrokers(n.Kafka()), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	require.NoError(t, err)
-	defer idle.Close()
+	idle := testkit.Client(t, n.Kafka(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	open := txnClient(t, "open", time.Minute, n.Kafka())
 	require.NoError(t, open.BeginTransaction())
 	for _, name := range topics {
@@ -470,7 +464,7 @@ func TestIdleProducersExpire(t *testing.T) {
 		require.NoError(t, open.ProduceSync(ctx, &kgo.Record{Topic: name, Key: []byte("k")}).FirstErr())
 	}
 	for _, name := range topics {
-		nodetest.Await(t, "expiry of idle producers in "+name, func() error {
+		testkit.Await(t, "expiry of idle producers in "+name, func() error {
 			if left := producers(name); left != 1 {
 				return fmt.Errorf("%d are left", left)
 			}
@@ -493,7 +487,7 @@ func TestIdleTransactionalIDsExpire(t *testing.T) {
 	n := nodetest.Start(t, dir, settings...)
 	_, cl, adm := nodetest.Connect(t, n.Kafka())
 	nodetest.CreateTopic(t, cl, "t", 1, 0, nil)
-	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	idle, open := txnClient(t, "idle", time.Minute, n.Kafka()), txnClient(t, "open", time.Minute, n.Kafka())
 	require.NoError(t, writeTxn(ctx, idle, "t", 1, "a", true))
@@ -509,12 +503,12 @@ func TestIdleTransactionalIDsExpire(t *testing.T) {
 		}
 		return nil
 	}
-	nodetest.Await(t, "the ID expires", gone)
+	testkit.Await(t, "the ID expires", gone)
 	require.ErrorIs(t, writeTxn(ctx, idle, "t", 1, "c", true), kerr.InvalidProducerIDMapping)
 	require.NoError(t, writeTxn(ctx, txnClient(t, "idle", time.Minute, n.Kafka()), "t", 1, "d", true))
 	require.NoError(t, open.EndTransaction(ctx, kgo.TryCommit))
-	nodetest.Await(t, "the ID expires again", gone)
-	nodetest.Await(t, "all records", func() error {
+	testkit.Await(t, "the ID expires again", gone)
+	testkit.Await(t, "all records", func() error {
 		if got := fmt.Sprint(readCommitted(t, "t", 1, n.Kafka())[0]); got != "[a b d]" && got != "[a d b]" {
 			return errors.New(got)
 		}

@@ -17,6 +17,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // openMetadataStore returns an empty, writable metadata store.
@@ -56,7 +57,7 @@ func newElectionNode(t *testing.T, logEnds map[messages.NodeID]int64) *Node {
 		require.NoError(t, err)
 		bustest.Serve(t, n.bus, n.bus.NodeElection(id), func(context.Context, []byte) []byte { return response })
 	}
-	bustest.Eventually(t, "all nodes alive", func() bool { return len(n.members.Live()) == len(logEnds) })
+	testkit.Eventually(t, func() bool { return len(n.members.Live()) == len(logEnds) }, "all nodes alive")
 	return n
 }
 

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
@@ -20,6 +19,7 @@ import (
 	"kagami/internal/security/secrets/secretstest"
 	"kagami/messages"
 	"kagami/messages/wire"
+	"kagami/test/testkit"
 )
 
 const jaasText = `Login required password="hunter-two-4711";`
@@ -125,7 +125,7 @@ func TestOutdatedSecretsArePurged(t *testing.T) {
 	core, observed := observer.New(zapcore.InfoLevel)
 	waitPurged := func(times int) {
 		t.Helper()
-		require.Eventually(t, func() bool { return observed.FilterMessage(purgedMessage).Len() == times }, 30*time.Second, time.Millisecond)
+		testkit.Eventually(t, func() bool { return observed.FilterMessage(purgedMessage).Len() == times })
 	}
 	s := openStore(t, p, func(o *Options) { o.Dir, o.Logger = dir, zap.New(core) })
 	mustAppend(t, s, secretRecords()...)
@@ -181,14 +181,14 @@ func TestKeyRotationDuringPurgeTriggersAnotherPurge(t *testing.T) {
 	mustAppend(t, s, secretRecords()...)
 	rekey(0)
 	want := map[string]int{rings[2].Primary(): 3}
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, func() bool {
 		names, err := listSnapshots(s.opts.FS, s.opts.Dir)
 		if err != nil || len(names) != 1 {
 			return false
 		}
 		img, err := readSnapshotFile(s.opts.FS, filepath.Join(s.opts.Dir, names[0]))
 		return err == nil && maps.Equal(img.SecretCounts(), want)
-	}, 30*time.Second, time.Millisecond)
+	})
 }
 
 // Only mirror configs are decrypted before use. So for every other resource type, it must be

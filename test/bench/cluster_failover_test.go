@@ -18,7 +18,7 @@ import (
 
 	"kagami/client"
 	"kagami/test/e2e"
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // clusterTimeout bounds one measurement with three nodes.
@@ -123,7 +123,7 @@ func (c *mirrorCluster) leaderCounts(ctx context.Context, t *testing.T) map[int]
 func (c *mirrorCluster) awaitBalanced(ctx context.Context, t *testing.T, id int) int {
 	t.Helper()
 	led := 0
-	require.NoError(t, kafka.Poll(ctx, func() error {
+	require.NoError(t, testkit.Poll(ctx, func() error {
 		if led = c.leaderCounts(ctx, t)[id]; led < c.n/4 {
 			return fmt.Errorf("node %d leads %d of %d partitions", id, led, c.n)
 		}

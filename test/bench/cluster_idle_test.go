@@ -18,8 +18,8 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/e2e"
-	"kagami/test/kafka"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // ClusterIdle is the cost of idle mirror partitions on three nodes. Arrays are indexed by node.
@@ -88,7 +88,6 @@ func measureIdle(ctx context.Context, t *testing.T, i *ClusterIdle) {
 	// The duration of a metadata refresh is logged only at debug level.
 	c := e2e.StartCluster(t, e2e.ClusterOptions{Properties: clusterProperties(map[string]string{
 		"mirror.metadata.refresh.interval.ms": "30000", "kagami.log.level": "debug", "default.replication.factor": fmt.Sprint(i.Replicas),
-		"log.retention.ms": "-1", // The stub's old timestamps would trigger retention.
 	})})
 	defer func() {
 		for at, id := range c.IDs() {
@@ -223,7 +222,7 @@ func (s *idleSource) measureStart(ctx context.Context, t *testing.T, adm *client
 	start := time.Now()
 	for chunk := range slices.Chunk(s.topics, 100) {
 		// Retry, as an operator would, after a controller change or a timeout.
-		require.NoError(t, kafka.Poll(ctx, func() error {
+		require.NoError(t, testkit.Poll(ctx, func() error {
 			if time.Since(start) > clusterTimeout {
 				return nil // Give up; awaitPartitions reports the missing partitions.
 			}

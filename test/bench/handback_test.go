@@ -16,7 +16,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/e2e"
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 const handbackPartitions = 100
@@ -68,7 +68,7 @@ func (b *targets) measureReassignment(t *testing.T, target *system, topic string
 	start := time.Now()
 	results, err := target.side.Admin.AlterPartitionAssignments(b.ctx, assignment)
 	require.NoError(t, cmp.Or(err, results.Error()))
-	require.NoError(t, kafka.Poll(b.ctx, func() error {
+	require.NoError(t, testkit.Poll(b.ctx, func() error {
 		moving, err := target.side.Admin.ListPartitionReassignments(b.ctx, partitions)
 		if err == nil && len(moving[topic]) > 0 {
 			err = fmt.Errorf("%d partitions are still moving", len(moving[topic]))
@@ -87,7 +87,7 @@ func (b *targets) measureHandback(t *testing.T, kagami, target *system, adm *cli
 	t.Helper()
 	b.fillTopic(t, kagami, topic, 3)
 	await := func(done func(messages.HandbackReport) bool) {
-		require.NoError(t, kafka.Poll(b.ctx, func() error {
+		require.NoError(t, testkit.Poll(b.ctx, func() error {
 			report, err := adm.Handback(b.ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: "m"})
 			if err == nil && !done(report) {
 				err = fmt.Errorf("the handback is %s: %s", report.Phase, report.Problem)

@@ -18,6 +18,7 @@ import (
 	"kagami/test/e2e"
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 const (
@@ -76,13 +77,12 @@ func (b *bench) measureThroughput(sizes []int, megabytes int) {
 	b.startSource(kafka.Options{HeapMB: 1024, Properties: map[string]string{"log.retention.ms": "-1"}})
 	for _, n := range sizes {
 		topic := fmt.Sprintf("bench-%d", n)
-		_, err := b.sourceSide.Admin.CreateTopic(b.ctx, int32(n), 1, nil, topic)
-		require.NoError(b.t, err)
+		testkit.CreateTopic(b.t, b.sourceSide.Client(), topic, int32(n), 1)
 		require.NoError(b.t, ProduceBulk(b.ctx, b.source.Bootstrap(), topic, int64(megabytes)<<20))
 		bytes := b.measureFetchOnly(topic, n)
 		b.measureFetchAndWrite(topic, n, bytes)
 		b.measureKagami(topic, n, bytes)
-		_, err = b.sourceSide.Admin.DeleteTopic(b.ctx, topic)
+		_, err := b.sourceSide.Admin.DeleteTopic(b.ctx, topic)
 		require.NoError(b.t, err)
 	}
 }
@@ -223,7 +223,7 @@ func (b *bench) minResidentMemory(node *e2e.Node) int64 {
 	least := int64(1) << 62
 	ctx, cancel := context.WithTimeout(b.ctx, period)
 	defer cancel()
-	_ = kafka.Poll(ctx, func() error { // Poll samples until the period ends, so its timeout error is expected.
+	_ = testkit.Poll(ctx, func() error { // Poll samples until the period ends, so its timeout error is expected.
 		if m, err := node.Process().Memory(); err == nil {
 			least = min(least, m)
 		}

@@ -18,6 +18,7 @@ import (
 	"kagami/test/e2e"
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 // server is one of the brokers being compared.
@@ -65,12 +66,7 @@ func measureServer(ctx context.Context, t *testing.T, table *serverTable, s serv
 	require.NoError(t, err)
 	defer side.Close()
 	for _, name := range []string{topic, topic + "-small"} {
-		_, err := side.Admin.CreateTopic(ctx, int32(partitions), 1, nil, name)
-		require.NoError(t, err)
-		require.NoError(t, kafka.Poll(ctx, func() error {
-			_, err := side.TopicEnds(ctx, name)
-			return err
-		}))
+		testkit.CreateTopic(t, side.Client(), name, int32(partitions), 1)
 	}
 	megabytes := e2e.EnvInt(t, "KAGAMI_BENCH_SERVER_MB", 512)
 	before, start := s.cpu(t), time.Now()

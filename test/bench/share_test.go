@@ -18,7 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/test/e2e"
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 const shareConsumers = 4
@@ -61,7 +61,7 @@ func (b *targets) measureShareGroup(t *testing.T, s *system, topic, group string
 	admin, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(s.bootstrap, ",")...))
 	require.NoError(t, err)
 	defer admin.Close()
-	require.NoError(t, kafka.Poll(b.ctx, func() error {
+	require.NoError(t, testkit.Poll(b.ctx, func() error {
 		resp, err := (&kmsg.AlterShareGroupOffsetsRequest{GroupID: group, Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{start}}).RequestWith(b.ctx, admin)
 		if err != nil {
 			return err

@@ -15,6 +15,7 @@ import (
 	"kagami/test/e2e"
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 // system is a running cluster of Kagami or Apache Kafka.
@@ -96,7 +97,7 @@ func (s *system) startMirror(ctx context.Context, t *testing.T, source, topic st
 // awaitRecords waits until a topic has at least goal records, and returns its record count.
 func (s *system) awaitRecords(ctx context.Context, t *testing.T, topic string, goal int64) (n int64) {
 	t.Helper()
-	require.NoError(t, kafka.Poll(ctx, func() error {
+	require.NoError(t, testkit.Poll(ctx, func() error {
 		ends, err := s.side.Admin.ListEndOffsets(ctx, topic)
 		if err != nil {
 			return err

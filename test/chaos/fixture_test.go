@@ -23,9 +23,9 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/e2e"
-	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
 	"kagami/test/kafka/proxy"
+	"kagami/test/testkit"
 )
 
 const (
@@ -33,7 +33,7 @@ const (
 	pattern = "t-.*" // include pattern for topic discovery
 	// settleWithin bounds recovery after all faults are removed. It allows for retry delays and
 	// the race detector's overhead.
-	settleWithin = 90 * time.Second
+	settleWithin = testkit.Timeout
 	stopWithin   = 30 * time.Second // bounds the time from a stop request to STOPPED
 	opWithin     = 30 * time.Second
 )
@@ -219,24 +219,19 @@ func (fix *fixture) runFor(least, most int) {
 	time.Sleep(time.Duration(least+fix.rng.IntN(most-least+1)) * time.Millisecond)
 }
 
-// poll retries f until it succeeds, and fails the test with its last error after the time
-// limit.
+// poll waits until f succeeds. Each attempt has its own deadline, because a request to a faulty
+// node can hang. A failure is also written to the trace.
 func (fix *fixture) poll(within time.Duration, what string, f func(ctx context.Context) error) {
 	fix.t.Helper()
 	ctx, cancel := context.WithTimeout(fix.ctx, within)
 	defer cancel()
-	var last error // error of the last attempt that the overall deadline did not interrupt
-	if err := kafka.Poll(ctx, func() error {
+	if err := testkit.Poll(ctx, func() error {
 		one, cancel := context.WithTimeout(ctx, opWithin)
 		defer cancel()
-		err := f(one)
-		if ctx.Err() == nil || last == nil {
-			last = err
-		}
-		return err
+		return f(one)
 	}); err != nil {
-		fix.tracef("FAILED: %s: %v", what, last)
-		fix.t.Fatalf("%s, within %s: %v", what, within, last)
+		fix.tracef("FAILED: %s: %v", what, err)
+		fix.t.Fatalf("%s: %v", what, err)
 	}
 }
 
@@ -383,11 +378,11 @@ func (fix *fixture) partitions(ctx context.Context) (map[string]map[int32]client
 }
 
 // retryingProducer returns options for a producer that keeps retrying across node crashes.
-func retryingProducer(bootstrap string) []kgo.Opt {
+func retryingProducer() []kgo.Opt {
 	return []kgo.Opt{
-		kgo.SeedBrokers(bootstrap), kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()),
-		kgo.RecordRetries(1 << 20), kgo.UnknownTopicRetries(1 << 20), kgo.RetryTimeout(2 * time.Minute), kgo.AlwaysRetryEOF(),
-		kgo.MetadataMinAge(50 * time.Millisecond), kgo.MetadataMaxAge(500 * time.Millisecond), batchFitsSegment,
+		kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.RecordRetries(1 << 20), kgo.UnknownTopicRetries(-1), kgo.RetryTimeout(2 * time.Minute), kgo.AlwaysRetryEOF(),
+		kgo.MetadataMaxAge(500 * time.Millisecond), batchFitsSegment,
 		kgo.RetryBackoffFn(func(int) time.Duration { return 50 * time.Millisecond }),
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"kagami/test/e2e"
+	"kagami/test/testkit"
 )
 
 // newFixtureFor returns a fixture with destination b and source a, which may be the same cluster.
@@ -49,8 +50,7 @@ func TestMirrorRecoversFromFullDisk(t *testing.T) {
 	b := startClusterIn(t, "B", dir, nil)
 	w := newFixtureFor(t, b, a)
 	require.NoError(t, w.newTopic("t", 2))
-	_, err := b.side.Admin.CreateTopic(w.ctx, 1, 1, nil, "own-0")
-	require.NoError(t, err)
+	testkit.CreateTopic(t, b.side.Client(), "own-0", 1, 1)
 	w.topics["own-0"] = newTopic("own-0")
 	w.poll(settleWithin, "mirror", w.createMirror)
 	w.mirrorAll()

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/e2e"
+	"kagami/test/testkit"
 )
 
 // checkLog fails the test if a node logged a data race, a panic or an invariant violation.
@@ -134,7 +135,7 @@ func (fix *fixture) readPositions(c *cluster, name string) (map[string][]recordP
 	if len(parts) == 0 {
 		return got, ends, nil
 	}
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.node.Bootstrap()), kgo.KeepControlRecords(), kgo.FetchMaxWait(200*time.Millisecond),
+	cl, err := testkit.NewClient(c.node.Bootstrap(), kgo.KeepControlRecords(), kgo.FetchMaxWait(200*time.Millisecond),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{name: parts}))
 	if err != nil {
 		return nil, nil, err

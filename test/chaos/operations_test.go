@@ -19,6 +19,7 @@ import (
 	"kagami/messages"
 	"kagami/test/e2e"
 	"kagami/test/kafka/proxy"
+	"kagami/test/testkit"
 )
 
 // op is an operation that the test picks at random, in proportion to its weight. The operation's
@@ -165,14 +166,14 @@ var valueCounter atomic.Int64
 
 // produceOnce writes one record without retries.
 func (fix *fixture) produceOnce(c *cluster, name string, acks int16) error {
-	o := append(retryingProducer(c.node.Bootstrap()), kgo.RecordRetries(0), kgo.UnknownTopicRetries(0), kgo.DisableIdempotentWrite())
+	o := append(retryingProducer(), kgo.RecordRetries(0), kgo.UnknownTopicRetries(0), kgo.DisableIdempotentWrite())
 	switch acks {
 	case 0:
 		o = append(o, kgo.RequiredAcks(kgo.NoAck()))
 	case 1:
 		o = append(o, kgo.RequiredAcks(kgo.LeaderAck()))
 	}
-	cl, err := kgo.NewClient(o...)
+	cl, err := testkit.NewClient(c.node.Bootstrap(), o...)
 	if err != nil {
 		return err
 	}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/test/testkit"
 )
 
 type recordPosition struct {
@@ -36,7 +38,7 @@ func newTopic(name string) *topic { return &topic{name: name, acked: map[string]
 
 // startProducer starts an idempotent producer in the background.
 func (tp *topic) startProducer(bootstrap string, pause time.Duration) error {
-	cl, err := kgo.NewClient(retryingProducer(bootstrap)...)
+	cl, err := testkit.NewClient(bootstrap, retryingProducer()...)
 	if err != nil {
 		return err
 	}

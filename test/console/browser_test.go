@@ -18,12 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/kafka"
-	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
-
-// waitTimeout limits each wait for the page to change. The console needs 15 s to report an
-// unresponsive source as lost, and a busy machine needs much longer.
-const waitTimeout = 90 * time.Second
 
 // browser is one Chromium tab.
 type browser struct {
@@ -83,7 +79,7 @@ func (b *browser) text(selector string) string {
 // the expected text in the failure message.
 func (b *browser) await(selector, what string, ok func(text string) bool) {
 	b.t.Helper()
-	nodetest.AwaitFor(b.t, waitTimeout, what+" in "+selector, func() error {
+	testkit.Await(b.t, what+" in "+selector, func() error {
 		if ok(b.text(selector)) {
 			return nil
 		}
@@ -100,7 +96,7 @@ func (b *browser) awaitText(selector, want string) {
 // such element.
 func (b *browser) click(selector, text string) {
 	b.t.Helper()
-	nodetest.AwaitFor(b.t, waitTimeout, "a click on "+text+" in "+selector, func() error {
+	testkit.Await(b.t, "a click on "+text+" in "+selector, func() error {
 		if evaluate[bool](b, `[...document.querySelectorAll(%q)].some(e => e.innerText.includes(%q) && !e.click())`, selector, text) {
 			return nil
 		}

@@ -20,13 +20,14 @@ import (
 
 	"kagami/client"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 func commitOffset(t *testing.T, cl *kgo.Client, group, topic string) {
 	t.Helper()
 	var offsets kadm.Offsets
 	offsets.AddOffset(topic, 0, 7, -1)
-	nodetest.Await(t, "an offset commit", func() error { return kadm.NewClient(cl).CommitAllOffsets(t.Context(), group, offsets) })
+	testkit.Await(t, "an offset commit", func() error { return kadm.NewClient(cl).CommitAllOffsets(t.Context(), group, offsets) })
 }
 
 func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {

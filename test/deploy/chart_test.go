@@ -33,13 +33,13 @@ import (
 	"kagami/test/kafka/pki"
 	"kagami/test/kafka/proc"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 const (
 	chart      = "../../deploy/helm/kagami"
 	withTLS    = "--set=image=kagami:test,secretName=passwords,tls.serverSecretName=server,tls.clusterSecretName=cluster"
 	withoutTLS = "--set=image=kagami:test,secretName=passwords,tls.enabled=false"
-	podTimeout = 2 * time.Minute
 )
 
 func TestMain(m *testing.M) {
@@ -94,7 +94,7 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 			// all pods in parallel, publish the DNS names of pods that are not ready, and have a
 			// long startup probe, so that Kubernetes does not restart the waiting pod.
 			pods[0].start(t)
-			nodetest.AwaitFor(t, podTimeout, "the first pod waits for its peers", func() error { return dial(r.addresses[pods[0].host+":7094"]) })
+			testkit.Await(t, "the first pod waits for its peers", func() error { return dial(r.addresses[pods[0].host+":7094"]) })
 			require.Error(t, pods[0].probe(r.container.ReadinessProbe))
 			require.Equal(t, "Parallel", r.set.Spec.PodManagementPolicy)
 			require.True(t, r.objects["Service/"+r.set.Spec.ServiceName].Spec.PublishNotReadyAddresses)
@@ -105,18 +105,17 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 				p.awaitReady(t)
 			}
 
-			ctx, cancel := context.WithTimeout(t.Context(), 3*podTimeout)
+			ctx, cancel := context.WithTimeout(t.Context(), 3*testkit.Timeout)
 			defer cancel()
-			options := []kgo.Opt{kgo.SeedBrokers(r.addresses[pods[0].host+":9094"]), kgo.ConsumeTopics("t"), kgo.MetadataMinAge(100 * time.Millisecond)}
+			options := []kgo.Opt{kgo.ConsumeTopics("t")}
 			if values == withTLS {
 				options = append(options, kgo.DialTLSConfig(r.clientTLS))
 			}
-			cl, err := kgo.NewClient(options...)
-			require.NoError(t, err)
-			defer cl.Close()
+			cl := testkit.Client(t, r.addresses[pods[0].host+":9094"], options...)
 			created, err := kadm.NewClient(cl).CreateTopic(ctx, 1, -1, nil, "t")
 			require.NoError(t, err)
 			require.EqualValues(t, 3, created.ReplicationFactor)
+			require.NoError(t, testkit.AwaitTopic(ctx, cl, "t", 1))
 			for _, p := range slices.Backward(pods) {
 				require.NoError(t, p.process.Stop(time.Duration(r.set.Spec.Template.Spec.TerminationGracePeriodSeconds)*time.Second))
 				require.NoError(t, p.process.Err())
@@ -331,7 +330,7 @@ func (p *pod) start(t *testing.T) {
 
 func (p *pod) awaitReady(t *testing.T) {
 	t.Helper()
-	nodetest.AwaitFor(t, podTimeout, p.name+" passes its probes", func() error {
+	testkit.Await(t, p.name+" passes its probes", func() error {
 		require.True(t, p.process.Running())
 		return errors.Join(p.probe(p.container.StartupProbe), p.probe(p.container.LivenessProbe), p.probe(p.container.ReadinessProbe))
 	})
@@ -344,7 +343,7 @@ func (p *pod) probe(pr probe) error {
 			address = p.addresses[fmt.Sprintf("%s:%d", p.host, port.Number)]
 		}
 	}
-	client := http.Client{Timeout: nodetest.Timeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: p.clientTLS}}
+	client := http.Client{Timeout: testkit.Timeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: p.clientTLS}}
 	resp, err := client.Get(pr.HTTPGet.Scheme + "://" + address + pr.HTTPGet.Path)
 	if err != nil {
 		return err

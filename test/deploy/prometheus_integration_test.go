@@ -13,16 +13,14 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
 	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
-
-const prometheusTimeout = 2 * time.Minute
 
 func TestAlertRulesPassTheirUnitTests(t *testing.T) {
 	t.Parallel()
@@ -38,7 +36,7 @@ func TestDashboardAndAlertsWorkWithRealPrometheus(t *testing.T) {
 	address := startPrometheus(t, strings.TrimPrefix(pair.Dst.AdminURL(), "http://"))
 	awaitData := func(query string) {
 		t.Helper()
-		nodetest.AwaitFor(t, prometheusTimeout, query, func() error { return queryHasData(address, query) })
+		testkit.Await(t, query, func() error { return queryHasData(address, query) })
 	}
 	variables := strings.NewReplacer("$job", "kagami", "$mirror", "m", "$__rate_interval", "1m")
 	for _, query := range dashboardQueries(t) {

@@ -13,9 +13,6 @@ import (
 const (
 	barrierTopic  = "metadata-barrier"
 	barrierConfig = "retention.ms"
-
-	untilTimeout = 20 * time.Second
-	pollInterval = 5 * time.Millisecond
 )
 
 // metadataWrites are the APIs that can append to Kafka's metadata log. FindCoordinator

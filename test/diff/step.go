@@ -1,12 +1,15 @@
 package diff
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages/wire"
+	"kagami/test/testkit"
 )
 
 // step is one test request, which goes to both Kafka and Kagami. By default it is sent in every
@@ -44,24 +47,27 @@ func (s *side) runStep(st step, version int16) (outcome, error) {
 		s.timeout = time.Second
 		defer func() { s.timeout = responseTimeout }()
 	}
-	for deadline := time.Now().Add(untilTimeout); ; time.Sleep(pollInterval) {
+	var o outcome
+	var callErr error
+	err := testkit.Poll(context.Background(), func() error {
 		req := st.req(s, version)
 		req.SetVersion(version)
 		var body []byte
 		if st.body != nil {
 			body = st.body(s, version)
 		}
-		o, err := s.call(req, body)
-		if err != nil || st.until == nil || o.resp != nil && st.until(o.resp) {
-			if st.save != nil && o.resp != nil {
-				st.save(s, o.resp)
-			}
-			return o, err
+		if o, callErr = s.call(req, body); callErr != nil || st.until == nil || o.resp != nil && st.until(o.resp) {
+			return nil
 		}
-		if time.Now().After(deadline) {
-			return o, fmt.Errorf("%s: %q did not reach the expected state: %v", s.name, st.name, flatten(s, o))
-		}
+		return errors.New("unexpected response")
+	})
+	if err != nil {
+		return o, fmt.Errorf("%s: %q did not reach the expected state: %v", s.name, st.name, flatten(s, o))
 	}
+	if st.save != nil && o.resp != nil {
+		st.save(s, o.resp)
+	}
+	return o, callErr
 }
 
 func apiKeyOf(s step) int16 { return s.req(newSide("", "", ""), 0).Key() }

@@ -20,6 +20,7 @@ import (
 
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 const standardAuthorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
@@ -145,8 +146,8 @@ func TestACLsFollowKafkaSource(t *testing.T) {
 			all = append(all, b.String())
 		}
 		slices.Sort(all)
-		w.eventually(convergeTimeout, func(ctx context.Context) error {
-			got, err := listACLs(ctx, w.b)
+		testkit.Await(t, "the ACLs on the destination", func() error {
+			got, err := listACLs(w.ctx, w.b)
 			if err == nil && !slices.Equal(got, all) {
 				err = fmt.Errorf("%q, want %q", got, all)
 			}
@@ -165,9 +166,7 @@ func TestACLsFollowKafkaSource(t *testing.T) {
 	// The destination enforces the copied ACLs.
 	user := func(name string) *Side {
 		t.Helper()
-		cl, err := kgo.NewClient(kgo.SeedBrokers(clients), kgo.SASL(plain.Auth{User: name, Pass: name + "-4711"}.AsMechanism()), kgo.RequestRetries(0), kgo.DisableIdempotentWrite())
-		require.NoError(t, err)
-		t.Cleanup(cl.Close)
+		cl := testkit.Client(t, clients, kgo.SASL(plain.Auth{User: name, Pass: name + "-4711"}.AsMechanism()), kgo.RequestRetries(0), kgo.DisableIdempotentWrite())
 		return &Side{Name: name, Admin: kadm.NewClient(cl), cl: cl}
 	}
 	reads := func(name, topic string) error {

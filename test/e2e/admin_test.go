@@ -9,10 +9,10 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 func TestKafkaAdminToolsWorkAgainstNode(t *testing.T) {
@@ -21,12 +21,8 @@ func TestKafkaAdminToolsWorkAgainstNode(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	n := StartNode(t, NodeOptions{})
-	cl, err := kgo.NewClient(kgo.SeedBrokers(n.Bootstrap()))
-	require.NoError(t, err)
-	defer cl.Close()
-	made, err := kadm.NewClient(cl).CreateTopic(ctx, 2, 1, nil, "t")
-	require.NoError(t, err)
-	require.NoError(t, made.Err)
+	cl := testkit.Client(t, n.Bootstrap())
+	testkit.CreateTopic(t, cl, "t", 2, 1)
 	require.NoError(t, cl.ProduceSync(ctx, &kgo.Record{Topic: "t", Value: []byte("v")}).FirstErr())
 	output := func(class string, args ...string) string {
 		t.Helper()

@@ -16,11 +16,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 
 	"kagami/client"
 	"kagami/messages"
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // auditedState holds the partition fields that both DescribeClusterMirrors and `kagami audit
@@ -54,8 +53,7 @@ func TestAuditMatchesStateAfterCrashes(t *testing.T) {
 	topics := []string{"one", "two", "three"}
 	opts := client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{}}
 	for _, topic := range topics {
-		_, err := kadm.NewClient(side.cl).CreateTopic(ctx, 4, 1, nil, topic)
-		require.NoError(t, err)
+		testkit.CreateTopic(t, side.cl, topic, 4, 1)
 		d, err := side.Topic(ctx, topic)
 		require.NoError(t, err)
 		opts.TopicMetadata[topic] = client.TopicMetadata{ID: messages.TopicID(d.ID), Partitions: 4}
@@ -101,7 +99,7 @@ func TestAuditMatchesStateAfterCrashes(t *testing.T) {
 		require.NoError(t, node.Kill9())
 		require.NoError(t, node.Start(ctx), "after kill %d", kill+1)
 	}
-	require.NoError(t, kafka.Poll(ctx, func() error { return compareAuditsWithLiveState(ctx, node, adm) }))
+	require.NoError(t, testkit.Poll(ctx, func() error { return compareAuditsWithLiveState(ctx, node, adm) }))
 }
 
 // compareAuditsWithLiveState compares the live partition states with the output of `kagami audit`.

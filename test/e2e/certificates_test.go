@@ -25,6 +25,7 @@ import (
 	"kagami/test/kafka"
 	"kagami/test/kafka/pki"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 // tlsFixture is a node with a mutual TLS listener and an HTTPS admin port.
@@ -80,10 +81,7 @@ func (f *tlsFixture) clientTLS(certificate string) *tls.Config {
 // newClient returns a new client for the TLS listener.
 func (f *tlsFixture) newClient(certificate string, opts ...kgo.Opt) *kgo.Client {
 	f.t.Helper()
-	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(f.address), kgo.DialTLSConfig(f.clientTLS(certificate))}, opts...)...)
-	require.NoError(f.t, err)
-	f.t.Cleanup(cl.Close)
-	return cl
+	return testkit.Client(f.t, f.address, append([]kgo.Opt{kgo.DialTLSConfig(f.clientTLS(certificate))}, opts...)...)
 }
 
 // tryConnect opens a new connection and returns the error, if any.
@@ -102,7 +100,7 @@ func (f *tlsFixture) awaitLog(line string) {
 		text, err := os.ReadFile(filepath.Join(f.node.dir, "kagami.log"))
 		return err == nil && bytes.Contains(text, []byte(line))
 	}
-	require.Eventually(f.t, b, convergeTimeout, 20*time.Millisecond, line)
+	testkit.Eventually(f.t, b, line)
 }
 
 // tlsLoad is a franz-go producer and consumer that run in the background.
@@ -171,9 +169,9 @@ func (f *tlsFixture) awaitProgress(l *tlsLoad, j *kafka.Java) {
 	f.t.Helper()
 	acked, read := l.acked.Load(), l.consumedCount()
 	javaAcked, javaRead := len(j.Events("p", "acked")), len(j.Events("c", "record"))
-	require.Eventually(f.t, func() bool {
+	testkit.Eventually(f.t, func() bool {
 		return l.acked.Load() > acked+20 && l.consumedCount() > read+20 && len(j.Events("p", "acked")) > javaAcked+20 && len(j.Events("c", "record")) > javaRead+20
-	}, convergeTimeout, 20*time.Millisecond, "%v", j.Tail(10))
+	}, "%v", j.Tail(10))
 	require.Empty(f.t, j.Events("p", "failed", "error"))
 	require.Empty(f.t, j.Events("c", "error"))
 }
@@ -192,7 +190,7 @@ func (f *tlsFixture) expireServerCertificate() {
 		require.Less(f.t, life, time.Minute)
 	}
 	var err error
-	require.Eventually(f.t, func() bool { err = f.tryConnect("old"); return err != nil }, convergeTimeout, 200*time.Millisecond)
+	testkit.Eventually(f.t, func() bool { err = f.tryConnect("old"); return err != nil })
 	require.ErrorContains(f.t, err, "certificate has expired")
 }
 
@@ -205,13 +203,10 @@ func TestCertificatesReplacedUnderLoad(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
 	w := newTLSFixture(ctx, t)
-	plain, err := kgo.NewClient(kgo.SeedBrokers(w.node.Bootstrap()))
-	require.NoError(t, err)
-	defer plain.Close()
+	plain := testkit.Client(t, w.node.Bootstrap())
 	for _, topic := range []string{"go", "java"} {
-		_, err := kadm.NewClient(plain).CreateTopic(ctx, 1, 1, nil, topic)
-		require.NoError(t, err)
-		require.NoError(t, kafka.Poll(ctx, func() error {
+		testkit.CreateTopic(t, plain, topic, 1, 1)
+		require.NoError(t, testkit.Poll(ctx, func() error {
 			_, err := kadm.NewClient(plain).ListEndOffsets(ctx, topic)
 			return err
 		}))
@@ -270,12 +265,12 @@ func TestCertificatesReplacedUnderLoad(t *testing.T) {
 	close(l.stop)
 	l.ended.Wait()
 	require.NoError(t, l.failed)
-	require.Eventually(t, func() bool { return int64(l.consumedCount()) == l.acked.Load() }, convergeTimeout, 20*time.Millisecond)
+	testkit.Eventually(t, func() bool { return int64(l.consumedCount()) == l.acked.Load() })
 	for value, times := range l.read {
 		require.Equal(t, 1, times, value)
 	}
 	read := j.Events("c", "record")
-	require.NoError(t, j.Stop(convergeTimeout))
+	require.NoError(t, j.Stop(testkit.Timeout))
 	for i, e := range read {
 		require.EqualValues(t, i, e.Int(2), "the Java consumer reads every offset once")
 		require.Equal(t, fmt.Sprint("p-", i), e.Fields[0])

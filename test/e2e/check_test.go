@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // `kagami check` connects to an Apache Kafka source with the credentials that are stored in the
@@ -21,9 +22,9 @@ func TestCheckFindsMissingACLsOnKafka(t *testing.T) {
 	w := newPermissionsFixture(t, kafka.V44)
 	var offsets kadm.Offsets
 	offsets.AddOffset(permissionsTopic, 0, 1, -1)
-	w.waitFor("the source's coordinator", func() error { return w.a.Admin.CommitAllOffsets(w.ctx, permissionsGroup, offsets) })
+	testkit.Await(t, "the source's coordinator", func() error { return w.a.Admin.CommitAllOffsets(w.ctx, permissionsGroup, offsets) })
 	awaitOutput := func(want string) (res kafka.Result) {
-		w.waitFor(want, func() (err error) {
+		testkit.Await(t, want, func() (err error) {
 			if res, err = Run(w.ctx, "kagami", "check", "-b", w.bootstrap(), "--mirror", "m", "--topics", permissionsTopic); err == nil && !strings.Contains(res.Stdout, want) {
 				err = errors.New(res.Stdout + res.Stderr)
 			}

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // Idempotent producers, transactional producers and consumer groups continue on the destination
@@ -96,7 +97,7 @@ func (f *clientFailover) runOnDestination(t *testing.T) {
 	f.checkProduced(t, produce, 80, acks)
 
 	f.runTransactions(t, f.address(), "b")
-	require.NoError(t, kafka.Poll(f.ctx, func() error { return f.side.checkNoOpenTransaction(f.ctx, transact) }))
+	require.NoError(t, testkit.Poll(f.ctx, func() error { return f.side.checkNoOpenTransaction(f.ctx, transact) }))
 	var seen []string
 	for _, r := range f.readBack(t, transact, committed) {
 		seen = append(seen, r.value)

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // clientRun tests one client library. The names of its topics and groups start with prefix.
@@ -60,9 +61,8 @@ func (c clientRun) readBack(t *testing.T, topic, isolation string) []seenRecord 
 			from[p] = kgo.NewOffset().AtStart()
 		}
 	}
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.node.Bootstrap()), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: from}),
+	cl := testkit.Client(t, c.node.Bootstrap(), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: from}),
 		kgo.FetchIsolationLevel(level), kgo.KeepControlRecords(), kgo.FetchMaxWait(100*time.Millisecond))
-	require.NoError(t, err)
 	defer cl.Close()
 	var out []seenRecord
 	for len(out) < len(byKcat) {
@@ -203,7 +203,7 @@ func (c clientRun) testTransactions(t *testing.T) string {
 		require.Equal(t, 1, c.proxy.droppedCount(c.prefix, endTxnKey), "dropped EndTxn responses")
 	}
 	require.True(t, slices.ContainsFunc(out, func(line string) bool { return strings.HasPrefix(line, "fenced ") }), "%v", out)
-	require.NoError(t, kafka.Poll(c.ctx, func() error { return c.side.checkNoOpenTransaction(c.ctx, topic) }), "a transaction is still open")
+	require.NoError(t, testkit.Poll(c.ctx, func() error { return c.side.checkNoOpenTransaction(c.ctx, topic) }), "a transaction is still open")
 	values := func(records []seenRecord) []string {
 		var all []string
 		for _, r := range records {
@@ -273,7 +273,7 @@ func (c clientRun) testAdmin(t *testing.T) string {
 
 	c.c.job(c.ctx, t, "admin", append(settings, "phase=remove")...)
 	// Poll, because the client's metadata cache may be slightly stale.
-	require.NoError(t, kafka.Poll(c.ctx, func() error {
+	require.NoError(t, testkit.Poll(c.ctx, func() error {
 		if _, err := c.side.Topic(c.ctx, topic); !errors.Is(err, kerr.UnknownTopicOrPartition) {
 			return errors.Join(fmt.Errorf("topic %s isn't removed", topic), err)
 		}
@@ -291,9 +291,9 @@ func (c clientRun) testAdmin(t *testing.T) string {
 // awaitEmptyGroup waits until a group has no members.
 func (c clientRun) awaitEmptyGroup(t *testing.T, group string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(c.ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(c.ctx, testkit.Timeout)
 	defer cancel()
-	require.NoError(t, kafka.Poll(ctx, func() error {
+	require.NoError(t, testkit.Poll(ctx, func() error {
 		listed, err := c.side.Admin.ListGroups(ctx)
 		if err != nil {
 			return err

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // memberRecord is a record consumed by a group member.
@@ -164,10 +164,10 @@ func (c clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, par
 	at := 0
 	read := func(what string, enough func([]memberRecord) bool) {
 		t.Helper()
-		ctx, cancel := context.WithTimeout(c.ctx, convergeTimeout)
+		ctx, cancel := context.WithTimeout(c.ctx, testkit.Timeout)
 		defer cancel()
 		var all int
-		require.NoError(t, kafka.Poll(ctx, func() error {
+		require.NoError(t, testkit.Poll(ctx, func() error {
 			records, n, err := m.recordsAfter(at)
 			if err != nil {
 				return err
@@ -202,7 +202,7 @@ func (c clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, par
 		c.awaitCaughtUp(t, m, topic)
 	}
 	require.NoError(t, m.leave("a"))
-	require.NoError(t, kafka.Poll(c.ctx, func() error { return m.checkLeft("a") }))
+	require.NoError(t, testkit.Poll(c.ctx, func() error { return m.checkLeft("a") }))
 	if c.c.name == "kcat" {
 		quiet.Unlock()
 	}
@@ -211,7 +211,7 @@ func (c clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, par
 	ends := stop()
 	c.awaitCaughtUp(t, m, topic)
 	require.NoError(t, m.leave("b"))
-	require.NoError(t, kafka.Poll(c.ctx, func() error { return m.checkLeft("b") }))
+	require.NoError(t, testkit.Poll(c.ctx, func() error { return m.checkLeft("b") }))
 	require.NoError(t, m.close())
 	c.awaitEmptyGroup(t, group)
 	require.Equal(t, ends, c.committedOffsets(c.ctx, t, group, topic), "the group must have committed the log end offsets")
@@ -269,10 +269,10 @@ func (c clientRun) checkAllConsumed(t *testing.T, m *membership, ends map[int32]
 // awaitCaughtUp waits until the members have consumed the entire topic.
 func (c clientRun) awaitCaughtUp(t *testing.T, m *membership, topic string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(c.ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(c.ctx, testkit.Timeout)
 	defer cancel()
 	ends := c.endOffsets(t, topic)
-	require.NoError(t, kafka.Poll(ctx, func() error {
+	require.NoError(t, testkit.Poll(ctx, func() error {
 		records, _, err := m.recordsAfter(0)
 		next := map[int32]int64{}
 		for _, r := range records {
@@ -303,8 +303,7 @@ func (c clientRun) endOffsets(t *testing.T, topic string) map[int32]int64 {
 // returned mutex is locked. The stop function ends the producer and returns the log end offsets.
 func (c clientRun) startProducer(t *testing.T, topic string, partitions int) (quiet *sync.Mutex, stop func() map[int32]int64) {
 	t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.node.Bootstrap()), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
-	require.NoError(t, err)
+	cl := testkit.Client(t, c.node.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	ctx, cancel := context.WithCancel(c.ctx)
 	done := make(chan error, 1)
 	quiet = new(sync.Mutex)

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // The feature names in the compatibility table.
@@ -91,9 +92,7 @@ func (m *clientMatrix) address() string {
 
 func (m *clientMatrix) createTopic(ctx context.Context, t *testing.T, name string, partitions int32) {
 	t.Helper()
-	resp, err := m.side.Admin.CreateTopic(ctx, partitions, 1, nil, name)
-	require.NoError(t, err)
-	require.NoError(t, resp.Err)
+	testkit.CreateTopic(t, m.side.cl, name, partitions, 1)
 }
 
 // fillTopic writes records v0, v1, ... to partition 0.
@@ -103,8 +102,7 @@ func (m *clientMatrix) fillTopic(ctx context.Context, t *testing.T, topic string
 	for i := range count {
 		records = append(records, &kgo.Record{Topic: topic, Value: fmt.Appendf(nil, "v%d", i)})
 	}
-	cl, err := kgo.NewClient(kgo.SeedBrokers(m.node.Bootstrap()), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
-	require.NoError(t, err)
+	cl := testkit.Client(t, m.node.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	defer cl.Close()
 	require.NoError(t, cl.ProduceSync(ctx, records...).FirstErr())
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // The partitions of the test topic. Each has one log shape.
@@ -55,7 +56,7 @@ func TestClientsReadEveryLogShape(t *testing.T) {
 	w.start("m", topic)
 	awaitEnds := func(what string, same func(a, b Ends) bool) {
 		for p := range int32(shapeCount) {
-			w.waitFor(what, func() error {
+			testkit.Await(t, what, func() error {
 				theirs, errA := w.a.TopicEnds(w.ctx, topic)
 				ours, errB := w.b.TopicEnds(w.ctx, topic)
 				if errA != nil || errB != nil || !same(theirs[p], ours[p]) {
@@ -104,10 +105,8 @@ type shapeWriter struct {
 }
 
 func newShapeWriter(w *fixture, bootstrap, topic string, opts ...kgo.Opt) shapeWriter {
-	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ManualFlushing(),
+	cl := testkit.Client(w.t, bootstrap, append(opts, kgo.ManualFlushing(),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))...)
-	require.NoError(w.t, err)
-	w.t.Cleanup(cl.Close)
 	return shapeWriter{cl, w, bootstrap, topic}
 }
 
@@ -130,7 +129,7 @@ func (s shapeWriter) writeUpdates(partition int32) {
 		s.write(partition, 250_000, "k0", "k1", "k2")
 	}
 	s.write(partition, 500_000, "roll")
-	s.w.waitFor("compaction", func() error {
+	testkit.Await(s.w.t, "compaction", func() error {
 		res, err := kafka.Kcat(s.w.ctx, nil, "-C", "-b", s.bootstrap, "-t", s.topic, "-p", fmt.Sprint(partition), "-o", "beginning", "-e", "-q", "-X", "fetch.wait.max.ms=10")
 		if err == nil && strings.Count(res.Stdout, "k") != 3 {
 			return fmt.Errorf("the partition has %v", res.Lines())
@@ -145,9 +144,9 @@ func (s shapeWriter) consume(t *testing.T, c matrixClient) (values [shapeCount][
 	name := s.topic + "-" + sanitizedName(c)
 	m := c.members(t, "bootstrap="+s.bootstrap, "name="+name, "group="+name, "topic="+s.topic, "protocol=classic", "isolation="+committed)
 	require.NoError(t, m.join("a"))
-	ctx, cancel := context.WithTimeout(t.Context(), convergeTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
-	require.NoError(t, kafka.Poll(ctx, func() error {
+	require.NoError(t, testkit.Poll(ctx, func() error {
 		records, _, err := m.recordsAfter(0)
 		values = [shapeCount][]string{}
 		for _, r := range records {

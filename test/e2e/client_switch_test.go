@@ -17,6 +17,7 @@ import (
 
 	"kagami/test/kafka"
 	"kagami/test/kafka/proxy"
+	"kagami/test/testkit"
 )
 
 const switchHead = switchHeading + `
@@ -91,7 +92,7 @@ func TestRunningClientsSwitchToKagami(t *testing.T) {
 	w.start("m", topics...)
 	for _, row := range rows {
 		for _, role := range row.roles {
-			w.waitFor(row.topic+" "+role, func() error { return row.checkProgress(w, role, 0, switchInput) })
+			testkit.Await(t, row.topic+" "+role, func() error { return row.checkProgress(w, role, 0, switchInput) })
 		}
 	}
 
@@ -106,7 +107,7 @@ func TestRunningClientsSwitchToKagami(t *testing.T) {
 		writeSwitchInput(w, w.b, row.topic)
 	}
 	address.SetTarget(w.node.Bootstrap())
-	for deadline := time.Now().Add(convergeTimeout); time.Now().Before(deadline); w.runFor(5 * time.Second) {
+	for deadline := time.Now().Add(testkit.Timeout); time.Now().Before(deadline); w.runFor(5 * time.Second) {
 		for _, row := range rows {
 			for _, role := range row.roles {
 				if err, checked := row.results[role]; err != nil || !checked {

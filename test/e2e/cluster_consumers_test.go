@@ -15,6 +15,7 @@ import (
 
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 // mirrorReaders runs a Java consumer group and a librdkafka consumer group on mirror topics.
@@ -95,7 +96,7 @@ func (r *mirrorReaders) consumedOffsets() map[string]map[string]map[int64]bool {
 func (r *mirrorReaders) checkCommits() {
 	r.w.t.Helper()
 	offsets := map[string]map[string]int64{}
-	require.NoError(r.w.t, kafka.Poll(r.w.ctx, func() error {
+	require.NoError(r.w.t, testkit.Poll(r.w.ctx, func() error {
 		for _, group := range []string{javaReaders, kcatReaders} {
 			res, err := r.w.b.Admin.FetchOffsets(r.w.ctx, group)
 			if err == nil {
@@ -128,7 +129,7 @@ func (r *mirrorReaders) checkCommits() {
 func (r *mirrorReaders) awaitAllConsumed() {
 	r.w.t.Helper()
 	ends := r.w.allEnds(r.topics)
-	require.NoError(r.w.t, kafka.Poll(r.w.ctx, func() error {
+	require.NoError(r.w.t, testkit.Poll(r.w.ctx, func() error {
 		if broken := r.java.Events(javaReaders, "error"); len(broken) > 0 {
 			require.Empty(r.w.t, broken[0].Fields, "the Java consumer failed")
 		}

@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/messages"
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // clusterRounds returns which rounds of TestClusterSurvivesNodeFaultsUnderLoad to run: the first,
@@ -37,10 +37,10 @@ var (
 // controller, and "journal" is the node that leads the most JetStream streams.
 func (fix *fixture) nodeWithRole(role, mirror, topic string) int {
 	fix.t.Helper()
-	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
+	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
 	var node int
-	require.NoError(fix.t, kafka.Poll(ctx, func() (err error) {
+	require.NoError(fix.t, testkit.Poll(ctx, func() (err error) {
 		node, err = fix.findRole(ctx, role, mirror, topic)
 		if err == nil && node < 1 {
 			err = fmt.Errorf("no node is the %s", role)
@@ -123,10 +123,10 @@ func (t recoveryTimes) String() string {
 // the metadata of each of those nodes.
 func (fix *fixture) awaitLeadersAmong(ids []int, topics ...string) {
 	fix.t.Helper()
-	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
+	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
 	for _, id := range ids {
-		require.NoError(fix.t, fix.poll(ctx, func() error {
+		require.NoError(fix.t, testkit.Poll(ctx, func() error {
 			leaders, err := fix.nodes.Node(id).Leaders(ctx, topics...)
 			if err != nil {
 				return fmt.Errorf("node %d: %w", id, err)
@@ -148,8 +148,8 @@ func (fix *fixture) awaitLeadersAmong(ids []int, topics ...string) {
 func (fix *fixture) awaitFetchingOn(mirror string, ids []int, topics ...string) {
 	fix.t.Helper()
 	first := map[string]int64{}
-	fix.eventually(recoveryTimeout, func(ctx context.Context) error {
-		rows, err := fix.nodes.Node(ids[0]).MirrorRows(ctx, mirror)
+	testkit.Await(fix.t, "mirroring on the given nodes", func() error {
+		rows, err := fix.nodes.Node(ids[0]).MirrorRows(fix.ctx, mirror)
 		if err != nil {
 			return err
 		}
@@ -192,9 +192,9 @@ func (fix *fixture) viaNodes(ids []int, f func(w *fixture)) {
 // awaitISR waits until the ISR size of every partition equals the number of given nodes.
 func (fix *fixture) awaitISR(topics []string, ids ...int) {
 	fix.t.Helper()
-	fix.eventually(recoveryTimeout, func(ctx context.Context) error {
+	testkit.Await(fix.t, "the ISR", func() error {
 		for _, topic := range topics {
-			d, err := fix.b.Topic(ctx, topic)
+			d, err := fix.b.Topic(fix.ctx, topic)
 			if err != nil {
 				return err
 			}

@@ -19,6 +19,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/test/testkit"
 )
 
 // fileDamage applies a fault to one of the files that match a pattern.
@@ -89,12 +91,11 @@ func startDamageFixture(t *testing.T, size int, scrubInterval string, topics []s
 	}
 	w := newClusterFixtureFor(t, nil, nodes)
 	for _, topic := range topics {
-		configs := map[string]*string{"segment.bytes": new("32000")}
+		configs := []string{"segment.bytes=32000"}
 		if strings.Contains(topic, "compacted") {
-			configs["cleanup.policy"] = new("compact")
+			configs = append(configs, "cleanup.policy=compact")
 		}
-		_, err := w.b.Admin.CreateTopic(w.ctx, 1, int16(size), configs, topic)
-		require.NoError(t, err)
+		testkit.CreateTopic(t, w.b.cl, topic, 1, int16(size), configs...)
 	}
 	cl, err := newProducer(nodes.Bootstrap(), kgo.TransactionalID("damage"), kgo.ManualFlushing())
 	require.NoError(t, err)
@@ -123,7 +124,7 @@ func (fix *fixture) awaitFlushed(topics []string) {
 	end := string(binary.BigEndian.AppendUint64(nil, damageLogEnd))
 	for _, id := range fix.nodes.IDs() {
 		for _, topic := range topics {
-			fix.eventually(40*time.Second, func(context.Context) error {
+			testkit.Await(fix.t, "the flush", func() error {
 				if b, _ := os.ReadFile(filepath.Join(fix.nodes.Node(id).DataDir(), topic+"-0", "kagami.state")); !strings.Contains(string(b), end) {
 					return fmt.Errorf("%s is not flushed on node %d", topic, id)
 				}
@@ -171,7 +172,7 @@ func (fix *fixture) readIntact(ctx context.Context, topic string) error {
 func (fix *fixture) awaitIntact(topics []string) {
 	fix.t.Helper()
 	for _, topic := range topics {
-		fix.eventually(40*time.Second, func(ctx context.Context) error { return fix.readIntact(ctx, topic) })
+		testkit.Await(fix.t, "intact records", func() error { return fix.readIntact(fix.ctx, topic) })
 	}
 }
 
@@ -188,7 +189,7 @@ func (fix *fixture) awaitCleanScrub(id int) {
 		return value
 	}
 	before := metric("kagami_scrub_passes_total")
-	fix.eventually(40*time.Second, func(context.Context) error {
+	testkit.Await(fix.t, "a clean scrub", func() error {
 		if passes, damaged := metric("kagami_scrub_passes_total")-before, metric("kagami_damaged_logs"); passes < 2 || damaged > 0 {
 			return fmt.Errorf("node %d has %d damaged logs after %d passes", id, damaged, passes)
 		}
@@ -321,8 +322,8 @@ func TestDamageToPartitionFiles(t *testing.T) {
 			return
 		}
 		for _, topic := range topics {
-			w.eventually(40*time.Second, func(ctx context.Context) error {
-				err := w.readIntact(ctx, topic)
+			testkit.Await(t, "intact records or a storage error", func() error {
+				err := w.readIntact(w.ctx, topic)
 				if errors.Is(err, kerr.KafkaStorageError) && strings.HasPrefix(topic, "segment") {
 					return nil
 				}

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 const (
@@ -56,8 +56,7 @@ func crashWithOutdatedNode(t *testing.T, snapshots bool) *fixture {
 	t.Helper()
 	nodes := StartCluster(t, ClusterOptions{Properties: map[string]string{"kagami.journal.checkpoint.interval.ms": "600000"}})
 	w := newClusterFixtureFor(t, nil, nodes)
-	_, err := w.b.Admin.CreateTopic(w.ctx, 1, 3, nil, damagedTopic)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, w.b.cl, damagedTopic, 1, 3)
 	w.produceNumbered(0, 100)
 	require.NoError(t, nodes.Node(3).Stop())
 	w.produceNumbered(100, 120)
@@ -75,7 +74,7 @@ func crashWithOutdatedNode(t *testing.T, snapshots bool) *fixture {
 // offsets [from, to).
 func (fix *fixture) produceNumbered(from, to int) {
 	fix.t.Helper()
-	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
+	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
 	cl, err := newProducer(fix.nodes.BootstrapOf(fix.nodes.Running()...))
 	require.NoError(fix.t, err)
@@ -121,7 +120,7 @@ func (fix *fixture) launchFor(d time.Duration, ids ...int) {
 	defer cancel()
 	_ = fix.nodes.Start(ctx, ids...)
 	require.Subset(fix.t, fix.nodes.Running(), ids)
-	_ = kafka.Poll(ctx, func() error {
+	_ = testkit.Poll(ctx, func() error {
 		ends, err := fix.b.Admin.ListEndOffsets(ctx, damagedTopic)
 		end, ok := ends.Lookup(damagedTopic, 0)
 		if err != nil || !ok || end.Err != nil {
@@ -178,7 +177,7 @@ func TestRewoundJournalHaltsOutdatedNode(t *testing.T) {
 		w.damageJournal(id, streamLogs+"msgs/*.blk", flipRecord150)
 	}
 	w.launchFor(0, 1, 2, 3)
-	require.Eventually(t, func() bool { return w.hasLogged(3, "writes that the journal has lost") }, recoveryTimeout, 100*time.Millisecond)
+	testkit.Eventually(t, func() bool { return w.hasLogged(3, "writes that the journal has lost") })
 	w.launchFor(3 * time.Second)
 	require.False(t, w.hasLogged(1, "log truncated"), "the only complete copies must stay untouched")
 }

@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"testing"
@@ -13,6 +12,7 @@ import (
 
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // The test isolates a partition leader, the mirror's coordinator, the controller and a journal
@@ -87,8 +87,8 @@ func (s *stubFixture) startSourceLoad(topics ...string) (stop func()) {
 // between faults, because losing a node while another one is behind would break the quorum.
 func (fix *fixture) awaitJournalCaughtUp() {
 	fix.t.Helper()
-	fix.eventually(recoveryTimeout, func(ctx context.Context) error {
-		rows, err := fix.nodes.Node(fix.nodes.Running()[0]).Query(ctx, "journal")
+	testkit.Await(fix.t, "the journal replicas", func() error {
+		rows, err := fix.nodes.Node(fix.nodes.Running()[0]).Query(fix.ctx, "journal")
 		if err != nil {
 			return err
 		}

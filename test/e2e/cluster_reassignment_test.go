@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // movedTopic is a writable topic whose replicas the tests reassign. mirroredTopic is mirrored from
@@ -64,8 +65,8 @@ func (s *stubFixture) createMovedTopic(assignment ...[]int32) {
 func (s *stubFixture) loadMovedTopic() (check func(replicas int)) {
 	s.t.Helper()
 	total := func() (records int64) {
-		s.eventually(recoveryTimeout, func(ctx context.Context) error {
-			ends, err := s.b.TopicEnds(ctx, movedTopic)
+		testkit.Await(s.t, "the end offsets", func() error {
+			ends, err := s.b.TopicEnds(s.ctx, movedTopic)
 			records = 0
 			for _, e := range ends {
 				records += e.End - e.Start
@@ -96,14 +97,14 @@ func (s *stubFixture) logCount(id int, topic string) int {
 
 func (s *stubFixture) awaitLogCount(id, want int) {
 	s.t.Helper()
-	require.Eventually(s.t, func() bool { return s.logCount(id, movedTopic) == want }, recoveryTimeout, 20*time.Millisecond)
+	testkit.Eventually(s.t, func() bool { return s.logCount(id, movedTopic) == want })
 }
 
 // checkServes checks that the cluster still works. It writes to every partition of movedTopic,
 // commits offsets for many groups and fails over the mirror topic.
 func (s *stubFixture) checkServes(partitions int32) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.ctx, recoveryTimeout)
+	ctx, cancel := context.WithTimeout(s.ctx, testkit.Timeout)
 	defer cancel()
 	s.awaitLeaders([]string{movedTopic, mirroredTopic}, s.nodes.Running()...)
 	cl, err := newProducer(s.nodes.BootstrapOf(s.nodes.Running()...), historyClient...)
@@ -121,18 +122,17 @@ func (s *stubFixture) commitOffset(adm *kadm.Client, group string) {
 	s.t.Helper()
 	var offsets kadm.Offsets
 	offsets.AddOffset(movedTopic, 0, 0, -1)
-	s.eventually(recoveryTimeout, func(ctx context.Context) error { return adm.CommitAllOffsets(ctx, group, offsets) })
+	testkit.Await(s.t, "the offset commit", func() error { return adm.CommitAllOffsets(s.ctx, group, offsets) })
 }
 
 func TestClusterSurvivesLossOfRack(t *testing.T) {
 	t.Parallel()
 	s := startRacks(t, "aabbcc")
-	_, err := s.b.Admin.CreateTopic(s.ctx, 48, 3, nil, movedTopic)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, s.b.cl, movedTopic, 48, 3)
 	s.commitOffset(s.b.Admin, "early")
 	var streams []map[string]any
-	s.eventually(recoveryTimeout, func(ctx context.Context) (err error) {
-		streams, err = s.nodes.Node(1).Query(ctx, "journal")
+	testkit.Await(s.t, "three journal replicas", func() (err error) {
+		streams, err := s.nodes.Node(1).Query(s.ctx, "journal")
 		for _, stream := range streams {
 			if current, _ := stream["current"].([]any); len(current) != 3 {
 				return fmt.Errorf("the stream does not have three current replicas: %v", stream)
@@ -171,7 +171,7 @@ func TestKafkaToolMovesThrottlesAndCancels(t *testing.T) {
 		require.Contains(t, withPlan(append(args, "--execute")...), "Successfully started")
 	}
 	awaitCompletion := func() {
-		s.eventually(recoveryTimeout, func(context.Context) error {
+		testkit.Await(s.t, "the reassignment", func() error {
 			if out := withPlan("--verify"); strings.Count(out, "is completed") != 2 {
 				return errors.New(out)
 			}
@@ -215,7 +215,7 @@ func TestRebalanceAndDrainUnderLoad(t *testing.T) {
 		t.Log(args, out)
 		return out
 	}
-	ctx, cancel := context.WithTimeout(s.ctx, recoveryTimeout)
+	ctx, cancel := context.WithTimeout(s.ctx, testkit.Timeout)
 	defer cancel()
 	require.Contains(t, run(ctx, "rebalance", "--dry-run"), movedTopic+"-")
 	s.awaitLogCount(4, 0)
@@ -224,16 +224,16 @@ func TestRebalanceAndDrainUnderLoad(t *testing.T) {
 	defer interrupt()
 	interrupted := make(chan string, 1)
 	go func() { interrupted <- run(first, "rebalance", "--throttle", "1000") }()
-	require.Eventually(t, func() bool { return s.logCount(4, movedTopic) > 0 }, recoveryTimeout, 20*time.Millisecond)
+	testkit.Eventually(t, func() bool { return s.logCount(4, movedTopic) > 0 })
 	interrupt()
 	require.NotContains(t, <-interrupted, "balanced")
 	require.Contains(t, run(ctx, "rebalance", "--throttle", "100000000"), "The cluster is balanced.")
 	for _, id := range s.nodes.IDs() {
 		// The 14 partitions have 42 replicas in total, so each of the four nodes must have 10 or
 		// 11.
-		require.Eventually(t, func() bool {
+		testkit.Eventually(t, func() bool {
 			return slices.Contains([]int{10, 11}, s.logCount(id, movedTopic)+s.logCount(id, mirroredTopic))
-		}, recoveryTimeout, 20*time.Millisecond)
+		})
 	}
 
 	// The first progress line does not depend on timing, because it is printed before any move starts.

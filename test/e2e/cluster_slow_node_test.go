@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"kagami/test/kafka"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 const (
@@ -54,8 +54,7 @@ func startSlowNodeMirror(t *testing.T) *stubFixture {
 	w.createStubTopics(slowStep, map[string]int{slowTopic: slowPartitions})
 	w.createStubMirror(slowMirror)
 	w.start(slowMirror, slowTopic)
-	_, err := w.b.Admin.CreateTopic(w.ctx, slowPartitions, 3, nil, "plain")
-	require.NoError(t, err)
+	testkit.CreateTopic(t, w.b.cl, "plain", slowPartitions, 3)
 	w.awaitEndOffset(w.nodes.IDs(), slowStep, func(MirrorRow) bool { return true })
 	led := map[int]int{}
 	rows, err := w.nodes.Node(1).MirrorRows(w.ctx, slowMirror)
@@ -80,7 +79,7 @@ func (s *stubFixture) awaitEndOffset(nodes []int, endOffset int64, filter func(M
 	s.t.Helper()
 	defer func(begun time.Time) { s.t.Logf("mirrored up to %d after %v", endOffset, time.Since(begun)) }(time.Now())
 	for _, id := range nodes {
-		require.NoError(s.t, kafka.Poll(s.ctx, func() error {
+		require.NoError(s.t, testkit.Poll(s.ctx, func() error {
 			rows, err := s.nodes.Node(id).MirrorRows(s.ctx, slowMirror)
 			if err != nil {
 				return err

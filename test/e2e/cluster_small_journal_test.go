@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // A node is suspended while more metadata and records are written than the journal retains. The
@@ -24,18 +24,17 @@ func TestSuspendedNodeCatchesUpBeyondJournalRetention(t *testing.T) {
 	}})
 	checkNoExtraListeners(t, nodes)
 	w := newClusterFixtureFor(t, nil, nodes)
-	_, err := w.b.Admin.CreateTopic(w.ctx, 6, 3, nil, "small")
-	require.NoError(t, err)
+	testkit.CreateTopic(t, w.b.cl, "small", 6, 3)
 	w.awaitLeaders([]string{"small"}, nodes.IDs()...)
 	stopped := w.nodeWithRole("controller", "", "small")
 	require.NoError(t, nodes.Pause(stopped))
 	alive := nodes.Others(stopped)
 	w.awaitLeadersAmong(alive, "small")
 	// Wait for a new controller, because requests to a suspended controller would hang.
-	require.NoError(t, kafka.Poll(w.ctx, func() (err error) {
+	require.NoError(t, testkit.Poll(w.ctx, func() (err error) {
 		w.viaNodes(alive, func(w *fixture) {
 			m, requested := w.b.Admin.BrokerMetadata(w.ctx)
-			if err = requested; err == nil && int(m.Controller) == stopped {
+			if err := requested; err == nil && int(m.Controller) == stopped {
 				err = fmt.Errorf("node %d is still the controller", stopped)
 			}
 		})
@@ -60,9 +59,9 @@ func TestSuspendedNodeCatchesUpBeyondJournalRetention(t *testing.T) {
 // setLargeConfig writes a large metadata record by setting a topic config that has no length
 // limit.
 func (fix *fixture) setLargeConfig(topic, value string) error {
-	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
+	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
-	return kafka.Poll(ctx, func() error {
+	return testkit.Poll(ctx, func() error {
 		attempt, cancel := context.WithTimeout(ctx, 15*time.Second)
 		defer cancel()
 		res, err := fix.b.Admin.AlterTopicConfigs(attempt, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "follower.replication.throttled.replicas", Value: &value}}, topic)

@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"context"
 	"fmt"
 	"testing"
 
@@ -11,6 +10,7 @@ import (
 
 	"kagami/client"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // All three nodes restart while the source is down, so every partition exhausts its retries. When
@@ -41,8 +41,8 @@ func TestClusterRestartsDuringSourceOutage(t *testing.T) {
 	}
 	every := func(what string, is func(p client.DescribedPartition) bool) {
 		t.Helper()
-		w.eventually(recoveryTimeout, func(ctx context.Context) error {
-			ps, err := w.partitionsOf(ctx, "m")
+		testkit.Await(t, what, func() error {
+			ps, err := w.partitionsOf(w.ctx, "m")
 			if err != nil {
 				return err
 			}

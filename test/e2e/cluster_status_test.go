@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
+	"kagami/test/testkit"
 )
 
 func TestClusterReportsUnknownLagWhenSourceHangs(t *testing.T) {
@@ -21,7 +22,7 @@ func TestClusterReportsUnknownLagWhenSourceHangs(t *testing.T) {
 	s.createStubMirror("m")
 	s.start("m", "t")
 	awaitAll := func(ok func(client.DescribedPartition) bool) {
-		require.NoError(t, s.poll(s.ctx, func() error {
+		require.NoError(t, testkit.Poll(s.ctx, func() error {
 			ps, err := s.partitionsOf(s.ctx, "m")
 			if wrong := slices.DeleteFunc(slices.Clone(ps), ok); len(ps) != 3 || len(wrong) > 0 {
 				return errors.Join(err, fmt.Errorf("%+v", ps))
@@ -73,7 +74,7 @@ func TestClusterReportsUnknownLagWhenSourceHangs(t *testing.T) {
 	require.Regexp(t, `"partition":0[^}]*"stop":{"lag":0,"lagAgeMs":\d{5,},"localWritesFrom":21}`, s.runMirrorsTool("--describe", "--json"))
 
 	require.NoError(t, s.nodes.Node(rest[0]).Kill9())
-	require.NoError(t, s.poll(s.ctx, func() error {
+	require.NoError(t, testkit.Poll(s.ctx, func() error {
 		if _, err := s.nodes.Node(rest[1]).Get(s.ctx, "/readyz"); err == nil {
 			return errors.New("a node without a majority is ready")
 		}

@@ -19,8 +19,8 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/wire"
-	"kagami/test/kafka"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // stubFixture is a three-node cluster with a stub source, which can fail or lose data on
@@ -64,8 +64,6 @@ func withStubSource(t *testing.T, nodes *Cluster, host string) *stubFixture {
 	source, err := stub.Start(stub.Options{ClusterID: "the-source", Host: host})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, source.Close()) })
-	// The stub's records have old timestamps and would otherwise expire after a failover.
-	source.Update(func(st *stub.State) { st.TopicDefaults = map[string]string{"retention.ms": "-1"} })
 	return &stubFixture{fixture: newClusterFixtureFor(t, nil, nodes), script: source, fifos: map[int]string{}}
 }
 
@@ -102,8 +100,8 @@ func (s *stubFixture) createStubMirror(mirror string) {
 func (s *stubFixture) awaitRows(by int, mirror, topic string, ok func(r MirrorRow) bool) []MirrorRow {
 	s.t.Helper()
 	var of []MirrorRow
-	s.eventually(recoveryTimeout, func(ctx context.Context) error {
-		all, err := s.nodes.Node(by).MirrorRows(ctx, mirror)
+	testkit.Await(s.t, "the partition status", func() error {
+		all, err := s.nodes.Node(by).MirrorRows(s.ctx, mirror)
 		if err != nil {
 			return err
 		}
@@ -146,7 +144,7 @@ func (s *stubFixture) blockNextTruncation(id int) (held, release func()) {
 	held = func() {
 		s.t.Helper()
 		// Opening the FIFO for writing fails with ENXIO until the node has opened it for reading.
-		require.NoError(s.t, kafka.Poll(s.ctx, func() (err error) {
+		require.NoError(s.t, testkit.Poll(s.ctx, func() (err error) {
 			pipe, err = os.OpenFile(s.fifos[id], os.O_WRONLY|syscall.O_NONBLOCK, 0)
 			return err
 		}))
@@ -157,7 +155,7 @@ func (s *stubFixture) blockNextTruncation(id int) (held, release func()) {
 // awaitMatchesSource waits until every replica of the topics stores exactly the source's batches.
 func (s *stubFixture) awaitMatchesSource(topics ...string) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.ctx, recoveryTimeout)
+	ctx, cancel := context.WithTimeout(s.ctx, testkit.Timeout)
 	defer cancel()
 	for _, topic := range topics {
 		var want [][]Batch
@@ -170,7 +168,7 @@ func (s *stubFixture) awaitMatchesSource(topics ...string) {
 		})
 		for p, of := range want {
 			for _, id := range s.nodes.IDs() {
-				require.NoError(s.t, kafka.Poll(ctx, func() error {
+				require.NoError(s.t, testkit.Poll(ctx, func() error {
 					got, err := s.nodes.Node(id).FileBatches(fmt.Sprintf("%s-%d", topic, p))
 					if err == nil {
 						err = sameBatches(of, got)
@@ -318,7 +316,7 @@ func (s *stubFixture) killCoordinatorDuringStop() {
 		}
 	})
 	s.viaNodes(alive, func(w *fixture) {
-		require.NoError(s.t, kafka.Poll(s.ctx, func() error { // Retry the stop, because the killed node may also have been the controller.
+		require.NoError(s.t, testkit.Poll(s.ctx, func() error { // Retry the stop, because the killed node may also have been the controller.
 			ctx, cancel := context.WithTimeout(s.ctx, requestTimeout)
 			defer cancel()
 			res, err := w.adm.StopMirrorTopics(ctx, scriptMirror, []string{"failover"})

@@ -18,6 +18,7 @@ import (
 
 	"kagami/client"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // recoveryTimeout bounds recovery from the loss of a node. A Raft election alone can take 9 s
@@ -44,7 +45,7 @@ const clusterTestTimeout = 20 * time.Minute
 // their logs are identical.
 func (fix *fixture) awaitReplicas(want int, topics ...string) {
 	fix.t.Helper()
-	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
+	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
 	require.NoError(fix.t, fix.nodes.AwaitReplicas(ctx, fix.b, want, topics...))
 }
@@ -54,9 +55,9 @@ func (fix *fixture) awaitReplicas(want int, topics ...string) {
 func (fix *fixture) awaitLeaders(topics []string, by ...int) map[string][]int32 {
 	fix.t.Helper()
 	out := map[string][]int32{}
-	fix.eventually(recoveryTimeout, func(ctx context.Context) error {
+	testkit.Await(fix.t, "the leaders", func() error {
 		for _, topic := range topics {
-			d, err := fix.b.Topic(ctx, topic)
+			d, err := fix.b.Topic(fix.ctx, topic)
 			if err != nil {
 				return err
 			}
@@ -78,8 +79,8 @@ func (fix *fixture) awaitLeaders(topics []string, by ...int) map[string][]int32 
 // lagMax records.
 func (fix *fixture) awaitStateAndLag(mirror, state string, lagMax int64, topics ...string) {
 	fix.t.Helper()
-	fix.eventually(recoveryTimeout, func(ctx context.Context) error {
-		ps, err := fix.partitionsOf(ctx, mirror)
+	testkit.Await(fix.t, fmt.Sprint(state, " with a lag of at most ", lagMax), func() error {
+		ps, err := fix.partitionsOf(fix.ctx, mirror)
 		if err != nil {
 			return err
 		}
@@ -131,15 +132,15 @@ func (fix *fixture) killAndAwaitRecovery(mirror string, id int, topics ...string
 	return time.Since(began)
 }
 
-// poll is like kafka.Poll. If KAGAMI_CLUSTER_TRACE is set, it logs each change in the result
+// poll is like testkit.Poll. If KAGAMI_CLUSTER_TRACE is set, it logs each change in the result
 // of f.
 func (fix *fixture) poll(ctx context.Context, f func() error) error {
 	fix.t.Helper()
 	if os.Getenv("KAGAMI_CLUSTER_TRACE") == "" {
-		return kafka.Poll(ctx, f)
+		return testkit.Poll(ctx, f)
 	}
 	began, last := time.Now(), ""
-	return kafka.Poll(ctx, func() error {
+	return testkit.Poll(ctx, func() error {
 		requested := time.Now()
 		err := f()
 		if text := fmt.Sprint(err); text != last {
@@ -154,14 +155,14 @@ func (fix *fixture) poll(ctx context.Context, f func() error) error {
 // under load.
 func (fix *fixture) awaitFetching(mirror string, topics ...string) {
 	fix.t.Helper()
-	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
+	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
 	type at struct {
 		topic     string
 		partition int32
 	}
 	first := map[at]int64{}
-	require.NoError(fix.t, fix.poll(ctx, func() error {
+	require.NoError(fix.t, testkit.Poll(ctx, func() error {
 		ps, err := fix.partitionsOf(ctx, mirror)
 		if err != nil {
 			return err

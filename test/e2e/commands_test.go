@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/kafka"
-	"kagami/test/nodetest"
+	"kagami/test/testkit"
 )
 
 // `kagami verify` succeeds for identical logs and fails for diverged ones. `kagami query` lists
@@ -99,7 +99,7 @@ func TestLiveDemoMirrorsUntilInterrupted(t *testing.T) {
 		_, console, found = strings.Cut(lines.Text(), "Console: ")
 	}
 	require.True(t, found, "the demo printed no address")
-	nodetest.AwaitFor(t, testTimeout, "a protected mirror with records", func() error {
+	testkit.AwaitWithin(t, testTimeout, "a protected mirror with records", func() error {
 		resp, err := http.Get(console + "api/console/overview")
 		require.NoError(t, err)
 		defer resp.Body.Close()

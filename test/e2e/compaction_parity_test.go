@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // Given the same input, Kagami's log cleaner keeps the same records and markers as Kafka's.
@@ -25,25 +26,22 @@ func TestCompactionMatchesKafka(t *testing.T) {
 	w := newFixture(t, NodeOptions{Properties: map[string]string{"log.cleaner.backoff.ms": "200"}})
 	topic := "lifecycle-" + strconv.Itoa(int(time.Now().UnixNano()%1e9))
 	for _, side := range []*Side{w.a, w.b} {
-		_, err := side.Admin.CreateTopic(w.ctx, 1, 1, compactionConfigs(), topic)
-		require.NoError(t, err)
-		require.NoError(t, kafka.Poll(w.ctx, func() error { _, err := side.Topic(w.ctx, topic); return err }))
+		testkit.CreateTopic(t, side.cl, topic, 1, 1, compactionConfigs...)
 	}
-	w.awaitSourceTopic(topic, 1)
 	a, b := newCompactionWriter(t, w.source.Bootstrap(), topic), newCompactionWriter(t, w.node.Bootstrap(), topic)
 	require.NoError(t, a.write(w.ctx, 400))
 	require.NoError(t, b.write(w.ctx, 400))
 	require.Equal(t, a.want, b.want)
-	w.waitFor("the last transaction markers", func() error {
+	testkit.Await(t, "the last transaction markers", func() error {
 		return errors.Join(w.a.checkNoOpenTransaction(w.ctx, topic), w.b.checkNoOpenTransaction(w.ctx, topic))
 	})
 	end := w.endOffset(w.a, topic, 0)
 	require.Equal(t, end, w.endOffset(w.b, topic, 0))
 
 	var ours []survivor
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(w.ctx, testkit.Timeout)
 	defer cancel()
-	require.NoError(t, kafka.Poll(ctx, func() error {
+	require.NoError(t, testkit.Poll(ctx, func() error {
 		theirs, err := readSurvivors(ctx, w.source.Bootstrap(), topic, end)
 		if err == nil {
 			ours, err = readSurvivors(ctx, w.node.Bootstrap(), topic, end)

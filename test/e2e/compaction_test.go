@@ -8,23 +8,18 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
-// compactionConfigs returns configs for an eagerly compacted topic with about 130 test records
+// compactionConfigs are the configs for an eagerly compacted topic with about 130 test records
 // per segment.
-func compactionConfigs() map[string]*string {
-	return map[string]*string{
-		"cleanup.policy": new("compact"), "segment.bytes": new("1048576"), "min.cleanable.dirty.ratio": new("0.01"), "retention.ms": new("-1"),
-	}
-}
+var compactionConfigs = []string{"cleanup.policy=compact", "segment.bytes=1048576", "min.cleanable.dirty.ratio=0.01", "retention.ms=-1"}
 
 // compactionWriter produces a deterministic workload of repeated keys, tombstones, two codecs,
 // and committed and aborted transactions.
@@ -39,13 +34,8 @@ type compactionWriter struct {
 func newCompactionWriter(tb testing.TB, bootstrap, topic string) *compactionWriter {
 	tb.Helper()
 	w := &compactionWriter{topic: topic, rng: rand.New(rand.NewPCG(1, 2)), want: map[string]string{}}
-	var err error
-	w.plain, err = kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
-	require.NoError(tb, err)
-	tb.Cleanup(w.plain.Close)
-	w.txn, err = kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.TransactionalID("lifecycle-"+topic), kgo.ProducerBatchCompression(kgo.Lz4Compression()))
-	require.NoError(tb, err)
-	tb.Cleanup(w.txn.Close)
+	w.plain = testkit.Client(tb, bootstrap, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	w.txn = testkit.Client(tb, bootstrap, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.TransactionalID("lifecycle-"+topic), kgo.ProducerBatchCompression(kgo.Lz4Compression()))
 	return w
 }
 
@@ -115,7 +105,7 @@ type survivor struct {
 
 // readSurvivors returns the records of partition 0 below endOffset that compaction has kept.
 func readSurvivors(ctx context.Context, bootstrap, topic string, endOffset int64, opts ...kgo.Opt) ([]survivor, error) {
-	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.KeepControlRecords(), kgo.FetchMaxPartitionBytes(64<<20), kgo.FetchMaxBytes(64<<20),
+	cl, err := testkit.NewClient(bootstrap, append(opts, kgo.KeepControlRecords(), kgo.FetchMaxPartitionBytes(64<<20), kgo.FetchMaxBytes(64<<20),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().AtStart()}}))...)
 	if err != nil {
 		return nil, err
@@ -179,8 +169,7 @@ func TestCrashDuringCompactionKeepsLatestValues(t *testing.T) {
 			node := StartNode(t, NodeOptions{Program: server, Properties: map[string]string{"log.cleaner.backoff.ms": "100", "log.cleaner.enable": "false"}})
 			side, err := node.Side()
 			require.NoError(t, err)
-			_, err = side.Admin.CreateTopic(ctx, 1, 1, compactionConfigs(), "t")
-			require.NoError(t, err)
+			testkit.CreateTopic(t, side.cl, "t", 1, 1, compactionConfigs...)
 			w := newCompactionWriter(t, node.Bootstrap(), "t")
 			require.NoError(t, w.write(ctx, 220))
 			ends, err := side.TopicEnds(ctx, "t")
@@ -201,7 +190,7 @@ func TestCrashDuringCompactionKeepsLatestValues(t *testing.T) {
 			require.NoError(t, err)
 			require.True(t, slices.IsSortedFunc(ours, func(a, b survivor) int { return int(a.offset - b.offset) }))
 			require.Equal(t, w.want, lastValues(ours))
-			require.NoError(t, kafka.Poll(ctx, func() error {
+			require.NoError(t, testkit.Poll(ctx, func() error {
 				n := 0
 				err := node.eachBatch("t-0", func(b Batch, _ []byte) error { n += int(b.Count); return nil })
 				if err == nil && n > int(ends[0].End)*4/5 {

@@ -29,6 +29,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 const (
@@ -95,22 +96,17 @@ func newCrashNode(ctx context.Context, o crashNodeOptions) (*crashNode, error) {
 		n.baseEnv = []string{"KAGAMI_FAULT_HOLD=" + o.blockAt + "=" + n.fifo}
 		n.restartEnv = []string{"KAGAMI_FAULT_HOLD=" + gocmp.Or(o.blockAtAfterRestart, o.blockAt) + "=" + n.fifo}
 	}
-	props := map[string]string{
-		"mirror.state.topic.num.partitions": "1", "mirror.metadata.refresh.interval.ms": "300",
-		"log.retention.ms": "-1", // the stub's records have old timestamps and would expire after a failover
-	}
+	props := map[string]string{"mirror.state.topic.num.partitions": "1", "mirror.metadata.refresh.interval.ms": "300"}
 	maps.Copy(props, o.props)
 	if n.node, err = PrepareNode(NodeOptions{Dir: o.dir, Program: path, Properties: props}); err != nil {
 		return nil, err
 	}
-	opts := []kgo.Opt{
-		kgo.SeedBrokers(n.node.Bootstrap()), kgo.RequestRetries(0), kgo.MaxVersions(kversion.V3_3_0()),
-		kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }),
-	}
-	if n.adm, err = client.New(opts[:2]...); err != nil {
+	if n.adm, err = client.New(kgo.SeedBrokers(n.node.Bootstrap()), kgo.RequestRetries(0)); err != nil {
 		return nil, err
 	}
-	if n.cl, err = kgo.NewClient(opts...); err != nil {
+	n.cl, err = testkit.NewClient(n.node.Bootstrap(), kgo.RequestRetries(0), kgo.MaxVersions(kversion.V3_3_0()),
+		kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }))
+	if err != nil {
 		return nil, err
 	}
 	watching, stop := context.WithCancel(ctx)
@@ -191,26 +187,27 @@ func (n *crashNode) shutDown() error {
 // success, because they show that an earlier attempt took effect.
 func (n *crashNode) retry(what string, f func(ctx context.Context) error, alreadyDone ...error) error {
 	retried := false
-	var last error
-	for {
+	var gone error
+	err := testkit.Poll(n.ctx, func() error {
 		ctx, cancel := context.WithTimeout(n.ctx, crashTryTimeout)
+		defer cancel()
 		err := f(ctx)
-		cancel()
-		if err == nil {
+		if err == nil || retried && slices.ContainsFunc(alreadyDone, func(d error) bool { return errors.Is(err, d) }) {
 			return nil
 		}
-		if retried && slices.ContainsFunc(alreadyDone, func(d error) bool { return errors.Is(err, d) }) {
-			return nil
-		}
-		last, retried = err, true
+		retried = true
 		select {
-		case <-n.ctx.Done():
-			return fmt.Errorf("%s: %w, last: %w", what, context.Cause(n.ctx), last)
 		case <-n.ended:
-			return fmt.Errorf("%s: the node is gone: %w, last: %w", what, errors.Join(n.failed, context.Cause(n.ctx)), last)
-		case <-time.After(20 * time.Millisecond):
+			gone = fmt.Errorf("the node is gone: %w, last: %w", errors.Join(n.failed, context.Cause(n.ctx)), err)
+			return nil
+		default:
+			return err
 		}
+	})
+	if err = errors.Join(err, gone); err != nil {
+		return fmt.Errorf("%s: %w", what, err)
 	}
+	return nil
 }
 
 // whileBlocked calls trigger, waits until the node blocks at one of the places in its code that

@@ -386,7 +386,7 @@ var scenarioFiles = crashScenario{
 					w.updateSource(func(p *stub.Partition) {
 						p.Put(stub.Build(stub.Spec{
 							Base: p.End(), Epoch: p.Epoch, Producer: true, ProducerID: int64(100 + i),
-							Records: []stub.Record{{Value: []byte("value")}}, Timestamp: time.Now().UnixMilli(),
+							Records: []stub.Record{{Value: []byte("value")}},
 						}))
 					})
 					if _, err := w.awaitCopied(); err != nil {

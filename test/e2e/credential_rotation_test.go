@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"maps"
@@ -18,7 +17,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
@@ -26,6 +24,7 @@ import (
 	"kagami/test/kafka"
 	"kagami/test/kafka/pki"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 // rotationFixture is a three-node cluster with two mirrors of a secured source. The
@@ -44,8 +43,7 @@ const (
 // replaceMirrorConfigs replaces all configs of mirror "live" in one request.
 func (f *rotationFixture) replaceMirrorConfigs(configs map[string]string) {
 	f.t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(f.nodes.Bootstrap(), ",")...), client.MaxVersions())
-	require.NoError(f.t, err)
+	cl := testkit.Client(f.t, f.nodes.Bootstrap(), client.MaxVersions())
 	defer cl.Close()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
 	res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(messages.ResourceClusterMirror), "live"
@@ -60,7 +58,7 @@ func (f *rotationFixture) replaceMirrorConfigs(configs map[string]string) {
 	f.now = configs
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	req.Resources = append(req.Resources, res)
-	require.NoError(f.t, kafka.Poll(f.ctx, func() error {
+	require.NoError(f.t, testkit.Poll(f.ctx, func() error {
 		resp, err := req.RequestWith(f.ctx, cl)
 		if err == nil {
 			err = kerr.ErrorForCode(resp.Resources[0].ErrorCode)
@@ -83,8 +81,8 @@ func (f *rotationFixture) awaitProgress(what string) {
 // mirror "live" copies nothing while mirror "calm" stays healthy.
 func (f *rotationFixture) awaitAuthFailure(want string) {
 	f.t.Helper()
-	f.eventually(recoveryTimeout, func(ctx context.Context) error {
-		ps, err := Partitions(ctx, f.adm, "live")
+	testkit.Await(f.t, "the authentication error", func() error {
+		ps, err := Partitions(f.ctx, f.adm, "live")
 		if err != nil {
 			return err
 		}
@@ -99,8 +97,8 @@ func (f *rotationFixture) awaitAuthFailure(want string) {
 		}
 		return nil
 	})
-	f.eventually(recoveryTimeout, func(ctx context.Context) error {
-		rows, err := f.nodes.Node(f.nodes.Running()[0]).Query(ctx, "mirrors")
+	testkit.Await(f.t, "the error in the mirror's status", func() error {
+		rows, err := f.nodes.Node(f.nodes.Running()[0]).Query(f.ctx, "mirrors")
 		if err != nil {
 			return err
 		}
@@ -113,7 +111,7 @@ func (f *rotationFixture) awaitAuthFailure(want string) {
 		return fmt.Errorf("query mirrors: %v", rows)
 	})
 	// Batches that were fetched before the error may still be appended, but then copying must stop.
-	f.eventually(recoveryTimeout, func(context.Context) error {
+	testkit.Await(f.t, "copying to stop", func() error {
 		before := f.destinationEnds(liveTopic)
 		f.awaitFetchingOn("calm", f.nodes.Running(), calmTopic)
 		if after := f.destinationEnds(liveTopic); !maps.Equal(before, after) {
@@ -305,7 +303,7 @@ func TestCredentialsRotateUnderLoad(t *testing.T) {
 	w.awaitEqual(liveTopic, calmTopic)
 	w.awaitStateAndLag("live", "MIRRORING", 0, liveTopic)
 	w.awaitStateAndLag("calm", "MIRRORING", 0, calmTopic)
-	require.NoError(t, kafka.Poll(w.ctx, func() error { return compareACLs(w.ctx, w.a, w.b) }))
+	require.NoError(t, testkit.Poll(w.ctx, func() error { return compareACLs(w.ctx, w.a, w.b) }))
 	for _, id := range nodes.IDs() {
 		w.requireNoSecret(nodes.Node(id).Process().Log())
 		for _, path := range []string{"/metrics", "/api/mirrors", "/api/partitions?" + url.Values{"mirror": {"live"}}.Encode(), "/api/actors"} {

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // migratingGroup is a consumer group that moves from the source to the destination. It is not
@@ -31,9 +31,9 @@ type migratingGroup struct {
 // consume consumes from the source until ctx ends. It skips every third commit, so that the group's
 // position runs ahead of its committed offset.
 func (g *migratingGroup) consume(ctx context.Context, bootstrap string) {
-	cl, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumerGroup(g.name), kgo.ConsumeTopics("cutover"), kgo.DisableAutoCommit(),
-		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.MetadataMinAge(50 * time.Millisecond),
+	cl, err := testkit.NewClient(bootstrap, append([]kgo.Opt{
+		kgo.ConsumerGroup(g.name), kgo.ConsumeTopics("cutover"), kgo.DisableAutoCommit(),
+		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		// This timeout keeps LeaveGroup from blocking for long once the source is dead.
 		kgo.RetryTimeout(2 * time.Second),
 	}, g.opts...)...)
@@ -68,8 +68,8 @@ func (g *migratingGroup) markConsumed(r *kgo.Record) {
 // first offset consumed from each partition and the number of records that the group had already
 // consumed.
 func (g *migratingGroup) resumeOnDestination(ctx context.Context, bootstrap string, ends map[int32]int64) (first map[int32]int64, repeated int, err error) {
-	cl, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumerGroup(g.name), kgo.ConsumeTopics("cutover"), kgo.DisableAutoCommit(),
+	cl, err := testkit.NewClient(bootstrap, append([]kgo.Opt{
+		kgo.ConsumerGroup(g.name), kgo.ConsumeTopics("cutover"), kgo.DisableAutoCommit(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.KeepControlRecords(),
 	}, g.opts...)...)
 	if err != nil {
@@ -133,7 +133,7 @@ func TestGroupsResumeAfterSourceDies(t *testing.T) {
 		running.Go(func() { g.consume(working, source.Bootstrap()) })
 	}
 	// Wait until every group's offsets have been synced at least once.
-	require.NoError(t, kafka.Poll(w.ctx, func() error {
+	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		for _, g := range all {
 			got, err := fetchCommittedOffsets(w.ctx, w.b, g.name)
 			if err != nil || len(got) == 0 {
@@ -143,7 +143,7 @@ func TestGroupsResumeAfterSourceDies(t *testing.T) {
 		return nil
 	}))
 	at := load.Acked()
-	require.NoError(t, kafka.Poll(w.ctx, func() error {
+	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		if load.Acked() < at+2000 {
 			return fmt.Errorf("%d records written: %w", load.Acked(), errNothingYet)
 		}

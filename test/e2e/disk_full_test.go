@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // mountSmallDisk mounts a tmpfs of the given size at dir. This needs root, so it skips the test
@@ -73,7 +73,7 @@ func TestProduceRecoversFromFullDisk(t *testing.T) {
 	ctx := t.Context()
 	_, err = side.Admin.CreateTopic(ctx, 1, 1, nil, "full")
 	require.NoError(t, err)
-	require.NoError(t, kafka.Poll(ctx, func() error { return produceWithoutRetry(ctx, node.Bootstrap(), "full") }))
+	require.NoError(t, testkit.Poll(ctx, func() error { return produceWithoutRetry(ctx, node.Bootstrap(), "full") }))
 	free := fillDisk(t, dir)
 	require.ErrorIs(t, produceWithoutRetry(ctx, node.Bootstrap(), "full"), kerr.KafkaStorageError)
 	before, err := side.TopicEnds(ctx, "full")
@@ -87,19 +87,19 @@ func TestProduceRecoversFromFullDisk(t *testing.T) {
 	require.ErrorIs(t, produceWithoutRetry(ctx, node.Bootstrap(), "full"), kerr.KafkaStorageError)
 	free()
 	if made == nil {
-		require.NoError(t, kafka.Poll(ctx, func() error { return produceWithoutRetry(ctx, node.Bootstrap(), "made-meanwhile") }))
+		require.NoError(t, testkit.Poll(ctx, func() error { return produceWithoutRetry(ctx, node.Bootstrap(), "made-meanwhile") }))
 	}
-	require.NoError(t, kafka.Poll(ctx, func() error { return produceWithoutRetry(ctx, node.Bootstrap(), "full") }))
+	require.NoError(t, testkit.Poll(ctx, func() error { return produceWithoutRetry(ctx, node.Bootstrap(), "full") }))
 	after, err := side.TopicEnds(ctx, "full")
 	require.NoError(t, err)
 	require.Equal(t, before[0].End+1, after[0].End, "rejected records must not be stored")
-	require.NoError(t, kafka.Poll(ctx, func() error {
+	require.NoError(t, testkit.Poll(ctx, func() error {
 		_, err := side.Admin.CreateTopic(ctx, 1, 1, nil, "made")
 		return err
 	}))
 	require.NoError(t, node.Stop())
 	require.NoError(t, node.Start(ctx))
-	require.NoError(t, kafka.Poll(ctx, func() error {
+	require.NoError(t, testkit.Poll(ctx, func() error {
 		ends, err := side.TopicEnds(ctx, "full")
 		if err == nil && ends[0].End < after[0].End {
 			err = errors.New("records are lost")

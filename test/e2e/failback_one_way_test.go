@@ -10,6 +10,7 @@ import (
 
 	"kagami/client"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // A topic that was failed over can be mirrored from Apache Kafka again, although Kafka cannot
@@ -24,8 +25,7 @@ func TestRestartedMirrorOfKafkaKeepsCommonPrefix(t *testing.T) {
 	w.createTopic(topic, 2, 1)
 	w.createTopic(foreign, 1, 1)
 	w.produceToSource(topic, Records{Count: 60})
-	_, err := w.b.Admin.CreateTopic(w.ctx, 1, 1, nil, foreign)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, w.b.cl, foreign, 1, 1)
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), foreign, Records{Count: 7}))
 	w.createMirror("m")
 	w.start("m", topic)

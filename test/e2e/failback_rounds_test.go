@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -18,8 +17,8 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/messages/wire"
-	"kagami/test/kafka"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 const (
@@ -119,7 +118,7 @@ func (f *failback) seedTopic(c *cluster) {
 				value := fmt.Sprintf("record %d", f.written)
 				f.expectKept([]string{value})
 				p.Put(stub.Build(stub.Spec{
-					Base: p.End(), Epoch: int32(n), Producer: true, ProducerID: pid, Transactional: true, Timestamp: time.Now().UnixMilli(),
+					Base: p.End(), Epoch: int32(n), Producer: true, ProducerID: pid, Transactional: true,
 					Records: []stub.Record{{Value: []byte(value)}},
 				}))
 				if pid < 2 {
@@ -136,7 +135,7 @@ func (f *failback) seedTopic(c *cluster) {
 	})
 	require.NoError(f.t, err)
 	require.NoError(f.t, res.Err())
-	require.NoError(f.t, kafka.Poll(f.ctx, func() error {
+	require.NoError(f.t, testkit.Poll(f.ctx, func() error {
 		ends, err := c.side.TopicEnds(f.ctx, roundsTopic)
 		for p, e := range ends {
 			if e.End != 5 {
@@ -192,7 +191,7 @@ func (f *failback) startMirroring(from, to *cluster) {
 
 func (f *failback) awaitCaughtUp(from, to *cluster) {
 	f.t.Helper()
-	ctx, cancel := context.WithTimeout(f.ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(f.ctx, testkit.Timeout)
 	defer cancel()
 	require.NoError(f.t, AwaitStates(ctx, to.adm, "m", []string{roundsTopic}, roundsPartitions, "MIRRORING"))
 	require.NoError(f.t, AwaitConverged(ctx, from.side, to.side, roundsTopic))
@@ -235,13 +234,12 @@ func (f *failback) bumpEpochs(cs ...*cluster) int32 {
 		req.Topics = append(req.Topics, rt)
 		versions := kversion.Stable()
 		wire.RaiseMaxVersions(versions)
-		cl, err := kgo.NewClient(kgo.SeedBrokers(c.node.Bootstrap()), kgo.MaxVersions(versions))
-		require.NoError(f.t, err)
+		cl := testkit.Client(f.t, c.node.Bootstrap(), kgo.MaxVersions(versions))
 		raw, err := cl.Request(f.ctx, req)
 		cl.Close()
 		require.NoError(f.t, err)
 		require.Zero(f.t, raw.(*wire.BumpLeaderEpochsResponse).ErrorCode)
-		require.NoError(f.t, kafka.Poll(f.ctx, func() error {
+		require.NoError(f.t, testkit.Poll(f.ctx, func() error {
 			for _, p := range f.describeTopic(c).Partitions {
 				if p.LeaderEpoch != highest+5 {
 					return fmt.Errorf("%s-%d has epoch %d, want %d", roundsTopic, p.Partition, p.LeaderEpoch, highest+5)
@@ -357,7 +355,7 @@ func (f *failback) newAuditedTruncations(c *cluster) map[int32][]truncation {
 func (f *failback) checkReportedTruncations(round int, c *cluster, before map[int32]describeRow, want map[int32]truncation) {
 	f.t.Helper()
 	for p, w := range want {
-		require.NoError(f.t, kafka.Poll(f.ctx, func() error { // Poll, because the node reports a truncation only after applying it.
+		require.NoError(f.t, testkit.Poll(f.ctx, func() error { // Poll, because the node reports a truncation only after applying it.
 			now := f.describeMirror(c)[p]
 			got := truncation{now.Records - before[p].Records, now.Bytes - before[p].Bytes, now.From, w.To}
 			if got != w {
@@ -389,8 +387,7 @@ func (f *failback) verifyValues(c *cluster) {
 	count := map[string]int{}
 	for p, e := range f.offsetRanges(c) {
 		starts := map[string]map[int32]kgo.Offset{roundsTopic: {p: kgo.NewOffset().AtStart()}}
-		cl, err := kgo.NewClient(kgo.SeedBrokers(c.node.Bootstrap()), kgo.ConsumePartitions(starts), kgo.KeepControlRecords())
-		require.NoError(f.t, err)
+		cl := testkit.Client(f.t, c.node.Bootstrap(), kgo.ConsumePartitions(starts), kgo.KeepControlRecords())
 		for at := int64(0); at < e.End; {
 			fetches := cl.PollFetches(f.ctx)
 			require.NoError(f.t, fetches.Err())

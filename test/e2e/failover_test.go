@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // After a failover, the first write of each new producer must be stored at its acknowledged offset
@@ -153,8 +154,7 @@ func TestFailbackTruncatesOldSourceAndCopiesDifference(t *testing.T) {
 		sides[name] = s
 	}
 	const topic = "failback"
-	_, err := sides["A"].Admin.CreateTopic(ctx, 1, 1, nil, topic)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, sides["A"].cl, topic, 1, 1)
 	require.NoError(t, Produce(ctx, nodes["A"].Bootstrap(), topic, Records{Count: 6}))
 	run := func(at string, args ...string) {
 		t.Helper()

@@ -13,6 +13,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/messages/wire"
+	"kagami/test/testkit"
 )
 
 // GroupHistory runs a classic group and a KIP-848 group whose members constantly join and leave,
@@ -92,9 +93,8 @@ func (h *GroupHistory) runMember(ctx context.Context, group string, n int, opts 
 	defer cancel()
 	var mu sync.Mutex
 	begins := map[int32]int64{} // for each newly assigned partition, the lowest offset at which this member may start consuming
-	cl, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(strings.Split(h.bootstrap, ",")...), kgo.RequestTimeoutOverhead(2 * time.Second), kgo.RetryTimeout(5 * time.Second),
-		kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.DialTimeout(2 * time.Second), kgo.FetchMaxWait(200 * time.Millisecond),
+	cl, err := testkit.NewClient(h.bootstrap, append([]kgo.Opt{
+		kgo.RequestTimeoutOverhead(2 * time.Second), kgo.RetryTimeout(5 * time.Second), kgo.MetadataMaxAge(time.Second), kgo.DialTimeout(2 * time.Second), kgo.FetchMaxWait(200 * time.Millisecond),
 		kgo.ConsumerGroup(group), kgo.ConsumeTopics(groupIn), kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll(), kgo.AlwaysRetryEOF(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.OnPartitionsAssigned(func(_ context.Context, _ *kgo.Client, got map[string][]int32) {

@@ -12,11 +12,11 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/messages"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // startGroupNode starts a node with a two-partition topic "g" that holds 100 records.
@@ -25,12 +25,9 @@ func startGroupNode(t *testing.T) (context.Context, *Node) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	n := StartNode(t, NodeOptions{Properties: map[string]string{"group.initial.rebalance.delay.ms": "0", "offsets.topic.num.partitions": "5"}})
-	cl, err := kgo.NewClient(kgo.SeedBrokers(n.Bootstrap()), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	require.NoError(t, err)
+	cl := testkit.Client(t, n.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	defer cl.Close()
-	resp, err := kadm.NewClient(cl).CreateTopic(ctx, 2, 1, nil, "g")
-	require.NoError(t, err)
-	require.NoError(t, resp.Err)
+	testkit.CreateTopic(t, cl, "g", 2, 1)
 	for i := range 100 {
 		require.NoError(t, cl.ProduceSync(ctx, &kgo.Record{Topic: "g", Partition: int32(i % 2), Value: fmt.Appendf(nil, "v%03d", i)}).FirstErr())
 	}
@@ -100,12 +97,10 @@ func TestKafkaToolsManageConsumerProtocolGroup(t *testing.T) {
 	kafka.Require(t)
 	ctx, n := startGroupNode(t)
 	member := func(opts ...kgo.Opt) *kgo.Client {
-		cl, err := kgo.NewClient(append([]kgo.Opt{
-			kgo.SeedBrokers(n.Bootstrap()), kgo.ConsumerGroup("java"), kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer()),
+		return testkit.Client(t, n.Bootstrap(), append([]kgo.Opt{
+			kgo.ConsumerGroup("java"), kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer()),
 			kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.DisableAutoCommit(),
 		}, opts...)...)
-		require.NoError(t, err)
-		return cl
 	}
 	a := member(kgo.ConsumeRegex(), kgo.ConsumeTopics("^g$"))
 	for got := 0; got < 100; {

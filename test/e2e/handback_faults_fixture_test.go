@@ -23,6 +23,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 const (
@@ -49,7 +50,7 @@ func startFaultTargetOf(t *testing.T, version kafka.Version, properties ...strin
 	w := &fixture{t: t, ctx: ctx, source: target, a: connectSide(t, "A", target.Bootstrap())}
 	w.createTopic(bystanderTopic, 3, 3)
 	// A controller that has a snapshot responds to a fetch at offset 0 with the ID of that snapshot.
-	w.waitFor("a metadata snapshot on every controller", func() error {
+	testkit.Await(w.t, "a metadata snapshot on every controller", func() error {
 		for _, id := range target.IDs() {
 			files, _ := filepath.Glob(filepath.Join(target.LogDir(id), metadataDir, "*[1-9]*-*.checkpoint")) // The pattern is valid.
 			if len(files) == 0 {
@@ -63,7 +64,7 @@ func startFaultTargetOf(t *testing.T, version kafka.Version, properties ...strin
 	t.Cleanup(func() {
 		require.NoError(t, load.Stop())
 		require.Positive(t, load.Acked())
-		w.waitFor("the acknowledged records of "+bystanderTopic, func() error { return w.checkStored(bystanderTopic, load) })
+		testkit.Await(w.t, "the acknowledged records of "+bystanderTopic, func() error { return w.checkStored(bystanderTopic, load) })
 	})
 	return target
 }
@@ -123,13 +124,12 @@ func newFaultyHandback(t *testing.T, target *kafka.Cluster, nodes *Cluster) *fau
 	w.createMirror(name)
 	w.start(name, name)
 	w.failOver(name, name)
-	w.waitFor("the divergence point", func() (err error) { w.divergence, err = w.a.TopicEnds(w.ctx, name); return err })
+	testkit.Await(w.t, "the divergence point", func() (err error) { w.divergence, err = w.a.TopicEnds(w.ctx, name); return err })
 	w.produceToSource(name, Records{Count: 50, From: 200})
-	_, err := w.b.Admin.CreateTopic(w.ctx, 1, -1, nil, w.topics[1])
-	require.NoError(t, err)
+	testkit.CreateTopic(t, w.b.cl, w.topics[1], 1, -1)
 	w.write(1500)
 	w.original = w.snapshotLogs(w.a, name)
-	w.waitFor("the target's settings", func() (err error) {
+	testkit.Await(w.t, "the target's settings", func() (err error) {
 		if w.restore, err = w.settings(); err == nil {
 			err = w.checkInSync(name)
 		}
@@ -175,7 +175,7 @@ func (w *faultyHandback) settings() ([]string, error) {
 
 func (w *faultyHandback) awaitSettings(want []string) {
 	w.t.Helper()
-	w.waitFor("the target's settings", func() error {
+	testkit.Await(w.t, "the target's settings", func() error {
 		got, err := w.settings()
 		if err == nil && !slices.Equal(want, got) {
 			err = fmt.Errorf("got %q, want %q", got, want)
@@ -196,7 +196,7 @@ func (w *faultyHandback) send(req messages.HandbackRequest) (messages.HandbackRe
 // request repeats a request until it succeeds, or until a fault point has killed the node.
 func (w *faultyHandback) request(req messages.HandbackRequest) {
 	w.t.Helper()
-	w.waitFor(string(req.Action), func() error {
+	testkit.Await(w.t, string(req.Action), func() error {
 		report, err := w.send(req)
 		if w.node != nil && !w.node.Process().Running() {
 			return nil
@@ -221,7 +221,7 @@ func (w *faultyHandback) unthrottle() {
 // await waits for a status that satisfies done.
 func (w *faultyHandback) await(what string, done func(messages.HandbackReport) bool) (report messages.HandbackReport) {
 	w.t.Helper()
-	w.waitFor(what, func() (err error) {
+	testkit.Await(w.t, what, func() (err error) {
 		if report, err = w.send(messages.HandbackRequest{Action: messages.HandbackStatus}); err == nil && !done(report) {
 			err = fmt.Errorf("phase %s, problem %q, partitions %+v", report.Phase, report.Problem, report.Partitions)
 		}
@@ -288,7 +288,7 @@ func (w *faultyHandback) release() {
 
 func (w *faultyHandback) awaitPoint(point string) {
 	w.t.Helper()
-	w.waitFor("fault point "+point, func() error {
+	testkit.Await(w.t, "fault point "+point, func() error {
 		if visits, err := os.ReadFile(w.visits); err == nil && bytes.Contains(visits, []byte("handback."+point+":")) {
 			return nil
 		}
@@ -325,7 +325,7 @@ func (w *faultyHandback) checkCopy(tp messages.TopicPartition, log []byte, end i
 // leads with a partial copy, and returns the number of partitions without a leader.
 func (w *faultyHandback) awaitGuestFenced() (offline int) {
 	w.t.Helper()
-	w.waitFor("no leader with a partial copy", func() error {
+	testkit.Await(w.t, "no leader with a partial copy", func() error {
 		meta, err := w.a.Admin.Metadata(w.ctx, w.topics...)
 		if err != nil || slices.Contains(meta.Brokers.NodeIDs(), w.guest) {
 			return errors.Join(err, errors.New("the guest is not fenced"))
@@ -358,7 +358,7 @@ func (w *faultyHandback) requireAborted() messages.HandbackReport {
 			require.Contains(w.t, p.Holds(), fmt.Sprint("its original records below offset ", w.divergence[p.Partition].End))
 		}
 		for _, host := range p.Replicas {
-			w.waitFor(fmt.Sprintf("%s on broker %d to hold %s", tp, host, p.Holds()), func() error {
+			testkit.Await(w.t, fmt.Sprintf("%s on broker %d to hold %s", tp, host, p.Holds()), func() error {
 				if log := w.hostLog(host, tp); p.Touched() {
 					return w.checkCopy(tp, log, p.End)
 				} else if !bytes.Equal(log, w.original[tp].batches) {
@@ -388,7 +388,7 @@ func (w *faultyHandback) requireAborted() messages.HandbackReport {
 func (w *faultyHandback) cleanUpByHand(report messages.HandbackReport) {
 	w.t.Helper()
 	run := func(class string, args ...string) {
-		w.waitFor(class, func() error { // The tool may contact a broker whose metadata is behind.
+		testkit.Await(w.t, class, func() error { // The tool may contact a broker whose metadata is behind.
 			_, err := JavaTool(w.ctx, class, append(args, "--bootstrap-server", w.source.Bootstrap())...)
 			return err
 		})
@@ -403,7 +403,7 @@ func (w *faultyHandback) cleanUpByHand(report messages.HandbackReport) {
 	require.NoError(w.t, err)
 	run(kafka.ReassignPartitions, "--reassignment-json-file", w.writeMirrorConfig(string(assignment)), "--execute")
 	for _, topic := range w.topics {
-		w.waitFor("the original replicas of "+topic, func() error { return w.checkInSync(topic) })
+		testkit.Await(w.t, "the original replicas of "+topic, func() error { return w.checkInSync(topic) })
 	}
 }
 

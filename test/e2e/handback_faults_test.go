@@ -21,6 +21,7 @@ import (
 
 	"kagami/messages"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // shortSession limits how long a restarted guest waits until it may register again.
@@ -64,7 +65,7 @@ func (w *faultyHandback) failPartition() {
 	w.failed = true
 	req := kmsg.NewPtrElectLeadersRequest()
 	req.ElectionType, req.Topics = int8(kadm.ElectLiveReplica), []kmsg.ElectLeadersRequestTopic{{Topic: w.name, Partitions: []int32{0}}}
-	w.waitFor("an unclean election", func() error {
+	testkit.Await(w.t, "an unclean election", func() error {
 		resp, err := req.RequestWith(w.ctx, w.a.cl.SeedBrokers()[0])
 		if err == nil {
 			err = kerr.ErrorForCode(resp.ErrorCode)
@@ -138,7 +139,7 @@ func (w *faultyHandback) restartHosts(ids ...int) {
 		g.Go(func() error { return w.source.Restart(w.ctx, id) })
 	}
 	require.NoError(w.t, g.Wait())
-	w.waitFor("replicas of "+bystanderTopic, func() error { return w.checkInSync(bystanderTopic) })
+	testkit.Await(w.t, "replicas of "+bystanderTopic, func() error { return w.checkInSync(bystanderTopic) })
 }
 
 // rollHosts does a rolling restart of the target while the copy is incomplete.
@@ -314,7 +315,7 @@ func TestHandbackFaultsKagamiReturnsAfterManualCleanup(t *testing.T) {
 	w.cleanUpByHand(report)
 	w.unlockByHand()
 	write := func() error { return Produce(w.ctx, w.source.Bootstrap(), w.name, Records{Count: 50}) }
-	w.waitFor("the unlocked topic", write)
+	testkit.Await(t, "the unlocked topic", write)
 	_, err := w.a.Admin.DeleteTopic(w.ctx, w.topics[1])
 	require.NoError(t, err)
 
@@ -341,7 +342,7 @@ func TestHandbackFaultsTargetIsInUseBeforeTheCopy(t *testing.T) {
 	<-w.node.Process().Done()
 	w.unlockByHand()
 	write := func() error { return Produce(w.ctx, w.source.Bootstrap(), w.name, Records{Count: 50}) }
-	w.waitFor("the unlocked topic", write)
+	testkit.Await(t, "the unlocked topic", write)
 
 	w.restart("")
 	report := w.await("a problem or the copy", func(r messages.HandbackReport) bool {
@@ -363,8 +364,7 @@ func TestHandbackFaultsOtherClientsSeeTheGuest(t *testing.T) {
 	for i := range 30 {
 		topic := fmt.Sprint("franz-", i)
 		ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
-		cl, err := kgo.NewClient(kgo.SeedBrokers(w.source.Seeds()...), kgo.ConsumerGroup(topic), kgo.MetadataMinAge(100*time.Millisecond))
-		require.NoError(t, err)
+		cl := testkit.Client(t, w.source.Bootstrap(), kgo.ConsumerGroup(topic))
 		admin := kadm.NewClient(cl)
 		brokers, err := admin.ListBrokers(ctx)
 		require.NoError(t, err)

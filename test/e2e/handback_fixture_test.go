@@ -23,13 +23,14 @@ import (
 
 	"kagami/messages"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // tryHandback runs `kagami handback`. It confirms every question.
 func (fix *fixture) tryHandback(mirror, action string, args ...string) (kafka.Result, error) {
 	all := []string{"handback", action, "--bootstrap-server", fix.bootstrap(), "--mirror", mirror}
 	if action != "plan" && action != "status" {
-		all = append(all, "--yes", "--timeout", convergeTimeout.String())
+		all = append(all, "--yes", "--timeout", testkit.Timeout.String())
 	}
 	return Run(fix.ctx, "kagami", append(all, args...)...)
 }
@@ -61,7 +62,7 @@ func (fix *fixture) targetConfig(lines ...string) string {
 // failOver stops mirroring the topics once both clusters have the same records.
 func (fix *fixture) failOver(mirror string, topics ...string) {
 	fix.t.Helper()
-	fix.waitFor("mirrored records", func() error { return AwaitEnds(fix.ctx, fix.a, fix.b, topics...) })
+	testkit.Await(fix.t, "mirrored records", func() error { return AwaitEnds(fix.ctx, fix.a, fix.b, topics...) })
 	fix.runMirrorsTool("--stop", "--mirror", mirror, "--topics", strings.Join(topics, ","))
 	fix.awaitState(mirror, "STOPPED", topics...)
 }
@@ -79,7 +80,7 @@ func (fix *fixture) snapshotLogs(side *Side, topics ...string) map[messages.Topi
 	fix.t.Helper()
 	logs := map[messages.TopicPartition]logSnapshot{}
 	for _, topic := range topics {
-		fix.waitFor("content of "+topic, func() error {
+		testkit.Await(fix.t, "content of "+topic, func() error {
 			stable, err := side.Admin.ListCommittedOffsets(fix.ctx, topic)
 			if err != nil || stable.Error() != nil {
 				return fmt.Errorf("list stable offsets: %w, %w", err, stable.Error())
@@ -171,7 +172,7 @@ func (fix *fixture) requireHandedBack(logs map[messages.TopicPartition]logSnapsh
 		var got logSnapshot
 		var detail kadm.TopicDetail
 		var ends map[int32]Ends
-		fix.waitFor("content of "+tp.String(), func() (err error) { // A broker's metadata may be behind.
+		testkit.Await(fix.t, "content of "+tp.String(), func() (err error) { // A broker's metadata may be behind.
 			if detail, err = fix.a.Topic(fix.ctx, tp.Topic); err != nil {
 				return err
 			}
@@ -252,7 +253,7 @@ func (fix *fixture) rememberTargetSettings(topics ...string) (awaitRestored func
 	require.NoError(fix.t, err)
 	return func() {
 		fix.t.Helper()
-		fix.waitFor("the target's original settings", func() error {
+		testkit.Await(fix.t, "the target's original settings", func() error {
 			got, err := fix.targetSettings(topics...)
 			if err == nil && !slices.Equal(want, got) {
 				err = fmt.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))

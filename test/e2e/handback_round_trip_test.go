@@ -22,6 +22,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 const (
@@ -95,7 +96,7 @@ func (w *roundTrip) compactOnKafka(record string) {
 		require.NoError(w.t, err)
 	}
 	setLag("0")
-	w.waitFor("compaction", func() error {
+	testkit.Await(w.t, "compaction", func() error {
 		w.put(w.a, "filler", "rolls the segment")
 		if w.hasCompactedRecord(w.a, record) {
 			return errors.New("the record still exists")
@@ -136,7 +137,7 @@ func (w *roundTrip) diverge() {
 	w.failOver(w.mirror, w.mirrored()...)
 
 	require.NoError(t, openAtFailover.EndTransaction(w.ctx, kgo.TryCommit))
-	w.waitFor("the COMMIT marker", func() error { return w.a.checkNoOpenTransaction(w.ctx, w.txn) })
+	testkit.Await(w.t, "the COMMIT marker", func() error { return w.a.checkNoOpenTransaction(w.ctx, w.txn) })
 	for i, broker := range []int{2, 3, 1} { // With several brokers, the tail spans several leader epochs.
 		require.NoError(t, w.source.ElectLeader(w.ctx, w.plain, 0, min(broker, int(replicas))))
 		w.write(w.a, w.plain, Records{Count: tailRecords / 3, From: commonRecords + i*tailRecords/3})
@@ -350,7 +351,7 @@ func (fix *fixture) beginTransaction(bootstrap, topic string, opts ...kgo.Opt) *
 // newProducerID returns a producer ID that the source has just issued.
 func (fix *fixture) newProducerID() (id int64) {
 	fix.t.Helper()
-	fix.waitFor("a producer ID", func() error {
+	testkit.Await(fix.t, "a producer ID", func() error {
 		resp, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(fix.ctx, fix.a.cl)
 		if err != nil {
 			return err
@@ -371,7 +372,7 @@ func (fix *fixture) produceFirstBatch(side *Side, topic string, producer int64) 
 	batch := (&kmsg.RecordBatch{Magic: 2, FirstTimestamp: now, MaxTimestamp: now, ProducerID: producer, NumRecords: 1, Records: record.AppendTo(nil)}).AppendTo(nil)
 	binary.BigEndian.PutUint32(batch[posLength:], uint32(len(batch)-batchOverhead))
 	binary.BigEndian.PutUint32(batch[posCRC:], crc32.Checksum(batch[posAttributes:], crc32.MakeTable(crc32.Castagnoli)))
-	fix.waitFor("a batch in "+topic, func() error {
+	testkit.Await(fix.t, "a batch in "+topic, func() error {
 		detail, err := side.Topic(fix.ctx, topic)
 		if err != nil {
 			return err

@@ -19,6 +19,7 @@ import (
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
 	"kagami/test/kafka/wan"
+	"kagami/test/testkit"
 )
 
 // The controllers have deleted the start of the metadata log, so the guest must load a snapshot.
@@ -29,7 +30,7 @@ func TestHandbackFaultsOnThreeBrokersOfKafka39(t *testing.T) {
 		w := newRoundTrip(newFixtureFor(t, target, NodeOptions{}), "m")
 		w.diverge()
 		for _, id := range target.IDs() {
-			w.waitFor("the deletion of the first metadata segment", func() error {
+			testkit.Await(t, "the deletion of the first metadata segment", func() error {
 				if _, err := os.Stat(filepath.Join(target.LogDir(id), metadataDir, "00000000000000000000.log")); !errors.Is(err, os.ErrNotExist) {
 					return fmt.Errorf("controller %d still has it", id)
 				}
@@ -46,7 +47,7 @@ func TestHandbackFaultsOnThreeBrokersOfKafka39(t *testing.T) {
 		began, copied := time.Now(), 0
 		w.begin(throttle)
 		w.awaitPartialCopy()
-		w.waitFor("part of the copy", func() error {
+		testkit.Await(t, "part of the copy", func() error {
 			copied = 0
 			for tp := range w.want {
 				for _, host := range target.IDs() {
@@ -108,7 +109,7 @@ func TestHandbackFaultsOfUnusualTargets(t *testing.T) {
 		raiseSegmentSize(w.b)
 		require.NoError(t, Produce(w.ctx, w.bootstrap(), name, Records{Count: 1, Size: 2 << 20, Random: true}, kgo.ProducerBatchMaxBytes(3<<20)))
 		w.runHandback(0, name, "start", "--no-wait")
-		w.waitFor("a problem in the status", func() error {
+		testkit.Await(t, "a problem in the status", func() error {
 			report, err := w.adm.Handback(w.ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: name})
 			if err == nil && !strings.Contains(report.Problem, "does not fetch") {
 				err = fmt.Errorf("%+v", report)

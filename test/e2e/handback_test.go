@@ -23,6 +23,7 @@ import (
 	"kagami/test/kafka"
 	"kagami/test/kafka/leak"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 // patientController keeps Kafka's controller from fencing a broker on a busy machine.
@@ -152,7 +153,7 @@ func (fix *fixture) checkUnusualLogs() {
 		require.NoError(t, Produce(fix.ctx, fix.bootstrap(), topic, Records{Count: 200, From: 1000, Keys: 10}))
 	}
 	require.NoError(t, Produce(fix.ctx, fix.bootstrap(), large, Records{Count: 1, Size: 6 << 20, Random: true}, kgo.ProducerBatchMaxBytes(7<<20)))
-	fix.waitFor("compaction on Kagami", func() error {
+	testkit.Await(fix.t, "compaction on Kagami", func() error {
 		if log := fix.snapshotLogs(fix.b, cleaned)[messages.TopicPartition{Topic: cleaned}]; strings.HasPrefix(log.records[0][0], "0 ") {
 			return errors.New("the first record still exists")
 		}
@@ -264,7 +265,7 @@ func (w *roundTrip) checkJavaAdmin() {
 	require.Contains(w.t, groups.Stdout, w.mirror+"-app")
 	_, err = JavaTool(w.ctx, kafka.Topics, append(connection, "--create", "--topic", topic, "--partitions", fmt.Sprint(partitions), "--replication-factor", "3")...)
 	require.NoError(w.t, err)
-	w.awaitSourceTopic(topic, partitions)
+	require.NoError(w.t, testkit.AwaitTopic(w.ctx, w.a.cl, topic, partitions))
 	detail, err := w.a.Topic(w.ctx, topic)
 	require.NoError(w.t, err)
 	for _, p := range detail.Partitions {
@@ -310,7 +311,7 @@ func (w *roundTrip) checkRefusals() {
 	require.NoError(t, addACLs(w.ctx, w.a, aclBinding{
 		kmsg.ACLResourceTypeCluster, kmsg.ACLResourcePatternTypeLiteral, "kafka-cluster", "User:" + s.Other.Name, "*", kmsg.ACLOperationDescribeConfigs, kmsg.ACLPermissionTypeAllow,
 	}))
-	w.waitFor("the refusal that names the next missing permission", func() error {
+	testkit.Await(w.t, "the refusal that names the next missing permission", func() error {
 		if plan := w.runHandback(1, mirror, "plan", asOther); !strings.Contains(plan.Refusals[0], "lacks CLUSTER_ACTION") {
 			return fmt.Errorf("the refusals are %q", plan.Refusals)
 		}
@@ -335,8 +336,7 @@ func (w *roundTrip) checkGuestListener(address string) {
 	read := func(user kafka.User, side *Side, topic string) (listed, fetched error) {
 		detail, err := side.Topic(w.ctx, topic)
 		require.NoError(t, err)
-		cl, err := kgo.NewClient(append(s.ClientOptions(user), kgo.SeedBrokers(address))...)
-		require.NoError(t, err)
+		cl := testkit.Client(t, address, s.ClientOptions(user)...)
 		defer cl.Close()
 		list := kmsg.NewPtrListOffsetsRequest()
 		list.ReplicaID, list.Topics = 1, []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}}}}
@@ -388,8 +388,7 @@ func (w *roundTrip) checkNoSecrets() {
 
 func (fix *fixture) createLocalTopic(name string, partitions int32, replicas int16) {
 	fix.t.Helper()
-	_, err := fix.b.Admin.CreateTopic(fix.ctx, partitions, replicas, nil, name)
-	require.NoError(fix.t, err)
+	testkit.CreateTopic(fix.t, fix.b.cl, name, partitions, replicas)
 }
 
 // commitOffset commits an offset of partition 0 with the partition's current leader epoch.
@@ -399,7 +398,7 @@ func (fix *fixture) commitOffset(side *Side, group, topic string, offset int64) 
 	require.NoError(fix.t, err)
 	var offsets kadm.Offsets
 	offsets.AddOffset(topic, 0, offset, detail.Partitions[0].LeaderEpoch)
-	fix.waitFor("commit of "+group, func() error { return side.Admin.CommitAllOffsets(fix.ctx, group, offsets) })
+	testkit.Await(fix.t, "commit of "+group, func() error { return side.Admin.CommitAllOffsets(fix.ctx, group, offsets) })
 }
 
 func (fix *fixture) committedOffset(side *Side, group, topic string) int64 {

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // Compare succeeds when a topic is compared with itself, and detects differences in topic ids,
@@ -27,8 +28,7 @@ func TestCompareDetectsDifferences(t *testing.T) {
 	defer b.Close()
 	const topic = "compared"
 	for _, s := range []*Side{a, b} {
-		_, err := s.Admin.CreateTopic(ctx, 2, 1, nil, topic)
-		require.NoError(t, err)
+		testkit.CreateTopic(t, s.cl, topic, 2, 1)
 	}
 	for _, c := range []*kafka.Cluster{first, second} {
 		_, _, err := c.Leader(ctx, topic, 1)
@@ -65,8 +65,7 @@ func TestProduceTransactionsCanLeaveOneOpen(t *testing.T) {
 	require.NoError(t, err)
 	defer a.Close()
 	const topic = "compared-tx"
-	_, err = a.Admin.CreateTopic(ctx, 1, 1, nil, topic)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, a.cl, topic, 1, 1)
 	end, err := ProduceTransactions(ctx, source.Bootstrap(), topic, 4, true)
 	require.NoError(t, err)
 	committed, err := a.Admin.ListCommittedOffsets(ctx, topic)
@@ -76,5 +75,5 @@ func TestProduceTransactionsCanLeaveOneOpen(t *testing.T) {
 	require.NoError(t, err)
 	require.Less(t, lso.Offset, ends[0].End, "a transaction must be open")
 	end()
-	require.NoError(t, kafka.Poll(ctx, func() error { return a.checkNoOpenTransaction(ctx, topic) }))
+	require.NoError(t, testkit.Poll(ctx, func() error { return a.checkNoOpenTransaction(ctx, topic) }))
 }

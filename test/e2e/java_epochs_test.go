@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // epochWatch continuously compares a partition's leader epochs on the source and the
@@ -109,8 +110,7 @@ func (fix *fixture) electUntil(topic string, minEpoch int32, afterElection func(
 // end offset from the response.
 func (fix *fixture) epochEnd(topic string, epoch int32) (int32, int64) {
 	fix.t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(fix.node.Bootstrap()))
-	require.NoError(fix.t, err)
+	cl := testkit.Client(fix.t, fix.node.Bootstrap())
 	defer cl.Close()
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
@@ -181,7 +181,7 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 		next++
 	}
 	w.electUntil(topic, killed, record)
-	require.NoError(t, kafka.Poll(w.ctx, func() error {
+	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		if len(j.ClientLog("control", staleEpochLog)) == 0 {
 			return errors.New("the control consumer has not rejected any metadata")
 		}
@@ -197,7 +197,7 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	require.NoError(t, w.node.Start(w.ctx))
 	w.electUntil(topic, young, record)
 	all()
-	require.NoError(t, kafka.Poll(w.ctx, func() error {
+	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		if watch.sourceEpoch.Load() < young {
 			return fmt.Errorf("A shows epoch %d", watch.sourceEpoch.Load())
 		}

@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -16,6 +15,7 @@ import (
 
 	"kagami/client"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // javaFailover holds the state of TestJavaClientsFailOver, which kills the source while Java
@@ -144,7 +144,7 @@ func (f *javaFailover) awaitNewRecordsConsumed(w *fixture, j *kafka.Java, count 
 	mine := func() []kafka.JavaEvent {
 		return slices.DeleteFunc(j.Events("reader-b", "record"), func(e kafka.JavaEvent) bool { return !strings.HasPrefix(e.Fields[0], "orders-b-") })
 	}
-	w.eventually(convergeTimeout, func(context.Context) error {
+	testkit.Await(w.t, "the new records", func() error {
 		if broken := j.Events("reader-b", "error"); len(broken) > 0 {
 			w.t.Fatalf("the consumer failed: %v", broken[0].Fields)
 		}

@@ -10,13 +10,13 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // javaGroup runs each member of a group in a separate JVM, so that members can be killed
@@ -36,18 +36,13 @@ func newJavaGroup(t *testing.T, bootstrap string) *javaGroup {
 	kafka.RequireJava(t)
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		kgo.MetadataMinAge(100*time.Millisecond), kgo.UnknownTopicRetries(300))
-	require.NoError(t, err)
-	t.Cleanup(cl.Close)
+	cl := testkit.Client(t, bootstrap, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	return &javaGroup{fixture: &fixture{t: t, ctx: ctx}, bootstrap: bootstrap, group: "java", cl: cl, adm: kadm.NewClient(cl), members: map[string]*kafka.Java{}}
 }
 
 func (g *javaGroup) createInputTopic(name string, partitions int32) {
 	g.t.Helper()
-	resp, err := g.adm.CreateTopic(g.ctx, partitions, -1, nil, name)
-	require.NoError(g.t, err)
-	require.NoError(g.t, resp.Err)
+	testkit.CreateTopic(g.t, g.cl, name, partitions, -1)
 }
 
 // produce spreads count records over a topic's partitions.
@@ -110,7 +105,7 @@ func (g *javaGroup) assignedPartitions(name string) []string {
 // partition counts, in ascending order, equal want.
 func (g *javaGroup) awaitAssignment(want []int, names ...string) {
 	g.t.Helper()
-	g.waitFor("balanced assignment", func() error {
+	testkit.Await(g.t, "balanced assignment", func() error {
 		var all []string
 		var counts []int
 		for _, name := range names {
@@ -136,7 +131,7 @@ func (g *javaGroup) awaitAssignment(want []int, names ...string) {
 func (g *javaGroup) leave(name string) {
 	g.t.Helper()
 	require.NoError(g.t, g.members[name].Signal(syscall.SIGTERM))
-	g.waitFor("member "+name+" ends", func() error {
+	testkit.Await(g.t, "member "+name+" ends", func() error {
 		if g.members[name].Running() {
 			return fmt.Errorf("still running")
 		}
@@ -152,7 +147,7 @@ func (g *javaGroup) crash(name string) {
 // awaitAllConsumed waits until every produced record has been consumed and committed.
 func (g *javaGroup) awaitAllConsumed(topics ...string) {
 	g.t.Helper()
-	g.waitFor("everything is read", func() error {
+	testkit.Await(g.t, "everything is read", func() error {
 		got := map[string]bool{}
 		for name, j := range g.members {
 			for _, e := range j.Events(name, "record") {
@@ -164,7 +159,7 @@ func (g *javaGroup) awaitAllConsumed(topics ...string) {
 		}
 		return nil
 	})
-	g.waitFor("everything is committed", func() error {
+	testkit.Await(g.t, "everything is committed", func() error {
 		ends, err := g.adm.ListEndOffsets(g.ctx, topics...)
 		if err != nil {
 			return err
@@ -257,7 +252,7 @@ func TestJavaConsumerProtocolGroupSurvivesMemberChanges(t *testing.T) {
 
 	w.createInputTopic("g2", 2) // Only the regular expression subscription matches this topic.
 	w.produce("g2", 2, 20)
-	w.waitFor("the new topic is c's", func() error {
+	testkit.Await(t, "the new topic is c's", func() error {
 		if owns := w.assignedPartitions("c"); !slices.Contains(owns, "g2-0") || !slices.Contains(owns, "g2-1") {
 			return fmt.Errorf("it has %v", owns)
 		}
@@ -392,7 +387,7 @@ func TestJavaGroupSurvivesCoordinatorLoss(t *testing.T) {
 	require.NoError(t, coordinators.Error())
 	dead := int(coordinators[w.group].NodeID)
 	require.NoError(t, c.Node(dead).Kill9())
-	w.waitFor("another coordinator", func() error {
+	testkit.Await(t, "another coordinator", func() error {
 		now := w.adm.FindGroupCoordinators(w.ctx, w.group)
 		if err := now.Error(); err != nil {
 			return err

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // settings converts key=value pairs to a map.
@@ -44,7 +45,7 @@ func (fix *fixture) startJavaJobs(jobs ...kafka.JavaJob) *kafka.Java {
 // events.
 func (fix *fixture) awaitEvents(j *kafka.Java, job, kind string, count int) []kafka.JavaEvent {
 	fix.t.Helper()
-	ctx, cancel := context.WithTimeout(fix.ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
 	events, err := j.Await(ctx, job, kind, count)
 	require.NoError(fix.t, err)
@@ -65,7 +66,7 @@ func (fix *fixture) awaitProducer(j *kafka.Java, job string) []kafka.JavaEvent {
 func (fix *fixture) awaitConsumed(j *kafka.Java, job string, offset int64) []offsetValue {
 	fix.t.Helper()
 	var got []offsetValue
-	fix.eventually(convergeTimeout, func(context.Context) error {
+	testkit.Await(fix.t, "the consumed records", func() error {
 		if broken := j.Events(job, "error"); len(broken) > 0 {
 			return errors.New(strings.Join(broken[0].Fields, " "))
 		}

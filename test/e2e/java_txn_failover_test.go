@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // A Java transaction is open on the source when the topic fails over. The transaction blocks
@@ -89,7 +90,7 @@ func TestFailoverAbortsOpenJavaTransaction(t *testing.T) {
 // awaitPosition waits until a consumer job's position equals offset.
 func (fix *fixture) awaitPosition(j *kafka.Java, job string, offset int64) {
 	fix.t.Helper()
-	require.NoError(fix.t, kafka.Poll(fix.ctx, func() error {
+	require.NoError(fix.t, testkit.Poll(fix.ctx, func() error {
 		events := j.Events(job, "position")
 		if len(events) == 0 || events[len(events)-1].Int(1) != offset {
 			return fmt.Errorf("job %s is not at offset %d: %v", job, offset, events)

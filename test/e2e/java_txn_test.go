@@ -11,10 +11,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/messages"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // Java transactions survive a crash of the node, and kafka-dump-log can decode the transaction
@@ -25,12 +25,8 @@ func TestJavaTransactionsSurviveNodeCrash(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	n := StartNode(t, NodeOptions{Properties: map[string]string{"transaction.state.log.num.partitions": "5"}})
-	cl, err := kgo.NewClient(kgo.SeedBrokers(n.Bootstrap()))
-	require.NoError(t, err)
-	defer cl.Close()
-	created, err := kadm.NewClient(cl).CreateTopic(ctx, 2, 1, nil, "x")
-	require.NoError(t, err)
-	require.NoError(t, created.Err)
+	cl := testkit.Client(t, n.Bootstrap())
+	testkit.CreateTopic(t, cl, "x", 2, 1)
 	transact := func(name, steps string) {
 		t.Helper()
 		j, err := kafka.StartJava(ctx, t.TempDir(), kafka.JavaJob{
@@ -78,9 +74,7 @@ func TestKafkaTransactionsToolWorksAgainstNode(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	n := StartNode(t, NodeOptions{Properties: map[string]string{"transaction.state.log.num.partitions": "5"}})
-	cl, err := kgo.NewClient(kgo.SeedBrokers(n.Bootstrap()))
-	require.NoError(t, err)
-	defer cl.Close()
+	cl := testkit.Client(t, n.Bootstrap())
 	adm := kadm.NewClient(cl)
 	created, err := adm.CreateTopic(ctx, 1, 1, nil, "x")
 	require.NoError(t, err)
@@ -108,7 +102,7 @@ func TestKafkaTransactionsToolWorksAgainstNode(t *testing.T) {
 	require.Regexp(t, `\d+\s+1\s+\d+\s+1\s+\d+\s+2`, producers, "epoch 1, coordinator epoch, sequence 1, open since offset 2")
 	require.NotContains(t, tool("find-hanging", "--broker-id", "1"), "x ", "a transaction known to its coordinator is not hanging")
 	tool("abort", "--topic", "x", "--partition", "0", "--start-offset", "2")
-	require.NoError(t, kafka.Poll(ctx, func() error {
+	require.NoError(t, testkit.Poll(ctx, func() error {
 		stable, err := adm.ListCommittedOffsets(ctx, "x")
 		if err != nil {
 			return err

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // killSeed returns the random seed for fault timing. KAGAMI_KILL_SEED overrides it.
@@ -74,8 +74,7 @@ func TestAcknowledgedWritesSurviveCrashes(t *testing.T) {
 	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestAcknowledgedWritesSurviveCrashes ./test/e2e", n, seed)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	w := newFixture(t, NodeOptions{})
-	_, err := w.b.Admin.CreateTopic(w.ctx, 3, 1, nil, "own")
-	require.NoError(t, err)
+	testkit.CreateTopic(t, w.b.cl, "own", 3, 1)
 	load, err := StartLoad(w.node.Bootstrap(), LoadOptions{Topics: []string{"own"}, KeepOffsets: true})
 	require.NoError(t, err)
 	for kill := range n {
@@ -109,7 +108,7 @@ func (fix *fixture) allEnds(topics []string) map[string]map[int32]Ends {
 	fix.t.Helper()
 	out := map[string]map[int32]Ends{}
 	for _, topic := range topics {
-		require.NoError(fix.t, kafka.Poll(fix.ctx, func() (err error) {
+		require.NoError(fix.t, testkit.Poll(fix.ctx, func() (err error) {
 			out[topic], err = fix.b.TopicEnds(fix.ctx, topic)
 			return err
 		}))

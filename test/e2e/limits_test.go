@@ -17,6 +17,7 @@ import (
 
 	"kagami/internal/config"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // productDefaults returns properties that restore Kagami's default intervals, which the test
@@ -45,12 +46,12 @@ func (fix *fixture) failOverAndWrite(mirror, topic string, partitions int32) {
 	cl, err := newProducer(fix.nodes.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	require.NoError(fix.t, err)
 	defer cl.Close()
-	fix.eventually(testTimeout, func(ctx context.Context) error {
+	testkit.AwaitWithin(fix.t, testTimeout, "a write to every partition", func() error {
 		records := make([]*kgo.Record, partitions)
 		for p := range partitions {
 			records[p] = &kgo.Record{Topic: topic, Partition: p, Value: []byte("after the failover")}
 		}
-		return cl.ProduceSync(ctx, records...).FirstErr()
+		return cl.ProduceSync(fix.ctx, records...).FirstErr()
 	})
 }
 
@@ -64,8 +65,8 @@ func TestClusterCopiesOneGiB(t *testing.T) {
 	w.produceToSource(topic, Records{Count: records, Size: 1 << 10, Random: true, PerFlush: 8000})
 	w.createMirror("m")
 	awaitRecords := func(least int64) (n int64) {
-		w.eventually(testTimeout, func(ctx context.Context) (err error) {
-			if n, err = w.destinationRecordCount(ctx, topic); err == nil && n < least {
+		testkit.AwaitWithin(t, testTimeout, "the copied records", func() (err error) {
+			if n, err = w.destinationRecordCount(w.ctx, topic); err == nil && n < least {
 				err = fmt.Errorf("%d of %d records are copied", n, least)
 			}
 			return err
@@ -79,7 +80,7 @@ func TestClusterCopiesOneGiB(t *testing.T) {
 	t.Logf("stopped at %d of %d records", awaitRecords(0), records)
 	_, err := w.b.Admin.DeleteTopic(w.ctx, topic)
 	require.NoError(t, err)
-	w.eventually(testTimeout, func(context.Context) error {
+	testkit.AwaitWithin(t, testTimeout, "the deletion of the logs", func() error {
 		for _, id := range w.nodes.IDs() {
 			if _, err := os.Stat(filepath.Join(w.nodes.Node(id).DataDir(), topic+"-0")); err == nil {
 				return fmt.Errorf("node %d still has the topic", id)
@@ -121,8 +122,8 @@ func TestClusterReplicatesBatchesUpToSizeLimit(t *testing.T) {
 	w.createMirror("m")
 	w.start("m", fits, exceeds)
 	require.NoError(t, write(w.source.Bootstrap(), exceeds, limit+1<<20))
-	w.eventually(testTimeout, func(ctx context.Context) error {
-		ps, err := w.partitionsOf(ctx, "m")
+	testkit.AwaitWithin(t, testTimeout, "the failure of the large batch", func() error {
+		ps, err := w.partitionsOf(w.ctx, "m")
 		for _, p := range ps {
 			if p.Topic == exceeds && p.State == "FAILED" && strings.Contains(p.ErrorText, "too large") {
 				return nil
@@ -147,8 +148,7 @@ func TestMirrorsMorePartitionsThanOpenFileLimit(t *testing.T) {
 	a, err := source.Side()
 	require.NoError(t, err)
 	defer a.Close()
-	_, err = a.Admin.CreateTopic(t.Context(), partitions, 1, nil, topic)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, a.cl, topic, partitions, 1)
 	require.NoError(t, Produce(t.Context(), source.Bootstrap(), topic, Records{Count: records, PerFlush: records}))
 	require.NoError(t, source.Restart(t.Context()))
 
@@ -162,7 +162,7 @@ func TestMirrorsMorePartitionsThanOpenFileLimit(t *testing.T) {
 			}
 			w.runMirrorsTool("--create", "--mirror", "m", "--mirror-config", w.writeMirrorConfig("bootstrap.servers="+source.Bootstrap()))
 			w.start("m", topic)
-			w.eventually(testTimeout, func(ctx context.Context) error { return AwaitEnds(ctx, a, w.b, topic) })
+			testkit.AwaitWithin(t, testTimeout, "equal end offsets", func() error { return AwaitEnds(w.ctx, a, w.b, topic) })
 			w.failOverAndWrite("m", topic, partitions)
 			logs := []string{source.Process().Log()}
 			for _, id := range w.nodes.IDs() {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // Records describes the records that [Produce] generates. Only Count is required.
@@ -82,15 +81,8 @@ func Produce(ctx context.Context, bootstrap, topic string, records Records, opts
 }
 
 func newProducer(bootstrap string, opts ...kgo.Opt) (*kgo.Client, error) {
-	all := []kgo.Opt{
-		kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
-		kgo.ProducerBatchMaxBytes(1_000_000),
-		kgo.ProducerBatchCompression(kgo.NoCompression()),
-		kgo.UnknownTopicRetries(600),
-		kgo.ProducerLinger(0),
-		kgo.MetadataMinAge(50 * time.Millisecond),
-	}
-	cl, err := kgo.NewClient(append(all, opts...)...)
+	all := []kgo.Opt{kgo.ProducerBatchMaxBytes(1_000_000), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(0)}
+	cl, err := testkit.NewClient(bootstrap, append(all, opts...)...)
 	if err != nil {
 		return nil, fmt.Errorf("create producer: %w", err)
 	}
@@ -170,7 +162,7 @@ func ProduceTransactions(ctx context.Context, bootstrap, topic string, count int
 	}
 	// Wait for the transaction markers, because Kafka acknowledges EndTxn before it writes them.
 	side := &Side{Name: bootstrap, Admin: kadm.NewClient(cls[0]), cl: cls[0]}
-	if err := kafka.Poll(ctx, func() error { return side.checkNoOpenTransaction(ctx, topic) }); err != nil {
+	if err := testkit.Poll(ctx, func() error { return side.checkNoOpenTransaction(ctx, topic) }); err != nil {
 		return nil, err
 	}
 	if !leaveOpen {

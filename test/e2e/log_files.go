@@ -10,7 +10,7 @@ import (
 
 	"kagami/messages"
 	"kagami/persistence/metadata"
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // segmentFiles returns the segment files of a partition directory in offset order.
@@ -145,7 +145,7 @@ func sameBatches(a, b []Batch) error {
 // it also waits until each partition has that many replicas.
 func (c *Cluster) AwaitReplicas(ctx context.Context, side *Side, want int, topics ...string) error {
 	for _, topic := range topics {
-		if err := kafka.Poll(ctx, func() error { return c.CompareReplicas(ctx, side, topic, want) }); err != nil {
+		if err := testkit.Poll(ctx, func() error { return c.CompareReplicas(ctx, side, topic, want) }); err != nil {
 			return err
 		}
 	}

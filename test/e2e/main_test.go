@@ -20,6 +20,7 @@ import (
 
 	"kagami/client"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // testTimeout bounds one test. Most take seconds.
@@ -131,26 +132,19 @@ func (fix *fixture) eventually(timeout time.Duration, check func(context.Context
 	fix.t.Helper()
 	ctx, cancel := context.WithTimeout(fix.ctx, timeout)
 	defer cancel()
-	require.NoError(fix.t, fix.poll(ctx, func() error { return check(ctx) }), msgAndArgs...)
+	require.NoError(fix.t, testkit.Poll(ctx, func() error { return check(ctx) }), msgAndArgs...)
 }
 
-// waitFor polls check until it succeeds, and fails the test after convergeTimeout.
+// waitFor polls check until it succeeds, and fails the test after testkit.Timeout.
 func (fix *fixture) waitFor(what string, check func() error) {
 	fix.t.Helper()
-	fix.eventually(convergeTimeout, func(context.Context) error { return check() }, what)
+	testkit.Await(fix.t, what, func() error { return check() })
 }
 
 // createTopic creates a source topic with key=value configs.
 func (fix *fixture) createTopic(name string, partitions int32, replicas int16, configs ...string) {
 	fix.t.Helper()
-	m := map[string]*string{}
-	for _, c := range configs {
-		k, v, _ := strings.Cut(c, "=")
-		m[k] = &v
-	}
-	_, err := fix.a.Admin.CreateTopic(fix.ctx, partitions, replicas, m, name)
-	require.NoError(fix.t, err)
-	fix.awaitSourceTopic(name, partitions)
+	testkit.CreateTopic(fix.t, fix.a.cl, name, partitions, replicas, configs...)
 }
 
 // awaitSourceTopic waits until every source broker knows a new topic and its leaders serve
@@ -159,7 +153,7 @@ func (fix *fixture) awaitSourceTopic(name string, partitions int32) {
 	fix.t.Helper()
 	_, _, err := fix.source.Leader(fix.ctx, name, partitions-1)
 	require.NoError(fix.t, err)
-	fix.waitFor("leaders of "+name, func() error { _, err := fix.a.TopicEnds(fix.ctx, name); return err })
+	testkit.Await(fix.t, "leaders of "+name, func() error { _, err := fix.a.TopicEnds(fix.ctx, name); return err })
 }
 
 // produceToSource produces records to a source topic.
@@ -244,7 +238,7 @@ func (fix *fixture) stop(mirror, topic string) {
 
 func (fix *fixture) awaitState(mirror, state string, topics ...string) {
 	fix.t.Helper()
-	ctx, cancel := context.WithTimeout(fix.ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
 	require.NoError(fix.t, AwaitStates(ctx, fix.adm, mirror, topics, 0, state))
 }
@@ -253,7 +247,7 @@ func (fix *fixture) awaitState(mirror, state string, topics ...string) {
 // moves during the comparison.
 func (fix *fixture) awaitEqual(topics ...string) {
 	fix.t.Helper()
-	ctx, cancel := context.WithTimeout(fix.ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
 	for {
 		err := AwaitEqual(ctx, fix.a, fix.b, topics...)

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 const (
@@ -75,7 +76,7 @@ func fillCompacted(w *fixture, topic string) {
 	}
 	detail, err := w.a.Topic(w.ctx, topic)
 	require.NoError(w.t, err)
-	require.NoError(w.t, kafka.Poll(w.ctx, func() error {
+	require.NoError(w.t, testkit.Poll(w.ctx, func() error {
 		batches, err := w.a.Batches(w.ctx, detail, 0, 0, 1200)
 		if err != nil {
 			return err
@@ -92,7 +93,7 @@ func fillCompacted(w *fixture, topic string) {
 	policy := "delete"
 	_, err = w.a.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Name: "cleanup.policy", Value: &policy}}, topic)
 	require.NoError(w.t, err)
-	require.NoError(w.t, kafka.Poll(w.ctx, func() error {
+	require.NoError(w.t, testkit.Poll(w.ctx, func() error {
 		if got, _ := w.topicConfig(w.a, topic, "cleanup.policy"); got != policy {
 			return fmt.Errorf("cleanup.policy is %s", got)
 		}
@@ -142,7 +143,7 @@ func TestMirrorMatchesKafkaForAllTopicKinds(t *testing.T) {
 	w.produceToSource("mx-late", Records{Count: 100})
 	rows, topics = append(rows, topicKind{name: "late"}), append(topics, "mx-late")
 	w.awaitState("m", "MIRRORING", "mx-late")
-	require.NoError(t, kafka.Poll(w.ctx, func() error {
+	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		if n := load.Acked(); n < 2000 {
 			return fmt.Errorf("%d records written", n)
 		}

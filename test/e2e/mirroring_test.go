@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // startByAPI starts mirroring a topic through the client API instead of the command-line tool.
@@ -51,7 +51,7 @@ func TestCLIMirrorLifecycle(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"m", "2", meta.Cluster, w.source.Bootstrap()}, row)
 
-	require.NoError(t, kafka.Poll(w.ctx, func() error {
+	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		describe := strings.Split(w.runMirrorsTool("--describe", "--mirror", "m"), "\n")
 		want := fmt.Sprintf("m cli-payments 0 %d %d 0 MIRRORING", 50, 50)
 		if got := strings.Join(strings.Fields(describe[len(describe)-1]), " "); len(describe) != 5 || got != want {
@@ -95,7 +95,7 @@ func TestMirrorFollowsKafkaLeaderChanges(t *testing.T) {
 	for round := range 4 {
 		before := load.Acked()
 		require.NoError(t, w.source.ElectLeader(w.ctx, "moving", int32(round%2), 1+(round/2+round)%2))
-		require.NoError(t, kafka.Poll(w.ctx, func() error {
+		require.NoError(t, testkit.Poll(w.ctx, func() error {
 			if load.Acked() < before+200 {
 				return fmt.Errorf("the producer made no progress after election %d", round)
 			}
@@ -179,7 +179,7 @@ func TestKafkaRetentionOvertakesPausedMirror(t *testing.T) {
 	ends, err := w.b.TopicEnds(w.ctx, "overtaken")
 	require.NoError(t, err)
 	require.Equal(t, Ends{Start: 100, End: 150}, ends[0])
-	require.NoError(t, kafka.Poll(w.ctx, func() error {
+	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		ps, err := Partitions(w.ctx, w.adm, "m")
 		if err == nil && (len(ps) != 1 || ps[0].GapAt.IsZero()) {
 			err = fmt.Errorf("no gap shown: %+v", ps)
@@ -204,7 +204,7 @@ func TestCLIAltersRunningMirror(t *testing.T) {
 	require.Zero(t, res.Code, res.Stderr)
 	require.Equal(t, "Completed updating config for mirror m.", strings.TrimSpace(res.Stdout))
 	at := load.Acked()
-	require.NoError(t, kafka.Poll(w.ctx, func() error {
+	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		if load.Acked() < at+500 {
 			return fmt.Errorf("%d records written", load.Acked())
 		}

@@ -22,8 +22,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
-	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 const (
@@ -171,14 +171,14 @@ func (n *Node) SetEnv(env ...string) { n.env = env }
 
 // Ready waits until the node is alive and serves Kafka clients.
 func (n *Node) Ready(ctx context.Context) error {
-	err := kafka.Poll(ctx, func() error {
+	err := testkit.Poll(ctx, func() error {
 		if !n.process.Running() {
 			return nil // Stop polling. The check after Poll reports that the node has exited.
 		}
 		if _, err := n.Get(ctx, "/healthz"); err != nil {
 			return err
 		}
-		cl, err := kgo.NewClient(kgo.SeedBrokers(n.Bootstrap()), kgo.RequestRetries(0))
+		cl, err := testkit.NewClient(n.Bootstrap(), kgo.RequestRetries(0))
 		if err != nil {
 			return err
 		}

@@ -8,8 +8,9 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/test/testkit"
 )
 
 // requestTimeout bounds a request to a node that is expected to be alive.
@@ -21,7 +22,7 @@ const requestTimeout = 5 * time.Second
 func (n *Node) Leaders(ctx context.Context, topics ...string) (map[string][]int32, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(n.Bootstrap()))
+	cl, err := testkit.NewClient(n.Bootstrap())
 	if err != nil {
 		return nil, fmt.Errorf("connect to the node: %w", err)
 	}

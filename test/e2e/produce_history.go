@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages/batch"
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // ProduceHistory runs producers and consumers while a test injects faults, and records what they
@@ -61,7 +61,7 @@ const (
 var historyClient = []kgo.Opt{
 	kgo.AlwaysRetryEOF(),
 	kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second), kgo.RetryTimeout(5 * time.Second),
-	kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.RecordRetries(1 << 20), kgo.UnknownTopicRetries(300),
+	kgo.MetadataMaxAge(time.Second), kgo.RecordRetries(1 << 20),
 	kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ConnIdleTimeout(time.Minute), kgo.DialTimeout(2 * time.Second),
 }
 
@@ -246,7 +246,7 @@ func (h *ProduceHistory) produceRaw(ctx context.Context, b *kgo.Broker, partitio
 	req.Acks, req.TimeoutMillis = -1, 3000
 	t, p := kmsg.NewProduceRequestTopic(), kmsg.NewProduceRequestTopicPartition()
 	t.Topic, t.TopicID, p.Partition = h.topic, h.id, partition // Set both the topic name and its id, because the negotiated version decides which is sent.
-	p.Records = batch.Append(nil, batch.Plain(), batch.Record{Key: historyKey(value), Value: []byte(value)})
+	p.Records = batch.Append(nil, batch.Plain(), batch.Record{Timestamp: testkit.Timestamp(), Key: historyKey(value), Value: []byte(value)})
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
 	raw, err := b.Request(ctx, req)
@@ -317,7 +317,7 @@ func (h *ProduceHistory) Check(ctx context.Context, side *Side) error {
 // finalLog reads the whole topic and returns each record's value by partition and offset.
 func (h *ProduceHistory) finalLog(ctx context.Context, side *Side) (map[recordPosition]string, error) {
 	var ends map[int32]Ends
-	err := kafka.Poll(ctx, func() (err error) {
+	err := testkit.Poll(ctx, func() (err error) {
 		ends, err = side.TopicEnds(ctx, h.topic)
 		return err
 	})

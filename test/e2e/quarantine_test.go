@@ -14,6 +14,7 @@ import (
 
 	"kagami/client"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // runQuarantineTool runs `kagami quarantine`, which manages the records that mirroring has removed,
@@ -29,7 +30,7 @@ func (fix *fixture) runQuarantineTool(bootstrap string, code int, args ...string
 // awaitLogStart waits until the destination's log start offset of partition 0 is at least offset.
 func (fix *fixture) awaitLogStart(topic string, offset int64) {
 	fix.t.Helper()
-	require.NoError(fix.t, kafka.Poll(fix.ctx, func() error {
+	require.NoError(fix.t, testkit.Poll(fix.ctx, func() error {
 		ends, err := fix.b.TopicEnds(fix.ctx, topic)
 		if err == nil && ends[0].Start < offset {
 			err = fmt.Errorf("%s starts at %d", topic, ends[0].Start)
@@ -42,8 +43,7 @@ func (fix *fixture) awaitLogStart(topic string, offset int64) {
 // their keys, values, headers and timestamps.
 func (fix *fixture) committedContent(bootstrap, topic string, count int) (out []kgo.Record) {
 	fix.t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
-	require.NoError(fix.t, err)
+	cl := testkit.Client(fix.t, bootstrap, kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	defer cl.Close()
 	for len(out) < count {
 		fetches := cl.PollFetches(fix.ctx)
@@ -79,8 +79,7 @@ func TestMistakenRetentionOnTheSourceIsRestorable(t *testing.T) {
 	require.Equal(t, committed+10, strings.Count(w.runQuarantineTool(b, 0, "export", "--topic", topic, "--uncommitted").Stdout, "\n"))
 	require.Contains(t, w.runQuarantineTool(b, 1, "restore", "--topic", topic, "--to-topic", topic).Stderr, "must be writable")
 	require.Contains(t, w.runQuarantineTool(b, 1, "restore", "--topic", topic, "--to-topic", "restored").Stderr, "must exist")
-	_, err = w.b.Admin.CreateTopic(w.ctx, 1, 1, map[string]*string{"retention.ms": new("-1")}, "restored")
-	require.NoError(t, err)
+	testkit.CreateTopic(t, w.b.cl, "restored", 1, 1, "retention.ms=-1")
 	require.Equal(t, "Restored 3026 record(s) to topic restored\n", w.runQuarantineTool(b, 0, "restore", "--topic", topic, "--to-topic", "restored").Stdout)
 	require.Equal(t, want, w.committedContent(b, "restored", committed))
 	w.runQuarantineTool(b, 0, "drop", "--topic", topic)
@@ -115,7 +114,7 @@ func TestQuarantinedRecordsSurviveNodeLoss(t *testing.T) {
 	w.awaitEqual(topic)
 	w.deleteRecords(topic, 0, 57) // Offset 57 is inside a batch.
 	var entry client.QuarantineEntry
-	require.NoError(t, kafka.Poll(w.ctx, func() error {
+	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		q, err := w.adm.ListQuarantine(w.ctx, topic)
 		require.NoError(t, err)
 		if len(q.Entries) != 1 || len(q.Entries[0].Nodes) != 3 {

@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // kcatFormat prints a record's partition, offset, timestamp, key, headers and value, with
@@ -63,10 +64,9 @@ func (fix *fixture) readWithKgo(bootstrap, topic string, isolation kgo.Isolation
 	require.NoError(fix.t, err)
 	stable, err := side.Admin.ListCommittedOffsets(fix.ctx, topic)
 	require.NoError(fix.t, err)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumeTopics(topic),
+	cl := testkit.Client(fix.t, bootstrap, kgo.ConsumeTopics(topic),
 		kgo.FetchIsolationLevel(isolation), kgo.KeepControlRecords(), kgo.FetchMaxWait(200*time.Millisecond),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
-	require.NoError(fix.t, err)
 	defer cl.Close()
 	left := map[int32]int64{} // offset up to which each unfinished partition must be read
 	for p, e := range ends {
@@ -276,8 +276,7 @@ func (fix *fixture) readValues(bootstrap, topic string, partition int32, ends En
 	if ends.Start >= ends.End {
 		return nil
 	}
-	cl, err := kgo.NewClient(kgo.SeedBrokers(bootstrap), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().At(ends.Start)}}))
-	require.NoError(fix.t, err)
+	cl := testkit.Client(fix.t, bootstrap, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().At(ends.Start)}}))
 	defer cl.Close()
 	var out []offsetValue
 	for len(out) == 0 || out[len(out)-1].offset+1 < ends.End {

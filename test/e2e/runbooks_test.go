@@ -22,6 +22,7 @@ import (
 
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 // step is an "sh" code block of a documentation page. output is the "text" code block that follows
@@ -320,7 +321,7 @@ func TestMirrorMakerFailbackRunbookRunsAsWritten(t *testing.T) {
 
 // abortTransaction writes records to cluster B in a transaction, and aborts the transaction.
 func (fix *fixture) abortTransaction(topic string, records int) error {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(fix.bootstrap()), kgo.TransactionalID("aborted"), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+	cl, err := testkit.NewClient(fix.bootstrap(), kgo.TransactionalID("aborted"), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
 	if err != nil {
 		return err
 	}

@@ -40,10 +40,10 @@ import (
 	"kagami/client"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/test/kafka"
 	"kagami/test/kafka/leak"
 	"kagami/test/kafka/pki"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 // leakMarker is a mirror name that is not secret. It must appear in every kind of captured output,
@@ -326,7 +326,7 @@ func (f *leakFixture) createMirrors() {
 	opts := client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{leakMarker: {ID: messages.TopicID(details[leakMarker].ID), Partitions: 1}}}
 	res, err := adm.StartMirrorTopics(f.ctx, leakMarker, []string{leakMarker}, opts)
 	require.NoError(f.t, errors.Join(err, res.Err()))
-	require.NoError(f.t, kafka.Poll(f.ctx, func() error { // Wait until the valid mirror runs and the others have failed.
+	require.NoError(f.t, testkit.Poll(f.ctx, func() error { // Wait until the valid mirror runs and the others have failed.
 		log := f.dst.Process().Log()
 		for _, mirror := range []string{"wrong", "scram", "oauth", "talkative", "no-login", "store", "certificate"} {
 			if !slices.ContainsFunc(strings.Split(log, "\n"), func(line string) bool {

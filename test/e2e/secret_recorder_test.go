@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
+	"kagami/test/testkit"
 )
 
 // recorder captures the output of nodes and tools, keyed by where it came from, such as "tools" or
@@ -87,12 +88,9 @@ func (r *recorder) dial(who string, config *tls.Config) func(context.Context, st
 // client returns a Kafka client whose responses are recorded.
 func (r *recorder) client(address string, config *tls.Config, opts ...kgo.Opt) *kgo.Client {
 	r.t.Helper()
-	cl, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(address), client.MaxVersions(), kgo.RequestRetries(0), kgo.Dialer(r.dial("responses", config)), kgo.MetadataMinAge(10 * time.Millisecond),
+	return testkit.Client(r.t, address, append([]kgo.Opt{
+		client.MaxVersions(), kgo.RequestRetries(0), kgo.Dialer(r.dial("responses", config)),
 	}, opts...)...)
-	require.NoError(r.t, err)
-	r.t.Cleanup(cl.Close)
-	return cl
 }
 
 // runTool runs a tool and records its output, whether or not it succeeds.

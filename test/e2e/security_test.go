@@ -21,11 +21,10 @@ import (
 	"github.com/go-jose/go-jose/v4"
 	"github.com/go-jose/go-jose/v4/jwt"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 // secureNode is a node with a SASL_SSL listener and JKS stores created by keytool.
@@ -145,11 +144,8 @@ func TestKafkaToolsWorkOverSASLAndTLS(t *testing.T) {
 	refused, err := n.run(kafka.Topics, "--command-config", sam, "--create", "--topic", "t", "--partitions", "1")
 	require.Error(t, err)
 	require.Contains(t, refused.Stdout+refused.Stderr, "TopicAuthorizationException")
-	cl, err := kgo.NewClient(kgo.SeedBrokers(n.Bootstrap()))
-	require.NoError(t, err)
-	defer cl.Close()
-	_, err = kadm.NewClient(cl).CreateTopic(ctx, 1, 1, nil, "t")
-	require.NoError(t, err)
+	cl := testkit.Client(t, n.Bootstrap())
+	testkit.CreateTopic(t, cl, "t", 1, 1)
 
 	added := n.mustRun(kafka.ACLs, "--command-config", admin, "--add", "--allow-principal", "User:sam", "--producer", "--topic", "t")
 	require.Contains(t, added, "(principal=User:sam, host=*, operation=WRITE, permissionType=ALLOW)")

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 const (
@@ -42,11 +43,8 @@ func shareGroupsOf(topic string) []string { return []string{topic + "-java", top
 
 func (fix *fixture) newShareClient(bootstrap, group, topic string, opts ...kgo.Opt) *kgo.Client {
 	fix.t.Helper()
-	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ShareGroup(group), kgo.ConsumeTopics(topic),
+	return testkit.Client(fix.t, bootstrap, append(opts, kgo.ShareGroup(group), kgo.ConsumeTopics(topic),
 		kgo.FetchMaxWait(200*time.Millisecond), kgo.MetadataMinAge(200*time.Millisecond))...)
-	require.NoError(fix.t, err)
-	fix.t.Cleanup(cl.Close)
-	return cl
 }
 
 func (fix *fixture) startShareConsumers(bootstrap string, topics ...string) *shareConsumers {
@@ -100,14 +98,14 @@ func (c *shareConsumers) stop() {
 	for _, cl := range c.clients {
 		cl.Close()
 	}
-	require.NoError(c.fix.t, c.java.Stop(convergeTimeout))
+	require.NoError(c.fix.t, c.java.Stop(testkit.Timeout))
 }
 
 // await waits until a group's consumer has acknowledged the wanted deliveries, and returns all of its
 // deliveries.
 func (c *shareConsumers) await(group string, want ...shareDelivery) (got []shareDelivery) {
 	c.fix.t.Helper()
-	c.fix.waitFor("deliveries to "+group, func() error {
+	testkit.Await(c.fix.t, "deliveries to "+group, func() error {
 		require.Empty(c.fix.t, c.java.Events(group, "error"))
 		c.mu.Lock()
 		got = slices.Clone(c.franz[group])
@@ -228,8 +226,7 @@ func TestShareConsumersContinueAfterFailover(t *testing.T) {
 func (fix *fixture) continueShares(topic string, starts map[string]int64, unconsumed []shareDelivery, crashLeader func()) {
 	t, slow := fix.t, topic+"-slow"
 	fix.configureShareGroups(fix.b, slow, "share.auto.offset.reset=earliest", fmt.Sprint("share.record.lock.duration.ms=", shareShortLock.Milliseconds()))
-	_, err := fix.b.Admin.CreateTopic(fix.ctx, 1, -1, nil, slow)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, fix.b.cl, slow, 1, -1)
 	fix.createMirror("m", "mirror.groups.include="+topic+"-.*")
 	fix.start("m", topic)
 	fix.awaitEqual(topic)
@@ -272,7 +269,7 @@ func (fix *fixture) continueShares(topic string, starts map[string]int64, uncons
 	last := fix.enqueue(fix.b, topic, "accept")
 	for group, start := range starts {
 		fix.awaitShareOffsets(group, map[string]int64{topic + "-0": last + 1})
-		fix.waitFor("deliveries after the crash", func() error {
+		testkit.Await(fix.t, "deliveries after the crash", func() error {
 			missing := map[int64]bool{start: true, last: true}
 			for _, d := range consumers.await(group)[before[group]:] {
 				require.Contains(t, []int64{start, last}, d.offset, "%s got an acknowledged record again", group)

@@ -14,6 +14,7 @@ import (
 
 	"kagami/messages"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // shareStartOffsets returns a share group's start offsets by partition.
@@ -45,8 +46,8 @@ func (fix *fixture) setShareOffsets(side *Side, group, topic string, starts ...i
 	for p, o := range starts {
 		offsets.AddOffset(topic, int32(p), o, -1)
 	}
-	fix.eventually(convergeTimeout, func(ctx context.Context) error {
-		res, err := side.Admin.AlterShareGroupOffsets(ctx, group, offsets)
+	testkit.Await(fix.t, "the share offset commit", func() error {
+		res, err := side.Admin.AlterShareGroupOffsets(fix.ctx, group, offsets)
 		if err == nil {
 			err = res.Error()
 		}
@@ -56,8 +57,8 @@ func (fix *fixture) setShareOffsets(side *Side, group, topic string, starts ...i
 
 func (fix *fixture) awaitShareOffsets(group string, want map[string]int64) {
 	fix.t.Helper()
-	fix.eventually(convergeTimeout, func(ctx context.Context) error {
-		got, err := shareStartOffsets(ctx, fix.b, group)
+	testkit.Await(fix.t, "the share offsets", func() error {
+		got, err := shareStartOffsets(fix.ctx, fix.b, group)
 		if err == nil && !maps.Equal(got, want) {
 			err = fmt.Errorf("share group %s begins at %v, want %v", group, got, want)
 		}

@@ -8,13 +8,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/test/testkit"
 )
 
 // Side is a client for one of the two clusters in a comparison. It works with both Kagami and
@@ -27,15 +27,15 @@ type Side struct {
 
 // NewSide connects to a cluster. The caller must close the result.
 func NewSide(name, bootstrap string, opts ...kgo.Opt) (*Side, error) {
-	// Shorten kadm's metadata cache from its default of 5 s, so that tests see changes promptly. A
-	// producer then needs more retries to wait for a new topic, because each refresh uses one.
-	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
-		kgo.MetadataMinAge(10*time.Millisecond), kgo.UnknownTopicRetries(3000))...)
+	cl, err := testkit.NewClient(bootstrap, opts...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", name, err)
 	}
 	return &Side{Name: name, Admin: kadm.NewClient(cl), cl: cl}, nil
 }
+
+// Client returns the franz-go client that Admin uses.
+func (s *Side) Client() *kgo.Client { return s.cl }
 
 // Close closes the connections.
 func (s *Side) Close() { s.cl.Close() }

@@ -19,13 +19,13 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 func keytool(t *testing.T, args ...string) {
@@ -190,8 +190,7 @@ func (s *securedKafka) createMirrorUser(ctx context.Context, t *testing.T) {
 // alterMirror changes the configs of a running mirror.
 func (fix *fixture) alterMirror(mirror string, configs map[string]string) {
 	fix.t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(fix.node.Bootstrap()), client.MaxVersions())
-	require.NoError(fix.t, err)
+	cl := testkit.Client(fix.t, fix.node.Bootstrap(), client.MaxVersions())
 	defer cl.Close()
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
@@ -273,7 +272,7 @@ func TestMirrorAuthenticatesWithEveryMechanism(t *testing.T) {
 	for _, broken := range []string{"SCRAM", "PLAIN", "MTLS", "OAUTH", "GSSAPI"} {
 		w.alterMirror(broken, source.wrong[broken])
 		var reported string
-		require.NoError(t, kafka.Poll(w.ctx, func() (err error) {
+		require.NoError(t, testkit.Poll(w.ctx, func() (err error) {
 			if reported, err = w.partitionError(broken); err == nil && !strings.Contains(strings.ToUpper(reported), strings.ToUpper(wants[broken])) {
 				err = fmt.Errorf("%s reports %q, want %q", broken, reported, wants[broken])
 			}

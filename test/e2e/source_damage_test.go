@@ -16,12 +16,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // awaitFailure waits until mirror m has a failed partition whose error contains text.
 func (fix *fixture) awaitFailure(text string) {
 	fix.t.Helper()
-	fix.waitFor("a failed partition", func() error {
+	testkit.Await(fix.t, "a failed partition", func() error {
 		if out := fix.runMirrorsTool("--describe", "--mirror", "m", "--failed", "--json"); !strings.Contains(out, text) {
 			return fmt.Errorf("no %q in %s", text, out)
 		}
@@ -94,7 +95,7 @@ func TestUncleanElectionOnOldKafkaIsDetected(t *testing.T) {
 	require.EqualValues(t, 25, w.endOffset(w.b, "t", 0))
 
 	w.runMirrorsTool("--recover", "--force", "--mirror", "m", "--topics", "t")
-	w.waitFor("equal logs", func() error { return Compare(w.ctx, w.a, w.b, "t", false) })
+	testkit.Await(t, "equal logs", func() error { return Compare(w.ctx, w.a, w.b, "t", false) })
 }
 
 func TestPauseBeyondDeleteRetentionNeedsForcedRecovery(t *testing.T) {
@@ -119,7 +120,7 @@ func TestPauseBeyondDeleteRetentionNeedsForcedRecovery(t *testing.T) {
 
 	require.NoError(t, plain.ProduceSync(w.ctx, &kgo.Record{Key: []byte("deleted")}).FirstErr())
 	require.NoError(t, txn.EndTransaction(w.ctx, kgo.TryAbort))
-	w.waitFor("compaction on the source", func() error { // Keep producing, because Kafka's log cleaner runs again only after a new segment has rolled.
+	testkit.Await(t, "compaction on the source", func() error { // Keep producing, because Kafka's log cleaner runs again only after a new segment has rolled.
 		return errors.Join(plain.ProduceSync(w.ctx, kgo.KeyStringRecord("filler", "v")).FirstErr(), w.checkCompactedBelow(topic, 4))
 	})
 	require.NoError(t, w.node.Restart(w.ctx))
@@ -128,7 +129,7 @@ func TestPauseBeyondDeleteRetentionNeedsForcedRecovery(t *testing.T) {
 	require.EqualValues(t, 2, w.endOffset(w.b, topic, 0))
 
 	w.runMirrorsTool("--recover", "--force", "--mirror", "m", "--topics", topic)
-	w.waitFor("kagami verify", w.runVerify)
+	testkit.Await(t, "kagami verify", w.runVerify)
 }
 
 // Broker restarts, leader elections, retention and compaction on the source must not be mistaken
@@ -163,11 +164,11 @@ func TestRoutineSourceOperationsAreNotMistakenForDataLoss(t *testing.T) {
 	w.runMirrorsTool("--pause", "--mirror", "m", "--topics", "compacted")
 	w.awaitState("m", "PAUSED", "compacted")
 	w.produceToSource("compacted", Records{Count: 200, From: 1000, Keys: 7})
-	w.waitFor("compaction on the source", func() error { return w.checkCompactedBelow("compacted", 640) })
+	testkit.Await(t, "compaction on the source", func() error { return w.checkCompactedBelow("compacted", 640) })
 	w.runMirrorsTool("--resume", "--mirror", "m", "--topics", "compacted")
 
 	w.produceToSource("idle", Records{Count: 30, From: 30})
-	w.waitFor("kagami verify", w.runVerify)
+	testkit.Await(t, "kagami verify", w.runVerify)
 	w.awaitState("m", "MIRRORING", topics...)
 	ends, err := w.b.TopicEnds(w.ctx, "expiring")
 	require.NoError(t, err)

@@ -17,6 +17,7 @@ import (
 
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 // permissionsFixture mirrors a Kafka cluster as a user whose ACLs can be revoked individually.
@@ -81,7 +82,7 @@ func (pf *permissionsFixture) revoke(bindings ...aclBinding) {
 	for _, r := range bindings {
 		require.NoError(pf.t, deleteACL(pf.ctx, pf.a, r))
 	}
-	pf.waitFor("ACL deletion on the source", func() error {
+	testkit.Await(pf.t, "ACL deletion on the source", func() error {
 		now, err := listACLs(pf.ctx, pf.a)
 		for _, r := range bindings {
 			if err == nil && slices.Contains(now, r.String()) {
@@ -141,7 +142,7 @@ func (pf *permissionsFixture) changeGroupOffset() func() error {
 	want := pf.value
 	var offsets kadm.Offsets
 	offsets.AddOffset(permissionsTopic, 0, want, -1)
-	require.NoError(pf.t, kafka.Poll(pf.ctx, func() error { return pf.a.Admin.CommitAllOffsets(pf.ctx, permissionsGroup, offsets) }))
+	require.NoError(pf.t, testkit.Poll(pf.ctx, func() error { return pf.a.Admin.CommitAllOffsets(pf.ctx, permissionsGroup, offsets) }))
 	return func() error {
 		got, err := fetchCommittedOffsets(pf.ctx, pf.b, permissionsGroup)
 		if err == nil && got[permissionsTopic+"-0"].At != want {
@@ -203,7 +204,7 @@ func (pf *permissionsFixture) changeAllExcept(except ...string) (awaitSynced fun
 	return func() {
 		pf.t.Helper()
 		for name, f := range waits {
-			pf.waitFor(name, f)
+			testkit.Await(pf.t, name, f)
 		}
 	}
 }
@@ -212,7 +213,7 @@ func (pf *permissionsFixture) changeAllExcept(except ...string) (awaitSynced fun
 // want. If want is empty, it waits until the partition reports no error.
 func (pf *permissionsFixture) awaitError(topic, want string) {
 	pf.t.Helper()
-	pf.waitFor(topic+" reports "+want, func() error {
+	testkit.Await(pf.t, topic+" reports "+want, func() error {
 		ps, err := Partitions(pf.ctx, pf.adm, "m")
 		if err != nil {
 			return err
@@ -251,7 +252,7 @@ func (pf *permissionsFixture) awaitSyncError(of string) {
 	pf.t.Helper()
 	before, err := pf.syncErrorCount(of)
 	require.NoError(pf.t, err)
-	pf.waitFor(of, func() error {
+	testkit.Await(pf.t, of, func() error {
 		now, err := pf.syncErrorCount(of)
 		if err == nil && now == before {
 			err = fmt.Errorf("%d after %d", now, before)
@@ -264,7 +265,7 @@ func (pf *permissionsFixture) awaitSyncError(of string) {
 func (pf *permissionsFixture) awaitRefreshes() {
 	pf.t.Helper()
 	seen := map[string]struct{}{}
-	pf.waitFor("refreshes", func() error {
+	testkit.Await(pf.t, "refreshes", func() error {
 		rows, err := pf.node.Query(pf.ctx, "mirrors")
 		if err != nil {
 			return err
@@ -302,7 +303,7 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	shares := mirrorACL(kmsg.ACLResourceTypeGroup, permissionsShareGroup, kmsg.ACLOperationDescribe)
 	cluster := mirrorACL(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribe)
 	w.grant(read, configs, group, shares, cluster)
-	w.waitFor("discovered", func() error {
+	testkit.Await(w.t, "discovered", func() error {
 		_, err := w.b.Topic(w.ctx, "sr-gone")
 		return err
 	})
@@ -317,7 +318,7 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	others()
 	require.Error(t, missed(), "no data without READ")
 	w.grant(read)
-	w.waitFor("data again", missed)
+	testkit.Await(w.t, "data again", missed)
 	w.awaitError(permissionsTopic, "")
 
 	// Revoke the other permissions one at a time. Each revocation must increase the sync error
@@ -337,7 +338,7 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 		others()
 		require.Error(t, missed(), row.part)
 		w.grant(row.right)
-		w.waitFor(row.part+" again", missed)
+		testkit.Await(w.t, row.part+" again", missed)
 	}
 
 	// Without DESCRIBE on the cluster, ACL sync stops. The source also stops listing the groups
@@ -360,8 +361,8 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	require.NoError(t, err)
 	require.Equal(t, failed, after, "invisible groups must not count as errors")
 	w.grant(cluster, group)
-	w.waitFor("ACLs again", missed)
-	w.waitFor("offsets again", missedGroup)
+	testkit.Await(w.t, "ACLs again", missed)
+	testkit.Await(w.t, "offsets again", missedGroup)
 
 	// Without any permission, the mirror cannot see the source's topics, but it must not treat them
 	// as deleted. A topic that really was deleted becomes FAILED once the permissions are restored.
@@ -385,7 +386,7 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	require.NoError(t, err)
 	require.Contains(t, now, read.String(), "the copied ACL must be kept")
 	w.grant(read, configs, group, shares, cluster)
-	w.waitFor("data again", missed)
+	testkit.Await(w.t, "data again", missed)
 	w.awaitState("m", "FAILED", "sr-gone")
 	ends, err := w.b.TopicEnds(w.ctx, "sr-gone")
 	require.NoError(t, err)

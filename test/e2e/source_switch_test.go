@@ -17,6 +17,7 @@ import (
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
 	"kagami/test/kafka/proxy"
+	"kagami/test/testkit"
 )
 
 // startKafkaBehindProxy starts a Kafka broker whose MIRROR listener advertises the proxy's address. It
@@ -78,7 +79,7 @@ func testSourceSwitch(t *testing.T, version kafka.Version) {
 	s.SetTarget(otherAddr)
 	var offsets kadm.Offsets
 	offsets.AddOffset("switched", 0, 3, -1)
-	require.NoError(t, kafka.Poll(w.ctx, func() error { return o.a.Admin.CommitAllOffsets(w.ctx, "switched-foreign", offsets) }))
+	require.NoError(t, testkit.Poll(w.ctx, func() error { return o.a.Admin.CommitAllOffsets(w.ctx, "switched-foreign", offsets) }))
 	w.produceToSource("switched", Records{Count: 50, From: 100})
 	w.produceToSource("switched-paused", Records{Count: 50, From: 100})
 	ids := func(topics ...string) {
@@ -100,7 +101,7 @@ func testSourceSwitch(t *testing.T, version kafka.Version) {
 		require.Equal(t, pausedEnds, w.destinationEnds("switched-paused"))
 		_, err := w.b.Topic(w.ctx, "switched-foreign")
 		require.Error(t, err, "topics of the wrong cluster must not be discovered")
-		require.NoError(t, kafka.Poll(w.ctx, func() error { // The group coordinator may still be loading.
+		require.NoError(t, testkit.Poll(w.ctx, func() error { // The group coordinator may still be loading.
 			got, err := fetchCommittedOffsets(w.ctx, w.b, "switched-foreign")
 			require.Empty(t, got)
 			return err
@@ -127,7 +128,7 @@ func testSourceSwitch(t *testing.T, version kafka.Version) {
 // have none.
 func (fix *fixture) awaitEqualFor(version kafka.Version, topics ...string) {
 	fix.t.Helper()
-	ctx, cancel := context.WithTimeout(fix.ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
 	require.NoError(fix.t, AwaitEnds(ctx, fix.a, fix.b, topics...))
 	for _, topic := range topics {
@@ -159,7 +160,7 @@ func (fix *fixture) checkManyGroupsSync(topic string) {
 		for k := range errs {
 			wg.Go(func() {
 				for i := k; i < count && errs[k] == nil; i += len(errs) {
-					errs[k] = kafka.Poll(fix.ctx, func() error { return fix.a.Admin.CommitAllOffsets(fix.ctx, names[i], offsets) })
+					errs[k] = testkit.Poll(fix.ctx, func() error { return fix.a.Admin.CommitAllOffsets(fix.ctx, names[i], offsets) })
 				}
 			})
 		}
@@ -171,8 +172,8 @@ func (fix *fixture) checkManyGroupsSync(topic string) {
 		commit(at)
 		committed := time.Since(began)
 		began = time.Now()
-		ctx, cancel := context.WithTimeout(fix.ctx, 2*convergeTimeout)
-		require.NoError(fix.t, kafka.Poll(ctx, func() error {
+		ctx, cancel := context.WithTimeout(fix.ctx, 2*testkit.Timeout)
+		require.NoError(fix.t, testkit.Poll(ctx, func() error {
 			for name, g := range fix.b.Admin.FetchManyOffsets(ctx, names...) {
 				if o, _ := g.Fetched.Lookup(topic, 0); g.Err != nil || o.At != at {
 					return fmt.Errorf("group %s is at %d, want %d (%w)", name, o.At, at, g.Err)

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/messages"
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // newCaughtUpFixture returns a fixture in which mirror "m" has caught up on one topic.
@@ -108,7 +108,7 @@ func TestCLIDeletesOnlyStoppedMirror(t *testing.T) {
 	name, _ = w.topicConfig(w.b, topic, "mirror.name")
 	require.Equal(t, "m.stopped", name)
 	require.Equal(t, "Deleted mirror m", w.runMirrorsTool("--delete", "--mirror", "m"))
-	require.NoError(t, kafka.Poll(w.ctx, func() error {
+	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		if name, set := w.topicConfig(w.b, topic, "mirror.name"); set && name != "" {
 			return fmt.Errorf("mirror.name is still %q", name)
 		}
@@ -116,7 +116,7 @@ func TestCLIDeletesOnlyStoppedMirror(t *testing.T) {
 	}))
 	// Deleting the mirror writes tombstones to __mirror_state for its partition states and last
 	// mirror epochs.
-	require.NoError(t, kafka.Poll(w.ctx, func() error {
+	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		res, err := w.node.Tool(w.ctx, "kafka-dump-log", "--mirror-state-decoder")
 		if err != nil {
 			return err

@@ -20,6 +20,7 @@ import (
 
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 // wordPartitions is the partition count of the topics that a wordProducer writes to.
@@ -68,10 +69,7 @@ func (p *wordProducer) start() (stop func()) {
 
 func (fix *fixture) dial(bootstrap string, opts ...kgo.Opt) *kgo.Client {
 	fix.t.Helper()
-	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
-	require.NoError(fix.t, err)
-	fix.t.Cleanup(cl.Close)
-	return cl
+	return testkit.Client(fix.t, bootstrap, append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
 }
 
 // startSwitchover runs kagami switchover in the background.
@@ -90,7 +88,7 @@ func (fix *fixture) startSwitchover(args ...string) *proc.Process {
 // blocker. It fails the test if the process exits first.
 func (fix *fixture) awaitBlocker(switchover *proc.Process, blocker string) {
 	fix.t.Helper()
-	fix.waitFor(blocker, func() error {
+	testkit.Await(fix.t, blocker, func() error {
 		require.True(fix.t, switchover.Running(), "the switchover did not wait:\n%s", switchover.Log())
 		if out := switchover.Log(); !strings.Contains(out, "Waiting: "+blocker) {
 			return errors.New(out)
@@ -117,7 +115,7 @@ func (fix *fixture) awaitCounts(bootstrap, topic, prefix string, count int64) ma
 	fix.t.Helper()
 	cl := fix.dial(bootstrap, kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.FetchMaxWait(100*time.Millisecond))
 	defer cl.Close()
-	ctx, cancel := context.WithTimeout(fix.ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
 	counts, reached := map[string]int64{}, map[string]bool{}
 	for len(reached) < 10 {
@@ -191,7 +189,7 @@ func TestStreamsGroupContinuesWithClassicProtocol(t *testing.T) {
 	onKafka, stopProducer := startApp(w.source.Bootstrap(), "streams"), producer.start()
 	w.awaitCounts(w.source.Bootstrap(), output, "word-", 100)
 	for _, command := range []string{"check", "status"} {
-		w.waitFor("a warning from kagami "+command, func() error {
+		testkit.Await(t, "a warning from kagami "+command, func() error {
 			res, err := Run(w.ctx, "kagami", command, "--mirror", "m", "-b", w.bootstrap())
 			if !strings.Contains(res.Stdout, "group.protocol=streams") {
 				return errors.Join(err, errors.New(res.Stdout+res.Stderr))
@@ -204,7 +202,7 @@ func TestStreamsGroupContinuesWithClassicProtocol(t *testing.T) {
 	stopProducer()
 	require.NoError(t, producer.produce(w.dial(w.source.Bootstrap()), "unprocessed-"))
 	// The counts are exact only if the copy has all of the last committed transaction.
-	w.waitFor("the last commit to be mirrored", func() error {
+	testkit.Await(t, "the last commit to be mirrored", func() error {
 		committing, listErr := w.a.Admin.ListTransactions(w.ctx, nil, []string{"PrepareCommit"})
 		want, sourceErr := w.a.Admin.FetchOffsets(w.ctx, app)
 		got, err := w.b.Admin.FetchOffsets(w.ctx, app)
@@ -228,7 +226,7 @@ func TestSwitchoverFromKafkaWaitsForItsClients(t *testing.T) {
 	created, err := Run(w.ctx, "kagami", "topic", "create", topic, "-p", fmt.Sprint(wordPartitions), "-b", w.source.Bootstrap())
 	require.NoError(t, err)
 	require.Zero(t, created.Code, created.Stderr)
-	w.awaitSourceTopic(topic, wordPartitions)
+	require.NoError(t, testkit.AwaitTopic(w.ctx, w.a.cl, topic, wordPartitions))
 	w.createMirror("m", "mirror.groups.include="+group)
 	w.start("m", topic)
 	fail := func(args ...string) string {
@@ -243,7 +241,7 @@ func TestSwitchoverFromKafkaWaitsForItsClients(t *testing.T) {
 	// Retry until the switchover's timeout error names the topic. The switchover must read the
 	// source's end offsets twice to notice the producer, and on a busy machine it can time out
 	// before the second read.
-	w.waitFor("a timeout that names the topic", func() error {
+	testkit.Await(t, "a timeout that names the topic", func() error {
 		out := fail("--timeout=2s", "--quiet-period=1999ms")
 		if !strings.Contains(out, "the mirror keeps running. Still waiting for:\n  a producer is writing to topic "+topic) {
 			return errors.New(out)
@@ -257,7 +255,7 @@ func TestSwitchoverFromKafkaWaitsForItsClients(t *testing.T) {
 
 	member := w.dial(w.source.Bootstrap(), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
 		kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer()))
-	w.waitFor("the member to join", func() error { return member.PollFetches(w.ctx).Err() })
+	testkit.Await(t, "the member to join", func() error { return member.PollFetches(w.ctx).Err() })
 	listed, err := w.a.Admin.ListGroups(w.ctx)
 	require.NoError(t, err)
 	require.Equal(t, "consumer", listed[group].GroupType, "the member must use the KIP-848 protocol")

@@ -9,7 +9,6 @@ import (
 	"maps"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -17,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/internal/config"
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // alterTopic sets topic configs on the given cluster. A nil value deletes the config.
@@ -62,8 +61,8 @@ func topicOverrides(ctx context.Context, side *Side, topic string) (map[string]s
 // defaults for those.
 func (fix *fixture) awaitOverrides(topic string, want map[string]string) {
 	fix.t.Helper()
-	fix.eventually(convergeTimeout, func(ctx context.Context) error {
-		got, err := topicOverrides(ctx, fix.b, topic)
+	testkit.Await(fix.t, "the topic's configs", func() error {
+		got, err := topicOverrides(fix.ctx, fix.b, topic)
 		maps.DeleteFunc(got, func(key, _ string) bool {
 			return want[key] == "" && (config.ControlsCleanup(key) || key == config.MaxMessageBytes || key == config.MaxDecompressedBytes)
 		})
@@ -101,11 +100,11 @@ func TestTopicConfigsFollowKafka(t *testing.T) {
 
 // consumeGroup joins a group, consumes and commits n records, and returns their values.
 func consumeGroup(ctx context.Context, bootstrap, group, topic string, n int, opts ...kgo.Opt) ([]string, error) {
-	ctx, cancel := context.WithTimeout(ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, testkit.Timeout)
 	defer cancel()
-	cl, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
-		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.MetadataMinAge(50 * time.Millisecond),
+	cl, err := testkit.NewClient(bootstrap, append([]kgo.Opt{
+		kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
+		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 	}, opts...)...)
 	if err != nil {
 		return nil, err
@@ -145,13 +144,13 @@ func fetchCommittedOffsets(ctx context.Context, side *Side, group string) (map[s
 func (fix *fixture) awaitGroupSynced(group string) map[string]kadm.Offset {
 	fix.t.Helper()
 	var want map[string]kadm.Offset
-	fix.eventually(convergeTimeout, func(ctx context.Context) error {
+	testkit.Await(fix.t, "the group's offsets", func() error {
 		var err error
-		want, err = fetchCommittedOffsets(ctx, fix.a, group)
+		want, err = fetchCommittedOffsets(fix.ctx, fix.a, group)
 		if err != nil {
 			return err
 		}
-		got, err := fetchCommittedOffsets(ctx, fix.b, group)
+		got, err := fetchCommittedOffsets(fix.ctx, fix.b, group)
 		if err == nil && (!maps.Equal(got, want) || len(want) == 0) {
 			err = fmt.Errorf("group %s: %v, want %v", group, got, want)
 		}
@@ -198,9 +197,8 @@ func TestGroupOffsetsFollowKafka(t *testing.T) {
 	}
 
 	// While the group has a member on the destination, source commits are ignored.
-	cl, err := kgo.NewClient(kgo.SeedBrokers(w.node.Bootstrap()), kgo.ConsumerGroup("offsets-live"), kgo.ConsumeTopics("offsets"), kgo.DisableAutoCommit(),
+	cl := testkit.Client(t, w.node.Bootstrap(), kgo.ConsumerGroup("offsets-live"), kgo.ConsumeTopics("offsets"), kgo.DisableAutoCommit(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
-	require.NoError(t, err)
 	defer cl.CloseAllowingRebalance()
 	var some []*kgo.Record
 	for len(some) < 100 {
@@ -235,10 +233,10 @@ func (fix *fixture) createStreamsGroup(group, topic string) {
 	}
 	leave := kmsg.NewPtrStreamsGroupHeartbeatRequest()
 	leave.Group, leave.MemberID, leave.MemberEpoch = group, "member", -1
-	ctx, cancel := context.WithTimeout(fix.ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
 	for _, req := range []*kmsg.StreamsGroupHeartbeatRequest{join, leave} {
-		require.NoError(fix.t, kafka.Poll(ctx, func() error {
+		require.NoError(fix.t, testkit.Poll(ctx, func() error {
 			coordinator := fix.a.Admin.FindGroupCoordinators(ctx, group)[group]
 			if coordinator.Err != nil {
 				return coordinator.Err

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // tieredStorage returns the broker configs that enable tiered storage in the directory dir.
@@ -47,7 +48,7 @@ func TestMirrorCopiesSegmentsFromTieredStorage(t *testing.T) {
 		before, err := w.a.TopicEnds(w.ctx, topic)
 		require.NoError(t, err)
 		w.produceToSource(topic, Records{Count: 3000 * partitions, Size: 1000})
-		w.waitFor("the deletion of local segments", func() error {
+		testkit.Await(t, "the deletion of local segments", func() error {
 			local, err := w.a.Admin.ListLocalLogStartOffsets(w.ctx, topic)
 			for p := range int32(partitions) {
 				if start := local[topic][p]; start.Offset <= before[p].End {

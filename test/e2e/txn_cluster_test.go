@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // txnClusterFaults lists the faults in the order in which the test injects them. "die at X" makes a
@@ -105,9 +106,9 @@ func TestTransactionsStayAtomicUnderClusterFaults(t *testing.T) {
 // leaders.
 func (fix *fixture) createTopics(partitions int32, topics ...string) {
 	fix.t.Helper()
-	created, err := fix.b.Admin.CreateTopics(fix.ctx, partitions, -1, nil, topics...)
-	require.NoError(fix.t, err)
-	require.NoError(fix.t, created.Error())
+	for _, topic := range topics {
+		testkit.CreateTopic(fix.t, fix.b.cl, topic, partitions, -1)
+	}
 	fix.awaitLeadersAmong(fix.nodes.IDs(), topics...)
 }
 
@@ -115,7 +116,7 @@ func (fix *fixture) createTopics(partitions int32, topics ...string) {
 func (f *txnFixture) awaitProgress() {
 	f.t.Helper()
 	at, acked := f.history.Committed(), f.groups.Acked()
-	f.eventually(recoveryTimeout, func(context.Context) error {
+	testkit.Await(f.t, "more transactions", func() error {
 		if n := f.history.Committed(); n < at+10 {
 			return fmt.Errorf("%d transactions committed, previously %d: %s", n, at, f.history.Counts())
 		}
@@ -199,8 +200,8 @@ func (f *txnFixture) nodeWithTxnRole(role string) int {
 		topic, partition = messages.ConsumerOffsetsTopic, messages.CoordinatorShard(txnGroup, 3)
 	}
 	var leader int
-	f.eventually(recoveryTimeout, func(ctx context.Context) error {
-		d, err := f.b.Topic(ctx, topic)
+	testkit.Await(f.t, "the coordinator", func() error {
+		d, err := f.b.Topic(f.ctx, topic)
 		if err == nil {
 			if leader = int(d.Partitions[partition].Leader); leader < 1 {
 				err = errors.New("no leader for " + topic)
@@ -243,7 +244,7 @@ func (f *txnFixture) crashAtFaultPoint(point string, n int) string {
 	if err := f.nodes.Start(f.ctx, id); err != nil && node.process.Running() {
 		require.NoError(f.t, err)
 	}
-	f.eventually(recoveryTimeout, func(context.Context) error {
+	testkit.Await(f.t, "the fault point", func() error {
 		if node.process.Running() {
 			f.electPreferredLeaders() // The node reaches the fault point only while it leads partitions.
 			return fmt.Errorf("node %d hasn't reached %s", id, point)

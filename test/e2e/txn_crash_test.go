@@ -16,7 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // txnPoints lists the name prefixes of the fault points (places in the code at which a test can
@@ -44,9 +44,9 @@ func TestTransactionsStayAtomicAcrossNodeCrashes(t *testing.T) {
 	side, err := node.Side()
 	require.NoError(t, err)
 	defer side.Close()
-	created, err := side.Admin.CreateTopics(ctx, 3, 1, nil, txnIn, txnOut, txnWide, groupIn)
-	require.NoError(t, err)
-	require.NoError(t, created.Error())
+	for _, topic := range []string{txnIn, txnOut, txnWide, groupIn} {
+		testkit.CreateTopic(t, side.cl, topic, 3, 1)
+	}
 	history, err := StartTxnHistory(node.Bootstrap(), TxnHistoryOptions{Partitions: 3, Transformers: 2, Writers: 2, Timeout: 6 * time.Second, Compacted: compacted})
 	require.NoError(t, err)
 	defer history.Stop()
@@ -64,7 +64,7 @@ func TestTransactionsStayAtomicAcrossNodeCrashes(t *testing.T) {
 			require.NoError(t, err)
 		}
 		reached, cancel := context.WithTimeout(ctx, 8*time.Second)
-		err := kafka.Poll(reached, func() error {
+		err := testkit.Poll(reached, func() error {
 			if node.process.Running() {
 				return fmt.Errorf("%s isn't reached", point)
 			}
@@ -91,7 +91,7 @@ func awaitTxns(ctx context.Context, t *testing.T, h *TxnHistory, more int) {
 	at := h.Committed()
 	ctx, cancel := context.WithTimeout(ctx, txnCheckTimeout)
 	defer cancel()
-	require.NoError(t, kafka.Poll(ctx, func() error {
+	require.NoError(t, testkit.Poll(ctx, func() error {
 		if n := h.Committed(); n < at+more {
 			return fmt.Errorf("%d transactions committed, previously %d: %s", n, at, h.Counts())
 		}

@@ -13,6 +13,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/test/testkit"
 )
 
 // TxnHistory runs transactional clients while a test injects faults, and records what they observe.
@@ -80,13 +82,13 @@ type txnAttempt struct {
 
 func (a *txnAttempt) name() string { return fmt.Sprintf("%s|%d", a.id, a.number) }
 
-// clientOptions returns client options with short timeouts, so that a client does not wait long for
+// txnClientOptions returns client options with short timeouts, so that a client does not wait long for
 // a node that is suspended by SIGSTOP.
-func (h *TxnHistory) clientOptions(opts ...kgo.Opt) []kgo.Opt {
+func txnClientOptions(opts ...kgo.Opt) []kgo.Opt {
 	all := []kgo.Opt{
-		kgo.SeedBrokers(strings.Split(h.bootstrap, ",")...), kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second),
-		kgo.RetryTimeout(5 * time.Second), kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.DialTimeout(2 * time.Second),
-		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0), kgo.UnknownTopicRetries(300), kgo.FetchMaxWait(200 * time.Millisecond), kgo.AlwaysRetryEOF(),
+		kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second),
+		kgo.RetryTimeout(5 * time.Second), kgo.MetadataMaxAge(time.Second), kgo.DialTimeout(2 * time.Second),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0), kgo.FetchMaxWait(200 * time.Millisecond), kgo.AlwaysRetryEOF(),
 	}
 	return append(all, opts...)
 }
@@ -120,7 +122,7 @@ func StartTxnHistory(bootstrap string, opts TxnHistoryOptions) (*TxnHistory, err
 	for range 2 {
 		seen := map[txnPosition]string{}
 		h.reads = append(h.reads, seen)
-		cl, err := kgo.NewClient(h.clientOptions(h.readCommittedOptions(txnOut, txnWide)...)...)
+		cl, err := testkit.NewClient(h.bootstrap, txnClientOptions(h.readCommittedOptions(txnOut, txnWide)...)...)
 		if err != nil {
 			h.Stop()
 			return nil, fmt.Errorf("create consumer: %w", err)
@@ -193,8 +195,8 @@ func (h *TxnHistory) transform(ctx context.Context, id string) {
 		protocol = []kgo.Opt{kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())}
 	}
 	for ctx.Err() == nil {
-		s, err := kgo.NewGroupTransactSession(h.clientOptions(append(protocol, kgo.TransactionalID(id), kgo.ConsumerGroup(txnGroup), kgo.ConsumeTopics(txnIn),
-			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.TransactionTimeout(h.opts.Timeout))...)...)
+		s, err := kgo.NewGroupTransactSession(testkit.Options(h.bootstrap, txnClientOptions(append(protocol, kgo.TransactionalID(id), kgo.ConsumerGroup(txnGroup), kgo.ConsumeTopics(txnIn),
+			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.TransactionTimeout(h.opts.Timeout))...)...)...)
 		if err != nil {
 			h.addViolation("create %s: %v", id, err)
 			return
@@ -243,7 +245,7 @@ func (h *TxnHistory) transformOnce(ctx context.Context, s *kgo.GroupTransactSess
 // another.
 func (h *TxnHistory) write(ctx context.Context, id string, number int) {
 	for n := number; ctx.Err() == nil; {
-		cl, err := kgo.NewClient(h.clientOptions(kgo.TransactionalID(id), kgo.TransactionTimeout(h.opts.Timeout))...)
+		cl, err := testkit.NewClient(h.bootstrap, txnClientOptions(kgo.TransactionalID(id), kgo.TransactionTimeout(h.opts.Timeout))...)
 		if err != nil {
 			h.addViolation("create %s: %v", id, err)
 			return

@@ -13,7 +13,7 @@ import (
 
 	"kagami/messages"
 	"kagami/messages/txns"
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // txnCheckTimeout bounds each wait during Check.
@@ -64,7 +64,7 @@ func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 func (h *TxnHistory) awaitInputConsumed(ctx context.Context, side *Side) error {
 	ctx, cancel := context.WithTimeout(ctx, txnCheckTimeout)
 	defer cancel()
-	return kafka.Poll(ctx, func() error {
+	return testkit.Poll(ctx, func() error {
 		one, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
 		ends, err := side.TopicEnds(one, txnIn)
@@ -88,7 +88,7 @@ func (h *TxnHistory) awaitInputConsumed(ctx context.Context, side *Side) error {
 func (h *TxnHistory) awaitNoOpenTransactions(ctx context.Context, side *Side) error {
 	ctx, cancel := context.WithTimeout(ctx, txnCheckTimeout+h.opts.Timeout)
 	defer cancel()
-	return kafka.Poll(ctx, func() error {
+	return testkit.Poll(ctx, func() error {
 		one, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
 		list, err := side.Admin.ListTransactions(one, nil, []string{txns.Ongoing.String(), txns.PrepareCommit.String(), txns.PrepareAbort.String()})
@@ -135,7 +135,7 @@ func (h *TxnHistory) readAll(ctx context.Context, side *Side, f func(r *kgo.Reco
 	}
 	// Receive control records too. A log can end with a transaction marker, and the loop below
 	// waits for the last offset.
-	cl, err := kgo.NewClient(h.clientOptions(append(h.readCommittedOptions(topics...), kgo.KeepControlRecords())...)...)
+	cl, err := testkit.NewClient(h.bootstrap, txnClientOptions(append(h.readCommittedOptions(topics...), kgo.KeepControlRecords())...)...)
 	if err != nil {
 		return fmt.Errorf("create consumer: %w", err)
 	}

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"kagami/test/testkit"
 )
 
 // Three nodes are upgraded under load from the server binary in KAGAMI_PREVIOUS_SERVER, which must
@@ -41,8 +43,7 @@ func TestUpgradeFromPreviousFormat(t *testing.T) {
 			s.createStubMirror(scriptMirror)
 			s.start(scriptMirror, "mirrored")
 			stopLoad := s.startSourceLoad("mirrored")
-			_, err := s.b.Admin.CreateTopic(s.ctx, 3, 3, nil, "written")
-			require.NoError(t, err)
+			testkit.CreateTopic(t, s.b.cl, "written", 3, 3)
 			s.awaitISR([]string{"written"}, 1, 2, 3)
 			detail, err := s.b.Topic(s.ctx, "written")
 			require.NoError(t, err)

@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"kagami/client"
-	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // AwaitStates waits until every partition of the topics is in one of the states. The mirror must
 // report at least one partition of each topic, and at least minPartitions in total.
 func AwaitStates(ctx context.Context, adm *client.Client, mirror string, topics []string, minPartitions int, states ...string) error {
-	return kafka.Poll(ctx, func() error {
+	return testkit.Poll(ctx, func() error {
 		ps, err := Partitions(ctx, adm, mirror)
 		if err != nil {
 			return err
@@ -62,7 +62,7 @@ func Partitions(ctx context.Context, adm *client.Client, mirror string) ([]clien
 // AwaitEnds waits until the topics have the same start and end offsets on both clusters.
 func AwaitEnds(ctx context.Context, a, b *Side, topics ...string) error {
 	for _, topic := range topics {
-		err := kafka.Poll(ctx, func() error {
+		err := testkit.Poll(ctx, func() error {
 			ea, err := a.TopicEnds(ctx, topic)
 			if err != nil {
 				return err
@@ -96,7 +96,7 @@ const truncationTimeout = time.Minute
 func AwaitConverged(ctx context.Context, a, b *Side, topics ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, truncationTimeout)
 	defer cancel()
-	return kafka.Poll(ctx, func() error { return AwaitEqual(ctx, a, b, topics...) })
+	return testkit.Poll(ctx, func() error { return AwaitEqual(ctx, a, b, topics...) })
 }
 
 // AwaitEqual waits until the topics have the same start and end offsets on both clusters. It then

@@ -11,48 +11,22 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/test/testkit"
 )
 
-const pollInterval = 50 * time.Millisecond
-
-// Poll calls f until it returns nil. If ctx ends first, it returns the error from the last call that
-// ended in time, because a later call usually reports only the timeout.
-func Poll(ctx context.Context, f func() error) error {
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
-	var last error
-	for {
-		err := f()
-		if err == nil {
-			return nil
-		}
-		if last == nil || ctx.Err() == nil {
-			last = err
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return fmt.Errorf("%w: last: %w", context.Cause(ctx), last)
-		}
-	}
-}
-
-// metadataMinAge limits how long the admin client (kadm) caches metadata. With the default of 5 s,
-// tests would take that long to see each change.
-const metadataMinAge = 10 * time.Millisecond
-
-// unknownTopicRetries lets a producer wait at least 30 s for a new topic to reach the brokers. Each
-// metadata refresh uses one retry, so the default of 4 would last only 50 ms.
-const unknownTopicRetries = int(30 * time.Second / metadataMinAge)
+// Poll is [testkit.Poll].
+//
+// Deprecated: use testkit.Poll.
+func Poll(ctx context.Context, f func() error) error { return testkit.Poll(ctx, f) }
 
 // Client returns a new franz-go client for the cluster. The caller must close it. On a secure
 // cluster, the client authenticates as the super user.
 func (c *Cluster) Client(opts ...kgo.Opt) (*kgo.Client, error) {
-	all := []kgo.Opt{kgo.SeedBrokers(c.Seeds()...), kgo.MetadataMinAge(metadataMinAge), kgo.UnknownTopicRetries(unknownTopicRetries)}
 	if s := c.Security(); s != nil {
-		all = append(all, s.ClientOptions(s.Broker)...)
+		opts = append(s.ClientOptions(s.Broker), opts...)
 	}
-	return kgo.NewClient(append(all, opts...)...)
+	return testkit.NewClient(c.Bootstrap(), opts...)
 }
 
 // ActiveController waits until a running node leads the KRaft quorum, and returns its id.
@@ -64,7 +38,7 @@ func (c *Cluster) ActiveController(ctx context.Context) (id int, err error) {
 	defer cl.Close()
 	req := kmsg.NewPtrDescribeQuorumRequest()
 	req.Topics = []kmsg.DescribeQuorumRequestTopic{{Topic: "__cluster_metadata", Partitions: []kmsg.DescribeQuorumRequestTopicPartition{{}}}}
-	err = Poll(ctx, func() error {
+	err = testkit.Poll(ctx, func() error {
 		var errs []error
 		for _, controller := range cl.SeedBrokers() {
 			resp, err := req.RequestWith(ctx, controller)
@@ -90,7 +64,7 @@ func (c *Cluster) ActiveController(ctx context.Context) (id int, err error) {
 // brokers.
 func (c *Cluster) awaitReady(ctx context.Context, ids []int, minBrokers int) error {
 	for _, id := range ids {
-		err := Poll(ctx, func() error {
+		err := testkit.Poll(ctx, func() error {
 			if p := c.Process(id); !p.Running() {
 				return nil // Stop polling. The check after Poll reports that the broker has exited.
 			}
@@ -154,7 +128,7 @@ func (c *Cluster) ElectLeader(ctx context.Context, topic string, partition int32
 	} else if err := res.Error(); err != nil {
 		return fmt.Errorf("reorder replicas of %s-%d: %w", topic, partition, err)
 	}
-	return Poll(ctx, func() error {
+	return testkit.Poll(ctx, func() error {
 		var set kadm.TopicsSet
 		set.Add(topic, partition)
 		res, err := adm.ElectLeaders(ctx, kadm.ElectPreferredReplica, set)
@@ -183,9 +157,9 @@ func (c *Cluster) Leader(ctx context.Context, topic string, partition int32) (id
 // partition. The wait is needed because Kafka's controller acknowledges a change before the brokers
 // have applied it.
 func (c *Cluster) awaitPartition(ctx context.Context, topic string, partition int32) (agreed kmsg.MetadataResponseTopicPartition, err error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	ctx, cancel := context.WithTimeout(ctx, testkit.Timeout)
 	defer cancel()
-	err = Poll(ctx, func() error {
+	err = testkit.Poll(ctx, func() error {
 		running := slices.DeleteFunc(c.IDs(), func(id int) bool { return !c.Process(id).Running() })
 		for i, id := range running {
 			p, err := c.partitionMetadata(ctx, c.Addr(id), topic, partition)

@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 // clientSource is the Java program that runs each [JavaJob].
@@ -230,7 +231,7 @@ func (j *Java) readEvents() {
 func (j *Java) Await(ctx context.Context, job, kind string, count int) ([]JavaEvent, error) {
 	var got []JavaEvent
 	over := false
-	err := Poll(ctx, func() error {
+	err := testkit.Poll(ctx, func() error {
 		ended := !j.Running()
 		got = j.Events(job, kind)
 		over = len(got) < count && j.jobError(job, ended) != nil

@@ -16,6 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/test/testkit"
 )
 
 func contextWithDeadline(t *testing.T) context.Context {
@@ -48,8 +50,7 @@ func createTopic(ctx context.Context, t *testing.T, c *Cluster, partitions int32
 	cl, err := c.Client()
 	require.NoError(t, err)
 	defer cl.Close()
-	_, err = kadm.NewClient(cl).CreateTopic(ctx, partitions, replicas, nil, topic)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, cl, topic, partitions, replicas)
 }
 
 func TestEveryVersionServesClients(t *testing.T) {
@@ -133,7 +134,7 @@ func TestKafkaLeaderMovesOnElectionAndBrokerKill(t *testing.T) {
 	_, before, err := c.Leader(ctx, "t", 0)
 	require.NoError(t, err)
 	require.NoError(t, c.ElectLeader(ctx, "t", 0, 2))
-	require.NoError(t, Poll(ctx, func() error {
+	require.NoError(t, testkit.Poll(ctx, func() error {
 		id, epoch, err := c.Leader(ctx, "t", 0)
 		if err == nil && (id != 2 || epoch <= before) {
 			err = fmt.Errorf("leader is %d in epoch %d, was 1 in %d", id, epoch, before)
@@ -143,7 +144,7 @@ func TestKafkaLeaderMovesOnElectionAndBrokerKill(t *testing.T) {
 	require.Error(t, c.ElectLeader(ctx, "t", 0, 3), "no such replica")
 
 	require.NoError(t, c.Kill(2))
-	require.NoError(t, Poll(ctx, func() error {
+	require.NoError(t, testkit.Poll(ctx, func() error {
 		id, _, err := c.Leader(ctx, "t", 0)
 		if err == nil && id != 1 {
 			err = fmt.Errorf("leader is %d", id)
@@ -167,8 +168,7 @@ func TestSecureKafkaChecksUsersAndReplacesItsController(t *testing.T) {
 			_, _, err = c.Leader(ctx, "t", 0)
 			require.NoError(t, err)
 
-			other, err := kgo.NewClient(append(c.Security().ClientOptions(c.Security().Other), kgo.SeedBrokers(c.Seeds()...))...)
-			require.NoError(t, err)
+			other := testkit.Client(t, c.Bootstrap(), c.Security().ClientOptions(c.Security().Other)...)
 			defer other.Close()
 			require.ErrorIs(t, other.ProduceSync(ctx, &kgo.Record{Topic: "t"}).FirstErr(), kerr.TopicAuthorizationFailed)
 
@@ -197,7 +197,7 @@ func TestMirrorMakerCopies(t *testing.T) {
 	require.NoError(t, err)
 	defer cl.Close()
 	adm := kadm.NewClient(cl)
-	require.NoError(t, Poll(ctx, func() error {
+	require.NoError(t, testkit.Poll(ctx, func() error {
 		ends, err := adm.ListEndOffsets(ctx, "orders")
 		if end, ok := ends.Lookup("orders", 0); err == nil && (!ok || end.Offset != 3) {
 			err = fmt.Errorf("end offset %+v", end)

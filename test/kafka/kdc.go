@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 //go:embed java/Kdc.java
@@ -64,7 +65,7 @@ func StartKDC(tb testing.TB, principals ...string) *KDC {
 			tb.Error(err)
 		}
 	})
-	err = Poll(ctx, func() error {
+	err = testkit.Poll(ctx, func() error {
 		if !p.Running() || strings.Contains(p.Log(), "ready") {
 			return nil
 		}

@@ -53,7 +53,7 @@ func (s *Security) ClientProperties(u User) map[string]string {
 }
 
 // ClientOptions returns the franz-go options with which a user connects. Pass them to
-// kgo.NewClient, because [Cluster.Client] always authenticates as the super user.
+// testkit.Client, because [Cluster.Client] always authenticates as the super user.
 func (s *Security) ClientOptions(u User) []kgo.Opt {
 	return []kgo.Opt{kgo.DialTLSConfig(&tls.Config{RootCAs: s.roots}), kgo.SASL(plain.Auth{User: u.Name, Pass: u.Password}.AsMechanism())}
 }

@@ -4,41 +4,35 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
+	"kagami/test/testkit"
 )
 
 // Connect returns a mirror admin client, a producer with manual partitioning and a Kafka admin
 // client. They share one connection pool, which is closed when the test ends.
 func Connect(t *testing.T, addr string) (*client.Client, *kgo.Client, *kadm.Client) {
 	t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), client.MaxVersions(), kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		kgo.MetadataMinAge(50*time.Millisecond), kgo.UnknownTopicRetries(600)) // 30 s for a new topic to reach every node
-	require.NoError(t, err)
-	t.Cleanup(cl.Close)
+	cl := testkit.Client(t, addr, client.MaxVersions(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	return client.Wrap(cl), cl, kadm.NewClient(cl)
 }
 
 // Dial returns a client that does not retry, so that authentication errors surface immediately.
 func Dial(t *testing.T, addr string, opts ...kgo.Opt) *kgo.Client {
 	t.Helper()
-	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(addr), kgo.RequestRetries(0), kgo.MetadataMinAge(10*time.Millisecond))...)
-	require.NoError(t, err)
-	t.Cleanup(cl.Close)
-	return cl
+	return testkit.Client(t, addr, append(opts, kgo.RequestRetries(0))...)
 }
 
 // CreateTopic creates a topic with one replica and produces records to its partition 0.
 func CreateTopic(t *testing.T, cl *kgo.Client, name string, partitions int32, records int, configs map[string]*string) {
 	t.Helper()
-	resp, err := kadm.NewClient(cl).CreateTopic(t.Context(), partitions, 1, configs, name)
+	_, err := kadm.NewClient(cl).CreateTopic(t.Context(), partitions, 1, configs, name)
 	require.NoError(t, err)
-	require.NoError(t, resp.Err)
+	require.NoError(t, testkit.AwaitTopic(t.Context(), cl, name, partitions))
 	Produce(t, cl, name, records)
 }
 
@@ -54,7 +48,7 @@ func Produce(t *testing.T, cl *kgo.Client, topic string, records int) {
 // EndOffset returns the end offset of a topic's partition 0. It retries during leader changes.
 func EndOffset(t *testing.T, adm *kadm.Client, topic string) (offset int64) {
 	t.Helper()
-	Await(t, "the end offset of "+topic, func() error {
+	testkit.Await(t, "the end offset of "+topic, func() error {
 		offsets, err := adm.ListEndOffsets(t.Context(), topic)
 		if err != nil {
 			return err

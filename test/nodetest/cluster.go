@@ -22,6 +22,7 @@ import (
 
 	"kagami/client"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // Cluster is a multi-node cluster in this process. Data directories survive node restarts.
@@ -119,7 +120,7 @@ func (c *Cluster) Settings(id messages.NodeID, overrides ...string) []string {
 
 // TryStart starts a node and waits until it serves clients or fails.
 func (c *Cluster) TryStart(id messages.NodeID, overrides ...string) error {
-	ctx, cancel := context.WithTimeout(c.T.Context(), ClusterTimeout)
+	ctx, cancel := context.WithTimeout(c.T.Context(), testkit.Timeout)
 	defer cancel()
 	return c.TryStartContext(ctx, id, overrides...)
 }
@@ -151,7 +152,7 @@ func (c *Cluster) Stop(id messages.NodeID) {
 	if n == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
 	defer cancel()
 	if err := n.Close(ctx); err != nil {
 		c.T.Errorf("stop node %d: %v", id, err)
@@ -165,6 +166,8 @@ func (c *Cluster) Connect(id messages.NodeID) (*client.Client, *kgo.Client, *kad
 }
 
 // CreateTopic creates a topic with three replicas.
+//
+// Deprecated: use testkit.CreateTopic.
 func (c *Cluster) CreateTopic(adm *kadm.Client, name string, partitions int32) {
 	c.T.Helper()
 	resp, err := adm.CreateTopic(c.T.Context(), partitions, 3, nil, name)
@@ -193,7 +196,7 @@ func (c *Cluster) AwaitEqualReplicas(topic string, partitions int32, a, b messag
 		return fmt.Sprint(log.LogStart(), log.End()) + string(bytes), err
 	}
 	for p := range partitions {
-		Await(c.T, fmt.Sprintf("%s-%d of nodes %d and %d", topic, p, a, b), func() error {
+		testkit.Await(c.T, fmt.Sprintf("%s-%d of nodes %d and %d", topic, p, a, b), func() error {
 			x, errX := read(a, p)
 			y, errY := read(b, p)
 			if err := errors.Join(errX, errY); err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"kagami/client"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // Pair is a source node and a destination node, with clients for both. Mirrors is a client for the
@@ -48,7 +49,7 @@ func StartPair(t *testing.T, settings ...string) *Pair {
 func (p *Pair) AwaitCaughtUp(topic string) {
 	p.T.Helper()
 	want := EndOffset(p.T, kadm.NewClient(p.SrcClient), topic)
-	Await(p.T, topic+" is copied", func() error {
+	testkit.Await(p.T, topic+" is copied", func() error {
 		if got := EndOffset(p.T, kadm.NewClient(p.DstClient), topic); got != want {
 			return fmt.Errorf("%d of %d", got, want)
 		}
@@ -83,7 +84,7 @@ func (p *Pair) StoreStuckHandback(password string) {
 	}
 	out := p.Dst.Controller.Submit(p.T.Context(), messages.Requester{Principal: "User:ops"}, cmd)
 	require.NoError(p.T, out.Err)
-	Await(p.T, "the handback is stored", func() error {
+	testkit.Await(p.T, "the handback is stored", func() error {
 		_, err := p.Mirrors.Handback(p.T.Context(), messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: "m"})
 		return err
 	})

@@ -20,6 +20,7 @@ import (
 
 	"kagami/internal/node"
 	"kagami/internal/ports"
+	"kagami/test/testkit"
 )
 
 // Timeout bounds every wait for a condition. It is generous so that tests pass on a busy machine.
@@ -86,7 +87,7 @@ func launch(ctx context.Context, settings []string, disk *Disk, log *zap.Logger)
 // Stop shuts a node down cleanly. It does nothing if the node is already stopped.
 func Stop(t *testing.T, n *Node) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
 	defer cancel()
 	require.NoError(t, n.Close(ctx))
 }
@@ -127,22 +128,18 @@ func (n *Node) Counter(t *testing.T, name string) (count int) {
 	return count
 }
 
-// Await polls f until it returns nil. After Timeout it fails the test with f's last error.
+// Await is [testkit.Await].
+//
+// Deprecated: use testkit.Await.
 func Await(t *testing.T, what string, f func() error) {
 	t.Helper()
-	AwaitFor(t, Timeout, what, f)
+	testkit.Await(t, what, f)
 }
 
-// AwaitFor is Await with a custom timeout. Longer timeouts poll less often.
+// AwaitFor is [testkit.AwaitWithin].
+//
+// Deprecated: use testkit.AwaitWithin.
 func AwaitFor(t *testing.T, timeout time.Duration, what string, f func() error) {
 	t.Helper()
-	for until := time.Now().Add(timeout); ; time.Sleep(timeout / 3000) {
-		err := f()
-		if err == nil {
-			return
-		}
-		if time.Now().After(until) {
-			t.Fatalf("timed out waiting for %q: %v", what, err)
-		}
-	}
+	testkit.AwaitWithin(t, timeout, what, f)
 }

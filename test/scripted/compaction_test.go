@@ -15,6 +15,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/test/e2e"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // compactionProperties returns node properties for frequent compaction of small segments.
@@ -65,7 +66,7 @@ func TestCompactionKeepsEveryPartitionState(t *testing.T) {
 	})
 	w.mirrorAndAwait(topic)
 	w.stop(topic)
-	w.await(func() error {
+	testkit.Await(t, "compaction of the state records", func() error {
 		// Each partition has four state records before compaction. Wait until at most two per
 		// partition are left.
 		if times, _ := w.stateRecords(); len(times) > 2*partitions {
@@ -143,7 +144,7 @@ func TestMirrorTopicsAreCompactedLocally(t *testing.T) {
 	w.start(topic)
 	w.awaitEnd(topic, 0, n)
 	var rs []int64
-	w.await(func() error {
+	testkit.Await(t, "compaction", func() error {
 		rs = nil
 		for _, h := range parseHeaders(t, w.logBytes(topic, 0)) {
 			for r, err := range batch.Records(h.raw) {

@@ -18,6 +18,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/test/e2e"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 const (
@@ -61,7 +62,7 @@ func (fix *fixture) removeFileLimit() {
 // would make segment.ms roll a new segment before the file reaches the size limit.
 func largeBatch(p *stub.Partition, size int) []byte {
 	return stub.Build(stub.Spec{
-		Base: p.End(), Epoch: p.Epoch, Timestamp: time.Now().UnixMilli(), Records: []stub.Record{{Value: make([]byte, size)}},
+		Base: p.End(), Epoch: p.Epoch, Records: []stub.Record{{Value: make([]byte, size)}},
 	})
 }
 
@@ -117,7 +118,7 @@ func (fix *fixture) storedStates(topic string, partition int32) []storedState {
 // want, which has the form "state/previous state/retry attempt".
 func (fix *fixture) awaitStoredState(topic, want string) {
 	fix.t.Helper()
-	fix.await(func() error {
+	testkit.Await(fix.t, "the stored state", func() error {
 		all := fix.storedStates(topic, 0)
 		if len(all) == 0 || all[len(all)-1].String() != want {
 			return fmt.Errorf("stored states of %s: %v, want %s last", topic, all, want)

@@ -23,15 +23,14 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/e2e"
-	"kagami/test/kafka"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 const (
 	testTimeout = 4 * time.Minute
-	// waitTimeout bounds one wait. It is long enough for a loaded machine. It must stay below the
-	// 60 s socket timeout that the failover tests configure, so that those tests fail if a failover
-	// waits for the source.
+	// waitTimeout bounds a wait for a partition's state. It must stay below the 60 s socket timeout
+	// that the failover tests configure, so that those tests fail if a failover waits for the source.
 	waitTimeout = 45 * time.Second
 )
 
@@ -220,14 +219,14 @@ func (fix *fixture) requireOK(res client.TopicResults, err error) {
 // await polls until f returns nil.
 func (fix *fixture) await(f func() error) {
 	fix.t.Helper()
-	fix.awaitWithin(waitTimeout, f)
+	testkit.AwaitWithin(fix.t, waitTimeout, "-", f)
 }
 
 func (fix *fixture) awaitWithin(limit time.Duration, f func() error) {
 	fix.t.Helper()
 	ctx, cancel := context.WithTimeout(fix.ctx, limit)
 	defer cancel()
-	require.NoError(fix.t, kafka.Poll(ctx, f))
+	require.NoError(fix.t, testkit.Poll(ctx, f))
 }
 
 func (fix *fixture) awaitState(state string, topics ...string) {
@@ -256,7 +255,7 @@ func (fix *fixture) describe(topic string, partition int32) client.DescribedPart
 func (fix *fixture) awaitPartition(topic string, partition int32, ok func(client.DescribedPartition) bool) client.DescribedPartition {
 	fix.t.Helper()
 	var p client.DescribedPartition
-	fix.await(func() error {
+	testkit.AwaitWithin(fix.t, waitTimeout, "the partition status", func() error {
 		if p = fix.describe(topic, partition); !ok(p) {
 			return fmt.Errorf("%+v", p)
 		}
@@ -331,7 +330,7 @@ func (fix *fixture) logStart(topic string, partition int32) int64 {
 
 func (fix *fixture) awaitEnd(topic string, partition int32, want int64) {
 	fix.t.Helper()
-	fix.await(func() error {
+	testkit.Await(fix.t, "the end offset", func() error {
 		p := fix.listOffset(topic, partition, latest, 0)
 		if p.ErrorCode != 0 || p.Offset != want {
 			return fmt.Errorf("%s-%d ends at %d (code %d), want %d", topic, partition, p.Offset, p.ErrorCode, want)
@@ -438,7 +437,7 @@ func (fix *fixture) awaitEqual(topic string) {
 	fix.t.Helper()
 	var n int
 	fix.src.Read(func(s *stub.State) { n = len(s.Topics[topic].Partitions) })
-	fix.await(func() error {
+	testkit.Await(fix.t, "equal logs", func() error {
 		for p := range int32(n) {
 			if err := fix.compareWithSource(topic, p); err != nil {
 				return err
@@ -478,10 +477,7 @@ func (fix *fixture) write(topic, value string, offset int64) {
 // newClient returns a new franz-go client for the node.
 func (fix *fixture) newClient(opts ...kgo.Opt) *kgo.Client {
 	fix.t.Helper()
-	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(fix.node.Bootstrap())}, opts...)...)
-	require.NoError(fix.t, err)
-	fix.t.Cleanup(cl.Close)
-	return cl
+	return testkit.Client(fix.t, fix.node.Bootstrap(), opts...)
 }
 
 func (fix *fixture) newAdminClient() *kadm.Client { return kadm.NewClient(fix.newClient()) }

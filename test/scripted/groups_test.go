@@ -7,6 +7,7 @@ import (
 
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // groupID returns the test's consumer group id.
@@ -27,7 +28,7 @@ func (fix *fixture) commitOnSource(topic string, partition int32, offset int64) 
 // committedOffset returns the group's committed offset on the node, or -1 if there is none.
 func (fix *fixture) committedOffset(topic string, partition int32) (at int64) {
 	fix.t.Helper()
-	fix.await(func() (err error) {
+	testkit.Await(fix.t, "the committed offset", func() (err error) {
 		at, err = fix.fetchGroupOffset(topic, partition)
 		return err
 	})
@@ -49,7 +50,7 @@ func (fix *fixture) fetchGroupOffset(topic string, partition int32) (int64, erro
 
 func (fix *fixture) awaitCommittedOffset(topic string, partition int32, want int64) {
 	fix.t.Helper()
-	fix.await(func() error {
+	testkit.Await(fix.t, "the committed offset", func() error {
 		at, err := fix.fetchGroupOffset(topic, partition)
 		if err != nil {
 			return err

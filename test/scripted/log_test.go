@@ -16,6 +16,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 const (
@@ -69,7 +70,7 @@ func TestLogStartFollowsSourceAfterResume(t *testing.T) {
 	w.pause(topic)
 	w.resume(topic) // The new fetcher starts at offset 3382, above the log start that is set next.
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Trim(1000) })
-	w.await(func() error {
+	testkit.Await(t, "the log start offset", func() error {
 		if s := w.logStart(topic, 0); s != 1000 {
 			return fmt.Errorf("start %d", s)
 		}
@@ -131,7 +132,7 @@ func (fix *fixture) awaitRefreshes(n int) {
 		return len(fix.src.Seen(keyMetadata))
 	}
 	want := count() + n + 1
-	fix.await(func() error {
+	testkit.Await(fix.t, "metadata refreshes", func() error {
 		if c := count(); c < want {
 			return fmt.Errorf("%d of %d refreshes", c, want)
 		}
@@ -357,8 +358,7 @@ func TestHugeBatchesAreMirrored(t *testing.T) {
 	require.Equal(t, []int64{0, 1, 2}, offsets(rs))
 	require.Len(t, rs[2].Value, 9_000_000)
 
-	_, err := w.newAdminClient().CreateTopic(w.ctx, 1, 1, nil, "ordinary")
-	require.NoError(t, err)
+	testkit.CreateTopic(t, w.newClient(), "ordinary", 1, 1)
 	require.Equal(t, codeTooLarge, w.produce("ordinary", plainBatch(string(random(3_000_000)))).ErrorCode)
 	require.Zero(t, w.endOffset("ordinary", 0))
 }

@@ -36,7 +36,6 @@ func nodeProperties(overrides ...string) map[string]string {
 		"mirror.failed.retry.max.backoff.ms":     "1000",
 		"mirror.failed.retry.max.attempts":       "0",
 		"kagami.log.level":                       "debug",
-		"log.retention.ms":                       "-1", // the stub's records have old timestamps and would expire after a failover
 	}
 	for _, p := range overrides {
 		k, v, _ := strings.Cut(p, "=")

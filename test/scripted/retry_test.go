@@ -14,6 +14,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // When appends keep failing, the retry delay grows and the retry count survives a crash. Once the
@@ -84,7 +85,7 @@ func TestTransientStorageErrorIsRetried(t *testing.T) {
 	for range 2 {
 		w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(largeBatch(p, bulk)) })
 		w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.RetryAttempt >= 2 })
-		w.await(func() error {
+		testkit.Await(t, "the next retry time", func() error {
 			if next, ok := w.queryPartition(topic, 0)["nextRetry"].(string); !ok || !strings.HasPrefix(next, "20") {
 				return fmt.Errorf("no next retry: %q", next)
 			}
@@ -157,7 +158,7 @@ func TestRecoverResumesFailedStop(t *testing.T) {
 		p := tp.Partitions[0]
 		p.Epoch = 3
 		p.Put(stub.Build(stub.Spec{
-			Epoch: 3, Producer: true, ProducerID: 7, Transactional: true, Timestamp: time.Now().UnixMilli(), Records: []stub.Record{{Value: []byte("open")}},
+			Epoch: 3, Producer: true, ProducerID: 7, Transactional: true, Records: []stub.Record{{Value: []byte("open")}},
 		}))
 		fillNearFileLimit(p, 10)
 	})
@@ -206,7 +207,7 @@ func TestStopRetriesPIDResetIndefinitely(t *testing.T) {
 	end := w.endOffset(topic, 0)
 	w.requireOK(w.adm.StopMirrorTopics(w.ctx, w.mirror, []string{topic}))
 	for range 2 {
-		w.await(func() error {
+		testkit.Await(t, "a logged attempt", func() error {
 			if !strings.Contains(w.node.Process().Log(), "append MIRROR_PID_RESET") {
 				return fmt.Errorf("no attempt is logged")
 			}
@@ -283,7 +284,7 @@ func TestBlockedEpochBumpDelaysBatch(t *testing.T) {
 	w.updateSource(topic, 0, putBatchAhead)
 	w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.RetryAttempt >= 3 })
 	w.updateSource(topic, 1, func(p *stub.Partition) { p.Fill(5) })
-	w.await(func() error { return w.compareWithSource(topic, 1) })
+	testkit.Await(t, "equal logs", func() error { return w.compareWithSource(topic, 1) })
 	require.Equal(t, int64(3), w.endOffset(topic, 0))
 	require.Less(t, w.describe(topic, 0).LeaderEpoch, aheadEpoch)
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Epoch = aheadEpoch })

@@ -22,6 +22,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/test/e2e"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 const (
@@ -58,7 +59,7 @@ func TestAdvertisedEpochIsNeverBelowLogEpoch(t *testing.T) {
 		require.GreaterOrEqual(t, e, last)
 		last = e
 	}
-	w.await(func() error {
+	testkit.Await(t, "equal logs", func() error {
 		watch()
 		return w.compareWithSource(topic, 0)
 	})
@@ -72,7 +73,7 @@ func TestAdvertisedEpochIsNeverBelowLogEpoch(t *testing.T) {
 	require.Less(t, time.Since(from), waitTimeout)
 	for range 13 {
 		w.simulateSourceElections(topic, 1)
-		w.await(func() error {
+		testkit.Await(t, "equal logs", func() error {
 			watch()
 			return w.compareWithSource(topic, 0)
 		})
@@ -142,8 +143,7 @@ func (fix *fixture) checkReadOnly(topic string, end int64) {
 	t := fix.t
 	t.Helper()
 	plainTopic := topic + "-u"
-	_, err := fix.newAdminClient().CreateTopic(fix.ctx, 1, 1, nil, plainTopic)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, fix.newClient(), plainTopic, 1, 1)
 	id := [16]byte(fix.topicID(topic))
 	for version := int16(3); version <= 13; version++ {
 		for _, acks := range []int16{1, -1} {
@@ -162,7 +162,7 @@ func (fix *fixture) checkReadOnly(topic string, end int64) {
 	}
 	c := dial(t, fix.node.Bootstrap())
 	require.NoError(t, c.send(produceRequest(0, map[string][]byte{topic: plainBatch("x")})))
-	_, err = c.receive()
+	_, err := c.receive()
 	require.True(t, errors.Is(err, io.EOF) || strings.Contains(err.Error(), "reset"), "acks=0 closes the connection: %v", err)
 
 	mixed := roundTrip[*kmsg.ProduceResponse](fix, produceRequest(-1, map[string][]byte{topic: plainBatch("x"), plainTopic: plainBatch("u")}), 9)
@@ -229,8 +229,7 @@ func TestNodeServesIncrementalFetches(t *testing.T) {
 	var topics []string
 	for _, n := range []string{"a", "b", "c"} {
 		topic := w.mirror + "-" + n
-		_, err := w.newAdminClient().CreateTopic(w.ctx, 1, 1, nil, topic)
-		require.NoError(t, err)
+		testkit.CreateTopic(t, w.newClient(), topic, 1, 1)
 		w.write(topic, "first", 0)
 		topics = append(topics, topic)
 	}
@@ -314,8 +313,7 @@ func TestOnlyZstdTopicsRejectOldFetchVersions(t *testing.T) {
 		want        int16
 	}{{"zstd", 9, codeUnsupportedCompress}, {"producer", 4, 0}} {
 		topic := w.mirror + "-" + row.compression
-		_, err := w.newAdminClient().CreateTopic(w.ctx, 1, 1, map[string]*string{"compression.type": new(row.compression)}, topic)
-		require.NoError(t, err)
+		testkit.CreateTopic(t, w.newClient(), topic, 1, 1, "compression.type="+row.compression)
 		cl := w.newClient(kgo.ProducerBatchCompression(kgo.ZstdCompression()), kgo.DefaultProduceTopic(topic))
 		require.NoError(t, cl.ProduceSync(w.ctx, kgo.StringRecord(strings.Repeat("value ", 500))).FirstErr())
 		newer := roundTrip[*kmsg.FetchResponse](w, fetchRequest(topic, 0, 0), 10).Topics[0].Partitions[0]
@@ -358,8 +356,7 @@ func TestNodeServesEveryAdvertisedVersion(t *testing.T) {
 func TestSelfMirroringIsRejected(t *testing.T) {
 	w := onSharedNode(t)
 	topic := w.mirror + "-t"
-	_, err := w.newAdminClient().CreateTopic(w.ctx, 1, 1, nil, topic)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, w.newClient(), topic, 1, 1)
 	w.write(topic, "ours", 0)
 	own := strings.Replace(w.node.Bootstrap(), "127.0.0.1", "localhost", 1)
 	require.NoError(t, w.tryCreate(w.mirror, "bootstrap.servers="+own))
@@ -388,8 +385,7 @@ func TestLoopBetweenNodesIsRejected(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(a.adm.Close)
 	topic := b.mirror + "-t"
-	_, err = a.newAdminClient().CreateTopic(a.ctx, 1, 1, nil, topic)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, a.newClient(), topic, 1, 1)
 	a.write(topic, "one", 0)
 	meta := map[string]client.TopicMetadata{topic: {ID: a.topicID(topic), Partitions: 1}}
 
@@ -421,7 +417,7 @@ func TestWildcardSkipsInternalTopics(t *testing.T) {
 	w.createMirror()
 	res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{".*"}})
 	w.requireOK(res, err)
-	w.await(func() error {
+	testkit.Await(t, "the matching topics", func() error {
 		if here := w.localTopics(); !slices.Contains(here, "t") || !slices.Contains(here, "_schemas") {
 			return fmt.Errorf("%v", here)
 		}

@@ -16,6 +16,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func TestCorruptSourceBatchFailsOnePartition(t *testing.T) {
@@ -117,7 +118,7 @@ func TestNewSourcePartitionsAreMirrored(t *testing.T) {
 		grow(s, paused)
 	})
 	w.commitOnSource(topic, 2, 3)
-	w.await(func() error {
+	testkit.Await(t, "the new partitions", func() error {
 		if n := w.partitionCount(topic); n != 4 {
 			return fmt.Errorf("%d partitions", n)
 		}
@@ -143,7 +144,7 @@ func TestNewSourcePartitionsAreMirrored(t *testing.T) {
 		require.Zero(t, roundTrip[*kmsg.ProduceResponse](w, req, 9).Topics[0].Partitions[0].ErrorCode, "p%d", p)
 	}
 	w.resume(paused)
-	w.await(func() error {
+	testkit.Await(t, "the new partitions", func() error {
 		if n := w.partitionCount(paused); n != 4 {
 			return fmt.Errorf("%d partitions", n)
 		}
@@ -165,8 +166,7 @@ func (fix *fixture) partitionCount(topic string) int {
 func TestExtraLocalPartitionsAreRejected(t *testing.T) {
 	w := onSharedNode(t)
 	topic := w.createSourceTopic("t", 4, func(tp *stub.Topic) { tp.Partitions[0].Fill(5) })
-	_, err := w.newAdminClient().CreateTopic(w.ctx, 5, 1, nil, topic)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, w.newClient(), topic, 5, 1)
 	w.write(topic, "ours", 0)
 	w.createMirror()
 	// Remove the source's topic id, so that the start is rejected because of the partition count
@@ -202,7 +202,7 @@ func TestSourceFetchSessionRecovers(t *testing.T) {
 	})
 	w.mirrorAndAwait(two, topic)
 	tp := messages.TopicPartition{Topic: topic}
-	w.await(func() error {
+	testkit.Await(t, "a fetch session", func() error {
 		for _, s := range w.src.Broker(0).Sessions() {
 			if len(s) == 3 {
 				return nil
@@ -211,7 +211,7 @@ func TestSourceFetchSessionRecovers(t *testing.T) {
 		return fmt.Errorf("sessions %v", w.src.Broker(0).Sessions())
 	})
 	w.pause(topic)
-	w.await(func() error { // The source must see the partition leave the session.
+	testkit.Await(t, "the partition to leave the session", func() error { // The source must see the partition leave the session.
 		for _, s := range w.src.Broker(0).Sessions() {
 			if _, still := s[tp]; still {
 				return fmt.Errorf("not forgotten: %v", s)
@@ -328,7 +328,7 @@ func TestSourceThrottleDelaysFetches(t *testing.T) {
 	})
 	w.createMirror()
 	w.start(topic)
-	w.await(func() error {
+	testkit.Await(t, "the fetches", func() error {
 		p := w.describe(topic, 0)
 		mu.Lock()
 		defer mu.Unlock()
@@ -368,14 +368,14 @@ func TestThrottleAdmitsBatchAboveRate(t *testing.T) {
 			p.Put(batch(p.End(), 10_000))
 		}
 	})
-	w.awaitWithin(20*time.Second, func() error {
+	testkit.AwaitWithin(t, 20*time.Second, "both topics", func() error {
 		if w.endOffset(topic, 0) < 1 {
 			return fmt.Errorf("nothing yet")
 		}
 		return w.compareWithSource(free, 0)
 	})
 	seconds := 0
-	w.awaitWithin(40*time.Second, func() error { // Append 1000 bytes per second for 20 seconds.
+	testkit.AwaitWithin(t, 40*time.Second, "the end of the measurement", func() error { // Append 1000 bytes per second for 20 seconds.
 		d := time.Since(from)
 		for seconds < 20 && d > time.Duration(seconds)*time.Second {
 			w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(batch(p.End(), 1000)) })
@@ -410,7 +410,7 @@ func TestUnreachableSourceBrokerIsReported(t *testing.T) {
 	w.createMirror()
 	require.NoError(t, w.tryStart(topic))
 	w.awaitEnd(topic, 0, 3)
-	w.await(func() error {
+	testkit.Await(t, "the error that names the address", func() error {
 		row := w.queryPartition(topic, 1)
 		if text := fmt.Sprint(row["error"]); !strings.Contains(text, "internal.invalid:9092") {
 			return fmt.Errorf("%v: %s", row["state"], text)

@@ -18,6 +18,7 @@ import (
 	"kagami/messages"
 	"kagami/test/e2e"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 const keyFetch = 1
@@ -68,8 +69,7 @@ func TestPauseResumeAndStopValidateTopicState(t *testing.T) {
 	require.Equal(t, end, w.endOffset(topic, 0), "the second stop changes nothing")
 
 	// Commands fail for an unknown topic, a regular topic and another mirror's topic.
-	_, err = w.newAdminClient().CreateTopic(w.ctx, 1, 1, nil, topic+"-plain")
-	require.NoError(t, err)
+	testkit.CreateTopic(t, w.newClient(), topic+"-plain", 1, 1)
 	require.NoError(t, w.tryCreate(w.mirror+"-2"))
 	for _, row := range []struct {
 		mirror, topic string
@@ -132,7 +132,7 @@ func TestDeleteRequiresStoppedTopics(t *testing.T) {
 	w.write(topic, "x", 4)
 
 	// Deleting the mirror writes tombstones to __mirror_state.
-	w.await(func() error {
+	testkit.Await(t, "the tombstones", func() error {
 		res, err := w.node.Tool(w.ctx, "kafka-dump-log", "--mirror-state-decoder")
 		if err != nil {
 			return err
@@ -220,7 +220,7 @@ func TestHigherBatchEpochCausesFencing(t *testing.T) {
 	w.mirrorAndAwait(topic)
 	w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.LeaderEpoch == 11 })
 	w.updateSource(topic, 0, putBatchAhead)
-	w.await(func() error {
+	testkit.Await(t, "EPOCH_FENCING", func() error {
 		if history := w.stateHistory(topic); !slices.Contains(history, "EPOCH_FENCING") {
 			return fmt.Errorf("the states were %v", history)
 		}
@@ -317,7 +317,7 @@ func TestSourceOutageKeepsMirroringState(t *testing.T) {
 	w.mirrorAndAwait(topic)
 	w.src.Broker(0).Down()
 	from := time.Now()
-	w.await(func() error {
+	testkit.Await(t, "the end of the outage", func() error {
 		require.Equal(t, "MIRRORING", w.describe(topic, 0).State)
 		if time.Since(from) < 3*time.Second {
 			return fmt.Errorf("only %s", time.Since(from))
@@ -440,7 +440,7 @@ func TestDescribeFiltersFailedPartitions(t *testing.T) {
 	w.mirrorAndAwait(topic)
 	w.appendCorruptBatch(topic)
 	w.awaitFailed(topic, 0)
-	w.await(func() error {
+	testkit.Await(t, "the failed partition in the tool's output", func() error {
 		res, err := w.node.Mirrors(w.ctx, "--describe", "--mirror", w.mirror, "--failed")
 		if err != nil {
 			return err
@@ -468,7 +468,7 @@ func TestLaterSourceTopicIsDiscovered(t *testing.T) {
 	w.requireOK(res, err)
 	other := w.createSourceTopic("old", 1, nil)
 	topic := w.createSourceTopic("new1", 3, func(tp *stub.Topic) { tp.Partitions[2].Fill(4) })
-	w.await(func() error {
+	testkit.Await(t, "the new topic", func() error {
 		if !slices.Contains(w.localTopics(), topic) {
 			return fmt.Errorf("not there yet")
 		}

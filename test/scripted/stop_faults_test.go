@@ -20,6 +20,7 @@ import (
 	"kagami/test/e2e"
 	"kagami/test/kafka/proxy"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func corruptSource(c *stopCase) { c.appendCorruptBatch(c.name) }
@@ -193,7 +194,7 @@ func TestStopFromEveryStateUnderNetworkFaults(t *testing.T) {
 func checkNoSourceClients(t *testing.T, n *e2e.Node) {
 	t.Helper()
 	w := newFixture(t, n)
-	w.await(func() error {
+	testkit.AwaitWithin(w.t, waitTimeout, "the source clients to close", func() error {
 		dump, err := n.Get(w.ctx, "/debug/pprof/goroutine?debug=2")
 		if err == nil && bytes.Contains(dump, []byte("franz-go/pkg/kgo")) {
 			err = fmt.Errorf("clients of sources are left:\n%s", dump)
@@ -414,7 +415,7 @@ func (c *stopCase) stopAndWrite(times int, check func(client.DescribedPartition)
 	links := c.connections()
 	require.LessOrEqual(t, len(links), connectionsMax, "connections to the source: %v", links)
 	require.NoError(t, c.adm.DeleteClusterMirror(c.ctx, c.mirror))
-	c.await(func() error {
+	testkit.AwaitWithin(c.t, waitTimeout, "the connections to close", func() error {
 		if left := c.connections(); len(left) > 0 {
 			return fmt.Errorf("the mirror is deleted, connections to its source are left: %v", left)
 		}

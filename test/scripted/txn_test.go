@@ -13,11 +13,12 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // idempotentBatch builds a one-record batch from an idempotent producer.
 func idempotentBatch(base, pid int64, seq int32, value string) []byte {
-	return stub.Build(stub.Spec{Base: base, Producer: true, ProducerID: pid, BaseSequence: seq, Timestamp: 1_700_000_000_000, Records: []stub.Record{{Value: []byte(value)}}})
+	return stub.Build(stub.Spec{Base: base, Producer: true, ProducerID: pid, BaseSequence: seq, Records: []stub.Record{{Value: []byte(value)}}})
 }
 
 // After a failover, a write that reuses a mirrored producer id and sequence number is not treated
@@ -50,7 +51,7 @@ func TestReusedProducerIDWritesAfterFailover(t *testing.T) {
 			})
 			w.mirrorAndAwait(topic)
 			row.prep(w, topic)
-			w.await(func() error { // Writes are rejected until the partition is STOPPED.
+			testkit.Await(w.t, "the stop", func() error { // Writes are rejected until the partition is STOPPED.
 				p := w.produce(topic, idempotentBatch(0, 0, 0, "new"))
 				if p.ErrorCode == codePolicyViolation {
 					return fmt.Errorf("still read-only")
@@ -78,11 +79,11 @@ func TestReusedProducerIDWritesAfterFailover(t *testing.T) {
 func appendTransactions(p *stub.Partition, open int) {
 	in := func(base, pid int64) []byte {
 		return stub.Build(stub.Spec{
-			Base: base, Producer: true, ProducerID: pid, Transactional: true, Timestamp: 1_700_000_000_000,
+			Base: base, Producer: true, ProducerID: pid, Transactional: true,
 			Records: []stub.Record{{Value: fmt.Appendf(nil, "pid%d", pid)}},
 		})
 	}
-	p.Put(in(0, 1), stub.Build(stub.Spec{Base: 1, Timestamp: 1_700_000_000_000, Records: []stub.Record{{Value: []byte("plain")}}}), in(2, 2),
+	p.Put(in(0, 1), stub.Build(stub.Spec{Base: 1, Records: []stub.Record{{Value: []byte("plain")}}}), in(2, 2),
 		stub.EndMarker(3, 0, 1, 0, false), stub.EndMarker(4, 0, 2, 0, true))
 	for i := range open {
 		p.Put(in(int64(5+i), int64(3+i)))
@@ -172,7 +173,7 @@ func TestReadCommittedOnMirrorTopic(t *testing.T) {
 	w.awaitState("MIRRORING", topic)
 	check([]int64{0, 1})
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.LogStart = 1 })
-	w.await(func() error {
+	testkit.Await(t, "the log start offset", func() error {
 		if s := w.logStart(topic, 0); s != 1 {
 			return fmt.Errorf("start %d", s)
 		}

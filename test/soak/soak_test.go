@@ -24,6 +24,7 @@ import (
 	"kagami/client"
 	"kagami/test/e2e"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 const mirrorName = "soak"
@@ -198,6 +199,7 @@ func (s *soak) addWorkload(w *workload) client.TopicMetadata {
 		"retention.bytes": new(fmt.Sprint(w.retention)), "segment.bytes": new(fmt.Sprint(min(32<<20, w.retention/3))),
 	}, w.topic)
 	s.must(err)
+	s.must(testkit.AwaitTopic(s.ctx, w.origin().Client(), w.topic, count))
 	return client.TopicMetadata{ID: [16]byte(created.ID), Partitions: count}
 }
 
@@ -286,8 +288,13 @@ func (s *soak) dumpNodes() {
 		s.nodes.Node(id).Process().Signal(syscall.SIGQUIT)
 		s.nodes.Continue(id)
 	}
-	for deadline := time.Now().Add(10 * time.Second); len(s.nodes.Running()) > 0 && time.Now().Before(deadline); {
-		time.Sleep(100 * time.Millisecond)
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+	for _, id := range s.nodes.Running() {
+		select {
+		case <-s.nodes.Node(id).Process().Done():
+		case <-ctx.Done():
+		}
 	}
 }
 

@@ -3,30 +3,33 @@
 package soak
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
 	"time"
 
 	"kagami/test/e2e"
+	"kagami/test/testkit"
 )
 
 // retry repeats check until it succeeds, and ends the run if that takes too long.
 func (s *soak) retry(what string, check func() error) {
 	const reportInterval = 15 * time.Second
 	report := time.Now().Add(reportInterval)
-	for deadline := time.Now().Add(s.timeout); ; s.wait(500 * time.Millisecond) {
+	ctx, cancel := context.WithTimeout(s.ctx, s.timeout)
+	defer cancel()
+	err := testkit.Poll(ctx, func() error {
 		err := check()
-		if err == nil {
-			return
-		}
-		if time.Now().After(report) {
+		if err != nil && time.Now().After(report) {
 			report = report.Add(reportInterval)
 			s.event("  still waiting for %s: %v", what, err)
 		}
-		if time.Now().After(deadline) {
-			s.must(fmt.Errorf("waited %s for %s: %w", s.timeout, what, err))
-		}
+		return err
+	})
+	if err != nil {
+		s.must(nil) // An earlier failure takes precedence.
+		s.must(fmt.Errorf("waiting for %s: %w", what, err))
 	}
 }
 

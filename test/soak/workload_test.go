@@ -16,6 +16,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/test/testkit"
 )
 
 const (
@@ -79,7 +81,7 @@ func (w *workload) noteError(err error) {
 // newClient returns a client with short timeouts, so that it does not wait long for a node that is
 // suspended by SIGSTOP.
 func newClient(bootstrap string, opts ...kgo.Opt) *kgo.Client {
-	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.AlwaysRetryEOF(),
+	cl, err := testkit.NewClient(bootstrap, append(opts, kgo.AlwaysRetryEOF(),
 		kgo.ProduceRequestTimeout(5*time.Second), kgo.RequestTimeoutOverhead(5*time.Second), kgo.RetryTimeout(20*time.Second),
 		kgo.MetadataMinAge(500*time.Millisecond), kgo.MetadataMaxAge(10*time.Second),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 250 * time.Millisecond }))...)

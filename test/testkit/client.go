@@ -17,15 +17,20 @@ const metadataMinAge = 10 * time.Millisecond
 // refresh uses one retry, so the default of 4 would last only 50 ms.
 const unknownTopicRetries = int(Timeout / metadataMinAge)
 
-// NewClient returns a franz-go client for bootstrap, a comma-separated list of host:port. The
-// caller must close it. The options override the kit's defaults: a test that expects a produce
-// to a missing topic to fail must set kgo.UnknownTopicRetries.
-func NewClient(bootstrap string, opts ...kgo.Opt) (*kgo.Client, error) {
-	return kgo.NewClient(append([]kgo.Opt{
+// Options returns the options of a client for bootstrap, a comma-separated list of host:port.
+// opts override the kit's defaults: a test that expects a produce to a missing topic to fail must
+// set kgo.UnknownTopicRetries. Use it for constructors such as kgo.NewGroupTransactSession.
+func Options(bootstrap string, opts ...kgo.Opt) []kgo.Opt {
+	return append([]kgo.Opt{
 		kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
 		kgo.MetadataMinAge(metadataMinAge),
 		kgo.UnknownTopicRetries(unknownTopicRetries),
-	}, opts...)...)
+	}, opts...)
+}
+
+// NewClient returns a franz-go client with [Options]. The caller must close it.
+func NewClient(bootstrap string, opts ...kgo.Opt) (*kgo.Client, error) {
+	return kgo.NewClient(Options(bootstrap, opts...)...)
 }
 
 // Client is like [NewClient], but fails the test on an error and closes the client when the test

@@ -19,6 +19,7 @@ import (
 	"kagami/internal/clock"
 	"kagami/internal/ports"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // Cluster is a group of NATS servers on loopback addresses. Each keeps its directory across
@@ -123,11 +124,11 @@ func Eventually(tb testing.TB, what string, f func() bool) {
 	}
 }
 
-// Context returns a context that expires after WaitMax. Unlike tb.Context, it is still valid when
+// Context returns a context that expires after testkit.Timeout. Unlike tb.Context, it is still valid when
 // cleanup starts.
 func Context(tb testing.TB) context.Context {
 	tb.Helper()
-	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(tb.Context()), WaitMax, messages.ErrTimedOut)
+	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(tb.Context()), testkit.Timeout, messages.ErrTimedOut)
 	tb.Cleanup(cancel)
 	return ctx
 }

@@ -17,6 +17,7 @@ import (
 	"kagami/cluster/bus/guard"
 	"kagami/cluster/journal/stream"
 	"kagami/internal/clock"
+	"kagami/test/testkit"
 )
 
 func open(t *testing.T, dir string, log *zap.Logger) *guard.Guard {
@@ -51,20 +52,20 @@ func writeJournal(t *testing.T) (crashed, stopped string) {
 		if i <= 10 {
 			payload = bytes.Repeat(payload, 22_000)
 		}
-		bustest.Eventually(t, text, func() bool {
+		testkit.Eventually(t, func() bool {
 			st.Publish(text, payload, func(_ uint64, err error) { stored <- err })
 			return <-stored == nil
-		})
+		}, text)
 		if i == 15 {
 			require.NoError(t, st.Purge(bustest.Context(t), 10))
 		}
 	}
-	bustest.Eventually(t, "node 1 to store the last message", func() bool {
+	testkit.Eventually(t, func() bool {
 		content, _ := os.ReadFile(filepath.Join(stopped, "j/jetstream/$G/streams/KAGAMI-0/msgs/1.blk"))
 		return bytes.Contains(content, []byte("message-40"))
-	})
+	}, "node 1 to store the last message")
 	g.Close()
-	bustest.Eventually(t, "a copy during which no file is renamed", func() bool { return os.RemoveAll(crashed) == nil && os.CopyFS(crashed, os.DirFS(stopped)) == nil })
+	testkit.Eventually(t, func() bool { return os.RemoveAll(crashed) == nil && os.CopyFS(crashed, os.DirFS(stopped)) == nil }, "a copy during which no file is renamed")
 	require.NoError(t, client.Close())
 	c.Stop(1)
 	return crashed, stopped

@@ -15,6 +15,7 @@ import (
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/journaltest"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // droppingStream silently drops messages unless connected is set.
@@ -73,7 +74,7 @@ func TestIsolatedNodeStepsDown(t *testing.T) {
 	alive.Store(true)
 	set, streams := isolatedSet(t, alive, nil)
 	isolated := func() bool { return len(set.awaitingStepDown()) == len(streams) }
-	require.Eventually(t, isolated, 20*time.Second, time.Millisecond)
+	testkit.Eventually(t, isolated)
 	for range 20 {
 		require.Zero(t, streams[0].resignations.Load(), "must not step down while a majority is alive")
 		require.NoError(t, set.clock.Sleep(t.Context(), time.Millisecond))
@@ -81,12 +82,12 @@ func TestIsolatedNodeStepsDown(t *testing.T) {
 	for round := int32(1); round <= 2; round++ {
 		alive.Store(false)
 		for _, st := range streams {
-			require.Eventually(t, func() bool { return st.resignations.Load() == round }, 20*time.Second, time.Millisecond)
+			testkit.Eventually(t, func() bool { return st.resignations.Load() == round })
 		}
 		for _, st := range streams {
 			st.connected.Store(true)
 		}
-		require.Eventually(t, func() bool { return !set.shards[0].Isolated() && !set.shards[journal.MetadataShard].Isolated() }, 20*time.Second, time.Millisecond)
+		testkit.Eventually(t, func() bool { return !set.shards[0].Isolated() && !set.shards[journal.MetadataShard].Isolated() })
 		for _, st := range streams {
 			require.Equal(t, round, st.resignations.Load())
 			st.connected.Store(false)

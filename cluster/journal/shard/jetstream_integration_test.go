@@ -15,6 +15,7 @@ import (
 	"kagami/cluster/journal/stream"
 	"kagami/internal/clock"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // Stream replicas and leaders spread to added nodes and move off removed ones.
@@ -34,7 +35,7 @@ func TestStreamsRebalanceWhenNodesChange(t *testing.T) {
 		for _, id := range nodes {
 			v.Racks[id] = ""
 		}
-		bustest.Eventually(t, fmt.Sprint("balanced replicas on ", nodes), func() bool {
+		testkit.Eventually(t, func() bool {
 			if _, err := set.balanceOnce(bustest.Context(t), v, true); err != nil {
 				t.Log(err) // errors are expected while a new server is still joining
 			}
@@ -54,7 +55,7 @@ func TestStreamsRebalanceWhenNodesChange(t *testing.T) {
 				low, high, fewest, most = min(low, copies[id]), max(high, copies[id]), min(fewest, leads[id]), max(most, leads[id])
 			}
 			return len(copies) == len(nodes) && high-low <= 2 && most-fewest <= 2
-		})
+		}, fmt.Sprint("balanced replicas on ", nodes))
 		return copies, leads
 	}
 	settle(1, 2, 3)

@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/journaltest"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // fullStream simulates a stream at its size limit. It rejects messages unless its limit has been
@@ -64,9 +64,9 @@ func TestFullStreamCanBeTrimmed(t *testing.T) {
 		streams[id] = f
 		return f
 	})
-	require.Eventually(t, func() bool {
+	testkit.Eventually(t, func() bool {
 		return set.Isolated(journal.MetadataShard) && set.shards[journal.MetadataShard].applied.Load() == 10 && set.shards[0].applied.Load() == 10
-	}, 20*time.Second, time.Millisecond)
+	})
 	set.shards[0].covered.Store(0)
 	v := TrimView{
 		Nodes: []messages.NodeID{1, 2},

@@ -24,6 +24,7 @@ import (
 	"kagami/cluster/bus/bustest"
 	"kagami/cluster/journal"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // Follow delivers every message exactly once across stream leader elections, restarts and
@@ -149,10 +150,10 @@ func TestScaledUpStreamSurvivesLossOfOriginalNode(t *testing.T) {
 	publishWithRetry(t, st, numberedMessages(1, 10)...)
 	require.NoError(t, st.Scale(bustest.Context(t), 3))
 	require.NoError(t, st.Scale(bustest.Context(t), 3), "again")
-	bustest.Eventually(t, "three replicas without a lag", func() bool {
+	testkit.Eventually(t, func() bool {
 		state, err := st.State(bustest.Context(t))
 		return err == nil && state.Replicas == 3 && len(state.Current) == 3 && !state.Moving
-	})
+	}, "three replicas without a lag")
 	c.Stop(3)
 	publishWithRetry(t, st, numberedMessages(11, 20)...)
 	require.Equal(t, numberedMessages(1, 20), f.wait(t, 20))
@@ -242,7 +243,7 @@ func TestStreamSurvivesKills(t *testing.T) {
 	}
 	lead := func(id messages.NodeID) {
 		t.Helper()
-		bustest.Eventually(t, "the leadership transfer", func() bool {
+		testkit.Eventually(t, func() bool {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 			defer cancel()
 			if st.StepDown(ctx, id) != nil {
@@ -250,7 +251,7 @@ func TestStreamSurvivesKills(t *testing.T) {
 			}
 			got, err := st.Leader(ctx)
 			return err == nil && got == id
-		})
+		}, "the leadership transfer")
 	}
 	publish(10)
 	lead(2)
@@ -304,7 +305,7 @@ func TestRemovedServerIsReplacedAndCanRejoin(t *testing.T) {
 	}
 	var had []*Stream
 	for _, st := range streams {
-		bustest.Eventually(t, "peers of "+st.Name(), func() bool { peers, _ := peersOf(t, st); return len(peers) == 3 })
+		testkit.Eventually(t, func() bool { peers, _ := peersOf(t, st); return len(peers) == 3 }, "peers of "+st.Name())
 		if peers, _ := peersOf(t, st); slices.Contains(peers, 4) {
 			had = append(had, st)
 		}
@@ -315,21 +316,21 @@ func TestRemovedServerIsReplacedAndCanRejoin(t *testing.T) {
 	require.Equal(t, all, members)
 
 	c.Stop(4)
-	bustest.Eventually(t, "the removal of node 4", func() bool {
+	testkit.Eventually(t, func() bool {
 		if err := c.Servers[1].RemoveServer(bustest.Context(t), 4); err != nil {
 			t.Log(err)
 			return false
 		}
 		members, err := c.Servers[2].JournalServers(all)
 		return err == nil && slices.Equal(members, []messages.NodeID{1, 2, 3})
-	})
+	}, "the removal of node 4")
 	require.NoError(t, c.Servers[1].RemoveServer(bustest.Context(t), 4), "again")
 	for _, st := range streams {
-		bustest.Eventually(t, "replicas of "+st.Name(), func() bool {
+		testkit.Eventually(t, func() bool {
 			peers, _ := peersOf(t, st)
 			state, err := st.State(bustest.Context(t))
 			return slices.Equal(peers, []messages.NodeID{1, 2, 3}) && err == nil && len(state.Current) == 3
-		})
+		}, "replicas of "+st.Name())
 	}
 	c.Stop(3) // two of three servers can still create streams
 	_, err = s.Open(bustest.Context(t), "two", 1)
@@ -338,15 +339,15 @@ func TestRemovedServerIsReplacedAndCanRejoin(t *testing.T) {
 
 	c.Dir = t.TempDir() // node 4 returns with an empty directory
 	c.Start(4)
-	bustest.Eventually(t, "node 4 to rejoin", func() bool {
+	testkit.Eventually(t, func() bool {
 		members, err := c.Servers[1].JournalServers(all)
 		return err == nil && slices.Equal(members, all)
-	})
+	}, "node 4 to rejoin")
 	other := openTestStreams(t, c.Servers[4], nil)
 	node := messages.NodeID(4)
 	st, err := other.OpenStream(bustest.Context(t), Options{Name: "on-4", Replicas: 1, Leader: &node})
 	require.NoError(t, err)
-	bustest.Eventually(t, "a stream on node 4", func() bool { _, leader := peersOf(t, st); return leader == 4 })
+	testkit.Eventually(t, func() bool { _, leader := peersOf(t, st); return leader == 4 }, "a stream on node 4")
 }
 
 func TestStreamLosesNothingWithShortElections(t *testing.T) {

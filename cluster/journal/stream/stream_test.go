@@ -19,6 +19,7 @@ import (
 	"kagami/cluster/bus/bustest"
 	"kagami/cluster/journal"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 func openTestStreams(tb testing.TB, srv *bus.Server, change func(*ClientOptions)) *Client {
@@ -57,14 +58,14 @@ func publishAll(st *Stream, texts ...string) []published {
 func publishWithRetry(tb testing.TB, st *Stream, texts ...string) (last uint64) {
 	tb.Helper()
 	for _, text := range texts {
-		bustest.Eventually(tb, "publish "+text, func() bool {
+		testkit.Eventually(tb, func() bool {
 			p := publishAll(st, text)[0]
 			if p.err != nil && !errors.Is(p.err, ErrOutcomeUnknown) {
 				tb.Fatal(p.err)
 			}
 			last = p.sequence
 			return p.err == nil
-		})
+		}, "publish "+text)
 	}
 	return last
 }
@@ -134,14 +135,14 @@ func (r *testReader) count() int {
 // wait returns the delivered messages once there are at least n.
 func (r *testReader) wait(tb testing.TB, n int) []string {
 	tb.Helper()
-	bustest.Eventually(tb, fmt.Sprintf("%d messages", n), func() bool {
+	testkit.Eventually(tb, func() bool {
 		select {
 		case <-r.ended:
 			tb.Fatalf("follower ended after %d messages: %v", r.count(), r.err)
 		default:
 		}
 		return r.count() >= n
-	})
+	}, fmt.Sprintf("%d messages", n))
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append([]string(nil), r.texts...)
@@ -151,7 +152,7 @@ func (r *testReader) result(tb testing.TB) error {
 	tb.Helper()
 	select {
 	case <-r.ended:
-	case <-time.After(bustest.WaitMax):
+	case <-time.After(testkit.Timeout):
 		tb.Fatal("Follow did not return")
 	}
 	return r.err
@@ -167,13 +168,13 @@ func TestStreamDeliversMessagesOnceAndInOrder(t *testing.T) {
 	first, err := streams[1].OpenStream(bustest.Context(t), Options{Name: "0", Replicas: 3, Leader: &leader})
 	require.NoError(t, err)
 	// A leadership transfer can lose its election to the third server, so repeat it until it works.
-	bustest.Eventually(t, "preferred leader", func() bool {
+	testkit.Eventually(t, func() bool {
 		got, err := first.Leader(t.Context())
 		if err == nil && got != leader {
 			_ = first.StepDown(t.Context(), leader)
 		}
 		return err == nil && got == leader
-	})
+	}, "preferred leader")
 
 	early := startReader(t, first, 1, false)
 	publishWithRetry(t, first, numberedMessages(1, 1)...) // publishes fail until the new leader's subscription has propagated
@@ -286,7 +287,7 @@ func TestFullStreamRejectsMessagesUntilPurged(t *testing.T) {
 	big := strings.Repeat("x", 10<<10)
 	publishWithRetry(t, st, "first") // wait until the new stream accepts messages
 	var stored uint64
-	bustest.Eventually(t, "a refusal", func() bool {
+	testkit.Eventually(t, func() bool {
 		p := publishAll(st, fmt.Sprintf("%d-%s", stored, big))[0]
 		if errors.Is(p.err, journal.ErrJournalFull) {
 			return true
@@ -294,7 +295,7 @@ func TestFullStreamRejectsMessagesUntilPurged(t *testing.T) {
 		require.NoError(t, p.err)
 		stored = p.sequence
 		return false
-	})
+	}, "a refusal")
 	require.Positive(t, stored)
 	require.NoError(t, st.Purge(bustest.Context(t), stored))
 	require.Equal(t, published{stored + 1, nil}, publishAll(st, "small")[0])

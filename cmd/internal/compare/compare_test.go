@@ -6,10 +6,10 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 var topicID = messages.TopicID{1, 2, 3}
@@ -21,9 +21,7 @@ func startStubCluster(t *testing.T, name string, fill func(*stub.State, *stub.To
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
 	c.Update(func(s *stub.State) { fill(s, s.NewTopic("t", topicID, 1)) })
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.Address()))
-	require.NoError(t, err)
-	t.Cleanup(cl.Close)
+	cl := testkit.Client(t, c.Address())
 	return &Side{Name: name, Client: cl}
 }
 

@@ -23,6 +23,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/messages/wire"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 var batchOrRecord = regexp.MustCompile(`(?m)^(baseOffset|\|).*$`)
@@ -40,9 +41,7 @@ func TestDumpOfRunningClusterMatchesDumpOfItsFiles(t *testing.T) {
 
 	_, err := c.Tool(ctx, kafka.Topics, "--create", "--topic", "__mirror_state", "--partitions", "3")
 	require.NoError(t, err)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.Seeds()...), kgo.DefaultProduceTopic("__mirror_state"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	require.NoError(t, err)
-	defer cl.Close()
+	cl := testkit.Client(t, c.Bootstrap(), kgo.DefaultProduceTopic("__mirror_state"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	for i := range 50 {
 		key := (&wire.MirrorPartitionStateKey{MirrorName: "m" + strconv.Itoa(i%2)}).AppendTo(nil)
 		r := &kgo.Record{Partition: int32(i % 2 * 2), Key: key, Value: stateRecord(int8(i%8), 16, 0), Headers: []kgo.RecordHeader{{Key: "cause", Value: []byte("test")}}}
@@ -78,8 +77,7 @@ func startKafkaWithTransactions(t *testing.T) *kafka.Cluster {
 	defer cancel()
 	_, err := c.Tool(ctx, kafka.Topics, "--create", "--topic", "t", "--partitions", "1")
 	require.NoError(t, err)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.Seeds()...), kgo.TransactionalID("x"), kgo.DefaultProduceTopic("t"), kgo.ProducerBatchCompression(kgo.SnappyCompression()))
-	require.NoError(t, err)
+	cl := testkit.Client(t, c.Bootstrap(), kgo.TransactionalID("x"), kgo.DefaultProduceTopic("t"), kgo.ProducerBatchCompression(kgo.SnappyCompression()))
 	defer cl.Close()
 	for _, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit} {
 		require.NoError(t, cl.BeginTransaction())

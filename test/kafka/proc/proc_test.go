@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"kagami/test/testkit"
 )
 
 func TestProcessReportsExitErrorAndOutput(t *testing.T) {
@@ -49,7 +51,7 @@ func TestProcessReportsExitErrorAndOutput(t *testing.T) {
 func TestStopKillsAfterGrace(t *testing.T) {
 	p, err := Start(Spec{Name: "deaf", Path: "sh", Args: []string{"-c", "trap '' TERM; echo up; while true; do sleep 1; done"}, Log: filepath.Join(t.TempDir(), "log")})
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return strings.Contains(p.Log(), "up") }, 10*time.Second, 5*time.Millisecond)
+	testkit.Eventually(t, func() bool { return strings.Contains(p.Log(), "up") })
 	require.ErrorContains(t, p.Stop(50*time.Millisecond), "killed")
 	require.False(t, p.Running())
 }

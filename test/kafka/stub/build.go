@@ -1,10 +1,12 @@
 package stub
 
 import (
+	"cmp"
 	"encoding/binary"
 	"hash/crc32"
 
 	"kagami/messages/batch"
+	"kagami/test/testkit"
 )
 
 // Record is a record for [Build]. A nil Key or Value is encoded as null.
@@ -36,7 +38,7 @@ type Spec struct {
 	Transactional   bool
 	Control         bool
 	LogAppendTime   bool
-	Timestamp       int64
+	Timestamp       int64 // of every record, in milliseconds since the Unix epoch; 0 selects [testkit.Timestamp]
 }
 
 // Build encodes a batch with a valid CRC, without using the encoder under test.
@@ -71,6 +73,7 @@ func Build(s Spec) []byte {
 	if s.Producer {
 		pid, pepoch, seq = s.ProducerID, s.ProducerEpoch, s.BaseSequence
 	}
+	timestamp := cmp.Or(s.Timestamp, testkit.Timestamp())
 	be := binary.BigEndian
 	b := make([]byte, 0, batch.HeaderSize+len(payload))
 	b = be.AppendUint64(b, uint64(s.Base))
@@ -80,8 +83,8 @@ func Build(s Spec) []byte {
 	b = be.AppendUint32(b, 0)
 	b = be.AppendUint16(b, uint16(attributes))
 	b = be.AppendUint32(b, uint32(max(last, 0)))
-	b = be.AppendUint64(b, uint64(s.Timestamp))
-	b = be.AppendUint64(b, uint64(s.Timestamp))
+	b = be.AppendUint64(b, uint64(timestamp))
+	b = be.AppendUint64(b, uint64(timestamp))
 	b = be.AppendUint64(b, uint64(pid))
 	b = be.AppendUint16(b, uint16(pepoch))
 	b = be.AppendUint32(b, uint32(seq))

@@ -11,6 +11,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -26,9 +27,7 @@ func TestClientConsumesFromStub(t *testing.T) {
 		topic.Partitions[1].Leader = 1
 		topic.Partitions[1].Fill(3)
 	})
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.Address()), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
-	require.NoError(t, err)
-	defer cl.Close()
+	cl := testkit.Client(t, c.Address(), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	got := 0
 	for got < 8 {
 		fetches := cl.PollFetches(t.Context())
@@ -49,9 +48,7 @@ func TestClientNegotiatesOldVersions(t *testing.T) {
 	require.NoError(t, err)
 	defer c.Close()
 	c.Update(func(s *stub.State) { s.Versions = stub.Versions21() })
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.Address()), kgo.RetryTimeout(time.Second))
-	require.NoError(t, err)
-	defer cl.Close()
+	cl := testkit.Client(t, c.Address(), kgo.RetryTimeout(time.Second))
 	require.NoError(t, cl.Ping(t.Context()))
 	require.Zero(t, c.Dropped())
 }
