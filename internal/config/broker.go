@@ -265,7 +265,7 @@ func crossCheckBroker(v Values) []error {
 // ValidateFile validates a node's properties file and reports all errors, each wrapping
 // messages.ErrInvalidConfig. Unknown keys are not errors, because a file written for Kafka has many
 // keys that Kagami does not use. They are returned in sorted order, so that the caller can log a
-// warning.
+// warning. The exception is a near miss of a cluster or security setting.
 func ValidateFile(static map[string]string) (unknown []string, err error) {
 	known := make(map[string]string, len(static))
 	handled, errs := checkListenerKeys(static)
@@ -273,7 +273,7 @@ func ValidateFile(static map[string]string) (unknown []string, err error) {
 		switch d := brokerSet.Lookup(name); {
 		case handled[name]:
 		case d == nil:
-			unknown = append(unknown, name)
+			unknown, errs = append(unknown, name), append(errs, checkUnknownKey(name))
 		case d.Change == ChangeDynamicOnly:
 			errs = append(errs, d.errorf("it can only be set at run time, not in the properties file"))
 		default:

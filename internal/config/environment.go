@@ -35,7 +35,8 @@ func ClosestNodeSetting(name string) string {
 }
 
 // FromEnvironment returns the node configs that environ, a list of NAME=value, sets. It also returns
-// the sorted names of the KAGAMI_ variables that it does not recognize.
+// the sorted names of the KAGAMI_ variables that it does not recognize. A near miss of a
+// cluster or security setting is an error.
 //
 // An underscore in a variable's name can stand for a dot, a hyphen or an underscore, so a name
 // cannot be converted back to a key. Instead, each known key is converted to a name and compared.
@@ -66,7 +67,7 @@ func FromEnvironment(environ []string, listeners string) (values map[string]stri
 			// without its intended authentication settings.
 			errs = append(errs, fmt.Errorf("%w: %s is not a setting of any listener in %s: correct the name or unset the variable", messages.ErrInvalidConfig, name, listeners))
 		default:
-			unknown = append(unknown, name)
+			unknown, errs = append(unknown, name), append(errs, checkUnknownVariable(name))
 		}
 	}
 	return values, unknown, errors.Join(errs...)

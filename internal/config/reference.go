@@ -18,7 +18,8 @@ the cluster's metadata.
 
 - Times and sizes use the unit in the setting's name, such as ms or bytes.
 - A value may have up to ` + fmt.Sprint(valueBytesMax) + ` bytes.
-- Unknown keys are rejected at run time. In the properties file they only cause a warning.
+- Unknown keys are rejected at run time. At startup they only cause a warning, so that a file written for Kafka works.
+  The exception is a near miss of a cluster or security setting, such as cluster.peer, which prevents startup.
 - Values of type password are never displayed.
 `)
 	b.WriteString(environmentReference)
@@ -79,5 +80,5 @@ const environmentReference = "\n## Environment variables\n\n" +
 	"| `log.dirs` | `KAGAMI_LOG_DIRS` |\n" +
 	"| `kagami.admin.listen` | `KAGAMI_ADMIN_LISTEN` |\n" +
 	"| `listener.name.sasl_ssl.plain.sasl.jaas.config` | `KAGAMI_LISTENER_NAME_SASL_SSL_PLAIN_SASL_JAAS_CONFIG` |\n\n" +
-	"An empty variable sets an empty value. An unknown `KAGAMI_` variable causes a warning, or an error if it begins with\n" +
+	"An empty variable sets an empty value. An unknown `KAGAMI_` variable causes a warning, or an error if it is such a near miss or begins with\n" +
 	"`KAGAMI_LISTENER_NAME_`. The variables that Kubernetes defines for a Service, such as `KAGAMI_PORT`, are ignored.\n"

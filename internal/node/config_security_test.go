@@ -117,9 +117,8 @@ func TestInvalidAdminTLSSettingsAreRejected(t *testing.T) {
 			require.ErrorContains(t, err, tc.want)
 		})
 	}
-	s, err := LoadConfig("", []string{"log.dirs=/data", "kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM", "ssl.keystore.location=" + keyStore, "kagami.admin.ssl.principal.mapping.rules=DEFAULT"})
-	require.NoError(t, err)
-	require.Equal(t, []string{"kagami.admin.ssl.principal.mapping.rules"}, s.unknown)
+	_, err := LoadConfig("", []string{"log.dirs=/data", "kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM", "ssl.keystore.location=" + keyStore, "kagami.admin.ssl.principal.mapping.rules=DEFAULT"})
+	require.ErrorContains(t, err, `unknown cluster or security setting "kagami.admin.ssl.principal.mapping.rules"`)
 }
 
 func TestEncryptionKeysLoadFromPrivateFileOrEnvironment(t *testing.T) {

@@ -116,14 +116,14 @@ func TestEnvironmentOverridesFileAndYieldsToSet(t *testing.T) {
 	t.Setenv("KAGAMI_LISTENERS", "FROM_ENV://localhost:2")
 	t.Setenv("KAGAMI_LISTENER_SECURITY_PROTOCOL_MAP", "FROM_ENV:PLAINTEXT")
 	t.Setenv("KAGAMI_LISTENER_NAME_FROM_ENV_CONNECTIONS_MAX_REAUTH_MS", "5")
-	t.Setenv("KAGAMI_CLUSTER_PASSWROD", "secret")
+	t.Setenv("KAGAMI_NUM_PARTITON", "secret")
 	c, err := LoadConfig(file, []string{"num.partitions=3"})
 	require.NoError(t, err)
 	require.Equal(t, map[string]string{
 		"broker.rack": "file", "node.id": "2", "num.partitions": "3", "listeners": "FROM_ENV://localhost:2",
 		"listener.security.protocol.map": "FROM_ENV:PLAINTEXT", "listener.name.from_env.connections.max.reauth.ms": "5",
 	}, c.static)
-	require.Contains(t, c.unknown, "KAGAMI_CLUSTER_PASSWROD")
+	require.Contains(t, c.unknown, "KAGAMI_NUM_PARTITON")
 
 	_, err = LoadConfig(file, []string{"listeners=PLAINTEXT://localhost:3"})
 	require.ErrorContains(t, err, "KAGAMI_LISTENER_NAME_FROM_ENV_CONNECTIONS_MAX_REAUTH_MS is not a setting of any listener")

@@ -66,7 +66,7 @@ type txnFixture struct {
 
 // Nodes are killed, paused, isolated and restarted under exactly-once workloads and rebalancing
 // groups. Every transaction must be atomic, none may hang, and all replicas must be identical.
-// KAGAMI_TXN_PROTOCOL=consumer selects KIP-848, and KAGAMI_TXN_NATS=external uses external NATS
+// KAGAMI_TEST_TXN_PROTOCOL=consumer selects KIP-848, and KAGAMI_TXN_NATS=external uses external NATS
 // servers.
 func TestTransactionsStayAtomicUnderClusterFaults(t *testing.T) {
 	seed := killSeed(t)
@@ -80,7 +80,7 @@ func TestTransactionsStayAtomicUnderClusterFaults(t *testing.T) {
 	w.createTopics(3, txnIn, txnOut, txnWide, groupIn)
 	var err error
 	w.history, err = StartTxnHistory(nodes.Bootstrap(), TxnHistoryOptions{
-		Partitions: 3, Transformers: 3, Writers: 3, Timeout: 12 * time.Second, ConsumerProtocol: os.Getenv("KAGAMI_TXN_PROTOCOL") == "consumer",
+		Partitions: 3, Transformers: 3, Writers: 3, Timeout: 12 * time.Second, ConsumerProtocol: os.Getenv("KAGAMI_TEST_TXN_PROTOCOL") == "consumer",
 	})
 	require.NoError(t, err)
 	defer w.history.Stop()
