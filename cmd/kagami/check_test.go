@@ -280,13 +280,19 @@ func TestMirrorFromNeverUndoesAFailover(t *testing.T) {
 	mirrorsTool("--stop --topics other --wait")
 	stop()
 
-	args := []string{"server", "--mirror-from", "elsewhere:9092"}
-	for _, o := range nodetest.Settings(b.dir) {
-		args = append(args, "--set", o)
+	// The node serves its topics whatever is wrong with the options, and the mirror is unchanged.
+	for _, args := range [][]string{
+		{"--mirror-from", "elsewhere:9092"},
+		{"--mirror-config", filepath.Join(t.TempDir(), "missing")},
+		{"--mirror-from", a.address, "--topics", "("},
+	} {
+		stop = b.serve(args...)
+		requireWritable()
+		listed, err := b.mirrors.ListClusterMirrors(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, a.address, listed[0].SourceBootstrap)
+		stop()
 	}
-	code, _, errs := runKagami(t, args...)
-	require.Equal(t, exitFailed, code)
-	require.Contains(t, errs, "already exists with a different source: "+a.address+", not elsewhere:9092")
 
 	stop = b.serve("--mirror-from", a.address)
 	testkit.Await(t, "the deletion", func() error { return b.mirrors.DeleteClusterMirror(t.Context(), "dr") })

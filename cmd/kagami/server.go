@@ -32,13 +32,39 @@ func serverCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		mirror, err := initialMirror(cmd, o)
-		if err != nil {
-			return err
+		// A node must start whatever is wrong with a mirror's options, because applications may
+		// need its data. Only a new single node has nothing else to serve.
+		mirror := startupMirror{name: o.name}
+		if mirror.settings, mirror.invalid = initialMirror(cmd, o); mirror.invalid != nil && s.IsNewSingleNode() {
+			return mirror.invalid
 		}
 		return runServer(cmd.Context(), s, mirror, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
 	return cmd
+}
+
+// startupMirror holds the outcome of parsing the options that describe a mirror.
+type startupMirror struct {
+	name     string
+	settings *node.InitialMirror // nil if the options name no source
+	invalid  error
+}
+
+// ensure applies the options to the running node, and reports the result.
+func (m startupMirror) ensure(ctx context.Context, n *node.Node, log *zap.Logger) (result string) {
+	err := m.invalid
+	if err == nil && m.settings != nil {
+		result, err = n.EnsureMirror(ctx, *m.settings)
+	}
+	switch {
+	case ctx.Err() != nil:
+		return ""
+	case err != nil:
+		log.Warn("ignoring the mirror options of the command line", zap.String(messages.FieldMirror, m.name), zap.Error(err))
+		return "was not set up from the command line: " + err.Error()
+	default:
+		return result
+	}
 }
 
 // initialMirror returns the mirror that the node should create at startup, or nil if the command
@@ -56,7 +82,7 @@ func initialMirror(cmd *cobra.Command, o *mirrorOptions) (*node.InitialMirror, e
 }
 
 // runServer runs a node until ctx is canceled or the node fails.
-func runServer(ctx context.Context, s node.Config, mirror *node.InitialMirror, stdout, stderr io.Writer) error {
+func runServer(ctx context.Context, s node.Config, mirror startupMirror, stdout, stderr io.Writer) error {
 	core, level := newLogCore(s, stderr)
 	deduplicated := logdedup.New(core, clock.Wall{})
 	defer deduplicated.Close()
@@ -79,13 +105,8 @@ func runServer(ctx context.Context, s node.Config, mirror *node.InitialMirror, s
 		printf(stdout, "kagami node %d of cluster %s: %s at %s\n", s.NodeID, n.ClusterID(), ep.Listener, n.Addr(ep.Listener))
 	}
 	printf(stdout, "kagami node %d: admin at %s, data in %s\n", s.NodeID, n.AdminURL(), s.DataDir)
-	if mirror != nil {
-		result, err := n.EnsureMirror(ctx, *mirror)
-		if err == nil {
-			printf(stdout, "kagami node %d: mirror %s %s\n", s.NodeID, mirror.Name, result)
-		} else if ctx.Err() == nil {
-			return errors.Join(fmt.Errorf("mirror %s: %w", mirror.Name, err), closeNode(ctx, n))
-		}
+	if result := mirror.ensure(ctx, n, log); result != "" {
+		printf(stdout, "kagami node %d: mirror %s %s\n", s.NodeID, mirror.name, result)
 	}
 	var ended error
 	select {

@@ -13,6 +13,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
 
@@ -39,6 +40,12 @@ func NewInitialMirror(name string, configs map[string]string, topics []string) (
 	source, err := fetch.ParseConfig(m.configs)
 	m.source = source.Bootstrap
 	return m, err
+}
+
+// IsNewSingleNode reports whether the node has no peers and has never run.
+func (c *Config) IsNewSingleNode() bool {
+	_, exists, err := persistence.ReadMeta(persistence.OSFS{}, c.DataDir)
+	return c.cluster == nil && !exists && err == nil
 }
 
 // EnsureMirror creates the mirror unless it exists or was deleted, and returns a line for the
@@ -105,7 +112,7 @@ func (n *Node) updateMirror(ctx context.Context, m InitialMirror, stored *metada
 	case unused && current[config.MirrorSourceClusterID] == "":
 		source.Bootstrap = m.source
 	case !slices.ContainsFunc(m.source, func(address string) bool { return slices.Contains(source.Bootstrap, address) }):
-		return "", fmt.Errorf("%w: %s, not %s. Use that address, choose another name with --mirror, or start without --mirror-from and change %s with kafka-configs",
+		return "", fmt.Errorf("%w: %s, not %s. It keeps that source and its topics. Correct --mirror-from, choose another name with --mirror, or change %s with kafka-configs",
 			ErrOtherSource, messages.FormatList(source.Bootstrap), messages.FormatList(m.source), config.BootstrapServers)
 	case len(changes) > 0:
 		var keys []string
