@@ -180,9 +180,5 @@ func (s *Server) currentConfig() *tls.Config {
 	return s.config
 }
 
-// Expires returns the expiry time of the current server certificate.
-func (s *Server) Expires() time.Time {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.config.Certificates[0].Leaf.NotAfter
-}
+// Expires returns the expiry time of the certificate that the next client would get.
+func (s *Server) Expires() time.Time { return s.currentConfig().Certificates[0].Leaf.NotAfter }

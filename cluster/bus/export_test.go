@@ -11,7 +11,7 @@ import (
 var (
 	DefaultElectionTimers = []time.Duration{electionMinDefault, electionMaxDefault, heartbeatDefault}
 	MayListen             = ClusterOptions.mayListen
-	TLSConfig             = ClusterOptions.tlsConfig
+	TLSConfig             = ClusterOptions.routeTLSConfig
 )
 
 func ElectionTimers() []time.Duration {

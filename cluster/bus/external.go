@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net"
 	"net/url"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -29,7 +28,7 @@ type External struct {
 	// Set at most one of User with Password, Token and CredentialsFile.
 	User, Password, Token, CredentialsFile string
 	// TLSCA is a PEM file with the servers' CA; the default is the system pool. TLSCert and TLSKey
-	// are an optional client certificate, which is reloaded when it changes.
+	// are an optional client certificate. All three are reloaded when they change.
 	TLSCA, TLSCert, TLSKey string
 }
 
@@ -84,24 +83,22 @@ func (e External) connectOptions(log *zap.Logger) ([]nats.Option, error) {
 		return out, nil
 	}
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
+	out = append(out, nats.Secure(config))
 	if e.TLSCA != "" {
-		pem, err := os.ReadFile(e.TLSCA)
+		ca, err := loadCA(e.TLSCA, log)
 		if err != nil {
-			return nil, fmt.Errorf("read CA of NATS: %w", err)
+			return nil, fmt.Errorf("read CA of NATS %s: %w", e.TLSCA, err)
 		}
-		config.RootCAs = x509.NewCertPool()
-		if !config.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("read CA of NATS %s: %w: no certificate in it", e.TLSCA, cluster.ErrBadOption)
-		}
+		out = append(out, nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return ca.get(), nil }))
 	}
 	if e.TLSCert != "" {
-		own := &reloadingCertificate{certFile: e.TLSCert, keyFile: e.TLSKey, log: log}
-		if _, err := own.get(); err != nil {
+		own, err := loadKeyPair(e.TLSCert, e.TLSKey, log)
+		if err != nil {
 			return nil, fmt.Errorf("load certificate %s for NATS: %w", e.TLSCert, err)
 		}
-		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return own.get() }
+		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return own.get(), nil }
 	}
-	return append(out, nats.Secure(config)), nil
+	return out, nil
 }
 
 // externalWait is the timeout of one attempt to connect to an external NATS server.

@@ -20,8 +20,8 @@ type ReplicationNetwork struct {
 	Listen string
 	// Advertise is the host:port that peers connect to. Port 0 stands for the bound port.
 	Advertise string
-	// TLS is the mutual TLS configuration between nodes, or nil if there is none.
-	TLS *tls.Config
+	// TLS returns the mutual TLS configuration for one new connection. It is nil if there is none.
+	TLS func() *tls.Config
 	// SelfSigned is true if connections must be encrypted although the TLS field is nil. The node
 	// then creates a self-signed certificate, which its peers obtain over the bus.
 	SelfSigned bool

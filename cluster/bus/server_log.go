@@ -62,12 +62,12 @@ func (l natsLogger) Errorf(format string, v ...any) {
 	}
 }
 
-// Warnf logs a server warning. Three expected warnings are logged at debug level instead: the
-// large payload limit, the missing client listener, and absent peers, which package membership
-// already reports.
+// Warnf logs a server warning. Expected warnings are logged at debug level instead: the large
+// payload limit, the missing client listener, absent peers, which package membership already
+// reports, and unverified routes, which verifyRoute does verify.
 func (l natsLogger) Warnf(format string, v ...any) {
 	level := zap.WarnLevel
-	for _, known := range []string{"Maximum payloads over", "Waiting for routing to be established", "failed to be ready for connections after 1ms: server("} {
+	for _, known := range []string{"Maximum payloads over", "Waiting for routing to be established", "failed to be ready for connections after 1ms: server(", "TLS certificate chain and hostname of solicited routes"} {
 		if strings.HasPrefix(format, known) || len(v) == 1 && strings.HasPrefix(fmt.Sprint(v...), known) {
 			level = zap.DebugLevel
 		}

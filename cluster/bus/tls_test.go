@@ -169,3 +169,25 @@ func TestExpiredCertificatesBlockOnlyNewConnections(t *testing.T) {
 		testkit.Eventually(t, func() bool { return len(c.Servers[id].Connected()) == 2 }, "routes again")
 	}
 }
+
+// Routes are verified by verifyRoute instead of crypto/tls, against the current CA file.
+func TestOutgoingRoutesVerifyNameAndCurrentCA(t *testing.T) {
+	ca, other := newTestCA(t), newTestCA(t)
+	o := bus.ClusterOptions{Peers: map[messages.NodeID]string{2: "127.0.0.1:1"}}
+	ca.issue(&o, 1)
+	config, err := bus.TLSConfig(o, zap.NewNop())
+	require.NoError(t, err)
+	verify := func(issuer *testCA, name string) error {
+		cert, _ := issuer.sign("peer", issuer.cert)
+		return config.VerifyConnection(tls.ConnectionState{ServerName: name, PeerCertificates: []*x509.Certificate{cert}})
+	}
+	require.NoError(t, verify(ca, ""))
+	require.ErrorContains(t, verify(ca, "node2"), "node2")
+	require.ErrorContains(t, verify(other, ""), "unknown authority")
+
+	require.NoError(t, os.Rename(filepath.Join(other.dir, "ca.pem"), o.TLSCA))
+	require.NoError(t, verify(other, ""))
+	require.ErrorContains(t, verify(ca, ""), "unknown authority")
+	o.Peers[2] = "10.0.0.2:1"
+	require.ErrorContains(t, verify(other, ""), "not 10.0.0.2")
+}

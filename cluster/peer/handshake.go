@@ -43,7 +43,10 @@ func (t *Transport) listen(ctx context.Context) error {
 	}
 	_, _ = rand.Read(t.self.ClientToken[:]) // crypto/rand.Read never fails
 	_, _ = rand.Read(t.self.ServerToken[:])
-	if t.serverTLS = t.network.TLS; t.network.SelfSigned {
+	if t.network.TLS != nil {
+		t.serverTLS = &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return t.network.TLS(), nil }}
+	}
+	if t.network.SelfSigned {
 		cert, err := selfSign()
 		if err != nil {
 			return fmt.Errorf("create a certificate: %w", err)
@@ -86,7 +89,7 @@ func selfSign() (tls.Certificate, error) {
 func (t *Transport) clientTLS(to *endpoint) (config *tls.Config, err error) {
 	switch {
 	case t.network.TLS != nil:
-		config = t.network.TLS.Clone()
+		config = t.network.TLS()
 		config.ServerName, _, err = net.SplitHostPort(to.Address)
 	case to.Certificate != nil:
 		cert, err := x509.ParseCertificate(to.Certificate)

@@ -31,7 +31,9 @@ func mutualTLS(t *testing.T, issuer, trusted pki.Authority) func(*Options) {
 	roots := x509.NewCertPool()
 	roots.AddCert(trusted.Cert)
 	return func(o *Options) {
-		o.Network.TLS = &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{cert}, RootCAs: roots, ClientCAs: roots, ClientAuth: tls.RequireAndVerifyClientCert}
+		o.Network.TLS = func() *tls.Config {
+			return &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{cert}, RootCAs: roots, ClientCAs: roots, ClientAuth: tls.RequireAndVerifyClientCert}
+		}
 	}
 }
 

@@ -129,7 +129,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of listener {{ $labels.listener }} on {{ $labels.instance }} expires within 14 days."
+          summary: "The certificate of {{ $labels.listener }} on {{ $labels.instance }} expires within 14 days."
           runbook_url: docs/how-to/alerts.md#kagamicertificateexpiring
       - alert: KagamiAuthenticationFailing
         expr: rate(kafka_server_socket_server_metrics_failed_authentication_total[5m]) > 0.1

@@ -247,7 +247,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: kagami, instance: b1, listener: CLIENTS}
             exp_annotations:
-              summary: The certificate of listener CLIENTS on b1 expires within 14 days.
+              summary: The certificate of CLIENTS on b1 expires within 14 days.
               runbook_url: docs/how-to/alerts.md#kagamicertificateexpiring
       - {alertname: KagamiCertificateExpiring, eval_time: 21m}
   - interval: 1m

@@ -20,6 +20,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/messages"
+	"kagami/test/kafka/pki"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
@@ -156,5 +157,36 @@ func TestACLsApplyOnAllNodes(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, port, fmt.Sprint(b.Port), "clients stay on their listener")
 		}
+	}
+}
+
+// Nodes that keep running must use a replaced CA for routes and replication, in both directions.
+func TestNodeRejoinsAfterTheCAWasReplacedOnDisk(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	caFile, nodeFile := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "node.pem")
+	replace := func(nodeExpiry time.Time) time.Time {
+		ca := pki.NewAuthority(t)
+		pki.Put(t, caFile, ca.CA())
+		pki.Put(t, nodeFile, ca.Issue(t, "node", nodeExpiry).PEM(t))
+		return ca.Cert.NotAfter
+	}
+	replace(time.Now().Add(time.Hour))
+	c := nodetest.StartCluster(t, "cluster.tls.ca.file="+caFile, "cluster.tls.certificate.file="+nodeFile, "cluster.tls.key.file="+nodeFile)
+	_, cl, adm := c.Connect(1)
+	c.CreateTopic(adm, "t", 3)
+
+	nodeExpiry := time.Now().Add(2 * time.Hour)
+	caExpiry := replace(nodeExpiry)
+	c.Stop(3)
+	c.Start(3)
+	produceLarge(t, cl)
+	c.AwaitEqualReplicas("t", 3, 1, 3)
+	testkit.Eventually(t, func() bool {
+		produceLarge(t, cl)
+		return !c.Nodes[1].Peers.Relayed()[3] && !c.Nodes[2].Peers.Relayed()[3] && !c.Nodes[3].Peers.Relayed()[1] && !c.Nodes[3].Peers.Relayed()[2]
+	})
+	for label, want := range map[string]time.Time{"cluster": nodeExpiry, "cluster/ca": caExpiry} {
+		require.EqualValues(t, want.Unix(), c.Nodes[1].Counter(t, fmt.Sprintf("kagami_tls_certificate_not_after_seconds{listener=%q}", label)))
 	}
 }

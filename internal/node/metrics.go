@@ -25,6 +25,7 @@ func (n *Node) sampleMetrics(ctx context.Context) admin.Sample {
 	n.sampleTraffic(&s)
 	n.sampleTxns(ctx, &s)
 	n.sampleAuthentication(&s)
+	n.sampleCertificates(&s)
 	n.sampleSecrets(&s)
 	s.Quarantine = admin.QuarantineSample{ByReason: n.quarantine.Stats(), EarlyRemovals: n.replicas.EarlyRemovals()}
 	s.Scrub = admin.ScrubSample(n.manager.ScrubStats())

@@ -79,6 +79,7 @@ type Node struct {
 	broker        *broker.Server
 	admin         *admin.Server
 	adminExpires  atomic.Pointer[func() time.Time] // expiry of the admin server's certificate
+	expiries      sync.Map                         // last known time.Time of each entry of certificateStores
 	wasReady      atomic.Bool                      // a readiness check has succeeded since the start
 
 	// startedStore is nil until the metadata store is open. Goroutines that start earlier read it

@@ -114,8 +114,8 @@ func (n *Node) SyncErrors(t *testing.T, kind string) int {
 	return n.Counter(t, "kafka_server_mirror_metadata_manager_"+kind+"_sync_error_total")
 }
 
-// Counter returns the value of a metric that has no labels.
-func (n *Node) Counter(t *testing.T, name string) (count int) {
+// Counter returns the value of a metric. name includes the labels, if there are any.
+func (n *Node) Counter(t *testing.T, name string) int {
 	t.Helper()
 	resp, err := http.Get(n.AdminURL() + "/metrics")
 	require.NoError(t, err)
@@ -123,9 +123,10 @@ func (n *Node) Counter(t *testing.T, name string) (count int) {
 	text, err := io.ReadAll(resp.Body)
 	require.NoError(t, err)
 	_, value, _ := strings.Cut(string(text), "\n"+name+" ")
+	var count float64
 	_, err = fmt.Sscan(value, &count)
 	require.NoError(t, err)
-	return count
+	return int(count)
 }
 
 // Await is [testkit.Await].

@@ -177,34 +177,60 @@ func (s Store) decodeJKSKeyPair(b []byte) (tls.Certificate, error) {
 	return tls.Certificate{}, ErrNoKey
 }
 
-// Certificates loads the trusted certificates.
-func (s Store) Certificates() (*x509.CertPool, error) {
-	b, err := s.read()
+// KeyChain loads the certificate chain of a key store, leaf first.
+func (s Store) KeyChain() ([]*x509.Certificate, error) {
+	pair, err := s.KeyPair()
 	if err != nil {
 		return nil, err
 	}
-	pool, err := s.decodeTrustStore(b)
+	return x509.ParseCertificates(bytes.Join(pair.Certificate, nil))
+}
+
+// Certificates loads the trusted certificates.
+func (s Store) Certificates() (*x509.CertPool, error) {
+	certs, err := s.List()
 	if err != nil {
-		return nil, s.wrapError(err)
+		return nil, err
+	}
+	pool := x509.NewCertPool()
+	for _, c := range certs {
+		pool.AddCert(c)
 	}
 	return pool, nil
 }
 
-func (s Store) decodeTrustStore(b []byte) (*x509.CertPool, error) {
-	pool := x509.NewCertPool()
+// List loads the certificates of a trust store or PEM file. It is an error if there are none.
+func (s Store) List() ([]*x509.Certificate, error) {
+	b, err := s.read()
+	if err != nil {
+		return nil, err
+	}
+	certs, err := s.decodeTrustStore(b)
+	if err == nil && len(certs) == 0 {
+		err = ErrNoCerts
+	}
+	if err != nil {
+		return nil, s.wrapError(err)
+	}
+	return certs, nil
+}
+
+func (s Store) decodeTrustStore(b []byte) (certs []*x509.Certificate, _ error) {
 	switch {
 	case s.Type == "PEM":
 		if b == nil {
 			b = []byte(s.Chain)
 		}
-		if !pool.AppendCertsFromPEM(b) {
-			return nil, ErrNoCerts
+		for block, rest := pem.Decode(b); block != nil; block, rest = pem.Decode(rest) {
+			if c, err := x509.ParseCertificate(block.Bytes); err == nil && block.Type == "CERTIFICATE" {
+				certs = append(certs, c)
+			}
 		}
-		return pool, nil
+		return certs, nil
 	case s.Type != "JKS" && s.Type != "PKCS12":
 		return nil, ErrType
 	case bytes.HasPrefix(b, jksMagic):
-		return s.decodeJKSTrustStore(b, pool)
+		return s.decodeJKSTrustStore(b)
 	case bytes.Contains(b, pemMark):
 		return nil, ErrIsPEM
 	}
@@ -215,21 +241,14 @@ func (s Store) decodeTrustStore(b []byte) (*x509.CertPool, error) {
 	if err != nil {
 		return nil, s.pkcs12Error(err)
 	}
-	if len(certs) == 0 {
-		return nil, ErrNoCerts
-	}
-	for _, c := range certs {
-		pool.AddCert(c)
-	}
-	return pool, nil
+	return certs, nil
 }
 
-func (s Store) decodeJKSTrustStore(b []byte, pool *x509.CertPool) (*x509.CertPool, error) {
+func (s Store) decodeJKSTrustStore(b []byte) (certs []*x509.Certificate, _ error) {
 	ks, err := s.loadJKS(b)
 	if err != nil {
 		return nil, err
 	}
-	found := false
 	for _, alias := range ks.Aliases() {
 		if !ks.IsTrustedCertificateEntry(alias) {
 			continue
@@ -242,13 +261,9 @@ func (s Store) decodeJKSTrustStore(b []byte, pool *x509.CertPool) (*x509.CertPoo
 		if err != nil {
 			return nil, fmt.Errorf("certificate %s: %w", alias, err)
 		}
-		pool.AddCert(c)
-		found = true
+		certs = append(certs, c)
 	}
-	if !found {
-		return nil, ErrNoCerts
-	}
-	return pool, nil
+	return certs, nil
 }
 
 // decodePEMKeyPair parses a PEM key and chain. It replaces the parser's errors, which could quote the key.
