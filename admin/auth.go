@@ -14,7 +14,7 @@ func authenticate(cfg Config, next http.Handler) http.Handler {
 	}
 	user, password := sha256.Sum256([]byte(cfg.User)), sha256.Sum256([]byte(cfg.Password))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/healthz" || r.URL.Path == "/readyz" {
+		if isProbe(r) {
 			next.ServeHTTP(w, r)
 			return
 		}

@@ -60,6 +60,9 @@ type Config struct {
 	// User and Password enable basic authentication for all paths except /healthz and /readyz. An
 	// empty User disables it.
 	User, Password string
+	// Hosts lists this server's DNS names, which a server with neither TLS nor a password accepts in
+	// the Host header besides localhost and IP addresses.
+	Hosts []string
 	// Metrics, if not nil, serves /metrics.
 	Metrics http.Handler
 	// Level, if not nil, can be read and changed at /loglevel.
@@ -92,7 +95,7 @@ func Start(cfg Config, q Queries, log *zap.Logger) (*Server, error) {
 	}
 	s := &Server{ln: ln, conns: newConnections(), done: make(chan struct{}), log: log}
 	s.http = &http.Server{
-		Handler:           withBrowserHeaders(authenticate(cfg, s.routes(cfg, q))),
+		Handler:           withBrowserHeaders(refuseOtherSites(cfg, authenticate(cfg, s.routes(cfg, q)))),
 		ReadHeaderTimeout: cfg.HeaderTimeout,
 		ReadTimeout:       readTimeout,
 		WriteTimeout:      writeTimeout,

@@ -45,6 +45,7 @@ const (
 	AdminProtocol           = "kagami.admin.security.protocol"
 	AdminAllowClear         = "kagami.admin.allow.clear"
 	AdminAllowAnonymous     = "kagami.admin.allow.anonymous"
+	AdminAllowedHosts       = "kagami.admin.allowed.hosts"
 	AdminUser               = "kagami.admin.user"
 	AdminPassword           = "kagami.admin.password" //nolint:gosec // a config key, not a credential
 	BootstrapScram          = "kagami.bootstrap.scram"
@@ -113,6 +114,7 @@ func brokerAccessDefs() []Def {
 		{Name: AdminProtocol, Type: TypeString, Default: new("PLAINTEXT"), Change: ChangeRestart, check: oneOf("PLAINTEXT", "SSL"), Doc: "Whether the admin server uses HTTP (PLAINTEXT) or HTTPS (SSL). HTTPS uses the ssl.* settings, which can be overridden with the prefix `kagami.admin.`. Client certificates are required only with `kagami.admin.ssl.client.auth=required`, and never for /healthz and /readyz."},
 		{Name: AdminAllowClear, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Allows the admin server to listen on a non-loopback address without TLS. If false, such a node does not start."},
 		{Name: AdminAllowAnonymous, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Allows the admin server to listen on a non-loopback address without requiring a password or client certificate. If false, such a node does not start."},
+		{Name: AdminAllowedHosts, Type: TypeList, Change: ChangeRestart, Doc: "Additional DNS names under which an admin server without TLS and without a password may be reached, for example that of a reverse proxy."},
 		{Name: SecretsKeyFile, Type: TypeString, Change: ChangeRestart, Doc: "File with the keys that encrypt mirror passwords and SCRAM credentials in the metadata log. It holds one key from `kagami secrets new-key` per line, and must be readable only by its owner. The first key encrypts, and all keys decrypt. A first line of `clear` converts the secrets back to plaintext. If unset, the keys come from the environment variable KAGAMI_SECRETS_KEY. Without keys, secrets are stored in plaintext."},
 		{Name: SecretsUnreadable, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Allows the node to start even if it cannot decrypt some secrets. The affected mirrors and users do not work until their secrets are set again."},
 		{Name: AdminUser, Type: TypeString, Change: ChangeRestart, Doc: "User name for HTTP basic authentication on the admin server, except for /healthz and /readyz. If unset, no password is required."},

@@ -5,6 +5,8 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
+	"os"
 	"strings"
 	"time"
 
@@ -23,7 +25,7 @@ func (n *Node) serveAdmin(ctx context.Context) error {
 	n.admin, err = admin.Start(admin.Config{
 		Listen: n.cfg.adminAddr, LoopbackOnly: isLoopback(n.cfg.adminAddr), TLS: secure.config, ClientCertificate: secure.clientCertificate,
 		User: n.cfg.adminUser, Password: config.BrokerValues(nil, n.cfg.static).String(config.AdminPassword),
-		Pprof: n.cfg.pprof, Level: &n.level, Metrics: admin.MetricsHandler(func() admin.Sample { return n.sampleMetrics(context.WithoutCancel(ctx)) }),
+		Hosts: n.cfg.adminHosts(), Pprof: n.cfg.pprof, Level: &n.level, Metrics: admin.MetricsHandler(func() admin.Sample { return n.sampleMetrics(context.WithoutCancel(ctx)) }),
 	}, n.queries(), n.log.Named("admin"))
 	if err != nil {
 		return err
@@ -31,6 +33,17 @@ func (n *Node) serveAdmin(ctx context.Context) error {
 	n.onClose(n.admin.Close)
 	n.adminExpires.Store(&secure.expires)
 	return nil
+}
+
+// adminHosts returns the DNS names of the admin server.
+func (c *Config) adminHosts() []string {
+	listen, _, _ := net.SplitHostPort(c.adminAddr) // LoadConfig has checked the address
+	machine, _ := os.Hostname()                    // empty on error
+	hosts := append(config.BrokerValues(nil, c.static).List(config.AdminAllowedHosts), listen, machine)
+	for _, ep := range c.Advertised {
+		hosts = append(hosts, ep.Host)
+	}
+	return hosts
 }
 
 // AdminURL returns the base URL of the admin server.
