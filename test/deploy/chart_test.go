@@ -8,6 +8,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
@@ -111,7 +112,8 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 			if values == withTLS {
 				options = append(options, kgo.DialTLSConfig(r.clientTLS))
 			}
-			cl := testkit.Client(t, r.addresses[pods[0].host+":9094"], options...)
+			r.requireOnlyAdminHasAccess(t, r.addresses[pods[0].host+":9094"], options)
+			cl := testkit.Client(t, r.addresses[pods[0].host+":9094"], append(options, r.asAdmin())...)
 			created, err := kadm.NewClient(cl).CreateTopic(ctx, 1, -1, nil, "t")
 			require.NoError(t, err)
 			require.EqualValues(t, 3, created.ReplicationFactor)
@@ -140,6 +142,7 @@ type object struct {
 	Metadata struct{ Name string }
 	Data     map[string]string
 	Spec     struct {
+		Ingress                  []ingressRule
 		Replicas                 int
 		ServiceName              string `yaml:"serviceName"`
 		PodManagementPolicy      string `yaml:"podManagementPolicy"`
@@ -171,6 +174,7 @@ type container struct {
 			FieldRef struct {
 				Path string `yaml:"fieldPath"`
 			} `yaml:"fieldRef"`
+			SecretKeyRef struct{ Name, Key string } `yaml:"secretKeyRef"`
 		} `yaml:"valueFrom"`
 	}
 	Ports []struct {
@@ -216,6 +220,13 @@ func render(t *testing.T, values ...string) *release {
 			break
 		}
 		require.NoError(t, err)
+		for key, value := range o.Data {
+			if o.Kind == "Secret" {
+				decoded, err := base64.StdEncoding.DecodeString(value)
+				require.NoError(t, err)
+				o.Data[key] = string(decoded)
+			}
+		}
 		r.objects[o.Kind+"/"+o.Metadata.Name] = o
 	}
 	r.set = r.objects["StatefulSet/dr-kagami"]
@@ -296,7 +307,8 @@ func (p *pod) mount(t *testing.T, translateAddresses func(string) string) (args,
 	fields := map[string]string{"metadata.name": p.name, "metadata.labels['apps.kubernetes.io/pod-index']": strconv.Itoa(p.index)}
 	var earlier []string
 	for _, e := range p.container.Env {
-		value := fields[e.ValueFrom.FieldRef.Path] + strings.NewReplacer(earlier...).Replace(e.Value)
+		secret := e.ValueFrom.SecretKeyRef
+		value := fields[e.ValueFrom.FieldRef.Path] + p.objects["Secret/"+secret.Name].Data[secret.Key] + strings.NewReplacer(earlier...).Replace(e.Value)
 		earlier = append(earlier, "$("+e.Name+")", value)
 		env = append(env, e.Name+"="+translate(value))
 	}

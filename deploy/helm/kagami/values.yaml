@@ -19,6 +19,27 @@ tls:
   # Secret for mutual TLS between nodes, with tls.crt, tls.key and ca.crt. Use a CA that signs nothing else.
   clusterSecretName: ""
 
+auth:
+  # Clients authenticate with SCRAM-SHA-512 and need ACLs. The user "admin" is a super user.
+  # If false, every client that can connect is an administrator.
+  enabled: true
+  # Secret whose key "password" is admin's initial password, without commas or quotes. If empty, the chart generates one.
+  # Set it if you deploy with "helm template", as Argo CD does, which would generate another password every time.
+  secretName: ""
+
+networkPolicy:
+  # Only the nodes can reach the ports between nodes. Outgoing connections are not restricted.
+  enabled: true
+  # Who can reach the Kafka port, as the "from" list of an ingress rule. The default is the release's namespace.
+  # Add every application that must connect after a failover.
+  clients:
+    - podSelector: {}
+  # Who can reach the admin server, such as Prometheus.
+  monitoring:
+    - podSelector: {}
+  # Additional ingress rules, for example for a handback's guest.port.
+  extraIngress: []
+
 # Node settings, which override those of the chart. The Kafka listener is named CLIENTS.
 # They are stored in a ConfigMap, so do not put passwords here.
 # For advertised.listeners and broker.rack, which differ between pods, use extraEnv.

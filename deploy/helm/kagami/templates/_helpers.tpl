@@ -12,6 +12,15 @@
 {app.kubernetes.io/name: kagami, app.kubernetes.io/instance: {{ .Release.Name | quote }}}
 {{- end }}
 
+{{- define "kagami.authSecret" -}}
+{{ .Values.auth.secretName | default (printf "%s-superuser" (include "kagami.name" .)) }}
+{{- end }}
+
+{{/* The security protocol of the Kafka listener. */}}
+{{- define "kagami.protocol" -}}
+{{ ternary "SASL_" "" .Values.auth.enabled }}{{ ternary "SSL" "PLAINTEXT" .Values.tls.enabled }}
+{{- end }}
+
 {{/* The settings that all nodes share, as a properties file. */}}
 {{- define "kagami.properties" -}}
 {{- $peers := list }}
@@ -21,7 +30,7 @@
 {{- $settings := dict
   "log.dirs" "/var/lib/kagami/data"
   "listeners" "CLIENTS://0.0.0.0:9094"
-  "listener.security.protocol.map" (ternary "CLIENTS:SSL" "CLIENTS:PLAINTEXT" .Values.tls.enabled)
+  "listener.security.protocol.map" (printf "CLIENTS:%s" (include "kagami.protocol" .))
   "default.replication.factor" "3"
   "cluster.peers" (join "," $peers)
   "cluster.listen" "0.0.0.0:7094"
@@ -39,6 +48,12 @@
   "cluster.tls.certificate.file" "/etc/kagami/cluster-tls/tls.crt"
   "cluster.tls.key.file" "/etc/kagami/cluster-tls/tls.key"
   "cluster.tls.ca.file" "/etc/kagami/cluster-tls/ca.crt" }}
+{{- end }}
+{{- if .Values.auth.enabled }}
+{{- $security = merge $security (dict
+  "sasl.enabled.mechanisms" "SCRAM-SHA-512"
+  "authorizer.class.name" "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+  "super.users" "User:admin") }}
 {{- end }}
 {{- range $key, $value := mergeOverwrite $settings $security .Values.config }}
 {{- /* Helm would print a large number as 6.048e+08, and toJson does not. */}}

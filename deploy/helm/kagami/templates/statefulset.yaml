@@ -61,6 +61,12 @@ spec:
                 fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
             - {name: KAGAMI_CLUSTER_ADVERTISED_LISTEN, value: "{{ $host }}:7094"}
             - {name: KAGAMI_CLUSTER_REPLICATION_ADVERTISED_LISTEN, value: "{{ $host }}:7095"}
+            {{- if .Values.auth.enabled }}
+            - name: SUPERUSER_PASSWORD
+              valueFrom:
+                secretKeyRef: {name: {{ include "kagami.authSecret" . | quote }}, key: password}
+            - {name: KAGAMI_BOOTSTRAP_SCRAM, value: "SCRAM-SHA-512=[name=admin,password=$(SUPERUSER_PASSWORD)]"}
+            {{- end }}
             {{- $custom := list }}
             {{- range .Values.extraEnv }}{{ $custom = append $custom .name }}{{ end }}
             {{- if not (has "KAGAMI_ADVERTISED_LISTENERS" $custom) }}
