@@ -34,7 +34,7 @@ func (s *Server) createMirror(ctx context.Context, r *request, req *wire.CreateC
 	if s.image().Mirror(req.MirrorName) != nil {
 		return fmt.Errorf("%w: %q", messages.ErrMirrorExists, req.MirrorName)
 	}
-	cmd := messages.CreateMirror{Name: req.MirrorName}
+	cmd := messages.CreateMirror{Name: req.MirrorName, Unprivileged: s.unprivileged(r)}
 	for _, c := range req.Config {
 		cmd.Configs = append(cmd.Configs, messages.ConfigChange{Name: c.Name, Op: messages.ConfigSet, Value: c.Value})
 	}

@@ -11,6 +11,7 @@ package broker
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -41,6 +42,9 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, adminTimeoutDefault, messages.ErrTimedOut)
 	defer cancel()
+	if err := s.checkStartPatterns(ctx, r, req); err != nil {
+		return nil, err
+	}
 	items := make([]messages.Item, len(topics))
 	img := s.image()
 	var wanted []messages.MirrorTopic
@@ -82,4 +86,24 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 		}
 	}
 	return items, nil
+}
+
+// checkStartPatterns requires ALTER_CONFIGS on the topics that the request's patterns select. That
+// includes the source's topics which the request does not name, because discovery starts them.
+func (s *Server) checkStartPatterns(ctx context.Context, r *request, req *wire.StartMirrorTopicsRequest) error {
+	selected := len(req.Topics)
+	// A client with ALTER on the cluster need not wait for the source.
+	if len(req.IncludePatterns) > 0 && s.unprivileged(r) != "" {
+		planned, err := s.deps.Planner.PlanStart(ctx, messages.StartMirrorTopics{Mirror: req.MirrorName, Include: req.IncludePatterns, Exclude: req.ExcludePatterns})
+		if err != nil {
+			return err
+		}
+		for _, p := range planned {
+			if !s.allowed(r, OpAlterConfigs, KindTopic, p.Topic) {
+				return r.denied(OpAlterConfigs, KindTopic, p.Topic)
+			}
+		}
+		selected += len(planned)
+	}
+	return s.checkPatternPermissions(r, req.MirrorName, slices.Concat(req.IncludePatterns, req.ExcludePatterns), selected)
 }

@@ -21,10 +21,15 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	}
 	before := s.image()
 	var offsets map[string]messages.OffsetSync
-	if s.checkMirrorChange(r, req.MirrorName, topics) == nil {
+	var items []messages.Item
+	err := s.checkStop(r, req, topics)
+	if err == nil {
 		offsets = s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName)
+		err = s.checkStop(r, req, topics) // the mirror may have gained topics during the sync
 	}
-	items, err := s.submitMirrorTopicChange(ctx, r, req.MirrorName, topics, messages.StopMirrorTopics{Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns})
+	if err == nil {
+		items, err = s.submitMirrorTopicChange(ctx, r, req.MirrorName, topics, messages.StopMirrorTopics{Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns})
+	}
 	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrStopMirrorTopicsResponse()
 	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName = a.code, a.message, a.mirror
@@ -39,4 +44,11 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 		resp.Topics = append(resp.Topics, result)
 	}
 	return respond(resp)
+}
+
+func (s *Server) checkStop(r *request, req *wire.StopMirrorTopicsRequest, topics []messages.MirrorTopic) error {
+	if err := s.checkMirrorChange(r, req.MirrorName, topics); err != nil {
+		return err
+	}
+	return s.checkPatternPermissions(r, req.MirrorName, req.Patterns, len(topics))
 }

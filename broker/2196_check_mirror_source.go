@@ -5,12 +5,13 @@ package broker
 // This node connects to a source and reports what would prevent mirroring. Testing a mirror's
 // stored configs requires ALTER on the mirror, because the findings name the source's topics and
 // groups. Testing configs from the request requires CREATE on the mirror: like CreateClusterMirror,
-// it makes the node connect to any address and read key stores.
+// it makes the node connect to any address. Naming a key file also requires ALTER on the cluster.
 
 import (
 	"context"
 	"fmt"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -55,6 +56,9 @@ func (s *Server) checkSource(ctx context.Context, r *request, req *wire.CheckMir
 	}
 	for _, c := range req.Config {
 		check.Configs[c.Name] = c.Value
+	}
+	if err := config.CheckNoKeyFiles(s.unprivileged(r), check.Configs); err != nil {
+		return nil, err
 	}
 	return s.deps.Planner.CheckSource(ctx, check, s.logDir())
 }

@@ -41,6 +41,15 @@ func (s *Server) allowedCluster(r *request, op Operation) bool {
 	return s.allowed(r, op, KindCluster, ClusterResourceName)
 }
 
+// unprivileged returns the client's principal unless it has ALTER on the cluster, with which it
+// could grant itself any permission.
+func (s *Server) unprivileged(r *request) string {
+	if s.deps.Authorizer.Allowed(r.requester, OpAlter, KindCluster, ClusterResourceName) {
+		return ""
+	}
+	return r.requester.Principal
+}
+
 func (s *Server) allowedAny(r *request, op Operation, kind ResourceKind) bool {
 	return s.deps.Authorizer.AllowedAny(r.requester, op, kind)
 }

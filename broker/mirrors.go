@@ -1,9 +1,11 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 
 	"kagami/messages"
@@ -35,6 +37,37 @@ func (s *Server) checkMirrorChange(r *request, mirror string, topics []messages.
 	}
 	if s.image().Mirror(mirror) == nil {
 		return fmt.Errorf("%w: %q", messages.ErrUnknownMirror, mirror)
+	}
+	return nil
+}
+
+// checkPatternPermissions requires ALTER_CONFIGS on the mirror's topics that the patterns match, as
+// if the request had named them. Stopped topics are exempt, because the patterns do not change them.
+//
+// The patterns are stored, and also apply to topics that the source does not have yet. Unless the
+// client may alter a topic that the request selects now, it therefore needs the permission for the
+// literal beginning of each pattern. named is the number of topics that the request selects
+// otherwise, and that the caller has checked.
+func (s *Server) checkPatternPermissions(r *request, mirror string, patterns []string, named int) error {
+	compiled, err := messages.CompilePatterns(patterns)
+	if err != nil || len(patterns) == 0 {
+		return err
+	}
+	selects := named > 0
+	for _, t := range s.image().TopicsOfMirror(mirror) {
+		switch {
+		case !compiled.Match(t.Name):
+		case s.allowed(r, OpAlterConfigs, KindTopic, t.Name):
+			selects = true
+		case t.Desired != messages.DesiredStopped:
+			return r.denied(OpAlterConfigs, KindTopic, t.Name)
+		}
+	}
+	for _, pattern := range patterns {
+		prefix, _ := regexp.MustCompile(pattern).LiteralPrefix() // compiled successfully above
+		if name := cmp.Or(prefix, messages.ACLWildcard); !selects && !s.allowed(r, OpAlterConfigs, KindTopic, name) {
+			return r.denied(OpAlterConfigs, KindTopic, name)
+		}
 	}
 	return nil
 }

@@ -85,6 +85,9 @@ type AlterConfigs struct {
 	// these configs from the source. If the settings have changed since, the command fails with
 	// [ErrSettingsChanged].
 	Expect map[string]string
+	// Unprivileged is the requester's principal if it lacks ALTER on the cluster, and otherwise
+	// empty. Such a requester has limited control over a mirror's source.
+	Unprivileged string
 }
 
 // ResourceChange lists the config changes of one resource.
@@ -96,8 +99,9 @@ type ResourceChange struct {
 
 // CreateMirror creates a cluster mirror without any topics.
 type CreateMirror struct {
-	Name    string
-	Configs []ConfigChange
+	Name         string
+	Configs      []ConfigChange
+	Unprivileged string // as in [AlterConfigs]
 }
 
 // DeleteMirror deletes a cluster mirror. The caller must have checked that all its partitions are

@@ -65,6 +65,9 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 		}
 	}
 	if c.Type == messages.ResourceClusterMirror && !cmd.Internal {
+		if err := r.restrictMirrorChange(cmd.Unprivileged, updated); err != nil {
+			return err
+		}
 		clearSourceIDIfConnectionChanged(r.old, updated)
 		// mirror.topics.history lists the patterns of earlier start and stop requests. Drop the
 		// patterns that this change has removed from the mirror's include and exclude lists.

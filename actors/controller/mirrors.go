@@ -39,6 +39,9 @@ func (p *plan) createMirror(c messages.CreateMirror) error {
 	if err := r.validateValues(updated); err != nil {
 		return err
 	}
+	if err := r.restrictMirrorChange(c.Unprivileged, updated); err != nil {
+		return err
+	}
 	p.addConfigRecords(messages.ResourceClusterMirror, c.Name, nil, updated)
 	p.items = []messages.Item{{Name: c.Name}}
 	if p.img.Topic(messages.MirrorStateTopic) == nil {

@@ -49,6 +49,9 @@ func (s *syncer) syncACLs(ctx context.Context, _ []*metadata.Topic) error {
 		return err
 	}
 	plan := planACLs(s.mirror, rules, image.ACLs(), sourceACLs(read))
+	if err := config.CheckACLsMayBeCopied(mi.Configs); err != nil && len(plan.changes) > 0 {
+		return err
+	}
 	for _, n := range plan.notes {
 		if s.logged.isFirstOccurrence(n) {
 			s.log.Warn("skipping an invalid source ACL", zap.String("error", n))

@@ -168,3 +168,28 @@ func TestAllowedDoesNotAllocate(t *testing.T) {
 	require.True(t, a.Allowed(who, read, topic, "cdefgh"))
 	require.Zero(t, testing.AllocsPerRun(100, func() { a.Allowed(who, read, topic, "cdefgh") }))
 }
+
+func TestMirrorWithoutACLsRequiresThoseOfTheCluster(t *testing.T) {
+	onCluster := func(who string, op messages.ACLOperation) messages.ACL {
+		return allow(who, op, messages.ACLCluster, literal, messages.ACLClusterName)
+	}
+	img := imageWith(t)
+	a := New(Options{Image: func() *metadata.Image { return img }, AllowIfNone: true})
+	permitted := func(who, mirror string) (ops []messages.ACLOperation) {
+		for _, op := range []messages.ACLOperation{messages.ACLCreate, messages.ACLAlter, messages.ACLAlterConfigs, describe} {
+			if a.Allowed(user(who, "1.1.1.1"), op, messages.ACLClusterMirror, mirror) {
+				ops = append(ops, op)
+			}
+		}
+		return ops
+	}
+	require.Len(t, permitted("anyone", "m"), 4, "the cluster has no ACLs either")
+	img = imageWith(t, onCluster("ops", messages.ACLAlter), onCluster("app", messages.ACLCreate), onCluster("monitor", describe),
+		allow("owner", messages.ACLAll, messages.ACLClusterMirror, literal, "owned"))
+	require.Empty(t, permitted("anyone", "m"))
+	require.Empty(t, permitted("app", "m"))
+	require.Empty(t, permitted("owner", "m"))
+	require.Equal(t, []messages.ACLOperation{describe}, permitted("monitor", "m"))
+	require.Len(t, permitted("ops", "m"), 4)
+	require.Empty(t, permitted("ops", "owned"), "a mirror's own ACLs take precedence")
+}

@@ -46,7 +46,8 @@ func (a *Authorizer) currentIndex() *index {
 
 // Allowed reports whether the requester may perform op on a resource. Super users always may.
 // Otherwise any matching DENY wins, and access requires a matching ALLOW unless AllowIfNone
-// applies.
+// applies. A mirror without ACLs is then as protected as the cluster, because whoever controls a
+// mirror controls its credentials and the ACLs that it copies.
 func (a *Authorizer) Allowed(requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType, name string) bool {
 	if a.super[requester.Principal] {
 		return true
@@ -61,9 +62,22 @@ func (a *Authorizer) Allowed(requester messages.Requester, op messages.ACLOperat
 		return false
 	case v.allow:
 		return true
+	case v.found || !a.allowIfNone:
+		return false
+	case resourceType == messages.ACLClusterMirror:
+		return a.allowedOnEveryMirror(requester, op)
 	default:
-		return a.allowIfNone && !v.found
+		return true
 	}
+}
+
+// allowedOnEveryMirror reports whether the cluster's ACLs permit op on the mirrors that have no
+// ACLs. CREATE on the cluster does not count, because applications have it to create topics.
+func (a *Authorizer) allowedOnEveryMirror(requester messages.Requester, op messages.ACLOperation) bool {
+	onCluster := func(op messages.ACLOperation) bool {
+		return a.Allowed(requester, op, messages.ACLCluster, messages.ACLClusterName)
+	}
+	return onCluster(messages.ACLAlter) || op != messages.ACLCreate && onCluster(op)
 }
 
 // anyName is an arbitrary resource name. Like Kafka, AllowedAny first checks access to this name,

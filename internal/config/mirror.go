@@ -24,6 +24,9 @@ const (
 	// mirror can reject a different cluster at the same address. The controller clears it when a
 	// connection setting changes.
 	MirrorSourceClusterID = "mirror.source.cluster.id"
+	// MirrorACLBlockedBy names the user without ALTER on the cluster who chose the mirror's source
+	// or its ACL rules. No ACLs are copied while it is set.
+	MirrorACLBlockedBy = "mirror.acl.blocked.by"
 	// MirrorHandbackConfig holds the settings of a running handback, including its credentials.
 	MirrorHandbackConfig = "mirror.handback.config"
 )
@@ -65,7 +68,7 @@ func ControlsCleanup(topicConfig string) bool {
 // ReconnectNeeded reports whether changing a mirror config requires new connections to the source.
 func ReconnectNeeded(key string) bool {
 	switch key {
-	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorSourceClusterID,
+	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorACLBlockedBy, MirrorSourceClusterID,
 		MirrorLogStartFollow, MirrorGroupsSyncInterval, MirrorTopicsHistory, MirrorHandbackConfig:
 		return false
 	}
@@ -150,6 +153,8 @@ func mirrorFilterDefs() []Def {
 			Doc: "Interval between syncs of group offsets. It grows automatically if the source has many groups or responds slowly."},
 		{Name: MirrorACLInclude, Type: TypeList, Default: new("*"), check: aclRules(),
 			Doc: "ACLs to copy from the source, as rules of the form resourceType;resourceName;operation;permissionType;principal. Omitted trailing parts match anything. An empty list copies no ACLs."},
+		{Name: MirrorACLBlockedBy, Type: TypeString, Change: ChangeNever,
+			Doc: "The user without ALTER on the cluster who chose the source or changed mirror.acl.include. No ACLs are copied until a user with that permission sets mirror.acl.include."},
 		{Name: MirrorTopicPropertiesExclude, Type: TypeList,
 			Default: new("follower.replication.throttled.replicas,leader.replication.throttled.replicas,message.timestamp.difference.max.ms," +
 				"log.message.timestamp.before.max.ms,log.message.timestamp.after.max.ms,message.timestamp.type," +

@@ -29,7 +29,7 @@ Kafka's APIs require the same ACLs in Kagami as in Apache Kafka. Mirrors are a n
 | Operation | Required ACLs |
 | --- | --- |
 | Create a mirror | CREATE on the mirror |
-| Start, stop, pause, resume or recover topics | ALTER on the mirror and ALTER_CONFIGS on each named topic |
+| Start, stop, pause, resume or recover topics | ALTER on the mirror and ALTER_CONFIGS on each topic that is named or matches a pattern |
 | Force a start or a recovery | The above, and DELETE on each named topic |
 | Delete a mirror | ALTER on the mirror |
 | List or describe mirrors, or dry-run a start | DESCRIBE on the mirror |
@@ -43,8 +43,7 @@ Kafka's APIs require the same ACLs in Kagami as in Apache Kafka. Mirrors are a n
 
 To resolve topic patterns, kafka-cluster-mirrors also needs DESCRIBE and DESCRIBE_CONFIGS on the mirror.
 
-Grant CREATE, ALTER and ALTER_CONFIGS on a mirror only to administrators. They let a user choose the source cluster,
-whose topics and ACLs are then copied into this cluster.
+Some changes of a mirror's source [also need ALTER on the cluster](security.md#permissions-for-mirror-operations).
 
 ## Responses to a user without ACLs
 

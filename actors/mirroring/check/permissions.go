@@ -104,6 +104,7 @@ func (c *checker) checkACLs(ctx context.Context) {
 		return
 	}
 	enforced := c.node.Settings.String(config.AuthorizerClass) != ""
+	blocked := config.CheckACLsMayBeCopied(c.configs)
 	switch acls, err := c.source.ACLs(ctx); {
 	case errors.Is(err, fetch.ErrSecurityDisabled):
 		c.ok("acls", "the source has no authorizer, so there are no ACLs to copy")
@@ -114,6 +115,8 @@ func (c *checker) checkACLs(ctx context.Context) {
 		c.fail("permissions", "ACLs cannot be copied: DESCRIBE is missing on the cluster", c.grant("Describe", "cluster", nil))
 	case err != nil:
 		c.incomplete("permissions", err)
+	case blocked != nil:
+		c.fail("acls", blocked.Error(), "Review the mirror's settings, and then set "+config.MirrorACLInclude+" with kafka-configs.")
 	default:
 		c.ok("permissions", "DESCRIBE on the cluster")
 	}
