@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"path"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -84,14 +86,28 @@ func TestChartKeepsTheGeneratedPasswordOnUpgrade(t *testing.T) {
 	require.NotEqual(t, password(), password())
 	require.Empty(t, password("--set=auth.secretName=mine"))
 
+	// This is as much of an API server as Helm needs to look up the Secret of an installed release.
+	responses := map[string]string{
+		"/version": `{"major": "1", "minor": "34", "gitVersion": "v1.34.0"}`,
+		"/api":     `{"kind": "APIVersions", "versions": ["v1"]}`,
+		"/api/v1/namespaces/ns/secrets/dr-kagami-superuser": `{"apiVersion": "v1", "kind": "Secret", "data": {"password": "a2VwdA=="}}`,
+	}
+	var groups []string
+	for group, kinds := range map[string]string{"": "Secret ConfigMap Service", "apps": "StatefulSet", "policy": "PodDisruptionBudget", "networking.k8s.io": "NetworkPolicy"} {
+		at, version := "/api/v1", path.Join(group, "v1")
+		if group != "" {
+			at = "/apis/" + version
+			groups = append(groups, fmt.Sprintf(`{"name": %q, "versions": [{"groupVersion": %q, "version": "v1"}]}`, group, version))
+		}
+		var resources []string
+		for kind := range strings.FieldsSeq(kinds) {
+			resources = append(resources, fmt.Sprintf(`{"name": "%ss", "kind": %q, "namespaced": true}`, strings.ToLower(kind), kind))
+		}
+		responses[at] = fmt.Sprintf(`{"kind": "APIResourceList", "groupVersion": %q, "resources": [%s]}`, version, strings.Join(resources, ","))
+	}
+	responses["/apis"] = `{"kind": "APIGroupList", "groups": [` + strings.Join(groups, ",") + `]}`
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body, ok := map[string]string{
-			"/version": `{"major": "1", "minor": "34", "gitVersion": "v1.34.0"}`,
-			"/api":     `{"kind": "APIVersions", "versions": ["v1"]}`,
-			"/apis":    `{"kind": "APIGroupList", "groups": []}`,
-			"/api/v1":  `{"kind": "APIResourceList", "groupVersion": "v1", "resources": [{"name": "secrets", "kind": "Secret", "namespaced": true}]}`,
-			"/api/v1/namespaces/ns/secrets/dr-kagami-superuser": `{"apiVersion": "v1", "kind": "Secret", "data": {"password": "a2VwdA=="}}`,
-		}[r.URL.Path]
+		body, ok := responses[r.URL.Path]
 		if !ok {
 			http.NotFound(w, r)
 			return
@@ -102,5 +118,5 @@ func TestChartKeepsTheGeneratedPasswordOnUpgrade(t *testing.T) {
 	defer api.Close()
 	kubeconfig := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "config"),
 		fmt.Sprintf(`{"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c"}}], "clusters": [{"name": "c", "cluster": {"server": %q}}]}`, api.URL))
-	require.Equal(t, "kept", password("--is-upgrade", "--dry-run=server", "--kubeconfig="+kubeconfig))
+	require.Equal(t, "kept", password("--is-upgrade", "--dry-run=server", "--disable-openapi-validation", "--kubeconfig="+kubeconfig))
 }
