@@ -16,12 +16,13 @@ import (
 	"kagami/messages/batch"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // consumeOffsets consumes at least n records and returns their offsets.
 func consumeOffsets(t *testing.T, cl *kgo.Client, n int) []int64 {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	var out []int64
 	for len(out) < n {
@@ -98,7 +99,7 @@ func TestConcurrentConsumersReceiveEachRecordOnceInOrder(t *testing.T) {
 	const partitions, perProducer, producers, consumers = 4, 3000, 2, 3
 	w := newFakeNode(t, onDisk)
 	w.createTopic("t", partitions, nil)
-	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	for id := range producers {

@@ -70,7 +70,7 @@ func TestProduceAndConsumeWithClient(t *testing.T) {
 			require.NoError(t, cl.ProduceSync(t.Context(), records...).FirstErr())
 
 			reader := w.client(kgo.ConsumeTopics("orders"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
-			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 			defer cancel()
 			got := 0
 			for got < n {

@@ -121,7 +121,7 @@ func TestResponseIsSplitIntoAppends(t *testing.T) {
 // awaitFetchAt waits until the source has received a request for partition 0 at offset.
 func awaitFetchAt(t *testing.T, c *stub.Cluster, offset int64) {
 	t.Helper()
-	require.NoError(t, c.Wait(timeoutContext(t, 20*time.Second), func(_ *stub.State, seen []stub.Seen) bool {
+	require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool {
 		return slices.ContainsFunc(fetchRequests(seen), func(r *kmsg.FetchRequest) bool {
 			return len(r.Topics) > 0 && r.Topics[0].Partitions[0].FetchOffset == offset
 		})

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -16,6 +15,7 @@ import (
 	"kagami/fetch"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // history is the list of record batches in a log.
@@ -210,7 +210,7 @@ func TestHealthySourceIsNotMistakenForDiverged(t *testing.T) {
 			s := sharedHistory(25).toSink(t)
 			s.refuseRemoval = true
 			startMirroring(t, c, s, anyEpoch)
-			require.NoError(t, c.Wait(timeoutContext(t, 20*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) > 5 }))
+			require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) > 5 }))
 			healed.Store(true)
 			c.Update(func(st *stub.State) {
 				p := st.Topics["t"].Partitions[0]

@@ -10,6 +10,7 @@ import (
 	"kagami/fetch"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // After a reconnect, the broker's address leads to another cluster that has a topic with the same
@@ -55,7 +56,7 @@ func TestResponsesFromAnotherClusterAreIgnored(t *testing.T) {
 			})
 			before := len(c.Seen(keyFetch))
 			require.NoError(t, c.Broker(0).Up())
-			require.NoError(t, c.Wait(timeoutContext(t, 30*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= before+3 }))
+			require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= before+3 }))
 			require.ErrorIs(t, a.Lag.Snapshot().LastError.Err, fetch.ErrOtherCluster)
 			require.ErrorContains(t, a.Lag.Snapshot().LastError.Err, "other")
 			require.Equal(t, want, sink.bytes())
@@ -90,7 +91,7 @@ func TestClusterIDIsVerifiedOncePerConnection(t *testing.T) {
 	sink.waitEnd(t, 10)
 	for round := 1; round <= 3; round++ {
 		before := len(c.Seen(keyFetch))
-		require.NoError(t, c.Wait(timeoutContext(t, 30*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= before+30 }))
+		require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= before+30 }))
 		require.Len(t, c.Seen(keyMetadata), round)
 		c.Broker(0).Down()
 		require.NoError(t, c.Broker(0).Up())
@@ -154,7 +155,7 @@ func TestRecreatedTopicCausesNoTruncation(t *testing.T) {
 		st.Topics["t"].Code = unknown
 		st.Topics["t"].Partitions[0].Fill(1)
 	})
-	require.NoError(t, c.Wait(timeoutContext(t, 10*time.Second), func(_ *stub.State, seen []stub.Seen) bool {
+	require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool {
 		n := 0
 		for _, r := range seen {
 			if r.Key == keyMetadata {

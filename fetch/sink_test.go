@@ -11,6 +11,7 @@ import (
 	"kagami/fetch"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/test/testkit"
 )
 
 // memSink is an in-memory Sink. Like a real log, it checks CRCs and offsets and derives leader
@@ -201,7 +202,7 @@ func (s *memSink) notify(e fetch.Event) {
 // waitFor waits until ok returns true. It calls ok with the lock held.
 func (s *memSink) waitFor(tb testing.TB, what string, ok func() bool) {
 	tb.Helper()
-	limit := time.After(20 * time.Second)
+	limit := time.After(testkit.Timeout)
 	for {
 		s.mu.Lock()
 		if ok() {

@@ -2,7 +2,6 @@ package fetch_test
 
 import (
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -28,7 +27,7 @@ func TestStatsCountRequestsAndBytesPerWorker(t *testing.T) {
 	require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("t", 0), TopicID: topicID, Sink: sink, Lag: fetch.NewLag()}))
 	select {
 	case <-sink.done:
-	case <-timeoutContext(t, 10*time.Second).Done():
+	case <-timeoutContext(t, testkit.Timeout).Done():
 		t.Fatal("nothing was copied")
 	}
 	testkit.Eventually(t, func() bool { // The metrics may be updated after the batches are appended.

@@ -116,7 +116,7 @@ func TestIdleResponsesRefreshLagAndThrottledOnesDoNot(t *testing.T) {
 	throttling.Store(true)
 	testkit.Eventually(t, func() bool { return strings.Contains(lag.Snapshot().Delay, "quota") })
 	before, requests := lag.Snapshot().Progress, len(c.Seen(keyFetch))
-	require.NoError(t, c.Wait(timeoutContext(t, 20*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= requests+3 }))
+	require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= requests+3 }))
 	require.Equal(t, before, lag.Snapshot().Progress)
 
 	throttling.Store(false)

@@ -49,7 +49,7 @@ func TestFetchSizeGrowsOnHighLatencyLink(t *testing.T) {
 			require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("t", 0), TopicID: topicID, Sink: sink, Lag: fetch.NewLag(), Throttled: row.throttled}))
 			select {
 			case <-sink.done:
-			case <-timeoutContext(t, time.Minute).Done():
+			case <-timeoutContext(t, testkit.Timeout).Done():
 				t.Fatalf("timed out at offset %d of %d", sink.end.Load(), batches)
 			}
 			var largest int32

@@ -100,7 +100,7 @@ func TestUnresponsiveSourceDoesNotBlockRemoveOrClose(t *testing.T) {
 	c.Broker(0).BlackHole(true)
 	s := newMemSink()
 	w, _ := startMirroring(t, c, s, nil)
-	require.NoError(t, c.Wait(timeoutContext(t, 10*time.Second), func(_ *stub.State, _ []stub.Seen) bool { return true }))
+	require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, _ []stub.Seen) bool { return true }))
 	require.NoError(t, w.Remove(timeoutContext(t, time.Second), tp("t", 0)))
 	require.NoError(t, w.Close())
 	require.NoError(t, w.Close())

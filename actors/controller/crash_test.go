@@ -58,7 +58,7 @@ func openControllerNode(ctx context.Context, t *testing.T, fsys *faultfs.FS) *co
 
 func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 	const dir = "/data"
-	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, testkit.Timeout)
 	defer cancel()
 	manager, err := persistence.Open(ctx, dir, persistence.Options{ClusterID: "c", NodeID: 1, FS: fsys})
 	if err != nil {
@@ -195,7 +195,7 @@ func TestClaimSkipsFencedEpochs(t *testing.T) {
 		}
 	}}
 	defer n.shutdown()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	if err := n.open(ctx, fsys); err != nil {
 		t.Fatal(err)

@@ -91,7 +91,7 @@ func TestResignInvalidatesClaimInFlight(t *testing.T) {
 		go func() { g.r.resign(); close(resigned) }()
 		select {
 		case <-resigned:
-		case <-time.After(20 * time.Second):
+		case <-time.After(testkit.Timeout):
 			t.Error("resign is blocked by the claim")
 		}
 	}}

@@ -173,8 +173,8 @@ func TestNodeRejoinsAfterTheCAWasReplacedOnDisk(t *testing.T) {
 	}
 	replace(time.Now().Add(time.Hour))
 	c := nodetest.StartCluster(t, "cluster.tls.ca.file="+caFile, "cluster.tls.certificate.file="+nodeFile, "cluster.tls.key.file="+nodeFile)
-	_, cl, adm := c.Connect(1)
-	c.CreateTopic(adm, "t", 3)
+	_, cl, _ := c.Connect(1)
+	testkit.CreateTopic(t, cl, "t", 3, 3)
 
 	nodeExpiry := time.Now().Add(2 * time.Hour)
 	caExpiry := replace(nodeExpiry)

@@ -11,12 +11,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // toolCall is one invocation of a Kafka tool.
@@ -239,7 +239,7 @@ func TestToolOutputMatchesKafka(t *testing.T) {
 		if readOnlyCall.MatchString(name) {
 			// Retry on a mismatch, because Kafka's broker may not have applied the previous
 			// command yet.
-			settle, cancel := context.WithTimeout(ctx, 10*time.Second)
+			settle, cancel := context.WithTimeout(ctx, testkit.Timeout)
 			for theirs != ours && settle.Err() == nil {
 				theirs = run(real.Bootstrap(), c)
 			}

@@ -19,6 +19,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
+	"kagami/test/testkit"
 )
 
 var update = flag.Bool("update", false, "rewrite golden files")
@@ -288,7 +289,7 @@ func TestFollowPrintsRecordsAppendedToDataDirectory(t *testing.T) {
 			return l
 		case err := <-ended:
 			t.Fatalf("audit ended early: %v", err)
-		case <-time.After(30 * time.Second):
+		case <-time.After(testkit.Timeout):
 			t.Fatal("timed out waiting for a line")
 		}
 		return ""

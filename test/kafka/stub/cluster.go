@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/internal/clock"
+	"kagami/internal/ports"
 	"kagami/messages/wire"
 )
 
@@ -85,9 +86,14 @@ func Start(o Options) (*Cluster, error) {
 	if o.Host == "" {
 		o.Host = "127.0.0.1"
 	}
+	// Reserve the ports. Another test could take an ephemeral port while its broker is down.
+	reserved, err := ports.Free(o.Brokers)
+	if err != nil {
+		return nil, err
+	}
 	for id := range int32(o.Brokers) {
 		b := &Broker{ID: id, c: c, sessions: make(map[int32]*fetchSession), conns: make(map[net.Conn]struct{})}
-		if err := b.listen(net.JoinHostPort(o.Host, "0")); err != nil {
+		if err := b.listen(net.JoinHostPort(o.Host, strconv.Itoa(reserved[id]))); err != nil {
 			return nil, errors.Join(err, c.Close())
 		}
 		c.brokers = append(c.brokers, b)
