@@ -127,7 +127,7 @@ func (h Hold) Resolution(mirror, topic string) string {
 // AcceptSourceAdvice tells an operator how to make a mirror accept the cluster with the given ID as its
 // source.
 func AcceptSourceAdvice(mirror, clusterID string) string {
-	return fmt.Sprintf("If the source was rebuilt, accept it with kafka-configs --alter --entity-type cluster-mirrors --entity-name %s --add-config mirror.source.cluster.id=%s", mirror, clusterID)
+	return fmt.Sprintf("Run kafka-configs --alter --entity-type cluster-mirrors --entity-name %s --add-config mirror.source.cluster.id=%s if the source was rebuilt", mirror, clusterID)
 }
 
 // HoldError is a mirroring failure that must not be retried automatically. Hold gives the reason.

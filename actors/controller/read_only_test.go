@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -54,4 +55,13 @@ func TestWriteFenceIsOnlyRemovedByName(t *testing.T) {
 	require.NotEmpty(t, f.topicConfig("b", config.MirrorWriteFence))
 	f.mustRun(unfence)
 	require.Empty(t, f.topicConfig("b", config.MirrorWriteFence))
+}
+
+func TestFullExcludeListDoesNotPreventAStop(t *testing.T) {
+	f := newFixture(t)
+	f.createMirror("m")
+	f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "t"), Include: []string{".*"}})
+	f.mustRun(alter(messages.ResourceClusterMirror, "m", set(config.MirrorTopicsExclude, strings.Repeat("x", 32766))...))
+	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
+	require.Equal(t, messages.DesiredStopped, f.img.Topic("t").Desired)
 }
