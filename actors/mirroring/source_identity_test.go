@@ -30,13 +30,18 @@ func mirrorOldSource(t *testing.T) (*testNode, *stub.Cluster) {
 	return n, src
 }
 
-// restartSource changes the source and closes its connections.
+// restartSource changes the source while its brokers serve no connection.
 func restartSource(src *stub.Cluster, change func(*stub.State)) {
-	src.Update(change)
-	for id := range int32(2) {
-		src.Broker(id).DropSessions()
-		src.Broker(id).Disconnect()
+	setDown := func(down bool) {
+		for id := range int32(2) {
+			src.Broker(id).BlackHole(down)
+			src.Broker(id).Disconnect()
+			src.Broker(id).DropSessions()
+		}
 	}
+	setDown(true)
+	src.Update(change)
+	setDown(false)
 }
 
 func upgrade(s *stub.State) { s.Versions, s.Topics["t"].ID = stub.NewestVersions(), upgradedID }
