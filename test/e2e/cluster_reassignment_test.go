@@ -132,7 +132,7 @@ func TestClusterSurvivesLossOfRack(t *testing.T) {
 	s.commitOffset(s.b.Admin, "early")
 	var streams []map[string]any
 	testkit.Await(s.t, "three journal replicas", func() (err error) {
-		streams, err := s.nodes.Node(1).Query(s.ctx, "journal")
+		streams, err = s.nodes.Node(1).Query(s.ctx, "journal")
 		for _, stream := range streams {
 			if current, _ := stream["current"].([]any); len(current) != 3 {
 				return fmt.Errorf("the stream does not have three current replicas: %v", stream)
