@@ -34,7 +34,7 @@ func TestSuspendedNodeCatchesUpBeyondJournalRetention(t *testing.T) {
 	require.NoError(t, testkit.Poll(w.ctx, func() (err error) {
 		w.viaNodes(alive, func(w *fixture) {
 			m, requested := w.b.Admin.BrokerMetadata(w.ctx)
-			if err := requested; err == nil && int(m.Controller) == stopped {
+			if err = requested; err == nil && int(m.Controller) == stopped {
 				err = fmt.Errorf("node %d is still the controller", stopped)
 			}
 		})
