@@ -63,7 +63,8 @@ func (l *leaderLoads) compareNodes(class string, id messages.TopicID, a, b messa
 
 // chooseReplicas chooses the replicas of a new partition, taking into account the partitions that
 // this command has already placed. The least loaded node becomes the preferred leader, and the
-// followers are spread over the racks. Rendezvous hashing breaks ties.
+// followers are spread over the racks. Rendezvous hashing breaks ties. As in Kafka, nodes that are
+// down become followers if too few are live, so that an outage does not lower the replication factor.
 func (p *plan) chooseReplicas(topic string, id messages.TopicID, n int32, replicas int) []messages.NodeID {
 	if p.loads == nil {
 		p.loads = countLeaderLoads(p.img)
@@ -71,7 +72,12 @@ func (p *plan) chooseReplicas(topic string, id messages.TopicID, n int32, replic
 	class, layout := loadClass(topic), rankedFor(p.layout(), id, n)
 	leader := slices.MinFunc(layout.Eligible, func(a, b messages.NodeID) int { return p.loads.compareNodes(class, id, a, b) })
 	p.loads.add(class, id, leader, 1)
-	return layout.Fill([]messages.NodeID{leader}, replicas)
+	chosen := layout.Fill([]messages.NodeID{leader}, replicas)
+	if len(chosen) < replicas {
+		layout.Eligible = p.downNodes()
+		chosen = rankedFor(layout, id, n).Fill(chosen, replicas)
+	}
+	return chosen
 }
 
 // imbalancePercent is how far a node may exceed its fair share of partition leaderships before

@@ -232,13 +232,6 @@ func (s *desiredStates) stopMatching(patterns *messages.Patterns) {
 	}
 }
 
-// mirrorReplicationFactor returns the initial replication factor of a mirror topic: the configured
-// default, capped at the number of live nodes. The controller adds the missing replicas as nodes
-// join.
-func (p *plan) mirrorReplicationFactor() int16 {
-	return int16(min(p.settings().Int(config.DefaultReplicationFactor), max(1, len(p.layout().Eligible))))
-}
-
 // CheckAdoptable returns an error if the local topic t cannot become a mirror of the source topic.
 // t is nil if no local topic has that name.
 func CheckAdoptable(t *metadata.Topic, source messages.MirrorTopic) error {
@@ -275,7 +268,7 @@ func (p *plan) startTopic(w *desiredStates, requested messages.MirrorTopic, excl
 	case t == nil && requested.NumPartitions <= 0:
 		return item, fmt.Errorf("%w: topic %s does not exist here and the request has no partition count", messages.ErrUnknownTopicOrPartition, requested.Name)
 	case t == nil:
-		created, err := p.createTopic(messages.NewTopic{Name: requested.Name, ID: requested.ID, Partitions: requested.NumPartitions, ReplicationFactor: p.mirrorReplicationFactor()})
+		created, err := p.createTopic(messages.NewTopic{Name: requested.Name, ID: requested.ID, Partitions: requested.NumPartitions, ReplicationFactor: -1})
 		if err != nil {
 			return item, err
 		}

@@ -68,6 +68,16 @@ func (p *plan) layout() racks.Layout {
 	return *p.nodes
 }
 
+// downNodes returns the registered nodes that are neither live nor cordoned.
+func (p *plan) downNodes() (down []messages.NodeID) {
+	for _, n := range p.img.Nodes() {
+		if !slices.Contains(p.env.live, n.ID) && !p.img.Cordoned(n.ID) {
+			down = append(down, n.ID)
+		}
+	}
+	return down
+}
+
 // rankedFor returns l with its eligible nodes ordered by their rendezvous hash for partition n.
 func rankedFor(l racks.Layout, id messages.TopicID, n int32) racks.Layout {
 	l.Eligible = rankNodes(id, n, l.Eligible, len(l.Eligible))

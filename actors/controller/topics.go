@@ -47,6 +47,8 @@ func (p *plan) createTopic(t messages.NewTopic) (messages.Item, error) {
 	}
 	if t.ID.IsZero() {
 		t.ID = p.env.newID()
+	} else if live := len(p.layout().Eligible); int(t.ReplicationFactor) > live {
+		return messages.Item{}, fmt.Errorf("%w: %d node(s) are live and not cordoned, and a topic with a given id needs all of its %d replicas", messages.ErrInvalidReplication, live, t.ReplicationFactor)
 	}
 	assignment, err := p.assignReplicas(t)
 	if err != nil {
@@ -144,7 +146,7 @@ func (p *plan) assignReplicas(t messages.NewTopic) ([][]messages.NodeID, error) 
 		return nil, fmt.Errorf("%w: %d, want 1 to %d, or -1 for the default", messages.ErrInvalidPartitions, t.Partitions, partitionsMax)
 	}
 	if factor == -1 {
-		factor = p.settings().Int(config.DefaultReplicationFactor)
+		factor = p.fitToCluster(p.settings().Int(config.DefaultReplicationFactor))
 	}
 	if err := p.checkReplicationFactor(factor); err != nil {
 		return nil, err
@@ -156,12 +158,20 @@ func (p *plan) assignReplicas(t messages.NewTopic) ([][]messages.NodeID, error) 
 	return out, nil
 }
 
+// fitToCluster caps a replication factor at the number of nodes that can be assigned a replica,
+// including those that are down.
+func (p *plan) fitToCluster(factor int) int {
+	return min(factor, max(1, len(p.layout().Eligible)+len(p.downNodes())))
+}
+
 func (p *plan) checkReplicationFactor(factor int) error {
 	switch {
 	case factor < 1:
 		return fmt.Errorf("%w: %d, want at least 1, or -1 for the default", messages.ErrInvalidReplication, factor)
-	case factor > len(p.layout().Eligible):
-		return fmt.Errorf("%w: %d replicas wanted, %d node(s) live and not cordoned", messages.ErrInvalidReplication, factor, len(p.layout().Eligible))
+	case len(p.layout().Eligible) == 0:
+		return fmt.Errorf("%w: no node is live and not cordoned", messages.ErrInvalidReplication)
+	case factor > p.fitToCluster(factor):
+		return fmt.Errorf("%w: %d replicas wanted, but the cluster has %d node(s) that are not cordoned", messages.ErrInvalidReplication, factor, p.fitToCluster(factor))
 	}
 	return nil
 }
@@ -298,6 +308,9 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 	}
 	first := int32(len(t.Partitions))
 	factor := len(t.Partitions[0].Intended())
+	if mirror {
+		factor = p.fitToCluster(factor) // the partitions must be mirrored now, and gain replicas later
+	}
 	if want.Assignment == nil {
 		if err := p.checkReplicationFactor(factor); err != nil {
 			return err

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -30,7 +32,7 @@ func TestCreateTopicsCreatesOnlyValidTopics(t *testing.T) {
 		{"negative partitions", topic{Name: "n", Partitions: -2, ReplicationFactor: 1}, messages.ErrInvalidPartitions, ""},
 		{"too many", topic{Name: "n", Partitions: partitionsMax + 1, ReplicationFactor: 1}, messages.ErrInvalidPartitions, ""},
 		{"no replicas", topic{Name: "n", Partitions: 1, ReplicationFactor: 0}, messages.ErrInvalidReplication, ""},
-		{"too many replicas", topic{Name: "n", Partitions: 1, ReplicationFactor: 3}, messages.ErrInvalidReplication, "2 node(s) live"},
+		{"too many replicas", topic{Name: "n", Partitions: 1, ReplicationFactor: 3}, messages.ErrInvalidReplication, "has 2 node(s)"},
 		{"bad config", topic{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"retention.ms": new("x")}}, messages.ErrInvalidConfig, "retention.ms"},
 		{"unknown config", topic{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"x": new("x")}}, messages.ErrInvalidConfig, ""},
 		{"null config", topic{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"retention.ms": nil}}, messages.ErrInvalidConfig, ""},
@@ -84,6 +86,30 @@ func TestTopicWithGivenIDNeedsLiveReplicas(t *testing.T) {
 		{Name: "live", ID: messages.TopicID{3}, Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}}},
 	}})
 	requireItemErrors(t, out, messages.ErrInvalidReplication, messages.ErrInvalidReplication, nil)
+}
+
+func TestNodeThatIsDownGetsReplicasOfNewPartitions(t *testing.T) {
+	w := newFixture(t, 1, 2, 3)
+	w.env.static = map[string]string{"default.replication.factor": "3"}
+	w.createMirror("m")
+	w.env.live = []messages.NodeID{1, 2}
+	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(2, "copied")})
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "default", Partitions: 4, ReplicationFactor: -1}, {Name: "explicit", Partitions: 2, ReplicationFactor: 3}}})
+	w.mustRun(messages.CreatePartitions{Mirror: true, Topics: []messages.PartitionCount{{Topic: "copied", Count: 4}}})
+	w.mustRun(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "explicit", Count: 4}}})
+	for _, name := range []string{"copied", "default", "explicit"} {
+		for _, p := range w.img.Topic(name).Partitions {
+			require.ElementsMatch(t, nodeList{1, 2, 3}, p.Replicas, name)
+			require.Contains(t, w.env.live, p.Leader, name)
+		}
+	}
+}
+
+func TestDefaultReplicationFactorFitsSmallCluster(t *testing.T) {
+	w := newFixture(t, 1, 2)
+	w.env.static = map[string]string{"default.replication.factor": "3"}
+	out := w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 1, ReplicationFactor: -1}}})
+	require.EqualValues(t, 2, out.Items[0].Replication)
 }
 
 func TestCreateTopicsRejectsConflictsWithinOneRequest(t *testing.T) {

@@ -154,7 +154,7 @@ func brokerLogDefs() []Def {
 		{Name: "log.roll.hours", Type: TypeInt, Default: new("168"), check: atLeast(1), Change: ChangeRestart, Doc: "Default for the topic config segment.ms, in hours. Used if log.roll.ms is not set."},
 		{Name: "log.roll.jitter.hours", Type: TypeInt, Default: new("0"), check: atLeast(0), Change: ChangeRestart, Doc: "Default for the topic config segment.jitter.ms, in hours. Used if log.roll.jitter.ms is not set."},
 		{Name: NumPartitions, Type: TypeInt, Default: new("1"), check: atLeast(1), Doc: "Number of partitions for topics that are created without a partition count."},
-		{Name: DefaultReplicationFactor, Type: TypeInt, Default: new("1"), check: between(1, 32767), Doc: "Replication factor for mirror topics, and for other topics that are created without one."},
+		{Name: DefaultReplicationFactor, Type: TypeInt, Default: new("1"), check: between(1, 32767), Doc: "Replication factor for mirror topics, and for other topics that are created without one. With cluster.peers or nats.url, the default is 3. In a smaller cluster, a topic gets one replica per node."},
 		{Name: ReplicaLagMax, Type: TypeLong, Default: new("30000"), check: atLeast(1), Doc: "How long a replica may lag behind its leader and still count as in sync. Unlike in Kafka, it can be changed at run time."},
 	}
 }

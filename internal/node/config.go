@@ -182,6 +182,9 @@ func (c *Config) parseCluster(v config.Values, invalid func(key, reason string))
 	if len(peers) == 0 && len(external) == 0 {
 		return nil
 	}
+	if _, set := c.static[config.DefaultReplicationFactor]; !set {
+		c.static[config.DefaultReplicationFactor] = "3" // so that topics survive the loss of a node, as the journal does
+	}
 	ms := func(key string) time.Duration { return time.Duration(v.Int64(key)) * time.Millisecond }
 	o := bus.ClusterOptions{
 		Listen: v.String(config.ClusterListen), Advertise: v.String(config.ClusterAdvertised),

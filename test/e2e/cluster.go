@@ -51,9 +51,6 @@ type Cluster struct {
 	net     *Namespaces  // the nodes' network namespaces; nil if the nodes connect through proxies
 }
 
-// clusterSettings holds the default properties of test clusters.
-var clusterSettings = map[string]string{"default.replication.factor": "3"}
-
 // PrepareCluster configures the nodes without starting them. The caller must close the
 // cluster.
 func PrepareCluster(opts ClusterOptions) (*Cluster, error) {
@@ -82,7 +79,6 @@ func PrepareCluster(opts ClusterOptions) (*Cluster, error) {
 			return nil, fmt.Errorf("create directory of node %d: %w", id, err)
 		}
 		props := map[string]string{"node.id": fmt.Sprint(id)}
-		maps.Copy(props, clusterSettings)
 		maps.Copy(props, opts.Properties)
 		maps.Copy(props, propertiesFromEnv())
 		if !opts.Alone {

@@ -338,7 +338,7 @@ func (fix *fixture) abortTransaction(topic string, records int) error {
 func TestRollingUpgradeRunbookRunsAsWritten(t *testing.T) {
 	t.Parallel()
 	a := StartNode(t, NodeOptions{})
-	fix := &fixture{t: t, nodes: StartCluster(t, ClusterOptions{Direct: true, Properties: settings("default.replication.factor=3")})}
+	fix := &fixture{t: t, nodes: StartCluster(t, ClusterOptions{Direct: true, Properties: settings()})}
 	fix.connect(testTimeout)
 	runbook, steps := readSteps(t, "how-to/upgrade.md"), mirrorOrders("kagami topic create orders -b a:9092 -p 3")
 	for _, id := range fix.nodes.IDs() {

@@ -106,8 +106,7 @@ func (c *Cluster) Settings(id messages.NodeID, overrides ...string) []string {
 	for _, p := range slices.Sorted(maps.Keys(c.Peers)) {
 		peers = append(peers, fmt.Sprintf("%d@%s", p, c.Peers[p]))
 	}
-	out := Settings(c.DataDir(id), fmt.Sprint("node.id=", id), "default.replication.factor=3",
-		"mirror.state.topic.replication.factor=3", "kagami.journal.checkpoint.interval.ms=200", "kagami.journal.sync.interval.ms=60000")
+	out := Settings(c.DataDir(id), fmt.Sprint("node.id=", id), "kagami.journal.checkpoint.interval.ms=200", "kagami.journal.sync.interval.ms=60000")
 	if len(peers) > 0 {
 		out = append(out, "cluster.peers="+strings.Join(peers, ","))
 	}

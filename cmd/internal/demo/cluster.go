@@ -51,7 +51,7 @@ func (d *demo) startDestination(ctx context.Context) error {
 	var g errgroup.Group
 	for i, n := range d.b {
 		if d.Nodes > 1 {
-			n.settings = []string{fmt.Sprintf("node.id=%d", i+1), "cluster.peers=" + strings.Join(peers, ","), "default.replication.factor=3"}
+			n.settings = []string{fmt.Sprintf("node.id=%d", i+1), "cluster.peers=" + strings.Join(peers, ",")}
 		}
 		g.Go(func() error { return n.start(ctx) })
 	}

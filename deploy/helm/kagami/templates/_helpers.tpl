@@ -31,7 +31,6 @@
   "log.dirs" "/var/lib/kagami/data"
   "listeners" "CLIENTS://0.0.0.0:9094"
   "listener.security.protocol.map" (printf "CLIENTS:%s" (include "kagami.protocol" .))
-  "default.replication.factor" "3"
   "cluster.peers" (join "," $peers)
   "cluster.listen" "0.0.0.0:7094"
   "cluster.replication.listen" "0.0.0.0:7095"
