@@ -14,6 +14,8 @@ type Mark struct {
 	// Below is an offset in the metadata log. Topics created at or after it have no operations in
 	// the messages up to Sequence.
 	Below int64
+	// CarriedBytes is the size of the operations that were carried over the trim (see Carried).
+	CarriedBytes int64
 }
 
 // markKey is a reserved key that no partition uses.
@@ -22,7 +24,7 @@ var markKey = messages.PartitionKey{TopicID: messages.TopicID{15: 4}}
 // Message returns the journal message that carries the mark. The message has no number for
 // deduplication, because duplicate marks are harmless.
 func (m Mark) Message(author Author) Message {
-	return Message{Author: author, Entries: []Entry{{Key: markKey, Op: Operation{Kind: opMark, Base: int64(m.Sequence), Offset: m.Below}}}}
+	return Message{Author: author, Entries: []Entry{{Key: markKey, Op: Operation{Kind: opMark, Base: int64(m.Sequence), Offset: m.Below, End: m.CarriedBytes}}}}
 }
 
 // MarkOf returns the mark that m carries, if any.
@@ -31,7 +33,7 @@ func MarkOf(m Message) (mark Mark, ok bool) {
 		return Mark{}, false
 	}
 	op := m.Entries[0].Op
-	return Mark{Sequence: uint64(op.Base), Below: op.Offset}, true
+	return Mark{Sequence: uint64(op.Base), Below: op.Offset, CarriedBytes: op.End}, true
 }
 
 // Cover tells a node that missed the messages up to sequence gapEnd which topics are unaffected. It

@@ -30,7 +30,7 @@ const (
 	// applied the journal.
 	OpUncleanElection
 	// opMark is the kind of an entry that announces that old messages are about to be trimmed from
-	// the stream. Such an entry belongs to no partition, so Decide refuses it.
+	// the stream, or that carries an operation over that trim. Decide refuses such an entry.
 	opMark OpKind = 64
 )
 

@@ -13,11 +13,10 @@ type Progress struct {
 	// Needs is the first stream sequence that the node would read after a restart, as it last
 	// reported. Zero means that the node has not reported and may need everything.
 	Needs uint64
-	// Live is true while the node's heartbeats arrive.
+	// Live is true while the node's heartbeats arrive and its position advances.
 	Live bool
-	// Sole is true if the node may have the only copy of some committed records. That is the case
-	// if it has a replica of a partition of the shard, and the live nodes are not known to have all
-	// of that partition's records.
+	// Sole is true if the node may have the only copy of some committed records, and the caller
+	// cannot carry the operations of those partitions over the trim (see Carried).
 	Sole bool
 }
 
@@ -27,7 +26,7 @@ type Progress struct {
 // Normally Trim keeps every message that any node has not checkpointed yet. If size exceeds limit,
 // Trim abandons the dead node that is furthest behind: it stops keeping messages for that node,
 // which must copy its replicas when it returns. Trim cannot tell how much space this frees, so each
-// call abandons only one dead node, plus any dead nodes that never reported a position.
+// call abandons only the dead nodes at one position, plus any that never reported a position.
 //
 // A node marked Sole is never abandoned, because its acknowledged appends may exist only in the
 // stream. The stream then fills up and rejects writes instead of losing data. No node is abandoned
@@ -43,19 +42,14 @@ func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, aband
 	// reports its replicas as in sync, so a dead node may have the only copy of some records
 	// without being marked Sole. In that case, keep the messages of all dead nodes.
 	unnoticedGap := slices.ContainsFunc(nodes, func(n Progress) bool { return n.Live && 0 < n.Needs && n.Needs < first })
-	// known counts the abandoned dead nodes that had reported a position. The loop abandons at most
-	// one such node.
-	known := 0
+	var abandonedAt uint64 // position of the abandoned nodes
 	for _, n := range nodes {
 		switch {
 		case 0 < n.Needs && n.Needs < first && !n.Sole:
 			// The messages that this node needs are already trimmed, so it does not limit the trim.
 			continue
-		case !n.Live && !n.Sole && size > limit && known == 0 && !unnoticedGap:
-			abandoned = append(abandoned, n.Node)
-			if n.Needs > 0 {
-				known++
-			}
+		case !n.Live && !n.Sole && size > limit && (abandonedAt == 0 || n.Needs == abandonedAt) && !unnoticedGap:
+			abandoned, abandonedAt = append(abandoned, n.Node), n.Needs
 		default:
 			return max(first, n.Needs), abandoned
 		}

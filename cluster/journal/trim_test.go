@@ -64,6 +64,7 @@ func TestTrimKeepsMessagesThatNodesNeed(t *testing.T) {
 		{"abandons a dead node above the limit", 1, 101, []Progress{live(1, 50), dead(2, 20)}, 50, []messages.NodeID{2}},
 		{"never abandons a sole replica", 1, 101, []Progress{live(1, 50), {Node: 2, Needs: 20, Sole: true}}, 20, nil},
 		{"abandons one node at a time", 1, 101, []Progress{live(1, 50), dead(2, 20), dead(3, 10)}, 20, []messages.NodeID{3}},
+		{"abandons nodes at the same position together", 20, 101, []Progress{live(1, 50), dead(2, 20), dead(3, 20)}, 50, []messages.NodeID{2, 3}},
 		{"keeps a dead node that is ahead", 1, 101, []Progress{live(1, 50), dead(2, 60)}, 50, nil},
 		{"never abandons a live node", 1, 1000, []Progress{live(1, 50), live(2, 20)}, 20, nil},
 		{"never abandons the last node", 1, 1000, []Progress{dead(1, 50)}, 1, nil},

@@ -20,7 +20,7 @@ type Heartbeat struct {
 	Leaving     bool   // the node is shutting down and should lead no partitions
 	Starting    bool   // the node does not serve clients yet and should not be made a leader
 	Rewound     bool   // the journal has lost messages that the node has applied
-	CatchingUp  bool   // the node's JetStream server is still copying the journal
+	CatchingUp  bool   // the node is still copying the journal, or applying what it missed before its start
 	final       bool   // the last heartbeat before the process exits
 }
 

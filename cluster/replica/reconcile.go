@@ -280,7 +280,7 @@ func (rs *Replicas) open(ctx context.Context, k *reconcileTask) (*Replica, error
 	r, err := Open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: rs.opts.Node,
 		Log: log, Checkpoints: rs.opts.Checkpoints, Admit: k.topic.Desired == messages.DesiredNone, Logger: rs.log,
-		shard: rs.shardOf(info.Key), created: rs.isNew(k), startsEmpty: rs.startsEmpty(k), shardStarted: rs.shardsStarted, quarantine: rs.quarantine,
+		shard: rs.shardOf(info.Key), created: rs.isNew(k), added: rs.isAdded(k), startsEmpty: rs.startsEmpty(k), shardStarted: rs.shardsStarted, quarantine: rs.quarantine,
 	})
 	if err != nil {
 		return nil, errors.Join(err, log.Close())
@@ -298,7 +298,18 @@ func (rs *Replicas) shardOf(key messages.PartitionKey) *shardReplicas {
 // startsEmpty reports whether a replica may start with an empty log instead of copying a peer's.
 // That requires a newly created partition of which this node has missed no operation.
 func (rs *Replicas) startsEmpty(k *reconcileTask) bool {
-	return rs.opts.Replicator != nil && rs.isNew(k) && rs.opts.Replicator.startsEmpty(k.topic.Key(k.p))
+	if rs.opts.Replicator == nil || !rs.isNew(k) {
+		return false
+	}
+	key := k.topic.Key(k.p)
+	// A partition that was added to a topic is newer than its key says.
+	return rs.opts.Replicator.startsEmpty(key, max(key.CreatedAt, rs.previous.Offset()+1))
+}
+
+// isAdded reports whether an existing partition was assigned to this node after the last reconciled
+// metadata image.
+func (rs *Replicas) isAdded(k *reconcileTask) bool {
+	return rs.previous != nil && !rs.isNew(k) && !slices.Contains(rs.previous.Topic(k.topic.Name).Partitions[k.p].Holders(), rs.opts.Node)
 }
 
 // isNew reports whether the partition was created after the last reconciled metadata image. It

@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"math"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -80,8 +81,8 @@ func TestCopierDistinguishesNoPeersFromUnavailablePeers(t *testing.T) {
 }
 
 // trimAll checkpoints node n and trims all journal streams up to its position, as if the other
-// nodes were dead.
-func (n *clusterNode) trimAll() {
+// nodes were dead. It carries over the operations of the partitions in sole.
+func (n *clusterNode) trimAll(sole ...messages.PartitionKey) {
 	n.s.t.Helper()
 	require.NoError(n.s.t, n.journal.Checkpoint())
 	shards := n.journal.Shards()
@@ -93,7 +94,9 @@ func (n *clusterNode) trimAll() {
 			}
 			return nil, false, false
 		},
-		Sole: func(context.Context, messages.NodeID, int32) bool { return false },
+		SoleCopies: func(_ context.Context, _ []messages.NodeID, shard int32) []messages.PartitionKey {
+			return slices.DeleteFunc(slices.Clone(sole), func(key messages.PartitionKey) bool { return journal.ShardOf(key, testShards) != shard })
+		},
 	}
 	for id := journal.MetadataShard; id < testShards; id++ {
 		require.NoError(n.s.t, n.journal.Trim(n.s.t.Context(), v, id))

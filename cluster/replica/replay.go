@@ -26,13 +26,10 @@ func (o *replicatedOrderer) replayStream(ctx context.Context) (bool, error) {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, copyTimeout, messages.ErrTimedOut)
 	defer cancel()
-	err := o.shard.Replay(ctx, from, to, func(position int64, e journal.Entry) error {
-		if e.Key != o.local.key {
-			return nil
-		}
+	err := o.shard.Replay(ctx, o.local.key, from, to, func(position int64, op journal.Operation) error {
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		return o.replayOperationLocked(position, e.Op)
+		return o.replayOperationLocked(position, op)
 	})
 	gap := (*journal.GapError)(nil)
 	o.mu.Lock()
@@ -80,6 +77,23 @@ func (o *replicatedOrderer) replayOperationLocked(position int64, op journal.Ope
 		return err
 	}
 	return nil
+}
+
+var errOnlyCopyUnwritable = errors.New("the journal may have the only copy of its last records, so this node waits for its disk; repair the disk or delete the topic")
+
+// applyCarried applies and checkpoints the operations that were carried over a trim for this
+// replica. It fails if a disk error prevents that, because the node must then not move past them.
+func (o *replicatedOrderer) applyCarried(operations []journal.CarriedOperation) error {
+	for _, c := range operations {
+		if !o.isBehind() {
+			_, _ = o.apply(c.Position, c.Op, false) // a refusal is a valid result, and a disk error changes the status
+		}
+	}
+	pinned, err := o.flushAndCheckpoint()
+	if pinned {
+		return fmt.Errorf("%s is not writable: %w", o.local.tp, errOnlyCopyUnwritable)
+	}
+	return err
 }
 
 // pinnedRoundsMin is the number of periodic checkpoints for which a replica with a failing disk

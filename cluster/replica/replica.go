@@ -103,6 +103,7 @@ type Options struct {
 	shard        *shardReplicas // nil in a single-node cluster
 	created      bool           // the partition was created while this process ran
 	startsEmpty  bool           // the partition is new and has had no operations
+	added        bool           // the partition existed before it was assigned to this node
 	shardStarted bool           // journal delivery has already begun, so the replica may have missed operations
 }
 

@@ -230,14 +230,15 @@ func (rep *Replicator) forEachReplica(f func(*Replica)) {
 // startsEmpty reports whether this node has seen a partition's entire history, so that a new
 // replica need not be copied. That is never true for topics created while the cluster had only one
 // node, because their history is not in the journal. The metadata log's ModeOffset identifies those
-// topics: it is set to the log end when the cluster grows, and never changes afterwards.
-func (rep *Replicator) startsEmpty(key messages.PartitionKey) bool {
+// topics: it is set to the log end when the cluster grows, and never changes afterwards. The
+// partition was created at or after the metadata offset createdAt.
+func (rep *Replicator) startsEmpty(key messages.PartitionKey, createdAt int64) bool {
 	meta, _ := rep.attachedReplicas()
 	covered := rep.shardOf(key).Covered()
 	if meta != nil {
 		covered = max(covered, meta.order.State().ModeOffset)
 	}
-	return journal.StartsEmpty(key, covered, false)
+	return createdAt >= covered
 }
 
 // WaitCaughtUp waits until this node has applied every message that was in a journal shard at the

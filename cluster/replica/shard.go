@@ -24,7 +24,7 @@ type journalShard interface {
 	Applied() uint64
 	WaitApplied(ctx context.Context, sequence uint64) error
 	Covered() int64
-	Replay(ctx context.Context, from, to uint64, f func(position int64, e journal.Entry) error) error
+	Replay(ctx context.Context, key messages.PartitionKey, from, to uint64, f func(position int64, op journal.Operation) error) error
 
 	Records() (applied, checkpointed journal.ShardRecord)
 	Checkpointed(record journal.ShardRecord)
@@ -75,22 +75,39 @@ func (s *shardReplicas) findReplica(ctx context.Context, key messages.PartitionK
 }
 
 // Skip implements shard.Applier. It is called when this node has missed trimmed journal messages.
-// It durably marks the shard's replicas as out of sync and stores record as the new journal
-// position. The returned function schedules the replicas' repair.
-func (s *shardReplicas) Skip(record journal.ShardRecord) (repair func(), err error) {
-	var cps []Checkpoint
+// A replica whose operations were carried over applies them. Skip durably marks the shard's other
+// replicas as out of sync and stores record as the new journal position. The returned function
+// schedules their repair.
+func (s *shardReplicas) Skip(record journal.ShardRecord, missed func(messages.PartitionKey) ([]journal.CarriedOperation, bool)) (repair func(), err error) {
 	var behind []*replicatedOrderer
 	s.replicator.forEachReplicaInShard(s.id, func(r *Replica) {
 		o := r.order.(*replicatedOrderer)
-		cps = append(cps, o.markGap(journal.At(record.Sequence+1, 0)-1))
-		behind = append(behind, o)
+		operations, ok := missed(r.key)
+		if ok {
+			err = errors.Join(err, o.applyCarried(operations))
+		}
+		if !ok || o.isBehind() {
+			behind = append(behind, o)
+		}
 	})
+	for _, key := range s.unopenedKeys() {
+		if _, ok := missed(key); ok {
+			err = errors.Join(err, fmt.Errorf("%s is not open: %w", key, errOnlyCopyUnwritable))
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	var cps []Checkpoint
+	for _, o := range behind {
+		cps = append(cps, o.markGap(journal.At(record.Sequence+1, 0)-1))
+	}
 	if err := s.replicator.abandonUnopened(s, s.unopenedKeys()...); err != nil {
 		return nil, err
 	}
 	// Sync the replicas' checkpoints before writing the new journal position. With a single fsync,
 	// a power failure could keep the position but lose the fact that the replicas are out of sync.
-	if err := s.replicator.checkpoints.Put(true, cps...); err != nil {
+	if err := errors.Join(s.replicator.checkpoints.Put(false, cps...), s.replicator.checkpoints.Sync()); err != nil {
 		return nil, err
 	}
 	if err := s.replicator.checkpoints.Put(true, shardCheckpoint(s.id, record)); err != nil {

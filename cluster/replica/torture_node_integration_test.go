@@ -455,7 +455,7 @@ func (n *tortureNode) trimView() shard.TrimView {
 		}
 		return *heard, run != nil, true
 	}
-	v.Sole = n.x.hasOnlyInSyncReplica
+	v.SoleCopies = n.x.soleCopies
 	return v
 }
 
@@ -473,31 +473,17 @@ func (tor *torture) image() *metadata.Image {
 	return newest
 }
 
-// hasOnlyInSyncReplica reports whether node id may have the only in-sync replica of a partition in
-// the given journal shard. It implements TrimView.Sole by inspecting the nodes directly.
-func (tor *torture) hasOnlyInSyncReplica(_ context.Context, id messages.NodeID, shard int32) bool {
-	whole := func(other *tortureNode, key messages.PartitionKey) bool {
-		run := other.run.Load()
-		if other.id == id || run == nil || other.unreachable() {
-			return false
-		}
-		r := run.journal.replica(key)
-		return r != nil && !r.order.(*replicatedOrderer).isBehind()
-	}
-	has := func(key messages.PartitionKey, replicas []messages.NodeID) bool {
-		return slices.ContainsFunc(replicas, func(id messages.NodeID) bool { return whole(tor.nodes[id-1], key) })
-	}
-	if shard == journal.MetadataShard {
-		return !has(messages.PartitionKey{TopicID: MetadataTopicID}, []messages.NodeID{1, 2, 3})
-	}
+// soleCopies implements TrimView.SoleCopies by inspecting the nodes directly.
+func (tor *torture) soleCopies(_ context.Context, nodes []messages.NodeID, shard int32) (sole []messages.PartitionKey) {
 	for _, t := range tor.image().Topics() {
 		for i, p := range t.Partitions {
-			if key := t.Key(int32(i)); journal.ShardOf(key, testShards) == shard && slices.Contains(p.Replicas, id) && (p.Leader == id || !tor.leaderEstablished(key, p)) {
-				return true
+			key, affected := t.Key(int32(i)), len(messages.NodesExcept(p.Replicas, nodes)) < len(p.Replicas)
+			if journal.ShardOf(key, testShards) == shard && affected && (slices.Contains(nodes, p.Leader) || !tor.leaderEstablished(key, p)) {
+				sole = append(sole, key)
 			}
 		}
 	}
-	return false
+	return sole
 }
 
 // freezer simulates SIGSTOP by blocking a node's disk, timer and stream calls while time

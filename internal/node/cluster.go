@@ -236,7 +236,8 @@ func (n *Node) openJournal(ctx context.Context) error {
 			Guard: n.guard, RewoundNodes: n.members.Rewound,
 			IsolatedAfter:     n.cfg.cluster.DeadAfter,
 			HeartbeatInterval: max(n.cfg.cluster.DeadAfter/5, 100*time.Millisecond),
-			Trim:              n.journalTrimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second), TrimBytes: n.cfg.cluster.JournalBytesMax / 2, Clock: n.clock, Logger: n.log,
+			Trim:              n.journalTrimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second), TrimBytes: n.cfg.cluster.JournalBytesMax / 2,
+			BytesMax: n.cfg.cluster.JournalBytesMax, Clock: n.clock, Logger: n.log,
 		},
 	})
 	if err != nil {
@@ -268,7 +269,7 @@ func (n *Node) openJournal(ctx context.Context) error {
 
 // heartbeat returns the state of this node's journal for its next heartbeat.
 func (n *Node) heartbeat() membership.Heartbeat {
-	return membership.Heartbeat{Shards: n.journal.Shards(), Rewound: n.journal.Rewound(), CatchingUp: n.guard.CatchingUp(), Extension: n.journal.Behind()}
+	return membership.Heartbeat{Shards: n.journal.Shards(), Rewound: n.journal.Rewound(), CatchingUp: !n.caughtUp.Load() || n.guard.CatchingUp(), Extension: n.journal.Behind()}
 }
 
 // journalTrimView returns the cluster state that decides which old journal messages can be deleted
@@ -280,7 +281,7 @@ func (n *Node) journalTrimView() shard.TrimView {
 	}
 	img := store.Image()
 	v := shard.TrimView{
-		IsController: img.Controller() == n.cfg.NodeID, Sole: n.mayHoldOnlyCopy,
+		IsController: img.Controller() == n.cfg.NodeID, SoleCopies: n.soleCopies,
 		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
 			b, _, ok := n.members.LastHeartbeat(id)
 			return b.Shards, n.members.IsLive(id), ok
@@ -297,24 +298,25 @@ func (n *Node) journalTrimView() shard.TrimView {
 	return v
 }
 
-// mayHoldOnlyCopy reports whether deadNode may have the only copy of a committed record in any
-// partition that uses the given journal shard (one stream of the journal).
-func (n *Node) mayHoldOnlyCopy(ctx context.Context, deadNode messages.NodeID, shard int32) bool {
+// soleCopies returns the partitions of a journal shard (one stream of the journal) of which only
+// the given nodes may have some committed records.
+func (n *Node) soleCopies(ctx context.Context, nodes []messages.NodeID, shard int32) (sole []messages.PartitionKey) {
 	behind := map[messages.NodeID]replica.BehindSet{}
-	for _, id := range n.members.Live() {
+	for _, id := range messages.NodesExcept(n.members.Live(), nodes) {
 		if b, _, ok := n.members.LastHeartbeat(id); ok {
 			behind[id] = replica.NewBehindSet(b.Extension, n.formed.Shards)
 		}
 	}
+	given := func(id messages.NodeID) bool { return slices.Contains(nodes, id) }
 	img, checks := n.startedStore.Load().Image(), map[messages.NodeID][]replica.SyncCheck{}
 	for _, t := range img.Topics() {
 		for i, p := range t.Partitions {
 			key := t.Key(int32(i))
 			inSync := func(id messages.NodeID) bool { b, live := behind[id]; return live && !b.Has(key) }
 			switch {
-			case journal.ShardOf(key, n.formed.Shards) != shard, !slices.Contains(p.Holders(), deadNode), holdAllRecords(t.Name, p, inSync):
+			case journal.ShardOf(key, n.formed.Shards) != shard, !slices.ContainsFunc(p.Holders(), given), holdAllRecords(t.Name, p, inSync):
 			case !inSync(p.Leader):
-				return true
+				sole = append(sole, key)
 			default:
 				// The leader's heartbeat says that it is in sync. Ask it to confirm that it has all
 				// committed records.
@@ -323,18 +325,23 @@ func (n *Node) mayHoldOnlyCopy(ctx context.Context, deadNode messages.NodeID, sh
 		}
 	}
 	for leader, list := range checks {
-		confirmed, err := n.requestConfirmation(ctx, leader, replica.SyncRequest{MetadataOffset: img.Offset(), Checks: list})
-		if err != nil || len(confirmed) < len(list) {
-			return true
+		keys, _ := n.requestConfirmation(ctx, leader, replica.SyncRequest{MetadataOffset: img.Offset(), Checks: list}) // an error confirms nothing
+		confirmed := make(map[messages.PartitionKey]bool, len(keys))
+		for _, key := range keys {
+			confirmed[key] = true
+		}
+		for _, c := range list {
+			if !confirmed[c.Key] {
+				sole = append(sole, c.Key)
+			}
 		}
 	}
-	return false
+	return sole
 }
 
 // holdAllRecords reports whether so many replicas are in sync that at least one of them must have
 // all committed records. For a user topic, the in-sync replicas must overlap every majority of the
-// replicas, and no reassignment may be in progress. The check needs no leader, which matters
-// because no node can become leader while the journal is full.
+// replicas, and no reassignment may be in progress. The check needs no leader.
 func holdAllRecords(topic string, p metadata.Partition, inSync func(messages.NodeID) bool) bool {
 	count := 0
 	for _, id := range p.Established() {

@@ -80,7 +80,7 @@ type Node struct {
 	admin         *admin.Server
 	adminExpires  atomic.Pointer[func() time.Time] // expiry of the admin server's certificate
 	expiries      sync.Map                         // last known time.Time of each entry of certificateStores
-	wasReady      atomic.Bool                      // a readiness check has succeeded since the start
+	caughtUp      atomic.Bool                      // this node has caught up with the journal since its start
 
 	// startedStore is nil until the metadata store is open. Goroutines that start earlier read it
 	// instead of the store field.
@@ -125,6 +125,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"open metadata", n.openMetadata},
 		{"start replicas", n.startReplicas},
 		{"start controller", n.startController},
+		{"watch the catch-up", n.watchCatchUp},
 		{"start mirroring", n.startMirroring},
 		{"start group coordinators", n.startGroups},
 		{"start transaction coordinators", n.startTxns},

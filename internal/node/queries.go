@@ -35,26 +35,6 @@ type row map[string]any
 // because a node can serve its replicas without one.
 func (q queries) Live(context.Context) error { return nil }
 
-// Ready implements the readiness check. It fails if the node is shutting down or cannot reach a
-// majority of its cluster. After a restart, it also fails until the node has caught up with the
-// journal, so that a rolling restart does not stop the next node too early. The health of mirrors
-// is ignored, because an orchestrator must not remove the node when a source cluster fails.
-func (q queries) Ready(context.Context) error {
-	switch {
-	case q.n.members.Leaving(q.n.cfg.NodeID):
-		return errors.New("this node is shutting down")
-	case q.n.journal != nil && q.n.journal.Isolated(journal.MetadataShard) && 2*len(q.n.members.Live()) <= len(q.n.store.Image().Nodes()):
-		// This node has lost contact with the journal and also sees no majority of live nodes. Both
-		// conditions are required, because healthy nodes also lose contact with the journal while
-		// JetStream elects a stream leader.
-		return errors.New("this node cannot reach a majority of its cluster")
-	case q.n.guard != nil && !q.n.wasReady.Load() && q.n.guard.CatchingUp():
-		return errors.New("this node is still copying the journal from its peers")
-	}
-	q.n.wasReady.Store(true)
-	return nil
-}
-
 // MirrorHealth returns an error that names one problem of each unhealthy mirror, or nil if all are
 // healthy.
 func (q queries) MirrorHealth(ctx context.Context) error {

@@ -99,6 +99,7 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 			require.Error(t, pods[0].probe(r.container.ReadinessProbe))
 			require.Equal(t, "Parallel", r.set.Spec.PodManagementPolicy)
 			require.True(t, r.objects["Service/"+r.set.Spec.ServiceName].Spec.PublishNotReadyAddresses)
+			require.True(t, r.objects["Service/"+r.set.Metadata.Name].Spec.PublishNotReadyAddresses, "clients must reach a degraded cluster")
 			require.GreaterOrEqual(t, r.container.StartupProbe.PeriodSeconds*r.container.StartupProbe.FailureThreshold, 3600)
 			pods[1].start(t)
 			pods[2].start(t)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"kagami/test/kafka/stub"
 	"kagami/test/testkit"
 )
 
@@ -46,7 +47,7 @@ func TestSuspendedNodeCatchesUpBeyondJournalRetention(t *testing.T) {
 			require.NoError(t, w.setLargeConfig("small", strings.TrimSuffix(strings.Repeat(fmt.Sprintf("%d:1,", 10+n), 6_000), ",")), "change %d", n)
 			t.Logf("metadata change %d took %v", n, time.Since(began).Round(time.Millisecond))
 		}
-		for n := range 30 {
+		for n := range 12 {
 			require.NoError(t, Produce(w.ctx, nodes.BootstrapOf(alive...), "small", Records{Count: 100, Size: 10_000, From: 100 * n, Seed: uint64(n)}))
 		}
 	})
@@ -54,6 +55,47 @@ func TestSuspendedNodeCatchesUpBeyondJournalRetention(t *testing.T) {
 	w.awaitISR([]string{"small"}, nodes.IDs()...)
 	w.awaitReplicas(3, "small")
 	w.checkLeadership()
+}
+
+// The last records of a one-replica topic are only in the journal when its node dies. They must
+// neither keep the journal from being trimmed nor be lost.
+func TestDeadOnlyReplicaDoesNotFillJournal(t *testing.T) {
+	t.Parallel()
+	s := withStubSource(t, StartCluster(t, ClusterOptions{Properties: map[string]string{
+		"kagami.journal.max.bytes": "16777216", "kagami.journal.checkpoint.interval.ms": "2000",
+	}}), "")
+	s.createStubTopics(20, map[string]int{"mirrored": 3})
+	s.createStubMirror("m")
+	s.start("m", "mirrored")
+	s.awaitReplicas(3, "mirrored")
+	s.createLocalTopic("alone", 1, 1)
+	s.createLocalTopic("busy", 3, 3)
+	dead := int(s.awaitLeaders([]string{"alone"}, s.nodes.IDs()...)["alone"][0])
+	alive := s.nodes.Others(dead)
+	// Batches of 40 kB travel inside the journal.
+	require.NoError(t, Produce(s.ctx, s.nodes.Bootstrap(), "alone", Records{Count: 6_000, Size: 1_000}))
+	require.NoError(t, s.nodes.Node(dead).Kill9())
+	s.awaitLeadersAmong(alive, "busy", "mirrored")
+
+	ctx, cancel := context.WithTimeout(s.ctx, 2*recoveryTimeout)
+	defer cancel()
+	require.NoError(t, Produce(ctx, s.nodes.BootstrapOf(alive...), "busy", Records{Count: 30_000, Size: 1_000}))
+	s.script.Update(func(st *stub.State) { st.Topics["mirrored"].Partitions[0].Fill(20) })
+	s.viaNodes(alive, func(w *fixture) {
+		w.waitFor("the mirror continues", func() error {
+			if end := w.destinationEnds("mirrored")[0].End; end != 40 {
+				return fmt.Errorf("the log ends at %d", end)
+			}
+			return nil
+		})
+		w.stop("m", "mirrored")
+	})
+	require.NoError(t, Produce(ctx, s.nodes.BootstrapOf(alive...), "mirrored", Records{Count: 10}))
+
+	require.NoError(t, s.nodes.Start(s.ctx, dead))
+	require.NoError(t, Produce(ctx, s.nodes.Bootstrap(), "alone", Records{Count: 1, From: 6_000}))
+	require.Len(t, s.readValues(s.nodes.BootstrapOf(dead), "alone", 0, s.destinationEnds("alone")[0]), 6_001)
+	s.awaitReplicas(3, "busy", "mirrored")
 }
 
 // setLargeConfig writes a large metadata record by setting a topic config that has no length

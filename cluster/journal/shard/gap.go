@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"kagami/cluster/journal"
+	"kagami/messages"
 )
 
 // findCoverage determines which topics are unaffected after this node has missed trimmed messages.
@@ -49,13 +50,14 @@ func (s *Shard) applyMark(m journal.Mark) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
 	s.covered.Store(m.Cover(s.covered.Load(), s.gapEnd))
+	s.usage.carried.Store(m.CarriedBytes)
 }
 
 // buildMark builds the message that is published before a trim to tell readers which topics are too
 // new to be affected by the trim. ok is false for the metadata shard, and while this node cannot
 // tell which topics have operations in the shard. Call buildMark before checking whether a dead
-// node has the only copy of some records (TrimView.Sole), so that the check includes every topic
-// that the trim may affect.
+// node has the only copy of some records (TrimView.SoleCopies), so that the check includes every
+// topic that the trim may affect.
 func (set *Set) buildMark(s *Shard) (m journal.Mark, ok bool) {
 	// Read the sequence before the metadata offset. The metadata then includes every topic that has
 	// an entry up to this sequence.
@@ -69,41 +71,48 @@ func (set *Set) buildMark(s *Shard) (m journal.Mark, ok bool) {
 	return m, true
 }
 
-// publishMark publishes m, which tells readers which topics are too new to be affected by the
-// upcoming trim. It waits until the stream has stored the message.
-func (s *Shard) publishMark(ctx context.Context, m journal.Mark) error {
+// publish publishes a message that prepares a trim, and waits until the stream has stored it.
+func (s *Shard) publish(ctx context.Context, m journal.Message) error {
 	stored := make(chan error, 1)
-	message := m.Message(s.set.author)
-	s.stream.Publish("", message.AppendTo(nil), func(_ uint64, err error) { stored <- err })
+	s.stream.Publish("", m.AppendTo(nil), func(_ uint64, err error) { stored <- err })
 	select {
 	case err := <-stored:
-		if err != nil {
-			return fmt.Errorf("mark journal shard %d before a trim: %w", s.id, err)
-		}
-		return nil
+		return err
 	case <-ctx.Done():
-		return fmt.Errorf("mark journal shard %d before a trim: %w", s.id, context.Cause(ctx))
+		return context.Cause(ctx)
 	}
 }
 
-// skipGap moves the shard past messages that were trimmed before this node read them, up to the
-// given sequence. The Applier first records durably that its replicas are out of sync.
-func (s *Shard) skipGap(ctx context.Context, sequence uint64) error {
+// skipGap moves the shard past messages that were trimmed before this node read them. The Applier
+// first applies the operations that were carried over, and records durably that its other replicas
+// are out of sync.
+func (s *Shard) skipGap(ctx context.Context, gap *journal.GapError) error {
+	carried, sequence := &journal.Carried{}, gap.First-1
+	if s.id != journal.MetadataShard {
+		found, trimmed, err := s.readCarried(ctx)
+		if err != nil {
+			return err
+		}
+		carried, sequence = found, max(sequence, trimmed)
+	}
 	s.gaps.Add(1)
 	s.recordMu.Lock()
 	s.gapEnd = sequence
 	s.covered.Store(math.MaxInt64)
 	s.recordMu.Unlock()
 	record := journal.AfterGap(sequence)
-	repair, err := s.applier.Skip(record)
+	repair, err := s.applier.Skip(record, func(key messages.PartitionKey) ([]journal.CarriedOperation, bool) {
+		return carried.Between(key, gap.Next, sequence)
+	})
 	if err != nil {
 		return err
 	}
 	s.mu.Lock()
 	s.proposer.Skipped(sequence)
 	// Any pending proposal may have been among the skipped messages. Resending it could report a
-	// refusal for an operation that was applied, so fail all pending proposals.
-	s.failAllLocked(ErrUnknownOutcome)
+	// refusal for an operation that was applied, so fail all pending proposals. ErrNotLeader makes
+	// their authors retry.
+	s.failAllLocked(fmt.Errorf("%w: %w", messages.ErrNotLeader, ErrUnknownOutcome))
 	s.mu.Unlock()
 	s.recordMu.Lock()
 	s.checkpointed = record

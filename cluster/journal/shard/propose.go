@@ -39,9 +39,15 @@ func (p *Proposal) Resolve(result any, err error) {
 var ErrUnknownOutcome = fmt.Errorf("%w: the outcome of the operation is unknown", messages.ErrTimedOut)
 
 // Propose publishes an entry and waits until p.Resolve is called, which the Applier normally does
-// when the entry is delivered. Propose returns messages.ErrNotLeader if the shard is closed or this
-// node cannot reach its stream, and ErrUnknownOutcome if ctx is cancelled first.
+// when the entry is delivered. Propose returns messages.ErrNotLeader if the shard is closed, this
+// node cannot reach its stream or the stream has no room for the entry's records, and
+// ErrUnknownOutcome if ctx is cancelled first.
 func (s *Shard) Propose(ctx context.Context, p *Proposal, e journal.Entry) (any, error) {
+	release, err := s.admit(ctx, e.Op)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	s.mu.Lock()
 	if s.closed || s.Isolated() {
 		closed := s.closed

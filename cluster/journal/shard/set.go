@@ -30,9 +30,10 @@ type Applier interface {
 	Apply(ctx context.Context, position int64, e journal.Entry, own *Proposal) error
 
 	// Skip reports that the messages up to record.Sequence were trimmed before this node read them.
-	// It must durably mark the shard's replicas as out of sync, and then store record as the node's
-	// new position. The shard calls repair after it has moved past the missed messages.
-	Skip(record journal.ShardRecord) (repair func(), err error)
+	// missed returns a partition's operations in those messages, and false if they were not carried
+	// over. Skip must durably apply them or mark the replica as out of sync, and then store record as
+	// the node's new position. The shard calls repair after it has moved past the missed messages.
+	Skip(record journal.ShardRecord, missed func(messages.PartitionKey) ([]journal.CarriedOperation, bool)) (repair func(), err error)
 }
 
 // Host gives a Set access to the state of its node. It must be safe for concurrent use.
@@ -81,8 +82,11 @@ type Options struct {
 	TrimInterval time.Duration
 	// TrimBytes is the stream size above which trimming stops waiting for dead nodes. Default 1 GiB.
 	TrimBytes int64
-	Clock     clock.Clock // default clock.Wall
-	Logger    *zap.Logger
+	// BytesMax is the size limit of each stream, of which a quarter is kept free for operations other
+	// than the appends of producers and mirrors. Zero keeps nothing free.
+	BytesMax int64
+	Clock    clock.Clock // default clock.Wall
+	Logger   *zap.Logger
 }
 
 // The backoff before a lost message is resent stays short, so that writes resume soon after
@@ -161,6 +165,9 @@ func Open(ctx context.Context, host Host, o Options) (*Set, error) {
 			s.runWhenStarted(run, s.deliverLoop)
 		})
 		set.running.Go(func() { s.pollLeaderLoop(run) })
+		if o.BytesMax > 0 && s.id != journal.MetadataShard {
+			set.running.Go(func() { s.measureLoop(run) })
+		}
 	}
 	set.running.Go(func() { set.heartbeatLoop(run) })
 	set.running.Go(func() { set.notifyLoop(run) })

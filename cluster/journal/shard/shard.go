@@ -58,6 +58,7 @@ type Shard struct {
 	rewound   atomic.Bool // the stream lacks a message that this node has applied
 	covered   atomic.Int64
 	gaps      atomic.Int64 // how often messages were trimmed before this process read them
+	usage     usage
 
 	recordMu     sync.Mutex
 	gapEnd       uint64              // this node has missed no message after this sequence
@@ -96,8 +97,8 @@ func (s *Shard) deliverLoop(ctx context.Context) {
 			return
 		}
 		if gap := (*journal.GapError)(nil); errors.As(err, &gap) {
-			s.log.Warn("journal messages that this node has not applied were already deleted; copying its replicas from other nodes", zap.Uint64("needed_sequence", gap.Next), zap.Uint64("first_available_sequence", gap.First))
-			if err = s.skipGap(ctx, gap.First-1); err == nil {
+			s.log.Warn("journal messages that this node has not applied were already deleted; restoring its replicas from carried operations or from other nodes", zap.Uint64("needed_sequence", gap.Next), zap.Uint64("first_available_sequence", gap.First))
+			if err = s.skipGap(ctx, gap); err == nil {
 				continue
 			}
 		}
@@ -116,9 +117,12 @@ func (s *Shard) applyMessage(ctx context.Context, sequence uint64, payload []byt
 	s.mu.Lock()
 	s.lastSeen[m.Author.Node], s.received = now, true
 	s.mu.Unlock()
+	s.usage.delivered.Add(int64(len(payload)) + messageOverhead)
 	var own []*Proposal
 	if mark, ok := journal.MarkOf(m); ok {
 		s.applyMark(mark)
+		m.Entries = nil
+	} else if journal.IsCarried(m) {
 		m.Entries = nil
 	} else if m.Author == s.set.author {
 		if len(m.Entries) == 0 {
@@ -229,34 +233,6 @@ func (s *Shard) Checkpointed(record journal.ShardRecord) {
 
 // errReplayDone stops Follow at the last message of a replay.
 var errReplayDone = errors.New("replay is complete")
-
-// Replay rereads the messages from firstSequence to lastSequence, inclusive, and calls f for every
-// entry. It does not affect normal delivery. It returns a *journal.GapError if the messages were
-// trimmed.
-func (s *Shard) Replay(ctx context.Context, firstSequence, lastSequence uint64, f func(position int64, e journal.Entry) error) error {
-	if firstSequence > lastSequence {
-		return nil
-	}
-	err := s.stream.Follow(ctx, firstSequence, func(sequence uint64, payload []byte) error {
-		m, err := journal.Parse(payload)
-		if err != nil {
-			return fmt.Errorf("journal message %d: %w", sequence, err)
-		}
-		for i, e := range m.Entries {
-			if err := f(journal.At(sequence, i), e); err != nil {
-				return err
-			}
-		}
-		if sequence >= lastSequence {
-			return errReplayDone
-		}
-		return nil
-	})
-	if errors.Is(err, errReplayDone) {
-		return nil
-	}
-	return err
-}
 
 // CatchUp waits until this node has applied every message that was in the stream at the time of the
 // call.

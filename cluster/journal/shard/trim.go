@@ -3,6 +3,7 @@ package shard
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"go.uber.org/zap"
@@ -21,11 +22,10 @@ type TrimView struct {
 	// Progress returns a node's positions in the journal shards, from its last membership
 	// heartbeat, and whether the node is alive. ok is false if no heartbeat was received from it.
 	Progress func(node messages.NodeID) (shards []journal.ShardProgress, live, ok bool)
-	// Sole reports whether the node may have the only copy of some committed records. That is the
-	// case if it has a replica of a partition of the shard, and the live nodes are not known to
-	// have all of that partition's records. Sole is called only for dead nodes, when a stream is
-	// too large.
-	Sole func(ctx context.Context, node messages.NodeID, shard int32) bool
+	// SoleCopies returns the partitions of the shard that have a replica on one of the given nodes,
+	// and whose committed records are not all known to be on another node. It is called before a
+	// trim removes messages that those nodes have not checkpointed.
+	SoleCopies func(ctx context.Context, nodes []messages.NodeID, shard int32) []messages.PartitionKey
 }
 
 func (set *Set) trimLoop(ctx context.Context) {
@@ -66,68 +66,109 @@ func (set *Set) scaleUp(ctx context.Context, v TrimView, id int32, state journal
 }
 
 // Trim purges the messages of one shard that every node has checkpointed. If the stream is too
-// large, it may also purge messages that a dead node has not; see journal.Trim. Before that, it
-// raises the stream's replication factor if it is below the configured one. The Set calls Trim
-// every TrimInterval on the controller.
+// large, it may also purge messages that a dead or stuck node has not; see journal.Trim. It then
+// carries over the operations that such a node cannot get from a peer; see journal.Carried. Before
+// that, it raises the stream's replication factor if it is below the configured one. The Set calls
+// Trim every TrimInterval on the controller.
 func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, trimTimeout, messages.ErrTimedOut)
+	prepare, cancel := context.WithTimeoutCause(ctx, trimTimeout, messages.ErrTimedOut)
 	defer cancel()
-	st := set.shards[id].stream
-	state, err := st.State(ctx)
+	s := set.shards[id]
+	state, err := s.stream.State(prepare)
 	if err != nil {
 		return err
 	}
-	if err := set.scaleUp(ctx, v, id, state); err != nil {
+	if err := set.scaleUp(prepare, v, id, state); err != nil {
 		return err
 	}
 	tooLarge := int64(state.Bytes) > set.opts.TrimBytes
-	old := tooLarge && set.metadataStale(ctx)
-	mark, marks := set.buildMark(set.shards[id])
-	nodes := make([]journal.Progress, 0, len(v.Nodes))
-	for _, node := range v.Nodes {
-		p := journal.Progress{Node: node}
-		if shards, live, ok := v.Progress(node); ok {
-			p.Live = live
-			for _, s := range shards {
-				if s.Shard == id {
-					p.Needs = s.Checkpointed
-				}
-			}
-		}
-		// Sole keeps the trim from removing messages that a dead node still needs. Set it if the
-		// node may have the only copy of some records, or if this node's metadata is too stale
-		// (old) to tell.
-		p.Sole = !p.Live && tooLarge && (old || v.Sole(ctx, node, id))
-		nodes = append(nodes, p)
+	if !tooLarge && int64(state.Bytes) < 3*s.usage.carried.Load() {
+		return nil // a trim would write about as much as it frees
 	}
+	stale := tooLarge && set.metadataStale(prepare)
+	mark, marks := set.buildMark(s)
+	nodes := progressOf(v, id, state.First, stale)
 	keep, abandoned := journal.Trim(state.First, int64(state.Bytes), set.opts.TrimBytes, nodes)
-	for _, node := range abandoned {
-		set.log.Warn("journal shard is too large to keep messages for a dead node; that node must copy its replicas when it returns",
-			zap.Int32("shard", id), zap.Int32("dead_node", int32(node)), zap.Uint64("bytes", state.Bytes))
-	}
 	if keep <= state.First {
 		return nil
 	}
-	if id != journal.MetadataShard {
-		if !marks || mark.Sequence < keep-1 {
-			// Before a trim, this node must publish a mark: a message that tells readers which
-			// topics are too new to be affected. No mark for all the messages to be trimmed is
-			// available yet, so postpone the trim.
-			return nil
-		}
-		expanded, err := set.shards[id].publishMarkEvenIfFull(ctx, mark)
-		if expanded != nil {
-			defer func() {
-				if err := expanded.SetExtraCapacity(ctx, 0); err != nil {
-					set.log.Warn("cannot restore a journal stream's size limit after deleting old messages", zap.Int32("shard", id), zap.Error(err))
-				}
-			}()
-		}
-		if err != nil {
-			return err
+	for _, node := range abandoned {
+		set.log.Warn("journal shard is too large to keep messages for a node that is down or cannot write checkpoints; that node must copy its replicas when it recovers",
+			zap.Int32("shard", id), zap.Int32("abandoned_node", int32(node)), zap.Uint64("bytes", state.Bytes))
+	}
+	if id == journal.MetadataShard {
+		return s.stream.Purge(prepare, keep-1)
+	}
+	if !marks || mark.Sequence < keep-1 {
+		// Before a trim, this node must publish a mark: a message that tells readers which
+		// topics are too new to be affected. No mark for all the messages to be trimmed is
+		// available yet, so postpone the trim.
+		return nil
+	}
+	var passed []messages.NodeID
+	for _, p := range nodes {
+		if p.Needs < keep {
+			passed = append(passed, p.Node)
 		}
 	}
-	return st.Purge(ctx, keep-1)
+	var sole []messages.PartitionKey
+	if len(passed) > 0 {
+		sole = v.SoleCopies(prepare, passed, id)
+	}
+	return s.carryAndPurge(ctx, state, keep-1, sole, mark)
+}
+
+// progressOf returns each node's position in a shard whose stream starts at first. stale is true if
+// this node's metadata is too old to tell which partitions depend on a node.
+func progressOf(v TrimView, id int32, first uint64, stale bool) []journal.Progress {
+	nodes := make([]journal.Progress, 0, len(v.Nodes))
+	for _, node := range v.Nodes {
+		p := journal.Progress{Node: node}
+		shards, live, _ := v.Progress(node)
+		for _, s := range shards {
+			if s.Shard == id {
+				p.Needs = s.Checkpointed
+			}
+		}
+		// Heartbeats advance even an idle stream. A node that has written no checkpoint since the
+		// last trim therefore has a failing disk, and would block the stream like a dead one.
+		p.Live = live && p.Needs > first
+		p.Sole = !p.Live && stale
+		nodes = append(nodes, p)
+	}
+	return nodes
+}
+
+// carryAndPurge removes the messages up to last, or some of them. It first publishes the operations
+// that they have for the partitions in sole, and then the mark. If the stream is full, it raises the
+// size limit to make room. Afterwards the limit exceeds the configured one by the size of the
+// carried operations, so that they take no space from other partitions.
+func (s *Shard) carryAndPurge(ctx context.Context, state journal.StreamState, last uint64, sole []messages.PartitionKey, mark journal.Mark) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, carryTimeout, messages.ErrTimedOut)
+	defer cancel()
+	carried, last, err := s.collect(ctx, sole, state.First, last)
+	if err != nil {
+		return fmt.Errorf("read the operations to carry over a trim of journal shard %d: %w", s.id, err)
+	}
+	mark.CarriedBytes = carried.Bytes()
+	extra := s.usage.carried.Load()
+	w, canExpand := s.stream.(expandable)
+	for _, m := range append(carried.Messages(s.set.author), mark.Message(s.set.author)) {
+		err := s.publish(ctx, m)
+		if canExpand && errors.Is(err, journal.ErrJournalFull) {
+			extra = max(extra, int64(state.Bytes)-s.set.opts.BytesMax) + mark.CarriedBytes + markExtraBytes
+			if err = w.SetExtraCapacity(ctx, extra); err == nil {
+				err = s.publish(ctx, m)
+			}
+		}
+		if err != nil {
+			return fmt.Errorf("prepare a trim of journal shard %d: %w", s.id, err)
+		}
+	}
+	if err := s.stream.Purge(ctx, last); err != nil || !canExpand || extra == 0 && mark.CarriedBytes == 0 {
+		return err
+	}
+	return w.SetExtraCapacity(ctx, mark.CarriedBytes)
 }
 
 // metadataStale reports whether this node may have missed metadata. Overdue heartbeats alone do not
@@ -152,19 +193,7 @@ type expandable interface {
 // and is retried.
 const markExtraBytes = 256 << 10
 
-// publishMarkEvenIfFull publishes m, which tells readers which topics are too new to be affected by
-// the upcoming trim. If the stream is full, it raises the size limit and tries again. It then
-// returns the stream, so that the caller can restore the limit.
-func (s *Shard) publishMarkEvenIfFull(ctx context.Context, m journal.Mark) (expandable, error) {
-	err := s.publishMark(ctx, m)
-	w, ok := s.stream.(expandable)
-	if !ok || !errors.Is(err, journal.ErrJournalFull) {
-		return nil, err
-	}
-	if err := w.SetExtraCapacity(ctx, markExtraBytes); err != nil {
-		return nil, err
-	}
-	return w, s.publishMark(ctx, m)
-}
-
-const trimTimeout = 10 * time.Second
+const (
+	trimTimeout  = 10 * time.Second // limits the requests that decide on a trim
+	carryTimeout = time.Minute      // limits the trim itself
+)

@@ -74,7 +74,7 @@ func TestFullStreamCanBeTrimmed(t *testing.T) {
 			needs := map[messages.NodeID]uint64{1: 9, 2: 3}[id]
 			return []journal.ShardProgress{{Shard: journal.MetadataShard, Applied: 10, Checkpointed: needs}, {Shard: 0, Applied: 10, Checkpointed: needs}}, id == 1, true
 		},
-		Sole: func(context.Context, messages.NodeID, int32) bool { return false },
+		SoleCopies: func(context.Context, []messages.NodeID, int32) []messages.PartitionKey { return nil },
 	}
 	set.shards[journal.MetadataShard].applied.Store(8)
 	require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))
@@ -88,4 +88,18 @@ func TestFullStreamCanBeTrimmed(t *testing.T) {
 	_, last, err := streams[0].Bounds(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 11, last, "the mark must be stored")
+}
+
+// A live node that cannot write checkpoints must not fill the stream for the other nodes.
+func TestNodeWithoutCheckpointsIsAbandoned(t *testing.T) {
+	v := TrimView{Nodes: []messages.NodeID{1, 2}, Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
+		return []journal.ShardProgress{{Checkpointed: map[messages.NodeID]uint64{1: 90, 2: 20}[id]}}, true, true
+	}}
+	trim := func(first uint64, size int64) uint64 {
+		keep, _ := journal.Trim(first, size, 100, progressOf(v, 0, first, false))
+		return keep
+	}
+	require.EqualValues(t, 20, trim(10, 200), "the node has advanced since the last trim")
+	require.EqualValues(t, 20, trim(20, 100), "the stream is small")
+	require.EqualValues(t, 90, trim(20, 200))
 }

@@ -66,7 +66,7 @@ spread:
 
 # RollingUpdate, or OnDelete to restart each pod yourself.
 updateStrategy: RollingUpdate
-# Time that a restarted pod gets to catch up before a rolling update continues.
+# Time for which a restarted pod must have been caught up before a rolling update continues.
 minReadySeconds: 30
 
 clusterDomain: cluster.local

@@ -1,4 +1,5 @@
 # Partitions and journal streams have three replicas, so even a larger cluster can spare only one node.
+# A pod is ready, and so counts as available, only while its copies of both are complete.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -13,13 +13,16 @@ spec:
     - {name: cluster, port: 7094}
     - {name: replication, port: 7095}
 ---
-# The bootstrap address for clients. It leads only to ready nodes.
+# The bootstrap address for clients. A node that is copying replicas is not ready but serves clients, and in a degraded
+# cluster no node may be ready. The name therefore resolves to all pods, and clients skip those that do not respond.
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "kagami.name" . }}
   labels: {{ include "kagami.labels" . }}
 spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
   selector: {{ include "kagami.labels" . }}
   ports:
     - {name: kafka, port: 9094}

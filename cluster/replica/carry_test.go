@@ -1,0 +1,117 @@
+package replica
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/test/testkit"
+)
+
+// trimPast trims the journal up to node n's current position, as if the other nodes were dead.
+func (n *clusterNode) trimPast(sole ...messages.PartitionKey) {
+	n.s.t.Helper()
+	n.advanceAndCheckpoint()
+	n.trimAll(sole...)
+}
+
+// After a crash, the last acknowledged operations of a partition are only in the journal. If they are
+// carried over every trim, its replicas recover them. Otherwise they must not lead.
+func TestReplicasOnDeadNodesRecoverCarriedOperations(t *testing.T) {
+	for name, row := range map[string]struct {
+		replicas []messages.NodeID
+		carried  []bool // for each trim
+	}{
+		"one replica":             {[]messages.NodeID{2}, []bool{true, true, true}},
+		"two replicas":            {[]messages.NodeID{2, 3}, []bool{true, true}},
+		"one trim does not carry": {[]messages.NodeID{2}, []bool{true, false, true}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2, 3)
+			s.createTopic("t", 7, row.replicas...)
+			n := s.nodes[2]
+			n.append("t", "checkpointed")
+			n.advanceAndCheckpoint()
+			n.append("t", "inline")
+			n.append("t", strings.Repeat("staged", stageBytesMin))
+			n.append("t", "last")
+			_, err := n.get("t").SetMode(t.Context(), messages.ModeSealed)
+			require.NoError(t, err)
+			key, want := n.get("t").Key(), n.logBytes("t")
+			n.kill()
+			s.nodes[3].kill()
+			complete := true
+			for _, carried := range row.carried {
+				if complete = complete && carried; carried {
+					s.nodes[1].trimPast(key)
+				} else {
+					s.nodes[1].trimPast()
+				}
+			}
+
+			for _, id := range row.replicas {
+				n := s.nodes[id]
+				n.start()
+				require.NoError(t, n.journal.Shard(n.journal.shardOf(key).id).CatchUp(t.Context()))
+				require.Positive(t, n.journal.Shard(n.journal.shardOf(key).id).Stats().Gaps)
+				require.Equal(t, complete, n.get("t").InSync())
+				if complete {
+					n.kill() // the recovered operations must be durable, because the trimmed messages are not replayed again
+					s.nodes[1].trimPast(key)
+					n.start()
+					require.NoError(t, n.journal.Shard(n.journal.shardOf(key).id).CatchUp(t.Context()))
+					require.Equal(t, want, n.logBytes("t"))
+					n.stop()
+				}
+			}
+		})
+	}
+}
+
+// The journal is trimmed past a live node whose only replica of a partition cannot be opened.
+func TestReplicaOnFailingDiskRecoversCarriedOperations(t *testing.T) {
+	s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
+	s.createTopic("t", 7, 2)
+	n := s.nodes[2]
+	n.append("t", "checkpointed")
+	n.advanceAndCheckpoint()
+	n.append("t", "acknowledged")
+	key, want := n.get("t").Key(), n.logBytes("t")
+	n.kill()
+	n.broken.unopened.Store(new("t"))
+	n.start()
+	require.NoError(t, n.journal.Shard(n.journal.shardOf(key).id).CatchUp(t.Context()))
+	s.nodes[1].trimPast(key)
+	s.nodes[1].trimPast(key)
+
+	n.broken.unopened.Store(nil)
+	n.replicas.retryUnopened()
+	n.awaitLeader("t")
+	require.Equal(t, want, n.logBytes("t"))
+}
+
+// A replica that was added to a partition has not seen its records. It must not start empty when
+// the only complete replica loses its disk, even though its node has read the whole journal.
+func TestAddedReplicaNeverStartsEmpty(t *testing.T) {
+	s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
+	s.createTopic("t", 7, 1)
+	s.nodes[1].append("t", "acknowledged")
+	n := s.nodes[2]
+	n.advanceAndCheckpoint()
+	s.noCopies.Store(true)
+	grow := wire.NewPtrPartitionChangeRecord()
+	grow.TopicID, grow.PartitionID, grow.Replicas, grow.Isr = messages.TopicID{7}, 0, []int32{1, 2}, []int32{1, 2}
+	n.writeMetadata(grow)
+	startEmpty := func() bool { return n.get("t").order.(*replicatedOrderer).startEmpty(false) }
+	require.False(t, startEmpty())
+
+	n.advanceAndCheckpoint()
+	n.stop()
+	n.start()
+	testkit.Eventually(t, func() bool { return n.journal.replica(s.nodes[1].get("t").Key()) != nil })
+	require.False(t, startEmpty(), "after a restart")
+}
