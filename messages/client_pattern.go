@@ -37,13 +37,17 @@ func CompileClientPattern(pattern string) (*regexp.Regexp, error) {
 
 // Limits on the total size of a mirror's pattern list.
 const (
+	patternListItemsMax = 10_000
 	patternListBytesMax = 32 << 10
 	patternListSizeMax  = 64 << 10
 )
 
-// checkListSize rejects a pattern list that has too many bytes (ErrInvalidConfig) or would compile
-// to too many instructions (ErrInvalidRegex). It leaves syntax errors to the caller.
-func checkListSize(items []string) error {
+// CheckPatternsSize rejects a pattern list that has too many items or bytes ([ErrInvalidConfig]) or
+// would compile to too many instructions ([ErrInvalidRegex]). It leaves syntax errors to the caller.
+func CheckPatternsSize(items []string) error {
+	if len(items) > patternListItemsMax {
+		return fmt.Errorf("%w: there are more than %d patterns", ErrInvalidConfig, patternListItemsMax)
+	}
 	bytes, size := 0, 0
 	for _, item := range items {
 		if bytes += len(item); bytes > patternListBytesMax {

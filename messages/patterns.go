@@ -19,9 +19,10 @@ const (
 // duplicate ones.
 func ParseList(value string) []string {
 	var out []string
+	seen := map[string]bool{}
 	for item := range strings.SplitSeq(value, ",") {
-		if item = strings.TrimSpace(item); item != "" && !slices.Contains(out, item) {
-			out = append(out, item)
+		if item = strings.TrimSpace(item); item != "" && !seen[item] {
+			out, seen[item] = append(out, item), true
 		}
 	}
 	return out
@@ -45,7 +46,7 @@ func CompilePatterns(items []string) (*Patterns, error) {
 	if len(items) == 0 {
 		return p, nil
 	}
-	if err := checkListSize(items); err != nil {
+	if err := CheckPatternsSize(items); err != nil {
 		return nil, err
 	}
 	for _, item := range items {
@@ -158,6 +159,9 @@ func (t TopicPatterns) Start(include, exclude []string) TopicPatterns {
 // exclude argument and t.Exclude, except for patterns that the include argument repeats or that
 // stop requests added.
 func (t TopicPatterns) StartSelector(include, exclude []string) (TopicSelector, error) {
+	if err := CheckPatternsSize(slices.Concat(include, exclude)); err != nil {
+		return TopicSelector{}, err
+	}
 	return TopicPatterns{Include: include, Exclude: t.Start(include, exclude).configuredExcludes()}.Compile()
 }
 

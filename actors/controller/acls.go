@@ -97,13 +97,22 @@ func (p *plan) releaseACLs(mirror string) {
 // deleteACLs removes the ACLs that match the filters. An ACL that matches several filters appears
 // in the result of each.
 func (p *plan) deleteACLs(c messages.DeleteACLs) {
+	if most := aclComparisonsMax / max(1, len(p.img.ACLs())); len(c.Filters) > most {
+		p.fail(fmt.Errorf("%w: a request can have at most %d filters with this many ACLs: split it", messages.ErrInvalidRequest, most))
+		return
+	}
 	removed := make(map[messages.TopicID]bool)
+	resultBytes := 0
 	for _, f := range c.Filters {
 		item := messages.Item{Err: f.Check()}
 		if item.Err == nil {
 			for _, s := range p.img.ACLs() {
 				if !f.Matches(s.ACL) {
 					continue
+				}
+				if resultBytes += aclResultBytes + len(s.Name) + len(s.Principal) + len(s.Host); resultBytes > commandBytesMax {
+					p.fail(fmt.Errorf("%w: the filters match too many ACLs at once: use narrower filters", messages.ErrInvalidRequest))
+					return
 				}
 				item.ACLs = append(item.ACLs, s.ACL)
 				if !removed[s.ID] {

@@ -5,22 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
 	"kagami/actors"
-	"kagami/internal/invariant"
 	"kagami/messages"
 	"kagami/persistence/metadata"
-)
-
-// The controller combines queued commands into one append to the metadata log, up to these limits.
-// Each command remains a separate batch.
-const (
-	appendCommandsMax = 64
-	appendRecordsMax  = 20_000
 )
 
 // Messages to the controller actor.
@@ -77,16 +70,19 @@ type controllerActor struct {
 
 	self *actor.PID
 	jobs chan appendJob // passes one job at a time to the appendWorker
-	stop context.CancelFunc
+	// running returns the context of the workers, which stop cancels.
+	running func() context.Context
+	stop    context.CancelFunc
 	// stopTick cancels the next electionTick. It is nil in a single-node cluster.
-	stopTick   func() bool
-	workerDone chan struct{} // closed when the worker has exited
+	stopTick func() bool
+	workers  sync.WaitGroup
 
 	state       state
 	job         uint64 // number of the latest appendJob; results of earlier jobs are ignored
 	epoch       int32  // epoch in which this node is, or is trying to become, the controller
 	fencedEpoch int32  // latest controller epoch that this node tried to use but found already taken
 	pending     []*submission
+	deciding    *commandBatch // the batch that a worker is deciding, or nil
 	inFlight    []pendingReply
 }
 
@@ -117,6 +113,10 @@ func (a *controllerActor) Receive(c actor.Context) {
 	case *submission:
 		a.pending = append(a.pending, m)
 		a.processPending()
+	case *commandBatch:
+		if m == a.deciding {
+			a.onDecided(m)
+		}
 	case appendResult:
 		if m.job == a.job && (a.state == stateClaiming || a.state == stateAppending) {
 			a.onAppended(m)
@@ -134,21 +134,17 @@ func (a *controllerActor) Receive(c actor.Context) {
 func (a *controllerActor) start(c actor.Context) {
 	a.self, a.state = c.Self(), stateStandby
 	ctx, stop := context.WithCancel(a.base())
-	a.stop = stop
+	a.running, a.stop = func() context.Context { return ctx }, stop
 	a.jobs = make(chan appendJob, 1)
-	a.workerDone = make(chan struct{})
 	w := appendWorker{
 		store: a.c.opts.Store, claim: a.c.opts.Claim, timeout: a.c.opts.AppendTimeout,
 		send: func(m appendResult) { a.c.root.Send(a.self, m) },
 	}
-	jobs, ended := a.jobs, a.workerDone
-	go func() {
-		defer close(ended)
-		w.run(ctx, jobs)
-	}()
+	jobs := a.jobs
+	a.workers.Go(func() { w.run(ctx, jobs) })
 }
 
-// shutdown stops the append worker and fails all commands. Commands whose append is in flight get a
+// shutdown stops the workers and fails all commands. Commands whose append is in flight get a
 // timeout error, because that append may still succeed.
 func (a *controllerActor) shutdown() {
 	if a.stop == nil {
@@ -159,16 +155,19 @@ func (a *controllerActor) shutdown() {
 		a.stopTick()
 	}
 	close(a.jobs)
-	<-a.workerDone // does not block for long, because the worker's context is canceled
+	a.workers.Wait() // does not block for long, because the workers' context is canceled
 	a.stop = nil
 	unknown := fmt.Errorf("%w: the controller stopped before the change was confirmed", messages.ErrTimedOut)
 	for _, f := range a.inFlight {
 		f.to.reply <- messages.Outcome{Err: unknown, Offset: messages.NoOffset}
 	}
+	if a.deciding != nil {
+		a.pending = append(a.pending, a.deciding.commands...)
+	}
 	for _, p := range a.pending {
 		p.reply <- messages.Outcome{Err: errControllerClosed, Offset: messages.NoOffset}
 	}
-	a.inFlight, a.pending = nil, nil
+	a.inFlight, a.deciding, a.pending = nil, nil, nil
 }
 
 func (a *controllerActor) startAppend(j appendJob) {
@@ -254,59 +253,6 @@ func (a *controllerActor) failInFlight(err error) {
 		f.to.reply <- messages.Outcome{Err: err, Offset: messages.NoOffset}
 	}
 	a.inFlight = nil
-}
-
-// processPending turns the queued commands into metadata records and passes them to the append
-// worker.
-func (a *controllerActor) processPending() {
-	if a.state == stateStandby && a.c.opts.Peers != nil {
-		a.rejectPending()
-	}
-	if a.state != stateActive || len(a.pending) == 0 {
-		return
-	}
-	img := a.c.opts.Store.Image()
-	env := environment{node: a.c.opts.Node, live: a.c.opts.Live(), static: a.c.opts.Static, newID: messages.NewTopicID, secrets: a.c.opts.Secrets}
-	var changes []metadata.Change
-	records, taken := 0, 0
-	for _, s := range a.pending {
-		if taken == appendCommandsMax || records >= appendRecordsMax {
-			break
-		}
-		taken++
-		select {
-		case <-s.abandoned:
-			continue // skip the command, because its caller has stopped waiting for the result
-		default:
-		}
-		d := decide(img, s.cmd, env)
-		f := pendingReply{to: s, outcome: d.outcome, change: -1}
-		if d.records, f.outcome = a.encryptSecrets(img, d); len(d.records) > 0 {
-			delta, err := img.Apply(img.Offset()+1, d.records)
-			if err != nil {
-				f.outcome = messages.Outcome{Err: invariant.Violated("command %T produced records that cannot be applied: %v", s.cmd, err)}
-			} else {
-				img, f.change = delta.New, len(changes)
-				records += len(d.records)
-				changes = append(changes, metadata.Change{Records: d.records, Requester: s.who, Claim: a.epoch})
-			}
-		}
-		a.inFlight = append(a.inFlight, f)
-	}
-	a.pending = append([]*submission(nil), a.pending[taken:]...)
-	if len(changes) > 0 {
-		a.state = stateAppending
-		a.startAppend(appendJob{changes: changes})
-		return
-	}
-	for _, f := range a.inFlight {
-		f.outcome.Offset = img.Offset()
-		f.to.reply <- f.outcome
-	}
-	a.inFlight = nil
-	if len(a.pending) > 0 {
-		a.processPending()
-	}
 }
 
 // appendWorker performs the actor's blocking appends.

@@ -19,14 +19,18 @@ import (
 // alterConfigs handles IncrementalAlterConfigs and, if Replace is set, AlterConfigs. Each resource
 // is changed atomically.
 func (p *plan) alterConfigs(c messages.AlterConfigs) {
-	for i, res := range c.Resources {
+	type resourceID struct {
+		kind messages.ResourceType
+		name string
+	}
+	seen := make(map[resourceID]bool)
+	for _, res := range c.Resources {
 		before := len(p.records)
 		err := p.alterResource(res, c)
-		for _, other := range c.Resources[:i] {
-			if other.Type == res.Type && other.Name == res.Name {
-				err = fmt.Errorf("%w: resource %q is named twice", messages.ErrInvalidRequest, res.Name)
-			}
+		if seen[resourceID{res.Type, res.Name}] {
+			err = fmt.Errorf("%w: resource %q is named twice", messages.ErrInvalidRequest, res.Name)
 		}
+		seen[resourceID{res.Type, res.Name}] = true
 		if err != nil || c.ValidateOnly {
 			p.records = p.records[:before]
 		}
@@ -191,6 +195,10 @@ func (p *plan) brokerConfigs(name string) (map[string]string, error) {
 	return p.img.BrokerOwnConfig(messages.NodeID(id)), nil
 }
 
+// configErrorsMax limits the errors reported for one resource. Each unknown key costs a search for
+// a similar one.
+const configErrorsMax = 20
+
 // applyChanges returns a new map with the values after the change.
 func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, error) {
 	updated := maps.Clone(r.old)
@@ -215,13 +223,17 @@ func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, er
 		}
 		seen[ch.Name] = true
 		if err := r.checkSettable(ch, cmd.Internal); err != nil {
-			errs = append(errs, err)
+			if errs = append(errs, err); len(errs) >= configErrorsMax {
+				break
+			}
 			continue
 		}
 		if cmd.Replace {
 			ch.Op = messages.ConfigSet
 		}
-		errs = append(errs, r.applyChange(updated, ch))
+		if err := r.applyChange(updated, ch); err != nil {
+			errs = append(errs, err)
+		}
 	}
 	return updated, errors.Join(append(errs, r.checkUndecryptable(cmd))...)
 }
@@ -262,7 +274,10 @@ func (r resource) applyChange(updated map[string]string, ch messages.ConfigChang
 		return fmt.Errorf("%w: %s has no value", messages.ErrInvalidRequest, ch.Name)
 	}
 	d := r.set.Lookup(ch.Name)
-	if _, sealed := secrets.Sealed(*ch.Value); sealed && d != nil && d.Sensitive() {
+	if err := d.CheckLength(*ch.Value); err != nil {
+		return err
+	}
+	if _, sealed := secrets.Sealed(*ch.Value); sealed && d.Sensitive() {
 		return fmt.Errorf("%w: the value of %s starts with the prefix reserved for encrypted values", messages.ErrInvalidConfig, ch.Name)
 	}
 	if ch.Op == messages.ConfigSet {
@@ -281,7 +296,8 @@ func (r resource) applyChange(updated map[string]string, ch messages.ConfigChang
 	if ch.Op == messages.ConfigAppend {
 		items = messages.ParseList(messages.FormatList(append(items, given...)))
 	} else {
-		items = slices.DeleteFunc(items, func(i string) bool { return slices.Contains(given, i) })
+		slices.Sort(given)
+		items = slices.DeleteFunc(items, func(item string) bool { _, found := slices.BinarySearch(given, item); return found })
 	}
 	updated[ch.Name] = messages.FormatList(items)
 	return nil

@@ -42,7 +42,7 @@ type Options struct {
 	// Peers is nil in a single-node cluster, where this node is always the controller.
 	Peers *Peers
 
-	CommandsMax   int           // number of concurrent commands above which Submit blocks; default 1000
+	CommandsMax   int           // number of concurrent commands above which Submit blocks, unless a failover needs the command; default 1000
 	SubmitTimeout time.Duration // limit for one Submit call; default 30 s
 	AppendTimeout time.Duration // limit for one append to the metadata log; default 30 s
 	RetryDelay    time.Duration // delay between attempts to become the controller; default 1 s
@@ -111,15 +111,18 @@ func (o Options) Validate() error {
 // the actor appends one atomic batch of metadata records per command. It is safe for concurrent
 // use.
 type Controller struct {
-	opts Options
-	root *actor.RootContext
-	pid  *actor.PID
+	opts  Options
+	root  *actor.RootContext
+	pid   *actor.PID
+	newID func() messages.TopicID // returns a random id
 	// credits is a semaphore that limits the commands in progress to CommandsMax.
 	credits chan struct{}
-	closing atomic.Bool
-	closed  chan struct{} // closed when Close has finished
-	claimed chan struct{} // closed when this node first becomes the active controller
-	jobs    atomic.Uint64 // numbers the appendJobs, so that they stay unique across actor restarts
+	// forwarding is a semaphore that limits the commands in progress on another node to forwardsMax.
+	forwarding chan struct{}
+	closing    atomic.Bool
+	closed     chan struct{} // closed when Close has finished
+	claimed    chan struct{} // closed when this node first becomes the active controller
+	jobs       atomic.Uint64 // numbers the appendJobs, so that they stay unique across actor restarts
 }
 
 var errControllerClosed = fmt.Errorf("%w: the controller is stopped", messages.ErrNotController)
@@ -132,7 +135,7 @@ func New(ctx context.Context, system *actor.ActorSystem, opts Options) (*Control
 	}
 	opts = opts.withDefaults()
 	c := &Controller{
-		opts: opts, root: system.Root,
+		opts: opts, root: system.Root, newID: messages.NewTopicID, forwarding: make(chan struct{}, forwardsMax),
 		credits: make(chan struct{}, opts.CommandsMax), closed: make(chan struct{}), claimed: make(chan struct{}),
 	}
 	base := context.WithoutCancel(ctx)
@@ -165,39 +168,60 @@ func (c *Controller) WaitClaimed(ctx context.Context) error {
 func (c *Controller) Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.SubmitTimeout, fmt.Errorf("%w: the controller did not respond within %s", messages.ErrTimedOut, c.opts.SubmitTimeout))
 	defer cancel()
-	if c.opts.Peers != nil {
-		return c.submitToActive(ctx, who, cmd)
+	if err := checkPatterns(cmd); err != nil {
+		return messages.Outcome{Err: err, Offset: messages.NoOffset}
 	}
-	return c.submitLocal(ctx, who, cmd)
+	switch {
+	case c.opts.Peers == nil:
+		return c.submitLocal(ctx, who, cmd)
+	case c.opts.Store.Image().Controller() == c.opts.Node:
+		return c.submitToActive(ctx, who, cmd)
+	default:
+		return c.withCredit(ctx, c.forwarding, cmd, func() messages.Outcome { return c.submitToActive(ctx, who, cmd) })
+	}
+}
+
+// timedOut is the outcome of a command whose context has ended.
+func timedOut(ctx context.Context) messages.Outcome {
+	err := context.Cause(ctx)
+	if !errors.Is(err, messages.ErrTimedOut) {
+		err = fmt.Errorf("%w: %w", messages.ErrTimedOut, err)
+	}
+	return messages.Outcome{Err: err, Offset: messages.NoOffset}
+}
+
+// withCredit calls run while it holds one of the credits. An urgent command needs none.
+func (c *Controller) withCredit(ctx context.Context, credits chan struct{}, cmd messages.Command, run func() messages.Outcome) messages.Outcome {
+	if isUrgent(cmd) {
+		return run()
+	}
+	select {
+	case credits <- struct{}{}:
+		defer func() { <-credits }()
+		return run()
+	case <-ctx.Done():
+		return timedOut(ctx)
+	case <-c.closed:
+		return messages.Outcome{Err: errControllerClosed, Offset: messages.NoOffset}
+	}
 }
 
 // submitLocal runs a command on this node's actor without forwarding it.
 func (c *Controller) submitLocal(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
-	refused := func() messages.Outcome {
-		err := context.Cause(ctx)
-		if !errors.Is(err, messages.ErrTimedOut) {
-			err = fmt.Errorf("%w: %w", messages.ErrTimedOut, err)
-		}
-		return messages.Outcome{Err: err, Offset: messages.NoOffset}
-	}
 	if c.closing.Load() {
 		return messages.Outcome{Err: errControllerClosed, Offset: messages.NoOffset}
 	}
-	select {
-	case c.credits <- struct{}{}:
-	case <-ctx.Done():
-		return refused()
-	case <-c.closed:
-		return messages.Outcome{Err: errControllerClosed, Offset: messages.NoOffset}
-	}
-	defer func() { <-c.credits }()
+	return c.withCredit(ctx, c.credits, cmd, func() messages.Outcome { return c.callActor(ctx, who, cmd) })
+}
+
+func (c *Controller) callActor(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
 	reply := make(chan messages.Outcome, 1)
 	c.root.Send(c.pid, &submission{cmd: cmd, who: who, abandoned: ctx.Done(), reply: reply})
 	select {
 	case out := <-reply:
 		return out
 	case <-ctx.Done():
-		return refused()
+		return timedOut(ctx)
 	case <-c.closed:
 		// Prefer the actor's own response if it sent one while stopping.
 		select {

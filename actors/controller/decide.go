@@ -124,6 +124,7 @@ type plan struct {
 	// that would collide in metrics. It is built on first use.
 	collisionKeys map[string]string
 	broker        *config.Values
+	partitions    int           // partitions in the cluster and in this command, without internal topics; counted on first use
 	nodes         *racks.Layout // built on first use
 	loads         *leaderLoads  // leader counts per node, including partitions that this command creates; built on first use
 }

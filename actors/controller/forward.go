@@ -13,6 +13,10 @@ import (
 // forwardRetry is the delay before retrying a command that reached no controller.
 const forwardRetry = 50 * time.Millisecond
 
+// forwardsMax limits the commands that a node forwards at once, apart from urgent ones. The controller
+// serves 64 bus requests at a time, and the other nodes together must leave room for a stop.
+const forwardsMax = 4
+
 // submitToActive runs a command on whichever node is the controller. It retries only on
 // ErrNotController, which guarantees that nothing was changed.
 func (c *Controller) submitToActive(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {

@@ -10,27 +10,19 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// encryptSecrets returns a command's records, with their secrets encrypted, and its outcome. If
-// this controller has no key but the log already contains encrypted secrets, a command that writes
-// secrets fails. One misconfigured node thus cannot store secrets in plaintext.
-func (a *controllerActor) encryptSecrets(img *metadata.Image, d decision) ([]metadata.Record, messages.Outcome) {
-	refused := func(err error) ([]metadata.Record, messages.Outcome) {
-		return nil, messages.Outcome{Err: err}
-	}
-	ring := a.c.opts.Secrets
-	if ring == nil && metadata.HasSecrets(d.records) {
+// encryptSecrets returns a command's records with their secrets encrypted. If this controller has
+// no key but the log already contains encrypted secrets, a command that writes secrets fails. One
+// misconfigured node thus cannot store secrets in plaintext.
+func encryptSecrets(img *metadata.Image, records []metadata.Record, env environment) ([]metadata.Record, error) {
+	if env.secrets == nil && metadata.HasSecrets(records) {
 		for id := range img.SecretCounts() {
 			if id != "" {
-				return refused(fmt.Errorf("%w: this cluster encrypts secrets (key %s), but the controller, node %d, has no key: set %s on that node and restart it",
-					messages.ErrPolicyViolation, id, a.c.opts.Node, config.SecretsKeyFile))
+				return nil, fmt.Errorf("%w: this cluster encrypts secrets (key %s), but the controller, node %d, has no key: set %s on that node and restart it",
+					messages.ErrPolicyViolation, id, env.node, config.SecretsKeyFile)
 			}
 		}
 	}
-	records, err := metadata.Seal(ring, d.records)
-	if err != nil {
-		return refused(err)
-	}
-	return records, d.outcome
+	return metadata.Seal(env.secrets, records)
 }
 
 // queueReencryption queues a command, ahead of all others, that re-encrypts secrets with this

@@ -151,6 +151,9 @@ func (p *plan) assignReplicas(t messages.NewTopic) ([][]messages.NodeID, error) 
 	if err := p.checkReplicationFactor(factor); err != nil {
 		return nil, err
 	}
+	if err := p.reservePartitions(t.Name, int(count)); err != nil {
+		return nil, err
+	}
 	out := make([][]messages.NodeID, count)
 	for n := range out {
 		out[n] = p.chooseReplicas(t.Name, t.ID, int32(n), factor)
@@ -179,6 +182,9 @@ func (p *plan) checkReplicationFactor(factor int) error {
 func (p *plan) assignManually(t messages.NewTopic) ([][]messages.NodeID, error) {
 	if t.Partitions != -1 || t.ReplicationFactor != -1 {
 		return nil, fmt.Errorf("%w: with an assignment, partitions and replication factor must be -1", messages.ErrInvalidRequest)
+	}
+	if err := p.reservePartitions(t.Name, len(t.Assignment)); err != nil {
+		return nil, err
 	}
 	out := make([][]messages.NodeID, len(t.Assignment))
 	for n := range out {
@@ -307,6 +313,9 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 		return err
 	}
 	first := int32(len(t.Partitions))
+	if err := p.reservePartitions(t.Name, int(want.Count-first)); err != nil {
+		return err
+	}
 	factor := len(t.Partitions[0].Intended())
 	if mirror {
 		factor = p.fitToCluster(factor) // the partitions must be mirrored now, and gain replicas later

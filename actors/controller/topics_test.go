@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -123,6 +124,7 @@ func TestCreateTopicsRejectsConflictsWithinOneRequest(t *testing.T) {
 
 func TestCommandWithTooManyRecordsIsRejected(t *testing.T) {
 	w := newFixture(t)
+	w.env.static = map[string]string{config.PartitionsMax: "1000000"}
 	var cmd messages.CreateTopics
 	for _, name := range []string{"a", "b", "c"} {
 		cmd.Topics = append(cmd.Topics, messages.NewTopic{Name: name, Partitions: 70_000, ReplicationFactor: 1})

@@ -100,7 +100,7 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 	defer cancel()
 	mirrors, sourceErr := n.Mirrors.Client().SourceMirrors(lookup, cmd.Mirror)
 	request := planRequest{Mirror: cmd.Mirror, MetadataOffset: image.Offset(), Topics: map[string]partition.StartFacts{}}
-	checks := make([]messages.StartCheck, len(cmd.Topics))
+	checks, newPartitions := make([]messages.StartCheck, len(cmd.Topics)), 0
 	for i, source := range cmd.Topics {
 		t, check, loop := image.Topic(source.Name), &checks[i], sourceErr
 		if loop == nil {
@@ -116,7 +116,13 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 		// The topic does not exist here yet. Give it the source's last mirror epochs as its own.
 		// Otherwise the source's higher epochs would later be mistaken for the sign of a failback.
 		if t == nil {
-			check.LastEpochs = mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), source.Name, min(max(0, int(source.NumPartitions)), controller.CommandRecordsMax))
+			partitions := min(max(0, int(source.NumPartitions)), controller.CommandRecordsMax)
+			if newPartitions+partitions > controller.CommandRecordsMax {
+				check.Err = fmt.Errorf("%w: one request can create at most %d partitions: split it", messages.ErrInvalidRequest, controller.CommandRecordsMax)
+				continue
+			}
+			newPartitions += partitions
+			check.LastEpochs = mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), source.Name, partitions)
 			continue
 		}
 		if check.LastEpochs, check.Err = n.LastMirrorEpochs(ctx, t); check.Err == nil {

@@ -24,6 +24,13 @@ type aclRule struct {
 // match any value. The error names the first invalid rule.
 func CompileACLRules(items []string) (ACLRules, error) {
 	var out ACLRules
+	var patterns []string
+	for _, item := range items {
+		patterns = append(patterns, strings.Split(item, ";")...)
+	}
+	if err := messages.CheckPatternsSize(patterns); err != nil {
+		return ACLRules{}, fmt.Errorf("has too many or too large rules: %w", err)
+	}
 	for _, item := range items {
 		r, err := compileACLRule(item)
 		if err != nil {

@@ -18,6 +18,8 @@ const (
 
 	QueuedRequestBytes  = "queued.max.request.bytes"
 	QueuedResponseBytes = "kagami.queued.max.answer.bytes"
+	PartitionsMax       = "kagami.max.partitions"
+	CoordinatorBytesMax = "kagami.coordinator.max.bytes"
 
 	QuotaWindowNum  = "quota.window.num"
 	QuotaWindowSize = "quota.window.size.seconds"
@@ -123,8 +125,10 @@ func brokerNodeDefs() []Def {
 func brokerNetDefs() []Def {
 	return []Def{
 		{Name: "socket.request.max.bytes", Type: TypeInt, Default: new("104857600"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum size of a request."},
-		{Name: QueuedRequestBytes, Type: TypeLong, Default: new("268435456"), Change: ChangeRestart, check: atLeast(-1), Doc: "Memory for in-flight requests larger than 16 KiB, shared by all connections and never less than socket.request.max.bytes. A connection that waits 5 seconds for memory is closed. -1 means no limit."},
+		{Name: QueuedRequestBytes, Type: TypeLong, Default: new("268435456"), Change: ChangeRestart, check: atLeast(-1), Doc: "Memory for in-flight requests larger than 16 KiB, shared by all connections and never less than socket.request.max.bytes. The same amount is available for decoding and handling requests. A connection that waits 5 seconds for memory is closed. -1 means no limit."},
 		{Name: QueuedResponseBytes, Type: TypeLong, Default: new("268435456"), Change: ChangeRestart, check: atLeast(-1), Doc: "Memory for responses waiting to be sent, shared by all connections. The records of a Fetch response do not count, because they are sent directly from disk. -1 means no limit."},
+		{Name: PartitionsMax, Type: TypeInt, Default: new("20000"), check: atLeast(1), Doc: "Maximum number of partitions in the cluster, not counting internal topics. Creating or mirroring more fails with POLICY_VIOLATION."},
+		{Name: CoordinatorBytesMax, Type: TypeLong, Default: new("268435456"), check: atLeast(1), Doc: "Memory for the groups and offsets that a node coordinates, and separately for its transactional IDs. Requests that need more fail with POLICY_VIOLATION."},
 		{Name: "connections.max.idle.ms", Type: TypeLong, Default: new("600000"), Change: ChangeRestart, check: atLeast(1), Doc: "Time after which an idle client connection is closed."},
 		{Name: "max.connections", Type: TypeInt, Default: new("10000"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum number of client connections across all listeners."},
 		{Name: "max.connections.per.ip", Type: TypeInt, Default: new("2147483647"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum number of client connections from one IP address."},

@@ -119,11 +119,20 @@ func (d *Def) Valid() string { return d.check.text }
 // valueBytesMax is Kafka's limit on the length of a config value.
 const valueBytesMax = 32767
 
+// CheckLength returns an error that wraps messages.ErrInvalidConfig if value is too long for any
+// config.
+func (d *Def) CheckLength(value string) error {
+	if len(value) > valueBytesMax {
+		return d.errorf("the value has %d bytes, at most %d are allowed", len(value), valueBytesMax)
+	}
+	return nil
+}
+
 // Check returns nil if value may be set, else an error that wraps
 // messages.ErrInvalidConfig, names the key, and never shows a password.
 func (d *Def) Check(value string) error {
-	if len(value) > valueBytesMax {
-		return d.errorf("the value has %d bytes, at most %d are allowed", len(value), valueBytesMax)
+	if err := d.CheckLength(value); err != nil {
+		return err
 	}
 	if why := d.typeProblem(value); why != "" {
 		return d.errorf("%s %s", d.quote(value), why)

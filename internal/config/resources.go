@@ -45,7 +45,11 @@ func ClientMetrics() *Set { return clientMetricsSet }
 func clientMatchList() check {
 	keys := []string{"client_instance_id", "client_id", "client_software_name", "client_software_version", "client_source_address", "client_source_port"}
 	return check{text: "key=pattern, ...", fn: func(value string) string {
-		for _, item := range messages.ParseList(value) {
+		items := messages.ParseList(value)
+		if err := messages.CheckPatternsSize(items); err != nil {
+			return "has too many or too large patterns: " + err.Error()
+		}
+		for _, item := range items {
 			key, pattern, ok := strings.Cut(item, "=")
 			if !ok || !slices.Contains(keys, strings.TrimSpace(key)) {
 				return fmt.Sprintf("has %q, want key=pattern with one of the keys %s", item, strings.Join(keys, ", "))

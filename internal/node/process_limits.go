@@ -64,6 +64,7 @@ func (l processLimits) lowerDefaults(static map[string]string) {
 		"max.connections":          int64(l.files / 2),
 		config.CleanerMapBytes:     l.bufferBytes(),
 		config.QueuedResponseBytes: l.bufferBytes(),
+		config.CoordinatorBytesMax: l.bufferBytes(),
 		config.QueuedRequestBytes:  max(l.bufferBytes(), v.Int64("socket.request.max.bytes")),
 	} {
 		if _, set := static[key]; !set && v.Int64(key) > most {

@@ -41,9 +41,14 @@ type builder struct {
 	copiedMirrors   map[string]*Mirror
 	copiedBrokers   copiedConfigs
 	copiedGroups    copiedConfigs
-	copiedACLs      bool
 	copiedScram     bool
 	copiedMetrics   copiedConfigs
+
+	// The sorted lists of ACLs and quotas are rebuilt once, by finish. Until then, these maps hold the
+	// changed elements, with nil for a removed one.
+	acls     map[messages.ACL]*StoredACL
+	quotas   map[messages.QuotaEntity]*Quota
+	aclsByID map[messages.TopicID]messages.ACL // built by the first removal
 }
 
 type copiedParts struct{ partitions, configs bool }
@@ -377,6 +382,8 @@ func (b *builder) finish(offset int64) Delta {
 				return nil // the mirror's last config was deleted, which deletes the mirror
 			})
 	}
+	b.img.acls = mergeChanges(b.old.acls, b.acls, messages.ACL.Compare, compareACL)
+	b.img.quotas = mergeChanges(b.old.quotas, b.quotas, messages.QuotaEntity.Compare, compareQuota)
 	b.delta.New = b.img
 	return b.delta
 }
@@ -408,6 +415,26 @@ func mergeSorted[T any](old []*T, touched map[string]struct{}, name func(*T) str
 		out = slices.Insert(out, at, t)
 	}
 	return out
+}
+
+// mergeChanges returns a copy of a sorted list in which the element of each key in changes is set, or
+// removed if it is nil. Without changes it returns the list itself.
+func mergeChanges[K comparable, T any](old []T, changes map[K]*T, compareKeys func(K, K) int, compare func(T, K) int) []T {
+	if len(changes) == 0 {
+		return old
+	}
+	out := make([]T, 0, len(old)+len(changes))
+	for _, key := range slices.SortedFunc(maps.Keys(changes), compareKeys) {
+		at, found := slices.BinarySearchFunc(old, key, compare)
+		out, old = append(out, old[:at]...), old[at:]
+		if found {
+			old = old[1:]
+		}
+		if changed := changes[key]; changed != nil {
+			out = append(out, *changed)
+		}
+	}
+	return append(out, old...)
 }
 
 func setOrDelete(m map[string]string, key string, value *string) map[string]string {

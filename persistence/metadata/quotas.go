@@ -66,25 +66,24 @@ func (b *builder) setQuota(r *wire.ClientQuotaRecord) error {
 		}
 	}
 	b.delta.Quotas = true
-	// Quotas are few and rarely change, so copying the list for each record is cheap.
-	quotas := slices.Clone(b.img.quotas)
-	at, found := slices.BinarySearchFunc(quotas, e, compareQuota)
-	if !found {
-		quotas = slices.Insert(quotas, at, Quota{Entity: e})
+	if b.quotas == nil {
+		b.quotas = make(map[messages.QuotaEntity]*Quota)
 	}
-	limits := maps.Clone(quotas[at].Limits)
-	if limits == nil {
-		limits = make(map[string]float64)
+	q, changed := b.quotas[e]
+	if q == nil {
+		q = &Quota{Entity: e, Limits: make(map[string]float64)}
+	}
+	if !changed {
+		maps.Copy(q.Limits, b.old.QuotaOf(e))
 	}
 	if r.Remove {
-		delete(limits, r.Limited)
+		delete(q.Limits, r.Limited)
 	} else {
-		limits[r.Limited] = r.Value
+		q.Limits[r.Limited] = r.Value
 	}
-	quotas[at].Limits = limits
-	if len(limits) == 0 {
-		quotas = slices.Delete(quotas, at, at+1)
+	if len(q.Limits) == 0 {
+		q = nil
 	}
-	b.img.quotas = quotas
+	b.quotas[e] = q
 	return nil
 }

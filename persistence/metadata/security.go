@@ -90,11 +90,11 @@ func (i *Image) emitSecurityRecords(add func(Record)) {
 	}
 }
 
-func (b *builder) copyACLs() {
-	if !b.copiedACLs {
-		b.img.acls, b.copiedACLs = slices.Clone(b.img.acls), true
+func (b *builder) changeACL(a messages.ACL, to *StoredACL) {
+	if b.acls == nil {
+		b.acls = make(map[messages.ACL]*StoredACL)
 	}
-	b.delta.ACLs = true
+	b.acls[a], b.delta.ACLs = to, true
 }
 
 func (b *builder) setACL(r *wire.AccessControlEntryRecord) error {
@@ -102,26 +102,36 @@ func (b *builder) setACL(r *wire.AccessControlEntryRecord) error {
 		Type: messages.ACLResourceType(r.ResourceType), Pattern: messages.ACLPattern(r.PatternType), Name: r.ResourceName,
 		Principal: r.Principal, Host: r.Host, Operation: messages.ACLOperation(r.Operation), Permission: messages.ACLPermission(r.PermissionType),
 	}}
-	b.copyACLs()
-	at, found := slices.BinarySearchFunc(b.img.acls, s.ACL, compareACL)
-	switch {
-	case !found:
-		b.img.acls = slices.Insert(b.img.acls, at, s)
-	case b.img.acls[at].ID != s.ID:
-		return fmt.Errorf("%w: ACL %s already exists with ID %s", ErrBadRecord, s.ID, b.img.acls[at].ID)
-	default:
-		b.img.acls[at] = s
+	existing, changed := b.acls[s.ACL]
+	if !changed {
+		existing = b.old.ACL(s.ACL)
+	}
+	if existing != nil && existing.ID != s.ID {
+		return fmt.Errorf("%w: ACL %s already exists with ID %s", ErrBadRecord, s.ID, existing.ID)
+	}
+	b.changeACL(s.ACL, &s)
+	if b.aclsByID != nil {
+		b.aclsByID[s.ID] = s.ACL
 	}
 	return nil
 }
 
 func (b *builder) removeACL(r *wire.RemoveAccessControlEntryRecord) error {
-	at := slices.IndexFunc(b.img.acls, func(s StoredACL) bool { return s.ID == r.ID })
-	if at < 0 {
+	if b.aclsByID == nil {
+		b.aclsByID = make(map[messages.TopicID]messages.ACL, len(b.old.acls))
+		for _, s := range b.old.acls {
+			b.aclsByID[s.ID] = s.ACL
+		}
+		for a, s := range b.acls {
+			b.aclsByID[s.ID] = a
+		}
+	}
+	a, ok := b.aclsByID[r.ID]
+	if !ok {
 		return fmt.Errorf("%w: removal of unknown ACL %s", ErrBadRecord, r.ID)
 	}
-	b.copyACLs()
-	b.img.acls = slices.Delete(b.img.acls, at, at+1)
+	delete(b.aclsByID, r.ID)
+	b.changeACL(a, nil)
 	return nil
 }
 
