@@ -42,7 +42,8 @@ type Coordinator struct {
 
 type groupSettings struct {
 	group.Config
-	check time.Duration
+	check    time.Duration
+	bytesMax int64
 }
 
 // New returns a coordinator that serves no __consumer_offsets partition until Apply is called. It
@@ -90,7 +91,8 @@ func (co *Coordinator) ApplySettings(image *metadata.Image) {
 			Migration: group.ParseMigration(v.String(config.ConsumerMigrationPolicy)),
 			Share:     shareConfig(nil), ShareOf: shareOf, ShareSizeMax: v.Int(config.ShareMaxSize),
 		},
-		check: time.Duration(v.Int64(config.OffsetsRetentionCheck)) * time.Millisecond,
+		check:    time.Duration(v.Int64(config.OffsetsRetentionCheck)) * time.Millisecond,
+		bytesMax: v.Int64(config.CoordinatorBytesMax),
 	})
 }
 

@@ -29,6 +29,9 @@ func (co *Coordinator) newShard(env shard.Env) actor.Actor {
 	s := &groupShard{owner: co}
 	s.Server = shard.NewServer(env, shard.ServerHooks[group.Core, groups.Request, groups.Response, group.Write]{
 		Replay: s.replay, Reject: groups.ErrorResponse, Encode: encodeGroupWrites, ExpireInterval: co.retentionCheckInterval,
+		Memory: &shard.MemoryHooks[group.Core, groups.Request]{
+			Limit: func() int64 { return co.current.Load().bytesMax }, Size: (*group.Core).Bytes, Growth: (*group.Core).Growth,
+		},
 	})
 	return s
 }

@@ -55,6 +55,8 @@ type ServerHooks[Core, Req, Resp, Write any] struct {
 	ExpireInterval func() time.Duration
 	// Unloaded, if set, is called after the in-memory state has been discarded.
 	Unloaded func()
+	// Memory, if set, limits the in-memory state of all shards of the Set together.
+	Memory *MemoryHooks[Core, Req]
 }
 
 // Server extends [Lifecycle] for coordinators that serve Kafka clients. It tracks pending requests
@@ -67,6 +69,9 @@ type Server[Core, Req, Resp, Write any] struct {
 	pending    map[int64]call[Req, Resp]
 	queue      []Write
 	inFlight   []Write
+
+	chargedBytes int64       // this shard's part of Set.memoryBytes
+	stopMeasure  func() bool // cancels the next measurement of the state; nil if none is scheduled
 
 	tickMillis int64 // when the next Tick is due, or 0 if none is scheduled
 	stopTick   func() bool
@@ -101,6 +106,9 @@ func (s *Server[Core, Req, Resp, Write]) Next(c actor.Context) any {
 		if err == nil && len(s.pending) >= pendingMax {
 			err = s.set.shardError(s.Number, fmt.Errorf("%d requests are pending: %w", len(s.pending), messages.ErrCoordinatorNotAvailable))
 		}
+		if err == nil {
+			err = s.chargeRequest(c, m.req)
+		}
 		if err != nil {
 			m.reply <- s.hooks.Reject(m.req, err)
 			return nil
@@ -110,8 +118,15 @@ func (s *Server[Core, Req, Resp, Write]) Next(c actor.Context) any {
 		return Request[Req]{Ticket: s.lastTicket, Body: m.req}
 	case Appended:
 		message, s.inFlight = Stored[Write](s.inFlight), nil
+		s.scheduleMeasure(c)
 	case Tick:
 		s.tickMillis = 0
+		s.scheduleMeasure(c)
+	case Loaded:
+		s.measure()
+	case measure:
+		s.measure()
+		return nil
 	}
 	return message
 }
@@ -160,6 +175,7 @@ func (s *Server[Core, Req, Resp, Write]) onUnloaded(err error) {
 		err = fmt.Errorf("append to %s: %w", s.set.config.Topic, messages.ErrCoordinatorNotAvailable)
 	}
 	s.stopTick()
+	s.measure()
 	s.queue, s.inFlight, s.tickMillis = nil, nil, 0
 	if s.hooks.Unloaded != nil {
 		s.hooks.Unloaded()

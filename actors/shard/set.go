@@ -66,6 +66,9 @@ type Set struct {
 	workers sync.WaitGroup
 	cancel  context.CancelFunc
 	closed  atomic.Bool
+
+	memoryBytes atomic.Int64 // estimated size of the state of all shards; see MemoryHooks
+	full        atomic.Bool  // the latest request that needed memory was rejected
 }
 
 // NewSet returns a set that has no shards until Apply is called. It runs until Close, even if ctx

@@ -78,7 +78,8 @@ func (c *txnCounts) recordLoad(millis int64) {
 
 type txnSettings struct {
 	txn.Config
-	check time.Duration
+	check    time.Duration
+	bytesMax int64
 }
 
 // New returns a coordinator that serves no __transaction_state partition until Apply is called. It
@@ -101,8 +102,9 @@ func (co *Coordinator) Apply(image *metadata.Image) { co.shards.Apply(image, fal
 func (co *Coordinator) ApplySettings(image *metadata.Image) {
 	v := config.BrokerValues(image.BrokerConfig(co.config.Node), co.config.Static)
 	co.current.Store(&txnSettings{
-		Config: txn.Config{TimeoutMax: int32(v.Int(config.TransactionMaxTimeout)), Expiration: v.Int64(config.TransactionalIDExpiration)},
-		check:  time.Duration(v.Int64(config.TransactionalIDCheck)) * time.Millisecond,
+		Config:   txn.Config{TimeoutMax: int32(v.Int(config.TransactionMaxTimeout)), Expiration: v.Int64(config.TransactionalIDExpiration)},
+		check:    time.Duration(v.Int64(config.TransactionalIDCheck)) * time.Millisecond,
+		bytesMax: v.Int64(config.CoordinatorBytesMax),
 	})
 }
 

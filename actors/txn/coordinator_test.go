@@ -14,6 +14,7 @@ import (
 	"kagami/actors/actortest"
 	"kagami/actors/shard"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/txns"
@@ -241,4 +242,22 @@ func lastTxn(t *testing.T, log *actortest.StateLog) (out txns.Record, ok bool) {
 	})
 	require.NoError(t, err)
 	return out, ok
+}
+
+func TestMemoryLimitRefusesOnlyNewTransactionalIDs(t *testing.T) {
+	w := newFixture(t, &actortest.StateLog{})
+	w.coordinator.config.Static[config.CoordinatorBytesMax] = "1000"
+	w.coordinator.ApplySettings(metadata.EmptyImage())
+	initialize := func(id txns.Txn) error {
+		return w.call(txns.Init{Txn: id, TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Initialized).Err
+	}
+	require.NoError(t, initialize("x"))
+	require.ErrorIs(t, initialize("y"), messages.ErrPolicyViolation)
+	require.NoError(t, initialize("x"))
+
+	w.coordinator.Apply(txnImage(t, 2, "")) // a new actor loads the state, which counts once
+	require.ErrorIs(t, initialize("y"), messages.ErrPolicyViolation)
+	w.coordinator.config.Static[config.CoordinatorBytesMax] = "1100"
+	w.coordinator.ApplySettings(metadata.EmptyImage())
+	testkit.Eventually(t, func() bool { return initialize("y") == nil })
 }

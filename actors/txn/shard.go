@@ -38,6 +38,9 @@ func (co *Coordinator) newShard(env shard.Env) actor.Actor {
 	s.Server = shard.NewServer(env, shard.ServerHooks[txn.Core, txns.Request, txns.Response, txn.Write]{
 		Replay: s.replay, Reject: txns.ErrorResponse, Encode: encodeTxnWrites,
 		ExpireInterval: func() time.Duration { return co.settings().check },
+		Memory: &shard.MemoryHooks[txn.Core, txns.Request]{
+			Limit: func() int64 { return co.settings().bytesMax }, Size: (*txn.Core).Bytes, Growth: (*txn.Core).Growth,
+		},
 		Unloaded: func() {
 			co.counts.pending.Add(-int64(s.markers.pending))
 			s.allocating, s.markers = false, markerQueue{}

@@ -44,10 +44,15 @@ func (c *Core) handleJoinGroup(now int64, t Ticket, uniqueID string, r groups.Jo
 	c.removeIfUnused(g)
 }
 
+// protocolsMax limits the protocols of a member, because selecting one takes quadratic time.
+const protocolsMax = 32
+
 func (c *Core) checkJoin(r groups.Join) error {
 	switch s := int64(r.SessionMillis); {
 	case r.Group == "":
 		return messages.ErrInvalidGroupID
+	case len(r.Protocols) > protocolsMax:
+		return fmt.Errorf("%w: a member can offer at most %d protocols", messages.ErrInconsistentProtocol, protocolsMax)
 	case s < c.config.SessionMin || s > c.config.SessionMax:
 		return fmt.Errorf("%w: %d ms is not between %d and %d", messages.ErrInvalidSessionTimeout, s, c.config.SessionMin, c.config.SessionMax)
 	}

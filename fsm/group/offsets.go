@@ -173,6 +173,9 @@ func (c *Core) deleteOffsets(t Ticket, r groups.DeleteOffsets) {
 	out := &groups.Committed{}
 	var records []groups.Record
 	for _, topic := range r.Topics {
+		if len(topic.Partitions) == 0 {
+			continue // each topic costs a pass over all subscriptions
+		}
 		reads, known := g.subscribed(topic.Topic, wire.SubscribedTopics)
 		for _, n := range topic.Partitions {
 			var err error
