@@ -18,7 +18,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
@@ -37,9 +36,6 @@ const (
 	produceLeaderHints = 10
 	produceTopicIDs    = 13
 )
-
-// produceItemsMax limits the total number of topics and partitions in a request.
-const produceItemsMax = 200_000
 
 // produceAppendsMax limits how many partitions of one request are appended concurrently.
 const produceAppendsMax = 64
@@ -68,7 +64,9 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 		if t.err == nil {
 			continue
 		}
-		failed = fmt.Errorf("topic %q partition %d: %w", t.name, t.req.Partition, t.err)
+		if failed == nil {
+			failed = fmt.Errorf("topic %.249q partition %d: %w", t.name, t.req.Partition, t.err)
+		}
 		t.resp.ErrorCode, t.resp.ErrorMessage = r.errorCode(t.err), errorText(t.err)
 		if bad, ok := errors.AsType[*recordError](t.err); ok && bad.index >= 0 {
 			t.resp.ErrorRecords = []kmsg.ProduceResponseTopicPartitionErrorRecord{{RelativeOffset: bad.index, ErrorMessage: errorText(bad.err)}}
@@ -174,7 +172,7 @@ func (s *Server) producePartition(ctx context.Context, r *request, req *kmsg.Pro
 		return err
 	}
 	rules := s.produceRules(t, req.Version)
-	records, err := rules.validateAndRecompress(p.Records, s.decompressSlots)
+	records, err := rules.validateAndRecompress(p.Records, s.decompression, &r.decompressedBytes)
 	if err != nil {
 		if _, ok := errors.AsType[*recordError](err); ok {
 			rp.LogStartOffset = part.State().LogStart
@@ -310,55 +308,4 @@ func (s *Server) addLeaderHintNodes(r *request, resp *kmsg.ProduceResponse, hint
 			resp.Brokers = append(resp.Brokers, kmsg.ProduceResponseBroker{NodeID: int32(id), Host: e.Host, Port: e.Port, Rack: nilIfEmpty(n.Rack)})
 		}
 	}
-}
-
-// checkProduceArrayLengths rejects a Produce body that is truncated or declares more than
-// produceItemsMax topics and partitions. It runs before decoding, because kmsg allocates arrays of
-// whatever length the client declares.
-func checkProduceArrayLengths(body []byte, version int16) error {
-	r := kbin.Reader{Src: body}
-	flex := version >= produceFlexible
-	items := 0
-	count := func() int {
-		n := 0
-		if flex {
-			n = int(r.CompactArrayLen())
-		} else {
-			n = int(r.ArrayLen())
-		}
-		items += max(n, 0)
-		return n
-	}
-	if version >= produceBatchV2 {
-		if flex {
-			r.CompactNullableString()
-		} else {
-			r.NullableString()
-		}
-	}
-	r.Span(2 + 4)
-	for topics := count(); topics > 0 && r.Ok() && items <= produceItemsMax; topics-- {
-		switch {
-		case version >= produceTopicIDs:
-			r.Span(16)
-		case flex:
-			r.CompactString()
-		default:
-			_ = r.String()
-		}
-		for parts := count(); parts > 0 && r.Ok() && items <= produceItemsMax; parts-- {
-			r.Span(4)
-			if flex {
-				r.CompactNullableBytes()
-			} else {
-				r.NullableBytes()
-			}
-			skipTags(&r, flex)
-		}
-		skipTags(&r, flex)
-	}
-	if !r.Ok() || items > produceItemsMax {
-		return fmt.Errorf("%w: %d topics and partitions", errFrameMalformed, items)
-	}
-	return nil
 }

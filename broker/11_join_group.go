@@ -10,6 +10,7 @@ package broker
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -38,7 +39,7 @@ func (s *Server) handleJoinGroup(ctx context.Context, r *request) reply {
 		join.RebalanceMillis = req.SessionTimeoutMillis
 	}
 	for _, p := range req.Protocols {
-		join.Protocols = append(join.Protocols, groups.Protocol{Name: p.Name, Metadata: p.Metadata})
+		join.Protocols = append(join.Protocols, groups.Protocol{Name: p.Name, Metadata: slices.Clone(p.Metadata)}) // a slice of the request would keep all of it in memory
 	}
 	a, err := callGroupCoordinator[*groups.Joined](ctx, s, r, OpRead, join)
 	if err != nil {

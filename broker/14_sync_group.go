@@ -7,6 +7,7 @@ package broker
 
 import (
 	"context"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -27,7 +28,7 @@ func (s *Server) handleSyncGroup(ctx context.Context, r *request) reply {
 		sync.ProtocolType, sync.Protocol = req.ProtocolType, req.Protocol
 	}
 	for _, a := range req.GroupAssignment {
-		sync.Assignments[a.MemberID] = a.MemberAssignment
+		sync.Assignments[a.MemberID] = slices.Clone(a.MemberAssignment) // a slice of the request would keep all of it in memory
 	}
 	a, err := callGroupCoordinator[*groups.Synced](ctx, s, r, OpRead, sync)
 	if err == nil {

@@ -23,16 +23,11 @@ import (
 // createTopicsMirrorInfo is the first version with MirrorInfo.
 const createTopicsMirrorInfo = 8
 
-// createTopicsRequest adds v8 to kmsg's request. In v8, each topic has a nullable MirrorInfo struct
-// after its configs: the byte -1, or the byte 1, a topic ID and tagged fields.
-type createTopicsRequest struct {
-	kmsg.CreateTopicsRequest
-	mirrorIDs map[int]messages.TopicID // by index in Topics
-}
-
-// ReadFrom extracts the MirrorInfo fields and lets kmsg decode the rest, which has the layout of v7.
-func (c *createTopicsRequest) ReadFrom(src []byte) error {
-	c.mirrorIDs = map[int]messages.TopicID{}
+// extractMirrorInfo returns a v8 request in the layout of v7, which kmsg can decode, and the topic IDs
+// by index of the topic. In v8, each topic has a nullable MirrorInfo struct after its configs: the
+// byte -1, or the byte 1, a topic ID and tagged fields.
+func extractMirrorInfo(src []byte) ([]byte, map[int]messages.TopicID, error) {
+	ids := map[int]messages.TopicID{}
 	r, v7, copied := kbin.Reader{Src: src}, make([]byte, 0, len(src)), 0
 	for i := range int(r.CompactArrayLen()) {
 		r.CompactString() // name
@@ -49,22 +44,19 @@ func (c *createTopicsRequest) ReadFrom(src []byte) error {
 		}
 		v7 = append(v7, src[copied:len(src)-len(r.Src)]...)
 		if r.Int8() >= 0 {
-			c.mirrorIDs[i] = r.Uuid()
+			ids[i] = r.Uuid()
 			skipTags(&r, true)
 		}
 		copied = len(src) - len(r.Src)
 		if skipTags(&r, true); !r.Ok() {
-			return r.Complete()
+			return nil, nil, r.Complete()
 		}
 	}
-	return c.CreateTopicsRequest.ReadFrom(append(v7, src[copied:]...))
+	return append(v7, src[copied:]...), ids, nil
 }
 
 func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
-	req, ok := r.body.(*createTopicsRequest)
-	if !ok {
-		req = &createTopicsRequest{CreateTopicsRequest: *r.body.(*kmsg.CreateTopicsRequest)}
-	}
+	req := r.body.(*kmsg.CreateTopicsRequest)
 	resp := kmsg.NewPtrCreateTopicsResponse()
 	resp.Version = req.Version
 	cmd := messages.CreateTopics{ValidateOnly: req.ValidateOnly}
@@ -77,7 +69,7 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		nt, err := s.validateNewTopic(r, t, seen[t.Topic])
-		if id, set := req.mirrorIDs[i]; set && err == nil {
+		if id, set := r.mirrorIDs[i]; set && err == nil {
 			if nt.ID = id; id.IsZero() {
 				err = fmt.Errorf("%w: MirrorInfo has no topic id; use the id of the source topic", messages.ErrInvalidRequest)
 			}
@@ -181,7 +173,7 @@ func (s *Server) addCreatedTopicConfigs(r *request, t *kmsg.CreateTopicsRequestT
 		}
 	}
 	d := resourceConfigs{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: own}}, node: s.brokerConfigLayers(s.image())}
-	rt.Configs = []kmsg.CreateTopicsResponseTopicConfig{}
+	rt.Configs = make([]kmsg.CreateTopicsResponseTopicConfig, 0, len(d.set.Names()))
 	for _, c := range d.describe(&kmsg.DescribeConfigsRequest{}, nil) {
 		rt.Configs = append(rt.Configs, kmsg.CreateTopicsResponseTopicConfig{Name: c.Name, Value: c.Value, ReadOnly: c.ReadOnly, Source: int8(c.Source), IsSensitive: c.IsSensitive})
 	}

@@ -9,8 +9,10 @@ package broker
 // mirror.name as read-only. Passwords are returned as null.
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 
@@ -133,7 +135,7 @@ func (s *Server) loggerConfigs(r *request, name string) (resourceConfigs, error)
 
 // describe describes the named configs, or all configs if names is empty.
 func (r resourceConfigs) describe(req *kmsg.DescribeConfigsRequest, names []string) []kmsg.DescribeConfigsResponseResourceConfig {
-	out := []kmsg.DescribeConfigsResponseResourceConfig{}
+	out := make([]kmsg.DescribeConfigsResponseResourceConfig, 0, min(cmp.Or(len(names), math.MaxInt), len(r.set.Names())))
 	wanted := make(map[string]bool, len(names))
 	for _, name := range names {
 		wanted[name] = true

@@ -117,7 +117,7 @@ func (e *leaderElections) addPartition(topic string, partition int32) {
 	item := &e.items[len(e.items)-1]
 	t := e.img.Topic(topic)
 	if t == nil {
-		item.Err = fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, topic)
+		item.Err = fmt.Errorf("%w: topic %.249q", messages.ErrUnknownTopicOrPartition, topic)
 		return
 	}
 	p, ok := t.Partition(partition)

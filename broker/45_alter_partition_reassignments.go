@@ -38,7 +38,7 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 			var change messages.Reassignment
 			switch {
 			case topic == nil || p.Partition < 0 || int(p.Partition) >= len(topic.Partitions):
-				err = fmt.Errorf("%w: %s-%d", messages.ErrUnknownTopicOrPartition, t.Topic, p.Partition)
+				err = fmt.Errorf("%w: %.249s-%d", messages.ErrUnknownTopicOrPartition, t.Topic, p.Partition)
 			default:
 				change = messages.Reassignment{TopicID: topic.ID, Partition: p.Partition, Resize: mayResize, Cancel: p.Replicas == nil}
 				for _, n := range p.Replicas {

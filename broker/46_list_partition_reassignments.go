@@ -26,11 +26,11 @@ func (s *Server) handleListPartitionReassignments(_ context.Context, r *request)
 		return respond(resp)
 	}
 	img := s.image()
-	add := func(t *metadata.Topic, only []int32) {
+	add := func(t *metadata.Topic, only map[int32]bool) {
 		rt := kmsg.NewListPartitionReassignmentsResponseTopic()
 		rt.Topic = t.Name
 		for n, p := range t.Partitions {
-			if p.Target == nil || only != nil && !slices.Contains(only, int32(n)) {
+			if p.Target == nil || only != nil && !only[int32(n)] {
 				continue
 			}
 			rp := kmsg.NewListPartitionReassignmentsResponseTopicPartition()
@@ -48,9 +48,14 @@ func (s *Server) handleListPartitionReassignments(_ context.Context, r *request)
 			add(t, nil)
 		}
 	}
+	seen := repeats[string]{}
 	for _, t := range req.Topics {
-		if topic := img.Topic(t.Topic); topic != nil {
-			add(topic, append([]int32{}, t.Partitions...))
+		if topic := img.Topic(t.Topic); topic != nil && !seen.exceeded(t.Topic) {
+			only := make(map[int32]bool, len(t.Partitions))
+			for _, n := range t.Partitions {
+				only[n] = true
+			}
+			add(topic, only)
 		}
 	}
 	return respond(resp)

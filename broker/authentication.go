@@ -144,7 +144,8 @@ func (c *conn) authenticateStep(ctx context.Context, r *bufio.Reader, deadline t
 		return c.handleRawSASLToken(ctx, r, limit, deadline)
 	}
 	f, err := readFrame(r, frameLimits{largest: limit, small: limit}, c.preAuthHooks(ctx, deadline))
-	defer func() { c.s.preAuthBudget.release(f.reservedBytes) }()
+	f.budgets = c.s.preAuth
+	defer f.release(c)
 	switch {
 	case err != nil && c.isStopped():
 		return ErrServerClosed
@@ -162,7 +163,7 @@ func (c *conn) authenticateStep(ctx context.Context, r *bufio.Reader, deadline t
 // preAuthHooks returns the hooks for reading a frame from an unauthenticated client. They enforce
 // the authentication deadline and take memory from the budget for unauthenticated clients.
 func (c *conn) preAuthHooks(ctx context.Context, deadline time.Time) frameHooks {
-	stall := &stallDetector{c: c, budget: c.s.preAuthBudget}
+	stall := &stallDetector{c: c, budget: c.s.preAuth.frames}
 	return frameHooks{
 		beforeHeaderRead: func(bool) {},
 		// Return an error once the authentication deadline has passed. A socket deadline is not
@@ -173,7 +174,7 @@ func (c *conn) preAuthHooks(ctx context.Context, deadline time.Time) frameHooks 
 			}
 			return stall.check(got, held)
 		},
-		grow: func(n int, held int64) (int64, error) { return c.s.preAuthBudget.resize(ctx, held, n) },
+		grow: func(n int, held int64) (int64, error) { return c.s.preAuth.frames.resize(ctx, c, held, n) },
 	}
 }
 
@@ -188,8 +189,8 @@ func (c *conn) handleRawSASLToken(ctx context.Context, r io.Reader, limit int, d
 	if n < 0 || n > limit {
 		return fmt.Errorf("%w: token of %d bytes", errFrameSize, n)
 	}
-	f := frame{key: keySASLAuthenticate}
-	defer func() { c.s.preAuthBudget.release(f.reservedBytes) }()
+	f := frame{key: keySASLAuthenticate, budgets: c.s.preAuth}
+	defer f.release(c)
 	if err := f.readBody(r, n, 0, c.preAuthHooks(ctx, deadline)); err != nil {
 		return fmt.Errorf("read token: %w", err)
 	}

@@ -62,6 +62,11 @@ type conn struct {
 	mu             sync.Mutex
 	stopped        bool
 	pending        atomic.Int32 // requests read but not yet completed
+	// idleSince is when the handler goroutine began to wait for a client, in Unix nanoseconds, or 0.
+	idleSince atomic.Int64
+	// operator is set once the client has sent a request that uses the failover budgets. It is
+	// accessed only by the reader goroutine.
+	operator bool
 }
 
 func newConn(s *Server, l *listener, nc net.Conn, host string, id int64) *conn {
@@ -100,7 +105,8 @@ func (c *conn) run(ctx context.Context) {
 	c.s.exemptFromEviction(c)
 	readerDone := make(chan error, 1)
 	quit := make(chan struct{})
-	go func() { readerDone <- c.readRequests(ctx, r, quit) }()
+	who := messages.Requester{Principal: c.principal, Host: c.host}
+	go func() { readerDone <- c.readRequests(ctx, who, r, quit) }()
 
 	err := c.serveRequests(ctx)
 	close(quit)
@@ -110,7 +116,7 @@ func (c *conn) run(ctx context.Context) {
 		err = readErr
 	}
 	for f := range c.queue { // free the requests that will not be handled
-		f.release(c.s.requestBudget)
+		f.release(c)
 	}
 	c.endShareSessions(ctx)
 	c.logClose(err)
@@ -135,20 +141,27 @@ func (c *conn) logClose(err error) {
 }
 
 // readRequests queues request frames until reading fails or quit is closed.
-func (c *conn) readRequests(ctx context.Context, r *bufio.Reader, quit <-chan struct{}) error {
+func (c *conn) readRequests(ctx context.Context, who messages.Requester, r *bufio.Reader, quit <-chan struct{}) error {
 	defer close(c.queue)
 	defer c.disconnectOnce.Do(func() { close(c.disconnected) })
 	limits := frameLimits{largest: c.s.cfg.RequestBytesMax, small: c.s.cfg.SmallRequestBytesMax}
 	for {
+		var budgets *budgets
+		stall := &stallDetector{c: c}
 		f, err := readFrame(r, limits, frameHooks{
 			beforeHeaderRead: c.resetReadDeadline,
-			beforeBodyRead:   (&stallDetector{c: c, budget: c.s.requestBudget}).check,
+			afterHeaderRead: func(key int16) {
+				budgets = c.budgetsFor(who, key)
+				stall.budget = budgets.frames
+			},
+			beforeBodyRead: stall.check,
 			grow: func(n int, reservedBytes int64) (int64, error) {
-				return c.s.requestBudget.resize(ctx, reservedBytes, n)
+				return budgets.frames.resize(ctx, c, reservedBytes, n)
 			},
 		})
+		f.budgets = budgets
 		if err != nil {
-			f.release(c.s.requestBudget)
+			f.release(c)
 		}
 		switch {
 		case err == nil:
@@ -164,7 +177,7 @@ func (c *conn) readRequests(ctx context.Context, r *bufio.Reader, quit <-chan st
 		select {
 		case c.queue <- f:
 		case <-quit:
-			f.release(c.s.requestBudget)
+			f.release(c)
 			return nil
 		}
 	}
@@ -255,7 +268,7 @@ func (c *conn) abort() {
 	_ = c.nc.Close()
 }
 
-// evict aborts an unauthenticated connection. It closes the TCP socket directly, because sending
+// evict aborts a connection to make room for others. It closes the TCP socket directly, because sending
 // the TLS close alert could block on the client.
 func (c *conn) evict() {
 	c.mu.Lock()
@@ -287,7 +300,7 @@ func (c *conn) reset() {
 func (c *conn) serveRequests(ctx context.Context) error {
 	for f := range c.queue {
 		err := c.serveRequest(ctx, f)
-		f.release(c.s.requestBudget)
+		f.release(c)
 		c.pending.Add(-1)
 		if err != nil {
 			return err
@@ -318,18 +331,25 @@ func (c *conn) serveRequest(ctx context.Context, f frame) error {
 		c.listener.auth.expiredKilled.Add(1)
 		return errSessionExpired
 	}
-	r, releaseDecoding, err := c.decode(ctx, a, f)
-	defer releaseDecoding()
+	r, releaseRequest, err := c.decode(ctx, a, f)
+	defer releaseRequest()
+	if errors.Is(err, errRequestTooLarge) && f.key != keyProduce { // a producer may expect no response
+		resp := tooLargeResponse(a.newRequest(f.version), err)
+		return errors.Join(err, c.w.writeResponse(resp, f.correlation, resp.IsFlexible() && f.key != keyAPIVersions))
+	}
 	if err != nil {
 		return err
 	}
-	release, err := c.s.acquireResponseSlot(ctx, f.key)
+	release, err := f.budgets.acquireResponseSlot(ctx, f.key)
 	if err != nil {
 		return fmt.Errorf("%s: %w", a.name, err)
 	}
 	defer release()
+	defer c.idleSince.Store(0)
+	if waitsForOtherClients(f.key) {
+		c.beginIdle()
+	}
 	rep := c.handle(ctx, r)
-	releaseDecoding()
 	if rep.fetch != nil {
 		defer rep.fetch.release()
 	}
@@ -340,9 +360,13 @@ func (c *conn) serveRequest(ctx context.Context, f frame) error {
 	if rep.closeAfter != nil {
 		return rep.closeAfter
 	}
+	releaseRequest()
 	c.mute(ctx, throttle)
 	return nil
 }
+
+// beginIdle records that the connection's progress now depends on a client.
+func (c *conn) beginIdle() { c.idleSince.Store(c.s.clock.Now().UnixNano()) }
 
 // writeReply writes the response with its throttle time. It calls onEncoded after a response other
 // than Fetch has been encoded and charged to the memory budget.
@@ -358,18 +382,20 @@ func (c *conn) writeReply(ctx context.Context, a *api, f frame, rep reply, throt
 		return nil
 	case rep.fetch != nil:
 		rep.fetch.throttle = ms
+		c.beginIdle()
 		return c.w.writeFetch(rep.fetch, f.correlation)
 	}
 	if t, ok := rep.resp.(kmsg.SetThrottleResponse); ok && ms > 0 {
 		t.SetThrottle(ms)
 	}
 	buf := c.w.encode(rep.resp, f.correlation, rep.resp.IsFlexible() && f.key != keyAPIVersions)
-	reservedBytes, err := c.s.responseBudget.acquire(ctx, len(buf))
+	reservedBytes, err := f.budgets.responses.acquire(ctx, c, len(buf))
 	onEncoded()
 	if err != nil {
 		return fmt.Errorf("%s: %w", a.name, err)
 	}
-	defer c.s.responseBudget.release(reservedBytes)
+	defer f.budgets.responses.release(c, reservedBytes)
+	c.beginIdle()
 	return c.w.write(buf)
 }
 
@@ -378,6 +404,7 @@ func (c *conn) mute(ctx context.Context, d time.Duration) {
 	if d <= 0 {
 		return
 	}
+	c.beginIdle()
 	expired := make(chan struct{})
 	stop := c.s.clock.AfterFunc(d, func() { close(expired) })
 	defer stop()
@@ -389,63 +416,47 @@ func (c *conn) mute(ctx context.Context, d time.Duration) {
 	}
 }
 
-// decodeBytesMax limits the total size of large requests that are in progress. A malicious request
-// can take about 100 times its size in memory to decode, and as much again to respond to. Requests
-// up to decodeBytesSmall are exempt.
-const (
-	decodeBytesMax   = 8 << 20
-	decodeBytesSmall = 64 << 10
-)
-
-// waitsForOtherClients reports whether an API blocks until another client acts. Such a request
-// must release the Server.decoding semaphore first, because the other client's request may need
-// it.
+// waitsForOtherClients reports whether an API blocks until another client acts.
 func waitsForOtherClients(key int16) bool {
 	return key == keyFetch || key == keyShareFetch || key == keyJoinGroup || key == keySyncGroup
 }
 
-// decode parses a frame into a request. To limit memory use, it first acquires a large frame's size
-// from the Server.decoding semaphore. The caller must call done, which is idempotent, to release
-// the semaphore once it has finished with the request.
-func (c *conn) decode(ctx context.Context, a *api, f frame) (r *request, done func(), err error) {
-	done = func() {}
-	if n := int64(min(len(f.body), decodeBytesMax)); n > decodeBytesSmall && a.checkBody == nil {
-		if err := c.s.decoding.Acquire(ctx, n); err != nil {
-			return nil, done, fmt.Errorf("decode %s: %w", a.name, err)
-		}
-		done = sync.OnceFunc(func() { c.s.decoding.Release(n) })
-		if waitsForOtherClients(f.key) {
-			defer done()
-		}
+// decode parses a frame into a request, after reserving the memory for decoding and handling it. The
+// caller must call release, which is idempotent, once it has finished with the request.
+func (c *conn) decode(ctx context.Context, a *api, f frame) (r *request, release func(), err error) {
+	release = func() {}
+	r = &request{api: a, version: f.version, body: a.newRequest(f.version), listener: c.listener.Name, conn: c, disconnected: c.disconnected, log: c.log}
+	failed := func(err error) (*request, func(), error) {
+		return nil, release, fmt.Errorf("decode %s version %d: %w", a.name, f.version, err)
 	}
-	r, err = c.decodeBody(a, f)
-	return r, done, err
-}
-
-func (c *conn) decodeBody(a *api, f frame) (*request, error) {
-	body := a.newRequest(f.version)
-	body.SetVersion(f.version)
-	clientID, rest, err := splitHeader(f.body, body.IsFlexible())
+	clientID, body, err := splitHeader(f.body, r.body.IsFlexible())
 	if err != nil {
-		return nil, fmt.Errorf("decode %s version %d: %w", a.name, f.version, err)
+		return failed(err)
 	}
-	if a.checkBody != nil {
-		if err := a.checkBody(rest, f.version); err != nil {
-			return nil, fmt.Errorf("decode %s version %d: %w", a.name, f.version, err)
+	if a.key == kmsg.CreateTopics.Int16() && f.version >= createTopicsMirrorInfo {
+		if body, r.mirrorIDs, err = extractMirrorInfo(body); err != nil {
+			return failed(fmt.Errorf("%w: %w", errFrameMalformed, err))
 		}
 	}
-	if err := body.ReadFrom(rest); err != nil {
-		return nil, fmt.Errorf("decode %s version %d: %w: %w", a.name, f.version, errFrameMalformed, err)
+	cost, err := requestCost(a, f.version, clientID, body)
+	if err != nil {
+		return failed(err)
 	}
-	return &request{
-		api: a, version: f.version, body: body, listener: c.listener.Name, conn: c, disconnected: c.disconnected, log: c.log,
-		requester: messages.Requester{
-			Principal: c.principal,
-			ClientID:  clientID,
-			Host:      c.host,
-			RequestID: c.nextRequestID(),
-		},
-	}, nil
+	if release, err = f.budgets.reserveRequest(ctx, c, cost); err != nil {
+		return failed(err)
+	}
+	if err := r.body.ReadFrom(body); err != nil {
+		return failed(fmt.Errorf("%w: %w", errFrameMalformed, err))
+	}
+	// An incremental fetch also works on the partitions that only its session lists.
+	if fetch, ok := r.body.(*kmsg.FetchRequest); ok && fetch.SessionEpoch > sessionEpochInitial {
+		release()
+		if release, err = f.budgets.reserveRequest(ctx, c, cost+itemCost*c.s.sessions.partitionCount(fetch.SessionID)); err != nil {
+			return failed(err)
+		}
+	}
+	r.requester = messages.Requester{Principal: c.principal, ClientID: clientID, Host: c.host, RequestID: c.nextRequestID()}
+	return r, release, nil
 }
 
 // nextRequestID returns a cluster-wide unique ID made of the node ID, server start time, connection

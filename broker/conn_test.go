@@ -194,7 +194,7 @@ func FuzzRequest(f *testing.F) {
 		defer client.Close()
 		c := newConn(s, &listener{Listener: Listener{Name: "PLAINTEXT"}}, server, "fuzz", 1)
 		close(c.disconnected)
-		r, _, err := c.decode(t.Context(), a, frame{key: key, version: version, body: body})
+		r, _, err := c.decode(t.Context(), a, frame{key: key, version: version, body: body, budgets: s.shared})
 		if err != nil {
 			return
 		}

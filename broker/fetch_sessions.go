@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -28,6 +29,8 @@ const (
 	// sessionPartitionsMax limits the partitions cached in all sessions, at about 250 bytes each.
 	// Once the limit is reached, new clients get session ID 0 and use full fetches.
 	sessionPartitionsMax = 500_000
+	// sessionTopicBytesMax is the length of the longest valid topic name. Sessions keep no longer ones.
+	sessionTopicBytesMax = 249
 )
 
 // partitionRef identifies a partition as a request does, by topic name or topic ID.
@@ -167,6 +170,16 @@ func (c *sessionCache) updatePartitionCount(s *fetchSession, size int) {
 	}
 }
 
+// partitionCount returns the number of partitions in a session, or 0 if there is no such session.
+func (c *sessionCache) partitionCount(id int32) int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if s := c.byID[id]; s != nil {
+		return s.size
+	}
+	return 0
+}
+
 func (c *sessionCache) len() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -184,6 +197,12 @@ type fetchPlan struct {
 // planFetch opens, updates or closes the request's session. An error fails the whole request.
 func (c *sessionCache) planFetch(req *kmsg.FetchRequest, owner string) (fetchPlan, error) {
 	useIDs := req.Version >= fetchTopicIDs
+	if slices.ContainsFunc(req.Topics, func(t kmsg.FetchRequestTopic) bool { return len(t.Topic) > sessionTopicBytesMax }) && req.SessionEpoch != sessionEpochFinal && req.Version >= fetchSessions {
+		if req.SessionEpoch != sessionEpochInitial {
+			return fetchPlan{}, kafkaError(kerr.FetchSessionIDNotFound, "") // the client falls back to a full fetch
+		}
+		req.SessionEpoch = sessionEpochFinal
+	}
 	if req.Version < fetchSessions || req.SessionEpoch == sessionEpochFinal || req.SessionEpoch == sessionEpochInitial {
 		p := fetchPlan{targets: requestedFetchTargets(req, useIDs)}
 		if req.Version < fetchSessions {

@@ -51,8 +51,9 @@ type frame struct {
 	key           int16
 	version       int16
 	correlation   int32
-	body          []byte // the rest of the frame, starting at the client ID
-	reservedBytes int64  // bytes reserved from the memory budget
+	body          []byte   // the rest of the frame, starting at the client ID
+	budgets       *budgets // the memory limits that apply to the request; nil until its key is known
+	reservedBytes int64    // bytes reserved from budgets.frames
 }
 
 // pooled reports whether a body buffer of n bytes belongs to the buffer pool. Only Produce uses
@@ -68,9 +69,11 @@ func (f *frame) replaceBody(body []byte) {
 }
 
 // release frees the frame's memory. The request decoded from it must not be used afterwards.
-func (f *frame) release(budget *memoryBudget) {
+func (f *frame) release(c *conn) {
 	f.replaceBody(nil)
-	budget.release(f.reservedBytes)
+	if f.reservedBytes > 0 {
+		f.budgets.frames.release(c, f.reservedBytes)
+	}
 }
 
 // frameLimits holds the maximum frame sizes in bytes.
@@ -94,6 +97,8 @@ type frameHooks struct {
 	// beforeHeaderRead is called before reading the frame size, with midFrame false, and again
 	// before reading the header, with midFrame true.
 	beforeHeaderRead func(midFrame bool)
+	// afterHeaderRead, if set, is called with the API key.
+	afterHeaderRead func(key int16)
 	// beforeBodyRead is called before each read of the body, with the bytes received and reserved
 	// so far. Reads that time out are retried until this hook returns an error.
 	beforeBodyRead func(got int, reservedBytes int64) error
@@ -129,6 +134,9 @@ func readFrame(r io.Reader, limits frameLimits, hooks frameHooks) (frame, error)
 	}
 	if limit := limits.maxSizeFor(f.key); size > limit {
 		return f, fmt.Errorf("%w: %d bytes for key %d, at most %d are allowed", errFrameSize, size, f.key, limit)
+	}
+	if hooks.afterHeaderRead != nil {
+		hooks.afterHeaderRead(f.key)
 	}
 	err := f.readBody(r, size-frameHeaderMin, limits.previous, hooks)
 	return f, err

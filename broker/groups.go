@@ -14,7 +14,13 @@ import (
 func callGroupCoordinator[A groups.Response](ctx context.Context, s *Server, r *request, op Operation, req groups.Request) (A, error) {
 	var a groups.Response
 	if s.allowed(r, op, KindGroup, req.GroupID()) {
-		a = s.deps.Groups.Handle(ctx, r.disconnected, req)
+		// Other requests keep their memory reserved until the coordinator has served them. A client could
+		// otherwise fill the coordinator's queue by disconnecting after each one.
+		var abandoned <-chan struct{}
+		if waitsForOtherClients(r.api.key) {
+			abandoned = r.disconnected
+		}
+		a = s.deps.Groups.Handle(ctx, abandoned, req)
 	} else {
 		a = groups.ErrorResponse(req, r.denied(op, KindGroup, req.GroupID()))
 	}

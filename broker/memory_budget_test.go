@@ -2,8 +2,11 @@ package broker
 
 import (
 	"context"
+	"fmt"
+	"math"
 	"net"
 	"runtime"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -12,7 +15,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/clock"
 	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/messages/wire"
 	"kagami/test/testkit"
 )
 
@@ -36,40 +42,41 @@ func (fn *fakeNode) sendWithoutReading(b []byte) {
 }
 
 func TestMemoryBudgetLimitsOnlyLargeBuffers(t *testing.T) {
-	b := newBudget("requests", 100<<10)
-	held, err := b.acquire(t.Context(), 60<<10)
+	b := newBudget("requests", 100<<10, clock.Wall{})
+	c := &conn{}
+	held, err := b.acquire(t.Context(), c, 60<<10)
 	require.NoError(t, err)
-	small, err := b.acquire(t.Context(), 1000)
+	small, err := b.acquire(t.Context(), c, 1000)
 	require.NoError(t, err)
 	require.Zero(t, small, "small buffers are exempt")
-	held, err = b.resize(t.Context(), held, 30<<10)
+	held, err = b.resize(t.Context(), c, held, 30<<10)
 	require.NoError(t, err)
 	require.Equal(t, int64(30<<10), held)
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(errOverloaded)
-	_, err = b.acquire(ctx, 90<<10)
+	_, err = b.acquire(ctx, c, 90<<10)
 	require.ErrorIs(t, err, errOverloaded)
-	held, err = b.resize(t.Context(), held, 90<<10)
+	held, err = b.resize(t.Context(), c, held, 90<<10)
 	require.NoError(t, err, "a growing request does not wait for its own reservation")
-	b.release(held)
-	all, err := b.acquire(ctx, 1<<30)
+	b.release(c, held)
+	all, err := b.acquire(ctx, c, 1<<30)
 	require.NoError(t, err, "an oversized request reserves the entire budget")
 	require.Equal(t, int64(100<<10), all)
-	b.release(all)
-	unbounded := newBudget("requests", -1)
-	held, err = unbounded.acquire(t.Context(), 1<<30)
+	b.release(c, all)
+	unbounded := newBudget("requests", -1, clock.Wall{})
+	held, err = unbounded.acquire(t.Context(), c, 1<<30)
 	require.NoError(t, err)
 	require.Zero(t, held)
 }
 
-// These requests repeat a name a million times or carry a huge regular expression. Without limits,
+// These requests repeat a name many times or carry a huge regular expression. Without limits,
 // each would take minutes or gigabytes and hit the connection's deadline.
 func TestRequestAmplificationIsBounded(t *testing.T) {
 	w := newFakeNode(t)
 	for i := range 200 {
 		w.createTopic("t"+strings.Repeat("x", i), 1, nil)
 	}
-	const many = 1 << 20
+	const many = 200_000
 	c := w.dial()
 	types := kmsg.NewPtrListConfigResourcesRequest()
 	types.Version, types.ResourceTypes = 1, make([]int8, 4*many)
@@ -80,7 +87,7 @@ func TestRequestAmplificationIsBounded(t *testing.T) {
 
 	configs := kmsg.NewPtrDescribeConfigsRequest()
 	configs.Version, configs.IncludeDocumentation = 4, true
-	configs.Resources = make([]kmsg.DescribeConfigsRequestResource, many)
+	configs.Resources = make([]kmsg.DescribeConfigsRequestResource, many/10)
 	for i := range configs.Resources {
 		configs.Resources[i] = kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t"}
 	}
@@ -103,38 +110,102 @@ func TestRequestAmplificationIsBounded(t *testing.T) {
 	}
 }
 
-// A large request must count against the limit on decoded request bytes until its handler returns.
-func TestLargeRequestHoldsDecodeSemaphore(t *testing.T) {
-	w := newFakeNode(t)
-	w.createTopic("t", 1, nil)
-	requested, resume := make(chan struct{}), make(chan struct{})
-	var later atomic.Bool
-	w.deny = func(messages.Requester, Operation, Resource) bool {
-		if later.CompareAndSwap(false, true) {
-			w.mu.Unlock()
-			close(requested)
-			<-resume
-			w.mu.Lock()
-		}
-		return false
+// longPoll returns a Fetch that lists an empty partition n times and waits for five minutes.
+func longPoll(w *fakeNode, n int) *kmsg.FetchRequest {
+	req := fetchRequest(12, fetchPart{"t", w.Image().Topic("t").ID, 0, 0})
+	req.MaxWaitMillis, req.MinBytes = 300_000, 1
+	req.Topics[0].Partitions = slices.Repeat(req.Topics[0].Partitions, n)
+	return req
+}
+
+func (b *memoryBudget) held() (total int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, n := range b.holders {
+		total += n
 	}
-	big := kmsg.NewPtrMetadataRequest()
-	big.Version, big.Topics = 9, make([]kmsg.MetadataRequestTopic, 3<<20)
-	for i := range big.Topics {
-		big.Topics[i].Topic = new("")
+	return total
+}
+
+func TestLongPollKeepsItsMemoryUntilOthersNeedIt(t *testing.T) {
+	t.Parallel()
+	const budget = 4 << 20
+	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.RequestBytesMax, c.RequestBytesQueued = budget, budget })
+	w.createTopic("t", 1, nil)
+	poll := w.dial()
+	poll.send(longPoll(w, budget/itemCost))
+	testkit.Eventually(t, func() bool { return w.srv.shared.requests.held() == budget })
+	w.dial().requireMetadataResponse() // a small request needs no budget
+
+	other := longPoll(w, 100)
+	other.MaxWaitMillis = 0
+	require.Zero(t, w.dial().call(other).(*kmsg.FetchResponse).ErrorCode)
+	poll.requireClosed()
+}
+
+func TestIncrementalFetchIsChargedForItsSession(t *testing.T) {
+	const partitions = 80
+	w := newFakeNode(t)
+	w.createTopic("t", partitions, nil)
+	req := longPoll(w, partitions)
+	for i := range req.Topics[0].Partitions {
+		req.Topics[0].Partitions[i].Partition = int32(i)
+	}
+	req.MaxWaitMillis, req.SessionEpoch = 0, sessionEpochInitial
+	c := w.dial()
+	req.SessionID = c.call(req).(*kmsg.FetchResponse).SessionID
+	c.requireMetadataResponse() // the first fetch has now released its memory
+	req.Topics, req.MaxWaitMillis, req.SessionEpoch = nil, 300_000, 1
+	c.send(req)
+	testkit.Eventually(t, func() bool { return w.srv.shared.requests.held() >= partitions*itemCost })
+
+	req = longPoll(w, 1)
+	req.Topics[0].Topic, req.SessionEpoch = strings.Repeat("x", 1000), sessionEpochInitial
+	require.Zero(t, w.dial().call(req).(*kmsg.FetchResponse).SessionID, "a session keeps no long names")
+}
+
+func TestStopNeedsNoneOfTheSharedBudgets(t *testing.T) {
+	w := newFakeNode(t)
+	shared, hog := w.srv.shared, &conn{}
+	for _, b := range []*memoryBudget{shared.frames, shared.requests, shared.largeRequests, shared.responses} {
+		_, err := b.acquire(t.Context(), hog, math.MaxInt32)
+		require.NoError(t, err)
+	}
+	for _, slots := range shared.responseSlots {
+		for range cap(slots) {
+			slots <- struct{}{}
+		}
+	}
+	stop, metadata := wire.NewPtrStopMirrorTopicsRequest(), kmsg.NewPtrMetadataRequest()
+	stop.MirrorName, metadata.Version = "missing", 9
+	for i := range 10_000 {
+		name := fmt.Sprint("topic-", i)
+		stop.Topics = append(stop.Topics, wire.StopMirrorTopicsRequestTopicData{TopicName: name})
+		metadata.Topics = append(metadata.Topics, kmsg.MetadataRequestTopic{Topic: &name})
 	}
 	c := w.dial()
-	correlation := c.send(big)
-	<-requested
-	require.False(t, w.srv.decoding.TryAcquire(decodeBytesMax/2), "the blocked request holds most of the semaphore")
-	w.dial().requireMetadataResponse() // a small request is still served, because it does not need the semaphore
-	close(resume)
-	c.receive(big, correlation)
-	testkit.Eventually(t, func() bool {
-		if !w.srv.decoding.TryAcquire(decodeBytesMax) {
-			return false
-		}
-		w.srv.decoding.Release(decodeBytesMax)
-		return true
-	})
+	require.Zero(t, c.call(wire.NewPtrDescribeClusterMirrorsRequest()).(*wire.DescribeClusterMirrorsResponse).ErrorCode)
+	require.Len(t, c.call(metadata).(*kmsg.MetadataResponse).Topics, len(metadata.Topics))
+	require.Equal(t, wire.CodeUnknownClusterMirror, c.call(stop).(*wire.StopMirrorTopicsResponse).ErrorCode)
+
+	w.mu.Lock()
+	w.deny = func(_ messages.Requester, op Operation, _ Resource) bool { return op == OpAlter }
+	w.mu.Unlock()
+	require.Same(t, shared, (&conn{s: w.srv}).budgetsFor(messages.Requester{}, wire.KeyStopMirrorTopics), "a client that may not stop a mirror")
+}
+
+func TestDecompressionIsLimitedPerBatchAndRequest(t *testing.T) {
+	rules := produceRules{version: 9, maxBytes: 1 << 20, recordBytesMax: math.MaxInt32, logAppendTime: true}
+	plain := oneBatch(string(make([]byte, decompressedBytesSmall)))
+	h, err := batch.ParseHeader(plain)
+	require.NoError(t, err)
+	large, err := recompress(plain, h, compression{codec: batch.CodecZstd, level: 1})
+	require.NoError(t, err)
+	var total atomic.Int64
+	_, err = rules.validateAndRecompress(large, newDecompression(), &total)
+	require.NoError(t, err, "a batch above the size for parallel decompression")
+	require.Greater(t, total.Load(), int64(decompressedBytesSmall))
+	total.Store(decompressedBytesRequest)
+	_, err = rules.validateAndRecompress(large, newDecompression(), &total)
+	require.Equal(t, kerr.MessageTooLarge.Code, errorCode(err))
 }

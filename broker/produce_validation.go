@@ -1,8 +1,11 @@
 package broker
 
 import (
+	"errors"
 	"fmt"
+	"runtime"
 	"strings"
+	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
@@ -46,22 +49,53 @@ func (s *Server) produceRules(t *metadata.Topic, version int16) produceRules {
 	}
 }
 
+// Limits on decompressed data, in bytes.
+const (
+	decompressedBytesSmall   = 8 << 20   // a batch that may be decompressed in parallel with others
+	decompressedBytesMax     = 128 << 20 // any batch
+	decompressedBytesRequest = 1 << 30   // a request, which may exceed this by the batches in progress
+)
+
+// decompression holds the semaphores that limit the batches being decompressed: one per CPU, of which
+// only one may exceed decompressedBytesSmall.
+type decompression struct{ small, large chan struct{} }
+
+func newDecompression() decompression {
+	return decompression{small: make(chan struct{}, runtime.GOMAXPROCS(0)), large: make(chan struct{}, 1)}
+}
+
 // validateAndRecompress validates that b is exactly one well-formed batch and returns it,
-// recompressed if compression.type requires that. slots is a semaphore that limits how many batches
-// are decompressed at once.
-func (p produceRules) validateAndRecompress(b []byte, slots chan struct{}) ([]byte, error) {
+// recompressed if compression.type requires that. It adds the bytes that it decompresses to total,
+// which counts them for the request.
+func (p produceRules) validateAndRecompress(b []byte, slots decompression, total *atomic.Int64) ([]byte, error) {
 	h, err := p.checkBatch(b)
 	if err != nil {
 		return nil, err
 	}
 	change := p.compress != nil && p.compress.codec != h.Codec()
-	if h.Codec() != batch.CodecNone || change {
-		slots <- struct{}{}
-		defer func() { <-slots }()
+	if h.Codec() == batch.CodecNone && !change {
+		return b, p.checkRecords(b, h, len(b), total)
 	}
-	if err := p.checkRecords(b, h); err != nil || !change {
-		return b, err
+	attempt := func(slot chan struct{}, limit int) ([]byte, error) {
+		slot <- struct{}{}
+		defer func() { <-slot }()
+		if total.Load() >= decompressedBytesRequest {
+			return nil, kafkaError(kerr.MessageTooLarge, fmt.Sprintf("the request decompresses to more than %d bytes; send fewer batches at once", decompressedBytesRequest))
+		}
+		if err := p.checkRecords(b, h, limit, total); err != nil || !change {
+			return b, err
+		}
+		return p.recompressChecked(b, h)
 	}
+	out, err := attempt(slots.small, decompressedBytesSmall)
+	if errors.Is(err, batch.ErrTooLarge) {
+		out, err = attempt(slots.large, decompressedBytesMax)
+	}
+	return out, err
+}
+
+// recompressChecked recompresses a valid batch with the topic's codec.
+func (p produceRules) recompressChecked(b []byte, h batch.Header) ([]byte, error) {
 	out, err := recompress(b, h, *p.compress)
 	if err == nil && len(out) > p.maxBytes { // like Kafka, check the size again after recompression
 		return nil, kafkaError(kerr.MessageTooLarge, fmt.Sprintf("record batch of %d bytes as %s, max.message.bytes is %d", len(out), p.compress.codec, p.maxBytes))
@@ -141,18 +175,23 @@ func (p produceRules) checkHeader(h batch.Header) error {
 	}
 }
 
-// decompressedBytesMax limits the decompressed size of one batch.
-const decompressedBytesMax = 128 << 20
-
-func (p produceRules) checkRecords(b []byte, h batch.Header) error {
-	next := h.BaseOffset
-	for rec, err := range batch.DecompressRecords(b, decompressedBytesMax) {
+// checkRecords validates the records of a batch that decompresses to at most limit bytes, and adds
+// their size to total. The error for a larger batch wraps batch.ErrTooLarge.
+func (p produceRules) checkRecords(b []byte, h batch.Header, limit int, total *atomic.Int64) error {
+	next, size, valid := h.BaseOffset, 0, false
+	defer func() {
+		if !valid && h.Codec() != batch.CodecNone {
+			size = limit // how much was decompressed before the error is not known
+		}
+		total.Add(int64(size))
+	}()
+	for rec, err := range batch.DecompressRecords(b, limit) {
 		bad := func(k *kerr.Error, text string) error {
 			return &recordError{err: kafkaError(k, text), index: int32(next - h.BaseOffset)}
 		}
 		switch {
 		case err != nil:
-			return &recordError{err: kafkaError(kerr.CorruptMessage, err.Error()), index: wholeBatch}
+			return &recordError{err: fmt.Errorf("%w: %w", kafkaError(kerr.CorruptMessage, "invalid record batch"), err), index: wholeBatch}
 		case rec.Offset != next:
 			return bad(kerr.InvalidRecord, fmt.Sprintf("record %d has offset delta %d", next-h.BaseOffset, rec.Offset-h.BaseOffset))
 		case h.Codec() != batch.CodecNone && len(rec.Key)+len(rec.Value) > p.recordBytesMax:
@@ -162,8 +201,9 @@ func (p produceRules) checkRecords(b []byte, h batch.Header) error {
 		case !p.logAppendTime && (p.now-rec.Timestamp > p.before || rec.Timestamp-p.now > p.after) && rec.Timestamp != -1:
 			return bad(kerr.InvalidTimestamp, fmt.Sprintf("timestamp %d of record %d is outside the allowed range around %d", rec.Timestamp, next-h.BaseOffset, p.now))
 		}
-		next++
+		next, size = next+1, size+rec.Size
 	}
+	valid = true
 	return nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -22,6 +23,9 @@ type request struct {
 	requester messages.Requester
 	listener  string
 	conn      *conn
+	mirrorIDs map[int]messages.TopicID // CreateTopics v8 only; see extractMirrorInfo
+
+	decompressedBytes atomic.Int64 // Produce only; the total of the batches validated so far
 
 	// throttle is a quota delay that the handler imposes on the client. idleTime is how long the
 	// handler waited for data. That wait does not count toward the request_percentage quota.
@@ -185,7 +189,7 @@ func nilIfEmpty(s string) *string {
 // repeatsMax limits how many results a request gets for a name that it lists repeatedly. Otherwise
 // a request could repeat a one-byte name a million times and get kilobytes of response for each.
 // Kafka has no such limit.
-const repeatsMax = 16
+const repeatsMax = 4
 
 // repeats counts the occurrences of each name in a request.
 type repeats[K comparable] map[K]int

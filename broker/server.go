@@ -6,12 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"runtime"
 	"sync"
 	"sync/atomic"
 
 	"go.uber.org/zap"
-	"golang.org/x/sync/semaphore"
 
 	"kagami/broker/quota"
 	"kagami/broker/share"
@@ -36,15 +34,10 @@ type Server struct {
 	traffic  traffic
 	connLog  *sampledLogger // logs rejected and failed connections
 
-	// Both semaphores limit memory: decompressSlots counts batches being decompressed, and
-	// decoding counts the bytes of large requests in progress.
-	decompressSlots chan struct{}
-	decoding        *semaphore.Weighted
-	// Memory limits shared by all connections; see memory_budget.go.
-	requestBudget, responseBudget *memoryBudget
-	preAuthBudget                 *memoryBudget
-	responseSlots                 chan struct{}
-	copyBuffers                   sync.Pool // buffers for sending records when sendfile is unavailable
+	// Memory limits that connections share; see memory_budget.go.
+	shared, failover, preAuth *budgets
+	decompression             decompression
+	copyBuffers               sync.Pool // buffers for sending records when sendfile is unavailable
 
 	started  int64         // when the server was created, in Unix milliseconds
 	stopping chan struct{} // closed when Close begins
@@ -91,21 +84,19 @@ func New(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) (*Server, erro
 func newServer(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) *Server {
 	cfg = cfg.withDefaults()
 	return &Server{
-		cfg:             cfg,
-		deps:            deps,
-		clock:           clk,
-		log:             log.Named("broker"),
-		byKey:           map[int16]*api{},
-		sessions:        newSessionCache(cfg.FetchSessionsMax, cfg.FetchSessionMinAge, clk),
-		quotas:          quota.NewLimiter(cfg.QuotaWindow),
-		connLog:         newSampledLogger(log.Named("broker")),
-		decompressSlots: make(chan struct{}, runtime.GOMAXPROCS(0)),
-		decoding:        semaphore.NewWeighted(decodeBytesMax),
+		cfg:           cfg,
+		deps:          deps,
+		clock:         clk,
+		log:           log.Named("broker"),
+		byKey:         map[int16]*api{},
+		sessions:      newSessionCache(cfg.FetchSessionsMax, cfg.FetchSessionMinAge, clk),
+		quotas:        quota.NewLimiter(cfg.QuotaWindow),
+		connLog:       newSampledLogger(log.Named("broker")),
+		decompression: newDecompression(),
 
-		requestBudget:  newBudget("requests", int64(cfg.RequestBytesQueued)),
-		responseBudget: newBudget("responses", int64(cfg.ResponseBytesQueued)),
-		preAuthBudget:  newBudget("requests before authentication", preAuthBytesMax),
-		responseSlots:  make(chan struct{}, responseSlotsPerCPU*runtime.GOMAXPROCS(0)),
+		shared:   newBudgets("", int64(cfg.RequestBytesQueued), int64(cfg.ResponseBytesQueued), clk),
+		failover: newBudgets(" of a failover", failoverBytesMax, failoverBytesMax, clk),
+		preAuth:  newBudgets(" before authentication", preAuthBytesMax, preAuthBytesMax, clk),
 
 		started:         clk.Now().UnixMilli(),
 		stopping:        make(chan struct{}),

@@ -41,7 +41,7 @@ func TestUnauthenticatedMemoryIsBounded(t *testing.T) {
 		w.sendWithoutReading(bare)
 		w.sendWithoutReading(framed)
 	}
-	testkit.Eventually(t, func() bool { return w.srv.preAuthBudget.waiting.Load() > 0 }, "the budget is exhausted")
+	testkit.Eventually(t, func() bool { return w.srv.preAuth.frames.waiting.Load() > 0 }, "the budget is exhausted")
 	large := oneBatch(string(make([]byte, 500<<10)))
 	for range 5 {
 		resp := good.call(produceRequest(9, 1, "t", topic.ID, 0, large)).(*kmsg.ProduceResponse)

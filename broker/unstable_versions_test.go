@@ -94,7 +94,10 @@ func TestCreateTopicsTakesIDFromMirrorInfo(t *testing.T) {
 	require.Equal(t, messages.CreateTopics{Topics: []messages.NewTopic{want, random}}, w.lastCommand())
 
 	for n := range body {
-		truncated := createTopicsRequest{CreateTopicsRequest: kmsg.CreateTopicsRequest{Version: 8}}
-		require.Error(t, truncated.ReadFrom(body[:n]), "%d bytes", n)
+		v7, _, err := extractMirrorInfo(body[:n])
+		if err == nil {
+			err = (&kmsg.CreateTopicsRequest{Version: 8}).ReadFrom(v7)
+		}
+		require.Error(t, err, "%d bytes", n)
 	}
 }

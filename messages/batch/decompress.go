@@ -67,7 +67,7 @@ func DecompressRecords(b []byte, limit int) iter.Seq2[Record, error] {
 }
 
 // Decompress decompresses the records section of a batch. The error wraps [ErrCorrupt] for
-// malformed data, an unknown codec, or a result of more than limit bytes.
+// malformed data, an unknown codec, or a result of more than limit bytes, which is also [ErrTooLarge].
 func Decompress(codec Codec, payload []byte, limit int) ([]byte, error) {
 	var out []byte
 	var err error
@@ -108,7 +108,7 @@ func readLimited(r io.Reader, limit int) ([]byte, error) {
 	return out, err
 }
 
-func tooLargeError(limit int) error { return fmt.Errorf("more than %d bytes", limit) }
+func tooLargeError(limit int) error { return fmt.Errorf("%w: more than %d bytes", ErrTooLarge, limit) }
 
 // Java clients frame snappy as the xerial library does:
 //

@@ -122,6 +122,10 @@ func (p *parser) readNullableBytes() []byte {
 	return p.readBytes(n)
 }
 
+// headersMax limits the headers of one record, because a decoded header takes 20 times its encoded
+// size. An uncompressed batch of the default maximum size cannot hold more.
+const headersMax = 1 << 19
+
 func (p *parser) readRecord(h Header) Record {
 	body := parser{src: p.readBytes(p.readVarint())}
 	if p.bad {
@@ -140,7 +144,7 @@ func (p *parser) readRecord(h Header) Record {
 	}
 	r.Key, r.Value = body.readNullableBytes(), body.readNullableBytes()
 	count := body.readVarint()
-	if count < 0 || count > int64(len(body.src))/2 { // each header takes at least two bytes, so a larger count cannot be valid
+	if count < 0 || count > min(int64(len(body.src))/2, headersMax) { // each header takes at least two bytes, so a larger count cannot be valid
 		body.bad = true
 	} else if count > 0 {
 		r.Headers = make([]RecordHeader, 0, count)
