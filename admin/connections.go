@@ -3,6 +3,7 @@ package admin
 import (
 	"bytes"
 	"container/list"
+	"context"
 	"net"
 	"net/http"
 	"sync"
@@ -18,6 +19,9 @@ const (
 	writeTimeout = 5 * time.Minute // long enough to record and send a CPU profile from /debug/pprof
 	idleTimeout  = 2 * time.Minute
 	headerBytes  = 64 << 10
+	bodyBytes    = 64 << 10
+	// requestsMax limits the concurrent requests to each endpoint whose response grows with the cluster.
+	requestsMax = 16
 	// connectionsMax limits all connections. silentMax limits silent connections, which have not
 	// sent a request yet. When a limit is exceeded, the oldest silent connection is closed, or
 	// else the oldest idle one. Health probes therefore still get through during a connection
@@ -55,6 +59,9 @@ func (c *connections) track(nc net.Conn, state http.ConnState) {
 		c.all[nc] = c.idle.PushBack(nc)
 	case http.StateActive:
 		c.all[nc] = nil
+		if len(c.all) > 2*c.max { // all connections are busy, so none could be evicted
+			closeSocket(nc)
+		}
 	case http.StateClosed, http.StateHijacked:
 		delete(c.all, nc)
 		return
@@ -73,7 +80,11 @@ func (c *connections) closeOldestLocked(queue *list.List) {
 	queue.Remove(e)
 	nc := e.Value.(net.Conn)
 	delete(c.all, nc)
-	// Close the TCP connection directly, because sending the TLS close_notify alert can block.
+	closeSocket(nc)
+}
+
+// closeSocket closes the TCP connection directly, because sending the TLS close_notify alert can block.
+func closeSocket(nc net.Conn) {
 	if t, ok := nc.(interface{ NetConn() net.Conn }); ok {
 		nc = t.NetConn()
 	}
@@ -87,6 +98,22 @@ func (c *connections) closeSilent() {
 	for c.silent.Len() > 0 {
 		c.closeOldestLocked(c.silent)
 	}
+}
+
+// limitConcurrency serves requestsMax requests at a time with h. Another one waits up to timeout.
+func limitConcurrency(timeout time.Duration, h http.HandlerFunc) http.Handler {
+	slots := make(chan struct{}, requestsMax)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), timeout)
+		defer cancel()
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+			h(w, r)
+		case <-ctx.Done():
+			http.Error(w, "too many concurrent requests; retry later", http.StatusTooManyRequests)
+		}
+	})
 }
 
 // errorLog forwards the connection errors of net/http, mostly failed TLS handshakes, to zap. It is

@@ -95,7 +95,7 @@ func Start(cfg Config, q Queries, log *zap.Logger) (*Server, error) {
 	}
 	s := &Server{ln: ln, conns: newConnections(), done: make(chan struct{}), log: log}
 	s.http = &http.Server{
-		Handler:           withBrowserHeaders(refuseOtherSites(cfg, authenticate(cfg, s.routes(cfg, q)))),
+		Handler:           http.MaxBytesHandler(withBrowserHeaders(refuseOtherSites(cfg, authenticate(cfg, s.routes(cfg, q)))), bodyBytes),
 		ReadHeaderTimeout: cfg.HeaderTimeout,
 		ReadTimeout:       readTimeout,
 		WriteTimeout:      writeTimeout,
@@ -147,8 +147,8 @@ func (s *Server) routes(cfg Config, q Queries) *http.ServeMux {
 	}
 	mux.HandleFunc("GET /healthz", check(q.Live))
 	mux.HandleFunc("GET /readyz", check(q.Ready))
-	mux.HandleFunc("GET /healthz/mirrors", check(q.MirrorHealth))
-	mux.HandleFunc("GET /api/{what...}", func(w http.ResponseWriter, r *http.Request) {
+	mux.Handle("GET /healthz/mirrors", limitConcurrency(cfg.QueryTimeout, check(q.MirrorHealth)))
+	mux.Handle("GET /api/{what...}", limitConcurrency(cfg.QueryTimeout, func(w http.ResponseWriter, r *http.Request) {
 		timeout := cfg.QueryTimeout
 		if strings.HasPrefix(r.PathValue("what"), "console/") {
 			timeout = consoleTimeout
@@ -167,11 +167,11 @@ func (s *Server) routes(cfg Config, q Queries) *http.ServeMux {
 		}
 		w.Header().Set("Content-Type", "application/json")
 		s.write(w, append(b, '\n'))
-	})
+	}))
 	mux.HandleFunc("GET /{$}", serveConsole)
 	mux.HandleFunc("GET /console/{file}", serveConsole)
 	if cfg.Metrics != nil {
-		mux.Handle("GET /metrics", cfg.Metrics)
+		mux.Handle("GET /metrics", limitConcurrency(cfg.QueryTimeout, cfg.Metrics.ServeHTTP))
 	}
 	if cfg.Level != nil {
 		mux.Handle("/loglevel", cfg.Level)

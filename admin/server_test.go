@@ -6,9 +6,12 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
@@ -71,4 +74,39 @@ func TestRoutesServeHealthQueriesAndConsole(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+}
+
+// blockedQueries signals each query and then blocks it until resume is closed.
+type blockedQueries struct {
+	fakeQueries
+	started, resume chan struct{}
+}
+
+func (q blockedQueries) Query(context.Context, string, url.Values) (any, error) {
+	q.started <- struct{}{}
+	<-q.resume
+	return "done", nil
+}
+
+func TestConcurrentQueriesAndRequestBodiesAreLimited(t *testing.T) {
+	q := blockedQueries{started: make(chan struct{}), resume: make(chan struct{})}
+	s, err := Start(Config{Listen: "127.0.0.1:0", QueryTimeout: 500 * time.Millisecond, Level: new(zap.NewAtomicLevel())}, q, zap.NewNop())
+	require.NoError(t, err)
+	defer func() { require.NoError(t, s.Close(t.Context())) }()
+	status := func(method, path, body string) int {
+		w := httptest.NewRecorder()
+		s.http.Handler.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), method, "http://"+s.Addr()+path, strings.NewReader(body)))
+		return w.Code
+	}
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer close(q.resume)
+	for range requestsMax {
+		running.Go(func() { status(http.MethodGet, "/api/mirrors", "") })
+		<-q.started
+	}
+	require.Equal(t, http.StatusTooManyRequests, status(http.MethodGet, "/api/mirrors", ""))
+	require.Equal(t, http.StatusOK, status(http.MethodGet, "/readyz", ""))
+	require.Equal(t, http.StatusOK, status(http.MethodPut, "/loglevel", `{"level":"debug"}`))
+	require.Equal(t, http.StatusBadRequest, status(http.MethodPut, "/loglevel", strings.Repeat(" ", bodyBytes)+`{"level":"debug"}`))
 }
