@@ -32,7 +32,6 @@ import (
 const (
 	produceBatchV2     = 3
 	produceZstd        = 7
-	produceFlexible    = 9
 	produceLeaderHints = 10
 	produceTopicIDs    = 13
 )
