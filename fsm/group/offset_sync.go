@@ -58,10 +58,10 @@ func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 		if len(p.Metadata) > c.config.MetadataMax {
 			p.Metadata = "" // Drop oversized metadata rather than lose the offset.
 		}
-		if current != nil && current.Offset == p.Offset && current.LeaderEpoch == p.LeaderEpoch && current.Metadata == p.Metadata && now-current.CommitMillis < c.config.Retention/refreshDivisor {
+		if current != nil && current.Mirrored && current.Offset == p.Offset && current.LeaderEpoch == p.LeaderEpoch && current.Metadata == p.Metadata && now-current.CommitMillis < c.config.Retention/refreshDivisor {
 			continue
 		}
-		o := &groups.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata, CommitMillis: now, ExpireMillis: -1}
+		o := &groups.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata, CommitMillis: now, ExpireMillis: -1, Mirrored: true}
 		records = append(records, groups.Record{Group: r.Group, Kind: groups.KindOffset, Topic: p.Topic, Partition: p.Partition, Offset: o})
 	}
 	if len(records) == 0 {
@@ -132,7 +132,7 @@ func (c *Core) clampOffsets(now int64, t Ticket, r groups.Clamp) {
 	for _, id := range sortedKeys(above) {
 		o := committed[id]
 		if o != nil && o.Offset > r.End {
-			o = &groups.Offset{Offset: r.End, LeaderEpoch: messages.NoEpoch, CommitMillis: now, ExpireMillis: -1}
+			o = &groups.Offset{Offset: r.End, LeaderEpoch: messages.NoEpoch, CommitMillis: now, ExpireMillis: -1, Mirrored: o.Mirrored}
 		}
 		w.records = append(w.records, groups.Record{Group: id, Kind: groups.KindOffset, Topic: r.Topic, Partition: r.Partition, Offset: o, Tombstone: o == nil})
 		w.groups = append(w.groups, c.getOrCreate(id))

@@ -130,7 +130,7 @@ func (g *group) committedPosition(p offsetKey, stable bool) groups.Position {
 	if !ok {
 		return noOffset(p)
 	}
-	return groups.Position{Topic: p.topic, Partition: p.partition, Offset: o.Offset, LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata}
+	return groups.Position{Topic: p.topic, Partition: p.partition, Offset: o.Offset, LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata, Mirrored: o.Mirrored}
 }
 
 // hasPendingTxnOffset reports whether an open transaction has a pending offset for p.

@@ -91,6 +91,9 @@ type Offset struct {
 	// ExpireMillis is the expiry time requested with OffsetCommit v4 or older, or -1 for the
 	// broker's default retention.
 	ExpireMillis int64
+	// Mirrored is set if offset sync copied the offset from a mirror's source, and no client of this
+	// cluster has committed since.
+	Mirrored bool
 }
 
 // State is the value of a classic group's record. It describes the group after a completed

@@ -109,7 +109,7 @@ type Left struct {
 	Members []error
 }
 
-// Position is a committed offset. Err is used only in responses.
+// Position is a committed offset. Err and Mirrored are used only in responses.
 type Position struct {
 	Err         error
 	Topic       string
@@ -117,6 +117,7 @@ type Position struct {
 	Offset      int64
 	LeaderEpoch int32 // -1 if not known
 	Metadata    string
+	Mirrored    bool // see [Offset.Mirrored]
 }
 
 // Commit is an OffsetCommit request. A client that is not a member sends generation -1 and no

@@ -21,6 +21,8 @@ const (
 	offsetValueVersion = 3
 	groupValueVersion  = 3
 	groupValueMax      = 4 // newest readable version of both value types
+	// offsetMirroredTag is Kagami's tagged field for [groups.Offset.Mirrored]. Kafka's tools ignore it.
+	offsetMirroredTag = 10000
 )
 
 // ErrUnknownGroupRecord means that a __consumer_offsets record has an unsupported type or version.
@@ -59,6 +61,9 @@ func encodeOffset(o *groups.Offset) []byte {
 	v.Version, v.Offset, v.LeaderEpoch, v.Metadata, v.CommitTimestamp, v.ExpireTimestamp = offsetValueVersion, o.Offset, o.LeaderEpoch, o.Metadata, o.CommitMillis, o.ExpireMillis
 	if o.ExpireMillis != -1 {
 		v.Version = offsetValueExpires
+	} else if o.Mirrored {
+		v.Version = groupValueMax
+		v.UnknownTags.Set(offsetMirroredTag, []byte{1})
 	}
 	return v.AppendTo(nil)
 }
@@ -147,6 +152,7 @@ func decodeOffset(value []byte) (*groups.Offset, error) {
 	if v.Version < offsetValueVersion {
 		o.LeaderEpoch = -1
 	}
+	v.UnknownTags.Each(func(tag uint32, _ []byte) { o.Mirrored = o.Mirrored || tag == offsetMirroredTag })
 	return o, nil
 }
 

@@ -26,6 +26,10 @@ func TestGroupRecordsMatchKafkaEncoding(t *testing.T) {
 			"offset with an expiry", groups.Record{Group: "g", Kind: groups.KindOffset, Topic: "t", Offset: &groups.Offset{Offset: 5, LeaderEpoch: -1, CommitMillis: 7, ExpireMillis: 9}},
 			"0001000167000174" + "00000000", "0001" + "0000000000000005" + "0000" + "0000000000000007" + "0000000000000009",
 		},
+		{
+			"mirrored offset", groups.Record{Group: "g", Kind: groups.KindOffset, Topic: "t", Offset: &groups.Offset{Offset: 5, LeaderEpoch: 3, CommitMillis: 7, ExpireMillis: -1, Mirrored: true}},
+			"0001000167000174" + "00000000", "0004" + "0000000000000005" + "00000003" + "01" + "0000000000000007" + "01" + "904e" + "01" + "01",
+		},
 		{"offset tombstone", groups.Record{Group: "g", Kind: groups.KindOffset, Topic: "t", Tombstone: true}, "000100016700017400000000", ""},
 		{
 			"empty group", groups.Record{Group: "g", Kind: groups.KindGroup, State: &groups.State{ProtocolType: "c", Generation: 4, SinceMillis: 6}},
