@@ -49,6 +49,8 @@ type conn struct {
 	principal string       // the client's identity for ACL checks; accessed only by the handler goroutine
 	session   *saslSession // nil without SASL; accessed only by the handler goroutine
 
+	toHost hostConn // used only by a guest
+
 	// These two are accessed only by the handler goroutine.
 	hasShareSession bool
 	shareSettings   *cachedShareSettings
@@ -95,6 +97,7 @@ func (c *conn) run(ctx context.Context) {
 	c.mu.Unlock()
 	c.log.Debug("connection opened", zap.String("listener", c.listener.Name))
 
+	defer c.toHost.close()
 	r := bufio.NewReaderSize(c.nc, readBufferSize)
 	if err := c.authenticate(ctx, r); err != nil {
 		cancel(net.ErrClosed)
@@ -312,6 +315,11 @@ func (c *conn) serveRequests(ctx context.Context) error {
 // serveRequest decodes and handles one frame and writes the response. An error closes the
 // connection.
 func (c *conn) serveRequest(ctx context.Context, f frame) error {
+	if c.s.guest != nil && !guestDecodes(f.key) {
+		if ok, err := c.forward(ctx, f); ok {
+			return err
+		}
+	}
 	a := c.s.byKey[f.key]
 	if a == nil && c.s.guest != nil { // a guest advertises more APIs than it can decode
 		c.reset()
@@ -375,6 +383,11 @@ func (c *conn) writeReply(ctx context.Context, a *api, f frame, rep reply, throt
 	switch {
 	case rep.drop != nil:
 		if errors.Is(rep.drop, errOtherBroker) {
+			if onEncoded(); f.key == kmsg.DescribeConfigs.Int16() { // it is not about the guest itself
+				if ok, err := c.forward(ctx, f); ok {
+					return err
+				}
+			}
 			c.reset()
 		}
 		return fmt.Errorf("%s: %w", a.name, rep.drop)

@@ -5,15 +5,17 @@ package broker
 //
 // The cluster's brokers send only Fetch, ListOffsets and WriteTxnMarkers, in the newest versions that
 // their metadata version allows. The cluster's clients also reach the guest if they use the
-// inter-broker listener. The guest must not give them an error that they treat as fatal. It responds
-// to requests that go to every broker, and otherwise resets the connection, so that the client tries
-// another broker.
+// inter-broker listener, or another one that the guest has. The guest responds to requests that go to
+// every broker, and forwards the others (guest_forward.go). If it cannot, it must not give the client an
+// error that is fatal. It then resets the connection, so that the client tries another broker.
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -37,12 +39,15 @@ type GuestLogs interface {
 	Changed() <-chan struct{}
 	// Rejected reports why a connection, possibly a broker's, was not allowed to read.
 	Rejected(reason error)
+	// DialHost connects to the named listener of another broker of the cluster, without SASL.
+	DialHost(ctx context.Context, listener string) (net.Conn, error)
 }
 
 // guest is the extra state of a server that acts as a temporary broker of an Apache Kafka cluster.
 type guest struct {
-	logs    GuestLogs
-	brokers []string // the principals that may read
+	logs     GuestLogs
+	brokers  []string // the principals that may read
+	versions sync.Map // a hostVersions for each listener name
 }
 
 // reject reports a failed authentication. It does nothing on a server that is not a guest's.
@@ -55,9 +60,13 @@ func (g *guest) reject(reason error) {
 var errOtherBroker = errors.New("the request is for another broker")
 
 // NewGuest returns the server of a handback's temporary broker. It lets the principals in brokers
-// fetch from logs, and exposes none of this cluster's other topics or metadata.
-func NewGuest(l Listener, logs GuestLogs, brokers []string, clk clock.Clock, log *zap.Logger) (*Server, error) {
-	cfg := Config{Listeners: []Listener{l}, RequestBytesMax: 8 << 20, ConnectionsMax: 2000}
+// fetch from logs through the first listener, and exposes none of this cluster's other topics or
+// metadata. The listeners must have the names that they have in the Apache Kafka cluster.
+func NewGuest(listeners []Listener, logs GuestLogs, brokers []string, clk clock.Clock, log *zap.Logger) (*Server, error) {
+	cfg := Config{RequestBytesMax: 8 << 20, ConnectionsMax: 2000}
+	for _, l := range listeners {
+		cfg.Listeners = append(cfg.Listeners, withHostMechanisms(l))
+	}
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("check the guest's listener: %w", err)
 	}
@@ -78,6 +87,8 @@ func (noImages) WaitFor(context.Context, int64) error { return nil }
 
 func guestHandler(a api) func(*Server, context.Context, *request) reply {
 	switch a.key {
+	case keyAPIVersions:
+		return (*Server).handleGuestAPIVersions
 	case keyFetch:
 		return (*Server).handleGuestFetch
 	case kmsg.ListOffsets.Int16():
@@ -92,6 +103,9 @@ func guestHandler(a api) func(*Server, context.Context, *request) reply {
 			if rep.closeAfter != nil {
 				return reply{drop: rep.closeAfter}
 			}
+			if resp, ok := rep.resp.(*kmsg.SASLHandshakeResponse); ok && resp.ErrorCode == 0 {
+				r.conn.session.exchange = &guestExchange{c: r.conn, own: r.conn.session.exchange}
+			}
 			return rep
 		}
 	default:
@@ -99,19 +113,16 @@ func guestHandler(a api) func(*Server, context.Context, *request) reply {
 	}
 }
 
-// handleGuestClient serves the requests of the target's clients.
+// handleGuestClient serves the requests of the target's clients that were not forwarded.
 func (*Server) handleGuestClient(_ context.Context, r *request) reply {
 	resp, notController := r.body.ResponseKind(), kerr.NotController.Code
 	switch req := r.body.(type) {
-	case *kmsg.ApiVersionsRequest:
-		resp.(*kmsg.ApiVersionsResponse).ApiKeys = guestAPIVersions()
-		return respond(resp)
 	case *kmsg.ListGroupsRequest, *kmsg.ListTransactionsRequest, *kmsg.DescribeLogDirsRequest:
 		return respond(resp)
 	case *kmsg.DescribeConfigsRequest:
 		out := resp.(*kmsg.DescribeConfigsResponse)
 		for _, res := range req.Resources {
-			if res.ResourceType != kmsg.ConfigResourceTypeBroker || res.ResourceName == "" {
+			if res.ResourceType != kmsg.ConfigResourceTypeBroker && res.ResourceType != kmsg.ConfigResourceTypeBrokerLogger || res.ResourceName == "" {
 				return reply{drop: errOtherBroker}
 			}
 			out.Resources = append(out.Resources, kmsg.DescribeConfigsResponseResource{ResourceType: res.ResourceType, ResourceName: res.ResourceName})
@@ -156,8 +167,7 @@ func (*Server) handleGuestClient(_ context.Context, r *request) reply {
 }
 
 // guestAPIVersions advertises every API of Kafka, because a client fails at once if its chosen broker
-// lacks the API that it needs. Client telemetry is left out, since clients use it only if it is
-// offered.
+// lacks the API that it needs.
 func guestAPIVersions() []kmsg.ApiVersionsResponseApiKey {
 	var out []kmsg.ApiVersionsResponseApiKey
 	served := apis()
@@ -165,17 +175,23 @@ func guestAPIVersions() []kmsg.ApiVersionsResponseApiKey {
 		req := kmsg.RequestForKey(key)
 		if at := slices.IndexFunc(served, func(a api) bool { return a.key == key }); at >= 0 {
 			out = append(out, apiVersionsEntry(served[at]))
-		} else if req != nil && key != kmsg.GetTelemetrySubscriptions.Int16() && key != kmsg.PushTelemetry.Int16() {
+		} else if req != nil && !isTelemetry(key) {
 			out = append(out, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MaxVersion: req.MaxVersion()})
 		}
 	}
 	return out
 }
 
+// isTelemetry reports whether an API belongs to client telemetry. The guest does not offer it, so that no
+// client chooses the guest for it.
+func isTelemetry(key int16) bool {
+	return key == kmsg.GetTelemetrySubscriptions.Int16() || key == kmsg.PushTelemetry.Int16()
+}
+
 // checkBroker returns an error unless r comes from one of the target's brokers. replicaID is the
 // broker ID in the request, which is negative for a consumer.
 func (s *Server) checkBroker(r *request, replicaID int32) error {
-	if replicaID < 0 {
+	if replicaID < 0 || r.listener != s.cfg.Listeners[0].Name {
 		return messages.ErrNotLeader
 	}
 	if !slices.Contains(s.guest.brokers, r.requester.Principal) {

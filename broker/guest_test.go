@@ -2,19 +2,27 @@ package broker
 
 import (
 	"context"
+	"net"
 	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	kgosasl "github.com/twmb/franz-go/pkg/sasl"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 	"go.uber.org/zap"
 
+	"kagami/broker/sasl"
 	"kagami/internal/clock"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
-type fakeGuestLogs struct{}
+type fakeGuestLogs struct{ host string } // the address of a host, if one is reachable
 
 func (fakeGuestLogs) Read(_ context.Context, f messages.FollowerFetch) (messages.FollowerRead, error) {
 	if f.Offset > 10 {
@@ -29,11 +37,20 @@ func (fakeGuestLogs) Offsets(messages.TopicPartition) (int64, int64, int32, erro
 
 func (fakeGuestLogs) Rejected(error) {}
 
+func (f fakeGuestLogs) DialHost(ctx context.Context, _ string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp", f.host)
+}
+
 func (fakeGuestLogs) Changed() <-chan struct{} { return nil }
 
 func startGuest(t *testing.T, brokerPrincipal string) (address string) {
 	t.Helper()
-	s, err := NewGuest(Listener{Name: "GUEST", Protocol: ProtocolPlaintext, Address: "127.0.0.1:0"}, fakeGuestLogs{}, []string{brokerPrincipal}, clock.Wall{}, zap.NewNop())
+	return startGuestOn(t, Listener{Name: "GUEST", Protocol: ProtocolPlaintext, Address: "127.0.0.1:0"}, "", brokerPrincipal)
+}
+
+func startGuestOn(t *testing.T, l Listener, host, brokerPrincipal string) (address string) {
+	t.Helper()
+	s, err := NewGuest([]Listener{l}, fakeGuestLogs{host}, []string{brokerPrincipal}, clock.Wall{}, zap.NewNop())
 	require.NoError(t, err)
 	require.NoError(t, s.Listen(t.Context()))
 	served := make(chan error, 1)
@@ -89,4 +106,40 @@ func TestGuestResetsTheConnectionForAnAPIThatOnlyKafkaHas(t *testing.T) {
 	c.send(kmsg.NewPtrDescribeQuorumRequest())
 	_, err := c.readFrame()
 	require.ErrorIs(t, err, syscall.ECONNRESET)
+}
+
+func TestGuestLeavesClientsToTheHost(t *testing.T) {
+	host, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.EnableSASL(),
+		kfake.Superuser(sasl.Plain, "broker", "b"), kfake.Superuser(sasl.Plain, "alice", "a"), kfake.Superuser(sasl.ScramSHA256, "bob", "b"), kfake.Superuser(sasl.ScramSHA512, "broker", "b"))
+	require.NoError(t, err)
+	t.Cleanup(host.Close)
+	own := &SASL{Mechanisms: []Mechanism{{Mechanism: sasl.NewPlain(map[string]string{"broker": "b", "local": "l"})}}}
+	address := startGuestOn(t, Listener{Name: "GUEST", Protocol: ProtocolSASLPlaintext, Address: "127.0.0.1:0", SASL: own}, host.ListenAddrs()[0], "User:broker")
+	for name, tc := range map[string]struct {
+		auth              kgosasl.Mechanism
+		forwarded, broker bool
+	}{
+		"broker":                    {plain.Auth{User: "broker", Pass: "b"}.AsMechanism(), true, true},
+		"unknown-to-the-guest":      {plain.Auth{User: "alice", Pass: "a"}.AsMechanism(), true, false},
+		"other-mechanism":           {scram.Auth{User: "bob", Pass: "b"}.AsSha256Mechanism(), true, false},
+		"broker-by-other-mechanism": {scram.Auth{User: "broker", Pass: "b"}.AsSha512Mechanism(), true, false},
+		"unknown-to-the-host":       {plain.Auth{User: "local", Pass: "l"}.AsMechanism(), false, false},
+		"wrong-password":            {plain.Auth{User: "alice", Pass: "x"}.AsMechanism(), false, false},
+	} {
+		guest := testkit.Client(t, address, kgo.SASL(tc.auth)).SeedBrokers()[0]
+		list := kmsg.NewPtrListOffsetsRequest()
+		list.ReplicaID, list.Topics = 1, []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}}}}
+		listed, err := list.RequestWith(t.Context(), guest)
+		require.Equal(t, tc.broker, err == nil && listed.Topics[0].Partitions[0].ErrorCode == 0, name)
+
+		create := kmsg.NewPtrCreateTopicsRequest()
+		create.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: name, NumPartitions: 1, ReplicationFactor: 1}}
+		created, err := create.RequestWith(t.Context(), guest)
+		require.Equal(t, tc.forwarded, err == nil && created.Topics[0].ErrorCode == 0, "%s: %v", name, err)
+
+		describe := kmsg.NewPtrDescribeConfigsRequest()
+		describe.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: name}}
+		described, err := describe.RequestWith(t.Context(), guest)
+		require.Equal(t, tc.forwarded, err == nil && len(described.Resources[0].Configs) > 0, "%s: %v", name, err)
+	}
 }

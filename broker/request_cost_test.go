@@ -173,7 +173,7 @@ func (refusingController) Submit(context.Context, messages.Requester, messages.C
 // growing slices.
 func TestHostileRequestsAllocateInProportionToTheirCost(t *testing.T) {
 	const elements, multiple, slack = 512, 8, 1 << 20
-	guest, err := NewGuest(Listener{Name: "GUEST", Protocol: ProtocolPlaintext}, fakeGuestLogs{}, nil, fuzzServer(t).clock, zap.NewNop())
+	guest, err := NewGuest([]Listener{{Name: "GUEST", Protocol: ProtocolPlaintext}}, fakeGuestLogs{}, nil, fuzzServer(t).clock, zap.NewNop())
 	require.NoError(t, err)
 	guest.cfg.FetchWaitMax = 0
 	for _, a := range apis() {

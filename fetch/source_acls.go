@@ -7,6 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/messages"
 )
 
 // ErrSecurityDisabled means that the source has no authorizer and therefore no ACLs.
@@ -21,6 +23,14 @@ type SourceACL struct {
 	Host         string
 	Operation    int8
 	Permission   int8 // 2 for DENY, 3 for ALLOW
+}
+
+// ACL converts the binding. The result may be invalid.
+func (a SourceACL) ACL() messages.ACL {
+	return messages.ACL{
+		Type: messages.ACLResourceType(a.ResourceType), Pattern: messages.ACLPattern(a.PatternType), Name: a.ResourceName,
+		Principal: a.Principal, Host: a.Host, Operation: messages.ACLOperation(a.Operation), Permission: messages.ACLPermission(a.Permission),
+	}
 }
 
 // ACLs returns all ACLs of the source, and never a partial list. The error wraps

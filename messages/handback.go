@@ -85,6 +85,8 @@ type Handback struct {
 	CopyACLs      bool            `json:"copyAcls"`
 	ShareGroups   bool            `json:"shareGroups"` // the target supports share groups
 	Topics        []HandbackTopic `json:"topics"`      // sorted by name
+	// Decisions holds the operator's decisions about the differences between the clusters.
+	Decisions HandbackDecisions `json:"decisions,omitempty"`
 
 	// Released is set once the target may accept writes. From then on this cluster rejects writes to
 	// the topics, even after an abort.
@@ -104,6 +106,34 @@ type Guest struct {
 	Listener  string `json:"listener"`  // name of the target's inter-broker listener
 	Protocol  string `json:"protocol"`  // its security protocol, such as SASL_SSL
 	Mechanism string `json:"mechanism"` // its SASL mechanism, or empty
+	// Forwards is set if the guest passes the requests of the target's clients on to one of its brokers.
+	Forwards bool `json:"forwards"`
+}
+
+// HandbackSide names the cluster whose config or ACL applies after a handback.
+type HandbackSide string
+
+// The two sides of a [HandbackDifference].
+const (
+	KeepKagami HandbackSide = "kagami"
+	KeepTarget HandbackSide = "target"
+)
+
+// HandbackDecisions maps the name of a [HandbackDifference], or a pattern of names as in path.Match,
+// to the side that the operator has chosen.
+type HandbackDecisions map[string]HandbackSide
+
+// HandbackDifference is a topic config that differs between the clusters, or an ACL that only one has.
+type HandbackDifference struct {
+	Name string `json:"name"`          // TOPIC/CONFIG, or acl-ID
+	ACL  string `json:"acl,omitempty"` // the ACL as text
+	// Kagami and Target are the config's effective values. For an ACL they are "present" and "absent".
+	Kagami string `json:"kagami"`
+	Target string `json:"target"`
+	// Harm says why the difference needs a decision. It is empty if it needs none.
+	Harm string `json:"harm,omitempty"`
+	// Keep is the side that applies on the target afterwards. It is empty while a decision is missing.
+	Keep HandbackSide `json:"keep"`
 }
 
 // HandbackTopic holds what a handback must remember about one topic of the target.
@@ -121,8 +151,12 @@ type HandbackTopic struct {
 	Incomplete bool `json:"incomplete"`
 	// LeftLocked is set if the target's topic still rejected writes when an abort had cleaned up.
 	LeftLocked bool `json:"leftLocked,omitempty"`
-	// Restore holds the original values of the configs in [HandbackLock]. A nil value means that
-	// the topic had no override.
+	// Adopt holds this cluster's configs that the target's topic gets when it becomes writable. Interim
+	// holds the configs that it has until then, so that it keeps the records that Adopt would keep.
+	Adopt   map[string]string `json:"adopt,omitempty"`
+	Interim map[string]string `json:"interim,omitempty"`
+	// Restore holds the original values of the configs in [HandbackLock] and Interim. A nil value means
+	// that the topic had no override.
 	Restore      map[string]*string `json:"restore"`
 	MinISR       int                `json:"minIsr"`       // the effective min.insync.replicas before the handback
 	SegmentBytes int                `json:"segmentBytes"` // the effective segment.bytes
@@ -152,6 +186,8 @@ type HandbackPartition struct {
 	Divergence
 	// Partial is set if an earlier handback had left the target with part of a copy.
 	Partial bool `json:"partial,omitempty"`
+	// EarlierEpochs lists the values of Epoch in the aborted handbacks that preceded this one.
+	EarlierEpochs []int32 `json:"earlierEpochs,omitempty"`
 
 	// Epoch is the leader epoch in every batch that Kagami serves to the target's brokers. It is
 	// NoEpoch until those brokers may truncate their logs and begin to copy.
@@ -177,8 +213,11 @@ type HandbackPartition struct {
 type Divergence struct {
 	TargetStart int64 `json:"targetStart"` // the target's log start offset before the handback
 	TargetEnd   int64 `json:"targetEnd"`   // the target's log end offset before the handback
-	// SaveFrom is the start of the target's records that this cluster lacks. The offsets from there
-	// to TargetEnd are quarantined.
+	// DivergedAt is the first offset that did not refer to the same record on both clusters. The target
+	// may no longer have the records around it.
+	DivergedAt int64 `json:"divergedAt"`
+	// SaveFrom is the start of the target's records that this cluster may lack. Those from there to
+	// TargetEnd that it does lack are quarantined.
 	SaveFrom int64 `json:"saveFrom"`
 	// CopyFrom is the offset to which the target is truncated and from which it receives the local
 	// records. It is 0 if the whole log is copied.
@@ -234,6 +273,8 @@ const (
 	HandbackAbort  HandbackAction = "abort"
 	// HandbackThrottle changes the throttle of a running handback.
 	HandbackThrottle HandbackAction = "throttle"
+	// HandbackDecide adds decisions to a running handback that has not yet paused writes.
+	HandbackDecide HandbackAction = "decide"
 )
 
 // HandbackRequest is an operator's request. Config contains secrets and must not be logged.
@@ -251,6 +292,8 @@ type HandbackRequest struct {
 	ReplicationFactor int16             `json:"replicationFactor,omitempty"` // of new topics; 0 chooses one
 	CopyACLs          bool              `json:"copyAcls,omitempty"`
 	AcceptRisks       bool              `json:"acceptRisks,omitempty"` // start although the plan lists risks
+	// Decisions applies to plan, start and decide.
+	Decisions HandbackDecisions `json:"decisions,omitempty"`
 
 	// Force makes an abort end the handback at once, without cleaning up the target.
 	Force bool `json:"force,omitempty"`
@@ -264,6 +307,8 @@ type HandbackReport struct {
 	// accepted. Only plan and start set them. A start that they prevent leaves Phase empty.
 	Refusals []string `json:"refusals,omitempty"`
 	Risks    []string `json:"risks,omitempty"`
+	// Differences is set in a plan, and while a request to finish waits for decisions.
+	Differences []HandbackDifference `json:"differences,omitempty"`
 	// Node runs the temporary broker, which listens on GuestAddress. Node is NoNode if no node does.
 	Node         NodeID `json:"node"`
 	GuestAddress string `json:"guestAddress,omitempty"`
@@ -299,8 +344,9 @@ type ChangeHandback struct {
 	Event         HandbackEvent   // changes the phase
 	Topics        []HandbackTopic // replaces the stored topics
 	ThrottleBytes *int64
-	Unlocked      bool     // sets [Handback.Unlocked]
-	Notes         []string // added to the stored notes
+	Decisions     HandbackDecisions // added to the stored ones
+	Unlocked      bool              // sets [Handback.Unlocked]
+	Notes         []string          // added to the stored notes
 	// Partitions are stored independently of each other. The outcome has one item for each.
 	Partitions []HandbackChange
 	// LastEpochs is [StartMirrorTopics.LastEpochs] for the topics that are mirrored again when

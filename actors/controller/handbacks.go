@@ -2,6 +2,7 @@ package controller
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	"kagami/fsm/handback"
@@ -82,7 +83,7 @@ func (p *plan) changeHandback(c messages.ChangeHandback) error {
 		}
 		p.addResult(change.To.TopicPartition().String(), err)
 	}
-	if c.Event == "" && c.Topics == nil && c.ThrottleBytes == nil && !c.Unlocked {
+	if c.Event == "" && c.Topics == nil && c.ThrottleBytes == nil && c.Decisions == nil && !c.Unlocked {
 		return nil
 	}
 	h := stored.Handback
@@ -92,6 +93,10 @@ func (p *plan) changeHandback(c messages.ChangeHandback) error {
 	}
 	if c.ThrottleBytes != nil {
 		h.ThrottleBytes = *c.ThrottleBytes
+	}
+	if c.Decisions != nil {
+		h.Decisions = maps.Collect(maps.All(h.Decisions))
+		maps.Copy(h.Decisions, c.Decisions)
 	}
 	if c.Event != "" {
 		var err error

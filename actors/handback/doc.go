@@ -6,6 +6,7 @@
 // and one actor per partition, which runs the partition's state machine.
 //
 //	plan.go             what a handback would do, and why it must not start
+//	differences.go      the decisions about what differs between the clusters (configs.go, acls.go)
 //	job.go              the steps of the phases
 //	abort.go            the end of an abort, and its report
 //	partition.go        the steps of the partition states

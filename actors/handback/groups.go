@@ -65,7 +65,7 @@ func (s *Service) localOffsetsOf(ctx context.Context, g groupOffsets) (out []tar
 		return nil, errors.New("unexpected response")
 	}
 	for _, p := range fetched.Positions {
-		out = append(out, target.GroupOffset{TopicPartition: messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}, Offset: p.Offset, Metadata: p.Metadata})
+		out = append(out, target.GroupOffset{TopicPartition: messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}, Offset: p.Offset, Metadata: p.Metadata, Mirrored: p.Mirrored})
 	}
 	return out, fetched.Err
 }
@@ -121,8 +121,9 @@ func targetGroups(ctx context.Context, cluster *target.Cluster, partitions map[m
 }
 
 // mergeGroups returns the offsets to store on the target, sorted by group. A group gets the offsets
-// that it has on this cluster. In a partition where it has none, its offset on the target is capped
-// at the point where the two logs diverge, so that the group skips none of the copied records.
+// that it has committed on this cluster. In any other partition it keeps its offset on the target, up
+// to the point where the two logs diverge, so that it skips none of the copied records. An offset that
+// a mirror has copied may be out of date, and is used only if the target has none.
 //
 // Active is set in the result if the group has members on the target, which prevents the commit.
 func mergeGroups(local []groupOffsets, theirs map[string]groupOffsets, partitions map[messages.TopicPartition]messages.HandbackPartition) []groupOffsets {
@@ -137,20 +138,24 @@ func mergeGroups(local []groupOffsets, theirs map[string]groupOffsets, partition
 		}
 		offsets[group][o.TopicPartition] = o
 	}
+	own := map[string]map[messages.TopicPartition]bool{}
 	for _, g := range theirs {
+		own[g.Name] = map[messages.TopicPartition]bool{}
 		for _, o := range g.Offsets {
+			own[g.Name][o.TopicPartition] = true
 			// Commit the offset again even if its value stays the same. That removes its leader epoch,
 			// which may not exist in the copied log.
 			// A share group may also have acknowledged records of the tail above its start offset.
-			if p := partitions[o.TopicPartition]; o.Offset > p.CopyFrom || g.Share && p.SaveFrom < p.TargetEnd {
-				set(g.Name, o, p.SaveFrom)
+			if p := partitions[o.TopicPartition]; o.Offset > p.CopyFrom || p.CopyFrom == 0 || g.Share && p.DivergedAt < p.TargetEnd {
+				set(g.Name, o, p.DivergedAt)
 			}
 		}
 	}
 	for _, g := range local {
 		merged[g.Name] = groupOffsets{Name: g.Name, Share: g.Share, Active: theirs[g.Name].Active}
 		for _, o := range g.Offsets {
-			if p, ok := partitions[o.TopicPartition]; ok {
+			// A copied offset beyond the divergence point has come from a third cluster.
+			if p, ok := partitions[o.TopicPartition]; ok && (!o.Mirrored || !own[g.Name][o.TopicPartition] || o.Offset > p.DivergedAt) {
 				set(g.Name, o, p.End)
 			}
 		}
@@ -194,8 +199,9 @@ func (r *run) planGroups(ctx context.Context, h *metadata.Handback) (commits []g
 	return commits, activeNames(local), nil
 }
 
-// copyGroups stores the group offsets on the target, and returns notes for the operator.
-func (r *run) copyGroups(ctx context.Context, h *metadata.Handback) (notes []string, _ error) {
+// copyGroups stores the group offsets on the target, and returns notes for the operator. logs holds
+// the offsets of the target's partitions.
+func (r *run) copyGroups(ctx context.Context, h *metadata.Handback, logs map[messages.TopicPartition]target.Offsets) (notes []string, _ error) {
 	commits, activeHere, err := r.planGroups(ctx, h)
 	if err != nil {
 		return nil, err
@@ -206,8 +212,9 @@ func (r *run) copyGroups(ctx context.Context, h *metadata.Handback) (notes []str
 	errs := make([]error, len(commits))
 	actors.Parallel(len(commits), parallelCommits, func(i int) {
 		g := commits[i]
-		for j := range g.Offsets {
-			g.Offsets[j].TopicID = h.Topic(g.Offsets[j].Topic).TargetID
+		for j, o := range g.Offsets {
+			// Below the log start, auto.offset.reset would apply, which by default skips the whole log.
+			g.Offsets[j].TopicID, g.Offsets[j].Offset = h.Topic(o.Topic).TargetID, max(o.Offset, logs[o.TopicPartition].Start)
 		}
 		if !g.Share {
 			errs[i] = r.cluster.Commit(ctx, g.Name, g.Offsets)

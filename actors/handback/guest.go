@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -34,6 +32,7 @@ type session struct {
 	// offlineAt is the last time, in Unix nanoseconds, at which the temporary broker was fenced or
 	// unregistered. The target's brokers cannot be expected to have fetched from it before then.
 	offlineAt atomic.Int64
+	leaving   atomic.Bool // the guest is stopped because no partition needs it any more
 	problem   atomic.Pointer[string]
 	cancel    context.CancelFunc
 	done      chan struct{}
@@ -66,18 +65,17 @@ func (r *run) startSession(ctx context.Context) error {
 	if err := applicant.Directory.UnmarshalText([]byte(r.id)); err != nil {
 		return err
 	}
-	listener, err := r.Listen(ctx, r.guest, r.settings.Listener, r.logs)
+	listener, err := r.listen(ctx, r.guest, r.settings.Listener, r.hosts(), r.logs)
 	if err != nil {
 		return fmt.Errorf("open the guest's listener: %w", err)
 	}
-	applicant.Host, applicant.Port = listener.Host, listener.Port
-	s := &session{address: net.JoinHostPort(listener.Host, strconv.Itoa(int(listener.Port))), done: make(chan struct{})}
+	applicant.Endpoints = listener.Endpoints
+	s := &session{address: listener.Endpoints[0].Address(), done: make(chan struct{})}
 	s.offlineAt.Store(r.Clock.Now().UnixNano())
 	ctx, s.cancel = context.WithCancel(ctx)
 	r.session.Store(s)
 	r.workers.Go(func() {
 		defer close(s.done)
-		defer listener.Close()
 		for ctx.Err() == nil {
 			setText(&s.problem, r.keepAlive(ctx, s, applicant))
 			_ = r.Clock.Sleep(ctx, heartbeatInterval) // the loop condition checks ctx
@@ -85,6 +83,11 @@ func (r *run) startSession(ctx context.Context) error {
 		// Ask to be fenced, so that the target need not wait for the session timeout. If the request
 		// fails, the timeout has the same effect.
 		_ = r.heartbeat(context.WithoutCancel(ctx), s, applicant, true)
+		if s.leaving.Load() {
+			r.linger(&listener)
+		} else {
+			listener.Close()
+		}
 	})
 	return nil
 }

@@ -6,7 +6,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/fetch"
 	"kagami/fetch/target"
+	"kagami/fsm/handback"
 	"kagami/messages"
 	"kagami/messages/batch"
 )
@@ -45,8 +47,8 @@ func TestComparisonToleratesOnlyCompaction(t *testing.T) {
 func TestNoGroupSkipsCopiedRecords(t *testing.T) {
 	kept, whole := messages.TopicPartition{Topic: "kept"}, messages.TopicPartition{Topic: "whole"}
 	partitions := map[messages.TopicPartition]messages.HandbackPartition{
-		kept:  {End: 200, Divergence: messages.Divergence{SaveFrom: 100, CopyFrom: 100}},
-		whole: {End: 200, Divergence: messages.Divergence{SaveFrom: 100}},
+		kept:  {End: 200, Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 100, CopyFrom: 100}},
+		whole: {End: 200, Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 150}},
 	}
 	group := func(name string, tp messages.TopicPartition, offset int64) groupOffsets {
 		return groupOffsets{Name: name, Offsets: []target.GroupOffset{{TopicPartition: tp, Offset: offset}}}
@@ -63,11 +65,102 @@ func TestNoGroupSkipsCopiedRecords(t *testing.T) {
 	}, mergeGroups(local, theirs, partitions))
 }
 
+func TestGroupThatNeverRanHereKeepsItsOffsetOnTheTarget(t *testing.T) {
+	tp := messages.TopicPartition{Topic: "t"}
+	// The logs diverge at 100, and the target's has expired up to 150.
+	partitions := map[messages.TopicPartition]messages.HandbackPartition{tp: {End: 300, Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 150}}}
+	const none = -1
+	for _, tc := range []struct {
+		name               string
+		ours, theirs, want int64
+		mirrored           bool
+	}{
+		{"only on the target, beyond the divergence", none, 150, 100, false},
+		{"only on the target, before the divergence", none, 70, 70, false},
+		{"continued on the target", 20, 70, 70, true},
+		{"continued into the tail", 20, 150, 100, true},
+		{"rewound on the target", 20, 5, 5, true},
+		{"expired on the target", 20, none, 20, true},
+		{"rewound here", 20, 70, 20, false},
+		{"mirrored from a third cluster", 250, 70, 250, true},
+	} {
+		group := func(offset int64, mirrored bool) (g groupOffsets) {
+			if g.Name = "g"; offset != none {
+				g.Offsets = []target.GroupOffset{{TopicPartition: tp, Offset: offset, Mirrored: mirrored}}
+			}
+			return g
+		}
+		merged := mergeGroups([]groupOffsets{group(tc.ours, tc.mirrored)}, map[string]groupOffsets{"g": group(tc.theirs, false)}, partitions)
+		require.Equal(t, tc.want, merged[0].Offsets[0].Offset, tc.name)
+	}
+}
+
+func TestDivergenceDoesNotDependOnWhatTheTargetStillHas(t *testing.T) {
+	from := func(start int64) target.Offsets { return target.Offsets{Start: start, End: 200} }
+	for _, tc := range []struct {
+		name       string
+		req        inspectRequest
+		localStart int64
+		prefix     fetch.Prefix
+		want       [3]int64 // DivergedAt, SaveFrom and CopyFrom
+	}{
+		{"common prefix", inspectRequest{Target: from(50)}, 0, fetch.Prefix{End: 100, Proven: true}, [3]int64{100, 100, 100}},
+		{"expired beyond the divergence", inspectRequest{Target: from(150)}, 0, fetch.Prefix{End: 100}, [3]int64{100, 150, 0}},
+		{"expired records are wanted back", inspectRequest{Target: from(50), Refill: true}, 0, fetch.Prefix{End: 100, Proven: true}, [3]int64{100, 100, 0}},
+		{"compacted and trimmed here", inspectRequest{Target: from(0), Compacted: true}, 30, fetch.Prefix{End: 100, Proven: true}, [3]int64{100, 0, 0}},
+		{"replaced by an aborted handback", inspectRequest{Target: from(0), DivergedAt: 100}, 0, fetch.Prefix{}, [3]int64{100, 0, 0}},
+	} {
+		d := diverge(tc.req, tc.localStart, tc.prefix, []failover{{start: 100, reset: 100}})
+		require.Equal(t, tc.want, [3]int64{d.DivergedAt, d.SaveFrom, d.CopyFrom}, tc.name)
+	}
+}
+
+func TestTailHasOnlyBatchesThatThisClusterLacks(t *testing.T) {
+	const hostEpoch, localEpoch, copyEpoch, producer = 1, 2, 3, 5
+	place := func(b []byte, offset int64, epoch int32) []byte {
+		batch.SetOffsetAndEpoch(b, offset, epoch)
+		return b
+	}
+	record := func(offset int64, epoch int32, value string) []byte {
+		return place(batch.Append(nil, batch.Props{ProducerID: producer, Attributes: batch.AttrTransactional}, batch.Record{Value: []byte(value)}), offset, epoch)
+	}
+	copied := func(b []byte) []byte {
+		b, err := handback.Rewrite(messages.HandbackPartition{Epoch: copyEpoch}, slices.Clone(b))
+		require.NoError(t, err)
+		return b
+	}
+	// Retention has removed offset 9 here, and compaction offset 12.
+	local := map[int64][]byte{10: record(10, localEpoch, "a"), 11: place(batch.CommitMarker(producer, 0, 0, 0), 11, localEpoch), 13: record(13, localEpoch, "b")}
+	expired, compacted := copied(record(9, localEpoch, "old")), copied(record(12, localEpoch, "old"))
+	for _, tc := range []struct {
+		name         string
+		theirs, want [][]byte
+		epochs       []int32
+	}{
+		{"copies", [][]byte{copied(local[10]), copied(local[11]), copied(local[13])}, nil, nil},
+		{"own records after a copy", [][]byte{copied(local[10]), record(13, hostEpoch, "x"), record(14, hostEpoch, "y")}, [][]byte{record(13, hostEpoch, "x"), record(14, hostEpoch, "y")}, nil},
+		{"expired copy keeps its marker", [][]byte{expired, copied(local[10]), copied(local[11]), copied(local[13])}, [][]byte{expired, copied(local[11])}, nil},
+		{"copy that compaction has replaced", [][]byte{compacted, copied(local[13])}, nil, []int32{copyEpoch}},
+		{"own record in a gap", [][]byte{record(12, hostEpoch, "x")}, [][]byte{record(12, hostEpoch, "x")}, []int32{copyEpoch}},
+		{"copy of a record that was lost here", [][]byte{record(13, copyEpoch, "x")}, [][]byte{record(13, copyEpoch, "x")}, []int32{copyEpoch}},
+	} {
+		filter := tailFilter{localOffsets: localOffsets{Start: 10, End: 14}, compactedEpochs: tc.epochs, open: map[int64]bool{}, read: func(offset int64) ([]byte, error) {
+			for local[offset] == nil {
+				offset++
+			}
+			return local[offset], nil
+		}}
+		missing, _, err := filter.missing(slices.Concat(tc.theirs...))
+		require.NoError(t, err)
+		require.Equal(t, string(slices.Concat(tc.want...)), string(missing), tc.name)
+	}
+}
+
 func TestShareGroupForgetsAcknowledgementsInTheTail(t *testing.T) {
 	tp := messages.TopicPartition{Topic: "t"}
 	group := groupOffsets{Name: "g", Share: true, Offsets: []target.GroupOffset{{TopicPartition: tp, Offset: 95}}}
 	for end, want := range map[int64][]groupOffsets{100: nil, 120: {group}} {
-		p := messages.HandbackPartition{Divergence: messages.Divergence{SaveFrom: 100, CopyFrom: 100, TargetEnd: end}}
+		p := messages.HandbackPartition{Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 100, CopyFrom: 100, TargetEnd: end}}
 		require.Equal(t, want, mergeGroups(nil, map[string]groupOffsets{"g": group}, map[messages.TopicPartition]messages.HandbackPartition{tp: p}))
 	}
 }

@@ -3,7 +3,6 @@ package handback
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -164,6 +163,9 @@ func (r *run) prepare(ctx context.Context, h *metadata.Handback) error {
 	case len(created) > 0:
 		return actors.OutcomeError(r.change(ctx, messages.ChangeHandback{Partitions: created}))
 	case len(assignments) == 0:
+		if err := r.controller.SetConfigs(ctx, configChanges(h.Topics, interimConfigs), false); err != nil {
+			return err
+		}
 		return r.advance(ctx, messages.ChangeHandback{Event: handback.Prepared})
 	case r.registration().Epoch < 0:
 		return errPending
@@ -227,6 +229,10 @@ func (r *run) fence(ctx context.Context, h *metadata.Handback) error {
 		p.VerifiedTo = part.verified.Load()
 		change.Partitions = append(change.Partitions, messages.HandbackChange{From: p.State, To: p})
 	}
+	var err error
+	if change.Topics, err = r.compareAgain(ctx, h); err != nil {
+		return err
+	}
 	return r.advance(ctx, change)
 }
 
@@ -252,6 +258,9 @@ func (r *run) giveBackAgain(ctx context.Context, h *metadata.Handback, startSess
 
 // removeGuest stops the temporary broker, removes it from all assignments and unregisters it.
 func (r *run) removeGuest(ctx context.Context, h *metadata.Handback) error {
+	if s := r.session.Load(); s != nil {
+		s.leaving.Store(true)
+	}
 	r.stopSession()
 	if h.Phase == messages.HandbackAborting {
 		// A request that the abort interrupted may still have changed the target. Catch up with the
@@ -308,15 +317,15 @@ func (r *run) release(ctx context.Context, h *metadata.Handback) error {
 			return res.err
 		}
 	}
-	notes, err := r.copyGroups(ctx, h)
+	notes, err := r.copyGroups(ctx, h, offsets)
 	if err != nil {
 		return err
 	}
 	return r.advance(ctx, messages.ChangeHandback{Event: handback.Release, Notes: notes})
 }
 
-// restoreConfigs restores the original configs of the target's topics, and waits until their brokers
-// accept writes again. A topic with LeftLocked continues to reject writes.
+// restoreConfigs gives the target's topics their original configs, or after the release their final
+// ones, and waits until their brokers accept writes again. A topic with LeftLocked continues to reject writes.
 func (r *run) restoreConfigs(ctx context.Context, h *metadata.Handback, topics []messages.HandbackTopic) error {
 	changes := map[string]map[string]*string{}
 	var unlocked []string
@@ -325,7 +334,10 @@ func (r *run) restoreConfigs(ctx context.Context, h *metadata.Handback, topics [
 		if !ok || now.ID != t.TargetID {
 			continue
 		}
-		if changes[t.Name] = maps.Clone(t.Restore); t.LeftLocked {
+		if changes[t.Name] = maps.Clone(t.Restore); h.Released {
+			changes[t.Name] = finalConfigs(t)
+		}
+		if t.LeftLocked {
 			changes[t.Name][messages.HandbackWriteLock] = new("0")
 		} else {
 			unlocked = append(unlocked, t.Name)
@@ -353,8 +365,8 @@ func (r *run) unlock(ctx context.Context, h *metadata.Handback) error {
 	return r.change(ctx, messages.ChangeHandback{Unlocked: true, Notes: r.leftovers(ctx, h)}).Err
 }
 
-// finish ends a handback whose target is writable. Unless the handback is being aborted, it copies
-// the ACLs and starts mirroring from the target. The ACLs are the last change to the target, because
+// finish ends a handback whose target is writable. Unless the handback is being aborted, it changes
+// the target's ACLs and starts mirroring from it. The ACLs are the last change to the target, because
 // they may deny the handback's own user further access.
 func (r *run) finish(ctx context.Context, h *metadata.Handback) error {
 	change := messages.ChangeHandback{Event: handback.Restored, LastEpochs: map[string]messages.Epochs{}}
@@ -370,27 +382,11 @@ func (r *run) finish(ctx context.Context, h *metadata.Handback) error {
 			}
 		}
 	}
-	if !h.CopyACLs {
-		return r.advance(ctx, change)
-	}
-	for chunk := range slices.Chunk(kafkaACLs(image), batchMax) {
-		if err := r.controller.CreateACLs(ctx, chunk); errors.Is(err, target.ErrDenied) {
-			change.Notes = []string{"the target's ACLs may be incomplete, because it no longer lets the handback's user create any"}
-		} else if err != nil {
-			return fmt.Errorf("the target is writable, but its ACLs are incomplete: %w", err)
-		}
+	var err error
+	if change.Notes, err = r.applyACLs(ctx, h); err != nil {
+		return fmt.Errorf("the target is writable, but its ACLs are incomplete: %w", err)
 	}
 	return r.advance(ctx, change)
-}
-
-// kafkaACLs returns this cluster's ACLs, except those on a resource type that Kafka lacks.
-func kafkaACLs(image *metadata.Image) (acls []messages.ACL) {
-	for _, a := range image.ACLs() {
-		if a.Type != messages.ACLClusterMirror {
-			acls = append(acls, a.ACL)
-		}
-	}
-	return acls
 }
 
 // leftovers returns notes for the operator about what the handback leaves behind on the target: stuck

@@ -15,6 +15,7 @@ import (
 	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/fetch/target"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/txns"
@@ -34,6 +35,19 @@ type inspectRequest struct {
 	partitionRequest
 	Target    target.Offsets
 	Compacted bool
+	// Refill is set if the target must get back the old records that its retention has deleted.
+	Refill bool
+	// DivergedAt is what an aborted handback found before it changed the target's log, or 0.
+	DivergedAt int64
+}
+
+func newInspectRequest(t messages.HandbackTopic, p messages.HandbackPartition, theirs target.Offsets) inspectRequest {
+	req := inspectRequest{partitionRequest: partitionRequest{p.TopicPartition()}, Target: theirs, Compacted: t.Compacted}
+	req.Refill = t.Interim[config.RetentionMs] != "" || t.Interim[config.RetentionBytes] != ""
+	if len(p.EarlierEpochs) > 0 {
+		req.DivergedAt = p.DivergedAt
+	}
+	return req
 }
 
 type inspection struct {
@@ -49,9 +63,9 @@ func inspect(ctx context.Context, r *replica.Replica, cluster *target.Cluster, r
 	}
 	found := inspection{
 		localOffsets: localOffsets{Start: state.LogStart, End: state.End},
-		Divergence:   messages.Divergence{TargetStart: theirs.Start, TargetEnd: theirs.End, SaveFrom: theirs.Start},
+		Divergence:   messages.Divergence{TargetStart: theirs.Start, TargetEnd: theirs.End},
 	}
-	if theirs.Start == theirs.End {
+	if theirs.End == 0 {
 		return found, nil
 	}
 	failovers, err := findFailovers(r.Log())
@@ -66,21 +80,29 @@ func inspect(ctx context.Context, r *replica.Replica, cluster *target.Cluster, r
 		limit = min(limit, failovers[len(failovers)-1].start)
 	}
 	prefix, err := cluster.CommonPrefix(ctx, req.TopicPartition, localLog{r.Log(), r}, limit)
-	if err != nil || !prefix.Proven {
-		return found, err
-	}
-	found.Related = true
+	found.Related, found.Divergence = prefix.Proven, diverge(req, state.LogStart, prefix, failovers)
+	found.DivergedAt = min(found.DivergedAt, limit)
+	return found, err
+}
+
+// diverge decides which of the target's records are kept, given the prefix that the logs share.
+func diverge(req inspectRequest, localStart int64, prefix fetch.Prefix, failovers []failover) messages.Divergence {
+	theirs := req.Target
+	// Without an identical batch, the prefix is known only from leader epochs. That does not justify
+	// keeping records, but it is the best estimate of what groups have consumed.
+	d := messages.Divergence{TargetStart: theirs.Start, TargetEnd: theirs.End, SaveFrom: theirs.Start, DivergedAt: max(prefix.End, req.DivergedAt)}
 	next := slices.IndexFunc(failovers, func(f failover) bool { return f.reset >= prefix.End })
 	switch {
-	case !req.Compacted && next >= 0:
-		found.SaveFrom, found.CopyFrom, found.RemapFrom = prefix.End, prefix.End, failovers[next].reset
-	case theirs.Start >= state.LogStart:
+	case !prefix.Proven:
+	case !req.Compacted && next >= 0 && (!req.Refill || theirs.Start <= localStart):
+		d.SaveFrom, d.CopyFrom, d.RemapFrom = prefix.End, prefix.End, failovers[next].reset
+	case theirs.Start >= localStart:
 		// Leave CopyFrom at 0, which replaces the target's whole log. A compacted log requires that: the
 		// target's cleaner may have removed a record in favor of one that will be truncated, and this
 		// cluster's cleaner may have removed a tombstone.
-		found.SaveFrom = prefix.End
+		d.SaveFrom = prefix.End
 	}
-	return found, nil
+	return d
 }
 
 // failover locates the markers that a failover wrote at the start of a leader epoch.

@@ -132,7 +132,7 @@ func (s partitionStep) saveTail(ctx context.Context) error {
 	if o := all[tp]; o.Stable < o.End && !s.topic.Incomplete {
 		return failf("a transaction is open on the target")
 	}
-	found, err := s.inspect.call(ctx, inspectRequest{partitionRequest: partitionRequest{tp}, Target: all[tp], Compacted: s.topic.Compacted})
+	found, err := s.inspect.call(ctx, newInspectRequest(s.topic, *s.p, all[tp]))
 	if err != nil {
 		return err
 	}
@@ -144,7 +144,11 @@ func (s partitionStep) saveTail(ctx context.Context) error {
 		return err
 	}
 	defer release()
-	return s.saveTailOnReplicas(ctx, tailRequest{Client: s.settings.Brokers, Leader: leader, Divergence: found.Divergence, Mirror: s.mirror, Handback: s.id, Principal: s.h.Principal, Cluster: s.h.TargetClusterID, Day: s.Clock.Now().UTC().Format(time.DateOnly)})
+	req := tailRequest{Client: s.settings.Brokers, Leader: leader, inspection: found, Mirror: s.mirror, Handback: s.id, Principal: s.h.Principal, Cluster: s.h.TargetClusterID}
+	if s.topic.Compacted {
+		req.CompactedEpochs = s.p.EarlierEpochs
+	}
+	return s.saveTailOnReplicas(ctx, req)
 }
 
 // join makes the temporary broker a follower, then the leader, and then the only member of the ISR.

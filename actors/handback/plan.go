@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"kagami/fetch"
 	"kagami/fetch/target"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -40,6 +41,7 @@ type planner struct {
 	controller  *target.Controller
 	view        *target.Metadata
 	description target.Description
+	policy      targetPolicy
 	hosts       []target.Broker // the live brokers except the guests of other handbacks, ordered by ID
 }
 
@@ -77,7 +79,7 @@ func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ mes
 	}
 	defer p.cluster.Close()
 	p.report = messages.HandbackReport{Node: messages.NoNode, Handback: messages.Handback{
-		Mirror: req.Mirror, Target: p.cluster.Address, ThrottleBytes: req.ThrottleBytes, CopyACLs: req.CopyACLs,
+		Mirror: req.Mirror, Target: p.cluster.Address, ThrottleBytes: req.ThrottleBytes, CopyACLs: req.CopyACLs, Decisions: req.Decisions,
 	}}
 	if err = p.connect(ctx, topics); p.controller != nil {
 		defer p.controller.Close()
@@ -87,7 +89,8 @@ func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ mes
 		err = p.planTopics(ctx, topics)
 	}
 	if err == nil {
-		err = cmp.Or(p.checkTransactions(ctx), p.checkGroups(ctx))
+		err = cmp.Or(p.checkTransactions(ctx), p.checkGroups(ctx), p.planACLs(ctx))
+		p.checkDecided()
 	}
 	if err != nil {
 		p.refuse("%s", describe(err))
@@ -152,19 +155,11 @@ func (p *planner) connect(ctx context.Context, topics []*metadata.Topic) (err er
 	if id, err := p.controller.ClusterID(ctx); err != nil || id != d.ClusterID {
 		return cmp.Or(err, fmt.Errorf("the controllers belong to cluster %s, but the brokers to cluster %s", id, d.ClusterID))
 	}
-	brokers := p.view.Brokers()
-	for _, id := range slices.Sorted(maps.Keys(brokers)) {
-		isGuest := func(h *metadata.Handback) bool {
-			return !h.Phase.Ended() && h.TargetClusterID == d.ClusterID && h.Guest.BrokerID == id
-		}
-		if brokers[id].Live() && !slices.ContainsFunc(p.image.Handbacks(), isGuest) {
-			p.hosts = append(p.hosts, brokers[id])
-		}
-	}
-	if len(p.hosts) == 0 {
+	if p.hosts = p.hostsAmong(p.view.Brokers(), d.ClusterID, -1); len(p.hosts) == 0 {
 		return errors.New("the target has no running broker")
 	}
-	return nil
+	p.policy, err = readPolicy(ctx, p.cluster, p.controller, p.hosts)
+	return err
 }
 
 // planGuest chooses the guest's identity, tries its listener, and lists how the guest could disturb
@@ -173,17 +168,17 @@ func (p *planner) planGuest(ctx context.Context) {
 	guest, brokers := &p.report.Guest, p.view.Brokers()
 	// Use the rack of an existing broker. In a rack of its own, the temporary broker would get replicas
 	// of new topics even while it is fenced.
-	guest.Rack, guest.BrokerID = p.hosts[0].Rack, p.settings.BrokerID
+	guest.Rack, guest.BrokerID, guest.Forwards = p.hosts[0].Rack, p.settings.BrokerID, true
 	if guest.BrokerID < 0 {
 		guest.BrokerID = guestIDBase + int32(crc32.ChecksumIEEE([]byte(p.image.ClusterID()+p.req.Mirror))%guestIDBase)
 	}
 	if _, taken := brokers[guest.BrokerID]; taken {
 		p.refuse("broker %d is already registered with the target; unregister it if an earlier handback left it there, or set %s", guest.BrokerID, target.GuestBrokerID)
 	}
-	if listener, err := p.Listen(ctx, *guest, p.settings.Listener, newLogs(nil)); err != nil {
+	if listener, err := p.listen(ctx, *guest, p.settings.Listener, p.hosts, newLogs(nil)); err != nil {
 		p.refuse("the guest cannot listen like the target's inter-broker listener %s (%s): %s", guest.Listener, strings.TrimSpace(guest.Protocol+" "+guest.Mechanism), err)
-	} else if listener.Close(); isLoopback(listener.Host) && !slices.ContainsFunc(p.hosts[0].Hosts, isLoopback) {
-		p.refuse("the target's brokers cannot reach the guest at %s; set %s to a listener of this cluster that advertises another host", listener.Host, target.GuestListener)
+	} else if listener.Close(); isLoopback(listener.Endpoints[0]) && !slices.ContainsFunc(p.hosts[0].Endpoints, isLoopback) {
+		p.refuse("the target's brokers cannot reach the guest at %s; set %s to a listener of this cluster that advertises another host", listener.Endpoints[0].Host, target.GuestListener)
 	}
 	version := p.description.MetadataVersion
 	if version < target.Version43 {
@@ -192,17 +187,19 @@ func (p *planner) planGuest(ctx context.Context) {
 	if version < target.Version39 || version > target.Version44 {
 		p.risk("handback has been tested with metadata.version 3.9 and 4.4, and the target's is outside that range")
 	}
-	if guest.Protocol != "PLAINTEXT" && len(p.hosts[0].Hosts) == 1 {
-		p.risk("the target's clients use its inter-broker listener, so they see the guest; requests that go to every broker, such as listing groups, fail for clients that the guest cannot authenticate")
-	}
-	if guest.Protocol == "PLAINTEXT" && p.nodeSettings().String(config.AuthorizerClass) != "" {
+	p.checkClients()
+	if guest.Protocol == "PLAINTEXT" && p.hasAuthorizer() {
 		p.risk("the target's brokers do not authenticate to each other, so anyone who can reach the guest's port can read these topics regardless of this cluster's ACLs")
 	}
 }
 
-func (p *planner) nodeSettings() config.Values { return config.BrokerValues(p.NodeConfigs(), nil) }
+func (s *Service) nodeSettings() config.Values { return config.BrokerValues(s.NodeConfigs(), nil) }
 
-func isLoopback(host string) bool { return host == "localhost" || net.ParseIP(host).IsLoopback() }
+func (s *Service) hasAuthorizer() bool { return s.nodeSettings().String(config.AuthorizerClass) != "" }
+
+func isLoopback(e target.Endpoint) bool {
+	return e.Host == "localhost" || net.ParseIP(e.Host).IsLoopback()
+}
 
 // checkTransactions refuses the handback if an open transaction on the target includes one of the
 // topics, even without records there. The handback makes the topics reject all writes, including
@@ -215,7 +212,7 @@ func (p *planner) checkTransactions(ctx context.Context) error {
 	return err
 }
 
-// checkGroups checks that the group offsets and ACLs can be copied.
+// checkGroups checks that the group offsets can be copied.
 func (p *planner) checkGroups(ctx context.Context) error {
 	partitions := map[messages.TopicPartition]messages.HandbackPartition{}
 	for _, part := range p.report.Partitions {
@@ -247,11 +244,40 @@ func (p *planner) checkGroups(ctx context.Context) error {
 	if active := activeNames(commits); len(active) > 0 {
 		p.risk("these groups have members on the target, which will see their partitions truncated; finish waits until they have stopped: %s", shortList(active))
 	}
-	if p.req.CopyACLs {
-		if _, err := p.cluster.ACLs(ctx); err != nil {
-			p.refuse("ACLs cannot be copied to the target: %s", describe(err))
+	return nil
+}
+
+// planACLs adds the ACLs that only one cluster has to the plan.
+func (p *planner) planACLs(ctx context.Context) error {
+	theirs, err := targetACLs(ctx, p.cluster)
+	p.checkHostRules(theirs)
+	switch {
+	case err != nil && p.req.CopyACLs:
+		return fmt.Errorf("ACLs cannot be copied to the target: %w", err)
+	case errors.Is(err, fetch.ErrSecurityDisabled):
+		if p.hasAuthorizer() {
+			p.note("the target has no authorizer, so none of this cluster's ACLs apply there")
 		}
-		p.note("%d ACL(s) will be added to the target when the handback finishes", len(kafkaACLs(p.image)))
+	case err != nil:
+		return err
+	case p.hasAuthorizer():
+		p.report.Differences = append(p.report.Differences, p.compareACLs(p.report.Handback, theirs, p.policy).differences...)
 	}
 	return nil
+}
+
+// checkDecided refuses the handback while a difference needs a decision.
+func (p *planner) checkDecided() {
+	names := map[string]bool{}
+	for _, d := range p.report.Differences {
+		names[d.Name] = true
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.req.Decisions)) {
+		if !names[name] && !isPattern(name) {
+			p.note("the decision about %s has no effect, because no difference has that name", name)
+		}
+	}
+	if err := requireDecisions(undecided(p.report.Differences)); err != nil {
+		p.refuse("%s", err)
+	}
 }

@@ -29,7 +29,6 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) erro
 	if err != nil {
 		return fmt.Errorf("read the target's topic configs: %w", err)
 	}
-	restore := map[string]map[string]*string{}
 	for _, t := range topics {
 		if err := controller.CheckHandbackTopic(t); err != nil {
 			p.refuse("%s", strings.TrimPrefix(err.Error(), messages.ErrInvalidRequest.Error()+": "))
@@ -38,8 +37,8 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) erro
 		planned := messages.HandbackTopic{Name: t.Name, Partitions: int32(len(t.Partitions)), Compacted: isCompacted(p.localConfig(t).String(config.CleanupPolicy))}
 		if theirs, ok := configs[t.Name]; !ok {
 			err = p.planNewTopic(ctx, t, &planned)
-		} else if err = cmp.Or(theirs.Err, p.planExistingTopic(ctx, t, theirs, &planned)); err == nil {
-			restore[t.Name] = planned.Restore
+		} else if err = theirs.Err; err == nil {
+			err = p.planExistingTopic(ctx, t, theirs, &planned)
 		}
 		if err != nil {
 			p.refuse("topic %s: %s", t.Name, err)
@@ -56,7 +55,8 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) erro
 		p.note("these topics belong to no mirror and stay on this cluster unless --topics selects them: %s", shortList(leftOut))
 	}
 	p.checkLeftLocked(topics)
-	if err := p.controller.SetConfigs(ctx, restore, true); err != nil {
+	altered := slices.DeleteFunc(slices.Clone(p.report.Topics), func(t messages.HandbackTopic) bool { return t.TargetID.IsZero() })
+	if err := cmp.Or(p.controller.SetConfigs(ctx, configChanges(altered, finalConfigs), true), p.controller.SetConfigs(ctx, configChanges(altered, interimConfigs), true)); err != nil {
 		return err
 	}
 	return p.planPartitions(ctx)
@@ -80,7 +80,7 @@ func (p *planner) checkLeftLocked(selected []*metadata.Topic) {
 		}
 	}
 	if len(covered) > 0 {
-		p.note("the records that the aborted handback copied to these topics are quarantined and copied again: %s", shortList(covered))
+		p.note("the records that the aborted handback copied to these topics are copied again, and are not quarantined: %s", shortList(covered))
 	}
 	if len(forgotten) > 0 {
 		p.risk("the aborted handback may have left these topics locked on %s, and this one does not include them; first save their original configs from kagami handback status: %s", h.Target, shortList(forgotten))
@@ -111,35 +111,20 @@ func (p *planner) previous(name string, id messages.TopicID) messages.HandbackTo
 // planExistingTopic plans a topic that the target has. It returns an error if that topic is unsuitable.
 func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, configs fetch.TopicConfigs, planned *messages.HandbackTopic) error {
 	theirs, _ := p.view.Topic(t.Name)
+	// Unlike a broker's response, the metadata log cannot be out of date.
+	maps.DeleteFunc(configs.Overrides, func(key, _ string) bool { return messages.HandbackLock()[key] != "" })
+	maps.Copy(configs.Overrides, theirs.Configs)
 	effective := func(key string) string { return cmp.Or(configs.Overrides[key], configs.Defaults[key]) }
 	planned.TargetID, planned.Compacted = theirs.ID, planned.Compacted || isCompacted(effective(config.CleanupPolicy))
 	planned.MinISR, _ = strconv.Atoi(effective(config.MinInsyncReplicas))
 	planned.SegmentBytes, _ = strconv.Atoi(effective(config.SegmentBytes))
-	planned.Restore = map[string]*string{}
 	previous := p.previous(t.Name, theirs.ID)
 	planned.Incomplete = theirs.Configs[messages.HandbackWriteLock] == "0"
-	for key, lockValue := range messages.HandbackLock() {
-		value, set := theirs.Configs[key]
-		switch original, known := previous.Restore[key]; {
-		case known && planned.Incomplete && value == lockValue:
-			planned.Restore[key] = original
-		case planned.Incomplete && key == messages.HandbackWriteLock: // the original value is unknown, so use the local topic's
-			planned.Restore[key] = new(strconv.Itoa(p.localConfig(t).Int(key)))
-		case set:
-			planned.Restore[key] = &value
-		default:
-			planned.Restore[key] = nil
-		}
-	}
+	p.planConfigs(t, configs, previous, planned)
 	if planned.Incomplete {
 		planned.Create, planned.MinISR = previous.Create, max(planned.MinISR, previous.MinISR)
 	}
 	planned.MirrorBack = p.mirrorsBack(t)
-	for _, key := range []string{config.CleanupPolicy, config.RetentionMs, config.RetentionBytes} {
-		if ours := p.localConfig(t).String(key); ours != effective(key) {
-			p.note("topic %s keeps the target's %s=%s, although it is %s here", t.Name, key, effective(key), ours)
-		}
-	}
 	switch {
 	case effective(config.RemoteStorageEnable) == "true":
 		return fmt.Errorf("it uses tiered storage on the target, whose remote segments cannot be truncated")
@@ -161,6 +146,34 @@ func (p *planner) mirrorsBack(t *metadata.Topic) bool {
 	return err == nil && isSource && (t.Mirror == p.req.Mirror || t.Mirror == "") && !selector.Exclude.Match(t.Name)
 }
 
+// planConfigs compares an existing topic's configs, and sets what the handback changes and restores.
+func (p *planner) planConfigs(t *metadata.Topic, configs fetch.TopicConfigs, previous messages.HandbackTopic, planned *messages.HandbackTopic) {
+	// Find the original values of the configs that an aborted handback has left behind.
+	planned.Restore = map[string]*string{}
+	left := messages.HandbackLock()
+	maps.Copy(left, previous.Interim)
+	for key, original := range previous.Restore {
+		if (planned.Incomplete || previous.Interim[key] != "") && configs.Overrides[key] == left[key] {
+			planned.Restore[key] = original
+		}
+	}
+	if _, known := planned.Restore[messages.HandbackWriteLock]; planned.Incomplete && !known {
+		planned.Restore[messages.HandbackWriteLock] = new(p.localConfig(t).String(messages.HandbackWriteLock))
+	}
+	differences := compareConfigs(planned, p.localConfig(t), t.Configs, originalConfigs(configs, planned.Restore, p.policy), p.req.Decisions)
+	p.report.Differences = append(p.report.Differences, differences...)
+	planned.Interim = interimFor(differences)
+	for _, key := range slices.Concat(slices.Collect(maps.Keys(messages.HandbackLock())), slices.Collect(maps.Keys(planned.Interim))) {
+		if _, known := planned.Restore[key]; known {
+			continue
+		}
+		planned.Restore[key] = nil
+		if value, set := configs.Overrides[key]; set {
+			planned.Restore[key] = &value
+		}
+	}
+}
+
 // planNewTopic plans a topic that the handback creates, with the local topic's configs.
 func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *messages.HandbackTopic) error {
 	const usualReplicas = 3
@@ -176,6 +189,11 @@ func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *
 	// The target's defaults could delete or reject records that this cluster's defaults allow.
 	for _, key := range []string{config.CleanupPolicy, config.RetentionMs, config.RetentionBytes, config.MaxMessageBytes, config.SegmentBytes} {
 		planned.Configs[key] = local.String(key)
+	}
+	for _, key := range config.Topic().Names() {
+		if configHarm(key, local, p.policy.defaults.String(key)) != "" {
+			planned.Configs[key] = local.String(key)
+		}
 	}
 	if minISR, set := t.Configs[config.MinInsyncReplicas]; set && local.Int(config.MinInsyncReplicas) <= int(planned.ReplicationFactor) {
 		planned.Configs[config.MinInsyncReplicas], planned.MinISR = minISR, local.Int(config.MinInsyncReplicas)
@@ -212,6 +230,7 @@ func (p *planner) planPartitions(ctx context.Context) error {
 			part := messages.HandbackPartition{Topic: t.Name, Partition: n, Epoch: messages.NoEpoch, Reader: messages.NoNode, End: messages.NoOffset}
 			if now, exists := p.view.Partition(part.TopicPartition()); exists {
 				part.Partial = t.Incomplete
+				p.continueAborted(t, &part)
 				if now.Leader < 0 || len(now.ISR) < len(now.Replicas) || len(now.Adding)+len(now.Removing) > 0 {
 					p.refuse("%s is not healthy on the target: its replicas are %v and its ISR is %v; all replicas must be in sync, with no reassignment in progress", now.TopicPartition, now.Replicas, now.ISR)
 					continue
@@ -219,7 +238,7 @@ func (p *planner) planPartitions(ctx context.Context) error {
 				part.Replicas, leaders = now.Replicas, append(leaders, now.LeaderReplica())
 			}
 			p.report.Partitions = append(p.report.Partitions, messages.HandbackProgress{HandbackPartition: part, Copied: messages.NoOffset})
-			requests = append(requests, inspectRequest{partitionRequest: partitionRequest{part.TopicPartition()}, Compacted: t.Compacted})
+			requests = append(requests, newInspectRequest(t, part, target.Offsets{}))
 		}
 	}
 	before, err := p.cluster.Offsets(ctx, leaders)
@@ -250,6 +269,17 @@ func (p *planner) planPartitions(ctx context.Context) error {
 		p.checkIdle(before, after)
 	}
 	return err
+}
+
+// continueAborted carries over what the aborted handbacks that changed a partition knew about it.
+func (p *planner) continueAborted(t messages.HandbackTopic, part *messages.HandbackPartition) {
+	if p.previous(t.Name, t.TargetID).Name == "" {
+		return
+	}
+	earlier, ok := p.image.Handback(p.req.Mirror).Partitions[part.TopicPartition()]
+	if part.DivergedAt, part.EarlierEpochs = earlier.DivergedAt, slices.Clone(earlier.EarlierEpochs); ok && earlier.Touched() {
+		part.EarlierEpochs = append(part.EarlierEpochs, earlier.Epoch)
+	}
 }
 
 // checkRelated refuses the target's topics that have only their name in common with the local ones.

@@ -72,6 +72,8 @@ type run struct {
 
 	session atomic.Pointer[session] // nil while the guest is not running
 	problem atomic.Pointer[string]  // the last error of the job's step
+	// undecided holds the differences for which a request to finish last had to wait.
+	undecided atomic.Pointer[comparison]
 
 	job     *actor.PID
 	phase   messages.HandbackPhase // the last phase that the actors were told; only the supervisor accesses it
@@ -284,6 +286,9 @@ func (r *run) addProgress(report *messages.HandbackReport) {
 	}
 	if strays := r.view.Strays(); len(strays) > 0 {
 		report.Problem = cmp.Or(report.Problem, describeStrays(strays, r.guest.BrokerID))
+	}
+	if c := r.undecided.Load(); c != nil && report.Phase == messages.HandbackVerifying && maps.Equal(c.decisions, report.Decisions) {
+		report.Differences = c.open
 	}
 	r.addPartitionProgress(report)
 }

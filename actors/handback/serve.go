@@ -80,7 +80,7 @@ func (l *Logs) Offsets(tp messages.TopicPartition) (start, end int64, epoch int3
 // that broker's log reaches.
 func (l *Logs) Read(ctx context.Context, f messages.FollowerFetch) (messages.FollowerRead, error) {
 	r := l.r
-	if r == nil {
+	if r == nil || r.session.Load() == nil { // a lingering listener serves only clients
 		return messages.FollowerRead{}, messages.ErrNotLeader
 	}
 	tp, h := messages.TopicPartition{Topic: r.view.TopicName(f.TopicID), Partition: f.Partition}, r.handback()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -94,9 +95,8 @@ type Transactions interface {
 
 // Listener is the running Kafka server from which the target's brokers fetch.
 type Listener struct {
-	Host  string // advertised to the target
-	Port  int32
-	Close func()
+	Endpoints []target.Endpoint // advertised to the target, beginning with the inter-broker listener
+	Close     func()
 }
 
 // Service handles handback requests and runs handbacks. It is safe for concurrent use.
@@ -104,9 +104,10 @@ type Service struct {
 	Config
 	calls calls
 	// runs holds the handbacks that this node runs, by mirror name. Only supervise replaces the map.
-	runs    atomic.Pointer[map[string]*run]
-	wake    chan struct{}
-	closers []func()
+	runs      atomic.Pointer[map[string]*run]
+	lingering sync.Map // the functions that close the listeners of guests that have left
+	wake      chan struct{}
+	closers   []func()
 }
 
 // New starts a service, which runs until Close even if ctx is cancelled.
@@ -121,7 +122,7 @@ func New(ctx context.Context, c Config) (*Service, error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var supervisor sync.WaitGroup
 	supervisor.Go(func() { s.supervise(ctx) })
-	s.closers = append(s.closers, cancel, supervisor.Wait, c.Store.Subscribe(func(d metadata.Delta) {
+	s.closers = append(s.closers, cancel, supervisor.Wait, s.stopLingering, c.Store.Subscribe(func(d metadata.Delta) {
 		if d.Handbacks || d.Old.Offset() < 0 {
 			s.wakeSupervisor()
 		}
@@ -200,6 +201,9 @@ func (s *Service) Handle(ctx context.Context, who messages.Requester, req messag
 	if req.ThrottleBytes < 0 || req.ReplicationFactor < 0 {
 		return messages.HandbackReport{}, fmt.Errorf("%w: the throttle and the replication factor must not be negative", messages.ErrInvalidRequest)
 	}
+	if err := checkDecisions(req.Decisions); err != nil {
+		return messages.HandbackReport{}, err
+	}
 	if req.Action == messages.HandbackPlan || req.Action == messages.HandbackStart {
 		return s.planAndStart(ctx, who, req)
 	}
@@ -228,6 +232,10 @@ func requestedChange(h *metadata.Handback, req messages.HandbackRequest) (*messa
 	switch {
 	case req.Action == messages.HandbackThrottle:
 		return &messages.ChangeHandback{ThrottleBytes: &req.ThrottleBytes}, nil
+	case req.Action == messages.HandbackDecide && !slices.Contains([]messages.HandbackPhase{messages.HandbackPreparing, messages.HandbackCopying, messages.HandbackVerifying}, h.Phase):
+		return refuse("the handback is %s, so it takes no further decisions", h.Phase)
+	case req.Action == messages.HandbackDecide:
+		return &messages.ChangeHandback{Decisions: req.Decisions}, nil
 	case finish && aborted:
 		return refuse("the handback was aborted; start a new one")
 	case finish && h.Phase == messages.HandbackPreparing:

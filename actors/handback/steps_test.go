@@ -71,7 +71,7 @@ func newStepFixture(t *testing.T, phase messages.HandbackPhase, state messages.H
 		Replicas: []int32{1, 2, 3, guestID}, Removing: []int32{guestID}, ISR: []int32{guestID},
 	}}}
 	for _, id := range f.target.partition.Replicas {
-		f.target.brokers[id] = target.Broker{Registration: target.Registration{BrokerID: id}, Hosts: []string{"host"}}
+		f.target.brokers[id] = target.Broker{Registration: target.Registration{BrokerID: id}, Endpoints: []target.Endpoint{{}}}
 	}
 	store := fakeStore{image: imageOf(t, messages.Handback{Mirror: "m", Phase: phase, Topics: []messages.HandbackTopic{topic}}, p)}
 	r := &run{

@@ -118,10 +118,7 @@ func aclsField(key string, changes []messages.ACLChange, gone bool) zap.Field {
 func sourceACLs(read []fetch.SourceACL) []messages.ACL {
 	out := make([]messages.ACL, len(read))
 	for i, a := range read {
-		out[i] = messages.ACL{
-			Type: messages.ACLResourceType(a.ResourceType), Pattern: messages.ACLPattern(a.PatternType), Name: a.ResourceName,
-			Principal: a.Principal, Host: a.Host, Operation: messages.ACLOperation(a.Operation), Permission: messages.ACLPermission(a.Permission),
-		}
+		out[i] = a.ACL()
 	}
 	return out
 }

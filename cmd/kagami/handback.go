@@ -79,7 +79,17 @@ func handbackFinishCommand() *cobra.Command {
 target's topics. The command can be repeated at any point.`,
 		Example: "  kagami handback finish",
 	}
-	addHandbackFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.Command) (*handback.Report, error) { return c.Finish(ctx) })
+	decisions := addDecisionFlags(cmd)
+	addHandbackFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.Command) (*handback.Report, error) {
+		chosen, err := decisions()
+		if err == nil {
+			err = c.Decide(ctx, chosen)
+		}
+		if err != nil {
+			return nil, err
+		}
+		return c.Finish(ctx)
+	})
 	return cmd
 }
 
@@ -107,7 +117,11 @@ func addHandbackPlanFlags(cmd *cobra.Command) func() (messages.HandbackRequest, 
 	throttle := fs.String("throttle", "0", "limit the copy to this many `BYTES` per second, e.g. 50MiB; 0 means unlimited")
 	fs.Int16Var(&req.ReplicationFactor, "replication-factor", 0, "replicas of the topics that are created on the target (default: chosen by the plan)")
 	fs.BoolVar(&req.CopyACLs, "acls", false, "also copy ACLs to the target")
-	return func() (messages.HandbackRequest, error) {
+	decisions := addDecisionFlags(cmd)
+	return func() (_ messages.HandbackRequest, err error) {
+		if req.Decisions, err = decisions(); err != nil {
+			return req, err
+		}
 		rate, err := humanize.ParseBytes(*throttle)
 		switch {
 		case err != nil || rate > math.MaxInt64:
@@ -119,6 +133,28 @@ func addHandbackPlanFlags(cmd *cobra.Command) func() (messages.HandbackRequest, 
 		}
 		req.Topics, req.ThrottleBytes = messages.ParseList(*topics), int64(rate)
 		return req, err
+	}
+}
+
+// addDecisionFlags defines --keep-kagami and --keep-target. The returned function combines them.
+func addDecisionFlags(cmd *cobra.Command) func() (messages.HandbackDecisions, error) {
+	kagami := cmd.Flags().StringSlice("keep-kagami", nil, "give the target Kagami's side of the differences with these `NAMES` in the plan")
+	target := cmd.Flags().StringSlice("keep-target", nil, "keep the target's side of the differences with these `NAMES` in the plan")
+	return func() (messages.HandbackDecisions, error) {
+		if len(*kagami)+len(*target) == 0 {
+			return nil, nil
+		}
+		decisions := messages.HandbackDecisions{}
+		for _, name := range *kagami {
+			decisions[name] = messages.KeepKagami
+		}
+		for _, name := range *target {
+			if decisions[name] == messages.KeepKagami {
+				return nil, fmt.Errorf("%s is in both --keep-kagami and --keep-target", name)
+			}
+			decisions[name] = messages.KeepTarget
+		}
+		return decisions, nil
 	}
 }
 

@@ -130,11 +130,11 @@ func (c *Cluster) Describe(ctx context.Context) (Description, error) {
 		return Description{}, errors.New("the target reports no broker")
 	}
 	id := int32(slices.MinFunc(cluster.Brokers, func(a, b fetch.Broker) int { return cmp.Compare(a.ID, b.ID) }).ID)
-	configs, err := c.configs(ctx, id, kmsg.ConfigResourceTypeBroker, []string{strconv.Itoa(int(id))})
+	configs, err := c.BrokerConfigs(ctx, id)
 	if err != nil {
 		return Description{}, err
 	}
-	d, err := parseBrokerConfigs(configs[0])
+	d, err := parseBrokerConfigs(configs)
 	if err != nil {
 		return d, err
 	}
@@ -196,13 +196,30 @@ func parseBrokerConfigs(configs map[string]string) (d Description, _ error) {
 	return d, nil
 }
 
-// configs returns the effective configs of resources as one broker sees them, in the order of names.
-func (c *Cluster) configs(ctx context.Context, broker int32, kind kmsg.ConfigResourceType, names []string) ([]map[string]string, error) {
+// Hidden is the value of a config that cannot be read. Kafka hides passwords, and all configs
+// that belong to a plugin such as the authorizer.
+const Hidden = "[hidden]"
+
+// BrokerConfigs returns the effective configs of a broker.
+func (c *Cluster) BrokerConfigs(ctx context.Context, id int32) (map[string]string, error) {
+	return nodeConfigs(ctx, c.broker(id), id)
+}
+
+func nodeConfigs(ctx context.Context, node kmsg.Requestor, id int32) (map[string]string, error) {
+	configs, err := describeConfigs(ctx, node, kmsg.ConfigResourceTypeBroker, []string{strconv.Itoa(int(id))})
+	if err != nil {
+		return nil, err
+	}
+	return configs[0], nil
+}
+
+// describeConfigs returns the effective configs of resources as one node sees them, in the order of names.
+func describeConfigs(ctx context.Context, node kmsg.Requestor, kind kmsg.ConfigResourceType, names []string) ([]map[string]string, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, name := range names {
 		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kind, ResourceName: name})
 	}
-	resp, err := request[*kmsg.DescribeConfigsResponse](ctx, c.broker(broker), req)
+	resp, err := request[*kmsg.DescribeConfigsResponse](ctx, node, req)
 	if err != nil {
 		return nil, err
 	}
@@ -215,6 +232,8 @@ func (c *Cluster) configs(ctx context.Context, broker int32, kind kmsg.ConfigRes
 		for _, config := range r.Configs {
 			if config.Value != nil {
 				byName[r.ResourceName][config.Name] = *config.Value
+			} else if config.IsSensitive {
+				byName[r.ResourceName][config.Name] = Hidden
 			}
 		}
 	}
@@ -227,7 +246,7 @@ func (c *Cluster) configs(ctx context.Context, broker int32, kind kmsg.ConfigRes
 
 // CheckUnlocked returns an error while a broker still rejects writes to one of the topics.
 func (c *Cluster) CheckUnlocked(ctx context.Context, broker int32, topics []string) error {
-	configs, err := c.configs(ctx, broker, kmsg.ConfigResourceTypeTopic, topics)
+	configs, err := describeConfigs(ctx, c.broker(broker), kmsg.ConfigResourceTypeTopic, topics)
 	for i := range configs {
 		if configs[i][messages.HandbackWriteLock] == "0" {
 			return fmt.Errorf("broker %d has not yet unlocked topic %s", broker, topics[i])

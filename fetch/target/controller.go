@@ -98,14 +98,31 @@ func (c *Controller) tryNext(hint string) int {
 
 // ClusterID returns the ID of the controller's cluster. It requires ALTER on the cluster.
 func (c *Controller) ClusterID(ctx context.Context) (string, error) {
+	resp, err := c.describe(ctx)
+	if err != nil {
+		return "", err
+	}
+	return resp.ClusterID, nil
+}
+
+// Configs returns the effective configs of the active controller.
+func (c *Controller) Configs(ctx context.Context) (map[string]string, error) {
+	resp, err := c.describe(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return nodeConfigs(ctx, c, resp.ControllerID)
+}
+
+func (c *Controller) describe(ctx context.Context) (*kmsg.DescribeClusterResponse, error) {
 	const controllerEndpoints = 2
 	req := kmsg.NewPtrDescribeClusterRequest()
 	req.EndpointType = controllerEndpoints
 	resp, err := request[*kmsg.DescribeClusterResponse](ctx, c, req)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	return resp.ClusterID, codeError("DescribeCluster, which requires ALTER on the cluster", resp.ErrorCode, resp.ErrorMessage)
+	return resp, codeError("DescribeCluster, which requires ALTER on the cluster", resp.ErrorCode, resp.ErrorMessage)
 }
 
 // CreateTopics creates topics, with their Configs and the configs that reject writes during a
@@ -196,6 +213,28 @@ func (c *Controller) CreateACLs(ctx context.Context, acls []messages.ACL) error 
 	}
 	for _, r := range resp.Results {
 		err = cmp.Or(err, codeError("CreateAcls", r.ErrorCode, r.ErrorMessage))
+	}
+	return err
+}
+
+// DeleteACLs removes ACLs. One that does not exist is not an error.
+func (c *Controller) DeleteACLs(ctx context.Context, acls []messages.ACL) error {
+	req := kmsg.NewPtrDeleteACLsRequest()
+	for _, a := range acls {
+		req.Filters = append(req.Filters, kmsg.DeleteACLsRequestFilter{
+			ResourceType: kmsg.ACLResourceType(a.Type), ResourceName: &a.Name, ResourcePatternType: kmsg.ACLResourcePatternType(a.Pattern),
+			Principal: &a.Principal, Host: &a.Host, Operation: kmsg.ACLOperation(a.Operation), PermissionType: kmsg.ACLPermissionType(a.Permission),
+		})
+	}
+	resp, err := request[*kmsg.DeleteACLsResponse](ctx, c, req)
+	if err != nil {
+		return err
+	}
+	for _, r := range resp.Results {
+		err = cmp.Or(err, codeError("DeleteAcls", r.ErrorCode, r.ErrorMessage))
+		for _, matched := range r.MatchingACLs {
+			err = cmp.Or(err, codeError("DeleteAcls", matched.ErrorCode, matched.ErrorMessage))
+		}
 	}
 	return err
 }

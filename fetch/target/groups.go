@@ -18,6 +18,7 @@ type GroupOffset struct {
 	TopicID  messages.TopicID // on the target
 	Offset   int64
 	Metadata string
+	Mirrored bool // the offset is a copy that a mirror has made
 }
 
 // Commit stores the offsets of a consumer group that has no members. It stores no leader epoch,

@@ -15,13 +15,23 @@ import (
 type Broker struct {
 	Registration
 	Rack         string
-	Hosts        []string // the advertised host of each listener
+	Endpoints    []Endpoint
 	Fenced       bool
 	ShuttingDown bool
 }
 
 // Live reports whether the broker may join an ISR.
-func (b Broker) Live() bool { return b.Hosts != nil && !b.Fenced && !b.ShuttingDown }
+func (b Broker) Live() bool { return b.Endpoints != nil && !b.Fenced && !b.ShuttingDown }
+
+// Endpoint returns one of the broker's listeners.
+func (b Broker) Endpoint(listener string) (_ Endpoint, ok bool) {
+	for _, e := range b.Endpoints {
+		if e.Listener == listener {
+			return e, true
+		}
+	}
+	return Endpoint{}, false
+}
 
 // Topic is a topic of the target. The caller must not modify Configs.
 type Topic struct {
@@ -170,9 +180,11 @@ func (i *image) registerBroker(r *recordReader) {
 	r.Uuid() // IncarnationId
 	b.Epoch = r.Int64()
 	for range max(0, r.CompactArrayLen()) {
-		r.CompactString() // the listener's name
-		b.Hosts = append(b.Hosts, r.CompactString())
-		r.Span(4) // the port and the security protocol
+		e := Endpoint{Listener: r.CompactString(), Host: r.CompactString(), Port: int(r.Uint16())}
+		if id := int(r.Int16()); id >= 0 && id < len(protocols()) {
+			e.Protocol = protocols()[id]
+		}
+		b.Endpoints = append(b.Endpoints, e)
 		r.tags(nil)
 	}
 	for range max(0, r.CompactArrayLen()) {

@@ -3,11 +3,16 @@ package target
 import (
 	"context"
 	"errors"
+	"maps"
+	"net"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/fetch/auth"
 	"kagami/messages"
 )
 
@@ -18,12 +23,36 @@ type Registration struct {
 	Epoch    int64
 }
 
+// Endpoint is a listener as a broker advertises it.
+type Endpoint struct {
+	Listener, Protocol string
+	Host               string
+	Port               int
+}
+
+// protocols returns the security protocols in the order of their IDs.
+func protocols() []string { return []string{"PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"} }
+
+// Address returns host:port.
+func (e Endpoint) Address() string { return net.JoinHostPort(e.Host, strconv.Itoa(e.Port)) }
+
+// Dial connects to the endpoint without SASL. It uses only the ssl.* keys of the client configs.
+func (e Endpoint) Dial(ctx context.Context, configs map[string]string) (net.Conn, error) {
+	configs = maps.Collect(maps.All(configs))
+	maps.DeleteFunc(configs, func(key, _ string) bool { return !strings.HasPrefix(key, "ssl.") })
+	configs["security.protocol"] = strings.TrimPrefix(e.Protocol, "SASL_")
+	transport, err := auth.Parse(configs)
+	if err != nil {
+		return nil, err
+	}
+	return transport.Dial(ctx, "tcp", e.Address())
+}
+
 // Applicant is a broker that wants to register.
 type Applicant struct {
 	messages.Guest
 	ClusterID   string
-	Host        string
-	Port        int32
+	Endpoints   []Endpoint
 	Incarnation messages.TopicID // random for each process
 	// Directory is the ID of the broker's only log directory. It must stay the same across restarts,
 	// or the controller considers the broker's replicas offline.
@@ -43,8 +72,11 @@ func (c *Controller) Register(ctx context.Context, a Applicant) (Registration, e
 	req := kmsg.NewPtrBrokerRegistrationRequest()
 	req.BrokerID, req.ClusterID, req.IncarnationID, req.PreviousBrokerEpoch = a.BrokerID, a.ClusterID, a.Incarnation, a.PreviousEpoch
 	req.LogDirs = [][16]byte{a.Directory}
-	protocolID := slices.Index([]string{"PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"}, a.Protocol)
-	req.Listeners = []kmsg.BrokerRegistrationRequestListener{{Name: a.Listener, Host: a.Host, Port: uint16(a.Port), SecurityProtocol: int16(protocolID)}}
+	for _, e := range a.Endpoints {
+		req.Listeners = append(req.Listeners, kmsg.BrokerRegistrationRequestListener{
+			Name: e.Listener, Host: e.Host, Port: uint16(e.Port), SecurityProtocol: int16(slices.Index(protocols(), e.Protocol)),
+		})
+	}
 	if a.Rack != "" {
 		req.Rack = &a.Rack
 	}

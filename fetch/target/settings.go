@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -24,6 +25,8 @@ const (
 	GuestListener   = GuestPrefix + "listener"
 	GuestPort       = GuestPrefix + "port"
 	GuestPrincipals = GuestPrefix + "principals"
+	// GuestClientListeners lists further listeners of the target that the guest has, as NAME or NAME:PORT.
+	GuestClientListeners = GuestPrefix + "client.listeners"
 )
 
 // Settings are the parsed settings of a handback. They contain secrets and must not be logged.
@@ -44,6 +47,8 @@ type ListenerSettings struct {
 	Port       int               // 0 selects a free port
 	Principals []string          // the principals of the target's brokers
 	Security   map[string]string // ssl.* and sasl.* broker configs
+	// Clients holds the names and ports from [GuestClientListeners]. The port 0 selects a free one.
+	Clients []Endpoint
 }
 
 // ParseSettings combines the settings that an operator gave with the mirror's configs. The mirror's
@@ -86,6 +91,15 @@ func (s *Settings) setGuest(key, value string) error {
 		if s.Listener.Port = int(port); err != nil {
 			return fmt.Errorf("must be between 0 and 65535, not %q", value)
 		}
+	case key == GuestClientListeners:
+		for _, item := range messages.ParseList(value) {
+			listener, text, _ := strings.Cut(item, ":")
+			port, err := strconv.ParseUint(cmp.Or(text, "0"), 10, 16)
+			if err != nil {
+				return fmt.Errorf("must list listeners such as EXTERNAL or EXTERNAL:9096, not %q", item)
+			}
+			s.Listener.Clients = append(s.Listener.Clients, Endpoint{Listener: strings.ToUpper(listener), Port: int(port)})
+		}
 	case key == GuestListener:
 		s.Listener.HostOf = strings.ToUpper(value)
 	case key == GuestPrincipals:
@@ -96,7 +110,7 @@ func (s *Settings) setGuest(key, value string) error {
 	case strings.HasPrefix(name, "ssl."), strings.HasPrefix(name, "sasl."):
 		s.Listener.Security[name] = value
 	default:
-		return fmt.Errorf("is not a setting; use %s, %s, %s, %s, guest.ssl.* or guest.sasl.*", GuestBrokerID, GuestListener, GuestPort, GuestPrincipals)
+		return fmt.Errorf("is not a setting; use %s, %s, %s, %s, %s, guest.ssl.* or guest.sasl.*", GuestBrokerID, GuestListener, GuestPort, GuestPrincipals, GuestClientListeners)
 	}
 	return nil
 }

@@ -45,3 +45,10 @@ func Rewrite(p messages.HandbackPartition, batches []byte) ([]byte, error) {
 	}
 	return batches, nil
 }
+
+// SameOrigin reports whether a batch of the target has the offsets, producer and sequence of a local
+// one, possibly after [Rewrite].
+func SameOrigin(local, target batch.Header) bool {
+	return local.BaseOffset == target.BaseOffset && local.LastOffsetDelta == target.LastOffsetDelta &&
+		local.ProducerID|foreignProducer == target.ProducerID|foreignProducer && local.ProducerEpoch == target.ProducerEpoch && local.BaseSequence == target.BaseSequence
+}

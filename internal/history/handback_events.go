@@ -3,6 +3,8 @@ package history
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"kagami/messages"
@@ -52,6 +54,11 @@ func handbackDetail(before, now messages.Handback) string {
 	}
 	if now.ThrottleBytes != before.ThrottleBytes {
 		details = append(details, fmt.Sprintf("throttle %d bytes/s", now.ThrottleBytes))
+	}
+	for _, name := range slices.Sorted(maps.Keys(now.Decisions)) {
+		if side := now.Decisions[name]; side != before.Decisions[name] {
+			details = append(details, fmt.Sprintf("--keep-%s %s", side, name))
+		}
 	}
 	return strings.Join(append(details, now.Notes[min(len(before.Notes), len(now.Notes)):]...), "; ")
 }

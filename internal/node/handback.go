@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -10,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -62,26 +64,57 @@ func (n *Node) listenAsGuest(ctx context.Context, guest messages.Guest, settings
 	if err := checkGuestCanAuthenticate(security, guest, principals); err != nil {
 		return handback.Listener{}, err
 	}
-	server, err := broker.NewGuest(l, logs, principals, n.clock, log)
-	if err == nil {
-		err = server.Listen(ctx)
+	listeners := []broker.Listener{l}
+	listeners[0].Name = guest.Listener
+	for _, e := range settings.Clients {
+		client := broker.Listener{Name: l.Name, Protocol: e.Protocol, Address: net.JoinHostPort(host, strconv.Itoa(e.Port))}
+		if e.Protocol != broker.ProtocolPlaintext {
+			client.SASL = &broker.SASL{} // the target authenticates the clients
+		}
+		if e.Protocol == broker.ProtocolSASLSSL {
+			security.static = guestConfigs(n.cfg.static, messages.Guest{}, settings)
+			if err := security.configureTLS(&client, config.ListenerValues(l.Name, security.static).ForMechanism("")); err != nil {
+				return handback.Listener{}, fmt.Errorf("check the %sssl.* settings for listener %s: %w", target.GuestPrefix, e.Listener, err)
+			}
+		}
+		client.Name = e.Listener
+		listeners = append(listeners, client)
 	}
+	server, err := broker.NewGuest(listeners, logs, principals, n.clock, log)
 	if err != nil {
 		return handback.Listener{}, err
 	}
-	port, err := portOf(server.Addr(l.Name))
-	ctx, cancel := context.WithCancel(ctx)
+	return serveGuest(ctx, server, listeners, n.cfg.Advertised[at].Host, log)
+}
+
+// guestCloseTimeout is how long the requests that a guest is forwarding may take when it closes.
+const guestCloseTimeout = time.Second
+
+func serveGuest(ctx context.Context, server *broker.Server, listeners []broker.Listener, advertised string, log *zap.Logger) (out handback.Listener, _ error) {
+	if err := server.Listen(ctx); err != nil {
+		return out, err
+	}
 	var serving sync.WaitGroup
 	serving.Go(func() {
-		if err := server.Serve(ctx); err != nil && ctx.Err() == nil {
+		if err := server.Serve(ctx); err != nil && !errors.Is(err, broker.ErrServerClosed) {
 			log.Error("the guest's listener failed", zap.Error(err))
 		}
 	})
-	return handback.Listener{Host: n.cfg.Advertised[at].Host, Port: port, Close: func() {
-		cancel()
-		_ = server.Close(ctx) // with a cancelled context it drops the connections, which is intended
+	out.Close = func() {
+		bounded, cancel := context.WithTimeout(ctx, guestCloseTimeout)
+		defer cancel()
+		_ = server.Close(bounded) // after the timeout it drops the connections, which is intended
 		serving.Wait()
-	}}, err
+	}
+	for _, l := range listeners {
+		port, err := portOf(server.Addr(l.Name))
+		if err != nil {
+			out.Close()
+			return out, err
+		}
+		out.Endpoints = append(out.Endpoints, target.Endpoint{Listener: l.Name, Protocol: l.Protocol, Host: advertised, Port: int(port)})
+	}
+	return out, nil
 }
 
 // checkGuestCanAuthenticate returns an error if the listener would reject all of the target's brokers.

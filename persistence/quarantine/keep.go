@@ -29,6 +29,8 @@ type Request struct {
 	// InPlace means that the first segment file of the range will be truncated rather than
 	// deleted. Its records must be copied, because a hard link would be truncated too.
 	InPlace bool
+	// Renew restarts the retention of an entry that already has the records.
+	Renew bool
 }
 
 func (r Request) entryID() string {
@@ -63,6 +65,9 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 	switch {
 	case r.From < r.To:
 		err = s.extendEntry(&m, log, r)
+	case existed && r.Renew:
+		m.Time = s.opts.Clock.Now().UTC()
+		err = s.saveManifest(&m)
 	case existed:
 		// The records are already quarantined. Sync the directory anyway, because a crash may have left
 		// it unsynced.

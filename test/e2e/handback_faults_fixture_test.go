@@ -258,6 +258,7 @@ func (w *faultyHandback) requireFinished() {
 			require.NoError(w.t, w.adm.ExportQuarantine(w.ctx, e, client.ReadCommitted, func(r *kgo.Record) error { saved[string(r.Key)] = true; return nil }))
 		}
 	}
+	require.NotContains(w.t, saved, "key-1000", "a copy of Kagami's record is not part of the tail")
 	for i := 200; i < 250; i++ {
 		require.Contains(w.t, saved, fmt.Sprint("key-", i), "the quarantined tail")
 	}

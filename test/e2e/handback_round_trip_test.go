@@ -225,7 +225,7 @@ func (w *roundTrip) finishHandback() {
 
 func (w *roundTrip) awaitMirroring() {
 	w.t.Helper()
-	w.awaitState(w.mirror, "MIRRORING", w.mirrored()...)
+	w.awaitState(w.mirror, "MIRRORING", w.all()...)
 	w.write(w.a, w.plain, Records{Count: 10, From: 5000})
 	require.NoError(w.t, AwaitConverged(w.ctx, w.a, w.b, w.mirrored()...))
 }
@@ -308,7 +308,7 @@ func (w *roundTrip) checkQuarantine() {
 
 // repeat fails over and hands back a second time. The logs now have remapped producer IDs.
 func (w *roundTrip) repeat(args ...string) {
-	w.failOver(w.mirror, w.mirrored()...)
+	w.failOver(w.mirror, w.all()...)
 	divergence := w.endOffset(w.a, w.plain, 0)
 	w.write(w.a, w.plain, Records{Count: 30, From: 6000})
 	w.write(w.b, w.plain, Records{Count: 20, From: 7000})

@@ -38,6 +38,7 @@ func TestHandbackToSecureKafka(t *testing.T) {
 	// The clients use the inter-broker listener, which is a risk.
 	started := w.startHandback("--accept-risks")
 	w.checkGuestListener(started.GuestAddress)
+	w.checkGuestForwardsAsTheClient()
 	w.checkJavaAdmin()
 	w.checkNoSecrets()
 	w.finishHandback()
@@ -178,7 +179,7 @@ func (fix *fixture) checkUnusualLogs() {
 	fix.createLocalTopic(created, 1, 1)
 	fix.commitOffset(fix.b, "app", large, 150)
 	all := append(topics, created)
-	fix.runHandback(0, "m", "start", fix.grantDocumentedACLs(all, "app", "share"), "--accept-risks", "--topics", strings.Join(all, ","))
+	fix.runHandback(0, "m", "start", fix.grantDocumentedACLs(all, "app", "share"), "--accept-risks", "--topics", strings.Join(all, ","), "--keep-target", "*/*")
 	logs, kept := fix.snapshotLogs(fix.b, all...), messages.TopicPartition{Topic: trimmedThere}
 	logs[kept], err = fix.readRange(fix.b, kept, Ends{57, 301}, 301) // Only the difference is copied.
 	require.NoError(t, err)
@@ -224,7 +225,7 @@ func (fix *fixture) grantDocumentedACLs(topics []string, groups ...string) strin
 	return fix.targetConfig(propertyLines(s.ClientProperties(s.Other))...)
 }
 
-// The brokers have a listener of their own, so the plan lists no risks.
+// The brokers have a listener of their own, and the guest also has the clients', so the plan lists no risks.
 func TestHandbackAuthenticatesBrokers(t *testing.T) {
 	t.Parallel()
 	const topic, scramJAAS = "orders", `org.apache.kafka.common.security.scram.ScramLoginModule required username="broker" password="scram-secret";`
@@ -246,11 +247,34 @@ func TestHandbackAuthenticatesBrokers(t *testing.T) {
 			w.failOver("m", topic)
 			require.NoError(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 100, From: 1000}))
 			logs, s := w.snapshotLogs(w.b, topic), w.source.Security()
-			w.runHandback(0, "m", "start", "--target-config", w.writeMirrorConfig("guest.principals="+principal,
+			w.runHandback(0, "m", "start", "--target-config", w.writeMirrorConfig("guest.principals="+principal, "guest.client.listeners=SASL_SSL",
 				"guest.ssl.keystore.type=PEM", "guest.ssl.keystore.location="+s.KeyStoreFile, "guest.ssl.truststore.type=PEM", "guest.ssl.truststore.location="+s.CAFile))
+			w.checkGuestForwardsAsTheClient()
 			w.runHandback(0, "m", "finish")
 			w.requireHandedBack(logs)
 		})
+	}
+}
+
+// checkGuestForwardsAsTheClient requires that a request to the guest has the permissions of its sender.
+func (fix *fixture) checkGuestForwardsAsTheClient() {
+	t, s := fix.t, fix.source.Security()
+	var guest kadm.BrokerDetail
+	testkit.Await(t, "the guest among the brokers", func() error {
+		brokers, err := fix.a.Admin.ListBrokers(fix.ctx)
+		if err != nil || len(brokers) <= len(fix.source.IDs()) {
+			return errors.Join(err, fmt.Errorf("the brokers are %v", brokers))
+		}
+		guest = brokers[len(brokers)-1]
+		return nil
+	})
+	for user, want := range map[kafka.User]error{s.Broker: nil, s.Other: kerr.TopicAuthorizationFailed} {
+		cl := testkit.Client(t, fmt.Sprint(guest.Host, ":", guest.Port), s.ClientOptions(user)...)
+		req := kmsg.NewPtrCreateTopicsRequest()
+		req.ValidateOnly, req.Topics = true, []kmsg.CreateTopicsRequestTopic{{Topic: "forwarded", NumPartitions: 1, ReplicationFactor: 1}}
+		resp, err := req.RequestWith(fix.ctx, cl.SeedBrokers()[0])
+		require.NoError(t, err, user.Name)
+		require.Equal(t, want, kerr.ErrorForCode(resp.Topics[0].ErrorCode), user.Name)
 	}
 }
 

@@ -166,6 +166,19 @@ func (c Command) startNew(ctx context.Context, request messages.HandbackRequest)
 	return r, nil
 }
 
+// Decide adds decisions to a running handback. It does nothing once writes have been paused, so that a
+// command to finish can be repeated.
+func (c Command) Decide(ctx context.Context, decisions messages.HandbackDecisions) error {
+	if len(decisions) == 0 {
+		return nil
+	}
+	r, err := c.send(ctx, messages.HandbackStatus, messages.HandbackRequest{})
+	if err == nil && r.beforePause() {
+		_, err = c.send(ctx, messages.HandbackDecide, messages.HandbackRequest{Decisions: decisions})
+	}
+	return err
+}
+
 // Finish asks for confirmation, moves the topics to the target and waits until they are writable
 // there.
 func (c Command) Finish(ctx context.Context) (*Report, error) {
@@ -190,6 +203,8 @@ func (c Command) Finish(ctx context.Context) (*Report, error) {
 		switch err := r.checkViable(); {
 		case err != nil || r.Phase == messages.HandbackFinished:
 			return nil, err
+		case slices.ContainsFunc(r.Differences, func(d messages.HandbackDifference) bool { return d.Keep == "" }):
+			return nil, errors.New("the clusters have changed since the plan; repeat the command with --keep-kagami or --keep-target")
 		case r.Phase == messages.HandbackCopying && !slices.ContainsFunc(r.Partitions, isJoining):
 			return &messages.HandbackRequest{Action: messages.HandbackFinish}, nil
 		}

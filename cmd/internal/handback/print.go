@@ -95,10 +95,26 @@ func (r *Report) String() string {
 	} else {
 		r.writeStatus(&b)
 	}
+	r.writeDifferences(&b)
 	b.list("Notes", r.Notes)
 	b.list("Risks, which start accepts only with --accept-risks", r.Risks)
 	b.list("Refusals, which prevent the handback", r.Refusals)
 	return b.String()
+}
+
+// writeDifferences lists every config and ACL that differs, however many there are.
+func (r *Report) writeDifferences(b *page) {
+	var configs, acls [][]any
+	for _, d := range r.Differences {
+		keep, harm := cmp.Or(d.Keep, "UNDECIDED"), cmp.Or(d.Harm, "-")
+		if d.ACL == "" {
+			configs = append(configs, []any{d.Name, cmp.Or(d.Kagami, `""`), cmp.Or(d.Target, `""`), keep, harm})
+		} else {
+			acls = append(acls, []any{d.Name, d.ACL, d.Kagami, d.Target, keep, harm})
+		}
+	}
+	b.table("DIFFERENCE KAGAMI TARGET KEEP HARM", configs, len(configs))
+	b.table("DIFFERENCE ACL KAGAMI TARGET KEEP HARM", acls, len(acls))
 }
 
 func (r *Report) writeTarget(b *page) {
@@ -136,16 +152,23 @@ func (r *Report) writePlan(b *page) {
 	var truncated, saved, copied int64
 	for _, p := range r.partitionsBy(func(p messages.HandbackProgress) bool { return savedRange(p).size() > 0 }) {
 		truncate, save, send := offsets{max(p.CopyFrom, p.TargetStart), p.TargetEnd}, savedRange(p), copyRange(p, p.CopyFrom)
+		var quarantined any = save
+		if len(p.EarlierEpochs) > 0 && save.size() > 0 { // the range consists of copies, unless someone has written to the target
+			quarantined, save = "what Kagami lacks", offsets{}
+		}
 		truncated, saved, copied = truncated+truncate.size(), saved+save.size(), copied+send.size()
-		rows = append(rows, []any{p.TopicPartition(), truncate, save, send})
+		rows = append(rows, []any{p.TopicPartition(), truncate, quarantined, send})
 	}
 	b.table("PARTITION TRUNCATED-ON-TARGET QUARANTINED COPIED", rows, rowsMax)
 	b.paragraphf("In total, %d offset(s) are truncated on the target and %d are copied to it.", truncated, copied)
 	if saved > 0 {
 		b.linef("Only the target has %d of the truncated offsets. Kagami first saves those records in its quarantine.", saved)
 	}
-	var created, locked [][]any
+	var created, locked, interim [][]any
 	for _, t := range r.Topics {
+		if len(t.Interim) > 0 {
+			interim = append(interim, []any{t.Name, formatConfigs(t.Interim)})
+		}
 		if t.Create {
 			created = append(created, []any{t.Name, t.Partitions, t.ReplicationFactor, cmp.Or(formatConfigs(t.Configs), "-")})
 		} else {
@@ -158,6 +181,7 @@ func (r *Report) writePlan(b *page) {
 		fmt.Sprintf("Broker %d is added to their assignments and leads their partitions.", r.Guest.BrokerID),
 		"Retention and compaction of these topics pause on Kagami, so their disk usage grows.",
 	})
+	b.table("TOPIC CONFIGS-MEANWHILE", interim, rowsMax)
 	b.table("TOPIC CONFIGS-TO-RESTORE", locked, rowsMax)
 	b.paragraphf("Afterwards, %s", r.mirrorBack())
 	if r.CopyACLs {
@@ -315,6 +339,7 @@ func formatConfigs(configs map[string]string) string {
 // target.
 func originalConfigs(t messages.HandbackTopic) string {
 	configs := messages.HandbackLock()
+	maps.Copy(configs, t.Interim)
 	for key := range configs {
 		configs[key] = *cmp.Or(t.Restore[key], new("(unset)"))
 	}

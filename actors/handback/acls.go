@@ -1,0 +1,209 @@
+package handback
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+
+	"kagami/fetch"
+	"kagami/fetch/target"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// aclName returns the name by which an operator decides about an ACL.
+func aclName(a messages.ACL) string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d %d %q %q %q %d %d", a.Type, a.Pattern, a.Name, a.Principal, a.Host, a.Operation, a.Permission))
+	return fmt.Sprintf("acl-%x", sum[:6])
+}
+
+func targetACLs(ctx context.Context, cluster *target.Cluster) (acls []messages.ACL, _ error) {
+	read, err := cluster.ACLs(ctx)
+	for _, a := range read {
+		acls = append(acls, a.ACL())
+	}
+	return acls, err
+}
+
+// aclComparison is the input of a comparison of the two clusters' ACLs.
+type aclComparison struct {
+	messages.Handback
+	ours   []metadata.StoredACL
+	theirs []messages.ACL
+	// mirrored reports whether the mirror copies an ACL from the target.
+	mirrored         func(messages.ACL) bool
+	mayAllowEveryone bool // see [targetPolicy]
+}
+
+// aclChanges holds the ACLs that only one cluster has, and the resulting changes to the target.
+type aclChanges struct {
+	differences    []messages.HandbackDifference
+	create, delete []messages.ACL
+}
+
+func (s *Service) compareACLs(h messages.Handback, theirs []messages.ACL, policy targetPolicy) aclChanges {
+	image := s.Store.Image()
+	var configs map[string]string
+	if mirror := image.Mirror(h.Mirror); mirror != nil {
+		configs = mirror.Configs
+	}
+	isSource := configs[config.MirrorSourceClusterID] == h.TargetClusterID || slices.ContainsFunc(h.Topics, func(t messages.HandbackTopic) bool { return t.MirrorBack })
+	rules, err := config.CompileACLRules(config.MirrorValues(configs).List(config.MirrorACLInclude))
+	return aclComparison{
+		Handback: h, ours: image.ACLs(), theirs: theirs, mayAllowEveryone: policy.mayAllowEveryone,
+		mirrored: func(a messages.ACL) bool { return isSource && (err != nil || rules.Match(a)) },
+	}.compare()
+}
+
+func (c aclComparison) compare() (out aclChanges) {
+	here, there, dec := map[messages.ACL]bool{}, map[messages.ACL]bool{}, newDecider(c.Decisions)
+	for _, a := range c.ours {
+		here[a.ACL] = true
+	}
+	guarded := resourceSet{} // by the ACLs that stay on the target
+	for _, a := range slices.SortedFunc(slices.Values(c.theirs), messages.ACL.Compare) {
+		if there[a] = true; !here[a] && a.Type != messages.ACLClusterMirror {
+			d := messages.HandbackDifference{Name: aclName(a), ACL: a.String(), Kagami: "absent", Target: "present", Harm: c.harmOfTheirs(a)}
+			d.Keep = dec.decide(d, messages.KeepTarget, messages.KeepKagami)
+			if out.differences = append(out.differences, d); d.Keep == messages.KeepKagami {
+				out.delete = append(out.delete, a)
+				continue
+			}
+		}
+		guarded.add(a)
+	}
+	usual := messages.KeepTarget
+	if c.CopyACLs {
+		usual = messages.KeepKagami
+	}
+	for _, a := range slices.SortedFunc(slices.Values(c.ours), func(a, b metadata.StoredACL) int { return a.Compare(b.ACL) }) {
+		if there[a.ACL] || a.Type == messages.ACLClusterMirror { // Kafka lacks that resource type
+			continue
+		}
+		d := messages.HandbackDifference{Name: aclName(a.ACL), ACL: a.String(), Kagami: "present", Target: "absent"}
+		var byName messages.HandbackSide
+		d.Harm, byName = c.harmOfOurs(a, guarded)
+		d.Keep = dec.decide(d, usual, byName)
+		if out.differences = append(out.differences, d); d.Keep == messages.KeepKagami {
+			out.create = append(out.create, a.ACL)
+		}
+	}
+	// No intermediate state may allow more than the result. The cluster's ACLs come last, because they may
+	// end the user's permission to create ACLs.
+	rank := func(a messages.ACL) int {
+		if a.Type == messages.ACLCluster {
+			return int(messages.ACLAllow) + 1
+		}
+		return int(a.Permission)
+	}
+	slices.SortStableFunc(out.create, func(a, b messages.ACL) int { return cmp.Compare(rank(a), rank(b)) })
+	return out
+}
+
+// harmOfTheirs says why an ACL that only the target has needs a decision, or returns "". The mirror has
+// copied the ACLs that the target had at the failover, so such an ACL was deleted here or added there.
+func (c aclComparison) harmOfTheirs(a messages.ACL) (harm string) {
+	switch {
+	case !c.mirrored(a):
+		return ""
+	case a.Permission == messages.ACLAllow:
+		harm = "if it was revoked on Kagami, keeping it restores the grant on both clusters"
+	default:
+		harm = "if it was lifted on Kagami, keeping it denies access on both clusters"
+	}
+	if c.mayAllowEveryone {
+		harm += "; deleting a resource's last ACL may open it to everyone"
+	}
+	return harm
+}
+
+// harmOfOurs says why an ACL that only this cluster has needs a decision, or returns "". byName is
+// KeepKagami if copying the ACL can take access from someone on the target.
+func (c aclComparison) harmOfOurs(a metadata.StoredACL, guarded resourceSet) (harm string, byName messages.HandbackSide) {
+	allowsAll := a.Principal == "User:*" && a.Host == messages.ACLWildcard && a.Operation == messages.ACLAll
+	writes := a.Type == messages.ACLTopic && (a.Operation == messages.ACLWrite || a.Operation == messages.ACLAll)
+	copied := len(a.Mirrors) > 0
+	switch {
+	case a.Permission == messages.ACLDeny:
+		return "copying it takes access away on the target, and leaving it out allows what Kagami denies", messages.KeepKagami
+	case !c.CopyACLs && (copied || !writes || !slices.ContainsFunc(c.Topics, func(t messages.HandbackTopic) bool { return a.Covers(t.Name) })):
+		return "", ""
+	case c.mayAllowEveryone && !allowsAll && !guarded.covers(a.ACL) && a.Type == messages.ACLCluster:
+		return "as the first ACL of the cluster, it can lock out the target's own brokers (allow.everyone.if.no.acl.found)", messages.KeepKagami
+	case c.mayAllowEveryone && !allowsAll && !guarded.covers(a.ACL):
+		return "as the first ACL of a resource, it can lock everyone else out (allow.everyone.if.no.acl.found)", messages.KeepKagami
+	case !c.CopyACLs:
+		return "without it, the target may reject writes that Kagami accepts", ""
+	case slices.Contains(a.Mirrors, c.Mirror) && c.mirrored(a.ACL):
+		return "it was revoked on the target, and copying it restores the grant", ""
+	}
+	return "", ""
+}
+
+// resourceSet holds the resource patterns of ACLs.
+type resourceSet map[messages.ACL]bool
+
+func (s resourceSet) add(a messages.ACL) {
+	s[messages.ACL{Type: a.Type, Pattern: a.Pattern, Name: a.Name}] = true
+}
+
+// covers reports whether every resource to which an ACL applies matches a pattern in the set.
+func (s resourceSet) covers(a messages.ACL) bool {
+	has := func(pattern messages.ACLPattern, name string) bool {
+		return s[messages.ACL{Type: a.Type, Pattern: pattern, Name: name}]
+	}
+	if has(messages.ACLLiteral, messages.ACLWildcard) || has(a.Pattern, a.Name) {
+		return true
+	}
+	if a.Pattern == messages.ACLLiteral && a.Name == messages.ACLWildcard {
+		return false
+	}
+	for n := range len(a.Name) {
+		if has(messages.ACLPrefixed, a.Name[:n+1]) {
+			return true
+		}
+	}
+	return false
+}
+
+// applyACLs changes the target's ACLs as the operator has decided, and returns notes for the operator.
+// Writes are no longer paused, so it leaves out a new difference instead of waiting for a decision.
+func (r *run) applyACLs(ctx context.Context, h *metadata.Handback) (notes []string, _ error) {
+	if !r.hasAuthorizer() || !h.CopyACLs && len(h.Decisions) == 0 {
+		return nil, nil
+	}
+	const denied = "the target's ACLs may be incomplete, because it no longer lets the handback's user change them"
+	theirs, err := targetACLs(ctx, r.cluster)
+	switch {
+	case errors.Is(err, fetch.ErrSecurityDisabled):
+		return nil, nil
+	case fetch.IsDenied(err):
+		return []string{denied}, nil
+	case err != nil:
+		return nil, err
+	}
+	policy, _ := readPolicy(ctx, r.cluster, r.controller, r.hosts()) // settings that cannot be read count as the unsafe case
+	changes := r.compareACLs(h.Handback, theirs, policy)
+	if open := undecided(changes.differences); len(open) > 0 {
+		notes = append(notes, fmt.Sprintf("%d ACL(s) changed while the handback finished, and the target's side was kept, for example of: %s", len(open), open[0].ACL))
+	}
+	// Create before deleting. Otherwise a resource could briefly be without ACLs, and so open to everyone.
+	for chunk := range slices.Chunk(changes.create, batchMax) {
+		if err = r.controller.CreateACLs(ctx, chunk); err != nil {
+			break
+		}
+	}
+	for chunk := range slices.Chunk(changes.delete, batchMax) {
+		if err == nil {
+			err = r.controller.DeleteACLs(ctx, chunk)
+		}
+	}
+	if errors.Is(err, target.ErrDenied) {
+		return append(notes, denied), nil
+	}
+	return notes, err
+}

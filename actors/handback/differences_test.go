@@ -1,0 +1,175 @@
+package handback
+
+import (
+	"maps"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/fetch"
+	"kagami/fetch/target"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+func configsOf(pairs string) map[string]string {
+	out := map[string]string{}
+	for pair := range strings.FieldsSeq(pairs) {
+		key, value, _ := strings.Cut(pair, "=")
+		out[key] = value
+	}
+	return out
+}
+
+func compareTopic(ours, theirs string, decisions messages.HandbackDecisions) (messages.HandbackTopic, []messages.HandbackDifference) {
+	topic := messages.HandbackTopic{Name: "t"}
+	differences := compareConfigs(&topic, config.TopicValues(configsOf(ours), nil), configsOf(ours), fetch.TopicConfigs{Overrides: configsOf(theirs)}, decisions)
+	topic.Interim = interimFor(differences)
+	return topic, differences
+}
+
+func TestConfigsThatDeleteOrRejectRecordsNeedADecision(t *testing.T) {
+	const noCompaction = " min.compaction.lag.ms=9223372036854775807 max.compaction.lag.ms=9223372036854775807"
+	for _, tc := range []struct {
+		key, ours, theirs string
+		harmful           bool
+		interim           string // if this cluster's value is chosen
+	}{
+		{"retention.ms", "604800000", "60000", true, "retention.ms=604800000"},
+		{"retention.ms", "-1", "60000", true, "retention.ms=-1"},
+		{"retention.ms", "60000", "-1", false, ""},
+		{"retention.ms", "60000", "unreadable", true, "retention.ms=60000"},
+		{"retention.bytes", "-1", "1000", true, "retention.bytes=-1"},
+		{"cleanup.policy", "compact", "delete", true, "retention.ms=-1 retention.bytes=-1" + noCompaction},
+		{"cleanup.policy", "delete", "compact,delete", true, noCompaction},
+		{"cleanup.policy", "compact,delete", "compact", false, ""},
+		{"delete.retention.ms", "1000", "10", true, noCompaction},
+		{"min.compaction.lag.ms", "1000", "0", true, noCompaction},
+		{"max.message.bytes", "8000000", "1048588", true, ""},
+		{"max.message.bytes", "1000", "1048588", false, ""},
+		{"segment.bytes", "1073741824", "1048576", true, "segment.bytes=1073741824"},
+		{"segment.bytes", "1073741824", "10485760", false, ""},
+		{"message.timestamp.before.max.ms", "9223372036854775807", "1000", true, ""},
+		{"message.timestamp.after.max.ms", "3600000", "9223372036854775807", false, ""},
+		{"message.timestamp.type", "LogAppendTime", "CreateTime", true, ""},
+		{"min.insync.replicas", "1", "2", false, ""},
+	} {
+		ours, theirs := tc.key+"="+tc.ours, tc.key+"="+tc.theirs
+		t.Run(ours+" "+tc.theirs, func(t *testing.T) {
+			topic, differences := compareTopic(ours, theirs, nil)
+			require.Len(t, differences, 1)
+			require.Equal(t, tc.harmful, len(undecided(differences)) == 1)
+			require.Empty(t, topic.Adopt)
+
+			topic, _ = compareTopic(ours, theirs, messages.HandbackDecisions{"*/*": messages.KeepKagami})
+			require.Equal(t, tc.harmful, len(topic.Adopt) == 1, "a pattern decides only what needs a decision")
+
+			topic, differences = compareTopic(ours, theirs, messages.HandbackDecisions{"t/" + tc.key: messages.KeepKagami, "*/*": messages.KeepTarget})
+			require.Empty(t, undecided(withoutLateDecisions(topic, differences)))
+			require.Equal(t, configsOf(ours), topic.Adopt)
+			require.Equal(t, configsOf(tc.interim), topic.Interim)
+		})
+	}
+	_, differences := compareTopic("cleanup.policy=compact,delete min.cleanable.dirty.ratio=0", "cleanup.policy=delete,compact min.cleanable.dirty.ratio=0.0", nil)
+	require.Empty(t, differences)
+	_, differences = compareTopic("retention.ms=2", "retention.ms=1", messages.HandbackDecisions{"t/*": messages.KeepKagami, "*/retention.ms": messages.KeepTarget})
+	require.Len(t, undecided(differences), 1, "patterns that contradict each other decide nothing")
+}
+
+func TestRetentionCannotBeRaisedAfterTheCopyHasBegun(t *testing.T) {
+	planned, _ := compareTopic("retention.ms=1", "retention.ms=1", nil)
+	for side, wantOpen := range map[messages.HandbackSide]int{messages.KeepKagami: 1, messages.KeepTarget: 0} {
+		_, differences := compareTopic("retention.ms=2 max.message.bytes=2", "retention.ms=1 max.message.bytes=1", messages.HandbackDecisions{"*/*": side})
+		require.Len(t, undecided(withoutLateDecisions(planned, differences)), wantOpen)
+	}
+}
+
+func TestOnlyAKnownSettingRulesOutAllowEveryone(t *testing.T) {
+	const standard = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer "
+	for configs, want := range map[string]bool{
+		standard: false,
+		standard + "allow.everyone.if.no.acl.found=false":            false,
+		standard + "allow.everyone.if.no.acl.found=true":             true,
+		standard + "allow.everyone.if.no.acl.found=" + target.Hidden: true,
+		"authorizer.class.name=com.example.Authorizer":               true,
+	} {
+		require.Equal(t, want, mayAllowEveryone(configsOf(configs)), configs)
+	}
+}
+
+// allow returns an ACL on a topic. A trailing "-" makes the name a prefix.
+func allow(name, user string) messages.ACL {
+	a := messages.ACL{Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: name, Principal: "User:" + user, Host: "*", Operation: messages.ACLRead, Permission: messages.ACLAllow}
+	if strings.HasSuffix(name, "-") {
+		a.Pattern = messages.ACLPrefixed
+	}
+	return a
+}
+
+func TestNoACLTakesAccessAwayUnlessAcceptedByName(t *testing.T) {
+	cluster, deny, group := allow(messages.ACLClusterName, "ops"), allow("a-b", "eve"), allow("*", "old")
+	cluster.Type, deny.Permission, group.Type = messages.ACLCluster, messages.ACLDeny, messages.ACLGroup
+	for _, tc := range []struct {
+		name         string
+		ours         messages.ACL
+		theirs       messages.ACL
+		open, unsafe bool
+	}{
+		{"first ACL of the cluster", cluster, allow("*", "old"), true, true},
+		{"first ACL of the cluster, which is closed anyway", cluster, allow("*", "old"), false, false},
+		{"first ACL of a topic", allow("a-b", "new"), allow("c", "old"), true, true},
+		{"second ACL of a topic", allow("a-b", "new"), allow("a-b", "old"), true, false},
+		{"topic under a prefix", allow("a-b", "new"), allow("a-", "old"), true, false},
+		{"topic under the wildcard", allow("a-b", "new"), allow("*", "old"), true, false},
+		{"topic under the wildcard of another type", allow("a-b", "new"), group, true, true},
+		{"longer prefix", allow("a-b-", "new"), allow("a-", "old"), true, false},
+		{"shorter prefix", allow("a-", "new"), allow("a-b-", "old"), true, true},
+		{"prefix of a topic with ACLs", allow("a-", "new"), allow("a-b", "old"), true, true},
+		{"wildcard", allow("*", "new"), allow("a-", "old"), true, true},
+		{"DENY", deny, allow("*", "old"), false, true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			compare := func(decisions messages.HandbackDecisions) aclChanges {
+				return aclComparison{
+					Handback: messages.Handback{CopyACLs: true, Decisions: decisions}, mayAllowEveryone: tc.open, mirrored: func(messages.ACL) bool { return true },
+					ours: []metadata.StoredACL{{ACL: tc.ours}, {ACL: tc.theirs}}, theirs: []messages.ACL{tc.theirs},
+				}.compare()
+			}
+			for _, decisions := range []messages.HandbackDecisions{nil, {"acl-*": messages.KeepKagami}} {
+				require.Equal(t, tc.unsafe, len(undecided(compare(decisions).differences)) == 1)
+				require.Equal(t, tc.unsafe, len(compare(decisions).create) == 0)
+			}
+			require.Equal(t, []messages.ACL{tc.ours}, compare(messages.HandbackDecisions{aclName(tc.ours): messages.KeepKagami}).create)
+			require.Empty(t, compare(messages.HandbackDecisions{aclName(tc.ours): messages.KeepTarget}).create)
+		})
+	}
+}
+
+func TestRevokedGrantNeedsADecision(t *testing.T) {
+	revokedHere, revokedThere, unmirrored, writer := allow("t", "here"), allow("t", "there"), allow("t", "unmirrored"), allow("t", "writer")
+	writer.Operation = messages.ACLWrite
+	c := aclComparison{
+		Handback: messages.Handback{Mirror: "m", Topics: []messages.HandbackTopic{{Name: "t"}}}, mirrored: func(a messages.ACL) bool { return a != unmirrored },
+		ours: []metadata.StoredACL{{ACL: revokedThere, Mirrors: []string{"m"}}, {ACL: writer}}, theirs: []messages.ACL{revokedHere, unmirrored},
+	}
+	keep := func() map[string]messages.HandbackSide {
+		out := map[string]messages.HandbackSide{}
+		for _, d := range c.compare().differences {
+			out[d.Name] = d.Keep
+		}
+		return out
+	}
+	want := map[string]messages.HandbackSide{aclName(revokedHere): "", aclName(revokedThere): messages.KeepTarget, aclName(unmirrored): messages.KeepTarget, aclName(writer): ""}
+	require.Equal(t, want, keep())
+
+	c.CopyACLs = true
+	maps.Copy(want, messages.HandbackDecisions{aclName(revokedThere): "", aclName(writer): messages.KeepKagami})
+	require.Equal(t, want, keep())
+
+	c.Decisions = messages.HandbackDecisions{"acl-*": messages.KeepKagami}
+	require.Empty(t, c.compare().delete, "only a name deletes an ACL")
+	c.Decisions = messages.HandbackDecisions{aclName(revokedHere): messages.KeepKagami}
+	require.Equal(t, []messages.ACL{revokedHere}, c.compare().delete)
+}

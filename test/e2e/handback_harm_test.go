@@ -1,0 +1,209 @@
+//go:build integration
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/messages"
+	"kagami/test/kafka"
+	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
+)
+
+// harmTest is a handback to a Kafka cluster that allows everything for which it has no ACL.
+type harmTest struct {
+	*fixture
+	// revoked was deleted on Kagami, harmless and cluster were added there, and shared is on both clusters.
+	revoked, harmless, cluster, shared aclBinding
+}
+
+// The topics of a harmTest have 100 records in common.
+const (
+	shortLived = "short-lived" // its retention is raised on Kagami
+	expired    = "expired"     // Kafka's log has expired beyond the divergence point
+	retried    = "retried"     // Kafka has 19 further records
+)
+
+func TestHandbackNeverHarmsKafka(t *testing.T) {
+	t.Parallel()
+	ports, err := proc.Ports(1)
+	require.NoError(t, err)
+	authorizer, external := "authorizer.class.name="+standardAuthorizer, proc.Addr(ports[0])
+	w := harmTest{fixture: &fixture{t: t, node: StartNode(t, NodeOptions{Properties: settings(authorizer, "super.users=User:ANONYMOUS")})}}
+	w.source = kafka.Start(t, kafka.Options{Listeners: []string{"EXTERNAL://" + external}, Properties: settings(
+		patientController, authorizer, "allow.everyone.if.no.acl.found=true", "log.retention.check.interval.ms=200", "log.initial.task.delay.ms=0",
+		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,EXTERNAL:PLAINTEXT",
+	)})
+	w.connect(clusterTestTimeout)
+	w.diverge()
+
+	plan := w.runHandback(1, "m", "start", "--acls", "--accept-risks", "--keep-kagami", "acl-*")
+	w.requireRefusals(plan, "need a decision")
+	require.Contains(t, strings.Join(plan.Risks, "\n"), "listeners EXTERNAL")
+	open := undecidedNames(plan)
+	require.Len(t, open, 3, "%+v", plan.Differences)
+	require.Contains(t, open, shortLived+"/retention.ms")
+	start := []string{
+		"--acls", "--accept-risks", w.targetConfig("guest.client.listeners=EXTERNAL"), "--keep-target", open["ALLOW User:ops ALTER CLUSTER kafka-cluster from *"],
+		"--keep-kagami", "*/retention.ms," + open["ALLOW User:fired READ TOPIC secret from *"],
+	}
+	awaitRestored := w.rememberTargetSettings(expired, shortLived)
+	w.runHandback(0, "m", "start", start...)
+	w.runHandback(0, "m", "abort")
+	testkit.Eventually(t, func() bool {
+		retention, _ := w.topicConfig(w.a, shortLived, "retention.ms")
+		return retention == "60000"
+	}, "an abort restores the retention")
+	guest := w.runHandback(0, "m", "start", start...).GuestAddress
+	w.checkAdminClients(w.source.Bootstrap(), guest, external)
+
+	w.alterConfig(w.b, retried, "max.message.bytes", "5000000")
+	require.Equal(t, map[string]string{retried + "/max.message.bytes": retried + "/max.message.bytes"}, undecidedNames(w.runHandback(1, "m", "finish")))
+	logs := w.snapshotLogs(w.b, shortLived, expired, retried)
+	w.runHandback(0, "m", "finish", "--keep-kagami", retried+"/max.message.bytes")
+	w.awaitState("m", "MIRRORING", shortLived, expired, retried)
+	require.NoError(t, AwaitConverged(w.ctx, w.a, w.b, shortLived, expired, retried))
+	w.requireHandedBack(logs)
+	w.checkOutcome()
+	w.alterConfig(w.a, shortLived, "retention.ms", "60000") // Nothing else has changed.
+	awaitRestored()
+}
+
+// undecidedNames returns the names of the differences that need a decision, by ACL or by name.
+func undecidedNames(report messages.HandbackReport) map[string]string {
+	names := map[string]string{}
+	for _, d := range report.Differences {
+		if d.Keep == "" && d.ACL != "" {
+			names[d.ACL] = d.Name
+		} else if d.Keep == "" {
+			names[d.Name] = d.Name
+		}
+	}
+	return names
+}
+
+func (w *harmTest) alterConfig(side *Side, topic, key, value string) {
+	w.t.Helper()
+	res, err := side.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Name: key, Value: &value}}, topic)
+	require.NoError(w.t, errors.Join(err, res[0].Err))
+}
+
+func (w *harmTest) diverge() {
+	t, topics := w.t, []string{shortLived, expired, retried}
+	read := func(user string) aclBinding {
+		return aclBinding{kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, "secret", "User:" + user, "*", kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow}
+	}
+	w.revoked, w.harmless, w.shared, w.cluster = read("fired"), read("hired"), read("staying"), read("ops")
+	w.cluster.kind, w.cluster.name, w.cluster.op = kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationAlter
+	require.NoError(t, addACLs(w.ctx, w.a, w.revoked, w.shared))
+	w.createTopic(shortLived, 1, 1, "retention.ms=60000")
+	w.createTopic(expired, 1, 1)
+	w.createTopic(retried, 1, 1)
+	for range 100 {
+		require.NoError(t, w.a.cl.ProduceSync(w.ctx, &kgo.Record{Topic: shortLived}, &kgo.Record{Topic: expired}, &kgo.Record{Topic: retried}).FirstErr())
+	}
+	for _, group := range []string{"idle", "rewound"} {
+		w.commitOffset(w.a, group, retried, 20)
+	}
+	w.createMirror("m")
+	w.start("m", topics...)
+	testkit.Await(t, "the mirrored ACLs and offsets", func() error {
+		retention, _ := w.topicConfig(w.b, shortLived, "retention.ms")
+		if offsets, _ := w.b.Admin.FetchOffsets(w.ctx, "idle"); offsets[retried][0].At != 20 || retention != "60000" {
+			return fmt.Errorf("the offsets are %v and the retention is %s", offsets, retention)
+		}
+		return compareACLs(w.ctx, w.a, w.b)
+	})
+	w.failOver("m", topics...)
+
+	w.produceToSource(expired, Records{Count: 100, From: 100})
+	w.deleteRecords(expired, 0, 150)
+	w.deleteRecords(shortLived, 0, 40)
+	w.produceToSource(retried, Records{Count: 19, From: 100})
+	w.commitOffset(w.a, "late", expired, 150)
+	w.commitOffset(w.a, "early", expired, 70)
+	w.commitOffset(w.a, "idle", retried, 90)
+	w.commitOffset(w.a, "rewound", retried, 90)
+
+	w.commitOffset(w.b, "rewound", retried, 20)
+	w.alterConfig(w.b, shortLived, "retention.ms", "604800000")
+	require.NoError(t, errors.Join(deleteACL(w.ctx, w.b, w.revoked), addACLs(w.ctx, w.b, w.harmless, w.cluster)))
+	for _, topic := range topics { // These records are older than a minute.
+		require.NoError(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 500, From: 1000, PerFlush: 50}))
+	}
+}
+
+func (w *harmTest) checkOutcome() {
+	t := w.t
+	for side, want := range map[*Side][]aclBinding{w.a: {w.harmless, w.shared}, w.b: {w.cluster, w.harmless, w.shared}} {
+		testkit.Await(t, "the ACLs of "+side.Name, func() error {
+			got, err := listACLs(w.ctx, side)
+			if fmt.Sprint(got) != fmt.Sprint(sortedStrings(want)) {
+				err = errors.Join(err, fmt.Errorf("got %q", got))
+			}
+			return err
+		})
+		retention, _ := w.topicConfig(side, shortLived, "retention.ms")
+		limit, _ := w.topicConfig(side, retried, "max.message.bytes")
+		require.Equal(t, []string{"604800000", "5000000"}, []string{retention, limit}, side.Name)
+	}
+	require.Equal(t, []int64{100, 70, 90, 20}, []int64{
+		w.committedOffset(w.a, "late", expired), w.committedOffset(w.a, "early", expired), w.committedOffset(w.a, "idle", retried), w.committedOffset(w.a, "rewound", retried),
+	})
+	w.createLocalTopic("restored", 1, 1)
+	for topic, count := range map[string]int{retried: 19, expired: 50} {
+		out := w.runQuarantineTool(w.bootstrap(), 0, "restore", "--topic", topic, "--to-topic", "restored").Stdout
+		require.Contains(t, out, fmt.Sprintf("Restored %d record(s)", count))
+	}
+}
+
+func sortedStrings(acls []aclBinding) (out []string) {
+	for _, a := range acls {
+		out = append(out, a.String())
+	}
+	slices.Sort(out)
+	return out
+}
+
+// checkAdminClients runs the admin job of every client library once per bootstrap address. Kafka names
+// the guest as its controller in every second response.
+func (w *harmTest) checkAdminClients(bootstraps ...string) {
+	const records = "unrelated"
+	w.createTopic(records, 1, 1)
+	w.produceToSource(records, Records{Count: 10})
+	w.t.Run("librdkafka", func(t *testing.T) {
+		kafka.RequireProgram(t, "kcat") // It installs the library.
+		kafka.RequireProgram(t, "gcc")
+		program := filepath.Join(t.TempDir(), "admin")
+		runIn(w.ctx, t, clientDir(t, "c"), "gcc", "-o", program, "admin.c", "-l:librdkafka.so.1")
+		for i, bootstrap := range slices.Repeat(bootstraps, 4) {
+			runIn(w.ctx, t, ".", program, bootstrap, fmt.Sprint("librdkafka-", i), records)
+		}
+	})
+	for family, newClients := range map[string]func(*testing.T, string) []matrixClient{"java": javaClients, "node": nodeClients, "go": goClients} {
+		w.t.Run(family, func(t *testing.T) {
+			sub := *w.fixture
+			sub.t = t
+			for _, c := range newClients(t, t.TempDir()) {
+				for i, bootstrap := range bootstraps {
+					name := fmt.Sprint(sanitizedName(c), "-", i)
+					sub.commitOffset(w.a, name, records, 0)
+					for _, phase := range []string{"make", "remove"} {
+						c.job(w.ctx, t, "admin", "bootstrap="+bootstrap, "name="+name, "topic="+name, "records="+records, "group="+name, "phase="+phase)
+					}
+				}
+			}
+		})
+	}
+}
