@@ -29,11 +29,6 @@ func withLogs(logs **observer.ObservedLogs) nodeOption {
 	}
 }
 
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	testkit.Eventually(t, ok, what)
-}
-
 // The authentication counters must count the same events as Kafka's, and each failure must be
 // logged without the password.
 func TestAuthenticationsAreCountedAndLogged(t *testing.T) {

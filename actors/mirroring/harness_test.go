@@ -44,9 +44,6 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewDeadLetter.NewThrottle.func4.1"))
 }
 
-// waitTimeout is long enough for a heavily loaded machine. A typical wait takes about a second.
-const waitTimeout = 30 * time.Second
-
 // testNode is a Node with real logs, metadata, bus, controller and group coordinators.
 type testNode struct {
 	*Node
@@ -304,20 +301,6 @@ func (n *testNode) awaitState(state messages.State, tps ...messages.TopicPartiti
 	n.t.Helper()
 	for _, tp := range tps {
 		testkit.Await(n.t, state.String(), func() error { return n.inState(state, tp) })
-	}
-}
-
-// await polls f until it returns nil.
-func (n *testNode) await(what string, f func() error) {
-	n.t.Helper()
-	for until := time.Now().Add(testkit.Timeout); ; time.Sleep(5 * time.Millisecond) {
-		err := f()
-		if err == nil {
-			return
-		}
-		if time.Now().After(until) {
-			n.t.Fatalf("%s: %v", what, err)
-		}
 	}
 }
 

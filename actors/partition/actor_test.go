@@ -231,17 +231,6 @@ func (n *node) Bump(_ context.Context, bumps []messages.EpochBump) ([]error, err
 	return make([]error, len(bumps)), nil
 }
 
-func (n *node) await(what string, ok func() bool) {
-	n.t.Helper()
-	ctx, cancel := context.WithTimeout(n.t.Context(), 10*time.Second)
-	defer cancel()
-	for !ok() {
-		if (clock.Wall{}).Sleep(ctx, time.Millisecond) != nil {
-			n.t.Fatalf("timed out waiting for %s; status %+v", what, n.status())
-		}
-	}
-}
-
 func (n *node) status() Status {
 	if h := n.partitions.Get(tp0); h != nil {
 		return h.Status()

@@ -77,12 +77,12 @@ func TestDeadOnlyReplicaDoesNotFillJournal(t *testing.T) {
 	require.NoError(t, s.nodes.Node(dead).Kill9())
 	s.awaitLeadersAmong(alive, "busy", "mirrored")
 
-	ctx, cancel := context.WithTimeout(s.ctx, 2*recoveryTimeout)
+	ctx, cancel := context.WithTimeout(s.ctx, 2*testkit.Timeout)
 	defer cancel()
 	require.NoError(t, Produce(ctx, s.nodes.BootstrapOf(alive...), "busy", Records{Count: 30_000, Size: 1_000}))
 	s.script.Update(func(st *stub.State) { st.Topics["mirrored"].Partitions[0].Fill(20) })
 	s.viaNodes(alive, func(w *fixture) {
-		w.waitFor("the mirror continues", func() error {
+		testkit.Await(w.t, "the mirror continues", func() error {
 			if end := w.destinationEnds("mirrored")[0].End; end != 40 {
 				return fmt.Errorf("the log ends at %d", end)
 			}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -20,10 +19,6 @@ import (
 	"kagami/test/kafka"
 	"kagami/test/testkit"
 )
-
-// recoveryTimeout bounds recovery from the loss of a node. A Raft election alone can take 9 s
-// on an idle machine.
-const recoveryTimeout = 2 * time.Minute
 
 // newClusterFixture returns a fixture that mirrors from the shared Apache Kafka cluster to a new
 // multi-node Kagami cluster.
@@ -130,25 +125,6 @@ func (fix *fixture) killAndAwaitRecovery(mirror string, id int, topics ...string
 	fix.awaitLeaders(topics, fix.nodes.Others(id)...)
 	fix.awaitFetching(mirror, topics...)
 	return time.Since(began)
-}
-
-// poll is like testkit.Poll. If KAGAMI_CLUSTER_TRACE is set, it logs each change in the result
-// of f.
-func (fix *fixture) poll(ctx context.Context, f func() error) error {
-	fix.t.Helper()
-	if os.Getenv("KAGAMI_CLUSTER_TRACE") == "" {
-		return testkit.Poll(ctx, f)
-	}
-	began, last := time.Now(), ""
-	return testkit.Poll(ctx, func() error {
-		requested := time.Now()
-		err := f()
-		if text := fmt.Sprint(err); text != last {
-			last = text
-			fix.t.Logf("%s after %v, check took %v: %.300s", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Round(time.Millisecond), time.Since(requested).Round(time.Millisecond), text)
-		}
-		return err
-	})
 }
 
 // awaitFetching waits until the log end offset of every partition advances. The source must be

@@ -26,9 +26,6 @@ import (
 // testTimeout bounds one test. Most take seconds.
 const testTimeout = 5 * time.Minute
 
-// convergeTimeout bounds one wait for a state or for equal logs.
-const convergeTimeout = 2 * time.Minute
-
 // sharedSource starts the Kafka cluster that most tests use. It has two brokers so that leaders can
 // move. Its long session timeout keeps the controller from fencing a broker on a busy machine.
 var sharedSource = sync.OnceValues(func() (*kafka.Cluster, error) {
@@ -127,33 +124,10 @@ func (fix *fixture) bootstrap() string {
 	return fix.node.Bootstrap()
 }
 
-// eventually polls check until it succeeds, and fails the test after timeout.
-func (fix *fixture) eventually(timeout time.Duration, check func(context.Context) error, msgAndArgs ...any) {
-	fix.t.Helper()
-	ctx, cancel := context.WithTimeout(fix.ctx, timeout)
-	defer cancel()
-	require.NoError(fix.t, testkit.Poll(ctx, func() error { return check(ctx) }), msgAndArgs...)
-}
-
-// waitFor polls check until it succeeds, and fails the test after testkit.Timeout.
-func (fix *fixture) waitFor(what string, check func() error) {
-	fix.t.Helper()
-	testkit.Await(fix.t, what, func() error { return check() })
-}
-
 // createTopic creates a source topic with key=value configs.
 func (fix *fixture) createTopic(name string, partitions int32, replicas int16, configs ...string) {
 	fix.t.Helper()
 	testkit.CreateTopic(fix.t, fix.a.cl, name, partitions, replicas, configs...)
-}
-
-// awaitSourceTopic waits until every source broker knows a new topic and its leaders serve
-// requests. Kafka acknowledges CreateTopics before the brokers have applied the change.
-func (fix *fixture) awaitSourceTopic(name string, partitions int32) {
-	fix.t.Helper()
-	_, _, err := fix.source.Leader(fix.ctx, name, partitions-1)
-	require.NoError(fix.t, err)
-	testkit.Await(fix.t, "leaders of "+name, func() error { _, err := fix.a.TopicEnds(fix.ctx, name); return err })
 }
 
 // produceToSource produces records to a source topic.

@@ -15,11 +15,6 @@ import (
 	"kagami/test/testkit"
 )
 
-// Poll is [testkit.Poll].
-//
-// Deprecated: use testkit.Poll.
-func Poll(ctx context.Context, f func() error) error { return testkit.Poll(ctx, f) }
-
 // Client returns a new franz-go client for the cluster. The caller must close it. On a secure
 // cluster, the client authenticates as the super user.
 func (c *Cluster) Client(opts ...kgo.Opt) (*kgo.Client, error) {

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -39,9 +38,6 @@ type Cluster struct {
 	Nodes map[messages.NodeID]*Node
 	disks map[messages.NodeID]*Disk
 }
-
-// ClusterTimeout bounds the startup of a cluster node.
-const ClusterTimeout = 90 * time.Second
 
 // NewCluster reserves peer addresses but starts no node. Set KAGAMI_TEST_LOG to print the logs.
 func NewCluster(t *testing.T, ids []messages.NodeID, options ...string) *Cluster {
@@ -162,16 +158,6 @@ func (c *Cluster) Stop(id messages.NodeID) {
 func (c *Cluster) Connect(id messages.NodeID) (*client.Client, *kgo.Client, *kadm.Client) {
 	c.T.Helper()
 	return Connect(c.T, c.Nodes[id].Kafka())
-}
-
-// CreateTopic creates a topic with three replicas.
-//
-// Deprecated: use testkit.CreateTopic.
-func (c *Cluster) CreateTopic(adm *kadm.Client, name string, partitions int32) {
-	c.T.Helper()
-	resp, err := adm.CreateTopic(c.T.Context(), partitions, 3, nil, name)
-	require.NoError(c.T, err)
-	require.NoError(c.T, resp.Err)
 }
 
 // AwaitEqualReplicas waits until nodes a and b hold the same bytes for every partition of a topic.

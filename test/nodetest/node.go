@@ -13,7 +13,6 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
@@ -22,9 +21,6 @@ import (
 	"kagami/internal/ports"
 	"kagami/test/testkit"
 )
-
-// Timeout bounds every wait for a condition. It is generous so that tests pass on a busy machine.
-const Timeout = 30 * time.Second
 
 // NoRebalanceDelay is the setting that lets a new group form immediately.
 const NoRebalanceDelay = "group.initial.rebalance.delay.ms=0"
@@ -127,20 +123,4 @@ func (n *Node) Counter(t *testing.T, name string) int {
 	_, err = fmt.Sscan(value, &count)
 	require.NoError(t, err)
 	return int(count)
-}
-
-// Await is [testkit.Await].
-//
-// Deprecated: use testkit.Await.
-func Await(t *testing.T, what string, f func() error) {
-	t.Helper()
-	testkit.Await(t, what, f)
-}
-
-// AwaitFor is [testkit.AwaitWithin].
-//
-// Deprecated: use testkit.AwaitWithin.
-func AwaitFor(t *testing.T, timeout time.Duration, what string, f func() error) {
-	t.Helper()
-	testkit.AwaitWithin(t, timeout, what, f)
 }

@@ -216,19 +216,6 @@ func (fix *fixture) requireOK(res client.TopicResults, err error) {
 	require.NoError(fix.t, res.Err())
 }
 
-// await polls until f returns nil.
-func (fix *fixture) await(f func() error) {
-	fix.t.Helper()
-	testkit.AwaitWithin(fix.t, waitTimeout, "-", f)
-}
-
-func (fix *fixture) awaitWithin(limit time.Duration, f func() error) {
-	fix.t.Helper()
-	ctx, cancel := context.WithTimeout(fix.ctx, limit)
-	defer cancel()
-	require.NoError(fix.t, testkit.Poll(ctx, f))
-}
-
 func (fix *fixture) awaitState(state string, topics ...string) {
 	fix.t.Helper()
 	ctx, cancel := context.WithTimeout(fix.ctx, waitTimeout)

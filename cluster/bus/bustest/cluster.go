@@ -32,10 +32,6 @@ type Cluster struct {
 	Servers map[messages.NodeID]*bus.Server
 }
 
-// WaitMax is the timeout of Eventually and Context. It is generous because CI machines can be slow
-// and elections take seconds.
-const WaitMax = 90 * time.Second
-
 // FreeAddress returns an unused loopback address.
 func FreeAddress(tb testing.TB) string {
 	tb.Helper()
@@ -111,17 +107,6 @@ func (c *Cluster) Stop(id messages.NodeID) {
 // Bus opens a bus on a running node. Test cleanup closes the bus before the servers.
 func (c *Cluster) Bus(id messages.NodeID) *bus.Bus {
 	return Open(c.tb, func(o *bus.Config) { o.Node, o.Server = id, c.Servers[id] })
-}
-
-// Eventually polls f until it returns true. f runs in the test's goroutine, so it may fail the
-// test.
-func Eventually(tb testing.TB, what string, f func() bool) {
-	tb.Helper()
-	for end := time.Now().Add(WaitMax); !f(); time.Sleep(20 * time.Millisecond) { //nolint:forbidigo // test support code
-		if time.Now().After(end) { //nolint:forbidigo // test support code
-			tb.Fatalf("timed out waiting for %s", what)
-		}
-	}
 }
 
 // Context returns a context that expires after testkit.Timeout. Unlike tb.Context, it is still valid when
