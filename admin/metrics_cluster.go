@@ -6,7 +6,10 @@ import "github.com/prometheus/client_golang/prometheus"
 type ClusterSample struct {
 	Offline, UnderReplicated int            // numbers of offline and under-replicated partitions, over all topics
 	MirrorPartitions         map[string]int // number of partitions, by mirror name
-	DiskBytes, DiskFreeBytes int64          // negative if unknown
+	DiskBytes, DiskFreeBytes int64          // DiskBytes is not positive if unknown
+
+	Node, DataDir                           string
+	MirrorReserveBytes, ProduceReserveBytes int64
 }
 
 func clusterMetrics() []metric {
@@ -33,5 +36,15 @@ func clusterMetrics() []metric {
 			prometheus.GaugeValue, func(s *Sample) float64 { return float64(s.Cluster.UnderReplicated) }),
 		disk("kagami_disk_size_bytes", "Size of the file system that holds log.dirs.", func(c ClusterSample) int64 { return c.DiskBytes }),
 		disk("kagami_disk_free_bytes", "Usable space on the file system that holds log.dirs.", func(c ClusterSample) int64 { return c.DiskFreeBytes }),
+		{
+			name: "kagami_disk_reserve_bytes", kind: prometheus.GaugeValue, labels: []string{"node", "dir", "stops"},
+			help: "Free space at which mirroring or producing to this node's disk stops. Only on Linux.",
+			values: func(s *Sample, add func(float64, ...string)) {
+				if c := s.Cluster; c.DiskBytes > 0 {
+					add(float64(c.MirrorReserveBytes), c.Node, c.DataDir, "mirroring")
+					add(float64(c.ProduceReserveBytes), c.Node, c.DataDir, "producing")
+				}
+			},
+		},
 	}
 }

@@ -40,7 +40,7 @@ func TestMetricsOutputMatchesGoldenFile(t *testing.T) {
 				{Mirror: "down", Active: true, RPO: 100 * time.Second, Stalled: 2},
 				{Mirror: "paused", RPO: time.Hour},
 			},
-			Cluster:      ClusterSample{Offline: 1, UnderReplicated: 2, MirrorPartitions: map[string]int{"m": 3}, DiskBytes: 1000, DiskFreeBytes: 400},
+			Cluster:      ClusterSample{Offline: 1, UnderReplicated: 2, MirrorPartitions: map[string]int{"m": 3}, DiskBytes: 1000, DiskFreeBytes: 400, Node: "1", DataDir: "/data", MirrorReserveBytes: 450, ProduceReserveBytes: 200},
 			Certificates: []CertificateSample{{"CLIENTS", time.Unix(1800000000, 0)}},
 			Groups: []GroupSample{
 				{Type: "classic", State: "Stable", Groups: 2, Members: 5, Offsets: 7}, {Type: "consumer", State: "Empty", Groups: 1, Offsets: 1},

@@ -63,6 +63,8 @@ type Config struct {
 
 	// LogDir, if set, supplies the data for DescribeLogDirs.
 	LogDir func() LogDir
+	// DiskWarnings, if set, describes the disks of the cluster that have reached a reserve.
+	DiskWarnings func() []string
 	// JournalUse, if set, reports how many JetStream streams of the replication journal still
 	// depend on this node. DescribeLogDirs returns the result to the tool that drains a node.
 	JournalUse func(context.Context) messages.JournalUse

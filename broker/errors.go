@@ -70,6 +70,7 @@ var codes = []struct {
 	{messages.ErrNotEnoughReplicas, kerr.NotEnoughReplicas.Code},
 	{messages.ErrTooLarge, kerr.MessageTooLarge.Code},
 	{messages.ErrStorage, kerr.KafkaStorageError.Code},
+	{messages.ErrLowDiskSpace, kerr.KafkaStorageError.Code},
 	{messages.ErrThrottled, kerr.ThrottlingQuotaExceeded.Code},
 	{messages.ErrReadOnlyTopic, kerr.PolicyViolation.Code}, // existing clients do not know KIP-1279's READ_ONLY_TOPIC code
 	{messages.ErrInvalidMirrorName, wire.CodeInvalidClusterMirrorName},

@@ -57,6 +57,8 @@ type DescribedMirror struct {
 	Conflicts []string
 	// DiscoveryProblem says why other selected source topics may not be mirrored, or is empty.
 	DiscoveryProblem string
+	// DiskWarnings has one description per live node whose disk has reached a reserve.
+	DiskWarnings []string
 	// StreamsGroups are the mirrored groups that use group.protocol=streams on the source. After a
 	// failover, their applications need group.protocol=classic.
 	StreamsGroups []string
@@ -207,6 +209,9 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 		}
 		existing.OffsetsAge = max(existing.OffsetsAge, durationOrUnknown(m.OffsetsAgeMs))
 		existing.DiscoveryProblem = cmp.Or(existing.DiscoveryProblem, m.DiscoveryProblem)
+		if len(m.DiskWarnings) > len(existing.DiskWarnings) { // every node reports the whole cluster
+			existing.DiskWarnings = m.DiskWarnings
+		}
 		existing.Conflicts = slices.Compact(slices.Sorted(slices.Values(append(existing.Conflicts, m.Conflicts...))))
 		existing.StreamsGroups = slices.Compact(slices.Sorted(slices.Values(append(existing.StreamsGroups, m.StreamsGroups...))))
 		for _, t := range m.Topics {

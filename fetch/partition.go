@@ -74,7 +74,7 @@ type partition struct {
 	nearEpoch        int32
 	partialResponses int // consecutive responses that held only a partial batch
 	rangeTries       int
-	errorCount       int // consecutive responses with an error code
+	errorCount       int // consecutive responses with an error code or without disk space
 
 	deleteRetentionMillis int64 // cached delete.retention.ms of the source topic
 	deleteRetentionExpiry time.Time

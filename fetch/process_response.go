@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -102,6 +103,10 @@ func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedR
 		var head []byte
 		head, rest = batch.Split(rest, w.cfg.AppendBytesMax)
 		got, err := p.sink.AppendMirror(ctx, at, head)
+		if errors.Is(err, messages.ErrLowDiskSpace) {
+			w.awaitDiskSpace(ctx, p, queued, d, err)
+			return
+		}
 		if err != nil {
 			if end := p.sink.State().End; end != at {
 				// Another writer moved the log end, so this response is stale.
@@ -143,6 +148,25 @@ func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedR
 	if d.Scan.Batches == 0 && d.Scan.Partial != 0 {
 		w.handlePartialBatch(p, queued, d.Scan)
 	}
+}
+
+// diskBackoffMax limits the pause before records that found no disk space are fetched again. It is
+// below StaleAfter, so that the lag stays known.
+const diskBackoffMax = 8 * time.Second
+
+// awaitDiskSpace drops batches for which there is no disk space, and fetches them again later. The
+// partition does not fail, so it resumes by itself however long the shortage lasts. It still follows
+// the source's log start, which frees space.
+func (w *Worker) awaitDiskSpace(ctx context.Context, p *partition, queued queuedResponse, d Decision, cause error) {
+	if err := w.raiseLogStart(ctx, p, d.LogStart, queued.response.HighWatermark); err != nil {
+		w.handleSinkError(ctx, p, fmt.Errorf("raise log start of %s to %d: %w", p.tp, d.LogStart, err))
+		return
+	}
+	p.errorCount++
+	now := w.clock.Now()
+	p.lag.recordError(now, cause)
+	p.backoff(now.Add(min(time.Duration(p.errorCount)*time.Second, diskBackoffMax)))
+	p.resumeAtLogEnd()
 }
 
 // raiseLogStart advances the local log start offset towards the source's, but not beyond the local

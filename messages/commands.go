@@ -201,6 +201,9 @@ type PlaceLeaders struct {
 	// Lagging lists live nodes that are catching up or not serving yet. They keep their
 	// leaderships, but become leaders of other partitions only if no other replica can.
 	Lagging []NodeID
+	// Full lists live nodes whose disk has no room for records. They give up the leadership of each
+	// partition that a majority of its replicas can continue without them.
+	Full []NodeID
 	// Alone is the metadata offset up to which the cluster had a single node. Topics created before
 	// that offset were limited to one replica, so the controller adds replicas to them now.
 	Alone int64

@@ -35,6 +35,10 @@ var (
 	ErrInvalidUpdateVersion    = errors.New("invalid update version")
 	ErrSettingsChanged         = errors.New("decided on what has changed meanwhile")
 
+	// ErrLowDiskSpace rejects records that would use a disk's reserve. Nothing was stored. Producers
+	// receive it as KAFKA_STORAGE_ERROR, which they retry.
+	ErrLowDiskSpace = errors.New("low disk space")
+
 	// ErrReadOnlyTopic rejects a write to a mirror topic that is not STOPPED. Producers receive it
 	// as POLICY_VIOLATION, because they do not know KIP-1279's error code.
 	ErrReadOnlyTopic        = errors.New("READ_ONLY_TOPIC")

@@ -161,6 +161,11 @@ func (l *segmentLog) Roll() error {
 	return l.rollLocked()
 }
 
+// emptiedSegmentBytesMin is the size from which RaiseLogStart replaces an active segment whose records
+// have all been removed. Waiting for the segment to roll would keep its space for good if the disk
+// has no room for more records. Smaller segments are not worth the fsyncs.
+const emptiedSegmentBytesMin = 256 << 10
+
 // RaiseLogStart syncs the new log start offset before it deletes a segment. If no segment is
 // deleted, the sync is left to the next flush.
 func (l *segmentLog) RaiseLogStart(offset int64) error {
@@ -177,6 +182,11 @@ func (l *segmentLog) RaiseLogStart(offset int64) error {
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
+	if offset == l.End() && l.activeSegment().size >= emptiedSegmentBytesMin {
+		if err := l.rollLocked(); err != nil {
+			return err
+		}
+	}
 	_, err := l.raiseLogStartLocked(offset)
 	return err
 }

@@ -31,7 +31,9 @@ type Replica interface {
 
 // Config configures a [Cleaner]. All fields are required.
 type Config struct {
-	Node messages.NodeID
+	// CheckSpace, if set, returns an error if the disk has no room for more temporary files.
+	CheckSpace func() error
+	Node       messages.NodeID
 	// Each calls f for every replica of a compacted topic until f returns false.
 	Each   func(f func(Replica, replica.CompactionSettings) bool)
 	Static map[string]string // settings from the node's config file
@@ -243,7 +245,13 @@ func (c *Cleaner) compactLog(ctx context.Context, d dueLog) {
 }
 
 // throttle sleeps for as long as reading or writing the given bytes takes at the configured rate.
+// It ends the compaction if its temporary files are about to fill the disk.
 func (c *Cleaner) throttle(ctx context.Context, bytes int) error {
+	if c.config.CheckSpace != nil {
+		if err := c.config.CheckSpace(); err != nil {
+			return err
+		}
+	}
 	pause := float64(bytes) / c.current.Load().rate * float64(time.Second)
 	if pause < float64(time.Microsecond) {
 		return context.Cause(ctx)

@@ -238,3 +238,21 @@ func TestCleanerLimitsLogsLoadedPerRound(t *testing.T) {
 		require.Equal(t, 250, calls())
 	})
 }
+
+func TestCompactionEndsWhenTheDiskRunsOutAndIsRetried(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newFakeLog(t, 1)
+		l.work, l.worked = 1, make(chan time.Time, 2)
+		w, roomAt := &testCleaner{}, time.Now().Add(30*time.Second)
+		w.logs = append(w.logs, cleanable{l})
+		w.Cleaner = New(t.Context(), Config{Node: 1, Each: w.each, Clock: clock.Wall{}, Log: zap.NewNop(), CheckSpace: func() error {
+			if time.Now().Before(roomAt) {
+				return messages.ErrLowDiskSpace
+			}
+			return nil
+		}})
+		defer w.Close()
+		require.False(t, (<-l.worked).Before(roomAt))
+		require.Positive(t, w.Counts().Failures)
+	})
+}

@@ -19,6 +19,7 @@ type placement struct {
 	live       map[messages.NodeID]bool
 	behind     map[messages.NodeID]map[messages.PartitionKey]bool
 	lagging    map[messages.NodeID]bool
+	full       []messages.NodeID
 	registered map[messages.NodeID]bool // nodes that are registered in the metadata; nil means all
 	loads      *leaderLoads             // leader counts per node; nil if rebalancing is not possible (see canRebalance)
 	// rebalancesLeft is how many more partitions this command may take from healthy leaders in
@@ -37,7 +38,7 @@ func PlacementDue(img *metadata.Image, cmd messages.PlaceLeaders, node messages.
 // placeLeaders replaces failed leaders, moves leadership back to preferred leaders, adds missing
 // replicas and evens out the number of leaders per node. It changes at most c.Max partitions.
 func (p *plan) placeLeaders(c messages.PlaceLeaders) {
-	pl := placement{live: make(map[messages.NodeID]bool, len(c.Live)), behind: make(map[messages.NodeID]map[messages.PartitionKey]bool), lagging: make(map[messages.NodeID]bool), rebalancesLeft: c.Back, changesLeft: c.Max}
+	pl := placement{live: make(map[messages.NodeID]bool, len(c.Live)), behind: make(map[messages.NodeID]map[messages.PartitionKey]bool), lagging: make(map[messages.NodeID]bool), full: c.Full, rebalancesLeft: c.Back, changesLeft: c.Max}
 	for _, n := range c.Live {
 		pl.live[n] = true
 	}
@@ -89,8 +90,8 @@ func (p *plan) targetReplicationFactor(t *metadata.Topic, singleNodeEnd int64) i
 }
 
 // nextPartitionChange returns the next change for one partition, or nil if it needs none. In order
-// of priority, it replaces a leader that is down or behind, moves leadership back to the preferred
-// leader, or changes the replica list.
+// of priority, it replaces a leader that is down, behind or out of disk space, moves leadership back
+// to the preferred leader, or changes the replica list.
 func (pl *placement) nextPartitionChange(t *metadata.Topic, n int32, part metadata.Partition, factor int) metadata.Record {
 	key := t.Key(n)
 	eligible := func(node messages.NodeID) bool { return pl.live[node] && !pl.behind[node][key] }
@@ -106,6 +107,13 @@ func (pl *placement) nextPartitionChange(t *metadata.Topic, n int32, part metada
 		}
 		r.Leader = int32(part.Replicas[i])
 		return r
+	}
+	if slices.Contains(pl.full, part.Leader) {
+		others := slices.DeleteFunc(slices.Clone(part.Replicas), func(node messages.NodeID) bool { return !eligible(node) || slices.Contains(pl.full, node) })
+		if 2*len(others) > len(part.Established()) {
+			r.Leader = int32(others[max(0, slices.IndexFunc(others, func(node messages.NodeID) bool { return !pl.lagging[node] }))])
+			return r
+		}
 	}
 	if preferred := part.Replicas[0]; preferred != part.Leader && eligible(preferred) && !pl.lagging[preferred] && pl.rebalancesLeft > 0 {
 		pl.rebalancesLeft--

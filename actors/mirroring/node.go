@@ -42,7 +42,7 @@ type Config struct {
 	// the given position. Report is nil in a single-node cluster.
 	Report func(node messages.NodeID, key messages.PartitionKey, position int64) partition.ReplicaReport
 	// AppendBytesMax limits the size of a fetcher's appends (see
-	// [fetch.WorkerConfig.AppendBytesMax]). It is 0 in a single-node cluster.
+	// [fetch.WorkerConfig.AppendBytesMax]).
 	AppendBytesMax int
 	// DiskParallel limits how many partitions truncate their log or append markers at a time. Zero
 	// selects the default (see [partition.Config.DiskParallel]).

@@ -48,6 +48,7 @@ type Health struct {
 	wasComplete bool // the partition has caught up with the source at least once
 	fetchFailed bool // the latest fetch failed
 	unreachable bool // the latest fetch failed because no connection to the source could be opened
+	diskLow     bool // the latest fetched records found no disk space
 }
 
 // fetchErrorGrace is how long fetches may fail before a partition is at risk. It covers an
@@ -68,7 +69,7 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 		p.Level, p.RPO = protection.FailedOver, -1
 	case h.desired == messages.DesiredPaused:
 		p.Reason = "mirroring is paused"
-	case h.Stalled, h.Stale, h.unreachable, h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace):
+	case h.Stalled, h.Stale, h.unreachable, h.diskLow, h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace):
 		p.Reason = h.Cause
 	case h.Lag < 0:
 		p.Level, p.Reason = protection.CatchingUp, "mirroring is starting"
@@ -118,6 +119,7 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 	case h.fetchFailed:
 		op, ok := errors.AsType[*net.OpError](lag.LastError.Err)
 		h.Cause, h.unreachable = lag.LastError.Err.Error(), ok && op.Op == "dial"
+		h.diskLow = errors.Is(lag.LastError.Err, messages.ErrLowDiskSpace)
 	case h.Stale:
 		h.Cause = cmp.Or(lag.Delay, "the source has not responded")
 	case h.Stalled && mirroring:

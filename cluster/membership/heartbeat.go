@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"kagami/cluster/disk"
 	"kagami/cluster/journal"
 	"kagami/messages"
 )
@@ -16,18 +17,20 @@ type Heartbeat struct {
 	Number      uint64           // each process numbers its heartbeats from 1
 	Leads       int              // number of partitions that the node leads
 	Shards      []journal.ShardProgress
-	Extension   []byte // up to 64 KiB of data from other packages, such as the out-of-sync replicas
-	Leaving     bool   // the node is shutting down and should lead no partitions
-	Starting    bool   // the node does not serve clients yet and should not be made a leader
-	Rewound     bool   // the journal has lost messages that the node has applied
-	CatchingUp  bool   // the node is still copying the journal, or applying what it missed before its start
-	final       bool   // the last heartbeat before the process exits
+	Disk        disk.Usage // the free space of the node's disk; its Node field is not sent
+	Extension   []byte     // up to 64 KiB of data from other packages, such as the out-of-sync replicas
+	Leaving     bool       // the node is shutting down and should lead no partitions
+	Starting    bool       // the node does not serve clients yet and should not be made a leader
+	Rewound     bool       // the journal has lost messages that the node has applied
+	CatchingUp  bool       // the node is still copying the journal, or applying what it missed before its start
+	final       bool       // the last heartbeat before the process exits
 }
 
 // A heartbeat is encoded as follows. Numbers are varints, and (s) marks the signed ones.
 //
 //	version | flags | node (s) | incarnation, 16 bytes | number | leads |
-//	shard count | per shard: shard (s), applied, checkpointed | length | extension
+//	shard count | per shard: shard (s), applied, checkpointed | length | extension |
+//	with flagDisk: size (s), free (s), produce reserve (s), mirror reserve (s), length, directory
 //
 // Add new data as a flag or to the extension. Any other change needs a new version, which older nodes reject.
 const (
@@ -37,6 +40,7 @@ const (
 	flagStarting      = 4
 	flagRewound       = 8
 	flagCatchingUp    = 16
+	flagDisk          = 128
 	shardsMax         = 1 << 12
 	extensionBytesMax = 64 << 10
 )
@@ -61,6 +65,9 @@ func (h *Heartbeat) encode() []byte {
 	if h.Starting {
 		flags |= flagStarting
 	}
+	if h.Disk.Size > 0 {
+		flags |= flagDisk
+	}
 	out = append(out, heartbeatVersion, flags)
 	out = binary.AppendVarint(out, int64(h.Node))
 	out = append(out, h.Incarnation[:]...)
@@ -73,7 +80,14 @@ func (h *Heartbeat) encode() []byte {
 		out = binary.AppendUvarint(out, s.Checkpointed)
 	}
 	out = binary.AppendUvarint(out, uint64(len(h.Extension)))
-	return append(out, h.Extension...)
+	out = append(out, h.Extension...)
+	if d := h.Disk; flags&flagDisk != 0 {
+		for _, bytes := range []int64{d.Size, d.Free, d.ProduceReserve, d.MirrorReserve} {
+			out = binary.AppendVarint(out, bytes)
+		}
+		out = append(binary.AppendUvarint(out, uint64(len(d.Dir))), d.Dir...)
+	}
+	return out
 }
 
 func decodeHeartbeat(in []byte) (*Heartbeat, error) {
@@ -107,6 +121,10 @@ func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 	}
 	if n > 0 {
 		b.Extension = r.bytes(n)
+	}
+	if in[1]&flagDisk != 0 {
+		b.Disk = disk.Usage{Size: r.readVarint(), Free: r.readVarint(), ProduceReserve: r.readVarint(), MirrorReserve: r.readVarint()}
+		b.Disk.Dir = string(r.bytes(r.readUvarint()))
 	}
 	if r.short || len(r.rest) > 0 {
 		return nil, fmt.Errorf("%w: length %d does not match the contents", errInvalidHeartbeat, len(in))

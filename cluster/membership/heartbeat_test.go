@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
 
+	"kagami/cluster/disk"
 	"kagami/cluster/journal"
 	"kagami/messages"
 )
@@ -26,6 +27,11 @@ func TestHeartbeatEncodingIsStable(t *testing.T) {
 	const golden = "010706ab0000000000000000000000000000cdac020702010504188080808080200003657874"
 	require.Equal(t, golden, hex.EncodeToString(b.encode()))
 	got, err := decodeHeartbeat(b.encode())
+	require.NoError(t, err)
+	require.Empty(t, cmp.Diff(b, got, cmp.AllowUnexported(Heartbeat{})))
+
+	b.Disk = disk.Usage{Dir: "/data", Size: 1 << 40, Free: 3, ProduceReserve: 4, MirrorReserve: 5}
+	got, err = decodeHeartbeat(b.encode())
 	require.NoError(t, err)
 	require.Empty(t, cmp.Diff(b, got, cmp.AllowUnexported(Heartbeat{})))
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"kagami/cluster/disk"
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -20,8 +21,12 @@ import (
 // persistence.ErrOutOfOrderSequence, messages.ErrUnknownLeaderEpoch if the client's leader epoch is
 // newer, and messages.ErrInvalidRequest.
 func (r *Replica) AppendClient(ctx context.Context, batches []byte, opts persistence.ClientAppend) (persistence.AppendInfo, error) {
+	route, err := r.admitAppend(ctx, batches, disk.ProduceReserve)
+	if err != nil {
+		return persistence.AppendInfo{}, err
+	}
 	r.mu.Lock()
-	info, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendClientLocked(ctx, batches, opts) })
+	info, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendClientLocked(ctx, batches, opts, route) })
 	r.mu.Unlock()
 	if err == nil {
 		r.notifyWatchers()
@@ -58,7 +63,7 @@ func (r *Replica) retryAtLogEndLocked(try func() (persistence.AppendInfo, error)
 	return info, fmt.Errorf("%w: %w", messages.ErrNotLeader, err)
 }
 
-func (r *Replica) appendClientLocked(ctx context.Context, batches []byte, opts persistence.ClientAppend) (persistence.AppendInfo, error) {
+func (r *Replica) appendClientLocked(ctx context.Context, batches []byte, opts persistence.ClientAppend, route disk.Route) (persistence.AppendInfo, error) {
 	s := r.order.State()
 	if err := r.checkLeader(s); err != nil {
 		return persistence.AppendInfo{}, err
@@ -107,7 +112,7 @@ func (r *Replica) appendClientLocked(ctx context.Context, batches []byte, opts p
 		return persistence.AppendInfo{}, fmt.Errorf("append to %s: %w", r.tp, err)
 	}
 	op := journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: messages.ClassClient, Base: s.LogEnd, End: end, Batches: batches}
-	done, err := r.replicateLocked(ctx, op, opts.MinReplicas)
+	done, err := r.replicateLocked(ctx, op, opts.MinReplicas, route)
 	return done.Append, err
 }
 
@@ -157,6 +162,10 @@ func (r *Replica) appendMirror(ctx context.Context, generation *int64, base int6
 	if err != nil {
 		return persistence.AppendInfo{}, fmt.Errorf("append to %s: %w", r.tp, err)
 	}
+	route, err := r.admitAppend(ctx, batches, disk.MirrorReserve)
+	if err != nil {
+		return persistence.AppendInfo{}, err
+	}
 	r.mu.Lock()
 	s := r.order.State()
 	op := journal.Operation{Generation: s.Generation, Class: messages.ClassMirror, Base: base, End: end, Batches: batches}
@@ -168,7 +177,7 @@ func (r *Replica) appendMirror(ctx context.Context, generation *int64, base int6
 		err = &EpochAheadError{Partition: r.tp, BatchEpoch: top, Claimed: s.Epoch}
 	}
 	if err == nil {
-		info, err = r.appendLocked(ctx, op)
+		info, err = r.appendLocked(ctx, op, route)
 	}
 	r.mu.Unlock()
 	if err == nil {
@@ -179,7 +188,8 @@ func (r *Replica) appendMirror(ctx context.Context, generation *int64, base int6
 
 // AppendInternal appends batches that the broker generates, such as markers and internal topic
 // records. It sets offsets and the leader epoch in place and does not check producer sequences. It
-// works while client writes are blocked, but not while the partition is mirroring.
+// works while client writes are blocked and on a disk that has reached its reserves, but not
+// while the partition is mirroring.
 func (r *Replica) AppendInternal(ctx context.Context, batches []byte) (persistence.AppendInfo, error) {
 	r.mu.Lock()
 	info, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendInternalLocked(ctx, batches) })
@@ -207,12 +217,12 @@ func (r *Replica) appendInternalLocked(ctx context.Context, batches []byte) (per
 	if err != nil {
 		return persistence.AppendInfo{}, fmt.Errorf("append to %s: %w", r.tp, err)
 	}
-	return r.appendLocked(ctx, journal.Operation{Generation: s.Generation, Class: messages.ClassInternal, Base: s.LogEnd, End: end, Batches: batches})
+	return r.appendLocked(ctx, journal.Operation{Generation: s.Generation, Class: messages.ClassInternal, Base: s.LogEnd, End: end, Batches: batches}, disk.Route{})
 }
 
-func (r *Replica) appendLocked(ctx context.Context, op journal.Operation) (persistence.AppendInfo, error) {
+func (r *Replica) appendLocked(ctx context.Context, op journal.Operation, route disk.Route) (persistence.AppendInfo, error) {
 	op.Kind = journal.OpAppend
-	done, err := r.replicateLocked(ctx, op, 0)
+	done, err := r.replicateLocked(ctx, op, 0, route)
 	return done.Append, err
 }
 

@@ -280,7 +280,7 @@ func (rs *Replicas) open(ctx context.Context, k *reconcileTask) (*Replica, error
 	r, err := Open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: rs.opts.Node,
 		Log: log, Checkpoints: rs.opts.Checkpoints, Admit: k.topic.Desired == messages.DesiredNone, Logger: rs.log,
-		shard: rs.shardOf(info.Key), created: rs.isNew(k), added: rs.isAdded(k), startsEmpty: rs.startsEmpty(k), shardStarted: rs.shardsStarted, quarantine: rs.quarantine,
+		shard: rs.shardOf(info.Key), created: rs.isNew(k), added: rs.isAdded(k), startsEmpty: rs.startsEmpty(k), shardStarted: rs.shardsStarted, quarantine: rs.quarantine, disks: rs.opts.Disks,
 	})
 	if err != nil {
 		return nil, errors.Join(err, log.Close())

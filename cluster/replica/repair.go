@@ -31,6 +31,9 @@ type copyChunk struct {
 	truncations TruncationCount
 	purged      int64  // the peer may have removed tombstones and markers below this offset
 	batches     []byte // record batches from the requested offset on; empty at the peer's log end
+	// noRoom is set if this node has no disk space for the batches. The replica then only removes the
+	// records that the peer no longer has, so that retention frees the space to catch up.
+	noRoom error
 }
 
 // copyBytesMax is the approximate number of bytes of its log that a peer returns per copy request.
@@ -183,6 +186,7 @@ func (o *replicatedOrderer) repair(ctx context.Context, peers copier) error {
 		if err != nil {
 			return err
 		}
+		p.noRoom = o.shard.replicator.admitCopy(ctx, o.local.key, p.batches)
 		postponed := o.shard.replicator.paceCopy(o.local.key, len(p.batches))
 		done, next, err := o.applyChunk(p, at)
 		if done {
@@ -325,7 +329,7 @@ func (o *replicatedOrderer) beginCopyLocked(p copyChunk) error {
 
 func (o *replicatedOrderer) appendChunkLocked(p copyChunk) error {
 	log, had := o.local.log, o.local.log.End()
-	if len(p.batches) > 0 {
+	if len(p.batches) > 0 && p.noRoom == nil {
 		if _, err := log.Append(p.batches, persistence.AppendOptions{CheckCRC: true}); err != nil {
 			return fmt.Errorf("append a copy to %s: %w", o.local.key, err)
 		}
@@ -340,7 +344,7 @@ func (o *replicatedOrderer) appendChunkLocked(p copyChunk) error {
 			return fmt.Errorf("raise the log start of %s: %w", o.local.key, err)
 		}
 	}
-	return nil
+	return p.noRoom
 }
 
 // readChunk serves a peer's copy request. It waits until this node has applied the journal up to

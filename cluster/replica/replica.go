@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/disk"
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/persistence"
@@ -23,7 +24,8 @@ import (
 // Changes fail with messages.ErrNotLeader if this node is not the leader, or if a leader change,
 // truncation or mode change has fenced them. They fail with messages.ErrFencedLeaderEpoch for a
 // stale epoch, and with messages.ErrReadOnlyTopic if the partition does not currently accept this
-// kind of write. Disk errors wrap persistence.ErrStorage or messages.ErrStorage.
+// kind of write. Disk errors wrap persistence.ErrStorage or messages.ErrStorage. Mirrored and
+// produced records that would use a disk's reserve fail with messages.ErrLowDiskSpace.
 type Replica struct {
 	suspensions atomic.Int32 // retention and compaction are suspended while this is above zero
 
@@ -35,6 +37,7 @@ type Replica struct {
 	logger      *zap.Logger
 
 	quarantine *nodeQuarantine // nil if removed records are not quarantined
+	disks      *disk.Guard     // nil if disk space is not checked
 
 	mu    sync.Mutex // held for the duration of each change
 	order orderer
@@ -99,6 +102,7 @@ type Options struct {
 	Logger      *zap.Logger
 
 	quarantine *nodeQuarantine
+	disks      *disk.Guard
 
 	shard        *shardReplicas // nil in a single-node cluster
 	created      bool           // the partition was created while this process ran
@@ -110,7 +114,7 @@ type Options struct {
 // Open restores a replica from its log and checkpoint, and completes a truncation that a crash has
 // interrupted. Appends fail until this node has become the leader by calling Claim.
 func Open(o Options) (*Replica, error) {
-	r := &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine}
+	r := &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine, disks: o.disks}
 	if err := r.openOrderer(o); err != nil {
 		return nil, fmt.Errorf("open replica %s: %w", o.Partition, err)
 	}

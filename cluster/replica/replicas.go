@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/disk"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -45,6 +46,8 @@ type ReplicasOptions struct {
 	Metadata *Replica
 	// Quarantine keeps the records that mirroring removes. If nil, they are not kept.
 	Quarantine *quarantine.Store
+	// Disks keeps records out of the disks' reserves. If nil, they may fill the disks.
+	Disks *disk.Guard
 	// Static is the node's static broker configuration, by Kafka config name.
 	Static map[string]string
 	// FlushAlways fsyncs every append to any topic. By default only appends to internal topics are

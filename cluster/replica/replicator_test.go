@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/bus/bustest"
+	"kagami/cluster/disk"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/journaltest"
 	"kagami/cluster/journal/shard"
@@ -37,6 +38,7 @@ type testCluster struct {
 	// stageBytesMin is the size from which appends are sent directly to followers; 0 selects the
 	// default. Setting it also disables the fsync of those appends.
 	stageBytesMin int
+	disks         *disk.Guard // optional, shared by all nodes
 	noCopies      atomic.Bool // makes copies of topic replicas fail
 
 	unsynced     *atomic.Pointer[string] // if set, fsync fails for paths that contain the stored string
@@ -193,7 +195,7 @@ func (n *clusterNode) start() {
 	})
 	require.NoError(t, err)
 	n.quarantine = openQuarantine(t, persistence.OSFS{}, n.dir)
-	n.replicas = NewReplicas(ctx, ReplicasOptions{Quarantine: n.quarantine, Node: n.id, Logs: n.broken.wrap(n.manager), Checkpoints: n.checkpoints, Replicator: n.journal, Logger: log, ClaimRetry: retry})
+	n.replicas = NewReplicas(ctx, ReplicasOptions{Quarantine: n.quarantine, Disks: n.s.disks, Node: n.id, Logs: n.broken.wrap(n.manager), Checkpoints: n.checkpoints, Replicator: n.journal, Logger: log, ClaimRetry: retry})
 	n.cancel = n.store.Subscribe(n.replicas.Apply)
 	n.running = true
 	n.serving.Store(n.journal)

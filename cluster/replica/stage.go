@@ -194,12 +194,12 @@ func (o *replicatedOrderer) saveStaged() error {
 }
 
 // saveTail copies the batches from offset on to a separate file before the log is rolled back to a
-// checkpoint. The journal contains the batches of small appends only, so a replay takes those of
-// large appends from that file. Nothing is saved if the range is too small to contain a large
-// append, or if the topic is internal, because its appends always go through the journal.
+// checkpoint. The journal lacks the batches of staged appends, which can be of any size while a disk
+// is full, so a replay takes them from that file. Nothing is saved for an internal topic, because
+// its appends always go through the journal.
 func (o *replicatedOrderer) saveTail(offset int64) error {
 	tail, err := o.local.log.PlanTruncation(offset)
-	if err != nil || tail.Bytes < int64(o.shard.replicator.opts.stageBytesMin) || messages.IsInternalTopic(o.local.tp.Topic) {
+	if err != nil || tail.Bytes == 0 || messages.IsInternalTopic(o.local.tp.Topic) {
 		return err
 	}
 	return o.local.log.Tails().SaveFrom(offset)

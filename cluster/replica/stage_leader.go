@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/cluster/disk"
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -51,20 +52,23 @@ type stageHistory struct {
 // A retry at the same offset and generation (fencing token) also goes through the journal. The
 // first attempt's Commit can still be delivered after a timeout, so its batches must not be
 // overwritten.
-func (r *Replica) replicateLocked(ctx context.Context, op journal.Operation, minReplicas int) (Applied, error) {
+//
+// While a disk is full, small appends are staged too. Batches that must skip a follower never go
+// through the journal, which would deliver them to it.
+func (r *Replica) replicateLocked(ctx context.Context, op journal.Operation, minReplicas int, route disk.Route) (Applied, error) {
 	o, ok := r.order.(*replicatedOrderer)
-	if !ok || !o.shouldStage(op) {
+	if !ok || !o.shouldStage(op, route) {
 		return r.proposeLocked(ctx, op)
 	}
-	inlineSuffices := minReplicas <= journalCopies
+	inlineSuffices := minReplicas <= journalCopies && route.Skip == nil
 	if o.history.generation == op.Generation && o.history.base == op.Base {
 		if inlineSuffices {
 			return r.proposeLocked(ctx, op)
 		}
 		// This is a retry of an append whose first attempt may still commit. Sending it through the
-		// journal would store fewer than minReplicas copies. Instead, claim leadership again, which
-		// changes the fencing token and so invalidates the first attempt. The error makes the
-		// caller retry.
+		// journal would store fewer than minReplicas copies, or a copy on a full disk. Instead, claim
+		// leadership again, which changes the fencing token and so invalidates the first attempt. The
+		// error makes the caller retry.
 		if _, err := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: o.State().Epoch, Node: r.node}); err != nil {
 			return Applied{}, err
 		}
@@ -76,7 +80,7 @@ func (r *Replica) replicateLocked(ctx context.Context, op journal.Operation, min
 	commit := op
 	commit.Kind, commit.Size, commit.Digest = journal.OpCommit, int32(len(op.Batches)), batch.Digest(op.Batches)
 	rep := o.shard.replicator
-	err := o.stageOnQuorum(ctx, commit, minReplicas)
+	err := o.stageOnQuorum(ctx, commit, minReplicas, route.Skip)
 	switch {
 	case err == nil:
 		rep.stagedBytes.Add(int64(commit.Size))
@@ -86,6 +90,8 @@ func (r *Replica) replicateLocked(ctx context.Context, op journal.Operation, min
 		rep.fallbackBytes.Add(int64(commit.Size))
 		r.logger.Debug("too few replicas staged an append; sending it through the journal", zap.Stringer("replica", r.tp), zap.Error(err))
 		return r.proposeLocked(ctx, op)
+	case minReplicas <= journalCopies:
+		return Applied{}, fmt.Errorf("%w; without that node, %s", route.Cause, err.Error())
 	default:
 		return Applied{}, fmt.Errorf("append to %s: %w: %s", r.tp, messages.ErrNotEnoughReplicas, err.Error())
 	}
@@ -94,10 +100,10 @@ func (r *Replica) replicateLocked(ctx context.Context, op journal.Operation, min
 // shouldStage reports whether op's batches should be sent directly to the followers instead of
 // through the journal. That applies to large client or mirror appends to non-internal topics, if
 // the journal is expected to accept them.
-func (o *replicatedOrderer) shouldStage(op journal.Operation) bool {
+func (o *replicatedOrderer) shouldStage(op journal.Operation, route disk.Route) bool {
 	opts := &o.shard.replicator.opts
 	if opts.Stager == nil || op.Class == messages.ClassInternal || messages.IsInternalTopic(o.local.tp.Topic) ||
-		len(op.Batches) < opts.stageBytesMin || len(op.Batches) > opts.StageBytesMax {
+		len(op.Batches) < opts.stageBytesMin && !route.AvoidJournal || len(op.Batches) > opts.StageBytesMax {
 		return false
 	}
 	_, verdict := journal.Decide(o.State(), 0, op)
@@ -106,18 +112,18 @@ func (o *replicatedOrderer) shouldStage(op journal.Operation) bool {
 
 // stageOnQuorum sends the batches of a large append to all replicas in parallel, before its Commit
 // is proposed. It succeeds if they are stored on this node, on a majority and on at least
-// minReplicas replicas.
+// minReplicas replicas. It sends nothing to the nodes in skip.
 //
 // Like a Kafka leader, it waits for every follower that keeps up, not only for a majority.
 // Otherwise a slower follower could receive the Commit before the batches and fall out of sync.
-func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Operation, minReplicas int) error {
+func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Operation, minReplicas int, skip []messages.NodeID) error {
 	rep := o.shard.replicator
 	followers, majority, err := rep.followers(o.local.key)
 	if err != nil {
 		return err
 	}
 	needed, now := max(majority, minReplicas), rep.clock.Now()
-	followers = slices.DeleteFunc(followers, func(id messages.NodeID) bool { return now.Before(o.history.skipUntil[id]) })
+	followers = slices.DeleteFunc(followers, func(id messages.NodeID) bool { return slices.Contains(skip, id) || now.Before(o.history.skipUntil[id]) })
 
 	ctx, cancel := context.WithTimeoutCause(ctx, stageTimeout, errStageTimeout)
 	defer cancel()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/cluster/disk"
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -102,6 +103,26 @@ func TestCommittedBatchesSurviveACrashOfAllReplicas(t *testing.T) {
 		require.NoError(t, n.journal.Checkpoint())
 		tails, _ := filepath.Glob(filepath.Join(n.dir, "t-0", "*"+persistence.TailSuffix))
 		require.Empty(t, tails)
+	}
+}
+
+func TestSmallAppendsBypassTheJournalWhileADiskIsFullAndSurviveACrash(t *testing.T) {
+	s := &testCluster{t: t, awaitMetadata: true, disks: new(disk.Guard)}
+	full := disk.Usage{Node: 4, Size: 1 << 30}.WithReserves(-1, -1)
+	s.disks.Update(disk.Sample{Usage: disk.Usage{Node: 1}}, disk.Sample{Usage: full})
+	s.startNodes(1, 2, 3).createTopic("t", 7, 1, 2, 3)
+	s.nodes[1].append("t", "small")
+	staged, _ := s.nodes[1].journal.LargeAppendBytes()
+	require.Positive(t, staged)
+	want := s.nodes[1].logBytes("t")
+	s.noCopies.Store(true)
+	for _, n := range s.nodes {
+		n.kill()
+	}
+	for _, n := range s.nodes {
+		n.start()
+		n.awaitEnd("t", 1)
+		require.Equal(t, want, n.logBytes("t"))
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"math"
 	"sync"
 
+	"kagami/cluster/disk"
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -169,7 +170,7 @@ func (r *Replica) appendMarkerLocked(ctx context.Context, m txns.Marker, millis 
 	r.EndTxnGuard(m)
 	b := MarkerBatch(m, millis)
 	batch.SetOffsetAndEpoch(b, s.LogEnd, s.Epoch)
-	return r.appendLocked(ctx, journal.Operation{Generation: s.Generation, Class: messages.ClassInternal, Base: s.LogEnd, End: s.LogEnd + 1, Batches: b})
+	return r.appendLocked(ctx, journal.Operation{Generation: s.Generation, Class: messages.ClassInternal, Base: s.LogEnd, End: s.LogEnd + 1, Batches: b}, disk.Route{})
 }
 
 // CheckMarker validates a marker's producer and coordinator epochs as Kafka does.

@@ -103,6 +103,13 @@ groups:
         annotations:
           summary: "The data disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free."
           runbook_url: docs/how-to/alerts.md#kagamidiskspacelow
+      - alert: KagamiDiskReserveReached
+        # The minimum bridges the moments in which retention or the journal frees a little space.
+        expr: kagami_disk_reserve_bytes >= on (job, instance) group_left () min_over_time(kagami_disk_free_bytes[2m])
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of node {{ $labels.node }} ({{ $labels.dir }} on {{ $labels.instance }}) has no room for {{ $labels.stops }}."
+          runbook_url: docs/how-to/alerts.md#kagamidiskreservereached
       - alert: KagamiLogDamaged
         expr: kagami_damaged_logs > 0
         for: 10m

@@ -199,6 +199,21 @@ tests:
       - {alertname: KagamiDiskSpaceLow, eval_time: 21m}
   - interval: 1m
     input_series:
+      - {series: 'kagami_disk_free_bytes{job="kagami", instance="b1"}', values: 20x9 10x9 20x9}
+      - {series: 'kagami_disk_reserve_bytes{job="kagami", instance="b1", node="1", dir="/data", stops="mirroring"}', values: 12x29}
+      - {series: 'kagami_disk_reserve_bytes{job="kagami", instance="b1", node="1", dir="/data", stops="producing"}', values: 4x29}
+    alert_rule_test:
+      - {alertname: KagamiDiskReserveReached, eval_time: 9m}
+      - alertname: KagamiDiskReserveReached
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kagami, instance: b1, node: "1", dir: /data, stops: mirroring}
+            exp_annotations:
+              summary: The disk of node 1 (/data on b1) has no room for mirroring.
+              runbook_url: docs/how-to/alerts.md#kagamidiskreservereached
+      - {alertname: KagamiDiskReserveReached, eval_time: 23m}
+  - interval: 1m
+    input_series:
       - {series: 'kagami_damaged_logs{job="kagami", instance="b1"}', values: 0x9 1x14 0x9}
     alert_rule_test:
       - {alertname: KagamiLogDamaged, eval_time: 19m}

@@ -26,6 +26,8 @@ const (
 
 	QuarantineRetentionMs = "kagami.quarantine.retention.ms"
 	QuarantineMaxBytes    = "kagami.quarantine.max.bytes"
+	DiskMirrorReserve     = "kagami.disk.mirror.reserve.bytes"
+	DiskProduceReserve    = "kagami.disk.produce.reserve.bytes"
 
 	MirrorStateTopicPartitions = "mirror.state.topic.num.partitions"
 	MirrorStateTopicRF         = "mirror.state.topic.replication.factor"
@@ -188,6 +190,8 @@ func brokerMirrorDefs() []Def {
 		{Name: MirrorStateTopicPartitions, Type: TypeInt, Default: new("50"), Change: ChangeRestart, check: atLeast(1), Doc: "Number of partitions of __mirror_state. It must not change after the topic is created."},
 		{Name: MirrorStateTopicRF, Type: TypeShort, Default: new("3"), Change: ChangeRestart, check: atLeast(1), Doc: "Replication factor of __mirror_state. In a smaller cluster, the topic gains replicas as nodes join."},
 		{Name: MirrorStateAuditRetention, Type: TypeLong, Default: new("604800000"), check: atLeast(-1), Doc: "How long superseded records of __mirror_state are kept as an audit trail. -1 keeps them forever."},
+		{Name: DiskMirrorReserve, Type: TypeLong, Default: new("-1"), check: atLeast(-1), Doc: "Free disk space at which mirroring stops, so that applications have room to write after a failover. -1 means 2% of the disk plus 128 MiB, but at most 45% of it. It is at least kagami.disk.produce.reserve.bytes."},
+		{Name: DiskProduceReserve, Type: TypeLong, Default: new("-1"), check: atLeast(-1), Doc: "Free disk space at which a node stores no more records, so that offset commits, deletions and failovers keep working. -1 means 0.5% of the disk plus 32 MiB, but at most 20% of it."},
 		{Name: QuarantineRetentionMs, Type: TypeLong, Default: new("604800000"), check: atLeast(0), Doc: "How long records that mirroring removed stay readable in the quarantine. 0 disables the quarantine and deletes its entries."},
 		{Name: QuarantineMaxBytes, Type: TypeLong, Default: new("107374182400"), check: atLeast(-1), Doc: "Disk space per node for quarantined records that the source deleted. The oldest are evicted first. Records removed by truncation do not count. -1 means no limit."},
 		{Name: MirrorNumReplicaFetchers, Type: TypeInt, Default: new("1"), check: atLeast(1), Doc: "Number of fetchers that a node runs for each mirror and source broker. More fetchers copy more partitions in parallel."},

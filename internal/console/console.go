@@ -69,7 +69,9 @@ type Config struct {
 	Send func(ctx context.Context, node messages.NodeID, request []byte) ([]byte, error)
 	// Ready returns an error if this node cannot reach its cluster or is shutting down.
 	Ready func(context.Context) error
-	Clock clock.Clock
+	// DiskWarnings, if set, describes the disks of the cluster that have reached a reserve.
+	DiskWarnings func() []string
+	Clock        clock.Clock
 }
 
 // Console serves the views of one node. It is safe for concurrent use.

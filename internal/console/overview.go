@@ -184,6 +184,7 @@ type overview struct {
 	Bootstrap   string            `json:"bootstrap"` // bootstrap address for the command lines that the console suggests
 	Secured     bool              `json:"secured"`   // true if clients need TLS or SASL settings to connect to Bootstrap
 	NotReady    string            `json:"notReady"`
+	Disks       []string          `json:"disks,omitempty"` // describes the disks that have reached a reserve
 	Unreachable []messages.NodeID `json:"unreachable"`
 	Mirrors     []mirrorRow       `json:"mirrors"`
 }
@@ -197,6 +198,9 @@ func (c *Console) overview(ctx context.Context) overview {
 	}
 	if err := c.cfg.Ready(ctx); err != nil {
 		o.NotReady = err.Error()
+	}
+	if c.cfg.DiskWarnings != nil {
+		o.Disks = c.cfg.DiskWarnings()
 	}
 	var all tallies
 	all, o.Unreachable = c.clusterTallies(ctx, image, tallyRequest{})

@@ -116,7 +116,10 @@ func (p brokerPlanner) CheckSource(ctx context.Context, request messages.SourceC
 	cfg, image := p.node.cfg, p.node.store.Image()
 	self := check.Node{
 		ID: cfg.NodeID, Image: image, Settings: config.BrokerValues(image.BrokerConfig(cfg.NodeID), cfg.static), Secrets: cfg.secrets,
-		FreeBytes: dir.Usable, LogBytes: map[messages.TopicPartition]int64{},
+		FreeBytes: -1, LogBytes: map[messages.TopicPartition]int64{},
+	}
+	if size, free := p.node.spaceAboveReserve(); size > 0 {
+		self.FreeBytes = max(free, 0)
 	}
 	for _, l := range dir.Logs {
 		self.LogBytes[l.TopicPartition] = l.Bytes

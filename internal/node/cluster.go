@@ -269,7 +269,7 @@ func (n *Node) openJournal(ctx context.Context) error {
 
 // heartbeat returns the state of this node's journal for its next heartbeat.
 func (n *Node) heartbeat() membership.Heartbeat {
-	return membership.Heartbeat{Shards: n.journal.Shards(), Rewound: n.journal.Rewound(), CatchingUp: !n.caughtUp.Load() || n.guard.CatchingUp(), Extension: n.journal.Behind()}
+	return membership.Heartbeat{Shards: n.journal.Shards(), Rewound: n.journal.Rewound(), CatchingUp: !n.caughtUp.Load() || n.guard.CatchingUp(), Disk: n.disks.Local(), Extension: n.journal.Behind()}
 }
 
 // journalTrimView returns the cluster state that decides which old journal messages can be deleted

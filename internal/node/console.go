@@ -14,7 +14,7 @@ import (
 
 func (n *Node) newConsole() *console.Console {
 	return console.New(console.Config{
-		Node: n.cfg.NodeID, Version: Version(), Local: consoleLocal{n}, Metadata: n.store, Ready: n.checkUpToDate, Clock: n.clock,
+		Node: n.cfg.NodeID, Version: Version(), Local: consoleLocal{n}, Metadata: n.store, Ready: n.checkUpToDate, DiskWarnings: n.disks.Warnings, Clock: n.clock,
 		Send: func(ctx context.Context, node messages.NodeID, request []byte) ([]byte, error) {
 			if node != n.cfg.NodeID && !n.members.IsLive(node) {
 				return nil, errNodeDead

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kagami/actors/controller"
+	"kagami/cluster/disk"
 	"kagami/cluster/membership"
 	"kagami/cluster/replica"
 	"kagami/messages"
@@ -44,13 +45,20 @@ func (n *Node) reconcileLeaders(img *metadata.Image) messages.Command {
 		}
 	}
 	cmd.Lagging = n.progress.laggingNodes(n.clock.Now(), heartbeats)
-	for _, id := range n.progress.assignments.staleNodes(img, heartbeats) {
+	cmd.Full = n.disks.Reached(disk.ProduceReserve)
+	// A node gets leaderships back only once it is above the higher reserve too. Otherwise they would
+	// move back and forth while its free space hovers around the lower one.
+	low := n.disks.Reached(disk.MirrorReserve)
+	if len(low) >= len(cmd.Live) {
+		low = cmd.Full
+	}
+	for _, id := range append(n.progress.assignments.staleNodes(img, heartbeats), low...) {
 		if !slices.Contains(cmd.Lagging, id) {
 			cmd.Lagging = append(cmd.Lagging, id)
 		}
 	}
 	slices.Sort(cmd.Lagging)
-	seen := fmt.Sprint(img.Offset(), cmd.Live, cmd.Behind, cmd.Lagging)
+	seen := fmt.Sprint(img.Offset(), cmd.Live, cmd.Behind, cmd.Lagging, cmd.Full)
 	if n.lastPlacement == seen {
 		return nil
 	}

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strconv"
 	"time"
@@ -56,7 +57,9 @@ func (n *Node) sampleMetrics(ctx context.Context) admin.Sample {
 
 func (n *Node) sampleCluster() admin.ClusterSample {
 	s, image := admin.ClusterSample{MirrorPartitions: map[string]int{}}, n.store.Image()
-	s.DiskBytes, s.DiskFreeBytes = n.cfg.DiskSpace(n.cfg.DataDir)
+	u := n.measureDisk()
+	s.DiskBytes, s.DiskFreeBytes, s.MirrorReserveBytes, s.ProduceReserveBytes = u.Size, u.Free, u.MirrorReserve, u.ProduceReserve
+	s.Node, s.DataDir = fmt.Sprint(u.Node), u.Dir
 	live := append([]messages.NodeID{n.cfg.NodeID}, n.members.Live()...)
 	for _, t := range image.Topics() {
 		for _, p := range t.Partitions {

@@ -24,6 +24,7 @@ import (
 	"kagami/broker"
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/guard"
+	"kagami/cluster/disk"
 	"kagami/cluster/journal/stream"
 	"kagami/cluster/membership"
 	"kagami/cluster/peer"
@@ -58,6 +59,7 @@ type Node struct {
 	manager       *persistence.Manager
 	checkpoints   *replica.Checkpoints
 	quarantine    *quarantine.Store
+	disks         disk.Guard
 	metaReplica   *replica.Replica
 	store         *metadata.Store
 	bus           *bus.Bus
@@ -120,6 +122,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"join cluster", n.joinCluster},
 		{"open data directory", n.openDataDir},
 		{"open bus", n.openBus},
+		{"watch disks", n.watchDisks},
 		{"open replication port", n.openPeers},
 		{"open journal", n.openJournal},
 		{"open metadata", n.openMetadata},
@@ -207,7 +210,7 @@ func (n *Node) openDataDir(ctx context.Context) error {
 	n.onClose(func(context.Context) error { return n.checkpoints.Close() })
 	n.quarantine, err = quarantine.Open(quarantine.Options{
 		FS: persistence.OSFS{}, DataDir: n.cfg.DataDir, Clock: n.clock, Logger: n.log.Named("quarantine"),
-		Disk: func() (int64, int64) { return n.cfg.DiskSpace(n.cfg.DataDir) },
+		Disk: n.spaceAboveReserve, // entries are evicted before they can stop mirroring
 	})
 	return err
 }
@@ -256,7 +259,7 @@ func (n *Node) openBus(ctx context.Context) error {
 func (n *Node) startReplicas(ctx context.Context) error {
 	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{
 		Node: n.cfg.NodeID, Logs: n.manager, Checkpoints: n.checkpoints, Replicator: n.journal, Metadata: n.metaReplica, Static: n.cfg.static,
-		RetentionInterval: n.cfg.retentionInterval, Quarantine: n.quarantine, Clock: n.clock, Logger: n.log,
+		RetentionInterval: n.cfg.retentionInterval, Quarantine: n.quarantine, Disks: &n.disks, Clock: n.clock, Logger: n.log,
 	})
 	n.onClose(func(context.Context) error { return n.replicas.Close() })
 	if n.journal != nil {
@@ -292,8 +295,12 @@ func (n *Node) startController(ctx context.Context) error {
 	return n.controller.WaitClaimed(ctx)
 }
 
+// singleNodeAppendBytesMax splits large responses from the source, so that mirroring can use a small
+// disk up to its reserve.
+const singleNodeAppendBytesMax = 1 << 20
+
 func (n *Node) startMirroring(ctx context.Context) error {
-	appendBytesMax := 0
+	appendBytesMax := singleNodeAppendBytesMax
 	if n.streams != nil {
 		appendBytesMax = n.streams.AppendBytesMax()
 	}
@@ -327,7 +334,7 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 		IdleTimeout:   time.Duration(v.Int64("connections.max.idle.ms")) * time.Millisecond,
 		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"), Live: n.isAdvertised, InSync: n.inSyncSnapshotter(),
 		QuotaWindow: time.Duration((v.Int(config.QuotaWindowNum)-1)*v.Int(config.QuotaWindowSize)) * time.Second,
-		LogLevel:    &n.level, LogDir: n.describeLogDir, JournalUse: n.journalUse,
+		LogLevel:    &n.level, LogDir: n.describeLogDir, DiskWarnings: n.disks.Warnings, JournalUse: n.journalUse,
 		OutOfSync: n.isOutOfSync, ElectUnclean: n.electUnclean, UnstableVersions: v.Bool("unstable.api.versions.enable"),
 	}, n.brokerDeps(), n.clock, n.log)
 	if err != nil {
@@ -453,6 +460,7 @@ func itemErrors(items []messages.Item) error {
 func (n *Node) startCleaner(ctx context.Context) error {
 	cleaner := cleaner.New(ctx, cleaner.Config{
 		Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
+		CheckSpace: func() error { return n.measureDisk().CheckScratch() },
 		Each: func(f func(cleaner.Replica, replica.CompactionSettings) bool) {
 			n.replicas.Compacted(func(r *replica.Replica, s replica.CompactionSettings) bool { return f(r, s) })
 		},

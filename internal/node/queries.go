@@ -44,6 +44,9 @@ func (q queries) MirrorHealth(ctx context.Context) error {
 			err = errors.Join(err, fmt.Errorf("mirror %s: %s", r["mirror"], r["problem"]))
 		}
 	}
+	for _, warning := range q.n.disks.Warnings() {
+		err = errors.Join(err, errors.New(warning))
+	}
 	return err
 }
 

@@ -145,6 +145,8 @@ type DescribeClusterMirrorsResponseDescribedMirror struct {
 	DiscoveryProblem string `json:"discoveryProblem"`
 	// Mirrored groups that use the streams protocol (KIP-1071) on the source; empty unless the responding node coordinates the mirror. Tag 2124.
 	StreamsGroups []string `json:"streamsGroups"`
+	// One description per live node whose disk has reached a reserve. Tag 2129.
+	DiskWarnings []string `json:"diskWarnings"`
 	// Topics of the mirror.
 	Topics []DescribeClusterMirrorsResponseTopicPartitions `json:"topics"`
 
@@ -162,6 +164,7 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) Default() {
 	m.OffsetsAgeMs = -1
 	m.DiscoveryProblem = ""
 	m.StreamsGroups = nil
+	m.DiskWarnings = nil
 	m.Topics = nil
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -208,6 +211,13 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) append(dst []byte, v int
 			t.buf = appendString(t.buf, m.StreamsGroups[i], true)
 		}
 		t.end(2124)
+	}
+	if len(m.DiskWarnings) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.DiskWarnings), true)
+		for i := range m.DiskWarnings {
+			t.buf = appendString(t.buf, m.DiskWarnings[i], true)
+		}
+		t.end(2129)
 	}
 	dst = t.append(dst, &m.UnknownTags)
 
@@ -257,6 +267,16 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) read(r *reader, v int16)
 					var e string
 					e = t.string(true)
 					m.StreamsGroups = append(m.StreamsGroups, e)
+				}
+			}
+			it.done(r)
+		case 2129:
+			if n := t.arrayLen(1, true); n >= 0 {
+				m.DiskWarnings = make([]string, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e string
+					e = t.string(true)
+					m.DiskWarnings = append(m.DiskWarnings, e)
 				}
 			}
 			it.done(r)

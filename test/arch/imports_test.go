@@ -27,10 +27,10 @@ var mayImport = map[string]string{
 	"cluster/bus":            "cluster/bus/guard",
 	"cluster/journal/stream": "cluster/bus",
 	"cluster/journal/shard":  "cluster/bus cluster/journal/stream cluster/racks",
-	"cluster/membership":     "cluster/bus cluster/journal persistence",
+	"cluster/membership":     "cluster/bus cluster/disk cluster/journal persistence",
 	"cluster/peer":           "cluster/bus",
 	"cluster/rebuild":        "cluster/journal cluster/membership cluster/replica persistence",
-	"cluster/replica":        "cluster/bus cluster/journal cluster/peer persistence",
+	"cluster/replica":        "cluster/bus cluster/disk cluster/journal cluster/peer persistence",
 
 	"actors":           "actors/shard cluster fetch fsm persistence",
 	"actors/mirror":    "actors/fetcher cluster/bus fetch fsm persistence/metadata",

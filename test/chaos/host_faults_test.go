@@ -69,10 +69,10 @@ func TestMirrorRecoversFromFullDisk(t *testing.T) {
 			}
 			return nil
 		})
-		w.poll(settleWithin, "a mirror partition FAILED", func(ctx context.Context) error {
+		w.poll(settleWithin, "a mirror partition names the disk", func(ctx context.Context) error {
 			ps, err := w.partitions(ctx)
 			for _, p := range ps["t-0"] {
-				if p.State == "FAILED" && p.ErrorText != "" {
+				if strings.Contains(p.Protection.Reason, "low disk space: the disk of node") {
 					return nil
 				}
 			}

@@ -34,7 +34,7 @@ type Node struct {
 	Image    *metadata.Image
 	Settings config.Values
 	Secrets  *secrets.Ring
-	// FreeBytes is the free space in the data directory, or -1 if it is unknown.
+	// FreeBytes is the free space in the data directory above the mirror reserve, or -1 if it is unknown.
 	FreeBytes int64
 	// LogBytes holds the size of each replica on the node.
 	LogBytes map[messages.TopicPartition]int64

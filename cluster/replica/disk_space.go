@@ -1,0 +1,53 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"kagami/cluster/disk"
+	"kagami/messages"
+)
+
+// journalWrites is how many times a node stores an append that travels through the journal: in the
+// Raft log, in the stream and in the segment.
+const journalWrites = 3
+
+// admitAppend checks that enough replicas have disk space for a producer's or a mirror's batches. It
+// can block briefly, so the caller must not hold r.mu.
+func (r *Replica) admitAppend(ctx context.Context, batches []byte, reserve disk.Reserve) (disk.Route, error) {
+	w := disk.Write{Bytes: int64(len(batches)), Reserve: reserve, Quorum: 1}
+	if o, ok := r.order.(*replicatedOrderer); ok && r.disks != nil {
+		rep := o.shard.replicator
+		if len(batches) < rep.opts.stageBytesMin {
+			w.Bytes *= journalWrites
+		}
+		// If the topic has been deleted, the append itself fails.
+		if followers, majority, err := rep.followers(r.key); err == nil {
+			w.Followers, w.Quorum = followers, majority
+		}
+	}
+	return r.disks.Admit(ctx, w)
+}
+
+// admitCopy checks that this node has disk space for batches that it has copied from a peer. A
+// reassignment is optional, so it leaves the mirror reserve free. Other copies restore lost
+// redundancy and leave only the produce reserve. Internal topics are always copied.
+func (rep *Replicator) admitCopy(ctx context.Context, key messages.PartitionKey, batches []byte) error {
+	_, data := rep.attachedReplicas()
+	if data == nil || len(batches) == 0 {
+		return nil
+	}
+	_, t, ok := data.lookup(key)
+	if !ok || messages.IsInternalTopic(t.topic.Name) {
+		return nil
+	}
+	w := disk.Write{Bytes: int64(len(batches)), Reserve: disk.ProduceReserve, Quorum: 1}
+	if slices.Contains(t.topic.Partitions[key.Partition].Adding, rep.opts.Node) {
+		w.Reserve = disk.MirrorReserve
+	}
+	if _, err := data.opts.Disks.Admit(ctx, w); err != nil {
+		return fmt.Errorf("copy %s-%d: %w", t.topic.Name, key.Partition, err)
+	}
+	return nil
+}
