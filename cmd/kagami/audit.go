@@ -18,6 +18,7 @@ func auditCommand() *cobra.Command {
 	fs.StringVar(&o.Data, "data", "", "read this data directory (a node's log.dirs) instead of a cluster; safe while the node runs")
 	fs.StringVar(&o.At, "at", "", "print the state at this time instead of the history (RFC 3339 or Unix milliseconds)")
 	fs.BoolVar(&o.Follow, "follow", false, "keep printing new events until interrupted")
+	addTimeoutFlag(cmd, noTimeout)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		o.Out, o.Err, o.JSON, o.CommandConfig = cmd.OutOrStdout(), cmd.ErrOrStderr(), *asJSON, conn.commandConfig
 		if o.Data == "" || fs.Changed("bootstrap-server") {

@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -64,12 +65,13 @@ Otherwise they test the settings of an existing mirror. The exit code is 1 if a 
 	conn, asJSON := addConnectionFlags(cmd), addJSONFlag(cmd)
 	o := addMirrorOptions(cmd, "source", "`HOST:PORT` of a source to test")
 	fromEnvironment(cmd, "mirror")
+	addTimeoutFlag(cmd, 2*time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		configs, err := o.configs()
 		if err != nil {
 			return err
 		}
-		cl, err := conn.open()
+		cl, err := conn.open(cmd.Context())
 		if err != nil {
 			return err
 		}

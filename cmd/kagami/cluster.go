@@ -6,7 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"kagami/client"
 	"kagami/cmd/internal/rebalance"
+	"kagami/cmd/internal/status"
 	"kagami/messages"
 )
 
@@ -30,6 +32,7 @@ func movingReplicas(cmd *cobra.Command) *cobra.Command {
 	conn, fs := addConnectionFlags(cmd), cmd.Flags()
 	fs.Int64Var(&o.Throttle, "throttle", 0, "bytes per second that each node may copy")
 	fs.BoolVar(&o.DryRun, "dry-run", false, "print the moves without starting them")
+	addTimeoutFlag(cmd, noTimeout)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if fs.Changed("throttle") && o.Throttle <= 0 {
 			return errors.New("--throttle must be positive")
@@ -41,13 +44,16 @@ func movingReplicas(cmd *cobra.Command) *cobra.Command {
 			}
 			o.Drain = messages.NodeID(id)
 		}
-		cl, err := conn.open()
+		cl, err := conn.open(cmd.Context())
 		if err != nil {
 			return err
 		}
 		defer cl.Close()
 		o.Out = cmd.OutOrStdout()
-		return rebalance.Run(cmd.Context(), cl, o)
+		if err := rebalance.Run(cmd.Context(), cl, o); err != nil {
+			return status.WithDiskWarnings(cmd.Context(), client.Wrap(cl), err)
+		}
+		return nil
 	}
 	return cmd
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -21,11 +22,12 @@ func recoverCommand() *cobra.Command {
 	topic := fs.String("topic", "", "select only this topic")
 	partition := fs.Int32("partition", 0, "select only this partition of the topic")
 	execute := fs.Bool("execute", false, "accept the loss and make the partitions available")
+	addTimeoutFlag(cmd, 5*time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if *topic == "" && (fs.Changed("topic") || fs.Changed("partition")) {
 			return errors.New("specify a topic with --topic")
 		}
-		cl, err := conn.open()
+		cl, err := conn.open(cmd.Context())
 		if err != nil {
 			return err
 		}

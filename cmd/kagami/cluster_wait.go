@@ -21,14 +21,13 @@ func waitCommand() *cobra.Command {
 	var at adminOptions
 	at.registerFlags(cmd.Flags(), "localhost:9644", "admin address of the node that was restarted last")
 	fromEnvironment(cmd, "admin")
-	timeout := cmd.Flags().Duration("timeout", 30*time.Minute, "give up after this long")
+	addTimeoutFlag(cmd, 30*time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		c, err := newAdminClient(at)
 		if err != nil {
 			return err
 		}
-		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
-		defer cancel()
+		ctx := cmd.Context()
 		meter := progress.New(cmd.ErrOrStderr())
 		defer meter.Clear()
 		var problem error

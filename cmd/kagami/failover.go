@@ -13,11 +13,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"kagami/client"
+	"kagami/cmd/internal/deadline"
 	"kagami/cmd/internal/failover"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/internal/clock"
 	"kagami/messages"
 )
+
+const failoverTimeout = 5 * time.Minute
 
 func failoverCommand() *cobra.Command {
 	cmd := &cobra.Command{
@@ -26,6 +29,7 @@ func failoverCommand() *cobra.Command {
 Records that have not been copied are lost. If the source is healthy, use kagami switchover instead.`,
 		Example: "  kagami failover\n  kagami failover --mirror dr --topics 'orders.*' --yes",
 	}
+	addTimeoutFlag(cmd, failoverTimeout)
 	addFailoverFlags(cmd, failover.Failover)
 	return cmd
 }
@@ -41,14 +45,14 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 		Example: "  kagami switchover\n  kagami switchover --mirror dr --topics 'orders.*' --reverse --yes",
 	}
 	var o failover.SwitchoverOptions
-	fs := cmd.Flags()
+	fs, timeout := cmd.Flags(), addTimeoutFlag(cmd, failoverTimeout)
 	fs.StringVar(&o.SourceConfig, "source-config", "", "properties `FILE` that overrides the mirror's source settings, e.g. to supply passwords")
 	fs.DurationVar(&o.Quiet, "quiet-period", 5*time.Second, "how long the source must be idle before its clients count as stopped")
 	reverse := fs.Bool("reverse", false, "afterwards, make the old source mirror this cluster; the source must be Kagami")
 	reverseConfig := fs.String("reverse-config", "", "properties `FILE` with the settings of a new reverse mirror, e.g. its credentials")
 	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, common failover.Options) (_ *failover.Report, err error) {
 		switch o.Options = common; {
-		case o.Quiet < 0 || o.Quiet >= o.Timeout:
+		case o.Quiet < 0 || o.Quiet >= *timeout:
 			return nil, errors.New("--quiet-period must be between 0 and --timeout")
 		case *reverseConfig != "" && !*reverse:
 			return nil, errors.New("--reverse-config needs --reverse")
@@ -72,13 +76,9 @@ func addFailoverFlags(cmd *cobra.Command, run func(context.Context, *client.Clie
 	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	topics := fs.String("topics", ".*", "comma-separated topic names or patterns")
-	fs.DurationVar(&o.Timeout, "timeout", 5*time.Minute, "how long to wait in each step")
 	o.Confirm = addConfirmation(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		if o.Timeout <= 0 {
-			return errors.New("--timeout must be positive")
-		}
-		cl, err := conn.open()
+		cl, err := conn.open(cmd.Context())
 		if err != nil {
 			return err
 		}
@@ -103,6 +103,7 @@ func addConfirmation(cmd *cobra.Command) func(question string) error {
 		if *yes {
 			return nil
 		}
+		defer deadline.Pause(cmd.Context())()
 		printf(cmd.ErrOrStderr(), "%s [y/N] ", question)
 		answer := make(chan string, 1)
 		go func() { // reading a terminal cannot be canceled, so an interrupt leaves this goroutine behind

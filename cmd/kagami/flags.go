@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -119,8 +120,8 @@ func addConnectionFlags(cmd *cobra.Command) *connection {
 }
 
 // open returns a client, which the caller must close.
-func (c *connection) open(options ...kgo.Opt) (*kgo.Client, error) {
-	return kafkacli.Connect(c.bootstrap, c.commandConfig, options...)
+func (c *connection) open(ctx context.Context, options ...kgo.Opt) (*kgo.Client, error) {
+	return kafkacli.Connect(ctx, c.bootstrap, c.commandConfig, options...)
 }
 
 // bootstrapHint returns advice to append to err if err is a failure to connect to the port in

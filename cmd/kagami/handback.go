@@ -30,6 +30,7 @@ func handbackPlanCommand() *cobra.Command {
 		Example: "  kagami handback plan --target-config target.properties",
 	}
 	request := addHandbackPlanFlags(cmd)
+	addTimeoutFlag(cmd, 5*time.Minute)
 	addHandbackFlags(cmd, 0, func(ctx context.Context, c handback.Command) (*handback.Report, error) {
 		req, err := request()
 		if err != nil {
@@ -165,14 +166,11 @@ func addHandbackFlags(cmd *cobra.Command, timeout time.Duration, run func(contex
 	conn, asJSON := addConnectionFlags(cmd), addJSONFlag(cmd)
 	cmd.Flags().StringVar(&c.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	if timeout > 0 {
-		cmd.Flags().DurationVar(&c.Timeout, "timeout", timeout, "how long to wait; the handback continues afterwards")
+		addTimeoutFlag(cmd, timeout)
 		c.Confirm = addConfirmation(cmd)
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		if timeout > 0 && c.Timeout <= 0 {
-			return errors.New("--timeout must be positive")
-		}
-		cl, err := conn.open()
+		cl, err := conn.open(cmd.Context())
 		if err != nil {
 			return err
 		}

@@ -111,6 +111,7 @@ func rootCommand() *cobra.Command {
 	addGroup("Cluster", topicCommand(), queryCommand(), clusterCommand(), secretsCommand())
 	addGroup("Kafka tools (also installed under their own names)", kafkaToolCommands()...)
 	root.AddCommand(versionCommand(), manCommand())
+	enforceTimeouts(root)
 	return root
 }
 

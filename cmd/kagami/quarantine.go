@@ -45,12 +45,15 @@ func quarantineCommand() *cobra.Command {
 			case action == "restore" && o.toTopic == "":
 				return errors.New("--to-topic is required")
 			}
-			cl, err := conn.open()
+			cl, err := conn.open(cmd.Context())
 			if err != nil {
 				return err
 			}
 			defer cl.Close()
 			return runQuarantine(cmd.Context(), client.Wrap(cl), o, cmd.OutOrStdout(), cmd.ErrOrStderr())
+		}
+		if action == "export" || action == "restore" {
+			addTimeoutFlag(child, noTimeout)
 		}
 		cmd.AddCommand(child)
 		return child

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -42,7 +41,7 @@ func queryCommand() *cobra.Command {
 		"group":  fs.String("group", "", "show only this group"),
 		"prefix": fs.String("prefix", "", "show only actors with this name prefix, e.g. partition/"),
 	}
-	timeout := fs.Duration("timeout", 15*time.Second, "give up after this long")
+	addTimeoutFlag(cmd, 15*time.Second)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		what, params := args[0], url.Values{}
 		if queryColumns[what] == nil {
@@ -53,8 +52,7 @@ func queryCommand() *cobra.Command {
 				params.Set(name, *value)
 			}
 		}
-		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
-		defer cancel()
+		ctx := cmd.Context()
 		c, err := newAdminClient(at)
 		if err != nil {
 			return err

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"kagami/client"
+	"kagami/cmd/internal/deadline"
 	"kagami/cmd/internal/handback"
 	"kagami/cmd/internal/progress"
 	"kagami/cmd/internal/status"
@@ -23,6 +24,8 @@ import (
 const (
 	statusTimeout         = 30 * time.Second       // timeout for fetching the status once
 	handbackStatusTimeout = 5 * time.Second        // timeout for fetching the handbacks, within statusTimeout
+	statusWaitMin         = 2 * time.Second        // leaves a very short --wait the time for one reading
+	statusFreshFor        = 15 * time.Second       // how old the last reading of --wait may be
 	pollInterval          = 500 * time.Millisecond // pause between the polls of a command that waits
 )
 
@@ -39,25 +42,27 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 	topics := fs.String("topics", ".*", "comma-separated topic names or patterns")
 	watch := fs.BoolP("watch", "w", false, "refresh every second until interrupted")
 	wait := fs.Duration("wait", 0, "wait up to this long for the topics to become protected")
+	addTimeoutFlag(cmd, noTimeout) // each reading has its own limit
 	cmd.MarkFlagsMutuallyExclusive("watch", "wait")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		patterns, err := messages.CompilePatterns(messages.ParseList(*topics))
 		if err != nil {
 			return err
 		}
-		cl, err := conn.open()
+		cl, err := conn.open(cmd.Context())
 		if err != nil {
 			return err
 		}
 		defer cl.Close()
 		show := func(ctx context.Context, w io.Writer) ([]status.Mirror, error) {
-			ctx, cancel := context.WithTimeout(ctx, statusTimeout)
-			defer cancel()
-			mirrors, err := status.Read(ctx, client.Wrap(cl), *mirror, patterns)
-			if err != nil {
+			var mirrors []status.Mirror
+			if err := deadline.Run(ctx, statusTimeout, func(ctx context.Context) (err error) {
+				mirrors, err = status.Read(ctx, client.Wrap(cl), *mirror, patterns)
+				addHandbacks(ctx, client.Wrap(cl), mirrors)
+				return err
+			}); err != nil {
 				return nil, err
 			}
-			addHandbacks(ctx, client.Wrap(cl), mirrors)
 			return mirrors, printStatus(w, mirrors, *asJSON)
 		}
 		if *watch {
@@ -109,21 +114,34 @@ func statusResult(mirrors []status.Mirror, err error) error {
 }
 
 // awaitProtected calls show until all mirrors are protected or the timeout has passed, and prints only
-// the last reading. It also retries errors, because the node may still be starting.
-func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context.Context, io.Writer) ([]status.Mirror, error)) ([]status.Mirror, error) {
-	ctx, deadline, meter := cmd.Context(), time.Now().Add(timeout), progress.New(cmd.ErrOrStderr())
-	for {
+// the last reading. It also retries errors, because the node may still be starting. With a timeout of
+// 0, it calls show once.
+func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context.Context, io.Writer) ([]status.Mirror, error)) (mirrors []status.Mirror, err error) {
+	if timeout <= 0 {
+		return show(cmd.Context(), cmd.OutOrStdout())
+	}
+	err = deadline.Run(cmd.Context(), max(timeout, statusWaitMin), func(ctx context.Context) (failure error) {
 		var page bytes.Buffer
-		mirrors, err := show(ctx, &page)
-		if statusResult(mirrors, err) != nil && time.Now().Before(deadline) {
-			if showBacklog(meter, mirrors); (clock.Wall{}).Sleep(ctx, pollInterval) == nil {
-				continue
+		var readAt time.Time
+		meter := progress.New(cmd.ErrOrStderr())
+		for {
+			var next bytes.Buffer
+			// The deadline usually interrupts a reading. The previous one stands if it is recent.
+			if m, err := show(ctx, &next); ctx.Err() == nil || time.Since(readAt) > statusFreshFor {
+				mirrors, page, failure, readAt = m, next, err, time.Now()
+			}
+			if statusResult(mirrors, failure) == nil {
+				break
+			}
+			if showBacklog(meter, mirrors); (clock.Wall{}).Sleep(ctx, pollInterval) != nil {
+				break
 			}
 		}
 		meter.Clear()
 		_, writeErr := page.WriteTo(cmd.OutOrStdout())
-		return mirrors, cmp.Or(err, writeErr)
-	}
+		return cmp.Or(failure, writeErr)
+	})
+	return mirrors, err
 }
 
 // showBacklog shows how many records the mirrors that are catching up still have to copy.

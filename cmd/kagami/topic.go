@@ -33,7 +33,7 @@ func topicCommand() *cobra.Command {
 // withClient returns a command's RunE function, which calls run with a client of the cluster.
 func (c *connection) withClient(run func(cmd *cobra.Command, cl *kgo.Client, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
-		cl, err := c.open()
+		cl, err := c.open(cmd.Context())
 		if err != nil {
 			return err
 		}

@@ -17,6 +17,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/client"
+	"kagami/cmd/internal/deadline"
+	"kagami/cmd/internal/status"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 )
@@ -31,9 +34,10 @@ func produceCommand(conn *connection) *cobra.Command {
 	}
 	asJSON := addJSONFlag(cmd)
 	separator := cmd.Flags().String("key-separator", "", "split each line into key and value at the first occurrence of this text")
+	addTimeoutFlag(cmd, noTimeout)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx, topic := cmd.Context(), args[0]
-		cl, err := conn.open(kgo.DefaultProduceTopic(topic), kgo.RecordDeliveryTimeout(deliveryTimeout))
+		cl, err := conn.open(ctx, kgo.DefaultProduceTopic(topic), kgo.RecordDeliveryTimeout(deliveryTimeout), kgo.AllowIdempotentProduceCancellation())
 		if err != nil {
 			return err
 		}
@@ -46,7 +50,7 @@ func produceCommand(conn *connection) *cobra.Command {
 		case errors.Is(err, kerr.PolicyViolation):
 			return fmt.Errorf("topic %s is read-only: %s; %d record(s) were produced", topic, explainReadOnly(ctx, cl, topic), n)
 		case err != nil:
-			return fmt.Errorf("%w; %d record(s) were produced", topicError(topic, "WRITE", err, ""), n)
+			return status.WithDiskWarnings(ctx, client.Wrap(cl), fmt.Errorf("%w; %d record(s) were produced", topicError(topic, "WRITE", err, ""), n))
 		case *asJSON:
 			return printJSON(cmd.OutOrStdout(), map[string]any{"topic": topic, "produced": n})
 		}
@@ -134,13 +138,14 @@ group's offsets. The command ends at the current end of the topic, unless --foll
 	fs.StringVarP(&c.group, "group", "g", "", "start at this group's offsets, and commit the offsets of the printed records; the group must have no members")
 	fs.IntVarP(&c.limit, "count", "n", 0, "wait for this many records, then stop")
 	fs.BoolVarP(&c.follow, "follow", "f", false, "keep waiting for new records until interrupted")
+	addTimeoutFlag(cmd, noTimeout)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if c.limit < 0 {
 			return errors.New("--count must not be negative")
 		}
 		// Keep control records, although they are not printed. If a partition's last record is a
 		// control record, the consumer could otherwise not tell that it has reached the end.
-		cl, err := conn.open(kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords(), kgo.FetchMaxWait(time.Second))
+		cl, err := conn.open(cmd.Context(), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords(), kgo.FetchMaxWait(time.Second))
 		if err != nil {
 			return err
 		}
@@ -169,10 +174,8 @@ func (c consumer) run(ctx context.Context, cl *kgo.Client) error {
 		return err != nil || c.limit > 0 && printed == c.limit || c.limit == 0 && !c.follow && len(pending) == 0
 	}
 	for !finished() && ctx.Err() == nil {
-		fetches := cl.PollFetches(ctx)
-		if ctx.Err() == nil {
-			err = topicError(c.topic, "READ", fetches.Err(), "")
-		}
+		var fetches kgo.Fetches
+		fetches, err = c.poll(ctx, cl, len(pending) > 0)
 		for records := fetches.RecordIter(); !records.Done() && !finished(); {
 			r := records.Next()
 			if !r.Attrs.IsControl() {
@@ -187,6 +190,9 @@ func (c consumer) run(ctx context.Context, cl *kgo.Client) error {
 			}
 		}
 	}
+	if cause := context.Cause(ctx); errors.Is(cause, deadline.ErrExceeded) && !finished() && !c.follow {
+		err = fmt.Errorf("%w; %d record(s) were printed", cause, printed)
+	}
 	if c.group == "" || len(next) == 0 {
 		return err
 	}
@@ -196,6 +202,24 @@ func (c consumer) run(ctx context.Context, cl *kgo.Client) error {
 		return errors.Join(err, fmt.Errorf("commit offsets of group %s: %w", c.group, commitErr))
 	}
 	return err
+}
+
+// poll waits for records until ctx ends, which is not an error. due means that there are records left
+// to read, so that waiting for long is an error.
+func (c consumer) poll(ctx context.Context, cl *kgo.Client, due bool) (kgo.Fetches, error) {
+	timeout := noTimeout
+	if due && !c.follow {
+		timeout = deliveryTimeout
+	}
+	var fetches kgo.Fetches
+	err := deadline.Run(ctx, timeout, func(ctx context.Context) error {
+		fetches = cl.PollFetches(ctx)
+		return topicError(c.topic, "READ", fetches.Err(), "")
+	})
+	if ctx.Err() != nil {
+		err = nil
+	}
+	return fetches, err
 }
 
 // findRange returns the offset at which to start reading each partition. ends has the last stable

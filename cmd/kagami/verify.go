@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"time"
 
@@ -25,7 +24,7 @@ The exit code is 0 if they match, 1 if they differ, and 2 if they could not be c
 	fs.StringVar(&o.SourceConfig, "source-config", "", "properties `FILE` that overrides the mirror's source settings, e.g. to supply passwords")
 	fs.StringVar(&o.Topics, "topics", ".*", "comma-separated topic names or patterns")
 	fs.BoolVar(&o.Deep, "deep", false, "compare every byte, not only headers and checksums")
-	timeout := fs.Duration("timeout", time.Hour, "give up after this long")
+	addTimeoutFlag(cmd, time.Hour)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.Mirror == "" {
 			return errors.New("--mirror must be specified")
@@ -34,9 +33,7 @@ The exit code is 0 if they match, 1 if they differ, and 2 if they could not be c
 		if progress.IsTerminal(cmd.ErrOrStderr()) {
 			o.Meter = progress.New(cmd.ErrOrStderr())
 		}
-		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
-		defer cancel()
-		err := verify.Run(ctx, o, cmd.OutOrStdout())
+		err := verify.Run(cmd.Context(), o, cmd.OutOrStdout())
 		if errors.Is(err, verify.ErrDifferent) {
 			return exitError(exitFailed)
 		}

@@ -93,7 +93,7 @@ func (l *liveMetadataLog) batches(ctx context.Context) iter.Seq2[[]byte, error] 
 // openCluster connects to a cluster and opens the mirror's history. The caller must call the
 // returned function to disconnect.
 func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (h *source, closeFn func(), err error) {
-	cl, err := kafkacli.Connect(bootstrap, commandConfig)
+	cl, err := kafkacli.Connect(ctx, bootstrap, commandConfig)
 	if err != nil {
 		return nil, nil, err
 	}

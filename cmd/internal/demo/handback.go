@@ -92,7 +92,7 @@ func (d *demo) consumeOnDestination(ctx context.Context) (*kgo.Record, error) {
 // runHandback does what `kagami handback start` and `kagami handback finish` do.
 func (d *demo) runHandback(ctx context.Context) error {
 	c := handback.Command{
-		Cluster: d.clientB.mirrors, Mirror: mirrorName, Timeout: handbackTimeout, Confirm: func(string) error { return nil }, Log: io.Discard, Clock: clock.Wall{},
+		Cluster: d.clientB.mirrors, Mirror: mirrorName, Confirm: func(string) error { return nil }, Log: io.Discard, Clock: clock.Wall{},
 	}
 	d.logf("6. kagami handback start: B joins A as a temporary broker and leads the partitions.")
 	r, err := c.Start(ctx, handback.StartOptions{})

@@ -2,7 +2,7 @@
 // [Switchover] first makes sure that the copy is complete.
 //
 // Both keep no state of their own. They read everything from the clusters, so an interrupted run
-// can be repeated.
+// can be repeated. Both wait until their context ends.
 package failover
 
 import (
@@ -31,9 +31,6 @@ const pollInterval = 250 * time.Millisecond
 type Options struct {
 	Mirror string   // may be empty if the cluster has exactly one mirror
 	Topics []string // patterns that select the mirror's topics
-	// Timeout limits the wait for the partitions to become writable. In a switchover it also limits,
-	// separately, the wait for the source to become idle.
-	Timeout time.Duration
 	// Confirm is called before anything is changed. An error cancels the operation.
 	Confirm func(question string) error
 	Log     io.Writer // receives the preview and the progress
@@ -189,7 +186,7 @@ func (op *operation) readStatus(ctx context.Context) (status.Mirror, error) {
 func (op *operation) requestStop(ctx context.Context, m status.Mirror) (client.TopicResults, error) {
 	results, err := op.dst.StopMirrorTopics(ctx, op.Mirror, topicNames(m), op.Topics...)
 	if err = errors.Join(err, results.Err()); err != nil {
-		return results, fmt.Errorf("stop mirroring: %w", err)
+		return results, fmt.Errorf("stop mirroring: %w%s", err, bulletList(m.DiskWarnings))
 	}
 	return results, nil
 }
@@ -197,8 +194,6 @@ func (op *operation) requestStop(ctx context.Context, m status.Mirror) (client.T
 // awaitWritable polls until all selected partitions are STOPPED, and returns their status. before is
 // the status from before the stop.
 func (op *operation) awaitWritable(ctx context.Context, before status.Mirror) (status.Mirror, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, op.Timeout, fmt.Errorf("timed out after %s", op.Timeout))
-	defer cancel()
 	var pending []string
 	for {
 		m, err := op.readStatus(ctx)
@@ -211,6 +206,7 @@ func (op *operation) awaitWritable(ctx context.Context, before status.Mirror) (s
 				return m, nil
 			}
 			op.meter.Show("Waiting until the partitions are writable", int64(len(pending)), "partitions")
+			pending = slices.Concat(m.DiskWarnings, pending)
 		}
 		if op.Clock.Sleep(ctx, pollInterval) != nil {
 			return m, fmt.Errorf("%w; the stop continues on the cluster, so repeat the command to keep waiting. Not yet writable:%s", context.Cause(ctx), bulletList(pending))

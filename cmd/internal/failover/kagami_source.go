@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
+	"kagami/cmd/internal/deadline"
 	"kagami/cmd/internal/status"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -27,7 +28,7 @@ import (
 
 // liftTimeout limits the attempt to remove the source's write fence when a switchover gives up.
 // That attempt is made even if the user has interrupted the command.
-const liftTimeout = 30 * time.Second
+const liftTimeout = 10 * time.Second
 
 // supportsFence reports whether a cluster is Kagami, which is the case if it serves Kagami's own
 // PlanMirrorStart request.
@@ -107,6 +108,7 @@ func (s *switchover) liftFence(ctx context.Context) error {
 	if !s.canFence {
 		return nil
 	}
+	defer deadline.Pause(ctx)() // a fence that stays is an outage, so this may exceed the command's deadline
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), liftTimeout)
 	defer cancel()
 	lookupCtx, cancelLookup := context.WithTimeout(ctx, liftTimeout/3)

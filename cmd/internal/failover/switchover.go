@@ -58,7 +58,7 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	if s.configs, err = kafkacli.MirrorConfigs(ctx, dst.Kgo(), m.Name); err != nil {
 		return nil, err
 	}
-	if s.src, err = kafkacli.ConnectSource(m.Name, s.configs, o.SourceConfig); err != nil {
+	if s.src, err = kafkacli.ConnectSource(ctx, m.Name, s.configs, o.SourceConfig); err != nil {
 		return nil, err
 	}
 	defer s.src.Close()
@@ -170,8 +170,6 @@ func (s *switchover) preflight(ctx context.Context, m status.Mirror, reverse boo
 // drain waits until the source is idle and the destination has all of its records and group
 // offsets. If the source is a Kagami cluster, drain also makes it reject writes to the topics.
 func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceState, _ error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, s.Timeout, fmt.Errorf("timed out after %s", s.Timeout))
-	defer cancel()
 	var blockers []string
 	var watch activity
 	for {
@@ -210,7 +208,7 @@ func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceSta
 		}
 		s.showWait(m, blockers)
 		if s.Clock.Sleep(ctx, pollInterval) != nil {
-			return m, idle, fmt.Errorf("%w, and the mirror keeps running. Still waiting for:%s", context.Cause(ctx), bulletList(blockers))
+			return m, idle, fmt.Errorf("%w, and the mirror keeps running. Still waiting for:%s", context.Cause(ctx), bulletList(append(blockers, m.DiskWarnings...)))
 		}
 	}
 }
@@ -226,8 +224,6 @@ func (s *switchover) showWait(m status.Mirror, blockers []string) {
 // finish checks that the source did not change around the stop, and then starts the reverse mirror.
 // idle is the source's state before the stop, and is empty if an earlier run stopped the topics.
 func (s *switchover) finish(ctx context.Context, m status.Mirror, idle sourceState, reverse map[string]string, report *Report) error {
-	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
-	defer cancel()
 	if err := s.checkNothingLost(ctx, m, idle, report); err != nil || !s.canFence {
 		return err
 	}

@@ -27,7 +27,6 @@ type Cluster interface {
 type Command struct {
 	Cluster Cluster
 	Mirror  string
-	Timeout time.Duration // limits each wait
 	// Confirm is called before anything is changed. An error cancels the command.
 	Confirm func(question string) error
 	Log     io.Writer // receives previews and progress

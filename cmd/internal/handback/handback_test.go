@@ -40,7 +40,7 @@ func (s *script) Handback(_ context.Context, request messages.HandbackRequest) (
 }
 
 func (s *script) command() Command {
-	return Command{Cluster: s, Mirror: "m", Timeout: time.Minute, Log: &s.log, Clock: clock.Wall{}, Confirm: func(string) error { return s.declined }}
+	return Command{Cluster: s, Mirror: "m", Log: &s.log, Clock: clock.Wall{}, Confirm: func(string) error { return s.declined }}
 }
 
 // actions returns the requested actions, without consecutive repetitions.
@@ -130,7 +130,9 @@ func TestCommandsSendRequestsUntilTheGoalIsReached(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := &script{responses: tc.responses}
-				if _, err := tc.run(s.command(), t.Context()); tc.wantErr == "" {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				if _, err := tc.run(s.command(), ctx); tc.wantErr == "" {
 					require.NoError(t, err)
 					require.GreaterOrEqual(t, len(s.requests), len(s.responses), "the command returned early")
 				} else {

@@ -42,8 +42,6 @@ func isTransient(err error) bool {
 
 // await sends the requests that next selects, and returns the latest report. r is the initial one.
 func (c Command) await(ctx context.Context, r *Report, next step) (*Report, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, c.Timeout, fmt.Errorf("timed out after %s", c.Timeout))
-	defer cancel()
 	meter := progress.New(c.Log)
 	defer meter.Clear()
 	var shown string

@@ -92,7 +92,7 @@ func (t *configsTool) run(ctx context.Context) error {
 	if err := t.validateOptions(); err != nil {
 		return err
 	}
-	cl, err := Connect(*t.bootstrap, *t.commandConfig)
+	cl, err := Connect(ctx, *t.bootstrap, *t.commandConfig)
 	if err != nil {
 		return err
 	}

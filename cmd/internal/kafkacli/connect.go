@@ -1,6 +1,7 @@
 package kafkacli
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"net"
@@ -10,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"go.uber.org/zap"
 
+	"kagami/cmd/internal/deadline"
 	"kagami/fetch"
 	"kagami/messages/wire"
 )
@@ -51,7 +53,7 @@ func parseBootstrapServers(bootstrap string) ([]string, error) {
 
 // Connect returns a client for the cluster at bootstrap. commandConfig is an optional properties
 // file that accepts the same security settings as a mirror. The caller must close the client.
-func Connect(bootstrap, commandConfig string, options ...kgo.Opt) (*kgo.Client, error) {
+func Connect(ctx context.Context, bootstrap, commandConfig string, options ...kgo.Opt) (*kgo.Client, error) {
 	list, err := parseBootstrapServers(bootstrap)
 	if err != nil {
 		return nil, err
@@ -73,7 +75,7 @@ func Connect(bootstrap, commandConfig string, options ...kgo.Opt) (*kgo.Client, 
 	if id == "" {
 		id = toolClientID
 	}
-	cl, err := fetch.NewClient(cfg, id, zap.NewNop(), options...)
+	cl, err := fetch.NewClient(cfg, id, zap.NewNop(), append(deadline.ClientOptions(ctx, cfg.Bootstrap, cfg.Auth.Dial), options...)...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", cfg, err)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/zap"
 
+	"kagami/cmd/internal/deadline"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -32,7 +33,7 @@ func MirrorConfigs(ctx context.Context, cl *kgo.Client, mirror string) (map[stri
 // ConnectSource returns a client for the source of a mirror with the given settings. sourceConfig
 // is the optional properties file from --source-config, which overrides those settings. The caller
 // must close the client.
-func ConnectSource(mirror string, configs map[string]string, sourceConfig string) (*kgo.Client, error) {
+func ConnectSource(ctx context.Context, mirror string, configs map[string]string, sourceConfig string) (*kgo.Client, error) {
 	configs, hint := maps.Clone(configs), " (the cluster does not reveal passwords: supply them with --source-config)"
 	if sourceConfig != "" {
 		overrides, err := LoadProperties(sourceConfig)
@@ -46,5 +47,5 @@ func ConnectSource(mirror string, configs map[string]string, sourceConfig string
 	if err != nil {
 		return nil, fmt.Errorf("settings of mirror %s: %w%s", mirror, err, hint)
 	}
-	return fetch.NewClient(cfg, toolClientID, zap.NewNop())
+	return fetch.NewClient(cfg, toolClientID, zap.NewNop(), deadline.ClientOptions(ctx, cfg.Bootstrap, cfg.Auth.Dial)...)
 }

@@ -20,7 +20,7 @@ const fetchBytes = 4 << 20
 // dumpCluster prints every __mirror_state partition of a running cluster, up to its current high
 // watermark.
 func (t *dumpTool) dumpCluster(ctx context.Context) error {
-	cl, err := Connect(*t.bootstrap, *t.commandConfig)
+	cl, err := Connect(ctx, *t.bootstrap, *t.commandConfig)
 	if err != nil {
 		return err
 	}

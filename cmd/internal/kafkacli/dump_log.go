@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -48,6 +49,7 @@ func DumpLog(ctx context.Context, args []string, s Streams) int {
 	t.verifyOnly = f.Bool("verify-index-only", false, "If set, just verify the index log without printing its content.")
 	f.args["max-bytes"] = "Integer: size"
 	t.maxBytes = f.Int("max-bytes", 1<<31-1, "Limit the amount of total batches read in bytes avoiding reading the whole .log file(s).")
+	t.defaultTimeout = func() time.Duration { return 0 } // the duration depends on the size of the logs
 	return t.execute(ctx, args, s, t.run)
 }
 

@@ -1,6 +1,7 @@
 package kafkacli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,9 +10,11 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/pflag"
 
+	"kagami/cmd/internal/deadline"
 	"kagami/fetch"
 	"kagami/fetch/auth"
 	"kagami/internal/suggest"
@@ -54,7 +57,16 @@ type flags struct {
 	variadic string
 	help     *bool
 	version  *bool
+	timeout  *time.Duration
+	// defaultTimeout returns the timeout without --timeout, once the options are parsed. 0 means none.
+	defaultTimeout func() time.Duration
 }
+
+// The default timeouts of the tools, and of kafka-cluster-mirrors with --wait.
+const (
+	toolTimeout = 2 * time.Minute
+	waitTimeout = 10 * time.Minute
+)
 
 func newFlags(name, purpose string) *flags {
 	f := &flags{FlagSet: pflag.NewFlagSet(name, pflag.ContinueOnError), purpose: purpose, args: map[string]string{}}
@@ -63,6 +75,8 @@ func newFlags(name, purpose string) *flags {
 	f.SetOutput(io.Discard)
 	f.help = f.Bool("help", false, "Print usage information.")
 	f.version = f.Bool("version", false, "Display the version.")
+	f.timeout = f.Duration("timeout", 0, "Give up after this long in total, such as 30s.")
+	f.args["timeout"], f.defaultTimeout = "duration", func() time.Duration { return toolTimeout }
 	return f
 }
 
@@ -216,8 +230,10 @@ func (f *flags) execute(ctx context.Context, args []string, s Streams, run func(
 		f.printUsage(s.Out)
 	case *f.version:
 		s.outln(Version())
+	case f.Changed("timeout") && *f.timeout <= 0:
+		err = usagef("--timeout must be positive")
 	default:
-		err = run(ctx)
+		err = deadline.Run(ctx, cmp.Or(*f.timeout, f.defaultTimeout()), run)
 	}
 	return f.reportError(err, s)
 }

@@ -84,6 +84,12 @@ func newMirrorsTool(s Streams) *mirrorsTool {
 	t.dryRun = f.Bool("dry-run", false, "Change nothing. For each partition, print what would be truncated (--start) or has not been mirrored yet (--stop).")
 	t.force = f.Bool("force", false, "Follow the source even if local records must be moved to quarantine. Only with --start and --recover; needs DELETE on the topics.")
 	t.waits = f.Bool("wait", false, "Wait until every partition is STOPPED (--stop) or MIRRORING (--start), and print progress to standard error.")
+	f.defaultTimeout = func() time.Duration {
+		if *t.waits {
+			return waitTimeout
+		}
+		return toolTimeout
+	}
 	return t
 }
 
@@ -92,7 +98,7 @@ func (t *mirrorsTool) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	cl, err := Connect(*t.bootstrap, *t.commandConfig)
+	cl, err := Connect(ctx, *t.bootstrap, *t.commandConfig)
 	if err != nil {
 		return err
 	}

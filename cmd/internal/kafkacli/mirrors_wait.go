@@ -28,7 +28,7 @@ func (t *mirrorsTool) waitForState(ctx context.Context, topics []string, state m
 	for polls := 0; ; polls++ {
 		now, err := t.countPartitionStates(ctx, want, state)
 		if err != nil {
-			return err
+			return last.explain(state, err)
 		}
 		if polls == 0 || now.done != last.done || now.total != last.total {
 			t.errf("%s %d / %d\n", state, now.done, now.total)
@@ -48,7 +48,7 @@ func (t *mirrorsTool) waitForState(ctx context.Context, topics []string, state m
 		case <-timer.C:
 		case <-ctx.Done():
 			timer.Stop()
-			return fmt.Errorf("wait for %s: %w; the operation continues on the cluster", state, context.Cause(ctx))
+			return last.explain(state, context.Cause(ctx))
 		}
 	}
 }
@@ -57,6 +57,12 @@ func (t *mirrorsTool) waitForState(ctx context.Context, topics []string, state m
 type waitCount struct {
 	done, failed, total int
 	example             string // one of the failed partitions
+	pending             string // describes one of the partitions that are not done
+}
+
+// explain adds to the error that has ended a wait what the wait was for.
+func (n waitCount) explain(state messages.State, err error) error {
+	return fmt.Errorf("wait for %s: %w; the operation continues on the cluster%s", state, err, n.pending)
 }
 
 func (t *mirrorsTool) countPartitionStates(ctx context.Context, topics map[string]struct{}, state messages.State) (waitCount, error) {
@@ -76,7 +82,9 @@ func (t *mirrorsTool) countPartitionStates(ctx context.Context, topics map[strin
 		if _, wanted := topics[p.Topic]; !wanted {
 			continue
 		}
-		n.total++
+		if n.total++; n.pending == "" && p.State != state.String() {
+			n.pending = fmt.Sprintf(", where %s-%d is %s", p.Topic, p.Partition, p.State)
+		}
 		switch p.State {
 		case state.String():
 			n.done++

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/cmd/internal/deadline"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -27,8 +28,8 @@ const (
 	movesMax     = 256
 	pollInterval = time.Second
 	pollTimeout  = 30 * time.Second
-	// failuresMax is how many polls in a row may fail, for example during a controller failover.
-	failuresMax = 60
+	// failingMax is how long polls may keep failing, for example during a controller failover.
+	failingMax = time.Minute
 )
 
 // Options describes one run.
@@ -85,17 +86,20 @@ func Run(ctx context.Context, cl *kgo.Client, o Options) error {
 }
 
 func (r *runner) pollUntilDone(ctx context.Context) error {
-	for failures := 0; ; {
-		done, err := r.poll(ctx)
+	for succeeded := time.Now(); ; {
+		var done bool
+		err := deadline.Run(ctx, pollTimeout, func(ctx context.Context) (err error) {
+			done, err = r.poll(ctx)
+			return err
+		})
 		switch {
 		case err == nil && done:
 			return nil
 		case err == nil:
-			failures = 0
-		case failures == failuresMax, ctx.Err() != nil, errors.Is(err, messages.ErrClusterNotAuthorized):
+			succeeded = time.Now()
+		case time.Since(succeeded) > failingMax, ctx.Err() != nil, errors.Is(err, messages.ErrClusterNotAuthorized):
 			return err
 		default:
-			failures++
 			r.report("Retrying: %v", err)
 		}
 		if err := (clock.Wall{}).Sleep(ctx, pollInterval); err != nil {
@@ -108,8 +112,6 @@ func (r *runner) pollUntilDone(ctx context.Context) error {
 // true once no moves remain and the drained node, if any, has no logs or journal streams left. In
 // that case poll also removes the throttle.
 func (r *runner) poll(ctx context.Context) (done bool, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, pollTimeout, messages.ErrTimedOut)
-	defer cancel()
 	s, err := describe(ctx, r.cl, r.Drain)
 	if err != nil {
 		return false, err

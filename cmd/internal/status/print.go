@@ -37,6 +37,9 @@ func (m Mirror) Print(w io.Writer) error {
 	if warning := protection.StreamsWarning(m.StreamsGroups); warning != "" {
 		fmt.Fprintf(&b, "Warning: %s\n", OneLine(warning))
 	}
+	for _, warning := range m.DiskWarnings {
+		fmt.Fprintf(&b, "Warning: %s.\n", OneLine(warning))
+	}
 	if len(m.Topics) > 0 {
 		table := tabwriter.NewWriter(&b, 0, 4, 2, ' ', 0)
 		_, _ = fmt.Fprint(table, "\nTOPIC\tPARTITIONS\tRECORDS-BEHIND\tTIME-BEHIND\tSTATUS\n")

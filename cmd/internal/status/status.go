@@ -52,6 +52,8 @@ type Mirror struct {
 	// StreamsGroups lists the mirrored groups whose applications need group.protocol=classic after a
 	// failover.
 	StreamsGroups []string `json:"streamsGroups,omitempty"`
+	// DiskWarnings describes the disks of this cluster that have reached a reserve.
+	DiskWarnings []string `json:"diskWarnings,omitempty"`
 
 	// Handback describes a running handback in one sentence. [Read] leaves it empty.
 	Handback string `json:"handback,omitempty"`
@@ -104,6 +106,22 @@ func Read(ctx context.Context, c *client.Client, name string, topics *messages.P
 	return out, nil
 }
 
+// WithDiskWarnings adds the cluster's disks that have reached a reserve to err, which they may explain.
+// It spends up to a second on that, even if ctx has ended. The nodes report their disks along with a
+// mirror, so it returns err unchanged if the user may describe none.
+func WithDiskWarnings(ctx context.Context, c *client.Client, err error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancel()
+	if d, failed := c.DescribeClusterMirrors(ctx, nil, client.DescribeOptions{}); failed == nil {
+		for _, m := range d.Mirrors {
+			if len(m.DiskWarnings) > 0 {
+				return fmt.Errorf("%w; %s", err, OneLine(strings.Join(m.DiskWarnings, "; ")))
+			}
+		}
+	}
+	return err
+}
+
 // UnusedPattern returns one of the patterns that matches no topic of the mirrors, or "" if each
 // pattern matches a topic. Such a pattern is a typo, or names a topic that is not mirrored.
 func UnusedPattern(mirrors []Mirror, topics *messages.Patterns) string {
@@ -121,7 +139,7 @@ func UnusedPattern(mirrors []Mirror, topics *messages.Patterns) string {
 func summarize(l client.ListedMirror, d *client.DescribedMirror, topics *messages.Patterns) Mirror {
 	m := Mirror{Name: l.Name, Source: l.SourceBootstrap, SourceClusterID: l.SourceClusterID, OffsetsAgeMillis: millis(d.OffsetsAge), Topics: []Topic{}}
 	m.Conflicts = slices.DeleteFunc(append([]string{}, d.Conflicts...), func(topic string) bool { return !topics.Match(topic) })
-	m.StreamsGroups = d.StreamsGroups
+	m.StreamsGroups, m.DiskWarnings = d.StreamsGroups, d.DiskWarnings
 	var total protection.Summary
 	var lastKnownLag int64
 	reported := 0

@@ -54,7 +54,7 @@ func Run(ctx context.Context, o Options, out io.Writer) error {
 }
 
 func verify(ctx context.Context, o Options) ([]compare.Row, error) {
-	dst, err := kafkacli.Connect(o.Bootstrap, o.CommandConfig)
+	dst, err := kafkacli.Connect(ctx, o.Bootstrap, o.CommandConfig)
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,7 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 	if err != nil {
 		return nil, err
 	}
-	src, err := kafkacli.ConnectSource(o.Mirror, configs, o.SourceConfig)
+	src, err := kafkacli.ConnectSource(ctx, o.Mirror, configs, o.SourceConfig)
 	if err != nil {
 		return nil, err
 	}
