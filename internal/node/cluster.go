@@ -16,6 +16,7 @@ import (
 	"kagami/actors/controller"
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/guard"
+	"kagami/cluster/disk"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
 	"kagami/cluster/journal/stream"
@@ -286,6 +287,10 @@ func (n *Node) journalTrimView() shard.TrimView {
 			b, _, ok := n.members.LastHeartbeat(id)
 			return b.Shards, n.members.IsLive(id), ok
 		},
+	}
+	if len(n.disks.Reached(disk.MirrorReserve)) > 0 {
+		// Messages that are kept for a dead node must not use up the reserves of the live ones.
+		v.BytesMax = n.disks.Local().ProduceReserve / 2
 	}
 	for _, node := range img.Nodes() {
 		v.Nodes = append(v.Nodes, node.ID)

@@ -17,6 +17,8 @@ type TrimView struct {
 	// IsController is true if this node is the controller, which trims the streams. It is harmless
 	// if two nodes trim at once.
 	IsController bool
+	// BytesMax, if positive, lowers Options.TrimBytes, because a disk is low on space.
+	BytesMax int64
 	// Nodes lists all nodes, including this one.
 	Nodes []messages.NodeID
 	// Progress returns a node's positions in the journal shards, from its last membership
@@ -81,14 +83,18 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	if err := set.scaleUp(prepare, v, id, state); err != nil {
 		return err
 	}
-	tooLarge := int64(state.Bytes) > set.opts.TrimBytes
+	limit := set.opts.TrimBytes
+	if v.BytesMax > 0 {
+		limit = min(limit, v.BytesMax)
+	}
+	tooLarge := int64(state.Bytes) > limit
 	if !tooLarge && int64(state.Bytes) < 3*s.usage.carried.Load() {
 		return nil // a trim would write about as much as it frees
 	}
 	stale := tooLarge && set.metadataStale(prepare)
 	mark, marks := set.buildMark(s)
 	nodes := progressOf(v, id, state.First, stale)
-	keep, abandoned := journal.Trim(state.First, int64(state.Bytes), set.opts.TrimBytes, nodes)
+	keep, abandoned := journal.Trim(state.First, int64(state.Bytes), limit, nodes)
 	if keep <= state.First {
 		return nil
 	}

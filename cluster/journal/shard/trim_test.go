@@ -80,6 +80,16 @@ func TestFullStreamCanBeTrimmed(t *testing.T) {
 	require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))
 	require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(), "stale metadata must not abandon a node")
 	set.shards[journal.MetadataShard].applied.Store(10)
+
+	set.opts.TrimBytes = 1 << 30
+	require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))
+	require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(), "a small stream keeps a dead node's messages")
+	lowOnSpace := v
+	lowOnSpace.BytesMax = 1000
+	require.NoError(t, set.Trim(t.Context(), lowOnSpace, journal.MetadataShard))
+	require.EqualValues(t, 8, streams[journal.MetadataShard].purged.Load(), "unless a disk is low on space")
+
+	set.opts.TrimBytes = 1000
 	for id, f := range streams {
 		require.NoError(t, set.Trim(t.Context(), v, id))
 		require.EqualValues(t, 8, f.purged.Load(), "shard %d", id)
