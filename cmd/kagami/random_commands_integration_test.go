@@ -65,8 +65,11 @@ func randomCommands() []randomCommand {
 		{2, x.expireRecords, func(t x) bool { return isSource(t) && t.name != compactedTopic }},
 		{2, x.deleteTopic, x.writable},
 		{1, x.createTopic, x.absent},
-		{4, x.loseRecords, isSource},
-		{1, x.loseRecords, x.writable},
+		{4, x.loseRecords, func(t x) bool { return isSource(t) && !t.site.replicated() }},
+		{1, x.loseRecords, func(t x) bool { return t.writable() && !t.site.replicated() }},
+		{3, x.replaceNode, func(t x) bool { return t.site.replicated() }},
+		{3, x.fillDisks, x.isMirrorTopic},
+		{4, x.failOverFromHostileSource, x.shouldBeMirroring},
 		{3, func(t x) { t.restart(func() {}) }, always},
 		{3, x.denyMirrorUser, always},
 		{1, x.disableMirroring, always},
@@ -88,6 +91,7 @@ func (s *siteTopic) runMirrorCommand(command string) (accepted []*siteTopic, ok 
 	}
 	code, out, errs := runMirrorsTool(s.t, s.site.node, args...)
 	s.logf("%s -> exit %d: %.400s", command, code, strings.Join(strings.Fields(out+errs), " "))
+	s.site.awaitMetadata()
 	list := acceptedTopics.FindStringSubmatch(out)
 	for _, y := range s.site.topics {
 		if list != nil && slices.Contains(messages.ParseList(list[1]), y.name) {
@@ -170,9 +174,13 @@ func (s *siteTopic) containedInSource() bool {
 func (s *siteTopic) stop() { s.stopMatching(s.randomPattern()) }
 
 func (s *siteTopic) stopMatching(pattern string) {
-	for _, y := range s.failOver(pattern) {
+	requireWrites(s.failOver(pattern))
+}
+
+func requireWrites(stopped []*siteTopic) {
+	for _, y := range stopped {
 		for p := range int32(randomPartitions) {
-			require.NoError(s.t, y.write(p), "invariant stop: first write to %s", y)
+			require.NoError(y.t, y.write(p), "invariant stop: write to %s", y)
 		}
 	}
 }
@@ -184,7 +192,7 @@ func (s *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
 		return nil
 	}
 	for _, y := range s.site.topics {
-		if t := s.site.node.Store.Image().Topic(y.name); t != nil && t.Desired == messages.DesiredStopped {
+		if t := s.site.image().Topic(y.name); t != nil && t.Desired == messages.DesiredStopped {
 			y.updateModelIfDiscovered() // the mirror may have discovered the topic just before the stop
 		}
 		if !y.isMirrorTopic() || !y.matches(pattern) {
@@ -199,10 +207,10 @@ func (s *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
 			})
 		}
 		if y.mayExpire {
-			s.site.node.Replicas.RetainNow(s.t.Context())
+			s.site.applyRetention()
 			y.setRetention(longRetention)
 		}
-		if s.site.node.Store.Image().Topic(y.name).Configs[config.MirrorConfigsPending] == "true" {
+		if s.site.image().Topic(y.name).Configs[config.MirrorConfigsPending] == "true" {
 			y.setConfig(messages.ResourceTopic, y.name, config.MirrorConfigsPending, "false") // this config suspends retention until it is cleared
 		}
 		y.checkRecords()
@@ -289,11 +297,7 @@ func (s *siteTopic) setConfig(kind messages.ResourceType, name, key, value strin
 	resp, err := req.RequestWith(s.t.Context(), s.site.cl)
 	require.NoError(s.t, err)
 	require.NoError(s.t, kerr.ErrorForCode(resp.Resources[0].ErrorCode))
-	s.awaitMetadata()
-}
-
-func (s *siteTopic) awaitMetadata() {
-	require.NoError(s.t, s.site.node.Replicas.WaitApplied(s.t.Context(), s.site.node.Store.Image().Offset()))
+	s.site.awaitMetadata()
 }
 
 func (s *siteTopic) createTopic() {
@@ -301,12 +305,13 @@ func (s *siteTopic) createTopic() {
 	if s.name == compactedTopic {
 		settings["cleanup.policy"], settings["min.cleanable.dirty.ratio"] = new("compact"), new("0.01")
 	}
-	_, err := s.site.adm.CreateTopic(s.t.Context(), randomPartitions, 1, settings, s.name)
+	_, err := s.site.adm.CreateTopic(s.t.Context(), randomPartitions, int16(len(s.site.ids)), settings, s.name)
 	if errors.Is(err, kerr.TopicAlreadyExists) {
 		return // the mirror has just discovered and created the topic
 	}
 	require.NoError(s.t, err)
 	s.logf("create topic %s", s.name)
+	s.site.awaitMetadata()
 	s.topicModel = topicModel{role: roleWritable}
 	s.checkAccess()
 	s.produce()
@@ -316,6 +321,7 @@ func (s *siteTopic) deleteTopic() {
 	s.logf("delete topic %s", s.name)
 	_, err := s.site.adm.DeleteTopic(s.t.Context(), s.name)
 	require.NoError(s.t, err)
+	s.site.awaitMetadata()
 	s.topicModel = topicModel{}
 	s.peer.markSourceDamaged()
 }
@@ -353,17 +359,24 @@ func (s *siteTopic) write(p int32) error {
 	return nil
 }
 
+// produceBatch sends batches to the partition's leader and returns its response.
 func (s *siteTopic) produceBatch(p int32, records []byte) (base int64, err error) {
-	t := s.site.node.Store.Image().Topic(s.name)
-	require.NotNil(s.t, t, "invariant durability: %s no longer exists", s)
-	req := kmsg.NewPtrProduceRequest()
-	req.Topics = []kmsg.ProduceRequestTopic{{Topic: s.name, TopicID: t.ID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: p, Records: records}}}}
-	resp, err := req.RequestWith(s.t.Context(), s.site.cl)
-	if err != nil {
-		return 0, err
-	}
-	result := resp.Topics[0].Partitions[0]
-	return result.BaseOffset, kerr.ErrorForCode(result.ErrorCode)
+	testkit.Await(s.t, fmt.Sprintf("a leader of partition %d of %s", p, s), func() error {
+		t := s.site.image().Topic(s.name)
+		require.NotNil(s.t, t, "invariant durability: %s no longer exists", s)
+		req := kmsg.NewPtrProduceRequest()
+		req.Topics = []kmsg.ProduceRequestTopic{{Topic: s.name, TopicID: t.ID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: p, Records: records}}}}
+		var resp *kmsg.ProduceResponse
+		if resp, err = req.RequestWith(s.t.Context(), s.site.cl.Broker(int(t.Partitions[p].Leader))); err == nil {
+			result := resp.Topics[0].Partitions[0]
+			base, err = result.BaseOffset, kerr.ErrorForCode(result.ErrorCode)
+		}
+		if s.site.replicated() && (resp == nil || errors.Is(err, kerr.NotLeaderForPartition)) {
+			return err // the leadership is moving
+		}
+		return nil
+	})
+	return base, err
 }
 
 // transact writes a transaction and may leave it open, or ends the one that is open.
@@ -423,7 +436,7 @@ func (s *siteTopic) expireRecords() {
 	s.setRetention("1")
 	if s.chance(50) && s.peer.shouldBeMirroring() && s.peer.awaitCaughtUp() {
 		testkit.Await(s.t, fmt.Sprint("invariant convergence: retention of ", s.peer), func() error {
-			if got := s.peer.site.node.Store.Image().Topic(s.name).Configs["retention.ms"]; got != "1" {
+			if got := s.peer.site.image().Topic(s.name).Configs["retention.ms"]; got != "1" {
 				return fmt.Errorf("retention.ms is %q", got)
 			}
 			return nil
@@ -431,7 +444,7 @@ func (s *siteTopic) expireRecords() {
 	}
 	for p := range int32(randomPartitions) {
 		testkit.Await(s.t, fmt.Sprint("retention empties ", s), func() error {
-			s.site.node.Replicas.RetainNow(s.t.Context())
+			s.site.applyRetention()
 			if log := s.readLog(p); log.start < log.end {
 				return fmt.Errorf("the log has %v", log)
 			}
@@ -446,11 +459,10 @@ func (s *siteTopic) expireRecords() {
 
 func (s *siteTopic) restart(whileDown func()) {
 	s.logf("shut down")
-	s.site.cl.Close()
-	nodetest.Stop(s.t, s.site.node)
+	s.site.shutDown()
 	whileDown()
 	s.logf("start up")
-	s.site.start()
+	s.site.startUp()
 }
 
 // loseRecords simulates data loss by restarting the cluster without a partition's directory or
@@ -478,15 +490,70 @@ func (s *siteTopic) loseRecords() {
 	// Comparing batches would not reveal it, because compaction rewrites them.
 	if s.chance(30) || s.name == compactedTopic {
 		s.logf("begin a new leader epoch of %s-%d", s.name, p)
-		t := s.site.node.Store.Image().Topic(s.name)
+		t := s.site.image().Topic(s.name)
 		bump := messages.EpochBump{TopicID: t.ID, Partition: p, MinLeaderEpoch: t.Partitions[p].LeaderEpoch}
 		require.NoError(s.t, s.site.node.Controller.Submit(s.t.Context(), messages.Requester{}, messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump}}).Err)
-		s.awaitMetadata()
+		s.site.awaitMetadata()
 	}
 	s.checkAccess()
 	s.updateModelAfterDataLoss(p)
 	for range pickOne(s.randomRun, 0, 0, 1, 5) {
 		require.NoError(s.t, s.write(p))
+	}
+}
+
+// replaceNode replaces a node with one that has an empty disk. It may fail over in between. Node 1
+// stays, because a new node does not get the quarantine entries of the old one.
+func (s *siteTopic) replaceNode() {
+	id := pickOne(s.randomRun, s.site.ids[1:]...)
+	s.logf("destroy node %d", id)
+	s.site.cluster.Stop(id)
+	require.NoError(s.t, os.RemoveAll(s.site.cluster.DataDir(id)))
+	if s.chance(50) {
+		s.stop()
+	}
+	s.logf("start an empty node %d", id)
+	s.site.cluster.Start(id)
+	s.site.awaitReady()
+}
+
+// fillDisks fails over while no node has free space and the source has new records.
+func (s *siteTopic) fillDisks() {
+	s.logf("fill all disks")
+	s.site.setDisksFull(true)
+	s.site.evicts = true
+	if s.peer.writable() {
+		s.peer.produce()
+	}
+	stopped := s.failOver(s.randomPattern())
+	s.logf("free all disks")
+	s.site.setDisksFull(false)
+	for _, y := range s.site.topics {
+		y.checkRecords()
+		y.evictable = nil
+	}
+	s.site.evicts = false
+	requireWrites(stopped)
+}
+
+// failOverFromHostileSource fails over while the source reports impossible numbers. No record may
+// leave a log because of them, and the topics must stay writable, also after a restart.
+func (s *siteTopic) failOverFromHostileSource() {
+	if !s.awaitCaughtUp() {
+		return
+	}
+	f := newFalsification(s.randomRun)
+	s.logf("the source reports %s", f)
+	s.site.peer.falsification.Store(f)
+	s.peer.produce()
+	testkit.Await(s.t, "the mirror has had time to act on a false response", f.checkDelivered)
+	stopped := s.failOver(".*")
+	s.site.peer.falsification.Store(nil)
+	requireWrites(stopped)
+	// A false throttle time silences a connection for up to 30 s, which later commands do not expect.
+	if s.chance(30) || f.fields.MatchString("ThrottleMillis") {
+		s.restart(func() {})
+		requireWrites(stopped)
 	}
 }
 
@@ -498,12 +565,14 @@ func (s *siteTopic) denyMirrorUser() {
 	allowed.Operation, denied.PermissionType = kmsg.ACLOperationAll, kmsg.ACLPermissionTypeDeny
 	s.logf("deny the mirror's user %s on %s", denied.Operation, denied.ResourceName)
 	nodetest.CreateACLs(s.t, s.site.cl, allowed, denied)
+	s.site.awaitMetadata()
 	s.site.denies = true
 }
 
 func (s *siteTopic) disableMirroring() {
 	s.logf("set mirror.version=0")
 	s.site.setMirrorVersion(0)
+	s.site.awaitMetadata()
 	s.site.disabled = true
 }
 
@@ -511,5 +580,6 @@ func (s *siteTopic) clearInjectedFaults() {
 	s.logf("set mirror.version=1 and delete all ACLs")
 	s.site.setMirrorVersion(1)
 	nodetest.DeleteAllACLs(s.site.t, s.site.cl)
+	s.site.awaitMetadata()
 	s.site.disabled, s.site.denies = false, false
 }

@@ -6,15 +6,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"kagami/test/nodetest"
 )
 
 const (
@@ -27,7 +24,7 @@ const (
 // TestRandomOperations drives two clusters that mirror each other through random commands (see
 // randomCommands) and checks the safety invariants after each one (see randomRun.checkInvariants). The seed
 // fixes the random choices but not the scheduling of the servers, so a failure that depends on a
-// race may need several runs.
+// race may need several runs. With every fourth seed, one of the clusters has three nodes.
 func TestRandomOperations(t *testing.T) {
 	t.Parallel()
 	number := func(name string, fallback uint64) uint64 {
@@ -60,52 +57,15 @@ type randomRun struct {
 	produced    map[int64][]string // values of transactional records, by producer id
 }
 
-// randomSite is one of the two clusters of a run, with the settings that random commands have
-// changed.
-type randomSite struct {
-	*site
-	name         string
-	peer         *randomSite
-	topics       []*siteTopic
-	sourceConfig string // --mirror-config file with which the other cluster connects to this one
-
-	hasMirror bool
-	disabled  bool // set while mirroring is turned off with mirror.version=0
-	denies    bool // set while an ACL on this cluster restricts the user of the other cluster's mirror
-}
-
-// newRandomSite starts one cluster of a run. The other cluster's mirror connects to it as user
-// alice, so that ACLs can restrict the mirror without restricting the test's own clients.
-func newRandomSite(t *testing.T, name string) *randomSite {
-	t.Helper()
-	s := &randomSite{name: name, site: &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t)}}
-	sasl := nodetest.FreeAddr(t)
-	s.options = []string{
-		"listeners=PLAINTEXT://" + s.address + ",SASL_PLAINTEXT://" + sasl, "super.users=User:ANONYMOUS",
-		"sasl.enabled.mechanisms=PLAIN", "listener.name.sasl_plaintext.plain.sasl.jaas.config=" + nodetest.PlainUsers,
-		"mirror.failed.retry.initial.backoff.ms=20", "mirror.failed.retry.max.backoff.ms=200", "mirror.failed.retry.max.attempts=0",
-		"mirror.fetch.backoff.ms=50", "replica.fetch.wait.max.ms=100", "transaction.state.log.num.partitions=1",
-		"log.cleaner.backoff.ms=100", "log.retention.check.interval.ms=86400000", // avoid background retention; the test triggers it after every command
-	}
-	s.sourceConfig = nodetest.WriteFile(t, filepath.Join(t.TempDir(), name), "bootstrap.servers="+sasl+`
-security.protocol=SASL_PLAINTEXT
-sasl.mechanism=PLAIN
-sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="alice" password="alice-4711";
-mirror.acl.include=
-`)
-	s.start()
-	return s
-}
-
-// canMirror reports whether this cluster can mirror from the other one: both have mirroring
-// enabled, and no ACL restricts the mirror's user.
-func (s *randomSite) canMirror() bool { return !s.disabled && !s.peer.disabled && !s.peer.denies }
-
 func (r *randomRun) run() {
 	defer func() {
 		r.t.Logf("commands:\n%s\nrepeat with: make random SEED=%d", strings.Join(r.trace, "\n"), r.seed)
 	}()
-	a, b := newRandomSite(r.t, "A"), newRandomSite(r.t, "B")
+	nodes := 1
+	if r.seed%4 == 0 {
+		nodes = 3
+	}
+	a, b := newRandomSite(r.t, "A", 1), newRandomSite(r.t, "B", nodes)
 	a.peer, b.peer = b, a
 	for _, name := range []string{"t1", "t2", compactedTopic} {
 		x, y := &siteTopic{randomRun: r, site: a, name: name}, &siteTopic{randomRun: r, site: b, name: name}
@@ -117,8 +77,8 @@ func (r *randomRun) run() {
 		// all later steps.
 		r.rand = rand.New(rand.NewPCG(r.seed, uint64(r.step)))
 		r.runCommand()
-		a.node.Replicas.RetainNow(r.t.Context())
-		b.node.Replicas.RetainNow(r.t.Context())
+		a.applyRetention()
+		b.applyRetention()
 		r.checkInvariants()
 		if r.chance(60) { // do not always wait, so that some commands run while partitions are changing state
 			r.awaitConvergence()

@@ -22,7 +22,8 @@ import (
 // own removal reasons or last mirror epochs. A failure names one of these invariants:
 //
 //	durability   A record that was acknowledged by a cluster, or seen in its log, stays in that
-//	             log or quarantine, unless compaction or a command on that cluster removed it.
+//	             log or quarantine, unless compaction or a command on that cluster removed it. A
+//	             full disk may evict the records that the source has deleted.
 //	removal      A record leaves a log only after --force, a failback, or its deletion on the source.
 //	access       Only a stop makes a topic writable, and only an accepted start makes it read-only.
 //	stop         Every stop ends with a successful write.
@@ -56,6 +57,7 @@ type topicModel struct {
 	stoppedAt   int
 	mayExpire   bool // records may expire, because the mirror may have copied retention.ms=1 from the source
 	quarantined []loggedRecord
+	evictable   []loggedRecord // also quarantined, but deleted on the source and therefore kept only while the disk has room
 	partitions  [randomPartitions]partitionModel
 	transaction *kgo.Client // producer with an open transaction
 }
@@ -133,7 +135,7 @@ func (r *randomRun) checkInvariants() {
 }
 
 func (s *siteTopic) updateModelIfDiscovered() {
-	if s.absent() && s.site.node.Store.Image().Topic(s.name) != nil {
+	if s.absent() && s.site.image().Topic(s.name) != nil {
 		s.logf("(discovered %s)", s.name)
 		s.role = roleCopy
 	}
@@ -172,7 +174,7 @@ func (s *siteTopic) checkRecords() {
 	if s.absent() {
 		return
 	}
-	before := len(s.quarantined)
+	removed := 0
 	for p := range int32(randomPartitions) {
 		m, now := &s.partitions[p], s.readLog(p)
 		m.deletedBelow = max(m.deletedBelow, s.peer.partitions[p].log.start)
@@ -183,11 +185,15 @@ func (s *siteTopic) checkRecords() {
 			if !s.isMirrorTopic() || !m.mayTruncate && !s.mayExpire && rec.offset >= m.deletedBelow {
 				s.t.Fatalf("invariant removal: %s lost %+v; its log now spans %d to %d", s, rec, now.start, now.end)
 			}
-			s.quarantined = append(s.quarantined, rec)
+			if removed++; s.mayExpire || rec.offset < m.deletedBelow {
+				s.evictable = append(s.evictable, rec)
+			} else {
+				s.quarantined = append(s.quarantined, rec)
+			}
 		}
 		m.log = now
 	}
-	if removed := len(s.quarantined) - before; removed > 0 {
+	if removed > 0 {
 		s.logf("(%d record(s) left %s)", removed, s.name)
 		s.checkQuarantine()
 	}
@@ -202,7 +208,11 @@ func (s *siteTopic) isPresentOrCompacted(rec loggedRecord, records []loggedRecor
 }
 
 func (s *siteTopic) checkQuarantine() {
-	if len(s.quarantined) == 0 {
+	want := s.quarantined
+	if !s.site.evicts {
+		want = slices.Concat(want, s.evictable)
+	}
+	if len(want) == 0 {
 		return
 	}
 	testkit.Await(s.t, "invariant durability", func() error {
@@ -217,7 +227,7 @@ func (s *siteTopic) checkQuarantine() {
 				return nil
 			}))
 		}
-		for _, rec := range s.quarantined {
+		for _, rec := range want {
 			if !s.isPresentOrCompacted(rec, kept) {
 				return errors.Join(fmt.Errorf("%+v left %s and is not in quarantine", rec, s), err)
 			}
@@ -287,7 +297,7 @@ func (s *siteTopic) compareWithSource(p int32) error {
 	covers := func(a, b logContents) bool {
 		return !slices.ContainsFunc(b.records, func(rec loggedRecord) bool { return rec.offset >= a.start && !s.isPresentOrCompacted(rec, a.records) })
 	}
-	sameTopic := s.site.node.Store.Image().Topic(s.name).ID == s.peer.site.node.Store.Image().Topic(s.name).ID
+	sameTopic := s.site.image().Topic(s.name).ID == s.peer.site.image().Topic(s.name).ID
 	if !sameTopic || ours.end != theirs.end || ours.start < theirs.start || !covers(ours, theirs) || !covers(theirs, ours) {
 		return fmt.Errorf("MIRRORING with lag 0, but the copy has %v and the source has %v (same topic id: %t)", ours, theirs, sameTopic)
 	}
@@ -298,7 +308,7 @@ func (s *siteTopic) compareWithSource(p int32) error {
 func (s *siteTopic) readLog(p int32) (c logContents) {
 	var batches []byte
 	testkit.Await(s.t, fmt.Sprint("read ", s), func() error {
-		replica, err := s.site.node.Replicas.Get(messages.TopicPartition{Topic: s.name, Partition: p})
+		replica, err := s.site.leader(messages.TopicPartition{Topic: s.name, Partition: p})
 		if err != nil {
 			return err
 		}
