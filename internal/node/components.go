@@ -5,6 +5,7 @@ import (
 	"kagami/actors/mirroring"
 	"kagami/admin"
 	"kagami/cluster/bus"
+	"kagami/cluster/disk"
 	"kagami/cluster/journal/stream"
 	"kagami/cluster/membership"
 	"kagami/cluster/peer"
@@ -26,12 +27,13 @@ type Components struct {
 	Streams         *stream.Client
 	NATS            *bus.Server
 	Admin           *admin.Server
+	Disks           *disk.Guard
 }
 
 // Components returns the node's parts. The caller must not close them; Node.Close does that.
 func (n *Node) Components() Components {
 	return Components{
 		Store: n.store, MetadataReplica: n.metaReplica, Replicas: n.replicas, Controller: n.controller, Mirroring: n.mirroring,
-		Members: n.members, Bus: n.bus, Peers: n.peers, Streams: n.streams, NATS: n.natsServer, Admin: n.admin,
+		Members: n.members, Bus: n.bus, Peers: n.peers, Streams: n.streams, NATS: n.natsServer, Admin: n.admin, Disks: &n.disks,
 	}
 }
