@@ -69,6 +69,10 @@ linters:
         linters: [forbidigo]
       - path: (_test\.go|^test/)
         linters: [gosec, containedctx, contextcheck, errcheck, revive, exhaustive]
+      # It opens only embedded files. The taint analysis reports it in some runs only, so a nolint
+      # directive would be unused in the others.
+      - path: admin/console\.go
+        linters: [gosec]
       - path: messages/wire/
         text: function-length
         linters: [revive]

@@ -22,7 +22,7 @@ const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
 func serveConsole(w http.ResponseWriter, r *http.Request) {
-	http.ServeFileFS(w, r, consoleFiles, "console/"+cmp.Or(r.PathValue("file"), "index.html")) //nolint:gosec // only embedded files can be opened
+	http.ServeFileFS(w, r, consoleFiles, "console/"+cmp.Or(r.PathValue("file"), "index.html"))
 }
 
 // withBrowserHeaders sets the headers that protect every response in a browser.

@@ -44,13 +44,13 @@ func walkRequest(v reflect.Value, path string, visit func(v reflect.Value, path 
 func filledRequest(a *api, version int16, n int) kmsg.Request {
 	req := a.newRequest(version)
 	walkRequest(reflect.ValueOf(req).Elem(), "", func(v reflect.Value, _ string) {
-		switch kind := v.Kind(); {
-		case kind == reflect.Struct:
-		case kind == reflect.Pointer:
+		switch v.Kind() {
+		case reflect.Struct:
+		case reflect.Pointer:
 			v.Set(reflect.New(v.Type().Elem()))
-		case kind == reflect.Slice:
+		case reflect.Slice:
 			v.Set(reflect.MakeSlice(v.Type(), n, n))
-		case kind == reflect.String:
+		case reflect.String:
 			v.SetString("t")
 		default:
 			changeFixed(v)

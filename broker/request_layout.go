@@ -55,7 +55,7 @@ type layoutProbe struct{ req kmsg.Request }
 
 func (p layoutProbe) structFields(v reflect.Value) (out []fieldLayout) {
 	root := v.Addr().Interface() == any(p.req)
-	if d, ok := v.Addr().Interface().(interface{ Default() }); ok && !root {
+	if d, ok := reflect.TypeAssert[interface{ Default() }](v.Addr()); ok && !root {
 		d.Default() // a tagged field is omitted only while it has its default
 	}
 	for i := range v.NumField() {

@@ -376,7 +376,7 @@ func TestRolledBackJournalBlocksStartup(t *testing.T) {
 	journal := func(id messages.NodeID) string { return filepath.Join(c.DataDir(id), node.JournalDir) }
 	kept := func(what string, id messages.NodeID) string { return filepath.Join(c.Dir, fmt.Sprint(what, id)) }
 	c.Start(ids...)
-	_, cl, adm := c.Connect(1)
+	_, cl, _ := c.Connect(1)
 	testkit.CreateTopic(t, cl, "t", 3, 3)
 	nodetest.Produce(t, cl, "t", 20)
 	for _, id := range ids {
@@ -426,7 +426,7 @@ func TestRolledBackJournalBlocksStartup(t *testing.T) {
 		replaceDir(t, kept("new", id), journal(id))
 	}
 	c.Start(ids...)
-	_, cl, adm = c.Connect(1)
+	_, cl, adm := c.Connect(1)
 	require.EqualValues(t, 60, nodetest.EndOffset(t, adm, "t"))
 	nodetest.Produce(t, cl, "t", 5)
 	c.AwaitEqualReplicas("t", 3, 1, 2)

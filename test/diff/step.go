@@ -56,10 +56,10 @@ func (s *side) runStep(st step, version int16) (outcome, error) {
 		if st.body != nil {
 			body = st.body(s, version)
 		}
-		if o, callErr = s.call(req, body); callErr != nil || st.until == nil || o.resp != nil && st.until(o.resp) {
-			return nil
+		if o, callErr = s.call(req, body); callErr == nil && st.until != nil && (o.resp == nil || !st.until(o.resp)) {
+			return errors.New("unexpected response")
 		}
-		return errors.New("unexpected response")
+		return nil
 	})
 	if err != nil {
 		return o, fmt.Errorf("%s: %q did not reach the expected state: %v", s.name, st.name, flatten(s, o))
