@@ -75,6 +75,9 @@ type Images interface {
 	// WaitFor blocks until this node has applied the metadata log up to offset, including opening
 	// the logs of new partitions.
 	WaitFor(ctx context.Context, offset int64) error
+	// WaitForStops is like WaitFor, but of the changes to partitions it waits only for the stops of
+	// mirror topics.
+	WaitForStops(ctx context.Context, offset int64) error
 }
 
 // Controller submits metadata changes to the active controller, which may be on another node.
@@ -98,7 +101,7 @@ type Mirrors interface {
 	// Conflicts lists source topics that match the mirror's patterns but are not mirrored, because
 	// a local topic has the same name.
 	Conflicts(mirror string) []string
-	// DiscoveryProblem says why other selected source topics may not be mirrored, or returns "".
+	// DiscoveryProblem says why other selected topics, partitions, offsets or ACLs may be missing, or returns "".
 	DiscoveryProblem(mirror string) string
 	// StreamsGroups lists the mirrored groups that use the streams protocol on the source. The
 	// caller may modify the result.

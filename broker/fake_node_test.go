@@ -211,6 +211,8 @@ func (fn *fakeNode) Image() *metadata.Image {
 
 func (fn *fakeNode) WaitFor(context.Context, int64) error { return nil }
 
+func (fn *fakeNode) WaitForStops(context.Context, int64) error { return nil }
+
 func (fn *fakeNode) Partition(tp messages.TopicPartition, id messages.TopicID) (Partition, error) {
 	fn.mu.Lock()
 	defer fn.mu.Unlock()

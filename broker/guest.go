@@ -85,6 +85,8 @@ type noImages struct{ empty *metadata.Image }
 func (n noImages) Image() *metadata.Image             { return n.empty }
 func (noImages) WaitFor(context.Context, int64) error { return nil }
 
+func (noImages) WaitForStops(context.Context, int64) error { return nil }
+
 func guestHandler(a api) func(*Server, context.Context, *request) reply {
 	switch a.key {
 	case keyAPIVersions:

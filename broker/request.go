@@ -73,7 +73,11 @@ func (s *Server) submitToController(ctx context.Context, r *request, timeout tim
 		return out
 	}
 	if out.Offset > 0 {
-		if err := s.deps.Images.WaitFor(ctx, out.Offset); err != nil {
+		wait := s.deps.Images.WaitFor
+		if _, stop := cmd.(messages.StopMirrorTopics); stop {
+			wait = s.deps.Images.WaitForStops
+		}
+		if err := wait(ctx, out.Offset); err != nil {
 			r.log.Warn("metadata change is committed but not yet applied on this node", zap.Int64(messages.FieldOffset, out.Offset), zap.Error(err))
 		}
 	}

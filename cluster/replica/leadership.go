@@ -206,6 +206,8 @@ func (rs *Replicas) claimPartition(ctx context.Context, r *Replica, want metadat
 		// The journal is unreachable. Fail silently, because the outage is logged elsewhere.
 		return false
 	}
+	r.claimMu.Lock()
+	defer r.claimMu.Unlock()
 	ctx, cancel := context.WithTimeoutCause(ctx, rs.opts.ClaimTimeout, messages.ErrTimedOut)
 	defer cancel()
 	fields := func(err error) []zap.Field {
@@ -244,6 +246,21 @@ func (rs *Replicas) notifySubscribers(img *metadata.Image, topics map[string]str
 	if img == nil {
 		return
 	}
+	rs.announced.mu.Lock()
+	rs.announceLocked(img, topics, isNew)
+	rs.announced.mu.Unlock()
+	rs.wakeStopLoop() // a stop may have been waiting for img
+	rs.work.Lock()
+	defer rs.work.Unlock()
+	if isNew && !rs.closed {
+		rs.done = img.Offset()
+		rs.signalProgressLocked()
+	}
+}
+
+// announceLocked calls the subscribers. The caller holds rs.announced.mu.
+func (rs *Replicas) announceLocked(img *metadata.Image, topics map[string]struct{}, isNew bool) {
+	rs.announced.advanceLocked(img)
 	rs.work.Lock()
 	subs := append([]*subscriber(nil), rs.subs...)
 	rs.work.Unlock()
@@ -251,16 +268,10 @@ func (rs *Replicas) notifySubscribers(img *metadata.Image, topics map[string]str
 		switch {
 		case !s.initialized:
 			s.initialized = true
-			s.f(AppliedImage{Image: img})
+			s.f(AppliedImage{Image: rs.announced.image})
 		case isNew:
-			s.f(AppliedImage{Image: img, Topics: topics})
+			s.f(AppliedImage{Image: rs.announced.image, Topics: topics})
 		}
-	}
-	rs.work.Lock()
-	defer rs.work.Unlock()
-	if isNew && !rs.closed {
-		rs.done = img.Offset()
-		rs.signalProgressLocked()
 	}
 }
 

@@ -39,6 +39,10 @@ type Replica struct {
 	quarantine *nodeQuarantine // nil if removed records are not quarantined
 	disks      *disk.Guard     // nil if disk space is not checked
 
+	// claimMu keeps claimLoop and stopLoop from both claiming the same leader epoch. The second claim
+	// would fence the operations in flight.
+	claimMu sync.Mutex
+
 	mu    sync.Mutex // held for the duration of each change
 	order orderer
 	// localStart is set if each node advances its log start independently instead of through the

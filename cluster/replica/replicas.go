@@ -84,7 +84,8 @@ func (o ReplicasOptions) withDefaults() ReplicasOptions {
 //
 // Apply only queues a metadata image. reconcileLoop opens and deletes logs and never waits for the
 // journal. claimLoop then claims leadership, which requires a round trip through the journal. A
-// partition that fails to open is retried and does not affect the others.
+// partition that fails to open is retried and does not affect the others. stopLoop lets a failover
+// overtake both loops.
 type Replicas struct {
 	opts ReplicasOptions
 	log  *zap.Logger
@@ -109,10 +110,14 @@ type Replicas struct {
 	// done is the metadata offset up to which replicas have been opened and this node has tried to
 	// take over the leaderships assigned to it.
 	done       int64
+	stopsDone  int64         // metadata offset up to which stopLoop has applied all stops
 	progressed chan struct{} // closed and replaced whenever reconciliation makes progress
 	claims     claimWork     // leadership changes that reconcileLoop has queued for claimLoop
 	subs       []*subscriber
 	closed     bool
+
+	announced announcements
+	stopsWake chan struct{}
 
 	stop          context.CancelCauseFunc
 	running       sync.WaitGroup
@@ -143,6 +148,7 @@ type subscriber struct {
 // AppliedImage is a metadata image for which this node has opened or deleted its replicas and tried
 // to take over its leaderships.
 type AppliedImage struct {
+	// Image may have a stopped mirror topic in a version that is newer than the image's offset.
 	Image *metadata.Image
 	// Topics names the topics created, changed or deleted since the last notification. It is nil in
 	// the first notification, which applies to all topics.
@@ -159,6 +165,7 @@ func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 		byName: make(map[string]*topicReplicas), byID: make(map[messages.TopicID]*topicReplicas),
 		todo: make(map[string]struct{}), wake: make(chan struct{}, 1), wanted: make(map[messages.TopicID]struct{}),
 		opened: messages.NoOffset, done: messages.NoOffset, progressed: make(chan struct{}),
+		stopsDone: messages.NoOffset, stopsWake: make(chan struct{}, 1), announced: announcements{ahead: make(map[string]topicVersion)},
 		claims: claimWork{topics: make(map[string]struct{}), retry: make(map[string]struct{}), wake: make(chan struct{}, 1)},
 	}
 	if o.Quarantine != nil {
@@ -167,6 +174,7 @@ func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 	}
 	rs.running.Go(func() { rs.reconcileLoop(ctx) })
 	rs.running.Go(func() { rs.claimLoop(ctx) })
+	rs.running.Go(func() { rs.stopLoop(ctx) })
 	rs.running.Go(func() { rs.retentionLoop(ctx) })
 	rs.running.Go(func() { rs.recoveryLoop(ctx) })
 	return rs
@@ -302,6 +310,7 @@ func (rs *Replicas) Apply(d metadata.Delta) {
 	rs.target, rs.newest = d.New, d.New
 	rs.brokerChanged = rs.brokerChanged || d.Brokers
 	rs.wakeLocked()
+	rs.wakeStopLoop()
 }
 
 func (rs *Replicas) wakeLocked() {

@@ -29,6 +29,7 @@ type fakeStore struct {
 	infos   map[messages.TopicPartition]persistence.Info
 	configs map[messages.TopicPartition]persistence.Config
 	fail    map[messages.TopicPartition]error
+	busy    sync.RWMutex // while a test holds it, logs are neither created nor deleted
 }
 
 func newFakeStore() *fakeStore {
@@ -60,6 +61,8 @@ func (s *fakeStore) Open(_ context.Context, tp messages.TopicPartition, cfg pers
 }
 
 func (s *fakeStore) Create(_ context.Context, info persistence.Info, cfg persistence.Config) (persistence.Log, error) {
+	s.busy.RLock()
+	defer s.busy.RUnlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.logs[info.TopicPartition] != nil {
@@ -75,6 +78,8 @@ func (s *fakeStore) Create(_ context.Context, info persistence.Info, cfg persist
 }
 
 func (s *fakeStore) Delete(_ context.Context, tp messages.TopicPartition) error {
+	s.busy.RLock()
+	defer s.busy.RUnlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.logs, tp)

@@ -45,6 +45,13 @@ func (i brokerImages) WaitFor(ctx context.Context, offset int64) error {
 	return i.replicas.WaitApplied(ctx, offset)
 }
 
+func (i brokerImages) WaitForStops(ctx context.Context, offset int64) error {
+	if err := i.Store.WaitFor(ctx, offset); err != nil {
+		return err
+	}
+	return i.replicas.WaitStopsApplied(ctx, offset)
+}
+
 // brokerMirrors gives the broker access to the mirroring actors.
 type brokerMirrors struct {
 	*mirroring.Node

@@ -187,6 +187,23 @@ func (i *Image) TopicsOfMirror(mirror string) []*Topic {
 	return out
 }
 
+// WithTopics returns an image with the same offset in which the given topics replace their other
+// versions. Each must exist in i under the same name and ID.
+func (i *Image) WithTopics(topics []*Topic) *Image {
+	if len(topics) == 0 {
+		return i
+	}
+	out := *i
+	out.topics, out.byID, out.sorted = maps.Clone(i.topics), maps.Clone(i.byID), slices.Clone(i.sorted)
+	for _, t := range topics {
+		out.topics[t.Name], out.byID[t.ID] = t, t
+	}
+	for n, t := range out.sorted {
+		out.sorted[n] = out.topics[t.Name]
+	}
+	return &out
+}
+
 // Mirror returns the mirror of that name, or nil if there is none.
 func (i *Image) Mirror(name string) *Mirror {
 	n, ok := slices.BinarySearchFunc(i.mirrors, name, compareMirror)
