@@ -53,7 +53,7 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 			m.SourceClusterID = img.Mirror(name).Configs[config.MirrorSourceClusterID]
 			m.Conflicts = slices.DeleteFunc(s.deps.Mirrors.Conflicts(name), func(topic string) bool { return !s.allowed(r, OpDescribe, KindTopic, topic) })
 			m.StreamsGroups = slices.DeleteFunc(s.deps.Mirrors.StreamsGroups(name), func(group string) bool { return !s.allowed(r, OpDescribe, KindGroup, group) })
-			m.OffsetsAgeMs, m.DiscoveryProblem = millisOrUnknown(s.deps.Mirrors.OffsetsAge(name)), s.deps.Mirrors.DiscoveryProblem(name)
+			m.OffsetsAgeMs, m.SyncProblem = millisOrUnknown(s.deps.Mirrors.OffsetsAge(name)), s.deps.Mirrors.SyncProblem(name)
 			if s.cfg.DiskWarnings != nil {
 				m.DiskWarnings = s.cfg.DiskWarnings()
 			}

@@ -101,8 +101,8 @@ type Mirrors interface {
 	// Conflicts lists source topics that match the mirror's patterns but are not mirrored, because
 	// a local topic has the same name.
 	Conflicts(mirror string) []string
-	// DiscoveryProblem says why other selected topics, partitions, offsets or ACLs may be missing, or returns "".
-	DiscoveryProblem(mirror string) string
+	// SyncProblem says why other selected topics, partitions, offsets or ACLs may be missing, or returns "".
+	SyncProblem(mirror string) string
 	// StreamsGroups lists the mirrored groups that use the streams protocol on the source. The
 	// caller may modify the result.
 	StreamsGroups(mirror string) []string

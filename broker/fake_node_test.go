@@ -445,7 +445,7 @@ func (fn *fakeNode) FinalOffsetSync(context.Context, string) map[string]messages
 
 func (fn *fakeNode) Conflicts(string) []string { return nil }
 
-func (fn *fakeNode) DiscoveryProblem(string) string { return "" }
+func (fn *fakeNode) SyncProblem(string) string { return "" }
 
 func (fn *fakeNode) StreamsGroups(string) []string { return nil }
 

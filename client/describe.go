@@ -55,8 +55,8 @@ type DescribedMirror struct {
 	// Conflicts are source topics that match the mirror's patterns but are not mirrored,
 	// because a local topic has the same name.
 	Conflicts []string
-	// DiscoveryProblem says why other selected source topics may not be mirrored, or is empty.
-	DiscoveryProblem string
+	// SyncProblem says why other selected topics, partitions, offsets or ACLs may be missing, or is empty.
+	SyncProblem string
 	// DiskWarnings has one description per live node whose disk has reached a reserve.
 	DiskWarnings []string
 	// StreamsGroups are the mirrored groups that use group.protocol=streams on the source. After a
@@ -208,7 +208,7 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 			existing.Err, existing.AuthorizedOperations = nil, m.AuthorizedOperations
 		}
 		existing.OffsetsAge = max(existing.OffsetsAge, durationOrUnknown(m.OffsetsAgeMs))
-		existing.DiscoveryProblem = cmp.Or(existing.DiscoveryProblem, m.DiscoveryProblem)
+		existing.SyncProblem = cmp.Or(existing.SyncProblem, m.SyncProblem)
 		if len(m.DiskWarnings) > len(existing.DiskWarnings) { // every node reports the whole cluster
 			existing.DiskWarnings = m.DiskWarnings
 		}

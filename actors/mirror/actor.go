@@ -140,6 +140,7 @@ type mirrorActor struct {
 	failures     *atomic.Int64               // counts the failed metadata refreshes of all mirrors on this node
 	syncs        *syncCounts
 	offsets      *offsetSync
+	refusals     *syncRefusals
 	clock        clock.Clock
 	log          *zap.Logger
 	baseLog      *zap.Logger // logger without the mirror's name, for package fetch, which adds the name itself

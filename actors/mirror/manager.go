@@ -51,6 +51,7 @@ type mirrorHandle struct {
 	// sequence generates unique ids for connections, fetchers and requests.
 	sequence atomic.Int64
 	offsets  *offsetSync
+	refusals syncRefusals
 }
 
 // Messages to the supervisor.

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -83,11 +84,8 @@ func (r refresher) run(ctx context.Context) refreshResult {
 		r.log.Warn("source topics are not mirrored because local topics have the same names",
 			zap.Int("count", len(plan.conflicts)), zap.Strings("topics", plan.conflicts[:min(len(plan.conflicts), cycleNamesShown)]))
 	}
-	r.executePlan(ctx, plan)
-	after := r.host.Image()
-	if slices.ContainsFunc(plan.discovered, func(t messages.MirrorTopic) bool { return after.Topic(t.Name) == nil }) {
-		view.DiscoveryProblem = "selected source topics could not be started; see kagami check and the node's log"
-	} else if in.coordinator && in.discovering && in.listed == nil {
+	view.DiscoveryProblem = r.executePlan(ctx, plan)
+	if view.DiscoveryProblem == "" && in.coordinator && in.discovering && in.listed == nil {
 		view.DiscoveryProblem = "the source's topics could not be listed, so new topics are not mirrored"
 	}
 	result := refreshResult{view: view, faults: plan.faults, healthy: plan.healthy}
@@ -175,10 +173,12 @@ func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, 
 	return nil, nil
 }
 
-// submit sends a command to the controller. A failure is only logged, because the next metadata
-// refresh issues the command again.
-func (r refresher) submit(ctx context.Context, what string, cmd messages.Command) {
-	r.logFailure(what, actors.OutcomeError(r.host.Submit(ctx, r.who, cmd)))
+// submit sends a command to the controller. A failure is logged, and the next metadata refresh issues
+// the command again. submit returns the [refusal] among the errors, if any.
+func (r refresher) submit(ctx context.Context, what string, cmd messages.Command) (refused string) {
+	err := actors.OutcomeError(r.host.Submit(ctx, r.who, cmd))
+	r.logFailure(what, err)
+	return refusal(err)
 }
 
 func (r refresher) logFailure(what string, err error) {
@@ -187,14 +187,16 @@ func (r refresher) logFailure(what string, err error) {
 	}
 }
 
-func (r refresher) executePlan(ctx context.Context, plan refreshPlan) {
+// executePlan says which of the planned topics or partitions are still missing afterwards, and why.
+func (r refresher) executePlan(ctx context.Context, plan refreshPlan) (problem string) {
+	var growRefused, startRefused string
 	for part := range chunks(plan.identified, configChunkSize, nil) {
 		r.log.Info("storing the ids of source topics", zap.Int("count", len(part)), topicsField(part, func(c messages.ResourceChange) string { return c.Name }))
 		r.submit(ctx, "store source topic ids", messages.AlterConfigs{Internal: true, Resources: part})
 	}
 	for part := range chunks(plan.grow, cycleTopicsMax, func(t messages.PartitionCount) int { return int(t.Count) }) {
 		r.log.Info("adding partitions to mirror topics to match the source", zap.Int("topic_count", len(part)), topicsField(part, func(t messages.PartitionCount) string { return t.Topic }))
-		r.submit(ctx, "add partitions", messages.CreatePartitions{Topics: part, Mirror: true})
+		growRefused = cmp.Or(r.submit(ctx, "add partitions", messages.CreatePartitions{Topics: part, Mirror: true}), growRefused)
 	}
 	for part := range chunks(plan.bumps, cycleBumpsMax, nil) {
 		actors.FaultPoint("mirror", "bump", "before")
@@ -204,8 +206,19 @@ func (r refresher) executePlan(ctx context.Context, plan refreshPlan) {
 	}
 	for part := range chunks(r.withoutLoops(ctx, plan.discovered), cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
 		r.log.Info("starting to mirror topics discovered on the source", zap.Int("count", len(part)), topicsField(part, topicName))
-		r.submit(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true})
+		startRefused = cmp.Or(r.submit(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true}), startRefused)
 	}
+	const seeLog = "see kagami check and the node's log"
+	after := r.host.Image()
+	for _, want := range plan.grow {
+		if t := after.Topic(want.Topic); t != nil && t.Desired == messages.DesiredActive && len(t.Partitions) < int(want.Count) {
+			return fmt.Sprintf("topic %s has only %d of the source's %d partitions: %s", t.Name, len(t.Partitions), want.Count, cmp.Or(growRefused, seeLog))
+		}
+	}
+	if slices.ContainsFunc(plan.discovered, func(t messages.MirrorTopic) bool { return after.Topic(t.Name) == nil }) {
+		return "selected source topics could not be started: " + cmp.Or(startRefused, seeLog)
+	}
+	return ""
 }
 
 func topicName(t messages.MirrorTopic) string { return t.Name }

@@ -18,8 +18,8 @@ type SourceView struct {
 	// Conflicts are the source topics that discovery skipped because a local topic has
 	// the same name. Only the mirror's coordinator knows them.
 	Conflicts []string
-	// DiscoveryProblem says why selected source topics may be missing from the mirror. It is empty if
-	// discovery succeeded, and on nodes other than the mirror's coordinator.
+	// DiscoveryProblem says why selected source topics or partitions may be missing from the mirror. It
+	// is empty if discovery succeeded, and on nodes other than the mirror's coordinator.
 	DiscoveryProblem string
 }
 

@@ -50,7 +50,7 @@ func (s *syncer) syncACLs(ctx context.Context, _ []*metadata.Topic) error {
 	}
 	plan := planACLs(s.mirror, rules, image.ACLs(), sourceACLs(read))
 	if err := config.CheckACLsMayBeCopied(mi.Configs); err != nil && len(plan.changes) > 0 {
-		return err
+		return fmt.Errorf("%w (%s): %w", messages.ErrPolicyViolation, config.MirrorACLBlockedBy, err)
 	}
 	for _, n := range plan.notes {
 		if s.logged.isFirstOccurrence(n) {

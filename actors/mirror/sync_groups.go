@@ -29,24 +29,26 @@ const (
 	syncErrorsShown = 5
 )
 
-// groupErrors counts errors and keeps the first few as examples.
+// groupErrors counts errors and keeps the first few as examples. An exceeded limit comes first,
+// because the status reports it.
 type groupErrors struct {
 	count int
 	shown []error
 }
 
 func (e *groupErrors) add(err error) {
-	if err == nil {
-		return
-	}
-	if e.count++; len(e.shown) < syncErrorsShown {
-		e.shown = append(e.shown, err)
+	if err != nil {
+		e.merge(groupErrors{count: 1, shown: []error{err}})
 	}
 }
 
 func (e *groupErrors) merge(more groupErrors) {
 	e.count += more.count
-	e.shown = append(e.shown, more.shown...)
+	if len(more.shown) > 0 && errors.Is(more.shown[0], messages.ErrPolicyViolation) {
+		e.shown = slices.Concat(more.shown, e.shown)
+	} else {
+		e.shown = append(e.shown, more.shown...)
+	}
 	e.shown = e.shown[:min(len(e.shown), syncErrorsShown)]
 }
 

@@ -162,8 +162,10 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source) (pause 
 	if !reachable {
 		return 0, true
 	}
-	consumers := s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.syncGroups(ctx, topics) })
-	shares := s.runTask(ctx, SyncShareGroups, func(ctx context.Context) error { return s.syncShareGroups(ctx, topics) })
+	consumers := s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.refusals.record(SyncGroups, s.syncGroups(ctx, topics)) })
+	shares := s.runTask(ctx, SyncShareGroups, func(ctx context.Context) error {
+		return s.refusals.record(SyncShareGroups, s.syncShareGroups(ctx, topics))
+	})
 	if s.round.streamsGroups != nil {
 		o.streamsGroups.Store(s.round.streamsGroups)
 	}

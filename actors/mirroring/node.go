@@ -236,13 +236,14 @@ func (n *Node) Conflicts(mirrorName string) []string {
 	})
 }
 
-// DiscoveryProblem says why source topics that a mirror selects may not be mirrored, apart from name
-// conflicts. It returns "" if there is no problem or this node is not the mirror's coordinator.
-func (n *Node) DiscoveryProblem(mirrorName string) string {
-	if view := n.Mirrors.View(mirrorName); view != nil {
+// SyncProblem says why topics, partitions, configs, group offsets or ACLs that a mirror selects may
+// be missing, apart from name conflicts. It returns "" if there is no problem or this node is not the
+// mirror's coordinator.
+func (n *Node) SyncProblem(mirrorName string) string {
+	if view := n.Mirrors.View(mirrorName); view != nil && view.DiscoveryProblem != "" {
 		return view.DiscoveryProblem
 	}
-	return ""
+	return n.Mirrors.SyncRefusal(mirrorName)
 }
 
 // StreamsGroups lists the mirrored groups that use the streams protocol (KIP-1071) on the source.

@@ -128,6 +128,7 @@ var actorErrors = []struct {
 	{pb.Code_CODE_NOT_LEADER, messages.ErrNotCoordinator},
 	{pb.Code_CODE_NOT_READY, messages.ErrCoordinatorLoading},
 	{pb.Code_CODE_BAD_REQUEST, messages.ErrInvalidRequest},
+	{pb.Code_CODE_POLICY_VIOLATION, messages.ErrPolicyViolation},
 	{pb.Code_CODE_TIMED_OUT, messages.ErrTimedOut},
 	{pb.Code_CODE_TIMED_OUT, context.DeadlineExceeded},
 }

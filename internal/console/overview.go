@@ -20,9 +20,9 @@ type Mirror struct {
 	Conflicts   []string      // source topics that are not mirrored because a local topic has the same name
 	OffsetsAge  time.Duration // time since group offsets were last copied, or -1
 	SourceError string        // why the latest refresh of the source's metadata failed; empty if it succeeded
-	// DiscoveryProblem says why other selected source topics may not be mirrored, or is empty.
-	DiscoveryProblem string
-	Warning          string // what applications need after a failover, or empty
+	// SyncProblem says why other selected topics, partitions, offsets or ACLs may be missing, or is empty.
+	SyncProblem string
+	Warning     string // what applications need after a failover, or empty
 }
 
 // tallyRequest asks a node for a summary (tally) of the partitions that it leads. The node returns
@@ -57,7 +57,7 @@ func (ts tallies) merge(other tallies) {
 		t.Records, t.Bytes = t.Records+o.Records, t.Bytes+o.Bytes
 		t.Mirror = Mirror{
 			append(t.Conflicts, o.Conflicts...), max(t.OffsetsAge, o.OffsetsAge), cmp.Or(t.SourceError, o.SourceError),
-			cmp.Or(t.DiscoveryProblem, o.DiscoveryProblem), cmp.Or(t.Warning, o.Warning),
+			cmp.Or(t.SyncProblem, o.SyncProblem), cmp.Or(t.Warning, o.Warning),
 		}
 	}
 }
@@ -207,7 +207,7 @@ func (c *Console) overview(ctx context.Context) overview {
 	for _, m := range image.Mirrors() {
 		t := all.get(m.Name)
 		s := &t.Summary
-		s.AddMirror(slices.Compact(slices.Sorted(slices.Values(t.Conflicts))), t.DiscoveryProblem, t.OffsetsAge)
+		s.AddMirror(slices.Compact(slices.Sorted(slices.Values(t.Conflicts))), t.SyncProblem, t.OffsetsAge)
 		if t.States[""] > 0 {
 			t.Bytes = -1
 		}

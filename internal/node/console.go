@@ -60,7 +60,7 @@ func (l consoleLocal) Mirror(ctx context.Context, name string) (console.Mirror, 
 	// affect the protection level.
 	status, _ := l.n.mirroring.Mirrors.Status(ctx, name)
 	return console.Mirror{
-		Conflicts: l.n.mirroring.Conflicts(name), DiscoveryProblem: l.n.mirroring.DiscoveryProblem(name),
+		Conflicts: l.n.mirroring.Conflicts(name), SyncProblem: l.n.mirroring.SyncProblem(name),
 		OffsetsAge: l.n.mirroring.OffsetsAge(name), SourceError: status.LastError,
 		Warning: protection.StreamsWarning(l.n.mirroring.StreamsGroups(name)),
 	}, true

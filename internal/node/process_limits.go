@@ -19,6 +19,10 @@ const (
 	// heapPercentOfMemory is the share of the available memory that the Go runtime may use. The
 	// rest is left for the program's code and for socket buffers.
 	heapPercentOfMemory = 75
+	// memoryPerPartition is the share of the memory target that a partition needs by default. One node
+	// may have to hold every partition, because a client can choose their replicas. An idle replica of
+	// a mirror partition takes about 26 KiB.
+	memoryPerPartition = 64 << 10
 )
 
 // processLimits holds this process's limits on open files and memory, from which caches and
@@ -65,6 +69,7 @@ func (l processLimits) lowerDefaults(static map[string]string) {
 		config.CleanerMapBytes:     l.bufferBytes(),
 		config.QueuedResponseBytes: l.bufferBytes(),
 		config.CoordinatorBytesMax: l.bufferBytes(),
+		config.PartitionsMax:       max(1, l.memoryBytes/memoryPerPartition),
 		config.QueuedRequestBytes:  max(l.bufferBytes(), v.Int64("socket.request.max.bytes")),
 	} {
 		if _, set := static[key]; !set && v.Int64(key) > most {

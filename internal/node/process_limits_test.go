@@ -39,7 +39,7 @@ func TestLimitsLowerOnlyUnsetConfigs(t *testing.T) {
 	processLimits{files: 1024, memoryBytes: 256 << 20}.lowerDefaults(static)
 	require.Equal(t, map[string]string{
 		"max.connections": "512", config.CleanerMapBytes: "33554432", config.QueuedResponseBytes: "999999999", config.QueuedRequestBytes: "104857600",
-		config.CoordinatorBytesMax: "33554432",
+		config.CoordinatorBytesMax: "33554432", config.PartitionsMax: "4096",
 	}, static)
 }
 

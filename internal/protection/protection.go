@@ -128,15 +128,15 @@ func (s *Summary) Merge(other Summary) {
 
 // AddMirror adds the problems that concern a mirror as a whole. Call it after adding the partitions.
 // conflicts are the source topics that are not mirrored because a local topic has the same name.
-// discoveryProblem, if not empty, says why other selected topics may not be mirrored. offsetsAge is
+// syncProblem, if not empty, says why other topics, partitions, offsets or ACLs may be missing. offsetsAge is
 // the time since group offsets were last copied, or negative if that is unknown.
-func (s *Summary) AddMirror(conflicts []string, discoveryProblem string, offsetsAge time.Duration) {
+func (s *Summary) AddMirror(conflicts []string, syncProblem string, offsetsAge time.Duration) {
 	switch {
 	case s.Risk != "":
 	case len(conflicts) > 0:
 		s.Risk = "not mirrored because a local topic has the same name: " + strings.Join(conflicts, ", ")
-	case discoveryProblem != "":
-		s.Risk = discoveryProblem
+	case syncProblem != "":
+		s.Risk = syncProblem
 	case s.FailedOver == s.Partitions:
 	case offsetsAge < 0:
 		s.Delay = cmp.Or(s.Delay, "group offsets have not been copied yet")

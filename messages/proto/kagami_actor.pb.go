@@ -39,6 +39,8 @@ const (
 	Code_CODE_TIMED_OUT Code = 6
 	// Any other error; see Status.message.
 	Code_CODE_INTERNAL Code = 7
+	// The request would exceed a limit.
+	Code_CODE_POLICY_VIOLATION Code = 8
 )
 
 // Enum value maps for Code.
@@ -52,16 +54,18 @@ var (
 		5: "CODE_BAD_REQUEST",
 		6: "CODE_TIMED_OUT",
 		7: "CODE_INTERNAL",
+		8: "CODE_POLICY_VIOLATION",
 	}
 	Code_value = map[string]int32{
-		"CODE_UNSPECIFIED":   0,
-		"CODE_OK":            1,
-		"CODE_UNKNOWN_ACTOR": 2,
-		"CODE_NOT_LEADER":    3,
-		"CODE_NOT_READY":     4,
-		"CODE_BAD_REQUEST":   5,
-		"CODE_TIMED_OUT":     6,
-		"CODE_INTERNAL":      7,
+		"CODE_UNSPECIFIED":      0,
+		"CODE_OK":               1,
+		"CODE_UNKNOWN_ACTOR":    2,
+		"CODE_NOT_LEADER":       3,
+		"CODE_NOT_READY":        4,
+		"CODE_BAD_REQUEST":      5,
+		"CODE_TIMED_OUT":        6,
+		"CODE_INTERNAL":         7,
+		"CODE_POLICY_VIOLATION": 8,
 	}
 )
 
@@ -3639,7 +3643,7 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\ruptime_millis\x18\x04 \x01(\x03R\fuptimeMillis\x12\x1a\n" +
 	"\brestarts\x18\x05 \x01(\x05R\brestarts\x12\x1d\n" +
 	"\n" +
-	"last_error\x18\x06 \x01(\tR\tlastError*\xa7\x01\n" +
+	"last_error\x18\x06 \x01(\tR\tlastError*\xc2\x01\n" +
 	"\x04Code\x12\x14\n" +
 	"\x10CODE_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aCODE_OK\x10\x01\x12\x16\n" +
@@ -3648,7 +3652,8 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\x0eCODE_NOT_READY\x10\x04\x12\x14\n" +
 	"\x10CODE_BAD_REQUEST\x10\x05\x12\x12\n" +
 	"\x0eCODE_TIMED_OUT\x10\x06\x12\x11\n" +
-	"\rCODE_INTERNAL\x10\aB\x1eZ\x15kagami/messages/proto\x92\x03\x04\b\x02 \x03b\beditionsp\xe8\a"
+	"\rCODE_INTERNAL\x10\a\x12\x19\n" +
+	"\x15CODE_POLICY_VIOLATION\x10\bB\x1eZ\x15kagami/messages/proto\x92\x03\x04\b\x02 \x03b\beditionsp\xe8\a"
 
 var (
 	file_kagami_actor_proto_rawDescOnce sync.Once

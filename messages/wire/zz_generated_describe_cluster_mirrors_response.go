@@ -141,8 +141,8 @@ type DescribeClusterMirrorsResponseDescribedMirror struct {
 	Conflicts []string `json:"conflicts"`
 	// Milliseconds since group offsets were last copied; -1 unless the responding node coordinates the mirror. Tag 2122. Default -1.
 	OffsetsAgeMs int64 `json:"offsetsAgeMs"`
-	// Why selected source topics may not be mirrored; empty if discovery succeeded. Tag 2123.
-	DiscoveryProblem string `json:"discoveryProblem"`
+	// Why selected topics, partitions, configs, group offsets or ACLs may be missing; empty if there is no such problem. Tag 2123.
+	SyncProblem string `json:"syncProblem"`
 	// Mirrored groups that use the streams protocol (KIP-1071) on the source; empty unless the responding node coordinates the mirror. Tag 2124.
 	StreamsGroups []string `json:"streamsGroups"`
 	// One description per live node whose disk has reached a reserve. Tag 2129.
@@ -162,7 +162,7 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) Default() {
 	m.SourceClusterID = ""
 	m.Conflicts = nil
 	m.OffsetsAgeMs = -1
-	m.DiscoveryProblem = ""
+	m.SyncProblem = ""
 	m.StreamsGroups = nil
 	m.DiskWarnings = nil
 	m.Topics = nil
@@ -201,8 +201,8 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) append(dst []byte, v int
 		t.buf = kbin.AppendInt64(t.buf, m.OffsetsAgeMs)
 		t.end(2122)
 	}
-	if m.DiscoveryProblem != "" {
-		t.buf = appendString(t.buf, m.DiscoveryProblem, true)
+	if m.SyncProblem != "" {
+		t.buf = appendString(t.buf, m.SyncProblem, true)
 		t.end(2123)
 	}
 	if len(m.StreamsGroups) > 0 {
@@ -258,7 +258,7 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) read(r *reader, v int16)
 			m.OffsetsAgeMs = t.int64()
 			it.done(r)
 		case 2123:
-			m.DiscoveryProblem = t.string(true)
+			m.SyncProblem = t.string(true)
 			it.done(r)
 		case 2124:
 			if n := t.arrayLen(1, true); n >= 0 {

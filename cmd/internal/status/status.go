@@ -166,7 +166,7 @@ func summarize(l client.ListedMirror, d *client.DescribedMirror, topics *message
 	if missing := int(l.TopicCount) - reported; missing > 0 {
 		total.Merge(protection.Summary{Risk: fmt.Sprintf("no node reported %d topic(s)", missing), UnknownLags: 1, UnknownRPOs: 1})
 	}
-	total.AddMirror(m.Conflicts, d.DiscoveryProblem, d.OffsetsAge)
+	total.AddMirror(m.Conflicts, d.SyncProblem, d.OffsetsAge)
 	m.Exposure = exposure(total, lastKnownLag)
 	return m
 }
