@@ -591,6 +591,5 @@ func (fn *fakeNode) applySecurityCommandLocked(cmd messages.Command) (items []me
 // The production types must implement the broker's interfaces.
 var (
 	_ Partition = (*replica.Replica)(nil)
-	_ Images    = (*metadata.Store)(nil)
 	_ History   = (*metadata.Store)(nil)
 )
