@@ -51,7 +51,18 @@ sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule require
 	require.Zero(t, code)
 	require.Equal(t, 2, strings.Count(out, "Removed ACLs"))
 	requireOutput("--list --cluster-mirror my-mirror", "")
+	allowed := func(resource string, ops ...string) string {
+		text := "Adding ACLs for resource `ResourcePattern(resourceType=" + resource + ", patternType=LITERAL)`:\n"
+		for _, op := range ops {
+			text += "      (principal=User:app, host=*, operation=" + op + ", permissionType=ALLOW)\n"
+		}
+		return text
+	}
+	requireOutput("--add --allow-principal User:app --producer --consumer --topic orders --group app",
+		allowed("TOPIC, name=orders", "WRITE", "CREATE", "DESCRIBE", "READ")+allowed("GROUP, name=app", "READ"))
 	for args, want := range map[string]string{
+		"--add --consumer --topic t --allow-principal User:a":                                  "needs --topic and --group",
+		"--remove --producer --topic t --group g --allow-principal User:a":                     "no operations on ResourceType GROUP",
 		"--add --cluster-mirror m --operation Read --allow-principal User:a":                   "only supports operations",
 		"--add --cluster-mirror m --operation Alter":                                           "--allow-principal",
 		"--add --operation Alter --allow-principal User:a":                                     "at least one resource",

@@ -18,7 +18,7 @@ type aclsTool struct {
 	Streams
 	*flags
 	bootstrap, commandConfig, pattern                          *string
-	add, remove, list, cluster                                 *bool
+	add, remove, list, cluster, producer, consumer             *bool
 	named                                                      map[messages.ACLResourceType]*[]string
 	allow, deny, allowHosts, denyHosts, operations, principals *[]string
 
@@ -28,8 +28,7 @@ type aclsTool struct {
 	client      *kgo.Client
 }
 
-// ACLs runs kafka-acls and returns its exit code. It supports cluster mirror resources (KIP-1279),
-// but not the --producer and --consumer shorthands.
+// ACLs runs kafka-acls and returns its exit code. It supports cluster mirror resources (KIP-1279).
 func ACLs(ctx context.Context, args []string, s Streams) int {
 	f := newFlags("kafka-acls", "This tool helps to manage acls on kafka.")
 	t := &aclsTool{Streams: s, flags: f, named: map[messages.ACLResourceType]*[]string{}}
@@ -55,6 +54,8 @@ func ACLs(ctx context.Context, args []string, s Streams) int {
 	t.allowHosts = many("allow-host", "allow-host", "Host from which principals listed in --allow-principal will have access. Default: *.")
 	t.denyHosts = many("deny-host", "deny-host", "Host from which principals listed in --deny-principal will be denied access. Default: *.")
 	t.operations = many("operation", "String", "Operation that is being allowed or denied. Default: All.")
+	t.producer = f.Bool("producer", false, "Shorthand for WRITE, DESCRIBE and CREATE on the topics, and WRITE and DESCRIBE on the transactional IDs.")
+	t.consumer = f.Bool("consumer", false, "Shorthand for READ and DESCRIBE on the topics, and READ on the groups.")
 	t.principals = many("principal", "principal", "List ACLs for the specified principal only.")
 	return t.execute(ctx, args, s, t.run)
 }
@@ -111,6 +112,9 @@ func (t *aclsTool) validateOptions() error {
 		}
 		t.ops = append(t.ops, op)
 	}
+	if err := t.checkRoles(); err != nil {
+		return err
+	}
 	if *t.list && len(t.resources) == 0 {
 		return nil
 	}
@@ -123,6 +127,43 @@ func (t *aclsTool) validateOptions() error {
 		return usagef("--remove needs --allow-principal or --deny-principal to select ACLs. To remove every ACL of a resource, name only the resource.")
 	}
 	return t.checkOperations()
+}
+
+// checkRoles validates the use of --producer and --consumer.
+func (t *aclsTool) checkRoles() error {
+	switch {
+	case !*t.producer && !*t.consumer:
+		return nil
+	case len(*t.allow) == 0 || len(*t.deny)+len(t.ops) > 0:
+		return usagef("--producer and --consumer need --allow-principal, and cannot be combined with --deny-principal or --operation.")
+	case len(*t.named[messages.ACLTopic]) == 0 || *t.consumer && len(*t.named[messages.ACLGroup]) == 0:
+		return usagef("--producer needs --topic, and --consumer needs --topic and --group.")
+	}
+	for _, r := range t.resources {
+		if len(t.operationsOn(r.Type)) == 0 {
+			return usagef("The chosen role has no operations on ResourceType %s. Use --operation in a separate command.", r.Type)
+		}
+	}
+	return nil
+}
+
+// operationsOn returns the operations that the command line selects for a type of resource.
+func (t *aclsTool) operationsOn(kind messages.ACLResourceType) []messages.ACLOperation {
+	type byResource = map[messages.ACLResourceType][]messages.ACLOperation
+	if len(t.ops) == 0 && !*t.producer && !*t.consumer {
+		return []messages.ACLOperation{messages.ACLAll}
+	}
+	ops := slices.Clone(t.ops)
+	if *t.producer {
+		ops = byResource{
+			messages.ACLTopic:           {messages.ACLWrite, messages.ACLCreate, messages.ACLDescribe},
+			messages.ACLTransactionalID: {messages.ACLWrite, messages.ACLDescribe},
+		}[kind]
+	}
+	if *t.consumer {
+		ops = append(ops, byResource{messages.ACLTopic: {messages.ACLDescribe, messages.ACLRead}, messages.ACLGroup: {messages.ACLRead}}[kind]...)
+	}
+	return slices.Compact(ops)
 }
 
 func (t *aclsTool) checkPattern() error {
@@ -166,10 +207,7 @@ func parseOperation(text string) (messages.ACLOperation, error) {
 // aclsForResource returns an ACL on resource r for each combination of the principals, hosts and
 // operations on the command line.
 func (t *aclsTool) aclsForResource(r messages.ACL) []messages.ACL {
-	ops := t.ops
-	if len(ops) == 0 {
-		ops = []messages.ACLOperation{messages.ACLAll}
-	}
+	ops := t.operationsOn(r.Type)
 	var out []messages.ACL
 	side := func(principals, hosts []string, p messages.ACLPermission) {
 		if len(hosts) == 0 {
