@@ -25,9 +25,18 @@ func Variable(key string) string {
 	return variablePrefix + strings.ToUpper(strings.NewReplacer(".", "_", "-", "_").Replace(strings.TrimPrefix(key, "kagami.")))
 }
 
+// isCriticalKafkaVariable reports whether Kafka's container image would read a cluster or security
+// setting from the variable.
+func isCriticalKafkaVariable(name string) bool {
+	return strings.HasPrefix(name, "KAFKA_") && criticalKeys[normalize(name)]
+}
+
 // ClosestNodeSetting returns the node config or environment variable of which name is probably a
 // misspelling, or "".
 func ClosestNodeSetting(name string) string {
+	if isCriticalKafkaVariable(name) {
+		return Variable(normalize(name))
+	}
 	if strings.HasPrefix(name, variablePrefix) {
 		return suggest.Closest(name, slices.Collect(maps.Keys(keysByVariable(""))))
 	}
@@ -35,8 +44,8 @@ func ClosestNodeSetting(name string) string {
 }
 
 // FromEnvironment returns the node configs that environ, a list of NAME=value, sets. It also returns
-// the sorted names of the KAGAMI_ variables that it does not recognize. A near miss of a
-// cluster or security setting is an error.
+// the sorted names of the KAGAMI_ variables that it does not recognize, and of KAFKA_ variables for
+// cluster or security settings. A KAGAMI_ variable that is a near miss of such a setting is an error.
 //
 // An underscore in a variable's name can stand for a dot, a hyphen or an underscore, so a name
 // cannot be converted back to a key. Instead, each known key is converted to a name and compared.
@@ -46,6 +55,8 @@ func FromEnvironment(environ []string, listeners string) (values map[string]stri
 	for _, entry := range environ {
 		if name, value, _ := strings.Cut(entry, "="); strings.HasPrefix(name, variablePrefix) && !otherVariable.MatchString(name) {
 			variables[name] = strings.TrimSpace(value)
+		} else if isCriticalKafkaVariable(name) {
+			unknown = append(unknown, name) // no error, because it can be meant for a broker that shares the environment
 		}
 	}
 	keys := keysByVariable(listeners)
@@ -70,6 +81,7 @@ func FromEnvironment(environ []string, listeners string) (values map[string]stri
 			unknown, errs = append(unknown, name), append(errs, checkUnknownVariable(name))
 		}
 	}
+	slices.Sort(unknown)
 	return values, unknown, errors.Join(errs...)
 }
 

@@ -16,7 +16,10 @@ import (
 var ignoredKafkaKey = regexp.MustCompile(`(^|\.)(log\.dir$|broker\.heartbeat\.|gssapi\.|sasl\.oauthbearer\.(scope|token\.endpoint|jwks\.endpoint\.retry)\b)`)
 
 // criticalPrefix matches the beginnings under which Kagami knows every key, and all are critical.
-var criticalPrefix = regexp.MustCompile(`^(cluster|nats|kagami\.(admin|cluster|secrets)|authori[sz]er|ssl\.client)\.`)
+var criticalPrefix = regexp.MustCompile(`^(cluster|nats|admin|secrets|auth|authori[sz]er|ssl\.client)\.`)
+
+// criticalShorthands maps the short names that people use for critical configs to their keys.
+var criticalShorthands = map[string]string{"peers": ClusterPeers, "seeds": ClusterPeers, "authorizer": AuthorizerClass, "authoriser": AuthorizerClass}
 
 // criticalKeys holds the node configs that decide which cluster a node belongs to and who may use
 // it. Ignoring a misspelled one would start a separate cluster or an unprotected node.
@@ -35,8 +38,10 @@ var criticalKeys = func() map[string]bool {
 }()
 
 // normalize removes the differences between a key, its environment variable, and mixtures of both.
+// It also removes the product's name, or Kafka's, from the beginning.
 func normalize(name string) string {
-	return strings.TrimPrefix(strings.NewReplacer("_", ".", "-", ".").Replace(strings.ToLower(name)), "kagami.")
+	dotted := strings.NewReplacer("_", ".", "-", ".").Replace(strings.ToLower(name))
+	return strings.TrimPrefix(strings.TrimPrefix(dotted, "kagami."), "kafka.")
 }
 
 // criticalNearMiss returns the critical config that an unknown key or environment variable probably
@@ -45,6 +50,9 @@ func criticalNearMiss(name string) string {
 	typed := normalize(name)
 	if ignoredKafkaKey.MatchString(typed) {
 		return ""
+	}
+	if key, ok := criticalShorthands[typed]; ok {
+		return key
 	}
 	known := make(map[string]string, len(brokerSet.names))
 	for _, key := range brokerSet.names {
@@ -84,7 +92,10 @@ func checkUnknownKey(key string) error {
 	if meant := criticalNearMiss(key); meant != "" {
 		return nearMissError(key, meant)
 	}
-	if criticalPrefix.MatchString(key) {
+	if key == "export" { // the rest of the line is then the value
+		return fmt.Errorf(`%w: a line begins with "export", which hides its setting: remove that word`, messages.ErrInvalidConfig)
+	}
+	if criticalPrefix.MatchString(normalize(key)) {
 		return fmt.Errorf("%w: unknown cluster or security setting %q: correct or remove it", messages.ErrInvalidConfig, key)
 	}
 	return nil

@@ -17,6 +17,8 @@ func TestNearMissOfClusterOrSecurityKeyIsAnError(t *testing.T) {
 		"authoriser.class.name": AuthorizerClass, "authorizer.class": AuthorizerClass, "authorizerClassName": AuthorizerClass,
 		"super.user": SuperUsers, "allow.everyone.if.no.acls.found": AllowEveryoneIfNoACL, "admin.password": AdminPassword,
 		"kagami.secret.key.file": SecretsKeyFile, "ssl.client.authentication": "", "sasl.oauthbearer.expected.audiences": OAuthAudience,
+		"peers": ClusterPeers, "kagami.peers": ClusterPeers, "kafka.cluster.peers": ClusterPeers, "Cluster.Nodes": "", "cluster_nodes": "",
+		"authorizer": AuthorizerClass, "auth.class.name": "", "export": "remove that word",
 		"listener.name.plaintext.ssl.client.aut":          SSLClientAuth,
 		"listeners.name.plaintext.ssl.client.auth":        SSLClientAuth,
 		"listener.name.ssl.client.auth":                   SSLClientAuth,
@@ -30,6 +32,13 @@ func TestNearMissOfClusterOrSecurityKeyIsAnError(t *testing.T) {
 		require.ErrorContains(t, err, meant, typed)
 		require.NotContains(t, err.Error(), "hunter2")
 	}
+}
+
+func TestKafkaVariableForCriticalKeyIsReported(t *testing.T) {
+	values, unknown, err := FromEnvironment([]string{"KAFKA_AUTHORIZER_CLASS_NAME=x", "KAFKA_HEAP_OPTS=-Xmx1g"}, "")
+	require.NoError(t, err)
+	require.Empty(t, values)
+	require.Equal(t, []string{"KAFKA_AUTHORIZER_CLASS_NAME"}, unknown)
 }
 
 // The file lists KafkaConfig.configDef().names() of Apache Kafka 3.9 and 4.4.

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -75,7 +76,7 @@ type Config struct {
 func LoadConfig(file string, overrides []string) (Config, error) {
 	values := map[string]string{}
 	if file != "" {
-		p, err := (&properties.Loader{Encoding: properties.ISO_8859_1, DisableExpansion: true}).LoadFile(file)
+		p, err := readProperties(file)
 		if err != nil {
 			return Config{}, fmt.Errorf("%w: read %s: %w", ErrConfigFile, file, err)
 		}
@@ -105,6 +106,17 @@ func LoadConfig(file string, overrides []string) (Config, error) {
 		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, envErr))
 	}
 	return c, errors.Join(errs...)
+}
+
+// readProperties reads a Java properties file. It skips a UTF-8 byte order mark, which would
+// otherwise become part of the first key.
+func readProperties(file string) (*properties.Properties, error) {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	loader := properties.Loader{Encoding: properties.ISO_8859_1, DisableExpansion: true}
+	return loader.LoadBytes(bytes.TrimPrefix(text, []byte("\ufeff")))
 }
 
 func parseConfig(static map[string]string) (Config, error) {

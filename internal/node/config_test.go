@@ -133,3 +133,11 @@ func TestEnvironmentOverridesFileAndYieldsToSet(t *testing.T) {
 	require.ErrorIs(t, err, ErrConfigValue)
 	require.ErrorContains(t, err, "node.id is set by the environment variable KAGAMI_NODE_ID")
 }
+
+func TestByteOrderMarkDoesNotHideTheFirstSetting(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "node.properties")
+	require.NoError(t, os.WriteFile(file, []byte("\ufeffnode.id=7\n"), 0o600))
+	c, err := LoadConfig(file, nil)
+	require.NoError(t, err)
+	require.EqualValues(t, 7, c.NodeID)
+}
