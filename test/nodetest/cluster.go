@@ -39,7 +39,8 @@ type Cluster struct {
 	disks map[messages.NodeID]*Disk
 }
 
-// NewCluster reserves peer addresses but starts no node. Set KAGAMI_TEST_LOG to print the logs.
+// NewCluster reserves peer addresses but starts no node. A failed test prints the end of the logs.
+// Set KAGAMI_TEST_LOG to print all of them.
 func NewCluster(t *testing.T, ids []messages.NodeID, options ...string) *Cluster {
 	t.Helper()
 	c := &Cluster{T: t, Dir: t.TempDir(), Peers: map[messages.NodeID]string{}, Shared: options, Nodes: map[messages.NodeID]*Node{}, disks: map[messages.NodeID]*Disk{}}
@@ -56,6 +57,9 @@ func NewCluster(t *testing.T, ids []messages.NodeID, options ...string) *Cluster
 		c.Peers[id] = FreeAddr(t)
 	}
 	t.Cleanup(func() {
+		if t.Failed() {
+			c.printRecentLogs()
+		}
 		var closing sync.WaitGroup
 		for id := range maps.Clone(c.Nodes) {
 			closing.Go(func() { c.Stop(id) })
@@ -63,6 +67,16 @@ func NewCluster(t *testing.T, ids []messages.NodeID, options ...string) *Cluster
 		closing.Wait()
 	})
 	return c
+}
+
+func (c *Cluster) printRecentLogs() {
+	const lines = 150
+	var text strings.Builder
+	all := c.Logs.All()
+	for _, e := range all[max(0, len(all)-lines):] {
+		fmt.Fprintf(&text, "%s %s %s %.400s\n", e.Time.Format("15:04:05.000"), e.Level, e.Message, fmt.Sprint(e.ContextMap()))
+	}
+	c.T.Logf("end of the nodes' logs:\n%s", &text)
 }
 
 // StartCluster starts nodes 1, 2 and 3.
