@@ -25,7 +25,21 @@ func CreateTopic(tb testing.TB, cl *kgo.Client, name string, partitions int32, r
 		key, value, _ := strings.Cut(config, "=")
 		values[key] = &value
 	}
-	_, err := kadm.NewClient(cl).CreateTopic(tb.Context(), partitions, replicas, values, name)
+	// A request times out if the controller changes, which it does on a busy machine. The topic may
+	// then exist or not.
+	var err error
+	timedOut := false
+	Await(tb, "the controller to create topic "+name, func() error {
+		_, err = kadm.NewClient(cl).CreateTopic(tb.Context(), partitions, replicas, values, name)
+		if errors.Is(err, kerr.RequestTimedOut) {
+			timedOut = true
+			return err
+		}
+		if timedOut && errors.Is(err, kerr.TopicAlreadyExists) {
+			err = nil
+		}
+		return nil
+	})
 	require.NoError(tb, err, "create topic %s", name)
 	require.NoError(tb, AwaitTopic(tb.Context(), cl, name, partitions))
 }
