@@ -16,7 +16,7 @@ func refusal(err error) string {
 		return ""
 	}
 	wrapped := []error{errors.Unwrap(err)}
-	if joined, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // walks the tree one level at a time
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
 		wrapped = joined.Unwrap()
 	}
 	for _, inner := range wrapped {
