@@ -76,6 +76,7 @@ func (rs *Replicas) Compacted(f func(*Replica, CompactionSettings) bool) {
 // Compact runs the log cleaner on the local log if the thresholds in p are reached. It sets
 // p.HighWatermark and p.Durable itself, and may run concurrently with appends. It does nothing if
 // the replica is out of sync or its cleanup is suspended, as it is while mirroring starts or stops.
+// The result is then due again at once, because no further append may follow to trigger a retry.
 //
 // As in Kafka, replicas compact independently. They agree on offsets and on the latest value of
 // each key, but remove superseded records and tombstones at different times.
@@ -85,8 +86,9 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 	}
 	p.HighWatermark = r.end.Load()
 	p.Durable = r.quarantineUncompacted
+	postponed := persistence.Compaction{NextDue: p.NowMillis}
 	if !r.InSync() {
-		return persistence.Compaction{}, nil
+		return postponed, nil
 	}
 	if s, ok := r.order.(*replicatedOrderer); ok {
 		p.Durable = func(offset int64) error {
@@ -101,11 +103,12 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 		}
 	})()
 	if r.cleanupSuspended() {
-		return persistence.Compaction{}, nil
+		return postponed, nil
 	}
+	appending := r.log.End() > p.HighWatermark // the high watermark advances just after the log end
 	done, err := r.log.Compact(ctx, p)
-	if errors.Is(err, errSealed) {
-		err = nil
+	if errors.Is(err, errSealed) || err == nil && appending {
+		done.NextDue, err = p.NowMillis, nil
 	}
 	return done, err
 }

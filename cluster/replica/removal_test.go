@@ -268,3 +268,22 @@ func TestRecordsAreQuarantinedWhenTheSourceEnablesCompaction(t *testing.T) {
 	require.Positive(t, c.Segments)
 	require.Equal(t, batchRange(0, c.CleanedTo), quarantinedBatches(t, s.nodes[2].quarantine))
 }
+
+// The cleaner revisits an unchanged log only when it is due.
+func TestPostponedCompactionIsDueAgain(t *testing.T) {
+	r := quarantiningReplica(t, faultfs.New())
+	mirrorInto(t, r, batchRange(0, 9))
+	require.NoError(t, r.Roll(t.Context()))
+	nextDue := func() int64 {
+		done, err := r.Compact(t.Context(), persistence.CompactionPolicy{Force: true, NowMillis: 2000})
+		require.NoError(t, err)
+		return done.NextDue
+	}
+	resume := r.SuspendCleanup()
+	require.EqualValues(t, 2000, nextDue(), "cleanup is suspended")
+	resume()
+	end := r.end.Swap(0)
+	require.EqualValues(t, 2000, nextDue(), "the high watermark trails the log")
+	r.end.Store(end)
+	require.Zero(t, nextDue())
+}
