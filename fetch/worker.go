@@ -3,6 +3,7 @@ package fetch
 import (
 	"context"
 	"fmt"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -169,7 +170,7 @@ func (w *Worker) Close() error {
 	w.mu.Lock()
 	first := !w.closed
 	w.closed = true
-	all := w.partitions
+	all := maps.Clone(w.partitions) // a concurrent Remove changes the map
 	w.mu.Unlock()
 	if first {
 		for _, p := range all {
