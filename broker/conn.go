@@ -277,10 +277,10 @@ func (c *conn) evict() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopped = true
+	_ = c.socket().Close() // first, so that a canceled handler cannot begin a response
 	if c.cancel != nil {
 		c.cancel(ErrServerClosed)
 	}
-	_ = c.socket().Close()
 }
 
 // socket returns the connection without its TLS layer.
