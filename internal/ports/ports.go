@@ -2,15 +2,20 @@
 package ports
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"strconv"
 	"sync"
+	"syscall"
+	"time"
 )
 
 // Ports are chosen below Linux's ephemeral range (32768 and up). Otherwise an outgoing connection
 // could take the port of a broker while it restarts.
 const portMin, portMax = 12000, 32000
+
+const probeTimeout = time.Second
 
 // blockSize is the number of consecutive ports that a process reserves at a time.
 const blockSize = 100
@@ -44,7 +49,11 @@ func Free(n int) ([]int, error) {
 			allocator.reservations = append(allocator.reservations, reservation)
 		}
 		allocator.next++
-		if l, err := net.Listen("tcp4", Addr(port)); err == nil && l.Close() == nil {
+		// Probe by connecting. A child process that is being started would inherit a listener, and
+		// keep its port busy for a moment after it was closed.
+		if c, err := net.DialTimeout("tcp4", Addr(port), probeTimeout); err == nil {
+			_ = c.Close()
+		} else if errors.Is(err, syscall.ECONNREFUSED) {
 			ports = append(ports, port)
 		}
 	}
