@@ -90,7 +90,7 @@ type replicatedOrderer struct {
 	origin  stateOrigin
 	closed  bool
 	created bool          // true if the partition was created since this process started
-	skipped bool          // true if this node may have received operations before the replica was opened
+	added   bool          // true if the partition existed before it was assigned to this node
 	staged  *stagedAppend // batches written after the log end that are not committed yet, or nil
 
 	inFlight     *shard.Proposal // the one operation in flight, or nil
@@ -129,7 +129,7 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 	s.local = directOrderer{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, scope: faultPointScope(o.Partition), replicated: true,
 		tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}
 	cp, known := o.Checkpoints.peek(o.Key)
-	s.skipped = o.added || cp.Behind
+	s.added = o.added || cp.Added
 	if known && !cp.Replicated {
 		// The checkpoint dates from when the cluster had one node, so the journal does not know
 		// this log yet. The first call of Propose announces it with a Baseline operation.
@@ -514,6 +514,7 @@ func (o *replicatedOrderer) checkpointLocked() Checkpoint {
 		cp = o.local.pendingCheckpoint
 	}
 	cp.Behind = o.status != inSync
+	cp.Added = cp.Behind && o.added
 	return cp
 }
 

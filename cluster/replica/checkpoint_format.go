@@ -16,7 +16,7 @@ import (
 //	header   0 "KAGAMICP"   8 version uint32   12 zero uint32
 //	record   0 CRC-32C of the rest of the record
 //	         4 kind (1 put, 2 delete)   5 mode   6 pending operation
-//	         7 flags (1 replicated, 2 behind)
+//	         7 flags (1 replicated, 2 behind, 4 added)
 //	         8 topic ID   24 created at int64   32 partition int32
 //	        36 epoch int32   40 node int32   44 zero uint32
 //	        48 sequence   56 generation   64 log start   72 log end
@@ -57,6 +57,9 @@ type Checkpoint struct {
 	Replicated bool
 	// Behind means that the log has missed operations and must be copied from a peer.
 	Behind bool
+	// Added means that the replica was assigned to an existing partition and has yet to copy its log.
+	// This node has then ignored the partition's earlier operations, so the log must not start empty.
+	Added bool
 }
 
 func checkpointHeader() []byte {
@@ -95,6 +98,9 @@ func appendCheckpointRecord(dst []byte, kind byte, c Checkpoint) []byte {
 	}
 	if c.Behind {
 		b[7] |= 2
+	}
+	if c.Added {
+		b[7] |= 4
 	}
 	copy(b[8:], c.Key.TopicID[:])
 	be.PutUint64(b[24:], uint64(c.Key.CreatedAt))
@@ -139,7 +145,7 @@ func parseCheckpointRecord(b []byte) (kind byte, c Checkpoint, ok bool) {
 	c.Pending = journal.OpKind(b[6])
 	c.PendingOffset = int64(be.Uint64(b[88:]))
 	if len(b) >= checkpointRecordSize {
-		c.Replicated, c.Behind = b[7]&1 != 0, b[7]&2 != 0
+		c.Replicated, c.Behind, c.Added = b[7]&1 != 0, b[7]&2 != 0, b[7]&4 != 0
 		c.State.TruncatedAt = int64(be.Uint64(b[136:]))
 	}
 	if len(b) >= checkpointRecordSize2 {

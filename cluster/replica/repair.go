@@ -214,14 +214,14 @@ func (o *replicatedOrderer) hasNoStateLocked() bool {
 // startEmpty starts a partition with an empty log when no replica has any state for it, and reports
 // whether it did. That situation arises if all nodes stopped right after the topic was created.
 //
-// If this node has missed trimmed journal messages, or read messages before the replica was opened,
+// If this node has missed trimmed journal messages, or was added to an existing partition,
 // the partition may have had records. The replica then stays out of sync until an unclean election.
 // The exception is a partition that was created while this process ran and has no other replica,
 // which the argument sole indicates. A log with records is never emptied, because the journal does
 // not contain the batches of large appends and so could not restore them.
 func (o *replicatedOrderer) startEmpty(sole bool) bool {
 	o.mu.Lock()
-	startsEmpty := journal.StartsEmpty(o.local.key, o.shard.Covered(), o.skipped)
+	startsEmpty := journal.StartsEmpty(o.local.key, o.shard.Covered(), o.added)
 	ok := o.hasNoStateLocked() && !o.closed && !o.overflowed && o.local.log.End() == 0 && (startsEmpty || sole && o.created)
 	if ok {
 		o.applyBufferLocked()
