@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"net"
 	"reflect"
-	"runtime/metrics"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -150,10 +150,12 @@ func makeDistinct(array reflect.Value) {
 	}
 }
 
+// allocatedBytes is exact, because ReadMemStats flushes the allocator's per-processor caches. Package
+// runtime/metrics does not, so it reports earlier allocations whenever a collection flushes them.
 func allocatedBytes() int {
-	sample := []metrics.Sample{{Name: "/gc/heap/allocs:bytes"}}
-	metrics.Read(sample)
-	return int(sample[0].Value.Uint64())
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int(stats.TotalAlloc)
 }
 
 // discardConn is a socket that accepts all writes.
