@@ -18,10 +18,9 @@ import (
 func TestMetricsCountPartitionsOfAStoppedNode(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartCluster(t)
-	_, cl, adm := c.Connect(1)
+	_, cl, _ := c.Connect(1)
 	testkit.CreateTopic(t, cl, "replicated", 1, 3)
-	_, err := adm.CreateTopic(t.Context(), 3, 1, nil, "unreplicated") // one partition on each node
-	require.NoError(t, err)
+	testkit.CreateTopic(t, cl, "unreplicated", 3, 1) // one partition on each node
 	await := func(metric string, ok func(int) bool) {
 		t.Helper()
 		testkit.Await(t, metric, func() error {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/internal/node"
@@ -113,7 +114,8 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 	t.Parallel()
 	count := sourceACLCount(t)
 	src := nodetest.Start(t, t.TempDir(), nodetest.EnableACLs, "super.users=User:ANONYMOUS")
-	_, srcCl, _ := nodetest.Connect(t, src.Kafka())
+	// A client repeats a request after 10 s, and a repeated deletion of ACLs would match nothing.
+	srcCl := testkit.Client(t, src.Kafka(), kgo.RequestTimeoutOverhead(testkit.Timeout))
 	nodetest.CreateTopic(t, srcCl, "t", 1, 5, nil)
 	nodetest.CreateTopic(t, srcCl, "u", 1, 5, nil)
 	c := nodetest.StartCluster(t, nodetest.EnableACLs, "super.users=User:ANONYMOUS", "mirror.metadata.refresh.interval.ms=1000")

@@ -76,9 +76,7 @@ func TestKafkaTransactionsToolWorksAgainstNode(t *testing.T) {
 	n := StartNode(t, NodeOptions{Properties: map[string]string{"transaction.state.log.num.partitions": "5"}})
 	cl := testkit.Client(t, n.Bootstrap())
 	adm := kadm.NewClient(cl)
-	created, err := adm.CreateTopic(ctx, 1, 1, nil, "x")
-	require.NoError(t, err)
-	require.NoError(t, created.Err)
+	testkit.CreateTopic(t, cl, "x", 1, 1)
 	j, err := kafka.StartJava(ctx, t.TempDir(), kafka.JavaJob{
 		Kind: kafka.JavaTransact, Name: "open", Bootstrap: n.Bootstrap(), Topic: "x",
 		Settings: settings("steps=commit:1,open:2"), Client: settings("transactional.id=one", "transaction.timeout.ms=600000"),

@@ -30,9 +30,11 @@ func Dial(t *testing.T, addr string, opts ...kgo.Opt) *kgo.Client {
 // CreateTopic creates a topic with one replica and produces records to its partition 0.
 func CreateTopic(t *testing.T, cl *kgo.Client, name string, partitions int32, records int, configs map[string]*string) {
 	t.Helper()
-	_, err := kadm.NewClient(cl).CreateTopic(t.Context(), partitions, 1, configs, name)
-	require.NoError(t, err)
-	require.NoError(t, testkit.AwaitTopic(t.Context(), cl, name, partitions))
+	var settings []string
+	for key, value := range configs {
+		settings = append(settings, key+"="+*value)
+	}
+	testkit.CreateTopic(t, cl, name, partitions, 1, settings...)
 	Produce(t, cl, name, records)
 }
 
