@@ -35,7 +35,8 @@ type Lag struct {
 	// When the log reaches a sample's offset, it has everything that the source had at the sample's
 	// time, so Progress.CompleteAt is set to that time. CompleteAt thus advances even under constant
 	// load, when the lag is never zero.
-	samples []watermarkSample
+	samples  []watermarkSample
+	coverage coverage
 }
 
 // watermarkSample is a source high watermark and the Unix time in milliseconds at which it was
@@ -58,6 +59,8 @@ type LagSnapshot struct {
 	AdvancedAt time.Time // when the local log last grew or was found to be caught up
 	LastError  *LagError // the most recent fetch error; nil after a successful response
 	Delay      string    // a reason for slow progress that is not an error, such as throttling; may be empty
+	// ISRShortfall is nil unless the latest round found the source's ISR below min.insync.replicas.
+	ISRShortfall *ISRShortfall
 }
 
 // NewLag returns a Lag whose value is not yet known.
@@ -94,7 +97,8 @@ func (l *Lag) Update(now time.Time, change func(*messages.Progress)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	change(&l.state.Progress)
-	l.samples = nil
+	l.state.Progress.CoveredAt = min(l.state.Progress.CoveredAt, l.state.Progress.CompleteAt)
+	l.samples, l.coverage.reached = nil, RoundEnd{}
 	l.nextVersionLocked(now)
 }
 
@@ -123,7 +127,8 @@ func (l *Lag) sourceHighWatermark() int64 {
 // fetchTiming records when a Fetch request was sent and when its response arrived.
 type fetchTiming struct {
 	sent, received time.Time
-	throttled      bool // the response had a throttle time
+	throttled      bool  // the response had a throttle time
+	epoch          int32 // the partition's source leader epoch when the response arrived
 }
 
 // observeReceived records a response's high watermark before the response is processed, so that
@@ -160,6 +165,8 @@ func (l *Lag) observeLocked(e fetchTiming, sourceHW int64) {
 	if sourceHW < 0 {
 		return
 	}
+	l.coverage.epoch = e.epoch
+	defer l.advanceCoverageLocked()
 	p, sent := &l.state.Progress, e.sent.UnixMilli()
 	// Record the source's high watermark, unless a newer response, which is still waiting to be
 	// appended, has already reported a higher one.

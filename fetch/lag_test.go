@@ -39,3 +39,29 @@ func TestOmittedPartitionIsCompleteOnlyAfterItsRecordsAreAppended(t *testing.T) 
 	l.observeProcessed(timingAt(3), 15, 15)
 	require.Equal(t, int64(3), l.Snapshot().Progress.CompleteAt/1000)
 }
+
+func TestWindowAdvancesWhileLagIsNeverZero(t *testing.T) {
+	for _, behind := range []int64{1, 10, 5000} {
+		l := NewLag()
+		for second := int64(1); second < 4*behind; second++ {
+			l.Cover(time.Unix(second, 0), RoundEnd{Round: second * 1000, ValidAt: second * 1000, Offset: second}, nil)
+			l.observeProcessed(timingAt(second), second, max(0, second-behind))
+			covered := l.Snapshot().Progress.CoveredAt / 1000
+			require.LessOrEqual(t, covered, max(0, second-behind))
+			require.GreaterOrEqual(t, covered, second-behind-behind/5)
+		}
+		require.Less(t, len(l.coverage.pending), 300)
+	}
+}
+
+func TestFormerLeaderDoesNotCoverARound(t *testing.T) {
+	l := NewLag()
+	l.observeProcessed(timingAt(2), 10, 10)
+	require.Zero(t, l.Cover(time.Unix(2, 0), RoundEnd{Round: 1000, ValidAt: 1000, Offset: 10, Epoch: 1}, nil))
+	l.observeProcessed(timingAt(3), 10, 10)
+	require.Zero(t, l.Snapshot().Progress.CoveredAt)
+	current := timingAt(4)
+	current.epoch = 1
+	l.observeProcessed(current, 10, 10)
+	require.Equal(t, int64(1000), l.Snapshot().Progress.CoveredAt)
+}

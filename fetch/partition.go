@@ -298,7 +298,7 @@ func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wa
 	if queued.response.isData() && queued.response.HighWatermark > queued.offset {
 		p.lag.observeReceived(queued.fetchTiming, queued.response.HighWatermark)
 	}
-	queued.next = p.next
+	queued.next, queued.epoch = p.next, p.sourceLeaderEpoch
 	queued.mergeable = p.state == stateFetching && !queued.refetchLast && isMergeable(queued.response.Batches, epochBefore)
 	if n := len(p.queue); n == 0 || !p.queue[n-1].merge(queued) {
 		p.queue = append(p.queue, queued)
@@ -316,6 +316,7 @@ func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wa
 func (p *partition) observeUnchanged(e fetchTiming) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	e.epoch = p.sourceLeaderEpoch
 	return p.state == stateRemoved || p.scheduled || p.lag.observeUnchanged(e, p.reportedHW)
 }
 

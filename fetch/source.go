@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -40,6 +41,10 @@ type Source struct {
 	cfg    SourceConfig
 	client *kgo.Client
 	once   sync.Once
+	// surveyed has the cluster id and the brokers that the last Survey found, and surveys selects the
+	// brokers that the next one asks first.
+	surveyed atomic.Pointer[Cluster]
+	surveys  atomic.Int64
 }
 
 // NewSource returns a Source. It does not connect until the first request.
@@ -104,8 +109,9 @@ type SourceTopic struct {
 // SourcePartition describes a partition on the source. Leader.ID is NoNode if it has no leader.
 // Err is a *CodeError, or a *messages.HoldError if the source reports an invalid leader epoch.
 type SourcePartition struct {
-	Leader Leader
-	Err    error
+	Leader           Leader
+	Replicas, InSync int32 // sizes of the replica list and of the ISR
+	Err              error
 }
 
 // ClusterID returns the source's cluster id.
@@ -127,6 +133,10 @@ func (s *Source) Topics(ctx context.Context, names []string) (Cluster, error) {
 }
 
 func (s *Source) requestMetadata(ctx context.Context, names []string) (Cluster, error) {
+	return s.metadataFrom(ctx, s.client, names)
+}
+
+func metadataRequest(names []string) *kmsg.MetadataRequest {
 	req := kmsg.NewPtrMetadataRequest()
 	req.AllowAutoTopicCreation = false
 	if names != nil {
@@ -137,7 +147,11 @@ func (s *Source) requestMetadata(ctx context.Context, names []string) (Cluster, 
 			req.Topics = append(req.Topics, t)
 		}
 	}
-	kresp, err := s.client.Request(ctx, req)
+	return req
+}
+
+func (s *Source) metadataFrom(ctx context.Context, broker kmsg.Requestor, names []string) (Cluster, error) {
+	kresp, err := broker.Request(ctx, metadataRequest(names))
 	if err != nil {
 		return Cluster{}, s.connectionError("Metadata", err)
 	}
@@ -170,18 +184,17 @@ func clusterFromMetadata(resp *kmsg.MetadataResponse) (Cluster, error) {
 			Name: *t.Topic, ID: t.TopicID, Internal: t.IsInternal,
 			Err: codeError("Metadata of "+*t.Topic, t.ErrorCode, nil), Partitions: make([]SourcePartition, len(t.Partitions)),
 		}
+		absent := SourcePartition{Leader: Leader{ID: messages.NoNode, Epoch: messages.NoEpoch}, Err: codeError("Metadata of "+*t.Topic, codeUnknownTopic, nil)}
 		for i := range topic.Partitions {
-			topic.Partitions[i] = SourcePartition{
-				Leader: Leader{ID: messages.NoNode, Epoch: messages.NoEpoch}, Err: codeError("Metadata of "+*t.Topic, codeUnknownTopic, nil),
-			}
+			topic.Partitions[i] = absent
 		}
 		for _, p := range t.Partitions {
 			if p.Partition < 0 || int(p.Partition) >= len(topic.Partitions) {
 				continue // Ignore an invalid partition number; Kafka numbers partitions from 0 without gaps.
 			}
-			sp := SourcePartition{
-				Leader: Leader{ID: messages.NodeID(p.Leader), Epoch: p.LeaderEpoch},
-				Err:    codeError("Metadata of "+*t.Topic+"-"+strconv.Itoa(int(p.Partition)), p.ErrorCode, nil),
+			sp := SourcePartition{Leader: Leader{ID: messages.NodeID(p.Leader), Epoch: p.LeaderEpoch}, Replicas: int32(len(p.Replicas)), InSync: int32(len(p.ISR))}
+			if p.ErrorCode != 0 {
+				sp.Err = codeError("Metadata of "+*t.Topic+"-"+strconv.Itoa(int(p.Partition)), p.ErrorCode, nil)
 			}
 			if b, ok := byID[p.Leader]; ok {
 				sp.Leader.Host, sp.Leader.Port = b.Host, b.Port

@@ -1,6 +1,7 @@
 package messages
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 )
@@ -18,6 +19,10 @@ type Progress struct {
 	// CompleteAt is the latest time at which the copy is known to have been caught up, meaning that
 	// the source had no records beyond End.
 	CompleteAt int64
+	// CoveredAt is the start of the partition's window: the copy has every record that the source
+	// committed before then. Unlike CompleteAt, which rests on the word of one source broker, it needs a
+	// round that confirms the leader and finds no missing partition. It is at most CompleteAt.
+	CoveredAt int64
 	// CopyStartedAt is when the copy began from an empty log. It is 0 once that copy has caught up.
 	CopyStartedAt int64
 	// CompactionRiskAt is when the initial copy was found to have taken longer than the source's
@@ -41,8 +46,8 @@ func (p Progress) Lag() int64 {
 
 // StopRecord is what was known about a partition when it failed over.
 type StopRecord struct {
-	// Lag is the last known lag in records, and LagAgeMillis is its age at the time of
-	// the stop. Both are -1 if the source never responded.
+	// Lag is the last known lag in records. It accounts for all records that the source committed more
+	// than LagAgeMillis before the stop. Both are -1 if the source never responded.
 	Lag          int64 `json:"lag"`
 	LagAgeMillis int64 `json:"lagAgeMs"`
 	// LocalWritesFrom is the offset of the first record produced to this cluster after the
@@ -59,7 +64,7 @@ func (s PartitionState) StopRecord() *StopRecord {
 	}
 	r := &StopRecord{Lag: p.Lag(), LagAgeMillis: -1, LocalWritesFrom: p.LocalWritesFrom}
 	if p.SeenAt != 0 {
-		r.LagAgeMillis = max(0, p.StoppedAt-p.SeenAt)
+		r.LagAgeMillis = max(0, p.StoppedAt-cmp.Or(p.CoveredAt, p.SeenAt))
 	}
 	return r
 }

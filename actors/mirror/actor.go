@@ -140,6 +140,7 @@ type mirrorActor struct {
 	failures     *atomic.Int64               // counts the failed metadata refreshes of all mirrors on this node
 	syncs        *syncCounts
 	offsets      *offsetSync
+	observer     observer // template for the rounds of each connection
 	refusals     *syncRefusals
 	clock        clock.Clock
 	log          *zap.Logger
@@ -158,6 +159,7 @@ type mirrorActor struct {
 	source      *fetch.Source
 	syncSource  *fetch.Source // separate connection, so that slow config and ACL requests do not delay refreshes
 	groupSource *fetch.Source // separate connection for the offset sync
+	roundSource *fetch.Source // separate connection for the rounds
 	config      fetch.Config
 	connErr     error // error from creating the source clients, or nil
 
@@ -256,7 +258,7 @@ func (m *mirrorActor) connect() {
 	m.connection = m.nextSequence()
 	m.connCtx, m.cancelConn = context.WithCancel(m.ctx)
 	m.offsets.template.Store(nil)
-	m.source, m.syncSource, m.groupSource, m.configs, m.connErr = nil, nil, nil, nil, nil
+	m.source, m.syncSource, m.groupSource, m.roundSource, m.configs, m.connErr = nil, nil, nil, nil, nil, nil
 	mi := m.host.Image().Mirror(m.name)
 	if mi == nil {
 		m.connErr = fmt.Errorf("%w: %s", messages.ErrUnknownMirror, m.name)
@@ -275,11 +277,18 @@ func (m *mirrorActor) connect() {
 		if m.connErr == nil {
 			m.groupSource, m.connErr = fetch.NewSource(config)
 		}
+		if m.connErr == nil {
+			config.Log = zap.NewNop() // the client would log an outage once per round
+			m.roundSource, m.connErr = fetch.NewSource(config)
+		}
 	}
 	// Start the group offset sync even if connecting failed, so that it still reports how stale
 	// the offsets are.
 	linked, source, offsets := m.connCtx, m.groupSource, m.offsets
 	m.workers.Go(func() { offsets.run(linked, source) })
+	rounds := m.observer
+	rounds.source, rounds.connErr = m.roundSource, m.connErr
+	m.workers.Go(func() { rounds.run(linked) })
 	if m.connErr != nil {
 		m.log.Error("cannot create a source client from the mirror's configs; the next metadata refresh will retry", zap.Error(m.connErr))
 	}
@@ -298,6 +307,7 @@ func (m *mirrorActor) onImageChanged(c actor.Context) {
 		m.log.Info("mirror connection settings changed, reconnecting")
 		m.reconnect(c)
 	}
+	m.observer.hurry()
 	m.refresh(c, "metadata")
 }
 
@@ -336,7 +346,7 @@ func (m *mirrorActor) publishFetcherNames() {
 }
 
 func (m *mirrorActor) closeSource() {
-	for _, s := range []*fetch.Source{m.source, m.syncSource, m.groupSource} {
+	for _, s := range []*fetch.Source{m.source, m.syncSource, m.groupSource, m.roundSource} {
 		if s == nil {
 			continue
 		}
@@ -346,7 +356,7 @@ func (m *mirrorActor) closeSource() {
 			}
 		})
 	}
-	m.source, m.syncSource, m.groupSource = nil, nil, nil
+	m.source, m.syncSource, m.groupSource, m.roundSource = nil, nil, nil, nil
 }
 
 // close cancels all background work and fails all pending requests.

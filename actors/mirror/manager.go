@@ -18,10 +18,12 @@ import (
 
 // Config configures a [Manager]. All fields except Secrets are required.
 type Config struct {
-	System   *actor.ActorSystem
-	Node     messages.NodeID
-	Host     Host
-	Peers    Peers
+	System *actor.ActorSystem
+	Node   messages.NodeID
+	Host   Host
+	Peers  Peers
+	// Cover passes a round to a node of this cluster, which may be this one.
+	Cover    func(context.Context, messages.NodeID, CoverRequest) (CoverResponse, error)
 	Settings func() Settings
 	Secrets  *secrets.Ring // decrypts mirror configs; nil if the node has no keys
 	Clock    clock.Clock
@@ -51,6 +53,7 @@ type mirrorHandle struct {
 	// sequence generates unique ids for connections, fetchers and requests.
 	sequence atomic.Int64
 	offsets  *offsetSync
+	rounds   *roundState
 	refusals syncRefusals
 }
 

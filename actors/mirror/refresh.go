@@ -54,7 +54,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 			names = append(names, t.Name)
 		}
 	}
-	cluster, err := r.source.Topics(ctx, names)
+	cluster, _, err := r.source.Survey(ctx, names)
 	if err != nil {
 		return refreshResult{err: err}
 	}
@@ -96,7 +96,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 // listTopics lists all source topics, for discovery and to confirm that a missing topic was
 // deleted.
 func (r refresher) listTopics(ctx context.Context, in *refreshInput, view *SourceView) {
-	all, err := r.source.Topics(ctx, nil)
+	all, _, err := r.source.Survey(ctx, nil)
 	if err == nil && all.ID != view.ClusterID {
 		err = fmt.Errorf("%w: the cluster id is now %s but was %s", ErrWrongCluster, all.ID, view.ClusterID)
 	}

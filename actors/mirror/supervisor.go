@@ -109,7 +109,7 @@ func (s *supervisor) mirrorsToRefresh(old *metadata.Image, m imageApplied) map[s
 }
 
 func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
-	config, h := s.owner.config, &mirrorHandle{}
+	config, h := s.owner.config, &mirrorHandle{rounds: newRoundState()}
 	h.offsets = &offsetSync{mirror: name, host: config.Host, clock: config.Clock, requests: make(chan chan struct{})}
 	baseLog := config.Log.Named("mirror")
 	log := baseLog.With(zap.String(messages.FieldMirror, name))
@@ -120,6 +120,7 @@ func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
 			fetchers: map[fetcher.Key]*fetcherChild{}, children: map[int64]*fetcherChild{}, assignments: map[messages.TopicPartition]*assignment{},
 			waiting: map[messages.TopicPartition]*waitingFetch{}, suspects: map[string]suspect{}, logged: &logOnce{}, offsets: h.offsets, refusals: &h.refusals,
 		}
+		m.observer = observer{Config: config, roundState: h.rounds, mirror: name, refresh: func() { s.owner.Client().Refresh(name, "round") }}
 		m.ctx, m.cancel = context.WithCancel(s.ctx)
 		return m
 	}), "mirror-"+name)

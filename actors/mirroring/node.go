@@ -91,7 +91,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	})
 	listener := &lateListener{}
 	n.Mirrors = mirror.NewManager(ctx, mirror.Config{
-		System: cfg.System, Node: cfg.Node, Host: host{n}, Peers: bus.NewActorRPC(cfg.Bus), Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
+		System: cfg.System, Node: cfg.Node, Host: host{n}, Peers: bus.NewActorRPC(cfg.Bus), Cover: n.coverOn, Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
 	}, listener)
 	link := n.Mirrors.Client()
 	n.Partitions = partition.NewManager(ctx, partition.Config{

@@ -46,6 +46,9 @@ func (n *Node) HandleQuery(ctx context.Context, name string, msg []byte) ([]byte
 	if name == progressActor {
 		return n.Partitions.CurrentProgress().Encode()
 	}
+	if name == roundsActor {
+		return n.serveCover(msg)
+	}
 	var q pb.Query
 	if err := proto.Unmarshal(msg, &q); err != nil {
 		return nil, fmt.Errorf("%w: decode query: %w", messages.ErrInvalidRequest, err)

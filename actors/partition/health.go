@@ -27,8 +27,8 @@ type Health struct {
 	// they were measured. All three are -1 if there has been no measurement.
 	SeenOffset, SeenLag int64
 	SeenAge             time.Duration
-	// RPO (recovery point objective) is the time since the partition was last known to be caught up
-	// with the source. During an initial copy it is the time since this leader began copying. It is 0
+	// RPO (recovery point objective) is the partition's window: the age of the newest round that
+	// the copy covers. During an initial copy it is the time since this leader began copying. It is 0
 	// after a stop.
 	RPO time.Duration
 	// Stale means that the partition is MIRRORING but the source has not responded for
@@ -45,10 +45,11 @@ type Health struct {
 
 	state       messages.State
 	desired     messages.Desired
-	wasComplete bool // the partition has caught up with the source at least once
+	wasComplete bool // the partition has covered a round at least once
 	fetchFailed bool // the latest fetch failed
 	unreachable bool // the latest fetch failed because no connection to the source could be opened
 	diskLow     bool // the latest fetched records found no disk space
+	shortfall   *fetch.ISRShortfall
 }
 
 // fetchErrorGrace is how long fetches may fail before a partition is at risk. It covers an
@@ -71,6 +72,8 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 		p.Reason = "mirroring is paused"
 	case h.Stalled, h.Stale, h.unreachable, h.diskLow, h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace):
 		p.Reason = h.Cause
+	case h.shortfall != nil:
+		p.Reason = h.shortfall.String()
 	case h.Lag < 0:
 		p.Level, p.Reason = protection.CatchingUp, "mirroring is starting"
 	case !h.wasComplete:
@@ -94,8 +97,8 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 		return h // the actor has not started yet
 	}
 	p, mirroring := lag.Progress, st.State == messages.StateMirroring
-	h.state, h.desired, h.wasComplete, h.fetchFailed = st.State, st.Desired, p.CompleteAt != 0, mirroring && lag.LastError != nil
-	h.CompactionRisk = p.CompactionRiskAt != 0
+	h.state, h.desired, h.wasComplete, h.fetchFailed = st.State, st.Desired, p.CoveredAt != 0, mirroring && lag.LastError != nil
+	h.CompactionRisk, h.shortfall = p.CompactionRiskAt != 0, lag.ISRShortfall
 	age := func(millis int64) time.Duration {
 		return max(0, now.Sub(time.UnixMilli(cmp.Or(millis, st.DesiredSince.UnixMilli()))))
 	}
@@ -112,7 +115,7 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 		h.SourceOffset, h.End, h.Lag = h.SeenOffset, end, h.SeenLag
 	}
 	if st.Desired != messages.DesiredStopped {
-		h.RPO = age(cmp.Or(p.CompleteAt, p.CopyStartedAt))
+		h.RPO = age(cmp.Or(p.CoveredAt, p.CopyStartedAt))
 	}
 	h.Stalled = st.Desired == messages.DesiredActive && min(now.Sub(st.DesiredSince), now.Sub(lag.AdvancedAt)) >= stalledAfter
 	switch {

@@ -47,7 +47,7 @@ func TestHealthDetectsStaleAndStalledPartitions(t *testing.T) {
 			st := Status{DesiredSince: now.Add(-tc.since)}
 			st.State, st.Desired = tc.state, tc.desired
 			lag := fetch.LagSnapshot{AdvancedAt: now.Add(-tc.advanced), Progress: messages.Progress{
-				SourceOffset: tc.source, SeenAt: now.Add(-tc.seen).UnixMilli(), End: 10, CompleteAt: now.Add(-tc.advanced).UnixMilli(),
+				SourceOffset: tc.source, SeenAt: now.Add(-tc.seen).UnixMilli(), End: 10, CoveredAt: now.Add(-tc.advanced).UnixMilli(),
 			}}
 			if tc.err != nil {
 				lag.LastError = &fetch.LagError{Err: tc.err}
@@ -57,7 +57,7 @@ func TestHealthDetectsStaleAndStalledPartitions(t *testing.T) {
 			require.Equal(t, []any{tc.source - 10, tc.seen, tc.advanced}, []any{h.SeenLag, h.SeenAge, h.RPO})
 			limits := protection.Limits{Lag: 100, RPO: 30 * s}
 			require.Equal(t, tc.wantLevel, h.Protection(limits).Level)
-			lag.Progress.CompleteAt = 0
+			lag.Progress.CoveredAt = 0
 			initial := assessHealth(st, lag, 10, now).Protection(limits)
 			require.NotEqual(t, protection.Protected, initial.Level, "a copy that was never complete")
 			require.Negative(t, initial.RPO)

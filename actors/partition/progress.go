@@ -27,9 +27,8 @@ import (
 
 const (
 	// progressFormat is the header of an encoded ProgressTable. Big-endian progressRow values
-	// follow it, and then a CRC-32 of all preceding bytes. Version 1 had no CRC.
-	progressFormat  = "kagami-progress-2\n"
-	progressFormat1 = "kagami-progress-1\n"
+	// follow it, and then a CRC-32 of all preceding bytes.
+	progressFormat = "kagami-progress-3\n"
 	// The progress table is saved every second. A table with more than 1,000 rows is saved less
 	// often, so that at most 1,000 rows are written per second.
 	progressIntervalMin    = time.Second
@@ -63,8 +62,9 @@ func (t ProgressTable) Encode() ([]byte, error) {
 
 // Merge adds an encoded table, keeping the newer value for each partition.
 func (t ProgressTable) Merge(encoded []byte) error {
-	body, ok := bytes.CutPrefix(encoded, []byte(progressFormat1))
-	if n := len(encoded) - crc32.Size; !ok && n > 0 && crc32.ChecksumIEEE(encoded[:n]) == binary.BigEndian.Uint32(encoded[n:]) {
+	var body []byte
+	var ok bool
+	if n := len(encoded) - crc32.Size; n > 0 && crc32.ChecksumIEEE(encoded[:n]) == binary.BigEndian.Uint32(encoded[n:]) {
 		body, ok = bytes.CutPrefix(encoded[:n], []byte(progressFormat))
 	}
 	size := binary.Size(progressRow{})

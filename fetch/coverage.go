@@ -1,0 +1,68 @@
+package fetch
+
+import (
+	"slices"
+	"time"
+)
+
+// RoundEnd is a partition's end on the source, as read by one round of the mirror's coordinator. See
+// docs/design/protection.md.
+type RoundEnd struct {
+	Round int64 // identifies the round; later rounds have higher values
+	// ValidAt is the Unix time in milliseconds up to which a copy that reaches Offset has all of the
+	// source's records. It is 0 if the round proves nothing of the kind.
+	ValidAt int64
+	Offset  int64 // the high watermark, or messages.NoOffset if the round could not read it
+	Epoch   int32 // the source leader epoch, or messages.NoEpoch
+}
+
+// coverage tracks which rounds a copy has reached.
+type coverage struct {
+	pending []RoundEnd // not reached yet, oldest first
+	reached RoundEnd   // the newest one that was reached
+	epoch   int32      // source leader epoch of the last response that was fully processed
+}
+
+// Cover records the result of a round, and returns the newest round that the copy has reached, or 0.
+// shortfall is nil unless the source's ISR is too small. The same round may be passed again.
+func (l *Lag) Cover(now time.Time, end RoundEnd, shortfall *ISRShortfall) (reached int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.state.ISRShortfall = shortfall
+	c := &l.coverage
+	if end.Offset >= 0 && end.Round != c.reached.Round {
+		// An earlier round with the same or a higher offset cannot be reached before this one.
+		c.pending = slices.DeleteFunc(c.pending, func(e RoundEnd) bool { return e.Offset >= end.Offset })
+		// Keep the newest round, and thin out the earlier ones like the watermark samples.
+		if n := len(c.pending); n >= 2 && c.pending[n-1].Round-c.pending[n-2].Round <= (end.Round-c.pending[0].Round)/sampleSpacing {
+			c.pending = c.pending[:n-1]
+		}
+		c.pending = append(c.pending, end)
+	}
+	if l.advanceCoverageLocked() {
+		l.nextVersionLocked(now)
+	}
+	return c.reached.Round
+}
+
+// advanceCoverageLocked updates Progress.CoveredAt and reports whether it changed.
+func (l *Lag) advanceCoverageLocked() bool {
+	c, p := &l.coverage, &l.state.Progress
+	if l.processedHW < 0 || l.state.LastError != nil {
+		return false // no fetcher has shown that the local log agrees with the source's
+	}
+	for i, e := range slices.Backward(c.pending) {
+		// A former leader can have other records at the same offsets, so its responses do not count.
+		if e.Offset <= p.End && e.Epoch <= c.epoch {
+			c.reached, c.pending = e, c.pending[i+1:]
+			break
+		}
+	}
+	// An offset does not show that the logs agree, so the fetcher must have found the copy complete too.
+	covered := min(c.reached.ValidAt, p.CompleteAt)
+	if covered <= p.CoveredAt {
+		return false
+	}
+	p.CoveredAt = covered
+	return true
+}
