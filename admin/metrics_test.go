@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
 
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -36,9 +37,10 @@ func TestMetricsOutputMatchesGoldenFile(t *testing.T) {
 				ExpiredKilled: 6, HandshakeFailures: 5,
 			}},
 			Health: []HealthSample{
-				{Mirror: "m", Active: true, SourceUp: true, RPO: time.Second / 2},
-				{Mirror: "down", Active: true, RPO: 100 * time.Second, Stalled: 2},
-				{Mirror: "paused", RPO: time.Hour},
+				{Mirror: "m", Level: protection.Protected, Active: true, RPO: time.Second / 2, Findings: []protection.Finding{{Kind: protection.KindDefaultExclude, Topics: []string{"__a", "__b"}}}},
+				{Mirror: "down", Level: protection.AtRisk, Active: true, RPO: -1, Stalled: 2, Findings: []protection.Finding{{Kind: protection.KindSourceDown, Risk: true}}},
+				{Mirror: "paused", Level: protection.AtRisk, RPO: time.Hour},
+				{Mirror: "stopped", Level: protection.FailedOver, RPO: -1},
 			},
 			Cluster:      ClusterSample{Offline: 1, UnderReplicated: 2, MirrorPartitions: map[string]int{"m": 3}, DiskBytes: 1000, DiskFreeBytes: 400, Node: "1", DataDir: "/data", MirrorReserveBytes: 450, ProduceReserveBytes: 200},
 			Certificates: []CertificateSample{{"CLIENTS", time.Unix(1800000000, 0)}},

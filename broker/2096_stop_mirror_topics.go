@@ -19,6 +19,7 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	for _, t := range req.Topics {
 		topics = append(topics, messages.MirrorTopic{Name: t.TopicName, ID: t.TopicID})
 	}
+	stop := messages.StopMirrorTopics{Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns, Retire: req.Retire, AtMillis: s.clock.Now().UnixMilli()}
 	before := s.image()
 	var offsets map[string]messages.OffsetSync
 	var items []messages.Item
@@ -28,7 +29,7 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 		err = s.checkStop(r, req, topics) // the mirror may have gained topics during the sync
 	}
 	if err == nil {
-		items, err = s.submitMirrorTopicChange(ctx, r, req.MirrorName, topics, messages.StopMirrorTopics{Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns})
+		items, err = s.submitMirrorTopicChange(ctx, r, req.MirrorName, topics, stop)
 	}
 	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrStopMirrorTopicsResponse()

@@ -10,6 +10,7 @@ package broker
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"time"
@@ -51,9 +52,7 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 				m.AuthorizedOperations = s.authorizedOperations(r, KindClusterMirror, name)
 			}
 			m.SourceClusterID = img.Mirror(name).Configs[config.MirrorSourceClusterID]
-			m.Conflicts = slices.DeleteFunc(s.deps.Mirrors.Conflicts(name), func(topic string) bool { return !s.allowed(r, OpDescribe, KindTopic, topic) })
-			m.StreamsGroups = slices.DeleteFunc(s.deps.Mirrors.StreamsGroups(name), func(group string) bool { return !s.allowed(r, OpDescribe, KindGroup, group) })
-			m.OffsetsAgeMs, m.SyncProblem = millisOrUnknown(s.deps.Mirrors.OffsetsAge(name)), s.deps.Mirrors.SyncProblem(name)
+			m.Report = s.encodeReport(r, name)
 			if s.cfg.DiskWarnings != nil {
 				m.DiskWarnings = s.cfg.DiskWarnings()
 			}
@@ -63,6 +62,31 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 		resp.Mirrors = append(resp.Mirrors, m)
 	}
 	return respond(resp)
+}
+
+// encodeReport returns the mirror's report as JSON, or nil unless this node coordinates the mirror. It
+// leaves out the groups, and the topics outside the mirror, that the client may not describe. A risk
+// remains without them, so that every client sees the same level.
+func (s *Server) encodeReport(r *request, mirror string) []byte {
+	report, image := s.deps.Mirrors.Report(mirror), s.image()
+	if report == nil {
+		return nil
+	}
+	all := report.Findings
+	report.Findings = nil
+	for _, f := range all {
+		named := len(f.Topics) + len(f.Groups)
+		f.Topics = slices.DeleteFunc(f.Topics, func(topic string) bool {
+			t := image.Topic(topic)
+			return (t == nil || t.Mirror != mirror) && !s.allowed(r, OpDescribe, KindTopic, topic)
+		})
+		f.Groups = slices.DeleteFunc(f.Groups, func(group string) bool { return !s.allowed(r, OpDescribe, KindGroup, group) })
+		if f.Hidden = named - len(f.Topics) - len(f.Groups); f.Risk || f.Hidden < named || named == 0 {
+			report.Findings = append(report.Findings, f)
+		}
+	}
+	encoded, _ := json.Marshal(report) // if encoding fails, the client reports the mirror as at risk
+	return encoded
 }
 
 func (s *Server) describeMirror(ctx context.Context, mirror string) ([]wire.DescribeClusterMirrorsResponseTopicPartitions, error) {

@@ -98,17 +98,9 @@ type Mirrors interface {
 	// source before a failover. It returns how recently each topic's offsets were synced, omitting
 	// topics for which that is unknown.
 	FinalOffsetSync(ctx context.Context, mirror string) map[string]messages.OffsetSync
-	// Conflicts lists source topics that match the mirror's patterns but are not mirrored, because
-	// a local topic has the same name.
-	Conflicts(mirror string) []string
-	// SyncProblem says why other selected topics, partitions, offsets or ACLs may be missing, or returns "".
-	SyncProblem(mirror string) string
-	// StreamsGroups lists the mirrored groups that use the streams protocol on the source. The
-	// caller may modify the result.
-	StreamsGroups(mirror string) []string
-	// OffsetsAge returns the time since the mirror's group offsets were last copied, or -1 if this
-	// node does not copy them.
-	OffsetsAge(mirror string) time.Duration
+	// Report returns the mirror's risks and notes, or nil unless this node coordinates the
+	// mirror. The caller may modify the result.
+	Report(mirror string) *protection.Report
 	// CheckStart reports, for each topic of cmd in order, whether it may start.
 	CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck
 	// CheckDelete checks that all of the mirror's partitions are STOPPED, and returns the leader

@@ -18,6 +18,7 @@ import (
 
 	"kagami/cluster/replica"
 	"kagami/internal/clock"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence"
@@ -443,13 +444,7 @@ func (fn *fakeNode) FinalOffsetSync(context.Context, string) map[string]messages
 	return nil
 }
 
-func (fn *fakeNode) Conflicts(string) []string { return nil }
-
-func (fn *fakeNode) SyncProblem(string) string { return "" }
-
-func (fn *fakeNode) StreamsGroups(string) []string { return nil }
-
-func (fn *fakeNode) OffsetsAge(string) time.Duration { return -1 }
+func (fn *fakeNode) Report(string) *protection.Report { return nil }
 
 func (fn *fakeNode) CheckDelete(context.Context, string) (map[string]messages.Epochs, error) {
 	fn.mu.Lock()

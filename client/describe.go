@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -52,19 +53,10 @@ type DescribedMirror struct {
 	Err                  error // Set if the mirror is unknown or the caller is not authorized.
 	AuthorizedOperations int32 // A bit field of ACL operations, or math.MinInt32 if not requested.
 	Partitions           []DescribedPartition
-	// Conflicts are source topics that match the mirror's patterns but are not mirrored,
-	// because a local topic has the same name.
-	Conflicts []string
-	// SyncProblem says why other selected topics, partitions, offsets or ACLs may be missing, or is empty.
-	SyncProblem string
+	// Report has the mirror's risks and notes. It is nil if its coordinator did not respond.
+	Report *protection.Report
 	// DiskWarnings has one description per live node whose disk has reached a reserve.
 	DiskWarnings []string
-	// StreamsGroups are the mirrored groups that use group.protocol=streams on the source. After a
-	// failover, their applications need group.protocol=classic.
-	StreamsGroups []string
-	// OffsetsAge is the time since group offsets were last copied. It is -1 if that is unknown or
-	// all topics are stopped.
-	OffsetsAge time.Duration
 
 	index map[messages.TopicPartition]int // Each partition's index in Partitions; used only while merging the nodes' responses.
 }
@@ -201,19 +193,18 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 			err = wire.ErrorForCode(m.ErrorCode, fmt.Sprintf("%v: DESCRIBE on mirror %q is needed", messages.ErrMirrorNotAuthorized, m.MirrorName))
 		}
 		if existing == nil {
-			existing = &DescribedMirror{Name: m.MirrorName, Err: err, AuthorizedOperations: m.AuthorizedOperations, OffsetsAge: -1}
+			existing = &DescribedMirror{Name: m.MirrorName, Err: err, AuthorizedOperations: m.AuthorizedOperations}
 			d.Mirrors[m.MirrorName] = existing
 		}
 		if err == nil { // A success overrides another node's error, because that node's metadata may be out of date.
 			existing.Err, existing.AuthorizedOperations = nil, m.AuthorizedOperations
 		}
-		existing.OffsetsAge = max(existing.OffsetsAge, durationOrUnknown(m.OffsetsAgeMs))
-		existing.SyncProblem = cmp.Or(existing.SyncProblem, m.SyncProblem)
+		if report := new(protection.Report); json.Unmarshal(m.Report, report) == nil {
+			existing.Report = report
+		}
 		if len(m.DiskWarnings) > len(existing.DiskWarnings) { // every node reports the whole cluster
 			existing.DiskWarnings = m.DiskWarnings
 		}
-		existing.Conflicts = slices.Compact(slices.Sorted(slices.Values(append(existing.Conflicts, m.Conflicts...))))
-		existing.StreamsGroups = slices.Compact(slices.Sorted(slices.Values(append(existing.StreamsGroups, m.StreamsGroups...))))
 		for _, t := range m.Topics {
 			for j := range t.Partitions {
 				existing.add(toDescribedPartition(node, t.TopicName, &t.Partitions[j]))
@@ -302,7 +293,7 @@ func (d *Description) addUnreportedPartitions(ctx context.Context, c *Client, me
 		}
 		m := d.Mirrors[member.Mirror]
 		if m == nil {
-			m = &DescribedMirror{Name: member.Mirror, AuthorizedOperations: -1 << 31, OffsetsAge: -1}
+			m = &DescribedMirror{Name: member.Mirror, AuthorizedOperations: -1 << 31}
 			d.Mirrors[member.Mirror] = m
 		}
 		for _, p := range meta.Topics[topic].Partitions {

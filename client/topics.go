@@ -50,7 +50,20 @@ func (c *Client) StartMirrorTopics(ctx context.Context, mirror string, topics []
 // that were not mirrored by then are not copied. The patterns are moved from mirror.topics.include
 // to mirror.topics.exclude.
 func (c *Client) StopMirrorTopics(ctx context.Context, mirror string, topics []string, patterns ...string) (TopicResults, error) {
+	return c.stop(ctx, wire.NewPtrStopMirrorTopicsRequest(), mirror, topics, patterns)
+}
+
+// RetireMirrorTopics declares that topics are no longer expected to follow the source, so that they do
+// not count against the mirror's protection until they are started again. It stops those that are not
+// yet stopped. Source topics outside the mirror are retired through patterns, which become part of
+// mirror.topics.exclude.
+func (c *Client) RetireMirrorTopics(ctx context.Context, mirror string, topics []string, patterns ...string) (TopicResults, error) {
 	req := wire.NewPtrStopMirrorTopicsRequest()
+	req.Retire = true
+	return c.stop(ctx, req, mirror, topics, patterns)
+}
+
+func (c *Client) stop(ctx context.Context, req *wire.StopMirrorTopicsRequest, mirror string, topics, patterns []string) (TopicResults, error) {
 	req.MirrorName, req.Patterns = mirror, patterns
 	for _, topic := range topics {
 		d := wire.NewStopMirrorTopicsRequestTopicData()

@@ -147,6 +147,10 @@ type StopMirrorTopics struct {
 	Mirror   string
 	Topics   []MirrorTopic
 	Patterns []string
+	AtMillis int64 // time of the request
+	// Retire makes the topics no longer count against the mirror's protection, and adds Patterns to the
+	// exclude list as if the operator had configured them.
+	Retire bool
 }
 
 // PauseMirrorTopics suspends mirroring of topics. They stay read-only.

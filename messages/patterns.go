@@ -15,6 +15,9 @@ const (
 	MirrorTopicsExcludeDefault = "__.*"
 )
 
+// DefaultExcludeAdvice explains a topic that [TopicSelector.ExcludesOnlyByDefault] reports.
+const DefaultExcludeAdvice = MirrorTopicsExcludeConfig + " has the default pattern " + MirrorTopicsExcludeDefault + "; narrow that pattern if an application keeps its state there"
+
 // ParseList splits a comma-separated config value. It trims the items and drops empty and
 // duplicate ones.
 func ParseList(value string) []string {
@@ -109,6 +112,16 @@ func (p *Patterns) Items() []string {
 	return p.items
 }
 
+// Names returns the patterns that spell out a topic name, in which a dot may or may not be escaped.
+func (p *Patterns) Names() (names []string) {
+	for _, item := range p.Items() {
+		if name := strings.ReplaceAll(item, `\.`, "."); CheckTopicName(name) == nil {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
 // TopicPatterns holds the include and exclude lists of regular expressions that select the topics
 // of a mirror.
 type TopicPatterns struct {
@@ -181,6 +194,12 @@ func (t TopicPatterns) Stop(patterns []string) TopicPatterns {
 	return out.withPrunedHistory()
 }
 
+// Retire returns t with the given patterns excluded for good. Unlike after [TopicPatterns.Stop], only a
+// start request that repeats a pattern lifts it.
+func (t TopicPatterns) Retire(patterns []string) TopicPatterns {
+	return t.movePatterns(patterns, false).withPrunedHistory()
+}
+
 // Restart returns t as updated when the given stopped topics are mirrored again. It undoes the stop
 // patterns that match any of them, so that new source topics are discovered as before the stop. Other
 // stopped topics are not affected, because discovery never starts a topic that exists.
@@ -251,7 +270,7 @@ func (t TopicPatterns) Compile() (TopicSelector, error) {
 		if err != nil {
 			return TopicSelector{}, err
 		}
-		s.history = append(s.history, requestPattern{re: re, stop: isStopEntry(entry)})
+		s.history = append(s.history, requestPattern{re: re, stop: isStopEntry(entry), included: entry[:1] == markStopIncluded})
 	}
 	return s, nil
 }
@@ -265,8 +284,9 @@ type TopicSelector struct {
 }
 
 type requestPattern struct {
-	re   *regexp.Regexp
-	stop bool
+	re       *regexp.Regexp
+	stop     bool
+	included bool // the stop took the pattern from the include list
 }
 
 // Excludes reports whether topic matches both an include and an exclude pattern. It returns false
@@ -285,6 +305,27 @@ func (s TopicSelector) Discovers(topic string) bool {
 	for _, p := range s.history {
 		if p.re.MatchString(topic) {
 			return !p.stop
+		}
+	}
+	return true
+}
+
+// SkipsAfterStop reports whether only the pattern of an earlier stop request keeps the search for new
+// source topics from starting topic.
+func (s TopicSelector) SkipsAfterStop(topic string) bool {
+	included := s.Include.Match(topic) || slices.ContainsFunc(s.history, func(p requestPattern) bool { return p.included && p.re.MatchString(topic) })
+	return included && !s.Exclude.Match(topic) && !IsInternalTopic(topic) && !s.Discovers(topic)
+}
+
+// ExcludesOnlyByDefault reports whether topic is included, and [MirrorTopicsExcludeDefault] is the only
+// exclude pattern that matches it. It returns false for internal topics.
+func (s TopicSelector) ExcludesOnlyByDefault(topic string) bool {
+	if !s.Excludes(topic) {
+		return false
+	}
+	for i, re := range s.Exclude.res {
+		if s.Exclude.items[i] != MirrorTopicsExcludeDefault && re.MatchString(topic) {
+			return false
 		}
 	}
 	return true

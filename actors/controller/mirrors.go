@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -74,6 +75,7 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 	for _, t := range topics {
 		p.setConfig(messages.ResourceTopic, t.Name, config.MirrorName, nil)
 		p.storeLastMirrorEpochs(t.Name, c.LastEpochs)
+		p.updateTopicConfig(t.Name, config.MirrorStop, "")
 		if _, ok := t.Configs[config.MirrorCopiedConfigs]; ok {
 			p.setConfig(messages.ResourceTopic, t.Name, config.MirrorCopiedConfigs, nil)
 		}
@@ -215,6 +217,7 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	s.changed[topic] = d
 	value := messages.FormatMirrorName(s.mirror, d)
 	s.plan.setConfig(messages.ResourceTopic, topic, config.MirrorName, &value)
+	s.plan.updateTopicConfig(topic, config.MirrorStop, "")
 	// A switchover sets mirror.write.fence to make a topic reject produce requests. Remove that
 	// config, because a mirror topic is read-only anyway, and the config would keep the topic
 	// read-only after the next failover.
@@ -299,7 +302,11 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 	if err != nil {
 		return err
 	}
-	if before := len(p.records); p.storePatterns(m, messages.EffectiveTopicPatterns(m.Configs).Stop(c.Patterns)) != nil {
+	if c.Retire {
+		if err := p.storePatterns(m, messages.EffectiveTopicPatterns(m.Configs).Retire(c.Patterns)); err != nil {
+			return err
+		}
+	} else if before := len(p.records); p.storePatterns(m, messages.EffectiveTopicPatterns(m.Configs).Stop(c.Patterns)) != nil {
 		// A full pattern list must not prevent a failover. Discovery never restarts a stopped topic, so
 		// the only effect is that new source topics are still mirrored.
 		p.records = p.records[:before]
@@ -313,7 +320,32 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 		p.addResult(requested.Name, err)
 	}
 	desired.stopMatching(stopped)
+	p.describeStops(c, desired.changed)
 	return nil
+}
+
+// stopsDescribedMax is the number of topics above which a stop does not store their
+// [messages.TopicStop], so that those records never make a failover too large.
+const stopsDescribedMax = 20_000
+
+// describeStops stores when c stopped the topics in changed, and retires the topics that c names.
+func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]messages.Desired) {
+	stops := map[string]messages.TopicStop{}
+	if c.AtMillis != 0 && len(changed) <= stopsDescribedMax {
+		for topic := range changed {
+			stops[topic] = messages.TopicStop{At: c.AtMillis}
+		}
+	}
+	for _, requested := range c.Topics {
+		if t, err := p.findMirrorTopic(c.Mirror, requested); err == nil && c.Retire {
+			stop := cmp.Or(stops[t.Name], messages.ParseTopicStop(t.Configs[config.MirrorStop]))
+			stop.Retired = true
+			stops[t.Name] = stop
+		}
+	}
+	for _, topic := range slices.Sorted(maps.Keys(stops)) {
+		p.updateTopicConfig(topic, config.MirrorStop, stops[topic].String())
+	}
 }
 
 func (p *plan) pauseTopics(c messages.PauseMirrorTopics) error {

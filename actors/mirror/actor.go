@@ -141,7 +141,7 @@ type mirrorActor struct {
 	syncs        *syncCounts
 	offsets      *offsetSync
 	observer     observer // template for the rounds of each connection
-	refusals     *syncRefusals
+	findings     *findingBoard
 	clock        clock.Clock
 	log          *zap.Logger
 	baseLog      *zap.Logger // logger without the mirror's name, for package fetch, which adds the name itself

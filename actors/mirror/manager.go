@@ -54,7 +54,7 @@ type mirrorHandle struct {
 	sequence atomic.Int64
 	offsets  *offsetSync
 	rounds   *roundState
-	refusals syncRefusals
+	findings findingBoard
 }
 
 // Messages to the supervisor.

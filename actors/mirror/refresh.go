@@ -13,6 +13,7 @@ import (
 	"kagami/actors"
 	"kagami/fetch"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -35,6 +36,7 @@ type refresher struct {
 	connection map[string]string // connection configs with which the source client was created
 	who        messages.Requester
 	loops      []string // topics that the source may itself be mirroring, which would form a loop
+	findings   *findingBoard
 	log        *zap.Logger
 }
 
@@ -44,7 +46,8 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	if mi == nil {
 		return refreshResult{err: fmt.Errorf("%w: %s", messages.ErrUnknownMirror, r.mirror)}
 	}
-	selector, err := messages.EffectiveTopicPatterns(mi.Configs).Compile()
+	patterns := messages.EffectiveTopicPatterns(mi.Configs)
+	selector, err := patterns.Compile()
 	if err != nil {
 		return refreshResult{err: err}
 	}
@@ -65,7 +68,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 		image: image, mirror: r.mirror, described: map[string]sourceTopic{},
 		coordinator: r.host.Coordinates(r.mirror),
 		included:    selector.Discovers,
-		discovering: len(selector.Include.Items()) > 0,
+		discovering: len(selector.Include.Items()) > 0 || len(patterns.History) > 0, // a stop may have emptied the include list
 	}
 	view := &SourceView{ClusterID: cluster.ID, At: r.clock.Now(), Topics: map[string]fetch.SourceTopic{}, Brokers: cluster.Brokers}
 	missing := false
@@ -80,13 +83,17 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	}
 	plan := planRefresh(in)
 	plan.conflicts = r.withoutOwnCopies(ctx, plan.conflicts, in)
-	if view.Conflicts = plan.conflicts; len(plan.conflicts) > 0 {
+	if len(plan.conflicts) > 0 {
 		r.log.Warn("source topics are not mirrored because local topics have the same names",
 			zap.Int("count", len(plan.conflicts)), zap.Strings("topics", plan.conflicts[:min(len(plan.conflicts), cycleNamesShown)]))
 	}
-	view.DiscoveryProblem = r.executePlan(ctx, plan)
-	if view.DiscoveryProblem == "" && in.coordinator && in.discovering && in.listed == nil {
-		view.DiscoveryProblem = "the source's topics could not be listed, so new topics are not mirrored"
+	view.Findings = r.executePlan(ctx, plan)
+	if in.coordinator {
+		view.Findings, view.Reversed = append(view.Findings, r.findUncopied(ctx, in, plan, selector)...), r.findReversed(ctx, image)
+		view.Listed = map[string]bool{}
+		for name := range in.listed {
+			view.Listed[name] = true
+		}
 	}
 	result := refreshResult{view: view, faults: plan.faults, healthy: plan.healthy}
 	r.checkLoops(ctx, &result)
@@ -187,8 +194,8 @@ func (r refresher) logFailure(what string, err error) {
 	}
 }
 
-// executePlan says which of the planned topics or partitions are still missing afterwards, and why.
-func (r refresher) executePlan(ctx context.Context, plan refreshPlan) (problem string) {
+// executePlan returns findings about the planned topics and partitions that are still missing afterwards.
+func (r refresher) executePlan(ctx context.Context, plan refreshPlan) []protection.Finding {
 	var growRefused, startRefused string
 	for part := range chunks(plan.identified, configChunkSize, nil) {
 		r.log.Info("storing the ids of source topics", zap.Int("count", len(part)), topicsField(part, func(c messages.ResourceChange) string { return c.Name }))
@@ -210,15 +217,19 @@ func (r refresher) executePlan(ctx context.Context, plan refreshPlan) (problem s
 	}
 	const seeLog = "see kagami check and the node's log"
 	after := r.host.Image()
+	var small, absent []string
 	for _, want := range plan.grow {
 		if t := after.Topic(want.Topic); t != nil && t.Desired == messages.DesiredActive && len(t.Partitions) < int(want.Count) {
-			return fmt.Sprintf("topic %s has only %d of the source's %d partitions: %s", t.Name, len(t.Partitions), want.Count, cmp.Or(growRefused, seeLog))
+			small = append(small, t.Name)
 		}
 	}
-	if slices.ContainsFunc(plan.discovered, func(t messages.MirrorTopic) bool { return after.Topic(t.Name) == nil }) {
-		return "selected source topics could not be started: " + cmp.Or(startRefused, seeLog)
+	for _, t := range plan.discovered {
+		if after.Topic(t.Name) == nil {
+			absent = append(absent, t.Name)
+		}
 	}
-	return ""
+	return append(topicFinding(protection.KindMissingPartitions, small, "the source has more partitions than the copy: "+cmp.Or(growRefused, seeLog)),
+		topicFinding(protection.KindNotStarted, absent, "mirroring could not be started: "+cmp.Or(startRefused, seeLog))...)
 }
 
 func topicName(t messages.MirrorTopic) string { return t.Name }

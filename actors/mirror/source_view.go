@@ -6,6 +6,7 @@ import (
 
 	"kagami/actors"
 	"kagami/fetch"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -15,12 +16,14 @@ type SourceView struct {
 	At        time.Time // when the metadata was read from the source
 	Topics    map[string]fetch.SourceTopic
 	Brokers   []fetch.Broker
-	// Conflicts are the source topics that discovery skipped because a local topic has
-	// the same name. Only the mirror's coordinator knows them.
-	Conflicts []string
-	// DiscoveryProblem says why selected source topics or partitions may be missing from the mirror. It
-	// is empty if discovery succeeded, and on nodes other than the mirror's coordinator.
-	DiscoveryProblem string
+	// Findings describe the selected source topics and partitions that the refresh could not mirror.
+	// Reversed has the stopped topics that the source mirrors in turn. Only the mirror's coordinator
+	// knows either.
+	Findings []protection.Finding
+	Reversed map[string]bool
+	// Listed has the source topics that Findings accounts for. It is nil unless this node was the
+	// mirror's coordinator during the refresh.
+	Listed map[string]bool
 }
 
 // brokerAddress returns the address of a source broker, or an empty host if it is unknown.

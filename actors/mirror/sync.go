@@ -82,7 +82,7 @@ const syncIntervalMin = time.Second
 func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	template := &syncer{
 		refresher: m.newRefresher("sync"), peers: m.peers, wall: m.clock, view: r.view, healthy: map[string]struct{}{}, logged: m.logged,
-		refusals: m.refusals, countFailure: func(t SyncTask) { m.syncs.failed[t].Add(1) }, authorizes: m.settings().Authorizes,
+		countFailure: func(t SyncTask) { m.syncs.failed[t].Add(1) }, authorizes: m.settings().Authorizes,
 	}
 	for _, name := range r.healthy {
 		template.healthy[name] = struct{}{}
@@ -144,7 +144,6 @@ type syncer struct {
 	healthy      map[string]struct{}
 	logged       *logOnce
 	countFailure func(SyncTask)
-	refusals     *syncRefusals
 
 	authorizes bool // this cluster has an authorizer
 }
@@ -156,7 +155,7 @@ func (s *syncer) run(ctx context.Context) {
 		if ctx.Err() != nil || len(topics) == 0 || !s.host.Coordinates(s.mirror) {
 			return
 		}
-		s.runTask(ctx, t.task, func(ctx context.Context) error { return s.refusals.record(t.task, t.run(s, ctx, topics)) })
+		s.runTask(ctx, t.task, func(ctx context.Context) error { return s.recordRefusal(t.task, t.run(s, ctx, topics)) })
 	}
 }
 

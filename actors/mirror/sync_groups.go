@@ -73,7 +73,7 @@ func (s *syncer) syncGroups(ctx context.Context, topics []*metadata.Topic) error
 	listed, err := s.listGroups(ctx)
 	errs.add(err) // continue with the groups of the brokers that responded
 	if err == nil {
-		s.round.streamsGroups = new(consumerGroups(fetch.StreamsGroups(listed), include, exclude))
+		s.noteStreamsGroups(consumerGroups(fetch.StreamsGroups(listed), include, exclude))
 	}
 	names := consumerGroups(listed, include, exclude)
 	active := map[string]struct{}{}

@@ -51,9 +51,6 @@ type offsetSync struct {
 	// freshness records when offsets were last synced. It is nil while this node does not
 	// coordinate the mirror.
 	freshness atomic.Pointer[offsetFreshness]
-	// streamsGroups has the selected streams groups from the last complete listing of the source's
-	// groups. The list outlasts a source outage, because a failover is then most likely.
-	streamsGroups atomic.Pointer[[]string]
 }
 
 // offsetFreshness records when group offsets were last synced without errors. It is immutable.
@@ -162,13 +159,10 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source) (pause 
 	if !reachable {
 		return 0, true
 	}
-	consumers := s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.refusals.record(SyncGroups, s.syncGroups(ctx, topics)) })
+	consumers := s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.recordRefusal(SyncGroups, s.syncGroups(ctx, topics)) })
 	shares := s.runTask(ctx, SyncShareGroups, func(ctx context.Context) error {
-		return s.refusals.record(SyncShareGroups, s.syncShareGroups(ctx, topics))
+		return s.recordRefusal(SyncShareGroups, s.syncShareGroups(ctx, topics))
 	})
-	if s.round.streamsGroups != nil {
-		o.streamsGroups.Store(s.round.streamsGroups)
-	}
 	if consumers && shares {
 		o.recordSuccessfulSync(began, topics, s.round)
 	}
@@ -188,8 +182,6 @@ type offsetRound struct {
 	// behind has the names of topics with a partition that was still catching up, so that its offsets
 	// may have been lowered to a local log end far below the source's.
 	behind sync.Map
-	// streamsGroups has the selected streams groups. It is nil unless all brokers listed their groups.
-	streamsGroups *[]string
 }
 
 func (r *offsetRound) recordSkippedTopics(committed iter.Seq[messages.TopicPartition], ranges map[messages.TopicPartition]logRange) {
@@ -326,15 +318,4 @@ func (ms *Manager) OffsetsCurrent(mirror string) bool {
 		current := ok && last.current && last.topic.Partitions[0].LeaderEpoch == t.Partitions[0].LeaderEpoch
 		return t.Desired == messages.DesiredActive && !current
 	})
-}
-
-// StreamsGroups returns the mirrored groups that used the streams protocol (KIP-1071) when this node
-// last listed the source's groups.
-func (ms *Manager) StreamsGroups(mirror string) []string {
-	if h := ms.findHandle(mirror); h != nil {
-		if names := h.offsets.streamsGroups.Load(); names != nil {
-			return slices.Clone(*names)
-		}
-	}
-	return nil
 }

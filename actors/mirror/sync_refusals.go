@@ -3,8 +3,8 @@ package mirror
 import (
 	"errors"
 	"fmt"
-	"sync/atomic"
 
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -27,34 +27,14 @@ func refusal(err error) string {
 	return err.Error()
 }
 
-// syncRefusals holds, by SyncTask, why this cluster refused what the task last tried to copy.
-type syncRefusals [SyncACLs + 1]atomic.Pointer[string]
-
-// record stores the outcome of a task and returns err. Only a success clears a refusal, so that it
-// outlasts a source outage.
-func (r *syncRefusals) record(task SyncTask, err error) error {
+// recordRefusal reports a risk if this cluster refused what a task tried to copy, and returns err. Only
+// a success clears the risk, so that it outlasts a source outage.
+func (s *syncer) recordRefusal(task SyncTask, err error) error {
+	key := "refusal of " + task.String()
 	if text := refusal(err); text != "" {
-		r[task].Store(new(fmt.Sprintf("the sync of %s fails: %s", task, text)))
+		s.findings.Set(key, protection.Finding{Kind: "sync-refused", Risk: true, Text: fmt.Sprintf("the sync of %s fails: %s", task, text)})
 	} else if err == nil {
-		r[task].Store(nil)
+		s.findings.Set(key)
 	}
 	return err
-}
-
-// SyncRefusal says which limit or setting of this cluster keeps a mirror from copying configs, group
-// offsets or ACLs. It returns "" if there is none, all topics are stopped, or this node is not the
-// mirror's coordinator.
-func (ms *Manager) SyncRefusal(mirror string) string {
-	h := ms.findHandle(mirror)
-	if h == nil {
-		return ""
-	}
-	for task := range h.refusals {
-		if text := h.refusals[task].Load(); text != nil {
-			if _, syncing := ms.OffsetSyncAges()[mirror]; syncing {
-				return *text
-			}
-		}
-	}
-	return ""
 }

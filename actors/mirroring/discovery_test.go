@@ -36,7 +36,7 @@ func TestTopicThatTheSourceMirrorsFromHereIsNoConflict(t *testing.T) {
 	n.createMirror(src, config.MirrorTopicsInclude+"=.*")
 	testkit.Await(t, "conflict", func() error {
 		view, err := n.Mirrors.Client().AwaitRefresh(t.Context(), "m")
-		if err == nil && len(view.Conflicts) == 0 {
+		if err == nil && len(view.Findings) == 0 {
 			err = errors.New("none yet")
 		}
 		return err
@@ -44,5 +44,5 @@ func TestTopicThatTheSourceMirrorsFromHereIsNoConflict(t *testing.T) {
 	src.Update(withReverseMirror(messages.StateMirroring))
 	view, err := n.Mirrors.Client().AwaitRefresh(t.Context(), "m")
 	require.NoError(t, err)
-	require.Empty(t, view.Conflicts)
+	require.Empty(t, view.Findings)
 }

@@ -8,7 +8,6 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors/partition"
-	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -21,16 +20,9 @@ type MirrorHealth struct {
 	// measurement.
 	Current, Unknown int32
 	Lag              int64
-	// SourceUp means that the source has recently reported the offsets of at least one of the
-	// partitions.
-	SourceUp bool
-	// RPO (recovery point objective) is the time since a partition was last known to be caught up
-	// with the source. It is the maximum over the partitions.
-	RPO     time.Duration
+	// Stalled counts the partitions that make no progress, and Example describes one of them.
 	Stalled int32
-	// Problem describes one unhealthy partition, preferring a stalled partition. It is empty if all
-	// partitions are healthy.
-	Problem string
+	Example string
 }
 
 // ProtectionLimits returns the configured maximum lag, in records and in time, up to which a
@@ -40,11 +32,11 @@ func (n *Node) ProtectionLimits() protection.Limits {
 	return protection.Limits{Lag: v.Int64(config.ReadyMaxLagRecords), RPO: time.Duration(min(v.Int64(config.ReadyMaxLagMs), math.MaxInt64/int64(time.Millisecond))) * time.Millisecond}
 }
 
-// OffsetsAge returns the time since a mirror's group offsets were last copied. The result is -1
+// offsetsAge returns the time since a mirror's group offsets were last copied. The result is -1
 // unless this node coordinates the mirror and the mirror has a topic that is not stopped.
 // It is also -1 until a sync has followed the catch-up of every topic, because earlier syncs lower the
 // offsets to the end of an incomplete log. An age above [protection.OffsetsAgeMax] is always reported.
-func (n *Node) OffsetsAge(mirror string) time.Duration {
+func (n *Node) offsetsAge(mirror string) time.Duration {
 	if age, ok := n.Mirrors.OffsetSyncAges()[mirror]; ok && (age > protection.OffsetsAgeMax || n.Mirrors.OffsetsCurrent(mirror)) {
 		return age
 	}
@@ -53,32 +45,17 @@ func (n *Node) OffsetsAge(mirror string) time.Duration {
 
 // MirrorHealth returns the health of every mirror of which this node leads a partition.
 func (n *Node) MirrorHealth() map[string]MirrorHealth {
-	now, limits := n.config.Clock.Now(), n.ProtectionLimits()
+	now := n.config.Clock.Now()
 	out := map[string]MirrorHealth{}
 	n.Partitions.Range(func(p *partition.Handle) bool {
-		m, h, st := out[p.Mirror], p.Health(now), p.Status()
-		active := st.Desired == messages.DesiredActive
-		m.RPO = max(m.RPO, h.RPO)
-		m.SourceUp = m.SourceUp || h.SeenAge >= 0 && h.SeenAge <= fetch.StaleAfter
+		m, h := out[p.Mirror], p.Health(now)
 		if h.Lag >= 0 {
 			m.Current, m.Lag = m.Current+1, m.Lag+h.Lag
-		} else if active {
+		} else if p.Status().Desired == messages.DesiredActive {
 			m.Unknown++
 		}
-		switch {
-		case h.Stalled:
-			if m.Stalled++; m.Stalled == 1 {
-				m.Problem = fmt.Sprintf("%s is stalled: %s", p.TopicPartition, h.Cause)
-			}
-		case m.Problem != "":
-		case st.State == messages.StateFailed:
-			m.Problem = fmt.Sprintf("%s is FAILED: %s", p.TopicPartition, h.Cause)
-		case h.Stale:
-			m.Problem = fmt.Sprintf("the lag of %s is unknown: %s", p.TopicPartition, h.Cause)
-		case h.Lag > limits.Lag:
-			m.Problem = fmt.Sprintf("%s lags by %d records", p.TopicPartition, h.Lag)
-		case active && h.RPO > limits.RPO:
-			m.Problem = fmt.Sprintf("%s has not been complete for %s", p.TopicPartition, h.RPO.Round(time.Second))
+		if h.Stalled {
+			m.Stalled, m.Example = m.Stalled+1, fmt.Sprintf("%s is stalled: %s", p.TopicPartition, h.Cause)
 		}
 		out[p.Mirror] = m
 		return true
@@ -94,7 +71,7 @@ func (n *Node) logStalls(wasStalled map[string]bool) map[string]bool {
 		stalled[mirror] = h.Stalled > 0
 		switch {
 		case stalled[mirror] && !wasStalled[mirror]:
-			n.config.Log.Warn("mirror has stalled partitions", zap.String(messages.FieldMirror, mirror), zap.Int32("partitions", h.Stalled), zap.String("example", h.Problem))
+			n.config.Log.Warn("mirror has stalled partitions", zap.String(messages.FieldMirror, mirror), zap.Int32("partitions", h.Stalled), zap.String("example", h.Example))
 		case !stalled[mirror] && wasStalled[mirror]:
 			n.config.Log.Info("mirror no longer has stalled partitions", zap.String(messages.FieldMirror, mirror))
 		}

@@ -3,7 +3,6 @@ package mirroring
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -110,6 +109,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	n.serve(n.planCall())
 	n.cancels = append(n.cancels,
 		n.trackProgress(ctx),
+		n.watchSources(ctx),
 		cfg.Replicas.Subscribe(func(a replica.AppliedImage) {
 			n.Coordinators.Apply(a.Image, a.Topics)
 			n.Mirrors.Apply(a.Image, a.Topics)
@@ -219,40 +219,6 @@ func (h host) States(ctx context.Context, mirrorName string, tps []messages.Topi
 // harmless.
 func (h host) Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error) {
 	return controller.BumpEpochs(ctx, h.n.config.Bus, h.n.config.Store.Image, h.n.config.Clock, h.n.config.Node, bumps)
-}
-
-// Conflicts lists the source topics that match a mirror's patterns but are not mirrored,
-// because a local topic has the same name. Only the mirror's coordinator reports them.
-func (n *Node) Conflicts(mirrorName string) []string {
-	view, image := n.Mirrors.View(mirrorName), n.config.Store.Image()
-	if view == nil {
-		return nil
-	}
-	return slices.DeleteFunc(slices.Clone(view.Conflicts), func(name string) bool {
-		t := image.Topic(name)
-		// Drop conflicts that were resolved after the last metadata refresh: the local topic was
-		// deleted, or it is now part of this mirror.
-		return t == nil || t.Mirror == mirrorName
-	})
-}
-
-// SyncProblem says why topics, partitions, configs, group offsets or ACLs that a mirror selects may
-// be missing, apart from name conflicts. It returns "" if there is no problem or this node is not the
-// mirror's coordinator.
-func (n *Node) SyncProblem(mirrorName string) string {
-	if view := n.Mirrors.View(mirrorName); view != nil && view.DiscoveryProblem != "" {
-		return view.DiscoveryProblem
-	}
-	return n.Mirrors.SyncRefusal(mirrorName)
-}
-
-// StreamsGroups lists the mirrored groups that use the streams protocol (KIP-1071) on the source.
-// It returns nil if all topics have failed over or this node is not the mirror's coordinator.
-func (n *Node) StreamsGroups(mirrorName string) []string {
-	if _, syncing := n.Mirrors.OffsetSyncAges()[mirrorName]; !syncing {
-		return nil
-	}
-	return n.Mirrors.StreamsGroups(mirrorName)
 }
 
 // newTruncatedReplicaCounter returns the function that reports how many replicas have applied the

@@ -194,7 +194,7 @@ func (n *Node) mirrorSummary(ctx context.Context, mirrorName string, health Mirr
 		}
 		return true
 	})
-	s.CurrentPartitions, s.StalledPartitions, s.RpoMillis, s.Problem = health.Current, health.Stalled, health.RPO.Milliseconds(), health.Problem
+	s.StalledPartitions = health.Stalled
 	if health.Current > 0 && health.Unknown == 0 {
 		s.Lag = health.Lag
 	}

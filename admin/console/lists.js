@@ -54,7 +54,7 @@ const partitionDetails = p => [
 export const partitions = () => card(
   [
     searchBox('Search topics'), mirrorFilter(),
-    select('level', 'Status', [['', 'Any status'], ...Object.entries(levels).filter(([, level]) => !level.summaryOnly).map(([name, {label}]) => [name, label])]),
+    select('level', 'Status', [['', 'Any status'], ...Object.entries(levels).map(([name, {label}]) => [name, label])]),
     state.params.topic && h('button.chip', {onclick: () => setParams({topic: '', after: ''}), title: 'Show all topics'}, `Topic ${state.params.topic} ×`),
   ],
   paged(load('console/partitions', state.params), rows => table([

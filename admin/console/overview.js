@@ -69,13 +69,10 @@ function verdict(m) {
 }
 
 function explanations(m) {
-  // Show the source's error only if no partition is at risk. Otherwise m.reason, which is shown
-  // too, usually contains the same error.
-  const sourceError = m.level !== 'failed over' && m.levels['at risk'] === 0 && m.sourceError;
   const notices = [
     m.reason && notice(levelOf(m.level).tone, m.reason),
-    sourceError && notice('warn', `The last request for the source's metadata failed: ${sourceError}`),
-    m.warning && notice('warn', m.warning),
+    ...m.findings.filter(f => f.text !== m.reason).map(f => notice(f.risk ? 'bad' : 'info', f.text)),
+    m.retire && commands([['If this is intended, retire the topics', command('kagami retire', '--mirror', m.name, '--topics', m.retire)]]),
   ].filter(Boolean);
   return notices.length > 0 && h('div.padded', notices);
 }

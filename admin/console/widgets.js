@@ -27,7 +27,6 @@ export const icon = name => h('svg.icon', {viewBox: '0 0 24 24', 'aria-hidden': 
 export const levels = {
   'at risk': {label: 'At risk', tone: 'bad'},
   'catching up': {label: 'Catching up', tone: 'warn'},
-  'partly failed over': {label: 'Partly failed over', tone: 'info', summaryOnly: true},
   'protected': {label: 'Protected', tone: 'good'},
   'failed over': {label: 'Failed over', tone: 'info'},
 };

@@ -158,12 +158,12 @@ func TestCheckAndStatusWarnAboutStreamsGroups(t *testing.T) {
 	require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "warning groups: Kagami does not support group.protocol=streams, which the source uses for 2 groups (app, secret)\n")
 	out, err := b.runKagami("status", "--wait", testkit.Timeout.String())
 	require.NoError(t, err, "the warning must not change the exit code")
-	require.Contains(t, out, "group(s) app, secret. After a failover, restart these Kafka Streams applications with group.protocol=classic.")
+	require.Contains(t, out, "Note: groups app, secret: Kagami does not support group.protocol=streams; after a failover, restart these Kafka Streams applications with group.protocol=classic.")
 	resp, err := http.Get(b.node.AdminURL() + "/api/console/overview")
 	require.NoError(t, err)
 	overview, err := io.ReadAll(resp.Body)
 	require.NoError(t, errors.Join(err, resp.Body.Close()))
-	require.Contains(t, string(overview), "group(s) app, secret.")
+	require.Contains(t, string(overview), "groups app, secret: ")
 
 	// The warning outlasts the source, and omits groups that the user may not describe.
 	stopSource()
@@ -175,7 +175,7 @@ func TestCheckAndStatusWarnAboutStreamsGroups(t *testing.T) {
 		return nil
 	})
 	_, out, _ = runKagami(t, "status", "-b", b.address)
-	require.Contains(t, out, "group(s) app. ")
+	require.Contains(t, out, "groups app and 1 more: ")
 	b.mustRunTool("--stop --topics t --wait")
 	_, out, _ = runKagami(t, "status", "-b", b.address)
 	require.NotContains(t, out, "group.protocol")

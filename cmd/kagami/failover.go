@@ -16,6 +16,7 @@ import (
 	"kagami/cmd/internal/deadline"
 	"kagami/cmd/internal/failover"
 	"kagami/cmd/internal/kafkacli"
+	"kagami/cmd/internal/status"
 	"kagami/internal/clock"
 	"kagami/messages"
 )
@@ -67,6 +68,39 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 		}
 		return failover.Switchover(ctx, dst, o)
 	})
+	return cmd
+}
+
+func retireCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "retire", Short: "Declare that topics no longer need to follow the source", Args: noArgs,
+		Long: `Retire topics that kagami status reports as stopped, deleted on the source or not mirrored, so that they
+no longer put the mirror at risk. No record is removed, and topics that are being copied are left alone.
+
+The copy of a deleted topic becomes writable. A source topic without a copy is added to mirror.topics.exclude.
+Starting a topic again undoes this.`,
+		Example: "  kagami retire --mirror dr --topics orders",
+	}
+	var o failover.Options
+	conn, fs := addConnectionFlags(cmd), cmd.Flags()
+	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
+	topics := fs.String("topics", "", "comma-separated topic names or patterns (required)")
+	addTimeoutFlag(cmd, time.Minute)
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if o.Topics = messages.ParseList(*topics); len(o.Topics) == 0 {
+			return errors.New("name the topics with --topics; kagami status lists those that can be retired")
+		}
+		cl, err := conn.open(cmd.Context())
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		retired, err := failover.Retire(cmd.Context(), client.Wrap(cl), o)
+		if err == nil {
+			printf(cmd.OutOrStdout(), "Retired %d topic(s): %s\n", len(retired), status.OneLine(strings.Join(retired, ", ")))
+		}
+		return err
+	}
 	return cmd
 }
 
@@ -140,6 +174,8 @@ func printReport(w io.Writer, r *failover.Report) error {
 		switch {
 		case t.Missing < 0:
 			missing = "unknown"
+		case t.MissingAgeMillis < 0:
+			missing = "at least " + missing
 		case !t.Final:
 			missing += ", and any written since " + age(t.MissingAgeMillis) + " before the stop"
 		}
@@ -147,6 +183,9 @@ func printReport(w io.Writer, r *failover.Report) error {
 	}
 	if err := table.Flush(); err != nil {
 		return err
+	}
+	for _, f := range r.NotCopied {
+		printf(w, "\nAlso lost: %s.\n", status.OneLine(f.String()))
 	}
 	switch {
 	case r.ReverseMirror != "":

@@ -63,7 +63,7 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 			}); err != nil {
 				return nil, err
 			}
-			return mirrors, printStatus(w, mirrors, *asJSON)
+			return mirrors, printStatus(w, mirrors, *asJSON, conn.bootstrap)
 		}
 		if *watch {
 			return watchStatus(cmd, *asJSON, show)
@@ -89,7 +89,7 @@ func addHandbacks(ctx context.Context, c *client.Client, mirrors []status.Mirror
 	}
 }
 
-func printStatus(w io.Writer, mirrors []status.Mirror, asJSON bool) error {
+func printStatus(w io.Writer, mirrors []status.Mirror, asJSON bool, bootstrap string) error {
 	if asJSON {
 		return printJSON(w, mirrors)
 	}
@@ -99,6 +99,9 @@ func printStatus(w io.Writer, mirrors []status.Mirror, asJSON bool) error {
 		}
 		if err := m.Print(w); err != nil {
 			return err
+		}
+		if topics := protection.RetirePatterns(m.Findings); topics != "" {
+			printf(w, "\nIf this is intended, retire the topic(s): kagami retire -b %s --mirror %s --topics '%s'\n", bootstrap, m.Name, topics)
 		}
 	}
 	return nil

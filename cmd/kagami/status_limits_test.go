@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -28,14 +27,14 @@ func TestStatusNamesTheLimitThatKeepsAMirrorIncomplete(t *testing.T) {
 	setLimit(config.PartitionsMax, "2")
 	_, err := a.adm.UpdatePartitions(t.Context(), 3, "t")
 	require.NoError(t, err)
-	b.awaitStatus(exitFailed, "at risk: topic t has only 2 of the source's 3 partitions: policy violation: 1 more partition(s)")
+	b.awaitStatus(exitFailed, "at risk: topic t: the source has more partitions than the copy: policy violation: 1 more partition(s)")
 	b.awaitStatus(exitFailed, config.PartitionsMax)
 	setLimit(config.PartitionsMax, "3")
 	b.awaitStatus(exitOK, "is protected")
 
 	nodetest.CreateTopic(t, a.cl, "u", 1, 0, nil)
 	require.Zero(t, nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t,u")}).ErrorCode)
-	b.awaitStatus(exitFailed, "at risk: selected source topics could not be started: policy violation: 1 more partition(s) for topic u")
+	b.awaitStatus(exitFailed, "at risk: topic u: mirroring could not be started: policy violation: 1 more partition(s) for topic u")
 	setLimit(config.PartitionsMax, "4")
 	b.awaitStatus(exitOK, "is protected")
 
@@ -60,6 +59,21 @@ func TestStatusReportsBlockedACLsUntilTheFailover(t *testing.T) {
 	b.mustRunTool("--start --topics t")
 	b.awaitStatus(exitFailed, "at risk: the sync of ACLs fails: policy violation ("+config.MirrorACLBlockedBy+")")
 	b.mustRunTool("--stop --topics t --wait")
-	out, err := b.runKagami("status")
-	require.Contains(t, fmt.Sprint(out, err), "is failed over")
+	b.kagami(exitOK, "", "retire --topics t")
+	b.kagami(exitFailed, "", "status", "is failed over")
+}
+
+func TestFailoverReportsWhatWasNeverCopied(t *testing.T) {
+	t.Parallel()
+	a, b := sitesMirroringAll(t)
+	out, err := b.adm.AlterBrokerConfigs(t.Context(), []kadm.AlterConfig{{Name: config.PartitionsMax, Value: new("2")}})
+	require.NoError(t, err)
+	require.NoError(t, out[0].Err)
+	_, err = a.adm.UpdatePartitions(t.Context(), 2, "t")
+	require.NoError(t, err)
+	nodetest.CreateTopic(t, a.cl, "u", 1, 1, nil)
+	b.awaitStatus(exitFailed, "topic t: the source has more partitions")
+	b.awaitStatus(exitFailed, "topic u: mirroring could not be started")
+	nodetest.Stop(t, a.node)
+	require.Regexp(t, `\nt +1 +\S+ +unknown\n`, b.kagami(exitOK, "", "failover --yes", "Also lost: topic u: "))
 }

@@ -158,6 +158,7 @@ func TestProtectedNeedsOffsetSyncAfterEachStart(t *testing.T) {
 func TestFailoverAsksAndNeedsNoSource(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
+	b.awaitStatus(exitOK, "is protected")
 	nodetest.Stop(t, a.node)
 	b.kagami(exitFailed, "", switchover, "use kagami failover")
 	b.kagami(exitFailed, "", "failover", "you would lose", "nothing was changed")
@@ -168,7 +169,7 @@ func TestFailoverAsksAndNeedsNoSource(t *testing.T) {
 	b.kagami(exitOK, "y\n", "failover", "1 topic(s) of mirror m are writable", "0, and any written since")
 	b.produce(1)
 	b.kagami(exitOK, "", "failover --json", `"topic":"t","partitions":2,"missing":0,"final":false`)
-	b.kagami(exitFailed, "", "status", "is failed over")
+	b.awaitStatus(exitFailed, "is failed over")
 }
 
 func TestSwitchoverMovesTopicsBackAndForth(t *testing.T) {
@@ -212,7 +213,7 @@ func TestStatusIsAtRiskWhileDiscoverySkipsASelectedTopic(t *testing.T) {
 	a.createMirrorOf(origin)
 	a.mustRunTool("--start --topics chained --wait")
 	nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t,chained")})
-	b.awaitStatus(exitFailed, "selected source topics could not be started")
+	b.awaitStatus(exitFailed, "topic chained: mirroring could not be started")
 }
 
 func TestCheckOfAnExistingMirrorNeedsDescribe(t *testing.T) {

@@ -22,7 +22,7 @@ func silentServer(t *testing.T) string {
 func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
 	t.Parallel()
 	required := map[string]string{
-		"audit": "--mirror m", "verify": "--mirror m", "switchover": "--quiet-period 0s", "cluster drain": "1", "query": "nodes",
+		"audit": "--mirror m", "verify": "--mirror m", "switchover": "--quiet-period 0s", "retire": "--topics t", "cluster drain": "1", "query": "nodes",
 		"quarantine export": "--topic t", "quarantine drop": "--topic t", "quarantine restore": "--topic t --to-topic u",
 		"topic create": "t", "topic delete": "t", "topic describe": "t", "topic produce": "t", "topic consume": "t",
 		"kafka-cluster-mirrors": "--stop --mirror m --topics t --wait", "kafka-acls": "--list",

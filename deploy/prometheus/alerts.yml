@@ -3,20 +3,28 @@
 groups:
   - name: kagami-mirrors
     rules:
+      # The second term excludes an outage that KagamiSourceDown already reports.
+      - alert: KagamiMirrorAtRisk
+        expr: max by (job, mirror) (kagami_mirror_status{status="at risk"}) == 1 unless on (job, mirror) kagami_mirror_source_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} is at risk. kagami status says why."
+          runbook_url: docs/how-to/alerts.md#kagamimirroratrisk
       # Replace 60 with your recovery point objective in seconds.
       - alert: KagamiRecoveryPointExceeded
         expr: max by (job, mirror) (kagami_mirror_rpo_seconds) > 60
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "A failover of mirror {{ $labels.mirror }} could lose {{ $value | humanizeDuration }} of writes."
+          summary: 'A failover of mirror {{ $labels.mirror }} could lose {{ if eq (print $value) "+Inf" }}an unknown period{{ else }}{{ $value | humanizeDuration }}{{ end }} of writes.'
           runbook_url: docs/how-to/alerts.md#kagamirecoverypointexceeded
       - alert: KagamiSourceDown
         expr: min by (job, mirror) (kagami_mirror_source_up) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Mirror {{ $labels.mirror }} cannot fetch from its source."
+          summary: "Mirror {{ $labels.mirror }} cannot reach its source."
           runbook_url: docs/how-to/alerts.md#kagamisourcedown
       - alert: KagamiPartitionsStalled
         expr: sum by (job, mirror) (kagami_mirror_stalled_partitions) > 0
@@ -32,13 +40,6 @@ groups:
         annotations:
           summary: "{{ $value }} mirror partition(s) are FAILED."
           runbook_url: docs/how-to/alerts.md#kagamipartitionsfailed
-      - alert: KagamiMirrorNotRunning
-        expr: max by (job, mirror) (kagami_cluster_mirror_partitions) > 0 unless on (job, mirror) kagami_mirror_rpo_seconds
-        for: 2m
-        labels: {severity: critical}
-        annotations:
-          summary: "No node reports the recovery point of mirror {{ $labels.mirror }}."
-          runbook_url: docs/how-to/alerts.md#kagamimirrornotrunning
       - alert: KagamiTransitionStuck
         expr: sum by (job) (kafka_server_mirror_metadata_manager_log_truncation_partition_state + kafka_server_mirror_metadata_manager_epoch_fencing_partition_state + kafka_server_mirror_metadata_manager_stopping_partition_state) > 0
         for: 5m

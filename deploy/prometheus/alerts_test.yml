@@ -28,7 +28,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: kagami, mirror: dr}
             exp_annotations:
-              summary: Mirror dr cannot fetch from its source.
+              summary: Mirror dr cannot reach its source.
               runbook_url: docs/how-to/alerts.md#kagamisourcedown
       - {alertname: KagamiSourceDown, eval_time: 21m}
   - interval: 1m
@@ -60,18 +60,26 @@ tests:
       - {alertname: KagamiPartitionsFailed, eval_time: 21m}
   - interval: 1m
     input_series:
-      - {series: 'kagami_cluster_mirror_partitions{job="kagami", instance="b1", mirror="dr"}', values: 3x19 stale}
-      - {series: 'kagami_mirror_rpo_seconds{job="kagami", instance="b2", mirror="dr"}', values: 1x9 stale}
+      - {series: 'kagami_mirror_status{job="kagami", instance="b1", mirror="dr", status="at risk"}', values: 0x9 1x19}
+      - {series: 'kagami_mirror_source_up{job="kagami", instance="b1", mirror="dr"}', values: 1x19 0x9}
+      - {series: 'kagami_mirror_rpo_seconds{job="kagami", instance="b1", mirror="dr"}', values: 1x9 Inf Inf Inf Inf}
     alert_rule_test:
-      - {alertname: KagamiMirrorNotRunning, eval_time: 11m}
-      - alertname: KagamiMirrorNotRunning
+      - {alertname: KagamiMirrorAtRisk, eval_time: 10m}
+      - alertname: KagamiMirrorAtRisk
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kagami, mirror: dr}
+            exp_annotations:
+              summary: Mirror dr is at risk. kagami status says why.
+              runbook_url: docs/how-to/alerts.md#kagamimirroratrisk
+      - alertname: KagamiRecoveryPointExceeded
         eval_time: 13m
         exp_alerts:
           - exp_labels: {severity: critical, job: kagami, mirror: dr}
             exp_annotations:
-              summary: No node reports the recovery point of mirror dr.
-              runbook_url: docs/how-to/alerts.md#kagamimirrornotrunning
-      - {alertname: KagamiMirrorNotRunning, eval_time: 21m}
+              summary: A failover of mirror dr could lose an unknown period of writes.
+              runbook_url: docs/how-to/alerts.md#kagamirecoverypointexceeded
+      - {alertname: KagamiMirrorAtRisk, eval_time: 21m}
   - interval: 1m
     input_series:
       - {series: 'kafka_server_mirror_metadata_manager_log_truncation_partition_state{job="kagami", instance="b1"}', values: 0x9 1x9 0x9}

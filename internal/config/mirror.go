@@ -27,6 +27,8 @@ const (
 	// MirrorACLBlockedBy names the user without ALTER on the cluster who chose the mirror's source
 	// or its ACL rules. No ACLs are copied while it is set.
 	MirrorACLBlockedBy = "mirror.acl.blocked.by"
+	// MirrorSourceOutage is set while the source is down (a messages.SourceOutage).
+	MirrorSourceOutage = "mirror.source.outage"
 	// MirrorHandbackConfig holds the settings of a running handback, including its credentials.
 	MirrorHandbackConfig = "mirror.handback.config"
 )
@@ -69,7 +71,7 @@ func ControlsCleanup(topicConfig string) bool {
 func ReconnectNeeded(key string) bool {
 	switch key {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorACLBlockedBy, MirrorSourceClusterID,
-		MirrorLogStartFollow, MirrorGroupsSyncInterval, MirrorTopicsHistory, MirrorHandbackConfig:
+		MirrorLogStartFollow, MirrorGroupsSyncInterval, MirrorTopicsHistory, MirrorSourceOutage, MirrorHandbackConfig:
 		return false
 	}
 	return true
@@ -162,6 +164,7 @@ func mirrorFilterDefs() []Def {
 			Doc: "Topic configs that are not copied from the source. Regardless of this list, min.insync.replicas, message.timestamp.before.max.ms, message.timestamp.after.max.ms and mirror.* configs are never copied."},
 		{Name: MirrorLogStartFollow, Type: TypeBoolean, Default: new("true"),
 			Doc: "Whether to delete records when the source deletes them. If false, only local retention applies, and reductions of the source's retention are not copied."},
+		{Name: MirrorSourceOutage, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Since when the source is down, and why."},
 		{Name: MirrorHandbackConfig, Type: TypePassword, Change: ChangeNever, Internal: true, Doc: "Settings of the running handback."},
 		{Name: MirrorSourceClusterID, Type: TypeString,
 			Doc: "ID of the source cluster, recorded on first contact to detect a replaced source. Set it to accept a cluster that was rebuilt at the same address. It is cleared when a connection setting changes."},

@@ -23,6 +23,8 @@ const (
 	MirrorStartForced    = "mirror.start.forced"
 	// StartedByHandback is the value of MirrorStartForced if a finished handback started the topic.
 	StartedByHandback = "handback"
+	// MirrorStop describes the stop of a stopped topic (a messages.TopicStop).
+	MirrorStop = "mirror.stop"
 	// MirrorHandback names the mirror whose running handback includes the topic.
 	MirrorHandback = "mirror.handback"
 	// MirrorLastEpochs stores the leader epoch of each partition's last mirrored batch (a
@@ -176,6 +178,7 @@ func topicMirrorDefs() []Def {
 			Doc: "If set, produce requests fail with POLICY_VIOLATION and this text. kagami switchover sets it on the source, and kagami handback finish on this cluster. It is deleted when the topic starts or stops mirroring. Never copied from the source."},
 		{Name: MirrorStartPrincipal, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Principal of the latest start request."},
 		{Name: MirrorStartForced, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Set if the latest start request was forced."},
+		{Name: MirrorStop, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "When the topic was stopped, and whether it is retired."},
 		{Name: MirrorHandback, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Mirror whose running handback includes the topic."},
 		{Name: messages.SourceTopicIDConfig, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "ID of the topic on the source, if it may differ from the local one."},
 		{Name: MirrorLastEpochs, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Last mirror epoch of each partition."},

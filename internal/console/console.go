@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"kagami/internal/clock"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -37,8 +38,8 @@ type Local interface {
 	// Partitions returns a function that looks up the status of a mirror partition. That function
 	// returns false if the partition has no actor on this node.
 	Partitions() func(messages.TopicPartition) (Partition, bool)
-	// Mirror describes a mirror, and returns false unless this node coordinates the mirror.
-	Mirror(ctx context.Context, name string) (Mirror, bool)
+	// Report returns the report of a mirror, or nil unless this node coordinates the mirror.
+	Report(mirror string) *protection.Report
 	// TopicOffsetsAge returns the time since a topic's group offsets were last copied, or -1 if this
 	// node has not copied them.
 	TopicOffsetsAge(mirror, topic string) time.Duration
@@ -125,7 +126,7 @@ func (c *Console) HandleRequest(ctx context.Context, encoded []byte) ([]byte, er
 	var response any
 	switch {
 	case r.Tallies != nil:
-		response = c.localTallies(ctx, *r.Tallies)
+		response = c.localTallies(*r.Tallies)
 	case r.Partitions != nil:
 		response = c.localShare().page(*r.Partitions)
 	case r.Groups != nil:

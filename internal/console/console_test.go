@@ -25,6 +25,7 @@ type fakeNode struct {
 	image      *metadata.Image
 	failed     messages.TopicPartition
 	down       bool
+	follower   bool // the node does not coordinate the mirror
 	groups     []Group
 	quarantine []messages.QuarantineEntry
 	handback   messages.HandbackReport
@@ -34,8 +35,11 @@ func (n *fakeNode) Image() *metadata.Image                       { return n.imag
 func (n *fakeNode) TopicOffsetsAge(string, string) time.Duration { return time.Second }
 func (n *fakeNode) Groups(context.Context) ([]Group, error)      { return slices.Clone(n.groups), nil }
 func (n *fakeNode) Quarantine() []messages.QuarantineEntry       { return slices.Clone(n.quarantine) }
-func (n *fakeNode) Mirror(context.Context, string) (Mirror, bool) {
-	return Mirror{OffsetsAge: time.Second}, true
+func (n *fakeNode) Report(string) *protection.Report {
+	if n.follower {
+		return nil
+	}
+	return &protection.Report{OffsetsAge: time.Second}
 }
 
 func (n *fakeNode) Partitions() func(messages.TopicPartition) (Partition, bool) {
@@ -203,5 +207,19 @@ func BenchmarkViews(b *testing.B) {
 				}
 			})
 		}
+	}
+}
+
+func TestMirrorIsAtRiskUnlessSomeNodeCoordinatesIt(t *testing.T) {
+	image := newImage(t, 1, 3, 1)
+	c, nodes := newCluster(image)
+	nodes[1].follower, nodes[2].follower = true, true
+	for _, want := range []protection.Level{protection.Protected, protection.AtRisk} {
+		summary := c.Statuses(t.Context(), image)["m"].Summary
+		level, _ := summary.Level()
+		require.Equal(t, want, level)
+		require.Equal(t, want, query[overview](t, c, "overview", "").Mirrors[0].Level)
+		require.Equal(t, want, query[page[topicRow]](t, c, "topics", "").Rows[0].Level)
+		nodes[3].follower = true
 	}
 }

@@ -15,16 +15,6 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Mirror holds the details of a mirror that are known only on the node that coordinates it.
-type Mirror struct {
-	Conflicts   []string      // source topics that are not mirrored because a local topic has the same name
-	OffsetsAge  time.Duration // time since group offsets were last copied, or -1
-	SourceError string        // why the latest refresh of the source's metadata failed; empty if it succeeded
-	// SyncProblem says why other selected topics, partitions, offsets or ACLs may be missing, or is empty.
-	SyncProblem string
-	Warning     string // what applications need after a failover, or empty
-}
-
 // tallyRequest asks a node for a summary (tally) of the partitions that it leads. The node returns
 // one tally per topic in Topics or, if Topics is empty, one per mirror.
 type tallyRequest struct{ Topics []string }
@@ -34,7 +24,9 @@ type tally struct {
 	Summary        protection.Summary
 	States         map[string]int // number of partitions by state; the key "" counts those that no node reported
 	Records, Bytes int64
-	Mirror
+	// Report is the part of the coordinator's report that concerns the topic or the mirror.
+	Report     *protection.Report
+	OffsetsAge time.Duration // time since group offsets were last copied, or -1
 }
 
 // tallies holds tallies by the name of their topic or mirror.
@@ -42,7 +34,7 @@ type tallies map[string]*tally
 
 func (ts tallies) get(name string) *tally {
 	if ts[name] == nil {
-		ts[name] = &tally{States: map[string]int{}, Mirror: Mirror{OffsetsAge: -1}}
+		ts[name] = &tally{States: map[string]int{}, OffsetsAge: -1}
 	}
 	return ts[name]
 }
@@ -55,10 +47,7 @@ func (ts tallies) merge(other tallies) {
 			t.States[state] += n
 		}
 		t.Records, t.Bytes = t.Records+o.Records, t.Bytes+o.Bytes
-		t.Mirror = Mirror{
-			append(t.Conflicts, o.Conflicts...), max(t.OffsetsAge, o.OffsetsAge), cmp.Or(t.SourceError, o.SourceError),
-			cmp.Or(t.SyncProblem, o.SyncProblem), cmp.Or(t.Warning, o.Warning),
-		}
+		t.Report, t.OffsetsAge = cmp.Or(o.Report, t.Report), max(t.OffsetsAge, o.OffsetsAge)
 	}
 }
 
@@ -104,21 +93,71 @@ func (s share) tallies(r tallyRequest) tallies {
 	return out
 }
 
-func (c *Console) localTallies(ctx context.Context, r tallyRequest) tallies {
+func (c *Console) localTallies(r tallyRequest) tallies {
 	s := c.localShare()
 	out := s.tallies(r)
 	if len(r.Topics) > 0 {
+		reports := map[string]*protection.Report{}
 		r.each(s.image, func(name string, t *metadata.Topic) {
-			out.get(name).OffsetsAge = c.cfg.Local.TopicOffsetsAge(t.Mirror, name)
+			if _, read := reports[t.Mirror]; !read {
+				reports[t.Mirror] = c.cfg.Local.Report(t.Mirror).Select(func(topic string) bool { return slices.Contains(r.Topics, topic) })
+			}
+			out.get(name).Report, out.get(name).OffsetsAge = reports[t.Mirror], c.cfg.Local.TopicOffsetsAge(t.Mirror, name)
 		})
 		return out
 	}
 	for _, m := range s.image.Mirrors() {
-		if coordinated, ok := c.cfg.Local.Mirror(ctx, m.Name); ok {
-			out.get(m.Name).Mirror = coordinated
+		if report := c.cfg.Local.Report(m.Name); report != nil {
+			out.get(m.Name).Report, out.get(m.Name).OffsetsAge = report, report.OffsetsAge
 		}
 	}
 	return out
+}
+
+// Status is the protection of one mirror across all nodes.
+type Status struct {
+	Summary protection.Summary // includes the report
+	Report  *protection.Report // nil if the mirror's coordinator did not respond
+}
+
+// Statuses returns the status of each mirror in image by name, as the overview shows it.
+func (c *Console) Statuses(ctx context.Context, image *metadata.Image) map[string]Status {
+	out := map[string]Status{}
+	if len(image.Mirrors()) == 0 {
+		return out
+	}
+	all, _ := c.mirrorTallies(ctx, image)
+	for _, m := range image.Mirrors() {
+		out[m.Name] = Status{all[m.Name].Summary, all[m.Name].Report}
+	}
+	return out
+}
+
+// mirrorTallies returns the complete tally of each mirror, and the nodes that did not respond.
+func (c *Console) mirrorTallies(ctx context.Context, image *metadata.Image) (tallies, []messages.NodeID) {
+	all, unreachable := c.clusterTallies(ctx, image, tallyRequest{})
+	for _, m := range image.Mirrors() {
+		t := all.get(m.Name)
+		t.Summary.AddMirror(t.Report)
+	}
+	return all, unreachable
+}
+
+// findingRow is a risk or a note.
+type findingRow struct {
+	Kind protection.Kind `json:"kind"`
+	Risk bool            `json:"risk"`
+	Text string          `json:"text"`
+}
+
+func (row *mirrorRow) addFindings(r *protection.Report) {
+	if r == nil {
+		return
+	}
+	for _, f := range r.Findings {
+		row.Findings = append(row.Findings, findingRow{f.Kind, f.Risk, f.String()})
+	}
+	row.Retire = protection.RetirePatterns(r.Findings)
 }
 
 // label turns a string into the fmt.Stringer that [protection.Summary.Add] takes as a partition
@@ -162,12 +201,12 @@ func (t *tally) row() summaryRow {
 
 type mirrorRow struct {
 	summaryRow
-	Name        string                   `json:"name"`
-	Source      string                   `json:"source"`
-	SourceError string                   `json:"sourceError"`
-	Warning     string                   `json:"warning,omitempty"`
-	Topics      int                      `json:"topics"`
-	Levels      map[protection.Level]int `json:"levels"` // number of partitions by protection level
+	Name     string                   `json:"name"`
+	Source   string                   `json:"source"`
+	Findings []findingRow             `json:"findings"`
+	Retire   string                   `json:"retire,omitempty"` // the topics for "kagami retire", if that resolves a risk
+	Topics   int                      `json:"topics"`
+	Levels   map[protection.Level]int `json:"levels"` // number of partitions by protection level
 	// Records is the sum of end offset minus start offset over the partitions that have not failed
 	// over.
 	Records int64 `json:"records"`
@@ -203,22 +242,22 @@ func (c *Console) overview(ctx context.Context) overview {
 		o.Disks = c.cfg.DiskWarnings()
 	}
 	var all tallies
-	all, o.Unreachable = c.clusterTallies(ctx, image, tallyRequest{})
+	all, o.Unreachable = c.mirrorTallies(ctx, image)
 	for _, m := range image.Mirrors() {
 		t := all.get(m.Name)
 		s := &t.Summary
-		s.AddMirror(slices.Compact(slices.Sorted(slices.Values(t.Conflicts))), t.SyncProblem, t.OffsetsAge)
 		if t.States[""] > 0 {
 			t.Bytes = -1
 		}
 		o.Mirrors = append(o.Mirrors, mirrorRow{
-			summaryRow: t.row(), Name: m.Name, Source: m.Configs[config.BootstrapServers], SourceError: t.SourceError, Warning: t.Warning,
+			summaryRow: t.row(), Name: m.Name, Source: m.Configs[config.BootstrapServers], Findings: []findingRow{},
 			Topics: len(image.TopicsOfMirror(m.Name)), Records: t.Records, Bytes: t.Bytes,
 			Levels: map[protection.Level]int{
 				protection.AtRisk: s.AtRisk, protection.CatchingUp: s.CatchingUp, protection.FailedOver: s.FailedOver,
 				protection.Protected: s.Partitions - s.AtRisk - s.CatchingUp - s.FailedOver,
 			},
 		})
+		o.Mirrors[len(o.Mirrors)-1].addFindings(t.Report)
 	}
 	var wg sync.WaitGroup
 	for i, m := range o.Mirrors {
@@ -250,7 +289,9 @@ func (c *Console) topics(ctx context.Context, f filter, after string) (page[topi
 	if len(p.Rows) > 0 {
 		all, _ := c.clusterTallies(ctx, image, r)
 		for i := range p.Rows {
-			p.Rows[i].summaryRow = all.get(p.Rows[i].Topic).row()
+			t := all.get(p.Rows[i].Topic)
+			t.Summary.AddTopic(t.Report, p.Rows[i].Topic)
+			p.Rows[i].summaryRow = t.row()
 		}
 	}
 	return p, nil

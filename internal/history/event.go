@@ -13,28 +13,31 @@ type Kind string
 // These are the event kinds. KindTransition through KindDamaged come from __mirror_state, and the
 // rest from the metadata log.
 const (
-	KindTransition       Kind = "transition"     // a partition changed state, or failed again
-	KindNote             Kind = "note"           // a partition's state is unchanged, but new details such as a truncation were recorded
-	KindLastEpoch        Kind = "last-epoch"     // a failover recorded the last leader epoch mirrored from the source
-	KindLastEpochDeleted Kind = "no-last-epoch"  // the last mirror epoch was deleted with its topic
-	KindTombstone        Kind = "forgotten"      // a tombstone deleted the mirror's states or epochs
-	KindDamaged          Kind = "damaged"        // a record cannot be decoded
-	KindCreated          Kind = "created"        // the mirror was created
-	KindConfigs          Kind = "configs"        // the mirror's configs were altered
-	KindDeleted          Kind = "deleted"        // the mirror was deleted
-	KindStart            Kind = "start"          // a topic's mirroring was started
-	KindPause            Kind = "pause"          // a topic's mirroring was paused
-	KindResume           Kind = "resume"         // a topic's mirroring was resumed
-	KindStop             Kind = "stop"           // a topic's mirroring was stopped (failover)
-	KindLeft             Kind = "left"           // a topic no longer belongs to the mirror
-	KindTopicDeleted     Kind = "topic-deleted"  // a topic was deleted
-	KindTopicConfigs     Kind = "topic-configs"  // a topic's configs were altered
-	KindPartitionsAdded  Kind = "partitions"     // partitions were added to a topic
-	KindLeader           Kind = "leader-changed" // a partition's leader or leader epoch changed
-	KindACLsCopied       Kind = "acls-copied"    // ACLs were copied from the source
-	KindACLsRemoved      Kind = "acls-removed"   // copied ACLs were removed
-	KindACLsReleased     Kind = "acls-left"      // copied ACLs remain, but this mirror no longer manages them
-	KindHandback         Kind = "handback"       // a handback or one of its partitions changed
+	KindTransition       Kind = "transition"      // a partition changed state, or failed again
+	KindNote             Kind = "note"            // a partition's state is unchanged, but new details such as a truncation were recorded
+	KindLastEpoch        Kind = "last-epoch"      // a failover recorded the last leader epoch mirrored from the source
+	KindLastEpochDeleted Kind = "no-last-epoch"   // the last mirror epoch was deleted with its topic
+	KindTombstone        Kind = "forgotten"       // a tombstone deleted the mirror's states or epochs
+	KindDamaged          Kind = "damaged"         // a record cannot be decoded
+	KindCreated          Kind = "created"         // the mirror was created
+	KindConfigs          Kind = "configs"         // the mirror's configs were altered
+	KindDeleted          Kind = "deleted"         // the mirror was deleted
+	KindSourceLost       Kind = "source-lost"     // no broker of the source responds
+	KindSourceRegained   Kind = "source-regained" // the source responds again
+	KindRetired          Kind = "retired"         // a stopped topic was declared to no longer follow the source
+	KindStart            Kind = "start"           // a topic's mirroring was started
+	KindPause            Kind = "pause"           // a topic's mirroring was paused
+	KindResume           Kind = "resume"          // a topic's mirroring was resumed
+	KindStop             Kind = "stop"            // a topic's mirroring was stopped (failover)
+	KindLeft             Kind = "left"            // a topic no longer belongs to the mirror
+	KindTopicDeleted     Kind = "topic-deleted"   // a topic was deleted
+	KindTopicConfigs     Kind = "topic-configs"   // a topic's configs were altered
+	KindPartitionsAdded  Kind = "partitions"      // partitions were added to a topic
+	KindLeader           Kind = "leader-changed"  // a partition's leader or leader epoch changed
+	KindACLsCopied       Kind = "acls-copied"     // ACLs were copied from the source
+	KindACLsRemoved      Kind = "acls-removed"    // copied ACLs were removed
+	KindACLsReleased     Kind = "acls-left"       // copied ACLs remain, but this mirror no longer manages them
+	KindHandback         Kind = "handback"        // a handback or one of its partitions changed
 )
 
 // These are the values of Event.Log.

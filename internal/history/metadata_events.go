@@ -90,6 +90,13 @@ func (r *metadataReplay) mirrorEvent(step metadata.Step, e Event) (Event, bool) 
 		return e, before != nil
 	case before == nil:
 		e.Kind = KindCreated
+	case before.Configs[config.MirrorSourceOutage] != now.Configs[config.MirrorSourceOutage]:
+		outage, down := messages.ParseSourceOutage(now.Configs[config.MirrorSourceOutage])
+		if e.Kind, e.Error = KindSourceLost, outage.Error; !down {
+			outage, _ = messages.ParseSourceOutage(before.Configs[config.MirrorSourceOutage])
+			e.Kind = KindSourceRegained
+		}
+		e.Detail = "down since " + FormatTime(outage.Since)
 	default:
 		e.Kind = KindConfigs
 	}
@@ -149,12 +156,21 @@ func (r *metadataReplay) topicEvents(step metadata.Step, name string, template E
 	if !wasMember || !isMember {
 		return out
 	}
+	if isRetired(now) && !isRetired(before) {
+		e := template
+		e.Kind = KindRetired
+		out = append(out, e)
+	}
 	if set := changedConfigs(step.Records, messages.ResourceTopic, name, config.Topic()); len(set) > 0 {
 		e := template
 		e.Kind, e.Configs = KindTopicConfigs, set
 		out = append(out, e)
 	}
 	return append(out, leaderEvents(before, now, template)...)
+}
+
+func isRetired(t *metadata.Topic) bool {
+	return messages.ParseTopicStop(t.Configs[config.MirrorStop]).Retired
 }
 
 // requestKind derives the admin request from a change of the topic's mirror.name. It returns an

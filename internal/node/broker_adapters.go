@@ -83,11 +83,7 @@ func (m brokerMirrors) Describe(_ context.Context, mirror string) ([]broker.Mirr
 			SourceOffset: health.SourceOffset, DestinationOffset: health.End, Lag: health.Lag, Stale: health.Stale, Stalled: health.Stalled,
 			LeaderEpoch: messages.NoEpoch, OpenTransactions: -1, State: h.Status().PartitionState,
 			LogEnd: messages.NoOffset, SeenSourceOffset: health.SeenOffset, SeenSourceAge: health.SeenAge, SeenLag: health.SeenLag,
-			CompactionRisk: health.CompactionRisk, Protection: health.Protection(limits),
-		}
-		if t := image.Topic(row.Topic); t != nil && t.Desired == messages.DesiredActive && row.Protection.Level == protection.FailedOver {
-			// The topic has been started again, and the partition's actor has not been notified yet.
-			row.Protection.Level, row.Protection.Reason = protection.CatchingUp, "mirroring is starting"
+			CompactionRisk: health.CompactionRisk, Protection: ratePartition(image.Topic(h.TopicPartition.Topic), health, limits),
 		}
 		row.State.Error = cmp.Or(health.Cause, row.State.Error)
 		if r, err := m.replicas.Get(h.TopicPartition); err == nil {
@@ -103,6 +99,16 @@ func (m brokerMirrors) Describe(_ context.Context, mirror string) ([]broker.Mirr
 		return true
 	})
 	return out, nil
+}
+
+// ratePartition returns the protection of a partition of t, which is nil if it has just been deleted.
+func ratePartition(t *metadata.Topic, health partition.Health, limits protection.Limits) protection.Partition {
+	p := health.Protection(limits)
+	if t != nil && t.Desired == messages.DesiredActive && p.Level == protection.FailedOver {
+		// The topic has been started again, and the partition's actor has not been notified yet.
+		p.Level, p.Reason = protection.CatchingUp, "mirroring is starting"
+	}
+	return p
 }
 
 // State returns a partition's mirror state for use in error messages.

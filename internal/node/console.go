@@ -28,7 +28,7 @@ func (n *Node) newConsole() *console.Console {
 type consoleLocal struct{ n *Node }
 
 func (l consoleLocal) Partitions() func(messages.TopicPartition) (console.Partition, bool) {
-	limits, now := l.n.mirroring.ProtectionLimits(), l.n.clock.Now()
+	limits, now, image := l.n.mirroring.ProtectionLimits(), l.n.clock.Now(), l.n.store.Image()
 	return func(tp messages.TopicPartition) (console.Partition, bool) {
 		h := l.n.mirroring.Partitions.Get(tp)
 		r, err := l.n.replicas.Get(tp)
@@ -37,7 +37,7 @@ func (l consoleLocal) Partitions() func(messages.TopicPartition) (console.Partit
 		}
 		status, health, log := h.Status(), h.Health(now), r.State()
 		p := console.Partition{
-			Protection: health.Protection(limits), Bytes: h.Lag().Snapshot().Bytes,
+			Protection: ratePartition(image.Topic(tp.Topic), health, limits), Bytes: h.Lag().Snapshot().Bytes,
 			State: status.State.String(), SinceMillis: max(0, status.Since.UnixMilli()), Error: health.Cause, NeedsForce: status.Hold.NeedsOperator(),
 			Attempt: status.RetryAttempt, NextRetryMillis: max(0, status.NextRetry.UnixMilli()), LeaderEpoch: log.LeaderEpoch,
 			StartOffset: log.LogStart, EndOffset: log.End, SourceOffset: health.SourceOffset, LastKnownLag: health.SeenLag,
@@ -50,21 +50,7 @@ func (l consoleLocal) Partitions() func(messages.TopicPartition) (console.Partit
 	}
 }
 
-func (l consoleLocal) Mirror(ctx context.Context, name string) (console.Mirror, bool) {
-	if coordinator, _ := coordinatorOf(l.n.store.Image(), name); coordinator != l.n.cfg.NodeID {
-		return console.Mirror{}, false
-	}
-	ctx, cancel := context.WithTimeoutCause(ctx, sampleTimeout, messages.ErrTimedOut)
-	defer cancel()
-	// Ignore an error. The status supplies only the text of the source's last error, which does not
-	// affect the protection level.
-	status, _ := l.n.mirroring.Mirrors.Status(ctx, name)
-	return console.Mirror{
-		Conflicts: l.n.mirroring.Conflicts(name), SyncProblem: l.n.mirroring.SyncProblem(name),
-		OffsetsAge: l.n.mirroring.OffsetsAge(name), SourceError: status.LastError,
-		Warning: protection.StreamsWarning(l.n.mirroring.StreamsGroups(name)),
-	}, true
-}
+func (l consoleLocal) Report(mirror string) *protection.Report { return l.n.mirroring.Report(mirror) }
 
 func (l consoleLocal) TopicOffsetsAge(mirror, topic string) time.Duration {
 	return l.n.mirroring.Mirrors.TopicOffsetSyncAge(mirror, topic)

@@ -12,6 +12,7 @@ import (
 	"kagami/admin"
 	"kagami/broker"
 	"kagami/messages"
+	"kagami/persistence/metadata"
 )
 
 // sampleMetrics collects the current values of the node's metrics.
@@ -38,9 +39,7 @@ func (n *Node) sampleMetrics(ctx context.Context) admin.Sample {
 	for _, m := range n.store.Image().Mirrors() {
 		s.Fetchers += len(n.mirroring.Mirrors.Fetchers(m.Name))
 	}
-	for mirror, h := range n.mirroring.MirrorHealth() {
-		s.Health = append(s.Health, admin.HealthSample{Mirror: mirror, Active: h.Current+h.Unknown > 0, SourceUp: h.SourceUp, RPO: h.RPO, Stalled: h.Stalled})
-	}
+	s.Health = n.sampleHealth(ctx)
 	n.mirroring.Partitions.Range(func(h *partition.Handle) bool {
 		state := h.Status().State
 		s.States[state]++
@@ -53,6 +52,22 @@ func (n *Node) sampleMetrics(ctx context.Context) admin.Sample {
 		return true
 	})
 	return s
+}
+
+// sampleHealth returns the protection of every mirror, which is the same on all nodes.
+func (n *Node) sampleHealth(ctx context.Context) (out []admin.HealthSample) {
+	image, local := n.store.Image(), n.mirroring.MirrorHealth()
+	for name, status := range n.console.Statuses(ctx, image) {
+		h := admin.HealthSample{Mirror: name, RPO: status.Summary.RPO(), Stalled: local[name].Stalled}
+		h.Level, _ = status.Summary.Level()
+		if status.Report != nil {
+			topics := image.TopicsOfMirror(name)
+			h.Findings = status.Report.Findings
+			h.Active = len(topics) == 0 || slices.ContainsFunc(topics, func(t *metadata.Topic) bool { return t.Desired == messages.DesiredActive })
+		}
+		out = append(out, h)
+	}
+	return out
 }
 
 func (n *Node) sampleCluster() admin.ClusterSample {

@@ -18,6 +18,8 @@ import (
 	"kagami/cluster/journal"
 	"kagami/cluster/replica"
 	"kagami/internal/config"
+	"kagami/internal/console"
+	"kagami/internal/protection"
 	"kagami/messages"
 	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
@@ -35,13 +37,14 @@ type row map[string]any
 // because a node can serve its replicas without one.
 func (q queries) Live(context.Context) error { return nil }
 
-// MirrorHealth returns an error that names one problem of each unhealthy mirror, or nil if all are
-// healthy.
-func (q queries) MirrorHealth(ctx context.Context) error {
-	rows, err := q.mirrorRows(ctx, nil)
-	for _, r := range rows {
-		if r["problem"] != "" {
-			err = errors.Join(err, fmt.Errorf("mirror %s: %s", r["mirror"], r["problem"]))
+// MirrorHealth returns an error with the reason for each mirror that is neither protected nor failed
+// over, and with each disk that has reached a reserve.
+func (q queries) MirrorHealth(ctx context.Context) (err error) {
+	statuses := q.n.console.Statuses(ctx, q.n.store.Image())
+	for _, name := range slices.Sorted(maps.Keys(statuses)) {
+		summary := statuses[name].Summary
+		if level, reason := summary.Level(); level != protection.Protected && level != protection.FailedOver {
+			err = errors.Join(err, fmt.Errorf("mirror %s is %s: %s", name, level, reason))
 		}
 	}
 	for _, warning := range q.n.disks.Warnings() {
@@ -207,6 +210,9 @@ func (q queries) mirrorRows(ctx context.Context, args url.Values) ([]row, error)
 	if want != "" && image.Mirror(want) == nil {
 		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, want)
 	}
+	var statuses map[string]console.Status
+	var assessed sync.WaitGroup
+	assessed.Go(func() { statuses = q.n.console.Statuses(ctx, image) })
 	var mu sync.Mutex
 	parts := map[string]map[messages.NodeID]*pb.MirrorSummary{}
 	unreachable := map[messages.NodeID]error{}
@@ -224,9 +230,12 @@ func (q queries) mirrorRows(ctx context.Context, args url.Values) ([]row, error)
 			parts[s.GetMirror()][node] = s
 		}
 	})
+	assessed.Wait()
 	for _, m := range image.Mirrors() {
 		if want == "" || want == m.Name {
-			rows = append(rows, mirrorRow(image, m, parts[m.Name], unreachable))
+			r := mirrorRow(image, m, parts[m.Name], unreachable)
+			r.fillProtection(statuses[m.Name].Summary)
+			rows = append(rows, r)
 		}
 	}
 	return rows, nil
@@ -251,7 +260,9 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 			}
 		}
 	}
+	var stalled int32
 	for node, s := range parts {
+		stalled += s.GetStalledPartitions()
 		for state, n := range s.GetPartitionsByState() {
 			states[state] += n
 		}
@@ -264,7 +275,7 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 		}
 	}
 	r["topics"], r["partitions"], r["failed"] = topics, partitions, states[messages.StateFailed.String()]
-	r.fillHealth(image.TopicsOfMirror(m.Name), parts)
+	r["stalled"] = stalled
 	if err := unreachable[coordinator]; err != nil {
 		r["error"] = err.Error()
 	}
@@ -274,36 +285,13 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 	return r
 }
 
-// fillHealth sets the row's lag, recovery point (RPO), number of stalled partitions and problem
-// text from the nodes' summaries of one mirror. The lag is -1 (unknown) unless every active
-// partition reports a current lag. The RPO is -1 if no node reported on some partition.
-func (r row) fillHealth(topics []*metadata.Topic, parts map[messages.NodeID]*pb.MirrorSummary) {
-	var unreported, active, current, stalled int32
-	for _, t := range topics {
-		unreported += int32(len(t.Partitions))
-		if t.Desired == messages.DesiredActive {
-			active += int32(len(t.Partitions))
-		}
+// fillProtection sets the row's status, problem, lag and recovery point (RPO). Unknown values are -1.
+func (r row) fillProtection(s protection.Summary) {
+	r["status"], r["problem"] = s.Level()
+	r["lag"], r["rpoMs"] = s.Lag(), int64(-1)
+	if rpo := s.RPO(); rpo >= 0 {
+		r["rpoMs"] = rpo.Milliseconds()
 	}
-	var lag, rpoMillis int64
-	problem := ""
-	for _, s := range parts {
-		for _, n := range s.GetPartitionsByState() {
-			unreported -= n
-		}
-		if s.GetLag() >= 0 {
-			current, lag = current+s.GetCurrentPartitions(), lag+s.GetLag()
-		}
-		stalled += s.GetStalledPartitions()
-		rpoMillis, problem = max(rpoMillis, s.GetRpoMillis()), cmp.Or(problem, s.GetProblem())
-	}
-	if current == 0 || current < active {
-		lag = -1
-	}
-	if unreported > 0 {
-		rpoMillis, problem = -1, fmt.Sprintf("%d partition(s) have no leader that responds", unreported)
-	}
-	r["lag"], r["rpoMs"], r["stalled"], r["problem"] = lag, rpoMillis, stalled, problem
 }
 
 // coordinatorOf returns the node and the __mirror_state partition that coordinate a mirror.

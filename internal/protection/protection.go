@@ -1,13 +1,14 @@
 // Package protection defines the answer to "if the source failed now, what would be lost?".
 //
 // The leader of each mirror partition assigns it a [Level]. A [Summary] combines the partitions of
-// a topic or a mirror. "kagami status" and the web console both use this package, so they agree.
+// a topic or a mirror with the [Report] of the mirror's coordinator, which accounts for what the source
+// has beyond those partitions. "kagami status", the console, the health endpoint and the metrics all
+// take their values from a Summary.
 package protection
 
 import (
 	"cmp"
 	"fmt"
-	"strings"
 	"time"
 )
 
@@ -27,8 +28,6 @@ const (
 	AtRisk Level = "at risk"
 	// FailedOver means that an operator stopped mirroring, so the copy no longer follows the source.
 	FailedOver Level = "failed over"
-	// PartlyFailedOver means that some partitions are FailedOver and all others are Protected.
-	PartlyFailedOver Level = "partly failed over"
 )
 
 func (l Level) String() string { return string(l) }
@@ -41,23 +40,6 @@ type Limits struct {
 
 // OffsetsAgeMax is the age of the mirrored group offsets above which a mirror is AtRisk.
 const OffsetsAgeMax = 2 * time.Minute
-
-// StreamsAdvice tells operators how to move the applications of streams groups (KIP-1071).
-const StreamsAdvice = "After a failover, restart these Kafka Streams applications with group.protocol=classic. Their offsets are mirrored."
-
-// StreamsWarning returns the warning about the given streams groups, or "" if there are none. Such
-// groups do not affect the [Level], because no records or offsets are at risk.
-func StreamsWarning(groups []string) string {
-	const namesShown = 5
-	if len(groups) == 0 {
-		return ""
-	}
-	names := strings.Join(groups[:min(len(groups), namesShown)], ", ")
-	if len(groups) > namesShown {
-		names += fmt.Sprintf(" and %d more", len(groups)-namesShown)
-	}
-	return fmt.Sprintf("Kagami does not support group.protocol=streams, which the source uses for group(s) %s. %s", names, StreamsAdvice)
-}
 
 // Partition is the protection of one partition, as reported by its leader.
 type Partition struct {
@@ -99,7 +81,7 @@ func (s *Summary) Add(name fmt.Stringer, p Partition) {
 		if s.CatchingUp++; s.Delay == "" {
 			s.Delay = name.String() + ": " + p.Reason
 		}
-	case AtRisk, PartlyFailedOver:
+	case AtRisk:
 		fallthrough
 	default:
 		if s.AtRisk++; s.Risk == "" {
@@ -126,25 +108,6 @@ func (s *Summary) Merge(other Summary) {
 	s.Risk, s.Delay = cmp.Or(s.Risk, other.Risk), cmp.Or(s.Delay, other.Delay)
 }
 
-// AddMirror adds the problems that concern a mirror as a whole. Call it after adding the partitions.
-// conflicts are the source topics that are not mirrored because a local topic has the same name.
-// syncProblem, if not empty, says why other topics, partitions, offsets or ACLs may be missing. offsetsAge is
-// the time since group offsets were last copied, or negative if that is unknown.
-func (s *Summary) AddMirror(conflicts []string, syncProblem string, offsetsAge time.Duration) {
-	switch {
-	case s.Risk != "":
-	case len(conflicts) > 0:
-		s.Risk = "not mirrored because a local topic has the same name: " + strings.Join(conflicts, ", ")
-	case syncProblem != "":
-		s.Risk = syncProblem
-	case s.FailedOver == s.Partitions:
-	case offsetsAge < 0:
-		s.Delay = cmp.Or(s.Delay, "group offsets have not been copied yet")
-	case offsetsAge > OffsetsAgeMax:
-		s.Risk = fmt.Sprintf("group offsets were last copied %s ago", offsetsAge.Round(time.Second))
-	}
-}
-
 // Level returns the combined level, and a reason if that is CatchingUp or AtRisk.
 func (s *Summary) Level() (level Level, reason string) {
 	switch {
@@ -156,8 +119,6 @@ func (s *Summary) Level() (level Level, reason string) {
 		return CatchingUp, s.Delay
 	case s.FailedOver == s.Partitions:
 		return FailedOver, ""
-	case s.FailedOver > 0:
-		return PartlyFailedOver, ""
 	}
 	return Protected, ""
 }

@@ -13,9 +13,10 @@ func TestSummaryReportsTheWorstPartition(t *testing.T) {
 	const s = time.Second
 	good, slow := Partition{Level: Protected, Lag: 2, RPO: s}, Partition{Level: CatchingUp, Reason: "lags", Lag: 50, RPO: 40 * s}
 	stopped := Partition{Level: FailedOver, Lag: -1, RPO: -1}
+	drill := Finding{Kind: KindStopped, Risk: true, Topics: []string{"x"}, Since: time.Unix(60, 0), Text: "stopped; start it"}
 	for name, tc := range map[string]struct {
 		partitions []Partition
-		conflicts  []string
+		findings   []Finding
 		offsetsAge time.Duration
 
 		want       Level
@@ -29,8 +30,12 @@ func TestSummaryReportsTheWorstPartition(t *testing.T) {
 		"unknown level":       {[]Partition{{Reason: "old node"}}, nil, s, AtRisk, "t-0: old node", 0, 0},
 		"no topics":           {nil, nil, -1, AtRisk, "no topic is mirrored", -1, -1},
 		"failed over":         {[]Partition{stopped}, nil, time.Hour, FailedOver, "", -1, -1},
-		"partly failed over":  {[]Partition{stopped, good}, nil, s, PartlyFailedOver, "", 2, s},
-		"name conflict":       {[]Partition{good}, []string{"x"}, s, AtRisk, "not mirrored because a local topic has the same name: x", 2, s},
+		"one is retired":      {[]Partition{stopped, good}, nil, s, Protected, "", 2, s},
+		"one is stopped":      {[]Partition{stopped, good}, []Finding{drill}, s, AtRisk, "topic x: stopped (since 1970-01-01T00:01:00Z); start it", -1, -1},
+		"all are stopped":     {[]Partition{stopped}, []Finding{drill}, -1, AtRisk, drill.String(), -1, -1},
+		"a note":              {[]Partition{good}, []Finding{{Kind: KindDefaultExclude, Topics: []string{"x"}, Text: "note"}}, s, Protected, "", 2, s},
+		"source down":         {[]Partition{{Level: AtRisk, Reason: "dial", RPO: s}}, []Finding{{Kind: KindSourceDown, Risk: true, Text: "down"}}, s, AtRisk, "down", -1, s},
+		"name conflict":       {[]Partition{good}, []Finding{{Kind: KindConflict, Risk: true, Hidden: 1, Text: "conflict"}}, s, AtRisk, "1 resource(s) that you may not describe: conflict", -1, -1},
 		"old group offsets":   {[]Partition{good}, nil, time.Hour, AtRisk, "group offsets were last copied 1h0m0s ago", 2, s},
 		"offsets not yet due": {[]Partition{good}, nil, -1, CatchingUp, "group offsets have not been copied yet", 2, s},
 	} {
@@ -41,9 +46,23 @@ func TestSummaryReportsTheWorstPartition(t *testing.T) {
 				one.Add(messages.TopicPartition{Topic: "t", Partition: int32(i)}, p)
 				sum.Merge(one)
 			}
-			sum.AddMirror(tc.conflicts, "", tc.offsetsAge)
+			sum.AddMirror(&Report{Findings: tc.findings, OffsetsAge: tc.offsetsAge})
 			level, reason := sum.Level()
 			require.Equal(t, []any{tc.want, tc.wantReason, tc.wantLag, tc.wantRPO}, []any{level, reason, sum.Lag(), sum.RPO()})
 		})
 	}
+}
+
+func TestNothingIsProtectedWithoutTheCoordinator(t *testing.T) {
+	for want, report := range map[Level]*Report{AtRisk: nil, CatchingUp: {Pending: true}} {
+		sum := Summary{Partitions: 1}
+		sum.AddMirror(report)
+		level, _ := sum.Level()
+		require.Equal(t, want, level)
+	}
+}
+
+func TestRetirePatternsAreSafeInAShell(t *testing.T) {
+	require.Equal(t, `a\.b,c`, RetirePatterns([]Finding{{Kind: KindDeleted, Risk: true, Topics: []string{"a.b", "c"}}, {Kind: KindStopped, Topics: []string{"note"}}}))
+	require.Equal(t, ".*", RetirePatterns([]Finding{{Kind: KindSkipped, Risk: true, Topics: []string{"';id'"}}}))
 }

@@ -3029,15 +3029,9 @@ type MirrorSummary struct {
 	LastRefreshError  string `protobuf:"bytes,9,opt,name=last_refresh_error,json=lastRefreshError" json:"last_refresh_error,omitempty"`
 	SourceReachable   bool   `protobuf:"varint,10,opt,name=source_reachable,json=sourceReachable" json:"source_reachable,omitempty"`
 	CoordinatorShard  int32  `protobuf:"varint,11,opt,name=coordinator_shard,json=coordinatorShard" json:"coordinator_shard,omitempty"`
-	// Number of partitions whose lag is current and included in lag.
-	CurrentPartitions int32 `protobuf:"varint,20,opt,name=current_partitions,json=currentPartitions" json:"current_partitions,omitempty"`
-	StalledPartitions int32 `protobuf:"varint,21,opt,name=stalled_partitions,json=stalledPartitions" json:"stalled_partitions,omitempty"`
-	// Time since the copy was last known to be complete.
-	RpoMillis int64 `protobuf:"varint,22,opt,name=rpo_millis,json=rpoMillis" json:"rpo_millis,omitempty"`
-	// Describes one unhealthy partition; empty if there is none.
-	Problem       string `protobuf:"bytes,23,opt,name=problem" json:"problem,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	StalledPartitions int32  `protobuf:"varint,21,opt,name=stalled_partitions,json=stalledPartitions" json:"stalled_partitions,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *MirrorSummary) Reset() {
@@ -3147,32 +3141,11 @@ func (x *MirrorSummary) GetCoordinatorShard() int32 {
 	return 0
 }
 
-func (x *MirrorSummary) GetCurrentPartitions() int32 {
-	if x != nil {
-		return x.CurrentPartitions
-	}
-	return 0
-}
-
 func (x *MirrorSummary) GetStalledPartitions() int32 {
 	if x != nil {
 		return x.StalledPartitions
 	}
 	return 0
-}
-
-func (x *MirrorSummary) GetRpoMillis() int64 {
-	if x != nil {
-		return x.RpoMillis
-	}
-	return 0
-}
-
-func (x *MirrorSummary) GetProblem() string {
-	if x != nil {
-		return x.Problem
-	}
-	return ""
 }
 
 // ActorListQuery lists a node's actors. It is sent to the "node" actor.
@@ -3604,7 +3577,7 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\n" +
 	"MirrorList\x128\n" +
 	"\amirrors\x18\x01 \x03(\v2\x1e.kagami.actor.v1.MirrorSummaryR\amirrors\"\x14\n" +
-	"\x12MirrorSummaryQuery\"\xc4\x05\n" +
+	"\x12MirrorSummaryQuery\"\xdc\x04\n" +
 	"\rMirrorSummary\x12\x16\n" +
 	"\x06mirror\x18\x01 \x01(\tR\x06mirror\x12*\n" +
 	"\x11source_cluster_id\x18\x02 \x01(\tR\x0fsourceClusterId\x12+\n" +
@@ -3620,11 +3593,7 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\x10source_reachable\x18\n" +
 	" \x01(\bR\x0fsourceReachable\x12+\n" +
 	"\x11coordinator_shard\x18\v \x01(\x05R\x10coordinatorShard\x12-\n" +
-	"\x12current_partitions\x18\x14 \x01(\x05R\x11currentPartitions\x12-\n" +
-	"\x12stalled_partitions\x18\x15 \x01(\x05R\x11stalledPartitions\x12\x1d\n" +
-	"\n" +
-	"rpo_millis\x18\x16 \x01(\x03R\trpoMillis\x12\x18\n" +
-	"\aproblem\x18\x17 \x01(\tR\aproblem\x1aD\n" +
+	"\x12stalled_partitions\x18\x15 \x01(\x05R\x11stalledPartitions\x1aD\n" +
 	"\x16PartitionsByStateEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"G\n" +

@@ -137,14 +137,8 @@ type DescribeClusterMirrorsResponseDescribedMirror struct {
 	AuthorizedOperations int32 `json:"authorizedOperations"`
 	// Cluster id of the source; empty if it is not known. Tag 2120.
 	SourceClusterID string `json:"sourceClusterId"`
-	// Source topics that match the patterns but are not mirrored, because a local topic has the same name. Tag 2121.
-	Conflicts []string `json:"conflicts"`
-	// Milliseconds since group offsets were last copied; -1 unless the responding node coordinates the mirror. Tag 2122. Default -1.
-	OffsetsAgeMs int64 `json:"offsetsAgeMs"`
-	// Why selected topics, partitions, configs, group offsets or ACLs may be missing; empty if there is no such problem. Tag 2123.
-	SyncProblem string `json:"syncProblem"`
-	// Mirrored groups that use the streams protocol (KIP-1071) on the source; empty unless the responding node coordinates the mirror. Tag 2124.
-	StreamsGroups []string `json:"streamsGroups"`
+	// The mirror's risks and notes as JSON; empty unless the responding node coordinates the mirror. Tag 2121.
+	Report []byte `json:"report"`
 	// One description per live node whose disk has reached a reserve. Tag 2129.
 	DiskWarnings []string `json:"diskWarnings"`
 	// Topics of the mirror.
@@ -160,10 +154,7 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) Default() {
 	m.MirrorName = ""
 	m.AuthorizedOperations = -2147483648
 	m.SourceClusterID = ""
-	m.Conflicts = nil
-	m.OffsetsAgeMs = -1
-	m.SyncProblem = ""
-	m.StreamsGroups = nil
+	m.Report = nil
 	m.DiskWarnings = nil
 	m.Topics = nil
 	m.UnknownTags = kmsg.Tags{}
@@ -190,27 +181,9 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) append(dst []byte, v int
 		t.buf = appendString(t.buf, m.SourceClusterID, true)
 		t.end(2120)
 	}
-	if len(m.Conflicts) > 0 {
-		t.buf = appendArrayLen(t.buf, len(m.Conflicts), true)
-		for i := range m.Conflicts {
-			t.buf = appendString(t.buf, m.Conflicts[i], true)
-		}
+	if len(m.Report) > 0 {
+		t.buf = appendBytes(t.buf, m.Report, true)
 		t.end(2121)
-	}
-	if m.OffsetsAgeMs != -1 {
-		t.buf = kbin.AppendInt64(t.buf, m.OffsetsAgeMs)
-		t.end(2122)
-	}
-	if m.SyncProblem != "" {
-		t.buf = appendString(t.buf, m.SyncProblem, true)
-		t.end(2123)
-	}
-	if len(m.StreamsGroups) > 0 {
-		t.buf = appendArrayLen(t.buf, len(m.StreamsGroups), true)
-		for i := range m.StreamsGroups {
-			t.buf = appendString(t.buf, m.StreamsGroups[i], true)
-		}
-		t.end(2124)
 	}
 	if len(m.DiskWarnings) > 0 {
 		t.buf = appendArrayLen(t.buf, len(m.DiskWarnings), true)
@@ -245,30 +218,7 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) read(r *reader, v int16)
 			m.SourceClusterID = t.string(true)
 			it.done(r)
 		case 2121:
-			if n := t.arrayLen(1, true); n >= 0 {
-				m.Conflicts = make([]string, 0, min(n, prealloc))
-				for ; n > 0 && t.err == nil; n-- {
-					var e string
-					e = t.string(true)
-					m.Conflicts = append(m.Conflicts, e)
-				}
-			}
-			it.done(r)
-		case 2122:
-			m.OffsetsAgeMs = t.int64()
-			it.done(r)
-		case 2123:
-			m.SyncProblem = t.string(true)
-			it.done(r)
-		case 2124:
-			if n := t.arrayLen(1, true); n >= 0 {
-				m.StreamsGroups = make([]string, 0, min(n, prealloc))
-				for ; n > 0 && t.err == nil; n-- {
-					var e string
-					e = t.string(true)
-					m.StreamsGroups = append(m.StreamsGroups, e)
-				}
-			}
+			m.Report = t.bytes(true)
 			it.done(r)
 		case 2129:
 			if n := t.arrayLen(1, true); n >= 0 {

@@ -5,6 +5,7 @@ package wire
 import (
 	"context"
 
+	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
@@ -21,6 +22,8 @@ type StopMirrorTopicsRequest struct {
 	Topics []StopMirrorTopicsRequestTopicData `json:"topics"`
 	// Patterns to move from the include list to the exclude list.
 	Patterns []string `json:"patterns"`
+	// The topics no longer count against the mirror's protection, and a later start of other topics does not lift Patterns. Tag 2300.
+	Retire bool `json:"retire"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -31,6 +34,7 @@ func (m *StopMirrorTopicsRequest) Default() {
 	m.MirrorName = ""
 	m.Topics = nil
 	m.Patterns = nil
+	m.Retire = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -59,7 +63,12 @@ func (m *StopMirrorTopicsRequest) append(dst []byte, v int16) []byte {
 		dst = appendString(dst, m.Patterns[i], true)
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.Retire {
+		t.buf = kbin.AppendBool(t.buf, m.Retire)
+		t.end(2300)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -84,7 +93,16 @@ func (m *StopMirrorTopicsRequest) read(r *reader, v int16) {
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2300:
+			m.Retire = t.bool()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

@@ -37,7 +37,10 @@ func TestClusterReportsUnknownLagWhenSourceHangs(t *testing.T) {
 		require.NoError(t, err)
 		return string(bytes.TrimSpace(body))
 	}
-	require.Equal(t, "ok", get("/healthz/mirrors"))
+	require.NoError(t, testkit.Poll(s.ctx, func() error {
+		_, err := s.nodes.Node(leader).Get(s.ctx, "/healthz/mirrors")
+		return err
+	}))
 	require.Contains(t, get("/metrics"), `kagami_mirror_source_up{mirror="m"} 1`)
 
 	s.script.Broker(0).BlackHole(true)
@@ -49,8 +52,17 @@ func TestClusterReportsUnknownLagWhenSourceHangs(t *testing.T) {
 	require.Regexp(t, `"lastKnownSourceOffset":20,"lastKnownLag":0,"lastKnownAgeMs":\d{5}`, s.runMirrorsTool("--describe", "--json"))
 	require.Contains(t, get("/api/mirrors"), `"lag":-1`)
 	require.NotContains(t, get("/api/partitions"), `"lag":0`)
+	for _, id := range s.nodes.IDs() {
+		require.NoError(t, testkit.Poll(s.ctx, func() error {
+			body, err := s.nodes.Node(id).Get(s.ctx, "/metrics")
+			if !bytes.Contains(body, []byte(`kagami_mirror_source_up{mirror="m"} 0`)) {
+				return errors.Join(err, fmt.Errorf("node %d does not report that the source is down", id))
+			}
+			return err
+		}))
+	}
 	metrics := get("/metrics")
-	require.Contains(t, metrics, `kagami_mirror_source_up{mirror="m"} 0`)
+	require.Contains(t, metrics, `kagami_mirror_status{mirror="m",status="at risk"} 1`)
 	require.Regexp(t, `kagami_mirror_rpo_seconds{mirror="m"} \d\d`, metrics)
 	require.Contains(t, metrics, "manager_max_lag NaN")
 	require.NotContains(t, metrics, "consumer_lag{")

@@ -53,10 +53,16 @@ func (c *checker) checkTopics(ctx context.Context, s selection) map[string]fetch
 		return nil
 	}
 	topics := map[string]fetch.SourceTopic{}
+	var hidden []string
 	for name, t := range all.Topics {
 		if !t.Internal && s.Discovers(name) {
 			topics[name] = t
+		} else if !t.Internal && s.ExcludesOnlyByDefault(name) && !slices.Contains(s.mirrored, name) {
+			hidden = append(hidden, name)
 		}
+	}
+	if len(hidden) > 0 {
+		c.warn("topics", "the default exclude pattern leaves out "+list("topic", hidden), "The mirror's "+messages.DefaultExcludeAdvice+".")
 	}
 	// The source's topic list omits topics that the mirror's user may not describe. Collect the
 	// expected topics that are not listed. checkUnlisted requests them by name, which shows whether

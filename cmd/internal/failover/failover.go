@@ -6,6 +6,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,6 +42,8 @@ type Options struct {
 type Report struct {
 	Mirror string        `json:"mirror"`
 	Topics []TopicReport `json:"topics"`
+	// NotCopied describes the selected source topics and partitions that this cluster lacks altogether.
+	NotCopied []protection.Finding `json:"notCopied,omitempty"`
 	// ReverseMirror names the mirror that now copies the topics back to the old source, if any.
 	ReverseMirror string `json:"reverseMirror,omitempty"`
 	// SourceFenced means that the old source cluster now rejects writes to the topics.
@@ -52,11 +55,11 @@ type TopicReport struct {
 	Name       string `json:"topic"`
 	Partitions int    `json:"partitions"`
 	// Missing is the number of offsets that the source is known to have and the copy lacks. It is -1
-	// if the source never reported the end of some partition.
+	// if nothing bounds the loss, for example because the source never reported some partition.
 	Missing int64 `json:"missing"`
-	// Final is true if Missing was measured on the source after mirroring stopped. Otherwise
-	// Missing is the last known lag, and MissingAgeMillis is the age of that figure at the stop, or
-	// -1 if unknown.
+	// Final is true if Missing was measured on the source after mirroring stopped. Otherwise Missing
+	// is the last known lag, and the copy may also lack what the source committed in the
+	// MissingAgeMillis before the stop, or later. MissingAgeMillis is -1 if unknown.
 	Final            bool  `json:"final"`
 	MissingAgeMillis int64 `json:"missingAgeMs"`
 	// OffsetsAgeMillis is how long before the stop the topic's group offsets were last copied. It
@@ -78,15 +81,11 @@ func begin(ctx context.Context, dst *client.Client, o Options) (*operation, stat
 	if err != nil {
 		return nil, status.Mirror{}, err
 	}
-	mirrors, err := status.Read(ctx, dst, o.Mirror, patterns)
+	m, err := readMirror(ctx, dst, o.Mirror, patterns)
 	if err != nil {
-		return nil, status.Mirror{}, err
+		return nil, m, err
 	}
-	m := mirrors[0]
-	if len(mirrors) > 1 {
-		return nil, m, fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror", len(mirrors), m.Name)
-	}
-	if unused := status.UnusedPattern(mirrors, patterns); unused != "" || len(m.Topics) == 0 {
+	if unused := status.UnusedPattern([]status.Mirror{m}, patterns); unused != "" || len(m.Topics) == 0 {
 		return nil, m, fmt.Errorf("mirror %s has no topic that matches %q, so nothing was changed", m.Name, unused)
 	}
 	o.Mirror = m.Name
@@ -126,7 +125,9 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if fenced, _ := op.findMovedAway(ctx, m); len(fenced) > 0 {
 		return nil, fmt.Errorf("mirroring has stopped, but not all topics are writable:%s", bulletList(fenced))
 	}
-	return newReport(after, results), nil
+	report := newReport(after, results)
+	report.addUnknowns(m)
+	return report, nil
 }
 
 // findMovedAway describes the topics of m that have failed over, but reject writes because a later
@@ -174,11 +175,7 @@ func (op *operation) logf(format string, args ...any) {
 }
 
 func (op *operation) readStatus(ctx context.Context) (status.Mirror, error) {
-	mirrors, err := status.Read(ctx, op.dst, op.Mirror, op.patterns)
-	if err != nil {
-		return status.Mirror{}, err
-	}
-	return mirrors[0], nil
+	return readMirror(ctx, op.dst, op.Mirror, op.patterns)
 }
 
 // requestStop asks the destination to stop mirroring the topics of m. The request includes
@@ -276,4 +273,22 @@ func newReport(m status.Mirror, results client.TopicResults) *Report {
 		}
 	}
 	return r
+}
+
+// addUnknowns adds the losses that the status before the stop could not bound.
+func (r *Report) addUnknowns(before status.Mirror) {
+	unbounded := map[string]bool{}
+	for _, t := range before.Topics {
+		unbounded[t.Name] = t.Status != protection.FailedOver && t.RPOMillis < 0
+	}
+	for i := range r.Topics {
+		if t := &r.Topics[i]; unbounded[t.Name] {
+			t.Missing, t.MissingAgeMillis = cmp.Or(t.Missing, -1), -1
+		}
+	}
+	for _, f := range before.Findings {
+		if f.Kind.NotCopied() && f.Kind != protection.KindStopped {
+			r.NotCopied = append(r.NotCopied, f)
+		}
+	}
 }

@@ -131,7 +131,8 @@ func (s *switchover) preflight(ctx context.Context, m status.Mirror, reverse boo
 	if err != nil {
 		return err
 	}
-	for _, topic := range m.Conflicts {
+	conflict, _ := protection.Find(m.Findings, protection.KindConflict)
+	for _, topic := range conflict.Topics {
 		problems = append(problems, fmt.Sprintf("topic %s is not mirrored, because a local topic has the same name; leave it out with --topics", topic))
 	}
 	for _, p := range m.Details {
@@ -180,7 +181,9 @@ func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceSta
 		// Block writes on the source only once the copy has nearly caught up, so that producers are
 		// not blocked for long. If the mirror picks up a new topic, a later iteration blocks that
 		// one too.
-		behind := slices.ContainsFunc(m.Topics, func(t status.Topic) bool { return t.Status == protection.CatchingUp || t.Status == protection.AtRisk })
+		behind := slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
+			return p.Protection.Level != protection.Protected && p.Protection.Level != protection.FailedOver
+		})
 		if topics := mirroredTopics(m); err == nil && s.canFence && !behind && !slices.Equal(topics, s.fenced) {
 			s.fenced, watch = topics, activity{}
 			if _, err := s.setFence(ctx, topics); err != nil {
@@ -224,8 +227,11 @@ func (s *switchover) showWait(m status.Mirror, blockers []string) {
 // finish checks that the source did not change around the stop, and then starts the reverse mirror.
 // idle is the source's state before the stop, and is empty if an earlier run stopped the topics.
 func (s *switchover) finish(ctx context.Context, m status.Mirror, idle sourceState, reverse map[string]string, report *Report) error {
-	if err := s.checkNothingLost(ctx, m, idle, report); err != nil || !s.canFence {
+	if err := s.checkNothingLost(ctx, m, idle, report); err != nil {
 		return err
+	}
+	if !s.canFence {
+		return s.retire(ctx, m)
 	}
 	// Block writes on the source, in case an earlier failover stopped the topics without doing so.
 	// This follows the check above, so that a source that is still in use stays writable. If a
@@ -239,11 +245,20 @@ func (s *switchover) finish(ctx context.Context, m status.Mirror, idle sourceSta
 			return err
 		}
 	}
-	if reverse == nil {
-		return nil
+	if err := s.retire(ctx, m); err != nil || reverse == nil {
+		return err
 	}
 	if report.ReverseMirror, err = s.startReverse(ctx, m, reverse); err != nil {
 		return fmt.Errorf("the topics are writable, but the reverse mirror was not started; repeat the command: %w", err)
+	}
+	return nil
+}
+
+// retire records that the topics have moved, so that they no longer count against the mirror's protection.
+func (s *switchover) retire(ctx context.Context, m status.Mirror) error {
+	results, err := s.dst.RetireMirrorTopics(ctx, m.Name, topicNames(m))
+	if err = errors.Join(err, results.Err()); err != nil {
+		return fmt.Errorf("the topics are writable, but are not recorded as moved; repeat the command: %w", err)
 	}
 	return nil
 }

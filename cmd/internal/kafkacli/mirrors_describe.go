@@ -1,6 +1,7 @@
 package kafkacli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"kagami/client"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -55,7 +57,8 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 	}
 	var rows []partitionRow
 	for _, name := range d.Names() {
-		if conflicts := d.Mirrors[name].Conflicts; len(conflicts) > 0 {
+		conflict, _ := protection.Find(cmp.Or(d.Mirrors[name].Report, &protection.Report{}).Findings, protection.KindConflict)
+		if conflicts := conflict.Topics; len(conflicts) > 0 {
 			t.errf("Warning: conflict in mirror %s: %d source topic(s) are not mirrored because local topics have the same names: [%s]. "+
 				"Exclude them, delete the local topics, or start them by name.\n", name, len(conflicts), strings.Join(conflicts, ", "))
 		}

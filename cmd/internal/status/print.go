@@ -26,7 +26,11 @@ func (m Mirror) Print(w io.Writer) error {
 		b.WriteString(m.Handback + "\n")
 	}
 	if m.Status != protection.FailedOver && m.Partitions > 0 {
-		fmt.Fprintf(&b, "If the source failed now, you would lose %s.\n", m.Loss())
+		condition := "If the source failed now"
+		if _, down := protection.Find(m.Findings, protection.KindSourceDown); down {
+			condition = "If you failed over now"
+		}
+		fmt.Fprintf(&b, "%s, you would lose %s.\n", condition, m.Loss())
 		if m.OffsetsAgeMillis >= 0 {
 			fmt.Fprintf(&b, "Group offsets were copied %s ago.\n", seconds(m.OffsetsAgeMillis))
 		}
@@ -34,8 +38,15 @@ func (m Mirror) Print(w io.Writer) error {
 	if i := slices.IndexFunc(m.Details, func(p client.DescribedPartition) bool { return p.CompactionRisk }); i >= 0 {
 		fmt.Fprintf(&b, "Warning: %s: %s.\n", m.Details[i].Topic, messages.CompactionRiskWarning)
 	}
-	if warning := protection.StreamsWarning(m.StreamsGroups); warning != "" {
-		fmt.Fprintf(&b, "Warning: %s\n", OneLine(warning))
+	said := map[string]bool{"": true, m.Reason: true, protection.SourceDown: true} // reasons that the table does not repeat
+	for _, f := range m.Findings {
+		switch said[f.Clause()] = true; {
+		case f.String() == m.Reason:
+		case f.Risk:
+			fmt.Fprintf(&b, "Risk: %s.\n", OneLine(f.String()))
+		default:
+			fmt.Fprintf(&b, "Note: %s.\n", OneLine(f.String()))
+		}
 	}
 	for _, warning := range m.DiskWarnings {
 		fmt.Fprintf(&b, "Warning: %s.\n", OneLine(warning))
@@ -48,7 +59,7 @@ func (m Mirror) Print(w io.Writer) error {
 			if t.Lag >= 0 {
 				lag = fmt.Sprint(t.Lag)
 			}
-			if t.Reason != "" && t.Reason != m.Reason {
+			if !said[t.Reason] {
 				status += ": " + OneLine(t.Reason)
 			}
 			_, _ = fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\n", t.Name, t.Partitions, lag, seconds(t.RPOMillis), status)
@@ -70,7 +81,7 @@ func (e Exposure) Loss() string {
 	case e.RPOMillis >= 0:
 		return fmt.Sprintf("an unknown number of records (%d at the last check), and at most the writes of the last %s", e.LastKnownLag, seconds(e.RPOMillis))
 	}
-	return "an unknown number of records, because part of the copy is incomplete or did not report"
+	return "an unknown number of records, because the copy is not known to have been complete"
 }
 
 func seconds(millis int64) string {

@@ -45,13 +45,9 @@ type Mirror struct {
 	Source string `json:"source"` // the source's bootstrap.servers
 	Exposure
 	OffsetsAgeMillis int64 `json:"groupOffsetsAgeMs"` // time since group offsets were last copied, or -1
-	// Conflicts lists the source topics that are not mirrored because a local topic has the same
-	// name.
-	Conflicts []string `json:"conflicts"`
-	Topics    []Topic  `json:"topics"` // sorted by name
-	// StreamsGroups lists the mirrored groups whose applications need group.protocol=classic after a
-	// failover.
-	StreamsGroups []string `json:"streamsGroups,omitempty"`
+	// Findings are the risks and notes that concern the selected topics or the whole mirror.
+	Findings []protection.Finding `json:"findings"`
+	Topics   []Topic              `json:"topics"` // sorted by name
 	// DiskWarnings describes the disks of this cluster that have reached a reserve.
 	DiskWarnings []string `json:"diskWarnings,omitempty"`
 
@@ -137,9 +133,14 @@ func UnusedPattern(mirrors []Mirror, topics *messages.Patterns) string {
 }
 
 func summarize(l client.ListedMirror, d *client.DescribedMirror, topics *messages.Patterns) Mirror {
-	m := Mirror{Name: l.Name, Source: l.SourceBootstrap, SourceClusterID: l.SourceClusterID, OffsetsAgeMillis: millis(d.OffsetsAge), Topics: []Topic{}}
-	m.Conflicts = slices.DeleteFunc(append([]string{}, d.Conflicts...), func(topic string) bool { return !topics.Match(topic) })
-	m.StreamsGroups, m.DiskWarnings = d.StreamsGroups, d.DiskWarnings
+	m := Mirror{Name: l.Name, Source: l.SourceBootstrap, SourceClusterID: l.SourceClusterID, OffsetsAgeMillis: -1, DiskWarnings: d.DiskWarnings, Topics: []Topic{}, Findings: []protection.Finding{}}
+	report := d.Report
+	if !slices.Contains(topics.Items(), ".*") { // a selection drops the risks whose topics are hidden from the user
+		report = report.Select(topics.Match)
+	}
+	if report != nil {
+		m.OffsetsAgeMillis, m.Findings = millis(report.OffsetsAge), append(m.Findings, report.Findings...)
+	}
 	var total protection.Summary
 	var lastKnownLag int64
 	reported := 0
@@ -157,8 +158,9 @@ func summarize(l client.ListedMirror, d *client.DescribedMirror, topics *message
 					lag += max(0, p.SeenLag)
 				}
 			}
-			m.Topics, m.Details = append(m.Topics, Topic{partitions[0].Topic, exposure(sum, lag)}), append(m.Details, partitions...)
 			total.Merge(sum)
+			sum.AddTopic(report, partitions[0].Topic)
+			m.Topics, m.Details = append(m.Topics, Topic{partitions[0].Topic, exposure(sum, lag)}), append(m.Details, partitions...)
 			lastKnownLag += lag
 		}
 		rest = rest[n:]
@@ -166,7 +168,7 @@ func summarize(l client.ListedMirror, d *client.DescribedMirror, topics *message
 	if missing := int(l.TopicCount) - reported; missing > 0 {
 		total.Merge(protection.Summary{Risk: fmt.Sprintf("no node reported %d topic(s)", missing), UnknownLags: 1, UnknownRPOs: 1})
 	}
-	total.AddMirror(m.Conflicts, d.SyncProblem, d.OffsetsAge)
+	total.AddMirror(report)
 	m.Exposure = exposure(total, lastKnownLag)
 	return m
 }

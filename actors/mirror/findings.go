@@ -1,0 +1,133 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+
+	"go.uber.org/zap"
+
+	"kagami/fetch"
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// findingBoard holds the risks and notes that a mirror's background tasks have found. It is safe for
+// concurrent use.
+type findingBoard struct{ byKey sync.Map }
+
+// Set replaces the findings that are stored under key. The caller must not modify them afterwards.
+func (b *findingBoard) Set(key string, findings ...protection.Finding) { b.byKey.Store(key, findings) }
+
+// list returns all findings, ordered by key.
+func (b *findingBoard) list() (out []protection.Finding) {
+	all := map[string][]protection.Finding{}
+	for k, v := range b.byKey.Range {
+		key, _ := k.(string)
+		all[key], _ = v.([]protection.Finding)
+	}
+	for _, key := range slices.Sorted(maps.Keys(all)) {
+		out = append(out, all[key]...)
+	}
+	return out
+}
+
+// Findings returns the risks and notes that the background tasks of a mirror have stored on this node.
+// The names in them must not be modified.
+func (ms *Manager) Findings(mirror string) []protection.Finding {
+	if h := ms.findHandle(mirror); h != nil {
+		return h.findings.list()
+	}
+	return nil
+}
+
+// topicFinding returns a finding about the topics, or none if there are no topics.
+func topicFinding(kind protection.Kind, topics []string, text string) []protection.Finding {
+	if len(topics) == 0 {
+		return nil
+	}
+	return []protection.Finding{{Kind: kind, Risk: kind != protection.KindDefaultExclude, Topics: topics, Text: text}}
+}
+
+// findUncopied describes the source topics that the mirror's patterns include but that a refresh does
+// not start, and the mirrored topics that the source has deleted.
+func (r refresher) findUncopied(ctx context.Context, in refreshInput, plan refreshPlan, selector messages.TopicSelector) []protection.Finding {
+	var deleted, skipped, hidden []string
+	for _, f := range plan.faults {
+		if f.hold == messages.HoldTopicMissing {
+			deleted = append(deleted, f.topic)
+		}
+	}
+	conflicts := slices.Clone(plan.conflicts)
+	for name, src := range in.listed {
+		switch local := in.image.Topic(name); {
+		case local == nil && selector.SkipsAfterStop(name):
+			skipped = append(skipped, name)
+		case local == nil && selector.ExcludesOnlyByDefault(name):
+			hidden = append(hidden, name)
+		case local != nil && local.Mirror == r.mirror && local.Desired == messages.DesiredStopped && !local.IsCopyOf(src.id) && selector.Discovers(name):
+			conflicts = append(conflicts, name) // the source has a new topic with the name of a stopped one
+		}
+	}
+	var unlisted []protection.Finding
+	if in.discovering && in.listed == nil {
+		unlisted = []protection.Finding{{Kind: "discovery", Risk: true, Text: "the source's topics could not be listed, so new topics are not mirrored"}}
+	}
+	return slices.Concat(unlisted,
+		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept, and is read-only until it is retired"),
+		topicFinding(protection.KindConflict, conflicts, "not mirrored, because a local topic has the same name; delete the local topic, or start the topic by name if that is a copy"),
+		topicFinding(protection.KindSkipped, skipped, "not mirrored, because of the pattern of an earlier stop; start it with kafka-cluster-mirrors --start"),
+		topicFinding(protection.KindDenied, r.findDenied(ctx, in, selector), "not mirrored, because the source denies access; kagami check prints the ACLs to grant"),
+		topicFinding(protection.KindDefaultExclude, hidden, "not mirrored, because "+messages.DefaultExcludeAdvice),
+	)
+}
+
+// findDenied returns the topics that the include list names literally and that the mirror's user may
+// not describe. The source omits them from its list of topics, so they are requested by name.
+func (r refresher) findDenied(ctx context.Context, in refreshInput, selector messages.TopicSelector) []string {
+	unlisted := slices.DeleteFunc(selector.Include.Names(), func(name string) bool {
+		_, listed := in.listed[name]
+		return listed || in.image.Topic(name) != nil || !selector.Discovers(name)
+	})
+	if in.listed == nil || len(unlisted) == 0 {
+		return nil
+	}
+	named, err := r.source.Topics(ctx, unlisted)
+	if err != nil {
+		r.log.Warn("cannot look up the included topics that the source does not list", zap.Error(err))
+		return nil
+	}
+	return slices.DeleteFunc(unlisted, func(name string) bool { return !fetch.IsDenied(named.Topics[name].Err) })
+}
+
+// findReversed returns the stopped topics that the source now mirrors, as it does during a failback.
+func (r refresher) findReversed(ctx context.Context, image *metadata.Image) map[string]bool {
+	stopped := slices.DeleteFunc(slices.Clone(image.TopicsOfMirror(r.mirror)), func(t *metadata.Topic) bool {
+		return t.Desired != messages.DesiredStopped || messages.ParseTopicStop(t.Configs[config.MirrorStop]).Retired
+	})
+	if len(stopped) == 0 {
+		return nil
+	}
+	mirrors, err := r.source.AllMirrors(ctx)
+	mirrors.Unlisted = nil // a mirror whose state is hidden may not be running
+	reversed := map[string]bool{}
+	for _, t := range stopped {
+		reversed[t.Name] = err == nil && errors.Is(mirrors.CheckLoop(t.Name), fetch.ErrMirrorLoop)
+	}
+	return reversed
+}
+
+// noteStreamsGroups replaces the note about the mirrored groups that use the streams protocol (KIP-1071).
+// It is no risk, because their records and offsets are copied.
+func (r refresher) noteStreamsGroups(groups []string) {
+	const kind = "streams-groups"
+	if len(groups) == 0 {
+		r.findings.Set(kind)
+		return
+	}
+	r.findings.Set(kind, protection.Finding{Kind: kind, Groups: groups, Text: "Kagami does not support group.protocol=streams; after a failover, restart these Kafka Streams applications with group.protocol=classic"})
+}

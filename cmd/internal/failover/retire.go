@@ -1,0 +1,64 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+
+	"kagami/client"
+	"kagami/cmd/internal/status"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// Retire makes the topics that match o.Topics no longer count against the mirror's protection, and
+// returns their names. It affects only topics that are stopped, deleted on the source or not mirrored,
+// and fails if there is none. Of the options, it uses Mirror and Topics.
+func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error) {
+	patterns, err := messages.CompilePatterns(o.Topics)
+	if err != nil {
+		return nil, err
+	}
+	m, err := readMirror(ctx, dst, o.Mirror, patterns)
+	if err != nil {
+		return nil, err
+	}
+	var copies, others, excludes []string
+	for _, t := range m.Topics {
+		if t.Status == protection.FailedOver {
+			copies = append(copies, t.Name)
+		}
+	}
+	for _, f := range m.Findings {
+		if f.Kind == protection.KindDeleted {
+			copies = append(copies, f.Topics...)
+		} else if f.Kind.Retirable() && f.Kind != protection.KindStopped {
+			others = append(others, f.Topics...)
+		}
+	}
+	if len(copies)+len(others) == 0 {
+		return nil, fmt.Errorf("no topic of mirror %s that matches %q is stopped, deleted on the source or left out, so nothing was changed; to stop a topic, use kagami switchover or kagami failover", m.Name, messages.FormatList(o.Topics))
+	}
+	for _, topic := range others {
+		excludes = append(excludes, regexp.QuoteMeta(topic))
+	}
+	results, err := dst.RetireMirrorTopics(ctx, m.Name, copies, excludes...)
+	if err = errors.Join(err, results.Err()); err != nil {
+		return nil, fmt.Errorf("retire topics: %w", err)
+	}
+	return slices.Compact(slices.Sorted(slices.Values(append(copies, others...)))), nil
+}
+
+// readMirror returns the status of the named mirror, or of the only one if name is empty.
+func readMirror(ctx context.Context, dst *client.Client, name string, patterns *messages.Patterns) (status.Mirror, error) {
+	mirrors, err := status.Read(ctx, dst, name, patterns)
+	if err != nil {
+		return status.Mirror{}, err
+	}
+	if len(mirrors) > 1 {
+		return status.Mirror{}, fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror", len(mirrors), mirrors[0].Name)
+	}
+	return mirrors[0], nil
+}
