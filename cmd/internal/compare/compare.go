@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"time"
 
 	"kagami/messages"
 )
@@ -17,7 +18,13 @@ type Options struct {
 	Compacted func(topic string) bool
 	// Progress, if not nil, receives the number of partitions left before each one is compared.
 	Progress func(left int64)
+	// Patience is how long Run waits for copies that have not reached the source's end offsets and have
+	// stopped growing.
+	Patience time.Duration
 }
+
+// catchUpPoll is the pause between two checks of the copies that are behind.
+const catchUpPoll = 100 * time.Millisecond
 
 // Row is the result for one partition. Partition is -1 for a difference in the topic itself.
 type Row struct {
@@ -33,7 +40,8 @@ type Row struct {
 }
 
 // Equal reports whether the destination has all of the source's records for this partition,
-// unchanged, and the same log end offset.
+// unchanged, and no others. For a topic that is being copied, it may lack the records that were written
+// after the comparison began.
 func (r Row) Equal() bool { return r.Difference == "" }
 
 // Topic is a topic to compare and its partition count on the destination.
@@ -41,6 +49,7 @@ type Topic struct {
 	Name       string
 	Partitions int32
 	SourceID   string // its config messages.SourceTopicIDConfig, or empty
+	Copying    bool   // the topic is being mirrored, so the copy may trail a source that is in use
 }
 
 // Run compares the topics and returns one row per partition, in order. An error means that the
@@ -55,6 +64,10 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 		if err := s.loadMetadata(ctx, names); err != nil {
 			return nil, err
 		}
+	}
+	targets, err := awaitCatchUp(ctx, source, dest, topics, opts.Patience)
+	if err != nil {
+		return nil, err
 	}
 	var rows []Row
 	for _, t := range topics {
@@ -80,6 +93,11 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 				left--
 			}
 			row, err := comparePartition(ctx, source, dest, t.Name, p, opts)
+			// Under load, the source moves on while the copy is read.
+			target, copying := targets[messages.TopicPartition{Topic: t.Name, Partition: p}]
+			if trailing := copying && target <= row.DestEnd && row.DestEnd < row.SourceEnd; err == nil && row.Equal() && row.SourceEnd != row.DestEnd && !trailing {
+				row.Difference = fmt.Sprintf("log end offset is %d on the source, %d on the destination", row.SourceEnd, row.DestEnd)
+			}
 			rows = append(rows, row)
 			if err != nil {
 				return rows, err
@@ -89,6 +107,45 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 	return rows, nil
 }
 
+// awaitCatchUp reads the source's end offsets of the topics that are being copied, and returns them once
+// the destination has reached them, or has made no progress for the duration of patience.
+func awaitCatchUp(ctx context.Context, source, dest *Side, topics []Topic, patience time.Duration) (map[messages.TopicPartition]int64, error) {
+	targets, behind := map[messages.TopicPartition]int64{}, map[messages.TopicPartition]int64{} // behind has the destination's end offsets
+	for _, t := range topics {
+		for p := int32(0); t.Copying && int(p) < min(len(source.topics[t.Name].leaders), len(dest.topics[t.Name].leaders)); p++ {
+			b, err := source.listOffsets(ctx, t.Name, p)
+			if err != nil {
+				return nil, err
+			}
+			tp := messages.TopicPartition{Topic: t.Name, Partition: p}
+			targets[tp], behind[tp] = b.end, messages.NoOffset
+		}
+	}
+	for progressed := time.Now(); ; {
+		for tp, before := range behind {
+			b, err := dest.listOffsets(ctx, tp.Topic, tp.Partition)
+			if err != nil {
+				return nil, err
+			}
+			if behind[tp] = b.end; b.end > before {
+				progressed = time.Now()
+			}
+			if b.end >= targets[tp] {
+				delete(behind, tp)
+			}
+		}
+		if len(behind) == 0 || time.Since(progressed) >= patience {
+			return targets, nil
+		}
+		select {
+		case <-time.After(catchUpPoll):
+		case <-ctx.Done():
+			return nil, fmt.Errorf("wait until the copy has caught up: %w", context.Cause(ctx))
+		}
+	}
+}
+
+// comparePartition compares the offsets that both clusters have, and the log start offsets.
 func comparePartition(ctx context.Context, source, dest *Side, topic string, p int32, opts Options) (Row, error) {
 	row := Row{Topic: topic, Partition: p}
 	// Read the destination's offsets before the source's. In the opposite order, both clusters
@@ -119,9 +176,6 @@ func comparePartition(ctx context.Context, source, dest *Side, topic string, p i
 		err = compareRecords(ctx, a, b, &row)
 	} else {
 		err = compareBatches(ctx, a, b, &row, opts.Deep)
-	}
-	if err == nil && row.Difference == "" && sb.end != db.end {
-		row.Difference = fmt.Sprintf("log end offset is %d on the source, %d on the destination", sb.end, db.end)
 	}
 	return row, err
 }

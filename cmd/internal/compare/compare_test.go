@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
 	"kagami/test/kafka/stub"
@@ -174,4 +176,50 @@ func TestPartialBatchIsRefetchedUnlessFirstInResponse(t *testing.T) {
 	short := func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].PutRaw(0, 0, 3, half[:80]) }
 	_, err = Run(t.Context(), startStubCluster(t, "source", short), startStubCluster(t, "destination", withBatches(half)), []Topic{{Name: "t", Partitions: 1}}, Options{})
 	require.ErrorContains(t, err, "is incomplete")
+}
+
+func TestCopyMayTrailASourceThatIsInUse(t *testing.T) {
+	for _, tc := range []struct {
+		name     string
+		step     int
+		patience time.Duration
+		want     string
+	}{
+		{name: "the copy follows", step: 1, patience: testkit.Timeout},
+		{name: "the copy is stuck", want: "log end offset is"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			// A cluster gains step records whenever its end offset is read, and the source stays ahead.
+			growing := func(name string, records, step int) *Side {
+				c, err := stub.Start(stub.Options{ClusterID: name})
+				require.NoError(t, err)
+				t.Cleanup(func() { require.NoError(t, c.Close()) })
+				add := func(s *stub.State) {
+					p := s.Topics["t"].Partitions[0]
+					p.Put(recordBatch(p.End(), "k", "v"))
+				}
+				c.Update(func(s *stub.State) {
+					p := s.NewTopic("t", topicID, 1).Partitions[0]
+					for offset := range int64(records) {
+						p.Put(recordBatch(offset, "k", "v"))
+					}
+				})
+				c.Intercept(kmsg.ListOffsets.Int16(), func(r *stub.Request) stub.Reply {
+					if r.Body.(*kmsg.ListOffsetsRequest).Topics[0].Partitions[0].Timestamp == -1 {
+						for range step {
+							c.Update(add)
+						}
+					}
+					return stub.Reply{}
+				})
+				return &Side{Name: name, Client: testkit.Client(t, c.Address())}
+			}
+			source, dest := growing("source", 4, 3), growing("destination", 2, tc.step)
+			rows, err := Run(t.Context(), source, dest, []Topic{{Name: "t", Partitions: 1, Copying: true}}, Options{Patience: tc.patience})
+			require.NoError(t, err)
+			require.Equal(t, tc.want == "", rows[0].Equal(), rows[0].Difference)
+			require.Contains(t, rows[0].Difference, tc.want)
+			require.Less(t, rows[0].DestEnd, rows[0].SourceEnd)
+		})
+	}
 }

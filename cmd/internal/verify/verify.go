@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -75,7 +76,7 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 	if err := addCompactedOnSource(ctx, src, topics, compacted); err != nil {
 		return nil, fmt.Errorf("source %s: %w", configs["bootstrap.servers"], err)
 	}
-	opts := compare.Options{Deep: o.Deep, Compacted: func(t string) bool { return compacted[t] }}
+	opts := compare.Options{Deep: o.Deep, Patience: catchUpPatience, Compacted: func(t string) bool { return compacted[t] }}
 	if o.Meter != nil {
 		opts.Progress = func(left int64) { o.Meter.Show("Comparing", left, "partitions") }
 		defer o.Meter.Clear()
@@ -121,8 +122,10 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string) 
 			}
 		}
 		compacted[name] = strings.Contains(values[cleanupPolicy], "compact")
-		if m, _ := messages.ParseMirrorName(values[messages.MirrorNameConfig]); m == mirror && want.Match(name) {
-			topics = append(topics, compare.Topic{Name: name, Partitions: int32(len(details[name].Partitions)), SourceID: values[messages.SourceTopicIDConfig]})
+		if m, desired := messages.ParseMirrorName(values[messages.MirrorNameConfig]); m == mirror && want.Match(name) {
+			topics = append(topics, compare.Topic{
+				Name: name, Partitions: int32(len(details[name].Partitions)), SourceID: values[messages.SourceTopicIDConfig], Copying: desired == messages.DesiredActive,
+			})
 		}
 	}
 	if len(topics) == 0 {
@@ -151,6 +154,9 @@ func addCompactedOnSource(ctx context.Context, cl *kgo.Client, topics []compare.
 	}
 	return nil
 }
+
+// catchUpPatience is long enough for a leader change, and for a progress topic that waits for other topics.
+const catchUpPatience = 15 * time.Second
 
 const cleanupPolicy = "cleanup.policy"
 
