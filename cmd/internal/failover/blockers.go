@@ -12,7 +12,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"kagami/client"
 	"kagami/cmd/internal/status"
+	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/groups"
@@ -127,6 +129,31 @@ func (s *switchover) findBlockers(ctx context.Context, m status.Mirror, watch *a
 		blockers = append(blockers, fmt.Sprintf("the offsets of group %s have not been copied (if the group already runs here, add it to %s)", group, config.MirrorGroupsExclude))
 	}
 	return state, blockers, err
+}
+
+// checkISRs describes the source partitions of m that may hide acknowledged records above their high
+// watermark. If the operator accepts that, it returns their topics instead.
+func (s *switchover) checkISRs(ctx context.Context, m status.Mirror) (blockers []string, waived map[string]bool, _ error) {
+	shortfalls, err := fetch.ReadISRShortfalls(ctx, s.src, append([]string{}, mirroredTopics(m)...)) // nil would read all topics
+	if err != nil {
+		return nil, nil, fmt.Errorf("read the source's ISRs: %w", err)
+	}
+	waived = map[string]bool{}
+	for tp, shortfall := range shortfalls {
+		if waived[tp.Topic] = s.allowUnderMinISR; !s.allowUnderMinISR {
+			blockers = append(blockers, fmt.Sprintf("%s: %s; --allow-under-min-isr accepts their loss", tp, shortfall))
+		}
+	}
+	slices.Sort(blockers)
+	return blockers, waived, nil
+}
+
+// coveredSince reports whether the window of every mirrored partition of m is at most idle. The
+// switchover's own reads may come from a broker with stale metadata, but the mirror's rounds ask several.
+func coveredSince(m status.Mirror, idle time.Duration) bool {
+	return !slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
+		return p.State == messages.StateMirroring.String() && (p.Protection.RPO < 0 || p.Protection.RPO > idle)
+	})
 }
 
 // findUndiscovered returns the source topics that match both the mirror's and the switchover's

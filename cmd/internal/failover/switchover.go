@@ -26,6 +26,9 @@ type SwitchoverOptions struct {
 	// Quiet is how long the source's end offsets and group offsets must stay unchanged before its
 	// clients count as stopped.
 	Quiet time.Duration
+	// AllowUnderMinISR moves topics even if their ISR on the source is below min.insync.replicas, which
+	// may lose records that were acknowledged with acks=1.
+	AllowUnderMinISR bool
 	// Reverse, if not nil, makes the old source mirror the topics from the destination afterwards. It
 	// holds the settings of that mirror. bootstrap.servers defaults to the destination's nodes.
 	Reverse map[string]string
@@ -34,12 +37,13 @@ type SwitchoverOptions struct {
 // switchover is one run of [Switchover].
 type switchover struct {
 	*operation
-	quiet     time.Duration
-	src       *kgo.Client
-	configs   map[string]string // the mirror's settings
-	clusterID string            // of the destination
-	canFence  bool              // true if the source is a Kagami cluster, which can be told to reject writes
-	fenced    []string          // topics for which this run has tried to block writes on the source before the stop
+	quiet            time.Duration
+	allowUnderMinISR bool
+	src              *kgo.Client
+	configs          map[string]string // the mirror's settings
+	clusterID        string            // of the destination
+	canFence         bool              // true if the source is a Kagami cluster, which can be told to reject writes
+	fenced           []string          // topics for which this run has tried to block writes on the source before the stop
 }
 
 // Switchover moves topics to the destination without loss. It fences writes on a Kagami source,
@@ -54,7 +58,7 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 		return nil, err
 	}
 	defer op.meter.Clear()
-	s := &switchover{operation: op, quiet: o.Quiet}
+	s := &switchover{operation: op, quiet: o.Quiet, allowUnderMinISR: o.AllowUnderMinISR}
 	if s.configs, err = kafkacli.MirrorConfigs(ctx, dst.Kgo(), m.Name); err != nil {
 		return nil, err
 	}
@@ -174,15 +178,19 @@ func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceSta
 	var blockers []string
 	var watch activity
 	for {
+		readAt := s.Clock.Now()
 		now, err := s.readStatus(ctx)
+		var found []string
+		var waived map[string]bool
 		if err == nil {
 			m = now
+			found, waived, err = s.checkISRs(ctx, m)
 		}
 		// Block writes on the source only once the copy has nearly caught up, so that producers are
 		// not blocked for long. If the mirror picks up a new topic, a later iteration blocks that
 		// one too.
 		behind := slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
-			return p.Protection.Level != protection.Protected && p.Protection.Level != protection.FailedOver
+			return p.Protection.Level != protection.Protected && p.Protection.Level != protection.FailedOver && !waived[p.Topic]
 		})
 		if topics := mirroredTopics(m); err == nil && s.canFence && !behind && !slices.Equal(topics, s.fenced) {
 			s.fenced, watch = topics, activity{}
@@ -190,8 +198,7 @@ func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceSta
 				return m, idle, errors.Join(context.Cause(ctx), err)
 			}
 		}
-		var found []string
-		if err == nil {
+		if err == nil && len(found) == 0 {
 			idle, found, err = s.findBlockers(ctx, m, &watch)
 		}
 		switch {
@@ -205,6 +212,8 @@ func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceSta
 			blockers = []string{m.Reason}
 		case err == nil && watch.quietFor < s.quiet:
 			blockers = []string{fmt.Sprintf("the source has not yet been idle for %s", s.quiet)}
+		case err == nil && !coveredSince(m, readAt.Sub(watch.since)):
+			blockers = []string{"the source's brokers have not yet confirmed that the copy is complete"}
 		case err == nil:
 			s.logf("The source is idle, and all records and group offsets have been copied.")
 			return m, idle, nil
