@@ -13,7 +13,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all soak damage handback-faults client-switch upgrade sim random release release-files test-deploy clean
+.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all soak damage handback-faults client-switch upgrade sim random promise release release-files test-deploy clean
 
 all: build
 
@@ -124,6 +124,12 @@ sim:
 random:
 	KAGAMI_RANDOM_SEED=$(SEED) KAGAMI_RANDOM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,50)) \
 	  $(GO) test -tags integration -count=1 -timeout 0 -parallel 6 -run '^TestRandomOperations$$' ./cmd/kagami
+
+## promise: check the status and the failover's report against an Apache Kafka source that changes at random. SEED and SEEDS
+##          work as for random, and the default is the first 20 seeds.
+promise:
+	KAGAMI_PROMISE_SEED=$(SEED) KAGAMI_PROMISE_SEEDS=$(or $(SEEDS),$(if $(SEED),1,20)) \
+	  $(GO) test -vet=off -tags integration -count=1 -timeout 0 -v -run '^TestWindowIsAPromiseAboutTheSource$$' ./cmd/kagami
 
 ## release: archives, deb and rpm packages and checksums in dist/. A commit without a version tag gets a snapshot version.
 release:

@@ -27,21 +27,23 @@ const (
 // race may need several runs. With every fourth seed, one of the clusters has three nodes.
 func TestRandomOperations(t *testing.T) {
 	t.Parallel()
-	number := func(name string, fallback uint64) uint64 {
-		if os.Getenv(name) == "" {
-			return fallback
-		}
-		n, err := strconv.ParseUint(os.Getenv(name), 10, 64)
-		require.NoError(t, err, name)
-		return n
-	}
-	first := number("KAGAMI_RANDOM_SEED", 1)
-	for i := range number("KAGAMI_RANDOM_SEEDS", randomSeeds) {
+	first := numberFromEnv(t, "KAGAMI_RANDOM_SEED", 1)
+	for i := range numberFromEnv(t, "KAGAMI_RANDOM_SEEDS", randomSeeds) {
 		t.Run(fmt.Sprint("seed=", first+i), func(t *testing.T) {
 			t.Parallel()
 			(&randomRun{t: t, seed: first + i, compactable: map[string]bool{}, produced: map[int64][]string{}}).run()
 		})
 	}
+}
+
+func numberFromEnv(t *testing.T, name string, fallback uint64) uint64 {
+	t.Helper()
+	if os.Getenv(name) == "" {
+		return fallback
+	}
+	n, err := strconv.ParseUint(os.Getenv(name), 10, 64)
+	require.NoError(t, err, name)
+	return n
 }
 
 // randomRun is the state of TestRandomOperations for one seed.

@@ -25,7 +25,7 @@ import (
 
 const (
 	targetPartitions = 16
-	targetRows       = "produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,share"
+	targetRows       = "produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,share,rounds"
 	allRows          = targetRows + ",small"
 	backlogTopic     = "backlog"
 )
@@ -42,7 +42,7 @@ type targets struct {
 // TestTargets measures three nodes and prints each figure next to its target. Apache Kafka and
 // MirrorMaker 2 run under the same load, one system at a time. A missed target does not fail the test.
 //
-//	KAGAMI_BENCH_ROWS             what to measure (produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,share);
+//	KAGAMI_BENCH_ROWS             what to measure (produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,share,rounds);
 //	                              "small" measures 100-byte records, and "all" selects everything
 //	KAGAMI_BENCH_KAFKA            0 skips Kafka and MirrorMaker 2, and mirrors from a Kagami node (1)
 //	KAGAMI_BENCH_MB               MiB per produce run, per handback and over the simulated link (1024)
@@ -76,6 +76,9 @@ func TestTargets(t *testing.T) {
 	}
 	if b.withKafka && b.selected("share") {
 		t.Run("share", b.compareShareConsumers)
+	}
+	if b.selected("rounds") {
+		t.Run("rounds", b.measureRounds)
 	}
 	if b.selected("wan") {
 		t.Run("wan", func(t *testing.T) {
@@ -191,13 +194,17 @@ func (b *targets) measureProduce(t *testing.T, s *system, name, profile string, 
 	return run
 }
 
-func (b *targets) compareMirroring(t *testing.T) {
-	var source *system
+// startSource starts a single broker from which to mirror.
+func (b *targets) startSource(t *testing.T) *system {
+	t.Helper()
 	if b.withKafka {
-		source = startKafka(t, 1)
-	} else {
-		source = startKagami(t, 1, nil)
+		return startKafka(t, 1)
 	}
+	return startKagami(t, 1, nil)
+}
+
+func (b *targets) compareMirroring(t *testing.T) {
+	source := b.startSource(t)
 	if b.selected("backlog", "mirrormaker") {
 		from := source.createTopic(b.ctx, t, backlogTopic, nil)
 		require.NoError(t, ProduceBulk(b.ctx, source.bootstrap, backlogTopic, b.backlog))

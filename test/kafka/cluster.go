@@ -38,9 +38,11 @@ type Options struct {
 	ClusterID  string // defaults to a fixed id; ZooKeeper clusters ignore it
 	// BrokerProperties, if set, returns additional configs for one broker.
 	BrokerProperties func(id int) map[string]string
-	JVMFlags         []string // extra options for the java command
-	HeapMB           int      // maximum heap per broker; defaults to 384
-	Dir              string   // existing directory for data and logs; defaults to a temporary one
+	// EditProperties, if set, may change all configs of one broker, for example to add a proxied listener.
+	EditProperties func(id int, properties map[string]string)
+	JVMFlags       []string // extra options for the java command
+	HeapMB         int      // maximum heap per broker; defaults to 384
+	Dir            string   // existing directory for data and logs; defaults to a temporary one
 	// Secure makes every listener use SASL_SSL with PLAIN and enables ACLs. It requires KRaft and
 	// [Start]. See [Cluster.Security].
 	Secure bool

@@ -69,6 +69,9 @@ func (c *Cluster) properties(id int) []byte {
 	if c.opts.BrokerProperties != nil {
 		maps.Copy(all, c.opts.BrokerProperties(id))
 	}
+	if c.opts.EditProperties != nil {
+		c.opts.EditProperties(id, all)
+	}
 	return renderProperties(all)
 }
 
