@@ -26,6 +26,7 @@ type SourceConfig struct {
 	Source Config
 	Mirror string
 	Node   messages.NodeID // this node's id, used in the client id
+	Role   string          // if not empty, distinguishes the client id from those of the mirror's other clients
 	// RequestTimeout is replica.socket.timeout.ms; default 30 s. It bounds each
 	// request to one broker.
 	RequestTimeout time.Duration
@@ -55,8 +56,12 @@ func NewSource(cfg SourceConfig) (*Source, error) {
 	if cfg.Log == nil {
 		return nil, errors.New("source config: no logger")
 	}
+	prefix := fmt.Sprint("broker-", cfg.Node)
+	if cfg.Role != "" {
+		prefix += "-" + cfg.Role
+	}
 	client, err := newClient(clientOptions{
-		config: cfg.Source, clientID: fmt.Sprintf("broker-%d-mirror-%s", cfg.Node, cfg.Mirror), seeds: cfg.Source.Bootstrap,
+		config: cfg.Source, clientID: prefix + "-mirror-" + cfg.Mirror, seeds: cfg.Source.Bootstrap,
 		timeout: cfg.RequestTimeout, retries: sourceRetries, log: cfg.Log.With(zap.String(messages.FieldMirror, cfg.Mirror)),
 	})
 	if err != nil {

@@ -278,7 +278,7 @@ func (m *mirrorActor) connect() {
 			m.groupSource, m.connErr = fetch.NewSource(config)
 		}
 		if m.connErr == nil {
-			config.Log = zap.NewNop() // the client would log an outage once per round
+			config.Role, config.Log = "rounds", zap.NewNop() // the client would log an outage once per round
 			m.roundSource, m.connErr = fetch.NewSource(config)
 		}
 	}

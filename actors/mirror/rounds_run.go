@@ -29,8 +29,11 @@ const (
 	// leaderPatience is how much longer than for the metadata a round waits for a leader of either
 	// cluster, so that one that hangs barely delays the other partitions.
 	leaderPatience = 2 * time.Second
-	// coverPolls is how often per interval the coordinator asks about partitions that are behind.
-	coverPolls = 4
+	// While the source is unreachable, the interval is a tenth of the outage, up to outageIntervalMax.
+	outageIntervalMax = 5 * time.Second
+	// firstPollDivisor gives the share of the interval after which the coordinator asks again about the
+	// partitions that are behind. The pause then doubles.
+	firstPollDivisor = 16
 	// coverChunk limits the partitions in a CoverRequest, and thus the size of a bus message.
 	coverChunk = 2000
 	// discoveryGrace is how long a new source topic holds back the window of the whole mirror. If it
@@ -129,7 +132,7 @@ func (o *observer) run(ctx context.Context) {
 		}
 		interval := o.round(ctx, mi, began)
 		o.cover(ctx, true)
-		for o.pause(ctx, began.Add(interval), interval/coverPolls) {
+		for step := interval / firstPollDivisor; o.pause(ctx, began.Add(interval), step); step *= 2 {
 			o.cover(ctx, false)
 		}
 	}
@@ -141,7 +144,7 @@ func (o *observer) pause(ctx context.Context, next time.Time, step time.Duration
 		return false
 	}
 	expired := make(chan struct{})
-	stop := o.Clock.AfterFunc(min(step-refreshPause/2, next.Sub(o.Clock.Now())), func() { close(expired) })
+	stop := o.Clock.AfterFunc(max(0, min(step-refreshPause/2, next.Sub(o.Clock.Now()))), func() { close(expired) })
 	defer stop()
 	select {
 	case <-expired:
@@ -164,7 +167,7 @@ func (o *observer) round(ctx context.Context, mi *metadata.Mirror, began time.Ti
 			}
 		}
 		o.Err = err
-		return intervalMin
+		return min(max(intervalMin, began.Sub(o.UnreachableSince)/10), outageIntervalMax)
 	}
 	if o.Err != nil {
 		o.refresh() // the source is back, perhaps with other leaders

@@ -13,6 +13,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
+// kindUnconfirmed is the note that explains why rounds are not being covered.
+const kindUnconfirmed protection.Kind = "single-broker"
+
 // Report returns what this node knows about the protection of a mirror as a whole, or nil unless it
 // coordinates the mirror. It does not block. The caller may modify the result.
 func (n *Node) Report(name string) *protection.Report {
@@ -32,6 +35,9 @@ func (n *Node) Report(name string) *protection.Report {
 		r.Findings = []protection.Finding{{Kind: protection.KindSourceDown, Risk: true, Since: time.UnixMilli(outage.Since), Text: protection.SourceDown + ": " + outage.Error}}
 	}
 	reachable := rounds != nil && !down
+	if reachable && rounds.Unconfirmed && !failedOver {
+		r.Findings = append(r.Findings, protection.Finding{Kind: kindUnconfirmed, Text: "only one broker of the source responds and its metadata may be stale, so the window grows; check that this cluster can reach the other brokers"})
+	}
 	for _, f := range view.Findings {
 		named := len(f.Topics) > 0
 		f.Topics = slices.DeleteFunc(slices.Clone(f.Topics), func(topic string) bool { return isResolved(f.Kind, name, topic, image.Topic(topic), selector) })

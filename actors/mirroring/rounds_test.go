@@ -2,6 +2,7 @@ package mirroring
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -92,12 +93,31 @@ func TestMirrorLeavesBrokerThatLostItsController(t *testing.T) {
 	})
 	elected := time.Now()
 	require.True(t, n.awaitNextRound().Unconfirmed)
+	require.True(t, slices.ContainsFunc(n.Report("m").Findings, func(f protection.Finding) bool { return f.Kind == kindUnconfirmed }))
 	n.awaitNextRound()
 	require.False(t, n.coveredAt().After(elected), "the former leader alone must not advance the window")
 
 	require.NoError(t, current.Broker(1).Up())
 	testkit.Eventually(t, func() bool { return n.coveredAt().After(elected) })
 	require.NoError(t, n.matchesSource(current, "t"))
+}
+
+func TestWindowAdvancesAgainAfterTheSourceWasRestored(t *testing.T) {
+	t.Parallel()
+	src := stubSource(t, 1, 1)
+	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Epoch = 5 })
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
+	testkit.Eventually(t, func() bool { return n.protection().Level == protection.Protected })
+	src.Update(func(s *stub.State) {
+		p := s.Topics["t"].Partitions[0]
+		p.Epoch = 2
+		p.Fill(3)
+	})
+	restored := time.Now()
+	testkit.Eventually(t, func() bool { return n.coveredAt().After(restored) })
+	require.NoError(t, n.matchesSource(src, "t"))
 }
 
 func TestSourceISRBelowMinimumIsARisk(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"crypto/rand"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -129,7 +130,7 @@ func TestRecreatedSourceTopicIsNotCopied(t *testing.T) {
 func (fix *fixture) awaitRefreshes(n int) {
 	fix.t.Helper()
 	count := func() int {
-		return len(fix.src.Seen(keyMetadata))
+		return len(slices.DeleteFunc(fix.src.Seen(keyMetadata), func(s stub.Seen) bool { return strings.Contains(s.ClientID, "-rounds-mirror-") }))
 	}
 	want := count() + n + 1
 	testkit.Await(fix.t, "metadata refreshes", func() error {

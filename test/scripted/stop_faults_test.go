@@ -29,9 +29,9 @@ const (
 	stopEpoch  int32 = 3  // leader epoch of the source's records
 	aheadEpoch int32 = 40 // a source leader epoch above the destination's, which forces the destination to bump its epoch
 	// connectionsMax is the most connections that a mirror may have to one source broker. The
-	// mirror has four clients (metadata, config and ACL sync, offset sync, fetcher), and each may
+	// mirror has five clients (metadata, rounds, config and ACL sync, offset sync, fetcher), and each may
 	// have a second connection while it reconnects.
-	connectionsMax = 8
+	connectionsMax = 10
 )
 
 // stopCase is one failover test: a partition in a particular state, whose source suffers a
