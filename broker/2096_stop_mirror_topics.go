@@ -11,6 +11,7 @@ import (
 
 	"kagami/messages"
 	"kagami/messages/wire"
+	"kagami/persistence/metadata"
 )
 
 func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
@@ -25,7 +26,7 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	var items []messages.Item
 	err := s.checkStop(r, req, topics)
 	if err == nil {
-		offsets = s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName)
+		offsets = s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName, latestOffsetTopics(req, before)...)
 		err = s.checkStop(r, req, topics) // the mirror may have gained topics during the sync
 	}
 	if err == nil {
@@ -45,6 +46,19 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 		resp.Topics = append(resp.Topics, result)
 	}
 	return respond(resp)
+}
+
+// latestOffsetTopics returns the topics that take the newest known group offsets.
+func latestOffsetTopics(req *wire.StopMirrorTopicsRequest, image *metadata.Image) (names []string) {
+	if !req.LatestOffsets {
+		return nil
+	}
+	for _, t := range req.Topics {
+		if found := image.Topic(t.TopicName); found != nil {
+			names = append(names, found.Name)
+		}
+	}
+	return names
 }
 
 func (s *Server) checkStop(r *request, req *wire.StopMirrorTopicsRequest, topics []messages.MirrorTopic) error {

@@ -53,6 +53,14 @@ func (c *Client) StopMirrorTopics(ctx context.Context, mirror string, topics []s
 	return c.stop(ctx, wire.NewPtrStopMirrorTopicsRequest(), mirror, topics, patterns)
 }
 
+// StopMirrorTopicsAtLatest is like [Client.StopMirrorTopics], but the topics take the newest known
+// group offsets. Consumers then skip the work whose results were not copied.
+func (c *Client) StopMirrorTopicsAtLatest(ctx context.Context, mirror string, topics []string, patterns ...string) (TopicResults, error) {
+	req := wire.NewPtrStopMirrorTopicsRequest()
+	req.LatestOffsets = true
+	return c.stop(ctx, req, mirror, topics, patterns)
+}
+
 // RetireMirrorTopics declares that topics are no longer expected to follow the source, so that they do
 // not count against the mirror's protection until they are started again. It stops those that are not
 // yet stopped. Source topics outside the mirror are retired through patterns, which become part of

@@ -61,6 +61,8 @@ func (d *discardSink) Truncate(context.Context, int64, messages.Removal) (fetch.
 func (d *discardSink) RestartAt(context.Context, int64, messages.Removal) (fetch.Truncation, error) {
 	return fetch.Truncation{}, nil
 }
+func (d *discardSink) ExpiredBelow(sourceStart, _ int64) int64 { return sourceStart }
+
 func (d *discardSink) RaiseLogStart(context.Context, int64, messages.Removal) error { return nil }
 
 // benchSource starts a stub broker with 32 MiB spread over parts partitions. It also returns each

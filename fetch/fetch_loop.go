@@ -125,6 +125,10 @@ func (w *Worker) planFetch(now time.Time) fetchPlan {
 		if p.inFlight {
 			continue
 		}
+		if w.recordsMustWait(p, now) {
+			plan.throttled = true // poll the horizon like an exhausted throttle
+			continue
+		}
 		entry, ready, until := p.nextFetchEntry(now, w.cfg.Credit, quotaExceeded, &w.window)
 		switch ready {
 		case fetchable:
@@ -374,6 +378,7 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 			p.lag.setDelay(delaySourceQuota)
 		case incremental:
 			w.recheckLowHighWatermark(ctx, p, plan.entries[i])
+			w.releasePurge(ctx, p, plan.entries[i], resp.Version, e)
 			if !p.observeUnchanged(e) {
 				w.session.restart(true)
 			}

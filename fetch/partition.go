@@ -39,6 +39,10 @@ type partition struct {
 	// during a reconnect. The topic id is then checked before the next append. This matters only for
 	// Fetch versions that identify topics by name.
 	topicVerified atomic.Bool
+	// recordsWait and purgeWait tell the fetch loop what waits in held. Each is nil if nothing does.
+	// purgeWait has the time of the oldest log start that waits, and the offset of the newest.
+	recordsWait atomic.Pointer[recordsWait]
+	purgeWait   atomic.Pointer[sighting]
 
 	mu                sync.Mutex
 	state             partitionState
@@ -75,6 +79,7 @@ type partition struct {
 	partialResponses int // consecutive responses that held only a partial batch
 	rangeTries       int
 	errorCount       int // consecutive responses with an error code or without disk space
+	held             heldProgress
 
 	deleteRetentionMillis int64 // cached delete.retention.ms of the source topic
 	deleteRetentionExpiry time.Time

@@ -71,7 +71,7 @@ func (w *Worker) processResponse(ctx context.Context, p *partition, queued queue
 	case VerdictAboveSourceEpoch:
 		w.evictPartition(p, BatchEpochAboveSource{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: view.SourceEpoch})
 	case VerdictAppend:
-		w.appendUnlessCompacted(ctx, p, local, queued, d)
+		w.appendAllowed(ctx, p, local, queued, d)
 	}
 }
 
@@ -233,6 +233,8 @@ func (w *Worker) failPartition(p *partition, err error) {
 // end.
 func (w *Worker) reportTruncation(p *partition, truncation Truncation, reason string) {
 	w.log.Warn("removed records from the local log to match the source", p.logField(), zap.String("reason", reason), zap.Int64("old_end", truncation.To), zap.Int64("first_removed_offset", truncation.From), zap.Int64("removed_records", truncation.Records))
+	p.held = heldProgress{} // the source may write other records at the offsets that it reported
+	p.purgeWait.Store(nil)
 	p.notify(Truncated{Truncation: truncation, Reason: reason})
 	p.resumeAtLogEnd()
 }

@@ -11,6 +11,9 @@ import (
 type Sink interface {
 	LocalLog
 	SinkWriter
+	// ExpiredBelow returns the offset, at most sourceStart, below which the topic's retention explains
+	// that the source has removed the records. sourceEnd is the source's high watermark.
+	ExpiredBelow(sourceStart, sourceEnd int64) int64
 }
 
 // LocalLog is read access to the local log of one partition.

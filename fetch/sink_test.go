@@ -26,6 +26,7 @@ type memSink struct {
 	events      []fetch.Event
 
 	appendErr     func() error  // if set, injects append errors
+	expired       int64         // retention explains the removal of the records below it
 	gate          chan struct{} // if set, appends block until it is closed
 	appends       int
 	inAppend      bool
@@ -177,6 +178,8 @@ func (s *memSink) RestartAt(_ context.Context, offset int64, why messages.Remova
 	s.signalChangeLocked()
 	return truncation, nil
 }
+
+func (s *memSink) ExpiredBelow(sourceStart, _ int64) int64 { return min(sourceStart, s.expired) }
 
 func (s *memSink) RaiseLogStart(_ context.Context, offset int64, _ messages.Removal) error {
 	s.mu.Lock()

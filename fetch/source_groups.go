@@ -38,6 +38,20 @@ func (s *Source) Groups(ctx context.Context) ([]SourceGroup, error) {
 	return groups, nil
 }
 
+// IsUnknownGroup reports whether err says that a group does not exist on the source.
+func IsUnknownGroup(err error) bool { return errors.Is(err, kerr.GroupIDNotFound) }
+
+// GroupShardEnds returns the end offsets of the source's __consumer_offsets by partition, with
+// NoOffset where one is unknown. It needs DESCRIBE on that topic, which managed clusters may hide.
+func (s *Source) GroupShardEnds(ctx context.Context) ([]int64, error) {
+	c, err := s.Topics(ctx, []string{messages.ConsumerOffsetsTopic})
+	t := c.Topics[messages.ConsumerOffsetsTopic]
+	if err != nil || t.Err != nil {
+		return nil, errors.Join(err, t.Err)
+	}
+	return s.EndOffsets(ctx, []SourceTopic{t})[t.Name], nil
+}
+
 // StreamsGroups returns the groups that use the streams protocol (KIP-1071).
 func StreamsGroups(groups []SourceGroup) []SourceGroup {
 	return slices.DeleteFunc(slices.Clone(groups), func(g SourceGroup) bool { return g.Type != "streams" })

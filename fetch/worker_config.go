@@ -54,6 +54,9 @@ type WorkerConfig struct {
 	// batch is appended alone. Default: responses are not split.
 	AppendBytesMax int
 
+	// Progress holds back progress topics and purges; nil means that they never wait.
+	Progress ProgressGate
+
 	Budget   *Budget  // memory limit for fetched data, shared by the node's workers; nil means no limit
 	Throttle Throttle // rate limit shared by the node's workers; nil means no throttling
 	Stats    *Stats   // optional collector for the metrics of all the node's workers

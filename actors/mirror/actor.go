@@ -289,6 +289,7 @@ func (m *mirrorActor) connect() {
 	rounds := m.observer
 	rounds.source, rounds.connErr = m.roundSource, m.connErr
 	m.workers.Go(func() { rounds.run(linked) })
+	m.workers.Go(func() { offsets.gate.run(linked) })
 	if m.connErr != nil {
 		m.log.Error("cannot create a source client from the mirror's configs; the next metadata refresh will retry", zap.Error(m.connErr))
 	}

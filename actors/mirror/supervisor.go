@@ -110,7 +110,7 @@ func (s *supervisor) mirrorsToRefresh(old *metadata.Image, m imageApplied) map[s
 
 func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
 	config, h := s.owner.config, &mirrorHandle{rounds: newRoundState()}
-	h.offsets = &offsetSync{mirror: name, host: config.Host, clock: config.Clock, requests: make(chan chan struct{})}
+	h.offsets = newOffsetSync(newProgressGate(config, name, h.rounds, &h.findings))
 	baseLog := config.Log.Named("mirror")
 	log := baseLog.With(zap.String(messages.FieldMirror, name))
 	h.pid = c.SpawnPrefix(actors.Props(config.Clock, log, func() actor.Actor {

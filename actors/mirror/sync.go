@@ -11,7 +11,6 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
-	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -134,11 +133,9 @@ func (m *mirrorActor) minSyncInterval() time.Duration {
 // syncer holds the inputs of a single sync run.
 type syncer struct {
 	refresher
-	listed []fetch.SourceGroup // cached list of the source's groups
-	round  *offsetRound        // statistics of the running group offset sync; nil when syncing configs or ACLs
-	peers  Peers
-	wall   clock.Clock
-	view   *SourceView
+	peers Peers
+	wall  clock.Clock
+	view  *SourceView
 	// healthy has the topics that the latest metadata refresh found on the source, neither deleted
 	// nor recreated. Only these topics are synced.
 	healthy      map[string]struct{}

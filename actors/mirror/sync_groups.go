@@ -59,44 +59,10 @@ func (e *groupErrors) join() error {
 	return fmt.Errorf("%d failures, such as: %w", e.count, errors.Join(e.shown...))
 }
 
-// syncGroups copies consumer group offsets. A failure in one group does not affect the others.
-func (s *syncer) syncGroups(ctx context.Context, topics []*metadata.Topic) error {
-	mi := s.host.Image().Mirror(s.mirror)
-	if mi == nil {
-		return nil
-	}
-	include, exclude, err := groupPatterns(mi)
-	if err != nil {
-		return err
-	}
-	var errs groupErrors
-	listed, err := s.listGroups(ctx)
-	errs.add(err) // continue with the groups of the brokers that responded
-	if err == nil {
-		s.noteStreamsGroups(consumerGroups(fetch.StreamsGroups(listed), include, exclude))
-	}
-	names := consumerGroups(listed, include, exclude)
-	active := map[string]struct{}{}
-	for _, t := range topics {
-		active[t.Name] = struct{}{}
-	}
-	errs.merge(forEachChunk(names, func(part []string, errs *groupErrors) { s.syncGroupChunk(ctx, part, active, errs) }))
-	return errs.join()
-}
-
-// listGroups lists the source's groups and caches the result until this offset sync ends.
-func (s *syncer) listGroups(ctx context.Context) ([]fetch.SourceGroup, error) {
-	if s.listed != nil {
-		return s.listed, nil
-	}
-	listed, err := s.source.Groups(ctx)
-	if err == nil {
-		s.listed = listed
-	}
-	return listed, err
-}
-
 func groupPatterns(mi *metadata.Mirror) (include, exclude *messages.Patterns, err error) {
+	if mi == nil {
+		return nil, nil, messages.ErrUnknownMirror
+	}
 	v := config.MirrorValues(mi.Configs)
 	if include, err = messages.CompilePatterns(v.List(config.MirrorGroupsInclude)); err != nil {
 		return nil, nil, fmt.Errorf("%s: %w", config.MirrorGroupsInclude, err)
@@ -107,68 +73,118 @@ func groupPatterns(mi *metadata.Mirror) (include, exclude *messages.Patterns, er
 	return include, exclude, nil
 }
 
-// forEachChunk calls f concurrently for chunks of names and merges the errors.
-func forEachChunk(names []string, f func(part []string, errs *groupErrors)) groupErrors {
-	all := make([]groupErrors, (len(names)+groupChunkSize-1)/groupChunkSize)
-	actors.Parallel(len(all), groupChunkParallelism, func(i int) {
-		f(names[i*groupChunkSize:min(len(names), (i+1)*groupChunkSize)], &all[i])
-	})
-	var errs groupErrors
-	for _, e := range all {
-		errs.merge(e)
+// listGroups updates the schedule with the source's groups.
+func (s *syncer) listGroups(ctx context.Context, schedule *groupSchedule) error {
+	include, exclude, err := groupPatterns(s.host.Image().Mirror(s.mirror))
+	if err != nil {
+		return err
 	}
-	return errs
+	listed, err := s.source.Groups(ctx) // after an error, continue with the groups of the brokers that responded
+	total := len(listed)
+	listed = slices.DeleteFunc(listed, func(g fetch.SourceGroup) bool { return !include.Match(g.Name) || exclude.Match(g.Name) })
+	if schedule.list(listed, total, err == nil, s.wall.Now()); err != nil {
+		return err
+	}
+	var names []string
+	for _, g := range fetch.StreamsGroups(listed) {
+		names = append(names, g.Name)
+	}
+	s.noteStreamsGroups(names)
+	return nil
 }
 
-// syncGroupChunk reads the groups' offsets from the source, limits each to the offset range of the
-// local log, and commits them in this cluster. Only the topics in active are synced.
-func (s *syncer) syncGroupChunk(ctx context.Context, names []string, active map[string]struct{}, errs *groupErrors) {
-	if ctx.Err() != nil {
-		errs.add(context.Cause(ctx))
-		return
+// forEachChunk calls f concurrently for chunks of names and merges the results and the errors.
+func forEachChunk[V any](ctx context.Context, names []string, f func(part []string, errs *groupErrors) map[string]V) (map[string]V, error) {
+	count := (len(names) + groupChunkSize - 1) / groupChunkSize
+	results, failures := make([]map[string]V, count), make([]groupErrors, count)
+	actors.Parallel(count, groupChunkParallelism, func(i int) {
+		if failures[i].add(context.Cause(ctx)); ctx.Err() == nil {
+			results[i] = f(names[i*groupChunkSize:min(len(names), (i+1)*groupChunkSize)], &failures[i])
+		}
+	})
+	all := map[string]V{}
+	var errs groupErrors
+	for i := range count {
+		maps.Copy(all, results[i])
+		errs.merge(failures[i])
 	}
-	source := s.source.GroupsOffsets(ctx, names)
-	topics := map[string]struct{}{}
-	for name, g := range source {
-		errs.add(g.Err)
-		s.round.offsets.Add(int64(len(g.Offsets)))
-		for tp := range g.Offsets {
-			if _, ok := active[tp.Topic]; ok {
-				topics[tp.Topic] = struct{}{}
+	return all, errs.join()
+}
+
+// readGroups returns the offsets of consumer groups on the source. It omits the groups that fail,
+// which does not affect the others.
+func (s *syncer) readGroups(ctx context.Context, names []string) (map[string]committedOffsets, error) {
+	return forEachChunk(ctx, names, func(part []string, errs *groupErrors) map[string]committedOffsets {
+		out := map[string]committedOffsets{}
+		for name, g := range s.source.GroupsOffsets(ctx, part) {
+			if g.Err == nil || fetch.IsUnknownGroup(g.Err) { // it may have been deleted since it was listed
+				out[name] = g.Offsets
 			} else {
-				delete(g.Offsets, tp)
+				errs.add(g.Err)
 			}
 		}
-		if len(g.Offsets) == 0 {
-			delete(source, name)
+		return out
+	})
+}
+
+// shortfall says why a group's offsets here are not those that were read. The zero value means that
+// they are.
+type shortfall struct {
+	skipped []string // topics whose offsets could not be stored
+	behind  []string // topics whose offsets were lowered to the end of a log that is still catching up
+}
+
+// findShortfall compares a group's offsets with the local logs.
+func findShortfall(offsets committedOffsets, ranges map[messages.TopicPartition]logRange) (out shortfall) {
+	for tp, c := range offsets {
+		switch r, ok := ranges[tp]; {
+		case !ok && !slices.Contains(out.skipped, tp.Topic):
+			out.skipped = append(out.skipped, tp.Topic)
+		case ok && r.behind && c.Offset > r.end && !slices.Contains(out.behind, tp.Topic):
+			out.behind = append(out.behind, tp.Topic)
 		}
 	}
-	if len(source) == 0 {
-		return
-	}
-	sorted := slices.Sorted(maps.Keys(topics))
-	ranges := s.queryLogRanges(ctx, sorted, errs)
-	local := s.queryLocalGroups(ctx, slices.Sorted(maps.Keys(source)), sorted, errs)
-	var commits []*pb.GroupOffsets
-	for _, name := range slices.Sorted(maps.Keys(source)) {
-		s.round.recordSkippedTopics(maps.Keys(source[name].Offsets), ranges)
-		if g := planGroupOffsets(name, source[name].Offsets, ranges, local[name]); g != nil {
-			commits = append(commits, g)
+	return out
+}
+
+// storeGroups limits the groups' offsets to the offset ranges of the local logs, and stores them in
+// this cluster. The groups must all be share groups, or none. The result may lack groups after an error.
+func (s *syncer) storeGroups(ctx context.Context, source map[string]committedOffsets, share bool) (map[string]shortfall, error) {
+	return forEachChunk(ctx, slices.Sorted(maps.Keys(source)), func(names []string, errs *groupErrors) map[string]shortfall {
+		set := map[string]struct{}{}
+		for _, name := range names {
+			for tp := range source[name] {
+				set[tp.Topic] = struct{}{}
+			}
 		}
-	}
-	s.commitOffsets(ctx, commits, errs)
+		topics := slices.Sorted(maps.Keys(set))
+		ranges := s.queryLogRanges(ctx, topics, errs)
+		if share {
+			s.storeShareChunk(ctx, names, source, ranges, errs)
+		} else {
+			local := s.queryLocalGroups(ctx, names, topics, errs)
+			var commits []*pb.GroupOffsets
+			for _, name := range names {
+				if g := planGroupOffsets(name, source[name], ranges, local[name]); g != nil {
+					commits = append(commits, g)
+				}
+			}
+			s.commitOffsets(ctx, commits, errs)
+		}
+		if errs.count > 0 {
+			return nil
+		}
+		out := map[string]shortfall{}
+		for _, name := range names {
+			out[name] = findShortfall(source[name], ranges)
+		}
+		return out
+	})
 }
 
 // queryLogRanges asks this cluster's partition leaders for the start and end offsets of the topics'
-// logs. It omits partitions whose leader does not respond, and topics that were recreated on the
-// source.
+// logs. It omits partitions whose leader does not respond.
 func (s *syncer) queryLogRanges(ctx context.Context, topics []string, errs *groupErrors) map[messages.TopicPartition]logRange {
-	replaced, err := s.findReplacedTopics(ctx, topics)
-	if err != nil {
-		errs.add(err)
-		return nil
-	}
-	topics = slices.DeleteFunc(slices.Clone(topics), func(name string) bool { return replaced[name] })
 	nodes := map[messages.NodeID]struct{}{}
 	image := s.host.Image()
 	for _, name := range topics {

@@ -6,7 +6,6 @@ import (
 
 	"kagami/fetch"
 	"kagami/messages"
-	"kagami/messages/groups"
 	pb "kagami/messages/proto"
 )
 
@@ -43,7 +42,7 @@ type localGroup struct {
 // planGroupOffsets returns a group's source offsets, limited to the ranges of the local logs, for
 // committing in this cluster. It returns nil if there are none, if the group is in use here, or if
 // its state here could not be read (local is nil).
-func planGroupOffsets(group string, source map[messages.TopicPartition]fetch.CommittedOffset, ranges map[messages.TopicPartition]logRange, local *localGroup) *pb.GroupOffsets {
+func planGroupOffsets(group string, source committedOffsets, ranges map[messages.TopicPartition]logRange, local *localGroup) *pb.GroupOffsets {
 	if local == nil || local.live {
 		return nil
 	}
@@ -67,17 +66,4 @@ func planGroupOffsets(group string, source map[messages.TopicPartition]fetch.Com
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	return out
-}
-
-// consumerGroups returns the sorted names of the groups to sync. Every type except share groups
-// commits ordinary offsets, including streams groups (KIP-1071).
-func consumerGroups(listed []fetch.SourceGroup, include, exclude *messages.Patterns) []string {
-	var out []string
-	for _, g := range listed {
-		if g.Type != groups.TypeShare && include.Match(g.Name) && !exclude.Match(g.Name) {
-			out = append(out, g.Name)
-		}
-	}
-	slices.Sort(out)
-	return slices.Compact(out)
 }

@@ -3,9 +3,8 @@ package mirror
 import (
 	"context"
 	"fmt"
-	"iter"
+	"maps"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -23,23 +22,26 @@ const (
 	// finalReachabilityTimeout, so that a dead source barely delays the failover.
 	reachabilityTimeout      = 5 * time.Second
 	finalReachabilityTimeout = 300 * time.Millisecond
-	// offsetSyncTick is how often the offset sync checks whether its configured interval has changed
-	// or this node has become the mirror's coordinator.
+	// offsetSyncTick is how often the offset sync checks whether offsets may take effect, its configured
+	// interval has changed, or this node has become the mirror's coordinator.
 	offsetSyncTick = 250 * time.Millisecond
+	// finalRoundTimeout limits the wait for the round that follows the sync before a stop.
+	finalRoundTimeout = time.Second
 	// The offset sync pauses between runs for long enough to keep its reads from the source below
 	// these rates.
-	syncGroupsPerSecond  = 500
+	syncGroupsPerSecond  = 2000
 	syncOffsetsPerSecond = 20_000
 )
 
-// offsetSync schedules the copying of one mirror's group offsets; sync_groups.go and
-// sync_share_groups.go do the copying. It has its own goroutine and source connection, so slow
-// config or ACL requests do not delay it. Syncs run one at a time, so that an older sync cannot
-// overwrite the offsets that a newer one has copied.
+// offsetSync schedules the copying of one mirror's group offsets; sync_offsets_copy.go does the
+// copying. It has its own goroutine and source connection, so slow config or ACL requests do not
+// delay it. Offsets that it reads take effect once the gate's horizon has passed the read.
 type offsetSync struct {
 	mirror string
 	host   Host
 	clock  clock.Clock
+	gate   *progressGate
+	store  chan *offsetStore // has one element; see withStore
 	// template holds the source metadata and other inputs that each offset sync copies when it
 	// starts. Every successful metadata refresh replaces the template. It is nil until the first
 	// refresh on the current connection.
@@ -53,7 +55,31 @@ type offsetSync struct {
 	freshness atomic.Pointer[offsetFreshness]
 }
 
-// offsetFreshness records when group offsets were last synced without errors. It is immutable.
+func newOffsetSync(gate *progressGate) *offsetSync {
+	o := &offsetSync{mirror: gate.mirror, host: gate.Host, clock: gate.Clock, gate: gate, store: make(chan *offsetStore, 1), requests: make(chan chan struct{})}
+	o.store <- &offsetStore{shortfalls: map[string]shortfall{}}
+	return o
+}
+
+// withStore calls f with exclusive use of the store, unless ctx ends first. The store is never held
+// during a request to the source, so a dead source does not delay f.
+func (o *offsetSync) withStore(ctx context.Context, f func(*offsetStore)) {
+	select {
+	case st := <-o.store:
+		f(st)
+		o.gate.heldGroups.Store(new(st.held.groupNames(heldGroupsShown)))
+		o.store <- st
+	case <-ctx.Done():
+	}
+}
+
+// forget starts over, without the offsets that were read so far.
+func (o *offsetSync) forget(ctx context.Context, r *offsetReader) {
+	*r = offsetReader{schedule: newGroupSchedule()}
+	o.withStore(ctx, func(st *offsetStore) { *st = offsetStore{shortfalls: map[string]shortfall{}} })
+}
+
+// offsetFreshness records the last offset sync without errors that has taken effect. It is immutable.
 type offsetFreshness struct {
 	// mirror is the start time of the mirror's last successful offset sync. Before the first sync,
 	// it is the time at which this node became the mirror's coordinator.
@@ -84,12 +110,14 @@ func (f *offsetFreshness) lastSync(t *metadata.Topic) (topicSync, bool) {
 func (o *offsetSync) run(ctx context.Context, source *fetch.Source) {
 	var ended time.Time
 	var pauseMin time.Duration
+	var reader offsetReader
+	o.forget(ctx, &reader)
 	tick := make(chan struct{}, 1)
 	for ctx.Err() == nil {
 		mi := o.host.Image().Mirror(o.mirror)
-		wait, due := offsetSyncTick, false
+		wait, due, interval := offsetSyncTick, false, time.Duration(0)
 		if mi != nil {
-			interval := time.Duration(config.MirrorValues(mi.Configs).Int64(config.MirrorGroupsSyncInterval)) * time.Millisecond
+			interval = time.Duration(config.MirrorValues(mi.Configs).Int64(config.MirrorGroupsSyncInterval)) * time.Millisecond
 			if left := ended.Add(max(interval, pauseMin)).Sub(o.clock.Now()); left <= wait {
 				if due = true; left > 0 {
 					wait = left
@@ -111,10 +139,21 @@ func (o *offsetSync) run(ctx context.Context, source *fetch.Source) {
 			due, waiting = true, append(o.drainRequests(), done)
 		}
 		stop()
+		scale := int(max(1, min(interval, time.Hour)/time.Second))
+		if len(waiting) > 0 {
+			scale, reader.schedule.relistAt = finalSyncScale, time.Time{}
+		}
 		if due {
-			if pause, ran := o.syncOnce(ctx, source); ran {
+			if pause, ran := o.syncOnce(ctx, source, &reader, scale); ran {
 				ended, pauseMin = o.clock.Now(), pause
 			}
+		}
+		o.release(ctx)
+		if len(waiting) > 0 && len(*o.gate.heldGroups.Load()) > 0 && !o.unreachable.Load() {
+			limited, cancel := context.WithTimeoutCause(ctx, finalRoundTimeout, messages.ErrTimedOut)
+			o.gate.catchUp(limited)
+			cancel()
+			o.release(ctx)
 		}
 		for _, done := range waiting {
 			close(done)
@@ -135,10 +174,11 @@ func (o *offsetSync) drainRequests() (waiting []chan struct{}) {
 	}
 }
 
-// syncOnce copies the group offsets if this node coordinates the mirror and has source metadata. It
-// returns the minimum pause before the next sync.
-func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source) (pause time.Duration, ran bool) {
+// syncOnce reads the groups that are due, if this node coordinates the mirror and has source
+// metadata. It returns the minimum pause before the next sync.
+func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source, r *offsetReader, scale int) (pause time.Duration, ran bool) {
 	if !o.host.Coordinates(o.mirror) {
+		o.forget(ctx, r)
 		o.freshness.Store(nil)
 		return 0, false
 	}
@@ -149,9 +189,10 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source) (pause 
 		return 0, false
 	}
 	s := *template
-	s.source, s.round = source, &offsetRound{}
-	topics := s.healthyActiveTopics()
+	s.source = source
+	topics := s.activeTopicSet()
 	if len(topics) == 0 {
+		o.forget(ctx, r)
 		return 0, false
 	}
 	reachable := s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.checkSourceReachable(ctx, reachabilityTimeout) })
@@ -159,14 +200,57 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source) (pause 
 	if !reachable {
 		return 0, true
 	}
-	consumers := s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.recordRefusal(SyncGroups, s.syncGroups(ctx, topics)) })
-	shares := s.runTask(ctx, SyncShareGroups, func(ctx context.Context) error {
-		return s.recordRefusal(SyncShareGroups, s.syncShareGroups(ctx, topics))
+	o.withStore(ctx, func(st *offsetStore) {
+		maps.DeleteFunc(st.shortfalls, func(name string, _ shortfall) bool { return r.schedule.byName[name] == nil })
+		for name := range st.shortfalls {
+			r.schedule.byName[name].retry = true
+		}
 	})
-	if consumers && shares {
-		o.recordSuccessfulSync(began, topics, s.round)
+	read := r.read(ctx, &s, o, topics, scale)
+	o.withStore(ctx, func(st *offsetStore) {
+		for name := range read.ready {
+			st.held.forget(name)
+		}
+		if !st.store(ctx, &s, read.ready) {
+			read.waiting.whole = nil
+		}
+		st.held.add(read.waiting)
+	})
+	return offsetSyncPause(read.rereadGroups, int64(read.rereadOffsets), o.clock.Now().Sub(began)), true
+}
+
+// release stores the offsets that the horizon has passed.
+func (o *offsetSync) release(ctx context.Context) {
+	s := o.template.Load()
+	if s == nil || !o.host.Coordinates(o.mirror) {
+		return
 	}
-	return offsetSyncPause(len(s.listed), s.round.offsets.Load(), o.clock.Now().Sub(began)), true
+	o.withStore(ctx, func(st *offsetStore) {
+		read := st.held.release(o.gate.Horizon())
+		if (len(read.groups) == 0 || st.store(ctx, s, read.groups)) && read.whole != nil {
+			o.recordSync(read.whole.began, read.whole, st)
+		}
+	})
+}
+
+// takeLatest stores the newest known offsets of the topics, without regard to the horizon.
+func (o *offsetSync) takeLatest(ctx context.Context, names []string) {
+	s := o.template.Load()
+	if s == nil || len(names) == 0 {
+		return
+	}
+	topics := map[string]bool{}
+	for _, name := range names {
+		topics[name] = true
+	}
+	o.withStore(ctx, func(st *offsetStore) {
+		read := st.held.takeNewest(topics)
+		if f := o.freshness.Load(); st.store(ctx, s, read.groups) && read.whole != nil && f != nil {
+			taken := wholeSync{began: read.whole.began, topics: maps.Clone(read.whole.topics)}
+			maps.DeleteFunc(taken.topics, func(name string, _ *metadata.Topic) bool { return !topics[name] })
+			o.recordSync(f.mirror, &taken, st)
+		}
+	})
 }
 
 // offsetSyncPause returns the minimum pause before the next offset sync. The pause is longer if the
@@ -175,36 +259,24 @@ func offsetSyncPause(groups int, offsets int64, took time.Duration) time.Duratio
 	return max(time.Duration(groups)*time.Second/syncGroupsPerSecond, time.Duration(offsets)*time.Second/syncOffsetsPerSecond, min(took, reachabilityTimeout))
 }
 
-// offsetRound collects statistics from the goroutines of one offset sync round.
-type offsetRound struct {
-	offsets atomic.Int64 // number of offsets read from the source
-	skipped sync.Map     // names of topics with a partition whose local offset range was unavailable
-	// behind has the names of topics with a partition that was still catching up, so that its offsets
-	// may have been lowered to a local log end far below the source's.
-	behind sync.Map
-}
-
-func (r *offsetRound) recordSkippedTopics(committed iter.Seq[messages.TopicPartition], ranges map[messages.TopicPartition]logRange) {
-	for tp := range committed {
-		if local, ok := ranges[tp]; !ok {
-			r.skipped.Store(tp.Topic, nil)
-		} else if local.behind {
-			r.behind.Store(tp.Topic, nil)
+// recordSync records that the offsets of a sync have taken effect. mirror becomes offsetFreshness.mirror.
+func (o *offsetSync) recordSync(mirror time.Time, sync *wholeSync, st *offsetStore) {
+	skipped, behind := map[string]bool{}, map[string]bool{}
+	for _, short := range st.shortfalls {
+		for _, topic := range short.skipped {
+			skipped[topic] = true
+		}
+		for _, topic := range short.behind {
+			behind[topic] = true
 		}
 	}
-}
-
-func (o *offsetSync) recordSuccessfulSync(began time.Time, topics []*metadata.Topic, round *offsetRound) {
-	previous, next := o.freshness.Load(), &offsetFreshness{mirror: began, topics: map[string]topicSync{}}
+	previous, next := o.freshness.Load(), &offsetFreshness{mirror: mirror, topics: map[string]topicSync{}}
 	for _, t := range o.host.Image().TopicsOfMirror(o.mirror) {
-		if last, ok := previous.lastSync(t); ok {
+		last, ok := previous.lastSync(t)
+		if synced := sync.topics[t.Name]; synced != nil && !skipped[t.Name] && (!ok || !last.began.After(sync.began)) {
+			next.topics[t.Name] = topicSync{topic: synced, began: sync.began, current: !behind[t.Name]}
+		} else if ok {
 			next.topics[t.Name] = topicSync{topic: last.topic, began: last.began}
-		}
-	}
-	for _, t := range topics {
-		if _, skipped := round.skipped.Load(t.Name); !skipped {
-			_, behind := round.behind.Load(t.Name)
-			next.topics[t.Name] = topicSync{topic: t, began: began, current: !behind}
 		}
 	}
 	o.freshness.Store(next)
@@ -249,21 +321,28 @@ func (o *offsetSync) syncBeforeStop(ctx context.Context) {
 // SyncOffsets syncs a mirror's group offsets immediately and returns, for each topic, how long ago
 // its offsets were last synced. If ctx ends first, the result reflects earlier syncs. SyncOffsets
 // fails with [messages.ErrNotLeader] unless this node coordinates the mirror.
-func (ms *Manager) SyncOffsets(ctx context.Context, mirror string) (*pb.SyncedOffsets, error) {
+//
+// It does not wait for partitions that hold the offsets back. The topics in latest take the newest
+// known offsets regardless, even if the source is down.
+func (ms *Manager) SyncOffsets(ctx context.Context, mirror string, latest ...string) (*pb.SyncedOffsets, error) {
 	h := ms.findHandle(mirror)
 	if h == nil || !ms.config.Host.Coordinates(mirror) {
 		return nil, fmt.Errorf("coordinator of mirror %s: %w", mirror, messages.ErrNotLeader)
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	requested := ms.config.Clock.Now()
+	h.offsets.takeLatest(ctx, latest) // first, because the sync may take all the time
+	syncing, cancel := context.WithCancel(ctx)
+	defer cancel()
 	// Sync in a goroutine, because the Kafka client does not return promptly if ctx ends while it
 	// is connecting.
 	ms.workers.Go(func() {
 		defer cancel()
-		h.offsets.syncBeforeStop(ctx)
+		h.offsets.syncBeforeStop(syncing)
 	})
-	<-ctx.Done()
+	<-syncing.Done()
+	if ctx.Err() == nil {
+		h.offsets.takeLatest(ctx, latest)
+	}
 	out := &pb.SyncedOffsets{}
 	f, now := h.offsets.freshness.Load(), ms.config.Clock.Now()
 	for _, t := range ms.config.Host.Image().TopicsOfMirror(mirror) {

@@ -83,8 +83,13 @@ func (n *Node) dispatchQuery(ctx context.Context, name string, q *pb.Query) (*pb
 		if name == actors.NodeActor {
 			ctx, cancel := context.WithTimeoutCause(ctx, finalSyncTimeout-finalSyncMargin, messages.ErrTimedOut)
 			defer cancel()
-			s, err := n.Mirrors.SyncOffsets(ctx, kind.SyncOffsets.GetMirror())
+			s, err := n.Mirrors.SyncOffsets(ctx, kind.SyncOffsets.GetMirror(), kind.SyncOffsets.GetLatestTopics()...)
 			return &pb.QueryResult{Result: &pb.QueryResult_SyncedOffsets{SyncedOffsets: s}}, err
+		}
+	case *pb.Query_Horizon:
+		if name == actors.NodeActor {
+			h, err := n.Mirrors.Horizon(kind.Horizon.GetMirror())
+			return &pb.QueryResult{Result: &pb.QueryResult_Horizon{Horizon: h}}, err
 		}
 	case *pb.Query_PartitionState:
 		if rest, ok := strings.CutPrefix(name, partActorPrefix); ok {

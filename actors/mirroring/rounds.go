@@ -52,8 +52,9 @@ func (n *Node) cover(request mirror.CoverRequest) mirror.CoverResponse {
 		}
 		p.ValidAt = max(0, p.ValidAt-ahead)
 		reached := h.Lag().Cover(now, p.RoundEnd, p.ISRShortfall)
-		progress := h.Lag().Snapshot().Progress
-		if state := h.Status().State; (state == messages.StatePaused || state == messages.StateFailed) && progress.SeenAt != 0 && progress.End == p.Offset {
+		lag, state := h.Lag().Snapshot(), h.Status().State
+		progress, halted := lag.Progress, state == messages.StatePaused || state == messages.StateFailed || lag.LastError != nil
+		if halted && (progress.SeenAt != 0 && progress.End == p.Offset || p.Offset == 0) {
 			reached = p.Round // nothing is fetched, but the source has no new records either
 		}
 		response[i] = &mirror.CoveredPartition{

@@ -265,7 +265,11 @@ func TestOffsetsOfManyGroupsAreFetchedInFewRequests(t *testing.T) {
 		return err
 	})
 	t.Logf("%d groups in %s, %d requests for their offsets", count, time.Since(began).Round(time.Millisecond), len(src.Seen(9)))
-	require.Less(t, len(src.Seen(9)), count/20)
+	requests, reads := len(src.Seen(9)), 0
+	for _, times := range groupReads(src) {
+		reads += times
+	}
+	require.Less(t, requests, reads/20)
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
 }
 
@@ -304,9 +308,18 @@ func TestFinalOffsetSyncReportsWhichTopicsWereSynced(t *testing.T) {
 	require.Contains(t, n.Mirrors.OffsetSyncAges(), "m")
 
 	n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "paused"}}})
+	commitOnSource(src, "g", at, 11)
+	testkit.Eventually(t, sync)
+	require.EqualValues(t, 11, n.committedPosition("g", at).Offset)
+
 	src.Update(func(s *stub.State) { s.Topics["recreated"].ID = messages.TopicID{10} })
 	commitOnSource(src, "g", at, 17)
-	testkit.Eventually(t, sync)
+	require.False(t, sync(), "the results may be in the recreated topic")
+	require.EqualValues(t, 11, n.committedPosition("g", at).Offset)
+	testkit.Eventually(t, func() bool {
+		got = n.FinalOffsetSync(t.Context(), "m", "t", "recreated")
+		return got["t"].Final
+	})
 	require.EqualValues(t, 17, n.committedPosition("g", at).Offset)
 	for _, topic := range []string{"paused", "recreated"} {
 		require.Contains(t, got, topic)

@@ -46,6 +46,7 @@ type replicaChanger interface {
 
 type replicaCopier interface {
 	SetSourceLogStart(offset int64)
+	ExpiredBelow(sourceStart, sourceEnd int64) int64
 	AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error)
 	// RestartAt empties the log and restarts it at the given offset. It also returns the replica's
 	// new generation, a fencing token that later calls of AppendMirrorAt must pass.

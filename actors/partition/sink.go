@@ -184,6 +184,11 @@ func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.
 	})
 }
 
+// ExpiredBelow implements [fetch.Sink].
+func (s *replicaSink) ExpiredBelow(sourceStart, sourceEnd int64) int64 {
+	return s.replica.ExpiredBelow(sourceStart, sourceEnd)
+}
+
 // RaiseLogStart implements [fetch.SinkWriter].
 func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64, why messages.Removal) error {
 	s.replica.SetSourceLogStart(offset)

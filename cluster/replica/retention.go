@@ -12,6 +12,7 @@ import (
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence"
+	"kagami/persistence/quarantine"
 )
 
 // idleRounds is the number of retention intervals over which the checks of idle logs are spread. A
@@ -111,6 +112,16 @@ func (r *Replica) SetSourceLogStart(offset int64) {
 	if r.sourceStart.Swap(offset) != offset {
 		r.retained.Store(messages.NoOffset) // makes the next retention round check this log
 	}
+}
+
+// ExpiredBelow returns the offset, at most sourceStart, below which the topic's retention settings
+// explain that the source has removed the records. sourceEnd is the source's log end.
+func (r *Replica) ExpiredBelow(sourceStart, sourceEnd int64) int64 {
+	if r.quarantine == nil { // the settings are unknown
+		return min(sourceStart, r.logStart.Load())
+	}
+	current, _ := r.quarantine.Policies(r.tp.Topic)
+	return r.quarantine.firstRetainedOffset(r.log, min(sourceStart, r.end.Load()), sourceEnd, []quarantine.Policy{current})
 }
 
 // ApplyRetention deletes the segments that have expired under policy p and returns their number. It

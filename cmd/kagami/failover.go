@@ -31,7 +31,11 @@ Records that have not been copied are lost. If the source is healthy, use kagami
 		Example: "  kagami failover\n  kagami failover --mirror dr --topics 'orders.*' --yes",
 	}
 	addTimeoutFlag(cmd, failoverTimeout)
-	addFailoverFlags(cmd, failover.Failover)
+	latest := cmd.Flags().Bool("latest", false, "use the newest known group offsets, even if consumers then skip work whose results were not copied")
+	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, o failover.Options) (*failover.Report, error) {
+		o.Latest = *latest
+		return failover.Failover(ctx, dst, o)
+	})
 	return cmd
 }
 

@@ -251,7 +251,10 @@ func (r *randomRun) awaitConvergence() {
 			})
 			x.checkRecords()
 			if m := &x.partitions[p]; hold == "" {
-				*m = partitionModel{log: m.log}
+				was := *m
+				if *m = (partitionModel{log: m.log}); m.log.start < x.peer.partitions[p].log.start {
+					m.deletedBelow = was.deletedBelow // the purge is still held back
+				}
 			} else if !m.held {
 				x.logf("(%s-%d is held: %s)", x.name, p, hold)
 				m.held = true
@@ -298,10 +301,28 @@ func (s *siteTopic) compareWithSource(p int32) error {
 		return !slices.ContainsFunc(b.records, func(rec loggedRecord) bool { return rec.offset >= a.start && !s.isPresentOrCompacted(rec, a.records) })
 	}
 	sameTopic := s.site.image().Topic(s.name).ID == s.peer.site.image().Topic(s.name).ID
-	if !sameTopic || ours.end != theirs.end || ours.start < theirs.start || !covers(ours, theirs) || !covers(theirs, ours) {
+	if !sameTopic || ours.end != theirs.end || ours.start < theirs.start && !s.site.mayHoldPurges() || !covers(ours, theirs) || !covers(theirs, ours) {
 		return fmt.Errorf("MIRRORING with lag 0, but the copy has %v and the source has %v (same topic id: %t)", ours, theirs, sameTopic)
 	}
 	return nil
+}
+
+// mayHoldPurges reports whether the site has a partition that cannot follow its source. The log start
+// of the others then waits for it.
+func (s *randomSite) mayHoldPurges() bool {
+	return slices.ContainsFunc(s.topics, func(x *siteTopic) bool {
+		return x.isMirrorTopic() && (!x.shouldBeMirroring() || x.peer.isMirrorTopic())
+	}) ||
+		slices.ContainsFunc(s.topics, (*siteTopic).isHalted)
+}
+
+func (s *siteTopic) isHalted() bool {
+	for p := range int32(randomPartitions) {
+		if status, err := s.status(p); err == nil && status.Hold != "" {
+			return true
+		}
+	}
+	return false
 }
 
 // readLog returns a partition's data records, committed or not.

@@ -55,6 +55,12 @@ groups:
         annotations:
           summary: "The group offsets of mirror {{ $labels.mirror }} are {{ $value | humanizeDuration }} old."
           runbook_url: docs/how-to/alerts.md#kagamigroupoffsetsstale
+      - alert: KagamiProgressAheadOfResults
+        expr: max by (job, mirror) (kagami_mirror_findings{kind="progress-ahead"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The group offsets of mirror {{ $labels.mirror }} are ahead of their results, so work may be skipped after a failover."
+          runbook_url: docs/how-to/alerts.md#kagamiprogressaheadofresults
       - alert: KagamiRecordsQuarantined
         expr: sum by (job, instance) (kagami_quarantine_entries) > sum by (job, instance) (kagami_quarantine_entries offset 15m)
         labels: {severity: warning}

@@ -111,6 +111,20 @@ tests:
       - {alertname: KagamiGroupOffsetsStale, eval_time: 21m}
   - interval: 1m
     input_series:
+      - {series: 'kagami_mirror_findings{job="kagami", instance="b1", mirror="dr", kind="progress-held", severity="note"}', values: 1x4 stale}
+      - {series: 'kagami_mirror_findings{job="kagami", instance="b1", mirror="dr", kind="progress-ahead", severity="risk"}', values: _x5 1x4 stale}
+    alert_rule_test:
+      - {alertname: KagamiProgressAheadOfResults, eval_time: 3m}
+      - alertname: KagamiProgressAheadOfResults
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kagami, mirror: dr}
+            exp_annotations:
+              summary: The group offsets of mirror dr are ahead of their results, so work may be skipped after a failover.
+              runbook_url: docs/how-to/alerts.md#kagamiprogressaheadofresults
+      - {alertname: KagamiProgressAheadOfResults, eval_time: 12m}
+  - interval: 1m
+    input_series:
       - {series: 'kagami_quarantine_entries{job="kagami", instance="b1", reason="source-deleted"}', values: 0x59}
       - {series: 'kagami_quarantine_entries{job="kagami", instance="b1", reason="source-diverged"}', values: _x20 1x39}
       - {series: 'kagami_quarantine_entries{job="kagami", instance="b2", reason="source-diverged"}', values: 4x59}

@@ -134,9 +134,10 @@ func TestRevokedSourceACLStopsOnlyTheSyncThatNeedsIt(t *testing.T) {
 
 	nodetest.CreateACLs(t, admin, describe)
 	nodetest.DeleteACLs(t, admin, read)
-	mirrored := l.produceRecord()
 	awaitError("m", "t", "TOPIC_AUTHORIZATION_FAILED")
-	awaitAllExcept("data")
+	awaitAllExcept("data") // first, because a record that cannot be copied holds the offsets back
+	mirrored := l.produceRecord()
+	testkit.Await(t, "configs", l.changeConfig())
 	require.Error(t, mirrored(), "no data without READ")
 	nodetest.CreateACLs(t, admin, read)
 	testkit.Await(t, "data again", mirrored)

@@ -25,6 +25,8 @@ const (
 	KindNotStarted        Kind = "not-started"        // a selected source topic could not be created here
 	KindMissingPartitions Kind = "missing-partitions" // a source topic has partitions that could not be created here
 	KindDeleted           Kind = "deleted"            // the source no longer has a mirrored topic
+	KindProgressHeld      Kind = "progress-held"      // a partition that lacks records keeps progress from taking effect
+	KindNewerOffsets      Kind = "newer-offsets"      // groups have newer offsets on the source than those in effect
 	KindDefaultExclude    Kind = "default-exclude"    // only the default exclude pattern keeps a topic from being mirrored
 )
 

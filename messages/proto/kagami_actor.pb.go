@@ -276,6 +276,7 @@ type Query struct {
 	//	*Query_ShareStates
 	//	*Query_SyncOffsets
 	//	*Query_ClampOffsets
+	//	*Query_Horizon
 	Query         isQuery_Query `protobuf_oneof:"query"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -435,6 +436,15 @@ func (x *Query) GetClampOffsets() *ClampOffsets {
 	return nil
 }
 
+func (x *Query) GetHorizon() *HorizonQuery {
+	if x != nil {
+		if x, ok := x.Query.(*Query_Horizon); ok {
+			return x.Horizon
+		}
+	}
+	return nil
+}
+
 type isQuery_Query interface {
 	isQuery_Query()
 }
@@ -492,6 +502,10 @@ type Query_ClampOffsets struct {
 	ClampOffsets *ClampOffsets `protobuf:"bytes,21,opt,name=clamp_offsets,json=clampOffsets,oneof"`
 }
 
+type Query_Horizon struct {
+	Horizon *HorizonQuery `protobuf:"bytes,30,opt,name=horizon,oneof"`
+}
+
 func (*Query_PartitionState) isQuery_Query() {}
 
 func (*Query_MirrorSummary) isQuery_Query() {}
@@ -518,6 +532,8 @@ func (*Query_SyncOffsets) isQuery_Query() {}
 
 func (*Query_ClampOffsets) isQuery_Query() {}
 
+func (*Query_Horizon) isQuery_Query() {}
+
 // QueryResult is the response to a Query.
 type QueryResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -534,6 +550,7 @@ type QueryResult struct {
 	//	*QueryResult_FollowedGroups
 	//	*QueryResult_ShareStates
 	//	*QueryResult_SyncedOffsets
+	//	*QueryResult_Horizon
 	Result        isQueryResult_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -675,6 +692,15 @@ func (x *QueryResult) GetSyncedOffsets() *SyncedOffsets {
 	return nil
 }
 
+func (x *QueryResult) GetHorizon() *Horizon {
+	if x != nil {
+		if x, ok := x.Result.(*QueryResult_Horizon); ok {
+			return x.Horizon
+		}
+	}
+	return nil
+}
+
 type isQueryResult_Result interface {
 	isQueryResult_Result()
 }
@@ -723,6 +749,10 @@ type QueryResult_SyncedOffsets struct {
 	SyncedOffsets *SyncedOffsets `protobuf:"bytes,20,opt,name=synced_offsets,json=syncedOffsets,oneof"`
 }
 
+type QueryResult_Horizon struct {
+	Horizon *Horizon `protobuf:"bytes,30,opt,name=horizon,oneof"`
+}
+
 func (*QueryResult_PartitionState) isQueryResult_Result() {}
 
 func (*QueryResult_MirrorSummary) isQueryResult_Result() {}
@@ -744,6 +774,8 @@ func (*QueryResult_FollowedGroups) isQueryResult_Result() {}
 func (*QueryResult_ShareStates) isQueryResult_Result() {}
 
 func (*QueryResult_SyncedOffsets) isQueryResult_Result() {}
+
+func (*QueryResult_Horizon) isQueryResult_Result() {}
 
 // ShareStates sets, deletes and then reads share-partition states. It is sent to the "shares"
 // actor of the node that leads their partitions of __share_group_state.
@@ -1825,8 +1857,10 @@ func (x *FollowedGroup) GetStatus() *Status {
 // SyncOffsets triggers an immediate sync of group offsets. It is sent to the "node" actor of the
 // mirror's coordinator.
 type SyncOffsets struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Mirror        string                 `protobuf:"bytes,1,opt,name=mirror" json:"mirror,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Mirror string                 `protobuf:"bytes,1,opt,name=mirror" json:"mirror,omitempty"`
+	// Topics that take the newest known offsets, even if the results of that work were not copied.
+	LatestTopics  []string `protobuf:"bytes,2,rep,name=latest_topics,json=latestTopics" json:"latest_topics,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1868,6 +1902,105 @@ func (x *SyncOffsets) GetMirror() string {
 	return ""
 }
 
+func (x *SyncOffsets) GetLatestTopics() []string {
+	if x != nil {
+		return x.LatestTopics
+	}
+	return nil
+}
+
+// HorizonQuery asks the "node" actor of a mirror's coordinator up to which time progress that was
+// read from the source may take effect.
+type HorizonQuery struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Mirror        string                 `protobuf:"bytes,1,opt,name=mirror" json:"mirror,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HorizonQuery) Reset() {
+	*x = HorizonQuery{}
+	mi := &file_kagami_actor_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HorizonQuery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HorizonQuery) ProtoMessage() {}
+
+func (x *HorizonQuery) ProtoReflect() protoreflect.Message {
+	mi := &file_kagami_actor_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HorizonQuery.ProtoReflect.Descriptor instead.
+func (*HorizonQuery) Descriptor() ([]byte, []int) {
+	return file_kagami_actor_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *HorizonQuery) GetMirror() string {
+	if x != nil {
+		return x.Mirror
+	}
+	return ""
+}
+
+// Horizon is the response to HorizonQuery. It is an age, because the nodes' clocks may differ.
+type Horizon struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Rounded up; -1 if no progress may take effect yet.
+	AgeMillis     int64 `protobuf:"varint,1,opt,name=age_millis,json=ageMillis" json:"age_millis,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Horizon) Reset() {
+	*x = Horizon{}
+	mi := &file_kagami_actor_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Horizon) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Horizon) ProtoMessage() {}
+
+func (x *Horizon) ProtoReflect() protoreflect.Message {
+	mi := &file_kagami_actor_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Horizon.ProtoReflect.Descriptor instead.
+func (*Horizon) Descriptor() ([]byte, []int) {
+	return file_kagami_actor_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *Horizon) GetAgeMillis() int64 {
+	if x != nil {
+		return x.AgeMillis
+	}
+	return 0
+}
+
 // SyncedOffsets lists the topics for which the time of the last complete sync is known.
 type SyncedOffsets struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1878,7 +2011,7 @@ type SyncedOffsets struct {
 
 func (x *SyncedOffsets) Reset() {
 	*x = SyncedOffsets{}
-	mi := &file_kagami_actor_proto_msgTypes[23]
+	mi := &file_kagami_actor_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1890,7 +2023,7 @@ func (x *SyncedOffsets) String() string {
 func (*SyncedOffsets) ProtoMessage() {}
 
 func (x *SyncedOffsets) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[23]
+	mi := &file_kagami_actor_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1903,7 +2036,7 @@ func (x *SyncedOffsets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncedOffsets.ProtoReflect.Descriptor instead.
 func (*SyncedOffsets) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{23}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SyncedOffsets) GetTopics() []*SyncedTopic {
@@ -1926,7 +2059,7 @@ type SyncedTopic struct {
 
 func (x *SyncedTopic) Reset() {
 	*x = SyncedTopic{}
-	mi := &file_kagami_actor_proto_msgTypes[24]
+	mi := &file_kagami_actor_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1938,7 +2071,7 @@ func (x *SyncedTopic) String() string {
 func (*SyncedTopic) ProtoMessage() {}
 
 func (x *SyncedTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[24]
+	mi := &file_kagami_actor_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1951,7 +2084,7 @@ func (x *SyncedTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncedTopic.ProtoReflect.Descriptor instead.
 func (*SyncedTopic) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{24}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SyncedTopic) GetTopic() string {
@@ -1990,7 +2123,7 @@ type ClampOffsets struct {
 
 func (x *ClampOffsets) Reset() {
 	*x = ClampOffsets{}
-	mi := &file_kagami_actor_proto_msgTypes[25]
+	mi := &file_kagami_actor_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2002,7 +2135,7 @@ func (x *ClampOffsets) String() string {
 func (*ClampOffsets) ProtoMessage() {}
 
 func (x *ClampOffsets) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[25]
+	mi := &file_kagami_actor_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2015,7 +2148,7 @@ func (x *ClampOffsets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClampOffsets.ProtoReflect.Descriptor instead.
 func (*ClampOffsets) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{25}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ClampOffsets) GetTopic() string {
@@ -2057,7 +2190,7 @@ type GroupListQuery struct {
 
 func (x *GroupListQuery) Reset() {
 	*x = GroupListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[26]
+	mi := &file_kagami_actor_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2202,7 @@ func (x *GroupListQuery) String() string {
 func (*GroupListQuery) ProtoMessage() {}
 
 func (x *GroupListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[26]
+	mi := &file_kagami_actor_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2215,7 @@ func (x *GroupListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupListQuery.ProtoReflect.Descriptor instead.
 func (*GroupListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{26}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GroupListQuery) GetGroup() string {
@@ -2103,7 +2236,7 @@ type GroupList struct {
 
 func (x *GroupList) Reset() {
 	*x = GroupList{}
-	mi := &file_kagami_actor_proto_msgTypes[27]
+	mi := &file_kagami_actor_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2115,7 +2248,7 @@ func (x *GroupList) String() string {
 func (*GroupList) ProtoMessage() {}
 
 func (x *GroupList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[27]
+	mi := &file_kagami_actor_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2128,7 +2261,7 @@ func (x *GroupList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupList.ProtoReflect.Descriptor instead.
 func (*GroupList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{27}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GroupList) GetGroups() []*GroupState {
@@ -2159,7 +2292,7 @@ type GroupState struct {
 
 func (x *GroupState) Reset() {
 	*x = GroupState{}
-	mi := &file_kagami_actor_proto_msgTypes[28]
+	mi := &file_kagami_actor_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2171,7 +2304,7 @@ func (x *GroupState) String() string {
 func (*GroupState) ProtoMessage() {}
 
 func (x *GroupState) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[28]
+	mi := &file_kagami_actor_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2184,7 +2317,7 @@ func (x *GroupState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupState.ProtoReflect.Descriptor instead.
 func (*GroupState) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{28}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GroupState) GetGroup() string {
@@ -2252,7 +2385,7 @@ type PartitionStateQuery struct {
 
 func (x *PartitionStateQuery) Reset() {
 	*x = PartitionStateQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[29]
+	mi := &file_kagami_actor_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2264,7 +2397,7 @@ func (x *PartitionStateQuery) String() string {
 func (*PartitionStateQuery) ProtoMessage() {}
 
 func (x *PartitionStateQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[29]
+	mi := &file_kagami_actor_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2277,7 +2410,7 @@ func (x *PartitionStateQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionStateQuery.ProtoReflect.Descriptor instead.
 func (*PartitionStateQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{29}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{31}
 }
 
 // PartitionState is the response to PartitionStateQuery.
@@ -2330,7 +2463,7 @@ type PartitionState struct {
 
 func (x *PartitionState) Reset() {
 	*x = PartitionState{}
-	mi := &file_kagami_actor_proto_msgTypes[30]
+	mi := &file_kagami_actor_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2342,7 +2475,7 @@ func (x *PartitionState) String() string {
 func (*PartitionState) ProtoMessage() {}
 
 func (x *PartitionState) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[30]
+	mi := &file_kagami_actor_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2355,7 +2488,7 @@ func (x *PartitionState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionState.ProtoReflect.Descriptor instead.
 func (*PartitionState) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{30}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PartitionState) GetMirror() string {
@@ -2577,7 +2710,7 @@ type Fetcher struct {
 
 func (x *Fetcher) Reset() {
 	*x = Fetcher{}
-	mi := &file_kagami_actor_proto_msgTypes[31]
+	mi := &file_kagami_actor_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2589,7 +2722,7 @@ func (x *Fetcher) String() string {
 func (*Fetcher) ProtoMessage() {}
 
 func (x *Fetcher) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[31]
+	mi := &file_kagami_actor_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2602,7 +2735,7 @@ func (x *Fetcher) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fetcher.ProtoReflect.Descriptor instead.
 func (*Fetcher) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{31}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Fetcher) GetName() string {
@@ -2671,7 +2804,7 @@ type Losses struct {
 
 func (x *Losses) Reset() {
 	*x = Losses{}
-	mi := &file_kagami_actor_proto_msgTypes[32]
+	mi := &file_kagami_actor_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2683,7 +2816,7 @@ func (x *Losses) String() string {
 func (*Losses) ProtoMessage() {}
 
 func (x *Losses) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[32]
+	mi := &file_kagami_actor_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2696,7 +2829,7 @@ func (x *Losses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Losses.ProtoReflect.Descriptor instead.
 func (*Losses) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{32}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Losses) GetCutRecords() int64 {
@@ -2766,7 +2899,7 @@ type PartitionListQuery struct {
 
 func (x *PartitionListQuery) Reset() {
 	*x = PartitionListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[33]
+	mi := &file_kagami_actor_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2778,7 +2911,7 @@ func (x *PartitionListQuery) String() string {
 func (*PartitionListQuery) ProtoMessage() {}
 
 func (x *PartitionListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[33]
+	mi := &file_kagami_actor_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2791,7 +2924,7 @@ func (x *PartitionListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionListQuery.ProtoReflect.Descriptor instead.
 func (*PartitionListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{33}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PartitionListQuery) GetMirror() string {
@@ -2841,7 +2974,7 @@ type PartitionList struct {
 
 func (x *PartitionList) Reset() {
 	*x = PartitionList{}
-	mi := &file_kagami_actor_proto_msgTypes[34]
+	mi := &file_kagami_actor_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2853,7 +2986,7 @@ func (x *PartitionList) String() string {
 func (*PartitionList) ProtoMessage() {}
 
 func (x *PartitionList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[34]
+	mi := &file_kagami_actor_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2866,7 +2999,7 @@ func (x *PartitionList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionList.ProtoReflect.Descriptor instead.
 func (*PartitionList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{34}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PartitionList) GetPartitions() []*PartitionState {
@@ -2894,7 +3027,7 @@ type MirrorListQuery struct {
 
 func (x *MirrorListQuery) Reset() {
 	*x = MirrorListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[35]
+	mi := &file_kagami_actor_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2906,7 +3039,7 @@ func (x *MirrorListQuery) String() string {
 func (*MirrorListQuery) ProtoMessage() {}
 
 func (x *MirrorListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[35]
+	mi := &file_kagami_actor_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2919,7 +3052,7 @@ func (x *MirrorListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorListQuery.ProtoReflect.Descriptor instead.
 func (*MirrorListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{35}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MirrorListQuery) GetMirror() string {
@@ -2940,7 +3073,7 @@ type MirrorList struct {
 
 func (x *MirrorList) Reset() {
 	*x = MirrorList{}
-	mi := &file_kagami_actor_proto_msgTypes[36]
+	mi := &file_kagami_actor_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2952,7 +3085,7 @@ func (x *MirrorList) String() string {
 func (*MirrorList) ProtoMessage() {}
 
 func (x *MirrorList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[36]
+	mi := &file_kagami_actor_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2965,7 +3098,7 @@ func (x *MirrorList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorList.ProtoReflect.Descriptor instead.
 func (*MirrorList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{36}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MirrorList) GetMirrors() []*MirrorSummary {
@@ -2984,7 +3117,7 @@ type MirrorSummaryQuery struct {
 
 func (x *MirrorSummaryQuery) Reset() {
 	*x = MirrorSummaryQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[37]
+	mi := &file_kagami_actor_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2996,7 +3129,7 @@ func (x *MirrorSummaryQuery) String() string {
 func (*MirrorSummaryQuery) ProtoMessage() {}
 
 func (x *MirrorSummaryQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[37]
+	mi := &file_kagami_actor_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3009,7 +3142,7 @@ func (x *MirrorSummaryQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSummaryQuery.ProtoReflect.Descriptor instead.
 func (*MirrorSummaryQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{37}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{39}
 }
 
 // MirrorSummary is a mirror as its actor sees it.
@@ -3036,7 +3169,7 @@ type MirrorSummary struct {
 
 func (x *MirrorSummary) Reset() {
 	*x = MirrorSummary{}
-	mi := &file_kagami_actor_proto_msgTypes[38]
+	mi := &file_kagami_actor_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3048,7 +3181,7 @@ func (x *MirrorSummary) String() string {
 func (*MirrorSummary) ProtoMessage() {}
 
 func (x *MirrorSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[38]
+	mi := &file_kagami_actor_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3061,7 +3194,7 @@ func (x *MirrorSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSummary.ProtoReflect.Descriptor instead.
 func (*MirrorSummary) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{38}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MirrorSummary) GetMirror() string {
@@ -3161,7 +3294,7 @@ type ActorListQuery struct {
 
 func (x *ActorListQuery) Reset() {
 	*x = ActorListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[39]
+	mi := &file_kagami_actor_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3173,7 +3306,7 @@ func (x *ActorListQuery) String() string {
 func (*ActorListQuery) ProtoMessage() {}
 
 func (x *ActorListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[39]
+	mi := &file_kagami_actor_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3186,7 +3319,7 @@ func (x *ActorListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActorListQuery.ProtoReflect.Descriptor instead.
 func (*ActorListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{39}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ActorListQuery) GetNamePrefix() string {
@@ -3216,7 +3349,7 @@ type ActorList struct {
 
 func (x *ActorList) Reset() {
 	*x = ActorList{}
-	mi := &file_kagami_actor_proto_msgTypes[40]
+	mi := &file_kagami_actor_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3228,7 +3361,7 @@ func (x *ActorList) String() string {
 func (*ActorList) ProtoMessage() {}
 
 func (x *ActorList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[40]
+	mi := &file_kagami_actor_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3241,7 +3374,7 @@ func (x *ActorList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActorList.ProtoReflect.Descriptor instead.
 func (*ActorList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{40}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ActorList) GetNodeId() int32 {
@@ -3282,7 +3415,7 @@ type ActorInfo struct {
 
 func (x *ActorInfo) Reset() {
 	*x = ActorInfo{}
-	mi := &file_kagami_actor_proto_msgTypes[41]
+	mi := &file_kagami_actor_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3294,7 +3427,7 @@ func (x *ActorInfo) String() string {
 func (*ActorInfo) ProtoMessage() {}
 
 func (x *ActorInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[41]
+	mi := &file_kagami_actor_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3307,7 +3440,7 @@ func (x *ActorInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActorInfo.ProtoReflect.Descriptor instead.
 func (*ActorInfo) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{41}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ActorInfo) GetName() string {
@@ -3365,7 +3498,7 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\apayload\x18\x02 \x01(\fR\apayload\"M\n" +
 	"\x06Status\x12)\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x15.kagami.actor.v1.CodeR\x04code\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\"\xc8\a\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\"\x83\b\n" +
 	"\x05Query\x12O\n" +
 	"\x0fpartition_state\x18\x01 \x01(\v2$.kagami.actor.v1.PartitionStateQueryH\x00R\x0epartitionState\x12L\n" +
 	"\x0emirror_summary\x18\x02 \x01(\v2#.kagami.actor.v1.MirrorSummaryQueryH\x00R\rmirrorSummary\x12@\n" +
@@ -3383,8 +3516,9 @@ const file_kagami_actor_proto_rawDesc = "" +
 	" \x01(\v2\x1d.kagami.actor.v1.FollowGroupsH\x00R\x11followShareGroups\x12A\n" +
 	"\fshare_states\x18\v \x01(\v2\x1c.kagami.actor.v1.ShareStatesH\x00R\vshareStates\x12A\n" +
 	"\fsync_offsets\x18\x14 \x01(\v2\x1c.kagami.actor.v1.SyncOffsetsH\x00R\vsyncOffsets\x12D\n" +
-	"\rclamp_offsets\x18\x15 \x01(\v2\x1d.kagami.actor.v1.ClampOffsetsH\x00R\fclampOffsetsB\a\n" +
-	"\x05query\"\xa6\x06\n" +
+	"\rclamp_offsets\x18\x15 \x01(\v2\x1d.kagami.actor.v1.ClampOffsetsH\x00R\fclampOffsets\x129\n" +
+	"\ahorizon\x18\x1e \x01(\v2\x1d.kagami.actor.v1.HorizonQueryH\x00R\ahorizonB\a\n" +
+	"\x05query\"\xdc\x06\n" +
 	"\vQueryResult\x12J\n" +
 	"\x0fpartition_state\x18\x01 \x01(\v2\x1f.kagami.actor.v1.PartitionStateH\x00R\x0epartitionState\x12G\n" +
 	"\x0emirror_summary\x18\x02 \x01(\v2\x1e.kagami.actor.v1.MirrorSummaryH\x00R\rmirrorSummary\x12;\n" +
@@ -3399,7 +3533,8 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\rgroup_offsets\x18\b \x01(\v2!.kagami.actor.v1.GroupOffsetsListH\x00R\fgroupOffsets\x12J\n" +
 	"\x0ffollowed_groups\x18\t \x01(\v2\x1f.kagami.actor.v1.FollowedGroupsH\x00R\x0efollowedGroups\x12G\n" +
 	"\fshare_states\x18\v \x01(\v2\".kagami.actor.v1.ShareStatesResultH\x00R\vshareStates\x12G\n" +
-	"\x0esynced_offsets\x18\x14 \x01(\v2\x1e.kagami.actor.v1.SyncedOffsetsH\x00R\rsyncedOffsetsB\b\n" +
+	"\x0esynced_offsets\x18\x14 \x01(\v2\x1e.kagami.actor.v1.SyncedOffsetsH\x00R\rsyncedOffsets\x124\n" +
+	"\ahorizon\x18\x1e \x01(\v2\x18.kagami.actor.v1.HorizonH\x00R\ahorizonB\b\n" +
 	"\x06result\"\x9c\x02\n" +
 	"\vShareStates\x120\n" +
 	"\x03set\x18\x01 \x03(\v2\x1e.kagami.actor.v1.ShareStateSetR\x03set\x126\n" +
@@ -3477,9 +3612,15 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\rFollowedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05moved\x18\x02 \x01(\bR\x05moved\x12/\n" +
-	"\x06status\x18\x03 \x01(\v2\x17.kagami.actor.v1.StatusR\x06status\"%\n" +
+	"\x06status\x18\x03 \x01(\v2\x17.kagami.actor.v1.StatusR\x06status\"J\n" +
 	"\vSyncOffsets\x12\x16\n" +
-	"\x06mirror\x18\x01 \x01(\tR\x06mirror\"E\n" +
+	"\x06mirror\x18\x01 \x01(\tR\x06mirror\x12#\n" +
+	"\rlatest_topics\x18\x02 \x03(\tR\flatestTopics\"&\n" +
+	"\fHorizonQuery\x12\x16\n" +
+	"\x06mirror\x18\x01 \x01(\tR\x06mirror\"(\n" +
+	"\aHorizon\x12\x1d\n" +
+	"\n" +
+	"age_millis\x18\x01 \x01(\x03R\tageMillis\"E\n" +
 	"\rSyncedOffsets\x124\n" +
 	"\x06topics\x18\x01 \x03(\v2\x1c.kagami.actor.v1.SyncedTopicR\x06topics\"X\n" +
 	"\vSyncedTopic\x12\x14\n" +
@@ -3637,7 +3778,7 @@ func file_kagami_actor_proto_rawDescGZIP() []byte {
 }
 
 var file_kagami_actor_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kagami_actor_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_kagami_actor_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_kagami_actor_proto_goTypes = []any{
 	(Code)(0),                    // 0: kagami.actor.v1.Code
 	(*ActorRequest)(nil),         // 1: kagami.actor.v1.ActorRequest
@@ -3663,84 +3804,88 @@ var file_kagami_actor_proto_goTypes = []any{
 	(*FollowedGroups)(nil),       // 21: kagami.actor.v1.FollowedGroups
 	(*FollowedGroup)(nil),        // 22: kagami.actor.v1.FollowedGroup
 	(*SyncOffsets)(nil),          // 23: kagami.actor.v1.SyncOffsets
-	(*SyncedOffsets)(nil),        // 24: kagami.actor.v1.SyncedOffsets
-	(*SyncedTopic)(nil),          // 25: kagami.actor.v1.SyncedTopic
-	(*ClampOffsets)(nil),         // 26: kagami.actor.v1.ClampOffsets
-	(*GroupListQuery)(nil),       // 27: kagami.actor.v1.GroupListQuery
-	(*GroupList)(nil),            // 28: kagami.actor.v1.GroupList
-	(*GroupState)(nil),           // 29: kagami.actor.v1.GroupState
-	(*PartitionStateQuery)(nil),  // 30: kagami.actor.v1.PartitionStateQuery
-	(*PartitionState)(nil),       // 31: kagami.actor.v1.PartitionState
-	(*Fetcher)(nil),              // 32: kagami.actor.v1.Fetcher
-	(*Losses)(nil),               // 33: kagami.actor.v1.Losses
-	(*PartitionListQuery)(nil),   // 34: kagami.actor.v1.PartitionListQuery
-	(*PartitionList)(nil),        // 35: kagami.actor.v1.PartitionList
-	(*MirrorListQuery)(nil),      // 36: kagami.actor.v1.MirrorListQuery
-	(*MirrorList)(nil),           // 37: kagami.actor.v1.MirrorList
-	(*MirrorSummaryQuery)(nil),   // 38: kagami.actor.v1.MirrorSummaryQuery
-	(*MirrorSummary)(nil),        // 39: kagami.actor.v1.MirrorSummary
-	(*ActorListQuery)(nil),       // 40: kagami.actor.v1.ActorListQuery
-	(*ActorList)(nil),            // 41: kagami.actor.v1.ActorList
-	(*ActorInfo)(nil),            // 42: kagami.actor.v1.ActorInfo
-	nil,                          // 43: kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
+	(*HorizonQuery)(nil),         // 24: kagami.actor.v1.HorizonQuery
+	(*Horizon)(nil),              // 25: kagami.actor.v1.Horizon
+	(*SyncedOffsets)(nil),        // 26: kagami.actor.v1.SyncedOffsets
+	(*SyncedTopic)(nil),          // 27: kagami.actor.v1.SyncedTopic
+	(*ClampOffsets)(nil),         // 28: kagami.actor.v1.ClampOffsets
+	(*GroupListQuery)(nil),       // 29: kagami.actor.v1.GroupListQuery
+	(*GroupList)(nil),            // 30: kagami.actor.v1.GroupList
+	(*GroupState)(nil),           // 31: kagami.actor.v1.GroupState
+	(*PartitionStateQuery)(nil),  // 32: kagami.actor.v1.PartitionStateQuery
+	(*PartitionState)(nil),       // 33: kagami.actor.v1.PartitionState
+	(*Fetcher)(nil),              // 34: kagami.actor.v1.Fetcher
+	(*Losses)(nil),               // 35: kagami.actor.v1.Losses
+	(*PartitionListQuery)(nil),   // 36: kagami.actor.v1.PartitionListQuery
+	(*PartitionList)(nil),        // 37: kagami.actor.v1.PartitionList
+	(*MirrorListQuery)(nil),      // 38: kagami.actor.v1.MirrorListQuery
+	(*MirrorList)(nil),           // 39: kagami.actor.v1.MirrorList
+	(*MirrorSummaryQuery)(nil),   // 40: kagami.actor.v1.MirrorSummaryQuery
+	(*MirrorSummary)(nil),        // 41: kagami.actor.v1.MirrorSummary
+	(*ActorListQuery)(nil),       // 42: kagami.actor.v1.ActorListQuery
+	(*ActorList)(nil),            // 43: kagami.actor.v1.ActorList
+	(*ActorInfo)(nil),            // 44: kagami.actor.v1.ActorInfo
+	nil,                          // 45: kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
 }
 var file_kagami_actor_proto_depIdxs = []int32{
 	3,  // 0: kagami.actor.v1.ActorResponse.status:type_name -> kagami.actor.v1.Status
 	0,  // 1: kagami.actor.v1.Status.code:type_name -> kagami.actor.v1.Code
-	30, // 2: kagami.actor.v1.Query.partition_state:type_name -> kagami.actor.v1.PartitionStateQuery
-	38, // 3: kagami.actor.v1.Query.mirror_summary:type_name -> kagami.actor.v1.MirrorSummaryQuery
-	40, // 4: kagami.actor.v1.Query.actor_list:type_name -> kagami.actor.v1.ActorListQuery
-	34, // 5: kagami.actor.v1.Query.partition_list:type_name -> kagami.actor.v1.PartitionListQuery
-	36, // 6: kagami.actor.v1.Query.mirror_list:type_name -> kagami.actor.v1.MirrorListQuery
-	27, // 7: kagami.actor.v1.Query.group_list:type_name -> kagami.actor.v1.GroupListQuery
+	32, // 2: kagami.actor.v1.Query.partition_state:type_name -> kagami.actor.v1.PartitionStateQuery
+	40, // 3: kagami.actor.v1.Query.mirror_summary:type_name -> kagami.actor.v1.MirrorSummaryQuery
+	42, // 4: kagami.actor.v1.Query.actor_list:type_name -> kagami.actor.v1.ActorListQuery
+	36, // 5: kagami.actor.v1.Query.partition_list:type_name -> kagami.actor.v1.PartitionListQuery
+	38, // 6: kagami.actor.v1.Query.mirror_list:type_name -> kagami.actor.v1.MirrorListQuery
+	29, // 7: kagami.actor.v1.Query.group_list:type_name -> kagami.actor.v1.GroupListQuery
 	13, // 8: kagami.actor.v1.Query.partition_ranges:type_name -> kagami.actor.v1.PartitionRangesQuery
 	16, // 9: kagami.actor.v1.Query.group_offsets:type_name -> kagami.actor.v1.GroupOffsetsQuery
 	20, // 10: kagami.actor.v1.Query.follow_groups:type_name -> kagami.actor.v1.FollowGroups
 	20, // 11: kagami.actor.v1.Query.follow_share_groups:type_name -> kagami.actor.v1.FollowGroups
 	6,  // 12: kagami.actor.v1.Query.share_states:type_name -> kagami.actor.v1.ShareStates
 	23, // 13: kagami.actor.v1.Query.sync_offsets:type_name -> kagami.actor.v1.SyncOffsets
-	26, // 14: kagami.actor.v1.Query.clamp_offsets:type_name -> kagami.actor.v1.ClampOffsets
-	31, // 15: kagami.actor.v1.QueryResult.partition_state:type_name -> kagami.actor.v1.PartitionState
-	39, // 16: kagami.actor.v1.QueryResult.mirror_summary:type_name -> kagami.actor.v1.MirrorSummary
-	41, // 17: kagami.actor.v1.QueryResult.actor_list:type_name -> kagami.actor.v1.ActorList
-	35, // 18: kagami.actor.v1.QueryResult.partition_list:type_name -> kagami.actor.v1.PartitionList
-	37, // 19: kagami.actor.v1.QueryResult.mirror_list:type_name -> kagami.actor.v1.MirrorList
-	28, // 20: kagami.actor.v1.QueryResult.group_list:type_name -> kagami.actor.v1.GroupList
-	14, // 21: kagami.actor.v1.QueryResult.partition_ranges:type_name -> kagami.actor.v1.PartitionRanges
-	17, // 22: kagami.actor.v1.QueryResult.group_offsets:type_name -> kagami.actor.v1.GroupOffsetsList
-	21, // 23: kagami.actor.v1.QueryResult.followed_groups:type_name -> kagami.actor.v1.FollowedGroups
-	11, // 24: kagami.actor.v1.QueryResult.share_states:type_name -> kagami.actor.v1.ShareStatesResult
-	24, // 25: kagami.actor.v1.QueryResult.synced_offsets:type_name -> kagami.actor.v1.SyncedOffsets
-	10, // 26: kagami.actor.v1.ShareStates.set:type_name -> kagami.actor.v1.ShareStateSet
-	9,  // 27: kagami.actor.v1.ShareStates.forget:type_name -> kagami.actor.v1.ShareStateKey
-	9,  // 28: kagami.actor.v1.ShareStates.get:type_name -> kagami.actor.v1.ShareStateKey
-	9,  // 29: kagami.actor.v1.ShareStates.create:type_name -> kagami.actor.v1.ShareStateKey
-	7,  // 30: kagami.actor.v1.ShareStates.update:type_name -> kagami.actor.v1.ShareStateUpdate
-	9,  // 31: kagami.actor.v1.ShareStateUpdate.key:type_name -> kagami.actor.v1.ShareStateKey
-	12, // 32: kagami.actor.v1.ShareStateUpdate.state:type_name -> kagami.actor.v1.ShareState
-	9,  // 33: kagami.actor.v1.ShareStateSet.key:type_name -> kagami.actor.v1.ShareStateKey
-	12, // 34: kagami.actor.v1.ShareStatesResult.states:type_name -> kagami.actor.v1.ShareState
-	8,  // 35: kagami.actor.v1.ShareState.ranges:type_name -> kagami.actor.v1.ShareRange
-	15, // 36: kagami.actor.v1.PartitionRanges.ranges:type_name -> kagami.actor.v1.PartitionRange
-	18, // 37: kagami.actor.v1.GroupOffsetsList.groups:type_name -> kagami.actor.v1.GroupOffsets
-	19, // 38: kagami.actor.v1.GroupOffsets.offsets:type_name -> kagami.actor.v1.GroupOffset
-	3,  // 39: kagami.actor.v1.GroupOffsets.status:type_name -> kagami.actor.v1.Status
-	18, // 40: kagami.actor.v1.FollowGroups.groups:type_name -> kagami.actor.v1.GroupOffsets
-	22, // 41: kagami.actor.v1.FollowedGroups.groups:type_name -> kagami.actor.v1.FollowedGroup
-	3,  // 42: kagami.actor.v1.FollowedGroup.status:type_name -> kagami.actor.v1.Status
-	25, // 43: kagami.actor.v1.SyncedOffsets.topics:type_name -> kagami.actor.v1.SyncedTopic
-	29, // 44: kagami.actor.v1.GroupList.groups:type_name -> kagami.actor.v1.GroupState
-	32, // 45: kagami.actor.v1.PartitionState.fetcher:type_name -> kagami.actor.v1.Fetcher
-	33, // 46: kagami.actor.v1.PartitionState.losses:type_name -> kagami.actor.v1.Losses
-	31, // 47: kagami.actor.v1.PartitionList.partitions:type_name -> kagami.actor.v1.PartitionState
-	39, // 48: kagami.actor.v1.MirrorList.mirrors:type_name -> kagami.actor.v1.MirrorSummary
-	43, // 49: kagami.actor.v1.MirrorSummary.partitions_by_state:type_name -> kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
-	42, // 50: kagami.actor.v1.ActorList.actors:type_name -> kagami.actor.v1.ActorInfo
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	28, // 14: kagami.actor.v1.Query.clamp_offsets:type_name -> kagami.actor.v1.ClampOffsets
+	24, // 15: kagami.actor.v1.Query.horizon:type_name -> kagami.actor.v1.HorizonQuery
+	33, // 16: kagami.actor.v1.QueryResult.partition_state:type_name -> kagami.actor.v1.PartitionState
+	41, // 17: kagami.actor.v1.QueryResult.mirror_summary:type_name -> kagami.actor.v1.MirrorSummary
+	43, // 18: kagami.actor.v1.QueryResult.actor_list:type_name -> kagami.actor.v1.ActorList
+	37, // 19: kagami.actor.v1.QueryResult.partition_list:type_name -> kagami.actor.v1.PartitionList
+	39, // 20: kagami.actor.v1.QueryResult.mirror_list:type_name -> kagami.actor.v1.MirrorList
+	30, // 21: kagami.actor.v1.QueryResult.group_list:type_name -> kagami.actor.v1.GroupList
+	14, // 22: kagami.actor.v1.QueryResult.partition_ranges:type_name -> kagami.actor.v1.PartitionRanges
+	17, // 23: kagami.actor.v1.QueryResult.group_offsets:type_name -> kagami.actor.v1.GroupOffsetsList
+	21, // 24: kagami.actor.v1.QueryResult.followed_groups:type_name -> kagami.actor.v1.FollowedGroups
+	11, // 25: kagami.actor.v1.QueryResult.share_states:type_name -> kagami.actor.v1.ShareStatesResult
+	26, // 26: kagami.actor.v1.QueryResult.synced_offsets:type_name -> kagami.actor.v1.SyncedOffsets
+	25, // 27: kagami.actor.v1.QueryResult.horizon:type_name -> kagami.actor.v1.Horizon
+	10, // 28: kagami.actor.v1.ShareStates.set:type_name -> kagami.actor.v1.ShareStateSet
+	9,  // 29: kagami.actor.v1.ShareStates.forget:type_name -> kagami.actor.v1.ShareStateKey
+	9,  // 30: kagami.actor.v1.ShareStates.get:type_name -> kagami.actor.v1.ShareStateKey
+	9,  // 31: kagami.actor.v1.ShareStates.create:type_name -> kagami.actor.v1.ShareStateKey
+	7,  // 32: kagami.actor.v1.ShareStates.update:type_name -> kagami.actor.v1.ShareStateUpdate
+	9,  // 33: kagami.actor.v1.ShareStateUpdate.key:type_name -> kagami.actor.v1.ShareStateKey
+	12, // 34: kagami.actor.v1.ShareStateUpdate.state:type_name -> kagami.actor.v1.ShareState
+	9,  // 35: kagami.actor.v1.ShareStateSet.key:type_name -> kagami.actor.v1.ShareStateKey
+	12, // 36: kagami.actor.v1.ShareStatesResult.states:type_name -> kagami.actor.v1.ShareState
+	8,  // 37: kagami.actor.v1.ShareState.ranges:type_name -> kagami.actor.v1.ShareRange
+	15, // 38: kagami.actor.v1.PartitionRanges.ranges:type_name -> kagami.actor.v1.PartitionRange
+	18, // 39: kagami.actor.v1.GroupOffsetsList.groups:type_name -> kagami.actor.v1.GroupOffsets
+	19, // 40: kagami.actor.v1.GroupOffsets.offsets:type_name -> kagami.actor.v1.GroupOffset
+	3,  // 41: kagami.actor.v1.GroupOffsets.status:type_name -> kagami.actor.v1.Status
+	18, // 42: kagami.actor.v1.FollowGroups.groups:type_name -> kagami.actor.v1.GroupOffsets
+	22, // 43: kagami.actor.v1.FollowedGroups.groups:type_name -> kagami.actor.v1.FollowedGroup
+	3,  // 44: kagami.actor.v1.FollowedGroup.status:type_name -> kagami.actor.v1.Status
+	27, // 45: kagami.actor.v1.SyncedOffsets.topics:type_name -> kagami.actor.v1.SyncedTopic
+	31, // 46: kagami.actor.v1.GroupList.groups:type_name -> kagami.actor.v1.GroupState
+	34, // 47: kagami.actor.v1.PartitionState.fetcher:type_name -> kagami.actor.v1.Fetcher
+	35, // 48: kagami.actor.v1.PartitionState.losses:type_name -> kagami.actor.v1.Losses
+	33, // 49: kagami.actor.v1.PartitionList.partitions:type_name -> kagami.actor.v1.PartitionState
+	41, // 50: kagami.actor.v1.MirrorList.mirrors:type_name -> kagami.actor.v1.MirrorSummary
+	45, // 51: kagami.actor.v1.MirrorSummary.partitions_by_state:type_name -> kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
+	44, // 52: kagami.actor.v1.ActorList.actors:type_name -> kagami.actor.v1.ActorInfo
+	53, // [53:53] is the sub-list for method output_type
+	53, // [53:53] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_kagami_actor_proto_init() }
@@ -3762,6 +3907,7 @@ func file_kagami_actor_proto_init() {
 		(*Query_ShareStates)(nil),
 		(*Query_SyncOffsets)(nil),
 		(*Query_ClampOffsets)(nil),
+		(*Query_Horizon)(nil),
 	}
 	file_kagami_actor_proto_msgTypes[4].OneofWrappers = []any{
 		(*QueryResult_PartitionState)(nil),
@@ -3775,6 +3921,7 @@ func file_kagami_actor_proto_init() {
 		(*QueryResult_FollowedGroups)(nil),
 		(*QueryResult_ShareStates)(nil),
 		(*QueryResult_SyncedOffsets)(nil),
+		(*QueryResult_Horizon)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3782,7 +3929,7 @@ func file_kagami_actor_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kagami_actor_proto_rawDesc), len(file_kagami_actor_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   43,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

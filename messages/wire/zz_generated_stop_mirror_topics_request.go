@@ -24,6 +24,8 @@ type StopMirrorTopicsRequest struct {
 	Patterns []string `json:"patterns"`
 	// The topics no longer count against the mirror's protection, and a later start of other topics does not lift Patterns. Tag 2300.
 	Retire bool `json:"retire"`
+	// The named topics take the newest known group offsets, even if the results of that work were not copied. Tag 2310.
+	LatestOffsets bool `json:"latestOffsets"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -35,6 +37,7 @@ func (m *StopMirrorTopicsRequest) Default() {
 	m.Topics = nil
 	m.Patterns = nil
 	m.Retire = false
+	m.LatestOffsets = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -68,6 +71,10 @@ func (m *StopMirrorTopicsRequest) append(dst []byte, v int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.Retire)
 		t.end(2300)
 	}
+	if m.LatestOffsets {
+		t.buf = kbin.AppendBool(t.buf, m.LatestOffsets)
+		t.end(2310)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -98,6 +105,9 @@ func (m *StopMirrorTopicsRequest) read(r *reader, v int16) {
 		switch it.tag {
 		case 2300:
 			m.Retire = t.bool()
+			it.done(r)
+		case 2310:
+			m.LatestOffsets = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -314,8 +314,9 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	w.revoke(read)
 	others := w.changeAllExcept("data")
 	w.awaitError(permissionsTopic, "TOPIC_AUTHORIZATION_FAILED") // Wait for the error before producing, because a fetch in flight could still return new records.
+	others()                                                     // first, because records that cannot be copied hold the offsets back
 	missed := w.appendRecords()
-	others()
+	w.changeAllExcept("data", "group", "share group")()
 	require.Error(t, missed(), "no data without READ")
 	w.grant(read)
 	testkit.Await(w.t, "data again", missed)

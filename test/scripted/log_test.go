@@ -114,7 +114,7 @@ func TestRecreatedSourceTopicIsNotCopied(t *testing.T) {
 			require.Less(t, len(w.src.Seen())-before, 100, "requests in three refresh intervals")
 			w.awaitFailed(topic, 0, oldID.String(), newID.String())
 			require.Equal(t, int64(10), w.endOffset(topic, 0))
-			w.awaitCommittedOffset(other, 0, 2)
+			require.Equal(t, int64(-1), w.committedOffset(other, 0), "the results of that work may be in the new topic")
 			require.Equal(t, int64(6), w.committedOffset(topic, 0))
 			list, err := w.newAdminClient().ListTopics(w.ctx, topic)
 			require.NoError(t, err)

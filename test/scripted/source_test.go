@@ -115,7 +115,6 @@ func TestNewSourcePartitionsAreMirrored(t *testing.T) {
 	}
 	w.src.Update(func(s *stub.State) {
 		grow(s, topic)
-		grow(s, paused)
 	})
 	w.commitOnSource(topic, 2, 3)
 	testkit.Await(t, "the new partitions", func() error {
@@ -130,6 +129,8 @@ func TestNewSourcePartitionsAreMirrored(t *testing.T) {
 	w.awaitState("MIRRORING", topic)
 	w.awaitEqual(topic)
 	w.awaitCommittedOffset(topic, 2, 3)
+	w.src.Update(func(s *stub.State) { grow(s, paused) }) // only now, because its new records hold the offset back
+	w.awaitRefreshes(3)
 	require.Zero(t, w.logStart(topic, 2))
 	require.Zero(t, w.endOffset(topic, 3))
 	mu.Lock()

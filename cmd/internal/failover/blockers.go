@@ -16,6 +16,7 @@ import (
 	"kagami/cmd/internal/status"
 	"kagami/fetch"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/groups"
 )
@@ -125,6 +126,9 @@ func (s *switchover) findBlockers(ctx context.Context, m status.Mirror, watch *a
 		return state, blockers, err
 	}
 	differing, err := s.compareGroupOffsets(ctx, state, func(source, copied int64) bool { return copied == source })
+	if _, held := protection.Find(m.Findings, protection.KindNewerOffsets); held && len(differing) > 0 {
+		blockers = append(blockers, "another topic of the mirror holds group offsets back; kagami status names it")
+	}
 	for _, group := range differing {
 		blockers = append(blockers, fmt.Sprintf("the offsets of group %s have not been copied (if the group already runs here, add it to %s)", group, config.MirrorGroupsExclude))
 	}

@@ -32,6 +32,8 @@ const pollInterval = 250 * time.Millisecond
 type Options struct {
 	Mirror string   // may be empty if the cluster has exactly one mirror
 	Topics []string // patterns that select the mirror's topics
+	// Latest selects the newest known group offsets, instead of those whose results have been copied.
+	Latest bool
 	// Confirm is called before anything is changed. An error cancels the operation.
 	Confirm func(question string) error
 	Log     io.Writer // receives the preview and the progress
@@ -105,6 +107,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 			return nil, err
 		}
 		op.logf("")
+		op.showOffsetChoices(m)
 		if m.Lag >= 0 && m.Status != protection.AtRisk {
 			op.logf("The source responded a moment ago. If it is still up, kagami switchover moves the topics without loss.")
 		}
@@ -128,6 +131,21 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	report := newReport(after, results)
 	report.addUnknowns(m)
 	return report, nil
+}
+
+// showOffsetChoices prints the two sets of group offsets that a failover can use, if they differ.
+func (op *operation) showOffsetChoices(m status.Mirror) {
+	newer, differ := protection.Find(m.Findings, protection.KindNewerOffsets)
+	if !differ {
+		return
+	}
+	inEffect, chosen := "The offsets whose results were copied", map[bool]string{op.Latest: " (chosen)"}
+	if !newer.Since.IsZero() {
+		inEffect += ", as of " + newer.Since.UTC().Format(time.RFC3339)
+	}
+	op.logf("Consumers can continue from two sets of group offsets:")
+	op.logf("  without --latest: %s. They repeat more work and skip none.%s", inEffect, chosen[false])
+	op.logf("  with --latest:    The newest known offsets. They skip the work whose results were not copied.%s\n", chosen[true])
 }
 
 // findMovedAway describes the topics of m that have failed over, but reject writes because a later
@@ -181,7 +199,11 @@ func (op *operation) readStatus(ctx context.Context) (status.Mirror, error) {
 // requestStop asks the destination to stop mirroring the topics of m. The request includes
 // op.Topics, so that new source topics that match those patterns are not mirrored either.
 func (op *operation) requestStop(ctx context.Context, m status.Mirror) (client.TopicResults, error) {
-	results, err := op.dst.StopMirrorTopics(ctx, op.Mirror, topicNames(m), op.Topics...)
+	stop := op.dst.StopMirrorTopics
+	if op.Latest {
+		stop = op.dst.StopMirrorTopicsAtLatest
+	}
+	results, err := stop(ctx, op.Mirror, topicNames(m), op.Topics...)
 	if err = errors.Join(err, results.Err()); err != nil {
 		return results, fmt.Errorf("stop mirroring: %w%s", err, bulletList(m.DiskWarnings))
 	}

@@ -1,0 +1,206 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"kagami/actors"
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+	pb "kagami/messages/proto"
+	"kagami/persistence/metadata"
+)
+
+const (
+	// horizonTick is how often the horizon is computed, or requested from the mirror's coordinator.
+	horizonTick    = 100 * time.Millisecond
+	horizonTimeout = 2 * time.Second
+	// heldNoteAfter is how long a partition holds progress back before the status names it. A shorter
+	// wait is ordinary lag.
+	heldNoteAfter = 5 * time.Second
+
+	kindProgressAhead = "progress-ahead"
+)
+
+// progressGate publishes a mirror's [horizon] on one node. The coordinator computes it, and the other
+// nodes ask for it while something waits. Without an answer it stands still, which only repeats work.
+// It implements fetch.ProgressGate and is safe for concurrent use.
+type progressGate struct {
+	Config
+	mirror   string
+	rounds   *roundState
+	findings *findingBoard
+
+	at       atomic.Pointer[time.Time]
+	wanted   atomic.Bool // Horizon was called since the coordinator was last asked
+	patterns atomic.Pointer[progressPatterns]
+	// heldGroups names groups with newer offsets than those in effect. The offset sync sets it.
+	heldGroups atomic.Pointer[[]string]
+	// state has one element, which a goroutine takes while it uses it.
+	state chan *gateState
+}
+
+type gateState struct {
+	horizon
+	from *Rounds // the last input
+}
+
+// progressPatterns caches the compiled mirror.progress.topics of one version of the mirror.
+type progressPatterns struct {
+	of       *metadata.Mirror
+	compiled *messages.Patterns
+}
+
+func newProgressGate(config Config, mirror string, rounds *roundState, findings *findingBoard) *progressGate {
+	g := &progressGate{Config: config, mirror: mirror, rounds: rounds, findings: findings, state: make(chan *gateState, 1)}
+	g.at.Store(&time.Time{})
+	g.heldGroups.Store(new([]string))
+	g.state <- &gateState{}
+	return g
+}
+
+// Horizon implements fetch.ProgressGate.
+func (g *progressGate) Horizon() time.Time {
+	g.wanted.Store(true)
+	return *g.at.Load()
+}
+
+// ProgressTopics implements fetch.ProgressGate.
+func (g *progressGate) ProgressTopics() *messages.Patterns {
+	mi, cached := g.Host.Image().Mirror(g.mirror), g.patterns.Load()
+	if mi == nil {
+		return nil
+	}
+	if cached == nil || cached.of != mi {
+		compiled, _ := messages.CompilePatterns(config.MirrorValues(mi.Configs).List(config.MirrorProgressTopics)) // the controller has validated them
+		cached = &progressPatterns{of: mi, compiled: compiled}
+		g.patterns.Store(cached)
+	}
+	return cached.compiled
+}
+
+// run keeps the horizon up to date until ctx ends.
+func (g *progressGate) run(ctx context.Context) {
+	for g.Clock.Sleep(ctx, horizonTick) == nil {
+		if !g.update() && g.wanted.Swap(false) {
+			g.askCoordinator(ctx)
+		}
+	}
+}
+
+// update computes the horizon from the latest rounds. It returns false if this node is not the
+// mirror's coordinator.
+func (g *progressGate) update() bool {
+	state := <-g.state
+	defer func() { g.state <- state }()
+	r, coordinates := g.rounds.latest(), g.Host.Coordinates(g.mirror)
+	if r == nil || !coordinates {
+		if state.from != nil {
+			*state = gateState{}
+			g.findings.Set("progress")
+		}
+		return coordinates
+	}
+	image := g.Host.Image()
+	if r != state.from {
+		progressTopics, known := g.ProgressTopics(), map[string]bool{}
+		state.from = r
+		state.advance(r, func(topic string) bool {
+			if _, ok := known[topic]; !ok {
+				t := image.Topic(topic) // nil if discovery is about to create it
+				known[topic] = (t == nil || t.Desired != messages.DesiredStopped) && !progressTopics.Match(topic)
+			}
+			return known[topic]
+		})
+		g.at.Store(new(state.at))
+	}
+	holder := image.Topic(state.holder.Topic)
+	g.findings.Set("progress", state.describe(r, holder != nil && holder.Desired == messages.DesiredPaused, *g.heldGroups.Load())...)
+	return true
+}
+
+// describe returns what an operator must know about the horizon.
+func (h *horizon) describe(r *Rounds, holderPaused bool, heldGroups []string) (out []protection.Finding) {
+	held := h.roundsBehind > 0 && holderPaused || h.roundsBehind > 1 && r.Newest.Sub(h.heldSince) >= heldNoteAfter
+	if held {
+		out = append(out, protection.Finding{
+			Kind: protection.KindProgressHeld, Topics: []string{h.holder.Topic}, Since: h.heldSince,
+			Text: fmt.Sprintf("partition %d is behind the source and holds back group offsets, progress topics and purges for up to five minutes; resume it or let it catch up", h.holder.Partition),
+		})
+	}
+	if len(heldGroups) > 0 && (held || r.Err != nil) {
+		out = append(out, protection.Finding{
+			Kind: protection.KindNewerOffsets, Groups: heldGroups, Since: h.at,
+			Text: "newer offsets are known but not in effect, because the results of that work may not have been copied; kagami failover --latest takes them",
+		})
+	}
+	if len(h.overtaken) > 0 {
+		ahead := protection.Finding{
+			Kind: kindProgressAhead, Risk: true, Since: slices.MinFunc(slices.Collect(maps.Values(h.overtaken)), time.Time.Compare),
+			Text: "behind the source for over five minutes, so group offsets, progress topics and purges have moved on and work may be skipped after a failover; resume or recover the topic, or let it catch up",
+		}
+		for tp := range h.overtaken {
+			ahead.Topics = append(ahead.Topics, tp.Topic)
+		}
+		slices.Sort(ahead.Topics)
+		ahead.Topics = slices.Compact(ahead.Topics)
+		out = append(out, ahead)
+	}
+	return out
+}
+
+// askCoordinator takes over the coordinator's horizon. The age is counted from before the request,
+// so a slow response can only make the horizon earlier.
+func (g *progressGate) askCoordinator(ctx context.Context) {
+	t := g.Host.Image().Topic(messages.MirrorStateTopic)
+	if t == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, horizonTimeout, messages.ErrTimedOut)
+	defer cancel()
+	coordinator, asked := t.Partitions[messages.CoordinatorShard(g.mirror, int32(len(t.Partitions)))].Leader, g.Clock.Now()
+	res, err := g.Peers.Query(ctx, coordinator, actors.NodeActor, &pb.Query{Query: &pb.Query_Horizon{Horizon: &pb.HorizonQuery{Mirror: g.mirror}}})
+	if answer := res.GetHorizon(); err == nil && answer != nil && answer.GetAgeMillis() >= 0 {
+		g.at.Store(new(asked.Add(-time.Duration(answer.GetAgeMillis()) * time.Millisecond)))
+	}
+}
+
+// catchUp takes a round that begins after the call, and updates the horizon. It does not wait for
+// partitions that lack that round.
+func (g *progressGate) catchUp(ctx context.Context) {
+	called := g.Clock.Now()
+	if g.Clock.Sleep(ctx, time.Millisecond) != nil { // the start of a round is rounded down
+		return
+	}
+	g.rounds.hurry()
+	for r := g.rounds.published.Load(); !r.Newest.After(called); {
+		select {
+		case <-r.replaced:
+			if r = g.rounds.published.Load(); r.Err != nil {
+				return
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+	g.update()
+}
+
+// Horizon returns how long ago progress must have been read from a mirror's source to take effect. It
+// fails with [messages.ErrNotLeader] unless this node coordinates the mirror.
+func (ms *Manager) Horizon(mirror string) (*pb.Horizon, error) {
+	h := ms.findHandle(mirror)
+	if h == nil || !ms.config.Host.Coordinates(mirror) {
+		return nil, fmt.Errorf("coordinator of mirror %s: %w", mirror, messages.ErrNotLeader)
+	}
+	at := h.offsets.gate.Horizon()
+	if at.IsZero() {
+		return &pb.Horizon{AgeMillis: -1}, nil
+	}
+	return &pb.Horizon{AgeMillis: max(0, ms.config.Clock.Now().Sub(at).Milliseconds()) + 1}, nil
+}

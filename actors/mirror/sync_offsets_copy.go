@@ -1,0 +1,194 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/fetch"
+	"kagami/messages"
+)
+
+const (
+	// shardEndsRetry is the pause after the source has refused to describe __consumer_offsets.
+	shardEndsRetry = time.Minute
+	// finalSyncScale multiplies the budgets of the sync before a stop.
+	finalSyncScale = 4
+	// heldGroupsShown limits the groups that a finding names.
+	heldGroupsShown = 1000
+)
+
+// offsetReader is the state of the goroutine that reads group offsets over one source connection.
+type offsetReader struct {
+	schedule    *groupSchedule
+	topics      topicSet  // of the previous sync
+	shardEndsAt time.Time // when __consumer_offsets may be described again
+}
+
+// offsetStore is the state behind the offsets that are stored in this cluster. One goroutine at a
+// time holds it (see offsetSync.withStore), so that older offsets cannot overwrite newer ones.
+type offsetStore struct {
+	held       heldOffsets
+	shortfalls map[string]shortfall // by group; only those that have one
+}
+
+// sourceOffsets is what one sync has read.
+type sourceOffsets struct {
+	waiting offsetRead // the groups whose offsets must wait for the horizon
+	// ready has the groups whose offsets have not changed since the horizon. They are stored again, which
+	// repairs earlier failures and keeps them from expiring.
+	ready map[string]groupOffsets
+	// rereadGroups and rereadOffsets count what had been read before, which is the recurring load.
+	rereadGroups, rereadOffsets int
+}
+
+// read reads the groups that are due from the source. scale multiplies the schedule's budgets.
+func (r *offsetReader) read(ctx context.Context, s *syncer, o *offsetSync, topics topicSet, scale int) (out sourceOffsets) {
+	began, ok := o.clock.Now(), true
+	if !began.Before(r.schedule.relistAt) {
+		ok = s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.listGroups(ctx, r.schedule) })
+	}
+	shardEnds := r.readShardEnds(ctx, s)
+	r.noteRestartedTopics(topics)
+	picked, complete := r.schedule.pick(began, shardEnds, scale)
+	found, synced, readOK := s.readPicked(ctx, picked, topics)
+	ended, horizon := o.clock.Now(), o.gate.Horizon()
+	out.waiting, out.ready = offsetRead{ended: ended, groups: map[string]groupOffsets{}}, map[string]groupOffsets{}
+	for _, g := range picked {
+		offsets, wasRead := found[g.name]
+		if !g.unread || g.retry {
+			out.rereadGroups, out.rereadOffsets = out.rereadGroups+1, out.rereadOffsets+len(offsets)
+		}
+		if !wasRead {
+			g.retry = true
+			continue
+		}
+		changed := r.schedule.observe(g, offsets, shardEnds, ended)
+		maps.DeleteFunc(offsets, func(tp messages.TopicPartition, _ fetch.CommittedOffset) bool { return synced[tp.Topic] == nil })
+		switch read := (groupOffsets{share: g.share, offsets: offsets, topics: synced}); {
+		case len(offsets) == 0 || !g.seenAt.After(horizon):
+			out.ready[g.name] = read
+		case changed:
+			out.waiting.groups[g.name] = read
+		}
+	}
+	if ok && readOK && complete {
+		out.waiting.whole = &wholeSync{began: began, topics: synced}
+	}
+	return out
+}
+
+// readShardEnds returns the end offsets of the source's __consumer_offsets, or nil if they are not
+// needed or not available.
+func (r *offsetReader) readShardEnds(ctx context.Context, s *syncer) []int64 {
+	if s.wall.Now().Before(r.shardEndsAt) || !r.schedule.isLarge() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, leaderPatience, messages.ErrTimedOut)
+	defer cancel()
+	ends, err := s.source.GroupShardEnds(ctx)
+	if err != nil {
+		r.shardEndsAt = s.wall.Now().Add(shardEndsRetry)
+		s.log.Debug("cannot read the end offsets of the source's __consumer_offsets, so idle groups are read in turn", zap.Error(err))
+	}
+	return ends
+}
+
+// noteRestartedTopics schedules the groups of the topics that were not synced last time, or whose
+// offsets here may have changed since (see Manager.OffsetsCurrent).
+func (r *offsetReader) noteRestartedTopics(topics topicSet) {
+	restarted := map[string]bool{}
+	for name, t := range topics {
+		if was := r.topics[name]; was == nil || was.CreatedAt != t.CreatedAt || was.Partitions[0].LeaderEpoch != t.Partitions[0].LeaderEpoch {
+			restarted[name] = true
+		}
+	}
+	r.schedule.restart(restarted)
+	r.topics = topics
+}
+
+// readPicked returns all offsets of the groups that could be read. synced is topics without those
+// that the source has deleted or recreated, whose offsets must be discarded.
+func (s *syncer) readPicked(ctx context.Context, picked []*scheduledGroup, topics topicSet) (found map[string]committedOffsets, synced topicSet, ok bool) {
+	names := map[bool][]string{}
+	for _, g := range picked {
+		names[g.share] = append(names[g.share], g.name)
+	}
+	consumersOK := s.runTask(ctx, SyncGroups, func(ctx context.Context) (err error) {
+		found, err = s.readGroups(ctx, names[false])
+		return err
+	})
+	sharesOK := s.runTask(ctx, SyncShareGroups, func(ctx context.Context) error {
+		shares, err := s.readShareGroups(ctx, names[true])
+		maps.Copy(found, shares)
+		return err
+	})
+	used := map[string]struct{}{}
+	for _, offsets := range found {
+		for tp := range offsets {
+			if topics[tp.Topic] != nil {
+				used[tp.Topic] = struct{}{}
+			}
+		}
+	}
+	if synced = maps.Clone(topics); len(used) > 0 && !s.runTask(ctx, SyncGroups, func(ctx context.Context) error {
+		replaced, err := s.findReplacedTopics(ctx, slices.Sorted(maps.Keys(used)))
+		for name := range replaced {
+			delete(synced, name)
+		}
+		return err
+	}) {
+		return nil, nil, false
+	}
+	return found, synced, consumersOK && sharesOK
+}
+
+// store stores the groups' offsets in this cluster, and reports whether there was no error. It needs
+// no response from the source.
+func (st *offsetStore) store(ctx context.Context, s *syncer, read map[string]groupOffsets) bool {
+	image, active := s.host.Image(), s.activeTopicSet()
+	include, exclude, patternErr := groupPatterns(image.Mirror(s.mirror))
+	byKind := map[bool]map[string]committedOffsets{false: {}, true: {}}
+	for name, g := range read {
+		maps.DeleteFunc(g.offsets, func(tp messages.TopicPartition, _ fetch.CommittedOffset) bool {
+			t := active[tp.Topic]
+			return t == nil || t.CreatedAt != g.topics[tp.Topic].CreatedAt
+		})
+		if delete(st.shortfalls, name); len(g.offsets) > 0 && include.Match(name) && !exclude.Match(name) {
+			byKind[g.share][name] = g.offsets
+		}
+	}
+	ok := true
+	for share, task := range map[bool]SyncTask{false: SyncGroups, true: SyncShareGroups} {
+		ok = s.runTask(ctx, task, func(ctx context.Context) error {
+			results, err := s.storeGroups(ctx, byKind[share], share)
+			for name, offsets := range byKind[share] {
+				short, stored := results[name]
+				if !stored {
+					short = findShortfall(offsets, nil)
+				}
+				if len(short.skipped)+len(short.behind) > 0 {
+					st.shortfalls[name] = short
+				}
+			}
+			if err = errors.Join(patternErr, err); err != nil || len(st.shortfalls) == 0 { // a refused group has a shortfall
+				return s.recordRefusal(task, err)
+			}
+			return nil
+		}) && ok
+	}
+	return ok
+}
+
+// activeTopicSet returns healthyActiveTopics by name.
+func (s *syncer) activeTopicSet() topicSet {
+	out := topicSet{}
+	for _, t := range s.healthyActiveTopics() {
+		out[t.Name] = t
+	}
+	return out
+}

@@ -1,0 +1,174 @@
+package fetch
+
+// Two things that a fetch brings say that work is done: the records of a progress topic, and a log
+// start that an application raised. Both wait until the results of that work have been copied. See
+// docs/design/metadata-sync.md.
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"kagami/messages"
+)
+
+// ProgressGate tells a worker when progress may take effect. Its methods must not block.
+type ProgressGate interface {
+	// Horizon returns a time, by this node's clock, such that progress which was read from the source
+	// until then may take effect. It is zero if none may.
+	Horizon() time.Time
+	// ProgressTopics selects the topics whose records are progress. It returns the same pointer for
+	// as long as the selection is unchanged.
+	ProgressTopics() *messages.Patterns
+}
+
+const (
+	// heldRefetch is how often a progress partition is fetched while its records wait. It is below
+	// StaleAfter, so that the lag stays known.
+	heldRefetch = 5 * time.Second
+	// sightingsMax limits the length of heldOffset.waiting.
+	sightingsMax = 64
+)
+
+// sighting is an offset that the source reported in a response that arrived at the given time.
+type sighting struct {
+	at     time.Time
+	offset int64
+}
+
+// heldOffset follows a growing offset of the source, delayed until the horizon has passed.
+type heldOffset struct {
+	allowed int64
+	waiting []sighting // oldest first, with increasing offsets above allowed
+}
+
+// isNew reports whether offset is above all that were seen.
+func (h *heldOffset) isNew(offset int64) bool {
+	return offset > h.allowed && (len(h.waiting) == 0 || offset > h.waiting[len(h.waiting)-1].offset)
+}
+
+// advance records s, and raises allowed to the highest offset that was seen until the horizon.
+func (h *heldOffset) advance(s sighting, horizon time.Time) {
+	if h.isNew(s.offset) {
+		if len(h.waiting) == sightingsMax {
+			// Forget every second sighting. Its offset then waits for the next one, which is safe.
+			for i := range sightingsMax / 2 {
+				h.waiting[i] = h.waiting[2*i]
+			}
+			h.waiting = h.waiting[:sightingsMax/2]
+		}
+		h.waiting = append(h.waiting, s)
+	}
+	for _, w := range h.waiting {
+		if !w.at.After(horizon) {
+			h.allowed = max(h.allowed, w.offset)
+		}
+	}
+	h.waiting = slices.DeleteFunc(h.waiting, func(w sighting) bool { return w.offset <= h.allowed })
+}
+
+// heldProgress is the progress of one partition that waits for the horizon.
+type heldProgress struct {
+	end, logStart heldOffset
+	patterns      *messages.Patterns // from which isProgress was computed
+	isProgress    bool
+}
+
+// recordsWait keeps a partition out of requests until the horizon reaches seenAt, or until refetchAt.
+type recordsWait struct{ seenAt, refetchAt time.Time }
+
+// appendAllowed carries out as much of a VerdictAppend as the horizon allows.
+func (w *Worker) appendAllowed(ctx context.Context, p *partition, local LocalState, queued queuedResponse, d Decision) {
+	held := false
+	if w.cfg.Progress != nil {
+		if held = w.holdRecords(p, queued, &d); d.Restart < 0 {
+			d.LogStart = w.holdPurge(p, local, queued, d.LogStart)
+		}
+	}
+	w.appendUnlessCompacted(ctx, p, local, queued, d)
+	if held {
+		p.lag.recordAppend(w.clock.Now(), 0) // the partition waits for others, so it is not stalled
+		p.resumeAtLogEnd()
+	}
+}
+
+// holdRecords removes from d the batches of a progress topic that must wait, and reports whether
+// there were any. They are fetched again later.
+func (w *Worker) holdRecords(p *partition, queued queuedResponse, d *Decision) bool {
+	if patterns := w.cfg.Progress.ProgressTopics(); patterns != p.held.patterns {
+		p.held.patterns, p.held.isProgress = patterns, patterns.Match(p.tp.Topic)
+	}
+	if !p.held.isProgress || d.Scan.Batches == 0 {
+		return false
+	}
+	end := &p.held.end
+	next, _, _ := nextFetchPosition(d.Scan.Good, queued.offset, frameBytesMax)
+	end.advance(sighting{queued.received, max(next, queued.response.HighWatermark)}, w.cfg.Progress.Horizon())
+	allowed := batchesBelow(d.Scan.Good, end.allowed)
+	if len(allowed) == len(d.Scan.Good) || len(end.waiting) == 0 {
+		return false
+	}
+	p.recordsWait.Store(&recordsWait{seenAt: end.waiting[0].at, refetchAt: w.clock.Now().Add(heldRefetch)})
+	d.Scan, d.Fail, d.Near = Scan(p.tp, allowed, queued.offset, frameBytesMax), nil, false
+	if len(allowed) == 0 && d.Restart >= 0 {
+		d.Restart, d.LogStart = messages.NoOffset, messages.NoOffset
+	}
+	return true
+}
+
+// batchesBelow returns the leading batches whose records are all below end. batches must be valid.
+func batchesBelow(batches []byte, end int64) []byte {
+	for n := 0; ; {
+		h, size, _ := peekHeader(batches[n:], frameBytesMax)
+		if size <= 0 || h.LastOffset() >= end {
+			return batches[:n]
+		}
+		n += size
+	}
+}
+
+// holdPurge returns how far the local log start may follow the source's, which is sourceStart or
+// NoOffset. What the topic's retention explains does not wait.
+func (w *Worker) holdPurge(p *partition, local LocalState, queued queuedResponse, sourceStart int64) int64 {
+	if sourceStart <= local.LogStart {
+		p.purgeWait.Store(nil)
+		return sourceStart
+	}
+	start := &p.held.logStart
+	if start.isNew(sourceStart) {
+		start.allowed = max(start.allowed, p.sink.ExpiredBelow(sourceStart, queued.response.HighWatermark))
+	}
+	start.advance(sighting{queued.received, sourceStart}, w.cfg.Progress.Horizon())
+	if len(start.waiting) == 0 {
+		p.purgeWait.Store(nil)
+	} else {
+		p.purgeWait.Store(&sighting{start.waiting[0].at, sourceStart})
+	}
+	return min(sourceStart, start.allowed)
+}
+
+// recordsMustWait reports whether fetching p now would only bring records that are still held.
+func (w *Worker) recordsMustWait(p *partition, now time.Time) bool {
+	wait := p.recordsWait.Load()
+	if wait == nil {
+		return false
+	}
+	if now.Before(wait.refetchAt) && wait.seenAt.After(w.cfg.Progress.Horizon()) {
+		return true
+	}
+	p.recordsWait.CompareAndSwap(wait, nil)
+	return false
+}
+
+// releasePurge handles a partition that an incremental response omitted. The source does not report
+// an unchanged log start again, so an empty response is queued once a purge may be followed.
+func (w *Worker) releasePurge(ctx context.Context, p *partition, requested fetchEntry, version int16, e fetchTiming) {
+	wait := p.purgeWait.Load()
+	if wait == nil || requested.refetchLast || wait.at.After(w.cfg.Progress.Horizon()) {
+		return
+	}
+	reply := PartitionResponse{HighWatermark: p.reportedHW, LogStart: wait.offset, DivergingEpoch: messages.NoEpoch, DivergingEnd: messages.NoOffset}
+	if _, wake := p.enqueue(queuedResponse{offset: requested.position.offset, response: reply, version: version, fetchTiming: e}, frameBytesMax); wake {
+		w.scheduleAppender(ctx, p)
+	}
+}
