@@ -132,7 +132,7 @@ func (o *replicatedOrderer) quarantineBeforeRepairLocked(peer journal.State, end
 	switch {
 	case peer.TruncatedAt > d.state.Sequence:
 		r.Removal = messages.Removal{Reason: messages.RemovalReplicaRepair, Detail: "the whole log of a replica that was copied again after a truncation"}
-	case d.state.Mode != messages.ModeWritable || peer.Mode != messages.ModeWritable:
+	case (d.state.Mode != messages.ModeWritable || peer.Mode != messages.ModeWritable) && !purgedRoutinely(d.tp.Topic):
 		current, policies := d.quarantine.Policies(d.tp.Topic)
 		// The records that any of the policies would retain are quarantined below. Add the topic's
 		// current retention policy only if it has no size limit. A size limit depends on the

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -30,10 +31,10 @@ func decodeRemoval(s string) messages.Removal {
 
 // FollowLogStart raises the log start offset to that of the source partition, but not beyond the
 // log end. Records that the topic's current or recent retention settings would have kept are
-// quarantined.
+// quarantined, unless the topic is purged routinely.
 func (r *Replica) FollowLogStart(ctx context.Context, offset int64, why messages.Removal) error {
 	offset = min(offset, r.end.Load())
-	if r.quarantine == nil || offset <= r.logStart.Load() {
+	if r.quarantine == nil || offset <= r.logStart.Load() || purgedRoutinely(r.tp.Topic) {
 		return r.RaiseLogStart(ctx, offset)
 	}
 	why.Detail = cmp.Or(why.Detail, "the source removed records early")
@@ -45,6 +46,15 @@ func (r *Replica) FollowLogStart(ctx context.Context, offset int64, why messages
 	}
 	return err
 }
+
+// repartitionTopic matches the names that Kafka Streams gives to its repartition topics. Those of a
+// foreign-key join end like join-subscription-response-topic, or like
+// KTABLE-FK-JOIN-SUBSCRIPTION-RESPONSE-0000000014-topic if the join has no name.
+var repartitionTopic = regexp.MustCompile(`-repartition$|(?i:-subscription-(registration|response))(-\d{10})?-topic$`)
+
+// purgedRoutinely reports whether the topic's application deletes records as soon as it has processed
+// them. Such a removal is no accident, and reporting it would hide those that are.
+func purgedRoutinely(topic string) bool { return repartitionTopic.MatchString(topic) }
 
 // expireLocked deletes the segments that retention has expired. If a shorter retention was recently
 // copied from the source, some of the records would have survived under the previous settings.

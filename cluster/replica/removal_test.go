@@ -161,6 +161,25 @@ func TestFullDiskBlocksTruncationButNotRaisingLogStart(t *testing.T) {
 	require.Equal(t, batchRange(17, 40), quarantinedBatches(t, r.quarantine.Store))
 }
 
+func TestOnlyRoutinePurgesSkipTheQuarantine(t *testing.T) {
+	for topic, routine := range map[string]bool{
+		"counts-KSTREAM-AGGREGATE-STATE-STORE-0000000003-repartition": true,
+		"app-join-subscription-registration-topic":                    true,
+		"app-KTABLE-FK-JOIN-SUBSCRIPTION-RESPONSE-0000000014-topic":   true,
+		"counts-KSTREAM-AGGREGATE-STATE-STORE-0000000003-changelog":   false,
+		"counts-repartition-changelog":                                false,
+		"orders":                                                      false,
+	} {
+		r := quarantiningReplica(t, faultfs.New())
+		r.tp.Topic = topic
+		mirrorInto(t, r, batchRange(0, 10))
+		require.NoError(t, r.FollowLogStart(t.Context(), 5, sourceDeleted))
+		require.EqualValues(t, 5, r.State().LogStart, topic)
+		require.Equal(t, routine, len(r.quarantine.List()) == 0, topic)
+		require.Equal(t, routine, r.quarantine.earlyOffsets.Load() == 0, topic)
+	}
+}
+
 func TestStopMarkersAloneAreNotQuarantined(t *testing.T) {
 	for _, row := range []struct{ records, truncateTo, entries int64 }{{0, 0, 0}, {5, 5, 0}, {5, 0, 1}} {
 		r := quarantiningReplica(t, faultfs.New())
