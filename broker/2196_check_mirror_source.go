@@ -5,7 +5,7 @@ package broker
 // This node connects to a source and reports what would prevent mirroring. Testing a mirror's
 // stored configs requires ALTER on the mirror, because the findings name the source's topics and
 // groups. Testing configs from the request requires CREATE on the mirror: like CreateClusterMirror,
-// it makes the node connect to any address. Naming a key file also requires ALTER on the cluster.
+// it makes the node connect to any address. Using a key file or IAM also requires ALTER on the cluster.
 
 import (
 	"context"

@@ -30,14 +30,15 @@ func addMirrorOptions(cmd *cobra.Command, sourceFlag, sourceUsage string) *mirro
 	return o
 }
 
-// configs returns the mirror's configs, or nil if the options name no source.
-func (o *mirrorOptions) configs() (configs map[string]string, err error) {
+// configs returns the mirror's configs, or nil if the options name no source. It writes notes about
+// the file to w.
+func (o *mirrorOptions) configs(w io.Writer) (configs map[string]string, err error) {
 	if o.source == "" && o.configFile == "" {
 		return nil, nil //nolint:nilnil // Both options are optional.
 	}
 	configs = map[string]string{}
 	if o.configFile != "" {
-		if configs, err = kafkacli.LoadProperties(o.configFile); err != nil {
+		if configs, err = kafkacli.LoadMirrorConfig(o.configFile, w); err != nil {
 			return nil, err
 		}
 	}
@@ -67,7 +68,7 @@ Otherwise they test the settings of an existing mirror. The exit code is 1 if a 
 	fromEnvironment(cmd, "mirror")
 	addTimeoutFlag(cmd, 2*time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		configs, err := o.configs()
+		configs, err := o.configs(cmd.ErrOrStderr())
 		if err != nil {
 			return err
 		}

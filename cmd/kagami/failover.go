@@ -63,7 +63,7 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 		case *reverseConfig != "" && !*reverse:
 			return nil, errors.New("--reverse-config needs --reverse")
 		case *reverseConfig != "":
-			if o.Reverse, err = kafkacli.LoadProperties(*reverseConfig); err != nil {
+			if o.Reverse, err = kafkacli.LoadMirrorConfig(*reverseConfig, cmd.ErrOrStderr()); err != nil {
 				return nil, err
 			}
 		case *reverse && cmd.Flag("command-config").Value.String() != "":

@@ -70,7 +70,7 @@ func (m startupMirror) ensure(ctx context.Context, n *node.Node, log *zap.Logger
 // initialMirror returns the mirror that the node should create at startup, or nil if the command
 // line names no source.
 func initialMirror(cmd *cobra.Command, o *mirrorOptions) (*node.InitialMirror, error) {
-	configs, err := o.configs()
+	configs, err := o.configs(cmd.ErrOrStderr())
 	if configs == nil {
 		if err == nil && (cmd.Flags().Changed("topics") || cmd.Flags().Changed("mirror")) {
 			err = errors.New("--topics and --mirror need --mirror-from")

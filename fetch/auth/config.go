@@ -1,5 +1,5 @@
 // Package auth secures client connections to a Kafka cluster with TLS and SASL (PLAIN,
-// SCRAM, OAUTHBEARER and GSSAPI). It accepts the config keys of Kafka's Java clients.
+// SCRAM, OAUTHBEARER, GSSAPI and AWS_MSK_IAM). It accepts the config keys of Kafka's Java clients.
 //
 // Start with [Parse], which validates those keys and returns a [Config]. The Config dials
 // connections and supplies the SASL options for a kgo client. Errors from this package
@@ -57,12 +57,13 @@ type Config struct {
 	Protocol string
 	// Mechanism is the SASL mechanism, or empty if SASL is not used.
 	Mechanism string
-	// User is the SASL user name, OAuth client id or Kerberos principal.
+	// User is the SASL user name, OAuth client id, Kerberos principal, or AWS role or profile.
 	User string
 
 	password string
 	tokens   *tokenSource         // set for OAUTHBEARER and shared by all connections
 	kerberos *kerberosCredentials // set for GSSAPI
+	iam      *iamCredentials      // set for AWS_MSK_IAM and shared by all connections
 	tls      *tlsSettings         // nil if TLS is not used
 	// unusable is set if the config names a Java callback class. Such a config may be
 	// stored, but connecting with it fails.

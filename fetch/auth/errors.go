@@ -35,6 +35,9 @@ func IsFailure(err error) bool {
 	if _, ok := errors.AsType[*KerberosError](err); ok {
 		return true
 	}
+	if errors.Is(err, errNoAWSCredentials) {
+		return true
+	}
 	if kdc, ok := errors.AsType[krberror.Krberror](err); ok && kdc.RootCause == krberror.KDCError {
 		return true
 	}
@@ -54,6 +57,8 @@ func Advice(err error) string {
 	switch {
 	case errors.Is(err, kerr.SaslAuthenticationFailed):
 		return "check the user name and password in sasl.jaas.config"
+	case errors.Is(err, errNoAWSCredentials):
+		return "give this machine an IAM role or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and check the aws* options in sasl.jaas.config"
 	case errors.Is(err, kerr.UnsupportedSaslMechanism):
 		return "check that the listener supports the configured sasl.mechanism"
 	case err != nil && strings.HasSuffix(err.Error(), "tls: certificate required"):

@@ -5,20 +5,22 @@ import (
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/aws"
 	"github.com/twmb/franz-go/pkg/sasl/kerberos"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"kagami/internal/config"
 	"kagami/internal/security/jaas"
 )
 
 // loginModules maps each supported SASL mechanism to the simple name of its JAAS class.
 var loginModules = map[string]string{ //nolint:gosec // These are class names, not credentials.
 	"PLAIN": "PlainLoginModule", "SCRAM-SHA-256": "ScramLoginModule", "SCRAM-SHA-512": "ScramLoginModule",
-	"OAUTHBEARER": "OAuthBearerLoginModule", "GSSAPI": "Krb5LoginModule",
+	"OAUTHBEARER": "OAuthBearerLoginModule", "GSSAPI": "Krb5LoginModule", config.MechanismIAM: config.LoginModuleIAM,
 }
 
-const mechanisms = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER and GSSAPI are supported"
+const mechanisms = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, GSSAPI and AWS_MSK_IAM are supported"
 
 // tokenHandlers are Kafka's built-in OAuth callback classes. They are accepted because this
 // package implements the same behaviour.
@@ -37,7 +39,8 @@ func (c *Config) parseSASL(configs map[string]string, use bool) []error {
 		return []error{invalidConfigError(keyMechanism, "%q is not supported; %s", mechanism, mechanisms)}
 	}
 	for _, key := range []string{keyClientCallback, keyLoginCallback, keyLoginClass} {
-		builtIn := key == keyLoginCallback && mechanism == "OAUTHBEARER" && slices.Contains(tokenHandlers, configs[key])
+		builtIn := key == keyLoginCallback && mechanism == "OAUTHBEARER" && slices.Contains(tokenHandlers, configs[key]) ||
+			key == keyClientCallback && mechanism == config.MechanismIAM && valueOr(configs, key, "") == iamHandler
 		if configs[key] != "" && use && !builtIn {
 			c.unusable = invalidConfigError(key, "Java classes are not supported; remove this config and put the credentials in %s", keyJAAS)
 		}
@@ -67,6 +70,9 @@ func (c *Config) parseSASL(configs map[string]string, use bool) []error {
 	case mechanism == "GSSAPI":
 		c.Mechanism = mechanism
 		return append(errs, c.parseKerberos(valueOr(configs, keyKerberosService, ""), entry.Options)...)
+	case mechanism == config.MechanismIAM:
+		c.Mechanism = mechanism
+		return append(errs, c.parseIAM(entry.Options)...)
 	case entry.Options["tokenauth"] == "true":
 		return append(errs, invalidConfigError(keyJAAS, "delegation tokens (tokenauth) are not supported"))
 	case entry.Options["username"] == "" || entry.Options["password"] == "":
@@ -90,6 +96,8 @@ func (c Config) saslOptions() []kgo.Opt {
 		return []kgo.Opt{kgo.SASL(c.tokens)}
 	case "GSSAPI":
 		return []kgo.Opt{kgo.SASL(kerberos.Kerberos(c.kerberos.newSessionAuth))}
+	case config.MechanismIAM:
+		return []kgo.Opt{kgo.SASL(aws.ManagedStreamingIAM(c.iam.newSessionAuth))}
 	}
 	return nil
 }

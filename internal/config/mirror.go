@@ -34,6 +34,12 @@ const (
 	MirrorHandbackConfig = "mirror.handback.config"
 )
 
+// MechanismIAM is the SASL mechanism of Amazon MSK, and LoginModuleIAM the simple name of its JAAS class.
+const (
+	MechanismIAM   = "AWS_MSK_IAM"
+	LoginModuleIAM = "IAMLoginModule"
+)
+
 // InitialMirrors is a cluster-wide node config that `kagami server --mirror-from` maintains.
 const InitialMirrors = "kagami.initial.mirrors"
 
@@ -41,11 +47,10 @@ const InitialMirrors = "kagami.initial.mirrors"
 // even if mirror.topic.properties.exclude doesn't name it.
 func NeverCopied(topicConfig string) bool {
 	switch topicConfig {
-	case MinInsyncReplicas, MessageTimestampBefore, MessageTimestampAfter:
-		// Copying the source's values could make the first write after a failover fail: this
-		// cluster may have fewer replicas, and producers resend records with old timestamps after
-		// an outage.
-		return true
+	case MinInsyncReplicas:
+		return true // this cluster may have fewer replicas, so the first write after a failover could fail
+	case MessageTimestampBefore, MessageTimestampAfter:
+		return true // they are set at the stop instead; see Deferred
 	case LeaderThrottledReplicas, FollowerThrottledReplicas:
 		return true // the values contain broker IDs of the source cluster
 	}
@@ -97,12 +102,12 @@ func mirrorConnectionDefs() []Def {
 		{Name: "security.protocol", Type: TypeString, Default: new("PLAINTEXT"),
 			check: oneOf("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"), Doc: "Security protocol for connections to the source."},
 		{Name: "sasl.mechanism", Type: TypeString, Default: new("PLAIN"),
-			check: oneOf("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "GSSAPI", "OAUTHBEARER"),
+			check: oneOf("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "GSSAPI", "OAUTHBEARER", MechanismIAM),
 			Doc:   "SASL mechanism for authenticating to the source."},
-		{Name: SASLJAAS, Type: TypePassword, Doc: "One JAAS entry with the credentials for the source. PLAIN and SCRAM need username and password. OAUTHBEARER needs clientId and clientSecret, and accepts scope, extension_NAME and ssl.* options for the token endpoint. GSSAPI needs useKeyTab=true, keyTab and principal."},
+		{Name: SASLJAAS, Type: TypePassword, Doc: "One JAAS entry with the credentials for the source. PLAIN and SCRAM need username and password. OAUTHBEARER needs clientId and clientSecret, and accepts scope, extension_NAME and ssl.* options for the token endpoint. GSSAPI needs useKeyTab=true, keyTab and principal. AWS_MSK_IAM accepts awsProfileName, awsRoleArn, awsRoleSessionName, awsRoleExternalId and awsStsRegion."},
 		{Name: "sasl.oauthbearer.token.endpoint.url", Type: TypeString, Doc: "HTTP or HTTPS URL of the OAuth token endpoint for the client credentials grant. A token is reused for 80% of its lifetime."},
 		{Name: "sasl.kerberos.service.name", Type: TypeString, Doc: "Kerberos service name of the source's brokers. Each node reads the KDC addresses from the file named by KRB5_CONFIG, or from /etc/krb5.conf."},
-		{Name: "sasl.client.callback.handler.class", Type: TypeClass, Doc: javaClass},
+		{Name: "sasl.client.callback.handler.class", Type: TypeClass, Doc: javaClass + " The exception is Amazon MSK's IAMClientCallbackHandler, which is accepted with AWS_MSK_IAM."},
 		{Name: "sasl.login.callback.handler.class", Type: TypeClass, Doc: javaClass + " The exception is Kafka's OAuthBearerLoginCallbackHandler, which is accepted with OAUTHBEARER."},
 		{Name: "sasl.login.class", Type: TypeClass, Doc: javaClass},
 	}
@@ -162,7 +167,7 @@ func mirrorFilterDefs() []Def {
 			Default: new("follower.replication.throttled.replicas,leader.replication.throttled.replicas,message.timestamp.difference.max.ms," +
 				"log.message.timestamp.before.max.ms,log.message.timestamp.after.max.ms,message.timestamp.type," +
 				"unclean.leader.election.enable,min.insync.replicas,mirror.name"),
-			Doc: "Topic configs that are not copied from the source. Regardless of this list, min.insync.replicas, message.timestamp.before.max.ms, message.timestamp.after.max.ms and mirror.* configs are never copied."},
+			Doc: "Topic configs that are not copied from the source. Regardless of this list, min.insync.replicas and mirror.* configs are never copied, and a stop sets the source's message.timestamp.* values unless you have set them on the mirror topic."},
 		{Name: MirrorLogStartFollow, Type: TypeBoolean, Default: new("true"),
 			Doc: "Whether to delete records when the source deletes them. If false, only local retention applies, and reductions of the source's retention are not copied."},
 		{Name: MirrorSourceOutage, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Since when the source is down, and why."},

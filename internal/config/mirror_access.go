@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"strings"
 
 	"kagami/internal/security/jaas"
 	"kagami/messages"
@@ -18,10 +19,15 @@ func MirrorCredential(key string) bool {
 }
 
 // CheckNoKeyFiles rejects mirror configs with which a user who lacks ALTER on the cluster would
-// authenticate with a key on the nodes' disks. unprivileged is that user's principal, or empty for
-// a user who has the permission. The error wraps messages.ErrClusterNotAuthorized.
+// authenticate with a key on the nodes' disks, or with their AWS credentials. unprivileged is that
+// user's principal, or empty for a user who has the permission. The error wraps
+// messages.ErrClusterNotAuthorized.
 func CheckNoKeyFiles(unprivileged string, mirror map[string]string) error {
 	login, _ := jaas.Parse(mirror[SASLJAAS]) // an invalid entry is rejected with the other values
+	if unprivileged != "" && strings.HasSuffix(login.Module, LoginModuleIAM) {
+		return fmt.Errorf("%w: %s needs ALTER on the cluster to set up a connection with the AWS credentials of the nodes (%s)",
+			messages.ErrClusterNotAuthorized, unprivileged, MechanismIAM)
+	}
 	if unprivileged == "" || mirror[SSLKeystoreLocation] == "" && login.Options["keyTab"] == "" && login.Options[SSLKeystoreLocation] == "" {
 		return nil
 	}

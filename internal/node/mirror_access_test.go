@@ -49,6 +49,7 @@ func TestMirrorPermissionsGiveNeitherSecretsNorKeyFilesNorACLs(t *testing.T) {
 	require.NoError(t, client.Wrap(admin).CreateClusterMirror(t.Context(), "m", stored))
 
 	const keytab = `com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab="/etc/krb5.keytab" principal="a@B";`
+	const iam = "software.amazon.msk.auth.iam.IAMLoginModule required;"
 	keyFile := map[string]*string{config.BootstrapServers: new("a:1"), "security.protocol": new("SSL"), config.SSLKeystoreLocation: new("/etc/node.p12"), config.SASLJAAS: nil}
 	for name, configs := range map[string]map[string]*string{
 		"address":     {config.BootstrapServers: chosen[config.BootstrapServers]},
@@ -57,6 +58,7 @@ func TestMirrorPermissionsGiveNeitherSecretsNorKeyFilesNorACLs(t *testing.T) {
 		"trust store": {config.SSLTruststoreLocation: new("/tmp/ca.p12")},
 		"endpoint":    {"sasl.oauthbearer.token.endpoint.url": new("https://a/token")},
 		"key store":   keyFile,
+		"IAM":         {"sasl.mechanism": new("AWS_MSK_IAM"), config.SASLJAAS: new(iam)},
 		"keytab":      {"sasl.mechanism": new("GSSAPI"), "sasl.kerberos.service.name": new("kafka"), config.SASLJAAS: new(keytab)},
 	} {
 		require.ErrorIs(t, setMirrorConfigs(t, bob, configs), kerr.ClusterAuthorizationFailed, name)
@@ -64,6 +66,8 @@ func TestMirrorPermissionsGiveNeitherSecretsNorKeyFilesNorACLs(t *testing.T) {
 	require.ErrorContains(t, client.Wrap(bob).CreateClusterMirror(t.Context(), "other", keyFile), "key file")
 	_, err := client.Wrap(bob).CheckMirrorSource(t.Context(), messages.SourceCheck{Mirror: "other", Configs: map[string]string{config.BootstrapServers: "a:1", config.SASLJAAS: keytab}})
 	require.ErrorContains(t, err, "key file")
+	_, err = client.Wrap(bob).CheckMirrorSource(t.Context(), messages.SourceCheck{Mirror: "other", Configs: map[string]string{config.BootstrapServers: "a:1", config.SASLJAAS: iam}})
+	require.ErrorContains(t, err, "AWS credentials")
 
 	blockedBy := func(mirror string) string { return dst.Store.Image().Mirror(mirror).Configs[config.MirrorACLBlockedBy] }
 	require.NoError(t, setMirrorConfigs(t, bob, map[string]*string{config.SASLJAAS: nodetest.PlainMirrorConfig(src, "a", "b")[config.SASLJAAS]}))

@@ -61,6 +61,7 @@ var libraryUsers = map[string]string{
 	"github.com/xdg-go/scram":                 "broker/sasl",
 	"github.com/go-jose/go-jose":              "broker/sasl",
 	"golang.org/x/oauth2":                     "fetch/auth",
+	"github.com/aws":                          "fetch/auth",
 	"github.com/jcmturner":                    "fetch/auth",
 	"github.com/pavlo-v-chernykh":             "internal/security",
 	"github.com/youmark/pkcs8":                "internal/security",

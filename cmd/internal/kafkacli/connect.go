@@ -60,7 +60,7 @@ func Connect(ctx context.Context, bootstrap, commandConfig string, options ...kg
 	}
 	props := map[string]string{}
 	if commandConfig != "" {
-		given, err := LoadProperties(commandConfig)
+		given, err := loadClientProperties(commandConfig)
 		if err != nil {
 			return nil, err
 		}

@@ -36,7 +36,7 @@ func MirrorConfigs(ctx context.Context, cl *kgo.Client, mirror string) (map[stri
 func ConnectSource(ctx context.Context, mirror string, configs map[string]string, sourceConfig string) (*kgo.Client, error) {
 	configs, hint := maps.Clone(configs), " (the cluster does not reveal passwords: supply them with --source-config)"
 	if sourceConfig != "" {
-		overrides, err := LoadProperties(sourceConfig)
+		overrides, err := loadClientProperties(sourceConfig)
 		if err != nil {
 			return nil, err
 		}

@@ -145,7 +145,7 @@ func (t *mirrorsTool) validateOptions() (action, error) {
 }
 
 func (t *mirrorsTool) create(ctx context.Context) error {
-	props, err := LoadProperties(*t.mirrorConfig)
+	props, err := LoadMirrorConfig(*t.mirrorConfig, t.Err)
 	if err != nil {
 		return err
 	}

@@ -162,7 +162,7 @@ func (t *mirrorsTool) warnStillMirrored(ctx context.Context, exclude []string) {
 func (t *mirrorsTool) sourceConfigs(stored map[string]string, secretKeys []string) (map[string]string, error) {
 	out := maps.Clone(stored)
 	if *t.mirrorConfig != "" {
-		props, err := LoadProperties(*t.mirrorConfig)
+		props, err := loadClientProperties(*t.mirrorConfig)
 		if err != nil {
 			return nil, err
 		}
