@@ -221,8 +221,13 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	// A switchover sets mirror.write.fence to make a topic reject produce requests. Remove that
 	// config, because a mirror topic is read-only anyway, and the config would keep the topic
 	// read-only after the next failover.
-	if t := s.plan.img.Topic(topic); t != nil && t.Configs[config.MirrorWriteFence] != "" {
-		s.plan.setConfig(messages.ResourceTopic, topic, config.MirrorWriteFence, nil)
+	s.plan.updateTopicConfig(topic, config.MirrorWriteFence, "")
+	switch t := s.plan.img.Topic(topic); {
+	case t == nil:
+	case d == messages.DesiredStopped:
+		s.plan.applyDeferredConfigs(t)
+	case t.Desired == messages.DesiredStopped || t.Desired == messages.DesiredNone:
+		s.plan.deferConfigs(t)
 	}
 }
 

@@ -1,10 +1,12 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -172,6 +174,7 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 		changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigDelete})
 		delete(now, key)
 	}
+	changes = append(changes, p.planDeferred(t, read)...)
 	// Clear the flag that marks the topic as awaiting its first config sync, but only if the
 	// source's retention and compaction settings are known. They are not known if the source topic
 	// is itself a mirror topic that has this flag, because it then reports only broker defaults.
@@ -186,6 +189,41 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 		return
 	}
 	p.changes = append(p.changes, messages.ResourceChange{Type: messages.ResourceTopic, Name: t.Name, Changes: changes})
+}
+
+// timestampDifference is the limit for timestamps in both directions that Kafka had before 4.0. Since
+// 3.6 it applies only in a direction that has no limit of its own (KIP-937).
+const timestampDifference = "message.timestamp.difference.max.ms"
+
+// planDeferred returns the change, if any, that stores the source's effective values of the configs in
+// [config.Deferred] for the stop.
+func (p *configsPlan) planDeferred(t *metadata.Topic, read fetch.TopicConfigs) []messages.ConfigChange {
+	source := maps.Collect(maps.All(read.Defaults))
+	maps.Copy(source, read.Overrides)
+	// A source that has a timestamp type but lacks a limit accepts every timestamp.
+	if unlimited := strconv.FormatInt(math.MaxInt64, 10); source[config.MessageTimestampType] != "" {
+		for _, key := range []string{config.MessageTimestampBefore, config.MessageTimestampAfter} {
+			if cmp.Or(source[key], unlimited) == unlimited && !slices.Contains(read.Hidden, key) {
+				source[key] = cmp.Or(source[timestampDifference], unlimited)
+			}
+		}
+	}
+	deferred := config.ParseDeferred(t.Configs[config.MirrorDeferredConfigs])
+	for _, key := range config.Deferred() {
+		value, known := source[key]
+		if !known {
+			continue
+		}
+		if err := checkCopiedConfig(key, value); err != nil {
+			p.notes = append(p.notes, topicNote{topic: t.Name, text: err.Error()})
+			continue
+		}
+		deferred[key] = value
+	}
+	if list := config.FormatDeferred(deferred); list != t.Configs[config.MirrorDeferredConfigs] {
+		return []messages.ConfigChange{{Name: config.MirrorDeferredConfigs, Op: messages.ConfigSet, Value: &list}}
+	}
+	return nil
 }
 
 // validateKnownConfigs validates a complete set of topic configs, ignoring keys that this build does not
@@ -203,11 +241,13 @@ func configsPending(topicConfigs map[string]string) bool {
 // sourceConfigs returns the configs to copy: the source topic's overrides, plus the retention,
 // compaction and message size settings that it inherits from the source's brokers. The inherited
 // settings become topic overrides here even if they equal the local defaults, because those
-// defaults can differ between nodes and can change.
+// defaults can differ between nodes and can change. An inherited codec is copied too, because it
+// decides how many records fit into retention.bytes.
 func sourceConfigs(read fetch.TopicConfigs) map[string]string {
 	out := map[string]string{}
 	for key, value := range read.Defaults {
-		if config.ControlsCleanup(key) && !configsPending(read.Overrides) || key == config.MaxMessageBytes || key == config.MaxDecompressedBytes {
+		compresses := key == config.CompressionType && value != "producer"
+		if config.ControlsCleanup(key) && !configsPending(read.Overrides) || key == config.MaxMessageBytes || key == config.MaxDecompressedBytes || compresses {
 			out[key] = value
 		}
 	}
@@ -232,6 +272,10 @@ const unlimitedDeleteRetention = "3153600000000"
 // failover. Copying such a limit would also block producers here after the failover.
 const copiedSizeLimitMin = 256
 
+// copiedAgeLimitMin is the same for message.timestamp.before.max.ms, in milliseconds. Almost every record
+// is older than that when it reaches a broker.
+const copiedAgeLimitMin = 10
+
 func checkCopiedConfig(key, value string) error {
 	if err := config.Topic().Settable(key); err != nil {
 		return err
@@ -240,7 +284,7 @@ func checkCopiedConfig(key, value string) error {
 		return err
 	}
 	limitsSize := key == config.MaxMessageBytes || key == config.MaxDecompressedBytes || key == config.SegmentBytes
-	if limitsSize && configNumber(value) < copiedSizeLimitMin {
+	if limitsSize && configNumber(value) < copiedSizeLimitMin || key == config.MessageTimestampBefore && configNumber(value) < copiedAgeLimitMin {
 		return fmt.Errorf("%s=%s would reject writes after a failover", key, value)
 	}
 	return nil

@@ -15,6 +15,10 @@ import (
 
 func TestConfigPlanCopiesOnlyEligibleConfigs(t *testing.T) {
 	const copied, pending = config.MirrorCopiedConfigs, config.MirrorConfigsPending
+	const deferred, unlimited = config.MirrorDeferredConfigs, "9223372036854775807"
+	timestamps := func(kind, before, after string) string {
+		return "message.timestamp.type=" + kind + ",message.timestamp.before.max.ms=" + before + ",message.timestamp.after.max.ms=" + after
+	}
 	type m = map[string]string
 	keep := m{config.MirrorLogStartFollow: "false"}
 	rows := []struct {
@@ -31,14 +35,26 @@ func TestConfigPlanCopiesOnlyEligibleConfigs(t *testing.T) {
 			source: fetch.TopicConfigs{Overrides: map[string]string{"retention.ms": "2", "cleanup.policy": "compact"}}, want: []string{"cleanup.policy=compact", "retention.ms=2"}},
 		{name: "equal", local: map[string]string{"retention.ms": "2"}, source: fetch.TopicConfigs{Overrides: map[string]string{"retention.ms": "2"}}},
 		{name: "excluded by default", local: map[string]string{"min.insync.replicas": "1"}, source: fetch.TopicConfigs{Overrides: map[string]string{
-			"min.insync.replicas": "3", "message.timestamp.type": "LogAppendTime", "message.timestamp.after.max.ms": "1", "unclean.leader.election.enable": "true"}}},
+			"min.insync.replicas": "3", "message.timestamp.type": "LogAppendTime", "message.timestamp.after.max.ms": "1", "unclean.leader.election.enable": "true"}},
+			want: []string{deferred + "=" + timestamps("LogAppendTime", unlimited, "1")}},
+		{name: "timestamp limits of Kafka 2", source: fetch.TopicConfigs{Defaults: m{"message.timestamp.type": "CreateTime", timestampDifference: "5000"}},
+			want: []string{deferred + "=" + timestamps("CreateTime", "5000", "5000")}},
+		{name: "timestamp limits of Kafka 3", source: fetch.TopicConfigs{Overrides: m{"message.timestamp.after.max.ms": "70"},
+			Defaults: m{"message.timestamp.type": "CreateTime", timestampDifference: "5000", "message.timestamp.before.max.ms": unlimited}},
+			want: []string{deferred + "=" + timestamps("CreateTime", "5000", "70")}},
+		{name: "timestamp configs are stored", local: m{deferred: timestamps("CreateTime", unlimited, unlimited)}, source: fetch.TopicConfigs{Defaults: m{"message.timestamp.type": "CreateTime"}}},
+		{name: "timestamp limit that fences the source", local: m{deferred: timestamps("CreateTime", "5000", unlimited)},
+			source: fetch.TopicConfigs{Defaults: m{"message.timestamp.type": "CreateTime"}, Overrides: m{"message.timestamp.before.max.ms": "0"}}, notes: []string{"before.max.ms"}},
+		{name: "inherited codec", source: fetch.TopicConfigs{Defaults: m{"compression.type": "zstd"}}, want: []string{"compression.type=zstd"}},
+		{name: "no inherited codec", source: fetch.TopicConfigs{Defaults: m{"compression.type": "producer"}}},
 		{name: "always excluded", mirror: map[string]string{config.MirrorTopicPropertiesExclude: "x"}, source: fetch.TopicConfigs{Overrides: map[string]string{
 			"mirror.name": "other", "mirror.replication.throttled.replicas": "*", "mirror.support.unclean.leader.election": "true", copied: "retention.ms"}}},
 		{name: "custom exclude list", mirror: map[string]string{config.MirrorTopicPropertiesExclude: "retention.ms"},
-			source: fetch.TopicConfigs{Overrides: map[string]string{"retention.ms": "3", "message.timestamp.type": "LogAppendTime"}}, want: []string{"message.timestamp.type=LogAppendTime"}},
+			source: fetch.TopicConfigs{Overrides: map[string]string{"retention.ms": "3", "message.timestamp.type": "LogAppendTime"}},
+			want:   []string{"message.timestamp.type=LogAppendTime", deferred + "=" + timestamps("LogAppendTime", unlimited, unlimited)}},
 		{name: "nothing that blocks writes", mirror: m{config.MirrorTopicPropertiesExclude: ""}, local: m{"min.insync.replicas": "3", copied: "min.insync.replicas"},
 			source: fetch.TopicConfigs{Overrides: m{"min.insync.replicas": "3", "message.timestamp.before.max.ms": "0", "max.message.bytes": "1", "segment.bytes": "14"}},
-			want:   []string{"-min.insync.replicas"}, notes: []string{"max.message.bytes", "segment.bytes"}},
+			want:   []string{"-min.insync.replicas"}, notes: []string{"max.message.bytes", "segment.bytes", "before.max.ms"}},
 		{name: "broker defaults", local: m{pending: "true"}, source: fetch.TopicConfigs{Defaults: m{"retention.ms": "-1", "retention.bytes": "-2", "max.message.bytes": "9000000", "flush.ms": "5"}},
 			want: []string{"max.message.bytes=9000000", "retention.bytes=-1", "retention.ms=-1", "-" + pending}},
 		{name: "pending while the policy is unsupported", local: m{pending: "true"}, source: fetch.TopicConfigs{Defaults: m{"cleanup.policy": "archive"}}, notes: []string{"cleanup.policy"}},

@@ -77,6 +77,7 @@ func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 		return func() error {
 			got := maps.Clone(n.store.Image().Topic("t").Configs)
 			delete(got, config.MirrorName)
+			delete(got, config.MirrorDeferredConfigs)
 			if !maps.Equal(got, want) {
 				return fmt.Errorf("%v, want %v", got, want)
 			}
@@ -108,6 +109,9 @@ func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 		messages.StopMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}},
 	} {
 		n.submit(halt)
+		if _, stopped := halt.(messages.StopMirrorTopics); stopped {
+			second[config.MessageTimestampType], second[config.MessageTimestampAfter] = "LogAppendTime", "9223372036854775807"
+		}
 		src.Update(func(s *stub.State) { s.Topics["t"].Configs["segment.ms"] = "1" })
 		n.awaitSync()
 		require.NoError(t, current(second)())

@@ -14,6 +14,11 @@ const (
 	// distinguish them from local overrides. The controller maintains it.
 	MirrorCopiedConfigs = "mirror.copied.configs"
 
+	// MirrorDeferredConfigs holds the values that the [Deferred] configs get when the topic is stopped,
+	// as written by [FormatDeferred]. Config sync stores them in advance, because the source may be
+	// down at the stop.
+	MirrorDeferredConfigs = "mirror.deferred.configs"
+
 	// MirrorConfigsPending is set from the start of mirroring until the source's topic configs have
 	// been copied. While it is set, retention and compaction do not run on the topic.
 	MirrorConfigsPending = "mirror.configs.pending"
@@ -182,6 +187,7 @@ func topicMirrorDefs() []Def {
 		{Name: MirrorHandback, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Mirror whose running handback includes the topic."},
 		{Name: messages.SourceTopicIDConfig, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "ID of the topic on the source, if it may differ from the local one."},
 		{Name: MirrorLastEpochs, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Last mirror epoch of each partition."},
+		{Name: MirrorDeferredConfigs, Type: TypeList, Change: ChangeNever, Internal: true, Doc: "Configs of the source's topic that take effect at the stop."},
 		{Name: MirrorCopiedConfigs, Type: TypeList, Change: ChangeNever, Internal: true,
 			Doc: "Keys of this topic that were copied from the source."},
 	}
