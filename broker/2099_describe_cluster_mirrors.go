@@ -121,7 +121,7 @@ func partitionDetail(p MirrorPartition) wire.DescribeClusterMirrorsResponseParti
 	d.SeenLag, d.Stale, d.Stalled, d.CompactionRisk = p.SeenLag, p.Stale, p.Stalled, p.CompactionRisk
 	if stop := p.State.StopRecord(); stop != nil {
 		d.StopLag, d.StopLagAgeMs, d.LocalWritesFrom = stop.Lag, stop.LagAgeMillis, stop.LocalWritesFrom
-		d.MirroredEnd = p.State.Progress.End
+		d.MirroredEnd, d.CompleteEpoch = p.State.Progress.End, p.State.Progress.CompleteEpoch
 	}
 	d.Hold = string(p.State.Hold)
 	d.ErrorText, d.RetryAttempt = p.State.Error, p.State.RetryAttempt

@@ -57,8 +57,10 @@ func (s *Server) epochEndOffset(r *request, topic string, wanted kmsg.OffsetForL
 	if !found {
 		entries := log.Epochs()
 		switch own := part.State(); {
-		case len(entries) == 0 && wanted.LeaderEpoch == own.LeaderEpoch:
-			return own.LeaderEpoch, own.End, nil // the current epoch has no records yet
+		case len(entries) == 0 && wanted.LeaderEpoch <= own.LeaderEpoch:
+			// Kafka always knows where its current epoch begins. Without a result, a consumer that resumes
+			// on an empty log after a failover would discard its committed offset.
+			return wanted.LeaderEpoch, own.End, nil
 		case len(entries) == 0:
 			return messages.NoEpoch, messages.NoOffset, nil
 		}

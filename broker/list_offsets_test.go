@@ -106,6 +106,8 @@ func TestOffsetForLeaderEpochOnMirroredData(t *testing.T) {
 		p.appendMirrored(t, storedBatch(i, 12, "v"))
 	}
 	p.updateState(func(s *persistence.ReplicaState) { s.LeaderEpoch = 22 })
+	w.createTopic("stopped", 1, nil)
+	w.partition("stopped", 0).updateState(func(s *persistence.ReplicaState) { s.LeaderEpoch = 22 })
 	c := w.dial()
 	for _, row := range []struct {
 		name           string
@@ -120,6 +122,7 @@ func TestOffsetForLeaderEpochOnMirroredData(t *testing.T) {
 		{"our epoch", "t", 22, 22, 12, 50, 0},
 		{"older than all", "t", 22, 3, 3, 0, 0},
 		{"no history", "empty", 0, 3, -1, -1, 0},
+		{"empty after a failover", "stopped", 22, 12, 12, 0, 0},
 		{"fenced", "t", 21, 12, -1, -1, 74},
 		{"unknown", "t", 23, 12, -1, -1, 75},
 		{"unknown topic", "nope", -1, 12, -1, -1, 3},

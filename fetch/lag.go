@@ -180,7 +180,7 @@ func (l *Lag) observeLocked(e fetchTiming, sourceHW int64) {
 	l.nextVersionLocked(e.received)
 	if sourceHW <= p.End {
 		p.CompleteAt, l.state.AdvancedAt, l.samples = sent, e.received, nil
-		p.CopyStartedAt = 0
+		p.CopyStartedAt, p.CompleteEpoch = 0, max(e.epoch, 0)
 		return
 	}
 	for len(l.samples) > 0 && l.samples[0].offset <= p.End {

@@ -44,6 +44,7 @@ type SourceMirror struct {
 type MirroredPartition struct {
 	State           string // state name, such as "STOPPED"
 	LastMirrorEpoch int32  // leader epoch of the last batch mirrored before a stop, or NoEpoch
+	CompleteEpoch   int32  // see [messages.Progress]
 }
 
 // LastMirrorEpochs returns, for each partition of a topic, the leader epoch of the last batch that
@@ -51,6 +52,21 @@ type MirroredPartition struct {
 // mirror on the source does not report which cluster it reads from, it is matched by name, as in
 // KIP-1279.
 func (m Mirrors) LastMirrorEpochs(mirror, ownID, topic string, partitions int) messages.Epochs {
+	return m.stoppedEpochs(mirror, ownID, topic, partitions, func(p MirroredPartition) int32 { return p.LastMirrorEpoch })
+}
+
+// ReachedEpochs is like LastMirrorEpochs, but also counts a later leader epoch of this cluster in which
+// the source was caught up without getting a batch.
+func (m Mirrors) ReachedEpochs(mirror, ownID, topic string, partitions int) messages.Epochs {
+	return m.stoppedEpochs(mirror, ownID, topic, partitions, func(p MirroredPartition) int32 {
+		if p.CompleteEpoch > 0 {
+			return max(p.LastMirrorEpoch, p.CompleteEpoch)
+		}
+		return p.LastMirrorEpoch
+	})
+}
+
+func (m Mirrors) stoppedEpochs(mirror, ownID, topic string, partitions int, epochOf func(MirroredPartition) int32) messages.Epochs {
 	epochs := slices.Repeat(messages.Epochs{messages.NoEpoch}, partitions)
 	for name, sm := range m.Mirrors {
 		if sm.SourceClusterID != ownID && (sm.SourceClusterID != "" || name != mirror) {
@@ -58,7 +74,7 @@ func (m Mirrors) LastMirrorEpochs(mirror, ownID, topic string, partitions int) m
 		}
 		for i := range epochs {
 			if p := sm.Partitions[messages.TopicPartition{Topic: topic, Partition: int32(i)}]; p.State == messages.StateStopped.String() {
-				epochs[i] = p.LastMirrorEpoch
+				epochs[i] = epochOf(p)
 			}
 		}
 	}
@@ -251,7 +267,7 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 			if previous, ok := sm.Partitions[tp]; ok && previous.LastMirrorEpoch > p.LastMirrorEpoch {
 				continue
 			}
-			sm.Partitions[tp] = MirroredPartition{State: p.State, LastMirrorEpoch: epochOrNone(p.LastMirrorEpoch)}
+			sm.Partitions[tp] = MirroredPartition{State: p.State, LastMirrorEpoch: epochOrNone(p.LastMirrorEpoch), CompleteEpoch: p.CompleteEpoch}
 		}
 	}
 }

@@ -19,7 +19,7 @@ type Facts struct {
 	LogEmpty    bool // The log end offset is 0.
 	Converged   bool // Enough replicas have truncated; see [Convergence.Done].
 	EpochRaised bool // The local leader epoch exceeds the minimum that the epoch bump requested.
-	ResetAcked  bool // The ISR has acknowledged MIRROR_PID_RESET.
+	ResetAcked  bool // The ISR has acknowledged MIRROR_PID_RESET, or the log needs none.
 	StopFailed  bool // The partition went from STOPPING to FAILED under the current leader.
 	AllStopped  bool // Every partition of the mirror is STOPPED.
 }

@@ -174,7 +174,7 @@ const (
 	StepDetach StopStep = iota + 1 // Remove the fetcher and block further mirrored appends.
 	StepBump                       // Raise the leader epoch above the last mirror epoch.
 	StepAbort                      // Append an ABORT marker for each open transaction.
-	StepReset                      // Append MIRROR_PID_RESET and wait for the ISR.
+	StepReset                      // Append MIRROR_PID_RESET if the log has producer state, and wait for the ISR.
 )
 
 // String returns a short lowercase name.

@@ -75,6 +75,9 @@ type Lineage struct {
 	// Source holds the epochs that the source stored when it stopped mirroring the topic from this
 	// cluster.
 	Source messages.Epochs
+	// Reached holds the latest of this cluster's leader epochs in which the source had caught up by then.
+	// It exceeds Source for a partition that has had no batch since this cluster's last stop.
+	Reached messages.Epochs
 	// Own holds the epochs that this cluster stored when it last stopped mirroring the topic.
 	Own messages.Epochs
 }
@@ -84,16 +87,26 @@ type Lineage struct {
 // epoch for a partition that was empty or was added later. The result is then true if the source's
 // epoch is higher for some other partition of the topic and lower for none.
 func (l Lineage) IsFailback(partition int32) bool {
-	if source := l.Source.At(partition); source != messages.NoEpoch {
+	if source := l.sourceEpoch(partition); source != messages.NoEpoch {
 		return source > l.Own.At(partition)
 	}
 	newer := false
-	for p, source := range l.Source {
-		own := l.Own.At(int32(p))
+	for p := range int32(len(l.Source)) {
+		source, own := l.sourceEpoch(p), l.Own.At(p)
 		if source != messages.NoEpoch && source < own {
 			return false
 		}
 		newer = newer || source > own
 	}
 	return newer
+}
+
+// sourceEpoch returns the epoch to compare with this cluster's. A stop need not write a batch, so the
+// source's last mirror epoch can be older than this cluster's last stop although the source mirrored
+// the partition after that stop.
+func (l Lineage) sourceEpoch(partition int32) int32 {
+	if own, reached := l.Own.At(partition), l.Reached.At(partition); own != messages.NoEpoch && reached > own {
+		return reached
+	}
+	return l.Source.At(partition)
 }

@@ -57,6 +57,12 @@ func TestFailbackRequiresNewerEpochOnSource(t *testing.T) {
 	}
 }
 
+func TestFailbackOfIdlePartitionIsRecognized(t *testing.T) {
+	l := fsm.Lineage{Source: messages.Epochs{3, 3}, Reached: messages.Epochs{15, 14}, Own: messages.Epochs{14, 14}}
+	require.True(t, l.IsFailback(0), "the source caught up after this cluster's stop")
+	require.False(t, l.IsFailback(1), "the source last caught up before this cluster's stop")
+}
+
 func TestDivergedPartitionStaysFailedUntilOperatorActs(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.sendInput(fsm.Failed{Work: r.currentWork(), Hold: messages.HoldSourceDiverged, Text: "shorter"})

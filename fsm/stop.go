@@ -3,13 +3,14 @@ package fsm
 import "kagami/messages"
 
 // The stop sequence makes a mirror partition writable without contacting the source. A new leader
-// runs it from the start and skips the steps that are done.
+// runs it from the start and skips the steps that are done. A stop that needs no marker leaves no
+// trace in the log, so steps 3 to 5 must be safe to repeat.
 //
 //	1. Remove the fetcher and block further mirrored appends (seal the log).
 //	2. Store the epoch of the last mirrored batch as the last mirror epoch.
 //	3. Bump the leader epoch above the last mirror epoch.
 //	4. Append an ABORT marker for each open transaction.
-//	5. Append MIRROR_PID_RESET, which expires the source's producer IDs.
+//	5. Append MIRROR_PID_RESET, which expires the source's producer IDs, if the log has any.
 //	6. Store STOPPED.
 
 // onSealed runs once a stop has removed the fetcher and blocked mirrored appends. It continues with

@@ -19,6 +19,8 @@ type Progress struct {
 	// CompleteAt is the latest time at which the copy is known to have been caught up, meaning that
 	// the source had no records beyond End.
 	CompleteAt int64
+	// CompleteEpoch is the source's leader epoch when a fetch last found nothing left to copy, or 0.
+	CompleteEpoch int32
 	// CoveredAt is the start of the partition's window: the copy has every record that the source
 	// committed before then. Unlike CompleteAt, which rests on the word of one source broker, it needs a
 	// round that confirms the leader and finds no missing partition. It is at most CompleteAt.

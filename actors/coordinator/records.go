@@ -221,8 +221,8 @@ func formatProgress(p messages.Progress) string {
 	if p.Version == 0 {
 		return ""
 	}
-	return fmt.Sprintf("version=%d source=%d seen=%d end=%d complete=%d stopped=%d local=%d copying=%d risk=%d covered=%d",
-		p.Version, p.SourceOffset, p.SeenAt, p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom, p.CopyStartedAt, p.CompactionRiskAt, p.CoveredAt)
+	return fmt.Sprintf("version=%d source=%d seen=%d end=%d complete=%d stopped=%d local=%d copying=%d risk=%d covered=%d epoch=%d",
+		p.Version, p.SourceOffset, p.SeenAt, p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom, p.CopyStartedAt, p.CompactionRiskAt, p.CoveredAt, p.CompleteEpoch)
 }
 
 func parseProgress(text string) messages.Progress {
@@ -230,6 +230,6 @@ func parseProgress(text string) messages.Progress {
 	return messages.Progress{
 		Version: n["version"], SourceOffset: n["source"], SeenAt: n["seen"], End: n["end"],
 		CompleteAt: n["complete"], StoppedAt: n["stopped"], LocalWritesFrom: n["local"],
-		CopyStartedAt: n["copying"], CompactionRiskAt: n["risk"], CoveredAt: n["covered"],
+		CopyStartedAt: n["copying"], CompactionRiskAt: n["risk"], CoveredAt: n["covered"], CompleteEpoch: int32(n["epoch"]),
 	}
 }

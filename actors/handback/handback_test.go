@@ -11,6 +11,8 @@ import (
 	"kagami/fsm/handback"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/persistence"
+	"kagami/persistence/logtest"
 )
 
 func TestComparisonToleratesOnlyCompaction(t *testing.T) {
@@ -113,6 +115,36 @@ func TestDivergenceDoesNotDependOnWhatTheTargetStillHas(t *testing.T) {
 		d := diverge(tc.req, tc.localStart, tc.prefix, []failover{{start: 100, reset: 100}})
 		require.Equal(t, tc.want, [3]int64{d.DivergedAt, d.SaveFrom, d.CopyFrom}, tc.name)
 	}
+}
+
+func TestFailoverIsFoundWithoutMarker(t *testing.T) {
+	log := logtest.NewLog(t)
+	add := func(epoch int32, batches ...[]byte) {
+		for _, b := range batches {
+			batch.SetOffsetAndEpoch(b, log.End(), epoch)
+			_, err := log.Append(b, persistence.AppendOptions{})
+			require.NoError(t, err)
+		}
+	}
+	records := func() []byte { return logtest.Build(logtest.Spec{Count: 10}) }
+	// copyPlan returns CopyFrom and RemapFrom for a target that has the records below shared.
+	copyPlan := func(stopEpoch int32, shared int64) [2]int64 {
+		failovers, err := findFailovers(log, stopEpoch)
+		require.NoError(t, err)
+		d := diverge(inspectRequest{Target: target.Offsets{End: 100}}, 0, fetch.Prefix{End: shared, Proven: true}, failovers)
+		return [2]int64{d.CopyFrom, d.RemapFrom}
+	}
+	add(3, records())
+	require.Equal(t, [2]int64{10, 10}, copyPlan(15, 10), "nothing was written after the stop")
+	add(16, records())
+	require.Equal(t, [2]int64{10, 10}, copyPlan(15, 10))
+	require.Equal(t, [2]int64{4, 10}, copyPlan(15, 4), "the target has lost mirrored records")
+	require.Equal(t, [2]int64{0, 0}, copyPlan(0, 10), "the partition was never mirrored")
+
+	add(30, batch.AbortMarker(7, 0, 0, 0), batch.MirrorPIDReset(30, 0, "source"), records())
+	require.Equal(t, [2]int64{20, 21}, copyPlan(30, 20), "ABORT markers keep their producer IDs")
+	require.Equal(t, [2]int64{20, 21}, copyPlan(45, 20), "an earlier failover is found by its marker")
+	require.Equal(t, [2]int64{0, 0}, copyPlan(30, 10), "an earlier failover without a marker must not leave producer IDs unchanged")
 }
 
 func TestTailHasOnlyBatchesThatThisClusterLacks(t *testing.T) {

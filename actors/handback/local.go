@@ -39,6 +39,9 @@ type inspectRequest struct {
 	Refill bool
 	// DivergedAt is what an aborted handback found before it changed the target's log, or 0.
 	DivergedAt int64
+	// StopEpoch is the leader epoch in which the last stop made the partition writable, or 0 if it was
+	// never mirrored. inspectAll sets it.
+	StopEpoch int32
 }
 
 func newInspectRequest(t messages.HandbackTopic, p messages.HandbackPartition, theirs target.Offsets) inspectRequest {
@@ -56,6 +59,24 @@ type inspection struct {
 	Related bool // both logs have an identical batch
 }
 
+// inspectAll inspects partitions on their leaders.
+func (s *Service) inspectAll(ctx context.Context, brokers map[string]string, requests []inspectRequest) []result[inspection] {
+	stops := map[string]result[messages.Epochs]{}
+	for i, req := range requests {
+		stop, read := stops[req.Topic]
+		if t := s.Store.Image().Topic(req.Topic); !read && t != nil {
+			stop.value, stop.err = s.LastMirrorEpochs(ctx, t)
+			stops[req.Topic] = stop
+		}
+		requests[i].StopEpoch = stop.value.At(req.Partition) + 1
+	}
+	results := onLeaders(ctx, s, s.calls.inspect, brokers, requests)
+	for i, req := range requests {
+		results[i].err = cmp.Or(results[i].err, stops[req.Topic].err)
+	}
+	return results
+}
+
 func inspect(ctx context.Context, r *replica.Replica, cluster *target.Cluster, req inspectRequest) (inspection, error) {
 	state, theirs := r.State(), req.Target
 	if state.ReadOnly {
@@ -68,7 +89,7 @@ func inspect(ctx context.Context, r *replica.Replica, cluster *target.Cluster, r
 	if theirs.End == 0 {
 		return found, nil
 	}
-	failovers, err := findFailovers(r.Log())
+	failovers, err := findFailovers(r.Log(), req.StopEpoch)
 	if err != nil {
 		return found, err
 	}
@@ -82,6 +103,11 @@ func inspect(ctx context.Context, r *replica.Replica, cluster *target.Cluster, r
 	prefix, err := cluster.CommonPrefix(ctx, req.TopicPartition, localLog{r.Log(), r}, limit)
 	found.Related, found.Divergence = prefix.Proven, diverge(req, state.LogStart, prefix, failovers)
 	found.DivergedAt = min(found.DivergedAt, limit)
+	if err == nil && limit <= state.LogStart && limit < theirs.End {
+		// No mirrored batch is left here, but the copies of an aborted handback show the relation too.
+		prefix, err = cluster.CommonPrefix(ctx, req.TopicPartition, localLog{r.Log(), r}, theirs.End)
+		found.Related = prefix.Proven
+	}
 	return found, err
 }
 
@@ -92,9 +118,12 @@ func diverge(req inspectRequest, localStart int64, prefix fetch.Prefix, failover
 	// keeping records, but it is the best estimate of what groups have consumed.
 	d := messages.Divergence{TargetStart: theirs.Start, TargetEnd: theirs.End, SaveFrom: theirs.Start, DivergedAt: max(prefix.End, req.DivergedAt)}
 	next := slices.IndexFunc(failovers, func(f failover) bool { return f.reset >= prefix.End })
+	// A failover without a marker may be hidden at the start of any leader epoch, unless it is this
+	// cluster's last one. The producer IDs after it would not be remapped.
+	located := next >= 0 && failovers[next].previous < prefix.End
 	switch {
 	case !prefix.Proven:
-	case !req.Compacted && next >= 0 && (!req.Refill || theirs.Start <= localStart):
+	case !req.Compacted && located && (!req.Refill || theirs.Start <= localStart):
 		d.SaveFrom, d.CopyFrom, d.RemapFrom = prefix.End, prefix.End, failovers[next].reset
 	case theirs.Start >= localStart:
 		// Leave CopyFrom at 0, which replaces the target's whole log. A compacted log requires that: the
@@ -105,32 +134,53 @@ func diverge(req inspectRequest, localStart int64, prefix fetch.Prefix, failover
 	return d
 }
 
-// failover locates the markers that a failover wrote at the start of a leader epoch.
+// failover locates a failover, which always begins a leader epoch.
 type failover struct {
-	start int64 // the first ABORT marker, or reset if there is none
-	reset int64 // the MIRROR_PID_RESET marker
+	start    int64 // the first offset that was not mirrored
+	reset    int64 // the MIRROR_PID_RESET marker, which follows the ABORT markers, or start if there is none
+	previous int64 // the start of the leader epoch before it, or 0
 }
 
-// findFailovers returns the failovers in a log, oldest first.
-func findFailovers(log persistence.Log) (found []failover, _ error) {
+// findFailovers returns the failovers in a log, oldest first. It finds the last one by stopEpoch (see
+// [inspectRequest]), which is stored with the STOPPED state, and earlier ones only by their markers.
+func findFailovers(log persistence.Log, stopEpoch int32) (found []failover, _ error) {
+	var previous int64
+	pending := stopEpoch > 0
 	for _, epoch := range log.Epochs() {
-		for offset := max(epoch.StartOffset, log.LogStart()); offset < log.End(); {
-			b, err := localLog{Log: log}.ReadBatches(offset, 1)
-			if err != nil {
-				return nil, err
-			}
-			h, err := batch.ParseHeader(b)
-			if err != nil || !h.IsControl() || h.LeaderEpoch != epoch.Epoch {
-				break
-			}
-			if control, err := batch.ParseControl(b); err == nil && control.Type == batch.ControlMirrorPIDReset {
-				found = append(found, failover{start: epoch.StartOffset, reset: h.BaseOffset})
-				break
-			}
-			offset = h.LastOffset() + 1
+		reset, err := findReset(log, epoch)
+		if err != nil {
+			return nil, err
 		}
+		last := pending && epoch.Epoch >= stopEpoch
+		if last || reset != messages.NoOffset {
+			found = append(found, failover{start: epoch.StartOffset, reset: max(reset, epoch.StartOffset), previous: previous})
+		}
+		previous, pending = epoch.StartOffset, pending && !last
+	}
+	if pending { // nothing has been written since the stop
+		found = append(found, failover{start: log.End(), reset: log.End(), previous: previous})
 	}
 	return found, nil
+}
+
+// findReset returns the offset of the MIRROR_PID_RESET among the control batches with which a leader
+// epoch begins, or NoOffset.
+func findReset(log persistence.Log, epoch persistence.EpochEntry) (int64, error) {
+	for offset := max(epoch.StartOffset, log.LogStart()); offset < log.End(); {
+		b, err := localLog{Log: log}.ReadBatches(offset, 1)
+		if err != nil {
+			return messages.NoOffset, err
+		}
+		h, err := batch.ParseHeader(b)
+		if err != nil || !h.IsControl() || h.LeaderEpoch != epoch.Epoch {
+			break
+		}
+		if control, err := batch.ParseControl(b); err == nil && control.Type == batch.ControlMirrorPIDReset {
+			return h.BaseOffset, nil
+		}
+		offset = h.LastOffset() + 1
+	}
+	return messages.NoOffset, nil
 }
 
 // localLog implements [fetch.LocalLog].

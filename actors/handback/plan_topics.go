@@ -249,7 +249,7 @@ func (p *planner) planPartitions(ctx context.Context) error {
 		requests[i].Target = before[requests[i].TopicPartition]
 	}
 	related := map[string]bool{}
-	for i, res := range onLeaders(ctx, p.Service, p.calls.inspect, p.settings.Brokers, requests) {
+	for i, res := range p.inspectAll(ctx, p.settings.Brokers, requests) {
 		part := &p.report.Partitions[i]
 		if res.err != nil {
 			p.refuse("%s cannot be compared with the target: %s", part.TopicPartition(), res.err)

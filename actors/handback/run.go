@@ -181,7 +181,7 @@ func (r *run) startBatchers(ctx context.Context) {
 		return errs
 	})
 	r.inspect = startBatcher(ctx, r, func(ctx context.Context, in []inspectRequest) []result[inspection] {
-		return onLeaders(ctx, r.Service, r.calls.inspect, r.settings.Brokers, in)
+		return r.inspectAll(ctx, r.settings.Brokers, in)
 	})
 	r.settle = startBatcher(ctx, r, func(ctx context.Context, in []settleRequest) []result[settled] {
 		return onLeaders(ctx, r.Service, r.calls.settle, nil, in)

@@ -122,12 +122,13 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 				continue
 			}
 			newPartitions += partitions
-			check.LastEpochs = mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), source.Name, partitions)
+			check.LastEpochs = mirrors.ReachedEpochs(cmd.Mirror, image.ClusterID(), source.Name, partitions)
 			continue
 		}
 		if check.LastEpochs, check.Err = n.LastMirrorEpochs(ctx, t); check.Err == nil {
 			facts := partition.StartFacts{Force: cmd.Force, Unknown: partition.LoopCheckFailure(loop, cmd.Force)}
 			facts.Own, facts.Source = check.LastEpochs, mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
+			facts.Reached = mirrors.ReachedEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
 			request.Topics[t.Name] = facts
 		}
 	}

@@ -24,6 +24,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/messages/wire"
 	"kagami/persistence"
+	"kagami/persistence/logtest"
 	"kagami/persistence/metadata"
 	"kagami/test/testkit"
 )
@@ -327,6 +328,41 @@ func TestMirrorFailoverAndFailback(t *testing.T) {
 	require.Equal(t, int64(3), n.replica().Log().End())
 	require.Equal(t, int64(3), n.status().TruncatedRecords)
 	require.ErrorIs(t, produce(n), messages.ErrReadOnlyTopic)
+}
+
+func TestStopAppendsResetOnlyForProducerState(t *testing.T) {
+	plain, idempotent := logtest.Spec{Count: 1, Epoch: 3}, logtest.Spec{Count: 1, Epoch: 3, Producer: 7}
+	for name, tc := range map[string]struct {
+		mirrored []logtest.Spec
+		expire   bool
+		markers  int
+	}{
+		"empty":            {},
+		"no producer IDs":  {mirrored: []logtest.Spec{plain, plain}},
+		"earlier producer": {mirrored: []logtest.Spec{idempotent, plain}, markers: 1},
+		"expired producer": {mirrored: []logtest.Spec{plain, idempotent}, expire: true, markers: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredActive))
+			sink := n.awaitFetching().Sink
+			for _, spec := range tc.mirrored {
+				spec.Base = sink.State().End
+				_, err := sink.AppendMirror(t.Context(), spec.Base, logtest.Build(spec))
+				require.NoError(t, err)
+			}
+			log := n.replica().Log()
+			if tc.expire {
+				log.ExpireProducers(testkit.Timestamp())
+				require.Empty(t, log.Producers())
+			}
+			n.setDesired(messages.DesiredStopped)
+			n.awaitState(messages.StateStopped)
+			require.EqualValues(t, len(tc.mirrored)+tc.markers, log.End())
+			require.Empty(t, log.Producers())
+			testkit.Eventually(t, func() bool { return produce(n) == nil }, "writable")
+			require.EqualValues(t, 6, log.LatestEpoch(), "local records must have a new epoch")
+		})
+	}
 }
 
 func TestRestartKeepsLogAndStoredState(t *testing.T) {

@@ -42,6 +42,7 @@ func (emptyLog) End() int64                                      { return 0 }
 func (emptyLog) EpochEndOffset(int32) (int32, int64, bool)       { return -1, -1, false }
 func (emptyLog) EpochForOffset(int64) int32                      { return messages.NoEpoch }
 func (emptyLog) LatestEpoch() int32                              { return messages.NoEpoch }
+func (emptyLog) Producers() []persistence.ProducerEntry          { return nil }
 func (emptyLog) OpenTransactions() []persistence.OpenTransaction { return nil }
 
 func (r *idleReplica) Log() persistence.Log { return emptyLog{} }

@@ -25,7 +25,7 @@ func (w worker) runStopStep(ctx context.Context, o fsm.RunStep) fsm.Input {
 		}
 		return fsm.StepDone{Work: o.Work, Step: o.Step}
 	case fsm.StepReset:
-		if !w.appendPIDReset(ctx) {
+		if !w.resetProducers(ctx) {
 			return nil
 		}
 		return fsm.StepDone{Work: o.Work, Step: o.Step}
@@ -152,15 +152,17 @@ func (w worker) appendAbortMarkers(ctx context.Context) error {
 	return nil
 }
 
-// appendPIDReset appends and flushes a MIRROR_PID_RESET marker, with retries. It returns false if
-// ctx ends first.
-func (w worker) appendPIDReset(ctx context.Context) bool {
+// resetProducers expires the source's producer IDs and flushes the log, with retries. It returns false
+// if ctx ends first.
+func (w worker) resetProducers(ctx context.Context) bool {
 	for {
-		b := batch.MirrorPIDReset(w.replica.State().LeaderEpoch, w.manager.config.Clock.Now().UnixMilli(), w.manager.config.Source.SourceClusterID(w.mirror))
-		err := w.appendControlBatch(ctx, b)
+		var err error
+		if mayHaveProducerState(w.replica.Log()) {
+			err = w.appendControlBatch(ctx, batch.MirrorPIDReset(w.replica.State().LeaderEpoch, w.manager.config.Clock.Now().UnixMilli(), w.manager.config.Source.SourceClusterID(w.mirror)))
+		}
 		if err == nil {
 			// Flush before STOPPED is stored. Otherwise a power failure could leave a writable
-			// partition without its reset marker.
+			// partition without its last mirrored records or its reset marker.
 			err = w.replica.Flush(ctx)
 		}
 		if err == nil {
@@ -171,4 +173,25 @@ func (w worker) appendPIDReset(ctx context.Context) bool {
 			return false
 		}
 	}
+}
+
+// mayHaveProducerState reports whether a stop must append MIRROR_PID_RESET. KIP-1279 always does, but some
+// programs, such as Debezium's schema history, wait for a record at the end offset minus one, which a
+// control record never delivers.
+//
+// Producer state expires on each replica separately, and returns when a replica replays its log. So a
+// log whose last batch has a producer ID counts even if this replica has expired that producer.
+func mayHaveProducerState(log persistence.Log) bool {
+	if len(log.Producers()) > 0 {
+		return true
+	}
+	if log.End() <= log.LogStart() {
+		return false
+	}
+	b, err := readBatches(log, log.End()-1, 1)
+	if err != nil || len(b) == 0 {
+		return err != nil // an unreadable batch must not block the failover
+	}
+	h, err := batch.ParseHeader(b)
+	return err != nil || h.ProducerID >= 0
 }

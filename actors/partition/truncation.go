@@ -43,6 +43,7 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	facts := StartFacts{Force: grant.force, Unknown: LoopCheckFailure(err, grant.force)}
 	facts.Own = messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
 	facts.Source = mirrors.LastMirrorEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
+	facts.Reached = mirrors.ReachedEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
 	if h := image.Handback(w.mirror); h != nil && t.Configs[config.MirrorStartForced] == config.StartedByHandback {
 		if p, ok := h.Partitions[w.tp]; ok && h.Phase == messages.HandbackFinished {
 			facts.HandedBackFrom = &p.CopyFrom

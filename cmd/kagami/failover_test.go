@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
@@ -68,6 +69,56 @@ func TestRestartAfterDrillRemovesOnlyStopMarkers(t *testing.T) {
 	b.awaitOutput("--describe --json", `"topic":"t2"`)
 	a.produce(1)
 	b.awaitCopyOf(a)
+}
+
+// The source's topic inherits LogAppendTime from its broker, and its producer is not idempotent and
+// sends seconds as timestamps.
+func TestTopicBehavesAsOnTheSourceAfterFailover(t *testing.T) {
+	t.Parallel()
+	a, b := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: []string{"log.message.timestamp.type=LogAppendTime"}}, newSite(t)
+	a.start()
+	nodetest.CreateTopic(t, a.cl, "t", 1, 0, nil)
+	began := time.Now().Truncate(time.Millisecond)
+	write := func(s *site) int64 {
+		cl := testkit.Client(t, s.address, kgo.DisableIdempotentWrite())
+		r, err := cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Timestamp: time.UnixMilli(began.Unix())}).First()
+		require.NoError(t, err)
+		return r.Offset
+	}
+	write(a)
+	b.createMirrorOf(a)
+	b.mustRunTool("--start --topics t")
+	b.awaitCopyOf(a)
+	testkit.Eventually(t, func() bool { return b.node.Store.Image().Topic("t").Configs[config.MirrorConfigsPending] == "" }, "the config sync")
+	nodetest.Stop(t, a.node)
+	b.mustRunTool("--stop --topics t --wait")
+
+	require.EqualValues(t, 1, write(b), "the stop must not append a control record")
+	cl := testkit.Client(t, b.address, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"t": {0: kgo.NewOffset().At(1)}}))
+	fetched := cl.PollRecords(t.Context(), 1)
+	require.NoError(t, fetched.Err())
+	require.False(t, fetched.Records()[0].Timestamp.Before(began), "retention would delete a record with the producer's timestamp")
+}
+
+// Without writes, only the first stop appends a marker, so the logs do not show who took over last.
+func TestFailbackOfIdleTopicNeedsNoForce(t *testing.T) {
+	t.Parallel()
+	active, standby := newSite(t), newSite(t)
+	nodetest.CreateTopic(t, active.cl, "t", 1, 20, nil)
+	standby.createMirrorOf(active)
+	active.createMirrorOf(standby)
+	standby.mustRunTool("--start --topics t")
+	for round := range 4 {
+		standby.awaitCopyOf(active)
+		standby.mustRunTool("--stop --topics t --wait")
+		active.produce(3)
+		active, standby = standby, active
+		require.Contains(t, standby.mustRunTool("--start --topics t"), "truncating 3 local record(s)", "round %d", round)
+	}
+	standby.awaitCopyOf(active)
+	ends, err := active.adm.ListEndOffsets(t.Context(), "t")
+	require.NoError(t, err)
+	require.EqualValues(t, 21, ends["t"][0].Offset)
 }
 
 func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {

@@ -354,6 +354,8 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	RpoMs int64 `json:"rpoMs"`
 	// Offset after the last mirrored record, -1 unless STOPPED. Tag 2209. Default -1.
 	MirroredEnd int64 `json:"mirroredEnd"`
+	// The source's leader epoch when the copy was last caught up; 0 if unknown or not STOPPED. Tag 2210.
+	CompleteEpoch int32 `json:"completeEpoch"`
 	// The initial copy took longer than delete.retention.ms, so tombstones or transaction markers may be missing. Tag 2249.
 	CompactionRisk bool `json:"compactionRisk"`
 
@@ -394,6 +396,7 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.ProtectionReason = ""
 	m.RpoMs = -1
 	m.MirroredEnd = -1
+	m.CompleteEpoch = 0
 	m.CompactionRisk = false
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -514,6 +517,10 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendInt64(t.buf, m.MirroredEnd)
 		t.end(2209)
 	}
+	if m.CompleteEpoch != 0 {
+		t.buf = kbin.AppendInt32(t.buf, m.CompleteEpoch)
+		t.end(2210)
+	}
 	if m.CompactionRisk {
 		t.buf = kbin.AppendBool(t.buf, m.CompactionRisk)
 		t.end(2249)
@@ -608,6 +615,9 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2209:
 			m.MirroredEnd = t.int64()
+			it.done(r)
+		case 2210:
+			m.CompleteEpoch = t.int32()
 			it.done(r)
 		case 2249:
 			m.CompactionRisk = t.bool()

@@ -165,7 +165,7 @@ func (fix *fixture) failover() {
 	lastMirrorEpochs := fix.checkStopped(names)
 	fix.removeFaults()
 	fix.tracef("last mirror epochs %v", lastMirrorEpochs)
-	mirroredTo := fix.checkPrefix(names)
+	mirroredTo := fix.checkPrefix(names, lastMirrorEpochs)
 	for _, name := range names {
 		n := fix.topics[name].forgetRecords(func(p recordPosition) bool { return p.offset < mirroredTo[name][p.partition] })
 		if n > 0 {
@@ -211,13 +211,22 @@ func (fix *fixture) stopAll(names []string) {
 	fix.tracef("stopped in %s", time.Since(begun).Round(time.Millisecond))
 }
 
-// checkStopped verifies the destination's logs after a failover. Each must end with a control batch
-// (MIRROR_PID_RESET) in a higher leader epoch than the reported last mirror epoch. The batch before
-// that one must have exactly the last mirror epoch. checkStopped returns the last mirror epochs by
-// topic and partition.
+// splitReset returns the mirrored batches of a stopped partition, and the MIRROR_PID_RESET that its stop
+// appended, if any. The test uses no transactions, so there are no other control batches.
+func splitReset(batches []e2e.Batch, lastMirrorEpoch int32) (mirrored, reset []e2e.Batch) {
+	const controlBit = 1 << 5
+	if last := len(batches) - 1; last >= 0 && batches[last].Attributes&controlBit != 0 && batches[last].Epoch > lastMirrorEpoch {
+		return batches[:last], batches[last:]
+	}
+	return batches, nil
+}
+
+// checkStopped verifies the destination's logs after a failover. The last mirrored batch must have
+// exactly the reported last mirror epoch, and the leader epoch must be higher. If that batch has a
+// producer ID, a MIRROR_PID_RESET must follow it. checkStopped returns the last mirror epochs by topic
+// and partition.
 func (fix *fixture) checkStopped(names []string) map[string]map[int32]int32 {
 	fix.t.Helper()
-	const controlBit = 1 << 5
 	ctx, cancel := fix.requestContext()
 	defer cancel()
 	ps, err := fix.partitions(ctx)
@@ -228,17 +237,15 @@ func (fix *fixture) checkStopped(names []string) map[string]map[int32]int32 {
 		for n, batches := range fix.fetchBatches(fix.dest(), name) {
 			p := ps[name][n]
 			out[name][n] = p.LastMirrorEpoch
-			if len(batches) == 0 || batches[len(batches)-1].Attributes&controlBit == 0 {
-				fix.t.Fatalf("%s-%d: the log doesn't end with a control batch: %v", name, n, batches)
+			mirrored, reset := splitReset(batches, p.LastMirrorEpoch)
+			if p.LeaderEpoch <= p.LastMirrorEpoch || len(reset) > 0 && p.LeaderEpoch < reset[0].Epoch {
+				fix.t.Fatalf("%s-%d: last mirror epoch %d, leader epoch %d, MIRROR_PID_RESET %v", name, n, p.LastMirrorEpoch, p.LeaderEpoch, reset)
 			}
-			reset := batches[len(batches)-1]
-			if reset.Epoch <= p.LastMirrorEpoch || p.LeaderEpoch < reset.Epoch {
-				fix.t.Fatalf("%s-%d: MIRROR_PID_RESET has epoch %d, last mirror epoch %d, leader epoch %d", name, n, reset.Epoch, p.LastMirrorEpoch, p.LeaderEpoch)
+			if len(mirrored) == 0 {
+				continue
 			}
-			if len(batches) > 1 {
-				if last := batches[len(batches)-2]; last.Epoch != p.LastMirrorEpoch {
-					fix.t.Fatalf("%s-%d: last mirror epoch %d, last mirrored batch %v", name, n, p.LastMirrorEpoch, last)
-				}
+			if last := mirrored[len(mirrored)-1]; last.Epoch != p.LastMirrorEpoch || last.Producer >= 0 && len(reset) == 0 {
+				fix.t.Fatalf("%s-%d: last mirror epoch %d, last mirrored batch %v, MIRROR_PID_RESET %v", name, n, p.LastMirrorEpoch, last, reset)
 			}
 		}
 	}
@@ -247,20 +254,24 @@ func (fix *fixture) checkStopped(names []string) map[string]map[int32]int32 {
 
 // checkPrefix verifies that the mirrored batches are identical to the source's. It returns the
 // offset at which each partition's local records begin.
-func (fix *fixture) checkPrefix(names []string) map[string]map[int32]int64 {
+func (fix *fixture) checkPrefix(names []string, lastMirrorEpochs map[string]map[int32]int32) map[string]map[int32]int64 {
 	fix.t.Helper()
 	out := map[string]map[int32]int64{}
 	for _, name := range names {
 		out[name] = map[int32]int64{}
 		from, to := fix.fetchBatches(fix.source(), name), fix.fetchBatches(fix.dest(), name)
+		ctx, cancel := fix.requestContext()
+		ends, err := fix.dest().side.TopicEnds(ctx, name)
+		cancel()
+		require.NoError(fix.t, err)
 		for n, batches := range to {
-			reset := batches[len(batches)-1]
-			out[name][n] = reset.Base
+			mirrored, reset := splitReset(batches, lastMirrorEpochs[name][n])
+			out[name][n] = ends[n].End - int64(len(reset))
 			theirs := map[int64]e2e.Batch{}
 			for _, b := range from[n] {
 				theirs[b.Base] = b
 			}
-			for _, b := range batches[:len(batches)-1] {
+			for _, b := range mirrored {
 				// Skip batches that retention has already deleted from the source.
 				if gone := len(from[n]) == 0 || b.Base < from[n][0].Base; !gone && theirs[b.Base] != b {
 					fix.t.Fatalf("%s-%d: %v on %s, %v on %s", name, n, b, fix.dest().name, theirs[b.Base], fix.source().name)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
@@ -70,14 +71,24 @@ func (g *migratingGroup) markConsumed(r *kgo.Record) {
 func (g *migratingGroup) resumeOnDestination(ctx context.Context, bootstrap string, ends map[int32]int64) (first map[int32]int64, repeated int, err error) {
 	cl, err := testkit.NewClient(bootstrap, append([]kgo.Opt{
 		kgo.ConsumerGroup(g.name), kgo.ConsumeTopics("cutover"), kgo.DisableAutoCommit(),
-		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.KeepControlRecords(),
+		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 	}, g.opts...)...)
 	if err != nil {
 		return nil, 0, err
 	}
 	defer cl.CloseAllowingRebalance()
+	// A group that has committed the end of a partition receives nothing from it.
+	committed, err := kadm.NewClient(cl).FetchOffsets(ctx, g.name)
+	if err != nil {
+		return nil, 0, err
+	}
 	first = map[int32]int64{}
 	at := map[int32]int64{}
+	committed.Each(func(o kadm.OffsetResponse) {
+		if o.At >= ends[o.Partition] {
+			first[o.Partition], at[o.Partition] = o.At, o.At
+		}
+	})
 	done := func() bool {
 		for p, end := range ends {
 			if at[p] < end {
@@ -96,9 +107,6 @@ func (g *migratingGroup) resumeOnDestination(ctx context.Context, bootstrap stri
 				first[r.Partition] = r.Offset
 			}
 			at[r.Partition] = r.Offset + 1
-			if r.Attrs.IsControl() {
-				return
-			}
 			if g.seen[r.Partition][r.Offset] {
 				repeated++
 			}
@@ -174,7 +182,7 @@ func TestGroupsResumeAfterSourceDies(t *testing.T) {
 			}
 			require.LessOrEqual(t, first[p], g.read[p], "group %s skipped records of partition %d", g.name, p)
 			for o := range end {
-				require.True(t, g.seen[p][o] || o == end-1, "group %s never read %d of partition %d", g.name, o, p) // The last offset holds the MIRROR_PID_RESET control record, which consumers never receive.
+				require.True(t, g.seen[p][o], "group %s never read %d of partition %d", g.name, o, p)
 			}
 		}
 		total, most = total+repeated, max(most, repeated)

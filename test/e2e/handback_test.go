@@ -110,9 +110,9 @@ func TestHandbackMigratesKafka21ToEmptyCluster(t *testing.T) {
 	w.runHandback(0, "m", "finish")
 	w.requireHandedBack(logs)
 	require.Equal(t, highOffset+60, w.committedOffset(w.a, "app", high))
-	// The failover has added one marker to each log.
+	// The failover has added a marker to the log that had a producer, and none to the empty one.
 	require.Equal(t, highOffset+101, w.produceFirstBatch(w.a, high, producer))
-	require.Equal(t, highOffset+1, w.produceFirstBatch(w.a, empty, producer))
+	require.Equal(t, highOffset, w.produceFirstBatch(w.a, empty, producer))
 	for key, want := range settings("retention.ms=3600000000", "max.message.bytes=2000000") {
 		got, _ := w.topicConfig(w.a, orders, key)
 		require.Equal(t, want, got, key)

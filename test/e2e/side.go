@@ -46,6 +46,7 @@ type Batch struct {
 	Base, Last int64
 	Epoch      int32
 	Attributes int16
+	Producer   int64
 	Count      int32
 	Size       int
 	Sum        [sha256.Size]byte
@@ -57,6 +58,7 @@ const (
 	posEpoch      = 12
 	posAttributes = 21
 	posLastDelta  = 23
+	posProducer   = 43
 	posCount      = 57
 	batchOverhead = 12
 	headerSize    = 61
@@ -79,6 +81,7 @@ func splitBatches(b []byte) ([]Batch, error) {
 			Last:       base + int64(int32(binary.BigEndian.Uint32(b[posLastDelta:]))),
 			Epoch:      int32(binary.BigEndian.Uint32(b[posEpoch:])),
 			Attributes: int16(binary.BigEndian.Uint16(b[posAttributes:])),
+			Producer:   int64(binary.BigEndian.Uint64(b[posProducer:])),
 			Count:      int32(binary.BigEndian.Uint32(b[posCount:])),
 			Size:       size,
 			Sum:        sha256.Sum256(b[:size]),

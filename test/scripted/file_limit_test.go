@@ -62,7 +62,7 @@ func (fix *fixture) removeFileLimit() {
 // would make segment.ms roll a new segment before the file reaches the size limit.
 func largeBatch(p *stub.Partition, size int) []byte {
 	return stub.Build(stub.Spec{
-		Base: p.End(), Epoch: p.Epoch, Records: []stub.Record{{Value: make([]byte, size)}},
+		Base: p.End(), Epoch: p.Epoch, Producer: true, ProducerID: 1, BaseSequence: int32(p.End()), Records: []stub.Record{{Value: make([]byte, size)}},
 	})
 }
 

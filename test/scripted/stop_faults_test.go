@@ -230,7 +230,7 @@ func TestStopBeforeSourceWasReached(t *testing.T) {
 				c := *cases[i]
 				c.fixture = c.forSubtest(t)
 				c.stopAndWrite(1, func(client.DescribedPartition) {
-					require.Equal(t, int64(1), c.endOffset(c.name, 0), "the reset record")
+					require.Zero(t, c.endOffset(c.name, 0), "an empty log has no producer state to reset")
 				})
 			})
 		})

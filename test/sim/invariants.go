@@ -28,7 +28,7 @@ const (
 	invGap             = "every gap is recorded"
 	invConverge        = "MIRRORING begins when the replicas have converged"
 	invLastMirrorEpoch = "the last mirror epoch matches the log, is written once per stop, and is removed only by the next stop"
-	invStopped         = "a STOPPED log is sealed, has no open transaction, and ends with the stop's batches in a higher epoch"
+	invStopped         = "a STOPPED log is sealed, has no open transaction or producer state, and continues in a higher epoch"
 	invReset           = "a stop writes MIRROR_PID_RESET once"
 	invLost            = "a partition without a stored state skips the stop sequence only if its log is empty"
 	invNoSource        = "a stop finishes without the source"
@@ -239,8 +239,8 @@ func (c *cluster) checkTransition(p int, before messages.PartitionState, to mess
 }
 
 // checkStopped runs when STOPPED is stored. It verifies that the log accepts no more mirrored
-// batches, has no open transaction, and ends with a MIRROR_PID_RESET batch in a newer leader epoch.
-// That batch may be from the previous stop, if mirroring was restarted but changed nothing.
+// batches, has neither open transactions nor producer state, and continues in a newer leader epoch. A
+// MIRROR_PID_RESET may be from the previous stop, if mirroring was restarted but changed nothing.
 func (c *cluster) checkStopped(p int, before messages.PartitionState) {
 	a, rep := &c.audits[p], c.replicas[p]
 	reset := rep.resetEpoch(rep.modeOffset)
@@ -249,9 +249,11 @@ func (c *cluster) checkStopped(p int, before messages.PartitionState) {
 		c.w.fail(invStopped, "%s %s: the journal is %s", c.name, topics[p], rep.mode)
 	case len(rep.openTransactions()) > 0:
 		c.w.fail(invStopped, "%s %s: transactions %v are open", c.name, topics[p], rep.openTransactions())
-	case reset == messages.NoEpoch:
-		c.w.fail(invStopped, "%s %s: no MIRROR_PID_RESET at the end", c.name, topics[p])
-	case reset <= before.LastMirrorEpoch || a.resets > 0 && reset <= a.stopEpoch:
+	case rep.hasProducerState(p):
+		c.w.fail(invStopped, "%s %s: the source's producer state remains", c.name, topics[p])
+	case reset == messages.NoEpoch && rep.claimed <= max(before.LastMirrorEpoch, a.stopEpoch):
+		c.w.fail(invStopped, "%s %s: leader epoch %d, LME %d, epoch at the stop %d", c.name, topics[p], rep.claimed, before.LastMirrorEpoch, a.stopEpoch)
+	case reset != messages.NoEpoch && (reset <= before.LastMirrorEpoch || a.resets > 0 && reset <= a.stopEpoch):
 		c.w.fail(invStopped, "%s %s: reset epoch %d, LME %d, epoch at the stop %d", c.name, topics[p], reset, before.LastMirrorEpoch, a.stopEpoch)
 	case before.Previous != messages.StateLogTruncation && before.LastMirrorEpoch != rep.epochBefore(rep.modeOffset):
 		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is stored, the log says %d", c.name, topics[p], before.LastMirrorEpoch, rep.epochBefore(rep.modeOffset))

@@ -260,7 +260,9 @@ func (n *node) runStopStep(p int, j *job, o fsm.RunStep, fault bool) (fsm.Input,
 		if fault && len(rep.log)%2 == 0 {
 			return jobFailure(o.Work, fsm.CauseInternal, "injected") // Fail before the append.
 		}
-		n.c.appendPIDReset(p, record{epoch: rep.claimed, kind: kindReset, id: n.c.w.nextRecordID()})
+		if rep.hasProducerState(p) {
+			n.c.appendPIDReset(p, record{epoch: rep.claimed, kind: kindReset, id: n.c.w.nextRecordID()})
+		}
 		if fault {
 			return jobFailure(o.Work, fsm.CauseInternal, "no acknowledgement")
 		}

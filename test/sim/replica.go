@@ -197,6 +197,17 @@ func (r *replica) openTransactions() (open []uint32) {
 	return open
 }
 
+// hasProducerState reports whether a record with a producer ID follows the last MIRROR_PID_RESET. Of
+// the producers without transactions, only that of partition 0 is idempotent.
+func (r *replica) hasProducerState(partition int) bool {
+	for _, b := range slices.Backward(r.log) {
+		if b.kind != kindData || partition == 0 {
+			return b.kind != kindReset
+		}
+	}
+	return false
+}
+
 // epochBefore returns the leader epoch of the record before the given offset, or NoEpoch.
 func (r *replica) epochBefore(seal int) int32 {
 	if seal <= r.start || seal > r.end() {

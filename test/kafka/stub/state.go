@@ -1,6 +1,8 @@
 package stub
 
 import (
+	"math"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
@@ -101,10 +103,17 @@ func (p *Partition) PutRaw(base, last int64, epoch int32, b []byte) {
 	p.Batches = append(p.Batches, Batch{Base: base, Last: last, Epoch: epoch, Bytes: b})
 }
 
-// Fill appends n one-record batches with the partition's epoch.
+// fillProducer is a producer ID that no node of a test issues.
+const fillProducer = 1 << 40
+
+// Fill appends n one-record batches with the partition's epoch. Like those of Kafka's default producer,
+// they have a producer ID.
 func (p *Partition) Fill(n int) {
 	for range n {
-		p.Put(Build(Spec{Base: p.End(), Epoch: p.Epoch, Records: []Record{{Value: []byte("value")}}}))
+		p.Put(Build(Spec{
+			Base: p.End(), Epoch: p.Epoch, Producer: true, ProducerID: fillProducer, BaseSequence: int32(p.End() % math.MaxInt32),
+			Records: []Record{{Value: []byte("value")}},
+		}))
 	}
 }
 
