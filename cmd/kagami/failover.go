@@ -82,8 +82,8 @@ func retireCommand() *cobra.Command {
 		Long: `Retire topics that kagami status reports as stopped, deleted on the source or not mirrored, so that they
 no longer put the mirror at risk. No record is removed, and topics that are being copied are left alone.
 
-The copy of a deleted topic becomes writable. A source topic without a copy is added to mirror.topics.exclude.
-Starting a topic again undoes this.`,
+The copy of a deleted topic becomes writable. A retired copy counts again once it is started. A source topic
+without a copy is added to mirror.topics.exclude.`,
 		Example: "  kagami retire --mirror dr --topics orders",
 	}
 	var o failover.Options

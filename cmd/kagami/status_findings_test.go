@@ -53,10 +53,10 @@ func (s *site) retireAsAdvised(status string) {
 }
 
 // sitesMirroringAll returns a source with the topics t and orders, and a destination that mirrors
-// every topic and looks for changes on the source often.
-func sitesMirroringAll(t *testing.T) (a, b *site) {
+// every topic. options are settings of the destination.
+func sitesMirroringAll(t *testing.T, options ...string) (a, b *site) {
 	t.Helper()
-	a, b = newSite(t), &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: []string{config.MirrorRefreshInterval + "=200"}}
+	a, b = newSite(t), &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: options}
 	b.start()
 	nodetest.CreateTopic(t, a.cl, "t", 1, 3, nil)
 	nodetest.CreateTopic(t, a.cl, "orders", 1, 3, nil)
@@ -121,7 +121,7 @@ func TestStatusNamesEachTopicThatIsNotCopied(t *testing.T) {
 
 func TestFailbackEndsTheRiskOfAStoppedTopic(t *testing.T) {
 	t.Parallel()
-	a, b := sitesMirroringAll(t)
+	a, b := sitesMirroringAll(t, config.MirrorRefreshInterval+"=200")
 	b.kagami(exitOK, "", "failover --yes")
 	b.awaitEverywhere(protection.AtRisk, "mirroring is stopped")
 	a.createMirrorOf(b)
