@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -104,6 +105,9 @@ func (r refresher) findDenied(ctx context.Context, in refreshInput, selector mes
 	return slices.DeleteFunc(unlisted, func(name string) bool { return !fetch.IsDenied(named.Topics[name].Err) })
 }
 
+// reverseLookupTimeout limits how long findReversed delays a refresh, for which other partitions may be waiting.
+const reverseLookupTimeout = 3 * time.Second
+
 // findReversed returns the stopped topics that the source now mirrors, as it does during a failback.
 func (r refresher) findReversed(ctx context.Context, image *metadata.Image) map[string]bool {
 	stopped := slices.DeleteFunc(slices.Clone(image.TopicsOfMirror(r.mirror)), func(t *metadata.Topic) bool {
@@ -112,6 +116,8 @@ func (r refresher) findReversed(ctx context.Context, image *metadata.Image) map[
 	if len(stopped) == 0 {
 		return nil
 	}
+	ctx, cancel := context.WithTimeoutCause(ctx, reverseLookupTimeout, messages.ErrTimedOut)
+	defer cancel()
 	mirrors, err := r.source.AllMirrors(ctx)
 	mirrors.Unlisted = nil // a mirror whose state is hidden may not be running
 	reversed := map[string]bool{}
