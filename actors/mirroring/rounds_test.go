@@ -2,7 +2,9 @@ package mirroring
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -71,7 +73,9 @@ func TestRoundsDiscoverNewPartitionsAndTopics(t *testing.T) {
 		n.awaitRounds(func(r *mirror.Rounds) bool { return r.Partitions[tp].Round.After(changed) })
 		require.NoError(t, n.matchesSource(src, tp.Topic))
 	}
-	require.Equal(t, []int64{20, 20, 5}, r.Recent[len(r.Recent)-1].Ends["t"])
+	n.awaitRounds(func(r *mirror.Rounds) bool {
+		return slices.Equal([]int64{20, 20, 5}, r.Recent[len(r.Recent)-1].Ends["t"])
+	})
 }
 
 func TestMirrorLeavesBrokerThatLostItsController(t *testing.T) {
@@ -158,12 +162,14 @@ func TestSourceISRBelowMinimumIsARisk(t *testing.T) {
 		src.Update(func(s *stub.State) { s.Topics["t"].Configs["min.insync.replicas"] = tc.minimum })
 		inSync.Store(tc.inSync)
 		denied.Store(tc.denied)
-		shortfall := n.awaitNextRound().Partitions[actortest.TP("t", 0)].ISRShortfall
-		require.Equal(t, tc.want != "", shortfall != nil, tc.name)
-		require.Equal(t, tc.want != "", n.protection().Level == protection.AtRisk, tc.name)
-		if tc.want != "" {
-			require.Contains(t, n.protection().Reason, tc.want, tc.name)
-		}
+		// A round that gives up on a slow DescribeConfigs assumes the minimum, so wait for a complete one.
+		testkit.Await(t, tc.name, func() error {
+			shortfall, p := n.awaitNextRound().Partitions[actortest.TP("t", 0)].ISRShortfall, n.protection()
+			if atRisk := tc.want != ""; (shortfall != nil) != atRisk || (p.Level == protection.AtRisk) != atRisk || !strings.Contains(p.Reason, tc.want) {
+				return fmt.Errorf("the shortfall is %v and the protection is %+v", shortfall, p)
+			}
+			return nil
+		})
 	}
 }
 
