@@ -5,6 +5,10 @@ package broker
 // It returns a page of this node's metadata log, with secrets removed, for auditing. The log
 // exposes every topic and config, so the client needs DESCRIBE and DESCRIBE_CONFIGS on the
 // cluster.
+//
+// With Credentials, it returns the SCRAM credentials for another cluster's mirror to import. That
+// requires CLUSTER_ACTION, with which Apache Kafka's metadata log reveals them too. A cluster without
+// an authorizer never returns them.
 
 import (
 	"context"
@@ -36,6 +40,13 @@ func (s *Server) handleReadMetadataLog(_ context.Context, r *request) reply {
 func (s *Server) readMetadataLog(r *request, req *wire.ReadMetadataLogRequest) (metadata.Page, error) {
 	if err := s.checkMirroringEnabled(); err != nil {
 		return metadata.Page{}, err
+	}
+	if req.Credentials {
+		page, err := metadata.Page{Snapshot: metadata.SnapshotCursor{Offset: messages.NoOffset}}, s.checkACLAccess(r, OpClusterAction)
+		if err == nil {
+			page.Batches, err = s.image().ExportCredentials(s.deps.Secrets)
+		}
+		return page, err
 	}
 	if !s.allowedCluster(r, OpDescribe) || !s.allowedCluster(r, OpDescribeConfigs) {
 		return metadata.Page{}, messages.ErrClusterNotAuthorized

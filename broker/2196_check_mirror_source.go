@@ -5,7 +5,8 @@ package broker
 // This node connects to a source and reports what would prevent mirroring. Testing a mirror's
 // stored configs requires ALTER on the mirror, because the findings name the source's topics and
 // groups. Testing configs from the request requires CREATE on the mirror: like CreateClusterMirror,
-// it makes the node connect to any address. Using a key file or IAM also requires ALTER on the cluster.
+// it makes the node connect to any address. Using a key file or IAM, or importing users, also
+// requires ALTER on the cluster.
 
 import (
 	"context"
@@ -58,6 +59,9 @@ func (s *Server) checkSource(ctx context.Context, r *request, req *wire.CheckMir
 		check.Configs[c.Name] = c.Value
 	}
 	if err := config.CheckNoKeyFiles(s.unprivileged(r), check.Configs); err != nil {
+		return nil, err
+	}
+	if err := config.CheckMayImportUsers(s.unprivileged(r), check.Configs); err != nil {
 		return nil, err
 	}
 	return s.deps.Planner.CheckSource(ctx, check, s.logDir())

@@ -2,7 +2,8 @@ package broker
 
 // DescribeAcls: served versions 1-3. Requires DESCRIBE on the cluster.
 //
-// ACLs on mirrors have resource type 8 (KIP-1279), which Kafka's tools display as UNKNOWN.
+// ACLs on mirrors have resource type 8 (KIP-1279), which Kafka's tools display as UNKNOWN. From
+// version 2, copied ACLs have the tag [wire.TagCopiedACL].
 
 import (
 	"context"
@@ -10,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
+	"kagami/messages/wire"
 )
 
 func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
@@ -44,6 +46,9 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 		last.ACLs = append(last.ACLs, kmsg.DescribeACLsResponseResourceACL{
 			Principal: a.Principal, Host: a.Host, Operation: kmsg.ACLOperation(a.Operation), PermissionType: kmsg.ACLPermissionType(a.Permission),
 		})
+		if len(a.Mirrors) > 0 {
+			last.ACLs[len(last.ACLs)-1].UnknownTags.Set(wire.TagCopiedACL, nil)
+		}
 	}
 	return respond(resp)
 }

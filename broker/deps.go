@@ -6,6 +6,7 @@ import (
 
 	"kagami/broker/share"
 	"kagami/internal/protection"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/messages/txns"
@@ -33,6 +34,7 @@ type Deps struct {
 	Shares       Shares
 	Transactions Transactions
 	Authorizer   Authorizer
+	Secrets      *secrets.Ring // decrypts SCRAM credentials; nil if the node has no keys
 }
 
 // Partition is a local replica of a partition. Only the leader accepts writes.

@@ -3,6 +3,8 @@ package messages
 import (
 	"cmp"
 	"fmt"
+	"slices"
+	"sort"
 	"strings"
 	"unicode/utf8"
 )
@@ -101,6 +103,8 @@ func enumName(names []string, n int, kind string) string {
 const (
 	// ACLWildcard matches every resource or host, and as "User:*" every user.
 	ACLWildcard = "*"
+	// ACLUserPrefix precedes a user's name in a principal.
+	ACLUserPrefix = "User:"
 	// ACLClusterName is the only resource of type ACLCluster.
 	ACLClusterName = "kafka-cluster"
 	// aclTextMax is the maximum length of a resource name, principal or host, in bytes.
@@ -231,6 +235,19 @@ func (a ACL) Covers(name string) bool {
 	return a.Name == name || a.Name == ACLWildcard
 }
 
+// CoveredIn returns the part of a sorted list of names that the ACL's resource pattern matches.
+func (a ACL) CoveredIn(sorted []string) []string {
+	if a.Pattern == ACLLiteral && a.Name == ACLWildcard {
+		return sorted
+	}
+	from, _ := slices.BinarySearch(sorted, a.Name)
+	rest := sorted[from:]
+	return rest[:sort.Search(len(rest), func(i int) bool { return !a.Covers(rest[i]) })]
+}
+
+// Includes reports whether the ACL names op or all operations. Implied operations do not count.
+func (a ACL) Includes(op ACLOperation) bool { return a.Operation == op || a.Operation == ACLAll }
+
 // CreateACLs creates ACLs on behalf of an operator. An existing ACL is not an error. The outcome
 // has one item per ACL.
 type CreateACLs struct{ Entries []ACL }
@@ -248,12 +265,26 @@ type FollowACLs struct {
 	// Expect holds the mirror's connection settings at the time the ACLs were read from the
 	// source. The command is rejected if the settings have changed since.
 	Expect map[string]string
+	// FailedOver is a digest of the topics that had failed over when the changes were planned. The
+	// command is rejected if they differ now, so that a sync that races with a stop cannot take access
+	// to the topic away.
+	FailedOver uint64
 }
 
-// ACLChange is an ACL that exists on the source or, if Gone is set, was deleted there.
+// ACLReview says why an operator should look at a copied ACL. The zero value means no reason.
+type ACLReview int8
+
+// The reasons for a review. They are stored in the metadata log.
+const (
+	ACLKept             ACLReview = 1 // the source lacks the grant, but applications here may need it
+	ACLGrantedAfterStop ACLReview = 2 // the grant reached a topic that had already failed over
+)
+
+// ACLChange is an ACL that a mirror copies or keeps or, if Gone is set, that the source has deleted.
 type ACLChange struct {
 	ACL
-	Gone bool
+	Gone   bool
+	Review ACLReview
 }
 
 func (CreateACLs) command() {}

@@ -37,6 +37,7 @@ func commandDecoders() map[string]func(d *json.Decoder) (Command, error) {
 		"CreateACLs":           decodeCommand[CreateACLs],
 		"DeleteACLs":           decodeCommand[DeleteACLs],
 		"FollowACLs":           decodeCommand[FollowACLs],
+		"FollowSettings":       decodeCommand[FollowSettings],
 		"AlterScram":           decodeCommand[AlterScram],
 		"StartHandback":        decodeCommand[StartHandback],
 		"ChangeHandback":       decodeCommand[ChangeHandback],

@@ -34,6 +34,7 @@ func TestForwardedCommandRoundTrip(t *testing.T) {
 		ReassignPartitions{Changes: []Reassignment{{TopicID: TopicID{9}, Partition: 1, Replicas: []NodeID{1, 2}, InSync: []NodeID{1}, Resize: true}}},
 		CreateACLs{Entries: []ACL{{Type: ACLTopic, Pattern: ACLPrefixed, Name: "t", Principal: "User:a", Host: "*", Operation: ACLRead, Permission: ACLDeny}}},
 		FollowACLs{Mirror: "m", Expect: map[string]string{"k": "v"}, Changes: []ACLChange{{ACL: ACL{Type: ACLGroup, Pattern: ACLLiteral, Name: "g", Principal: "User:a", Host: "*", Operation: ACLRead, Permission: ACLAllow}, Gone: true}}},
+		FollowSettings{Mirror: "m", FailedOver: 1<<63 + 1, Changes: []SettingChange{{Setting: CredentialSetting("u", ScramSHA256), Value: SettingValue{Credential: ScramCredential{Salt: []byte{1}}}}}},
 		DeleteACLs{Filters: []ACLFilter{{Type: ACLTopic, Pattern: ACLPatternMatch, Name: &value, Operation: ACLAny, Permission: ACLPermissionAny}}},
 		StartHandback{Handback: Handback{Mirror: "dr", ID: "1"}, Partitions: []HandbackPartition{{Topic: "t", Replicas: []int32{1}}}, Config: "{}"},
 		ChangeHandback{Mirror: "dr", ID: "1", Event: "finish", ThrottleBytes: new(int64(5))},

@@ -6,6 +6,7 @@ import (
 	"math"
 	"net/netip"
 	"slices"
+	"strings"
 )
 
 // Quota entity types (KIP-546).
@@ -73,6 +74,17 @@ func compareBool(a, b bool) int {
 	default:
 		return 1
 	}
+}
+
+// String describes the entity, such as "user=alice,client-id=<default>".
+func (e QuotaEntity) String() string {
+	var parts []string
+	for _, typ := range QuotaTypes() {
+		if part := e.Part(typ); part.Set {
+			parts = append(parts, typ+"="+cmp.Or(part.Name, "<default>"))
+		}
+	}
+	return strings.Join(parts, ",")
 }
 
 // CheckQuota returns nil if a limit may be set on the entity, else an error that wraps

@@ -2,7 +2,6 @@ package controller
 
 import (
 	"fmt"
-	"slices"
 
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -34,19 +33,16 @@ func (p *plan) createACLs(c messages.CreateACLs) {
 // that no mirror owns belongs to the operator.
 func (p *plan) setACLOwners(existing *metadata.StoredACL, mirrors []string) {
 	s := *existing
-	s.Mirrors = mirrors
+	if s.Mirrors = mirrors; len(mirrors) == 0 {
+		s.Review = 0
+	}
 	p.addRecords(metadata.ACLRecord(s))
 }
 
-// applyACLSync adds and removes the ACLs that a mirror copies from its source. Each ACL lists the
-// mirrors that copied it (its owners). An ACL is removed once the last of its owners no longer
-// finds it on the source. ACLs that an operator created are never removed.
+// applyACLSync adds and removes the ACLs that a mirror copies from its source, by the rule of
+// [metadata.Follow].
 func (p *plan) applyACLSync(c messages.FollowACLs) error {
-	m, err := p.findMirror(c.Mirror)
-	if err != nil {
-		return err
-	}
-	if err := checkConnectionUnchanged(m, c.Expect); err != nil {
+	if err := p.checkSyncCurrent(c.Mirror, c.Expect, c.FailedOver); err != nil {
 		return err
 	}
 	seen := make(map[messages.ACL]bool, len(c.Changes))
@@ -60,38 +56,27 @@ func (p *plan) applyACLSync(c messages.FollowACLs) error {
 			continue
 		}
 		seen[ch.ACL] = true
-		existing := p.img.ACL(ch.ACL)
-		owned := existing != nil && slices.Contains(existing.Mirrors, c.Mirror)
+		stored, existing := metadata.StoredACL{ACL: ch.ACL}, p.img.ACL(ch.ACL)
+		if existing != nil {
+			stored = *existing
+		}
+		owners, changed := metadata.Follow(stored.Mirrors, existing != nil, c.Mirror, ch.Gone)
+		// A mirror that merely joins the owners does not end a review.
+		if !ch.Gone && len(owners) > 0 && stored.Review != ch.Review && (!changed || ch.Review != 0) {
+			stored.Review, changed = ch.Review, true
+		}
 		switch {
-		case existing == nil && !ch.Gone:
-			p.addRecords(metadata.ACLRecord(metadata.StoredACL{ACL: ch.ACL, ID: p.env.newID(), Mirrors: []string{c.Mirror}}))
-		case existing == nil || len(existing.Mirrors) == 0 || owned != ch.Gone:
-			// Nothing changes. Either the mirror's addition or removal has already been made, or
-			// the ACL lists no mirrors, which means that an operator created it.
-		case !ch.Gone:
-			p.setACLOwners(existing, append(slices.Clone(existing.Mirrors), c.Mirror))
-		case len(existing.Mirrors) == 1:
-			p.addRecords(metadata.RemoveACLRecord(existing.ID))
+		case !changed:
+		case len(owners) == 0:
+			p.addRecords(metadata.RemoveACLRecord(stored.ID))
+		case existing == nil:
+			stored.ID = p.env.newID()
+			fallthrough
 		default:
-			p.setACLOwners(existing, withoutMirror(existing.Mirrors, c.Mirror))
+			p.setACLOwners(&stored, owners)
 		}
 	}
 	return nil
-}
-
-func withoutMirror(mirrors []string, name string) []string {
-	return slices.DeleteFunc(slices.Clone(mirrors), func(m string) bool { return m == name })
-}
-
-// releaseACLs removes a deleted mirror from the owner list of every ACL that it copied, so that a
-// later mirror with the same name cannot delete those ACLs.
-func (p *plan) releaseACLs(mirror string) {
-	acls := p.img.ACLs()
-	for i := range acls {
-		if existing := &acls[i]; slices.Contains(existing.Mirrors, mirror) {
-			p.setACLOwners(existing, withoutMirror(existing.Mirrors, mirror))
-		}
-	}
 }
 
 // deleteACLs removes the ACLs that match the filters. An ACL that matches several filters appears
@@ -150,6 +135,8 @@ func (p *plan) alterScram(c messages.AlterScram) {
 		default:
 			p.addRecords(metadata.ScramRecord(u, ch.Set))
 		}
-		p.addResult(ch.User, err)
+		if p.addResult(ch.User, err); err == nil {
+			p.takeOver(messages.CredentialSetting(ch.User, ch.Mechanism))
+		}
 	}
 }

@@ -31,6 +31,9 @@ func (p *plan) alterConfigs(c messages.AlterConfigs) {
 			err = fmt.Errorf("%w: resource %q is named twice", messages.ErrInvalidRequest, res.Name)
 		}
 		seen[resourceID{res.Type, res.Name}] = true
+		if res.Type == messages.ResourceGroup {
+			p.takeOverGroupConfigs(res, c.Replace)
+		}
 		if err != nil || c.ValidateOnly {
 			p.records = p.records[:before]
 		}

@@ -97,6 +97,8 @@ func (p *plan) run(cmd messages.Command) {
 		p.deleteACLs(c)
 	case messages.FollowACLs:
 		p.runIfMirroringEnabled(func() error { return p.applyACLSync(c) })
+	case messages.FollowSettings:
+		p.runIfMirroringEnabled(func() error { return p.applySettingSync(c) })
 	case messages.AlterScram:
 		p.alterScram(c)
 	case messages.StartHandback:

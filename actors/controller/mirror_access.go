@@ -10,7 +10,7 @@ import (
 )
 
 // restrictMirrorChange keeps a user without ALTER on the cluster from gaining, through a mirror,
-// its stored secrets, the nodes' keys, or control over this cluster's ACLs. unprivileged is that
+// its stored secrets, the nodes' keys, or control over this cluster's ACLs and users. unprivileged is that
 // user's principal, or empty for a user who has the permission. updated holds the configs after the
 // change, and may be modified.
 //
@@ -33,8 +33,11 @@ func (r resource) restrictMirrorChange(unprivileged string, updated map[string]s
 	// Every connection setting other than the client's own credentials decides who receives the
 	// secrets or can read them on the network.
 	var redirecting, kept []string
-	credentials := map[string]string{}
+	credentials, changes := map[string]string{}, map[string]string{}
 	for _, key := range r.set.Names() {
+		if changed(key) {
+			changes[key] = updated[key]
+		}
 		switch credential := config.MirrorCredential(key); {
 		case credential && given(key):
 			credentials[key] = updated[key]
@@ -44,7 +47,11 @@ func (r resource) restrictMirrorChange(unprivileged string, updated map[string]s
 			redirecting = append(redirecting, key)
 		}
 	}
-	if len(redirecting) > 0 || changed(config.MirrorACLInclude) {
+	if err := config.CheckMayImportUsers(unprivileged, changes); err != nil {
+		return err
+	}
+	importsUsers := config.MirrorValues(updated).Bool(config.MirrorUsersImport)
+	if len(redirecting) > 0 || changed(config.MirrorACLInclude) || changed(config.MirrorQuotasImport) || importsUsers && changed(config.MirrorUsersExclude) {
 		updated[config.MirrorACLBlockedBy] = unprivileged
 	}
 	switch {

@@ -80,7 +80,7 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 			p.setConfig(messages.ResourceTopic, t.Name, config.MirrorCopiedConfigs, nil)
 		}
 	}
-	p.releaseACLs(c.Name)
+	p.releaseCopies(c.Name)
 	if p.img.Handback(c.Name) != nil {
 		p.addRecords(metadata.RemoveHandbackRecord(c.Name))
 	}

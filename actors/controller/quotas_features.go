@@ -18,6 +18,9 @@ func (p *plan) alterQuotas(c messages.AlterClientQuotas) {
 			err = fmt.Errorf("%w: an entity is named twice", messages.ErrInvalidRequest)
 		}
 		seen[entry.Entity] = true
+		for _, v := range entry.Values {
+			p.takeOver(messages.QuotaSetting(entry.Entity, v.Key))
+		}
 		if err != nil || c.ValidateOnly {
 			p.records = p.records[:before]
 		}

@@ -26,6 +26,8 @@ const (
 	guestIDBase = 1_000_000
 	// findingsMax limits each list of findings in a plan.
 	findingsMax = 50
+	// usersPerNote limits the user names in one finding.
+	usersPerNote = 100
 )
 
 // planner works out what a handback would do. It changes nothing on either cluster.
@@ -90,6 +92,7 @@ func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ mes
 	}
 	if err == nil {
 		err = cmp.Or(p.checkTransactions(ctx), p.checkGroups(ctx), p.planACLs(ctx))
+		p.checkUsers(ctx)
 		p.checkDecided()
 	}
 	if err != nil {
@@ -264,6 +267,29 @@ func (p *planner) planACLs(ctx context.Context) error {
 		p.report.Differences = append(p.report.Differences, p.compareACLs(p.report.Handback, theirs, p.policy).differences...)
 	}
 	return nil
+}
+
+// checkUsers lists this cluster's SCRAM users that cannot log in to the target. A handback does not copy
+// them, because Kafka's admin API needs the password.
+func (p *planner) checkUsers(ctx context.Context) {
+	ours := p.image.ScramUsers()
+	if len(ours) == 0 {
+		return
+	}
+	theirs, err := p.cluster.ScramUsers(ctx)
+	if err != nil {
+		p.note("the target's SCRAM users cannot be compared with this cluster's: %s", describe(err))
+		return
+	}
+	var missing []string
+	for _, u := range ours {
+		if _, ok := theirs[messages.CredentialSetting(u.Name, u.Mechanism)]; !ok {
+			missing = append(missing, fmt.Sprintf("%s (%s)", u.Name, u.Mechanism))
+		}
+	}
+	for part := range slices.Chunk(missing, usersPerNote) {
+		p.note("the target lacks these SCRAM users; create those that its applications need: %s", strings.Join(part, ", "))
+	}
 }
 
 // checkDecided refuses the handback while a difference needs a decision.

@@ -140,6 +140,7 @@ type mirrorActor struct {
 	failures     *atomic.Int64               // counts the failed metadata refreshes of all mirrors on this node
 	syncs        *syncCounts
 	offsets      *offsetSync
+	access       *accessSync
 	observer     observer // template for the rounds of each connection
 	findings     *findingBoard
 	clock        clock.Clock

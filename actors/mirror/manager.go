@@ -25,9 +25,12 @@ type Config struct {
 	// Cover passes a round to a node of this cluster, which may be this one.
 	Cover    func(context.Context, messages.NodeID, CoverRequest) (CoverResponse, error)
 	Settings func() Settings
-	Secrets  *secrets.Ring // decrypts mirror configs; nil if the node has no keys
-	Clock    clock.Clock
-	Log      *zap.Logger
+	Static   map[string]string // the settings in the node's file
+	// InUse returns this cluster's groups and transactional IDs that one of the ACLs covers.
+	InUse   func(ctx context.Context, patterns []messages.ACL) (InUse, error)
+	Secrets *secrets.Ring // decrypts mirror configs; nil if the node has no keys
+	Clock   clock.Clock
+	Log     *zap.Logger
 }
 
 // Manager runs one actor for each mirror in the metadata image. It is safe for concurrent use.
@@ -55,6 +58,7 @@ type mirrorHandle struct {
 	offsets  *offsetSync
 	rounds   *roundState
 	findings findingBoard
+	access   *accessSync
 }
 
 // Messages to the supervisor.

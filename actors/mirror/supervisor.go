@@ -111,6 +111,7 @@ func (s *supervisor) mirrorsToRefresh(old *metadata.Image, m imageApplied) map[s
 func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
 	config, h := s.owner.config, &mirrorHandle{rounds: newRoundState()}
 	h.offsets = newOffsetSync(newProgressGate(config, name, h.rounds, &h.findings))
+	h.access = &accessSync{static: config.Static, secrets: config.Secrets, inUse: config.InUse}
 	baseLog := config.Log.Named("mirror")
 	log := baseLog.With(zap.String(messages.FieldMirror, name))
 	h.pid = c.SpawnPrefix(actors.Props(config.Clock, log, func() actor.Actor {
@@ -121,6 +122,7 @@ func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
 			waiting: map[messages.TopicPartition]*waitingFetch{}, suspects: map[string]suspect{}, logged: &logOnce{}, offsets: h.offsets, findings: &h.findings,
 		}
 		m.observer = observer{Config: config, roundState: h.rounds, mirror: name, refresh: func() { s.owner.Client().Refresh(name, "round") }}
+		m.access = h.access
 		m.ctx, m.cancel = context.WithCancel(s.ctx)
 		return m
 	}), "mirror-"+name)

@@ -11,6 +11,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
+	"kagami/fetch/auth"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -19,13 +20,16 @@ import (
 // SyncTask is a kind of metadata that a mirror's coordinator copies from the source.
 type SyncTask int8
 
-// The sync tasks. Topic configs and ACLs are synced after a refresh of the source's metadata. Group
-// offsets have their own schedule; see offsetSync.
+// The sync tasks. Group offsets have their own schedule; see offsetSync. The others run after a
+// refresh of the source's metadata.
 const (
 	SyncTopicConfigs SyncTask = iota + 1
 	SyncGroups
 	SyncShareGroups
 	SyncACLs
+	SyncUsers
+	SyncQuotas
+	SyncGroupConfigs
 )
 
 // String names the task in logs.
@@ -39,6 +43,12 @@ func (t SyncTask) String() string {
 		return "offsets of share groups"
 	case SyncACLs:
 		return "ACLs"
+	case SyncUsers:
+		return "users"
+	case SyncQuotas:
+		return "quotas"
+	case SyncGroupConfigs:
+		return "group configs"
 	default:
 		return "unknown"
 	}
@@ -51,6 +61,9 @@ var syncTasks = []struct {
 }{
 	{SyncTopicConfigs, (*syncer).syncTopicConfigs},
 	{SyncACLs, (*syncer).syncACLs},
+	{SyncUsers, (*syncer).syncUsers},
+	{SyncQuotas, (*syncer).syncQuotas},
+	{SyncGroupConfigs, (*syncer).syncGroupConfigs},
 }
 
 // syncTaskTimeout limits how long one task can delay the others.
@@ -58,8 +71,8 @@ const syncTaskTimeout = 2 * time.Minute
 
 // syncCounts holds totals for all mirrors on this node since startup.
 type syncCounts struct {
-	failed [SyncACLs + 1]atomic.Int64 // number of failures, indexed by SyncTask
-	cycles atomic.Int64               // number of finished config and ACL syncs
+	failed [SyncGroupConfigs + 1]atomic.Int64 // number of failures, indexed by SyncTask
+	cycles atomic.Int64                       // number of finished config and ACL syncs
 }
 
 // SyncErrors returns how often a task has failed since startup.
@@ -96,7 +109,7 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	}
 	m.syncState, m.syncBegun = taskRunning, now
 	s := *template
-	s.source = m.syncSource
+	s.source, s.access, s.login = m.syncSource, m.access, m.config.Auth
 	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.connCtx
 	m.syncCycle = cycle
 	m.workers.Go(func() {
@@ -143,10 +156,14 @@ type syncer struct {
 	countFailure func(SyncTask)
 
 	authorizes bool // this cluster has an authorizer
+	access     *accessSync
+	login      auth.Config // of the connection to the source
 }
 
 // run executes the tasks in order and continues after a failure.
 func (s *syncer) run(ctx context.Context) {
+	s.access.comparing.Store(s.login.Mechanism != "" && !s.access.compared.Load())
+	defer s.access.comparing.Store(false)
 	for _, t := range syncTasks {
 		topics := s.healthyActiveTopics()
 		if ctx.Err() != nil || len(topics) == 0 || !s.host.Coordinates(s.mirror) {

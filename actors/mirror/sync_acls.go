@@ -39,6 +39,7 @@ func (s *syncer) syncACLs(ctx context.Context, _ []*metadata.Topic) error {
 		return fmt.Errorf("%s %w", config.MirrorACLInclude, err)
 	}
 	if rules.Empty() {
+		s.reportHeldACLs(nil, nil)
 		return nil
 	}
 	read, err := s.source.ACLs(ctx)
@@ -48,23 +49,44 @@ func (s *syncer) syncACLs(ctx context.Context, _ []*metadata.Topic) error {
 	if err != nil {
 		return err
 	}
+	image = s.host.Image() // a stop during the request would make the controller reject the changes
 	plan := planACLs(s.mirror, rules, image.ACLs(), sourceACLs(read))
-	if err := config.CheckACLsMayBeCopied(mi.Configs); err != nil && len(plan.changes) > 0 {
-		return fmt.Errorf("%w (%s): %w", messages.ErrPolicyViolation, config.MirrorACLBlockedBy, err)
+	if err := checkApproved(mi); err != nil && len(plan.changes) > 0 {
+		return err
 	}
 	for _, n := range plan.notes {
 		if s.logged.isFirstOccurrence(n) {
 			s.log.Warn("skipping an invalid source ACL", zap.String("error", n))
 		}
 	}
-	errs := []error{s.confirmRemovals(ctx, &plan)}
-	if len(plan.changes) > 0 { // verify that the ACLs came from the expected cluster
-		if err := s.checkSourceReachable(ctx, syncTaskTimeout); err != nil {
-			return errors.Join(append(errs, err)...)
-		}
+	moved := newMoved(image, s.access.static)
+	var changed []messages.ACL
+	for _, c := range plan.changes {
+		changed = append(changed, c.ACL)
 	}
-	for part := range chunks(plan.changes, aclChunkSize, aclWeight) {
-		if err := actors.OutcomeError(s.host.Submit(ctx, s.who, messages.FollowACLs{Mirror: s.mirror, Changes: part, Expect: s.connection})); err != nil {
+	moved.lookUp(ctx, s.access, changed)
+	keep, rest, held := moved.protectACLs(s.mirror, plan.changes)
+	s.reportHeldACLs(held, moved.topics)
+	if len(keep)+len(rest) == 0 {
+		return moved.inUseErr
+	}
+	unconfirmed := s.confirmRemovals(ctx, &plan)
+	keep, rest, _ = moved.protectACLs(s.mirror, plan.changes)
+	err = s.checkSourceReachable(ctx, syncTaskTimeout) // verify that the ACLs came from the expected cluster
+	if err == nil {
+		err = s.submitACLs(ctx, keep, moved.digest)
+	}
+	if err == nil {
+		err = s.submitACLs(ctx, rest, moved.digest)
+	}
+	return errors.Join(moved.inUseErr, unconfirmed, err)
+}
+
+func (s *syncer) submitACLs(ctx context.Context, changes []messages.ACLChange, failedOver uint64) error {
+	var errs []error
+	for part := range chunks(changes, aclChunkSize, aclWeight) {
+		cmd := messages.FollowACLs{Mirror: s.mirror, Changes: part, Expect: s.connection, FailedOver: failedOver}
+		if err := actors.OutcomeError(s.host.Submit(ctx, s.who, cmd)); err != nil {
 			errs = append(errs, err)
 			continue
 		}
@@ -150,7 +172,8 @@ func planACLs(mirror string, rules config.ACLRules, local []metadata.StoredACL, 
 			plan.notes = append(plan.notes, fmt.Sprintf("%s: %v", a, err))
 			continue
 		}
-		if current := now[a]; current == nil || len(current.Mirrors) > 0 && !slices.Contains(current.Mirrors, mirror) {
+		if current := now[a]; current == nil || len(current.Mirrors) > 0 && !slices.Contains(current.Mirrors, mirror) ||
+			current.Review == messages.ACLKept && len(current.Mirrors) == 1 { // the source has granted it again
 			plan.changes = append(plan.changes, messages.ACLChange{ACL: a})
 		}
 	}

@@ -3,6 +3,7 @@ package mirroring
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -66,6 +67,7 @@ type Node struct {
 	fetches  *fetch.Stats
 	states   coordinator.Client
 	cancels  []func()
+	clients  atomic.Pointer[ClientCoordinators]
 }
 
 // NewNode starts the actors and subscribes them to metadata changes. They run until Close, even if
@@ -91,6 +93,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	listener := &lateListener{}
 	n.Mirrors = mirror.NewManager(ctx, mirror.Config{
 		System: cfg.System, Node: cfg.Node, Host: host{n}, Peers: bus.NewActorRPC(cfg.Bus), Cover: n.coverOn, Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
+		Static: cfg.Static, InUse: n.inUse,
 	}, listener)
 	link := n.Mirrors.Client()
 	n.Partitions = partition.NewManager(ctx, partition.Config{
@@ -107,6 +110,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	listener.Manager = n.Partitions
 	n.serve(n.recoverCall())
 	n.serve(n.planCall())
+	n.serve(n.inUseCall())
 	n.cancels = append(n.cancels,
 		n.trackProgress(ctx),
 		n.watchSources(ctx),

@@ -28,7 +28,7 @@ func (n *Node) Report(name string) *protection.Report {
 	failedOver := len(topics) > 0 && !slices.ContainsFunc(topics, func(t *metadata.Topic) bool { return t.Desired != messages.DesiredStopped })
 	view := cmp.Or(n.Mirrors.View(name), &mirror.SourceView{})
 	selector, _ := messages.EffectiveTopicPatterns(m.Configs).Compile() // the controller stores only valid patterns
-	r := &protection.Report{Pending: view.Listed == nil, OffsetsAge: n.offsetsAge(name)}
+	r := &protection.Report{Pending: view.Listed == nil || n.Mirrors.ComparingUsers(name), OffsetsAge: n.offsetsAge(name)}
 	rounds := n.Mirrors.Rounds(name)
 	outage, down := currentOutage(m, rounds)
 	if down {
@@ -46,7 +46,7 @@ func (n *Node) Report(name string) *protection.Report {
 		}
 	}
 	addStoppedTopics(r, topics, func(topic string) bool { return view.Reversed[topic] || selector.Exclude.Match(topic) })
-	for _, f := range n.Mirrors.Findings(name) {
+	for _, f := range slices.Concat(n.Mirrors.Findings(name), n.Mirrors.AccessFindings(name)) {
 		if !failedOver || f.AfterFailover {
 			r.Findings = append(r.Findings, f)
 		}

@@ -128,3 +128,8 @@ func SubjectToken(s string) string {
 	}
 	return b.String()
 }
+
+// NodeInUse is the subject on which a node says which groups and transactional IDs its clients use.
+func (s Subjects) NodeInUse(node messages.NodeID) string {
+	return fmt.Sprintf("%snode.%d.inuse", s.prefix, node)
+}

@@ -130,7 +130,7 @@ func addFailoverFlags(cmd *cobra.Command, run func(context.Context, *client.Clie
 		case *asJSON:
 			return errors.Join(err, printJSON(cmd.OutOrStdout(), report))
 		}
-		return errors.Join(err, printReport(cmd.OutOrStdout(), report))
+		return errors.Join(err, printReport(cmd.OutOrStdout(), report, conn))
 	}
 }
 
@@ -164,7 +164,22 @@ func addConfirmation(cmd *cobra.Command) func(question string) error {
 	}
 }
 
-func printReport(w io.Writer, r *failover.Report) error {
+// printDenials names the copied ACLs that reject writes, each with the command that removes it.
+func printDenials(w io.Writer, denials []failover.Denial, conn *connection) {
+	if len(denials) == 0 {
+		return
+	}
+	command := "kafka-acls --bootstrap-server " + failover.ShellQuote(conn.bootstrap)
+	if conn.commandConfig != "" {
+		command += " --command-config " + failover.ShellQuote(conn.commandConfig)
+	}
+	printf(w, "\nThese ACLs were copied from the source and deny writes here too. Remove those that only fence the source:\n")
+	for _, d := range denials {
+		printf(w, "  %s\n    %s\n", status.OneLine(d.ACL), status.OneLine(command+" "+d.RemoveArgs))
+	}
+}
+
+func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 	age := func(millis int64) string {
 		if millis < 0 {
 			return "-"
@@ -192,6 +207,7 @@ func printReport(w io.Writer, r *failover.Report) error {
 	for _, f := range r.NotCopied {
 		printf(w, "\nAlso lost: %s.\n", status.OneLine(f.String()))
 	}
+	printDenials(w, r.Denials, conn)
 	switch {
 	case r.ReverseMirror != "":
 		printf(w, "\nThe old source now copies these topics from this cluster, as mirror %s.\n", r.ReverseMirror)

@@ -5,4 +5,6 @@
 // Start with [Cluster], which talks to the brokers, and [Controller], which talks to the active KRaft
 // controller. [Metadata] follows the controller's log. The package makes no decisions and retries
 // nothing, except that Metadata reconnects by itself.
+//
+// [CredentialReader] follows the same log on a mirror's source, to import its SCRAM users.
 package target

@@ -21,6 +21,7 @@ import (
 
 const (
 	metadataFetchBytes = 4 << 20
+	snapshotBatchMax   = 64 << 20 // a longer incomplete batch counts as corrupt
 	metadataWaitMillis = 500
 	// metadataTimeout is how long an unresponsive controller delays the search for the active one. It
 	// must be well below broker.session.timeout.ms, which is 9 s by default.
@@ -37,6 +38,8 @@ const (
 type Metadata struct {
 	controller *Controller
 	clock      clock.Clock
+	timeout    time.Duration // of one fetch
+	clusterID  *string       // if set, a controller of another cluster rejects the fetch
 
 	next        int64 // the offset to fetch
 	lastEpoch   int32 // the leader epoch of the batch before next
@@ -52,7 +55,7 @@ type Metadata struct {
 // NewMetadata returns a Metadata that keeps the partitions and configs of the named topics. guest is
 // the ID of Kagami's temporary broker. [Metadata.Strays] lists its partitions of other topics.
 func NewMetadata(c *Controller, clk clock.Clock, topics []string, guest int32) *Metadata {
-	return &Metadata{controller: c, clock: clk, image: newImage(topics, guest), offset: -1}
+	return &Metadata{controller: c, clock: clk, timeout: metadataTimeout, image: newImage(topics, guest), offset: -1}
 }
 
 // CatchUp reads the log up to its current end. It tries every controller a few times before it gives
@@ -104,8 +107,9 @@ func (m *Metadata) poll(ctx context.Context, waitMillis int32) (hint string, _ e
 	topic.Partitions[0].CurrentLeaderEpoch, topic.Partitions[0].LastFetchedEpoch = m.leaderEpoch, m.lastEpoch
 	req := kmsg.NewPtrFetchRequest()
 	req.MaxWaitMillis, req.MaxBytes, req.Topics = waitMillis, metadataFetchBytes, []kmsg.FetchRequestTopic{topic}
+	req.ClusterID = m.clusterID
 	sent := m.clock.Now()
-	bounded, cancel := context.WithTimeoutCause(ctx, metadataTimeout, messages.ErrTimedOut)
+	bounded, cancel := context.WithTimeoutCause(ctx, m.timeout, messages.ErrTimedOut)
 	defer cancel()
 	resp, err := request[*kmsg.FetchResponse](bounded, m.controller, req)
 	if err != nil {
@@ -160,10 +164,13 @@ func (m *Metadata) applyCommitted(batches []byte, highWatermark int64, sent time
 // loadSnapshot replaces the image with a snapshot (KIP-630).
 func (m *Metadata) loadSnapshot(ctx context.Context, end int64, epoch int32) error {
 	loaded := newImage(slices.Collect(maps.Keys(m.image.wanted)), m.image.guest)
+	if m.image.credentials != nil {
+		loaded = credentialImage()
+	}
 	part := kmsg.NewFetchSnapshotRequestTopicPartition()
 	part.CurrentLeaderEpoch, part.SnapshotID.EndOffset, part.SnapshotID.Epoch = m.leaderEpoch, end, epoch
 	var pending []byte
-	for size := int64(1); part.Position < size; {
+	for size := int64(1); part.Position < size && len(pending) < snapshotBatchMax; {
 		req := kmsg.NewPtrFetchSnapshotRequest()
 		req.MaxBytes = metadataFetchBytes
 		req.Topics = []kmsg.FetchSnapshotRequestTopic{{Topic: messages.ClusterMetadataTopic, Partitions: []kmsg.FetchSnapshotRequestTopicPartition{part}}}

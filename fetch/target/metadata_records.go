@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kbin"
 
+	"kagami/fetch"
 	"kagami/messages"
 	"kagami/messages/batch"
 )
@@ -70,6 +71,8 @@ type image struct {
 	topics     map[string]Topic            // only the wanted ones
 	partitions map[partitionKey]Partition  // only those of wanted topics
 	strays     map[partitionKey]bool       // partitions of other topics on the temporary broker
+	// credentials is nil, except in the image of a [CredentialReader], which keeps nothing else.
+	credentials fetch.Settings
 }
 
 func newImage(topics []string, guest int32) *image {
@@ -130,6 +133,9 @@ func (i *image) apply(value []byte) error {
 	r.Uvarint() // the frame version
 	kind := r.Uvarint()
 	r.version = r.Uvarint()
+	if i.credentials != nil {
+		return i.applyCredential(kind, r)
+	}
 	var versionMax uint32
 	var read func(*recordReader)
 	switch kind {

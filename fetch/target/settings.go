@@ -15,7 +15,7 @@ import (
 // Keys of a handback's settings, besides Kafka's client configs.
 const (
 	// ControllerPrefix marks client configs that apply only to the controller listener.
-	ControllerPrefix = "controller."
+	ControllerPrefix = config.ControllerPrefix
 	// ControllerServers lists the controller listeners. By default they are read from a broker.
 	ControllerServers = ControllerPrefix + config.BootstrapServers
 	// GuestPrefix marks the settings of Kagami's temporary broker, including the ssl.* and sasl.*

@@ -21,12 +21,18 @@ const (
 	MirrorLogStartFollow         = "mirror.log.start.follow"
 	MirrorProgressTopics         = "mirror.progress.topics"
 
+	MirrorQuotasImport = "mirror.quotas.import"
+	MirrorUsersImport  = "mirror.users.import"
+	MirrorUsersExclude = "mirror.users.exclude"
+	// ControllerPrefix marks client configs that apply only to a Kafka cluster's controller listener.
+	ControllerPrefix = "controller."
+
 	// MirrorSourceClusterID records the ID of the first source cluster that responded, so that the
 	// mirror can reject a different cluster at the same address. The controller clears it when a
 	// connection setting changes.
 	MirrorSourceClusterID = "mirror.source.cluster.id"
 	// MirrorACLBlockedBy names the user without ALTER on the cluster who chose the mirror's source
-	// or its ACL rules. No ACLs are copied while it is set.
+	// or its ACL rules. No ACLs, quotas, group configs or users are copied while it is set.
 	MirrorACLBlockedBy = "mirror.acl.blocked.by"
 	// MirrorSourceOutage is set while the source is down (a messages.SourceOutage).
 	MirrorSourceOutage = "mirror.source.outage"
@@ -79,8 +85,10 @@ func ReconnectNeeded(key string) bool {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorACLBlockedBy, MirrorSourceClusterID,
 		MirrorLogStartFollow, MirrorProgressTopics, MirrorGroupsSyncInterval, MirrorTopicsHistory, MirrorSourceOutage, MirrorHandbackConfig:
 		return false
+	case MirrorQuotasImport, MirrorUsersExclude:
+		return false
 	}
-	return true
+	return !ImportsUsers(key)
 }
 
 // ConnectionSetting reports whether a mirror config defines the source's address or credentials.
@@ -89,7 +97,7 @@ func ConnectionSetting(key string) bool {
 	return ReconnectNeeded(key) && key != MirrorTopicPropertiesExclude
 }
 
-var mirrorSet = newSet("cluster mirror", nil, mirrorConnectionDefs(), mirrorTLSDefs(), mirrorFilterDefs())
+var mirrorSet = newSet("cluster mirror", nil, mirrorConnectionDefs(), mirrorTLSDefs(), mirrorFilterDefs(), mirrorAccessDefs())
 
 // Mirror returns the set of cluster mirror configs.
 func Mirror() *Set { return mirrorSet }
@@ -162,7 +170,7 @@ func mirrorFilterDefs() []Def {
 		{Name: MirrorACLInclude, Type: TypeList, Default: new("*"), check: aclRules(),
 			Doc: "ACLs to copy from the source, as rules of the form resourceType;resourceName;operation;permissionType;principal. Omitted trailing parts match anything. An empty list copies no ACLs."},
 		{Name: MirrorACLBlockedBy, Type: TypeString, Change: ChangeNever,
-			Doc: "The user without ALTER on the cluster who chose the source or changed mirror.acl.include. No ACLs are copied until a user with that permission sets mirror.acl.include."},
+			Doc: "The user without ALTER on the cluster who chose the source or what is imported from it. No ACLs, quotas, group configs or users are copied until a user with that permission sets mirror.acl.include."},
 		{Name: MirrorTopicPropertiesExclude, Type: TypeList,
 			Default: new("follower.replication.throttled.replicas,leader.replication.throttled.replicas,message.timestamp.difference.max.ms," +
 				"log.message.timestamp.before.max.ms,log.message.timestamp.after.max.ms,message.timestamp.type," +

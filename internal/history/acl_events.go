@@ -6,10 +6,11 @@ import (
 	"strings"
 
 	"kagami/messages"
+	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
 
-// aclsPerEventMax is the maximum number of ACLs listed in one event.
+// aclsPerEventMax is the maximum number of ACLs or settings listed in one event.
 const aclsPerEventMax = 20
 
 // aclEvents returns events for the ACLs that the mirror copied, that were removed, or that the
@@ -19,9 +20,12 @@ func (r *metadataReplay) aclEvents(step metadata.Step, template Event) []Event {
 		return nil
 	}
 	before, now := r.mirroredACLs(step.Delta.Old), r.mirroredACLs(step.Delta.New)
-	var added, removed, released []messages.ACL
+	var added, kept, removed, released []messages.ACL
 	for _, a := range now {
-		if !containsACL(before, a) {
+		old := step.Delta.Old.ACL(a)
+		if step.Delta.New.ACL(a).Review == messages.ACLKept && (old == nil || old.Review != messages.ACLKept) {
+			kept = append(kept, a)
+		} else if !containsACL(before, a) {
 			added = append(added, a)
 		}
 	}
@@ -34,18 +38,31 @@ func (r *metadataReplay) aclEvents(step metadata.Step, template Event) []Event {
 			released = append(released, a)
 		}
 	}
-	var out []Event
-	for _, k := range []struct {
-		kind Kind
-		acls []messages.ACL
-	}{{KindACLsCopied, added}, {KindACLsRemoved, removed}, {KindACLsReleased, released}} {
-		if len(k.acls) > 0 {
-			e := template
-			e.Kind, e.Detail = k.kind, formatACLs(k.acls)
-			out = append(out, e)
+	return slices.Concat(listEvent(template, KindACLsCopied, added), listEvent(template, KindACLsKept, kept),
+		listEvent(template, KindACLsRemoved, removed), listEvent(template, KindACLsReleased, released))
+}
+
+// settingEvents is like aclEvents, for quotas, group configs and SCRAM credentials. It shows no values.
+func (r *metadataReplay) settingEvents(step metadata.Step, template Event) []Event {
+	var copied, removed, released []messages.Setting
+	for _, record := range step.Records {
+		rec, ok := record.(*wire.SettingOwnersRecord)
+		if !ok {
+			continue
+		}
+		s, _ := metadata.OwnedSetting(rec) // the replay has decoded it before
+		before := step.Delta.Old.Owners(s)
+		had, has := slices.Contains(before, r.mirror), slices.Contains(rec.Mirrors, r.mirror)
+		switch _, exists := step.Delta.New.Setting(nil, s); {
+		case has && (!had || rec.Mirrors[0] == r.mirror && slices.Equal(before, rec.Mirrors)):
+			copied = append(copied, s)
+		case had && !exists:
+			removed = append(removed, s)
+		case had && !has:
+			released = append(released, s)
 		}
 	}
-	return out
+	return slices.Concat(listEvent(template, KindSettingsCopied, copied), listEvent(template, KindSettingsRemoved, removed), listEvent(template, KindSettingsReleased, released))
 }
 
 // mirroredACLs returns the ACLs that the mirror manages, sorted.
@@ -64,13 +81,18 @@ func containsACL(sorted []messages.ACL, a messages.ACL) bool {
 	return ok
 }
 
-func formatACLs(acls []messages.ACL) string {
-	var out []string
-	for _, a := range acls[:min(len(acls), aclsPerEventMax)] {
-		out = append(out, a.String())
+// listEvent returns an event that lists the first items, or nothing if there are none.
+func listEvent[T fmt.Stringer](e Event, kind Kind, items []T) []Event {
+	if len(items) == 0 {
+		return nil
 	}
-	if more := len(acls) - len(out); more > 0 {
+	var out []string
+	for _, item := range items[:min(len(items), aclsPerEventMax)] {
+		out = append(out, item.String())
+	}
+	if more := len(items) - len(out); more > 0 {
 		out = append(out, fmt.Sprintf("and %d more", more))
 	}
-	return strings.Join(out, "; ")
+	e.Kind, e.Detail = kind, strings.Join(out, "; ")
+	return []Event{e}
 }

@@ -37,6 +37,10 @@ const (
 	KindACLsCopied       Kind = "acls-copied"     // ACLs were copied from the source
 	KindACLsRemoved      Kind = "acls-removed"    // copied ACLs were removed
 	KindACLsReleased     Kind = "acls-left"       // copied ACLs remain, but this mirror no longer manages them
+	KindACLsKept         Kind = "acls-kept"       // grants that the source revoked remain for applications that moved here
+	KindSettingsCopied   Kind = "settings-copied" // quotas, group configs or SCRAM credentials were copied from the source
+	KindSettingsRemoved  Kind = "settings-gone"   // copied settings were removed
+	KindSettingsReleased Kind = "settings-left"   // copied settings remain, but this mirror no longer manages them
 	KindHandback         Kind = "handback"        // a handback or one of its partitions changed
 )
 

@@ -71,7 +71,8 @@ func (e Event) Summary() string {
 		return "DAMAGED RECORD"
 	case KindStart, KindPause, KindResume, KindStop:
 		return string(e.Kind) + " requested"
-	case KindTombstone, KindCreated, KindConfigs, KindDeleted, KindSourceLost, KindSourceRegained, KindRetired, KindLeft, KindTopicDeleted, KindTopicConfigs, KindPartitionsAdded, KindACLsCopied, KindACLsRemoved, KindACLsReleased:
+	case KindTombstone, KindCreated, KindConfigs, KindDeleted, KindSourceLost, KindSourceRegained, KindRetired, KindLeft, KindTopicDeleted, KindTopicConfigs, KindPartitionsAdded, KindACLsCopied, KindACLsRemoved, KindACLsReleased,
+		KindACLsKept, KindSettingsCopied, KindSettingsRemoved, KindSettingsReleased:
 	}
 	return strings.ReplaceAll(string(e.Kind), "-", " ")
 }

@@ -69,6 +69,7 @@ func (r *metadataReplay) apply(b []byte) ([]Event, error) {
 		out = append(out, e)
 	}
 	out = append(out, r.aclEvents(step, template)...)
+	out = append(out, r.settingEvents(step, template)...)
 	out = append(out, r.handbackEvents(step, template)...)
 	for _, name := range slices.Sorted(maps.Keys(step.Delta.Topics)) {
 		out = append(out, r.topicEvents(step, name, template)...)

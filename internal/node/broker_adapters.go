@@ -129,7 +129,7 @@ func (p brokerPlanner) CheckSource(ctx context.Context, request messages.SourceC
 	cfg, image := p.node.cfg, p.node.store.Image()
 	self := check.Node{
 		ID: cfg.NodeID, Image: image, Settings: config.BrokerValues(image.BrokerConfig(cfg.NodeID), cfg.static), Secrets: cfg.secrets,
-		FreeBytes: -1, LogBytes: map[messages.TopicPartition]int64{},
+		Static: cfg.static, Clock: p.node.clock, FreeBytes: -1, LogBytes: map[messages.TopicPartition]int64{},
 	}
 	if size, free := p.node.spaceAboveReserve(); size > 0 {
 		self.FreeBytes = max(free, 0)
@@ -144,7 +144,7 @@ func (n *Node) brokerDeps() broker.Deps {
 	m := brokerMirrors{Node: n.mirroring, replicas: n.replicas, store: n.store, states: n.mirroring.States(), clock: n.clock}
 	return broker.Deps{
 		Partitions: brokerPartitions{n.replicas}, Images: brokerImages{n.store, n.replicas}, Controller: n.controller, Mirrors: m, Planner: brokerPlanner{n.mirroring, n},
-		History: n.store, Bus: m, Groups: n.groups, Shares: n.shares, Transactions: brokerTxns{Coordinator: n.txns, node: n},
+		History: n.store, Secrets: n.cfg.secrets, Bus: m, Groups: n.groups, Shares: n.shares, Transactions: brokerTxns{Coordinator: n.txns, node: n},
 		Authorizer: n.authorizer(), Quarantine: n.quarantine, Handbacks: n.handbacks,
 	}
 }

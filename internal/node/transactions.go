@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/actors/mirroring"
 	"kagami/actors/txn"
 	"kagami/cluster/bus"
 	"kagami/cluster/replica"
@@ -46,6 +47,7 @@ func (n *Node) startTxns(ctx context.Context) error {
 	})
 	n.txns.ApplySettings(n.store.Image())
 	unsubscribeReplicas := n.replicas.Subscribe(func(a replica.AppliedImage) { n.txns.Apply(a.Image) })
+	n.mirroring.SetClientCoordinators(mirroring.ClientCoordinators{Groups: n.groups, Transactions: n.txns})
 	n.onStop(unsubscribeReplicas)
 	n.onStop(unsubscribeConfigs)
 	for subject, handle := range map[string]bus.Handler{

@@ -119,6 +119,10 @@ const (
 	RecordTypePartitionState     int16 = 2
 )
 
+// TagCopiedACL is a tagged field without content in DescribeAcls responses. It marks an ACL that a
+// mirror has copied. Kafka's clients ignore it.
+const TagCopiedACL uint32 = 2000
+
 // Header keys of __mirror_state records. The headers record why a partition changed state and who
 // requested it, for auditing.
 const (

@@ -9,7 +9,7 @@ import (
 	"kagami/messages"
 )
 
-// AccessControlEntryRecord creates an ACL, or updates the Mirrors of the ACL with the same ID.
+// AccessControlEntryRecord creates an ACL, or updates the Mirrors and Review of the ACL with the same ID.
 type AccessControlEntryRecord struct {
 	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
@@ -32,6 +32,8 @@ type AccessControlEntryRecord struct {
 	PermissionType int8 `json:"permissionType"`
 	// Mirrors that copied the ACL from their sources; empty if an operator created it.
 	Mirrors []string `json:"mirrors"`
+	// 1 if the ACL is kept although the source lacks it, 2 if it was copied after a stop. Tag 0.
+	Review int8 `json:"review"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -48,6 +50,7 @@ func (m *AccessControlEntryRecord) Default() {
 	m.Operation = 0
 	m.PermissionType = 0
 	m.Mirrors = nil
+	m.Review = 0
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -79,7 +82,12 @@ func (m *AccessControlEntryRecord) append(dst []byte, _ int16) []byte {
 		dst = appendString(dst, m.Mirrors[i], true)
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.Review != 0 {
+		t.buf = kbin.AppendInt8(t.buf, m.Review)
+		t.end(0)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -102,7 +110,16 @@ func (m *AccessControlEntryRecord) read(r *reader, _ int16) {
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 0:
+			m.Review = t.int8()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

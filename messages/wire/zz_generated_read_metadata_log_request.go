@@ -24,6 +24,8 @@ type ReadMetadataLogRequest struct {
 	SnapshotPosition int64 `json:"snapshotPosition"`
 	// Size limit of the page, which a single batch may exceed. Default 1048576.
 	MaxBytes int32 `json:"maxBytes"`
+	// Return the current SCRAM credentials with their keys, as one batch of records, instead of a page. It requires CLUSTER_ACTION. Tag 0.
+	Credentials bool `json:"credentials"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -36,6 +38,7 @@ func (m *ReadMetadataLogRequest) Default() {
 	m.SnapshotEpoch = -1
 	m.SnapshotPosition = 0
 	m.MaxBytes = 1048576
+	m.Credentials = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -60,7 +63,12 @@ func (m *ReadMetadataLogRequest) append(dst []byte, _ int16) []byte {
 	dst = kbin.AppendInt64(dst, m.SnapshotPosition)
 	dst = kbin.AppendInt32(dst, m.MaxBytes)
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.Credentials {
+		t.buf = kbin.AppendBool(t.buf, m.Credentials)
+		t.end(0)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -72,7 +80,16 @@ func (m *ReadMetadataLogRequest) read(r *reader, _ int16) {
 	m.SnapshotPosition = r.int64()
 	m.MaxBytes = r.int32()
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 0:
+			m.Credentials = t.bool()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

@@ -129,6 +129,8 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrRemoveTopicRecord()
 	case 22:
 		return NewPtrRemoveUserScramCredentialRecord()
+	case 206:
+		return NewPtrSettingOwnersRecord()
 	case 2:
 		return NewPtrTopicRecord()
 	case 203:
@@ -215,6 +217,7 @@ func allMessages() map[string]codec {
 		"RemoveAccessControlEntryRecord":             NewPtrRemoveAccessControlEntryRecord(),
 		"RemoveTopicRecord":                          NewPtrRemoveTopicRecord(),
 		"RemoveUserScramCredentialRecord":            NewPtrRemoveUserScramCredentialRecord(),
+		"SettingOwnersRecord":                        NewPtrSettingOwnersRecord(),
 		"TopicRecord":                                NewPtrTopicRecord(),
 		"UnregisterNodeRecord":                       NewPtrUnregisterNodeRecord(),
 		"UserScramCredentialRecord":                  NewPtrUserScramCredentialRecord(),
@@ -258,6 +261,8 @@ func metadataRecordName(key int16) string {
 		return "RemoveTopicRecord"
 	case 22:
 		return "RemoveUserScramCredentialRecord"
+	case 206:
+		return "SettingOwnersRecord"
 	case 2:
 		return "TopicRecord"
 	case 203:

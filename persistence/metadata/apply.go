@@ -42,6 +42,7 @@ type builder struct {
 	copiedBrokers   copiedConfigs
 	copiedGroups    copiedConfigs
 	copiedScram     bool
+	copiedOwners    bool
 	copiedMetrics   copiedConfigs
 
 	// The sorted lists of ACLs and quotas are rebuilt once, by finish. Until then, these maps hold the
@@ -97,6 +98,8 @@ func (b *builder) apply(offset int64, r Record) error {
 		b.setScram(r)
 	case *wire.RemoveUserScramCredentialRecord:
 		return b.removeScram(r)
+	case *wire.SettingOwnersRecord:
+		return b.setOwners(r)
 	case *wire.HandbackRecord:
 		return b.setHandback(r)
 	case *wire.ProducerIdsRecord:

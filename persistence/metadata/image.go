@@ -35,6 +35,7 @@ type Image struct {
 	quotas  []Quota                      // sorted by entity
 	acls    []StoredACL                  // sorted by ACL.Compare
 	scram   map[ScramUser]messages.ScramCredential
+	owners  map[messages.Setting][]string // the mirrors that copied each setting; see Follow
 }
 
 // Topic holds the metadata of one topic.

@@ -55,6 +55,9 @@ func (i *Image) emitRecords(add func(Record)) {
 		}
 	}
 	i.emitSecurityRecords(add)
+	for _, s := range slices.SortedFunc(maps.Keys(i.owners), messages.Setting.Compare) {
+		add(OwnersRecord(s, i.owners[s]))
+	}
 	i.emitHandbackRecords(add)
 }
 

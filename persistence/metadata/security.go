@@ -16,6 +16,7 @@ type StoredACL struct {
 	ID messages.TopicID
 	// Mirrors lists the mirrors that copied the ACL. It is empty if an operator created it.
 	Mirrors []string
+	Review  messages.ACLReview // zero for an operator's ACL
 }
 
 // ACLs returns all ACLs in sorted order. Successive images share the slice until an ACL changes.
@@ -55,7 +56,7 @@ func ACLRecord(s StoredACL) *wire.AccessControlEntryRecord {
 	r := wire.NewPtrAccessControlEntryRecord()
 	r.ID, r.ResourceType, r.ResourceName, r.PatternType = s.ID, int8(s.Type), s.Name, int8(s.Pattern)
 	r.Principal, r.Host, r.Operation, r.PermissionType = s.Principal, s.Host, int8(s.Operation), int8(s.Permission)
-	r.Mirrors = s.Mirrors
+	r.Mirrors, r.Review = s.Mirrors, int8(s.Review)
 	return r
 }
 
@@ -98,7 +99,7 @@ func (b *builder) changeACL(a messages.ACL, to *StoredACL) {
 }
 
 func (b *builder) setACL(r *wire.AccessControlEntryRecord) error {
-	s := StoredACL{ID: r.ID, Mirrors: r.Mirrors, ACL: messages.ACL{
+	s := StoredACL{ID: r.ID, Mirrors: r.Mirrors, Review: messages.ACLReview(r.Review), ACL: messages.ACL{
 		Type: messages.ACLResourceType(r.ResourceType), Pattern: messages.ACLPattern(r.PatternType), Name: r.ResourceName,
 		Principal: r.Principal, Host: r.Host, Operation: messages.ACLOperation(r.Operation), Permission: messages.ACLPermission(r.PermissionType),
 	}}

@@ -39,6 +39,7 @@ Kafka's APIs require the same ACLs in Kagami as in Apache Kafka. Mirrors are a n
 | Read the status of a handback | DESCRIBE on the cluster |
 | Plan, start, throttle, finish or abort a handback | ALTER on the cluster |
 | Read the metadata log | DESCRIBE and DESCRIBE_CONFIGS on the cluster |
+| Read SCRAM credentials from the metadata log, to [import them](security.md#importing-scram-credentials) | CLUSTER_ACTION on the cluster |
 | ReadMirrorStates, WriteMirrorStates, BumpLeaderEpochs | CLUSTER_ACTION on the cluster |
 
 To resolve topic patterns, kafka-cluster-mirrors also needs DESCRIBE and DESCRIBE_CONFIGS on the mirror.

@@ -45,5 +45,7 @@ func TestCheckFindsMissingACLsOnKafka(t *testing.T) {
 		require.Equal(t, 1, awaitOutput(step.problem).Code)
 		w.grant(step.fix)
 	}
+	awaitOutput("client quotas are not copied")
+	w.grant(mirrorACL(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribeConfigs))
 	require.Zero(t, awaitOutput("0 warning(s), 0 failed").Code)
 }

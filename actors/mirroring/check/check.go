@@ -6,6 +6,7 @@ package check
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
@@ -26,6 +28,8 @@ const (
 	// response, so that they receive the findings.
 	totalTimeout = 25 * time.Second
 	namesShown   = 5
+	// importTimeout keeps an unreachable controller from using up totalTimeout.
+	importTimeout = 15 * time.Second
 )
 
 // Node describes the node that runs the checks.
@@ -33,7 +37,9 @@ type Node struct {
 	ID       messages.NodeID
 	Image    *metadata.Image
 	Settings config.Values
+	Static   map[string]string // the settings in the node's file
 	Secrets  *secrets.Ring
+	Clock    clock.Clock
 	// FreeBytes is the free space in the data directory above the mirror reserve, or -1 if it is unknown.
 	FreeBytes int64
 	// LogBytes holds the size of each replica on the node.
@@ -90,6 +96,8 @@ func Run(ctx context.Context, node Node, request messages.SourceCheck) ([]messag
 	}
 	c.checkGroups(ctx)
 	c.checkACLs(ctx)
+	c.checkSettings(ctx)
+	c.checkUsers(ctx, slices.Sorted(maps.Keys(topics)))
 	c.checkDisk(ctx, topics)
 	return c.findings, nil
 }

@@ -104,7 +104,7 @@ func (c *checker) checkACLs(ctx context.Context) {
 		return
 	}
 	enforced := c.node.Settings.String(config.AuthorizerClass) != ""
-	blocked := config.CheckACLsMayBeCopied(c.configs)
+	blocked := config.CheckApproved(c.configs)
 	switch acls, err := c.source.ACLs(ctx); {
 	case errors.Is(err, fetch.ErrSecurityDisabled):
 		c.ok("acls", "the source has no authorizer, so there are no ACLs to copy")

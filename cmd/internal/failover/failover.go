@@ -46,6 +46,8 @@ type Report struct {
 	Topics []TopicReport `json:"topics"`
 	// NotCopied describes the selected source topics and partitions that this cluster lacks altogether.
 	NotCopied []protection.Finding `json:"notCopied,omitempty"`
+	// Denials lists the copied ACLs that keep producers from writing to the topics.
+	Denials []Denial `json:"denials,omitempty"`
 	// ReverseMirror names the mirror that now copies the topics back to the old source, if any.
 	ReverseMirror string `json:"reverseMirror,omitempty"`
 	// SourceFenced means that the old source cluster now rejects writes to the topics.
@@ -128,7 +130,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if fenced, _ := op.findMovedAway(ctx, m); len(fenced) > 0 {
 		return nil, fmt.Errorf("mirroring has stopped, but not all topics are writable:%s", bulletList(fenced))
 	}
-	report := newReport(after, results)
+	report := op.reviewACLs(ctx, newReport(after, results))
 	report.addUnknowns(m)
 	return report, nil
 }

@@ -93,7 +93,7 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	if m, err = s.awaitWritable(ctx, m); err != nil {
 		return nil, err
 	}
-	report := newReport(m, results)
+	report := s.reviewACLs(ctx, newReport(m, results))
 	return report, s.finish(ctx, m, idle, o.Reverse, report)
 }
 

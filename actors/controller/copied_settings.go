@@ -1,0 +1,127 @@
+package controller
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"kagami/internal/security/secrets"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// checkSyncCurrent rejects changes that a mirror planned with other connection settings, or before a
+// stop. See [messages.FollowACLs].
+func (p *plan) checkSyncCurrent(mirror string, connection map[string]string, failedOver uint64) error {
+	m, err := p.findMirror(mirror)
+	if err != nil {
+		return err
+	}
+	if _, now := p.img.FailedOver(); now != failedOver {
+		return fmt.Errorf("%w: topics were stopped or started during the sync of mirror %s", messages.ErrSettingsChanged, mirror)
+	}
+	return checkConnectionUnchanged(m, connection)
+}
+
+// applySettingSync sets and removes the quotas, group configs and SCRAM credentials that a mirror copies
+// from its source, by the rule of [metadata.Follow].
+func (p *plan) applySettingSync(c messages.FollowSettings) error {
+	if err := p.checkSyncCurrent(c.Mirror, c.Expect, c.FailedOver); err != nil {
+		return err
+	}
+	local := p.img.LocalUsers(c.Mirror, p.env.static)
+	seen := make(map[messages.Setting]bool, len(c.Changes))
+	for _, ch := range c.Changes {
+		s, err := ch.Setting, ch.Check()
+		if err == nil && s.Kind == messages.SettingCredential && !ch.Gone {
+			err = checkImport(ch.Value.Credential, local[s.Name])
+		}
+		if err == nil && !seen[s] {
+			seen[s] = true
+			err = p.followSetting(c.Mirror, ch)
+		}
+		p.addResult("", err)
+	}
+	return nil
+}
+
+// checkImport rejects the credential of a local user, for whom reason is set. It also rejects a key that
+// looks encrypted, because a node that cannot decrypt a secret refuses to start.
+func checkImport(c messages.ScramCredential, reason string) error {
+	if reason != "" {
+		return fmt.Errorf("%w: the user %s", messages.ErrInvalidRequest, reason)
+	}
+	for _, key := range [][]byte{c.StoredKey, c.ServerKey} {
+		if _, sealed := secrets.Sealed(string(key)); sealed {
+			return fmt.Errorf("%w: a key starts with the prefix reserved for encrypted values", messages.ErrUnacceptableCredential)
+		}
+	}
+	return nil
+}
+
+func (p *plan) followSetting(mirror string, ch messages.SettingChange) error {
+	owners, changed, write := p.img.FollowSetting(p.env.secrets, mirror, ch)
+	if write {
+		if err := p.writeSetting(ch); err != nil {
+			return err
+		}
+	}
+	if changed { // also for a new value, which the audit thus attributes to the mirror
+		p.addRecords(metadata.OwnersRecord(ch.Setting, owners))
+	}
+	return nil
+}
+
+func (p *plan) writeSetting(ch messages.SettingChange) error {
+	s, limit, text := ch.Setting, &ch.Value.Limit, &ch.Value.Text
+	if ch.Gone {
+		limit, text = nil, nil
+	}
+	switch user := (metadata.ScramUser{Name: s.Name, Mechanism: s.Mechanism}); {
+	case s.Kind == messages.SettingQuota:
+		return p.alterQuota(messages.QuotaEntry{Entity: s.Entity, Values: []messages.QuotaValue{{Key: s.Key, Value: limit}}})
+	case s.Kind == messages.SettingGroupConfig:
+		change := messages.ConfigChange{Name: s.Key, Value: text}
+		if ch.Gone {
+			change.Op = messages.ConfigDelete
+		}
+		return p.alterResource(messages.ResourceChange{Type: messages.ResourceGroup, Name: s.Name, Changes: []messages.ConfigChange{change}}, messages.AlterConfigs{})
+	case s.Kind != messages.SettingCredential:
+		return fmt.Errorf("%w: unknown kind of setting %d", messages.ErrInvalidRequest, s.Kind)
+	case ch.Gone:
+		p.addRecords(metadata.RemoveScramRecord(user))
+	default:
+		p.addRecords(metadata.ScramRecord(user, ch.Value.Credential))
+	}
+	return nil
+}
+
+// takeOver ends the mirrors' ownership of a setting that an operator sets or deletes.
+func (p *plan) takeOver(s messages.Setting) {
+	if len(p.img.Owners(s)) > 0 {
+		p.addRecords(metadata.OwnersRecord(s, nil))
+	}
+}
+
+func (p *plan) takeOverGroupConfigs(c messages.ResourceChange, replace bool) {
+	for _, key := range slices.Sorted(maps.Keys(p.img.GroupConfigs()[c.Name])) {
+		if replace || slices.ContainsFunc(c.Changes, func(ch messages.ConfigChange) bool { return ch.Name == key }) {
+			p.takeOver(messages.GroupSetting(c.Name, key))
+		}
+	}
+}
+
+// releaseCopies removes a deleted mirror from the owners of all ACLs and settings, so that a later
+// mirror with the same name cannot change them. What it alone owned now belongs to the operator.
+func (p *plan) releaseCopies(mirror string) {
+	acls := p.img.ACLs()
+	for i := range acls {
+		if owners, changed := metadata.Follow(acls[i].Mirrors, true, mirror, true); changed {
+			p.setACLOwners(&acls[i], owners)
+		}
+	}
+	for _, s := range p.img.SettingsOf(mirror) {
+		owners, _ := metadata.Follow(p.img.Owners(s), true, mirror, true)
+		p.addRecords(metadata.OwnersRecord(s, owners))
+	}
+}

@@ -1,0 +1,139 @@
+package mirror
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.uber.org/zap"
+
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// Kinds of findings about the access of applications.
+const (
+	findingUsersMissing = "users-missing"
+	findingUnreadable   = "settings-unreadable"
+	findingNotCopied    = "settings-not-copied"
+	findingACLReview    = "acl-review"
+)
+
+// findingsShown limits the findings of one kind, and the user names in one finding.
+const findingsShown = 50
+
+// AccessFindings returns the findings that depend on the current metadata: missing users, and ACLs that
+// were kept or copied after a stop. Call it on the mirror's coordinator.
+func (ms *Manager) AccessFindings(mirror string) (out []protection.Finding) {
+	h, image := ms.findHandle(mirror), ms.config.Host.Image()
+	if h == nil {
+		return nil
+	}
+	if users := h.access.users.Load(); users != nil {
+		needed, doubtful := users.Missing(image, ms.config.Static)
+		if len(needed) > 0 {
+			out = append(out, protection.Finding{Kind: findingUsersMissing, Risk: true, Text: fmt.Sprintf(
+				"SCRAM users with ACLs on the topics do not exist here, so they could not log in after a failover (%s); %s", joinSome(needed), MissingUsersAdvice)})
+		}
+		if len(doubtful) > 0 {
+			out = append(out, protection.Finding{Kind: findingUsersMissing, Text: fmt.Sprintf(
+				"SCRAM users that may use the topics have no credential for their mechanism here (%s); %s", joinSome(doubtful), MissingUsersAdvice)})
+		}
+	}
+	reviews := map[messages.ACLReview][]messages.ACL{}
+	for _, a := range image.ACLs() {
+		if a.Review != 0 && slices.Contains(a.Mirrors, mirror) {
+			reviews[a.Review] = append(reviews[a.Review], a.ACL)
+		}
+	}
+	if len(reviews) == 0 {
+		return out
+	}
+	stopped, _ := image.FailedOver()
+	return slices.Concat(out,
+		aclNotes(reviews[messages.ACLKept], stopped, "is kept for the moved applications, although the source has revoked it; to end this note, create or delete the ACL here"),
+		aclNotes(reviews[messages.ACLGrantedAfterStop], stopped, "was copied from the source after the stop; to end this note, create the ACL here, or delete it on both clusters"))
+}
+
+// ComparingUsers reports whether missing users may be about to put the mirror at risk.
+func (ms *Manager) ComparingUsers(mirror string) bool {
+	h := ms.findHandle(mirror)
+	return h != nil && h.access.comparing.Load()
+}
+
+func joinSome(names []string) string {
+	text := strings.Join(names[:min(len(names), findingsShown)], ", ")
+	if len(names) > findingsShown {
+		text += fmt.Sprintf(" and %d more", len(names)-findingsShown)
+	}
+	return text
+}
+
+// aclNotes returns one note for all ACLs that differ only in the literal name of a topic or group. It
+// omits ACLs on topics that reach no stopped topic.
+func aclNotes(acls []messages.ACL, stopped []string, text string) (out []protection.Finding) {
+	notes := map[messages.ACL]*protection.Finding{}
+	for _, a := range acls {
+		if a.Type == messages.ACLTopic && len(a.CoveredIn(stopped)) == 0 {
+			continue
+		}
+		key, subject := a, a.String()
+		literal := a.Pattern == messages.ACLLiteral && a.Name != messages.ACLWildcard && a.Type != messages.ACLTransactionalID
+		if literal {
+			key.Name, subject = "", fmt.Sprintf("%s %s %s from %s", a.Permission, a.Principal, a.Operation, a.Host)
+		}
+		if notes[key] == nil {
+			notes[key] = &protection.Finding{Kind: findingACLReview, Text: "the ACL " + subject + " " + text, AfterFailover: true}
+		}
+		if note := notes[key]; a.Type == messages.ACLTopic {
+			note.Topics = append(note.Topics, a.CoveredIn(stopped)...)
+		} else if literal {
+			note.Groups = append(note.Groups, a.Name)
+		}
+	}
+	for _, key := range slices.SortedFunc(maps.Keys(notes), messages.ACL.Compare) {
+		out = append(out, *notes[key])
+	}
+	return limitNotes(out)
+}
+
+func limitNotes(notes []protection.Finding) []protection.Finding {
+	if len(notes) <= findingsShown {
+		return notes
+	}
+	more := protection.Finding{Kind: notes[0].Kind, AfterFailover: notes[0].AfterFailover}
+	more.Text = fmt.Sprintf("%d more notes of this kind are not shown", len(notes)-findingsShown)
+	return append(notes[:findingsShown], more)
+}
+
+func (s *syncer) reportHeldACLs(held []messages.ACL, stopped []string) {
+	for _, a := range held {
+		if s.logged.isFirstOccurrence("held " + a.String()) {
+			s.log.Warn("not copying a source ACL that would take access from applications that have moved here", zap.Stringer("acl", a))
+		}
+	}
+	notes := aclNotes(held, stopped, "is not copied from the source, because it would take access from the moved applications; if it applies here too, create it here")
+	for i := range notes {
+		notes[i].AfterFailover = false // no later sync would update the note
+	}
+	s.findings.Set(SyncACLs.String(), notes...)
+}
+
+// settingNotes returns a note for each of the source's settings that this cluster does not follow.
+func settingNotes(skipped map[messages.Setting]error) (out []protection.Finding) {
+	for _, k := range slices.SortedFunc(maps.Keys(skipped), messages.Setting.Compare) {
+		note, subject := protection.Finding{Kind: findingNotCopied}, k.String()
+		if k.Kind == messages.SettingGroupConfig {
+			note.Groups, subject = []string{k.Name}, "config "+k.Key
+		}
+		note.Text = fmt.Sprintf("the %.300s does not follow the source: %.500s", subject, skipped[k])
+		out = append(out, note)
+	}
+	return limitNotes(out)
+}
+
+// unreadable returns the note about something that the source does not let the mirror read.
+func unreadable(consequence string, err error, advice string) []protection.Finding {
+	return []protection.Finding{{Kind: findingUnreadable, Text: fmt.Sprintf("%s (%.1000s); %s", consequence, err, advice)}}
+}

@@ -1,0 +1,167 @@
+package metadata
+
+import (
+	"encoding/json"
+	"fmt"
+	"hash/fnv"
+	"maps"
+	"slices"
+	"strings"
+
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/messages/wire"
+)
+
+// Follow is the rule of ownership for everything that mirrors copy on behalf of clients: ACLs and
+// each [messages.Setting]. The owners of an item are the mirrors that found it on their sources. An
+// item without owners belongs to the operator, and no mirror changes it.
+//
+// Follow returns the owners after a mirror has found the item on its source or, if gone is set, has
+// missed it there. If they have changed and none is left, the item must be removed.
+func Follow(owners []string, exists bool, mirror string, gone bool) (after []string, changed bool) {
+	switch {
+	case exists && len(owners) == 0, slices.Contains(owners, mirror) != gone:
+		return owners, false
+	case gone:
+		return slices.DeleteFunc(slices.Clone(owners), func(m string) bool { return m == mirror }), true
+	default:
+		return append(slices.Clone(owners), mirror), true
+	}
+}
+
+// FollowSetting applies [Follow] to a setting. write is true if the mirror also sets or removes the
+// value. If the sources of several owners disagree about the value, the first owner decides.
+func (i *Image) FollowSetting(ring *secrets.Ring, mirror string, c messages.SettingChange) (owners []string, changed, write bool) {
+	value, exists := i.Setting(ring, c.Setting)
+	owners, changed = Follow(i.owners[c.Setting], exists, mirror, c.Gone)
+	if c.Gone {
+		return owners, changed, changed && len(owners) == 0
+	}
+	write = len(owners) > 0 && owners[0] == mirror && !(exists && value.Equal(c.Value))
+	return owners, changed || write, write
+}
+
+// Setting returns the value of a setting. A credential is decrypted, and empty if that fails.
+func (i *Image) Setting(ring *secrets.Ring, s messages.Setting) (v messages.SettingValue, exists bool) {
+	switch s.Kind {
+	case messages.SettingQuota:
+		v.Limit, exists = i.QuotaOf(s.Entity)[s.Key]
+	case messages.SettingGroupConfig:
+		v.Text, exists = i.groups[s.Name][s.Key]
+	case messages.SettingCredential:
+		u := ScramUser{s.Name, s.Mechanism}
+		if v.Credential, exists = i.scram[u]; exists {
+			v.Credential, _ = OpenScram(ring, u, v.Credential)
+		}
+	}
+	return v, exists
+}
+
+// Owners returns the mirrors that copied a setting.
+func (i *Image) Owners(s messages.Setting) []string { return i.owners[s] }
+
+// SettingsOf returns the settings that a mirror owns, sorted.
+func (i *Image) SettingsOf(mirror string) (out []messages.Setting) {
+	for s, owners := range i.owners {
+		if slices.Contains(owners, mirror) {
+			out = append(out, s)
+		}
+	}
+	slices.SortFunc(out, messages.Setting.Compare)
+	return out
+}
+
+// OwnersRecord returns the record that stores the owners of a setting.
+func OwnersRecord(s messages.Setting, mirrors []string) *wire.SettingOwnersRecord {
+	text, _ := json.Marshal(s) // a Setting has only strings, booleans and integers
+	r := wire.NewPtrSettingOwnersRecord()
+	r.Setting, r.Mirrors = string(text), mirrors
+	return r
+}
+
+// OwnedSetting returns the setting that a record is about.
+func OwnedSetting(r *wire.SettingOwnersRecord) (s messages.Setting, _ error) {
+	if err := json.Unmarshal([]byte(r.Setting), &s); err != nil {
+		return s, fmt.Errorf("%w: owners of a setting: %w", ErrBadRecord, err)
+	}
+	return s, nil
+}
+
+func (b *builder) setOwners(r *wire.SettingOwnersRecord) error {
+	s, err := OwnedSetting(r)
+	if err != nil {
+		return err
+	}
+	if !b.copiedOwners {
+		b.img.owners, b.copiedOwners = maps.Collect(maps.All(b.img.owners)), true
+	}
+	if b.img.owners[s] = r.Mirrors; len(r.Mirrors) == 0 {
+		delete(b.img.owners, s)
+	}
+	return nil
+}
+
+// LocalUsers returns the user names whose credentials a mirror must not import, each with the reason.
+// Whoever controls the source could otherwise log in here with permissions that the source did not
+// grant. static holds the settings in the node's file.
+func (i *Image) LocalUsers(mirror string, static map[string]string) map[string]string {
+	out := map[string]string{}
+	addPrincipal := func(principal, reason string) {
+		if name, ok := strings.CutPrefix(principal, messages.ACLUserPrefix); ok {
+			out[name] = reason
+		}
+	}
+	for _, a := range i.acls {
+		if !slices.Contains(a.Mirrors, mirror) {
+			addPrincipal(a.Principal, "has ACLs here that this mirror did not copy")
+		}
+	}
+	for _, name := range config.PlainUsers(static) {
+		out[name] = "is a local user"
+	}
+	for u := range i.scram {
+		if len(i.owners[messages.CredentialSetting(u.Name, u.Mechanism)]) == 0 {
+			out[u.Name] = "is a local user"
+		}
+	}
+	for _, principal := range config.ParseSuperUsers(static[config.SuperUsers]) {
+		addPrincipal(principal, "is a super user here")
+	}
+	return out
+}
+
+// ExportCredentials returns all SCRAM credentials, decrypted, as one batch of metadata records. It
+// returns no bytes if there are none.
+func (i *Image) ExportCredentials(ring *secrets.Ring) ([]byte, error) {
+	var records []batch.Record
+	for _, u := range i.ScramUsers() {
+		c, err := OpenScram(ring, u, i.scram[u])
+		if err != nil {
+			return nil, err
+		}
+		records = append(records, batch.Record{Value: appendFrame(nil, ScramRecord(u, c))})
+	}
+	if len(records) == 0 {
+		return []byte{}, nil
+	}
+	return batch.Append(nil, batch.Plain(), records...), nil
+}
+
+// FailedOver returns the sorted names of the topics that a mirror has copied and no longer does, even
+// if that mirror has since been deleted. The digest identifies the list, and is 0 if it is empty.
+func (i *Image) FailedOver() (names []string, digest uint64) {
+	for _, t := range i.sorted {
+		if t.Desired == messages.DesiredStopped || t.Mirror == "" && t.Configs[config.MirrorLastEpochs] != "" {
+			names = append(names, t.Name)
+		}
+	}
+	if len(names) == 0 {
+		return nil, 0
+	}
+	h := fnv.New64a()
+	_, _ = h.Write([]byte(strings.Join(names, " "))) // a hash never fails
+	return names, h.Sum64()
+}
