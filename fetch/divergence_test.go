@@ -255,14 +255,14 @@ func TestTruncatesAfterTwoQuickElections(t *testing.T) {
 		p.Fill(12)
 	})
 	s := newMemSink()
-	fill := func(from, to int64, epoch int32) {
-		for o := from; o < to; o++ {
-			_, err := s.AppendMirror(t.Context(), o, stub.Build(stub.Spec{Base: o, Epoch: epoch, Records: []stub.Record{{Value: []byte("value")}}}))
-			require.NoError(t, err)
-		}
+	local := stub.Partition{Epoch: 1}
+	local.Fill(20)
+	local.Epoch = 2
+	local.Fill(5)
+	for offset, b := range local.Batches {
+		_, err := s.AppendMirror(t.Context(), int64(offset), b.Bytes)
+		require.NoError(t, err)
 	}
-	fill(0, 20, 1)
-	fill(20, 25, 2)
 	startMirroring(t, c, s, func(a *fetch.Assignment) { a.LeaderEpoch = 3 })
 	truncation := waitEvent[fetch.Truncated](t, s)
 	require.Equal(t, fetch.Truncation{From: 18, To: 25, Records: 7, Bytes: truncation.Truncation.Bytes}, truncation.Truncation)
