@@ -31,6 +31,8 @@ type ClusterOptions struct {
 	Net *Namespaces
 	// Env, if set, returns extra environment variables for the node in dir.
 	Env func(dir string) []string
+	// Listeners, if set, returns a node's additional listeners as NAME://host:port.
+	Listeners func(id int) []string
 	// Alone configures each node as a standalone server without peers, and leaves starting the
 	// nodes to the test. [Cluster.Join] adds the peers later.
 	Alone bool
@@ -87,6 +89,9 @@ func PrepareCluster(opts ClusterOptions) (*Cluster, error) {
 		node := NodeOptions{Dir: dir, Properties: props, Program: opts.Program, DefaultTimers: opts.DefaultTimers}
 		if opts.Env != nil {
 			node.Env = opts.Env(dir)
+		}
+		if opts.Listeners != nil {
+			node.Listeners = opts.Listeners(id)
 		}
 		if err := c.configureNamespace(&node, id); err != nil {
 			return nil, err

@@ -20,6 +20,7 @@ const (
 
 	mirrorMaker Version = "mirrormaker"
 	streams     Version = "streams"
+	connect     Version = "connect"
 )
 
 // Versions returns the releases that compatibility tests cover, newest first.
