@@ -227,3 +227,5 @@ func memoryInUse() int64 {
 }
 
 func (*idleReplica) SetSourceLogStart(int64) {}
+
+func (*idleReplica) ExpiredBelow(sourceStart, _ int64) int64 { return sourceStart }
