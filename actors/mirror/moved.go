@@ -152,6 +152,8 @@ func (m *moved) protectACLs(mirror string, changes []messages.ACLChange) (keep, 
 			// The next sync decides.
 		case c.Gone && existing.Review == messages.ACLKept && m.mayNeed(c.ACL):
 			// A restart or a second instance must not find the grant gone or narrowed.
+		case c.Gone && c.Type == messages.ACLTransactionalID && c.Pattern == messages.ACLPrefixed && m.mayNeed(c.ACL):
+			kept[c.ACL] = true // each new instance of Kafka Streams or Connect makes up an ID with the prefix
 		case c.Gone && (pending || slices.Equal(names, []string{c.Name}) && c.Pattern == messages.ACLLiteral):
 			kept[c.ACL] = true
 		case c.Gone:

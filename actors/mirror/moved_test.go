@@ -119,7 +119,8 @@ func TestACLSyncTakesNoAccessFromMovedApplications(t *testing.T) {
 		},
 		{name: "last ACL of a resource", allowIfNone: true, before: writer, kept: writer},
 		{name: "groups", before: reader + ", allow app read group *, allow app read group h", after: reader, plain: reader, kept: "allow app read group g-moved"},
-		{name: "transactional IDs", before: writer + ", allow app write txn x+", after: writer + ", deny app write txn x-1", plain: writer, kept: "allow app write txn x-1", held: "deny app write txn x-1"},
+		{name: "transactional IDs", before: writer + ", allow app write txn *", after: writer + ", deny app write txn x-1", plain: writer, kept: "allow app write txn x-1", held: "deny app write txn x-1"},
+		{name: "prefix of transactional IDs", before: writer + ", allow app write txn x+, allow else write txn x+", after: writer, plain: writer, kept: "allow app write txn x+, allow else write txn x-1"},
 		{
 			name: "application that has not started", before: writer + "," + reader + ", allow app write txn later+, allow app read group connect, allow else write txn y",
 			after: "deny app write txn later-1, deny else write txn y", plain: "deny else write txn y", held: "deny app write txn later-1",
