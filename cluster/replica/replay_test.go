@@ -55,6 +55,14 @@ func (l *brokenLog) Flush() error {
 	return l.Log.Flush()
 }
 
+// RecoveryPoint hides the log manager's background flush, which does not pass through Flush.
+func (l *brokenLog) RecoveryPoint() int64 {
+	if name := l.of.unsynced.Load(); name != nil && *name == l.topic {
+		return l.LogStart()
+	}
+	return l.Log.RecoveryPoint()
+}
+
 // crash stops the node and discards everything that its clean shutdown wrote.
 func (n *clusterNode) crash() {
 	n.s.t.Helper()

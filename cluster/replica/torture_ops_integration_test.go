@@ -4,6 +4,7 @@ package replica
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/test/testkit"
 )
 
 // writeMetadata writes metadata through a random running node and reports whether it succeeded.
@@ -330,10 +332,21 @@ func (tor *torture) rewindStream() {
 	st.mu.Unlock()
 	tor.restartAll()
 	tor.sleep(5 * time.Second)
+	ctx, cancel := context.WithTimeout(tor.t.Context(), testkit.Timeout)
+	defer cancel()
 	for _, n := range tor.nodes {
 		run := n.run.Load()
 		if run == nil {
 			continue
+		}
+		// A shard starts after the metadata has been read, and is isolated only some time later.
+		if err := testkit.Poll(ctx, func() error {
+			if !run.journal.shards[id].Isolated() {
+				return errors.New("it is not isolated")
+			}
+			return nil
+		}); err != nil {
+			tor.errorf("node %d follows shard %d, which was rewound: %v", n.id, id, err)
 		}
 		run.forEachReplica(func(r *Replica) {
 			was, ok := before[n.id][r.key]
@@ -345,8 +358,5 @@ func (tor *torture) rewindStream() {
 				tor.errorf("node %d continued on a rewound journal: %s leads %t, %+v, was %+v", n.id, r.tp, r.Leads(), now, was)
 			}
 		})
-		if s := run.journal.shards[id]; !s.Isolated() {
-			tor.errorf("node %d follows shard %d, which was rewound", n.id, id)
-		}
 	}
 }

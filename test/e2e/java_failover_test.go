@@ -154,12 +154,12 @@ func (f *javaFailover) awaitNewRecordsConsumed(w *fixture, j *kafka.Java, count 
 		return nil
 	})
 	seen := map[string]bool{}
-	last := map[int64]int64{}
+	next := map[int64]int64{}
 	for _, e := range mine() {
 		require.False(w.t, seen[e.Fields[0]], "read twice: %s", e.Fields[0])
 		seen[e.Fields[0]] = true
-		require.Greater(w.t, e.Int(2), last[e.Int(1)])
-		last[e.Int(1)] = e.Int(2)
+		require.GreaterOrEqual(w.t, e.Int(2), next[e.Int(1)])
+		next[e.Int(1)] = e.Int(2) + 1
 	}
 	return j.Events("reader-b", "record")
 }

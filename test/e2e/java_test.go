@@ -156,7 +156,7 @@ func (fix *fixture) producedBatches(side *Side, topic string, partition int32, f
 
 // pidResetOffset returns the offset of a destination partition's first control record. In a log
 // without transactions, that is the MIRROR_PID_RESET that a failover appends after the last
-// mirrored record.
+// mirrored record. The result is 0 if there is none, as for a partition that was empty at the failover.
 func (fix *fixture) pidResetOffset(topic string, partition int32) int64 {
 	fix.t.Helper()
 	for _, b := range fix.producedBatches(fix.b, topic, partition, 0) {
@@ -164,8 +164,7 @@ func (fix *fixture) pidResetOffset(topic string, partition int32) int64 {
 			return b.base
 		}
 	}
-	fix.t.Fatalf("%s-%d has no control record", topic, partition)
-	return -1
+	return 0
 }
 
 func TestJavaHarnessReportsEventsAndFailuresPerJob(t *testing.T) {
