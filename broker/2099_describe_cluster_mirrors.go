@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -65,8 +66,9 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 }
 
 // encodeReport returns the mirror's report as JSON, or nil unless this node coordinates the mirror. It
-// leaves out the groups, and the topics outside the mirror, that the client may not describe. A risk
-// remains without them, so that every client sees the same level.
+// leaves out the groups, and the topics outside the mirror, that the client may not describe, and also
+// users and ACLs unless it may describe the cluster. A risk remains without them, so that every client
+// sees the same level.
 func (s *Server) encodeReport(r *request, mirror string) []byte {
 	report, image := s.deps.Mirrors.Report(mirror), s.image()
 	if report == nil {
@@ -75,6 +77,9 @@ func (s *Server) encodeReport(r *request, mirror string) []byte {
 	all := report.Findings
 	report.Findings = nil
 	for _, f := range all {
+		if f.GenericText != "" && !s.allowedCluster(r, OpDescribe) {
+			f.Text = f.GenericText
+		}
 		named := len(f.Topics) + len(f.Groups)
 		f.Topics = slices.DeleteFunc(f.Topics, func(topic string) bool {
 			t := image.Topic(topic)
@@ -85,6 +90,9 @@ func (s *Server) encodeReport(r *request, mirror string) []byte {
 			report.Findings = append(report.Findings, f)
 		}
 	}
+	report.Findings = slices.CompactFunc(report.Findings, func(a, b protection.Finding) bool {
+		return a.GenericText != "" && a.Text == b.Text && slices.Equal(a.Topics, b.Topics) && slices.Equal(a.Groups, b.Groups)
+	})
 	encoded, _ := json.Marshal(report) // if encoding fails, the client reports the mirror as at risk
 	return encoded
 }

@@ -30,6 +30,8 @@ import (
 // fakeNode runs a real Server and fakes its dependencies: metadata, controller, partitions and
 // mirrors.
 type fakeNode struct {
+	findings []protection.Finding // of every mirror; nil if the node coordinates none
+
 	t    testing.TB
 	disk *persistence.Manager // nil keeps logs in memory
 	clk  clock.Clock
@@ -444,7 +446,12 @@ func (fn *fakeNode) FinalOffsetSync(context.Context, string, ...string) map[stri
 	return nil
 }
 
-func (fn *fakeNode) Report(string) *protection.Report { return nil }
+func (fn *fakeNode) Report(string) *protection.Report {
+	if fn.findings == nil {
+		return nil
+	}
+	return &protection.Report{Findings: fn.findings}
+}
 
 func (fn *fakeNode) CheckDelete(context.Context, string) (map[string]messages.Epochs, error) {
 	fn.mu.Lock()

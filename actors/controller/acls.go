@@ -111,7 +111,8 @@ func (p *plan) deleteACLs(c messages.DeleteACLs) {
 }
 
 // alterScram sets and deletes SCRAM credentials. As in Kafka, all changes to a credential are
-// rejected if the request names it twice.
+// rejected if the request names it twice. Setting a password also removes the user's imported
+// credential for the other mechanism, with which the source could still log in to the local account.
 func (p *plan) alterScram(c messages.AlterScram) {
 	if c.OnlyFirst && len(p.img.ScramUsers()) > 0 {
 		return
@@ -120,6 +121,8 @@ func (p *plan) alterScram(c messages.AlterScram) {
 	for _, ch := range c.Changes {
 		users[metadata.ScramUser{Name: ch.User, Mechanism: ch.Mechanism}]++
 	}
+	applied := make(map[metadata.ScramUser]bool)
+	var others []metadata.ScramUser
 	for _, ch := range c.Changes {
 		u := metadata.ScramUser{Name: ch.User, Mechanism: ch.Mechanism}
 		err := messages.CheckScram(ch)
@@ -134,9 +137,21 @@ func (p *plan) alterScram(c messages.AlterScram) {
 			p.addRecords(metadata.RemoveScramRecord(u))
 		default:
 			p.addRecords(metadata.ScramRecord(u, ch.Set))
+			other := metadata.ScramUser{Name: ch.User, Mechanism: messages.ScramSHA256}
+			if other == u {
+				other.Mechanism = messages.ScramSHA512
+			}
+			others = append(others, other)
 		}
 		if p.addResult(ch.User, err); err == nil {
 			p.takeOver(messages.CredentialSetting(ch.User, ch.Mechanism))
+			applied[u] = true
+		}
+	}
+	for _, u := range others {
+		if s := messages.CredentialSetting(u.Name, u.Mechanism); !applied[u] && len(p.img.Owners(s)) > 0 {
+			p.addRecords(metadata.RemoveScramRecord(u))
+			p.takeOver(s)
 		}
 	}
 }

@@ -117,3 +117,20 @@ func TestAlterScramValidatesCredentials(t *testing.T) {
 	w.mustRun(messages.AlterScram{Changes: []messages.ScramChange{{User: "first", Mechanism: messages.ScramSHA256, Delete: true}}})
 	require.Empty(t, w.img.ScramUsers())
 }
+
+func TestLocalPasswordRemovesTheImportedCredentialOfTheOtherMechanism(t *testing.T) {
+	w := newFixture(t)
+	set := func(user string, m messages.ScramMechanism) messages.ScramChange {
+		return messages.ScramChange{User: user, Mechanism: m, Set: messages.ScramCredential{Salt: []byte{1}, StoredKey: make([]byte, m.KeySize()), ServerKey: make([]byte, m.KeySize()), Iterations: 4096}}
+	}
+	for user, owners := range map[string][]string{"both": {"m"}, "imported": {"m"}, "local": nil} {
+		w.mustRun(messages.AlterScram{Changes: []messages.ScramChange{set(user, messages.ScramSHA512)}})
+		w.apply([]metadata.Record{metadata.OwnersRecord(messages.CredentialSetting(user, messages.ScramSHA512), owners)})
+	}
+	w.mustRun(messages.AlterScram{Changes: []messages.ScramChange{
+		set("both", messages.ScramSHA256), set("both", messages.ScramSHA512), set("imported", messages.ScramSHA256), set("local", messages.ScramSHA256),
+	}})
+	require.Len(t, w.img.ScramUsers(), 5)
+	require.NotContains(t, w.img.ScramUsers(), metadata.ScramUser{Name: "imported", Mechanism: messages.ScramSHA512})
+	require.Empty(t, w.img.SettingsOf("m"))
+}

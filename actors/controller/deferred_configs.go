@@ -5,6 +5,20 @@ import (
 	"kagami/persistence/metadata"
 )
 
+// applyDeferredConfigsThatFit is the last step of a stop. It leaves the remaining topics without their
+// deferred configs once the command is full, because those must never make a failover too large.
+func (p *plan) applyDeferredConfigsThatFit(topics []string) {
+	size := recordBytes(p.records)
+	for _, topic := range topics {
+		before := len(p.records)
+		p.applyDeferredConfigs(p.img.Topic(topic))
+		if size += recordBytes(p.records[before:]); size > commandBytesMax || len(p.records) > CommandRecordsMax {
+			p.records = p.records[:before]
+			return
+		}
+	}
+}
+
 // applyDeferredConfigs gives a topic that is being stopped the source's values of the configs in
 // [config.Deferred], except those that the topic already has. They are part of the stop's metadata
 // batch, so no node accepts a write without them. Values that are the default anyway are left out, to

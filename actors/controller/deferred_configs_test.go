@@ -1,12 +1,15 @@
 package controller
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
 )
 
 func TestStopAppliesSourceTimestampConfigs(t *testing.T) {
@@ -50,4 +53,26 @@ func TestStopAppliesSourceTimestampConfigs(t *testing.T) {
 	w.mustRun(alter(messages.ResourceBroker, "", set("log.message.timestamp.type", "LogAppendTime")...))
 	stop()
 	require.Equal(t, []string{"CreateTime", "", ""}, current(), "this cluster has another default")
+}
+
+func TestTimestampConfigsNeverMakeAStopTooLarge(t *testing.T) {
+	const topics = 16_000 // with names of 249 characters, all their configs would exceed commandBytesMax
+	w := newFixture(t, 1)
+	w.createMirror("m")
+	deferred := config.FormatDeferred(map[string]string{config.MessageTimestampType: "LogAppendTime", config.MessageTimestampBefore: "5", config.MessageTimestampAfter: "6"})
+	var records []metadata.Record
+	for i := range topics {
+		name, id := fmt.Sprintf("%0249d", i), messages.TopicID{1, byte(i >> 8), byte(i)}
+		records = append(records, &wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}),
+			metadata.ConfigRecord(messages.ResourceTopic, name, config.MirrorName, new("m")),
+			metadata.ConfigRecord(messages.ResourceTopic, name, config.MirrorDeferredConfigs, &deferred))
+	}
+	w.apply(records)
+	d := decide(w.img, messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}, AtMillis: 1}, w.env)
+	require.NoError(t, d.outcome.Err)
+	require.NoError(t, checkRecordBytes(d.records))
+	w.apply(d.records)
+	stopped, _ := w.img.FailedOver()
+	require.Len(t, stopped, topics)
+	require.Equal(t, "LogAppendTime", w.topicConfig(stopped[0], config.MessageTimestampType))
 }

@@ -82,15 +82,22 @@ func (p *plan) reservePartitions(topic string, n int) error {
 // checkRecordBytes rejects records that are too large for one append. The append would fail, and make
 // the controller step down.
 func checkRecordBytes(records []metadata.Record) error {
+	if recordBytes(records) > commandBytesMax {
+		return fmt.Errorf("%w: the request writes more than %d bytes of metadata at once: split it", messages.ErrInvalidRequest, commandBytesMax)
+	}
+	return nil
+}
+
+// recordBytes returns the encoded size of records. It stops counting above commandBytesMax.
+func recordBytes(records []metadata.Record) (total int) {
 	var buf []byte
-	total := 0
 	for _, r := range records {
 		buf = wire.AppendMetadataRecord(buf[:0], r)
 		if total += len(buf); total > commandBytesMax {
-			return fmt.Errorf("%w: the request writes more than %d bytes of metadata at once: split it", messages.ErrInvalidRequest, commandBytesMax)
+			break
 		}
 	}
-	return nil
+	return total
 }
 
 // checkUsage rejects a change that grows the metadata beyond a limit. It accepts one that only

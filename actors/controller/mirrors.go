@@ -222,11 +222,7 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	// config, because a mirror topic is read-only anyway, and the config would keep the topic
 	// read-only after the next failover.
 	s.plan.updateTopicConfig(topic, config.MirrorWriteFence, "")
-	switch t := s.plan.img.Topic(topic); {
-	case t == nil:
-	case d == messages.DesiredStopped:
-		s.plan.applyDeferredConfigs(t)
-	case t.Desired == messages.DesiredStopped || t.Desired == messages.DesiredNone:
+	if t := s.plan.img.Topic(topic); t != nil && d != messages.DesiredStopped && (t.Desired == messages.DesiredStopped || t.Desired == messages.DesiredNone) {
 		s.plan.deferConfigs(t)
 	}
 }
@@ -326,6 +322,7 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 	}
 	desired.stopMatching(stopped)
 	p.describeStops(c, desired.changed)
+	p.applyDeferredConfigsThatFit(slices.Sorted(maps.Keys(desired.changed)))
 	return nil
 }
 

@@ -8,23 +8,29 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
+	"kagami/persistence/metadata"
 )
 
 // Kinds of findings about the access of applications.
 const (
 	findingUsersMissing = "users-missing"
+	findingUsersShared  = "users-shared"
 	findingUnreadable   = "settings-unreadable"
 	findingNotCopied    = "settings-not-copied"
 	findingACLReview    = "acl-review"
 )
 
+// detailsHidden stands in for the users and ACLs in the generic text of a finding.
+const detailsHidden = " (the details require DESCRIBE on the cluster)"
+
 // findingsShown limits the findings of one kind, and the user names in one finding.
 const findingsShown = 50
 
-// AccessFindings returns the findings that depend on the current metadata: missing users, and ACLs that
-// were kept or copied after a stop. Call it on the mirror's coordinator.
+// AccessFindings returns the findings that depend on the current metadata: missing and shared users, and
+// ACLs that were kept or copied after a stop. Call it on the mirror's coordinator.
 func (ms *Manager) AccessFindings(mirror string) (out []protection.Finding) {
 	h, image := ms.findHandle(mirror), ms.config.Host.Image()
 	if h == nil {
@@ -32,15 +38,13 @@ func (ms *Manager) AccessFindings(mirror string) (out []protection.Finding) {
 	}
 	if users := h.access.users.Load(); users != nil {
 		needed, doubtful := users.Missing(image, ms.config.Static)
-		if len(needed) > 0 {
-			out = append(out, protection.Finding{Kind: findingUsersMissing, Risk: true, Text: fmt.Sprintf(
-				"SCRAM users with ACLs on the topics do not exist here, so they could not log in after a failover (%s); %s", joinSome(needed), MissingUsersAdvice)})
-		}
-		if len(doubtful) > 0 {
-			out = append(out, protection.Finding{Kind: findingUsersMissing, Text: fmt.Sprintf(
-				"SCRAM users that may use the topics have no credential for their mechanism here (%s); %s", joinSome(doubtful), MissingUsersAdvice)})
-		}
+		out = slices.Concat(
+			userFinding(protection.Finding{Kind: findingUsersMissing, Risk: true}, needed,
+				"SCRAM users with ACLs on the topics do not exist here, so they could not log in after a failover", MissingUsersAdvice),
+			userFinding(protection.Finding{Kind: findingUsersMissing}, doubtful,
+				"SCRAM users that may use the topics have no credential for their mechanism here", MissingUsersAdvice))
 	}
+	out = append(out, sharedUsers(image, mirror, ms.config.Static)...)
 	reviews := map[messages.ACLReview][]messages.ACL{}
 	for _, a := range image.ACLs() {
 		if a.Review != 0 && slices.Contains(a.Mirrors, mirror) {
@@ -54,6 +58,45 @@ func (ms *Manager) AccessFindings(mirror string) (out []protection.Finding) {
 	return slices.Concat(out,
 		aclNotes(reviews[messages.ACLKept], stopped, "is kept for the moved applications, although the source has revoked it; to end this note, create or delete the ACL here"),
 		aclNotes(reviews[messages.ACLGrantedAfterStop], stopped, "was copied from the source after the stop; to end this note, create the ACL here, or delete it on both clusters"))
+}
+
+// sharedUsers returns the findings about imported credentials whose users have since been given
+// permissions that the source did not grant. They are not removed, because applications log in with them.
+func sharedUsers(image *metadata.Image, mirror string, static map[string]string) []protection.Finding {
+	var imported []string
+	for _, k := range image.SettingsOf(mirror) {
+		if k.Kind == messages.SettingCredential {
+			imported = append(imported, k.Name)
+		}
+	}
+	if len(imported) == 0 {
+		return nil
+	}
+	var super, other []string
+	local, superUsers := image.LocalUsers(mirror, static), config.ParseSuperUsers(static[config.SuperUsers])
+	for _, name := range slices.Compact(imported) {
+		if slices.Contains(superUsers, messages.ACLUserPrefix+name) {
+			super = append(super, name)
+		} else if local[name] != "" {
+			other = append(other, name)
+		}
+	}
+	return slices.Concat(
+		userFinding(protection.Finding{Kind: findingUsersShared, Risk: true, AfterFailover: true}, super,
+			"super users of this cluster can log in with credentials imported from the source",
+			"set their passwords here, delete their credentials here, or remove them from "+config.SuperUsers),
+		userFinding(protection.Finding{Kind: findingUsersShared, AfterFailover: true}, other,
+			"users with local ACLs or a local login can log in with credentials imported from the source", "to end this note, set their passwords here"))
+}
+
+// userFinding completes f with texts about the users, or returns no finding if there are no users.
+func userFinding(f protection.Finding, users []string, problem, advice string) []protection.Finding {
+	if len(users) == 0 {
+		return nil
+	}
+	f.Text = fmt.Sprintf("%s (%s); %s", problem, joinSome(users), advice)
+	f.GenericText = problem + detailsHidden + "; " + advice
+	return []protection.Finding{f}
 }
 
 // ComparingUsers reports whether missing users may be about to put the mirror at risk.
@@ -84,7 +127,9 @@ func aclNotes(acls []messages.ACL, stopped []string, text string) (out []protect
 			key.Name, subject = "", fmt.Sprintf("%s %s %s from %s", a.Permission, a.Principal, a.Operation, a.Host)
 		}
 		if notes[key] == nil {
-			notes[key] = &protection.Finding{Kind: findingACLReview, Text: "the ACL " + subject + " " + text, AfterFailover: true}
+			notes[key] = &protection.Finding{
+				Kind: findingACLReview, Text: "the ACL " + subject + " " + text, GenericText: "an ACL" + detailsHidden + " " + text, AfterFailover: true,
+			}
 		}
 		if note := notes[key]; a.Type == messages.ACLTopic {
 			note.Topics = append(note.Topics, a.CoveredIn(stopped)...)
@@ -126,6 +171,8 @@ func settingNotes(skipped map[messages.Setting]error) (out []protection.Finding)
 		note, subject := protection.Finding{Kind: findingNotCopied}, k.String()
 		if k.Kind == messages.SettingGroupConfig {
 			note.Groups, subject = []string{k.Name}, "config "+k.Key
+		} else {
+			note.GenericText = "a quota or credential does not follow the source" + detailsHidden
 		}
 		note.Text = fmt.Sprintf("the %.300s does not follow the source: %.500s", subject, skipped[k])
 		out = append(out, note)

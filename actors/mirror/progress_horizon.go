@@ -65,8 +65,8 @@ func (h *horizon) advance(r *Rounds, ordinary func(topic string) bool) {
 	counted := make(map[messages.TopicPartition]time.Time, len(h.counted))
 	for tp, c := range r.Partitions {
 		// Nothing more can be copied from a topic that the source has deleted, so waiting is of no use.
-		t, listed := r.Topics[tp.Topic]
-		if deleted := !r.Unconfirmed && (!listed || fetch.IsUnknownTopic(t.Err)); deleted || c.FirstCopy || !ordinary(tp.Topic) {
+		// A topic that is merely not listed may be hidden from the mirror's user.
+		if deleted := !r.Unconfirmed && fetch.IsUnknownTopic(r.Topics[tp.Topic].Err); deleted || c.FirstCopy || !ordinary(tp.Topic) {
 			continue
 		}
 		counted[tp] = cmp.Or(h.counted[tp], r.Newest)

@@ -41,7 +41,8 @@ func TestHorizonIsTheOldestCoveredRoundOfTheOrdinaryPartitions(t *testing.T) {
 		"not reported":   {change: func(r *Rounds) { r.Partitions[slow] = Coverage{} }},
 		"source is down": {change: func(r *Rounds) { r.Err = errors.New("down") }},
 		"first copy":     {change: func(r *Rounds) { r.Partitions[slow] = Coverage{FirstCopy: true} }, want: second(9)},
-		"deleted":        {change: func(r *Rounds) { delete(r.Topics, "slow") }, want: second(9)},
+		"not listed":     {change: func(r *Rounds) { delete(r.Topics, "slow") }, want: second(4)},
+		"deleted":        {change: func(r *Rounds) { r.Topics["slow"] = fetch.SourceTopic{Err: &fetch.CodeError{Code: 3}} }, want: second(9)},
 		"progress topic": {change: func(*Rounds) {}, excepted: "slow", want: second(9)},
 	} {
 		r, h := roundAt(10, map[string]int{"fast": 9, "slow": 4}), horizon{}

@@ -1,9 +1,6 @@
 package mirror
 
 import (
-	"context"
-	"fmt"
-	"slices"
 	"time"
 
 	"kagami/fetch"
@@ -24,24 +21,14 @@ type Rounds struct {
 	// metadata may be stale, so the round has no end offsets and covers nothing.
 	Unconfirmed bool
 	// Topics has all topics of the newest round: the source's whole list if the mirror has include
-	// patterns, and otherwise the mirror's topics. It is kept while the source is unreachable.
+	// patterns, and otherwise the mirror's topics. A mirrored topic that the list lacks has the error that
+	// the source returns for its name, if any. Topics is kept while the source is unreachable.
 	Topics map[string]fetch.SourceTopic
 	// Partitions has the partitions of the mirror's active and paused topics, and the selected
 	// partitions that have appeared on the source and do not exist here yet.
 	Partitions map[messages.TopicPartition]Coverage
-	// Recent has the confirmed rounds of the last historyAge, oldest first. It has all of the last
-	// historyDense, and earlier ones at intervals of at least historySpacing.
-	Recent []Round
 
 	replaced chan struct{} // closed when a newer Rounds is published
-}
-
-// Round holds the end offsets that one round read.
-type Round struct {
-	Began time.Time // before the round's first request; a whole number of milliseconds
-	// Ends has the high watermarks of the mirror's topics by partition, or messages.NoOffset where the
-	// round could not read one. It includes stopped topics, and partitions that do not exist here yet.
-	Ends map[string][]int64
 }
 
 // Coverage says how far the copy of one partition has followed the rounds.
@@ -59,22 +46,6 @@ type Coverage struct {
 	appeared bool // a round of this coordinator lacked the partition
 }
 
-// Limits of Rounds.Recent.
-const (
-	historyDense   = 16
-	historySpacing = 10 * time.Second
-	historyAge     = 6 * time.Minute
-)
-
-// withRound returns a copy of history that ends with r.
-func withRound(history []Round, r Round) []Round {
-	history = slices.DeleteFunc(append(slices.Clone(history), r), func(old Round) bool { return r.Began.Sub(old.Began) > historyAge })
-	if i := len(history) - historyDense - 1; i > 0 && history[i].Began.Sub(history[i-1].Began) < historySpacing {
-		history = slices.Delete(history, i, i+1)
-	}
-	return history
-}
-
 // Rounds returns the latest observations of a mirror's source. It returns nil if this node does not
 // coordinate the mirror, or has not finished a round since it became the coordinator.
 func (ms *Manager) Rounds(mirror string) *Rounds {
@@ -82,28 +53,6 @@ func (ms *Manager) Rounds(mirror string) *Rounds {
 		return h.rounds.latest()
 	}
 	return nil
-}
-
-// AwaitRounds starts a round without waiting for the interval. It then waits until done returns true,
-// which it calls for the current and each later result. The error is ctx's cause, or
-// [messages.ErrNotLeader] if this node does not coordinate the mirror.
-func (ms *Manager) AwaitRounds(ctx context.Context, mirror string, done func(*Rounds) bool) (*Rounds, error) {
-	h := ms.findHandle(mirror)
-	if h == nil || !ms.config.Host.Coordinates(mirror) {
-		return nil, fmt.Errorf("coordinator of mirror %s: %w", mirror, messages.ErrNotLeader)
-	}
-	h.rounds.hurry()
-	for {
-		r := h.rounds.published.Load()
-		if !r.isEmpty() && done(r) {
-			return r, nil
-		}
-		select {
-		case <-r.replaced:
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
-		}
-	}
 }
 
 func (r *Rounds) isEmpty() bool { return r.Newest.IsZero() && r.Err == nil }

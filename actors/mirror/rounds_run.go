@@ -188,7 +188,7 @@ func (o *observer) round(ctx context.Context, mi *metadata.Mirror, began time.Ti
 	reading.Wait()
 	o.record(topics, ends, shortfalls)
 	if confirmed {
-		o.confirmed, o.Recent = began, withRound(o.Recent, Round{Began: began, Ends: ends})
+		o.confirmed = began
 	}
 	cost := time.Duration(len(o.observed)) * roundCostRead
 	for _, t := range cluster.Topics {
@@ -215,13 +215,43 @@ func (o *observer) survey(ctx context.Context, mi *metadata.Mirror) (c fetch.Clu
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, roundTimeout, messages.ErrTimedOut)
 	defer cancel()
+	asked := o.Clock.Now()
 	switch c, confirmed, err = o.source.Survey(ctx, names); {
 	case err == nil:
 		err = checkSourceIdentity(o.mirror, mi.Configs[config.MirrorSourceClusterID], c.ID, image.ClusterID())
 	case ctx.Err() != nil:
 		err = fmt.Errorf("%s did not respond within %s: %w", mi.Configs[config.BootstrapServers], roundTimeout, messages.ErrTimedOut)
 	}
+	if err == nil && names == nil {
+		o.explainUnlisted(ctx, image, c, leaderPatience+roundIntervalPerDelay*o.Clock.Now().Sub(asked))
+	}
 	return c, selector, confirmed, err
+}
+
+// explainUnlisted adds the source's errors for the mirrored topics that are missing from its whole list
+// to c. Only a request by name tells a deleted topic from one that the mirror's user may not describe. If
+// that request fails, the topics stay unlisted.
+func (o *observer) explainUnlisted(ctx context.Context, image *metadata.Image, c fetch.Cluster, timeout time.Duration) {
+	var unlisted []string
+	for _, t := range image.TopicsOfMirror(o.mirror) {
+		if _, listed := c.Topics[t.Name]; !listed && t.Desired != messages.DesiredStopped {
+			unlisted = append(unlisted, t.Name)
+		}
+	}
+	if len(unlisted) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
+	defer cancel()
+	named, _, err := o.source.Survey(ctx, unlisted)
+	if err != nil || named.ID != c.ID {
+		return
+	}
+	for _, name := range unlisted {
+		if t := named.Topics[name]; t.Err != nil {
+			c.Topics[name] = t
+		}
+	}
 }
 
 // findAppeared notes the partitions that topics has and the previous round lacked.

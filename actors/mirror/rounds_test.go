@@ -76,13 +76,3 @@ func TestRoundAcceptsALowerLeaderEpochOnlyIfItLasts(t *testing.T) {
 		require.Equal(t, step.want, o.observed[messages.TopicPartition{Topic: "a"}].Epoch, "second %d", step.second)
 	}
 }
-
-func TestRoundHistoryIsBounded(t *testing.T) {
-	var history []Round
-	for second := range int64(1000) {
-		history = withRound(history, Round{Began: time.Unix(second, 0)})
-	}
-	require.LessOrEqual(t, len(history), historyDense+int(historyAge/historySpacing))
-	require.Equal(t, time.Unix(1000-historyDense, 0), history[len(history)-historyDense].Began)
-	require.WithinDuration(t, time.Unix(999, 0).Add(-historyAge), history[0].Began, historySpacing)
-}

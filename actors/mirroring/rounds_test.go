@@ -1,7 +1,6 @@
 package mirroring
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,6 +14,7 @@ import (
 
 	"kagami/actors/actortest"
 	"kagami/actors/mirror"
+	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -28,11 +28,11 @@ const noPeriodicRefresh = config.MirrorRefreshInterval + "=3600000"
 // awaitRounds waits until the rounds of mirror "m" satisfy done.
 func (n *testNode) awaitRounds(done func(*mirror.Rounds) bool) (r *mirror.Rounds) {
 	n.t.Helper()
-	ctx, cancel := context.WithTimeout(n.t.Context(), testkit.Timeout)
-	defer cancel()
-	testkit.Await(n.t, "rounds", func() (err error) {
-		r, err = n.Mirrors.AwaitRounds(ctx, "m", done)
-		return err
+	testkit.Await(n.t, "rounds", func() error {
+		if r = n.Mirrors.Rounds("m"); r == nil || !done(r) {
+			return fmt.Errorf("the latest are %+v", r)
+		}
+		return nil
 	})
 	return r
 }
@@ -73,9 +73,10 @@ func TestRoundsDiscoverNewPartitionsAndTopics(t *testing.T) {
 		n.awaitRounds(func(r *mirror.Rounds) bool { return r.Partitions[tp].Round.After(changed) })
 		require.NoError(t, n.matchesSource(src, tp.Topic))
 	}
-	n.awaitRounds(func(r *mirror.Rounds) bool {
-		return slices.Equal([]int64{20, 20, 5}, r.Recent[len(r.Recent)-1].Ends["t"])
-	})
+
+	// The list of all topics does not say why it lacks one, so the round asks by name.
+	src.Update(func(s *stub.State) { delete(s.Topics, "new") })
+	n.awaitRounds(func(r *mirror.Rounds) bool { return fetch.IsUnknownTopic(r.Topics["new"].Err) })
 }
 
 func TestMirrorLeavesBrokerThatLostItsController(t *testing.T) {

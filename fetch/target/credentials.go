@@ -16,8 +16,11 @@ import (
 	"kagami/messages/wire"
 )
 
-// credentialsMax bounds the memory that a source's SCRAM credentials can take.
-const credentialsMax = 100_000
+// These limits bound the memory that a source's SCRAM credentials can take.
+const (
+	credentialsMax          = 100_000
+	credentialFieldBytesMax = 1024 // of a user name, salt or key
+)
 
 // CredentialReader reads the SCRAM credentials of a mirror's source from its metadata log, because the
 // admin API hides them. That requires CLUSTER_ACTION. It remembers its position in Apache Kafka's log,
@@ -117,7 +120,8 @@ func sourceController(ctx context.Context, source *fetch.Source, brokers []fetch
 // credentialImage returns an image that keeps SCRAM credentials and ignores all other records.
 func credentialImage() *image { return &image{credentials: fetch.Settings{}} }
 
-// applyCredential applies UserScramCredentialRecord and RemoveUserScramCredentialRecord.
+// applyCredential applies UserScramCredentialRecord and RemoveUserScramCredentialRecord. It skips a
+// credential with an oversized field.
 func (i *image) applyCredential(kind uint32, r *recordReader) error {
 	const set, remove = 11, 22
 	if kind != set && kind != remove {
@@ -136,6 +140,7 @@ func (i *image) applyCredential(kind uint32, r *recordReader) error {
 		return fmt.Errorf("%w: record type %d is incomplete", batch.ErrCorrupt, kind)
 	case kind == remove:
 		delete(i.credentials, user)
+	case max(len(user.Name), len(c.Salt), len(c.StoredKey), len(c.ServerKey)) > credentialFieldBytesMax:
 	case len(i.credentials) >= credentialsMax:
 		return fmt.Errorf("the source has more than %d SCRAM credentials", credentialsMax)
 	default:

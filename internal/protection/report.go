@@ -55,6 +55,9 @@ type Finding struct {
 	// Text says what is wrong and how to resolve it, without a capital or a final period. It must not
 	// name topics or groups.
 	Text string `json:"text"`
+	// GenericText is set if Text names users or ACLs. It replaces Text for a client that may not describe
+	// the cluster.
+	GenericText string `json:"-"`
 	// AfterFailover keeps the finding in the report when all of the mirror's topics are stopped.
 	AfterFailover bool `json:"-"`
 }

@@ -1,0 +1,37 @@
+package mirror
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+func TestImportedUsersThatBecomeLocalAreReportedWithoutLeakingNames(t *testing.T) {
+	c, key := newTestCluster(t, "m"), make([]byte, 32)
+	for _, user := range []string{"alice", "bob", "carol"} {
+		c.mustSubmit(messages.FollowSettings{Mirror: "m", Changes: []messages.SettingChange{{
+			Setting: messages.CredentialSetting(user, messages.ScramSHA256),
+			Value:   messages.SettingValue{Credential: messages.ScramCredential{Salt: key, StoredKey: key, ServerKey: key, Iterations: 4096}},
+		}}})
+	}
+	require.Empty(t, sharedUsers(c.Image(), "m", nil))
+
+	acls := parseACLs(t, "allow bob read topic t")
+	c.mustSubmit(messages.CreateACLs{Entries: acls})
+	found := sharedUsers(c.Image(), "m", map[string]string{config.SuperUsers: "User:alice"})
+	require.Len(t, found, 2)
+	require.Equal(t, []bool{true, false}, []bool{found[0].Risk, found[1].Risk})
+	require.Contains(t, found[0].Text, "(alice)")
+	require.Contains(t, found[1].Text, "(bob)")
+
+	skipped := map[messages.Setting]error{messages.CredentialSetting("bob", messages.ScramSHA256): errors.New("local")}
+	for _, f := range slices.Concat(found, aclNotes(acls, []string{"t"}, "is kept"), settingNotes(skipped)) {
+		require.NotEmpty(t, f.GenericText, f.Text)
+		require.NotRegexp(t, "alice|bob", f.GenericText)
+	}
+}
