@@ -8,7 +8,7 @@ import (
 // RoundEnd is a partition's end on the source, as read by one round of the mirror's coordinator. See
 // docs/design/protection.md.
 type RoundEnd struct {
-	Round int64 // identifies the round; later rounds have higher values
+	Round int64 // the Unix time in milliseconds at which the round began
 	// ValidAt is the Unix time in milliseconds up to which a copy that reaches Offset has all of the
 	// source's records. It is 0 if the round proves nothing of the kind.
 	ValidAt int64
@@ -39,7 +39,13 @@ func (l *Lag) Cover(now time.Time, end RoundEnd, shortfall *ISRShortfall) (reach
 		}
 		c.pending = append(c.pending, end)
 	}
-	if l.advanceCoverageLocked() {
+	// A partition that is paused, held or throttled does not fetch, so only rounds see its lag grow.
+	p := &l.state.Progress
+	grown := p.SeenAt != 0 && end.Round > p.SeenAt && end.Offset > p.SourceOffset
+	if grown {
+		p.SourceOffset = end.Offset
+	}
+	if l.advanceCoverageLocked() || grown {
 		l.nextVersionLocked(now)
 	}
 	return c.reached.Round

@@ -49,7 +49,7 @@ func TestFailoverSkipsNoWorkUnlessTheLatestOffsetsAreChosen(t *testing.T) {
 			b.awaitStatus(exitFailed, "group g: newer offsets are known")
 			nodetest.Stop(t, a.node)
 
-			b.kagami(exitOK, "", "failover --yes "+option, "without --latest:", "with --latest:")
+			b.kagami(exitOK, "", "failover --yes "+option, "without --latest:", "with --latest:", " 7, and any written since")
 			require.Equal(t, wantResults, b.countRecords("out", "")+b.countRecords("t", "--group g"))
 		})
 	}
