@@ -169,8 +169,8 @@ func (o *observer) round(ctx context.Context, mi *metadata.Mirror, began time.Ti
 		o.Err = err
 		return min(max(intervalMin, began.Sub(o.UnreachableSince)/10), outageIntervalMax)
 	}
-	if o.Err != nil {
-		o.refresh() // the source is back, perhaps with other leaders
+	if o.Err != nil || o.hasLostTopic(cluster) {
+		o.refresh() // it finds the leaders of a source that is back, and confirms a deletion
 	}
 	delay, image := o.Clock.Now().Sub(began), o.Host.Image()
 	o.findAppeared(cluster.Topics, len(selector.Include.Items()) > 0)
@@ -252,6 +252,16 @@ func (o *observer) explainUnlisted(ctx context.Context, image *metadata.Image, c
 			c.Topics[name] = t
 		}
 	}
+}
+
+// hasLostTopic reports whether the source no longer knows a mirrored topic that it had in the previous round.
+func (o *observer) hasLostTopic(c fetch.Cluster) bool {
+	for name, t := range c.Topics {
+		if t.Err != nil && fetch.IsUnknownTopic(t.Err) && len(o.Topics[name].Partitions) > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // findAppeared notes the partitions that topics has and the previous round lacked.

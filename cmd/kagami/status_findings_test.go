@@ -119,6 +119,14 @@ func TestStatusNamesEachTopicThatIsNotCopied(t *testing.T) {
 	require.NotContains(t, b.kagami(exitFailed, "", "status", "is at risk: 1 resource(s) that you may not describe"), "secret")
 }
 
+func TestDeletedTopicIsNamedBeforeTheNextRefresh(t *testing.T) {
+	t.Parallel()
+	a, b := sitesMirroringAll(t, config.MirrorRefreshInterval+"=3600000")
+	_, err := a.adm.DeleteTopic(t.Context(), "orders")
+	require.NoError(t, err)
+	b.awaitStatus(exitFailed, "topic orders: deleted on the source")
+}
+
 func TestFailbackEndsTheRiskOfAStoppedTopic(t *testing.T) {
 	t.Parallel()
 	a, b := sitesMirroringAll(t, config.MirrorRefreshInterval+"=200")
