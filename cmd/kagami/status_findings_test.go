@@ -93,6 +93,39 @@ func TestStoppedTopicCountsUntilItIsRetiredOrSwitchedOver(t *testing.T) {
 	b.awaitEverywhere(protection.Protected, "")
 }
 
+func TestPatternsSkipSwitchedOverTopics(t *testing.T) {
+	t.Parallel()
+	_, b := sitesMirroringAll(t)
+	const skipped = "name it exactly in --topics: t\n"
+	b.kagami(exitOK, "", switchover+" --topics t")
+	b.produce(2)
+	b.kagami(exitOK, "", "verify --mirror m", skipped, "orders")
+	b.kagami(exitFailed, "", "verify --mirror m --topics t", "DIFFERENT")
+	b.kagami(exitInconclusive, "", "verify --mirror m --topics t.*", "nothing to compare")
+
+	b.kagami(exitOK, "", "failover --yes --topics orders.*")
+	require.Contains(t, b.mustRunTool("--start --topics .* --dry-run"), skipped)
+	out := b.mustRunTool("--start --topics .* --force --wait")
+	require.Contains(t, out, "Started 1 mirror topic(s) in mirror m: [orders]")
+	require.Contains(t, out, skipped)
+	b.produce(1)
+	require.Contains(t, b.mustRunTool("--start --topics t --force"), "truncating 3 local record(s)")
+}
+
+func TestPatternFailsBackATopicThatWasSwitchedOver(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	for range 2 {
+		b.kagami(exitOK, "", switchover+" --reverse")
+		b.produce(2)
+		a.awaitCopyOf(b)
+		require.Contains(t, b.mustRunTool("--start --topics t.*"), "No topic was started")
+		a.kagami(exitOK, "", "failover --yes")
+		require.Contains(t, b.mustRunTool("--start --topics t.* --wait"), "Started 1 mirror topic(s)")
+		b.awaitCopyOf(a)
+	}
+}
+
 func TestStatusNamesEachTopicThatIsNotCopied(t *testing.T) {
 	t.Parallel()
 	a, b := sitesMirroringAll(t)

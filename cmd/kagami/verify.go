@@ -30,6 +30,7 @@ The exit code is 0 if they match, 1 if they differ, and 2 if they could not be c
 			return errors.New("--mirror must be specified")
 		}
 		o.Bootstrap, o.CommandConfig, o.JSON = conn.bootstrap, conn.commandConfig, *asJSON
+		o.Notes = cmd.ErrOrStderr()
 		if progress.IsTerminal(cmd.ErrOrStderr()) {
 			o.Meter = progress.New(cmd.ErrOrStderr())
 		}

@@ -328,7 +328,7 @@ func (d *demo) compareMirror(ctx context.Context) error {
 }
 
 func (d *demo) compare(ctx context.Context, bootstrap string) error {
-	if err := verify.Run(ctx, verify.Options{Mirror: mirrorName, Bootstrap: bootstrap, Topics: ".*", Deep: true}, d.out); err != nil {
+	if err := verify.Run(ctx, verify.Options{Mirror: mirrorName, Bootstrap: bootstrap, Topics: ".*", Deep: true, Notes: d.out}, d.out); err != nil {
 		return fmt.Errorf("compare source and destination: %w", err)
 	}
 	return nil

@@ -124,6 +124,15 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 		t.outf("No matching topics found yet.\n%s\n", dryRunEnd)
 		return nil
 	}
+	var topics []string
+	for _, p := range plan.Partitions {
+		topics = append(topics, p.Topic)
+	}
+	skipped, err := t.skipRetired(ctx, slices.Compact(topics), include, exclude)
+	if err != nil {
+		return err
+	}
+	plan.Partitions = slices.DeleteFunc(plan.Partitions, func(p messages.PlannedStart) bool { return skipped[p.Topic] })
 	columns := []column{
 		{title: "TOPIC", width: 40},
 		{title: "PARTITION", width: 10},

@@ -112,6 +112,11 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 			excluded = append(excluded, name)
 		}
 	}
+	skipped, err := t.skipRetired(ctx, topics, include, exclude)
+	if err != nil {
+		return err
+	}
+	topics = slices.DeleteFunc(topics, func(topic string) bool { return skipped[topic] })
 	slices.Sort(topics)
 	results, err := t.client.StartMirrorTopics(ctx, *t.mirror, topics, client.StartOptions{
 		IncludePatterns: include, ExcludePatterns: exclude, TopicMetadata: meta, Force: *t.force,
@@ -121,12 +126,7 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	}
 	t.warnStillMirrored(ctx, exclude)
 	if len(topics) == 0 {
-		t.outf("No matching topics found yet. Patterns saved to mirror %s for auto-discovery.\n", *t.mirror)
-		if len(excluded) > 0 {
-			slices.Sort(excluded)
-			t.errf("Warning: %d topic(s) match, such as %s, but the mirror's %s excludes them: %s. Change it with kafka-configs.\n",
-				len(excluded), excluded[0], messages.MirrorTopicsExcludeConfig, strings.Join(selector.Exclude.Items(), ","))
-		}
+		t.printNothingStarted(len(skipped), excluded, selector.Exclude)
 		return nil
 	}
 	for _, r := range results {
@@ -137,6 +137,19 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 		}
 	}
 	return t.printResultsAndWait(ctx, results, "Started %d mirror topic(s) in mirror %s: [%s]\n", messages.StateMirroring)
+}
+
+// printNothingStarted explains a start that only saved its patterns.
+func (t *mirrorsTool) printNothingStarted(skipped int, excluded []string, exclude *messages.Patterns) {
+	outcome := "No matching topics found yet."
+	if skipped > 0 {
+		outcome = "No topic was started."
+	}
+	t.outf("%s Patterns saved to mirror %s for auto-discovery.\n", outcome, *t.mirror)
+	if len(excluded) > 0 {
+		t.errf("Warning: %d topic(s) match, such as %s, but the mirror's %s excludes them: %s. Change it with kafka-configs.\n",
+			len(excluded), slices.Min(excluded), messages.MirrorTopicsExcludeConfig, strings.Join(exclude.Items(), ","))
+	}
 }
 
 // warnStillMirrored names the topics that match --exclude but were already being mirrored.

@@ -22,6 +22,7 @@ import (
 	"kagami/cmd/internal/compare"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/progress"
+	"kagami/internal/config"
 	"kagami/messages"
 )
 
@@ -38,6 +39,7 @@ type Options struct {
 	Deep          bool            // compare every byte instead of headers and checksums
 	JSON          bool            // print the rows as a JSON array instead of a table
 	Meter         *progress.Meter // if not nil, shows the progress
+	Notes         io.Writer       // receives the names of the retired topics that are skipped
 }
 
 // Run compares a mirror's topics with their source and prints a row per partition.
@@ -64,7 +66,7 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 	if err != nil {
 		return nil, fmt.Errorf("destination %s: %w", o.Bootstrap, kafkacli.ExplainMirrorConfigError(ctx, client.Wrap(dst), err))
 	}
-	topics, compacted, err := mirrorTopics(ctx, dst, o.Mirror, o.Topics)
+	topics, compacted, err := mirrorTopics(ctx, dst, o.Mirror, o.Topics, o.Notes)
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +87,8 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 }
 
 // mirrorTopics returns the mirror's topics that match patterns, and the set of compacted topics.
-func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string) ([]compare.Topic, map[string]bool, error) {
+// It skips the retired topics that patterns does not name exactly, and lists them in notes.
+func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string, notes io.Writer) ([]compare.Topic, map[string]bool, error) {
 	want, err := messages.CompilePatterns(messages.ParseList(patterns))
 	if err != nil {
 		return nil, nil, err
@@ -102,7 +105,7 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string) 
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, name := range names {
 		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
-			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: name, ConfigNames: []string{messages.MirrorNameConfig, messages.SourceTopicIDConfig, cleanupPolicy},
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: name, ConfigNames: []string{messages.MirrorNameConfig, messages.SourceTopicIDConfig, config.MirrorStop, cleanupPolicy},
 		})
 	}
 	resp, err := req.RequestWith(ctx, cl)
@@ -110,6 +113,8 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string) 
 		return nil, nil, fmt.Errorf("read topic configs: %w", err)
 	}
 	var topics []compare.Topic
+	var retired []string
+	named := want.Names()
 	compacted := map[string]bool{}
 	for _, r := range resp.Resources {
 		name, values := r.ResourceName, map[string]string{}
@@ -123,9 +128,20 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string) 
 		}
 		compacted[name] = strings.Contains(values[cleanupPolicy], "compact")
 		if m, desired := messages.ParseMirrorName(values[messages.MirrorNameConfig]); m == mirror && want.Match(name) {
+			if messages.ParseTopicStop(values[config.MirrorStop]).Retired && !slices.Contains(named, name) {
+				retired = append(retired, name)
+				continue
+			}
 			topics = append(topics, compare.Topic{
 				Name: name, Partitions: int32(len(details[name].Partitions)), SourceID: values[messages.SourceTopicIDConfig], Copying: desired == messages.DesiredActive,
 			})
+		}
+	}
+	if len(retired) > 0 {
+		slices.Sort(retired)
+		_, _ = fmt.Fprintf(notes, "Note: skipping %d topic(s) that were switched over or retired. To compare one, name it exactly in --topics: %s\n", len(retired), strings.Join(retired, ","))
+		if len(topics) == 0 {
+			return nil, nil, fmt.Errorf("nothing to compare: every selected topic of mirror %s is retired", mirror)
 		}
 	}
 	if len(topics) == 0 {
