@@ -4,6 +4,7 @@ package node_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -248,8 +249,11 @@ func TestExpansionRebalancesLeaders(t *testing.T) {
 	c.AwaitEqualReplicas("t", 60, 1, 2)
 	c.AwaitEqualReplicas("t", 60, 1, 3)
 	_, _, adm := c.Connect(2)
-	ends, err := adm.ListEndOffsets(t.Context(), "t")
-	require.NoError(t, err)
+	var ends kadm.ListedOffsets
+	testkit.Await(t, "the end offset of every partition", func() (err error) {
+		ends, err = adm.ListEndOffsets(t.Context(), "t")
+		return errors.Join(err, ends.Error())
+	})
 	total := int64(0)
 	ends.Each(func(o kadm.ListedOffset) { total += o.Offset })
 	require.EqualValues(t, 10+n, total, "each record once")
