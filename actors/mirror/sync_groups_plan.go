@@ -42,11 +42,16 @@ type localGroup struct {
 // planGroupOffsets returns a group's source offsets, limited to the ranges of the local logs, for
 // committing in this cluster. It returns nil if there are none, if the group is in use here, or if
 // its state here could not be read (local is nil).
+//
+// A partition that has an offset only here gets NoOffset, which removes a local client's commit, such
+// as a drill's. This applies only to topics in which the group has an offset on the source, because
+// a source omits the topics that the mirror may not describe, and the group may read others only here.
 func planGroupOffsets(group string, source committedOffsets, ranges map[messages.TopicPartition]logRange, local *localGroup) *pb.GroupOffsets {
 	if local == nil || local.live {
 		return nil
 	}
 	out := &pb.GroupOffsets{Group: group}
+	consumed := map[string]bool{}
 	for tp, c := range source {
 		r, ok := ranges[tp]
 		if !ok || c.Offset < 0 {
@@ -56,8 +61,14 @@ func planGroupOffsets(group string, source committedOffsets, ranges map[messages
 		if !committed {
 			before = messages.NoOffset
 		}
-		c = r.clamp(c)
+		c, consumed[tp.Topic] = r.clamp(c), true
 		out.Offsets = append(out.Offsets, &pb.GroupOffset{Topic: tp.Topic, Partition: tp.Partition, Offset: c.Offset, LeaderEpoch: c.LeaderEpoch, Metadata: c.Metadata, Was: before})
+	}
+	for tp, before := range local.offsets {
+		_, mirrored := ranges[tp]
+		if c, ok := source[tp]; mirrored && consumed[tp.Topic] && (!ok || c.Offset < 0) {
+			out.Offsets = append(out.Offsets, &pb.GroupOffset{Topic: tp.Topic, Partition: tp.Partition, Offset: messages.NoOffset, Was: before})
+		}
 	}
 	if len(out.Offsets) == 0 {
 		return nil

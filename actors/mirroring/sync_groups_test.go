@@ -175,6 +175,39 @@ func TestOffsetSyncSkipsLocallyActiveGroups(t *testing.T) {
 	require.Equal(t, messages.NoOffset, n.committedPosition("quiet", actortest.TP("not-mirrored", 0)).Offset)
 }
 
+// After a drill, a group must not skip records in a partition for which the source has no offset.
+// Offsets that were copied earlier remain, and so do those of a group or topic that is read only here.
+func TestOffsetSyncRemovesOffsetsOfADrill(t *testing.T) {
+	t.Parallel()
+	src := stubSource(t, 1, 3)
+	src.Update(func(s *stub.State) { s.NewTopic("u", messages.TopicID{20}, 1).Partitions[0].Fill(20) })
+	shared, drilled, copied, other := actortest.TP("t", 0), actortest.TP("t", 1), actortest.TP("t", 2), actortest.TP("u", 0)
+	commitOnSource(src, "app", shared, 3)
+	commitOnSource(src, "app", copied, 4)
+	commitOnSource(src, "neighbor", other, 5)
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t", "u")
+	n.awaitPosition("app", shared, 3)
+	n.awaitPosition("app", copied, 4)
+	n.awaitPosition("neighbor", other, 5)
+
+	n.stopTopics("t")
+	n.awaitState(messages.StateStopped, shared, drilled, copied)
+	src.Update(func(s *stub.State) { delete(s.Groups["app"].Offsets, copied) })
+	for _, tp := range []messages.TopicPartition{shared, drilled, other} {
+		n.commitLocally("app", tp, 20)
+	}
+	n.commitLocally("local", drilled, 20)
+	n.startTopics(src, "t")
+	n.awaitPosition("app", shared, 3)
+	n.awaitPosition("app", drilled, messages.NoOffset)
+	n.awaitSync()
+	require.Equal(t, int64(4), n.committedPosition("app", copied).Offset)
+	require.Equal(t, int64(20), n.committedPosition("app", other).Offset)
+	require.Equal(t, int64(20), n.committedPosition("local", drilled).Offset)
+}
+
 func TestOffsetSyncSkipsRecreatedTopic(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)

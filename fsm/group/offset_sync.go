@@ -35,6 +35,9 @@ const refreshDivisor = 4
 // syncOffsets commits offsets copied from a mirror's source. It never changes a group that has
 // members, or an offset that has changed since the mirror read it. The group must have no writes
 // in flight.
+//
+// A position of NoOffset means that the source has none. It removes an offset that a client
+// committed here, and keeps one that was copied earlier.
 func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 	g := c.groups[r.Group]
 	if g != nil && !g.isEmpty() {
@@ -53,6 +56,12 @@ func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 		}
 		if err := c.validateOffsetSync(g, at, current, p, r.Follows); err != nil {
 			out.Positions[i] = err
+			continue
+		}
+		if p.Offset == messages.NoOffset {
+			if current != nil && !current.Mirrored {
+				records = append(records, g.tombstone(at))
+			}
 			continue
 		}
 		if len(p.Metadata) > c.config.MetadataMax {
