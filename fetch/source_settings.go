@@ -1,6 +1,7 @@
 package fetch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,23 +20,26 @@ type Settings map[messages.Setting]messages.SettingValue
 // Request sends a request to a suitable broker. It implements [kmsg.Requestor]. The error wraps
 // [ErrUnsupported] if the source lacks the API.
 func (s *Source) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	resp, err := s.client.Request(ctx, req)
-	if err == nil {
-		return resp, nil
-	}
 	name := wire.KeyName(req.Key())
 	if name == "" {
 		name = kmsg.NameForKey(req.Key())
 	}
-	// kgo's error for a missing API is not exported.
-	switch known, failed := s.supportsAPI(ctx, s.client, Broker{}, req.Key()); {
-	case failed != nil:
-		return nil, s.connectionError(name, err)
+	// Ask first, because a broker closes the connection on a request that it does not know.
+	switch known, err := s.supportsAPI(ctx, s.client, Broker{}, req.Key()); {
+	case err != nil:
+		return nil, s.connectionError(name, cmp.Or(errors.Unwrap(err), err))
 	case !known:
 		return nil, fmt.Errorf("%s is %w", name, ErrUnsupported)
-	default: // a managed service may close the connection instead of returning an error
+	}
+	resp, err := s.client.Request(ctx, req)
+	if err == nil {
+		return resp, nil
+	}
+	// A managed service may close the connection instead of returning an error.
+	if _, failed := s.supportsAPI(ctx, s.client, Broker{}, req.Key()); failed == nil {
 		return nil, fmt.Errorf("the source does not respond to %s: %w", name, err)
 	}
+	return nil, s.connectionError(name, err)
 }
 
 // Quotas returns the source's client quotas, except those of entity types that Kafka does not have. It
