@@ -345,7 +345,7 @@ func (fix *fixture) logBytes(topic string, partition int32) []byte {
 }
 
 // tryLogBytes fetches the partition's entire log from the node. It returns an error if a fetch
-// fails or is empty, which happens if the log is truncated during the read.
+// fails, is empty or ends within a batch, which happens if the log is truncated during the read.
 func (fix *fixture) tryLogBytes(topic string, partition int32) ([]byte, error) {
 	fix.t.Helper()
 	var out []byte
@@ -354,14 +354,22 @@ func (fix *fixture) tryLogBytes(topic string, partition int32) ([]byte, error) {
 		if p.ErrorCode != 0 {
 			return nil, fmt.Errorf("fetch at %d: %w", at, kerr.ErrorForCode(p.ErrorCode))
 		}
-		hs := parseHeaders(fix.t, p.RecordBatches)
-		if len(hs) == 0 {
-			return nil, fmt.Errorf("nothing at %d of %d", at, end)
+		if len(p.RecordBatches) == 0 || !endsWithBatch(p.RecordBatches) {
+			return nil, fmt.Errorf("no whole batches at %d of %d", at, end)
 		}
+		hs := parseHeaders(fix.t, p.RecordBatches)
 		out = append(out, p.RecordBatches...)
 		at = hs[len(hs)-1].lastOffset() + 1
 	}
 	return out, nil
+}
+
+func endsWithBatch(b []byte) bool {
+	n := 0
+	for n+12 <= len(b) {
+		n += 12 + int(binary.BigEndian.Uint32(b[n+8:]))
+	}
+	return n == len(b)
 }
 
 // header is a batch header, parsed independently of the code under test.
