@@ -180,7 +180,7 @@ func findReset(log persistence.Log, epoch persistence.EpochEntry) (int64, error)
 		}
 		offset = h.LastOffset() + 1
 	}
-	return messages.NoOffset, nil
+	return messages.NoOffset, nil //nolint:nilerr // a read without a batch header ends the control batches
 }
 
 // localLog implements [fetch.LocalLog].

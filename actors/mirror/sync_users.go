@@ -64,7 +64,7 @@ func ReadUsers(ctx context.Context, q UserQuery) (*SourceUsers, error) {
 		}
 	}
 	u.anyone = err != nil || u.granted[messages.ACLWildcard]
-	return u, nil
+	return u, nil //nolint:nilerr // without the ACLs, any user may need the topics
 }
 
 // Missing returns the sorted users that cannot log in to this cluster as they do on the source. Those in
