@@ -65,14 +65,28 @@ func (b *targets) measureRounds(t *testing.T) {
 	paused, err := adm.PauseMirrorTopics(b.ctx, "m", topics)
 	require.NoError(t, err)
 	require.NoError(t, paused.Err())
-	require.NoError(t, pause(b.ctx, roundsPeriod))
-	for _, side := range []struct {
-		name string
-		*system
-	}{{"the source", source}, {"three nodes", dest}} {
-		run := side.measure(t, func() int64 { require.NoError(t, pause(b.ctx, roundsPeriod)); return 0 })
-		b.add("Rounds over 10,000 idle partitions: % of a core on "+side.name, 100*run.CPU.Seconds()/run.Time.Seconds(), atMost(5), "an upper bound: all CPU time while the topics are paused")
-	}
+	onSource, onNodes := b.idleLoad(t, "rounds", source, dest)
+	stopped, err := adm.StopMirrorTopics(b.ctx, "m", topics)
+	require.NoError(t, err)
+	require.NoError(t, stopped.Err())
+	testkit.Await(t, "the mirror's deletion", func() error { return adm.DeleteClusterMirror(b.ctx, "m") })
+	sourceBase, nodesBase := b.idleLoad(t, "no-mirror", source, dest)
+	const row, note = "Rounds over 10,000 idle partitions: % of a core on ", "an upper bound: %.1f with a paused mirror, less %.1f without a mirror"
+	b.add(row+"the source", onSource-sourceBase, atMost(5), fmt.Sprintf(note, onSource, sourceBase))
+	b.add(row+"three nodes", onNodes-nodesBase, atMost(5), fmt.Sprintf(note, onNodes, nodesBase))
+}
+
+// idleLoad lets both clusters settle, and returns the percentage of a core that each then uses.
+func (b *targets) idleLoad(t *testing.T, profile string, source, dest *system) (onSource, onDest float64) {
+	t.Helper()
+	require.NoError(t, pause(b.ctx, roundsPeriod/2))
+	defer startProfiles(b.ctx, t, profile, fmt.Sprint("profile?seconds=", roundsPeriod.Seconds()), dest.nodes...)()
+	var inner Run
+	outer := source.measure(t, func() int64 {
+		inner = dest.measure(t, func() int64 { require.NoError(t, pause(b.ctx, roundsPeriod)); return 0 })
+		return 0
+	})
+	return 100 * outer.CPU.Seconds() / outer.Time.Seconds(), 100 * inner.CPU.Seconds() / inner.Time.Seconds()
 }
 
 // summarize returns the protection of all partitions of mirror "m".
