@@ -22,7 +22,7 @@ const (
 	roundIntervalMin      = time.Second
 	roundIntervalMax      = 10 * time.Second
 	roundCostListed       = 100 * time.Microsecond
-	roundCostRead         = 400 * time.Microsecond
+	roundCostRead         = 600 * time.Microsecond
 	roundIntervalPerDelay = 3 // the interval is also at least this many times the source's response time
 	// roundTimeout is how long a round waits for metadata before it calls the source unreachable.
 	roundTimeout = 15 * time.Second
@@ -374,7 +374,7 @@ func (o *observer) record(topics []fetch.SourceTopic, ends map[string][]int64, s
 // cover sends the newest round to the partitions' leaders and publishes their answers. Unless all is
 // set, it asks only about the partitions that have not reached that round.
 func (o *observer) cover(ctx context.Context, all bool) {
-	if !all && o.Err != nil {
+	if !all && (o.Err != nil || o.allCovered()) {
 		return
 	}
 	partitions := make(map[messages.TopicPartition]Coverage, len(o.Partitions))
@@ -422,6 +422,16 @@ func (o *observer) cover(ctx context.Context, all bool) {
 	if o.Partitions = partitions; ctx.Err() == nil {
 		o.publish(o.Rounds)
 	}
+}
+
+// allCovered reports whether every known partition has reached the newest round.
+func (o *observer) allCovered() bool {
+	for _, c := range o.Partitions {
+		if c.Round.Before(o.Newest) {
+			return false
+		}
+	}
+	return true
 }
 
 // askLeaders sends each node its partitions. The result lacks those for which no answer arrived in time.
