@@ -77,7 +77,7 @@ func (o *tortureOracle) apply(x *torture, sequence uint64, payload []byte) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.messages++
-	if _, ok := journal.MarkOf(m); ok {
+	if _, ok := journal.MarkOf(m); ok || journal.IsCarried(m) { // carried operations were applied at their own positions
 		return
 	}
 	for i, e := range m.Entries {
