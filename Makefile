@@ -48,12 +48,15 @@ test-race:
 
 INTEGRATION_FILES = $(shell grep -rl --include='*_test.go' '^//go:build integration' .)
 INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz)[A-Za-z0-9_]+' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|' -)
+INTEGRATION_RUN   = $(GO) run $(TESTSUM) -- -vet=off -tags integration -count=1 -p 2 -parallel 4 -timeout 60m \
+  -run '^($(INTEGRATION_TESTS))$$' $(TESTFLAGS)
 
 ## test-integration: the tests in files with the build tag "integration". They need a JDK 17, Maven, kcat, npm and Prometheus.
-##                   test/e2e takes longest, so it starts first.
+##                   test/e2e takes longest, so it starts first. internal/node runs alone: it has a dozen nodes in one
+##                   process, and they miss their heartbeats if they share two cores with the JVMs of test/e2e.
 test-integration:
-	@$(GO) run $(TESTSUM) -- -vet=off -tags integration -count=1 -p 2 -parallel 4 -timeout 60m \
-	  -run '^($(INTEGRATION_TESTS))$$' $(TESTFLAGS) ./test/e2e/ $(sort $(dir $(INTEGRATION_FILES)))
+	@$(INTEGRATION_RUN) ./test/e2e/ $(filter-out ./internal/node/,$(sort $(dir $(INTEGRATION_FILES))))
+	@$(INTEGRATION_RUN) ./internal/node/
 
 ## check: formatting, lint and the race detector
 check: format lint test-race
