@@ -145,7 +145,8 @@ func putBatchAhead(p *stub.Partition) {
 func stopStates() []stopState {
 	return []stopState{
 		{name: "LOG_TRUNCATION", state: "LOG_TRUNCATION", reach: func(c *stopCase) {
-			c.requireOK(c.adm.StopMirrorTopics(c.ctx, c.mirror, []string{c.name}))
+			// Refreshes describe the source's mirrors too while a stopped topic is not retired.
+			c.requireOK(c.adm.RetireMirrorTopics(c.ctx, c.mirror, []string{c.name}))
 			c.awaitState("STOPPED", c.name)
 			// Let the first request through, because the start uses it to check for a mirror loop.
 			// The second request then hangs and keeps the partition in LOG_TRUNCATION.
