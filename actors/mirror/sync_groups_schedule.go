@@ -44,7 +44,7 @@ type scheduledGroup struct {
 	name           string
 	share, members bool
 	activeUntil    time.Time
-	// unread is set until the group is first read, and again when one of its topics starts anew.
+	// unread is set until the group is first read, and again when one of its topics is started again.
 	unread bool
 	// retry is set if the last attempt to copy its offsets failed or was incomplete.
 	retry bool
