@@ -9,6 +9,7 @@ import (
 
 	"kagami/messages"
 	"kagami/persistence"
+	"kagami/test/testkit"
 )
 
 // readPages reads the whole metadata history with ReadPage, bytesMax at a time, and replays it.
@@ -47,8 +48,8 @@ func readPages(t *testing.T, s *Store, bytesMax int) (img *Image, log, all []byt
 func TestPagesReproduceImageWithoutSecrets(t *testing.T) {
 	for _, every := range []int64{-1, 10} {
 		t.Run(fmt.Sprintf("snapshot every %d", every), func(t *testing.T) {
-			p := newFakePartition()
-			s := openStore(t, p, func(o *Options) { o.SnapshotRecords = every })
+			p, dir := newFakePartition(), t.TempDir()
+			s := openStore(t, p, func(o *Options) { o.Dir, o.SnapshotRecords = dir, every })
 			secret, plain := "password=\"s3cret\"", "h:1"
 			mustAppend(t, s, controllerClaimRecord(1, 1))
 			for i := range byte(30) {
@@ -56,11 +57,13 @@ func TestPagesReproduceImageWithoutSecrets(t *testing.T) {
 				mustAppend(t, s, ConfigRecord(messages.ResourceClusterMirror, "m", "sasl.jaas.config", &secret),
 					ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", &plain))
 				mustAppend(t, s, ConfigRecord(messages.ResourceClusterMirror, "m", "of.another.build", &secret))
-				s.snap.wait()
 			}
 			if every > 0 {
-				require.Positive(t, p.LogStart(), "a snapshot replaced the beginning")
+				testkit.Eventually(t, func() bool { return p.LogStart() > 0 }, "a snapshot replaces the beginning")
 			}
+			// The files must not change between two pages.
+			closeAndAwaitSnapshot(t, s)
+			s = openStore(t, p, func(o *Options) { o.Dir, o.SnapshotRecords = dir, -1 })
 			for _, bytesMax := range []int{1, 1000, 1 << 20} {
 				img, log, all, pages := readPages(t, s, bytesMax)
 				require.Equal(t, s.Image().Offset(), img.Offset())
