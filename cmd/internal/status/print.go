@@ -22,6 +22,9 @@ func (m Mirror) Print(w io.Writer) error {
 		fmt.Fprintf(&b, ": %s", OneLine(m.Reason))
 	}
 	b.WriteString(".\n")
+	if m.OtherTopics > 0 {
+		fmt.Fprintf(&b, "This covers only the selected topics. The mirror has %d more.\n", m.OtherTopics)
+	}
 	if m.Handback != "" {
 		b.WriteString(m.Handback + "\n")
 	}

@@ -48,6 +48,8 @@ type Mirror struct {
 	// Findings are the risks and notes that concern the selected topics or the whole mirror.
 	Findings []protection.Finding `json:"findings"`
 	Topics   []Topic              `json:"topics"` // sorted by name
+	// OtherTopics counts the mirror's topics that were not selected. The status says nothing about them.
+	OtherTopics int `json:"otherTopics,omitempty"`
 	// DiskWarnings describes the disks of this cluster that have reached a reserve.
 	DiskWarnings []string `json:"diskWarnings,omitempty"`
 
@@ -165,6 +167,7 @@ func summarize(l client.ListedMirror, d *client.DescribedMirror, topics *message
 		}
 		rest = rest[n:]
 	}
+	m.OtherTopics = reported - len(m.Topics)
 	if missing := int(l.TopicCount) - reported; missing > 0 {
 		total.Merge(protection.Summary{Risk: fmt.Sprintf("no node reported %d topic(s)", missing), UnknownLags: 1, UnknownRPOs: 1})
 	}
