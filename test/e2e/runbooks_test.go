@@ -63,7 +63,10 @@ type shell struct {
 	// replace holds pairs of old and new strings that are replaced in the commands and in their
 	// expected output, such as a documented address and the test's address.
 	replace []string
-	env     []string
+	// alternatives holds pairs of a text that the commands may print depending on timing, and the
+	// documented text for which it stands. Durations are written as "_".
+	alternatives []string
+	env          []string
 	// programs maps the names of commands that the test machine lacks to Go functions that run in
 	// their place.
 	programs map[string]func(args []string) (output string, _ error)
@@ -105,7 +108,7 @@ func (s shell) run(fix *fixture, steps []step) {
 		output, err := os.ReadFile(fmt.Sprintf("%s/%d.out", dir, i))
 		require.NoError(t, err, "the previous step failed: %v", failure)
 		t.Logf("$ %s\n%s", strings.TrimSpace(st.commands), output)
-		rest, found := normalize(string(output)), true
+		rest, found := strings.NewReplacer(s.alternatives...).Replace(normalize(string(output))), true
 		for line := range strings.Lines(actual.Replace(st.output)) {
 			if line = normalize(line); line != "..." {
 				_, rest, found = strings.Cut(rest, line)
@@ -146,6 +149,8 @@ func TestTutorialRunsAsWritten(t *testing.T) {
 	shell{
 		replace: []string{"make build", "", "localhost:9092", a, "localhost:9094", b, "localhost:9645", proc.Addr(ports[2]), "--wait 1m", "--wait 3m"},
 		env:     []string{"KAGAMI_LISTENERS=PLAINTEXT://" + b, "KAGAMI_BOOTSTRAP_SERVER=" + b, "KAGAMI_ADMIN_LISTEN=" + proc.Addr(ports[3])},
+		// B may read A's end offset between the last record and the kill.
+		alternatives: []string{"(1 at the last check)", "(0 at the last check)", "_ 1, and any", "_ 0, and any"},
 	}.run(&fixture{t: t, ctx: ctx}, readSteps(t, "tutorial.md"))
 }
 
@@ -193,6 +198,8 @@ func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
 	steps = append(steps, step{"kagami topic consume orders -b a:9092", "new"})
 	shell{
 		replace: []string{"a:9092", a.Bootstrap(), "b:9094", fix.bootstrap()},
+		// The age of the group offsets is unknown if the final sync reports its timeout too late.
+		alternatives: []string{"3 - 0, and any", "3 _ 0, and any"},
 		programs: map[string]func([]string) (string, error){
 			"lose-a":                   func([]string) (string, error) { return "", a.Kill9() },
 			"restore-a":                func([]string) (string, error) { return "", a.Start(fix.ctx) },
