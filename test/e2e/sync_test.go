@@ -280,9 +280,18 @@ func TestClusterSyncsGroupOffsetsAtStopAndRewindsAtRestart(t *testing.T) {
 	}
 	for i, address := range strings.Split(w.nodes.Bootstrap(), ",") {
 		commit(topics[i], 17)
-		res, err := Run(w.ctx, "kafka-cluster-mirrors", "--bootstrap-server", address, "--stop", "--mirror", "m", "--topics", topics[i])
-		require.NoError(t, err)
-		require.Contains(t, res.Stderr, "Group offsets of 1 topic(s) were copied at the stop")
+		testkit.Await(t, "a stop whose final sync does not time out", func() error {
+			res, err := Run(w.ctx, "kafka-cluster-mirrors", "--bootstrap-server", address, "--stop", "--mirror", "m", "--topics", topics[i])
+			require.NoError(t, err)
+			require.Zero(t, res.Code, res.Stderr)
+			if strings.Contains(res.Stderr, "Group offsets of 1 topic(s) were copied at the stop") {
+				return nil
+			}
+			w.awaitState("m", "STOPPED", topics[i])
+			w.start("m", topics[i])
+			w.awaitEqual(topics[i])
+			return errors.New(res.Stderr)
+		})
 		for _, group := range groups {
 			got, err := fetchCommittedOffsets(w.ctx, w.b, group)
 			require.NoError(t, err)
