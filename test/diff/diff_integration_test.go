@@ -42,7 +42,9 @@ func startKafkaAndKagami(t *testing.T) [2]*side {
 	prefix := "d" + strconv.FormatInt(time.Now().UnixNano(), 36) + "-"
 	kafkaAddr, kagamiAddr := os.Getenv(kafkaEnv), os.Getenv(kagamiEnv)
 	if kafkaAddr == "" {
-		kafkaAddr = startKafka(t, sharedSettings()).Addr(1)
+		settings := sharedSettings()
+		settings["broker.session.timeout.ms"] = "60000" // fencing would change the leader epochs
+		kafkaAddr = startKafka(t, settings).Addr(1)
 	}
 	if kagamiAddr == "" {
 		kagamiAddr = e2e.StartNode(t, e2e.NodeOptions{Properties: sharedSettings()}).Bootstrap()

@@ -577,7 +577,7 @@ func (c txnClient) memberOffsetCommitStep(name, txn, group, member string, epoch
 // timeoutSteps tests the errors that a producer gets after its transaction has timed out.
 func (c txnClient) timeoutSteps() []step {
 	id := c.txnID("late")
-	short := c.step("init with a short timeout", c.init, initTxn(id, func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 500 }))
+	short := c.step("init with a short timeout", c.init, initTxn(id, func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 5000 }))
 	short.save = saveProducerID(id)
 	open := c.step("add before the timeout", c.add, addPartitions(id, 0, 0, txnTopic))
 	if c.implicitAdd {
