@@ -74,11 +74,12 @@ func (w *faultyHandback) failPartition() {
 	})
 }
 
+// The subtests are not parallel, because the target would keep running while they wait behind all
+// other parallel tests.
 func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
 	t.Parallel()
 	target := startFaultTarget(t, shortSession)
 	t.Run("start", func(t *testing.T) {
-		t.Parallel()
 		w := newFaultyHandback(t, target, nil)
 		w.killAround(func() { w.begin(slowCopy) }, "prepared", "SAVING_TAIL", "JOINING", "COPYING")
 		w.restart("")
@@ -91,7 +92,6 @@ func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
 		w.finish()
 	})
 	t.Run("finish", func(t *testing.T) {
-		t.Parallel()
 		w := newFaultyHandback(t, target, nil)
 		w.begin(0)
 		w.await("the copy to start", func(r messages.HandbackReport) bool { return r.Phase == messages.HandbackCopying })
@@ -103,7 +103,6 @@ func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
 		}
 	})
 	t.Run("abort", func(t *testing.T) {
-		t.Parallel()
 		w := newFaultyHandback(t, target, nil)
 		w.begin(slowCopy)
 		w.awaitPartialCopy()
