@@ -31,7 +31,9 @@ const patientController = "broker.session.timeout.ms=60000"
 
 func TestHandbackToSecureKafka(t *testing.T) {
 	t.Parallel()
-	target := kafka.Start(t, kafka.Options{Brokers: 3, Secure: true, Properties: settings(patientController)})
+	target := kafka.Start(t, kafka.Options{Brokers: 3, Secure: true, Properties: settings(
+		patientController, "controller.quorum.fetch.timeout.ms=30000", "controller.quorum.request.timeout.ms=10000", // no elections on a busy machine
+	)})
 	w := newRoundTrip(newClusterFixtureFor(t, target, StartCluster(t, ClusterOptions{Direct: true})), "m")
 	w.checkRefusals()
 	w.diverge()
@@ -117,8 +119,11 @@ func TestHandbackMigratesKafka21ToEmptyCluster(t *testing.T) {
 		got, _ := w.topicConfig(w.a, orders, key)
 		require.Equal(t, want, got, key)
 	}
-	acls, err := listACLs(w.ctx, w.a)
-	require.NoError(t, err)
+	var acls []string
+	testkit.Eventually(t, func() bool {
+		acls, err = listACLs(w.ctx, w.a)
+		return err == nil && len(acls) > 0
+	}, "the broker applies the ACL")
 	require.Equal(t, []string{acl.String()}, acls)
 
 	// The mirror's source is still the old cluster, so Kagami keeps the topics read-only.
@@ -325,7 +330,12 @@ func (w *roundTrip) checkRefusals() {
 	defer func() { require.NoError(t, load.Stop()) }()
 	awaitRestored, logs := w.rememberTargetSettings(topics...), w.snapshotLogs(w.a, open, unrelated)
 
-	w.requireRefusals(w.runHandback(1, mirror, "start", "--accept-risks", "--topics", strings.Join(topics, ",")),
+	var refused messages.HandbackReport
+	testkit.Eventually(t, func() bool {
+		refused = w.runHandback(1, mirror, "start", "--accept-risks", "--topics", strings.Join(topics, ","))
+		return strings.Contains(strings.Join(refused.Refusals, "\n"), "producers are writing")
+	}, "a write during the three seconds for which a plan watches the target")
+	w.requireRefusals(refused,
 		"the guest cannot listen .* set guest.principals", "topic unrelated on the target is unrelated", "producers are writing .*: busy$",
 		"open transactions .*: open$", "transactional IDs .*: open-open$")
 	w.requireRefusals(w.runHandback(1, mirror, "plan", "--topics", unrelated, w.targetConfig("guest.ssl.keystore.location=/missing.pem")),
