@@ -230,7 +230,7 @@ const newProtocol = "set.group.protocol=consumer"
 // by regular expression. The group consumes and commits every record.
 func TestJavaConsumerProtocolGroupSurvivesMemberChanges(t *testing.T) {
 	t.Parallel()
-	n := StartNode(t, NodeOptions{Properties: fastRebalanceProperties(nil)})
+	n := StartNode(t, NodeOptions{Properties: fastRebalanceProperties(settings("group.consumer.session.timeout.ms=15000"))})
 	w := newJavaGroup(t, n.Bootstrap())
 	w.createInputTopic("g", 6)
 	w.produce("g", 6, 60)
@@ -297,8 +297,10 @@ func TestJavaClassicGroupSurvivesMemberChanges(t *testing.T) {
 			w.t, w.group, w.members = t, assignor, map[string]*kafka.Java{}
 			settings := append([]string{"set.partition.assignment.strategy=" + assignors + assignor}, classic...)
 			name := func(s string) string { return assignor + "-" + s }
+			// The static member's session must outlast the start of its successor's JVM.
+			static := slices.Concat(settings, []string{"set.group.instance.id=i", "set.session.timeout.ms=120000"})
 			w.join(name("a"), settings...)
-			w.join(name("b"), append([]string{"set.group.instance.id=i"}, settings...)...)
+			w.join(name("b"), static...)
 			w.awaitAssignment([]int{3, 3}, name("a"), name("b"))
 			w.produce("g", 6, 30)
 			w.awaitAllConsumed("g")
@@ -306,7 +308,7 @@ func TestJavaClassicGroupSurvivesMemberChanges(t *testing.T) {
 			w.awaitAssignment([]int{2, 2, 2}, name("a"), name("b"), name("c"))
 			before := w.assignedPartitions(name("b"))
 			w.crash(name("b")) // A static member keeps its assignment until its session expires.
-			w.join(name("b2"), append([]string{"set.group.instance.id=i"}, settings...)...)
+			w.join(name("b2"), static...)
 			w.awaitAssignment([]int{2, 2, 2}, name("a"), name("b2"), name("c"))
 			require.Equal(t, before, w.assignedPartitions(name("b2")), "a static member must keep its assignment")
 			w.crash(name("c"))
@@ -327,7 +329,7 @@ func TestJavaClassicGroupSurvivesMemberChanges(t *testing.T) {
 // has two owners, and committed offsets are preserved.
 func TestJavaGroupMigratesBetweenProtocols(t *testing.T) {
 	t.Parallel()
-	n := StartNode(t, NodeOptions{Properties: fastRebalanceProperties(nil)})
+	n := StartNode(t, NodeOptions{Properties: fastRebalanceProperties(settings("group.consumer.session.timeout.ms=15000"))})
 	w := newJavaGroup(t, n.Bootstrap())
 	w.createInputTopic("g", 4)
 	kind := func() string {

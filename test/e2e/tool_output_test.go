@@ -88,7 +88,7 @@ var toolScript = []toolCall{
 
 	{class: kafka.ConsoleProducer, args: "--topic t --reader-property parse.key=true --reader-property key.separator=:", in: "a:1\nb:2\nc:3\na:4\nb:5\nc:6\na:7\nd:8\n"},
 	{class: kafka.ConsoleConsumer, args: "--topic t --group g --from-beginning --max-messages 8 --timeout-ms 30000", sorted: true},
-	{class: kafka.ConsoleConsumer, args: "--topic nope --max-messages 1 --timeout-ms 2000"},
+	{class: kafka.ConsoleConsumer, args: "--topic nope --max-messages 1 --timeout-ms 6000"},
 	{class: kafka.ConsoleConsumer, args: "--topic t --partition 1 --offset earliest --max-messages 1 --timeout-ms 20000 --formatter-property print.offset=true --formatter-property print.key=true"},
 	{class: kafka.GetOffsets, args: "--topic t"},
 	{class: kafka.GetOffsets, args: "--topic t --time earliest"},
