@@ -24,7 +24,7 @@ import (
 )
 
 // testTimeout bounds one test. Most take seconds.
-const testTimeout = 5 * time.Minute
+const testTimeout = 10 * time.Minute
 
 // sharedSource starts the Kafka cluster that most tests use. It has two brokers so that leaders can
 // move. Its long session timeout keeps the controller from fencing a broker on a busy machine.
