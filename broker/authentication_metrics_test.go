@@ -57,6 +57,7 @@ func TestAuthenticationsAreCountedAndLogged(t *testing.T) {
 	idle.send(kmsg.NewPtrMetadataRequest())
 	idle.requireClosed()
 	testkit.Eventually(t, func() bool { return w.srv.AuthStats()[0].ExpiredKilled == 1 && w.srv.AuthStats()[0].Failed.Total == 4 }, "counts")
+	testkit.Eventually(t, func() bool { return logs.FilterMessage("closed client connection because of an error").Len() == 1 }, "the expired session is logged")
 	got := w.srv.AuthStats()[0]
 	require.Equal(t, "PLAINTEXT", got.Listener)
 	require.EqualValues(t, 2, got.Successful.Total)
@@ -82,7 +83,6 @@ func TestAuthenticationsAreCountedAndLogged(t *testing.T) {
 		require.NotContains(t, line, "-0815")
 	}
 	require.Equal(t, 5, logs.FilterMessage("authentication failed").Len())
-	require.Equal(t, 1, logs.FilterMessage("closed client connection because of an error").Len(), "the expired session is logged")
 }
 
 func TestAuthenticationFailureLogIsSampled(t *testing.T) {

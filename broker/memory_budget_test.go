@@ -139,7 +139,10 @@ func TestLongPollKeepsItsMemoryUntilOthersNeedIt(t *testing.T) {
 
 	other := longPoll(w, 100)
 	other.MaxWaitMillis = 0
-	require.Zero(t, w.dial().call(other).(*kmsg.FetchResponse).ErrorCode)
+	testkit.Eventually(t, func() bool { // the connection is closed if the eviction takes longer than budgetWait
+		resp, ok := w.tryRequest(other)
+		return ok && resp.(*kmsg.FetchResponse).ErrorCode == 0
+	})
 	poll.requireClosed()
 }
 

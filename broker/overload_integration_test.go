@@ -80,20 +80,3 @@ func TestHostileClientsCannotExhaustBrokerMemory(t *testing.T) {
 		return ok && resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode == 0
 	})
 }
-
-// tryRequest sends one request on a new connection. ok is false if the server closed it.
-func (fn *fakeNode) tryRequest(req kmsg.Request) (resp kmsg.Response, ok bool) {
-	fn.t.Helper()
-	c := fn.dial()
-	defer c.Close()
-	if _, err := c.Write(encodeRequest(req, 1, "try")); err != nil {
-		return nil, false
-	}
-	b, err := c.readFrame()
-	if err != nil {
-		return nil, false
-	}
-	resp = req.ResponseKind()
-	resp.SetVersion(req.GetVersion())
-	return resp, resp.ReadFrom(b[5:]) == nil // skip the correlation ID and the empty tag list
-}

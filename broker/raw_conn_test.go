@@ -26,12 +26,15 @@ func (fn *fakeNode) dial() *rawConn {
 	return dialRaw(fn.t, fn.addr)
 }
 
+// rawTimeout limits the wait for a response. It is shorter than the long polls that must end early.
+const rawTimeout = 20 * time.Second
+
 func dialRaw(tb testing.TB, addr string) *rawConn {
 	tb.Helper()
 	c, err := net.Dial("tcp", addr)
 	require.NoError(tb, err)
 	tb.Cleanup(func() { _ = c.Close() })
-	require.NoError(tb, c.SetDeadline(time.Now().Add(20*time.Second)))
+	require.NoError(tb, c.SetDeadline(time.Now().Add(rawTimeout)))
 	return &rawConn{Conn: c, t: tb}
 }
 
@@ -53,6 +56,7 @@ func encodeRequest(req kmsg.Request, correlation int32, clientID string) []byte 
 func (c *rawConn) send(req kmsg.Request) (correlation int32) {
 	c.t.Helper()
 	c.seq++
+	require.NoError(c.t, c.SetDeadline(time.Now().Add(rawTimeout)))
 	_, err := c.Write(encodeRequest(req, c.seq, "raw"))
 	require.NoError(c.t, err)
 	return c.seq
@@ -90,6 +94,23 @@ func (c *rawConn) receive(req kmsg.Request, correlation int32) kmsg.Response {
 func (c *rawConn) call(req kmsg.Request) kmsg.Response {
 	c.t.Helper()
 	return c.receive(req, c.send(req))
+}
+
+// tryRequest sends one request on a new connection. ok is false if the server closed it.
+func (fn *fakeNode) tryRequest(req kmsg.Request) (resp kmsg.Response, ok bool) {
+	fn.t.Helper()
+	c := fn.dial()
+	defer c.Close()
+	if _, err := c.Write(encodeRequest(req, 1, "try")); err != nil {
+		return nil, false
+	}
+	b, err := c.readFrame()
+	if err != nil {
+		return nil, false
+	}
+	resp = req.ResponseKind()
+	resp.SetVersion(req.GetVersion())
+	return resp, resp.ReadFrom(b[5:]) == nil // skip the correlation ID and the empty tag list
 }
 
 // requireClosed waits for the server to close the connection without responding.
