@@ -441,13 +441,16 @@ func TestLocalEpochStaysAheadOfIdleSource(t *testing.T) {
 	testkit.Eventually(t, func() bool { return n.replica().State().LeaderEpoch == first-2+10+1 }, "raised")
 	require.Equal(t, messages.StateMirroring, n.status().State)
 	a = n.awaitFetching()
-	a.Notify(fetch.NearEpoch{SourceEpoch: 40, LeaderEpoch: first}) // the source's epoch rose, but the same broker is still its leader
-	testkit.Eventually(t, func() bool { return n.replica().State().LeaderEpoch == 51 }, "raised again")
+	testkit.Eventually(t, func() bool { // the actor ignores the event until it learns that the previous bump has ended
+		a.Notify(fetch.NearEpoch{SourceEpoch: 40, LeaderEpoch: first}) // the source's epoch rose, but the same broker is still its leader
+		return n.replica().State().LeaderEpoch > 40+10
+	}, "raised again")
 }
 
 func TestPartitionRecoversFromSourceFailures(t *testing.T) {
 	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredActive))
 	a := n.awaitFetching()
+	require.NoError(t, n.fetchers.Unfetch(t.Context(), "m", tp0)) // a worker drops the partition before it reports the failure
 	a.Notify(fetch.LeaderUnknown{Err: actors.ErrLeaderUnknown})
 	testkit.Eventually(t, func() bool { s := n.status(); return s.State == messages.StateMirroring && s.RetryAttempt == 1 }, "retried")
 	a = n.awaitFetching()
@@ -484,8 +487,7 @@ func TestPartitionRecoversFromSourceFailures(t *testing.T) {
 	// succeeds.
 	n.partitions.SourceChanged("m", "another cluster")
 	n.awaitState(messages.StateFailed)
-	_, fetching := n.fetchers.get(tp0)
-	require.False(t, fetching)
+	testkit.Eventually(t, func() bool { _, fetching := n.fetchers.get(tp0); return !fetching }, "no fetcher")
 	n.partitions.Refreshed("m", true, nil)
 	n.awaitState(messages.StateMirroring)
 }
