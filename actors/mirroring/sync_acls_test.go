@@ -99,7 +99,7 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "TOPIC;copied")
 	n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
 	n.awaitState(messages.StatePaused, actortest.TP("t", 0))
-	require.NoError(t, n.refresh())
+	n.awaitSync() // a sync that began earlier still includes the topic
 	code.Store(0)
 	require.NoError(t, n.refresh())
 	require.NoError(t, n.refresh())

@@ -109,6 +109,7 @@ func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 		messages.StopMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}},
 	} {
 		n.submit(halt)
+		n.awaitSync() // a sync that began earlier still includes the topic
 		if _, stopped := halt.(messages.StopMirrorTopics); stopped {
 			second[config.MessageTimestampType], second[config.MessageTimestampAfter] = "LogAppendTime", "9223372036854775807"
 		}

@@ -264,8 +264,8 @@ func TestOffsetSyncWaitsForLocalCoordinator(t *testing.T) {
 	n.groupsDown.Store(true)
 	commitOnSource(src, "g", actortest.TP("t", 0), 9)
 	n.awaitSync()
+	testkit.Eventually(t, func() bool { return n.Mirrors.SyncErrors(mirror.SyncGroups) > 0 })
 	require.Equal(t, int64(3), n.committedPosition("g", actortest.TP("t", 0)).Offset)
-	require.Positive(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
 	n.groupsDown.Store(false)
 	n.awaitPosition("g", actortest.TP("t", 0), 9)
 }
@@ -339,6 +339,10 @@ func TestFinalOffsetSyncReportsWhichTopicsWereSynced(t *testing.T) {
 	}
 	testkit.Eventually(t, sync)
 	require.Contains(t, n.Mirrors.OffsetSyncAges(), "m")
+	n.awaitRounds(func(r *mirror.Rounds) bool { // a partition in its first copy holds no offsets back
+		c := r.Partitions[actortest.TP("recreated", 0)]
+		return !c.Round.IsZero() && !c.FirstCopy
+	})
 
 	n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "paused"}}})
 	commitOnSource(src, "g", at, 11)
