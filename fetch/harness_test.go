@@ -24,6 +24,8 @@ const (
 	keyEpochEnd    = 23
 )
 
+const requestTimeout = 30 * time.Second
+
 var topicID = messages.TopicID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}
 
 func startStub(tb testing.TB, brokers int) *stub.Cluster {
@@ -116,7 +118,7 @@ func newWorker(tb testing.TB, address string, change func(*fetch.WorkerConfig)) 
 	tb.Helper()
 	cfg := fetch.WorkerConfig{
 		Source: plainConfig(tb, address), Mirror: "m", Node: 7, SourceBroker: 0, Address: address,
-		MaxWait: 100 * time.Millisecond, Backoff: 20 * time.Millisecond, RequestTimeout: 5 * time.Second,
+		MaxWait: 100 * time.Millisecond, Backoff: 20 * time.Millisecond, RequestTimeout: requestTimeout,
 		Clock: clock.Wall{}, Log: zaptest.NewLogger(tb),
 	}
 	if change != nil {

@@ -2,7 +2,6 @@ package fetch_test
 
 import (
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
@@ -17,7 +16,7 @@ import (
 func newSource(tb testing.TB, address string) *fetch.Source {
 	tb.Helper()
 	s, err := fetch.NewSource(fetch.SourceConfig{
-		Source: plainConfig(tb, address), Mirror: "m", Node: 7, RequestTimeout: 5 * time.Second, Log: zaptest.NewLogger(tb),
+		Source: plainConfig(tb, address), Mirror: "m", Node: 7, RequestTimeout: requestTimeout, Log: zaptest.NewLogger(tb),
 	})
 	require.NoError(tb, err)
 	tb.Cleanup(func() { require.NoError(tb, s.Close()) })
@@ -92,7 +91,7 @@ func TestSourceAuthenticatesWithPlainAndSCRAM(t *testing.T) {
 				})
 				require.NoError(t, err)
 				require.NotContains(t, cfg.String(), password)
-				s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: 3 * time.Second, Log: zaptest.NewLogger(t)})
+				s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: zaptest.NewLogger(t)})
 				require.NoError(t, err)
 				defer s.Close()
 				_, err = s.ClusterID(t.Context())

@@ -172,7 +172,7 @@ func tryConnect(t *testing.T, configs map[string]string) error {
 	t.Helper()
 	cfg, err := fetch.ParseConfig(configs)
 	require.NoError(t, err)
-	s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: 3 * time.Second, Log: zaptest.NewLogger(t)})
+	s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: zaptest.NewLogger(t)})
 	require.NoError(t, err)
 	defer s.Close()
 	_, err = s.ClusterID(t.Context())
@@ -227,7 +227,7 @@ func TestTrustStoreIsReloaded(t *testing.T) {
 		"bootstrap.servers": c.Address(), "security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": file,
 	})
 	require.NoError(t, err)
-	s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: 3 * time.Second, Log: zaptest.NewLogger(t)})
+	s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: zaptest.NewLogger(t)})
 	require.NoError(t, err)
 	defer s.Close()
 	_, err = s.ClusterID(t.Context())

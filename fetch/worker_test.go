@@ -77,6 +77,7 @@ func TestUnreachableBrokerAffectsOnlyItsPartitions(t *testing.T) {
 	again := newWorker(t, topics.Topics["t"].Partitions[1].Leader.Address(), func(cfg *fetch.WorkerConfig) { cfg.SourceBroker = 1 })
 	require.NoError(t, again.Add(t.Context(), a))
 	bad.waitEnd(t, 5)
+	waitEvent[fetch.FirstSuccess](t, bad)
 	require.Nil(t, a.Lag.Snapshot().LastError)
 }
 
