@@ -134,7 +134,10 @@ func (s *Source) GroupConfigs(ctx context.Context, names []string) (_ Settings, 
 // ScramUsers returns the source's SCRAM credentials without their values. It requires DESCRIBE on the
 // cluster.
 func (s *Source) ScramUsers(ctx context.Context) (Settings, error) {
-	resp, err := kmsg.NewPtrDescribeUserSCRAMCredentialsRequest().RequestWith(ctx, s)
+	req := kmsg.NewPtrDescribeUserSCRAMCredentialsRequest()
+	// Null also means all users, but Kafka never responds if it denies such a request.
+	req.Users = []kmsg.DescribeUserSCRAMCredentialsRequestUser{}
+	resp, err := req.RequestWith(ctx, s)
 	if err != nil {
 		return nil, err
 	}
