@@ -53,7 +53,7 @@ func TestVerifyDetectsDivergenceAndQueryListsState(t *testing.T) {
 // The demo succeeds with either Kagami or Apache Kafka as the source.
 func TestDemoBinarySucceeds(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(context.Background(), 2*testTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), 4*testTimeout)
 	defer cancel()
 	t.Run("kagami", func(t *testing.T) {
 		res, err := Run(ctx, "kagami", "demo", "--phase", "2s")

@@ -61,12 +61,14 @@ func (d *demo) startDestination(ctx context.Context) error {
 // watchMirroring prints the mirror's progress for one phase of the demo. If the destination has
 // several nodes, it kills a partition leader halfway through and restarts that node at the end.
 func (d *demo) watchMirroring(ctx context.Context) error {
+	if err := waitFor(ctx, time.Minute, d.allPartitionsAdvanced(ctx)); err != nil {
+		return fmt.Errorf("wait for mirroring to begin: %w", err)
+	}
 	if d.Nodes == 1 {
-		return d.printProgress(ctx, d.Phase)
+		d.printProgress(ctx, d.Phase)
+		return nil
 	}
-	if err := d.printProgress(ctx, d.Phase/2); err != nil {
-		return err
-	}
+	d.printProgress(ctx, d.Phase/2)
 	details, err := d.clientB.admin.ListTopics(ctx, d.topics[0])
 	if err != nil {
 		return fmt.Errorf("look for a leader on B: %w", err)
@@ -82,9 +84,7 @@ func (d *demo) watchMirroring(ctx context.Context) error {
 		return fmt.Errorf("wait for mirroring to resume without B%d: %w", leader, err)
 	}
 	d.logf("   All partitions are mirroring again on the remaining nodes, %d ms after the kill.", time.Since(began).Milliseconds())
-	if err := d.printProgress(ctx, d.Phase/2); err != nil {
-		return err
-	}
+	d.printProgress(ctx, d.Phase/2)
 	if err := d.b[leader-1].start(ctx); err != nil {
 		return err
 	}

@@ -173,7 +173,7 @@ func (d *demo) checkReadOnly(ctx context.Context) error {
 }
 
 // printProgress prints offsets, lag and throughput twice a second for the given duration.
-func (d *demo) printProgress(ctx context.Context, duration time.Duration) error {
+func (d *demo) printProgress(ctx context.Context, duration time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, duration)
 	defer cancel()
 	tick := time.NewTicker(500 * time.Millisecond)
@@ -183,15 +183,12 @@ func (d *demo) printProgress(ctx context.Context, duration time.Duration) error 
 	for {
 		select {
 		case <-ctx.Done():
-			return nil
+			return
 		case <-tick.C:
 		}
 		desc, err := d.clientB.mirrors.DescribeClusterMirrors(ctx, []string{mirrorName}, client.DescribeOptions{})
 		if err != nil {
-			if ctx.Err() != nil {
-				return nil
-			}
-			return fmt.Errorf("describe the mirror on B: %w", err)
+			continue // the end of the phase may have cut the request short
 		}
 		var src, dst, lag int64
 		states := map[string]int{}

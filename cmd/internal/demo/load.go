@@ -31,7 +31,7 @@ const (
 )
 
 func startLoad(ctx context.Context, bootstrap string, topics []string, perSecond int) (*loadGenerator, error) {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RecordDeliveryTimeout(2*time.Second),
+	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RecordDeliveryTimeout(30*time.Second),
 		kgo.RequestRetries(2), kgo.ProducerBatchMaxBytes(1<<20), kgo.DefaultProduceTopic(topics[0]))
 	if err != nil {
 		return nil, fmt.Errorf("connect a producer to %s: %w", bootstrap, err)
