@@ -63,6 +63,7 @@ func newEstate(t *testing.T) *estate {
 	}
 	ofKafka := maps.Clone(secured)
 	ofKafka["listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config"] = "org.apache.kafka.common.security.scram.ScramLoginModule required;"
+	ofKafka["broker.session.timeout.ms"] = "60000" // The JVMs that start next to the broker must not get it fenced.
 	source := kafka.Start(t, kafka.Options{Listeners: listener(0), Properties: ofKafka})
 	nodes := StartCluster(t, ClusterOptions{Listeners: listener, Properties: secured, Direct: true, DefaultTimers: true})
 	e := &estate{fixture: newClusterFixtureFor(t, source, nodes), onA: proc.Addr(ports[0]), onB: proc.Addr(ports[1])}
@@ -148,7 +149,7 @@ func (e *estate) createConnectors(url string) {
 		"source": `{"connector.class": "Rows$Source", "topic": "` + estateRows + `"}`,
 		"sink":   `{"connector.class": "Rows$Sink", "topics": "` + estateRows + `"}`,
 	} {
-		testkit.Await(e.t, "connector "+name, func() error {
+		testkit.AwaitWithin(e.t, testTimeout, "connector "+name, func() error {
 			req, err := http.NewRequestWithContext(e.ctx, http.MethodPut, url+"/connectors/"+name+"/config", strings.NewReader(config))
 			require.NoError(e.t, err)
 			req.Header.Set("Content-Type", "application/json")
@@ -176,9 +177,7 @@ func printedRows(worker *proc.Process, prefix string) (rows []int) {
 // values counts how often each value occurs in a topic on the destination.
 func (e *estate) values(topic string) map[string]int64 {
 	counts := map[string]int64{}
-	ends, err := e.b.TopicEnds(e.ctx, topic)
-	require.NoError(e.t, err)
-	for partition, bounds := range ends {
+	for partition, bounds := range e.allEnds([]string{topic})[topic] {
 		for _, r := range e.readValues(e.bootstrap(), topic, partition, bounds) {
 			counts[r.value]++
 		}
@@ -190,7 +189,10 @@ func (e *estate) values(topic string) map[string]int64 {
 // neither skips a row.
 func (e *estate) requireConnectContinues(old, worker *proc.Process) {
 	last := len(printedRows(old, "sink stores")) + 100
-	testkit.Await(e.t, "the sink to store every row", func() error {
+	testkit.AwaitWithin(e.t, testTimeout, "the sink to store every row", func() error {
+		if len(printedRows(worker, "source resumes at")) == 0 {
+			return errors.New("the source connector has not started")
+		}
 		stored := map[int]bool{}
 		for _, row := range append(printedRows(old, "sink stores"), printedRows(worker, "sink stores")...) {
 			stored[row] = true
@@ -205,6 +207,9 @@ func (e *estate) requireConnectContinues(old, worker *proc.Process) {
 	require.Positive(e.t, printedRows(worker, "source resumes at")[0], "the source connector lost its offset")
 	require.NotContains(e.t, printedRows(worker, "sink stores"), 0, "the sink connector lost its offsets")
 	require.NoError(e.t, worker.Kill())
+	// values needs every partition to end with a data record, not with the failover's marker.
+	producer := &wordProducer{fix: e.fixture, topic: estateRows, counts: map[string]int64{}}
+	require.NoError(e.t, producer.produce(e.dial(e.bootstrap()), "last-"))
 	inTopic := e.values(estateRows)
 	for row := range last {
 		require.NotZero(e.t, inTopic[strconv.Itoa(row)], "row %d is not in the topic", row)
@@ -255,8 +260,11 @@ func (e *estate) awaitSteadyState() {
 				return errors.Join(err, errors.New("group "+group+" has no offsets"))
 			}
 		}
-		if offsets, err := e.b.Admin.FetchOffsets(e.ctx, "connect-sink"); len(offsets[estateRows]) < wordPartitions {
-			return errors.Join(err, errors.New("the sink connector lacks offsets"))
+		offsets, err := e.b.Admin.FetchOffsets(e.ctx, "connect-sink")
+		for partition := range int32(wordPartitions) {
+			if offsets[estateRows][partition].At <= 0 {
+				return errors.Join(err, errors.New("the sink connector lacks offsets"))
+			}
 		}
 		ends, err := e.b.TopicEnds(e.ctx, "connect-offsets")
 		for _, bounds := range ends {

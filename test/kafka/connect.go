@@ -58,6 +58,9 @@ func ConnectWorker(tb testing.TB, bootstrap string, client map[string]string) (w
 		"status.storage.topic": "connect-status", "status.storage.replication.factor": "-1",
 		"offset.storage.topic": "connect-offsets", "offset.storage.replication.factor": "-1",
 		"offset.flush.interval.ms": "200",
+		// By default, a killed sink stays in its group for 45 s, and a worker that has briefly lost its
+		// coordinator waits five minutes before it runs its tasks again.
+		"consumer.session.timeout.ms": "15000", "scheduled.rebalance.max.delay.ms": "0",
 	}
 	addWithPrefixes(all, client, "", "producer.", "consumer.", "admin.")
 	worker, err = proc.Start(proc.Spec{
