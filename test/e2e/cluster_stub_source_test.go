@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/client"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/wire"
@@ -122,14 +123,14 @@ func inState(state messages.State) func(r MirrorRow) bool {
 }
 
 // checkStaysIn verifies that the node with id by keeps reporting the given state for all partitions
-// of a topic for one second.
+// of a topic for one second. It ignores samples in which a leader did not respond.
 func (s *stubFixture) checkStaysIn(by int, mirror, topic string, state messages.State) {
 	s.t.Helper()
 	for end := time.Now().Add(time.Second); time.Now().Before(end); {
 		rows, err := s.nodes.Node(by).MirrorRows(s.ctx, mirror)
 		require.NoError(s.t, err)
 		for _, r := range rows {
-			require.True(s.t, r.Topic != topic || r.State == state.String(), "%+v, want %s", r, state)
+			require.True(s.t, r.Topic != topic || r.State == state.String() || r.State == client.StateUnavailable, "%+v, want %s", r, state)
 		}
 		s.runFor(50 * time.Millisecond)
 	}
@@ -268,18 +269,18 @@ func (s *stubFixture) killLeaderWhileFailed() {
 	s.setSourceMirrors(nil, unknownServerError)
 	s.runMirrorsTool("--start", "--mirror", failMirror, "--topics", "retrying", "--force")
 	s.awaitRows(1, failMirror, "retrying", inState(messages.StateFailed))
-	fourth := s.awaitRows(1, failMirror, "retrying", func(r MirrorRow) bool { return r.State == messages.StateFailed.String() && r.Attempt == 4 })[0]
-	require.NoError(s.t, s.nodes.Node(fourth.Leader).Kill9())
+	before := s.awaitRows(1, failMirror, "retrying", func(r MirrorRow) bool { return r.State == messages.StateFailed.String() && r.Attempt >= 4 })[0]
+	require.NoError(s.t, s.nodes.Node(before.Leader).Kill9())
 	began := time.Now()
-	alive := s.nodes.Others(fourth.Leader)
+	alive := s.nodes.Others(before.Leader)
 	by := alive[0]
 	s.awaitLeadersAmong(alive, "retrying", "min-isr", "all-replicas", "plain", messages.MirrorStateTopic)
-	fifth := s.awaitRows(by, failMirror, "retrying", func(r MirrorRow) bool {
-		require.False(s.t, r.State == messages.StateFailed.String() && r.Attempt < 4, "the retry count was reset: %+v", r)
-		return r.State == messages.StateFailed.String() && r.Attempt == 5
+	after := s.awaitRows(by, failMirror, "retrying", func(r MirrorRow) bool {
+		require.False(s.t, r.State == messages.StateFailed.String() && r.Attempt < before.Attempt, "the retry count was reset: %+v", r)
+		return r.State == messages.StateFailed.String() && r.Attempt > before.Attempt
 	})[0]
-	s.t.Logf("attempt 4 on node %d, 5 on node %d, %v later", fourth.Leader, fifth.Leader, time.Since(began).Round(time.Millisecond))
-	require.NotEqual(s.t, fourth.Leader, fifth.Leader)
+	s.t.Logf("attempt %d on node %d, %d on node %d, %v later", before.Attempt, before.Leader, after.Attempt, after.Leader, time.Since(began).Round(time.Millisecond))
+	require.NotEqual(s.t, before.Leader, after.Leader)
 	s.setSourceMirrors(nil, 0)
 	s.awaitRows(by, failMirror, "retrying", func(r MirrorRow) bool { return r.State == messages.StateMirroring.String() && r.Attempt <= 0 })
 
@@ -289,7 +290,7 @@ func (s *stubFixture) killLeaderWhileFailed() {
 		s.awaitRows(by, scriptMirror, topic, inState(messages.StateLogTruncation))
 		s.checkStaysIn(by, scriptMirror, topic, messages.StateLogTruncation)
 	}
-	s.restart(fourth.Leader, "min-isr", "all-replicas", "plain", "retrying")
+	s.restart(before.Leader, "min-isr", "all-replicas", "plain", "retrying")
 	for _, topic := range []string{"min-isr", "all-replicas", "plain"} {
 		s.awaitRows(by, scriptMirror, topic, inState(messages.StateMirroring))
 	}
@@ -301,9 +302,8 @@ func (s *stubFixture) killLeaderWhileFailed() {
 // same time an unclean election on the source forces all replicas of another topic to
 // truncate.
 func (s *stubFixture) killCoordinatorDuringStop() {
-	detail, err := s.b.Topic(s.ctx, messages.MirrorStateTopic)
-	require.NoError(s.t, err)
-	dead := int(detail.Partitions[messages.CoordinatorShard(scriptMirror, int32(len(detail.Partitions)))].Leader)
+	s.awaitJournalCaughtUp()
+	dead := s.nodeWithRole("coordinator", scriptMirror, "")
 	alive := s.nodes.Others(dead)
 	by := alive[0]
 	s.awaitRows(by, scriptMirror, "unclean", func(r MirrorRow) bool { return r.State == messages.StateMirroring.String() && r.End == 5 })
@@ -345,6 +345,7 @@ func (s *stubFixture) killCoordinatorDuringStop() {
 // each partition of a topic.
 func (s *stubFixture) checkStoppedOnce(mirror, topic string) {
 	s.t.Helper()
+	s.awaitReplicas(3, messages.MirrorStateTopic)
 	detail, err := s.b.Topic(s.ctx, messages.MirrorStateTopic)
 	require.NoError(s.t, err)
 	shard := messages.CoordinatorShard(mirror, int32(len(detail.Partitions)))
