@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -210,7 +209,7 @@ func (fix *fixture) whileNodeIs(state string, id int, damage func(dir string)) e
 	}
 	require.NoError(fix.t, stop())
 	damage(n.DataDir())
-	ctx, cancel := context.WithTimeout(fix.ctx, time.Minute)
+	ctx, cancel := context.WithTimeout(fix.ctx, nodeStartTimeout)
 	defer cancel()
 	return n.Start(ctx)
 }
@@ -230,6 +229,7 @@ func TestDamagedLeaderIsRepairedBeforeOtherDisksAreReplaced(t *testing.T) {
 	w.awaitIntact(topics)
 	w.awaitCleanScrub(1)
 	for _, id := range []int{2, 3} {
+		w.awaitJournalCaughtUp()
 		require.NoError(t, w.whileNodeIs("stopped", id, func(dir string) { require.NoError(t, os.RemoveAll(dir)) }))
 		w.awaitISR(topics, 1, 2, 3)
 		w.awaitReplicas(3, topics[:6]...)

@@ -60,6 +60,7 @@ func TestSingleNodeGrowsIntoCluster(t *testing.T) {
 		const id = 2
 		other := StartNode(t, NodeOptions{Properties: map[string]string{"node.id": "2"}})
 		require.NoError(t, other.Stop())
+		w.awaitJournalCaughtUp()
 		require.NoError(t, nodes.Node(id).Stop())
 		data, kept := nodes.Node(id).DataDir(), filepath.Join(t.TempDir(), "kept")
 		require.NoError(t, os.Rename(data, kept))
