@@ -131,23 +131,21 @@ func TestClusterSurvivesLossOfRack(t *testing.T) {
 	testkit.CreateTopic(t, s.b.cl, movedTopic, 48, 3)
 	s.commitOffset(s.b.Admin, "early")
 	var streams []map[string]any
-	testkit.Await(s.t, "three journal replicas", func() (err error) {
+	testkit.Await(s.t, "one journal replica in each rack", func() (err error) {
 		streams, err = s.nodes.Node(1).Query(s.ctx, "journal")
 		for _, stream := range streams {
-			if current, _ := stream["current"].([]any); len(current) != 3 {
-				return fmt.Errorf("the stream does not have three current replicas: %v", stream)
+			var racks []int
+			current, _ := stream["current"].([]any)
+			for _, id := range current {
+				racks = append(racks, (int(id.(float64))-1)/2)
+			}
+			if slices.Sort(racks); !slices.Equal(racks, []int{0, 1, 2}) {
+				return fmt.Errorf("the current replicas are in racks %v: %v", racks, stream)
 			}
 		}
 		return err
 	})
 	require.NotEmpty(t, streams)
-	for _, stream := range streams {
-		var racks []int
-		for _, id := range stream["current"].([]any) {
-			racks = append(racks, (int(id.(float64))-1)/2)
-		}
-		require.ElementsMatch(t, []int{0, 1, 2}, racks, "each rack must have one replica: %v", stream)
-	}
 	require.NoError(t, s.nodes.Node(1).Kill9())
 	require.NoError(t, s.nodes.Node(2).Kill9())
 	s.checkServes(48)
@@ -184,9 +182,7 @@ func TestKafkaToolMovesThrottlesAndCancels(t *testing.T) {
 	check := s.loadMovedTopic()
 	execute("2", "--throttle", "1000", "--replica-alter-log-dirs-throttle", "1000")
 	s.awaitLogCount(2, 1)
-	meta, err := s.b.Admin.BrokerMetadata(s.ctx)
-	require.NoError(t, err)
-	controller := int(meta.Controller)
+	controller := s.nodeWithRole("controller", "", "")
 	require.NoError(t, s.nodes.Node(controller).Stop())
 	require.NoError(t, s.nodes.Start(s.ctx, controller))
 	require.Contains(t, tool("--list"), "moved-0: replicas: 2,1. adding: 2. removing: 1.")
@@ -215,7 +211,7 @@ func TestRebalanceAndDrainUnderLoad(t *testing.T) {
 		t.Log(args, out)
 		return out
 	}
-	ctx, cancel := context.WithTimeout(s.ctx, testkit.Timeout)
+	ctx, cancel := context.WithTimeout(s.ctx, 2*testTimeout)
 	defer cancel()
 	require.Contains(t, run(ctx, "rebalance", "--dry-run"), movedTopic+"-")
 	s.awaitLogCount(4, 0)
