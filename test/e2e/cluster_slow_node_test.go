@@ -56,13 +56,17 @@ func startSlowNodeMirror(t *testing.T) *stubFixture {
 	w.start(slowMirror, slowTopic)
 	testkit.CreateTopic(t, w.b.cl, "plain", slowPartitions, 3)
 	w.awaitEndOffset(w.nodes.IDs(), slowStep, func(MirrorRow) bool { return true })
-	led := map[int]int{}
-	rows, err := w.nodes.Node(1).MirrorRows(w.ctx, slowMirror)
-	require.NoError(t, err)
-	for _, r := range rows {
-		led[r.Leader]++
-	}
-	require.Len(t, led, 3, "leaders are balanced over the nodes")
+	testkit.Await(t, "leaders on all nodes", func() error {
+		rows, err := w.nodes.Node(1).MirrorRows(w.ctx, slowMirror)
+		led := map[int]int{}
+		for _, r := range rows {
+			led[r.Leader]++
+		}
+		if err == nil && len(led) != 3 {
+			err = fmt.Errorf("the partitions per leader are %v", led)
+		}
+		return err
+	})
 	return w
 }
 

@@ -83,7 +83,7 @@ func TestDeadOnlyReplicaDoesNotFillJournal(t *testing.T) {
 	s.script.Update(func(st *stub.State) { st.Topics["mirrored"].Partitions[0].Fill(20) })
 	s.viaNodes(alive, func(w *fixture) {
 		testkit.Await(w.t, "the mirror continues", func() error {
-			if end := w.destinationEnds("mirrored")[0].End; end != 40 {
+			if end := w.allEnds([]string{"mirrored"})["mirrored"][0].End; end != 40 {
 				return fmt.Errorf("the log ends at %d", end)
 			}
 			return nil
@@ -94,7 +94,7 @@ func TestDeadOnlyReplicaDoesNotFillJournal(t *testing.T) {
 
 	require.NoError(t, s.nodes.Start(s.ctx, dead))
 	require.NoError(t, Produce(ctx, s.nodes.Bootstrap(), "alone", Records{Count: 1, From: 6_000}))
-	require.Len(t, s.readValues(s.nodes.BootstrapOf(dead), "alone", 0, s.destinationEnds("alone")[0]), 6_001)
+	require.Len(t, s.readValues(s.nodes.BootstrapOf(dead), "alone", 0, s.allEnds([]string{"alone"})["alone"][0]), 6_001)
 	s.awaitReplicas(3, "busy", "mirrored")
 }
 

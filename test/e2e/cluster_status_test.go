@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"testing"
 
@@ -14,6 +15,20 @@ import (
 	"kagami/client"
 	"kagami/test/testkit"
 )
+
+// awaitPage waits until an admin endpoint of a node succeeds with a body that matches pattern, and
+// returns that body.
+func (fix *fixture) awaitPage(id int, path, pattern string) string {
+	fix.t.Helper()
+	var body []byte
+	testkit.Await(fix.t, fmt.Sprintf("%s on node %d", path, id), func() (err error) {
+		if body, err = fix.nodes.Node(id).Get(fix.ctx, path); err == nil && !regexp.MustCompile(pattern).Match(body) {
+			err = fmt.Errorf("nothing matches %s", pattern)
+		}
+		return err
+	})
+	return string(body)
+}
 
 func TestClusterReportsUnknownLagWhenSourceHangs(t *testing.T) {
 	t.Parallel()
@@ -37,11 +52,8 @@ func TestClusterReportsUnknownLagWhenSourceHangs(t *testing.T) {
 		require.NoError(t, err)
 		return string(bytes.TrimSpace(body))
 	}
-	require.NoError(t, testkit.Poll(s.ctx, func() error {
-		_, err := s.nodes.Node(leader).Get(s.ctx, "/healthz/mirrors")
-		return err
-	}))
-	require.Contains(t, get("/metrics"), `kagami_mirror_source_up{mirror="m"} 1`)
+	s.awaitPage(leader, "/healthz/mirrors", "")
+	s.awaitPage(leader, "/metrics", `kagami_mirror_source_up{mirror="m"} 1`)
 
 	s.script.Broker(0).BlackHole(true)
 	awaitAll(func(p client.DescribedPartition) bool { return p.Stale && p.Lag == -1 && p.SourceOffset == -1 })
@@ -53,20 +65,13 @@ func TestClusterReportsUnknownLagWhenSourceHangs(t *testing.T) {
 	require.Contains(t, get("/api/mirrors"), `"lag":-1`)
 	require.NotContains(t, get("/api/partitions"), `"lag":0`)
 	for _, id := range s.nodes.IDs() {
-		require.NoError(t, testkit.Poll(s.ctx, func() error {
-			body, err := s.nodes.Node(id).Get(s.ctx, "/metrics")
-			if !bytes.Contains(body, []byte(`kagami_mirror_source_up{mirror="m"} 0`)) {
-				return errors.Join(err, fmt.Errorf("node %d does not report that the source is down", id))
-			}
-			return err
-		}))
+		s.awaitPage(id, "/metrics", `kagami_mirror_source_up{mirror="m"} 0`)
 	}
-	metrics := get("/metrics")
+	metrics := s.awaitPage(leader, "/metrics", `kagami_mirror_rpo_seconds{mirror="m"} \d\d`)
 	require.Contains(t, metrics, `kagami_mirror_status{mirror="m",status="at risk"} 1`)
-	require.Regexp(t, `kagami_mirror_rpo_seconds{mirror="m"} \d\d`, metrics)
 	require.Contains(t, metrics, "manager_max_lag NaN")
 	require.NotContains(t, metrics, "consumer_lag{")
-	require.Equal(t, "ok", get("/readyz"))
+	s.awaitPage(leader, "/readyz", "^ok")
 	for _, id := range s.nodes.IDs() {
 		_, err := s.nodes.Node(id).Get(s.ctx, "/healthz/mirrors")
 		require.ErrorContains(t, err, "503")

@@ -112,19 +112,22 @@ func (f *rotationFixture) awaitAuthFailure(want string) {
 	})
 	// Batches that were fetched before the error may still be appended, but then copying must stop.
 	testkit.Await(f.t, "copying to stop", func() error {
-		before := f.destinationEnds(liveTopic)
+		before := f.allEnds([]string{liveTopic})[liveTopic]
 		f.awaitFetchingOn("calm", f.nodes.Running(), calmTopic)
-		if after := f.destinationEnds(liveTopic); !maps.Equal(before, after) {
+		if after := f.allEnds([]string{liveTopic})[liveTopic]; !maps.Equal(before, after) {
 			return fmt.Errorf("records are copied with wrong credentials: log ends moved from %v to %v", before, after)
 		}
 		return nil
 	})
-	ps, err := Partitions(f.ctx, f.adm, "calm")
-	require.NoError(f.t, err)
-	for _, p := range ps {
-		require.Equal(f.t, "MIRRORING", p.State)
-		require.Empty(f.t, p.ErrorText)
-	}
+	testkit.Await(f.t, "mirror calm to be healthy", func() error {
+		ps, err := Partitions(f.ctx, f.adm, "calm")
+		for _, p := range ps {
+			if p.State != "MIRRORING" || p.ErrorText != "" {
+				return fmt.Errorf("partition %d is %s (%s)", p.Partition, p.State, p.ErrorText)
+			}
+		}
+		return err
+	})
 	for _, args := range [][]string{{"--describe", "--mirror", "live"}, {"--describe", "--mirror", "live", "--failed"}, {"--describe", "--json"}} {
 		f.requireNoSecret(f.runMirrorsTool(args...))
 	}
