@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 // toolsRun tests the command-line tools of one Kafka release.
@@ -240,6 +241,7 @@ func (tr toolsRun) testProducerPerf(t *testing.T) string {
 	require.Contains(t, perf(), "1000 records sent")
 	require.Len(t, tr.readBack(t, topic, uncommitted), 1000)
 	require.Contains(t, perf("--transactional-id", tr.topic, "--transaction-duration-ms", "100"), "1000 records sent")
+	testkit.Await(t, "the last transaction markers", func() error { return tr.side.checkNoOpenTransaction(tr.ctx, topic) })
 	require.Len(t, tr.readBack(t, topic, committed), 2000, "its transactions are committed")
 	return works
 }
