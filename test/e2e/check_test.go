@@ -32,6 +32,7 @@ func TestCheckFindsMissingACLsOnKafka(t *testing.T) {
 		})
 		return res
 	}
+	awaitOutput("SCRAM users cannot be compared with this cluster's: DESCRIBE is missing")
 	for _, step := range []struct {
 		problem string
 		fix     aclBinding
