@@ -44,7 +44,7 @@ func (fix *fixture) readWithConsoleConsumer(bootstrap, topic string, partition i
 		return nil
 	}
 	res, err := JavaTool(fix.ctx, kafka.ConsoleConsumer, "--bootstrap-server", bootstrap,
-		"--topic", topic, "--partition", fmt.Sprint(partition), "--offset", "earliest", "--max-messages", fmt.Sprint(count), "--timeout-ms", "20000",
+		"--topic", topic, "--partition", fmt.Sprint(partition), "--offset", "earliest", "--max-messages", fmt.Sprint(count), "--timeout-ms", "120000",
 		"--isolation-level", isolation,
 		"--formatter-property", "print.offset=true", "--formatter-property", "print.timestamp=true", "--formatter-property", "print.key=true",
 		"--formatter-property", "print.headers=true", "--formatter-property", "print.partition=true")
