@@ -44,7 +44,7 @@ func startMirroringCluster(t *testing.T, settings ...string) (c *nodetest.Cluste
 	mirrors, cl, adm := c.Connect(1)
 	testkit.CreateTopic(t, cl, "t", 1, 3)
 	nodetest.CreateTopic(t, source.cl, "u", 1, 0, nil)
-	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &source.address}))
+	nodetest.CreateMirror(t, mirrors, "m", map[string]*string{"bootstrap.servers": &source.address})
 	nodetest.StartTopics(t, mirrors, source.node, "m", "u")
 	commitGroupOffset(t, adm, "t", 1)
 	produceToBoth(t, c.Nodes[1].Kafka(), source, "ab", "ab", "ab")

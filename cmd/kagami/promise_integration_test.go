@@ -77,9 +77,9 @@ func (r *promiseRun) start(threeNodes bool) {
 	}
 	mirrors, cl, _ := nodetest.Connect(r.t, r.address)
 	r.dst = cl
-	require.NoError(r.t, mirrors.CreateClusterMirror(r.t.Context(), "m", map[string]*string{
+	nodetest.CreateMirror(r.t, mirrors, "m", map[string]*string{
 		"bootstrap.servers": new(r.source.links[1].Addr() + "," + r.source.links[2].Addr()), "mirror.topics.include": new(r.prefix + ".*"),
-	}))
+	})
 }
 
 func (r *promiseRun) run() {

@@ -40,7 +40,7 @@ func (s *site) start() {
 
 func (s *site) createMirrorOf(source *site) {
 	s.t.Helper()
-	require.NoError(s.t, s.mirrors.CreateClusterMirror(s.t.Context(), "m", map[string]*string{"bootstrap.servers": &source.address}))
+	nodetest.CreateMirror(s.t, s.mirrors, "m", map[string]*string{"bootstrap.servers": &source.address})
 }
 
 // runTool runs kafka-cluster-mirrors and requires the exit code wantCode. It returns standard

@@ -55,7 +55,7 @@ func bootstrapAndCrash(c *nodetest.Cluster, id messages.NodeID) membership.Boots
 // initializes the metadata, and the first one joins later.
 func TestClusterFormsWithoutBootstrapNode(t *testing.T) {
 	t.Parallel()
-	c := nodetest.NewCluster(t, []messages.NodeID{1, 2, 3}, "kagami.cluster.node.timeout.ms=1000")
+	c := nodetest.NewCluster(t, []messages.NodeID{1, 2, 3}, "kagami.cluster.node.timeout.ms=2500")
 	started := c.StartAsync(2, 3)
 	formed := bootstrapAndCrash(c, 1)
 	require.NoError(t, <-started)
@@ -73,7 +73,7 @@ func TestClusterFormsWithoutBootstrapNode(t *testing.T) {
 // forms once it restarts with its original directory.
 func TestClusterWaitsForBootstrapNodeWithData(t *testing.T) {
 	t.Parallel()
-	c := nodetest.NewCluster(t, nil, "kagami.cluster.node.timeout.ms=1000")
+	c := nodetest.NewCluster(t, nil, "kagami.cluster.node.timeout.ms=2500")
 	c.Start(1)
 	_, cl, _ := c.Connect(1)
 	nodetest.CreateTopic(t, cl, "t", 3, 10, nil)

@@ -168,7 +168,7 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 
 	bootstrap := src.Kafka()
 	mirror := func(name, topic, rules string) {
-		require.NoError(t, adm.CreateClusterMirror(t.Context(), name, map[string]*string{"bootstrap.servers": &bootstrap, "mirror.acl.include": &rules}))
+		nodetest.CreateMirror(t, adm, name, map[string]*string{"bootstrap.servers": &bootstrap, "mirror.acl.include": &rules})
 		nodetest.StartTopics(t, adm, src, name, topic)
 	}
 	mirror("some", "t", "TOPIC")

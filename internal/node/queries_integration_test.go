@@ -25,7 +25,7 @@ func startMirroringCluster(t *testing.T, partitions int32, options ...string) (*
 	c := nodetest.StartCluster(t, options...)
 	adm, _, _ := c.Connect(1)
 	bootstrap := src.Kafka()
-	require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
+	nodetest.CreateMirror(t, adm, "m", map[string]*string{"bootstrap.servers": &bootstrap})
 	nodetest.StartTopics(t, adm, src, "m", "t")
 	testkit.Await(t, "all partitions mirror", func() error {
 		for id := range c.Nodes {

@@ -38,7 +38,7 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 	c.Start(1, 2, 3)
 	writeSecrets(t, c.Nodes[1].Kafka(), "m")
 	adm, _, _ := nodetest.Connect(t, c.Nodes[1].Kafka())
-	require.NoError(t, adm.CreateClusterMirror(t.Context(), "fill", map[string]*string{"bootstrap.servers": new("127.0.0.1:1")}))
+	nodetest.CreateMirror(t, adm, "fill", map[string]*string{"bootstrap.servers": new("127.0.0.1:1")})
 	first, second := newSecretsKey(t), newSecretsKey(t)
 	scanner := secretScanner(t, c.Nodes[1], map[string]string{"first key": first, "second key": second})
 	require.NotEmpty(t, scanner.ScanDir(t, c.Dir), "the scanner must find unencrypted secrets")

@@ -116,7 +116,8 @@ func (c *Cluster) Settings(id messages.NodeID, overrides ...string) []string {
 	for _, p := range slices.Sorted(maps.Keys(c.Peers)) {
 		peers = append(peers, fmt.Sprintf("%d@%s", p, c.Peers[p]))
 	}
-	out := Settings(c.DataDir(id), fmt.Sprint("node.id=", id), "kagami.journal.checkpoint.interval.ms=200", "kagami.journal.sync.interval.ms=60000")
+	out := Settings(c.DataDir(id), fmt.Sprint("node.id=", id), "kagami.journal.checkpoint.interval.ms=200", "kagami.journal.sync.interval.ms=60000",
+		"kagami.cluster.node.timeout.ms=7500") // these nodes never crash, so a missed heartbeat only means a busy machine
 	if len(peers) > 0 {
 		out = append(out, "cluster.peers="+strings.Join(peers, ","))
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -93,6 +94,23 @@ func (p *Pair) StoreStuckHandback(password string) {
 // WriteDestination tries to produce one record to the destination.
 func (p *Pair) WriteDestination(topic string) error {
 	return p.DstClient.ProduceSync(p.T.Context(), &kgo.Record{Topic: topic, Key: []byte("k")}).FirstErr()
+}
+
+// CreateMirror creates a mirror. It repeats a request that times out because the controller changes.
+func CreateMirror(t *testing.T, dst *client.Client, name string, configs map[string]*string) {
+	t.Helper()
+	var err error
+	timedOut := false
+	testkit.Await(t, "the controller to create mirror "+name, func() error {
+		if err = dst.CreateClusterMirror(t.Context(), name, configs); errors.Is(err, kerr.RequestTimedOut) {
+			timedOut = true
+			return err
+		}
+		return nil
+	})
+	if !timedOut || !errors.Is(err, messages.ErrMirrorExists) {
+		require.NoError(t, err)
+	}
 }
 
 // StartTopics starts mirroring topics, with the IDs and partition counts that they have on src.
