@@ -105,7 +105,7 @@ func TestOneFullDiskOfThreeStopsOnlyItsReplicas(t *testing.T) {
 	awaitWarnings(1)
 
 	nodetest.Produce(t, cl, "t", 5) // small appends, which normally travel through the journal
-	require.NotEqual(t, full, leader())
+	testkit.Eventually(t, func() bool { return leader() != full }, "node 1 learns of the new leader")
 	require.EqualValues(t, 1, stored.Log().End(), "the full disk stores no more records")
 
 	// With two full disks there is no majority.

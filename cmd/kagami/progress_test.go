@@ -47,6 +47,12 @@ func TestFailoverSkipsNoWorkUnlessTheLatestOffsetsAreChosen(t *testing.T) {
 			commitGroupOffset(t, a.adm, "t", 12)
 			b.awaitStatus(exitFailed, "topic out: partition 0 is behind the source")
 			b.awaitStatus(exitFailed, "group g: newer offsets are known")
+			testkit.Await(t, "a round that has seen all 7 results", func() error {
+				if _, out := b.tryKagami("", "status --json"); !strings.Contains(out, `"lastKnownLag":7`) {
+					return errors.New(out)
+				}
+				return nil
+			})
 			nodetest.Stop(t, a.node)
 
 			b.kagami(exitOK, "", "failover --yes "+option, "without --latest:", "with --latest:", " 7, and any written since")

@@ -42,6 +42,7 @@ func TestThreeNodesCreateAndCheckOneMirror(t *testing.T) {
 	mirrors, _, _ := c.Connect(1)
 	_, err = mirrors.StopMirrorTopics(t.Context(), "m", []string{"t"}, "t")
 	require.NoError(t, err)
+	testkit.Eventually(t, func() bool { return c.Nodes[1].Store.Image().Topic("t").Desired == messages.DesiredStopped })
 	ensureOnAll()
 	require.Equal(t, messages.DesiredStopped, c.Nodes[1].Store.Image().Topic("t").Desired)
 

@@ -58,26 +58,33 @@ func TestQueriesSeeTheWholeClusterFromAnyNode(t *testing.T) {
 		return rows.([]node.Row)
 	}
 	for id := range c.Nodes {
-		m := one(id, "mirrors")
-		require.Len(t, m, 1)
-		require.Equal(t, map[string]int32{"MIRRORING": 6}, m[0]["states"], "node %d", id)
-		require.Equal(t, true, m[0]["reachable"], "node %d: %v", id, m[0])
-		nodes := one(id, "nodes")
-		require.Len(t, nodes, 3)
-		controllers, leaders := 0, 0
-		for _, n := range nodes {
-			require.Equal(t, true, n["live"])
-			require.Len(t, n["applied"], 2, "the metadata shard and one data shard")
-			if leaders += n["leaders"].(int); n["controller"] == true {
-				controllers++
+		testkit.Await(t, fmt.Sprint("a complete view from node ", id), func() error {
+			m := one(id, "mirrors")
+			require.Len(t, m, 1)
+			if fmt.Sprint(m[0]["states"]) != "map[MIRRORING:6]" || m[0]["reachable"] != true {
+				return fmt.Errorf("the mirror is %v", m[0])
 			}
-		}
-		require.Equal(t, []int{1, 6 + 3}, []int{controllers, leaders})
-		seen := map[any]bool{}
-		for _, r := range one(id, "actors") {
-			seen[r["node"]] = true
-		}
-		require.Len(t, seen, 3)
+			nodes := one(id, "nodes")
+			require.Len(t, nodes, 3)
+			controllers, leaders := 0, 0
+			for _, n := range nodes {
+				// A node applies the metadata shard and one data shard.
+				if applied, _ := n["applied"].(map[string]uint64); n["live"] != true || len(applied) != 2 {
+					return fmt.Errorf("a node is %v", n)
+				}
+				if leaders += n["leaders"].(int); n["controller"] == true {
+					controllers++
+				}
+			}
+			seen := map[any]bool{}
+			for _, r := range one(id, "actors") {
+				seen[r["node"]] = true
+			}
+			if controllers != 1 || leaders != 6+3 || len(seen) != 3 {
+				return fmt.Errorf("%d controllers, %d leaders, and actors on %v", controllers, leaders, seen)
+			}
+			return nil
+		})
 	}
 	// Queries still succeed with a dead node, and mark its rows unreachable.
 	c.Stop(3)

@@ -80,6 +80,17 @@ func readCommitted(t *testing.T, topic string, partitions int32, seeds ...string
 	return out
 }
 
+// awaitCommitted waits until readCommitted returns want for the topic.
+func awaitCommitted(t *testing.T, want [][]string, topic, seed string) {
+	t.Helper()
+	testkit.Await(t, "the committed records of "+topic, func() error {
+		if got := readCommitted(t, topic, int32(len(want)), seed); !slices.EqualFunc(got, want, slices.Equal) {
+			return fmt.Errorf("%v, want %v", got, want)
+		}
+		return nil
+	})
+}
+
 // A transactional consume-transform-produce loop outputs each record exactly once across node
 // restarts.
 func TestTxnOutputIsExactlyOnceAcrossRestarts(t *testing.T) {
@@ -290,7 +301,7 @@ func TestMirrorTopicAcceptsTxnsOnlyAfterStop(t *testing.T) {
 	}
 	p.AwaitCaughtUp("t")
 	before := readCommitted(t, "t", 2, p.Src.Kafka())
-	require.Equal(t, before, readCommitted(t, "t", 2, p.Dst.Kafka()))
+	awaitCommitted(t, before, "t", p.Dst.Kafka())
 
 	dstProducer := txnClient(t, "here", time.Minute, p.Dst.Kafka())
 	require.ErrorIs(t, writeTxn(ctx, dstProducer, "t", 2, "refused", true), kerr.PolicyViolation)
@@ -318,12 +329,7 @@ func TestMirrorTopicAcceptsTxnsOnlyAfterStop(t *testing.T) {
 	for n := range before {
 		before[n] = append(before[n], "plain", "ours")
 	}
-	testkit.Await(t, "what is committed after the stop", func() error {
-		if got := readCommitted(t, "t", 2, p.Dst.Kafka()); !slices.EqualFunc(got, before, slices.Equal) {
-			return fmt.Errorf("%v, want %v", got, before)
-		}
-		return nil
-	})
+	awaitCommitted(t, before, "t", p.Dst.Kafka())
 
 	nodetest.CreateTopic(t, p.DstClient, "own", 1, 0, nil)
 	require.NoError(t, dstProducer.BeginTransaction())

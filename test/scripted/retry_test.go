@@ -132,7 +132,7 @@ func TestStopCancelsPendingRetry(t *testing.T) {
 	})
 	w.mirrorAndAwait(topic)
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(largeBatch(p, bulk)) })
-	w.awaitStoredState(topic, "FAILED/MIRRORING/1")
+	w.awaitFailed(topic, 0, "file too large")
 	end := w.endOffset(topic, 0)
 	w.stop(topic)
 	require.Equal(t, "STOPPED/UNKNOWN/0", lastState(w.storedStates(topic, 0)).String())
