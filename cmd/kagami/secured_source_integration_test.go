@@ -29,7 +29,7 @@ func TestMirrorAndVerifyWithMinimumACLs(t *testing.T) {
 	a := nodetest.NewAuthority(t)
 	src := nodetest.Start(t, t.TempDir(), append(nodetest.AllListeners(t, a), "connections.max.reauth.ms=1000")...)
 	dst := nodetest.Start(t, t.TempDir())
-	admin := nodetest.Dial(t, src.Addr("BOTH"), nodetest.Plain("admin", "admin-4711"), kgo.DialTLSConfig(a.ClientTLS("")), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	admin := testkit.Client(t, src.Addr("BOTH"), nodetest.Plain("admin", "admin-4711"), kgo.DialTLSConfig(a.ClientTLS("")), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	nodetest.CreateTopic(t, admin, "t", 1, 30, nil)
 	_, err := kadm.NewClient(admin).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "mirror", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "mirror-4711"}})
 	require.NoError(t, err)

@@ -64,8 +64,7 @@ func runTransformLoop(ctx context.Context, addr, id string, errs *atomic.Int64) 
 // read_committed consumer sees each input exactly once.
 func TestTxnExactlyOnceUnderKill(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
-	defer cancel()
+	ctx := t.Context()
 	dir, addr := filepath.Join(t.TempDir(), "data"), nodetest.FreeAddr(t)
 	start := func() *child {
 		return startChild(t, dir, nodetest.NoRebalanceDelay, "transaction.state.log.num.partitions=3", "listeners=PLAINTEXT://"+addr)

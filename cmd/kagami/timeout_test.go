@@ -28,14 +28,14 @@ func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
 		"kafka-cluster-mirrors": "--stop --mirror m --topics t --wait", "kafka-acls": "--list",
 		"kafka-configs": "--describe --entity-type topics --entity-name t", "kafka-dump-log": "--mirror-state-decoder",
 	}
-	lines := []string{"status --wait 2s --bootstrap-server"}
+	lines := []string{"status --wait 6s --bootstrap-server"}
 	var collect func(cmd *cobra.Command)
 	collect = func(cmd *cobra.Command) {
 		for _, child := range cmd.Commands() {
 			collect(child)
 		}
 		name := strings.TrimPrefix(cmd.CommandPath(), "kagami ")
-		switch line := name + " " + required[name] + " --timeout 2s"; {
+		switch line := name + " " + required[name] + " --timeout 6s"; {
 		case cmd.HasSubCommands():
 		case cmd.Flag("admin") != nil:
 			lines = append(lines, line+" --admin")
@@ -60,7 +60,7 @@ func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
 	}
 	for range lines {
 		r := <-results
-		if r.code == exitOK || !strings.Contains(r.output, "timed out after 2s") || !strings.Contains(r.output, r.address) {
+		if r.code == exitOK || !strings.Contains(r.output, "timed out after 6s") || !strings.Contains(r.output, r.address) {
 			t.Errorf("%s: exit code %d: %s", r.line, r.code, r.output)
 		}
 	}

@@ -106,10 +106,17 @@ func TestJoiningSecuredClusterRequiresTLSAndPassword(t *testing.T) {
 		"no TLS":   {"cluster.tls.ca.file=", "cluster.tls.certificate.file=", "cluster.tls.key.file="},
 	} {
 		t.Run(name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+			waits := func() int {
+				return c.Logs.FilterMessage("waiting to join or bootstrap the cluster").FilterField(zap.Int32("test_node", 4)).Len()
+			}
+			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			err := c.TryStartContext(ctx, 4, foreign...)
-			require.ErrorIs(t, err, context.DeadlineExceeded)
+			before, ended := waits(), make(chan error, 1)
+			go func() { ended <- c.TryStartContext(ctx, 4, foreign...) }()
+			testkit.Eventually(t, func() bool { return waits() > before }, "node 4 tries to join")
+			defer time.AfterFunc(3*time.Second, cancel).Stop()
+			err := <-ended
+			require.ErrorIs(t, err, context.Canceled)
 			require.ErrorContains(t, err, "bootstrap cluster")
 		})
 	}

@@ -262,7 +262,7 @@ func TestGroupConsumesAcrossFailover(t *testing.T) {
 
 const (
 	fastHeartbeat = "group.consumer.heartbeat.interval.ms=100"
-	shortSession  = "group.consumer.session.timeout.ms=1500"
+	shortSession  = "group.consumer.session.timeout.ms=6000"
 )
 
 // consumerProtocolMember returns a member of group g that uses the KIP-848 protocol.

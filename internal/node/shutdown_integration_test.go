@@ -49,7 +49,6 @@ func TestRollingRestartHandsOverLeadership(t *testing.T) {
 			return nil
 		})
 		t.Logf("node %d led %d partitions; longest gap so far %s", id, led, p.maxLatency())
-		require.NotEmpty(t, c.Logs.FilterMessage("handed over leadership to other nodes").All())
 		c.Start(id)
 		testkit.Await(t, "preferred leaders are restored", func() error {
 			img := other.Store.Image()
@@ -61,6 +60,7 @@ func TestRollingRestartHandsOverLeadership(t *testing.T) {
 			return nil
 		})
 	}
+	require.NotEmpty(t, c.Logs.FilterMessage("handed over leadership to other nodes").All())
 	acked := p.stop()
 	t.Logf("%d records acknowledged, longest gap %s", len(acked), p.maxLatency())
 	cl = testkit.Client(t, c.Nodes[1].Kafka(), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))

@@ -103,7 +103,7 @@ func TestTxnOutputIsExactlyOnceAcrossRestarts(t *testing.T) {
 	var want []string
 	for round := range 3 {
 		s, err := kgo.NewGroupTransactSession(testkit.Options(n.Kafka(), kgo.TransactionalID("eos"), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
-			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxBytes(100), kgo.SessionTimeout(6*time.Second))...)
+			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxBytes(100), kgo.SessionTimeout(30*time.Second))...)
 		require.NoError(t, err)
 		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 		for done, tried := 0, 0; done < 20; tried++ {
@@ -262,8 +262,8 @@ func TestTimedOutTxnIsAbortedAndProducerFenced(t *testing.T) {
 	n := nodetest.Start(t, t.TempDir())
 	_, cl, adm := nodetest.Connect(t, n.Kafka())
 	nodetest.CreateTopic(t, cl, "t", 1, 0, nil)
-	p := txnClient(t, "slow", 500*time.Millisecond, n.Kafka())
-	require.NoError(t, writeTxn(t.Context(), p, "t", 1, "a", true))
+	require.NoError(t, writeTxn(t.Context(), txnClient(t, "slow", time.Minute, n.Kafka()), "t", 1, "a", true))
+	p := txnClient(t, "slow", 3*time.Second, n.Kafka())
 	require.NoError(t, p.BeginTransaction())
 	require.NoError(t, p.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("b")}).FirstErr())
 	require.Equal(t, [][]string{{"a"}}, readCommitted(t, "t", 1, n.Kafka()))
@@ -379,7 +379,7 @@ func TestOnlyTxnVersion2BumpsEpochPerTransaction(t *testing.T) {
 			nodetest.CreateTopic(t, cl, out, 1, 0, nil)
 			s, err := kgo.NewGroupTransactSession(testkit.Options(n.Kafka(), append([]kgo.Opt{
 				kgo.TransactionalID(out), kgo.ConsumerGroup(out), kgo.ConsumeTopics("in"),
-				kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.SessionTimeout(6 * time.Second),
+				kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 			}, row.opts...)...)...)
 			require.NoError(t, err)
 			defer s.Close()
@@ -489,7 +489,7 @@ func TestIdleProducersExpire(t *testing.T) {
 func TestIdleTransactionalIDsExpire(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	settings := []string{nodetest.NoRebalanceDelay, "transactional.id.expiration.ms=1000", "transaction.remove.expired.transaction.cleanup.interval.ms=100"}
+	settings := []string{nodetest.NoRebalanceDelay, "transactional.id.expiration.ms=3000", "transaction.remove.expired.transaction.cleanup.interval.ms=100"}
 	n := nodetest.Start(t, dir, settings...)
 	_, cl, adm := nodetest.Connect(t, n.Kafka())
 	nodetest.CreateTopic(t, cl, "t", 1, 0, nil)

@@ -23,6 +23,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"kagami/test/testkit"
 )
 
 // newServerTLS returns a server TLS config for 127.0.0.1 and its PEM certificate.
@@ -43,7 +45,10 @@ func listenWithFullBacklog(t *testing.T, addr string) {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, syscall.Close(fd)) })
 	require.NoError(t, syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1))
-	require.NoError(t, syscall.Bind(fd, &syscall.SockaddrInet4{Port: to.Port, Addr: [4]byte(to.IP.To4())}))
+	// A child process that another test is starting keeps a closed listener open until its exec.
+	testkit.Await(t, "the port is free", func() error {
+		return syscall.Bind(fd, &syscall.SockaddrInet4{Port: to.Port, Addr: [4]byte(to.IP.To4())})
+	})
 	require.NoError(t, syscall.Listen(fd, 0))
 	for range 8 {
 		c, err := net.DialTimeout("tcp4", addr, 100*time.Millisecond)
