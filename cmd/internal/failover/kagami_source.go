@@ -30,6 +30,9 @@ import (
 // That attempt is made even if the user has interrupted the command.
 const liftTimeout = 10 * time.Second
 
+// fenceTimeout limits the request that sets the fence, which an interrupt does not cancel either.
+const fenceTimeout = 30 * time.Second
+
 // supportsFence reports whether a cluster is Kagami, which is the case if it serves Kagami's own
 // PlanMirrorStart request.
 func supportsFence(ctx context.Context, cl *kgo.Client) (bool, error) {
@@ -92,6 +95,11 @@ func (s *switchover) setFence(ctx context.Context, topics []string) (added int, 
 		}
 	}
 	topics = slices.DeleteFunc(slices.Clone(topics), func(topic string) bool { return reversed[topic] || fences[topic] != "" })
+	// Wait for the response even after a timeout or an interrupt. An abandoned request could set the
+	// fence after liftFence has looked for it.
+	defer deadline.Pause(ctx)()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), fenceTimeout)
+	defer cancel()
 	if err := s.alterFence(ctx, topics, kadm.AlterConfig{Op: kadm.SetConfig, Name: config.MirrorWriteFence, Value: new(s.fenceValue())}); err != nil {
 		return 0, fmt.Errorf("fence writes on the source: %w", err)
 	}
