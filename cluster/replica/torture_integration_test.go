@@ -339,6 +339,8 @@ func (tor *torture) restartAll() {
 // firstMismatch describes the first node or replica that is not in its expected final state, or
 // returns "".
 func (tor *torture) firstMismatch() string {
+	noWait, cancel := context.WithCancel(tor.t.Context())
+	cancel()
 	for _, n := range tor.nodes {
 		run := n.run.Load()
 		if run == nil {
@@ -350,7 +352,11 @@ func (tor *torture) firstMismatch() string {
 		if why := run.pendingWork(); why != "" {
 			return fmt.Sprintf("node %d: %s", n.id, why)
 		}
-		for _, t := range run.store.Image().Topics() {
+		img := run.store.Image()
+		if err := run.replicas.WaitOpened(noWait, img.Offset()); err != nil {
+			return fmt.Sprintf("node %d: %v", n.id, err)
+		}
+		for _, t := range img.Topics() {
 			for i, p := range t.Partitions {
 				if !slices.Contains(p.Replicas, n.id) {
 					continue
@@ -377,10 +383,12 @@ func (tor *torture) diffFromOracle(n *tortureNode, r *Replica) string {
 	defer o.mu.Unlock()
 	want := tor.oracle.latestState(r.key)
 	got := o.local.state
-	// A partition's only replica cannot tell whether the journal messages that it missed had
-	// records for it, so it waits for an operator. If the reference model shows that the partition
-	// never had an operation, mark it as newly created, which lets the replica start empty.
-	o.created = o.created || want == journal.NewState()
+	// A replica without state cannot tell whether the journal messages that it missed had records
+	// for it. If no peer has any state either, it waits for an operator. Let it start empty if the
+	// reference model shows that the partition never had an operation.
+	if want == journal.NewState() && o.hasNoStateLocked() && !journal.StartsEmpty(r.key, o.shard.Covered(), false) {
+		o.status = buffering
+	}
 	if o.status != inSync || got.Generation != want.Generation || got.LogEnd != want.LogEnd || got.Mode != want.Mode ||
 		got.LogStart < want.LogStart || got.Epoch != want.Epoch || o.local.log.End() != want.LogEnd {
 		tor.markFailed(r.key, r.tp.String())

@@ -161,7 +161,8 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 		cancel()
 		if e == nil {
 			n.x.copied.Add(1)
-			if n.x.faultChance(3) {
+			// A crash waits for the node's repairs, so two repairs must not crash each other's node.
+			if n.x.faultChance(3) && n.crashing.Load() == 0 {
 				n.x.nodes[id-1].crash()
 			}
 			return p, nil
