@@ -110,7 +110,7 @@ func (c *testCluster) awaitEnds(reference messages.NodeID, topic string) {
 		}
 		testkit.Eventually(c.t, func() bool {
 			r, err := n.replicas.Get(messages.TopicPartition{Topic: topic})
-			return err == nil && r.order.ready() && r.order.State().LogEnd == want.LogEnd && r.Log().End() == want.LogEnd
+			return err == nil && r.order.ready() && r.State().End == want.LogEnd && r.Log().End() == want.LogEnd
 		}, "node %d of %s: %d", id, topic, want.LogEnd)
 	}
 }

@@ -178,7 +178,7 @@ func TestReplicatedLogRecoversFromFailedFsync(t *testing.T) {
 				if name == "t" {
 					s.awaitEqual(1, "t")
 				}
-				n.crash()
+				n.kill()
 				n.start()
 				n.awaitLeader(name)
 				require.EqualValues(t, 4, n.get(name).State().End)

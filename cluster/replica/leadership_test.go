@@ -42,6 +42,7 @@ func TestLeadershipVersionTracksChanges(t *testing.T) {
 	for _, st := range s.streams {
 		st.Stall(true)
 	}
+	s.nodes[1].clock.SetAhead(2 * isolatedAfter)
 	testkit.Eventually(t, func() bool { return !one.Leads() && one.LeadershipVersion() == 4 })
 	for _, st := range s.streams {
 		st.Stall(false)
@@ -56,7 +57,7 @@ func TestLeadershipResumesAfterBriefIsolation(t *testing.T) {
 	s.createTopic("t", 7, 1, 2)
 	one := s.nodes[1].get("t")
 	testkit.Eventually(t, one.Leads)
-	s.nodes[1].clock.SetAhead(2 * time.Hour)
+	s.nodes[1].clock.SetAhead(2 * isolatedAfter)
 	one.publishState()
 	s.nodes[1].clock.SetAhead(0)
 	require.Equal(t, uint64(2), one.LeadershipVersion())
@@ -130,7 +131,7 @@ func TestClaimIsRetriedWhenIsolationEnds(t *testing.T) {
 	sh := s.nodes[2].journal.shardOf(two.Key())
 	st := s.streams[sh.id]
 	st.Stall(true)
-	s.nodes[2].clock.SetAhead(2 * time.Hour)
+	s.nodes[2].clock.SetAhead(2 * isolatedAfter)
 	s.nodes[2].journal.Heartbeat()
 	require.True(t, sh.Isolated())
 

@@ -128,15 +128,7 @@ func TestTopicCreatedAfterTrimStartsEmpty(t *testing.T) {
 	for range 20 {
 		s.nodes[1].append("t", "b")
 	}
-	testkit.Eventually(t, func() bool { // wait until every shard has messages to trim
-		for id, st := range s.streams {
-			if _, last, _ := st.Bounds(t.Context()); id != journal.MetadataShard && s.nodes[1].journal.shards[id].Applied() < 30 || last < 30 {
-				return false
-			}
-		}
-		return true
-	})
-	s.nodes[1].trimAll()
+	s.nodes[1].trimPast()
 	for i, name := range []string{"u", "v", "w", "x"} {
 		s.nodes[1].createTopic(name, byte(20+i), 2, 3)
 	}
@@ -150,5 +142,5 @@ func TestTopicCreatedAfterTrimStartsEmpty(t *testing.T) {
 			return err == nil && r.order.ready() && r.order.State().LogEnd == 1
 		}, name)
 	}
-	require.Positive(t, s.nodes[2].journal.Shard(0).Stats().Gaps, "node 2 must have skipped a gap")
+	testkit.Eventually(t, func() bool { return s.nodes[2].journal.Shard(0).Stats().Gaps > 0 }, "node 2 must have skipped a gap")
 }

@@ -3,7 +3,6 @@ package replica
 import (
 	"context"
 	"errors"
-	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -63,15 +62,6 @@ func (l *brokenLog) RecoveryPoint() int64 {
 	return l.Log.RecoveryPoint()
 }
 
-// crash stops the node and discards everything that its clean shutdown wrote.
-func (n *clusterNode) crash() {
-	n.s.t.Helper()
-	was := n.s.t.TempDir()
-	require.NoError(n.s.t, os.CopyFS(was, os.DirFS(n.dir)))
-	n.stop()
-	n.dir = was
-}
-
 // firstNeededSequence returns the first journal sequence that the node would need after a crash, in
 // the shard of the topic with the given ID.
 func (n *clusterNode) firstNeededSequence(id byte) uint64 {
@@ -79,12 +69,12 @@ func (n *clusterNode) firstNeededSequence(id byte) uint64 {
 	return n.journal.shardOf(key).firstNeededSequence()
 }
 
-// advanceAndCheckpoint waits until every journal shard has delivered a few more messages, such as
-// heartbeats, and then checkpoints the node.
+// advanceAndCheckpoint waits until every journal shard has delivered a few messages beyond the
+// current end of its stream, such as heartbeats, and then checkpoints the node.
 func (n *clusterNode) advanceAndCheckpoint() {
 	n.s.t.Helper()
 	for id, s := range n.journal.shards {
-		at := s.Applied()
+		_, at, _ := n.s.streams[id].Bounds(n.s.t.Context())
 		testkit.Eventually(n.s.t, func() bool { return s.Applied() > at+2 }, "shard %d", id)
 	}
 	require.NoError(n.s.t, n.journal.Checkpoint())
@@ -139,7 +129,7 @@ func TestUnopenedSoleReplicaBlocksJournalTrim(t *testing.T) {
 	n.append("t", "and that")
 	want := n.logBytes("t")
 
-	n.crash()
+	n.kill()
 	name := "t"
 	n.broken.unopened.Store(&name)
 	n.start()
@@ -245,7 +235,7 @@ func TestUnopenedReplicaWithPeerAllowsJournalTrim(t *testing.T) {
 	s.nodes[2].append("t", "not checkpointed")
 	s.awaitEqual(2, "t")
 
-	n.crash()
+	n.kill()
 	name := "t"
 	n.broken.unopened.Store(&name)
 	n.start()

@@ -47,6 +47,9 @@ type testCluster struct {
 
 const testShards = 3
 
+// isolatedAfter is so long that only a test that advances a node's clock isolates the node.
+const isolatedAfter = time.Hour
+
 func newTestCluster(t *testing.T, nodes ...messages.NodeID) *testCluster {
 	t.Helper()
 	return (&testCluster{t: t}).startNodes(nodes...)
@@ -69,6 +72,10 @@ func (c *testCluster) startNodes(nodes ...messages.NodeID) *testCluster {
 	for _, id := range nodes {
 		c.nodes[id] = &clusterNode{s: c, id: id, dir: t.TempDir()}
 		c.nodes[id].start()
+	}
+	// A replica of a topic that is in its node's first metadata image starts out of sync.
+	for _, n := range c.nodes {
+		testkit.Eventually(t, func() bool { _, data := n.journal.attachedReplicas(); return data != nil })
 	}
 	t.Cleanup(func() {
 		for _, n := range c.nodes {
@@ -156,14 +163,14 @@ func (n *clusterNode) isAssigned(id messages.NodeID, key messages.PartitionKey) 
 func (n *clusterNode) start() {
 	t, ctx, log := n.s.t, n.s.t.Context(), zap.NewNop()
 	t.Helper()
-	heartbeat, isolatedAfter, retry := 20*time.Millisecond, 2*time.Second, 10*time.Millisecond
+	heartbeat, retry := 20*time.Millisecond, 10*time.Millisecond
 	if n.s.noTimers {
-		heartbeat, isolatedAfter, retry = time.Hour, time.Hour, time.Hour
+		heartbeat, retry = time.Hour, time.Hour
 	}
 	var err error
 	o := persistence.Options{NodeID: n.id, Logger: log}
 	if n.s.unsynced != nil {
-		o.FS = failingFS{unsynced: n.s.unsynced}
+		o.FS, o.FlushInterval = failingFS{unsynced: n.s.unsynced}, -1
 	}
 	n.manager, err = persistence.Open(ctx, n.dir, o)
 	require.NoError(t, err)
@@ -239,12 +246,7 @@ func (c *testCluster) createTopic(name string, id byte, replicas ...messages.Nod
 	r := wire.NewPtrTopicRecord()
 	r.Name, r.TopicID = name, messages.TopicID{id}
 	p := metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas})
-	leader := c.nodes[replicas[0]]
-	leader.writeMetadata(r, p)
-	// A node that finds the topic in its first metadata image asks its peers for the log before it leads.
-	if replica, err := leader.replicas.Get(messages.TopicPartition{Topic: name}); err == nil {
-		testkit.Eventually(c.t, replica.Leads)
-	}
+	c.nodes[replicas[0]].writeMetadata(r, p)
 }
 
 // moveLeader makes leader the leader of partition 0 of the topic with the given ID, which raises
@@ -300,8 +302,8 @@ func (c *testCluster) awaitEqual(reference messages.NodeID, topic string) {
 			if err != nil {
 				return false
 			}
-			got := r.order.State()
-			return got.Generation == want.Generation && got.LogEnd == want.LogEnd && got.Mode == want.Mode && r.order.ready()
+			got := r.State()
+			return got.Generation == want.Generation && got.End == want.LogEnd && got.Mode == want.Mode && r.order.ready()
 		}, "node %d of %s", id, topic)
 		require.True(c.t, bytes.Equal(c.nodes[reference].logBytes(topic), n.logBytes(topic)), "node %d of %s", id, topic)
 	}
@@ -430,7 +432,9 @@ func TestIsolatedLeaderStopsLeading(t *testing.T) {
 	r := s.nodes[1].get("t")
 	st := s.streams[s.nodes[1].journal.shardOf(r.Key()).id]
 	st.Stall(true)
-	testkit.Eventually(t, func() bool { return !r.Leads() })
+	s.nodes[1].clock.SetAhead(2 * isolatedAfter)
+	testkit.Eventually(t, func() bool { return r.LeadershipVersion()%2 == 0 })
+	require.False(t, r.Leads())
 	_, err := r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 	st.Stall(false)
@@ -462,7 +466,7 @@ func TestResumedProcessIsIsolatedImmediately(t *testing.T) {
 	sh := s.nodes[1].journal.shardOf(r.Key())
 	st := s.streams[sh.id]
 	st.Stall(true)
-	s.nodes[1].clock.SetAhead(time.Minute)
+	s.nodes[1].clock.SetAhead(2 * isolatedAfter)
 	require.False(t, r.Leads())
 	_, err := r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)

@@ -43,13 +43,13 @@ func (n *singleNode) start() {
 	n.tb.Helper()
 	ctx, log := n.tb.Context(), zap.NewNop()
 	var err error
-	var fsys persistence.FS = persistence.OSFS{}
+	o := persistence.Options{NodeID: 1, FS: persistence.OSFS{}, Logger: log}
 	if n.unsynced != nil {
-		fsys = failingFS{unsynced: n.unsynced}
+		o.FS, o.FlushInterval = failingFS{unsynced: n.unsynced}, -1
 	}
-	n.manager, err = persistence.Open(ctx, n.dir, persistence.Options{NodeID: 1, FS: fsys, Logger: log})
+	n.manager, err = persistence.Open(ctx, n.dir, o)
 	require.NoError(n.tb, err)
-	n.checkpoints, err = OpenCheckpoints(fsys, n.dir, log)
+	n.checkpoints, err = OpenCheckpoints(o.FS, n.dir, log)
 	require.NoError(n.tb, err)
 	n.meta, err = OpenMetadataReplica(ctx, 1, n.manager, n.checkpoints, log)
 	require.NoError(n.tb, err)
