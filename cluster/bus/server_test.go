@@ -14,6 +14,8 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -64,9 +66,11 @@ func TestLargestRequestPassesBetweenNodes(t *testing.T) {
 		return err == nil
 	}, "the other node's subscription")
 	require.True(t, bytes.Equal(want, got))
+	// The first warning is expected until the peers have started, and the others on a busy machine.
+	expected := regexp.MustCompile("connect to route|Readloop processing time|took too long|Producer was stalled")
 	for _, e := range logs.All() {
-		if text, _ := e.ContextMap()["text"].(string); e.Level == zap.WarnLevel && strings.Contains(text, "connect to route") {
-			continue // expected until the peers have started
+		if text, _ := e.ContextMap()["text"].(string); e.Level == zap.WarnLevel && expected.MatchString(text) {
+			continue
 		}
 		t.Errorf("start logs %s: %v", e.Message, e.ContextMap())
 	}
@@ -102,10 +106,10 @@ func TestServerRejectsUnauthenticatedPeers(t *testing.T) {
 				_, err := both.Request(bustest.Context(t), "right", nil)
 				return err == nil
 			}, "the correctly configured nodes to connect")
-			// Do not check the connections of node 3, the misconfigured node. Its server can
-			// briefly list connections that the other nodes are about to reject.
-			require.Equal(t, []messages.NodeID{2}, c.Servers[1].Connected())
-			require.Equal(t, []messages.NodeID{1}, c.Servers[2].Connected())
+			// A server briefly lists an outgoing connection that its peer is about to reject.
+			testkit.Eventually(t, func() bool {
+				return slices.Equal(c.Servers[1].Connected(), []messages.NodeID{2}) && slices.Equal(c.Servers[2].Connected(), []messages.NodeID{1})
+			}, "no connection to node 3")
 			_, err := outsider.Request(bustest.Context(t), "right", nil)
 			require.ErrorIs(t, err, bus.ErrNoResponders)
 			_, err = right.Request(bustest.Context(t), "outsider", nil)

@@ -70,29 +70,31 @@ func isolatedSet(t *testing.T, alive *atomic.Bool, over func(int32, *droppingStr
 // A node that is cut off from the journal resigns stream leadership once per outage, and only if it
 // cannot see a majority of the nodes.
 func TestIsolatedNodeStepsDown(t *testing.T) {
-	alive := new(atomic.Bool)
-	alive.Store(true)
-	set, streams := isolatedSet(t, alive, nil)
-	isolated := func() bool { return len(set.awaitingStepDown()) == len(streams) }
-	testkit.Eventually(t, isolated)
-	for range 20 {
-		require.Zero(t, streams[0].resignations.Load(), "must not step down while a majority is alive")
-		require.NoError(t, set.clock.Sleep(t.Context(), time.Millisecond))
-	}
-	for round := int32(1); round <= 2; round++ {
-		alive.Store(false)
-		for _, st := range streams {
-			testkit.Eventually(t, func() bool { return st.resignations.Load() == round })
+	synctest.Test(t, func(t *testing.T) {
+		alive := new(atomic.Bool)
+		alive.Store(true)
+		set, streams := isolatedSet(t, alive, nil)
+		isolated := func() bool { return len(set.awaitingStepDown()) == len(streams) }
+		testkit.Eventually(t, isolated)
+		for range 20 {
+			require.Zero(t, streams[0].resignations.Load(), "must not step down while a majority is alive")
+			require.NoError(t, set.clock.Sleep(t.Context(), time.Millisecond))
 		}
-		for _, st := range streams {
-			st.connected.Store(true)
+		for round := int32(1); round <= 2; round++ {
+			alive.Store(false)
+			for _, st := range streams {
+				testkit.Eventually(t, func() bool { return st.resignations.Load() == round })
+			}
+			for _, st := range streams {
+				st.connected.Store(true)
+			}
+			testkit.Eventually(t, func() bool { return !set.shards[0].Isolated() && !set.shards[journal.MetadataShard].Isolated() })
+			for _, st := range streams {
+				require.Equal(t, round, st.resignations.Load())
+				st.connected.Store(false)
+			}
 		}
-		testkit.Eventually(t, func() bool { return !set.shards[0].Isolated() && !set.shards[journal.MetadataShard].Isolated() })
-		for _, st := range streams {
-			require.Equal(t, round, st.resignations.Load())
-			st.connected.Store(false)
-		}
-	}
+	})
 }
 
 // Heartbeats slow down while nothing is delivered, and return to their normal rate after any

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -50,54 +51,57 @@ func (f *fullStream) SetExtraCapacity(_ context.Context, bytes int64) error {
 // Trim must still succeed, and must remove messages that only a dead node has not checkpointed. It
 // keeps those messages if this node's metadata is stale.
 func TestFullStreamCanBeTrimmed(t *testing.T) {
-	streams := map[int32]*fullStream{}
-	set, _ := isolatedSet(t, new(atomic.Bool), func(id int32, m *droppingStream) journal.OrderedStream {
-		f := &fullStream{Stream: m.Stream}
-		f.room.Store(1)
-		for n := range 10 {
-			stored := make(chan error)
-			m := journal.Message{Author: journal.Author{Node: 3}, Number: uint64(n)}
-			f.Publish(fmt.Sprint(n), m.AppendTo(nil), func(_ uint64, err error) { stored <- err })
-			require.NoError(t, <-stored)
+	synctest.Test(t, func(t *testing.T) {
+		streams := map[int32]*fullStream{}
+		set, _ := isolatedSet(t, new(atomic.Bool), func(id int32, m *droppingStream) journal.OrderedStream {
+			f := &fullStream{Stream: m.Stream}
+			f.room.Store(1)
+			for n := range 10 {
+				stored := make(chan error)
+				m := journal.Message{Author: journal.Author{Node: 3}, Number: uint64(n)}
+				f.Publish(fmt.Sprint(n), m.AppendTo(nil), func(_ uint64, err error) { stored <- err })
+				require.NoError(t, <-stored)
+			}
+			f.room.Store(0)
+			streams[id] = f
+			return f
+		})
+		testkit.Eventually(t, func() bool {
+			return set.Isolated(journal.MetadataShard) && set.shards[journal.MetadataShard].applied.Load() == 10 && set.shards[0].applied.Load() == 10
+		})
+		synctest.Wait() // time now stands still, so no heartbeat is stored while a trim raises the limit
+		set.shards[0].covered.Store(0)
+		v := TrimView{
+			Nodes: []messages.NodeID{1, 2},
+			Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
+				needs := map[messages.NodeID]uint64{1: 9, 2: 3}[id]
+				return []journal.ShardProgress{{Shard: journal.MetadataShard, Applied: 10, Checkpointed: needs}, {Shard: 0, Applied: 10, Checkpointed: needs}}, id == 1, true
+			},
+			SoleCopies: func(context.Context, []messages.NodeID, int32) []messages.PartitionKey { return nil },
 		}
-		f.room.Store(0)
-		streams[id] = f
-		return f
-	})
-	testkit.Eventually(t, func() bool {
-		return set.Isolated(journal.MetadataShard) && set.shards[journal.MetadataShard].applied.Load() == 10 && set.shards[0].applied.Load() == 10
-	})
-	set.shards[0].covered.Store(0)
-	v := TrimView{
-		Nodes: []messages.NodeID{1, 2},
-		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
-			needs := map[messages.NodeID]uint64{1: 9, 2: 3}[id]
-			return []journal.ShardProgress{{Shard: journal.MetadataShard, Applied: 10, Checkpointed: needs}, {Shard: 0, Applied: 10, Checkpointed: needs}}, id == 1, true
-		},
-		SoleCopies: func(context.Context, []messages.NodeID, int32) []messages.PartitionKey { return nil },
-	}
-	set.shards[journal.MetadataShard].applied.Store(8)
-	require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))
-	require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(), "stale metadata must not abandon a node")
-	set.shards[journal.MetadataShard].applied.Store(10)
+		set.shards[journal.MetadataShard].applied.Store(8)
+		require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))
+		require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(), "stale metadata must not abandon a node")
+		set.shards[journal.MetadataShard].applied.Store(10)
 
-	set.opts.TrimBytes = 1 << 30
-	require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))
-	require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(), "a small stream keeps a dead node's messages")
-	lowOnSpace := v
-	lowOnSpace.BytesMax = 1000
-	require.NoError(t, set.Trim(t.Context(), lowOnSpace, journal.MetadataShard))
-	require.EqualValues(t, 8, streams[journal.MetadataShard].purged.Load(), "unless a disk is low on space")
+		set.opts.TrimBytes = 1 << 30
+		require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))
+		require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(), "a small stream keeps a dead node's messages")
+		lowOnSpace := v
+		lowOnSpace.BytesMax = 1000
+		require.NoError(t, set.Trim(t.Context(), lowOnSpace, journal.MetadataShard))
+		require.EqualValues(t, 8, streams[journal.MetadataShard].purged.Load(), "unless a disk is low on space")
 
-	set.opts.TrimBytes = 1000
-	for id, f := range streams {
-		require.NoError(t, set.Trim(t.Context(), v, id))
-		require.EqualValues(t, 8, f.purged.Load(), "shard %d", id)
-		require.Zero(t, f.room.Load(), "shard %d", id)
-	}
-	_, last, err := streams[0].Bounds(t.Context())
-	require.NoError(t, err)
-	require.EqualValues(t, 11, last, "the mark must be stored")
+		set.opts.TrimBytes = 1000
+		for id, f := range streams {
+			require.NoError(t, set.Trim(t.Context(), v, id))
+			require.EqualValues(t, 8, f.purged.Load(), "shard %d", id)
+			require.Zero(t, f.room.Load(), "shard %d", id)
+		}
+		_, last, err := streams[0].Bounds(t.Context())
+		require.NoError(t, err)
+		require.EqualValues(t, 11, last, "the mark must be stored")
+	})
 }
 
 // A live node that cannot write checkpoints must not fill the stream for the other nodes.

@@ -192,11 +192,12 @@ func TestStreamReadsFromLeaderIfDirectGetFails(t *testing.T) {
 
 func TestCloseCompletesEveryPublishInFlight(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
-	s := openTestStreams(t, c.Servers[2], nil)
+	s := openTestStreams(t, c.Servers[2], patient)
 	st, err := s.Open(bustest.Context(t), "0", 3)
 	require.NoError(t, err)
+	publishWithRetry(t, st, "m1") // wait until the new stream accepts messages
 	outcomes := make(chan error, 1000)
-	for _, text := range numberedMessages(1, 1000) {
+	for _, text := range numberedMessages(2, 1001) {
 		st.Publish(text, []byte(text), func(_ uint64, err error) { outcomes <- err })
 	}
 	require.NoError(t, s.Close())
@@ -213,7 +214,7 @@ func TestCloseCompletesEveryPublishInFlight(t *testing.T) {
 	require.NoError(t, err)
 	_, last, err := st.Bounds(bustest.Context(t))
 	require.NoError(t, err)
-	require.GreaterOrEqual(t, int(last), 1000-closed)
+	require.GreaterOrEqual(t, int(last), 1001-closed)
 	texts := startReader(t, st, 1, false).wait(t, int(last))
 	require.Equal(t, numberedMessages(1, int(last)), texts[:last])
 	require.True(t, slices.IsSortedFunc(texts, func(a, b string) int { return len(a) - len(b) }))

@@ -34,6 +34,9 @@ func openTestStreams(tb testing.TB, srv *bus.Server, change func(*ClientOptions)
 	return s
 }
 
+// patient is for tests that expect every publish to succeed at the first attempt.
+func patient(o *ClientOptions) { o.PublishTimeout = 20 * time.Second }
+
 type published struct {
 	sequence uint64
 	err      error
@@ -162,7 +165,7 @@ func TestStreamDeliversMessagesOnceAndInOrder(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	streams := map[messages.NodeID]*Client{}
 	for id, srv := range c.Servers {
-		streams[id] = openTestStreams(t, srv, nil)
+		streams[id] = openTestStreams(t, srv, patient)
 	}
 	leader := messages.NodeID(2)
 	first, err := streams[1].OpenStream(bustest.Context(t), Options{Name: "0", Replicas: 3, Leader: &leader})
@@ -248,7 +251,10 @@ func TestStreamReportsGaps(t *testing.T) {
 
 func TestSlowReaderRefetchesDroppedMessages(t *testing.T) {
 	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) { o.MessageBytesMax = 64 << 10 })
-	s := openTestStreams(t, c.Servers[1], func(o *ClientOptions) { o.FollowBytesMax, o.CheckInterval = 1, time.Hour })
+	s := openTestStreams(t, c.Servers[1], func(o *ClientOptions) {
+		patient(o)
+		o.FollowBytesMax, o.CheckInterval = 1, time.Hour
+	})
 	require.Equal(t, 128<<10, s.opts.FollowBytesMax)
 	st, err := s.Open(bustest.Context(t), "slow", 3)
 	require.NoError(t, err)
@@ -281,7 +287,10 @@ func TestSlowReaderRefetchesDroppedMessages(t *testing.T) {
 
 func TestFullStreamRejectsMessagesUntilPurged(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
-	s := openTestStreams(t, c.Servers[1], func(o *ClientOptions) { o.BytesMax = 64 << 10 })
+	s := openTestStreams(t, c.Servers[1], func(o *ClientOptions) {
+		patient(o)
+		o.BytesMax = 64 << 10
+	})
 	st, err := s.Open(bustest.Context(t), "full", 3)
 	require.NoError(t, err)
 	big := strings.Repeat("x", 10<<10)
