@@ -101,6 +101,8 @@ func (fix *fixture) checkRestartKeepsStates() {
 		return errors.Join(append(errs, err)...)
 	}
 	fix.poll(settleWithin, "states before a restart", check)
+	ctx, cancel = fix.requestContext()
+	defer cancel()
 	before, err := fix.partitions(ctx)
 	require.NoError(fix.t, err)
 	if fix.rng.IntN(2) == 0 {
@@ -293,6 +295,8 @@ func (fix *fixture) deleteMirror() {
 	if fix.rng.IntN(2) == 0 {
 		fix.kill(fix.dest())
 		fix.ensureRunning(fix.dest())
+		ctx, cancel := fix.requestContext()
+		defer cancel()
 		have, err := fix.dest().adm.ListClusterMirrors(ctx)
 		require.NoError(fix.t, err)
 		require.Empty(fix.t, have, "mirrors after a restart")

@@ -64,6 +64,8 @@ func TestMirrorLifecycleLeaksNothing(t *testing.T) {
 			res, err := b.adm.StopMirrorTopics(ctx, mirror, names, pattern)
 			return errors.Join(err, res.Err(), e2e.AwaitStates(ctx, b.adm, mirror, names, 20, "STOPPED"))
 		})
+		ctx, cancel = w.requestContext()
+		defer cancel()
 		require.NoError(t, b.adm.DeleteClusterMirror(ctx, mirror))
 		_, err := b.side.Admin.DeleteTopics(ctx, names...)
 		require.NoError(t, err)
