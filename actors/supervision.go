@@ -107,7 +107,7 @@ func dropWhileStopping() actor.ReceiverMiddleware {
 				stopping = false
 			case *actor.Stopping, *actor.Restarting:
 				stopping = true
-			case *actor.Stopped, *actor.Terminated:
+			case *actor.Stopped:
 			default:
 				if stopping {
 					if env.Sender != nil {

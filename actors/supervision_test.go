@@ -97,7 +97,8 @@ func TestNoChildIsSpawnedWhileStopping(t *testing.T) {
 		spawned := 0
 		pid := system.Root.Spawn(Props(clock.Wall{}, zap.NewNop(), func() actor.Actor {
 			return actor.ReceiveFunc(func(c actor.Context) {
-				if _, ok := c.Message().(string); ok {
+				switch c.Message().(type) {
+				case string, *actor.Terminated: // the partition supervisor replaces a child when it ends
 					c.Spawn(Props(clock.Wall{}, zap.NewNop(), child))
 					spawned++
 				}
