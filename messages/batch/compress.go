@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"sync"
 
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/s2"
@@ -51,35 +52,58 @@ func assembleBatch(header, plain []byte, codec Codec, level int) ([]byte, error)
 	return b, nil
 }
 
-func compressInto(dst *bytes.Buffer, plain []byte, codec Codec, level int) error {
-	var w io.WriteCloser
-	var err error
-	switch codec {
-	case CodecNone:
+// encoder is a compressor that can be reused.
+type encoder interface {
+	io.WriteCloser
+	Reset(dst io.Writer)
+}
+
+// encoderPools maps a codec and level to a *sync.Pool of encoders. A new gzip or zstd encoder
+// allocates far more memory than a typical batch has.
+var encoderPools sync.Map
+
+func compressInto(dst *bytes.Buffer, plain []byte, codec Codec, level int) (err error) {
+	if codec == CodecNone {
 		dst.Write(plain)
 		return nil
-	case CodecSnappy:
+	}
+	if codec == CodecSnappy {
 		compressSnappy(dst, plain)
 		return nil
-	case CodecGzip:
-		w, err = gzip.NewWriterLevel(dst, level)
-	case CodecLZ4:
-		lw := lz4.NewWriter(dst)
-		err = lw.Apply(lz4.BlockSizeOption(lz4.Block64Kb), lz4.CompressionLevelOption(lz4Level(level)), lz4.ConcurrencyOption(1))
-		w = lw
-	case CodecZstd:
-		w, err = zstd.NewWriter(dst, zstd.WithEncoderLevel(zstd.EncoderLevelFromZstd(level)), zstd.WithEncoderConcurrency(1))
-	default:
-		err = fmt.Errorf("unknown codec %d", codec)
 	}
-	if err != nil {
+	entry, _ := encoderPools.LoadOrStore([2]int{int(codec), level}, new(sync.Pool))
+	pool := entry.(*sync.Pool)
+	w, ok := pool.Get().(encoder)
+	if ok {
+		w.Reset(dst)
+	} else if w, err = newEncoder(dst, codec, level); err != nil {
 		return err
 	}
 	if _, err := w.Write(plain); err != nil {
 		_ = w.Close()
 		return err
 	}
-	return w.Close()
+	if err := w.Close(); err != nil {
+		return err
+	}
+	if codec != CodecLZ4 { // the lz4 library pools its buffers itself
+		pool.Put(w)
+	}
+	return nil
+}
+
+func newEncoder(dst io.Writer, codec Codec, level int) (encoder, error) {
+	switch codec {
+	case CodecGzip:
+		return gzip.NewWriterLevel(dst, level)
+	case CodecLZ4:
+		w := lz4.NewWriter(dst)
+		return w, w.Apply(lz4.BlockSizeOption(lz4.Block64Kb), lz4.CompressionLevelOption(lz4Level(level)), lz4.ConcurrencyOption(1))
+	case CodecZstd:
+		return zstd.NewWriter(dst, zstd.WithEncoderLevel(zstd.EncoderLevelFromZstd(level)), zstd.WithEncoderConcurrency(1))
+	case CodecNone, CodecSnappy:
+	}
+	return nil, fmt.Errorf("unknown codec %d", codec)
 }
 
 // lz4Level maps Kafka's levels 1 to 17 to those of the lz4 library.
