@@ -183,12 +183,12 @@ func (w worker) makeWritable(ctx context.Context) {
 }
 
 // clearTruncations clears the replica's truncation history, with retries. It returns false if ctx
-// ends first.
+// ends or the replica is closed first.
 func (w worker) clearTruncations(ctx context.Context) bool {
 	for {
 		err := w.withDiskSlot(ctx, func() error { return w.replica.ResetTruncations(ctx, w.mirror) })
-		if err == nil {
-			return true
+		if err == nil || errors.Is(err, messages.ErrNotLeader) {
+			return err == nil
 		}
 		w.manager.logStepFailure(w.tp, "clear the truncation history of a previous mirror", err)
 		if w.manager.config.Clock.Sleep(ctx, jobRetryDelay) != nil {

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"context"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"kagami/actors/actortest"
 	"kagami/cluster/replica"
 	"kagami/messages"
+	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 	"kagami/test/testkit"
 )
@@ -82,6 +84,19 @@ func TestBriefLeadershipLossRestartsActor(t *testing.T) {
 	require.NoError(t, n.toggledReplicaOf(tp0).Claim(t.Context(), 9))
 	n.awaitState(messages.StateMirroring)
 	require.Same(t, before, n.partitions.Get(tp0))
+}
+
+// If a partition is deleted while its actor clears the truncation history, the actor must end. Otherwise
+// a new partition with the same name never gets one.
+func TestClearingTruncationsEndsWhenReplicaIsClosed(t *testing.T) {
+	n := newNode(t, t.TempDir(), actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1))
+	n.awaitState(messages.StateMirroring)
+	w := worker{manager: n.partitions, replica: n.toggledReplicaOf(tp0), tp: tp0, mirror: "m"}
+	n.applyRecords(&wire.RemoveTopicRecord{TopicID: n.image.Topic("t").ID})
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+	defer cancel()
+	testkit.Eventually(t, func() bool { return !w.clearTruncations(ctx) }, "the replica is closed")
+	require.NoError(t, ctx.Err())
 }
 
 // A node that is cut off from the cluster stops fetching, even though its metadata still names it
