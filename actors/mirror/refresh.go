@@ -37,6 +37,7 @@ type refresher struct {
 	who        messages.Requester
 	loops      []string // topics that the source may itself be mirroring, which would form a loop
 	findings   *findingBoard
+	previous   *SourceView // result of the last successful refresh, or nil
 	log        *zap.Logger
 }
 
@@ -78,7 +79,8 @@ func (r refresher) run(ctx context.Context) refreshResult {
 		missing = missing || s.missing
 		in.described[name] = s
 	}
-	if missing || in.coordinator && in.discovering {
+	listing := missing || in.coordinator && in.discovering
+	if listing {
 		r.listTopics(ctx, &in, view)
 	}
 	plan := planRefresh(in)
@@ -90,6 +92,9 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	view.Findings = r.executePlan(ctx, plan)
 	if in.coordinator {
 		view.Findings, view.Reversed = append(view.Findings, r.findUncopied(ctx, in, plan, selector)...), r.findReversed(ctx, image)
+		if listing && in.listed == nil {
+			view.Findings = append(view.Findings, r.previous.findingsFromListing()...)
+		}
 		view.Listed = map[string]bool{}
 		for name := range in.listed {
 			view.Listed[name] = true

@@ -64,7 +64,7 @@ func (m *mirrorActor) refresh(c actor.Context, reason string) {
 func (m *mirrorActor) newRefresher(reason string) refresher {
 	return refresher{
 		mirror: m.name, source: m.source, host: m.host, clock: m.clock, connection: m.configs,
-		log: m.log.With(zap.String("refresh", reason)), loops: m.loopSuspects(), findings: m.findings,
+		log: m.log.With(zap.String("refresh", reason)), loops: m.loopSuspects(), findings: m.findings, previous: m.view.Load(),
 		who: messages.Requester{Principal: fmt.Sprintf("User:node-%d", m.node), ClientID: "mirror-" + m.name, RequestID: fmt.Sprintf("refresh-%d", m.clock.Now().UnixMilli())},
 	}
 }

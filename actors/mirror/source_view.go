@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"kagami/actors"
@@ -24,6 +25,17 @@ type SourceView struct {
 	// Listed has the source topics that Findings accounts for. It is nil unless this node was the
 	// mirror's coordinator during the refresh.
 	Listed map[string]bool
+}
+
+// findingsFromListing returns the findings that only a list of all source topics can confirm or refute.
+// They stay in force while that list is unavailable, for example because the source has just died.
+func (v *SourceView) findingsFromListing() []protection.Finding {
+	if v == nil {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(v.Findings), func(f protection.Finding) bool {
+		return len(f.Topics) == 0 || f.Kind == protection.KindMissingPartitions
+	})
 }
 
 // brokerAddress returns the address of a source broker, or an empty host if it is unknown.
