@@ -60,7 +60,9 @@ func (s *Shard) Isolated() bool {
 // intervals. A JetStream leader that has lost its quorum still stores every heartbeat, and later
 // needs two seconds to roll back each one. The stream cannot tolerate another failure during the
 // rollback, so sending fewer heartbeats reduces that risk.
-const silentIntervals = 4
+//
+// A node is isolated after five intervals. With a higher value, one lost heartbeat would isolate it.
+const silentIntervals = 3
 
 func (s *Shard) heartbeatDue(now time.Time) bool {
 	s.mu.Lock()

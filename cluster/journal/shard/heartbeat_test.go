@@ -109,8 +109,8 @@ func TestHeartbeatsSlowDownWithoutDeliveries(t *testing.T) {
 		received bool
 		want     bool
 	}{
-		{0, false, true}, {1, false, false}, {2, false, false}, {3, false, false}, {4, false, true}, {5, false, false},
-		{6, true, true}, {7, false, false}, {7, true, true}, {10, false, false}, {11, false, true},
+		{0, false, true}, {1, false, false}, {2, false, false}, {3, false, true}, {4, false, false}, {5, false, false},
+		{5, true, true}, {7, false, false}, {7, true, true}, {9, false, false}, {10, false, true},
 	} {
 		now := at.Add(step.after * time.Second)
 		s.received = s.received || step.received
