@@ -72,7 +72,7 @@ func (f *fakeGroups) Handle(ctx context.Context, gone <-chan struct{}, req group
 	case <-gone:
 	case <-ctx.Done():
 	}
-	return groups.ErrorResponse(req, messages.ErrTimedOut)
+	return groups.ErrorResponse(req, messages.ErrCoordinatorNotAvailable)
 }
 
 func (f *fakeGroups) submit(req groups.Request, reply chan groups.Response) error {

@@ -24,8 +24,9 @@ type Ref struct {
 
 // Call sends a request to a coordinator's actor (a shard), which must embed [Server], and waits for
 // the response. The error wraps [messages.ErrNotCoordinator] if the shard stops first, and
-// [messages.ErrTimedOut] if ctx ends or the optional channel abandoned is closed. The request may
-// still take effect after an error.
+// [messages.ErrCoordinatorNotAvailable] if ctx ends or the optional channel abandoned is closed. As in
+// Kafka, it is never a timeout, which is fatal for the Java client in most coordinator responses. The
+// request may still take effect after an error.
 func Call[Resp, Req any](ctx context.Context, to *Ref, req Req, abandoned <-chan struct{}) (resp Resp, err error) {
 	reply := make(chan Resp, 1)
 	to.root.Send(to.pid, call[Req, Resp]{req: req, reply: reply})
@@ -37,7 +38,7 @@ func Call[Resp, Req any](ctx context.Context, to *Ref, req Req, abandoned <-chan
 	case <-abandoned:
 	case <-ctx.Done():
 	}
-	return resp, fmt.Errorf("wait for the coordinator: %w", messages.ErrTimedOut)
+	return resp, fmt.Errorf("wait for the coordinator: %w", messages.ErrCoordinatorNotAvailable)
 }
 
 // inspect is a message that carries a function to run inside a shard's actor. The function gets an

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/internal/node"
 	"kagami/test/nodetest"
@@ -258,6 +259,35 @@ func TestGroupConsumesAcrossFailover(t *testing.T) {
 			require.Equal(t, ours[0].Offset+1, at.At)
 		})
 	}
+}
+
+// The Java consumer fails on any error in a JoinGroup response except a few that concern its coordinator
+// or its membership. A rolling restart during a rebalance must not cause such an error.
+func TestShutdownTellsJoiningMemberToFindItsCoordinator(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t, t.TempDir(), "group.initial.rebalance.delay.ms=600000")
+	_, _, adm := nodetest.Connect(t, n.Kafka())
+	awaitState := func(want string) {
+		testkit.Eventually(t, func() bool {
+			described, err := adm.DescribeGroups(t.Context(), "g")
+			return err == nil && described["g"].State == want
+		}, want)
+	}
+	awaitState("Dead") // the coordinator has loaded
+	req := kmsg.NewPtrJoinGroupRequest()
+	req.Group, req.InstanceID, req.SessionTimeoutMillis, req.RebalanceTimeoutMillis = "g", new("i"), 600000, 600000
+	req.ProtocolType, req.Protocols = "any", []kmsg.JoinGroupRequestProtocol{{Name: "any"}}
+	broker, joined := nodetest.Dial(t, n.Kafka()).SeedBrokers()[0], make(chan error, 1)
+	go func() {
+		resp, err := req.RequestWith(t.Context(), broker)
+		if err == nil {
+			err = kerr.ErrorForCode(resp.ErrorCode)
+		}
+		joined <- err
+	}()
+	awaitState("PreparingRebalance")
+	nodetest.Stop(t, n)
+	require.ErrorIs(t, <-joined, kerr.CoordinatorNotAvailable)
 }
 
 const (
