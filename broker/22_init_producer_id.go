@@ -81,7 +81,9 @@ func (s *Server) newProducerID(ctx context.Context, r *request) (int64, error) {
 		out := s.submitToController(ctx, r, 0, messages.AllocateProducerIDs{Count: producerIDBlock})
 		switch {
 		case out.Err != nil:
-			return 0, out.Err
+			// Kafka sends this error while it has no block. Many Java producers fail on the controller's own errors.
+			r.errorCode(out.Err)
+			return 0, fmt.Errorf("%w: no producer id is available", messages.ErrCoordinatorLoading)
 		case len(out.Items) != 1:
 			return 0, fmt.Errorf("allocate producer ids: controller returned %d items", len(out.Items))
 		case out.Items[0].Err != nil:

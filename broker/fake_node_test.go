@@ -51,6 +51,7 @@ type fakeNode struct {
 	deleteErr   error
 	recoverErr  map[string]error
 	busErr      error
+	allocateErr error
 	planned     []messages.PlannedStart
 	planErr     error
 	page        metadata.Page
@@ -305,6 +306,9 @@ func (fn *fakeNode) Submit(_ context.Context, who messages.Requester, cmd messag
 	case messages.BumpLeaderEpochs:
 		out.Items = fn.bumpLeaderEpochsLocked(c)
 	case messages.AllocateProducerIDs:
+		if out.Err = fn.allocateErr; out.Err != nil {
+			break
+		}
 		out.Items = []messages.Item{{FirstProducerID: fn.nextPID, Count: c.Count}}
 		fn.nextPID += int64(c.Count)
 	default:

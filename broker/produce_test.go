@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -246,6 +247,17 @@ func TestProducerIDsAreUnique(t *testing.T) {
 		seen[r.ProducerID] = true
 	}
 	require.Equal(t, int64(5000+2*producerIDBlock), w.nextPID, "two blocks")
+}
+
+func TestProducerRetriesItsIDWhileTheControllerIsUnavailable(t *testing.T) {
+	for _, err := range []error{messages.ErrTimedOut, messages.ErrNotController} {
+		w := newFakeNode(t)
+		w.mu.Lock()
+		w.allocateErr = err
+		w.mu.Unlock()
+		r := w.dial().call(sampleRequest(w, 22, 4, 0)).(*kmsg.InitProducerIDResponse)
+		require.Equal(t, kerr.CoordinatorLoadInProgress.Code, r.ErrorCode, err)
+	}
 }
 
 func TestProduceMapsReplicaErrors(t *testing.T) {
