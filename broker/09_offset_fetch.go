@@ -101,6 +101,10 @@ func (s *Server) fetchGroupOffsets(ctx context.Context, r *request, g *kmsg.Offs
 	if err == nil {
 		err = a.Err
 	}
+	if errors.Is(err, messages.ErrCoordinatorNotAvailable) {
+		// As in Kafka, the consumer looks for its coordinator. Before 3.9, the Java consumer fails on the original error.
+		err = messages.ErrNotCoordinator
+	}
 	if err != nil {
 		out.ErrorCode = r.errorCode(err)
 		return out

@@ -3,12 +3,17 @@ package broker
 // Heartbeat: served versions 0-4.
 //
 // v3 adds static members (KIP-345).
+//
+// As in Kafka, a heartbeat succeeds while the coordinator is loading, because the Java consumer fails
+// on COORDINATOR_LOAD_IN_PROGRESS in this response.
 
 import (
 	"context"
+	"errors"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/messages"
 	"kagami/messages/groups"
 )
 
@@ -22,6 +27,8 @@ func (s *Server) handleHeartbeat(ctx context.Context, r *request) reply {
 	if err == nil {
 		err = a.Err
 	}
-	resp.ErrorCode = r.errorCode(err)
+	if !errors.Is(err, messages.ErrCoordinatorLoading) {
+		resp.ErrorCode = r.errorCode(err)
+	}
 	return respond(resp)
 }

@@ -7,10 +7,12 @@ package broker
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/messages"
 	"kagami/messages/groups"
 )
 
@@ -33,6 +35,10 @@ func (s *Server) handleSyncGroup(ctx context.Context, r *request) reply {
 	a, err := callGroupCoordinator[*groups.Synced](ctx, s, r, OpRead, sync)
 	if err == nil {
 		err = a.Err
+	}
+	if errors.Is(err, messages.ErrCoordinatorLoading) {
+		// As in Kafka, the member joins again. The Java consumer fails on the original error.
+		err = messages.ErrRebalanceInProgress
 	}
 	if err != nil {
 		resp.ErrorCode = r.errorCode(err)

@@ -117,3 +117,19 @@ func TestShareGroupOffsetsCanBeAlteredDescribedAndDeleted(t *testing.T) {
 	require.Zero(t, c.call(gone).(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode)
 	require.Equal(t, kerr.GroupIDNotFound.Code, c.call(gone).(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode)
 }
+
+func TestUnavailableCoordinatorSendsErrorsThatConsumersExpect(t *testing.T) {
+	w := newFakeNode(t)
+	w.createTopic("t", 1, nil)
+	c := w.dial()
+	call := func(key kmsg.Key, err error) kmsg.Response {
+		w.groups.mu.Lock()
+		w.groups.err = err
+		w.groups.mu.Unlock()
+		return c.call(sampleRequest(w, key.Int16(), 4, 0))
+	}
+	require.Zero(t, call(kmsg.Heartbeat, messages.ErrCoordinatorLoading).(*kmsg.HeartbeatResponse).ErrorCode)
+	require.Equal(t, kerr.NotCoordinator.Code, call(kmsg.Heartbeat, messages.ErrNotCoordinator).(*kmsg.HeartbeatResponse).ErrorCode)
+	require.Equal(t, kerr.RebalanceInProgress.Code, call(kmsg.SyncGroup, messages.ErrCoordinatorLoading).(*kmsg.SyncGroupResponse).ErrorCode)
+	require.Equal(t, kerr.NotCoordinator.Code, call(kmsg.OffsetFetch, messages.ErrCoordinatorNotAvailable).(*kmsg.OffsetFetchResponse).ErrorCode)
+}
