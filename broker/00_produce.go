@@ -160,14 +160,8 @@ func (s *Server) produceAll(ctx context.Context, r *request, req *kmsg.ProduceRe
 // producePartition validates and appends the batch for one partition.
 func (s *Server) producePartition(ctx context.Context, r *request, req *kmsg.ProduceRequest, target *produceTarget) error {
 	t, p, rp := target.topic, target.req, target.resp
-	if err := s.checkProduce(r, req, t); err != nil {
-		return err
-	}
-	part, err := s.leaderReplica(t, p.Partition, messages.NoEpoch)
+	part, err := s.writableReplica(ctx, r, req, t, p.Partition)
 	if err != nil {
-		return err
-	}
-	if err := s.awaitWritable(ctx, t, p.Partition, part); err != nil {
 		return err
 	}
 	rules := s.produceRules(t, req.Version)
@@ -211,6 +205,18 @@ func (s *Server) producePartition(ctx context.Context, r *request, req *kmsg.Pro
 		rp.LogAppendTime = dup.Timestamp // for a duplicate, Kafka returns the original timestamp regardless of message.timestamp.type
 	}
 	return nil
+}
+
+// writableReplica returns the leader replica of a partition if the client may write to it.
+func (s *Server) writableReplica(ctx context.Context, r *request, req *kmsg.ProduceRequest, t *metadata.Topic, partition int32) (Partition, error) {
+	if err := s.checkProduce(r, req, t); err != nil {
+		return nil, err
+	}
+	part, err := s.leaderReplica(t, partition, messages.NoEpoch)
+	if err != nil {
+		return nil, err
+	}
+	return part, s.awaitWritable(ctx, t, partition, part)
 }
 
 func (s *Server) checkProduce(r *request, req *kmsg.ProduceRequest, t *metadata.Topic) error {

@@ -52,6 +52,7 @@ type fakeNode struct {
 	recoverErr  map[string]error
 	busErr      error
 	allocateErr error
+	lookUpErr   error // if set, the next call of Partition fails with it
 	planned     []messages.PlannedStart
 	planErr     error
 	page        metadata.Page
@@ -220,8 +221,11 @@ func (fn *fakeNode) WaitForStops(context.Context, int64) error { return nil }
 func (fn *fakeNode) Partition(tp messages.TopicPartition, id messages.TopicID) (Partition, error) {
 	fn.mu.Lock()
 	defer fn.mu.Unlock()
-	p, t := fn.parts[tp], fn.img.Topic(tp.Topic)
+	p, t, err := fn.parts[tp], fn.img.Topic(tp.Topic), fn.lookUpErr
+	fn.lookUpErr = nil
 	switch {
+	case err != nil:
+		return nil, err
 	case t == nil || p == nil:
 		return nil, messages.ErrUnknownTopicOrPartition
 	case !id.IsZero() && id != t.ID:

@@ -48,8 +48,8 @@ func (t *txnProduce) releaseGuards() {
 
 // prepareTxnProduce handles the partitions to which a transaction is writing for the first time. It
 // asks the transaction coordinator to add them to the transaction or, before Produce v12, to verify
-// that the client has added them. It skips invalid partitions, because producePartition later
-// reports their errors.
+// that the client has added them. A partition that is not writable now fails, even if it becomes
+// writable during the request, because its unverified batch would get the fatal INVALID_TXN_STATE.
 func (s *Server) prepareTxnProduce(ctx context.Context, r *request, req *kmsg.ProduceRequest) *txnProduce {
 	out := &txnProduce{}
 	add := txns.Add{Producer: txns.None(), Version: txns.V2}
@@ -80,11 +80,12 @@ func (s *Server) prepareTxnProduce(ctx context.Context, r *request, req *kmsg.Pr
 			}
 			add.Txn, add.Producer = txns.Txn(*req.TransactionID), producer
 			topic, err := lookUpTopic(img, newPartitionRef(t.Topic, t.TopicID, p.Partition, req.Version >= produceTopicIDs), req.Version >= produceTopicIDs)
-			if err != nil || s.checkProduce(r, req, topic) != nil {
-				continue
+			var part Partition
+			if err == nil {
+				part, err = s.writableReplica(ctx, r, req, topic, p.Partition)
 			}
-			part, err := s.leaderReplica(topic, p.Partition, messages.NoEpoch)
-			if err != nil || s.awaitWritable(ctx, topic, p.Partition, part) != nil {
+			if err != nil {
+				out.fail(at, err)
 				continue
 			}
 			guard := part.GuardTxn(producer, add.Version, h.BaseSequence)

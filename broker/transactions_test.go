@@ -116,6 +116,18 @@ func TestProduceV12AddsPartitionToTransaction(t *testing.T) {
 	require.Zero(t, p.produce(12, "t", 0, "v"))
 }
 
+func TestTransactionalProducerRetriesIfLeadershipArrivesDuringItsRequest(t *testing.T) {
+	w := newFakeNode(t)
+	w.createTopic("t", 1, nil)
+	p := &txnClient{t: t, c: w.dial(), id: "x"}
+	require.Zero(t, p.initProducerID(5))
+	w.mu.Lock()
+	w.lookUpErr = messages.ErrNotLeader
+	w.mu.Unlock()
+	require.Equal(t, kerr.NotLeaderForPartition.Code, p.produce(12, "t", 0, "v"))
+	require.Zero(t, p.produce(12, "t", 0, "v"))
+}
+
 func TestMirrorTopicRejectsTransactions(t *testing.T) {
 	w := newFakeNode(t)
 	w.createTopic("u", 1, nil)
