@@ -205,7 +205,7 @@ func (f *pendingFetch) anyPartitionChanged() bool {
 // readAllPartitions rereads every partition and reports whether the response is ready to send.
 func (f *pendingFetch) readAllPartitions() (due bool) {
 	img := f.s.image()
-	total := 0
+	total, ahead := 0, false
 	for _, t := range f.targets {
 		t.reset()
 		if err := f.readPartition(img, t, f.maxBytes-total, total == 0); err != nil {
@@ -217,8 +217,11 @@ func (f *pendingFetch) readAllPartitions() (due bool) {
 		// A follower that trails the client usually catches up within the wait time.
 		trails := t.code == kerr.OffsetNotAvailable.Code
 		due = due || !trails && (t.code != 0 || t.diverging != nil || t.preferred != nil)
+		// A follower can apply an append before the leader does. A consumer that returns from it would
+		// reset its position on this error, so the whole response waits for the append.
+		ahead = ahead || t.code == kerr.OffsetOutOfRange.Code && t.offset > t.state.End && f.selectsByRack()
 	}
-	return due || total >= min(int(f.req.MinBytes), f.maxBytes)
+	return !ahead && (due || total >= min(int(f.req.MinBytes), f.maxBytes))
 }
 
 // fromFollower reports whether the client claims to be a follower. The caller rejects such

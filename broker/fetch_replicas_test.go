@@ -129,12 +129,15 @@ func TestLeaderServesConsumerThatReturnsFromFollower(t *testing.T) {
 	require.False(t, r.recent(key, now.Add(redirectInterval)))
 }
 
-func TestTrailingFollowerWaitsForTheOffset(t *testing.T) {
-	w, p, req := rackNode(t, 2, "")
-	req.Rack, req.MinBytes, req.MaxWaitMillis, req.Topics[0].Partitions[0].FetchOffset = "a", 1, 300_000, 4
-	c := w.dial()
-	correlation := c.send(req)
-	testkit.Eventually(t, func() bool { return p.watcherCount() == 1 })
-	p.appendMirrored(t, storedBatch(3, 0, "c"), storedBatch(4, 0, "d"))
-	require.Equal(t, storedBatch(4, 0, "d"), onlyPartition(t, c.receive(req, correlation)).RecordBatches)
+// The leader can trail too, because each replica applies the journal independently.
+func TestTrailingReplicaWaitsForTheOffset(t *testing.T) {
+	for _, leader := range []messages.NodeID{1, 2} {
+		w, p, req := rackNode(t, leader, "")
+		req.Rack, req.MinBytes, req.MaxWaitMillis, req.Topics[0].Partitions[0].FetchOffset = "a", 1, 300_000, 4
+		c := w.dial()
+		correlation := c.send(req)
+		testkit.Eventually(t, func() bool { return p.watcherCount() == 1 })
+		p.appendMirrored(t, storedBatch(3, 0, "c"), storedBatch(4, 0, "d"))
+		require.Equal(t, storedBatch(4, 0, "d"), onlyPartition(t, c.receive(req, correlation)).RecordBatches)
+	}
 }
