@@ -66,9 +66,11 @@ func TestStoppedTopicIsWritableRightAfterRestart(t *testing.T) {
 	p := nodetest.StartPair(t)
 	_, err := p.Mirrors.StopMirrorTopics(t.Context(), "m", []string{"t"})
 	require.NoError(t, err)
-	testkit.Await(t, "STOPPED", func() error {
-		return p.DstClient.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("first")}).FirstErr()
-	})
+	for partition := range int32(2) {
+		testkit.Await(t, "STOPPED", func() error {
+			return p.DstClient.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Partition: partition, Value: []byte("first")}).FirstErr()
+		})
+	}
 	dir := p.Dst.Config.DataDir
 	for range 3 {
 		nodetest.Stop(t, p.Dst)
