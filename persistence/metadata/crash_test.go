@@ -33,7 +33,7 @@ func TestImageSurvivesCrashDuringSnapshot(t *testing.T) {
 				}
 				mustAppend(t, s, append(topicRecords(string(rune('a'+round)), byte(round+1), 5), topicConfig(string(rune('a'+round)), "k", "v"))...)
 				want = encodeImage(t, s.Image())
-				s.Close()
+				closeAndAwaitSnapshot(t, s)
 			}
 			done := !fsys.Crashed()
 			after := fsys.Restart(loss, rand.New(rand.NewPCG(uint64(crashAt), 1)))

@@ -260,9 +260,13 @@ func appendTopics(t *testing.T, s *Store, from, to int) {
 	}
 }
 
+// closeAndAwaitSnapshot closes s and writes a snapshot that is due, which Close can keep the replay
+// goroutine from starting.
 func closeAndAwaitSnapshot(t *testing.T, s *Store) {
 	t.Helper()
-	s.Close() // Close waits for the snapshot that is being written
+	s.Close() // the replay goroutine has exited, so s.snap may be used here
+	s.snapshotIfDue(t.Context())
+	s.snap.wait()
 }
 
 func TestStoreTrimsLogAndFallsBackToOlderSnapshot(t *testing.T) {
