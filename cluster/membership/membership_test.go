@@ -79,6 +79,14 @@ func openTestMembership(tb testing.TB, b *bus.Bus, change func(*Options)) *Membe
 	return m
 }
 
+// awaitNotified waits until m has called its watchers for the heartbeats that it has received so
+// far. It calls them after Live shows a change, but before it handles the next heartbeat.
+func awaitNotified(t *testing.T, m *Membership, peer messages.NodeID) {
+	t.Helper()
+	last, _, _ := m.LastHeartbeat(peer)
+	testkit.Eventually(t, func() bool { b, _, _ := m.LastHeartbeat(peer); return b.Number > last.Number }, "another heartbeat")
+}
+
 func TestMembershipTracksJoinsAndLeaves(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	members := map[messages.NodeID]*Membership{}
@@ -108,6 +116,7 @@ func TestMembershipTracksJoinsAndLeaves(t *testing.T) {
 
 	// The final heartbeat that Close sends marks the node as dead at once, without the ten-second
 	// timeout.
+	awaitNotified(t, members[1], 2)
 	changed := make(chan struct{}, 10)
 	cancel := members[1].Watch(func() { changed <- struct{}{} })
 	defer cancel()
@@ -189,6 +198,7 @@ func TestMembershipReportsSuspension(t *testing.T) {
 	})
 	openTestMembership(t, c.Bus(2), nil)
 	testkit.Eventually(t, func() bool { return len(m.Live()) == 2 }, "both alive")
+	awaitNotified(t, m, 2)
 	var fewer atomic.Bool
 	defer m.Watch(func() { fewer.Store(true) })()
 	jump.SetAhead(time.Hour)
