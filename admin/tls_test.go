@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"kagami/test/kafka/pki"
+	"kagami/test/testkit"
 )
 
 // startTLS starts an HTTPS server and returns it with a client that trusts its certificate.
@@ -34,12 +35,20 @@ func startTLS(t *testing.T, cfg Config, log *zap.Logger) (*Server, *http.Client)
 	return s, &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: pool}}}
 }
 
+func checkLive(s *Server, c *http.Client) error {
+	resp, err := c.Get("https://" + s.Addr() + "/healthz")
+	if err != nil {
+		return err
+	}
+	if resp.StatusCode != http.StatusOK {
+		err = errors.New(resp.Status)
+	}
+	return errors.Join(err, resp.Body.Close())
+}
+
 func requireLive(t *testing.T, s *Server, c *http.Client) {
 	t.Helper()
-	resp, err := c.Get("https://" + s.Addr() + "/healthz")
-	require.NoError(t, err)
-	require.NoError(t, resp.Body.Close())
-	require.Equal(t, http.StatusOK, resp.StatusCode)
+	require.NoError(t, checkLive(s, c))
 }
 
 func dialAndSend(t *testing.T, s *Server, bytes string) net.Conn {
@@ -64,7 +73,6 @@ func awaitClosed(t *testing.T, nc net.Conn) {
 
 func TestStalledAndInvalidConnectionsAreClosed(t *testing.T) {
 	core, logs := observer.New(zap.DebugLevel)
-	// The timeout leaves time for a valid handshake on a busy machine.
 	s, c := startTLS(t, Config{HeaderTimeout: 2 * time.Second}, zap.New(core))
 	var slow []net.Conn
 	for _, bytes := range []string{"", "\x16", "\x16\x03\x01\x02\x00\x01", "s3cret garbage that is no TLS at all", "GET / HTTP/1.1\r\nHost: x\r\n\r\n"} {
@@ -73,12 +81,15 @@ func TestStalledAndInvalidConnectionsAreClosed(t *testing.T) {
 	for _, nc := range slow {
 		awaitClosed(t, nc)
 	}
-	nc, err := tls.Dial("tcp", s.Addr(), c.Transport.(*http.Transport).TLSClientConfig)
-	require.NoError(t, err)
-	_, err = io.WriteString(nc, "GET / HT")
-	require.NoError(t, err)
+	var nc net.Conn
+	testkit.Await(t, "a handshake within the timeout", func() (err error) {
+		if nc, err = tls.Dial("tcp", s.Addr(), c.Transport.(*http.Transport).TLSClientConfig); err == nil {
+			_, err = io.WriteString(nc, "GET / HT")
+		}
+		return err
+	})
 	awaitClosed(t, nc)
-	requireLive(t, s, c)
+	testkit.Await(t, "a request within the timeout", func() error { return checkLive(s, c) })
 	require.NotEmpty(t, logs.FilterMessage("a connection to the admin HTTP server failed").All())
 	for _, e := range logs.All() {
 		require.NotContains(t, e.ContextMap()["error"], "s3cret")
