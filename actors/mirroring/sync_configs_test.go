@@ -311,8 +311,15 @@ func TestFirstFetchWaitsForTheSourcesConfigs(t *testing.T) {
 	n.createMirror(src)
 	// Starting "u" requires another config sync immediately after the sync for "t".
 	for _, topic := range []string{"t", "u"} {
+		copied := func() bool {
+			_, pending := n.store.Image().Topic(topic).Configs[config.MirrorConfigsPending]
+			return !pending
+		}
+		began := time.Now()
 		n.startTopics(src, topic)
-		require.NotContains(t, n.store.Image().Topic(topic).Configs, config.MirrorConfigsPending, topic)
+		// A fetch may stop waiting for the configs after 1.5 seconds.
+		require.True(t, copied() || time.Since(began) >= 1500*time.Millisecond, "%s was fetched without waiting", topic)
+		testkit.Eventually(t, copied, topic)
 	}
 }
 
