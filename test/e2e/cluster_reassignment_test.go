@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -53,9 +54,14 @@ func (s *stubFixture) createMovedTopic(assignment ...[]int32) {
 	}
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.Topics = append(req.Topics, topic)
-	resp, err := req.RequestWith(s.ctx, s.b.cl)
-	require.NoError(s.t, err)
-	require.Zero(s.t, resp.Topics[0].ErrorCode)
+	testkit.Await(s.t, "the controller to create "+movedTopic, func() error {
+		resp, err := req.RequestWith(s.ctx, s.b.cl)
+		if err != nil || resp.Topics[0].ErrorCode == kerr.TopicAlreadyExists.Code { // An attempt that timed out may have created it.
+			return err
+		}
+		return kerr.ErrorForCode(resp.Topics[0].ErrorCode)
+	})
+	require.NoError(s.t, testkit.AwaitTopic(s.ctx, s.b.cl, movedTopic, int32(len(assignment))))
 	require.NoError(s.t, Produce(s.ctx, s.bootstrap(), movedTopic, Records{Count: 80, Size: 100_000, Random: true, PerFlush: 4}))
 }
 
