@@ -354,7 +354,10 @@ func (s *stubFixture) checkStoppedOnce(mirror, topic string) {
 		require.NoError(s.t, err)
 		require.NotEmpty(s.t, states)
 		for p, of := range states {
-			of = slices.Compact(of)
+			// A new leader that does not hear from the source in time fails, and resumes where it was.
+			stop := max(0, slices.Index(of, "STOPPING"))
+			before := slices.DeleteFunc(slices.Clone(of[:stop]), func(state string) bool { return state == "FAILED" })
+			of = slices.Compact(append(before, of[stop:]...))
 			require.Equal(s.t, "LOG_TRUNCATION MIRRORING STOPPING STOPPED", strings.Join(of, " "), "%s-%d on node %d", topic, p, id)
 		}
 	}
