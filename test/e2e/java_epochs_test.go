@@ -106,6 +106,22 @@ func (fix *fixture) electUntil(topic string, minEpoch int32, afterElection func(
 	}
 }
 
+// awaitEpochAhead waits until one more election cannot take the source's leader epoch beyond the
+// destination's. Otherwise a few quick elections would overtake a node that stalls. The limit is
+// below the test's metadata refresh interval.
+func (fix *fixture) awaitEpochAhead(topic string) {
+	fix.t.Helper()
+	_, sourceEpoch, err := fix.source.Leader(fix.ctx, topic, 0)
+	require.NoError(fix.t, err)
+	testkit.AwaitWithin(fix.t, 15*time.Second, "the destination's leader epoch to be ahead", func() error {
+		epoch, err := fix.b.leaderEpoch(fix.ctx, topic)
+		if err == nil && epoch <= sourceEpoch {
+			err = fmt.Errorf("it is %d, and the source's is %d", epoch, sourceEpoch)
+		}
+		return err
+	})
+}
+
 // epochEnd sends OffsetForLeaderEpoch for partition 0 to the destination, and returns the epoch and
 // end offset from the response.
 func (fix *fixture) epochEnd(topic string, epoch int32) (int32, int64) {
@@ -180,7 +196,7 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 		require.NoError(t, produce(w.ctx, writer, topic, Records{Count: 1, From: int(next)}))
 		next++
 	}
-	w.electUntil(topic, killed, record)
+	w.electUntil(topic, killed, func() { record(); w.awaitEpochAhead(topic) })
 	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		if len(j.ClientLog("control", staleEpochLog)) == 0 {
 			return errors.New("the control consumer has not rejected any metadata")
@@ -195,7 +211,8 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	require.NoError(t, w.node.Kill9())
 	w.electUntil(topic, killed+1, record)
 	require.NoError(t, w.node.Start(w.ctx))
-	w.electUntil(topic, young, record)
+	w.awaitEpochAhead(topic)
+	w.electUntil(topic, young, func() { record(); w.awaitEpochAhead(topic) })
 	all()
 	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		if watch.sourceEpoch.Load() < young {
@@ -209,7 +226,7 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	w.awaitEqual(topic)
 	// Run enough source elections that the destination must bump its leader epoch again to stay
 	// ahead. No records are produced, so the destination cannot learn the new epochs from batches.
-	w.electUntil(topic, young+13, func() { w.runFor(200 * time.Millisecond) })
+	w.electUntil(topic, young+13, func() { w.runFor(200 * time.Millisecond); w.awaitEpochAhead(topic) })
 	_, sourceEpoch, err := w.source.Leader(w.ctx, topic, 0)
 	require.NoError(t, err)
 	watch.check(t)
