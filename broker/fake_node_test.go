@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"go.uber.org/zap"
-	"go.uber.org/zap/zaptest"
 
 	"kagami/cluster/replica"
 	"kagami/internal/clock"
@@ -88,7 +87,7 @@ func newFakeNode(tb testing.TB, opts ...nodeOption) *fakeNode {
 	}
 	log := zap.NewNop()
 	if _, fuzz := tb.(*testing.F); testing.Verbose() && !fuzz { // testing.F forbids logging while the fuzz target runs
-		log = zaptest.NewLogger(tb, zaptest.Level(zap.InfoLevel))
+		log = testkit.Logger(tb, zap.InfoLevel)
 	}
 	if w.log != nil {
 		log = w.log

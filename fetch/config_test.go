@@ -5,10 +5,11 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/zap/zaptest"
+	"go.uber.org/zap"
 
 	"kagami/fetch"
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 const plainJAAS = `org.apache.kafka.common.security.plain.PlainLoginModule required username="alice" password="s3cret \"quoted\"";`
@@ -108,7 +109,7 @@ func TestCallbackClassesRefusedAtConnect(t *testing.T) {
 		"bootstrap.servers": "a:1", "security.protocol": "SASL_SSL", "sasl.client.callback.handler.class": "com.example.Handler",
 	})
 	require.NoError(t, err)
-	_, err = fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", Log: zaptest.NewLogger(t)})
+	_, err = fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", Log: testkit.Logger(t, zap.DebugLevel)})
 	require.ErrorIs(t, err, messages.ErrInvalidConfig)
 	require.ErrorContains(t, err, "sasl.client.callback.handler.class")
 }

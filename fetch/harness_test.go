@@ -9,12 +9,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/goleak"
-	"go.uber.org/zap/zaptest"
+	"go.uber.org/zap"
 
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 const (
@@ -119,7 +120,7 @@ func newWorker(tb testing.TB, address string, change func(*fetch.WorkerConfig)) 
 	cfg := fetch.WorkerConfig{
 		Source: plainConfig(tb, address), Mirror: "m", Node: 7, SourceBroker: 0, Address: address,
 		MaxWait: 100 * time.Millisecond, Backoff: 20 * time.Millisecond, RequestTimeout: requestTimeout,
-		Clock: clock.Wall{}, Log: zaptest.NewLogger(tb),
+		Clock: clock.Wall{}, Log: testkit.Logger(tb, zap.DebugLevel),
 	}
 	if change != nil {
 		change(&cfg)

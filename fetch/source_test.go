@@ -6,17 +6,18 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
-	"go.uber.org/zap/zaptest"
+	"go.uber.org/zap"
 
 	"kagami/fetch"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 func newSource(tb testing.TB, address string) *fetch.Source {
 	tb.Helper()
 	s, err := fetch.NewSource(fetch.SourceConfig{
-		Source: plainConfig(tb, address), Mirror: "m", Node: 7, RequestTimeout: requestTimeout, Log: zaptest.NewLogger(tb),
+		Source: plainConfig(tb, address), Mirror: "m", Node: 7, RequestTimeout: requestTimeout, Log: testkit.Logger(tb, zap.DebugLevel),
 	})
 	require.NoError(tb, err)
 	tb.Cleanup(func() { require.NoError(tb, s.Close()) })
@@ -91,7 +92,7 @@ func TestSourceAuthenticatesWithPlainAndSCRAM(t *testing.T) {
 				})
 				require.NoError(t, err)
 				require.NotContains(t, cfg.String(), password)
-				s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: zaptest.NewLogger(t)})
+				s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel)})
 				require.NoError(t, err)
 				defer s.Close()
 				_, err = s.ClusterID(t.Context())

@@ -19,13 +19,14 @@ import (
 
 	jks "github.com/pavlo-v-chernykh/keystore-go/v4"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/zap/zaptest"
+	"go.uber.org/zap"
 	"software.sslmate.com/src/go-pkcs12"
 
 	"kagami/fetch"
 	"kagami/fetch/auth"
 	"kagami/internal/security/keystore"
 	"kagami/test/kafka/stub"
+	"kagami/test/testkit"
 )
 
 // writeJavaStores writes a key store with a certificate signed by ca and a trust store that contains
@@ -172,7 +173,7 @@ func tryConnect(t *testing.T, configs map[string]string) error {
 	t.Helper()
 	cfg, err := fetch.ParseConfig(configs)
 	require.NoError(t, err)
-	s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: zaptest.NewLogger(t)})
+	s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel)})
 	require.NoError(t, err)
 	defer s.Close()
 	_, err = s.ClusterID(t.Context())
@@ -227,7 +228,7 @@ func TestTrustStoreIsReloaded(t *testing.T) {
 		"bootstrap.servers": c.Address(), "security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": file,
 	})
 	require.NoError(t, err)
-	s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: zaptest.NewLogger(t)})
+	s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel)})
 	require.NoError(t, err)
 	defer s.Close()
 	_, err = s.ClusterID(t.Context())

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -222,7 +221,7 @@ func (s *site) serve(args ...string) (stop func()) {
 	}
 	ctx, cancel := context.WithCancel(s.t.Context())
 	out, w := io.Pipe()
-	var errs bytes.Buffer
+	var errs testkit.Output
 	code := make(chan int, 1)
 	go func() { code <- run(ctx, args, w, &errs); _ = w.Close() }()
 	stop = sync.OnceFunc(func() {

@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 // runKagami runs the kagami command in this process.
 func runKagami(t *testing.T, args ...string) (code int, out, errs string) {
 	t.Helper()
-	var stdout, stderr bytes.Buffer
+	var stdout, stderr testkit.Output
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	code = run(ctx, args, &stdout, &stderr)

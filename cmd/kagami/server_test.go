@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"path/filepath"
@@ -23,7 +22,7 @@ func TestDataDirectoryInUseIsRejected(t *testing.T) {
 	_, err := nodetest.TryStart(t, dir)
 	require.ErrorIs(t, err, persistence.ErrLocked)
 	require.ErrorContains(t, err, dir)
-	var out, errs bytes.Buffer
+	var out, errs testkit.Output
 	args := []string{"server"}
 	for _, o := range nodetest.Settings(dir) {
 		args = append(args, "--set", o)
@@ -42,7 +41,7 @@ func TestStopDuringStartupIsNotAFailure(t *testing.T) {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	stop()
-	var out bytes.Buffer
+	var out testkit.Output
 	require.Equal(t, exitOK, run(ctx, args, &out, &out), out.String())
 	require.Contains(t, out.String(), "stopped before it finished starting")
 }
