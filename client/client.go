@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sort"
 	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
@@ -106,7 +108,8 @@ func topLevelError(code int16, text *string) error {
 
 // CreateClusterMirror creates a mirror, which is a named connection to a source cluster. configs
 // holds its settings, such as the source's bootstrap.servers; a nil value selects the default. Use
-// [Client.StartMirrorTopics] to add topics.
+// [Client.StartMirrorTopics] to add topics. It waits up to five seconds for all nodes to learn of the
+// mirror, because the next request can go to any of them.
 func (c *Client) CreateClusterMirror(ctx context.Context, name string, configs map[string]*string) error {
 	req := wire.NewPtrCreateClusterMirrorRequest()
 	req.MirrorName = name
@@ -120,7 +123,30 @@ func (c *Client) CreateClusterMirror(ctx context.Context, name string, configs m
 		resp := r.(*wire.CreateClusterMirrorResponse)
 		return resp.ErrorCode, resp.ErrorMessage
 	})
+	if err == nil {
+		c.awaitListedEverywhere(ctx, name)
+	}
 	return err
+}
+
+// awaitListedEverywhere waits while some nodes list the mirror and others do not. None lists it if the
+// user may not describe it.
+func (c *Client) awaitListedEverywhere(ctx context.Context, name string) {
+	const limit, pause = 5 * time.Second, 20 * time.Millisecond
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, messages.ErrTimedOut)
+	defer cancel()
+	brokers, _ := kadm.NewClient(c.kgo).ListBrokers(ctx) // the mirror exists, so nothing here is an error
+	for len(brokers) > 1 {
+		answers := map[bool]bool{}
+		for _, b := range brokers {
+			if resp, err := wire.NewPtrListClusterMirrorsRequest().RequestWith(ctx, c.kgo.Broker(int(b.NodeID))); err == nil {
+				answers[slices.ContainsFunc(resp.Mirrors, func(m wire.ListClusterMirrorsResponseListedMirror) bool { return m.MirrorName == name })] = true
+			}
+		}
+		if len(answers) < 2 || c.clock.Sleep(ctx, pause) != nil {
+			return
+		}
+	}
 }
 
 // DeleteClusterMirror deletes a mirror and keeps its topics as regular topics. All its partitions

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -38,6 +39,24 @@ func TestCreateSendsConfigsSorted(t *testing.T) {
 	require.Equal(t, "b", req.Config[0].Name)
 	require.Nil(t, req.Config[0].Value)
 	require.Equal(t, "a:9092", *req.Config[1].Value)
+}
+
+// A start that follows the creation can reach another node, which must know the mirror by then.
+func TestCreateWaitsUntilEveryNodeListsTheMirror(t *testing.T) {
+	cluster, cl := newFakeClusterAndClient(t, 2)
+	cluster.Handle(wire.KeyCreateClusterMirror, func(int32, kmsg.Request) kmsg.Response {
+		return wire.NewPtrCreateClusterMirrorResponse()
+	})
+	var asked atomic.Int32
+	cluster.Handle(wire.KeyListClusterMirrors, func(node int32, _ kmsg.Request) kmsg.Response {
+		resp := wire.NewPtrListClusterMirrorsResponse()
+		if node == 0 || asked.Add(1) >= 2 {
+			resp.Mirrors = []wire.ListClusterMirrorsResponseListedMirror{{MirrorName: "m"}}
+		}
+		return resp
+	})
+	require.NoError(t, cl.CreateClusterMirror(t.Context(), "m", nil))
+	require.EqualValues(t, 2, asked.Load())
 }
 
 func TestErrorsCarryCodeAndText(t *testing.T) {
