@@ -251,6 +251,7 @@ func (rep *Replicator) WaitCaughtUp(ctx context.Context, shard int32) error {
 		behind := false
 		rep.forEachReplicaInShard(shard, func(r *Replica) { behind = behind || r.order.(*replicatedOrderer).isBehind() })
 		if !behind {
+			rep.forEachReplicaInShard(shard, (*Replica).publishState) // a repair publishes its result a moment later
 			return nil
 		}
 		if err := rep.clock.Sleep(ctx, caughtUpPoll); err != nil {
