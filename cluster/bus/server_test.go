@@ -66,8 +66,8 @@ func TestLargestRequestPassesBetweenNodes(t *testing.T) {
 		return err == nil
 	}, "the other node's subscription")
 	require.True(t, bytes.Equal(want, got))
-	// The first warning is expected until the peers have started, and the others on a busy machine.
-	expected := regexp.MustCompile("connect to route|Readloop processing time|took too long|Producer was stalled")
+	// The first two warnings are expected until the peers have started, and the others on a busy machine.
+	expected := regexp.MustCompile("connect to route|while catchups running|Readloop processing time|took too long|Producer was stalled")
 	for _, e := range logs.All() {
 		if text, _ := e.ContextMap()["text"].(string); e.Level == zap.WarnLevel && expected.MatchString(text) {
 			continue

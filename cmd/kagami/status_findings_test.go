@@ -145,6 +145,8 @@ func TestStatusNamesEachTopicThatIsNotCopied(t *testing.T) {
 	b.awaitEverywhere(protection.Protected, "")
 
 	nodetest.CreateACLs(t, a.cl, nodetest.Allow("bob", messages.ACLTopic, "secret", messages.ACLRead))
+	// The mirror copies that ACL, which would hide the topic here too.
+	nodetest.CreateACLs(t, b.cl, nodetest.Allow("ANONYMOUS", messages.ACLTopic, "secret", messages.ACLDescribe))
 	require.Zero(t, nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t,secret")}).ErrorCode)
 	b.awaitEverywhere(protection.AtRisk, "topic secret: not mirrored, because the source denies access")
 

@@ -34,10 +34,15 @@ func open(t *testing.T, dir string, log *zap.Logger) *guard.Guard {
 func writeJournal(t *testing.T) (crashed, stopped string) {
 	t.Helper()
 	var g *guard.Guard
-	crashed, stopped = t.TempDir(), t.TempDir()
+	live := t.TempDir()
+	copyFiles := func() (dir string) {
+		dir = t.TempDir()
+		testkit.Eventually(t, func() bool { return os.RemoveAll(dir) == nil && os.CopyFS(dir, os.DirFS(live)) == nil }, "a copy during which no file is renamed")
+		return dir
+	}
 	c := bustest.StartCluster(t, 2, func(o *bus.ServerOptions) {
 		if o.Cluster.ElectionTimeout = bus.ElectionTimeoutMin; o.Node == 1 {
-			o.Cluster.StoreDir, o.Cluster.SyncInterval = filepath.Join(stopped, "j"), 0
+			o.Cluster.StoreDir, o.Cluster.SyncInterval = filepath.Join(live, "j"), 0
 			g = open(t, o.Cluster.StoreDir, zap.NewNop())
 			o.Guard = g
 		}
@@ -61,14 +66,14 @@ func writeJournal(t *testing.T) (crashed, stopped string) {
 		}
 	}
 	testkit.Eventually(t, func() bool {
-		content, _ := os.ReadFile(filepath.Join(stopped, "j/jetstream/$G/streams/KAGAMI-0/msgs/1.blk"))
+		content, _ := os.ReadFile(filepath.Join(live, "j/jetstream/$G/streams/KAGAMI-0/msgs/1.blk"))
 		return bytes.Contains(content, []byte("message-40"))
 	}, "node 1 to store the last message")
 	g.Close()
-	testkit.Eventually(t, func() bool { return os.RemoveAll(crashed) == nil && os.CopyFS(crashed, os.DirFS(stopped)) == nil }, "a copy during which no file is renamed")
+	crashed = copyFiles()
 	require.NoError(t, client.Close())
 	c.Stop(1)
-	return crashed, stopped
+	return crashed, copyFiles() // the server deletes purged files even after its shutdown
 }
 
 func TestRepairTellsDamageFromInterruptedWrites(t *testing.T) {
