@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/txns"
 	"kagami/persistence/metadata"
@@ -38,6 +39,8 @@ func (s *Server) addOffsetsToTxn(ctx context.Context, r *request, req *kmsg.AddO
 	}
 	tp, err := offsetsPartition(s.image(), req.Group)
 	if err != nil {
+		// The producer retries without looking for the group's coordinator, which would create the topic.
+		s.createInternalTopic(ctx, r, messages.ConsumerOffsetsTopic, config.OffsetsTopicPartitions)
 		return err
 	}
 	out, err := callTxnCoordinator[*txns.Added](ctx, s, r, OpWrite, txns.Add{

@@ -483,6 +483,26 @@ func TestIdleProducersExpire(t *testing.T) {
 	require.NoError(t, open.EndTransaction(ctx, kgo.TryCommit))
 }
 
+// A producer that commits offsets for a group without consumers may be the first to need __consumer_offsets.
+func TestAddOffsetsToTxnCreatesTheOffsetsTopic(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t, t.TempDir())
+	p := txnClient(t, "id", time.Minute, n.Kafka())
+	req := kmsg.NewPtrAddOffsetsToTxnRequest()
+	req.TransactionalID, req.Group = "id", "g"
+	var err error
+	req.ProducerID, req.ProducerEpoch, err = p.ProducerID(t.Context())
+	require.NoError(t, err)
+	require.Nil(t, n.Store.Image().Topic(messages.ConsumerOffsetsTopic))
+	testkit.Await(t, "the offsets to join the transaction", func() error {
+		resp, err := req.RequestWith(t.Context(), p)
+		if err != nil {
+			return err
+		}
+		return kerr.ErrorForCode(resp.ErrorCode)
+	})
+}
+
 // A transactional ID expires after transactional.id.expiration.ms unless it has an open
 // transaction. Its producer then gets INVALID_PRODUCER_ID_MAPPING, and a new producer can reuse
 // the ID.
