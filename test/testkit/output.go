@@ -34,6 +34,7 @@ func (o *Output) String() string {
 // Logger returns a logger that writes entries of at least level to the test's output. Unlike zaptest's,
 // it drops the entries that a goroutine logs after the test has ended.
 func Logger(tb testing.TB, level zapcore.Level) *zap.Logger {
+	tb.Helper()
 	w := &redirectable{to: tb.Output()}
 	tb.Cleanup(func() {
 		w.mu.Lock()
