@@ -19,7 +19,7 @@ all: build
 
 ## build: bin/kagami, and links to it under the names of Kafka's tools
 build:
-	$(GO) build -ldflags '-X kagami/internal/node.version=$(VERSION)' -o $(BIN)/ ./cmd/kagami
+	$(GO) build -ldflags '-X kagami/node.version=$(VERSION)' -o $(BIN)/ ./cmd/kagami
 	@for tool in $(TOOLS); do ln -sf kagami $(BIN)/$$tool && ln -sf kagami $(BIN)/$$tool.sh; done
 
 ## run: one node with no configuration: Kafka on :9094, admin on :9644, data in ./data.
@@ -52,11 +52,11 @@ INTEGRATION_RUN   = $(GO) run $(TESTSUM) -- -vet=off -tags integration -count=1 
   -run '^($(INTEGRATION_TESTS))$$' $(TESTFLAGS)
 
 ## test-integration: the tests in files with the build tag "integration". They need a JDK 17, Maven, kcat, npm and Prometheus.
-##                   test/e2e takes longest, so it starts first. internal/node runs alone: it has a dozen nodes in one
+##                   test/e2e takes longest, so it starts first. ./node runs alone: it has a dozen nodes in one
 ##                   process, and they miss their heartbeats if they share two cores with the JVMs of test/e2e.
 test-integration:
-	@$(INTEGRATION_RUN) ./test/e2e/ $(filter-out ./internal/node/,$(sort $(dir $(INTEGRATION_FILES))))
-	@$(INTEGRATION_RUN) ./internal/node/
+	@$(INTEGRATION_RUN) ./test/e2e/ $(filter-out ./node/,$(sort $(dir $(INTEGRATION_FILES))))
+	@$(INTEGRATION_RUN) ./node/
 
 ## check: formatting, lint and the race detector
 check: format lint test-race

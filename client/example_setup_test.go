@@ -11,8 +11,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/client"
-	"kagami/internal/node"
 	"kagami/messages"
+	"kagami/node"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )

@@ -27,7 +27,7 @@ func (l logView) Read(offset int64, n int, upTo int64, one bool) (persistence.Ch
 }
 
 // StateLog is an in-memory replica of a coordinator's log, such as a __mirror_state partition. It
-// implements shard.Replica. The zero value is an empty log that this node leads.
+// implements lifecycle.Replica. The zero value is an empty log that this node leads.
 type StateLog struct {
 	mu       sync.Mutex
 	bytes    []byte

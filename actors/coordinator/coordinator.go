@@ -6,7 +6,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/fsm/mirrorstate"
 	"kagami/internal/clock"
 	"kagami/messages"
@@ -19,7 +19,7 @@ type Config struct {
 	Node   messages.NodeID
 	// Replica returns the local replica of a __mirror_state partition, or an error if it is not
 	// open.
-	Replica func(tp messages.TopicPartition) (shard.Replica, error)
+	Replica func(tp messages.TopicPartition) (lifecycle.Replica, error)
 	Server  Server
 	Clock   clock.Clock
 	Log     *zap.Logger
@@ -28,18 +28,18 @@ type Config struct {
 // Coordinator runs one actor for each __mirror_state partition that this node leads.
 type Coordinator struct {
 	config Config
-	shards *shard.Set
+	shards *lifecycle.Set
 }
 
 // New returns a coordinator that serves no __mirror_state partition until Apply is called. It runs
 // until Close, even if ctx is canceled.
 func New(ctx context.Context, config Config) *Coordinator {
-	return &Coordinator{config: config, shards: shard.NewSet(ctx, shard.Config{
+	return &Coordinator{config: config, shards: lifecycle.NewSet(ctx, lifecycle.Config{
 		Topic: messages.MirrorStateTopic, Name: "coordinator", Kind: "coordinator", Node: config.Node, Replica: config.Replica,
 		System: config.System, Clock: config.Clock, Log: config.Log,
-		NewActor: func(env shard.Env) actor.Actor {
+		NewActor: func(env lifecycle.Env) actor.Actor {
 			s := &shardActor{server: config.Server, clock: config.Clock}
-			s.Lifecycle = shard.NewLifecycle(env, shard.Hooks[mirrorstate.Shard]{Replay: s.replay, Unloaded: s.failPendingRequests, AppendBytesMax: stateAppendBytesMax})
+			s.Lifecycle = lifecycle.NewLifecycle(env, lifecycle.Hooks[mirrorstate.Shard]{Replay: s.replay, Unloaded: s.failPendingRequests, AppendBytesMax: stateAppendBytesMax})
 			return s
 		},
 	})}

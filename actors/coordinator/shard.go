@@ -10,7 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/fsm"
 	"kagami/fsm/mirrorstate"
 	"kagami/internal/clock"
@@ -41,7 +41,7 @@ type coordinatorRequest struct {
 // shardActor is the actor for one __mirror_state partition. Writes that arrive during an append
 // are combined into the next one (group commit) and get their response once they are durable.
 type shardActor struct {
-	*shard.Lifecycle[mirrorstate.Shard]
+	*lifecycle.Lifecycle[mirrorstate.Shard]
 	server Server
 	clock  clock.Clock
 
@@ -75,10 +75,10 @@ func (s *shardActor) Receive(c actor.Context) {
 		s.serve(c)
 	case coordinatorRequest:
 		s.handleRequest(c, m)
-	case shard.Loaded, shard.Prune:
+	case lifecycle.Loaded, lifecycle.Prune:
 		s.needsPrune = true
 		s.flush(c)
-	case shard.Appended:
+	case lifecycle.Appended:
 		s.finishWriteGroup(nil)
 		s.servePendingReads()
 		s.flush(c)

@@ -14,7 +14,7 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/actortest"
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/cluster/bus"
 	"kagami/fsm"
 	"kagami/fsm/mirrorstate"
@@ -40,7 +40,7 @@ func newTestShard(t *testing.T, log *actortest.StateLog) *testShard {
 	s, system := &testShard{t: t, bus: &actortest.LocalBus{}, epoch: 5}, actors.NewSystem(zap.NewNop())
 	s.Coordinator = New(t.Context(), Config{
 		System: system, Node: 1, Server: s.bus, Clock: clock.Wall{}, Log: zap.NewNop(),
-		Replica: func(messages.TopicPartition) (shard.Replica, error) { return log, nil },
+		Replica: func(messages.TopicPartition) (lifecycle.Replica, error) { return log, nil },
 	})
 	t.Cleanup(func() {
 		require.NoError(t, s.Close())

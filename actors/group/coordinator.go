@@ -10,7 +10,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/fsm/group"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -25,7 +25,7 @@ type Config struct {
 	Node   messages.NodeID
 	// Replica returns the local replica of a __consumer_offsets partition, or an error if it is
 	// not open.
-	Replica func(tp messages.TopicPartition) (shard.Replica, error)
+	Replica func(tp messages.TopicPartition) (lifecycle.Replica, error)
 	Static  map[string]string // settings from the node's config file
 	Clock   clock.Clock
 	Log     *zap.Logger
@@ -35,7 +35,7 @@ type Config struct {
 // safe for concurrent use.
 type Coordinator struct {
 	config  Config
-	shards  *shard.Set
+	shards  *lifecycle.Set
 	topics  atomic.Pointer[groupTopics]
 	current atomic.Pointer[groupSettings]
 }
@@ -52,7 +52,7 @@ func New(ctx context.Context, config Config) *Coordinator {
 	co := &Coordinator{config: config}
 	co.topics.Store(&groupTopics{image: metadata.EmptyImage()})
 	co.ApplySettings(metadata.EmptyImage())
-	co.shards = shard.NewSet(ctx, shard.Config{
+	co.shards = lifecycle.NewSet(ctx, lifecycle.Config{
 		Topic: messages.ConsumerOffsetsTopic, Name: "groups", Kind: "groups", Node: config.Node, Replica: config.Replica,
 		NewActor: co.newShard, System: config.System, Clock: config.Clock, Log: config.Log,
 	})
@@ -114,8 +114,8 @@ func (co *Coordinator) Handle(ctx context.Context, abandoned <-chan struct{}, re
 	return co.callShard(ctx, abandoned, ref, req)
 }
 
-func (co *Coordinator) callShard(ctx context.Context, abandoned <-chan struct{}, ref *shard.Ref, req groups.Request) groups.Response {
-	resp, err := shard.Call[groups.Response](ctx, ref, req, abandoned)
+func (co *Coordinator) callShard(ctx context.Context, abandoned <-chan struct{}, ref *lifecycle.Ref, req groups.Request) groups.Response {
+	resp, err := lifecycle.Call[groups.Response](ctx, ref, req, abandoned)
 	if err != nil {
 		return groups.ErrorResponse(req, err)
 	}
@@ -124,7 +124,7 @@ func (co *Coordinator) callShard(ctx context.Context, abandoned <-chan struct{},
 
 // List returns the groups that this node coordinates, in no particular order.
 func (co *Coordinator) List(ctx context.Context) ([]groups.Listed, error) {
-	return shard.List(ctx, co.shards, (*group.Core).List)
+	return lifecycle.List(ctx, co.shards, (*group.Core).List)
 }
 
 // Close stops the actors of all __consumer_offsets partitions and waits for their workers. It is

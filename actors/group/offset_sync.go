@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/cluster/bus"
 	"kagami/messages"
 	"kagami/messages/groups"
@@ -20,7 +20,7 @@ func (co *Coordinator) committedOffsets(ctx context.Context, q *pb.GroupOffsetsQ
 		topics[t] = struct{}{}
 	}
 	out := &pb.GroupOffsetsList{Groups: make([]*pb.GroupOffsets, len(q.GetGroups()))}
-	shard.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
+	lifecycle.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
 		name := q.GetGroups()[i]
 		g := &pb.GroupOffsets{Group: name}
 		out.Groups[i] = g
@@ -43,7 +43,7 @@ func (co *Coordinator) commitMirroredOffsets(ctx context.Context, q *pb.FollowGr
 		t := co.topics.Load().image.Topic(topic)
 		return t != nil && t.Mirror == q.GetMirror() && t.Desired == messages.DesiredActive
 	}
-	shard.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
+	lifecycle.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
 		g := q.GetGroups()[i]
 		req := groups.Follow{Group: g.GetGroup(), Follows: follows}
 		for _, o := range g.GetOffsets() {
@@ -75,7 +75,7 @@ func commitOutcome(response groups.Response) (conflict bool, err error) {
 }
 
 func (co *Coordinator) clampOffsets(ctx context.Context, q *pb.ClampOffsets) error {
-	return co.shards.Each(ctx, q.GetShards(), func(ctx context.Context, ref *shard.Ref) error {
+	return co.shards.Each(ctx, q.GetShards(), func(ctx context.Context, ref *lifecycle.Ref) error {
 		_, err := commitOutcome(co.callShard(ctx, nil, ref, groups.Clamp{Topic: q.GetTopic(), Partition: q.GetPartition(), End: q.GetEnd()}))
 		return err
 	})

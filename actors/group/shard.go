@@ -7,7 +7,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kagami/actors"
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/cluster/replica"
 	"kagami/fsm/group"
 	"kagami/internal/invariant"
@@ -21,15 +21,15 @@ import (
 // actor reloads its state from the log, it restores the stored members. Members that were still
 // joining have to join again.
 type groupShard struct {
-	*shard.Server[group.Core, groups.Request, groups.Response, group.Write]
+	*lifecycle.Server[group.Core, groups.Request, groups.Response, group.Write]
 	owner *Coordinator
 }
 
-func (co *Coordinator) newShard(env shard.Env) actor.Actor {
+func (co *Coordinator) newShard(env lifecycle.Env) actor.Actor {
 	s := &groupShard{owner: co}
-	s.Server = shard.NewServer(env, shard.ServerHooks[group.Core, groups.Request, groups.Response, group.Write]{
+	s.Server = lifecycle.NewServer(env, lifecycle.ServerHooks[group.Core, groups.Request, groups.Response, group.Write]{
 		Replay: s.replay, Reject: groups.ErrorResponse, Encode: encodeGroupWrites, ExpireInterval: co.retentionCheckInterval,
-		Memory: &shard.MemoryHooks[group.Core, groups.Request]{
+		Memory: &lifecycle.MemoryHooks[group.Core, groups.Request]{
 			Limit: func() int64 { return co.current.Load().bytesMax }, Size: (*group.Core).Bytes, Growth: (*group.Core).Growth,
 		},
 	})
@@ -45,24 +45,24 @@ func (s *groupShard) Receive(c actor.Context) {
 	s.Core.SetConfig(s.owner.settings())
 	s.Core.SetTopics(s.owner.topics.Load())
 	switch m := event.(type) {
-	case shard.Loaded:
+	case lifecycle.Loaded:
 		s.Core.Loaded(s.NowMillis())
 		s.pruneDeletedTopics()
-	case shard.Request[groups.Request]:
+	case lifecycle.Request[groups.Request]:
 		if err := s.checkTxn(m.Body); err != nil {
 			s.Reply(m.Ticket, groups.ErrorResponse(m.Body, err))
 			return
 		}
 		s.applyEffects(s.Core.Handle(s.NowMillis(), group.Ticket(m.Ticket), newMemberID(), m.Body))
-	case shard.Stored[group.Write]:
+	case lifecycle.Stored[group.Write]:
 		for _, w := range m {
 			s.applyEffects(s.Core.Stored(s.NowMillis(), w.ID))
 		}
-	case shard.Tick:
+	case lifecycle.Tick:
 		s.applyEffects(s.Core.Tick(s.NowMillis()))
-	case shard.Expire:
+	case lifecycle.Expire:
 		s.applyEffects(s.Core.Expire(s.NowMillis()))
-	case shard.Prune:
+	case lifecycle.Prune:
 		s.pruneDeletedTopics()
 	}
 	s.Flush(c)
@@ -110,7 +110,7 @@ func (s *groupShard) replay(ctx context.Context, end int64) (*group.Core, error)
 }
 
 func encodeGroupWrites(queue []group.Write, millis int64) (n int, batches []byte, effect string) {
-	for ; n < len(queue) && len(batches) < shard.AppendBytesTarget; n++ {
+	for ; n < len(queue) && len(batches) < lifecycle.AppendBytesTarget; n++ {
 		batches = appendGroupBatch(batches, queue[n], millis)
 	}
 	return n, batches, faultPointName(queue[0])

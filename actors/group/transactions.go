@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/cluster/replica"
 	"kagami/fsm/group"
 	"kagami/messages"
@@ -22,7 +22,7 @@ func (co *Coordinator) EndTxn(ctx context.Context, partition int32, m txns.Marke
 	if !ok {
 		return fmt.Errorf("groups of shard %d: %w", partition, messages.ErrNotLeader)
 	}
-	resp, err := shard.Call[groups.Response, groups.Request](ctx, ref, groups.EndTxn{Marker: m}, nil)
+	resp, err := lifecycle.Call[groups.Response, groups.Request](ctx, ref, groups.EndTxn{Marker: m}, nil)
 	if errors.Is(err, messages.ErrNotCoordinator) {
 		return messages.ErrNotLeader
 	}

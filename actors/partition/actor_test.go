@@ -14,7 +14,7 @@ import (
 	"kagami/actors"
 	"kagami/actors/actortest"
 	"kagami/actors/coordinator"
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/cluster/bus"
 	"kagami/cluster/replica"
 	"kagami/fetch"
@@ -148,7 +148,7 @@ func newNodeOn(t *testing.T, fsys persistence.FS, dir string, image *metadata.Im
 	require.NoError(t, err)
 	n.coordinators = coordinator.New(ctx, coordinator.Config{
 		System: n.system, Node: 1, Server: n.bus, Clock: clock.Wall{}, Log: zap.NewNop(),
-		Replica: func(tp messages.TopicPartition) (shard.Replica, error) { return n.replicas.Get(tp) },
+		Replica: func(tp messages.TopicPartition) (lifecycle.Replica, error) { return n.replicas.Get(tp) },
 	})
 	n.partitions = NewManager(ctx, Config{
 		System: n.system, Node: 1, Source: n.source, Fetchers: n.fetchers, Bumper: n, Clock: clock.Wall{}, Log: zap.NewNop(),

@@ -15,7 +15,7 @@ import (
 	"kagami/actors"
 	"kagami/actors/actortest"
 	"kagami/actors/coordinator"
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/fetch"
 	"kagami/fsm"
 	"kagami/internal/clock"
@@ -126,7 +126,7 @@ func (m *memoryNode) start(t *testing.T, replicas func(messages.TopicPartition) 
 	m.bus = &actortest.LocalBus{}
 	states := coordinator.New(t.Context(), coordinator.Config{
 		System: system, Node: 1, Server: m.bus, Clock: clock.Wall{}, Log: zap.NewNop(),
-		Replica: func(messages.TopicPartition) (shard.Replica, error) { return m.log, nil },
+		Replica: func(messages.TopicPartition) (lifecycle.Replica, error) { return m.log, nil },
 	})
 	states.Apply(m.image, nil)
 	m.partitions = NewManager(t.Context(), Config{

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sync/semaphore"
 	"google.golang.org/protobuf/proto"
 
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/cluster/bus"
 	"kagami/internal/clock"
 	"kagami/messages"
@@ -35,7 +35,7 @@ type Config struct {
 	// Submit hands a command to the controller.
 	Submit func(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
 	// Replica returns the local replica of a __share_group_state partition.
-	Replica func(tp messages.TopicPartition) (shard.Replica, error)
+	Replica func(tp messages.TopicPartition) (lifecycle.Replica, error)
 	Clock   clock.Clock
 	Log     *zap.Logger
 }
@@ -49,7 +49,7 @@ type Config struct {
 // group refers to.
 type Coordinator struct {
 	config Config
-	states *shard.Set
+	states *lifecycle.Set
 	peers  *bus.ActorRPC
 	// locks keep a deletion from removing states that are being added to the group at the same time.
 	// Each is a read-write lock for the groups that hash to it: additions share it, with a weight of 1.
@@ -78,7 +78,7 @@ func New(ctx context.Context, config Config) *Coordinator {
 	for i := range s.locks {
 		s.locks[i] = semaphore.NewWeighted(exclusive)
 	}
-	s.states = shard.NewSet(ctx, shard.Config{
+	s.states = lifecycle.NewSet(ctx, lifecycle.Config{
 		Topic: messages.ShareGroupStateTopic, Name: "shares", Kind: "share states", Node: config.Node, Replica: config.Replica,
 		NewActor: newShareShard, System: config.System, Clock: config.Clock, Log: config.Log,
 	})
@@ -263,7 +263,7 @@ func callGroup[A groups.Response](ctx context.Context, gs GroupCoordinator, req 
 // source. It skips a group that has members on this cluster or has another type here.
 func (c *Coordinator) storeMirroredOffsets(ctx context.Context, q *pb.FollowGroups) *pb.FollowedGroups {
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
-	shard.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
+	lifecycle.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
 		g := q.GetGroups()[i]
 		err := c.Alter(ctx, g.GetGroup(), c.startOffsetUpdates(q.GetMirror(), g))
 		other := errors.Is(err, messages.ErrUnknownGroup)
@@ -294,7 +294,7 @@ func (c *Coordinator) clampStartOffsets(ctx context.Context, q *pb.ClampOffsets)
 		return nil
 	}
 	limit := &groups.ShareSet{Key: groups.ShareKey{Topic: t.ID, Partition: q.GetPartition()}, Start: q.GetEnd()}
-	return c.states.Each(ctx, q.GetShards(), func(ctx context.Context, ref *shard.Ref) error {
+	return c.states.Each(ctx, q.GetShards(), func(ctx context.Context, ref *lifecycle.Ref) error {
 		return c.callShard(ctx, ref, groups.ShareStates{Clamp: limit}).Err
 	})
 }

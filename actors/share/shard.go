@@ -5,7 +5,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/fsm/sharestate"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -15,12 +15,12 @@ import (
 
 // shareStateShard is the actor that coordinates one __share_group_state partition.
 type shareStateShard struct {
-	*shard.Server[sharestate.Core, groups.ShareStates, *groups.ShareStatesResponse, sharestate.Write]
+	*lifecycle.Server[sharestate.Core, groups.ShareStates, *groups.ShareStatesResponse, sharestate.Write]
 }
 
-func newShareShard(env shard.Env) actor.Actor {
+func newShareShard(env lifecycle.Env) actor.Actor {
 	s := &shareStateShard{}
-	s.Server = shard.NewServer(env, shard.ServerHooks[sharestate.Core, groups.ShareStates, *groups.ShareStatesResponse, sharestate.Write]{
+	s.Server = lifecycle.NewServer(env, lifecycle.ServerHooks[sharestate.Core, groups.ShareStates, *groups.ShareStatesResponse, sharestate.Write]{
 		Replay: s.replay, Encode: encodeShareWrites,
 		Reject: func(_ groups.ShareStates, err error) *groups.ShareStatesResponse {
 			return &groups.ShareStatesResponse{Err: err}
@@ -32,13 +32,13 @@ func newShareShard(env shard.Env) actor.Actor {
 // Receive implements [actor.Actor].
 func (s *shareStateShard) Receive(c actor.Context) {
 	switch m := s.Next(c).(type) {
-	case shard.Loaded, shard.Prune:
+	case lifecycle.Loaded, lifecycle.Prune:
 		if image := s.Image(); s.Replica.Leads() {
 			s.applyEffects(s.Core.TopicsGone(func(id messages.TopicID) bool { return image.TopicByID(id) != nil }))
 		}
-	case shard.Request[groups.ShareStates]:
+	case lifecycle.Request[groups.ShareStates]:
 		s.applyEffects(s.Core.Handle(s.NowMillis(), sharestate.Ticket(m.Ticket), m.Body))
-	case shard.Stored[sharestate.Write]:
+	case lifecycle.Stored[sharestate.Write]:
 		for _, w := range m {
 			s.applyEffects(s.Core.Stored(w.ID))
 		}
@@ -65,7 +65,7 @@ func (s *shareStateShard) replay(ctx context.Context, end int64) (*sharestate.Co
 }
 
 func encodeShareWrites(queue []sharestate.Write, millis int64) (n int, batches []byte, effect string) {
-	for ; n < len(queue) && len(batches) < shard.AppendBytesTarget; n++ {
+	for ; n < len(queue) && len(batches) < lifecycle.AppendBytesTarget; n++ {
 		records := make([]batch.Record, 0, len(queue[n].Records))
 		for _, r := range queue[n].Records {
 			key, value := wire.EncodeShareRecord(r)

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"kagami/actors"
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/messages"
 	"kagami/messages/groups"
 	pb "kagami/messages/proto"
@@ -71,7 +71,7 @@ func (c *Coordinator) serveStates(ctx context.Context, q *pb.ShareStates) (*pb.S
 		return nil, err
 	}
 	var missing error
-	byShard := splitStates(r, func(k groups.ShareKey) *shard.Ref {
+	byShard := splitStates(r, func(k groups.ShareKey) *lifecycle.Ref {
 		ref, err := c.states.ForKey(k.String())
 		missing = cmp.Or(missing, err)
 		return ref
@@ -81,7 +81,7 @@ func (c *Coordinator) serveStates(ctx context.Context, q *pb.ShareStates) (*pb.S
 	}
 	refs := slices.Collect(maps.Keys(byShard))
 	responses := make([]*groups.ShareStatesResponse, len(refs))
-	shard.FanOut(ctx, len(refs), func(ctx context.Context, i int) { responses[i] = c.callShard(ctx, refs[i], *byShard[refs[i]]) })
+	lifecycle.FanOut(ctx, len(refs), func(ctx context.Context, i int) { responses[i] = c.callShard(ctx, refs[i], *byShard[refs[i]]) })
 	states := map[groups.ShareKey]groups.ShareState{}
 	for i, response := range responses {
 		if response.Err != nil {
@@ -131,8 +131,8 @@ func splitStates[Owner comparable](r groups.ShareStates, ownerOf func(groups.Sha
 	return parts
 }
 
-func (c *Coordinator) callShard(ctx context.Context, ref *shard.Ref, r groups.ShareStates) *groups.ShareStatesResponse {
-	resp, err := shard.Call[*groups.ShareStatesResponse](ctx, ref, r, nil)
+func (c *Coordinator) callShard(ctx context.Context, ref *lifecycle.Ref, r groups.ShareStates) *groups.ShareStatesResponse {
+	resp, err := lifecycle.Call[*groups.ShareStatesResponse](ctx, ref, r, nil)
 	if err != nil {
 		return &groups.ShareStatesResponse{Err: err}
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/fsm/txn"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -23,7 +23,7 @@ type Config struct {
 	Node   messages.NodeID
 	// Replica returns the local replica of a __transaction_state partition, or an error if it is
 	// not open.
-	Replica func(tp messages.TopicPartition) (shard.Replica, error)
+	Replica func(tp messages.TopicPartition) (lifecycle.Replica, error)
 	// ProducerIDs allocates at least one producer id that is unique in the cluster.
 	ProducerIDs func(ctx context.Context) ([]int64, error)
 	// WriteMarkers calls [MarkerWriter.Write] on the given node.
@@ -37,7 +37,7 @@ type Config struct {
 // safe for concurrent use.
 type Coordinator struct {
 	config  Config
-	shards  *shard.Set
+	shards  *lifecycle.Set
 	current atomic.Pointer[txnSettings]
 	counts  txnCounts
 }
@@ -87,7 +87,7 @@ type txnSettings struct {
 func New(ctx context.Context, config Config) *Coordinator {
 	co := &Coordinator{config: config}
 	co.ApplySettings(metadata.EmptyImage())
-	co.shards = shard.NewSet(ctx, shard.Config{
+	co.shards = lifecycle.NewSet(ctx, lifecycle.Config{
 		Topic: messages.TransactionStateTopic, Name: "txns", Kind: "transactions", Node: config.Node, Replica: config.Replica,
 		NewActor: co.newShard, System: config.System, Clock: config.Clock, Log: config.Log,
 	})
@@ -118,7 +118,7 @@ func (co *Coordinator) Handle(ctx context.Context, req txns.Request) txns.Respon
 	if err != nil {
 		return txns.ErrorResponse(req, err)
 	}
-	resp, err := shard.Call[txns.Response](ctx, ref, req, nil)
+	resp, err := lifecycle.Call[txns.Response](ctx, ref, req, nil)
 	if err != nil {
 		return txns.ErrorResponse(req, err)
 	}
@@ -127,7 +127,7 @@ func (co *Coordinator) Handle(ctx context.Context, req txns.Request) txns.Respon
 
 // List returns the transactional ids that this node coordinates, in no particular order.
 func (co *Coordinator) List(ctx context.Context) ([]txns.Listed, error) {
-	return shard.List(ctx, co.shards, (*txn.Core).List)
+	return lifecycle.List(ctx, co.shards, (*txn.Core).List)
 }
 
 // Close stops the actors of all __transaction_state partitions and waits for their workers. It is

@@ -12,7 +12,7 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/actortest"
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -43,7 +43,7 @@ func newFixture(t *testing.T, log *actortest.StateLog) *fixture {
 	system := actors.NewSystem(zap.NewNop())
 	w.coordinator = New(t.Context(), Config{
 		System: system, Node: 1, Clock: clock.Wall{}, Log: zap.NewNop(), Static: map[string]string{},
-		Replica:     func(messages.TopicPartition) (shard.Replica, error) { return log, nil },
+		Replica:     func(messages.TopicPartition) (lifecycle.Replica, error) { return log, nil },
 		ProducerIDs: func(context.Context) ([]int64, error) { w.mu.Lock(); defer w.mu.Unlock(); return []int64{77}, w.idsErr },
 		WriteMarkers: func(_ context.Context, node messages.NodeID, markers []txns.Marker) ([]error, error) {
 			w.mu.Lock()
@@ -234,7 +234,7 @@ func TestMirroredAndDeletedPartitionsGetNoMarker(t *testing.T) {
 
 func lastTxn(t *testing.T, log *actortest.StateLog) (out txns.Record, ok bool) {
 	t.Helper()
-	err := shard.Env{Replica: log}.ReplayRecords(t.Context(), log.End(), func(rec batch.Record) error {
+	err := lifecycle.Env{Replica: log}.ReplayRecords(t.Context(), log.End(), func(rec batch.Record) error {
 		r, err := txns.Decode(rec.Key, rec.Value)
 		require.NoError(t, err)
 		out, ok = r, true

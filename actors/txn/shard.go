@@ -9,7 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
-	"kagami/actors/shard"
+	"kagami/actors/lifecycle"
 	"kagami/fsm/txn"
 	"kagami/internal/invariant"
 	"kagami/messages"
@@ -27,18 +27,18 @@ type producerIDs struct {
 
 // txnShard is the actor that coordinates the transactions of one __transaction_state partition.
 type txnShard struct {
-	*shard.Server[txn.Core, txns.Request, txns.Response, txn.Write]
+	*lifecycle.Server[txn.Core, txns.Request, txns.Response, txn.Write]
 	owner      *Coordinator
 	allocating bool // a request for producer ids is in flight
 	markers    markerQueue
 }
 
-func (co *Coordinator) newShard(env shard.Env) actor.Actor {
+func (co *Coordinator) newShard(env lifecycle.Env) actor.Actor {
 	s := &txnShard{owner: co}
-	s.Server = shard.NewServer(env, shard.ServerHooks[txn.Core, txns.Request, txns.Response, txn.Write]{
+	s.Server = lifecycle.NewServer(env, lifecycle.ServerHooks[txn.Core, txns.Request, txns.Response, txn.Write]{
 		Replay: s.replay, Reject: txns.ErrorResponse, Encode: encodeTxnWrites,
 		ExpireInterval: func() time.Duration { return co.settings().check },
-		Memory: &shard.MemoryHooks[txn.Core, txns.Request]{
+		Memory: &lifecycle.MemoryHooks[txn.Core, txns.Request]{
 			Limit: func() int64 { return co.settings().bytesMax }, Size: (*txn.Core).Bytes, Growth: (*txn.Core).Growth,
 		},
 		Unloaded: func() {
@@ -57,16 +57,16 @@ func (s *txnShard) Receive(c actor.Context) {
 	}
 	s.Core.SetConfig(s.owner.settings().Config)
 	switch m := event.(type) {
-	case shard.Loaded:
+	case lifecycle.Loaded:
 		s.owner.counts.recordLoad(m.Millis)
 		s.applyEffects(c, s.Core.Loaded(s.NowMillis()))
-	case shard.Request[txns.Request]:
+	case lifecycle.Request[txns.Request]:
 		s.applyEffects(c, s.Core.Handle(s.NowMillis(), txn.Ticket(m.Ticket), m.Body))
-	case shard.Stored[txn.Write]:
+	case lifecycle.Stored[txn.Write]:
 		s.onStored(c, m)
-	case shard.Tick:
+	case lifecycle.Tick:
 		s.applyEffects(c, s.Core.Tick(s.NowMillis()))
-	case shard.Expire:
+	case lifecycle.Expire:
 		s.applyEffects(c, s.Core.Expire(s.NowMillis()))
 	case producerIDs:
 		s.onProducerIDs(c, m)
@@ -142,7 +142,7 @@ func (s *txnShard) replay(ctx context.Context, end int64) (*txn.Core, error) {
 
 func encodeTxnWrites(queue []txn.Write, millis int64) (n int, batches []byte, effect string) {
 	var records []batch.Record
-	for size := 0; n < len(queue) && size < shard.AppendBytesTarget; n++ {
+	for size := 0; n < len(queue) && size < lifecycle.AppendBytesTarget; n++ {
 		key, value := txns.Encode(queue[n].Record)
 		records = append(records, batch.Record{Timestamp: millis, Key: key, Value: value})
 		size += len(key) + len(value)

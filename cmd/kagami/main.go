@@ -2,7 +2,7 @@
 // (KIP-1279). Its other subcommands are tools for operators; "kagami help" lists them. When invoked
 // through a link such as kafka-cluster-mirrors or kafka-configs.sh, it acts as that tool.
 //
-// This package parses flags and formats output. The server is assembled in internal/node.
+// This package parses flags and formats output. The server is assembled in package node.
 package main
 
 import (
@@ -20,7 +20,7 @@ import (
 	"github.com/spf13/cobra/doc"
 
 	"kagami/cmd/internal/kafkacli"
-	"kagami/internal/node"
+	"kagami/node"
 )
 
 // Exit codes. As with diff(1), verify and status distinguish a negative result from a failure to

@@ -13,8 +13,8 @@ import (
 
 	"kagami/internal/clock"
 	"kagami/internal/logdedup"
-	"kagami/internal/node"
 	"kagami/messages"
+	"kagami/node"
 	"kagami/persistence"
 )
 

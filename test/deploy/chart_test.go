@@ -29,7 +29,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"gopkg.in/yaml.v3"
 
-	"kagami/internal/node"
+	"kagami/node"
 	"kagami/test/e2e"
 	"kagami/test/kafka/pki"
 	"kagami/test/kafka/proc"

@@ -8,7 +8,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"kagami/internal/config"
-	"kagami/internal/node"
+	"kagami/node"
 )
 
 func TestPackagedSettingsAreValid(t *testing.T) {

@@ -17,8 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
-	"kagami/internal/node"
 	"kagami/internal/ports"
+	"kagami/node"
 	"kagami/test/testkit"
 )
 

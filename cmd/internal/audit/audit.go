@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"time"
 
+	"kagami/admin/history"
 	"kagami/internal/clock"
-	"kagami/internal/history"
 	"kagami/messages/batch"
 	"kagami/persistence"
 )

@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"kagami/admin/history"
 	"kagami/internal/clock"
-	"kagami/internal/history"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"

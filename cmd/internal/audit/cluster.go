@@ -11,9 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/admin/history"
 	"kagami/client"
 	"kagami/cmd/internal/kafkacli"
-	"kagami/internal/history"
 	"kagami/messages/batch"
 	"kagami/persistence/metadata"
 )

@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"strings"
 
+	"kagami/admin/history"
 	"kagami/cmd/internal/kafkacli"
-	"kagami/internal/history"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"

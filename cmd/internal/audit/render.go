@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"io"
 
+	"kagami/admin/history"
 	"kagami/cmd/internal/kafkacli"
-	"kagami/internal/history"
 	"kagami/messages"
 )
 

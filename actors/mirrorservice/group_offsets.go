@@ -1,0 +1,135 @@
+package mirrorservice
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/actors"
+	"kagami/actors/partition"
+	"kagami/cluster/bus"
+	"kagami/internal/protection"
+	"kagami/messages"
+	pb "kagami/messages/proto"
+)
+
+// clampTimeout limits ClampOffsets. It allows time for a group coordinator to move to another
+// node.
+const clampTimeout = 10 * time.Second
+
+// ClampOffsets durably lowers all committed offsets on a partition to at most endOffset, for every
+// group in this cluster. After a truncation, a group with a higher offset would skip the records
+// that replace the truncated ones.
+func (n *Node) ClampOffsets(ctx context.Context, tp messages.TopicPartition, endOffset int64) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout, messages.ErrTimedOut)
+	defer cancel()
+	clamp := func(stateTopic, actor string) error {
+		t := n.config.Store.Image().Topic(stateTopic)
+		if t == nil {
+			return nil
+		}
+		shards := map[messages.NodeID][]int32{}
+		for i, p := range t.Partitions {
+			shards[p.Leader] = append(shards[p.Leader], int32(i))
+		}
+		for node, led := range shards {
+			q := &pb.ClampOffsets{Topic: tp.Topic, Partition: tp.Partition, End: endOffset, Shards: led}
+			if _, err := bus.NewActorRPC(n.config.Bus).Query(ctx, node, actor, &pb.Query{Query: &pb.Query_ClampOffsets{ClampOffsets: q}}); err != nil {
+				return fmt.Errorf("clamp offsets in %s on node %d: %w", stateTopic, node, err)
+			}
+		}
+		return nil
+	}
+	for { // retry until the timeout, because a group coordinator may be moving or loading
+		err := errors.Join(clamp(messages.ConsumerOffsetsTopic, actors.GroupsActor), clamp(messages.ShareGroupStateTopic, actors.SharesActor))
+		if err == nil || n.config.Clock.Sleep(ctx, actors.NotReadyDelay) != nil {
+			return err
+		}
+	}
+}
+
+// partitionRanges returns the log start and end offsets of the requested partitions that this node
+// leads. The offset sync limits the group offsets that it copies to these ranges. Partitions that
+// may still be truncated are omitted, because a copied offset could end up beyond the new log end.
+func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
+	out, now, limits := &pb.PartitionRanges{}, n.config.Clock.Now(), n.ProtectionLimits()
+	image := n.config.Store.Image()
+	for _, name := range q.GetTopics() {
+		t := image.Topic(name)
+		if t == nil || t.Mirror != q.GetMirror() {
+			continue
+		}
+		for i := range t.Partitions {
+			tp := messages.TopicPartition{Topic: name, Partition: int32(i)}
+			h := n.Partitions.Get(tp)
+			if h == nil || !isPastLogTruncation(h.Status()) {
+				continue
+			}
+			r, err := n.config.Replicas.Get(tp)
+			if err != nil {
+				continue
+			}
+			// Check whether the partition lags before reading its log end offset. In the opposite
+			// order, the partition could catch up in between, and an outdated end offset would be
+			// reported as current.
+			behind := h.Health(now).Protection(limits).Level != protection.Protected
+			log := r.Log()
+			start, endOffset := log.LogStart(), log.End()
+			out.Ranges = append(out.Ranges, &pb.PartitionRange{
+				Topic: name, Partition: int32(i), LogStart: start, LogEnd: endOffset, Behind: behind,
+				StartEpoch: log.EpochForOffset(start), EndEpoch: log.EpochForOffset(endOffset),
+			})
+		}
+	}
+	return out
+}
+
+// isPastLogTruncation reports whether a partition has finished its initial truncation and is
+// copying records. That means MIRRORING or EPOCH_FENCING, or a failure in one of those states that
+// does not suspend retries (s.Hold is empty).
+func isPastLogTruncation(s partition.Status) bool {
+	state := s.State
+	if state == messages.StateFailed && s.Hold == "" {
+		state = s.Previous
+	}
+	return state == messages.StateMirroring || state == messages.StateEpochFencing
+}
+
+// FinalOffsetSync makes one last attempt, limited to two seconds, to copy a mirror's group offsets.
+// Call it before submitting a stop, while no partition is writable and the group coordinators still
+// accept copied offsets. The result says how recently each topic's offsets were synced, and omits
+// topics for which that is unknown. The topics in latest take the newest known offsets, even if the
+// results of that work were not copied.
+func (n *Node) FinalOffsetSync(ctx context.Context, mirror string, latest ...string) map[string]messages.OffsetSync {
+	ctx, cancel := context.WithTimeoutCause(ctx, finalSyncTimeout, messages.ErrTimedOut)
+	defer cancel()
+	var res *pb.QueryResult
+	err := actors.RetryUntilReady(ctx, n.config.Clock, func() (err error) {
+		t := n.config.Store.Image().Topic(messages.MirrorStateTopic)
+		if t == nil {
+			return messages.ErrCoordinatorNotAvailable
+		}
+		leader := t.Partitions[messages.CoordinatorShard(mirror, int32(len(t.Partitions)))].Leader
+		res, err = bus.NewActorRPC(n.config.Bus).Query(ctx, leader, actors.NodeActor, &pb.Query{Query: &pb.Query_SyncOffsets{SyncOffsets: &pb.SyncOffsets{Mirror: mirror, LatestTopics: latest}}})
+		return err
+	})
+	if err != nil {
+		n.config.Log.Warn("final sync of group offsets failed; the failover continues with the offsets synced earlier", zap.String(messages.FieldMirror, mirror), zap.Error(err))
+	}
+	out := map[string]messages.OffsetSync{}
+	for _, t := range res.GetSyncedOffsets().GetTopics() {
+		out[t.GetTopic()] = messages.OffsetSync{Final: t.GetFinal(), Age: time.Duration(t.GetAgeMillis()) * time.Millisecond}
+	}
+	return out
+}
+
+const (
+	// finalSyncTimeout is the longest that a stop waits for group offsets. The mirror's coordinator
+	// gives up finalSyncMargin earlier, so that it can still report when the offsets were last
+	// synced.
+	finalSyncTimeout = 2 * time.Second
+	finalSyncMargin  = 200 * time.Millisecond
+)

@@ -1,0 +1,65 @@
+package mirrorservice
+
+import (
+	"context"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/actors/partition"
+	"kagami/cluster/bus"
+	"kagami/messages"
+)
+
+// progressActor is the actor RPC name under which a node serves its table of how far each mirror
+// partition has been copied (partition.ProgressTable).
+const progressActor = "progress"
+
+// trackProgress loads the saved table of how far each mirror partition has been copied. It then
+// periodically merges in the other nodes' tables, saves the result and logs stalled mirrors. The
+// returned function saves one last time and ends the tracking.
+func (n *Node) trackProgress(ctx context.Context) (stop func()) {
+	n.Partitions.LoadProgress(n.config.ProgressFile)
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		var stalled map[string]bool
+		for failing := false; ; {
+			last := ctx.Err() != nil
+			interval := n.Partitions.ProgressInterval()
+			peers := n.collectPeerProgress(ctx, interval)
+			err := n.Partitions.SaveProgress(n.config.ProgressFile, n.config.Store.Image(), peers)
+			if err != nil && !failing {
+				n.config.Log.Warn("cannot save the mirror progress file; lag and RPO may be outdated after a restart", zap.String("file", n.config.ProgressFile), zap.Error(err))
+			}
+			if failing = err != nil; last {
+				return
+			}
+			stalled = n.logStalls(stalled)
+			_ = n.config.Clock.Sleep(ctx, interval) // if ctx is canceled, the next iteration saves one last time and exits
+		}
+	}()
+	return func() { cancel(); <-done }
+}
+
+// collectPeerProgress requests the mirror progress tables of the other nodes and merges those that
+// arrive within the timeout.
+func (n *Node) collectPeerProgress(ctx context.Context, timeout time.Duration) partition.ProgressTable {
+	t, image := partition.ProgressTable{}, n.config.Store.Image()
+	for _, peer := range image.Nodes() {
+		if peer.ID == n.config.Node || len(image.Mirrors()) == 0 || ctx.Err() != nil {
+			continue
+		}
+		request, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
+		encoded, err := bus.NewActorRPC(n.config.Bus).Request(request, peer.ID, progressActor, nil)
+		cancel()
+		if err == nil {
+			err = t.Merge(encoded)
+		}
+		if err != nil {
+			n.config.Log.Debug("cannot get another node's mirror progress, skipping that node in this round", zap.Int32("peer", int32(peer.ID)), zap.Error(err))
+		}
+	}
+	return t
+}

@@ -1,0 +1,94 @@
+package mirrorservice
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"kagami/actors/mirror"
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// kindUnconfirmed is the note that explains why rounds are not being covered.
+const kindUnconfirmed protection.Kind = "single-broker"
+
+// Report returns what this node knows about the protection of a mirror as a whole, or nil unless it
+// coordinates the mirror. It does not block. The caller may modify the result.
+func (n *Node) Report(name string) *protection.Report {
+	image := n.config.Store.Image()
+	m := image.Mirror(name)
+	if m == nil || !n.Coordinators.Coordinates(name) {
+		return nil
+	}
+	topics := image.TopicsOfMirror(name)
+	failedOver := len(topics) > 0 && !slices.ContainsFunc(topics, func(t *metadata.Topic) bool { return t.Desired != messages.DesiredStopped })
+	view := cmp.Or(n.Mirrors.View(name), &mirror.SourceView{})
+	selector, _ := messages.EffectiveTopicPatterns(m.Configs).Compile() // the controller stores only valid patterns
+	r := &protection.Report{Pending: view.Listed == nil || n.Mirrors.ComparingUsers(name), OffsetsAge: n.offsetsAge(name)}
+	rounds := n.Mirrors.Rounds(name)
+	outage, down := currentOutage(m, rounds)
+	if down {
+		r.Findings = []protection.Finding{{Kind: protection.KindSourceDown, Risk: true, Since: time.UnixMilli(outage.Since), Text: protection.SourceDown + ": " + outage.Error}}
+	}
+	reachable := rounds != nil && !down
+	if reachable && rounds.Unconfirmed && !failedOver {
+		r.Findings = append(r.Findings, protection.Finding{Kind: kindUnconfirmed, Text: "only one broker of the source responds and its metadata may be stale, so the window grows; check that this cluster can reach the other brokers"})
+	}
+	for _, f := range view.Findings {
+		named := len(f.Topics) > 0
+		f.Topics = slices.DeleteFunc(slices.Clone(f.Topics), func(topic string) bool { return isResolved(f.Kind, name, topic, image.Topic(topic), selector) })
+		if len(f.Topics) > 0 || !named {
+			r.Findings = append(r.Findings, f)
+		}
+	}
+	addStoppedTopics(r, topics, func(topic string) bool { return view.Reversed[topic] || selector.Exclude.Match(topic) })
+	for _, f := range slices.Concat(n.Mirrors.Findings(name), n.Mirrors.AccessFindings(name)) {
+		if !failedOver || f.AfterFailover {
+			r.Findings = append(r.Findings, f)
+		}
+	}
+	for i := range r.Findings {
+		f := &r.Findings[i]
+		f.Topics, f.Groups = slices.Sorted(slices.Values(f.Topics)), slices.Sorted(slices.Values(f.Groups))
+		// After a failover from a lost source, there is nothing left to protect.
+		f.Risk = f.Risk && (reachable || !failedOver)
+	}
+	return r
+}
+
+// isResolved reports whether a finding of the last metadata refresh no longer applies to a topic,
+// because the operator has acted since. local is nil if the topic does not exist here.
+func isResolved(kind protection.Kind, mirrorName, topic string, local *metadata.Topic, selector messages.TopicSelector) bool {
+	mirrored := local != nil && local.Mirror == mirrorName && local.Desired != messages.DesiredStopped
+	if kind == protection.KindDeleted || kind == protection.KindMissingPartitions {
+		return !mirrored
+	}
+	return mirrored || kind == protection.KindConflict && local == nil || kind.NotCopied() && selector.Exclude.Match(topic)
+}
+
+// addStoppedTopics adds a risk for the stopped topics that are still expected to follow the source, one
+// for each stop request. Topics that are retired, in a handback or exempt do not count.
+func addStoppedTopics(r *protection.Report, topics []*metadata.Topic, exempt func(topic string) bool) {
+	byTime := map[int64][]string{}
+	for _, t := range topics {
+		if t.Desired != messages.DesiredStopped {
+			continue
+		}
+		stop := messages.ParseTopicStop(t.Configs[config.MirrorStop])
+		if stop.Retired || t.Configs[config.MirrorHandback] != "" || exempt(t.Name) {
+			continue
+		}
+		byTime[stop.At] = append(byTime[stop.At], t.Name)
+	}
+	for _, at := range slices.Sorted(maps.Keys(byTime)) {
+		f := protection.Finding{Kind: protection.KindStopped, Risk: true, Topics: byTime[at], Text: "mirroring is stopped; records that the source accepts are not copied until kafka-cluster-mirrors --start"}
+		if at != 0 {
+			f.Since = time.UnixMilli(at)
+		}
+		r.Findings = append(r.Findings, f)
+	}
+}

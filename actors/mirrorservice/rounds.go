@@ -1,0 +1,70 @@
+package mirrorservice
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"kagami/actors/mirror"
+	"kagami/cluster/bus"
+	"kagami/messages"
+)
+
+// roundsActor is the actor RPC name under which a node receives the rounds of mirror coordinators.
+const roundsActor = "rounds"
+
+// coverOn passes a round to the node that leads the request's partitions.
+func (n *Node) coverOn(ctx context.Context, node messages.NodeID, request mirror.CoverRequest) (response mirror.CoverResponse, _ error) {
+	if node == n.config.Node {
+		return n.cover(request), nil
+	}
+	payload, err := json.Marshal(request)
+	if err == nil {
+		payload, err = bus.NewActorRPC(n.config.Bus).Request(ctx, node, roundsActor, payload)
+	}
+	if err == nil {
+		err = json.Unmarshal(payload, &response)
+	}
+	return response, err
+}
+
+func (n *Node) serveCover(payload []byte) ([]byte, error) {
+	var request mirror.CoverRequest
+	if err := json.Unmarshal(payload, &request); err != nil {
+		return nil, fmt.Errorf("%w: decode round: %w", messages.ErrInvalidRequest, err)
+	}
+	return json.Marshal(n.cover(request))
+}
+
+// cover passes a round to this node's partitions. If the round knows a newer source leader than this
+// node does, it requests a metadata refresh, because a former leader may never reject a fetch.
+func (n *Node) cover(request mirror.CoverRequest) mirror.CoverResponse {
+	now, view := n.config.Clock.Now(), n.Mirrors.View(request.Mirror)
+	ahead := max(0, request.SentAt-now.UnixMilli()) // a coordinator's clock must not shrink the window
+	response, outdated := make(mirror.CoverResponse, len(request.Partitions)), false
+	for i, p := range request.Partitions {
+		h := n.Partitions.Get(p.TopicPartition)
+		if h == nil || h.Mirror != request.Mirror {
+			continue
+		}
+		if known, _, _ := view.Leader(p.TopicPartition); p.Leader != messages.NoNode && h.Status().State == messages.StateMirroring {
+			outdated = outdated || p.Epoch > known.Epoch || p.Epoch == known.Epoch && p.Leader != known.ID
+		}
+		p.ValidAt = max(0, p.ValidAt-ahead)
+		reached := h.Lag().Cover(now, p.RoundEnd, p.ISRShortfall)
+		lag, state := h.Lag().Snapshot(), h.Status().State
+		progress, halted := lag.Progress, state == messages.StatePaused || state == messages.StateFailed || lag.LastError != nil
+		if halted && (progress.SeenAt != 0 && progress.End == p.Offset || p.Offset == 0) {
+			reached = p.Round // nothing is fetched, but the source has no new records either
+		}
+		response[i] = &mirror.CoveredPartition{
+			Round: reached, SeenAt: progress.SeenAt,
+			// Until its state is loaded, the partition does not know whether it has ever caught up.
+			FirstCopy: h.Status().State != messages.StateUnknown && (progress.CompleteAt == 0 || progress.CopyStartedAt != 0),
+		}
+	}
+	if outdated {
+		n.Mirrors.Client().Refresh(request.Mirror, "new source leader")
+	}
+	return response
+}

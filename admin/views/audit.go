@@ -1,0 +1,253 @@
+package views
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"kagami/admin/history"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence/metadata"
+)
+
+const (
+	// ChunkBytes is the size of one read from a log.
+	ChunkBytes = 512 << 10
+	// timelineBuckets is the number of bars in the audit view's chart of events over time.
+	timelineBuckets = 120
+)
+
+type stateLogRequest struct {
+	Partition int32
+	Offset    int64
+}
+
+// readBatches yields the batches of a log from an offset to the log's end.
+func readBatches(offset int64, read func(ctx context.Context, offset int64) ([]byte, error)) history.Batches {
+	return func(ctx context.Context) iter.Seq2[[]byte, error] {
+		return func(yield func([]byte, error) bool) {
+			for before := int64(-1); offset > before; {
+				before = offset
+				rest, err := read(ctx, offset)
+				for err = errors.Join(err, context.Cause(ctx)); err == nil && len(rest) > 0; {
+					var h batch.Header
+					var raw []byte
+					if h, raw, rest, err = batch.Next(rest); err != nil || h.LastOffset() < offset {
+						continue
+					}
+					if offset = h.LastOffset() + 1; !yield(raw, nil) {
+						return
+					}
+				}
+				if err != nil {
+					yield(nil, err)
+					return
+				}
+			}
+		}
+	}
+}
+
+// metadataSnapshot returns the image that precedes the oldest record of the metadata log.
+func (c *Console) metadataSnapshot() (*metadata.Image, error) {
+	var batches []byte
+	for cursor := (metadata.SnapshotCursor{Offset: messages.NoOffset}); ; {
+		p, err := c.cfg.Metadata.ReadPage(metadata.PageRequest{Snapshot: cursor, BytesMax: ChunkBytes})
+		if err != nil {
+			return nil, err
+		}
+		if cursor = p.Snapshot; cursor.Offset < 0 {
+			return metadata.EmptyImage(), nil
+		}
+		if batches = append(batches, p.Batches...); cursor.Position < 0 {
+			return metadata.ReplaySnapshot(batches, cursor.Offset)
+		}
+	}
+}
+
+// withHistory calls f with a mirror's history. The metadata log is local, and __mirror_state is read
+// from the mirror's coordinator.
+func (c *Console) withHistory(ctx context.Context, mirror string, f func(*history.History) error) error {
+	select {
+	case c.replays <- struct{}{}:
+		defer func() { <-c.replays }()
+	case <-ctx.Done():
+		return fmt.Errorf("wait for other replays to finish: %w", context.Cause(ctx))
+	}
+	base, err := c.metadataSnapshot()
+	if err != nil {
+		return fmt.Errorf("read snapshot of the metadata log: %w", err)
+	}
+	h := history.New(mirror)
+	h.AddMetadataLog(base, readBatches(base.Offset()+1, func(_ context.Context, offset int64) ([]byte, error) {
+		p, err := c.cfg.Metadata.ReadPage(metadata.PageRequest{Offset: offset, Snapshot: metadata.SnapshotCursor{Offset: messages.NoOffset}, BytesMax: ChunkBytes})
+		if err == nil && p.Snapshot.Offset >= 0 {
+			err = errors.New("a snapshot replaced the metadata log during the replay; try again")
+		}
+		return p.Batches, err
+	}))
+	if t := c.cfg.Metadata.Image().Topic(messages.MirrorStateTopic); t != nil {
+		shard := messages.CoordinatorShard(mirror, int32(len(t.Partitions)))
+		h.AddStateLog(readBatches(0, func(ctx context.Context, offset int64) ([]byte, error) {
+			batches, err := send[[]byte](ctx, c, t.Partitions[shard].Leader, request{StateLog: &stateLogRequest{shard, offset}})
+			if err != nil {
+				return nil, fmt.Errorf("read %s-%d from its leader: %w", t.Name, shard, err)
+			}
+			return batches, nil
+		}))
+	}
+	switch err := f(h); {
+	case errors.Is(err, history.ErrUnknownMirror), errors.Is(err, history.ErrNoSuchTime):
+		return notFoundError{err}
+	case errors.Is(err, context.DeadlineExceeded):
+		return fmt.Errorf("the replay did not finish in time; use kagami audit, which has no time limit: %w", err)
+	default:
+		return err
+	}
+}
+
+// notFoundError gives an error the HTTP status of an unknown mirror, without changing its text.
+type notFoundError struct{ error }
+
+func (e notFoundError) Unwrap() []error { return []error{e.error, messages.ErrUnknownMirror} }
+
+type eventRow struct {
+	TimeMillis int64  `json:"timeMs"`
+	Subject    string `json:"subject"`
+	Summary    string `json:"summary"`
+	Details    string `json:"details"`
+	Failure    bool   `json:"failure"`
+}
+
+func toEventRow(e history.Event) eventRow {
+	return eventRow{e.Millis, e.Subject(), e.Summary(), strings.Join(e.Fields(), " "), isFailure(e)}
+}
+
+func isFailure(e history.Event) bool {
+	return e.Kind == history.KindDamaged || e.Kind == history.KindTransition && e.To == messages.StateFailed.String() ||
+		e.Kind == history.KindHandback && e.To == string(messages.PartitionFailed)
+}
+
+type bucket struct {
+	Events   int `json:"events"`
+	Failures int `json:"failures"`
+}
+
+type eventPage struct {
+	page[eventRow]
+	// Buckets divide the time from the first event until now into equal intervals.
+	Buckets    [timelineBuckets]bucket `json:"buckets"`
+	FromMillis int64                   `json:"fromMs"`
+	ToMillis   int64                   `json:"toMs"`
+}
+
+// events returns a page of a mirror's events, newest first. The cursor, after, is the number of
+// older events that earlier pages have not shown. Counting from the oldest event keeps the pages
+// stable when new events arrive.
+func (c *Console) events(ctx context.Context, f filter, after string) (out eventPage, err error) {
+	end, err := parseOffset(after)
+	if err != nil {
+		return out, err
+	}
+	var times, failures []int64
+	var recent []history.Event // the events of the requested page, oldest first
+	err = c.withHistory(ctx, f.Mirror, func(h *history.History) error {
+		err := h.EmitUnreadEvents(ctx, func(e history.Event) error {
+			if out.FromMillis == 0 || e.Millis < out.FromMillis {
+				out.FromMillis = e.Millis
+			}
+			out.ToMillis = max(out.ToMillis, e.Millis)
+			if f.Search != "" && !f.matches(e.Line()) {
+				return nil
+			}
+			if times = append(times, e.Millis); isFailure(e) {
+				failures = append(failures, e.Millis)
+			}
+			if end == 0 || len(times) <= end {
+				recent = append(recent[max(0, len(recent)-pageSize+1):], e)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		out.Warnings = h.Notes()
+		return h.CheckMirrorExists()
+	})
+	if err != nil {
+		return out, err
+	}
+	out.Rows, out.Total = []eventRow{}, len(times)
+	if end > 0 {
+		out.Start = max(0, out.Total-end)
+	}
+	for _, e := range slices.Backward(recent) {
+		out.Rows = append(out.Rows, toEventRow(e))
+	}
+	if older := out.Total - out.Start - len(out.Rows); older > 0 {
+		out.Next = strconv.Itoa(older)
+	}
+	if out.ToMillis = max(out.ToMillis, c.cfg.Clock.Now().UnixMilli()); out.FromMillis == 0 {
+		out.FromMillis = out.ToMillis
+	}
+	bucketAt := func(millis int64) *bucket {
+		return &out.Buckets[(millis-out.FromMillis)*timelineBuckets/(out.ToMillis-out.FromMillis+1)]
+	}
+	for _, t := range times {
+		bucketAt(t).Events++
+	}
+	for _, t := range failures {
+		bucketAt(t).Failures++
+	}
+	return out, nil
+}
+
+type replayedRow struct {
+	Topic       string `json:"topic"`
+	Partition   int32  `json:"partition"`
+	State       string `json:"state"`
+	SinceMillis int64  `json:"sinceMs"`
+	LeaderEpoch int32  `json:"leaderEpoch"`
+	Error       string `json:"error"`
+}
+
+type replayPage struct {
+	page[replayedRow]
+	States map[string]int `json:"states"` // number of partitions by state, on all pages
+}
+
+// clockSkewMax is how far in the future the time requested for a replay may be. Future times are
+// allowed because an event may have been written by a node whose clock is ahead.
+const clockSkewMax = time.Minute
+
+// replay returns a page of the partition states at a time in RFC 3339 format.
+func (c *Console) replay(ctx context.Context, f filter, atText, after string) (out replayPage, err error) {
+	start, err := parseOffset(after)
+	if err != nil {
+		return out, err
+	}
+	now := c.cfg.Clock.Now()
+	at, err := time.Parse(time.RFC3339, atText)
+	if err != nil || at.After(now.Add(clockSkewMax)) {
+		return out, fmt.Errorf("%w: %q is not a past time in RFC 3339 format, such as %s", messages.ErrInvalidRequest, atText, history.FormatTime(now.UnixMilli()))
+	}
+	err = c.withHistory(ctx, f.Mirror, func(h *history.History) error {
+		rows, err := h.StateAt(ctx, at.UnixMilli())
+		rows = slices.DeleteFunc(rows, func(r history.Row) bool { return !f.matches(r.Topic) })
+		out.States = map[string]int{}
+		for _, r := range rows {
+			out.States[r.State.String()]++
+		}
+		out.page = pageAt(rows, start, func(r history.Row) replayedRow {
+			return replayedRow{r.Topic, r.Partition, r.State.String(), r.Since, r.LeaderEpoch, r.Error}
+		})
+		return err
+	})
+	return out, err
+}

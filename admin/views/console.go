@@ -1,0 +1,258 @@
+// Package views computes the data behind the web console, whose files package admin serves.
+//
+// [Console.Query] builds one view of the whole cluster. It sends a request to the console of every
+// node over actor RPC, and each node reports what it knows through [Local]. Nodes search and page
+// their own partitions, so a response stays small however many partitions there are.
+//
+// The package keeps no state between queries and changes nothing.
+package views
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"kagami/internal/clock"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+const (
+	// pageSize is the number of rows on a page.
+	pageSize = 50
+	// nodeTimeout bounds the wait for one node, so that a node that hangs leaves a partial result.
+	nodeTimeout = 3 * time.Second
+	// replaysMax limits concurrent audit replays, each of which builds its own metadata image.
+	replaysMax = 2
+)
+
+// Local reports what only this node knows.
+type Local interface {
+	// Partitions returns a function that looks up the status of a mirror partition. That function
+	// returns false if the partition has no actor on this node.
+	Partitions() func(messages.TopicPartition) (Partition, bool)
+	// Report returns the report of a mirror, or nil unless this node coordinates the mirror.
+	Report(mirror string) *protection.Report
+	// TopicOffsetsAge returns the time since a topic's group offsets were last copied, or -1 if this
+	// node has not copied them.
+	TopicOffsetsAge(mirror, topic string) time.Duration
+	// Groups lists the groups that this node coordinates.
+	Groups(ctx context.Context) ([]Group, error)
+	// Quarantine lists this node's quarantine entries.
+	Quarantine() []messages.QuarantineEntry
+	// Handback reports the progress of a mirror's handback, whichever node runs it.
+	Handback(ctx context.Context, mirror string) (messages.HandbackReport, error)
+	// ReadStateLog returns about [ChunkBytes] of committed batches from a partition of __mirror_state
+	// that this node leads, or none at the end of the log.
+	ReadStateLog(partition int32, offset int64) ([]byte, error)
+}
+
+// Metadata gives access to this node's replica of the metadata log.
+type Metadata interface {
+	Image() *metadata.Image
+	ReadPage(metadata.PageRequest) (metadata.Page, error)
+}
+
+// Config configures a [Console]. All fields are required.
+type Config struct {
+	Node     messages.NodeID
+	Version  string
+	Local    Local
+	Metadata Metadata
+	// Send passes a request to [Console.HandleRequest] on a node, which may be this one.
+	Send func(ctx context.Context, node messages.NodeID, request []byte) ([]byte, error)
+	// Ready returns an error if this node cannot reach its cluster or is shutting down.
+	Ready func(context.Context) error
+	// DiskWarnings, if set, describes the disks of the cluster that have reached a reserve.
+	DiskWarnings func() []string
+	Clock        clock.Clock
+}
+
+// Console serves the views of one node. It is safe for concurrent use.
+type Console struct {
+	cfg     Config
+	replays chan struct{}
+}
+
+// New returns a console.
+func New(cfg Config) *Console { return &Console{cfg: cfg, replays: make(chan struct{}, replaysMax)} }
+
+// Query returns a view, to be encoded as JSON. args are the URL parameters of the view.
+func (c *Console) Query(ctx context.Context, view string, args url.Values) (any, error) {
+	f := filter{Mirror: args.Get("mirror"), Topic: args.Get("topic"), Search: strings.ToLower(strings.TrimSpace(args.Get("search")))}
+	after := args.Get("after")
+	switch view {
+	case "overview":
+		return c.overview(ctx), nil
+	case "topics":
+		return c.topics(ctx, f, after)
+	case "partitions":
+		return c.partitions(ctx, f, args.Get("level"), after)
+	case "groups":
+		return c.groups(ctx, f, after), nil
+	case "quarantine":
+		return c.quarantine(ctx, f, after)
+	case "events":
+		return c.events(ctx, f, after)
+	case "replay":
+		return c.replay(ctx, f, args.Get("at"), after)
+	}
+	return nil, fmt.Errorf("%w: unknown console view %q", messages.ErrInvalidRequest, view)
+}
+
+// request is what one console sends to another, as JSON. Exactly one field is set.
+type request struct {
+	Tallies    *tallyRequest     `json:",omitempty"`
+	Partitions *partitionRequest `json:",omitempty"`
+	Groups     *groupRequest     `json:",omitempty"`
+	Quarantine *filter           `json:",omitempty"`
+	StateLog   *stateLogRequest  `json:",omitempty"`
+}
+
+// HandleRequest serves a request that a console passed to [Config.Send].
+func (c *Console) HandleRequest(ctx context.Context, encoded []byte) ([]byte, error) {
+	var r request
+	err := json.Unmarshal(encoded, &r)
+	if err != nil {
+		return nil, fmt.Errorf("%w: decode console request: %w", messages.ErrInvalidRequest, err)
+	}
+	var response any
+	switch {
+	case r.Tallies != nil:
+		response = c.localTallies(*r.Tallies)
+	case r.Partitions != nil:
+		response = c.localShare().page(*r.Partitions)
+	case r.Groups != nil:
+		response, err = c.localGroups(ctx, *r.Groups)
+	case r.Quarantine != nil:
+		response = slices.DeleteFunc(c.cfg.Local.Quarantine(), func(e messages.QuarantineEntry) bool { return e.Topic != "" && !r.Quarantine.matches(e.Topic) })
+	case r.StateLog != nil:
+		response, err = c.cfg.Local.ReadStateLog(r.StateLog.Partition, r.StateLog.Offset)
+	default:
+		err = fmt.Errorf("%w: unknown console request", messages.ErrInvalidRequest)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(response)
+}
+
+// send sends a request to one node.
+func send[Response any](ctx context.Context, c *Console, node messages.NodeID, r request) (response Response, err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, nodeTimeout, messages.ErrTimedOut)
+	defer cancel()
+	b, err := json.Marshal(r)
+	if err == nil {
+		b, err = c.cfg.Send(ctx, node, b)
+	}
+	if err == nil {
+		err = json.Unmarshal(b, &response)
+	}
+	return response, err
+}
+
+// gathered holds the outcome of a request to all nodes, in the order of their IDs.
+type gathered[Response any] struct {
+	responses   []Response
+	nodes       []messages.NodeID // responses[i] came from nodes[i]
+	unreachable []messages.NodeID
+	warnings    []string // one for each unreachable node
+}
+
+// gather sends a request to all nodes concurrently.
+func gather[Response any](ctx context.Context, c *Console, image *metadata.Image, r request) gathered[Response] {
+	nodes := image.Nodes()
+	responses, errs := make([]Response, len(nodes)), make([]error, len(nodes))
+	var wg sync.WaitGroup
+	for i, n := range nodes {
+		wg.Go(func() { responses[i], errs[i] = send[Response](ctx, c, n.ID, r) })
+	}
+	wg.Wait()
+	g := gathered[Response]{unreachable: []messages.NodeID{}}
+	for i, n := range nodes {
+		if errs[i] == nil {
+			g.responses, g.nodes = append(g.responses, responses[i]), append(g.nodes, n.ID)
+			continue
+		}
+		g.unreachable = append(g.unreachable, n.ID)
+		g.warnings = append(g.warnings, fmt.Sprintf("This list may be incomplete, because node %d did not report: %v", n.ID, errs[i]))
+	}
+	return g
+}
+
+// filter selects rows. An empty field selects all.
+type filter struct {
+	Mirror, Topic string
+	Search        string // lower-case text that a row's name must contain
+}
+
+func (f filter) matches(name string) bool {
+	return f.Search == "" || strings.Contains(strings.ToLower(name), f.Search)
+}
+
+func (f filter) selects(t *metadata.Topic) bool {
+	return t.Mirror != "" && (f.Mirror == "" || f.Mirror == t.Mirror) && (f.Topic == "" || f.Topic == t.Name) && f.matches(t.Name)
+}
+
+// page is one page of a list.
+type page[Row any] struct {
+	Rows     []Row    `json:"rows"`
+	Start    int      `json:"start"` // number of rows on earlier pages
+	Total    int      `json:"total"`
+	Next     string   `json:"next"` // cursor to pass as the URL parameter "after" for the next page; empty on the last page
+	Warnings []string `json:"warnings,omitempty"`
+}
+
+// parseOffset parses the cursor of a list that is paged by row number.
+func parseOffset(after string) (int, error) {
+	if after == "" {
+		return 0, nil
+	}
+	n, err := strconv.ParseUint(after, 10, 31)
+	if err != nil {
+		return 0, fmt.Errorf("%w: after=%q is not a row number", messages.ErrInvalidRequest, after)
+	}
+	return int(n), nil
+}
+
+// pageAt returns the page that skips start rows, converted by toRow.
+func pageAt[T, Row any](all []T, start int, toRow func(T) Row) page[Row] {
+	p := page[Row]{Rows: []Row{}, Start: min(start, len(all)), Total: len(all)}
+	end := min(p.Start+pageSize, len(all))
+	for _, item := range all[p.Start:end] {
+		p.Rows = append(p.Rows, toRow(item))
+	}
+	if end < len(all) {
+		p.Next = strconv.Itoa(end)
+	}
+	return p
+}
+
+// mergePages combines the pages that several nodes returned for the same cursor.
+func mergePages[Row any](pages []page[Row], compare func(a, b Row) int, cursor func(Row) string) page[Row] {
+	out := page[Row]{Rows: []Row{}}
+	for _, p := range pages {
+		out.Rows, out.Start, out.Total = append(out.Rows, p.Rows...), out.Start+p.Start, out.Total+p.Total
+	}
+	slices.SortFunc(out.Rows, compare)
+	out.Rows = out.Rows[:min(len(out.Rows), pageSize)]
+	if n := len(out.Rows); n > 0 && out.Start+n < out.Total {
+		out.Next = cursor(out.Rows[n-1])
+	}
+	return out
+}
+
+// millis converts a duration to milliseconds, keeping -1 for unknown.
+func millis(d time.Duration) int64 {
+	if d < 0 {
+		return -1
+	}
+	return d.Milliseconds()
+}

@@ -1,0 +1,298 @@
+package views
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// tallyRequest asks a node for a summary (tally) of the partitions that it leads. The node returns
+// one tally per topic in Topics or, if Topics is empty, one per mirror.
+type tallyRequest struct{ Topics []string }
+
+// tally sums up the partitions of a topic or a mirror.
+type tally struct {
+	Summary        protection.Summary
+	States         map[string]int // number of partitions by state; the key "" counts those that no node reported
+	Records, Bytes int64
+	// Report is the part of the coordinator's report that concerns the topic or the mirror.
+	Report     *protection.Report
+	OffsetsAge time.Duration // time since group offsets were last copied, or -1
+}
+
+// tallies holds tallies by the name of their topic or mirror.
+type tallies map[string]*tally
+
+func (ts tallies) get(name string) *tally {
+	if ts[name] == nil {
+		ts[name] = &tally{States: map[string]int{}, OffsetsAge: -1}
+	}
+	return ts[name]
+}
+
+func (ts tallies) merge(other tallies) {
+	for name, o := range other {
+		t := ts.get(name)
+		t.Summary.Merge(o.Summary)
+		for state, n := range o.States {
+			t.States[state] += n
+		}
+		t.Records, t.Bytes = t.Records+o.Records, t.Bytes+o.Bytes
+		t.Report, t.OffsetsAge = cmp.Or(o.Report, t.Report), max(t.OffsetsAge, o.OffsetsAge)
+	}
+}
+
+// each calls f for each topic in r.Topics, with the topic's name. If r.Topics is empty, it calls f
+// for every mirror topic, with the name of the topic's mirror.
+func (r tallyRequest) each(image *metadata.Image, f func(name string, t *metadata.Topic)) {
+	for _, name := range r.Topics {
+		if t := image.Topic(name); t != nil {
+			f(name, t)
+		}
+	}
+	if len(r.Topics) > 0 {
+		return
+	}
+	for _, t := range image.Topics() {
+		if t.Mirror != "" {
+			f(t.Mirror, t)
+		}
+	}
+}
+
+func (s share) tallies(r tallyRequest) tallies {
+	out := tallies{}
+	// Declare tp outside the loop. Summary.Add makes it escape to the heap, which would otherwise
+	// cost one allocation per partition.
+	var tp messages.TopicPartition
+	r.each(s.image, func(name string, topic *metadata.Topic) {
+		t := out.get(name)
+		for i := range topic.Partitions {
+			if !s.covers(topic.Partitions[i].Leader) {
+				continue
+			}
+			tp = messages.TopicPartition{Topic: topic.Name, Partition: int32(i)}
+			p := s.describe(tp)
+			t.Summary.Add(&tp, p.Protection)
+			t.States[p.State]++
+			if p.Protection.Level != protection.FailedOver {
+				t.Records += p.EndOffset - p.StartOffset
+			}
+			t.Bytes += p.Bytes
+		}
+	})
+	return out
+}
+
+func (c *Console) localTallies(r tallyRequest) tallies {
+	s := c.localShare()
+	out := s.tallies(r)
+	if len(r.Topics) > 0 {
+		reports := map[string]*protection.Report{}
+		r.each(s.image, func(name string, t *metadata.Topic) {
+			if _, read := reports[t.Mirror]; !read {
+				reports[t.Mirror] = c.cfg.Local.Report(t.Mirror).Select(func(topic string) bool { return slices.Contains(r.Topics, topic) })
+			}
+			out.get(name).Report, out.get(name).OffsetsAge = reports[t.Mirror], c.cfg.Local.TopicOffsetsAge(t.Mirror, name)
+		})
+		return out
+	}
+	for _, m := range s.image.Mirrors() {
+		if report := c.cfg.Local.Report(m.Name); report != nil {
+			out.get(m.Name).Report, out.get(m.Name).OffsetsAge = report, report.OffsetsAge
+		}
+	}
+	return out
+}
+
+// Status is the protection of one mirror across all nodes.
+type Status struct {
+	Summary protection.Summary // includes the report
+	Report  *protection.Report // nil if the mirror's coordinator did not respond
+}
+
+// Statuses returns the status of each mirror in image by name, as the overview shows it.
+func (c *Console) Statuses(ctx context.Context, image *metadata.Image) map[string]Status {
+	out := map[string]Status{}
+	if len(image.Mirrors()) == 0 {
+		return out
+	}
+	all, _ := c.mirrorTallies(ctx, image)
+	for _, m := range image.Mirrors() {
+		out[m.Name] = Status{all[m.Name].Summary, all[m.Name].Report}
+	}
+	return out
+}
+
+// mirrorTallies returns the complete tally of each mirror, and the nodes that did not respond.
+func (c *Console) mirrorTallies(ctx context.Context, image *metadata.Image) (tallies, []messages.NodeID) {
+	all, unreachable := c.clusterTallies(ctx, image, tallyRequest{})
+	for _, m := range image.Mirrors() {
+		t := all.get(m.Name)
+		t.Summary.AddMirror(t.Report)
+	}
+	return all, unreachable
+}
+
+// findingRow is a risk or a note.
+type findingRow struct {
+	Kind protection.Kind `json:"kind"`
+	Risk bool            `json:"risk"`
+	Text string          `json:"text"`
+}
+
+func (row *mirrorRow) addFindings(r *protection.Report) {
+	if r == nil {
+		return
+	}
+	for _, f := range r.Findings {
+		row.Findings = append(row.Findings, findingRow{f.Kind, f.Risk, f.String()})
+	}
+	row.Retire = protection.RetirePatterns(r.Findings)
+}
+
+// label turns a string into the fmt.Stringer that [protection.Summary.Add] takes as a partition
+// name.
+type label string
+
+func (l label) String() string { return string(l) }
+
+// clusterTallies merges the tallies of all nodes, and also returns the nodes that did not respond.
+func (c *Console) clusterTallies(ctx context.Context, image *metadata.Image, r tallyRequest) (tallies, []messages.NodeID) {
+	g := gather[tallies](ctx, c, image, request{Tallies: &r})
+	out := unreportedShare(image, g.nodes).tallies(r)
+	for _, response := range g.responses {
+		out.merge(response)
+	}
+	// During a leader change the nodes' metadata differs, so no node may have reported a partition.
+	// Compare with the expected partition counts, and add the missing partitions as unreported.
+	want := map[string]int{}
+	r.each(image, func(name string, t *metadata.Topic) { want[name] += len(t.Partitions) })
+	for name, n := range want {
+		for t := out.get(name); t.Summary.Partitions < n; {
+			t.Summary.Add(label("a partition that is changing its leader"), protection.Unreported())
+			t.States[""]++
+		}
+	}
+	return out, g.unreachable
+}
+
+// summaryRow holds the fields that topics and mirrors have in common.
+type summaryRow struct {
+	verdict
+	Partitions       int            `json:"partitions"`
+	States           map[string]int `json:"states"`
+	OffsetsAgeMillis int64          `json:"offsetsAgeMs"`
+}
+
+func (t *tally) row() summaryRow {
+	level, reason := t.Summary.Level()
+	return summaryRow{verdict{level, reason, t.Summary.Lag(), millis(t.Summary.RPO())}, t.Summary.Partitions, t.States, millis(t.OffsetsAge)}
+}
+
+type mirrorRow struct {
+	summaryRow
+	Name     string                   `json:"name"`
+	Source   string                   `json:"source"`
+	Findings []findingRow             `json:"findings"`
+	Retire   string                   `json:"retire,omitempty"` // the topics for "kagami retire", if that resolves a risk
+	Topics   int                      `json:"topics"`
+	Levels   map[protection.Level]int `json:"levels"` // number of partitions by protection level
+	// Records is the sum of end offset minus start offset over the partitions that have not failed
+	// over.
+	Records int64 `json:"records"`
+	Bytes   int64 `json:"bytes"` // total bytes mirrored; -1 if any partition did not report
+
+	Handback *handbackRow `json:"handback,omitempty"`
+}
+
+type overview struct {
+	TimeMillis  int64             `json:"timeMs"`
+	ClusterID   string            `json:"clusterId"`
+	Node        messages.NodeID   `json:"node"`
+	Version     string            `json:"version"`
+	Bootstrap   string            `json:"bootstrap"` // bootstrap address for the command lines that the console suggests
+	Secured     bool              `json:"secured"`   // true if clients need TLS or SASL settings to connect to Bootstrap
+	NotReady    string            `json:"notReady"`
+	Disks       []string          `json:"disks,omitempty"` // describes the disks that have reached a reserve
+	Unreachable []messages.NodeID `json:"unreachable"`
+	Mirrors     []mirrorRow       `json:"mirrors"`
+}
+
+func (c *Console) overview(ctx context.Context) overview {
+	image := c.cfg.Metadata.Image()
+	o := overview{TimeMillis: c.cfg.Clock.Now().UnixMilli(), ClusterID: image.ClusterID(), Node: c.cfg.Node, Version: c.cfg.Version, Mirrors: []mirrorRow{}}
+	if n := image.Node(c.cfg.Node); n != nil && len(n.Endpoints) > 0 {
+		e := n.Endpoints[0]
+		o.Bootstrap, o.Secured = net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port))), e.Protocol != "PLAINTEXT"
+	}
+	if err := c.cfg.Ready(ctx); err != nil {
+		o.NotReady = err.Error()
+	}
+	if c.cfg.DiskWarnings != nil {
+		o.Disks = c.cfg.DiskWarnings()
+	}
+	var all tallies
+	all, o.Unreachable = c.mirrorTallies(ctx, image)
+	for _, m := range image.Mirrors() {
+		t := all.get(m.Name)
+		s := &t.Summary
+		if t.States[""] > 0 {
+			t.Bytes = -1
+		}
+		o.Mirrors = append(o.Mirrors, mirrorRow{
+			summaryRow: t.row(), Name: m.Name, Source: m.Configs[config.BootstrapServers], Findings: []findingRow{},
+			Topics: len(image.TopicsOfMirror(m.Name)), Records: t.Records, Bytes: t.Bytes,
+			Levels: map[protection.Level]int{
+				protection.AtRisk: s.AtRisk, protection.CatchingUp: s.CatchingUp, protection.FailedOver: s.FailedOver,
+				protection.Protected: s.Partitions - s.AtRisk - s.CatchingUp - s.FailedOver,
+			},
+		})
+		o.Mirrors[len(o.Mirrors)-1].addFindings(t.Report)
+	}
+	var wg sync.WaitGroup
+	for i, m := range o.Mirrors {
+		wg.Go(func() { o.Mirrors[i].Handback = c.handback(ctx, image.Handback(m.Name)) })
+	}
+	wg.Wait()
+	return o
+}
+
+type topicRow struct {
+	summaryRow
+	Topic   string `json:"topic"`
+	Mirror  string `json:"mirror"`
+	Desired string `json:"desired"`
+}
+
+func (c *Console) topics(ctx context.Context, f filter, after string) (page[topicRow], error) {
+	start, err := parseOffset(after)
+	if err != nil {
+		return page[topicRow]{}, err
+	}
+	image := c.cfg.Metadata.Image()
+	selected := slices.DeleteFunc(slices.Clone(image.Topics()), func(t *metadata.Topic) bool { return !f.selects(t) })
+	var r tallyRequest
+	p := pageAt(selected, start, func(t *metadata.Topic) topicRow {
+		r.Topics = append(r.Topics, t.Name)
+		return topicRow{Topic: t.Name, Mirror: t.Mirror, Desired: t.Desired.String()}
+	})
+	if len(p.Rows) > 0 {
+		all, _ := c.clusterTallies(ctx, image, r)
+		for i := range p.Rows {
+			t := all.get(p.Rows[i].Topic)
+			t.Summary.AddTopic(t.Report, p.Rows[i].Topic)
+			p.Rows[i].summaryRow = t.row()
+		}
+	}
+	return p, nil
+}

@@ -1,0 +1,85 @@
+//go:build integration
+
+package node_test
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"regexp"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"kagami/node"
+	"kagami/test/nodetest"
+	"kagami/test/testkit"
+)
+
+// awaitConsole waits until the JSON of a console view matches a regular expression.
+func awaitConsole(t *testing.T, n *nodetest.Node, view, pattern string) {
+	t.Helper()
+	testkit.Await(t, fmt.Sprintf("%s in %s of node %d", pattern, view, n.Config.NodeID), func() error {
+		resp, err := http.Get(n.AdminURL() + "/api/console/" + view)
+		require.NoError(t, err)
+		defer resp.Body.Close()
+		body, err := io.ReadAll(resp.Body)
+		require.NoError(t, err)
+		if !regexp.MustCompile(pattern).Match(body) {
+			return fmt.Errorf("%s", body)
+		}
+		return nil
+	})
+}
+
+func TestConsoleShowsTheWholeClusterFromAnyNode(t *testing.T) {
+	t.Parallel()
+	// __mirror_state has a single replica, so two of the three nodes must read the mirror's history
+	// from another node.
+	c, src := startMirroringCluster(t, 6, "mirror.state.topic.replication.factor=1")
+	mirroring := time.Now().UTC().Format(time.RFC3339Nano)
+	_, _, source := nodetest.Connect(t, src.Kafka())
+	var offsets kadm.Offsets
+	offsets.AddOffset("t", 0, 20, -1)
+	testkit.Await(t, "an offset commit", func() error { return source.CommitAllOffsets(t.Context(), "billing", offsets) })
+	awaitConsole(t, c.Nodes[1], "partitions", `"endOffset":20`)
+	_, err := source.DeleteRecords(t.Context(), offsets)
+	require.NoError(t, err)
+	for _, n := range c.Nodes {
+		awaitConsole(t, n, "overview", `"level":"protected".*"states":{"MIRRORING":6},"offsetsAgeMs":\d`)
+		awaitConsole(t, n, "topics", `"level":"protected".*"partitions":6,.*"offsetsAgeMs":\d`)
+		awaitConsole(t, n, "partitions?level=protected", `"total":6`)
+		awaitConsole(t, n, "groups", `"group":"billing"`)
+		awaitConsole(t, n, "quarantine", `"reason":"source-deleted".*"nodes":\[1,2,3\]`)
+	}
+
+	mirrors, _, _ := c.Connect(1)
+	nodetest.StopTopics(t, mirrors, "t")
+	for _, n := range c.Nodes {
+		awaitConsole(t, n, "events?mirror=m&search=finish-stop", `"total":6`)
+		awaitConsole(t, n, "replay?mirror=m&at="+mirroring, `"states":{"MIRRORING":6}`)
+		awaitConsole(t, n, "events?mirror=x", `no history found for x \(known mirrors: m\)`)
+	}
+
+	coordinator, _ := node.CoordinatorOf(c.Nodes[1].Store.Image(), "m")
+	c.Stop(coordinator)
+	survivor := c.Nodes[coordinator%3+1]
+	awaitConsole(t, survivor, "overview", fmt.Sprintf(`"unreachable":\[%d\]`, coordinator))
+	awaitConsole(t, survivor, "events?mirror=m", `^read __mirror_state-\d from its leader`)
+}
+
+func TestConsoleReplaysFromMetadataSnapshot(t *testing.T) {
+	t.Parallel()
+	p := nodetest.StartPair(t)
+	// Encrypting a stored secret makes the node replace its metadata log with a snapshot.
+	nodetest.SetSCRAM(t, p.DstClient, "alice", "alice-4711")
+	nodetest.Stop(t, p.Dst)
+	n := nodetest.Start(t, p.Dst.Config.DataDir, "kagami.secrets.key.file="+keyFile(t, newSecretsKey(t)))
+	awaitConsole(t, n, "events?mirror=m", `a snapshot replaced`)
+	mirrors, _, _ := nodetest.Connect(t, n.Kafka())
+	nodetest.StopTopics(t, mirrors, "t")
+	awaitConsole(t, n, "events?mirror=m&search=finish-stop", `"total":2`)
+	awaitConsole(t, n, "replay?mirror=m&at="+time.Now().UTC().Format(time.RFC3339Nano), `"states":{"MIRRORING":1,"STOPPED":2}`)
+}

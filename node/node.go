@@ -1,0 +1,478 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/actors"
+	"kagami/actors/cleaner"
+	"kagami/actors/controller"
+	"kagami/actors/group"
+	"kagami/actors/handback"
+	"kagami/actors/mirrorservice"
+	"kagami/actors/share"
+	"kagami/actors/txn"
+	"kagami/admin"
+	"kagami/admin/views"
+	"kagami/broker"
+	"kagami/cluster/bus"
+	"kagami/cluster/bus/guard"
+	"kagami/cluster/disk"
+	"kagami/cluster/journal/stream"
+	"kagami/cluster/membership"
+	"kagami/cluster/peer"
+	"kagami/cluster/replica"
+	"kagami/fetch"
+	"kagami/internal/clock"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence"
+	"kagami/persistence/metadata"
+	"kagami/persistence/quarantine"
+)
+
+// CloseTimeout is how long a stopping node should be given to finish requests and appends.
+const CloseTimeout = 8 * time.Second
+
+// Node is a running Kagami node. Start creates its components, and Close stops them.
+type Node struct {
+	cfg       Config
+	log       *zap.Logger
+	level     zap.AtomicLevel
+	clock     clock.Clock
+	clusterID string
+	formed    membership.BootstrapResult // which node formed the cluster, and whether it had data; zero in a single-node cluster
+
+	guard         *guard.Guard        // detects lost or damaged JetStream files; nil in a single-node cluster
+	natsServer    *bus.Server         // NATS server through which the nodes communicate; nil in a single-node cluster
+	streams       *stream.Client      // JetStream client that the journal uses; nil in a single-node cluster
+	journal       *replica.Replicator // replicates partition writes to the other nodes; nil in a single-node cluster
+	peers         *peer.Transport     // carries record batches between nodes; nil in a single-node cluster
+	manager       *persistence.Manager
+	checkpoints   *replica.Checkpoints
+	quarantine    *quarantine.Store
+	disks         disk.Guard
+	metaReplica   *replica.Replica
+	store         *metadata.Store
+	bus           *bus.Bus
+	members       *membership.Membership
+	replicas      *replica.Replicas
+	system        *actors.System
+	controller    *controller.Controller
+	mirroring     *mirrorservice.Node
+	groups        *group.Coordinator
+	startedGroups atomic.Pointer[group.Coordinator] // same as groups, but safe to read for queries that arrive during startup
+	shares        *share.Coordinator
+	startedShares atomic.Pointer[share.Coordinator]
+	markers       *txn.MarkerWriter
+	txns          *txn.Coordinator
+	cleaner       *cleaner.Cleaner
+	handbacks     *handback.Service
+	rpc           *bus.ActorRPC
+	console       *views.Console
+	broker        *broker.Server
+	admin         *admin.Server
+	adminExpires  atomic.Pointer[func() time.Time] // expiry of the admin server's certificate
+	expiries      sync.Map                         // last known time.Time of each entry of certificateStores
+	caughtUp      atomic.Bool                      // this node has caught up with the journal since its start
+
+	// startedStore is nil until the metadata store is open. Goroutines that start earlier read it
+	// instead of the store field.
+	startedStore atomic.Pointer[metadata.Store]
+	// lastPlacement summarizes the last cluster state in which no partition leader had to move, so
+	// that reconcileLeaders need not examine the same state again. Only reconcileLeaders accesses
+	// it.
+	lastPlacement string
+	// progress tracks which nodes lag behind the journal. Only reconcileLeaders accesses it.
+	progress journalProgress
+	lag      replicaLag
+
+	// failed receives the first fatal error of a component.
+	failed chan error
+	// closers stop the started components. Close runs them in reverse order.
+	closers []func(ctx context.Context) error
+}
+
+// Start starts a node and returns once it serves clients. In a multi-node cluster, Start therefore
+// blocks until a majority of the nodes is up. logLevel is exposed to operators, who can change it
+// at run time. On error, Start stops whatever it has started.
+func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLevel) (*Node, error) {
+	n := &Node{cfg: s, log: log, level: logLevel, clock: clock.Wall{}, failed: make(chan error, 1)}
+	for _, key := range s.unknown {
+		hint := zap.Skip()
+		if closest := config.ClosestNodeSetting(key); closest != "" {
+			hint = zap.String("did_you_mean", closest)
+		}
+		log.Warn("ignoring an unknown config key", zap.String("key", key), hint)
+	}
+	n.onStop(startGCTuner(ctx, n.clock))
+	for _, step := range []struct {
+		name string
+		run  func(context.Context) error
+	}{
+		{"check rebuild", n.checkRebuild},
+		{"join cluster", n.joinCluster},
+		{"open data directory", n.openDataDir},
+		{"open bus", n.openBus},
+		{"watch disks", n.watchDisks},
+		{"open replication port", n.openPeers},
+		{"open journal", n.openJournal},
+		{"open metadata", n.openMetadata},
+		{"start replicas", n.startReplicas},
+		{"start controller", n.startController},
+		{"watch the catch-up", n.watchCatchUp},
+		{"start mirroring", n.startMirroring},
+		{"start group coordinators", n.startGroups},
+		{"start transaction coordinators", n.startTxns},
+		{"serve elections", n.serveElections},
+		{"start cleaner", n.startCleaner},
+		{"start handbacks", n.startHandbacks},
+		{"bind listeners", n.listenAndRegister},
+		{"watch secrets", n.watchSecrets},
+		{"serve clients", n.serveClients},
+		{"serve admin requests", n.serveAdmin},
+		{"serve reassignments", n.serveReassignments},
+		{"announce readiness", n.announceReady},
+	} {
+		if err := step.run(ctx); err != nil {
+			closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), CloseTimeout)
+			defer cancel()
+			return nil, errors.Join(fmt.Errorf("%s: %w", step.name, err), n.Close(closing))
+		}
+	}
+	return n, nil
+}
+
+// ClusterID returns the ID of the cluster that the node belongs to.
+func (n *Node) ClusterID() string { return membership.PublicClusterID(n.clusterID) }
+
+// Addr returns the host:port that the named Kafka listener is bound to. The listener must exist.
+func (n *Node) Addr(listener string) string { return n.broker.Addr(listener).String() }
+
+// Failed delivers the first fatal error of a component. The receiver must then call Close.
+func (n *Node) Failed() <-chan error { return n.failed }
+
+// fail reports a fatal error of a component through Failed. It never blocks.
+func (n *Node) fail(err error) {
+	select {
+	case n.failed <- err:
+	default: // an earlier error is already pending
+	}
+}
+
+// runInBackground runs f in a goroutine. Close cancels its context and waits for it.
+func (n *Node) runInBackground(ctx context.Context, f func(context.Context)) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var wg sync.WaitGroup
+	wg.Go(func() { f(ctx) })
+	n.onStop(func() { cancel(); wg.Wait() })
+}
+
+// onStop registers a cleanup function that cannot fail. Close runs it.
+func (n *Node) onStop(f func()) { n.onClose(func(context.Context) error { f(); return nil }) }
+
+func (n *Node) onClose(f func(ctx context.Context) error) { n.closers = append(n.closers, f) }
+
+// Close stops the components in reverse order and returns all their errors. It may be called
+// twice, but not concurrently.
+func (n *Node) Close(ctx context.Context) error {
+	var errs []error
+	for len(n.closers) > 0 {
+		last := n.closers[len(n.closers)-1]
+		n.closers = n.closers[:len(n.closers)-1]
+		errs = append(errs, last(ctx))
+	}
+	return errors.Join(errs...)
+}
+
+func (n *Node) openDataDir(ctx context.Context) error {
+	var err error
+	n.manager, err = persistence.Open(ctx, n.cfg.DataDir, persistence.Options{
+		ClusterID: n.clusterID, NodeID: n.cfg.NodeID, Clock: n.clock, Logger: n.log, FlushInterval: n.cfg.flushInterval,
+		OpenFilesMax: n.cfg.limits.maxCachedFiles(), FlushParallel: n.cfg.limits.diskParallelism(), TrackLogs: n.cfg.cluster == nil,
+	})
+	if err != nil {
+		return err
+	}
+	n.onClose(func(context.Context) error { return n.manager.Close() })
+	n.checkpoints, err = replica.OpenCheckpoints(persistence.OSFS{}, n.cfg.DataDir, n.log)
+	if err != nil {
+		return err
+	}
+	n.onClose(func(context.Context) error { return n.checkpoints.Close() })
+	n.quarantine, err = quarantine.Open(quarantine.Options{
+		FS: persistence.OSFS{}, DataDir: n.cfg.DataDir, Clock: n.clock, Logger: n.log.Named("quarantine"),
+		Disk: n.spaceAboveReserve, // entries are evicted before they can stop mirroring
+	})
+	return err
+}
+
+func (n *Node) openMetadata(ctx context.Context) error {
+	var err error
+	if n.journal != nil {
+		err = n.openReplicatedMetadataLog(ctx)
+	} else {
+		n.metaReplica, err = replica.OpenMetadataReplica(ctx, n.cfg.NodeID, n.manager, n.checkpoints, n.log)
+	}
+	if err != nil {
+		return err
+	}
+	n.onClose(func(context.Context) error { return n.metaReplica.Close() })
+	dir := filepath.Join(n.cfg.DataDir, n.metaReplica.TopicPartition().String())
+	n.store, err = metadata.Open(ctx, metadata.Options{
+		Journal: n.metaReplica, Source: n.metaReplica, Dir: dir, Missed: n.snapshotFetcher(dir),
+		Now: func() int64 { return n.clock.Now().UnixMilli() }, Logger: n.log.Named("metadata"), SnapshotBytes: n.cfg.snapshotBytes,
+		SecretsKey: n.cfg.secrets.Primary(),
+		Failed: func(err error) {
+			n.fail(fmt.Errorf("apply the metadata log: %w", err))
+		},
+	})
+	if err != nil {
+		return err
+	}
+	n.startedStore.Store(n.store)
+	n.onClose(func(context.Context) error { return n.store.Close() })
+	if id := n.store.Image().ClusterID(); n.journal == nil && id != "" && id != n.ClusterID() {
+		return fmt.Errorf("meta.properties in %s was lost or altered; set cluster.id=%s in it, which is the ID in the metadata log: %w", n.cfg.DataDir, id, persistence.ErrForeignDir)
+	}
+	return n.checkSecretsDecryptable()
+}
+
+func (n *Node) openBus(ctx context.Context) error {
+	var err error
+	n.bus, err = bus.Open(ctx, bus.Config{ClusterID: n.clusterID, Node: n.cfg.NodeID, Server: n.natsServer, Clock: n.clock, Logger: n.log})
+	if err != nil {
+		return err
+	}
+	n.onClose(func(context.Context) error { return n.bus.Close() })
+	return n.openMembership(ctx)
+}
+
+func (n *Node) startReplicas(ctx context.Context) error {
+	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{
+		Node: n.cfg.NodeID, Logs: n.manager, Checkpoints: n.checkpoints, Replicator: n.journal, Metadata: n.metaReplica, Static: n.cfg.static,
+		RetentionInterval: n.cfg.retentionInterval, Quarantine: n.quarantine, Disks: &n.disks, Clock: n.clock, Logger: n.log,
+	})
+	n.onClose(func(context.Context) error { return n.replicas.Close() })
+	if n.journal != nil {
+		n.onStop(n.journal.Close) // cleanups run in reverse order, so this stops the journal before the replicas close
+	}
+	n.onStop(n.store.Subscribe(n.replicas.Apply))
+	n.startScrub(ctx)
+	return nil
+}
+
+func (n *Node) startController(ctx context.Context) error {
+	n.system = actors.NewSystem(n.log)
+	n.onStop(n.system.Shutdown)
+	var err error
+	n.controller, err = controller.New(ctx, n.system, controller.Options{
+		Node: n.cfg.NodeID, ClusterID: n.ClusterID(), Store: n.store, Claim: n.metaReplica.Claim,
+		Live: n.activeNodes, Static: n.cfg.static, Secrets: n.cfg.secrets, Peers: n.controllerPeers(), Clock: n.clock, Logger: n.log,
+	})
+	if err != nil {
+		return err
+	}
+	n.onClose(func(context.Context) error { return n.controller.Close() })
+	stop, err := n.controller.ServeBumps(n.bus, n.bus.ControllerBump(n.cfg.NodeID))
+	if err != nil {
+		return err
+	}
+	n.onStop(stop)
+	if n.journal != nil {
+		return n.waitForController(ctx)
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, time.Minute, fmt.Errorf("the metadata log wasn't claimed within a minute: %w", messages.ErrTimedOut))
+	defer cancel()
+	return n.controller.WaitClaimed(ctx)
+}
+
+// singleNodeAppendBytesMax splits large responses from the source, so that mirroring can use a small
+// disk up to its reserve.
+const singleNodeAppendBytesMax = 1 << 20
+
+func (n *Node) startMirroring(ctx context.Context) error {
+	appendBytesMax := singleNodeAppendBytesMax
+	if n.streams != nil {
+		appendBytesMax = n.streams.AppendBytesMax()
+	}
+	n.mirroring = mirrorservice.NewNode(ctx, mirrorservice.Config{
+		AppendBytesMax: appendBytesMax, DiskParallel: n.cfg.limits.diskParallelism(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
+		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller,
+		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.fetchBytes(n.cfg.static)), Random: rand.Float64, Report: n.replicaReporter(), Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
+	})
+	n.onClose(func(context.Context) error { return n.mirroring.Close() })
+	n.rpc, n.console = bus.NewActorRPC(n.bus), n.newConsole()
+	n.onStop(n.rpc.Close)
+	return n.rpc.RegisterActorHandler(n.handleQuery)
+}
+
+// listenAndRegister opens the Kafka listeners and registers the node and its endpoints with the
+// controller.
+func (n *Node) listenAndRegister(ctx context.Context) error {
+	v := config.BrokerValues(nil, n.cfg.static)
+	perIP := v.Int("max.connections.per.ip")
+	if perIP == 1<<31-1 {
+		perIP = 0
+	}
+	listeners, err := n.secureListeners()
+	if err != nil {
+		return err
+	}
+	n.broker, err = broker.New(broker.Config{
+		NodeID: n.cfg.NodeID, Listeners: listeners, StaticConfigs: n.cfg.static,
+		RequestBytesQueued: v.Int(config.QueuedRequestBytes), ResponseBytesQueued: v.Int(config.QueuedResponseBytes),
+		RequestBytesMax: v.Int("socket.request.max.bytes"), ConnectionsMax: v.Int("max.connections"), ConnectionsPerIPMax: perIP,
+		IdleTimeout:   time.Duration(v.Int64("connections.max.idle.ms")) * time.Millisecond,
+		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"), Live: n.isAdvertised, InSync: n.inSyncSnapshotter(),
+		QuotaWindow: time.Duration((v.Int(config.QuotaWindowNum)-1)*v.Int(config.QuotaWindowSize)) * time.Second,
+		LogLevel:    &n.level, LogDir: n.describeLogDir, DiskWarnings: n.disks.Warnings, JournalUse: n.journalUse,
+		OutOfSync: n.isOutOfSync, ElectUnclean: n.electUnclean, UnstableVersions: v.Bool("unstable.api.versions.enable"),
+	}, n.brokerDeps(), n.clock, n.log)
+	if err != nil {
+		return err
+	}
+	if err := n.broker.Listen(ctx); err != nil {
+		return err
+	}
+	n.onClose(n.broker.Close)
+	endpoints := make([]messages.Endpoint, 0, len(n.cfg.Advertised))
+	for _, ep := range n.cfg.Advertised {
+		if ep.Port == 0 {
+			if ep.Port, err = portOf(n.broker.Addr(ep.Listener)); err != nil {
+				return err
+			}
+		}
+		endpoints = append(endpoints, ep)
+	}
+	if err := n.rejectStaleData(); err != nil {
+		return err
+	}
+	if err := n.checkSecretsDecryptable(); err != nil {
+		return err
+	}
+	if err := n.createBootstrapUser(ctx); err != nil {
+		return err
+	}
+	previousRack := n.store.Image().Racks()[n.cfg.NodeID]
+	if err := n.register(ctx, messages.Node{ID: n.cfg.NodeID, Rack: n.cfg.rack, Incarnation: messages.NewTopicID(), Endpoints: endpoints}); err != nil {
+		return err
+	}
+	if n.cfg.rack != previousRack {
+		n.awaitJournalPlacement(ctx)
+	}
+	return n.checkSecretsDecryptable() // check again, because the metadata may have gained secrets during registration
+}
+
+const (
+	registerRetry   = 200 * time.Millisecond
+	registerTimeout = 2 * time.Minute
+)
+
+// register registers this node with the controller. A multi-node cluster may change controllers
+// during the request. Registration is idempotent, so it is retried.
+func (n *Node) register(ctx context.Context, self messages.Node) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, registerTimeout, messages.ErrTimedOut)
+	defer cancel()
+	for {
+		out := n.controller.Submit(ctx, n.requester("register"), messages.RegisterNode{Node: self})
+		err := errors.Join(out.Err, itemErrors(out.Items))
+		switch {
+		case err == nil:
+			return nil
+		case n.journal == nil, !errors.Is(err, messages.ErrTimedOut) && !errors.Is(err, messages.ErrNotController) && !errors.Is(err, messages.ErrStorage):
+			return fmt.Errorf("register node: %w", err)
+		}
+		n.log.Warn("registering this node with the controller failed; will retry", zap.Error(err))
+		if n.clock.Sleep(ctx, registerRetry) != nil {
+			return fmt.Errorf("register node: %w", err)
+		}
+	}
+}
+
+// statesTimeout bounds how long startup waits for mirror partitions to load their states from the
+// mirror coordinators. Serving clients before then is safe, because a partition whose state is
+// unknown is read-only.
+const statesTimeout = 15 * time.Second
+
+// serveClients starts serving Kafka clients once the replicas have applied the metadata image and the
+// mirror partitions have loaded their states.
+func (n *Node) serveClients(ctx context.Context) error {
+	if err := n.replicas.WaitApplied(ctx, n.store.Image().Offset()); err != nil {
+		return err
+	}
+	loading, cancel := context.WithTimeoutCause(ctx, statesTimeout, messages.ErrTimedOut)
+	defer cancel()
+	if err := n.mirroring.WaitStates(loading); err != nil {
+		if ctx.Err() != nil {
+			return err
+		}
+		n.log.Warn("serving clients before all mirror states are loaded; affected topics stay read-only until then", zap.Error(err))
+	}
+	if err := n.finishRebuild(ctx); err != nil {
+		return fmt.Errorf("finish the rebuild: %w", err)
+	}
+	if err := n.bumpEpochsAfterCrash(ctx); err != nil {
+		return fmt.Errorf("bump leader epochs after a crash: %w", err)
+	}
+	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
+	served := make(chan error, 1)
+	go func() {
+		err := n.broker.Serve(serving)
+		if errors.Is(err, broker.ErrServerClosed) {
+			err = nil // Close was called before Serve started
+		}
+		if err != nil && serving.Err() == nil {
+			n.fail(fmt.Errorf("serve clients: %w", err))
+		}
+		served <- err
+	}()
+	n.onClose(func(ctx context.Context) error {
+		err := n.broker.Close(ctx)
+		stop()
+		return errors.Join(err, <-served)
+	})
+	return nil
+}
+
+// requester identifies this node as the sender of a controller command.
+func (n *Node) requester(request string) messages.Requester {
+	return messages.Requester{Principal: fmt.Sprintf("User:node-%d", n.cfg.NodeID), ClientID: "kagami", RequestID: request}
+}
+
+func itemErrors(items []messages.Item) error {
+	errs := make([]error, 0, len(items))
+	for _, i := range items {
+		errs = append(errs, i.Err)
+	}
+	return errors.Join(errs...)
+}
+
+// startCleaner starts log compaction. The cleaner stops before the replicas are closed.
+func (n *Node) startCleaner(ctx context.Context) error {
+	cleaner := cleaner.New(ctx, cleaner.Config{
+		Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
+		CheckSpace: func() error { return n.measureDisk().CheckScratch() },
+		Each: func(f func(cleaner.Replica, replica.CompactionSettings) bool) {
+			n.replicas.Compacted(func(r *replica.Replica, s replica.CompactionSettings) bool { return f(r, s) })
+		},
+	})
+	n.onStop(cleaner.Close)
+	n.cleaner = cleaner
+	cancel := n.store.Subscribe(func(d metadata.Delta) {
+		if d.Brokers {
+			cleaner.ApplySettings(d.New)
+		}
+	})
+	n.onStop(cancel)
+	cleaner.ApplySettings(n.store.Image())
+	return nil
+}

@@ -1,0 +1,474 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"kagami/actors"
+	"kagami/admin/views"
+	"kagami/cluster/bus"
+	"kagami/cluster/journal"
+	"kagami/cluster/replica"
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+	pb "kagami/messages/proto"
+	"kagami/persistence/metadata"
+)
+
+// queries implements admin.Queries by querying the actors of all nodes over the bus.
+type queries struct{ n *Node }
+
+func (n *Node) queries() queries { return queries{n} }
+
+// row is one JSON object of a query result. `kagami query` prints a subset of its keys as columns.
+type row map[string]any
+
+// Live implements the liveness check and always succeeds. It does not require a controller,
+// because a node can serve its replicas without one.
+func (q queries) Live(context.Context) error { return nil }
+
+// MirrorHealth returns an error with the reason for each mirror that is neither protected nor failed
+// over, and with each disk that has reached a reserve.
+func (q queries) MirrorHealth(ctx context.Context) (err error) {
+	statuses := q.n.console.Statuses(ctx, q.n.store.Image())
+	for _, name := range slices.Sorted(maps.Keys(statuses)) {
+		summary := statuses[name].Summary
+		if level, reason := summary.Level(); level != protection.Protected && level != protection.FailedOver {
+			err = errors.Join(err, fmt.Errorf("mirror %s is %s: %s", name, level, reason))
+		}
+	}
+	for _, warning := range q.n.disks.Warnings() {
+		err = errors.Join(err, errors.New(warning))
+	}
+	return err
+}
+
+// Query runs the named query across the whole cluster.
+func (q queries) Query(ctx context.Context, what string, args url.Values) (any, error) {
+	if view, ok := strings.CutPrefix(what, "console/"); ok {
+		return q.n.console.Query(ctx, view, args)
+	}
+	switch what {
+	case "partitions":
+		return q.partitionRows(ctx, args)
+	case "mirrors":
+		return q.mirrorRows(ctx, args)
+	case "actors":
+		return q.actorRows(ctx, args)
+	case "nodes":
+		return q.nodeRows(), nil
+	case "journal":
+		return q.journalRows(ctx), nil
+	case "groups":
+		return q.groupRows(ctx, args)
+	}
+	return nil, fmt.Errorf("%w: unknown query %q: use partitions, mirrors, actors, nodes, journal or groups", messages.ErrInvalidRequest, what)
+}
+
+func (q queries) partitionRows(ctx context.Context, args url.Values) (any, error) {
+	image := q.n.store.Image()
+	if m := args.Get("mirror"); m != "" && image.Mirror(m) == nil {
+		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, m)
+	}
+	limit := int64(0)
+	if l := args.Get("limit"); l != "" {
+		var err error
+		if limit, err = strconv.ParseInt(l, 10, 32); err != nil {
+			return nil, fmt.Errorf("%w: limit %q", messages.ErrInvalidRequest, l)
+		}
+	}
+	rows := []row{}
+	byLeader := map[messages.NodeID]map[messages.TopicPartition]row{}
+	for _, t := range image.Topics() {
+		if t.Mirror == "" || args.Get("mirror") != "" && t.Mirror != args.Get("mirror") || args.Get("topic") != "" && t.Name != args.Get("topic") {
+			continue
+		}
+		for i, p := range t.Partitions {
+			if limit > 0 && int64(len(rows)) >= limit {
+				break
+			}
+			r := row{"mirror": t.Mirror, "topic": t.Name, "partition": i, "node": p.Leader, "state": "-", "desired": t.Desired.String()}
+			rows = append(rows, r)
+			if byLeader[p.Leader] == nil {
+				byLeader[p.Leader] = map[messages.TopicPartition]row{}
+			}
+			byLeader[p.Leader][messages.TopicPartition{Topic: t.Name, Partition: int32(i)}] = r
+		}
+	}
+	q.forEachNode(ctx, slices.Collect(maps.Keys(byLeader)), func(ctx context.Context, node messages.NodeID) {
+		pending := byLeader[node]
+		err := q.listPartitions(ctx, node, &pb.PartitionListQuery{Mirror: args.Get("mirror"), Topic: args.Get("topic"), Limit: int32(limit)}, func(s *pb.PartitionState) {
+			tp := messages.TopicPartition{Topic: s.GetTopic(), Partition: s.GetPartition()}
+			if r := pending[tp]; r != nil {
+				r.fillPartitionState(s, nil)
+				delete(pending, tp)
+			}
+		})
+		if err == nil {
+			err = fmt.Errorf("node %d does not currently lead the partition: %w", node, messages.ErrNotLeader)
+		}
+		for _, r := range pending {
+			r.fillPartitionState(nil, err)
+		}
+	})
+	return rows, nil
+}
+
+// nodeQueryTimeout bounds the wait for one node. It is shorter than the admin server's query
+// timeout, so that partial results can be returned.
+const nodeQueryTimeout = 3 * time.Second
+
+var errNodeDead = errors.New("the node is dead")
+
+// forEachNode calls f concurrently for each node and waits for all calls.
+func (q queries) forEachNode(ctx context.Context, nodes []messages.NodeID, f func(ctx context.Context, node messages.NodeID)) {
+	ctx, cancel := context.WithTimeoutCause(ctx, nodeQueryTimeout, messages.ErrTimedOut)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, node := range nodes {
+		wg.Go(func() { f(ctx, node) })
+	}
+	wg.Wait()
+}
+
+// queryNode sends a query to a node's mirroring actors. It fails immediately if the node is dead.
+func (q queries) queryNode(ctx context.Context, node messages.NodeID, query *pb.Query) (*pb.QueryResult, error) {
+	return q.queryActor(ctx, node, actors.NodeActor, query)
+}
+
+func (q queries) queryActor(ctx context.Context, node messages.NodeID, actor string, query *pb.Query) (*pb.QueryResult, error) {
+	if node != q.n.cfg.NodeID && !q.n.members.IsLive(node) {
+		return nil, fmt.Errorf("node %d: %w", node, errNodeDead)
+	}
+	return q.n.rpc.Query(ctx, node, actor, query)
+}
+
+// listPartitions calls f for each mirror partition that a node leads, fetching them page by page.
+// If the query has a limit of N, only the first page is read, because no node can contribute more
+// than its first N partitions to the result.
+func (q queries) listPartitions(ctx context.Context, node messages.NodeID, query *pb.PartitionListQuery, f func(*pb.PartitionState)) error {
+	for {
+		var list *pb.PartitionList
+		if node == q.n.cfg.NodeID {
+			list = q.n.mirroring.PartitionList(query) // call the local node directly, to avoid serializing a list of several megabytes
+		} else {
+			res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_PartitionList{PartitionList: query}})
+			if err != nil {
+				return err
+			}
+			list = res.GetPartitionList()
+		}
+		for _, s := range list.GetPartitions() {
+			f(s)
+		}
+		if !list.GetTruncated() || query.GetLimit() > 0 {
+			return nil
+		}
+		last := list.GetPartitions()[len(list.GetPartitions())-1]
+		query.AfterTopic, query.AfterPartition = last.GetTopic(), last.GetPartition()
+	}
+}
+
+// fillPartitionState copies a partition's state into the row, or marks the row unreachable if err is set.
+func (r row) fillPartitionState(s *pb.PartitionState, err error) {
+	if err != nil {
+		r["error"], r["unreachable"] = err.Error(), true
+		return
+	}
+	r["state"], r["desired"], r["previous"], r["error"] = s.GetState(), s.GetDesired(), s.GetPreviousState(), s.GetLastError()
+	r["attempt"], r["leaderEpoch"], r["sourceLeaderEpoch"] = s.GetRetryAttempt(), s.GetLeaderEpoch(), s.GetSourceLeaderEpoch()
+	r["lme"], r["latestEpoch"], r["logStart"], r["end"] = s.GetLastMirrorEpoch(), s.GetLatestLogEpoch(), s.GetLogStart(), s.GetLogEnd()
+	r["highWatermark"], r["sourceOffset"], r["lag"] = s.GetHighWatermark(), s.GetSourceHighWatermark(), s.GetLag()
+	r["mode"], r["generation"], r["readOnly"] = s.GetMode(), s.GetGeneration(), s.GetReadOnly()
+	r["stalled"] = s.GetStalled()
+	if s.GetLag() < 0 && s.GetLastKnownLag() >= 0 {
+		r["lastKnownSourceOffset"], r["lastKnownLag"], r["lastKnownAgeMs"] = s.GetLastKnownSourceOffset(), s.GetLastKnownLag(), s.GetLastKnownAgeMillis()
+	}
+	if l := s.GetLosses(); l.GetCutRecords() > 0 || l.GetGapTo() > l.GetGapFrom() {
+		r["losses"] = l
+	}
+	if f := s.GetFetcher(); f != nil {
+		r["fetcher"] = f
+	}
+	if ms := s.GetNextRetryMillis(); ms > 0 {
+		r["nextRetry"] = time.UnixMilli(ms).UTC().Format(time.RFC3339Nano)
+	}
+}
+
+func (q queries) mirrorRows(ctx context.Context, args url.Values) ([]row, error) {
+	rows, image, want := []row{}, q.n.store.Image(), args.Get("mirror")
+	if want != "" && image.Mirror(want) == nil {
+		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, want)
+	}
+	var statuses map[string]views.Status
+	var assessed sync.WaitGroup
+	assessed.Go(func() { statuses = q.n.console.Statuses(ctx, image) })
+	var mu sync.Mutex
+	parts := map[string]map[messages.NodeID]*pb.MirrorSummary{}
+	unreachable := map[messages.NodeID]error{}
+	q.forEachNode(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
+		res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_MirrorList{MirrorList: &pb.MirrorListQuery{Mirror: want}}})
+		mu.Lock()
+		defer mu.Unlock()
+		if err != nil {
+			unreachable[node] = err
+		}
+		for _, s := range res.GetMirrorList().GetMirrors() {
+			if parts[s.GetMirror()] == nil {
+				parts[s.GetMirror()] = map[messages.NodeID]*pb.MirrorSummary{}
+			}
+			parts[s.GetMirror()][node] = s
+		}
+	})
+	assessed.Wait()
+	for _, m := range image.Mirrors() {
+		if want == "" || want == m.Name {
+			r := mirrorRow(image, m, parts[m.Name], unreachable)
+			r.fillProtection(statuses[m.Name].Summary)
+			rows = append(rows, r)
+		}
+	}
+	return rows, nil
+}
+
+// mirrorRow merges the nodes' summaries of a mirror. The status of the source comes from the
+// coordinator's node.
+func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.NodeID]*pb.MirrorSummary, unreachable map[messages.NodeID]error) row {
+	coordinator, shard := coordinatorOf(image, m.Name)
+	states := map[string]int32{}
+	r := row{
+		"mirror": m.Name, "bootstrap": m.Configs[config.BootstrapServers], "sourceClusterId": m.Configs[config.MirrorSourceClusterID],
+		"coordinator": shard, "node": coordinator, "states": states, "error": "", "reachable": false,
+	}
+	topics, partitions := 0, 0
+	for _, t := range image.TopicsOfMirror(m.Name) {
+		topics++
+		for _, p := range t.Partitions {
+			partitions++
+			if unreachable[p.Leader] != nil {
+				states["-"]++
+			}
+		}
+	}
+	var stalled int32
+	for node, s := range parts {
+		stalled += s.GetStalledPartitions()
+		for state, n := range s.GetPartitionsByState() {
+			states[state] += n
+		}
+		if node != coordinator {
+			continue
+		}
+		r["error"], r["reachable"] = s.GetLastRefreshError(), s.GetSourceReachable()
+		if ms := s.GetLastRefreshMillis(); ms > 0 {
+			r["lastRefresh"] = time.UnixMilli(ms).UTC().Format(time.RFC3339)
+		}
+	}
+	r["topics"], r["partitions"], r["failed"] = topics, partitions, states[messages.StateFailed.String()]
+	r["stalled"] = stalled
+	if err := unreachable[coordinator]; err != nil {
+		r["error"] = err.Error()
+	}
+	if len(unreachable) > 0 {
+		r["silent"] = slices.Sorted(maps.Keys(unreachable))
+	}
+	return r
+}
+
+// fillProtection sets the row's status, problem, lag and recovery point (RPO). Unknown values are -1.
+func (r row) fillProtection(s protection.Summary) {
+	r["status"], r["problem"] = s.Level()
+	r["lag"], r["rpoMs"] = s.Lag(), int64(-1)
+	if rpo := s.RPO(); rpo >= 0 {
+		r["rpoMs"] = rpo.Milliseconds()
+	}
+}
+
+// coordinatorOf returns the node and the __mirror_state partition that coordinate a mirror.
+func coordinatorOf(image *metadata.Image, mirror string) (messages.NodeID, int32) {
+	t := image.Topic(messages.MirrorStateTopic)
+	if t == nil || len(t.Partitions) == 0 {
+		return messages.NoNode, -1
+	}
+	shard := messages.CoordinatorShard(mirror, int32(len(t.Partitions)))
+	return t.Partitions[shard].Leader, shard
+}
+
+// nodeIDs returns the sorted IDs of all registered nodes and of this node.
+func (q queries) nodeIDs() []messages.NodeID {
+	out := []messages.NodeID{q.n.cfg.NodeID}
+	for _, n := range q.n.store.Image().Nodes() {
+		if !slices.Contains(out, n.ID) {
+			out = append(out, n.ID)
+		}
+	}
+	slices.Sort(out)
+	return out
+}
+
+// nodeRows describes all nodes from local metadata and heartbeats, without contacting them.
+func (q queries) nodeRows() any {
+	image, rows := q.n.store.Image(), []row{}
+	leaders, coordinators := map[messages.NodeID]int{}, map[messages.NodeID]int{}
+	for _, t := range image.Topics() {
+		for _, p := range t.Partitions {
+			leaders[p.Leader]++
+			if t.Name == messages.MirrorStateTopic {
+				coordinators[p.Leader]++
+			}
+		}
+	}
+	newest := map[int32]uint64{}
+	for _, id := range q.nodeIDs() {
+		if b, _, ok := q.n.members.LastHeartbeat(id); ok {
+			for _, s := range b.Shards {
+				newest[s.Shard] = max(newest[s.Shard], s.Applied)
+			}
+		}
+	}
+	for _, id := range q.nodeIDs() {
+		r := row{
+			"node": id, "live": q.n.members.IsLive(id), "controller": image.Controller() == id, "leaders": leaders[id], "coordinators": coordinators[id],
+			"behind": -1, "journalLag": -1, "heartbeatAge": "-",
+		}
+		rows = append(rows, r)
+		if n := image.Node(id); n != nil {
+			r["rack"], r["endpoints"] = n.Rack, n.Endpoints
+		}
+		b, age, ok := q.n.members.LastHeartbeat(id)
+		if !ok {
+			continue
+		}
+		applied, lag := map[string]uint64{}, uint64(0)
+		for _, s := range b.Shards {
+			applied[journal.ShardName(s.Shard)] = s.Applied
+			lag += newest[s.Shard] - s.Applied
+		}
+		r["applied"], r["journalLag"], r["behind"], r["heartbeatAge"] = applied, lag, len(replica.DecodeBehind(b.Extension)), age.Round(time.Millisecond).String()
+		if b.CatchingUp {
+			r["journalLag"] = -1
+		}
+	}
+	return rows
+}
+
+func actorBelongsToMirror(image *metadata.Image, actor, mirror string) bool {
+	kind, rest, _ := strings.Cut(actor, "/")
+	switch kind {
+	case "mirror":
+		return rest == mirror
+	case "fetcher":
+		return strings.HasPrefix(rest, mirror+"/")
+	case "partition":
+		idText, _, _ := strings.Cut(rest, "/")
+		id, err := messages.ParseTopicID(idText)
+		t := image.TopicByID(id)
+		return err == nil && t != nil && t.Mirror == mirror
+	}
+	return false
+}
+
+func (q queries) actorRows(ctx context.Context, args url.Values) (any, error) {
+	rows := []row{}
+	var mu sync.Mutex
+	q.forEachNode(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
+		res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_ActorList{ActorList: &pb.ActorListQuery{NamePrefix: args.Get("prefix")}}})
+		mu.Lock()
+		defer mu.Unlock()
+		if err != nil {
+			rows = append(rows, row{"node": node, "kind": "-", "unreachable": true, "detail": err.Error()})
+			return
+		}
+		if res.GetActorList().GetTruncated() {
+			rows = append(rows, row{"node": node, "actor": "(more)", "kind": "-", "detail": "the list is truncated: narrow it with --prefix"})
+		}
+		for _, a := range res.GetActorList().GetActors() {
+			rows = append(rows, row{"node": node, "actor": a.GetName(), "kind": a.GetKind(), "detail": a.GetLastError()})
+		}
+	})
+	slices.SortStableFunc(rows, func(a, b row) int {
+		return cmp.Or(cmp.Compare(fmt.Sprint(a["actor"]), fmt.Sprint(b["actor"])), cmp.Compare(fmt.Sprint(a["node"]), fmt.Sprint(b["node"])))
+	})
+	if m := args.Get("mirror"); m != "" {
+		image := q.n.store.Image()
+		rows = slices.DeleteFunc(rows, func(r row) bool { return r["kind"] != "-" && !actorBelongsToMirror(image, fmt.Sprint(r["actor"]), m) })
+	}
+	return rows, nil
+}
+
+// handleQuery routes a query from the bus to the named local actor.
+func (n *Node) handleQuery(ctx context.Context, name string, msg []byte) ([]byte, error) {
+	switch name {
+	case actors.GroupsActor:
+		if groups := n.startedGroups.Load(); groups != nil {
+			return groups.HandleQuery(ctx, msg)
+		}
+	case actors.ConsoleActor:
+		return n.console.HandleRequest(ctx, msg)
+	case actors.SharesActor:
+		if shares := n.startedShares.Load(); shares != nil {
+			return shares.HandleQuery(ctx, msg)
+		}
+	default:
+		return n.mirroring.HandleQuery(ctx, name, msg)
+	}
+	return nil, fmt.Errorf("%w: %q isn't started yet", bus.ErrNotReady, name)
+}
+
+// groupRows lists the groups of all nodes, or only the one named in args.
+func (q queries) groupRows(ctx context.Context, args url.Values) (any, error) {
+	rows := []row{}
+	var mu sync.Mutex
+	q.forEachNode(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
+		res, err := q.queryActor(ctx, node, actors.GroupsActor, &pb.Query{Query: &pb.Query_GroupList{GroupList: &pb.GroupListQuery{Group: args.Get("group")}}})
+		mu.Lock()
+		defer mu.Unlock()
+		if err != nil {
+			rows = append(rows, row{"group": "-", "node": node, "state": "-", "error": err.Error(), "unreachable": true})
+		}
+		for _, g := range res.GetGroupList().GetGroups() {
+			rows = append(rows, row{
+				"group": g.GetGroup(), "node": node, "type": g.GetType(), "state": g.GetState(), "protocolType": g.GetProtocolType(),
+				"members": g.GetMembers(), "offsets": g.GetOffsets(), "epoch": g.GetEpoch(), "shard": g.GetShard(),
+			})
+		}
+	})
+	slices.SortFunc(rows, func(a, b row) int {
+		return cmp.Or(strings.Compare(fmt.Sprint(a["group"]), fmt.Sprint(b["group"])), strings.Compare(fmt.Sprint(a["node"]), fmt.Sprint(b["node"])))
+	})
+	return rows, nil
+}
+
+// journalRows returns this node's view of each journal shard. A single-node cluster has no shards.
+func (q queries) journalRows(ctx context.Context) []row {
+	rows := []row{}
+	if q.n.journal == nil {
+		return rows
+	}
+	for _, s := range q.n.journal.States(ctx) {
+		r := row{"shard": s.Name, "node": q.n.cfg.NodeID, "applied": s.Applied, "needs": s.Stable, "isolated": s.Isolated}
+		rows = append(rows, r)
+		if s.Err != nil {
+			r["streamLeader"], r["error"] = messages.NoNode, s.Err.Error()
+			continue
+		}
+		r["streamLeader"], r["first"], r["last"], r["bytes"] = s.Leader, s.First, s.Last, s.Bytes
+		r["behind"] = max(s.Last, s.Applied) - s.Applied
+		r["copies"] = s.Replicas
+		r["current"] = slices.DeleteFunc(s.Current, func(id messages.NodeID) bool {
+			b, _, ok := q.n.members.LastHeartbeat(id)
+			return !ok || b.CatchingUp
+		})
+	}
+	return rows
+}
