@@ -105,12 +105,6 @@ func (l *segmentLog) completeAppend(batches []byte, hs []batch.Header, runs []se
 	return nil
 }
 
-func (l *segmentLog) config() Config {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	return l.cfg
-}
-
 // parseAppend validates the batches and stores their headers in l.headers.
 func (l *segmentLog) parseAppend(b []byte, opts AppendOptions) (AppendInfo, error) {
 	if cap(l.headers) > 1024 {
@@ -246,12 +240,12 @@ func (s *segment) indexFull(cfg Config) bool {
 		s.time.entryCount() >= int64(cfg.IndexBytesMax/timeEntrySize)-1
 }
 
-func (l *segmentLog) createSegmentFile(s *segment) error {
-	f, err := l.m.cache.acquire(s.log, true)
+func (d *logFiles) createSegmentFile(s *segment) error {
+	f, err := d.cache.acquire(s.log, true)
 	if err != nil {
 		return storageError("create", s.log.path(), err)
 	}
-	defer l.m.cache.release(s.log, false)
+	defer d.cache.release(s.log, false)
 	n, err := f.Size()
 	if err == nil && n > 0 {
 		err = f.Truncate(0)

@@ -12,7 +12,7 @@ import (
 
 // epochCache is the leader epoch history of a log. Epochs and start offsets are strictly
 // increasing. Unlike Kafka's LeaderEpochFileCache, it gains entries only from batches, not from
-// elections. It is guarded by segmentLog.mu.
+// elections. It is guarded by logContents.mu.
 type epochCache struct {
 	entries []EpochEntry
 }

@@ -36,7 +36,7 @@ func (l *segmentLog) WithExtents(from, to int64, use func([]Extent) error) error
 			// The range includes only a part of this segment, so narrow the extent to that part. If the
 			// segment is corrupt, keep the entire file as the extent instead of failing, so that the
 			// caller can still save a copy of the records before it removes them.
-			if err := l.narrowExtent(s, &e); err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, errBadIndex) {
+			if err := l.logReader.narrowExtent(s, &e); err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, errBadIndex) {
 				return err
 			}
 		}
@@ -46,16 +46,16 @@ func (l *segmentLog) WithExtents(from, to int64, use func([]Extent) error) error
 }
 
 // narrowExtent reduces an extent from the whole segment to the batches in its offset range.
-func (l *segmentLog) narrowExtent(s *segment, e *Extent) error {
-	v, err := l.view(s)
+func (r *logReader) narrowExtent(s *segment, e *Extent) error {
+	v, err := r.contents.view(s)
 	if err != nil {
 		return err
 	}
-	f, err := l.m.cache.acquire(v.log, false)
+	f, err := r.files.cache.acquire(v.log, false)
 	if err != nil {
 		return storageError("open", e.Path, err)
 	}
-	defer l.m.cache.release(v.log, false)
+	defer r.files.cache.release(v.log, false)
 	_, start, err := v.findBatch(f, e.From)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err

@@ -17,6 +17,8 @@ type fileCache struct {
 	max   int
 	group *groupSync // syncs many files with one syncfs call; nil if syncfs is unavailable
 
+	closing sync.WaitGroup // calls of closeInBackground that have not finished
+
 	mu   sync.Mutex
 	open int
 	// idle is the head of a ring of open, unreferenced files, most recently used first.
@@ -178,6 +180,13 @@ func (c *fileCache) drop(cf *cachedFile) {
 	}
 	c.mu.Unlock()
 	c.closeEvicted(victims)
+}
+
+// closeInBackground closes handles that were opened outside the cache and never written to.
+func (c *fileCache) closeInBackground(files []File) {
+	for _, f := range files {
+		c.closing.Go(func() { _ = f.Close() })
+	}
 }
 
 // sync makes the file durable. It also fails if a sync during an earlier eviction failed.

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"sort"
+
+	"kagami/messages/batch"
 )
 
 // Entry sizes of Kafka's index files:
@@ -23,7 +25,7 @@ const (
 )
 
 // indexFile is one index of a segment: count entries on disk, followed by the pending entries in
-// memory. It is guarded by segmentLog.mu. The bytes of pending are never overwritten, so existing
+// memory. It is guarded by logContents.mu. The bytes of pending are never overwritten, so existing
 // views stay valid.
 type indexFile struct {
 	cf        cachedFile
@@ -201,4 +203,49 @@ func decodeTxnEntry(b []byte) (AbortedTxn, error) {
 		return t, fmt.Errorf("%w: transaction index entry from %d to %d", ErrCorrupt, t.FirstOffset, t.LastOffset)
 	}
 	return t, nil
+}
+
+// reindex replaces indexes of s, on disk and in memory, with ones built from its batches. Given the
+// producer state at the segment's base offset, it replaces the transaction index, and otherwise the
+// offset and time indexes. The caller holds writeMu and flushMu.
+func (c *logContents) reindex(s *segment, producers *producerState) error {
+	fresh, interval := newEmptySegment(c.files.dir, s.base), c.config().IndexIntervalBytes
+	err := c.scan(s, 0, s.size, false, func(h batch.Header, pos int64, sc *scanner) error {
+		if fresh.trackBatch(h, interval); producers == nil {
+			return nil
+		}
+		body, err := readIfControlBatch(h, pos, sc)
+		for _, t := range producers.apply(h, body) {
+			fresh.trackAborted(t)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if s != c.activeSegment() {
+		fresh.indexMaxTimestamp()
+	}
+	old, rebuilt := []*indexFile{s.off, s.time}, []*indexFile{fresh.off, fresh.time}
+	if producers != nil {
+		old, rebuilt = []*indexFile{s.txn}, []*indexFile{fresh.txn}
+	}
+	for _, ix := range rebuilt {
+		if err := writeFileAtomic(c.files.fs, ix.cf.path(), ix.pending, true); err != nil {
+			return c.failUnlessRetriable(storageError("write", ix.cf.path(), err))
+		}
+		ix.count, ix.pending = ix.entryCount(), nil
+	}
+	c.mu.Lock()
+	if producers != nil {
+		s.txn, s.digest.aborted = fresh.txn, fresh.digest.aborted
+	} else {
+		s.off, s.time, s.sinceIndex, s.lastIndexedTS = fresh.off, fresh.time, fresh.sinceIndex, fresh.lastIndexedTS
+		s.maxTS, s.maxTSOffset, s.firstTS, s.tsKnown = fresh.maxTS, fresh.maxTSOffset, fresh.firstTS, true
+	}
+	c.mu.Unlock()
+	for _, ix := range old {
+		c.files.cache.drop(&ix.cf)
+	}
+	return nil
 }

@@ -354,12 +354,6 @@ func (m *Manager) Create(ctx context.Context, info Info, cfg Config) (Log, error
 	return l, nil
 }
 
-func (m *Manager) newLog(info Info, logDir string, cfg Config) *segmentLog {
-	l := &segmentLog{m: m, dir: filepath.Join(m.dir, logDir), info: info, cfg: cfg.withDefaults()}
-	l.latestEpoch.Store(messages.NoEpoch)
-	return l
-}
-
 // create builds the log directory under a temporary name, so that a crash cannot leave a
 // half-created log.
 func (l *segmentLog) create() error {
@@ -621,6 +615,7 @@ func (m *Manager) Close() error {
 		})
 	}
 	_ = g.Wait()
+	m.cache.closing.Wait()
 	if err := m.writeManifest(); err != nil {
 		errs = append(errs, err)
 	}

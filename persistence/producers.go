@@ -16,7 +16,7 @@ const (
 )
 
 // producerState tracks producers and open transactions, like Kafka's ProducerStateManager. It is
-// guarded by segmentLog.mu.
+// guarded by logContents.mu.
 type producerState struct {
 	entries map[int64]*producer
 	open    []OpenTransaction // ordered by first offset

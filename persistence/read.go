@@ -1,87 +1,93 @@
 package persistence
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
-
-	"go.uber.org/zap"
+	"sync/atomic"
 
 	"kagami/messages/batch"
 )
 
-// readAttempts limits how often a read is retried after a concurrent truncation or an index
-// rebuild.
-const readAttempts = 16
-
-func (l *segmentLog) Read(offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, error) {
-	if err := l.ensureLoaded(); err != nil {
-		return Chunk{}, err
-	}
-	for range readAttempts {
-		c, version, seg, err := l.readOnce(offset, maxBytes, upTo, minOne)
-		l.mu.RLock()
-		changed := l.version != version
-		l.mu.RUnlock()
-		switch {
-		case changed:
-			c.Release()
-		case errors.Is(err, errBadIndex):
-			if err := l.rebuildIndexes(seg); err != nil {
-				return Chunk{}, err
-			}
-		default:
-			return c, l.reportDamage(seg, version, err)
-		}
-	}
-	return Chunk{}, storageError("read", l.dir, errBadIndex)
+// logReader finds batches and verifies them before they are served. It takes no lock other than that
+// of the contents, so the log can change during a call. segmentLog.readConsistently then repeats it.
+//
+// A method that returns a segment with an error returns the one in which the error occurred.
+type logReader struct {
+	files    *logFiles
+	contents *logContents
+	hints    [hintSlots]atomic.Pointer[hint]
+	// compactedAtLoad is logState.compactedTo as of the load. Only loaded segments can lack a digest.
+	compactedAtLoad atomic.Int64
 }
 
-func (l *segmentLog) readOnce(offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, uint64, *segment, error) {
-	empty := Chunk{FirstOffset: offset, NextOffset: offset}
-	l.mu.RLock()
-	closed, version, segs := l.closed, l.version, l.segs
-	start, end := l.start.Load(), l.end.Load()
-	l.mu.RUnlock()
-	switch {
-	case closed:
-		return Chunk{}, version, nil, fmt.Errorf("%s: %w", l.info.TopicPartition, ErrClosed)
-	case offset < start || offset > end:
-		return Chunk{}, version, nil, fmt.Errorf("read %s at %d: %w [%d, %d]", l.info.TopicPartition, offset, ErrOffsetOutOfRange, start, end)
-	case offset == end || offset >= upTo:
-		return empty, version, nil, nil
-	}
-	for _, s := range segs[segmentIndexFor(segs, offset):] {
-		v, err := l.view(s)
+// hint caches the file position at which a read ended, so that a sequential consumer needs no
+// index lookup.
+type hint struct {
+	seg     *segment
+	version uint64
+	offset  int64
+	pos     int64
+}
+
+const hintSlots = 4
+
+// visit calls use with a view of each segment in turn, until use returns an error or errStopScan.
+func (r *logReader) visit(segs []*segment, use func(segView) error) (*segment, error) {
+	for _, s := range segs {
+		v, err := r.contents.view(s)
+		if err == nil {
+			err = use(v)
+		}
+		if errors.Is(err, errStopScan) {
+			break
+		}
 		if err != nil {
-			return Chunk{}, version, s, err
+			return s, err
 		}
-		if v.next <= max(offset, v.base) {
-			continue
-		}
-		c, err := l.readSegment(v, offset, maxBytes, upTo, minOne)
-		if errors.Is(err, io.EOF) {
-			continue // compaction removed the rest of this segment, so try the next one
-		}
-		return c, version, s, err
 	}
-	return empty, version, nil, nil
+	return nil, nil
+}
+
+// read implements [Log.Read].
+func (r *logReader) read(log logView, offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, *segment, error) {
+	c := Chunk{FirstOffset: offset, NextOffset: offset}
+	switch {
+	case offset < log.start || offset > log.end:
+		return Chunk{}, nil, fmt.Errorf("read %s at %d: %w [%d, %d]", r.files.info.TopicPartition, offset, ErrOffsetOutOfRange, log.start, log.end)
+	case offset == log.end || offset >= upTo:
+		return c, nil, nil
+	}
+	s, err := r.visit(log.from(offset), func(v segView) error {
+		if v.next <= max(offset, v.base) {
+			return nil
+		}
+		found, err := r.readSegment(v, offset, maxBytes, upTo, minOne)
+		if errors.Is(err, io.EOF) {
+			return nil // compaction removed the rest of this segment, so try the next one
+		}
+		c = found
+		return cmp.Or(err, errStopScan)
+	})
+	return c, s, err
 }
 
 // readSegment performs a Read within one segment. It returns io.EOF if the segment has no batch at
 // or above offset.
-func (l *segmentLog) readSegment(v segView, offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, error) {
-	f, err := l.m.cache.acquire(v.log, false)
+func (r *logReader) readSegment(v segView, offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, error) {
+	f, err := r.files.cache.acquire(v.log, false)
 	if err != nil {
 		return Chunk{}, storageError("open", v.log.path(), err)
 	}
-	defer l.m.cache.release(v.log, false)
-	if err := l.verifyGaps(v, offset); err != nil {
+	defer r.files.cache.release(v.log, false)
+	if err := r.verifyGaps(v, offset); err != nil {
 		return Chunk{}, err
 	}
 	var first batch.Header
-	pos, hit := l.cachedReadPosition(v, offset)
-	if hit {
+	pos, hit := int64(0), false
+	if h := r.hints[offset%hintSlots].Load(); h != nil && h.seg == v.seg && h.version == v.version && h.offset == offset {
+		pos = h.pos
 		first, err = headerAt(f, v.log.path(), pos, v.size)
 		hit = err == nil && v.checkOffsets(first, boundary{next: offset}) == nil
 	}
@@ -105,11 +111,11 @@ func (l *segmentLog) readSegment(v segView, offset int64, maxBytes int, upTo int
 		}
 	}
 	c := Chunk{Pos: pos, Len: int(endPos - pos), FirstOffset: first.BaseOffset, NextOffset: next}
-	if c, err = l.verifyChunk(v, c); err != nil {
+	if c, err = r.verifyChunk(v, c); err != nil {
 		return Chunk{}, err
 	}
-	l.cacheReadPosition(v, c.NextOffset, c.Pos+int64(c.Len))
-	return l.attachChunkData(v, c)
+	r.hints[c.NextOffset%hintSlots].Store(&hint{v.seg, v.version, c.NextOffset, c.Pos + int64(c.Len)})
+	return r.attachChunkData(v, c)
 }
 
 // extendRead extends a read that so far ends at byte endPos, before nextOffset. It adds every batch
@@ -139,31 +145,27 @@ func (v segView) extendRead(f File, endPos, nextOffset, maxPos, offsetLimit int6
 		}
 		from = max(from, e.pos)
 	}
-	sc := newLookupScanner(f, v.log.path(), from, v.size)
-	defer sc.close()
-	for {
-		h, _, err := sc.next(false)
-		if err != nil && !errors.Is(err, io.EOF) {
-			return 0, 0, err
+	err = newLookupScanner(f, v.log.path(), from, v.size).each(false, func(h batch.Header, pos int64) error {
+		if pos += int64(h.Size()); pos > maxPos || h.LastOffset() >= offsetLimit {
+			return errStopScan
 		}
-		if err != nil || sc.pos > maxPos || h.LastOffset() >= offsetLimit {
-			return endPos, nextOffset, nil
-		}
-		endPos, nextOffset = sc.pos, h.LastOffset()+1
-	}
+		endPos, nextOffset = pos, h.LastOffset()+1
+		return nil
+	})
+	return endPos, nextOffset, err
 }
 
 // attachChunkData attaches the segment file to the chunk, or reads the batches into memory.
-func (l *segmentLog) attachChunkData(v segView, c Chunk) (Chunk, error) {
-	f, err := l.m.cache.acquireChunk(v.log, c.Pos+int64(c.Len))
+func (r *logReader) attachChunkData(v segView, c Chunk) (Chunk, error) {
+	f, err := r.files.cache.acquireChunk(v.log, c.Pos+int64(c.Len))
 	if err != nil {
 		return Chunk{}, storageError("open", v.log.path(), err)
 	}
-	release := func() { l.m.cache.releaseChunk(v.log) }
+	release := func() { r.files.cache.releaseChunk(v.log) }
 	// Return the file itself, for sendfile, unless too many files are open. In that case the batches
 	// are copied into memory below. A returned file stays open until it has been sent, and one Fetch
 	// can include more partitions than the file descriptor limit allows.
-	if of := f.OS(); of != nil && l.m.cache.openFiles() <= l.m.opts.OpenFilesMax {
+	if of := f.OS(); of != nil && r.files.cache.openFiles() <= r.files.cache.max {
 		c.File = of
 		return NewChunk(c, release), nil
 	}
@@ -174,92 +176,4 @@ func (l *segmentLog) attachChunkData(v segView, c Chunk) (Chunk, error) {
 	}
 	c.Pos = 0
 	return c, nil
-}
-
-// hint caches the file position at which a read ended, so that a sequential consumer needs no
-// index lookup.
-type hint struct {
-	seg     *segment
-	version uint64
-	offset  int64
-	pos     int64
-}
-
-const hintSlots = 4
-
-func (l *segmentLog) cachedReadPosition(v segView, offset int64) (int64, bool) {
-	h := l.hints[offset%hintSlots].Load()
-	if h == nil || h.seg != v.seg || h.version != v.version || h.offset != offset {
-		return 0, false
-	}
-	return h.pos, true
-}
-
-func (l *segmentLog) cacheReadPosition(v segView, offset, pos int64) {
-	l.hints[offset%hintSlots].Store(&hint{v.seg, v.version, offset, pos})
-}
-
-// rebuildIndexes rebuilds a segment's offset and time indexes from its batch headers.
-func (l *segmentLog) rebuildIndexes(s *segment) error {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	if !l.hasSegment(s) {
-		// The segment was removed. Do not rebuild its index, because a new segment may be using the
-		// same file name.
-		return nil
-	}
-	if err := l.verifyBeforeRebuild(s); err != nil {
-		return err
-	}
-	l.logger().Warn("rebuilding missing or corrupt offset and time indexes", zap.String("file", s.log.path()))
-	l.mu.RLock()
-	interval, size := l.cfg.IndexIntervalBytes, s.size
-	l.mu.RUnlock()
-	fresh := newEmptySegment(l.dir, s.base)
-	f, err := l.m.cache.acquire(s.log, false)
-	if err != nil {
-		return storageError("open", s.log.path(), err)
-	}
-	defer l.m.cache.release(s.log, false)
-	sc := newScanner(f, s.log.path(), 0, size)
-	defer sc.close()
-	for {
-		h, _, err := sc.next(false)
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			return err
-		}
-		fresh.trackBatch(h, interval)
-	}
-	if s != l.activeSegment() {
-		fresh.indexMaxTimestamp()
-	}
-	if err := l.replaceIndexes(s, fresh); err != nil {
-		return l.failUnlessRetriable(err)
-	}
-	return nil
-}
-
-// replaceIndexes replaces the offset and time indexes of s with the rebuilt ones, on disk and in
-// memory.
-func (l *segmentLog) replaceIndexes(s, rebuilt *segment) error {
-	for _, ix := range []*indexFile{rebuilt.off, rebuilt.time} {
-		if err := writeFileAtomic(l.m.fs, ix.cf.path(), ix.pending, true); err != nil {
-			return storageError("write", ix.cf.path(), err)
-		}
-		ix.count, ix.pending = ix.entryCount(), nil
-	}
-	l.mu.Lock()
-	old := [2]*indexFile{s.off, s.time}
-	s.off, s.time, s.sinceIndex, s.lastIndexedTS = rebuilt.off, rebuilt.time, rebuilt.sinceIndex, rebuilt.lastIndexedTS
-	s.maxTS, s.maxTSOffset, s.firstTS, s.tsKnown = rebuilt.maxTS, rebuilt.maxTSOffset, rebuilt.firstTS, true
-	l.mu.Unlock()
-	for _, ix := range old {
-		l.m.cache.drop(&ix.cf)
-	}
-	return nil
 }

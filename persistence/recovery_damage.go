@@ -26,12 +26,12 @@ const (
 )
 
 // remedy tells the operator how to resolve damage to this log.
-func (l *segmentLog) remedy() string {
-	accept := "restore the file from a backup, or create the file " + filepath.Join(l.dir, acceptLossFile) + " to skip the damaged batches, and restart the node"
-	if l.info.TopicPartition.Topic == messages.ClusterMetadataTopic {
+func (r *logReader) remedy() string {
+	accept := "restore the file from a backup, or create the file " + filepath.Join(r.files.dir, acceptLossFile) + " to skip the damaged batches, and restart the node"
+	if r.files.info.TopicPartition.Topic == messages.ClusterMetadataTopic {
 		accept = "restore the file from a backup and restart the node"
 	}
-	if l.config().Replicated {
+	if r.contents.config().Replicated {
 		return "it is repaired from another replica; if none has the data, " + accept
 	}
 	return accept
@@ -295,10 +295,10 @@ func (r *recovery) salvage(v segView) error {
 }
 
 // dropFiles closes the files of segments as soon as no reader uses them.
-func (l *segmentLog) dropFiles(segs ...*segment) {
+func (d *logFiles) dropFiles(segs ...*segment) {
 	for _, s := range segs {
 		for _, cf := range s.files() {
-			l.m.cache.drop(cf)
+			d.cache.drop(cf)
 		}
 	}
 }

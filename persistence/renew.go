@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"path/filepath"
 
 	"go.uber.org/zap"
 )
@@ -58,7 +59,7 @@ func (l *segmentLog) renewLocked() error {
 			return err
 		}
 	}
-	fresh := &segmentLog{m: l.m, dir: l.dir, info: l.info, cfg: l.config()}
+	fresh := l.m.newLog(l.info, filepath.Base(l.dir), l.config())
 	// fresh is a temporary log and must stay out of the background flush. Marking it as already
 	// queued for that flush keeps it from ever being added to the queue.
 	fresh.dirty.Store(true)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"path/filepath"
 
 	"go.uber.org/zap"
@@ -54,22 +53,6 @@ func (m *Manager) Preserve(tp messages.TopicPartition) error {
 		return ErrClosed
 	}
 	return l.preserve(l.segments())
-}
-
-func (l *segmentLog) preserve(segs []*segment) error {
-	dir := filepath.Join(l.dir, preservedDir)
-	err := l.m.fs.MkdirAll(dir)
-	for _, s := range segs {
-		name := segmentName(s.base, logSuffix)
-		if e := l.m.fs.Link(filepath.Join(l.dir, name), filepath.Join(dir, name)); !errors.Is(e, fs.ErrExist) && !isNotExist(e) {
-			err = cmp.Or(err, e)
-		}
-	}
-	if err = cmp.Or(err, l.m.fs.SyncDir(dir), l.syncDir()); err != nil {
-		return storageError("preserve segments in", dir, err)
-	}
-	l.m.scrub.suspects.Store(l.info.TopicPartition, nil)
-	return nil
 }
 
 // patch collects the replacements for a segment's damaged batches in a sparse temporary file.

@@ -83,6 +83,25 @@ func (s *scanner) next(crc bool) (batch.Header, int64, error) {
 	return h, at, nil
 }
 
+// errStopScan is returned by a function that visits batches to end the scan without an error.
+var errStopScan = errors.New("stop scanning")
+
+// each calls visit with the header and position of each remaining batch, and then closes the scanner.
+func (s *scanner) each(crc bool, visit func(h batch.Header, pos int64) error) (err error) {
+	defer s.close()
+	for err == nil && s.pos < s.end {
+		var h batch.Header
+		pos := s.pos
+		if h, _, err = s.next(crc); err == nil {
+			err = visit(h, pos)
+		}
+	}
+	if errors.Is(err, errStopScan) {
+		return nil
+	}
+	return err
+}
+
 // peek returns n bytes at file position pos without advancing the scanner. n must not exceed
 // scanBufferBytes.
 func (s *scanner) peek(pos int64, n int) ([]byte, error) {
@@ -151,31 +170,19 @@ func headerAt(f io.ReaderAt, name string, pos, end int64) (batch.Header, error) 
 
 // scan calls visit with the header and file position of each batch in the byte range [startPos,
 // endPos) of s.
-func (l *segmentLog) scan(s *segment, startPos, endPos int64, crc bool, visit func(batch.Header, int64, *scanner) error) error {
-	l.mu.RLock()
+func (c *logContents) scan(s *segment, startPos, endPos int64, crc bool, visit func(batch.Header, int64, *scanner) error) error {
+	c.mu.RLock()
 	cf := s.log
-	l.mu.RUnlock()
-	return l.scanFile(cf, startPos, endPos, crc, visit)
+	c.mu.RUnlock()
+	return c.files.scanFile(cf, startPos, endPos, crc, visit)
 }
 
-func (l *segmentLog) scanFile(cf *cachedFile, startPos, endPos int64, crc bool, visit func(batch.Header, int64, *scanner) error) error {
-	f, err := l.m.cache.acquire(cf, false)
+func (d *logFiles) scanFile(cf *cachedFile, startPos, endPos int64, crc bool, visit func(batch.Header, int64, *scanner) error) error {
+	f, err := d.cache.acquire(cf, false)
 	if err != nil {
 		return storageError("open", cf.path(), err)
 	}
-	defer l.m.cache.release(cf, false)
+	defer d.cache.release(cf, false)
 	sc := newScanner(f, cf.path(), startPos, endPos)
-	defer sc.close()
-	for {
-		h, at, err := sc.next(crc)
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		if err := visit(h, at, sc); err != nil {
-			return err
-		}
-	}
+	return sc.each(crc, func(h batch.Header, pos int64) error { return visit(h, pos, sc) })
 }

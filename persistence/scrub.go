@@ -79,12 +79,6 @@ func (m *Manager) openLog(tp messages.TopicPartition) *segmentLog {
 	return nil
 }
 
-func (l *segmentLog) segments() []*segment {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	return l.segs
-}
-
 // RunScrub verifies all open logs at a limited rate, and repeats that after each interval until
 // ctx is cancelled. The order is random, so frequent restarts do not always skip the same logs.
 func (m *Manager) RunScrub(ctx context.Context, interval time.Duration, bytesPerSecond int64) {

@@ -105,12 +105,3 @@ func (l *segmentLog) forgetStagedLocked() {
 	}
 	l.staged = nil
 }
-
-func (l *segmentLog) Tails() *Tails {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.tails == nil {
-		l.tails = &Tails{log: l}
-	}
-	return l.tails
-}

@@ -26,9 +26,17 @@ const TailSuffix = ".tail"
 //
 // Tails is not safe for concurrent use.
 type Tails struct {
-	log    *segmentLog
-	listed bool // set once files has been loaded from the directory
-	files  []*tailFile
+	files  *logFiles
+	log    batchReader
+	listed bool // set once saved has been loaded from the directory
+	saved  []*tailFile
+}
+
+// batchReader is the part of a [Log] from which Tails copies batches.
+type batchReader interface {
+	LogStart() int64
+	End() int64
+	Read(offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, error)
 }
 
 type tailFile struct {
@@ -76,7 +84,7 @@ func (t *Tails) Save(batches []byte, end int64) error {
 }
 
 func (t *Tails) save(end int64, write func(io.Writer) error) error {
-	fsys, dir := t.log.m.fs, t.log.dir
+	fsys, dir := t.files.fs, t.files.dir
 	tmp, sum := filepath.Join(dir, "tail.tmp"), crc32.New(castagnoli)
 	f, err := fsys.OpenFile(tmp, true)
 	if err != nil {
@@ -95,22 +103,22 @@ func (t *Tails) save(end int64, write func(io.Writer) error) error {
 		return storageError("save the log's tail in", tmp, errors.Join(err, fsys.Remove(tmp)))
 	}
 	t.listed = false
-	return t.log.syncDir()
+	return t.files.syncDir()
 }
 
 func (t *Tails) list() error {
 	if t.listed {
 		return nil
 	}
-	entries, err := t.log.m.fs.ReadDir(t.log.dir)
+	entries, err := t.files.fs.ReadDir(t.files.dir)
 	if err != nil {
-		return storageError("list", t.log.dir, err)
+		return storageError("list", t.files.dir, err)
 	}
-	t.files, t.listed = nil, true
+	t.saved, t.listed = nil, true
 	for _, e := range entries {
 		digits, _, _ := strings.Cut(e.Name, "-")
 		if end, ok := parseSegmentName(digits, ""); ok && strings.HasSuffix(e.Name, TailSuffix) {
-			t.files = append(t.files, &tailFile{path: filepath.Join(t.log.dir, e.Name), end: end})
+			t.saved = append(t.saved, &tailFile{path: filepath.Join(t.files.dir, e.Name), end: end})
 		}
 	}
 	return nil
@@ -122,8 +130,8 @@ func (t *Tails) Find(offset int64, size int, digest uint64) ([]byte, error) {
 	if err := t.list(); err != nil {
 		return nil, err
 	}
-	for _, file := range t.files {
-		b, err := file.read(t.log.m.fs, offset, size)
+	for _, file := range t.saved {
+		b, err := file.read(t.files.fs, offset, size)
 		switch {
 		case errors.Is(err, ErrCorrupt), errors.Is(err, io.EOF), isNotExist(err):
 		case err != nil:
@@ -166,11 +174,11 @@ func (t *tailFile) read(fsys FS, offset int64, size int) ([]byte, error) {
 // DeleteThrough deletes the files of saved batches that end at or below offset.
 func (t *Tails) DeleteThrough(offset int64) error {
 	err := t.list()
-	t.files = slices.DeleteFunc(t.files, func(file *tailFile) bool {
+	t.saved = slices.DeleteFunc(t.saved, func(file *tailFile) bool {
 		if file.end > offset {
 			return false
 		}
-		if failed := t.log.m.fs.Remove(file.path); failed != nil && !isNotExist(failed) {
+		if failed := t.files.fs.Remove(file.path); failed != nil && !isNotExist(failed) {
 			err = storageError("remove", file.path, failed)
 			return false
 		}

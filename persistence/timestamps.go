@@ -1,8 +1,7 @@
 package persistence
 
 import (
-	"errors"
-	"io"
+	"cmp"
 
 	"kagami/messages/batch"
 )
@@ -11,178 +10,111 @@ import (
 // batch, the lookup returns its first offset.
 const recordBytesMax = 256 << 20
 
-func (l *segmentLog) OffsetForTimestamp(ts int64) (TimestampOffset, bool, error) {
-	return l.searchSegments(func(v segView, start int64) (TimestampOffset, bool, error) {
+// offsetForTimestamp implements [Log.OffsetForTimestamp].
+func (r *logReader) offsetForTimestamp(log logView, ts int64) (t TimestampOffset, found bool, s *segment, err error) {
+	s, err = r.visit(log.segs, func(v segView) (err error) {
 		if v.maxTS < ts {
-			return TimestampOffset{}, false, nil
+			return nil
 		}
-		return l.findRecordByTimestamp(v, ts, start)
+		if t, found, err = r.firstRecordSince(v, ts, log.start); found {
+			return errStopScan
+		}
+		return err
 	})
+	return t, found, s, err
 }
 
-func (l *segmentLog) MaxTimestamp() (TimestampOffset, bool, error) {
-	var best TimestampOffset
-	found := false
-	_, _, err := l.searchSegments(func(v segView, start int64) (TimestampOffset, bool, error) {
+// maxTimestamp implements [Log.MaxTimestamp].
+func (r *logReader) maxTimestamp(log logView) (best TimestampOffset, found bool, s *segment, err error) {
+	s, err = r.visit(log.segs, func(v segView) error {
 		if v.size == 0 || (found && v.maxTS <= best.Timestamp) {
-			return TimestampOffset{}, false, nil
+			return nil
 		}
-		t, ok, err := l.findMaxTimestampRecord(v, start)
+		ts, err := r.maxTimestampFrom(v, log.start)
+		if err != nil {
+			return err
+		}
+		t, ok, err := r.firstRecordSince(v, ts, log.start)
 		if ok && (!found || t.Timestamp > best.Timestamp) {
 			best, found = t, true
 		}
-		return TimestampOffset{}, false, err
+		return err
 	})
-	return best, found, err
+	return best, found, s, err
 }
 
-// searchSegments visits the segments in order until one returns a result. It retries if the log is
-// truncated or compacted meanwhile.
-func (l *segmentLog) searchSegments(visit func(v segView, start int64) (TimestampOffset, bool, error)) (TimestampOffset, bool, error) {
-	if err := l.ensureLoaded(); err != nil {
-		return TimestampOffset{}, false, err
+// maxTimestampFrom returns the largest timestamp of the segment's batches that end at or above
+// logStart.
+func (r *logReader) maxTimestampFrom(v segView, logStart int64) (int64, error) {
+	if v.maxTS >= 0 && v.maxTSOff >= logStart {
+		return v.maxTS, nil
 	}
-	if err := l.checkOpen(); err != nil {
-		return TimestampOffset{}, false, err
-	}
-	for range readAttempts {
-		l.mu.RLock()
-		segs, version, start := l.segs, l.version, l.start.Load()
-		l.mu.RUnlock()
-		t, ok, bad, err := l.visitSegments(segs, start, visit)
-		l.mu.RLock()
-		changed := l.version != version
-		l.mu.RUnlock()
-		if changed {
-			continue
-		}
-		if errors.Is(err, errBadIndex) {
-			if err := l.rebuildIndexes(bad); err != nil {
-				return TimestampOffset{}, false, err
-			}
-			continue
-		}
-		return t, ok, l.reportDamage(bad, version, err)
-	}
-	return TimestampOffset{}, false, storageError("look up time in", l.dir, errBadIndex)
-}
-
-func (l *segmentLog) visitSegments(segs []*segment, start int64, visit func(segView, int64) (TimestampOffset, bool, error)) (TimestampOffset, bool, *segment, error) {
-	for _, s := range segs {
-		v, err := l.view(s)
-		if err != nil {
-			return TimestampOffset{}, false, s, err
-		}
-		t, ok, err := visit(v, start)
-		if ok || err != nil {
-			return t, ok, s, err
-		}
-	}
-	return TimestampOffset{}, false, nil, nil
-}
-
-// findRecordByTimestamp returns the segment's first record with a timestamp of at least ts. It
-// uses the time index to skip older batches.
-func (l *segmentLog) findRecordByTimestamp(v segView, ts, start int64) (TimestampOffset, bool, error) {
-	f, err := l.m.cache.acquire(v.log, false)
-	if err != nil {
-		return TimestampOffset{}, false, storageError("open", v.log.path(), err)
-	}
-	defer l.m.cache.release(v.log, false)
-	from := int64(0)
-	n, err := v.time.search(func(b []byte) bool { return decodeTimeEntry(v.base, b).ts < ts })
-	if err != nil {
-		return TimestampOffset{}, false, err
-	}
-	if n > 0 {
-		if e, pos, ok := v.timeEntryAt(f, n-1); ok && e.ts < ts {
-			from = pos
-		}
-	}
-	return l.firstRecord(v, f, from, start, func(h batch.Header) bool { return h.MaxTimestamp >= ts },
-		func(r batch.Record) bool { return r.Timestamp >= ts })
-}
-
-// firstRecord scans the segment from byte startPos and returns the first record at or above
-// logStart that satisfies both predicates. If a matching batch cannot be decompressed, the result
-// is the batch's first offset instead of an error.
-func (l *segmentLog) firstRecord(v segView, f File, startPos, logStart int64, wantBatch func(batch.Header) bool, want func(batch.Record) bool) (TimestampOffset, bool, error) {
-	sc := newScanner(f, v.log.path(), startPos, v.size)
-	defer sc.close()
-	if err := l.verifyGaps(v, v.base); err != nil {
-		return TimestampOffset{}, false, err
-	}
-	for next := v.base; ; {
-		h, at, err := sc.next(true)
-		// Check the batch's offsets against the previous batch. If the scan started in the middle of
-		// the segment, skip its first batch, which the index lookup has already validated.
-		if err == nil && (at > startPos || at == 0) {
-			err = v.checkOffsets(h, boundary{pos: at, next: next})
-		}
-		if next = h.LastOffset() + 1; err == nil {
-			err = l.checkEpoch(v, h)
-		}
-		if errors.Is(err, io.EOF) {
-			return TimestampOffset{}, false, nil
-		}
-		if err != nil {
-			return TimestampOffset{}, false, err
-		}
-		if h.LastOffset() < logStart || !wantBatch(h) {
-			continue
-		}
-		fallback := TimestampOffset{Timestamp: h.MaxTimestamp, Offset: max(h.BaseOffset, logStart), Epoch: h.LeaderEpoch}
-		body, err := sc.readBatch(at, h.Size())
-		if err != nil {
-			return TimestampOffset{}, false, err
-		}
-		for r, err := range batch.DecompressRecords(body, recordBytesMax) {
-			if err != nil {
-				return fallback, true, nil
-			}
-			if r.Offset >= logStart && want(r) {
-				return TimestampOffset{Timestamp: r.Timestamp, Offset: r.Offset, Epoch: h.LeaderEpoch}, true, nil
-			}
-		}
-	}
-}
-
-// findMaxTimestampRecord returns the segment's first record with the largest timestamp, ignoring
-// records below logStart.
-func (l *segmentLog) findMaxTimestampRecord(v segView, logStart int64) (TimestampOffset, bool, error) {
-	f, err := l.m.cache.acquire(v.log, false)
-	if err != nil {
-		return TimestampOffset{}, false, storageError("open", v.log.path(), err)
-	}
-	defer l.m.cache.release(v.log, false)
-	best, from := v.maxTS, int64(0)
-	if v.maxTS < 0 || v.maxTSOff < logStart {
-		// The cached maximum is unset or belongs to a batch below the log start, so scan the
-		// remaining batches for their maximum.
-		if best, err = v.scanMaxTimestamp(f, logStart); err != nil {
-			return TimestampOffset{}, false, err
-		}
-	} else if _, from, err = v.findBatch(f, v.maxTSOff); err != nil {
-		return TimestampOffset{}, false, err
-	}
-	return l.firstRecord(v, f, from, logStart, func(h batch.Header) bool { return h.MaxTimestamp == best },
-		func(r batch.Record) bool { return r.Timestamp >= best })
-}
-
-func (v segView) scanMaxTimestamp(f File, start int64) (int64, error) {
 	best := int64(noTimestamp)
-	sc := newScanner(f, v.log.path(), 0, v.size)
-	defer sc.close()
-	for {
-		h, _, err := sc.next(false)
-		if errors.Is(err, io.EOF) {
-			return best, nil
-		}
-		if err != nil {
-			return 0, err
-		}
-		if h.LastOffset() >= start {
+	err := r.files.scanFile(v.log, 0, v.size, false, func(h batch.Header, _ int64, _ *scanner) error {
+		if h.LastOffset() >= logStart {
 			best = max(best, h.MaxTimestamp)
 		}
+		return nil
+	})
+	return best, err
+}
+
+// firstRecordSince returns the segment's first record at or above logStart with a timestamp of at
+// least ts. It uses the indexes to skip older batches. If a matching batch cannot be decompressed, the
+// result is the batch's first offset instead of an error.
+func (r *logReader) firstRecordSince(v segView, ts, logStart int64) (t TimestampOffset, found bool, err error) {
+	f, err := r.files.cache.acquire(v.log, false)
+	if err != nil {
+		return t, false, storageError("open", v.log.path(), err)
 	}
+	defer r.files.cache.release(v.log, false)
+	from, err := v.positionBefore(f, ts)
+	if err = cmp.Or(r.verifyGaps(v, v.base), err); err != nil {
+		return t, false, err
+	}
+	next, sc := v.base, newScanner(f, v.log.path(), from, v.size)
+	err = sc.each(true, func(h batch.Header, pos int64) error {
+		// Check the batch's offsets against the previous batch. If the scan started in the middle of
+		// the segment, skip its first batch, which the index lookup has already validated.
+		if pos > from || pos == 0 {
+			if err := v.checkOffsets(h, boundary{pos: pos, next: next}); err != nil {
+				return err
+			}
+		}
+		next = h.LastOffset() + 1
+		if err := r.checkEpoch(v, h); err != nil || h.LastOffset() < logStart || h.MaxTimestamp < ts {
+			return err
+		}
+		body, err := sc.readBatch(pos, h.Size())
+		if err != nil {
+			return err
+		}
+		for record, err := range batch.DecompressRecords(body, recordBytesMax) {
+			if err != nil {
+				record = batch.Record{Timestamp: h.MaxTimestamp, Offset: max(h.BaseOffset, logStart)}
+			}
+			if record.Offset >= logStart && record.Timestamp >= ts {
+				t, found = TimestampOffset{Timestamp: record.Timestamp, Offset: record.Offset, Epoch: h.LeaderEpoch}, true
+				return errStopScan
+			}
+		}
+		return nil
+	})
+	return t, found, err
+}
+
+// positionBefore returns a position below which all batches have timestamps less than ts.
+func (v segView) positionBefore(f File, ts int64) (int64, error) {
+	if ts >= 0 && ts == v.maxTS {
+		_, pos, err := v.findBatch(f, v.maxTSOff)
+		return pos, err
+	}
+	n, err := v.time.search(func(b []byte) bool { return decodeTimeEntry(v.base, b).ts < ts })
+	if err != nil || n == 0 {
+		return 0, err
+	}
+	if e, pos, ok := v.timeEntryAt(f, n-1); ok && e.ts < ts {
+		return pos, nil
+	}
+	return 0, nil
 }

@@ -252,9 +252,9 @@ func (l *segmentLog) truncateFiles(p truncationPoint, removed []*segment) error 
 	return l.syncDir()
 }
 
-func (l *segmentLog) syncDir() error {
-	if err := l.m.fs.SyncDir(l.dir); err != nil {
-		return storageError("sync", l.dir, err)
+func (d *logFiles) syncDir() error {
+	if err := d.fs.SyncDir(d.dir); err != nil {
+		return storageError("sync", d.dir, err)
 	}
 	return nil
 }

@@ -51,51 +51,46 @@ func (v segView) hasExpectedEpoch(h batch.Header) bool {
 // checkEpoch verifies the leader epoch of batch h against the epoch cache. A mismatch need not be
 // damage, because the cache cannot describe a log whose epochs decrease. checkEpoch therefore
 // returns an error only if the segment's batch headers also fail their checksum test.
-func (l *segmentLog) checkEpoch(v segView, h batch.Header) error {
+func (r *logReader) checkEpoch(v segView, h batch.Header) error {
 	if v.hasExpectedEpoch(h) || v.seg.irregularEpochs.Load() {
 		return nil
 	}
-	err := l.verifyHeaders(v)
+	err := r.verifyHeaders(v)
 	v.seg.irregularEpochs.Store(err == nil)
 	return err
 }
 
 // verifyBatches checks the CRC, offsets and epoch of the batches between at and endPos.
 // It returns the boundary after the last valid one.
-func (l *segmentLog) verifyBatches(v segView, at boundary, endPos int64) (boundary, error) {
-	f, err := l.m.cache.acquire(v.log, false)
+func (r *logReader) verifyBatches(v segView, at boundary, endPos int64) (boundary, error) {
+	f, err := r.files.cache.acquire(v.log, false)
 	if err != nil {
 		return at, storageError("open", v.log.path(), err)
 	}
-	defer l.m.cache.release(v.log, false)
-	sc := newScanner(f, v.log.path(), at.pos, endPos)
-	defer sc.close()
-	for at.pos < endPos {
-		h, _, err := sc.next(true)
+	defer r.files.cache.release(v.log, false)
+	err = newScanner(f, v.log.path(), at.pos, endPos).each(true, func(h batch.Header, pos int64) error {
+		err := v.checkOffsets(h, at)
 		if err == nil {
-			err = v.checkOffsets(h, at)
+			err = r.checkEpoch(v, h)
 		}
 		if err == nil {
-			err = l.checkEpoch(v, h)
+			at = boundary{pos: pos + int64(h.Size()), next: h.LastOffset() + 1}
 		}
-		if err != nil {
-			return at, err
-		}
-		at = boundary{pos: sc.pos, next: h.LastOffset() + 1}
-	}
-	return at, nil
+		return err
+	})
+	return at, err
 }
 
 // verifyHeaders checks a segment's batch headers against their stored checksum, and the CRCs of its
 // control batches. Indexes, epochs and producer state are derived from only those bytes.
-func (l *segmentLog) verifyHeaders(v segView) error { return l.verifySegment(v, nil) }
+func (r *logReader) verifyHeaders(v segView) error { return r.verifySegment(v, nil) }
 
 // verifySegment compares a segment with its recorded digest (content checksum), or computes the
 // digest if there is none. If pace is not nil, it also checks every CRC and calls pace with the
 // size of each batch.
-func (l *segmentLog) verifySegment(v segView, pace func(bytes int) error) error {
+func (r *logReader) verifySegment(v segView, pace func(bytes int) error) error {
 	found, next := digest{known: true}, v.base
-	err := l.scanFile(v.log, 0, v.size, pace != nil, func(h batch.Header, pos int64, sc *scanner) error {
+	err := r.files.scanFile(v.log, 0, v.size, pace != nil, func(h batch.Header, pos int64, sc *scanner) error {
 		if err := v.checkOffsets(h, boundary{pos: pos, next: next}); err != nil {
 			return err
 		}
@@ -111,12 +106,12 @@ func (l *segmentLog) verifySegment(v segView, pace func(bytes int) error) error 
 	case v.digest.known && found.headers != v.digest.headers:
 		err = v.corrupt(-1, -1, "the batch headers do not match the segment's digest")
 	case v.digest.known:
-	case max(next, v.logStart) < v.next && v.next-next < math.MaxInt32/2 && v.next > l.compactedAtLoad.Load():
+	case max(next, v.logStart) < v.next && v.next-next < math.MaxInt32/2 && v.next > r.compactedAtLoad.Load():
 		// The segment ends too early, so batches are lost. There is no harmless explanation: the segment
 		// was not compacted, and the deliberate gaps that rollOverOffsetGap creates are much larger.
 		err = v.corrupt(v.size, next, fmt.Sprintf("the batches up to offset %d are missing", v.next))
 	default:
-		l.adoptDigest(v, found)
+		r.adoptDigest(v, found)
 	}
 	v.seg.headersVerified.Store(err == nil)
 	return err
@@ -124,35 +119,35 @@ func (l *segmentLog) verifySegment(v segView, pace func(bytes int) error) error 
 
 // adoptDigest sets the digest (content checksum) of a segment that has none. found was computed by
 // scanning the snapshot v, so the batches appended since v was taken are added to it.
-func (l *segmentLog) adoptDigest(v segView, found digest) {
+func (r *logReader) adoptDigest(v segView, found digest) {
 	txns, _ := v.readAbortedTxns() // ignore the error: a corrupt index is rebuilt when it is used
 	found.aborted = hashAborted(txns...)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if s := v.seg; l.version == v.version && !s.digest.known {
+	r.contents.mu.Lock()
+	defer r.contents.mu.Unlock()
+	if s := v.seg; r.contents.version == v.version && !s.digest.known {
 		s.digest = found.minus(v.digest.minus(s.digest))
-		l.inventoryStale.Store(true)
+		r.contents.inventoryStale.Store(true)
 	}
 }
 
 // verifyGaps verifies the batch headers of a segment that has offset gaps, before a read at offset.
 // A gap may come from compaction or from the source's log, but also from a corrupt base offset. The
 // check is skipped for unflushed batches and for a large segment that has already passed it.
-func (l *segmentLog) verifyGaps(v segView, offset int64) error {
-	if v.dense() || offset >= l.RecoveryPoint() || v.size > rescanBytesMax && v.seg.headersVerified.Load() {
+func (r *logReader) verifyGaps(v segView, offset int64) error {
+	if v.dense() || offset >= r.contents.recoveryPoint.Load() || v.size > rescanBytesMax && v.seg.headersVerified.Load() {
 		return nil
 	}
-	return l.verifyHeaders(v)
+	return r.verifyHeaders(v)
 }
 
 // verifyChunk checks the batches of a read result, and shortens it so that it ends before the first
 // damaged batch. It fails if no batch remains. A large read of unflushed batches is not checked
 // (see hotReadBytes).
-func (l *segmentLog) verifyChunk(v segView, c Chunk) (Chunk, error) {
-	if c.Len > hotReadBytes && c.FirstOffset >= l.RecoveryPoint() {
+func (r *logReader) verifyChunk(v segView, c Chunk) (Chunk, error) {
+	if c.Len > hotReadBytes && c.FirstOffset >= r.contents.recoveryPoint.Load() {
 		return c, nil
 	}
-	valid, err := l.verifyBatches(v, boundary{pos: c.Pos, next: c.FirstOffset}, c.Pos+int64(c.Len))
+	valid, err := r.verifyBatches(v, boundary{pos: c.Pos, next: c.FirstOffset}, c.Pos+int64(c.Len))
 	if err != nil && valid.pos > c.Pos {
 		c.Len, c.NextOffset, err = int(valid.pos-c.Pos), valid.next, nil
 	}
@@ -161,29 +156,14 @@ func (l *segmentLog) verifyChunk(v segView, c Chunk) (Chunk, error) {
 
 // reportDamage marks s for repair if err indicates damage, and returns err. It does not mark s if
 // the log no longer has the given version, because batches were then removed during the read.
-func (l *segmentLog) reportDamage(s *segment, version uint64, err error) error {
-	if s == nil || !isDamage(err) {
+func (r *logReader) reportDamage(s *segment, version uint64, err error) error {
+	if s == nil || !isDamage(err) || !r.contents.isCurrent(version) {
 		return err
 	}
-	l.mu.RLock()
-	current := l.version == version && !l.closed
-	l.mu.RUnlock()
-	if current && !s.damaged.Swap(true) {
-		l.m.scrub.found.Add(1)
-		l.logger().Error("log segment is damaged; its damaged batches are not served", zap.Error(err), zap.String("remedy", l.remedy()))
+	if !s.damaged.Swap(true) {
+		r.files.scrub.found.Add(1)
+		r.files.logger().Error("log segment is damaged; its damaged batches are not served", zap.Error(err), zap.String("remedy", r.remedy()))
 	}
-	if current {
-		l.m.scrub.suspects.Store(l.info.TopicPartition, nil)
-	}
+	r.files.scrub.suspects.Store(r.files.info.TopicPartition, nil)
 	return err
-}
-
-// verifyBeforeRebuild verifies a segment's batch headers and marks the segment for repair if they
-// are damaged, so that no index is rebuilt from them.
-func (l *segmentLog) verifyBeforeRebuild(s *segment) error {
-	v, err := l.view(s)
-	if err != nil {
-		return err
-	}
-	return l.reportDamage(s, v.version, l.verifyHeaders(v))
 }
