@@ -25,6 +25,7 @@ import (
 	"kagami/broker"
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/guard"
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/disk"
 	"kagami/cluster/journal/stream"
 	"kagami/cluster/membership"
@@ -57,7 +58,7 @@ type Node struct {
 	journal       *replica.Replicator // replicates partition writes to the other nodes; nil in a single-node cluster
 	peers         *peer.Transport     // carries record batches between nodes; nil in a single-node cluster
 	manager       *persistence.Manager
-	checkpoints   *replica.Checkpoints
+	checkpoints   *checkpoint.Store
 	quarantine    *quarantine.Store
 	disks         disk.Guard
 	metaReplica   *replica.Replica
@@ -203,7 +204,7 @@ func (n *Node) openDataDir(ctx context.Context) error {
 		return err
 	}
 	n.onClose(func(context.Context) error { return n.manager.Close() })
-	n.checkpoints, err = replica.OpenCheckpoints(persistence.OSFS{}, n.cfg.DataDir, n.log)
+	n.checkpoints, err = checkpoint.Open(persistence.OSFS{}, n.cfg.DataDir, n.log)
 	if err != nil {
 		return err
 	}

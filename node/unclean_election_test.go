@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/bus/bustest"
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/cluster/membership"
 	"kagami/cluster/replica"
@@ -27,7 +28,7 @@ func openMetadataStore(t *testing.T) *metadata.Store {
 	logs, err := persistence.Open(ctx, dir, persistence.Options{NodeID: 1, Logger: log})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = logs.Close() })
-	checkpoints, err := replica.OpenCheckpoints(persistence.OSFS{}, dir, log)
+	checkpoints, err := checkpoint.Open(persistence.OSFS{}, dir, log)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = checkpoints.Close() })
 	r, err := replica.OpenMetadataReplica(ctx, 1, logs, checkpoints, log)

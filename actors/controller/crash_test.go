@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/replica"
 	"kagami/internal/clock"
 	"kagami/internal/security/secrets"
@@ -65,7 +66,7 @@ func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 		return err
 	}
 	n.close = append(n.close, func() { _ = manager.Close() }) // the error is ignored because Close always fails after a simulated crash
-	checkpoints, err := replica.OpenCheckpoints(fsys, dir, zap.NewNop())
+	checkpoints, err := checkpoint.Open(fsys, dir, zap.NewNop())
 	if err != nil {
 		return err
 	}

@@ -26,6 +26,7 @@ import (
 	"kagami/actors/lifecycle"
 	"kagami/actors/share"
 	"kagami/cluster/bus"
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/internal/clock"
@@ -87,7 +88,7 @@ func (n *testNode) start(log *zap.Logger) {
 	manager, err := persistence.Open(ctx, n.dir, persistence.Options{ClusterID: "dest", NodeID: 1, Clock: clk, Logger: log})
 	require.NoError(t, err)
 	onStop(manager.Close)
-	points, err := replica.OpenCheckpoints(persistence.OSFS{}, n.dir, log)
+	points, err := checkpoint.Open(persistence.OSFS{}, n.dir, log)
 	require.NoError(t, err)
 	onStop(points.Close)
 	meta, err := replica.OpenMetadataReplica(ctx, 1, manager, points, log)

@@ -16,6 +16,7 @@ import (
 	"kagami/actors/coordinator"
 	"kagami/actors/lifecycle"
 	"kagami/cluster/bus"
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/fsm"
@@ -111,7 +112,7 @@ type node struct {
 	fetchers     *fakeFetchers
 	system       *actor.ActorSystem
 	logs         *persistence.Manager
-	points       *replica.Checkpoints
+	points       *checkpoint.Store
 	replicas     *replica.Replicas
 	bus          *bus.Bus
 	coordinators *coordinator.Coordinator
@@ -141,7 +142,7 @@ func newNodeOn(t *testing.T, fsys persistence.FS, dir string, image *metadata.Im
 	var err error
 	n.logs, err = persistence.Open(ctx, dir, persistence.Options{ClusterID: "c", NodeID: 1, FS: fsys, Logger: zap.NewNop()})
 	require.NoError(t, err)
-	n.points, err = replica.OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
+	n.points, err = checkpoint.Open(persistence.OSFS{}, dir, zap.NewNop())
 	require.NoError(t, err)
 	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{Node: 1, Logs: n.logs, Checkpoints: n.points, Logger: zap.NewNop()})
 	n.bus, err = bus.Open(ctx, bus.Config{ClusterID: "c", Node: 1, Logger: zap.NewNop()})

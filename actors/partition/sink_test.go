@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/replica"
 	"kagami/internal/clock"
 	"kagami/messages"
@@ -23,7 +24,7 @@ func newMirroringSink(t *testing.T) (*replicaSink, *replica.Replica) {
 	logs, err := persistence.Open(ctx, dir, persistence.Options{ClusterID: "c", NodeID: 1, Logger: zap.NewNop()})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = logs.Close() })
-	points, err := replica.OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
+	points, err := checkpoint.Open(persistence.OSFS{}, dir, zap.NewNop())
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = points.Close() })
 	r, err := replica.OpenMetadataReplica(ctx, 1, logs, points, zap.NewNop()) // any replica will do, and the metadata replica is the easiest to open

@@ -21,6 +21,15 @@ func ShardOf(key messages.PartitionKey, shards int32) int32 {
 	return int32(h % uint64(shards))
 }
 
+// ShardKey returns the reserved partition key that stands for a whole shard. The checkpoint file
+// stores a node's position in the shard under it.
+func ShardKey(shard int32) messages.PartitionKey {
+	return messages.PartitionKey{TopicID: messages.TopicID{15: 3}, Partition: shard}
+}
+
+// IsShardKey reports whether key is a result of ShardKey.
+func IsShardKey(key messages.PartitionKey) bool { return key.TopicID == ShardKey(0).TopicID }
+
 // ShardName returns the name of a shard's stream.
 func ShardName(shard int32) string {
 	if shard == MetadataShard {

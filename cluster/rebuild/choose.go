@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
-	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -24,7 +24,7 @@ import (
 type logCopy struct {
 	node       messages.NodeID
 	log        *persistence.OfflineLog // nil if no copy survives
-	checkpoint replica.Checkpoint      // zero if the checkpoint is lost
+	checkpoint checkpoint.Record       // zero if the checkpoint is lost
 	// outdated is true if the partition was truncated after this copy's checkpoint. The copy may
 	// then contain records that the truncation removed.
 	outdated   bool
@@ -47,7 +47,7 @@ type logCopy struct {
 type choice struct {
 	persistence.Info
 	best   *logCopy
-	newest replica.Checkpoint // the latest checkpoint of any survivor
+	newest checkpoint.Record // the latest checkpoint of any survivor
 
 	// A copy that has lost its log state file, which records the start offset, is assumed to start
 	// at its first surviving segment. It may therefore lack the oldest records. The next three
@@ -64,7 +64,7 @@ type choice struct {
 // choose verifies all surviving copies of a partition and selects the best one. It removes each
 // copy from survivor.logs, so that only logs of unknown partitions remain there in the end.
 func (p *Plan) choose(info persistence.Info, leaderEpoch int32, verify func(*logCopy)) choice {
-	c := choice{Info: info, best: &logCopy{}, newest: replica.Checkpoint{State: journal.NewState()}}
+	c := choice{Info: info, best: &logCopy{}, newest: checkpoint.Record{State: journal.NewState()}}
 	for _, s := range p.survivors {
 		if cp, ok := s.checkpoints[info.Key]; ok && journal.Newer(cp.State, c.newest.State) {
 			c.newest = cp

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"text/tabwriter"
 
-	"kagami/cluster/replica"
+	"kagami/cluster/checkpoint"
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
@@ -37,7 +37,7 @@ type survivor struct {
 	persistence.Meta
 	dir         string
 	logs        map[messages.TopicPartition]*persistence.OfflineLog
-	checkpoints map[messages.PartitionKey]replica.Checkpoint
+	checkpoints map[messages.PartitionKey]checkpoint.Record
 }
 
 // NewPlan verifies the logs in the given data directories, whose nodes must be stopped.
@@ -49,7 +49,7 @@ func NewPlan(ctx context.Context, dirs []string) (*Plan, error) {
 		}
 	}
 	p.metadata = p.choose(persistence.Info{
-		TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic}, Key: messages.PartitionKey{TopicID: replica.MetadataTopicID},
+		TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic}, Key: messages.PartitionKey{TopicID: messages.MetadataTopicID},
 	}, messages.NoEpoch, (*logCopy).replayMetadata)
 	if best := p.metadata.best; best.image == nil || best.image.ClusterID() == "" {
 		return nil, errors.Join(errors.New("no directory has readable cluster metadata: add another node's directory or a backup"), best.damage)
@@ -90,7 +90,7 @@ func (p *Plan) addSurvivor(dir string) error {
 		return fmt.Errorf("stop all nodes first: %w", err)
 	}
 	s := &survivor{Meta: meta, dir: dir, logs: map[messages.TopicPartition]*persistence.OfflineLog{}}
-	if s.checkpoints, err = replica.ReadCheckpoints(persistence.OSFS{}, dir); err != nil {
+	if s.checkpoints, err = checkpoint.Read(persistence.OSFS{}, dir); err != nil {
 		p.warn("The checkpoints of node %d are unreadable, so its logs are judged by their content alone: %v", s.NodeID, err)
 	}
 	logs, err := persistence.ListOfflineLogs(dir)

@@ -13,8 +13,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/membership"
-	"kagami/cluster/replica"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -116,7 +116,7 @@ func (p *Plan) clearTarget(dir string) error {
 func (p *Plan) writeLogs(ctx context.Context, logs *persistence.Manager, by messages.Requester, nowMillis int64) error {
 	img := p.image()
 	var records []metadata.Record
-	var checkpoints []replica.Checkpoint
+	var checkpoints []checkpoint.Record
 	// Skip past the producer IDs that the lost nodes may have issued. If the metadata shows that
 	// none was ever issued, no record is needed: the controller then starts at a random ID.
 	if next := img.NextProducerID(); next > 0 {
@@ -143,7 +143,7 @@ func (p *Plan) writeLogs(ctx context.Context, logs *persistence.Manager, by mess
 	if err != nil {
 		return fmt.Errorf("write the metadata: %w", err)
 	}
-	file, err := replica.OpenCheckpoints(persistence.OSFS{}, logs.Dir(), zap.NewNop())
+	file, err := checkpoint.Open(persistence.OSFS{}, logs.Dir(), zap.NewNop())
 	if err != nil {
 		return err
 	}
@@ -176,10 +176,10 @@ func (p *Plan) writeMetadata(ctx context.Context, logs *persistence.Manager, cha
 
 // checkpoint returns the checkpoint with which the rebuilt node opens the copied log, as its leader
 // at the given epoch.
-func (c choice) checkpoint(log persistence.Log, leader messages.NodeID, epoch int32) replica.Checkpoint {
+func (c choice) checkpoint(log persistence.Log, leader messages.NodeID, epoch int32) checkpoint.Record {
 	s := c.newest.State
 	s.Node, s.Epoch, s.LogStart, s.LogEnd, s.ModeOffset = leader, epoch, log.LogStart(), log.End(), min(s.ModeOffset, log.End())
-	return replica.Checkpoint{Key: c.Key, State: s, Truncations: c.newest.Truncations}
+	return checkpoint.Record{Key: c.Key, State: s, Truncations: c.newest.Truncations}
 }
 
 // copyTo appends the chosen batches to a new log, which rebuilds its indexes and producer state.
@@ -199,7 +199,7 @@ func (c choice) copyTo(ctx context.Context, logs *persistence.Manager, cfg persi
 	}
 	// Raise the log start to the highest one known, so that records that another replica had
 	// already deleted do not reappear.
-	if c.Key.TopicID != replica.MetadataTopicID {
+	if c.Key.TopicID != messages.MetadataTopicID {
 		err = log.RaiseLogStart(min(max(c.start(), c.newest.State.LogStart), log.End()))
 	}
 	return log, errors.Join(err, log.Flush())

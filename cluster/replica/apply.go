@@ -6,6 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/persistence"
@@ -24,7 +25,7 @@ type orderer interface {
 	adoptLogBounds()
 	// finalCheckpoint returns the checkpoint to write at a clean shutdown. ok is false if nothing
 	// has changed or the state must not be written.
-	finalCheckpoint() (cp Checkpoint, ok bool)
+	finalCheckpoint() (cp checkpoint.Record, ok bool)
 	// ready reports whether this replica can accept a proposal: it is in sync and this node is
 	// receiving the journal.
 	ready() bool
@@ -36,10 +37,10 @@ type orderer interface {
 	// closed.
 	stopApplying()
 	// truncationCount returns the totals of the records truncated from this partition.
-	truncationCount() TruncationCount
+	truncationCount() checkpoint.Truncations
 	// mergeTruncations raises the totals of truncated records to those that the mirror coordinator
 	// has stored. If the local totals were counted for a different mirror, it replaces them.
-	mergeTruncations(stored TruncationCount)
+	mergeTruncations(stored checkpoint.Truncations)
 	// resetTruncations zeroes the truncation totals, both in memory and in the checkpoint.
 	resetTruncations(mirror uint64) error
 }
@@ -64,16 +65,16 @@ type Applied struct {
 // not either. Restarting a node with many idle partitions therefore writes nothing.
 type directOrderer struct {
 	log               persistence.Log
-	checkpoints       *Checkpoints
+	checkpoints       *checkpoint.Store
 	key               messages.PartitionKey
 	tp                messages.TopicPartition
 	quarantine        *nodeQuarantine // nil if removed records are not quarantined
 	scope             string          // prefix for the names of the points at which tests can crash the node
 	state             journal.State
-	durable           journal.State // the state in the checkpoint file
-	failed            error         // the error of a truncation that failed partway and must be retried, or nil
-	retry             func() error  // completes the failed truncation; nil if there is none
-	pendingCheckpoint Checkpoint    // the checkpoint that marks the failed truncation as pending
+	durable           journal.State     // the state in the checkpoint file
+	failed            error             // the error of a truncation that failed partway and must be retried, or nil
+	retry             func() error      // completes the failed truncation; nil if there is none
+	pendingCheckpoint checkpoint.Record // the checkpoint that marks the failed truncation as pending
 	// retried sums up the truncations that failed at first and were completed by a retry.
 	retried persistence.Truncation
 	// replicated is true in a multi-node cluster, where the journal redelivers operations after a
@@ -85,7 +86,7 @@ type directOrderer struct {
 	incomplete bool
 	// truncations is checkpointed together with each truncation, so that a crash cannot hide
 	// removed records from the operator.
-	truncations TruncationCount
+	truncations checkpoint.Truncations
 }
 
 // openDirect restores a single-node partition's state from its checkpoint, but takes the start and
@@ -103,7 +104,7 @@ func openDirect(o Options) (*directOrderer, error) {
 		return nil, fmt.Errorf("checkpoint of %s: %w", key, ErrMultiNodeData)
 	}
 	if !journal.KnownMode(cp.State.Mode) {
-		return nil, fmt.Errorf("checkpoint of %s: %w: mode %d", key, ErrDamaged, cp.State.Mode)
+		return nil, fmt.Errorf("checkpoint of %s: %w: mode %d", key, checkpoint.ErrDamaged, cp.State.Mode)
 	}
 	d.state, d.durable, d.truncations = cp.State, cp.State, cp.Truncations
 	if cp.Pending != 0 {
@@ -228,8 +229,8 @@ func (d *directOrderer) raiseLogStart(next journal.State, op journal.Operation) 
 	return nil
 }
 
-func (d *directOrderer) checkpoint(s journal.State) Checkpoint {
-	return Checkpoint{Key: d.key, State: s, Truncations: d.truncations, Replicated: d.replicated, Behind: d.incomplete}
+func (d *directOrderer) checkpoint(s journal.State) checkpoint.Record {
+	return checkpoint.Record{Key: d.key, State: s, Truncations: d.truncations, Replicated: d.replicated, Behind: d.incomplete}
 }
 
 // applyTruncation quarantines the records that op removes and truncates the log. It first
@@ -243,7 +244,7 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 	}
 	before := d.truncations
 	pending := d.checkpoint(next)
-	pending.Pending, pending.PendingOffset, pending.Truncations = op.Kind, op.Offset, before.plus(d.planTruncation(op))
+	pending.Pending, pending.PendingOffset, pending.Truncations = op.Kind, op.Offset, before.Plus(d.planTruncation(op))
 	if d.replicated {
 		// Flush the records that the truncation keeps. After a crash, the journal is replayed only
 		// from this operation on, so it would not restore them.
@@ -268,7 +269,7 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 			return err
 		}
 		d.state, d.failed, d.retry = next, nil, nil
-		d.retried = TruncationCount{Truncation: d.retried}.plus(*result).Truncation
+		d.retried = checkpoint.Truncations{Truncation: d.retried}.Plus(*result).Truncation
 		d.adoptLogBounds()
 		return nil
 	}
@@ -278,7 +279,7 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 // finishTruncation performs a truncation that is checkpointed as pending, and then checkpoints its
 // completion. If an earlier attempt has already truncated the log, the caller passes that attempt's
 // result, and only the checkpoint is written.
-func (d *directOrderer) finishTruncation(next journal.State, op journal.Operation, before TruncationCount, result *persistence.Truncation) (*persistence.Truncation, error) {
+func (d *directOrderer) finishTruncation(next journal.State, op journal.Operation, before checkpoint.Truncations, result *persistence.Truncation) (*persistence.Truncation, error) {
 	if result == nil {
 		truncation, err := d.truncate(op)
 		if err != nil {
@@ -286,7 +287,7 @@ func (d *directOrderer) finishTruncation(next journal.State, op journal.Operatio
 		}
 		result = &truncation
 		d.faultPoint(op, "cut")
-		d.truncations = before.plus(truncation)
+		d.truncations = before.Plus(truncation)
 	}
 	after := next
 	if !d.replicated {
@@ -370,9 +371,9 @@ func (d *directOrderer) persist(durable bool) error {
 	return nil
 }
 
-func (d *directOrderer) finalCheckpoint() (cp Checkpoint, ok bool) {
+func (d *directOrderer) finalCheckpoint() (cp checkpoint.Record, ok bool) {
 	if d.failed != nil || d.state == d.durable {
-		return Checkpoint{}, false
+		return checkpoint.Record{}, false
 	}
 	return d.checkpoint(d.state), true
 }

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
 	"kagami/messages"
@@ -128,7 +129,7 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 	s := &replicatedOrderer{created: o.created, shard: o.shard}
 	s.local = directOrderer{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, scope: faultPointScope(o.Partition), replicated: true,
 		tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}
-	cp, known := o.Checkpoints.peek(o.Key)
+	cp, known := o.Checkpoints.Peek(o.Key)
 	s.added = o.added || cp.Added
 	if known && !cp.Replicated {
 		// The checkpoint dates from when the cluster had one node, so the journal does not know
@@ -173,7 +174,7 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 }
 
 // restore completes a pending truncation and aligns the log's start and end with the checkpoint.
-func (o *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
+func (o *replicatedOrderer) restore(cp checkpoint.Record, logger *zap.Logger) error {
 	log, key := o.local.log, o.local.key
 	if cp.Pending != 0 {
 		o.local.incomplete = o.status != inSync && o.pin == unpinned
@@ -498,7 +499,7 @@ func (o *replicatedOrderer) attach() {
 // markGap marks the replica as out of sync because the operations up to position were trimmed
 // before this node read them. The caller must make the returned checkpoint durable before it
 // stores the node's new journal position.
-func (o *replicatedOrderer) markGap(position int64) Checkpoint {
+func (o *replicatedOrderer) markGap(position int64) checkpoint.Record {
 	o.mu.Lock()
 	o.status, o.cause, o.pin = missingOperations, nil, unpinned
 	o.buffer, o.bufferBytes, o.bufferAfter = nil, 0, position
@@ -508,7 +509,7 @@ func (o *replicatedOrderer) markGap(position int64) Checkpoint {
 	return cp
 }
 
-func (o *replicatedOrderer) checkpointLocked() Checkpoint {
+func (o *replicatedOrderer) checkpointLocked() checkpoint.Record {
 	cp := o.local.checkpoint(o.local.state)
 	if o.local.failed != nil { // the checkpoint must still show the failed truncation as pending
 		cp = o.local.pendingCheckpoint
@@ -545,27 +546,27 @@ func (o *replicatedOrderer) isBehind() bool {
 
 func (o *replicatedOrderer) adoptLogBounds() {}
 
-func (o *replicatedOrderer) finalCheckpoint() (Checkpoint, bool) {
+func (o *replicatedOrderer) finalCheckpoint() (checkpoint.Record, bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.closed = true
 	if o.pinsRecordLocked() && o.origin != originSingleNode {
 		o.shard.pinnedAtClose.Store(true)
-		return Checkpoint{}, false
+		return checkpoint.Record{}, false
 	}
 	if o.origin == originSingleNode || !o.dirty.Load() {
-		return Checkpoint{}, false
+		return checkpoint.Record{}, false
 	}
 	return o.checkpointLocked(), true
 }
 
-func (o *replicatedOrderer) truncationCount() TruncationCount {
+func (o *replicatedOrderer) truncationCount() checkpoint.Truncations {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.local.truncationCount()
 }
 
-func (o *replicatedOrderer) mergeTruncations(stored TruncationCount) {
+func (o *replicatedOrderer) mergeTruncations(stored checkpoint.Truncations) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.local.mergeTruncations(stored)
@@ -576,7 +577,7 @@ func (o *replicatedOrderer) mergeTruncations(stored TruncationCount) {
 func (o *replicatedOrderer) resetTruncations(mirror uint64) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.local.truncations = TruncationCount{Mirror: mirror}
+	o.local.truncations = checkpoint.Truncations{Mirror: mirror}
 	o.markDirtyLocked()
 	return nil
 }

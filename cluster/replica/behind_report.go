@@ -71,7 +71,7 @@ func collapseToShardKeys(keys []messages.PartitionKey, shards int32) []messages.
 			break
 		}
 		left += 1 - len(in[id])
-		in[id] = []messages.PartitionKey{shardKey(id)}
+		in[id] = []messages.PartitionKey{journal.ShardKey(id)}
 	}
 	return slices.Concat(slices.Collect(maps.Values(in))...)
 }
@@ -98,7 +98,7 @@ func NewBehindSet(extension []byte, shards int32) BehindSet {
 // Has reports whether the set includes the partition, either by its own key or by the key that
 // stands for all partitions of its journal shard.
 func (b BehindSet) Has(key messages.PartitionKey) bool {
-	return len(b.keys) > 0 && (b.keys[key] || b.keys[shardKey(journal.ShardOf(key, b.shards))])
+	return len(b.keys) > 0 && (b.keys[key] || b.keys[journal.ShardKey(journal.ShardOf(key, b.shards))])
 }
 
 // ExpandBehind replaces every key that stands for a whole journal shard with the keys of that
@@ -106,10 +106,10 @@ func (b BehindSet) Has(key messages.PartitionKey) bool {
 func ExpandBehind(keys []messages.PartitionKey, shards int32, allPartitions iter.Seq[messages.PartitionKey]) []messages.PartitionKey {
 	named := make(map[int32]bool)
 	keys = slices.DeleteFunc(keys, func(key messages.PartitionKey) bool {
-		if isShardKey(key) {
+		if journal.IsShardKey(key) {
 			named[key.Partition] = true
 		}
-		return isShardKey(key)
+		return journal.IsShardKey(key)
 	})
 	if len(named) == 0 {
 		return keys

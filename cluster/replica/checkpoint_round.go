@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"kagami/cluster/journal"
-	"kagami/messages"
 )
 
 // checkpointLoop checkpoints the changed replicas every CheckpointInterval. It also restarts
@@ -30,7 +29,6 @@ func (rep *Replicator) checkpointLoop(ctx context.Context) {
 // position does not advance while one of its replicas still needs to reread older messages. Calls
 // must not overlap.
 func (rep *Replicator) Checkpoint() error {
-	var ends []Checkpoint
 	var errs []error
 	records := make(map[int32]journal.ShardRecord)
 	for id, s := range rep.shards {
@@ -52,18 +50,8 @@ func (rep *Replicator) Checkpoint() error {
 		}
 		at.Covered = s.Covered()
 		records[id] = at
-		ends = append(ends, shardCheckpoint(id, at))
 	}
-	if len(ends) == 0 {
-		return errors.Join(errs...)
-	}
-	// Sync the partition checkpoints before writing the journal positions. With a single fsync, a
-	// power failure could keep a position but lose the partition checkpoints, and the node would
-	// resume the journal after operations that its replicas no longer have.
-	if err := rep.checkpoints.Sync(); err != nil {
-		return errors.Join(append(errs, err)...)
-	}
-	if err := rep.checkpoints.Put(true, ends...); err != nil {
+	if err := rep.checkpoints.PutPositions(records); err != nil {
 		return errors.Join(append(errs, err)...)
 	}
 	for id, at := range records {
@@ -100,20 +88,14 @@ func (rep *Replicator) Finish() error {
 	if rep.unclean.Load() {
 		return nil
 	}
-	var ends []Checkpoint
+	records := make(map[int32]journal.ShardRecord)
 	for id, s := range rep.shards {
 		if at, stable := s.Records(); at.Sequence != stable.Sequence && !s.pinnedAtClose.Load() && len(s.unopenedKeys()) == 0 {
 			at.Covered = s.Covered()
-			ends = append(ends, shardCheckpoint(id, at))
+			records[id] = at
 		}
 	}
-	if len(ends) == 0 {
-		return nil
-	}
-	if err := rep.checkpoints.Sync(); err != nil { // the partition checkpoints must be durable before the journal positions are
-		return err
-	}
-	return rep.checkpoints.Put(true, ends...)
+	return rep.checkpoints.PutPositions(records)
 }
 
 // flushAndCheckpoint flushes the given changed replicas and writes their checkpoints without an
@@ -154,28 +136,6 @@ func (s *shardReplicas) restoreDirty(dirty map[*replicatedOrderer]struct{}) {
 	for o := range dirty {
 		o.dirty.Store(true)
 	}
-}
-
-// shardKey returns the reserved partition key that stands for a whole journal shard. The
-// checkpoint file stores this node's position in the shard under it.
-func shardKey(id int32) messages.PartitionKey {
-	return messages.PartitionKey{TopicID: messages.TopicID{15: 3}, Partition: id}
-}
-
-func isShardKey(key messages.PartitionKey) bool {
-	return key.TopicID == shardKey(0).TopicID
-}
-
-// shardCheckpoint packs this node's position in a journal shard into a Checkpoint, so that the
-// checkpoint file can store it.
-func shardCheckpoint(id int32, r journal.ShardRecord) Checkpoint {
-	cp := Checkpoint{Key: shardKey(id), State: journal.NewState(), Replicated: true}
-	cp.State.Sequence, cp.State.Generation, cp.State.LogStart = int64(r.Sequence), int64(r.Fingerprint), r.Covered
-	return cp
-}
-
-func shardRecord(cp Checkpoint) journal.ShardRecord {
-	return journal.ShardRecord{Sequence: uint64(cp.State.Sequence), Fingerprint: uint64(cp.State.Generation), Covered: cp.State.LogStart}
 }
 
 // flushAndCheckpoint flushes the log and writes a checkpoint without an fsync. The flush runs

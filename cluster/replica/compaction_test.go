@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -213,7 +214,7 @@ func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 	require.Greater(t, c.CleanedTo, int64(150))
 	want, left := n.latestValues("t")
 	require.Less(t, left, 60)
-	checkpoints := filepath.Join(n.dir, CheckpointFileName)
+	checkpoints := filepath.Join(n.dir, checkpoint.FileName)
 	disk.mu.Lock()
 	synced := slices.Clone(disk.synced[checkpoints])
 	disk.mu.Unlock()

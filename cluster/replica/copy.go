@@ -8,6 +8,7 @@ import (
 	"hash/crc32"
 	"time"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/peer"
 	"kagami/messages"
 )
@@ -34,6 +35,8 @@ const (
 // copyTimeout bounds the request for one chunk of a peer's log. It includes the time that the peer
 // needs to reach the requester's journal position.
 const copyTimeout = 10 * time.Second
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // errAllBlank means that no peer has ever had any state for the partition.
 var errAllBlank = errors.New("no replica has any state for the partition")
@@ -119,7 +122,7 @@ func parseChunk(node messages.NodeID, b []byte) (copyChunk, error) {
 		return copyChunk{}, errBlank
 	case b[1] == copyRefused:
 		return copyChunk{}, errors.New(string(b[2:]))
-	case b[1] != copyOK && b[1] != copyPurged || len(b) < 14+checkpointRecordSize || b[1] == copyPurged && len(b) < 22+checkpointRecordSize:
+	case b[1] != copyOK && b[1] != copyPurged || len(b) < 14+checkpoint.RecordSize || b[1] == copyPurged && len(b) < 22+checkpoint.RecordSize:
 		return copyChunk{}, fmt.Errorf("malformed copy response (%d bytes)", len(b))
 	}
 	b, sum := b[:len(b)-4], b[len(b)-4:]
@@ -127,12 +130,12 @@ func parseChunk(node messages.NodeID, b []byte) (copyChunk, error) {
 		// A separate checksum is needed, because batch CRCs omit offsets and epochs.
 		return copyChunk{}, errors.New("copy response was corrupted in transit")
 	}
-	_, cp, ok := parseCheckpointRecord(b[10 : 10+checkpointRecordSize])
+	cp, ok := checkpoint.ParseRecord(b[10 : 10+checkpoint.RecordSize])
 	if !ok {
 		return copyChunk{}, errors.New("copy response has a corrupt partition state")
 	}
 	p := copyChunk{
-		from: node, position: int64(binary.BigEndian.Uint64(b[2:])), state: cp.State, truncations: cp.Truncations, batches: b[10+checkpointRecordSize:],
+		from: node, position: int64(binary.BigEndian.Uint64(b[2:])), state: cp.State, truncations: cp.Truncations, batches: b[10+checkpoint.RecordSize:],
 	}
 	if b[1] == copyPurged {
 		p.purged, p.batches = int64(binary.BigEndian.Uint64(p.batches)), p.batches[8:]
@@ -155,10 +158,10 @@ func (rep *Replicator) ServeCopies(link *peer.Transport) (stop func(), err error
 }
 
 func appendChunk(key messages.PartitionKey, p copyChunk) []byte {
-	b := make([]byte, 0, 22+checkpointRecordSize+len(p.batches))
+	b := make([]byte, 0, 22+checkpoint.RecordSize+len(p.batches))
 	b = append(b, copyVersion, copyOK)
 	b = binary.BigEndian.AppendUint64(b, uint64(p.position))
-	b = appendCheckpointRecord(b, checkpointPut, Checkpoint{Key: key, State: p.state, Truncations: p.truncations, Replicated: true})
+	b = checkpoint.AppendRecord(b, checkpoint.Record{Key: key, State: p.state, Truncations: p.truncations, Replicated: true})
 	if p.purged > 0 {
 		b[1] = copyPurged
 		b = binary.BigEndian.AppendUint64(b, uint64(p.purged))

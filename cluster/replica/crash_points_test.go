@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
+	"kagami/cluster/checkpoint"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -20,7 +21,7 @@ import (
 type faultFixture struct {
 	fs          *faultfs.FS
 	manager     *persistence.Manager
-	checkpoints *Checkpoints
+	checkpoints *checkpoint.Store
 	r           *Replica
 }
 
@@ -45,7 +46,7 @@ func openFaultFixture(ctx context.Context, fsys *faultfs.FS) (g *faultFixture, e
 	if g.manager, err = persistence.Open(ctx, faultDir, persistence.Options{NodeID: 1, FS: fsys, FlushInterval: -1}); err != nil {
 		return g, err
 	}
-	if g.checkpoints, err = OpenCheckpoints(fsys, faultDir, zap.NewNop()); err != nil {
+	if g.checkpoints, err = checkpoint.Open(fsys, faultDir, zap.NewNop()); err != nil {
 		return g, err
 	}
 	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: testKey}

@@ -5,39 +5,12 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/zap"
 
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 )
-
-// A checkpoint write on a full disk fails without leaving partial records, and later writes
-// succeed.
-func TestCheckpointPutOnFullDiskLeavesNoPartialRecord(t *testing.T) {
-	for left := int64(0); left < 3*checkpointRecordSize; left += 9 {
-		fsys := newFaultFS(t)
-		c, err := OpenCheckpoints(fsys, faultDir, zap.NewNop())
-		require.NoError(t, err)
-		require.NoError(t, c.Put(true, checkpointAt(1)))
-		fsys.SpaceLeft = left
-		// The write must fail even if some of the three records fit on the disk.
-		require.ErrorIs(t, c.Put(true, checkpointAt(2), checkpointAt(3), checkpointAt(4)), messages.ErrStorage)
-		fsys.SpaceLeft = -1
-		require.NoError(t, c.Put(true, checkpointAt(5)), "left %d", left)
-		require.NoError(t, c.Close())
-		c, err = OpenCheckpoints(fsys, faultDir, zap.NewNop())
-		require.NoError(t, err)
-		require.Len(t, c.untaken, 2, "left %d", left)
-		for _, n := range []int{1, 5} {
-			cp, ok := c.Take(checkpointAt(n).Key)
-			require.True(t, ok)
-			require.Equal(t, checkpointAt(n).State, cp.State)
-		}
-		require.NoError(t, c.Close())
-	}
-}
 
 // The disk fills up at many different points during a series of changes. Once space is free, the
 // replica continues without being reopened, and a restart finds the same state.
@@ -154,18 +127,4 @@ func TestTruncationCompletesAfterDiskFull(t *testing.T) {
 		}
 		require.Positive(t, taken, name)
 	}
-}
-
-func TestCheckpointDeletionOnFullDiskIsRepeated(t *testing.T) {
-	fsys := newFaultFS(t)
-	c, err := OpenCheckpoints(fsys, faultDir, zap.NewNop())
-	require.NoError(t, err)
-	require.NoError(t, c.Put(true, checkpointAt(1)))
-	fsys.SpaceLeft = 0
-	require.ErrorIs(t, c.Delete(checkpointAt(1).Key), messages.ErrStorage)
-	fsys.SpaceLeft = -1
-	require.NoError(t, c.Put(true, checkpointAt(2)))
-	stored, err := ReadCheckpoints(fsys, faultDir)
-	require.NoError(t, err)
-	require.NotContains(t, stored, checkpointAt(1).Key)
 }

@@ -3,7 +3,6 @@ package replica
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"strings"
 	"sync/atomic"
@@ -20,60 +19,6 @@ import (
 	"kagami/persistence/faultfs"
 	"kagami/test/testkit"
 )
-
-// After any failed disk operation, Renew restores exactly the checkpoints whose Put succeeded, and
-// makes them durable.
-func TestCheckpointRecoveryKeepsOnlySuccessfulPuts(t *testing.T) {
-	renewed := 0
-	run := func(at int) (effects int) {
-		fsys, rng := newFaultFS(t), rand.New(rand.NewPCG(3, 4))
-		c, err := OpenCheckpoints(fsys, faultDir, zap.NewNop())
-		require.NoError(t, err)
-		opened := fsys.Effects()
-		fsys.Fault = func(op faultfs.Op) error {
-			if n := op.Number - opened; n == at || n == at+1 && at%2 == 0 {
-				return syscall.EIO
-			}
-			return nil
-		}
-		reported := map[messages.PartitionKey]int64{}
-		for i := range int64(40) {
-			cp := checkpointAt(rng.IntN(5))
-			cp.State.LogEnd = i
-			if i%16 == 15 {
-				c.compactAt = 0
-			}
-			if err := c.Put(rng.IntN(2) == 0, cp); err == nil {
-				reported[cp.Key] = i
-			}
-			if c.failed == nil {
-				continue
-			}
-			renewed++
-			require.ErrorIs(t, c.Put(false, cp), messages.ErrStorage)
-			if c.Renew() != nil {
-				require.NoError(t, c.Renew(), "at %d: the disk has recovered", at)
-			}
-		}
-		fsys.Fault = nil
-		require.NoError(t, c.Renew())
-		require.NoError(t, c.Put(true), "at %d", at)
-		effects = fsys.Effects() - opened
-		c, err = OpenCheckpoints(fsys.Restart(faultfs.LoseUnsynced, nil), faultDir, zap.NewNop())
-		require.NoError(t, err)
-		got := map[messages.PartitionKey]int64{}
-		for key, cp := range c.untaken {
-			got[key] = cp.State.LogEnd
-		}
-		require.Equal(t, reported, got, "at %d", at)
-		return effects
-	}
-	total := run(1 << 30)
-	for at := 1; at <= total; at++ {
-		run(at)
-	}
-	require.Greater(t, renewed, 20)
-}
 
 // A single-node replica keeps all acknowledged records when its disk fails and recovers.
 func TestSingleNodeReplicaRecoversFromFailedFsync(t *testing.T) {
@@ -207,19 +152,3 @@ type shortLog struct {
 
 func (l *shortLog) Renew() error { return nil }
 func (l *shortLog) End() int64   { return l.end }
-
-// Sync must also make durable the checkpoints that a crashed process wrote without an fsync. A
-// replica relies on that when it calls Sync and then deletes records below its checkpoint.
-func TestCheckpointSyncCoversPutsOfACrashedProcess(t *testing.T) {
-	fsys := newFaultFS(t)
-	c, err := OpenCheckpoints(fsys, faultDir, zap.NewNop())
-	require.NoError(t, err)
-	require.NoError(t, c.Put(false, checkpointAt(1)))
-	fsys = fsys.Restart(faultfs.LoseNothing, nil)
-	c, err = OpenCheckpoints(fsys, faultDir, zap.NewNop())
-	require.NoError(t, err)
-	require.NoError(t, c.Sync())
-	stored, err := ReadCheckpoints(fsys.Restart(faultfs.LoseUnsynced, nil), faultDir)
-	require.NoError(t, err)
-	require.Contains(t, stored, checkpointAt(1).Key)
-}

@@ -3,7 +3,7 @@
 // A [Replica] is the local copy of one partition. It turns every append, truncation and
 // leadership claim into a journal operation, and changes its log only by applying one. [Replicas]
 // opens, claims and deletes replicas as the metadata image dictates. In a multi-node cluster,
-// [Replicator] connects them to the journal's shards. [Checkpoints] stores their journal state.
+// [Replicator] connects them to the journal's shards. Package checkpoint stores their journal state.
 // Package journal defines the terms generation, shard record and gap.
 //
 // To follow a write, read the first five entries in order:

@@ -20,8 +20,6 @@ var (
 	ErrMultiNodeData = errors.New("data directory belongs to a multi-node cluster: set cluster.peers")
 	// ErrNoReplica means that no in-sync replica is available to copy from.
 	ErrNoReplica = errors.New("no replica to copy from")
-	// ErrDamaged means that the checkpoint file is corrupt or has an unsupported version.
-	ErrDamaged = errors.New("checkpoint file is damaged")
 )
 
 // EpochAheadError rejects mirrored batches whose epoch is above the local leader epoch, which must

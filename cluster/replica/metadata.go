@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/persistence"
@@ -22,7 +23,7 @@ const metadataSegmentBytes = 64 << 20
 // OpenMetadataReplica opens or creates the metadata log of a single-node cluster. Every append is
 // synced. The controller must call Claim before it appends. The caller must close the metadata
 // store before the replica.
-func OpenMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *Checkpoints, logger *zap.Logger) (*Replica, error) {
+func OpenMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *checkpoint.Store, logger *zap.Logger) (*Replica, error) {
 	return openMetadataReplica(ctx, node, logs, checkpoints, nil, logger)
 }
 
@@ -32,7 +33,7 @@ func (rep *Replicator) OpenMetadataReplica(ctx context.Context, logs LogStore) (
 	return openMetadataReplica(ctx, rep.opts.Node, logs, rep.checkpoints, rep.shards[journal.MetadataShard], rep.opts.Logger)
 }
 
-func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *Checkpoints, s *shardReplicas, logger *zap.Logger) (*Replica, error) {
+func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *checkpoint.Store, s *shardReplicas, logger *zap.Logger) (*Replica, error) {
 	info := persistence.Info{
 		TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic},
 		Key:            messages.PartitionKey{TopicID: MetadataTopicID},

@@ -60,7 +60,7 @@ func (rs *Replicas) removeUnassigned(ctx context.Context, k *reconcileTask) {
 	rs.diskMu.Lock()
 	found, onDisk := rs.disk[tp]
 	rs.diskMu.Unlock()
-	cp, checkpointed := rs.opts.Checkpoints.peek(key)
+	cp, checkpointed := rs.opts.Checkpoints.Peek(key)
 	r := k.next.replicas[k.p]
 	switch {
 	case r != nil:

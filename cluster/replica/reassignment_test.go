@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -116,7 +117,7 @@ func TestRepairDoesNotCheckpointRemovedReplica(t *testing.T) {
 			o.mu.Unlock()
 
 			require.Error(t, o.repair(t.Context(), n))
-			stored, err := ReadCheckpoints(persistence.OSFS{}, n.dir)
+			stored, err := checkpoint.Read(persistence.OSFS{}, n.dir)
 			require.NoError(t, err)
 			require.NotContains(t, stored, r.key)
 		})

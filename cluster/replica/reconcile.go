@@ -368,7 +368,8 @@ func openOrCreate(ctx context.Context, logs LogStore, info persistence.Info, cfg
 // because a log without a checkpoint is copied from a peer anyway.
 func (rs *Replicas) belongsToOtherTopic(have, want messages.PartitionKey) bool {
 	if have.TopicID.IsZero() || have.TopicID == want.TopicID && have.CreatedAt == 0 && rs.opts.Replicator != nil {
-		return !rs.opts.Checkpoints.Known(want)
+		_, known := rs.opts.Checkpoints.Peek(want)
+		return !known
 	}
 	return have.TopicID != want.TopicID || have.CreatedAt > 0 && have.CreatedAt != want.CreatedAt
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -82,7 +83,7 @@ func quarantiningReplica(t *testing.T, fs persistence.FS) *Replica {
 	t.Helper()
 	m, err := persistence.Open(t.Context(), "/data", persistence.Options{FS: fs, FlushInterval: -1})
 	require.NoError(t, err)
-	checkpoints, err := OpenCheckpoints(fs, "/data", zap.NewNop())
+	checkpoints, err := checkpoint.Open(fs, "/data", zap.NewNop())
 	require.NoError(t, err)
 	t.Cleanup(func() { _, _ = checkpoints.Close(), m.Close() }) // errors are ignored, because closing fails after a simulated crash
 	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: 1}}

@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -28,7 +29,7 @@ type copyChunk struct {
 	from        messages.NodeID
 	position    int64 // the peer had applied the journal up to this position when it read its state
 	state       journal.State
-	truncations TruncationCount
+	truncations checkpoint.Truncations
 	purged      int64  // the peer may have removed tombstones and markers below this offset
 	batches     []byte // record batches from the requested offset on; empty at the peer's log end
 	// noRoom is set if this node has no disk space for the batches. The replica then only removes the

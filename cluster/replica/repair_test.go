@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
 	"kagami/messages"
@@ -37,7 +38,7 @@ func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 		"only replica has records":         {covered: math.MaxInt64, sole: true, created: true, bytes: true, want: false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cps, err := OpenCheckpoints(persistence.OSFS{}, t.TempDir(), zap.NewNop())
+			cps, err := checkpoint.Open(persistence.OSFS{}, t.TempDir(), zap.NewNop())
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = cps.Close() })
 			s := &replicatedOrderer{

@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/messages"
 )
@@ -169,7 +170,7 @@ func (rep *Replicator) abandonUnopened(s *shardReplicas, keys ...messages.Partit
 	for _, key := range keys {
 		left[key] = struct{}{}
 	}
-	err := rep.checkpoints.Rewrite(func(cp *Checkpoint) bool {
+	err := rep.checkpoints.Rewrite(func(cp *checkpoint.Record) bool {
 		_, ok := left[cp.Key]
 		delete(left, cp.Key)
 		was := cp.Behind

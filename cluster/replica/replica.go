@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/disk"
 	"kagami/cluster/journal"
 	"kagami/messages"
@@ -33,7 +34,7 @@ type Replica struct {
 	tp          messages.TopicPartition
 	node        messages.NodeID
 	log         persistence.Log
-	checkpoints *Checkpoints
+	checkpoints *checkpoint.Store
 	logger      *zap.Logger
 
 	quarantine *nodeQuarantine // nil if removed records are not quarantined
@@ -64,9 +65,9 @@ type Replica struct {
 	// is reset by every leadership claim, truncation and mode change.
 	sourceStart atomic.Int64
 
-	// These fields track how much was truncated from the log; see TruncationCount.
-	truncationsAtOpen  atomic.Pointer[TruncationCount] // totals from the checkpoint; nil if nothing had been truncated
-	truncationsStored  atomic.Pointer[TruncationCount] // totals stored by the mirror coordinator; merged into the local totals at the next truncation
+	// These fields track how much was truncated from the log; see checkpoint.Truncations.
+	truncationsAtOpen  atomic.Pointer[checkpoint.Truncations] // totals from the checkpoint; nil if nothing had been truncated
+	truncationsStored  atomic.Pointer[checkpoint.Truncations] // totals stored by the mirror coordinator; merged into the local totals at the next truncation
 	hasTruncations     atomic.Bool
 	truncatedSinceOpen atomic.Bool
 	watchers           atomic.Pointer[[]*watcher]
@@ -101,7 +102,7 @@ type Options struct {
 	Partition   messages.TopicPartition
 	Node        messages.NodeID
 	Log         persistence.Log // closed when the replica is closed
-	Checkpoints *Checkpoints
+	Checkpoints *checkpoint.Store
 	Admit       bool // accept client writes initially; false for mirror topics
 	Logger      *zap.Logger
 
@@ -430,9 +431,9 @@ func (r *Replica) Close() error {
 
 // closeLog closes the log and returns the final checkpoint without writing it, so that Replicas
 // can write all checkpoints with one fsync.
-func (r *Replica) closeLog() (cp Checkpoint, dirty bool, err error) {
+func (r *Replica) closeLog() (cp checkpoint.Record, dirty bool, err error) {
 	if !r.rejectChanges() {
-		return Checkpoint{}, false, nil
+		return checkpoint.Record{}, false, nil
 	}
 	if err := r.log.Close(); err != nil {
 		if s, ok := r.order.(*replicatedOrderer); ok {
@@ -440,7 +441,7 @@ func (r *Replica) closeLog() (cp Checkpoint, dirty bool, err error) {
 			// advancing, so that the next start replays them from the journal.
 			s.shard.pinnedAtClose.Store(true)
 		}
-		return Checkpoint{}, false, fmt.Errorf("close %s: %w", r.tp, err)
+		return checkpoint.Record{}, false, fmt.Errorf("close %s: %w", r.tp, err)
 	}
 	cp, dirty = r.order.finalCheckpoint()
 	return cp, dirty, nil

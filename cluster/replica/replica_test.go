@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/checkpoint"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -27,7 +28,7 @@ type replicaFixture struct {
 	t           testing.TB
 	dir         string
 	log         *fakeLog
-	checkpoints *Checkpoints
+	checkpoints *checkpoint.Store
 	r           *Replica
 }
 
@@ -46,7 +47,7 @@ func (f *replicaFixture) open() {
 }
 
 func (f *replicaFixture) tryOpen() (err error) {
-	if f.checkpoints, err = OpenCheckpoints(persistence.OSFS{}, f.dir, zap.NewNop()); err != nil {
+	if f.checkpoints, err = checkpoint.Open(persistence.OSFS{}, f.dir, zap.NewNop()); err != nil {
 		return err
 	}
 	f.r, err = Open(Options{
@@ -59,8 +60,7 @@ func (f *replicaFixture) tryOpen() (err error) {
 // kill simulates a process crash by closing the checkpoint file without a final write.
 func (f *replicaFixture) kill() {
 	f.t.Helper()
-	require.NoError(f.t, f.checkpoints.file.Close())
-	f.checkpoints.closed = true
+	require.NoError(f.t, f.checkpoints.Close())
 }
 
 func (f *replicaFixture) setMode(m messages.Mode) int64 {
@@ -449,7 +449,7 @@ func TestReplicaCleanRestartWritesNothing(t *testing.T) {
 	require.NoError(t, g.checkpoints.Close())
 	g.open()
 	size := func() int64 {
-		info, err := os.Stat(filepath.Join(g.dir, CheckpointFileName))
+		info, err := os.Stat(filepath.Join(g.dir, checkpoint.FileName))
 		require.NoError(t, err)
 		return info.Size()
 	}

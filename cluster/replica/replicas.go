@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/disk"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -38,7 +39,7 @@ type LogStore interface {
 type ReplicasOptions struct {
 	Node        messages.NodeID
 	Logs        LogStore
-	Checkpoints *Checkpoints
+	Checkpoints *checkpoint.Store
 	// Replicator is nil in a single-node cluster.
 	Replicator *Replicator
 	// Metadata is the optional replica of the metadata log. On a single node, Replicas makes it
@@ -441,7 +442,7 @@ func (rs *Replicas) Close() error {
 	rs.running.Wait()
 	var replicas []*Replica
 	rs.Range(func(r *Replica) bool { replicas = append(replicas, r); return true })
-	cps := make([]*Checkpoint, len(replicas))
+	cps := make([]*checkpoint.Record, len(replicas))
 	errs := make([]error, len(replicas))
 	rs.parallel(len(replicas), func(i int) {
 		cp, dirty, err := replicas[i].closeLog()
@@ -450,7 +451,7 @@ func (rs *Replicas) Close() error {
 		}
 		errs[i] = err
 	})
-	var dirty []Checkpoint
+	var dirty []checkpoint.Record
 	for _, cp := range cps {
 		if cp != nil {
 			dirty = append(dirty, *cp)

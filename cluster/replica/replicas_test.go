@@ -1,10 +1,13 @@
 package replica
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
@@ -15,6 +18,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/checkpoint"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/wire"
@@ -99,7 +103,7 @@ type replicasFixture struct {
 	dir         string
 	store       *fakeStore
 	img         *metadata.Image
-	checkpoints *Checkpoints
+	checkpoints *checkpoint.Store
 	rs          *Replicas
 }
 
@@ -117,7 +121,7 @@ func newReplicasFixture(t *testing.T) *replicasFixture {
 func (f *replicasFixture) start() {
 	f.t.Helper()
 	var err error
-	f.checkpoints, err = OpenCheckpoints(persistence.OSFS{}, f.dir, zap.NewNop())
+	f.checkpoints, err = checkpoint.Open(persistence.OSFS{}, f.dir, zap.NewNop())
 	require.NoError(f.t, err)
 	f.rs = NewReplicas(f.t.Context(), ReplicasOptions{Node: 1, Logs: f.store, Checkpoints: f.checkpoints, Logger: zap.NewNop(), RetentionInterval: time.Hour})
 	if f.img.Offset() >= 0 {
@@ -526,10 +530,15 @@ func TestRestartWithIdlePartitionsWritesNoCheckpoints(t *testing.T) {
 	began = time.Now()
 	w.stop()
 	t.Logf("closed them in %v", time.Since(began))
+	path := filepath.Join(w.dir, checkpoint.FileName)
+	before, err := os.ReadFile(path)
+	require.NoError(t, err)
 	began = time.Now()
 	w.start()
 	t.Logf("opened them in %v", time.Since(began))
-	require.EqualValues(t, 1, w.checkpoints.written, "only the existing file counts as a write")
+	after, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.True(t, bytes.Equal(before, after), "the checkpoint file has changed")
 	require.True(t, w.get("t99", 99).Leads())
 }
 
@@ -572,7 +581,7 @@ func TestMetadataLogRestoresTopicsAfterRestart(t *testing.T) {
 	store, dataDir := newFakeStore(), t.TempDir()
 	var offset int64
 	for round := range 2 {
-		checkpoints, err := OpenCheckpoints(persistence.OSFS{}, dataDir, zap.NewNop())
+		checkpoints, err := checkpoint.Open(persistence.OSFS{}, dataDir, zap.NewNop())
 		require.NoError(t, err)
 		r, err := OpenMetadataReplica(t.Context(), 1, store, checkpoints, zap.NewNop())
 		require.NoError(t, err)

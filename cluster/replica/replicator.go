@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
 	"kagami/internal/clock"
@@ -20,7 +21,7 @@ import (
 // ReplicatorOptions configures a Replicator. Checkpoints and Copier are required.
 type ReplicatorOptions struct {
 	shard.Options
-	Checkpoints *Checkpoints
+	Checkpoints *checkpoint.Store
 	// Copier fetches from other nodes the records that a replica has missed.
 	Copier copier
 	// Stager sends the batches of large appends directly to followers, which is called staging. If
@@ -51,7 +52,7 @@ type Replicator struct {
 	opts        ReplicatorOptions
 	log         *zap.Logger
 	clock       clock.Clock
-	checkpoints *Checkpoints
+	checkpoints *checkpoint.Store
 	shards      map[int32]*shardReplicas
 	stop        context.CancelCauseFunc
 	running     sync.WaitGroup
@@ -143,8 +144,8 @@ func (rep *Replicator) StartMetadata(meta *Replica) {
 // journal may have the only copy of their acknowledged writes.
 func (rep *Replicator) markAbsentBehind(unopened map[messages.PartitionKey]struct{}) error {
 	var pins []messages.PartitionKey
-	err := rep.checkpoints.Rewrite(func(cp *Checkpoint) bool {
-		if !cp.Replicated || cp.Behind || isShardKey(cp.Key) {
+	err := rep.checkpoints.Rewrite(func(cp *checkpoint.Record) bool {
+		if !cp.Replicated || cp.Behind || journal.IsShardKey(cp.Key) {
 			return false
 		}
 		if _, ok := unopened[cp.Key]; ok {
@@ -192,7 +193,7 @@ func (rep *Replicator) attach(r *Replica) {
 
 // checkpointNew writes a durable initial checkpoint for the replicas of newly created partitions.
 func (rep *Replicator) checkpointNew(opened []*Replica) error {
-	cps := make([]Checkpoint, 0, len(opened))
+	cps := make([]checkpoint.Record, 0, len(opened))
 	for _, r := range opened {
 		o := r.order.(*replicatedOrderer)
 		o.mu.Lock()

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/bus/bustest"
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/disk"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/journaltest"
@@ -95,7 +96,7 @@ type clusterNode struct {
 	broken      brokenLogs
 	noStaging   atomic.Bool // makes this node reject batches that a leader sends to it directly
 	manager     *persistence.Manager
-	checkpoints *Checkpoints
+	checkpoints *checkpoint.Store
 	journal     *Replicator
 	serving     atomic.Pointer[Replicator] // serves the copy requests of other nodes; nil while this node is stopped
 	meta        *Replica
@@ -178,7 +179,7 @@ func (n *clusterNode) start() {
 	if n.s.checkpointFS != nil {
 		under = n.s.checkpointFS
 	}
-	n.checkpoints, err = OpenCheckpoints(under, n.dir, log)
+	n.checkpoints, err = checkpoint.Open(under, n.dir, log)
 	require.NoError(t, err)
 	n.journal, err = NewReplicator(ctx, ReplicatorOptions{
 		Checkpoints: n.checkpoints, Copier: n, Stager: n, stageBytesMin: n.s.stageBytesMin, NoSync: n.s.stageBytesMin > 0,

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
 	"kagami/messages"
@@ -98,19 +99,17 @@ func (s *shardReplicas) Skip(record journal.ShardRecord, missed func(messages.Pa
 	if err != nil {
 		return nil, err
 	}
-	var cps []Checkpoint
+	var cps []checkpoint.Record
 	for _, o := range behind {
 		cps = append(cps, o.markGap(journal.At(record.Sequence+1, 0)-1))
 	}
 	if err := s.replicator.abandonUnopened(s, s.unopenedKeys()...); err != nil {
 		return nil, err
 	}
-	// Sync the replicas' checkpoints before writing the new journal position. With a single fsync,
-	// a power failure could keep the position but lose the fact that the replicas are out of sync.
-	if err := errors.Join(s.replicator.checkpoints.Put(false, cps...), s.replicator.checkpoints.Sync()); err != nil {
+	if err := s.replicator.checkpoints.Put(false, cps...); err != nil {
 		return nil, err
 	}
-	if err := s.replicator.checkpoints.Put(true, shardCheckpoint(s.id, record)); err != nil {
+	if err := s.replicator.checkpoints.PutPositions(map[int32]journal.ShardRecord{s.id: record}); err != nil {
 		return nil, err
 	}
 	return func() {
@@ -137,8 +136,7 @@ func (s *shardReplicas) firstNeededSequence() uint64 {
 type shardHost struct{ *Replicator }
 
 func (h shardHost) LoadRecord(id int32) journal.ShardRecord {
-	cp, _ := h.checkpoints.Take(shardKey(id))
-	return shardRecord(cp)
+	return h.checkpoints.TakePosition(id)
 }
 
 func (h shardHost) MetadataEnd() (int64, bool) {

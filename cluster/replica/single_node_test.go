@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -23,7 +24,7 @@ type singleNode struct {
 	tb          testing.TB
 	dir         string
 	manager     *persistence.Manager
-	checkpoints *Checkpoints
+	checkpoints *checkpoint.Store
 	meta        *Replica
 	store       *metadata.Store
 	replicas    *Replicas
@@ -49,7 +50,7 @@ func (n *singleNode) start() {
 	}
 	n.manager, err = persistence.Open(ctx, n.dir, o)
 	require.NoError(n.tb, err)
-	n.checkpoints, err = OpenCheckpoints(o.FS, n.dir, log)
+	n.checkpoints, err = checkpoint.Open(o.FS, n.dir, log)
 	require.NoError(n.tb, err)
 	n.meta, err = OpenMetadataReplica(ctx, 1, n.manager, n.checkpoints, log)
 	require.NoError(n.tb, err)

@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
 	"kagami/internal/clock"
@@ -77,7 +78,7 @@ type tortureNode struct {
 // tortureRun holds the components of a running node.
 type tortureRun struct {
 	manager     *persistence.Manager
-	checkpoints *Checkpoints
+	checkpoints *checkpoint.Store
 	journal     *Replicator
 	meta        *Replica
 	store       *metadata.Store
@@ -269,7 +270,7 @@ func (run *tortureRun) open(ctx context.Context, n *tortureNode, log *zap.Logger
 	if run.manager, err = persistence.Open(ctx, "/data", persistence.Options{NodeID: n.id, Logger: log, FS: n.fs, FlushInterval: flush, Clock: n.clock()}); err != nil {
 		return err
 	}
-	if run.checkpoints, err = OpenCheckpoints(n.fs, "/data", log); err != nil {
+	if run.checkpoints, err = checkpoint.Open(n.fs, "/data", log); err != nil {
 		return err
 	}
 	run.journal, err = NewReplicator(x.t.Context(), ReplicatorOptions{
@@ -390,17 +391,13 @@ func (n *tortureNode) reboot() {
 // checkShardRecords verifies after a crash that each in-sync replica's checkpoint includes all
 // operations up to the node's stored journal position.
 func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
-	b, err := n.fs.ReadFile("/data/" + CheckpointFileName)
+	live, err := checkpoint.Read(n.fs, "/data")
 	if err != nil {
 		return // the node crashed before it created the file
 	}
-	live, _, damaged, err := replayCheckpoints(b)
-	if err != nil {
-		return
-	}
 	img := tor.image()
 	for key, cp := range live {
-		if isShardKey(key) || cp.Behind || !cp.Replicated {
+		if journal.IsShardKey(key) || cp.Behind || !cp.Replicated {
 			continue
 		}
 		// A node stops checkpointing a deleted topic at once, and removes the checkpoint only after the
@@ -408,15 +405,15 @@ func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 		if t := img.TopicByID(key.TopicID); key.CreatedAt <= img.Offset() && (t == nil || t.CreatedAt != key.CreatedAt) {
 			continue
 		}
-		record := shardRecord(live[shardKey(tor.shardOf(key))])
+		record := live[journal.ShardKey(tor.shardOf(key))].Position()
 		want, stored := tor.oracle.stateAt(key, journal.At(record.Sequence+1, 0)-1), cp.State
 		// Ignore a difference in Sequence. A refused operation changes only that field, and need
 		// not be checkpointed.
 		stored.Sequence = want.Sequence
 		if want.Sequence > cp.State.Sequence && stored != want {
 			tor.markFailed(key, key.String())
-			tor.errorf("node %d after %s: the record of shard %d is at %d, the checkpoint of %s at %s, its operation at %s is in neither (pending %s, %d damaged)",
-				n.id, loss, tor.shardOf(key), record.Sequence, key, formatPosition(cp.State.Sequence), formatPosition(want.Sequence), cp.Pending, damaged)
+			tor.errorf("node %d after %s: the record of shard %d is at %d, the checkpoint of %s at %s, its operation at %s is in neither (pending %s)",
+				n.id, loss, tor.shardOf(key), record.Sequence, key, formatPosition(cp.State.Sequence), formatPosition(want.Sequence), cp.Pending)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/persistence"
@@ -27,37 +28,6 @@ func (d *directOrderer) planTruncation(op journal.Operation) persistence.Truncat
 	return plan
 }
 
-// TruncationCount sums up what was truncated from a partition while it belonged to one mirror.
-type TruncationCount struct {
-	Mirror uint64 // hash of the mirror's name
-	// Records and Bytes are totals. From is the log end after the last truncation, and To is the
-	// log end before it. From > To means that RestartAt moved the log forward and skipped the
-	// offsets [To, From).
-	persistence.Truncation
-}
-
-// plus returns the totals with one more change of the log end added. The change moves the log end
-// from truncation.To to truncation.From. It is ignored if the log was empty or its end is unchanged.
-// A move forward skips offsets rather than removing records. In that case only the range is stored,
-// so that it can still be reported after a crash.
-func (c TruncationCount) plus(truncation persistence.Truncation) TruncationCount {
-	switch {
-	case truncation.To == truncation.From, truncation.To == 0:
-		return c
-	case truncation.To < truncation.From:
-		c.From, c.To = truncation.From, truncation.To
-		return c
-	case c.From > c.To && truncation.Records == 0:
-		// c records offsets that RestartAt skipped, and this truncation only moved the empty log
-		// back to a batch boundary. Keep the skipped range, so that it can still be reported.
-		return c
-	}
-	truncation.Records += c.Records
-	truncation.Bytes += c.Bytes
-	c.Truncation = truncation
-	return c
-}
-
 func mirrorHash(mirror string) uint64 {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(mirror))
@@ -70,7 +40,7 @@ func mirrorHash(mirror string) uint64 {
 // call ResetTruncations instead.
 func (r *Replica) ReconcileTruncations(mirror string, stored persistence.Truncation) (missing persistence.Truncation) {
 	hash := mirrorHash(mirror)
-	r.truncationsStored.Store(&TruncationCount{Mirror: hash, Truncation: stored})
+	r.truncationsStored.Store(&checkpoint.Truncations{Mirror: hash, Truncation: stored})
 	c := r.truncationsAtOpen.Load()
 	if c == nil || c.Mirror != hash || c.Records <= stored.Records && c.Bytes <= stored.Bytes {
 		return persistence.Truncation{}
@@ -137,9 +107,9 @@ func (r *Replica) ResetTruncations(_ context.Context, mirror string) error {
 	return nil
 }
 
-func (d *directOrderer) truncationCount() TruncationCount { return d.truncations }
+func (d *directOrderer) truncationCount() checkpoint.Truncations { return d.truncations }
 
-func (d *directOrderer) mergeTruncations(stored TruncationCount) {
+func (d *directOrderer) mergeTruncations(stored checkpoint.Truncations) {
 	if d.truncations.Mirror != stored.Mirror {
 		d.truncations = stored
 		return
@@ -152,7 +122,7 @@ func (d *directOrderer) mergeTruncations(stored TruncationCount) {
 
 func (d *directOrderer) resetTruncations(mirror uint64) error {
 	had := d.truncations
-	d.truncations = TruncationCount{Mirror: mirror}
+	d.truncations = checkpoint.Truncations{Mirror: mirror}
 	if had.To == 0 {
 		return nil
 	}

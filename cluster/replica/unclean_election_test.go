@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
 	"kagami/messages"
@@ -102,9 +103,9 @@ func TestOnlyReplicaWaitsForAnUncleanElection(t *testing.T) {
 		lost []string
 		end  int64
 	}{
-		"checkpoints": {[]string{CheckpointFileName}, 1},
+		"checkpoints": {[]string{checkpoint.FileName}, 1},
 		"log":         {[]string{"t-0"}, 0},
-		"both":        {[]string{CheckpointFileName, "t-0"}, 0},
+		"both":        {[]string{checkpoint.FileName, "t-0"}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newTestCluster(t, 1)

@@ -17,8 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"go.uber.org/zap"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
-	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -86,7 +86,7 @@ func groupOffset(t *testing.T, adm *kadm.Client, topic string) int64 {
 // later leader epoch, ! is a batch with a bad CRC, and ^ is a batch with a wrong offset.
 type survivingLog struct {
 	segments, tails map[int64]string // contents of the .log and .tail files, by first offset
-	checkpoint      replica.Checkpoint
+	checkpoint      checkpoint.Record
 }
 
 func (s survivingLog) write(t *testing.T, dir string, key messages.PartitionKey) {
@@ -105,7 +105,7 @@ func (s survivingLog) write(t *testing.T, dir string, key messages.PartitionKey)
 			nodetest.WriteFile(t, filepath.Join(dir, "t-0", fmt.Sprintf("%020d%s", base, suffix)), string(content))
 		}
 	}
-	file, err := replica.OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
+	file, err := checkpoint.Open(persistence.OSFS{}, dir, zap.NewNop())
 	require.NoError(t, err)
 	s.checkpoint.Key, s.checkpoint.Replicated, s.checkpoint.State.Mode = key, true, messages.ModeWritable
 	require.NoError(t, errors.Join(file.Put(false, s.checkpoint), file.Close()))
@@ -118,8 +118,8 @@ func TestRebuildChoosesTheBestIntactPrefix(t *testing.T) {
 	key := s.node.Store.Image().Topic("t").Key(0)
 	nodetest.Stop(t, s.node)
 	type files = map[int64]string
-	at := func(sequence, truncatedAt, end int64) replica.Checkpoint {
-		return replica.Checkpoint{State: journal.State{Sequence: sequence, TruncatedAt: truncatedAt, LogEnd: end}}
+	at := func(sequence, truncatedAt, end int64) checkpoint.Record {
+		return checkpoint.Record{State: journal.State{Sequence: sequence, TruncatedAt: truncatedAt, LogEnd: end}}
 	}
 	pending, behind := at(9, 9, 1), at(9, 0, 1)
 	pending.Pending, pending.PendingOffset, behind.Behind = journal.OpTruncate, 1, true
@@ -207,7 +207,7 @@ func TestRebuildComparesWhatOneCopyCannotVerify(t *testing.T) {
 			for _, l := range row.logs {
 				dir := copyOfDir(t, s.dir)
 				require.NoError(t, os.RemoveAll(filepath.Join(dir, "t-0", fmt.Sprintf("%020d.log", 0))))
-				survivingLog{l.segments, nil, replica.Checkpoint{State: journal.State{Sequence: 5, LogStart: row.logStart}}}.write(t, dir, key)
+				survivingLog{l.segments, nil, checkpoint.Record{State: journal.State{Sequence: 5, LogStart: row.logStart}}}.write(t, dir, key)
 				if l.damage != nil {
 					require.NoError(t, l.damage(filepath.Join(dir, "t-0")))
 				}

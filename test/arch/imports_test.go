@@ -25,12 +25,13 @@ var mayImport = map[string]string{
 
 	"cluster":                "",
 	"cluster/bus":            "cluster/bus/guard",
+	"cluster/checkpoint":     "cluster/journal persistence",
 	"cluster/journal/stream": "cluster/bus",
 	"cluster/journal/shard":  "cluster/bus cluster/journal/stream cluster/racks",
 	"cluster/membership":     "cluster/bus cluster/disk cluster/journal persistence",
 	"cluster/peer":           "cluster/bus",
-	"cluster/rebuild":        "cluster/journal cluster/membership cluster/replica persistence",
-	"cluster/replica":        "cluster/bus cluster/disk cluster/journal cluster/peer persistence",
+	"cluster/rebuild":        "cluster/checkpoint cluster/journal cluster/membership persistence",
+	"cluster/replica":        "cluster/bus cluster/checkpoint cluster/disk cluster/journal cluster/peer persistence",
 
 	"actors":               "actors/lifecycle cluster fetch fsm persistence",
 	"actors/mirror":        "actors/fetcher cluster/bus fetch fsm persistence/metadata",

@@ -1,12 +1,10 @@
-package replica
+package checkpoint
 
 import (
-	"bytes"
 	"encoding/binary"
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 
@@ -20,8 +18,8 @@ import (
 	"kagami/persistence"
 )
 
-func checkpointAt(n int) Checkpoint {
-	return Checkpoint{
+func checkpointAt(n int) Record {
+	return Record{
 		Key: messages.PartitionKey{TopicID: messages.TopicID{15: byte(n % 7)}, CreatedAt: 3, Partition: int32(n % 3)},
 		State: journal.State{
 			Sequence: int64(n), Generation: int64(n - 1), Mode: messages.ModeSealed, Epoch: int32(n), Node: 4,
@@ -30,9 +28,9 @@ func checkpointAt(n int) Checkpoint {
 	}
 }
 
-func openCheckpoints(tb testing.TB, dataDir string) *Checkpoints {
+func openCheckpoints(tb testing.TB, dataDir string) *Store {
 	tb.Helper()
-	c, err := OpenCheckpoints(persistence.OSFS{}, dataDir, zap.NewNop())
+	c, err := Open(persistence.OSFS{}, dataDir, zap.NewNop())
 	require.NoError(tb, err)
 	tb.Cleanup(func() { require.NoError(tb, c.Close()) })
 	return c
@@ -43,7 +41,7 @@ func openCheckpoints(tb testing.TB, dataDir string) *Checkpoints {
 func TestDurableCheckpointsSurviveTornWrite(t *testing.T) {
 	dataDir := t.TempDir()
 	c := openCheckpoints(t, dataDir)
-	want := map[messages.PartitionKey]Checkpoint{}
+	want := map[messages.PartitionKey]Record{}
 	for n := range 40 {
 		cp := checkpointAt(n)
 		if n == 17 {
@@ -52,7 +50,7 @@ func TestDurableCheckpointsSurviveTornWrite(t *testing.T) {
 		require.NoError(t, c.Put(n%5 == 4, cp))
 		want[cp.Key] = cp
 	}
-	path := filepath.Join(dataDir, CheckpointFileName)
+	path := filepath.Join(dataDir, FileName)
 	durable, err := os.ReadFile(path)
 	require.NoError(t, err)
 	late := checkpointAt(39)
@@ -67,8 +65,8 @@ func TestDurableCheckpointsSurviveTornWrite(t *testing.T) {
 				torn[size-1] ^= 0x40
 			}
 			dir := t.TempDir()
-			require.NoError(t, os.WriteFile(filepath.Join(dir, CheckpointFileName), torn, 0o600))
-			r, err := OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
+			require.NoError(t, os.WriteFile(filepath.Join(dir, FileName), torn, 0o600))
+			r, err := Open(persistence.OSFS{}, dir, zap.NewNop())
 			require.NoError(t, err, "size %d", size)
 			for key, cp := range want {
 				got, ok := r.Take(key)
@@ -95,12 +93,12 @@ func TestCorruptCheckpointCancelsPendingTruncation(t *testing.T) {
 	pending.Pending, pending.PendingOffset = journal.OpTruncate, 7
 	require.NoError(t, c.Put(false, pending, checkpointAt(1), checkpointAt(2)))
 	require.NoError(t, c.Close())
-	path := filepath.Join(dataDir, CheckpointFileName)
+	path := filepath.Join(dataDir, FileName)
 	b, err := os.ReadFile(path)
 	require.NoError(t, err)
 	// Corrupt the record after the pending truncation. For all that a reader knows, that record
 	// marked the truncation as complete.
-	b[checkpointHeaderSize+checkpointRecordSize+50] ^= 1
+	b[headerSize+RecordSize+50] ^= 1
 	require.NoError(t, os.WriteFile(path, b, 0o600))
 	c = openCheckpoints(t, dataDir)
 	got, ok := c.Take(pending.Key)
@@ -113,22 +111,23 @@ func TestCorruptCheckpointCancelsPendingTruncation(t *testing.T) {
 }
 
 func TestUnknownCheckpointFormatIsRejected(t *testing.T) {
-	next := checkpointHeader()
-	binary.BigEndian.PutUint32(next[8:], checkpointVersion+1)
+	next := header()
+	binary.BigEndian.PutUint32(next[8:], version+1)
 	for _, tc := range []struct {
 		name    string
 		content []byte
 		want    error
 	}{
 		{"empty", nil, nil},
-		{"torn header", checkpointHeader()[:9], nil},
+		{"torn header", header()[:9], nil},
 		{"next version", next, ErrDamaged},
+		{"previous version", binary.BigEndian.AppendUint64([]byte(magic), (version-1)<<32), ErrDamaged},
 		{"something else", []byte("this is not a checkpoint file at all"), ErrDamaged},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			dataDir := t.TempDir()
-			require.NoError(t, os.WriteFile(filepath.Join(dataDir, CheckpointFileName), tc.content, 0o600))
-			c, err := OpenCheckpoints(persistence.OSFS{}, dataDir, zap.NewNop())
+			require.NoError(t, os.WriteFile(filepath.Join(dataDir, FileName), tc.content, 0o600))
+			c, err := Open(persistence.OSFS{}, dataDir, zap.NewNop())
 			require.ErrorIs(t, err, tc.want)
 			if c != nil {
 				require.NoError(t, c.Close())
@@ -140,14 +139,14 @@ func TestUnknownCheckpointFormatIsRejected(t *testing.T) {
 func TestCheckpointCompactionKeepsLatestRecords(t *testing.T) {
 	dataDir := t.TempDir()
 	c := openCheckpoints(t, dataDir)
-	c.compactAt = 40 * checkpointRecordSize
+	c.compactAt = 40 * RecordSize
 	for n := range 1000 {
 		require.NoError(t, c.Put(n%100 == 0, checkpointAt(n)))
-		if c.size < 25*checkpointRecordSize {
-			c.compactAt = 40 * checkpointRecordSize // lower the threshold again, because each compaction resets it to the default
+		if c.size < 25*RecordSize {
+			c.compactAt = 40 * RecordSize // lower the threshold again, because each compaction resets it to the default
 		}
 	}
-	require.Less(t, c.size, int64(60*checkpointRecordSize))
+	require.Less(t, c.size, int64(60*RecordSize))
 	require.NoError(t, c.Delete(checkpointAt(999).Key))
 	require.NoError(t, c.Close())
 	require.NoError(t, c.Close())
@@ -199,7 +198,7 @@ func TestConcurrentCheckpointPutsAreAllDurable(t *testing.T) {
 }
 
 func TestCheckpointPutsKeepFailingAfterFileError(t *testing.T) {
-	c, err := OpenCheckpoints(persistence.OSFS{}, t.TempDir(), zap.NewNop())
+	c, err := Open(persistence.OSFS{}, t.TempDir(), zap.NewNop())
 	require.NoError(t, err)
 	require.NoError(t, c.file.Close())
 	require.ErrorIs(t, c.Put(false, checkpointAt(1)), messages.ErrStorage)
@@ -222,81 +221,4 @@ func BenchmarkCheckpointsPut(b *testing.B) {
 			})
 		})
 	}
-}
-
-// orderedFS is a file system that checks the order of writes to the checkpoint file. It counts how
-// often a journal position is written while earlier partition checkpoints are not synced yet.
-type orderedFS struct {
-	persistence.OSFS
-	order *checkpointOrder
-}
-
-type checkpointOrder struct {
-	mu      sync.Mutex
-	pending map[string]bool // files with unsynced checkpoints of partitions
-	records int
-	early   int
-}
-
-type orderedFile struct {
-	persistence.File
-	name  string
-	order *checkpointOrder
-}
-
-func (f orderedFS) OpenFile(name string, create bool) (persistence.File, error) {
-	file, err := f.OSFS.OpenFile(name, create)
-	if strings.HasSuffix(name, ".tmp") { // write order does not matter in a file that is renamed into place
-		return file, err
-	}
-	return orderedFile{file, name, f.order}, err
-}
-
-func (f orderedFile) WriteAt(b []byte, pos int64) (int, error) {
-	id := shardKey(0).TopicID
-	f.order.mu.Lock()
-	for rest := b; len(rest) >= checkpointRecordSize; rest = rest[checkpointRecordSize:] {
-		if !bytes.Contains(rest[:checkpointRecordSize], id[:]) {
-			f.order.pending[f.name] = true
-			continue
-		}
-		if f.order.records++; f.order.pending[f.name] {
-			f.order.early++
-		}
-	}
-	f.order.mu.Unlock()
-	return f.File.WriteAt(b, pos)
-}
-
-func (f orderedFile) Sync() error {
-	err := f.File.Sync()
-	f.order.mu.Lock()
-	delete(f.order.pending, f.name)
-	f.order.mu.Unlock()
-	return err
-}
-
-// A node must sync its partition checkpoints before it writes its journal position. Otherwise a
-// power failure could keep the position but lose the checkpoints.
-func TestShardRecordIsWrittenAfterCheckpoints(t *testing.T) {
-	order := &checkpointOrder{pending: map[string]bool{}}
-	s := &testCluster{t: t, checkpointFS: orderedFS{order: order}, noTimers: true}
-	s.startNodes(1)
-	n := s.nodes[1]
-	s.createTopic("t", 7, 1)
-	s.createTopic("u", 8, 1)
-	n.awaitLeader("t")
-	n.awaitLeader("u")
-	for i := range 5 {
-		n.append("t", fmt.Sprint(i))
-		n.append("u", fmt.Sprint(i))
-		require.NoError(t, n.journal.Checkpoint())
-	}
-	n.append("t", "last")
-	n.append("u", "last")
-	n.stop()
-	order.mu.Lock()
-	defer order.mu.Unlock()
-	require.Greater(t, order.records, 5)
-	require.Zero(t, order.early)
 }

@@ -1,4 +1,4 @@
-package replica
+package checkpoint
 
 import (
 	"encoding/binary"
@@ -24,72 +24,44 @@ import (
 //	        96 truncated records   104 bytes   112 from   120 to (int64 each)
 //	       128 hash of the mirror's name uint64
 //	       136 sequence of the last truncation int64
-//
-// Version 1 records end at byte 96 and version 2 records at byte 136. Such files are upgraded when
-// they are opened.
 const (
-	checkpointMagic       = "KAGAMICP"
-	checkpointVersion     = 3
-	checkpointHeaderSize  = 16
-	checkpointRecordSize  = 144
-	checkpointRecordSize1 = 96
-	checkpointRecordSize2 = 136
+	magic      = "KAGAMICP"
+	version    = 3
+	headerSize = 16
 
-	checkpointPut    = 1
-	checkpointDelete = 2
+	kindPut    = 1
+	kindDelete = 2
 )
+
+// RecordSize is the size of an encoded Record in bytes.
+const RecordSize = 144
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Checkpoint is the durable form of a partition's journal state.
-type Checkpoint struct {
-	Key   messages.PartitionKey
-	State journal.State
-	// Pending is OpTruncate or OpRestartAt if a truncation of that kind was accepted but may not
-	// have completed, and zero otherwise. State already reflects the truncation. Opening the
-	// replica performs the truncation again.
-	Pending       journal.OpKind
-	PendingOffset int64
-	// Truncations has the total records and bytes removed by truncations, including a pending one.
-	Truncations TruncationCount
-	// Replicated is set in a multi-node cluster, where State.Sequence is a position in the journal
-	// instead of a local counter.
-	Replicated bool
-	// Behind means that the log has missed operations and must be copied from a peer.
-	Behind bool
-	// Added means that the replica was assigned to an existing partition and has yet to copy its log.
-	// This node has then ignored the partition's earlier operations, so the log must not start empty.
-	Added bool
-}
-
-func checkpointHeader() []byte {
-	b := make([]byte, checkpointHeaderSize)
-	copy(b, checkpointMagic)
-	binary.BigEndian.PutUint32(b[8:], checkpointVersion)
+func header() []byte {
+	b := make([]byte, headerSize)
+	copy(b, magic)
+	binary.BigEndian.PutUint32(b[8:], version)
 	return b
 }
 
-// checkCheckpointHeader validates the file header at the start of b and returns the record size of
-// the file's version.
-func checkCheckpointHeader(b []byte) (recordSize int, err error) {
-	if len(b) < checkpointHeaderSize || string(b[:8]) != checkpointMagic {
-		return 0, fmt.Errorf("%w: it does not start with %s; delete it, and the node restores its state from its logs or its peers", ErrDamaged, checkpointMagic)
+// checkHeader validates the file header at the start of b.
+func checkHeader(b []byte) error {
+	if len(b) < headerSize || string(b[:8]) != magic {
+		return fmt.Errorf("%w: it does not start with %s; delete it, and the node restores its state from its logs or its peers", ErrDamaged, magic)
 	}
-	switch v := binary.BigEndian.Uint32(b[8:]); v {
-	case checkpointVersion:
-		return checkpointRecordSize, nil
-	case 1:
-		return checkpointRecordSize1, nil
-	case 2:
-		return checkpointRecordSize2, nil
-	default:
-		return 0, fmt.Errorf("%w: version %d, but this build supports up to %d", ErrDamaged, v, checkpointVersion)
+	if v := binary.BigEndian.Uint32(b[8:]); v != version {
+		return fmt.Errorf("%w: it has version %d, but this build reads only version %d; start the build that wrote it", ErrDamaged, v, version)
 	}
+	return nil
 }
 
-func appendCheckpointRecord(dst []byte, kind byte, c Checkpoint) []byte {
+// AppendRecord appends the encoding of c, which has RecordSize bytes and its own checksum, to dst.
+func AppendRecord(dst []byte, c Record) []byte { return appendRecord(dst, kindPut, c) }
+
+func appendRecord(dst []byte, kind byte, c Record) []byte {
 	n := len(dst)
-	dst = append(dst, make([]byte, checkpointRecordSize)...)
+	dst = append(dst, make([]byte, RecordSize)...)
 	b := dst[n:]
 	be := binary.BigEndian
 	b[4], b[5], b[6] = kind, byte(c.State.Mode), byte(c.Pending)
@@ -123,8 +95,14 @@ func appendCheckpointRecord(dst []byte, kind byte, c Checkpoint) []byte {
 	return dst
 }
 
-// parseCheckpointRecord decodes b, which must be exactly one record. ok is false if it is corrupt.
-func parseCheckpointRecord(b []byte) (kind byte, c Checkpoint, ok bool) {
+// ParseRecord decodes the RecordSize bytes that AppendRecord has written. ok is false if they are corrupt.
+func ParseRecord(b []byte) (c Record, ok bool) {
+	_, c, ok = parseRecord(b)
+	return c, ok
+}
+
+// parseRecord decodes b, which must be exactly one record. ok is false if it is corrupt.
+func parseRecord(b []byte) (kind byte, c Record, ok bool) {
 	be := binary.BigEndian
 	if crc32.Checksum(b[4:], castagnoli) != be.Uint32(b) {
 		return 0, c, false
@@ -144,20 +122,16 @@ func parseCheckpointRecord(b []byte) (kind byte, c Checkpoint, ok bool) {
 	}
 	c.Pending = journal.OpKind(b[6])
 	c.PendingOffset = int64(be.Uint64(b[88:]))
-	if len(b) >= checkpointRecordSize {
-		c.Replicated, c.Behind, c.Added = b[7]&1 != 0, b[7]&2 != 0, b[7]&4 != 0
-		c.State.TruncatedAt = int64(be.Uint64(b[136:]))
-	}
-	if len(b) >= checkpointRecordSize2 {
-		c.Truncations = TruncationCount{Mirror: be.Uint64(b[128:]), Truncation: persistence.Truncation{
-			Records: int64(be.Uint64(b[96:])), Bytes: int64(be.Uint64(b[104:])),
-			From: int64(be.Uint64(b[112:])), To: int64(be.Uint64(b[120:])),
-		}}
-	}
-	return b[4], c, b[4] == checkpointPut || b[4] == checkpointDelete
+	c.Replicated, c.Behind, c.Added = b[7]&1 != 0, b[7]&2 != 0, b[7]&4 != 0
+	c.State.TruncatedAt = int64(be.Uint64(b[136:]))
+	c.Truncations = Truncations{Mirror: be.Uint64(b[128:]), Truncation: persistence.Truncation{
+		Records: int64(be.Uint64(b[96:])), Bytes: int64(be.Uint64(b[104:])),
+		From: int64(be.Uint64(b[112:])), To: int64(be.Uint64(b[120:])),
+	}}
+	return b[4], c, b[4] == kindPut || b[4] == kindDelete
 }
 
-// replayCheckpoints decodes the contents of a checkpoint file. live has the latest checkpoint of
+// replay decodes the contents of a checkpoint file. live has the latest checkpoint of
 // each partition. damaged counts the corrupt records, including a partly written last one.
 //
 // A corrupt record may have marked a pending truncation as complete. Repeating that truncation
@@ -165,20 +139,19 @@ func parseCheckpointRecord(b []byte) (kind byte, c Checkpoint, ok bool) {
 //
 // The partition of a corrupt record falls back to an older checkpoint, so the journal must be
 // replayed from an older position. Journal positions after a corrupt record are therefore ignored.
-func replayCheckpoints(b []byte) (live map[messages.PartitionKey]Checkpoint, records, damaged int, err error) {
-	live = make(map[messages.PartitionKey]Checkpoint)
-	size, err := checkCheckpointHeader(b)
-	if err != nil {
+func replay(b []byte) (live map[messages.PartitionKey]Record, records, damaged int, err error) {
+	live = make(map[messages.PartitionKey]Record)
+	if err := checkHeader(b); err != nil {
 		return nil, 0, 0, err
 	}
-	b = b[checkpointHeaderSize:]
+	b = b[headerSize:]
 	// tail counts the corrupt records since the last valid one. If a valid record follows them, one
 	// of them may have marked a truncation as complete, so pending truncations are dropped. At the
 	// end of the file, they are only an interrupted write.
 	tail := 0
-	for ; len(b) >= size; b = b[size:] {
+	for ; len(b) >= RecordSize; b = b[RecordSize:] {
 		records++
-		kind, c, ok := parseCheckpointRecord(b[:size])
+		kind, c, ok := parseRecord(b[:RecordSize])
 		if !ok {
 			damaged++
 			tail++
@@ -188,9 +161,9 @@ func replayCheckpoints(b []byte) (live map[messages.PartitionKey]Checkpoint, rec
 			tail = 0
 			dropPending(live)
 		}
-		if kind == checkpointDelete {
+		if kind == kindDelete {
 			delete(live, c.Key)
-		} else if damaged == 0 || !isShardKey(c.Key) {
+		} else if damaged == 0 || !journal.IsShardKey(c.Key) {
 			live[c.Key] = c
 		}
 	}
@@ -200,7 +173,7 @@ func replayCheckpoints(b []byte) (live map[messages.PartitionKey]Checkpoint, rec
 	return live, records, damaged, nil
 }
 
-func dropPending(live map[messages.PartitionKey]Checkpoint) {
+func dropPending(live map[messages.PartitionKey]Record) {
 	for k, c := range live {
 		if c.Pending != 0 {
 			c.Pending, c.PendingOffset = 0, 0

@@ -1,4 +1,4 @@
-package replica
+package checkpoint
 
 import (
 	"cmp"
@@ -12,24 +12,28 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/persistence"
 )
 
-// CheckpointFileName is the name of the checkpoint file in the data directory.
-const CheckpointFileName = "kagami-journal-checkpoint"
+// FileName is the name of the checkpoint file in the data directory.
+const FileName = "kagami-journal-checkpoint"
 
-// checkpointCompactBytes is the minimum size at which the checkpoint file is compacted while it is
+// ErrDamaged means that the checkpoint file is corrupt or has an unsupported version.
+var ErrDamaged = errors.New("checkpoint file is damaged")
+
+// compactBytes is the minimum size at which the checkpoint file is compacted while it is
 // open. It corresponds to about 120,000 records.
-const checkpointCompactBytes = 16 << 20
+const compactBytes = 16 << 20
 
-// Checkpoints stores the journal state of all partitions in a data directory. It is an append-only
+// Store holds the journal state of all partitions in a data directory. It is an append-only
 // file in which the last record per partition wins, and it is compacted when most records are
 // obsolete. Concurrent durable puts share one fsync.
 //
 // After a failed fsync the kernel may have dropped dirty pages, so every write fails until Renew is
 // called or the node restarts. All methods are safe for concurrent use.
-type Checkpoints struct {
+type Store struct {
 	fs   persistence.FS
 	path string
 	log  *zap.Logger
@@ -38,9 +42,9 @@ type Checkpoints struct {
 	file      persistence.File
 	size      int64
 	compactAt int64
-	untaken   map[messages.PartitionKey]Checkpoint // checkpoints read from the file at startup that Take has not returned yet
-	written   uint64                               // number of completed writes
-	synced    uint64                               // number of writes that an fsync has made durable
+	untaken   map[messages.PartitionKey]Record // checkpoints read from the file at startup that Take has not returned yet
+	written   uint64                           // number of completed writes
+	synced    uint64                           // number of writes that an fsync has made durable
 	syncing   bool
 	syncDone  chan struct{} // closed when the running fsync completes
 	failed    error
@@ -56,21 +60,21 @@ type Checkpoints struct {
 
 type byteRange struct{ from, to int64 }
 
-// OpenCheckpoints opens or creates the checkpoint file in a data directory. It skips torn or corrupt
+// Open opens or creates the checkpoint file in a data directory. It skips torn or corrupt
 // records with a warning. An affected partition uses its previous intact checkpoint, if there is one.
 // Otherwise, a single node takes the start and end offsets from the partition's log, and in a cluster
 // the replica normally opens as out of sync. An unsupported file version returns ErrDamaged.
-func OpenCheckpoints(fsys persistence.FS, dataDir string, log *zap.Logger) (*Checkpoints, error) {
-	c := &Checkpoints{
+func Open(fsys persistence.FS, dataDir string, log *zap.Logger) (*Store, error) {
+	c := &Store{
 		fs:       fsys,
-		path:     filepath.Join(dataDir, CheckpointFileName),
+		path:     filepath.Join(dataDir, FileName),
 		log:      log.Named("checkpoints"),
-		untaken:  map[messages.PartitionKey]Checkpoint{},
+		untaken:  map[messages.PartitionKey]Record{},
 		syncDone: make(chan struct{}),
 	}
 	b, err := fsys.ReadFile(c.path)
 	switch {
-	case errors.Is(err, fs.ErrNotExist), err == nil && len(b) < checkpointHeaderSize:
+	case errors.Is(err, fs.ErrNotExist), err == nil && len(b) < headerSize:
 		if err := c.rewriteLocked(nil); err != nil {
 			return nil, err
 		}
@@ -78,7 +82,7 @@ func OpenCheckpoints(fsys persistence.FS, dataDir string, log *zap.Logger) (*Che
 	case err != nil:
 		return nil, fmt.Errorf("read checkpoint file %s: %w", c.path, err)
 	}
-	live, records, damaged, err := replayCheckpoints(b)
+	live, records, damaged, err := replay(b)
 	if err != nil {
 		return nil, fmt.Errorf("read checkpoint file %s: %w", c.path, err)
 	}
@@ -86,7 +90,7 @@ func OpenCheckpoints(fsys persistence.FS, dataDir string, log *zap.Logger) (*Che
 		c.log.Warn("ignoring damaged records in the checkpoint file, which is rewritten without them", zap.String("file", c.path), zap.Int("damaged_records", damaged), zap.Int("records", records))
 	}
 	c.untaken = live
-	if size, _ := checkCheckpointHeader(b); size != checkpointRecordSize || damaged > 0 || records > 2*len(live)+64 {
+	if damaged > 0 || records > 2*len(live)+64 {
 		err = c.rewriteLocked(live)
 	} else {
 		// Force the next Sync to fsync, because the previous process may have crashed with unsynced
@@ -100,19 +104,19 @@ func OpenCheckpoints(fsys persistence.FS, dataDir string, log *zap.Logger) (*Che
 	return c, nil
 }
 
-// ReadCheckpoints returns the intact checkpoints in a data directory without changing it.
-func ReadCheckpoints(fsys persistence.FS, dataDir string) (map[messages.PartitionKey]Checkpoint, error) {
-	b, err := fsys.ReadFile(filepath.Join(dataDir, CheckpointFileName))
+// Read returns the intact checkpoints in a data directory without changing it.
+func Read(fsys persistence.FS, dataDir string) (map[messages.PartitionKey]Record, error) {
+	b, err := fsys.ReadFile(filepath.Join(dataDir, FileName))
 	if err != nil {
 		return nil, err
 	}
-	live, _, _, err := replayCheckpoints(b)
+	live, _, _, err := replay(b)
 	return live, err
 }
 
 // Take returns the checkpoint that a partition had when the file was opened, and releases it from
 // memory. A second call for the same partition returns false.
-func (c *Checkpoints) Take(key messages.PartitionKey) (Checkpoint, bool) {
+func (c *Store) Take(key messages.PartitionKey) (Record, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	cp, ok := c.untaken[key]
@@ -120,33 +124,24 @@ func (c *Checkpoints) Take(key messages.PartitionKey) (Checkpoint, bool) {
 	return cp, ok
 }
 
-// peek returns the checkpoint that a partition had when the file was opened. Unlike Take, it does
+// Peek returns the checkpoint that a partition had when the file was opened. Unlike Take, it does
 // not release the checkpoint from memory.
-func (c *Checkpoints) peek(key messages.PartitionKey) (Checkpoint, bool) {
+func (c *Store) Peek(key messages.PartitionKey) (Record, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	cp, ok := c.untaken[key]
 	return cp, ok
 }
 
-// Known reports whether the file had a checkpoint for key when it was opened, and Take has not
-// released that checkpoint yet.
-func (c *Checkpoints) Known(key messages.PartitionKey) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	_, ok := c.untaken[key]
-	return ok
-}
-
 // Forget deletes the checkpoints of unopened partitions for which keep returns false. It cleans up
 // after topics that were deleted while the node was down.
-func (c *Checkpoints) Forget(keep func(messages.PartitionKey) bool) error {
+func (c *Store) Forget(keep func(messages.PartitionKey) bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var b []byte
 	for key := range c.untaken {
 		if !keep(key) {
-			b = appendCheckpointRecord(b, checkpointDelete, Checkpoint{Key: key})
+			b = appendRecord(b, kindDelete, Record{Key: key})
 			delete(c.untaken, key)
 		}
 	}
@@ -158,14 +153,14 @@ func (c *Checkpoints) Forget(keep func(messages.PartitionKey) bool) error {
 
 // Rewrite lets f modify the checkpoint of each unopened partition, and durably stores those for
 // which f returns true.
-func (c *Checkpoints) Rewrite(f func(*Checkpoint) bool) error {
+func (c *Store) Rewrite(f func(*Record) bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var b []byte
-	changed := make(map[messages.PartitionKey]Checkpoint)
+	changed := make(map[messages.PartitionKey]Record)
 	for key, cp := range c.untaken {
 		if f(&cp) {
-			b = appendCheckpointRecord(b, checkpointPut, cp)
+			b = appendRecord(b, kindPut, cp)
 			changed[key] = cp
 		}
 	}
@@ -187,16 +182,44 @@ func (c *Checkpoints) Rewrite(f func(*Checkpoint) bool) error {
 
 // Put appends checkpoints in order. If durable is set, it waits for an fsync. Otherwise they
 // survive a process crash but not a power failure.
-func (c *Checkpoints) Put(durable bool, cps ...Checkpoint) error {
-	b := make([]byte, 0, len(cps)*checkpointRecordSize)
+func (c *Store) Put(durable bool, cps ...Record) error {
+	b := make([]byte, 0, len(cps)*RecordSize)
 	for _, cp := range cps {
-		b = appendCheckpointRecord(b, checkpointPut, cp)
+		b = appendRecord(b, kindPut, cp)
 	}
-	return c.commit(b, durable)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if durable {
+		return c.writeAndSyncLocked(b)
+	}
+	return c.writeLocked(b)
+}
+
+// PutPositions durably stores this node's positions in the given journal shards. It first syncs the
+// partitions' checkpoints. With a single fsync, a power failure could keep a position but lose those
+// checkpoints, and the node would resume the journal after operations that its replicas no longer have.
+func (c *Store) PutPositions(positions map[int32]journal.ShardRecord) error {
+	if len(positions) == 0 {
+		return nil
+	}
+	if err := c.Sync(); err != nil {
+		return err
+	}
+	var cps []Record
+	for id, at := range positions {
+		cps = append(cps, positionRecord(id, at))
+	}
+	return c.Put(true, cps...)
+}
+
+// TakePosition is like Take for this node's position in a journal shard. It is zero if none was stored.
+func (c *Store) TakePosition(shard int32) journal.ShardRecord {
+	cp, _ := c.Take(journal.ShardKey(shard))
+	return cp.Position()
 }
 
 // Sync makes all earlier puts durable.
-func (c *Checkpoints) Sync() error {
+func (c *Store) Sync() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err := c.checkUsableLocked(); err != nil {
@@ -211,25 +234,16 @@ func (c *Checkpoints) Sync() error {
 // A failed deletion is repeated with the next write. Otherwise the stale checkpoint would remain
 // while this node's journal position advances. If the partition were later reassigned to this node,
 // its replica would trust the checkpoint and miss the operations in between.
-func (c *Checkpoints) Delete(key messages.PartitionKey) error {
+func (c *Store) Delete(key messages.PartitionKey) error {
 	c.Take(key)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.deletions = appendCheckpointRecord(c.deletions, checkpointDelete, Checkpoint{Key: key})
+	c.deletions = appendRecord(c.deletions, kindDelete, Record{Key: key})
 	return c.writeLocked(nil)
 }
 
-func (c *Checkpoints) commit(b []byte, durable bool) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if durable {
-		return c.writeAndSyncLocked(b)
-	}
-	return c.writeLocked(b)
-}
-
 // writeAndSyncLocked appends b and waits for an fsync.
-func (c *Checkpoints) writeAndSyncLocked(b []byte) error {
+func (c *Store) writeAndSyncLocked(b []byte) error {
 	if err := c.writeLocked(b); err != nil {
 		return err
 	}
@@ -243,7 +257,7 @@ func (c *Checkpoints) writeAndSyncLocked(b []byte) error {
 	return err
 }
 
-func (c *Checkpoints) writeLocked(b []byte) error {
+func (c *Store) writeLocked(b []byte) error {
 	if err := c.checkUsableLocked(); err != nil {
 		return err
 	}
@@ -251,7 +265,7 @@ func (c *Checkpoints) writeLocked(b []byte) error {
 		err := c.compactLocked()
 		switch {
 		case errors.Is(err, errNotReplaced): // the old file is still usable
-			c.compactAt = c.size + checkpointCompactBytes
+			c.compactAt = c.size + compactBytes
 			c.log.Warn("compacting the checkpoint file failed; will retry", zap.String("file", c.path), zap.Error(err))
 		case err != nil:
 			c.replaced = true
@@ -275,7 +289,7 @@ func (c *Checkpoints) writeLocked(b []byte) error {
 
 // syncLocked waits until write number upTo is durable. The first waiter runs the fsync for all
 // earlier writes and releases the lock meanwhile.
-func (c *Checkpoints) syncLocked(upTo uint64) error {
+func (c *Store) syncLocked(upTo uint64) error {
 	for c.synced < upTo {
 		if c.failed != nil {
 			return c.failed
@@ -306,7 +320,7 @@ func (c *Checkpoints) syncLocked(upTo uint64) error {
 	return nil
 }
 
-func (c *Checkpoints) checkUsableLocked() error {
+func (c *Store) checkUsableLocked() error {
 	if c.failed != nil {
 		return c.failed
 	}
@@ -316,7 +330,7 @@ func (c *Checkpoints) checkUsableLocked() error {
 	return nil
 }
 
-func (c *Checkpoints) failLocked(verb string, err error) error {
+func (c *Store) failLocked(verb string, err error) error {
 	if c.failed == nil {
 		c.failed = fmt.Errorf("%s checkpoint file %s: %w: %w", verb, c.path, messages.ErrStorage, err)
 	}
@@ -325,12 +339,12 @@ func (c *Checkpoints) failLocked(verb string, err error) error {
 
 // compactLocked rewrites the file with only the latest checkpoint of each partition. It reads them
 // back from the file, so that they need not be kept in memory.
-func (c *Checkpoints) compactLocked() error {
+func (c *Store) compactLocked() error {
 	b, err := c.fs.ReadFile(c.path)
 	if err != nil {
 		return err
 	}
-	live, _, damaged, err := replayCheckpoints(b)
+	live, _, damaged, err := replay(b)
 	if damaged > 0 || int64(len(b)) < c.size {
 		// Leave the file as it is, so that the next start notices the damage.
 		return fmt.Errorf("%w; restart the node to repair it: %w", ErrDamaged, errNotReplaced)
@@ -350,15 +364,15 @@ func (c *Checkpoints) compactLocked() error {
 var errNotReplaced = errors.New("the existing file is unchanged")
 
 // rewriteLocked atomically replaces the file with one that contains only the checkpoints in live.
-func (c *Checkpoints) rewriteLocked(live map[messages.PartitionKey]Checkpoint) error {
-	b := checkpointHeader()
+func (c *Store) rewriteLocked(live map[messages.PartitionKey]Record) error {
+	b := header()
 	// Write the partition checkpoints first and the node's journal positions last. Loading ignores
 	// the positions that follow a corrupt record. A node that loses a partition's checkpoint thus
 	// also loses its positions, and cannot skip operations that the partition needs again.
 	for _, positions := range []bool{false, true} {
 		for _, cp := range live {
-			if isShardKey(cp.Key) == positions {
-				b = appendCheckpointRecord(b, checkpointPut, cp)
+			if journal.IsShardKey(cp.Key) == positions {
+				b = appendRecord(b, kindPut, cp)
 			}
 		}
 	}
@@ -375,7 +389,7 @@ func (c *Checkpoints) rewriteLocked(live map[messages.PartitionKey]Checkpoint) e
 	return c.reopenLocked()
 }
 
-func (c *Checkpoints) writeFile(name string, b []byte) error {
+func (c *Store) writeFile(name string, b []byte) error {
 	f, err := c.fs.OpenFile(name, true)
 	if err != nil {
 		return err
@@ -389,7 +403,7 @@ func (c *Checkpoints) writeFile(name string, b []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-func (c *Checkpoints) reopenLocked() error {
+func (c *Store) reopenLocked() error {
 	f, err := c.fs.OpenFile(c.path, false)
 	if err != nil {
 		return fmt.Errorf("open checkpoint file %s: %w", c.path, err)
@@ -399,12 +413,12 @@ func (c *Checkpoints) reopenLocked() error {
 		return errors.Join(fmt.Errorf("open checkpoint file %s: %w", c.path, err), f.Close())
 	}
 	c.file, c.size = f, size
-	c.compactAt = max(checkpointCompactBytes, 4*c.size)
+	c.compactAt = max(compactBytes, 4*c.size)
 	return nil
 }
 
 // Close syncs and closes the file. It is idempotent.
-func (c *Checkpoints) Close() error {
+func (c *Store) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
@@ -418,7 +432,7 @@ func (c *Checkpoints) Close() error {
 // Renew makes the file writable again after a disk failure. It rewrites the file with all
 // successful puts and without the failed ones. If the kernel has dropped unsynced pages, Renew
 // fails and only a restart helps. It does nothing on a healthy file.
-func (c *Checkpoints) Renew() error {
+func (c *Store) Renew() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.failed == nil || c.closed || c.syncing {
@@ -432,7 +446,7 @@ func (c *Checkpoints) Renew() error {
 	return nil
 }
 
-func (c *Checkpoints) renewLocked() error {
+func (c *Store) renewLocked() error {
 	b, err := c.fs.ReadFile(c.path)
 	if err != nil {
 		return err
@@ -443,7 +457,7 @@ func (c *Checkpoints) renewLocked() error {
 		}
 		b = withoutRanges(b[:c.size], c.failedPuts)
 	}
-	live, _, damaged, err := replayCheckpoints(b)
+	live, _, damaged, err := replay(b)
 	if err == nil && damaged > 0 {
 		err = fmt.Errorf("%w: %d records", ErrDamaged, damaged)
 	}
