@@ -12,7 +12,9 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -343,3 +345,30 @@ func (d *Description) sort() {
 
 // Names returns the mirror names, sorted.
 func (d *Description) Names() []string { return slices.Sorted(maps.Keys(d.Mirrors)) }
+
+// MirrorConfigs returns a mirror's settings, except passwords, which the cluster does not reveal.
+func (c *Client) MirrorConfigs(ctx context.Context, mirror string) (map[string]string, error) {
+	req := kmsg.NewPtrDescribeConfigsRequest()
+	req.Resources = []kmsg.DescribeConfigsRequestResource{{
+		ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: mirror, ConfigNames: config.Mirror().Names(),
+	}}
+	resp, err := req.RequestWith(ctx, c.kgo)
+	switch {
+	case err != nil:
+		err = fmt.Errorf("describe configs of %s: %w", mirror, err)
+	case len(resp.Resources) != 1:
+		err = fmt.Errorf("expected 1 result, got %d", len(resp.Resources))
+	default:
+		err = topLevelError(resp.Resources[0].ErrorCode, resp.Resources[0].ErrorMessage)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read settings of mirror %s: %w", mirror, err)
+	}
+	configs := map[string]string{}
+	for _, e := range resp.Resources[0].Configs {
+		if e.Value != nil && (*e.Value != "" || e.Source != kmsg.ConfigSourceDefaultConfig) {
+			configs[e.Name] = *e.Value
+		}
+	}
+	return configs, nil
+}

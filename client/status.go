@@ -1,6 +1,4 @@
-// Package status implements "kagami status". [Read] works out what each mirror and topic would lose
-// if its source failed now, and [Mirror.Print] says so in words. It changes nothing.
-package status
+package client
 
 import (
 	"context"
@@ -10,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"kagami/client"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -33,36 +30,37 @@ type Exposure struct {
 	Partitions int   `json:"partitions"`
 }
 
-// Topic is the status of one mirror topic.
-type Topic struct {
+// TopicStatus is the status of one mirror topic.
+type TopicStatus struct {
 	Name string `json:"topic"`
 	Exposure
 }
 
-// Mirror is the status of the selected topics of one mirror.
-type Mirror struct {
+// MirrorStatus is the status of the selected topics of one mirror.
+type MirrorStatus struct {
 	Name   string `json:"mirror"`
 	Source string `json:"source"` // the source's bootstrap.servers
 	Exposure
 	OffsetsAgeMillis int64 `json:"groupOffsetsAgeMs"` // time since group offsets were last copied, or -1
 	// Findings are the risks and notes that concern the selected topics or the whole mirror.
 	Findings []protection.Finding `json:"findings"`
-	Topics   []Topic              `json:"topics"` // sorted by name
+	Topics   []TopicStatus        `json:"topics"` // sorted by name
 	// OtherTopics counts the mirror's topics that were not selected. The status says nothing about them.
 	OtherTopics int `json:"otherTopics,omitempty"`
 	// DiskWarnings describes the disks of this cluster that have reached a reserve.
 	DiskWarnings []string `json:"diskWarnings,omitempty"`
 
-	// Handback describes a running handback in one sentence. [Read] leaves it empty.
+	// Handback describes a running handback in one sentence. [Client.Status] leaves it empty.
 	Handback string `json:"handback,omitempty"`
 
-	SourceClusterID string                      `json:"sourceClusterId"`
-	Details         []client.DescribedPartition `json:"-"` // sorted by topic and partition
+	SourceClusterID string               `json:"sourceClusterId"`
+	Details         []DescribedPartition `json:"-"` // sorted by topic and partition
 }
 
-// Read returns the status of the named mirror, or of all mirrors if name is empty. The status
-// includes only the topics that match the patterns in topics.
-func Read(ctx context.Context, c *client.Client, name string, topics *messages.Patterns) ([]Mirror, error) {
+// Status works out what the named mirror, or each mirror if name is empty, would lose if its source
+// failed now. It includes only the topics that match the patterns in topics; see
+// [messages.CompilePatterns]. It fails with [ErrNoMirrors] if there is no mirror.
+func (c *Client) Status(ctx context.Context, name string, topics *messages.Patterns) ([]MirrorStatus, error) {
 	listed, err := c.ListClusterMirrors(ctx)
 	if err != nil {
 		return nil, err
@@ -79,11 +77,11 @@ func Read(ctx context.Context, c *client.Client, name string, topics *messages.P
 	case name != "":
 		names = []string{name}
 	}
-	d, err := c.DescribeClusterMirrors(ctx, names, client.DescribeOptions{IncludeStarting: true})
+	d, err := c.DescribeClusterMirrors(ctx, names, DescribeOptions{IncludeStarting: true})
 	if err != nil {
 		return nil, err
 	}
-	var out []Mirror
+	var out []MirrorStatus
 	for _, l := range listed {
 		if m := d.Mirrors[l.Name]; m != nil && m.Err != nil {
 			return nil, fmt.Errorf("describe mirror %s: %w", l.Name, m.Err)
@@ -104,29 +102,13 @@ func Read(ctx context.Context, c *client.Client, name string, topics *messages.P
 	return out, nil
 }
 
-// WithDiskWarnings adds the cluster's disks that have reached a reserve to err, which they may explain.
-// It spends up to a second on that, even if ctx has ended. The nodes report their disks along with a
-// mirror, so it returns err unchanged if the user may describe none.
-func WithDiskWarnings(ctx context.Context, c *client.Client, err error) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
-	defer cancel()
-	if d, failed := c.DescribeClusterMirrors(ctx, nil, client.DescribeOptions{}); failed == nil {
-		for _, m := range d.Mirrors {
-			if len(m.DiskWarnings) > 0 {
-				return fmt.Errorf("%w; %s", err, OneLine(strings.Join(m.DiskWarnings, "; ")))
-			}
-		}
-	}
-	return err
-}
-
 // UnusedPattern returns one of the patterns that matches no topic of the mirrors, or "" if each
 // pattern matches a topic. Such a pattern is a typo, or names a topic that is not mirrored.
-func UnusedPattern(mirrors []Mirror, topics *messages.Patterns) string {
+func UnusedPattern(mirrors []MirrorStatus, topics *messages.Patterns) string {
 	for _, item := range topics.Items() {
 		one, _ := messages.CompilePatterns([]string{item}) // compiled before, as part of topics
-		if !slices.ContainsFunc(mirrors, func(m Mirror) bool {
-			return slices.ContainsFunc(m.Topics, func(t Topic) bool { return one.Match(t.Name) })
+		if !slices.ContainsFunc(mirrors, func(m MirrorStatus) bool {
+			return slices.ContainsFunc(m.Topics, func(t TopicStatus) bool { return one.Match(t.Name) })
 		}) {
 			return item
 		}
@@ -134,8 +116,8 @@ func UnusedPattern(mirrors []Mirror, topics *messages.Patterns) string {
 	return ""
 }
 
-func summarize(l client.ListedMirror, d *client.DescribedMirror, topics *messages.Patterns) Mirror {
-	m := Mirror{Name: l.Name, Source: l.SourceBootstrap, SourceClusterID: l.SourceClusterID, OffsetsAgeMillis: -1, DiskWarnings: d.DiskWarnings, Topics: []Topic{}, Findings: []protection.Finding{}}
+func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) MirrorStatus {
+	m := MirrorStatus{Name: l.Name, Source: l.SourceBootstrap, SourceClusterID: l.SourceClusterID, OffsetsAgeMillis: -1, DiskWarnings: d.DiskWarnings, Topics: []TopicStatus{}, Findings: []protection.Finding{}}
 	report := d.Report
 	if !slices.Contains(topics.Items(), ".*") { // a selection drops the risks whose topics are hidden from the user
 		report = report.Select(topics.Match)
@@ -162,7 +144,7 @@ func summarize(l client.ListedMirror, d *client.DescribedMirror, topics *message
 			}
 			total.Merge(sum)
 			sum.AddTopic(report, partitions[0].Topic)
-			m.Topics, m.Details = append(m.Topics, Topic{partitions[0].Topic, exposure(sum, lag)}), append(m.Details, partitions...)
+			m.Topics, m.Details = append(m.Topics, TopicStatus{partitions[0].Topic, exposure(sum, lag)}), append(m.Details, partitions...)
 			lastKnownLag += lag
 		}
 		rest = rest[n:]

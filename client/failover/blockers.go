@@ -13,7 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"kagami/client"
-	"kagami/cmd/internal/status"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/internal/protection"
@@ -81,7 +80,7 @@ func (a *activity) observe(state sourceState, now time.Time, quiet time.Duration
 // findBlockers reads the source's state and describes everything that stopping the mirror now would
 // lose or interrupt. Active producers and consumers are listed first, because the operator has to
 // stop them.
-func (s *switchover) findBlockers(ctx context.Context, m status.Mirror, watch *activity) (sourceState, []string, error) {
+func (s *switchover) findBlockers(ctx context.Context, m client.MirrorStatus, watch *activity) (sourceState, []string, error) {
 	state, err := s.readSource(ctx, mirroredTopics(m))
 	if err != nil {
 		return state, nil, err
@@ -90,7 +89,7 @@ func (s *switchover) findBlockers(ctx context.Context, m status.Mirror, watch *a
 	for _, group := range state.active {
 		blockers = append(blockers, "group "+group+" has members on the source")
 	}
-	blockers = append(blockers, watch.observe(state, s.Clock.Now(), s.quiet)...)
+	blockers = append(blockers, watch.observe(state, s.clock.Now(), s.quiet)...)
 	for _, group := range state.inTxn {
 		blockers = append(blockers, "an open transaction has offsets of group "+group)
 	}
@@ -137,7 +136,7 @@ func (s *switchover) findBlockers(ctx context.Context, m status.Mirror, watch *a
 
 // checkISRs describes the source partitions of m that may hide acknowledged records above their high
 // watermark. If the operator accepts that, it returns their topics instead.
-func (s *switchover) checkISRs(ctx context.Context, m status.Mirror) (blockers []string, waived map[string]bool, _ error) {
+func (s *switchover) checkISRs(ctx context.Context, m client.MirrorStatus) (blockers []string, waived map[string]bool, _ error) {
 	shortfalls, err := fetch.ReadISRShortfalls(ctx, s.src, append([]string{}, mirroredTopics(m)...)) // nil would read all topics
 	if err != nil {
 		return nil, nil, fmt.Errorf("read the source's ISRs: %w", err)
@@ -154,7 +153,7 @@ func (s *switchover) checkISRs(ctx context.Context, m status.Mirror) (blockers [
 
 // coveredSince reports whether the window of every mirrored partition of m is at most idle. The
 // switchover's own reads may come from a broker with stale metadata, but the mirror's rounds ask several.
-func coveredSince(m status.Mirror, idle time.Duration) bool {
+func coveredSince(m client.MirrorStatus, idle time.Duration) bool {
 	return !slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
 		return p.State == messages.StateMirroring.String() && (p.Protection.RPO < 0 || p.Protection.RPO > idle)
 	})
@@ -162,7 +161,7 @@ func coveredSince(m status.Mirror, idle time.Duration) bool {
 
 // findUndiscovered returns the source topics that match both the mirror's and the switchover's
 // topic patterns, but that the mirror has not started to copy yet.
-func (s *switchover) findUndiscovered(ctx context.Context, m status.Mirror) (found []string, _ error) {
+func (s *switchover) findUndiscovered(ctx context.Context, m client.MirrorStatus) (found []string, _ error) {
 	selector, err := messages.EffectiveTopicPatterns(s.configs).Compile()
 	if err != nil {
 		return nil, err
@@ -211,7 +210,7 @@ func (s *switchover) compareGroupOffsets(ctx context.Context, source sourceState
 
 // readSource reads the offsets and groups of the sorted topics from the source.
 func (s *switchover) readSource(ctx context.Context, topics []string) (state sourceState, err error) {
-	if state.topics, state.readAt = topics, s.Clock.Now(); len(topics) == 0 {
+	if state.topics, state.readAt = topics, s.clock.Now(); len(topics) == 0 {
 		return state, nil
 	}
 	src := kadm.NewClient(s.src)

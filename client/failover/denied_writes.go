@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/escape"
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -59,12 +60,9 @@ func (op *operation) reviewACLs(ctx context.Context, r *Report) *Report {
 			if copied && blocks && len(a.CoveredIn(topics)) > 0 {
 				r.Denials = append(r.Denials, Denial{ACL: a.String(), RemoveArgs: fmt.Sprintf(
 					"--remove --force --deny-principal %s --deny-host %s --operation %s --topic %s --resource-pattern-type %s",
-					ShellQuote(a.Principal), ShellQuote(a.Host), a.Operation, ShellQuote(a.Name), strings.ToLower(a.Pattern.String()))})
+					escape.Shell(a.Principal), escape.Shell(a.Host), a.Operation, escape.Shell(a.Name), strings.ToLower(a.Pattern.String()))})
 			}
 		}
 	}
 	return r
 }
-
-// ShellQuote quotes text as one word for a POSIX shell.
-func ShellQuote(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }

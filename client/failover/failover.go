@@ -1,8 +1,10 @@
 // Package failover makes mirror topics writable. [Failover] does so at once and needs no source.
-// [Switchover] first makes sure that the copy is complete.
+// [Switchover] first makes sure that the copy is complete. They are what the commands kagami failover
+// and kagami switchover run.
 //
 // Both keep no state of their own. They read everything from the clusters, so an interrupted run
-// can be repeated. Both wait until their context ends.
+// can be repeated. Both wait until their context ends, so give it a deadline. They print nothing:
+// see [Options.Progress], [Report] and [Error]. Package client has examples of both.
 package failover
 
 import (
@@ -10,15 +12,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"kagami/client"
-	"kagami/cmd/internal/progress"
-	"kagami/cmd/internal/status"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/protection"
@@ -31,14 +30,40 @@ const pollInterval = 250 * time.Millisecond
 // Options configures [Failover] and [Switchover].
 type Options struct {
 	Mirror string   // may be empty if the cluster has exactly one mirror
-	Topics []string // patterns that select the mirror's topics
+	Topics []string // names or patterns that select the mirror's topics, such as ".*"; required
 	// Latest selects the newest known group offsets, instead of those whose results have been copied.
 	Latest bool
-	// Confirm is called before anything is changed. An error cancels the operation.
-	Confirm func(question string) error
-	Log     io.Writer // receives the preview and the progress
-	Clock   clock.Clock
+	// Confirm, if not nil, is called before anything is changed. An error cancels the operation and is
+	// returned as it is.
+	Confirm func(Plan) error
+	// Progress, if not nil, receives events in the caller's goroutine. It must not block.
+	Progress func(Event)
 }
+
+// Plan is what an operation is about to do.
+type Plan struct {
+	Status      client.MirrorStatus // of the selected topics, with the expected loss
+	Topics      []string            // the topics that will be moved
+	FenceSource bool                // the source will be made to reject writes to them
+}
+
+// Event reports progress. Each kind except Notice repeats several times a second while its wait lasts.
+type Event struct {
+	Kind      EventKind
+	Text      string // one line for an operator
+	Remaining int64  // records for Copying, partitions for Stopping, and otherwise -1
+}
+
+// EventKind says what an [Event] reports.
+type EventKind int
+
+// The kinds of events.
+const (
+	Notice   EventKind = iota + 1 // a step has completed, or a check had to be skipped
+	Copying                       // a switchover waits for the mirror to catch up
+	Blocked                       // a switchover waits for something else, such as a client of the source
+	Stopping                      // the stop is requested, but not all partitions are writable yet
+)
 
 // Report describes the topics after they have become writable.
 type Report struct {
@@ -76,44 +101,40 @@ type operation struct {
 	Options
 	dst      *client.Client
 	patterns *messages.Patterns
-	meter    *progress.Meter
+	clock    clock.Clock
 }
 
 // begin resolves the mirror's name and reads its status. It fails if no topic is selected.
-func begin(ctx context.Context, dst *client.Client, o Options) (*operation, status.Mirror, error) {
+func begin(ctx context.Context, dst *client.Client, o Options) (*operation, client.MirrorStatus, error) {
 	patterns, err := messages.CompilePatterns(o.Topics)
 	if err != nil {
-		return nil, status.Mirror{}, err
+		return nil, client.MirrorStatus{}, err
 	}
 	m, err := readMirror(ctx, dst, o.Mirror, patterns)
 	if err != nil {
 		return nil, m, err
 	}
-	if unused := status.UnusedPattern([]status.Mirror{m}, patterns); unused != "" || len(m.Topics) == 0 {
-		return nil, m, fmt.Errorf("mirror %s has no topic that matches %q, so nothing was changed", m.Name, unused)
+	if unused := client.UnusedPattern([]client.MirrorStatus{m}, patterns); unused != "" || len(m.Topics) == 0 {
+		return nil, m, newError(ErrNoTopics, nil, "mirror %s has no topic that matches %q, so nothing was changed", m.Name, unused)
 	}
-	o.Mirror = m.Name
-	return &operation{Options: o, dst: dst, patterns: patterns, meter: progress.New(o.Log)}, m, nil
+	if o.Mirror = m.Name; o.Confirm == nil {
+		o.Confirm = func(Plan) error { return nil }
+	}
+	if o.Progress == nil {
+		o.Progress = func(Event) {}
+	}
+	return &operation{Options: o, dst: dst, patterns: patterns, clock: clock.Wall{}}, m, nil
 }
 
-// Failover shows the expected loss, asks for confirmation, stops mirroring and waits until the
-// topics are writable.
+// Failover stops mirroring and waits until the topics are writable. Records that have not been copied
+// are lost. Its errors include [ErrNoTopics], [ErrStopPending] and [ErrMovedAway].
 func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, error) {
 	op, m, err := begin(ctx, dst, o)
 	if err != nil {
 		return nil, err
 	}
-	defer op.meter.Clear()
 	if topics := mirroredTopics(m); len(topics) > 0 {
-		if err := m.Print(o.Log); err != nil {
-			return nil, err
-		}
-		op.logf("")
-		op.showOffsetChoices(m)
-		if m.Lag >= 0 && m.Status != protection.AtRisk {
-			op.logf("The source responded a moment ago. If it is still up, kagami switchover moves the topics without loss.")
-		}
-		if err := o.Confirm(fmt.Sprintf("Stop mirroring %d topic(s) and make them writable here?", len(topics))); err != nil {
+		if err := op.Confirm(Plan{Status: m, Topics: topics}); err != nil {
 			return nil, err
 		}
 	}
@@ -128,31 +149,16 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	// Report topics that stay read-only because a switchover has moved them to another cluster.
 	// This is checked after the stop, so that such a topic cannot delay the failover of the others.
 	if fenced, _ := op.findMovedAway(ctx, m); len(fenced) > 0 {
-		return nil, fmt.Errorf("mirroring has stopped, but not all topics are writable:%s", bulletList(fenced))
+		return nil, newError(ErrMovedAway, fenced, "mirroring has stopped, but not all topics are writable:%s", bulletList(fenced))
 	}
 	report := op.reviewACLs(ctx, newReport(after, results))
 	report.addUnknowns(m)
 	return report, nil
 }
 
-// showOffsetChoices prints the two sets of group offsets that a failover can use, if they differ.
-func (op *operation) showOffsetChoices(m status.Mirror) {
-	newer, differ := protection.Find(m.Findings, protection.KindNewerOffsets)
-	if !differ {
-		return
-	}
-	inEffect, chosen := "The offsets whose results were copied", map[bool]string{op.Latest: " (chosen)"}
-	if !newer.Since.IsZero() {
-		inEffect += ", as of " + newer.Since.UTC().Format(time.RFC3339)
-	}
-	op.logf("Consumers can continue from two sets of group offsets:")
-	op.logf("  without --latest: %s. They repeat more work and skip none.%s", inEffect, chosen[false])
-	op.logf("  with --latest:    The newest known offsets. They skip the work whose results were not copied.%s\n", chosen[true])
-}
-
 // findMovedAway describes the topics of m that have failed over, but reject writes because a later
 // switchover moved them to another cluster.
-func (op *operation) findMovedAway(ctx context.Context, m status.Mirror) (found []string, _ error) {
+func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (found []string, _ error) {
 	var stopped []string
 	for _, t := range m.Topics {
 		if t.Status == protection.FailedOver {
@@ -173,7 +179,7 @@ func (op *operation) findMovedAway(ctx context.Context, m status.Mirror) (found 
 }
 
 // mirroredTopics returns the topics of m for which no stop has been requested.
-func mirroredTopics(m status.Mirror) (names []string) {
+func mirroredTopics(m client.MirrorStatus) (names []string) {
 	for _, t := range m.Topics {
 		if t.Status != protection.FailedOver {
 			names = append(names, t.Name)
@@ -182,7 +188,7 @@ func mirroredTopics(m status.Mirror) (names []string) {
 	return names
 }
 
-func topicNames(m status.Mirror) (names []string) {
+func topicNames(m client.MirrorStatus) (names []string) {
 	for _, t := range m.Topics {
 		names = append(names, t.Name)
 	}
@@ -190,31 +196,33 @@ func topicNames(m status.Mirror) (names []string) {
 }
 
 func (op *operation) logf(format string, args ...any) {
-	op.meter.Clear()
-	_, _ = fmt.Fprintf(op.Log, format+"\n", args...)
+	op.Progress(Event{Notice, fmt.Sprintf(format, args...), -1})
 }
 
-func (op *operation) readStatus(ctx context.Context) (status.Mirror, error) {
+func (op *operation) readStatus(ctx context.Context) (client.MirrorStatus, error) {
 	return readMirror(ctx, op.dst, op.Mirror, op.patterns)
 }
 
 // requestStop asks the destination to stop mirroring the topics of m. The request includes
 // op.Topics, so that new source topics that match those patterns are not mirrored either.
-func (op *operation) requestStop(ctx context.Context, m status.Mirror) (client.TopicResults, error) {
+func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus) (client.TopicResults, error) {
 	stop := op.dst.StopMirrorTopics
 	if op.Latest {
 		stop = op.dst.StopMirrorTopicsAtLatest
 	}
 	results, err := stop(ctx, op.Mirror, topicNames(m), op.Topics...)
 	if err = errors.Join(err, results.Err()); err != nil {
-		return results, fmt.Errorf("stop mirroring: %w%s", err, bulletList(m.DiskWarnings))
+		err = fmt.Errorf("stop mirroring: %w%s", err, bulletList(m.DiskWarnings))
 	}
-	return results, nil
+	if err != nil && !isPermanent(err) {
+		err = newError(ErrStopPending, m.DiskWarnings, "%w", err)
+	}
+	return results, err
 }
 
 // awaitWritable polls until all selected partitions are STOPPED, and returns their status. before is
 // the status from before the stop.
-func (op *operation) awaitWritable(ctx context.Context, before status.Mirror) (status.Mirror, error) {
+func (op *operation) awaitWritable(ctx context.Context, before client.MirrorStatus) (client.MirrorStatus, error) {
 	var pending []string
 	for {
 		m, err := op.readStatus(ctx)
@@ -223,21 +231,20 @@ func (op *operation) awaitWritable(ctx context.Context, before status.Mirror) (s
 			pending = []string{err.Error()} // a node may be restarting, so keep polling
 		case err == nil:
 			if pending = notWritable(before, m); len(pending) == 0 {
-				op.meter.Clear()
 				return m, nil
 			}
-			op.meter.Show("Waiting until the partitions are writable", int64(len(pending)), "partitions")
+			op.Progress(Event{Stopping, "Waiting until the partitions are writable", int64(len(pending))})
 			pending = slices.Concat(m.DiskWarnings, pending)
 		}
-		if op.Clock.Sleep(ctx, pollInterval) != nil {
-			return m, fmt.Errorf("%w; the stop continues on the cluster, so repeat the command to keep waiting. Not yet writable:%s", context.Cause(ctx), bulletList(pending))
+		if op.clock.Sleep(ctx, pollInterval) != nil {
+			return m, newError(ErrStopPending, pending, "%w; the stop continues on the cluster, so repeat the command to keep waiting. Not yet writable:%s", context.Cause(ctx), bulletList(pending))
 		}
 	}
 }
 
 // notWritable describes each partition that is not STOPPED in the current status (now), and each
 // topic that was in the earlier status (before) but is missing from the current one.
-func notWritable(before, now status.Mirror) (pending []string) {
+func notWritable(before, now client.MirrorStatus) (pending []string) {
 	for _, p := range now.Details {
 		if p.State != messages.StateStopped.String() {
 			pending = append(pending, describeState(p))
@@ -259,21 +266,8 @@ func describeState(p client.DescribedPartition) string {
 	return strings.TrimSuffix(fmt.Sprintf("%s-%d is %s: %s", p.Topic, p.Partition, p.State, p.ErrorText), ": ")
 }
 
-// bulletList formats up to 20 items as indented lines, each preceded by a line break.
-func bulletList(items []string) string {
-	const shownMax = 20
-	var b strings.Builder
-	for _, item := range items[:min(len(items), shownMax)] {
-		b.WriteString("\n  " + status.OneLine(item))
-	}
-	if len(items) > shownMax {
-		fmt.Fprintf(&b, "\n  and %d more", len(items)-shownMax)
-	}
-	return b.String()
-}
-
 // newReport summarizes the STOPPED partitions of m and the response to the stop request.
-func newReport(m status.Mirror, results client.TopicResults) *Report {
+func newReport(m client.MirrorStatus, results client.TopicResults) *Report {
 	offsetsAge := map[string]time.Duration{}
 	for _, r := range results {
 		if r.Offsets != nil && r.Offsets.Age >= 0 {
@@ -300,7 +294,7 @@ func newReport(m status.Mirror, results client.TopicResults) *Report {
 }
 
 // addUnknowns adds the losses that the status before the stop could not bound.
-func (r *Report) addUnknowns(before status.Mirror) {
+func (r *Report) addUnknowns(before client.MirrorStatus) {
 	unbounded := map[string]bool{}
 	for _, t := range before.Topics {
 		unbounded[t.Name] = t.Status != protection.FailedOver && t.RPOMillis < 0

@@ -19,8 +19,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
-	"kagami/cmd/internal/deadline"
-	"kagami/cmd/internal/status"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -97,7 +95,7 @@ func (s *switchover) setFence(ctx context.Context, topics []string) (added int, 
 	topics = slices.DeleteFunc(slices.Clone(topics), func(topic string) bool { return reversed[topic] || fences[topic] != "" })
 	// Wait for the response even after a timeout or an interrupt. An abandoned request could set the
 	// fence after liftFence has looked for it.
-	defer deadline.Pause(ctx)()
+	defer s.overtime()()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), fenceTimeout)
 	defer cancel()
 	if err := s.alterFence(ctx, topics, kadm.AlterConfig{Op: kadm.SetConfig, Name: config.MirrorWriteFence, Value: new(s.fenceValue())}); err != nil {
@@ -116,7 +114,7 @@ func (s *switchover) liftFence(ctx context.Context) error {
 	if !s.canFence {
 		return nil
 	}
-	defer deadline.Pause(ctx)() // a fence that stays is an outage, so this may exceed the command's deadline
+	defer s.overtime()()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), liftTimeout)
 	defer cancel()
 	lookupCtx, cancelLookup := context.WithTimeout(ctx, liftTimeout/3)
@@ -202,7 +200,7 @@ func (s *switchover) readReversed(ctx context.Context) (topics map[string]bool, 
 
 // startReverse makes the source mirror the topics of m from this cluster, and returns the name of
 // that mirror. If the source has no mirror of this cluster, one is created with the given settings.
-func (s *switchover) startReverse(ctx context.Context, m status.Mirror, settings map[string]string) (string, error) {
+func (s *switchover) startReverse(ctx context.Context, m client.MirrorStatus, settings map[string]string) (string, error) {
 	reversed, name, err := s.readReversed(ctx)
 	if err != nil {
 		return "", err

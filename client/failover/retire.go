@@ -8,14 +8,13 @@ import (
 	"slices"
 
 	"kagami/client"
-	"kagami/cmd/internal/status"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
 
 // Retire makes the topics that match o.Topics no longer count against the mirror's protection, and
 // returns their names. It affects only topics that are stopped, deleted on the source or not mirrored,
-// and fails if there is none. Of the options, it uses Mirror and Topics.
+// and fails with [ErrNoTopics] if there is none. Of the options, it uses Mirror and Topics.
 func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error) {
 	patterns, err := messages.CompilePatterns(o.Topics)
 	if err != nil {
@@ -39,7 +38,7 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 		}
 	}
 	if len(copies)+len(others) == 0 {
-		return nil, fmt.Errorf("no topic of mirror %s that matches %q is stopped, deleted on the source or left out, so nothing was changed; to stop a topic, use kagami switchover or kagami failover", m.Name, messages.FormatList(o.Topics))
+		return nil, newError(ErrNoTopics, nil, "no topic of mirror %s that matches %q is stopped, deleted on the source or left out, so nothing was changed; to stop a topic, use kagami switchover or kagami failover", m.Name, messages.FormatList(o.Topics))
 	}
 	for _, topic := range others {
 		excludes = append(excludes, regexp.QuoteMeta(topic))
@@ -52,13 +51,13 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 }
 
 // readMirror returns the status of the named mirror, or of the only one if name is empty.
-func readMirror(ctx context.Context, dst *client.Client, name string, patterns *messages.Patterns) (status.Mirror, error) {
-	mirrors, err := status.Read(ctx, dst, name, patterns)
+func readMirror(ctx context.Context, dst *client.Client, name string, patterns *messages.Patterns) (client.MirrorStatus, error) {
+	mirrors, err := dst.Status(ctx, name, patterns)
 	if err != nil {
-		return status.Mirror{}, err
+		return client.MirrorStatus{}, err
 	}
 	if len(mirrors) > 1 {
-		return status.Mirror{}, fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror", len(mirrors), mirrors[0].Name)
+		return client.MirrorStatus{}, fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror", len(mirrors), mirrors[0].Name)
 	}
 	return mirrors[0], nil
 }

@@ -11,10 +11,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"go.uber.org/zap"
 
 	"kagami/client"
-	"kagami/cmd/internal/kafkacli"
-	"kagami/cmd/internal/status"
+	"kagami/fetch"
+	"kagami/internal/escape"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -22,9 +23,15 @@ import (
 // SwitchoverOptions configures [Switchover].
 type SwitchoverOptions struct {
 	Options
-	SourceConfig string // optional properties file that overrides the mirror's source settings
+	// ConnectSource returns a client for the source, which Switchover closes. It is given the mirror's
+	// settings without passwords, which the cluster does not reveal. If it is nil, those settings are used.
+	ConnectSource func(ctx context.Context, mirror string, configs map[string]string) (*kgo.Client, error)
+	// Overtime, if not nil, is called before the write fence is set or lifted, and its result afterwards.
+	// Those requests continue for up to 30 s after the context has ended, and the process should not exit
+	// meanwhile: a fence that stays is an outage.
+	Overtime func() (end func())
 	// Quiet is how long the source's end offsets and group offsets must stay unchanged before its
-	// clients count as stopped.
+	// clients count as stopped. The command uses 5 s.
 	Quiet time.Duration
 	// AllowUnderMinISR moves topics even if their ISR on the source is below min.insync.replicas, which
 	// may lose records that were acknowledged with acks=1.
@@ -39,6 +46,7 @@ type switchover struct {
 	*operation
 	quiet            time.Duration
 	allowUnderMinISR bool
+	overtime         func() (end func())
 	src              *kgo.Client
 	configs          map[string]string // the mirror's settings
 	clusterID        string            // of the destination
@@ -51,26 +59,36 @@ type switchover struct {
 // before the stop, it lifts the fence and the mirror keeps running.
 //
 // Switchover returns both a report and an error if the topics are writable but a later step failed,
-// such as the check that the source accepted no late write.
+// such as the check that the source accepted no late write. Its errors include [ErrNoTopics],
+// [ErrWouldLose], [ErrNotDrained], [ErrStopPending] and [ErrSourceInUse].
 func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*Report, error) {
 	op, m, err := begin(ctx, dst, o.Options)
 	if err != nil {
 		return nil, err
 	}
-	defer op.meter.Clear()
-	s := &switchover{operation: op, quiet: o.Quiet, allowUnderMinISR: o.AllowUnderMinISR}
-	if s.configs, err = kafkacli.MirrorConfigs(ctx, dst.Kgo(), m.Name); err != nil {
+	s := &switchover{operation: op, quiet: o.Quiet, allowUnderMinISR: o.AllowUnderMinISR, overtime: o.Overtime}
+	if s.overtime == nil {
+		s.overtime = func() func() { return func() {} }
+	}
+	if o.ConnectSource == nil {
+		o.ConnectSource = connectSource
+	}
+	if s.configs, err = dst.MirrorConfigs(ctx, m.Name); err != nil {
 		return nil, err
 	}
-	if s.src, err = kafkacli.ConnectSource(ctx, m.Name, s.configs, o.SourceConfig); err != nil {
+	if s.src, err = o.ConnectSource(ctx, m.Name, s.configs); err != nil {
 		return nil, err
 	}
 	defer s.src.Close()
 	if err := s.preflight(ctx, m, o.Reverse != nil); err != nil {
 		return nil, err
 	}
-	if question := s.question(m); question != "" {
-		if err := o.Confirm(question); err != nil {
+	plan := Plan{Status: m, Topics: mirroredTopics(m), FenceSource: s.canFence}
+	if s.canFence { // the source is fenced even for topics that have already failed over
+		plan.Topics = topicNames(m)
+	}
+	if len(plan.Topics) > 0 {
+		if err := s.Confirm(plan); err != nil {
 			return nil, err
 		}
 	}
@@ -97,22 +115,17 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	return report, s.finish(ctx, m, idle, o.Reverse, report)
 }
 
-// question returns the confirmation prompt, or "" if the switchover will change nothing. With a
-// Kagami source there is always a prompt, because writes to the source are blocked even for topics
-// that have already failed over.
-func (s *switchover) question(m status.Mirror) string {
-	if s.canFence {
-		return fmt.Sprintf("Block writes to %d topic(s) on %s and move them here?", len(m.Topics), m.Source)
+func connectSource(_ context.Context, mirror string, configs map[string]string) (*kgo.Client, error) {
+	cfg, err := fetch.ParseConfig(configs)
+	if err != nil {
+		return nil, fmt.Errorf("settings of mirror %s: %w (the cluster does not reveal passwords: set ConnectSource)", mirror, err)
 	}
-	if topics := mirroredTopics(m); len(topics) > 0 {
-		return fmt.Sprintf("Move %d topic(s) here from %s once their clients have stopped?", len(topics), m.Source)
-	}
-	return ""
+	return fetch.NewClient(cfg, "kagami-admin", zap.NewNop())
 }
 
 // preflight identifies both clusters. It returns an error for problems that waiting cannot solve,
 // such as a paused partition.
-func (s *switchover) preflight(ctx context.Context, m status.Mirror, reverse bool) error {
+func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus, reverse bool) error {
 	here, err := kadm.NewClient(s.dst.Kgo()).BrokerMetadata(ctx)
 	if err != nil {
 		return fmt.Errorf("read cluster metadata: %w", err)
@@ -162,7 +175,7 @@ func (s *switchover) preflight(ctx context.Context, m status.Mirror, reverse boo
 		}
 	}
 	if len(problems) > 0 {
-		return fmt.Errorf("cannot switch over without loss, so nothing was changed:%s", bulletList(problems))
+		return newError(ErrWouldLose, problems, "cannot switch over without loss, so nothing was changed:%s", bulletList(problems))
 	}
 	// ListGroups silently omits the groups that the user may not describe. Request the offsets of a
 	// made-up group to find out whether the user may describe all groups.
@@ -174,11 +187,11 @@ func (s *switchover) preflight(ctx context.Context, m status.Mirror, reverse boo
 
 // drain waits until the source is idle and the destination has all of its records and group
 // offsets. If the source is a Kagami cluster, drain also makes it reject writes to the topics.
-func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceState, _ error) {
+func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sourceState, _ error) {
 	var blockers []string
 	var watch activity
 	for {
-		readAt := s.Clock.Now()
+		readAt := s.clock.Now()
 		now, err := s.readStatus(ctx)
 		var found []string
 		var waived map[string]bool
@@ -219,23 +232,24 @@ func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceSta
 			return m, idle, nil
 		}
 		s.showWait(m, blockers)
-		if s.Clock.Sleep(ctx, pollInterval) != nil {
-			return m, idle, fmt.Errorf("%w, and the mirror keeps running. Still waiting for:%s", context.Cause(ctx), bulletList(append(blockers, m.DiskWarnings...)))
+		if s.clock.Sleep(ctx, pollInterval) != nil {
+			blockers = append(blockers, m.DiskWarnings...)
+			return m, idle, newError(ErrNotDrained, blockers, "%w, and the mirror keeps running. Still waiting for:%s", context.Cause(ctx), bulletList(blockers))
 		}
 	}
 }
 
-func (s *switchover) showWait(m status.Mirror, blockers []string) {
+func (s *switchover) showWait(m client.MirrorStatus, blockers []string) {
 	if m.Status == protection.CatchingUp && m.Lag > 0 {
-		s.meter.Show("Copying the remaining records", m.Lag, "records")
+		s.Progress(Event{Copying, "Copying the remaining records", m.Lag})
 	} else {
-		s.meter.Show("Waiting: "+status.OneLine(blockers[0]), -1, "")
+		s.Progress(Event{Blocked, "Waiting: " + escape.OneLine(blockers[0]), -1})
 	}
 }
 
 // finish checks that the source did not change around the stop, and then starts the reverse mirror.
 // idle is the source's state before the stop, and is empty if an earlier run stopped the topics.
-func (s *switchover) finish(ctx context.Context, m status.Mirror, idle sourceState, reverse map[string]string, report *Report) error {
+func (s *switchover) finish(ctx context.Context, m client.MirrorStatus, idle sourceState, reverse map[string]string, report *Report) error {
 	if err := s.checkNothingLost(ctx, m, idle, report); err != nil {
 		return err
 	}
@@ -264,7 +278,7 @@ func (s *switchover) finish(ctx context.Context, m status.Mirror, idle sourceSta
 }
 
 // retire records that the topics have moved, so that they no longer count against the mirror's protection.
-func (s *switchover) retire(ctx context.Context, m status.Mirror) error {
+func (s *switchover) retire(ctx context.Context, m client.MirrorStatus) error {
 	results, err := s.dst.RetireMirrorTopics(ctx, m.Name, topicNames(m))
 	if err = errors.Join(err, results.Err()); err != nil {
 		return fmt.Errorf("the topics are writable, but are not recorded as moved; repeat the command: %w", err)
@@ -274,10 +288,10 @@ func (s *switchover) retire(ctx context.Context, m status.Mirror) error {
 
 // checkNothingLost fails if the source has records, topics or group offsets that the stopped copy
 // lacks. It stores the number of missing records in report.
-func (s *switchover) checkNothingLost(ctx context.Context, m status.Mirror, idle sourceState, report *Report) error {
+func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus, idle sourceState, report *Report) error {
 	// Pause so that all of the source's nodes learn of a new write fence, and so that the client's
 	// cached metadata expires.
-	_ = s.Clock.Sleep(ctx, pollInterval) // if ctx has ended, the next request fails
+	_ = s.clock.Sleep(ctx, pollInterval) // if ctx has ended, the next request fails
 	missing, err := s.readMissing(ctx, m)
 	if err != nil {
 		return fmt.Errorf("the topics are writable, but the check for late writes failed; repeat the command: %w", err)
@@ -298,7 +312,7 @@ func (s *switchover) checkNothingLost(ctx context.Context, m status.Mirror, idle
 		late = append(late, fmt.Sprintf("group %s committed offsets on the source too late, and will process records again", group))
 	}
 	if len(late) > 0 {
-		return fmt.Errorf("the topics are writable, but a client is still using the source:%s\n"+
+		return newError(ErrSourceInUse, late, "the topics are writable, but a client is still using the source:%s\n"+
 			"Stop that client. To copy its writes, start the topics again before anything is written here, and repeat the switchover", bulletList(late))
 	}
 	if err := cmp.Or(topicsErr, groupsErr); err != nil {
@@ -310,7 +324,7 @@ func (s *switchover) checkNothingLost(ctx context.Context, m status.Mirror, idle
 // findLateCommits returns the groups that have committed offsets on the source since the state idle
 // was read. If an earlier run stopped the topics, idle is empty. The result is then the groups
 // whose offsets on the destination are missing or lower than on the source.
-func (s *switchover) findLateCommits(ctx context.Context, m status.Mirror, idle sourceState) ([]string, error) {
+func (s *switchover) findLateCommits(ctx context.Context, m client.MirrorStatus, idle sourceState) ([]string, error) {
 	if idle.ends != nil {
 		now, err := s.readSource(ctx, idle.topics)
 		return slices.Compact(slices.Sorted(slices.Values(append(now.groupsChangedSince(idle), now.inTxn...)))), err
@@ -329,7 +343,7 @@ func (s *switchover) findLateCommits(ctx context.Context, m status.Mirror, idle 
 // readMissing returns, for each topic that has failed over, how many offsets the source has beyond
 // the mirrored ones. It omits topics with none, and topics that the source now mirrors from this
 // cluster, because those grow with the writes made here.
-func (s *switchover) readMissing(ctx context.Context, m status.Mirror) (map[string]int64, error) {
+func (s *switchover) readMissing(ctx context.Context, m client.MirrorStatus) (map[string]int64, error) {
 	mirroredEnds := map[string]map[int32]int64{}
 	for _, p := range m.Details {
 		if p.State != messages.StateStopped.String() {

@@ -13,6 +13,7 @@ import (
 	"kagami/client"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/internal/config"
+	"kagami/internal/escape"
 	"kagami/messages"
 )
 
@@ -112,9 +113,9 @@ func printFindings(w io.Writer, findings []client.Finding) {
 		if len(f.Nodes) < len(nodes) {
 			where = "node " + strings.ReplaceAll(strings.Trim(fmt.Sprint(f.Nodes), "[]"), " ", ", ") + ": "
 		}
-		printf(w, "%-8s %-12s %s%s\n", strings.ToUpper(string(f.Status)), f.Check, where, kafkacli.OneLine(f.Message))
+		printf(w, "%-8s %-12s %s%s\n", strings.ToUpper(string(f.Status)), f.Check, where, escape.OneLine(f.Message))
 		if f.Fix != "" {
-			printf(w, "%21s Fix: %s\n", "", kafkacli.OneLine(f.Fix))
+			printf(w, "%21s Fix: %s\n", "", escape.OneLine(f.Fix))
 		}
 	}
 	printf(w, "\n%d passed, %d warning(s), %d failed on %d node(s).\n", counts[messages.CheckOK], counts[messages.CheckWarning], counts[messages.CheckFailed], len(nodes))

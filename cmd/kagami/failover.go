@@ -11,13 +11,16 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
+	"kagami/client/failover"
 	"kagami/cmd/internal/deadline"
-	"kagami/cmd/internal/failover"
 	"kagami/cmd/internal/kafkacli"
+	"kagami/cmd/internal/progress"
 	"kagami/cmd/internal/status"
-	"kagami/internal/clock"
+	"kagami/internal/escape"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -32,11 +35,39 @@ Records that have not been copied are lost. If the source is healthy, use kagami
 	}
 	addTimeoutFlag(cmd, failoverTimeout)
 	latest := cmd.Flags().Bool("latest", false, "use the newest known group offsets, even if consumers then skip work whose results were not copied")
-	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, o failover.Options) (*failover.Report, error) {
+	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, o failover.Options, confirm func(string) error) (*failover.Report, error) {
 		o.Latest = *latest
+		o.Confirm = func(p failover.Plan) error {
+			if err := printPreview(cmd.ErrOrStderr(), p.Status, *latest); err != nil {
+				return err
+			}
+			return confirm(fmt.Sprintf("Stop mirroring %d topic(s) and make them writable here?", len(p.Topics)))
+		}
 		return failover.Failover(ctx, dst, o)
 	})
 	return cmd
+}
+
+// printPreview shows what a failover would lose, and the two sets of group offsets that it can use if
+// they differ.
+func printPreview(w io.Writer, m client.MirrorStatus, latest bool) error {
+	if err := status.Print(w, m); err != nil {
+		return err
+	}
+	printf(w, "\n")
+	if newer, differ := protection.Find(m.Findings, protection.KindNewerOffsets); differ {
+		inEffect, chosen := "The offsets whose results were copied", map[bool]string{latest: " (chosen)"}
+		if !newer.Since.IsZero() {
+			inEffect += ", as of " + newer.Since.UTC().Format(time.RFC3339)
+		}
+		printf(w, "Consumers can continue from two sets of group offsets:\n")
+		printf(w, "  without --latest: %s. They repeat more work and skip none.%s\n", inEffect, chosen[false])
+		printf(w, "  with --latest:    The newest known offsets. They skip the work whose results were not copied.%s\n\n", chosen[true])
+	}
+	if m.Lag >= 0 && m.Status != protection.AtRisk {
+		printf(w, "The source responded a moment ago. If it is still up, kagami switchover moves the topics without loss.\n")
+	}
+	return nil
 }
 
 func switchoverCommand() *cobra.Command {
@@ -51,12 +82,12 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 	}
 	var o failover.SwitchoverOptions
 	fs, timeout := cmd.Flags(), addTimeoutFlag(cmd, failoverTimeout)
-	fs.StringVar(&o.SourceConfig, "source-config", "", "properties `FILE` that overrides the mirror's source settings, e.g. to supply passwords")
+	sourceConfig := fs.String("source-config", "", "properties `FILE` that overrides the mirror's source settings, e.g. to supply passwords")
 	fs.DurationVar(&o.Quiet, "quiet-period", 5*time.Second, "how long the source must be idle before its clients count as stopped")
 	fs.BoolVar(&o.AllowUnderMinISR, "allow-under-min-isr", false, "do not wait for source partitions whose ISR is below min.insync.replicas; may lose acks=1 records")
 	reverse := fs.Bool("reverse", false, "afterwards, make the old source mirror this cluster; the source must be Kagami")
 	reverseConfig := fs.String("reverse-config", "", "properties `FILE` with the settings of a new reverse mirror, e.g. its credentials")
-	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, common failover.Options) (_ *failover.Report, err error) {
+	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, common failover.Options, confirm func(string) error) (_ *failover.Report, err error) {
 		switch o.Options = common; {
 		case o.Quiet < 0 || o.Quiet >= *timeout:
 			return nil, errors.New("--quiet-period must be between 0 and --timeout")
@@ -70,6 +101,17 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 			return nil, errors.New("--reverse with --command-config needs --reverse-config, which says how the old source authenticates to this cluster")
 		case *reverse:
 			o.Reverse = map[string]string{}
+		}
+		o.Overtime = func() func() { return deadline.Pause(ctx) }
+		o.ConnectSource = func(ctx context.Context, mirror string, configs map[string]string) (*kgo.Client, error) {
+			return kafkacli.ConnectSource(ctx, mirror, configs, *sourceConfig)
+		}
+		o.Confirm = func(p failover.Plan) error {
+			question := "Move %d topic(s) here from %s once their clients have stopped?"
+			if p.FenceSource {
+				question = "Block writes to %d topic(s) on %s and move them here?"
+			}
+			return confirm(fmt.Sprintf(question, len(p.Topics), p.Status.Source))
 		}
 		return failover.Switchover(ctx, dst, o)
 	})
@@ -102,7 +144,7 @@ without a copy is added to mirror.topics.exclude.`,
 		defer cl.Close()
 		retired, err := failover.Retire(cmd.Context(), client.Wrap(cl), o)
 		if err == nil {
-			printf(cmd.OutOrStdout(), "Retired %d topic(s): %s\n", len(retired), status.OneLine(strings.Join(retired, ", ")))
+			printf(cmd.OutOrStdout(), "Retired %d topic(s): %s\n", len(retired), escape.OneLine(strings.Join(retired, ", ")))
 		}
 		return err
 	}
@@ -110,20 +152,29 @@ without a copy is added to mirror.topics.exclude.`,
 }
 
 // addFailoverFlags defines the options that failover and switchover share, and makes cmd call run.
-func addFailoverFlags(cmd *cobra.Command, run func(context.Context, *client.Client, failover.Options) (*failover.Report, error)) {
-	o := failover.Options{Clock: clock.Wall{}}
+func addFailoverFlags(cmd *cobra.Command, run func(_ context.Context, _ *client.Client, _ failover.Options, confirm func(string) error) (*failover.Report, error)) {
+	var o failover.Options
 	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	topics := fs.String("topics", ".*", "comma-separated topic names or patterns")
-	o.Confirm = addConfirmation(cmd)
+	confirm := addConfirmation(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		cl, err := conn.open(cmd.Context())
 		if err != nil {
 			return err
 		}
 		defer cl.Close()
-		o.Topics, o.Log = messages.ParseList(*topics), cmd.ErrOrStderr()
-		report, err := run(cmd.Context(), client.Wrap(cl), o)
+		meter := progress.New(cmd.ErrOrStderr())
+		o.Topics, o.Progress = messages.ParseList(*topics), func(e failover.Event) {
+			if e.Kind != failover.Notice {
+				meter.Show(e.Text, e.Remaining, map[failover.EventKind]string{failover.Copying: "records", failover.Stopping: "partitions"}[e.Kind])
+				return
+			}
+			meter.Clear()
+			printf(cmd.ErrOrStderr(), "%s\n", e.Text)
+		}
+		report, err := run(cmd.Context(), client.Wrap(cl), o, confirm)
+		meter.Clear()
 		switch {
 		case report == nil:
 			return err
@@ -169,13 +220,13 @@ func printDenials(w io.Writer, denials []failover.Denial, conn *connection) {
 	if len(denials) == 0 {
 		return
 	}
-	command := "kafka-acls --bootstrap-server " + failover.ShellQuote(conn.bootstrap)
+	command := "kafka-acls --bootstrap-server " + escape.Shell(conn.bootstrap)
 	if conn.commandConfig != "" {
-		command += " --command-config " + failover.ShellQuote(conn.commandConfig)
+		command += " --command-config " + escape.Shell(conn.commandConfig)
 	}
 	printf(w, "\nThese ACLs were copied from the source and deny writes here too. Remove those that only fence the source:\n")
 	for _, d := range denials {
-		printf(w, "  %s\n    %s\n", status.OneLine(d.ACL), status.OneLine(command+" "+d.RemoveArgs))
+		printf(w, "  %s\n    %s\n", escape.OneLine(d.ACL), escape.OneLine(command+" "+d.RemoveArgs))
 	}
 }
 
@@ -205,7 +256,7 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 		return err
 	}
 	for _, f := range r.NotCopied {
-		printf(w, "\nAlso lost: %s.\n", status.OneLine(f.String()))
+		printf(w, "\nAlso lost: %s.\n", escape.OneLine(f.String()))
 	}
 	printDenials(w, r.Denials, conn)
 	switch {

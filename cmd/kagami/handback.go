@@ -13,7 +13,6 @@ import (
 	"kagami/client"
 	"kagami/cmd/internal/handback"
 	"kagami/cmd/internal/kafkacli"
-	"kagami/cmd/internal/status"
 	"kagami/internal/clock"
 	"kagami/messages"
 )
@@ -199,7 +198,7 @@ func onlyMirror(ctx context.Context, c *client.Client) (string, error) {
 	case err != nil:
 		return "", err
 	case len(mirrors) == 0:
-		return "", status.ErrNoMirrors
+		return "", client.ErrNoMirrors
 	case len(mirrors) > 1:
 		return "", fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror", len(mirrors), mirrors[0].Name)
 	default:

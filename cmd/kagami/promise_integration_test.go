@@ -17,8 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"kagami/cmd/internal/failover"
-	"kagami/cmd/internal/status"
+	"kagami/client"
+	"kagami/client/failover"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/test/kafka/proxy"
@@ -191,13 +191,13 @@ func (r *promiseRun) awaitProtected() {
 
 // tick writes to the source, reads the status and checks its promise. It returns the status and the start
 // of its window, which is zero if unknown.
-func (r *promiseRun) tick() (m status.Mirror, covered time.Time) {
+func (r *promiseRun) tick() (m client.MirrorStatus, covered time.Time) {
 	time.Sleep(promiseTick) // paces the load
 	r.ticks++
 	r.acked = append(r.acked, r.source.produce(r.t.Context(), r.prefix, fmt.Sprint(r.ticks))...)
 	asked := time.Now()
 	_, out, _ := runKagami(r.t, "status", "--json", "-b", r.address)
-	var mirrors []status.Mirror
+	var mirrors []client.MirrorStatus
 	if json.Unmarshal([]byte(out), &mirrors) != nil || mirrors[0].RPOMillis < 0 {
 		return m, covered // no promise was made
 	}

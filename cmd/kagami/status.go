@@ -54,10 +54,10 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 			return err
 		}
 		defer cl.Close()
-		show := func(ctx context.Context, w io.Writer) ([]status.Mirror, error) {
-			var mirrors []status.Mirror
+		show := func(ctx context.Context, w io.Writer) ([]client.MirrorStatus, error) {
+			var mirrors []client.MirrorStatus
 			if err := deadline.Run(ctx, statusTimeout, func(ctx context.Context) (err error) {
-				mirrors, err = status.Read(ctx, client.Wrap(cl), *mirror, patterns)
+				mirrors, err = client.Wrap(cl).Status(ctx, *mirror, patterns)
 				addHandbacks(ctx, client.Wrap(cl), mirrors)
 				return err
 			}); err != nil {
@@ -69,7 +69,7 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 			return watchStatus(cmd, *asJSON, show)
 		}
 		mirrors, err := awaitProtected(cmd, *wait, show)
-		if i := slices.IndexFunc(mirrors, func(m status.Mirror) bool { return m.Status == protection.AtRisk }); i >= 0 && !*asJSON {
+		if i := slices.IndexFunc(mirrors, func(m client.MirrorStatus) bool { return m.Status == protection.AtRisk }); i >= 0 && !*asJSON {
 			printf(cmd.ErrOrStderr(), "\nTo test the source and its permissions: kagami check -b %s --mirror %s\n", conn.bootstrap, mirrors[i].Name)
 		}
 		return statusResult(mirrors, err)
@@ -79,7 +79,7 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 
 // addHandbacks mentions the running handbacks in mirrors. It ignores errors, because the user may
 // lack DESCRIBE on the cluster.
-func addHandbacks(ctx context.Context, c *client.Client, mirrors []status.Mirror) {
+func addHandbacks(ctx context.Context, c *client.Client, mirrors []client.MirrorStatus) {
 	ctx, cancel := context.WithTimeout(ctx, handbackStatusTimeout)
 	defer cancel()
 	for i, m := range mirrors {
@@ -89,7 +89,7 @@ func addHandbacks(ctx context.Context, c *client.Client, mirrors []status.Mirror
 	}
 }
 
-func printStatus(w io.Writer, mirrors []status.Mirror, asJSON bool, bootstrap string) error {
+func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, bootstrap string) error {
 	if asJSON {
 		return printJSON(w, mirrors)
 	}
@@ -97,7 +97,7 @@ func printStatus(w io.Writer, mirrors []status.Mirror, asJSON bool, bootstrap st
 		if i > 0 {
 			printf(w, "\n")
 		}
-		if err := m.Print(w); err != nil {
+		if err := status.Print(w, m); err != nil {
 			return err
 		}
 		if topics := protection.RetirePatterns(m.Findings); topics != "" {
@@ -109,8 +109,8 @@ func printStatus(w io.Writer, mirrors []status.Mirror, asJSON bool, bootstrap st
 
 // statusResult returns err if it is not nil. Otherwise it returns exit code 1 if any mirror is not
 // protected, and nil if all are.
-func statusResult(mirrors []status.Mirror, err error) error {
-	if err == nil && slices.ContainsFunc(mirrors, func(m status.Mirror) bool { return m.Status != protection.Protected }) {
+func statusResult(mirrors []client.MirrorStatus, err error) error {
+	if err == nil && slices.ContainsFunc(mirrors, func(m client.MirrorStatus) bool { return m.Status != protection.Protected }) {
 		return exitError(exitFailed)
 	}
 	return err
@@ -119,7 +119,7 @@ func statusResult(mirrors []status.Mirror, err error) error {
 // awaitProtected calls show until all mirrors are protected or the timeout has passed, and prints only
 // the last reading. It also retries errors, because the node may still be starting. With a timeout of
 // 0, it calls show once.
-func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context.Context, io.Writer) ([]status.Mirror, error)) (mirrors []status.Mirror, err error) {
+func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context.Context, io.Writer) ([]client.MirrorStatus, error)) (mirrors []client.MirrorStatus, err error) {
 	if timeout <= 0 {
 		return show(cmd.Context(), cmd.OutOrStdout())
 	}
@@ -148,7 +148,7 @@ func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context
 }
 
 // showBacklog shows how many records the mirrors that are catching up still have to copy.
-func showBacklog(meter *progress.Meter, mirrors []status.Mirror) {
+func showBacklog(meter *progress.Meter, mirrors []client.MirrorStatus) {
 	var backlog int64
 	for _, m := range mirrors {
 		if m.Status == protection.CatchingUp {
@@ -164,7 +164,7 @@ func showBacklog(meter *progress.Meter, mirrors []status.Mirror) {
 
 // watchStatus calls show every second until the command is interrupted, and returns the result of the
 // last complete reading. On a terminal, each reading replaces the previous one.
-func watchStatus(cmd *cobra.Command, asJSON bool, show func(context.Context, io.Writer) ([]status.Mirror, error)) error {
+func watchStatus(cmd *cobra.Command, asJSON bool, show func(context.Context, io.Writer) ([]client.MirrorStatus, error)) error {
 	const clearScreen = "\x1b[H\x1b[2J"
 	ctx, out := cmd.Context(), cmd.OutOrStdout()
 	redraw, meter := progress.IsTerminal(out) && !asJSON, progress.New(out)

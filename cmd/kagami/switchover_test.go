@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/cmd/internal/status"
+	"kagami/client"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -104,7 +104,7 @@ func TestStatusSaysWhatWouldBeLost(t *testing.T) {
 	a, b := mirroredSites(t)
 	a.kagami(exitInconclusive, "", "status", "has no mirror")
 	b.awaitStatus(exitOK, "is protected.\nIf the source failed now, you would lose 0 known record(s)")
-	var mirrors []status.Mirror
+	var mirrors []client.MirrorStatus
 	require.NoError(t, json.Unmarshal([]byte(b.kagami(exitOK, "", "status --json")), &mirrors))
 	require.Equal(t, []any{protection.Protected, int64(0), 2}, []any{mirrors[0].Topics[0].Status, mirrors[0].Lag, mirrors[0].Partitions})
 	b.kagami(exitOK, "", "verify --mirror m --json", `"topic":"t","partition":0,"sourceStart":0,"sourceEnd":20`)

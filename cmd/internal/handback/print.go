@@ -11,7 +11,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
-	"kagami/cmd/internal/status"
+	"kagami/internal/escape"
 	"kagami/messages"
 )
 
@@ -47,7 +47,7 @@ func savedRange(p messages.HandbackProgress) offsets {
 type page struct{ strings.Builder }
 
 func (b *page) linef(format string, args ...any) {
-	_, _ = fmt.Fprintln(b, status.OneLine(fmt.Sprintf(format, args...)))
+	_, _ = fmt.Fprintln(b, escape.OneLine(fmt.Sprintf(format, args...)))
 }
 
 // paragraphf is linef after an empty line.
@@ -77,7 +77,7 @@ func (b *page) table(header string, rows [][]any, limit int) {
 	for _, row := range rows[:min(len(rows), limit)] {
 		var cells []string
 		for _, cell := range row {
-			cells = append(cells, status.OneLine(fmt.Sprint(cell)))
+			cells = append(cells, escape.OneLine(fmt.Sprint(cell)))
 		}
 		_, _ = fmt.Fprintln(w, strings.Join(cells, "\t"))
 	}
@@ -214,7 +214,7 @@ func (r *Report) Summary() string {
 	case len(failed) > 0 && !r.aborted():
 		text += fmt.Sprintf(", but %d partition(s) have failed", len(failed))
 	case r.Problem != "":
-		text += ", but has a problem: " + strings.TrimSuffix(status.OneLine(r.Problem), ".")
+		text += ", but has a problem: " + strings.TrimSuffix(escape.OneLine(r.Problem), ".")
 	default:
 		text += ": " + activity(r.Phase)
 	}

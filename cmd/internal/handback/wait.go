@@ -11,7 +11,7 @@ import (
 
 	"kagami/client"
 	"kagami/cmd/internal/progress"
-	"kagami/cmd/internal/status"
+	"kagami/internal/escape"
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -55,7 +55,7 @@ func (c Command) await(ctx context.Context, r *Report, next step) (*Report, erro
 		if text := r.obstacle(failure); text != shown && c.Clock.Now().Sub(shownAt) >= obstacleInterval {
 			if shown = text; text != "" {
 				meter.Clear()
-				c.logf("  %s", status.OneLine(text))
+				c.logf("  %s", escape.OneLine(text))
 				shownAt = c.Clock.Now()
 			}
 		}

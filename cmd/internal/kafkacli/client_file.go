@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"kagami/internal/config"
+	"kagami/internal/escape"
 )
 
 // inapplicableKey matches the settings of Kafka clients and of their serializers that have no meaning
@@ -31,7 +32,7 @@ func LoadMirrorConfig(file string, w io.Writer) (map[string]string, error) {
 		delete(props, key)
 	}
 	if len(ignored) > 0 {
-		printf(w, "Note: ignoring client settings in %s that do not apply to a mirror: %s\n", file, OneLine(strings.Join(ignored, ", ")))
+		printf(w, "Note: ignoring client settings in %s that do not apply to a mirror: %s\n", file, escape.OneLine(strings.Join(ignored, ", ")))
 	}
 	return props, nil
 }

@@ -6,29 +6,11 @@ import (
 	"maps"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/zap"
 
 	"kagami/cmd/internal/deadline"
 	"kagami/fetch"
-	"kagami/internal/config"
-	"kagami/messages"
 )
-
-// MirrorConfigs returns a mirror's settings, except passwords, which the cluster does not reveal.
-func MirrorConfigs(ctx context.Context, cl *kgo.Client, mirror string) (map[string]string, error) {
-	entries, err := describeResource(ctx, cl, messages.ResourceClusterMirror, mirror, false, config.Mirror().Names()...)
-	if err != nil {
-		return nil, fmt.Errorf("read settings of mirror %s: %w", mirror, err)
-	}
-	configs := map[string]string{}
-	for _, e := range entries {
-		if e.Value != nil && (*e.Value != "" || e.Source != kmsg.ConfigSourceDefaultConfig) {
-			configs[e.Name] = *e.Value
-		}
-	}
-	return configs, nil
-}
 
 // ConnectSource returns a client for the source of a mirror with the given settings. sourceConfig
 // is the optional properties file from --source-config, which overrides those settings. The caller

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kagami/client"
+	"kagami/internal/escape"
 	"kagami/messages"
 )
 
@@ -178,7 +179,7 @@ func (t *mirrorsTool) warnIfSourceUnusable(ctx context.Context, configs map[stri
 	}
 	findings = slices.DeleteFunc(findings, func(f client.Finding) bool { return f.Status == messages.CheckOK || f.Check == "nodes" })
 	for _, f := range findings {
-		t.errf("Warning: %s. %s\n", OneLine(strings.TrimSuffix(f.Message, ".")), f.Fix)
+		t.errf("Warning: %s. %s\n", escape.OneLine(strings.TrimSuffix(f.Message, ".")), f.Fix)
 	}
 	if len(findings) > 0 {
 		t.errf("Correct the mirror's settings with kafka-configs, and test them with: kagami check --mirror %s\n", *t.mirror)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kagami/client"
+	"kagami/internal/escape"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -107,7 +108,7 @@ func (t *mirrorsTool) describeTable(rows []partitionRow) {
 	for _, r := range rows {
 		values := []string{
 			r.mirror, r.Topic, formatNumber(r.Partition), formatNumber(r.SourceOffset),
-			formatNumber(r.DestinationOffset), formatNumber(r.Lag), r.State, formatNumber(r.RetryAttempt), OneLine(r.failureText()),
+			formatNumber(r.DestinationOffset), formatNumber(r.Lag), r.State, formatNumber(r.RetryAttempt), escape.OneLine(r.failureText()),
 		}
 		cells = append(cells, values)
 	}
@@ -124,17 +125,6 @@ func describeColumns() []column {
 		{title: "LAG", width: 8},
 		{title: "STATE", width: 12, overflow: true},
 	}
-}
-
-// OneLine replaces control characters with spaces, so that the text fits in a table row.
-func OneLine(s string) string {
-	out := []rune(s)
-	for i, r := range out {
-		if r < ' ' {
-			out[i] = ' '
-		}
-	}
-	return string(out)
 }
 
 func (t *mirrorsTool) describeJSON(rows []partitionRow) error {

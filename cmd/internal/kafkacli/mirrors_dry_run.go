@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"kagami/client"
+	"kagami/internal/escape"
 	"kagami/messages"
 )
 
@@ -153,7 +154,7 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 		case p.Refused:
 			reason = "refused: " + reason
 		}
-		cells = append(cells, []string{p.Topic, formatNumber(p.Partition), formatNumber(p.LogEnd), formatNumber(p.TruncateTo), formatNumber(p.Records), formatNumber(p.Bytes), OneLine(reason)})
+		cells = append(cells, []string{p.Topic, formatNumber(p.Partition), formatNumber(p.LogEnd), formatNumber(p.TruncateTo), formatNumber(p.Records), formatNumber(p.Bytes), escape.OneLine(reason)})
 	}
 	printTable(t.Out, columns, cells)
 	t.outf("Would truncate %d records, %d bytes in %d partition(s).\n%s\n", sum.records, sum.bytes, sum.truncated, dryRunEnd)

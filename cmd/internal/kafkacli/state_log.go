@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/internal/escape"
 	"kagami/messages"
 )
 
@@ -103,7 +104,7 @@ func PrintStates(w io.Writer, rows []StateRow) {
 	var cells [][]string
 	for _, r := range rows {
 		cells = append(cells, []string{r.Mirror, r.Topic, formatNumber(r.Partition), "-", "-", "-", r.State,
-			formatNumber(r.LastMirrorEpoch), r.Since, formatNumber(r.Retry), OneLine(r.Error)})
+			formatNumber(r.LastMirrorEpoch), r.Since, formatNumber(r.Retry), escape.OneLine(r.Error)})
 	}
 	printTable(w, columns, cells)
 }

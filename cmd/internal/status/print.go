@@ -1,25 +1,27 @@
+// Package status prints what "kagami status" has read.
 package status
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
-	"unicode"
 
 	"kagami/client"
+	"kagami/internal/escape"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
 
 // Print writes the mirror's status in words, followed by a table of its topics.
-func (m Mirror) Print(w io.Writer) error {
+func Print(w io.Writer, m client.MirrorStatus) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "Mirror %s of %s is %s", m.Name, m.Source, m.Status)
 	if m.Reason != "" {
-		fmt.Fprintf(&b, ": %s", OneLine(m.Reason))
+		fmt.Fprintf(&b, ": %s", escape.OneLine(m.Reason))
 	}
 	b.WriteString(".\n")
 	if m.OtherTopics > 0 {
@@ -33,7 +35,7 @@ func (m Mirror) Print(w io.Writer) error {
 		if _, down := protection.Find(m.Findings, protection.KindSourceDown); down {
 			condition = "If you failed over now"
 		}
-		fmt.Fprintf(&b, "%s, you would lose %s.\n", condition, m.Loss())
+		fmt.Fprintf(&b, "%s, you would lose %s.\n", condition, loss(m.Exposure))
 		if m.OffsetsAgeMillis >= 0 {
 			fmt.Fprintf(&b, "Group offsets were copied %s ago.\n", seconds(m.OffsetsAgeMillis))
 		}
@@ -46,13 +48,13 @@ func (m Mirror) Print(w io.Writer) error {
 		switch said[f.Clause()] = true; {
 		case f.String() == m.Reason:
 		case f.Risk:
-			fmt.Fprintf(&b, "Risk: %s.\n", OneLine(f.String()))
+			fmt.Fprintf(&b, "Risk: %s.\n", escape.OneLine(f.String()))
 		default:
-			fmt.Fprintf(&b, "Note: %s.\n", OneLine(f.String()))
+			fmt.Fprintf(&b, "Note: %s.\n", escape.OneLine(f.String()))
 		}
 	}
 	for _, warning := range m.DiskWarnings {
-		fmt.Fprintf(&b, "Warning: %s.\n", OneLine(warning))
+		fmt.Fprintf(&b, "Warning: %s.\n", escape.OneLine(warning))
 	}
 	if len(m.Topics) > 0 {
 		table := tabwriter.NewWriter(&b, 0, 4, 2, ' ', 0)
@@ -63,7 +65,7 @@ func (m Mirror) Print(w io.Writer) error {
 				lag = fmt.Sprint(t.Lag)
 			}
 			if !said[t.Reason] {
-				status += ": " + OneLine(t.Reason)
+				status += ": " + escape.OneLine(t.Reason)
 			}
 			_, _ = fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\n", t.Name, t.Partitions, lag, seconds(t.RPOMillis), status)
 		}
@@ -73,9 +75,9 @@ func (m Mirror) Print(w io.Writer) error {
 	return err
 }
 
-// Loss describes the records that a failover would lose. The text completes a sentence that begins
+// loss describes the records that a failover would lose. The text completes a sentence that begins
 // with "you would lose".
-func (e Exposure) Loss() string {
+func loss(e client.Exposure) string {
 	switch {
 	case e.Lag >= 0 && e.RPOMillis >= 0:
 		return fmt.Sprintf("%d known record(s), and at most the writes of the last %s", e.Lag, seconds(e.RPOMillis))
@@ -97,13 +99,18 @@ func seconds(millis int64) string {
 	return (time.Duration((millis+999)/1000) * time.Second).String()
 }
 
-// OneLine replaces control characters with spaces, so that text from another cluster can neither
-// break a table nor send escape sequences to the terminal.
-func OneLine(text string) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) {
-			return ' '
+// WithDiskWarnings adds the cluster's disks that have reached a reserve to err, which they may explain.
+// It spends up to a second on that, even if ctx has ended. The nodes report their disks along with a
+// mirror, so it returns err unchanged if the user may describe none.
+func WithDiskWarnings(ctx context.Context, c *client.Client, err error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancel()
+	if d, failed := c.DescribeClusterMirrors(ctx, nil, client.DescribeOptions{}); failed == nil {
+		for _, m := range d.Mirrors {
+			if len(m.DiskWarnings) > 0 {
+				return fmt.Errorf("%w; %s", err, escape.OneLine(strings.Join(m.DiskWarnings, "; ")))
+			}
 		}
-		return r
-	}, text)
+	}
+	return err
 }

@@ -62,7 +62,7 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 		return nil, err
 	}
 	defer dst.Close()
-	configs, err := kafkacli.MirrorConfigs(ctx, dst, o.Mirror)
+	configs, err := client.Wrap(dst).MirrorConfigs(ctx, o.Mirror)
 	if err != nil {
 		return nil, fmt.Errorf("destination %s: %w", o.Bootstrap, kafkacli.ExplainMirrorConfigError(ctx, client.Wrap(dst), err))
 	}
