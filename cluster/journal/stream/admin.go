@@ -53,7 +53,7 @@ func (st *Stream) StepDown(ctx context.Context, preferred messages.NodeID) error
 		}
 		request.Placement = map[string]string{"preferred": bus.ServerName(preferred)}
 	}
-	if err := st.streams.callAPI(ctx, "STREAM.LEADER.STEPDOWN."+st.stream, request, nil); err != nil {
+	if err := st.call(ctx, "LEADER.STEPDOWN", request, nil); err != nil {
 		return fmt.Errorf("move leadership of journal %s to node %s: %w", st.name, strconv.Itoa(int(preferred)), err)
 	}
 	return nil
@@ -65,7 +65,7 @@ func (st *Stream) Resign(ctx context.Context) error {
 	if !st.streams.server.Embedded() {
 		return nil
 	}
-	if err := st.streams.tryAPI(ctx, "STREAM.LEADER.STEPDOWN."+st.stream, struct{}{}, nil); err != nil {
+	if err := st.try(ctx, "LEADER.STEPDOWN", struct{}{}, nil); err != nil {
 		return fmt.Errorf("resign leadership of journal %s: %w", st.name, err)
 	}
 	return nil

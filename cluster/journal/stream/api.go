@@ -77,11 +77,7 @@ func (c *Client) retry(ctx context.Context, f func(ctx context.Context) error) e
 	}
 }
 
-// callAPI calls the JetStream API with retries. response may be nil.
-func (c *Client) callAPI(ctx context.Context, subject string, request, response any) error {
-	return c.retry(ctx, func(ctx context.Context) error { return c.tryAPI(ctx, subject, request, response) })
-}
-
+// tryAPI makes one request to the JetStream API. response may be nil.
 func (c *Client) tryAPI(ctx context.Context, subject string, request, response any) error {
 	var payload []byte
 	if request != nil {
@@ -131,12 +127,33 @@ func (c *Client) request(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
 	}
 }
 
-func (st *Stream) info(ctx context.Context) (*jetstream.StreamInfo, error) {
-	info := new(jetstream.StreamInfo)
-	if err := st.streams.callAPI(ctx, "STREAM.INFO."+st.stream, nil, info); err != nil {
-		return nil, err
+// try makes one request about the stream, such as "INFO". It returns ErrNoStream only if the leader
+// of JetStream's metadata confirms that the stream does not exist. A server with an empty disk also
+// reports a missing stream, between learning of the stream and creating its replica.
+func (st *Stream) try(ctx context.Context, operation string, request, response any) error {
+	err := st.streams.tryAPI(ctx, "STREAM."+operation+"."+st.stream, request, response)
+	if !isAPIError(err, codeStreamNotFound) {
+		return err
 	}
-	return info, nil
+	var names struct {
+		Streams []string `json:"streams"`
+	}
+	if err := st.streams.tryAPI(ctx, "STREAM.NAMES", map[string]string{"subject": st.subject}, &names); err != nil {
+		return err
+	}
+	if slices.Contains(names.Streams, st.stream) {
+		return bus.ErrNoLeader
+	}
+	return ErrNoStream
+}
+
+// call is try with retries.
+func (st *Stream) call(ctx context.Context, operation string, request, response any) error {
+	return st.streams.retry(ctx, func(ctx context.Context) error { return st.try(ctx, operation, request, response) })
+}
+
+func (st *Stream) info(ctx context.Context) (*jetstream.StreamInfo, error) {
+	return st.awaitInfo(ctx, func(*jetstream.StreamInfo) bool { return true })
 }
 
 // leaderInfo requests the stream's info, and retries until the response comes from the stream's
@@ -159,7 +176,7 @@ func (st *Stream) awaitInfo(ctx context.Context, accept func(*jetstream.StreamIn
 	info := new(jetstream.StreamInfo)
 	err := st.streams.retry(ctx, func(ctx context.Context) error {
 		*info = jetstream.StreamInfo{}
-		if err := st.streams.tryAPI(ctx, "STREAM.INFO."+st.stream, nil, info); err != nil {
+		if err := st.try(ctx, "INFO", nil, info); err != nil {
 			return err
 		}
 		if !accept(info) {
@@ -167,9 +184,6 @@ func (st *Stream) awaitInfo(ctx context.Context, accept func(*jetstream.StreamIn
 		}
 		return nil
 	})
-	if isAPIError(err, codeStreamNotFound) {
-		return nil, ErrNoStream
-	}
 	if err != nil {
 		return nil, err
 	}

@@ -166,10 +166,10 @@ func TestStreamReportsInteriorGap(t *testing.T) {
 	st := s.stream("0")
 	config := st.config(Options{Replicas: 3})
 	config.DenyDelete = false
-	require.NoError(t, s.callAPI(bustest.Context(t), "STREAM.CREATE."+st.stream, config, nil))
+	require.NoError(t, st.call(bustest.Context(t), "CREATE", config, nil))
 	publishWithRetry(t, st, numberedMessages(1, 6)...)
 	for _, lost := range []int{3, 4} {
-		require.NoError(t, s.callAPI(bustest.Context(t), "STREAM.MSG.DELETE."+st.stream, map[string]int{"seq": lost}, nil))
+		require.NoError(t, st.call(bustest.Context(t), "MSG.DELETE", map[string]int{"seq": lost}, nil))
 	}
 	f := startReader(t, st, 1, false)
 	require.Equal(t, &journal.GapError{Journal: "0", Next: 3, First: 5}, f.result(t))
@@ -279,7 +279,7 @@ func TestStreamSurvivesKills(t *testing.T) {
 func peersOf(t *testing.T, st *Stream) (peers []messages.NodeID, leader messages.NodeID) {
 	t.Helper()
 	info := new(jetstream.StreamInfo)
-	if err := st.streams.tryAPI(bustest.Context(t), "STREAM.INFO."+st.stream, nil, info); err != nil || info.Cluster == nil {
+	if err := st.try(bustest.Context(t), "INFO", nil, info); err != nil || info.Cluster == nil {
 		return nil, messages.NoNode
 	}
 	leader, _ = bus.NodeOfServer(info.Cluster.Leader)

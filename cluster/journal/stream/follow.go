@@ -322,7 +322,7 @@ func (r *reader) fetchFromLeader(ctx context.Context, nextAvailable uint64) erro
 			Data     []byte `json:"data"`
 		} `json:"message"`
 	}
-	err := r.streams.tryAPI(ctx, "STREAM.MSG.GET."+r.stream.stream, map[string]uint64{"seq": r.next}, &response)
+	err := r.stream.try(ctx, "MSG.GET", map[string]uint64{"seq": r.next}, &response)
 	switch {
 	case isAPIError(err, codeNoMessage):
 		first, last, err := r.stream.Bounds(ctx)

@@ -174,7 +174,7 @@ func (c *Client) Open(ctx context.Context, name string, replicas int) (*Stream, 
 func (c *Client) OpenStream(ctx context.Context, o Options) (*Stream, error) {
 	st := c.stream(o.Name)
 	info, err := st.info(ctx)
-	if isAPIError(err, codeStreamNotFound) {
+	if errors.Is(err, ErrNoStream) {
 		return st, st.create(ctx, o)
 	}
 	if err != nil {
@@ -189,9 +189,7 @@ func (c *Client) OpenStream(ctx context.Context, o Options) (*Stream, error) {
 // Lookup returns an existing stream, or ErrNoStream.
 func (c *Client) Lookup(ctx context.Context, name string) (*Stream, error) {
 	st := c.stream(name)
-	if _, err := st.info(ctx); isAPIError(err, codeStreamNotFound) {
-		return nil, fmt.Errorf("look up journal %s: %w", name, ErrNoStream)
-	} else if err != nil {
+	if _, err := st.info(ctx); err != nil {
 		return nil, fmt.Errorf("look up journal %s: %w", name, err)
 	}
 	return st, nil
@@ -216,7 +214,7 @@ func (st *Stream) config(o Options) jetstream.StreamConfig {
 // create creates the stream. If another node has just created it, create uses that stream instead.
 func (st *Stream) create(ctx context.Context, o Options) error {
 	var info jetstream.StreamInfo
-	err := st.streams.callAPI(ctx, "STREAM.CREATE."+st.stream, st.config(o), &info)
+	err := st.call(ctx, "CREATE", st.config(o), &info)
 	if isAPIError(err, codeStreamExists) {
 		if info, err := st.info(ctx); err != nil {
 			return fmt.Errorf("open journal %s: %w", st.name, err)
@@ -252,7 +250,7 @@ func (st *Stream) adoptExisting(ctx context.Context, info *jetstream.StreamInfo)
 }
 
 func (st *Stream) update(ctx context.Context, c jetstream.StreamConfig) error {
-	return st.streams.callAPI(ctx, "STREAM.UPDATE."+st.stream, c, &jetstream.StreamInfo{})
+	return st.call(ctx, "UPDATE", c, &jetstream.StreamInfo{})
 }
 
 // Name returns the name that the stream was opened with.
@@ -292,7 +290,7 @@ func (st *Stream) Purge(ctx context.Context, upTo uint64) error {
 	request := struct {
 		Sequence uint64 `json:"seq"` // first sequence to keep
 	}{upTo + 1}
-	if err := st.streams.callAPI(ctx, "STREAM.PURGE."+st.stream, request, nil); err != nil {
+	if err := st.call(ctx, "PURGE", request, nil); err != nil {
 		return fmt.Errorf("purge journal %s up to %d: %w", st.name, upTo, err)
 	}
 	return nil
@@ -309,10 +307,7 @@ func (c *Client) Conn() *nats.Conn { return c.read }
 // ErrNoStream if the stream does not exist. Retriable reports whether another error is transient.
 func (c *Client) TryMetadata(ctx context.Context, name string) (map[string]string, error) {
 	var info jetstream.StreamInfo
-	err := c.tryAPI(ctx, "STREAM.INFO."+c.stream(name).stream, nil, &info)
-	if isAPIError(err, codeStreamNotFound) {
-		return nil, ErrNoStream
-	}
+	err := c.stream(name).try(ctx, "INFO", nil, &info)
 	return info.Config.Metadata, err
 }
 
@@ -322,7 +317,7 @@ func (c *Client) TryMetadata(ctx context.Context, name string) (map[string]strin
 func (c *Client) TryCreate(ctx context.Context, o Options) (map[string]string, error) {
 	st := c.stream(o.Name)
 	var info jetstream.StreamInfo
-	err := c.tryAPI(ctx, "STREAM.CREATE."+st.stream, st.config(o), &info)
+	err := st.try(ctx, "CREATE", st.config(o), &info)
 	switch {
 	case isAPIError(err, codeStreamExists):
 		return nil, ErrExists

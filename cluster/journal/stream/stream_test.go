@@ -208,6 +208,31 @@ func TestStreamDeliversMessagesOnceAndInOrder(t *testing.T) {
 	require.ErrorIs(t, err, ErrNoStream)
 }
 
+// A server with an empty disk answers "stream not found" until it has created its replica.
+func TestStreamExistsAlthoughOneServerDeniesIt(t *testing.T) {
+	c := bustest.StartCluster(t, 3, nil)
+	s := openTestStreams(t, c.Servers[1], nil)
+	st, err := s.Open(bustest.Context(t), "0", 3)
+	require.NoError(t, err)
+	publishWithRetry(t, st, "m1")
+
+	// The impostor responds to every other request, and races the stream's leader.
+	var deny bool
+	_, err = s.read.Subscribe("$JS.API.STREAM.INFO."+st.stream, func(m *nats.Msg) {
+		if deny = !deny; deny {
+			_ = m.Respond(fmt.Appendf(nil, `{"error":{"code":404,"err_code":%d}}`, codeStreamNotFound))
+		}
+	})
+	require.NoError(t, err)
+	for range 20 {
+		_, last, err := st.Bounds(bustest.Context(t))
+		require.NoError(t, err)
+		require.Equal(t, uint64(1), last)
+		_, err = s.TryMetadata(bustest.Context(t), "0")
+		require.NotErrorIs(t, err, ErrNoStream)
+	}
+}
+
 // Follow returns a *journal.GapError if its next message was purged, even if the stream is now
 // empty.
 func TestStreamReportsGaps(t *testing.T) {
