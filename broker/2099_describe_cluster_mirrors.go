@@ -103,7 +103,7 @@ func (s *Server) describeMirror(ctx context.Context, mirror string) ([]wire.Desc
 	if err != nil {
 		return out, err
 	}
-	parts = slices.SortedFunc(slices.Values(parts), func(a, b MirrorPartition) int {
+	parts = slices.SortedFunc(slices.Values(parts), func(a, b protection.MirrorPartition) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	for _, p := range parts {
@@ -118,7 +118,7 @@ func (s *Server) describeMirror(ctx context.Context, mirror string) ([]wire.Desc
 	return out, nil
 }
 
-func partitionDetail(p MirrorPartition) wire.DescribeClusterMirrorsResponsePartitionDetail {
+func partitionDetail(p protection.MirrorPartition) wire.DescribeClusterMirrorsResponsePartitionDetail {
 	d := wire.NewDescribeClusterMirrorsResponsePartitionDetail()
 	d.PartitionIndex = p.Partition
 	d.SourceOffset, d.DestinationOffset, d.Lag = p.SourceOffset, p.DestinationOffset, p.Lag

@@ -45,7 +45,7 @@ type fakeNode struct {
 	commands    []messages.Command
 	who         messages.Requester // sender of the last command
 	states      map[messages.TopicPartition]messages.State
-	described   []MirrorPartition
+	described   []protection.MirrorPartition
 	startErrs   map[string]error
 	deleteErr   error
 	recoverErr  map[string]error
@@ -403,10 +403,10 @@ func (fn *fakeNode) bumpLeaderEpochsLocked(c messages.BumpLeaderEpochs) []messag
 	return items
 }
 
-func (fn *fakeNode) Describe(_ context.Context, mirror string) ([]MirrorPartition, error) {
+func (fn *fakeNode) Describe(_ context.Context, mirror string) ([]protection.MirrorPartition, error) {
 	fn.mu.Lock()
 	defer fn.mu.Unlock()
-	var out []MirrorPartition
+	var out []protection.MirrorPartition
 	for _, p := range fn.described {
 		if t := fn.img.Topic(p.Topic); t != nil && t.Mirror == mirror {
 			out = append(out, p)

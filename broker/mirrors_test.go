@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -167,7 +168,7 @@ func TestListAndDescribeMirrors(t *testing.T) {
 	failed.State, failed.Error, failed.RetryAttempt, failed.GapFrom, failed.GapTo, failed.GapAtMillis = messages.StateFailed, "no such host", 3, 50, 100, 7
 	stopped := messages.UnknownPartitionState()
 	stopped.State, stopped.LastMirrorEpoch = messages.StateStopped, 4
-	w.described = []MirrorPartition{
+	w.described = []protection.MirrorPartition{
 		{Topic: "b", Partition: 0, SourceOffset: -1, DestinationOffset: -1, Lag: -1, State: stopped},
 		{Topic: "a", Partition: 1, SourceOffset: 10, DestinationOffset: 7, Lag: 3, State: failed},
 		{Topic: "a", Partition: 0, SourceOffset: 9, DestinationOffset: 9, State: messages.PartitionState{State: messages.StateMirroring, LastMirrorEpoch: -1}},

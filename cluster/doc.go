@@ -7,6 +7,8 @@
 //	journal/stream  ordered, replicated streams on JetStream
 //	journal/shard   publishes proposals to the streams and delivers them in order
 //	replica         the partitions on this node: append, checkpoint, repair
+//	health          which nodes and replicas are up to date, according to the heartbeats
+//	upkeep          how far the journal may be trimmed, and which nodes hold its streams
 //
 // Unlike in Kafka, followers do not normally fetch from the leader. The leader proposes each
 // change to a stream, and every replica applies it when the stream delivers it. The metadata image

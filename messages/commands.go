@@ -1,5 +1,7 @@
 package messages
 
+import "errors"
+
 // Command is a request to the controller to change the cluster's metadata. The controller responds
 // with an [Outcome].
 type Command interface{ command() }
@@ -254,6 +256,15 @@ type Outcome struct {
 	Err    error
 	Items  []Item
 	Offset int64 // a node sees the change once it has applied the metadata log up to this offset
+}
+
+// Failure joins Err and the errors of all items. It is nil if the whole command succeeded.
+func (o Outcome) Failure() error {
+	errs := []error{o.Err}
+	for _, i := range o.Items {
+		errs = append(errs, i.Err)
+	}
+	return errors.Join(errs...)
 }
 
 // Item is the outcome for one topic, resource or partition.

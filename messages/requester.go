@@ -1,5 +1,7 @@
 package messages
 
+import "fmt"
+
 // Requester identifies the origin of a request, for authorization and the audit trail. It contains
 // no secrets.
 type Requester struct {
@@ -21,3 +23,8 @@ const (
 	FieldPrincipal = "principal"
 	FieldAttempt   = "attempt"
 )
+
+// NodeRequester identifies a node as the sender of a command that no client has asked for.
+func NodeRequester(node NodeID, request string) Requester {
+	return Requester{Principal: fmt.Sprintf("User:node-%d", node), ClientID: "kagami", RequestID: request}
+}

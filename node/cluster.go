@@ -14,15 +14,18 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors/controller"
+	"kagami/actors/placement"
+	"kagami/broker"
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/guard"
-	"kagami/cluster/disk"
+	"kagami/cluster/health"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
 	"kagami/cluster/journal/stream"
 	"kagami/cluster/membership"
 	"kagami/cluster/peer"
 	"kagami/cluster/replica"
+	"kagami/cluster/upkeep"
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
@@ -83,11 +86,9 @@ func (n *Node) joinCluster(ctx context.Context) error {
 		return err
 	}
 	n.clusterID, n.formed = formed.ClusterID, formed
-	stop, err := membership.ServeProbes(n.streams, n.log, n.clusterID, n.isUnregistered)
-	if err != nil {
+	if err := n.serve(membership.ServeProbes(n.streams, n.log, n.clusterID, n.isUnregistered)); err != nil {
 		return err
 	}
-	n.onStop(stop)
 	if !embedded {
 		return nil
 	}
@@ -126,15 +127,6 @@ func (n *Node) checkMayJoin(ctx context.Context, server bus.ServerOptions, store
 func (n *Node) isUnregistered(id messages.NodeID) bool {
 	store := n.startedStore.Load()
 	return store != nil && slices.Contains(store.Image().UnregisteredNodes(), id)
-}
-
-// reconcileJournalPeers starts a loop that moves the replicas of the journal's JetStream streams
-// onto nodes that are currently in the cluster. The loop acts only while this node is the
-// controller.
-func (n *Node) reconcileJournalPeers(ctx context.Context) {
-	n.runInBackground(ctx, func(ctx context.Context) {
-		n.journal.BalanceStreams(ctx, max(2*n.cfg.checkpointInterval, time.Second), n.journalPeersView)
-	})
 }
 
 // expectedClusterID returns the cluster ID found in the data directory, the journal directory or
@@ -221,11 +213,14 @@ func (n *Node) openPeers(ctx context.Context) error {
 
 // openJournal opens the replicated journal. A single-node cluster has none.
 func (n *Node) openJournal(ctx context.Context) error {
+	n.health = &health.Monitor{Members: n.members, Shards: n.formed.Shards, Disks: &n.disks, Bus: n.bus, Image: n.currentImage, Static: n.cfg.static, Clock: n.clock}
 	if n.cfg.cluster == nil {
 		return nil
 	}
 	var err error
-	peers := replica.NewPeerClient(n.peers, n.replicaPeers, n.members.IsLive)
+	peers := replica.NewPeerClient(n.peers, func(key messages.PartitionKey) []messages.NodeID {
+		return health.Peers(n.members, n.currentImage(), key)
+	}, n.members.IsLive)
 	n.journal, err = replica.NewReplicator(ctx, replica.ReplicatorOptions{
 		Checkpoints: n.checkpoints, Copier: peers, Stager: peers, NoSync: n.cfg.cluster.SyncInterval > 0,
 		// A large append is normally sent directly to the followers ("staged"). If that fails, it
@@ -248,17 +243,19 @@ func (n *Node) openJournal(ctx context.Context) error {
 		n.journal.Close()
 		return n.journal.Finish()
 	})
-	n.members.SetSource(n.heartbeat)
+	n.health.Journal, n.health.Copying = n.journal, n.guard.CatchingUp
+	n.upkeep = &upkeep.Keeper{
+		Journal: n.journal, Members: n.members, Health: n.health, Disks: &n.disks, Image: n.currentImage,
+		Peers: n.cfg.cluster.Peers, Replicas: n.journalReplicas(), Clock: n.clock, Log: n.log,
+	}
+	n.members.SetSource(n.health.Heartbeat)
 	n.runInBackground(ctx, func(ctx context.Context) { n.journal.RepairDamage(ctx, n.manager, peers) })
-	stop, err := n.journal.ServeCopies(n.peers)
-	if err != nil {
+	if err := n.serve(n.journal.ServeCopies(n.peers)); err != nil {
 		return err
 	}
-	n.onStop(stop)
-	if stop, err = n.journal.ServeStaging(n.peers); err != nil {
+	if err := n.serve(n.journal.ServeStaging(n.peers)); err != nil {
 		return err
 	}
-	n.onStop(stop)
 	// Opening a replica truncates its log to the last checkpoint, and the later records are then
 	// replayed from the journal. So before any replica is opened, wait until the journal confirms
 	// that it still has this node's last writes.
@@ -268,126 +265,17 @@ func (n *Node) openJournal(ctx context.Context) error {
 	return n.journal.WaitVerified(ctx)
 }
 
-// heartbeat returns the state of this node's journal for its next heartbeat.
-func (n *Node) heartbeat() membership.Heartbeat {
-	return membership.Heartbeat{Shards: n.journal.Shards(), Rewound: n.journal.Rewound(), CatchingUp: !n.caughtUp.Load() || n.guard.CatchingUp(), Disk: n.disks.Local(), Extension: n.journal.Behind()}
-}
-
-// journalTrimView returns the cluster state that decides which old journal messages can be deleted
-// (trimmed). Only the controller trims the journal.
+// journalTrimView is called from the moment that the journal opens. Nothing is trimmed until the
+// metadata is open too.
 func (n *Node) journalTrimView() shard.TrimView {
-	store := n.startedStore.Load()
-	if store == nil {
+	if n.currentImage() == nil {
 		return shard.TrimView{}
 	}
-	img := store.Image()
-	v := shard.TrimView{
-		IsController: img.Controller() == n.cfg.NodeID, SoleCopies: n.soleCopies,
-		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
-			b, _, ok := n.members.LastHeartbeat(id)
-			return b.Shards, n.members.IsLive(id), ok
-		},
-	}
-	if len(n.disks.Reached(disk.MirrorReserve)) > 0 {
-		// Messages that are kept for a dead node must not use up the reserves of the live ones.
-		v.BytesMax = n.disks.Local().ProduceReserve / 2
-	}
-	for _, node := range img.Nodes() {
-		v.Nodes = append(v.Nodes, node.ID)
-	}
-	for id := range n.cfg.cluster.Peers { // include configured peers that have not registered yet
-		if !slices.Contains(v.Nodes, id) && !n.isUnregistered(id) {
-			v.Nodes = append(v.Nodes, id)
-		}
-	}
-	return v
+	return n.upkeep.TrimView()
 }
 
-// soleCopies returns the partitions of a journal shard (one stream of the journal) of which only
-// the given nodes may have some committed records.
-func (n *Node) soleCopies(ctx context.Context, nodes []messages.NodeID, shard int32) (sole []messages.PartitionKey) {
-	behind := map[messages.NodeID]replica.BehindSet{}
-	for _, id := range messages.NodesExcept(n.members.Live(), nodes) {
-		if b, _, ok := n.members.LastHeartbeat(id); ok {
-			behind[id] = replica.NewBehindSet(b.Extension, n.formed.Shards)
-		}
-	}
-	given := func(id messages.NodeID) bool { return slices.Contains(nodes, id) }
-	img, checks := n.startedStore.Load().Image(), map[messages.NodeID][]replica.SyncCheck{}
-	for _, t := range img.Topics() {
-		for i, p := range t.Partitions {
-			key := t.Key(int32(i))
-			inSync := func(id messages.NodeID) bool { b, live := behind[id]; return live && !b.Has(key) }
-			switch {
-			case journal.ShardOf(key, n.formed.Shards) != shard, !slices.ContainsFunc(p.Holders(), given), holdAllRecords(t.Name, p, inSync):
-			case !inSync(p.Leader):
-				sole = append(sole, key)
-			default:
-				// The leader's heartbeat says that it is in sync. Ask it to confirm that it has all
-				// committed records.
-				checks[p.Leader] = append(checks[p.Leader], n.journal.NewSyncCheck(key, p.LeaderEpoch))
-			}
-		}
-	}
-	for leader, list := range checks {
-		keys, _ := n.requestConfirmation(ctx, leader, replica.SyncRequest{MetadataOffset: img.Offset(), Checks: list}) // an error confirms nothing
-		confirmed := make(map[messages.PartitionKey]bool, len(keys))
-		for _, key := range keys {
-			confirmed[key] = true
-		}
-		for _, c := range list {
-			if !confirmed[c.Key] {
-				sole = append(sole, c.Key)
-			}
-		}
-	}
-	return sole
-}
-
-// holdAllRecords reports whether so many replicas are in sync that at least one of them must have
-// all committed records. For a user topic, the in-sync replicas must overlap every majority of the
-// replicas, and no reassignment may be in progress. The check needs no leader.
-func holdAllRecords(topic string, p metadata.Partition, inSync func(messages.NodeID) bool) bool {
-	count := 0
-	for _, id := range p.Established() {
-		if inSync(id) {
-			count++
-		}
-	}
-	// Batches of internal topics always travel through the journal, so any one in-sync replica has
-	// all of them.
-	if messages.IsInternalTopic(topic) {
-		return count > 0
-	}
-	return !p.Moving() && journal.OverlapsEveryMajority(count, len(p.Replicas))
-}
-
-// replicaPeers returns the other nodes that host a partition, leader first.
-func (n *Node) replicaPeers(key messages.PartitionKey) []messages.NodeID {
-	self := n.cfg.NodeID
-	if key.TopicID == replica.MetadataTopicID {
-		return slices.DeleteFunc(n.members.Live(), func(id messages.NodeID) bool { return id == self })
-	}
-	store := n.startedStore.Load()
-	if store == nil {
-		return nil
-	}
-	t := store.Image().TopicByID(key.TopicID)
-	if t == nil {
-		return nil
-	}
-	p, ok := t.Partition(key.Partition)
-	if !ok {
-		return nil
-	}
-	out := make([]messages.NodeID, 0, len(p.Replicas))
-	for _, id := range append([]messages.NodeID{p.Leader}, p.Holders()...) {
-		if id != self && !slices.Contains(out, id) {
-			out = append(out, id)
-		}
-	}
-	return out
-}
+// holdsJournal reports whether the journal's streams are stored on the nodes themselves.
+func (n *Node) holdsJournal() bool { return n.journal != nil && n.natsServer.Embedded() }
 
 // openReplicatedMetadataLog opens the replicated metadata log and waits until it has caught up with the
 // journal.
@@ -408,14 +296,12 @@ func (n *Node) openReplicatedMetadataLog(ctx context.Context) error {
 	if err == nil {
 		err = n.snapshotFetcher(dir)(ctx)
 	}
+	if err == nil {
+		err = n.serve(n.journal.ServeSnapshots(n.bus, n.currentImage))
+	}
 	if err != nil {
 		return errors.Join(err, n.metaReplica.Close())
 	}
-	stop, err := n.journal.ServeSnapshots(n.bus, n.currentImage)
-	if err != nil {
-		return errors.Join(err, n.metaReplica.Close())
-	}
-	n.onStop(stop)
 	return nil
 }
 
@@ -433,11 +319,7 @@ func (n *Node) snapshotFetcher(dir string) func(ctx context.Context) error {
 	if n.journal == nil {
 		return nil
 	}
-	return func(ctx context.Context) error {
-		return n.journal.FetchSnapshot(ctx, n.bus, func() []messages.NodeID {
-			return slices.DeleteFunc(n.members.Live(), func(id messages.NodeID) bool { return id == n.cfg.NodeID })
-		}, dir)
-	}
+	return func(ctx context.Context) error { return n.journal.FetchSnapshot(ctx, n.bus, n.members.Others, dir) }
 }
 
 // ErrUnregistered is returned by Start if the node was removed from the cluster and still has its
@@ -459,17 +341,15 @@ func (n *Node) rejectStaleData() error {
 	return nil
 }
 
-// reconcileInterval is how often the controller calls reconcileLeaders.
-const reconcileInterval = 250 * time.Millisecond
-
 // controllerPeers returns the callbacks through which the controller reaches the rest of the
 // cluster. It returns nil in a single-node cluster.
 func (n *Node) controllerPeers() *controller.Peers {
 	if n.journal == nil {
 		return nil
 	}
+	leaders := &placement.Leaders{Members: n.members, Journal: n.journal, Shards: n.formed.Shards, Disks: &n.disks, Static: n.cfg.static, Clock: n.clock}
 	return &controller.Peers{
-		Candidate: n.mayBeController, WaitFor: n.store.WaitFor, Interval: reconcileInterval,
+		Candidate: n.mayBeController, WaitFor: n.store.WaitFor, Interval: placement.Interval,
 		Remote: func(ctx context.Context, to messages.NodeID, f messages.ForwardedCommand) messages.Outcome {
 			return controller.RequestCommand(ctx, func(ctx context.Context, payload []byte) ([]byte, error) {
 				response, err := n.bus.Request(ctx, n.bus.ControllerCommand(to), payload)
@@ -479,7 +359,7 @@ func (n *Node) controllerPeers() *controller.Peers {
 				return response, err
 			}, f)
 		},
-		Reconcile: n.reconcileLeaders,
+		Reconcile: leaders.Reconcile,
 	}
 }
 
@@ -493,7 +373,7 @@ func (n *Node) mayBeController() bool {
 	return controller.Candidacy{
 		Node: n.cfg.NodeID, BootstrapNode: n.formed.Creator, Origin: n.formed.Origin, HasLog: n.metaReplica.Log().End() > 0,
 		Incumbent: incumbent, Isolated: n.journal.Isolated(journal.MetadataShard),
-		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, IncumbentLeaving: n.members.Leaving(incumbent), Live: n.activeNodes(),
+		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, IncumbentLeaving: n.members.Leaving(incumbent), Live: n.members.Active(),
 	}.Eligible()
 }
 
@@ -514,17 +394,17 @@ func (n *Node) waitForController(ctx context.Context) error {
 	// replicas.
 	n.members.SetSource(func() membership.Heartbeat {
 		opened := n.replicas.Opened()
-		b := n.heartbeat()
+		b := n.health.Heartbeat()
 		b.Extension = replica.AppendOpened(b.Extension, opened)
 		return b
 	})
-	stop, err := n.bus.Serve(n.bus.ControllerCommand(n.cfg.NodeID), n.controller.HandleCommand)
-	if err != nil {
+	if err := n.serve(n.bus.Serve(n.bus.ControllerCommand(n.cfg.NodeID), n.controller.HandleCommand)); err != nil {
 		return err
 	}
-	n.onStop(stop)
-	n.reconcileJournalPeers(ctx)
-	n.watchLag(ctx)
+	n.runInBackground(ctx, func(ctx context.Context) {
+		n.journal.BalanceStreams(ctx, max(2*n.cfg.checkpointInterval, time.Second), n.upkeep.PeersView)
+	})
+	n.runInBackground(ctx, n.health.WatchLag)
 	defer n.logWhileWaiting(ctx, n.controllerWaitReason)()
 	for {
 		if err := n.checkBootstrapData(); err != nil {
@@ -547,4 +427,38 @@ func (n *Node) waitForController(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// connectBroker gives the broker its view of the other nodes, and serves their unclean elections. A
+// single node needs neither.
+func (n *Node) connectBroker(cfg *broker.Config) error {
+	if n.journal == nil {
+		return nil
+	}
+	elector := placement.Elector{
+		Members: n.members, Local: n.journal, Bus: n.bus, Store: n.store, Controller: n.controller, ClampOffsets: n.mirroring.ClampOffsets, Log: n.log,
+	}
+	cfg.Live, cfg.InSync, cfg.OutOfSync, cfg.ElectUnclean = n.health.Advertised, n.health.InSync, n.health.OutOfSync, elector.Elect
+	if n.holdsJournal() {
+		cfg.JournalUse = n.upkeep.Use
+	}
+	return n.serve(elector.Serve())
+}
+
+// announceReady makes this node eligible for leadership and for reassigned replicas. It must be the
+// last startup step, so that Close hands over leadership before it stops any component.
+func (n *Node) announceReady(ctx context.Context) error {
+	if n.journal == nil {
+		return nil
+	}
+	if err := n.serve(n.health.ServeConfirmations()); err != nil {
+		return err
+	}
+	n.runInBackground(ctx, placement.Reassigner{Members: n.members, Health: n.health, Image: n.store.Image, Controller: n.controller, Clock: n.clock, Log: n.log}.Run)
+	n.members.Serve()
+	n.onClose(func(ctx context.Context) error {
+		placement.Handover{Members: n.members, Health: n.health, Store: n.store, Clock: n.clock, Log: n.log}.Run(ctx)
+		return nil
+	})
+	return nil
 }

@@ -183,7 +183,7 @@ func TestRestartedNodeRecoversFromSnapshot(t *testing.T) {
 	for i := range 30 { // write metadata until the journal is half full, which forces it to be trimmed
 		big.Rack = strings.Repeat(fmt.Sprint(i%10), 30000)
 		out := c.Nodes[1].Controller.Submit(t.Context(), messages.Requester{}, messages.RegisterNode{Node: big})
-		require.NoError(t, errors.Join(out.Err, node.ItemErrors(out.Items)))
+		require.NoError(t, out.Failure())
 	}
 	testkit.Await(t, "the journal and the metadata log are trimmed past node 3", func() error {
 		first, _, err := st.Bounds(t.Context())
@@ -249,7 +249,7 @@ func TestRunningNodeRecoversFromSnapshot(t *testing.T) {
 		big.Rack = strings.Repeat(fmt.Sprint(change%10), 15000)
 		change++
 		out := c.Nodes[1].Controller.Submit(t.Context(), messages.Requester{}, messages.RegisterNode{Node: big})
-		require.NoError(t, errors.Join(out.Err, node.ItemErrors(out.Items)))
+		require.NoError(t, out.Failure())
 		if start = c.Nodes[1].MetadataReplica.Log().LogStart(); start <= at+1 {
 			return fmt.Errorf("it begins at %d, the image is at %d", start, at)
 		}

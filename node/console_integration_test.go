@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"kagami/node"
+	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
@@ -63,7 +63,7 @@ func TestConsoleShowsTheWholeClusterFromAnyNode(t *testing.T) {
 		awaitConsole(t, n, "events?mirror=x", `no history found for x \(known mirrors: m\)`)
 	}
 
-	coordinator, _ := node.CoordinatorOf(c.Nodes[1].Store.Image(), "m")
+	coordinator, _ := c.Nodes[1].Store.Image().Coordinator(messages.MirrorStateTopic, "m")
 	c.Stop(coordinator)
 	survivor := c.Nodes[coordinator%3+1]
 	awaitConsole(t, survivor, "overview", fmt.Sprintf(`"unreachable":\[%d\]`, coordinator))

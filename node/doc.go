@@ -5,7 +5,5 @@
 // reading at Start, which lists the startup steps in order. A node without cluster.peers or
 // nats.url is a single-node cluster and skips most of cluster.go.
 //
-// The package also holds what needs a view of several components: in-sync status
-// (replica_status.go), the input to leader elections (leader_placement.go), controlled
-// shutdown (shutdown.go), metrics and admin queries.
+// The package only connects components. A rule belongs to the component that owns its subject.
 package node

@@ -13,15 +13,7 @@ const (
 	JournalDir = journalDir
 )
 
-var (
-	ItemErrors               = itemErrors
-	CoordinatorOf            = coordinatorOf
-	CountTransferableLeaders = countTransferableLeaders
-)
-
-type Row = row
-
-func (n *Node) Queries() admin.Queries                { return n.queries() }
+func (n *Node) Queries() admin.Queries                { return n.queries }
 func (n *Node) Sample() admin.Sample                  { return n.sampleMetrics(context.Background()) }
 func (n *Node) Secrets() *secrets.Ring                { return n.cfg.secrets }
 func (c *Config) ClusterOptions() *bus.ClusterOptions { return c.cluster }

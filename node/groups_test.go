@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/node"
+	"kagami/admin/query"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
@@ -363,7 +363,7 @@ func TestConsumerProtocolGroupRebalancesAndSurvivesRestart(t *testing.T) {
 	rows, err := n.Queries().Query(t.Context(), "groups", url.Values{"group": {"g"}})
 	require.NoError(t, err)
 	require.Len(t, rows, 1)
-	r := rows.([]node.Row)[0]
+	r := rows.([]query.Row)[0]
 	require.Equal(t, []any{"g", "consumer", "Stable", int32(2), g.Epoch}, []any{r["group"], r["type"], r["state"], r["members"], r["epoch"]})
 	none, err := n.Queries().Query(t.Context(), "groups", url.Values{"group": {"other"}})
 	require.NoError(t, err)

@@ -96,8 +96,8 @@ func (n *Node) createMirror(ctx context.Context, m InitialMirror) (string, error
 	for key, value := range m.configs {
 		cmd.Configs = append(cmd.Configs, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: &value})
 	}
-	out := n.controller.Submit(ctx, n.requester("mirror-from"), cmd)
-	return fmt.Sprintf("was created for topics %s of %s", include, messages.FormatList(m.source)), errors.Join(out.Err, itemErrors(out.Items))
+	out := n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "mirror-from"), cmd)
+	return fmt.Sprintf("was created for topics %s of %s", include, messages.FormatList(m.source)), out.Failure()
 }
 
 // updateMirror adds new topic patterns to an existing mirror. It keeps the other stored settings,
@@ -164,6 +164,6 @@ func (n *Node) alterConfigs(ctx context.Context, kind messages.ResourceType, nam
 	if len(changes) == 0 {
 		return nil
 	}
-	out := n.controller.Submit(ctx, n.requester("mirror-from"), messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: kind, Name: name, Changes: changes}}})
-	return errors.Join(out.Err, itemErrors(out.Items))
+	out := n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "mirror-from"), messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: kind, Name: name, Changes: changes}}})
+	return out.Failure()
 }

@@ -57,7 +57,7 @@ func (n *Node) sampleMetrics(ctx context.Context) admin.Sample {
 // sampleHealth returns the protection of every mirror, which is the same on all nodes.
 func (n *Node) sampleHealth(ctx context.Context) (out []admin.HealthSample) {
 	image, local := n.store.Image(), n.mirroring.MirrorHealth()
-	for name, status := range n.console.Statuses(ctx, image) {
+	for name, status := range n.queries.Console.Statuses(ctx, image) {
 		h := admin.HealthSample{Mirror: name, RPO: status.Summary.RPO(), Stalled: local[name].Stalled}
 		h.Level, _ = status.Summary.Level()
 		if status.Report != nil {
@@ -72,7 +72,7 @@ func (n *Node) sampleHealth(ctx context.Context) (out []admin.HealthSample) {
 
 func (n *Node) sampleCluster() admin.ClusterSample {
 	s, image := admin.ClusterSample{MirrorPartitions: map[string]int{}}, n.store.Image()
-	u := n.measureDisk()
+	u := n.meter.Measure()
 	s.DiskBytes, s.DiskFreeBytes, s.MirrorReserveBytes, s.ProduceReserveBytes = u.Size, u.Free, u.MirrorReserve, u.ProduceReserve
 	s.Node, s.DataDir = fmt.Sprint(u.Node), u.Dir
 	live := append([]messages.NodeID{n.cfg.NodeID}, n.members.Live()...)

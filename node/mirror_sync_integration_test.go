@@ -19,7 +19,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
-	"kagami/node"
 	"kagami/persistence/metadata"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
@@ -179,7 +178,7 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 		image := c.Nodes[1].Store.Image()
 		for i := range 100 {
 			all = fmt.Sprint("all-", i)
-			if id, _ := node.CoordinatorOf(image, all); id != messages.NoNode && id != image.Controller() {
+			if id, _ := image.Coordinator(messages.MirrorStateTopic, all); id != messages.NoNode && id != image.Controller() {
 				return nil
 			}
 		}
@@ -219,7 +218,7 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 	change("the controller stopped", func() messages.NodeID { return c.Nodes[1].Store.Image().Controller() }, first, second)
 	coordinator := func() messages.NodeID {
 		for id := range c.Nodes {
-			at, _ := node.CoordinatorOf(c.Nodes[id].Store.Image(), all)
+			at, _ := c.Nodes[id].Store.Image().Coordinator(messages.MirrorStateTopic, all)
 			return at
 		}
 		return messages.NoNode
@@ -324,7 +323,7 @@ func TestOffsetSyncSurvivesCoordinatorShutdown(t *testing.T) {
 	}
 	require.Len(t, leaders, 3)
 
-	coordinator, _ := node.CoordinatorOf(c.Nodes[1].Store.Image(), "m")
+	coordinator, _ := c.Nodes[1].Store.Image().Coordinator(messages.MirrorStateTopic, "m")
 	c.Stop(coordinator)
 	_, _, adm = nodetest.Connect(t, c.Addrs()[0])
 	require.NoError(t, commitGroups(t.Context(), source, names, partitions, 9))

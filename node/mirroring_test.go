@@ -1,7 +1,6 @@
 package node_test
 
 import (
-	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -9,7 +8,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/messages"
-	"kagami/node"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
@@ -36,7 +34,7 @@ func TestMirrorVersionZeroSuspendsMirroring(t *testing.T) {
 	update := func(u messages.FeatureUpdate) {
 		u.Name = messages.MirrorVersionFeature
 		out := p.Dst.Controller.Submit(ctx, messages.Requester{}, messages.UpdateFeatures{Updates: []messages.FeatureUpdate{u}})
-		require.NoError(t, errors.Join(out.Err, node.ItemErrors(out.Items)))
+		require.NoError(t, out.Failure())
 	}
 	_, err := p.Mirrors.StopMirrorTopics(ctx, "m", []string{"c"})
 	require.NoError(t, err)

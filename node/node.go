@@ -18,19 +18,22 @@ import (
 	"kagami/actors/group"
 	"kagami/actors/handback"
 	"kagami/actors/mirrorservice"
+	"kagami/actors/placement"
 	"kagami/actors/share"
 	"kagami/actors/txn"
 	"kagami/admin"
-	"kagami/admin/views"
+	"kagami/admin/query"
 	"kagami/broker"
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/guard"
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/disk"
+	"kagami/cluster/health"
 	"kagami/cluster/journal/stream"
 	"kagami/cluster/membership"
 	"kagami/cluster/peer"
 	"kagami/cluster/replica"
+	"kagami/cluster/upkeep"
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -52,49 +55,40 @@ type Node struct {
 	clusterID string
 	formed    membership.BootstrapResult // which node formed the cluster, and whether it had data; zero in a single-node cluster
 
-	guard         *guard.Guard        // detects lost or damaged JetStream files; nil in a single-node cluster
-	natsServer    *bus.Server         // NATS server through which the nodes communicate; nil in a single-node cluster
-	streams       *stream.Client      // JetStream client that the journal uses; nil in a single-node cluster
-	journal       *replica.Replicator // replicates partition writes to the other nodes; nil in a single-node cluster
-	peers         *peer.Transport     // carries record batches between nodes; nil in a single-node cluster
-	manager       *persistence.Manager
-	checkpoints   *checkpoint.Store
-	quarantine    *quarantine.Store
-	disks         disk.Guard
-	metaReplica   *replica.Replica
-	store         *metadata.Store
-	bus           *bus.Bus
-	members       *membership.Membership
-	replicas      *replica.Replicas
-	system        *actors.System
-	controller    *controller.Controller
-	mirroring     *mirrorservice.Node
-	groups        *group.Coordinator
-	startedGroups atomic.Pointer[group.Coordinator] // same as groups, but safe to read for queries that arrive during startup
-	shares        *share.Coordinator
-	startedShares atomic.Pointer[share.Coordinator]
-	markers       *txn.MarkerWriter
-	txns          *txn.Coordinator
-	cleaner       *cleaner.Cleaner
-	handbacks     *handback.Service
-	rpc           *bus.ActorRPC
-	console       *views.Console
-	broker        *broker.Server
-	admin         *admin.Server
-	adminExpires  atomic.Pointer[func() time.Time] // expiry of the admin server's certificate
-	expiries      sync.Map                         // last known time.Time of each entry of certificateStores
-	caughtUp      atomic.Bool                      // this node has caught up with the journal since its start
+	guard        *guard.Guard        // detects lost or damaged JetStream files; nil in a single-node cluster
+	natsServer   *bus.Server         // NATS server through which the nodes communicate; nil in a single-node cluster
+	streams      *stream.Client      // JetStream client that the journal uses; nil in a single-node cluster
+	journal      *replica.Replicator // replicates partition writes to the other nodes; nil in a single-node cluster
+	upkeep       *upkeep.Keeper      // trims and places the journal; nil in a single-node cluster
+	peers        *peer.Transport     // carries record batches between nodes; nil in a single-node cluster
+	manager      *persistence.Manager
+	checkpoints  *checkpoint.Store
+	quarantine   *quarantine.Store
+	disks        disk.Guard
+	meter        *health.Disks
+	health       *health.Monitor
+	metaReplica  *replica.Replica
+	store        *metadata.Store
+	bus          *bus.Bus
+	members      *membership.Membership
+	replicas     *replica.Replicas
+	system       *actors.System
+	controller   *controller.Controller
+	mirroring    *mirrorservice.Node
+	groups       *group.Coordinator
+	shares       *share.Coordinator
+	txns         *txn.Service
+	cleaner      *cleaner.Cleaner
+	handbacks    *handback.Service
+	queries      *query.Service
+	broker       *broker.Server
+	admin        *admin.Server
+	adminExpires atomic.Pointer[func() time.Time] // expiry of the admin server's certificate
+	expiries     sync.Map                         // last known time.Time of each entry of certificateStores
 
 	// startedStore is nil until the metadata store is open. Goroutines that start earlier read it
 	// instead of the store field.
 	startedStore atomic.Pointer[metadata.Store]
-	// lastPlacement summarizes the last cluster state in which no partition leader had to move, so
-	// that reconcileLeaders need not examine the same state again. Only reconcileLeaders accesses
-	// it.
-	lastPlacement string
-	// progress tracks which nodes lag behind the journal. Only reconcileLeaders accesses it.
-	progress journalProgress
-	lag      replicaLag
 
 	// failed receives the first fatal error of a component.
 	failed chan error
@@ -129,18 +123,16 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"open metadata", n.openMetadata},
 		{"start replicas", n.startReplicas},
 		{"start controller", n.startController},
-		{"watch the catch-up", n.watchCatchUp},
 		{"start mirroring", n.startMirroring},
 		{"start group coordinators", n.startGroups},
 		{"start transaction coordinators", n.startTxns},
-		{"serve elections", n.serveElections},
 		{"start cleaner", n.startCleaner},
 		{"start handbacks", n.startHandbacks},
+		{"serve queries", n.serveQueries},
 		{"bind listeners", n.listenAndRegister},
 		{"watch secrets", n.watchSecrets},
 		{"serve clients", n.serveClients},
 		{"serve admin requests", n.serveAdmin},
-		{"serve reassignments", n.serveReassignments},
 		{"announce readiness", n.announceReady},
 	} {
 		if err := step.run(ctx); err != nil {
@@ -177,6 +169,14 @@ func (n *Node) runInBackground(ctx context.Context, f func(context.Context)) {
 	n.onStop(func() { cancel(); wg.Wait() })
 }
 
+// serve takes the results of a function that starts a server. Close stops that server.
+func (n *Node) serve(stop func(), err error) error {
+	if err == nil {
+		n.onStop(stop)
+	}
+	return err
+}
+
 // onStop registers a cleanup function that cannot fail. Close runs it.
 func (n *Node) onStop(f func()) { n.onClose(func(context.Context) error { f(); return nil }) }
 
@@ -195,6 +195,9 @@ func (n *Node) Close(ctx context.Context) error {
 }
 
 func (n *Node) openDataDir(ctx context.Context) error {
+	n.meter = &health.Disks{
+		Guard: &n.disks, Node: n.cfg.NodeID, Dir: n.cfg.DataDir, Space: n.cfg.DiskSpace, Image: n.currentImage, Static: n.cfg.static, Clock: n.clock, Log: n.log,
+	}
 	var err error
 	n.manager, err = persistence.Open(ctx, n.cfg.DataDir, persistence.Options{
 		ClusterID: n.clusterID, NodeID: n.cfg.NodeID, Clock: n.clock, Logger: n.log, FlushInterval: n.cfg.flushInterval,
@@ -211,7 +214,7 @@ func (n *Node) openDataDir(ctx context.Context) error {
 	n.onClose(func(context.Context) error { return n.checkpoints.Close() })
 	n.quarantine, err = quarantine.Open(quarantine.Options{
 		FS: persistence.OSFS{}, DataDir: n.cfg.DataDir, Clock: n.clock, Logger: n.log.Named("quarantine"),
-		Disk: n.spaceAboveReserve, // entries are evicted before they can stop mirroring
+		Disk: n.meter.SpaceAboveReserve, // entries are evicted before they can stop mirroring
 	})
 	return err
 }
@@ -257,6 +260,12 @@ func (n *Node) openBus(ctx context.Context) error {
 	return n.openMembership(ctx)
 }
 
+func (n *Node) watchDisks(ctx context.Context) error {
+	n.meter.Update(n.members)
+	n.runInBackground(ctx, func(ctx context.Context) { n.meter.Watch(ctx, n.members) })
+	return nil
+}
+
 func (n *Node) startReplicas(ctx context.Context) error {
 	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{
 		Node: n.cfg.NodeID, Logs: n.manager, Checkpoints: n.checkpoints, Replicator: n.journal, Metadata: n.metaReplica, Static: n.cfg.static,
@@ -277,19 +286,21 @@ func (n *Node) startController(ctx context.Context) error {
 	var err error
 	n.controller, err = controller.New(ctx, n.system, controller.Options{
 		Node: n.cfg.NodeID, ClusterID: n.ClusterID(), Store: n.store, Claim: n.metaReplica.Claim,
-		Live: n.activeNodes, Static: n.cfg.static, Secrets: n.cfg.secrets, Peers: n.controllerPeers(), Clock: n.clock, Logger: n.log,
+		Live: n.members.Active, Static: n.cfg.static, Secrets: n.cfg.secrets, Peers: n.controllerPeers(), Clock: n.clock, Logger: n.log,
 	})
 	if err != nil {
 		return err
 	}
 	n.onClose(func(context.Context) error { return n.controller.Close() })
-	stop, err := n.controller.ServeBumps(n.bus, n.bus.ControllerBump(n.cfg.NodeID))
-	if err != nil {
+	if err := n.serve(n.controller.ServeBumps(n.bus, n.bus.ControllerBump(n.cfg.NodeID))); err != nil {
 		return err
 	}
-	n.onStop(stop)
 	if n.journal != nil {
-		return n.waitForController(ctx)
+		if err := n.waitForController(ctx); err != nil {
+			return err
+		}
+		n.runInBackground(ctx, n.health.WatchCatchUp)
+		return nil
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, time.Minute, fmt.Errorf("the metadata log wasn't claimed within a minute: %w", messages.ErrTimedOut))
 	defer cancel()
@@ -301,19 +312,17 @@ func (n *Node) startController(ctx context.Context) error {
 const singleNodeAppendBytesMax = 1 << 20
 
 func (n *Node) startMirroring(ctx context.Context) error {
-	appendBytesMax := singleNodeAppendBytesMax
-	if n.streams != nil {
-		appendBytesMax = n.streams.AppendBytesMax()
-	}
-	n.mirroring = mirrorservice.NewNode(ctx, mirrorservice.Config{
-		AppendBytesMax: appendBytesMax, DiskParallel: n.cfg.limits.diskParallelism(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
+	cfg := mirrorservice.Config{
+		AppendBytesMax: singleNodeAppendBytesMax, DiskParallel: n.cfg.limits.diskParallelism(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
 		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller,
-		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.fetchBytes(n.cfg.static)), Random: rand.Float64, Report: n.replicaReporter(), Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
-	})
+		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.fetchBytes(n.cfg.static)), Random: rand.Float64, Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
+	}
+	if n.journal != nil {
+		cfg.AppendBytesMax, cfg.Report = n.streams.AppendBytesMax(), n.health.Report
+	}
+	n.mirroring = mirrorservice.NewNode(ctx, cfg)
 	n.onClose(func(context.Context) error { return n.mirroring.Close() })
-	n.rpc, n.console = bus.NewActorRPC(n.bus), n.newConsole()
-	n.onStop(n.rpc.Close)
-	return n.rpc.RegisterActorHandler(n.handleQuery)
+	return nil
 }
 
 // listenAndRegister opens the Kafka listeners and registers the node and its endpoints with the
@@ -328,17 +337,19 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.broker, err = broker.New(broker.Config{
+	cfg := broker.Config{
 		NodeID: n.cfg.NodeID, Listeners: listeners, StaticConfigs: n.cfg.static,
 		RequestBytesQueued: v.Int(config.QueuedRequestBytes), ResponseBytesQueued: v.Int(config.QueuedResponseBytes),
 		RequestBytesMax: v.Int("socket.request.max.bytes"), ConnectionsMax: v.Int("max.connections"), ConnectionsPerIPMax: perIP,
 		IdleTimeout:   time.Duration(v.Int64("connections.max.idle.ms")) * time.Millisecond,
-		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"), Live: n.isAdvertised, InSync: n.inSyncSnapshotter(),
+		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"),
 		QuotaWindow: time.Duration((v.Int(config.QuotaWindowNum)-1)*v.Int(config.QuotaWindowSize)) * time.Second,
-		LogLevel:    &n.level, LogDir: n.describeLogDir, DiskWarnings: n.disks.Warnings, JournalUse: n.journalUse,
-		OutOfSync: n.isOutOfSync, ElectUnclean: n.electUnclean, UnstableVersions: v.Bool("unstable.api.versions.enable"),
-	}, n.brokerDeps(), n.clock, n.log)
-	if err != nil {
+		LogLevel:    &n.level, LogDir: n.describeLogDir, DiskWarnings: n.disks.Warnings, UnstableVersions: v.Bool("unstable.api.versions.enable"),
+	}
+	if err := n.connectBroker(&cfg); err != nil {
+		return err
+	}
+	if n.broker, err = broker.New(cfg, n.brokerDeps(), n.clock, n.log); err != nil {
 		return err
 	}
 	if err := n.broker.Listen(ctx); err != nil {
@@ -367,8 +378,8 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 	if err := n.register(ctx, messages.Node{ID: n.cfg.NodeID, Rack: n.cfg.rack, Incarnation: messages.NewTopicID(), Endpoints: endpoints}); err != nil {
 		return err
 	}
-	if n.cfg.rack != previousRack {
-		n.awaitJournalPlacement(ctx)
+	if n.cfg.rack != previousRack && n.holdsJournal() {
+		n.upkeep.AwaitPlacement(ctx)
 	}
 	return n.checkSecretsDecryptable() // check again, because the metadata may have gained secrets during registration
 }
@@ -384,8 +395,8 @@ func (n *Node) register(ctx context.Context, self messages.Node) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, registerTimeout, messages.ErrTimedOut)
 	defer cancel()
 	for {
-		out := n.controller.Submit(ctx, n.requester("register"), messages.RegisterNode{Node: self})
-		err := errors.Join(out.Err, itemErrors(out.Items))
+		out := n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "register"), messages.RegisterNode{Node: self})
+		err := out.Failure()
 		switch {
 		case err == nil:
 			return nil
@@ -421,7 +432,10 @@ func (n *Node) serveClients(ctx context.Context) error {
 	if err := n.finishRebuild(ctx); err != nil {
 		return fmt.Errorf("finish the rebuild: %w", err)
 	}
-	if err := n.bumpEpochsAfterCrash(ctx); err != nil {
+	restart := placement.Restart{
+		Node: n.cfg.NodeID, Replicas: n.replicas, Recovered: n.manager.Recovered, Image: n.store.Image, Controller: n.controller, Clock: n.clock, Log: n.log,
+	}
+	if err := restart.BumpEpochs(ctx); err != nil {
 		return fmt.Errorf("bump leader epochs after a crash: %w", err)
 	}
 	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
@@ -444,36 +458,16 @@ func (n *Node) serveClients(ctx context.Context) error {
 	return nil
 }
 
-// requester identifies this node as the sender of a controller command.
-func (n *Node) requester(request string) messages.Requester {
-	return messages.Requester{Principal: fmt.Sprintf("User:node-%d", n.cfg.NodeID), ClientID: "kagami", RequestID: request}
-}
-
-func itemErrors(items []messages.Item) error {
-	errs := make([]error, 0, len(items))
-	for _, i := range items {
-		errs = append(errs, i.Err)
-	}
-	return errors.Join(errs...)
-}
-
 // startCleaner starts log compaction. The cleaner stops before the replicas are closed.
 func (n *Node) startCleaner(ctx context.Context) error {
-	cleaner := cleaner.New(ctx, cleaner.Config{
+	n.cleaner = cleaner.New(ctx, cleaner.Config{
 		Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
-		CheckSpace: func() error { return n.measureDisk().CheckScratch() },
+		CheckSpace: func() error { return n.meter.Measure().CheckScratch() },
 		Each: func(f func(cleaner.Replica, replica.CompactionSettings) bool) {
 			n.replicas.Compacted(func(r *replica.Replica, s replica.CompactionSettings) bool { return f(r, s) })
 		},
 	})
-	n.onStop(cleaner.Close)
-	n.cleaner = cleaner
-	cancel := n.store.Subscribe(func(d metadata.Delta) {
-		if d.Brokers {
-			cleaner.ApplySettings(d.New)
-		}
-	})
-	n.onStop(cancel)
-	cleaner.ApplySettings(n.store.Image())
+	n.onStop(n.cleaner.Close)
+	n.followSettings(n.cleaner.ApplySettings)
 	return nil
 }

@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/admin/query"
 	"kagami/messages"
-	"kagami/node"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
@@ -33,7 +33,7 @@ func startMirroringCluster(t *testing.T, partitions int32, options ...string) (*
 			if err != nil {
 				return err
 			}
-			got := rows.([]node.Row)
+			got := rows.([]query.Row)
 			if len(got) != int(partitions) {
 				return fmt.Errorf("node %d: %d rows", id, len(got))
 			}
@@ -51,11 +51,11 @@ func startMirroringCluster(t *testing.T, partitions int32, options ...string) (*
 func TestQueriesSeeTheWholeClusterFromAnyNode(t *testing.T) {
 	t.Parallel()
 	c, _ := startMirroringCluster(t, 6)
-	one := func(id messages.NodeID, what string) []node.Row {
+	one := func(id messages.NodeID, what string) []query.Row {
 		t.Helper()
 		rows, err := c.Nodes[id].Queries().Query(t.Context(), what, url.Values{})
 		require.NoError(t, err)
-		return rows.([]node.Row)
+		return rows.([]query.Row)
 	}
 	for id := range c.Nodes {
 		testkit.Await(t, fmt.Sprint("a complete view from node ", id), func() error {

@@ -99,7 +99,7 @@ func (n *Node) endOrphanedTransactions(ctx context.Context, r *replica.Replica) 
 			Producer: txns.Producer{ID: txn.ProducerID, Epoch: txn.ProducerEpoch}, CoordinatorEpoch: max(0, producer.CoordinatorEpoch),
 			Commit: s.Status == txns.CompleteCommit && s.Version.Bumps() && bumped, Partitions: []messages.TopicPartition{tp},
 		}
-		if err := errors.Join(n.markers.Write(ctx, []txns.Marker{marker})...); err != nil {
+		if err := errors.Join(n.txns.WriteMarkers(ctx, []txns.Marker{marker})...); err != nil {
 			return fmt.Errorf("end the transaction of producer %d in %s: %w", txn.ProducerID, tp, err)
 		}
 		n.log.Warn("ended a hanging transaction after the cluster rebuild, because its marker or coordinator state was lost", zap.Stringer("replica", tp),

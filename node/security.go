@@ -116,8 +116,8 @@ func (n *Node) createBootstrapUser(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, bootstrapTimeout, messages.ErrTimedOut)
 	defer cancel()
-	out := n.controller.Submit(ctx, n.requester("bootstrap"), messages.AlterScram{OnlyFirst: true, Changes: []messages.ScramChange{{User: u.name, Mechanism: u.mechanism, Set: c}}})
-	if err := errors.Join(out.Err, itemErrors(out.Items)); err != nil {
+	out := n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "bootstrap"), messages.AlterScram{OnlyFirst: true, Changes: []messages.ScramChange{{User: u.name, Mechanism: u.mechanism, Set: c}}})
+	if err := out.Failure(); err != nil {
 		return fmt.Errorf("create the first SCRAM user: %w", err)
 	}
 	return nil

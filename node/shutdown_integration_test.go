@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/actors/placement"
 	"kagami/messages"
-	"kagami/node"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
@@ -32,7 +32,7 @@ func TestRollingRestartHandsOverLeadership(t *testing.T) {
 	addresses := c.Addrs()
 	p := startProducer(t, addresses, partitions)
 	for _, id := range []messages.NodeID{1, 2, 3} {
-		led := node.CountTransferableLeaders(c.Nodes[id].Store.Image(), id, []messages.NodeID{1, 2, 3}, func(messages.NodeID, messages.PartitionKey) bool { return true })
+		led := placement.TransferableLeaders(c.Nodes[id].Store.Image(), id, []messages.NodeID{1, 2, 3}, func(messages.NodeID, messages.PartitionKey) bool { return true })
 		c.Stop(id)
 		var other *nodetest.Node
 		for _, n := range c.Nodes {

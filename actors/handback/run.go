@@ -233,7 +233,7 @@ func (r *run) handback() *metadata.Handback {
 
 func (r *run) change(ctx context.Context, c messages.ChangeHandback) messages.Outcome {
 	c.Mirror, c.ID = r.mirror, r.id
-	return r.submit(ctx, messages.Requester{Principal: fmt.Sprintf("User:node-%d", r.Node), ClientID: "kagami", RequestID: "handback"}, c)
+	return r.submit(ctx, messages.NodeRequester(r.Node, "handback"), c)
 }
 
 // checkView returns an error unless the run has read the target's metadata log and is following it.

@@ -15,6 +15,7 @@ import (
 	"kagami/actors/mirror"
 	"kagami/actors/partition"
 	"kagami/cluster/bus"
+	"kagami/cluster/health"
 	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/fsm"
@@ -40,7 +41,7 @@ type Config struct {
 	// Report returns the status of a partition's replica on a node. The status says whether the
 	// replica has applied the journal (the JetStream stream that replicates the partition) up to
 	// the given position. Report is nil in a single-node cluster.
-	Report func(node messages.NodeID, key messages.PartitionKey, position int64) partition.ReplicaReport
+	Report func(node messages.NodeID, key messages.PartitionKey, position int64) health.ReplicaReport
 	// AppendBytesMax limits the size of a fetcher's appends (see
 	// [fetch.WorkerConfig.AppendBytesMax]).
 	AppendBytesMax int
@@ -252,7 +253,7 @@ func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, wai
 		return partition.ConvergenceView{
 			LagMax:   time.Duration(config.BrokerValues(broker, nil).Int64(config.ReplicaLagMax)) * time.Millisecond,
 			Replicas: part.Established(), MinInSync: values.Int(config.MinInsyncReplicas), Unclean: values.Bool(config.MirrorSupportUncleanElection), Waited: waited,
-			Report: func(node messages.NodeID) partition.ReplicaReport { return n.config.Report(node, r.Key(), position) },
+			Report: func(node messages.NodeID) health.ReplicaReport { return n.config.Report(node, r.Key(), position) },
 		}.Convergence()
 	}
 }

@@ -3,16 +3,10 @@ package partition
 import (
 	"time"
 
+	"kagami/cluster/health"
 	"kagami/fsm"
 	"kagami/messages"
 )
-
-// ReplicaReport describes a replica according to its node's latest heartbeat.
-type ReplicaReport struct {
-	Live    bool // the replica's node is alive
-	Behind  bool // the replica is missing records and is being repaired
-	Applied bool // the replica has applied the leader's truncation
-}
 
 // ConvergenceView holds the facts that decide whether enough replicas have applied a truncation
 // for the partition to leave LOG_TRUNCATION.
@@ -23,7 +17,7 @@ type ConvergenceView struct {
 	Waited    time.Duration // time since the leader truncated its log
 	LagMax    time.Duration // how long a replica may lag and still be in sync (replica.lag.time.max.ms)
 	// Report returns the status of a node's replica with respect to the truncation.
-	Report func(messages.NodeID) ReplicaReport
+	Report func(messages.NodeID) health.ReplicaReport
 }
 
 // Convergence counts the replicas that are in sync and those that have applied the truncation. A

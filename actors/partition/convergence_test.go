@@ -8,47 +8,48 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/actors/actortest"
+	"kagami/cluster/health"
 	"kagami/fsm"
 	"kagami/internal/clock"
 	"kagami/messages"
 )
 
 // reportsByNode assigns the given reports to nodes 1, 2 and so on.
-func reportsByNode(of ...ReplicaReport) func(messages.NodeID) ReplicaReport {
-	return func(n messages.NodeID) ReplicaReport { return of[n-1] }
+func reportsByNode(of ...health.ReplicaReport) func(messages.NodeID) health.ReplicaReport {
+	return func(n messages.NodeID) health.ReplicaReport { return of[n-1] }
 }
 
 var (
-	truncatedReplica = ReplicaReport{Live: true, Applied: true}
-	laggingReplica   = ReplicaReport{Live: true}
-	repairingReplica = ReplicaReport{Live: true, Behind: true, Applied: true} // has truncated, but is still missing older records
-	deadReplica      = ReplicaReport{Applied: true}                           // reported the truncation in its last heartbeat before its node died
+	truncatedReplica = health.ReplicaReport{Live: true, Applied: true}
+	laggingReplica   = health.ReplicaReport{Live: true}
+	repairingReplica = health.ReplicaReport{Live: true, Behind: true, Applied: true} // has truncated, but is still missing older records
+	deadReplica      = health.ReplicaReport{Applied: true}                           // reported the truncation in its last heartbeat before its node died
 )
 
 func TestConvergenceCountsInSyncAndTruncatedReplicas(t *testing.T) {
 	for name, row := range map[string]struct {
-		report  []ReplicaReport
+		report  []health.ReplicaReport
 		min     int
 		unclean bool
 		waited  time.Duration
 		want    fsm.Convergence
 		done    bool
 	}{
-		"all replicas truncated": {[]ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 2, false, 0,
+		"all replicas truncated": {[]health.ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 2, false, 0,
 			fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 3, AssignedTruncated: 3, MinInSync: 2}, true},
-		"one replica lags": {[]ReplicaReport{truncatedReplica, laggingReplica, truncatedReplica}, 1, false, time.Second,
+		"one replica lags": {[]health.ReplicaReport{truncatedReplica, laggingReplica, truncatedReplica}, 1, false, time.Second,
 			fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1}, false},
-		"a lagging replica falls out of sync": {[]ReplicaReport{truncatedReplica, laggingReplica, truncatedReplica}, 2, false, 30 * time.Second,
+		"a lagging replica falls out of sync": {[]health.ReplicaReport{truncatedReplica, laggingReplica, truncatedReplica}, 2, false, 30 * time.Second,
 			fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 2}, true},
-		"too few in-sync replicas": {[]ReplicaReport{truncatedReplica, deadReplica, repairingReplica}, 2, false, time.Hour,
+		"too few in-sync replicas": {[]health.ReplicaReport{truncatedReplica, deadReplica, repairingReplica}, 2, false, time.Hour,
 			fsm.Convergence{Assigned: 3, InSync: 1, InSyncTruncated: 1, AssignedTruncated: 1, MinInSync: 2}, false},
-		"dead and repairing replicas are ignored": {[]ReplicaReport{truncatedReplica, deadReplica, repairingReplica}, 1, false, 0,
+		"dead and repairing replicas are ignored": {[]health.ReplicaReport{truncatedReplica, deadReplica, repairingReplica}, 1, false, 0,
 			fsm.Convergence{Assigned: 3, InSync: 1, InSyncTruncated: 1, AssignedTruncated: 1, MinInSync: 1}, true},
-		"unclean election: one replica is down": {[]ReplicaReport{truncatedReplica, deadReplica, truncatedReplica}, 1, true, time.Hour,
+		"unclean election: one replica is down": {[]health.ReplicaReport{truncatedReplica, deadReplica, truncatedReplica}, 1, true, time.Hour,
 			fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1, Unclean: true}, false},
-		"unclean election: one replica is being repaired": {[]ReplicaReport{truncatedReplica, repairingReplica, truncatedReplica}, 1, true, time.Hour,
+		"unclean election: one replica is being repaired": {[]health.ReplicaReport{truncatedReplica, repairingReplica, truncatedReplica}, 1, true, time.Hour,
 			fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1, Unclean: true}, false},
-		"unclean election: all replicas truncated": {[]ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 1, true, time.Hour,
+		"unclean election: all replicas truncated": {[]health.ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 1, true, time.Hour,
 			fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 3, AssignedTruncated: 3, MinInSync: 1, Unclean: true}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -64,13 +65,13 @@ func TestConvergenceCountsInSyncAndTruncatedReplicas(t *testing.T) {
 // replicas.
 func TestLogTruncationAwaitsReplicas(t *testing.T) {
 	for name, row := range map[string]struct {
-		before, after []ReplicaReport
+		before, after []health.ReplicaReport
 		min           int
 		unclean       bool
 	}{
-		"a replica lags":                      {[]ReplicaReport{truncatedReplica, laggingReplica, truncatedReplica}, []ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 1, false},
-		"too few in-sync replicas":            {[]ReplicaReport{truncatedReplica, deadReplica, deadReplica}, []ReplicaReport{truncatedReplica, truncatedReplica, deadReplica}, 2, false},
-		"unclean election needs all replicas": {[]ReplicaReport{truncatedReplica, truncatedReplica, deadReplica}, []ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 2, true},
+		"a replica lags":                      {[]health.ReplicaReport{truncatedReplica, laggingReplica, truncatedReplica}, []health.ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 1, false},
+		"too few in-sync replicas":            {[]health.ReplicaReport{truncatedReplica, deadReplica, deadReplica}, []health.ReplicaReport{truncatedReplica, truncatedReplica, deadReplica}, 2, false},
+		"unclean election needs all replicas": {[]health.ReplicaReport{truncatedReplica, truncatedReplica, deadReplica}, []health.ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 2, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newNode(t, t.TempDir(), actortest.MirrorImage(t, "m", messages.DesiredNone, 5, 1))

@@ -204,6 +204,25 @@ func (m *Membership) Live() []messages.NodeID {
 	return m.table.liveNodes()
 }
 
+// Active returns the live nodes that are not shutting down.
+func (m *Membership) Active() []messages.NodeID { return slices.DeleteFunc(m.Live(), m.Leaving) }
+
+// Others returns the live nodes except this one.
+func (m *Membership) Others() []messages.NodeID {
+	return slices.DeleteFunc(m.Live(), func(id messages.NodeID) bool { return id == m.self })
+}
+
+// Heartbeats returns the last heartbeat of each live node, including this one.
+func (m *Membership) Heartbeats() map[messages.NodeID]Heartbeat {
+	heartbeats := map[messages.NodeID]Heartbeat{}
+	for _, id := range m.Live() {
+		if b, _, ok := m.LastHeartbeat(id); ok {
+			heartbeats[id] = b
+		}
+	}
+	return heartbeats
+}
+
 // Rewound returns the live nodes, including this one, whose last heartbeat reported that the journal
 // has lost messages that they had applied.
 func (m *Membership) Rewound() []messages.NodeID {

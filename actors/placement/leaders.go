@@ -1,20 +1,35 @@
-package node
+// Package placement decides when leaderships and replicas move, from what package health reports,
+// and asks the controller to move them. [Leaders] replaces and rebalances leaders, [Reassigner]
+// advances reassignments, [Elector] runs unclean elections, and [Handover] empties a node that stops.
+//
+// The package keeps nothing durable. The controller validates every command and writes the metadata.
+package placement
 
 import (
 	"cmp"
+	"context"
 	"fmt"
-	"iter"
 	"maps"
 	"slices"
 	"time"
 
 	"kagami/actors/controller"
 	"kagami/cluster/disk"
+	"kagami/cluster/health"
 	"kagami/cluster/membership"
 	"kagami/cluster/replica"
+	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
+
+// Interval is how often the controller's node looks for leaderships and replicas to move.
+const Interval = 250 * time.Millisecond
+
+// Controller submits a command to the active controller, which may be on another node.
+type Controller interface {
+	Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
+}
 
 // These limits apply to a single PlaceLeaders command.
 const (
@@ -22,48 +37,53 @@ const (
 	rebalanceMovesMax   = 50   // maximum number of leaderships that one command moves away from live nodes
 )
 
-func allPartitions(img *metadata.Image) iter.Seq[messages.PartitionKey] {
-	return func(yield func(messages.PartitionKey) bool) {
-		for _, t := range img.Topics() {
-			for i := range t.Partitions {
-				if !yield(t.Key(int32(i))) {
-					return
-				}
-			}
-		}
-	}
+// Leaders finds the partitions whose leader must change. All fields are required. It is not safe for
+// concurrent use.
+type Leaders struct {
+	Members *membership.Membership
+	Journal interface{ SingleNodeEnd() int64 }
+	Shards  int32 // number of journal shards
+	Disks   *disk.Guard
+	Static  map[string]string // settings from the node's config file
+	Clock   clock.Clock
+
+	// settled summarizes the last cluster state in which no leader had to move, so that Reconcile
+	// need not examine the same state again.
+	settled     string
+	progress    journalProgress
+	assignments assignmentTracker
 }
 
-// reconcileLeaders returns the command that the controller should run to elect or rebalance
+// Reconcile returns the command that the controller should run to elect or rebalance
 // leaders, or nil if nothing needs to change.
-func (n *Node) reconcileLeaders(img *metadata.Image) messages.Command {
-	cmd := messages.PlaceLeaders{Live: n.activeNodes(), Behind: map[messages.NodeID][]messages.PartitionKey{}, Alone: n.journal.SingleNodeEnd(), Back: rebalanceMovesMax, Max: placementChangesMax}
+func (l *Leaders) Reconcile(img *metadata.Image) messages.Command {
+	cmd := messages.PlaceLeaders{Live: l.Members.Active(), Behind: map[messages.NodeID][]messages.PartitionKey{}, Alone: l.Journal.SingleNodeEnd(), Back: rebalanceMovesMax, Max: placementChangesMax}
 	heartbeats := map[messages.NodeID]membership.Heartbeat{}
 	for _, id := range cmd.Live {
-		if b, _, ok := n.members.LastHeartbeat(id); ok {
-			heartbeats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension), n.formed.Shards, allPartitions(img))
+		if b, _, ok := l.Members.LastHeartbeat(id); ok {
+			heartbeats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension), l.Shards, img.PartitionKeys)
 		}
 	}
-	cmd.Lagging = n.progress.laggingNodes(n.clock.Now(), heartbeats)
-	cmd.Full = n.disks.Reached(disk.ProduceReserve)
+	cmd.Lagging = l.progress.laggingNodes(l.Clock.Now(), heartbeats)
+	cmd.Full = l.Disks.Reached(disk.ProduceReserve)
 	// A node gets leaderships back only once it is above the higher reserve too. Otherwise they would
 	// move back and forth while its free space hovers around the lower one.
-	low := n.disks.Reached(disk.MirrorReserve)
+	low := l.Disks.Reached(disk.MirrorReserve)
 	if len(low) >= len(cmd.Live) {
 		low = cmd.Full
 	}
-	for _, id := range append(n.progress.assignments.staleNodes(img, heartbeats), low...) {
+	for _, id := range append(l.assignments.staleNodes(img, heartbeats), low...) {
 		if !slices.Contains(cmd.Lagging, id) {
 			cmd.Lagging = append(cmd.Lagging, id)
 		}
 	}
 	slices.Sort(cmd.Lagging)
 	seen := fmt.Sprint(img.Offset(), cmd.Live, cmd.Behind, cmd.Lagging, cmd.Full)
-	if n.lastPlacement == seen {
+	if l.settled == seen {
 		return nil
 	}
-	if !controller.PlacementDue(img, cmd, n.cfg.NodeID, n.cfg.static) {
-		n.lastPlacement = seen
+	if !controller.PlacementDue(img, cmd, l.Members.Self(), l.Static) {
+		l.settled = seen
 		return nil
 	}
 	return cmd
@@ -123,13 +143,12 @@ const leaderLagMax = time.Second
 type journalProgress struct {
 	sampledAt        time.Time // time of the latest sample
 	previous, latest map[int32]uint64
-	assignments      assignmentTracker
 }
 
 // laggingNodes returns the sorted IDs of the nodes that are still starting or trail the journal by more
 // than leaderLagMax.
 func (p *journalProgress) laggingNodes(now time.Time, heartbeats map[messages.NodeID]membership.Heartbeat) []messages.NodeID {
-	ends := journalShardEnds(heartbeats)
+	ends := health.ShardEnds(heartbeats)
 	switch {
 	case p.latest == nil:
 		p.previous, p.latest, p.sampledAt = ends, ends, now
@@ -149,16 +168,4 @@ func (p *journalProgress) laggingNodes(now time.Time, heartbeats map[messages.No
 		}
 	}
 	return out
-}
-
-// journalShardEnds returns, for each journal shard, the highest sequence number that any node has
-// applied.
-func journalShardEnds(heartbeats map[messages.NodeID]membership.Heartbeat) map[int32]uint64 {
-	ends := map[int32]uint64{}
-	for _, b := range heartbeats {
-		for _, s := range b.Shards {
-			ends[s.Shard] = max(ends[s.Shard], s.Applied)
-		}
-	}
-	return ends
 }

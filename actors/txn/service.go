@@ -1,4 +1,4 @@
-package node
+package txn
 
 import (
 	"context"
@@ -9,65 +9,57 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/actors/mirrorservice"
-	"kagami/actors/txn"
 	"kagami/cluster/bus"
-	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/messages/txns"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
 
-// startTxns starts the transaction coordinators and serves the transaction requests of other
-// nodes.
-func (n *Node) startTxns(ctx context.Context) error {
-	ids := &txnProducerIDs{node: n}
-	n.markers = &txn.MarkerWriter{
-		Clock: n.clock,
-		Replica: func(tp messages.TopicPartition) (txn.MarkerReplica, error) {
-			r, err := n.replicas.Leading(tp, messages.TopicID{})
-			if err != nil {
-				return nil, err
-			}
-			return r, nil
-		},
-		Offsets: n.groups.EndTxn,
-	}
-	n.txns = txn.New(ctx, txn.Config{
-		System: n.system, Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
-		ProducerIDs: ids.allocate, WriteMarkers: n.writeMarkers,
-		Replica: n.stateReplica,
-	})
-	n.onClose(func(context.Context) error { return n.txns.Close() })
-	unsubscribeConfigs := n.store.Subscribe(func(d metadata.Delta) {
-		if d.Brokers {
-			n.txns.ApplySettings(d.New)
-		}
-	})
-	n.txns.ApplySettings(n.store.Image())
-	unsubscribeReplicas := n.replicas.Subscribe(func(a replica.AppliedImage) { n.txns.Apply(a.Image) })
-	n.mirroring.SetClientCoordinators(mirrorservice.ClientCoordinators{Groups: n.groups, Transactions: n.txns})
-	n.onStop(unsubscribeReplicas)
-	n.onStop(unsubscribeConfigs)
-	for subject, handle := range map[string]bus.Handler{
-		n.bus.NodeTxnJoin(n.cfg.NodeID):    n.handleAddPartitions,
-		n.bus.NodeTxnMarkers(n.cfg.NodeID): n.handleWriteMarkers,
-	} {
-		stop, err := n.bus.Serve(subject, handle)
-		if err != nil {
-			return err
-		}
-		n.onStop(stop)
-	}
-	return nil
+// Cluster connects a [Service] to the rest of its cluster. All fields are required.
+type Cluster struct {
+	Bus     *bus.Bus
+	Image   func() *metadata.Image
+	Markers *MarkerWriter
+	// Submit hands a command to the controller.
+	Submit func(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
 }
 
-// txnProducerIDs hands out producer IDs to transaction coordinators from a block allocated by the
-// controller. mu is locked while the controller allocates the next block, so that concurrent
+// Service is a node's [Coordinator] and [MarkerWriter], connected to those of the other nodes. It is
+// safe for concurrent use.
+type Service struct {
+	*Coordinator
+	cluster Cluster
+	ids     idBlock
+}
+
+// NewService is like [New], but supplies config.ProducerIDs and config.WriteMarkers.
+func NewService(ctx context.Context, config Config, cluster Cluster) *Service {
+	s := &Service{cluster: cluster}
+	config.ProducerIDs, config.WriteMarkers = s.allocateIDs, s.sendMarkers
+	s.Coordinator = New(ctx, config)
+	return s
+}
+
+// Serve handles the transaction requests of other nodes, until stop is called.
+func (s *Service) Serve() (stop func(), err error) {
+	b := s.cluster.Bus
+	stopJoins, err := b.Serve(b.NodeTxnJoin(s.config.Node), s.handleAddPartitions)
+	if err != nil {
+		return nil, err
+	}
+	stopMarkers, err := b.Serve(b.NodeTxnMarkers(s.config.Node), s.handleWriteMarkers)
+	if err != nil {
+		stopJoins()
+		return nil, err
+	}
+	return func() { stopMarkers(); stopJoins() }, nil
+}
+
+// idBlock is the unused part of a block of producer IDs that the controller has allocated.
+// mu is locked while the controller allocates the next block, so that concurrent
 // callers share the new block.
-type txnProducerIDs struct {
-	node      *Node
+type idBlock struct {
 	mu        sync.Mutex
 	next, end int64
 }
@@ -77,12 +69,13 @@ const (
 	txnIDsPerCall = 5 // IDs given to a coordinator per call
 )
 
-func (p *txnProducerIDs) allocate(ctx context.Context) ([]int64, error) {
+func (s *Service) allocateIDs(ctx context.Context) ([]int64, error) {
+	p := &s.ids
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.next == p.end {
-		out := p.node.controller.Submit(ctx, p.node.requester("producer-ids"), messages.AllocateProducerIDs{Count: txnIDBlock})
-		if err := errors.Join(out.Err, itemErrors(out.Items)); err != nil {
+		out := s.cluster.Submit(ctx, messages.NodeRequester(s.config.Node, "producer-ids"), messages.AllocateProducerIDs{Count: txnIDBlock})
+		if err := out.Failure(); err != nil {
 			return nil, fmt.Errorf("allocate producer ids: %w", err)
 		}
 		if len(out.Items) != 1 || out.Items[0].Count <= 0 {
@@ -98,42 +91,30 @@ func (p *txnProducerIDs) allocate(ctx context.Context) ([]int64, error) {
 	return ids, nil
 }
 
-// brokerTxns gives the broker access to the transaction coordinators.
-type brokerTxns struct {
-	*txn.Coordinator
-	node *Node
-}
-
 // WriteMarkers appends transaction markers to partitions that this node leads.
-func (t brokerTxns) WriteMarkers(ctx context.Context, markers []txns.Marker) []error {
-	return t.node.markers.Write(ctx, markers)
+func (s *Service) WriteMarkers(ctx context.Context, markers []txns.Marker) []error {
+	return s.cluster.Markers.Write(ctx, markers)
 }
 
 // Join adds partitions to a transaction, forwarding the request if another node is its
 // coordinator.
-func (t brokerTxns) Join(ctx context.Context, req txns.Add) *txns.Added {
-	n := t.node
-	img := n.store.Image()
-	topic := img.Topic(messages.TransactionStateTopic)
-	if topic == nil || len(topic.Partitions) == 0 {
-		return &txns.Added{Err: fmt.Errorf("%w: %s doesn't exist yet", messages.ErrCoordinatorNotAvailable, messages.TransactionStateTopic)}
-	}
-	leader := topic.Partitions[messages.CoordinatorShard(req.TransactionalID(), int32(len(topic.Partitions)))].Leader
+func (s *Service) Join(ctx context.Context, req txns.Add) *txns.Added {
+	leader, _ := s.cluster.Image().Coordinator(messages.TransactionStateTopic, req.TransactionalID())
 	switch leader {
-	case n.cfg.NodeID:
-		return t.addLocally(ctx, req)
+	case s.config.Node:
+		return s.addLocally(ctx, req)
 	case messages.NoNode:
 		return &txns.Added{Err: messages.ErrCoordinatorNotAvailable}
 	}
-	reply, err := n.bus.Request(ctx, n.bus.NodeTxnJoin(leader), encodeAddPartitions(req))
+	reply, err := s.cluster.Bus.Request(ctx, s.cluster.Bus.NodeTxnJoin(leader), encodeAddPartitions(req))
 	if err != nil {
 		return &txns.Added{Err: fmt.Errorf("%w: forward to node %d: %w", messages.ErrCoordinatorNotAvailable, leader, err)}
 	}
 	return decodeAddPartitionsResponse(reply)
 }
 
-func (t brokerTxns) addLocally(ctx context.Context, req txns.Add) *txns.Added {
-	a := t.Handle(ctx, req)
+func (s *Service) addLocally(ctx context.Context, req txns.Add) *txns.Added {
+	a := s.Handle(ctx, req)
 	if out, ok := a.(*txns.Added); ok {
 		return out
 	}
@@ -162,7 +143,7 @@ func encodeAddPartitions(req txns.Add) []byte {
 }
 
 // handleAddPartitions handles an AddPartitionsToTxn request that another node forwarded.
-func (n *Node) handleAddPartitions(ctx context.Context, body []byte) []byte {
+func (s *Service) handleAddPartitions(ctx context.Context, body []byte) []byte {
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
 	req.Version = addPartitionsVersion
 	resp := kmsg.NewPtrAddPartitionsToTxnResponse()
@@ -178,7 +159,7 @@ func (n *Node) handleAddPartitions(ctx context.Context, body []byte) []byte {
 			add.Partitions = append(add.Partitions, messages.TopicPartition{Topic: rt.Topic, Partition: p})
 		}
 	}
-	out := brokerTxns{Coordinator: n.txns, node: n}.addLocally(ctx, add)
+	out := s.addLocally(ctx, add)
 	if out.Err != nil {
 		resp.ErrorCode = txnErrorCode(out.Err)
 		return resp.AppendTo(nil)
@@ -213,13 +194,13 @@ func decodeAddPartitionsResponse(body []byte) *txns.Added {
 	return out
 }
 
-// writeMarkers sends transaction markers to the node that leads their partitions. It returns one
+// sendMarkers sends transaction markers to the node that leads their partitions. It returns one
 // result per partition.
-func (n *Node) writeMarkers(ctx context.Context, to messages.NodeID, markers []txns.Marker) ([]error, error) {
-	if to == n.cfg.NodeID {
-		return n.markers.Write(ctx, markers), nil
+func (s *Service) sendMarkers(ctx context.Context, to messages.NodeID, markers []txns.Marker) ([]error, error) {
+	if to == s.config.Node {
+		return s.cluster.Markers.Write(ctx, markers), nil
 	}
-	reply, err := n.bus.Request(ctx, n.bus.NodeTxnMarkers(to), encodeMarkers(markers))
+	reply, err := s.cluster.Bus.Request(ctx, s.cluster.Bus.NodeTxnMarkers(to), encodeMarkers(markers))
 	if err != nil {
 		return nil, fmt.Errorf("send markers to node %d: %w", to, err)
 	}
@@ -256,7 +237,7 @@ func encodeMarkers(markers []txns.Marker) []byte {
 }
 
 // handleWriteMarkers writes the markers sent by a coordinator on another node.
-func (n *Node) handleWriteMarkers(ctx context.Context, body []byte) []byte {
+func (s *Service) handleWriteMarkers(ctx context.Context, body []byte) []byte {
 	req := kmsg.NewPtrWriteTxnMarkersRequest()
 	req.Version = markersVersion
 	resp := kmsg.NewPtrWriteTxnMarkersResponse()
@@ -275,7 +256,7 @@ func (n *Node) handleWriteMarkers(ctx context.Context, body []byte) []byte {
 		markers = append(markers, m)
 	}
 	out, topic := kmsg.NewWriteTxnMarkersResponseMarker(), kmsg.NewWriteTxnMarkersResponseMarkerTopic()
-	for _, err := range n.markers.Write(ctx, markers) {
+	for _, err := range s.cluster.Markers.Write(ctx, markers) {
 		topic.Partitions = append(topic.Partitions, kmsg.WriteTxnMarkersResponseMarkerTopicPartition{ErrorCode: txnErrorCode(err)})
 	}
 	out.Topics = append(out.Topics, topic)

@@ -1,4 +1,4 @@
-package node
+package health
 
 import (
 	"encoding/binary"
@@ -7,7 +7,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/actors/partition"
 	"kagami/cluster/journal"
 	"kagami/cluster/membership"
 	"kagami/messages"
@@ -33,17 +32,17 @@ func TestReplicaStatusIsDerivedFromHeartbeat(t *testing.T) {
 	for name, row := range map[string]struct {
 		heartbeat membership.Heartbeat
 		live      bool
-		want      partition.ReplicaReport
+		want      ReplicaReport
 	}{
-		"there":                     {membership.Heartbeat{Shards: at(50)}, true, partition.ReplicaReport{Live: true, Applied: true}},
-		"further":                   {membership.Heartbeat{Shards: at(51)}, true, partition.ReplicaReport{Live: true, Applied: true}},
-		"before the position":       {membership.Heartbeat{Shards: at(49)}, true, partition.ReplicaReport{Live: true}},
-		"shard is not reported":     {membership.Heartbeat{}, true, partition.ReplicaReport{Live: true}},
-		"another replica is behind": {membership.Heartbeat{Shards: at(50), Extension: named(other)}, true, partition.ReplicaReport{Live: true, Applied: true}},
-		"replica is behind":         {membership.Heartbeat{Shards: at(50), Extension: named(other, key)}, true, partition.ReplicaReport{Live: true, Behind: true, Applied: true}},
+		"there":                     {membership.Heartbeat{Shards: at(50)}, true, ReplicaReport{Live: true, Applied: true}},
+		"further":                   {membership.Heartbeat{Shards: at(51)}, true, ReplicaReport{Live: true, Applied: true}},
+		"before the position":       {membership.Heartbeat{Shards: at(49)}, true, ReplicaReport{Live: true}},
+		"shard is not reported":     {membership.Heartbeat{}, true, ReplicaReport{Live: true}},
+		"another replica is behind": {membership.Heartbeat{Shards: at(50), Extension: named(other)}, true, ReplicaReport{Live: true, Applied: true}},
+		"replica is behind":         {membership.Heartbeat{Shards: at(50), Extension: named(other, key)}, true, ReplicaReport{Live: true, Behind: true, Applied: true}},
 		"its shard is behind": {membership.Heartbeat{Shards: at(50), Extension: named(messages.PartitionKey{TopicID: messages.TopicID{15: 3}, Partition: shard})}, true,
-			partition.ReplicaReport{Live: true, Behind: true, Applied: true}},
-		"dead": {membership.Heartbeat{Shards: at(50)}, false, partition.ReplicaReport{Applied: true}},
+			ReplicaReport{Live: true, Behind: true, Applied: true}},
+		"dead": {membership.Heartbeat{Shards: at(50)}, false, ReplicaReport{Applied: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := reportFromHeartbeat(row.heartbeat, row.live, key, journalShards, journal.At(50, 3)); got != row.want {

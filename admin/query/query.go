@@ -1,4 +1,7 @@
-package node
+// Package query responds to the admin server's health checks and to `kagami query`. A [Service] merges
+// the metadata, the heartbeats and the responses of all nodes into rows. It also connects the web
+// console's views to the components of this node (console.go). It changes nothing.
+package query
 
 import (
 	"cmp"
@@ -14,49 +17,82 @@ import (
 	"time"
 
 	"kagami/actors"
+	"kagami/actors/group"
+	"kagami/actors/handback"
+	"kagami/actors/mirrorservice"
 	"kagami/admin/views"
 	"kagami/cluster/bus"
+	"kagami/cluster/disk"
+	"kagami/cluster/health"
 	"kagami/cluster/journal"
+	"kagami/cluster/membership"
 	"kagami/cluster/replica"
+	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
+	"kagami/persistence/quarantine"
 )
 
-// queries implements admin.Queries by querying the actors of all nodes over the bus.
-type queries struct{ n *Node }
+// Config names the components that a [Service] reads. All fields are required, except that Journal is
+// nil in a single-node cluster.
+type Config struct {
+	Version    string
+	Members    *membership.Membership
+	Health     *health.Monitor
+	Journal    *replica.Replicator
+	Store      *metadata.Store
+	Replicas   *replica.Replicas
+	Mirroring  *mirrorservice.Node
+	Groups     *group.Coordinator
+	Handbacks  *handback.Service
+	Quarantine *quarantine.Store
+	Disks      *disk.Guard
+	RPC        *bus.ActorRPC
+	Clock      clock.Clock
+}
 
-func (n *Node) queries() queries { return queries{n} }
+// Service implements admin.Queries. It is safe for concurrent use.
+type Service struct {
+	Console *views.Console
+	cfg     Config
+}
 
-// row is one JSON object of a query result. `kagami query` prints a subset of its keys as columns.
-type row map[string]any
+// New returns a service.
+func New(cfg Config) *Service { return &Service{Console: newConsole(cfg), cfg: cfg} }
+
+// Row is one JSON object of a query result. `kagami query` prints a subset of its keys as columns.
+type Row map[string]any
 
 // Live implements the liveness check and always succeeds. It does not require a controller,
 // because a node can serve its replicas without one.
-func (q queries) Live(context.Context) error { return nil }
+func (q *Service) Live(context.Context) error { return nil }
+
+// Ready implements the readiness check.
+func (q *Service) Ready(ctx context.Context) error { return q.cfg.Health.Ready(ctx) }
 
 // MirrorHealth returns an error with the reason for each mirror that is neither protected nor failed
 // over, and with each disk that has reached a reserve.
-func (q queries) MirrorHealth(ctx context.Context) (err error) {
-	statuses := q.n.console.Statuses(ctx, q.n.store.Image())
+func (q *Service) MirrorHealth(ctx context.Context) (err error) {
+	statuses := q.Console.Statuses(ctx, q.cfg.Store.Image())
 	for _, name := range slices.Sorted(maps.Keys(statuses)) {
 		summary := statuses[name].Summary
 		if level, reason := summary.Level(); level != protection.Protected && level != protection.FailedOver {
 			err = errors.Join(err, fmt.Errorf("mirror %s is %s: %s", name, level, reason))
 		}
 	}
-	for _, warning := range q.n.disks.Warnings() {
+	for _, warning := range q.cfg.Disks.Warnings() {
 		err = errors.Join(err, errors.New(warning))
 	}
 	return err
 }
 
 // Query runs the named query across the whole cluster.
-func (q queries) Query(ctx context.Context, what string, args url.Values) (any, error) {
+func (q *Service) Query(ctx context.Context, what string, args url.Values) (any, error) {
 	if view, ok := strings.CutPrefix(what, "console/"); ok {
-		return q.n.console.Query(ctx, view, args)
+		return q.Console.Query(ctx, view, args)
 	}
 	switch what {
 	case "partitions":
@@ -75,8 +111,8 @@ func (q queries) Query(ctx context.Context, what string, args url.Values) (any, 
 	return nil, fmt.Errorf("%w: unknown query %q: use partitions, mirrors, actors, nodes, journal or groups", messages.ErrInvalidRequest, what)
 }
 
-func (q queries) partitionRows(ctx context.Context, args url.Values) (any, error) {
-	image := q.n.store.Image()
+func (q *Service) partitionRows(ctx context.Context, args url.Values) (any, error) {
+	image := q.cfg.Store.Image()
 	if m := args.Get("mirror"); m != "" && image.Mirror(m) == nil {
 		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, m)
 	}
@@ -87,8 +123,8 @@ func (q queries) partitionRows(ctx context.Context, args url.Values) (any, error
 			return nil, fmt.Errorf("%w: limit %q", messages.ErrInvalidRequest, l)
 		}
 	}
-	rows := []row{}
-	byLeader := map[messages.NodeID]map[messages.TopicPartition]row{}
+	rows := []Row{}
+	byLeader := map[messages.NodeID]map[messages.TopicPartition]Row{}
 	for _, t := range image.Topics() {
 		if t.Mirror == "" || args.Get("mirror") != "" && t.Mirror != args.Get("mirror") || args.Get("topic") != "" && t.Name != args.Get("topic") {
 			continue
@@ -97,10 +133,10 @@ func (q queries) partitionRows(ctx context.Context, args url.Values) (any, error
 			if limit > 0 && int64(len(rows)) >= limit {
 				break
 			}
-			r := row{"mirror": t.Mirror, "topic": t.Name, "partition": i, "node": p.Leader, "state": "-", "desired": t.Desired.String()}
+			r := Row{"mirror": t.Mirror, "topic": t.Name, "partition": i, "node": p.Leader, "state": "-", "desired": t.Desired.String()}
 			rows = append(rows, r)
 			if byLeader[p.Leader] == nil {
-				byLeader[p.Leader] = map[messages.TopicPartition]row{}
+				byLeader[p.Leader] = map[messages.TopicPartition]Row{}
 			}
 			byLeader[p.Leader][messages.TopicPartition{Topic: t.Name, Partition: int32(i)}] = r
 		}
@@ -131,7 +167,7 @@ const nodeQueryTimeout = 3 * time.Second
 var errNodeDead = errors.New("the node is dead")
 
 // forEachNode calls f concurrently for each node and waits for all calls.
-func (q queries) forEachNode(ctx context.Context, nodes []messages.NodeID, f func(ctx context.Context, node messages.NodeID)) {
+func (q *Service) forEachNode(ctx context.Context, nodes []messages.NodeID, f func(ctx context.Context, node messages.NodeID)) {
 	ctx, cancel := context.WithTimeoutCause(ctx, nodeQueryTimeout, messages.ErrTimedOut)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -142,25 +178,25 @@ func (q queries) forEachNode(ctx context.Context, nodes []messages.NodeID, f fun
 }
 
 // queryNode sends a query to a node's mirroring actors. It fails immediately if the node is dead.
-func (q queries) queryNode(ctx context.Context, node messages.NodeID, query *pb.Query) (*pb.QueryResult, error) {
+func (q *Service) queryNode(ctx context.Context, node messages.NodeID, query *pb.Query) (*pb.QueryResult, error) {
 	return q.queryActor(ctx, node, actors.NodeActor, query)
 }
 
-func (q queries) queryActor(ctx context.Context, node messages.NodeID, actor string, query *pb.Query) (*pb.QueryResult, error) {
-	if node != q.n.cfg.NodeID && !q.n.members.IsLive(node) {
+func (q *Service) queryActor(ctx context.Context, node messages.NodeID, actor string, query *pb.Query) (*pb.QueryResult, error) {
+	if node != q.cfg.Members.Self() && !q.cfg.Members.IsLive(node) {
 		return nil, fmt.Errorf("node %d: %w", node, errNodeDead)
 	}
-	return q.n.rpc.Query(ctx, node, actor, query)
+	return q.cfg.RPC.Query(ctx, node, actor, query)
 }
 
 // listPartitions calls f for each mirror partition that a node leads, fetching them page by page.
 // If the query has a limit of N, only the first page is read, because no node can contribute more
 // than its first N partitions to the result.
-func (q queries) listPartitions(ctx context.Context, node messages.NodeID, query *pb.PartitionListQuery, f func(*pb.PartitionState)) error {
+func (q *Service) listPartitions(ctx context.Context, node messages.NodeID, query *pb.PartitionListQuery, f func(*pb.PartitionState)) error {
 	for {
 		var list *pb.PartitionList
-		if node == q.n.cfg.NodeID {
-			list = q.n.mirroring.PartitionList(query) // call the local node directly, to avoid serializing a list of several megabytes
+		if node == q.cfg.Members.Self() {
+			list = q.cfg.Mirroring.PartitionList(query) // call the local node directly, to avoid serializing a list of several megabytes
 		} else {
 			res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_PartitionList{PartitionList: query}})
 			if err != nil {
@@ -180,7 +216,7 @@ func (q queries) listPartitions(ctx context.Context, node messages.NodeID, query
 }
 
 // fillPartitionState copies a partition's state into the row, or marks the row unreachable if err is set.
-func (r row) fillPartitionState(s *pb.PartitionState, err error) {
+func (r Row) fillPartitionState(s *pb.PartitionState, err error) {
 	if err != nil {
 		r["error"], r["unreachable"] = err.Error(), true
 		return
@@ -205,14 +241,14 @@ func (r row) fillPartitionState(s *pb.PartitionState, err error) {
 	}
 }
 
-func (q queries) mirrorRows(ctx context.Context, args url.Values) ([]row, error) {
-	rows, image, want := []row{}, q.n.store.Image(), args.Get("mirror")
+func (q *Service) mirrorRows(ctx context.Context, args url.Values) ([]Row, error) {
+	rows, image, want := []Row{}, q.cfg.Store.Image(), args.Get("mirror")
 	if want != "" && image.Mirror(want) == nil {
 		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, want)
 	}
 	var statuses map[string]views.Status
 	var assessed sync.WaitGroup
-	assessed.Go(func() { statuses = q.n.console.Statuses(ctx, image) })
+	assessed.Go(func() { statuses = q.Console.Statuses(ctx, image) })
 	var mu sync.Mutex
 	parts := map[string]map[messages.NodeID]*pb.MirrorSummary{}
 	unreachable := map[messages.NodeID]error{}
@@ -243,10 +279,10 @@ func (q queries) mirrorRows(ctx context.Context, args url.Values) ([]row, error)
 
 // mirrorRow merges the nodes' summaries of a mirror. The status of the source comes from the
 // coordinator's node.
-func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.NodeID]*pb.MirrorSummary, unreachable map[messages.NodeID]error) row {
-	coordinator, shard := coordinatorOf(image, m.Name)
+func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.NodeID]*pb.MirrorSummary, unreachable map[messages.NodeID]error) Row {
+	coordinator, shard := image.Coordinator(messages.MirrorStateTopic, m.Name)
 	states := map[string]int32{}
-	r := row{
+	r := Row{
 		"mirror": m.Name, "bootstrap": m.Configs[config.BootstrapServers], "sourceClusterId": m.Configs[config.MirrorSourceClusterID],
 		"coordinator": shard, "node": coordinator, "states": states, "error": "", "reachable": false,
 	}
@@ -286,7 +322,7 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 }
 
 // fillProtection sets the row's status, problem, lag and recovery point (RPO). Unknown values are -1.
-func (r row) fillProtection(s protection.Summary) {
+func (r Row) fillProtection(s protection.Summary) {
 	r["status"], r["problem"] = s.Level()
 	r["lag"], r["rpoMs"] = s.Lag(), int64(-1)
 	if rpo := s.RPO(); rpo >= 0 {
@@ -294,20 +330,10 @@ func (r row) fillProtection(s protection.Summary) {
 	}
 }
 
-// coordinatorOf returns the node and the __mirror_state partition that coordinate a mirror.
-func coordinatorOf(image *metadata.Image, mirror string) (messages.NodeID, int32) {
-	t := image.Topic(messages.MirrorStateTopic)
-	if t == nil || len(t.Partitions) == 0 {
-		return messages.NoNode, -1
-	}
-	shard := messages.CoordinatorShard(mirror, int32(len(t.Partitions)))
-	return t.Partitions[shard].Leader, shard
-}
-
 // nodeIDs returns the sorted IDs of all registered nodes and of this node.
-func (q queries) nodeIDs() []messages.NodeID {
-	out := []messages.NodeID{q.n.cfg.NodeID}
-	for _, n := range q.n.store.Image().Nodes() {
+func (q *Service) nodeIDs() []messages.NodeID {
+	out := []messages.NodeID{q.cfg.Members.Self()}
+	for _, n := range q.cfg.Store.Image().Nodes() {
 		if !slices.Contains(out, n.ID) {
 			out = append(out, n.ID)
 		}
@@ -317,8 +343,8 @@ func (q queries) nodeIDs() []messages.NodeID {
 }
 
 // nodeRows describes all nodes from local metadata and heartbeats, without contacting them.
-func (q queries) nodeRows() any {
-	image, rows := q.n.store.Image(), []row{}
+func (q *Service) nodeRows() any {
+	image, rows := q.cfg.Store.Image(), []Row{}
 	leaders, coordinators := map[messages.NodeID]int{}, map[messages.NodeID]int{}
 	for _, t := range image.Topics() {
 		for _, p := range t.Partitions {
@@ -330,22 +356,22 @@ func (q queries) nodeRows() any {
 	}
 	newest := map[int32]uint64{}
 	for _, id := range q.nodeIDs() {
-		if b, _, ok := q.n.members.LastHeartbeat(id); ok {
+		if b, _, ok := q.cfg.Members.LastHeartbeat(id); ok {
 			for _, s := range b.Shards {
 				newest[s.Shard] = max(newest[s.Shard], s.Applied)
 			}
 		}
 	}
 	for _, id := range q.nodeIDs() {
-		r := row{
-			"node": id, "live": q.n.members.IsLive(id), "controller": image.Controller() == id, "leaders": leaders[id], "coordinators": coordinators[id],
+		r := Row{
+			"node": id, "live": q.cfg.Members.IsLive(id), "controller": image.Controller() == id, "leaders": leaders[id], "coordinators": coordinators[id],
 			"behind": -1, "journalLag": -1, "heartbeatAge": "-",
 		}
 		rows = append(rows, r)
 		if n := image.Node(id); n != nil {
 			r["rack"], r["endpoints"] = n.Rack, n.Endpoints
 		}
-		b, age, ok := q.n.members.LastHeartbeat(id)
+		b, age, ok := q.cfg.Members.LastHeartbeat(id)
 		if !ok {
 			continue
 		}
@@ -378,85 +404,66 @@ func actorBelongsToMirror(image *metadata.Image, actor, mirror string) bool {
 	return false
 }
 
-func (q queries) actorRows(ctx context.Context, args url.Values) (any, error) {
-	rows := []row{}
+func (q *Service) actorRows(ctx context.Context, args url.Values) (any, error) {
+	rows := []Row{}
 	var mu sync.Mutex
 	q.forEachNode(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
 		res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_ActorList{ActorList: &pb.ActorListQuery{NamePrefix: args.Get("prefix")}}})
 		mu.Lock()
 		defer mu.Unlock()
 		if err != nil {
-			rows = append(rows, row{"node": node, "kind": "-", "unreachable": true, "detail": err.Error()})
+			rows = append(rows, Row{"node": node, "kind": "-", "unreachable": true, "detail": err.Error()})
 			return
 		}
 		if res.GetActorList().GetTruncated() {
-			rows = append(rows, row{"node": node, "actor": "(more)", "kind": "-", "detail": "the list is truncated: narrow it with --prefix"})
+			rows = append(rows, Row{"node": node, "actor": "(more)", "kind": "-", "detail": "the list is truncated: narrow it with --prefix"})
 		}
 		for _, a := range res.GetActorList().GetActors() {
-			rows = append(rows, row{"node": node, "actor": a.GetName(), "kind": a.GetKind(), "detail": a.GetLastError()})
+			rows = append(rows, Row{"node": node, "actor": a.GetName(), "kind": a.GetKind(), "detail": a.GetLastError()})
 		}
 	})
-	slices.SortStableFunc(rows, func(a, b row) int {
+	slices.SortStableFunc(rows, func(a, b Row) int {
 		return cmp.Or(cmp.Compare(fmt.Sprint(a["actor"]), fmt.Sprint(b["actor"])), cmp.Compare(fmt.Sprint(a["node"]), fmt.Sprint(b["node"])))
 	})
 	if m := args.Get("mirror"); m != "" {
-		image := q.n.store.Image()
-		rows = slices.DeleteFunc(rows, func(r row) bool { return r["kind"] != "-" && !actorBelongsToMirror(image, fmt.Sprint(r["actor"]), m) })
+		image := q.cfg.Store.Image()
+		rows = slices.DeleteFunc(rows, func(r Row) bool { return r["kind"] != "-" && !actorBelongsToMirror(image, fmt.Sprint(r["actor"]), m) })
 	}
 	return rows, nil
 }
 
-// handleQuery routes a query from the bus to the named local actor.
-func (n *Node) handleQuery(ctx context.Context, name string, msg []byte) ([]byte, error) {
-	switch name {
-	case actors.GroupsActor:
-		if groups := n.startedGroups.Load(); groups != nil {
-			return groups.HandleQuery(ctx, msg)
-		}
-	case actors.ConsoleActor:
-		return n.console.HandleRequest(ctx, msg)
-	case actors.SharesActor:
-		if shares := n.startedShares.Load(); shares != nil {
-			return shares.HandleQuery(ctx, msg)
-		}
-	default:
-		return n.mirroring.HandleQuery(ctx, name, msg)
-	}
-	return nil, fmt.Errorf("%w: %q isn't started yet", bus.ErrNotReady, name)
-}
-
 // groupRows lists the groups of all nodes, or only the one named in args.
-func (q queries) groupRows(ctx context.Context, args url.Values) (any, error) {
-	rows := []row{}
+func (q *Service) groupRows(ctx context.Context, args url.Values) (any, error) {
+	rows := []Row{}
 	var mu sync.Mutex
 	q.forEachNode(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
 		res, err := q.queryActor(ctx, node, actors.GroupsActor, &pb.Query{Query: &pb.Query_GroupList{GroupList: &pb.GroupListQuery{Group: args.Get("group")}}})
 		mu.Lock()
 		defer mu.Unlock()
 		if err != nil {
-			rows = append(rows, row{"group": "-", "node": node, "state": "-", "error": err.Error(), "unreachable": true})
+			rows = append(rows, Row{"group": "-", "node": node, "state": "-", "error": err.Error(), "unreachable": true})
 		}
 		for _, g := range res.GetGroupList().GetGroups() {
-			rows = append(rows, row{
+			rows = append(rows, Row{
 				"group": g.GetGroup(), "node": node, "type": g.GetType(), "state": g.GetState(), "protocolType": g.GetProtocolType(),
 				"members": g.GetMembers(), "offsets": g.GetOffsets(), "epoch": g.GetEpoch(), "shard": g.GetShard(),
 			})
 		}
 	})
-	slices.SortFunc(rows, func(a, b row) int {
+	slices.SortFunc(rows, func(a, b Row) int {
 		return cmp.Or(strings.Compare(fmt.Sprint(a["group"]), fmt.Sprint(b["group"])), strings.Compare(fmt.Sprint(a["node"]), fmt.Sprint(b["node"])))
 	})
 	return rows, nil
 }
 
 // journalRows returns this node's view of each journal shard. A single-node cluster has no shards.
-func (q queries) journalRows(ctx context.Context) []row {
-	rows := []row{}
-	if q.n.journal == nil {
+func (q *Service) journalRows(ctx context.Context) []Row {
+	rows := []Row{}
+	if q.cfg.Journal == nil {
 		return rows
 	}
-	for _, s := range q.n.journal.States(ctx) {
-		r := row{"shard": s.Name, "node": q.n.cfg.NodeID, "applied": s.Applied, "needs": s.Stable, "isolated": s.Isolated}
+	for _, s := range q.cfg.Journal.States(ctx) {
+		r := Row{"shard": s.Name, "node": q.cfg.Members.Self(), "applied": s.Applied, "needs": s.Stable, "isolated": s.Isolated}
 		rows = append(rows, r)
 		if s.Err != nil {
 			r["streamLeader"], r["error"] = messages.NoNode, s.Err.Error()
@@ -466,7 +473,7 @@ func (q queries) journalRows(ctx context.Context) []row {
 		r["behind"] = max(s.Last, s.Applied) - s.Applied
 		r["copies"] = s.Replicas
 		r["current"] = slices.DeleteFunc(s.Current, func(id messages.NodeID) bool {
-			b, _, ok := q.n.members.LastHeartbeat(id)
+			b, _, ok := q.cfg.Members.LastHeartbeat(id)
 			return !ok || b.CatchingUp
 		})
 	}

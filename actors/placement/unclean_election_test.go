@@ -1,4 +1,4 @@
-package node
+package placement
 
 import (
 	"context"
@@ -41,31 +41,31 @@ func openMetadataStore(t *testing.T) *metadata.Store {
 	return store
 }
 
-// newElectionNode returns node 1 of a cluster in which the nodes in logEnds are alive. Each of them
+// newElector returns the elector on node 1 of a cluster in which the nodes in logEnds are alive. Each of them
 // describes its replica of any partition as out of sync, with the given log end.
-func newElectionNode(t *testing.T, logEnds map[messages.NodeID]int64) *Node {
+func newElector(t *testing.T, logEnds map[messages.NodeID]int64) Elector {
 	t.Helper()
 	c := bustest.StartCluster(t, 3, nil)
-	n := &Node{store: openMetadataStore(t), bus: c.Bus(1)}
+	n := Elector{Store: openMetadataStore(t), Bus: c.Bus(1)}
 	for id, end := range logEnds {
 		members, err := membership.Open(t.Context(), membership.Options{Bus: c.Bus(id), Interval: 20 * time.Millisecond, DeadAfter: time.Minute, Logger: zap.NewNop()})
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = members.Close() })
 		if id == 1 {
-			n.members = members
+			n.Members = members
 		}
 		response, err := json.Marshal(electionResponse{Candidate: replica.Candidate{Node: id, State: journal.State{LogEnd: end}, KnownEnd: end}})
 		require.NoError(t, err)
-		bustest.Serve(t, n.bus, n.bus.NodeElection(id), func(context.Context, []byte) []byte { return response })
+		bustest.Serve(t, n.Bus, n.Bus.NodeElection(id), func(context.Context, []byte) []byte { return response })
 	}
-	testkit.Eventually(t, func() bool { return len(n.members.Live()) == len(logEnds) }, "all nodes alive")
+	testkit.Eventually(t, func() bool { return len(n.Members.Live()) == len(logEnds) }, "all nodes alive")
 	return n
 }
 
 // A replica that a reassignment has just removed may have records that the other replicas lack, so
 // an unclean election must take its log into account.
 func TestUncleanElectionConsidersFormerReplicas(t *testing.T) {
-	n := newElectionNode(t, map[messages.NodeID]int64{1: 5, 2: 9}) // node 3 is down
+	n := newElector(t, map[messages.NodeID]int64{1: 5, 2: 9}) // node 3 is down
 	for _, row := range []struct {
 		name              string
 		replica, former   messages.NodeID
@@ -79,11 +79,11 @@ func TestUncleanElectionConsidersFormerReplicas(t *testing.T) {
 			ctx, topic, replicas := bustest.Context(t), wire.NewPtrTopicRecord(), []messages.NodeID{row.replica}
 			topic.Name, topic.TopicID = row.name, messages.NewTopicID()
 			part := metadata.Partition{Leader: row.replica, Replicas: replicas, ISR: replicas, Former: []messages.NodeID{row.former}}
-			offset, err := n.store.Append(ctx, []metadata.Record{topic, metadata.PartitionRecord(topic.TopicID, 0, part)}, messages.Requester{})
+			offset, err := n.Store.Append(ctx, []metadata.Record{topic, metadata.PartitionRecord(topic.TopicID, 0, part)}, messages.Requester{})
 			require.NoError(t, err)
-			require.NoError(t, n.store.WaitFor(ctx, offset))
+			require.NoError(t, n.Store.WaitFor(ctx, offset))
 
-			loss, err := n.electUnclean(ctx, messages.Requester{}, n.store.Image().Topic(row.name).Key(0), true)
+			loss, err := n.Elect(ctx, messages.Requester{}, n.Store.Image().Topic(row.name).Key(0), true)
 			if row.wantErr == "" {
 				require.NoError(t, err)
 			} else {

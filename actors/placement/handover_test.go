@@ -1,4 +1,4 @@
-package node
+package placement
 
 import (
 	"fmt"
@@ -23,6 +23,6 @@ func TestLeadershipIsTransferableOnlyToLiveInSyncReplica(t *testing.T) {
 	// Only t0 can move. t1 has no follower, t2's follower is out of sync, t3's follower is down,
 	// and node 1 does not lead t4.
 	inSync := func(id messages.NodeID, _ messages.PartitionKey) bool { return id != 3 }
-	require.Equal(t, 1, countTransferableLeaders(d.New, 1, []messages.NodeID{1, 2, 3}, inSync))
-	require.Equal(t, 0, countTransferableLeaders(d.New, 1, []messages.NodeID{1}, inSync))
+	require.Equal(t, 1, TransferableLeaders(d.New, 1, []messages.NodeID{1, 2, 3}, inSync))
+	require.Equal(t, 0, TransferableLeaders(d.New, 1, []messages.NodeID{1}, inSync))
 }

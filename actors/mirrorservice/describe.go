@@ -1,0 +1,61 @@
+package mirrorservice
+
+import (
+	"cmp"
+	"context"
+
+	"kagami/actors/partition"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// Describe lists the partitions of a mirror that this node leads.
+func (n *Node) Describe(_ context.Context, mirror string) ([]protection.MirrorPartition, error) {
+	var out []protection.MirrorPartition
+	limits, image := n.ProtectionLimits(), n.config.Store.Image()
+	n.Partitions.Range(func(h *partition.Handle) bool {
+		if h.Mirror != mirror {
+			return true
+		}
+		health := h.Health(n.config.Clock.Now())
+		row := protection.MirrorPartition{
+			Topic: h.TopicPartition.Topic, Partition: h.TopicPartition.Partition,
+			SourceOffset: health.SourceOffset, DestinationOffset: health.End, Lag: health.Lag, Stale: health.Stale, Stalled: health.Stalled,
+			LeaderEpoch: messages.NoEpoch, OpenTransactions: -1, State: h.Status().PartitionState,
+			LogEnd: messages.NoOffset, SeenSourceOffset: health.SeenOffset, SeenSourceAge: health.SeenAge, SeenLag: health.SeenLag,
+			CompactionRisk: health.CompactionRisk, Protection: RatePartition(image.Topic(h.TopicPartition.Topic), health, limits),
+		}
+		row.State.Error = cmp.Or(health.Cause, row.State.Error)
+		if r, err := n.config.Replicas.Get(h.TopicPartition); err == nil {
+			st := r.State()
+			row.LeaderEpoch, row.OpenTransactions, row.LogEnd = st.LeaderEpoch, int32(len(r.Log().OpenTransactions())), st.End
+			if row.State.State == messages.StateStopped && st.ReadOnly && h.Status().Desired == messages.DesiredStopped {
+				// Report STOPPING until the replica is writable. Otherwise a client could see
+				// STOPPED, produce immediately, and get a read-only error that is not retriable.
+				row.State.State = messages.StateStopping
+			}
+		}
+		out = append(out, row)
+		return true
+	})
+	return out, nil
+}
+
+// RatePartition returns the protection of a partition of t, which is nil if it has just been deleted.
+func RatePartition(t *metadata.Topic, health partition.Health, limits protection.Limits) protection.Partition {
+	p := health.Protection(limits)
+	if t != nil && t.Desired == messages.DesiredActive && p.Level == protection.FailedOver {
+		// The topic has been started again, and the partition's actor has not been notified yet.
+		p.Level, p.Reason = protection.CatchingUp, "mirroring is starting"
+	}
+	return p
+}
+
+// State returns a partition's mirror state for use in error messages.
+func (n *Node) State(tp messages.TopicPartition) messages.State {
+	if h := n.Partitions.Get(tp); h != nil {
+		return h.Status().State
+	}
+	return messages.StateUnknown
+}

@@ -1,0 +1,126 @@
+// Package health tells which nodes and replicas are up to date. A [Monitor] fills this node's
+// heartbeats and interprets those of all nodes: whether this node is ready (monitor.go), and which
+// replicas are in sync (replicas.go). A heartbeat is always slightly old, so a decision that could
+// lose records asks the node itself (confirm.go). A [Disks] does the same for free space.
+//
+// The package changes no metadata. Packages placement and upkeep act on what it reports.
+package health
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"kagami/cluster/bus"
+	"kagami/cluster/disk"
+	"kagami/cluster/journal"
+	"kagami/cluster/membership"
+	"kagami/cluster/replica"
+	"kagami/internal/clock"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// Monitor is one node's view of the cluster's health. All fields are required, and it is safe for
+// concurrent use. In a single-node cluster, Journal is nil and only Ready and UpToDate may be called.
+type Monitor struct {
+	Members *membership.Membership
+	Journal *replica.Replicator
+	Shards  int32 // number of journal shards
+	// Copying reports whether this node's NATS server is still copying the journal from its peers.
+	Copying func() bool
+	Disks   *disk.Guard
+	Bus     *bus.Bus
+	Image   func() *metadata.Image
+	Static  map[string]string // settings from the node's config file
+	Clock   clock.Clock
+
+	caughtUp atomic.Bool // this node has caught up with the journal since its start
+	lag      replicaLag
+}
+
+// Heartbeat returns the state of this node's journal and disk for its next heartbeat.
+func (m *Monitor) Heartbeat() membership.Heartbeat {
+	return membership.Heartbeat{
+		Shards: m.Journal.Shards(), Rewound: m.Journal.Rewound(), CatchingUp: !m.caughtUp.Load() || m.Copying(), Disk: m.Disks.Local(), Extension: m.Journal.Behind(),
+	}
+}
+
+// catchUpPoll is how often a starting node checks whether it has caught up with the journal.
+const catchUpPoll = 50 * time.Millisecond
+
+// Ready implements the readiness check. An orchestrator stops or replaces the next node once this
+// one is ready, so the check passes only if this node has complete copies of the journal and of its
+// partitions. A node that is not ready still serves clients. The health of mirrors and of other
+// nodes is ignored.
+func (m *Monitor) Ready(ctx context.Context) error {
+	if err := m.UpToDate(ctx); err != nil || m.Journal == nil {
+		return err
+	}
+	img := m.Image()
+	return checkReplicasComplete(img, replica.ExpandBehind(replica.DecodeBehind(m.Journal.Behind()), m.Shards, img.PartitionKeys))
+}
+
+// UpToDate returns an error if this node's view of the cluster may be outdated.
+func (m *Monitor) UpToDate(context.Context) error {
+	switch {
+	case m.Members.Leaving(m.Members.Self()):
+		return errors.New("this node is shutting down")
+	case m.Journal == nil:
+		return nil
+	case m.Journal.Isolated(journal.MetadataShard) && m.inMinority():
+		// This node has lost contact with the journal and also sees no majority of live nodes. Both
+		// conditions are required, because healthy nodes also lose contact with the journal while
+		// JetStream elects a stream leader.
+		return errors.New("this node cannot reach a majority of its cluster")
+	case !m.caughtUp.Load():
+		return errors.New("this node is still copying the journal from its peers")
+	}
+	return nil
+}
+
+// checkReplicasComplete returns an error if any of the out-of-sync replicas in behind depends on
+// another node's copy. A partition's only replica does not, so waiting for it would protect nothing.
+func checkReplicasComplete(img *metadata.Image, behind []messages.PartitionKey) error {
+	count := 0
+	for _, key := range behind {
+		if key.TopicID == replica.MetadataTopicID {
+			count++
+		} else if t := img.TopicByID(key.TopicID); t != nil {
+			if p, ok := t.Partition(key.Partition); ok && len(p.Holders()) > 1 {
+				count++
+			}
+		}
+	}
+	if count == 0 {
+		return nil
+	}
+	// The error has no topic names, because the readiness endpoint needs no authentication.
+	return fmt.Errorf("this node has yet to copy %d replica(s) from its peers; if a partition has no leader, see docs/how-to/recover-a-cluster.md", count)
+}
+
+// WatchCatchUp returns once this node has applied everything that the journal had at its start, and
+// its embedded NATS server has a complete copy of the journal. Until then the node is not up to date:
+// a replica may appear to be in sync only because the node has not yet noticed what it has missed.
+func (m *Monitor) WatchCatchUp(ctx context.Context) {
+	for id := journal.MetadataShard; id < m.Shards; id++ {
+		for m.Journal.Shard(id).CatchUp(ctx) != nil || m.Copying() {
+			if m.Clock.Sleep(ctx, catchUpPoll) != nil {
+				return
+			}
+		}
+	}
+	m.caughtUp.Store(true)
+}
+
+// Advertised reports whether Metadata responses include the given node. Normally they include
+// only live nodes. If this node is cut off from the majority, it considers its peers dead but lists
+// them anyway, so that its clients can find the rest of the cluster.
+func (m *Monitor) Advertised(id messages.NodeID) bool {
+	return m.Members.IsLive(id) || m.Journal.Isolated(journal.MetadataShard) || m.inMinority()
+}
+
+// inMinority reports whether this node sees no majority of live nodes.
+func (m *Monitor) inMinority() bool { return 2*len(m.Members.Live()) <= len(m.Image().Nodes()) }
