@@ -157,11 +157,3 @@ func OpenedOf(extension []byte) (offset int64, ok bool) {
 	}
 	return int64(binary.BigEndian.Uint64(extension[len(extension)-openedSize:])), true
 }
-
-// Opened returns the offset of the last metadata image whose local replicas have been opened. Any
-// of those replicas that is out of sync is listed by Replicator.Behind.
-func (rs *Replicas) Opened() int64 {
-	rs.work.Lock()
-	defer rs.work.Unlock()
-	return rs.opened
-}

@@ -67,9 +67,7 @@ func (rep *Replicator) paceCopy(key messages.PartitionKey, bytes int) error {
 	if data == nil {
 		return nil
 	}
-	data.mu.RLock()
-	img := data.latest
-	data.mu.RUnlock()
+	img := data.latestImage()
 	t := img.TopicByID(key.TopicID)
 	if t == nil {
 		return nil

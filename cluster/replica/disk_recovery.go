@@ -2,13 +2,11 @@ package replica
 
 import (
 	"context"
-	"maps"
 	"time"
 
 	"go.uber.org/zap"
 
 	"kagami/cluster/journal"
-	"kagami/messages"
 )
 
 // recoverLog makes the log writable again after a disk failure. If records were lost, it rolls the
@@ -116,26 +114,6 @@ func (rs *Replicas) retryUnopened() bool {
 	if len(again) == 0 {
 		return false
 	}
-	rs.work.Lock()
-	defer rs.work.Unlock()
-	if rs.closed {
-		return false
-	}
-	maps.Copy(rs.todo, again)
-	rs.target = rs.newest
-	rs.wakeLocked()
+	rs.Reopen(again)
 	return true
-}
-
-// unopenedKeys returns the local replicas that failed to open.
-func (rs *Replicas) unopenedKeys() map[messages.PartitionKey]struct{} {
-	out := make(map[messages.PartitionKey]struct{})
-	for _, t := range rs.allTopics() {
-		for p, err := range t.failed {
-			if err != nil {
-				out[t.topic.Key(int32(p))] = struct{}{}
-			}
-		}
-	}
-	return out
 }

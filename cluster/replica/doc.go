@@ -17,8 +17,7 @@
 //	repair.go            brings a replica back in sync, using replay.go and copy.go
 //	unclean_election.go  continues with an incomplete replica if an operator requests it
 //	damage.go            restores damaged segments from other replicas
-//	reconcile.go         opens and deletes replicas after metadata changes
-//	leadership.go        claims and resigns leadership
+//	open.go              opens and deletes replicas, as package reconcile directs
 //
 // The package does not choose leaders and never contacts a source cluster.
 package replica

@@ -206,15 +206,12 @@ func (r *Replica) withLogLocked(f func(*directOrderer) error) error {
 	return f(d)
 }
 
-// updateQuarantine passes the quarantine limits, retention settings and topic deletions in a
+// observe passes the quarantine limits, retention settings and topic deletions in a
 // metadata image to the quarantine. It must run before any replica acts on that image.
-func (rs *Replicas) updateQuarantine(img *metadata.Image, topics map[string]struct{}) {
-	if rs.quarantine == nil {
-		return
-	}
-	node := rs.nodeConfig(img)
+func (q *nodeQuarantine) observe(img *metadata.Image, topics map[string]struct{}, o *ReplicasOptions) {
+	node := o.nodeConfig(img)
 	v := config.BrokerValues(node, nil)
-	rs.quarantine.SetLimits(quarantine.Limits{RetentionMillis: v.Int64(config.QuarantineRetentionMs), DeletedBytesMax: v.Int64(config.QuarantineMaxBytes)})
+	q.SetLimits(quarantine.Limits{RetentionMillis: v.Int64(config.QuarantineRetentionMs), DeletedBytesMax: v.Int64(config.QuarantineMaxBytes)})
 	for name := range topics {
 		t := img.Topic(name)
 		if t == nil || t.Desired != messages.DesiredActive && t.Desired != messages.DesiredPaused {
@@ -224,23 +221,23 @@ func (rs *Replicas) updateQuarantine(img *metadata.Image, topics map[string]stru
 		// expire only because the source has a shorter retention. While the source's settings are
 		// not copied yet (pending), do so only for a topic that existed before mirroring started,
 		// as in a failback. Such a topic still has local settings of its own.
-		if s := rs.settings(t, node); !s.pending || t.Configs[config.MirrorStartPrincipal] != "" {
+		if s := o.settings(t, node); !s.pending || t.Configs[config.MirrorStartPrincipal] != "" {
 			p := quarantine.Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: s.compacts}
 			if s.deletes {
 				p.RetentionMillis, p.RetentionBytes = max(s.retentionMillis, -1), max(s.retentionBytes, -1)
 			}
-			rs.quarantine.ObservePolicy(name, t.Key(0), p)
+			q.ObservePolicy(name, t.Key(0), p)
 		}
 	}
-	err := rs.quarantine.DropDeletedTopics(func(key messages.PartitionKey) bool {
+	err := q.DropDeletedTopics(func(key messages.PartitionKey) bool {
 		t := img.TopicByID(key.TopicID)
 		return key.CreatedAt <= img.Offset() && (t == nil || t.CreatedAt != key.CreatedAt)
 	})
 	if err != nil {
-		rs.log.Warn("cannot remove the quarantined records of a deleted topic; they stay on disk for now", zap.Error(err))
+		q.log.Warn("cannot remove the quarantined records of a deleted topic; they stay on disk for now", zap.Error(err))
 	}
-	if err := rs.quarantine.SavePolicies(); err != nil {
-		rs.log.Warn("cannot save the history of the topics' retention settings, from which the quarantine decides which removed records to keep", zap.Error(err))
+	if err := q.SavePolicies(); err != nil {
+		q.log.Warn("cannot save the history of the topics' retention settings, from which the quarantine decides which removed records to keep", zap.Error(err))
 	}
 }
 

@@ -110,7 +110,7 @@ func TestRepairDoesNotCheckpointRemovedReplica(t *testing.T) {
 			n := s.nodes[1]
 			n.awaitLeader("t")
 			r := n.get("t")
-			require.NoError(t, n.replicas.closeAndDeleteCheckpoint(r.key, r))
+			require.NoError(t, closeAndDeleteCheckpoint(n.checkpoints, r.key, r))
 			o := r.order.(*replicatedOrderer)
 			o.mu.Lock()
 			o.status, o.local.state = status, journal.NewState()

@@ -125,7 +125,7 @@ func (rep *Replicator) finishRepair(job *repairJob, err error) {
 			// queued at that time, so queue one now.
 			rep.scheduleRepair(job.replica)
 		case data != nil:
-			data.claimNow(job.replica.local.key.TopicID)
+			data.RetryClaims(job.replica.local.key.TopicID)
 		}
 		return
 	}

@@ -14,8 +14,10 @@ import (
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/disk"
 	"kagami/cluster/journal"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence"
+	"kagami/persistence/metadata"
 )
 
 // Replica is this node's copy of a partition, and all changes to its log go through it. It is safe
@@ -40,8 +42,8 @@ type Replica struct {
 	quarantine *nodeQuarantine // nil if removed records are not quarantined
 	disks      *disk.Guard     // nil if disk space is not checked
 
-	// claimMu keeps claimLoop and stopLoop from both claiming the same leader epoch. The second claim
-	// would fence the operations in flight.
+	// claimMu keeps two calls of Lead from both claiming the same leader epoch. The second claim would
+	// fence the operations in flight.
 	claimMu sync.Mutex
 
 	mu    sync.Mutex // held for the duration of each change
@@ -347,6 +349,17 @@ func (r *Replica) SetAdmit(admit bool) {
 		}
 		return g &^ gateAdmit
 	})
+}
+
+// gateFor blocks or allows client writes as a topic's metadata demands. They are blocked if the topic
+// is mirroring or paused, or was deleted or recreated. If its mirror is stopped, SetAdmit decides.
+func (r *Replica) gateFor(t *metadata.Topic) {
+	gone := t == nil || t.Key(r.key.Partition) != r.key
+	r.forceGate(gone || t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused)
+	r.fenced.Store(!gone && t.Configs[config.MirrorWriteFence] != "")
+	if !gone && t.Desired == messages.DesiredNone {
+		r.SetAdmit(true)
+	}
 }
 
 // forceGate(true) blocks client writes and revokes an earlier SetAdmit(true). While that block is

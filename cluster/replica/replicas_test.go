@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -34,6 +35,7 @@ type fakeStore struct {
 	configs map[messages.TopicPartition]persistence.Config
 	fail    map[messages.TopicPartition]error
 	busy    sync.RWMutex // while a test holds it, logs are neither created nor deleted
+	changes atomic.Int64 // counts the calls of Create and Delete as they begin
 }
 
 func newFakeStore() *fakeStore {
@@ -65,6 +67,7 @@ func (s *fakeStore) Open(_ context.Context, tp messages.TopicPartition, cfg pers
 }
 
 func (s *fakeStore) Create(_ context.Context, info persistence.Info, cfg persistence.Config) (persistence.Log, error) {
+	s.changes.Add(1)
 	s.busy.RLock()
 	defer s.busy.RUnlock()
 	s.mu.Lock()
@@ -82,6 +85,7 @@ func (s *fakeStore) Create(_ context.Context, info persistence.Info, cfg persist
 }
 
 func (s *fakeStore) Delete(_ context.Context, tp messages.TopicPartition) error {
+	s.changes.Add(1)
 	s.busy.RLock()
 	defer s.busy.RUnlock()
 	s.mu.Lock()
@@ -611,52 +615,10 @@ func TestMetadataLogRestoresTopicsAfterRestart(t *testing.T) {
 	}
 }
 
-// nextTopics returns each topic exactly once, in groups of limited size. Topics for which a journal
-// shard is waiting go first, and the rest keep their order.
-func TestTopicsOpenInGroups(t *testing.T) {
-	rs := &Replicas{wanted: make(map[messages.TopicID]struct{})}
-	left := map[messages.TopicID]*metadata.Topic{}
-	var order []*metadata.Topic
-	const topics, partitions = 20, 100
-	for i := range topics {
-		topic := &metadata.Topic{Name: fmt.Sprint(i), ID: messages.NewTopicID(), Partitions: make([]metadata.Partition, partitions)}
-		left[topic.ID] = topic
-		order = append(order, topic)
-	}
-	seen := map[messages.TopicID]bool{}
-	var next messages.TopicID
-	for len(left) > 0 {
-		var want messages.TopicID
-		for want = range left {
-			break
-		}
-		rs.wanted[want] = struct{}{}
-		rs.wanted[messages.NewTopicID()] = struct{}{} // a request for a topic that is not in the metadata yet is ignored
-		before := len(left)
-		var part []*metadata.Topic
-		first := slices.IndexFunc(order, func(topic *metadata.Topic) bool { return !seen[topic.ID] && topic.ID != want })
-		if first >= 0 {
-			next = order[first].ID
-		}
-		part, order = rs.nextTopics(left, order)
-		require.Equal(t, want, part[0].ID)
-		if len(part) > 1 {
-			require.Equal(t, next, part[1].ID)
-		}
-		require.Len(t, part, min(before, (partitionsPerGroup+partitions-1)/partitions))
-		require.Empty(t, rs.wanted)
-		for _, topic := range part {
-			require.False(t, seen[topic.ID])
-			seen[topic.ID] = true
-		}
-	}
-	require.Len(t, seen, topics)
-}
-
 // In a multi-node cluster the journal provides durability, so appends are not synced.
 func TestReplicatedLogsSkipFsync(t *testing.T) {
 	internal := &metadata.Topic{Name: messages.MirrorStateTopic}
-	single, several := &Replicas{}, &Replicas{opts: ReplicasOptions{Replicator: &Replicator{}}}
+	single, several := &ReplicasOptions{}, &ReplicasOptions{Replicator: &Replicator{}}
 	require.True(t, single.settings(internal, nil).log.FlushAlways)
 	require.False(t, several.settings(internal, nil).log.FlushAlways)
 }

@@ -84,9 +84,7 @@ func (rs *Replicas) applyRetentionWhere(ctx context.Context, due func(*Replica) 
 func (rs *Replicas) applyTopicRetention(ctx context.Context, r *Replica, t *topicReplicas) int {
 	p := persistence.RetentionPolicy{NowMillis: rs.opts.Clock.Now().UnixMilli(), Millis: t.settings.retentionMillis, Bytes: t.settings.retentionBytes}
 	n, err := r.applyRetention(ctx, p, true)
-	rs.mu.RLock()
-	mirror := rs.latest.Mirror(t.topic.Mirror)
-	rs.mu.RUnlock()
+	mirror := rs.latestImage().Mirror(t.topic.Mirror)
 	if mirror != nil && err == nil {
 		if !config.CopyExcluded(mirror.Configs, config.RetentionMs) {
 			p.Millis = -1

@@ -59,13 +59,13 @@ func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) top
 // settings derives a topic's log settings from its configs. In a multi-node cluster it disables the
 // fsync per append. The fsync would be wasted there, because recovery truncates the log to its
 // checkpoint and replays the journal.
-func (rs *Replicas) settings(t *metadata.Topic, node map[string]string) topicSettings {
-	s := settingsOf(t, node, rs.opts.FlushAlways)
-	s.log.FlushAlways = s.log.FlushAlways && rs.opts.Replicator == nil
-	s.log.Replicated = rs.opts.Replicator != nil && !slices.ContainsFunc(t.Partitions, func(p metadata.Partition) bool { return len(p.Replicas) < 2 })
+func (o *ReplicasOptions) settings(t *metadata.Topic, node map[string]string) topicSettings {
+	s := settingsOf(t, node, o.FlushAlways)
+	s.log.FlushAlways = s.log.FlushAlways && o.Replicator == nil
+	s.log.Replicated = o.Replicator != nil && !slices.ContainsFunc(t.Partitions, func(p metadata.Partition) bool { return len(p.Replicas) < 2 })
 	return s
 }
 
-func (rs *Replicas) nodeConfig(img *metadata.Image) map[string]string {
-	return config.BrokerMap(img.BrokerConfig(rs.opts.Node), rs.opts.Static)
+func (o *ReplicasOptions) nodeConfig(img *metadata.Image) map[string]string {
+	return config.BrokerMap(img.BrokerConfig(o.Node), o.Static)
 }

@@ -148,7 +148,7 @@ func (h shardHost) MetadataEnd() (int64, bool) {
 
 func (h shardHost) ImageOffset() (int64, bool) {
 	if _, data := h.attachedReplicas(); data != nil {
-		return data.latestOffset(), true
+		return data.latestImage().Offset(), true
 	}
 	return 0, false
 }
@@ -161,6 +161,6 @@ func (h shardHost) IsolationChanged(shards map[int32]bool, recovered bool) {
 		}
 	})
 	if _, data := h.attachedReplicas(); data != nil && recovered {
-		data.claimAllNow()
+		data.RetryAllClaims()
 	}
 }

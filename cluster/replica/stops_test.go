@@ -42,12 +42,10 @@ func TestStopOvertakesTheCreationAndDeletionOfLogs(t *testing.T) {
 			w.store.busy.Lock()
 			release := sync.OnceFunc(w.store.busy.Unlock)
 			defer release()
+			changes := w.store.changes.Load()
 			w.applyAsync(slow(w.img)...)
-			testkit.Eventually(t, func() bool {
-				w.rs.work.Lock()
-				defer w.rs.work.Unlock()
-				return w.rs.target == nil // reconcileLoop has taken the image, in which t is still active
-			})
+			// Wait for the work on this image, in which t is still active, to begin.
+			testkit.Eventually(t, func() bool { return w.store.changes.Load() > changes })
 			bumped := w.img.Topic("t").Partitions[0]
 			bumped.LeaderEpoch = 7
 			w.applyAsync(topicConfig("t", "mirror.name", "m.stopped"), metadata.PartitionRecord(w.img.Topic("t").ID, 0, bumped))
@@ -72,18 +70,4 @@ func TestStopOvertakesTheCreationAndDeletionOfLogs(t *testing.T) {
 			require.Equal(t, []*metadata.Image{w.img}, takeImages(), "a later start must undo it")
 		})
 	}
-}
-
-func TestOlderImageKeepsAnAnnouncedStop(t *testing.T) {
-	w := newReplicasFixture(t)
-	w.apply(topicRecords("t", 1, 1, "mirror.name", "m")...)
-	w.apply(topicRecords("new", 2, 1)...)
-	older := w.img
-	w.apply(topicConfig("t", "mirror.name", "m.stopped"))
-	stopped := w.img.Topic("t")
-	a := announcements{ahead: map[string]topicVersion{"t": {topic: stopped, offset: w.img.Offset()}}}
-	a.advanceLocked(older)
-	require.Same(t, stopped, a.image.Topic("t"))
-	require.Same(t, stopped, a.image.TopicByID(stopped.ID))
-	require.Equal(t, messages.DesiredActive, older.Topic("t").Desired)
 }

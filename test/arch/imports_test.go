@@ -35,7 +35,8 @@ var mayImport = map[string]string{
 	"cluster/upkeep":         "cluster/disk cluster/health cluster/journal cluster/membership cluster/replica persistence/metadata",
 	"cluster/peer":           "cluster/bus",
 	"cluster/rebuild":        "cluster/checkpoint cluster/journal cluster/membership persistence",
-	"cluster/replica":        "cluster/bus cluster/checkpoint cluster/disk cluster/journal cluster/peer persistence",
+	"cluster/reconcile":      "persistence/metadata",
+	"cluster/replica":        "cluster/bus cluster/checkpoint cluster/disk cluster/journal cluster/peer cluster/reconcile persistence",
 
 	"actors":               "actors/lifecycle cluster fetch fsm persistence",
 	"actors/mirror":        "actors/fetcher cluster/bus fetch fsm persistence/metadata",

@@ -1,0 +1,139 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"go.uber.org/zap"
+
+	"kagami/cluster/checkpoint"
+	"kagami/messages"
+	"kagami/persistence"
+	"kagami/persistence/metadata"
+)
+
+// LogStore manages the logs in a data directory. *persistence.Manager implements it. Calls for
+// different partitions may be concurrent.
+type LogStore interface {
+	// Infos lists the logs on disk.
+	Infos() []persistence.Info
+	// Open opens an existing log. The error wraps persistence.ErrNotFound if the log does not
+	// exist.
+	Open(ctx context.Context, tp messages.TopicPartition, cfg persistence.Config) (persistence.Log, error)
+	// Create creates an empty log. The error wraps persistence.ErrExists if the log already exists.
+	Create(ctx context.Context, info persistence.Info, cfg persistence.Config) (persistence.Log, error)
+	// Delete closes a log if it is open and removes it.
+	Delete(ctx context.Context, tp messages.TopicPartition) error
+}
+
+// logDirectory matches the logs that were on disk at startup with the partitions in the metadata.
+type logDirectory struct {
+	LogStore
+	checkpoints   *checkpoint.Store
+	replicated    bool
+	log           *zap.Logger
+	straysChecked bool // set once deleteStrayLogs has run
+
+	mu    sync.Mutex
+	found map[messages.TopicPartition]persistence.Info // logs found at startup that are not yet opened or deleted
+}
+
+func (d *logDirectory) leftover(tp messages.TopicPartition) (persistence.Info, bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	info, ok := d.found[tp]
+	return info, ok
+}
+
+func (d *logDirectory) forget(tp messages.TopicPartition) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	delete(d.found, tp)
+}
+
+// deleteStrayLogs runs once and deletes the logs of topics that were deleted while this node was
+// down. It keeps the logs of topics created after the image's offset. Those topics are missing from
+// the image only because the image is out of date.
+func (d *logDirectory) deleteStrayLogs(ctx context.Context, img *metadata.Image) {
+	if d.straysChecked || img.ClusterID() == "" {
+		return
+	}
+	d.straysChecked = true
+	disk := make(map[messages.TopicPartition]persistence.Info)
+	for _, info := range d.Infos() {
+		tp := info.TopicPartition
+		if tp.Topic == messages.ClusterMetadataTopic {
+			continue
+		}
+		disk[tp] = info
+		if t := img.Topic(tp.Topic); t != nil && int(tp.Partition) < len(t.Partitions) {
+			continue
+		}
+		if info.Key.CreatedAt > img.Offset() {
+			d.log.Error("found a log whose topic was created after this node's latest metadata; keeping the log because the metadata may be outdated", zap.Stringer("log", tp), zap.Stringer("replica", info.Key))
+			continue
+		}
+		d.log.Info("deleting the log of a deleted topic", zap.Stringer("log", tp), zap.Stringer("replica", info.Key))
+		if err := d.Delete(ctx, tp); err != nil {
+			d.log.Error("deleting the log of a deleted topic failed", zap.Stringer("log", tp), zap.Error(err))
+			continue
+		}
+		delete(disk, tp)
+	}
+	d.mu.Lock()
+	d.found = disk
+	d.mu.Unlock()
+	err := d.checkpoints.Forget(func(key messages.PartitionKey) bool {
+		t := img.TopicByID(key.TopicID)
+		return key.TopicID == MetadataTopicID || key.CreatedAt > img.Offset() || t != nil && t.CreatedAt == key.CreatedAt
+	})
+	if err != nil {
+		d.log.Error("removing checkpoints of deleted topics failed", zap.Error(err))
+	}
+}
+
+// deleteStaleLog deletes a log that belongs to an earlier topic with the same name. A crash can
+// leave one behind.
+func (d *logDirectory) deleteStaleLog(ctx context.Context, want persistence.Info) error {
+	tp := want.TopicPartition
+	have, ok := d.leftover(tp)
+	if !ok {
+		return nil
+	}
+	if d.belongsToOtherTopic(have.Key, want.Key) {
+		d.log.Warn("deleting the log of an earlier topic with the same name", zap.Stringer("log", tp), zap.Stringer("deleted_replica", have.Key), zap.Stringer("current_replica", want.Key))
+		if err := d.Delete(ctx, tp); err != nil {
+			return fmt.Errorf("delete stale log: %w", err)
+		}
+	}
+	d.forget(tp)
+	return nil
+}
+
+// belongsToOtherTopic reports whether a log on disk belongs to a different topic with the same
+// name.
+//
+// have is the key stored with the log, and want is the partition's key in the metadata. A crash can
+// leave a log without a stored topic ID. Such a log is attributed to want only if want has a
+// checkpoint, because a checkpoint is written before the first append.
+//
+// A multi-node cluster applies the same rule if the IDs are equal but the log lacks the topic's
+// creation offset, because a recreated topic can reuse the ID. Deleting the log is safe there,
+// because a log without a checkpoint is copied from a peer anyway.
+func (d *logDirectory) belongsToOtherTopic(have, want messages.PartitionKey) bool {
+	if have.TopicID.IsZero() || have.TopicID == want.TopicID && have.CreatedAt == 0 && d.replicated {
+		_, known := d.checkpoints.Peek(want)
+		return !known
+	}
+	return have.TopicID != want.TopicID || have.CreatedAt > 0 && have.CreatedAt != want.CreatedAt
+}
+
+func openOrCreate(ctx context.Context, logs LogStore, info persistence.Info, cfg persistence.Config) (persistence.Log, error) {
+	log, err := logs.Open(ctx, info.TopicPartition, cfg)
+	if errors.Is(err, persistence.ErrNotFound) {
+		return logs.Create(ctx, info, cfg)
+	}
+	return log, err
+}
