@@ -7,7 +7,7 @@
 //
 // The package uses no clock, network, goroutine or logger. Time and randomness are arguments, so
 // the partition actor and the simulation in test/sim run the same code. The subpackages hold the
-// coordinators' state machines in the same style.
+// state machines of the coordinators and of a replica's catch-up in the same style.
 //
 // Three terms recur. The last mirror epoch is the leader epoch of the last batch mirrored before a
 // stop; a failback truncates the log to the end of that epoch. The gate is the check that admits

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/test/testkit"
@@ -114,4 +115,25 @@ func TestAddedReplicaNeverStartsEmpty(t *testing.T) {
 	n.start()
 	testkit.Eventually(t, func() bool { return n.journal.replica(s.nodes[1].get("t").Key()) != nil })
 	require.False(t, startEmpty(), "after a restart")
+}
+
+// A repair can finish at any moment while a gap is being skipped. The replica must not then be in sync
+// without the operations that were carried over.
+func TestReplicaThatIsBehindKeepsCarriedOperations(t *testing.T) {
+	s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1)
+	n := s.nodes[1]
+	s.createTopic("t", 7, 1)
+	n.append("t", "applied")
+	o := n.get("t").order.(*replicatedOrderer)
+	n.broken.unsynced.Store(new("t"))
+	o.mu.Lock()
+	o.syncFailedLocked(errBrokenDisk)
+	o.mu.Unlock()
+
+	seal := journal.Operation{Kind: journal.OpMode, Mode: messages.ModeSealed, Generation: o.State().Generation}
+	carried := []journal.CarriedOperation{{Position: journal.At(o.shard.Applied()+1, 0), Op: seal}}
+	require.ErrorIs(t, o.applyCarried(carried), errOnlyCopyUnwritable)
+	n.broken.unsynced.Store(nil)
+	testkit.Eventually(t, n.get("t").InSync)
+	require.Equal(t, messages.ModeSealed, o.State().Mode)
 }

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"kagami/cluster/journal"
+	"kagami/fsm/catchup"
 )
 
 // checkpointLoop checkpoints the changed replicas every CheckpointInterval. It also restarts
@@ -145,13 +146,10 @@ func (s *shardReplicas) restoreDirty(dirty map[*replicatedOrderer]struct{}) {
 func (o *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) {
 	o.mu.Lock()
 	o.dirty.Store(false) // a change after this point marks the replica for the next checkpoint
-	skip := o.closed || o.origin == originSingleNode
-	if keepPosition = o.pinsRecordLocked() && !skip; keepPosition {
-		o.pinnedRounds++
+	skip := o.closed || o.catchUp.State() == catchup.Unannounced
+	if keepPosition = o.catchUp.PinsJournal() && !skip; keepPosition {
+		o.catchUp.CountCheckpoint()
 		o.markDirtyLocked()
-	}
-	if o.status != inSync && !skip && !keepPosition {
-		o.pin = unpinned
 	}
 	cp := o.checkpointLocked()
 	flush := o.local.log.RecoveryPoint() < o.local.log.End()
@@ -167,20 +165,23 @@ func (o *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) 
 	if o.closed {
 		return err != nil, nil
 	}
-	if o.pinsRecordLocked() {
+	if o.catchUp.PinsJournal() {
 		o.markDirtyLocked()
 		return true, nil
 	}
-	if err == nil && (o.local.state.TruncatedAt != cp.State.TruncatedAt || o.local.durable.Sequence > cp.State.Sequence || (o.status != inSync) != cp.Behind || o.local.failed != nil) {
+	if err == nil && (o.local.state.TruncatedAt != cp.State.TruncatedAt || o.local.durable.Sequence > cp.State.Sequence || o.catchUp.CaughtUp() == cp.Behind || o.local.failed != nil) {
 		err = o.local.log.Flush()
 		cp = o.checkpointLocked()
 	}
-	if err != nil && o.status == inSync {
+	if err != nil && o.catchUp.CaughtUp() {
 		o.syncFailedLocked(err)
 		return true, nil
 	}
-	// A flush error that reaches this point belongs to a replica that was already out of sync.
-	// Ignore it, because that replica's log will be copied from a peer.
+	if err != nil {
+		// Ignore the flush error of a replica that is behind, because its log will be copied from a peer.
+		// The replica may have fallen behind during the flush, and its checkpoint must say so.
+		cp = o.checkpointLocked()
+	}
 	if err = o.local.checkpoints.Put(false, cp); err == nil && !cp.Behind {
 		o.local.durable = cp.State
 		o.deleteTailsLocked(cp.State.LogEnd)

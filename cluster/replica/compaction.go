@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"kagami/cluster"
+	"kagami/fsm/catchup"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -142,7 +143,7 @@ func (r *Replica) InSync() bool {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.status == inSync && o.origin != originSingleNode && !o.closed && o.local.failed == nil
+	return o.catchUp.State() == catchup.InSync && !o.closed && o.local.failed == nil
 }
 
 // checkpointThrough writes a durable checkpoint whose log end is at least the given offset. It must
@@ -154,7 +155,7 @@ func (o *replicatedOrderer) checkpointThrough(offset int64) error {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.status != inSync || o.origin == originSingleNode || o.closed || o.local.failed != nil || o.local.state.LogEnd < offset {
+	if o.catchUp.State() != catchup.InSync || o.closed || o.local.failed != nil || o.local.state.LogEnd < offset {
 		return fmt.Errorf("checkpoint %s: %w", o.local.key, errBehind)
 	}
 	return o.local.checkpointLogEnd()

@@ -9,7 +9,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -117,12 +116,11 @@ func (d damageRepair) copyWholeLog(ctx context.Context) error {
 			return err
 		}
 		d.rep.log.Warn("damaged log cannot be repaired in place; copying all of it from a peer", zap.Stringer("replica", o.local.tp), zap.Int32("peer", int32(node)))
-		o.mu.Lock()
-		o.startBufferingLocked(max(o.local.state.Sequence, journal.At(o.shard.Applied()+2, 0)-1))
-		o.status, o.pin, o.cause, o.intactPeer = missingOperations, unpinned, nil, peer
-		o.mu.Unlock()
-		o.applied()
-		return nil
+		return o.update(func() error {
+			o.intactPeer = peer
+			o.catchUp.Replace(o.shard.Applied())
+			return nil
+		})
 	}
 	return err
 }
@@ -156,18 +154,5 @@ func (o *replicatedOrderer) readWholeLog(ctx context.Context, peer copier) error
 func (o *replicatedOrderer) isCopying() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.status == missingOperations && o.pin == unpinned
-}
-
-// copySource chooses where the next repair attempt copies from. Normally it returns its argument,
-// which tries every peer. If copyWholeLog has verified one peer's log, copySource returns that peer
-// and marks the local log for replacement. It does so only once: if that peer does not respond, the
-// following attempt keeps the damaged log.
-func (o *replicatedOrderer) copySource(all copier) copier {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.replaceLog = o.intactPeer != nil; o.replaceLog {
-		all, o.intactPeer = o.intactPeer, nil
-	}
-	return all
+	return o.catchUp.NeedsPeer()
 }

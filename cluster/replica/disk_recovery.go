@@ -5,43 +5,21 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-
-	"kagami/cluster/journal"
 )
 
-// recoverLog makes the log writable again after a disk failure. If records were lost, it rolls the
-// replica back to its last checkpoint, so that the repair can replay the journal from there. If
-// that is not possible, the repair must copy a peer's log.
+// recoverLog makes the log of a replica that is behind writable again after a disk failure. That can
+// drop unsynced records, so the replica must not be applying operations.
 func (o *replicatedOrderer) recoverLog() error {
+	if !o.isBehind() {
+		return nil
+	}
 	if err := o.saveStaged(); err != nil {
 		return err
 	}
 	if err := o.local.log.Renew(); err != nil {
 		return err
 	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	end, back := o.local.log.End(), o.local.durable
-	if o.closed || o.status != buffering || o.local.failed != nil || end >= o.local.state.LogEnd {
-		return nil
-	}
-	o.shard.log.Warn("log lost unsynced records in a disk failure; restoring them from the journal or a peer", zap.Stringer("replica", o.local.key),
-		zap.Int64("log_end", end), zap.Int64("expected_end", o.local.state.LogEnd), zap.Bool("still_in_journal", o.pin != unpinned))
-	if o.pin == unpinned || back.LogEnd > end || back.Sequence > o.local.state.Sequence {
-		o.status, o.pin = missingOperations, unpinned
-		return nil
-	}
-	if err := o.saveTail(back.LogEnd); err != nil {
-		return err
-	}
-	o.status = missingOperations
-	if _, err := o.local.truncate(journal.Operation{Kind: journal.OpTruncate, Offset: back.LogEnd}); err != nil {
-		o.pin = unpinned
-		return err
-	}
-	o.local.state = back
-	o.replayFrom = o.shard.replayStartAfterRollback()
-	return nil
+	return o.update(func() error { return o.catchUp.Renewed(o.shard.replayStartAfterRollback) })
 }
 
 // recoverStorage makes the checkpoint file and, on a single node, the logs writable again after a

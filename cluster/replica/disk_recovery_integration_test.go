@@ -10,6 +10,7 @@ import (
 
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
+	"kagami/fsm/catchup"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/test/testkit"
@@ -79,7 +80,7 @@ func TestFailedFlushBlocksJournalTrimUntilPeerHasData(t *testing.T) {
 				return n.firstNeededSequence(id) > before
 			}, "the pin is released because a peer has the data")
 		} else {
-			for range pinnedRoundsMin + 3 {
+			for range catchup.PinnedCheckpointsMin + 3 {
 				n.advanceAndCheckpoint()
 			}
 			require.Equal(t, before, n.firstNeededSequence(id), "the only replica keeps its pin")

@@ -10,9 +10,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/zap"
 
-	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -131,24 +129,3 @@ func TestReplicatedLogRecoversFromFailedFsync(t *testing.T) {
 		}
 	}
 }
-
-// If a disk failure loses records from before the last checkpoint, replaying the journal cannot
-// restore them. The replica must copy them from a peer.
-func TestLossBelowCheckpointNeedsCopy(t *testing.T) {
-	s := &replicatedOrderer{status: buffering, pin: pinned, shard: &shardReplicas{log: zap.NewNop()}}
-	log := &shortLog{end: 3}
-	s.local = directOrderer{log: log, state: journal.State{LogEnd: 9, Sequence: 9}, durable: journal.State{LogEnd: 5, Sequence: 5}}
-	require.NoError(t, s.recoverLog())
-	require.Equal(t, missingOperations, s.status)
-	require.Equal(t, unpinned, s.pin, "it has to be copied")
-	require.EqualValues(t, 9, s.local.state.LogEnd)
-}
-
-// shortLog is a log that has lost its tail.
-type shortLog struct {
-	persistence.Log
-	end int64
-}
-
-func (l *shortLog) Renew() error { return nil }
-func (l *shortLog) End() int64   { return l.end }

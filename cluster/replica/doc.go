@@ -11,10 +11,11 @@
 //	append.go            validates batches and proposes an operation
 //	stage_leader.go      sends large batches directly to the followers; stage.go stores them
 //	shard.go             the interface to the journal, in both directions
-//	apply_replicated.go  handles delivered operations; states of a replica that is behind
+//	apply_replicated.go  handles delivered operations
 //	apply.go             changes the log; a single node calls it directly
 //	checkpoint_round.go  makes applied operations durable, so the journal can be trimmed
-//	repair.go            brings a replica back in sync, using replay.go and copy.go
+//	catch_up.go          opens a replica, and performs the effects of the table in fsm/catchup
+//	repair.go            retries until a replica is back in sync, using replay.go and copy.go
 //	unclean_election.go  continues with an incomplete replica if an operator requests it
 //	damage.go            restores damaged segments from other replicas
 //	open.go              opens and deletes replicas, as package reconcile directs

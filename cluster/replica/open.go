@@ -123,7 +123,7 @@ func (o *opener) checkpointNew(tasks []openTask) {
 	o.log.Error("checkpointing new replicas failed; will retry", zap.Error(err))
 	for i := range tasks {
 		k := &tasks[i]
-		if r := k.opened; r != nil && r.order.(*replicatedOrderer).origin == originNewPartition {
+		if r := k.opened; r != nil && r.order.(*replicatedOrderer).fresh {
 			k.next.replicas[k.Index], k.next.failed[k.Index], k.opened = nil, errors.Join(err, r.Close()), nil
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/journal"
+	"kagami/fsm/catchup"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -198,7 +199,7 @@ func (r *Replica) withLogLocked(f func(*directOrderer) error) error {
 		s := r.order.(*replicatedOrderer)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		d, ok = &s.local, s.status == inSync && s.origin != originSingleNode
+		d, ok = &s.local, s.catchUp.State() == catchup.InSync
 	}
 	if !ok || d.failed != nil || r.closed.Load() {
 		return errBehind

@@ -12,6 +12,7 @@ import (
 
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
+	"kagami/fsm/catchup"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -103,7 +104,10 @@ func TestReplicaReturnsAfterCrashDuringRemoval(t *testing.T) {
 
 // A repair that is still running must not write the checkpoint of a removed replica again.
 func TestRepairDoesNotCheckpointRemovedReplica(t *testing.T) {
-	for name, status := range map[string]syncStatus{"buffered operations": buffering, "no state": missingOperations} {
+	for name, fallBehind := range map[string]func(*catchup.Machine){
+		"buffered operations": func(m *catchup.Machine) { m.SyncFailed(0, errBrokenDisk) },
+		"no state":            func(m *catchup.Machine) { m.Skip(0) },
+	} {
 		t.Run(name, func(t *testing.T) {
 			s := newTestCluster(t, 1)
 			s.createTopic("t", 7, 1)
@@ -113,7 +117,8 @@ func TestRepairDoesNotCheckpointRemovedReplica(t *testing.T) {
 			require.NoError(t, closeAndDeleteCheckpoint(n.checkpoints, r.key, r))
 			o := r.order.(*replicatedOrderer)
 			o.mu.Lock()
-			o.status, o.local.state = status, journal.NewState()
+			o.local.state = journal.NewState()
+			fallBehind(&o.catchUp)
 			o.mu.Unlock()
 
 			require.Error(t, o.repair(t.Context(), n))

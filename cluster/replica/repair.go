@@ -8,9 +8,9 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster"
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
+	"kagami/fsm/catchup"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -121,7 +121,7 @@ func (rep *Replicator) finishRepair(job *repairJob, err error) {
 		switch {
 		case gone:
 		case job.replica.isBehind():
-			// The replica fell behind again while this job was finishing. No second job could be
+			// The replica fell further behind while this job was running. No second job could be
 			// queued at that time, so queue one now.
 			rep.scheduleRepair(job.replica)
 		case data != nil:
@@ -159,193 +159,145 @@ func (o *replicatedOrderer) isClosed() bool {
 	return o.closed
 }
 
-// repair brings a replica back in sync by the cheapest means that works: applying the operations
-// buffered in memory, rereading them from the journal, or copying a peer's log.
+// repair makes one attempt to bring a replica back in sync. Each step does nothing unless the replica's
+// catch-up state calls for it. The replica may still be behind after a nil result.
 func (o *replicatedOrderer) repair(ctx context.Context, peers copier) error {
-	if err := o.recoverLog(); err != nil {
+	err := o.recoverLog()
+	if err == nil {
+		err = o.replayStream(ctx)
+	}
+	if err == nil {
+		err = o.update(o.catchUp.ApplyBuffer)
+	}
+	if err != nil {
 		o.releasePinIfCopyable(ctx, peers)
 		return err
 	}
-	if ok, err := o.tryApplyBuffer(); ok || err != nil {
-		if err != nil {
-			o.releasePinIfCopyable(ctx, peers)
-		}
-		return err
-	}
-	if ok, err := o.replayStream(ctx); ok || err != nil {
-		return err
-	}
-	if err := o.shard.replicator.paceCopy(o.local.key, 0); err != nil {
-		return err
-	}
-	peers = o.copySource(peers)
+	return o.copyLog(ctx, peers)
+}
+
+// copyLog copies a peer's log for as long as the replica needs one.
+func (o *replicatedOrderer) copyLog(ctx context.Context, peers copier) error {
+	rep, key := o.shard.replicator, o.local.key
+	postponed := rep.paceCopy(key, 0)
 	for at := o.local.log.End(); ; {
-		p, err := peers.Copy(ctx, o.local.key, at, o.bufferSequence())
-		if errors.Is(err, errAllBlank) && o.startEmpty(errors.Is(err, errOnlyReplica)) {
+		o.mu.Lock()
+		needed, after := o.catchUp.NeedsPeer(), o.catchUp.BufferAfter()
+		if o.catchUp.State() == catchup.Replacing {
+			peers = o.intactPeer
+		}
+		o.mu.Unlock()
+		if !needed {
 			return nil
 		}
-		if err != nil {
-			return err
-		}
-		p.noRoom = o.shard.replicator.admitCopy(ctx, o.local.key, p.batches)
-		postponed := o.shard.replicator.paceCopy(o.local.key, len(p.batches))
-		done, next, err := o.applyChunk(p, at)
-		if done {
-			o.applied()
-		}
-		if done || err != nil {
-			return err
-		}
-		if postponed != nil && next == o.local.log.End() {
+		if postponed != nil && at == o.local.log.End() {
 			// The copy throttle demands a pause. A resumed copy always starts at the local log end,
 			// so pause only when that is the next offset to fetch.
 			return postponed
 		}
-		at = next
+		p, err := peers.Copy(ctx, key, at, journal.SequenceOf(after))
+		if errors.Is(err, errAllBlank) && o.startEmpty(errors.Is(err, errOnlyReplica)) {
+			return nil
+		}
+		if err == nil {
+			err = o.saveStaged() // the replica may have been in sync since the repair began
+		}
+		if err == nil {
+			p.noRoom = rep.admitCopy(ctx, key, p.batches)
+			postponed = rep.paceCopy(key, len(p.batches))
+			at, err = o.applyChunk(p, at)
+		}
+		if err != nil {
+			o.mu.Lock()
+			o.catchUp.CopyFailed()
+			o.mu.Unlock()
+			return err
+		}
 	}
 }
 
-// hasNoStateLocked reports whether this replica is out of sync and has no state from a checkpoint,
-// the journal or a peer. Its log may still contain records, from a deleted topic or after a lost
-// checkpoint, but they are not trusted.
-func (o *replicatedOrderer) hasNoStateLocked() bool {
-	return o.status == missingOperations && o.cause == nil && o.local.state == journal.NewState()
-}
-
 // startEmpty starts a partition with an empty log when no replica has any state for it, and reports
-// whether it did. That situation arises if all nodes stopped right after the topic was created.
+// whether it did.
 //
 // If this node has missed trimmed journal messages, or was added to an existing partition,
 // the partition may have had records. The replica then stays out of sync until an unclean election.
 // The exception is a partition that was created while this process ran and has no other replica,
-// which the argument sole indicates. A log with records is never emptied, because the journal does
-// not contain the batches of large appends and so could not restore them.
+// which the argument sole indicates.
 func (o *replicatedOrderer) startEmpty(sole bool) bool {
-	o.mu.Lock()
-	startsEmpty := journal.StartsEmpty(o.local.key, o.shard.Covered(), o.added)
-	ok := o.hasNoStateLocked() && !o.closed && !o.overflowed && o.local.log.End() == 0 && (startsEmpty || sole && o.created)
-	if ok {
-		o.applyBufferLocked()
-		o.markDirtyLocked()
-		ok = o.status == inSync
-	}
-	o.mu.Unlock()
-	if ok {
-		o.applied()
-	}
-	return ok
+	missedNothing := journal.StartsEmpty(o.local.key, o.shard.Covered(), o.added) || sole && o.created
+	return o.update(func() error { return o.catchUp.AllBlank(missedNothing) }) == nil && !o.isBehind()
 }
 
-// bufferSequence returns the journal sequence after which this out-of-sync replica has every
-// operation buffered in memory.
-func (o *replicatedOrderer) bufferSequence() uint64 {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return journal.SequenceOf(o.bufferAfter)
-}
-
-// applyChunk appends a chunk of a peer's log that was requested at fetchOffset. After the last
-// chunk it adopts the peer's state and applies the buffered operations. Unless done is true, the
-// caller requests another chunk at nextOffset.
-//
-// The appends need no fsync until the replica is in sync. They only extend the log, so if a crash
-// loses them, the replica can still recover from its last checkpoint.
-func (o *replicatedOrderer) applyChunk(p copyChunk, fetchOffset int64) (done bool, nextOffset int64, err error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	log, peer := o.local.log, p.state
-	peer.Sequence = max(peer.Sequence, p.position)
-	switch {
-	case o.closed:
-		return false, 0, cluster.ErrClosed
-	case o.status == inSync:
-		return true, 0, nil
-	case o.replaceLog || !journal.Extends(o.local.state, log.End(), peer) || o.local.failed != nil || o.copy.missesTombstones(log, p):
-		if fetchOffset != p.state.LogStart && p.state.LogStart < p.state.LogEnd {
-			return false, p.state.LogStart, nil
-		}
-		if err := o.beginCopyLocked(p); err != nil {
-			return false, 0, err
-		}
-	case fetchOffset != log.End():
-		return false, log.End(), nil
-	}
-	o.copy.notePeer(log, p)
-	if err := o.appendChunkLocked(p); err != nil {
-		return false, 0, err
-	}
-	if end := log.End(); end < p.state.LogEnd {
-		if len(p.batches) == 0 {
-			return false, 0, fmt.Errorf("node %d returned no data for %s at offset %d, although its log ends at %d", p.from, o.local.key, end, p.state.LogEnd)
-		}
-		return false, end, nil
-	} else if end > p.state.LogEnd {
-		return false, 0, fmt.Errorf("the log of %s on node %d ends at %d, before the local copy at %d", o.local.key, p.from, p.state.LogEnd, end)
-	}
-	state, ok := journal.Install(p.state, p.position, o.bufferAfter)
-	if !ok {
-		// The peer's state is too old: some operations after it are not in the local buffer. Have
-		// the caller ask the peer again for a newer state.
-		return false, log.End(), nil
-	}
-	state.LogStart = max(state.LogStart, min(log.LogStart(), state.LogEnd))
-	o.local.state, o.local.truncations, o.cause = state, p.truncations, nil
-	o.origin, o.status, o.pin = originJournal, buffering, unpinned
-	o.markDirtyLocked()
-	o.applyBufferLocked()
-	return o.status == inSync, log.End(), o.cause
-}
-
-// beginCopyLocked empties a log that is not a prefix of the peer's. The new log starts at the
-// peer's first batch, which can begin below the peer's log start offset.
-func (o *replicatedOrderer) beginCopyLocked(p copyChunk) error {
-	start := p.state.LogStart
+// applyChunk stores a chunk of a peer's log that was requested at offset, and returns the offset of the
+// next chunk.
+func (o *replicatedOrderer) applyChunk(p copyChunk, offset int64) (next int64, err error) {
+	c := catchup.Chunk{Offset: offset, State: p.state, Position: p.position, Start: p.state.LogStart}
 	if len(p.batches) > 0 {
 		h, err := batch.ParseHeader(p.batches)
 		if err != nil {
-			return fmt.Errorf("copy of %s from node %d: %w", o.local.key, p.from, err)
+			return 0, fmt.Errorf("copy %s from node %d: %w", o.local.key, p.from, err)
 		}
-		start = min(start, h.BaseOffset)
+		c.Start = min(c.Start, h.BaseOffset)
 	}
-	if err := o.quarantineBeforeRepairLocked(p.state, o.local.log.End()); err != nil {
+	if err := o.update(func() (err error) {
+		c.Incompatible = o.copy.missesTombstones(o.local.log, p)
+		next, err = o.catchUp.Copy(c, chunkWriter{o, p})
 		return err
+	}); err != nil {
+		return 0, fmt.Errorf("copy %s from node %d: %w", o.local.key, p.from, err)
 	}
-	// Give the emptied log the journal position of the peer's last truncation. Later checks then
-	// see that this log has missed no truncation, so they continue the copy instead of emptying the
-	// log again.
-	begun := o.local.state
-	begun.Sequence, begun.LogStart, begun.LogEnd = max(p.state.TruncatedAt, 1), start, start
-	cp := o.local.checkpoint(begun)
-	cp.Behind, cp.Pending, cp.PendingOffset = true, journal.OpRestartAt, start
-	if err := o.local.checkpoints.Put(true, cp); err != nil {
-		return err
-	}
-	if _, err := o.local.log.RestartAt(start); err != nil {
-		return fmt.Errorf("empty the log of %s: %w", o.local.key, err)
-	}
-	o.local.state, o.local.failed, o.local.retry, o.replaceLog = begun, nil, nil, false
-	o.status, o.pin, o.cause = missingOperations, unpinned, nil
-	return o.local.checkpoints.Put(false, o.checkpointLocked())
+	return next, nil
 }
 
-func (o *replicatedOrderer) appendChunkLocked(p copyChunk) error {
-	log, had := o.local.log, o.local.log.End()
-	if len(p.batches) > 0 && p.noRoom == nil {
-		if _, err := log.Append(p.batches, persistence.AppendOptions{CheckCRC: true}); err != nil {
-			return fmt.Errorf("append a copy to %s: %w", o.local.key, err)
-		}
-		o.local.state.LogEnd = log.End() // a restart resumes the copy at the checkpointed log end
-		o.markDirtyLocked()
+// chunkWriter implements catchup.ChunkWriter. The machine calls it with o.mu held.
+type chunkWriter struct {
+	o *replicatedOrderer
+	copyChunk
+}
+
+func (w chunkWriter) Empty(s journal.State) error {
+	d := &w.o.local
+	if err := w.o.quarantineBeforeRepairLocked(w.state, d.log.End()); err != nil {
+		return err
 	}
-	if start := min(p.state.LogStart, log.End()); start > log.LogStart() {
-		if err := o.quarantineBeforeRepairLocked(p.state, min(start, had)); err != nil {
+	cp := d.checkpoint(s)
+	cp.Behind, cp.Pending, cp.PendingOffset = true, journal.OpRestartAt, s.LogStart
+	if err := d.checkpoints.Put(true, cp); err != nil {
+		return err
+	}
+	if _, err := d.log.RestartAt(s.LogStart); err != nil {
+		return fmt.Errorf("empty the log: %w", err)
+	}
+	d.state, d.failed, d.retry = s, nil, nil
+	return d.checkpoints.Put(false, w.o.checkpointLocked())
+}
+
+func (w chunkWriter) Append() error {
+	log, had := w.o.local.log, w.o.local.log.End()
+	w.o.copy.notePeer(log, w.copyChunk)
+	if len(w.batches) > 0 && w.noRoom == nil {
+		if _, err := log.Append(w.batches, persistence.AppendOptions{CheckCRC: true}); err != nil {
+			return err
+		}
+		w.o.local.state.LogEnd = log.End() // a restart resumes the copy at the checkpointed log end
+		w.o.markDirtyLocked()
+	}
+	if start := min(w.state.LogStart, log.End()); start > log.LogStart() {
+		if err := w.o.quarantineBeforeRepairLocked(w.state, min(start, had)); err != nil {
 			return err
 		}
 		if err := log.RaiseLogStart(start); err != nil {
-			return fmt.Errorf("raise the log start of %s: %w", o.local.key, err)
+			return fmt.Errorf("raise the log start: %w", err)
 		}
 	}
-	return p.noRoom
+	if len(w.batches) == 0 && w.noRoom == nil && had < w.state.LogEnd {
+		return fmt.Errorf("the peer returned no data at offset %d, although its log ends at %d", had, w.state.LogEnd)
+	}
+	return w.noRoom
+}
+
+func (w chunkWriter) Adopt(s journal.State) {
+	w.o.local.state, w.o.local.truncations = s, w.truncations
 }
 
 // readChunk serves a peer's copy request. It waits until this node has applied the journal up to
@@ -382,13 +334,13 @@ func (o *replicatedOrderer) readChunk(ctx context.Context, offset int64, sequenc
 func (o *replicatedOrderer) stateOnlyChunk() (copyChunk, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.hasNoStateLocked() {
+	if o.catchUp.Blank() {
 		return copyChunk{}, errBlank
 	}
 	if err := o.checkUsableLocked(); err != nil {
 		return copyChunk{}, err
 	}
-	if o.origin == originSingleNode {
+	if o.catchUp.State() == catchup.Unannounced {
 		return copyChunk{}, fmt.Errorf("%s has no baseline in the journal yet: %w", o.local.key, messages.ErrNotLeader)
 	}
 	state := o.local.state

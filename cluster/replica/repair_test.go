@@ -41,10 +41,14 @@ func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 			cps, err := checkpoint.Open(persistence.OSFS{}, t.TempDir(), zap.NewNop())
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = cps.Close() })
-			s := &replicatedOrderer{
-				shard: &shardReplicas{journalShard: coveredShard{from: row.covered}, dirty: map[*replicatedOrderer]struct{}{}}, applied: func() {}, status: missingOperations,
-				created: row.created, overflowed: row.overflowed,
-				local: directOrderer{key: testKey, log: &fakeLog{}, checkpoints: cps, state: journal.NewState(), replicated: true},
+			s, err := openReplicated(Options{
+				Key: testKey, Log: &fakeLog{}, Checkpoints: cps, created: row.created,
+				shard: &shardReplicas{journalShard: coveredShard{from: row.covered}, log: zap.NewNop(), dirty: map[*replicatedOrderer]struct{}{}},
+			})
+			require.NoError(t, err)
+			s.applied = func() {}
+			if row.overflowed {
+				s.catchUp.Buffer(1, journal.Operation{Batches: make([]byte, bufferBytesMax)})
 			}
 			if row.bytes {
 				_, err = s.local.log.Append(records(0, 3, 0), persistence.AppendOptions{})

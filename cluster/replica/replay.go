@@ -9,104 +9,40 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster"
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
+	"kagami/fsm/catchup"
 	"kagami/messages"
 )
 
-// replayStream rereads missed operations from the journal, which still has them if this replica has
-// blocked trimming (see pinState). It reports whether the replica is now in sync. False without an
-// error means that the log must be copied from a peer.
-func (o *replicatedOrderer) replayStream(ctx context.Context) (bool, error) {
+// replayStream rereads missed operations from the journal, if the replica is in the state
+// catchup.Replaying. After a timeout, the next call continues where this one stopped.
+func (o *replicatedOrderer) replayStream(ctx context.Context) error {
 	o.mu.Lock()
-	from, to, ok := o.replayFrom, journal.SequenceOf(o.bufferAfter), o.status == missingOperations && o.pin != unpinned && !o.closed
+	first, last, ok := o.catchUp.ReplayRange()
 	o.mu.Unlock()
 	if !ok {
-		return false, nil
+		return nil
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, copyTimeout, messages.ErrTimedOut)
 	defer cancel()
-	err := o.shard.Replay(ctx, o.local.key, from, to, func(position int64, op journal.Operation) error {
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		return o.replayOperationLocked(position, op)
+	next, err := o.shard.Replay(ctx, o.local.key, first, last, func(position int64, op journal.Operation) error {
+		return o.update(func() error { return o.catchUp.Replay(position, op) })
 	})
-	gap := (*journal.GapError)(nil)
+	_, trimmed := errors.AsType[*journal.GapError](err)
 	o.mu.Lock()
-	switch {
-	case errors.As(err, &gap):
-		o.pin, err = unpinned, nil
-	case o.pin == unpinned:
-		// The replica no longer keeps the journal from being trimmed, so it cannot recover by a
-		// replay. Return no error, which makes the caller copy a peer's log.
-		err = nil
-	case err != nil:
-		err = fmt.Errorf("replay %s: %w", o.local.key, err)
-	case o.closed || journal.SequenceOf(o.bufferAfter) > to:
-		err = fmt.Errorf("replay %s: the buffer overflowed meanwhile", o.local.key)
-	default:
-		o.status, o.cause = buffering, nil
-		o.applyBufferLocked()
-		if o.status != inSync {
-			err = o.cause
-		}
-	}
-	caughtUp := o.status == inSync
-	o.mu.Unlock()
-	if caughtUp {
-		o.applied()
-	}
-	return caughtUp, err
-}
-
-func (o *replicatedOrderer) replayOperationLocked(position int64, op journal.Operation) error {
-	switch {
-	case o.closed:
-		return cluster.ErrClosed
-	case o.status != missingOperations || o.pin == unpinned:
-		return fmt.Errorf("replay %s: no longer needed", o.local.key)
-	case position <= o.local.state.Sequence || position > o.bufferAfter:
-		return nil
-	}
-	o.status = inSync
-	_, err := o.executeLocked(position, op)
-	failed := o.status != inSync
-	o.status = missingOperations
-	if o.replayFrom = journal.SequenceOf(position + 1); failed && err != nil {
-		o.replayFrom = journal.SequenceOf(position)
-		return err
+	defer o.mu.Unlock()
+	if o.catchUp.Replayed(next, trimmed); err != nil && o.catchUp.State() == catchup.Replaying {
+		return fmt.Errorf("replay %s: %w", o.local.key, err)
 	}
 	return nil
 }
 
-var errOnlyCopyUnwritable = errors.New("the journal may have the only copy of its last records, so this node waits for its disk; repair the disk or delete the topic")
-
-// applyCarried applies and checkpoints the operations that were carried over a trim for this
-// replica. It fails if a disk error prevents that, because the node must then not move past them.
-func (o *replicatedOrderer) applyCarried(operations []journal.CarriedOperation) error {
-	for _, c := range operations {
-		if !o.isBehind() {
-			_, _ = o.apply(c.Position, c.Op, false) // a refusal is a valid result, and a disk error changes the status
-		}
-	}
-	pinned, err := o.flushAndCheckpoint()
-	if pinned {
-		return fmt.Errorf("%s is not writable: %w", o.local.tp, errOnlyCopyUnwritable)
-	}
-	return err
-}
-
-// pinnedRoundsMin is the number of periodic checkpoints for which a replica with a failing disk
-// blocks trimming of the journal before it checks whether a peer has its data.
-const pinnedRoundsMin = 12
-
-// releasePinIfCopyable lets the journal be trimmed again if this replica has blocked trimming for
-// pinnedRoundsMin periodic checkpoints and a peer has the records that it lacks. The replica must
-// then be repaired by copying from a peer.
+// releasePinIfCopyable lets the journal be trimmed again if this replica has pinned it for a long time
+// and a peer has the records that it lacks.
 func (o *replicatedOrderer) releasePinIfCopyable(ctx context.Context, peers copier) {
 	o.mu.Lock()
-	due, at := o.pinsRecordLocked() && o.pinnedRounds >= pinnedRoundsMin && !o.closed, o.bufferAfter
+	due, at := o.catchUp.PinnedLong() && !o.closed, o.catchUp.BufferAfter()
 	o.mu.Unlock()
 	if !due {
 		return
@@ -119,10 +55,7 @@ func (o *replicatedOrderer) releasePinIfCopyable(ctx context.Context, peers copi
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.pinsRecordLocked() && o.bufferAfter == at {
-		o.pin = releasable
-		o.markDirtyLocked()
-	}
+	o.catchUp.PeerHas(at)
 }
 
 // pinUnopened blocks trimming of the journal shard for a replica that failed to open, until the

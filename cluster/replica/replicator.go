@@ -185,9 +185,7 @@ func (rep *Replicator) startDataShards(ctx context.Context, rs *Replicas) {
 // its repair. It is called once the journal shard can route operations to the replica.
 func (rep *Replicator) attach(r *Replica) {
 	o := r.order.(*replicatedOrderer)
-	if o.attach(); o.isBehind() {
-		rep.scheduleRepair(o)
-	}
+	o.attach()
 	o.shard.unpin(r.key)
 }
 
@@ -197,7 +195,7 @@ func (rep *Replicator) checkpointNew(opened []*Replica) error {
 	for _, r := range opened {
 		o := r.order.(*replicatedOrderer)
 		o.mu.Lock()
-		if o.origin == originNewPartition {
+		if o.fresh {
 			cps = append(cps, o.checkpointLocked())
 		}
 		o.mu.Unlock()

@@ -9,7 +9,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
 	"kagami/messages"
@@ -25,7 +24,7 @@ type journalShard interface {
 	Applied() uint64
 	WaitApplied(ctx context.Context, sequence uint64) error
 	Covered() int64
-	Replay(ctx context.Context, key messages.PartitionKey, from, to uint64, f func(position int64, op journal.Operation) error) error
+	Replay(ctx context.Context, key messages.PartitionKey, from, to uint64, f func(position int64, op journal.Operation) error) (next uint64, err error)
 
 	Records() (applied, checkpointed journal.ShardRecord)
 	Checkpointed(record journal.ShardRecord)
@@ -77,18 +76,14 @@ func (s *shardReplicas) findReplica(ctx context.Context, key messages.PartitionK
 
 // Skip implements shard.Applier. It is called when this node has missed trimmed journal messages.
 // A replica whose operations were carried over applies them. Skip durably marks the shard's other
-// replicas as out of sync and stores record as the new journal position. The returned function
-// schedules their repair.
-func (s *shardReplicas) Skip(record journal.ShardRecord, missed func(messages.PartitionKey) ([]journal.CarriedOperation, bool)) (repair func(), err error) {
-	var behind []*replicatedOrderer
+// replicas as out of sync and stores record as the new journal position.
+func (s *shardReplicas) Skip(record journal.ShardRecord, missed func(messages.PartitionKey) ([]journal.CarriedOperation, bool)) (err error) {
 	s.replicator.forEachReplicaInShard(s.id, func(r *Replica) {
 		o := r.order.(*replicatedOrderer)
-		operations, ok := missed(r.key)
-		if ok {
+		if operations, ok := missed(r.key); ok {
 			err = errors.Join(err, o.applyCarried(operations))
-		}
-		if !ok || o.isBehind() {
-			behind = append(behind, o)
+		} else {
+			err = errors.Join(err, o.markGap(record.Sequence))
 		}
 	})
 	for _, key := range s.unopenedKeys() {
@@ -97,26 +92,12 @@ func (s *shardReplicas) Skip(record journal.ShardRecord, missed func(messages.Pa
 		}
 	}
 	if err != nil {
-		return nil, err
-	}
-	var cps []checkpoint.Record
-	for _, o := range behind {
-		cps = append(cps, o.markGap(journal.At(record.Sequence+1, 0)-1))
+		return err
 	}
 	if err := s.replicator.abandonUnopened(s, s.unopenedKeys()...); err != nil {
-		return nil, err
+		return err
 	}
-	if err := s.replicator.checkpoints.Put(false, cps...); err != nil {
-		return nil, err
-	}
-	if err := s.replicator.checkpoints.PutPositions(map[int32]journal.ShardRecord{s.id: record}); err != nil {
-		return nil, err
-	}
-	return func() {
-		for _, o := range behind {
-			s.replicator.scheduleRepair(o)
-		}
-	}, nil
+	return s.replicator.checkpoints.PutPositions(map[int32]journal.ShardRecord{s.id: record})
 }
 
 func (s *shardReplicas) markDirty(o *replicatedOrderer) {

@@ -111,9 +111,8 @@ func (o *replicatedOrderer) stage(commit journal.Operation, release func()) erro
 // syncFailedLocked handles a failed fsync. It marks the replica as out of sync until a repair has
 // made its log writable again.
 func (o *replicatedOrderer) syncFailedLocked(err error) {
-	if o.status == inSync && !o.closed {
-		o.cause = fmt.Errorf("sync %s: %w", o.local.key, err)
-		o.startBufferingLocked(max(o.local.state.Sequence, journal.At(o.shard.Applied()+1, 0)-1))
+	if !o.closed {
+		o.catchUp.SyncFailed(o.shard.Applied(), fmt.Errorf("sync %s: %w", o.local.key, err))
 	}
 }
 
@@ -183,7 +182,7 @@ func (o *replicatedOrderer) discardStagedLocked() {
 func (o *replicatedOrderer) saveStaged() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.staged == nil || o.closed || o.status == inSync {
+	if o.staged == nil || o.closed || o.catchUp.CaughtUp() {
 		return nil
 	}
 	if err := o.local.log.Tails().Save(o.staged.commit.Batches, o.staged.commit.End); err != nil {

@@ -386,13 +386,13 @@ func (tor *torture) diffFromOracle(n *tortureNode, r *Replica) string {
 	// A replica without state cannot tell whether the journal messages that it missed had records
 	// for it. If no peer has any state either, it waits for an operator. Let it start empty if the
 	// reference model shows that the partition never had an operation.
-	if want == journal.NewState() && o.hasNoStateLocked() && !journal.StartsEmpty(r.key, o.shard.Covered(), false) {
-		o.status = buffering
+	if want == journal.NewState() && o.catchUp.Blank() && !journal.StartsEmpty(r.key, o.shard.Covered(), false) {
+		_ = o.catchUp.Adopted() // after a disk error, the repair applies the buffer
 	}
-	if o.status != inSync || got.Generation != want.Generation || got.LogEnd != want.LogEnd || got.Mode != want.Mode ||
+	if !o.catchUp.CaughtUp() || got.Generation != want.Generation || got.LogEnd != want.LogEnd || got.Mode != want.Mode ||
 		got.LogStart < want.LogStart || got.Epoch != want.Epoch || o.local.log.End() != want.LogEnd {
 		tor.markFailed(r.key, r.tp.String())
-		return fmt.Sprintf("node %d %s: behind=%t (%v) %+v log %d-%d, want %+v", n.id, r.tp, o.status != inSync, o.cause, got, o.local.log.LogStart(), o.local.log.End(), want)
+		return fmt.Sprintf("node %d %s: behind=%t (%v) %+v log %d-%d, want %+v", n.id, r.tp, !o.catchUp.CaughtUp(), o.catchUp.Cause(), got, o.local.log.LogStart(), o.local.log.End(), want)
 	}
 	return ""
 }
@@ -447,7 +447,7 @@ func (tor *torture) checkReplicaStates() {
 		run.forEachReplica(func(r *Replica) {
 			o := r.order.(*replicatedOrderer)
 			o.mu.Lock()
-			got, end, skip := o.local.state, o.local.log.End(), o.status != inSync || o.closed
+			got, end, skip := o.local.state, o.local.log.End(), !o.catchUp.CaughtUp() || o.closed
 			o.mu.Unlock()
 			if skip {
 				return

@@ -268,8 +268,8 @@ func (run *tortureRun) describe(key messages.PartitionKey) string {
 	o := r.order.(*replicatedOrderer)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return fmt.Sprintf("%+v, log %d-%d, status %d pin %d cause %v, %d kept from %s; %s", o.local.state, o.local.log.LogStart(), o.local.log.End(),
-		o.status, o.pin, o.cause, len(o.buffer), formatPosition(o.bufferAfter), shard)
+	return fmt.Sprintf("%+v, log %d-%d, %s, cause %v, %d kept from %s; %s", o.local.state, o.local.log.LogStart(), o.local.log.End(),
+		o.catchUp.State(), o.catchUp.Cause(), len(o.catchUp.Buffered()), formatPosition(o.catchUp.BufferAfter()), shard)
 }
 
 func formatPosition(at int64) string {

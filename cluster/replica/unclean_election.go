@@ -8,6 +8,7 @@ import (
 
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
+	"kagami/fsm/catchup"
 	"kagami/messages"
 )
 
@@ -50,10 +51,13 @@ func (rep *Replicator) Candidate(ctx context.Context, key messages.PartitionKey)
 		return Candidate{}, err
 	}
 	o, err := rep.localOrderer(key)
-	if err == nil {
-		err = s.WaitApplied(ctx, o.bufferSequence())
-	}
 	if err != nil {
+		return Candidate{}, err
+	}
+	o.mu.Lock()
+	after := o.catchUp.BufferAfter()
+	o.mu.Unlock()
+	if err := s.WaitApplied(ctx, journal.SequenceOf(after)); err != nil {
 		return Candidate{}, err
 	}
 	o.mu.Lock()
@@ -70,15 +74,15 @@ func (rep *Replicator) localOrderer(key messages.PartitionKey) (*replicatedOrder
 
 func (o *replicatedOrderer) candidateLocked() (Candidate, error) {
 	switch {
-	case o.status == inSync:
+	case o.catchUp.CaughtUp():
 		return Candidate{}, errors.New("the replica is in sync, so no unclean election is needed")
-	case o.closed || o.status == buffering || o.pin != unpinned || o.local.failed != nil || o.staged != nil:
+	case o.closed || o.catchUp.State() != catchup.Copying || o.local.failed != nil || o.staged != nil:
 		return Candidate{}, errors.New("the replica may still recover without loss; repair its disk or stop its node")
 	}
 	s, log := o.local.state, o.local.log
 	known := max(s.LogEnd, o.journalEnd)
 	s.LogStart, s.LogEnd, s.Epoch = min(max(s.LogStart, log.LogStart()), log.End()), log.End(), max(s.Epoch, log.LatestEpoch())
-	return Candidate{Node: o.shard.replicator.opts.Node, State: s, KnownEnd: known, BufferAfter: o.bufferAfter, Buffered: len(o.buffer)}, nil
+	return Candidate{Node: o.shard.replicator.opts.Node, State: s, KnownEnd: known, BufferAfter: o.catchUp.BufferAfter(), Buffered: len(o.catchUp.Buffered())}, nil
 }
 
 // UncleanElection is an operator's decision to continue a partition with a candidate's log.
@@ -112,10 +116,9 @@ func (rep *Replicator) ElectUnclean(ctx context.Context, key messages.PartitionK
 	if !errors.Is(err, errBehind) {
 		return err
 	}
-	if err := o.adoptElection(e); err != nil {
+	if err := o.update(func() error { return o.adoptElectionLocked(e) }); err != nil {
 		return err
 	}
-	o.applied()
 	rep.mu.Lock()
 	defer rep.mu.Unlock()
 	if job := rep.repairs[o]; job != nil && job.stopBackoff != nil && job.stopBackoff() {
@@ -126,28 +129,24 @@ func (rep *Replicator) ElectUnclean(ctx context.Context, key messages.PartitionK
 	return nil
 }
 
-// adoptElection finds the election among the candidate's buffered operations, and applies it and
+// adoptElectionLocked finds the election among the candidate's buffered operations, and applies it and
 // the operations after it. It uses the same rule as an in-sync replica: the election is refused if
 // an earlier operation has an epoch of at least e.Epoch.
-func (o *replicatedOrderer) adoptElection(e UncleanElection) error {
-	o.mu.Lock()
-	defer o.mu.Unlock()
+func (o *replicatedOrderer) adoptElectionLocked(e UncleanElection) error {
 	now, err := o.candidateLocked()
 	if err != nil || now.State != e.Candidate.State || now.BufferAfter != e.Candidate.BufferAfter {
 		return errCandidateChanged
 	}
-	for _, k := range o.buffer {
-		if k.op.Epoch < e.Epoch {
+	for _, k := range o.catchUp.Buffered() {
+		if k.Op.Epoch < e.Epoch {
 			continue
 		}
-		next, verdict := journal.Decide(now.State, k.position, k.op)
-		if verdict != journal.Accepted || k.op.Kind != journal.OpUncleanElection || next.Node != now.Node || next.LogEnd != now.State.LogEnd {
+		next, verdict := journal.Decide(now.State, k.Position, k.Op)
+		if verdict != journal.Accepted || k.Op.Kind != journal.OpUncleanElection || next.Node != now.Node || next.LogEnd != now.State.LogEnd {
 			break
 		}
-		o.local.state, o.origin, o.status, o.cause = next, originJournal, buffering, nil
-		o.markDirtyLocked()
-		o.applyBufferLocked()
-		return o.cause
+		o.local.state = next
+		return o.catchUp.Adopted()
 	}
 	return errCandidateChanged
 }

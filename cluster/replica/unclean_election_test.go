@@ -91,7 +91,7 @@ func TestUncleanElectionYieldsToANewerLeader(t *testing.T) {
 		_, err := o.shard.Propose(t.Context(), shard.NewProposal(), journal.Entry{Key: o.local.key, Op: op})
 		require.ErrorIs(t, err, errBehind)
 	}
-	require.ErrorIs(t, o.adoptElection(e), errCandidateChanged)
+	require.ErrorIs(t, o.update(func() error { return o.adoptElectionLocked(e) }), errCandidateChanged)
 	s.nodes[2].start()
 	s.nodes[2].awaitLeader("t")
 	s.awaitEqual(2, "t")

@@ -17,6 +17,7 @@ var mayImport = map[string]string{
 	"messages":    "",
 	"internal":    "",
 	"fsm":         "",
+	"fsm/catchup": "cluster/journal",
 	"admin":       "",
 	"client":      "",
 	"fetch":       "fetch/auth",
@@ -36,7 +37,7 @@ var mayImport = map[string]string{
 	"cluster/peer":           "cluster/bus",
 	"cluster/rebuild":        "cluster/checkpoint cluster/journal cluster/membership persistence",
 	"cluster/reconcile":      "persistence/metadata",
-	"cluster/replica":        "cluster/bus cluster/checkpoint cluster/disk cluster/journal cluster/peer cluster/reconcile persistence",
+	"cluster/replica":        "cluster/bus cluster/checkpoint cluster/disk cluster/journal cluster/peer cluster/reconcile fsm/catchup persistence",
 
 	"actors":               "actors/lifecycle cluster fetch fsm persistence",
 	"actors/mirror":        "actors/fetcher cluster/bus fetch fsm persistence/metadata",

@@ -92,10 +92,11 @@ func (s *Shard) readCarried(ctx context.Context) (c *journal.Carried, trimmed ui
 
 // Replay calls f for each operation of a partition in the messages from first to last, inclusive.
 // It does not affect normal delivery. It returns a *journal.GapError if some of the messages were
-// trimmed and the partition's operations were not carried over.
-func (s *Shard) Replay(ctx context.Context, key messages.PartitionKey, first, last uint64, f func(position int64, op journal.Operation) error) error {
-	for {
-		err := s.scan(ctx, first, last, func(sequence uint64, m journal.Message) error {
+// trimmed and the partition's operations were not carried over. next is the sequence at which to
+// continue after an error.
+func (s *Shard) Replay(ctx context.Context, key messages.PartitionKey, first, last uint64, f func(position int64, op journal.Operation) error) (next uint64, err error) {
+	for next = first; ; {
+		err := s.scan(ctx, next, last, func(sequence uint64, m journal.Message) error {
 			for i, e := range m.Entries {
 				if e.Key != key || journal.IsCarried(m) {
 					continue
@@ -104,25 +105,26 @@ func (s *Shard) Replay(ctx context.Context, key messages.PartitionKey, first, la
 					return err
 				}
 			}
+			next = sequence + 1
 			return nil
 		})
 		gap, ok := errors.AsType[*journal.GapError](err)
 		if !ok {
-			return err
+			return next, err
 		}
 		carried, trimmed, err := s.readCarried(ctx)
 		if err != nil {
-			return err
+			return next, err
 		}
 		missed, ok := carried.Between(key, gap.Next, min(trimmed, last))
 		if !ok {
-			return gap
+			return next, gap
 		}
 		for _, c := range missed {
 			if err := f(c.Position, c.Op); err != nil {
-				return err
+				return next, err
 			}
 		}
-		first = trimmed + 1
+		next = min(trimmed, last) + 1
 	}
 }

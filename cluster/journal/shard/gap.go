@@ -101,7 +101,7 @@ func (s *Shard) skipGap(ctx context.Context, gap *journal.GapError) error {
 	s.covered.Store(math.MaxInt64)
 	s.recordMu.Unlock()
 	record := journal.AfterGap(sequence)
-	repair, err := s.applier.Skip(record, func(key messages.PartitionKey) ([]journal.CarriedOperation, bool) {
+	err := s.applier.Skip(record, func(key messages.PartitionKey) ([]journal.CarriedOperation, bool) {
 		return carried.Between(key, gap.Next, sequence)
 	})
 	if err != nil {
@@ -118,7 +118,6 @@ func (s *Shard) skipGap(ctx context.Context, gap *journal.GapError) error {
 	s.checkpointed = record
 	s.recordMu.Unlock()
 	s.advance(record)
-	repair()
 	s.set.findCoverage(ctx, s)
 	return nil
 }

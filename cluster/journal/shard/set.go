@@ -32,8 +32,8 @@ type Applier interface {
 	// Skip reports that the messages up to record.Sequence were trimmed before this node read them.
 	// missed returns a partition's operations in those messages, and false if they were not carried
 	// over. Skip must durably apply them or mark the replica as out of sync, and then store record as
-	// the node's new position. The shard calls repair after it has moved past the missed messages.
-	Skip(record journal.ShardRecord, missed func(messages.PartitionKey) ([]journal.CarriedOperation, bool)) (repair func(), err error)
+	// the node's new position.
+	Skip(record journal.ShardRecord, missed func(messages.PartitionKey) ([]journal.CarriedOperation, bool)) error
 }
 
 // Host gives a Set access to the state of its node. It must be safe for concurrent use.
