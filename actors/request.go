@@ -60,7 +60,8 @@ const (
 func RetryUntilReady(ctx context.Context, clk clock.Clock, f func() error) error {
 	for n := 0; ; n++ {
 		err := f()
-		retriable := errors.Is(err, bus.ErrNotReady) || errors.Is(err, messages.ErrNotLeader) || errors.Is(err, messages.ErrCoordinatorLoading)
+		retriable := errors.Is(err, bus.ErrNotReady) || errors.Is(err, messages.ErrNotLeader) ||
+			errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading)
 		if !retriable || n >= notReadyRetriesMax || clk.Sleep(ctx, NotReadyDelay) != nil {
 			return err
 		}

@@ -36,7 +36,7 @@ var (
 	// ErrOtherCluster means that a source broker's address now leads to a different cluster.
 	ErrOtherCluster = errors.New("the broker belongs to another cluster, not to the mirror's source")
 	// ErrClosed means that the Worker or Source has been closed.
-	ErrClosed = errors.New("closed")
+	ErrClosed = errors.New("the fetcher or source connection is closed")
 )
 
 // CorruptError describes an invalid batch in a source partition.

@@ -4,7 +4,7 @@ import "errors"
 
 // Errors that are reported to clients. Components wrap them with details, and package broker maps
 // them to Kafka error codes. Nodes identify these errors to each other by their text (see
-// wireErrors), so the texts must not change.
+// NewStatus in messages/proto), so the texts must not change.
 var (
 	ErrUnknownTopicOrPartition = errors.New("unknown topic or partition")
 	ErrUnknownTopicID          = errors.New("unknown topic id")

@@ -297,7 +297,7 @@ func (n *Node) openReplicatedMetadataLog(ctx context.Context) error {
 		err = n.snapshotFetcher(dir)(ctx)
 	}
 	if err == nil {
-		err = n.serve(n.journal.ServeSnapshots(n.bus, n.currentImage))
+		err = n.serve(n.journal.ServeSnapshots(n.peers, n.currentImage))
 	}
 	if err != nil {
 		return errors.Join(err, n.metaReplica.Close())
@@ -319,7 +319,7 @@ func (n *Node) snapshotFetcher(dir string) func(ctx context.Context) error {
 	if n.journal == nil {
 		return nil
 	}
-	return func(ctx context.Context) error { return n.journal.FetchSnapshot(ctx, n.bus, n.members.Others, dir) }
+	return func(ctx context.Context) error { return n.journal.FetchSnapshot(ctx, n.peers, n.members.Others, dir) }
 }
 
 // ErrUnregistered is returned by Start if the node was removed from the cluster and still has its
@@ -350,15 +350,7 @@ func (n *Node) controllerPeers() *controller.Peers {
 	leaders := &placement.Leaders{Members: n.members, Journal: n.journal, Shards: n.formed.Shards, Disks: &n.disks, Static: n.cfg.static, Clock: n.clock}
 	return &controller.Peers{
 		Candidate: n.mayBeController, WaitFor: n.store.WaitFor, Interval: placement.Interval,
-		Remote: func(ctx context.Context, to messages.NodeID, f messages.ForwardedCommand) messages.Outcome {
-			return controller.RequestCommand(ctx, func(ctx context.Context, payload []byte) ([]byte, error) {
-				response, err := n.bus.Request(ctx, n.bus.ControllerCommand(to), payload)
-				if errors.Is(err, bus.ErrNoResponders) {
-					err = fmt.Errorf("%w: %w", messages.ErrNotController, err) // the command was not delivered, so a retry is safe
-				}
-				return response, err
-			}, f)
-		},
+		Remote:    controller.Remote(n.bus),
 		Reconcile: leaders.Reconcile,
 	}
 }
@@ -398,7 +390,7 @@ func (n *Node) waitForController(ctx context.Context) error {
 		b.Extension = replica.AppendOpened(b.Extension, opened)
 		return b
 	})
-	if err := n.serve(n.bus.Serve(n.bus.ControllerCommand(n.cfg.NodeID), n.controller.HandleCommand)); err != nil {
+	if err := n.serve(n.bus.Handle(n.controller.Route())); err != nil {
 		return err
 	}
 	n.runInBackground(ctx, func(ctx context.Context) {
@@ -442,7 +434,7 @@ func (n *Node) connectBroker(cfg *broker.Config) error {
 	if n.holdsJournal() {
 		cfg.JournalUse = n.upkeep.Use
 	}
-	return n.serve(elector.Serve())
+	return n.serve(n.bus.Handle(elector.Routes()...))
 }
 
 // announceReady makes this node eligible for leadership and for reassigned replicas. It must be the
@@ -451,7 +443,7 @@ func (n *Node) announceReady(ctx context.Context) error {
 	if n.journal == nil {
 		return nil
 	}
-	if err := n.serve(n.health.ServeConfirmations()); err != nil {
+	if err := n.serve(n.bus.Handle(n.health.Route())); err != nil {
 		return err
 	}
 	n.runInBackground(ctx, placement.Reassigner{Members: n.members, Health: n.health, Image: n.store.Image, Controller: n.controller, Clock: n.clock, Log: n.log}.Run)

@@ -3,14 +3,12 @@ package node
 import (
 	"context"
 
-	"kagami/actors"
 	"kagami/actors/group"
 	"kagami/actors/lifecycle"
 	"kagami/actors/mirrorservice"
 	"kagami/actors/share"
 	"kagami/actors/txn"
 	"kagami/admin/query"
-	"kagami/cluster/bus"
 	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -28,15 +26,12 @@ func (n *Node) startGroups(ctx context.Context) error {
 		Replica: n.stateReplica,
 	})
 	n.onClose(func(context.Context) error { return n.shares.Close() })
-	if err := n.serve(n.shares.ServeLogEnds()); err != nil {
-		return err
-	}
 	n.followSettings(n.groups.ApplySettings)
 	n.onStop(n.replicas.Subscribe(func(a replica.AppliedImage) {
 		n.groups.Apply(a.Image, a.Topics)
 		n.shares.Apply(a.Image, a.Topics)
 	}))
-	return nil
+	return n.serve(n.bus.Handle(append(n.groups.Routes(), n.shares.Routes()...)...))
 }
 
 // startTxns starts the transaction coordinators and serves the transaction requests of other
@@ -59,7 +54,7 @@ func (n *Node) startTxns(ctx context.Context) error {
 	n.followSettings(n.txns.ApplySettings)
 	n.onStop(n.replicas.Subscribe(func(a replica.AppliedImage) { n.txns.Apply(a.Image) }))
 	n.mirroring.SetClientCoordinators(mirrorservice.ClientCoordinators{Groups: n.groups, Transactions: n.txns})
-	return n.serve(n.txns.Serve())
+	return n.serve(n.bus.Handle(n.txns.Routes()...))
 }
 
 // followSettings calls apply now and whenever dynamic broker or group configs change.
@@ -81,26 +76,11 @@ func (n *Node) stateReplica(tp messages.TopicPartition) (lifecycle.Replica, erro
 	return r, nil
 }
 
-// serveQueries serves the requests of all nodes to this node's actors, which must have started.
+// serveQueries serves the web consoles of all nodes. The components that it reads must have started.
 func (n *Node) serveQueries(context.Context) error {
-	rpc := bus.NewActorRPC(n.bus)
 	n.queries = query.New(query.Config{
 		Version: Version(), Members: n.members, Health: n.health, Journal: n.journal, Store: n.store, Replicas: n.replicas, Mirroring: n.mirroring,
-		Groups: n.groups, Handbacks: n.handbacks, Quarantine: n.quarantine, Disks: &n.disks, RPC: rpc, Clock: n.clock,
+		Groups: n.groups, Handbacks: n.handbacks, Quarantine: n.quarantine, Disks: &n.disks, Bus: n.bus, Clock: n.clock,
 	})
-	n.onStop(rpc.Close)
-	return rpc.RegisterActorHandler(n.handleQuery)
-}
-
-// handleQuery routes a query from the bus to the named local actor.
-func (n *Node) handleQuery(ctx context.Context, name string, msg []byte) ([]byte, error) {
-	switch name {
-	case actors.GroupsActor:
-		return n.groups.HandleQuery(ctx, msg)
-	case actors.SharesActor:
-		return n.shares.HandleQuery(ctx, msg)
-	case actors.ConsoleActor:
-		return n.queries.Console.HandleRequest(ctx, msg)
-	}
-	return n.mirroring.HandleQuery(ctx, name, msg)
+	return n.serve(n.bus.Handle(n.queries.Console.Routes()...))
 }

@@ -26,7 +26,7 @@ import (
 
 func (n *Node) startHandbacks(ctx context.Context) (err error) {
 	n.handbacks, err = handback.New(ctx, handback.Config{
-		Node: n.cfg.NodeID, System: n.system, Bus: n.bus, Store: n.store, Replicas: n.replicas, Secrets: n.cfg.secrets,
+		Node: n.cfg.NodeID, System: n.system, Bus: n.bus, Peers: n.peers, Store: n.store, Replicas: n.replicas, Secrets: n.cfg.secrets,
 		IsController: func() bool { return n.store.Image().Controller() == n.cfg.NodeID && n.metaReplica.Leads() },
 		Submit:       n.controller.Submit, IsLive: n.members.IsLive, LastMirrorEpochs: n.mirroring.LastMirrorEpochs,
 		NodeConfigs: func() map[string]string {

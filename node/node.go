@@ -322,7 +322,7 @@ func (n *Node) startMirroring(ctx context.Context) error {
 	}
 	n.mirroring = mirrorservice.NewNode(ctx, cfg)
 	n.onClose(func(context.Context) error { return n.mirroring.Close() })
-	return nil
+	return n.serve(n.bus.Handle(n.mirroring.Routes()...))
 }
 
 // listenAndRegister opens the Kafka listeners and registers the node and its endpoints with the

@@ -21,7 +21,7 @@ var (
 	ErrOutOfOrderSequence   = errors.New("out of order sequence")
 	ErrInvalidProducerEpoch = errors.New("invalid producer epoch")
 	ErrUnknownProducer      = errors.New("unknown producer id")
-	ErrInvalidTxnState      = errors.New("invalid transaction state")
+	ErrInvalidTxnState      = errors.New("invalid transaction state in the log")
 )
 
 // ErrDifferentBatches means that another replica's batches cannot restore a damaged segment,

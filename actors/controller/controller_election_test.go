@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/actors/actortest"
+	"kagami/cluster/bus"
 	"kagami/cluster/membership"
 	"kagami/internal/clock"
 	"kagami/messages"
@@ -220,13 +221,13 @@ func (cs *controllers) forward(ctx context.Context, to messages.NodeID, f messag
 	cs.forwards++
 	change, silent := cs.remote, cs.silent == to
 	cs.mu.Unlock()
-	out := RequestCommand(ctx, func(ctx context.Context, payload []byte) ([]byte, error) {
-		if silent {
-			<-ctx.Done()
-			return nil, context.Cause(ctx)
-		}
-		return cs.nodes[to].HandleCommand(ctx, payload), nil
-	}, f)
+	var out messages.Outcome
+	if silent {
+		<-ctx.Done()
+		out = decodeOutcome(outcome{}, context.Cause(ctx))
+	} else {
+		out = decodeOutcome(cs.nodes[to].runForwarded(ctx, f))
+	}
 	if change != nil {
 		out = change(to, out)
 	}
@@ -448,21 +449,14 @@ func TestCommandIsRetriedUntilDeadlineWithoutController(t *testing.T) {
 }
 
 func TestForwardingReportsUnknownOutcomeAsTimeout(t *testing.T) {
-	f := messages.ForwardedCommand{From: 2, Who: alice, Command: newTopic("a")}
-	for name, row := range map[string]struct {
-		reply []byte
-		err   error
-		want  error
-		not   error
-	}{
-		"no responders":      {nil, fmt.Errorf("no responders: %w", messages.ErrNotController), messages.ErrNotController, messages.ErrTimedOut},
-		"timeout":            {nil, messages.ErrTimedOut, messages.ErrTimedOut, messages.ErrNotController},
-		"connection lost":    {nil, errors.New("broken pipe"), messages.ErrTimedOut, messages.ErrNotController},
-		"malformed response": {[]byte("{"), nil, messages.ErrTimedOut, messages.ErrNotController},
-		"empty response":     {nil, nil, messages.ErrTimedOut, messages.ErrNotController},
+	for name, row := range map[string]struct{ err, want, not error }{
+		"no responders":   {bus.ErrNoResponders, messages.ErrNotController, messages.ErrTimedOut},
+		"unknown command": {messages.ErrUnsupportedVersion, messages.ErrUnsupportedVersion, messages.ErrTimedOut},
+		"timeout":         {messages.ErrTimedOut, messages.ErrTimedOut, messages.ErrNotController},
+		"connection lost": {errors.New("broken pipe"), messages.ErrTimedOut, messages.ErrNotController},
 	} {
 		t.Run(name, func(t *testing.T) {
-			out := RequestCommand(t.Context(), func(context.Context, []byte) ([]byte, error) { return row.reply, row.err }, f)
+			out := decodeOutcome(outcome{}, row.err)
 			if !errors.Is(out.Err, row.want) || errors.Is(out.Err, row.not) || out.Offset != messages.NoOffset {
 				t.Fatalf("%+v", out)
 			}

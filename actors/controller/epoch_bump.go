@@ -14,63 +14,13 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Kafka error codes used in BumpLeaderEpochs responses.
-const (
-	codeUnknown          int16 = -1
-	codeUnknownPartition int16 = 3
-	codeTimedOut         int16 = 7
-	codeUnsupported      int16 = 35
-	codeNotController    int16 = 41
-	codeInvalidRequest   int16 = 42
-	codeStorage          int16 = 56
-	codeUnknownTopicID   int16 = 100
-)
-
-// bumpErrors maps between error codes and sentinel errors.
-var bumpErrors = []struct {
-	code int16
-	err  error
-}{
-	{codeUnknownPartition, messages.ErrUnknownTopicOrPartition},
-	{codeTimedOut, messages.ErrTimedOut},
-	{codeUnsupported, messages.ErrUnsupportedVersion},
-	{codeNotController, messages.ErrNotController},
-	{codeInvalidRequest, messages.ErrInvalidRequest},
-	{codeStorage, messages.ErrStorage},
-	{codeUnknownTopicID, messages.ErrUnknownTopicID},
-}
-
-func bumpErrorToCode(err error) int16 {
-	if err == nil {
-		return 0
-	}
-	for _, e := range bumpErrors {
-		if errors.Is(err, e.err) {
-			return e.code
-		}
-	}
-	return codeUnknown
-}
-
-func bumpErrorFromCode(code int16) error {
-	if code == 0 {
-		return nil
-	}
-	for _, e := range bumpErrors {
-		if e.code == code {
-			return fmt.Errorf("bump leader epoch: %w", e.err)
-		}
-	}
-	return fmt.Errorf("bump leader epoch: error code %d", code)
-}
-
 // HandleBump takes the body of a version 0 BumpLeaderEpochs request and returns the response body,
 // with the results in request order.
 func (c *Controller) HandleBump(ctx context.Context, payload []byte) []byte {
 	resp := wire.NewPtrBumpLeaderEpochsResponse()
 	req := wire.NewPtrBumpLeaderEpochsRequest()
 	if err := req.ReadFrom(payload); err != nil {
-		resp.ErrorCode = codeInvalidRequest
+		resp.ErrorCode = actors.ErrorCode(messages.ErrInvalidRequest)
 		return resp.AppendTo(nil)
 	}
 	var cmd messages.BumpLeaderEpochs
@@ -85,7 +35,7 @@ func (c *Controller) HandleBump(ctx context.Context, payload []byte) []byte {
 	}
 	out := c.Submit(ctx, who, cmd)
 	if out.Err != nil {
-		resp.ErrorCode = bumpErrorToCode(out.Err)
+		resp.ErrorCode = actors.ErrorCode(out.Err)
 		return resp.AppendTo(nil)
 	}
 	n := 0
@@ -93,7 +43,7 @@ func (c *Controller) HandleBump(ctx context.Context, payload []byte) []byte {
 		rt := wire.NewBumpLeaderEpochsResponseTopicResult()
 		for _, p := range t.Partitions {
 			rp := wire.NewBumpLeaderEpochsResponsePartitionResult()
-			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, bumpErrorToCode(out.Items[n].Err)
+			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, actors.ErrorCode(out.Items[n].Err)
 			rt.TopicName = out.Items[n].Name
 			rt.Partitions = append(rt.Partitions, rp)
 			n++
@@ -165,12 +115,12 @@ func requestBumps(ctx context.Context, request func(ctx context.Context, payload
 		return nil, fmt.Errorf("bump leader epochs: %w", err)
 	}
 	if resp.ErrorCode != 0 {
-		return nil, bumpErrorFromCode(resp.ErrorCode)
+		return nil, fmt.Errorf("bump leader epochs: %w", actors.ErrorForCode(resp.ErrorCode, ""))
 	}
 	errs := make([]error, 0, len(bumps))
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
-			errs = append(errs, bumpErrorFromCode(p.ErrorCode))
+			errs = append(errs, actors.ErrorForCode(p.ErrorCode, ""))
 		}
 	}
 	if len(errs) != len(bumps) {

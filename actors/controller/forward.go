@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"kagami/actors"
+	"kagami/cluster/bus"
 	"kagami/messages"
+	pb "kagami/messages/proto"
 )
 
 // forwardRetry is the delay before retrying a command that reached no controller.
@@ -51,39 +53,56 @@ func (c *Controller) submitOnce(ctx context.Context, who messages.Requester, cmd
 	}
 }
 
-// HandleCommand runs an encoded [messages.ForwardedCommand] from another node and returns the
-// encoded outcome. It never forwards the command again.
-func (c *Controller) HandleCommand(ctx context.Context, payload []byte) []byte {
-	f, err := messages.DecodeForwardedCommand(payload)
-	out := messages.Outcome{Err: err, Offset: messages.NoOffset}
-	if err == nil {
-		out = c.submitLocal(ctx, f.Who, f.Command)
-	}
-	b, err := messages.EncodeOutcome(out)
-	if err != nil {
-		b, _ = messages.EncodeOutcome(messages.Outcome{Err: fmt.Errorf("%w: %w", messages.ErrTimedOut, err), Offset: messages.NoOffset})
-	}
-	return b
+const submit bus.Method[messages.ForwardedCommand, outcome] = "controller.submit"
+
+// Route serves the commands that other nodes forward. It never forwards them again.
+func (c *Controller) Route() bus.Route { return submit.Route(c.runForwarded) }
+
+func (c *Controller) runForwarded(ctx context.Context, f messages.ForwardedCommand) (outcome, error) {
+	return encodeOutcome(c.submitLocal(ctx, f.Who, f.Command)), nil
 }
 
-// RequestCommand is the client side of HandleCommand, with request as the transport. If the
-// outcome is unknown, its error wraps [messages.ErrTimedOut].
-func RequestCommand(ctx context.Context, request func(ctx context.Context, payload []byte) ([]byte, error), f messages.ForwardedCommand) messages.Outcome {
-	refuse := func(err error) messages.Outcome { return messages.Outcome{Err: err, Offset: messages.NoOffset} }
-	payload, err := f.Encode()
-	if err != nil {
-		return refuse(fmt.Errorf("%w: %w", messages.ErrInvalidRequest, err))
+// Remote returns a [Peers.Remote] that calls [Controller.Route] on the other node. If the outcome is
+// unknown, its error wraps [messages.ErrTimedOut].
+func Remote(b *bus.Bus) func(context.Context, messages.NodeID, messages.ForwardedCommand) messages.Outcome {
+	return func(ctx context.Context, to messages.NodeID, f messages.ForwardedCommand) messages.Outcome {
+		return decodeOutcome(submit.Call(ctx, b, to, f))
 	}
-	response, err := request(ctx, payload)
+}
+
+// outcome is a [messages.Outcome] whose errors can be sent to another node.
+type outcome struct {
+	Err    *pb.Status
+	Items  []item
+	Offset int64
+}
+
+type item struct {
+	messages.Item
+	Err *pb.Status // hides Item.Err
+}
+
+func encodeOutcome(o messages.Outcome) outcome {
+	out := outcome{Err: pb.NewStatus(o.Err), Offset: o.Offset}
+	for _, i := range o.Items {
+		out.Items = append(out.Items, item{i, pb.NewStatus(i.Err)})
+	}
+	return out
+}
+
+func decodeOutcome(o outcome, err error) messages.Outcome {
 	switch {
-	case errors.Is(err, messages.ErrNotController):
-		return refuse(err)
+	case errors.Is(err, bus.ErrNoResponders): // the command was not delivered, so a retry is safe
+		return messages.Outcome{Err: fmt.Errorf("%w: %w", messages.ErrNotController, err), Offset: messages.NoOffset}
+	case errors.Is(err, messages.ErrUnsupportedVersion): // the controller could not decode the command
+		return messages.Outcome{Err: err, Offset: messages.NoOffset}
 	case err != nil:
-		return refuse(fmt.Errorf("%w: the change may or may not have been made: %w", messages.ErrTimedOut, err))
+		return messages.Outcome{Err: fmt.Errorf("%w: the change may or may not have been made: %w", messages.ErrTimedOut, err), Offset: messages.NoOffset}
 	}
-	out, err := messages.DecodeOutcome(response)
-	if err != nil {
-		return refuse(fmt.Errorf("%w: %w", messages.ErrTimedOut, err))
+	out := messages.Outcome{Err: o.Err.Err(), Offset: o.Offset}
+	for _, i := range o.Items {
+		i.Item.Err = i.Err.Err()
+		out.Items = append(out.Items, i.Item)
 	}
 	return out
 }

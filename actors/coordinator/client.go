@@ -103,7 +103,7 @@ func ReadStates(ctx context.Context, client Client, mirror string, reads []Read)
 		err = resp.ReadFrom(body)
 	}
 	if err == nil && resp.ErrorCode != kafkaNone {
-		err = errorForCode(resp.ErrorCode, "")
+		err = actors.ErrorForCode(resp.ErrorCode, "")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read states of mirror %s: %w", mirror, err)
@@ -115,7 +115,7 @@ func ReadStates(ctx context.Context, client Client, mirror string, reads []Read)
 			if p.ErrorCode == kafkaNone {
 				results[tp] = ReadResult{State: partitionStateOf(p), Ticket: p.Ticket}
 			} else if err == nil {
-				err = fmt.Errorf("read state of %s in mirror %s: %w", tp, mirror, errorForCode(p.ErrorCode, ""))
+				err = fmt.Errorf("read state of %s in mirror %s: %w", tp, mirror, actors.ErrorForCode(p.ErrorCode, ""))
 			}
 		}
 	}
@@ -143,25 +143,10 @@ func WriteStates(ctx context.Context, client Client, mirror string, writes []fsm
 	for i, w := range writes {
 		r, ok := results[w.Partition]
 		if outcomes[i] = inputForWriteResult(w.Number, r, ok); outcomes[i] == nil && err == nil {
-			err = errorForCode(max(r.ErrorCode, resp.ErrorCode), r.ErrorMessage)
+			err = actors.ErrorForCode(max(r.ErrorCode, resp.ErrorCode), r.ErrorMessage)
 		}
 	}
 	return outcomes, err
-}
-
-func errorForCode(code int16, text string) error {
-	switch code {
-	case kafkaNotCoordinator:
-		return messages.ErrNotCoordinator
-	case kafkaCoordinatorLoading:
-		return messages.ErrCoordinatorLoading
-	case kafkaCoordinatorMissing:
-		return messages.ErrCoordinatorNotAvailable
-	case kafkaRequestTimedOut:
-		return messages.ErrTimedOut
-	default:
-		return wire.ErrorForCode(code, text)
-	}
 }
 
 func encodeReadRequest(mirror string, reads []Read) []byte {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"kagami/actors"
 	"kagami/fsm"
 	"kagami/fsm/mirrorstate"
 	"kagami/messages"
@@ -112,39 +113,17 @@ func partitionStateOf(p wire.ReadMirrorStatesResponsePartitionStateData) message
 	return s
 }
 
-// Kafka error codes used in ReadMirrorStates and WriteMirrorStates responses.
+// Kafka error codes that the coordinator and its client treat specially.
 const (
-	kafkaNone                 int16 = 0
-	kafkaRequestTimedOut      int16 = 7
-	kafkaCoordinatorLoading   int16 = 14
-	kafkaCoordinatorMissing   int16 = 15
-	kafkaNotCoordinator       int16 = 16
-	kafkaInvalidRequest       int16 = 42
-	kafkaStorage              int16 = 56
-	kafkaFencedLeaderEpoch    int16 = 74
-	kafkaUnknownServerFailure int16 = -1
+	kafkaNone              int16 = 0
+	kafkaInvalidRequest    int16 = 42
+	kafkaFencedLeaderEpoch int16 = 74
 )
 
 // errorCode maps an error to its Kafka error code.
 func errorCode(err error) int16 {
-	switch {
-	case err == nil:
-		return kafkaNone
-	case errors.Is(err, messages.ErrFencedLeaderEpoch):
-		return kafkaFencedLeaderEpoch // the write is from an older leader
-	case errors.Is(err, messages.ErrInvalidMirrorStates):
-		return wire.CodeInvalidClusterMirrorStates // the transition is not allowed, or the write is outdated
-	case errors.Is(err, messages.ErrNotCoordinator), errors.Is(err, messages.ErrNotLeader):
-		return kafkaNotCoordinator
-	case errors.Is(err, messages.ErrCoordinatorLoading):
-		return kafkaCoordinatorLoading
-	case errors.Is(err, messages.ErrTimedOut):
-		return kafkaRequestTimedOut // the queue is full, or the append timed out
-	case errors.Is(err, messages.ErrStorage):
-		return kafkaStorage
-	case errors.Is(err, messages.ErrInvalidRequest):
-		return kafkaInvalidRequest
-	default:
-		return kafkaUnknownServerFailure
+	if errors.Is(err, messages.ErrNotLeader) { // of the __mirror_state partition
+		err = errors.Join(err, messages.ErrNotCoordinator)
 	}
+	return actors.ErrorCode(err)
 }

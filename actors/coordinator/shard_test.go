@@ -10,6 +10,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"go.uber.org/zap"
 
 	"kagami/actors"
@@ -79,7 +80,7 @@ func (s *testShard) write(states ...int8) *wire.WriteMirrorStatesResponse {
 	for {
 		resp := wire.NewPtrWriteMirrorStatesResponse()
 		require.NoError(s.t, resp.ReadFrom(s.request(s.bus.MirrorWrite(0, s.epoch), req.AppendTo(nil))))
-		if resp.Topics[0].Partitions[0].ErrorCode != kafkaCoordinatorLoading {
+		if resp.Topics[0].Partitions[0].ErrorCode != kerr.CoordinatorLoadInProgress.Code {
 			return resp
 		}
 	}
@@ -98,7 +99,7 @@ func (s *testShard) read(n int32) messages.PartitionState {
 	for {
 		resp := wire.NewPtrReadMirrorStatesResponse()
 		require.NoError(s.t, resp.ReadFrom(s.request(s.bus.MirrorRead(0, s.epoch), req.AppendTo(nil))))
-		if got := resp.Topics[0].Partitions[0]; got.ErrorCode != kafkaCoordinatorLoading {
+		if got := resp.Topics[0].Partitions[0]; got.ErrorCode != kerr.CoordinatorLoadInProgress.Code {
 			require.Zero(s.t, got.ErrorCode)
 			return partitionStateOf(got)
 		}
@@ -148,7 +149,7 @@ func TestFailedAppendReloadsState(t *testing.T) {
 	s := newTestShard(t, log)
 	s.write(0)
 	log.FailNext(fmt.Errorf("disk: %w", messages.ErrStorage))
-	require.Equal(t, kafkaStorage, s.write(2).Topics[0].Partitions[0].ErrorCode)
+	require.Equal(t, kerr.KafkaStorageError.Code, s.write(2).Topics[0].Partitions[0].ErrorCode)
 	require.Equal(t, messages.StateLogTruncation, s.read(0).State, "the failed write must not be visible")
 	require.Zero(t, s.write(2).Topics[0].Partitions[0].ErrorCode)
 }
@@ -158,7 +159,7 @@ func TestFollowerRejectsWritesWithNotCoordinator(t *testing.T) {
 	s := newTestShard(t, log)
 	s.write(0)
 	log.Follower.Store(true)
-	require.Equal(t, kafkaNotCoordinator, s.write(2).Topics[0].Partitions[0].ErrorCode)
+	require.Equal(t, kerr.NotCoordinator.Code, s.write(2).Topics[0].Partitions[0].ErrorCode)
 }
 
 func TestDeletedMirrorIsTombstoned(t *testing.T) {
@@ -220,7 +221,7 @@ func TestLeaderOfDeletedTopicCannotFenceItsSuccessor(t *testing.T) {
 		require.NoError(t, resp.ReadFrom(s.request(s.bus.MirrorWrite(0, s.epoch), encodeWriteRequest("m", []fsm.Write{w}))))
 		return resp.Topics[0].Partitions[0].ErrorCode
 	}
-	require.Equal(t, kafkaCoordinatorLoading, write(created-1, 20))
+	require.Equal(t, kerr.CoordinatorLoadInProgress.Code, write(created-1, 20))
 	require.Equal(t, kafkaNone, write(created, 0))
 }
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"kagami/actors/lifecycle"
-	"kagami/cluster/bus"
 	"kagami/messages"
 	"kagami/messages/groups"
 	pb "kagami/messages/proto"
@@ -14,7 +13,7 @@ import (
 
 // committedOffsets returns the state of the requested groups and their committed offsets on the
 // requested topics.
-func (co *Coordinator) committedOffsets(ctx context.Context, q *pb.GroupOffsetsQuery) *pb.QueryResult {
+func (co *Coordinator) committedOffsets(ctx context.Context, q *pb.GroupOffsetsQuery) (*pb.GroupOffsetsList, error) {
 	topics := map[string]struct{}{}
 	for _, t := range q.GetTopics() {
 		topics[t] = struct{}{}
@@ -28,16 +27,16 @@ func (co *Coordinator) committedOffsets(ctx context.Context, q *pb.GroupOffsetsQ
 		if !ok {
 			a = &groups.LookupOffsetsResponse{Err: messages.ErrInvalidRequest}
 		}
-		g.Type, g.State, g.Live, g.Status = a.Type, a.State, a.Live, bus.ErrorStatus(a.Err)
+		g.Type, g.State, g.Live, g.Status = a.Type, a.State, a.Live, pb.NewStatus(a.Err)
 		for _, p := range a.Positions {
 			g.Offsets = append(g.Offsets, &pb.GroupOffset{Topic: p.Topic, Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata})
 		}
 	})
-	return &pb.QueryResult{Result: &pb.QueryResult_GroupOffsets{GroupOffsets: out}}
+	return out, nil
 }
 
 // commitMirroredOffsets commits offsets that a mirror has copied from its source.
-func (co *Coordinator) commitMirroredOffsets(ctx context.Context, q *pb.FollowGroups) *pb.QueryResult {
+func (co *Coordinator) commitMirroredOffsets(ctx context.Context, q *pb.FollowGroups) (*pb.FollowedGroups, error) {
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	follows := func(topic string) bool {
 		t := co.topics.Load().image.Topic(topic)
@@ -52,9 +51,9 @@ func (co *Coordinator) commitMirroredOffsets(ctx context.Context, q *pb.FollowGr
 			}})
 		}
 		conflict, err := commitOutcome(co.Handle(ctx, nil, req))
-		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: conflict, Status: bus.ErrorStatus(err)}
+		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: conflict, Status: pb.NewStatus(err)}
 	})
-	return &pb.QueryResult{Result: &pb.QueryResult_FollowedGroups{FollowedGroups: out}}
+	return out, nil
 }
 
 // commitOutcome interprets the response to a commit of mirrored offsets. If the commit was
@@ -74,8 +73,8 @@ func commitOutcome(response groups.Response) (conflict bool, err error) {
 	return conflict, errors.Join(errs...)
 }
 
-func (co *Coordinator) clampOffsets(ctx context.Context, q *pb.ClampOffsets) error {
-	return co.shards.Each(ctx, q.GetShards(), func(ctx context.Context, ref *lifecycle.Ref) error {
+func (co *Coordinator) clampOffsets(ctx context.Context, q *pb.ClampOffsets) (*pb.Empty, error) {
+	return &pb.Empty{}, co.shards.Each(ctx, q.GetShards(), func(ctx context.Context, ref *lifecycle.Ref) error {
 		_, err := commitOutcome(co.callShard(ctx, nil, ref, groups.Clamp{Topic: q.GetTopic(), Partition: q.GetPartition(), End: q.GetEnd()}))
 		return err
 	})

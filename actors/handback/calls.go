@@ -11,54 +11,45 @@ import (
 	"sync"
 
 	"kagami/actors"
+	"kagami/cluster/bus"
+	"kagami/cluster/peer"
 	"kagami/cluster/replica"
 	"kagami/fetch/target"
 	"kagami/messages"
+	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
 )
 
 // parallelPartitions limits the partitions of one request that a node works on at once.
 const parallelPartitions = 32
 
-// calls holds the requests that nodes send each other for a handback.
-type calls struct {
-	status    actors.NodeCall[string, messages.HandbackReport]
-	offsets   leaderCall[partitionRequest, localOffsets]
-	inspect   leaderCall[inspectRequest, inspection]
-	settle    leaderCall[settleRequest, settled]
-	saveTail  actors.NodeCall[tailRequest, struct{}]
-	groups    actors.NodeCall[afterMetadata[[]string], []groupOffsets]
-	abortTxns actors.NodeCall[afterMetadata[[]int64], struct{}]
-}
-
-func newCall[In, Out any](s *Service, kind string, run func(context.Context, In) (Out, error)) actors.NodeCall[In, Out] {
-	subject := func(node messages.NodeID) string { return s.Bus.NodeHandback(node, kind) }
-	return actors.NodeCall[In, Out]{Bus: s.Bus, Self: s.Node, Subject: subject, Run: run}
-}
+// The requests that nodes send each other for a handback.
+const (
+	statusCall    bus.Method[string, messages.HandbackReport]         = "handback.status"
+	offsetsCall   leaderCall[partitionRequest, localOffsets]          = "handback.offsets"
+	inspectCall   leaderCall[inspectRequest, inspection]              = "handback.inspect"
+	settleCall    leaderCall[settleRequest, settled]                  = "handback.settle"
+	saveTailCall  bus.Method[tailRequest, struct{}]                   = "handback.tail"
+	groupsCall    bus.Method[afterMetadata[[]string], []groupOffsets] = "handback.groups"
+	abortTxnsCall bus.Method[afterMetadata[[]int64], struct{}]        = "handback.abort"
+)
 
 func (s *Service) serveCalls() error {
 	if err := os.RemoveAll(s.TempDir); err != nil {
 		return err
 	}
-	s.calls = calls{
-		status:    newCall(s, "status", s.localStatus),
-		offsets:   newLeaderCall(s, "offsets", readOffsets),
-		inspect:   newLeaderCall(s, "inspect", inspect),
-		settle:    newLeaderCall(s, "settle", settle),
-		saveTail:  newCall(s, "tail", s.saveTail),
-		groups:    newCall(s, "groups", whenApplied(s, s.localGroups)),
-		abortTxns: newCall(s, "abort", whenApplied(s, s.abortTransactions)),
+	stop, err := s.Bus.Handle(
+		statusCall.Route(s.localStatus), saveTailCall.Route(s.saveTail),
+		offsetsCall.Route(asLeader(s, readOffsets)), inspectCall.Route(asLeader(s, inspect)), settleCall.Route(asLeader(s, settle)),
+		groupsCall.Route(whenApplied(s, s.localGroups)), abortTxnsCall.Route(whenApplied(s, s.abortTransactions)))
+	if err == nil && s.Peers != nil {
+		s.closers = append(s.closers, stop)
+		stop, err = s.Peers.Serve(peer.Handback, s.serveRead)
 	}
-	c := s.calls
-	serveReads := func() (func(), error) { return s.Bus.Serve(s.Bus.NodeHandback(s.Node, "read"), s.serveRead) }
-	for _, serve := range []func() (func(), error){c.status.Serve, c.offsets.Serve, c.inspect.Serve, c.settle.Serve, c.saveTail.Serve, c.groups.Serve, c.abortTxns.Serve, serveReads} {
-		stop, err := serve()
-		if err != nil {
-			return err
-		}
+	if err == nil {
 		s.closers = append(s.closers, stop)
 	}
-	return nil
+	return err
 }
 
 // afterMetadata is a request that a node runs once it has applied the metadata log up to Offset.
@@ -79,9 +70,9 @@ func whenApplied[In, Out any](s *Service, run func(context.Context, In) (Out, er
 var errNodeDown = errors.New("the node is down")
 
 // callNode runs a call on a node, and gives up if that node goes down.
-func callNode[In, Out any](ctx context.Context, s *Service, call actors.NodeCall[In, Out], node messages.NodeID, in In) (Out, error) {
+func callNode[In, Out any](ctx context.Context, s *Service, call bus.Method[In, Out], node messages.NodeID, in In) (Out, error) {
 	out, err := actors.RequestWhile(ctx, s.Clock, func() bool { return node == s.Node || s.IsLive(node) }, errNodeDown, func(ctx context.Context) (Out, error) {
-		return call.On(ctx, node, in)
+		return call.Call(ctx, s.Bus, node, in)
 	})
 	if err != nil {
 		err = fmt.Errorf("node %d: %w", node, err)
@@ -92,7 +83,7 @@ func callNode[In, Out any](ctx context.Context, s *Service, call actors.NodeCall
 // onCoordinators runs a call on the nodes that lead the partitions of an internal topic. It fails if
 // a partition's leader changes meanwhile, because the responses could then omit the groups or
 // transactions that are stored in that partition.
-func onCoordinators[In, Out any](ctx context.Context, s *Service, call actors.NodeCall[afterMetadata[In], Out], topic string, in In) ([]Out, error) {
+func onCoordinators[In, Out any](ctx context.Context, s *Service, call bus.Method[afterMetadata[In], Out], topic string, in In) ([]Out, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, callTimeout, messages.ErrTimedOut)
 	defer cancel()
 	partitions := func(image *metadata.Image) []metadata.Partition {
@@ -128,7 +119,7 @@ type partitioned interface {
 }
 
 // leaderCall is a request about partitions to the node that leads them.
-type leaderCall[In partitioned, Out any] = actors.NodeCall[afterMetadata[leaderRequest[In]], []leaderReply[Out]]
+type leaderCall[In partitioned, Out any] = bus.Method[afterMetadata[leaderRequest[In]], []leaderReply[Out]]
 
 type leaderRequest[In any] struct {
 	Client map[string]string // the client configs for the target, if the request needs a connection
@@ -137,11 +128,12 @@ type leaderRequest[In any] struct {
 
 type leaderReply[Out any] struct {
 	Value Out
-	Error string
+	Err   *pb.Status
 }
 
-func newLeaderCall[In partitioned, Out any](s *Service, kind string, run func(context.Context, *replica.Replica, *target.Cluster, In) (Out, error)) leaderCall[In, Out] {
-	return newCall(s, kind, whenApplied(s, func(ctx context.Context, req leaderRequest[In]) (_ []leaderReply[Out], err error) {
+// asLeader returns the handler of a leaderCall, which calls run for each partition.
+func asLeader[In partitioned, Out any](s *Service, run func(context.Context, *replica.Replica, *target.Cluster, In) (Out, error)) func(context.Context, afterMetadata[leaderRequest[In]]) ([]leaderReply[Out], error) {
+	return whenApplied(s, func(ctx context.Context, req leaderRequest[In]) (_ []leaderReply[Out], err error) {
 		var cluster *target.Cluster
 		if req.Client != nil {
 			if cluster, err = target.NewCluster(req.Client, s.Log); err != nil {
@@ -155,12 +147,10 @@ func newLeaderCall[In partitioned, Out any](s *Service, kind string, run func(co
 			if err == nil {
 				replies[i].Value, err = run(ctx, r, cluster, req.Items[i])
 			}
-			if err != nil {
-				replies[i].Error = err.Error()
-			}
+			replies[i].Err = pb.NewStatus(err)
 		})
 		return replies, nil
-	}))
+	})
 }
 
 func leaderOf(image *metadata.Image, tp messages.TopicPartition) messages.NodeID {
@@ -195,8 +185,8 @@ func onLeaders[In partitioned, Out any](ctx context.Context, s *Service, call le
 				switch {
 				case err != nil || n >= len(replies):
 					results[i].err = cmp.Or(err, messages.ErrTimedOut)
-				case replies[n].Error != "":
-					results[i].err = errors.New(replies[n].Error)
+				case replies[n].Err != nil:
+					results[i].err = replies[n].Err.Err()
 				default:
 					results[i].value = replies[n].Value
 				}

@@ -73,7 +73,7 @@ func (s *Service) localOffsetsOf(ctx context.Context, g groupOffsets) (out []tar
 // allLocalGroups returns the groups of this cluster that have offsets in the topics, which must be
 // sorted.
 func (s *Service) allLocalGroups(ctx context.Context, topics []string) ([]groupOffsets, error) {
-	byNode, err := onCoordinators(ctx, s, s.calls.groups, messages.ConsumerOffsetsTopic, topics)
+	byNode, err := onCoordinators(ctx, s, groupsCall, messages.ConsumerOffsetsTopic, topics)
 	if err != nil {
 		return nil, fmt.Errorf("read this cluster's group offsets: %w", err)
 	}

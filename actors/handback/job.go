@@ -312,7 +312,7 @@ func (r *run) release(ctx context.Context, h *metadata.Handback) error {
 		}
 		requests[i] = settleRequest{partitionRequest: partitionRequest{p.TopicPartition()}, End: p.End}
 	}
-	for _, res := range onLeaders(ctx, r.Service, r.calls.settle, nil, requests) {
+	for _, res := range onLeaders(ctx, r.Service, settleCall, nil, requests) {
 		if res.err != nil {
 			return res.err
 		}

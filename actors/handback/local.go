@@ -11,7 +11,9 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
+	"kagami/cluster/peer"
 	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/fetch/target"
@@ -70,7 +72,7 @@ func (s *Service) inspectAll(ctx context.Context, brokers map[string]string, req
 		}
 		requests[i].StopEpoch = stop.value.At(req.Partition) + 1
 	}
-	results := onLeaders(ctx, s, s.calls.inspect, brokers, requests)
+	results := onLeaders(ctx, s, inspectCall, brokers, requests)
 	for i, req := range requests {
 		results[i].err = cmp.Or(results[i].err, stops[req.Topic].err)
 	}
@@ -315,23 +317,16 @@ func (s *Service) readLocal(req readRequest) (_ []byte, release func(), _ error)
 	return *buf, func() { readBuffers.Put(buf) }, nil
 }
 
-// A response to a read from another node ends with one of these bytes. The batches or the text of
-// the error precede it.
-const (
-	readSucceeded byte = iota
-	readFailed
-)
+// readTimeout limits a read from another node.
+const readTimeout = 5 * time.Second
 
-func (s *Service) serveRead(_ context.Context, payload []byte) []byte {
+func (s *Service) serveRead(_ context.Context, header, _ []byte) ([]byte, error) {
 	var req readRequest
-	if err := json.Unmarshal(payload, &req); err != nil {
-		return append([]byte(err.Error()), readFailed)
+	if err := json.Unmarshal(header, &req); err != nil {
+		return nil, err
 	}
-	batches, _, err := s.readLocal(req) // the bus keeps the buffer, so it is not released
-	if err != nil {
-		return append([]byte(err.Error()), readFailed)
-	}
-	return append(batches, readSucceeded)
+	batches, _, err := s.readLocal(req) // the transport keeps the buffer, so it is not released
+	return batches, err
 }
 
 // readAnywhere reads from this node's replica if possible, and otherwise from another node's.
@@ -345,13 +340,10 @@ func (s *Service) readAnywhere(ctx context.Context, req readRequest) (_ []byte, 
 		if node == s.Node || !s.IsLive(node) {
 			continue
 		}
-		var reply []byte
-		if reply, err = s.Bus.Request(ctx, s.Bus.NodeHandback(node, "read"), payload); len(reply) == 0 {
-			err = cmp.Or(err, messages.ErrTimedOut)
-		} else if body := reply[:len(reply)-1]; reply[len(body)] == readSucceeded {
-			return body, func() {}, nil
-		} else {
-			err = errors.New(string(body))
+		bounded, cancel := context.WithTimeoutCause(ctx, readTimeout, messages.ErrTimedOut)
+		batches, err = s.Peers.Request(bounded, node, peer.Handback, payload, nil)
+		if cancel(); err == nil {
+			return batches, func() {}, nil
 		}
 	}
 	return nil, nil, err

@@ -184,10 +184,10 @@ func (r *run) startBatchers(ctx context.Context) {
 		return r.inspectAll(ctx, r.settings.Brokers, in)
 	})
 	r.settle = startBatcher(ctx, r, func(ctx context.Context, in []settleRequest) []result[settled] {
-		return onLeaders(ctx, r.Service, r.calls.settle, nil, in)
+		return onLeaders(ctx, r.Service, settleCall, nil, in)
 	})
 	r.abort = startErrorBatcher(ctx, r, func(ctx context.Context, producers [][]int64) []error {
-		_, err := onCoordinators(ctx, r.Service, r.calls.abortTxns, messages.TransactionStateTopic, slices.Concat(producers...))
+		_, err := onCoordinators(ctx, r.Service, abortTxnsCall, messages.TransactionStateTopic, slices.Concat(producers...))
 		return slices.Repeat([]error{err}, len(producers))
 	})
 	r.follow = startErrorBatcher(ctx, r, func(ctx context.Context, ends []target.LogEnd) []error {
@@ -260,7 +260,7 @@ func (r *run) pollLocal(ctx context.Context) {
 	}
 	for ctx.Err() == nil {
 		bounded, cancel := context.WithTimeoutCause(ctx, statusTimeout, messages.ErrTimedOut)
-		for i, res := range onLeaders(bounded, r.Service, r.calls.offsets, nil, requests) {
+		for i, res := range onLeaders(bounded, r.Service, offsetsCall, nil, requests) {
 			if res.err == nil {
 				r.parts[tps[i]].local.Store(&res.value)
 			} else {

@@ -14,6 +14,7 @@ import (
 
 	"kagami/actors"
 	"kagami/cluster/bus"
+	"kagami/cluster/peer"
 	"kagami/cluster/replica"
 	"kagami/fetch/target"
 	"kagami/fsm/handback"
@@ -37,11 +38,12 @@ const (
 	statusTimeout = 3 * time.Second
 )
 
-// Config holds a Service's interfaces to the rest of the node. All fields but Secrets are required.
+// Config holds a Service's interfaces to the rest of the node. All fields but Secrets and Peers are required.
 type Config struct {
 	Node     messages.NodeID
 	System   *actors.System
 	Bus      *bus.Bus
+	Peers    *peer.Transport // nil in a single-node cluster
 	Store    Store
 	Replicas *replica.Replicas
 	Secrets  *secrets.Ring
@@ -102,7 +104,6 @@ type Listener struct {
 // Service handles handback requests and runs handbacks. It is safe for concurrent use.
 type Service struct {
 	Config
-	calls calls
 	// runs holds the handbacks that this node runs, by mirror name. Only supervise replaces the map.
 	runs      atomic.Pointer[map[string]*run]
 	lingering sync.Map // the functions that close the listeners of guests that have left
@@ -332,7 +333,7 @@ func (s *Service) status(ctx context.Context, mirror string) (messages.HandbackR
 	}
 	bounded, cancel := context.WithTimeoutCause(ctx, statusTimeout, messages.ErrTimedOut)
 	defer cancel()
-	report, err := s.calls.status.On(bounded, image.Controller(), mirror)
+	report, err := statusCall.Call(bounded, s.Bus, image.Controller(), mirror)
 	if err != nil {
 		report = storedReport(h)
 		report.Problem = fmt.Sprintf("node %d, which runs the handback, does not respond: %s", image.Controller(), err)

@@ -57,7 +57,7 @@ func (r *run) saveTailOnReplicas(ctx context.Context, req tailRequest) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, tailTimeout, messages.ErrTimedOut)
 	defer cancel()
 	errs := make([]error, len(nodes))
-	actors.Parallel(len(nodes), len(nodes), func(i int) { _, errs[i] = callNode(ctx, r.Service, r.calls.saveTail, nodes[i], req) })
+	actors.Parallel(len(nodes), len(nodes), func(i int) { _, errs[i] = callNode(ctx, r.Service, saveTailCall, nodes[i], req) })
 	if err := cmp.Or(errs...); err != nil {
 		return fmt.Errorf("quarantine the target's records: %w", err)
 	}

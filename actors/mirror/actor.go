@@ -13,11 +13,11 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/fetcher"
+	"kagami/cluster/bus"
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
-	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
 )
 
@@ -43,11 +43,6 @@ type Host interface {
 	Coordinates(mirror string) bool
 	// States reads the stored states of partitions of a mirror.
 	States(ctx context.Context, mirror string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error)
-}
-
-// Peers sends queries to the nodes of this cluster, including this one.
-type Peers interface {
-	Query(ctx context.Context, node messages.NodeID, actor string, q *pb.Query) (*pb.QueryResult, error)
 }
 
 // Listener notifies a mirror's local partitions of events. Its methods must not block.
@@ -131,7 +126,7 @@ type mirrorActor struct {
 	name         string
 	node         messages.NodeID
 	host         Host
-	peers        Peers
+	bus          *bus.Bus
 	listener     Listener
 	settings     func() Settings
 	secrets      *secrets.Ring               // decrypts the mirror's configs

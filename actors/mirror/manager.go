@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
+	"kagami/cluster/bus"
 	"kagami/internal/clock"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
@@ -21,7 +22,7 @@ type Config struct {
 	System *actor.ActorSystem
 	Node   messages.NodeID
 	Host   Host
-	Peers  Peers
+	Bus    *bus.Bus
 	// Cover passes a round to a node of this cluster, which may be this one.
 	Cover    func(context.Context, messages.NodeID, CoverRequest) (CoverResponse, error)
 	Settings func() Settings

@@ -164,9 +164,9 @@ func (g *progressGate) askCoordinator(ctx context.Context) {
 	ctx, cancel := context.WithTimeoutCause(ctx, horizonTimeout, messages.ErrTimedOut)
 	defer cancel()
 	coordinator, asked := t.Partitions[messages.CoordinatorShard(g.mirror, int32(len(t.Partitions)))].Leader, g.Clock.Now()
-	res, err := g.Peers.Query(ctx, coordinator, actors.NodeActor, &pb.Query{Query: &pb.Query_Horizon{Horizon: &pb.HorizonQuery{Mirror: g.mirror}}})
-	if answer := res.GetHorizon(); err == nil && answer != nil && answer.GetAgeMillis() >= 0 {
-		g.at.Store(new(asked.Add(-time.Duration(answer.GetAgeMillis()) * time.Millisecond)))
+	res, err := actors.Horizon.Call(ctx, g.Bus, coordinator, &pb.HorizonQuery{Mirror: g.mirror})
+	if err == nil && res.GetAgeMillis() >= 0 {
+		g.at.Store(new(asked.Add(-time.Duration(res.GetAgeMillis()) * time.Millisecond)))
 	}
 }
 

@@ -116,7 +116,7 @@ func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
 	log := baseLog.With(zap.String(messages.FieldMirror, name))
 	h.pid = c.SpawnPrefix(actors.Props(config.Clock, log, func() actor.Actor {
 		m := &mirrorActor{
-			name: name, node: config.Node, host: config.Host, peers: config.Peers, listener: s.owner.listener, settings: config.Settings, secrets: config.Secrets,
+			name: name, node: config.Node, host: config.Host, bus: config.Bus, listener: s.owner.listener, settings: config.Settings, secrets: config.Secrets,
 			view: &h.view, fetcherNames: &h.fetchers, sequence: &h.sequence, failures: &s.owner.failures, syncs: &s.owner.syncs, clock: config.Clock, log: log, baseLog: baseLog, workers: &s.owner.workers,
 			fetchers: map[fetcher.Key]*fetcherChild{}, children: map[int64]*fetcherChild{}, assignments: map[messages.TopicPartition]*assignment{},
 			waiting: map[messages.TopicPartition]*waitingFetch{}, suspects: map[string]suspect{}, logged: &logOnce{}, offsets: h.offsets, findings: &h.findings,

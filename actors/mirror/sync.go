@@ -11,6 +11,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
+	"kagami/cluster/bus"
 	"kagami/fetch/auth"
 	"kagami/internal/clock"
 	"kagami/messages"
@@ -93,7 +94,7 @@ const syncIntervalMin = time.Second
 // runs in its own goroutine, so that it does not delay the refreshes that partitions wait for.
 func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	template := &syncer{
-		refresher: m.newRefresher("sync"), peers: m.peers, wall: m.clock, view: r.view, healthy: map[string]struct{}{}, logged: m.logged,
+		refresher: m.newRefresher("sync"), bus: m.bus, wall: m.clock, view: r.view, healthy: map[string]struct{}{}, logged: m.logged,
 		countFailure: func(t SyncTask) { m.syncs.failed[t].Add(1) }, authorizes: m.settings().Authorizes,
 	}
 	for _, name := range r.healthy {
@@ -146,9 +147,9 @@ func (m *mirrorActor) minSyncInterval() time.Duration {
 // syncer holds the inputs of a single sync run.
 type syncer struct {
 	refresher
-	peers Peers
-	wall  clock.Clock
-	view  *SourceView
+	bus  *bus.Bus
+	wall clock.Clock
+	view *SourceView
 	// healthy has the topics that the latest metadata refresh found on the source, neither deleted
 	// nor recreated. Only these topics are synced.
 	healthy      map[string]struct{}

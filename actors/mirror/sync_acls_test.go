@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -14,6 +15,7 @@ import (
 	"kagami/actors/actortest"
 	"kagami/internal/config"
 	"kagami/messages"
+	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
 )
 
@@ -152,14 +154,18 @@ func TestACLCommandsFitTheBus(t *testing.T) {
 	for part := range chunks(changes, aclChunkSize, aclWeight) {
 		require.NoError(t, part[0].Check())
 		sum += len(part)
-		b, err := messages.ForwardedCommand{Command: messages.FollowACLs{Mirror: "m", Changes: part}}.Encode()
+		b, err := messages.ForwardedCommand{Command: messages.FollowACLs{Mirror: "m", Changes: part}}.MarshalJSON()
 		require.NoError(t, err)
 		require.Less(t, len(b), 10<<20)
-		items := make([]messages.Item, len(part))
-		for i := range items {
-			items[i] = messages.Item{Name: part[i].Name, Err: errors.New(long)}
+		type item struct { // as the controller sends it
+			messages.Item
+			Err *pb.Status
 		}
-		b, err = messages.EncodeOutcome(messages.Outcome{Items: items})
+		items := make([]item, len(part))
+		for i := range items {
+			items[i] = item{messages.Item{Name: part[i].Name}, pb.NewStatus(errors.New(long))}
+		}
+		b, err = json.Marshal(items)
 		require.NoError(t, err)
 		require.Less(t, len(b), 20<<20)
 	}

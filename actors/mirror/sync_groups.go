@@ -197,11 +197,10 @@ func (s *syncer) queryLogRanges(ctx context.Context, topics []string, errs *grou
 		}
 	}
 	out := map[messages.TopicPartition]logRange{}
-	query := &pb.Query{Query: &pb.Query_PartitionRanges{PartitionRanges: &pb.PartitionRangesQuery{Mirror: s.mirror, Topics: topics}}}
 	for node := range nodes {
-		res, err := s.query(ctx, node, actors.NodeActor, query)
+		res, err := callNode(ctx, s, actors.PartitionRanges, node, &pb.PartitionRangesQuery{Mirror: s.mirror, Topics: topics})
 		errs.add(err)
-		for _, r := range res.GetPartitionRanges().GetRanges() {
+		for _, r := range res.GetRanges() {
 			tp := messages.TopicPartition{Topic: r.GetTopic(), Partition: r.GetPartition()}
 			out[tp] = logRange{start: r.GetLogStart(), end: r.GetLogEnd(), startEpoch: r.GetStartEpoch(), endEpoch: r.GetEndEpoch(), behind: r.GetBehind()}
 		}
@@ -216,17 +215,17 @@ func (s *syncer) queryLocalGroups(ctx context.Context, names, topics []string, e
 	for node, subset := range s.splitByCoordinator(ctx, names, errs) {
 		var list []*pb.GroupOffsets
 		err := actors.RetryUntilReady(ctx, s.wall, func() error {
-			res, err := s.query(ctx, node, actors.GroupsActor, &pb.Query{Query: &pb.Query_GroupOffsets{GroupOffsets: &pb.GroupOffsetsQuery{Groups: subset, Topics: topics}}})
-			list = res.GetGroupOffsets().GetGroups()
+			res, err := callNode(ctx, s, actors.GroupOffsets, node, &pb.GroupOffsetsQuery{Groups: subset, Topics: topics})
+			list = res.GetGroups()
 			for _, g := range list {
 				if err == nil {
-					err = bus.StatusError(g.GetStatus())
+					err = g.GetStatus().Err()
 				}
 			}
 			return err
 		})
 		for _, g := range list {
-			if g.GetStatus().GetCode() != pb.Code_CODE_OK {
+			if g.GetStatus().Err() != nil {
 				continue
 			}
 			h := &localGroup{live: g.GetLive() || g.GetType() == groups.TypeShare, offsets: map[messages.TopicPartition]int64{}}
@@ -251,10 +250,10 @@ func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, 
 		for _, name := range subset {
 			q.Groups = append(q.Groups, byName[name])
 		}
-		res, err := s.query(ctx, node, actors.GroupsActor, &pb.Query{Query: &pb.Query_FollowGroups{FollowGroups: q}})
+		res, err := callNode(ctx, s, actors.FollowGroups, node, q)
 		errs.add(err)
-		for _, g := range res.GetFollowedGroups().GetGroups() {
-			if err := bus.StatusError(g.GetStatus()); err != nil {
+		for _, g := range res.GetGroups() {
+			if err := g.GetStatus().Err(); err != nil {
 				errs.add(fmt.Errorf("group %s: %w", g.GetGroup(), err))
 			}
 			if g.GetMoved() {
@@ -291,8 +290,8 @@ func (s *syncer) ensureOffsetsTopic(ctx context.Context) (*metadata.Topic, error
 	return actors.InternalTopics{Image: s.host.Image, Submit: s.host.Submit, Clock: s.wall}.Ensure(ctx, s.who, messages.ConsumerOffsetsTopic)
 }
 
-func (s *syncer) query(ctx context.Context, node messages.NodeID, actor string, q *pb.Query) (*pb.QueryResult, error) {
+func callNode[In, Out any](ctx context.Context, s *syncer, method bus.Method[In, Out], node messages.NodeID, in In) (Out, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, peerQueryTimeout, messages.ErrTimedOut)
 	defer cancel()
-	return s.peers.Query(ctx, node, actor, q)
+	return method.Call(ctx, s.bus, node, in)
 }

@@ -7,7 +7,6 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
-	"kagami/cluster/bus"
 	"kagami/fetch"
 	"kagami/messages"
 	pb "kagami/messages/proto"
@@ -63,13 +62,13 @@ func (s *syncer) commitShareOffsets(ctx context.Context, node messages.NodeID, q
 	if len(q.GetGroups()) == 0 {
 		return nil
 	}
-	res, err := s.query(ctx, node, actors.SharesActor, &pb.Query{Query: &pb.Query_FollowShareGroups{FollowShareGroups: q}})
+	res, err := callNode(ctx, s, actors.FollowShares, node, q)
 	if err != nil {
 		return err
 	}
 	var errs groupErrors
-	for _, g := range res.GetFollowedGroups().GetGroups() {
-		if err := bus.StatusError(g.GetStatus()); err != nil {
+	for _, g := range res.GetGroups() {
+		if err := g.GetStatus().Err(); err != nil {
 			errs.add(fmt.Errorf("share group %s: %w", g.GetGroup(), err))
 		}
 		if g.GetMoved() && s.logged.isFirstOccurrence("share group "+g.GetGroup()) {

@@ -26,7 +26,7 @@ const clampTimeout = 10 * time.Second
 func (n *Node) ClampOffsets(ctx context.Context, tp messages.TopicPartition, endOffset int64) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout, messages.ErrTimedOut)
 	defer cancel()
-	clamp := func(stateTopic, actor string) error {
+	clamp := func(stateTopic string, method bus.Method[*pb.ClampOffsets, *pb.Empty]) error {
 		t := n.config.Store.Image().Topic(stateTopic)
 		if t == nil {
 			return nil
@@ -37,14 +37,14 @@ func (n *Node) ClampOffsets(ctx context.Context, tp messages.TopicPartition, end
 		}
 		for node, led := range shards {
 			q := &pb.ClampOffsets{Topic: tp.Topic, Partition: tp.Partition, End: endOffset, Shards: led}
-			if _, err := bus.NewActorRPC(n.config.Bus).Query(ctx, node, actor, &pb.Query{Query: &pb.Query_ClampOffsets{ClampOffsets: q}}); err != nil {
+			if _, err := method.Call(ctx, n.config.Bus, node, q); err != nil {
 				return fmt.Errorf("clamp offsets in %s on node %d: %w", stateTopic, node, err)
 			}
 		}
 		return nil
 	}
 	for { // retry until the timeout, because a group coordinator may be moving or loading
-		err := errors.Join(clamp(messages.ConsumerOffsetsTopic, actors.GroupsActor), clamp(messages.ShareGroupStateTopic, actors.SharesActor))
+		err := errors.Join(clamp(messages.ConsumerOffsetsTopic, actors.ClampGroups), clamp(messages.ShareGroupStateTopic, actors.ClampShares))
 		if err == nil || n.config.Clock.Sleep(ctx, actors.NotReadyDelay) != nil {
 			return err
 		}
@@ -54,7 +54,7 @@ func (n *Node) ClampOffsets(ctx context.Context, tp messages.TopicPartition, end
 // partitionRanges returns the log start and end offsets of the requested partitions that this node
 // leads. The offset sync limits the group offsets that it copies to these ranges. Partitions that
 // may still be truncated are omitted, because a copied offset could end up beyond the new log end.
-func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
+func (n *Node) partitionRanges(_ context.Context, q *pb.PartitionRangesQuery) (*pb.PartitionRanges, error) {
 	out, now, limits := &pb.PartitionRanges{}, n.config.Clock.Now(), n.ProtectionLimits()
 	image := n.config.Store.Image()
 	for _, name := range q.GetTopics() {
@@ -84,7 +84,7 @@ func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
 			})
 		}
 	}
-	return out
+	return out, nil
 }
 
 // isPastLogTruncation reports whether a partition has finished its initial truncation and is
@@ -106,21 +106,21 @@ func isPastLogTruncation(s partition.Status) bool {
 func (n *Node) FinalOffsetSync(ctx context.Context, mirror string, latest ...string) map[string]messages.OffsetSync {
 	ctx, cancel := context.WithTimeoutCause(ctx, finalSyncTimeout, messages.ErrTimedOut)
 	defer cancel()
-	var res *pb.QueryResult
+	var res *pb.SyncedOffsets
 	err := actors.RetryUntilReady(ctx, n.config.Clock, func() (err error) {
 		t := n.config.Store.Image().Topic(messages.MirrorStateTopic)
 		if t == nil {
 			return messages.ErrCoordinatorNotAvailable
 		}
 		leader := t.Partitions[messages.CoordinatorShard(mirror, int32(len(t.Partitions)))].Leader
-		res, err = bus.NewActorRPC(n.config.Bus).Query(ctx, leader, actors.NodeActor, &pb.Query{Query: &pb.Query_SyncOffsets{SyncOffsets: &pb.SyncOffsets{Mirror: mirror, LatestTopics: latest}}})
+		res, err = syncOffsets.Call(ctx, n.config.Bus, leader, &pb.SyncOffsets{Mirror: mirror, LatestTopics: latest})
 		return err
 	})
 	if err != nil {
 		n.config.Log.Warn("final sync of group offsets failed; the failover continues with the offsets synced earlier", zap.String(messages.FieldMirror, mirror), zap.Error(err))
 	}
 	out := map[string]messages.OffsetSync{}
-	for _, t := range res.GetSyncedOffsets().GetTopics() {
+	for _, t := range res.GetTopics() {
 		out[t.GetTopic()] = messages.OffsetSync{Final: t.GetFinal(), Age: time.Duration(t.GetAgeMillis()) * time.Millisecond}
 	}
 	return out

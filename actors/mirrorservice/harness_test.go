@@ -151,24 +151,34 @@ func (n *testNode) startGroups(nodeBus *bus.Bus, log *zap.Logger, onStop func(fu
 		n.shares.Apply(a.Image, a.Topics)
 	})
 	onStop(func() error { applied(); return nil })
-	rpc := bus.NewActorRPC(nodeBus)
-	onStop(func() error { rpc.Close(); return nil })
-	require.NoError(t, rpc.RegisterActorHandler(func(ctx context.Context, name string, msg []byte) ([]byte, error) {
-		switch name {
-		case actors.GroupsActor:
-			if n.groupsDown.Load() {
-				return nil, messages.ErrTimedOut
-			}
-			return n.groups.HandleQuery(ctx, msg)
-		case actors.SharesActor:
-			if hook := n.beforeShareQuery.Swap(nil); hook != nil {
-				(*hook)()
-			}
-			return n.shares.HandleQuery(ctx, msg)
-		default:
-			return n.HandleQuery(ctx, name, msg)
+	groups, shares := n.groups.Routes(), n.shares.Routes()
+	intercept(groups, func() error {
+		if n.groupsDown.Load() {
+			return messages.ErrTimedOut
 		}
-	}))
+		return nil
+	})
+	intercept(shares, func() error {
+		if hook := n.beforeShareQuery.Swap(nil); hook != nil {
+			(*hook)()
+		}
+		return nil
+	})
+	stop, err := nodeBus.Handle(slices.Concat(n.Routes(), groups, shares)...)
+	require.NoError(t, err)
+	onStop(func() error { stop(); return nil })
+}
+
+// intercept makes each route call before first, and fail with its error.
+func intercept(routes []bus.Route, before func() error) {
+	for i, r := range routes {
+		routes[i].Run = func(ctx context.Context, request any) (any, error) {
+			if err := before(); err != nil {
+				return nil, err
+			}
+			return r.Run(ctx, request)
+		}
+	}
 }
 
 // stop closes the components in reverse order. It is idempotent.
@@ -340,7 +350,7 @@ func (n *testNode) requireNoPartitionFailed() {
 func (n *testNode) findActors(name string) []*actor.PID {
 	var out []*actor.PID
 	for _, shard := range n.system.ProcessRegistry.LocalPIDs.LocalPIDs {
-		for _, id := range lifecycle.Keys() {
+		for _, id := range shard.Keys() {
 			if last := id[strings.LastIndex(id, "/")+1:]; strings.HasPrefix(last, name) {
 				out = append(out, actor.NewPID(n.system.Address(), id))
 			}

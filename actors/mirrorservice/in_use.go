@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 
-	"kagami/actors"
 	"kagami/actors/mirror"
 	"kagami/cluster/bus"
 	"kagami/messages"
@@ -29,14 +28,10 @@ type ClientCoordinators struct {
 // SetClientCoordinators supplies the coordinators, which start after the Node.
 func (n *Node) SetClientCoordinators(c ClientCoordinators) { n.clients.Store(&c) }
 
-func (n *Node) inUseCall() actors.NodeCall[[]messages.ACL, mirror.InUse] {
-	return actors.NodeCall[[]messages.ACL, mirror.InUse]{Bus: n.config.Bus, Self: n.config.Node, Subject: n.config.Bus.NodeInUse, Run: n.localInUse}
-}
-
 // inUse implements [mirror.Config.InUse]. It fails unless every coordinator responds.
 func (n *Node) inUse(ctx context.Context, patterns []messages.ACL) (all mirror.InUse, _ error) {
 	stateTopics := []string{messages.ConsumerOffsetsTopic, messages.TransactionStateTopic}
-	responses, failures := runOnLeaders(ctx, n.inUseCall(), n.config.Store.Image(), stateTopics, patterns)
+	responses, failures := runOnLeaders(ctx, n, namesInUse, n.config.Store.Image(), stateTopics, patterns)
 	for _, r := range responses {
 		all.Groups, all.MirroredGroups = append(all.Groups, r.Groups...), append(all.MirroredGroups, r.MirroredGroups...)
 		all.TransactionalIDs = append(all.TransactionalIDs, r.TransactionalIDs...)

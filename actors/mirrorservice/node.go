@@ -72,7 +72,7 @@ type Node struct {
 }
 
 // NewNode starts the actors and subscribes them to metadata changes. They run until Close, even if
-// ctx is canceled. Close the node before the dependencies in cfg.
+// ctx is canceled. Close the node before the dependencies in cfg. The caller must serve [Node.Routes].
 func NewNode(ctx context.Context, cfg Config) *Node {
 	if cfg.RefreshPause == 0 {
 		cfg.RefreshPause = refreshPauseMin
@@ -93,7 +93,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	})
 	listener := &lateListener{}
 	n.Mirrors = mirror.NewManager(ctx, mirror.Config{
-		System: cfg.System, Node: cfg.Node, Host: host{n}, Peers: bus.NewActorRPC(cfg.Bus), Cover: n.coverOn, Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
+		System: cfg.System, Node: cfg.Node, Host: host{n}, Bus: cfg.Bus, Cover: n.coverOn, Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
 		Static: cfg.Static, InUse: n.inUse,
 	}, listener)
 	link := n.Mirrors.Client()
@@ -109,9 +109,6 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 		},
 	})
 	listener.Manager = n.Partitions
-	n.serve(n.recoverCall())
-	n.serve(n.planCall())
-	n.serve(n.inUseCall())
 	n.cancels = append(n.cancels,
 		n.trackProgress(ctx),
 		n.watchSources(ctx),

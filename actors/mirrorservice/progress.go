@@ -7,13 +7,9 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors/partition"
-	"kagami/cluster/bus"
 	"kagami/messages"
+	pb "kagami/messages/proto"
 )
-
-// progressActor is the actor RPC name under which a node serves its table of how far each mirror
-// partition has been copied (partition.ProgressTable).
-const progressActor = "progress"
 
 // trackProgress loads the saved table of how far each mirror partition has been copied. It then
 // periodically merges in the other nodes' tables, saves the result and logs stalled mirrors. The
@@ -52,10 +48,10 @@ func (n *Node) collectPeerProgress(ctx context.Context, timeout time.Duration) p
 			continue
 		}
 		request, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
-		encoded, err := bus.NewActorRPC(n.config.Bus).Request(request, peer.ID, progressActor, nil)
+		progress, err := readProgress.Call(request, n.config.Bus, peer.ID, &pb.Empty{})
 		cancel()
 		if err == nil {
-			err = t.Merge(encoded)
+			err = t.Merge(progress.GetTable())
 		}
 		if err != nil {
 			n.config.Log.Debug("cannot get another node's mirror progress, skipping that node in this round", zap.Int32("peer", int32(peer.ID)), zap.Error(err))

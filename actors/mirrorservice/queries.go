@@ -8,18 +8,15 @@ import (
 	"strconv"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"kagami/actors"
 	"kagami/actors/partition"
-	"kagami/cluster/bus"
 	"kagami/internal/config"
 	"kagami/messages"
 	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
 )
 
-// Name prefixes and kinds of the actors that queries can address or list.
+// Name prefixes and kinds of the actors that queries list.
 const (
 	mirrorActorPrefix  = "mirror/"
 	partActorPrefix    = "partition/"
@@ -32,102 +29,8 @@ const (
 	fetcherActorID     = "fetcher/"
 )
 
-// PartitionActor returns the name under which a partition can be queried.
-func PartitionActor(id messages.TopicID, index int32) string {
+func partitionActor(id messages.TopicID, index int32) string {
 	return partActorPrefix + id.String() + "/" + strconv.Itoa(int(index))
-}
-
-// MirrorActor returns the name under which a mirror can be queried on any node.
-func MirrorActor(mirrorName string) string { return mirrorActorPrefix + mirrorName }
-
-// HandleQuery serves an actor RPC query for the named actor. Partition queries are served from
-// published snapshots, so they do not wait for a busy actor.
-func (n *Node) HandleQuery(ctx context.Context, name string, msg []byte) ([]byte, error) {
-	if name == progressActor {
-		return n.Partitions.CurrentProgress().Encode()
-	}
-	if name == roundsActor {
-		return n.serveCover(msg)
-	}
-	var q pb.Query
-	if err := proto.Unmarshal(msg, &q); err != nil {
-		return nil, fmt.Errorf("%w: decode query: %w", messages.ErrInvalidRequest, err)
-	}
-	result, err := n.dispatchQuery(ctx, name, &q)
-	if err != nil {
-		return nil, err
-	}
-	return proto.Marshal(result)
-}
-
-func (n *Node) dispatchQuery(ctx context.Context, name string, q *pb.Query) (*pb.QueryResult, error) {
-	switch kind := q.GetQuery().(type) {
-	case *pb.Query_ActorList:
-		if name == actors.NodeActor {
-			return &pb.QueryResult{Result: &pb.QueryResult_ActorList{ActorList: n.listActors(kind.ActorList)}}, nil
-		}
-	case *pb.Query_PartitionList:
-		if name == actors.NodeActor {
-			return &pb.QueryResult{Result: &pb.QueryResult_PartitionList{PartitionList: n.PartitionList(kind.PartitionList)}}, nil
-		}
-	case *pb.Query_MirrorList:
-		if name == actors.NodeActor {
-			l, err := n.MirrorList(ctx, kind.MirrorList.GetMirror())
-			return &pb.QueryResult{Result: &pb.QueryResult_MirrorList{MirrorList: l}}, err
-		}
-	case *pb.Query_PartitionRanges:
-		if name == actors.NodeActor {
-			return &pb.QueryResult{Result: &pb.QueryResult_PartitionRanges{PartitionRanges: n.partitionRanges(kind.PartitionRanges)}}, nil
-		}
-	case *pb.Query_SyncOffsets:
-		if name == actors.NodeActor {
-			ctx, cancel := context.WithTimeoutCause(ctx, finalSyncTimeout-finalSyncMargin, messages.ErrTimedOut)
-			defer cancel()
-			s, err := n.Mirrors.SyncOffsets(ctx, kind.SyncOffsets.GetMirror(), kind.SyncOffsets.GetLatestTopics()...)
-			return &pb.QueryResult{Result: &pb.QueryResult_SyncedOffsets{SyncedOffsets: s}}, err
-		}
-	case *pb.Query_Horizon:
-		if name == actors.NodeActor {
-			h, err := n.Mirrors.Horizon(kind.Horizon.GetMirror())
-			return &pb.QueryResult{Result: &pb.QueryResult_Horizon{Horizon: h}}, err
-		}
-	case *pb.Query_PartitionState:
-		if rest, ok := strings.CutPrefix(name, partActorPrefix); ok {
-			s, err := n.partitionState(rest)
-			return &pb.QueryResult{Result: &pb.QueryResult_PartitionState{PartitionState: s}}, err
-		}
-	case *pb.Query_MirrorSummary:
-		if mirrorName, ok := strings.CutPrefix(name, mirrorActorPrefix); ok {
-			s, err := n.mirrorSummary(ctx, mirrorName, n.MirrorHealth()[mirrorName])
-			return &pb.QueryResult{Result: &pb.QueryResult_MirrorSummary{MirrorSummary: s}}, err
-		}
-	}
-	return nil, fmt.Errorf("%w: %q does not support this query", bus.ErrUnknownActor, name)
-}
-
-// partitionState describes the partition named "<topic id>/<partition>".
-func (n *Node) partitionState(rest string) (*pb.PartitionState, error) {
-	idText, numberText, _ := strings.Cut(rest, "/")
-	id, err := messages.ParseTopicID(idText)
-	number, nerr := strconv.ParseInt(numberText, 10, 32)
-	if err != nil || nerr != nil {
-		return nil, fmt.Errorf("%w: partition actor %q is not of the form <topic id>/<number>", messages.ErrInvalidRequest, rest)
-	}
-	return n.PartitionState(id, int32(number))
-}
-
-// PartitionState describes a mirror partition that this node leads. The error wraps
-// [bus.ErrUnknownActor] or [messages.ErrNotLeader].
-func (n *Node) PartitionState(id messages.TopicID, index int32) (*pb.PartitionState, error) {
-	t := n.config.Store.Image().TopicByID(id)
-	if t == nil {
-		return nil, fmt.Errorf("%w: topic id %s", bus.ErrUnknownActor, id)
-	}
-	h := n.Partitions.Get(messages.TopicPartition{Topic: t.Name, Partition: index})
-	if h == nil {
-		return nil, fmt.Errorf("%w: %s-%d", messages.ErrNotLeader, t.Name, index)
-	}
-	return n.describePartition(h), nil
 }
 
 func (n *Node) describePartition(h *partition.Handle) *pb.PartitionState {
@@ -172,7 +75,7 @@ func (n *Node) mirrorSummary(ctx context.Context, mirrorName string, health Mirr
 	image := n.config.Store.Image()
 	mi := image.Mirror(mirrorName)
 	if mi == nil {
-		return nil, fmt.Errorf("%w: mirror %s", bus.ErrUnknownActor, mirrorName)
+		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, mirrorName)
 	}
 	status, err := n.Mirrors.Status(ctx, mirrorName)
 	if err != nil {
@@ -207,7 +110,7 @@ func (n *Node) mirrorSummary(ctx context.Context, mirrorName string, health Mirr
 }
 
 // listActors returns this node's actors, sorted by name.
-func (n *Node) listActors(q *pb.ActorListQuery) *pb.ActorList {
+func (n *Node) listActors(_ context.Context, q *pb.ActorListQuery) (*pb.ActorList, error) {
 	limit := actors.ListLimit
 	if l := int(q.GetLimit()); l > 0 && l < limit {
 		limit = l
@@ -230,20 +133,20 @@ func (n *Node) listActors(q *pb.ActorListQuery) *pb.ActorList {
 		}
 	}
 	for _, mi := range image.Mirrors() {
-		add(MirrorActor(mi.Name), kindMirror, "")
+		add(mirrorActorPrefix+mi.Name, kindMirror, "")
 		for _, f := range n.Mirrors.Fetchers(mi.Name) {
 			add(fetcherActorID+mi.Name+"/"+f, kindFetcher, "")
 		}
 	}
 	n.Partitions.Range(func(h *partition.Handle) bool {
-		add(PartitionActor(h.Key.TopicID, h.TopicPartition.Partition), kindPartition, h.Status().Error)
+		add(partitionActor(h.Key.TopicID, h.TopicPartition.Partition), kindPartition, h.Status().Error)
 		return true
 	})
 	slices.SortFunc(out.Actors, func(a, b *pb.ActorInfo) int { return cmp.Compare(a.Name, b.Name) })
 	if len(out.Actors) > limit {
 		out.Actors, out.Truncated = out.Actors[:limit], true
 	}
-	return out
+	return out, nil
 }
 
 // stateTopicPartitionCount returns the partition count of __mirror_state, or 0 if the topic does
@@ -259,9 +162,9 @@ func stateTopicPartitionCount(image *metadata.Image) int32 {
 // response within a few MiB.
 const partitionListLimit = 5000
 
-// PartitionList returns one page of the mirror partitions that this node leads, sorted by topic
+// listPartitions returns one page of the mirror partitions that this node leads, sorted by topic
 // and partition.
-func (n *Node) PartitionList(q *pb.PartitionListQuery) *pb.PartitionList {
+func (n *Node) listPartitions(_ context.Context, q *pb.PartitionListQuery) (*pb.PartitionList, error) {
 	limit := partitionListLimit
 	if l := int(q.GetLimit()); l > 0 && l < limit {
 		limit = l
@@ -282,15 +185,15 @@ func (n *Node) PartitionList(q *pb.PartitionListQuery) *pb.PartitionList {
 	for _, h := range found[:min(limit, len(found))] {
 		out.Partitions = append(out.Partitions, n.describePartition(h))
 	}
-	return out
+	return out, nil
 }
 
-// MirrorList summarizes the named mirror, or all mirrors if the name is empty. States and lag
+// listMirrors summarizes the named mirror, or all mirrors if the name is empty. States and lag
 // cover only the partitions that this node leads.
-func (n *Node) MirrorList(ctx context.Context, mirrorName string) (*pb.MirrorList, error) {
+func (n *Node) listMirrors(ctx context.Context, q *pb.MirrorListQuery) (*pb.MirrorList, error) {
 	out, health := &pb.MirrorList{}, n.MirrorHealth()
 	for _, m := range n.config.Store.Image().Mirrors() {
-		if mirrorName != "" && m.Name != mirrorName {
+		if q.GetMirror() != "" && m.Name != q.GetMirror() {
 			continue
 		}
 		s, err := n.mirrorSummary(ctx, m.Name, health[m.Name])

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"kagami/actors"
 	"kagami/fsm"
 	"kagami/messages"
 )
@@ -20,7 +19,7 @@ const recoverTimeout = 10 * time.Second
 func (n *Node) Recover(ctx context.Context, r messages.RecoverMirrorTopics) []messages.Item {
 	ctx, cancel := context.WithTimeoutCause(ctx, recoverTimeout, messages.ErrTimedOut)
 	defer cancel()
-	counts, failures := runOnLeaders(ctx, n.recoverCall(), n.config.Store.Image(), r.Topics, r)
+	counts, failures := runOnLeaders(ctx, n, recoverMirror, n.config.Store.Image(), r.Topics, r)
 	items := make([]messages.Item, len(r.Topics))
 	for i, topic := range r.Topics {
 		recovered := 0
@@ -33,10 +32,6 @@ func (n *Node) Recover(ctx context.Context, r messages.RecoverMirrorTopics) []me
 		}
 	}
 	return items
-}
-
-func (n *Node) recoverCall() actors.NodeCall[messages.RecoverMirrorTopics, map[string]int] {
-	return actors.NodeCall[messages.RecoverMirrorTopics, map[string]int]{Bus: n.config.Bus, Self: n.config.Node, Subject: n.config.Bus.NodeRecover, Run: n.recoverLocalPartitions}
 }
 
 // recoverLocalPartitions recovers the partitions that this node leads and counts them by topic.

@@ -20,11 +20,11 @@ func TestRecoverIsSentToPartitionLeaders(t *testing.T) {
 	n.startTopics(src, "t")
 	requested := messages.RecoverMirrorTopics{Force: true, By: messages.Requester{Principal: "User:op"}, Mirror: "m", Topics: []string{"t", "nope"}}
 
-	_, err := n.recoverCall().On(t.Context(), 2, requested)
+	_, err := recoverMirror.Call(t.Context(), n.config.Bus, 2, requested)
 	require.ErrorIs(t, err, bus.ErrNoResponders)
 	var got messages.RecoverMirrorTopics
-	reply := `{"Response":{"t":3}}`
-	stop, err := n.config.Bus.Serve(n.config.Bus.NodeRecover(2), func(_ context.Context, payload []byte) []byte {
+	reply := `{"t":3}`
+	stop, err := n.config.Bus.Serve(n.config.Bus.NodeMethod(2, string(recoverMirror)), func(_ context.Context, payload []byte) []byte {
 		if err := json.Unmarshal(payload, &got); err != nil {
 			t.Error(err)
 		}
@@ -32,27 +32,23 @@ func TestRecoverIsSentToPartitionLeaders(t *testing.T) {
 	})
 	require.NoError(t, err)
 	defer stop()
-	counts, err := n.recoverCall().On(t.Context(), 2, requested)
+	counts, err := recoverMirror.Call(t.Context(), n.config.Bus, 2, requested)
 	require.NoError(t, err)
 	require.Equal(t, map[string]int{"t": 3}, counts)
 	require.Empty(t, cmp.Diff(requested, got))
-	reply = `{"Response":[3]}`
-	_, err = n.recoverCall().On(t.Context(), 2, requested)
+	reply = `[3]`
+	_, err = recoverMirror.Call(t.Context(), n.config.Bus, 2, requested)
 	require.ErrorContains(t, err, "unmarshal")
-	reply = `{"Error":"disk"}`
-	_, err = n.recoverCall().On(t.Context(), 2, requested)
-	require.ErrorContains(t, err, "disk")
 
 	// Now send this node a recover request as another node would. No partition is FAILED, so none
 	// is recovered.
 	body, err := json.Marshal(requested)
 	require.NoError(t, err)
-	response, err := n.config.Bus.Request(t.Context(), n.config.Bus.NodeRecover(1), body)
+	response, err := n.config.Bus.Request(t.Context(), n.config.Bus.NodeMethod(1, string(recoverMirror)), body)
 	require.NoError(t, err)
-	require.JSONEq(t, `{"Response":{"t":0,"nope":0},"Error":""}`, string(response))
-	response, err = n.config.Bus.Request(t.Context(), n.config.Bus.NodeRecover(1), []byte("{"))
-	require.NoError(t, err)
-	require.Contains(t, string(response), "JSON")
+	require.JSONEq(t, `{"t":0,"nope":0}`, string(response))
+	_, err = n.config.Bus.Request(t.Context(), n.config.Bus.NodeMethod(1, string(recoverMirror)), []byte("{"))
+	require.ErrorContains(t, err, "JSON")
 	items := n.Recover(t.Context(), requested)
 	require.ErrorIs(t, items[0].Err, messages.ErrInvalidMirrorStates)
 }

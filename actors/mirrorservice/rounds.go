@@ -2,43 +2,19 @@ package mirrorservice
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
 
 	"kagami/actors/mirror"
-	"kagami/cluster/bus"
 	"kagami/messages"
 )
 
-// roundsActor is the actor RPC name under which a node receives the rounds of mirror coordinators.
-const roundsActor = "rounds"
-
 // coverOn passes a round to the node that leads the request's partitions.
-func (n *Node) coverOn(ctx context.Context, node messages.NodeID, request mirror.CoverRequest) (response mirror.CoverResponse, _ error) {
-	if node == n.config.Node {
-		return n.cover(request), nil
-	}
-	payload, err := json.Marshal(request)
-	if err == nil {
-		payload, err = bus.NewActorRPC(n.config.Bus).Request(ctx, node, roundsActor, payload)
-	}
-	if err == nil {
-		err = json.Unmarshal(payload, &response)
-	}
-	return response, err
-}
-
-func (n *Node) serveCover(payload []byte) ([]byte, error) {
-	var request mirror.CoverRequest
-	if err := json.Unmarshal(payload, &request); err != nil {
-		return nil, fmt.Errorf("%w: decode round: %w", messages.ErrInvalidRequest, err)
-	}
-	return json.Marshal(n.cover(request))
+func (n *Node) coverOn(ctx context.Context, node messages.NodeID, request mirror.CoverRequest) (mirror.CoverResponse, error) {
+	return coverRound.Call(ctx, n.config.Bus, node, request)
 }
 
 // cover passes a round to this node's partitions. If the round knows a newer source leader than this
 // node does, it requests a metadata refresh, because a former leader may never reject a fetch.
-func (n *Node) cover(request mirror.CoverRequest) mirror.CoverResponse {
+func (n *Node) cover(_ context.Context, request mirror.CoverRequest) (mirror.CoverResponse, error) {
 	now, view := n.config.Clock.Now(), n.Mirrors.View(request.Mirror)
 	ahead := max(0, request.SentAt-now.UnixMilli()) // a coordinator's clock must not shrink the window
 	response, outdated := make(mirror.CoverResponse, len(request.Partitions)), false
@@ -66,5 +42,5 @@ func (n *Node) cover(request mirror.CoverRequest) mirror.CoverResponse {
 	if outdated {
 		n.Mirrors.Client().Refresh(request.Mirror, "new source leader")
 	}
-	return response
+	return response, nil
 }

@@ -36,7 +36,7 @@ const (
 func (n *Node) CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck {
 	image := n.config.Store.Image()
 	request, checks := n.prepareStart(ctx, image, cmd)
-	responses, failures := runOnLeaders(ctx, n.planCall(), image, slices.Collect(maps.Keys(request.Topics)), request)
+	responses, failures := runOnLeaders(ctx, n, planStart, image, slices.Collect(maps.Keys(request.Topics)), request)
 	rows := map[string][]messages.PlannedStart{}
 	for _, row := range slices.Concat(responses...) {
 		rows[row.Topic] = append(rows[row.Topic], row)
@@ -181,10 +181,6 @@ func (n *Node) CheckDelete(ctx context.Context, mirrorName string) (map[string]m
 		}
 	}
 	return epochs, nil
-}
-
-func (n *Node) planCall() actors.NodeCall[planRequest, []messages.PlannedStart] {
-	return actors.NodeCall[planRequest, []messages.PlannedStart]{Bus: n.config.Bus, Self: n.config.Node, Subject: n.config.Bus.NodePlanStart, Run: n.planLocalPartitions}
 }
 
 // planLocalPartitions determines what a start would truncate from each requested partition that

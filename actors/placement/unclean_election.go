@@ -2,7 +2,6 @@ package placement
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -35,55 +34,25 @@ type Elector struct {
 	Log          *zap.Logger
 }
 
-// electionRequest asks a node to carry out an unclean election. If Election is nil, the node only
-// describes its replica.
+// electionRequest asks a node to carry out an unclean election.
 type electionRequest struct {
 	Key      messages.PartitionKey
-	Election *replica.UncleanElection
+	Election replica.UncleanElection
 }
 
-type electionResponse struct {
-	Candidate replica.Candidate
-	Error     string
-}
+const (
+	describeCandidate bus.Method[messages.PartitionKey, replica.Candidate] = "elections.candidate"
+	electUnclean      bus.Method[electionRequest, struct{}]                = "elections.elect"
+)
 
-// Serve lets other nodes include this node's replicas in unclean elections, until stop is called.
-func (e Elector) Serve() (stop func(), err error) {
-	return e.Bus.Serve(e.Bus.NodeElection(e.Members.Self()), func(ctx context.Context, payload []byte) []byte {
-		var req electionRequest
-		var resp electionResponse
-		err := json.Unmarshal(payload, &req)
-		switch {
-		case err != nil:
-		case req.Election == nil:
-			resp.Candidate, err = e.Local.Candidate(ctx, req.Key)
-		default:
-			err = e.Local.ElectUnclean(ctx, req.Key, *req.Election)
-		}
-		if err != nil {
-			resp.Error = err.Error()
-		}
-		payload, _ = json.Marshal(resp) // encoding numbers and strings cannot fail
-		return payload
-	})
-}
-
-func (e Elector) requestElection(ctx context.Context, to messages.NodeID, req electionRequest) (replica.Candidate, error) {
-	var resp electionResponse
-	payload, err := json.Marshal(req)
-	if err == nil {
-		payload, err = e.Bus.Request(ctx, e.Bus.NodeElection(to), payload)
+// Routes lets any node include this node's replicas in unclean elections.
+func (e Elector) Routes() []bus.Route {
+	return []bus.Route{
+		describeCandidate.Route(e.Local.Candidate),
+		electUnclean.Route(func(ctx context.Context, r electionRequest) (struct{}, error) {
+			return struct{}{}, e.Local.ElectUnclean(ctx, r.Key, r.Election)
+		}),
 	}
-	if err == nil {
-		err = json.Unmarshal(payload, &resp)
-	}
-	if resp.Error != "" {
-		err = errors.New(resp.Error)
-	}
-	if err != nil {
-		return resp.Candidate, fmt.Errorf("node %d: %w", to, err)
-	}
-	return resp.Candidate, nil
 }
 
 // Elect elects the live replica with the longest log and returns a description of the lost
@@ -124,8 +93,8 @@ func (e Elector) Elect(ctx context.Context, by messages.Requester, key messages.
 		return "", errors.New("the partition's leader changed during the election")
 	}
 	election := replica.UncleanElection{Candidate: best, Epoch: t.Partitions[key.Partition].LeaderEpoch, Principal: by.Principal}
-	if _, err := e.requestElection(ctx, best.Node, electionRequest{Key: key, Election: &election}); err != nil {
-		return "", err
+	if _, err := electUnclean.Call(ctx, e.Bus, best.Node, electionRequest{key, election}); err != nil {
+		return "", fmt.Errorf("node %d: %w", best.Node, err)
 	}
 	e.Log.Warn("an operator accepted data loss in an unclean leader election", zap.Stringer("replica", tp),
 		zap.String("principal", by.Principal), zap.Int32(messages.FieldEpoch, election.Epoch), zap.String("loss", loss))
@@ -141,9 +110,9 @@ func (e Elector) chooseCandidate(ctx context.Context, key messages.PartitionKey,
 			fmt.Fprintf(&down, "; node %d is down and may have them", id)
 			continue
 		}
-		c, err := e.requestElection(ctx, id, electionRequest{Key: key})
+		c, err := describeCandidate.Call(ctx, e.Bus, id, key)
 		if err != nil {
-			return best, "", err
+			return best, "", fmt.Errorf("node %d: %w", id, err)
 		}
 		if knownEnd = max(knownEnd, c.KnownEnd); best.Node == messages.NoNode || c.BetterThan(best) {
 			best = c

@@ -2,7 +2,6 @@ package placement
 
 import (
 	"context"
-	"encoding/json"
 	"testing"
 	"time"
 
@@ -45,18 +44,18 @@ func openMetadataStore(t *testing.T) *metadata.Store {
 // describes its replica of any partition as out of sync, with the given log end.
 func newElector(t *testing.T, logEnds map[messages.NodeID]int64) Elector {
 	t.Helper()
-	c := bustest.StartCluster(t, 3, nil)
-	n := Elector{Store: openMetadataStore(t), Bus: c.Bus(1)}
+	buses := bustest.OpenNodes(t, 3, nil)
+	n := Elector{Store: openMetadataStore(t), Bus: buses[1]}
 	for id, end := range logEnds {
-		members, err := membership.Open(t.Context(), membership.Options{Bus: c.Bus(id), Interval: 20 * time.Millisecond, DeadAfter: time.Minute, Logger: zap.NewNop()})
+		members, err := membership.Open(t.Context(), membership.Options{Bus: buses[id], Interval: 20 * time.Millisecond, DeadAfter: time.Minute, Logger: zap.NewNop()})
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = members.Close() })
 		if id == 1 {
 			n.Members = members
 		}
-		response, err := json.Marshal(electionResponse{Candidate: replica.Candidate{Node: id, State: journal.State{LogEnd: end}, KnownEnd: end}})
-		require.NoError(t, err)
-		bustest.Serve(t, n.Bus, n.Bus.NodeElection(id), func(context.Context, []byte) []byte { return response })
+		bustest.Handle(t, buses[id], describeCandidate.Route(func(context.Context, messages.PartitionKey) (replica.Candidate, error) {
+			return replica.Candidate{Node: id, State: journal.State{LogEnd: end}, KnownEnd: end}, nil
+		}))
 	}
 	testkit.Eventually(t, func() bool { return len(n.Members.Live()) == len(logEnds) }, "all nodes alive")
 	return n

@@ -2,9 +2,9 @@ package share
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
-	"kagami/actors"
 	"kagami/messages"
 	"kagami/messages/groups"
 )
@@ -62,17 +62,23 @@ func (c *Coordinator) Load(ctx context.Context, key groups.ShareKey) (groups.Sha
 	if err == nil && states[key].CreatedMillis == 0 {
 		err = fmt.Errorf("%w: share group %s has no state for the partition", messages.ErrUnknownTopicOrPartition, key.Group)
 	}
-	return states[key], err
+	return states[key], forConsumer(err)
 }
 
 // Update stores the progress of a share-partition and returns its new state. It fails if the stored
 // state is not the one that the update is based on.
 func (c *Coordinator) Update(ctx context.Context, u groups.ShareUpdate) (groups.ShareState, error) {
 	states, err := c.requestStates(ctx, groups.ShareStates{Update: []groups.ShareUpdate{u}, Get: []groups.ShareKey{u.Key}})
-	if err == nil && states[u.Key].SnapshotEpoch != u.Previous.SnapshotEpoch+1 {
-		err = fmt.Errorf("%w: the share coordinator's node cannot store the progress of consumers; upgrade it", messages.ErrUnsupportedVersion)
+	return states[u.Key], forConsumer(err)
+}
+
+// forConsumer replaces the errors of a state's coordinator with one that share consumers retry. They do
+// not expect a coordinator's error code from a partition's leader.
+func forConsumer(err error) error {
+	if errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) || errors.Is(err, messages.ErrCoordinatorNotAvailable) {
+		return fmt.Errorf("%w: %s", messages.ErrNotLeader, err.Error())
 	}
-	return states[u.Key], err
+	return err
 }
 
 // LogEnds returns the log end offsets of partitions, and omits those whose leader does not respond.
@@ -89,7 +95,7 @@ func (c *Coordinator) LogEnds(ctx context.Context, tps []messages.TopicPartition
 	defer cancel()
 	out := map[messages.TopicPartition]int64{}
 	for leader, led := range byLeader {
-		ends, _ := c.logEndCall().On(ctx, leader, led) // empty after an error
+		ends, _ := logEnds.Call(ctx, c.config.Bus, leader, led) // empty after an error
 		for i, end := range ends[:min(len(ends), len(led))] {
 			if end != messages.NoOffset {
 				out[led[i]] = end
@@ -99,21 +105,13 @@ func (c *Coordinator) LogEnds(ctx context.Context, tps []messages.TopicPartition
 	return out
 }
 
-func (c *Coordinator) logEndCall() actors.NodeCall[[]messages.TopicPartition, []int64] {
-	return actors.NodeCall[[]messages.TopicPartition, []int64]{
-		Bus: c.config.Bus, Self: c.config.Node, Subject: c.config.Bus.NodeLogEnds,
-		Run: func(_ context.Context, tps []messages.TopicPartition) ([]int64, error) {
-			ends := make([]int64, len(tps))
-			for i, tp := range tps {
-				ends[i] = messages.NoOffset
-				if r, err := c.config.Replica(tp); err == nil && r.Leads() {
-					ends[i] = r.Log().End()
-				}
-			}
-			return ends, nil
-		},
+func (c *Coordinator) localLogEnds(_ context.Context, tps []messages.TopicPartition) ([]int64, error) {
+	ends := make([]int64, len(tps))
+	for i, tp := range tps {
+		ends[i] = messages.NoOffset
+		if r, err := c.config.Replica(tp); err == nil && r.Leads() {
+			ends[i] = r.Log().End()
+		}
 	}
+	return ends, nil
 }
-
-// ServeLogEnds responds to the [Coordinator.LogEnds] of other nodes until stop is called.
-func (c *Coordinator) ServeLogEnds() (stop func(), _ error) { return c.logEndCall().Serve() }

@@ -9,8 +9,8 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 	"golang.org/x/sync/semaphore"
-	"google.golang.org/protobuf/proto"
 
+	"kagami/actors"
 	"kagami/actors/lifecycle"
 	"kagami/cluster/bus"
 	"kagami/internal/clock"
@@ -50,7 +50,6 @@ type Config struct {
 type Coordinator struct {
 	config Config
 	states *lifecycle.Set
-	peers  *bus.ActorRPC
 	// locks keep a deletion from removing states that are being added to the group at the same time.
 	// Each is a read-write lock for the groups that hash to it: additions share it, with a weight of 1.
 	locks [64]*semaphore.Weighted
@@ -74,7 +73,7 @@ func (c *Coordinator) lock(ctx context.Context, group string, weight int64) (unl
 // New returns a coordinator that serves no __share_group_state partition until Apply is called. It
 // runs until Close, even if ctx is canceled.
 func New(ctx context.Context, config Config) *Coordinator {
-	s := &Coordinator{config: config, peers: bus.NewActorRPC(config.Bus)}
+	s := &Coordinator{config: config}
 	for i := range s.locks {
 		s.locks[i] = semaphore.NewWeighted(exclusive)
 	}
@@ -96,25 +95,16 @@ func (c *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) {
 // idempotent.
 func (c *Coordinator) Close() error { return c.states.Close() }
 
-// HandleQuery serves an encoded pb.Query from any node of the cluster.
-func (c *Coordinator) HandleQuery(ctx context.Context, msg []byte) ([]byte, error) {
-	var q pb.Query
-	if err := proto.Unmarshal(msg, &q); err != nil {
-		return nil, fmt.Errorf("%w: decode query: %w", messages.ErrInvalidRequest, err)
-	}
-	switch kind := q.GetQuery().(type) {
-	case *pb.Query_ShareStates:
-		result, err := c.serveStates(ctx, kind.ShareStates)
-		if err != nil {
-			return nil, err
-		}
-		return proto.Marshal(&pb.QueryResult{Result: &pb.QueryResult_ShareStates{ShareStates: result}})
-	case *pb.Query_FollowShareGroups:
-		return proto.Marshal(&pb.QueryResult{Result: &pb.QueryResult_FollowedGroups{FollowedGroups: c.storeMirroredOffsets(ctx, kind.FollowShareGroups)}})
-	case *pb.Query_ClampOffsets:
-		return nil, c.clampStartOffsets(ctx, kind.ClampOffsets)
-	default:
-		return nil, fmt.Errorf("%w: the share coordinator does not support this query", messages.ErrInvalidRequest)
+const (
+	shareStates bus.Method[*pb.ShareStates, *pb.ShareStatesResult] = "shares.states"
+	logEnds     bus.Method[[]messages.TopicPartition, []int64]     = "shares.log-ends"
+)
+
+// Routes serves the requests of all nodes to this coordinator.
+func (c *Coordinator) Routes() []bus.Route {
+	return []bus.Route{
+		shareStates.Route(c.serveStates), logEnds.Route(c.localLogEnds),
+		actors.FollowShares.Route(c.storeMirroredOffsets), actors.ClampShares.Route(c.clampStartOffsets),
 	}
 }
 
@@ -261,7 +251,7 @@ func callGroup[A groups.Response](ctx context.Context, gs GroupCoordinator, req 
 
 // storeMirroredOffsets stores the share group start offsets that a mirror has copied from its
 // source. It skips a group that has members on this cluster or has another type here.
-func (c *Coordinator) storeMirroredOffsets(ctx context.Context, q *pb.FollowGroups) *pb.FollowedGroups {
+func (c *Coordinator) storeMirroredOffsets(ctx context.Context, q *pb.FollowGroups) (*pb.FollowedGroups, error) {
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	lifecycle.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
 		g := q.GetGroups()[i]
@@ -270,9 +260,9 @@ func (c *Coordinator) storeMirroredOffsets(ctx context.Context, q *pb.FollowGrou
 		if other || errors.Is(err, messages.ErrNonEmptyGroup) {
 			err = nil
 		}
-		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: other, Status: bus.ErrorStatus(err)}
+		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: other, Status: pb.NewStatus(err)}
 	})
-	return out
+	return out, nil
 }
 
 func (c *Coordinator) startOffsetUpdates(mirror string, g *pb.GroupOffsets) []groups.ShareSet {
@@ -288,13 +278,13 @@ func (c *Coordinator) startOffsetUpdates(mirror string, g *pb.GroupOffsets) []gr
 	return out
 }
 
-func (c *Coordinator) clampStartOffsets(ctx context.Context, q *pb.ClampOffsets) error {
+func (c *Coordinator) clampStartOffsets(ctx context.Context, q *pb.ClampOffsets) (*pb.Empty, error) {
 	t := c.config.Image().Topic(q.GetTopic())
 	if t == nil {
-		return nil
+		return &pb.Empty{}, nil
 	}
 	limit := &groups.ShareSet{Key: groups.ShareKey{Topic: t.ID, Partition: q.GetPartition()}, Start: q.GetEnd()}
-	return c.states.Each(ctx, q.GetShards(), func(ctx context.Context, ref *lifecycle.Ref) error {
+	return &pb.Empty{}, c.states.Each(ctx, q.GetShards(), func(ctx context.Context, ref *lifecycle.Ref) error {
 		return c.callShard(ctx, ref, groups.ShareStates{Clamp: limit}).Err
 	})
 }

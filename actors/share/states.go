@@ -52,11 +52,11 @@ func (c *Coordinator) queryStates(ctx context.Context, r groups.ShareStates, out
 		if node == messages.NoNode {
 			return fmt.Errorf("share states: %w", messages.ErrCoordinatorNotAvailable)
 		}
-		res, err := c.peers.Query(ctx, node, actors.SharesActor, &pb.Query{Query: &pb.Query_ShareStates{ShareStates: encodeShareStates(*part)}})
+		res, err := shareStates.Call(ctx, c.config.Bus, node, encodeShareStates(*part))
 		if err != nil {
 			return fmt.Errorf("share states on node %d: %w", node, err)
 		}
-		for i, st := range res.GetShareStates().GetStates() {
+		for i, st := range res.GetStates() {
 			out[part.Get[i]] = decodeShareState(st)
 		}
 	}

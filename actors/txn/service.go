@@ -2,17 +2,13 @@ package txn
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"kagami/cluster/bus"
 	"kagami/messages"
+	pb "kagami/messages/proto"
 	"kagami/messages/txns"
-	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
 
@@ -41,19 +37,14 @@ func NewService(ctx context.Context, config Config, cluster Cluster) *Service {
 	return s
 }
 
-// Serve handles the transaction requests of other nodes, until stop is called.
-func (s *Service) Serve() (stop func(), err error) {
-	b := s.cluster.Bus
-	stopJoins, err := b.Serve(b.NodeTxnJoin(s.config.Node), s.handleAddPartitions)
-	if err != nil {
-		return nil, err
-	}
-	stopMarkers, err := b.Serve(b.NodeTxnMarkers(s.config.Node), s.handleWriteMarkers)
-	if err != nil {
-		stopJoins()
-		return nil, err
-	}
-	return func() { stopMarkers(); stopJoins() }, nil
+const (
+	joinTxn      bus.Method[*pb.JoinTxn, *pb.Results]    = "txns.join"
+	writeMarkers bus.Method[*pb.TxnMarkers, *pb.Results] = "txns.markers"
+)
+
+// Routes serves the transaction requests of other nodes.
+func (s *Service) Routes() []bus.Route {
+	return []bus.Route{joinTxn.Route(s.serveJoin), writeMarkers.Route(s.serveMarkers)}
 }
 
 // idBlock is the unused part of a block of producer IDs that the controller has allocated.
@@ -106,11 +97,13 @@ func (s *Service) Join(ctx context.Context, req txns.Add) *txns.Added {
 	case messages.NoNode:
 		return &txns.Added{Err: messages.ErrCoordinatorNotAvailable}
 	}
-	reply, err := s.cluster.Bus.Request(ctx, s.cluster.Bus.NodeTxnJoin(leader), encodeAddPartitions(req))
+	res, err := joinTxn.Call(ctx, s.cluster.Bus, leader, &pb.JoinTxn{
+		TransactionalId: req.TransactionalID(), ProducerId: req.Producer.ID, ProducerEpoch: int32(req.Epoch), VerifyOnly: req.VerifyOnly, Partitions: encodePartitions(req.Partitions),
+	})
 	if err != nil {
 		return &txns.Added{Err: fmt.Errorf("%w: forward to node %d: %w", messages.ErrCoordinatorNotAvailable, leader, err)}
 	}
-	return decodeAddPartitionsResponse(reply)
+	return &txns.Added{Err: res.GetStatus().Err(), Partitions: convert(res.GetPartitions(), (*pb.Status).Err)}
 }
 
 func (s *Service) addLocally(ctx context.Context, req txns.Add) *txns.Added {
@@ -121,192 +114,57 @@ func (s *Service) addLocally(ctx context.Context, req txns.Add) *txns.Added {
 	return &txns.Added{Err: fmt.Errorf("%w: unexpected response %T", messages.ErrInvalidRequest, a)}
 }
 
-// Nodes forward transaction requests to each other as Kafka request bodies: AddPartitionsToTxn
-// (with a single transaction) and WriteTxnMarkers. These are the versions that they use.
-const (
-	addPartitionsVersion = 5
-	markersVersion       = 2
-)
-
-func encodeAddPartitions(req txns.Add) []byte {
-	r := kmsg.NewPtrAddPartitionsToTxnRequest()
-	r.Version = addPartitionsVersion
-	t := kmsg.NewAddPartitionsToTxnRequestTransaction()
-	t.TransactionalID, t.ProducerID, t.ProducerEpoch, t.VerifyOnly = req.TransactionalID(), req.Producer.ID, req.Epoch, req.VerifyOnly
-	for _, p := range req.Partitions {
-		rt := kmsg.NewAddPartitionsToTxnRequestTransactionTopic()
-		rt.Topic, rt.Partitions = p.Topic, []int32{p.Partition}
-		t.Topics = append(t.Topics, rt)
-	}
-	r.Transactions = append(r.Transactions, t)
-	return r.AppendTo(nil)
-}
-
-// handleAddPartitions handles an AddPartitionsToTxn request that another node forwarded.
-func (s *Service) handleAddPartitions(ctx context.Context, body []byte) []byte {
-	req := kmsg.NewPtrAddPartitionsToTxnRequest()
-	req.Version = addPartitionsVersion
-	resp := kmsg.NewPtrAddPartitionsToTxnResponse()
-	resp.Version = addPartitionsVersion
-	if err := req.ReadFrom(body); err != nil || len(req.Transactions) != 1 {
-		resp.ErrorCode = kerr.InvalidRequest.Code
-		return resp.AppendTo(nil)
-	}
-	t := &req.Transactions[0]
-	add := txns.Add{Txn: txns.Txn(t.TransactionalID), Producer: txns.Producer{ID: t.ProducerID, Epoch: t.ProducerEpoch}, Version: txns.V2, VerifyOnly: t.VerifyOnly}
-	for _, rt := range t.Topics {
-		for _, p := range rt.Partitions {
-			add.Partitions = append(add.Partitions, messages.TopicPartition{Topic: rt.Topic, Partition: p})
-		}
-	}
-	out := s.addLocally(ctx, add)
-	if out.Err != nil {
-		resp.ErrorCode = txnErrorCode(out.Err)
-		return resp.AppendTo(nil)
-	}
-	rt := kmsg.NewAddPartitionsToTxnResponseTransaction()
-	topic := kmsg.NewAddPartitionsToTxnResponseTransactionTopic()
-	for _, err := range out.Partitions {
-		topic.Partitions = append(topic.Partitions, kmsg.AddPartitionsToTxnResponseTransactionTopicPartition{ErrorCode: txnErrorCode(err)})
-	}
-	rt.Topics = append(rt.Topics, topic)
-	resp.Transactions = append(resp.Transactions, rt)
-	return resp.AppendTo(nil)
-}
-
-func decodeAddPartitionsResponse(body []byte) *txns.Added {
-	resp := kmsg.NewPtrAddPartitionsToTxnResponse()
-	resp.Version = addPartitionsVersion
-	if err := resp.ReadFrom(body); err != nil {
-		return &txns.Added{Err: fmt.Errorf("%w: decode response: %w", messages.ErrCoordinatorNotAvailable, err)}
-	}
-	if resp.ErrorCode != 0 {
-		return &txns.Added{Err: txnError(resp.ErrorCode)}
-	}
-	out := &txns.Added{}
-	for _, t := range resp.Transactions {
-		for _, topic := range t.Topics {
-			for _, p := range topic.Partitions {
-				out.Partitions = append(out.Partitions, txnError(p.ErrorCode))
-			}
-		}
-	}
-	return out
+func (s *Service) serveJoin(ctx context.Context, q *pb.JoinTxn) (*pb.Results, error) {
+	out := s.addLocally(ctx, txns.Add{
+		Txn: txns.Txn(q.GetTransactionalId()), Producer: txns.Producer{ID: q.GetProducerId(), Epoch: int16(q.GetProducerEpoch())},
+		Version: txns.V2, VerifyOnly: q.GetVerifyOnly(), Partitions: decodePartitions(q.GetPartitions()),
+	})
+	return &pb.Results{Status: pb.NewStatus(out.Err), Partitions: convert(out.Partitions, pb.NewStatus)}, nil
 }
 
 // sendMarkers sends transaction markers to the node that leads their partitions. It returns one
 // result per partition.
 func (s *Service) sendMarkers(ctx context.Context, to messages.NodeID, markers []txns.Marker) ([]error, error) {
 	if to == s.config.Node {
-		return s.cluster.Markers.Write(ctx, markers), nil
+		return s.WriteMarkers(ctx, markers), nil
 	}
-	reply, err := s.cluster.Bus.Request(ctx, s.cluster.Bus.NodeTxnMarkers(to), encodeMarkers(markers))
+	res, err := writeMarkers.Call(ctx, s.cluster.Bus, to, &pb.TxnMarkers{Markers: convert(markers, func(m txns.Marker) *pb.TxnMarker {
+		return &pb.TxnMarker{
+			ProducerId: m.ID, ProducerEpoch: int32(m.Epoch), Commit: m.Commit, CoordinatorEpoch: m.CoordinatorEpoch,
+			Version: int32(m.Version), Partitions: encodePartitions(m.Partitions),
+		}
+	})})
 	if err != nil {
 		return nil, fmt.Errorf("send markers to node %d: %w", to, err)
 	}
-	resp := kmsg.NewPtrWriteTxnMarkersResponse()
-	resp.Version = markersVersion
-	if err := resp.ReadFrom(reply); err != nil {
-		return nil, fmt.Errorf("send markers to node %d: decode response: %w", to, err)
-	}
-	var errs []error
-	for _, m := range resp.Markers {
-		for _, t := range m.Topics {
-			for _, p := range t.Partitions {
-				errs = append(errs, txnError(p.ErrorCode))
-			}
-		}
-	}
-	return errs, nil
+	return convert(res.GetPartitions(), (*pb.Status).Err), nil
 }
 
-func encodeMarkers(markers []txns.Marker) []byte {
-	req := kmsg.NewPtrWriteTxnMarkersRequest()
-	req.Version = markersVersion
-	for _, m := range markers {
-		rm := kmsg.NewWriteTxnMarkersRequestMarker()
-		rm.ProducerID, rm.ProducerEpoch, rm.Committed, rm.CoordinatorEpoch, rm.TransactionVersion = m.ID, m.Epoch, m.Commit, m.CoordinatorEpoch, int8(m.Version)
-		for _, p := range m.Partitions {
-			t := kmsg.NewWriteTxnMarkersRequestMarkerTopic()
-			t.Topic, t.Partitions = p.Topic, []int32{p.Partition}
-			rm.Topics = append(rm.Topics, t)
+func (s *Service) serveMarkers(ctx context.Context, q *pb.TxnMarkers) (*pb.Results, error) {
+	errs := s.WriteMarkers(ctx, convert(q.GetMarkers(), func(m *pb.TxnMarker) txns.Marker {
+		return txns.Marker{
+			Producer: txns.Producer{ID: m.GetProducerId(), Epoch: int16(m.GetProducerEpoch())}, Commit: m.GetCommit(), CoordinatorEpoch: m.GetCoordinatorEpoch(),
+			Version: txns.Version(m.GetVersion()), Partitions: decodePartitions(m.GetPartitions()),
 		}
-		req.Markers = append(req.Markers, rm)
-	}
-	return req.AppendTo(nil)
+	}))
+	return &pb.Results{Partitions: convert(errs, pb.NewStatus)}, nil
 }
 
-// handleWriteMarkers writes the markers sent by a coordinator on another node.
-func (s *Service) handleWriteMarkers(ctx context.Context, body []byte) []byte {
-	req := kmsg.NewPtrWriteTxnMarkersRequest()
-	req.Version = markersVersion
-	resp := kmsg.NewPtrWriteTxnMarkersResponse()
-	resp.Version = markersVersion
-	if err := req.ReadFrom(body); err != nil {
-		return resp.AppendTo(nil) // an empty response makes the coordinator retry
-	}
-	var markers []txns.Marker
-	for _, rm := range req.Markers {
-		m := txns.Marker{Producer: txns.Producer{ID: rm.ProducerID, Epoch: rm.ProducerEpoch}, Commit: rm.Committed, CoordinatorEpoch: rm.CoordinatorEpoch, Version: txns.Version(rm.TransactionVersion)}
-		for _, t := range rm.Topics {
-			for _, p := range t.Partitions {
-				m.Partitions = append(m.Partitions, messages.TopicPartition{Topic: t.Topic, Partition: p})
-			}
-		}
-		markers = append(markers, m)
-	}
-	out, topic := kmsg.NewWriteTxnMarkersResponseMarker(), kmsg.NewWriteTxnMarkersResponseMarkerTopic()
-	for _, err := range s.cluster.Markers.Write(ctx, markers) {
-		topic.Partitions = append(topic.Partitions, kmsg.WriteTxnMarkersResponseMarkerTopicPartition{ErrorCode: txnErrorCode(err)})
-	}
-	out.Topics = append(out.Topics, topic)
-	resp.Markers = append(resp.Markers, out)
-	return resp.AppendTo(nil)
+func encodePartitions(tps []messages.TopicPartition) []*pb.TopicPartition {
+	return convert(tps, func(tp messages.TopicPartition) *pb.TopicPartition {
+		return &pb.TopicPartition{Topic: tp.Topic, Partition: tp.Partition}
+	})
 }
 
-// txnErrors maps transaction errors to the Kafka error codes that carry them between nodes. Any
-// other error is sent as a retriable timeout.
-var txnErrors = []struct {
-	is   error
-	code int16
-}{
-	{messages.ErrUnknownTopicOrPartition, kerr.UnknownTopicOrPartition.Code},
-	{messages.ErrNotLeader, kerr.NotLeaderForPartition.Code},
-	{messages.ErrReadOnlyTopic, kerr.PolicyViolation.Code},
-	{messages.ErrNotCoordinator, kerr.NotCoordinator.Code},
-	{messages.ErrCoordinatorLoading, kerr.CoordinatorLoadInProgress.Code},
-	{messages.ErrCoordinatorNotAvailable, kerr.CoordinatorNotAvailable.Code},
-	{messages.ErrInvalidRequest, kerr.InvalidRequest.Code},
-	{messages.ErrProducerFenced, kerr.ProducerFenced.Code},
-	{messages.ErrInvalidProducerIDMapping, kerr.InvalidProducerIDMapping.Code},
-	{messages.ErrConcurrentTransactions, kerr.ConcurrentTransactions.Code},
-	{messages.ErrInvalidTxnState, kerr.InvalidTxnState.Code},
-	{messages.ErrTransactionAbortable, kerr.TransactionAbortable.Code},
-	{messages.ErrTxnCoordinatorFenced, kerr.TransactionCoordinatorFenced.Code},
-	{persistence.ErrInvalidProducerEpoch, kerr.InvalidProducerEpoch.Code},
-	{messages.ErrTimedOut, kerr.RequestTimedOut.Code},
+func decodePartitions(tps []*pb.TopicPartition) []messages.TopicPartition {
+	return convert(tps, func(tp *pb.TopicPartition) messages.TopicPartition {
+		return messages.TopicPartition{Topic: tp.GetTopic(), Partition: tp.GetPartition()}
+	})
 }
 
-func txnErrorCode(err error) int16 {
-	if err == nil {
-		return 0
+func convert[From, To any](items []From, f func(From) To) (out []To) {
+	for _, item := range items {
+		out = append(out, f(item))
 	}
-	for _, e := range txnErrors {
-		if errors.Is(err, e.is) {
-			return e.code
-		}
-	}
-	return kerr.RequestTimedOut.Code
-}
-
-func txnError(code int16) error {
-	if code == 0 {
-		return nil
-	}
-	for _, e := range txnErrors {
-		if e.code == code {
-			return fmt.Errorf("remote node: %w", e.is)
-		}
-	}
-	return fmt.Errorf("remote node: error code %d: %w", code, messages.ErrTimedOut)
+	return out
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"kagami/actors"
 	"kagami/actors/mirrorservice"
 	"kagami/admin/views"
 	"kagami/internal/protection"
@@ -14,12 +13,7 @@ import (
 func newConsole(c Config) *views.Console {
 	return views.New(views.Config{
 		Node: c.Members.Self(), Version: c.Version, Local: consoleLocal{c}, Metadata: c.Store, Ready: c.Health.UpToDate, DiskWarnings: c.Disks.Warnings, Clock: c.Clock,
-		Send: func(ctx context.Context, node messages.NodeID, request []byte) ([]byte, error) {
-			if node != c.Members.Self() && !c.Members.IsLive(node) {
-				return nil, errNodeDead
-			}
-			return c.RPC.Request(ctx, node, actors.ConsoleActor, request)
-		},
+		Bus: c.Bus, Reachable: c.reachable,
 	})
 }
 

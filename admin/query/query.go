@@ -50,7 +50,7 @@ type Config struct {
 	Handbacks  *handback.Service
 	Quarantine *quarantine.Store
 	Disks      *disk.Guard
-	RPC        *bus.ActorRPC
+	Bus        *bus.Bus
 	Clock      clock.Clock
 }
 
@@ -177,16 +177,20 @@ func (q *Service) forEachNode(ctx context.Context, nodes []messages.NodeID, f fu
 	wg.Wait()
 }
 
-// queryNode sends a query to a node's mirroring actors. It fails immediately if the node is dead.
-func (q *Service) queryNode(ctx context.Context, node messages.NodeID, query *pb.Query) (*pb.QueryResult, error) {
-	return q.queryActor(ctx, node, actors.NodeActor, query)
+// reachable fails if a node is dead.
+func (c Config) reachable(node messages.NodeID) error {
+	if node != c.Members.Self() && !c.Members.IsLive(node) {
+		return errNodeDead
+	}
+	return nil
 }
 
-func (q *Service) queryActor(ctx context.Context, node messages.NodeID, actor string, query *pb.Query) (*pb.QueryResult, error) {
-	if node != q.cfg.Members.Self() && !q.cfg.Members.IsLive(node) {
-		return nil, fmt.Errorf("node %d: %w", node, errNodeDead)
+// callNode runs a method on a node. It fails immediately if the node is dead.
+func callNode[In, Out any](ctx context.Context, q *Service, method bus.Method[In, Out], node messages.NodeID, in In) (none Out, _ error) {
+	if err := q.cfg.reachable(node); err != nil {
+		return none, fmt.Errorf("node %d: %w", node, err)
 	}
-	return q.cfg.RPC.Query(ctx, node, actor, query)
+	return method.Call(ctx, q.cfg.Bus, node, in)
 }
 
 // listPartitions calls f for each mirror partition that a node leads, fetching them page by page.
@@ -194,15 +198,9 @@ func (q *Service) queryActor(ctx context.Context, node messages.NodeID, actor st
 // than its first N partitions to the result.
 func (q *Service) listPartitions(ctx context.Context, node messages.NodeID, query *pb.PartitionListQuery, f func(*pb.PartitionState)) error {
 	for {
-		var list *pb.PartitionList
-		if node == q.cfg.Members.Self() {
-			list = q.cfg.Mirroring.PartitionList(query) // call the local node directly, to avoid serializing a list of several megabytes
-		} else {
-			res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_PartitionList{PartitionList: query}})
-			if err != nil {
-				return err
-			}
-			list = res.GetPartitionList()
+		list, err := callNode(ctx, q, actors.ListPartitions, node, query)
+		if err != nil {
+			return err
 		}
 		for _, s := range list.GetPartitions() {
 			f(s)
@@ -253,13 +251,13 @@ func (q *Service) mirrorRows(ctx context.Context, args url.Values) ([]Row, error
 	parts := map[string]map[messages.NodeID]*pb.MirrorSummary{}
 	unreachable := map[messages.NodeID]error{}
 	q.forEachNode(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
-		res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_MirrorList{MirrorList: &pb.MirrorListQuery{Mirror: want}}})
+		res, err := callNode(ctx, q, actors.ListMirrors, node, &pb.MirrorListQuery{Mirror: want})
 		mu.Lock()
 		defer mu.Unlock()
 		if err != nil {
 			unreachable[node] = err
 		}
-		for _, s := range res.GetMirrorList().GetMirrors() {
+		for _, s := range res.GetMirrors() {
 			if parts[s.GetMirror()] == nil {
 				parts[s.GetMirror()] = map[messages.NodeID]*pb.MirrorSummary{}
 			}
@@ -408,17 +406,17 @@ func (q *Service) actorRows(ctx context.Context, args url.Values) (any, error) {
 	rows := []Row{}
 	var mu sync.Mutex
 	q.forEachNode(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
-		res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_ActorList{ActorList: &pb.ActorListQuery{NamePrefix: args.Get("prefix")}}})
+		res, err := callNode(ctx, q, actors.ListActors, node, &pb.ActorListQuery{NamePrefix: args.Get("prefix")})
 		mu.Lock()
 		defer mu.Unlock()
 		if err != nil {
 			rows = append(rows, Row{"node": node, "kind": "-", "unreachable": true, "detail": err.Error()})
 			return
 		}
-		if res.GetActorList().GetTruncated() {
+		if res.GetTruncated() {
 			rows = append(rows, Row{"node": node, "actor": "(more)", "kind": "-", "detail": "the list is truncated: narrow it with --prefix"})
 		}
-		for _, a := range res.GetActorList().GetActors() {
+		for _, a := range res.GetActors() {
 			rows = append(rows, Row{"node": node, "actor": a.GetName(), "kind": a.GetKind(), "detail": a.GetLastError()})
 		}
 	})
@@ -437,13 +435,13 @@ func (q *Service) groupRows(ctx context.Context, args url.Values) (any, error) {
 	rows := []Row{}
 	var mu sync.Mutex
 	q.forEachNode(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
-		res, err := q.queryActor(ctx, node, actors.GroupsActor, &pb.Query{Query: &pb.Query_GroupList{GroupList: &pb.GroupListQuery{Group: args.Get("group")}}})
+		res, err := callNode(ctx, q, actors.ListGroups, node, &pb.GroupListQuery{Group: args.Get("group")})
 		mu.Lock()
 		defer mu.Unlock()
 		if err != nil {
 			rows = append(rows, Row{"group": "-", "node": node, "state": "-", "error": err.Error(), "unreachable": true})
 		}
-		for _, g := range res.GetGroupList().GetGroups() {
+		for _, g := range res.GetGroups() {
 			rows = append(rows, Row{
 				"group": g.GetGroup(), "node": node, "type": g.GetType(), "state": g.GetState(), "protocolType": g.GetProtocolType(),
 				"members": g.GetMembers(), "offsets": g.GetOffsets(), "epoch": g.GetEpoch(), "shard": g.GetShard(),

@@ -95,7 +95,7 @@ func (c *Console) withHistory(ctx context.Context, mirror string, f func(*histor
 	if t := c.cfg.Metadata.Image().Topic(messages.MirrorStateTopic); t != nil {
 		shard := messages.CoordinatorShard(mirror, int32(len(t.Partitions)))
 		h.AddStateLog(readBatches(0, func(ctx context.Context, offset int64) ([]byte, error) {
-			batches, err := send[[]byte](ctx, c, t.Partitions[shard].Leader, request{StateLog: &stateLogRequest{shard, offset}})
+			batches, err := send(ctx, c, stateLogCall, t.Partitions[shard].Leader, stateLogRequest{shard, offset})
 			if err != nil {
 				return nil, fmt.Errorf("read %s-%d from its leader: %w", t.Name, shard, err)
 			}

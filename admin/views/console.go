@@ -9,7 +9,6 @@ package views
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"net/url"
 	"slices"
@@ -18,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"kagami/cluster/bus"
 	"kagami/internal/clock"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -66,8 +66,9 @@ type Config struct {
 	Version  string
 	Local    Local
 	Metadata Metadata
-	// Send passes a request to [Console.HandleRequest] on a node, which may be this one.
-	Send func(ctx context.Context, node messages.NodeID, request []byte) ([]byte, error)
+	Bus      *bus.Bus
+	// Reachable returns an error if a node is known to be down, so that no request waits for it.
+	Reachable func(messages.NodeID) error
 	// Ready returns an error if this node cannot reach its cluster or is shutting down.
 	Ready func(context.Context) error
 	// DiskWarnings, if set, describes the disks of the cluster that have reached a reserve.
@@ -107,55 +108,40 @@ func (c *Console) Query(ctx context.Context, view string, args url.Values) (any,
 	return nil, fmt.Errorf("%w: unknown console view %q", messages.ErrInvalidRequest, view)
 }
 
-// request is what one console sends to another, as JSON. Exactly one field is set.
-type request struct {
-	Tallies    *tallyRequest     `json:",omitempty"`
-	Partitions *partitionRequest `json:",omitempty"`
-	Groups     *groupRequest     `json:",omitempty"`
-	Quarantine *filter           `json:",omitempty"`
-	StateLog   *stateLogRequest  `json:",omitempty"`
-}
+// The requests that one console sends to another.
+const (
+	talliesCall    bus.Method[tallyRequest, tallies]                = "console.tallies"
+	partitionsCall bus.Method[partitionRequest, page[partitionRow]] = "console.partitions"
+	groupsCall     bus.Method[groupRequest, page[Group]]            = "console.groups"
+	quarantineCall bus.Method[filter, []messages.QuarantineEntry]   = "console.quarantine"
+	stateLogCall   bus.Method[stateLogRequest, []byte]              = "console.state-log"
+)
 
-// HandleRequest serves a request that a console passed to [Config.Send].
-func (c *Console) HandleRequest(ctx context.Context, encoded []byte) ([]byte, error) {
-	var r request
-	err := json.Unmarshal(encoded, &r)
-	if err != nil {
-		return nil, fmt.Errorf("%w: decode console request: %w", messages.ErrInvalidRequest, err)
+// Routes serves the requests of the consoles of all nodes.
+func (c *Console) Routes() []bus.Route {
+	return []bus.Route{
+		groupsCall.Route(c.localGroups),
+		talliesCall.Route(func(_ context.Context, r tallyRequest) (tallies, error) { return c.localTallies(r), nil }),
+		partitionsCall.Route(func(_ context.Context, r partitionRequest) (page[partitionRow], error) {
+			return c.localShare().page(r), nil
+		}),
+		quarantineCall.Route(func(_ context.Context, f filter) ([]messages.QuarantineEntry, error) {
+			return slices.DeleteFunc(c.cfg.Local.Quarantine(), func(e messages.QuarantineEntry) bool { return e.Topic != "" && !f.matches(e.Topic) }), nil
+		}),
+		stateLogCall.Route(func(_ context.Context, r stateLogRequest) ([]byte, error) {
+			return c.cfg.Local.ReadStateLog(r.Partition, r.Offset)
+		}),
 	}
-	var response any
-	switch {
-	case r.Tallies != nil:
-		response = c.localTallies(*r.Tallies)
-	case r.Partitions != nil:
-		response = c.localShare().page(*r.Partitions)
-	case r.Groups != nil:
-		response, err = c.localGroups(ctx, *r.Groups)
-	case r.Quarantine != nil:
-		response = slices.DeleteFunc(c.cfg.Local.Quarantine(), func(e messages.QuarantineEntry) bool { return e.Topic != "" && !r.Quarantine.matches(e.Topic) })
-	case r.StateLog != nil:
-		response, err = c.cfg.Local.ReadStateLog(r.StateLog.Partition, r.StateLog.Offset)
-	default:
-		err = fmt.Errorf("%w: unknown console request", messages.ErrInvalidRequest)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return json.Marshal(response)
 }
 
 // send sends a request to one node.
-func send[Response any](ctx context.Context, c *Console, node messages.NodeID, r request) (response Response, err error) {
+func send[Request, Response any](ctx context.Context, c *Console, method bus.Method[Request, Response], node messages.NodeID, r Request) (none Response, _ error) {
+	if err := c.cfg.Reachable(node); err != nil {
+		return none, err
+	}
 	ctx, cancel := context.WithTimeoutCause(ctx, nodeTimeout, messages.ErrTimedOut)
 	defer cancel()
-	b, err := json.Marshal(r)
-	if err == nil {
-		b, err = c.cfg.Send(ctx, node, b)
-	}
-	if err == nil {
-		err = json.Unmarshal(b, &response)
-	}
-	return response, err
+	return method.Call(ctx, c.cfg.Bus, node, r)
 }
 
 // gathered holds the outcome of a request to all nodes, in the order of their IDs.
@@ -167,12 +153,12 @@ type gathered[Response any] struct {
 }
 
 // gather sends a request to all nodes concurrently.
-func gather[Response any](ctx context.Context, c *Console, image *metadata.Image, r request) gathered[Response] {
+func gather[Request, Response any](ctx context.Context, c *Console, method bus.Method[Request, Response], image *metadata.Image, r Request) gathered[Response] {
 	nodes := image.Nodes()
 	responses, errs := make([]Response, len(nodes)), make([]error, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
-		wg.Go(func() { responses[i], errs[i] = send[Response](ctx, c, n.ID, r) })
+		wg.Go(func() { responses[i], errs[i] = send(ctx, c, method, n.ID, r) })
 	}
 	wg.Wait()
 	g := gathered[Response]{unreachable: []messages.NodeID{}}

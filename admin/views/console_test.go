@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/cluster/bus"
+	"kagami/cluster/bus/bustest"
 	"kagami/internal/clock"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -73,23 +75,22 @@ func newImage(tb testing.TB, topics, partitions, firstLeader int) *metadata.Imag
 }
 
 // newCluster returns the console of node 1, and all nodes by ID.
-func newCluster(image *metadata.Image) (*Console, map[messages.NodeID]*fakeNode) {
+func newCluster(tb testing.TB, image *metadata.Image) (*Console, map[messages.NodeID]*fakeNode) {
+	tb.Helper()
+	buses := bustest.OpenNodes(tb, 3, func(c *bus.Config) { c.MessageBytesMax = 64 << 10 }) // responses must stay small
 	nodes, consoles := map[messages.NodeID]*fakeNode{}, map[messages.NodeID]*Console{}
 	for _, n := range image.Nodes() {
 		nodes[n.ID] = &fakeNode{image: image}
 		consoles[n.ID] = New(Config{
 			Node: n.ID, Local: nodes[n.ID], Metadata: nodes[n.ID], Clock: clock.Wall{}, Ready: func(context.Context) error { return nil },
-			Send: func(ctx context.Context, to messages.NodeID, request []byte) ([]byte, error) {
+			Bus: buses[n.ID], Reachable: func(to messages.NodeID) error {
 				if nodes[to].down {
-					return nil, errors.New("down")
+					return errors.New("down")
 				}
-				response, err := consoles[to].HandleRequest(ctx, request)
-				if len(response) > 64<<10 {
-					return nil, errors.New("the response is too large")
-				}
-				return response, err
+				return nil
 			},
 		})
+		bustest.Handle(tb, buses[n.ID], consoles[n.ID].Routes()...)
 	}
 	return consoles[1], nodes
 }
@@ -118,7 +119,7 @@ func allPages[Row any](t *testing.T, c *Console, view, params string) (rows []Ro
 }
 
 func TestPagesCoverEveryPartitionOnceWhileANodeIsDown(t *testing.T) {
-	c, nodes := newCluster(newImage(t, 20, 12, 1))
+	c, nodes := newCluster(t, newImage(t, 20, 12, 1))
 	nodes[3].down = true
 	rows := allPages[partitionRow](t, c, "partitions", "")
 	require.Len(t, rows, 240)
@@ -131,7 +132,7 @@ func TestPagesCoverEveryPartitionOnceWhileANodeIsDown(t *testing.T) {
 }
 
 func TestOneFailureAmong100000PartitionsIsFound(t *testing.T) {
-	c, nodes := newCluster(newImage(t, 1000, 100, 1))
+	c, nodes := newCluster(t, newImage(t, 1000, 100, 1))
 	m := query[overview](t, c, "overview", "").Mirrors[0]
 	require.Equal(t, verdict{Level: protection.Protected, Lag: 100_000}, m.verdict)
 	for _, n := range nodes {
@@ -155,7 +156,7 @@ func TestMirrorIsAtRiskIfNoNodeReportsAPartition(t *testing.T) {
 		"the leader does not know that it leads": func(n *fakeNode) { n.image = newImage(t, 1, 1, 3) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			c, nodes := newCluster(newImage(t, 1, 2, 1))
+			c, nodes := newCluster(t, newImage(t, 1, 2, 1))
 			disturb(nodes[2])
 			m := query[overview](t, c, "overview", "").Mirrors[0]
 			require.Equal(t, []any{protection.AtRisk, int64(-1), int64(-1), 2}, []any{m.Level, m.Lag, m.Bytes, m.Partitions})
@@ -165,7 +166,7 @@ func TestMirrorIsAtRiskIfNoNodeReportsAPartition(t *testing.T) {
 }
 
 func TestGroupsAndQuarantineAreMergedAcrossNodes(t *testing.T) {
-	c, nodes := newCluster(newImage(t, 0, 0, 1))
+	c, nodes := newCluster(t, newImage(t, 0, 0, 1))
 	var want []Group
 	for i := range 160 {
 		g := Group{Name: fmt.Sprintf("g/%03d", i), Node: messages.NodeID(i%2 + 1)}
@@ -185,7 +186,7 @@ func TestGroupsAndQuarantineAreMergedAcrossNodes(t *testing.T) {
 }
 
 func TestInvalidParametersAreRejected(t *testing.T) {
-	c, _ := newCluster(newImage(t, 1, 1, 1))
+	c, _ := newCluster(t, newImage(t, 1, 1, 1))
 	for _, tc := range [][3]string{
 		{"x", "", ""}, {"topics", "after", "-1"}, {"partitions", "after", "t"}, {"events", "after", "x"}, {"replay", "at", "noon"}, {"replay", "at", "9999-01-01T00:00:00Z"},
 	} {
@@ -198,7 +199,7 @@ func TestInvalidParametersAreRejected(t *testing.T) {
 // fakes, so the cost of looking up real partitions is not included.
 func BenchmarkViews(b *testing.B) {
 	for _, topics := range []int{1000, 100_000} {
-		c, _ := newCluster(newImage(b, topics, 100_000/topics, 1))
+		c, _ := newCluster(b, newImage(b, topics, 100_000/topics, 1))
 		for _, view := range [][2]string{{"overview", ""}, {"topics", "search=9"}, {"partitions", "after=t000900/0"}, {"partitions", "level=at+risk"}} {
 			b.Run(fmt.Sprintf("partitions=100000/topics=%d/%s?%s", topics, view[0], view[1]), func(b *testing.B) {
 				b.ReportAllocs()
@@ -212,7 +213,7 @@ func BenchmarkViews(b *testing.B) {
 
 func TestMirrorIsAtRiskUnlessSomeNodeCoordinatesIt(t *testing.T) {
 	image := newImage(t, 1, 3, 1)
-	c, nodes := newCluster(image)
+	c, nodes := newCluster(t, image)
 	nodes[1].follower, nodes[2].follower = true, true
 	for _, want := range []protection.Level{protection.Protected, protection.AtRisk} {
 		summary := c.Statuses(t.Context(), image)["m"].Summary

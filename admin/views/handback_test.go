@@ -20,7 +20,7 @@ func (n *fakeNode) Handback(context.Context, string) (messages.HandbackReport, e
 
 func TestOverviewShowsHandbackWithFailedPartitionsFirst(t *testing.T) {
 	image := newImage(t, 1, 1, 1)
-	c, nodes := newCluster(image)
+	c, nodes := newCluster(t, image)
 	require.Nil(t, query[overview](t, c, "overview", "").Mirrors[0].Handback)
 
 	report := messages.HandbackReport{Handback: messages.Handback{Mirror: "m", ID: "1", Phase: messages.HandbackCopying}}

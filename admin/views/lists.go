@@ -40,7 +40,7 @@ func (c *Console) localGroups(ctx context.Context, r groupRequest) (page[Group],
 }
 
 func (c *Console) groups(ctx context.Context, f filter, after string) page[Group] {
-	g := gather[page[Group]](ctx, c, c.cfg.Metadata.Image(), request{Groups: &groupRequest{f, after}})
+	g := gather(ctx, c, groupsCall, c.cfg.Metadata.Image(), groupRequest{f, after})
 	p := mergePages(g.responses, compareGroups, func(g Group) string { return g.Name })
 	p.Warnings = g.warnings
 	return p
@@ -59,7 +59,7 @@ func (c *Console) quarantine(ctx context.Context, f filter, after string) (page[
 	if err != nil {
 		return page[quarantineRow]{}, err
 	}
-	g := gather[[]messages.QuarantineEntry](ctx, c, c.cfg.Metadata.Image(), request{Quarantine: &f})
+	g := gather(ctx, c, quarantineCall, c.cfg.Metadata.Image(), f)
 	rows := map[[2]string]quarantineRow{}
 	for i, entries := range g.responses {
 		for _, e := range entries {

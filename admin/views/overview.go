@@ -168,7 +168,7 @@ func (l label) String() string { return string(l) }
 
 // clusterTallies merges the tallies of all nodes, and also returns the nodes that did not respond.
 func (c *Console) clusterTallies(ctx context.Context, image *metadata.Image, r tallyRequest) (tallies, []messages.NodeID) {
-	g := gather[tallies](ctx, c, image, request{Tallies: &r})
+	g := gather(ctx, c, talliesCall, image, r)
 	out := unreportedShare(image, g.nodes).tallies(r)
 	for _, response := range g.responses {
 		out.merge(response)

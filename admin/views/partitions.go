@@ -137,7 +137,7 @@ func (c *Console) partitions(ctx context.Context, f filter, level, after string)
 		r.After = messages.TopicPartition{Topic: topic, Partition: int32(index)}
 	}
 	image := c.cfg.Metadata.Image()
-	g := gather[page[partitionRow]](ctx, c, image, request{Partitions: &r})
+	g := gather(ctx, c, partitionsCall, image, r)
 	return mergePages(append(g.responses, unreportedShare(image, g.nodes).page(r)),
 		func(a, b partitionRow) int {
 			return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Index, b.Index))

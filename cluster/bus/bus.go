@@ -1,7 +1,7 @@
 // Package bus connects the nodes of a cluster over NATS. [Server] is the embedded NATS server,
 // or the connection settings of an external one. [Bus] provides request-reply messaging on it,
-// and [ActorRPC] routes requests to named actors. Start with Bus.Request and Bus.Serve.
-// subjects.go lists the kinds of requests.
+// and [Method] is actor RPC, the typed calls that most components use. subjects.go lists the few
+// other kinds of requests.
 package bus
 
 import (
@@ -9,6 +9,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -60,14 +62,11 @@ type Handler func(ctx context.Context, payload []byte) []byte
 
 const (
 	headerTimeout = "Kagami-Timeout-Ms" // in requests: how long the requester will wait
-	headerError   = "Kagami-Error"      // in responses: why the handler failed
-	headerCode    = "Kagami-Error-Code" // set to codeTooLarge if the response exceeded the size limit
-	codeTooLarge  = "too-large"
+	headerError   = "Kagami-Error"      // in responses: the body is an error, encoded by EncodeError
 )
 
-// Bus provides request-reply messaging between nodes over NATS. Requests to the local node take
-// the same path, so a single-node cluster needs no special handling. It is safe for concurrent
-// use.
+// Bus provides request-reply messaging between nodes over NATS. It also reaches the local node, so
+// a single-node cluster needs no special handling. It is safe for concurrent use.
 type Bus struct {
 	Subjects
 	opts  Config
@@ -81,6 +80,8 @@ type Bus struct {
 	cancelHandlers    context.CancelCauseFunc
 
 	unresponsiveSince atomic.Int64 // time of the last failed ping of the NATS server, in Unix nanoseconds; 0 after a successful ping
+
+	routes sync.Map // the Route of each method that this node serves, by name
 
 	mu     sync.Mutex
 	served map[*service]struct{}
@@ -149,11 +150,8 @@ func (b *Bus) request(ctx context.Context, subject string, payload []byte, timeo
 	if err != nil {
 		return nil, fmt.Errorf("request %s: %w", subject, requestError(ctx, err))
 	}
-	if text := reply.Header.Get(headerError); text != "" {
-		if reply.Header.Get(headerCode) == codeTooLarge {
-			return nil, fmt.Errorf("request %s: response: %w: %s", subject, messages.ErrTooLarge, text)
-		}
-		return nil, fmt.Errorf("request %s: %w: %s", subject, ErrHandler, text)
+	if reply.Header.Get(headerError) != "" {
+		return nil, DecodeError(reply.Data)
 	}
 	return reply.Data, nil
 }
@@ -185,18 +183,10 @@ func (b *Bus) Close() error {
 		return nil
 	}
 	b.closed = true
-	running := make([]*service, 0, len(b.served))
-	for s := range b.served {
-		running = append(running, s)
-	}
+	running := slices.Collect(maps.Keys(b.served))
 	b.mu.Unlock()
 	stopTimer := b.opts.Clock.AfterFunc(b.opts.DrainTimeout, func() { b.cancelHandlers(cluster.ErrClosed) })
-	for _, s := range running {
-		s.drain()
-	}
-	for _, s := range running {
-		s.wait()
-	}
+	b.stop(running...)
 	stopTimer()
 	b.cancelHandlers(cluster.ErrClosed)
 	var err error

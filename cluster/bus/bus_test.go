@@ -146,7 +146,7 @@ func TestSubjectsEscapeClusterID(t *testing.T) {
 	s := bus.NewSubjects("c")
 	require.Equal(t, "kagami.c.mirror.0.4.write", s.MirrorWrite(0, 4))
 	require.Equal(t, "kagami.c.controller.1.bump", s.ControllerBump(1))
-	require.Equal(t, "kagami.c.node.4.actor", s.NodeActor(4))
+	require.Equal(t, "kagami.c.node.4.call.groups.list", s.NodeMethod(4, "groups.list"))
 }
 
 func TestBusServesAnyClusterID(t *testing.T) {

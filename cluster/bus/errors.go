@@ -8,10 +8,8 @@ var (
 	ErrNoResponders = errors.New("no responders for this subject")
 	// ErrNoLeader means that JetStream has no leader that is in contact with a quorum.
 	ErrNoLeader = errors.New("the journal has no leader with a quorum")
-	// ErrHandler means that the handler on the serving node failed.
+	// ErrHandler means that the handler on the serving node panicked.
 	ErrHandler = errors.New("handler failed")
-	// ErrUnknownActor means that the node has no actor with the requested name.
-	ErrUnknownActor = errors.New("unknown actor")
-	// ErrNotReady means that the actor is loading or restarting. The request can be retried.
+	// ErrNotReady means that the actor is starting or loading. The request can be retried.
 	ErrNotReady = errors.New("actor is not ready")
 )

@@ -12,13 +12,14 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/messages"
 )
 
 // service holds the subscription and the running handlers of one subject.
 type service struct {
 	bus     *Bus
 	subject string
-	handle  Handler
+	handle  func(context.Context, []byte) ([]byte, error)
 	sub     *nats.Subscription
 	slots   chan struct{}
 	running sync.WaitGroup
@@ -34,6 +35,14 @@ type service struct {
 // stop waits for all received requests to complete. It is idempotent and must not be called from
 // h.
 func (b *Bus) Serve(subject string, h func(ctx context.Context, payload []byte) []byte) (stop func(), err error) {
+	s, err := b.serve(subject, func(ctx context.Context, payload []byte) ([]byte, error) { return h(ctx, payload), nil })
+	if err != nil {
+		return nil, err
+	}
+	return func() { b.stop(s) }, nil
+}
+
+func (b *Bus) serve(subject string, h func(context.Context, []byte) ([]byte, error)) (_ *service, err error) {
 	s := &service{bus: b, subject: subject, handle: h, slots: make(chan struct{}, b.opts.HandlersMax), ended: make(chan struct{})}
 	s.end = sync.OnceFunc(func() { close(s.ended) })
 	b.mu.Lock()
@@ -55,15 +64,21 @@ func (b *Bus) Serve(subject string, h func(ctx context.Context, payload []byte) 
 		return nil, fmt.Errorf("serve %s: %w", subject, err)
 	}
 	b.served[s] = struct{}{}
-	return s.stop, nil
+	return s, nil
 }
 
-func (s *service) stop() {
-	s.drain()
-	s.wait()
-	s.bus.mu.Lock()
-	delete(s.bus.served, s)
-	s.bus.mu.Unlock()
+// stop ends the services and waits for their handlers.
+func (b *Bus) stop(services ...*service) {
+	for _, s := range services {
+		s.drain()
+	}
+	for _, s := range services {
+		<-s.ended
+		s.running.Wait()
+		b.mu.Lock()
+		delete(b.served, s)
+		b.mu.Unlock()
+	}
 }
 
 // drain stops accepting requests and lets the queued ones run. If the NATS server is unresponsive,
@@ -105,11 +120,6 @@ func (b *Bus) ServerResponds() bool {
 	return ok
 }
 
-func (s *service) wait() {
-	<-s.ended
-	s.running.Wait()
-}
-
 // receive starts a handler for a request. While HandlersMax handlers are running, it blocks the
 // subscription's goroutine, which keeps further requests queued.
 func (s *service) receive(m *nats.Msg) {
@@ -129,14 +139,12 @@ func (s *service) respond(m *nats.Msg) {
 	defer cancel()
 	reply := nats.NewMsg(m.Reply)
 	out, err := s.callHandler(ctx, m.Data)
-	switch {
-	case err != nil:
-		reply.Header.Set(headerError, err.Error())
-	case len(out) > s.bus.opts.MessageBytesMax:
-		reply.Header.Set(headerError, fmt.Sprintf("%d bytes, limit %d", len(out), s.bus.opts.MessageBytesMax))
-		reply.Header.Set(headerCode, codeTooLarge)
-	default:
-		reply.Data = out
+	if limit := s.bus.opts.MessageBytesMax; len(out) > limit {
+		err = fmt.Errorf("request %s: response: %w: %d bytes, limit %d", s.subject, messages.ErrTooLarge, len(out), limit)
+	}
+	if reply.Data = out; err != nil {
+		reply.Header.Set(headerError, "true")
+		reply.Data = EncodeError(err)
 	}
 	if m.Reply == "" {
 		return
@@ -146,12 +154,15 @@ func (s *service) respond(m *nats.Msg) {
 	}
 }
 
-func (s *service) callHandler(ctx context.Context, payload []byte) (out []byte, err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			s.bus.log.Error("bus handler panicked", zap.String("subject", s.subject), zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
-			err = fmt.Errorf("panic in handler of %s", s.subject)
-		}
-	}()
-	return s.handle(ctx, payload), nil
+func (s *service) callHandler(ctx context.Context, payload []byte) (_ []byte, err error) {
+	defer s.bus.recoverHandler(s.subject, &err)
+	return s.handle(ctx, payload)
+}
+
+// recoverHandler must be deferred. It turns a handler's panic into an error.
+func (b *Bus) recoverHandler(subject string, err *error) {
+	if p := recover(); p != nil {
+		b.log.Error("bus handler panicked", zap.String("subject", subject), zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
+		*err = fmt.Errorf("request %s: %w: panic", subject, ErrHandler)
+	}
 }

@@ -2,9 +2,9 @@ package health
 
 import (
 	"context"
-	"encoding/json"
 	"time"
 
+	"kagami/cluster/bus"
 	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -14,18 +14,15 @@ import (
 // of them are in sync.
 const confirmWait = time.Second
 
-// ServeConfirmations responds to the Confirm of any node, until stop is called. Call it late in
-// startup, because once this node reports a replica as in sync, the controller may make it the leader.
-func (m *Monitor) ServeConfirmations() (stop func(), err error) {
-	return m.Bus.Serve(m.Bus.NodeInSync(m.Members.Self()), func(ctx context.Context, payload []byte) []byte {
-		var req replica.SyncRequest
-		if json.Unmarshal(payload, &req) != nil {
-			return nil
-		}
+const confirmInSync bus.Method[replica.SyncRequest, []messages.PartitionKey] = "replicas.confirm"
+
+// Route responds to the Confirm of any node. Serve it late in startup, because once this node reports
+// a replica as in sync, the controller may make it the leader.
+func (m *Monitor) Route() bus.Route {
+	return confirmInSync.Route(func(ctx context.Context, req replica.SyncRequest) ([]messages.PartitionKey, error) {
 		ctx, cancel := context.WithTimeoutCause(ctx, confirmWait, messages.ErrTimedOut)
 		defer cancel()
-		response, _ := json.Marshal(m.Journal.ConfirmInSync(ctx, req)) // on error the response is empty, so no replica counts as in sync
-		return response
+		return m.Journal.ConfirmInSync(ctx, req), nil
 	})
 }
 
@@ -38,16 +35,5 @@ func (m *Monitor) Confirm(ctx context.Context, id messages.NodeID, img *metadata
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, 3*confirmWait, messages.ErrTimedOut)
 	defer cancel()
-	payload, err := json.Marshal(req)
-	if err != nil {
-		return nil, err
-	}
-	if payload, err = m.Bus.Request(ctx, m.Bus.NodeInSync(id), payload); err != nil {
-		return nil, err
-	}
-	var confirmed []messages.PartitionKey
-	if err := json.Unmarshal(payload, &confirmed); err != nil {
-		return nil, err
-	}
-	return confirmed, nil
+	return confirmInSync.Call(ctx, m.Bus, id, req)
 }

@@ -98,7 +98,7 @@ func TestMalformedInputClosesOnlyItsConnection(t *testing.T) {
 	open := newCluster(t)
 	from, to := open(1, nil), open(2, nil)
 	serve(t, to, Stage, swap)
-	serve(t, to, Copy, func(context.Context, []byte, []byte) []byte { return []byte("data") })
+	serve(t, to, Copy, func(context.Context, []byte, []byte) ([]byte, error) { return []byte("data"), nil })
 	token, welcome := string(to.self.ClientToken[:]), string(to.self.ServerToken[:])
 	const node, long, zero, huge = "\x00\x00\x00\x01", "\x00\x00\x75\x30", "\x00\x00\x00\x00", "\xff\xff\xff\xff"
 	greeting := "kagami-peer/1\n" + node + token

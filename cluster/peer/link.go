@@ -2,7 +2,6 @@ package peer
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"sync"
@@ -138,11 +137,10 @@ func (t *Transport) runProbe(ctx context.Context, l *link, p *probe) {
 func (t *Transport) discover(ctx context.Context, node messages.NodeID) (*endpoint, error) {
 	for timeout := discoveryTimeoutMin; ; timeout *= 2 {
 		attempt, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
-		b, err := t.bus.Request(attempt, t.bus.NodeEndpoint(node), nil)
+		e, err := announce.Call(attempt, t.bus, node, struct{}{})
 		cancel()
 		if err == nil {
-			e := new(endpoint)
-			return e, json.Unmarshal(b, e)
+			return &e, nil
 		}
 		if !errors.Is(err, messages.ErrTimedOut) || timeout >= discoveryTimeoutMax {
 			return nil, fmt.Errorf("discover the replication address: %w", err)

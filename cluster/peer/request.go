@@ -17,8 +17,9 @@ import (
 // return to the buffer pool. It does not use header or body after it returns. Cancelling ctx closes
 // the request's connection, so callers should not do that routinely.
 //
-// The errors are those of [bus.Bus.Request]. bus.ErrNoResponders means that the node is down or does
-// not serve s. After any error, the handler may or may not have run.
+// It returns the handler's error as [bus.Method.Call] does, or one of the errors of [bus.Bus.Request].
+// bus.ErrNoResponders means that the node is down or does not serve s. After any error, the
+// handler may or may not have run.
 func (t *Transport) Request(ctx context.Context, node messages.NodeID, s Service, header, body []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, requestTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -31,12 +32,8 @@ func (t *Transport) Request(ctx context.Context, node messages.NodeID, s Service
 	case err != nil:
 	case r.status == statusOK:
 		return r.data, nil
-	case r.status == statusNotServed:
-		err = bus.ErrNoResponders
-	case r.status == statusTooLarge:
-		err = fmt.Errorf("response: %w", messages.ErrTooLarge)
 	default:
-		err = bus.ErrHandler
+		err = bus.DecodeError(r.data)
 	}
 	return nil, fmt.Errorf("%s request to node %d: %w", s, node, err)
 }
@@ -107,8 +104,8 @@ func (t *Transport) sendDirect(ctx context.Context, l *link, to *endpoint, call 
 func (t *Transport) relay(ctx context.Context, l *link, call request) (response, error) {
 	size := relayPrefixSize + len(call.header) + len(call.body)
 	weight := int64(min(size, relayedBytesMax))
-	if call.service == Copy {
-		// A Copy request is small but its response is large and of unknown size. Reserve half of
+	if call.service != Stage {
+		// The request is small but its response is large and of unknown size. Reserve half of
 		// the limit on bytes in flight for it.
 		weight = relayedBytesMax / 2
 	}

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/binary"
@@ -14,6 +15,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/messages"
 )
 
@@ -80,18 +82,18 @@ func (t *Transport) handle(ctx context.Context, call *request) (out response) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if r == nil || !r.begin(call, cancel) {
-		return response{status: statusNotServed}
+		return failure(bus.ErrNoResponders)
 	}
 	defer r.end(call)
 	defer func() {
 		if p := recover(); p != nil {
 			t.log.Error("replication handler panicked", zap.Stringer("service", call.service), zap.Any("panic", p), zap.Stack("stack"))
-			out = response{status: statusPanic}
+			out = failure(bus.ErrHandler)
 		}
 	}()
-	data := r.handle(ctx, call.header, call.body)
-	if len(data) > t.frameBytesMax() {
-		return response{status: statusTooLarge}
+	data, err := r.handle(ctx, call.header, call.body)
+	if err = cmp.Or(err, checkSize(int64(len(data)), t.frameBytesMax())); err != nil {
+		return failure(err)
 	}
 	return response{status: statusOK, data: data}
 }

@@ -12,7 +12,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -36,19 +35,23 @@ const (
 	Stage Service = iota + 1
 	// Copy reads a part of a log for an out-of-sync replica.
 	Copy
+	// Snapshot reads a part of a metadata snapshot.
+	Snapshot
+	// Handback reads a part of a log for a handback.
+	Handback
 
 	servicesEnd
 )
 
 // String returns the name of the service.
 func (s Service) String() string {
-	return [servicesEnd]string{Stage: "stage", Copy: "copy"}[s]
+	return [servicesEnd]string{Stage: "stage", Copy: "copy", Snapshot: "snapshot", Handback: "handback"}[s]
 }
 
 // Handler serves one request. It owns header and body, and may return body to the buffer pool.
 // ctx ends at the requester's deadline or when the service stops. A request whose connection breaks
 // is sent once more, so a handler must tolerate duplicates.
-type Handler = func(ctx context.Context, header, body []byte) (response []byte)
+type Handler = func(ctx context.Context, header, body []byte) (response []byte, _ error)
 
 // These limits apply separately to each combination of peer and service. Requests beyond them wait.
 const (
@@ -69,6 +72,8 @@ const (
 	// closes it after twice that time.
 	idleTimeout = time.Minute
 )
+
+const announce bus.Method[struct{}, endpoint] = "peer.endpoint"
 
 // Options configures a Transport. Only RequestsMax is optional.
 type Options struct {
@@ -109,11 +114,7 @@ func Open(ctx context.Context, o Options) (*Transport, error) {
 	if err := t.listen(ctx); err != nil {
 		return nil, fmt.Errorf("listen for replication on %s (cluster.replication.listen): %w", o.Network.Listen, err)
 	}
-	announcement, err := json.Marshal(t.self) //nolint:gosec // the tokens are meant for peers, and travel over the authenticated bus
-	if err != nil {
-		return nil, errors.Join(err, t.listener.Close())
-	}
-	stopAnnouncing, err := t.bus.Serve(t.bus.NodeEndpoint(t.bus.Node()), func(context.Context, []byte) []byte { return announcement })
+	stopAnnouncing, err := t.bus.Handle(announce.Route(func(context.Context, struct{}) (endpoint, error) { return t.self, nil }))
 	if err != nil {
 		return nil, errors.Join(err, t.listener.Close())
 	}

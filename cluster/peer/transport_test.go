@@ -3,6 +3,7 @@ package peer
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"io"
 	"net"
 	"slices"
@@ -61,7 +62,9 @@ func serve(t *testing.T, tr *Transport, s Service, h Handler) (stop func()) {
 	return stop
 }
 
-func swap(_ context.Context, header, body []byte) []byte { return slices.Concat(body, header) }
+func swap(_ context.Context, header, body []byte) ([]byte, error) {
+	return slices.Concat(body, header), nil
+}
 
 // requireSwap sends a Stage request to node 2 and checks the response. Node 2 must use swap as its
 // handler.
@@ -111,7 +114,7 @@ func TestRequestsUpToTheSizeLimit(t *testing.T) {
 		requireSwap(t, from, largest[:100], largest[100:])
 		_, err := from.Request(t.Context(), 2, Stage, []byte{1}, largest)
 		require.ErrorIs(t, err, messages.ErrTooLarge)
-		serve(t, to, Copy, func(context.Context, []byte, []byte) []byte { return make([]byte, len(largest)+1) })
+		serve(t, to, Copy, func(context.Context, []byte, []byte) ([]byte, error) { return make([]byte, len(largest)+1), nil })
 		_, err = from.Request(t.Context(), 2, Copy, nil, nil)
 		require.ErrorIs(t, err, messages.ErrTooLarge)
 	})
@@ -140,7 +143,7 @@ func TestBlockedHandlersDelayNeitherOtherRequestsNorCancellation(t *testing.T) {
 		var started sync.WaitGroup
 		var finished atomic.Int32
 		started.Add(blocked)
-		stop := serve(t, to, Stage, func(ctx context.Context, header, body []byte) []byte {
+		stop := serve(t, to, Stage, func(ctx context.Context, header, body []byte) ([]byte, error) {
 			if string(header) == "block" {
 				started.Done()
 				<-ctx.Done()
@@ -174,9 +177,15 @@ func TestPanicFailsOnlyItsRequest(t *testing.T) {
 	forEachPath(t, func(t *testing.T, from, to *Transport) {
 		t.Helper()
 		serve(t, to, Stage, swap)
-		serve(t, to, Copy, func(context.Context, []byte, []byte) []byte { panic("test") })
+		serve(t, to, Copy, func(context.Context, []byte, []byte) ([]byte, error) { panic("test") })
 		_, err := from.Request(t.Context(), 2, Copy, nil, nil)
 		require.ErrorIs(t, err, bus.ErrHandler)
+		serve(t, to, Snapshot, func(context.Context, []byte, []byte) ([]byte, error) {
+			return nil, fmt.Errorf("disk 1: %w", messages.ErrStorage)
+		})
+		_, err = from.Request(t.Context(), 2, Snapshot, nil, nil)
+		require.ErrorIs(t, err, messages.ErrStorage)
+		require.ErrorContains(t, err, "disk 1")
 		requireSwap(t, from, nil, []byte("body"))
 	})
 }

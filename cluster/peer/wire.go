@@ -11,6 +11,7 @@ import (
 
 	pool "github.com/libp2p/go-buffer-pool"
 
+	"kagami/cluster/bus"
 	"kagami/messages"
 )
 
@@ -37,10 +38,8 @@ const (
 
 // The statuses of a response.
 const (
-	statusOK byte = iota + 1
-	statusNotServed
-	statusTooLarge
-	statusPanic
+	statusOK     byte = iota + 1
+	statusFailed      // the response is an error, encoded by bus.EncodeError
 )
 
 // conn is a connection between two nodes. Only abort may be called concurrently.
@@ -98,6 +97,8 @@ type response struct {
 	status byte
 	data   []byte
 }
+
+func failure(err error) response { return response{status: statusFailed, data: bus.EncodeError(err)} }
 
 func (c *conn) writeRequest(r request, timeout time.Duration) error {
 	b := append(make([]byte, 0, requestPrefixSize+len(r.header)), byte(r.service))

@@ -20,16 +20,14 @@ import (
 //	response   0 version   1 status, followed by
 //	           copyOK:      2 position int64   10 checkpoint record, batches, CRC-32C of the response
 //	           copyPurged:  the same, with Log.PurgedTo int64 before the batches
-//	           copyRefused: 2 error message
 //	           copyBlank:   nothing
 const (
 	copyVersion     = 1
 	copyRequestSize = 45
 
-	copyOK      = 1
-	copyBlank   = 2
-	copyRefused = 3
-	copyPurged  = 4
+	copyOK     = 1
+	copyBlank  = 2
+	copyPurged = 4
 )
 
 // copyTimeout bounds the request for one chunk of a peer's log. It includes the time that the peer
@@ -120,8 +118,6 @@ func parseChunk(node messages.NodeID, b []byte) (copyChunk, error) {
 	switch {
 	case b[1] == copyBlank:
 		return copyChunk{}, errBlank
-	case b[1] == copyRefused:
-		return copyChunk{}, errors.New(string(b[2:]))
 	case b[1] != copyOK && b[1] != copyPurged || len(b) < 14+checkpoint.RecordSize || b[1] == copyPurged && len(b) < 22+checkpoint.RecordSize:
 		return copyChunk{}, fmt.Errorf("malformed copy response (%d bytes)", len(b))
 	}
@@ -145,15 +141,15 @@ func parseChunk(node messages.NodeID, b []byte) (copyChunk, error) {
 
 // ServeCopies serves the copy requests of other nodes until stop is called.
 func (rep *Replicator) ServeCopies(link *peer.Transport) (stop func(), err error) {
-	return link.Serve(peer.Copy, func(ctx context.Context, request, _ []byte) []byte {
+	return link.Serve(peer.Copy, func(ctx context.Context, request, _ []byte) ([]byte, error) {
 		p, key, err := rep.handleCopy(ctx, request)
 		switch {
 		case errors.Is(err, errBlank):
-			return []byte{copyVersion, copyBlank}
+			return []byte{copyVersion, copyBlank}, nil
 		case err != nil:
-			return append([]byte{copyVersion, copyRefused}, err.Error()...)
+			return nil, err
 		}
-		return appendChunk(key, p)
+		return appendChunk(key, p), nil
 	})
 }
 

@@ -2,44 +2,39 @@ package replica
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 
 	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
 
-	"kagami/cluster/bus"
+	"kagami/cluster/peer"
 	"kagami/messages"
+	pb "kagami/messages/proto"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
 
-// Metadata snapshots are transferred in chunks. Fields are big-endian and listed by byte offset.
-//
-//	request   0 version   1 offset int64   9 snapshot name, empty for a new one
-//	response  0 version   1 copyOK (or copyRefused and an error message)
-//	          2 total size int64   10 name length uint8   11 name, data
-//
-// Every request after the first includes the snapshot's name, so that chunks of different snapshots
-// are never mixed.
+// snapshotChunkBytesMax limits one response to a request for a metadata snapshot.
 const snapshotChunkBytesMax = 4 << 20
 
 // ServeSnapshots serves metadata snapshots to other nodes until stop is called. A node needs one
 // when the start of the metadata log has been deleted. Each snapshot is encoded from the image that
 // current returns, and requests fail while that image is nil. This node's snapshot files are not
 // used, because they can end before the requesting node's log starts.
-func (rep *Replicator) ServeSnapshots(link *bus.Bus, current func() *metadata.Image) (stop func(), err error) {
+func (rep *Replicator) ServeSnapshots(link *peer.Transport, current func() *metadata.Image) (stop func(), err error) {
 	var cache struct {
 		offset  int64
 		name    string
 		content []byte
 	}
 	lock := make(chan struct{}, 1)
-	return link.Serve(link.NodeSnapshot(rep.opts.Node), func(_ context.Context, request []byte) []byte {
-		if len(request) < 9 || request[0] != copyVersion {
-			return append([]byte{copyVersion, copyRefused}, "snapshot request has an unsupported version"...)
+	return link.Serve(peer.Snapshot, func(_ context.Context, header, _ []byte) ([]byte, error) {
+		var request pb.SnapshotChunk
+		if err := proto.Unmarshal(header, &request); err != nil {
+			return nil, err
 		}
-		offset, name := int64(binary.BigEndian.Uint64(request[1:])), string(request[9:])
+		name := request.GetName()
 		lock <- struct{}{}
 		defer func() { <-lock }()
 		var err error
@@ -53,21 +48,18 @@ func (rep *Replicator) ServeSnapshots(link *bus.Bus, current func() *metadata.Im
 			cache.name, cache.content, err = metadata.EncodeSnapshot(img, rep.clock.Now().UnixMilli())
 		}
 		if err != nil {
-			return append([]byte{copyVersion, copyRefused}, err.Error()...)
+			return nil, err
 		}
 		size := int64(len(cache.content))
-		offset = min(max(offset, 0), size)
-		out := []byte{copyVersion, copyOK}
-		out = binary.BigEndian.AppendUint64(out, uint64(size))
-		out = append(append(out, byte(len(cache.name))), cache.name...)
-		return append(out, cache.content[offset:min(offset+snapshotChunkBytesMax, size)]...)
+		offset := min(max(request.GetOffset(), 0), size)
+		return proto.Marshal(&pb.SnapshotChunk{Name: cache.name, Size: size, Data: cache.content[offset:min(offset+snapshotChunkBytesMax, size)]})
 	})
 }
 
 // FetchSnapshot downloads a snapshot of a peer's metadata into dir if the local metadata log cannot be
 // replayed without one. It then waits for the log to reach the snapshot's end. It tries nodes in
 // order and retries until ctx is cancelled.
-func (rep *Replicator) FetchSnapshot(ctx context.Context, link *bus.Bus, nodes func() []messages.NodeID, dir string) error {
+func (rep *Replicator) FetchSnapshot(ctx context.Context, link *peer.Transport, nodes func() []messages.NodeID, dir string) error {
 	rep.mu.Lock()
 	log := rep.meta.log
 	rep.mu.Unlock()
@@ -89,7 +81,7 @@ func (rep *Replicator) FetchSnapshot(ctx context.Context, link *bus.Bus, nodes f
 	}
 }
 
-func (rep *Replicator) copySnapshot(ctx context.Context, link *bus.Bus, nodes []messages.NodeID, log persistence.Log, dir string) error {
+func (rep *Replicator) copySnapshot(ctx context.Context, link *peer.Transport, nodes []messages.NodeID, log persistence.Log, dir string) error {
 	errs := []error{ErrNoReplica}
 	for _, node := range nodes {
 		name, content, err := fetchSnapshot(ctx, link, node)
@@ -115,30 +107,24 @@ func (rep *Replicator) copySnapshot(ctx context.Context, link *bus.Bus, nodes []
 	return errors.Join(errs...)
 }
 
-func fetchSnapshot(ctx context.Context, link *bus.Bus, node messages.NodeID) (name string, content []byte, err error) {
+func fetchSnapshot(ctx context.Context, link *peer.Transport, node messages.NodeID) (name string, content []byte, err error) {
 	for {
-		request := binary.BigEndian.AppendUint64([]byte{copyVersion}, uint64(len(content)))
-		response, err := link.Request(ctx, link.NodeSnapshot(node), append(request, name...))
+		request, _ := proto.Marshal(&pb.SnapshotChunk{Name: name, Offset: int64(len(content))}) // no field can be invalid
+		response, err := link.Request(ctx, node, peer.Snapshot, request, nil)
+		var chunk pb.SnapshotChunk
 		switch {
 		case err != nil:
 			return "", nil, err
-		case len(response) >= 2 && response[1] == copyRefused:
-			return "", nil, errors.New(string(response[2:]))
-		case len(response) < 11 || response[0] != copyVersion || len(response) < 11+int(response[10]):
+		case proto.Unmarshal(response, &chunk) != nil || chunk.GetName() == "":
 			return "", nil, fmt.Errorf("malformed response to a snapshot request (%d bytes)", len(response))
+		case name != "" && name != chunk.GetName():
+			return "", nil, fmt.Errorf("snapshot %s came instead of %s", chunk.GetName(), name)
 		}
-		size, rest := int64(binary.BigEndian.Uint64(response[2:])), response[11+int(response[10]):]
-		given := string(response[11 : 11+int(response[10])])
-		if name != "" && name != given {
-			return "", nil, fmt.Errorf("snapshot %s came instead of %s", given, name)
-		}
-		name = given
-		content = append(content, rest...)
-		if int64(len(content)) >= size {
+		if name, content = chunk.GetName(), append(content, chunk.GetData()...); int64(len(content)) >= chunk.GetSize() {
 			return name, content, nil
 		}
-		if len(rest) == 0 {
-			return "", nil, fmt.Errorf("snapshot %s ends at %d of %d bytes", name, len(content), size)
+		if len(chunk.GetData()) == 0 {
+			return "", nil, fmt.Errorf("snapshot %s ends at %d of %d bytes", name, len(content), chunk.GetSize())
 		}
 	}
 }

@@ -2,18 +2,20 @@ package replica
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
 	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
 
 	"kagami/cluster/bus/bustest"
 	"kagami/cluster/journal/shard"
+	"kagami/cluster/peer"
+	"kagami/cluster/peer/peertest"
 	"kagami/internal/clock"
-	"kagami/messages"
+	pb "kagami/messages/proto"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
@@ -21,38 +23,42 @@ import (
 // A snapshot is assembled from chunks. The download fails if the snapshot is replaced meanwhile,
 // ends early or is malformed.
 func TestFetchSnapshotAssemblesAndValidatesChunks(t *testing.T) {
-	b := bustest.Open(t, nil)
-	chunk := func(size int, name string, content []byte) []byte {
-		out := binary.BigEndian.AppendUint64([]byte{copyVersion, copyOK}, uint64(size))
-		return append(append(append(out, byte(len(name))), name...), content...)
+	link := peertest.Open(t, bustest.Open(t, nil))
+	chunk := func(size int64, name string, content []byte) ([]byte, error) {
+		return proto.Marshal(&pb.SnapshotChunk{Name: name, Size: size, Data: content})
 	}
 	whole := []byte("0123456789")
-	offset := func(request []byte) int { return int(binary.BigEndian.Uint64(request[1:])) }
-	for node, tc := range []struct {
+	for _, tc := range []struct {
 		name    string
-		respond func(requests int, request []byte) []byte
+		respond func(offset int64, name string) ([]byte, error)
 		want    string
 	}{
-		{"chunks", func(_ int, r []byte) []byte { return chunk(10, "s", whole[offset(r):min(offset(r)+3, 10)]) }, ""},
-		{"ends early", func(_ int, r []byte) []byte { return chunk(10, "s", whole[min(offset(r), 6):6]) }, "ends at 6 of 10"},
-		{"replaced", func(requests int, r []byte) []byte {
-			if requests == 0 {
+		{"chunks", func(at int64, _ string) ([]byte, error) { return chunk(10, "s", whole[at:min(at+3, 10)]) }, ""},
+		{"ends early", func(at int64, _ string) ([]byte, error) { return chunk(10, "s", whole[min(at, 6):6]) }, "ends at 6 of 10"},
+		{"replaced", func(at int64, name string) ([]byte, error) {
+			if at == 0 {
 				return chunk(10, "s", whole[:3])
 			}
-			return append([]byte{copyVersion, copyRefused}, fmt.Sprintf("snapshot %s is gone", r[9:])...)
+			return nil, fmt.Errorf("snapshot %s is gone", name)
 		}, "snapshot s is gone"},
-		{"another name", func(requests int, _ []byte) []byte { return chunk(10, fmt.Sprint("s", requests), whole[:3]) }, "s1 came instead of s0"},
-		{"nothing", func(int, []byte) []byte { return nil }, "malformed response"},
-		{"name beyond the end", func(int, []byte) []byte { return append(chunk(10, "", nil)[:10], 200, 'x') }, "malformed response"},
-		{"other version", func(int, []byte) []byte { return append([]byte{9}, chunk(10, "s", whole)[1:]...) }, "malformed response"},
+		{"another name", func(at int64, _ string) ([]byte, error) { return chunk(10, fmt.Sprint("s", at), whole[:3]) }, "s3 came instead of s0"},
+		{"nothing", func(int64, string) ([]byte, error) { return nil, nil }, "malformed response"},
+		{"truncated", func(int64, string) ([]byte, error) {
+			b, err := chunk(10, "s", whole)
+			return b[:len(b)-1], err
+		}, "malformed response"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			id, requests := messages.NodeID(node+10), 0
-			bustest.Serve(t, b, b.NodeSnapshot(id), func(_ context.Context, r []byte) []byte {
-				defer func() { requests++ }()
-				return tc.respond(requests, r)
+			stop, err := link.Serve(peer.Snapshot, func(_ context.Context, header, _ []byte) ([]byte, error) {
+				var request pb.SnapshotChunk
+				if err := proto.Unmarshal(header, &request); err != nil {
+					return nil, err
+				}
+				return tc.respond(request.GetOffset(), request.GetName())
 			})
-			name, content, err := fetchSnapshot(bustest.Context(t), b, id)
+			require.NoError(t, err)
+			defer stop()
+			name, content, err := fetchSnapshot(bustest.Context(t), link, 1)
 			if tc.want != "" {
 				require.ErrorContains(t, err, tc.want)
 				return
@@ -67,7 +73,7 @@ func TestFetchSnapshotAssemblesAndValidatesChunks(t *testing.T) {
 // A node serves a snapshot of its current metadata, even if its snapshot files are older. A
 // download never mixes the chunks of different snapshots.
 func TestSnapshotTransferServesCurrentMetadata(t *testing.T) {
-	b := bustest.Open(t, nil)
+	b := peertest.Open(t, bustest.Open(t, nil))
 	dir := t.TempDir()
 	single := startNode(t, t.TempDir())
 	defer single.stop()
@@ -101,15 +107,16 @@ func TestSnapshotTransferServesCurrentMetadata(t *testing.T) {
 
 	// After the metadata has changed, the old snapshot is served until another download begins.
 	store(3)
-	request := append(binary.BigEndian.AppendUint64([]byte{copyVersion}, 5), name...)
-	response, err := b.Request(bustest.Context(t), b.NodeSnapshot(1), request)
+	request, err := proto.Marshal(&pb.SnapshotChunk{Name: name, Offset: 5})
 	require.NoError(t, err)
-	require.Equal(t, content[5:], response[11+int(response[10]):], "the transfer in progress must continue")
+	response, err := b.Request(bustest.Context(t), 1, peer.Snapshot, request, nil)
+	require.NoError(t, err)
+	var chunk pb.SnapshotChunk
+	require.NoError(t, proto.Unmarshal(response, &chunk))
+	require.Equal(t, content[5:], chunk.GetData(), "the transfer in progress must continue")
 	fresh, _, err := fetchSnapshot(bustest.Context(t), b, 1)
 	require.NoError(t, err)
 	require.NotEqual(t, name, fresh)
-	response, err = b.Request(bustest.Context(t), b.NodeSnapshot(1), request)
-	require.NoError(t, err)
-	require.Equal(t, byte(copyRefused), response[1])
-	require.Contains(t, string(response), "is gone")
+	_, err = b.Request(bustest.Context(t), 1, peer.Snapshot, request, nil)
+	require.ErrorContains(t, err, "is gone")
 }

@@ -36,7 +36,7 @@ const (
 )
 
 // ErrRefused means that an event is not valid in the current state.
-var ErrRefused = errors.New("transition refused")
+var ErrRefused = errors.New("handback transition refused")
 
 func transition[S ~string](on messages.HandbackEvent, to S, from ...S) fsm.EventDesc {
 	d := fsm.EventDesc{Name: string(on), Dst: string(to)}

@@ -37,7 +37,7 @@ var mayImport = map[string]string{
 	"cluster/peer":           "cluster/bus",
 	"cluster/rebuild":        "cluster/checkpoint cluster/journal cluster/membership persistence",
 	"cluster/reconcile":      "persistence/metadata",
-	"cluster/replica":        "cluster/bus cluster/checkpoint cluster/disk cluster/journal cluster/peer cluster/reconcile fsm/catchup persistence",
+	"cluster/replica":        "cluster/checkpoint cluster/disk cluster/journal cluster/peer cluster/reconcile fsm/catchup persistence",
 
 	"actors":               "actors/lifecycle cluster fetch fsm persistence",
 	"actors/mirror":        "actors/fetcher cluster/bus fetch fsm persistence/metadata",
@@ -47,7 +47,7 @@ var mayImport = map[string]string{
 	"actors/mirrorservice": "actors cluster fetch fsm persistence",
 
 	"admin/query":   "actors admin/views cluster persistence",
-	"admin/views":   "admin/history persistence/metadata",
+	"admin/views":   "admin/history cluster/bus persistence/metadata",
 	"admin/history": "actors/coordinator fsm persistence",
 	"node":          "actors admin broker cluster fetch persistence",
 	"cmd":           "admin/history client cluster/racks cluster/rebuild cmd/internal fetch internal node persistence",
@@ -60,8 +60,8 @@ var libraryUsers = map[string]string{
 	"github.com/asynkron/protoactor-go/actor": "actors",
 	"github.com/nats-io":                      "cluster/bus cluster/journal/stream cluster/membership",
 	"github.com/twmb/franz-go":                "fetch client cmd",
-	"github.com/twmb/franz-go/pkg/kmsg":       "messages fetch persistence broker client cmd actors/txn",
-	"github.com/twmb/franz-go/pkg/kerr":       "messages fetch persistence broker client cmd actors/txn",
+	"github.com/twmb/franz-go/pkg/kmsg":       "messages fetch persistence broker client cmd",
+	"github.com/twmb/franz-go/pkg/kerr":       "messages fetch persistence broker client cmd",
 	"github.com/twmb/franz-go/pkg/kbin":       "messages fetch persistence broker",
 	"github.com/twmb/franz-go/pkg/kfake":      "",
 	"github.com/prometheus":                   "admin",

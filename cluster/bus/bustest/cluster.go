@@ -134,6 +134,31 @@ func Open(tb testing.TB, change func(*bus.Config)) *bus.Bus {
 	return b
 }
 
+// Handle serves the routes until the test ends.
+func Handle(tb testing.TB, b *bus.Bus, routes ...bus.Route) {
+	tb.Helper()
+	stop, err := b.Handle(routes...)
+	require.NoError(tb, err)
+	tb.Cleanup(stop)
+}
+
+// OpenNodes opens the buses of nodes 1 to n, which share one server. change is as in Open.
+func OpenNodes(tb testing.TB, n messages.NodeID, change func(*bus.Config)) map[messages.NodeID]*bus.Bus {
+	tb.Helper()
+	server, err := bus.OpenServer(tb.Context(), bus.ServerOptions{Node: 1, Logger: zap.NewNop()})
+	require.NoError(tb, err)
+	tb.Cleanup(server.Close)
+	buses := map[messages.NodeID]*bus.Bus{}
+	for id := range n {
+		buses[id+1] = Open(tb, func(c *bus.Config) {
+			if c.Node, c.Server = id+1, server; change != nil {
+				change(c)
+			}
+		})
+	}
+	return buses
+}
+
 // Serve registers a handler and fails the test on error.
 func Serve(tb testing.TB, b *bus.Bus, subject string, h bus.Handler) (stop func()) {
 	tb.Helper()

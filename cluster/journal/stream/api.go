@@ -49,7 +49,7 @@ func Retriable(err error) bool {
 }
 
 var (
-	errAttemptTimedOut = errors.New("request timed out")
+	errAttemptTimedOut = errors.New("JetStream request timed out")
 )
 
 const (

@@ -1,0 +1,83 @@
+package mirrorservice
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+
+	"kagami/actors"
+	"kagami/actors/mirror"
+	"kagami/cluster/bus"
+	"kagami/messages"
+	pb "kagami/messages/proto"
+	"kagami/persistence/metadata"
+)
+
+const (
+	planStart     bus.Method[planRequest, []messages.PlannedStart]         = "mirrors.plan"
+	recoverMirror bus.Method[messages.RecoverMirrorTopics, map[string]int] = "mirrors.recover"
+	namesInUse    bus.Method[[]messages.ACL, mirror.InUse]                 = "mirrors.in-use"
+	coverRound    bus.Method[mirror.CoverRequest, mirror.CoverResponse]    = "mirrors.cover"
+	readProgress  bus.Method[*pb.Empty, *pb.Progress]                      = "mirrors.progress"
+	syncOffsets   bus.Method[*pb.SyncOffsets, *pb.SyncedOffsets]           = "mirrors.sync-offsets"
+)
+
+// Routes serves the requests of all nodes to this node's mirrors and partitions. Requests about
+// partitions are served from published snapshots, so they do not wait for a busy actor.
+func (n *Node) Routes() []bus.Route {
+	return []bus.Route{
+		planStart.Route(n.planLocalPartitions), recoverMirror.Route(n.recoverLocalPartitions), namesInUse.Route(n.localInUse), coverRound.Route(n.cover),
+		actors.ListActors.Route(n.listActors), actors.ListPartitions.Route(n.listPartitions), actors.ListMirrors.Route(n.listMirrors),
+		actors.PartitionRanges.Route(n.partitionRanges),
+		actors.Horizon.Route(func(_ context.Context, q *pb.HorizonQuery) (*pb.Horizon, error) {
+			return n.Mirrors.Horizon(q.GetMirror())
+		}),
+		readProgress.Route(func(context.Context, *pb.Empty) (*pb.Progress, error) {
+			table, err := n.Partitions.CurrentProgress().Encode()
+			return &pb.Progress{Table: table}, err
+		}),
+		syncOffsets.Route(func(ctx context.Context, q *pb.SyncOffsets) (*pb.SyncedOffsets, error) {
+			ctx, cancel := context.WithTimeoutCause(ctx, finalSyncTimeout-finalSyncMargin, messages.ErrTimedOut)
+			defer cancel()
+			return n.Mirrors.SyncOffsets(ctx, q.GetMirror(), q.GetLatestTopics()...)
+		}),
+	}
+}
+
+// runOnLeaders runs the request concurrently on every node that leads a partition of the topics. It
+// returns the responses, and an error for each topic for which the request failed on one of those
+// nodes.
+func runOnLeaders[Request, Response any](ctx context.Context, n *Node, method bus.Method[Request, Response], image *metadata.Image, topics []string, request Request) ([]Response, map[string]error) {
+	var nodes []messages.NodeID
+	led := map[messages.NodeID][]string{}
+	for _, name := range topics {
+		t := image.Topic(name)
+		if t == nil {
+			continue
+		}
+		for _, p := range t.Partitions {
+			if !slices.Contains(nodes, p.Leader) {
+				nodes = append(nodes, p.Leader)
+			}
+			led[p.Leader] = append(led[p.Leader], name)
+		}
+	}
+	responses, errs := make([]Response, len(nodes)), make([]error, len(nodes))
+	var calls sync.WaitGroup
+	for i, node := range nodes {
+		calls.Go(func() { responses[i], errs[i] = method.Call(ctx, n.config.Bus, node, request) })
+	}
+	calls.Wait()
+	failures := map[string]error{}
+	for i, node := range nodes {
+		if errs[i] == nil {
+			continue
+		}
+		err := fmt.Errorf("%w: node %d, which leads partitions of the topic: %w", messages.ErrTimedOut, node, errs[i])
+		for _, name := range led[node] {
+			failures[name] = err
+		}
+	}
+	return responses, failures
+}
