@@ -201,7 +201,7 @@ func (n *Node) openDataDir(ctx context.Context) error {
 	var err error
 	n.manager, err = persistence.Open(ctx, n.cfg.DataDir, persistence.Options{
 		ClusterID: n.clusterID, NodeID: n.cfg.NodeID, Clock: n.clock, Logger: n.log, FlushInterval: n.cfg.flushInterval,
-		OpenFilesMax: n.cfg.limits.maxCachedFiles(), FlushParallel: n.cfg.limits.diskParallelism(), TrackLogs: n.cfg.cluster == nil,
+		OpenFilesMax: n.cfg.limits.maxCachedFiles(), FlushParallel: n.cfg.limits.diskParallelism(),
 	})
 	if err != nil {
 		return err

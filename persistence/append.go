@@ -153,8 +153,8 @@ func parseBatches(hs []batch.Header, b []byte, logEnd int64, opts AppendOptions)
 
 // planSegmentWrites distributes the batches over the active segment and any new ones. A new
 // segment's base offset is the previous log end rather than the offset of its first batch. Each
-// segment thus begins where the previous one ends, even if offsets are skipped, and recovery can
-// treat a gap between segments as a lost segment.
+// segment thus begins where the previous one ends, even if offsets are skipped, so recovery can tell
+// whether an unflushed segment has survived to its end.
 func (l *segmentLog) planSegmentWrites(hs []batch.Header, total int, cfg Config) ([]segmentWrite, error) {
 	l.mu.RLock()
 	seg := l.activeSegment()
@@ -197,42 +197,59 @@ func (l *segmentLog) planSegmentWrites(hs []batch.Header, total int, cfg Config)
 }
 
 // rollOverOffsetGap starts a segment for the batch hs[0], which is more than 2^31 offsets above the
-// log end, and then plans the writes again. It flushes the log and moves the recovery point past
-// the gap, so that recovery does not mistake the gap for a lost segment.
+// log end, and then plans the writes again.
 func (l *segmentLog) rollOverOffsetGap(hs []batch.Header, total int, cfg Config) ([]segmentWrite, error) {
-	if err := l.flush(nil); err != nil {
-		return nil, err
-	}
-	if err := l.rollTo(hs[0].BaseOffset); err != nil {
+	l.flushMu.Lock()
+	err := l.rollLocked(hs[0].BaseOffset)
+	l.flushMu.Unlock()
+	if err != nil {
 		return nil, err
 	}
 	return l.planSegmentWrites(hs, total, cfg)
 }
 
-// rollTo durably starts an empty active segment at base, which must be at least the log end. The
-// caller holds writeMu.
-func (l *segmentLog) rollTo(base int64) error {
+// rollLocked starts an empty active segment at base, which must be at least the log end. It does nothing
+// if that would leave an empty segment behind, or while batches are staged. The caller holds writeMu and
+// flushMu.
+func (l *segmentLog) rollLocked(base int64) error {
+	afterGap := base > l.End()
+	if l.activeSegment().size == 0 && !afterGap || l.staged != nil {
+		return nil
+	}
+	if afterGap {
+		if err := l.flushLocked(flushAll, nil); err != nil {
+			return err
+		}
+	}
 	seg := newEmptySegment(l.dir, base)
-	if err := l.createSegmentFile(seg); err != nil {
-		return l.markFailed(err)
+	if err := l.listSegmentLocked(seg, afterGap); err != nil {
+		return err
 	}
 	l.mu.Lock()
 	l.activeSegment().indexMaxTimestamp()
 	l.segs = append(slices.Clip(l.segs), seg)
+	l.dirDirty = true
 	snap := l.producers.encode()
 	l.mu.Unlock()
-	if err := writeFileAtomic(l.m.fs, l.snapshotName(base), snap, true); err != nil {
-		return l.markFailed(storageError("write", l.snapshotName(base), err))
+	if afterGap {
+		l.recoveryPoint.Store(base)
 	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	l.state.recoveryPoint = base
-	l.recoveryPoint.Store(base)
-	if err := writeState(l.m.fs, l.dir, &l.state, true); err != nil {
-		return l.markFailed(err)
+	if err := writeFileAtomic(l.fs, l.snapshotName(base), snap, false); err != nil {
+		return l.failUnlessRetriable(storageError("write", l.snapshotName(base), err))
 	}
-	l.savedRecoveryPoint = base
 	return nil
+}
+
+// listSegmentLocked creates the file of a new segment and adds it to the manifest. The caller holds
+// writeMu and flushMu.
+func (l *segmentLog) listSegmentLocked(s *segment, afterGap bool) error {
+	if err := l.checkWritable(); err != nil {
+		return err
+	}
+	if err := l.syncIdentity(); err != nil {
+		return err
+	}
+	return l.failUnlessRetriable(l.set.roll(s, afterGap))
 }
 
 func (s *segment) indexFull(cfg Config) bool {
@@ -269,10 +286,10 @@ func (l *segmentLog) writeBatches(b []byte, runs []segmentWrite, sync bool) erro
 
 func (l *segmentLog) writeToSegment(b []byte, r segmentWrite, sync bool) error {
 	if r.created {
-		if err := l.ensureIdentitySynced(); err != nil {
-			return err
-		}
-		if err := l.createSegmentFile(r.seg); err != nil {
+		l.flushMu.Lock()
+		err := l.listSegmentLocked(r.seg, false)
+		l.flushMu.Unlock()
+		if err != nil {
 			return err
 		}
 	}
@@ -297,9 +314,12 @@ func (l *segmentLog) writeToSegment(b []byte, r segmentWrite, sync bool) error {
 // because a full disk may have space again later. Otherwise the log is marked as failed.
 func (l *segmentLog) rollBackWrite(runs []segmentWrite, cause error) error {
 	var errs error
-	for _, r := range runs {
+	for _, r := range slices.Backward(runs) {
 		if r.created {
-			errs = errors.Join(errs, l.removeSegments([]*segment{r.seg}), l.m.fs.SyncDir(l.dir))
+			l.dropFiles(r.seg)
+			l.flushMu.Lock()
+			errs = errors.Join(errs, l.set.discardFrom(r.seg.base))
+			l.flushMu.Unlock()
 			continue
 		}
 		f, err := l.m.cache.acquire(r.seg.log, false)
@@ -353,16 +373,16 @@ func (l *segmentLog) publishBatches(b []byte, hs []batch.Header, runs []segmentW
 // writeIndexes writes the buffered index entries of s to the index files. It skips an index that
 // has less than minBytes buffered. The caller holds writeMu if s is the active segment, and flushMu
 // otherwise.
-func (l *segmentLog) writeIndexes(s *segment, minBytes int) error {
-	l.mu.RLock()
-	v := s.view(l.m.cache)
-	l.mu.RUnlock()
+func (c *logContents) writeIndexes(s *segment, minBytes int) error {
+	c.mu.RLock()
+	v := s.view(c.files.cache)
+	c.mu.RUnlock()
 	if len(v.time.pending) > 0 && v.off.entryCount() == 0 && v.time.count == 0 {
 		// kafka-dump-log needs an offset index next to a time index, even an empty one.
-		if _, err := l.m.cache.acquire(&s.off.cf, true); err != nil {
+		if _, err := c.files.cache.acquire(&s.off.cf, true); err != nil {
 			return storageError("create", s.off.cf.path(), err)
 		}
-		l.m.cache.release(&s.off.cf, false)
+		c.files.cache.release(&s.off.cf, false)
 	}
 	for _, iv := range []indexView{v.off, v.time, v.txn} {
 		if len(iv.pending) == 0 || len(iv.pending) < minBytes {
@@ -371,13 +391,13 @@ func (l *segmentLog) writeIndexes(s *segment, minBytes int) error {
 		if err := iv.writePending(); err != nil {
 			return err
 		}
-		l.mu.Lock()
+		c.mu.Lock()
 		if iv.count == 0 {
-			l.dirDirty = true // the first write creates the index file, so the directory needs a sync
+			c.dirDirty = true // the first write creates the index file, so the directory needs a sync
 		}
 		iv.ix.count = iv.entryCount()
 		iv.ix.pending = nil
-		l.mu.Unlock()
+		c.mu.Unlock()
 	}
 	return nil
 }

@@ -156,7 +156,7 @@ func BenchmarkReopen(b *testing.B) {
 		b.Run(fmt.Sprintf("%s/logs=%d", c.name, logs), func(b *testing.B) {
 			for b.Loop() {
 				if c.crash {
-					require.NoError(b, os.Remove(filepath.Join(dir, "kagami.manifest")))
+					require.NoError(b, os.Remove(filepath.Join(dir, "kagami-clean-shutdown")))
 				}
 				before := liveHeapBytes()
 				start := time.Now()

@@ -19,12 +19,12 @@ func (l *segmentLog) Close() error {
 	return nil
 }
 
-// closeLocked flushes the log and returns its entry for the manifest, the file that lets the next
-// startup skip recovery. A log that had a disk failure gets no entry, so it is recovered when it is
+// closeLocked flushes the log and returns its encoded summary, which lets the next
+// startup skip recovery. A log that had a disk failure gets none, so it is recovered when it is
 // next opened.
 func (l *segmentLog) closeLocked() ([]byte, error) {
 	l.mu.RLock()
-	failure, encoded := l.failure, l.manifestEntry
+	failure, encoded := l.failure, l.summary
 	l.mu.RUnlock()
 	switch {
 	case failure != nil:
@@ -45,11 +45,19 @@ func (l *segmentLog) closeLocked() ([]byte, error) {
 		}
 	}
 	if l.staged != nil {
-		// The segment files hold uncommitted batches after the log end. Return no entry for the
-		// manifest, the list of cleanly closed logs, so that the next open runs crash recovery.
-		return nil, nil
+		return nil, nil // the segment files hold uncommitted batches, so the next open must run crash recovery
 	}
-	return l.encodeManifestEntry()
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	a := l.activeSegment()
+	s := logSummary{l.info, l.LogStart(), l.End(), l.SizeBytes(), a.base, a.size, a.firstTS, a.lastIndexedTS, 0, l.epochs.entries}
+	if len(l.producers.entries) > 0 {
+		s.flags |= summaryHasProducers
+	}
+	if l.identitySynced && !l.set.unsynced {
+		s.flags |= summaryDurable
+	}
+	return s.encode(), nil
 }
 
 // closeFiles marks the log closed and releases its files. A file stays open while a reader holds a

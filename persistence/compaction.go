@@ -108,7 +108,7 @@ func (l *segmentLog) Compact(ctx context.Context, p CompactionPolicy) (Compactio
 // compactOnce runs one cleaner pass over as many dirty records as fit into the offset map. more is
 // true if the map filled up, so that another pass is needed.
 func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan compactionPlan) (_ Compaction, more bool, err error) {
-	if err := l.flushForCompaction(); err != nil {
+	if err := l.flush(nil); err != nil {
 		return plan.result, false, err
 	}
 	if p.Durable != nil {
@@ -155,20 +155,6 @@ func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan c
 	return out, full, nil
 }
 
-// flushForCompaction makes the inactive segments, their indexes and the state file durable.
-// Recovery then does not rescan them, and so cannot mistake compaction gaps for lost segments.
-func (l *segmentLog) flushForCompaction() error {
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	if err := l.checkWritable(); err != nil {
-		return err
-	}
-	if err := l.flushLocked(flushAll, nil); err != nil {
-		return err
-	}
-	return l.trySaveState(true)
-}
-
 // changedSince reports whether the log was truncated or closed, or its start offset advanced,
 // since planCompaction selected the segments. An error from compacting them is then expected and
 // harmless.
@@ -181,7 +167,7 @@ func (l *segmentLog) changedSince(plan compactionPlan) bool {
 // planCompaction selects the cleanable segments and decides whether compaction is due.
 func (l *segmentLog) planCompaction(p CompactionPolicy) (compactionPlan, error) {
 	l.flushMu.Lock()
-	cleaned := l.state.cleanedTo
+	cleaned := l.set.cleanedTo
 	l.flushMu.Unlock()
 	l.mu.RLock()
 	plan := compactionPlan{truncations: l.truncations, earliest: noTimestamp}
@@ -296,8 +282,7 @@ func (l *segmentLog) recordPassStart(truncations uint64, endOffset int64) error 
 	if err := l.checkNotTruncated(truncations); err != nil {
 		return err
 	}
-	l.state.cleaningTo = max(l.state.cleaningTo, endOffset)
-	return l.trySaveState(true)
+	return l.failUnlessRetriable(l.set.commit(func(m *manifest) { m.cleaningTo = max(m.cleaningTo, endOffset) }))
 }
 
 // recordPassEnd advances the first dirty offset to endOffset after a cleaner pass. It fails instead
@@ -308,10 +293,11 @@ func (l *segmentLog) recordPassEnd(truncations uint64, endOffset int64) error {
 	if err := l.checkNotTruncated(truncations); err != nil {
 		return err
 	}
-	if l.state.cleanedTo = max(l.state.cleanedTo, endOffset); l.state.cleaningTo <= endOffset {
-		l.state.cleaningTo = 0
-	}
-	return l.trySaveState(false)
+	return l.failUnlessRetriable(l.set.note(func(m *manifest) {
+		if m.cleanedTo = max(m.cleanedTo, endOffset); m.cleaningTo <= endOffset {
+			m.cleaningTo = 0
+		}
+	}))
 }
 
 // checkNotTruncated fails if the log is not writable, or if it was truncated after the caller read
@@ -334,7 +320,7 @@ func (l *segmentLog) PurgedTo() int64 {
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	return l.state.purgedTo
+	return l.set.purgedTo
 }
 
 func (l *segmentLog) CleanerDependsOn(offset int64) (bool, error) {
@@ -345,7 +331,7 @@ func (l *segmentLog) CleanerDependsOn(offset int64) (bool, error) {
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	return cleanerDependsOn(offset, l.LogStart(), l.state.compactedTo(), l.End(), func() (producerState, error) {
+	return cleanerDependsOn(offset, l.LogStart(), l.set.compactedTo(), l.End(), func() (producerState, error) {
 		snapshot, err := l.pickSnapshot(offset, l.segs[0].base)
 		if err != nil {
 			return producerState{}, err

@@ -150,7 +150,7 @@ func TestCompactedLogMatchesModel(t *testing.T) {
 // segments, recovery, the scrub and the offline scan must not mistake such a gap for lost data.
 func TestCompactedLogSurvivesLossOfOneMetadataFile(t *testing.T) {
 	t.Parallel()
-	for _, lost := range []string{"kagami.state", "kagami.segments", "*.snapshot"} {
+	for _, lost := range []string{"partition.manifest", "*.snapshot"} {
 		for seed := range 24 * *compactSeeds {
 			t.Run(fmt.Sprint(lost, "/seed=", seed), func(t *testing.T) {
 				dir, rng := t.TempDir(), rand.New(rand.NewPCG(seed, 7))

@@ -207,11 +207,11 @@ func (w *cleanWriter) writeRetainedBatches(plan compactionPlan, pass *compact.Pa
 func (w *cleanWriter) createCleanedFile(upTo int64) (err error) {
 	base := w.group.segs[0].base
 	w.fresh = newEmptySegment(w.l.dir, base)
-	if w.file, err = w.l.m.fs.OpenFile(w.l.cleanedName(base, logSuffix), true); err != nil {
-		return storageError("create", w.l.cleanedName(base, logSuffix), err)
+	if w.file, err = w.l.m.fs.OpenFile(w.l.path(base, logSuffix+cleanedSuffix), true); err != nil {
+		return storageError("create", w.l.path(base, logSuffix+cleanedSuffix), err)
 	}
 	if err := w.file.Truncate(0); err != nil {
-		return storageError("create", w.l.cleanedName(base, logSuffix), err)
+		return storageError("create", w.l.path(base, logSuffix+cleanedSuffix), err)
 	}
 	return w.l.scan(w.group.segs[0], 0, upTo, false, func(h batch.Header, pos int64, sc *scanner) error {
 		b, err := sc.readBatch(pos, h.Size())
@@ -240,7 +240,7 @@ func (w *cleanWriter) flushBuffer() error {
 		return nil
 	}
 	if _, err := w.file.WriteAt(w.buf, w.at); err != nil {
-		return storageError("write", w.l.cleanedName(w.fresh.base, logSuffix), err)
+		return storageError("write", w.l.path(w.fresh.base, logSuffix+cleanedSuffix), err)
 	}
 	w.at += int64(n)
 	w.buf = w.buf[:0]
@@ -258,10 +258,10 @@ func (w *cleanWriter) syncCleanedFiles(pass *compact.Pass) error {
 		s.trackAborted(AbortedTxn(t))
 	}
 	if err := w.file.Sync(); err != nil {
-		return storageError("sync", l.cleanedName(s.base, logSuffix), err)
+		return storageError("sync", l.path(s.base, logSuffix+cleanedSuffix), err)
 	}
 	for _, ix := range s.indexes() {
-		name := l.cleanedName(s.base, ix.cf.suffix)
+		name := l.path(s.base, ix.cf.suffix+cleanedSuffix)
 		if err := l.writeSynced(name, ix.pending); err != nil {
 			return storageError("write", name, err)
 		}

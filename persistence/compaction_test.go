@@ -348,12 +348,13 @@ func TestRecoveryCompletesFailedSegmentSwap(t *testing.T) {
 				fillKeyed(t, l, 20, 3, 10)
 			}
 			require.NoError(t, l.Flush())
-			committed := false
+			prepared, committed := false, false
 			fsys.Fault = func(op faultfs.Op) error {
 				if committed && op.Kind == kind {
 					return syscall.EIO
 				}
-				committed = committed || strings.Contains(op.Name, ".swap")
+				committed = committed || op.Kind == "sync" && strings.HasSuffix(op.Name, ".manifest") && prepared
+				prepared = prepared || strings.HasSuffix(op.Name, ".cleaned")
 				return nil
 			}
 			_, err = l.Compact(t.Context(), forcedCompactionPolicy(l))

@@ -34,7 +34,7 @@ type logContents struct {
 	size          atomic.Int64
 	latestEpoch   atomic.Int32
 
-	inventoryStale atomic.Bool // the next flush must rewrite the file of segment sizes and checksums
+	newDigest atomic.Bool // a segment has got a digest that the manifest does not have yet
 }
 
 // logView is a snapshot of the list of segments and of the offsets [start, end) that they hold.
@@ -65,8 +65,12 @@ func (c *logContents) isCurrent(version uint64) bool {
 	return c.version == version && !c.closed
 }
 
-// markFailed records a disk failure, after which the log rejects writes. It returns err.
+// markFailed records a disk failure, after which the log rejects writes. It returns err, which
+// may be nil.
 func (c *logContents) markFailed(err error) error {
+	if err == nil {
+		return nil
+	}
 	c.mu.Lock()
 	if c.failure == nil {
 		c.failure = err

@@ -115,8 +115,7 @@ func damagesOf(name string, b []byte) map[string][]byte {
 		flips = append(flips, 7, second+7, second+11, second+15, second+26)
 	}
 	if os.Getenv("KAGAMI_DAMAGE_ALL") != "" {
-		// Corrupt each of the first 170 bytes. They span at least two batches of a segment, or two
-		// entries of the file that lists the segments (kagami.segments).
+		// Corrupt each of the first 170 bytes. They span at least two batches of a segment.
 		for pos := range min(len(b), 170) {
 			flips = append(flips, pos)
 		}
@@ -162,7 +161,7 @@ func TestDamageToAnyLogFileNeverYieldsWrongData(t *testing.T) {
 			original := prepare(t).fsys
 			files, err := original.ReadDir(damageDir)
 			require.NoError(t, err)
-			for _, file := range append(files, persistence.FileInfo{Name: "../kagami.manifest"}) {
+			for _, file := range append(files, persistence.FileInfo{Name: "../kagami-clean-shutdown"}) {
 				name := filepath.Join(damageDir, file.Name)
 				content, _ := original.ReadFile(name)
 				if len(content) == 0 {
@@ -191,7 +190,7 @@ func (f *damageFixture) requireRepairable(t *testing.T, peer *damageFixture, res
 		err = f.restart(t)
 	}
 	if err != nil {
-		require.True(t, needsPeer, err)
+		require.True(t, needsPeer || strings.Contains(err.Error(), "partition.manifest"), err)
 		require.ErrorContains(t, err, "accept-data-loss")
 		f.cfg.Replicated = true
 		require.NoError(t, f.restart(t))
@@ -240,20 +239,7 @@ func TestDamagedReplicasRepairEachOther(t *testing.T) {
 	require.Zero(t, b.requireNothingWrong(t, newDamageFixture(t, false)))
 }
 
-// A log written by an earlier Kagami version has no inventory (the file kagami.segments, which
-// lists its segments). A deleted segment must be detected all the same.
-func TestDamageIsFoundWithoutInventory(t *testing.T) {
-	for i := range 2 {
-		f := newDamageFixture(t, false)
-		f.overwrite(t, damageDir+"kagami.segments", nil)
-		f.overwrite(t, f.segmentFiles(t)[i], nil)
-		require.NoError(t, f.restart(t))
-		_, err := f.read(int64(20 * i))
-		require.ErrorIs(t, err, persistence.ErrCorrupt)
-	}
-}
-
-func TestDamageIsFoundWithoutStateFile(t *testing.T) {
+func TestDamageIsFoundWithoutManifest(t *testing.T) {
 	peer := newDamageFixture(t, false)
 	for i, name := range peer.segmentFiles(t)[:2] {
 		content, err := peer.fsys.ReadFile(name)
@@ -261,7 +247,7 @@ func TestDamageIsFoundWithoutStateFile(t *testing.T) {
 		for how, damaged := range damagesOf(name, content) {
 			t.Run(fmt.Sprint(i, "/", how), func(t *testing.T) {
 				f := newDamageFixture(t, false)
-				f.overwrite(t, damageDir+"kagami.state", nil)
+				f.overwrite(t, damageDir+"partition.manifest", nil)
 				f.overwrite(t, name, damaged)
 				f.requireRepairable(t, peer, true, true)
 			})
@@ -269,15 +255,15 @@ func TestDamageIsFoundWithoutStateFile(t *testing.T) {
 	}
 }
 
-func TestExpiredSegmentIsNotMistakenForLostWithoutStateFile(t *testing.T) {
+func TestExpiredSegmentIsNotMistakenForLostWithoutManifest(t *testing.T) {
 	f := newDamageFixture(t, false)
 	f.cfg.Replicated = true
-	require.NoError(t, errors.Join(f.log.RaiseLogStart(20), f.log.Flush()))
-	f.overwrite(t, damageDir+"kagami.state", nil)
+	require.NoError(t, errors.Join(f.log.RaiseLogStart(20), f.m.Close()))
+	f.overwrite(t, damageDir+"partition.manifest", nil)
 	require.NoError(t, f.restart(t))
-	require.Positive(t, f.log.LogStart())
-	require.Empty(t, f.m.Damaged())
 	require.NoError(t, f.m.Scrub(crashTP, unpaced))
+	require.EqualValues(t, 20, f.log.LogStart())
+	require.Empty(t, f.m.Damaged())
 }
 
 func TestDamageCanBeAcceptedWithoutReusingOffsets(t *testing.T) {

@@ -108,14 +108,14 @@ func readInfo(fsys FS, dir string, tp messages.TopicPartition, shortened bool) (
 		tp.Topic = string(b)
 	}
 	info := Info{TopicPartition: tp, Key: messages.PartitionKey{Partition: tp.Partition}}
-	st, ok, err := readState(fsys, logDir)
+	m, _, err := readManifest(fsys, logDir)
+	if errors.Is(err, ErrCorrupt) {
+		m.key, err = readFormat2Key(fsys, logDir)
+	}
 	if err != nil {
 		return info, err
 	}
-	if ok {
-		info.Key = st.key
-		info.Key.Partition = tp.Partition
-	}
+	info.Key.TopicID, info.Key.CreatedAt = m.key.TopicID, m.key.CreatedAt
 	if info.Key.TopicID.IsZero() {
 		b, err := fsys.ReadFile(filepath.Join(logDir, partitionFile))
 		if err != nil && !isNotExist(err) {
@@ -126,13 +126,10 @@ func readInfo(fsys FS, dir string, tp messages.TopicPartition, shortened bool) (
 	return info, nil
 }
 
-// FormatVersion is the data directory format that this build writes. This build also reads all
-// earlier formats. Raise FormatVersion when an earlier build would misread the directory, and
-// update docs/how-to/upgrade.md.
-//
-// From version 2 on, segments can hold acknowledged records that have no copy in the replication
-// journal. A build for version 1 would truncate those records during recovery.
-const FormatVersion = 2
+// FormatVersion is the data directory format that this build writes. It converts the previous format
+// (convert.go) and refuses older ones. Raise FormatVersion when an earlier build would misread the
+// directory, and update docs/how-to/upgrade.md.
+const FormatVersion = 3
 
 // Meta is the content of meta.properties, which identifies the owner of a data directory.
 type Meta struct {
@@ -161,6 +158,10 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 			if m.Version > FormatVersion {
 				return m, true, fmt.Errorf("%w: %s has version %d, and this build supports up to %d: run the build that last used the directory, or a later one",
 					ErrNewerFormat, filepath.Join(dir, metaFile), m.Version, FormatVersion)
+			}
+			if m.Version < FormatVersion-1 {
+				return m, true, fmt.Errorf("%w: %s has version %d: first start and stop the node with a build that writes version %d",
+					ErrOlderFormat, filepath.Join(dir, metaFile), m.Version, FormatVersion-1)
 			}
 		case "cluster.id":
 			m.ClusterID = value

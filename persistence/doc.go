@@ -9,21 +9,21 @@
 //
 // The package never assigns offsets, and only compaction changes the bytes of a batch.
 //
-// # Recovery
+// # The manifest
 //
-// Each log records two offsets in its state file (state_file.go):
+// Each log has one manifest (manifest.go), which lists its segments with their flushed sizes and
+// checksums. A synced edit of it is the only commit point of a roll, a compaction swap, a truncation or a
+// deletion of segments; segment_set.go has all edits. The manifest also has two offsets:
 //
 //	recovery point    batches below it are synced
 //	index checkpoint  indexes, epochs and a producer snapshot are synced up to it
 //
-// After a crash, recovery rebuilds indexes and producer state from the index checkpoint and
-// verifies CRCs from the recovery point. A clean shutdown writes a manifest (manifest.go), which
+// After a crash, recovery (recovery.go) finishes the last edit, rebuilds indexes and producer state from
+// the index checkpoint, and verifies CRCs from the recovery point. A clean shutdown (clean_shutdown.go)
 // makes recovery unnecessary.
 //
 // # Damage
 //
-// The inventory (inventory.go) is an on-disk list of each flushed segment's size, offsets and
-// checksums. Reads (verify.go), recovery (recovery_damage.go) and a background check called the
-// scrub (scrub.go) compare segments with the inventory. repair.go restores damaged segments from
-// another replica's batches.
+// Reads (verify.go), recovery (recovery_damage.go) and a background check called the scrub (scrub.go)
+// compare segments with the manifest. repair.go restores damaged segments from another replica's batches.
 package persistence

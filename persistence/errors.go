@@ -18,6 +18,7 @@ var (
 	ErrLocked               = errors.New("data directory is in use by another process")
 	ErrForeignDir           = errors.New("data directory belongs to another cluster or node")
 	ErrNewerFormat          = errors.New("data directory has a newer format")
+	ErrOlderFormat          = errors.New("data directory has a format that is too old to convert")
 	ErrOutOfOrderSequence   = errors.New("out of order sequence")
 	ErrInvalidProducerEpoch = errors.New("invalid producer epoch")
 	ErrUnknownProducer      = errors.New("unknown producer id")
@@ -56,7 +57,7 @@ func (e *CorruptError) Error() string {
 // Unwrap makes errors.Is(err, ErrCorrupt) true.
 func (e *CorruptError) Unwrap() error { return ErrCorrupt }
 
-// retriableWriteError is a failed write of an index, snapshot or state file that left the previous
+// retriableWriteError is a failed write of an index, snapshot or manifest that left the previous
 // content intact, usually because the disk is full. The next flush retries the write. Failures that
 // leave the content on disk unknown must not use this type.
 type retriableWriteError struct{ err error }

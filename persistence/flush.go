@@ -2,6 +2,7 @@ package persistence
 
 import (
 	"fmt"
+	"slices"
 
 	"go.uber.org/zap"
 )
@@ -10,15 +11,15 @@ type flushKind int
 
 const (
 	// flushData is like flushAll for a caller that has already synced the active segment. It writes
-	// the state file only occasionally.
+	// the manifest only occasionally.
 	flushData flushKind = iota + 1
-	flushAll            // sync all segments and write the state file
+	flushAll            // sync all segments and write the manifest
 )
 
 const (
-	// stateEveryBytes is how many bytes a log with Config.FlushAlways appends between writes of the
-	// state file, which stores the recovery point. It limits how much recovery has to verify.
-	stateEveryBytes = 8 << 20
+	// manifestEveryBytes is how many bytes a log with Config.FlushAlways appends between writes of the
+	// manifest, which stores the recovery point. It limits how much recovery has to verify.
+	manifestEveryBytes = 8 << 20
 	// checkpointEveryBytes is how many bytes are appended before the indexes and the producer state
 	// are synced again (an index checkpoint). It limits how much recovery has to scan.
 	checkpointEveryBytes = 64 << 20
@@ -61,7 +62,7 @@ func (l *segmentLog) syncLocked() error {
 	l.mu.RUnlock()
 	// Syncing the active segment is not enough if the log's directory, its metadata files or an older
 	// segment have unsynced changes. Do a full flush in that case.
-	if !l.identitySynced || dirDirty || l.startUnsynced || rolled {
+	if !l.identitySynced || dirDirty || l.set.unsynced || rolled {
 		if err := l.flushLocked(flushAll, nil); err != nil || !staged {
 			return err
 		}
@@ -103,7 +104,7 @@ func (l *segmentLog) prepareCheckpoint() (*indexCheckpoint, error) {
 }
 
 // flush syncs segments, directory entries and leader epochs, and only then writes the new recovery
-// point to the state file. The recovery point is therefore never ahead of the synced data. If
+// point to the manifest. The recovery point is therefore never ahead of the synced data. If
 // checkpoint is not nil, flush also persists the indexes and the producer state that checkpoint
 // describes, unless the log was truncated or rolled after it was captured.
 func (l *segmentLog) flush(checkpoint *indexCheckpoint) error {
@@ -127,7 +128,7 @@ func (l *segmentLog) flushLocked(kind flushKind, checkpoint *indexCheckpoint) er
 		checkpoint = nil
 	}
 	if err := l.syncIdentity(); err != nil {
-		return l.markFailed(err)
+		return err
 	}
 	sealed, err := l.syncInactiveSegments(segs[:len(segs)-1])
 	if err != nil {
@@ -143,105 +144,82 @@ func (l *segmentLog) flushLocked(kind flushKind, checkpoint *indexCheckpoint) er
 			return l.failUnlessRetriable(err)
 		}
 	}
-	if l.startUnsynced {
-		// Persist the new log start offset before writing the leader epoch file, which omits the epochs
-		// below that offset.
-		if err := l.trySaveState(true); err != nil {
-			return err
-		}
+	// Persist a new log start offset before writing the leader epoch file, which omits the epochs below
+	// that offset.
+	if err := l.set.sync(); err != nil {
+		return l.failUnlessRetriable(err)
 	}
 	if err := l.syncDirAndEpochs(end); err != nil {
 		return l.failUnlessRetriable(err)
 	}
-	if err := l.recordFlushed(segs[:len(segs)-1], flushed); err != nil {
-		return err
-	}
-	l.mu.Lock()
-	if l.version != version {
-		// A concurrent truncation has already set the recovery point, so do not overwrite it.
-		l.mu.Unlock()
-		return nil
-	}
 	l.recoveryPoint.Store(max(end, rp))
-	l.mu.Unlock()
-	l.state.recoveryPoint = max(end, rp)
-	if old := l.state.indexCheckpoint; sealed && old < active.base {
-		l.state.indexCheckpoint = active.base
-		if err := l.dropSnapshot(old); err != nil {
+	saved := l.set.indexCheckpoint
+	indexed := max(saved, active.base)
+	if checkpoint != nil {
+		indexed, l.checkpointPos = checkpoint.end, checkpoint.size
+	}
+	if indexed != saved && !l.set.lists(saved) { // a newer producer snapshot has replaced this one
+		if err := l.remove(segmentName(saved, snapshotSuffix)); err != nil {
 			return l.markFailed(err)
 		}
 	}
-	if checkpoint != nil {
-		l.state.indexCheckpoint, l.checkpointPos = checkpoint.end, checkpoint.size
-	}
-	if kind == flushData && !sealed && end-l.savedRecoveryPoint < 1<<16 && l.size.Load()-l.savedSize < stateEveryBytes {
+	if kind == flushData && indexed == saved && end-l.set.recoveryPoint < 1<<16 && flushed.size-l.set.active.size < manifestEveryBytes {
 		return nil
 	}
-	return l.trySaveState(false)
+	return l.failUnlessRetriable(l.set.note(func(m *manifest) {
+		l.recordFlushed(m, segs, flushed)
+		m.recoveryPoint, m.indexCheckpoint = max(end, rp), indexed
+	}))
 }
 
-// saveState writes the state file and marks the log as failed on any error. The caller holds
-// flushMu.
-func (l *segmentLog) saveState(sync bool) error {
-	err := l.trySaveState(sync)
-	if err != nil {
-		return l.markFailed(err)
+// recordFlushed updates the records in m after segs have been synced. last describes the last of them as
+// it was before that sync. The manifest lists further segments while an append is starting them.
+func (c *logContents) recordFlushed(m *manifest, segs []*segment, last segmentRecord) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	copied := false
+	for i, s := range segs {
+		r := last
+		if i+1 < len(segs) {
+			r = s.record()
+			r.next = segs[i+1].base
+		}
+		switch {
+		case i == len(m.sealed):
+			m.active = r
+		case m.sealed[i] != r:
+			if !copied {
+				m.sealed, copied = slices.Clone(m.sealed), true
+			}
+			m.sealed[i] = r
+		}
 	}
-	return nil
 }
 
-// trySaveState is like saveState, but a retriable error such as a full disk leaves the log
-// writable.
-func (l *segmentLog) trySaveState(sync bool) error { return l.trySaveLogStart(l.start.Load(), sync) }
-
-// trySaveLogStart is like trySaveState, but records start as the log start offset.
-func (l *segmentLog) trySaveLogStart(start int64, sync bool) error {
-	before := l.state.logStart
-	l.state.logStart = start
-	if err := writeState(l.m.fs, l.dir, &l.state, sync); err != nil {
-		l.state.logStart = before
-		return l.failUnlessRetriable(err)
-	}
-	l.savedRecoveryPoint, l.savedSize = l.state.recoveryPoint, l.size.Load()
-	if sync {
-		l.startUnsynced = false
-	}
-	return nil
+// markModified schedules a flush, which also stores new digests in the manifest.
+func (l *segmentLog) markModified() {
+	l.modified.Store(true)
+	l.m.markDirty(l)
 }
 
-// syncIdentity makes the log's directory, partition.metadata and state file durable, unless an
-// earlier call has done so. Until then, a power loss could remove the whole log, including synced
-// batches.
+// syncIdentity makes the log's directory, partition.metadata and manifest durable, unless an earlier
+// call has done so. Until then, a power loss could remove the whole log, including synced batches. The
+// log fails on any error.
 func (l *segmentLog) syncIdentity() error {
 	if l.identitySynced {
 		return nil
 	}
-	for _, name := range []string{partitionFile, stateFile} {
-		if err := syncFile(l.m.fs, l.dir+"/"+name); err != nil {
-			return storageError("sync", l.dir, err)
+	for _, name := range []string{partitionFile, manifestName} {
+		if err := syncFile(l.fs, l.dir+"/"+name); err != nil {
+			return l.markFailed(storageError("sync", l.dir, err))
 		}
 	}
-	if err := l.m.fs.SyncDir(l.dir); err != nil {
-		return storageError("sync", l.dir, err)
+	err := l.syncDir()
+	if err == nil {
+		err = l.m.syncDataDir(l.creationNumber)
 	}
-	if err := l.m.syncDataDir(l.creationNumber); err != nil {
-		return err
-	}
-	l.identitySynced = true
-	l.m.rememberLog(l.dir)
-	return nil
-}
-
-// ensureIdentitySynced takes flushMu and calls syncIdentity. It must run before the log's second
-// segment is created, because in an unsynced directory a crash could keep the second segment and
-// lose the first.
-func (l *segmentLog) ensureIdentitySynced() error {
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	if err := l.syncIdentity(); err != nil {
-		return l.markFailed(err)
-	}
-	return nil
+	l.identitySynced = err == nil
+	return l.markFailed(err)
 }
 
 func syncFile(fsys FS, name string) error {
@@ -326,72 +304,44 @@ func (l *segmentLog) syncCheckpoint(checkpoint *indexCheckpoint) error {
 	if err := writeFileAtomic(l.m.fs, name, checkpoint.producers, true); err != nil {
 		return storageError("write", name, err)
 	}
-	if l.state.indexCheckpoint != checkpoint.end {
-		return l.dropSnapshot(l.state.indexCheckpoint)
-	}
-	return nil
-}
-
-// dropSnapshot deletes the producer snapshot at offset, which a newer snapshot has replaced. It
-// keeps the snapshot if a segment starts at offset.
-func (l *segmentLog) dropSnapshot(offset int64) error {
-	l.mu.RLock()
-	keep := l.hasSegmentStartingAt(offset)
-	l.mu.RUnlock()
-	if keep {
-		return nil
-	}
-	if err := l.m.fs.Remove(l.snapshotName(offset)); err != nil && !isNotExist(err) {
-		return storageError("remove", l.snapshotName(offset), err)
-	}
 	return nil
 }
 
 // syncDirAndEpochs makes the directory entries and the leader epochs that start below endOffset
 // durable. It leaves out later epochs, because their batches may be unsynced.
-func (l *segmentLog) syncDirAndEpochs(endOffset int64) error {
-	l.mu.Lock()
-	dirDirty, dirty, c := l.dirDirty, l.epochsDirty, epochCache{entries: l.epochs.clone()}
-	l.dirDirty = false
-	l.epochsDirty = c.truncateEnd(max(endOffset, l.start.Load()+1))
-	l.mu.Unlock()
+func (c *logContents) syncDirAndEpochs(endOffset int64) error {
+	c.mu.Lock()
+	dirDirty, dirty, epochs := c.dirDirty, c.epochsDirty, epochCache{entries: c.epochs.clone()}
+	c.dirDirty = false
+	c.epochsDirty = epochs.truncateEnd(max(endOffset, c.start.Load()+1))
+	c.mu.Unlock()
 	if dirty {
-		name := l.dir + "/" + epochFile
-		if err := writeFileAtomic(l.m.fs, name, encodeEpochs(c.entries), true); err != nil {
-			l.mu.Lock()
-			l.epochsDirty, l.dirDirty = true, l.dirDirty || dirDirty
-			l.mu.Unlock()
+		name := c.files.dir + "/" + epochFile
+		if err := writeFileAtomic(c.files.fs, name, encodeEpochs(epochs.entries), true); err != nil {
+			c.mu.Lock()
+			c.epochsDirty, c.dirDirty = true, c.dirDirty || dirDirty
+			c.mu.Unlock()
 			return storageError("write", name, err)
 		}
 		return nil // writeFileAtomic also synced the directory
 	}
 	if dirDirty {
-		return l.syncDir()
+		return c.files.syncDir()
 	}
 	return nil
 }
 
 // flushAppended completes an append to a log with Config.FlushAlways, after the batches have been
-// synced. If the disk is too full to write the state file, it only syncs the directory. The append
-// is then still durable, because recovery scans forward from the old recovery point.
+// synced. If the disk is too full to write the manifest, the append
+// is still durable, because recovery scans forward from the old recovery point.
 func (l *segmentLog) flushAppended() error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	if err := l.checkWritable(); err != nil {
 		return err
 	}
-	err := l.flushLocked(flushData, nil)
-	if !isRetriableWrite(err) {
+	if err := l.flushLocked(flushData, nil); !isRetriableWrite(err) {
 		return err
-	}
-	l.mu.Lock()
-	dirDirty := l.dirDirty
-	l.dirDirty = false
-	l.mu.Unlock()
-	if dirDirty {
-		if err := l.syncDir(); err != nil {
-			return l.markFailed(err)
-		}
 	}
 	return nil
 }
@@ -443,7 +393,7 @@ func (l *segmentLog) checkpointDue() bool {
 	defer l.mu.RUnlock()
 	a := l.activeSegment()
 	from := int64(0)
-	if l.state.indexCheckpoint > a.base {
+	if l.set.indexCheckpoint > a.base {
 		from = l.checkpointPos
 	}
 	return a.size-from >= checkpointEveryBytes

@@ -64,7 +64,7 @@ func TestFlushDiscardsStaleIndexCheckpoint(t *testing.T) {
 			require.EqualValues(t, 5, at.end)
 			row.change(t, l)
 			require.NoError(t, l.flush(at))
-			require.Equal(t, row.kept, l.state.indexCheckpoint == at.end)
+			require.Equal(t, row.kept, l.set.indexCheckpoint == at.end)
 			require.Equal(t, l.End(), l.RecoveryPoint())
 			start, end, want, producers := l.LogStart(), l.End(), readAll(t, l), producersWithLastBatch(l)
 			require.NoError(t, m.lock.Close()) // simulate a process crash

@@ -206,7 +206,7 @@ func ReplaceFile(fsys FS, name string, data []byte) error {
 // writeFileAtomic replaces a file through a rename, so readers see either the old or the new
 // content. That guarantee holds across a power loss only if sync is set.
 func writeFileAtomic(fsys FS, name string, data []byte, sync bool) error {
-	tmp := name + ".tmp"
+	tmp := name + tmpSuffix
 	f, err := fsys.OpenFile(tmp, true)
 	if err != nil {
 		return &retriableWriteError{err}
@@ -231,3 +231,23 @@ func writeFileAtomic(fsys FS, name string, data []byte, sync bool) error {
 }
 
 func isNotExist(err error) bool { return errors.Is(err, fs.ErrNotExist) }
+
+func exists(fsys FS, name string) bool {
+	_, err := fsys.Stat(name)
+	return err == nil
+}
+
+// createFile writes a new file without syncing it.
+func createFile(fsys FS, name string, data []byte) error {
+	f, err := fsys.OpenFile(name, true)
+	if err != nil {
+		return storageError("create", name, err)
+	}
+	if len(data) > 0 {
+		_, err = f.WriteAt(data, 0)
+	}
+	if err = errors.Join(err, f.Close()); err != nil {
+		return storageError("write", name, err)
+	}
+	return nil
+}

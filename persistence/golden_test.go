@@ -2,6 +2,7 @@ package persistence
 
 import (
 	"encoding/hex"
+	"fmt"
 	"math"
 	"path/filepath"
 	"strings"
@@ -12,8 +13,8 @@ import (
 	"kagami/messages"
 )
 
-// TestDiskFormatsMatchGoldenBytes guards the on-disk formats against accidental changes. The state
-// file and the manifest are specific to Kagami; the other formats are Kafka's.
+// TestDiskFormatsMatchGoldenBytes guards the on-disk formats against accidental changes. The manifest
+// and the clean shutdown file are specific to Kagami; the other formats are Kafka's.
 func TestDiskFormatsMatchGoldenBytes(t *testing.T) {
 	hexOf := func(b []byte) string { return hex.EncodeToString(b) }
 	id := messages.TopicID{0x75, 0x98, 0xd2, 0x4e, 0x6f, 0x8b, 0x45, 0x4a, 0x93, 0x1c, 0x88, 0x67, 0x9c, 0x4c, 0xab, 0x37}
@@ -22,12 +23,18 @@ func TestDiskFormatsMatchGoldenBytes(t *testing.T) {
 	p.epoch, p.coordEpoch, p.lastTimestamp, p.txnFirst = 2, 3, 0x0102030405, 40
 	p.batches = []ProducerBatch{{FirstSequence: 5, LastSequence: 9, FirstOffset: 41, LastOffset: 45, Timestamp: 0x0102030405}}
 	prod.getOrCreate(8)
-	st := newLogState(messages.PartitionKey{TopicID: id, CreatedAt: 9, Partition: 3}, 4)
-	st.sequence, st.cleanedTo, st.purgedTo = 6, 7, 5
-	line := (&manifestLog{
-		topic: "t", partition: 1, topicID: id, createdAt: 2, sequence: 3, start: 4, end: 5, hasProducers: true,
-		epochs: []EpochEntry{{6, 4}}, segs: []manifestSegment{{4, 70, 5, 100, 4, 0}}, firstTS: 100, lastIndexedTS: 100,
-	}).encode()
+	m := manifest{
+		key: messages.PartitionKey{TopicID: id, CreatedAt: 9}, logStart: 10, recoveryPoint: 11, indexCheckpoint: 12, cleanedTo: 13, purgedTo: 14, cleaningTo: 15,
+		active: segmentRecord{1, 2, 3, digest{true, 4, 5, 6}, true, 7, 8}, unfinished: cleanup{cleanupSwap, 16, 17},
+	}
+	int64s := func(values ...int64) (out string) {
+		for _, v := range values {
+			out += fmt.Sprintf("%016x", v)
+		}
+		return out
+	}
+	summary := &logSummary{Info{messages.TopicPartition{Topic: "t", Partition: 1}, messages.PartitionKey{TopicID: id, CreatedAt: 2, Partition: 1}}, 3, 4, 5, 6, 7, 8, 9, 3, []EpochEntry{{6, 4}}}
+	require.Equal(t, summary, decodeSummary(summary.encode()))
 	for _, c := range []struct{ name, got, want string }{
 		{"segment name", segmentName(12, logSuffix), "00000000000000000012.log"},
 		{"longest segment name", segmentName(math.MaxInt64, timeSuffix), "09223372036854775807.timeindex"},
@@ -46,14 +53,12 @@ func TestDiskFormatsMatchGoldenBytes(t *testing.T) {
 		{"epochs", string(encodeEpochs([]EpochEntry{{0, 0}, {5, 120}})), "0\n2\n0 0\n5 120\n"},
 		{"partition metadata", string(encodePartitionMetadata(id)), "version: 0\ntopic_id: dZjSTm-LRUqTHIhnnEyrNw\n"},
 		{
-			"state slot", hexOf(st.encode()),
-			"4b4753540001" + "0000" + "0000000000000006" + hexOf(id[:]) + "0000000300000000" + "0000000000000009" +
-				"0000000000000004" + "0000000000000004" + "0000000000000004" + "ffffffffffffffff" + "ffffffffffffffff" + "0000000000000000" + "6282c046" + strings.Repeat("00", 28) +
-				"4b47434c" + "00000000" + "0000000000000006" + "0000000000000007" + "0000000000000005" + "7a9d6f83" + strings.Repeat("00", 72) + "7d609f8d",
+			"manifest headers", hexOf((&manifestFile{6, 1024, 72, 5}).encodeHeaders(&m)),
+			strings.Repeat("4b474c4d"+hexOf(id[:])+int64s(6, 1024, 72, 5, 9, 10, 11, 12, 13, 14, 15, 2, 16, 17)+int64s(1, 2, 3, 3, 4, 5, 6, 7, 8)+strings.Repeat("00", 304)+"2cb11631", 2),
 		},
 		{
-			"manifest", hexOf(encodeManifest([][]byte{line})),
-			"4b474d460001" + "00000001" + "29" + "0174" + "00" + hexOf(id[:]) + "02040608" + "0a02c801c801" + "02" + "0c08" + "02" + "088c0102c80100" + "00" + "e1342b33",
+			"clean shutdown", hexOf(encodeSummaries([][]byte{summary.encode()})),
+			"4b4743530001" + "00000001" + "1e" + "0174" + hexOf(id[:]) + "02" + "0406080a0c0e101206" + "0c08" + "4c128afb",
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) { require.Equal(t, c.want, c.got) })
@@ -72,23 +77,10 @@ func TestNewerFileVersionsAreRejected(t *testing.T) {
 	_, err = decodeTxnEntry(entry)
 	require.ErrorIs(t, err, ErrCorrupt)
 	require.True(t, decodePartitionMetadata([]byte("version: 1\ntopic_id: dZjSTm-LRUqTHIhnnEyrNw\n")).IsZero())
-	require.Nil(t, decodeManifest(nil))
+	require.Nil(t, decodeSummaries(nil))
 }
 
-func TestStateFileAndManifestRoundTrip(t *testing.T) {
-	st := newLogState(messages.PartitionKey{TopicID: messages.TopicID{1}, CreatedAt: 1 << 50, Partition: 9}, 1<<40)
-	st.truncateTo, st.restartAt, st.sequence = 5, 6, 7
-	old, ok := decodeStateSlot(st.encode()[:stateActivePos])
-	require.True(t, ok, "earlier versions wrote no segment record")
-	require.Equal(t, st, old)
-	st.active = segmentRecord{1, 2, 3, digest{true, 4, 5, 6}, true, 7, 8}
-	got, ok := decodeStateSlot(st.encode())
-	require.True(t, ok)
-	require.Equal(t, st, got)
-	e := &manifestLog{topic: "a", dirName: "b", segs: []manifestSegment{{1, 2, 3, -1, 1, 4}, {5, 6, 7, 8, 9, 0}}, firstTS: -1, lastIndexedTS: -1}
-	back, err := decodeManifestLog(e.encode())
-	require.NoError(t, err)
-	require.Equal(t, e, back)
+func TestSequenceBeforeWrapsAround(t *testing.T) {
 	require.Equal(t, int32(math.MaxInt32-1), sequenceBefore(1, 3))
 	require.Equal(t, int32(2), sequenceBefore(5, 3))
 }

@@ -292,6 +292,9 @@ type Config struct {
 	// Replicated means that other nodes have replicas of the log. Recovery may then truncate damaged
 	// flushed batches, so that they are copied again.
 	Replicated bool
+	// MustExist means that the caller has had the log before. Manager.Open then reports a missing
+	// directory as damage, so that the log does not silently start again at offset 0.
+	MustExist bool
 }
 
 // RetentionPolicy holds the parameters of [Log.ApplyRetention].
@@ -306,6 +309,6 @@ type RetentionPolicy struct {
 type Info struct {
 	TopicPartition messages.TopicPartition
 	// Key identifies the partition by topic ID. Key.CreatedAt, the topic's offset in the metadata
-	// log, is 0 if the log's directory has no state file.
+	// log, is 0 if the log's directory has lost its manifest.
 	Key messages.PartitionKey
 }

@@ -26,41 +26,66 @@ func (d *logFiles) logger() *zap.Logger {
 	return d.log.With(zap.String("topic", d.info.TopicPartition.Topic), zap.Int32("partition", d.info.TopicPartition.Partition))
 }
 
-func (d *logFiles) snapshotName(offset int64) string {
-	return filepath.Join(d.dir, segmentName(offset, snapshotSuffix))
+func (d *logFiles) snapshotName(offset int64) string { return d.path(offset, snapshotSuffix) }
+
+func (d *logFiles) path(offset int64, suffix string) string {
+	return filepath.Join(d.dir, segmentName(offset, suffix))
 }
 
-// removeSegments deletes the files and producer snapshots of segments that are no longer in
-// d.segs.
-func (d *logFiles) removeSegments(segs []*segment) error {
-	var large []File
-	defer func() { d.cache.closeInBackground(large) }()
-	for _, s := range segs {
-		if s.size >= slowDeleteBytes && len(large) < slowDeletesMax {
-			if f, err := d.fs.OpenFile(s.log.path(), false); err == nil {
-				large = append(large, f)
-			}
-		}
-		for _, cf := range s.files() {
-			d.cache.drop(cf)
-			if err := d.fs.Remove(cf.path()); err != nil && !isNotExist(err) {
-				return storageError("remove", cf.path(), err)
-			}
-		}
-		if err := d.fs.Remove(d.snapshotName(s.base)); err != nil && !isNotExist(err) {
-			return storageError("remove", d.snapshotName(s.base), err)
-		}
+// remove deletes the file with the given name, if it exists.
+func (d *logFiles) remove(name string) error {
+	name = filepath.Join(d.dir, name)
+	if err := d.fs.Remove(name); err != nil && !isNotExist(err) {
+		return storageError("remove", name, err)
 	}
 	return nil
 }
 
-// Freeing the blocks of a large file can take a second, which would stall replication. The kernel
-// frees a deleted file when it is last closed. Files of at least slowDeleteBytes are therefore kept
-// open while they are deleted, up to slowDeletesMax of them, and closed in the background.
-const (
-	slowDeleteBytes = 32 << 20
-	slowDeletesMax  = 16
-)
+// removeWhere deletes the files whose names match, in the order of their names.
+func (d *logFiles) removeWhere(match func(name string) bool) error {
+	list, err := d.fs.ReadDir(d.dir)
+	if err != nil {
+		return storageError("list", d.dir, err)
+	}
+	slices.SortFunc(list, func(a, b FileInfo) int { return strings.Compare(a.Name, b.Name) })
+	for _, e := range list {
+		if err == nil && match(e.Name) {
+			err = d.remove(e.Name)
+		}
+	}
+	return err
+}
+
+func (d *logFiles) syncDir() error {
+	if err := d.fs.SyncDir(d.dir); err != nil {
+		return storageError("sync", d.dir, err)
+	}
+	return nil
+}
+
+func (d *logFiles) truncateAndSync(cf *cachedFile, size int64) error {
+	f, err := d.cache.acquire(cf, false)
+	if err != nil {
+		return storageError("open", cf.path(), err)
+	}
+	defer d.cache.release(cf, false)
+	if err := f.Truncate(size); err != nil {
+		return storageError("truncate", cf.path(), err)
+	}
+	if err := d.cache.syncAcquired(cf, f); err != nil {
+		return storageError("sync", cf.path(), err)
+	}
+	return nil
+}
+
+// dropFiles closes the files of segments as soon as no reader uses them.
+func (d *logFiles) dropFiles(segs ...*segment) {
+	for _, s := range segs {
+		for _, cf := range s.files() {
+			d.cache.drop(cf)
+		}
+	}
+}
 
 // listSnapshotOffsets returns the offsets of the producer snapshots on disk, in ascending order.
 func (d *logFiles) listSnapshotOffsets() ([]int64, error) {
@@ -76,22 +101,6 @@ func (d *logFiles) listSnapshotOffsets() ([]int64, error) {
 	}
 	slices.Sort(out)
 	return out, nil
-}
-
-func (d *logFiles) removeSnapshots(which func(offset int64) bool) error {
-	list, err := d.listSnapshotOffsets()
-	if err != nil {
-		return err
-	}
-	for _, off := range list {
-		if !which(off) {
-			continue
-		}
-		if err := d.fs.Remove(d.snapshotName(off)); err != nil && !isNotExist(err) {
-			return storageError("remove", d.snapshotName(off), err)
-		}
-	}
-	return nil
 }
 
 // parseSegmentName reads the offset out of "00000000000000000012.log".
@@ -110,11 +119,11 @@ func parseSegmentName(name, suffix string) (int64, bool) {
 	return v, true
 }
 
-func (d *logFiles) preserve(segs []*segment) error {
+func (d *logFiles) preserve(bases []int64) error {
 	dir := filepath.Join(d.dir, preservedDir)
 	err := d.fs.MkdirAll(dir)
-	for _, s := range segs {
-		name := segmentName(s.base, logSuffix)
+	for _, base := range bases {
+		name := segmentName(base, logSuffix)
 		if e := d.fs.Link(filepath.Join(d.dir, name), filepath.Join(dir, name)); !errors.Is(e, fs.ErrExist) && !isNotExist(e) {
 			err = cmp.Or(err, e)
 		}

@@ -1,6 +1,7 @@
 package persistence
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,9 +43,6 @@ type Options struct {
 	// FlushParallel is how many logs are flushed or closed concurrently. The default of 256 is high
 	// because many concurrent flushes can be served by one syncfs call.
 	FlushParallel int
-	// TrackLogs makes Create fail for a log whose directory has disappeared. A single-node cluster
-	// sets it, because such a cluster has no replication journal that would reveal the loss.
-	TrackLogs bool
 }
 
 func (o Options) withDefaults() Options {
@@ -105,14 +103,13 @@ type Manager struct {
 // entry describes a log in the data directory, which may or may not be open. It is guarded by
 // Manager.mu.
 type entry struct {
-	key     messages.PartitionKey
-	dirName string // name of the log's directory; empty if it is the usual "topic-partition"
-	// manifestEntry is the summary saved when the log was closed cleanly (an encoded manifestLog). It
-	// is nil if the log is open or needs recovery.
-	manifestEntry []byte
-	unclean       bool // set if the previous process did not close the log cleanly
-	log           *segmentLog
-	busy          bool // set while the log is being opened, created or deleted
+	key messages.PartitionKey
+	// summary is the encoded logSummary if the log was closed cleanly. It is nil if the log is open or
+	// needs recovery.
+	summary []byte
+	unclean bool // set if the previous process did not close the log cleanly
+	log     *segmentLog
+	busy    bool // set while the log is being opened, created or deleted
 }
 
 // Open locks a data directory, lists its logs without opening them, and starts the background
@@ -178,6 +175,8 @@ func (m *Manager) loadDataDir(ctx context.Context) error {
 	dirs := make(map[string]bool, len(list))
 	for _, f := range list {
 		switch {
+		case isFormat2NodeFile(f.Name):
+			m.removeLater(filepath.Join(m.dir, f.Name))
 		case !f.Dir:
 		case isScratchName(f.Name):
 			m.removeLater(filepath.Join(m.dir, f.Name))
@@ -185,17 +184,17 @@ func (m *Manager) loadDataDir(ctx context.Context) error {
 			dirs[f.Name] = true
 		}
 	}
-	if err := m.readManifest(dirs); err != nil {
+	if err := m.readCleanShutdown(dirs); err != nil {
 		return err
 	}
 	return m.readLogDirs(ctx, dirs)
 }
 
-// readManifest registers the logs listed in the manifest, the file that a clean shutdown writes,
-// and removes their directory names from the dirs set. It then deletes the manifest, which would
-// become stale as soon as a log changes.
-func (m *Manager) readManifest(dirs map[string]bool) error {
-	name := filepath.Join(m.dir, manifestFile)
+// readCleanShutdown registers the logs that were closed cleanly, and removes their directory names from
+// the dirs set. It then deletes the file that lists them, which would become stale as soon as a log
+// changes.
+func (m *Manager) readCleanShutdown(dirs map[string]bool) error {
+	name := filepath.Join(m.dir, cleanShutdownFile)
 	b, err := m.fs.ReadFile(name)
 	if isNotExist(err) {
 		return nil
@@ -204,29 +203,18 @@ func (m *Manager) readManifest(dirs map[string]bool) error {
 		return storageError("read", name, err)
 	}
 	topic := ""
-	for _, encoded := range decodeManifest(b) {
-		e, err := decodeManifestLog(encoded)
-		if err != nil {
-			// Skip the invalid entry. Its log is then treated as not closed cleanly and goes through
-			// crash recovery.
+	for _, encoded := range decodeSummaries(b) {
+		s := decodeSummary(encoded)
+		if s == nil {
 			continue
 		}
-		if e.topic == topic {
-			e.topic = topic // share one string among the partitions of a topic
+		if s.TopicPartition.Topic != topic { // share one string among the partitions of a topic
+			topic = s.TopicPartition.Topic
 		}
-		topic = e.topic
-		tp := messages.TopicPartition{Topic: topic, Partition: e.partition}
-		logDir := e.dirName
-		if logDir == "" {
-			logDir = tp.String()
-		}
-		if !dirs[logDir] {
-			continue
-		}
-		delete(dirs, logDir)
-		m.entries[tp] = &entry{
-			key:     messages.PartitionKey{TopicID: e.topicID, CreatedAt: e.createdAt, Partition: e.partition},
-			dirName: e.dirName, manifestEntry: encoded,
+		tp := messages.TopicPartition{Topic: topic, Partition: s.Key.Partition}
+		if dir := logDirName(tp); dirs[dir] {
+			delete(dirs, dir)
+			m.entries[tp] = &entry{key: s.Key, summary: encoded}
 		}
 	}
 	if err := m.fs.Remove(name); err != nil {
@@ -257,12 +245,8 @@ func (m *Manager) readLogDirs(ctx context.Context, dirs map[string]bool) error {
 				m.log.Error("skipping unreadable log directory", zap.String("directory", name), zap.Error(err))
 				return nil // one bad log must not block the others
 			}
-			e := &entry{key: info.Key, unclean: true}
-			if shortened {
-				e.dirName = name
-			}
 			m.mu.Lock()
-			m.entries[info.TopicPartition] = e
+			m.entries[info.TopicPartition] = &entry{key: info.Key, unclean: true}
 			m.mu.Unlock()
 			return nil
 		})
@@ -339,7 +323,7 @@ func (m *Manager) Create(ctx context.Context, info Info, cfg Config) (Log, error
 		return nil, fmt.Errorf("create log %s: %w", tp, err)
 	}
 	l := m.newLog(info, logDirName(tp), cfg)
-	err = l.create()
+	err = m.create(l)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	e.busy = false
@@ -348,66 +332,38 @@ func (m *Manager) Create(ctx context.Context, info Info, cfg Config) (Log, error
 		return nil, fmt.Errorf("create log %s: %w", tp, err)
 	}
 	e.key, e.log = info.Key, l
-	if f := logDirName(tp); f != tp.String() {
-		e.dirName = f
-	}
 	return l, nil
 }
 
-// create builds the log directory under a temporary name, so that a crash cannot leave a
-// half-created log.
-func (l *segmentLog) create() error {
-	m := l.m
-	final := l.dir
-	if err := m.checkNeverExisted(final); err != nil {
-		m.scrub.suspects.Store(l.info.TopicPartition, nil)
-		return err
+// create builds the log directory under a temporary name, so that a process crash cannot leave a
+// half-created log. It syncs nothing; see layout.neverFlushed.
+func (m *Manager) create(l *segmentLog) error {
+	dir := filepath.Join(m.dir, scratchName(filepath.Base(l.dir), newSuffix))
+	if err := m.fs.MkdirAll(dir); err != nil {
+		return storageError("create", dir, err)
 	}
-	l.dir = filepath.Join(m.dir, scratchName(filepath.Base(final), newSuffix))
-	if err := m.fs.MkdirAll(l.dir); err != nil {
-		return storageError("create", l.dir, err)
-	}
-	l.state = newLogState(l.info.Key, 0)
-	s := newEmptySegment(l.dir, 0)
-	err := l.createSegmentFile(s)
-	m.cache.drop(s.log)
-	if err == nil {
-		err = m.createFile(filepath.Join(l.dir, partitionFile), encodePartitionMetadata(l.info.Key.TopicID))
-	}
-	if err == nil && filepath.Base(final) != l.info.TopicPartition.String() {
-		err = m.createFile(filepath.Join(l.dir, topicFile), []byte(l.info.TopicPartition.Topic))
+	l.set = &segmentSet{files: &l.logFiles, manifest: newManifest(l.info.Key, 0)}
+	_, err := l.set.file.save(m.fs, dir, &l.set.manifest, &l.set.manifest, false)
+	err = cmp.Or(err, createFile(m.fs, filepath.Join(dir, segmentName(0, logSuffix)), nil),
+		createFile(m.fs, filepath.Join(dir, partitionFile), encodePartitionMetadata(l.info.Key.TopicID)))
+	if err == nil && filepath.Base(l.dir) != l.info.TopicPartition.String() {
+		err = createFile(m.fs, filepath.Join(dir, topicFile), []byte(l.info.TopicPartition.Topic))
 	}
 	if err == nil {
-		err = writeState(m.fs, l.dir, &l.state, false)
-	}
-	if err == nil {
-		if err = m.fs.Rename(l.dir, final); err != nil {
-			err = storageError("rename", l.dir, err)
+		if err = m.fs.Rename(dir, l.dir); err != nil {
+			err = storageError("rename", dir, err)
 		}
 	}
 	if err != nil {
-		return errors.Join(err, m.fs.RemoveAll(l.dir))
+		return errors.Join(err, m.fs.RemoveAll(dir))
 	}
-	l.dir = final
-	l.segs = []*segment{newEmptySegment(final, 0)}
+	l.segs = []*segment{newEmptySegment(l.dir, 0)}
 	l.dirDirty, l.epochsDirty = true, true
 	m.mu.Lock()
 	m.created++
 	l.creationNumber = m.created
 	m.mu.Unlock()
 	l.loaded.Store(true)
-	return nil
-}
-
-func (m *Manager) createFile(name string, data []byte) error {
-	f, err := m.fs.OpenFile(name, true)
-	if err != nil {
-		return storageError("create", name, err)
-	}
-	_, err = f.WriteAt(data, 0)
-	if err = errors.Join(err, f.Close()); err != nil {
-		return storageError("write", name, err)
-	}
 	return nil
 }
 
@@ -437,20 +393,22 @@ func (m *Manager) Open(ctx context.Context, tp messages.TopicPartition, cfg Conf
 		return nil, fmt.Errorf("open log %s: %w", tp, err)
 	}
 	e, err := m.markBusy(tp, false)
+	if errors.Is(err, ErrNotFound) && cfg.MustExist {
+		m.scrub.suspects.Store(tp, nil)
+		err = &CorruptError{File: filepath.Join(m.dir, logDirName(tp)), Pos: -1, Offset: -1,
+			Reason: "the directory is missing; restore it, or create it empty to start the log again at offset 0, and restart the node"}
+	}
 	if err != nil {
 		return nil, fmt.Errorf("open log %s: %w", tp, err)
 	}
 	m.mu.Lock()
-	isOpen, encoded, logDir, key := e.log != nil, e.manifestEntry, e.dirName, e.key
+	isOpen, encoded, key := e.log != nil, e.summary, e.key
 	m.mu.Unlock()
-	if logDir == "" {
-		logDir = tp.String()
-	}
 	var l *segmentLog
 	if isOpen {
 		err = fmt.Errorf("%w and is open", ErrExists)
 	} else {
-		l = m.newLog(Info{tp, key}, logDir, cfg)
+		l = m.newLog(Info{tp, key}, logDirName(tp), cfg)
 		err = l.open(encoded)
 	}
 	m.mu.Lock()
@@ -459,8 +417,8 @@ func (m *Manager) Open(ctx context.Context, tp messages.TopicPartition, cfg Conf
 	if err != nil {
 		return nil, fmt.Errorf("open log %s: %w", tp, err)
 	}
-	e.log, e.manifestEntry = l, nil
-	e.unclean = e.unclean || encoded != nil && l.manifestEntry == nil
+	e.log, e.summary = l, nil
+	e.unclean = e.unclean || encoded != nil && l.summary == nil
 	return l, nil
 }
 
@@ -473,33 +431,23 @@ func (m *Manager) Recovered(tp messages.TopicPartition) bool {
 	return e != nil && e.unclean
 }
 
+// open sets the log's offsets from encoded, the summary that was saved at a clean shutdown. It loads the
+// log instead if there is no summary, or if the active segment's file no longer has the size given there.
 func (l *segmentLog) open(encoded []byte) error {
-	if encoded != nil && l.openFromManifest(encoded) {
-		return nil
+	s := decodeSummary(encoded)
+	if s == nil {
+		return l.ensureLoaded()
 	}
-	return l.ensureLoaded()
-}
-
-// openFromManifest sets the log's offsets from encoded, the summary that was saved at a clean
-// shutdown. It returns false if the summary is corrupt, or if the active segment's file no longer
-// has the size recorded there.
-func (l *segmentLog) openFromManifest(encoded []byte) bool {
-	e, err := decodeManifestLog(encoded)
-	if err != nil {
-		return false
+	if st, err := l.fs.Stat(l.path(s.activeBase, logSuffix)); err != nil || st.Size != s.activeSize {
+		return l.ensureLoaded()
 	}
-	a := e.segs[len(e.segs)-1]
-	name := filepath.Join(l.dir, segmentName(a.base, logSuffix))
-	if st, err := l.m.fs.Stat(name); err != nil || st.Size != a.size {
-		return false
-	}
-	l.manifestEntry = encoded
-	l.start.Store(e.start)
-	l.end.Store(e.end)
-	l.recoveryPoint.Store(e.end)
-	l.size.Store(e.size())
-	l.latestEpoch.Store(e.latestEpoch())
-	return true
+	l.summary = encoded
+	l.start.Store(s.start)
+	l.end.Store(s.end)
+	l.recoveryPoint.Store(s.end)
+	l.size.Store(s.size)
+	l.latestEpoch.Store((&epochCache{entries: s.epochs}).latest())
+	return nil
 }
 
 // Delete durably deletes a log, which may be open. Its files are removed in the background. The
@@ -512,26 +460,18 @@ func (m *Manager) Delete(ctx context.Context, tp messages.TopicPartition) error 
 	if l := m.openLog(tp); l != nil {
 		l.closeWithoutFlush()
 	}
-	if err := m.forgetLog(logDirName(tp)); err != nil {
-		return err
-	}
 	e, err := m.markBusy(tp, false)
 	if err != nil {
 		return fmt.Errorf("delete log %s: %w", tp, err)
 	}
-	m.mu.Lock()
-	logDir := e.dirName
-	m.mu.Unlock()
-	if logDir == "" {
-		logDir = tp.String()
-	}
+	logDir := logDirName(tp)
 	deletedDir := filepath.Join(m.dir, scratchName(logDir, deleteSuffix))
 	err = m.fs.Rename(filepath.Join(m.dir, logDir), deletedDir)
 	if err == nil {
 		err = m.fs.SyncDir(m.dir)
 	}
 	m.mu.Lock()
-	e.busy, e.log, e.manifestEntry = false, nil, nil
+	e.busy, e.log, e.summary = false, nil, nil
 	if err == nil {
 		delete(m.entries, tp)
 	}
@@ -582,7 +522,7 @@ func (m *Manager) flushDirty() {
 	_ = g.Wait()
 }
 
-// Close closes all logs, writes the clean-shutdown manifest and unlocks the directory. It is
+// Close closes all logs, writes the clean shutdown file and unlocks the directory. It is
 // idempotent.
 func (m *Manager) Close() error {
 	m.mu.Lock()
@@ -616,14 +556,14 @@ func (m *Manager) Close() error {
 	}
 	_ = g.Wait()
 	m.cache.closing.Wait()
-	if err := m.writeManifest(); err != nil {
+	if err := m.writeCleanShutdown(); err != nil {
 		errs = append(errs, err)
 	}
 	m.group.close()
 	return errors.Join(append(errs, m.lock.Close())...)
 }
 
-func (m *Manager) writeManifest() error {
+func (m *Manager) writeCleanShutdown() error {
 	type keyed struct {
 		tp   messages.TopicPartition
 		line []byte
@@ -631,8 +571,8 @@ func (m *Manager) writeManifest() error {
 	m.mu.Lock()
 	var list []keyed
 	for tp, e := range m.entries {
-		if e.manifestEntry != nil && !e.busy {
-			list = append(list, keyed{tp, e.manifestEntry})
+		if e.summary != nil && !e.busy {
+			list = append(list, keyed{tp, e.summary})
 		}
 	}
 	m.mu.Unlock()
@@ -646,19 +586,19 @@ func (m *Manager) writeManifest() error {
 	for i, k := range list {
 		entries[i] = k.line
 	}
-	name := filepath.Join(m.dir, manifestFile)
-	if err := writeFileAtomic(m.fs, name, encodeManifest(entries), true); err != nil {
+	name := filepath.Join(m.dir, cleanShutdownFile)
+	if err := writeFileAtomic(m.fs, name, encodeSummaries(entries), true); err != nil {
 		return storageError("write", name, err)
 	}
 	return nil
 }
 
-// recordClosedLog marks a log as no longer open, and keeps its encoded summary for the manifest
+// recordClosedLog marks a log as no longer open, and keeps its encoded summary for the
 // file that Manager.Close writes. encoded is nil if the log needs recovery.
 func (m *Manager) recordClosedLog(l *segmentLog, encoded []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if e := m.entries[l.info.TopicPartition]; e != nil && e.log == l {
-		e.log, e.manifestEntry = nil, encoded
+		e.log, e.summary = nil, encoded
 	}
 }

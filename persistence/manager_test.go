@@ -55,11 +55,12 @@ func TestFormatVersionIsRaisedAndNeverLowered(t *testing.T) {
 		node         messages.NodeID
 		err          error
 	}{
-		"previous":     {"version=1", "version=2", 1, nil},
-		"current":      {"version=2", "version=2", 1, nil},
-		"future":       {"version=3", "version=3", 1, persistence.ErrNewerFormat},
+		"too old":      {"version=1", "version=1", 1, persistence.ErrOlderFormat},
+		"previous":     {"version=2", "version=3", 1, nil},
+		"current":      {"version=3", "version=3", 1, nil},
+		"future":       {"version=4", "version=4", 1, persistence.ErrNewerFormat},
 		"damaged":      {"version=r", "version=r", 1, persistence.ErrCorrupt},
-		"another node": {"version=1", "version=1", 2, persistence.ErrForeignDir},
+		"another node": {"version=2", "version=2", 2, persistence.ErrForeignDir},
 	} {
 		dir := t.TempDir()
 		file := filepath.Join(dir, "meta.properties")
@@ -206,6 +207,12 @@ func TestCorruptAuxiliaryFilesAreRebuilt(t *testing.T) {
 					fsys, model := transactionalLog(t, clean)
 					corruptFile(t, fsys, name, how)
 					_, l, err := openCrashTestLog(t, fsys)
+					if !clean && filepath.Base(name) == "partition.manifest" { // only the operator can say that no segment is lost
+						require.ErrorContains(t, err, "accept-data-loss")
+						fsys = fsys.Restart(faultfs.LoseNothing, nil)
+						require.NoError(t, persistence.ReplaceFile(fsys, "/data/t-0/accept-data-loss", nil))
+						_, l, err = openCrashTestLog(t, fsys)
+					}
 					require.NoError(t, err)
 					logtest.Compare(t, model, l)
 				})
@@ -243,7 +250,7 @@ func auxiliaryFiles(t *testing.T, clean bool) (names []string) {
 		}
 	}
 	if clean {
-		names = append(names, "/data/kagami.manifest")
+		names = append(names, "/data/kagami-clean-shutdown")
 	}
 	return names
 }
@@ -375,7 +382,7 @@ func TestOpenRemovesScratchDirs(t *testing.T) {
 	require.Equal(t, []string{"not a log"}, names)
 }
 
-// The disk fills up while an index, snapshot, epoch or state file is written. The log must work
+// The disk fills up while an index, snapshot, epoch checkpoint or manifest is written. The log must work
 // again once there is space, and lose nothing in a crash at that point.
 func TestLogSurvivesFullDiskWhileWritingAuxiliaryFiles(t *testing.T) {
 	put := func(l persistence.Log, epoch int32, count int) error {

@@ -1,239 +1,231 @@
 package persistence
 
 import (
+	"bytes"
 	"encoding/binary"
+	"errors"
 	"hash/crc32"
 	"path/filepath"
+	"slices"
+	"sort"
 
 	"kagami/messages"
 )
 
-// The manifest is a file that marks a clean shutdown, and lets a node open many logs without
-// reading their files. It has one entry per cleanly closed log and is deleted at startup. A log
-// goes through crash recovery if it has no entry, or if the size of its active segment differs from
-// the size in its entry.
+// manifest says which segments a log consists of, and what has been flushed to them. Nothing else
+// stores these facts. segment_set.go has the edits that change it.
+type manifest struct {
+	key           messages.PartitionKey
+	logStart      int64
+	recoveryPoint int64 // the batches below this offset are synced
+	// indexCheckpoint is the offset up to which the indexes, the leader epochs and a producer
+	// snapshot are durable.
+	indexCheckpoint int64
+	cleanedTo       int64 // first dirty offset for compaction
+	purgedTo        int64 // compaction may have removed tombstones and transaction markers below this offset
+	cleaningTo      int64 // end offset of an unfinished compaction pass, which may already have replaced segments; 0 if none
+
+	sealed     []segmentRecord // the segments before the last one; copy-on-write
+	active     segmentRecord   // the last segment
+	unfinished cleanup         // what the last edit has left to do
+}
+
+func newManifest(key messages.PartitionKey, start int64) manifest {
+	return manifest{key: key, logStart: start, recoveryPoint: start, indexCheckpoint: start, active: unflushedRecord(start)}
+}
+
+func (m *manifest) segments() []segmentRecord { return append(slices.Clip(m.sealed), m.active) }
+
+func (m *manifest) setSegments(list []segmentRecord) {
+	m.sealed, m.active = list[:len(list)-1], list[len(list)-1]
+}
+
+// countBelow returns the number of segments that start below offset.
+func (m *manifest) countBelow(offset int64) int {
+	if m.active.base < offset {
+		return len(m.sealed) + 1
+	}
+	return sort.Search(len(m.sealed), func(i int) bool { return m.sealed[i].base >= offset })
+}
+
+// find returns the record of the first segment that starts at or above base, or of the last one.
+func (m *manifest) find(base int64) segmentRecord {
+	if i := m.countBelow(base); i < len(m.sealed) {
+		return m.sealed[i]
+	}
+	return m.active
+}
+
+func (m *manifest) lists(base int64) bool { return m.find(base).base == base }
+
+// isComplete reports whether a segment has been rolled and flushed to its end. Offsets that it does
+// not hold were then never written, or were removed by compaction.
+func (m *manifest) isComplete(r segmentRecord) bool {
+	return r.base < m.active.base && r.next == m.find(r.base+1).base
+}
+
+// compactedTo returns the offset below which compaction may have removed batches.
+func (m *manifest) compactedTo() int64 { return max(m.cleanedTo, m.cleaningTo) }
+
+// manifestFile stores a manifest in partition.manifest, a file that Kafka's tools ignore:
 //
-//	magic "KGMF" | version uint16 (1) | count uint32 | (length uvarint | entry)* | CRC32C
+//	   0  header
+//	 512  the same header again
+//	1024  space for the list of sealed segments, which is a sequence of segment records
 //
-// manifestLog.encode defines the format of an entry.
+//	header: magic "KGLM" | topic ID | the int64 values of manifestFile.numbers | active segment | CRC32C
+//
+// The header has the list's position and CRC. A changed list is first written and synced next to the
+// current one, which stays intact. One write then replaces both headers, and its sync is the commit
+// point. The two copies tell a torn write from damage. They are in separate disk sectors, so a torn
+// write leaves one that is valid, old or new. Once the write is synced, both are new, so damage to one
+// cannot undo the edit. Any other damage makes the manifest unreadable.
+//
+// The file is at most three times as large as its longest list. Removing segments from either end of
+// the list only moves its bounds, so retention and truncation need no free disk space.
+type manifestFile struct {
+	sequence int64 // number of the last header written; 0 if there is none
+	listPos  int64
+	listLen  int64 // in bytes
+	listCRC  int64
+}
+
 const (
-	manifestFile    = "kagami.manifest"
-	manifestMagic   = "KGMF"
-	manifestVersion = 1
-	manifestHeader  = 10
+	manifestName       = "partition.manifest"
+	manifestMagic      = "KGLM"
+	manifestHeaderSize = 512
+	manifestListStart  = 2 * manifestHeaderSize
 )
 
-// manifestLog summarizes one cleanly closed log, so that it can be reopened without reading its
-// files.
-type manifestLog struct {
-	topic     string
-	partition int32
-	dirName   string // name of the log's directory; empty if it is the usual "topic-partition"
-	topicID   messages.TopicID
-	createdAt int64
-	// sequence numbers the latest write to the log's state file, which stores offsets such as the log
-	// start offset and the recovery point.
-	sequence      uint64
-	start, end    int64
-	hasProducers  bool
-	epochs        []EpochEntry
-	segs          []manifestSegment
-	firstTS       int64 // max timestamp of the active segment's first batch
-	lastIndexedTS int64 // timestamp of the active segment's last time index entry
-	// cleanedTo, purgedTo and cleaningTo record how far compaction has progressed. See the fields of
-	// the same names in logState.
-	cleanedTo  int64
-	purgedTo   int64
-	cleaningTo int64
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+func (f *manifestFile) numbers(m *manifest) []*int64 {
+	return []*int64{
+		&f.sequence, &f.listPos, &f.listLen, &f.listCRC, &m.key.CreatedAt, &m.logStart, &m.recoveryPoint, &m.indexCheckpoint,
+		&m.cleanedTo, &m.purgedTo, &m.cleaningTo, (*int64)(&m.unfinished.kind), &m.unfinished.from, &m.unfinished.to,
+	}
 }
 
-type manifestSegment struct {
-	base, size, next, maxTS, maxTSOffset int64
-	txns                                 int64 // number of transaction index entries
+func (f *manifestFile) encodeHeaders(m *manifest) []byte {
+	b := append(append(make([]byte, 0, manifestListStart), manifestMagic...), m.key.TopicID[:]...)
+	for _, v := range f.numbers(m) {
+		b = binary.BigEndian.AppendUint64(b, uint64(*v))
+	}
+	b = m.active.appendTo(b)[:manifestHeaderSize-4]
+	b = binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
+	return append(b, b...)
 }
 
-func (l *manifestLog) encode() []byte {
-	var b []byte
-	str := func(s string) { b = append(binary.AppendUvarint(b, uint64(len(s))), s...) }
-	num := func(vs ...int64) {
-		for _, v := range vs {
-			b = binary.AppendVarint(b, v)
-		}
-	}
-	str(l.topic)
-	str(l.dirName)
-	b = append(b, l.topicID[:]...)
-	has := int64(0)
-	if l.hasProducers {
-		has = 1
-	}
-	num(int64(l.partition), l.createdAt, int64(l.sequence), l.start, l.end, has, l.firstTS, l.lastIndexedTS)
-	num(int64(len(l.epochs)))
-	for _, x := range l.epochs {
-		num(int64(x.Epoch), x.StartOffset)
-	}
-	num(int64(len(l.segs)))
-	for _, s := range l.segs {
-		num(s.base, s.size, s.next-s.base, s.maxTS, s.maxTSOffset-s.base, s.txns)
-	}
-	if l.cleanedTo != 0 || l.purgedTo != 0 || l.cleaningTo != 0 {
-		num(l.cleanedTo, l.purgedTo)
-	}
-	if l.cleaningTo != 0 {
-		num(l.cleaningTo)
+func encodeSegmentList(list []segmentRecord) (b []byte) {
+	for _, r := range list {
+		b = r.appendTo(b)
 	}
 	return b
 }
 
-type entryReader struct {
-	b   []byte
-	bad bool
-}
-
-func (r *entryReader) readVarint() int64 {
-	v, n := binary.Varint(r.b)
-	if n <= 0 {
-		r.bad, r.b = true, nil
-		return 0
-	}
-	r.b = r.b[n:]
-	return v
-}
-
-func (r *entryReader) readBytes(n uint64) []byte {
-	if n > uint64(len(r.b)) {
-		r.bad, r.b = true, nil
-		return nil
-	}
-	out := r.b[:n]
-	r.b = r.b[n:]
-	return out
-}
-
-func (r *entryReader) readString() string {
-	v, n := binary.Uvarint(r.b)
-	if n <= 0 {
-		r.bad, r.b = true, nil
-		return ""
-	}
-	r.b = r.b[n:]
-	return string(r.readBytes(v))
-}
-
-func decodeManifestLog(encoded []byte) (*manifestLog, error) {
-	r := entryReader{b: encoded}
-	e := &manifestLog{topic: r.readString(), dirName: r.readString()}
-	copy(e.topicID[:], r.readBytes(uint64(len(e.topicID))))
-	e.partition, e.createdAt, e.sequence = int32(r.readVarint()), r.readVarint(), uint64(r.readVarint())
-	e.start, e.end, e.hasProducers = r.readVarint(), r.readVarint(), r.readVarint() == 1
-	e.firstTS, e.lastIndexedTS = r.readVarint(), r.readVarint()
-	for n := r.readVarint(); n > 0 && !r.bad; n-- {
-		e.epochs = append(e.epochs, EpochEntry{int32(r.readVarint()), r.readVarint()})
-	}
-	for n := r.readVarint(); n > 0 && !r.bad; n-- {
-		s := manifestSegment{base: r.readVarint(), size: r.readVarint(), next: r.readVarint(), maxTS: r.readVarint(), maxTSOffset: r.readVarint(), txns: r.readVarint()}
-		s.next += s.base
-		s.maxTSOffset += s.base
-		e.segs = append(e.segs, s)
-	}
-	if len(r.b) > 0 {
-		e.cleanedTo, e.purgedTo = r.readVarint(), r.readVarint()
-	}
-	if len(r.b) > 0 {
-		e.cleaningTo = r.readVarint()
-	}
-	if r.bad || len(e.segs) == 0 {
-		return nil, &CorruptError{File: manifestFile, Pos: -1, Offset: -1, Reason: "malformed entry"}
-	}
-	return e, nil
-}
-
-func (l *manifestLog) latestEpoch() int32 { return (&epochCache{entries: l.epochs}).latest() }
-
-func (l *manifestLog) size() int64 {
-	n := int64(0)
-	for _, s := range l.segs {
-		n += s.size
-	}
-	return n
-}
-
-func (l *manifestLog) segments(dir string) []*segment {
-	segs := make([]*segment, len(l.segs))
-	for i, m := range l.segs {
-		s := newSegment(dir, m.base)
-		s.size, s.next, s.maxTS, s.maxTSOffset = m.size, m.next, m.maxTS, m.maxTSOffset
-		s.tsKnown, s.synced = true, true
-		s.txn.count = m.txns
-		segs[i] = s
-	}
-	a := segs[len(segs)-1]
-	a.firstTS, a.lastIndexedTS, a.synced = l.firstTS, l.lastIndexedTS, false
-	return segs
-}
-
-func (l *manifestLog) state(key messages.PartitionKey) logState {
-	st := newLogState(key, l.start)
-	st.sequence, st.recoveryPoint, st.indexCheckpoint = l.sequence, l.end, l.end
-	st.cleanedTo, st.purgedTo, st.cleaningTo = l.cleanedTo, l.purgedTo, l.cleaningTo
-	return st
-}
-
-// encodeManifestEntry returns the log's entry for the clean-shutdown manifest. The log must be
-// loaded and fully flushed. The caller holds writeMu and flushMu.
-func (l *segmentLog) encodeManifestEntry() ([]byte, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	e := manifestLog{
-		topic: l.info.TopicPartition.Topic, partition: l.info.TopicPartition.Partition,
-		topicID: l.info.Key.TopicID, createdAt: l.info.Key.CreatedAt, sequence: l.state.sequence,
-		start: l.start.Load(), end: l.end.Load(), hasProducers: len(l.producers.entries) > 0, epochs: l.epochs.entries,
-		cleanedTo: l.state.cleanedTo, purgedTo: l.state.purgedTo, cleaningTo: l.state.cleaningTo,
-	}
-	if f := filepath.Base(l.dir); f != l.info.TopicPartition.String() {
-		e.dirName = f
-	}
-	for _, s := range l.segs {
-		if err := s.loadStats(l.m.cache); err != nil {
-			return nil, err
-		}
-		e.segs = append(e.segs, manifestSegment{s.base, s.size, s.next, s.maxTS, s.maxTSOffset, s.txn.count})
-	}
-	a := l.activeSegment()
-	e.firstTS, e.lastIndexedTS = a.firstTS, a.lastIndexedTS
-	return e.encode(), nil
-}
-
-func encodeManifest(entries [][]byte) []byte {
-	b := append([]byte(manifestMagic), 0, manifestVersion)
-	b = binary.BigEndian.AppendUint32(b, uint32(len(entries)))
-	for _, l := range entries {
-		b = append(binary.AppendUvarint(b, uint64(len(l))), l...)
-	}
-	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
-}
-
-// decodeManifest returns the entries as slices of b. It returns nil if b is corrupt or has an
-// unknown version.
-func decodeManifest(b []byte) [][]byte {
+// decodeManifest decodes the header at position pos of a manifest file, and the list that it refers to.
+func decodeManifest(file []byte, pos int) (m manifest, f manifestFile, ok bool) {
 	be := binary.BigEndian
-	n := len(b) - 4
-	if n < manifestHeader || string(b[:4]) != manifestMagic || be.Uint16(b[4:]) != manifestVersion ||
-		crc32.Checksum(b[:n], castagnoli) != be.Uint32(b[n:]) {
-		return nil
+	if len(file) < pos+manifestHeaderSize {
+		return manifest{}, manifestFile{}, false
 	}
-	count := int(be.Uint32(b[6:]))
-	entries := make([][]byte, 0, count)
-	for b = b[manifestHeader:n]; len(b) > 0; {
-		size, k := binary.Uvarint(b)
-		if k <= 0 || size > uint64(len(b)-k) {
-			return nil
+	b, sum := file[pos:pos+manifestHeaderSize-4], be.Uint32(file[pos+manifestHeaderSize-4:])
+	if !bytes.HasPrefix(b, []byte(manifestMagic)) || crc32.Checksum(b, castagnoli) != sum {
+		return manifest{}, manifestFile{}, false
+	}
+	b = b[len(manifestMagic)+copy(m.key.TopicID[:], b[len(manifestMagic):]):]
+	for _, v := range f.numbers(&m) {
+		*v, b = int64(be.Uint64(b)), b[8:]
+	}
+	m.active = decodeSegmentRecord(b)
+	list := file[min(f.listPos, int64(len(file))):min(f.listPos+f.listLen, int64(len(file)))]
+	if int64(len(list)) != f.listLen || int64(crc32.Checksum(list, castagnoli)) != f.listCRC {
+		return manifest{}, manifestFile{}, false
+	}
+	for b := range slices.Chunk(list, segmentRecordSize) {
+		m.sealed = append(m.sealed, decodeSegmentRecord(b))
+	}
+	return m, f, true
+}
+
+// readManifest returns a CorruptError if the log's manifest is missing or unreadable.
+func readManifest(fsys FS, dir string) (manifest, manifestFile, error) {
+	name := filepath.Join(dir, manifestName)
+	b, err := fsys.ReadFile(name)
+	if err != nil && !isNotExist(err) {
+		return manifest{}, manifestFile{}, storageError("read", name, err)
+	}
+	m, f, ok := decodeManifest(b, 0)
+	if m2, f2, ok2 := decodeManifest(b, manifestHeaderSize); ok2 && (!ok || f2.sequence > f.sequence) {
+		return m2, f2, nil
+	}
+	if !ok {
+		return manifest{}, manifestFile{}, &CorruptError{File: name, Pos: -1, Offset: -1, Reason: "the list of the log's segments is missing or damaged"}
+	}
+	return m, f, nil
+}
+
+// write replaces the stored manifest, old, with m. A change to the list of sealed segments is always
+// synced. After a retriable error, the file still holds old.
+func (f *manifestFile) write(out File, old, m *manifest, sync bool) (synced bool, err error) {
+	next := *f
+	size, err := out.Size()
+	if err != nil {
+		return false, &retriableWriteError{err}
+	}
+	stored := old.sealed
+	if f.listLen == 0 || size < f.listPos+f.listLen { // the second means that the file was lost while the log was open
+		stored, next.listPos, next.listLen, next.listCRC = nil, manifestListStart, 0, 0
+	}
+	if !slices.Equal(stored, m.sealed) {
+		if err := next.storeList(out, stored, m.sealed); err != nil {
+			return false, err
 		}
-		entries = append(entries, b[k:k+int(size):k+int(size)])
-		b = b[k+int(size):]
+		sync = true // or a later list could overwrite the one that the header on disk still refers to
 	}
-	if len(entries) != count {
+	next.sequence++
+	if _, err := out.WriteAt(next.encodeHeaders(m), 0); err != nil {
+		return false, &retriableWriteError{err}
+	}
+	if *f = next; sync {
+		err = out.Sync()
+	}
+	return sync, err
+}
+
+// storeList makes list durable without overwriting stored, the list that f refers to, and then makes f
+// refer to list.
+func (f *manifestFile) storeList(out File, stored, list []segmentRecord) error {
+	b := encodeSegmentList(list)
+	end := f.listPos + f.listLen
+	f.listLen, f.listCRC = int64(len(b)), int64(crc32.Checksum(b, castagnoli))
+	switch removed := len(stored) - len(list); {
+	case removed > 0 && slices.Equal(list, stored[:len(list)]):
 		return nil
+	case removed > 0 && slices.Equal(list, stored[removed:]):
+		f.listPos = end - f.listLen
+		return nil
+	case manifestListStart+f.listLen <= f.listPos:
+		f.listPos = manifestListStart
+	default:
+		f.listPos = end
 	}
-	return entries
+	if _, err := out.WriteAt(b, f.listPos); err != nil {
+		return &retriableWriteError{err}
+	}
+	return out.Sync()
+}
+
+// save opens the manifest file in dir and calls write.
+func (f *manifestFile) save(fsys FS, dir string, old, m *manifest, sync bool) (synced bool, err error) {
+	name := filepath.Join(dir, manifestName)
+	out, err := fsys.OpenFile(name, true)
+	if err != nil {
+		return false, storageError("write", name, &retriableWriteError{err})
+	}
+	synced, err = f.write(out, old, m, sync)
+	if err = errors.Join(err, out.Close()); err != nil {
+		return false, storageError("write", name, err)
+	}
+	return synced, nil
 }

@@ -18,8 +18,6 @@ type logReader struct {
 	files    *logFiles
 	contents *logContents
 	hints    [hintSlots]atomic.Pointer[hint]
-	// compactedAtLoad is logState.compactedTo as of the load. Only loaded segments can lack a digest.
-	compactedAtLoad atomic.Int64
 }
 
 // hint caches the file position at which a read ended, so that a sequential consumer needs no

@@ -104,6 +104,6 @@ func (l *segmentLog) rebuildIndexes(s *segment, txn bool) error {
 	if err != nil {
 		return err
 	}
-	defer l.markInventoryStale()
+	defer l.markModified()
 	return l.reindex(s, &producers)
 }

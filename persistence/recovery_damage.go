@@ -9,6 +9,7 @@ import (
 	"math"
 	"path/filepath"
 	"slices"
+	"strconv"
 
 	"go.uber.org/zap"
 
@@ -17,12 +18,15 @@ import (
 )
 
 const (
-	// acceptLossFile is created by an operator in a log's directory. The next recovery then
-	// replaces damaged batches with empty ones, and deletes the file.
+	// acceptLossFile is created by an operator in a log's directory. The next recovery then rebuilds
+	// a lost manifest, replaces damaged batches with empty ones, and deletes the file.
 	acceptLossFile = "accept-data-loss"
 	// preservedDir holds the segments removed from a damaged log until their records have been copied
 	// from a peer.
 	preservedDir = "damaged"
+	// unlistedDir holds segments that were found in a log's directory but are not part of the log. Only the
+	// operator deletes them.
+	unlistedDir = "unlisted"
 )
 
 // remedy tells the operator how to resolve damage to this log.
@@ -37,104 +41,127 @@ func (r *logReader) remedy() string {
 	return accept
 }
 
-func (l *segmentLog) lossAccepted() bool {
-	return l.info.TopicPartition.Topic != messages.ClusterMetadataTopic && l.m.exists(filepath.Join(l.dir, acceptLossFile))
+// replaceLostManifest decides what a log consists of whose manifest is missing or damaged. Its segment
+// files cannot tell, because a lost one looks like an expired one or like a compaction gap.
+func (r *recovery) replaceLostManifest() error {
+	r.files.scrub.found.Add(1)
+	switch {
+	case r.found.adopted:
+		r.files.logger().Warn("rebuilding a lost manifest from the segment files", zap.Error(r.found.lost))
+		return r.inspectAdoptedSegments()
+	case r.log.cfg.Replicated && r.log.end.Load() == 0: // no caller has seen the batches
+		r.files.logger().Error("the log's manifest is lost; the log will be copied from another replica", zap.Error(r.found.lost))
+		r.set.manifest = newManifest(r.set.key, 0)
+		r.set.unfinished.kind = cleanupRestart
+		return r.files.preserve(r.found.bases())
+	case r.log.cfg.Replicated:
+		return fmt.Errorf("%w; restart the node to copy the log from another replica", r.found.lost)
+	default:
+		return fmt.Errorf("%w, so lost segments cannot be detected; stop the node, and then either restore the whole directory from a backup, or create the file %s to continue with the intact records of the segments that are there",
+			r.found.lost, filepath.Join(r.files.dir, acceptLossFile))
+	}
 }
 
-// addMissingSegments reads the inventory, which lists the segments that must exist, and creates an
-// empty file for each lost segment. Reads of a lost segment's offsets then fail instead of skipping
-// them.
-func (r *recovery) addMissingSegments() (err error) {
-	if r.records, err = readInventory(r.l.m.fs, r.l.dir, r.state); err != nil {
-		return err
-	}
-	var missing []int64
-	for base := range r.records {
-		if _, ok := slices.BinarySearch(r.bases, base); !ok {
-			missing = append(missing, base)
-		}
-	}
-	all, start := slices.Concat(r.bases, missing), r.state.logStart
-	if len(all) > 0 && slices.Min(all) > start && slices.Min(all) <= r.state.recoveryPoint {
-		// No known segment contains the log start offset, so the first segment has been lost.
-		missing = append(missing, start)
-	}
-	for _, base := range missing {
-		if err := r.l.m.createFile(filepath.Join(r.l.dir, segmentName(base, logSuffix)), nil); err != nil {
+// inspectAdoptedSegments recovers from the batch headers what else a lost manifest said: how far the last
+// segment reaches, and whether the log may have been compacted.
+func (r *recovery) inspectAdoptedSegments() error {
+	m := &r.set.manifest
+	for _, rec := range m.segments() {
+		s, records := newEmptySegment(r.files.dir, rec.base), int64(0)
+		st, _ := r.files.fs.Stat(s.log.path()) // ignore the error: the scan reports it
+		err := r.files.scanFile(s.log, 0, st.Size, false, func(h batch.Header, _ int64, _ *scanner) error {
+			if h.BaseOffset < s.next {
+				return errStopScan
+			}
+			s.size, s.next, records = s.size+int64(h.Size()), h.LastOffset()+1, records+int64(h.Records)
+			return nil
+		})
+		if r.files.dropFiles(s); err != nil && !isDamage(err) {
 			return err
 		}
-		r.bases, r.dirDirty = append(r.bases, base), true
+		if rec.base == m.active.base && rec.size == 0 {
+			m.active, m.recoveryPoint = segmentRecord{base: s.base, size: s.size, next: s.next}, s.next
+		} else if rec.base < m.active.base && records < rec.next-rec.base {
+			m.cleaningTo, m.purgedTo = m.active.base, m.active.base
+		}
 	}
-	slices.Sort(r.bases)
 	return nil
 }
 
-// inferState derives the log start and the recovery point of a log that has lost its state file. It
-// uses the epoch checkpoint and the inventory, because the simple defaults would lose data.
-//
-// If the log started at its first surviving segment, a lost segment would look expired, and a
-// leader would make its followers delete their copies too. If the recovery point were 0, any damage
-// would look like an interrupted write, and recovery would delete all later segments.
-func (r *recovery) inferState() error {
-	l, st, first := r.l, &r.state, r.bases[0]
-	st.logStart, st.recoveryPoint, st.active = first, first, segmentRecord{base: r.bases[len(r.bases)-1]}
-	b, _ := l.m.fs.ReadFile(filepath.Join(l.dir, epochFile)) // ignore the error: this file may be lost too
-	if epochs, _ := decodeEpochs(epochFile, b); len(epochs) > 0 {
-		st.logStart = min(first, epochs[0].StartOffset)
-	} else if l.config().Replicated {
-		// The log start offset is unknown, so assume 0. At worst, the log then appears to lack its
-		// first records and is needlessly copied from another replica.
-		st.logStart = 0
+// replaceMissingSegment creates an empty file for a listed segment that is missing, so that it can be
+// repaired. The segment's record still reveals the loss of flushed batches. If nothing was flushed, it
+// would not, so a log that has no other replica fails to open instead.
+func (r *recovery) replaceMissingSegment(rec segmentRecord) error {
+	name := r.files.path(rec.base, logSuffix)
+	if rec.size == 0 && !r.set.isComplete(rec) && !r.found.neverFlushed() && !r.found.has(acceptLossFile) {
+		err := &CorruptError{File: name, Pos: -1, Offset: rec.base, Reason: "the file is missing"}
+		if !r.log.cfg.Replicated {
+			return fmt.Errorf("%w; %s", err, r.reader.remedy())
+		}
+		r.files.scrub.found.Add(1)
+		r.files.logger().Error("the end of the log is damaged; it will be copied from another replica", zap.Error(err))
 	}
-	flushed, err := readInventory(l.m.fs, l.dir, *st)
-	for _, rec := range flushed {
-		st.recoveryPoint = max(st.recoveryPoint, rec.next)
-	}
-	return err
+	r.changed = true
+	return createFile(r.files.fs, name, nil)
 }
 
-// applyRecord sets an inactive segment's size, checksums and timestamps to the values that were
-// stored when it was flushed. It marks the segment for repair if the file is shorter than the
-// stored size.
-func (r *recovery) applyRecord(s *segment) {
-	rec, ok := r.records[s.base]
-	if !ok || s.base == r.state.active.base {
-		return
+// preserveReplacedIfDamaged verifies the compacted segment of an unfinished swap. If it is damaged, the
+// segments that it replaces may be the only intact copy of its records, so they are kept in preservedDir.
+func (r *recovery) preserveReplacedIfDamaged() error {
+	swap := r.set.unfinished
+	s := r.set.find(swap.from).segment(r.files.dir)
+	if exists(r.files.fs, s.log.path()+cleanedSuffix) {
+		s.log.suffix += cleanedSuffix
 	}
-	if s.size < rec.size {
-		_ = r.l.reportDamage(s, r.l.version, &CorruptError{File: s.log.path(), Pos: s.size, Offset: -1, Reason: fmt.Sprintf("the file is missing or shorter than %d bytes", rec.size)})
+	defer r.files.dropFiles(s)
+	if err := r.log.statIndexes(s); err != nil {
+		return err
 	}
-	s.size, s.digest = rec.size, rec.digest
-	s.tsKnown, s.maxTS, s.maxTSOffset = rec.tsKnown, rec.maxTS, rec.maxTSOffset
+	if err := r.reader.verifySegment(s.view(r.files.cache), func(int) error { return nil }); !isDamage(err) {
+		return err
+	}
+	return r.files.preserve(slices.DeleteFunc(r.found.bases(), func(base int64) bool { return base < swap.from || base >= swap.to }))
 }
 
-// resumeDigest sets a segment's digest (content checksum) to the one stored at the last flush. It
-// does so only if the digest is unknown and replay has reached exactly the size that the segment
-// had at that flush.
-func (r *recovery) resumeDigest(s *segment) {
-	if rec := r.records[s.base]; !s.digest.known && rec.size == s.size {
-		s.digest = rec.digest
+// setAside moves a segment that the manifest does not list to unlistedDir, with its indexes. An empty one
+// is deleted, because a roll creates the file before it lists it.
+func (r *recovery) setAside(base int64) error {
+	d, name := r.files, segmentName(base, logSuffix)
+	if st, err := d.fs.Stat(d.path(base, logSuffix)); err == nil && st.Size == 0 {
+		return d.remove(name)
 	}
+	dir := filepath.Join(d.dir, unlistedDir)
+	for n := 2; exists(d.fs, filepath.Join(dir, name)); n++ {
+		dir = filepath.Join(d.dir, unlistedDir, strconv.Itoa(n))
+	}
+	err := cmp.Or(d.fs.MkdirAll(dir), d.fs.SyncDir(filepath.Dir(dir)))
+	for _, suffix := range []string{indexSuffix, timeSuffix, txnSuffix, logSuffix} {
+		if err == nil && r.found.has(segmentName(base, suffix)) {
+			err = d.fs.Rename(d.path(base, suffix), filepath.Join(dir, segmentName(base, suffix)))
+		}
+	}
+	if err = cmp.Or(err, d.fs.SyncDir(dir), d.fs.SyncDir(d.dir)); err != nil {
+		return storageError("set aside", d.path(base, logSuffix), err)
+	}
+	d.scrub.found.Add(1)
+	d.logger().Error("set aside a segment that the log's manifest does not list; its records are not served", zap.String("file", filepath.Join(dir, name)))
+	return nil
 }
 
 // flushedViews returns a view of the flushed part of each segment, starting with the segment that
 // holds offset.
 func (r *recovery) flushedViews(offset int64) (views []segView, err error) {
-	l := r.l
-	b, _ := l.m.fs.ReadFile(filepath.Join(l.dir, epochFile))
+	b, _ := r.files.fs.ReadFile(filepath.Join(r.files.dir, epochFile))
 	// Ignore errors in the leader epoch file. The segment checksums reveal damage even without it.
 	epochs, _ := decodeEpochs(epochFile, b)
-	for _, s := range l.segs[segmentIndexFor(l.segs, offset):] {
-		if err := l.statIndexes(s); err != nil {
+	for _, s := range r.log.segs[segmentIndexFor(r.log.segs, offset):] {
+		if err := r.log.statIndexes(s); err != nil {
 			return nil, err
 		}
-		v := l.viewLocked(s)
+		v := r.log.viewLocked(s)
 		v.epochs = epochCache{entries: epochs}
-		if rec, ok := r.records[s.base]; ok {
-			v.size, v.next, v.digest = rec.size, rec.next, rec.digest
-		} else if s == l.activeSegment() || s.next > r.state.recoveryPoint {
-			break
-		}
+		rec := r.set.find(s.base)
+		v.size, v.next, v.digest = rec.size, rec.next, rec.digest
 		views = append(views, v)
 	}
 	return views, nil
@@ -147,8 +174,7 @@ func (r *recovery) flushedViews(offset int64) (views []segView, err error) {
 // to open. If the operator has created acceptLossFile, damaged batches are replaced with empty ones
 // instead. retry means that files have changed and recovery must start again.
 func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error) {
-	l := r.l
-	if l.lossAccepted() {
+	if r.found.has(acceptLossFile) && exists(r.files.fs, filepath.Join(r.files.dir, acceptLossFile)) {
 		return true, r.skipDamagedBatches()
 	}
 	views, err := r.flushedViews(from)
@@ -156,29 +182,29 @@ func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error)
 		if i > 0 || at.badIndex {
 			at = boundary{next: v.base}
 		}
-		_, found := l.verifyBatches(v, at, v.size)
+		_, found := r.reader.verifyBatches(v, at, v.size)
 		if found != nil || !v.dense() && (at.pos < v.size || at.next < v.next) {
-			err = l.verifyHeaders(v)
+			err = r.reader.verifyHeaders(v)
 		}
 		if v.seg.size < v.size {
-			err = v.corrupt(v.seg.size, -1, fmt.Sprintf("the file is missing or shorter than %d bytes", v.size))
+			err = tooShort(v.log.path(), v.seg.size, v.size)
 		}
 		// Reset the flag that says that this segment's leader epochs differ from the epoch checkpoint
 		// file. During recovery, that file may itself be wrong.
 		v.seg.irregularEpochs.Store(false)
 		switch {
 		case err == nil:
-			_ = l.reportDamage(v.seg, v.version, found)
+			_ = r.reader.reportDamage(v.seg, v.version, found)
 		case !isDamage(err):
 			return false, err
-		case l.cfg.Replicated && l.End() == 0 && !r.renew:
+		case r.log.cfg.Replicated && r.log.end.Load() == 0 && !r.renew:
 			// Truncate the damaged batches, so that they are copied again from another replica. This is
 			// safe only while the log is being opened (End is still 0), when no caller has seen them.
-			l.m.scrub.found.Add(1)
-			l.logger().Error("the end of the log is damaged; it will be copied from another replica", zap.Error(err))
+			r.files.scrub.found.Add(1)
+			r.files.logger().Error("the end of the log is damaged; it will be copied from another replica", zap.Error(err))
 			return true, r.truncateAtDamage(v)
 		default:
-			return false, fmt.Errorf("%w; %s", err, l.remedy())
+			return false, fmt.Errorf("%w; %s", err, r.reader.remedy())
 		}
 	}
 	return false, err
@@ -189,67 +215,83 @@ func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error)
 // epochs in the batches.
 func (r *recovery) hasDamagedHeaders() bool {
 	views, _ := r.flushedViews(0)
-	return slices.ContainsFunc(views, func(v segView) bool { return isDamage(r.l.reportDamage(v.seg, v.version, r.l.verifyHeaders(v))) })
+	return slices.ContainsFunc(views, func(v segView) bool {
+		return isDamage(r.reader.reportDamage(v.seg, v.version, r.reader.verifyHeaders(v)))
+	})
 }
 
-// truncateAtDamage truncates the log after the intact prefix of segment v, and records that in the
-// state file. It first keeps hard links to v and all later segments in preservedDir.
+// truncateAtDamage truncates the log after the intact prefix of segment v. It first keeps hard links to
+// v and all later segments in preservedDir.
 func (r *recovery) truncateAtDamage(v segView) error {
-	l, st, valid := r.l, &r.state, boundary{next: v.base}
-	if err := l.preserve(l.segs[segmentIndexFor(l.segs, v.base):]); err != nil {
+	var bases []int64
+	for _, rec := range r.set.segments()[r.set.countBelow(v.base):] {
+		bases = append(bases, rec.base)
+	}
+	if err := r.files.preserve(bases); err != nil {
 		return err
 	}
+	valid := boundary{next: v.base}
 	if v.dense() {
-		valid, _ = l.verifyBatches(v, valid, v.size)
+		valid, _ = r.reader.verifyBatches(v, valid, v.size)
 	}
-	if err := cmp.Or(l.copyPrefix(v.seg, valid.pos), l.syncDir()); err != nil {
+	// Copy the prefix, because shortening the file would shorten the preserved one too.
+	err := r.log.copyPrefix(v.seg, valid.pos)
+	if err = cmp.Or(err, r.files.syncDir()); err == nil {
+		err = r.set.truncate(segmentRecord{base: v.base, size: valid.pos, next: valid.next}, v.base)
+	}
+	if err != nil {
 		return err
 	}
-	st.active = segmentRecord{base: v.base, size: valid.pos, next: valid.next}
-	st.truncateTo, st.recoveryPoint = valid.next, valid.next
-	st.logStart, st.indexCheckpoint = min(st.logStart, valid.next), min(st.indexCheckpoint, v.base)
-	return writeState(l.m.fs, l.dir, st, true)
+	return r.set.finishEdit()
 }
 
 // skipDamagedBatches replaces the damaged batches of all segments with empty ones. Their offsets
-// stay in use, so that new records cannot be confused with the lost ones.
+// stay in use, so that new records cannot be confused with the lost ones. The metadata log is left as it
+// is, because its records depend on each other.
 func (r *recovery) skipDamagedBatches() error {
-	l := r.l
 	views, err := r.flushedViews(0)
 	if err != nil {
 		return err
 	}
-	for _, v := range views {
-		if err = l.verifySegment(v, func(int) error { return nil }); isDamage(err) {
-			err = r.salvage(v)
+	records, checkpoint := slices.Clone(r.set.segments()), r.set.indexCheckpoint
+	for i, v := range views {
+		if r.files.info.TopicPartition.Topic == messages.ClusterMetadataTopic {
+			break
+		}
+		if err = r.reader.verifySegment(v, func(int) error { return nil }); isDamage(err) {
+			records[i], err = r.salvage(v)
+			checkpoint = min(checkpoint, v.base)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	if err := l.writeInventory(l.segs[:segmentIndexFor(l.segs, r.state.active.base)]); err != nil {
+	if err = r.files.syncDir(); err == nil {
+		err = r.set.commit(func(m *manifest) {
+			m.setSegments(records)
+			m.indexCheckpoint = checkpoint
+		})
+	}
+	if err != nil {
 		return err
 	}
-	if err := writeState(l.m.fs, l.dir, &r.state, true); err != nil {
-		return err
-	}
-	return cmp.Or(r.remove(acceptLossFile), l.syncDir())
+	return cmp.Or(r.files.remove(acceptLossFile), r.files.syncDir())
 }
 
 // salvage rewrites a damaged segment. It keeps the valid batches and fills all other offsets with
-// empty batches.
-func (r *recovery) salvage(v segView) error {
-	l, name := r.l, v.log.path()
-	in, err := l.m.cache.acquire(v.log, false)
+// empty batches. It returns the new record.
+func (r *recovery) salvage(v segView) (segmentRecord, error) {
+	name := v.log.path()
+	in, err := r.files.cache.acquire(v.log, false)
 	if err != nil {
-		return storageError("open", name, err)
+		return segmentRecord{}, storageError("open", name, err)
 	}
-	defer l.m.cache.release(v.log, false)
-	out, err := l.m.fs.OpenFile(name+truncateSuffix, true)
+	defer r.files.cache.release(v.log, false)
+	out, err := r.files.fs.OpenFile(name+truncateSuffix, true)
 	if err != nil {
-		return storageError("create", name+truncateSuffix, err)
+		return segmentRecord{}, storageError("create", name+truncateSuffix, err)
 	}
-	w, fresh := bufio.NewWriter(io.NewOffsetWriter(out, 0)), newEmptySegment(l.dir, v.base)
+	w, fresh := bufio.NewWriter(io.NewOffsetWriter(out, 0)), newEmptySegment(r.files.dir, v.base)
 	write := func(b []byte) {
 		h, _ := batch.ParseHeader(b)
 		fresh.trackBatch(h, math.MaxInt)
@@ -257,15 +299,15 @@ func (r *recovery) salvage(v segView) error {
 	}
 	fillTo := func(end int64) {
 		if fresh.next < end {
-			l.logger().Warn("skipping damaged offsets because the operator accepted their loss", zap.Int64("first_offset", fresh.next), zap.Int64("last_offset", end-1))
+			r.files.logger().Warn("skipping damaged offsets because the operator accepted their loss", zap.Int64("first_offset", fresh.next), zap.Int64("last_offset", end-1))
 			write(batch.Filler(fresh.next, end-1, v.epochs.forOffset(fresh.next), noTimestamp))
 		}
 	}
 	// trusted says whether the base offsets, which the CRC does not cover, can be relied on. It is
 	// false if the segment has offset gaps and its batch headers fail verification. No flushed batch
 	// is kept in that case.
-	next, trusted := v.base, v.dense() || !v.digest.known || l.verifyHeaders(v) == nil
-	err = l.scanFile(v.log, 0, v.size, false, func(h batch.Header, pos int64, sc *scanner) error {
+	next, trusted := v.base, v.dense() || !v.digest.known || r.reader.verifyHeaders(v) == nil
+	err = r.files.scanFile(v.log, 0, v.size, false, func(h batch.Header, pos int64, sc *scanner) error {
 		b, err := sc.readBatch(pos, h.Size())
 		if !trusted || v.checkOffsets(h, boundary{next: next}) != nil {
 			return ErrCorrupt
@@ -281,24 +323,10 @@ func (r *recovery) salvage(v segView) error {
 		_, err = io.Copy(w, io.NewSectionReader(in, v.size, max(v.seg.size-v.size, 0))) // copy the unflushed batches unchanged
 	}
 	if err = errors.Join(err, w.Flush(), out.Sync(), out.Close()); err == nil {
-		err = l.m.fs.Rename(name+truncateSuffix, name)
+		err = r.files.fs.Rename(name+truncateSuffix, name)
 	}
 	if err != nil {
-		return storageError("rewrite", name, err)
+		return segmentRecord{}, storageError("rewrite", name, err)
 	}
-	l.segs[segmentIndexFor(l.segs, v.base)] = fresh
-	l.dropFiles(v.seg)
-	if r.state.indexCheckpoint = min(r.state.indexCheckpoint, v.base); v.base == r.state.active.base {
-		r.state.active = fresh.record()
-	}
-	return nil
-}
-
-// dropFiles closes the files of segments as soon as no reader uses them.
-func (d *logFiles) dropFiles(segs ...*segment) {
-	for _, s := range segs {
-		for _, cf := range s.files() {
-			d.cache.drop(cf)
-		}
-	}
+	return fresh.record(), nil
 }

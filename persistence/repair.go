@@ -38,7 +38,7 @@ func (m *Manager) Repair(tp messages.TopicPartition, source BatchSource) error {
 // DiscardPreserved deletes the segments of a damaged log that recovery or Preserve kept as a
 // backup.
 func (m *Manager) DiscardPreserved(tp messages.TopicPartition) error {
-	if dir := filepath.Join(m.dir, logDirName(tp), preservedDir); m.exists(dir) {
+	if dir := filepath.Join(m.dir, logDirName(tp), preservedDir); exists(m.fs, dir) {
 		return m.fs.RemoveAll(dir)
 	}
 	return nil
@@ -52,7 +52,11 @@ func (m *Manager) Preserve(tp messages.TopicPartition) error {
 	if l == nil {
 		return ErrClosed
 	}
-	return l.preserve(l.segments())
+	var bases []int64
+	for _, s := range l.segments() {
+		bases = append(bases, s.base)
+	}
+	return l.preserve(bases)
 }
 
 // patch collects the replacements for a segment's damaged batches in a sparse temporary file.

@@ -25,7 +25,7 @@ func (l *segmentLog) ApplyRetention(ctx context.Context, p RetentionPolicy) (int
 	}
 	if start > segs[len(segs)-1].base { // the active segment has expired too, so roll it first
 		l.flushMu.Lock()
-		err := l.rollLocked()
+		err := l.rollLocked(l.End())
 		l.flushMu.Unlock()
 		if err != nil {
 			return 0, err
@@ -67,13 +67,13 @@ type segmentSummary struct {
 
 // planRetentionLogStart returns the log start offset that would result from deleting the segments
 // that exceed the policy's time or size limit.
-func (l *segmentLog) planRetentionLogStart(ctx context.Context, segs []*segment, p RetentionPolicy) (int64, error) {
+func (c *logContents) planRetentionLogStart(ctx context.Context, segs []*segment, p RetentionPolicy) (int64, error) {
 	list := make([]segmentSummary, 0, len(segs))
 	for i, s := range segs {
 		if err := context.Cause(ctx); err != nil {
 			return 0, err
 		}
-		v, err := l.view(s)
+		v, err := c.view(s)
 		if err != nil {
 			return 0, err
 		}
@@ -82,14 +82,14 @@ func (l *segmentLog) planRetentionLogStart(ctx context.Context, segs []*segment,
 			sum.next = segs[i+1].base
 		}
 		if sum.maxTS < 0 {
-			sum.maxTS = l.segmentModTime(v)
+			sum.maxTS = c.segmentModTime(v)
 		}
 		list = append(list, sum)
 		if p.Bytes < 0 && sum.size > 0 && sum.maxTS >= p.NowMillis-p.Millis {
 			break // this segment has not expired and there is no size limit, so no later segment can be deleted
 		}
 	}
-	return logStartAfterRetention(list, l.LogStart(), l.End(), p), nil
+	return logStartAfterRetention(list, c.start.Load(), c.end.Load(), p), nil
 }
 
 // logStartAfterRetention returns the log start offset that remains after retention has deleted the
@@ -119,35 +119,12 @@ func logStartAfterRetention(segs []segmentSummary, start, end int64, p Retention
 
 // segmentModTime returns the segment's modification time, or -1 if it is unknown. As in Kafka,
 // retention uses it for records without timestamps.
-func (l *segmentLog) segmentModTime(v segView) int64 {
-	st, err := l.m.fs.Stat(v.log.path())
+func (c *logContents) segmentModTime(v segView) int64 {
+	st, err := c.files.fs.Stat(v.log.path())
 	if err != nil || st.ModMillis <= 0 {
 		return -1
 	}
 	return st.ModMillis
-}
-
-// rollLocked starts an empty active segment at the log end, if the active one
-// isn't empty. The caller holds writeMu and flushMu.
-func (l *segmentLog) rollLocked() error {
-	end := l.End()
-	if l.activeSegment().size == 0 || l.staged != nil {
-		return nil
-	}
-	seg := newEmptySegment(l.dir, end)
-	if err := l.createSegmentFile(seg); err != nil {
-		return err
-	}
-	l.mu.Lock()
-	l.activeSegment().indexMaxTimestamp()
-	l.segs = append(slices.Clip(l.segs), seg)
-	l.dirDirty = true
-	snap := l.producers.encode()
-	l.mu.Unlock()
-	if err := writeFileAtomic(l.m.fs, l.snapshotName(end), snap, false); err != nil {
-		return l.failUnlessRetriable(storageError("write", l.snapshotName(end), err))
-	}
-	return nil
 }
 
 func (l *segmentLog) Roll() error {
@@ -158,7 +135,7 @@ func (l *segmentLog) Roll() error {
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	return l.rollLocked()
+	return l.rollLocked(l.End())
 }
 
 // emptiedSegmentBytesMin is the size from which RaiseLogStart replaces an active segment whose records
@@ -183,7 +160,7 @@ func (l *segmentLog) RaiseLogStart(offset int64) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	if offset == l.End() && l.activeSegment().size >= emptiedSegmentBytesMin {
-		if err := l.rollLocked(); err != nil {
+		if err := l.rollLocked(l.End()); err != nil {
 			return err
 		}
 	}
@@ -191,25 +168,23 @@ func (l *segmentLog) RaiseLogStart(offset int64) error {
 	return err
 }
 
-func (l *segmentLog) raiseLogStartLocked(offset int64) (int, error) {
-	n := 0
-	for n < len(l.segs)-1 && l.segs[n+1].base <= offset {
-		n++
-	}
-	if n > 0 {
+// raiseLogStartLocked returns the number of deleted segments. It changes the manifest before anything
+// else, so that a full disk leaves the log unchanged.
+func (l *segmentLog) raiseLogStartLocked(offset int64) (n int, err error) {
+	if n = segmentIndexFor(l.segs, offset); n > 0 {
 		// Epochs and producer state must be durable before the batches they derive from are
 		// deleted.
 		if err := l.flushLocked(flushAll, nil); err != nil {
 			return 0, err
 		}
-		if err := l.ensureDurableSnapshot(l.segs[n].base); err != nil {
-			return 0, l.failUnlessRetriable(err)
+		if err = l.ensureDurableSnapshot(l.segs[n].base); err == nil {
+			err = l.set.retireBelow(offset, l.segs[n].base)
 		}
+	} else {
+		err = l.set.raiseLogStart(offset)
 	}
-	// Persist the new log start offset before changing anything else, so that a full disk leaves the
-	// log unchanged.
-	if err := l.trySaveLogStart(offset, n > 0); err != nil {
-		return 0, err
+	if err != nil {
+		return 0, l.failUnlessRetriable(err)
 	}
 	l.mu.Lock()
 	if n > 0 {
@@ -223,15 +198,9 @@ func (l *segmentLog) raiseLogStartLocked(offset int64) (int, error) {
 	l.epochsDirty = l.epochs.truncateStart(offset) || l.epochsDirty
 	l.updateTotals()
 	l.mu.Unlock()
-	l.startUnsynced = n == 0
 	l.m.markDirty(l)
-	if n == 0 {
-		return 0, nil
-	}
-	if err := l.removeSegments(gone); err != nil {
-		return 0, l.markFailed(err)
-	}
-	if err := l.removeSnapshots(func(off int64) bool { return off < l.segs[0].base }); err != nil {
+	l.dropFiles(gone...)
+	if err := l.set.finishEdit(); err != nil && !isRetriableWrite(err) { // the next edit retries
 		return 0, l.markFailed(err)
 	}
 	return n, nil

@@ -22,20 +22,13 @@ type OfflineLog struct {
 	Dir      string
 	LogStart int64
 	Flushed  int64 // the recovery point: the log was synced to disk at least up to this offset
-	// HasState is true if the file that stores the log start offset and the recovery point is intact.
-	// Otherwise LogStart is the base offset of the first surviving segment.
-	HasState bool
+	// HasManifest is false if the log's manifest is lost. LogStart may then be only the base offset of the
+	// first surviving segment.
+	HasManifest bool
+	Unlisted    []string // names of the segment files that are not part of the log, and that Scan ignores
 
-	limit     int64 // offset of a truncation that a crash interrupted, or MaxInt64 if none
-	compacted int64 // see logState.compactedTo
-	segments  []offlineSegment
-	tails     []FileInfo // files with saved copies of the log's last batches (see Tails), newest first
-	inventory map[int64]segmentRecord
-}
-
-type offlineSegment struct {
-	name string
-	base int64
+	layout *layout
+	tails  []FileInfo // files with saved copies of the log's last batches (see Tails), newest first
 }
 
 // CheckStopped returns ErrLocked if a node is using the data directory.
@@ -55,6 +48,13 @@ func CheckStopped(dir string) error {
 // ListOfflineLogs returns the logs in a data directory. The error names those that are unreadable.
 func ListOfflineLogs(dir string) ([]*OfflineLog, error) {
 	entries, err := os.ReadDir(dir)
+	b, _ := os.ReadFile(filepath.Join(dir, cleanShutdownFile)) // ignore the error: the file is only a cache
+	clean := map[messages.TopicPartition]*logSummary{}
+	for _, encoded := range decodeSummaries(b) {
+		if s := decodeSummary(encoded); s != nil {
+			clean[s.TopicPartition] = s
+		}
+	}
 	var logs []*OfflineLog
 	for _, e := range entries {
 		tp, shortened, ok := parseLogDirName(e.Name())
@@ -62,8 +62,8 @@ func ListOfflineLogs(dir string) ([]*OfflineLog, error) {
 			continue
 		}
 		info, failed := readInfo(OSFS{}, dir, tp, shortened)
-		l := &OfflineLog{Info: info, Dir: filepath.Join(dir, e.Name()), limit: math.MaxInt64}
-		if failed = cmp.Or(failed, l.listFiles(), l.readOffsets()); failed == nil {
+		l := &OfflineLog{Info: info, Dir: filepath.Join(dir, e.Name())}
+		if failed = cmp.Or(failed, l.read(clean[info.TopicPartition])); failed == nil {
 			logs = append(logs, l)
 		}
 		err = errors.Join(err, failed)
@@ -71,44 +71,23 @@ func ListOfflineLogs(dir string) ([]*OfflineLog, error) {
 	return logs, err
 }
 
-func (l *OfflineLog) listFiles() error {
-	// The entries are sorted by name, so a compacted segment that was not yet renamed into place (a
-	// .swap file) precedes the segments that it replaces.
-	entries, err := os.ReadDir(l.Dir)
-	var replacedTo int64
-	for _, e := range entries {
-		if base, next, ok := parseSwapName(e.Name()); ok {
-			l.segments, replacedTo = append(l.segments, offlineSegment{e.Name(), base}), next
-		} else if base, ok := parseSegmentName(e.Name(), logSuffix); ok && base >= replacedTo {
-			l.segments = append(l.segments, offlineSegment{e.Name(), base})
-		} else if strings.HasSuffix(e.Name(), TailSuffix) {
-			info, failed := OSFS{}.Stat(filepath.Join(l.Dir, e.Name()))
+func (l *OfflineLog) read(clean *logSummary) (err error) {
+	if l.layout, err = readLayout(OSFS{}, l.Dir, l.Key, clean); err != nil {
+		return err
+	}
+	l.LogStart, l.Flushed, l.HasManifest = l.layout.logStart, l.layout.recoveryPoint, l.layout.lost == nil
+	for _, base := range l.layout.unlisted() {
+		if st, err := os.Stat(filepath.Join(l.Dir, segmentName(base, logSuffix))); err == nil && st.Size() > 0 {
+			l.Unlisted = append(l.Unlisted, st.Name())
+		}
+	}
+	for _, name := range l.layout.names {
+		if strings.HasSuffix(name, TailSuffix) && l.layout.unfinished.kind != cleanupRestart {
+			info, failed := OSFS{}.Stat(filepath.Join(l.Dir, name))
 			l.tails, err = append(l.tails, info), errors.Join(err, failed)
 		}
 	}
 	slices.SortFunc(l.tails, func(a, b FileInfo) int { return cmp.Compare(b.ModMillis, a.ModMillis) })
-	return err
-}
-
-func (l *OfflineLog) readOffsets() error {
-	state, ok, err := readState(OSFS{}, l.Dir)
-	l.HasState, l.compacted = ok, state.compactedTo()
-	switch {
-	case !ok && len(l.segments) > 0:
-		l.LogStart = l.segments[0].base
-		state.logStart, state.active = l.LogStart, segmentRecord{base: l.segments[len(l.segments)-1].base}
-		l.inventory, _ = readInventory(OSFS{}, l.Dir, state) // ignore the error, as below
-	case !ok:
-	case state.restartAt >= 0:
-		l.LogStart, l.segments, l.tails = state.restartAt, nil, nil
-	case state.truncateTo >= 0:
-		l.LogStart, l.limit = state.logStart, state.truncateTo
-	default:
-		l.LogStart, l.Flushed = state.logStart, state.recoveryPoint
-		// Ignore the error. The inventory only lists the segments' sizes and checksums, and the batches
-		// can be read without it.
-		l.inventory, _ = readInventory(OSFS{}, l.Dir, state)
-	}
 	return err
 }
 
@@ -127,7 +106,7 @@ func (l *OfflineLog) Scan(from int64, visit func(batch.Header, []byte) bool) err
 			i = -1
 		}
 	}
-	if err == nil && !s.stopped && s.end < l.Flushed {
+	if err == nil && !s.stopped && max(s.end, s.covered) < l.Flushed {
 		err = &CorruptError{File: l.Dir, Pos: -1, Offset: s.end, Reason: "the end of the log is missing"}
 	}
 	return err
@@ -136,6 +115,7 @@ func (l *OfflineLog) Scan(from int64, visit func(batch.Header, []byte) bool) err
 type offlineScan struct {
 	log       *OfflineLog
 	from, end int64
+	covered   int64        // end offset of the last complete segment, which compaction can leave above end
 	last      batch.Header // header of the last visited batch
 	visit     func(batch.Header, []byte) bool
 	stopped   bool // visit returned false
@@ -143,55 +123,56 @@ type offlineScan struct {
 }
 
 func (s *offlineScan) readSegments() error {
-	segments := s.log.segments
-	for len(segments) > 1 && segments[1].base <= s.from {
-		segments = segments[1:]
+	m := s.log.layout
+	if m.unfinished.kind == cleanupRestart {
+		return nil
 	}
-	covered := s.end // end offset of the last complete segment
-	for i, seg := range segments {
-		if s.stopped || seg.base >= s.log.limit {
+	for _, rec := range m.segments()[max(m.countBelow(s.from+1)-1, 0):] {
+		if s.stopped {
 			break
 		}
-		// A segment starts where the previous one ends, so a gap means that records are lost. The
-		// exception is a gap of about 2^31 offsets or more, which rollOverOffsetGap creates on
-		// purpose.
-		if gap := seg.base - max(s.end, covered); gap > 0 && gap < math.MaxInt32/2 {
-			return &CorruptError{File: s.log.Dir, Pos: -1, Offset: s.end, Reason: "records are missing before segment " + seg.name}
+		if rec.base > max(s.end, s.covered) {
+			return &CorruptError{File: s.log.Dir, Pos: -1, Offset: s.end, Reason: "records are missing before segment " + m.fileName(rec.base)}
 		}
-		next := int64(math.MaxInt64)
-		if i+1 < len(segments) {
-			next = segments[i+1].base
-		}
-		epochs, size := s.expectedEpochs(seg), int64(0)
-		err := s.readFile(seg.name, func(sc *scanner, h batch.Header, pos int64) error {
-			size = pos + int64(h.Size())
-			if h.BaseOffset < seg.base {
-				return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "offsets out of order"}
-			}
-			if h.LastOffset() < s.from && s.end == s.from || h.LastOffset() >= s.log.limit {
-				return nil
-			}
-			if want := epochs.forOffset(h.LastOffset()); want != messages.NoEpoch && want != h.LeaderEpoch {
-				return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "wrong leader epoch"}
-			}
-			return s.accept(sc, h, pos, next)
-		})
-		if err != nil {
+		if err := s.readSegment(rec); err != nil {
 			return err
 		}
-		// Compaction can remove a segment's last batches. A segment that was just compacted is not in
-		// the inventory yet.
-		if rec, listed := s.log.inventory[seg.base]; listed && rec.size == size {
-			covered = rec.next
-		} else if !listed && next <= s.log.compacted {
-			covered = next
-			for base := range s.log.inventory { // a listed segment in between is lost, not compacted
-				if base > seg.base {
-					covered = min(covered, base)
-				}
-			}
-		}
 	}
+	return nil
+}
+
+func (s *offlineScan) readSegment(rec segmentRecord) error {
+	m, next := s.log.layout, int64(math.MaxInt64)
+	if rec.base < m.active.base {
+		next = m.find(rec.base + 1).base
+	}
+	name, epochs, size := m.fileName(rec.base), s.expectedEpochs(rec), int64(0)
+	err := s.readFile(name, func(sc *scanner, h batch.Header, pos int64) error {
+		if m.unfinished.kind == cleanupTruncate && rec.base == m.active.base && pos >= rec.size {
+			return errStopScan
+		}
+		size = pos + int64(h.Size())
+		if h.BaseOffset < rec.base {
+			return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "offsets out of order"}
+		}
+		if h.LastOffset() < s.from && s.end == s.from {
+			return nil
+		}
+		if want := epochs.forOffset(h.LastOffset()); want != messages.NoEpoch && want != h.LeaderEpoch {
+			return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "wrong leader epoch"}
+		}
+		return s.accept(sc, h, pos, next)
+	})
+	switch complete := m.isComplete(rec); {
+	case isNotExist(err) && m.neverFlushed():
+	case isNotExist(err):
+		return &CorruptError{File: filepath.Join(s.log.Dir, name), Pos: -1, Offset: s.end, Reason: "the file is missing"}
+	case err != nil || s.stopped || !complete:
+		return err
+	case size != rec.size:
+		return &CorruptError{File: filepath.Join(s.log.Dir, name), Pos: size, Offset: s.end, Reason: fmt.Sprintf("the file should have %d bytes", rec.size)}
+	}
+	s.covered = rec.next
 	return nil
 }
 
@@ -199,10 +180,9 @@ func (s *offlineScan) readSegments() error {
 // are readable but differ from the checksum stored for them. Those epochs help to locate a batch
 // with a corrupt epoch, a field that the CRC does not cover. In all other cases it returns no
 // epochs, because the checkpoint file has no checksum and may be outdated.
-func (s *offlineScan) expectedEpochs(seg offlineSegment) (epochs epochCache) {
-	want := s.log.inventory[seg.base]
+func (s *offlineScan) expectedEpochs(want segmentRecord) (epochs epochCache) {
 	var have digest
-	_ = s.readFile(seg.name, func(_ *scanner, h batch.Header, pos int64) error { // ignore the error: the caller reads the file again and reports it
+	_ = s.readFile(s.log.layout.fileName(want.base), func(_ *scanner, h batch.Header, pos int64) error { // ignore the error: the caller reads the file again and reports it
 		if pos < want.size {
 			have.addBatch(h)
 		}
@@ -237,16 +217,16 @@ func (s *offlineScan) readFile(name string, each func(*scanner, batch.Header, in
 	}
 	defer f.Close() //nolint:errcheck // the file was only read
 	size, err := f.Seek(0, io.SeekEnd)
-	sc := newScanner(f, f.Name(), 0, size)
-	defer sc.close()
-	for err == nil && sc.pos < size && !s.stopped {
-		var h batch.Header
-		var pos int64
-		if h, pos, err = sc.next(false); err == nil {
-			err = each(sc, h, pos)
-		}
+	if err != nil {
+		return err
 	}
-	return err
+	sc := newScanner(f, f.Name(), 0, size)
+	return sc.each(false, func(h batch.Header, pos int64) error {
+		if err := each(sc, h, pos); err != nil || !s.stopped {
+			return err
+		}
+		return errStopScan
+	})
 }
 
 // accept checks the offsets and the CRC of the batch at pos, and passes it to s.visit. nextSegment

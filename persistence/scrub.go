@@ -61,7 +61,7 @@ func (m *Manager) Damaged() (damaged []messages.TopicPartition) {
 	for _, tp := range suspects {
 		m.scrub.suspects.Delete(tp) // delete before checking, so that damage reported during the check is not lost
 		l := m.openLog(tp)
-		if l == nil || m.exists(filepath.Join(l.dir, preservedDir)) || slices.ContainsFunc(l.segments(), func(s *segment) bool { return s.damaged.Load() }) {
+		if l == nil || !l.loaded.Load() || exists(m.fs, filepath.Join(l.dir, preservedDir)) || slices.ContainsFunc(l.segments(), func(s *segment) bool { return s.damaged.Load() }) {
 			m.scrub.suspects.Store(tp, nil)
 			damaged = append(damaged, tp)
 		}
@@ -130,26 +130,31 @@ func (m *Manager) Scrub(tp messages.TopicPartition, pace func(bytes int) error) 
 		}
 		damage = cmp.Or(damage, err)
 	}
-	if l.inventoryStale.Load() {
-		l.markInventoryStale()
+	if l.newDigest.Swap(false) {
+		l.markModified()
 	}
-	return damage
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	if l.checkWritable() != nil {
+		return damage
+	}
+	return cmp.Or(damage, l.failUnlessRetriable(l.set.repair()))
 }
 
 // isIdleAndIntact reports whether the log has been unused since a clean shutdown and all its
 // segments pass verification. It does not load the log into memory.
 func (l *segmentLog) isIdleAndIntact(pace func(int) error) bool {
 	l.writeMu.Lock()
-	e, err := decodeManifestLog(l.manifestEntry)
+	clean := decodeSummary(l.summary)
 	l.writeMu.Unlock()
-	if err != nil {
+	if clean == nil {
 		return false
 	}
-	segs := e.segments(l.dir)
-	defer l.dropFiles(segs...)
-	_, err = l.loadDigests(segs)
-	return err == nil && !slices.ContainsFunc(segs, func(s *segment) bool {
-		return !s.digest.known || l.verifySegment(s.view(l.m.cache), pace) != nil
+	found, err := readLayout(l.fs, l.dir, l.info.Key, clean)
+	return err == nil && found.isAsClosed(clean) && !slices.ContainsFunc(found.segments(), func(r segmentRecord) bool {
+		s := r.segment(l.dir)
+		defer l.dropFiles(s)
+		return !s.digest.known || l.verifySegment(s.view(l.cache), pace) != nil
 	})
 }
 
@@ -204,6 +209,6 @@ func (l *segmentLog) restoreUnlinked(s *segment) error {
 	// Make the next flush sync the log's directory, which may have been deleted along with the
 	// segment file.
 	l.identitySynced, l.creationNumber = false, 0
-	l.markInventoryStale()
+	l.markModified()
 	return cmp.Or(l.copyPrefix(s, size), l.syncDir())
 }

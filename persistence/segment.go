@@ -16,6 +16,7 @@ const (
 	timeSuffix     = ".timeindex"
 	txnSuffix      = ".txnindex"
 	snapshotSuffix = ".snapshot"
+	tmpSuffix      = ".tmp"
 	truncateSuffix = ".cut" // temporary copy of a segment that is being truncated
 )
 

@@ -14,12 +14,12 @@ import (
 //
 //	compactMu  serializes compactions
 //	writeMu    serializes appends, truncations, rolls and Close
-//	flushMu    serializes syncs and writes of the state file
+//	flushMu    serializes syncs and writes of the manifest
 //	mu         guards in-memory state; not held while batches are written or synced
 //
 // Each lock guards the fields that follow it. The offsets are atomic, so that reading them takes no
 // lock. A cleanly closed log is loaded on first use. Until then, only its offsets and the summary
-// saved at shutdown (manifestEntry) are in memory.
+// saved at shutdown are in memory.
 type segmentLog struct {
 	m *Manager
 	logFiles
@@ -32,29 +32,25 @@ type segmentLog struct {
 	writeMu sync.Mutex
 	headers []batch.Header // scratch buffer for Append
 
-	flushMu            sync.Mutex
-	state              logState
-	savedRecoveryPoint int64 // recovery point in the state file
-	startUnsynced      bool  // the log start offset in the state file is not synced yet
-	savedSize          int64 // log size when the state file was last written
-	flushDeferred      bool  // the last background flush failed with a retriable error
+	flushMu       sync.Mutex
+	set           *segmentSet // nil until the log is loaded
+	flushDeferred bool        // the last background flush failed with a retriable error
 	// checkpointPos is the byte position in the active segment up to which the indexes and the
 	// producer state were last persisted.
 	checkpointPos int64
-	// identitySynced is set once the log's directory, its partition.metadata file and its state file
+	// identitySynced is set once the log's directory, its partition.metadata file and its manifest
 	// have been synced to disk.
 	identitySynced bool
 	// unfinished is a truncation that ran out of disk space. While it is set, l.failure is set
-	// too, so the log rejects writes.
-	unfinished     *pendingTruncation
+	// too, so the log rejects writes. Changing it requires writeMu too.
+	unfinished     *truncation
 	creationNumber uint64 // position in the order in which the manager created logs; 0 for a reopened log
 
 	// staged locates the batches that are written after the log end but not yet committed (see
 	// Stager). Changing it requires both writeMu and mu.
 	staged []segmentWrite
-	// manifestEntry is the summary of segments and offsets that was saved when the log was last
-	// closed cleanly. The log is loaded from it on first use, after which it is nil.
-	manifestEntry []byte
+	// summary is the encoded logSummary of a cleanly closed log, until the log is loaded.
+	summary []byte
 
 	loaded   atomic.Bool
 	dirty    atomic.Bool // set while the log is queued for the background flush
@@ -92,7 +88,7 @@ func (l *segmentLog) ensureLoadedLocked() error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	err := l.load()
-	if isDamage(err) || l.m.exists(filepath.Join(l.dir, preservedDir)) {
+	if isDamage(err) || exists(l.fs, filepath.Join(l.dir, preservedDir)) {
 		l.m.scrub.suspects.Store(l.info.TopicPartition, nil)
 	}
 	if err != nil {

@@ -54,11 +54,6 @@ func (l *segmentLog) Stage(batches []byte) error {
 	l.mu.Lock()
 	l.staged = runs
 	l.mu.Unlock()
-	if rolls {
-		if err := l.syncDir(); err != nil {
-			return l.markFailed(err)
-		}
-	}
 	return nil
 }
 

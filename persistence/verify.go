@@ -3,7 +3,6 @@ package persistence
 import (
 	"errors"
 	"fmt"
-	"math"
 	"syscall"
 
 	"go.uber.org/zap"
@@ -105,12 +104,7 @@ func (r *logReader) verifySegment(v segView, pace func(bytes int) error) error {
 	case err != nil:
 	case v.digest.known && found.headers != v.digest.headers:
 		err = v.corrupt(-1, -1, "the batch headers do not match the segment's digest")
-	case v.digest.known:
-	case max(next, v.logStart) < v.next && v.next-next < math.MaxInt32/2 && v.next > r.compactedAtLoad.Load():
-		// The segment ends too early, so batches are lost. There is no harmless explanation: the segment
-		// was not compacted, and the deliberate gaps that rollOverOffsetGap creates are much larger.
-		err = v.corrupt(v.size, next, fmt.Sprintf("the batches up to offset %d are missing", v.next))
-	default:
+	case !v.digest.known:
 		r.adoptDigest(v, found)
 	}
 	v.seg.headersVerified.Store(err == nil)
@@ -126,7 +120,7 @@ func (r *logReader) adoptDigest(v segView, found digest) {
 	defer r.contents.mu.Unlock()
 	if s := v.seg; r.contents.version == v.version && !s.digest.known {
 		s.digest = found.minus(v.digest.minus(s.digest))
-		r.contents.inventoryStale.Store(true)
+		r.contents.newDigest.Store(true)
 	}
 }
 

@@ -56,6 +56,7 @@ type Store struct {
 	replaced  bool
 	closed    bool
 	deletions []byte // deletion records that have not been written yet
+	newLogs   bool   // the data directory must be synced before the next write
 }
 
 type byteRange struct{ from, to int64 }
@@ -257,9 +258,24 @@ func (c *Store) writeAndSyncLocked(b []byte) error {
 	return err
 }
 
+// NoteNewLog makes the next write sync the data directory first. The directory of a log that has just been
+// created is then durable before the log has a checkpoint, so a checkpoint without a directory proves a
+// loss. One sync serves all logs that are created together.
+func (c *Store) NoteNewLog() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.newLogs = true
+}
+
 func (c *Store) writeLocked(b []byte) error {
 	if err := c.checkUsableLocked(); err != nil {
 		return err
+	}
+	if c.newLogs {
+		if err := c.fs.SyncDir(filepath.Dir(c.path)); err != nil {
+			return c.failLocked("sync the directory of", err)
+		}
+		c.newLogs = false
 	}
 	if c.size >= c.compactAt && !c.syncing {
 		err := c.compactLocked()

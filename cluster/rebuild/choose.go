@@ -49,7 +49,7 @@ type choice struct {
 	best   *logCopy
 	newest checkpoint.Record // the latest checkpoint of any survivor
 
-	// A copy that has lost its log state file, which records the start offset, is assumed to start
+	// A copy that has lost its manifest, which records the start offset, is assumed to start
 	// at its first surviving segment. It may therefore lack the oldest records. The next three
 	// fields describe how another copy supplies them.
 	deletedTo   int64    // the records below this offset are known to have been deleted deliberately
@@ -114,7 +114,7 @@ func (c *choice) chooseHead(copies []*logCopy) {
 	c.deletedTo = c.newest.State.LogStart
 	copies = slices.DeleteFunc(slices.Clone(copies), func(o *logCopy) bool { return o.outdated != c.best.outdated })
 	for _, o := range copies {
-		if o.log.HasState || o.image != nil { // the start offset is reliable: a state file or metadata snapshot confirms it
+		if o.log.HasManifest || o.image != nil { // the start offset is reliable: a manifest or metadata snapshot confirms it
 			c.deletedTo = max(c.deletedTo, o.start)
 		}
 	}
@@ -215,7 +215,7 @@ func (c *logCopy) contradicts(shorter *logCopy) (differs bool) {
 func (c choice) loss() string {
 	var all []string
 	if c.start() > c.deletedTo {
-		all = append(all, fmt.Sprintf("MISSING offsets %d to %d, unless they were deleted: the log's state file is lost", c.deletedTo, c.start()-1))
+		all = append(all, fmt.Sprintf("MISSING offsets %d to %d, unless they were deleted: the log's manifest is lost", c.deletedTo, c.start()-1))
 	}
 	if c.head != nil && c.headReaches < c.best.start {
 		all = append(all, fmt.Sprintf("MISSING offsets %d to %d", c.headReaches, c.best.start-1))

@@ -99,6 +99,9 @@ func (p *Plan) addSurvivor(dir string) error {
 	}
 	for _, l := range logs {
 		s.logs[l.TopicPartition] = l
+		if len(l.Unlisted) > 0 {
+			p.warn("%s has segments that its manifest does not list, and that are not used: %s.", l.Dir, strings.Join(l.Unlisted, ", "))
+		}
 	}
 	p.survivors = append(p.survivors, s)
 	return nil

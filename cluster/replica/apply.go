@@ -97,6 +97,7 @@ func openDirect(o Options) (*directOrderer, error) {
 	d := &directOrderer{log: log, checkpoints: checkpoints, key: key, tp: o.Partition, quarantine: o.quarantine, scope: faultPointScope(o.Partition), state: journal.NewState(), durable: journal.NewState()}
 	cp, ok := checkpoints.Take(key)
 	if !ok {
+		checkpoints.NoteNewLog()
 		d.adoptLogBounds()
 		return d, nil
 	}

@@ -39,6 +39,9 @@ func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStor
 		Key:            messages.PartitionKey{TopicID: MetadataTopicID},
 	}
 	cfg := persistence.Config{FlushAlways: s == nil, Replicated: s != nil, SegmentBytes: metadataSegmentBytes}
+	if s == nil {
+		_, cfg.MustExist = checkpoints.Peek(info.Key)
+	}
 	log, err := openOrCreate(ctx, logs, info, cfg)
 	if err != nil {
 		return nil, fmt.Errorf("open metadata log: %w", err)

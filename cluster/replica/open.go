@@ -165,7 +165,11 @@ func (o *opener) open(ctx context.Context, k *openTask) (*Replica, error) {
 		return nil, err
 	}
 	replicaFaultPoint(info.TopicPartition, "open", "before")
-	log, err := openOrCreate(ctx, o.logs, info, k.next.settings.log)
+	cfg := k.next.settings.log
+	if o.opts.Replicator == nil { // in a cluster, a lost log is copied from a peer
+		_, cfg.MustExist = o.opts.Checkpoints.Peek(info.Key)
+	}
+	log, err := openOrCreate(ctx, o.logs, info, cfg)
 	if err != nil {
 		return nil, err
 	}

@@ -2,6 +2,8 @@ package replica
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"runtime"
 	"sync/atomic"
 	"testing"
@@ -93,6 +95,26 @@ func heapBytes() int64 {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc)
+}
+
+func TestLostDirectoryKeepsPartitionOfflineUntilItIsRecreated(t *testing.T) {
+	n := startNode(t, t.TempDir())
+	n.writeMetadata(topicRecords("t", 1, 1)...)
+	n.get("t", 0)
+	tp, dir := messages.TopicPartition{Topic: "t"}, filepath.Join(n.dir, "t-0")
+	n.stop()
+	require.NoError(t, os.RemoveAll(dir))
+	for range 2 {
+		n.start()
+		_, err := n.replicas.Leading(tp, messages.TopicID{})
+		require.ErrorContains(t, err, "the directory is missing")
+		require.Equal(t, []messages.TopicPartition{tp}, n.manager.Damaged())
+		n.stop()
+	}
+	require.NoError(t, os.Mkdir(dir, 0o700))
+	n.start()
+	require.Zero(t, n.get("t", 0).State().End)
+	n.stop()
 }
 
 // Offsets that are reused after a truncation hold the new records, also after restarts.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,6 +23,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
+	"kagami/persistence/faultfs"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
@@ -91,6 +93,7 @@ type survivingLog struct {
 
 func (s survivingLog) write(t *testing.T, dir string, key messages.PartitionKey) {
 	t.Helper()
+	s.writeManifest(t, dir, key)
 	for suffix, files := range map[string]map[int64]string{".log": s.segments, "-0" + persistence.TailSuffix: s.tails} {
 		for base, letters := range files {
 			var content []byte
@@ -109,6 +112,26 @@ func (s survivingLog) write(t *testing.T, dir string, key messages.PartitionKey)
 	require.NoError(t, err)
 	s.checkpoint.Key, s.checkpoint.Replicated, s.checkpoint.State.Mode = key, true, messages.ModeWritable
 	require.NoError(t, errors.Join(file.Put(false, s.checkpoint), file.Close()))
+}
+
+// writeManifest writes the manifest of a log that has been rolled to s.segments, and was never flushed.
+func (s survivingLog) writeManifest(t *testing.T, dir string, key messages.PartitionKey) {
+	t.Helper()
+	fsys := faultfs.New()
+	m, err := persistence.Open(t.Context(), "/data", persistence.Options{FS: fsys, FlushInterval: -1})
+	require.NoError(t, err)
+	defer m.Close()
+	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: key}, persistence.Config{})
+	require.NoError(t, err)
+	for _, base := range slices.Sorted(maps.Keys(s.segments)) {
+		if base > 0 {
+			_, err = l.Append(batch.Filler(l.End(), base-1, 0, 0), persistence.AppendOptions{})
+			require.NoError(t, errors.Join(err, l.Roll()))
+		}
+	}
+	b, err := fsys.ReadFile("/data/t-0/partition.manifest")
+	require.NoError(t, err)
+	nodetest.WriteFile(t, filepath.Join(dir, "t-0", "partition.manifest"), string(b))
 }
 
 func TestRebuildChoosesTheBestIntactPrefix(t *testing.T) {
@@ -172,7 +195,7 @@ func TestRebuildComparesWhatOneCopyCannotVerify(t *testing.T) {
 			return errors.Join(err, os.WriteFile(path, b, 0o600))
 		}
 	}
-	noState := func(dir string) error { return os.RemoveAll(filepath.Join(dir, "kagami.state")) }
+	noManifest := func(dir string) error { return os.RemoveAll(filepath.Join(dir, "partition.manifest")) }
 	type log struct {
 		segments files
 		damage   damage
@@ -196,10 +219,10 @@ func TestRebuildComparesWhatOneCopyCannotVerify(t *testing.T) {
 		"epoch in the only copy":  {[]log{{abc, flip(2, 13, 1)}}, 0, "abc", `0 3 \d+ UNVERIFIED`},
 		"different gaps":          {[]log{{abc, gap}, {abc, flip(2, 7, 16)}}, 0, "abc", `0 \d+ \d+ UNVERIFIED`},
 		"majority for a gap":      {[]log{{abc, gap}, {abc, flip(2, 7, 16)}, {abc, gap}}, 0, "abc", `0 11 \d+ intact`},
-		"lost start":              {[]log{{files{2: "c"}, noState}}, 0, "c", `2 3 \d+ MISSING offsets 0 to 1`},
-		"deleted start":           {[]log{{files{2: "c"}, noState}, {files{0: "ab"}, nil}}, 2, "c", `2 3 \d+ intact`},
-		"start in a shorter copy": {[]log{{files{2: "cd"}, noState}, {abc, nil}}, 0, "abcd", `0 4 \d+ intact`},
-		"start in a lagging copy": {[]log{{files{2: "cd"}, noState}, {files{0: "a"}, nil}}, 0, "acd", `0 4 \d+ MISSING offsets 1 to 1`},
+		"lost start":              {[]log{{files{2: "c"}, noManifest}}, 0, "c", `2 3 \d+ MISSING offsets 0 to 1`},
+		"deleted start":           {[]log{{files{2: "c"}, noManifest}, {files{0: "ab"}, nil}}, 2, "c", `2 3 \d+ intact`},
+		"start in a shorter copy": {[]log{{files{2: "cd"}, noManifest}, {abc, nil}}, 0, "abcd", `0 4 \d+ intact`},
+		"start in a lagging copy": {[]log{{files{2: "cd"}, noManifest}, {files{0: "a"}, nil}}, 0, "acd", `0 4 \d+ MISSING offsets 1 to 1`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			to := t.TempDir()

@@ -473,17 +473,19 @@ func (s *siteTopic) loseRecords() {
 		dir := filepath.Join(s.site.dir, fmt.Sprintf("%s-%d", s.name, p))
 		segments, err := filepath.Glob(filepath.Join(dir, "*.log"))
 		require.NoError(s.t, err)
-		// Also remove Kagami's bookkeeping files. Otherwise the node would notice the loss and
-		// refuse to serve the partition.
-		bookkeeping, err := filepath.Glob(filepath.Join(dir, "kagami.*"))
-		require.NoError(s.t, err)
-		lost := []string{dir, filepath.Join(s.site.dir, "kagami-logs", filepath.Base(dir))}
-		if len(segments) > 1 && s.chance(60) {
-			lost = append(bookkeeping, segments[1+s.rand.IntN(len(segments)-1):]...)
+		lost, partly := []string{dir}, len(segments) > 1 && s.chance(60)
+		if partly {
+			// The manifest goes too. Otherwise the node would not reuse the lost offsets.
+			lost = append(segments[1+s.rand.IntN(len(segments)-1):], filepath.Join(dir, "partition.manifest"))
 		}
 		for _, path := range lost {
 			s.logf("lose %s", strings.TrimPrefix(path, s.site.dir))
 			require.NoError(s.t, os.RemoveAll(path))
+		}
+		// The node refuses to serve the partition until the operator accepts the loss.
+		require.NoError(s.t, os.MkdirAll(dir, 0o700))
+		if partly {
+			require.NoError(s.t, os.WriteFile(filepath.Join(dir, "accept-data-loss"), nil, 0o600))
 		}
 	})
 	// Always bump the leader epoch of the compacted topic, so that the mirror can detect the loss.

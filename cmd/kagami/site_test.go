@@ -143,9 +143,8 @@ func (s *site) losePartition() {
 	nodetest.Stop(s.t, s.node)
 	require.DirExists(s.t, filepath.Join(s.dir, "t-0"))
 	require.NoError(s.t, os.RemoveAll(filepath.Join(s.dir, "t-0")))
-	// Also remove the file that records the log's existence, because the node otherwise refuses to
-	// serve the partition. Its error message tells operators to remove that file.
-	require.NoError(s.t, os.Remove(filepath.Join(s.dir, "kagami-logs", "t-0")))
+	// The node refuses to serve the partition until an operator creates an empty directory for it.
+	require.NoError(s.t, os.Mkdir(filepath.Join(s.dir, "t-0"), 0o700))
 	s.start()
 }
 

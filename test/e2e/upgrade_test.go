@@ -27,14 +27,7 @@ func TestUpgradeFromPreviousFormat(t *testing.T) {
 	}
 	current, err := Program("kagami")
 	require.NoError(t, err)
-	for name, tc := range map[string]struct {
-		stop  func(*Node) error
-		steps [][]int // the nodes that are upgraded together
-	}{
-		"stopped": {(*Node).Stop, [][]int{{1, 2, 3}}},
-		"killed":  {(*Node).Kill9, [][]int{{1, 2, 3}}},
-		"rolling": {(*Node).Stop, [][]int{{1}, {2}, {3}}},
-	} {
+	for name, stop := range map[string]func(*Node) error{"stopped": (*Node).Stop, "killed": (*Node).Kill9} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			nodes := StartCluster(t, ClusterOptions{Program: previous})
@@ -53,20 +46,18 @@ func TestUpgradeFromPreviousFormat(t *testing.T) {
 			// Run for longer than the checkpoint interval, so that the old binary writes
 			// checkpoints.
 			s.runFor(6 * time.Second)
-			for _, ids := range tc.steps {
-				for _, id := range ids {
-					require.NoError(t, tc.stop(nodes.Node(id)))
-					nodes.Node(id).program = current
-				}
-				require.NoError(t, nodes.Start(s.ctx, ids...))
-				s.runFor(10 * time.Second)
-				t.Logf("upgraded nodes %v: running %v, longest producer stall %v; %s", ids, nodes.Running(), history.TakeLongestStall(), history.Counts())
+			for _, id := range nodes.IDs() {
+				require.NoError(t, stop(nodes.Node(id)))
+				nodes.Node(id).program = current
 			}
+			require.NoError(t, nodes.Start(s.ctx, nodes.IDs()...))
+			s.runFor(10 * time.Second)
+			t.Logf("upgraded: longest producer stall %v; %s", history.TakeLongestStall(), history.Counts())
 			stopLoad()
 			s.awaitMatchesSource("mirrored")
 			require.NoError(t, history.Check(s.ctx, s.b))
 			s.awaitReplicas(3, "mirrored", "written")
-			require.NoError(t, tc.stop(nodes.Node(1)))
+			require.NoError(t, stop(nodes.Node(1)))
 			requireRefusal(t, previous, nodes.Node(1))
 		})
 	}

@@ -1,0 +1,127 @@
+package persistence
+
+import (
+	"slices"
+
+	"go.uber.org/zap"
+
+	"kagami/messages/batch"
+)
+
+// pickSnapshot returns the offset of the newest valid producer snapshot in [minOffset, maxOffset],
+// or minOffset if there is none.
+func (d *logFiles) pickSnapshot(maxOffset, minOffset int64) (int64, error) {
+	list, err := d.listSnapshotOffsets()
+	if err != nil {
+		return 0, err
+	}
+	for _, offset := range slices.Backward(list) {
+		if offset > maxOffset || offset < minOffset {
+			continue
+		}
+		name := d.snapshotName(offset)
+		b, err := d.fs.ReadFile(name)
+		if err != nil {
+			return 0, storageError("read", name, err)
+		}
+		if _, err := decodeProducers(name, b); err == nil {
+			return offset, nil
+		}
+		d.logger().Warn("ignoring corrupt producer snapshot; producer state will be rebuilt from the log", zap.String("file", name))
+	}
+	return minOffset, nil
+}
+
+// readSnapshot reads the producer snapshot at an offset that pickSnapshot returned. If
+// pickSnapshot found no valid snapshot, the file is missing or corrupt, and the result is an empty
+// producer state.
+func (d *logFiles) readSnapshot(offset int64) (producerState, error) {
+	name := d.snapshotName(offset)
+	b, err := d.fs.ReadFile(name)
+	if isNotExist(err) {
+		return producerState{}, nil
+	}
+	if err != nil {
+		return producerState{}, storageError("read", name, err)
+	}
+	prod, err := decodeProducers(name, b)
+	if err != nil {
+		d.logger().Warn("oldest producer snapshot is corrupt; producer state before the log start is lost", zap.Error(err))
+		return producerState{}, nil
+	}
+	return prod, nil
+}
+
+// producerStateAt returns the producer state as of endOffset. It loads the producer snapshot taken at
+// snapshotOffset and applies the batches between the two offsets.
+func (c *logContents) producerStateAt(snapshotOffset, endOffset int64) (producerState, error) {
+	prod, err := c.files.readSnapshot(snapshotOffset)
+	if err != nil {
+		return prod, err
+	}
+	for _, s := range c.segs[segmentIndexFor(c.segs, snapshotOffset):] {
+		if s.base >= endOffset {
+			break
+		}
+		at, err := c.findBatchBoundary(s, snapshotOffset)
+		if err != nil {
+			return prod, err
+		}
+		err = c.scan(s, at.pos, s.size, false, func(h batch.Header, pos int64, sc *scanner) error {
+			if h.BaseOffset >= endOffset {
+				return nil
+			}
+			body, err := readIfControlBatch(h, pos, sc)
+			if err != nil {
+				return err
+			}
+			prod.apply(h, body)
+			return nil
+		})
+		if err != nil {
+			return prod, err
+		}
+	}
+	return prod, nil
+}
+
+// ensureDurableSnapshot syncs the producer snapshot at a segment's base offset, rebuilding it if
+// necessary. It must run before the earlier segments are deleted.
+func (c *logContents) ensureDurableSnapshot(offset int64) error {
+	name := c.files.snapshotName(offset)
+	b, err := c.files.fs.ReadFile(name)
+	if err == nil {
+		_, err = decodeProducers(name, b)
+	}
+	if err == nil {
+		if err := syncFile(c.files.fs, name); err != nil {
+			return storageError("sync", name, err)
+		}
+		return c.files.syncDir()
+	}
+	from, err := c.files.pickSnapshot(offset-1, c.segs[0].base)
+	if err != nil {
+		return err
+	}
+	prod, err := c.producerStateAt(from, offset)
+	if err != nil {
+		return err
+	}
+	if err := writeFileAtomic(c.files.fs, name, prod.encode(), true); err != nil {
+		return storageError("write", name, err)
+	}
+	return nil
+}
+
+// readIfControlBatch returns the bytes of a control batch. It returns nil for a data batch, whose
+// header is enough to update the producer state.
+func readIfControlBatch(h batch.Header, at int64, sc *scanner) ([]byte, error) {
+	if !h.IsControl() {
+		return nil, nil
+	}
+	b, err := sc.readBatch(at, h.Size())
+	if err == nil && batch.CheckCRC(b) != nil {
+		err = &CorruptError{File: sc.name, Pos: at, Offset: h.BaseOffset, Reason: "CRC mismatch"}
+	}
+	return b, err
+}
