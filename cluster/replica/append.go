@@ -12,6 +12,75 @@ import (
 	"kagami/persistence"
 )
 
+// buildAppend validates an append against s, the state after the appends in flight, and returns its
+// operation. It is called with Replica.mu held.
+type buildAppend func(s journal.State) (journal.Operation, error)
+
+// append is the path of every append. Building and submitting it are serialized, but waiting for the
+// journal is not.
+func (r *Replica) append(ctx context.Context, c copies, build buildAppend) (persistence.AppendInfo, error) {
+	var op journal.Operation
+	var release func()
+	var result submitted
+	r.mu.Lock()
+	s := r.order.project(appendsInFlightMax - 1)
+	err := r.checkLeader(s)
+	if err == nil {
+		op, err = build(s)
+	}
+	if err == nil {
+		op, release, err = r.order.stage(ctx, op, c)
+	}
+	if err == nil {
+		result, err = r.submitLocked(ctx, op)
+	}
+	r.mu.Unlock()
+	var done Applied
+	if err == nil {
+		done, err = r.await(ctx, result)
+	}
+	if err == nil {
+		r.notifyWatchers()
+	} else if release != nil {
+		release()
+	}
+	return done.Append, err
+}
+
+// appendAtEnd is like append, for batches that get their offsets from this leader. It builds the
+// append again if the log end has moved, which happens when an earlier append timed out but the
+// journal still delivered it.
+func (r *Replica) appendAtEnd(ctx context.Context, c copies, build buildAppend) (info persistence.AppendInfo, err error) {
+	for range 8 {
+		if info, err = r.append(ctx, c, build); !errors.Is(err, ErrNotLogEnd) {
+			return info, err
+		}
+	}
+	return info, fmt.Errorf("%w: %w", messages.ErrNotLeader, err)
+}
+
+// assignOffsets returns an Append of batches at the end of s. It calls check for each batch, and then
+// writes the offset and the leader epoch into it. That epoch must not be below the latest in the log,
+// so a failover must bump it before it appends.
+func (r *Replica) assignOffsets(s journal.State, class messages.Class, batches []byte, check func(batch.Header, []byte) error) (journal.Operation, error) {
+	op := journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: class, Base: s.LogEnd, End: s.LogEnd, Batches: batches}
+	if newest := r.log.LatestEpoch(); newest > s.Epoch {
+		return op, fmt.Errorf("append to %s under epoch %d, the log's newest is %d: %w", r.tp, s.Epoch, newest, messages.ErrFencedLeaderEpoch)
+	}
+	err := eachBatch(batches, func(h batch.Header, b []byte) error {
+		if err := check(h, b); err != nil {
+			return err
+		}
+		batch.SetOffsetAndEpoch(b, op.End, s.Epoch)
+		op.End += int64(h.LastOffsetDelta) + 1
+		return nil
+	})
+	if err != nil {
+		return op, fmt.Errorf("append to %s: %w", r.tp, err)
+	}
+	return op, nil
+}
+
 // AppendClient appends a producer's batches after checking their sequence numbers. It writes the
 // offsets, the leader epoch and, with LogAppendTime, the timestamp into batches in place. The
 // caller must have validated CRCs, sizes and records.
@@ -25,13 +94,21 @@ func (r *Replica) AppendClient(ctx context.Context, batches []byte, opts persist
 	if err != nil {
 		return persistence.AppendInfo{}, err
 	}
-	r.mu.Lock()
-	info, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendClientLocked(ctx, batches, opts, route) })
-	r.mu.Unlock()
-	if err == nil {
-		r.notifyWatchers()
-	}
-	return info, err
+	return r.appendAtEnd(ctx, copies{replicasMin: opts.MinReplicas, route: route}, func(s journal.State) (journal.Operation, error) {
+		if err := r.checkWritable(s, opts.LeaderEpoch); err != nil {
+			return journal.Operation{}, err
+		}
+		if r.gate.fenced.Load() {
+			return journal.Operation{}, fmt.Errorf("append to %s, which is fenced: %w", r.tp, messages.ErrReadOnlyTopic)
+		}
+		return r.assignOffsets(s, messages.ClassClient, batches, func(h batch.Header, b []byte) error {
+			err := r.checkClientBatch(h, len(b) == len(batches), opts.Txn)
+			if err == nil && opts.LogAppendTime {
+				batch.SetLogAppendTime(b, opts.NowMillis)
+			}
+			return err
+		})
+	})
 }
 
 // ConfirmFence returns nil once producers can add no more records to the log. That requires this node
@@ -39,97 +116,55 @@ func (r *Replica) AppendClient(ctx context.Context, batches []byte, opts persist
 // progress and invalidates earlier appends that timed out but may still be in the journal.
 func (r *Replica) ConfirmFence(ctx context.Context) error {
 	defer r.notifyWatchers()
-	r.mu.Lock()
+	r.lock()
 	defer r.mu.Unlock()
 	s := r.order.State()
 	if err := r.checkLeader(s); err != nil {
 		return err
 	}
-	if !r.fenced.Load() {
+	if !r.gate.fenced.Load() {
 		return fmt.Errorf("%s is not fenced: %w", r.tp, messages.ErrInvalidRequest)
 	}
 	_, err := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: s.Epoch, Node: r.node})
 	return err
 }
 
-// retryAtLogEndLocked retries an append with new offsets if the log end has moved. That happens
-// when an earlier append timed out but the journal still delivered it.
-func (r *Replica) retryAtLogEndLocked(try func() (persistence.AppendInfo, error)) (info persistence.AppendInfo, err error) {
-	for range 8 {
-		if info, err = try(); !errors.Is(err, ErrNotLogEnd) {
-			return info, err
-		}
-	}
-	return info, fmt.Errorf("%w: %w", messages.ErrNotLeader, err)
-}
-
-func (r *Replica) appendClientLocked(ctx context.Context, batches []byte, opts persistence.ClientAppend, route disk.Route) (persistence.AppendInfo, error) {
-	s := r.order.State()
-	if err := r.checkLeader(s); err != nil {
-		return persistence.AppendInfo{}, err
-	}
-	if opts.LeaderEpoch != messages.NoEpoch && opts.LeaderEpoch != s.Epoch {
+// checkWritable rejects a client's write to a read-only partition, or under a leader epoch that is
+// neither the current one nor NoEpoch.
+func (r *Replica) checkWritable(s journal.State, epoch int32) error {
+	if epoch != messages.NoEpoch && epoch != s.Epoch {
 		why := messages.ErrFencedLeaderEpoch
-		if opts.LeaderEpoch > s.Epoch {
+		if epoch > s.Epoch {
 			why = messages.ErrUnknownLeaderEpoch
 		}
-		return persistence.AppendInfo{}, fmt.Errorf("append to %s under epoch %d, leader epoch is %d: %w", r.tp, opts.LeaderEpoch, s.Epoch, why)
+		return fmt.Errorf("append to %s under epoch %d, leader epoch is %d: %w", r.tp, epoch, s.Epoch, why)
 	}
-	if r.gate.Load() != gateAdmit || s.Mode != messages.ModeWritable {
-		return persistence.AppendInfo{}, fmt.Errorf("append to %s, which is read-only (%s): %w", r.tp, s.Mode, messages.ErrReadOnlyTopic)
+	if !r.gate.admits() || s.Mode != messages.ModeWritable {
+		return fmt.Errorf("append to %s, which is read-only (%s): %w", r.tp, s.Mode, messages.ErrReadOnlyTopic)
 	}
-	if r.fenced.Load() {
-		return persistence.AppendInfo{}, fmt.Errorf("append to %s, which is fenced: %w", r.tp, messages.ErrReadOnlyTopic)
-	}
-	if err := r.checkEpochMonotonic(s); err != nil {
-		return persistence.AppendInfo{}, err
-	}
-	end := s.LogEnd
-	count := 0
-	err := eachBatch(batches, func(h batch.Header, b []byte) error {
-		if err := r.checkClientBatch(h, count, len(b) == len(batches)); err != nil {
-			return err
-		}
-		count++
-		if h.ProducerID >= 0 {
-			if err := r.log.CheckProducer(h); err != nil {
-				return err
-			}
-		}
-		if h.IsTransactional() {
-			if err := r.checkTxn(h, opts.Txn); err != nil {
-				return err
-			}
-		}
-		batch.SetOffsetAndEpoch(b, end, s.Epoch)
-		if opts.LogAppendTime {
-			batch.SetLogAppendTime(b, opts.NowMillis)
-		}
-		end += int64(h.LastOffsetDelta) + 1
-		return nil
-	})
-	if err != nil {
-		return persistence.AppendInfo{}, fmt.Errorf("append to %s: %w", r.tp, err)
-	}
-	op := journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: messages.ClassClient, Base: s.LogEnd, End: end, Batches: batches}
-	done, err := r.replicateLocked(ctx, op, opts.MinReplicas, route)
-	return done.Append, err
+	return nil
 }
 
 // checkClientBatch rejects batches that would corrupt the log's offsets or producer state.
-func (r *Replica) checkClientBatch(h batch.Header, before int, only bool) error {
+func (r *Replica) checkClientBatch(h batch.Header, only bool, guard *persistence.TxnGuard) error {
 	switch {
 	case h.IsControl():
 		return fmt.Errorf("clients cannot write control batches: %w", messages.ErrInvalidRequest)
 	case h.Records != h.LastOffsetDelta+1:
 		return fmt.Errorf("batch of %d records with last offset delta %d: %w", h.Records, h.LastOffsetDelta, messages.ErrInvalidRequest)
-	case h.ProducerID >= 0 && (before > 0 || !only):
+	case h.ProducerID >= 0 && !only:
 		// The sequence check sees only the log, not earlier batches of the same request, so it
 		// cannot validate several batches.
 		return fmt.Errorf("an idempotent batch must be the only batch for its partition: %w", messages.ErrInvalidRequest)
-	default:
-		return nil
+	case h.ProducerID >= 0:
+		if err := r.log.CheckProducer(h); err != nil {
+			return err
+		}
 	}
+	if h.IsTransactional() {
+		return r.checkTxn(h, guard)
+	}
+	return nil
 }
 
 // AppendMirror appends batches from the source cluster unchanged. base is the fetch offset and
@@ -166,24 +201,16 @@ func (r *Replica) appendMirror(ctx context.Context, generation *int64, base int6
 	if err != nil {
 		return persistence.AppendInfo{}, err
 	}
-	r.mu.Lock()
-	s := r.order.State()
-	op := journal.Operation{Generation: s.Generation, Class: messages.ClassMirror, Base: base, End: end, Batches: batches}
-	if generation != nil {
-		op.Generation = *generation
-	}
-	var info persistence.AppendInfo
-	if err = r.checkLeader(s); err == nil && top > s.Epoch {
-		err = &EpochAheadError{Partition: r.tp, BatchEpoch: top, Claimed: s.Epoch}
-	}
-	if err == nil {
-		info, err = r.appendLocked(ctx, op, route)
-	}
-	r.mu.Unlock()
-	if err == nil {
-		r.notifyWatchers()
-	}
-	return info, err
+	return r.append(ctx, copies{route: route}, func(s journal.State) (journal.Operation, error) {
+		op := journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: messages.ClassMirror, Base: base, End: end, Batches: batches}
+		if generation != nil {
+			op.Generation = *generation
+		}
+		if top > s.Epoch {
+			return op, &EpochAheadError{Partition: r.tp, BatchEpoch: top, Claimed: s.Epoch}
+		}
+		return op, nil
+	})
 }
 
 // AppendInternal appends batches that the broker generates, such as markers and internal topic
@@ -191,39 +218,9 @@ func (r *Replica) appendMirror(ctx context.Context, generation *int64, base int6
 // works while client writes are blocked and on a disk that has reached its reserves, but not
 // while the partition is mirroring.
 func (r *Replica) AppendInternal(ctx context.Context, batches []byte) (persistence.AppendInfo, error) {
-	r.mu.Lock()
-	info, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendInternalLocked(ctx, batches) })
-	r.mu.Unlock()
-	if err == nil {
-		r.notifyWatchers()
-	}
-	return info, err
-}
-
-func (r *Replica) appendInternalLocked(ctx context.Context, batches []byte) (persistence.AppendInfo, error) {
-	s := r.order.State()
-	if err := r.checkLeader(s); err != nil {
-		return persistence.AppendInfo{}, err
-	}
-	if err := r.checkEpochMonotonic(s); err != nil {
-		return persistence.AppendInfo{}, err
-	}
-	end := s.LogEnd
-	err := eachBatch(batches, func(h batch.Header, b []byte) error {
-		batch.SetOffsetAndEpoch(b, end, s.Epoch)
-		end += int64(h.LastOffsetDelta) + 1
-		return nil
+	return r.appendAtEnd(ctx, copies{}, func(s journal.State) (journal.Operation, error) {
+		return r.assignOffsets(s, messages.ClassInternal, batches, func(batch.Header, []byte) error { return nil })
 	})
-	if err != nil {
-		return persistence.AppendInfo{}, fmt.Errorf("append to %s: %w", r.tp, err)
-	}
-	return r.appendLocked(ctx, journal.Operation{Generation: s.Generation, Class: messages.ClassInternal, Base: s.LogEnd, End: end, Batches: batches}, disk.Route{})
-}
-
-func (r *Replica) appendLocked(ctx context.Context, op journal.Operation, route disk.Route) (persistence.AppendInfo, error) {
-	op.Kind = journal.OpAppend
-	done, err := r.replicateLocked(ctx, op, 0, route)
-	return done.Append, err
 }
 
 func (r *Replica) checkLeader(s journal.State) error {
@@ -235,15 +232,6 @@ func (r *Replica) checkLeader(s journal.State) error {
 
 func (r *Replica) isLeader(s journal.State) bool {
 	return !r.closed.Load() && r.claimed.Load() && s.Node == r.node && r.order.ready()
-}
-
-// checkEpochMonotonic rejects an append whose leader epoch is below the latest epoch in the log. A
-// failover must bump the epoch before it appends.
-func (r *Replica) checkEpochMonotonic(s journal.State) error {
-	if newest := r.log.LatestEpoch(); newest > s.Epoch {
-		return fmt.Errorf("append to %s under epoch %d, the log's newest is %d: %w", r.tp, s.Epoch, newest, messages.ErrFencedLeaderEpoch)
-	}
-	return nil
 }
 
 // eachBatch calls f for each batch in b. It returns batch.ErrCorrupt if the last batch is cut

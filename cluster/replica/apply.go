@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"context"
 	"fmt"
 
 	"go.uber.org/zap"
@@ -12,49 +11,8 @@ import (
 	"kagami/persistence"
 )
 
-// orderer puts the operations of one partition in order and applies them to its log. A single node
-// uses directOrderer, and a multi-node cluster uses replicatedOrderer.
-//
-// Propose returns once the operation was applied locally or refused; see journal.RefusalError. The
-// caller must serialize calls of Propose and State.
-type orderer interface {
-	Propose(ctx context.Context, op journal.Operation) (Applied, error)
-	State() journal.State
-	// adoptLogBounds rereads the log start and end after they changed outside the journal, as in
-	// retention.
-	adoptLogBounds()
-	// finalCheckpoint returns the checkpoint to write at a clean shutdown. ok is false if nothing
-	// has changed or the state must not be written.
-	finalCheckpoint() (cp checkpoint.Record, ok bool)
-	// ready reports whether this replica can accept a proposal: it is in sync and this node is
-	// receiving the journal.
-	ready() bool
-	// connected reports whether this node is receiving the journal. It does not block.
-	connected() bool
-	// abort makes a waiting call of Propose return cause. Its operation may still be applied.
-	abort(cause error)
-	// stopApplying makes the replica ignore further journal operations, because it is being
-	// closed.
-	stopApplying()
-	// truncationCount returns the totals of the records truncated from this partition.
-	truncationCount() checkpoint.Truncations
-	// mergeTruncations raises the totals of truncated records to those that the mirror coordinator
-	// has stored. If the local totals were counted for a different mirror, it replaces them.
-	mergeTruncations(stored checkpoint.Truncations)
-	// resetTruncations zeroes the truncation totals, both in memory and in the checkpoint.
-	resetTruncations(mirror uint64) error
-}
-
-// Applied is the result of an accepted operation.
-type Applied struct {
-	State      journal.State // the state after the operation
-	Append     persistence.AppendInfo
-	Truncation persistence.Truncation
-}
-
-// directOrderer validates operations with journal.Decide and applies them to the log in call
-// order. It is the whole journal of a single-node cluster, and replicatedOrderer uses it to apply
-// delivered operations.
+// applier validates operations with journal.Decide and applies them to the log in call order. Both
+// orderers have one, and serialize its use.
 //
 // A truncation writes two durable checkpoints: the first marks it as pending, and the second as
 // complete. Recovery repeats the truncation only after a crash between the two.
@@ -63,7 +21,7 @@ type Applied struct {
 // exception is an operation that repeats the current leader, epoch and mode, and so changes only
 // the fencing token. The token need not survive a restart, because the proposals that it fences do
 // not either. Restarting a node with many idle partitions therefore writes nothing.
-type directOrderer struct {
+type applier struct {
 	log               persistence.Log
 	checkpoints       *checkpoint.Store
 	key               messages.PartitionKey
@@ -75,7 +33,7 @@ type directOrderer struct {
 	failed            error             // the error of a truncation that failed partway and must be retried, or nil
 	retry             func() error      // completes the failed truncation; nil if there is none
 	pendingCheckpoint checkpoint.Record // the checkpoint that marks the failed truncation as pending
-	// retried sums up the truncations that failed at first and were completed by a retry.
+	// retried sums up the truncations that failed at first and were completed by a retry, on a single node.
 	retried persistence.Truncation
 	// replicated is true in a multi-node cluster, where the journal redelivers operations after a
 	// crash. Most operations then need no immediate checkpoint, and the offsets in state come only
@@ -94,12 +52,13 @@ type directOrderer struct {
 // appends, or shorter after a power failure.
 func openDirect(o Options) (*directOrderer, error) {
 	log, checkpoints, key, logger := o.Log, o.Checkpoints, o.Key, o.Logger
-	d := &directOrderer{log: log, checkpoints: checkpoints, key: key, tp: o.Partition, quarantine: o.quarantine, scope: faultPointScope(o.Partition), state: journal.NewState(), durable: journal.NewState()}
+	direct := &directOrderer{local: applier{log: log, checkpoints: checkpoints, key: key, tp: o.Partition, quarantine: o.quarantine, scope: faultPointScope(o.Partition), state: journal.NewState(), durable: journal.NewState()}}
+	d := &direct.local
 	cp, ok := checkpoints.Take(key)
 	if !ok {
 		checkpoints.NoteNewLog()
 		d.adoptLogBounds()
-		return d, nil
+		return direct, nil
 	}
 	if cp.Replicated {
 		return nil, fmt.Errorf("checkpoint of %s: %w", key, ErrMultiNodeData)
@@ -118,7 +77,7 @@ func openDirect(o Options) (*directOrderer, error) {
 		logger.Info("completed a truncation that a crash had interrupted", zap.Stringer("replica", key), zap.Stringer("op", cp.Pending),
 			zap.Int64(messages.FieldOffset, cp.PendingOffset), zap.Int64("records", truncation.Records))
 		d.adoptLogBounds()
-		return d, d.persist(true)
+		return direct, d.persist(true)
 	}
 	if end := log.End(); end < cp.State.LogEnd {
 		logger.Warn("log ends before its checkpoint; unsynced records were lost", zap.Stringer("replica", key),
@@ -136,14 +95,14 @@ func openDirect(o Options) (*directOrderer, error) {
 		// quarantine can distinguish old and new records with the same offset.
 		d.state.Sequence++
 		d.state.TruncatedAt = d.state.Sequence
-		return d, d.persist(true)
+		return direct, d.persist(true)
 	}
-	return d, nil
+	return direct, nil
 }
 
 // adoptLogBounds copies the log's start and end offsets into the state. It does nothing in a
 // multi-node cluster, where all replicas must derive the same state from the operations alone.
-func (d *directOrderer) adoptLogBounds() {
+func (d *applier) adoptLogBounds() {
 	if d.replicated {
 		return
 	}
@@ -151,22 +110,9 @@ func (d *directOrderer) adoptLogBounds() {
 	d.state.ModeOffset = min(d.state.ModeOffset, d.state.LogEnd)
 }
 
-func (d *directOrderer) State() journal.State { return d.state }
-
-func (d *directOrderer) Propose(ctx context.Context, op journal.Operation) (Applied, error) {
-	if d.failed != nil && d.retry() != nil {
-		return Applied{State: d.state}, d.failed
-	}
-	if err := ctx.Err(); err != nil {
-		return Applied{State: d.state}, context.Cause(ctx)
-	}
-	done, _, err := d.apply(d.state.Sequence+1, op)
-	return done, err
-}
-
 // apply validates op at the given sequence and, if op is accepted, executes it. decided is true if
 // op was executed or refused. It is false after a disk error, which leaves the state unchanged.
-func (d *directOrderer) apply(sequence int64, op journal.Operation) (_ Applied, decided bool, _ error) {
+func (d *applier) apply(sequence int64, op journal.Operation) (_ Applied, decided bool, _ error) {
 	next, verdict := journal.Decide(d.state, sequence, op)
 	if verdict != journal.Accepted {
 		err := journal.RefusalError(verdict, d.state, op)
@@ -201,7 +147,7 @@ func (d *directOrderer) apply(sequence int64, op journal.Operation) (_ Applied, 
 // raiseLogStart advances the log start durably, as DeleteRecords requires. The checkpoint is
 // written before the log changes. In the opposite order, a retry after a failed write would find
 // the log start already raised and never write the checkpoint.
-func (d *directOrderer) raiseLogStart(next journal.State, op journal.Operation) error {
+func (d *applier) raiseLogStart(next journal.State, op journal.Operation) error {
 	if next.LogStart <= d.log.LogStart() {
 		return nil
 	}
@@ -230,13 +176,13 @@ func (d *directOrderer) raiseLogStart(next journal.State, op journal.Operation) 
 	return nil
 }
 
-func (d *directOrderer) checkpoint(s journal.State) checkpoint.Record {
+func (d *applier) checkpoint(s journal.State) checkpoint.Record {
 	return checkpoint.Record{Key: d.key, State: s, Truncations: d.truncations, Replicated: d.replicated, Behind: d.incomplete}
 }
 
 // applyTruncation quarantines the records that op removes and truncates the log. It first
 // checkpoints the truncation as pending, so that recovery can finish it after a crash.
-func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation) (persistence.Truncation, error) {
+func (d *applier) applyTruncation(next journal.State, op journal.Operation) (persistence.Truncation, error) {
 	if op.Kind == journal.OpTruncate && op.Offset >= d.log.End() || op.Kind == journal.OpRestartAt && d.log.LogStart() == op.Offset && d.log.End() == op.Offset {
 		return persistence.Truncation{From: d.log.End(), To: d.log.End()}, nil // nothing to remove
 	}
@@ -270,7 +216,9 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 			return err
 		}
 		d.state, d.failed, d.retry = next, nil, nil
-		d.retried = checkpoint.Truncations{Truncation: d.retried}.Plus(*result).Truncation
+		if !d.replicated {
+			d.retried = checkpoint.Truncations{Truncation: d.retried}.Plus(*result).Truncation
+		}
 		d.adoptLogBounds()
 		return nil
 	}
@@ -280,7 +228,7 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 // finishTruncation performs a truncation that is checkpointed as pending, and then checkpoints its
 // completion. If an earlier attempt has already truncated the log, the caller passes that attempt's
 // result, and only the checkpoint is written.
-func (d *directOrderer) finishTruncation(next journal.State, op journal.Operation, before checkpoint.Truncations, result *persistence.Truncation) (*persistence.Truncation, error) {
+func (d *applier) finishTruncation(next journal.State, op journal.Operation, before checkpoint.Truncations, result *persistence.Truncation) (*persistence.Truncation, error) {
 	if result == nil {
 		truncation, err := d.truncate(op)
 		if err != nil {
@@ -303,11 +251,11 @@ func (d *directOrderer) finishTruncation(next journal.State, op journal.Operatio
 
 // removesWholeLog reports whether op removes every record. The log's segment files are then
 // unlinked instead of shortened, so the quarantine can keep them without copying.
-func (d *directOrderer) removesWholeLog(op journal.Operation) bool {
+func (d *applier) removesWholeLog(op journal.Operation) bool {
 	return op.Kind == journal.OpRestartAt || op.Offset <= d.log.LogStart()
 }
 
-func (d *directOrderer) truncate(op journal.Operation) (persistence.Truncation, error) {
+func (d *applier) truncate(op journal.Operation) (persistence.Truncation, error) {
 	if d.removesWholeLog(op) {
 		return d.log.RestartAt(op.Offset)
 	}
@@ -323,7 +271,7 @@ func (d *directOrderer) truncate(op journal.Operation) (persistence.Truncation, 
 // operation only repeats the current leader and mode. It flushes the log before the partition is
 // sealed (closed to mirrored and client writes), because a failover must not lose records that were
 // already mirrored. In a multi-node cluster, it checkpoints only Baseline operations.
-func (d *directOrderer) persistGeneration(next journal.State, op journal.Operation) error {
+func (d *applier) persistGeneration(next journal.State, op journal.Operation) error {
 	if d.replicated {
 		return d.persistBaseline(next, op)
 	}
@@ -350,7 +298,7 @@ func (d *directOrderer) persistGeneration(next journal.State, op journal.Operati
 // to the journal when a single-node cluster grows. The checkpoint must precede the next append.
 // Otherwise recovery would find the old single-node checkpoint and announce the log a second time,
 // with a different end offset.
-func (d *directOrderer) persistBaseline(next journal.State, op journal.Operation) error {
+func (d *applier) persistBaseline(next journal.State, op journal.Operation) error {
 	if op.Kind != journal.OpBaseline || d.log.End() != op.End {
 		return nil
 	}
@@ -364,25 +312,10 @@ func (d *directOrderer) persistBaseline(next journal.State, op journal.Operation
 	return err
 }
 
-func (d *directOrderer) persist(durable bool) error {
+func (d *applier) persist(durable bool) error {
 	if err := d.checkpoints.Put(durable, d.checkpoint(d.state)); err != nil {
 		return err
 	}
 	d.durable = d.state
 	return nil
 }
-
-func (d *directOrderer) finalCheckpoint() (cp checkpoint.Record, ok bool) {
-	if d.failed != nil || d.state == d.durable {
-		return checkpoint.Record{}, false
-	}
-	return d.checkpoint(d.state), true
-}
-
-func (d *directOrderer) ready() bool { return true }
-
-func (d *directOrderer) connected() bool { return true }
-
-func (d *directOrderer) abort(error) {}
-
-func (d *directOrderer) stopApplying() {}

@@ -2,7 +2,6 @@ package replica
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -23,70 +22,29 @@ var (
 )
 
 // replicatedOrderer orders and applies a partition's operations in a multi-node cluster. Leader and
-// followers alike change their log only when the journal delivers an operation, and Propose waits
-// for that delivery.
+// followers alike change their log only when the journal delivers an operation, and a proposal
+// completes with that delivery.
 type replicatedOrderer struct {
-	shard   *shardReplicas
-	applied func()       // makes the new state visible to readers and notifies watchers; called without mu
-	dirty   atomic.Bool  // set if the replica has changed since the last periodic checkpoint
-	history stageHistory // guarded by Replica.mu
+	shard     *shardReplicas
+	applied   func()       // makes the new state visible to readers and notifies watchers; called without mu
+	dirty     atomic.Bool  // set if the replica has changed since the last periodic checkpoint
+	history   stageHistory // guarded by Replica.mu
+	watchers  *watchList
+	proposals proposalQueue
 
 	created bool // true if the partition was created since this process started
 	added   bool // true if the partition existed before it was assigned to this node
 	fresh   bool // true if the replica was opened in sync without a checkpoint, because its partition is new
 
 	mu     sync.Mutex // guards the fields below and is held while the log changes
-	local  directOrderer
+	local  applier
 	closed bool
 	staged *stagedAppend // batches written after the log end that are not committed yet, or nil
-
-	inFlight     *shard.Proposal // the one operation in flight, or nil
-	inFlightKind journal.OpKind
 
 	catchUp    catchup.Machine
 	journalEnd int64      // end offset of the latest delivered append, whether or not it was applied
 	copy       copyOrigin // the peer whose log a repair is copying
 	intactPeer copier     // in the state catchup.Replacing, the peer whose log was found to be intact
-}
-
-// Propose implements orderer. After any error other than a refusal, op may still be applied later.
-func (o *replicatedOrderer) Propose(ctx context.Context, op journal.Operation) (Applied, error) {
-	o.mu.Lock()
-	baseline, state := o.catchUp.State() == catchup.Unannounced, o.local.state
-	o.mu.Unlock()
-	if baseline {
-		grown := journal.Operation{
-			Kind: journal.OpBaseline, Mode: state.Mode, Epoch: state.Epoch, Node: state.Node, Offset: state.LogStart, End: state.LogEnd,
-		}
-		done, err := o.propose(ctx, grown)
-		if err != nil {
-			return done, fmt.Errorf("publish the partition's baseline: %w", err)
-		}
-		if op.Kind != journal.OpClaim {
-			op.Generation = done.State.Generation
-		}
-	}
-	return o.propose(ctx, op)
-}
-
-func (o *replicatedOrderer) propose(ctx context.Context, op journal.Operation) (Applied, error) {
-	if err := ctx.Err(); err != nil {
-		return Applied{State: o.State()}, context.Cause(ctx)
-	}
-	p := shard.NewProposal()
-	o.mu.Lock()
-	if err := o.checkUsableLocked(); err != nil {
-		o.mu.Unlock()
-		return Applied{}, err
-	}
-	o.inFlight, o.inFlightKind = p, op.Kind
-	o.mu.Unlock()
-	result, err := o.shard.Propose(ctx, p, journal.Entry{Key: o.local.key, Op: op})
-	done, _ := result.(Applied) // result is nil if the operation was not delivered
-	o.mu.Lock()
-	o.inFlight = nil
-	o.mu.Unlock()
-	return done, err
 }
 
 func (o *replicatedOrderer) checkUsableLocked() error {
@@ -100,20 +58,24 @@ func (o *replicatedOrderer) checkUsableLocked() error {
 	}
 }
 
-func (o *replicatedOrderer) abort(cause error) {
-	o.mu.Lock()
-	own := o.inFlight
-	o.mu.Unlock()
-	if own != nil {
-		own.Resolve(nil, cause)
-	}
-}
-
 func (o *replicatedOrderer) stopApplying() {
 	o.mu.Lock()
 	o.closed = true
 	o.mu.Unlock()
+	o.shard.unroute(o)
 }
+
+// deleteCheckpoint implements orderer. A closed replica skips operations while this node's journal
+// position advances, so it is closed under the same lock. Otherwise a crash could leave a checkpoint
+// that lacks those operations but is not marked as out of sync.
+func (o *replicatedOrderer) deleteCheckpoint() error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.closed = true
+	return o.local.checkpoints.Delete(o.local.key)
+}
+
+func (o *replicatedOrderer) holdPosition() { o.shard.pinnedAtClose.Store(true) }
 
 // apply handles an operation that the journal has delivered. awaited is true if this process
 // proposed the operation and is waiting for the result. The error is a refusal, errAlreadyApplied,
@@ -121,16 +83,12 @@ func (o *replicatedOrderer) stopApplying() {
 func (o *replicatedOrderer) apply(position int64, op journal.Operation, awaited bool) (Applied, error) {
 	o.mu.Lock()
 	done, err := o.applyLocked(position, op)
-	var lost *shard.Proposal
-	if !awaited && o.inFlight != nil && o.inFlightKind != journal.OpClaim && done.State.Generation == position && !o.closed {
+	if !awaited && done.State.Generation == position {
 		// Another operation has changed the partition's fencing token, so the journal will refuse
-		// this node's proposal in flight. Fail that proposal now.
-		lost = o.inFlight
+		// this node's proposals in flight. Fail them now. A claim does not depend on the token.
+		o.proposals.fail(errGenerationEnded, journal.OpClaim)
 	}
 	o.mu.Unlock()
-	if lost != nil {
-		lost.Resolve(nil, fmt.Errorf("the partition's generation ended: %w", messages.ErrNotLeader))
-	}
 	if !errors.Is(err, errAlreadyApplied) && !errors.Is(err, errBehind) {
 		o.applied()
 	}
@@ -227,38 +185,40 @@ func (o *replicatedOrderer) ready() bool {
 
 func (o *replicatedOrderer) connected() bool { return !o.shard.Isolated() }
 
+func (o *replicatedOrderer) inSync() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.inSyncLocked()
+}
+
+func (o *replicatedOrderer) inSyncLocked() bool {
+	return o.catchUp.State() == catchup.InSync && !o.closed && o.local.failed == nil
+}
+
+func (o *replicatedOrderer) withLog(f func(*applier, bool)) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	f(&o.local, o.inSyncLocked())
+}
+
 func (o *replicatedOrderer) isBehind() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return !o.catchUp.CaughtUp()
 }
 
-func (o *replicatedOrderer) adoptLogBounds() {}
-
 func (o *replicatedOrderer) finalCheckpoint() (checkpoint.Record, bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.closed = true
 	if o.catchUp.PinsJournal() {
-		o.shard.pinnedAtClose.Store(true)
+		o.holdPosition()
 		return checkpoint.Record{}, false
 	}
 	if o.catchUp.State() == catchup.Unannounced || !o.dirty.Load() {
 		return checkpoint.Record{}, false
 	}
 	return o.checkpointLocked(), true
-}
-
-func (o *replicatedOrderer) truncationCount() checkpoint.Truncations {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.local.truncationCount()
-}
-
-func (o *replicatedOrderer) mergeTruncations(stored checkpoint.Truncations) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.local.mergeTruncations(stored)
 }
 
 // resetTruncations zeroes the totals of truncated records in memory and lets the next periodic

@@ -22,7 +22,7 @@ const bufferBytesMax = 4 << 20
 func openReplicated(o Options) (*replicatedOrderer, error) {
 	cp, known := o.Checkpoints.Peek(o.Key)
 	s := &replicatedOrderer{shard: o.shard, created: o.created, added: o.added || cp.Added, fresh: !known && o.startsEmpty}
-	s.local = directOrderer{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, scope: faultPointScope(o.Partition), replicated: true,
+	s.local = applier{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, scope: faultPointScope(o.Partition), replicated: true,
 		tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}
 	var found catchup.Found
 	switch {
@@ -35,13 +35,13 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 		}
 	case !known:
 	case !cp.Replicated:
-		// The first call of Propose announces this log to the journal with a Baseline operation.
+		// The first proposal announces this log to the journal with a Baseline operation.
 		d, err := openDirect(o)
 		if err != nil {
 			return nil, err
 		}
 		found.Facts = catchup.SingleNode
-		s.local.state, s.local.durable, s.local.truncations = d.state, d.durable, d.truncations
+		s.local.state, s.local.durable, s.local.truncations = d.local.state, d.local.durable, d.local.truncations
 		s.local.state.Sequence, s.local.state.Generation, s.local.state.TruncatedAt = 0, 0, 0
 	default:
 		retained := true

@@ -82,13 +82,10 @@ func (s *shardReplicas) replayStartAfterRollback() uint64 {
 	return s.firstNeededSequence()
 }
 
-// Finish stores this node's final journal positions after the replicas have been closed. If any
-// replica's checkpoint failed, Finish writes nothing, and the next start replays the journal from
-// the last periodic checkpoint.
+// Finish stores this node's final journal positions after the replicas have been closed. If a
+// replica's checkpoint failed, Finish skips its shard, and the next start replays that from the
+// last periodic checkpoint.
 func (rep *Replicator) Finish() error {
-	if rep.unclean.Load() {
-		return nil
-	}
 	records := make(map[int32]journal.ShardRecord)
 	for id, s := range rep.shards {
 		if at, stable := s.Records(); at.Sequence != stable.Sequence && !s.pinnedAtClose.Load() && len(s.unopenedKeys()) == 0 {

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"kagami/cluster"
-	"kagami/fsm/catchup"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -86,15 +85,12 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 		return persistence.Compaction{}, fmt.Errorf("compact %s: %w", r.tp, cluster.ErrClosed)
 	}
 	p.HighWatermark = r.end.Load()
-	p.Durable = r.quarantineUncompacted
+	p.Durable = func(offset int64) error {
+		return errors.Join(r.order.checkpointThrough(offset), r.quarantineUncompacted(offset))
+	}
 	postponed := persistence.Compaction{NextDue: p.NowMillis}
 	if !r.InSync() {
 		return postponed, nil
-	}
-	if s, ok := r.order.(*replicatedOrderer); ok {
-		p.Durable = func(offset int64) error {
-			return errors.Join(s.checkpointThrough(offset), r.quarantineUncompacted(offset))
-		}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -136,15 +132,7 @@ func (r *Replica) SuspendCleanup() (resume func()) {
 
 // InSync reports whether the log holds only committed records and lacks none below its end. The
 // replica need not be the leader.
-func (r *Replica) InSync() bool {
-	o, replicated := r.order.(*replicatedOrderer)
-	if !replicated {
-		return true
-	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.catchUp.State() == catchup.InSync && !o.closed && o.local.failed == nil
-}
+func (r *Replica) InSync() bool { return r.order.inSync() }
 
 // checkpointThrough writes a durable checkpoint whose log end is at least the given offset. It must
 // be called before compaction or retention removes records below that offset, because crash
@@ -155,7 +143,7 @@ func (o *replicatedOrderer) checkpointThrough(offset int64) error {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.catchUp.State() != catchup.InSync || o.closed || o.local.failed != nil || o.local.state.LogEnd < offset {
+	if !o.inSyncLocked() || o.local.state.LogEnd < offset {
 		return fmt.Errorf("checkpoint %s: %w", o.local.key, errBehind)
 	}
 	return o.local.checkpointLogEnd()

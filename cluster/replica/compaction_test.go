@@ -271,7 +271,7 @@ func TestTruncationIntoCompactedGapIsRepeatable(t *testing.T) {
 		_, err := l.Append(b, persistence.AppendOptions{})
 		require.NoError(t, err)
 	}
-	d := &directOrderer{log: l, replicated: true}
+	d := &applier{log: l, replicated: true}
 	for range 2 {
 		truncation, err := d.truncate(journal.Operation{Kind: journal.OpTruncate, Offset: 8})
 		require.NoError(t, err)

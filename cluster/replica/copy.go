@@ -173,25 +173,18 @@ func (rep *Replicator) handleCopy(ctx context.Context, b []byte) (p copyChunk, k
 	copy(key.TopicID[:], b[1:])
 	key.CreatedAt = int64(binary.BigEndian.Uint64(b[17:]))
 	key.Partition = int32(binary.BigEndian.Uint32(b[25:]))
-	r := rep.replica(key)
-	if r == nil {
+	o := rep.replica(key)
+	if o == nil {
 		return p, key, fmt.Errorf("%s is not on node %d", key, rep.opts.Node)
 	}
-	p, err = r.order.(*replicatedOrderer).readChunk(ctx, int64(binary.BigEndian.Uint64(b[29:])), binary.BigEndian.Uint64(b[37:]))
+	p, err = o.readChunk(ctx, int64(binary.BigEndian.Uint64(b[29:])), binary.BigEndian.Uint64(b[37:]))
 	return p, key, err
 }
 
 // replica returns the local replica of a partition, or nil.
-func (rep *Replicator) replica(key messages.PartitionKey) *Replica {
-	meta, data := rep.attachedReplicas()
-	if key.TopicID == MetadataTopicID {
-		return meta
+func (rep *Replicator) replica(key messages.PartitionKey) *replicatedOrderer {
+	if meta, data := rep.attachedReplicas(); meta == nil || data == nil && key != meta.key {
+		return nil // its shard has not started
 	}
-	if data == nil {
-		return nil
-	}
-	if r, err := data.ByID(key.TopicID, key.Partition); err == nil && r.key == key {
-		return r
-	}
-	return nil
+	return rep.shardOf(key).replica(key)
 }

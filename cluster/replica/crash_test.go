@@ -149,7 +149,7 @@ func (f *replicaFixture) crash(rnd *rand.Rand, m *crashModel, seed uint64, step 
 	if m.mode == messages.ModeSealed {
 		require.Equal(f.t, m.seal, f.setMode(messages.ModeSealed), "seed %d, step %d", seed, step)
 	}
-	if errors.Is(f.r.order.(*directOrderer).failed, errFault) {
+	if errors.Is(f.r.order.(*directOrderer).local.failed, errFault) {
 		f.t.Fatal("a failed truncation is still pending after recovery")
 	}
 }

@@ -41,10 +41,14 @@ func (rep *Replicator) RepairDamage(ctx context.Context, logs *persistence.Manag
 			if r == nil || r.tp != tp {
 				continue
 			}
-			if _, running := active.LoadOrStore(r, nil); !running {
+			o := rep.replica(r.key)
+			if o == nil {
+				continue
+			}
+			if _, running := active.LoadOrStore(o, nil); !running {
 				workers.Go(func() {
-					defer active.Delete(r)
-					damageRepair{rep, r.order.(*replicatedOrderer), logs, peers}.run(ctx, slots)
+					defer active.Delete(o)
+					damageRepair{rep, o, logs, peers}.run(ctx, slots)
 				})
 			}
 		}

@@ -45,7 +45,7 @@ func (rs *Replicas) recoverStorage(ctx context.Context) {
 
 // recoverLog recovers the log of a single-node replica after a disk failure.
 func (r *Replica) recoverLog() error {
-	r.mu.Lock()
+	r.lock()
 	defer r.mu.Unlock()
 	if r.closed.Load() {
 		return nil
@@ -56,7 +56,7 @@ func (r *Replica) recoverLog() error {
 	}
 	if now := r.log.End(); now != end {
 		r.logger.Error("log lost unsynced records in a disk failure", zap.Stringer("replica", r.tp), zap.Int64("new_end", now), zap.Int64("old_end", end))
-		r.order.adoptLogBounds()
+		r.order.withLog(func(d *applier, _ bool) { d.adoptLogBounds() })
 		r.publishState()
 		r.notifyWatchers()
 	}

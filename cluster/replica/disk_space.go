@@ -16,18 +16,24 @@ const journalWrites = 3
 // admitAppend checks that enough replicas have disk space for a producer's or a mirror's batches. It
 // can block briefly, so the caller must not hold r.mu.
 func (r *Replica) admitAppend(ctx context.Context, batches []byte, reserve disk.Reserve) (disk.Route, error) {
-	w := disk.Write{Bytes: int64(len(batches)), Reserve: reserve, Quorum: 1}
-	if o, ok := r.order.(*replicatedOrderer); ok && r.disks != nil {
-		rep := o.shard.replicator
-		if len(batches) < rep.opts.stageBytesMin {
-			w.Bytes *= journalWrites
-		}
-		// If the topic has been deleted, the append itself fails.
-		if followers, majority, err := rep.followers(r.key); err == nil {
-			w.Followers, w.Quorum = followers, majority
-		}
+	if r.disks == nil {
+		return disk.Route{}, nil
 	}
+	w := r.order.diskWrite(len(batches))
+	w.Reserve = reserve
 	return r.disks.Admit(ctx, w)
+}
+
+func (o *replicatedOrderer) diskWrite(bytes int) disk.Write {
+	rep, w := o.shard.replicator, disk.Write{Bytes: int64(bytes), Quorum: 1}
+	if bytes < rep.opts.stageBytesMin {
+		w.Bytes *= journalWrites
+	}
+	// If the topic has been deleted, the append itself fails.
+	if followers, majority, err := rep.followers(o.local.key); err == nil {
+		w.Followers, w.Quorum = followers, majority
+	}
+	return w
 }
 
 // admitCopy checks that this node has disk space for batches that it has copied from a peer. A

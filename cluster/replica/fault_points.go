@@ -34,7 +34,7 @@ func faultPointScope(tp messages.TopicPartition) string {
 //	written       the log has its new start offset
 //	repeated      recovery is about to repeat a pending truncation
 //	after         the operation is complete but not yet visible or acknowledged
-func (d *directOrderer) faultPoint(op journal.Operation, place string) {
+func (d *applier) faultPoint(op journal.Operation, place string) {
 	if invariant.FaultPoints {
 		invariant.Reached("journal." + d.scope + "." + faultPointName(op) + "." + place)
 	}

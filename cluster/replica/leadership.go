@@ -41,7 +41,7 @@ func (r *Replica) Leads() bool { return r.leadership.Load()&1 == 1 && r.order.co
 // in sync, and this node is receiving the journal. The method waits for a change of the log that is
 // in progress. If the result is true, State reflects every truncation that began before the call.
 func (r *Replica) Readable() bool {
-	return r.InSync() && r.order.connected() && (!r.replicated() || r.order.State().Generation == r.generation.Load())
+	return r.InSync() && r.order.connected() && r.order.State().Generation == r.generation.Load()
 }
 
 // LeadershipVersion returns a counter that increases whenever this node gains or loses leadership,
@@ -55,7 +55,7 @@ func (r *Replica) LeadershipVersion() uint64 { return r.leadership.Load() }
 // during the call.
 func (r *Replica) Claim(ctx context.Context, epoch int32) error {
 	before := r.resigned.Load()
-	r.mu.Lock()
+	r.lock()
 	_, err := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: epoch, Node: r.node})
 	if err == nil && !r.completeClaim(before) {
 		err = fmt.Errorf("claim %s: leadership has moved to another node: %w", r.tp, messages.ErrNotLeader)

@@ -72,11 +72,11 @@ type slowOrder struct {
 	meanwhile func()
 }
 
-func (o *slowOrder) Propose(ctx context.Context, op journal.Operation) (Applied, error) {
+func (o *slowOrder) submit(ctx context.Context, op journal.Operation) submitted {
 	if op.Kind == journal.OpClaim && o.meanwhile != nil {
 		o.meanwhile()
 	}
-	return o.orderer.Propose(ctx, op)
+	return o.orderer.submit(ctx, op)
 }
 
 // When a node resigns, its attempt to take over leadership that is still in flight must fail.

@@ -46,13 +46,16 @@ func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStor
 	if err != nil {
 		return nil, fmt.Errorf("open metadata log: %w", err)
 	}
-	r, err := Open(Options{
+	r, o, err := open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: node, Log: log, Checkpoints: checkpoints, Admit: true, Logger: logger.Named("metadata"),
 		shard: s, startsEmpty: true,
 	})
 	if err != nil {
 		return nil, errors.Join(err, log.Close())
 	}
-	r.localStart = true
+	if o != nil {
+		r.localStart = true
+		s.route(o)
+	}
 	return r, nil
 }

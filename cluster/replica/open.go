@@ -31,7 +31,8 @@ type openTask struct {
 	reconcile.Partition
 	info   persistence.Info
 	next   *topicReplicas
-	opened *Replica // set if this task has opened the replica
+	opened *Replica           // set if this task has opened the replica
+	order  *replicatedOrderer // the orderer of opened in a multi-node cluster
 }
 
 func (o *opener) Replica(key messages.PartitionKey) reconcile.Replica {
@@ -91,40 +92,39 @@ func (o *opener) Update(ctx context.Context, g reconcile.Group) {
 			n.failed = nil
 		}
 	}
-	opened := openedReplicas(tasks)
-	o.topics.publish(next, opened)
-	if rep := o.opts.Replicator; rep != nil {
-		for _, r := range opened {
-			rep.attach(r)
-		}
-	}
-}
-
-func openedReplicas(tasks []openTask) (out []*Replica) {
+	var opened []*Replica
 	for _, k := range tasks {
 		if k.opened != nil {
-			out = append(out, k.opened)
+			opened = append(opened, k.opened)
+		}
+		if k.order != nil { // before the topic is visible, because the shard stops waiting for it then
+			k.order.shard.route(k.order)
+			k.order.attach()
+			k.order.shard.unpin(k.info.Key)
 		}
 	}
-	return out
+	o.topics.publish(next, opened)
 }
 
 // checkpointNew checkpoints new replicas before any operation reaches them. Without a checkpoint, a
 // replica would look after a crash as if it had never had data. If the write fails, checkpointNew
 // closes the replicas, and opening them is retried later.
 func (o *opener) checkpointNew(tasks []openTask) {
-	if o.opts.Replicator == nil {
+	var fresh []*openTask
+	var records []checkpoint.Record
+	for i, k := range tasks {
+		if k.order != nil && k.order.fresh {
+			fresh = append(fresh, &tasks[i])
+			k.order.withLog(func(d *applier, _ bool) { records = append(records, d.checkpoint(d.state)) })
+		}
+	}
+	if len(fresh) == 0 {
 		return
 	}
-	err := o.opts.Replicator.checkpointNew(openedReplicas(tasks))
-	if err == nil {
-		return
-	}
-	o.log.Error("checkpointing new replicas failed; will retry", zap.Error(err))
-	for i := range tasks {
-		k := &tasks[i]
-		if r := k.opened; r != nil && r.order.(*replicatedOrderer).fresh {
-			k.next.replicas[k.Index], k.next.failed[k.Index], k.opened = nil, errors.Join(err, r.Close()), nil
+	if err := o.opts.Checkpoints.Put(true, records...); err != nil {
+		o.log.Error("checkpointing new replicas failed; will retry", zap.Error(err))
+		for _, k := range fresh {
+			k.next.replicas[k.Index], k.next.failed[k.Index], k.opened, k.order = nil, errors.Join(err, k.opened.Close()), nil, nil
 		}
 	}
 }
@@ -137,7 +137,7 @@ func (o *opener) update(ctx context.Context, k *openTask) {
 		o.removeUnassigned(ctx, k)
 	case r == nil:
 		var err error
-		if k.opened, err = o.open(ctx, k); err != nil {
+		if k.opened, k.order, err = o.open(ctx, k); err != nil {
 			o.releaseUnopened(ctx, k)
 			o.log.Error("opening a replica failed; will retry", zap.String(messages.FieldTopic, k.Topic.Name), zap.Int32(messages.FieldPartition, k.Index), zap.Error(err))
 		}
@@ -159,10 +159,10 @@ func (o *opener) releaseUnopened(ctx context.Context, k *openTask) {
 }
 
 // open opens or creates a partition's log and restores its replica.
-func (o *opener) open(ctx context.Context, k *openTask) (*Replica, error) {
+func (o *opener) open(ctx context.Context, k *openTask) (*Replica, *replicatedOrderer, error) {
 	info := k.info
 	if err := o.logs.deleteStaleLog(ctx, info); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	replicaFaultPoint(info.TopicPartition, "open", "before")
 	cfg := k.next.settings.log
@@ -171,19 +171,19 @@ func (o *opener) open(ctx context.Context, k *openTask) (*Replica, error) {
 	}
 	log, err := openOrCreate(ctx, o.logs, info, cfg)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	replicaFaultPoint(info.TopicPartition, "open", "after")
-	r, err := Open(Options{
+	r, order, err := open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: o.opts.Node, Log: log, Checkpoints: o.opts.Checkpoints,
 		Admit: k.Topic.Desired == messages.DesiredNone, Logger: o.log, quarantine: o.quarantine, disks: o.opts.Disks,
 		shard: o.shardOf(info.Key), created: k.New, added: k.Added, shardStarted: o.shardsStarted,
 		startsEmpty: k.New && o.opts.Replicator != nil && o.opts.Replicator.startsEmpty(info.Key, k.CreatedFrom),
 	})
 	if err != nil {
-		return nil, errors.Join(err, log.Close())
+		return nil, nil, errors.Join(err, log.Close())
 	}
-	return r, nil
+	return r, order, nil
 }
 
 func (o *opener) shardOf(key messages.PartitionKey) *shardReplicas {
@@ -236,7 +236,14 @@ func (o *opener) removeUnassigned(ctx context.Context, k *openTask) {
 	o.log.Info("deleting a replica that has moved to other nodes", zap.Stringer("replica", tp))
 	// Delete the checkpoint before the log. If the node crashes in between and later gets the
 	// replica back, the leftover log has no checkpoint and so is not trusted.
-	err := errors.Join(closeAndDeleteCheckpoint(o.opts.Checkpoints, key, r), o.opts.Checkpoints.Sync())
+	var err error
+	if r != nil {
+		err = r.order.deleteCheckpoint()
+		r.rejectChanges()
+	} else {
+		err = o.opts.Checkpoints.Delete(key)
+	}
+	err = errors.Join(err, o.opts.Checkpoints.Sync())
 	if shard := o.shardOf(key); shard != nil {
 		// Stop blocking journal trimming even after an error. If the checkpoint's deletion could not be
 		// written, it is written before this node stores its next journal position.
@@ -250,20 +257,4 @@ func (o *opener) removeUnassigned(ctx context.Context, k *openTask) {
 		return
 	}
 	o.logs.forget(tp)
-}
-
-// closeAndDeleteCheckpoint deletes a partition's checkpoint and closes r, which is nil if the replica
-// is not open. A closed replica skips operations while this node's journal position advances, so
-// both steps happen under one lock. Otherwise a crash could leave a checkpoint that lacks those
-// operations but is not marked as out of sync.
-func closeAndDeleteCheckpoint(checkpoints *checkpoint.Store, key messages.PartitionKey, r *Replica) error {
-	if r != nil {
-		defer r.rejectChanges()
-		if o, ok := r.order.(*replicatedOrderer); ok {
-			o.mu.Lock()
-			defer o.mu.Unlock()
-			o.closed = true
-		}
-	}
-	return checkpoints.Delete(key)
 }

@@ -12,7 +12,6 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/journal"
-	"kagami/fsm/catchup"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -44,7 +43,7 @@ func (rs *Replicas) EarlyRemovals() int64 { return rs.quarantine.earlyOffsets.Lo
 // quarantineRange saves a range of the log in the quarantine before the caller removes it. First it
 // searches the log for the commit or abort markers of transactions that were quarantined while
 // still open, and records their outcome. With an empty range, it performs only that search.
-func (d *directOrderer) quarantineRange(r quarantine.Request) error {
+func (d *applier) quarantineRange(r quarantine.Request) error {
 	if d.quarantine == nil {
 		return nil
 	}
@@ -68,7 +67,7 @@ func (d *directOrderer) quarantineRange(r quarantine.Request) error {
 // must be called before records are quarantined, because the quarantine hard-links the log's
 // segment files. Crash recovery truncates the log to its checkpoint, so an older checkpoint would
 // shorten the quarantined files too.
-func (d *directOrderer) checkpointLogEnd() error {
+func (d *applier) checkpointLogEnd() error {
 	if !d.replicated {
 		return nil
 	}
@@ -79,7 +78,7 @@ func (d *directOrderer) checkpointLogEnd() error {
 }
 
 // quarantineTruncated quarantines the records that op, a Truncate or RestartAt, is about to remove.
-func (d *directOrderer) quarantineTruncated(op journal.Operation) error {
+func (d *applier) quarantineTruncated(op journal.Operation) error {
 	r := quarantine.Request{From: d.log.LogStart(), To: d.log.End(), Removal: decodeRemoval(op.Reason), Scope: fmt.Sprint(op.Kind, op.Offset, op.Base)}
 	if !d.removesWholeLog(op) {
 		r.From, r.InPlace = op.Offset, true
@@ -111,7 +110,7 @@ func onlyMarkersFrom(log persistence.Log, offset int64) bool {
 // quarantineDeleted quarantines the unexpired records that op, a RaiseLogStart, is about to remove.
 // The leader has put their range in op. Removals within the same hour share one quarantine entry,
 // because some applications delete records continuously.
-func (d *directOrderer) quarantineDeleted(op journal.Operation) error {
+func (d *applier) quarantineDeleted(op journal.Operation) error {
 	r := quarantine.Request{Removal: messages.Removal{Reason: messages.RemovalSourceDeleted}}
 	if op.Reason != "" {
 		r = quarantine.Request{From: op.Base, To: op.Offset, Removal: decodeRemoval(op.Reason), Scope: fmt.Sprint("hour ", op.End/time.Hour.Milliseconds())}
@@ -179,32 +178,24 @@ func (r *Replica) quarantineUncompacted(endOffset int64) error {
 	if !current.Compacts || len(replaced) == 0 {
 		return nil
 	}
-	return r.withLogLocked(func(d *directOrderer) error {
-		return d.quarantineRange(quarantine.Request{
+	return r.quarantineRange(func() quarantine.Request {
+		return quarantine.Request{
 			From: r.quarantine.firstRetainedOffset(r.log, endOffset, messages.NoOffset, replaced), To: endOffset, Scope: "compaction",
 			Removal: messages.Removal{Reason: messages.RemovalSourceDeleted, Detail: "the source enabled compaction; these are the records before it"},
-		})
+		}
 	})
 }
 
-// withLogLocked calls f while holding the lock that keeps journal operations from changing the log.
-// It returns errBehind instead if the replica is closed, is out of sync, has an unfinished
-// truncation, or has a single-node log that is not yet announced to the journal.
-func (r *Replica) withLogLocked(f func(*directOrderer) error) error {
-	d, ok := r.order.(*directOrderer)
-	if ok {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-	} else {
-		s := r.order.(*replicatedOrderer)
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		d, ok = &s.local, s.catchUp.State() == catchup.InSync
-	}
-	if !ok || d.failed != nil || r.closed.Load() {
-		return errBehind
-	}
-	return f(d)
+// quarantineRange calls the applier's method of that name while no journal operation changes the log.
+// It returns errBehind instead if the replica is closed or its log is not complete.
+func (r *Replica) quarantineRange(request func() quarantine.Request) error {
+	err := errBehind
+	r.order.withLog(func(d *applier, complete bool) {
+		if complete && !r.closed.Load() {
+			err = d.quarantineRange(request())
+		}
+	})
+	return err
 }
 
 // observe passes the quarantine limits, retention settings and topic deletions in a
@@ -249,7 +240,7 @@ func (rs *Replicas) sweepQuarantine(ctx context.Context) {
 		err := errors.Join(rs.quarantine.Sweep(), rs.quarantine.SavePolicies())
 		for key := range rs.quarantine.Undecided() {
 			if r, _, _ := rs.lookup(key); r != nil {
-				if failed := r.withLogLocked(func(d *directOrderer) error { return d.quarantineRange(quarantine.Request{}) }); !errors.Is(failed, errBehind) {
+				if failed := r.quarantineRange(func() quarantine.Request { return quarantine.Request{} }); !errors.Is(failed, errBehind) {
 					err = errors.Join(err, failed)
 				}
 			}

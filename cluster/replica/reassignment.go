@@ -37,11 +37,11 @@ func (rep *Replicator) ConfirmInSync(ctx context.Context, req SyncRequest) (conf
 		return nil
 	}
 	for _, c := range req.Checks {
-		r := rep.replica(c.Key)
-		if r == nil || rep.shardOf(c.Key).WaitApplied(ctx, c.Sequence) != nil {
+		o := rep.replica(c.Key)
+		if o == nil || rep.shardOf(c.Key).WaitApplied(ctx, c.Sequence) != nil {
 			continue
 		}
-		if now, err := r.order.(*replicatedOrderer).stateOnlyChunk(); err == nil && now.state.Epoch >= c.LeaderEpoch {
+		if now, err := o.stateOnlyChunk(); err == nil && now.state.Epoch >= c.LeaderEpoch {
 			confirmed = append(confirmed, c.Key)
 		}
 	}

@@ -114,7 +114,8 @@ func TestRepairDoesNotCheckpointRemovedReplica(t *testing.T) {
 			n := s.nodes[1]
 			n.awaitLeader("t")
 			r := n.get("t")
-			require.NoError(t, closeAndDeleteCheckpoint(n.checkpoints, r.key, r))
+			require.NoError(t, r.order.deleteCheckpoint())
+			r.rejectChanges()
 			o := r.order.(*replicatedOrderer)
 			o.mu.Lock()
 			o.local.state = journal.NewState()

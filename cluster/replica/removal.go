@@ -64,12 +64,12 @@ func (r *Replica) expireLocked(ctx context.Context, p persistence.RetentionPolic
 	if r.quarantine != nil {
 		_, replaced = r.quarantine.Policies(r.tp.Topic)
 	}
-	if len(replaced) == 0 && !r.replicated() {
+	if len(replaced) == 0 && !r.replicated {
 		return r.log.ApplyRetention(ctx, p)
 	}
 	start, err := r.log.PlanRetention(ctx, p)
-	if o, ok := r.order.(*replicatedOrderer); ok && err == nil && start > r.log.LogStart() {
-		err = o.checkpointThrough(start)
+	if err == nil && start > r.log.LogStart() {
+		err = r.order.checkpointThrough(start)
 	}
 	if err != nil {
 		return 0, err

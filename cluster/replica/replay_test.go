@@ -87,7 +87,7 @@ func (n *clusterNode) pauseCheckpoint(s *shardReplicas) (finish func()) {
 	t.Helper()
 	_, checkpointed := s.Records()
 	require.NoError(t, s.WaitApplied(t.Context(), max(s.Applied(), checkpointed.Sequence)+2))
-	blocker := &replicatedOrderer{closed: true, local: directOrderer{log: n.meta.Log()}}
+	blocker := &replicatedOrderer{closed: true, local: applier{log: n.meta.Log()}}
 	blocker.mu.Lock()
 	s.markDirty(blocker)
 	result := make(chan error)

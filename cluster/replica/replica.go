@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"sync"
 	"sync/atomic"
 
@@ -14,10 +13,9 @@ import (
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/disk"
 	"kagami/cluster/journal"
-	"kagami/internal/config"
+	"kagami/cluster/reconcile"
 	"kagami/messages"
 	"kagami/persistence"
-	"kagami/persistence/metadata"
 )
 
 // Replica is this node's copy of a partition, and all changes to its log go through it. It is safe
@@ -46,20 +44,21 @@ type Replica struct {
 	// fence the operations in flight.
 	claimMu sync.Mutex
 
-	mu    sync.Mutex // held for the duration of each change
+	mu    sync.Mutex // serializes changes; see lock and append
 	order orderer
+	// replicated is set in a multi-node cluster. Only the leader then changes the log, and the journal
+	// makes the changes durable.
+	replicated bool
 	// localStart is set if each node advances its log start independently instead of through the
-	// journal. That is the case for the metadata log.
+	// journal. That is the case for the replicated metadata log.
 	localStart bool
-	claimed    atomic.Bool   // set when this process claims leadership, cleared when it resigns; written under pubMu
-	resigned   atomic.Uint64 // number of resignations; written under pubMu
 	closed     atomic.Bool
-	leadership atomic.Uint64 // counts gains and losses of leadership, so it is odd while leading; written under pubMu
 
-	gate atomic.Uint32
-	// fenced is set while the topic has the config mirror.write.fence. The replica then rejects
-	// producers' records but still accepts transaction markers.
-	fenced atomic.Bool
+	pubMu      sync.Mutex    // serializes writes to publishedState and the three fields below
+	claimed    atomic.Bool   // set when this process claims leadership, cleared when it resigns
+	resigned   atomic.Uint64 // number of resignations
+	leadership atomic.Uint64 // counts gains and losses of leadership, so it is odd while leading
+
 	// retained is the log end offset at the last retention check, or when the replica was opened. A
 	// log that has not grown since is checked less often.
 	retained atomic.Int64
@@ -67,36 +66,12 @@ type Replica struct {
 	// is reset by every leadership claim, truncation and mode change.
 	sourceStart atomic.Int64
 
-	// These fields track how much was truncated from the log; see checkpoint.Truncations.
-	truncationsAtOpen  atomic.Pointer[checkpoint.Truncations] // totals from the checkpoint; nil if nothing had been truncated
-	truncationsStored  atomic.Pointer[checkpoint.Truncations] // totals stored by the mirror coordinator; merged into the local totals at the next truncation
-	hasTruncations     atomic.Bool
-	truncatedSinceOpen atomic.Bool
-	watchers           atomic.Pointer[[]*watcher]
-	watchMu            sync.Mutex // serializes updates of watchers
-	guards             txnGuards
-
-	// The fields below publish the state to readers through a seqlock. Writers hold pubMu, and
-	// version is odd during a write.
-	pubMu      sync.Mutex
-	version    atomic.Uint64
-	epoch      atomic.Int32
-	mode       atomic.Int32
-	generation atomic.Int64
-	logStart   atomic.Int64
-	end        atomic.Int64
+	gate writeGate
+	publishedState
+	watchList
+	txnGuards
+	truncationReport
 }
-
-type watcher struct{ f func() }
-
-// These are the bits of Replica.gate. Client writes are accepted only if gateAdmit alone is set.
-// gateAdmit means that the topic is not mirrored or that the partition's mirror state is STOPPED.
-// gateForced means that the metadata shows the topic as mirroring or paused. It overrides
-// gateAdmit, because the partition actor that sets gateAdmit may not have seen that metadata yet.
-const (
-	gateAdmit  uint32 = 1
-	gateForced uint32 = 2
-)
 
 // Options configures a Replica. All exported fields are required.
 type Options struct {
@@ -121,44 +96,34 @@ type Options struct {
 // Open restores a replica from its log and checkpoint, and completes a truncation that a crash has
 // interrupted. Appends fail until this node has become the leader by calling Claim.
 func Open(o Options) (*Replica, error) {
-	r := &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine, disks: o.disks}
-	if err := r.openOrderer(o); err != nil {
-		return nil, fmt.Errorf("open replica %s: %w", o.Partition, err)
-	}
-	r.retained.Store(r.order.State().LogEnd)
-	if truncations := r.order.truncationCount(); truncations.To > 0 {
-		r.truncationsAtOpen.Store(&truncations)
-		r.hasTruncations.Store(true)
-	}
-	if o.Admit {
-		r.gate.Store(gateAdmit)
-	}
-	r.publishState()
-	return r, nil
+	r, _, err := open(o)
+	return r, err
 }
 
-func (r *Replica) openOrderer(o Options) error {
+// open implements Open. In a multi-node cluster, it also returns the replica's orderer, which the
+// caller must pass to its shard.
+func open(o Options) (r *Replica, replicated *replicatedOrderer, err error) {
+	r = &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine, disks: o.disks}
 	if o.shard == nil {
-		d, err := openDirect(o)
-		r.order = d
-		return err
+		r.order, err = openDirect(o)
+	} else if replicated, err = openReplicated(o); err == nil {
+		r.order, r.replicated, replicated.watchers = replicated, true, &r.watchList
+		replicated.applied = func() {
+			r.publishState()
+			r.notifyWatchers()
+		}
 	}
-	s, err := openReplicated(o)
 	if err != nil {
-		return err
+		return nil, nil, fmt.Errorf("open replica %s: %w", o.Partition, err)
 	}
-	s.applied = func() {
-		r.publishState()
-		r.notifyWatchers()
-	}
-	r.order = s
-	return nil
-}
-
-// replicated reports whether the replica belongs to a multi-node cluster.
-func (r *Replica) replicated() bool {
-	_, ok := r.order.(*replicatedOrderer)
-	return ok
+	r.txnGuards.log = o.Log
+	r.order.withLog(func(d *applier, _ bool) {
+		r.retained.Store(d.state.LogEnd)
+		r.resetReport(d.truncations)
+	})
+	r.gate.admit(o.Admit)
+	r.publishState()
+	return r, replicated, nil
 }
 
 // Key identifies the partition by topic ID, topic creation offset and partition number. A topic
@@ -174,23 +139,9 @@ func (r *Replica) Log() persistence.Log { return r.log }
 // State returns a consistent snapshot of the replica's offsets, epoch and mode, without locking.
 // LeaderEpoch is the epoch of the latest leader, which need not be this node, or NoEpoch.
 func (r *Replica) State() persistence.ReplicaState {
-	for {
-		v := r.version.Load()
-		s := persistence.ReplicaState{
-			LeaderEpoch: r.epoch.Load(),
-			Generation:  r.generation.Load(),
-			Mode:        messages.Mode(r.mode.Load()),
-			LogStart:    r.logStart.Load(),
-			End:         r.end.Load(),
-		}
-		if v&1 == 1 || r.version.Load() != v {
-			runtime.Gosched() // the writer never blocks, so this spin is short
-			continue
-		}
-		s.HighWatermark = s.End
-		s.ReadOnly = r.gate.Load() != gateAdmit || s.Mode != messages.ModeWritable
-		return s
-	}
+	s := r.load()
+	s.HighWatermark, s.ReadOnly = s.End, !r.gate.admits() || s.Mode != messages.ModeWritable
+	return s
 }
 
 // publishState copies the partition's current state to the atomic fields that State and Leads read.
@@ -198,38 +149,56 @@ func (r *Replica) publishState() {
 	r.pubMu.Lock()
 	defer r.pubMu.Unlock()
 	s := r.order.State()
-	r.version.Add(1)
-	r.epoch.Store(s.Epoch)
-	if r.generation.Swap(s.Generation) != s.Generation {
+	if r.generation.Load() != s.Generation {
 		r.sourceStart.Store(0)
 	}
-	r.mode.Store(int32(s.Mode))
-	r.logStart.Store(s.LogStart)
-	r.end.Store(s.LogEnd)
-	r.version.Add(1)
+	r.store(s)
 	if leads := r.isLeader(s); leads != (r.leadership.Load()&1 == 1) {
 		r.leadership.Add(1)
 	}
 }
 
+// lock locks r.mu for a change other than an append, and waits for the appends in flight.
+func (r *Replica) lock() {
+	r.mu.Lock()
+	r.order.project(0)
+}
+
 // proposeLocked proposes one operation and makes the resulting state visible to readers. The
 // caller must call notifyWatchers after unlocking.
 func (r *Replica) proposeLocked(ctx context.Context, op journal.Operation) (Applied, error) {
-	if r.closed.Load() {
-		return Applied{}, fmt.Errorf("%s on %s: replica is closed: %w", op.Kind, r.tp, messages.ErrNotLeader)
+	result, err := r.submitLocked(ctx, op)
+	if err != nil {
+		return Applied{}, err
 	}
-	if op.Kind != journal.OpClaim && r.replicated() {
+	return r.await(ctx, result)
+}
+
+// submitLocked is the first half of proposeLocked. Unless it fails, the caller must call await.
+func (r *Replica) submitLocked(ctx context.Context, op journal.Operation) (submitted, error) {
+	if r.closed.Load() {
+		return submitted{}, fmt.Errorf("%s on %s: replica is closed: %w", op.Kind, r.tp, messages.ErrNotLeader)
+	}
+	if op.Kind != journal.OpClaim && r.replicated {
 		// The journal accepts any operation that carries the current fencing token (Generation).
 		// Followers know that token too, so check here that this node is the leader.
 		if s := r.order.State(); s.Generation == op.Generation {
 			if err := r.checkLeader(s); err != nil {
-				return Applied{}, fmt.Errorf("%s: %w", op.Kind, err)
+				return submitted{}, fmt.Errorf("%s: %w", op.Kind, err)
 			}
 		}
 	}
-	done, err := r.order.Propose(ctx, op)
-	r.publishState()
+	result := r.order.submit(ctx, op)
+	if result.inFlight == nil { // otherwise its delivery publishes the state
+		r.publishState()
+	}
+	return result, nil
+}
+
+func (r *Replica) await(ctx context.Context, result submitted) (Applied, error) {
+	done, err := result.wait(ctx)
 	if err != nil {
+		r.publishState() // the replica may have lost the journal or fallen behind
 		return done, fmt.Errorf("%s: %w", r.tp, err)
 	}
 	return done, nil
@@ -238,7 +207,7 @@ func (r *Replica) proposeLocked(ctx context.Context, op journal.Operation) (Appl
 // proposeAndNotify proposes op with the partition's current fencing token and notifies the
 // watchers.
 func (r *Replica) proposeAndNotify(ctx context.Context, op journal.Operation) (Applied, error) {
-	r.mu.Lock()
+	r.lock()
 	op.Generation = r.order.State().Generation
 	done, err := r.proposeLocked(ctx, op)
 	if now := r.order.State().Generation; errors.Is(err, messages.ErrNotLeader) && now != op.Generation && r.hasRetriedLocked() {
@@ -276,7 +245,7 @@ func (r *Replica) RaiseLogStart(ctx context.Context, offset int64) error {
 	if offset <= r.logStart.Load() {
 		return nil
 	}
-	if r.localStart && r.replicated() {
+	if r.localStart {
 		return r.raiseLocalLogStart(offset)
 	}
 	_, err := r.proposeAndNotify(ctx, journal.Operation{Kind: journal.OpRaiseLogStart, Offset: offset})
@@ -285,7 +254,7 @@ func (r *Replica) RaiseLogStart(ctx context.Context, offset int64) error {
 
 // Roll starts a new segment in the local log only.
 func (r *Replica) Roll(context.Context) error {
-	r.mu.Lock()
+	r.lock()
 	defer r.mu.Unlock()
 	if r.closed.Load() {
 		return fmt.Errorf("roll %s: %w", r.tp, cluster.ErrClosed)
@@ -299,7 +268,7 @@ func (r *Replica) Roll(context.Context) error {
 // raiseLocalLogStart advances the start of the metadata log on this node only. The change is not
 // replicated, because other nodes may not have a snapshot of the removed records yet.
 func (r *Replica) raiseLocalLogStart(offset int64) error {
-	r.mu.Lock()
+	r.lock()
 	defer r.mu.Unlock()
 	if r.closed.Load() {
 		return fmt.Errorf("raise log start of %s: %w", r.tp, cluster.ErrClosed)
@@ -313,12 +282,12 @@ func (r *Replica) raiseLocalLogStart(offset int64) error {
 // Flush makes all appends survive a power failure. It does nothing in a multi-node cluster, where
 // a quorum has already stored them.
 func (r *Replica) Flush(context.Context) error {
-	r.mu.Lock()
+	r.lock()
 	defer r.mu.Unlock()
 	if r.closed.Load() {
 		return fmt.Errorf("flush %s: %w", r.tp, cluster.ErrClosed)
 	}
-	if r.replicated() {
+	if r.replicated {
 		return nil
 	}
 	if err := r.log.Sync(); err != nil {
@@ -343,121 +312,46 @@ func (r *Replica) SetConfig(c persistence.Config) {
 // the call after every metadata change. If a mirror is started and quickly stopped again, the start
 // blocks writes although the actor never changes state.
 func (r *Replica) SetAdmit(admit bool) {
-	r.setGate(func(g uint32) uint32 {
-		if admit && g&gateForced == 0 {
-			return g | gateAdmit
-		}
-		return g &^ gateAdmit
-	})
-}
-
-// gateFor blocks or allows client writes as a topic's metadata demands. They are blocked if the topic
-// is mirroring or paused, or was deleted or recreated. If its mirror is stopped, SetAdmit decides.
-func (r *Replica) gateFor(t *metadata.Topic) {
-	gone := t == nil || t.Key(r.key.Partition) != r.key
-	r.forceGate(gone || t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused)
-	r.fenced.Store(!gone && t.Configs[config.MirrorWriteFence] != "")
-	if !gone && t.Desired == messages.DesiredNone {
-		r.SetAdmit(true)
-	}
-}
-
-// forceGate(true) blocks client writes and revokes an earlier SetAdmit(true). While that block is
-// in place, SetAdmit cannot allow writes. forceGate(false) lifts the block.
-func (r *Replica) forceGate(closed bool) {
-	r.setGate(func(g uint32) uint32 {
-		if closed {
-			return gateForced
-		}
-		return g &^ gateForced
-	})
-}
-
-func (r *Replica) setGate(f func(uint32) uint32) {
-	for {
-		old := r.gate.Load()
-		g := f(old)
-		if g == old {
-			return
-		}
-		if r.gate.CompareAndSwap(old, g) {
-			r.notifyWatchers()
-			return
-		}
-	}
-}
-
-// Watch calls f after the high watermark, log start, epoch, mode or read-only status changes, and
-// when the replica closes. f must not block or change the replica. A call of f may still be running
-// when cancel returns.
-func (r *Replica) Watch(f func()) (cancel func()) {
-	w := &watcher{f: f}
-	r.setWatchers(func(ws []*watcher) []*watcher { return append(ws, w) })
-	return func() {
-		r.setWatchers(func(ws []*watcher) []*watcher {
-			kept := ws[:0]
-			for _, o := range ws {
-				if o != w {
-					kept = append(kept, o)
-				}
-			}
-			return kept
-		})
-	}
-}
-
-func (r *Replica) setWatchers(f func([]*watcher) []*watcher) {
-	r.watchMu.Lock()
-	defer r.watchMu.Unlock()
-	var ws []*watcher
-	if old := r.watchers.Load(); old != nil {
-		ws = append(make([]*watcher, 0, len(*old)+1), *old...)
-	}
-	if ws = f(ws); len(ws) == 0 {
-		r.watchers.Store(nil)
-		return
-	}
-	r.watchers.Store(&ws)
-}
-
-func (r *Replica) notifyWatchers() {
-	if ws := r.watchers.Load(); ws != nil {
-		for _, w := range *ws {
-			w.f()
-		}
+	if r.gate.admit(admit) {
+		r.notifyWatchers()
 	}
 }
 
 // Close closes the log and writes the checkpoint. It is idempotent.
-func (r *Replica) Close() error {
-	cp, dirty, err := r.closeLog()
-	if dirty {
-		if put := r.checkpoints.Put(false, cp); put != nil {
-			if s, ok := r.order.(*replicatedOrderer); ok {
-				s.shard.replicator.unclean.Store(true)
-			}
-			err = errors.Join(err, put)
-		}
-	}
-	return err
-}
+func (r *Replica) Close() error { return closeReplicas(r.checkpoints, false, 1, r) }
 
-// closeLog closes the log and returns the final checkpoint without writing it, so that Replicas
-// can write all checkpoints with one fsync.
-func (r *Replica) closeLog() (cp checkpoint.Record, dirty bool, err error) {
-	if !r.rejectChanges() {
-		return checkpoint.Record{}, false, nil
-	}
-	if err := r.log.Close(); err != nil {
-		if s, ok := r.order.(*replicatedOrderer); ok {
-			// The log may have unflushed records. Keep this node's stored journal position from
-			// advancing, so that the next start replays them from the journal.
-			s.shard.pinnedAtClose.Store(true)
+// closeReplicas closes logs in parallel and then writes all their checkpoints at once, with an fsync
+// if durable is set.
+func closeReplicas(checkpoints *checkpoint.Store, durable bool, parallel int, replicas ...*Replica) error {
+	var mu sync.Mutex
+	var errs []error
+	var changed []*Replica
+	var records []checkpoint.Record
+	reconcile.InParallel(parallel, len(replicas), func(i int) {
+		r := replicas[i]
+		if !r.rejectChanges() {
+			return
 		}
-		return checkpoint.Record{}, false, fmt.Errorf("close %s: %w", r.tp, err)
+		err := r.log.Close()
+		mu.Lock()
+		defer mu.Unlock()
+		if err != nil { // the log may have unflushed records
+			r.order.holdPosition()
+			errs = append(errs, fmt.Errorf("close %s: %w", r.tp, err))
+		} else if cp, ok := r.order.finalCheckpoint(); ok {
+			changed, records = append(changed, r), append(records, cp)
+		}
+	})
+	if len(records) == 0 {
+		return errors.Join(errs...)
 	}
-	cp, dirty = r.order.finalCheckpoint()
-	return cp, dirty, nil
+	err := checkpoints.Put(durable, records...)
+	if err != nil {
+		for _, r := range changed {
+			r.order.holdPosition()
+		}
+	}
+	return errors.Join(append(errs, err)...)
 }
 
 // rejectChanges rejects all further changes but leaves the log open. It returns true on the first call.
@@ -465,7 +359,7 @@ func (r *Replica) rejectChanges() bool {
 	first := r.closed.CompareAndSwap(false, true)
 	r.order.stopApplying()
 	r.order.abort(fmt.Errorf("%s is closed: %w", r.tp, messages.ErrNotLeader))
-	r.mu.Lock()
+	r.lock()
 	r.publishState()
 	r.mu.Unlock()
 	if first {

@@ -337,11 +337,11 @@ func TestMetadataWriteBlockOverridesSetAdmit(t *testing.T) {
 	g := newReplicaFixture(t)
 	readOnly := func() bool { return g.r.State().ReadOnly }
 	require.False(t, readOnly())
-	g.r.forceGate(true)
+	g.r.gate.force(true)
 	require.True(t, readOnly())
 	g.r.SetAdmit(true) // a partition actor with stale metadata tries to allow client writes
 	require.True(t, readOnly())
-	g.r.forceGate(false)
+	g.r.gate.force(false)
 	require.True(t, readOnly(), "an earlier SetAdmit must not reopen the gate")
 	g.r.SetAdmit(true)
 	require.False(t, readOnly())

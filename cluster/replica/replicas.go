@@ -3,7 +3,6 @@ package replica
 import (
 	"cmp"
 	"context"
-	"errors"
 	"sync"
 	"time"
 
@@ -112,18 +111,16 @@ func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 	return rs
 }
 
-// awaitReplica returns the local replica of a partition, or nil if this node has none. If the topic
-// is not open yet, awaitReplica has it opened next and waits.
-func (rs *Replicas) awaitReplica(ctx context.Context, key messages.PartitionKey) (*Replica, error) {
-	r, t, ok := rs.lookup(key)
-	if ok {
-		return r, nil
+// awaitPartition waits until this node has processed the metadata that created a partition, which may
+// have been deleted since. If it has to wait, the topic is opened next.
+func (rs *Replicas) awaitPartition(ctx context.Context, key messages.PartitionKey) error {
+	if _, _, ok := rs.lookup(key); ok {
+		return nil
 	}
-	err := rs.Expedite(ctx, key, func(opened int64) bool {
-		r, t, ok = rs.lookup(key)
-		return ok || opened >= key.CreatedAt && (t == nil || t.topic.CreatedAt > key.CreatedAt) // open or deleted
+	return rs.Expedite(ctx, key, func(opened int64) bool {
+		_, t, ok := rs.lookup(key)
+		return ok || opened >= key.CreatedAt && (t == nil || t.topic.CreatedAt > key.CreatedAt)
 	})
-	return r, err
 }
 
 // Apply queues a metadata change without blocking. Topics that are now mirroring or paused reject
@@ -141,29 +138,5 @@ func (rs *Replicas) Close() error {
 	rs.running.Wait()
 	var replicas []*Replica
 	rs.Range(func(r *Replica) bool { replicas = append(replicas, r); return true })
-	cps := make([]*checkpoint.Record, len(replicas))
-	errs := make([]error, len(replicas))
-	reconcile.InParallel(rs.opts.Parallel, len(replicas), func(i int) {
-		cp, dirty, err := replicas[i].closeLog()
-		if dirty {
-			cps[i] = &cp
-		}
-		errs[i] = err
-	})
-	var dirty []checkpoint.Record
-	for _, cp := range cps {
-		if cp != nil {
-			dirty = append(dirty, *cp)
-		}
-	}
-	err := errors.Join(errs...)
-	if len(dirty) > 0 {
-		if put := rs.opts.Checkpoints.Put(true, dirty...); put != nil {
-			if rs.opts.Replicator != nil {
-				rs.opts.Replicator.unclean.Store(true)
-			}
-			err = errors.Join(err, put)
-		}
-	}
-	return err
+	return closeReplicas(rs.opts.Checkpoints, true, rs.opts.Parallel, replicas...)
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -57,7 +58,6 @@ type Replicator struct {
 	stop        context.CancelCauseFunc
 	running     sync.WaitGroup
 	throttle    copyThrottle
-	unclean     atomic.Bool // set if a replica's checkpoint could not be written when it was closed
 
 	stagedBytes, fallbackBytes atomic.Int64
 
@@ -92,7 +92,8 @@ func NewReplicator(ctx context.Context, o ReplicatorOptions) (*Replicator, error
 		return nil, err
 	}
 	for id := journal.MetadataShard; id < o.Shards; id++ {
-		rep.shards[id] = &shardReplicas{journalShard: rep.Shard(id), replicator: rep, id: id, log: rep.log.With(zap.Int32("shard", id)), dirty: make(map[*replicatedOrderer]struct{})}
+		rep.shards[id] = &shardReplicas{journalShard: rep.Shard(id), replicator: rep, id: id, log: rep.log.With(zap.Int32("shard", id)),
+			routes: make(map[messages.PartitionKey]*replicatedOrderer), dirty: make(map[*replicatedOrderer]struct{})}
 	}
 	ctx, rep.stop = context.WithCancelCause(context.WithoutCancel(ctx))
 	rep.running.Go(func() { rep.checkpointLoop(ctx) })
@@ -135,7 +136,7 @@ func (rep *Replicator) StartMetadata(meta *Replica) {
 	rep.meta = meta
 	rep.mu.Unlock()
 	rep.Start(journal.MetadataShard, rep.shards[journal.MetadataShard])
-	rep.attach(meta)
+	rep.replica(meta.key).attach()
 }
 
 // markAbsentBehind runs at startup for partitions that have a checkpoint but no open replica. The
@@ -181,51 +182,6 @@ func (rep *Replicator) startDataShards(ctx context.Context, rs *Replicas) {
 	}
 }
 
-// attach makes a newly opened replica that is out of sync start buffering operations, and schedules
-// its repair. It is called once the journal shard can route operations to the replica.
-func (rep *Replicator) attach(r *Replica) {
-	o := r.order.(*replicatedOrderer)
-	o.attach()
-	o.shard.unpin(r.key)
-}
-
-// checkpointNew writes a durable initial checkpoint for the replicas of newly created partitions.
-func (rep *Replicator) checkpointNew(opened []*Replica) error {
-	cps := make([]checkpoint.Record, 0, len(opened))
-	for _, r := range opened {
-		o := r.order.(*replicatedOrderer)
-		o.mu.Lock()
-		if o.fresh {
-			cps = append(cps, o.checkpointLocked())
-		}
-		o.mu.Unlock()
-	}
-	if len(cps) == 0 {
-		return nil
-	}
-	return rep.checkpoints.Put(true, cps...)
-}
-
-// forEachReplicaInShard calls f for each local replica of a shard.
-func (rep *Replicator) forEachReplicaInShard(id int32, f func(*Replica)) {
-	rep.forEachReplica(func(r *Replica) {
-		if rep.shardOf(r.key).id == id {
-			f(r)
-		}
-	})
-}
-
-// forEachReplica calls f for each local replica, starting with the metadata log.
-func (rep *Replicator) forEachReplica(f func(*Replica)) {
-	meta, data := rep.attachedReplicas()
-	if meta != nil {
-		f(meta)
-	}
-	if data != nil {
-		data.Range(func(r *Replica) bool { f(r); return true })
-	}
-}
-
 // startsEmpty reports whether this node has seen a partition's entire history, so that a new
 // replica need not be copied. That is never true for topics created while the cluster had only one
 // node, because their history is not in the journal. The metadata log's ModeOffset identifies those
@@ -247,10 +203,8 @@ func (rep *Replicator) WaitCaughtUp(ctx context.Context, shard int32) error {
 		return err
 	}
 	for {
-		behind := false
-		rep.forEachReplicaInShard(shard, func(r *Replica) { behind = behind || r.order.(*replicatedOrderer).isBehind() })
-		if !behind {
-			rep.forEachReplicaInShard(shard, (*Replica).publishState) // a repair publishes its result a moment later
+		if s := rep.shards[shard]; !slices.ContainsFunc(s.replicas(), (*replicatedOrderer).isBehind) {
+			s.publishAll() // a repair publishes its result a moment later
 			return nil
 		}
 		if err := rep.clock.Sleep(ctx, caughtUpPoll); err != nil {

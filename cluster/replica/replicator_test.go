@@ -125,7 +125,7 @@ func (n *clusterNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 		if r == nil {
 			continue
 		}
-		p, err := r.order.(*replicatedOrderer).readChunk(ctx, offset, sequence)
+		p, err := r.readChunk(ctx, offset, sequence)
 		if err == nil {
 			return p, nil
 		}

@@ -132,12 +132,12 @@ func (r *Replica) ApplyRetention(ctx context.Context, p persistence.RetentionPol
 // applyRetention implements ApplyRetention. If keepSource is set, a mirror partition keeps the
 // records that its source may still have.
 func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPolicy, keepSource bool) (int, error) {
-	r.mu.Lock()
+	r.lock()
 	if r.closed.Load() {
 		r.mu.Unlock()
 		return 0, fmt.Errorf("retention of %s: %w", r.tp, cluster.ErrClosed)
 	}
-	if r.cleanupSuspended() || r.replicated() && !r.Leads() { // followers receive the leader's log start through the journal
+	if r.cleanupSuspended() || r.replicated && !r.Leads() { // followers receive the leader's log start through the journal
 		r.mu.Unlock()
 		return 0, nil
 	}
@@ -146,8 +146,8 @@ func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPol
 		p.HighWatermark = min(p.HighWatermark, r.sourceStart.Load())
 	}
 	n, err := r.expireLocked(ctx, p)
-	if r.order.adoptLogBounds(); r.replicated() && r.log.LogStart() > r.order.State().LogStart {
-		s := r.order.State()
+	r.order.withLog(func(d *applier, _ bool) { d.adoptLogBounds() })
+	if s := r.order.State(); r.log.LogStart() > s.LogStart {
 		_, raised := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpRaiseLogStart, Generation: s.Generation, Offset: r.log.LogStart()})
 		err = errors.Join(err, raised)
 	}

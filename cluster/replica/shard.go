@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -18,7 +20,8 @@ import (
 // implements it and documents the methods. The journal calls back through shard.Applier and
 // shard.Host, which are implemented below.
 type journalShard interface {
-	Propose(ctx context.Context, p *shard.Proposal, e journal.Entry) (any, error)
+	Submit(ctx context.Context, p *shard.Proposal, e journal.Entry) error
+	Wait(ctx context.Context, p *shard.Proposal) (any, error)
 	Isolated() bool
 
 	Applied() uint64
@@ -39,6 +42,9 @@ type shardReplicas struct {
 	log           *zap.Logger
 	pinnedAtClose atomic.Bool // set if a replica closed without a checkpoint, so the stored journal position must not advance
 
+	routesMu sync.RWMutex
+	routes   map[messages.PartitionKey]*replicatedOrderer // the replicas that receive operations
+
 	dirtyMu  sync.Mutex
 	dirty    map[*replicatedOrderer]struct{}    // replicas that changed since the last periodic checkpoint
 	unopened map[messages.PartitionKey]struct{} // replicas that failed to open and block trimming of the journal
@@ -48,14 +54,14 @@ type shardReplicas struct {
 
 // Apply implements shard.Applier.
 func (s *shardReplicas) Apply(ctx context.Context, position int64, e journal.Entry, own *shard.Proposal) error {
-	r, err := s.findReplica(ctx, e.Key)
+	o, err := s.awaitReplica(ctx, e.Key)
 	if err != nil {
 		return err
 	}
 	var done Applied
-	if r == nil {
+	if o == nil {
 		err = fmt.Errorf("%s is not on this node: %w", e.Key, messages.ErrNotLeader)
-	} else if done, err = r.order.(*replicatedOrderer).apply(position, e.Op, own != nil); errors.Is(err, errAlreadyApplied) {
+	} else if done, err = o.apply(position, e.Op, own != nil); errors.Is(err, errAlreadyApplied) {
 		err = shard.ErrUnknownOutcome // the operation's effect was copied from a peer, so its result is not known here
 	}
 	if own != nil {
@@ -64,28 +70,66 @@ func (s *shardReplicas) Apply(ctx context.Context, position int64, e journal.Ent
 	return nil
 }
 
-// findReplica returns the local replica of a partition, or nil if this node has none. It first
-// waits until this node has processed the metadata that created the partition.
-func (s *shardReplicas) findReplica(ctx context.Context, key messages.PartitionKey) (*Replica, error) {
-	meta, data := s.replicator.attachedReplicas()
-	if s.id == journal.MetadataShard {
-		return meta, nil
+// route makes the shard deliver a partition's operations to o, until o is closed.
+func (s *shardReplicas) route(o *replicatedOrderer) {
+	s.routesMu.Lock()
+	defer s.routesMu.Unlock()
+	s.routes[o.local.key] = o
+}
+
+func (s *shardReplicas) unroute(o *replicatedOrderer) {
+	s.routesMu.Lock()
+	defer s.routesMu.Unlock()
+	if s.routes[o.local.key] == o {
+		delete(s.routes, o.local.key)
 	}
-	return data.awaitReplica(ctx, key)
+}
+
+func (s *shardReplicas) replica(key messages.PartitionKey) *replicatedOrderer {
+	s.routesMu.RLock()
+	defer s.routesMu.RUnlock()
+	return s.routes[key]
+}
+
+func (s *shardReplicas) replicas() []*replicatedOrderer {
+	s.routesMu.RLock()
+	defer s.routesMu.RUnlock()
+	return slices.Collect(maps.Values(s.routes))
+}
+
+// publishAll brings the state that readers see up to date for all replicas of the shard.
+func (s *shardReplicas) publishAll() {
+	for _, o := range s.replicas() {
+		o.applied()
+	}
+}
+
+// awaitReplica returns the local replica of a partition, or nil if this node has none. It first
+// waits until this node has processed the metadata that created the partition.
+func (s *shardReplicas) awaitReplica(ctx context.Context, key messages.PartitionKey) (*replicatedOrderer, error) {
+	if s.id != journal.MetadataShard {
+		_, data := s.replicator.attachedReplicas()
+		if data == nil {
+			return nil, errBehind
+		}
+		if err := data.awaitPartition(ctx, key); err != nil {
+			return nil, err
+		}
+	}
+	return s.replica(key), nil
 }
 
 // Skip implements shard.Applier. It is called when this node has missed trimmed journal messages.
 // A replica whose operations were carried over applies them. Skip durably marks the shard's other
 // replicas as out of sync and stores record as the new journal position.
 func (s *shardReplicas) Skip(record journal.ShardRecord, missed func(messages.PartitionKey) ([]journal.CarriedOperation, bool)) (err error) {
-	s.replicator.forEachReplicaInShard(s.id, func(r *Replica) {
-		o := r.order.(*replicatedOrderer)
-		if operations, ok := missed(r.key); ok {
+	for _, o := range s.replicas() {
+		if operations, ok := missed(o.local.key); ok {
 			err = errors.Join(err, o.applyCarried(operations))
 		} else {
 			err = errors.Join(err, o.markGap(record.Sequence))
 		}
-	})
+	}
 	for _, key := range s.unopenedKeys() {
 		if _, ok := missed(key); ok {
 			err = errors.Join(err, fmt.Errorf("%s is not open: %w", key, errOnlyCopyUnwritable))
@@ -135,12 +179,9 @@ func (h shardHost) ImageOffset() (int64, bool) {
 }
 
 func (h shardHost) IsolationChanged(shards map[int32]bool, recovered bool) {
-	h.forEachReplica(func(r *Replica) {
-		if s, ok := r.order.(*replicatedOrderer); ok && shards[s.shard.id] {
-			r.publishState()
-			r.notifyWatchers()
-		}
-	})
+	for id := range shards {
+		h.shards[id].publishAll()
+	}
 	if _, data := h.attachedReplicas(); data != nil && recovered {
 		data.RetryAllClaims()
 	}

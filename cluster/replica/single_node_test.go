@@ -297,7 +297,7 @@ func TestPlannedTruncationIsExact(t *testing.T) {
 			require.NoError(t, err)
 		}
 		require.NoError(t, l.RaiseLogStart(15))
-		d := &directOrderer{log: l}
+		d := &applier{log: l}
 		plan := d.planTruncation(op)
 		truncation, err := d.truncate(op)
 		require.NoError(t, err)

@@ -42,26 +42,22 @@ func (rep *Replicator) stageAsFollower(ctx context.Context, e journal.Entry, rel
 	// Wait for twice the leader's timeout, so that the leader gives up first.
 	ctx, cancel := context.WithTimeoutCause(ctx, 2*stageTimeout, messages.ErrTimedOut)
 	defer cancel()
-	_, data := rep.attachedReplicas()
-	if data == nil {
-		return errBehind
-	}
-	r, err := data.awaitReplica(ctx, e.Key)
-	if r == nil {
+	o, err := rep.shardOf(e.Key).awaitReplica(ctx, e.Key)
+	if o == nil {
 		return errors.Join(fmt.Errorf("%s is not open on node %d", e.Key, rep.opts.Node), err)
 	}
-	if err := r.awaitBase(ctx, e.Op); err != nil {
+	if err := o.awaitBase(ctx, e.Op); err != nil {
 		return err
 	}
-	return r.order.(*replicatedOrderer).stage(e.Op, release)
+	return o.stageLocally(e.Op, release)
 }
 
 // awaitBase waits until this follower has applied the operations that precede commit, so that its
 // log ends at commit.Base. If the follower is out of sync, awaitBase returns errBehind, but first
 // gives one that is only slightly behind rejoinWait to catch up.
-func (r *Replica) awaitBase(ctx context.Context, commit journal.Operation) error {
+func (o *replicatedOrderer) awaitBase(ctx context.Context, commit journal.Operation) error {
 	changed := make(chan struct{}, 1)
-	defer r.Watch(func() {
+	defer o.watchers.Watch(func() {
 		select {
 		case changed <- struct{}{}:
 		default:
@@ -69,13 +65,13 @@ func (r *Replica) awaitBase(ctx context.Context, commit journal.Operation) error
 	})()
 	rejoin, cancel := context.WithTimeoutCause(ctx, rejoinWait, errBehind)
 	defer cancel()
-	for o := r.order.(*replicatedOrderer); ; {
+	for {
 		o.mu.Lock()
 		s, err := o.local.state, o.checkUsableLocked()
 		o.mu.Unlock()
 		limit := ctx
 		switch {
-		case errors.Is(err, errBehind) && (commit.Base-r.log.End())/rejoinAppends <= commit.End-commit.Base:
+		case errors.Is(err, errBehind) && (commit.Base-o.local.log.End())/rejoinAppends <= commit.End-commit.Base:
 			limit = rejoin
 		case err != nil, s.Generation > commit.Generation, s.Generation == commit.Generation && s.LogEnd >= commit.Base:
 			return err
@@ -88,10 +84,10 @@ func (r *Replica) awaitBase(ctx context.Context, commit journal.Operation) error
 	}
 }
 
-// stage writes the batches of a large append after the log end, where readers cannot see them until
+// stageLocally writes the batches of a large append after the log end, where readers cannot see them until
 // the journal delivers commit. Unless the NoSync option is set, it fsyncs the log, so that the
 // whole log and these batches survive a crash.
-func (o *replicatedOrderer) stage(commit journal.Operation, release func()) error {
+func (o *replicatedOrderer) stageLocally(commit journal.Operation, release func()) error {
 	o.mu.Lock()
 	err := o.stageLocked(commit, release)
 	o.mu.Unlock()

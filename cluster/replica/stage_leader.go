@@ -2,6 +2,7 @@ package replica
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -45,7 +46,7 @@ type stageHistory struct {
 	skipUntil        map[messages.NodeID]time.Time // followers that have timed out, and when to try them again
 }
 
-// replicateLocked proposes an Append. The batches of a large append are first staged, that is, sent
+// stage implements orderer. The batches of a large append are staged, that is, sent
 // directly to the replicas, and the journal carries only a Commit that refers to them. If too few
 // replicas store them, the batches are sent through the journal instead.
 //
@@ -55,46 +56,43 @@ type stageHistory struct {
 //
 // While a disk is full, small appends are staged too. Batches that must skip a follower never go
 // through the journal, which would deliver them to it.
-func (r *Replica) replicateLocked(ctx context.Context, op journal.Operation, minReplicas int, route disk.Route) (Applied, error) {
-	o, ok := r.order.(*replicatedOrderer)
-	if !ok || !o.shouldStage(op, route) {
-		return r.proposeLocked(ctx, op)
+func (o *replicatedOrderer) stage(ctx context.Context, op journal.Operation, c copies) (_ journal.Operation, release func(), _ error) {
+	if !o.shouldStage(op, c.route) {
+		return op, nil, nil
 	}
-	inlineSuffices := minReplicas <= journalCopies && route.Skip == nil
+	rep := o.shard.replicator
+	inlineSuffices := c.replicasMin <= journalCopies && c.route.Skip == nil
 	if o.history.generation == op.Generation && o.history.base == op.Base {
 		if inlineSuffices {
-			return r.proposeLocked(ctx, op)
+			return op, nil, nil
 		}
 		// This is a retry of an append whose first attempt may still commit. Sending it through the
-		// journal would store fewer than minReplicas copies, or a copy on a full disk. Instead, claim
-		// leadership again, which changes the fencing token and so invalidates the first attempt. The
-		// error makes the caller retry.
-		if _, err := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: o.State().Epoch, Node: r.node}); err != nil {
-			return Applied{}, err
-		}
-		return Applied{}, ErrNotLogEnd
+		// journal would store too few copies, or a copy on a full disk. Instead, claim leadership
+		// again, which changes the fencing token and so invalidates the first attempt. The error makes
+		// the caller retry.
+		s := o.project(0)
+		_, err := o.submit(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: s.Epoch, Node: rep.opts.Node}).wait(ctx)
+		return op, nil, cmp.Or(err, ErrNotLogEnd)
 	}
 	o.history.generation, o.history.base = op.Generation, op.Base
-	defer o.returnBatches()
-
 	commit := op
 	commit.Kind, commit.Size, commit.Digest = journal.OpCommit, int32(len(op.Batches)), batch.Digest(op.Batches)
-	rep := o.shard.replicator
-	err := o.stageOnQuorum(ctx, commit, minReplicas, route.Skip)
+	err := o.stageOnQuorum(ctx, commit, c.replicasMin, c.route.Skip)
 	switch {
 	case err == nil:
 		rep.stagedBytes.Add(int64(commit.Size))
-		commit.Batches = nil
-		return r.proposeLocked(ctx, commit)
+		op = commit
+		op.Batches = nil
 	case inlineSuffices:
 		rep.fallbackBytes.Add(int64(commit.Size))
-		r.logger.Debug("too few replicas staged an append; sending it through the journal", zap.Stringer("replica", r.tp), zap.Error(err))
-		return r.proposeLocked(ctx, op)
-	case minReplicas <= journalCopies:
-		return Applied{}, fmt.Errorf("%w; without that node, %s", route.Cause, err.Error())
+		rep.log.Debug("too few replicas staged an append; sending it through the journal", zap.Stringer("replica", o.local.tp), zap.Error(err))
+		err = nil
+	case c.replicasMin <= journalCopies:
+		err = fmt.Errorf("%w; without that node, %s", c.route.Cause, err.Error())
 	default:
-		return Applied{}, fmt.Errorf("append to %s: %w: %s", r.tp, messages.ErrNotEnoughReplicas, err.Error())
+		err = fmt.Errorf("append to %s: %w: %s", o.local.tp, messages.ErrNotEnoughReplicas, err.Error())
 	}
+	return op, o.returnBatches, err
 }
 
 // shouldStage reports whether op's batches should be sent directly to the followers instead of
@@ -136,7 +134,7 @@ func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Op
 			}
 		})
 	}
-	err = o.stage(commit, nil)
+	err = o.stageLocally(commit, nil)
 	requests.Wait()
 	if err != nil {
 		return err

@@ -143,8 +143,8 @@ func (tt *topicTable) setLatest(img *metadata.Image, topics map[string]struct{})
 	for name := range topics {
 		if have := tt.named(name); have != nil {
 			for _, r := range have.replicas {
-				if r != nil {
-					r.gateFor(img.Topic(name))
+				if r != nil && r.gate.follow(r.key, img.Topic(name)) {
+					r.notifyWatchers()
 				}
 			}
 		}
@@ -158,7 +158,7 @@ func (tt *topicTable) publish(topics map[string]*topicReplicas, opened []*Replic
 	tt.mu.Lock()
 	defer tt.mu.Unlock()
 	for _, r := range opened {
-		r.gateFor(tt.latest.Topic(r.tp.Topic))
+		r.gate.follow(r.key, tt.latest.Topic(r.tp.Topic))
 	}
 	for name, t := range topics {
 		tt.byName[name], tt.byID[t.topic.ID] = t, t

@@ -158,7 +158,7 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 			continue
 		}
 		ctx, cancel := n.x.withTimeout(ctx, copyTimeout)
-		p, e := r.order.(*replicatedOrderer).readChunk(ctx, offset, sequence)
+		p, e := r.readChunk(ctx, offset, sequence)
 		cancel()
 		if e == nil {
 			n.x.copied.Add(1)

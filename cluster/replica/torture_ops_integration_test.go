@@ -153,8 +153,8 @@ func (tor *torture) leaderEstablished(key messages.PartitionKey, p metadata.Part
 	if run == nil || n.unreachable() {
 		return false
 	}
-	r := run.journal.replica(key)
-	if r == nil {
+	o := run.journal.replica(key)
+	if o == nil {
 		return false
 	}
 	shard := tor.shardOf(key)
@@ -167,8 +167,8 @@ func (tor *torture) leaderEstablished(key messages.PartitionKey, p metadata.Part
 	if gap {
 		return false
 	}
-	s := r.order.State()
-	return !r.order.(*replicatedOrderer).isBehind() && s.Node == p.Leader && s.Epoch == p.LeaderEpoch
+	s := o.State()
+	return !o.isBehind() && s.Node == p.Leader && s.Epoch == p.LeaderEpoch
 }
 
 // startRandomOperation starts a random operation on a partition, usually on its leader.

@@ -261,11 +261,10 @@ func (run *tortureRun) describe(key messages.PartitionKey) string {
 			shard += fmt.Sprintf("; image %d has leader %d, epoch %d, replicas %v", run.store.Image().Offset(), p.Leader, p.LeaderEpoch, p.Replicas)
 		}
 	}
-	r := run.journal.replica(key)
-	if r == nil {
+	o := run.journal.replica(key)
+	if o == nil {
 		return "no replica; " + shard
 	}
-	o := r.order.(*replicatedOrderer)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return fmt.Sprintf("%+v, log %d-%d, %s, cause %v, %d kept from %s; %s", o.local.state, o.local.log.LogStart(), o.local.log.End(),

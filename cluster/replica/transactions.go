@@ -6,7 +6,6 @@ import (
 	"math"
 	"sync"
 
-	"kagami/cluster/disk"
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -19,6 +18,7 @@ import (
 // reopen a completed transaction (KIP-890). If a batch is rejected, its guard is kept, so that
 // later pipelined batches cannot overtake the batch's retry (KAFKA-14920).
 type txnGuards struct {
+	log   persistence.Log
 	mu    sync.Mutex
 	users map[*persistence.TxnGuard]int
 	byID  map[int64]*persistence.TxnGuard
@@ -32,11 +32,10 @@ const txnGuardsRefusedMax = 1000
 // while it was being verified with its coordinator. Call GuardTxn before that verification, with
 // the batch's base sequence. Pass the guard to the append and then to ReleaseTxn. A nil guard means
 // that the transaction is already open here and needs no verification.
-func (r *Replica) GuardTxn(p txns.Producer, v txns.Version, sequence int32) *persistence.TxnGuard {
-	if e, ok := r.log.Producer(p.ID); ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == p.Epoch {
+func (g *txnGuards) GuardTxn(p txns.Producer, v txns.Version, sequence int32) *persistence.TxnGuard {
+	if e, ok := g.log.Producer(p.ID); ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == p.Epoch {
 		return nil
 	}
-	g := &r.guards
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	guard := g.byID[p.ID]
@@ -54,18 +53,17 @@ func (r *Replica) GuardTxn(p txns.Producer, v txns.Version, sequence int32) *per
 
 // ReleaseTxn tells the replica that an append has finished using a verification guard from
 // GuardTxn. id is the producer ID. guard may be nil.
-func (r *Replica) ReleaseTxn(id int64, guard *persistence.TxnGuard) {
+func (g *txnGuards) ReleaseTxn(id int64, guard *persistence.TxnGuard) {
 	if guard == nil {
 		return
 	}
-	g := &r.guards
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.users[guard]--; g.users[guard] > 0 {
 		return
 	}
 	delete(g.users, guard)
-	e, ok := r.log.Producer(id)
+	e, ok := g.log.Producer(id)
 	if g.byID[id] == guard && ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == guard.Epoch {
 		// The guard protects a transaction only until its first batch is in the log. That has
 		// happened, so drop the guard.
@@ -90,19 +88,18 @@ func (g *txnGuards) evictLocked() {
 // HoldsTxn reports whether the producer has an open transaction in this partition, or else whether
 // guard, from GuardTxn, is still the producer's current guard. A transaction marker invalidates the
 // guard.
-func (r *Replica) HoldsTxn(p txns.Producer, guard *persistence.TxnGuard) bool {
-	if e, ok := r.log.Producer(p.ID); ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == p.Epoch {
+func (g *txnGuards) HoldsTxn(p txns.Producer, guard *persistence.TxnGuard) bool {
+	if e, ok := g.log.Producer(p.ID); ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == p.Epoch {
 		return true
 	}
-	_, ok := r.guards.checkGuard(p.ID, guard)
+	_, ok := g.checkGuard(p.ID, guard)
 	return ok
 }
 
 // EndTxnGuard invalidates the verification guard of the transaction that marker m ends. With
 // transaction version 2 the marker carries the next producer epoch, so a guard at that epoch
 // belongs to the next transaction and is kept.
-func (r *Replica) EndTxnGuard(m txns.Marker) {
-	g := &r.guards
+func (g *txnGuards) EndTxnGuard(m txns.Marker) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if guard := g.byID[m.ID]; guard != nil && (guard.Epoch < m.Epoch || guard.Epoch == m.Epoch && !m.Version.Bumps()) {
@@ -124,12 +121,12 @@ func (g *txnGuards) checkGuard(id int64, guard *persistence.TxnGuard) (lowest in
 // checkTxn accepts a transactional batch if its transaction is open in this partition. Otherwise
 // the batch must have been verified with the coordinator, no marker may have been written since,
 // and its sequence must be the first of the transaction.
-func (r *Replica) checkTxn(h batch.Header, guard *persistence.TxnGuard) error {
-	e, known := r.log.Producer(h.ProducerID)
+func (g *txnGuards) checkTxn(h batch.Header, guard *persistence.TxnGuard) error {
+	e, known := g.log.Producer(h.ProducerID)
 	if known && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == h.ProducerEpoch {
 		return nil
 	}
-	lowest, ok := r.guards.checkGuard(h.ProducerID, guard)
+	lowest, ok := g.checkGuard(h.ProducerID, guard)
 	switch {
 	case !ok || guard.Epoch != h.ProducerEpoch:
 		return fmt.Errorf("%w: the batch of producer %d isn't part of an open transaction", persistence.ErrInvalidTxnState, h.ProducerID)
@@ -144,33 +141,19 @@ func (r *Replica) checkTxn(h batch.Header, guard *persistence.TxnGuard) error {
 // it returns persistence.ErrInvalidProducerEpoch for a stale producer epoch and
 // messages.ErrTxnCoordinatorFenced for a stale coordinator epoch.
 func (r *Replica) AppendMarker(ctx context.Context, m txns.Marker, millis int64) error {
-	r.mu.Lock()
-	_, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendMarkerLocked(ctx, m, millis) })
-	r.mu.Unlock()
-	if err == nil {
-		r.notifyWatchers()
-	}
+	_, err := r.appendAtEnd(ctx, copies{}, func(s journal.State) (journal.Operation, error) {
+		if err := r.checkWritable(s, messages.NoEpoch); err != nil {
+			return journal.Operation{}, err
+		}
+		return r.assignOffsets(s, messages.ClassInternal, MarkerBatch(m, millis), func(batch.Header, []byte) error {
+			err := CheckMarker(r.log, m)
+			if err == nil {
+				r.EndTxnGuard(m)
+			}
+			return err
+		})
+	})
 	return err
-}
-
-func (r *Replica) appendMarkerLocked(ctx context.Context, m txns.Marker, millis int64) (persistence.AppendInfo, error) {
-	s := r.order.State()
-	if err := r.checkLeader(s); err != nil {
-		return persistence.AppendInfo{}, err
-	}
-	if r.gate.Load() != gateAdmit || s.Mode != messages.ModeWritable {
-		return persistence.AppendInfo{}, fmt.Errorf("end a transaction in %s, which is read-only (%s): %w", r.tp, s.Mode, messages.ErrReadOnlyTopic)
-	}
-	if err := r.checkEpochMonotonic(s); err != nil {
-		return persistence.AppendInfo{}, err
-	}
-	if err := CheckMarker(r.log, m); err != nil {
-		return persistence.AppendInfo{}, fmt.Errorf("end a transaction in %s: %w", r.tp, err)
-	}
-	r.EndTxnGuard(m)
-	b := MarkerBatch(m, millis)
-	batch.SetOffsetAndEpoch(b, s.LogEnd, s.Epoch)
-	return r.appendLocked(ctx, journal.Operation{Generation: s.Generation, Class: messages.ClassInternal, Base: s.LogEnd, End: s.LogEnd + 1, Batches: b}, disk.Route{})
 }
 
 // CheckMarker validates a marker's producer and coordinator epochs as Kafka does.

@@ -66,8 +66,8 @@ func TestFirstTransactionalBatchNeedsValidGuard(t *testing.T) {
 	require.False(t, r.HoldsTxn(old, guard))
 	require.ErrorIs(t, write(old, 0, guard), persistence.ErrInvalidTxnState, "the transaction ended between verification and append")
 	r.ReleaseTxn(old.ID, guard)
-	require.Empty(t, r.guards.byID)
-	require.Empty(t, r.guards.users)
+	require.Empty(t, r.byID)
+	require.Empty(t, r.users)
 }
 
 // If a producer's first batch fails verification with the transaction coordinator, its second batch
@@ -93,17 +93,17 @@ func TestLaterBatchCannotOvertakeRejectedBatch(t *testing.T) {
 	require.ErrorIs(t, write(1), persistence.ErrOutOfOrderSequence)
 	require.NoError(t, write(0))
 	require.NoError(t, write(1))
-	require.Empty(t, r.guards.byID)
+	require.Empty(t, r.byID)
 
 	for id := range int64(2 * txnGuardsRefusedMax) {
 		r.ReleaseTxn(100+id, r.GuardTxn(txns.Producer{ID: 100 + id}, txns.V0, 0))
 	}
-	require.Len(t, r.guards.byID, txnGuardsRefusedMax)
-	require.Empty(t, r.guards.users)
+	require.Len(t, r.byID, txnGuardsRefusedMax)
+	require.Empty(t, r.users)
 	for id := range int64(2 * txnGuardsRefusedMax) {
 		r.EndTxnGuard(txns.Marker{Producer: txns.Producer{ID: 100 + id}})
 	}
-	require.Empty(t, r.guards.byID)
+	require.Empty(t, r.byID)
 }
 
 // Markers are rejected for a stale producer epoch, a stale coordinator epoch and read-only mirror

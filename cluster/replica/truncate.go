@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"hash/fnv"
+	"sync/atomic"
 
 	"go.uber.org/zap"
 
@@ -15,7 +16,7 @@ import (
 
 // planTruncation computes what op will remove. The result is used only to report a truncation that
 // a crash has interrupted.
-func (d *directOrderer) planTruncation(op journal.Operation) persistence.Truncation {
+func (d *applier) planTruncation(op journal.Operation) persistence.Truncation {
 	at := op.Offset
 	if op.Kind == journal.OpRestartAt {
 		at = d.log.LogStart()
@@ -28,6 +29,24 @@ func (d *directOrderer) planTruncation(op journal.Operation) persistence.Truncat
 	return plan
 }
 
+// truncationReport tells the mirror, without blocking, how much was truncated from the log.
+type truncationReport struct {
+	truncationsAtOpen  atomic.Pointer[checkpoint.Truncations] // totals from the checkpoint; nil if nothing had been truncated
+	truncationsStored  atomic.Pointer[checkpoint.Truncations] // totals stored by the mirror coordinator; merged into the local totals at the next truncation
+	hasTruncations     atomic.Bool
+	truncatedSinceOpen atomic.Bool
+}
+
+// resetReport starts over from the given totals.
+func (t *truncationReport) resetReport(totals checkpoint.Truncations) {
+	t.truncationsAtOpen.Store(nil)
+	if totals.To > 0 {
+		t.truncationsAtOpen.Store(new(totals))
+	}
+	t.truncationsStored.Store(nil)
+	t.hasTruncations.Store(totals.To > 0)
+}
+
 func mirrorHash(mirror string) uint64 {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(mirror))
@@ -38,10 +57,10 @@ func mirrorHash(mirror string) uint64 {
 // mirror coordinator. It returns the difference: truncations that an earlier process performed but
 // did not report before it crashed. It does not block. For a partition that is new to the mirror,
 // call ResetTruncations instead.
-func (r *Replica) ReconcileTruncations(mirror string, stored persistence.Truncation) (missing persistence.Truncation) {
+func (t *truncationReport) ReconcileTruncations(mirror string, stored persistence.Truncation) (missing persistence.Truncation) {
 	hash := mirrorHash(mirror)
-	r.truncationsStored.Store(&checkpoint.Truncations{Mirror: hash, Truncation: stored})
-	c := r.truncationsAtOpen.Load()
+	t.truncationsStored.Store(&checkpoint.Truncations{Mirror: hash, Truncation: stored})
+	c := t.truncationsAtOpen.Load()
 	if c == nil || c.Mirror != hash || c.Records <= stored.Records && c.Bytes <= stored.Bytes {
 		return persistence.Truncation{}
 	}
@@ -51,49 +70,37 @@ func (r *Replica) ReconcileTruncations(mirror string, stored persistence.Truncat
 // GapAtOpen returns the offsets [from, to) that were skipped before the replica was opened, when
 // RestartAt moved the log beyond its end. The previous process may have crashed before it reported
 // that gap. ok is false if there is no such gap or the log was truncated since. It does not block.
-func (r *Replica) GapAtOpen(mirror string) (from, to int64, ok bool) {
-	c := r.truncationsAtOpen.Load()
-	if c == nil || r.truncatedSinceOpen.Load() || c.Mirror != mirrorHash(mirror) || c.From <= c.To {
+func (t *truncationReport) GapAtOpen(mirror string) (from, to int64, ok bool) {
+	c := t.truncationsAtOpen.Load()
+	if c == nil || t.truncatedSinceOpen.Load() || c.Mirror != mirrorHash(mirror) || c.From <= c.To {
 		return 0, 0, false
 	}
 	return c.To, c.From, true
 }
 
-// truncationRetrier is an orderer that retries truncations that failed on a full disk.
-type truncationRetrier interface {
-	retriedTruncations() *persistence.Truncation
-}
-
-func (d *directOrderer) retriedTruncations() *persistence.Truncation { return &d.retried }
-
 // TakeRetriedTruncations returns and clears the truncations that failed on a full disk and were
 // completed later. Their original callers saw only the error.
-func (r *Replica) TakeRetriedTruncations() persistence.Truncation {
-	r.mu.Lock()
+func (r *Replica) TakeRetriedTruncations() (retried persistence.Truncation) {
+	r.lock()
 	defer r.mu.Unlock()
-	f, ok := r.order.(truncationRetrier)
-	if !ok {
-		return persistence.Truncation{}
-	}
-	truncation := *f.retriedTruncations()
-	*f.retriedTruncations() = persistence.Truncation{}
-	return truncation
+	r.order.withLog(func(d *applier, _ bool) { retried, d.retried = d.retried, persistence.Truncation{} })
+	return retried
 }
 
 // hasRetriedLocked reports whether a truncation that failed earlier has since been completed.
-func (r *Replica) hasRetriedLocked() bool {
-	f, ok := r.order.(truncationRetrier)
-	return ok && *f.retriedTruncations() != persistence.Truncation{}
+func (r *Replica) hasRetriedLocked() (retried bool) {
+	r.order.withLog(func(d *applier, _ bool) { retried = d.retried != persistence.Truncation{} })
+	return retried
 }
 
 // HasTruncations reports whether the log has been truncated since the partition joined its mirror,
 // that is, since ResetTruncations. It does not block.
-func (r *Replica) HasTruncations() bool { return r.hasTruncations.Load() }
+func (t *truncationReport) HasTruncations() bool { return t.hasTruncations.Load() }
 
 // ResetTruncations zeroes the totals of truncated records when the partition joins a mirror. The
 // caller must not store the partition's first mirror state until this call has returned.
 func (r *Replica) ResetTruncations(_ context.Context, mirror string) error {
-	r.mu.Lock()
+	r.lock()
 	defer r.mu.Unlock()
 	if r.closed.Load() {
 		return fmt.Errorf("reset truncation totals of %s: replica is closed: %w", r.tp, messages.ErrNotLeader)
@@ -101,15 +108,13 @@ func (r *Replica) ResetTruncations(_ context.Context, mirror string) error {
 	if err := r.order.resetTruncations(mirrorHash(mirror)); err != nil {
 		return fmt.Errorf("reset truncation totals of %s: %w", r.tp, err)
 	}
-	r.truncationsAtOpen.Store(nil)
-	r.truncationsStored.Store(nil)
-	r.hasTruncations.Store(false)
+	r.resetReport(checkpoint.Truncations{})
 	return nil
 }
 
-func (d *directOrderer) truncationCount() checkpoint.Truncations { return d.truncations }
-
-func (d *directOrderer) mergeTruncations(stored checkpoint.Truncations) {
+// mergeTruncations raises the totals of truncated records to those that the mirror coordinator has
+// stored. If the local totals were counted for a different mirror, it replaces them.
+func (d *applier) mergeTruncations(stored checkpoint.Truncations) {
 	if d.truncations.Mirror != stored.Mirror {
 		d.truncations = stored
 		return
@@ -120,28 +125,12 @@ func (d *directOrderer) mergeTruncations(stored checkpoint.Truncations) {
 	d.truncations.Records, d.truncations.Bytes = max(d.truncations.Records, stored.Records), max(d.truncations.Bytes, stored.Bytes)
 }
 
-func (d *directOrderer) resetTruncations(mirror uint64) error {
-	had := d.truncations
-	d.truncations = checkpoint.Truncations{Mirror: mirror}
-	if had.To == 0 {
-		return nil
-	}
-	err := d.failed
-	if err == nil {
-		err = d.persist(false)
-	}
-	if err != nil {
-		d.truncations = had
-	}
-	return err
-}
-
 // Truncate durably removes the records at and above the given offset. It removes whole batches, so
 // the new log end may be lower. Every replica quarantines the records with the given reason. A
 // truncation that has started completes even across a crash. Truncate returns ErrWritable if the
 // partition accepts client writes.
 func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, error) {
-	r.mu.Lock()
+	r.lock()
 	done, err := r.truncateLocked(ctx, journal.OpTruncate, r.batchBoundary(offset), why)
 	r.mu.Unlock()
 	r.notifyWatchers()
@@ -152,7 +141,7 @@ func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Remov
 // source's retention has overtaken the mirror. It returns the new fencing token to pass to
 // AppendMirrorAt. Otherwise it behaves like Truncate.
 func (r *Replica) RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, int64, error) {
-	r.mu.Lock()
+	r.lock()
 	done, err := r.truncateLocked(ctx, journal.OpRestartAt, offset, why)
 	r.mu.Unlock()
 	r.notifyWatchers()
@@ -165,10 +154,10 @@ func (r *Replica) truncateLocked(ctx context.Context, kind journal.OpKind, offse
 		return Applied{}, fmt.Errorf("%s of %s to %d: %w", kind, r.tp, offset, ErrWritable)
 	}
 	if stored := r.truncationsStored.Swap(nil); stored != nil {
-		r.order.mergeTruncations(*stored)
+		r.order.withLog(func(d *applier, _ bool) { d.mergeTruncations(*stored) })
 	}
 	done, err := r.proposeLocked(ctx, journal.Operation{Kind: kind, Generation: s.Generation, Base: s.LogEnd, Offset: offset, Reason: encodeRemoval(why)})
-	r.hasTruncations.Store(r.order.truncationCount().To > 0)
+	r.order.withLog(func(d *applier, _ bool) { r.hasTruncations.Store(d.truncations.To > 0) })
 	r.truncatedSinceOpen.Store(true)
 	if c := done.Truncation; err == nil && (c.Records > 0 || c.Bytes > 0 || c.From != c.To) {
 		r.logger.Info("truncated or reset the partition log", zap.Stringer("op", kind), zap.Stringer("reason", why),

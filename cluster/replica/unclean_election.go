@@ -66,8 +66,8 @@ func (rep *Replicator) Candidate(ctx context.Context, key messages.PartitionKey)
 }
 
 func (rep *Replicator) localOrderer(key messages.PartitionKey) (*replicatedOrderer, error) {
-	if r := rep.replica(key); r != nil {
-		return r.order.(*replicatedOrderer), nil
+	if o := rep.replica(key); o != nil {
+		return o, nil
 	}
 	return nil, errors.New("the replica is not open; repair or stop its node")
 }
@@ -107,7 +107,7 @@ func (rep *Replicator) ElectUnclean(ctx context.Context, key messages.PartitionK
 		return cmp.Or(err, errCandidateChanged)
 	}
 	s := e.Candidate.State
-	_, err = o.shard.Propose(ctx, shard.NewProposal(), journal.Entry{Key: key, Op: journal.Operation{
+	_, err = rep.Shard(o.shard.id).Propose(ctx, shard.NewProposal(), journal.Entry{Key: key, Op: journal.Operation{
 		Kind: journal.OpUncleanElection, Epoch: e.Epoch, Node: rep.opts.Node, Mode: s.Mode, Base: s.Sequence, Offset: s.LogStart, End: s.LogEnd,
 		Reason: encodeRemoval(messages.Removal{Reason: messages.RemovalUncleanElection, Principal: e.Principal, Detail: fmt.Sprint("leader epoch ", e.Epoch)}),
 	}})

@@ -15,9 +15,11 @@ import (
 
 // Proposal is the pending result of one proposed entry.
 type Proposal struct {
-	ticket journal.Ticket // guarded by Shard.mu
-	once   sync.Once
-	done   chan outcome
+	ticket  journal.Ticket // guarded by Shard.mu
+	kind    journal.OpKind
+	release func() // returns the room that Submit has reserved in the stream
+	once    sync.Once
+	done    chan outcome
 }
 
 type outcome struct {
@@ -25,10 +27,10 @@ type outcome struct {
 	err    error
 }
 
-// NewProposal returns a proposal for one call of Shard.Propose.
+// NewProposal returns a proposal for one call of Shard.Submit.
 func NewProposal() *Proposal { return &Proposal{done: make(chan outcome, 1)} }
 
-// Resolve makes Propose return result and err. Only the first call has an effect. The shard
+// Resolve makes Wait return result and err. Only the first call has an effect. The shard
 // does not interpret the result.
 func (p *Proposal) Resolve(result any, err error) {
 	p.once.Do(func() { p.done <- outcome{result, err} })
@@ -38,36 +40,49 @@ func (p *Proposal) Resolve(result any, err error) {
 // messages.ErrTimedOut.
 var ErrUnknownOutcome = fmt.Errorf("%w: the outcome of the operation is unknown", messages.ErrTimedOut)
 
-// Propose publishes an entry and waits until p.Resolve is called, which the Applier normally does
-// when the entry is delivered. Propose returns messages.ErrNotLeader if the shard is closed, this
-// node cannot reach its stream or the stream has no room for the entry's records, and
-// ErrUnknownOutcome if ctx is cancelled first.
+// Propose calls Submit and then Wait.
 func (s *Shard) Propose(ctx context.Context, p *Proposal, e journal.Entry) (any, error) {
-	release, err := s.admit(ctx, e.Op)
-	if err != nil {
+	if err := s.Submit(ctx, p, e); err != nil {
 		return nil, err
 	}
-	defer release()
+	return s.Wait(ctx, p)
+}
+
+// Submit queues an entry for publishing, behind those of earlier calls. It returns
+// messages.ErrNotLeader if the shard is closed, this node cannot reach its stream or the stream has no
+// room for the entry's records. Otherwise the caller must call Wait.
+func (s *Shard) Submit(ctx context.Context, p *Proposal, e journal.Entry) (err error) {
+	if p.release, err = s.admit(ctx, e.Op); err != nil {
+		return err
+	}
 	s.mu.Lock()
 	if s.closed || s.Isolated() {
 		closed := s.closed
 		s.mu.Unlock()
+		p.release()
 		if closed {
-			return nil, fmt.Errorf("%s: %w: %w", e.Op.Kind, cluster.ErrClosed, messages.ErrNotLeader)
+			return fmt.Errorf("%s: %w: %w", e.Op.Kind, cluster.ErrClosed, messages.ErrNotLeader)
 		}
-		return nil, fmt.Errorf("%s: node is isolated from journal shard %d: %w", e.Op.Kind, s.id, messages.ErrNotLeader)
+		return fmt.Errorf("%s: node is isolated from journal shard %d: %w", e.Op.Kind, s.id, messages.ErrNotLeader)
 	}
-	p.ticket = s.proposer.Add(e)
+	p.kind, p.ticket = e.Op.Kind, s.proposer.Add(e)
 	s.waiting[p.ticket] = p
 	s.mu.Unlock()
 	s.wakePublisher()
+	return nil
+}
+
+// Wait waits until p.Resolve is called, which the Applier normally does when the entry is delivered.
+// It returns ErrUnknownOutcome if ctx is cancelled first.
+func (s *Shard) Wait(ctx context.Context, p *Proposal) (any, error) {
+	defer p.release()
 	select {
 	case v := <-p.done:
 		s.abandonProposal(p)
 		return v.result, v.err
 	case <-ctx.Done():
 		s.abandonProposal(p)
-		p.Resolve(nil, fmt.Errorf("%s: %w: %w", e.Op.Kind, ErrUnknownOutcome, context.Cause(ctx)))
+		p.Resolve(nil, fmt.Errorf("%s: %w: %w", p.kind, ErrUnknownOutcome, context.Cause(ctx)))
 		// Only the first Resolve takes effect. If the real result arrived just before the
 		// cancellation, that result is returned here.
 		v := <-p.done
