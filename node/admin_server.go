@@ -13,7 +13,9 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/admin"
+	"kagami/admin/sampler"
 	"kagami/broker/certs"
+	"kagami/broker/listener"
 	"kagami/internal/config"
 )
 
@@ -22,16 +24,21 @@ func (n *Node) serveAdmin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	n.sampler = &sampler.Sampler{
+		Version: Version(), Members: n.members, Peers: n.peers, Journal: n.journal, Store: n.store, Logs: n.manager, Replicas: n.replicas,
+		Quarantine: n.quarantine, Disks: n.meter, Cleaner: n.cleaner, Mirroring: n.mirroring, Groups: n.groups, Txns: n.txns.Coordinator,
+		Console: n.queries.Console, Broker: n.broker, Listeners: n.cfg.listeners, AdminExpires: secure.expires, AdminClientAuth: secure.clientCertificate,
+		Static: n.cfg.static, Secrets: n.cfg.secrets, Clock: n.clock,
+	}
 	n.admin, err = admin.Start(admin.Config{
 		Listen: n.cfg.adminAddr, LoopbackOnly: isLoopback(n.cfg.adminAddr), TLS: secure.config, ClientCertificate: secure.clientCertificate,
 		User: n.cfg.adminUser, Password: config.BrokerValues(nil, n.cfg.static).String(config.AdminPassword),
-		Hosts: n.cfg.adminHosts(), Pprof: n.cfg.pprof, Level: &n.level, Metrics: admin.MetricsHandler(func() admin.Sample { return n.sampleMetrics(context.WithoutCancel(ctx)) }),
+		Hosts: n.cfg.adminHosts(), Pprof: n.cfg.pprof, Level: &n.level, Metrics: admin.MetricsHandler(func() admin.Sample { return n.sampler.Sample(context.WithoutCancel(ctx)) }),
 	}, n.queries, n.log.Named("admin"))
 	if err != nil {
 		return err
 	}
 	n.onClose(n.admin.Close)
-	n.adminExpires.Store(&secure.expires)
 	return nil
 }
 
@@ -74,7 +81,7 @@ func adminTLS(static map[string]string, log *zap.Logger) (adminSecurity, error) 
 		}
 		return adminSecurity{}, nil
 	}
-	s := tlsSettings(v)
+	s := listener.TLSSettings(v)
 	if !scoped.Has("", config.SSLClientAuth) {
 		s.ClientAuth = "none"
 	}

@@ -2,8 +2,6 @@ package node
 
 import (
 	"context"
-	"fmt"
-	"net"
 
 	"kagami/actors/mirrorservice"
 	"kagami/actors/mirrorservice/check"
@@ -81,14 +79,6 @@ func (p brokerPartitions) Follower(key messages.PartitionKey) (broker.Partition,
 		return nil, false
 	}
 	return r, true
-}
-
-func portOf(a net.Addr) (int32, error) {
-	tcp, ok := a.(*net.TCPAddr)
-	if !ok {
-		return 0, fmt.Errorf("listener has no port: %v", a)
-	}
-	return int32(tcp.Port), nil
 }
 
 // describeLogDir describes the data directory for DescribeLogDirs.

@@ -1,13 +1,9 @@
 package node
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"math"
 	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -48,7 +44,11 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	if err := n.openGuard(); err != nil {
 		return err
 	}
-	expectedID, err := n.expectedClusterID(meta.ClusterID)
+	identity := membership.Identity{DataDir: n.cfg.DataDir, Data: meta.ClusterID, JournalDir: n.cfg.cluster.StoreDir, Configured: n.cfg.clusterID}
+	if identity.Journal, err = membership.ReadJournalClusterID(persistence.OSFS{}, identity.JournalDir); err != nil {
+		return err
+	}
+	expectedID, err := identity.Expected(n.guard.Recognizes())
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	}
 	embedded := n.cfg.cluster.External == nil
 	if expectedID != "" && embedded {
-		if err := n.checkMayJoin(ctx, server, meta.ClusterID, expectedID); err != nil {
+		if err := identity.CheckMayJoin(ctx, server, expectedID); err != nil {
 			return err
 		}
 	}
@@ -106,59 +106,10 @@ func (n *Node) openGuard() (err error) {
 	return err
 }
 
-// checkMayJoin checks with the peers that this node may join, before its JetStream server contacts
-// theirs. A node that was removed with UnregisterBroker and returns with its old directory is
-// rejected, because its JetStream server would vote in Raft elections again.
-func (n *Node) checkMayJoin(ctx context.Context, server bus.ServerOptions, stored, expectedID string) error {
-	journal, err := membership.ReadJournalClusterID(persistence.OSFS{}, n.cfg.cluster.StoreDir)
-	if err != nil {
-		return err
-	}
-	if err = membership.Probe(ctx, server, cmp.Or(stored, journal), expectedID); !errors.Is(err, membership.ErrNodeRemoved) {
-		return err
-	}
-	if stored == "" && journal == "" {
-		return nil // the directories are empty, so the node joins as a new one
-	}
-	return fmt.Errorf("%w (%s): %w", ErrUnregistered, n.cfg.DataDir, err)
-}
-
 // isUnregistered reports whether a node was removed from the cluster with UnregisterBroker.
 func (n *Node) isUnregistered(id messages.NodeID) bool {
 	store := n.startedStore.Load()
 	return store != nil && slices.Contains(store.Image().UnregisteredNodes(), id)
-}
-
-// expectedClusterID returns the cluster ID found in the data directory, the journal directory or
-// the configuration, or "" if none has one. If they disagree, it returns ErrForeignCluster.
-func (n *Node) expectedClusterID(data string) (string, error) {
-	dir := n.cfg.cluster.StoreDir
-	journal, err := membership.ReadJournalClusterID(persistence.OSFS{}, dir)
-	if err != nil {
-		return "", err
-	}
-	if data != "" && journal != data && n.guard.Recognizes() {
-		// The data directory and the journal directory have different cluster IDs, although
-		// JetStream's files are known to belong to this node. One of the two stored IDs must
-		// therefore be damaged. Use the data directory's ID. The other nodes reject this node if
-		// that ID is wrong.
-		journal = ""
-	}
-	var id, origin string
-	for _, found := range []struct{ id, origin string }{
-		{data, "the data directory " + n.cfg.DataDir}, {journal, "the journal directory " + dir}, {n.cfg.clusterID, "the configuration"},
-	} {
-		if found.origin == "the configuration" && found.id == membership.PublicClusterID(id) {
-			continue
-		}
-		if id != "" && found.id != "" && found.id != id {
-			return "", fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: %w", origin, id, found.origin, found.id, membership.ErrForeignCluster)
-		}
-		if found.id != "" && id == "" {
-			id, origin = found.id, found.origin
-		}
-	}
-	return id, nil
 }
 
 // journalReplicas returns the replication factor of the journal's streams.
@@ -204,7 +155,7 @@ func (n *Node) openPeers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if n.peers, err = peer.Open(ctx, peer.Options{Bus: n.bus, Network: network, RequestsMax: n.cfg.limits.diskParallelism(), Clock: n.clock, Logger: n.log}); err != nil {
+	if n.peers, err = peer.Open(ctx, peer.Options{Bus: n.bus, Network: network, RequestsMax: n.cfg.limits.DiskParallelism(), Clock: n.clock, Logger: n.log}); err != nil {
 		return err
 	}
 	n.onStop(n.peers.Close)
@@ -277,34 +228,6 @@ func (n *Node) journalTrimView() shard.TrimView {
 // holdsJournal reports whether the journal's streams are stored on the nodes themselves.
 func (n *Node) holdsJournal() bool { return n.journal != nil && n.natsServer.Embedded() }
 
-// openReplicatedMetadataLog opens the replicated metadata log and waits until it has caught up with the
-// journal.
-func (n *Node) openReplicatedMetadataLog(ctx context.Context) error {
-	var err error
-	if n.metaReplica, err = n.journal.OpenMetadataReplica(ctx, n.manager); err != nil {
-		return err
-	}
-	n.journal.StartMetadata(n.metaReplica)
-	stopLogging := n.logWhileWaiting(ctx, n.metadataWaitReason)
-	err = n.journal.WaitCaughtUp(ctx, journal.MetadataShard)
-	stopLogging()
-	dir := filepath.Join(n.cfg.DataDir, n.metaReplica.TopicPartition().String())
-	if err == nil {
-		n.awaitMetadataRepair(ctx)
-		err = n.journal.WaitCaughtUp(ctx, journal.MetadataShard) // a repair may still be copying the log from a peer, so wait again
-	}
-	if err == nil {
-		err = n.snapshotFetcher(dir)(ctx)
-	}
-	if err == nil {
-		err = n.serve(n.journal.ServeSnapshots(n.peers, n.currentImage))
-	}
-	if err != nil {
-		return errors.Join(err, n.metaReplica.Close())
-	}
-	return nil
-}
-
 // currentImage returns the current metadata, or nil until the metadata store is open.
 func (n *Node) currentImage() *metadata.Image {
 	if store := n.startedStore.Load(); store != nil {
@@ -312,19 +235,6 @@ func (n *Node) currentImage() *metadata.Image {
 	}
 	return nil
 }
-
-// snapshotFetcher returns a function that downloads a peer's metadata snapshot into dir if the
-// metadata log starts after the newest local snapshot. It returns nil in a single-node cluster.
-func (n *Node) snapshotFetcher(dir string) func(ctx context.Context) error {
-	if n.journal == nil {
-		return nil
-	}
-	return func(ctx context.Context) error { return n.journal.FetchSnapshot(ctx, n.peers, n.members.Others, dir) }
-}
-
-// ErrUnregistered is returned by Start if the node was removed from the cluster and still has its
-// old data.
-var ErrUnregistered = errors.New("this node was unregistered from the cluster and its data directory is stale: move the directory aside to rejoin as a new node")
 
 // rejectStaleData returns ErrUnregistered if this node was removed with UnregisterBroker and still
 // has partition data, which is outdated. A node that has never registered is not rejected even if
@@ -335,7 +245,7 @@ func (n *Node) rejectStaleData() error {
 	}
 	for _, info := range n.manager.Infos() {
 		if info.TopicPartition.Topic != messages.ClusterMetadataTopic {
-			return fmt.Errorf("%w (%s)", ErrUnregistered, n.cfg.DataDir)
+			return fmt.Errorf("%w (%s)", membership.ErrUnregistered, n.cfg.DataDir)
 		}
 	}
 	return nil
@@ -367,58 +277,6 @@ func (n *Node) mayBeController() bool {
 		Incumbent: incumbent, Isolated: n.journal.Isolated(journal.MetadataShard),
 		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, IncumbentLeaving: n.members.Leaving(incumbent), Live: n.members.Active(),
 	}.Eligible()
-}
-
-// waitMetadataCaughtUp waits until the metadata image reflects the whole metadata log. Waiting only
-// until the image names a controller is not enough: the log may still be replaying, and clients
-// would find topics missing.
-func (n *Node) waitMetadataCaughtUp(ctx context.Context) error {
-	if err := n.journal.WaitCaughtUp(ctx, journal.MetadataShard); err != nil {
-		return err
-	}
-	return n.store.WaitFor(ctx, n.metaReplica.State().End-1)
-}
-
-// waitForController waits until a controller has been elected and has initialized the cluster
-// metadata.
-func (n *Node) waitForController(ctx context.Context) error {
-	// From now on, heartbeats also carry the metadata offset up to which this node has opened its
-	// replicas.
-	n.members.SetSource(func() membership.Heartbeat {
-		opened := n.replicas.Opened()
-		b := n.health.Heartbeat()
-		b.Extension = replica.AppendOpened(b.Extension, opened)
-		return b
-	})
-	if err := n.serve(n.bus.Handle(n.controller.Route())); err != nil {
-		return err
-	}
-	n.runInBackground(ctx, func(ctx context.Context) {
-		n.journal.BalanceStreams(ctx, max(2*n.cfg.checkpointInterval, time.Second), n.upkeep.PeersView)
-	})
-	n.runInBackground(ctx, n.health.WatchLag)
-	defer n.logWhileWaiting(ctx, n.controllerWaitReason)()
-	for {
-		if err := n.checkBootstrapData(); err != nil {
-			return err
-		}
-		img := n.store.Image()
-		if img.Controller() != messages.NoNode && img.ClusterID() != "" {
-			if img.ClusterID() != n.ClusterID() {
-				return fmt.Errorf("the metadata belongs to cluster %s, but this is cluster %s: %w", img.ClusterID(), n.clusterID, persistence.ErrForeignDir)
-			}
-			return n.waitMetadataCaughtUp(ctx)
-		}
-		waiting, cancel := context.WithTimeout(ctx, time.Second)
-		err := n.store.WaitFor(waiting, min(img.Offset(), math.MaxInt64-1)+1)
-		cancel()
-		if ctx.Err() != nil {
-			return fmt.Errorf("wait for a controller: %w", context.Cause(ctx))
-		}
-		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
-			return err
-		}
-	}
 }
 
 // connectBroker gives the broker its view of the other nodes, and serves their unclean elections. A

@@ -344,7 +344,7 @@ func TestUnregisterReassignsReplicas(t *testing.T) {
 	// after meta.properties is removed, because its journal directory is also left over from
 	// before.
 	err := c.TryStart(4)
-	require.ErrorIs(t, err, node.ErrUnregistered)
+	require.ErrorIs(t, err, membership.ErrUnregistered)
 	require.ErrorIs(t, err, membership.ErrNodeRemoved)
 	require.NoError(t, os.RemoveAll(filepath.Join(c.DataDir(4), "meta.properties")))
 	require.ErrorIs(t, c.TryStart(4), membership.ErrNodeRemoved)

@@ -19,11 +19,15 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"kagami/broker"
+	"kagami/broker/listener"
+	"kagami/broker/sasl"
 	"kagami/cluster/bus"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/process"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
+	"kagami/persistence"
 )
 
 // Errors from LoadConfig wrap ErrConfigFile if the file is unreadable, and ErrConfigValue if a
@@ -58,7 +62,7 @@ type Config struct {
 	snapshotBytes     int64         // metadata log bytes between snapshots
 	flushInterval     time.Duration // how often logs are synced to disk, unless a topic syncs every append
 
-	limits processLimits
+	limits process.Limits
 	// DiskSpace returns the total and usable bytes of the file system that holds dir, or -1 if they
 	// are unknown. LoadConfig sets a function that asks the operating system. It is called often and
 	// concurrently.
@@ -108,6 +112,16 @@ func LoadConfig(file string, overrides []string) (Config, error) {
 	return c, errors.Join(errs...)
 }
 
+// ApplyProcessLimits sets the Go runtime's memory limit and lowers the defaults that do not
+// fit the process's limits. Call it before Start if the node is the only one in its process.
+func (c *Config) ApplyProcessLimits(log *zap.Logger) { c.limits.Apply(c.static, log) }
+
+// IsNewSingleNode reports whether the node has no peers and has never run.
+func (c *Config) IsNewSingleNode() bool {
+	_, exists, err := persistence.ReadMeta(persistence.OSFS{}, c.DataDir)
+	return c.cluster == nil && !exists && err == nil
+}
+
 // readProperties reads a Java properties file. It skips a UTF-8 byte order mark, which would
 // otherwise become part of the first key.
 func readProperties(file string) (*properties.Properties, error) {
@@ -127,7 +141,7 @@ func parseConfig(static map[string]string) (Config, error) {
 	}
 	v := config.BrokerValues(nil, static)
 	s := Config{
-		static: static, unknown: unknown, limits: readProcessLimits(), DiskSpace: diskBytes,
+		static: static, unknown: unknown, limits: process.ReadLimits(), DiskSpace: process.DiskSpace,
 		NodeID:            messages.NodeID(v.Int64(config.NodeIDConfig)),
 		rack:              v.String("broker.rack"),
 		adminAddr:         v.String(config.AdminListen),
@@ -157,12 +171,12 @@ func parseConfig(static map[string]string) (Config, error) {
 	if err := s.LogLevel.UnmarshalText([]byte(v.String("kagami.log.level"))); err != nil {
 		invalid("kagami.log.level", "want debug, info, warn or error")
 	}
-	s.parseListeners(v, invalid)
+	s.listeners, s.Advertised = listener.Parse(v, invalid)
 	// Validate the listeners' TLS and SASL settings now, so that all config errors are reported
 	// together. The result is discarded, because SCRAM needs the metadata, which Start opens
 	// later.
-	if _, err := (listenerSecurity{static: static, now: clock.Wall{}.Now, log: zap.NewNop()}).configureListeners(s.listeners); err != nil {
-		errs = append(errs, err)
+	if _, err := (listener.Security{Static: static, Clock: clock.Wall{}, Log: zap.NewNop()}).Configure(s.listeners); err != nil {
+		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
 	}
 	if s.adminSecure, err = adminTLS(static, zap.NewNop()); err != nil {
 		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
@@ -172,11 +186,11 @@ func parseConfig(static map[string]string) (Config, error) {
 		invalid(config.AdminUser, "must be used together with "+config.AdminPassword+": set both or neither")
 	}
 	if text := v.String(config.BootstrapScram); text != "" {
-		if _, err := parseScramUser(text); err != nil {
+		if _, err := sasl.ParseScramUser(text); err != nil {
 			errs = append(errs, fmt.Errorf("%w: %s: %w", ErrConfigValue, config.BootstrapScram, err))
 		}
 	}
-	if s.secrets, err = loadEncryptionKeys(v.String(config.SecretsKeyFile), os.LookupEnv); err != nil {
+	if s.secrets, err = secrets.Load(v.String(config.SecretsKeyFile), os.LookupEnv); err != nil {
 		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
 	}
 	if err := s.parseCluster(v, invalid); err != nil {

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -121,40 +120,13 @@ func TestInvalidAdminTLSSettingsAreRejected(t *testing.T) {
 	require.ErrorContains(t, err, `unknown cluster or security setting "kagami.admin.ssl.principal.mapping.rules"`)
 }
 
-func TestEncryptionKeysLoadFromPrivateFileOrEnvironment(t *testing.T) {
+func TestInvalidKeyFileIsReportedWithoutItsKeys(t *testing.T) {
 	key, err := secrets.NewKey()
 	require.NoError(t, err)
-	ring, err := secrets.Parse(key)
-	require.NoError(t, err)
-	file := tempFile(t, []byte(key+"\n"))
-	none := func(string) (string, bool) { return "", false }
-	set := func(name string) (string, bool) { return key, name == secretsKeyEnv }
-	r, err := loadEncryptionKeys("", none)
-	require.NoError(t, err)
-	require.Nil(t, r)
-	for _, got := range []struct {
-		file string
-		env  func(string) (string, bool)
-	}{{file, none}, {"", set}} {
-		r, err := loadEncryptionKeys(got.file, got.env)
-		require.NoError(t, err)
-		require.Equal(t, ring.Primary(), r.Primary())
-	}
-	_, err = loadEncryptionKeys(file, set)
-	require.ErrorContains(t, err, "both")
-	_, err = loadEncryptionKeys("", func(string) (string, bool) { return "", true })
-	require.ErrorIs(t, err, secrets.ErrKeys)
-	_, err = loadEncryptionKeys(t.TempDir(), none)
-	require.Error(t, err)
-	require.NoError(t, os.Chmod(file, 0o640))
-	_, err = loadEncryptionKeys(file, none)
-	require.ErrorContains(t, err, "chmod 600")
-	require.NotContains(t, fmt.Sprint(err), key)
 	bad := tempFile(t, []byte(key+"x\n"))
 	_, err = LoadConfig("", []string{"kagami.secrets.key.file=" + bad})
 	require.ErrorContains(t, err, "line 1")
 	require.NotContains(t, err.Error(), key)
-
 }
 
 // tempFile writes content to a new file with mode 0600 and returns its path.

@@ -6,6 +6,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/broker"
+	"kagami/broker/sasl"
 	"kagami/internal/config"
 )
 
@@ -26,8 +27,8 @@ func (n *Node) warnRiskyConfig(listeners []broker.Listener) {
 			n.warnCertificate(l, n.cfg.Advertised[i].Host)
 		}
 	}
-	if u, err := parseScramUser(v.String(config.BootstrapScram)); err == nil && !offered[u.mechanism.String()] {
-		n.log.Warn("the user in kagami.bootstrap.scram cannot authenticate on this node, because no listener offers the mechanism", zap.String("mechanism", u.mechanism.String()))
+	if u, err := sasl.ParseScramUser(v.String(config.BootstrapScram)); err == nil && !offered[u.Mechanism.String()] {
+		n.log.Warn("the user in kagami.bootstrap.scram cannot authenticate on this node, because no listener offers the mechanism", zap.String("mechanism", u.Mechanism.String()))
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"kagami/broker/listener"
 	"kagami/internal/clock"
 )
 
@@ -42,7 +43,7 @@ func TestRiskyConfigIsLogged(t *testing.T) {
 			s, err := LoadConfig("", append(base, tc.set...))
 			require.NoError(t, err)
 			n := &Node{cfg: s, log: zap.New(core), clock: shiftedClock{by: tc.by}}
-			listeners, err := listenerSecurity{static: s.static, now: n.clock.Now, log: zap.NewNop()}.configureListeners(s.listeners)
+			listeners, err := listener.Security{Static: s.static, Clock: n.clock, Log: zap.NewNop()}.Configure(s.listeners)
 			require.NoError(t, err)
 			n.warnRiskyConfig(listeners)
 			require.Equal(t, len(tc.want), logs.Len(), "%v", logs.All())

@@ -2,14 +2,19 @@ package node
 
 import (
 	"context"
+	"path/filepath"
 
 	"kagami/actors/group"
+	"kagami/actors/handback"
 	"kagami/actors/lifecycle"
 	"kagami/actors/mirrorservice"
 	"kagami/actors/share"
 	"kagami/actors/txn"
 	"kagami/admin/query"
+	"kagami/broker/listener"
 	"kagami/cluster/replica"
+	"kagami/fetch/target"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -74,6 +79,28 @@ func (n *Node) stateReplica(tp messages.TopicPartition) (lifecycle.Replica, erro
 		return nil, err
 	}
 	return r, nil
+}
+
+func (n *Node) startHandbacks(ctx context.Context) (err error) {
+	host := listener.Host{Node: n.cfg.NodeID, Listeners: n.cfg.listeners, Advertised: n.cfg.Advertised, Security: n.listenerSecurity()}
+	listen := func(ctx context.Context, guest messages.Guest, settings target.ListenerSettings, logs *handback.Logs) (handback.Listener, error) {
+		l, err := host.ListenAsGuest(ctx, guest, settings, logs)
+		return handback.Listener(l), err
+	}
+	n.handbacks, err = handback.New(ctx, handback.Config{
+		Node: n.cfg.NodeID, System: n.system, Bus: n.bus, Peers: n.peers, Store: n.store, Replicas: n.replicas, Secrets: n.cfg.secrets,
+		IsController: func() bool { return n.store.Image().Controller() == n.cfg.NodeID && n.metaReplica.Leads() },
+		Submit:       n.controller.Submit, IsLive: n.members.IsLive, LastMirrorEpochs: n.mirroring.LastMirrorEpochs,
+		NodeConfigs: func() map[string]string {
+			return config.BrokerMap(n.store.Image().BrokerConfig(n.cfg.NodeID), n.cfg.static)
+		},
+		Quarantine: n.quarantine, TempDir: filepath.Join(n.cfg.DataDir, "handback.tmp"),
+		Groups: n.groups, Shares: n.shares, Transactions: n.txns, Listen: listen, Clock: n.clock, Log: n.log,
+	})
+	if err == nil {
+		n.onStop(n.handbacks.Close)
+	}
+	return err
 }
 
 // serveQueries serves the web consoles of all nodes. The components that it reads must have started.

@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"kagami/actors/mirrorservice/initial"
 	"kagami/client"
 	"kagami/messages"
-	"kagami/node"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
@@ -21,7 +21,7 @@ func TestThreeNodesCreateAndCheckOneMirror(t *testing.T) {
 	src, c := nodetest.Start(t, t.TempDir()), nodetest.StartCluster(t)
 	_, cl, _ := nodetest.Connect(t, src.Kafka())
 	nodetest.CreateTopic(t, cl, "t", 3, 10, nil)
-	m, err := node.NewInitialMirror("m", map[string]string{"bootstrap.servers": src.Kafka()}, []string{"t"})
+	m, err := initial.New("m", map[string]string{"bootstrap.servers": src.Kafka()}, []string{"t"})
 	require.NoError(t, err)
 	ensureOnAll := func() {
 		var nodes errgroup.Group

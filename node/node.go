@@ -18,12 +18,15 @@ import (
 	"kagami/actors/group"
 	"kagami/actors/handback"
 	"kagami/actors/mirrorservice"
+	"kagami/actors/mirrorservice/initial"
 	"kagami/actors/placement"
 	"kagami/actors/share"
 	"kagami/actors/txn"
 	"kagami/admin"
 	"kagami/admin/query"
+	"kagami/admin/sampler"
 	"kagami/broker"
+	"kagami/broker/listener"
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/guard"
 	"kagami/cluster/checkpoint"
@@ -32,11 +35,13 @@ import (
 	"kagami/cluster/journal/stream"
 	"kagami/cluster/membership"
 	"kagami/cluster/peer"
+	"kagami/cluster/rebuild"
 	"kagami/cluster/replica"
 	"kagami/cluster/upkeep"
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/process"
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
@@ -55,36 +60,35 @@ type Node struct {
 	clusterID string
 	formed    membership.BootstrapResult // which node formed the cluster, and whether it had data; zero in a single-node cluster
 
-	guard        *guard.Guard        // detects lost or damaged JetStream files; nil in a single-node cluster
-	natsServer   *bus.Server         // NATS server through which the nodes communicate; nil in a single-node cluster
-	streams      *stream.Client      // JetStream client that the journal uses; nil in a single-node cluster
-	journal      *replica.Replicator // replicates partition writes to the other nodes; nil in a single-node cluster
-	upkeep       *upkeep.Keeper      // trims and places the journal; nil in a single-node cluster
-	peers        *peer.Transport     // carries record batches between nodes; nil in a single-node cluster
-	manager      *persistence.Manager
-	checkpoints  *checkpoint.Store
-	quarantine   *quarantine.Store
-	disks        disk.Guard
-	meter        *health.Disks
-	health       *health.Monitor
-	metaReplica  *replica.Replica
-	store        *metadata.Store
-	bus          *bus.Bus
-	members      *membership.Membership
-	replicas     *replica.Replicas
-	system       *actors.System
-	controller   *controller.Controller
-	mirroring    *mirrorservice.Node
-	groups       *group.Coordinator
-	shares       *share.Coordinator
-	txns         *txn.Service
-	cleaner      *cleaner.Cleaner
-	handbacks    *handback.Service
-	queries      *query.Service
-	broker       *broker.Server
-	admin        *admin.Server
-	adminExpires atomic.Pointer[func() time.Time] // expiry of the admin server's certificate
-	expiries     sync.Map                         // last known time.Time of each entry of certificateStores
+	guard       *guard.Guard        // detects lost or damaged JetStream files; nil in a single-node cluster
+	natsServer  *bus.Server         // NATS server through which the nodes communicate; nil in a single-node cluster
+	streams     *stream.Client      // JetStream client that the journal uses; nil in a single-node cluster
+	journal     *replica.Replicator // replicates partition writes to the other nodes; nil in a single-node cluster
+	upkeep      *upkeep.Keeper      // trims and places the journal; nil in a single-node cluster
+	peers       *peer.Transport     // carries record batches between nodes; nil in a single-node cluster
+	manager     *persistence.Manager
+	checkpoints *checkpoint.Store
+	quarantine  *quarantine.Store
+	disks       disk.Guard
+	meter       *health.Disks
+	health      *health.Monitor
+	metaReplica *replica.Replica
+	store       *metadata.Store
+	bus         *bus.Bus
+	members     *membership.Membership
+	replicas    *replica.Replicas
+	system      *actors.System
+	controller  *controller.Controller
+	mirroring   *mirrorservice.Node
+	groups      *group.Coordinator
+	shares      *share.Coordinator
+	txns        *txn.Service
+	cleaner     *cleaner.Cleaner
+	handbacks   *handback.Service
+	queries     *query.Service
+	broker      *broker.Server
+	admin       *admin.Server
+	sampler     *sampler.Sampler
 
 	// startedStore is nil until the metadata store is open. Goroutines that start earlier read it
 	// instead of the store field.
@@ -108,12 +112,12 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		}
 		log.Warn("ignoring an unknown config key", zap.String("key", key), hint)
 	}
-	n.onStop(startGCTuner(ctx, n.clock))
+	n.onStop(process.StartGCTuner(ctx, n.clock))
 	for _, step := range []struct {
 		name string
 		run  func(context.Context) error
 	}{
-		{"check rebuild", n.checkRebuild},
+		{"check rebuild", func(context.Context) error { return rebuild.CheckStart(s.DataDir, s.cluster == nil) }},
 		{"join cluster", n.joinCluster},
 		{"open data directory", n.openDataDir},
 		{"open bus", n.openBus},
@@ -130,7 +134,6 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"start handbacks", n.startHandbacks},
 		{"serve queries", n.serveQueries},
 		{"bind listeners", n.listenAndRegister},
-		{"watch secrets", n.watchSecrets},
 		{"serve clients", n.serveClients},
 		{"serve admin requests", n.serveAdmin},
 		{"announce readiness", n.announceReady},
@@ -148,7 +151,12 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 func (n *Node) ClusterID() string { return membership.PublicClusterID(n.clusterID) }
 
 // Addr returns the host:port that the named Kafka listener is bound to. The listener must exist.
-func (n *Node) Addr(listener string) string { return n.broker.Addr(listener).String() }
+func (n *Node) Addr(name string) string { return n.broker.Addr(name).String() }
+
+// EnsureMirror creates the mirror unless it exists or was deleted. See [initial.Node.Ensure].
+func (n *Node) EnsureMirror(ctx context.Context, m initial.Mirror) (string, error) {
+	return initial.Node{ID: n.cfg.NodeID, Image: n.store.Image, Submit: n.controller.Submit, Secrets: n.cfg.secrets, Clock: n.clock, Log: n.log}.Ensure(ctx, m)
+}
 
 // Failed delivers the first fatal error of a component. The receiver must then call Close.
 func (n *Node) Failed() <-chan error { return n.failed }
@@ -201,7 +209,7 @@ func (n *Node) openDataDir(ctx context.Context) error {
 	var err error
 	n.manager, err = persistence.Open(ctx, n.cfg.DataDir, persistence.Options{
 		ClusterID: n.clusterID, NodeID: n.cfg.NodeID, Clock: n.clock, Logger: n.log, FlushInterval: n.cfg.flushInterval,
-		OpenFilesMax: n.cfg.limits.maxCachedFiles(), FlushParallel: n.cfg.limits.diskParallelism(),
+		OpenFilesMax: n.cfg.limits.MaxCachedFiles(), FlushParallel: n.cfg.limits.DiskParallelism(),
 	})
 	if err != nil {
 		return err
@@ -247,7 +255,7 @@ func (n *Node) openMetadata(ctx context.Context) error {
 	if id := n.store.Image().ClusterID(); n.journal == nil && id != "" && id != n.ClusterID() {
 		return fmt.Errorf("meta.properties in %s was lost or altered; set cluster.id=%s in it, which is the ID in the metadata log: %w", n.cfg.DataDir, id, persistence.ErrForeignDir)
 	}
-	return n.checkSecretsDecryptable()
+	return n.store.Image().CheckDecryptable(n.cfg.secrets, n.cfg.static)
 }
 
 func (n *Node) openBus(ctx context.Context) error {
@@ -276,7 +284,10 @@ func (n *Node) startReplicas(ctx context.Context) error {
 		n.onStop(n.journal.Close) // cleanups run in reverse order, so this stops the journal before the replicas close
 	}
 	n.onStop(n.store.Subscribe(n.replicas.Apply))
-	n.startScrub(ctx)
+	v := config.BrokerValues(nil, n.cfg.static)
+	if interval := time.Duration(v.Int64(config.ScrubInterval)) * time.Millisecond; interval > 0 {
+		n.runInBackground(ctx, func(ctx context.Context) { n.manager.RunScrub(ctx, interval, v.Int64(config.ScrubRate)) })
+	}
 	return nil
 }
 
@@ -313,9 +324,9 @@ const singleNodeAppendBytesMax = 1 << 20
 
 func (n *Node) startMirroring(ctx context.Context) error {
 	cfg := mirrorservice.Config{
-		AppendBytesMax: singleNodeAppendBytesMax, DiskParallel: n.cfg.limits.diskParallelism(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
+		AppendBytesMax: singleNodeAppendBytesMax, DiskParallel: n.cfg.limits.DiskParallelism(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
 		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller,
-		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.fetchBytes(n.cfg.static)), Random: rand.Float64, Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
+		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.FetchBytes(n.cfg.static)), Random: rand.Float64, Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
 	}
 	if n.journal != nil {
 		cfg.AppendBytesMax, cfg.Report = n.streams.AppendBytesMax(), n.health.Report
@@ -359,7 +370,7 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 	endpoints := make([]messages.Endpoint, 0, len(n.cfg.Advertised))
 	for _, ep := range n.cfg.Advertised {
 		if ep.Port == 0 {
-			if ep.Port, err = portOf(n.broker.Addr(ep.Listener)); err != nil {
+			if ep.Port, err = listener.Port(n.broker.Addr(ep.Listener)); err != nil {
 				return err
 			}
 		}
@@ -368,7 +379,7 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 	if err := n.rejectStaleData(); err != nil {
 		return err
 	}
-	if err := n.checkSecretsDecryptable(); err != nil {
+	if err := n.store.Image().CheckDecryptable(n.cfg.secrets, n.cfg.static); err != nil {
 		return err
 	}
 	if err := n.createBootstrapUser(ctx); err != nil {
@@ -378,10 +389,11 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 	if err := n.register(ctx, messages.Node{ID: n.cfg.NodeID, Rack: n.cfg.rack, Incarnation: messages.NewTopicID(), Endpoints: endpoints}); err != nil {
 		return err
 	}
+	n.onStop(n.store.Subscribe(metadata.LogSecrets(n.cfg.secrets, n.log)))
 	if n.cfg.rack != previousRack && n.holdsJournal() {
 		n.upkeep.AwaitPlacement(ctx)
 	}
-	return n.checkSecretsDecryptable() // check again, because the metadata may have gained secrets during registration
+	return n.store.Image().CheckDecryptable(n.cfg.secrets, n.cfg.static) // check again, because the metadata may have gained secrets during registration
 }
 
 const (
@@ -429,7 +441,10 @@ func (n *Node) serveClients(ctx context.Context) error {
 		}
 		n.log.Warn("serving clients before all mirror states are loaded; affected topics stay read-only until then", zap.Error(err))
 	}
-	if err := n.finishRebuild(ctx); err != nil {
+	rebuilt := rebuild.FirstStart{
+		Dir: n.cfg.DataDir, Replicas: n.replicas, Image: n.store.Image, Transactions: n.txns, ClampOffsets: n.mirroring.ClampOffsets, Clock: n.clock, Log: n.log,
+	}
+	if err := rebuilt.Finish(ctx); err != nil {
 		return fmt.Errorf("finish the rebuild: %w", err)
 	}
 	restart := placement.Restart{

@@ -18,6 +18,7 @@ import (
 
 	"kagami/messages"
 	"kagami/node"
+	"kagami/persistence/metadata"
 	"kagami/test/kafka/leak"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
@@ -109,7 +110,7 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 	}
 	c.Stop(3)
 	err := c.TryStart(3, "kagami.secrets.key.file=")
-	require.ErrorIs(t, err, node.ErrSecretsKey)
+	require.ErrorIs(t, err, metadata.ErrSecretsKey)
 	require.ErrorContains(t, err, keyID(t, first))
 	c.Start(3)
 

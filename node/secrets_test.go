@@ -19,7 +19,6 @@ import (
 
 	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/node"
 	"kagami/persistence/metadata"
 	"kagami/test/kafka/leak"
 	"kagami/test/nodetest"
@@ -179,11 +178,11 @@ func TestEncryptionLeavesNoPlaintextSecretsOnDisk(t *testing.T) {
 	nodetest.Stop(t, n)
 
 	_, err := nodetest.TryStart(t, dir, withSCRAMListener()...)
-	require.ErrorIs(t, err, node.ErrSecretsKey)
+	require.ErrorIs(t, err, metadata.ErrSecretsKey)
 	require.ErrorContains(t, err, keyID(t, first))
 	require.ErrorContains(t, err, "kagami.secrets.key.file")
 	_, err = nodetest.TryStart(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, second))...)
-	require.ErrorIs(t, err, node.ErrSecretsKey)
+	require.ErrorIs(t, err, metadata.ErrSecretsKey)
 
 	// Rotate: the second key encrypts, and the first only decrypts existing secrets.
 	old := leak.New(t, map[string]string{"id of the first key": keyID(t, first)})

@@ -2,15 +2,13 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
-	"strconv"
-	"strings"
 	"time"
 
 	"kagami/broker"
 	"kagami/broker/acl"
+	"kagami/broker/listener"
 	"kagami/broker/sasl"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -31,11 +29,15 @@ func (n *Node) authorizer() broker.Authorizer {
 // risky settings.
 func (n *Node) secureListeners() ([]broker.Listener, error) {
 	n.warnUnprotected()
-	out, err := listenerSecurity{static: n.cfg.static, image: n.store.Image, now: n.clock.Now, secrets: n.cfg.secrets, log: n.log}.configureListeners(n.cfg.listeners)
+	out, err := n.listenerSecurity().Configure(n.cfg.listeners)
 	if err == nil {
 		n.warnRiskyConfig(out)
 	}
 	return out, err
+}
+
+func (n *Node) listenerSecurity() listener.Security {
+	return listener.Security{Static: n.cfg.static, Image: n.store.Image, Clock: n.clock, Secrets: n.cfg.secrets, Log: n.log}
 }
 
 // isLoopback reports whether the host of address is a loopback IP or "localhost". It does not
@@ -46,58 +48,6 @@ func isLoopback(address string) bool {
 	return err == nil && (host == "localhost" || ip != nil && ip.IsLoopback())
 }
 
-// scramUser is the parsed value of kagami.bootstrap.scram.
-type scramUser struct {
-	mechanism  messages.ScramMechanism
-	name       string
-	password   string
-	iterations int
-}
-
-var errScramUser = errors.New("must be SCRAM-SHA-256=[name=<user>,password=<password>] or SCRAM-SHA-512=[...]; iterations=<number> may be added")
-
-// parseScramUser parses the syntax of kafka-storage --add-scram. Its errors never include the
-// password.
-func parseScramUser(text string) (scramUser, error) {
-	out := scramUser{iterations: messages.ScramIterationsMin}
-	name, rest, ok := strings.Cut(strings.TrimSpace(text), "=")
-	switch name {
-	case messages.ScramSHA256.String():
-		out.mechanism = messages.ScramSHA256
-	case messages.ScramSHA512.String():
-		out.mechanism = messages.ScramSHA512
-	default:
-		ok = false
-	}
-	if !ok || !strings.HasPrefix(rest, "[") || !strings.HasSuffix(rest, "]") {
-		return scramUser{}, errScramUser
-	}
-	for pair := range strings.SplitSeq(rest[1:len(rest)-1], ",") {
-		key, value, ok := strings.Cut(strings.TrimSpace(pair), "=")
-		value = strings.Trim(value, `"`)
-		switch {
-		case !ok:
-			return scramUser{}, errScramUser
-		case key == "name":
-			out.name = value
-		case key == "password":
-			out.password = value
-		case key == "iterations":
-			n, err := strconv.Atoi(value)
-			if err != nil || n < messages.ScramIterationsMin || n > messages.ScramIterationsMax {
-				return scramUser{}, fmt.Errorf("iterations must be from %d to %d", messages.ScramIterationsMin, messages.ScramIterationsMax)
-			}
-			out.iterations = n
-		default:
-			return scramUser{}, errScramUser
-		}
-	}
-	if out.name == "" || out.password == "" {
-		return scramUser{}, errScramUser
-	}
-	return out, nil
-}
-
 const bootstrapTimeout = time.Minute
 
 // createBootstrapUser creates the user in kagami.bootstrap.scram if the cluster has no SCRAM users yet.
@@ -106,17 +56,17 @@ func (n *Node) createBootstrapUser(ctx context.Context) error {
 	if text == "" || len(n.store.Image().ScramUsers()) > 0 {
 		return nil
 	}
-	u, err := parseScramUser(text)
+	u, err := sasl.ParseScramUser(text)
 	if err != nil {
 		return err
 	}
-	c, err := sasl.NewCredential(u.mechanism, u.name, u.password, u.iterations)
+	c, err := sasl.NewCredential(u.Mechanism, u.Name, u.Password, u.Iterations)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, bootstrapTimeout, messages.ErrTimedOut)
 	defer cancel()
-	out := n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "bootstrap"), messages.AlterScram{OnlyFirst: true, Changes: []messages.ScramChange{{User: u.name, Mechanism: u.mechanism, Set: c}}})
+	out := n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "bootstrap"), messages.AlterScram{OnlyFirst: true, Changes: []messages.ScramChange{{User: u.Name, Mechanism: u.Mechanism, Set: c}}})
 	if err := out.Failure(); err != nil {
 		return fmt.Errorf("create the first SCRAM user: %w", err)
 	}

@@ -52,10 +52,6 @@ func Pending(dir string) (bool, error) {
 	return exists(filepath.Join(dir, pendingFile)), nil
 }
 
-// Finish records that a node has made the group offsets and transactions in dir consistent with
-// the rebuilt logs.
-func Finish(dir string) error { return rename(dir, pendingFile, reportFile) }
-
 func exists(path string) bool {
 	_, err := os.Stat(path)
 	return err == nil

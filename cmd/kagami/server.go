@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"kagami/actors/mirrorservice/initial"
 	"kagami/internal/clock"
 	"kagami/internal/logdedup"
 	"kagami/messages"
@@ -46,7 +47,7 @@ func serverCommand() *cobra.Command {
 // startupMirror holds the outcome of parsing the options that describe a mirror.
 type startupMirror struct {
 	name     string
-	settings *node.InitialMirror // nil if the options name no source
+	settings *initial.Mirror // nil if the options name no source
 	invalid  error
 }
 
@@ -69,7 +70,7 @@ func (m startupMirror) ensure(ctx context.Context, n *node.Node, log *zap.Logger
 
 // initialMirror returns the mirror that the node should create at startup, or nil if the command
 // line names no source.
-func initialMirror(cmd *cobra.Command, o *mirrorOptions) (*node.InitialMirror, error) {
+func initialMirror(cmd *cobra.Command, o *mirrorOptions) (*initial.Mirror, error) {
 	configs, err := o.configs(cmd.ErrOrStderr())
 	if configs == nil {
 		if err == nil && (cmd.Flags().Changed("topics") || cmd.Flags().Changed("mirror")) {
@@ -77,7 +78,7 @@ func initialMirror(cmd *cobra.Command, o *mirrorOptions) (*node.InitialMirror, e
 		}
 		return nil, err
 	}
-	m, err := node.NewInitialMirror(o.name, configs, messages.ParseList(o.topics))
+	m, err := initial.New(o.name, configs, messages.ParseList(o.topics))
 	return &m, err
 }
 

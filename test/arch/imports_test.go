@@ -25,6 +25,7 @@ var mayImport = map[string]string{
 	"broker":      "broker persistence",
 
 	"client/failover": "fetch",
+	"broker/listener": "broker fetch/target persistence/metadata",
 
 	"cluster":                "",
 	"cluster/bus":            "cluster/bus/guard",
@@ -35,7 +36,7 @@ var mayImport = map[string]string{
 	"cluster/health":         "cluster/bus cluster/disk cluster/journal cluster/membership cluster/replica persistence/metadata",
 	"cluster/upkeep":         "cluster/disk cluster/health cluster/journal cluster/membership cluster/replica persistence/metadata",
 	"cluster/peer":           "cluster/bus",
-	"cluster/rebuild":        "cluster/checkpoint cluster/journal cluster/membership persistence",
+	"cluster/rebuild":        "cluster/checkpoint cluster/journal cluster/membership cluster/replica persistence",
 	"cluster/reconcile":      "persistence/metadata",
 	"cluster/replica":        "cluster/checkpoint cluster/disk cluster/journal cluster/peer cluster/reconcile fsm/catchup persistence",
 
@@ -47,10 +48,11 @@ var mayImport = map[string]string{
 	"actors/mirrorservice": "actors cluster fetch fsm persistence",
 
 	"admin/query":   "actors admin/views cluster persistence",
+	"admin/sampler": "actors admin/views broker cluster persistence",
 	"admin/views":   "admin/history cluster/bus persistence/metadata",
 	"admin/history": "actors/coordinator fsm persistence",
-	"node":          "actors admin broker cluster fetch persistence",
-	"cmd":           "admin/history client cluster/racks cluster/rebuild cmd/internal fetch internal node persistence",
+	"node":          "actors admin broker cluster fetch internal/process persistence",
+	"cmd":           "actors/mirrorservice/initial admin/history client cluster/racks cluster/rebuild cmd/internal fetch internal node persistence",
 }
 
 // libraryUsers lists the only packages that may import each third-party library.

@@ -1,10 +1,10 @@
-package node
+package process
 
 import "syscall"
 
-// diskBytes returns the total and usable bytes of the file system that holds dir, or -1 if
+// DiskSpace returns the total and usable bytes of the file system that holds dir, or -1 if
 // unknown.
-func diskBytes(dir string) (total, usable int64) {
+func DiskSpace(dir string) (total, usable int64) {
 	var s syscall.Statfs_t
 	if err := syscall.Statfs(dir, &s); err != nil {
 		return -1, -1

@@ -1,4 +1,4 @@
-package node
+package listener
 
 import (
 	"context"
@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"net"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,7 +14,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/actors/handback"
 	"kagami/broker"
 	"kagami/broker/sasl"
 	"kagami/fetch/target"
@@ -24,45 +22,42 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func (n *Node) startHandbacks(ctx context.Context) (err error) {
-	n.handbacks, err = handback.New(ctx, handback.Config{
-		Node: n.cfg.NodeID, System: n.system, Bus: n.bus, Peers: n.peers, Store: n.store, Replicas: n.replicas, Secrets: n.cfg.secrets,
-		IsController: func() bool { return n.store.Image().Controller() == n.cfg.NodeID && n.metaReplica.Leads() },
-		Submit:       n.controller.Submit, IsLive: n.members.IsLive, LastMirrorEpochs: n.mirroring.LastMirrorEpochs,
-		NodeConfigs: func() map[string]string {
-			return config.BrokerMap(n.store.Image().BrokerConfig(n.cfg.NodeID), n.cfg.static)
-		},
-		Quarantine: n.quarantine, TempDir: filepath.Join(n.cfg.DataDir, "handback.tmp"),
-		Groups: n.groups, Shares: n.shares, Transactions: n.txns, Listen: n.listenAsGuest, Clock: n.clock, Log: n.log,
-	})
-	if err == nil {
-		n.onStop(n.handbacks.Close)
-	}
-	return err
+// Host is the node on which a handback's temporary broker, the guest, runs.
+type Host struct {
+	Node       messages.NodeID
+	Listeners  []broker.Listener
+	Advertised []messages.Endpoint // one for each listener
+	Security
 }
 
-// listenAsGuest starts the server through which the brokers of a handback's target fetch.
-func (n *Node) listenAsGuest(ctx context.Context, guest messages.Guest, settings target.ListenerSettings, logs *handback.Logs) (handback.Listener, error) {
-	at := slices.IndexFunc(n.cfg.listeners, func(l broker.Listener) bool { return settings.HostOf == "" || l.Name == settings.HostOf })
+// Guest is the running server of a temporary broker.
+type Guest struct {
+	Endpoints []target.Endpoint // advertised to the target, beginning with the inter-broker listener
+	Close     func()
+}
+
+// ListenAsGuest starts the server through which the brokers of a handback's target fetch.
+func (h Host) ListenAsGuest(ctx context.Context, guest messages.Guest, settings target.ListenerSettings, logs broker.GuestLogs) (Guest, error) {
+	at := slices.IndexFunc(h.Listeners, func(l broker.Listener) bool { return settings.HostOf == "" || l.Name == settings.HostOf })
 	if at < 0 {
-		return handback.Listener{}, fmt.Errorf("%s: node %d has no listener %s", target.GuestListener, n.cfg.NodeID, settings.HostOf)
+		return Guest{}, fmt.Errorf("%s: node %d has no listener %s", target.GuestListener, h.Node, settings.HostOf)
 	}
-	host, _, _ := net.SplitHostPort(n.cfg.listeners[at].Address) // parseListeners built the address
+	host, _, _ := net.SplitHostPort(h.Listeners[at].Address) // Parse built the address
 	l := broker.Listener{Name: "GUEST", Protocol: guest.Protocol, Address: net.JoinHostPort(host, strconv.Itoa(settings.Port))}
 	principals := settings.Principals
 	if guest.Protocol == broker.ProtocolPlaintext {
 		principals = []string{"User:ANONYMOUS"}
 	}
 	if len(principals) == 0 {
-		return handback.Listener{}, fmt.Errorf("set %s to the principals of the target's brokers, such as User:kafka", target.GuestPrincipals)
+		return Guest{}, fmt.Errorf("set %s to the principals of the target's brokers, such as User:kafka", target.GuestPrincipals)
 	}
-	log := n.log.Named("guest")
-	security := listenerSecurity{static: guestConfigs(n.cfg.static, guest, settings), image: n.store.Image, now: n.clock.Now, secrets: n.cfg.secrets, log: log}
+	security := h.Security
+	security.Static, security.Log = guestConfigs(h.Static, guest, settings), h.Log.Named("guest")
 	if err := security.configure(&l); err != nil {
-		return handback.Listener{}, fmt.Errorf("check the %sssl.* and %[1]ssasl.* settings: %w", target.GuestPrefix, err)
+		return Guest{}, fmt.Errorf("check the %sssl.* and %[1]ssasl.* settings: %w", target.GuestPrefix, err)
 	}
 	if err := checkGuestCanAuthenticate(security, guest, principals); err != nil {
-		return handback.Listener{}, err
+		return Guest{}, err
 	}
 	listeners := []broker.Listener{l}
 	listeners[0].Name = guest.Listener
@@ -72,25 +67,25 @@ func (n *Node) listenAsGuest(ctx context.Context, guest messages.Guest, settings
 			client.SASL = &broker.SASL{} // the target authenticates the clients
 		}
 		if e.Protocol == broker.ProtocolSASLSSL {
-			security.static = guestConfigs(n.cfg.static, messages.Guest{}, settings)
-			if err := security.configureTLS(&client, config.ListenerValues(l.Name, security.static).ForMechanism("")); err != nil {
-				return handback.Listener{}, fmt.Errorf("check the %sssl.* settings for listener %s: %w", target.GuestPrefix, e.Listener, err)
+			security.Static = guestConfigs(h.Static, messages.Guest{}, settings)
+			if err := security.configureTLS(&client, config.ListenerValues(l.Name, security.Static).ForMechanism("")); err != nil {
+				return Guest{}, fmt.Errorf("check the %sssl.* settings for listener %s: %w", target.GuestPrefix, e.Listener, err)
 			}
 		}
 		client.Name = e.Listener
 		listeners = append(listeners, client)
 	}
-	server, err := broker.NewGuest(listeners, logs, principals, n.clock, log)
+	server, err := broker.NewGuest(listeners, logs, principals, h.Clock, security.Log)
 	if err != nil {
-		return handback.Listener{}, err
+		return Guest{}, err
 	}
-	return serveGuest(ctx, server, listeners, n.cfg.Advertised[at].Host, log)
+	return serveGuest(ctx, server, listeners, h.Advertised[at].Host, security.Log)
 }
 
 // guestCloseTimeout is how long the requests that a guest is forwarding may take when it closes.
 const guestCloseTimeout = time.Second
 
-func serveGuest(ctx context.Context, server *broker.Server, listeners []broker.Listener, advertised string, log *zap.Logger) (out handback.Listener, _ error) {
+func serveGuest(ctx context.Context, server *broker.Server, listeners []broker.Listener, advertised string, log *zap.Logger) (out Guest, _ error) {
 	if err := server.Listen(ctx); err != nil {
 		return out, err
 	}
@@ -107,7 +102,7 @@ func serveGuest(ctx context.Context, server *broker.Server, listeners []broker.L
 		serving.Wait()
 	}
 	for _, l := range listeners {
-		port, err := portOf(server.Addr(l.Name))
+		port, err := Port(server.Addr(l.Name))
 		if err != nil {
 			out.Close()
 			return out, err
@@ -118,15 +113,15 @@ func serveGuest(ctx context.Context, server *broker.Server, listeners []broker.L
 }
 
 // checkGuestCanAuthenticate returns an error if the listener would reject all of the target's brokers.
-func checkGuestCanAuthenticate(security listenerSecurity, guest messages.Guest, principals []string) error {
-	trust := tlsSettings(config.ListenerValues("guest", security.static).ForMechanism("")).Trust
+func checkGuestCanAuthenticate(security Security, guest messages.Guest, principals []string) error {
+	trust := TLSSettings(config.ListenerValues("guest", security.Static).ForMechanism("")).Trust
 	if guest.Protocol == broker.ProtocolSSL && trust.File == "" && trust.Chain == "" {
 		return fmt.Errorf("set %sssl.truststore.* to the CA of the brokers' certificates", target.GuestPrefix)
 	}
 	mechanism, isScram := map[string]messages.ScramMechanism{sasl.ScramSHA256: messages.ScramSHA256, sasl.ScramSHA512: messages.ScramSHA512}[guest.Mechanism]
 	for _, principal := range principals {
 		user := metadata.ScramUser{Name: strings.TrimPrefix(principal, "User:"), Mechanism: mechanism}
-		if _, exists := security.image().ScramCredential(user); isScram && !exists {
+		if _, exists := security.Image().ScramCredential(user); isScram && !exists {
 			return fmt.Errorf("create the %s user %s on this cluster, with the password that the brokers use", guest.Mechanism, user.Name)
 		}
 	}

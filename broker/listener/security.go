@@ -1,12 +1,9 @@
-package node
+package listener
 
 import (
 	"errors"
 	"fmt"
-	"maps"
-	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -16,6 +13,7 @@ import (
 	"kagami/broker"
 	"kagami/broker/certs"
 	"kagami/broker/sasl"
+	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/security/jaas"
 	"kagami/internal/security/keystore"
@@ -24,113 +22,31 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func (c *Config) parseListeners(v config.Values, invalid func(key, reason string)) {
-	advertised := map[string]messages.Endpoint{}
-	for _, item := range messages.ParseList(v.String("advertised.listeners")) {
-		name, host, port, err := parseListener(item)
-		if err != nil {
-			invalid("advertised.listeners", err.Error())
-			continue
-		}
-		if isWildcardHost(host) {
-			invalid("advertised.listeners", fmt.Sprintf("%s has no host that clients can connect to", item))
-		}
-		if _, duplicate := advertised[name]; duplicate {
-			invalid("advertised.listeners", fmt.Sprintf("%s is listed twice", name))
-		}
-		advertised[name] = messages.Endpoint{Listener: name, Host: host, Port: port}
-	}
-	seen := map[string]bool{}
-	for _, item := range messages.ParseList(v.String("listeners")) {
-		name, host, port, err := parseListener(item)
-		if err != nil {
-			invalid("listeners", err.Error())
-			continue
-		}
-		if seen[name] {
-			invalid("listeners", fmt.Sprintf("%s is listed twice", name))
-		}
-		seen[name] = true
-		protocol := name
-		for _, m := range messages.ParseList(v.String("listener.security.protocol.map")) {
-			if from, to, ok := strings.Cut(m, ":"); ok && strings.EqualFold(from, name) {
-				protocol = strings.ToUpper(to)
-			}
-		}
-		c.listeners = append(c.listeners, broker.Listener{Name: name, Protocol: protocol, Address: net.JoinHostPort(host, strconv.Itoa(int(port)))})
-		ep, ok := advertised[name]
-		if !ok {
-			ep = messages.Endpoint{Listener: name, Host: host, Port: port}
-			if isWildcardHost(host) {
-				invalid("advertised.listeners", fmt.Sprintf("listener %s binds to all interfaces: set advertised.listeners to an address that clients can reach", name))
-			}
-		}
-		ep.Protocol = protocol
-		c.Advertised = append(c.Advertised, ep)
-	}
-	for _, name := range slices.Sorted(maps.Keys(advertised)) {
-		if !seen[name] {
-			invalid("advertised.listeners", fmt.Sprintf("there is no listener %s", name))
-		}
-	}
-	if len(c.listeners) == 0 {
-		invalid("listeners", "want at least one, e.g. PLAINTEXT://localhost:9094")
-	}
-	for _, key := range []string{config.InterBrokerListenerName, "mirror.admin.listener.name"} {
-		if name := v.String(key); name != "" && !seen[strings.ToUpper(name)] {
-			invalid(key, "there is no listener of that name")
-		}
-	}
+// Security builds the TLS and SASL configuration of Kafka listeners.
+type Security struct {
+	Static map[string]string      // settings from the node's config file
+	Image  func() *metadata.Image // called only when a client authenticates
+	Clock  clock.Clock
+	// Secrets decrypts SCRAM credentials. If it is nil, only unencrypted credentials can be read.
+	Secrets *secrets.Ring
+	Log     *zap.Logger
 }
 
-// isWildcardHost reports whether host binds to all interfaces, like "", 0.0.0.0 or ::.
-func isWildcardHost(host string) bool {
-	ip := net.ParseIP(host)
-	return host == "" || ip != nil && ip.IsUnspecified()
-}
-
-// parseListener parses NAME://host:port. An IPv6 host must be in brackets.
-func parseListener(item string) (name, host string, port int32, err error) {
-	name, addr, ok := strings.Cut(item, "://")
-	if !ok || name == "" {
-		return "", "", 0, fmt.Errorf("%q is not NAME://host:port", item)
-	}
-	host, portText, err := net.SplitHostPort(addr)
-	if err != nil {
-		return "", "", 0, fmt.Errorf("%q is not NAME://host:port: %w", item, err)
-	}
-	n, err := strconv.ParseUint(portText, 10, 16)
-	if err != nil {
-		return "", "", 0, fmt.Errorf("%q: port %s is not between 0 and 65535", item, portText)
-	}
-	return strings.ToUpper(name), host, int32(n), nil
-}
-
-// listenerSecurity builds the TLS and SASL configuration of Kafka listeners.
-type listenerSecurity struct {
-	static map[string]string
-	image  func() *metadata.Image
-	now    func() time.Time
-	// secrets decrypts SCRAM credentials. If it is nil, only unencrypted credentials can be read.
-	secrets *secrets.Ring
-	log     *zap.Logger
-}
-
-// configureListeners returns a copy of listeners with TLS and SASL configured. The error names every
+// Configure returns a copy of listeners with TLS and SASL configured. The error names every
 // misconfigured listener.
-func (ls listenerSecurity) configureListeners(listeners []broker.Listener) ([]broker.Listener, error) {
+func (ls Security) Configure(listeners []broker.Listener) ([]broker.Listener, error) {
 	var errs []error
 	out := slices.Clone(listeners)
 	for i := range out {
 		if err := ls.configure(&out[i]); err != nil {
-			errs = append(errs, fmt.Errorf("%w: listener %s (%s): %w", ErrConfigValue, out[i].Name, out[i].Protocol, err))
+			errs = append(errs, fmt.Errorf("listener %s (%s): %w", out[i].Name, out[i].Protocol, err))
 		}
 	}
 	return out, errors.Join(errs...)
 }
 
-func (ls listenerSecurity) configure(l *broker.Listener) error {
-	scoped := config.ListenerValues(l.Name, ls.static)
+func (ls Security) configure(l *broker.Listener) error {
+	scoped := config.ListenerValues(l.Name, ls.Static)
 	switch l.Protocol {
 	case broker.ProtocolPlaintext:
 		return nil
@@ -145,16 +61,16 @@ func (ls listenerSecurity) configure(l *broker.Listener) error {
 	}
 }
 
-func (ls listenerSecurity) configureTLS(l *broker.Listener, v config.Values) error {
+func (ls Security) configureTLS(l *broker.Listener, v config.Values) error {
 	rules, err := certs.ParseRules(v.String(config.SSLPrincipalRules))
 	if err != nil {
 		return err
 	}
-	s := tlsSettings(v)
-	if l.Protocol == broker.ProtocolSASLSSL && !config.ListenerValues(l.Name, ls.static).Has("", config.SSLClientAuth) {
+	s := TLSSettings(v)
+	if l.Protocol == broker.ProtocolSASLSSL && !config.ListenerValues(l.Name, ls.Static).Has("", config.SSLClientAuth) {
 		s.ClientAuth = "none" // as in Kafka, SASL_SSL ignores the unprefixed ssl.client.auth
 	}
-	server, err := certs.NewServer(s, ls.log.Named("tls").With(zap.String("listener", l.Name)))
+	server, err := certs.NewServer(s, ls.Log.Named("tls").With(zap.String("listener", l.Name)))
 	if err != nil {
 		return err
 	}
@@ -162,8 +78,8 @@ func (ls listenerSecurity) configureTLS(l *broker.Listener, v config.Values) err
 	return nil
 }
 
-// tlsSettings collects the ssl.* settings of a listener or of the admin server.
-func tlsSettings(v config.Values) certs.Settings {
+// TLSSettings collects the ssl.* settings of a listener or of the admin server.
+func TLSSettings(v config.Values) certs.Settings {
 	return certs.Settings{
 		Protocol: v.String(config.SSLProtocol), Protocols: v.List(config.SSLProtocols), Ciphers: v.List(config.SSLCiphers), ClientAuth: v.String(config.SSLClientAuth),
 		Key: keystore.Store{
@@ -177,7 +93,7 @@ func tlsSettings(v config.Values) certs.Settings {
 	}
 }
 
-func (ls listenerSecurity) configureSASL(l *broker.Listener, scoped config.Listener) error {
+func (ls Security) configureSASL(l *broker.Listener, scoped config.Listener) error {
 	v := scoped.ForMechanism("")
 	names := v.List(config.SASLMechanisms)
 	if len(names) == 0 {
@@ -197,7 +113,7 @@ func (ls listenerSecurity) configureSASL(l *broker.Listener, scoped config.Liste
 	return errors.Join(errs...)
 }
 
-func (ls listenerSecurity) newMechanism(name string, v config.Values) (sasl.Mechanism, error) {
+func (ls Security) newMechanism(name string, v config.Values) (sasl.Mechanism, error) {
 	switch name {
 	case sasl.Plain:
 		users, err := parsePlainUsers(v.String(config.SASLJAAS))
@@ -206,9 +122,9 @@ func (ls listenerSecurity) newMechanism(name string, v config.Values) (sasl.Mech
 		}
 		return sasl.NewPlain(users), nil
 	case sasl.ScramSHA256:
-		return sasl.NewScram(messages.ScramSHA256, &scramUsers{image: ls.image, mechanism: messages.ScramSHA256, secrets: ls.secrets, log: ls.log})
+		return sasl.NewScram(messages.ScramSHA256, &scramUsers{image: ls.Image, mechanism: messages.ScramSHA256, secrets: ls.Secrets, log: ls.Log})
 	case sasl.ScramSHA512:
-		return sasl.NewScram(messages.ScramSHA512, &scramUsers{image: ls.image, mechanism: messages.ScramSHA512, secrets: ls.secrets, log: ls.log})
+		return sasl.NewScram(messages.ScramSHA512, &scramUsers{image: ls.Image, mechanism: messages.ScramSHA512, secrets: ls.Secrets, log: ls.Log})
 	case sasl.OAuthBearer:
 		return ls.newOAuthMechanism(v)
 	default:
@@ -262,11 +178,11 @@ func (u *scramUsers) Credentials() []messages.ScramCredential {
 	return u.cached
 }
 
-func (ls listenerSecurity) newOAuthMechanism(v config.Values) (sasl.Mechanism, error) {
+func (ls Security) newOAuthMechanism(v config.Values) (sasl.Mechanism, error) {
 	if v.String(config.OAuthJWKS) == "" {
 		return nil, fmt.Errorf("%s isn't set: it must point to the token signing keys", config.OAuthJWKS)
 	}
-	keys, err := sasl.NewKeySet(v.String(config.OAuthJWKS), time.Duration(v.Int64(config.OAuthJWKSRefresh))*time.Millisecond, ls.now, ls.log.Named("oauth"))
+	keys, err := sasl.NewKeySet(v.String(config.OAuthJWKS), time.Duration(v.Int64(config.OAuthJWKSRefresh))*time.Millisecond, ls.Clock.Now, ls.Log.Named("oauth"))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", config.OAuthJWKS, err)
 	}
@@ -275,7 +191,7 @@ func (ls listenerSecurity) newOAuthMechanism(v config.Values) (sasl.Mechanism, e
 	}
 	return sasl.NewOAuthBearer(sasl.OAuth{
 		Keys: keys, Issuer: v.String(config.OAuthIssuer), Audience: v.List(config.OAuthAudience), UserClaim: v.String(config.OAuthUserClaim),
-		ClockSkew: time.Duration(v.Int64(config.OAuthClockSkew)) * time.Second, Now: ls.now,
+		ClockSkew: time.Duration(v.Int64(config.OAuthClockSkew)) * time.Second, Now: ls.Clock.Now,
 	}), nil
 }
 

@@ -1,4 +1,4 @@
-package node
+package sampler
 
 import (
 	"crypto/x509"
@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kagami/admin"
+	"kagami/broker/listener"
 	"kagami/internal/config"
 	"kagami/internal/security/keystore"
 	"kagami/messages"
@@ -22,12 +23,12 @@ type certificateStore struct {
 
 // sampleCertificates adds the expiry times of the stores in certificateStores. It reads the files
 // as the next connection would. If one is invalid, the previous time still applies.
-func (n *Node) sampleCertificates(s *admin.Sample) {
-	for name, store := range n.certificateStores() {
+func (sp *Sampler) sampleCertificates(s *admin.Sample) {
+	for name, store := range sp.certificateStores() {
 		if certs, err := store.load(); err == nil {
-			n.expiries.Store(name, store.expiry(certs))
+			sp.expiries.Store(name, store.expiry(certs))
 		}
-		if at, ok := n.expiries.Load(name); ok {
+		if at, ok := sp.expiries.Load(name); ok {
 			s.Certificates = append(s.Certificates, admin.CertificateSample{Listener: name, Expires: at.(time.Time)})
 		}
 	}
@@ -49,33 +50,33 @@ func (c certificateStore) expiry(certs []*x509.Certificate) time.Time {
 
 // certificateStores returns the configured stores by their name in the metric. It omits the key
 // stores of listeners and of the admin server, which report the certificate that they serve.
-func (n *Node) certificateStores() map[string]certificateStore {
+func (sp *Sampler) certificateStores() map[string]certificateStore {
 	stores := map[string]certificateStore{}
 	add := func(name string, store keystore.Store, shared bool) {
 		if !store.Empty() {
 			stores[name] = certificateStore{load: store.List, shared: shared}
 		}
 	}
-	v := config.BrokerValues(nil, n.cfg.static)
+	v := config.BrokerValues(nil, sp.Static)
 	pem := func(key string) keystore.Store { return keystore.Store{Type: "PEM", File: v.String(key)} }
-	if n.cfg.cluster != nil {
+	if sp.Journal != nil {
 		add("cluster", pem(config.ClusterTLSCertificate), false)
 		add("cluster/ca", pem(config.ClusterTLSCA), false)
 		add("nats", pem(config.NATSTLSCertificate), false)
 		add("nats/ca", pem(config.NATSTLSCA), true)
 	}
-	for _, l := range n.cfg.listeners {
-		if s := tlsSettings(config.ListenerValues(l.Name, n.cfg.static).ForMechanism("")); s.ClientAuth != "none" && usesTLS(l.Protocol) {
+	for _, l := range sp.Listeners {
+		if s := listener.TLSSettings(config.ListenerValues(l.Name, sp.Static).ForMechanism("")); s.ClientAuth != "none" && usesTLS(l.Protocol) {
 			add(l.Name+"/ca", s.Trust, true)
 		}
 	}
-	if n.cfg.adminSecure.clientCertificate {
-		add("admin/ca", tlsSettings(config.AdminValues(n.cfg.static).ForMechanism("")).Trust, true)
+	if sp.AdminClientAuth {
+		add("admin/ca", listener.TLSSettings(config.AdminValues(sp.Static).ForMechanism("")).Trust, true)
 	}
-	for _, m := range n.store.Image().Mirrors() {
-		configs, _ := metadata.OpenConfigs(n.cfg.secrets, messages.ResourceClusterMirror, m.Name, m.Configs) // watchSecrets reports errors
+	for _, m := range sp.Store.Image().Mirrors() {
+		configs, _ := metadata.OpenConfigs(sp.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs) // metadata.LogSecrets reports errors
 		if mirror := config.MirrorValues(configs); usesTLS(mirror.String("security.protocol")) {
-			s := tlsSettings(mirror)
+			s := listener.TLSSettings(mirror)
 			add("mirror:"+m.Name+"/ca", s.Trust, true)
 			if !s.Key.Empty() {
 				stores["mirror:"+m.Name] = certificateStore{load: s.Key.KeyChain}

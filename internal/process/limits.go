@@ -1,4 +1,7 @@
-package node
+// Package process fits a node to its process and machine. [Limits] sizes caches and buffers from the
+// limits on memory and open files, [StartGCTuner] paces the garbage collector, and [DiskSpace]
+// measures a file system.
+package process
 
 import (
 	"io/fs"
@@ -25,36 +28,37 @@ const (
 	memoryPerPartition = 64 << 10
 )
 
-// processLimits holds this process's limits on open files and memory, from which caches and
+// Limits holds this process's limits on open files and memory, from which caches and
 // buffers are sized.
-type processLimits struct {
+type Limits struct {
 	files       int
 	memoryBytes int64 // memory limit of the Go runtime
 }
 
-func readProcessLimits() processLimits {
-	r := processLimits{files: openFilesLimit(), memoryBytes: memoryLimit(os.DirFS("/")) / 100 * heapPercentOfMemory}
+// ReadLimits returns the limits of this process.
+func ReadLimits() Limits {
+	r := Limits{files: openFilesLimit(), memoryBytes: memoryLimit(os.DirFS("/")) / 100 * heapPercentOfMemory}
 	if os.Getenv("GOMEMLIMIT") != "" {
 		r.memoryBytes = debug.SetMemoryLimit(-1)
 	}
 	return r
 }
 
-// maxCachedFiles returns how many segment and index files may stay open.
-func (l processLimits) maxCachedFiles() int { return min(4096, l.files/4) }
+// MaxCachedFiles returns how many segment and index files may stay open.
+func (l Limits) MaxCachedFiles() int { return min(4096, l.files/4) }
 
-// diskParallelism returns how many logs may be flushed at once. The same limit applies separately
+// DiskParallelism returns how many logs may be flushed at once. The same limit applies separately
 // to truncating logs and to closing them to appends during a failover. The limit is derived from
 // the open file limit, because each of these operations opens a few extra files.
-func (l processLimits) diskParallelism() int { return max(1, min(256, l.files/32)) }
+func (l Limits) DiskParallelism() int { return max(1, min(256, l.files/32)) }
 
 // bufferBytes returns the memory budget for each of these: mirror fetches, queued requests, queued
 // responses and the log cleaner's offset map.
-func (l processLimits) bufferBytes() int64 { return max(1<<20, min(256<<20, l.memoryBytes/8)) }
+func (l Limits) bufferBytes() int64 { return max(1<<20, min(256<<20, l.memoryBytes/8)) }
 
-// fetchBytes returns the memory budget for mirror fetches: four times the largest configured
+// FetchBytes returns the memory budget for mirror fetches: four times the largest configured
 // response size or 128 MiB, whichever is larger, but no more than bufferBytes.
-func (l processLimits) fetchBytes(static map[string]string) int64 {
+func (l Limits) FetchBytes(static map[string]string) int64 {
 	v := config.BrokerValues(nil, static)
 	largest := max(v.Int64(config.FetchWindowBytes), v.Int64(config.ReplicaFetchResponseMaxBytes), v.Int64(config.ReplicaFetchMaxBytes))
 	return min(l.bufferBytes(), max(128<<20, 4*largest))
@@ -62,7 +66,7 @@ func (l processLimits) fetchBytes(static map[string]string) int64 {
 
 // lowerDefaults adds smaller values to the static configs where a default would need too many
 // files or too much memory. It keeps every value that the operator has set.
-func (l processLimits) lowerDefaults(static map[string]string) {
+func (l Limits) lowerDefaults(static map[string]string) {
 	v := config.BrokerValues(nil, static)
 	for key, most := range map[string]int64{
 		"max.connections":          int64(l.files / 2),
@@ -105,10 +109,9 @@ func memoryLimit(root fs.FS) int64 {
 	return limit
 }
 
-// ApplyProcessLimits sets the Go runtime's memory limit and lowers the defaults that do not
-// fit the process's limits. Call it before Start if the node is the only one in its process.
-func (c *Config) ApplyProcessLimits(log *zap.Logger) {
-	debug.SetMemoryLimit(c.limits.memoryBytes)
-	c.limits.lowerDefaults(c.static)
-	log.Info("sized caches and buffers to fit the process's file and memory limits", zap.Int("open_files_limit", c.limits.files), zap.Int64("memory_limit_bytes", c.limits.memoryBytes))
+// Apply sets the Go runtime's memory limit and lowers the defaults in static that do not fit l.
+func (l Limits) Apply(static map[string]string, log *zap.Logger) {
+	debug.SetMemoryLimit(l.memoryBytes)
+	l.lowerDefaults(static)
+	log.Info("sized caches and buffers to fit the process's file and memory limits", zap.Int("open_files_limit", l.files), zap.Int64("memory_limit_bytes", l.memoryBytes))
 }

@@ -1,5 +1,5 @@
 //go:build !unix
 
-package node
+package process
 
 func openFilesLimit() int { return filesUnlimited }

@@ -1,4 +1,4 @@
-package node
+package process
 
 import (
 	"context"
@@ -52,8 +52,8 @@ type gcTuner struct {
 	busy   bool
 }
 
-// startGCTuner runs a gcTuner until stop is called. It does nothing if the user has set GOGC.
-func startGCTuner(ctx context.Context, c clock.Clock) (stop func()) {
+// StartGCTuner runs a gcTuner until stop is called. It does nothing if the user has set GOGC.
+func StartGCTuner(ctx context.Context, c clock.Clock) (stop func()) {
 	if os.Getenv("GOGC") != "" {
 		return func() {}
 	}

@@ -1,4 +1,4 @@
-package node
+package process
 
 import (
 	"math"
@@ -34,9 +34,9 @@ func TestMemoryLimitIsSmallestOfMachineAndCgroups(t *testing.T) {
 
 func TestLimitsLowerOnlyUnsetConfigs(t *testing.T) {
 	static := map[string]string{config.QueuedResponseBytes: "999999999"}
-	processLimits{files: filesUnlimited, memoryBytes: math.MaxInt64}.lowerDefaults(static)
+	Limits{files: filesUnlimited, memoryBytes: math.MaxInt64}.lowerDefaults(static)
 	require.Len(t, static, 1)
-	processLimits{files: 1024, memoryBytes: 256 << 20}.lowerDefaults(static)
+	Limits{files: 1024, memoryBytes: 256 << 20}.lowerDefaults(static)
 	require.Equal(t, map[string]string{
 		"max.connections": "512", config.CleanerMapBytes: "33554432", config.QueuedResponseBytes: "999999999", config.QueuedRequestBytes: "104857600",
 		config.CoordinatorBytesMax: "33554432", config.PartitionsMax: "4096",
@@ -44,9 +44,9 @@ func TestLimitsLowerOnlyUnsetConfigs(t *testing.T) {
 }
 
 func TestFetchBudgetFollowsFetchSizesAndMemory(t *testing.T) {
-	large, small := processLimits{memoryBytes: 16 << 30}, processLimits{memoryBytes: 512 << 20}
+	large, small := Limits{memoryBytes: 16 << 30}, Limits{memoryBytes: 512 << 20}
 	raised := map[string]string{"kagami.fetch.window.max.bytes": "67108864"}
-	require.EqualValues(t, 128<<20, large.fetchBytes(nil))
-	require.EqualValues(t, 256<<20, large.fetchBytes(raised))
-	require.EqualValues(t, 64<<20, small.fetchBytes(raised))
+	require.EqualValues(t, 128<<20, large.FetchBytes(nil))
+	require.EqualValues(t, 256<<20, large.FetchBytes(raised))
+	require.EqualValues(t, 64<<20, small.FetchBytes(raised))
 }

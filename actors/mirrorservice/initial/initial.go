@@ -1,4 +1,7 @@
-package node
+// Package initial creates the mirror that "kagami server --mirror-from" describes. [New] validates the
+// options, and [Node.Ensure] brings the metadata in line with them. A restart never undoes what an
+// operator has changed since.
+package initial
 
 import (
 	"context"
@@ -7,30 +10,32 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
 
-// ErrOtherSource is returned by [Node.EnsureMirror] if the mirror exists with a different source.
+// ErrOtherSource is returned by [Node.Ensure] if the mirror exists with a different source.
 var ErrOtherSource = errors.New("the mirror already exists with a different source")
 
-// InitialMirror is a mirror that a node creates when it starts. Create it with NewInitialMirror.
-type InitialMirror struct {
+// Mirror is a mirror that a node creates when it starts. Create it with New.
+type Mirror struct {
 	Name    string
 	configs map[string]string // the mirror's configs, except mirror.topics.include
 	topics  []string          // topic patterns; if there are none, a newly created mirror includes all topics
 	source  []string
 }
 
-// NewInitialMirror validates a mirror's name, configs and topic patterns.
-func NewInitialMirror(name string, configs map[string]string, topics []string) (InitialMirror, error) {
-	m := InitialMirror{Name: name, configs: maps.Clone(configs)}
+// New validates a mirror's name, configs and topic patterns.
+func New(name string, configs map[string]string, topics []string) (Mirror, error) {
+	m := Mirror{Name: name, configs: maps.Clone(configs)}
 	m.topics = messages.ParseList(configs[config.MirrorTopicsInclude] + "," + messages.FormatList(topics))
 	delete(m.configs, config.MirrorTopicsInclude)
 	_, err := messages.CompilePatterns(m.topics)
@@ -42,34 +47,44 @@ func NewInitialMirror(name string, configs map[string]string, topics []string) (
 	return m, err
 }
 
-// IsNewSingleNode reports whether the node has no peers and has never run.
-func (c *Config) IsNewSingleNode() bool {
-	_, exists, err := persistence.ReadMeta(persistence.OSFS{}, c.DataDir)
-	return c.cluster == nil && !exists && err == nil
+// Node is a running node that creates a [Mirror]. All fields except Secrets are required.
+type Node struct {
+	ID    messages.NodeID
+	Image func() *metadata.Image
+	// Submit hands a command to the controller.
+	Submit  func(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
+	Secrets *secrets.Ring
+	Clock   clock.Clock
+	Log     *zap.Logger
 }
 
-// EnsureMirror creates the mirror unless it exists or was deleted, and returns a line for the
+const (
+	ensureRetry   = 200 * time.Millisecond
+	ensureTimeout = 2 * time.Minute
+)
+
+// Ensure creates the mirror unless it exists or was deleted, and returns a line for the
 // operator. It does not contact the source. Every node may call it at every start.
 //
-// EnsureMirror only stores the mirror's include patterns. The mirror's periodic topic discovery
+// Ensure only stores the mirror's include patterns. The mirror's periodic topic discovery
 // then starts the matching topics that do not exist locally. Discovery skips existing topics, so a
 // restart cannot undo a failover.
-func (n *Node) EnsureMirror(ctx context.Context, m InitialMirror) (string, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, registerTimeout, messages.ErrTimedOut)
+func (n Node) Ensure(ctx context.Context, m Mirror) (string, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, ensureTimeout, messages.ErrTimedOut)
 	defer cancel()
 	for {
-		result, err := n.ensureMirror(ctx, m)
+		result, err := n.ensure(ctx, m)
 		// Retry if another node created the mirror first, the request timed out, or the controller
 		// changed.
 		transient := errors.Is(err, messages.ErrMirrorExists) || errors.Is(err, messages.ErrTimedOut) || errors.Is(err, messages.ErrNotController)
-		if !transient || n.clock.Sleep(ctx, registerRetry) != nil {
+		if !transient || n.Clock.Sleep(ctx, ensureRetry) != nil {
 			return result, err
 		}
 	}
 }
 
-func (n *Node) ensureMirror(ctx context.Context, m InitialMirror) (result string, err error) {
-	image := n.store.Image()
+func (n Node) ensure(ctx context.Context, m Mirror) (result string, err error) {
+	image := n.Image()
 	seen := slices.Contains(messages.ParseList(image.BrokerDefaultConfig()[config.InitialMirrors]), m.Name)
 	switch stored := image.Mirror(m.Name); {
 	case image.MirrorVersion() == 0:
@@ -87,7 +102,7 @@ func (n *Node) ensureMirror(ctx context.Context, m InitialMirror) (result string
 	return result, n.alterConfigs(ctx, messages.ResourceBroker, "", []messages.ConfigChange{{Name: config.InitialMirrors, Op: messages.ConfigAppend, Value: &m.Name}})
 }
 
-func (n *Node) createMirror(ctx context.Context, m InitialMirror) (string, error) {
+func (n Node) createMirror(ctx context.Context, m Mirror) (string, error) {
 	include := messages.FormatList(m.topics)
 	if include == "" {
 		include = ".*"
@@ -96,7 +111,7 @@ func (n *Node) createMirror(ctx context.Context, m InitialMirror) (string, error
 	for key, value := range m.configs {
 		cmd.Configs = append(cmd.Configs, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: &value})
 	}
-	out := n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "mirror-from"), cmd)
+	out := n.Submit(ctx, messages.NodeRequester(n.ID, "mirror-from"), cmd)
 	return fmt.Sprintf("was created for topics %s of %s", include, messages.FormatList(m.source)), out.Failure()
 }
 
@@ -104,8 +119,8 @@ func (n *Node) createMirror(ctx context.Context, m InitialMirror) (string, error
 // because an operator may have changed them. As an exception, it replaces the settings if the
 // mirror has no topics (unused) and has never reached its source. A restart can then correct a
 // mistyped address or password.
-func (n *Node) updateMirror(ctx context.Context, m InitialMirror, stored *metadata.Mirror, unused bool) (string, error) {
-	current, _ := metadata.OpenConfigs(n.cfg.secrets, messages.ResourceClusterMirror, m.Name, stored.Configs) // Start has checked that all secrets can be decrypted.
+func (n Node) updateMirror(ctx context.Context, m Mirror, stored *metadata.Mirror, unused bool) (string, error) {
+	current, _ := metadata.OpenConfigs(n.Secrets, messages.ResourceClusterMirror, m.Name, stored.Configs) // The node has checked that all secrets can be decrypted.
 	changes := m.differences(current)
 	source, _ := fetch.ParseConfig(map[string]string{config.BootstrapServers: current[config.BootstrapServers]})
 	switch {
@@ -119,7 +134,7 @@ func (n *Node) updateMirror(ctx context.Context, m InitialMirror, stored *metada
 		for _, c := range changes {
 			keys = append(keys, c.Name)
 		}
-		n.log.Warn("the mirror keeps its stored settings, which differ from the command line; change them with kafka-configs", zap.String(messages.FieldMirror, m.Name), zap.Strings("keys", keys))
+		n.Log.Warn("the mirror keeps its stored settings, which differ from the command line; change them with kafka-configs", zap.String(messages.FieldMirror, m.Name), zap.Strings("keys", keys))
 		changes = nil
 	}
 	// Add the new patterns through a config change, because StartMirrorTopics would override the
@@ -135,7 +150,7 @@ func (n *Node) updateMirror(ctx context.Context, m InitialMirror, stored *metada
 	if include := append(patterns.Include, added...); len(include) > 0 {
 		result += " and topics " + messages.FormatList(include)
 	}
-	stopped := slices.DeleteFunc(slices.Clone(n.store.Image().TopicsOfMirror(m.Name)), func(t *metadata.Topic) bool { return t.Desired != messages.DesiredStopped })
+	stopped := slices.DeleteFunc(slices.Clone(n.Image().TopicsOfMirror(m.Name)), func(t *metadata.Topic) bool { return t.Desired != messages.DesiredStopped })
 	if len(stopped) > 0 {
 		result += fmt.Sprintf("; %d topic(s) were failed over and stay writable", len(stopped))
 	}
@@ -143,7 +158,7 @@ func (n *Node) updateMirror(ctx context.Context, m InitialMirror, stored *metada
 }
 
 // differences returns the changes that would give a stored mirror the settings of m.
-func (m InitialMirror) differences(current map[string]string) (changes []messages.ConfigChange) {
+func (m Mirror) differences(current map[string]string) (changes []messages.ConfigChange) {
 	for _, key := range config.Mirror().Names() {
 		value, given := m.configs[key]
 		old, stored := current[key]
@@ -160,10 +175,10 @@ func (m InitialMirror) differences(current map[string]string) (changes []message
 	return changes
 }
 
-func (n *Node) alterConfigs(ctx context.Context, kind messages.ResourceType, name string, changes []messages.ConfigChange) error {
+func (n Node) alterConfigs(ctx context.Context, kind messages.ResourceType, name string, changes []messages.ConfigChange) error {
 	if len(changes) == 0 {
 		return nil
 	}
-	out := n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "mirror-from"), messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: kind, Name: name, Changes: changes}}})
+	out := n.Submit(ctx, messages.NodeRequester(n.ID, "mirror-from"), messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: kind, Name: name, Changes: changes}}})
 	return out.Failure()
 }
