@@ -23,15 +23,6 @@ func ConnectionConfigs(all map[string]string) map[string]string {
 	return out
 }
 
-// OutcomeError joins the error of a command and the errors of its items.
-func OutcomeError(out messages.Outcome) error {
-	errs := []error{out.Err}
-	for _, i := range out.Items {
-		errs = append(errs, i.Err)
-	}
-	return errors.Join(errs...)
-}
-
 // InternalTopics creates the cluster's internal topics on first use.
 type InternalTopics struct {
 	Image  func() *metadata.Image
@@ -45,7 +36,7 @@ func (it InternalTopics) Ensure(ctx context.Context, who messages.Requester, nam
 	if t := it.Image().Topic(name); t != nil {
 		return t, nil
 	}
-	err := OutcomeError(it.Submit(ctx, who, messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, Partitions: -1, ReplicationFactor: -1}}}))
+	err := it.Submit(ctx, who, messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, Partitions: -1, ReplicationFactor: -1}}}).Failure()
 	if err != nil && !errors.Is(err, messages.ErrTopicExists) {
 		return nil, fmt.Errorf("create %s: %w", name, err)
 	}

@@ -5,7 +5,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/actors"
 	"kagami/actors/actortest"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -70,7 +69,7 @@ func TestMirrorRemovesOnlyACLsThatItCopied(t *testing.T) {
 	out := follow("m1", messages.ACLChange{ACL: actortest.MirrorACL("m1")}, messages.ACLChange{}, removed("both"), removed("one"))
 	require.ErrorIs(t, out.Items[0].Err, messages.ErrInvalidRequest)
 	require.ErrorIs(t, out.Items[1].Err, messages.ErrInvalidRequest)
-	require.NoError(t, actors.OutcomeError(messages.Outcome{Items: out.Items[2:]}))
+	require.NoError(t, messages.Outcome{Items: out.Items[2:]}.Failure())
 	require.Equal(t, []string{"m2"}, owners("both"), "the other mirror must still own the ACL")
 	require.Nil(t, w.img.ACL(actortest.ReadACL("one")))
 	require.Nil(t, w.img.ACL(actortest.MirrorACL("m1")))

@@ -161,7 +161,7 @@ func (r *run) prepare(ctx context.Context, h *metadata.Handback) error {
 	}
 	switch {
 	case len(created) > 0:
-		return actors.OutcomeError(r.change(ctx, messages.ChangeHandback{Partitions: created}))
+		return r.change(ctx, messages.ChangeHandback{Partitions: created}).Failure()
 	case len(assignments) == 0:
 		if err := r.controller.SetConfigs(ctx, configChanges(h.Topics, interimConfigs), false); err != nil {
 			return err

@@ -9,7 +9,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/actors"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -241,7 +240,7 @@ func TestControllerRefusesDangerousCredentials(t *testing.T) {
 	weak.Iterations = 1
 	for user, credential := range map[string]messages.ScramCredential{"ops": valid, "local": valid, "weak": weak} {
 		change := messages.SettingChange{Setting: messages.CredentialSetting(user, messages.ScramSHA256), Value: messages.SettingValue{Credential: credential}}
-		require.Error(t, actors.OutcomeError(c.Submit(t.Context(), messages.Requester{}, messages.FollowSettings{Mirror: "m", Changes: []messages.SettingChange{change}})), user)
+		require.Error(t, c.Submit(t.Context(), messages.Requester{}, messages.FollowSettings{Mirror: "m", Changes: []messages.SettingChange{change}}).Failure(), user)
 	}
 	require.Len(t, c.Image().ScramUsers(), 1)
 }

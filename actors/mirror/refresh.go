@@ -176,7 +176,7 @@ func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, 
 		Type: messages.ResourceClusterMirror, Name: r.mirror,
 		Changes: []messages.ConfigChange{{Name: config.MirrorSourceClusterID, Op: messages.ConfigSet, Value: &id}},
 	}}})
-	switch err := actors.OutcomeError(out); {
+	switch err := out.Failure(); {
 	case errors.Is(err, messages.ErrSettingsChanged):
 		return nil, fmt.Errorf("%w: the settings changed during the refresh: %w", ErrWrongCluster, err)
 	case err != nil:
@@ -188,7 +188,7 @@ func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, 
 // submit sends a command to the controller. A failure is logged, and the next metadata refresh issues
 // the command again. submit returns the [refusal] among the errors, if any.
 func (r refresher) submit(ctx context.Context, what string, cmd messages.Command) (refused string) {
-	err := actors.OutcomeError(r.host.Submit(ctx, r.who, cmd))
+	err := r.host.Submit(ctx, r.who, cmd).Failure()
 	r.logFailure(what, err)
 	return refusal(err)
 }

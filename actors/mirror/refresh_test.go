@@ -68,7 +68,7 @@ func (c *testCluster) Submit(ctx context.Context, who messages.Requester, cmd me
 
 func (c *testCluster) mustSubmit(cmd messages.Command) {
 	c.t.Helper()
-	require.NoError(c.t, actors.OutcomeError(c.Submit(c.t.Context(), messages.Requester{}, cmd)))
+	require.NoError(c.t, c.Submit(c.t.Context(), messages.Requester{}, cmd).Failure())
 }
 
 // A refresh that was in flight while the connection settings changed must not store the old

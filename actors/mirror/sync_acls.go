@@ -9,7 +9,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/actors"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -86,7 +85,7 @@ func (s *syncer) submitACLs(ctx context.Context, changes []messages.ACLChange, f
 	var errs []error
 	for part := range chunks(changes, aclChunkSize, aclWeight) {
 		cmd := messages.FollowACLs{Mirror: s.mirror, Changes: part, Expect: s.connection, FailedOver: failedOver}
-		if err := actors.OutcomeError(s.host.Submit(ctx, s.who, cmd)); err != nil {
+		if err := s.host.Submit(ctx, s.who, cmd).Failure(); err != nil {
 			errs = append(errs, err)
 			continue
 		}

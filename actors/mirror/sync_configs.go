@@ -13,7 +13,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/actors"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -58,7 +57,7 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 	changes, err := s.withoutHeldTopics(ctx, plan.changes)
 	errs := append(plan.errs, err)
 	for part := range chunks(changes, configChunkSize, func(r messages.ResourceChange) int { return len(r.Changes) }) {
-		errs = append(errs, actors.OutcomeError(s.host.Submit(ctx, s.who, messages.AlterConfigs{Internal: true, Resources: part})))
+		errs = append(errs, s.host.Submit(ctx, s.who, messages.AlterConfigs{Internal: true, Resources: part}).Failure())
 	}
 	return errors.Join(errs...)
 }

@@ -194,7 +194,7 @@ func (n *testNode) stop() error {
 func (n *testNode) trySubmit(cmd messages.Command) error {
 	ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
 	defer cancel()
-	return actors.OutcomeError(n.controller.Submit(ctx, messages.Requester{Principal: "User:test"}, cmd))
+	return n.controller.Submit(ctx, messages.Requester{Principal: "User:test"}, cmd).Failure()
 }
 
 func (n *testNode) submit(cmd messages.Command) {

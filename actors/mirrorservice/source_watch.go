@@ -7,7 +7,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/actors"
 	"kagami/actors/mirror"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -96,9 +95,9 @@ func (n *Node) storeOutage(ctx context.Context, m *metadata.Mirror, rounds *mirr
 	limited, cancel := context.WithTimeoutCause(ctx, outageWriteTimeout, messages.ErrTimedOut)
 	defer cancel()
 	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", n.config.Node), ClientID: "mirror-" + m.Name}
-	err := actors.OutcomeError(n.config.Controller.Submit(limited, who, messages.AlterConfigs{Internal: true, Resources: []messages.ResourceChange{{
+	err := n.config.Controller.Submit(limited, who, messages.AlterConfigs{Internal: true, Resources: []messages.ResourceChange{{
 		Type: messages.ResourceClusterMirror, Name: m.Name, Changes: []messages.ConfigChange{change},
-	}}}))
+	}}}).Failure()
 	if err != nil && ctx.Err() == nil {
 		n.config.Log.Warn("cannot record that the source was lost or regained; this will be retried", zap.String(messages.FieldMirror, m.Name), zap.Error(err))
 	}

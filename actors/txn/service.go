@@ -3,7 +3,6 @@ package txn
 import (
 	"context"
 	"fmt"
-	"sync"
 
 	"kagami/cluster/bus"
 	"kagami/messages"
@@ -26,12 +25,15 @@ type Cluster struct {
 type Service struct {
 	*Coordinator
 	cluster Cluster
-	ids     idBlock
+	// ids holds the current block. A caller takes it out while the controller allocates the next one,
+	// so that concurrent callers share the new block.
+	ids chan idBlock
 }
 
 // NewService is like [New], but supplies config.ProducerIDs and config.WriteMarkers.
 func NewService(ctx context.Context, config Config, cluster Cluster) *Service {
-	s := &Service{cluster: cluster}
+	s := &Service{cluster: cluster, ids: make(chan idBlock, 1)}
+	s.ids <- idBlock{}
 	config.ProducerIDs, config.WriteMarkers = s.allocateIDs, s.sendMarkers
 	s.Coordinator = New(ctx, config)
 	return s
@@ -48,12 +50,7 @@ func (s *Service) Routes() []bus.Route {
 }
 
 // idBlock is the unused part of a block of producer IDs that the controller has allocated.
-// mu is locked while the controller allocates the next block, so that concurrent
-// callers share the new block.
-type idBlock struct {
-	mu        sync.Mutex
-	next, end int64
-}
+type idBlock struct{ next, end int64 }
 
 const (
 	txnIDBlock    = 1000
@@ -61,9 +58,8 @@ const (
 )
 
 func (s *Service) allocateIDs(ctx context.Context) ([]int64, error) {
-	p := &s.ids
-	p.mu.Lock()
-	defer p.mu.Unlock()
+	p := <-s.ids
+	defer func() { s.ids <- p }()
 	if p.next == p.end {
 		out := s.cluster.Submit(ctx, messages.NodeRequester(s.config.Node, "producer-ids"), messages.AllocateProducerIDs{Count: txnIDBlock})
 		if err := out.Failure(); err != nil {
