@@ -79,15 +79,39 @@ func (l *segmentLog) Compact(ctx context.Context, p CompactionPolicy) (Compactio
 	}
 	l.compactMu.Lock()
 	defer l.compactMu.Unlock()
+	c := cleaner{
+		files: &l.files, contents: &l.contents, reader: &l.reader, flusher: &l.flusher, writer: &l.writer,
+		abortedTxns: l.AbortedTxns, ctx: ctx, policy: p,
+	}
+	return c.run()
+}
+
+// cleaner is one call of [Log.Compact]. It reads and writes without a lock, and takes the flusher's only
+// to edit the manifest.
+type cleaner struct {
+	files       *logFiles
+	contents    *logContents
+	reader      *logReader
+	flusher     *logFlusher
+	writer      *logWriter
+	abortedTxns func(from, to int64) ([]AbortedTxn, error)
+
+	ctx          context.Context //nolint:containedctx // the cleaner lives for a single call
+	policy       CompactionPolicy
+	buf          []byte
+	unpacedBytes int
+}
+
+func (c *cleaner) run() (Compaction, error) {
 	var total Compaction
 	for {
-		plan, err := l.planCompaction(p)
+		plan, err := c.planCompaction()
 		done, more := plan.result, false
 		if err == nil && (plan.due || total.Passes > 0) && plan.from < plan.bound {
-			done, more, err = l.compactOnce(ctx, p, plan)
+			done, more, err = c.compactOnce(plan)
 		}
-		if err != nil && l.changedSince(plan) {
-			done.NextDue, err = p.NowMillis, nil
+		if err != nil && c.changedSince(plan) {
+			done.NextDue, err = c.policy.NowMillis, nil
 		}
 		total.Segments += done.Segments
 		total.Stats = total.Stats.Plus(done.Stats)
@@ -97,7 +121,7 @@ func (l *segmentLog) Compact(ctx context.Context, p CompactionPolicy) (Compactio
 		total.Passes += done.Passes
 		total.CleanedTo, total.NextDue = done.CleanedTo, done.NextDue
 		if err != nil {
-			return total, fmt.Errorf("compact %s: %w", l.info.TopicPartition, err)
+			return total, fmt.Errorf("compact %s: %w", c.files.info.TopicPartition, err)
 		}
 		if !more {
 			return total, nil
@@ -107,8 +131,9 @@ func (l *segmentLog) Compact(ctx context.Context, p CompactionPolicy) (Compactio
 
 // compactOnce runs one cleaner pass over as many dirty records as fit into the offset map. more is
 // true if the map filled up, so that another pass is needed.
-func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan compactionPlan) (_ Compaction, more bool, err error) {
-	if err := l.flush(nil); err != nil {
+func (c *cleaner) compactOnce(plan compactionPlan) (_ Compaction, more bool, err error) {
+	p := c.policy
+	if err := c.flusher.flush(nil); err != nil {
 		return plan.result, false, err
 	}
 	if p.Durable != nil {
@@ -116,14 +141,14 @@ func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan c
 			return plan.result, false, err
 		}
 	}
-	if err := l.removeCleanedFiles(); err != nil {
+	if err := c.files.removeCleanedFiles(); err != nil {
 		return plan.result, false, err
 	}
 	pass := compact.NewPass(compact.Options{
 		Rule: p.Rule, NowMillis: p.NowMillis, DeleteRetentionMillis: p.DeleteRetentionMillis,
-		Producers: l.activeProducers(p.NowMillis), MapBytes: p.MapBytes,
+		Producers: c.activeProducers(p.NowMillis), MapBytes: p.MapBytes,
 	})
-	full, err := l.buildOffsetMap(ctx, p, plan, pass)
+	full, err := c.buildOffsetMap(plan, pass)
 	end := plan.bound
 	if full {
 		end = pass.End()
@@ -132,13 +157,14 @@ func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan c
 		return plan.result, false, err
 	}
 	// Even if the offset map is full, the pass removes aborted and empty batches up to plan.bound.
-	if err := l.recordPassStart(plan.truncations, plan.bound); err != nil {
+	// Record that offset before any record is removed.
+	if err := c.recordProgress(plan, func(m *manifest) { m.cleaningTo = max(m.cleaningTo, plan.bound) }); err != nil {
 		return plan.result, false, err
 	}
 	out := plan.result
 	out.Passes = 1
 	pass.StartFiltering()
-	out.Segments, err = l.rewriteSegments(ctx, p, plan, pass)
+	out.Segments, err = c.rewriteSegments(plan, pass)
 	out.Stats = pass.Stats()
 	if due := pass.NextDue(); due > 0 && (out.NextDue == 0 || due < out.NextDue) {
 		out.NextDue = due
@@ -147,10 +173,15 @@ func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan c
 		return out, false, err
 	}
 	out.CleanedTo = end
-	if err := l.recordPassEnd(plan.truncations, end); err != nil {
+	err = c.recordProgress(plan, func(m *manifest) {
+		if m.cleanedTo = max(m.cleanedTo, end); m.cleaningTo <= end {
+			m.cleaningTo = 0
+		}
+	})
+	if err != nil {
 		return out, false, err
 	}
-	l.logger().Info("log compacted", zap.Int64("compacted_to_offset", end), zap.Int("segments_replaced", out.Segments), zap.Int64("records_read", out.Stats.Records),
+	c.files.logger().Info("log compacted", zap.Int64("compacted_to_offset", end), zap.Int("segments_replaced", out.Segments), zap.Int64("records_read", out.Stats.Records),
 		zap.Int64("records_kept", out.Stats.RecordsKept), zap.Int64("bytes_read", out.Stats.Bytes), zap.Int64("bytes_kept", out.Stats.BytesKept))
 	return out, full, nil
 }
@@ -158,33 +189,34 @@ func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan c
 // changedSince reports whether the log was truncated or closed, or its start offset advanced,
 // since planCompaction selected the segments. An error from compacting them is then expected and
 // harmless.
-func (l *segmentLog) changedSince(plan compactionPlan) bool {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	return l.closed || l.truncations != plan.truncations || l.start.Load() != plan.start
+func (c *cleaner) changedSince(plan compactionPlan) bool {
+	c.contents.mu.RLock()
+	defer c.contents.mu.RUnlock()
+	return c.contents.closed || c.contents.truncations != plan.truncations || c.contents.start.Load() != plan.start
 }
 
 // planCompaction selects the cleanable segments and decides whether compaction is due.
-func (l *segmentLog) planCompaction(p CompactionPolicy) (compactionPlan, error) {
-	l.flushMu.Lock()
-	cleaned := l.set.cleanedTo
-	l.flushMu.Unlock()
-	l.mu.RLock()
-	plan := compactionPlan{truncations: l.truncations, earliest: noTimestamp}
-	segs, active := l.segs[:len(l.segs)-1], l.activeSegment().base
+func (c *cleaner) planCompaction() (compactionPlan, error) {
+	p := c.policy
+	c.flusher.mu.Lock()
+	cleaned := c.flusher.set.cleanedTo
+	c.flusher.mu.Unlock()
+	c.contents.mu.RLock()
+	plan := compactionPlan{truncations: c.contents.truncations, earliest: noTimestamp}
+	segs, active := c.contents.segs[:len(c.contents.segs)-1], c.contents.activeSegment().base
 	bound := min(active, p.HighWatermark)
-	if unstable, ok := l.producers.firstUnstable(l.start.Load()); ok {
+	if unstable, ok := c.contents.producers.firstUnstable(c.contents.start.Load()); ok {
 		bound = min(bound, unstable)
 	}
-	start := l.start.Load()
-	l.mu.RUnlock()
+	start := c.contents.start.Load()
+	c.contents.mu.RUnlock()
 	plan.start = start
 	plan.from = max(cleaned, start)
 	plan.result.CleanedTo = max(cleaned, start)
 	plan.bound = messages.NoOffset
 	clean, dirty := int64(0), int64(0)
 	for i, s := range segs {
-		v, err := l.view(s)
+		v, err := c.contents.view(s)
 		if err != nil {
 			return plan, err
 		}
@@ -204,7 +236,7 @@ func (l *segmentLog) planCompaction(p CompactionPolicy) (compactionPlan, error) 
 				break
 			}
 			if plan.earliest == noTimestamp && p.MaxLagMillis > 0 && p.MaxLagMillis < math.MaxInt64 {
-				if plan.earliest, err = l.firstBatchTimestamp(v); err != nil {
+				if plan.earliest, err = c.files.firstBatchTimestamp(v); err != nil {
 					return plan, err
 				}
 			}
@@ -237,29 +269,13 @@ func (plan *compactionPlan) decideIfDue(p CompactionPolicy, clean, dirty int64) 
 	}
 }
 
-// firstBatchTimestamp returns the max timestamp of a segment's first batch.
-func (l *segmentLog) firstBatchTimestamp(v segView) (int64, error) {
-	if v.size == 0 {
-		return noTimestamp, nil
-	}
-	f, err := l.m.cache.acquire(v.log, false)
-	if err != nil {
-		return 0, storageError("open", v.log.path(), err)
-	}
-	defer l.m.cache.release(v.log, false)
-	h, err := headerAt(f, v.log.path(), 0, v.size)
-	return h.MaxTimestamp, err
-}
-
 // activeProducers returns the producers whose last batch compaction must keep. It first expires
 // idle producers. ApplyRetention normally does that, but never runs on a compact-only log.
-func (l *segmentLog) activeProducers(now int64) map[int64]compact.Active {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.producers.expire(now - l.cfg.ProducerExpiryMs)
-	return l.producers.activeProducers()
+func (c *cleaner) activeProducers(now int64) map[int64]compact.Active {
+	c.writer.expireProducers(now)
+	c.contents.mu.RLock()
+	defer c.contents.mu.RUnlock()
+	return c.contents.producers.activeProducers()
 }
 
 func (s *producerState) activeProducers() map[int64]compact.Active {
@@ -274,69 +290,34 @@ func (s *producerState) activeProducers() map[int64]compact.Active {
 	return out
 }
 
-// recordPassStart durably records the offset up to which a cleaner pass will compact, before the
-// pass removes any record.
-func (l *segmentLog) recordPassStart(truncations uint64, endOffset int64) error {
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	if err := l.checkNotTruncated(truncations); err != nil {
+// recordProgress durably edits the manifest's compaction offsets. It fails instead if the log was
+// truncated during the pass.
+func (c *cleaner) recordProgress(plan compactionPlan, edit func(*manifest)) error {
+	c.flusher.mu.Lock()
+	defer c.flusher.mu.Unlock()
+	if err := c.contents.checkNotTruncated(plan.truncations); err != nil {
 		return err
 	}
-	return l.failUnlessRetriable(l.set.commit(func(m *manifest) { m.cleaningTo = max(m.cleaningTo, endOffset) }))
-}
-
-// recordPassEnd advances the first dirty offset to endOffset after a cleaner pass. It fails instead
-// if the log was truncated during the pass.
-func (l *segmentLog) recordPassEnd(truncations uint64, endOffset int64) error {
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	if err := l.checkNotTruncated(truncations); err != nil {
-		return err
-	}
-	return l.failUnlessRetriable(l.set.note(func(m *manifest) {
-		if m.cleanedTo = max(m.cleanedTo, endOffset); m.cleaningTo <= endOffset {
-			m.cleaningTo = 0
-		}
-	}))
-}
-
-// checkNotTruncated fails if the log is not writable, or if it was truncated after the caller read
-// the given value of l.truncations. The caller holds flushMu.
-func (l *segmentLog) checkNotTruncated(truncations uint64) error {
-	if err := l.checkWritable(); err != nil {
-		return err
-	}
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	if l.truncations != truncations {
-		return errSegmentsChanged
-	}
-	return nil
+	return c.contents.failUnlessRetriable(c.flusher.set.commit(edit))
 }
 
 func (l *segmentLog) PurgedTo() int64 {
 	if l.ensureLoaded() != nil {
 		return math.MaxInt64
 	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	return l.set.purgedTo
+	l.flusher.mu.Lock()
+	defer l.flusher.mu.Unlock()
+	return l.flusher.set.purgedTo
 }
 
 func (l *segmentLog) CleanerDependsOn(offset int64) (bool, error) {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	if err := l.ensureLoadedLocked(); err != nil {
+	if err := l.ensureLoaded(); err != nil {
 		return false, err
 	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	return cleanerDependsOn(offset, l.LogStart(), l.set.compactedTo(), l.End(), func() (producerState, error) {
-		snapshot, err := l.pickSnapshot(offset, l.segs[0].base)
-		if err != nil {
-			return producerState{}, err
-		}
-		return l.producerStateAt(snapshot, offset)
+	l.freeze()
+	defer l.thaw()
+	return cleanerDependsOn(offset, l.LogStart(), l.flusher.set.compactedTo(), l.End(), func() (producerState, error) {
+		return l.contents.producerStateAt(offset, offset)
 	})
 }
 

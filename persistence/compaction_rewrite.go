@@ -1,17 +1,18 @@
 package persistence
 
 import (
+	"bufio"
 	"context"
 	"errors"
+	"io"
 	"math"
 
 	"kagami/messages/batch"
 	"kagami/persistence/compact"
 )
 
-// cleanBufferBytes is the size of the cleaner's write buffer, and the amount of I/O between two
-// calls of CompactionPolicy.Pace.
-const cleanBufferBytes = 1 << 20
+// paceBytes is the amount of I/O between two calls of CompactionPolicy.Pace.
+const paceBytes = 1 << 20
 
 // segmentGroup is a run of adjacent segments that compaction merges into one.
 type segmentGroup struct {
@@ -40,51 +41,40 @@ func (plan *compactionPlan) groupSegments(cfg Config) (out []segmentGroup) {
 
 // buildOffsetMap builds the offset map from the dirty segments. It returns true if the map filled up
 // before all dirty records were read.
-func (l *segmentLog) buildOffsetMap(ctx context.Context, p CompactionPolicy, plan compactionPlan, pass *compact.Pass) (full bool, err error) {
-	r := cleanReader{l: l, ctx: ctx, pace: p.Pace}
+func (c *cleaner) buildOffsetMap(plan compactionPlan, pass *compact.Pass) (full bool, err error) {
 	for i := plan.dirty; i < len(plan.segs) && !full; i++ {
-		err = r.forEachBatch(plan, i, pass, func(h batch.Header, b []byte, _ int64) error {
-			fits := true
+		err = c.forEachBatch(plan, i, pass, func(h batch.Header, b []byte, _ int64) error {
 			if h.LastOffset() < plan.from {
 				return nil
 			}
-			if fits, err = pass.Collect(h, b, plan.from); err == nil && !fits {
-				err = errMapFull
+			fits, err := pass.Collect(h, b, plan.from)
+			if full = err == nil && !fits; full {
+				return errStopScan
 			}
 			return err
 		})
-		if full = errors.Is(err, errMapFull); err != nil && !full {
+		if err != nil {
 			return false, err
 		}
 	}
-	return full, r.pacePendingBytes()
+	return full, c.pacePendingBytes()
 }
 
-var errMapFull = errors.New("the offset map is full")
-
-// cleanReader reads batches for the cleaner. It verifies their CRCs and applies the I/O throttle.
-type cleanReader struct {
-	l            *segmentLog
-	ctx          context.Context //nolint:containedctx // the reader lives for a single call
-	pace         func(context.Context, int) error
-	buf          []byte
-	unpacedBytes int
-}
-
-func (r *cleanReader) forEachBatch(plan compactionPlan, i int, pass *compact.Pass, visit func(h batch.Header, b []byte, pos int64) error) error {
+// forEachBatch reads segment i of the plan. It verifies the CRCs and applies the I/O throttle.
+func (c *cleaner) forEachBatch(plan compactionPlan, i int, pass *compact.Pass, visit func(h batch.Header, b []byte, pos int64) error) error {
 	s, sum := plan.segs[i], plan.summaries[i]
-	if err := context.Cause(r.ctx); err != nil {
+	if err := context.Cause(c.ctx); err != nil {
 		return err
 	}
-	v, err := r.l.view(s)
+	v, err := c.contents.view(s)
 	// Check the old batch headers, or their damage would be copied undetected into the new segment.
 	if err == nil {
-		err = r.l.verifyHeaders(v)
+		err = c.reader.verifyHeaders(v)
 	}
 	if err != nil {
-		return r.l.reportDamage(s, v.version, err)
+		return c.reader.reportDamage(s, v.version, err)
 	}
-	list, err := r.l.AbortedTxns(sum.base, sum.next)
+	list, err := c.abortedTxns(sum.base, sum.next)
 	if err != nil {
 		return err
 	}
@@ -93,54 +83,53 @@ func (r *cleanReader) forEachBatch(plan compactionPlan, i int, pass *compact.Pas
 		aborted[k] = compact.Aborted(t)
 	}
 	pass.AddAbortedTxns(sum.base, aborted)
-	return r.l.scan(s, 0, sum.size, false, func(h batch.Header, pos int64, sc *scanner) error {
-		if cap(r.buf) < h.Size() {
-			r.buf = make([]byte, max(h.Size(), scanBufferBytes))
+	return c.contents.scan(s, 0, sum.size, false, func(h batch.Header, pos int64, sc *scanner) error {
+		if cap(c.buf) < h.Size() {
+			c.buf = make([]byte, max(h.Size(), scanBufferBytes))
 		}
-		b := r.buf[:h.Size()]
+		b := c.buf[:h.Size()]
 		if _, err := sc.f.ReadAt(b, pos); err != nil {
 			return storageError("read", sc.name, err)
 		}
 		if err := batch.CheckCRC(b); err != nil {
-			return r.l.reportDamage(s, v.version, v.corrupt(pos, h.BaseOffset, err.Error()))
+			return c.reader.reportDamage(s, v.version, v.corrupt(pos, h.BaseOffset, err.Error()))
 		}
 		if err := visit(h, b, pos); err != nil {
 			return err
 		}
-		return r.throttle(h.Size())
+		return c.throttle(h.Size())
 	})
 }
 
-// throttle accounts for I/O and calls the pace function once per cleanBufferBytes.
-func (r *cleanReader) throttle(bytes int) error {
-	if r.unpacedBytes += bytes; r.unpacedBytes < cleanBufferBytes {
+// throttle accounts for I/O and calls the pace function once per paceBytes.
+func (c *cleaner) throttle(bytes int) error {
+	if c.unpacedBytes += bytes; c.unpacedBytes < paceBytes {
 		return nil
 	}
-	return r.pacePendingBytes()
+	return c.pacePendingBytes()
 }
 
-func (r *cleanReader) pacePendingBytes() error {
-	n := r.unpacedBytes
-	r.unpacedBytes = 0
-	if r.pace == nil || n == 0 {
-		return context.Cause(r.ctx)
+func (c *cleaner) pacePendingBytes() error {
+	n := c.unpacedBytes
+	c.unpacedBytes = 0
+	if c.policy.Pace == nil || n == 0 {
+		return context.Cause(c.ctx)
 	}
-	return r.pace(r.ctx, n)
+	return c.policy.Pace(c.ctx, n)
 }
 
 // rewriteSegments replaces each group of segments with its compacted version. It returns the number of
 // segments replaced.
-func (l *segmentLog) rewriteSegments(ctx context.Context, p CompactionPolicy, plan compactionPlan, pass *compact.Pass) (int, error) {
-	cfg := l.config()
-	r := &cleanReader{l: l, ctx: ctx, pace: p.Pace}
+func (c *cleaner) rewriteSegments(plan compactionPlan, pass *compact.Pass) (int, error) {
+	cfg := c.contents.config()
 	replaced := 0
 	for _, g := range plan.groupSegments(cfg) {
 		g.segs = plan.segs[g.first : g.first+g.n]
-		w := &cleanWriter{l: l, reader: r, group: g, interval: cfg.IndexIntervalBytes}
+		w := &cleanWriter{cleaner: c, group: g, interval: cfg.IndexIntervalBytes}
 		err := w.writeRetainedBatches(plan, pass)
 		if err == nil && w.fresh != nil {
 			if err = w.syncCleanedFiles(pass); err == nil {
-				err = l.swapSegments(plan.truncations, w, pass.PurgedTo())
+				err = c.swapSegments(plan.truncations, w, pass.PurgedTo())
 			}
 			replaced += len(g.segs)
 		}
@@ -148,22 +137,20 @@ func (l *segmentLog) rewriteSegments(ctx context.Context, p CompactionPolicy, pl
 			return replaced, errors.Join(err, w.discardCleanedFiles())
 		}
 	}
-	return replaced, r.pacePendingBytes()
+	return replaced, c.pacePendingBytes()
 }
 
 // cleanWriter writes the retained batches of a segment group to .cleaned files. For a group of one
 // segment, it writes nothing until compaction changes or removes a batch, so an unchanged segment
 // is not rewritten.
 type cleanWriter struct {
-	l        *segmentLog
-	reader   *cleanReader
+	cleaner  *cleaner
 	group    segmentGroup
 	interval int
 
 	fresh *segment // the compacted segment; nil until createCleanedFile is called
 	file  File
-	buf   []byte
-	at    int64 // bytes written to file
+	out   *bufio.Writer // writes to file
 }
 
 // writeRetainedBatches reads the old segments and writes the batches that compaction keeps to the
@@ -181,7 +168,7 @@ func (w *cleanWriter) writeRetainedBatches(plan compactionPlan, pass *compact.Pa
 		// end offset becomes the log end if all later segments are truncated. Other segments must not end
 		// in an empty batch, because segmentio/kafka-go cannot advance past a response without records.
 		last := first+i == len(plan.segs)-1
-		err := w.reader.forEachBatch(plan, first+i, pass, func(h batch.Header, b []byte, pos int64) error {
+		err := w.cleaner.forEachBatch(plan, first+i, pass, func(h batch.Header, b []byte, pos int64) error {
 			out, err := pass.Filter(h, b, last && pos+int64(h.Size()) == size)
 			if err != nil {
 				return err
@@ -202,18 +189,22 @@ func (w *cleanWriter) writeRetainedBatches(plan compactionPlan, pass *compact.Pa
 	return nil
 }
 
+func (w *cleanWriter) path(suffix string) string {
+	return w.cleaner.files.path(w.group.base, suffix+cleanedSuffix)
+}
+
 // createCleanedFile creates the .cleaned file and copies the first upTo bytes of the group into it
 // unchanged.
 func (w *cleanWriter) createCleanedFile(upTo int64) (err error) {
-	base := w.group.segs[0].base
-	w.fresh = newEmptySegment(w.l.dir, base)
-	if w.file, err = w.l.m.fs.OpenFile(w.l.path(base, logSuffix+cleanedSuffix), true); err != nil {
-		return storageError("create", w.l.path(base, logSuffix+cleanedSuffix), err)
+	w.fresh = newEmptySegment(w.cleaner.files.dir, w.group.base)
+	if w.file, err = w.cleaner.files.fs.OpenFile(w.path(logSuffix), true); err == nil {
+		err = w.file.Truncate(0)
 	}
-	if err := w.file.Truncate(0); err != nil {
-		return storageError("create", w.l.path(base, logSuffix+cleanedSuffix), err)
+	if err != nil {
+		return storageError("create", w.path(logSuffix), err)
 	}
-	return w.l.scan(w.group.segs[0], 0, upTo, false, func(h batch.Header, pos int64, sc *scanner) error {
+	w.out = bufio.NewWriterSize(io.NewOffsetWriter(w.file, 0), scanBufferBytes)
+	return w.cleaner.contents.scan(w.group.segs[0], 0, upTo, false, func(h batch.Header, pos int64, sc *scanner) error {
 		b, err := sc.readBatch(pos, h.Size())
 		if err != nil {
 			return err
@@ -228,60 +219,32 @@ func (w *cleanWriter) appendBatch(b []byte) error {
 		return err
 	}
 	w.fresh.trackBatch(h, w.interval)
-	if w.buf = append(w.buf, b...); len(w.buf) < cleanBufferBytes {
-		return nil
+	if _, err := w.out.Write(b); err != nil {
+		return storageError("write", w.path(logSuffix), err)
 	}
-	return w.flushBuffer()
-}
-
-func (w *cleanWriter) flushBuffer() error {
-	n := len(w.buf)
-	if n == 0 {
-		return nil
-	}
-	if _, err := w.file.WriteAt(w.buf, w.at); err != nil {
-		return storageError("write", w.l.path(w.fresh.base, logSuffix+cleanedSuffix), err)
-	}
-	w.at += int64(n)
-	w.buf = w.buf[:0]
-	return w.reader.throttle(n)
+	return w.cleaner.throttle(len(b))
 }
 
 // syncCleanedFiles makes the new files durable under their temporary names.
 func (w *cleanWriter) syncCleanedFiles(pass *compact.Pass) error {
-	if err := w.flushBuffer(); err != nil {
-		return err
+	if err := w.out.Flush(); err != nil {
+		return storageError("write", w.path(logSuffix), err)
 	}
-	s, l := w.fresh, w.l
+	s, c := w.fresh, w.cleaner
 	s.indexMaxTimestamp()
 	for _, t := range pass.TakeAborted() {
 		s.trackAborted(AbortedTxn(t))
 	}
 	if err := w.file.Sync(); err != nil {
-		return storageError("sync", l.path(s.base, logSuffix+cleanedSuffix), err)
+		return storageError("sync", w.path(logSuffix), err)
 	}
 	for _, ix := range s.indexes() {
-		name := l.path(s.base, ix.cf.suffix+cleanedSuffix)
-		if err := l.writeSynced(name, ix.pending); err != nil {
+		name := w.path(ix.cf.suffix)
+		if err := writeFile(c.files.fs, name, true, withBytes(ix.pending)); err != nil {
 			return storageError("write", name, err)
 		}
 	}
-	return l.syncDir()
-}
-
-func (l *segmentLog) writeSynced(name string, data []byte) error {
-	f, err := l.m.fs.OpenFile(name, true)
-	if err != nil {
-		return err
-	}
-	err = f.Truncate(0)
-	if err == nil && len(data) > 0 {
-		_, err = f.WriteAt(data, 0)
-	}
-	if err == nil {
-		err = f.Sync()
-	}
-	return errors.Join(err, f.Close())
+	return c.files.syncDir()
 }
 
 // discardCleanedFiles closes and removes the files of an unfinished group. Any that remain are
@@ -292,5 +255,5 @@ func (w *cleanWriter) discardCleanedFiles() error {
 	}
 	err := w.file.Close()
 	w.file = nil
-	return errors.Join(err, w.l.removeCleanedFiles())
+	return errors.Join(err, w.cleaner.files.removeCleanedFiles())
 }

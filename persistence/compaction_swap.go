@@ -16,20 +16,20 @@ func (d *logFiles) removeCleanedFiles() error {
 // swapSegments replaces the segments that w has read with the compacted segment that w has written.
 // purged is the offset below which the cleaner has removed tombstones or transaction markers. From
 // the commit onwards, a disk error makes the log read-only.
-func (l *segmentLog) swapSegments(truncations uint64, w *cleanWriter, purged int64) error {
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
+func (c *cleaner) swapSegments(truncations uint64, w *cleanWriter, purged int64) error {
+	c.flusher.mu.Lock()
+	defer c.flusher.mu.Unlock()
 	g, fresh := w.group, w.fresh
-	if err := l.checkNotTruncated(truncations); err != nil {
+	if err := c.contents.checkNotTruncated(truncations); err != nil {
 		return err
 	}
-	segs := l.segments()
+	segs := c.contents.segments()
 	at := slices.Index(segs, g.segs[0])
 	if at < 0 || !slices.Equal(segs[at:min(at+len(g.segs), len(segs)-1)], g.segs) {
 		return errSegmentsChanged
 	}
 	fresh.next, fresh.synced = g.next, true
-	err := l.set.swap(fresh.record(), purged)
+	err := c.flusher.set.swap(fresh.record(), purged)
 	if isRetriableWrite(err) {
 		return err
 	}
@@ -37,24 +37,20 @@ func (l *segmentLog) swapSegments(truncations uint64, w *cleanWriter, purged int
 	w.file = nil // the edit may be on disk even after an error, so the caller must not discard the files
 	if err != nil {
 		_ = file.Close() // it has been synced
-		return l.markFailed(err)
+		return c.contents.markFailed(err)
 	}
 	// Readers use the open file, and the indexes in memory, until the files have their final names.
-	l.cache.adopt(fresh.log, file)
-	l.mu.Lock()
-	l.version++
-	l.segs = slices.Replace(slices.Clone(l.segs), at, at+len(g.segs), fresh)
-	l.updateTotals()
-	l.mu.Unlock()
-	l.dropFiles(g.segs...)
-	if err := l.set.finishEdit(); err != nil {
-		return l.markFailed(err) // without releasing the file, which readers may be unable to reopen
+	c.files.cache.adopt(fresh.log, file)
+	c.contents.replaceSegments(at, at+len(g.segs), fresh)
+	c.files.dropFiles(g.segs...)
+	if err := c.flusher.set.finishEdit(); err != nil {
+		return c.contents.markFailed(err) // without releasing the file, which readers may be unable to reopen
 	}
-	l.mu.Lock()
+	c.contents.mu.Lock()
 	for _, ix := range fresh.indexes() {
 		ix.count, ix.pending = ix.entryCount(), nil
 	}
-	l.mu.Unlock()
-	l.cache.release(fresh.log, false)
+	c.contents.mu.Unlock()
+	c.files.cache.release(fresh.log, false)
 	return nil
 }

@@ -6,6 +6,8 @@ import (
 	"sort"
 	"sync"
 	"sync/atomic"
+
+	"kagami/messages/batch"
 )
 
 // logContents is the log as its readers see it: the segments, and the leader epochs and producer
@@ -33,8 +35,6 @@ type logContents struct {
 	recoveryPoint atomic.Int64
 	size          atomic.Int64
 	latestEpoch   atomic.Int32
-
-	newDigest atomic.Bool // a segment has got a digest that the manifest does not have yet
 }
 
 // logView is a snapshot of the list of segments and of the offsets [start, end) that they hold.
@@ -87,8 +87,8 @@ func (c *logContents) failUnlessRetriable(err error) error {
 	return c.markFailed(err)
 }
 
-// checkWritable returns an error if the log is closed or has failed. The caller holds writeMu or
-// flushMu.
+// checkWritable returns an error if the log is closed or has failed. The caller holds writer.mu or
+// flusher.mu.
 func (c *logContents) checkWritable() error {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -134,7 +134,7 @@ func (c *logContents) viewLocked(s *segment) segView {
 	return v
 }
 
-// lockAndGetActiveSegment is like activeSegment for callers that hold only writeMu. It takes mu
+// lockAndGetActiveSegment is like activeSegment for callers that hold only writer.mu. It takes mu
 // because compaction may replace the segment list.
 func (c *logContents) lockAndGetActiveSegment() *segment {
 	c.mu.RLock()
@@ -159,7 +159,7 @@ func (c *logContents) hasSegment(s *segment) bool {
 	return slices.Contains(c.segs, s)
 }
 
-// activeSegment returns the last segment; the caller holds mu, or writeMu and flushMu.
+// activeSegment returns the last segment; the caller holds mu, or writer.mu and flusher.mu.
 func (c *logContents) activeSegment() *segment { return c.segs[len(c.segs)-1] }
 
 // segmentIndexFor returns the index of the last segment that starts at or below offset, or 0 if
@@ -179,4 +179,83 @@ func (c *logContents) config() Config {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	return c.cfg
+}
+
+// addSegmentLocked makes the empty segment s the active one. It returns the producer snapshot for the base
+// offset of s.
+func (c *logContents) addSegmentLocked(s *segment) []byte {
+	c.activeSegment().indexMaxTimestamp()
+	c.segs, c.dirDirty = append(slices.Clip(c.segs), s), true
+	return c.producers.encode()
+}
+
+type snapshotBytes struct {
+	offset int64
+	data   []byte
+}
+
+// publishBatches makes written batches visible to readers. It returns a producer snapshot for the base
+// offset of each new segment.
+func (c *logContents) publishBatches(b []byte, hs []batch.Header, runs []segmentWrite, cfg Config) []snapshotBytes {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var snaps []snapshotBytes
+	for _, r := range runs {
+		if r.created {
+			snaps = append(snaps, snapshotBytes{r.seg.base, c.addSegmentLocked(r.seg)})
+		}
+		pos := r.from
+		for _, h := range hs[r.h0:r.h1] {
+			r.seg.trackBatch(h, cfg.IndexIntervalBytes)
+			c.epochsDirty = c.epochs.assign(h.LeaderEpoch, h.BaseOffset) || c.epochsDirty
+			for _, t := range c.producers.apply(h, b[pos:pos+h.Size()]) {
+				r.seg.trackAborted(t)
+			}
+			pos += h.Size()
+		}
+	}
+	c.end.Store(hs[len(hs)-1].LastOffset() + 1)
+	c.size.Add(int64(len(b)))
+	c.latestEpoch.Store(c.epochs.latest())
+	return snaps
+}
+
+// checkNotTruncated fails if the log is not writable, or if it was truncated after the caller read
+// the given value of c.truncations. The caller holds flusher.mu.
+func (c *logContents) checkNotTruncated(truncations uint64) error {
+	if err := c.checkWritable(); err != nil {
+		return err
+	}
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	if c.truncations != truncations {
+		return errSegmentsChanged
+	}
+	return nil
+}
+
+// raiseStart raises the log start offset, and removes and returns the first n segments.
+func (c *logContents) raiseStart(offset int64, n int) []*segment {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n > 0 {
+		// Changing the version makes a concurrent read of a deleted segment retry instead of reporting
+		// a disk error.
+		c.version++
+	}
+	gone := c.segs[:n]
+	c.segs = slices.Clone(c.segs[n:])
+	c.start.Store(offset)
+	c.epochsDirty = c.epochs.truncateStart(offset) || c.epochsDirty
+	c.updateTotals()
+	return gone
+}
+
+// replaceSegments replaces segs[from:to] with their compacted version.
+func (c *logContents) replaceSegments(from, to int, compacted *segment) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.version++
+	c.segs = slices.Replace(slices.Clone(c.segs), from, to, compacted)
+	c.updateTotals()
 }

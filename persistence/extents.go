@@ -14,29 +14,27 @@ type Extent struct {
 }
 
 func (l *segmentLog) WithExtents(from, to int64, use func([]Extent) error) error {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	if err := l.ensureLoadedLocked(); err != nil {
+	if err := l.ensureLoaded(); err != nil {
 		return err
 	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	if err := l.checkWritable(); err != nil {
+	l.freeze()
+	defer l.thaw()
+	if err := l.contents.checkWritable(); err != nil {
 		return err
 	}
 	from, to = max(from, l.LogStart()), min(to, l.End())
 	var extents []Extent
-	for i := segmentIndexFor(l.segs, from); from < to; i++ {
-		s, next := l.segs[i], l.End()
-		if i+1 < len(l.segs) {
-			next = l.segs[i+1].base
+	for i := segmentIndexFor(l.contents.segs, from); from < to; i++ {
+		s, next := l.contents.segs[i], l.End()
+		if i+1 < len(l.contents.segs) {
+			next = l.contents.segs[i+1].base
 		}
 		e := Extent{Path: s.log.path(), Size: s.size, From: from, To: min(to, next)}
 		if e.From > s.base || e.To < next {
 			// The range includes only a part of this segment, so narrow the extent to that part. If the
 			// segment is corrupt, keep the entire file as the extent instead of failing, so that the
 			// caller can still save a copy of the records before it removes them.
-			if err := l.logReader.narrowExtent(s, &e); err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, errBadIndex) {
+			if err := l.reader.narrowExtent(s, &e); err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, errBadIndex) {
 				return err
 			}
 		}

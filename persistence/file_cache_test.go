@@ -47,7 +47,7 @@ func TestEvictedDirtyFileBecomesDurable(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			fsys := &countedFS{}
-			group := &groupSync{syncfs: func(*os.File) error { return c.all }, sameFS: func(string) bool { return !c.foreign }, ended: make(chan struct{})}
+			group := &groupSync{syncfs: func(*os.File) error { return c.all }, sameFS: func(string) bool { return !c.foreign }}
 			if c.none {
 				group = nil
 			}
@@ -67,7 +67,7 @@ func TestEvictedDirtyFileBecomesDurable(t *testing.T) {
 			for _, cf := range files[:2] { // the cache holds one file, so the first two were evicted
 				require.ErrorIs(t, cache.sync(cf), c.all)
 			}
-			require.Equal(t, c.evicted == 0, group != nil && group.rounds > 0)
+			require.Equal(t, c.evicted == 0, group != nil && group.startedRound > 0)
 			if c.all != nil { // after a failed syncfs, eviction falls back to fsync
 				before := fsys.syncs
 				f, err := cache.acquire(files[0], false)

@@ -1,10 +1,10 @@
 package persistence
 
 import (
-	"fmt"
+	"path/filepath"
 	"slices"
-
-	"go.uber.org/zap"
+	"sync"
+	"sync/atomic"
 )
 
 type flushKind int
@@ -25,55 +25,50 @@ const (
 	checkpointEveryBytes = 64 << 20
 )
 
-func (l *segmentLog) Flush() error {
-	if !l.loaded.Load() {
-		return l.checkOpen()
-	}
-	if err := l.flush(nil); err != nil {
-		return fmt.Errorf("flush %s: %w", l.info.TopicPartition, err)
-	}
-	return nil
+// logFlusher makes the log durable. It owns the manifest, so mu also serializes all changes to the set
+// of segments.
+type logFlusher struct {
+	files    *logFiles
+	contents *logContents
+	dataDir  *dataDirSync
+
+	mu  sync.Mutex
+	set *segmentSet // nil until the log is loaded
+	// checkpointPos is the byte position in the active segment up to which the indexes and the
+	// producer state were last persisted.
+	checkpointPos int64
+	// identitySynced is set once the log's directory, its partition.metadata file and its manifest
+	// have been synced to disk.
+	identitySynced bool
+	creationNumber uint64 // see dataDirSync; 0 for a reopened log
 }
 
-// Sync does not write the epoch checkpoint or the recovery point. Both can wait for the next flush,
-// because recovery can derive both from the batches.
-func (l *segmentLog) Sync() error {
-	if !l.loaded.Load() {
-		return l.checkOpen()
+// sync implements [Log.Sync]. staged says whether there are batches after the log end. sync does not
+// write the epoch checkpoint or the recovery point. Both can wait for the next flush, because recovery
+// can derive both from the batches.
+func (fl *logFlusher) sync(staged bool) error {
+	fl.mu.Lock()
+	defer fl.mu.Unlock()
+	if err := fl.contents.checkWritable(); err != nil {
+		return err
 	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	err := l.checkWritable()
-	if err == nil {
-		err = l.syncLocked()
-	}
-	if err != nil {
-		return fmt.Errorf("sync %s: %w", l.info.TopicPartition, err)
-	}
-	return nil
-}
-
-func (l *segmentLog) syncLocked() error {
-	l.mu.RLock()
-	n := len(l.segs)
-	active := l.segs[n-1]
-	dirDirty, pending := l.dirDirty, active.size > 0 && l.end.Load() > l.recoveryPoint.Load()
-	staged, rolled := l.staged != nil, n > 1 && !l.segs[n-2].synced
-	l.mu.RUnlock()
+	fl.contents.mu.RLock()
+	n := len(fl.contents.segs)
+	active := fl.contents.segs[n-1]
+	dirDirty, pending := fl.contents.dirDirty, active.size > 0 && fl.contents.end.Load() > fl.contents.recoveryPoint.Load()
+	rolled := n > 1 && !fl.contents.segs[n-2].synced
+	fl.contents.mu.RUnlock()
 	// Syncing the active segment is not enough if the log's directory, its metadata files or an older
 	// segment have unsynced changes. Do a full flush in that case.
-	if !l.identitySynced || dirDirty || l.set.unsynced || rolled {
-		if err := l.flushLocked(flushAll, nil); err != nil || !staged {
+	if !fl.identitySynced || dirDirty || fl.set.unsynced || rolled {
+		if err := fl.flushLocked(flushAll, nil); err != nil || !staged {
 			return err
 		}
 	}
 	if !pending && !staged {
 		return nil
 	}
-	if err := l.m.cache.sync(active.log); err != nil {
-		return l.markFailed(storageError("sync", active.log.path(), err))
-	}
-	return nil
+	return fl.contents.markFailed(fl.files.syncCached(active.log))
 }
 
 // indexCheckpoint is a position in the log together with the producer state at that position. Once
@@ -85,89 +80,71 @@ type indexCheckpoint struct {
 	producers []byte
 }
 
-// prepareCheckpoint writes the buffered index entries and returns the current log end and producer
-// state, for a later flush to persist. The caller holds writeMu, but may release it before that
-// flush.
-func (l *segmentLog) prepareCheckpoint() (*indexCheckpoint, error) {
-	if err := l.checkWritable(); err != nil {
-		return nil, err
-	}
-	l.mu.RLock()
-	active := l.activeSegment()
-	l.mu.RUnlock()
-	if err := l.writeIndexes(active, 0); err != nil {
-		return nil, l.failUnlessRetriable(err)
-	}
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	return &indexCheckpoint{seg: active, end: l.end.Load(), size: active.size, version: l.version, producers: l.producers.encode()}, nil
-}
-
 // flush syncs segments, directory entries and leader epochs, and only then writes the new recovery
 // point to the manifest. The recovery point is therefore never ahead of the synced data. If
 // checkpoint is not nil, flush also persists the indexes and the producer state that checkpoint
 // describes, unless the log was truncated or rolled after it was captured.
-func (l *segmentLog) flush(checkpoint *indexCheckpoint) error {
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	if err := l.checkWritable(); err != nil {
+func (fl *logFlusher) flush(checkpoint *indexCheckpoint) error {
+	fl.mu.Lock()
+	defer fl.mu.Unlock()
+	if err := fl.contents.checkWritable(); err != nil {
 		return err
 	}
-	return l.flushLocked(flushAll, checkpoint)
+	return fl.flushLocked(flushAll, checkpoint)
 }
 
-// flushLocked is like flush, but the caller holds flushMu.
-func (l *segmentLog) flushLocked(kind flushKind, checkpoint *indexCheckpoint) error {
-	l.mu.RLock()
-	segs, end, version := l.segs, l.end.Load(), l.version
+// flushLocked is like flush, but the caller holds flusher.mu.
+func (fl *logFlusher) flushLocked(kind flushKind, checkpoint *indexCheckpoint) error {
+	fl.contents.mu.RLock()
+	segs, end, version := fl.contents.segs, fl.contents.end.Load(), fl.contents.version
 	active := segs[len(segs)-1]
 	flushed := active.record()
-	l.mu.RUnlock()
-	rp := l.recoveryPoint.Load()
-	if checkpoint != nil && (checkpoint.version != version || checkpoint.seg != active || checkpoint.end < l.start.Load()) {
+	fl.contents.mu.RUnlock()
+	rp := fl.contents.recoveryPoint.Load()
+	if checkpoint != nil && (checkpoint.version != version || checkpoint.seg != active || checkpoint.end < fl.contents.start.Load()) {
 		checkpoint = nil
 	}
-	if err := l.syncIdentity(); err != nil {
+	if err := fl.syncIdentity(); err != nil {
 		return err
 	}
-	sealed, err := l.syncInactiveSegments(segs[:len(segs)-1])
+	sealed, err := fl.syncInactiveSegments(segs[:len(segs)-1])
 	if err != nil {
-		return l.failUnlessRetriable(err)
+		return fl.contents.failUnlessRetriable(err)
 	}
 	if kind != flushData && (end > rp || sealed) && flushed.size > 0 {
-		if err := l.m.cache.sync(active.log); err != nil {
-			return l.markFailed(storageError("sync", active.log.path(), err))
+		if err := fl.files.syncCached(active.log); err != nil {
+			return fl.contents.markFailed(err)
 		}
 	}
 	if checkpoint != nil {
-		if err := l.syncCheckpoint(checkpoint); err != nil {
-			return l.failUnlessRetriable(err)
+		if err := fl.syncCheckpoint(checkpoint); err != nil {
+			return fl.contents.failUnlessRetriable(err)
 		}
 	}
 	// Persist a new log start offset before writing the leader epoch file, which omits the epochs below
 	// that offset.
-	if err := l.set.sync(); err != nil {
-		return l.failUnlessRetriable(err)
+	if err := fl.set.sync(); err != nil {
+		return fl.contents.failUnlessRetriable(err)
 	}
-	if err := l.syncDirAndEpochs(end); err != nil {
-		return l.failUnlessRetriable(err)
+	if err := fl.contents.syncDirAndEpochs(end); err != nil {
+		return fl.contents.failUnlessRetriable(err)
 	}
-	l.recoveryPoint.Store(max(end, rp))
-	saved := l.set.indexCheckpoint
+	fl.contents.recoveryPoint.Store(max(end, rp))
+	saved := fl.set.indexCheckpoint
 	indexed := max(saved, active.base)
 	if checkpoint != nil {
-		indexed, l.checkpointPos = checkpoint.end, checkpoint.size
+		indexed, fl.checkpointPos = checkpoint.end, checkpoint.size
 	}
-	if indexed != saved && !l.set.lists(saved) { // a newer producer snapshot has replaced this one
-		if err := l.remove(segmentName(saved, snapshotSuffix)); err != nil {
-			return l.markFailed(err)
+	if indexed != saved && !fl.set.lists(saved) { // a newer producer snapshot has replaced this one
+		if err := fl.files.remove(segmentName(saved, snapshotSuffix)); err != nil {
+			return fl.contents.markFailed(err)
 		}
 	}
-	if kind == flushData && indexed == saved && end-l.set.recoveryPoint < 1<<16 && flushed.size-l.set.active.size < manifestEveryBytes {
+	if kind == flushData && indexed == saved && end-fl.set.recoveryPoint < 1<<16 && flushed.size-fl.set.active.size < manifestEveryBytes {
 		return nil
 	}
-	return l.failUnlessRetriable(l.set.note(func(m *manifest) {
-		l.recordFlushed(m, segs, flushed)
+	return fl.contents.failUnlessRetriable(fl.set.note(func(m *manifest) {
+		fl.contents.recordFlushed(m, segs, flushed)
 		m.recoveryPoint, m.indexCheckpoint = max(end, rp), indexed
 	}))
 }
@@ -196,99 +173,65 @@ func (c *logContents) recordFlushed(m *manifest, segs []*segment, last segmentRe
 	}
 }
 
-// markModified schedules a flush, which also stores new digests in the manifest.
-func (l *segmentLog) markModified() {
-	l.modified.Store(true)
-	l.m.markDirty(l)
-}
-
 // syncIdentity makes the log's directory, partition.metadata and manifest durable, unless an earlier
 // call has done so. Until then, a power loss could remove the whole log, including synced batches. The
 // log fails on any error.
-func (l *segmentLog) syncIdentity() error {
-	if l.identitySynced {
+func (fl *logFlusher) syncIdentity() error {
+	if fl.identitySynced {
 		return nil
 	}
 	for _, name := range []string{partitionFile, manifestName} {
-		if err := syncFile(l.fs, l.dir+"/"+name); err != nil {
-			return l.markFailed(storageError("sync", l.dir, err))
+		if err := syncFile(fl.files.fs, fl.files.dir+"/"+name); err != nil {
+			return fl.contents.markFailed(storageError("sync", fl.files.dir, err))
 		}
 	}
-	err := l.syncDir()
+	err := fl.files.syncDir()
 	if err == nil {
-		err = l.m.syncDataDir(l.creationNumber)
+		err = fl.dataDir.sync(fl.files.fs, filepath.Dir(fl.files.dir), fl.creationNumber)
 	}
-	l.identitySynced = err == nil
-	return l.markFailed(err)
-}
-
-func syncFile(fsys FS, name string) error {
-	f, err := fsys.OpenFile(name, true)
-	if err != nil {
-		return err
-	}
-	err = f.Sync()
-	if cerr := f.Close(); err == nil {
-		err = cerr
-	}
-	return err
+	fl.identitySynced = err == nil
+	return fl.contents.markFailed(err)
 }
 
 // syncInactiveSegments syncs the unsynced inactive segments with their indexes and producer
 // snapshots. It reports whether there were any.
-func (l *segmentLog) syncInactiveSegments(segs []*segment) (bool, error) {
+func (fl *logFlusher) syncInactiveSegments(segs []*segment) (bool, error) {
 	n := len(segs)
 	for n > 0 && !segs[n-1].synced {
 		n--
 	}
 	for _, s := range segs[n:] {
-		if err := l.writeIndexes(s, 0); err != nil {
+		if err := fl.contents.writeIndexes(s, 0); err != nil {
 			return false, err
 		}
-		if err := l.syncSegment(s); err != nil {
+		if err := fl.files.syncCached(s.log); err != nil {
 			return false, err
 		}
-		if err := l.syncSnapshot(s.next); err != nil {
+		if err := fl.syncIndexes(s); err != nil {
 			return false, err
+		}
+		// A missing producer snapshot only slows down recovery, so it is not an error.
+		name := fl.files.snapshotName(s.next)
+		if _, err := fl.files.fs.Stat(name); !isNotExist(err) {
+			if err := syncFile(fl.files.fs, name); err != nil {
+				return false, storageError("sync", name, err)
+			}
 		}
 		s.synced = true
 	}
 	return n < len(segs), nil
 }
 
-func (l *segmentLog) syncSegment(s *segment) error {
-	if err := l.m.cache.sync(s.log); err != nil {
-		return storageError("sync", s.log.path(), err)
-	}
-	return l.syncIndexes(s)
-}
-
-func (l *segmentLog) syncIndexes(s *segment) error {
-	var files []*cachedFile
-	l.mu.RLock()
-	for _, ix := range s.indexes() {
-		if ix.count > 0 {
-			files = append(files, &ix.cf)
+func (fl *logFlusher) syncIndexes(s *segment) error {
+	fl.contents.mu.RLock()
+	v := s.view(fl.files.cache)
+	fl.contents.mu.RUnlock()
+	for _, iv := range []indexView{v.off, v.time, v.txn} {
+		if iv.count > 0 {
+			if err := fl.files.syncCached(&iv.ix.cf); err != nil {
+				return err
+			}
 		}
-	}
-	l.mu.RUnlock()
-	for _, cf := range files {
-		if err := l.m.cache.sync(cf); err != nil {
-			return storageError("sync", cf.path(), err)
-		}
-	}
-	return nil
-}
-
-// syncSnapshot syncs the producer snapshot at offset. A missing snapshot only slows down recovery,
-// so it is not an error.
-func (l *segmentLog) syncSnapshot(offset int64) error {
-	name := l.snapshotName(offset)
-	if _, err := l.m.fs.Stat(name); isNotExist(err) {
-		return nil
-	}
-	if err := syncFile(l.m.fs, name); err != nil {
-		return storageError("sync", name, err)
 	}
 	return nil
 }
@@ -296,12 +239,12 @@ func (l *segmentLog) syncSnapshot(offset int64) error {
 // syncCheckpoint makes the indexes and the captured producer state durable. The batches must
 // already be synced. Index entries from concurrent appends are harmless, because recovery rebuilds
 // everything after the checkpoint.
-func (l *segmentLog) syncCheckpoint(checkpoint *indexCheckpoint) error {
-	if err := l.syncIndexes(checkpoint.seg); err != nil {
+func (fl *logFlusher) syncCheckpoint(checkpoint *indexCheckpoint) error {
+	if err := fl.syncIndexes(checkpoint.seg); err != nil {
 		return err
 	}
-	name := l.snapshotName(checkpoint.end)
-	if err := writeFileAtomic(l.m.fs, name, checkpoint.producers, true); err != nil {
+	name := fl.files.snapshotName(checkpoint.end)
+	if err := writeFileAtomic(fl.files.fs, name, checkpoint.producers, true); err != nil {
 		return storageError("write", name, err)
 	}
 	return nil
@@ -334,67 +277,64 @@ func (c *logContents) syncDirAndEpochs(endOffset int64) error {
 // flushAppended completes an append to a log with Config.FlushAlways, after the batches have been
 // synced. If the disk is too full to write the manifest, the append
 // is still durable, because recovery scans forward from the old recovery point.
-func (l *segmentLog) flushAppended() error {
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	if err := l.checkWritable(); err != nil {
+func (fl *logFlusher) flushAppended() error {
+	fl.mu.Lock()
+	defer fl.mu.Unlock()
+	if err := fl.contents.checkWritable(); err != nil {
 		return err
 	}
-	if err := l.flushLocked(flushData, nil); !isRetriableWrite(err) {
+	if err := fl.flushLocked(flushData, nil); !isRetriableWrite(err) {
 		return err
 	}
 	return nil
 }
 
-// flushAndCheckpoint flushes the log. If checkpointEveryBytes have been appended since the last
-// index checkpoint, it also persists the indexes and the producer state. Appends are blocked only
-// while that state is captured, never during a sync.
-func (l *segmentLog) flushAndCheckpoint() error {
-	if !l.checkpointDue() {
-		return l.flush(nil)
-	}
-	l.writeMu.Lock()
-	at, err := l.prepareCheckpoint()
-	l.writeMu.Unlock()
-	if flushErr := l.flush(at); flushErr != nil {
-		return flushErr
-	}
-	return err
-}
-
-// backgroundFlush is called by the manager once per flush interval while the log is dirty.
-func (l *segmentLog) backgroundFlush() {
-	l.dirty.Store(false)
-	err := l.flushAndCheckpoint()
-	if l.checkOpen() != nil {
-		return
-	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	retry := isRetriableWrite(err)
-	switch {
-	case retry && !l.flushDeferred:
-		l.logger().Warn("cannot flush log, the disk may be full; will retry", zap.Error(err))
-	case err != nil && !retry && l.checkWritable() != nil:
-		l.logger().Error("flush failed; the log rejects writes until it is recovered", zap.Error(err))
-	case err == nil && l.flushDeferred:
-		l.logger().Info("flush succeeded after earlier failures")
-	}
-	l.flushDeferred = retry
-	if retry {
-		l.m.markDirty(l)
-	}
-}
-
-func (l *segmentLog) checkpointDue() bool {
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	a := l.activeSegment()
+func (fl *logFlusher) checkpointDue() bool {
+	fl.mu.Lock()
+	defer fl.mu.Unlock()
+	fl.contents.mu.RLock()
+	defer fl.contents.mu.RUnlock()
+	a := fl.contents.activeSegment()
 	from := int64(0)
-	if l.set.indexCheckpoint > a.base {
-		from = l.checkpointPos
+	if fl.set.indexCheckpoint > a.base {
+		from = fl.checkpointPos
 	}
 	return a.size-from >= checkpointEveryBytes
+}
+
+// listSegmentLocked creates the file of a new segment and adds it to the manifest. The caller holds
+// flusher.mu.
+func (fl *logFlusher) listSegmentLocked(s *segment, afterGap bool) error {
+	if err := fl.contents.checkWritable(); err != nil {
+		return err
+	}
+	if err := fl.syncIdentity(); err != nil {
+		return err
+	}
+	return fl.contents.failUnlessRetriable(fl.set.roll(s, afterGap))
+}
+
+// dataDirSync makes the directories of new logs durable, with one sync of the data directory for all
+// logs that were created before it.
+type dataDirSync struct {
+	created atomic.Uint64 // number of logs created so far
+
+	mu     sync.Mutex
+	synced uint64 // how many logs had been created when the data directory was last synced
+}
+
+// sync syncs the data directory dir, unless that has happened since the log with the given
+// creationNumber was created. Logs are numbered from 1, and 0 forces a sync.
+func (d *dataDirSync) sync(fsys FS, dir string, creationNumber uint64) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.synced >= creationNumber && creationNumber > 0 {
+		return nil
+	}
+	upTo := d.created.Load()
+	if err := fsys.SyncDir(dir); err != nil {
+		return storageError("sync", dir, err)
+	}
+	d.synced = upTo
+	return nil
 }

@@ -207,18 +207,7 @@ func ReplaceFile(fsys FS, name string, data []byte) error {
 // content. That guarantee holds across a power loss only if sync is set.
 func writeFileAtomic(fsys FS, name string, data []byte, sync bool) error {
 	tmp := name + tmpSuffix
-	f, err := fsys.OpenFile(tmp, true)
-	if err != nil {
-		return &retriableWriteError{err}
-	}
-	err = f.Truncate(0)
-	if err == nil {
-		_, err = f.WriteAt(data, 0)
-	}
-	if err == nil && sync {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
+	if err := writeFile(fsys, tmp, sync, withBytes(data)); err != nil {
 		return &retriableWriteError{err} // only the temporary file was affected, so the caller can retry
 	}
 	if err := fsys.Rename(tmp, name); err != nil {
@@ -228,6 +217,37 @@ func writeFileAtomic(fsys FS, name string, data []byte, sync bool) error {
 		return fsys.SyncDir(filepath.Dir(name))
 	}
 	return nil
+}
+
+// writeFile creates or empties a file, and has fill write its content.
+func writeFile(fsys FS, name string, sync bool, fill func(io.Writer) error) error {
+	f, err := fsys.OpenFile(name, true)
+	if err != nil {
+		return err
+	}
+	if err = f.Truncate(0); err == nil {
+		err = fill(io.NewOffsetWriter(f, 0))
+	}
+	if err == nil && sync {
+		err = f.Sync()
+	}
+	return errors.Join(err, f.Close())
+}
+
+// withBytes returns a function for writeFile that writes b.
+func withBytes(b []byte) func(io.Writer) error {
+	return func(w io.Writer) error {
+		_, err := w.Write(b)
+		return err
+	}
+}
+
+func syncFile(fsys FS, name string) error {
+	f, err := fsys.OpenFile(name, true)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
 }
 
 func isNotExist(err error) bool { return errors.Is(err, fs.ErrNotExist) }

@@ -33,15 +33,10 @@ type groupSync struct {
 
 	mu             sync.Mutex
 	directSyncs    int           // fsync calls in flight
-	requested      uint64        // number of callers that have waited for a syncfs so far
-	synced         uint64        // number of those callers whose syncfs has succeeded
-	running        bool          // a syncfs is in flight
 	startedRound   uint64        // number of syncfs calls started so far
 	succeededRound uint64        // sequence number of the last syncfs call that succeeded
-	ended          chan struct{} // closed when the running syncfs call returns
-	broken         bool          // set when a syncfs fails; only fsync is used from then on
-	cause          error         // error of the failed syncfs
-	rounds         int
+	running        chan struct{} // closed when the syncfs call in flight returns; nil if there is none
+	failure        error         // error of the syncfs that failed; only fsync is used from then on
 }
 
 // newGroupFS returns nil if syncfs does not report errors on this system or dir cannot be opened.
@@ -59,7 +54,7 @@ func newGroupFS(dir string) *groupFS {
 		_ = root.Close()
 		return nil
 	}
-	return &groupFS{g: &groupSync{root: root, syncfs: syncAll, sameFS: same, ended: make(chan struct{})}}
+	return &groupFS{g: &groupSync{root: root, syncfs: syncAll, sameFS: same}}
 }
 
 // close closes the handle of the data directory. g may be nil.
@@ -94,7 +89,7 @@ func (g *groupSync) sync(name string, fsync func() error) error {
 	g.mu.Lock()
 	// Call fsync directly if syncfs has failed before, or if few fsync calls and no syncfs call are
 	// in flight. Otherwise wait for the next syncfs call.
-	if g.broken || g.directSyncs < directSyncsMax && !g.running {
+	if g.failure != nil || g.directSyncs < directSyncsMax && g.running == nil {
 		g.directSyncs++
 		g.mu.Unlock()
 		err := fsync()
@@ -124,7 +119,7 @@ func (g *groupSync) canDeferSync(name string) (round uint64, ok bool) {
 		return 0, false
 	}
 	g.mu.Lock()
-	next, broken := g.startedRound+1, g.broken
+	next, broken := g.startedRound+1, g.failure != nil
 	g.mu.Unlock()
 	return next, !broken && g.sameFS(name)
 }
@@ -141,40 +136,32 @@ func (g *groupSync) waitForRound(round uint64) (coversLatestWrites bool, err err
 	case g.waitLocked():
 		return true, nil
 	default:
-		return false, g.cause
+		return false, g.failure
 	}
 }
 
 // waitLocked waits for a syncfs that starts after waitLocked was called, and reports whether that
 // syncfs succeeded. The first waiter calls syncfs on behalf of all others.
 func (g *groupSync) waitLocked() bool {
-	g.requested++
-	ticket := g.requested
-	for g.synced < ticket {
-		switch {
-		case g.broken:
+	for round := g.startedRound + 1; g.succeededRound < round; {
+		switch running := g.running; {
+		case g.failure != nil:
 			return false
-		case g.running:
-			ended := g.ended
+		case running != nil:
 			g.mu.Unlock()
-			<-ended
+			<-running
 			g.mu.Lock()
 		default:
-			g.running = true
+			g.running = make(chan struct{})
 			g.startedRound++
-			upTo, round := g.requested, g.startedRound
 			g.mu.Unlock()
 			err := g.syncfs(g.root)
 			g.mu.Lock()
-			g.running = false
-			g.rounds++
-			if err != nil {
-				g.broken, g.cause = true, err
-			} else {
-				g.synced, g.succeededRound = upTo, round
+			if g.failure = err; err == nil {
+				g.succeededRound = g.startedRound
 			}
-			close(g.ended)
-			g.ended = make(chan struct{})
+			close(g.running)
+			g.running = nil
 		}
 	}
 	return true

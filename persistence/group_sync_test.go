@@ -27,7 +27,6 @@ func newGroupSyncFixture() *groupSyncFixture {
 	b := &groupSyncFixture{releaseFsync: make(chan struct{}), releaseSyncfs: make(chan error)}
 	b.g = &groupSync{
 		syncfs: func(*os.File) error { return <-b.releaseSyncfs }, sameFS: func(string) bool { return !b.foreign.Load() },
-		ended: make(chan struct{}),
 	}
 	return b
 }
@@ -59,7 +58,7 @@ func TestConcurrentSyncsShareOneSyncfs(t *testing.T) {
 		b.releaseSyncfs <- nil
 		synctest.Wait()
 		require.EqualValues(t, 101, b.done.Load())
-		require.Equal(t, 2, b.g.rounds)
+		require.EqualValues(t, 2, b.g.startedRound)
 		close(b.releaseFsync)
 		b.all.Wait()
 		b.sync(3)
@@ -120,5 +119,5 @@ func TestConcurrentSyncsSucceedOnRealDisk(t *testing.T) {
 		})
 	}
 	all.Wait()
-	require.False(t, fs.g.broken)
+	require.NoError(t, fs.g.failure)
 }

@@ -207,7 +207,7 @@ func decodeTxnEntry(b []byte) (AbortedTxn, error) {
 
 // reindex replaces indexes of s, on disk and in memory, with ones built from its batches. Given the
 // producer state at the segment's base offset, it replaces the transaction index, and otherwise the
-// offset and time indexes. The caller holds writeMu and flushMu.
+// offset and time indexes. The caller holds writer.mu and flusher.mu.
 func (c *logContents) reindex(s *segment, producers *producerState) error {
 	fresh, interval := newEmptySegment(c.files.dir, s.base), c.config().IndexIntervalBytes
 	err := c.scan(s, 0, s.size, false, func(h batch.Header, pos int64, sc *scanner) error {
@@ -246,6 +246,38 @@ func (c *logContents) reindex(s *segment, producers *producerState) error {
 	c.mu.Unlock()
 	for _, ix := range old {
 		c.files.cache.drop(&ix.cf)
+	}
+	return nil
+}
+
+// writeIndexes writes the buffered index entries of s to the index files. It skips an index that
+// has less than minBytes buffered. The caller holds writer.mu if s is the active segment, and flusher.mu
+// otherwise.
+func (c *logContents) writeIndexes(s *segment, minBytes int) error {
+	c.mu.RLock()
+	v := s.view(c.files.cache)
+	c.mu.RUnlock()
+	if len(v.time.pending) > 0 && v.off.entryCount() == 0 && v.time.count == 0 {
+		// kafka-dump-log needs an offset index next to a time index, even an empty one.
+		if _, err := c.files.cache.acquire(&s.off.cf, true); err != nil {
+			return storageError("create", s.off.cf.path(), err)
+		}
+		c.files.cache.release(&s.off.cf, false)
+	}
+	for _, iv := range []indexView{v.off, v.time, v.txn} {
+		if len(iv.pending) == 0 || len(iv.pending) < minBytes {
+			continue
+		}
+		if err := iv.writePending(); err != nil {
+			return err
+		}
+		c.mu.Lock()
+		if iv.count == 0 {
+			c.dirDirty = true // the first write creates the index file, so the directory needs a sync
+		}
+		iv.ix.count = iv.entryCount()
+		iv.ix.pending = nil
+		c.mu.Unlock()
 	}
 	return nil
 }

@@ -63,6 +63,29 @@ func (d *logFiles) syncDir() error {
 	return nil
 }
 
+func (d *logFiles) syncCached(cf *cachedFile) error {
+	if err := d.cache.sync(cf); err != nil {
+		return storageError("sync", cf.path(), err)
+	}
+	return nil
+}
+
+func (d *logFiles) createSegmentFile(s *segment) error {
+	f, err := d.cache.acquire(s.log, true)
+	if err != nil {
+		return storageError("create", s.log.path(), err)
+	}
+	defer d.cache.release(s.log, false)
+	n, err := f.Size()
+	if err == nil && n > 0 {
+		err = f.Truncate(0)
+	}
+	if err != nil {
+		return storageError("create", s.log.path(), err)
+	}
+	return nil
+}
+
 func (d *logFiles) truncateAndSync(cf *cachedFile, size int64) error {
 	f, err := d.cache.acquire(cf, false)
 	if err != nil {
@@ -133,4 +156,18 @@ func (d *logFiles) preserve(bases []int64) error {
 	}
 	d.scrub.suspects.Store(d.info.TopicPartition, nil)
 	return nil
+}
+
+// firstBatchTimestamp returns the max timestamp of a segment's first batch.
+func (d *logFiles) firstBatchTimestamp(v segView) (int64, error) {
+	if v.size == 0 {
+		return noTimestamp, nil
+	}
+	f, err := d.cache.acquire(v.log, false)
+	if err != nil {
+		return 0, storageError("open", v.log.path(), err)
+	}
+	defer d.cache.release(v.log, false)
+	h, err := headerAt(f, v.log.path(), 0, v.size)
+	return h.MaxTimestamp, err
 }

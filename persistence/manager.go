@@ -38,8 +38,6 @@ type Options struct {
 	// FlushInterval is the period of the background flush. The default is one second, and a
 	// negative value disables it.
 	FlushInterval time.Duration
-	// Parallel is how many log directories Open inspects concurrently. The default is 8.
-	Parallel int
 	// FlushParallel is how many logs are flushed or closed concurrently. The default of 256 is high
 	// because many concurrent flushes can be served by one syncfs call.
 	FlushParallel int
@@ -60,9 +58,6 @@ func (o Options) withDefaults() Options {
 	}
 	if o.FlushInterval == 0 {
 		o.FlushInterval = time.Second
-	}
-	if o.Parallel <= 0 {
-		o.Parallel = 8
 	}
 	if o.FlushParallel <= 0 {
 		o.FlushParallel = 256
@@ -85,15 +80,9 @@ type Manager struct {
 	mu      sync.Mutex
 	entries map[messages.TopicPartition]*entry
 	closed  bool
-	created uint64 // number of logs created so far
 
-	dirSyncMu sync.Mutex
-	// synced is how many logs had been created when the data directory was last synced. It is guarded
-	// by dirSyncMu.
-	synced uint64
-
-	dirtyMu   sync.Mutex
-	dirtyLogs []*segmentLog // logs that await the next background flush; guarded by dirtyMu
+	dirSync dataDirSync
+	flushes flushQueue
 
 	stop context.CancelFunc
 	wait sync.WaitGroup
@@ -230,7 +219,7 @@ func (m *Manager) readCleanShutdown(dirs map[string]bool) error {
 // their directories.
 func (m *Manager) readLogDirs(ctx context.Context, dirs map[string]bool) error {
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(m.opts.Parallel)
+	g.SetLimit(8) // enough concurrent reads to keep a disk busy
 	for name := range dirs {
 		tp, shortened, ok := parseLogDirName(name)
 		if !ok {
@@ -338,51 +327,29 @@ func (m *Manager) Create(ctx context.Context, info Info, cfg Config) (Log, error
 // create builds the log directory under a temporary name, so that a process crash cannot leave a
 // half-created log. It syncs nothing; see layout.neverFlushed.
 func (m *Manager) create(l *segmentLog) error {
-	dir := filepath.Join(m.dir, scratchName(filepath.Base(l.dir), newSuffix))
+	dir := filepath.Join(m.dir, scratchName(filepath.Base(l.files.dir), newSuffix))
 	if err := m.fs.MkdirAll(dir); err != nil {
 		return storageError("create", dir, err)
 	}
-	l.set = &segmentSet{files: &l.logFiles, manifest: newManifest(l.info.Key, 0)}
-	_, err := l.set.file.save(m.fs, dir, &l.set.manifest, &l.set.manifest, false)
+	l.flusher.set = &segmentSet{files: &l.files, manifest: newManifest(l.files.info.Key, 0)}
+	_, err := l.flusher.set.file.save(m.fs, dir, &l.flusher.set.manifest, &l.flusher.set.manifest, false)
 	err = cmp.Or(err, createFile(m.fs, filepath.Join(dir, segmentName(0, logSuffix)), nil),
-		createFile(m.fs, filepath.Join(dir, partitionFile), encodePartitionMetadata(l.info.Key.TopicID)))
-	if err == nil && filepath.Base(l.dir) != l.info.TopicPartition.String() {
-		err = createFile(m.fs, filepath.Join(dir, topicFile), []byte(l.info.TopicPartition.Topic))
+		createFile(m.fs, filepath.Join(dir, partitionFile), encodePartitionMetadata(l.files.info.Key.TopicID)))
+	if err == nil && filepath.Base(l.files.dir) != l.files.info.TopicPartition.String() {
+		err = createFile(m.fs, filepath.Join(dir, topicFile), []byte(l.files.info.TopicPartition.Topic))
 	}
 	if err == nil {
-		if err = m.fs.Rename(dir, l.dir); err != nil {
+		if err = m.fs.Rename(dir, l.files.dir); err != nil {
 			err = storageError("rename", dir, err)
 		}
 	}
 	if err != nil {
 		return errors.Join(err, m.fs.RemoveAll(dir))
 	}
-	l.segs = []*segment{newEmptySegment(l.dir, 0)}
-	l.dirDirty, l.epochsDirty = true, true
-	m.mu.Lock()
-	m.created++
-	l.creationNumber = m.created
-	m.mu.Unlock()
+	l.contents.segs = []*segment{newEmptySegment(l.files.dir, 0)}
+	l.contents.dirDirty, l.contents.epochsDirty = true, true
+	l.flusher.creationNumber = m.dirSync.created.Add(1)
 	l.loaded.Store(true)
-	return nil
-}
-
-// syncDataDir syncs the data directory so that the directory of a new log is durable. Logs are
-// numbered in order of creation. The sync is skipped if the data directory has already been synced
-// since the log with the given creationNumber was created.
-func (m *Manager) syncDataDir(creationNumber uint64) error {
-	m.dirSyncMu.Lock()
-	defer m.dirSyncMu.Unlock()
-	if m.synced >= creationNumber && creationNumber > 0 {
-		return nil
-	}
-	m.mu.Lock()
-	upTo := m.created
-	m.mu.Unlock()
-	if err := m.fs.SyncDir(m.dir); err != nil {
-		return storageError("sync", m.dir, err)
-	}
-	m.synced = upTo
 	return nil
 }
 
@@ -438,15 +405,15 @@ func (l *segmentLog) open(encoded []byte) error {
 	if s == nil {
 		return l.ensureLoaded()
 	}
-	if st, err := l.fs.Stat(l.path(s.activeBase, logSuffix)); err != nil || st.Size != s.activeSize {
+	if st, err := l.files.fs.Stat(l.files.path(s.activeBase, logSuffix)); err != nil || st.Size != s.activeSize {
 		return l.ensureLoaded()
 	}
 	l.summary = encoded
-	l.start.Store(s.start)
-	l.end.Store(s.end)
-	l.recoveryPoint.Store(s.end)
-	l.size.Store(s.size)
-	l.latestEpoch.Store((&epochCache{entries: s.epochs}).latest())
+	l.contents.start.Store(s.start)
+	l.contents.end.Store(s.end)
+	l.contents.recoveryPoint.Store(s.end)
+	l.contents.size.Store(s.size)
+	l.contents.latestEpoch.Store((&epochCache{entries: s.epochs}).latest())
 	return nil
 }
 
@@ -493,33 +460,10 @@ func (m *Manager) removeLater(dir string) {
 	})
 }
 
-func (m *Manager) markDirty(l *segmentLog) {
-	if l.dirty.Swap(true) {
-		return
-	}
-	m.dirtyMu.Lock()
-	m.dirtyLogs = append(m.dirtyLogs, l)
-	m.dirtyMu.Unlock()
-}
-
 func (m *Manager) flushLoop(ctx context.Context) {
 	for m.opts.Clock.Sleep(ctx, m.opts.FlushInterval) == nil {
-		m.flushDirty()
+		m.flushes.flush(m.opts.FlushParallel)
 	}
-}
-
-// flushDirty flushes every log that has changed since the previous background flush.
-func (m *Manager) flushDirty() {
-	m.dirtyMu.Lock()
-	logs := m.dirtyLogs
-	m.dirtyLogs = nil
-	m.dirtyMu.Unlock()
-	var g errgroup.Group
-	g.SetLimit(m.opts.FlushParallel)
-	for _, l := range logs {
-		g.Go(func() error { l.backgroundFlush(); return nil })
-	}
-	_ = g.Wait()
 }
 
 // Close closes all logs, writes the clean shutdown file and unlocks the directory. It is
@@ -598,7 +542,7 @@ func (m *Manager) writeCleanShutdown() error {
 func (m *Manager) recordClosedLog(l *segmentLog, encoded []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if e := m.entries[l.info.TopicPartition]; e != nil && e.log == l {
+	if e := m.entries[l.files.info.TopicPartition]; e != nil && e.log == l {
 		e.log, e.summary = nil, encoded
 	}
 }

@@ -52,9 +52,13 @@ func (d *logFiles) readSnapshot(offset int64) (producerState, error) {
 	return prod, nil
 }
 
-// producerStateAt returns the producer state as of endOffset. It loads the producer snapshot taken at
-// snapshotOffset and applies the batches between the two offsets.
-func (c *logContents) producerStateAt(snapshotOffset, endOffset int64) (producerState, error) {
+// producerStateAt returns the producer state as of endOffset. It loads the newest producer snapshot at
+// or below snapshotMax and applies the batches after it.
+func (c *logContents) producerStateAt(snapshotMax, endOffset int64) (producerState, error) {
+	snapshotOffset, err := c.files.pickSnapshot(snapshotMax, c.segs[0].base)
+	if err != nil {
+		return producerState{}, err
+	}
 	prod, err := c.files.readSnapshot(snapshotOffset)
 	if err != nil {
 		return prod, err
@@ -99,11 +103,7 @@ func (c *logContents) ensureDurableSnapshot(offset int64) error {
 		}
 		return c.files.syncDir()
 	}
-	from, err := c.files.pickSnapshot(offset-1, c.segs[0].base)
-	if err != nil {
-		return err
-	}
-	prod, err := c.producerStateAt(from, offset)
+	prod, err := c.producerStateAt(offset-1, offset)
 	if err != nil {
 		return err
 	}

@@ -18,6 +18,8 @@ type logReader struct {
 	files    *logFiles
 	contents *logContents
 	hints    [hintSlots]atomic.Pointer[hint]
+	// newDigest is set when verification has given a segment a digest that the manifest does not have yet.
+	newDigest atomic.Bool
 }
 
 // hint caches the file position at which a read ended, so that a sequential consumer needs no

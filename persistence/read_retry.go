@@ -14,7 +14,7 @@ const readAttempts = 16
 func (l *segmentLog) Read(offset int64, maxBytes int, upTo int64, minOne bool) (c Chunk, err error) {
 	err = l.readConsistently(func(log logView) (s *segment, err error) {
 		c.Release() // the result of an outdated attempt
-		c, s, err = l.logReader.read(log, offset, maxBytes, upTo, minOne)
+		c, s, err = l.reader.read(log, offset, maxBytes, upTo, minOne)
 		return s, err
 	})
 	if err != nil {
@@ -26,7 +26,7 @@ func (l *segmentLog) Read(offset int64, maxBytes int, upTo int64, minOne bool) (
 
 func (l *segmentLog) AbortedTxns(from, to int64) (list []AbortedTxn, err error) {
 	err = l.readConsistently(func(log logView) (s *segment, err error) {
-		list, s, err = l.logReader.findAbortedTxns(log, from, to)
+		list, s, err = l.reader.findAbortedTxns(log, from, to)
 		return s, err
 	})
 	return list, err
@@ -34,7 +34,7 @@ func (l *segmentLog) AbortedTxns(from, to int64) (list []AbortedTxn, err error) 
 
 func (l *segmentLog) OffsetForTimestamp(ts int64) (t TimestampOffset, found bool, err error) {
 	err = l.readConsistently(func(log logView) (s *segment, err error) {
-		t, found, s, err = l.logReader.offsetForTimestamp(log, ts)
+		t, found, s, err = l.reader.offsetForTimestamp(log, ts)
 		return s, err
 	})
 	return t, found && err == nil, err
@@ -42,7 +42,7 @@ func (l *segmentLog) OffsetForTimestamp(ts int64) (t TimestampOffset, found bool
 
 func (l *segmentLog) MaxTimestamp() (t TimestampOffset, found bool, err error) {
 	err = l.readConsistently(func(log logView) (s *segment, err error) {
-		t, found, s, err = l.logReader.maxTimestamp(log)
+		t, found, s, err = l.reader.maxTimestamp(log)
 		return s, err
 	})
 	return t, found && err == nil, err
@@ -55,55 +55,49 @@ func (l *segmentLog) readConsistently(read func(logView) (*segment, error)) erro
 		return err
 	}
 	for range readAttempts {
-		log, err := l.snapshot()
+		log, err := l.contents.snapshot()
 		if err != nil {
 			return err
 		}
 		switch s, err := read(log); {
-		case !l.isCurrent(log.version):
+		case !l.contents.isCurrent(log.version):
 		case errors.Is(err, errBadIndex):
 			if err := l.rebuildIndexes(s, errors.Is(err, errBadTxnIndex)); err != nil {
-				return fmt.Errorf("rebuild an index of %s: %w", l.info.TopicPartition, err)
+				return fmt.Errorf("rebuild an index of %s: %w", l.files.info.TopicPartition, err)
 			}
 		default:
-			return l.reportDamage(s, log.version, err)
+			return l.reader.reportDamage(s, log.version, err)
 		}
 	}
-	return storageError("read", l.dir, errBadIndex)
+	return storageError("read", l.files.dir, errBadIndex)
 }
 
 // rebuildIndexes rebuilds a segment's transaction index if txn is set, and otherwise its offset and
 // time indexes.
 func (l *segmentLog) rebuildIndexes(s *segment, txn bool) error {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	if !l.hasSegment(s) {
+	l.freeze()
+	defer l.thaw()
+	if !l.contents.hasSegment(s) {
 		// The segment was removed. Do not rebuild its index, because a new segment may be using the
 		// same file name.
 		return nil
 	}
-	v, err := l.view(s)
+	v, err := l.contents.view(s)
 	if err == nil { // no index must be rebuilt from damaged batch headers
-		err = l.reportDamage(s, v.version, l.verifyHeaders(v))
+		err = l.reader.reportDamage(s, v.version, l.reader.verifyHeaders(v))
 	}
 	if err != nil {
 		return err
 	}
 	if !txn {
-		l.logger().Warn("rebuilding missing or corrupt offset and time indexes", zap.String("file", s.log.path()))
-		return l.reindex(s, nil)
+		l.files.logger().Warn("rebuilding missing or corrupt offset and time indexes", zap.String("file", s.log.path()))
+		return l.contents.reindex(s, nil)
 	}
-	l.logger().Warn("rebuilding missing or corrupt transaction index", zap.String("file", s.log.path()))
-	from, err := l.pickSnapshot(s.base, l.segs[0].base)
+	l.files.logger().Warn("rebuilding missing or corrupt transaction index", zap.String("file", s.log.path()))
+	producers, err := l.contents.producerStateAt(s.base, s.base)
 	if err != nil {
 		return err
 	}
-	producers, err := l.producerStateAt(from, s.base)
-	if err != nil {
-		return err
-	}
-	defer l.markModified()
-	return l.reindex(s, &producers)
+	defer l.writer.markModified()
+	return l.contents.reindex(s, &producers)
 }

@@ -14,39 +14,39 @@ const (
 )
 
 // load builds the log's in-memory state, by crash recovery unless the log is as a clean shutdown left
-// it. The caller holds writeMu and flushMu.
+// it. The caller holds writer.mu and flusher.mu.
 func (l *segmentLog) load() error {
 	clean := decodeSummary(l.summary)
 	l.summary = nil
-	found, err := readLayout(l.fs, l.dir, l.info.Key, clean)
+	found, err := readLayout(l.files.fs, l.files.dir, l.files.info.Key, clean)
 	if err != nil {
 		return err
 	}
-	r := newRecovery(&l.logReader, found)
+	r := newRecovery(&l.reader, found)
 	if found.isAsClosed(clean) {
 		if err = r.resume(clean); err == nil {
-			l.set, l.identitySynced, l.checkpointPos = r.set, !r.set.unsynced, clean.activeSize
+			l.flusher.set, l.flusher.identitySynced, l.flusher.checkpointPos = r.set, !r.set.unsynced, clean.activeSize
 			return nil
 		}
-		l.logger().Warn("cannot load the log from the state saved at shutdown; running crash recovery on it", zap.Error(err))
+		l.files.logger().Warn("cannot load the log from the state saved at shutdown; running crash recovery on it", zap.Error(err))
 	}
 	if err := r.run(); err != nil {
 		return err
 	}
-	if l.set = r.set; !r.changed {
-		l.checkpointPos = l.activeSegment().size
+	if l.flusher.set = r.set; !r.changed {
+		l.flusher.checkpointPos = l.contents.activeSegment().size
 		return nil
 	}
-	defer l.markModified()
-	if !l.config().FlushAlways || l.End() <= l.RecoveryPoint() {
+	defer l.writer.markModified()
+	if !l.contents.config().FlushAlways || l.End() <= l.RecoveryPoint() {
 		return nil
 	}
 	// With Config.FlushAlways, readers see only durable batches. The previous process may have been
 	// killed between its last write and the fsync.
-	if err := l.cache.sync(l.activeSegment().log); err != nil {
-		return storageError("sync", l.activeSegment().log.path(), err)
+	if err := l.files.syncCached(l.contents.activeSegment().log); err != nil {
+		return err
 	}
-	return l.syncIdentity()
+	return l.flusher.syncIdentity()
 }
 
 // recovery fills the contents of a log from its files. Nobody else uses those contents meanwhile.

@@ -16,67 +16,65 @@ var errCleaning = errors.New("the log is being compacted")
 // needed because the kernel marks pages clean after a failed fsync: they remain readable from the
 // page cache, but no later fsync writes them.
 func (l *segmentLog) Renew() error {
-	l.mu.RLock()
-	failure, closed := l.failure, l.closed
-	l.mu.RUnlock()
+	l.contents.mu.RLock()
+	failure, closed := l.contents.failure, l.contents.closed
+	l.contents.mu.RUnlock()
 	if failure == nil || closed {
 		return nil
 	}
 	if !l.compactMu.TryLock() {
-		return fmt.Errorf("renew %s: %w", l.info.TopicPartition, errCleaning)
+		return fmt.Errorf("renew %s: %w", l.files.info.TopicPartition, errCleaning)
 	}
 	defer l.compactMu.Unlock()
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
+	l.freeze()
+	defer l.thaw()
 	// Do nothing if the log is closed, or if a truncation ran out of disk space. The caller completes
 	// such a truncation by repeating it.
-	if l.checkOpen() != nil || l.unfinished != nil {
+	if l.contents.checkOpen() != nil || l.writer.unfinished != nil {
 		return nil
 	}
 	if err := l.renewLocked(); err != nil {
-		return fmt.Errorf("renew %s: %w", l.info.TopicPartition, err)
+		return fmt.Errorf("renew %s: %w", l.files.info.TopicPartition, err)
 	}
 	return nil
 }
 
 func (l *segmentLog) renewLocked() error {
-	l.mu.Lock()
-	l.forgetStagedLocked()
-	l.version++ // make concurrent reads retry
-	old, before, failure := l.segs, l.end.Load(), l.failure
-	l.mu.Unlock()
-	if l.config().Replicated && !exists(l.fs, l.dir) { // recreate a deleted directory; its batches are then copied from a peer
-		if err := l.fs.MkdirAll(l.dir); err != nil {
-			return storageError("create", l.dir, err)
+	l.writer.forgetStagedLocked()
+	l.contents.mu.Lock()
+	l.contents.version++ // make concurrent reads retry
+	old, before, failure := l.contents.segs, l.contents.end.Load(), l.contents.failure
+	l.contents.mu.Unlock()
+	if l.contents.config().Replicated && !exists(l.files.fs, l.files.dir) { // recreate a deleted directory; its batches are then copied from a peer
+		if err := l.files.fs.MkdirAll(l.files.dir); err != nil {
+			return storageError("create", l.files.dir, err)
 		}
-		l.identitySynced, l.creationNumber = false, 0
+		l.flusher.identitySynced, l.flusher.creationNumber = false, 0
 	}
-	if !l.identitySynced {
-		if err := createFile(l.fs, filepath.Join(l.dir, partitionFile), encodePartitionMetadata(l.info.Key.TopicID)); err != nil {
+	if !l.flusher.identitySynced {
+		if err := createFile(l.files.fs, filepath.Join(l.files.dir, partitionFile), encodePartitionMetadata(l.files.info.Key.TopicID)); err != nil {
 			return err
 		}
 	}
-	l.dropFiles(old...) // a file that is being read stays open until its readers finish
-	found, err := readLayout(l.fs, l.dir, l.info.Key, nil)
+	l.files.dropFiles(old...) // a file that is being read stays open until its readers finish
+	found, err := readLayout(l.files.fs, l.files.dir, l.files.info.Key, nil)
 	if err != nil {
 		return err
 	}
-	fresh := &logContents{files: &l.logFiles, cfg: l.config()}
-	r := newRecovery(&logReader{files: &l.logFiles, contents: fresh}, found)
+	fresh := &logContents{files: &l.files, cfg: l.contents.config()}
+	r := newRecovery(&logReader{files: &l.files, contents: fresh}, found)
 	r.renew, r.endMax = true, before
 	if err := r.run(); err != nil {
-		l.dropFiles(fresh.segs...)
+		l.files.dropFiles(fresh.segs...)
 		return err
 	}
-	l.set, l.flushDeferred, l.checkpointPos = r.set, false, 0
-	l.replaceWith(fresh)
-	l.markModified()
-	if err := l.flushLocked(flushAll, nil); err != nil {
+	l.flusher.set, l.flusher.checkpointPos = r.set, 0
+	l.contents.replaceWith(fresh)
+	l.writer.markModified()
+	if err := l.flusher.flushLocked(flushAll, nil); err != nil {
 		return err
 	}
-	l.logger().Warn("log recovered from a disk failure and accepts writes again", zap.NamedError("failure", failure), zap.Int64("old_end", before), zap.Int64("new_end", l.End()))
+	l.files.logger().Warn("log recovered from a disk failure and accepts writes again", zap.NamedError("failure", failure), zap.Int64("old_end", before), zap.Int64("new_end", l.End()))
 	return nil
 }
 

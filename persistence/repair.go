@@ -27,9 +27,10 @@ func (m *Manager) Repair(tp messages.TopicPartition, source BatchSource) error {
 		return ErrClosed
 	}
 	var errs []error
-	for _, s := range l.segments() {
+	for _, s := range l.contents.segments() {
 		if s.damaged.Load() {
-			errs = append(errs, l.repairSegment(s, source))
+			p := patch{files: &l.files, contents: &l.contents, reader: &l.reader, flusher: &l.flusher}
+			errs = append(errs, p.repair(s, source))
 		}
 	}
 	return errors.Join(errs...)
@@ -53,14 +54,19 @@ func (m *Manager) Preserve(tp messages.TopicPartition) error {
 		return ErrClosed
 	}
 	var bases []int64
-	for _, s := range l.segments() {
+	for _, s := range l.contents.segments() {
 		bases = append(bases, s.base)
 	}
-	return l.preserve(bases)
+	return l.files.preserve(bases)
 }
 
 // patch collects the replacements for a segment's damaged batches in a sparse temporary file.
 type patch struct {
+	files    *logFiles
+	contents *logContents
+	reader   *logReader
+	flusher  *logFlusher
+
 	v      segView
 	file   File
 	ranges []Extent
@@ -68,22 +74,22 @@ type patch struct {
 	digest digest   // digest of the batches reconstructed so far
 }
 
-func (l *segmentLog) repairSegment(s *segment, source BatchSource) (err error) {
-	l.mu.RLock()
-	p := patch{v: l.viewLocked(s), at: boundary{next: s.base}}
-	truncations := l.truncations
-	l.mu.RUnlock()
+func (p *patch) repair(s *segment, source BatchSource) (err error) {
+	p.contents.mu.RLock()
+	p.v, p.at = p.contents.viewLocked(s), boundary{next: s.base}
+	truncations := p.contents.truncations
+	p.contents.mu.RUnlock()
 	if !p.v.digest.known {
 		return ErrDifferentBatches
 	}
 	name := p.v.log.path() + ".patch.tmp"
-	if p.file, err = l.m.fs.OpenFile(name, true); err != nil {
+	if p.file, err = p.files.fs.OpenFile(name, true); err != nil {
 		return storageError("create", name, err)
 	}
-	defer func() { err = errors.Join(err, p.file.Close(), l.m.fs.Remove(name)) }()
-	gapsVerified := !p.v.dense() && l.verifyHeaders(p.v) == nil
+	defer func() { err = errors.Join(err, p.file.Close(), p.files.fs.Remove(name)) }()
+	gapsVerified := !p.v.dense() && p.reader.verifyHeaders(p.v) == nil
 	for p.at.pos < p.v.size {
-		err := l.scanFile(p.v.log, p.at.pos, p.v.size, true, func(h batch.Header, _ int64, _ *scanner) error {
+		err := p.files.scanFile(p.v.log, p.at.pos, p.v.size, true, func(h batch.Header, _ int64, _ *scanner) error {
 			if !gapsVerified && (!p.v.dense() || h.BaseOffset != p.at.next || !p.v.hasExpectedEpoch(h)) {
 				return ErrCorrupt
 			}
@@ -100,7 +106,7 @@ func (l *segmentLog) repairSegment(s *segment, source BatchSource) (err error) {
 	if p.digest.headers != p.v.digest.headers {
 		return ErrDifferentBatches
 	}
-	return l.applyPatch(&p, truncations)
+	return p.apply(truncations)
 }
 
 func (p *patch) advance(h batch.Header) {
@@ -135,30 +141,30 @@ func (p *patch) fetch(source BatchSource) error {
 	return err
 }
 
-// applyPatch durably writes the replacement batches into the segment file and clears its damage
+// apply durably writes the replacement batches into the segment file and clears its damage
 // mark. Writing in place is safe across a crash, because it only restores original bytes.
-func (l *segmentLog) applyPatch(p *patch, truncations uint64) error {
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
+func (p *patch) apply(truncations uint64) error {
+	p.flusher.mu.Lock()
+	defer p.flusher.mu.Unlock()
 	s := p.v.seg
-	if err := l.checkNotTruncated(truncations); err != nil || !l.hasSegment(s) {
+	if err := p.contents.checkNotTruncated(truncations); err != nil || !p.contents.hasSegment(s) {
 		return err
 	}
-	f, err := l.m.cache.acquire(s.log, true)
+	f, err := p.files.cache.acquire(s.log, true)
 	if err != nil {
 		return storageError("open", s.log.path(), err)
 	}
-	defer l.m.cache.release(s.log, false)
+	defer p.files.cache.release(s.log, false)
 	for _, e := range p.ranges {
 		if _, err := io.Copy(io.NewOffsetWriter(f, e.Pos), io.NewSectionReader(p.file, e.Pos, e.Size)); err != nil {
 			return storageError("write", s.log.path(), err)
 		}
 	}
-	if err := cmp.Or(l.m.cache.syncAcquired(s.log, f), l.syncDir()); err != nil {
-		return l.markFailed(storageError("sync", s.log.path(), err))
+	if err := cmp.Or(p.files.cache.syncAcquired(s.log, f), p.files.syncDir()); err != nil {
+		return p.contents.markFailed(storageError("sync", s.log.path(), err))
 	}
 	s.damaged.Store(false)
-	l.m.scrub.repaired.Add(1)
-	l.logger().Info("repaired a damaged segment from other replicas", zap.String("file", s.log.path()))
+	p.files.scrub.repaired.Add(1)
+	p.files.logger().Info("repaired a damaged segment from other replicas", zap.String("file", s.log.path()))
 	return nil
 }

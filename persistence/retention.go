@@ -3,59 +3,49 @@ package persistence
 import (
 	"context"
 	"fmt"
-	"slices"
 )
 
-func (l *segmentLog) ApplyRetention(ctx context.Context, p RetentionPolicy) (int, error) {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	if err := l.beginChange(); err != nil {
+func (l *segmentLog) ApplyRetention(ctx context.Context, p RetentionPolicy) (deleted int, err error) {
+	if err := l.ensureLoaded(); err != nil {
 		return 0, err
 	}
-	l.mu.Lock()
-	l.producers.expire(p.NowMillis - l.cfg.ProducerExpiryMs)
-	segs := l.segs
-	l.mu.Unlock()
-	start, err := l.planRetentionLogStart(ctx, segs, p)
+	l.writer.expireProducers(p.NowMillis)
+	l.writer.mu.Lock()
+	defer l.writer.mu.Unlock()
+	if err := l.contents.checkWritable(); err != nil {
+		return 0, err
+	}
+	l.writer.modified.Store(true)
+	segs := l.contents.segments()
+	start, err := l.contents.planRetentionLogStart(ctx, segs, p)
 	if err != nil {
-		return 0, fmt.Errorf("apply retention to %s: %w", l.info.TopicPartition, err)
+		return 0, fmt.Errorf("apply retention to %s: %w", l.files.info.TopicPartition, err)
 	}
 	if start <= l.LogStart() {
 		return 0, nil
 	}
+	l.flusher.mu.Lock()
+	defer l.flusher.mu.Unlock()
 	if start > segs[len(segs)-1].base { // the active segment has expired too, so roll it first
-		l.flushMu.Lock()
-		err := l.rollLocked(l.End())
-		l.flushMu.Unlock()
-		if err != nil {
+		if err := l.writer.rollLocked(l.End()); err != nil {
 			return 0, err
 		}
 	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
 	return l.raiseLogStartLocked(start)
 }
 
-func (l *segmentLog) PlanRetention(ctx context.Context, p RetentionPolicy) (int64, error) {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	if err := l.ensureLoadedLocked(); err != nil {
-		return 0, err
-	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	return l.planRetentionLogStart(ctx, l.segs, p)
+func (l *segmentLog) PlanRetention(ctx context.Context, p RetentionPolicy) (start int64, err error) {
+	err = l.whileFrozen(func() (err error) {
+		start, err = l.contents.planRetentionLogStart(ctx, l.contents.segs, p)
+		return err
+	})
+	return start, err
 }
 
 func (l *segmentLog) ExpireProducers(nowMillis int64) {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	if !l.loaded.Load() {
-		return
+	if l.loaded.Load() {
+		l.writer.expireProducers(nowMillis)
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.producers.expire(nowMillis - l.cfg.ProducerExpiryMs)
 }
 
 // segmentSummary holds the properties of a segment that retention and compaction need.
@@ -128,14 +118,12 @@ func (c *logContents) segmentModTime(v segView) int64 {
 }
 
 func (l *segmentLog) Roll() error {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	if err := l.beginChange(); err != nil {
-		return err
-	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	return l.rollLocked(l.End())
+	return l.whileFrozen(func() error {
+		if err := l.contents.checkWritable(); err != nil {
+			return err
+		}
+		return l.writer.rollLocked(l.End())
+	})
 }
 
 // emptiedSegmentBytesMin is the size from which RaiseLogStart replaces an active segment whose records
@@ -146,21 +134,23 @@ const emptiedSegmentBytesMin = 256 << 10
 // RaiseLogStart syncs the new log start offset before it deletes a segment. If no segment is
 // deleted, the sync is left to the next flush.
 func (l *segmentLog) RaiseLogStart(offset int64) error {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	if err := l.beginChange(); err != nil {
+	if err := l.ensureLoaded(); err != nil {
 		return err
 	}
-	switch {
+	l.writer.mu.Lock()
+	defer l.writer.mu.Unlock()
+	switch err := l.contents.checkWritable(); {
+	case err != nil:
+		return err
 	case offset <= l.LogStart():
 		return nil
 	case offset > l.End():
-		return fmt.Errorf("raise log start of %s to %d: %w: log end is %d", l.info.TopicPartition, offset, ErrOffsetOutOfRange, l.End())
+		return fmt.Errorf("raise log start of %s to %d: %w: log end is %d", l.files.info.TopicPartition, offset, ErrOffsetOutOfRange, l.End())
 	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	if offset == l.End() && l.activeSegment().size >= emptiedSegmentBytesMin {
-		if err := l.rollLocked(l.End()); err != nil {
+	l.flusher.mu.Lock()
+	defer l.flusher.mu.Unlock()
+	if offset == l.End() && l.contents.activeSegment().size >= emptiedSegmentBytesMin {
+		if err := l.writer.rollLocked(l.End()); err != nil {
 			return err
 		}
 	}
@@ -171,37 +161,25 @@ func (l *segmentLog) RaiseLogStart(offset int64) error {
 // raiseLogStartLocked returns the number of deleted segments. It changes the manifest before anything
 // else, so that a full disk leaves the log unchanged.
 func (l *segmentLog) raiseLogStartLocked(offset int64) (n int, err error) {
-	if n = segmentIndexFor(l.segs, offset); n > 0 {
+	if n = segmentIndexFor(l.contents.segs, offset); n > 0 {
 		// Epochs and producer state must be durable before the batches they derive from are
 		// deleted.
-		if err := l.flushLocked(flushAll, nil); err != nil {
+		if err := l.flusher.flushLocked(flushAll, nil); err != nil {
 			return 0, err
 		}
-		if err = l.ensureDurableSnapshot(l.segs[n].base); err == nil {
-			err = l.set.retireBelow(offset, l.segs[n].base)
+		if err = l.contents.ensureDurableSnapshot(l.contents.segs[n].base); err == nil {
+			err = l.flusher.set.retireBelow(offset, l.contents.segs[n].base)
 		}
 	} else {
-		err = l.set.raiseLogStart(offset)
+		err = l.flusher.set.raiseLogStart(offset)
 	}
 	if err != nil {
-		return 0, l.failUnlessRetriable(err)
+		return 0, l.contents.failUnlessRetriable(err)
 	}
-	l.mu.Lock()
-	if n > 0 {
-		// Changing the version makes a concurrent read of a deleted segment retry instead of reporting
-		// a disk error.
-		l.version++
-	}
-	gone := l.segs[:n]
-	l.segs = slices.Clone(l.segs[n:])
-	l.start.Store(offset)
-	l.epochsDirty = l.epochs.truncateStart(offset) || l.epochsDirty
-	l.updateTotals()
-	l.mu.Unlock()
-	l.m.markDirty(l)
-	l.dropFiles(gone...)
-	if err := l.set.finishEdit(); err != nil && !isRetriableWrite(err) { // the next edit retries
-		return 0, l.markFailed(err)
+	l.files.dropFiles(l.contents.raiseStart(offset, n)...)
+	l.writer.markModified()
+	if err := l.flusher.set.finishEdit(); err != nil && !isRetriableWrite(err) { // the next edit retries
+		return 0, l.contents.markFailed(err)
 	}
 	return n, nil
 }

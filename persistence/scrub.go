@@ -61,7 +61,7 @@ func (m *Manager) Damaged() (damaged []messages.TopicPartition) {
 	for _, tp := range suspects {
 		m.scrub.suspects.Delete(tp) // delete before checking, so that damage reported during the check is not lost
 		l := m.openLog(tp)
-		if l == nil || !l.loaded.Load() || exists(m.fs, filepath.Join(l.dir, preservedDir)) || slices.ContainsFunc(l.segments(), func(s *segment) bool { return s.damaged.Load() }) {
+		if l == nil || !l.loaded.Load() || exists(m.fs, filepath.Join(l.files.dir, preservedDir)) || slices.ContainsFunc(l.contents.segments(), func(s *segment) bool { return s.damaged.Load() }) {
 			m.scrub.suspects.Store(tp, nil)
 			damaged = append(damaged, tp)
 		}
@@ -123,60 +123,60 @@ func (m *Manager) Scrub(tp messages.TopicPartition, pace func(bytes int) error) 
 		return err
 	}
 	var damage error
-	for _, s := range l.segments() {
+	for _, s := range l.contents.segments() {
 		err := l.scrubSegment(s, count)
 		if err != nil && !isDamage(err) {
 			return err
 		}
 		damage = cmp.Or(damage, err)
 	}
-	if l.newDigest.Swap(false) {
-		l.markModified()
+	if l.reader.newDigest.Swap(false) {
+		l.writer.markModified()
 	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	if l.checkWritable() != nil {
+	l.flusher.mu.Lock()
+	defer l.flusher.mu.Unlock()
+	if l.contents.checkWritable() != nil {
 		return damage
 	}
-	return cmp.Or(damage, l.failUnlessRetriable(l.set.repair()))
+	return cmp.Or(damage, l.contents.failUnlessRetriable(l.flusher.set.repair()))
 }
 
 // isIdleAndIntact reports whether the log has been unused since a clean shutdown and all its
 // segments pass verification. It does not load the log into memory.
 func (l *segmentLog) isIdleAndIntact(pace func(int) error) bool {
-	l.writeMu.Lock()
+	l.writer.mu.Lock()
 	clean := decodeSummary(l.summary)
-	l.writeMu.Unlock()
+	l.writer.mu.Unlock()
 	if clean == nil {
 		return false
 	}
-	found, err := readLayout(l.fs, l.dir, l.info.Key, clean)
+	found, err := readLayout(l.files.fs, l.files.dir, l.files.info.Key, clean)
 	return err == nil && found.isAsClosed(clean) && !slices.ContainsFunc(found.segments(), func(r segmentRecord) bool {
-		s := r.segment(l.dir)
-		defer l.dropFiles(s)
-		return !s.digest.known || l.verifySegment(s.view(l.cache), pace) != nil
+		s := r.segment(l.files.dir)
+		defer l.files.dropFiles(s)
+		return !s.digest.known || l.reader.verifySegment(s.view(l.files.cache), pace) != nil
 	})
 }
 
 func (l *segmentLog) scrubSegment(s *segment, pace func(int) error) error {
 	for range readAttempts {
-		if !l.hasSegment(s) {
+		if !l.contents.hasSegment(s) {
 			break
 		}
 		err := l.restoreUnlinked(s)
-		v, viewErr := l.view(s)
+		v, viewErr := l.contents.view(s)
 		if err = cmp.Or(err, viewErr); err == nil {
 			// Read through a separate file handle that is closed after use, so that this background check
 			// does not evict other files from the cache of open files.
-			v.log = &cachedFile{dir: l.dir, base: s.base, suffix: logSuffix, dropped: true}
-			err = l.verifySegment(v, pace)
+			v.log = &cachedFile{dir: l.files.dir, base: s.base, suffix: logSuffix, dropped: true}
+			err = l.reader.verifySegment(v, pace)
 		}
 		if err == nil {
 			s.damaged.Store(false)
 			return nil
 		}
-		if now, _ := l.view(s); now.version == v.version && l.hasSegment(s) {
-			return cmp.Or(l.checkOpen(), l.reportDamage(s, v.version, err))
+		if now, _ := l.contents.view(s); now.version == v.version && l.contents.hasSegment(s) {
+			return cmp.Or(l.contents.checkOpen(), l.reader.reportDamage(s, v.version, err))
 		}
 	}
 	return nil
@@ -185,30 +185,28 @@ func (l *segmentLog) scrubSegment(s *segment, pace func(int) error) error {
 // restoreUnlinked recreates a segment file that was deleted while the log was open. If the file is
 // still open, its content is intact. Otherwise the new file is empty and awaits repair.
 func (l *segmentLog) restoreUnlinked(s *segment) error {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
+	l.freeze()
+	defer l.thaw()
 	old := s.log
-	if _, err := l.m.fs.Stat(old.path()); !isNotExist(err) || !l.hasSegment(s) || l.checkOpen() != nil {
+	if _, err := l.files.fs.Stat(old.path()); !isNotExist(err) || !l.contents.hasSegment(s) || l.contents.checkOpen() != nil {
 		return nil
 	}
-	l.logger().Warn("recreating a segment file that was deleted", zap.String("file", old.path()))
-	if err := l.m.fs.MkdirAll(l.dir); err != nil {
-		return storageError("create", l.dir, err)
+	l.files.logger().Warn("recreating a segment file that was deleted", zap.String("file", old.path()))
+	if err := l.files.fs.MkdirAll(l.files.dir); err != nil {
+		return storageError("create", l.files.dir, err)
 	}
-	f, err := l.m.cache.acquire(old, true)
+	f, err := l.files.cache.acquire(old, true)
 	if err != nil {
 		return storageError("create", old.path(), err)
 	}
-	defer l.m.cache.release(old, false)
+	defer l.files.cache.release(old, false)
 	size, err := f.Size()
 	if err != nil {
 		return storageError("stat", old.path(), err)
 	}
 	// Make the next flush sync the log's directory, which may have been deleted along with the
 	// segment file.
-	l.identitySynced, l.creationNumber = false, 0
-	l.markModified()
-	return cmp.Or(l.copyPrefix(s, size), l.syncDir())
+	l.flusher.identitySynced, l.flusher.creationNumber = false, 0
+	l.writer.markModified()
+	return cmp.Or(l.contents.copyPrefix(s, size), l.files.syncDir())
 }

@@ -46,7 +46,7 @@ type segment struct {
 	// although the batches are intact. The disagreement is then not treated as damage.
 	irregularEpochs atomic.Bool
 
-	synced bool // set once the segment has been rolled and synced with its indexes; guarded by flushMu
+	synced bool // set once the segment has been rolled and synced with its indexes; guarded by flusher.mu
 }
 
 func newSegment(dir string, base int64) *segment {

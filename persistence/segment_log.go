@@ -10,93 +10,81 @@ import (
 	"kagami/messages/batch"
 )
 
-// segmentLog implements [Log] with segment files. Its locks are taken in this order:
+// segmentLog implements [Log] with segment files. It connects the parts that own the log's state; the
+// package comment describes them and the order of their locks.
 //
-//	compactMu  serializes compactions
-//	writeMu    serializes appends, truncations, rolls and Close
-//	flushMu    serializes syncs and writes of the manifest
-//	mu         guards in-memory state; not held while batches are written or synced
-//
-// Each lock guards the fields that follow it. The offsets are atomic, so that reading them takes no
-// lock. A cleanly closed log is loaded on first use. Until then, only its offsets and the summary
-// saved at shutdown are in memory.
+// A cleanly closed log is loaded on first use. Until then, only its offsets and the summary saved at
+// shutdown are in memory.
 type segmentLog struct {
-	m *Manager
-	logFiles
-	logContents
-	logReader
-	tails Tails
+	m        *Manager
+	files    logFiles
+	contents logContents
+	reader   logReader
+	flusher  logFlusher
+	writer   logWriter
+	tails    Tails
 
-	compactMu sync.Mutex
+	compactMu sync.Mutex // serializes compactions
 
-	writeMu sync.Mutex
-	headers []batch.Header // scratch buffer for Append
-
-	flushMu       sync.Mutex
-	set           *segmentSet // nil until the log is loaded
-	flushDeferred bool        // the last background flush failed with a retriable error
-	// checkpointPos is the byte position in the active segment up to which the indexes and the
-	// producer state were last persisted.
-	checkpointPos int64
-	// identitySynced is set once the log's directory, its partition.metadata file and its manifest
-	// have been synced to disk.
-	identitySynced bool
-	// unfinished is a truncation that ran out of disk space. While it is set, l.failure is set
-	// too, so the log rejects writes. Changing it requires writeMu too.
-	unfinished     *truncation
-	creationNumber uint64 // position in the order in which the manager created logs; 0 for a reopened log
-
-	// staged locates the batches that are written after the log end but not yet committed (see
-	// Stager). Changing it requires both writeMu and mu.
-	staged []segmentWrite
-	// summary is the encoded logSummary of a cleanly closed log, until the log is loaded.
+	loaded atomic.Bool
+	// summary is the encoded logSummary of a cleanly closed log, until the log is loaded. It is guarded
+	// by writer.mu.
 	summary []byte
-
-	loaded   atomic.Bool
-	dirty    atomic.Bool // set while the log is queued for the background flush
-	modified atomic.Bool // set once the log has changed since it was opened, so that Close flushes it
 }
 
 func (m *Manager) newLog(info Info, logDir string, cfg Config) *segmentLog {
 	l := &segmentLog{m: m}
-	l.logFiles = logFiles{fs: m.fs, cache: m.cache, scrub: &m.scrub, log: m.log, dir: filepath.Join(m.dir, logDir), info: info}
-	l.logContents = logContents{files: &l.logFiles, cfg: cfg.withDefaults()}
-	l.logReader = logReader{files: &l.logFiles, contents: &l.logContents}
-	l.tails = Tails{files: &l.logFiles, log: l}
-	l.latestEpoch.Store(messages.NoEpoch)
+	l.files = logFiles{fs: m.fs, cache: m.cache, scrub: &m.scrub, log: m.log, dir: filepath.Join(m.dir, logDir), info: info}
+	l.contents = logContents{files: &l.files, cfg: cfg.withDefaults()}
+	l.reader = logReader{files: &l.files, contents: &l.contents}
+	l.flusher = logFlusher{files: &l.files, contents: &l.contents, dataDir: &m.dirSync}
+	l.writer = logWriter{files: &l.files, contents: &l.contents, flusher: &l.flusher, queue: &m.flushes}
+	l.tails = Tails{files: &l.files, log: l}
+	l.contents.latestEpoch.Store(messages.NoEpoch)
 	return l
 }
 
-// ensureLoaded loads the log on first use.
+// freeze keeps the segments and their files from changing until thaw is called. Reads continue.
+func (l *segmentLog) freeze() {
+	l.writer.mu.Lock()
+	l.flusher.mu.Lock()
+}
+
+func (l *segmentLog) thaw() {
+	l.flusher.mu.Unlock()
+	l.writer.mu.Unlock()
+}
+
+// ensureLoaded loads the log on first use. The caller holds no lock.
 func (l *segmentLog) ensureLoaded() error {
 	if l.loaded.Load() {
 		return nil
 	}
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	return l.ensureLoadedLocked()
-}
-
-// ensureLoadedLocked is like ensureLoaded, but the caller holds writeMu.
-func (l *segmentLog) ensureLoadedLocked() error {
-	if l.loaded.Load() {
-		return nil
-	}
-	if err := l.checkOpen(); err != nil {
+	l.freeze()
+	defer l.thaw()
+	if err := l.contents.checkOpen(); err != nil || l.loaded.Load() {
 		return err
 	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
 	err := l.load()
-	if isDamage(err) || exists(l.fs, filepath.Join(l.dir, preservedDir)) {
-		l.m.scrub.suspects.Store(l.info.TopicPartition, nil)
+	if isDamage(err) || exists(l.files.fs, filepath.Join(l.files.dir, preservedDir)) {
+		l.files.scrub.suspects.Store(l.files.info.TopicPartition, nil)
 	}
 	if err != nil {
-		l.dropFiles(l.segs...)
-		return fmt.Errorf("load %s: %w", l.info.TopicPartition, err)
+		l.files.dropFiles(l.contents.segs...)
+		return fmt.Errorf("load %s: %w", l.files.info.TopicPartition, err)
 	}
 	l.loaded.Store(true)
 	return nil
+}
+
+// whileFrozen loads the log and calls do while it is frozen.
+func (l *segmentLog) whileFrozen(do func() error) error {
+	if err := l.ensureLoaded(); err != nil {
+		return err
+	}
+	l.freeze()
+	defer l.thaw()
+	return do()
 }
 
 func (c Config) withDefaults() Config {
@@ -117,20 +105,56 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-func (l *segmentLog) LogStart() int64 { return l.start.Load() }
+func (l *segmentLog) Append(batches []byte, opts AppendOptions) (AppendInfo, error) {
+	if err := l.ensureLoaded(); err != nil {
+		return AppendInfo{}, err
+	}
+	return l.writer.append(batches, opts)
+}
 
-func (l *segmentLog) End() int64 { return l.end.Load() }
+func (l *segmentLog) Stage(batches []byte) error {
+	if err := l.ensureLoaded(); err != nil {
+		return err
+	}
+	return l.writer.restage(batches)
+}
 
-func (l *segmentLog) RecoveryPoint() int64 { return l.recoveryPoint.Load() }
+func (l *segmentLog) Unstage() error { return l.writer.unstage() }
 
-func (l *segmentLog) SizeBytes() int64 { return l.size.Load() }
+func (l *segmentLog) Flush() error {
+	if !l.loaded.Load() {
+		return l.contents.checkOpen()
+	}
+	if err := l.flusher.flush(nil); err != nil {
+		return fmt.Errorf("flush %s: %w", l.files.info.TopicPartition, err)
+	}
+	return nil
+}
 
-func (l *segmentLog) LatestEpoch() int32 { return l.latestEpoch.Load() }
+func (l *segmentLog) Sync() error {
+	if !l.loaded.Load() {
+		return l.contents.checkOpen()
+	}
+	if err := l.flusher.sync(l.writer.hasStaged.Load()); err != nil {
+		return fmt.Errorf("sync %s: %w", l.files.info.TopicPartition, err)
+	}
+	return nil
+}
+
+func (l *segmentLog) LogStart() int64 { return l.contents.start.Load() }
+
+func (l *segmentLog) End() int64 { return l.contents.end.Load() }
+
+func (l *segmentLog) RecoveryPoint() int64 { return l.contents.recoveryPoint.Load() }
+
+func (l *segmentLog) SizeBytes() int64 { return l.contents.size.Load() }
+
+func (l *segmentLog) LatestEpoch() int32 { return l.contents.latestEpoch.Load() }
 
 // readLock returns the log's contents with their lock held for reading. The contents are empty if the
 // log cannot be loaded.
 func (l *segmentLog) readLock() *logContents {
-	c := &l.logContents
+	c := &l.contents
 	if l.ensureLoaded() != nil {
 		c = new(logContents)
 	}
@@ -187,15 +211,15 @@ func (l *segmentLog) CheckProducer(h batch.Header) error {
 	if err := l.ensureLoaded(); err != nil {
 		return err
 	}
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	return l.producers.validateBatch(h)
+	l.contents.mu.RLock()
+	defer l.contents.mu.RUnlock()
+	return l.contents.producers.validateBatch(h)
 }
 
 func (l *segmentLog) SetConfig(c Config) {
-	l.mu.Lock()
-	l.cfg = c.withDefaults()
-	l.mu.Unlock()
+	l.contents.mu.Lock()
+	l.contents.cfg = c.withDefaults()
+	l.contents.mu.Unlock()
 }
 
 func (l *segmentLog) Tails() *Tails { return &l.tails }

@@ -119,3 +119,29 @@ func TestReadOfConcurrentlyDeletedSegmentIsOutOfRange(t *testing.T) {
 	_, err = l.Read(0, 1, l.End(), true)
 	require.ErrorIs(t, err, ErrOffsetOutOfRange)
 }
+
+func TestMaxTimestampIgnoresConcurrentlyTruncatedRecords(t *testing.T) {
+	fsys := &hookFS{}
+	m := openTestManager(t, t.TempDir(), fsys)
+	m.cache.max = 1 // as above
+	l, err := m.Create(t.Context(), Info{TopicPartition: testTP}, Config{SegmentBytes: 100})
+	require.NoError(t, err)
+	appendNext(t, l.(*segmentLog), 3)
+	// Truncate the log when the lookup has finished with the first two segments and opens the third.
+	opens := 0
+	var hook func()
+	hook = func() {
+		if opens++; opens < 3 {
+			fsys.beforeOpen = hook
+			return
+		}
+		_, err := l.Truncate(1)
+		require.NoError(t, err)
+	}
+	fsys.beforeOpen = hook
+	got, found, err := l.MaxTimestamp()
+	require.NoError(t, err)
+	require.True(t, found)
+	require.EqualValues(t, 1, l.End())
+	require.Equal(t, TimestampOffset{Timestamp: 1000}, got)
+}

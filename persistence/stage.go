@@ -23,80 +23,106 @@ type Stager interface {
 	Tails() *Tails
 }
 
-func (l *segmentLog) Stage(batches []byte) error {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	if err := l.beginChange(); err != nil {
+// stagedAppend is an append that is written but not yet committed.
+type stagedAppend struct {
+	runs  []segmentWrite
+	bytes int
+	end   writePosition
+}
+
+// restage implements [Stager.Stage].
+func (w *logWriter) restage(batches []byte) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if err := w.contents.checkWritable(); err != nil {
 		return err
 	}
-	if err := l.unstageLocked(); err != nil {
+	if err := w.unstageLocked(); err != nil {
 		return err
 	}
-	info, err := l.parseAppend(batches, AppendOptions{})
-	if err == nil && (info.Batches == 0 || info.End-l.End() > math.MaxInt32) {
+	return w.stageLocked(batches)
+}
+
+// stageLocked writes batches after those that are already staged, and adds them to the queue.
+func (w *logWriter) stageLocked(batches []byte) error {
+	w.modified.Store(true)
+	from := w.contents.end.Load()
+	if n := len(w.staged); n > 0 {
+		from = w.staged[n-1].end.next
+	}
+	info, err := w.parse(batches, from, AppendOptions{})
+	if err == nil && (info.Batches == 0 || info.End-from > math.MaxInt32) {
 		// Reject an empty input, and batches that end 2^31 or more offsets above the log end. Such a
 		// gap requires a new segment that could not be removed if the batches were discarded.
 		err = ErrOffsetOutOfRange
 	}
 	if err != nil {
-		return fmt.Errorf("stage batches in %s: %w", l.info.TopicPartition, err)
+		return fmt.Errorf("stage batches in %s: %w", w.files.info.TopicPartition, err)
 	}
-	runs, err := l.planSegmentWrites(l.headers, len(batches), l.config())
-	if err != nil {
+	runs, end := w.planSegmentWrites(w.headers, len(batches), w.contents.config())
+	// Log.Sync syncs only the segments that are already part of the log. So if these batches end in a
+	// later segment, sync them as they are written.
+	if err := w.writeBatches(batches, runs, end.seg != w.contents.lockAndGetActiveSegment()); err != nil {
 		return err
 	}
-	// Log.Sync syncs only the segments that are already part of the log. So if these batches start a
-	// new segment, sync them as they are written.
-	rolls := slices.ContainsFunc(runs, func(r segmentWrite) bool { return r.created })
-	if err := l.writeBatches(batches, runs, rolls); err != nil {
-		return err
-	}
-	l.mu.Lock()
-	l.staged = runs
-	l.mu.Unlock()
+	w.staged = append(w.staged, stagedAppend{runs, len(batches), end})
+	w.hasStaged.Store(true)
 	return nil
 }
 
-func (l *segmentLog) Unstage() error {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	if l.staged == nil {
-		return nil
-	}
-	if err := l.checkWritable(); err != nil {
-		return err
-	}
-	return l.unstageLocked()
+// isOldestStaged reports whether info describes the append at the head of the queue.
+func (w *logWriter) isOldestStaged(info AppendInfo) bool {
+	return len(w.staged) > 0 && w.staged[0].bytes == info.Bytes && w.staged[0].end.next == info.End
 }
 
-// unstageLocked removes the staged (written but uncommitted) batches from disk and syncs the
-// removal. Without the sync, they could reappear after a power failure and overlap a later segment.
-// The caller holds writeMu.
-func (l *segmentLog) unstageLocked() error {
-	if l.staged == nil {
+// dequeueStaged forgets the n oldest staged appends. Committed ones must already be visible to readers, or
+// a concurrent Log.Sync could miss them.
+func (w *logWriter) dequeueStaged(n int) {
+	w.staged = slices.Delete(w.staged, 0, n)
+	w.hasStaged.Store(len(w.staged) > 0)
+}
+
+// unstage implements [Stager.Unstage].
+func (w *logWriter) unstage() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if len(w.staged) == 0 {
 		return nil
 	}
-	if err := l.rollBackWrite(l.staged, nil); err != nil {
-		return storageError("discard staged batches", l.dir, err)
+	if err := w.contents.checkWritable(); err != nil {
+		return err
 	}
-	if r := l.staged[0]; !r.created {
-		if err := l.m.cache.sync(r.seg.log); err != nil {
-			return l.markFailed(storageError("sync", r.seg.log.path(), err))
+	return w.unstageLocked()
+}
+
+// unstageLocked removes all staged batches from disk and syncs the removal. Without the sync, they could
+// reappear after a power failure and overlap a later segment. The caller must not hold flusher.mu.
+func (w *logWriter) unstageLocked() error {
+	if len(w.staged) == 0 {
+		return nil
+	}
+	for _, s := range slices.Backward(w.staged) {
+		if err := w.rollBackWrite(s.runs, nil); err != nil {
+			return storageError("discard staged batches", w.files.dir, err)
 		}
 	}
-	l.mu.Lock()
-	l.staged = nil
-	l.mu.Unlock()
+	if r := w.staged[0].runs[0]; !r.created {
+		if err := w.files.syncCached(r.seg.log); err != nil {
+			return w.contents.markFailed(err)
+		}
+	}
+	w.dequeueStaged(len(w.staged))
 	return nil
 }
 
-// forgetStagedLocked closes the segments that Stage created and leaves the uncommitted batches on
-// disk. The caller holds writeMu and mu.
-func (l *segmentLog) forgetStagedLocked() {
-	for _, r := range l.staged {
-		if r.created {
-			l.m.cache.drop(r.seg.log)
+// forgetStagedLocked closes the segments that staging created and leaves the uncommitted batches on disk.
+func (w *logWriter) forgetStagedLocked() {
+	for _, s := range w.staged {
+		for _, r := range s.runs {
+			if r.created {
+				w.files.dropFiles(r.seg)
+			}
 		}
 	}
-	l.staged = nil
+	w.dequeueStaged(len(w.staged))
 }

@@ -77,26 +77,14 @@ func (t *Tails) SaveFrom(offset int64) error {
 
 // Save durably saves batches whose last offset is end-1.
 func (t *Tails) Save(batches []byte, end int64) error {
-	return t.save(end, func(w io.Writer) error {
-		_, err := w.Write(batches)
-		return err
-	})
+	return t.save(end, withBytes(batches))
 }
 
 func (t *Tails) save(end int64, write func(io.Writer) error) error {
 	fsys, dir := t.files.fs, t.files.dir
 	tmp, sum := filepath.Join(dir, "tail.tmp"), crc32.New(castagnoli)
-	f, err := fsys.OpenFile(tmp, true)
-	if err != nil {
-		return storageError("create", tmp, err)
-	}
-	if err = f.Truncate(0); err == nil {
-		err = write(io.MultiWriter(io.NewOffsetWriter(f, 0), sum))
-	}
+	err := writeFile(fsys, tmp, true, func(w io.Writer) error { return write(io.MultiWriter(w, sum)) })
 	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
 		err = fsys.Rename(tmp, filepath.Join(dir, segmentName(end, fmt.Sprintf("-%08x%s", sum.Sum32(), TailSuffix))))
 	}
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 )
 
 // truncation is one removal of the end of a log, or of all of it. It is planned, committed and finished
-// in three steps, for all of which the caller holds writeMu and flushMu.
+// in three steps, for all of which the caller holds writer.mu and flusher.mu.
 type truncation struct {
 	files    *logFiles
 	contents *logContents
@@ -33,22 +33,19 @@ func (l *segmentLog) Truncate(offset int64) (Truncation, error) { return l.trunc
 
 func (l *segmentLog) RestartAt(offset int64) (Truncation, error) { return l.truncate(offset, true) }
 
-func (l *segmentLog) PlanTruncation(offset int64) (Truncation, error) {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	if err := l.ensureLoadedLocked(); err != nil {
-		return Truncation{}, err
-	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	t, err := l.planTruncationLocked(offset, false)
-	return t.result, err
+func (l *segmentLog) PlanTruncation(offset int64) (result Truncation, err error) {
+	err = l.whileFrozen(func() error {
+		t, err := l.planTruncationLocked(offset, false)
+		result = t.result
+		return err
+	})
+	return result, err
 }
 
 func (l *segmentLog) planTruncationLocked(offset int64, restart bool) (*truncation, error) {
-	t := &truncation{files: &l.logFiles, contents: &l.logContents, reader: &l.logReader, set: l.set, offset: offset, restart: restart || offset < l.LogStart()}
+	t := &truncation{files: &l.files, contents: &l.contents, reader: &l.reader, set: l.flusher.set, offset: offset, restart: restart || offset < l.LogStart()}
 	if err := t.plan(); err != nil {
-		return &truncation{}, fmt.Errorf("plan truncation of %s to %d: %w", l.info.TopicPartition, offset, err)
+		return &truncation{}, fmt.Errorf("plan truncation of %s to %d: %w", l.files.info.TopicPartition, offset, err)
 	}
 	return t, nil
 }
@@ -56,12 +53,15 @@ func (l *segmentLog) planTruncationLocked(offset int64, restart bool) (*truncati
 // truncate implements Truncate and RestartAt. If the disk is too full to finish a committed truncation,
 // readers already see the truncated log, and writes are rejected until the next call has finished it.
 func (l *segmentLog) truncate(offset int64, restart bool) (Truncation, error) {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	if t := l.unfinished; t != nil && l.checkOpen() == nil {
-		l.flushMu.Lock()
+	if err := l.ensureLoaded(); err != nil {
+		return Truncation{}, err
+	}
+	l.writer.mu.Lock()
+	defer l.writer.mu.Unlock()
+	if t := l.writer.unfinished; t != nil && l.contents.checkOpen() == nil {
+		l.flusher.mu.Lock()
 		err := l.finishTruncationLocked(t)
-		l.flushMu.Unlock()
+		l.flusher.mu.Unlock()
 		if err != nil {
 			return Truncation{}, err
 		}
@@ -69,18 +69,19 @@ func (l *segmentLog) truncate(offset int64, restart bool) (Truncation, error) {
 			return t.result, nil
 		}
 	}
-	if err := l.beginChange(); err != nil {
+	if err := l.contents.checkWritable(); err != nil {
 		return Truncation{}, err
 	}
-	if err := l.unstageLocked(); err != nil {
+	l.writer.modified.Store(true)
+	if err := l.writer.unstageLocked(); err != nil {
 		return Truncation{}, err
 	}
 	if offset < 0 || restart && offset == math.MaxInt64 {
-		return Truncation{}, fmt.Errorf("restart %s at %d: %w", l.info.TopicPartition, offset, ErrOffsetOutOfRange)
+		return Truncation{}, fmt.Errorf("restart %s at %d: %w", l.files.info.TopicPartition, offset, ErrOffsetOutOfRange)
 	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	if err := l.checkWritable(); err != nil { // a background flush may have failed meanwhile
+	l.flusher.mu.Lock()
+	defer l.flusher.mu.Unlock()
+	if err := l.contents.checkWritable(); err != nil { // a background flush may have failed meanwhile
 		return Truncation{}, err
 	}
 	t, err := l.planTruncationLocked(offset, restart)
@@ -88,15 +89,15 @@ func (l *segmentLog) truncate(offset int64, restart bool) (Truncation, error) {
 	case err != nil || !t.restart && t.seg == nil:
 		return t.result, err
 	case t.restart:
-		err = l.syncIdentity()
+		err = l.flusher.syncIdentity()
 	default: // the manifest will describe the remaining batches as flushed
-		err = l.flushLocked(flushAll, nil)
+		err = l.flusher.flushLocked(flushAll, nil)
 	}
 	if err == nil {
 		err = t.commit()
 	}
 	if err != nil {
-		return Truncation{}, fmt.Errorf("truncate %s to %d: %w", l.info.TopicPartition, offset, err)
+		return Truncation{}, fmt.Errorf("truncate %s to %d: %w", l.files.info.TopicPartition, offset, err)
 	}
 	if err := l.finishTruncationLocked(t); err != nil {
 		return Truncation{}, err
@@ -106,27 +107,16 @@ func (l *segmentLog) truncate(offset int64, restart bool) (Truncation, error) {
 
 func (l *segmentLog) finishTruncationLocked(t *truncation) error {
 	err := t.finish()
-	if l.unfinished = nil; isRetriableWrite(err) {
-		l.unfinished = t
+	if l.writer.unfinished = nil; isRetriableWrite(err) {
+		l.writer.unfinished = t
 	}
 	if err != nil {
-		err = fmt.Errorf("truncation of %s to offset %d is incomplete: %w", l.info.TopicPartition, t.offset, err)
+		err = fmt.Errorf("truncation of %s to offset %d is incomplete: %w", l.files.info.TopicPartition, t.offset, err)
 	}
-	l.mu.Lock()
-	l.failure = err
-	l.mu.Unlock()
+	l.contents.mu.Lock()
+	l.contents.failure = err
+	l.contents.mu.Unlock()
 	return err
-}
-
-func (l *segmentLog) beginChange() error {
-	if err := l.checkWritable(); err != nil {
-		return err
-	}
-	if err := l.ensureLoadedLocked(); err != nil {
-		return err
-	}
-	l.modified.Store(true)
-	return nil
 }
 
 // plan finds out what the truncation removes. Batches entirely below the log start are not counted, and

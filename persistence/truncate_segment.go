@@ -4,6 +4,8 @@ import (
 	"errors"
 	"io"
 	"slices"
+
+	"kagami/messages/batch"
 )
 
 // boundary is a position between two batches of a segment.
@@ -22,11 +24,10 @@ func (c *logContents) copyPrefix(s *segment, size int64) error {
 		return storageError("open", name, err)
 	}
 	defer c.files.cache.release(s.log, false)
-	tmp, err := c.files.fs.OpenFile(name+truncateSuffix, true)
-	if err == nil {
-		err = copyBytes(tmp, src, size)
-		err = errors.Join(err, tmp.Close())
-	}
+	err = writeFile(c.files.fs, name+truncateSuffix, true, func(w io.Writer) error {
+		_, err := io.CopyN(w, io.NewSectionReader(src, 0, size), size)
+		return err
+	})
 	if err != nil {
 		return storageError("copy", name, &retriableWriteError{err})
 	}
@@ -38,24 +39,6 @@ func (c *logContents) copyPrefix(s *segment, size int64) error {
 	s.log = &cachedFile{dir: c.files.dir, base: s.base, suffix: logSuffix}
 	c.mu.Unlock()
 	return nil
-}
-
-func copyBytes(dst, src File, size int64) error {
-	if err := dst.Truncate(0); err != nil {
-		return err
-	}
-	buf := make([]byte, min(size, 1<<20))
-	for pos := int64(0); pos < size; {
-		n := min(size-pos, int64(len(buf)))
-		if _, err := src.ReadAt(buf[:n], pos); err != nil {
-			return err
-		}
-		if _, err := dst.WriteAt(buf[:n], pos); err != nil {
-			return err
-		}
-		pos += n
-	}
-	return dst.Sync()
 }
 
 // findBatchBoundary finds the first batch in s whose last offset is at or above offset.
@@ -82,18 +65,14 @@ func (c *logContents) findBatchBoundary(s *segment, offset int64) (boundary, err
 	if err != nil {
 		return b, err
 	}
-	sc := newScanner(f, s.log.path(), b.pos, s.size)
-	defer sc.close()
-	for {
-		h, _, err := sc.next(false)
-		if errors.Is(err, io.EOF) || (err == nil && h.LastOffset() >= offset) {
-			return b, nil
+	err = newScanner(f, s.log.path(), b.pos, s.size).each(false, func(h batch.Header, pos int64) error {
+		if h.LastOffset() >= offset {
+			return errStopScan
 		}
-		if err != nil {
-			return b, err
-		}
-		b.pos, b.next = sc.pos, h.LastOffset()+1
-	}
+		b.pos, b.next = pos+int64(h.Size()), h.LastOffset()+1
+		return nil
+	})
+	return b, err
 }
 
 func (c *logContents) statIndexes(s *segment) error {
@@ -174,18 +153,10 @@ func (c *logContents) reloadTimestamps(s *segment) error {
 		}
 		s.lastIndexedTS = decodeTimeEntry(s.base, b).ts
 	}
-	if s.size == 0 {
-		return nil
-	}
-	f, err := c.files.cache.acquire(s.log, false)
-	if err != nil {
-		return storageError("open", s.log.path(), err)
-	}
-	defer c.files.cache.release(s.log, false)
-	h, err := headerAt(f, s.log.path(), 0, s.size)
+	ts, err := c.files.firstBatchTimestamp(s.view(c.files.cache))
 	if _, damaged := asCorrupt(err); damaged {
 		return nil // ignore the damage: the first timestamp only decides when the segment is rolled
 	}
-	s.firstTS = h.MaxTimestamp
+	s.firstTS = ts
 	return err
 }

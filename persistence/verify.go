@@ -120,7 +120,7 @@ func (r *logReader) adoptDigest(v segView, found digest) {
 	defer r.contents.mu.Unlock()
 	if s := v.seg; r.contents.version == v.version && !s.digest.known {
 		s.digest = found.minus(v.digest.minus(s.digest))
-		r.contents.newDigest.Store(true)
+		r.newDigest.Store(true)
 	}
 }
 
