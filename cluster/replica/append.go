@@ -175,17 +175,13 @@ func (r *Replica) checkClientBatch(h batch.Header, only bool, guard *persistence
 // AppendMirror cannot detect that the batches were fetched before a truncation, so the caller must
 // stop fetching before any truncation. AppendMirrorAt has no such requirement.
 func (r *Replica) AppendMirror(ctx context.Context, base int64, batches []byte) (persistence.AppendInfo, error) {
-	return r.appendMirror(ctx, nil, base, batches)
+	return r.AppendMirrorAt(ctx, r.generation.Load(), base, batches)
 }
 
 // AppendMirrorAt is like AppendMirror but also takes a fencing token: the value of
 // State().Generation from when fetching began. It returns messages.ErrNotLeader if there has been a
 // leadership claim, truncation or mode change since.
 func (r *Replica) AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error) {
-	return r.appendMirror(ctx, &generation, base, batches)
-}
-
-func (r *Replica) appendMirror(ctx context.Context, generation *int64, base int64, batches []byte) (persistence.AppendInfo, error) {
 	end, top := base, messages.NoEpoch
 	err := eachBatch(batches, func(h batch.Header, _ []byte) error {
 		if h.BaseOffset < end {
@@ -202,10 +198,7 @@ func (r *Replica) appendMirror(ctx context.Context, generation *int64, base int6
 		return persistence.AppendInfo{}, err
 	}
 	return r.append(ctx, copies{route: route}, func(s journal.State) (journal.Operation, error) {
-		op := journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: messages.ClassMirror, Base: base, End: end, Batches: batches}
-		if generation != nil {
-			op.Generation = *generation
-		}
+		op := journal.Operation{Kind: journal.OpAppend, Generation: generation, Class: messages.ClassMirror, Base: base, End: end, Batches: batches}
 		if top > s.Epoch {
 			return op, &EpochAheadError{Partition: r.tp, BatchEpoch: top, Claimed: s.Epoch}
 		}

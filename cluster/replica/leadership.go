@@ -3,10 +3,28 @@ package replica
 import (
 	"context"
 	"fmt"
+	"sync"
+	"sync/atomic"
 
 	"kagami/cluster/journal"
 	"kagami/messages"
 )
+
+// leadership tracks whether this process leads a partition. Readers need no lock.
+type leadership struct {
+	pubMu    sync.Mutex    // serializes writes to the fields below and to the replica's publishedState
+	claimed  atomic.Bool   // set when this process claims leadership, cleared when it resigns
+	resigned atomic.Uint64 // number of resignations
+	changes  atomic.Uint64 // counts gains and losses of leadership, so it is odd while leading
+}
+
+func (l *leadership) leading() bool { return l.changes.Load()&1 == 1 }
+
+func (l *leadership) setLeadingLocked(leads bool) {
+	if leads != l.leading() {
+		l.changes.Add(1)
+	}
+}
 
 // claimant implements reconcile.Replica.
 type claimant struct{ *Replica }
@@ -35,7 +53,7 @@ func (r claimant) Lead(ctx context.Context, epoch int32, writable bool) error {
 }
 
 // Leads reports whether this node is the partition's leader and can reach the journal.
-func (r *Replica) Leads() bool { return r.leadership.Load()&1 == 1 && r.order.connected() }
+func (r *Replica) Leads() bool { return r.leading() && r.order.connected() }
 
 // Readable reports whether consumers may read this replica even if it is a follower: the replica is
 // in sync, and this node is receiving the journal. The method waits for a change of the log that is
@@ -47,7 +65,7 @@ func (r *Replica) Readable() bool {
 // LeadershipVersion returns a counter that increases whenever this node gains or loses leadership,
 // and is odd while the node leads. If two calls return the same odd value, no other node has led in
 // between. Callbacks registered with Watch are called when it changes. The method does not block.
-func (r *Replica) LeadershipVersion() uint64 { return r.leadership.Load() }
+func (l *leadership) LeadershipVersion() uint64 { return l.changes.Load() }
 
 // Claim makes this node the leader at the given epoch and fences all operations that were proposed
 // earlier. Claiming the current epoch again needs no disk write. Claim returns
@@ -71,9 +89,7 @@ func (r *Replica) resign() {
 	r.pubMu.Lock()
 	r.resigned.Add(1)
 	r.claimed.Store(false)
-	if r.leadership.Load()&1 == 1 {
-		r.leadership.Add(1)
-	}
+	r.setLeadingLocked(false)
 	r.pubMu.Unlock()
 	r.order.abort(fmt.Errorf("%s is led by another node: %w", r.tp, messages.ErrNotLeader))
 	r.notifyWatchers()

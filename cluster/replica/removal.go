@@ -39,10 +39,10 @@ func (r *Replica) FollowLogStart(ctx context.Context, offset int64, why messages
 	}
 	why.Detail = cmp.Or(why.Detail, "the source removed records early")
 	current, replaced := r.quarantine.Policies(r.tp.Topic)
-	op := r.newRaiseLogStart(offset, append(replaced, current), why)
+	op := r.quarantine.newRaiseLogStart(r.log, offset, append(replaced, current), why)
 	_, err := r.proposeAndNotify(ctx, op)
 	if err == nil {
-		r.reportEarlyRemoval(op)
+		r.quarantine.reportEarlyRemoval(r.tp, op)
 	}
 	return err
 }
@@ -77,12 +77,12 @@ func (r *Replica) expireLocked(ctx context.Context, p persistence.RetentionPolic
 	if p.HighWatermark = min(p.HighWatermark, start); len(replaced) == 0 {
 		return r.log.ApplyRetention(ctx, p)
 	}
-	op := r.newRaiseLogStart(start, replaced, messages.Removal{Reason: messages.RemovalSourceDeleted, Detail: "retention was shortened while the topic was mirrored"})
+	op := r.quarantine.newRaiseLogStart(r.log, start, replaced, messages.Removal{Reason: messages.RemovalSourceDeleted, Detail: "retention was shortened while the topic was mirrored"})
 	if op.Generation = r.order.State().Generation; op.Reason != "" {
 		if _, err := r.proposeLocked(ctx, op); err != nil {
 			return 0, err
 		}
-		r.reportEarlyRemoval(op)
+		r.quarantine.reportEarlyRemoval(r.tp, op)
 	}
 	return r.log.ApplyRetention(ctx, p)
 }
@@ -90,21 +90,21 @@ func (r *Replica) expireLocked(ctx context.Context, p persistence.RetentionPolic
 // newRaiseLogStart builds an operation that raises the log start to the given offset. If any of
 // the retention policies would have kept some of the removed records, the operation tells the
 // replicas to quarantine them.
-func (r *Replica) newRaiseLogStart(offset int64, policies []quarantine.Policy, why messages.Removal) journal.Operation {
+func (q *nodeQuarantine) newRaiseLogStart(log persistence.Log, offset int64, policies []quarantine.Policy, why messages.Removal) journal.Operation {
 	op := journal.Operation{Kind: journal.OpRaiseLogStart, Offset: offset}
-	if first := r.quarantine.firstRetainedOffset(r.log, offset, why.SourceEnd, policies); first < offset {
-		op.Base, op.End, op.Reason = first, r.quarantine.clock.Now().UnixMilli(), encodeRemoval(why)
+	if first := q.firstRetainedOffset(log, offset, why.SourceEnd, policies); first < offset {
+		op.Base, op.End, op.Reason = first, q.clock.Now().UnixMilli(), encodeRemoval(why)
 	}
 	return op
 }
 
-func (r *Replica) reportEarlyRemoval(op journal.Operation) {
+func (q *nodeQuarantine) reportEarlyRemoval(tp messages.TopicPartition, op journal.Operation) {
 	if op.Reason == "" {
 		return
 	}
-	r.quarantine.earlyOffsets.Add(op.Offset - op.Base)
-	r.logger.Warn("removed unexpired records to match the source; likely causes are DeleteRecords, shorter retention or a changed cleanup.policy on the source",
-		zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition),
+	q.earlyOffsets.Add(op.Offset - op.Base)
+	q.log.Warn("removed unexpired records to match the source; likely causes are DeleteRecords, shorter retention or a changed cleanup.policy on the source",
+		zap.String(messages.FieldTopic, tp.Topic), zap.Int32(messages.FieldPartition, tp.Partition),
 		zap.String("why", fmt.Sprintf("offsets %d to %d had not expired", op.Base, op.Offset-1)))
 }
 

@@ -54,11 +54,6 @@ type Replica struct {
 	localStart bool
 	closed     atomic.Bool
 
-	pubMu      sync.Mutex    // serializes writes to publishedState and the three fields below
-	claimed    atomic.Bool   // set when this process claims leadership, cleared when it resigns
-	resigned   atomic.Uint64 // number of resignations
-	leadership atomic.Uint64 // counts gains and losses of leadership, so it is odd while leading
-
 	// retained is the log end offset at the last retention check, or when the replica was opened. A
 	// log that has not grown since is checked less often.
 	retained atomic.Int64
@@ -68,6 +63,7 @@ type Replica struct {
 
 	gate writeGate
 	publishedState
+	leadership
 	watchList
 	txnGuards
 	truncationReport
@@ -153,9 +149,7 @@ func (r *Replica) publishState() {
 		r.sourceStart.Store(0)
 	}
 	r.store(s)
-	if leads := r.isLeader(s); leads != (r.leadership.Load()&1 == 1) {
-		r.leadership.Add(1)
-	}
+	r.setLeadingLocked(r.isLeader(s))
 }
 
 // lock locks r.mu for a change other than an append, and waits for the appends in flight.
