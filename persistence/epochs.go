@@ -109,7 +109,7 @@ func decodeEpochs(name string, data []byte) ([]EpochEntry, error) {
 	if err != nil || n != len(lines)-2 {
 		return bad("entry count does not match the number of lines")
 	}
-	out := make([]EpochEntry, 0, n)
+	var out []EpochEntry
 	for _, line := range lines[2:] {
 		var e EpochEntry
 		before, after, ok := bytes.Cut(line, []byte(" "))

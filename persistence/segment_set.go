@@ -206,10 +206,11 @@ func (s *segmentSet) finishEdit() error {
 	case cleanupTruncate:
 		err = s.shortenLast()
 	case cleanupRestart:
-		if err = s.files.remove(epochFile); err == nil {
-			if err = createFile(s.files.fs, s.files.path(s.active.base, logSuffix), nil); err != nil {
-				err = &retriableWriteError{err}
-			}
+		// The epoch checkpoint is emptied rather than deleted. See layout.neverFlushed.
+		if err = createFile(s.files.fs, s.files.path(s.active.base, logSuffix), nil); err != nil {
+			err = &retriableWriteError{err}
+		} else if err = writeFileAtomic(s.files.fs, filepath.Join(s.files.dir, epochFile), encodeEpochs(nil), true); err != nil {
+			err = storageError("empty the epoch checkpoint in", s.files.dir, err)
 		}
 	}
 	if err != nil {

@@ -236,7 +236,7 @@ func (t *truncation) commit() (err error) {
 	c.truncations++
 	if t.restart {
 		c.segs = []*segment{newEmptySegment(t.files.dir, t.offset)}
-		c.producers, c.epochs, c.epochsDirty, c.dirDirty = producerState{}, epochCache{}, true, true
+		c.producers, c.epochs, c.epochsDirty, c.dirDirty = producerState{}, epochCache{}, false, true
 		c.start.Store(t.offset)
 	} else {
 		c.segs = slices.Clone(c.segs[:keep])
