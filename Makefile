@@ -97,9 +97,10 @@ soak:
 	KAGAMI_SOAK_DURATION=$(DURATION) KAGAMI_SOAK_SEED=$(SEED) KAGAMI_SOAK_RATE=$(RATE) \
 	  $(GO) test -vet=off -tags soak -count=1 -timeout 0 -v -run '^TestSoak$$' ./test/soak
 
-## damage: delete, truncate, zero and corrupt every kind of file in a data directory, on one node and on three
+## damage: delete, truncate, zero and corrupt every file of a log at every crash point, and then every kind of file in the
+##         data directory of real nodes
 damage:
-	KAGAMI_DAMAGE_ALL=1 $(GO) test -vet=off -tags integration -count=1 -p 1 -parallel 4 -timeout 0 -run '^TestDamage' ./persistence ./test/e2e
+	KAGAMI_DAMAGE_ALL=1 $(GO) test -vet=off -tags integration -count=1 -p 1 -parallel 4 -timeout 0 -run '^TestDamage' ./test/damage ./test/e2e
 
 ## handback-faults: kill Kagami, brokers and controllers during handbacks to Apache Kafka, and abort in every state
 handback-faults:

@@ -20,6 +20,8 @@ import (
 
 var crashTP = messages.TopicPartition{Topic: "t", Partition: 0}
 
+func unpaced(int) error { return nil }
+
 // expectedLog lists every batch appended since the last RestartAt, and the expected log start
 // offset.
 type expectedLog struct {

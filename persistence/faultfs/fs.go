@@ -256,7 +256,7 @@ func (f *FS) Rename(from, to string) error {
 	return nil
 }
 
-// Link creates a hard link.
+// Link creates a hard link. It fails if the new name exists.
 func (f *FS) Link(from, to string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -267,6 +267,9 @@ func (f *FS) Link(from, to string) error {
 	dir, base, err := f.parent(to)
 	if err != nil {
 		return err
+	}
+	if dir.names[base] != nil {
+		return &fs.PathError{Op: "link", Path: to, Err: fs.ErrExist}
 	}
 	if err := f.countAndInjectFault("link", to); err != nil {
 		return err

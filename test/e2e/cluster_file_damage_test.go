@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -69,7 +70,7 @@ func partitionDamages() map[string]fileDamage {
 		}
 	}
 	for name, fault := range journalFaults {
-		for _, file := range []string{".index", ".timeindex", ".txnindex", ".snapshot", "-checkpoint", ".state", ".segments", ".metadata"} {
+		for _, file := range []string{".index", ".timeindex", ".txnindex", ".snapshot", "-checkpoint", ".manifest", ".metadata"} {
 			cases["file"+file+"-"+name] = fileDamage{"*" + file, 2, fault}
 		}
 	}
@@ -124,7 +125,7 @@ func (fix *fixture) awaitFlushed(topics []string) {
 	for _, id := range fix.nodes.IDs() {
 		for _, topic := range topics {
 			testkit.Await(fix.t, "the flush", func() error {
-				if b, _ := os.ReadFile(filepath.Join(fix.nodes.Node(id).DataDir(), topic+"-0", "kagami.state")); !strings.Contains(string(b), end) {
+				if b, _ := os.ReadFile(filepath.Join(fix.nodes.Node(id).DataDir(), topic+"-0", "partition.manifest")); !strings.Contains(string(b), end) {
 					return fmt.Errorf("%s is not flushed on node %d", topic, id)
 				}
 				return nil
@@ -237,16 +238,16 @@ func TestDamagedLeaderIsRepairedBeforeOtherDisksAreReplaced(t *testing.T) {
 	w.awaitIntact(topics)
 }
 
-// A leader loses its first segment and kagami.state, the file that records its log start offset.
+// A leader loses its first segment and its manifest, the file that records its log start offset.
 // From its own files it cannot tell whether the segment was lost or deleted by retention. It must
 // restore the segment from the other replicas instead of advancing the log start offset.
-func TestDamagedLeaderWithoutStateFileKeepsItsLogStart(t *testing.T) {
+func TestDamagedLeaderWithoutManifestKeepsItsLogStart(t *testing.T) {
 	t.Parallel()
 	topics := []string{"a", "b", "c"} // Each of the three nodes leads one topic.
 	w := startDamageFixture(t, 3, "200", topics)
 	require.NoError(t, w.whileNodeIs("killed", 1, func(dir string) {
 		for _, topic := range topics {
-			for _, file := range []string{"*.log", "kagami.state"} {
+			for _, file := range []string{"*.log", "partition.manifest"} {
 				require.True(t, fileDamage{topic + "-0/" + file, 0, journalFaults["deleted"]}.apply(t, dir))
 			}
 		}
@@ -254,6 +255,54 @@ func TestDamagedLeaderWithoutStateFileKeepsItsLogStart(t *testing.T) {
 	w.awaitCleanScrub(1)
 	w.awaitReplicas(3, topics...)
 	w.awaitIntact(topics)
+}
+
+// A node is killed after a compaction and before its next flush, and loses a compacted segment. The
+// missing offsets look like a gap that compaction left, and consumers once skipped them.
+func TestDamageRightAfterCompactionIsRepairedOrReported(t *testing.T) {
+	t.Parallel()
+	for _, size := range []int{1, 3} {
+		t.Run(fmt.Sprint(size, " nodes"), func(t *testing.T) {
+			t.Parallel()
+			topics := []string{"a", "b", "c"}[:size] // Each node leads one topic.
+			w := startDamageFixture(t, size, "200", topics)
+			n := w.nodes.Node(1)
+			require.NoError(t, w.whileNodeIs("stopped", 1, func(string) {
+				require.NoError(t, n.Configure(map[string]string{"log.flush.interval.ms": "3600000", "kagami.journal.checkpoint.interval.ms": "3600000"}))
+			}))
+			testkit.Await(t, "the new cleanup policy", func() error {
+				res, err := w.b.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Name: "cleanup.policy", Value: new("compact")}}, topics...)
+				for _, r := range res {
+					err = errors.Join(err, r.Err)
+				}
+				return err
+			})
+			testkit.Eventually(t, func() bool { return strings.Count(n.Process().Log(), "log compacted") >= size }, "the compaction")
+			require.NoError(t, w.whileNodeIs("killed", 1, func(dir string) {
+				require.NoError(t, n.Configure(map[string]string{"log.flush.interval.ms": "100", "kagami.journal.checkpoint.interval.ms": "200"}))
+				for _, topic := range topics {
+					require.True(t, fileDamage{topic + "-0/*.log", 1, journalFaults["deleted"]}.apply(t, dir))
+				}
+			}))
+			if size == 1 {
+				testkit.Eventually(t, func() bool { return errors.Is(w.readIntact(w.ctx, "a"), kerr.KafkaStorageError) }, "a storage error")
+				require.Contains(t, n.Process().Log(), "accept-data-loss")
+				return
+			}
+			w.awaitCleanScrub(1)
+			w.awaitIntact(topics)
+			for _, topic := range topics {
+				testkit.Await(t, "the lost records on the damaged node", func() error {
+					batches, err := n.FileBatches(topic + "-0")
+					// The lost segment starts with the sixth transaction, which was committed.
+					if err == nil && !slices.ContainsFunc(batches, func(b Batch) bool { return b.Base == 5*11 && b.Count > 0 }) {
+						err = fmt.Errorf("%s has the batches %v", topic, batches)
+					}
+					return err
+				})
+			}
+		})
+	}
 }
 
 func TestDamageToRunningNodeIsRepairedWhenAnAppendFails(t *testing.T) {
@@ -300,8 +349,8 @@ func forEachDamageSetting(t *testing.T, states []string, test func(t *testing.T,
 }
 
 // Each topic's files on node 1 are damaged in a different way. Three nodes must repair all of the
-// damage. A single node may return KAFKA_STORAGE_ERROR for a damaged segment, but must never serve
-// wrong records.
+// damage. A single node may return KAFKA_STORAGE_ERROR for a damaged segment or manifest, but must
+// never serve wrong records.
 func TestDamageToPartitionFiles(t *testing.T) {
 	forEachDamageSetting(t, []string{"running", "stopped", "killed"}, func(t *testing.T, size int, state string) {
 		t.Helper()
@@ -324,7 +373,7 @@ func TestDamageToPartitionFiles(t *testing.T) {
 		for _, topic := range topics {
 			testkit.Await(t, "intact records or a storage error", func() error {
 				err := w.readIntact(w.ctx, topic)
-				if errors.Is(err, kerr.KafkaStorageError) && strings.HasPrefix(topic, "segment") {
+				if errors.Is(err, kerr.KafkaStorageError) && (strings.HasPrefix(topic, "segment") || strings.HasPrefix(topic, "file.manifest")) {
 					return nil
 				}
 				return err
@@ -341,10 +390,11 @@ func TestDamageToNodeFiles(t *testing.T) {
 		topics := []string{"a", "b", "c"}
 		w := startDamageFixture(t, size, "100", topics)
 		for _, pattern := range []string{
-			"meta.properties", "kagami-journal-checkpoint", "__cluster_metadata-0/*.checkpoint", "__cluster_metadata-0/*.log", "__cluster_metadata-0", "__transaction_state-0/*.log",
+			"meta.properties", "kagami-journal-checkpoint", "kagami-clean-shutdown", "__cluster_metadata-0/*.checkpoint", "__cluster_metadata-0/*.log",
+			"__cluster_metadata-0/*.manifest", "__cluster_metadata-0", "__transaction_state-0/*.log",
 		} {
 			for _, name := range slices.Sorted(maps.Keys(journalFaults)) {
-				if strings.HasSuffix(pattern, "-0") && name != "deleted" {
+				if strings.HasSuffix(pattern, "-0") && name != "deleted" || pattern == "kagami-clean-shutdown" && state == "killed" {
 					continue
 				}
 				t.Log(pattern, name)

@@ -148,7 +148,7 @@ func lastValues(all []survivor) map[string]string {
 // compactionPoints lists the fault points at which the node can crash while the log cleaner
 // replaces old segments with a compacted one.
 var compactionPoints = []string{
-	"file.data.cleaned.write.half", "file.data.cleaned.sync.before", "file.data.swap.rename.before", "file.data.swap.rename.after",
+	"file.data.cleaned.write.half", "file.data.cleaned.sync.before", "file.data.manifest.write.half", "file.data.manifest.sync.before",
 	"file.data.index.rename.after", "file.data.timeindex.rename.before", "file.data.log.rename.before", "file.data.log.rename.after",
 }
 
