@@ -5,13 +5,16 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/cluster/membership"
 	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
 
-func TestReadinessWaitsOnlyForReplicasThatHavePeers(t *testing.T) {
+// imageWithTwoPartitions has the topic "t". Partition 0 is only on node 1, and partition 1 also on node 2.
+func imageWithTwoPartitions(t *testing.T) *metadata.Image {
+	t.Helper()
 	topic := wire.NewPtrTopicRecord()
 	topic.Name, topic.TopicID = "t", messages.TopicID{1}
 	records := []metadata.Record{topic}
@@ -20,8 +23,23 @@ func TestReadinessWaitsOnlyForReplicasThatHavePeers(t *testing.T) {
 	}
 	d, err := metadata.EmptyImage().Apply(0, records)
 	require.NoError(t, err)
-	check := func(behind ...messages.PartitionKey) error { return checkReplicasComplete(d.New, behind) }
-	require.NoError(t, check(d.New.Topic("t").Key(0)), "the only replica")
+	return d.New
+}
+
+// A blank replica starts empty if it is the only one, and waits if the assignment is unknown.
+func TestPeersDistinguishesOnlyReplicaFromUnknownPartition(t *testing.T) {
+	img, members := imageWithTwoPartitions(t), membership.NewSingleNode(1)
+	topic := img.Topic("t")
+	require.Equal(t, []messages.NodeID{}, Peers(members, img, topic.Key(0)))
+	require.Equal(t, []messages.NodeID{2}, Peers(members, img, topic.Key(1)))
+	require.Nil(t, Peers(members, img, topic.Key(2)))
+	require.Nil(t, Peers(members, nil, topic.Key(0)))
+}
+
+func TestReadinessWaitsOnlyForReplicasThatHavePeers(t *testing.T) {
+	img := imageWithTwoPartitions(t)
+	check := func(behind ...messages.PartitionKey) error { return checkReplicasComplete(img, behind) }
+	require.NoError(t, check(img.Topic("t").Key(0)), "the only replica")
 	require.NoError(t, check(messages.PartitionKey{TopicID: messages.TopicID{2}}), "a deleted topic")
-	require.ErrorContains(t, check(d.New.Topic("t").Key(1), messages.PartitionKey{TopicID: replica.MetadataTopicID}), "2 replica(s)")
+	require.ErrorContains(t, check(img.Topic("t").Key(1), messages.PartitionKey{TopicID: replica.MetadataTopicID}), "2 replica(s)")
 }

@@ -150,19 +150,23 @@ func ShardEnds(heartbeats map[messages.NodeID]membership.Heartbeat) map[int32]ui
 }
 
 // Peers returns the other nodes that host a partition, leader first. img is nil until the metadata
-// is open.
-func Peers(members *membership.Membership, img *metadata.Image, key messages.PartitionKey) (peers []messages.NodeID) {
+// is open. The result is nil if the partition is unknown, and empty but not nil if this node has its
+// only replica. [replica.NewPeerClient] relies on that difference.
+func Peers(members *membership.Membership, img *metadata.Image, key messages.PartitionKey) []messages.NodeID {
 	if key.TopicID == replica.MetadataTopicID {
 		return members.Others()
 	}
 	if img == nil || img.TopicByID(key.TopicID) == nil {
 		return nil
 	}
-	if p, ok := img.TopicByID(key.TopicID).Partition(key.Partition); ok {
-		for _, id := range append([]messages.NodeID{p.Leader}, p.Holders()...) {
-			if id != members.Self() && !slices.Contains(peers, id) {
-				peers = append(peers, id)
-			}
+	p, ok := img.TopicByID(key.TopicID).Partition(key.Partition)
+	if !ok {
+		return nil
+	}
+	peers := []messages.NodeID{}
+	for _, id := range append([]messages.NodeID{p.Leader}, p.Holders()...) {
+		if id != members.Self() && !slices.Contains(peers, id) {
+			peers = append(peers, id)
 		}
 	}
 	return peers
