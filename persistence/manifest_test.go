@@ -178,6 +178,22 @@ func TestScrubRewritesDamagedManifest(t *testing.T) {
 	require.Equal(t, want, logtest.Contents(t, l, 1<<20))
 }
 
+func TestInterruptedTruncationToTheLogStartLeavesNoEpoch(t *testing.T) {
+	for at, crashed := 1, true; crashed; at++ {
+		fsys := faultfs.New()
+		_, l, err := openCrashTestLog(t, fsys)
+		require.NoError(t, err)
+		_, err = l.Append(logtest.Build(logtest.Spec{Count: 1, Epoch: 4}), persistence.AppendOptions{})
+		require.NoError(t, errors.Join(err, l.Flush()))
+		fsys.CrashAt = fsys.Effects() + at
+		_, err = l.Truncate(0)
+		crashed = err != nil
+		_, l, err = openCrashTestLog(t, fsys.Restart(faultfs.LoseUnsynced, nil))
+		require.NoError(t, err)
+		require.Len(t, l.Epochs(), int(l.End()), "crash at operation %d", at)
+	}
+}
+
 func TestUnlistedSegmentIsSetAside(t *testing.T) {
 	fsys, want := compactedAndKilled(t)
 	for _, kept := range []string{"unlisted/", "unlisted/2/"} {

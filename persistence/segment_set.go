@@ -204,7 +204,9 @@ func (s *segmentSet) finishEdit() error {
 	switch s.unfinished.kind {
 	case cleanupRetire, cleanupSwap:
 	case cleanupTruncate:
-		err = s.shortenLast()
+		if err = s.shortenLast(); err == nil {
+			err = s.shortenEpochs()
+		}
 	case cleanupRestart:
 		// The epoch checkpoint is emptied rather than deleted. See layout.neverFlushed.
 		if err = createFile(s.files.fs, s.files.path(s.active.base, logSuffix), nil); err != nil {
@@ -287,6 +289,20 @@ func (s *segmentSet) shortenLast() error {
 		return storageError("stat", cf.path(), err)
 	}
 	return s.files.truncateAndSync(cf, s.active.size)
+}
+
+// shortenEpochs removes the leader epochs of truncated batches from the epoch checkpoint. Recovery could not
+// tell one that starts at the log start offset from an epoch whose batches retention has deleted.
+func (s *segmentSet) shortenEpochs() error {
+	name := filepath.Join(s.files.dir, epochFile)
+	b, _ := s.files.fs.ReadFile(name) // ignore the errors: recovery rebuilds an unreadable file
+	entries, _ := decodeEpochs(name, b)
+	if epochs := (epochCache{entries: entries}); epochs.truncateEnd(s.active.next) {
+		if err := writeFileAtomic(s.files.fs, name, encodeEpochs(epochs.entries), true); err != nil {
+			return storageError("write", name, err)
+		}
+	}
+	return nil
 }
 
 // repair writes the manifest again if the file no longer holds it.

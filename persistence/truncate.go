@@ -273,9 +273,6 @@ func (t *truncation) finish() error {
 	if err := t.set.finishEdit(); err != nil {
 		return err
 	}
-	if err := c.syncDirAndEpochs(t.result.From); err != nil {
-		return err
-	}
 	t.files.logger().Info("log truncated", zap.Int64("log_start", c.start.Load()), zap.Int64("old_end", t.result.To), zap.Int64("new_end", t.result.From), zap.Int64("removed_records", t.result.Records))
 	return nil
 }
