@@ -53,7 +53,7 @@ func TestDiskFormatsMatchGoldenBytes(t *testing.T) {
 		{"epochs", string(encodeEpochs([]EpochEntry{{0, 0}, {5, 120}})), "0\n2\n0 0\n5 120\n"},
 		{"partition metadata", string(encodePartitionMetadata(id)), "version: 0\ntopic_id: dZjSTm-LRUqTHIhnnEyrNw\n"},
 		{
-			"manifest headers", hexOf((&manifestFile{6, 1024, 72, 5}).encodeHeaders(&m)),
+			"manifest headers", hexOf((&manifestFile{6, 1024, 72, 5, 0}).encodeHeaders(&m)),
 			strings.Repeat("4b474c4d"+hexOf(id[:])+int64s(6, 1024, 72, 5, 9, 10, 11, 12, 13, 14, 15, 2, 16, 17)+int64s(1, 2, 3, 3, 4, 5, 6, 7, 8)+strings.Repeat("00", 304)+"2cb11631", 2),
 		},
 		{

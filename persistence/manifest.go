@@ -88,6 +88,8 @@ type manifestFile struct {
 	listPos  int64
 	listLen  int64 // in bytes
 	listCRC  int64
+	// badHeader is 1 or 2 if that header was torn, damaged or outdated when the file was read.
+	badHeader int64
 }
 
 const (
@@ -156,8 +158,12 @@ func readManifest(fsys FS, dir string) (manifest, manifestFile, error) {
 		return manifest{}, manifestFile{}, storageError("read", name, err)
 	}
 	m, f, ok := decodeManifest(b, 0)
-	if m2, f2, ok2 := decodeManifest(b, manifestHeaderSize); ok2 && (!ok || f2.sequence > f.sequence) {
-		return m2, f2, nil
+	switch m2, f2, ok2 := decodeManifest(b, manifestHeaderSize); {
+	case f2.sequence > f.sequence:
+		m, f, ok = m2, f2, ok2
+		f.badHeader = 1
+	case f2.sequence < f.sequence:
+		f.badHeader = 2
 	}
 	if !ok {
 		return manifest{}, manifestFile{}, &CorruptError{File: name, Pos: -1, Offset: -1, Reason: "the list of the log's segments is missing or damaged"}
@@ -168,6 +174,15 @@ func readManifest(fsys FS, dir string) (manifest, manifestFile, error) {
 // write replaces the stored manifest, old, with m. A change to the list of sealed segments is always
 // synced. After a retriable error, the file still holds old.
 func (f *manifestFile) write(out File, old, m *manifest, sync bool) (synced bool, err error) {
+	if f.badHeader != 0 { // restore it first, because the write below could tear the only good one
+		if _, err := out.WriteAt(f.encodeHeaders(old)[:manifestHeaderSize], (f.badHeader-1)*manifestHeaderSize); err != nil {
+			return false, &retriableWriteError{err}
+		}
+		if err := out.Sync(); err != nil {
+			return false, err
+		}
+		f.badHeader = 0
+	}
 	next := *f
 	size, err := out.Size()
 	if err != nil {

@@ -130,6 +130,22 @@ func TestDamagedManifestNeverPassesForAnEarlierOne(t *testing.T) {
 	require.Positive(t, refused)
 }
 
+func TestTornWriteSparesTheOnlyIntactHeader(t *testing.T) {
+	original, want := compactedAndKilled(t)
+	require.NoError(t, original.Flip(testManifest, 600, 1))
+	for at, crashed := 1, true; crashed; at++ {
+		fsys := original.Restart(faultfs.LoseNothing, nil)
+		fsys.CrashAt = at
+		_, l, err := openCrashTestLog(t, fsys)
+		crashed = err != nil || l.Flush() != nil
+		for seed := range uint64(20) {
+			_, l, err = openCrashTestLog(t, fsys.Restart(faultfs.LoseSome, rand.New(rand.NewPCG(seed, 1))))
+			require.NoError(t, err, "crash at operation %d", at)
+			require.Equal(t, want, logtest.Contents(t, l, 1<<20))
+		}
+	}
+}
+
 func TestReplicaWithoutManifestStartsEmptyAndKeepsItsSegments(t *testing.T) {
 	fsys, _ := compactedAndKilled(t)
 	want, err := fsys.ReadFile(segmentPath(0))

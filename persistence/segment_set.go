@@ -307,16 +307,14 @@ func (s *segmentSet) shortenEpochs() error {
 
 // repair writes the manifest again if the file no longer holds it.
 func (s *segmentSet) repair() error {
-	b, err := s.files.fs.ReadFile(filepath.Join(s.files.dir, manifestName))
-	if err != nil && !isNotExist(err) && !isDamage(err) {
-		return storageError("read the manifest in", s.files.dir, err)
-	}
-	_, first, _ := decodeManifest(b, 0)
-	_, second, _ := decodeManifest(b, manifestHeaderSize)
-	switch {
-	case first == s.file && second == s.file:
+	switch _, stored, err := readManifest(s.files.fs, s.files.dir); {
+	case err != nil && !isDamage(err):
+		return err
+	case stored.sequence != s.file.sequence:
+	case stored.badHeader == 0:
 		return nil
-	case first == s.file || second == s.file: // a torn write can cause this too, so it is not reported
+	default: // a torn write can cause this too, so it is not reported
+		s.file = stored
 		return s.commit(func(*manifest) {})
 	}
 	s.files.scrub.found.Add(1)
