@@ -10,7 +10,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"kagami/actors/cleaner"
+	"kagami/broker"
+	"kagami/fetch"
 	"kagami/messages"
+	"kagami/persistence"
 )
 
 // Sample is a snapshot of a node's metric values. Counters start at zero when the node starts.
@@ -27,7 +31,7 @@ type Sample struct {
 	Partitions    []PartitionSample      // partitions in state MIRRORING
 	Fetchers      int
 	Health        []HealthSample
-	Workers       []WorkerSample
+	Workers       []fetch.WorkerSample
 	// Relayed is keyed by the ID of a peer node. The value is true if that node's replication port
 	// is unreachable.
 	Relayed map[messages.NodeID]bool
@@ -35,17 +39,18 @@ type Sample struct {
 	// FallbackBytes counts those that had to go through the replication journal instead.
 	StagedBytes, FallbackBytes int64
 	DeadFetchers               int64 // fetchers that could not be started
-	Traffic                    TrafficSample
-	Auth                       []AuthSample
+	Traffic                    broker.Traffic
+	MirroredBytesIn            int64
+	Auth                       []broker.AuthStats
 	Certificates               []CertificateSample
 	Version                    string
 	Groups                     []GroupSample // groups that this node coordinates
 	Txns                       TxnSample
 	Cluster                    ClusterSample
-	Cleaner                    CleanerSample
+	Cleaner                    cleaner.Counts
 	Secrets                    []SecretSample
 	Quarantine                 QuarantineSample
-	Scrub                      ScrubSample
+	Scrub                      persistence.ScrubStats
 	SinceCleaner               time.Duration // time since the cleaner's last full pass; 0 before the first
 }
 
@@ -62,20 +67,6 @@ type PartitionSample struct {
 	Partition string
 	Lag       int64 // records by which the partition is behind the source; -1 if unknown
 	Bytes     int64 // bytes mirrored into the partition since startup
-}
-
-// WorkerSample describes one running fetcher.
-type WorkerSample struct {
-	ClientID, Mirror, Host, Port string
-
-	Requests, Bytes int64   // fetch requests completed and bytes fetched since the fetcher started
-	Rate            float64 // requests per second
-}
-
-// TrafficSample counts client and mirror traffic since startup.
-type TrafficSample struct {
-	BytesIn, MessagesIn, BytesOut, MirroredBytesIn int64
-	Produce, Fetch, FailedProduce, FailedFetch     int64
 }
 
 // metric defines one Prometheus metric. Where Kafka or KIP-1279 has an equivalent JMX metric, the
@@ -96,7 +87,7 @@ const (
 	groupCoordinator = "kafka_server_group_coordinator_metrics_"
 	txnCoordinator   = "kafka_server_transaction_coordinator_metrics_"
 	cleanerManager   = "kafka_log_log_cleaner_manager_"
-	cleaner          = "kafka_log_log_cleaner_"
+	logCleaner       = "kafka_log_log_cleaner_"
 )
 
 // stateMetric counts the partitions in one state.

@@ -4,23 +4,9 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"kagami/broker"
 )
-
-// AuthCount is a total since startup and a rate per second over the last 30 seconds.
-type AuthCount struct {
-	Total int64
-	Rate  float64
-}
-
-// AuthSample holds the authentication counts of one listener.
-type AuthSample struct {
-	Listener string
-
-	Successful, Failed             AuthCount
-	Reauthenticated, FailedReauths AuthCount
-	ExpiredKilled                  int64
-	HandshakeFailures              int64
-}
 
 // CertificateSample holds the expiry time of a certificate or trust store.
 type CertificateSample struct {
@@ -34,16 +20,16 @@ const socketServer = "kafka_server_socket_server_metrics_"
 // SocketServer.
 func authMetrics() []metric {
 	labels := []string{"listener"}
-	total := func(name, help string, value func(l AuthSample) int64) metric {
+	total := func(name, help string, value func(l broker.AuthStats) int64) metric {
 		return metric{name: name, help: help, kind: prometheus.CounterValue, labels: labels, values: func(s *Sample, add func(float64, ...string)) {
 			for _, l := range s.Auth {
 				add(float64(value(l)), l.Listener)
 			}
 		}}
 	}
-	both := func(name, what string, value func(l AuthSample) AuthCount) []metric {
+	both := func(name, what string, value func(l broker.AuthStats) broker.AuthCount) []metric {
 		return []metric{
-			total(socketServer+name+"_total", what+".", func(l AuthSample) int64 { return value(l).Total }),
+			total(socketServer+name+"_total", what+".", func(l broker.AuthStats) int64 { return value(l).Total }),
 			{
 				name: socketServer + name + "_rate", help: what + " per second, over the last 30 s.", kind: prometheus.GaugeValue, labels: labels,
 				values: func(s *Sample, add func(float64, ...string)) {
@@ -55,13 +41,13 @@ func authMetrics() []metric {
 		}
 	}
 	var out []metric
-	out = append(out, both("successful_authentication", "Successful SASL or TLS authentications", func(l AuthSample) AuthCount { return l.Successful })...)
-	out = append(out, both("failed_authentication", "Failed SASL or TLS authentications", func(l AuthSample) AuthCount { return l.Failed })...)
-	out = append(out, both("successful_reauthentication", "Successful SASL reauthentications", func(l AuthSample) AuthCount { return l.Reauthenticated })...)
-	out = append(out, both("failed_reauthentication", "Failed SASL reauthentications", func(l AuthSample) AuthCount { return l.FailedReauths })...)
+	out = append(out, both("successful_authentication", "Successful SASL or TLS authentications", func(l broker.AuthStats) broker.AuthCount { return l.Successful })...)
+	out = append(out, both("failed_authentication", "Failed SASL or TLS authentications", func(l broker.AuthStats) broker.AuthCount { return l.Failed })...)
+	out = append(out, both("successful_reauthentication", "Successful SASL reauthentications", func(l broker.AuthStats) broker.AuthCount { return l.Reauthenticated })...)
+	out = append(out, both("failed_reauthentication", "Failed SASL reauthentications", func(l broker.AuthStats) broker.AuthCount { return l.FailedReauths })...)
 	return append(out,
-		total(socketServer+"expired_connections_killed_count", "Connections closed because they did not reauthenticate in time.", func(l AuthSample) int64 { return l.ExpiredKilled }),
-		total("kagami_tls_handshake_failures_total", "TLS handshakes that were rejected by either side, aborted or timed out.", func(l AuthSample) int64 { return l.HandshakeFailures }),
+		total(socketServer+"expired_connections_killed_count", "Connections closed because they did not reauthenticate in time.", func(l broker.AuthStats) int64 { return l.ExpiredKilled }),
+		total("kagami_tls_handshake_failures_total", "TLS handshakes that were rejected by either side, aborted or timed out.", func(l broker.AuthStats) int64 { return l.HandshakeFailures }),
 		metric{
 			name: "kagami_tls_certificate_not_after_seconds", help: "Expiry of a certificate as a Unix timestamp. The label is a listener's name, `admin`, `cluster`, `nats` or `mirror:NAME`, followed by `/ca` for the CAs that it trusts.", kind: prometheus.GaugeValue, labels: labels,
 			values: func(s *Sample, add func(float64, ...string)) {

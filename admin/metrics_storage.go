@@ -6,6 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kagami/messages"
+	"kagami/persistence"
 )
 
 // SecretSample counts the secrets in the metadata that are encrypted with one key.
@@ -56,22 +57,12 @@ func quarantineMetrics() []metric {
 	}
 }
 
-// CleanerSample holds the log cleaner's totals since startup and the findings of its last pass.
-type CleanerSample struct {
-	Cleaned           int64 // completed compactions
-	BytesIn, BytesOut int64
-	Failures          int64
-	LastMillis        int64
-	DirtyRatioMax     float64
-	Uncleanable       int
-}
-
 func cleanerMetrics() []metric {
 	return []metric{
-		unlabeledMetric(cleaner+"cleaned_total", "Completed log compactions.", prometheus.CounterValue, func(s *Sample) float64 { return float64(s.Cleaner.Cleaned) }),
-		unlabeledMetric(cleaner+"bytes_in_total", "Segment bytes read by compaction.", prometheus.CounterValue, func(s *Sample) float64 { return float64(s.Cleaner.BytesIn) }),
-		unlabeledMetric(cleaner+"bytes_out_total", "Segment bytes retained by compaction.", prometheus.CounterValue, func(s *Sample) float64 { return float64(s.Cleaner.BytesOut) }),
-		unlabeledMetric(cleaner+"failures_total", "Failed compactions. They are retried.", prometheus.CounterValue, func(s *Sample) float64 { return float64(s.Cleaner.Failures) }),
+		unlabeledMetric(logCleaner+"cleaned_total", "Completed log compactions.", prometheus.CounterValue, func(s *Sample) float64 { return float64(s.Cleaner.Cleaned) }),
+		unlabeledMetric(logCleaner+"bytes_in_total", "Segment bytes read by compaction.", prometheus.CounterValue, func(s *Sample) float64 { return float64(s.Cleaner.BytesIn) }),
+		unlabeledMetric(logCleaner+"bytes_out_total", "Segment bytes retained by compaction.", prometheus.CounterValue, func(s *Sample) float64 { return float64(s.Cleaner.BytesOut) }),
+		unlabeledMetric(logCleaner+"failures_total", "Failed compactions. They are retried.", prometheus.CounterValue, func(s *Sample) float64 { return float64(s.Cleaner.Failures) }),
 		unlabeledMetric(cleanerManager+"max_dirty_percent", "Highest dirty ratio of any log in the cleaner's last pass, in percent.", prometheus.GaugeValue,
 			func(s *Sample) float64 { return 100 * s.Cleaner.DirtyRatioMax }),
 		unlabeledMetric(cleanerManager+"time_since_last_run_ms", "Milliseconds since the cleaner last finished a pass over all logs. 0 before the first pass.", prometheus.GaugeValue,
@@ -81,24 +72,20 @@ func cleanerMetrics() []metric {
 	}
 }
 
-// ScrubSample holds the counts of the scrub, the background check of this node's log segments:
-// bytes verified, passes completed, damaged segments found and repaired, and logs still damaged.
-type ScrubSample struct{ Bytes, Passes, Found, Repaired, DamagedLogs int64 }
-
 func scrubMetrics() []metric {
-	of := func(name, help string, kind prometheus.ValueType, value func(ScrubSample) int64) metric {
+	of := func(name, help string, kind prometheus.ValueType, value func(persistence.ScrubStats) int64) metric {
 		return metric{name: name, help: help, kind: kind, values: func(s *Sample, add func(float64, ...string)) { add(float64(value(s.Scrub))) }}
 	}
 	return []metric{
 		of("kagami_scrub_bytes_total", "Bytes of segments that the scrub has verified.",
-			prometheus.CounterValue, func(s ScrubSample) int64 { return s.Bytes }),
+			prometheus.CounterValue, func(s persistence.ScrubStats) int64 { return s.Bytes }),
 		of("kagami_scrub_passes_total", "Completed passes of the scrub over all logs on this node.",
-			prometheus.CounterValue, func(s ScrubSample) int64 { return s.Passes }),
+			prometheus.CounterValue, func(s persistence.ScrubStats) int64 { return s.Passes }),
 		of("kagami_damaged_segments_total", "Damaged segments found by the scrub, a read or recovery.",
-			prometheus.CounterValue, func(s ScrubSample) int64 { return s.Found }),
+			prometheus.CounterValue, func(s persistence.ScrubStats) int64 { return s.Found }),
 		of("kagami_repaired_segments_total", "Damaged segments that were repaired in place from other replicas.",
-			prometheus.CounterValue, func(s ScrubSample) int64 { return s.Repaired }),
+			prometheus.CounterValue, func(s persistence.ScrubStats) int64 { return s.Repaired }),
 		of("kagami_damaged_logs", "Logs on this node with damage that is not repaired yet.",
-			prometheus.GaugeValue, func(s ScrubSample) int64 { return s.DamagedLogs }),
+			prometheus.GaugeValue, func(s persistence.ScrubStats) int64 { return s.DamagedLogs }),
 	}
 }

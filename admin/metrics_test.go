@@ -13,6 +13,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
 
+	"kagami/actors/cleaner"
+	"kagami/actors/txn"
+	"kagami/broker"
+	"kagami/fetch"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -27,13 +31,13 @@ func TestMetricsOutputMatchesGoldenFile(t *testing.T) {
 			RefreshErrors: 4, ConfigErrors: 5, GroupErrors: 6, ShareErrors: 7, ACLErrors: 8, Fetchers: 1, DeadFetchers: 1, Version: "v1.2.3",
 			Relayed:        map[messages.NodeID]bool{2: false, 3: true},
 			OffsetSyncAges: map[string]time.Duration{"m": 1500 * time.Millisecond},
-			Workers: []WorkerSample{
+			Workers: []fetch.WorkerSample{
 				{ClientID: "broker-1-fetcher-0-mirror-m", Mirror: "m", Host: "a.example", Port: "9092", Requests: 50, Bytes: 111, Rate: 2.5},
 				{ClientID: "broker-1-fetcher-0-mirror-m", Mirror: "m", Host: "b.example", Port: "9092", Requests: 3, Rate: 0.5},
 			},
-			Traffic: TrafficSample{BytesIn: 1, MessagesIn: 2, BytesOut: 3, MirroredBytesIn: 4, Produce: 5, Fetch: 6, FailedProduce: 7, FailedFetch: 8},
-			Auth: []AuthSample{{
-				Listener: "CLIENTS", Successful: AuthCount{10, 0.5}, Failed: AuthCount{9, 0.25}, Reauthenticated: AuthCount{8, 0.125}, FailedReauths: AuthCount{7, 1},
+			Traffic: broker.Traffic{BytesIn: 1, MessagesIn: 2, BytesOut: 3, Produce: 5, Fetch: 6, FailedProduce: 7, FailedFetch: 8}, MirroredBytesIn: 4,
+			Auth: []broker.AuthStats{{
+				Listener: "CLIENTS", Successful: broker.AuthCount{Total: 10, Rate: 0.5}, Failed: broker.AuthCount{Total: 9, Rate: 0.25}, Reauthenticated: broker.AuthCount{Total: 8, Rate: 0.125}, FailedReauths: broker.AuthCount{Total: 7, Rate: 1},
 				ExpiredKilled: 6, HandshakeFailures: 5,
 			}},
 			Health: []HealthSample{
@@ -47,9 +51,9 @@ func TestMetricsOutputMatchesGoldenFile(t *testing.T) {
 			Groups: []GroupSample{
 				{Type: "classic", State: "Stable", Groups: 2, Members: 5, Offsets: 7}, {Type: "consumer", State: "Empty", Groups: 1, Offsets: 1},
 			},
-			Txns:    TxnSample{States: map[string]int{"Ongoing": 3}, Counts: TxnCounts{TimedOut: 1, Pending: 2, Loads: 3, LoadMillis: 40, LoadMillisMax: 25}},
+			Txns:    TxnSample{States: map[string]int{"Ongoing": 3}, Counts: txn.Counts{TimedOut: 1, Pending: 2, Loads: 3, LoadMillis: 40, LoadMillisMax: 25}},
 			Secrets: []SecretSample{{Key: "clear", Readable: true, Count: 2}, {Key: "0123456789ab", Count: 1}},
-			Cleaner: CleanerSample{Cleaned: 1, BytesIn: 200, BytesOut: 50, Failures: 2, DirtyRatioMax: 0.25, Uncleanable: 1}, SinceCleaner: 1500 * time.Millisecond,
+			Cleaner: cleaner.Counts{Cleaned: 1, BytesIn: 200, BytesOut: 50, Failures: 2, DirtyRatioMax: 0.25, Uncleanable: 1}, SinceCleaner: 1500 * time.Millisecond,
 			Partitions: []PartitionSample{
 				{Mirror: "m", Topic: "t", Partition: "0", Lag: 7, Bytes: 100},
 				{Mirror: "m", Topic: "t", Partition: "1", Lag: -1, Bytes: 11},

@@ -5,6 +5,8 @@ import (
 	"strconv"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"kagami/fetch"
 )
 
 const brokerTopics = "kafka_server_broker_topic_metrics_"
@@ -13,7 +15,7 @@ const brokerTopics = "kafka_server_broker_topic_metrics_"
 // in Kafka.
 func fetcherMetrics() []metric {
 	labels := []string{"mirror", "client_id", "broker_host", "broker_port"}
-	each := func(name, help string, value func(w WorkerSample) float64) metric {
+	each := func(name, help string, value func(w fetch.WorkerSample) float64) metric {
 		return metric{name: "kafka_server_fetcher_stats_" + name, help: help, kind: prometheus.CounterValue, labels: labels, values: func(s *Sample, add func(float64, ...string)) {
 			for _, w := range s.Workers {
 				add(value(w), w.Mirror, w.ClientID, w.Host, w.Port)
@@ -21,8 +23,8 @@ func fetcherMetrics() []metric {
 		}}
 	}
 	return []metric{
-		each("requests_total", "Completed fetch requests to the source broker.", func(w WorkerSample) float64 { return float64(w.Requests) }),
-		each("bytes_total", "Bytes of record batches fetched from the source broker.", func(w WorkerSample) float64 { return float64(w.Bytes) }),
+		each("requests_total", "Completed fetch requests to the source broker.", func(w fetch.WorkerSample) float64 { return float64(w.Requests) }),
+		each("bytes_total", "Bytes of record batches fetched from the source broker.", func(w fetch.WorkerSample) float64 { return float64(w.Bytes) }),
 		{
 			name: fetcher + "min_fetch_rate", help: "Lowest request rate of any fetcher, per second over the last 10 s. 0 if there are no fetchers.", kind: prometheus.GaugeValue,
 			values: func(s *Sample, add func(float64, ...string)) {
@@ -44,20 +46,20 @@ func fetcherMetrics() []metric {
 // trafficMetrics returns the equivalents of Kafka's BrokerTopicMetrics, the replication path to each
 // peer, and the build information.
 func trafficMetrics() []metric {
-	count := func(name, help string, value func(t TrafficSample) int64) metric {
+	count := func(name, help string, value func(s *Sample) int64) metric {
 		return metric{name: brokerTopics + name, help: help, kind: prometheus.CounterValue, values: func(s *Sample, add func(float64, ...string)) {
-			add(float64(value(s.Traffic)))
+			add(float64(value(s)))
 		}}
 	}
 	return []metric{
-		count("bytes_in_total", "Bytes produced by clients, excluding mirrored data.", func(t TrafficSample) int64 { return t.BytesIn }),
-		count("messages_in_total", "Records produced by clients, excluding mirrored records.", func(t TrafficSample) int64 { return t.MessagesIn }),
-		count("bytes_out_total", "Bytes fetched by clients.", func(t TrafficSample) int64 { return t.BytesOut }),
-		count("replication_bytes_in_total", "Bytes mirrored from source clusters.", func(t TrafficSample) int64 { return t.MirroredBytesIn }),
-		count("total_produce_requests_total", "Produce requests.", func(t TrafficSample) int64 { return t.Produce }),
-		count("total_fetch_requests_total", "Fetch requests from clients.", func(t TrafficSample) int64 { return t.Fetch }),
-		count("failed_produce_requests_total", "Partition-level errors in Produce responses, including writes to read-only mirror topics.", func(t TrafficSample) int64 { return t.FailedProduce }),
-		count("failed_fetch_requests_total", "Partition-level errors in Fetch responses.", func(t TrafficSample) int64 { return t.FailedFetch }),
+		count("bytes_in_total", "Bytes produced by clients, excluding mirrored data.", func(s *Sample) int64 { return s.Traffic.BytesIn }),
+		count("messages_in_total", "Records produced by clients, excluding mirrored records.", func(s *Sample) int64 { return s.Traffic.MessagesIn }),
+		count("bytes_out_total", "Bytes fetched by clients.", func(s *Sample) int64 { return s.Traffic.BytesOut }),
+		count("replication_bytes_in_total", "Bytes mirrored from source clusters.", func(s *Sample) int64 { return s.MirroredBytesIn }),
+		count("total_produce_requests_total", "Produce requests.", func(s *Sample) int64 { return s.Traffic.Produce }),
+		count("total_fetch_requests_total", "Fetch requests from clients.", func(s *Sample) int64 { return s.Traffic.Fetch }),
+		count("failed_produce_requests_total", "Partition-level errors in Produce responses, including writes to read-only mirror topics.", func(s *Sample) int64 { return s.Traffic.FailedProduce }),
+		count("failed_fetch_requests_total", "Partition-level errors in Fetch responses.", func(s *Sample) int64 { return s.Traffic.FailedFetch }),
 		{
 			name: "kagami_replication_large_append_bytes_total", help: "Bytes of large appends that this node led. The path is staged if they went directly to the followers, and inline if too few replicas responded and the journal carried them.",
 			kind: prometheus.CounterValue, labels: []string{"path"},

@@ -1,18 +1,15 @@
 package admin
 
-import "github.com/prometheus/client_golang/prometheus"
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kagami/actors/txn"
+)
 
 // TxnSample describes the transaction coordinators on this node.
 type TxnSample struct {
 	States map[string]int // number of transactional IDs by state; nil while a coordinator is loading
-	Counts TxnCounts
-}
-
-// TxnCounts holds totals since startup, except for Pending, which is a current value.
-type TxnCounts struct {
-	TimedOut                         int64 // transactions aborted by their timeout
-	Pending                          int64 // transaction markers not yet written, counted once per partition
-	Loads, LoadMillis, LoadMillisMax int64 // count, total time and longest time of loading __transaction_state partitions
+	Counts txn.Counts
 }
 
 func txnMetrics() []metric {

@@ -76,11 +76,9 @@ func (sp *Sampler) Sample(ctx context.Context) admin.Sample {
 	sp.sampleCertificates(&s)
 	sp.sampleSecrets(&s)
 	s.Quarantine = admin.QuarantineSample{ByReason: sp.Quarantine.Stats(), EarlyRemovals: sp.Replicas.EarlyRemovals()}
-	s.Scrub = admin.ScrubSample(sp.Logs.ScrubStats())
-	c := sp.Cleaner.Counts()
-	s.Cleaner = admin.CleanerSample(c)
-	if c.LastMillis > 0 {
-		s.SinceCleaner = sp.Clock.Now().Sub(time.UnixMilli(c.LastMillis))
+	s.Scrub, s.Cleaner = sp.Logs.ScrubStats(), sp.Cleaner.Counts()
+	if s.Cleaner.LastMillis > 0 {
+		s.SinceCleaner = sp.Clock.Now().Sub(time.UnixMilli(s.Cleaner.LastMillis))
 	}
 	for _, m := range sp.Store.Image().Mirrors() {
 		s.Fetchers += len(sp.Mirroring.Mirrors.Fetchers(m.Name))
@@ -141,29 +139,19 @@ func (sp *Sampler) sampleCluster() admin.ClusterSample {
 }
 
 func (sp *Sampler) sampleTraffic(s *admin.Sample) {
-	fetches, clients := sp.Mirroring.Fetches(), sp.Broker.Traffic()
+	fetches := sp.Mirroring.Fetches()
 	s.Version, s.DeadFetchers = sp.Version, fetches.Dead()
 	if sp.Peers != nil {
 		s.Relayed = sp.Peers.Relayed()
 		s.StagedBytes, s.FallbackBytes = sp.Journal.LargeAppendBytes()
 	}
-	for _, w := range fetches.Workers() {
-		s.Workers = append(s.Workers, admin.WorkerSample(w))
-	}
-	s.Traffic = admin.TrafficSample{
-		BytesIn: clients.BytesIn, MessagesIn: clients.MessagesIn, BytesOut: clients.BytesOut, MirroredBytesIn: fetches.Bytes(),
-		Produce: clients.Produce, Fetch: clients.Fetch, FailedProduce: clients.FailedProduce, FailedFetch: clients.FailedFetch,
-	}
+	s.Workers, s.MirroredBytesIn, s.Traffic = fetches.Workers(), fetches.Bytes(), sp.Broker.Traffic()
 }
 
 // sampleAuthentication adds authentication counts and certificate expiry times.
 func (sp *Sampler) sampleAuthentication(s *admin.Sample) {
-	count := func(c broker.AuthCount) admin.AuthCount { return admin.AuthCount(c) }
-	for _, l := range sp.Broker.AuthStats() {
-		s.Auth = append(s.Auth, admin.AuthSample{
-			Listener: l.Listener, Successful: count(l.Successful), Failed: count(l.Failed), Reauthenticated: count(l.Reauthenticated), FailedReauths: count(l.FailedReauths),
-			ExpiredKilled: l.ExpiredKilled, HandshakeFailures: l.HandshakeFailures,
-		})
+	s.Auth = sp.Broker.AuthStats()
+	for _, l := range s.Auth {
 		if !l.Expires.IsZero() {
 			s.Certificates = append(s.Certificates, admin.CertificateSample{Listener: l.Listener, Expires: l.Expires})
 		}
@@ -206,7 +194,7 @@ func (sp *Sampler) sampleGroups(ctx context.Context) []admin.GroupSample {
 func (sp *Sampler) sampleTxns(ctx context.Context, s *admin.Sample) {
 	ctx, cancel := context.WithTimeoutCause(ctx, sampleTimeout, messages.ErrTimedOut)
 	defer cancel()
-	s.Txns = admin.TxnSample{Counts: admin.TxnCounts(sp.Txns.Counts())}
+	s.Txns = admin.TxnSample{Counts: sp.Txns.Counts()}
 	listed, err := sp.Txns.List(ctx)
 	if err != nil {
 		return

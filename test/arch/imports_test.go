@@ -18,7 +18,7 @@ var mayImport = map[string]string{
 	"internal":    "",
 	"fsm":         "",
 	"fsm/catchup": "cluster/journal",
-	"admin":       "",
+	"admin":       "actors/cleaner actors/txn broker fetch persistence",
 	"client":      "",
 	"fetch":       "fetch/auth",
 	"persistence": "persistence/compact",
