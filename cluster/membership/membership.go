@@ -9,7 +9,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -90,14 +89,12 @@ type Membership struct {
 	log  *zap.Logger
 	sub  *nats.Subscription // nil in a single-node cluster
 
-	mu            sync.Mutex
-	table         *livenessTable
-	number        uint64 // number of the last heartbeat sent
-	source        func() Heartbeat
-	starting      bool
-	leaving       bool
-	watchers      map[int]func()
-	lastWatcherID int
+	mu       sync.Mutex
+	table    *livenessTable
+	number   uint64 // number of the last heartbeat sent
+	source   func() Heartbeat
+	starting bool
+	leaving  bool
 
 	stop    context.CancelFunc
 	work    sync.WaitGroup
@@ -106,7 +103,7 @@ type Membership struct {
 
 // NewSingleNode returns a Membership in which self is the only node and always alive.
 func NewSingleNode(self messages.NodeID) *Membership {
-	m := &Membership{self: self, table: newLivenessTable(self, messages.TopicID{}, 0), watchers: make(map[int]func())}
+	m := &Membership{self: self, table: newLivenessTable(self, messages.TopicID{}, 0)}
 	m.table.nodes[self] = &nodeLiveness{live: true, heartbeat: Heartbeat{Node: self}}
 	return m
 }
@@ -115,7 +112,7 @@ func NewSingleNode(self messages.NodeID) *Membership {
 // cancelled.
 func Open(ctx context.Context, o Options) (*Membership, error) {
 	o = o.withDefaults()
-	m := &Membership{self: o.Bus.Node(), opts: o, log: o.Logger.Named("membership"), watchers: make(map[int]func())}
+	m := &Membership{self: o.Bus.Node(), opts: o, log: o.Logger.Named("membership")}
 	m.table = newLivenessTable(m.self, o.Incarnation, o.DeadAfter)
 	m.starting = o.Starting
 	var err error
@@ -272,21 +269,6 @@ func (m *Membership) singleNodeHeartbeat(node messages.NodeID) (Heartbeat, time.
 	return b, 0, true
 }
 
-// Watch calls f whenever the set of live nodes changes, until cancel is called. f must not block
-// and may be called concurrently.
-func (m *Membership) Watch(f func()) (cancel func()) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.lastWatcherID++
-	number := m.lastWatcherID
-	m.watchers[number] = f
-	return func() {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		delete(m.watchers, number)
-	}
-}
-
 // run periodically sends a heartbeat and marks nodes as dead whose heartbeats have timed out.
 func (m *Membership) run(ctx context.Context) {
 	last := m.opts.Clock.Now()
@@ -303,7 +285,7 @@ func (m *Membership) run(ctx context.Context) {
 		m.mu.Lock()
 		changed := m.table.sweep(now)
 		m.mu.Unlock()
-		m.notifyIf(changed)
+		m.logLiveIf(changed)
 		m.sendHeartbeat(false)
 	}
 }
@@ -338,7 +320,7 @@ func (m *Membership) sendHeartbeat(final bool) {
 	b.Number, b.Starting, b.Leaving = m.number, m.starting, m.leaving || final
 	changed := m.table.recordOwnHeartbeat(m.opts.Clock.Now(), &b)
 	m.mu.Unlock()
-	m.notifyIf(changed)
+	m.logLiveIf(changed)
 	if err := m.opts.Bus.Conn().Publish(m.opts.Bus.Heartbeat(), b.encode()); err != nil {
 		m.log.Warn("sending a membership heartbeat failed", zap.Error(err))
 	}
@@ -353,7 +335,7 @@ func (m *Membership) receive(msg *nats.Msg) {
 	m.mu.Lock()
 	out := m.table.receive(m.opts.Clock.Now(), b)
 	m.mu.Unlock()
-	m.notifyIf(out.changed)
+	m.logLiveIf(out.changed)
 	if out.changed && b.Starting {
 		m.sendHeartbeat(false) // reply at once, or the starting node could serve clients before it knows that this node is alive
 	}
@@ -362,19 +344,8 @@ func (m *Membership) receive(msg *nats.Msg) {
 	}
 }
 
-func (m *Membership) notifyIf(changed bool) {
-	if !changed {
-		return
-	}
-	m.mu.Lock()
-	live := m.table.liveNodes()
-	var watchers []func()
-	for _, number := range slices.Sorted(maps.Keys(m.watchers)) {
-		watchers = append(watchers, m.watchers[number])
-	}
-	m.mu.Unlock()
-	m.log.Info("live nodes changed", zap.Any("nodes", live))
-	for _, f := range watchers {
-		f()
+func (m *Membership) logLiveIf(changed bool) {
+	if changed {
+		m.log.Info("live nodes changed", zap.Any("nodes", m.Live()))
 	}
 }

@@ -5,13 +5,13 @@ import (
 	"os"
 	"regexp"
 	"slices"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"kagami/cluster"
 	"kagami/cluster/bus"
@@ -55,7 +55,6 @@ func TestSingleNodeIsTheOnlyLiveMember(t *testing.T) {
 	require.Equal(t, []messages.NodeID{4}, m.Live())
 	require.True(t, m.IsLive(4))
 	require.False(t, m.IsLive(5))
-	m.Watch(func() {})()
 	m.SetSource(func() Heartbeat { return Heartbeat{Leads: 3} })
 	b, age, ok := m.LastHeartbeat(4)
 	require.Equal(t, Heartbeat{Node: 4, Leads: 3}, b)
@@ -79,9 +78,9 @@ func openTestMembership(tb testing.TB, b *bus.Bus, change func(*Options)) *Membe
 	return m
 }
 
-// awaitNotified waits until m has called its watchers for the heartbeats that it has received so
-// far. It calls them after Live shows a change, but before it handles the next heartbeat.
-func awaitNotified(t *testing.T, m *Membership, peer messages.NodeID) {
+// awaitLogged waits until m has logged the changes from the heartbeats that it has received so
+// far. It logs them after Live shows a change, but before it handles the next heartbeat.
+func awaitLogged(t *testing.T, m *Membership, peer messages.NodeID) {
 	t.Helper()
 	last, _, _ := m.LastHeartbeat(peer)
 	testkit.Eventually(t, func() bool { b, _, _ := m.LastHeartbeat(peer); return b.Number > last.Number }, "another heartbeat")
@@ -116,18 +115,12 @@ func TestMembershipTracksJoinsAndLeaves(t *testing.T) {
 
 	// The final heartbeat that Close sends marks the node as dead at once, without the ten-second
 	// timeout.
-	awaitNotified(t, members[1], 2)
-	changed := make(chan struct{}, 10)
-	cancel := members[1].Watch(func() { changed <- struct{}{} })
-	defer cancel()
 	require.NoError(t, members[3].Close())
-	<-changed
+	testkit.Eventually(t, func() bool { return !members[1].IsLive(3) }, "node 3 is dead")
 	require.Equal(t, []messages.NodeID{1, 2}, members[1].Live())
-	require.False(t, members[1].IsLive(3))
 	require.True(t, members[1].IsLive(2))
 	again := openTestMembership(t, c.Bus(3), nil)
-	<-changed
-	require.True(t, members[1].IsLive(3))
+	testkit.Eventually(t, func() bool { return members[1].IsLive(3) }, "node 3 is alive again")
 	require.NotEqual(t, members[3].Incarnation(), again.Incarnation())
 }
 
@@ -193,18 +186,20 @@ func TestMembershipReportsSuspension(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
 	jump := &bustest.SkewedClock{}
 	suspended := make(chan time.Duration, 1)
+	core, logs := observer.New(zap.InfoLevel)
 	m := openTestMembership(t, c.Bus(1), func(o *Options) {
-		o.Clock, o.OnSuspended = jump, func(d time.Duration) { suspended <- d }
+		o.Clock, o.Logger, o.OnSuspended = jump, zap.New(core), func(d time.Duration) { suspended <- d }
 	})
 	openTestMembership(t, c.Bus(2), nil)
 	testkit.Eventually(t, func() bool { return len(m.Live()) == 2 }, "both alive")
-	awaitNotified(t, m, 2)
-	var fewer atomic.Bool
-	defer m.Watch(func() { fewer.Store(true) })()
+	awaitLogged(t, m, 2)
+	changes := func() int { return logs.FilterMessage("live nodes changed").Len() }
+	before := changes()
+	require.Positive(t, before)
 	jump.SetAhead(time.Hour)
 	require.GreaterOrEqual(t, <-suspended, time.Hour)
 	require.Equal(t, []messages.NodeID{1, 2}, m.Live())
-	require.False(t, fewer.Load())
+	require.Equal(t, before, changes())
 }
 
 func TestMain(m *testing.M) { bustest.Main(m, joinFromChild) }
