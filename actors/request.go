@@ -35,20 +35,6 @@ func RequestWhile[T any](ctx context.Context, c clock.Clock, stillInRole func() 
 	return request(ctx)
 }
 
-// Parallel calls f for 0 to n-1 in at most limit goroutines at a time and waits for all calls.
-func Parallel(n, limit int, f func(i int)) {
-	var running sync.WaitGroup
-	slots := make(chan struct{}, limit)
-	for i := range n {
-		slots <- struct{}{}
-		running.Go(func() {
-			defer func() { <-slots }()
-			f(i)
-		})
-	}
-	running.Wait()
-}
-
 const (
 	// NotReadyDelay is the delay before retrying a request to a coordinator that is not ready.
 	NotReadyDelay      = 100 * time.Millisecond

@@ -5,9 +5,9 @@ import (
 	"context"
 	"slices"
 
-	"kagami/actors"
 	"kagami/fetch/target"
 	"kagami/fsm/handback"
+	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence/metadata"
@@ -82,7 +82,7 @@ func (r *run) readWhatTargetHolds(ctx context.Context, partitions []messages.Han
 		return err
 	}
 	errs := make([]error, len(partitions))
-	actors.Parallel(len(partitions), parallelReads, func(i int) {
+	parallel.For(len(partitions), parallelReads, func(i int) {
 		p := &partitions[i]
 		o := offsets[p.TopicPartition()]
 		p.End = o.End

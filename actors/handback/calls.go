@@ -15,6 +15,7 @@ import (
 	"kagami/cluster/peer"
 	"kagami/cluster/replica"
 	"kagami/fetch/target"
+	"kagami/internal/parallel"
 	"kagami/messages"
 	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
@@ -142,7 +143,7 @@ func asLeader[In partitioned, Out any](s *Service, run func(context.Context, *re
 			defer cluster.Close()
 		}
 		replies := make([]leaderReply[Out], len(req.Items))
-		actors.Parallel(len(req.Items), parallelPartitions, func(i int) {
+		parallel.For(len(req.Items), parallelPartitions, func(i int) {
 			r, err := s.Replicas.Leading(req.Items[i].partition(), messages.TopicID{})
 			if err == nil {
 				replies[i].Value, err = run(ctx, r, cluster, req.Items[i])

@@ -8,9 +8,9 @@ import (
 	"maps"
 	"slices"
 
-	"kagami/actors"
 	"kagami/fetch"
 	"kagami/fetch/target"
+	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/persistence/metadata"
@@ -210,7 +210,7 @@ func (r *run) copyGroups(ctx context.Context, h *metadata.Handback, logs map[mes
 		notes = append(notes, "these groups still had members on Kagami, and will read again on the target what they have consumed since: "+shortList(activeHere))
 	}
 	errs := make([]error, len(commits))
-	actors.Parallel(len(commits), parallelCommits, func(i int) {
+	parallel.For(len(commits), parallelCommits, func(i int) {
 		g := commits[i]
 		for j, o := range g.Offsets {
 			// Below the log start, auto.offset.reset would apply, which by default skips the whole log.

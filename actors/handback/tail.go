@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"kagami/actors"
 	"kagami/fetch/target"
 	"kagami/fsm/handback"
+	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -57,7 +57,7 @@ func (r *run) saveTailOnReplicas(ctx context.Context, req tailRequest) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, tailTimeout, messages.ErrTimedOut)
 	defer cancel()
 	errs := make([]error, len(nodes))
-	actors.Parallel(len(nodes), len(nodes), func(i int) { _, errs[i] = callNode(ctx, r.Service, saveTailCall, nodes[i], req) })
+	parallel.For(len(nodes), len(nodes), func(i int) { _, errs[i] = callNode(ctx, r.Service, saveTailCall, nodes[i], req) })
 	if err := cmp.Or(errs...); err != nil {
 		return fmt.Errorf("quarantine the target's records: %w", err)
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"kagami/actors"
+	"kagami/internal/parallel"
 	"kagami/messages"
 )
 
@@ -89,5 +89,5 @@ const (
 func FanOut(ctx context.Context, n int, f func(ctx context.Context, i int)) {
 	ctx, cancel := context.WithTimeoutCause(ctx, fanOutTimeout, messages.ErrTimedOut)
 	defer cancel()
-	actors.Parallel(n, fanOutParallelism, func(i int) { f(ctx, i) })
+	parallel.For(n, fanOutParallelism, func(i int) { f(ctx, i) })
 }

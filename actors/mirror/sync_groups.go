@@ -14,6 +14,7 @@ import (
 	"kagami/cluster/bus"
 	"kagami/fetch"
 	"kagami/internal/config"
+	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/messages/groups"
 	pb "kagami/messages/proto"
@@ -97,7 +98,7 @@ func (s *syncer) listGroups(ctx context.Context, schedule *groupSchedule) error 
 func forEachChunk[V any](ctx context.Context, names []string, f func(part []string, errs *groupErrors) map[string]V) (map[string]V, error) {
 	count := (len(names) + groupChunkSize - 1) / groupChunkSize
 	results, failures := make([]map[string]V, count), make([]groupErrors, count)
-	actors.Parallel(count, groupChunkParallelism, func(i int) {
+	parallel.For(count, groupChunkParallelism, func(i int) {
 		if failures[i].add(context.Cause(ctx)); ctx.Err() == nil {
 			results[i] = f(names[i*groupChunkSize:min(len(names), (i+1)*groupChunkSize)], &failures[i])
 		}

@@ -6,6 +6,7 @@ import (
 	"kagami/actors"
 	"kagami/internal/clock"
 	"kagami/internal/invariant"
+	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/messages/txns"
 )
@@ -43,7 +44,7 @@ func (w *MarkerWriter) Write(ctx context.Context, markers []txns.Marker) []error
 		}
 	}
 	errs := make([]error, len(all))
-	actors.Parallel(len(all), markerParallelism, func(i int) { errs[i] = w.write(ctx, all[i].marker, all[i].partition) })
+	parallel.For(len(all), markerParallelism, func(i int) { errs[i] = w.write(ctx, all[i].marker, all[i].partition) })
 	return errs
 }
 

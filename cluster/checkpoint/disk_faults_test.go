@@ -25,7 +25,7 @@ func newFaultFS(t *testing.T) *faultfs.FS {
 // A checkpoint write on a full disk fails without leaving partial records, and later writes
 // succeed.
 func TestCheckpointPutOnFullDiskLeavesNoPartialRecord(t *testing.T) {
-	for left := int64(0); left < 3*RecordSize; left += 9 {
+	for left := int64(0); left < 3*recordSize; left += 9 {
 		fsys := newFaultFS(t)
 		c, err := Open(fsys, faultDir, zap.NewNop())
 		require.NoError(t, err)

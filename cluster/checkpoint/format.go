@@ -28,13 +28,11 @@ const (
 	magic      = "KAGAMICP"
 	version    = 3
 	headerSize = 16
+	recordSize = 144
 
 	kindPut    = 1
 	kindDelete = 2
 )
-
-// RecordSize is the size of an encoded Record in bytes.
-const RecordSize = 144
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -56,12 +54,9 @@ func checkHeader(b []byte) error {
 	return nil
 }
 
-// AppendRecord appends the encoding of c, which has RecordSize bytes and its own checksum, to dst.
-func AppendRecord(dst []byte, c Record) []byte { return appendRecord(dst, kindPut, c) }
-
 func appendRecord(dst []byte, kind byte, c Record) []byte {
 	n := len(dst)
-	dst = append(dst, make([]byte, RecordSize)...)
+	dst = append(dst, make([]byte, recordSize)...)
 	b := dst[n:]
 	be := binary.BigEndian
 	b[4], b[5], b[6] = kind, byte(c.State.Mode), byte(c.Pending)
@@ -93,12 +88,6 @@ func appendRecord(dst []byte, kind byte, c Record) []byte {
 	be.PutUint64(b[136:], uint64(c.State.TruncatedAt))
 	be.PutUint32(b, crc32.Checksum(b[4:], castagnoli))
 	return dst
-}
-
-// ParseRecord decodes the RecordSize bytes that AppendRecord has written. ok is false if they are corrupt.
-func ParseRecord(b []byte) (c Record, ok bool) {
-	_, c, ok = parseRecord(b)
-	return c, ok
 }
 
 // parseRecord decodes b, which must be exactly one record. ok is false if it is corrupt.
@@ -149,9 +138,9 @@ func replay(b []byte) (live map[messages.PartitionKey]Record, records, damaged i
 	// of them may have marked a truncation as complete, so pending truncations are dropped. At the
 	// end of the file, they are only an interrupted write.
 	tail := 0
-	for ; len(b) >= RecordSize; b = b[RecordSize:] {
+	for ; len(b) >= recordSize; b = b[recordSize:] {
 		records++
-		kind, c, ok := parseRecord(b[:RecordSize])
+		kind, c, ok := parseRecord(b[:recordSize])
 		if !ok {
 			damaged++
 			tail++

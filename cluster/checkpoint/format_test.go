@@ -56,7 +56,7 @@ func FuzzCheckpoints(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if len(live)*RecordSize > len(b) || damaged > records+1 {
+		if len(live)*recordSize > len(b) || damaged > records+1 {
 			t.Fatalf("%d bytes gave %d partitions, %d of %d records damaged", len(b), len(live), damaged, records)
 		}
 		out := header()

@@ -184,7 +184,7 @@ func (c *Store) Rewrite(f func(*Record) bool) error {
 // Put appends checkpoints in order. If durable is set, it waits for an fsync. Otherwise they
 // survive a process crash but not a power failure.
 func (c *Store) Put(durable bool, cps ...Record) error {
-	b := make([]byte, 0, len(cps)*RecordSize)
+	b := make([]byte, 0, len(cps)*recordSize)
 	for _, cp := range cps {
 		b = appendRecord(b, kindPut, cp)
 	}
@@ -284,7 +284,6 @@ func (c *Store) writeLocked(b []byte) error {
 			c.compactAt = c.size + compactBytes
 			c.log.Warn("compacting the checkpoint file failed; will retry", zap.String("file", c.path), zap.Error(err))
 		case err != nil:
-			c.replaced = true
 			return c.failLocked("compact", err)
 		}
 	}
@@ -353,27 +352,30 @@ func (c *Store) failLocked(verb string, err error) error {
 	return c.failed
 }
 
-// compactLocked rewrites the file with only the latest checkpoint of each partition. It reads them
-// back from the file, so that they need not be kept in memory.
+// compactLocked rewrites the file with only the latest checkpoint of each partition, and without the
+// puts that failed. It reads them back from the file, so that they need not be kept in memory. A damaged
+// file is left as it is, so that the next start notices the damage.
 func (c *Store) compactLocked() error {
 	b, err := c.fs.ReadFile(c.path)
 	if err != nil {
-		return err
+		return fmt.Errorf("%w: %w", errNotReplaced, err)
+	}
+	short := !c.replaced && int64(len(b)) < c.size
+	if !c.replaced && !short {
+		b = withoutRanges(b[:c.size], c.failedPuts)
 	}
 	live, _, damaged, err := replay(b)
-	if damaged > 0 || int64(len(b)) < c.size {
-		// Leave the file as it is, so that the next start notices the damage.
+	if short || damaged > 0 || err != nil {
 		return fmt.Errorf("%w; restart the node to repair it: %w", ErrDamaged, errNotReplaced)
-	}
-	if err != nil {
-		return err
 	}
 	old := c.file
 	if err := c.rewriteLocked(live); err != nil {
+		c.replaced = c.replaced || !errors.Is(err, errNotReplaced)
 		return err
 	}
 	c.synced = c.written
-	return old.Close()
+	_ = old.Close() // nothing depends on the old file any more
+	return nil
 }
 
 // errNotReplaced means that a rewrite failed before it touched the existing file.
@@ -454,38 +456,11 @@ func (c *Store) Renew() error {
 	if c.failed == nil || c.closed || c.syncing {
 		return nil
 	}
-	if err := c.renewLocked(); err != nil {
+	if err := c.compactLocked(); err != nil {
 		return fmt.Errorf("renew checkpoint file %s: %w: %w", c.path, messages.ErrStorage, err)
 	}
 	c.log.Warn("checkpoint file recovered from a disk failure", zap.NamedError("failure", c.failed))
-	c.failed, c.failedPuts, c.replaced, c.synced = nil, nil, false, c.written
-	return nil
-}
-
-func (c *Store) renewLocked() error {
-	b, err := c.fs.ReadFile(c.path)
-	if err != nil {
-		return err
-	}
-	if !c.replaced {
-		if int64(len(b)) < c.size {
-			return fmt.Errorf("%w: it has %d bytes of %d", ErrDamaged, len(b), c.size)
-		}
-		b = withoutRanges(b[:c.size], c.failedPuts)
-	}
-	live, _, damaged, err := replay(b)
-	if err == nil && damaged > 0 {
-		err = fmt.Errorf("%w: %d records", ErrDamaged, damaged)
-	}
-	if err != nil {
-		return err
-	}
-	old := c.file
-	if err := c.rewriteLocked(live); err != nil {
-		c.replaced = c.replaced || !errors.Is(err, errNotReplaced)
-		return err
-	}
-	_ = old.Close() // the old file has already failed, so an error from Close adds nothing
+	c.failed, c.failedPuts, c.replaced = nil, nil, false
 	return nil
 }
 

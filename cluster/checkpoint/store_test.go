@@ -98,7 +98,7 @@ func TestCorruptCheckpointCancelsPendingTruncation(t *testing.T) {
 	require.NoError(t, err)
 	// Corrupt the record after the pending truncation. For all that a reader knows, that record
 	// marked the truncation as complete.
-	b[headerSize+RecordSize+50] ^= 1
+	b[headerSize+recordSize+50] ^= 1
 	require.NoError(t, os.WriteFile(path, b, 0o600))
 	c = openCheckpoints(t, dataDir)
 	got, ok := c.Take(pending.Key)
@@ -139,14 +139,14 @@ func TestUnknownCheckpointFormatIsRejected(t *testing.T) {
 func TestCheckpointCompactionKeepsLatestRecords(t *testing.T) {
 	dataDir := t.TempDir()
 	c := openCheckpoints(t, dataDir)
-	c.compactAt = 40 * RecordSize
+	c.compactAt = 40 * recordSize
 	for n := range 1000 {
 		require.NoError(t, c.Put(n%100 == 0, checkpointAt(n)))
-		if c.size < 25*RecordSize {
-			c.compactAt = 40 * RecordSize // lower the threshold again, because each compaction resets it to the default
+		if c.size < 25*recordSize {
+			c.compactAt = 40 * recordSize // lower the threshold again, because each compaction resets it to the default
 		}
 	}
-	require.Less(t, c.size, int64(60*RecordSize))
+	require.Less(t, c.size, int64(60*recordSize))
 	require.NoError(t, c.Delete(checkpointAt(999).Key))
 	require.NoError(t, c.Close())
 	require.NoError(t, c.Close())

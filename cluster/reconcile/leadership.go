@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/internal/clock"
+	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -155,7 +156,7 @@ func (r *Reconciler) claimTopics(ctx context.Context, img *metadata.Image, topic
 			}
 		}
 	}
-	InParallel(r.opts.ClaimsMax, len(todo), func(i int) {
+	parallel.For(len(todo), r.opts.ClaimsMax, func(i int) {
 		if c := &todo[i]; ctx.Err() == nil {
 			c.unready = !c.replica.Ready()
 			c.failed = !r.claim(ctx, c)

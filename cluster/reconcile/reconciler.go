@@ -182,25 +182,3 @@ func (s signal) receive(ctx context.Context) bool {
 	}
 	return ctx.Err() == nil
 }
-
-// InParallel calls f(0) to f(n-1) with limited concurrency and waits for them.
-func InParallel(goroutines, n int, f func(i int)) {
-	if n == 1 {
-		f(0)
-		return
-	}
-	next := make(chan int)
-	var workers sync.WaitGroup
-	for range min(n, goroutines) {
-		workers.Go(func() {
-			for i := range next {
-				f(i)
-			}
-		})
-	}
-	for i := range n {
-		next <- i
-	}
-	close(next)
-	workers.Wait()
-}

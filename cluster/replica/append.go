@@ -167,20 +167,13 @@ func (r *Replica) checkClientBatch(h batch.Header, only bool, guard *persistence
 	return nil
 }
 
-// AppendMirror appends batches from the source cluster unchanged. base is the fetch offset and
+// AppendMirrorAt appends batches from the source cluster unchanged. base is the fetch offset and
 // must still be the log end, or the error wraps ErrNotLogEnd. The first batch may start above
 // base, as on compacted topics. If a batch's epoch exceeds the leader epoch, nothing is appended
 // and the error is an *EpochAheadError. The caller validates CRCs.
 //
-// AppendMirror cannot detect that the batches were fetched before a truncation, so the caller must
-// stop fetching before any truncation. AppendMirrorAt has no such requirement.
-func (r *Replica) AppendMirror(ctx context.Context, base int64, batches []byte) (persistence.AppendInfo, error) {
-	return r.AppendMirrorAt(ctx, r.generation.Load(), base, batches)
-}
-
-// AppendMirrorAt is like AppendMirror but also takes a fencing token: the value of
-// State().Generation from when fetching began. It returns messages.ErrNotLeader if there has been a
-// leadership claim, truncation or mode change since.
+// generation is the value of State().Generation from when fetching began. The error wraps
+// messages.ErrNotLeader if there has been a leadership claim, truncation or mode change since.
 func (r *Replica) AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error) {
 	end, top := base, messages.NoEpoch
 	err := eachBatch(batches, func(h batch.Header, _ []byte) error {

@@ -1,17 +1,19 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync/atomic"
 
 	"go.uber.org/zap"
-	"golang.org/x/sync/errgroup"
 
 	"kagami/cluster/journal"
 	"kagami/fsm/catchup"
+	"kagami/internal/parallel"
 )
 
 // checkpointLoop checkpoints the changed replicas every CheckpointInterval. It also restarts
@@ -101,26 +103,19 @@ func (rep *Replicator) Finish() error {
 // because a replica may have to reread the journal from there. After an error, all the replicas
 // remain marked as changed.
 func (s *shardReplicas) flushAndCheckpoint(dirty map[*replicatedOrderer]struct{}) (keepPosition bool, err error) {
-	var work errgroup.Group
-	work.SetLimit(concurrentFlushesMax)
 	var holds atomic.Bool
-	for o := range dirty {
-		work.Go(func() error {
-			held, err := o.flushAndCheckpoint()
-			if err != nil {
-				return fmt.Errorf("checkpoint %s: %w", o.local.key, err)
-			}
-			if held {
-				holds.Store(true)
-			}
-			return nil
-		})
-	}
-	if err := work.Wait(); err != nil {
+	replicas, errs := slices.Collect(maps.Keys(dirty)), make([]error, len(dirty))
+	parallel.For(len(replicas), concurrentFlushesMax, func(i int) {
+		if held, err := replicas[i].flushAndCheckpoint(); err != nil {
+			errs[i] = fmt.Errorf("checkpoint %s: %w", replicas[i].local.key, err)
+		} else if held {
+			holds.Store(true)
+		}
+	})
+	if err = cmp.Or(errs...); err != nil {
 		s.restoreDirty(dirty)
-		return false, err
 	}
-	return holds.Load(), nil
+	return holds.Load(), err
 }
 
 // concurrentFlushesMax limits the parallel log flushes per shard. It is high because flushes

@@ -9,7 +9,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/persistence"
 )
@@ -43,10 +42,11 @@ func (f orderedFS) OpenFile(name string, create bool) (persistence.File, error) 
 }
 
 func (f orderedFile) WriteAt(b []byte, pos int64) (int, error) {
+	const recordSize = 144 // see package checkpoint
 	id := journal.ShardKey(0).TopicID
 	f.order.mu.Lock()
-	for rest := b; len(rest) >= checkpoint.RecordSize; rest = rest[checkpoint.RecordSize:] {
-		if !bytes.Contains(rest[:checkpoint.RecordSize], id[:]) {
+	for rest := b; len(rest) >= recordSize; rest = rest[recordSize:] {
+		if !bytes.Contains(rest[:recordSize], id[:]) {
 			f.order.pending[f.name] = true
 			continue
 		}

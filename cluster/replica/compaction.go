@@ -84,7 +84,7 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 	if r.closed.Load() {
 		return persistence.Compaction{}, fmt.Errorf("compact %s: %w", r.tp, cluster.ErrClosed)
 	}
-	p.HighWatermark = r.end.Load()
+	p.HighWatermark = r.State().End
 	p.Durable = func(offset int64) error {
 		return errors.Join(r.order.checkpointThrough(offset), r.quarantineUncompacted(offset))
 	}

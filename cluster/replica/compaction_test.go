@@ -31,15 +31,15 @@ func TestCompactionSettingsComeFromTopicConfigs(t *testing.T) {
 		}
 		return out
 	}
-	s := settingsOf(topic("t"), nil, false)
+	s := settingsOf(topic("t"), nil)
 	require.False(t, s.compacts)
 	require.Equal(t, int64(604800000), s.log.SegmentMillis)
-	s = settingsOf(topic("t", config.CleanupPolicy, "compact,delete", config.MaxCompactionLagMs, "5000", config.MinCompactionLagMs, "7"), nil, false)
+	s = settingsOf(topic("t", config.CleanupPolicy, "compact,delete", config.MaxCompactionLagMs, "5000", config.MinCompactionLagMs, "7"), nil)
 	require.True(t, s.compacts)
 	require.True(t, s.deletes)
 	require.Equal(t, int64(5000), s.log.SegmentMillis, "a segment rolls early enough to be cleaned in time")
 	require.Equal(t, CompactionSettings{DeleteRetentionMillis: 86400000, MinLagMillis: 7, MaxLagMillis: 5000, MinDirtyRatio: 0.5}, s.compaction)
-	s = settingsOf(topic(messages.MirrorStateTopic, config.CleanupPolicy, "compact"), map[string]string{config.MirrorStateAuditRetention: "99"}, false)
+	s = settingsOf(topic(messages.MirrorStateTopic, config.CleanupPolicy, "compact"), map[string]string{config.MirrorStateAuditRetention: "99"})
 	require.True(t, s.compaction.MirrorStates)
 	require.Equal(t, int64(99), s.compaction.AuditMillis)
 	require.Equal(t, int64(math.MaxInt64), s.compaction.MaxLagMillis)
@@ -320,13 +320,12 @@ func TestRepairCopiesCompactedLog(t *testing.T) {
 }
 
 func TestCopyChunkCarriesPurgedOffset(t *testing.T) {
-	key := messages.PartitionKey{TopicID: messages.TopicID{1}, Partition: 2}
 	for _, purged := range []int64{0, 77} {
 		sent := copyChunk{from: 3, position: 9, state: journal.NewState(), purged: purged, batches: []byte("batches")}
-		got, err := parseChunk(3, appendChunk(key, sent))
+		b, err := encodeChunk(sent)
 		require.NoError(t, err)
-		require.Equal(t, sent.purged, got.purged)
-		require.Equal(t, sent.batches, got.batches)
-		require.Equal(t, sent.position, got.position)
+		got, err := parseChunk(3, b)
+		require.NoError(t, err)
+		require.Equal(t, sent, got)
 	}
 }

@@ -9,26 +9,28 @@ import (
 	"time"
 
 	"kagami/cluster/checkpoint"
+	"kagami/cluster/journal"
 	"kagami/cluster/peer"
 	"kagami/messages"
 )
 
-// Copy requests and responses are big-endian. Fields are listed by byte offset.
-//
-//	request    0 version   1 topic ID   17 created at int64   25 partition int32
-//	          29 offset int64   37 sequence uint64
-//	response   0 version   1 status, followed by
-//	           copyOK:      2 position int64   10 checkpoint record, batches, CRC-32C of the response
-//	           copyPurged:  the same, with Log.PurgedTo int64 before the batches
-//	           copyBlank:   nothing
-const (
-	copyVersion     = 1
-	copyRequestSize = 45
+const copyVersion = 2
 
-	copyOK     = 1
-	copyBlank  = 2
-	copyPurged = 4
-)
+// copyRequest and copyHeader are encoded as big-endian fields in order. A response is a copyHeader,
+// batches and the CRC-32C of both. It is only the version if the replica is blank.
+type copyRequest struct {
+	Version  byte
+	Key      messages.PartitionKey
+	Offset   int64
+	Sequence uint64
+}
+
+type copyHeader struct {
+	Version          byte
+	Position, Purged int64
+	State            journal.State
+	Truncations      checkpoint.Truncations
+}
 
 // copyTimeout bounds the request for one chunk of a peer's log. It includes the time that the peer
 // needs to reach the requester's journal position.
@@ -63,13 +65,10 @@ func NewPeerClient(link *peer.Transport, holders func(messages.PartitionKey) []m
 // errAllBlank if no peer has any state for the partition. It never returns that error for the
 // metadata log, because some node always has that log.
 func (c *PeerClient) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
-	request := make([]byte, 0, copyRequestSize)
-	request = append(request, copyVersion)
-	request = append(request, key.TopicID[:]...)
-	request = binary.BigEndian.AppendUint64(request, uint64(key.CreatedAt))
-	request = binary.BigEndian.AppendUint32(request, uint32(key.Partition))
-	request = binary.BigEndian.AppendUint64(request, uint64(offset))
-	request = binary.BigEndian.AppendUint64(request, sequence)
+	request, err := binary.Append(nil, binary.BigEndian, copyRequest{copyVersion, key, offset, sequence})
+	if err != nil {
+		return copyChunk{}, err
+	}
 	nodes := c.holders(key)
 	errs := make([]error, 0, len(nodes)+1)
 	errs = append(errs, fmt.Errorf("copy %s: %w", key, ErrNoReplica))
@@ -112,73 +111,49 @@ func (c *PeerClient) request(ctx context.Context, node messages.NodeID, request 
 }
 
 func parseChunk(node messages.NodeID, b []byte) (copyChunk, error) {
-	if len(b) < 2 || b[0] != copyVersion {
-		return copyChunk{}, fmt.Errorf("copy response has an unsupported version (%d bytes)", len(b))
-	}
-	switch {
-	case b[1] == copyBlank:
+	var h copyHeader
+	if len(b) == 1 && b[0] == copyVersion {
 		return copyChunk{}, errBlank
-	case b[1] != copyOK && b[1] != copyPurged || len(b) < 14+checkpoint.RecordSize || b[1] == copyPurged && len(b) < 22+checkpoint.RecordSize:
-		return copyChunk{}, fmt.Errorf("malformed copy response (%d bytes)", len(b))
 	}
-	b, sum := b[:len(b)-4], b[len(b)-4:]
-	if crc32.Checksum(b, castagnoli) != binary.BigEndian.Uint32(sum) {
+	end := max(len(b)-crc32.Size, 0)
+	n, err := binary.Decode(b[:end], binary.BigEndian, &h)
+	if err != nil || h.Version != copyVersion {
+		return copyChunk{}, fmt.Errorf("copy response is malformed or has an unsupported version (%d bytes)", len(b))
+	}
+	if crc32.Checksum(b[:end], castagnoli) != binary.BigEndian.Uint32(b[end:]) {
 		// A separate checksum is needed, because batch CRCs omit offsets and epochs.
 		return copyChunk{}, errors.New("copy response was corrupted in transit")
 	}
-	cp, ok := checkpoint.ParseRecord(b[10 : 10+checkpoint.RecordSize])
-	if !ok {
-		return copyChunk{}, errors.New("copy response has a corrupt partition state")
-	}
-	p := copyChunk{
-		from: node, position: int64(binary.BigEndian.Uint64(b[2:])), state: cp.State, truncations: cp.Truncations, batches: b[10+checkpoint.RecordSize:],
-	}
-	if b[1] == copyPurged {
-		p.purged, p.batches = int64(binary.BigEndian.Uint64(p.batches)), p.batches[8:]
-	}
-	return p, nil
+	return copyChunk{from: node, position: h.Position, state: h.State, truncations: h.Truncations, purged: h.Purged, batches: b[n:end]}, nil
 }
 
 // ServeCopies serves the copy requests of other nodes until stop is called.
 func (rep *Replicator) ServeCopies(link *peer.Transport) (stop func(), err error) {
-	return link.Serve(peer.Copy, func(ctx context.Context, request, _ []byte) ([]byte, error) {
-		p, key, err := rep.handleCopy(ctx, request)
+	return link.Serve(peer.Copy, func(ctx context.Context, b, _ []byte) ([]byte, error) {
+		var request copyRequest
+		if n, err := binary.Decode(b, binary.BigEndian, &request); err != nil || n != len(b) || request.Version != copyVersion {
+			return nil, fmt.Errorf("copy request has an unsupported version (%d bytes)", len(b))
+		}
+		o := rep.replica(request.Key)
+		if o == nil {
+			return nil, fmt.Errorf("%s is not on node %d", request.Key, rep.opts.Node)
+		}
+		p, err := o.readChunk(ctx, request.Offset, request.Sequence)
 		switch {
 		case errors.Is(err, errBlank):
-			return []byte{copyVersion, copyBlank}, nil
+			return []byte{copyVersion}, nil
 		case err != nil:
 			return nil, err
 		}
-		return appendChunk(key, p), nil
+		return encodeChunk(p)
 	})
 }
 
-func appendChunk(key messages.PartitionKey, p copyChunk) []byte {
-	b := make([]byte, 0, 22+checkpoint.RecordSize+len(p.batches))
-	b = append(b, copyVersion, copyOK)
-	b = binary.BigEndian.AppendUint64(b, uint64(p.position))
-	b = checkpoint.AppendRecord(b, checkpoint.Record{Key: key, State: p.state, Truncations: p.truncations, Replicated: true})
-	if p.purged > 0 {
-		b[1] = copyPurged
-		b = binary.BigEndian.AppendUint64(b, uint64(p.purged))
-	}
+func encodeChunk(p copyChunk) ([]byte, error) {
+	h := copyHeader{Version: copyVersion, Position: p.position, Purged: p.purged, State: p.state, Truncations: p.truncations}
+	b, err := binary.Append(make([]byte, 0, binary.Size(h)+len(p.batches)+crc32.Size), binary.BigEndian, h)
 	b = append(b, p.batches...)
-	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
-}
-
-func (rep *Replicator) handleCopy(ctx context.Context, b []byte) (p copyChunk, key messages.PartitionKey, err error) {
-	if len(b) != copyRequestSize || b[0] != copyVersion {
-		return p, key, fmt.Errorf("copy request has an unsupported version (%d bytes)", len(b))
-	}
-	copy(key.TopicID[:], b[1:])
-	key.CreatedAt = int64(binary.BigEndian.Uint64(b[17:]))
-	key.Partition = int32(binary.BigEndian.Uint32(b[25:]))
-	o := rep.replica(key)
-	if o == nil {
-		return p, key, fmt.Errorf("%s is not on node %d", key, rep.opts.Node)
-	}
-	p, err = o.readChunk(ctx, int64(binary.BigEndian.Uint64(b[29:])), binary.BigEndian.Uint64(b[37:]))
-	return p, key, err
+	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli)), err
 }
 
 // replica returns the local replica of a partition, or nil.

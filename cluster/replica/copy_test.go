@@ -4,13 +4,12 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"kagami/cluster/journal"
 )
 
 func TestDamageToCopyResponseIsDetected(t *testing.T) {
-	b := appendChunk(journal.ShardKey(0), copyChunk{batches: records(0, 1, 0)})
-	_, err := parseChunk(1, b)
+	b, err := encodeChunk(copyChunk{batches: records(0, 1, 0)})
+	require.NoError(t, err)
+	_, err = parseChunk(1, b)
 	require.NoError(t, err)
 	for i := range b {
 		b[i] ^= 1

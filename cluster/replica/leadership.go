@@ -12,7 +12,7 @@ import (
 
 // leadership tracks whether this process leads a partition. Readers need no lock.
 type leadership struct {
-	pubMu    sync.Mutex    // serializes writes to the fields below and to the replica's publishedState
+	pubMu    sync.Mutex    // serializes writes to the fields below and to Replica.published
 	claimed  atomic.Bool   // set when this process claims leadership, cleared when it resigns
 	resigned atomic.Uint64 // number of resignations
 	changes  atomic.Uint64 // counts gains and losses of leadership, so it is odd while leading
@@ -59,7 +59,7 @@ func (r *Replica) Leads() bool { return r.leading() && r.order.connected() }
 // in sync, and this node is receiving the journal. The method waits for a change of the log that is
 // in progress. If the result is true, State reflects every truncation that began before the call.
 func (r *Replica) Readable() bool {
-	return r.InSync() && r.order.connected() && r.order.State().Generation == r.generation.Load()
+	return r.InSync() && r.order.connected() && r.order.State().Generation == r.State().Generation
 }
 
 // LeadershipVersion returns a counter that increases whenever this node gains or loses leadership,

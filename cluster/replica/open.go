@@ -9,6 +9,7 @@ import (
 
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/reconcile"
+	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
@@ -59,7 +60,7 @@ func (o *opener) Prune(ctx context.Context, img *metadata.Image, topics map[stri
 			}
 		}
 	}
-	reconcile.InParallel(o.opts.Parallel, len(gone), func(i int) { gone[i]() })
+	parallel.For(len(gone), partitionsParallel, func(i int) { gone[i]() })
 	if o.quarantine != nil {
 		o.quarantine.observe(img, topics, &o.opts)
 	}
@@ -80,7 +81,7 @@ func (o *opener) Update(ctx context.Context, g reconcile.Group) {
 		next[t.Name] = n
 	}
 	tasks := make([]openTask, len(g.Partitions))
-	reconcile.InParallel(o.opts.Parallel, len(tasks), func(i int) {
+	parallel.For(len(tasks), partitionsParallel, func(i int) {
 		if p := g.Partitions[i]; ctx.Err() == nil {
 			tasks[i] = openTask{Partition: p, info: infoOf(p.Topic, p.Index), next: next[p.Topic.Name]}
 			o.update(ctx, &tasks[i])

@@ -33,8 +33,8 @@ func decodeRemoval(s string) messages.Removal {
 // log end. Records that the topic's current or recent retention settings would have kept are
 // quarantined, unless the topic is purged routinely.
 func (r *Replica) FollowLogStart(ctx context.Context, offset int64, why messages.Removal) error {
-	offset = min(offset, r.end.Load())
-	if r.quarantine == nil || offset <= r.logStart.Load() || purgedRoutinely(r.tp.Topic) {
+	offset = min(offset, r.State().End)
+	if r.quarantine == nil || offset <= r.State().LogStart || purgedRoutinely(r.tp.Topic) {
 		return r.RaiseLogStart(ctx, offset)
 	}
 	why.Detail = cmp.Or(why.Detail, "the source removed records early")

@@ -302,8 +302,10 @@ func TestPostponedCompactionIsDueAgain(t *testing.T) {
 	resume := r.SuspendCleanup()
 	require.EqualValues(t, 2000, nextDue(), "cleanup is suspended")
 	resume()
-	end := r.end.Swap(0)
+	stale := r.State()
+	stale.End, stale.HighWatermark = 0, 0
+	published := r.published.Swap(&stale)
 	require.EqualValues(t, 2000, nextDue(), "the high watermark trails the log")
-	r.end.Store(end)
+	r.published.Store(published)
 	require.Zero(t, nextDue())
 }

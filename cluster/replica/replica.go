@@ -13,7 +13,7 @@ import (
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/disk"
 	"kagami/cluster/journal"
-	"kagami/cluster/reconcile"
+	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -61,8 +61,8 @@ type Replica struct {
 	// is reset by every leadership claim, truncation and mode change.
 	sourceStart atomic.Int64
 
-	gate writeGate
-	publishedState
+	published atomic.Pointer[persistence.ReplicaState] // what State returns, except ReadOnly
+	gate      writeGate
 	leadership
 	watchList
 	txnGuards
@@ -135,8 +135,8 @@ func (r *Replica) Log() persistence.Log { return r.log }
 // State returns a consistent snapshot of the replica's offsets, epoch and mode, without locking.
 // LeaderEpoch is the epoch of the latest leader, which need not be this node, or NoEpoch.
 func (r *Replica) State() persistence.ReplicaState {
-	s := r.load()
-	s.HighWatermark, s.ReadOnly = s.End, !r.gate.admits() || s.Mode != messages.ModeWritable
+	s := *r.published.Load()
+	s.ReadOnly = !r.gate.admits() || s.Mode != messages.ModeWritable
 	return s
 }
 
@@ -145,10 +145,11 @@ func (r *Replica) publishState() {
 	r.pubMu.Lock()
 	defer r.pubMu.Unlock()
 	s := r.order.State()
-	if r.generation.Load() != s.Generation {
+	now := &persistence.ReplicaState{LeaderEpoch: s.Epoch, Generation: s.Generation, Mode: s.Mode, LogStart: s.LogStart, End: s.LogEnd, HighWatermark: s.LogEnd}
+	if old := r.published.Load(); old != nil && old.Generation != s.Generation {
 		r.sourceStart.Store(0)
 	}
-	r.store(s)
+	r.published.Store(now)
 	r.setLeadingLocked(r.isLeader(s))
 }
 
@@ -236,39 +237,30 @@ func (r *Replica) SetMode(ctx context.Context, mode messages.Mode) (offset int64
 // works on read-only mirror partitions, so the DeleteRecords handler must reject requests for those
 // partitions itself.
 func (r *Replica) RaiseLogStart(ctx context.Context, offset int64) error {
-	if offset <= r.logStart.Load() {
+	if offset <= r.State().LogStart {
 		return nil
 	}
 	if r.localStart {
-		return r.raiseLocalLogStart(offset)
+		// Other nodes may not have a snapshot of the removed metadata records yet.
+		return r.changeLocally("raise log start of", func() error { return r.log.RaiseLogStart(min(offset, r.order.State().LogEnd)) })
 	}
 	_, err := r.proposeAndNotify(ctx, journal.Operation{Kind: journal.OpRaiseLogStart, Offset: offset})
 	return err
 }
 
 // Roll starts a new segment in the local log only.
-func (r *Replica) Roll(context.Context) error {
-	r.lock()
-	defer r.mu.Unlock()
-	if r.closed.Load() {
-		return fmt.Errorf("roll %s: %w", r.tp, cluster.ErrClosed)
-	}
-	if err := r.log.Roll(); err != nil {
-		return fmt.Errorf("roll %s: %w", r.tp, err)
-	}
-	return nil
-}
+func (r *Replica) Roll(context.Context) error { return r.changeLocally("roll", r.log.Roll) }
 
-// raiseLocalLogStart advances the start of the metadata log on this node only. The change is not
-// replicated, because other nodes may not have a snapshot of the removed records yet.
-func (r *Replica) raiseLocalLogStart(offset int64) error {
+// changeLocally makes a change that does not go through the journal. verb describes it in errors.
+func (r *Replica) changeLocally(verb string, change func() error) error {
 	r.lock()
 	defer r.mu.Unlock()
-	if r.closed.Load() {
-		return fmt.Errorf("raise log start of %s: %w", r.tp, cluster.ErrClosed)
+	err := cluster.ErrClosed
+	if !r.closed.Load() {
+		err = change()
 	}
-	if err := r.log.RaiseLogStart(min(offset, r.order.State().LogEnd)); err != nil {
-		return fmt.Errorf("raise log start of %s: %w", r.tp, err)
+	if err != nil {
+		return fmt.Errorf("%s %s: %w", verb, r.tp, err)
 	}
 	return nil
 }
@@ -276,18 +268,12 @@ func (r *Replica) raiseLocalLogStart(offset int64) error {
 // Flush makes all appends survive a power failure. It does nothing in a multi-node cluster, where
 // a quorum has already stored them.
 func (r *Replica) Flush(context.Context) error {
-	r.lock()
-	defer r.mu.Unlock()
-	if r.closed.Load() {
-		return fmt.Errorf("flush %s: %w", r.tp, cluster.ErrClosed)
-	}
-	if r.replicated {
-		return nil
-	}
-	if err := r.log.Sync(); err != nil {
-		return fmt.Errorf("flush %s: %w", r.tp, err)
-	}
-	return nil
+	return r.changeLocally("flush", func() error {
+		if r.replicated {
+			return nil
+		}
+		return r.log.Sync()
+	})
 }
 
 // SetConfig applies new segment and flush settings from the next batch on. It does not wait for
@@ -312,16 +298,16 @@ func (r *Replica) SetAdmit(admit bool) {
 }
 
 // Close closes the log and writes the checkpoint. It is idempotent.
-func (r *Replica) Close() error { return closeReplicas(r.checkpoints, false, 1, r) }
+func (r *Replica) Close() error { return closeReplicas(r.checkpoints, false, r) }
 
 // closeReplicas closes logs in parallel and then writes all their checkpoints at once, with an fsync
 // if durable is set.
-func closeReplicas(checkpoints *checkpoint.Store, durable bool, parallel int, replicas ...*Replica) error {
+func closeReplicas(checkpoints *checkpoint.Store, durable bool, replicas ...*Replica) error {
 	var mu sync.Mutex
 	var errs []error
 	var changed []*Replica
 	var records []checkpoint.Record
-	reconcile.InParallel(parallel, len(replicas), func(i int) {
+	parallel.For(len(replicas), partitionsParallel, func(i int) {
 		r := replicas[i]
 		if !r.rejectChanges() {
 			return

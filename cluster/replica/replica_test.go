@@ -2,6 +2,7 @@ package replica
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -79,6 +80,11 @@ func records(base int64, n int, epoch int32) []byte {
 	b := batch.Append(nil, batch.Plain(), rs...)
 	batch.SetOffsetAndEpoch(b, base, epoch)
 	return b
+}
+
+// AppendMirror is AppendMirrorAt in the current generation.
+func (r *Replica) AppendMirror(ctx context.Context, base int64, batches []byte) (persistence.AppendInfo, error) {
+	return r.AppendMirrorAt(ctx, r.State().Generation, base, batches)
 }
 
 var anyEpoch = persistence.ClientAppend{LeaderEpoch: messages.NoEpoch}
@@ -373,7 +379,7 @@ func TestWatchersAreNotifiedOfEveryChange(t *testing.T) {
 	g.r.SetAdmit(true)
 	require.Equal(t, before, calls.Load())
 	other()
-	require.Nil(t, g.r.watchers.Load())
+	require.Nil(t, g.r.watchers)
 }
 
 // Each case simulates a power failure at a different point of a truncation. After recovery, a

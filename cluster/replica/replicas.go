@@ -34,14 +34,8 @@ type ReplicasOptions struct {
 	Disks *disk.Guard
 	// Static is the node's static broker configuration, by Kafka config name.
 	Static map[string]string
-	// FlushAlways fsyncs every append to any topic. By default only appends to internal topics are
-	// fsynced. It has no effect with a Replicator, because the journal provides durability.
-	FlushAlways bool
 	// RetentionInterval is log.retention.check.interval.ms. Default 5 minutes.
 	RetentionInterval time.Duration
-	// Parallel is the number of partitions that are opened, closed or taken over as leader
-	// concurrently. Default 32. A multi-node cluster takes over up to claimsMax concurrently.
-	Parallel int
 	// ClaimTimeout bounds one attempt to take over a partition's leadership. Default 10 s.
 	ClaimTimeout time.Duration
 	// ClaimRetry is the longest wait before a failed attempt to take over leadership is repeated.
@@ -53,7 +47,6 @@ type ReplicasOptions struct {
 
 func (o ReplicasOptions) withDefaults() ReplicasOptions {
 	o.RetentionInterval = cmp.Or(o.RetentionInterval, 5*time.Minute)
-	o.Parallel = cmp.Or(o.Parallel, 32)
 	o.ClaimTimeout = cmp.Or(o.ClaimTimeout, 10*time.Second)
 	o.ClaimRetry = cmp.Or(o.ClaimRetry, time.Second)
 	if o.Clock == nil {
@@ -61,6 +54,9 @@ func (o ReplicasOptions) withDefaults() ReplicasOptions {
 	}
 	return o
 }
+
+// partitionsParallel is the number of partitions that are opened, closed or claimed concurrently.
+const partitionsParallel = 32
 
 // claimsMax limits the concurrent leadership claims in a multi-node cluster. It is high because
 // the journal batches many claims into one message.
@@ -98,9 +94,9 @@ func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 	open := &opener{opts: o, log: rs.log, topics: &rs.topicTable, quarantine: rs.quarantine, logs: &logDirectory{
 		LogStore: o.Logs, checkpoints: o.Checkpoints, replicated: o.Replicator != nil, log: rs.log,
 	}}
-	claims := o.Parallel
+	claims := partitionsParallel
 	if o.Replicator != nil {
-		claims = max(claims, claimsMax)
+		claims = claimsMax
 		open.startShards = func(ctx context.Context) { o.Replicator.startDataShards(ctx, rs) }
 	}
 	rs.Reconciler = reconcile.New(ctx, open, reconcile.Options{
@@ -138,5 +134,5 @@ func (rs *Replicas) Close() error {
 	rs.running.Wait()
 	var replicas []*Replica
 	rs.Range(func(r *Replica) bool { replicas = append(replicas, r); return true })
-	return closeReplicas(rs.opts.Checkpoints, true, rs.opts.Parallel, replicas...)
+	return closeReplicas(rs.opts.Checkpoints, true, replicas...)
 }

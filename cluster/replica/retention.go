@@ -30,7 +30,7 @@ func (rs *Replicas) retentionLoop(ctx context.Context) {
 		wait = rs.opts.RetentionInterval
 		rs.expireProducers(ctx)
 		rs.applyRetentionWhere(ctx, func(r *Replica) bool {
-			return r.retained.Load() != r.end.Load() || (int(r.key.TopicID[0])+int(r.key.Partition))%idleRounds == round%idleRounds
+			return r.retained.Load() != r.State().End || (int(r.key.TopicID[0])+int(r.key.Partition))%idleRounds == round%idleRounds
 		})
 	}
 }
@@ -116,10 +116,10 @@ func (r *Replica) SetSourceLogStart(offset int64) {
 // explain that the source has removed the records. sourceEnd is the source's log end.
 func (r *Replica) ExpiredBelow(sourceStart, sourceEnd int64) int64 {
 	if r.quarantine == nil { // the settings are unknown
-		return min(sourceStart, r.logStart.Load())
+		return min(sourceStart, r.State().LogStart)
 	}
 	current, _ := r.quarantine.Policies(r.tp.Topic)
-	return r.quarantine.firstRetainedOffset(r.log, min(sourceStart, r.end.Load()), sourceEnd, []quarantine.Policy{current})
+	return r.quarantine.firstRetainedOffset(r.log, min(sourceStart, r.State().End), sourceEnd, []quarantine.Policy{current})
 }
 
 // ApplyRetention deletes the segments that have expired under policy p and returns their number. It
@@ -152,7 +152,7 @@ func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPol
 		err = errors.Join(err, raised)
 	}
 	r.publishState()
-	r.retained.Store(r.end.Load())
+	r.retained.Store(r.State().End)
 	r.mu.Unlock()
 	if n > 0 {
 		r.notifyWatchers()

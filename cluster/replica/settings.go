@@ -33,9 +33,9 @@ func (s topicSettings) mayExpire(sizeBytes int64) bool {
 const producerExpiry = "producer.id.expiration.ms"
 
 // settingsOf derives a topic's log settings from its configs, with the broker configs in node as
-// defaults. Every append is fsynced if flushAlways is set, the topic is internal, or it has
+// defaults. Every append is fsynced if the topic is internal or has
 // flush.messages=1 or flush.ms=0.
-func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) topicSettings {
+func settingsOf(t *metadata.Topic, node map[string]string) topicSettings {
 	v := config.TopicValues(t.Configs, node)
 	s := topicSettings{
 		log: persistence.Config{
@@ -43,7 +43,7 @@ func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) top
 			SegmentMillis:      v.Int64(config.SegmentMs),
 			IndexBytesMax:      v.Int(config.SegmentIndexBytes),
 			IndexIntervalBytes: v.Int(config.IndexIntervalBytes),
-			FlushAlways:        flushAlways || messages.IsInternalTopic(t.Name) || v.Int64(config.FlushMessages) == 1 || v.Int64(config.FlushMs) == 0,
+			FlushAlways:        messages.IsInternalTopic(t.Name) || v.Int64(config.FlushMessages) == 1 || v.Int64(config.FlushMs) == 0,
 			ProducerExpiryMs:   config.BrokerValues(node, nil).Int64(producerExpiry),
 		},
 		deletes:         slices.Contains(v.List(config.CleanupPolicy), "delete"),
@@ -60,7 +60,7 @@ func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) top
 // fsync per append. The fsync would be wasted there, because recovery truncates the log to its
 // checkpoint and replays the journal.
 func (o *ReplicasOptions) settings(t *metadata.Topic, node map[string]string) topicSettings {
-	s := settingsOf(t, node, o.FlushAlways)
+	s := settingsOf(t, node)
 	s.log.FlushAlways = s.log.FlushAlways && o.Replicator == nil
 	s.log.Replicated = o.Replicator != nil && !slices.ContainsFunc(t.Partitions, func(p metadata.Partition) bool { return len(p.Replicas) < 2 })
 	return s

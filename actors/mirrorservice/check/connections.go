@@ -9,10 +9,10 @@ import (
 	"slices"
 	"strings"
 
-	"kagami/actors"
 	"kagami/fetch"
 	"kagami/fetch/auth"
 	"kagami/internal/config"
+	"kagami/internal/parallel"
 	"kagami/messages"
 )
 
@@ -103,7 +103,7 @@ func (c *checker) usesTLS() bool { return strings.HasSuffix(c.conn.Auth.Protocol
 
 func (c *checker) probeAll(ctx context.Context, addresses []string, fixUnreachable string) []probe {
 	probes := make([]probe, len(addresses))
-	actors.Parallel(len(addresses), probeParallelism, func(i int) {
+	parallel.For(len(addresses), probeParallelism, func(i int) {
 		probes[i] = c.probe(ctx, addresses[i])
 		probes[i].fix = cmp.Or(probes[i].fix, fixUnreachable)
 	})
