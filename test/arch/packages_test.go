@@ -6,6 +6,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io"
 	"os"
 	"os/exec"
@@ -88,6 +89,33 @@ func TestHandWrittenFilesHaveAtMost800Lines(t *testing.T) {
 			}
 			if n := strings.Count(string(b), "\n"); n > 800 {
 				t.Errorf("%s/%s has %d lines, at most 800", p.ImportPath, f, n)
+			}
+		}
+	}
+}
+
+// A type with many methods shares its state among too many concerns. The methods of an embedded type
+// count only for that type, because they cannot reach the outer one's state.
+func TestStorageAndReplicaTypesDeclareAtMost70Methods(t *testing.T) {
+	for _, p := range packages(t) {
+		if !within(p.path(), "persistence cluster/replica") {
+			continue
+		}
+		methods := map[string]int{}
+		for _, f := range p.GoFiles {
+			file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(p.Dir, f), nil, 0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, d := range file.Decls {
+				if fn, ok := d.(*ast.FuncDecl); ok && fn.Recv != nil {
+					methods[strings.TrimPrefix(types.ExprString(fn.Recv.List[0].Type), "*")]++
+				}
+			}
+		}
+		for name, n := range methods {
+			if n > 70 {
+				t.Errorf("%s.%s has %d methods, at most 70; move some of its state to a type of its own", p.path(), name, n)
 			}
 		}
 	}
