@@ -116,7 +116,7 @@ func (w *logWriter) appendParsed(batches []byte, hs []batch.Header) error {
 // completeAppend indexes batches that are already in the segment files and makes them visible to
 // readers.
 func (w *logWriter) completeAppend(batches []byte, hs []batch.Header, runs []segmentWrite, cfg Config) error {
-	for _, s := range w.contents.publishBatches(batches, hs, runs, cfg) {
+	for _, s := range w.contents.publishBatches(batches, hs, runs) {
 		if err := writeFileAtomic(w.files.fs, w.files.snapshotName(s.offset), s.data, false); err != nil {
 			w.files.logger().Warn("cannot write the producer snapshot of a new segment; the append is not affected", zap.Int64("offset", s.offset), zap.Error(err))
 		}
@@ -236,10 +236,7 @@ func (w *logWriter) rollLocked(base int64) error {
 	if afterGap {
 		w.contents.recoveryPoint.Store(base)
 	}
-	if err := writeFileAtomic(w.files.fs, w.files.snapshotName(base), snap, false); err != nil {
-		return w.contents.failUnlessRetriable(storageError("write", w.files.snapshotName(base), err))
-	}
-	return nil
+	return w.contents.failUnlessRetriable(writeFileAtomic(w.files.fs, w.files.snapshotName(base), snap, false))
 }
 
 func (s *segment) indexFull(cfg Config) bool {

@@ -189,6 +189,16 @@ func (c *logContents) addSegmentLocked(s *segment) []byte {
 	return c.producers.encode()
 }
 
+// applyBatchLocked adds a batch at the end of s to the indexes, the leader epochs and the producer state.
+// body is needed only for a control batch.
+func (c *logContents) applyBatchLocked(s *segment, h batch.Header, body []byte) {
+	s.trackBatch(h, c.cfg.IndexIntervalBytes)
+	c.epochsDirty = c.epochs.assign(h.LeaderEpoch, h.BaseOffset) || c.epochsDirty
+	for _, t := range c.producers.apply(h, body) {
+		s.trackAborted(t)
+	}
+}
+
 type snapshotBytes struct {
 	offset int64
 	data   []byte
@@ -196,7 +206,7 @@ type snapshotBytes struct {
 
 // publishBatches makes written batches visible to readers. It returns a producer snapshot for the base
 // offset of each new segment.
-func (c *logContents) publishBatches(b []byte, hs []batch.Header, runs []segmentWrite, cfg Config) []snapshotBytes {
+func (c *logContents) publishBatches(b []byte, hs []batch.Header, runs []segmentWrite) []snapshotBytes {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var snaps []snapshotBytes
@@ -206,11 +216,7 @@ func (c *logContents) publishBatches(b []byte, hs []batch.Header, runs []segment
 		}
 		pos := r.from
 		for _, h := range hs[r.h0:r.h1] {
-			r.seg.trackBatch(h, cfg.IndexIntervalBytes)
-			c.epochsDirty = c.epochs.assign(h.LeaderEpoch, h.BaseOffset) || c.epochsDirty
-			for _, t := range c.producers.apply(h, b[pos:pos+h.Size()]) {
-				r.seg.trackAborted(t)
-			}
+			c.applyBatchLocked(r.seg, h, b[pos:pos+h.Size()])
 			pos += h.Size()
 		}
 	}

@@ -207,8 +207,5 @@ func checkMeta(fsys FS, dir string, want Meta) error {
 		return nil
 	}
 	data := fmt.Appendf(nil, "version=%d\ncluster.id=%s\nnode.id=%d\n", FormatVersion, want.ClusterID, want.NodeID)
-	if err := writeFileAtomic(fsys, filepath.Join(dir, metaFile), data, true); err != nil {
-		return storageError("write", filepath.Join(dir, metaFile), err)
-	}
-	return nil
+	return writeFileAtomic(fsys, filepath.Join(dir, metaFile), data, true)
 }

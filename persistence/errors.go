@@ -70,6 +70,10 @@ func isRetriableWrite(err error) bool {
 	return errors.As(err, &u)
 }
 
+// storageError wraps the error of a file operation in ErrStorage. It returns nil if err is nil.
 func storageError(verb, name string, err error) error {
+	if err == nil {
+		return nil
+	}
 	return fmt.Errorf("%s %s: %w: %w", verb, name, ErrStorage, err)
 }

@@ -182,7 +182,7 @@ func (fl *logFlusher) syncIdentity() error {
 	}
 	for _, name := range []string{partitionFile, manifestName} {
 		if err := syncFile(fl.files.fs, fl.files.dir+"/"+name); err != nil {
-			return fl.contents.markFailed(storageError("sync", fl.files.dir, err))
+			return fl.contents.markFailed(err)
 		}
 	}
 	err := fl.files.syncDir()
@@ -214,7 +214,7 @@ func (fl *logFlusher) syncInactiveSegments(segs []*segment) (bool, error) {
 		name := fl.files.snapshotName(s.next)
 		if _, err := fl.files.fs.Stat(name); !isNotExist(err) {
 			if err := syncFile(fl.files.fs, name); err != nil {
-				return false, storageError("sync", name, err)
+				return false, err
 			}
 		}
 		s.synced = true
@@ -244,10 +244,7 @@ func (fl *logFlusher) syncCheckpoint(checkpoint *indexCheckpoint) error {
 		return err
 	}
 	name := fl.files.snapshotName(checkpoint.end)
-	if err := writeFileAtomic(fl.files.fs, name, checkpoint.producers, true); err != nil {
-		return storageError("write", name, err)
-	}
-	return nil
+	return writeFileAtomic(fl.files.fs, name, checkpoint.producers, true)
 }
 
 // syncDirAndEpochs makes the directory entries and the leader epochs that start below endOffset
@@ -264,7 +261,7 @@ func (c *logContents) syncDirAndEpochs(endOffset int64) error {
 			c.mu.Lock()
 			c.epochsDirty, c.dirDirty = true, c.dirDirty || dirDirty
 			c.mu.Unlock()
-			return storageError("write", name, err)
+			return err
 		}
 		return nil // writeFileAtomic also synced the directory
 	}
@@ -332,8 +329,8 @@ func (d *dataDirSync) sync(fsys FS, dir string, creationNumber uint64) error {
 		return nil
 	}
 	upTo := d.created.Load()
-	if err := fsys.SyncDir(dir); err != nil {
-		return storageError("sync", dir, err)
+	if err := syncDir(fsys, dir); err != nil {
+		return err
 	}
 	d.synced = upTo
 	return nil

@@ -198,7 +198,7 @@ func (OSFS) Lock(name string) (io.Closer, error) {
 	return f, nil
 }
 
-// ReplaceFile atomically and durably replaces the content of a file.
+// ReplaceFile atomically and durably replaces the content of a file. An error wraps ErrStorage.
 func ReplaceFile(fsys FS, name string, data []byte) error {
 	return writeFileAtomic(fsys, name, data, true)
 }
@@ -206,17 +206,14 @@ func ReplaceFile(fsys FS, name string, data []byte) error {
 // writeFileAtomic replaces a file through a rename, so readers see either the old or the new
 // content. That guarantee holds across a power loss only if sync is set.
 func writeFileAtomic(fsys FS, name string, data []byte, sync bool) error {
-	tmp := name + tmpSuffix
+	tmp := name + ".tmp"
 	if err := writeFile(fsys, tmp, sync, withBytes(data)); err != nil {
-		return &retriableWriteError{err} // only the temporary file was affected, so the caller can retry
+		return storageError("write", name, &retriableWriteError{err}) // only the temporary file was affected
 	}
-	if err := fsys.Rename(tmp, name); err != nil {
-		return err
+	if err := fsys.Rename(tmp, name); err != nil || !sync {
+		return storageError("write", name, err)
 	}
-	if sync {
-		return fsys.SyncDir(filepath.Dir(name))
-	}
-	return nil
+	return syncDir(fsys, filepath.Dir(name))
 }
 
 // writeFile creates or empties a file, and has fill write its content.
@@ -244,11 +241,13 @@ func withBytes(b []byte) func(io.Writer) error {
 
 func syncFile(fsys FS, name string) error {
 	f, err := fsys.OpenFile(name, true)
-	if err != nil {
-		return err
+	if err == nil {
+		err = errors.Join(f.Sync(), f.Close())
 	}
-	return errors.Join(f.Sync(), f.Close())
+	return storageError("sync", name, err)
 }
+
+func syncDir(fsys FS, dir string) error { return storageError("sync", dir, fsys.SyncDir(dir)) }
 
 func isNotExist(err error) bool { return errors.Is(err, fs.ErrNotExist) }
 

@@ -232,7 +232,7 @@ func (c *logContents) reindex(s *segment, producers *producerState) error {
 	}
 	for _, ix := range rebuilt {
 		if err := writeFileAtomic(c.files.fs, ix.cf.path(), ix.pending, true); err != nil {
-			return c.failUnlessRetriable(storageError("write", ix.cf.path(), err))
+			return c.failUnlessRetriable(err)
 		}
 		ix.count, ix.pending = ix.entryCount(), nil
 	}

@@ -56,12 +56,7 @@ func (d *logFiles) removeWhere(match func(name string) bool) error {
 	return err
 }
 
-func (d *logFiles) syncDir() error {
-	if err := d.fs.SyncDir(d.dir); err != nil {
-		return storageError("sync", d.dir, err)
-	}
-	return nil
-}
+func (d *logFiles) syncDir() error { return syncDir(d.fs, d.dir) }
 
 func (d *logFiles) syncCached(cf *cachedFile) error {
 	if err := d.cache.sync(cf); err != nil {

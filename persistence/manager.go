@@ -1,6 +1,7 @@
 package persistence
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -8,7 +9,6 @@ import (
 	"io"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -47,18 +47,14 @@ func (o Options) withDefaults() Options {
 	if o.Clock == nil {
 		o.Clock = clock.Wall{}
 	}
-	if o.Logger == nil {
-		o.Logger = zap.NewNop()
-	}
+	o.Logger = cmp.Or(o.Logger, zap.NewNop())
 	if o.FS == nil {
 		o.FS = OSFS{}
 	}
 	if o.OpenFilesMax <= 0 {
 		o.OpenFilesMax = 4096
 	}
-	if o.FlushInterval == 0 {
-		o.FlushInterval = time.Second
-	}
+	o.FlushInterval = cmp.Or(o.FlushInterval, time.Second)
 	if o.FlushParallel <= 0 {
 		o.FlushParallel = 256
 	}
@@ -147,10 +143,7 @@ func (m *Manager) makeDir() error {
 	if err := m.fs.MkdirAll(m.dir); err != nil {
 		return storageError("create", m.dir, err)
 	}
-	if err := m.fs.SyncDir(filepath.Dir(m.dir)); err != nil {
-		return storageError("sync", filepath.Dir(m.dir), err)
-	}
-	return nil
+	return syncDir(m.fs, filepath.Dir(m.dir))
 }
 
 func (m *Manager) loadDataDir(ctx context.Context) error {
@@ -209,10 +202,7 @@ func (m *Manager) readCleanShutdown(dirs map[string]bool) error {
 	if err := m.fs.Remove(name); err != nil {
 		return storageError("remove", name, err)
 	}
-	if err := m.fs.SyncDir(m.dir); err != nil {
-		return storageError("sync", m.dir, err)
-	}
-	return nil
+	return syncDir(m.fs, m.dir)
 }
 
 // readLogDirs registers the logs that were not closed cleanly, by reading their topic IDs from
@@ -486,55 +476,28 @@ func (m *Manager) Close() error {
 	m.wait.Wait()
 	var g errgroup.Group
 	g.SetLimit(m.opts.FlushParallel)
-	var errMu sync.Mutex
-	var errs []error
-	for _, l := range logs {
-		g.Go(func() error {
-			if err := l.Close(); err != nil {
-				errMu.Lock()
-				errs = append(errs, err)
-				errMu.Unlock()
-			}
-			return nil
-		})
+	errs := make([]error, len(logs))
+	for i, l := range logs {
+		g.Go(func() error { errs[i] = l.Close(); return nil })
 	}
 	_ = g.Wait()
 	m.cache.closing.Wait()
-	if err := m.writeCleanShutdown(); err != nil {
-		errs = append(errs, err)
-	}
+	errs = append(errs, m.writeCleanShutdown())
 	m.group.close()
 	return errors.Join(append(errs, m.lock.Close())...)
 }
 
 func (m *Manager) writeCleanShutdown() error {
-	type keyed struct {
-		tp   messages.TopicPartition
-		line []byte
-	}
+	var summaries [][]byte
 	m.mu.Lock()
-	var list []keyed
-	for tp, e := range m.entries {
+	for _, e := range m.entries {
 		if e.summary != nil && !e.busy {
-			list = append(list, keyed{tp, e.summary})
+			summaries = append(summaries, e.summary)
 		}
 	}
 	m.mu.Unlock()
-	slices.SortFunc(list, func(a, b keyed) int {
-		if c := strings.Compare(a.tp.Topic, b.tp.Topic); c != 0 {
-			return c
-		}
-		return int(a.tp.Partition) - int(b.tp.Partition)
-	})
-	entries := make([][]byte, len(list))
-	for i, k := range list {
-		entries[i] = k.line
-	}
-	name := filepath.Join(m.dir, cleanShutdownFile)
-	if err := writeFileAtomic(m.fs, name, encodeSummaries(entries), true); err != nil {
-		return storageError("write", name, err)
-	}
-	return nil
+	slices.SortFunc(summaries, bytes.Compare) // a summary starts with its topic, so this groups the partitions
+	return writeFileAtomic(m.fs, filepath.Join(m.dir, cleanShutdownFile), encodeSummaries(summaries), true)
 }
 
 // recordClosedLog marks a log as no longer open, and keeps its encoded summary for the

@@ -1,12 +1,23 @@
 package persistence
 
 import (
+	"errors"
 	"slices"
 
 	"go.uber.org/zap"
 
 	"kagami/messages/batch"
 )
+
+// loadSnapshot reads the producer snapshot at offset. The error wraps ErrCorrupt if it is invalid.
+func (d *logFiles) loadSnapshot(offset int64) (producerState, error) {
+	name := d.snapshotName(offset)
+	b, err := d.fs.ReadFile(name)
+	if err != nil {
+		return producerState{}, storageError("read", name, err)
+	}
+	return decodeProducers(name, b)
+}
 
 // pickSnapshot returns the offset of the newest valid producer snapshot in [minOffset, maxOffset],
 // or minOffset if there is none.
@@ -19,15 +30,10 @@ func (d *logFiles) pickSnapshot(maxOffset, minOffset int64) (int64, error) {
 		if offset > maxOffset || offset < minOffset {
 			continue
 		}
-		name := d.snapshotName(offset)
-		b, err := d.fs.ReadFile(name)
-		if err != nil {
-			return 0, storageError("read", name, err)
+		if _, err := d.loadSnapshot(offset); !errors.Is(err, ErrCorrupt) {
+			return offset, err
 		}
-		if _, err := decodeProducers(name, b); err == nil {
-			return offset, nil
-		}
-		d.logger().Warn("ignoring corrupt producer snapshot; producer state will be rebuilt from the log", zap.String("file", name))
+		d.logger().Warn("ignoring corrupt producer snapshot; producer state will be rebuilt from the log", zap.String("file", d.snapshotName(offset)))
 	}
 	return minOffset, nil
 }
@@ -36,20 +42,13 @@ func (d *logFiles) pickSnapshot(maxOffset, minOffset int64) (int64, error) {
 // pickSnapshot found no valid snapshot, the file is missing or corrupt, and the result is an empty
 // producer state.
 func (d *logFiles) readSnapshot(offset int64) (producerState, error) {
-	name := d.snapshotName(offset)
-	b, err := d.fs.ReadFile(name)
-	if isNotExist(err) {
-		return producerState{}, nil
-	}
-	if err != nil {
-		return producerState{}, storageError("read", name, err)
-	}
-	prod, err := decodeProducers(name, b)
-	if err != nil {
+	prod, err := d.loadSnapshot(offset)
+	if errors.Is(err, ErrCorrupt) {
 		d.logger().Warn("oldest producer snapshot is corrupt; producer state before the log start is lost", zap.Error(err))
-		return producerState{}, nil
+	} else if !isNotExist(err) {
+		return prod, err
 	}
-	return prod, nil
+	return producerState{}, nil
 }
 
 // producerStateAt returns the producer state as of endOffset. It loads the newest producer snapshot at
@@ -93,13 +92,9 @@ func (c *logContents) producerStateAt(snapshotMax, endOffset int64) (producerSta
 // necessary. It must run before the earlier segments are deleted.
 func (c *logContents) ensureDurableSnapshot(offset int64) error {
 	name := c.files.snapshotName(offset)
-	b, err := c.files.fs.ReadFile(name)
-	if err == nil {
-		_, err = decodeProducers(name, b)
-	}
-	if err == nil {
+	if _, err := c.files.loadSnapshot(offset); err == nil {
 		if err := syncFile(c.files.fs, name); err != nil {
-			return storageError("sync", name, err)
+			return err
 		}
 		return c.files.syncDir()
 	}
@@ -107,10 +102,7 @@ func (c *logContents) ensureDurableSnapshot(offset int64) error {
 	if err != nil {
 		return err
 	}
-	if err := writeFileAtomic(c.files.fs, name, prod.encode(), true); err != nil {
-		return storageError("write", name, err)
-	}
-	return nil
+	return writeFileAtomic(c.files.fs, name, prod.encode(), true)
 }
 
 // readIfControlBatch returns the bytes of a control batch. It returns nil for a data batch, whose

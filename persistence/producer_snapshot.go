@@ -1,8 +1,10 @@
 package persistence
 
 import (
+	"cmp"
 	"encoding/binary"
 	"hash/crc32"
+	"slices"
 
 	"kagami/messages"
 )
@@ -95,5 +97,5 @@ func (s *producerState) rebuildOpenTransactions() {
 			s.open = append(s.open, OpenTransaction{ProducerID: id, ProducerEpoch: p.epoch, FirstOffset: p.txnFirst})
 		}
 	}
-	sortOpenTransactions(s.open)
+	slices.SortFunc(s.open, func(a, b OpenTransaction) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
 }

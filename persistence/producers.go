@@ -222,10 +222,6 @@ func (s *producerState) firstUnstable(logStart int64) (int64, bool) {
 	return max(s.open[0].FirstOffset, logStart), true
 }
 
-func sortOpenTransactions(open []OpenTransaction) {
-	slices.SortFunc(open, func(a, b OpenTransaction) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
-}
-
 // openTransactions returns a copy of the open transactions, with each producer's current epoch.
 func (s *producerState) openTransactions() []OpenTransaction {
 	out := slices.Clone(s.open)

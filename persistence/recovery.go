@@ -86,12 +86,9 @@ func (r *recovery) resume(clean *logSummary) error {
 		return err
 	}
 	var producers producerState
-	if name := r.files.snapshotName(clean.end); clean.flags&summaryHasProducers != 0 {
-		b, err := r.files.fs.ReadFile(name)
-		if err != nil {
-			return storageError("read", name, err)
-		}
-		if producers, err = decodeProducers(name, b); err != nil {
+	if clean.flags&summaryHasProducers != 0 {
+		var err error
+		if producers, err = r.files.loadSnapshot(clean.end); err != nil {
 			return err
 		}
 	}

@@ -151,13 +151,12 @@ func (r *recovery) epochsFromBatches(from int64) (epochCache, error) {
 		}
 		err := r.log.scan(s, 0, s.size, false, func(h batch.Header, _ int64, _ *scanner) error {
 			if h.BaseOffset >= from {
-				return io.EOF
+				return errStopScan
 			}
 			c.assign(h.LeaderEpoch, h.BaseOffset)
 			return nil
 		})
-		var damaged *CorruptError
-		if err != nil && !errors.Is(err, io.EOF) && !errors.As(err, &damaged) {
+		if _, damaged := asCorrupt(err); err != nil && !damaged {
 			return c, err
 		}
 	}

@@ -50,10 +50,7 @@ func (r *recovery) sealSegment(s *segment, nextBase int64) error {
 	if err := r.log.writeIndexes(s, 0); err != nil {
 		return err
 	}
-	if err := writeFileAtomic(r.files.fs, r.files.snapshotName(nextBase), data, false); err != nil {
-		return storageError("write", r.files.snapshotName(nextBase), err)
-	}
-	return nil
+	return writeFileAtomic(r.files.fs, r.files.snapshotName(nextBase), data, false)
 }
 
 // replaySegment rebuilds indexes, epochs and producer state from one segment. It truncates the
@@ -99,7 +96,11 @@ func (r *recovery) replaySegment(s *segment, from int64, at boundary) (truncated
 		if err != nil {
 			return false, err
 		}
-		r.applyBatch(s, h, body)
+		r.log.mu.Lock()
+		r.restoreEpochsInGap(h)
+		r.log.applyBatchLocked(s, h, body)
+		r.log.mu.Unlock()
+		r.batchEnd = h.LastOffset() + 1
 		if err := r.log.writeIndexes(s, pendingIndexBytes); err != nil {
 			return false, err
 		}
@@ -110,18 +111,6 @@ func asCorrupt(err error) (*CorruptError, bool) {
 	var c *CorruptError
 	ok := errors.As(err, &c)
 	return c, ok
-}
-
-func (r *recovery) applyBatch(s *segment, h batch.Header, body []byte) {
-	r.log.mu.Lock()
-	defer r.log.mu.Unlock()
-	r.restoreEpochsInGap(h)
-	r.batchEnd = h.LastOffset() + 1
-	s.trackBatch(h, r.log.cfg.IndexIntervalBytes)
-	r.log.epochs.assign(h.LeaderEpoch, h.BaseOffset)
-	for _, t := range r.log.producers.apply(h, body) {
-		s.trackAborted(t)
-	}
 }
 
 // resetSegment prepares s for replay by dropping its index entries for the batches from position at
@@ -206,8 +195,5 @@ func (r *recovery) rewriteSize(f File, size int64) error {
 	if !r.renew {
 		return nil
 	}
-	if err := errors.Join(f.Truncate(size+1), f.Truncate(size)); err != nil {
-		return storageError("truncate", r.files.dir, err)
-	}
-	return nil
+	return storageError("truncate", r.files.dir, errors.Join(f.Truncate(size+1), f.Truncate(size)))
 }

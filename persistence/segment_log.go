@@ -1,6 +1,7 @@
 package persistence
 
 import (
+	"cmp"
 	"fmt"
 	"path/filepath"
 	"sync"
@@ -88,20 +89,11 @@ func (l *segmentLog) whileFrozen(do func() error) error {
 }
 
 func (c Config) withDefaults() Config {
-	def := func(v *int, d int) {
-		if *v <= 0 {
-			*v = d
-		}
-	}
-	def(&c.SegmentBytes, 1<<30)
-	def(&c.IndexBytesMax, 10<<20)
-	def(&c.IndexIntervalBytes, 4096)
-	if c.SegmentMillis <= 0 {
-		c.SegmentMillis = 7 * 24 * 3600 * 1000
-	}
-	if c.ProducerExpiryMs <= 0 {
-		c.ProducerExpiryMs = 24 * 3600 * 1000
-	}
+	c.SegmentBytes = cmp.Or(max(c.SegmentBytes, 0), 1<<30)
+	c.IndexBytesMax = cmp.Or(max(c.IndexBytesMax, 0), 10<<20)
+	c.IndexIntervalBytes = cmp.Or(max(c.IndexIntervalBytes, 0), 4096)
+	c.SegmentMillis = cmp.Or(max(c.SegmentMillis, 0), 7*24*3600*1000)
+	c.ProducerExpiryMs = cmp.Or(max(c.ProducerExpiryMs, 0), 24*3600*1000)
 	return c
 }
 

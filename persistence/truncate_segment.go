@@ -88,13 +88,11 @@ func (c *logContents) statIndexes(s *segment) error {
 
 // truncateIndexes drops the index entries of s for the batches after at.
 func (c *logContents) truncateIndexes(s *segment, at boundary) error {
+	if err := c.statIndexes(s); err != nil {
+		return err
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, ix := range s.indexes() {
-		if err := ix.loadEntryCount(c.files.cache); err != nil {
-			return err
-		}
-	}
 	below := [3]func(b []byte) bool{
 		func(b []byte) bool {
 			e := decodeOffsetEntry(s.base, b)
