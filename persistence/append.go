@@ -50,7 +50,7 @@ type segmentWrite struct {
 	created  bool
 	pos      int64 // file position at which the write starts
 	from, to int   // the bytes [from, to) of the appended data go into seg
-	h0, h1   int   // those bytes hold the appended batches with the indexes [h0, h1)
+	batches  int   // number of batches in those bytes
 }
 
 // pendingIndexBytes is how many bytes of index entries are buffered before they are written.
@@ -198,13 +198,14 @@ func (w *logWriter) planSegmentWrites(hs []batch.Header, total int, cfg Config) 
 		roll := i == 0 && full || at.size+int64(h.Size()) > limit || at.firstTS >= 0 && h.MaxTimestamp-at.firstTS > cfg.SegmentMillis
 		if roll && at.size > 0 || h.LastOffset()-at.seg.base > math.MaxInt32 {
 			at.seg, at.size = newEmptySegment(w.files.dir, at.next), 0
-			runs = append(runs, segmentWrite{seg: at.seg, created: true, from: pos, h0: i})
+			runs = append(runs, segmentWrite{seg: at.seg, created: true, from: pos})
 		}
 		if at.size == 0 {
 			at.firstTS = h.MaxTimestamp
 		}
 		at.size, at.next, pos = at.size+int64(h.Size()), h.LastOffset()+1, pos+h.Size()
-		runs[len(runs)-1].to, runs[len(runs)-1].h1 = pos, i+1
+		r := &runs[len(runs)-1]
+		r.to, r.batches = pos, r.batches+1
 	}
 	if runs[0].to == 0 {
 		runs = runs[1:]

@@ -210,15 +210,17 @@ func (c *logContents) publishBatches(b []byte, hs []batch.Header, runs []segment
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var snaps []snapshotBytes
+	done := 0
 	for _, r := range runs {
 		if r.created {
 			snaps = append(snaps, snapshotBytes{r.seg.base, c.addSegmentLocked(r.seg)})
 		}
 		pos := r.from
-		for _, h := range hs[r.h0:r.h1] {
+		for _, h := range hs[done : done+r.batches] {
 			c.applyBatchLocked(r.seg, h, b[pos:pos+h.Size()])
 			pos += h.Size()
 		}
+		done += r.batches
 	}
 	c.end.Store(hs[len(hs)-1].LastOffset() + 1)
 	c.size.Add(int64(len(b)))
