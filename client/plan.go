@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -78,10 +79,7 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 	if len(plan.Unreachable) == len(responses) && len(responses) > 0 {
 		return nil, fmt.Errorf("plan mirror start: no node responded: %w", plan.Unreachable[0].Err)
 	}
-	for _, row := range rows {
-		plan.Partitions = append(plan.Partitions, row)
-	}
-	slices.SortFunc(plan.Partitions, func(a, b messages.PlannedStart) int {
+	plan.Partitions = slices.SortedFunc(maps.Values(rows), func(a, b messages.PlannedStart) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	return plan, nil

@@ -1,6 +1,7 @@
 package messages
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/base64"
 	"fmt"
@@ -86,6 +87,11 @@ type TopicPartition struct {
 // String returns "topic-partition", which is also the name of the log directory.
 func (tp TopicPartition) String() string {
 	return tp.Topic + "-" + strconv.Itoa(int(tp.Partition))
+}
+
+// Compare orders partitions by topic name and then by partition number.
+func (tp TopicPartition) Compare(o TopicPartition) int {
+	return cmp.Or(cmp.Compare(tp.Topic, o.Topic), cmp.Compare(tp.Partition, o.Partition))
 }
 
 // PartitionKey identifies one incarnation of a partition. The topic ID alone is not enough,

@@ -225,6 +225,17 @@ func (c *Chunk) ReadAll() ([]byte, error) {
 	return b, nil
 }
 
+// ReadBatches reads whole batches from offset up to end, and at most maxBytes. It returns at least
+// one batch, even if that batch is larger.
+func ReadBatches(log Log, offset int64, maxBytes int, end int64) ([]byte, error) {
+	chunk, err := log.Read(offset, maxBytes, end, true)
+	if err != nil {
+		return nil, err
+	}
+	defer chunk.Release()
+	return chunk.ReadAll()
+}
+
 // Truncation describes what Truncate or RestartAt removed. A Truncate that removes nothing has
 // From equal to To.
 type Truncation struct {

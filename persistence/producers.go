@@ -3,6 +3,7 @@ package persistence
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 
@@ -186,11 +187,7 @@ func (p *producer) lastSequence() int32 {
 
 // expire removes producers that have no open transaction and last wrote before the given time.
 func (s *producerState) expire(before int64) {
-	for id, p := range s.entries {
-		if p.txnFirst < 0 && p.lastTimestamp < before {
-			delete(s.entries, id)
-		}
-	}
+	maps.DeleteFunc(s.entries, func(_ int64, p *producer) bool { return p.txnFirst < 0 && p.lastTimestamp < before })
 }
 
 func (s *producerState) entry(id int64) (ProducerEntry, bool) {

@@ -16,6 +16,7 @@ import (
 	"kagami/cluster/replica"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
@@ -125,12 +126,7 @@ func (c *Cleaner) Close() {
 	c.done.Wait()
 }
 
-func (c *Cleaner) wakeUp() {
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
-}
+func (c *Cleaner) wakeUp() { wakeup.Send(c.wake) }
 
 func (c *Cleaner) run(ctx context.Context) {
 	for round := uint64(1); ; round++ {

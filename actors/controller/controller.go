@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -52,9 +53,7 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	if o.CommandsMax == 0 {
-		o.CommandsMax = 1000
-	}
+	o.CommandsMax = cmp.Or(o.CommandsMax, 1000)
 	for _, d := range []struct {
 		v   *time.Duration
 		def time.Duration

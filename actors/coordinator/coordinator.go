@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"slices"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
@@ -55,10 +56,8 @@ func (cs *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) 
 // deletesMirrorOrTopic reports whether a mirror or topic was deleted between two images. Only such
 // a deletion leaves the coordinator with obsolete partition states to remove.
 func deletesMirrorOrTopic(old, image *metadata.Image, topics map[string]struct{}) bool {
-	for _, m := range old.Mirrors() {
-		if image.Mirror(m.Name) == nil {
-			return true
-		}
+	if slices.ContainsFunc(old.Mirrors(), func(m *metadata.Mirror) bool { return image.Mirror(m.Name) == nil }) {
+		return true
 	}
 	for name := range topics {
 		before, current := old.Topic(name), image.Topic(name)

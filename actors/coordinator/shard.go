@@ -151,8 +151,7 @@ func (s *shardActor) handleRequest(c actor.Context, m coordinatorRequest) {
 		req := wire.NewPtrWriteMirrorStatesRequest()
 		if err := req.ReadFrom(m.body); err != nil {
 			resp := wire.NewWriteMirrorStatesResponse()
-			text := err.Error()
-			resp.ErrorCode, resp.ErrorMessage = kafkaInvalidRequest, &text
+			resp.ErrorCode, resp.ErrorMessage = kafkaInvalidRequest, new(err.Error())
 			m.reply <- resp.AppendTo(nil)
 			return
 		}
@@ -172,8 +171,7 @@ func (s *shardActor) handleRequest(c actor.Context, m coordinatorRequest) {
 	req := wire.NewPtrReadMirrorStatesRequest()
 	if err := req.ReadFrom(m.body); err != nil {
 		resp := wire.NewReadMirrorStatesResponse()
-		text := err.Error()
-		resp.ErrorCode, resp.ErrorMessage = kafkaInvalidRequest, &text
+		resp.ErrorCode, resp.ErrorMessage = kafkaInvalidRequest, new(err.Error())
 		m.reply <- resp.AppendTo(nil)
 		return
 	}

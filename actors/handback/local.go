@@ -199,12 +199,7 @@ func (l localLog) State() fetch.LocalState {
 
 // ReadBatches returns at least one batch, unless offset is the log end.
 func (l localLog) ReadBatches(offset int64, maxBytes int) ([]byte, error) {
-	chunk, err := l.Read(offset, maxBytes, l.End(), true)
-	if err != nil {
-		return nil, err
-	}
-	defer chunk.Release()
-	return chunk.ReadAll()
+	return persistence.ReadBatches(l.Log, offset, maxBytes, l.End())
 }
 
 // settleRequest asks for the log end and the open transactions of a local partition that rejects

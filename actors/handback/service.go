@@ -21,6 +21,7 @@ import (
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/security/secrets"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/messages/txns"
@@ -140,12 +141,7 @@ func (s *Service) Close() {
 	s.closers = nil
 }
 
-func (s *Service) wakeSupervisor() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
+func (s *Service) wakeSupervisor() { wakeup.Send(s.wake) }
 
 // supervise runs the unfinished handbacks while this node is the controller.
 func (s *Service) supervise(ctx context.Context) {

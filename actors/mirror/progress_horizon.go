@@ -78,7 +78,7 @@ func (h *horizon) advance(r *Rounds, ordinary func(topic string) bool) {
 		if known && c.Round.Before(h.at) {
 			overtaken[tp] = since
 		}
-		if c.Round.Before(oldest) || c.Round.Equal(oldest) && comparePartitions(tp, h.holder) < 0 {
+		if c.Round.Before(oldest) || c.Round.Equal(oldest) && tp.Compare(h.holder) < 0 {
 			oldest, h.holder = c.Round, tp
 		}
 	}
@@ -110,8 +110,4 @@ func (h *horizon) mark(began time.Time) {
 	for len(h.marks) > 1 && mark.reachable-h.marks[1].reachable >= holdMax {
 		h.marks = slices.Delete(h.marks, 0, 1)
 	}
-}
-
-func comparePartitions(a, b messages.TopicPartition) int {
-	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 }

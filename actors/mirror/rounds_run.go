@@ -11,6 +11,7 @@ import (
 
 	"kagami/fetch"
 	"kagami/internal/config"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -66,12 +67,7 @@ func (s *roundState) publish(r Rounds) {
 }
 
 // hurry makes the next round begin without waiting for the interval.
-func (s *roundState) hurry() {
-	select {
-	case s.hurried <- struct{}{}:
-	default:
-	}
-}
+func (s *roundState) hurry() { wakeup.Send(s.hurried) }
 
 // observer runs a mirror's rounds on one connection to the source, while this node is the mirror's
 // coordinator. One goroutine owns it.

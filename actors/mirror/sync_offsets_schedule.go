@@ -11,6 +11,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
@@ -124,12 +125,7 @@ func (o *offsetSync) run(ctx context.Context, source *fetch.Source) {
 				}
 			}
 		}
-		stop := o.clock.AfterFunc(wait, func() {
-			select {
-			case tick <- struct{}{}:
-			default:
-			}
-		})
+		stop := o.clock.AfterFunc(wait, func() { wakeup.Send(tick) })
 		var waiting []chan struct{}
 		select {
 		case <-ctx.Done():
@@ -305,12 +301,7 @@ func (o *offsetSync) syncBeforeStop(ctx context.Context) {
 	}
 	// Also copy the configs of topics that have had no config sync yet. This is their last chance,
 	// because stopped topics are not synced.
-	var pending []*metadata.Topic
-	for _, t := range s.healthyActiveTopics() {
-		if configsPending(t.Configs) {
-			pending = append(pending, t)
-		}
-	}
+	pending := slices.DeleteFunc(s.healthyActiveTopics(), func(t *metadata.Topic) bool { return !configsPending(t.Configs) })
 	s.runTask(ctx, SyncTopicConfigs, func(ctx context.Context) error { return s.syncTopicConfigs(ctx, pending) })
 	select {
 	case <-done:

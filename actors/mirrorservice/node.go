@@ -1,6 +1,7 @@
 package mirrorservice
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -74,9 +75,7 @@ type Node struct {
 // NewNode starts the actors and subscribes them to metadata changes. They run until Close, even if
 // ctx is canceled. Close the node before the dependencies in cfg. The caller must serve [Node.Routes].
 func NewNode(ctx context.Context, cfg Config) *Node {
-	if cfg.RefreshPause == 0 {
-		cfg.RefreshPause = refreshPauseMin
-	}
+	cfg.RefreshPause = cmp.Or(cfg.RefreshPause, refreshPauseMin)
 	n := &Node{config: cfg}
 	n.fetches = fetch.NewStats(cfg.Clock)
 	n.throttle = fetch.NewMeter(cfg.Clock, n.settings().Int64(config.MirrorThrottledRate))

@@ -178,9 +178,7 @@ func (n *Node) listPartitions(_ context.Context, q *pb.PartitionListQuery) (*pb.
 		}
 		return true
 	})
-	slices.SortFunc(found, func(a, b *partition.Handle) int {
-		return cmp.Or(cmp.Compare(a.TopicPartition.Topic, b.TopicPartition.Topic), cmp.Compare(a.TopicPartition.Partition, b.TopicPartition.Partition))
-	})
+	slices.SortFunc(found, func(a, b *partition.Handle) int { return a.TopicPartition.Compare(b.TopicPartition) })
 	out := &pb.PartitionList{Truncated: len(found) > limit}
 	for _, h := range found[:min(limit, len(found))] {
 		out.Partitions = append(out.Partitions, n.describePartition(h))

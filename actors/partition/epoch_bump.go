@@ -8,6 +8,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fsm"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 )
 
@@ -69,12 +70,7 @@ func (w worker) awaitEpoch(ctx context.Context, minEpoch int32) error {
 	})
 	defer cancelTimer()
 	changed := make(chan struct{}, 1)
-	unwatch := w.replica.Watch(func() {
-		select {
-		case changed <- struct{}{}:
-		default:
-		}
-	})
+	unwatch := w.replica.Watch(func() { wakeup.Send(changed) })
 	defer unwatch()
 	for w.replica.State().LeaderEpoch <= minEpoch {
 		select {

@@ -103,7 +103,8 @@ func (s *replicaSink) EpochForOffset(offset int64) int32 {
 
 // ReadBatches implements [fetch.LocalLog].
 func (s *replicaSink) ReadBatches(offset int64, maxBytes int) ([]byte, error) {
-	return readBatches(s.replica.Log(), offset, maxBytes)
+	log := s.replica.Log()
+	return persistence.ReadBatches(log, offset, maxBytes, log.End())
 }
 
 // AppendMirror implements [fetch.SinkWriter].

@@ -62,7 +62,7 @@ func pidResetEpoch(log persistence.Log, sealed int64) (int32, error) {
 	if end <= sealed || end <= log.LogStart() {
 		return messages.NoEpoch, nil
 	}
-	b, err := readBatches(log, end-1, 1)
+	b, err := persistence.ReadBatches(log, end-1, 1, log.End())
 	if err != nil || len(b) == 0 {
 		return messages.NoEpoch, err
 	}
@@ -188,7 +188,7 @@ func mayHaveProducerState(log persistence.Log) bool {
 	if log.End() <= log.LogStart() {
 		return false
 	}
-	b, err := readBatches(log, log.End()-1, 1)
+	b, err := persistence.ReadBatches(log, log.End()-1, 1, log.End())
 	if err != nil || len(b) == 0 {
 		return err != nil // an unreadable batch must not block the failover
 	}

@@ -145,7 +145,7 @@ func scanTail(replica Replica, offset int64) (logTail, error) {
 		at = next
 	}
 	for _, at := range markers {
-		b, err := readBatches(log, at, 1)
+		b, err := persistence.ReadBatches(log, at, 1, log.End())
 		if err != nil {
 			return tail, err
 		}
@@ -155,17 +155,6 @@ func scanTail(replica Replica, offset int64) (logTail, error) {
 	}
 	tail.onlyStopMarkers = tail.dataRecords == 0
 	return tail, nil
-}
-
-// readBatches reads whole batches starting at offset, up to maxBytes. It returns at least one
-// batch, even if that batch is larger.
-func readBatches(log persistence.Log, offset int64, maxBytes int) ([]byte, error) {
-	chunk, err := log.Read(offset, maxBytes, log.End(), true)
-	if err != nil {
-		return nil, err
-	}
-	defer chunk.Release()
-	return chunk.ReadAll()
 }
 
 // visitHeaders visits the batch headers of one chunk of the log and returns the offset after it.

@@ -111,10 +111,7 @@ func (c *Coordinator) Routes() []bus.Route {
 // DescribeOffsets returns a share group that this node coordinates and its state for each partition. The
 // error wraps ErrUnknownGroup if the group does not exist.
 func (c *Coordinator) DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error) {
-	described, err := callGroup[*groups.LookupShareResponse](ctx, c.config.Groups, groups.LookupShare{Group: group})
-	if err == nil {
-		err = described.Err
-	}
+	described, err := c.lookupGroup(ctx, group)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -176,10 +173,7 @@ func (c *Coordinator) DeleteOffsets(ctx context.Context, group string, topics []
 		return nil, err
 	}
 	defer unlock()
-	described, err := callGroup[*groups.LookupShareResponse](ctx, c.config.Groups, groups.LookupShare{Group: group})
-	if err == nil {
-		err = described.Err
-	}
+	described, err := c.lookupGroup(ctx, group)
 	if err != nil {
 		return nil, err
 	}
@@ -217,10 +211,7 @@ func (c *Coordinator) Delete(ctx context.Context, group string) error {
 		return err
 	}
 	defer unlock()
-	described, err := callGroup[*groups.LookupShareResponse](ctx, c.config.Groups, groups.LookupShare{Group: group})
-	if err == nil {
-		err = described.Err
-	}
+	described, err := c.lookupGroup(ctx, group)
 	if err != nil {
 		return err
 	}
@@ -231,6 +222,14 @@ func (c *Coordinator) Delete(ctx context.Context, group string) error {
 		c.config.Log.Warn("cannot remove the partition states of a deleted share group", zap.String("group", group), zap.Error(err))
 	}
 	return nil
+}
+
+func (c *Coordinator) lookupGroup(ctx context.Context, group string) (*groups.LookupShareResponse, error) {
+	described, err := callGroup[*groups.LookupShareResponse](ctx, c.config.Groups, groups.LookupShare{Group: group})
+	if err != nil {
+		return nil, err
+	}
+	return described, described.Err
 }
 
 func (c *Coordinator) runGroupCommand(ctx context.Context, req groups.Request) error {

@@ -40,9 +40,9 @@ type ClusterOptions struct {
 	SyncInterval time.Duration
 	// TLSCert, TLSKey and TLSCA are PEM files for mutual TLS between nodes. Set all or none.
 	TLSCert, TLSKey, TLSCA string
-	// User and Password, or Token, must match on all nodes. They may be empty only with TLS or on
+	// User and Password must match on all nodes. They may be empty only with TLS or on
 	// loopback addresses.
-	User, Password, Token string
+	User, Password string
 	// AllowClear permits plaintext connections on addresses other than loopback.
 	AllowClear bool
 	// HeartbeatInterval is the time between membership heartbeats. Default 250 ms.
@@ -141,20 +141,17 @@ func (o ClusterOptions) checkEmbedded(bad func(string, ...any), self messages.No
 }
 
 func (o ClusterOptions) checkSecurity(bad func(string, ...any), addresses []string) {
-	if o.Token != "" && (o.User != "" || o.Password != "") {
-		bad("both a token and a user are set for connections between nodes")
-	}
 	if (o.User == "") != (o.Password == "") {
 		bad("user and password for connections between nodes must be set together")
 	}
-	if strings.HasPrefix(o.Password, "$2") || strings.HasPrefix(o.Token, "$2") {
+	if strings.HasPrefix(o.Password, "$2") {
 		bad("the inter-node secret looks like a bcrypt hash; it must be plaintext because it is sent to peers")
 	}
 	i := slices.IndexFunc(addresses, func(a string) bool { return !isLoopback(a) })
 	if cmp.Or(o.TLSCert, o.TLSKey, o.TLSCA) != "" || i < 0 {
 		return
 	}
-	if o.User == "" && o.Token == "" {
+	if o.User == "" {
 		bad("connections between nodes have neither TLS nor credentials and %s isn't a loopback address", addresses[i])
 	}
 	if !o.AllowClear {
@@ -199,22 +196,12 @@ func (o ClusterOptions) peerIDs(self messages.NodeID) []messages.NodeID {
 	return slices.DeleteFunc(ids, func(id messages.NodeID) bool { return id == self })
 }
 
-// credentials returns the user and password for routes, the connections between NATS servers.
-// Routes do not support tokens, so a token becomes the password of a fixed user.
-func (o ClusterOptions) credentials() (user, password string) {
-	if o.Token != "" {
-		return "token", o.Token
-	}
-	return o.User, o.Password
-}
-
 func (o ClusterOptions) routes(self messages.NodeID) []*url.URL {
-	user, password := o.credentials()
 	var urls []*url.URL
 	for _, id := range o.peerIDs(self) {
 		u := &url.URL{Scheme: "nats-route", Host: o.Peers[id]}
-		if user != "" {
-			u.User = url.UserPassword(user, password)
+		if o.User != "" {
+			u.User = url.UserPassword(o.User, o.Password)
 		}
 		urls = append(urls, u)
 	}

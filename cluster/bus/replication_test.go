@@ -33,7 +33,7 @@ func TestReplicationNetworkFollowsTheBus(t *testing.T) {
 }
 
 func TestReplicationAddressBeyondLoopbackRequiresTLS(t *testing.T) {
-	o := ClusterOptions{Listen: "127.0.0.1:1", Peers: map[messages.NodeID]string{2: "127.0.0.1:2"}, StoreDir: "dir", Token: "secret"}
+	o := ClusterOptions{Listen: "127.0.0.1:1", Peers: map[messages.NodeID]string{2: "127.0.0.1:2"}, StoreDir: "dir", User: "u", Password: "secret"}
 	require.NoError(t, o.Validate(1))
 	o.ReplicationListen = "0.0.0.0:3"
 	require.ErrorContains(t, o.Validate(1), "no TLS and 0.0.0.0:3")

@@ -180,11 +180,10 @@ func natsOptions(o ServerOptions) (*server.Options, error) {
 	if err != nil {
 		return nil, err
 	}
-	user, password := c.credentials()
 	options.DontListen, options.Host, options.Port = false, "127.0.0.1", natsNoPort
 	options.Cluster = server.ClusterOpts{
 		Name: c.Name, Host: host, Port: port, Advertise: c.Advertise,
-		Username: user, Password: password, TLSConfig: tlsConfig, TLSTimeout: 5, AuthTimeout: 5,
+		Username: c.User, Password: c.Password, TLSConfig: tlsConfig, TLSTimeout: 5, AuthTimeout: 5,
 		PingInterval: max(c.DeadAfter, routePingMin), MaxPingsOut: routePingsOut,
 	}
 	if port == 0 {

@@ -84,8 +84,6 @@ func TestServerRejectsUnauthenticatedPeers(t *testing.T) {
 	}{
 		{"password", func(o *bus.ClusterOptions, _ messages.NodeID) { o.User, o.Password = "u", "right" },
 			func(o *bus.ClusterOptions, _ messages.NodeID) { o.Password = "wrong" }},
-		{"token", func(o *bus.ClusterOptions, _ messages.NodeID) { o.Token = "right" },
-			func(o *bus.ClusterOptions, _ messages.NodeID) { o.Token = "wrong" }},
 		{"cluster name", func(*bus.ClusterOptions, messages.NodeID) {},
 			func(o *bus.ClusterOptions, _ messages.NodeID) { o.Name = "other" }},
 		{"TLS CA", ca.issue, other.issue},
@@ -167,9 +165,8 @@ func TestInvalidClusterOptionsAreRejected(t *testing.T) {
 		{"bad port", func(o *bus.ClusterOptions) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:0"} }, []string{"node 2 \"127.0.0.1:0\": port"}},
 		{"same address", func(o *bus.ClusterOptions) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:1", 3: "127.0.0.1:1"} }, []string{"nodes 2 and 3"}},
 		{"half TLS", func(o *bus.ClusterOptions) { o.TLSCert = "c" }, []string{"1 of these 3"}},
-		{"user and token", func(o *bus.ClusterOptions) { o.User, o.Password, o.Token = "u", "p", "t" }, []string{"token and a user"}},
 		{"user alone", func(o *bus.ClusterOptions) { o.User = "u" }, []string{"together"}},
-		{"bcrypt", func(o *bus.ClusterOptions) { o.Token = "$2a$11$x" }, []string{"bcrypt"}},
+		{"bcrypt", func(o *bus.ClusterOptions) { o.User, o.Password = "u", "$2a$11$x" }, []string{"bcrypt"}},
 		{"open to the world", func(o *bus.ClusterOptions) { o.Listen = "0.0.0.0:7000" }, []string{"neither TLS nor credentials", "cluster.allow.clear=true"}},
 		{"a password in the clear", func(o *bus.ClusterOptions) { o.Listen, o.User, o.Password = "[fe80::1]:7000", "u", "p" }, []string{"have no TLS"}},
 		{"a peer elsewhere", func(o *bus.ClusterOptions) {

@@ -52,17 +52,7 @@ func WriteJournalClusterID(fsys persistence.FS, dir, id string) error {
 	if have, err := ReadJournalClusterID(fsys, dir); err != nil || have == id {
 		return err
 	}
-	path := filepath.Join(dir, journalIDFile)
-	f, err := fsys.OpenFile(path+".part", true)
-	if err != nil {
-		return fmt.Errorf("write cluster id of the journal: %w", err)
-	}
-	_, err = f.WriteAt([]byte(id+"\n"), 0)
-	err = errors.Join(err, f.Truncate(int64(len(id)+1)), f.Sync(), f.Close())
-	if err == nil {
-		err = errors.Join(fsys.Rename(path+".part", path), fsys.SyncDir(dir))
-	}
-	if err != nil {
+	if err := persistence.ReplaceFile(fsys, filepath.Join(dir, journalIDFile), []byte(id+"\n")); err != nil {
 		return fmt.Errorf("write cluster id of the journal: %w", err)
 	}
 	return nil

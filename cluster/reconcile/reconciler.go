@@ -10,6 +10,7 @@ import (
 
 	"kagami/cluster"
 	"kagami/internal/clock"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -167,12 +168,7 @@ func (p *progress) wait(ctx context.Context, offset int64, done func(offsets) bo
 // signal wakes a goroutine. Signals that it has not received yet count as one.
 type signal chan struct{}
 
-func (s signal) send() {
-	select {
-	case s <- struct{}{}:
-	default:
-	}
-}
+func (s signal) send() { wakeup.Send(s) }
 
 // receive waits for a signal, and returns false if ctx is cancelled.
 func (s signal) receive(ctx context.Context) bool {

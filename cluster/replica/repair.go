@@ -11,6 +11,7 @@ import (
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/fsm/catchup"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -68,12 +69,7 @@ func (rep *Replicator) queueLocked(job *repairJob) {
 	rep.wakeRepairer()
 }
 
-func (rep *Replicator) wakeRepairer() {
-	select {
-	case rep.repairWake <- struct{}{}:
-	default:
-	}
-}
+func (rep *Replicator) wakeRepairer() { wakeup.Send(rep.repairWake) }
 
 // nextRepair dequeues the oldest repair job, or returns nil if the queue is empty.
 func (rep *Replicator) nextRepair() *repairJob {
@@ -315,12 +311,7 @@ func (o *replicatedOrderer) readChunk(ctx context.Context, offset int64, sequenc
 	if offset < max(p.state.LogStart, log.LogStart()) || offset >= p.state.LogEnd {
 		return p, nil
 	}
-	chunk, err := log.Read(offset, o.shard.replicator.opts.copyBytes, p.state.LogEnd, true)
-	if err != nil {
-		return p, err
-	}
-	defer chunk.Release()
-	if p.batches, err = chunk.ReadAll(); err != nil {
+	if p.batches, err = persistence.ReadBatches(log, offset, o.shard.replicator.opts.copyBytes, p.state.LogEnd); err != nil {
 		return p, err
 	}
 	again, err := o.stateOnlyChunk()

@@ -33,8 +33,8 @@ func (s topicSettings) mayExpire(sizeBytes int64) bool {
 const producerExpiry = "producer.id.expiration.ms"
 
 // settingsOf derives a topic's log settings from its configs, with the broker configs in node as
-// defaults. Every append is fsynced if the topic is internal or has
-// flush.messages=1 or flush.ms=0.
+// defaults. Every append is fsynced if the topic is internal, or has flush.messages=1 or
+// flush.ms=0.
 func settingsOf(t *metadata.Topic, node map[string]string) topicSettings {
 	v := config.TopicValues(t.Configs, node)
 	s := topicSettings{

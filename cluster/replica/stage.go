@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/journal"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/messages/batch"
 )
@@ -57,12 +58,7 @@ func (rep *Replicator) stageAsFollower(ctx context.Context, e journal.Entry, rel
 // gives one that is only slightly behind rejoinWait to catch up.
 func (o *replicatedOrderer) awaitBase(ctx context.Context, commit journal.Operation) error {
 	changed := make(chan struct{}, 1)
-	defer o.watchers.Watch(func() {
-		select {
-		case changed <- struct{}{}:
-		default:
-		}
-	})()
+	defer o.watchers.Watch(func() { wakeup.Send(changed) })()
 	rejoin, cancel := context.WithTimeoutCause(ctx, rejoinWait, errBehind)
 	defer cancel()
 	for {

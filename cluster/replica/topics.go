@@ -2,6 +2,8 @@ package replica
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 
 	"kagami/messages"
@@ -102,11 +104,7 @@ func (tt *topicTable) Range(f func(*Replica) bool) {
 func (tt *topicTable) allTopics() []*topicReplicas {
 	tt.mu.RLock()
 	defer tt.mu.RUnlock()
-	out := make([]*topicReplicas, 0, len(tt.byName))
-	for _, t := range tt.byName {
-		out = append(out, t)
-	}
-	return out
+	return slices.Collect(maps.Values(tt.byName))
 }
 
 // unopenedKeys returns the local replicas that failed to open.

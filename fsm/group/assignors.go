@@ -48,12 +48,7 @@ func (s assignmentSpec) assign(assignor string) [][]partition {
 
 // isHomogeneous reports whether all members subscribe to the same topics.
 func (s assignmentSpec) isHomogeneous() bool {
-	for _, m := range s.members[1:] {
-		if !slices.Equal(m.topics, s.members[0].topics) {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(s.members[1:], func(m specMember) bool { return !slices.Equal(m.topics, s.members[0].topics) })
 }
 
 // subscribers maps each topic to the indexes of its subscribers in s.members.

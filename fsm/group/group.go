@@ -2,6 +2,7 @@ package group
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"kagami/messages/groups"
@@ -134,12 +135,7 @@ func sameProtocols(a, b []groups.Protocol) bool {
 
 // sortedMembers returns the members in join order.
 func (g *group) sortedMembers() []*member {
-	out := make([]*member, 0, len(g.members))
-	for _, m := range g.members {
-		out = append(out, m)
-	}
-	slices.SortFunc(out, func(a, b *member) int { return cmp.Or(cmp.Compare(a.seq, b.seq), cmp.Compare(a.id, b.id)) })
-	return out
+	return slices.SortedFunc(maps.Values(g.members), func(a, b *member) int { return cmp.Or(cmp.Compare(a.seq, b.seq), cmp.Compare(a.id, b.id)) })
 }
 
 // isEmpty reports whether a group has no members.

@@ -3,6 +3,7 @@ package group
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"kagami/messages"
@@ -145,14 +146,9 @@ func (g *group) hasPendingTxnOffset(p offsetKey) bool {
 
 // offsetKeys returns the partitions that have a committed offset, sorted.
 func (g *group) offsetKeys() []offsetKey {
-	out := make([]offsetKey, 0, len(g.offsets))
-	for p := range g.offsets {
-		out = append(out, p)
-	}
-	slices.SortFunc(out, func(a, b offsetKey) int {
+	return slices.SortedFunc(maps.Keys(g.offsets), func(a, b offsetKey) int {
 		return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.partition, b.partition))
 	})
-	return out
 }
 
 func (g *group) tombstone(p offsetKey) groups.Record {
@@ -257,12 +253,7 @@ func (c *Core) Expire(now int64) Effects {
 		if g.writesInFlight > 0 || len(g.txns) > 0 {
 			continue
 		}
-		var gone []offsetKey
-		for _, p := range g.offsetKeys() {
-			if c.offsetExpired(now, g, p) {
-				gone = append(gone, p)
-			}
-		}
+		gone := slices.DeleteFunc(g.offsetKeys(), func(p offsetKey) bool { return !c.offsetExpired(now, g, p) })
 		if len(gone) > 0 || g.isEmpty() && (g.stored || g.consumer != nil) && len(g.offsets) == 0 && len(g.pending) == 0 {
 			c.writeTombstones(g, gone, nil)
 		}
@@ -311,12 +302,7 @@ func (c *Core) TopicsGone(exists func(topic string) bool) Effects {
 			if g.share != nil {
 				c.removeDeletedShareTopics(g, exists)
 			}
-			var gone []offsetKey
-			for _, p := range g.offsetKeys() {
-				if !exists(p.topic) {
-					gone = append(gone, p)
-				}
-			}
+			gone := slices.DeleteFunc(g.offsetKeys(), func(p offsetKey) bool { return exists(p.topic) })
 			if len(gone) > 0 {
 				c.writeTombstones(g, gone, nil)
 			}

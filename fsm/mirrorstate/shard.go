@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"kagami/fsm"
 	"kagami/messages"
@@ -286,14 +285,7 @@ func (s *Shard) Partitions(mirror string) []messages.TopicPartition {
 	for tp := range m.epochs {
 		seen[tp] = struct{}{}
 	}
-	return slices.SortedFunc(maps.Keys(seen), compareTopicPartitions)
-}
-
-func compareTopicPartitions(a, b messages.TopicPartition) int {
-	if c := strings.Compare(a.Topic, b.Topic); c != 0 {
-		return c
-	}
-	return int(a.Partition) - int(b.Partition)
+	return slices.SortedFunc(maps.Keys(seen), messages.TopicPartition.Compare)
 }
 
 // Commit updates the in-memory state with the records of a [Plan], once they are in the log. Only

@@ -48,7 +48,7 @@ func (t *txn) verifyPartitions(partitions []messages.TopicPartition) []error {
 }
 
 func (t *txn) hasPartition(p messages.TopicPartition) bool {
-	_, ok := slices.BinarySearchFunc(t.Partitions, p, txns.Compare)
+	_, ok := slices.BinarySearchFunc(t.Partitions, p, messages.TopicPartition.Compare)
 	return ok
 }
 
@@ -60,7 +60,7 @@ func (c *Core) addPartitions(now int64, ticket Ticket, t *txn, r txns.Add) {
 		next.Partitions, next.StartedMillis = nil, now
 	}
 	for _, p := range r.Partitions {
-		if i, ok := slices.BinarySearchFunc(next.Partitions, p, txns.Compare); !ok {
+		if i, ok := slices.BinarySearchFunc(next.Partitions, p, messages.TopicPartition.Compare); !ok {
 			next.Partitions = slices.Insert(next.Partitions, i, p)
 		}
 	}

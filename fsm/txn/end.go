@@ -157,7 +157,7 @@ func (c *Core) emitMarkers(now int64, t *txn) {
 	t.marking = c.lastMarking
 	c.out.Markers = append(c.out.Markers, Marking{Txn: t.id, Number: t.marking, Marker: txns.Marker{
 		Producer: t.Producer, Commit: t.Status == txns.PrepareCommit, CoordinatorEpoch: c.epoch, Version: t.Version,
-		Partitions: slices.SortedFunc(maps.Keys(t.unmarked), txns.Compare),
+		Partitions: slices.SortedFunc(maps.Keys(t.unmarked), messages.TopicPartition.Compare),
 	}})
 }
 

@@ -17,7 +17,7 @@ func (c *Core) describe(r txns.Describe) *txns.Described {
 	out := &txns.Described{State: t.State}
 	out.Partitions = slices.Clone(t.Partitions)
 	if t.Status.Preparing() {
-		out.Partitions = slices.SortedFunc(maps.Keys(t.unmarked), txns.Compare)
+		out.Partitions = slices.SortedFunc(maps.Keys(t.unmarked), messages.TopicPartition.Compare)
 	}
 	return out
 }

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -204,18 +205,13 @@ func newSet(kind string, crossCheck func(Values) []error, groups ...[]Def) *Set 
 	for _, g := range groups {
 		for i := range g {
 			d := &g[i]
-			if d.Change == 0 {
-				d.Change = ChangeAlways
-			}
+			d.Change = cmp.Or(d.Change, ChangeAlways)
 			s.defs[d.Name] = d
 		}
 	}
 	s.names = slices.Sorted(maps.Keys(s.defs))
 	return s
 }
-
-// Kind returns the name of the resource type, such as "topic".
-func (s *Set) Kind() string { return s.kind }
 
 // Names returns all keys in sorted order, including internal ones.
 func (s *Set) Names() []string { return s.names }

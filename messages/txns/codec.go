@@ -1,7 +1,6 @@
 package txns
 
 import (
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -95,10 +94,5 @@ func Decode(key, value []byte) (Record, error) {
 
 // Sort puts partitions in order of topic and number.
 func Sort(partitions []messages.TopicPartition) {
-	slices.SortFunc(partitions, Compare)
-}
-
-// Compare orders partitions by topic name and then by partition number.
-func Compare(a, b messages.TopicPartition) int {
-	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	slices.SortFunc(partitions, messages.TopicPartition.Compare)
 }

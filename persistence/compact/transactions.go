@@ -2,6 +2,7 @@ package compact
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"kagami/messages"
@@ -129,12 +130,7 @@ func (t *transactions) endAbortedTxn(producer, marker int64) (seen bool) {
 }
 
 func (t *transactions) openProducers() []int64 {
-	ids := make([]int64, 0, len(t.ongoing))
-	for id := range t.ongoing {
-		ids = append(ids, id)
-	}
-	slices.Sort(ids)
-	return ids
+	return slices.Sorted(maps.Keys(t.ongoing))
 }
 
 // Active describes the last write of an active producer.

@@ -87,7 +87,6 @@ func (b *builder) apply(offset int64, r Record) error {
 			b.img.features = make(map[string]int16)
 		}
 		b.img.features[r.Name] = r.FeatureLevel
-		b.delta.Features = true
 	case *wire.ClientQuotaRecord:
 		return b.setQuota(r)
 	case *wire.AccessControlEntryRecord:
@@ -114,7 +113,6 @@ func (b *builder) apply(offset int64, r Record) error {
 			return fmt.Errorf("%w: controller claim with epoch %d after epoch %d", ErrBadRecord, r.Epoch, b.img.controllerEpoch)
 		}
 		b.img.controller, b.img.controllerEpoch = messages.NodeID(r.NodeID), r.Epoch
-		b.delta.Controller = true
 	default:
 		return fmt.Errorf("%w: %T", ErrUnknownRecord, r)
 	}

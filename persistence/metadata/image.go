@@ -282,10 +282,8 @@ type Delta struct {
 	Brokers bool
 	// These are true if a group config, a quota or a client metrics subscription changed.
 	Groups, Quotas, ClientMetrics bool
-	// These are true if the controller, a feature level or an ACL changed.
-	Controller bool
-	Features   bool
-	ACLs       bool
+	// ACLs is true if an ACL changed.
+	ACLs bool
 	// Handbacks is true if a handback or one of its partitions changed.
 	Handbacks bool
 	// Secrets is true if a secret, such as a password, was set or removed. Rekeyed is true if a

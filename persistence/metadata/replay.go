@@ -35,7 +35,6 @@ func (s *Store) load(ctx context.Context) error {
 		return fmt.Errorf("%w: the metadata log ends at offset %d, before the snapshot at %d; the directory mixes files from different points in time",
 			persistence.ErrCorrupt, end, img.Offset()+1)
 	}
-	s.snap.last = img.Offset()
 	s.image.Store(img)
 	s.applied = img.Offset()
 	for {
@@ -97,12 +96,7 @@ func (s *Store) applyNextChunk(ctx context.Context) (more bool, err error) {
 	if start := s.opts.Source.Log().LogStart(); start > from {
 		return true, s.skipToSnapshot(ctx, start)
 	}
-	chunk, err := s.opts.Source.Log().Read(from, readBytes, upTo, true)
-	if err != nil {
-		return false, fmt.Errorf("read metadata log at offset %d: %w", from, err)
-	}
-	defer chunk.Release()
-	b, err := chunk.ReadAll()
+	b, err := persistence.ReadBatches(s.opts.Source.Log(), from, readBytes, upTo)
 	if err != nil {
 		return false, fmt.Errorf("read metadata log at offset %d: %w", from, err)
 	}
@@ -148,7 +142,7 @@ func (s *Store) skipToSnapshot(ctx context.Context, start int64) error {
 	s.skippedFrom, s.skippedTo = old.Offset(), img.Offset()
 	s.mu.Unlock()
 	s.snap.wait()
-	s.snap.last, s.snap.records, s.snap.bytes = img.Offset(), 0, 0
+	s.snap.records, s.snap.bytes = 0, 0
 	// The records that the snapshot replaced may have changed the key that encrypts secrets. So
 	// schedule the deletion of old segments and snapshots, which may hold secrets under an old key.
 	s.snap.requestPurge(img.Offset() + 1)
@@ -168,7 +162,7 @@ func (s *Store) wasSkipped(offset int64) bool {
 func fullDelta(old, img *Image) Delta {
 	d := Delta{
 		Old: old, New: img, Topics: make(map[string]struct{}), Mirrors: make(map[string]struct{}),
-		Brokers: true, Groups: true, Quotas: true, ClientMetrics: true, Controller: true, Features: true, ACLs: true, Secrets: true,
+		Brokers: true, Groups: true, Quotas: true, ClientMetrics: true, ACLs: true, Secrets: true,
 	}
 	for _, i := range []*Image{old, img} {
 		for _, t := range i.sorted {

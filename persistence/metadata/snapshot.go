@@ -44,8 +44,7 @@ const (
 
 // snapshotter tracks when the next snapshot is due.
 type snapshotter struct {
-	last    int64 // last log offset included in the newest snapshot; -1 if there is none
-	records int64 // records and bytes applied since that snapshot
+	records int64 // records and bytes applied since the newest snapshot
 	bytes   int64
 	epoch   int32         // leader epoch of the last batch
 	running chan struct{} // closed when the last snapshot writer exits; nil before the first
@@ -94,7 +93,7 @@ func (s *Store) snapshotIfDue(ctx context.Context) {
 		}
 	}
 	img, epoch, purge := s.Image(), s.snap.epoch, s.snap.purge
-	s.snap.last, s.snap.records, s.snap.bytes = img.Offset(), 0, 0
+	s.snap.records, s.snap.bytes = 0, 0
 	running := make(chan struct{})
 	s.snap.running = running
 	go func() {

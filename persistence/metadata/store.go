@@ -1,6 +1,7 @@
 package metadata
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -73,12 +75,8 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	if o.SnapshotRecords == 0 {
-		o.SnapshotRecords = 10_000
-	}
-	if o.SnapshotBytes == 0 {
-		o.SnapshotBytes = 20 << 20
-	}
+	o.SnapshotRecords = cmp.Or(o.SnapshotRecords, 10_000)
+	o.SnapshotBytes = cmp.Or(o.SnapshotBytes, 20<<20)
 	if o.FS == nil {
 		o.FS = persistence.OSFS{}
 	}
@@ -271,9 +269,4 @@ func (s *Store) Close() error {
 	return nil
 }
 
-func (s *Store) wakeReplay() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
+func (s *Store) wakeReplay() { wakeup.Send(s.wake) }

@@ -4,6 +4,7 @@
 package initial
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -104,9 +105,7 @@ func (n Node) ensure(ctx context.Context, m Mirror) (result string, err error) {
 
 func (n Node) createMirror(ctx context.Context, m Mirror) (string, error) {
 	include := messages.FormatList(m.topics)
-	if include == "" {
-		include = ".*"
-	}
+	include = cmp.Or(include, ".*")
 	cmd := messages.CreateMirror{Name: m.Name, Configs: []messages.ConfigChange{{Name: config.MirrorTopicsInclude, Op: messages.ConfigSet, Value: &include}}}
 	for key, value := range m.configs {
 		cmd.Configs = append(cmd.Configs, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: &value})

@@ -30,6 +30,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"kagami/internal/clock"
+	"kagami/internal/wakeup"
 )
 
 // FileSuffix is appended to the path of JetStream's directory to name the progress file.
@@ -194,12 +195,7 @@ func (g *Guard) Recognizes() bool {
 	return false
 }
 
-func (g *Guard) requestSave() {
-	select {
-	case g.wake <- struct{}{}:
-	default:
-	}
-}
+func (g *Guard) requestSave() { wakeup.Send(g.wake) }
 
 func (g *Guard) save(srv *server.Server) {
 	if srv != nil {

@@ -10,6 +10,7 @@ import (
 
 	"kagami/cluster/bus"
 	"kagami/cluster/journal"
+	"kagami/internal/wakeup"
 )
 
 // These values of Shard.link say whether this node could reach the shard's stream at the last
@@ -84,7 +85,7 @@ func (s *Shard) sendHeartbeat(now time.Time) {
 	s.mu.Unlock()
 	s.stream.Publish("", payload, func(_ uint64, err error) {
 		if errors.Is(err, bus.ErrNoResponders) {
-			wake(s.leaderless)
+			wakeup.Send(s.leaderless)
 		}
 	})
 }
@@ -130,7 +131,7 @@ func (s *Shard) receiveHeartbeat(number uint64) {
 	s.mu.Unlock()
 	s.heartbeatAt.Store(max(s.heartbeatAt.Load(), b.at))
 	if s.link.Load() != linkUp {
-		wake(s.set.heartbeatReturned)
+		wakeup.Send(s.set.heartbeatReturned)
 	}
 	if len(lost) > 0 {
 		s.log.Debug("resending lost journal messages", zap.Uint64s("message_numbers", lost))
@@ -205,14 +206,14 @@ func (set *Set) checkIsolation(s *Shard) {
 				s.log.Warn("heartbeat through a journal shard timed out; this node stops leading the shard's partitions", zap.Duration("last_heartbeat_age", silent))
 			}
 			s.failProposalsOnIsolation()
-			wake(set.stepDownWake)
+			wakeup.Send(set.stepDownWake)
 		}
 	}
 	if !s.lapsed.Swap(false) && !changed {
 		return
 	}
 	s.notifyDue.Store(true)
-	wake(set.notifyWake)
+	wakeup.Send(set.notifyWake)
 }
 
 // notifyLoop calls Host.IsolationChanged. It runs in its own goroutine so that it does not delay

@@ -10,6 +10,7 @@ import (
 
 	"kagami/cluster"
 	"kagami/cluster/journal"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 )
 
@@ -105,7 +106,7 @@ func (s *Shard) abandonProposal(p *Proposal) {
 }
 
 func (s *Shard) wakePublisher() {
-	wake(s.publishWake)
+	wakeup.Send(s.publishWake)
 }
 
 // publishLoop publishes this node's queued proposals to the stream, in order.

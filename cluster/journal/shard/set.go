@@ -229,11 +229,3 @@ func (set *Set) Close() {
 	set.stop(cluster.ErrClosed)
 	set.running.Wait()
 }
-
-// wake signals a channel of capacity 1 without blocking.
-func wake(ch chan<- struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
-}

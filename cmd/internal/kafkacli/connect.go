@@ -1,6 +1,7 @@
 package kafkacli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -72,9 +73,7 @@ func Connect(ctx context.Context, bootstrap, commandConfig string, options ...kg
 		return nil, fmt.Errorf("%s: %w", commandConfig, err)
 	}
 	id := props["client.id"]
-	if id == "" {
-		id = toolClientID
-	}
+	id = cmp.Or(id, toolClientID)
 	cl, err := fetch.NewClient(cfg, id, zap.NewNop(), append(deadline.ClientOptions(ctx, cfg.Bootstrap, cfg.Auth.Dial), options...)...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", cfg, err)

@@ -2,6 +2,7 @@ package keystore
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -63,9 +64,7 @@ func (s Store) read() ([]byte, error) {
 
 func (s Store) wrapError(err error) error {
 	name := s.File
-	if name == "" {
-		name = "inline PEM"
-	}
+	name = cmp.Or(name, "inline PEM")
 	return fmt.Errorf("%w: %s: %w", ErrStore, name, err)
 }
 
@@ -153,9 +152,7 @@ func (s Store) decodeJKSKeyPair(b []byte) (tls.Certificate, error) {
 		return tls.Certificate{}, err
 	}
 	password := s.KeyPassword
-	if password == "" {
-		password = s.Password
-	}
+	password = cmp.Or(password, s.Password)
 	for _, alias := range ks.Aliases() {
 		if !ks.IsPrivateKeyEntry(alias) {
 			continue
