@@ -352,8 +352,11 @@ func (m *Manager) Open(ctx context.Context, tp messages.TopicPartition, cfg Conf
 	e, err := m.markBusy(tp, false)
 	if errors.Is(err, ErrNotFound) && cfg.MustExist {
 		m.scrub.suspects.Store(tp, nil)
-		err = &CorruptError{File: filepath.Join(m.dir, logDirName(tp)), Pos: -1, Offset: -1,
-			Reason: "the directory is missing; restore it, or create it empty to start the log again at offset 0, and restart the node"}
+		remedy := "restore it, or create it empty to start the log again at offset 0, and restart the node"
+		if tp.Topic == messages.ClusterMetadataTopic {
+			remedy = LostMetadataRemedy
+		}
+		err = &CorruptError{File: filepath.Join(m.dir, logDirName(tp)), Pos: -1, Offset: -1, Reason: "the directory is missing; " + remedy}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open log %s: %w", tp, err)

@@ -29,6 +29,9 @@ const (
 	unlistedDir = "unlisted"
 )
 
+// LostMetadataRemedy tells the operator of a single node what to do if the whole metadata log is lost.
+const LostMetadataRemedy = "restore __cluster_metadata-0 from a backup, or move the whole data directory aside to start a new cluster"
+
 // remedy tells the operator how to resolve damage to this log.
 func (r *logReader) remedy() string {
 	accept := "restore the file from a backup, or create the file " + filepath.Join(r.files.dir, acceptLossFile) + " to skip the damaged batches, and restart the node"

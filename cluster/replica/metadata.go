@@ -46,6 +46,10 @@ func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStor
 	if err != nil {
 		return nil, fmt.Errorf("open metadata log: %w", err)
 	}
+	// Topics are created only after synced metadata. Without it, their logs would pass for those of deleted topics.
+	if cfg.MustExist && log.End() == 0 && len(logs.Infos()) > 1 {
+		return nil, errors.Join(fmt.Errorf("%w: the metadata log is empty although topics exist; %s", persistence.ErrCorrupt, persistence.LostMetadataRemedy), log.Close())
+	}
 	r, o, err := open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: node, Log: log, Checkpoints: checkpoints, Admit: true, Logger: logger.Named("metadata"),
 		shard: s, startsEmpty: true,

@@ -117,6 +117,26 @@ func TestLostDirectoryKeepsPartitionOfflineUntilItIsRecreated(t *testing.T) {
 	n.stop()
 }
 
+func TestNodeWithTopicsDoesNotStartWithoutItsMetadataLog(t *testing.T) {
+	n := startNode(t, t.TempDir())
+	n.writeMetadata(topicRecords("t", 1, 1)...)
+	n.get("t", 0)
+	n.stop()
+	dir := filepath.Join(n.dir, messages.ClusterMetadataTopic+"-0")
+	require.NoError(t, os.RemoveAll(dir))
+	for range 3 { // missing, empty, and as the refused start has left it
+		logs, err := persistence.Open(t.Context(), n.dir, persistence.Options{NodeID: 1, FS: persistence.OSFS{}, Logger: zap.NewNop()})
+		require.NoError(t, err)
+		checkpoints, err := checkpoint.Open(persistence.OSFS{}, n.dir, zap.NewNop())
+		require.NoError(t, err)
+		_, err = OpenMetadataReplica(t.Context(), 1, logs, checkpoints, zap.NewNop())
+		require.ErrorContains(t, err, persistence.LostMetadataRemedy)
+		require.NoError(t, checkpoints.Close())
+		require.NoError(t, logs.Close())
+		require.NoError(t, os.MkdirAll(dir, 0o700))
+	}
+}
+
 // Offsets that are reused after a truncation hold the new records, also after restarts.
 func TestOffsetsAreReusedAfterTruncation(t *testing.T) {
 	n := startNode(t, t.TempDir())
