@@ -84,6 +84,8 @@ type Log interface {
 	End() int64
 	// RecoveryPoint returns the offset below which all batches are synced to disk.
 	RecoveryPoint() int64
+	// Damaged reports whether a segment is known to have damaged batches that are not yet repaired.
+	Damaged() bool
 	// SizeBytes is the size of all .log files.
 	SizeBytes() int64
 

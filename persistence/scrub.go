@@ -61,12 +61,16 @@ func (m *Manager) Damaged() (damaged []messages.TopicPartition) {
 	for _, tp := range suspects {
 		m.scrub.suspects.Delete(tp) // delete before checking, so that damage reported during the check is not lost
 		l := m.openLog(tp)
-		if l == nil || !l.loaded.Load() || exists(m.fs, filepath.Join(l.files.dir, preservedDir)) || slices.ContainsFunc(l.contents.segments(), func(s *segment) bool { return s.damaged.Load() }) {
+		if l == nil || !l.loaded.Load() || exists(m.fs, filepath.Join(l.files.dir, preservedDir)) || l.Damaged() {
 			m.scrub.suspects.Store(tp, nil)
 			damaged = append(damaged, tp)
 		}
 	}
 	return damaged
+}
+
+func (l *segmentLog) Damaged() bool {
+	return l.loaded.Load() && slices.ContainsFunc(l.contents.segments(), func(s *segment) bool { return s.damaged.Load() })
 }
 
 // openLog returns the partition's log if it is already open, or else nil.

@@ -75,7 +75,9 @@ func (n *Node) partitionRanges(_ context.Context, q *pb.PartitionRangesQuery) (*
 			// Check whether the partition lags before reading its log end offset. In the opposite
 			// order, the partition could catch up in between, and an outdated end offset would be
 			// reported as current.
-			behind := h.Health(now).Protection(limits).Level != protection.Protected
+			health := h.Health(now)
+			health.Damaged = false // waiting does not bring damaged records back
+			behind := health.Protection(limits).Level != protection.Protected
 			log := r.Log()
 			start, endOffset := log.LogStart(), log.End()
 			out.Ranges = append(out.Ranges, &pb.PartitionRange{

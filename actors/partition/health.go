@@ -40,6 +40,8 @@ type Health struct {
 	// CompactionRisk means that the source may have compacted away tombstones or transaction
 	// markers before they were mirrored (see messages.CompactionRiskWarning).
 	CompactionRisk bool
+	// Damaged means that some of the records that were copied cannot be read.
+	Damaged bool
 	// Cause is the current error, or else why the partition is stale or stalled.
 	Cause string
 
@@ -68,6 +70,8 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 		p.Reason = "FAILED: " + h.Cause
 	case h.desired == messages.DesiredStopped:
 		p.Level, p.RPO = protection.FailedOver, -1
+	case h.Damaged:
+		p.Reason, p.RPO = "its log is damaged; see the log of its leader", -1
 	case h.desired == messages.DesiredPaused:
 		p.Reason = "mirroring is paused"
 	case h.Stalled, h.Stale, h.unreachable, h.diskLow, h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace):
@@ -88,7 +92,9 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 
 // Health assesses the partition at the given time.
 func (h *Handle) Health(now time.Time) Health {
-	return assessHealth(h.Status(), h.lag.Snapshot(), h.replica.State().End, now)
+	health := assessHealth(h.Status(), h.lag.Snapshot(), h.replica.State().End, now)
+	health.Damaged = h.replica.Log().Damaged()
+	return health
 }
 
 func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) Health {

@@ -87,3 +87,12 @@ func TestRestoredProgressIsCheckedAgainstTheLog(t *testing.T) {
 		require.Equal(t, tc.want, w.lag.Snapshot().Progress.CompleteAt, name)
 	}
 }
+
+func TestDamagedPartitionIsAtRisk(t *testing.T) {
+	h := Health{state: messages.StateMirroring, desired: messages.DesiredActive, wasComplete: true}
+	require.Equal(t, protection.Protected, h.Protection(protection.Limits{}).Level)
+	h.Damaged = true
+	p := h.Protection(protection.Limits{})
+	require.Equal(t, protection.AtRisk, p.Level)
+	require.Negative(t, p.RPO)
+}

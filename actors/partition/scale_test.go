@@ -39,6 +39,7 @@ type emptyLog struct{ persistence.Log }
 
 func (emptyLog) LogStart() int64                                 { return 0 }
 func (emptyLog) End() int64                                      { return 0 }
+func (emptyLog) Damaged() bool                                   { return false }
 func (emptyLog) EpochEndOffset(int32) (int32, int64, bool)       { return -1, -1, false }
 func (emptyLog) EpochForOffset(int64) int32                      { return messages.NoEpoch }
 func (emptyLog) LatestEpoch() int32                              { return messages.NoEpoch }
