@@ -23,6 +23,7 @@ import (
 // The zero value is empty and ready to use. A Carried is not safe for concurrent use.
 type Carried struct {
 	partitions map[messages.PartitionKey]*carriedPartition
+	marks      []Mark
 	bytes      int64
 }
 
@@ -75,9 +76,30 @@ func (c *Carried) Add(position int64, e Entry) {
 	}
 }
 
+// AddMark records the Mark in m, if there is one. A partition that was created after a trim had nothing
+// to carry over it, so only the Mark shows that its operations are complete.
+func (c *Carried) AddMark(m Message) {
+	if mark, ok := MarkOf(m); ok {
+		c.marks = append(c.marks, mark)
+	}
+}
+
+// earliest returns a sequence before which a partition is known to have no operations.
+func (c *Carried) earliest(key messages.PartitionKey) (sequence uint64) {
+	for _, m := range c.marks {
+		if key.CreatedAt >= m.Below {
+			sequence = max(sequence, m.Sequence+1)
+		}
+	}
+	return sequence
+}
+
 // Complete records that all of a partition's operations in the sequences from first to last, if
 // there were any, have been added.
 func (c *Carried) Complete(key messages.PartitionKey, first, last uint64) {
+	if first <= c.earliest(key) {
+		first = 0 // the Mark itself will be trimmed
+	}
 	p := c.partition(key)
 	if len(p.ranges) == 0 {
 		c.bytes += entryHeaderSize
@@ -99,6 +121,9 @@ func (c *Carried) Bytes() int64 { return c.bytes }
 // Between returns a partition's operations in the sequences from first to last, in order. ok is
 // false unless they are known to be complete.
 func (c *Carried) Between(key messages.PartitionKey, first, last uint64) (operations []CarriedOperation, ok bool) {
+	if first = max(first, c.earliest(key)); first > last {
+		return nil, true
+	}
 	p := c.partitions[key]
 	if p == nil || !slices.ContainsFunc(p.ranges, func(r sequenceRange) bool { return r.first <= first && last <= r.last }) {
 		return nil, false

@@ -106,7 +106,12 @@ func TestAddedReplicaNeverStartsEmpty(t *testing.T) {
 	s.noCopies.Store(true)
 	grow := wire.NewPtrPartitionChangeRecord()
 	grow.TopicID, grow.PartitionID, grow.Replicas, grow.Isr = messages.TopicID{7}, 0, []int32{1, 2}, []int32{1, 2}
+	n.broken.unopened.Store(new("t")) // the retry must still know that the replica was added
 	n.writeMetadata(grow)
+	require.NoError(t, n.replicas.WaitOpened(t.Context(), n.store.Image().Offset()))
+	n.broken.unopened.Store(nil)
+	require.True(t, n.replicas.retryUnopened())
+	testkit.Eventually(t, func() bool { return n.journal.replica(s.nodes[1].get("t").Key()) != nil })
 	startEmpty := func() bool { return n.get("t").order.(*replicatedOrderer).startEmpty(false) }
 	require.False(t, startEmpty())
 
@@ -136,4 +141,40 @@ func TestReplicaThatIsBehindKeepsCarriedOperations(t *testing.T) {
 	n.broken.unsynced.Store(nil)
 	testkit.Eventually(t, n.get("t").InSync)
 	require.Equal(t, messages.ModeSealed, o.State().Mode)
+}
+
+// The journal is trimmed past a live node whose stored position does not advance. A partition that is
+// created afterwards has nothing to carry over, and its only replica must survive the node's restart.
+func TestPartitionCreatedAfterTrimSurvivesGap(t *testing.T) {
+	for name, row := range map[string]struct{ checkpointed, trimmedAgain bool }{
+		"checkpointed": {checkpointed: true}, "only in the journal": {}, "carried over a second trim": {trimmedAgain: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
+			n := s.nodes[2]
+			n.advanceAndCheckpoint()
+			for id := range int32(testShards) {
+				n.journal.shards[id].pinUnopened(messages.PartitionKey{}) // keeps the stored position from advancing
+			}
+			s.nodes[1].trimPast()
+			s.createTopic("t", 7, 2)
+			n.append("t", "acknowledged")
+			if row.checkpointed {
+				n.advanceAndCheckpoint()
+			}
+			key, want := n.get("t").Key(), n.logBytes("t")
+			n.kill()
+			if row.trimmedAgain {
+				s.nodes[1].trimPast(key)
+			}
+
+			n.start()
+			shard := n.journal.Shard(n.journal.shardOf(key).id)
+			require.NoError(t, shard.CatchUp(t.Context()))
+			require.Positive(t, shard.Stats().Gaps)
+			require.True(t, n.get("t").InSync())
+			require.Equal(t, want, n.logBytes("t"))
+		})
+	}
 }

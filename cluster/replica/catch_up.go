@@ -142,7 +142,8 @@ var errOnlyCopyUnwritable = errors.New("the journal may have the only copy of it
 // not move past them. A replica that is behind buffers them, because it may catch up at any moment.
 func (o *replicatedOrderer) applyCarried(operations []journal.CarriedOperation) error {
 	for _, c := range operations {
-		_, _ = o.apply(c.Position, c.Op, false) // a refusal is a valid result, and a disk error pins the journal
+		// The operation may be one of this node's proposals in flight, which must not be reported as refused.
+		_, _ = o.apply(c.Position, c.Op, true) // a refusal is a valid result, and a disk error pins the journal
 	}
 	pinned, err := o.flushAndCheckpoint()
 	if pinned {

@@ -30,10 +30,24 @@ type opener struct {
 // openTask is the work of bringing one partition's local replica in line with the metadata.
 type openTask struct {
 	reconcile.Partition
-	info   persistence.Info
-	next   *topicReplicas
-	opened *Replica           // set if this task has opened the replica
-	order  *replicatedOrderer // the orderer of opened in a multi-node cluster
+	info    persistence.Info
+	next    *topicReplicas
+	created bool               // the partition was created while this process ran, possibly before the previous image
+	opened  *Replica           // set if this task has opened the replica
+	order   *replicatedOrderer // the orderer of opened in a multi-node cluster
+}
+
+// openError is why a replica failed to open. It keeps for the next attempt how this node got the replica,
+// which a later image no longer shows.
+type openError struct {
+	error
+	created, added bool
+}
+
+func (e openError) Unwrap() error { return e.error }
+
+func (k *openTask) fail(err error) {
+	k.next.replicas[k.Index], k.next.failed[k.Index], k.opened, k.order = nil, openError{err, k.created, k.Added}, nil, nil
 }
 
 func (o *opener) Replica(key messages.PartitionKey) reconcile.Replica {
@@ -83,7 +97,12 @@ func (o *opener) Update(ctx context.Context, g reconcile.Group) {
 	tasks := make([]openTask, len(g.Partitions))
 	parallel.For(len(tasks), partitionsParallel, func(i int) {
 		if p := g.Partitions[i]; ctx.Err() == nil {
-			tasks[i] = openTask{Partition: p, info: infoOf(p.Topic, p.Index), next: next[p.Topic.Name]}
+			tasks[i] = openTask{Partition: p, info: infoOf(p.Topic, p.Index), next: next[p.Topic.Name], created: p.New}
+			if have := o.topics.named(p.Topic.Name); have != nil && int(p.Index) < len(have.failed) {
+				if e, ok := errors.AsType[openError](have.failed[p.Index]); ok {
+					tasks[i].created, tasks[i].Added = e.created, e.added
+				}
+			}
 			o.update(ctx, &tasks[i])
 		}
 	})
@@ -125,7 +144,7 @@ func (o *opener) checkpointNew(tasks []openTask) {
 	if err := o.opts.Checkpoints.Put(true, records...); err != nil {
 		o.log.Error("checkpointing new replicas failed; will retry", zap.Error(err))
 		for _, k := range fresh {
-			k.next.replicas[k.Index], k.next.failed[k.Index], k.opened, k.order = nil, errors.Join(err, k.opened.Close()), nil, nil
+			k.fail(errors.Join(err, k.opened.Close()))
 		}
 	}
 }
@@ -139,10 +158,11 @@ func (o *opener) update(ctx context.Context, k *openTask) {
 	case r == nil:
 		var err error
 		if k.opened, k.order, err = o.open(ctx, k); err != nil {
+			k.fail(err)
 			o.releaseUnopened(ctx, k)
 			o.log.Error("opening a replica failed; will retry", zap.String(messages.FieldTopic, k.Topic.Name), zap.Int32(messages.FieldPartition, k.Index), zap.Error(err))
 		}
-		k.next.replicas[k.Index], k.next.failed[k.Index] = k.opened, err
+		k.next.replicas[k.Index] = k.opened
 	default:
 		if o.topics.named(k.Topic.Name).settings.log != k.next.settings.log {
 			r.SetConfig(k.next.settings.log)
@@ -178,7 +198,7 @@ func (o *opener) open(ctx context.Context, k *openTask) (*Replica, *replicatedOr
 	r, order, err := open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: o.opts.Node, Log: log, Checkpoints: o.opts.Checkpoints,
 		Admit: k.Topic.Desired == messages.DesiredNone, Logger: o.log, quarantine: o.quarantine, disks: o.opts.Disks,
-		shard: o.shardOf(info.Key), created: k.New, added: k.Added, shardStarted: o.shardsStarted,
+		shard: o.shardOf(info.Key), created: k.created, added: k.Added, shardStarted: o.shardsStarted,
 		startsEmpty: k.New && o.opts.Replicator != nil && o.opts.Replicator.startsEmpty(info.Key, k.CreatedFrom),
 	})
 	if err != nil {

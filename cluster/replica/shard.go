@@ -122,16 +122,20 @@ func (s *shardReplicas) awaitReplica(ctx context.Context, key messages.Partition
 // Skip implements shard.Applier. It is called when this node has missed trimmed journal messages.
 // A replica whose operations were carried over applies them. Skip durably marks the shard's other
 // replicas as out of sync and stores record as the new journal position.
-func (s *shardReplicas) Skip(record journal.ShardRecord, missed func(messages.PartitionKey) ([]journal.CarriedOperation, bool)) (err error) {
+func (s *shardReplicas) Skip(record journal.ShardRecord, missed func(key messages.PartitionKey, applied int64) ([]journal.CarriedOperation, bool)) (err error) {
 	for _, o := range s.replicas() {
-		if operations, ok := missed(o.local.key); ok {
+		o.mu.Lock()
+		applied := o.catchUp.BeginSkip()
+		o.mu.Unlock()
+		if operations, ok := missed(o.local.key, applied); ok {
 			err = errors.Join(err, o.applyCarried(operations))
 		} else {
 			err = errors.Join(err, o.markGap(record.Sequence))
 		}
 	}
 	for _, key := range s.unopenedKeys() {
-		if _, ok := missed(key); ok {
+		cp, _ := s.replicator.checkpoints.Peek(key)
+		if _, ok := missed(key, cp.State.Sequence); ok {
 			err = errors.Join(err, fmt.Errorf("%s is not open: %w", key, errOnlyCopyUnwritable))
 		}
 	}

@@ -103,7 +103,8 @@ var ErrNotReplaying = errors.New("the replica is not replaying the journal")
 // ReplayRange returns the journal sequences, inclusive, whose operations the caller must pass to
 // Replay before it calls Replayed. The range may be empty. ok is false unless the state is Replaying.
 func (m *Machine) ReplayRange() (first, last uint64, ok bool) {
-	return m.replayNext, journal.SequenceOf(m.buffer.after), m.state == Replaying
+	first = max(m.replayNext, journal.SequenceOf(m.replica.Local().State.Sequence+1))
+	return first, journal.SequenceOf(m.buffer.after), m.state == Replaying
 }
 
 // Replay applies an operation that was reread from the journal. It returns a disk error or

@@ -175,13 +175,21 @@ func (m *Machine) SyncFailed(applied uint64, cause error) {
 	m.notify(input{event: DiskFailed, position: max(m.replica.Local().State.Sequence, endOf(applied)), cause: cause})
 }
 
-// Skip reports that the messages up to sequence were trimmed before the node read them. That
-// does not affect a replica that is in sync and has already got their effect from a peer.
-func (m *Machine) Skip(sequence uint64) {
-	if !m.CaughtUp() || m.replica.Local().State.Sequence < endOf(sequence) {
-		m.notify(input{event: Missed, position: endOf(sequence)})
+// BeginSkip is called when the node finds that journal messages were trimmed before it read them. It
+// returns the position up to which the replica needs none of their operations. The caller then delivers
+// the later ones if they were carried over, and calls Skip if not.
+func (m *Machine) BeginSkip() (applied int64) {
+	if !m.CaughtUp() && !m.PinsJournal() {
+		return 0 // a copy may replace the state with an older one
 	}
+	if applied = m.replica.Local().State.Sequence; m.PinsJournal() {
+		m.buffer.dropThrough(applied)
+	}
+	return applied
 }
+
+// Skip reports that the replica has missed operations in the messages up to sequence.
+func (m *Machine) Skip(sequence uint64) { m.notify(input{event: Missed, position: endOf(sequence)}) }
 
 // Replace reports that the log is damaged, and that a peer's whole log is intact. applied is the last
 // journal sequence that the node has applied.

@@ -52,6 +52,7 @@ func (s *Shard) collect(ctx context.Context, keys []messages.PartitionKey, first
 	}
 	began := s.set.clock.Now()
 	err = s.scan(ctx, first, last, func(sequence uint64, m journal.Message) error {
+		c.AddMark(m)
 		for i, e := range m.Entries {
 			if wanted[e.Key] {
 				c.Add(journal.At(sequence, i), e)
@@ -77,7 +78,7 @@ func (s *Shard) readCarried(ctx context.Context) (c *journal.Carried, trimmed ui
 		}
 		c = &journal.Carried{}
 		err = s.scan(ctx, first, last, func(sequence uint64, m journal.Message) error {
-			if journal.IsCarried(m) {
+			if c.AddMark(m); journal.IsCarried(m) {
 				for i, e := range m.Entries {
 					c.Add(journal.At(sequence, i), e)
 				}

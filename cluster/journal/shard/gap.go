@@ -101,8 +101,8 @@ func (s *Shard) skipGap(ctx context.Context, gap *journal.GapError) error {
 	s.covered.Store(math.MaxInt64)
 	s.recordMu.Unlock()
 	record := journal.AfterGap(sequence)
-	err := s.applier.Skip(record, func(key messages.PartitionKey) ([]journal.CarriedOperation, bool) {
-		return carried.Between(key, gap.Next, sequence)
+	err := s.applier.Skip(record, func(key messages.PartitionKey, applied int64) ([]journal.CarriedOperation, bool) {
+		return carried.Between(key, max(gap.Next, journal.SequenceOf(applied+1)), sequence)
 	})
 	if err != nil {
 		return err

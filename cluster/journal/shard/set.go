@@ -30,10 +30,10 @@ type Applier interface {
 	Apply(ctx context.Context, position int64, e journal.Entry, own *Proposal) error
 
 	// Skip reports that the messages up to record.Sequence were trimmed before this node read them.
-	// missed returns a partition's operations in those messages, and false if they were not carried
-	// over. Skip must durably apply them or mark the replica as out of sync, and then store record as
-	// the node's new position.
-	Skip(record journal.ShardRecord, missed func(messages.PartitionKey) ([]journal.CarriedOperation, bool)) error
+	// missed returns a partition's operations in those messages, and false if some after the position
+	// applied were not carried over. Skip must durably apply them or mark the replica as out of sync, and
+	// then store record as the node's new position.
+	Skip(record journal.ShardRecord, missed func(key messages.PartitionKey, applied int64) ([]journal.CarriedOperation, bool)) error
 }
 
 // Host gives a Set access to the state of its node. It must be safe for concurrent use.
