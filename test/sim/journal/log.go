@@ -27,11 +27,17 @@ type modelLog struct {
 	discarded    batch     // An uncommitted batch that was removed without a sync, so a power failure restores it.
 	tails        [][]batch // The batches that each crash recovery removed from the log and saved durably.
 	promises     []promise
+
+	broken  bool // Writes and syncs fail.
+	failed  bool // A sync has failed, so the log rejects writes until it is recovered or reopened.
+	damaged bool // A segment is damaged, so the log is of no use to peers until it is replaced.
 }
+
+func (l *modelLog) writable() bool { return !l.broken && !l.failed }
 
 // crash puts the log in the state in which recovery would find it. An uncommitted (staged) batch
 // becomes part of the log, because a segment file does not distinguish it from committed batches.
-// If power is set, unsynced changes may be lost as well.
+// If power is set or a sync has failed, unsynced changes may be lost as well.
 func (l *modelLog) crash(power bool, rng *rand.Rand) {
 	if power && l.discarded != (batch{}) {
 		l.truncate(l.discarded.base)
@@ -41,7 +47,15 @@ func (l *modelLog) crash(power bool, rng *rand.Rand) {
 		l.synced = l.end
 	}
 	l.staged, l.stagedSynced, l.discarded = batch{}, false, batch{}
-	if power && l.synced < l.end {
+	if power || l.failed {
+		l.loseUnsynced(rng)
+	}
+	l.failed = false
+}
+
+// loseUnsynced removes a random number of the batches that were not synced.
+func (l *modelLog) loseUnsynced(rng *rand.Rand) {
+	if l.synced < l.end {
 		unsynced := len(l.batchesFrom(l.synced, len(l.batches)))
 		l.truncate(l.batchStartOffset(len(l.batches) - unsynced + rng.IntN(unsynced+1)))
 	}
@@ -79,7 +93,7 @@ func (l *modelLog) truncate(offset int64) {
 }
 
 func (l *modelLog) restartAt(offset int64) {
-	*l = modelLog{start: offset, end: offset, synced: offset}
+	*l = modelLog{start: offset, end: offset, synced: offset, broken: l.broken, damaged: l.damaged}
 }
 
 func (l *modelLog) raiseStart(offset int64) {

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"kagami/cluster/journal"
+	"kagami/fsm/catchup"
 	"kagami/messages"
 )
 
@@ -72,17 +73,21 @@ func (sim *simulation) isDeleted(key messages.PartitionKey) bool {
 
 // applyMetadata rebuilds the node's view of the metadata and opens or removes replicas to match
 // it.
-func (n *node) applyMetadata() {
+func (n *node) applyMetadata(booting bool) {
 	meta := n.replicas[metaKey]
-	if meta.status == missingOperations || meta.log.end <= n.image.end {
+	if !meta.catchUp.CaughtUp() || meta.log.end <= n.image.end {
 		return
 	}
 	n.image = n.w.imageOf(meta.log)
 	for _, p := range n.image.parts {
 		if n.replicas[p.key] == nil && slices.Contains(p.replicas, n.id) {
-			n.openReplica(p.key)
+			n.openReplica(p.key, booting)
 		}
 	}
+	n.removeUnassigned()
+}
+
+func (n *node) removeUnassigned() {
 	if !n.current {
 		return // The metadata may be outdated, so do not remove any replica based on it.
 	}
@@ -114,14 +119,14 @@ func (n *node) removeReplica(r *replica) {
 // reconcile proposes a leadership claim for each partition that the metadata tells this node to
 // lead. It also proposes adding to the journal any log left from a former single-node cluster.
 func (n *node) reconcile() {
-	n.applyMetadata()
+	n.applyMetadata(false)
 	allJournaled := true
 	for _, p := range n.image.parts {
 		r := n.replicas[p.key]
 		if r == nil {
 			continue
 		}
-		if r.status == awaitingBaseline {
+		if r.catchUp.State() == catchup.Unannounced {
 			allJournaled = false
 			n.proposeBaseline(r)
 			continue
@@ -130,11 +135,11 @@ func (n *node) reconcile() {
 			r.claimed = false
 			continue
 		}
-		if r.status != missingOperations && r.pending == nil && !n.shards[shardOf(p.key)].stopped && (!r.claimed || r.state.Epoch != p.epoch) && r.state.Epoch <= p.epoch {
+		if r.catchUp.CaughtUp() && r.pending == nil && !n.shards[shardOf(p.key)].stopped && (!r.claimed || r.state.Epoch != p.epoch) && r.state.Epoch <= p.epoch {
 			n.propose(r, journal.Operation{Kind: journal.OpClaim, Epoch: p.epoch, Node: n.id}, nil)
 		}
 	}
-	if meta := n.replicas[metaKey]; meta.status == awaitingBaseline && allJournaled {
+	if meta := n.replicas[metaKey]; meta.catchUp.State() == catchup.Unannounced && allJournaled {
 		n.proposeBaseline(meta)
 	}
 }
@@ -157,7 +162,7 @@ func (n *node) claimMetadata() {
 	}
 	meta := n.replicas[metaKey]
 	bootstraps := n.id == 0 && !n.w.grown
-	if meta.status != inSync || meta.pending != nil || n.shards[metaShard].stopped || meta.log.end == 0 && !bootstraps {
+	if !meta.inSync() || meta.pending != nil || n.shards[metaShard].stopped || meta.log.end == 0 && !bootstraps {
 		return
 	}
 	n.propose(meta, journal.Operation{Kind: journal.OpClaim, Epoch: meta.state.Epoch + 1, Node: n.id}, nil)
@@ -260,9 +265,12 @@ func (n *node) reassignReplicas(p imagePart) []messages.NodeID {
 // hasCompleteReplica reports whether the node has an in-sync replica of the partition. For a node
 // that is down, it checks the checkpoint on disk.
 func (n *node) hasCompleteReplica(key messages.PartitionKey) bool {
-	began := len(n.w.oracleOf(key).positions) > 0
+	if l := n.disk.logs[key]; l != nil && l.damaged || slices.Contains(n.unopened, key) {
+		return false
+	}
+	began := len(n.w.oracleOf(key).positions) > 0 || n.w.grown && key == metaKey
 	if r := n.replicas[key]; n.up && r != nil {
-		return !n.shards[shardOf(key)].stopped && r.status == inSync && (r.state.Generation > 0 || !began)
+		return !n.shards[shardOf(key)].stopped && r.inSync() && (r.state.Generation > 0 || !began)
 	}
 	if n.current && n.up {
 		return false // The node has current metadata and no replica, so it is not assigned the partition.

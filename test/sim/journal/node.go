@@ -2,11 +2,12 @@ package simjournal
 
 import (
 	"encoding/binary"
-	"fmt"
 	"maps"
 	"math"
+	"slices"
 
 	"kagami/cluster/journal"
+	"kagami/fsm/catchup"
 	"kagami/messages"
 )
 
@@ -39,14 +40,11 @@ func newDisk() *disk {
 }
 
 // markSkipped marks a partition as out of sync, so that the node must copy its log from a peer. It is
-// called when the node has no open replica to apply the partition's operations to. emptyUntil is the
-// journal position just before the partition's first operation, and is used only if the partition
-// has no checkpoint yet.
-func (d *disk) markSkipped(key messages.PartitionKey, emptyUntil int64) {
+// called when the node has no open replica to apply the partition's operations to.
+func (d *disk) markSkipped(key messages.PartitionKey) {
 	cp, known := d.checkpoints[key]
 	if !known {
 		cp = absentReplica
-		cp.state.Sequence = emptyUntil
 	}
 	cp.behind, cp.pending = true, 0
 	d.checkpoints[key] = cp
@@ -79,7 +77,8 @@ type node struct {
 
 	shards    []*nodeShard
 	replicas  map[messages.PartitionKey]*replica
-	list      []*replica // The replicas in a deterministic order.
+	list      []*replica              // The replicas in a deterministic order.
+	unopened  []messages.PartitionKey // The replicas that failed to open. They pin the journal.
 	image     image
 	current   bool   // The metadata image has caught up since the process started.
 	heartbeat uint64 // The number of the last heartbeat sent on the metadata shard.
@@ -96,9 +95,8 @@ type nodeShard struct {
 	stopped       bool
 	checkpointing bool
 	// skipped lists the partitions whose operations were ignored because the node had no replica.
-	// Each value is the journal position before the first such operation, or 0 if unknown. The map
-	// is not durable until the next checkpoint.
-	skipped map[messages.PartitionKey]int64
+	// It is not durable until the next checkpoint.
+	skipped map[messages.PartitionKey]bool
 	// skipHeartbeat is the number of the first heartbeat that the node sends after it has skipped
 	// missing journal messages. Once the node reads that heartbeat back from the metadata stream,
 	// it knows of every partition that the skipped messages could have changed.
@@ -134,10 +132,10 @@ func (n *node) crash(power bool) {
 		}
 		r.log.crash(power, n.w.rng)
 	}
-	n.list, n.replicas, n.shards = nil, nil, nil
+	n.list, n.replicas, n.shards, n.unopened = nil, nil, nil, nil
 }
 
-// backUpDisk saves a copy of the disk for restoreDisk.
+// backUpDisk saves a copy of the disk for replaceDisk.
 func (n *node) backUpDisk() {
 	if n.up {
 		return // A backup of a running node would be inconsistent.
@@ -150,8 +148,9 @@ func (n *node) backUpDisk() {
 	n.backup = n.disk.clone()
 }
 
-func (n *node) restoreDisk() {
-	if n.up || n.backup == nil {
+// replaceDisk gives a node that is down its backup or an empty disk, unless that could lose records.
+func (n *node) replaceDisk(d *disk) {
+	if n.up || d == nil {
 		return
 	}
 	for shard := range shards {
@@ -159,8 +158,8 @@ func (n *node) restoreDisk() {
 			return
 		}
 	}
-	n.w.tracef("disk of node %d is restored from a backup", n.id)
-	n.disk, n.backup, n.unreported = n.backup, nil, true
+	n.w.tracef("disk of node %d is replaced (backup: %v)", n.id, d == n.backup)
+	n.disk, n.backup, n.unreported = d, nil, true
 	for shard, s := range n.w.streams {
 		n.holeExpected[shard] = n.disk.records[shard].Needs() < s.first
 	}
@@ -179,15 +178,15 @@ func (n *node) start() {
 		n.shards = append(n.shards, &nodeShard{
 			proposer: journal.NewProposer(n.author, journal.ProposerOptions{GatherBytesMax: 400, InFlightBytesMax: 1200}),
 			follower: NewFollower(record.Sequence+1, FollowerOptions{MessagesMax: 16, BytesMax: 4000}),
-			waiting:  make(map[journal.Ticket]*proposal), skipped: make(map[messages.PartitionKey]int64),
+			waiting:  make(map[journal.Ticket]*proposal), skipped: make(map[messages.PartitionKey]bool),
 			applied: record, stopped: true,
 		})
 		if record.Covered == math.MaxInt64 {
 			n.shards[shard].skipHeartbeat = 1
 		}
 	}
-	n.openReplica(metaKey)
-	n.applyMetadata()
+	n.openReplica(metaKey, false)
+	n.applyMetadata(true)
 	for shard := range shards {
 		n.schedule("compares its record", func() { n.resumeShard(shard) })
 	}
@@ -212,7 +211,9 @@ func (n *node) resumeShard(shard int) {
 	n.w.tracef("node %d: shard %d: %s at %d (stream %d to %d)", n.id, shard, how, sh.applied.Sequence, s.first, s.lastSequence())
 	switch how {
 	case journal.StartCopy:
-		n.skipMessages(shard, max(s.first, 1)-1, false)
+		if !n.skipMessages(shard, max(s.first, 1)-1, false) {
+			return // The next tick tries again.
+		}
 	case journal.StartRewound:
 		n.skipMessages(shard, max(s.first, 1)-1, true)
 	case journal.StartFollow:
@@ -222,20 +223,20 @@ func (n *node) resumeShard(shard int) {
 
 // skipMessages continues reading a journal shard after the given sequence number, without applying
 // the messages up to it. Each local replica whose operations travel on that shard must then be
-// copied from another node. rewound means that the stream was restored from an older copy.
-func (n *node) skipMessages(shard int, sequence uint64, rewound bool) {
+// copied from another node, unless its operations were carried over. rewound means that the stream was
+// restored from an older copy. The result is false if the node cannot skip the messages yet.
+func (n *node) skipMessages(shard int, sequence uint64, rewound bool) bool {
 	sh := n.shards[shard]
-	n.w.count.holes++
 	if !rewound && !n.holeExpected[shard] {
 		n.w.fail("node %d finds a hole in shard %d above %d, but was not abandoned", n.id, shard, n.disk.records[shard].Sequence)
 	}
+	sh.applied.Covered, sh.skipHeartbeat = math.MaxInt64, n.heartbeat+1
+	if !n.applyCarried(shard, sequence, rewound) {
+		return false
+	}
+	n.w.count.holes++
 	n.holeExpected[shard] = false
 	n.w.tracef("node %d skips shard %d to %d", n.id, shard, sequence)
-	for _, r := range n.list {
-		if shardOf(r.key) == shard {
-			r.markMissed(journal.At(sequence+1, 0)-1, rewound)
-		}
-	}
 	// Also mark the replicas that exist only on disk as behind, because they have missed the
 	// skipped messages too.
 	for key, cp := range n.disk.checkpoints {
@@ -254,7 +255,6 @@ func (n *node) skipMessages(shard int, sequence uint64, rewound bool) {
 	if rewound {
 		n.disk.highest[shard] = journal.ShardRecord{}
 	}
-	sh.skipHeartbeat = n.heartbeat + 1
 	sh.follower.Resume(sequence + 1)
 	n.completeProposals(shard, sh.proposer.Skipped(sequence), unknown)
 	// The skipped messages may have included pending proposals, so their outcome is unknown.
@@ -263,6 +263,47 @@ func (n *node) skipMessages(shard int, sequence uint64, rewound bool) {
 			n.completeProposal(r.pending, unknown)
 		}
 	}
+	return true
+}
+
+// applyCarried delivers the operations up to sequence that were carried over, and marks the shard's other
+// replicas as behind. It returns false if a replica is not open or cannot store its operations.
+func (n *node) applyCarried(shard int, sequence uint64, rewound bool) (done bool) {
+	carried, next := n.w.streams[shard].carried(), n.shards[shard].applied.Needs()
+	if n.w.carrying && shard != metaShard && !n.current {
+		return false
+	}
+	missed := func(key messages.PartitionKey, applied int64) ([]journal.CarriedOperation, bool) {
+		return carried.Between(key, max(next, journal.SequenceOf(applied+1)), sequence)
+	}
+	done = !slices.ContainsFunc(n.unopened, func(key messages.PartitionKey) bool {
+		_, ok := missed(key, n.disk.checkpoints[key].state.Sequence)
+		return ok && shardOf(key) == shard && !rewound && !n.disk.checkpoints[key].behind
+	})
+	for _, r := range n.list {
+		if shardOf(r.key) != shard {
+			continue
+		}
+		operations, ok := missed(r.key, r.catchUp.BeginSkip())
+		if !ok || rewound {
+			r.markMissed(sequence, rewound)
+			continue
+		}
+		if r.pending != nil {
+			n.completeProposal(r.pending, unknown) // It may be one of the carried operations.
+		}
+		for _, c := range operations {
+			r.apply(c.Position, c.Op, nil)
+			n.w.count.carried++
+		}
+		if r.syncOrFallBehind(); r.catchUp.PinsJournal() {
+			done = false
+		} else if r.catchUp.State() != catchup.Unannounced {
+			n.writeCheckpoint(r.key, r.checkpoint())
+		}
+		n.maybeCrash()
+	}
+	return done
 }
 
 // publish sends the node's queued proposals to the stream of the given journal shard, as far as the
@@ -285,6 +326,9 @@ func (n *node) tick() {
 	w, shard := n.w, n.w.rng.IntN(shards)
 	sh, s := n.shards[shard], n.w.streams[shard]
 	n.publish(shard)
+	if s.up {
+		n.resumeShard(shard)
+	}
 	if s.up && !sh.stopped && w.rng.IntN(2) == 0 {
 		n.fetchMissing(shard)
 	}
@@ -296,10 +340,10 @@ func (n *node) tick() {
 		n.reconcile()
 	case 2:
 		if n.needsHeartbeat() {
-			n.sendHeartbeat()
+			n.sendHeartbeat(metaShard)
 		}
 	case 3, 4:
-		n.requestNextChunk()
+		n.retryRepairs()
 	}
 }
 
@@ -382,8 +426,8 @@ func (n *node) applyMessage(shard int, sequence uint64, payload []byte) {
 		n.w.fail("%v", err)
 		return
 	}
-	if len(m.Entries) == 0 {
-		if m.Author == n.author {
+	if len(m.Entries) == 0 || preparesTrim(m) {
+		if m.Author == n.author && shard == metaShard {
 			n.onHeartbeat(m.Number)
 		}
 		return
@@ -398,17 +442,11 @@ func (n *node) applyMessage(shard int, sequence uint64, payload []byte) {
 		r, a := n.replicas[e.Key], unknown
 		if r != nil {
 			a = r.apply(journal.At(sequence, i), e.Op, x)
-		} else if !n.image.isDeleted(e.Key) {
+		} else if !n.image.isDeleted(e.Key) && !slices.Contains(n.unopened, e.Key) {
 			if !n.current && n.hasCompleteReplica(e.Key) && n.w.isAssigned(e.Key, n.id) {
 				n.w.fail("node %d skips an operation of %s although it has a complete replica", n.id, e.Key)
 			}
-			if _, again := sh.skipped[e.Key]; !again {
-				emptyUntil := int64(0)
-				if n.isNewPartition(e.Key) {
-					emptyUntil = journal.At(sequence, i) - 1
-				}
-				sh.skipped[e.Key] = emptyUntil
-			}
+			sh.skipped[e.Key] = true
 		}
 		if x != nil {
 			n.completeProposal(x, a)
@@ -425,17 +463,19 @@ func (n *node) needsHeartbeat() bool {
 	return !n.current
 }
 
-func (n *node) sendHeartbeat() {
-	number, payload := n.shards[metaShard].proposer.Heartbeat()
-	n.heartbeat = number
-	n.w.send(n, metaShard, 0, payload)
+func (n *node) sendHeartbeat(shard int) {
+	number, payload := n.shards[shard].proposer.Heartbeat()
+	if shard == metaShard {
+		n.heartbeat = number
+	}
+	n.w.send(n, shard, 0, payload)
 }
 
 // onHeartbeat runs when the node reads its own heartbeat from the metadata stream. That proves
 // that the node has all metadata written before the heartbeat was sent.
 func (n *node) onHeartbeat(number uint64) {
 	meta := n.replicas[metaKey]
-	if meta.status == missingOperations {
+	if !meta.catchUp.CaughtUp() {
 		return
 	}
 	if !n.current {
@@ -443,7 +483,7 @@ func (n *node) onHeartbeat(number uint64) {
 		// that applyMetadata runs even if there are no new records.
 		n.current, n.image.end = true, 0
 	}
-	n.applyMetadata()
+	n.applyMetadata(false)
 	for shard, sh := range n.shards {
 		if sh.applied.Covered == math.MaxInt64 && number >= sh.skipHeartbeat {
 			// The node has missed journal messages, but its metadata is now up to date. Partitions
@@ -466,41 +506,40 @@ func (n *node) beginCheckpoint(shard int) {
 	}
 	sh.checkpointing = true
 	record, skipped := sh.applied, maps.Clone(sh.skipped)
-	var taken []*replica
-	var cps []checkpoint
-	n.schedule(fmt.Sprintf("flushes for a checkpoint of shard %d at %d", shard, record.Sequence), func() {
+	n.schedule("flushes for a checkpoint", func() {
+		var taken []*replica
+		var cps []checkpoint
+		pinned := slices.ContainsFunc(n.unopened, func(key messages.PartitionKey) bool {
+			return shardOf(key) == shard && !n.disk.checkpoints[key].behind
+		})
 		for _, r := range n.list {
-			if shardOf(r.key) == shard && r.dirty && r.status != awaitingBaseline {
-				r.flush()
-				r.dirty = false
-				taken, cps = append(taken, r), append(cps, r.checkpoint())
-				n.maybeCrash()
+			if shardOf(r.key) != shard || !r.dirty || r.catchUp.State() == catchup.Unannounced {
+				continue
 			}
+			if r.syncOrFallBehind(); r.pinsJournal() {
+				pinned = true
+				for range n.w.rng.IntN(2 * catchup.PinnedCheckpointsMin) { // A run is too short for that many real rounds.
+					r.catchUp.CountCheckpoint()
+				}
+				continue
+			}
+			r.dirty = false
+			taken, cps = append(taken, r), append(cps, r.checkpoint())
+			n.maybeCrash()
 		}
-		n.schedule(fmt.Sprintf("writes a checkpoint of shard %d at %d", shard, record.Sequence), func() {
+		n.schedule("writes a checkpoint", func() {
 			sh.checkpointing = false
 			for i, r := range taken {
-				if n.replicas[r.key] != r || cps[i].behind && r.status != missingOperations {
-					// Skip this outdated checkpoint. Since the flush, the replica was removed or
-					// finished copying a peer's log, and both write a newer checkpoint.
-					continue
-				}
-				if r.status == missingOperations {
-					cps[i] = r.checkpoint() // The replica has missed operations since the flush, and its checkpoint must say so.
-				}
-				if n.w.fault.staleCheckpoint || journal.Newer(cps[i].state, n.disk.checkpoints[r.key].state) {
-					n.writeCheckpoint(r.key, cps[i])
-				}
-				n.maybeCrash()
+				pinned = !r.finishCheckpoint(cps[i]) || pinned
 			}
-			for key, emptyUntil := range skipped {
+			for key := range skipped {
 				// Record on disk that the node ignored operations of this partition. If the node
 				// has opened a replica since then, the replica's own checkpoint is used instead.
-				if n.replicas[key] == nil {
-					n.disk.markSkipped(key, emptyUntil)
+				if n.replicas[key] == nil && !slices.Contains(n.unopened, key) {
+					n.disk.markSkipped(key)
 				}
 			}
-			if n.disk.records[shard].Sequence < record.Sequence {
+			if n.disk.records[shard].Sequence < record.Sequence && !pinned {
 				record.Covered = sh.applied.Covered
 				n.disk.records[shard] = record
 			}
@@ -509,6 +548,27 @@ func (n *node) beginCheckpoint(shard int) {
 			}
 		})
 	})
+}
+
+func (r *replica) pinsJournal() bool { return r.catchUp.PinsJournal() && !r.n.w.fault.noPin }
+
+// finishCheckpoint writes a checkpoint that was taken when the log was flushed, unless it is outdated. It
+// returns false if the replica has pinned the journal since.
+func (r *replica) finishCheckpoint(cp checkpoint) bool {
+	n := r.n
+	switch {
+	case n.replicas[r.key] != r || cp.behind && r.catchUp.CaughtUp():
+		return true // The replica was removed or has caught up, and both write a newer checkpoint.
+	case r.pinsJournal():
+		return false
+	case !r.catchUp.CaughtUp():
+		cp = r.checkpoint() // The replica has fallen behind since the flush, and its checkpoint must say so.
+	}
+	if n.w.fault.staleCheckpoint || journal.Newer(cp.state, n.disk.checkpoints[r.key].state) {
+		n.writeCheckpoint(r.key, cp)
+	}
+	n.maybeCrash()
+	return true
 }
 
 func (n *node) writeCheckpoint(key messages.PartitionKey, cp checkpoint) {

@@ -164,7 +164,7 @@ func (sim *simulation) checkReplicas() {
 }
 
 func (sim *simulation) compareWithOracle(n *node, r *replica) {
-	if r.status != inSync || sim.violation != "" {
+	if !r.inSync() || sim.violation != "" {
 		return
 	}
 	want := sim.oracleOf(r.key).snapshotAt(r.state.Sequence)

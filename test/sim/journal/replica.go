@@ -4,37 +4,19 @@ import (
 	"slices"
 
 	"kagami/cluster/journal"
+	"kagami/fsm/catchup"
 	"kagami/messages"
 )
 
-// bufferedMax limits the operations that an out-of-sync replica buffers. It is small so that
-// overflows are exercised.
-const bufferedMax = 20
-
-// replicaStatus says how a replica's log relates to the journal.
-type replicaStatus int8
-
-const (
-	// inSync means that the replica applies operations as they arrive.
-	inSync replicaStatus = iota + 1
-	// awaitingBaseline means that the log was written by a single-node cluster, and that the
-	// journal operation that adopts this log (the baseline) has not been applied yet.
-	awaitingBaseline
-	// missingOperations means that the replica is behind. It buffers new operations until it has
-	// copied a peer's log.
-	missingOperations
-)
-
-func (s replicaStatus) String() string {
-	return [...]string{inSync: "in sync", awaitingBaseline: "awaiting its baseline", missingOperations: "missing operations"}[s]
-}
+// bufferBytesMax is small, four operations, so that overflows are exercised.
+const bufferBytesMax = 600
 
 // replica is a node's copy of one partition.
 type replica struct {
 	n       *node
 	key     messages.PartitionKey
 	state   journal.State
-	status  replicaStatus
+	catchUp catchup.Machine
 	log     *modelLog // The node's disk points to the same log, so it survives a crash.
 	claimed bool      // Since it last started, this node has recorded itself in the journal as the leader.
 	dirty   bool
@@ -45,51 +27,61 @@ type replica struct {
 	// has sent directly to its followers since it started.
 	lastSent slot
 
-	buffer        []bufferedOperation
-	bufferedAfter int64 // The buffer has all of the partition's operations after this journal position.
-	copy          *copySession
-	// replaying is set while the buffered operations are applied after a copy. A crash during that
-	// time must leave the replica marked as behind.
-	replaying bool
+	added      bool         // The node may have ignored operations of the partition before it opened the replica.
+	repairing  bool         // The machine has scheduled a repair, which has not ended yet.
+	intactPeer *node        // The peer that may replace a damaged log.
+	copy       *copySession // The copy that is waiting for a chunk, or nil.
 
 	changed bool // The replica has changed since it was last compared with the reference model.
 }
 
-type bufferedOperation struct {
-	position int64
-	op       journal.Operation
-}
-
-// openReplica recovers a replica from the disk.
-func (n *node) openReplica(key messages.PartitionKey) {
-	shard := shardOf(key)
-	log, cp := n.disk.logs[key], checkpoint{}
-	cp, known := n.disk.checkpoints[key]
-	before, skipped := n.shards[shard].skipped[key]
+// openReplica recovers a replica from the disk. booting is true for the replicas in the first metadata
+// after a start. If the disk is broken, the replica may instead be listed in n.unopened.
+func (n *node) openReplica(key messages.PartitionKey, booting bool) {
+	sh := n.shards[shardOf(key)]
+	log := n.disk.logs[key]
 	if log == nil {
 		log = &modelLog{}
 		n.disk.logs[key] = log
 	}
-	r := &replica{n: n, key: key, log: log, state: journal.NewState(), status: inSync, changed: true}
-	n.replicas[key] = r
-	n.list = append(n.list, r)
-	r.bufferedAfter = journal.At(n.shards[shard].applied.Sequence+1, 0) - 1
+	if _, skipped := sh.skipped[key]; skipped {
+		n.disk.markSkipped(key)
+	}
+	cp, known := n.disk.checkpoints[key]
+	late := slices.Contains(n.unopened, key)
+	if log.broken && known && !cp.behind && !cp.direct && key != metaKey {
+		if !late {
+			n.w.tracef("node %d fails to open %s", n.id, key)
+			n.unopened = append(n.unopened, key)
+		}
+		return
+	}
+	r := &replica{n: n, key: key, log: log, state: journal.NewState(), changed: true, added: known}
+	r.catchUp = catchup.New(r, bufferBytesMax)
+	n.replicas[key], n.list = r, append(n.list, r)
+	found := catchup.Found{Stored: n.disk.records[shardOf(key)].Needs()}
 	switch {
-	case known && cp.direct:
-		r.state, r.status = cp.state, awaitingBaseline
-	case known && skipped:
-		n.disk.markSkipped(key, before)
-		r.restore(n.disk.checkpoints[key])
+	case cp.direct:
+		r.state, found.Facts = cp.state, catchup.SingleNode
 	case known:
-		r.restore(cp)
-	case n.w.fault.alwaysNew || n.isNewPartition(key):
-		r.rollBack(0)
+		if r.restore(cp) {
+			found.Facts = catchup.Complete
+		}
+	case n.w.fault.alwaysNew || !booting && n.isNewPartition(key):
+		if r.rollBack(0); !booting && key != metaKey {
+			n.maybeCrash()
+		}
+		n.writeCheckpoint(key, checkpoint{state: r.state})
+		found.Facts = catchup.Complete
 	default:
 		log.restartAt(0)
-		r.fallBehind()
-		n.disk.markSkipped(key, before)
 	}
-	n.w.tracef("node %d opens %s: %+v, log %d to %d, %s", n.id, key, r.state, log.start, log.end, r.status)
+	if late {
+		found.Facts |= catchup.Late
+		n.unopened = slices.DeleteFunc(n.unopened, func(k messages.PartitionKey) bool { return k == key })
+	}
+	r.catchUp.Open(found)
+	r.catchUp.Attach(sh.applied.Sequence)
 }
 
 func (n *node) isNewPartition(key messages.PartitionKey) bool {
@@ -100,8 +92,8 @@ func (n *node) isNewPartition(key messages.PartitionKey) bool {
 }
 
 // restore sets the replica's state from cp. It finishes a truncation that a crash interrupted, and
-// removes the batches above the checkpoint's log end.
-func (r *replica) restore(cp checkpoint) {
+// removes the batches above the checkpoint's log end. It reports whether the log is complete.
+func (r *replica) restore(cp checkpoint) bool {
 	r.state = cp.state
 	if cp.pending != 0 {
 		r.truncate(cp.pending, cp.pendingOffset)
@@ -111,20 +103,19 @@ func (r *replica) restore(cp checkpoint) {
 		r.rollBack(cp.state.LogEnd)
 	}
 	if cp.behind {
-		r.fallBehind()
-		return
+		return false
 	}
 	if r.log.end != cp.state.LogEnd {
-		// This mismatch is normally a violation. If the test has enabled a deliberate bug, mark the
-		// replica as behind instead, so that the run reaches the violation that the test expects.
-		if r.n.w.fault != (faults{}) {
-			r.fallBehind()
-			return
+		// A crash must not cause this mismatch. If the test has enabled a deliberate bug, let the run
+		// continue to the violation that the test expects.
+		if r.n.w.fault == (faults{}) && !r.log.damaged {
+			r.n.w.fail("node %d: log of %s ends at %d, its checkpoint says %d", r.n.id, r.key, r.log.end, cp.state.LogEnd)
 		}
-		r.n.w.fail("node %d: log of %s ends at %d, its checkpoint says %d", r.n.id, r.key, r.log.end, cp.state.LogEnd)
+		return false
 	}
 	r.log.raiseStart(cp.state.LogStart)
 	r.state.LogStart = r.log.start
+	return true
 }
 
 func (r *replica) truncate(kind journal.OpKind, offset int64) {
@@ -138,32 +129,29 @@ func (r *replica) truncate(kind journal.OpKind, offset int64) {
 }
 
 func (r *replica) checkpoint() checkpoint {
-	return checkpoint{state: r.state, behind: r.status == missingOperations}
+	return checkpoint{state: r.state, behind: !r.catchUp.CaughtUp()}
 }
+
+// incomplete reports whether a checkpoint that an operation writes must be marked as behind.
+func (r *replica) incomplete() bool { return r.catchUp.State() == catchup.Draining }
+
+func (r *replica) inSync() bool { return r.catchUp.State() == catchup.InSync }
 
 func (r *replica) canPropose() bool {
-	return r.claimed && r.status != missingOperations && r.state.Node == r.n.id && r.pending == nil && !r.n.shards[shardOf(r.key)].stopped
-}
-
-func (r *replica) fallBehind() {
-	r.n.w.count.behind++
-	r.discardStaged()
-	r.log.promises = nil
-	r.status, r.claimed, r.buffer, r.copy = missingOperations, false, nil, nil
+	return r.claimed && r.catchUp.CaughtUp() && r.state.Node == r.n.id && r.pending == nil && !r.n.shards[shardOf(r.key)].stopped
 }
 
 // markMissed marks the replica as out of sync, in memory and on disk, because it missed the journal
-// operations up to position. rewound means that the stream was restored from an older copy, so the
+// messages up to sequence. rewound means that the stream was restored from an older copy, so the
 // log may reflect operations that the stream no longer has.
-func (r *replica) markMissed(position int64, rewound bool) {
-	if r.status == awaitingBaseline {
+func (r *replica) markMissed(sequence uint64, rewound bool) {
+	if rewound && r.catchUp.State() == catchup.Unannounced {
 		return // The journal has no operations for this partition yet.
 	}
-	r.fallBehind()
-	r.bufferedAfter = position
 	if rewound {
 		r.state.Sequence = 0
 	}
+	r.catchUp.Skip(sequence)
 	r.n.disk.checkpoints[r.key] = r.checkpoint()
 }
 
@@ -171,51 +159,45 @@ func (r *replica) markMissed(position int64, rewound bool) {
 // operation's proposal if this node proposed it and is still waiting, and nil otherwise.
 func (r *replica) apply(position int64, op journal.Operation, x *proposal) result {
 	w := r.n.w
-	switch {
-	case r.status == missingOperations && w.fault.dropOldOperations && position <= r.state.Sequence:
+	if w.fault.dropOldOperations && position <= r.state.Sequence || r.catchUp.Buffer(position, op) || position <= r.state.Sequence {
 		return unknown
-	case r.status == missingOperations: // Buffer even operations that were already applied, because the state copied from another node may predate them.
-		if len(r.buffer) >= bufferedMax {
-			r.buffer, r.bufferedAfter = nil, position
-		} else {
-			r.buffer = append(r.buffer, bufferedOperation{position, op})
-		}
-		return unknown
-	case position <= r.state.Sequence && r.status != awaitingBaseline:
-		return unknown // The replica's state already includes this operation.
 	}
 	before := r.state.Generation
-	a := r.execute(position, op)
-	if x == nil && r.pending != nil && r.state.Generation != before && r.pending.op.Kind != journal.OpClaim && r.status != missingOperations {
+	_, verdict := w.decide(r.state, position, op)
+	outcome, err := r.Execute(position, op)
+	if r.catchUp.Executed(position, op, outcome, err); outcome != catchup.Done {
+		return unknown
+	}
+	if verdict != journal.Accepted {
+		return refused
+	}
+	if x == nil && r.pending != nil && r.state.Generation != before && r.pending.op.Kind != journal.OpClaim {
 		// The operation has changed the fencing token, so the pending proposal can never be
 		// accepted.
 		r.n.completeProposal(r.pending, refused)
 	}
-	if x != nil && a == done && op.Kind == journal.OpClaim {
+	if x != nil && op.Kind == journal.OpClaim {
 		r.claimed = true
 		w.count.claims++
 	}
-	return a
+	return done
 }
 
-// execute validates an operation and applies it if it is accepted.
-func (r *replica) execute(position int64, op journal.Operation) result {
+// Execute implements catchup.Replica.
+func (r *replica) Execute(position int64, op journal.Operation) (catchup.Outcome, error) {
 	w := r.n.w
-	state := r.state
-	if r.status == awaitingBaseline {
-		// The log comes from a single-node cluster and the journal does not know it yet, so judge
-		// the operation against an empty partition.
-		state = journal.NewState()
-	}
-	next, verdict := w.decide(state, position, op)
+	next, verdict := w.decide(r.state, position, op)
 	r.dirty, r.changed = true, true
 	if verdict != journal.Accepted {
-		if r.status == awaitingBaseline {
+		if r.catchUp.State() == catchup.Unannounced {
 			w.fail("node %d: %s of %s before its baseline: %s", r.n.id, op.Kind, r.key, verdict)
 		}
 		r.state = next
 		r.adoptLogStart()
-		return refused
+		return catchup.Done, nil
+	}
+	if op.Kind != journal.OpClaim && op.Kind != journal.OpMode && !r.log.writable() {
+		return catchup.Failed, errDisk
 	}
 	switch op.Kind {
 	case journal.OpAppend:
@@ -224,27 +206,23 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 		}
 	case journal.OpCommit:
 		if !r.commit(position, op) {
-			r.fallBehind()
-			r.bufferedAfter = position
-			return unknown
+			return catchup.NeedsCopy, nil
 		}
 	case journal.OpTruncate, journal.OpRestartAt:
 		r.applyTruncation(next, op)
 	case journal.OpRaiseLogStart:
 		r.raiseLogStart(next.LogStart)
 	case journal.OpBaseline:
-		if r.status != awaitingBaseline {
+		if r.log.end != op.End {
 			r.state = next
-			r.fallBehind()
-			r.bufferedAfter = position
-			return done
+			return catchup.NeedsCopy, nil
 		}
 		// The log from the former single-node cluster is now part of the journal. Write a
 		// checkpoint immediately. Otherwise a crash after the next append would replay this
 		// operation onto a longer log.
-		r.status, r.log.synced = inSync, r.log.end
+		r.log.synced = r.log.end
 		if !w.fault.lateBaseline {
-			r.n.writeCheckpoint(r.key, checkpoint{state: next})
+			r.n.writeCheckpoint(r.key, checkpoint{state: next, behind: r.incomplete()})
 		}
 		r.n.maybeCrash()
 	case journal.OpUncleanElection: // the simulation never proposes an unclean election
@@ -258,7 +236,7 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 		r.discardStaged()
 	}
 	r.adoptLogStart()
-	return done
+	return catchup.Done, nil
 }
 
 // raiseLogStart advances the log start offset. It first writes a checkpoint if offset is above the
@@ -267,7 +245,7 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 func (r *replica) raiseLogStart(offset int64) {
 	if offset > r.n.disk.checkpoints[r.key].state.LogEnd && !r.n.w.fault.startAboveCheckpoint {
 		r.flush()
-		r.n.writeCheckpoint(r.key, checkpoint{state: r.state, behind: r.replaying})
+		r.n.writeCheckpoint(r.key, checkpoint{state: r.state, behind: r.incomplete()})
 		r.n.maybeCrash()
 	}
 	r.log.raiseStart(offset)
@@ -287,7 +265,7 @@ func (r *replica) adoptLogStart() {
 // checkpoint.
 func (r *replica) applyTruncation(next journal.State, op journal.Operation) {
 	w, n := r.n.w, r.n
-	behind := r.replaying && !w.fault.completeTooEarly
+	behind := r.incomplete() && !w.fault.completeTooEarly
 	noOp := op.Kind == journal.OpTruncate && op.Offset >= r.log.end || op.Kind == journal.OpRestartAt && r.log.start == op.Offset && r.log.end == op.Offset
 	if noOp {
 		return
@@ -305,175 +283,9 @@ func (r *replica) applyTruncation(next journal.State, op journal.Operation) {
 	n.maybeCrash()
 	n.writeCheckpoint(r.key, checkpoint{state: next, behind: behind})
 	n.maybeCrash()
-	// Crashes while buffered operations are being replayed would otherwise be rare, so inject extra
+	// Crashes while buffered operations are being applied would otherwise be rare, so inject extra
 	// ones.
-	if r.replaying && w.oneIn(4) {
+	if r.incomplete() && w.oneIn(4) {
 		panic(crashed{node: n})
 	}
-}
-
-// copySession tracks the copy of a replica from another node.
-type copySession struct {
-	from        *node
-	incarnation int
-	truncatedAt int64
-	begun       bool
-}
-
-// chunk is a part of a peer's log, together with the peer's state and journal position.
-type chunk struct {
-	state    journal.State
-	position int64
-	batches  []batch
-}
-
-// requestNextChunk picks a random out-of-sync replica and requests the next part of its log from a
-// peer.
-func (n *node) requestNextChunk() {
-	var behind []*replica
-	for _, r := range n.list {
-		if r.status == missingOperations && !n.shards[shardOf(r.key)].stopped {
-			behind = append(behind, r)
-		}
-	}
-	if len(behind) == 0 {
-		return
-	}
-	r := behind[n.w.rng.IntN(len(behind))]
-	if c := r.copy; c == nil || !c.from.running() || c.from.incarnation != c.incarnation || n.w.oneIn(10) {
-		from := n.w.nodes[n.w.rng.IntN(len(n.w.nodes))]
-		if from == n || !from.running() {
-			return
-		}
-		r.copy = &copySession{from: from, incarnation: from.incarnation}
-	}
-	c, offset, minPosition := r.copy, r.log.end, r.bufferedAfter
-	c.from.schedule("receives a chunk request", func() {
-		p, ok := c.from.serveChunk(r.key, offset, minPosition)
-		if !ok || n.cutFromPeers || c.from.cutFromPeers || n.w.oneIn(10) {
-			if r.copy == c {
-				r.copy = nil
-			}
-			return
-		}
-		if !n.up {
-			return
-		}
-		n.schedule("receives a chunk", func() {
-			if n.replicas[r.key] == r && r.status == missingOperations && r.copy == c && offset == r.log.end {
-				r.applyChunk(p)
-			}
-		})
-	})
-}
-
-// emptyUntil returns the journal position up to which the node knows that a partition had no
-// operations. ok is false if it knows none. The node must not have a replica of the partition.
-func (n *node) emptyUntil(key messages.PartitionKey) (position int64, ok bool) {
-	sh := n.shards[shardOf(key)]
-	if n.isNewPartition(key) {
-		return journal.At(sh.applied.Sequence+1, 0) - 1, true
-	}
-	position = sh.skipped[key]
-	if cp, known := n.disk.checkpoints[key]; known && cp.behind && cp.state.Generation == 0 {
-		position = cp.state.Sequence
-	}
-	return position, position > 0
-}
-
-// serveChunk handles a peer's request to copy a partition. It returns the local replica's state and
-// up to three batches from offset on. It returns false if the replica is out of sync or this node
-// has not applied the journal up to minPosition.
-//
-// A node without a replica returns an empty state if it knows that the partition had no operations
-// up to minPosition. A new partition can then recover even if all its replicas missed journal
-// messages.
-func (n *node) serveChunk(key messages.PartitionKey, offset, minPosition int64) (chunk, bool) {
-	r, sh := n.replicas[key], n.shards[shardOf(key)]
-	if r == nil && n.current && key.CreatedAt < n.image.end && !n.image.isDeleted(key) && !sh.stopped {
-		if position, ok := n.emptyUntil(key); ok && position >= minPosition {
-			return chunk{state: journal.NewState(), position: position}, true
-		}
-	}
-	if r == nil || r.status != inSync || sh.stopped {
-		return chunk{}, false
-	}
-	p := chunk{state: r.state, position: max(r.state.Sequence, journal.At(sh.applied.Sequence+1, 0)-1)}
-	if p.position < minPosition {
-		return chunk{}, false
-	}
-	if offset >= r.log.start && offset < r.log.end {
-		p.batches = slices.Clone(r.log.batchesFrom(offset, 3))
-	}
-	return p, true
-}
-
-// applyChunk appends batches copied from a peer. Once the log is as long as the peer's, the replica
-// adopts the peer's state and applies the operations that it buffered during the copy.
-func (r *replica) applyChunk(p chunk) {
-	c, w := r.copy, r.n.w
-	if !c.begun || p.state.TruncatedAt != c.truncatedAt || r.log.end < p.state.LogStart {
-		theirs := p.state
-		theirs.Sequence = max(theirs.Sequence, p.position)
-		if !journal.Extends(r.state, r.log.end, theirs) {
-			r.log.restartAt(p.state.LogStart)
-			r.state.Sequence, r.state.LogEnd, p.batches = p.state.TruncatedAt, r.log.end, nil
-		} else {
-			r.log.raiseStart(p.state.LogStart)
-		}
-		c.begun, c.truncatedAt = true, p.state.TruncatedAt
-		r.n.writeCheckpoint(r.key, r.checkpoint())
-		r.n.maybeCrash()
-	}
-	for _, b := range p.batches {
-		if b.base < r.log.end || b.end > p.state.LogEnd {
-			continue
-		}
-		if err := r.log.append(b); err != nil {
-			w.fail("node %d copies %s: %v", r.n.id, r.key, err)
-		}
-	}
-	r.state.LogEnd = r.log.end
-	r.n.maybeCrash()
-	if r.log.end < p.state.LogEnd {
-		return
-	}
-	if r.log.end > p.state.LogEnd {
-		// Abandon this copy attempt, because the local log is already longer than the peer's log
-		// was when it sent this chunk.
-		r.copy = nil
-		return
-	}
-	state, ok := journal.Install(p.state, p.position, r.bufferedAfter)
-	if !ok {
-		// The peer's state is too old to continue with the buffered operations. Abandon this copy
-		// attempt, so that a later one can use a peer that is further ahead.
-		r.copy = nil
-		return
-	}
-	if w.fault.wrongCopy {
-		state.Sequence = journal.At(r.n.shards[shardOf(r.key)].applied.Sequence+1, 0) - 1
-	}
-	r.log.raiseStart(state.LogStart)
-	r.flush()
-	r.n.maybeCrash()
-	w.count.copies++
-	w.tracef("node %d has copied %s from node %d: %+v", r.n.id, r.key, c.from.id, state)
-	buffered := r.buffer
-	r.state, r.status, r.buffer, r.copy, r.dirty, r.changed = state, inSync, nil, nil, true, true
-	// An earlier chunk of the copy may have raised the log's start offset above the one in the
-	// peer's state, so update the state from the log.
-	r.adoptLogStart()
-	// The buffer is lost in a crash, and the restarted node may resume the stream after the
-	// buffered operations. The replica therefore stays marked as out of sync on disk until those
-	// operations are applied and flushed.
-	r.replaying = true
-	for _, k := range buffered {
-		r.apply(k.position, k.op, nil)
-	}
-	r.replaying = false
-	r.flush()
-	r.n.maybeCrash()
-	r.n.writeCheckpoint(r.key, r.checkpoint())
-	r.n.maybeCrash()
 }

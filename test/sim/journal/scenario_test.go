@@ -30,6 +30,7 @@ func TestRulesHoldInRareSchedules(t *testing.T) {
 		shows  string // A substring of the violation that the deliberate bug must cause.
 	}{
 		{"late acknowledgement", lateAcknowledgement, faults{acknowledgeByOffset: true}, "without a majority"},
+		{"late truncation", lateTruncation, faults{noTruncationBase: true}, "timed out and then removed an append"},
 		{"power failure after a discard", powerFailureAfterDiscard, faults{discardUnsynced: true}, "\n not "},
 		{"stale tail", staleTail, faults{noDigest: true}, "\n not "},
 		{"stale tail on an out-of-sync replica", staleTailWhileBehind, faults{trustBehindTail: true}, "\n not "},
@@ -119,7 +120,7 @@ func (s *scenario) stopCheckpoints(n *node) { n.shards[s.shard].checkpointing = 
 // peers so that it cannot copy a log and catch up.
 func (s *scenario) restartBehind() {
 	s.b.crash(false)
-	s.b.disk.markSkipped(s.key, 0)
+	s.b.disk.markSkipped(s.key)
 	s.b.cutFromPeers = true
 	s.b.start()
 	s.run()
@@ -128,12 +129,8 @@ func (s *scenario) restartBehind() {
 // delayChunk reads a part of the leader's log now, and returns a function that later delivers it to
 // node b.
 func (s *scenario) delayChunk() func() {
-	p, _ := s.a.serveChunk(s.key, 0, 0)
-	return func() {
-		r := s.b.replicas[s.key]
-		r.copy = &copySession{from: s.a}
-		r.applyChunk(p)
-	}
+	p := s.a.replicas[s.key].readChunk(0)
+	return func() { _, _ = s.b.replicas[s.key].applyChunk(p) }
 }
 
 func lateAcknowledgement(s *scenario) {
@@ -144,12 +141,21 @@ func lateAcknowledgement(s *scenario) {
 	s.a.countAcknowledgement(old, s.b.id)
 }
 
+func lateTruncation(s *scenario) {
+	s.propose(journal.OpAppend)
+	x := s.a.newProposal(s.a.replicas[s.key], s.operation(journal.OpTruncate), nil)
+	s.a.completeProposal(x, unknown)
+	s.propose(journal.OpAppend)
+	late := journal.Message{Entries: []journal.Entry{{Key: s.key, Op: x.op}}}
+	s.appendToStream(s.shard, "", late.AppendTo(nil))
+}
+
 func powerFailureAfterDiscard(s *scenario) {
 	s.stopCheckpoints(s.b)
 	s.a.completeProposal(s.stage(s.b), unknown)
 	s.propose(journal.OpAppend)
 	r := s.b.replicas[s.key]
-	r.markMissed(r.state.Sequence, false)
+	r.markMissed(s.b.shards[s.shard].applied.Sequence, false)
 	s.b.crash(true)
 }
 
@@ -205,8 +211,10 @@ func reassignDuringCommit(s *scenario) {
 }
 
 func copyFromLaggingPeer(s *scenario) {
-	deliver := s.delayChunk()
 	s.stopCheckpoints(s.b)
+	s.a.sendHeartbeat(s.shard) // After its restart, b buffers only the operations after this message.
+	s.run()
+	deliver := s.delayChunk()
 	s.propose(journal.OpAppend, journal.OpTruncate)
 	s.restartBehind()
 	deliver()

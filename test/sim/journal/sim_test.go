@@ -6,9 +6,15 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"kagami/fsm/catchup"
 )
 
-const simSteps = 5000
+const (
+	simSteps = 5000
+	// allRowsSeeds is the number of seeds that must together take every row of the catch-up table.
+	allRowsSeeds = 800
+)
 
 // runSeed simulates one seed and stops at the first violation.
 func runSeed(seed uint64, f faults, steps int, tracing bool) *simulation {
@@ -56,15 +62,28 @@ func runSeeds(t *testing.T, count uint64) {
 		}
 		return
 	}
+	count = seedCount(t, count)
 	var sum counters
-	for seed := range seedCount(t, count) {
+	taken, failures := make(map[string]int), 0
+	for seed := range count {
 		w := runSeed(seed, faults{}, simSteps, false)
 		if w.violation != "" {
-			t.Fatalf("KAGAMI_SIM_SEED=%d go test -run TestReplicasConvergeUnderRandomFaults$ ./test/sim/journal\n%s", seed, w.violation)
+			t.Errorf("KAGAMI_SIM_SEED=%d go test -run TestReplicasConvergeUnderRandomFaults$ ./test/sim/journal\n%s", seed, w.violation)
+			if failures++; failures == 10 {
+				t.FailNow()
+			}
 		}
 		sum.add(w.count)
+		for name, n := range w.taken {
+			taken[name] += n
+		}
 	}
-	t.Logf("%+v", sum)
+	t.Logf("%+v\n%v", sum, taken)
+	for _, row := range catchup.Transitions() {
+		if taken[row.Name] == 0 && count >= allRowsSeeds {
+			t.Errorf("no seed took the catch-up transition %s", row.Name)
+		}
+	}
 }
 
 // A seed must always produce the same trace, so that failures can be reproduced.
@@ -88,12 +107,11 @@ func (c *counters) add(o counters) {
 	c.acked += o.acked
 	c.crashes += o.crashes
 	c.holes += o.holes
-	c.copies += o.copies
+	c.carried += o.carried
 	c.rewinds += o.rewinds
 	c.abandoned += o.abandoned
 	c.truncations += o.truncations
 	c.claims += o.claims
-	c.behind += o.behind
 	c.unknown += o.unknown
 	c.commits += o.commits
 	c.fallbacks += o.fallbacks
@@ -115,6 +133,7 @@ func (sim *simulation) heal() {
 	}
 	for _, n := range sim.nodes {
 		n.paused = false
+		n.mendDisk()
 		if !n.up {
 			n.start()
 		}
@@ -156,8 +175,8 @@ func (sim *simulation) describeUnsettled() string {
 			return fmt.Sprintf("node %d has image %d of %d", n.id, n.image.end, img.end)
 		}
 		for _, r := range n.list {
-			if r.status != inSync || r.pending != nil {
-				return fmt.Sprintf("node %d: %s is %s; its pending proposal is %+v", n.id, r.key, r.status, r.pending)
+			if !r.inSync() || r.log.damaged || r.pending != nil {
+				return fmt.Sprintf("node %d: %s is %s (damaged: %v); its pending proposal is %+v", n.id, r.key, r.catchUp.State(), r.log.damaged, r.pending)
 			}
 		}
 	}

@@ -30,6 +30,9 @@ type faults struct {
 	completeTooEarly   bool // Checkpoint a copied replica as in sync before its buffered operations are applied.
 	lateBaseline       bool // Skip the checkpoint after a single-node cluster's log is added to the journal.
 	abandonOnlyReplica bool // Purge messages that a partition's only in-sync replica still needs.
+	noPin              bool // Advance the journal position past a replica whose disk has failed.
+	noRollBack         bool // Continue with a log that has lost unsynced batches.
+	carryOnce          bool // Do not carry operations over a second trim.
 
 	stageTwice         bool // Send a retry directly to the replicas, replacing the batch of the first attempt.
 	stageAnyGeneration bool // Store a batch that was sent before a leader change, mode change or truncation.
@@ -67,15 +70,18 @@ type simulation struct {
 	healing   bool // Set in the final phase, in which no more random faults occur.
 	grown     bool // The cluster started as a single node.
 	busy      bool // Partitions start with three replicas, and appends are more frequent.
+	carrying  bool // Trims carry operations over, instead of waiting for a node that may have the only copy.
+	badDisks  bool // Disks fail, are damaged and are lost.
 	tracing   bool
 	trace     []string
 	violation string
 	count     counters
+	taken     map[string]int // How often each row of the catch-up table was taken.
 }
 
 // counters records how often each situation occurred.
 type counters struct {
-	appended, accepted, acked, crashes, holes, copies, rewinds, abandoned, truncations, claims, behind, unknown int
+	appended, accepted, acked, crashes, holes, carried, rewinds, abandoned, truncations, claims, unknown int
 
 	commits, fallbacks, missedCommits, tailCommits int
 }
@@ -97,7 +103,8 @@ type crashed struct {
 
 func newSimulation(seed uint64, f faults, tracing bool) *simulation {
 	w := &simulation{
-		rng: rand.New(rand.NewPCG(seed, 4242)), fault: f, tracing: tracing, busy: seed%2 == 1,
+		rng: rand.New(rand.NewPCG(seed, 4242)), fault: f, tracing: tracing, busy: seed%2 == 1, carrying: seed/2%2 == 1, badDisks: seed/4%4 > 0,
+		taken:   make(map[string]int),
 		oracles: make(map[messages.PartitionKey]*oracle), records: make(map[uint64]record),
 	}
 	for range shards {
@@ -188,6 +195,9 @@ func (sim *simulation) randomEvent() {
 	if r := n.randomLedReplica(); sim.busy && r != nil && n.running() && r.state.Mode != messages.ModeSealed && sim.oneIn(2) {
 		n.proposeAppend(r, nil)
 	}
+	if sim.badDisks && sim.oneIn(25) {
+		n.disturbDisk()
+	}
 	switch p := sim.rng.IntN(1000); {
 	case p < 30:
 		sim.disturb(n)
@@ -234,7 +244,7 @@ func (sim *simulation) randomEvent() {
 	case p < 980:
 		sim.trimStream(sim.rng.IntN(shards))
 	case p < 985:
-		n.restoreDisk()
+		n.replaceDisk(n.backup)
 	case p < 990:
 		n.backUpDisk()
 	case p < 993:

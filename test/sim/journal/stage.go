@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"kagami/cluster/journal"
+	"kagami/fsm/catchup"
 	"kagami/messages"
 )
 
@@ -52,8 +53,12 @@ func (n *node) proposeStaged(r *replica, op journal.Operation, then func(result)
 			w.sendDirect(n, follower, fmt.Sprintf("receives transfer %d", x.id), func() { follower.receiveTransfer(x) })
 		}
 	}
-	r.stage(t)
-	n.countAcknowledgement(x, n.id)
+	if r.stage(t) {
+		n.countAcknowledgement(x, n.id)
+	} else {
+		t.finished = true // A leader commits only batches that it has stored itself.
+		n.completeProposal(x, unknown)
+	}
 	n.scheduleFallback(x)
 }
 
@@ -102,7 +107,7 @@ func (sim *simulation) releaseDelayed() {
 // follower either waits for the journal and retries, or drops the batch.
 func (n *node) receiveTransfer(x *proposal) {
 	w, r, t := n.w, n.replicas[x.key], x.transfer
-	if r == nil || r.status != inSync {
+	if r == nil || !r.inSync() {
 		return
 	}
 	if shard := shardOf(x.key); r.nextSlot() != t.slot && w.streams[shard].up && !n.shards[shard].stopped && w.rng.IntN(4) > 0 {
@@ -110,10 +115,9 @@ func (n *node) receiveTransfer(x *proposal) {
 		n.schedule("retries a transfer after waiting for the journal", func() { n.receiveTransfer(x) })
 		return
 	}
-	if t.base != r.state.LogEnd || t.generation != r.state.Generation && !w.fault.stageAnyGeneration {
+	if t.base != r.state.LogEnd || t.generation != r.state.Generation && !w.fault.stageAnyGeneration || !r.stage(t) {
 		return
 	}
-	r.stage(t)
 	w.sendDirect(n, x.node, fmt.Sprintf("receives node %d's acknowledgement of transfer %d", n.id, x.id), func() { x.node.countAcknowledgement(x, n.id) })
 }
 
@@ -134,19 +138,45 @@ func (n *node) countAcknowledgement(x *proposal, from messages.NodeID) {
 }
 
 // stage stores an uncommitted batch after the end of the log and syncs the whole log. The
-// deliberate bug acknowledgeUnsynced skips the sync.
-func (r *replica) stage(t *transfer) {
+// deliberate bug acknowledgeUnsynced skips the sync. The result is false after a disk failure.
+func (r *replica) stage(t *transfer) bool {
 	if r.log.staged != t.batch {
 		r.log.staged, r.log.stagedSynced = t.batch, false
 	}
 	r.stagedFor = r.nextSlot()
 	r.n.maybeCrash()
-	if !r.n.w.fault.acknowledgeUnsynced {
-		r.flush()
+	if !r.n.w.fault.acknowledgeUnsynced && !r.syncOrFallBehind() {
+		return false
 	}
 	t.stored[r.n.id] = true
 	r.log.promises = append(r.log.promises, promise{t.batch.id, r.state.Sequence})
 	r.n.maybeCrash()
+	return true
+}
+
+// saveStaged moves the uncommitted batch of a replica that is behind to l.tails.
+func (r *replica) saveStaged() {
+	if l := r.log; l.staged != (batch{}) && !r.catchUp.CaughtUp() {
+		l.tails = append(l.tails, []batch{l.staged})
+		r.discardStaged()
+	}
+}
+
+// tryFlush is flush for a disk that may be broken.
+func (r *replica) tryFlush() bool {
+	if r.log.failed = !r.log.writable(); !r.log.failed {
+		r.flush()
+	}
+	return !r.log.failed
+}
+
+// syncOrFallBehind flushes the log, and tells the machine about a failure.
+func (r *replica) syncOrFallBehind() bool {
+	if r.catchUp.State() == catchup.Unannounced || r.tryFlush() {
+		return true
+	}
+	r.catchUp.SyncFailed(r.n.shards[shardOf(r.key)].applied.Sequence, errDisk)
+	return false
 }
 
 // discardStaged removes the uncommitted batch after the log end. The removal is durable unless the
@@ -216,5 +246,5 @@ func (r *replica) commit(position int64, op journal.Operation) bool {
 // the journal may still commit a batch that a follower never received.
 func (n *node) isEstablishedLeader(p imagePart) bool {
 	r := n.replicas[p.key]
-	return r != nil && r.status != missingOperations && r.state.Node == n.id && r.state.Epoch == p.epoch
+	return r != nil && r.catchUp.CaughtUp() && r.state.Node == n.id && r.state.Epoch == p.epoch
 }

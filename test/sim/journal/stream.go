@@ -19,7 +19,8 @@ type stream struct {
 	// rewound is set once the stream has been restored from an older copy. The simulation does
 	// that only once per stream, because after a second restore there may be no node left that can
 	// confirm that a partition was empty.
-	rewound bool
+	rewound   bool
+	carriedAt []uint64 // The sequences of the messages that prepare a trim.
 }
 
 func (s *stream) lastSequence() uint64 { return uint64(len(s.history)) }
@@ -30,6 +31,34 @@ func (s *stream) get(sequence uint64) []byte {
 		return nil
 	}
 	return s.history[sequence-1]
+}
+
+func (s *stream) message(sequence uint64) journal.Message {
+	m, _ := journal.Parse(s.history[sequence-1]) // appendToStream has checked the message.
+	return m
+}
+
+// preparesTrim reports whether m carries operations over a trim or announces one.
+func preparesTrim(m journal.Message) bool {
+	_, mark := journal.MarkOf(m)
+	return mark || journal.IsCarried(m)
+}
+
+// carried returns the operations that trims have carried over.
+func (s *stream) carried() *journal.Carried {
+	c := &journal.Carried{}
+	for _, sequence := range s.carriedAt {
+		if sequence < s.first {
+			continue
+		}
+		m := s.message(sequence)
+		if c.AddMark(m); journal.IsCarried(m) {
+			for k, e := range m.Entries {
+				c.Add(journal.At(sequence, k), e)
+			}
+		}
+	}
+	return c
 }
 
 // purge removes the messages below the given sequence number.
@@ -111,6 +140,9 @@ func (sim *simulation) appendToStream(shard int, id string, payload []byte) (uin
 		sim.fail("%v", err)
 		return sequence, true
 	}
+	if preparesTrim(m) {
+		s.carriedAt, m.Entries = append(s.carriedAt, sequence), nil
+	}
 	for i, e := range m.Entries {
 		sim.oracleOf(e.Key).apply(sim, journal.At(sequence, i), e.Op, m.Author.Node)
 	}
@@ -138,15 +170,20 @@ func (n *node) deliver(shard int, sequence uint64, payload []byte) {
 
 // trimStream purges the messages that, according to the nodes' progress reports, no node would
 // replay after a crash. If the stream exceeds limitBytes, it may also purge messages that a dead
-// node has not applied.
+// node, or one that pins the journal, has not applied.
 func (sim *simulation) trimStream(shard int) {
 	s := sim.streams[shard]
-	if !s.up {
+	if !s.up || sim.carrying && sim.oracleOf(metaKey).log.end == 0 { // A journal.Mark needs the metadata.
 		return
 	}
 	var nodes []journal.Progress
 	for _, n := range sim.nodes {
-		p := journal.Progress{Node: n.id, Needs: sim.reports[n.id][shard], Live: n.running(), Sole: n.isIndispensable(shard) && !sim.fault.abandonOnlyReplica}
+		p := journal.Progress{Node: n.id, Needs: sim.reports[n.id][shard], Live: n.running() && !n.hasBrokenDisk()}
+		if sim.carrying && shard != metaShard {
+			p.Sole = sim.metadataPending()
+		} else {
+			p.Sole = n.isIndispensable(shard) && !sim.fault.abandonOnlyReplica
+		}
 		nodes = append(nodes, p)
 	}
 	keep, abandoned := journal.Trim(s.first, s.size, limitBytes, nodes)
@@ -165,7 +202,46 @@ func (sim *simulation) trimStream(shard int) {
 	if keep > s.first {
 		sim.tracef("shard %d is purged below %d (abandoned nodes: %v)", shard, keep, abandoned)
 	}
+	if sim.carrying && shard != metaShard && keep > s.first {
+		sim.carry(shard, keep)
+	}
 	s.purge(keep)
+}
+
+func (n *node) hasBrokenDisk() bool {
+	return len(n.unopened) > 0 || slices.ContainsFunc(n.list, func(r *replica) bool { return r.log.broken })
+}
+
+// carry publishes the operations below the sequence keep again, for each partition that depends on a node
+// which has not checkpointed them. It then announces the trim.
+func (sim *simulation) carry(shard int, keep uint64) {
+	s, c := sim.streams[shard], &journal.Carried{}
+	passed := func(id messages.NodeID) bool { return sim.reports[id][shard] < keep }
+	var keys []messages.PartitionKey
+	for _, p := range sim.imageOf(&sim.oracleOf(metaKey).log).parts {
+		if shardOf(p.key) != shard || !slices.ContainsFunc(p.replicas, passed) {
+			continue
+		}
+		if others := slices.DeleteFunc(sim.otherReplicas(p.key, nil), func(n *node) bool { return passed(n.id) }); !sim.holdAll(p, others) {
+			keys = append(keys, p.key)
+		}
+	}
+	for sequence := s.first; sequence < keep && len(keys) > 0; sequence++ {
+		m := s.message(sequence)
+		c.AddMark(m)
+		for i, e := range m.Entries {
+			if slices.Contains(keys, e.Key) && !(sim.fault.carryOnce && slices.Contains(s.carriedAt, sequence)) {
+				c.Add(journal.At(sequence, i), e)
+			}
+		}
+	}
+	for _, key := range keys {
+		c.Complete(key, s.first, keep-1)
+	}
+	mark := journal.Mark{Sequence: s.lastSequence(), Below: sim.oracleOf(metaKey).log.end}
+	for _, m := range append(c.Messages(journal.Author{}), mark.Message(journal.Author{})) {
+		sim.appendToStream(shard, "", m.AppendTo(nil))
+	}
 }
 
 // isIndispensable reports whether losing this node's replicas on a journal shard could lose data.
@@ -192,7 +268,10 @@ func (n *node) isIndispensable(shard int) bool {
 // That is so if the other in-sync replicas overlap every majority of an unchanged replica set, or
 // if one of them is the leader.
 func (sim *simulation) canSpare(p imagePart, n *node) bool {
-	others := sim.otherReplicas(p.key, n)
+	return sim.holdAll(p, sim.otherReplicas(p.key, n))
+}
+
+func (sim *simulation) holdAll(p imagePart, others []*node) bool {
 	return !p.moved && journal.OverlapsEveryMajority(len(others), len(p.replicas)) ||
 		slices.ContainsFunc(others, func(o *node) bool { return o.isEstablishedLeader(p) || sim.fault.abandonHolders })
 }
@@ -200,7 +279,7 @@ func (sim *simulation) canSpare(p imagePart, n *node) bool {
 // otherReplicas returns the live nodes besides the given one that have an in-sync replica.
 func (sim *simulation) otherReplicas(key messages.PartitionKey, except *node) (nodes []*node) {
 	for _, n := range sim.nodes {
-		safe := n.running() && sim.reports[n.id][shardOf(key)] >= sim.streams[shardOf(key)].first
+		safe := n.running() && !n.unreported && sim.reports[n.id][shardOf(key)] >= sim.streams[shardOf(key)].first
 		if n != except && safe && n.hasCompleteReplica(key) && sim.isAssigned(key, n.id) {
 			nodes = append(nodes, n)
 		}
@@ -266,7 +345,7 @@ func (n *node) survivesRewind(shard int, to uint64) bool {
 // operator.
 func (sim *simulation) rewindStream(shard int) {
 	s := sim.streams[shard]
-	if s.lastSequence() <= s.first || s.rewound {
+	if s.lastSequence() <= s.first || s.rewound || sim.carrying {
 		return
 	}
 	for _, n := range sim.nodes {
@@ -287,7 +366,7 @@ func (sim *simulation) rewindStream(shard int) {
 		ok := false
 		for _, n := range sim.nodes {
 			cp, has := n.disk.checkpoints[key]
-			ok = ok || has && sim.alwaysAssigned(key, n.id) && !cp.behind && !cp.direct && n.survivesRewind(shard, to) &&
+			ok = ok || has && sim.alwaysAssigned(key, n.id) && !cp.behind && !cp.direct && !n.disk.logs[key].damaged && n.survivesRewind(shard, to) &&
 				!slices.ContainsFunc(sim.oracles[key].commits, func(at int64) bool { return at > cp.state.Sequence && journal.SequenceOf(at) <= to })
 		}
 		if !ok {
