@@ -26,7 +26,7 @@ func (l *segmentLog) closeLocked() ([]byte, error) {
 	l.contents.mu.RUnlock()
 	switch {
 	case failure != nil:
-		return nil, nil //nolint:nilerr // the failure was already reported
+		return nil, nil // the failure was already reported
 	case !l.loaded.Load():
 		return encoded, nil
 	}

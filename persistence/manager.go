@@ -485,9 +485,9 @@ func (m *Manager) Close() error {
 	}
 	_ = g.Wait()
 	m.cache.closing.Wait()
-	errs = append(errs, m.writeCleanShutdown())
+	err := errors.Join(errors.Join(errs...), m.writeCleanShutdown())
 	m.group.close()
-	return errors.Join(append(errs, m.lock.Close())...)
+	return errors.Join(err, m.lock.Close())
 }
 
 func (m *Manager) writeCleanShutdown() error {

@@ -103,7 +103,7 @@ func (n *node) judge(expected []expectation) (outcome, error) {
 		}
 		err = n.scrub()
 		if err != nil && !errors.Is(err, persistence.ErrCorrupt) || err == nil && failures > 0 {
-			return outcome{}, fmt.Errorf("the scrub disagrees with the readers: it returned %v after %d failed reads", err, failures)
+			return outcome{}, fmt.Errorf("the scrub disagrees with the readers: it returned %w after %d failed reads", err, failures)
 		}
 		return outcome{reported: incomplete || len(n.manager.Damaged()) > 0, matched: e}, nil
 	}
@@ -114,7 +114,7 @@ func (n *node) judge(expected []expectation) (outcome, error) {
 func (n *node) judgeIntact(expected []expectation) (outcome, error) {
 	o, err := n.judge(expected)
 	if err == nil && o.reported {
-		err = fmt.Errorf("false alarm: the log is reported as damaged (error %v)", n.err)
+		err = fmt.Errorf("false alarm: the log is reported as damaged (error %w)", n.err)
 	}
 	return o, err
 }
@@ -209,5 +209,5 @@ func checkOfflineScan(all files, dir string, expected []expectation) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("wrong offline scan from offset %d, which ended with the error %v: %v", logs[0].LogStart, stopped, values)
+	return fmt.Errorf("wrong offline scan from offset %d, which ended with the error %w: %v", logs[0].LogStart, stopped, values)
 }

@@ -10,7 +10,7 @@ import (
 
 // KeyEnv names the environment variable that can hold the encryption keys instead of a
 // file.
-const KeyEnv = "KAGAMI_SECRETS_KEY" //nolint:gosec // a variable name, not a credential
+const KeyEnv = "KAGAMI_SECRETS_KEY"
 
 // keyFileBytesMax limits the size of the key file. It is ample for a hundred keys with
 // comments.
