@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -18,6 +19,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/messages/wire"
 	"kagami/persistence"
+	"kagami/persistence/faultfs"
 	"kagami/persistence/metadata"
 )
 
@@ -33,6 +35,7 @@ type singleNode struct {
 	cancel      func()
 	claims      int32
 	unsynced    *atomic.Pointer[string] // if set, fsync fails for paths that contain the stored string
+	disk        *faultfs.FS             // if set, replaces the real file system
 }
 
 func startNode(tb testing.TB, dataDir string) *singleNode {
@@ -50,6 +53,9 @@ func (n *singleNode) start() {
 	if n.unsynced != nil {
 		o.FS, o.FlushInterval = failingFS{unsynced: n.unsynced}, -1
 	}
+	if n.disk != nil {
+		o.FS, o.FlushInterval = n.disk, -1
+	}
 	n.manager, err = persistence.Open(ctx, n.dir, o)
 	require.NoError(n.tb, err)
 	n.checkpoints, err = checkpoint.Open(o.FS, n.dir, log)
@@ -58,7 +64,7 @@ func (n *singleNode) start() {
 	require.NoError(n.tb, err)
 	n.claims = n.meta.State().LeaderEpoch + 1
 	require.NoError(n.tb, n.meta.Claim(ctx, n.claims))
-	n.store, err = metadata.Open(ctx, metadata.Options{Journal: n.meta, Source: n.meta, Dir: n.dir + "/" + messages.ClusterMetadataTopic + "-0", Now: func() int64 { return time.Now().UnixMilli() }, Logger: log})
+	n.store, err = metadata.Open(ctx, metadata.Options{FS: o.FS, Journal: n.meta, Source: n.meta, Dir: n.dir + "/" + messages.ClusterMetadataTopic + "-0", Now: func() int64 { return time.Now().UnixMilli() }, Logger: log})
 	require.NoError(n.tb, err)
 	n.replicas = NewReplicas(ctx, ReplicasOptions{Node: 1, Logs: n.manager, Checkpoints: n.checkpoints, Metadata: n.meta, Logger: log})
 	n.cancel = n.store.Subscribe(n.replicas.Apply)
@@ -135,6 +141,24 @@ func TestNodeWithTopicsDoesNotStartWithoutItsMetadataLog(t *testing.T) {
 		require.NoError(t, logs.Close())
 		require.NoError(t, os.MkdirAll(dir, 0o700))
 	}
+}
+
+// A log that has never been written to is not flushed, but the claim of its leadership is checkpointed.
+func TestPowerLossDoesNotMakeNewLogsLookLost(t *testing.T) {
+	n := &singleNode{tb: t, dir: faultDir, disk: newFaultFS(t)}
+	losePower := func() {
+		n.disk = n.disk.Restart(faultfs.LoseUnsynced, nil)
+		n.cancel()
+		_ = errors.Join(n.replicas.Close(), n.store.Close(), n.meta.Close(), n.checkpoints.Close(), n.manager.Close())
+		n.start()
+	}
+	n.start()
+	losePower()
+	n.writeMetadata(topicRecords("t", 1, 1)...)
+	n.get("t", 0)
+	losePower()
+	n.get("t", 0)
+	n.stop()
 }
 
 // Offsets that are reused after a truncation hold the new records, also after restarts.
