@@ -127,7 +127,6 @@ var codes = []struct {
 	{metadata.ErrSnapshotGone, kerr.SnapshotNotFound.Code},
 	{persistence.ErrOutOfOrderSequence, kerr.OutOfOrderSequenceNumber.Code},
 	{persistence.ErrInvalidProducerEpoch, kerr.InvalidProducerEpoch.Code},
-	{persistence.ErrUnknownProducer, kerr.UnknownProducerID.Code},
 	{persistence.ErrInvalidTxnState, kerr.InvalidTxnState.Code},
 	{persistence.ErrStorage, kerr.KafkaStorageError.Code},
 	// Corruption on the local disk is a storage error. CORRUPT_MESSAGE would wrongly blame the

@@ -273,7 +273,6 @@ func TestProduceMapsReplicaErrors(t *testing.T) {
 		{persistence.ErrStorage, 56},
 		{persistence.ErrClosed, 6},
 		{persistence.ErrInvalidProducerEpoch, 47},
-		{persistence.ErrUnknownProducer, 59},
 		{messages.ErrTimedOut, 7},
 		{errFake, -1},
 	} {

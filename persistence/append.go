@@ -68,7 +68,7 @@ func (w *logWriter) append(batches []byte, opts AppendOptions) (AppendInfo, erro
 		return AppendInfo{}, fmt.Errorf("append to %s: %w", w.files.info.TopicPartition, err)
 	}
 	if info.Batches == 0 {
-		return emptyAppendInfo(w.contents.end.Load()), nil
+		return info, nil
 	}
 	if opts.Staged && w.isOldestStaged(info) {
 		defer w.dequeueStaged(1)
@@ -143,7 +143,7 @@ func (w *logWriter) parse(b []byte, from int64, opts AppendOptions) (info Append
 // parseBatches checks that b consists of complete batches whose offsets increase and are at least
 // logEnd. It appends their headers to hs.
 func parseBatches(hs []batch.Header, b []byte, logEnd int64, opts AppendOptions) ([]batch.Header, AppendInfo, error) {
-	info := AppendInfo{End: logEnd, MaxTimestamp: noTimestamp, MaxEpoch: -1, Bytes: len(b)}
+	info := AppendInfo{FirstOffset: logEnd, LastOffset: logEnd - 1, End: logEnd, MaxTimestamp: noTimestamp, MaxEpoch: messages.NoEpoch, Bytes: len(b)}
 	for pos := 0; pos < len(b); {
 		h, err := batch.ParseHeader(b[pos:])
 		switch {
@@ -248,8 +248,7 @@ func (s *segment) indexFull(cfg Config) bool {
 // writeBatches writes the batches to their segment files, and rolls back if any write fails.
 func (w *logWriter) writeBatches(b []byte, runs []segmentWrite, sync bool) error {
 	for i, r := range runs {
-		err := w.writeToSegment(b, r, sync)
-		if err != nil {
+		if err := w.writeToSegment(b, r, sync); err != nil {
 			return w.rollBackWrite(runs[:i+1], err)
 		}
 	}
@@ -276,10 +275,7 @@ func (w *logWriter) writeToSegment(b []byte, r segmentWrite, sync bool) error {
 		}
 	}
 	w.files.cache.release(r.seg.log, true)
-	if err != nil {
-		return storageError("write", r.seg.log.path(), err)
-	}
-	return nil
+	return storageError("write", r.seg.log.path(), err)
 }
 
 // rollBackWrite rolls back a failed write. If the rollback succeeds, the log stays writable,
@@ -305,10 +301,6 @@ func (w *logWriter) rollBackWrite(runs []segmentWrite, cause error) error {
 		return w.contents.markFailed(errors.Join(cause, errs))
 	}
 	return cause
-}
-
-func emptyAppendInfo(end int64) AppendInfo {
-	return AppendInfo{FirstOffset: end, LastOffset: end - 1, End: end, MaxTimestamp: noTimestamp, MaxEpoch: messages.NoEpoch}
 }
 
 // expireProducers removes the producers that have no open transaction and have been idle for

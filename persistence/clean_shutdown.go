@@ -54,7 +54,7 @@ func (s *logSummary) encode() []byte {
 // decodeSummary returns nil if b is empty or malformed.
 func decodeSummary(b []byte) *logSummary {
 	r, s := entryReader{b: b}, new(logSummary)
-	topic := r.readString()
+	topic := string(r.readSized())
 	copy(s.Key.TopicID[:], r.readBytes(uint64(len(s.Key.TopicID))))
 	s.Key.Partition = int32(r.readVarint())
 	s.TopicPartition = messages.TopicPartition{Topic: topic, Partition: s.Key.Partition}
@@ -99,19 +99,20 @@ func (r *entryReader) readBytes(n uint64) []byte {
 		r.bad, r.b = true, nil
 		return nil
 	}
-	out := r.b[:n]
+	out := r.b[:n:n]
 	r.b = r.b[n:]
 	return out
 }
 
-func (r *entryReader) readString() string {
+// readSized reads bytes that are preceded by their length.
+func (r *entryReader) readSized() []byte {
 	v, n := binary.Uvarint(r.b)
 	if n <= 0 {
 		r.bad, r.b = true, nil
-		return ""
+		return nil
 	}
 	r.b = r.b[n:]
-	return string(r.readBytes(v))
+	return r.readBytes(v)
 }
 
 func encodeSummaries(entries [][]byte) []byte {
@@ -134,15 +135,11 @@ func decodeSummaries(b []byte) [][]byte {
 	}
 	count := int(be.Uint32(b[6:]))
 	entries := make([][]byte, 0, count)
-	for b = b[cleanShutdownHeader:n]; len(b) > 0; {
-		size, k := binary.Uvarint(b)
-		if k <= 0 || size > uint64(len(b)-k) {
-			return nil
-		}
-		entries = append(entries, b[k:k+int(size):k+int(size)])
-		b = b[k+int(size):]
+	r := entryReader{b: b[cleanShutdownHeader:n]}
+	for len(r.b) > 0 {
+		entries = append(entries, r.readSized())
 	}
-	if len(entries) != count {
+	if r.bad || len(entries) != count {
 		return nil
 	}
 	return entries

@@ -39,9 +39,8 @@ type Compaction struct {
 	Passes     int // number of cleaner passes that ran; 0 if compaction was not due
 	Segments   int // number of segments replaced
 	Stats      compact.Stats
-	DirtyBytes int64 // size of the cleanable dirty segments before compaction
-	DirtyRatio float64
-	CleanedTo  int64 // first dirty offset after compaction
+	DirtyRatio float64 // share of dirty bytes in the cleanable segments before compaction
+	CleanedTo  int64   // first dirty offset after compaction
 	// NextDue is the Unix time in milliseconds at which compaction may become due without further
 	// appends, or 0 for never.
 	NextDue int64
@@ -54,7 +53,7 @@ var errSegmentsChanged = errors.New("segments changed during compaction")
 // compactionPlan describes the input of one cleaner pass.
 type compactionPlan struct {
 	segs        []*segment // the segments that the pass may rewrite, oldest first
-	summaries   []segmentSummary
+	summaries   []segmentRecord
 	from        int64 // first dirty offset
 	dirty       int   // index of the first segment with dirty records
 	bound       int64 // end offset of the last segment in segs
@@ -116,7 +115,7 @@ func (c *cleaner) run() (Compaction, error) {
 		total.Segments += done.Segments
 		total.Stats = total.Stats.Plus(done.Stats)
 		if total.Passes == 0 {
-			total.DirtyBytes, total.DirtyRatio = done.DirtyBytes, done.DirtyRatio
+			total.DirtyRatio = done.DirtyRatio
 		}
 		total.Passes += done.Passes
 		total.CleanedTo, total.NextDue = done.CleanedTo, done.NextDue
@@ -243,7 +242,7 @@ func (c *cleaner) planCompaction() (compactionPlan, error) {
 			dirty += v.size
 		}
 		plan.segs, plan.bound = segs[:i+1], next
-		plan.summaries = append(plan.summaries, segmentSummary{base: v.base, next: next, size: v.size})
+		plan.summaries = append(plan.summaries, segmentRecord{base: v.base, next: next, size: v.size})
 	}
 	plan.decideIfDue(p, clean, dirty)
 	if p.Rule.FromStart {
@@ -255,7 +254,6 @@ func (c *cleaner) planCompaction() (compactionPlan, error) {
 
 func (plan *compactionPlan) decideIfDue(p CompactionPolicy, clean, dirty int64) {
 	r := &plan.result
-	r.DirtyBytes = dirty
 	if clean+dirty > 0 {
 		r.DirtyRatio = float64(dirty) / float64(clean+dirty)
 	}
@@ -275,17 +273,9 @@ func (c *cleaner) activeProducers(now int64) map[int64]compact.Active {
 	c.writer.expireProducers(now)
 	c.contents.mu.RLock()
 	defer c.contents.mu.RUnlock()
-	return c.contents.producers.activeProducers()
-}
-
-func (s *producerState) activeProducers() map[int64]compact.Active {
-	out := make(map[int64]compact.Active, len(s.entries))
-	for id, e := range s.entries {
-		a := compact.Active{LastOffset: messages.NoOffset, Epoch: e.epoch}
-		if n := len(e.batches); n > 0 {
-			a.LastOffset = e.batches[n-1].LastOffset
-		}
-		out[id] = a
+	out := make(map[int64]compact.Active, len(c.contents.producers.entries))
+	for id, p := range c.contents.producers.entries {
+		out[id] = compact.Active{LastOffset: p.lastBatch().LastOffset, Epoch: p.ProducerEpoch}
 	}
 	return out
 }
@@ -316,21 +306,14 @@ func (l *segmentLog) CleanerDependsOn(offset int64) (bool, error) {
 	}
 	l.freeze()
 	defer l.thaw()
-	return cleanerDependsOn(offset, l.LogStart(), l.flusher.set.compactedTo(), l.End(), func() (producerState, error) {
-		return l.contents.producerStateAt(offset, offset)
-	})
-}
-
-// cleanerDependsOn implements [Log.CleanerDependsOn] for a log that holds the offsets [start,
-// end). The producers function returns the producer state as of offset.
-func cleanerDependsOn(offset, start, firstDirtyOffset, end int64, producers func() (producerState, error)) (bool, error) {
-	if offset <= start || offset >= end || firstDirtyOffset <= start {
+	start, firstDirtyOffset := l.LogStart(), l.flusher.set.compactedTo()
+	if offset <= start || offset >= l.End() || firstDirtyOffset <= start {
 		return false, nil
 	}
 	if offset < firstDirtyOffset {
 		return true, nil
 	}
-	state, err := producers()
+	state, err := l.contents.producerStateAt(offset, offset)
 	first, open := state.firstUnstable(start)
 	return open && first < firstDirtyOffset, err
 }

@@ -17,7 +17,7 @@ const paceBytes = 1 << 20
 // segmentGroup is a run of adjacent segments that compaction merges into one.
 type segmentGroup struct {
 	segs       []*segment
-	first, n   int // the group is compactionPlan.segs[first : first+n]
+	first      int // index of segs[0] in compactionPlan.segs
 	base, next int64
 }
 
@@ -33,7 +33,7 @@ func (plan *compactionPlan) groupSegments(cfg Config) (out []segmentGroup) {
 			n++
 		}
 		g := &out[n]
-		g.n, g.next = g.n+1, sum.next
+		g.segs, g.next = plan.segs[g.first:i+1], sum.next
 		size += sum.size
 	}
 	return out
@@ -74,13 +74,9 @@ func (c *cleaner) forEachBatch(plan compactionPlan, i int, pass *compact.Pass, v
 	if err != nil {
 		return c.reader.reportDamage(s, v.version, err)
 	}
-	list, err := c.abortedTxns(sum.base, sum.next)
+	aborted, err := c.abortedTxns(sum.base, sum.next)
 	if err != nil {
 		return err
-	}
-	aborted := make([]compact.Aborted, len(list))
-	for k, t := range list {
-		aborted[k] = compact.Aborted(t)
 	}
 	pass.AddAbortedTxns(sum.base, aborted)
 	return c.contents.scan(s, 0, sum.size, false, func(h batch.Header, pos int64, sc *scanner) error {
@@ -124,7 +120,6 @@ func (c *cleaner) rewriteSegments(plan compactionPlan, pass *compact.Pass) (int,
 	cfg := c.contents.config()
 	replaced := 0
 	for _, g := range plan.groupSegments(cfg) {
-		g.segs = plan.segs[g.first : g.first+g.n]
 		w := &cleanWriter{cleaner: c, group: g, interval: cfg.IndexIntervalBytes}
 		err := w.writeRetainedBatches(plan, pass)
 		if err == nil && w.fresh != nil {
@@ -233,7 +228,7 @@ func (w *cleanWriter) syncCleanedFiles(pass *compact.Pass) error {
 	s, c := w.fresh, w.cleaner
 	s.indexMaxTimestamp()
 	for _, t := range pass.TakeAborted() {
-		s.trackAborted(AbortedTxn(t))
+		s.trackAborted(t)
 	}
 	if err := w.file.Sync(); err != nil {
 		return storageError("sync", w.path(logSuffix), err)

@@ -29,7 +29,7 @@ func (c *cleaner) swapSegments(truncations uint64, w *cleanWriter, purged int64)
 		return errSegmentsChanged
 	}
 	fresh.next, fresh.synced = g.next, true
-	err := c.flusher.set.swap(fresh.record(), purged)
+	err := c.flusher.set.swap(fresh.segmentRecord, purged)
 	if isRetriableWrite(err) {
 		return err
 	}

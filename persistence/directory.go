@@ -37,23 +37,18 @@ func logDirName(tp messages.TopicPartition) string {
 	return fmt.Sprintf("%s~%x-%d", tp.Topic[:200], h.Sum(nil), tp.Partition)
 }
 
-// parseLogDirName is the inverse of logDirName. If shortened is true, the topic name must be read
-// from topicFile.
-func parseLogDirName(name string) (tp messages.TopicPartition, shortened, ok bool) {
+// parseLogDirName is the inverse of logDirName, except that a shortened topic name stays shortened.
+func parseLogDirName(name string) (tp messages.TopicPartition, ok bool) {
 	i := strings.LastIndexByte(name, '-')
-	if i <= 0 {
-		return tp, false, false
-	}
 	p, err := strconv.ParseUint(name[i+1:], 10, 31)
-	if err != nil || strconv.FormatUint(p, 10) != name[i+1:] {
-		return tp, false, false
+	if i <= 0 || err != nil || strconv.FormatUint(p, 10) != name[i+1:] {
+		return tp, false
 	}
 	tp = messages.TopicPartition{Topic: name[:i], Partition: int32(p)}
-	if strings.IndexByte(tp.Topic, '~') >= 0 {
-		return tp, true, true
-	}
-	return tp, false, messages.CheckTopicName(tp.Topic) == nil
+	return tp, isShortened(tp.Topic) || messages.CheckTopicName(tp.Topic) == nil
 }
+
+func isShortened(topic string) bool { return strings.Contains(topic, "~") }
 
 // isScratchName reports whether name is the temporary directory of a log that was being created or
 // deleted.
@@ -78,7 +73,6 @@ func scratchName(logDir, suffix string) string {
 }
 
 // encodePartitionMetadata returns version 0 of Kafka's PartitionMetadataFile format.
-
 func encodePartitionMetadata(id messages.TopicID) []byte {
 	return fmt.Appendf(nil, "version: 0\ntopic_id: %s\n", id)
 }
@@ -96,11 +90,10 @@ func decodePartitionMetadata(b []byte) messages.TopicID {
 	return id
 }
 
-// readInfo reads the identity of the partition in a log directory.
-func readInfo(fsys FS, dir string, tp messages.TopicPartition, shortened bool) (Info, error) {
-	logDir := filepath.Join(dir, logDirName(tp))
-	if shortened {
-		logDir = filepath.Join(dir, tp.String())
+// readInfo reads the identity of the partition in a log directory. tp is the result of parseLogDirName.
+func readInfo(fsys FS, dir string, tp messages.TopicPartition) (Info, error) {
+	logDir := filepath.Join(dir, tp.String())
+	if isShortened(tp.Topic) {
 		b, err := fsys.ReadFile(filepath.Join(logDir, topicFile))
 		if err != nil {
 			return Info{}, storageError("read", logDir, err)

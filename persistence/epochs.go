@@ -3,6 +3,7 @@ package persistence
 import (
 	"bytes"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"sort"
 	"strconv"
@@ -86,9 +87,23 @@ func (c *epochCache) truncateStart(logStart int64) bool {
 
 func (c *epochCache) clone() []EpochEntry { return slices.Clone(c.entries) }
 
+// readEpochs reads the epoch checkpoint of the log in dir. It returns no entries with an error.
+func readEpochs(fsys FS, dir string) ([]EpochEntry, error) {
+	name := filepath.Join(dir, epochFile)
+	b, err := fsys.ReadFile(name)
+	if err != nil {
+		return nil, storageError("read", name, err)
+	}
+	return decodeEpochs(name, b)
+}
+
+// writeEpochs durably replaces the epoch checkpoint, and syncs the log's directory.
+func (d *logFiles) writeEpochs(entries []EpochEntry) error {
+	return writeFileAtomic(d.fs, filepath.Join(d.dir, epochFile), encodeEpochs(entries), true)
+}
+
 // encodeEpochs returns Kafka's leader-epoch-checkpoint format: the version, the entry count, and
 // one "epoch startOffset" line per entry.
-
 func encodeEpochs(entries []EpochEntry) []byte {
 	b := fmt.Appendf(nil, "0\n%d\n", len(entries))
 	for _, e := range entries {

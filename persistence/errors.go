@@ -21,7 +21,6 @@ var (
 	ErrOlderFormat          = errors.New("data directory has a format that is too old to convert")
 	ErrOutOfOrderSequence   = errors.New("out of order sequence")
 	ErrInvalidProducerEpoch = errors.New("invalid producer epoch")
-	ErrUnknownProducer      = errors.New("unknown producer id")
 	ErrInvalidTxnState      = errors.New("invalid transaction state in the log")
 )
 

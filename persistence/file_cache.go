@@ -95,9 +95,7 @@ func (c *fileCache) acquire(cf *cachedFile, create bool) (File, error) {
 }
 
 func (c *fileCache) refLocked(cf *cachedFile) {
-	if cf.refs == 0 && cf.prev != nil {
-		unlinkIdle(cf)
-	}
+	unlinkIdle(cf)
 	cf.refs++
 }
 
@@ -119,9 +117,7 @@ func (c *fileCache) release(cf *cachedFile, wrote bool) {
 	var victims []victim
 	if cf.refs == 0 {
 		if cf.dropped {
-			victims = append(victims, victim{cf: cf, f: cf.f})
-			cf.f = nil
-			c.open--
+			victims = append(victims, c.detachLocked(cf))
 		} else {
 			cf.prev, cf.nextIdle = &c.idle, c.idle.nextIdle
 			cf.prev.nextIdle, cf.nextIdle.prev = cf, cf
@@ -166,17 +162,11 @@ func (c *fileCache) hasReaderAbove(cf *cachedFile, pos int64) bool {
 
 // drop closes a deleted or replaced file as soon as it has no references.
 func (c *fileCache) drop(cf *cachedFile) {
-	if cf == nil {
-		return
-	}
 	c.mu.Lock()
 	cf.dropped = true
 	var victims []victim
 	if cf.f != nil && cf.refs == 0 {
-		unlinkIdle(cf)
-		victims = append(victims, victim{cf: cf, f: cf.f})
-		cf.f = nil
-		c.open--
+		victims = append(victims, c.detachLocked(cf))
 	}
 	c.mu.Unlock()
 	c.closeEvicted(victims)
@@ -189,17 +179,7 @@ func (c *fileCache) closeInBackground(files []File) {
 	}
 }
 
-// sync makes the file durable. It also fails if a sync during an earlier eviction failed.
-func (c *fileCache) sync(cf *cachedFile) error {
-	f, err := c.acquire(cf, true)
-	if err != nil {
-		return err
-	}
-	defer c.release(cf, false)
-	return c.syncAcquired(cf, f)
-}
-
-// syncAcquired is like sync for a file that the caller has already acquired.
+// syncAcquired makes a file durable that the caller has acquired.
 func (c *fileCache) syncAcquired(cf *cachedFile, f File) error {
 	c.mu.Lock()
 	late := cf.syncRound
@@ -226,23 +206,26 @@ type victim struct {
 	wrote bool // the file has unsynced writes
 }
 
-func (c *fileCache) evictLocked(cf *cachedFile) victim {
+// detachLocked takes the handle from an unreferenced file. The caller passes it to closeEvicted.
+func (c *fileCache) detachLocked(cf *cachedFile) victim {
 	unlinkIdle(cf)
-	v := victim{cf: cf, f: cf.f, wrote: cf.dirty, sync: cf.dirty}
-	if cf.dirty {
-		if number, ok := c.group.canDeferSync(cf.path()); ok {
-			v.sync, cf.syncRound = false, number
-		}
-	}
-	cf.f, cf.dirty = nil, false
+	v := victim{cf: cf, f: cf.f}
+	cf.f = nil
 	c.open--
 	return v
 }
 
-func (c *fileCache) evictExcessLocked() []victim {
-	var out []victim
+func (c *fileCache) evictExcessLocked() (out []victim) {
 	for c.open > c.max && c.idle.prev != &c.idle {
-		out = append(out, c.evictLocked(c.idle.prev))
+		cf := c.idle.prev
+		v := c.detachLocked(cf)
+		if cf.dirty {
+			v.wrote, v.sync, cf.dirty = true, true, false
+			if number, ok := c.group.canDeferSync(cf.path()); ok {
+				v.sync, cf.syncRound = false, number
+			}
+		}
+		out = append(out, v)
 	}
 	return out
 }

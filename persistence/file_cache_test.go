@@ -65,7 +65,7 @@ func TestEvictedDirtyFileBecomesDurable(t *testing.T) {
 			require.Equal(t, 1, cache.openFiles())
 			require.Equal(t, c.evicted, fsys.syncs)
 			for _, cf := range files[:2] { // the cache holds one file, so the first two were evicted
-				require.ErrorIs(t, cache.sync(cf), c.all)
+				require.ErrorIs(t, (&logFiles{cache: cache}).syncCached(cf), c.all)
 			}
 			require.Equal(t, c.evicted == 0, group != nil && group.startedRound > 0)
 			if c.all != nil { // after a failed syncfs, eviction falls back to fsync
@@ -78,7 +78,7 @@ func TestEvictedDirtyFileBecomesDurable(t *testing.T) {
 				_, err = cache.acquire(files[1], false)
 				require.NoError(t, err)
 				require.Greater(t, fsys.syncs, before)
-				require.NoError(t, cache.sync(files[0]))
+				require.NoError(t, (&logFiles{cache: cache}).syncCached(files[0]))
 			}
 		})
 	}

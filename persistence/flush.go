@@ -98,7 +98,7 @@ func (fl *logFlusher) flushLocked(kind flushKind, checkpoint *indexCheckpoint) e
 	fl.contents.mu.RLock()
 	segs, end, version := fl.contents.segs, fl.contents.end.Load(), fl.contents.version
 	active := segs[len(segs)-1]
-	flushed := active.record()
+	flushed := active.segmentRecord
 	fl.contents.mu.RUnlock()
 	rp := fl.contents.recoveryPoint.Load()
 	if checkpoint != nil && (checkpoint.version != version || checkpoint.seg != active || checkpoint.end < fl.contents.start.Load()) {
@@ -158,7 +158,7 @@ func (c *logContents) recordFlushed(m *manifest, segs []*segment, last segmentRe
 	for i, s := range segs {
 		r := last
 		if i+1 < len(segs) {
-			r = s.record()
+			r = s.segmentRecord
 			r.next = segs[i+1].base
 		}
 		switch {
@@ -256,14 +256,13 @@ func (c *logContents) syncDirAndEpochs(endOffset int64) error {
 	c.epochsDirty = epochs.truncateEnd(max(endOffset, c.start.Load()+1))
 	c.mu.Unlock()
 	if dirty {
-		name := c.files.dir + "/" + epochFile
-		if err := writeFileAtomic(c.files.fs, name, encodeEpochs(epochs.entries), true); err != nil {
+		err := c.files.writeEpochs(epochs.entries)
+		if err != nil {
 			c.mu.Lock()
 			c.epochsDirty, c.dirDirty = true, c.dirDirty || dirDirty
 			c.mu.Unlock()
-			return err
 		}
-		return nil // writeFileAtomic also synced the directory
+		return err
 	}
 	if dirDirty {
 		return c.files.syncDir()

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -121,12 +122,7 @@ func (OSFS) Stat(name string) (FileInfo, error) {
 
 // ReadDir fills in only Name and Dir, which avoids a stat call per entry.
 func (OSFS) ReadDir(dir string) ([]FileInfo, error) {
-	f, err := os.Open(dir)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close() //nolint:errcheck // the directory was only read
-	list, err := f.ReadDir(-1)
+	list, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
 	}
@@ -249,6 +245,17 @@ func syncFile(fsys FS, name string) error {
 
 func syncDir(fsys FS, dir string) error { return storageError("sync", dir, fsys.SyncDir(dir)) }
 
+// listNames returns the names of a directory's entries, sorted. Files that are named after an offset are
+// thus in offset order.
+func listNames(fsys FS, dir string) (names []string, err error) {
+	entries, err := fsys.ReadDir(dir)
+	for _, e := range entries {
+		names = append(names, e.Name)
+	}
+	slices.Sort(names)
+	return names, storageError("list", dir, err)
+}
+
 func isNotExist(err error) bool { return errors.Is(err, fs.ErrNotExist) }
 
 func exists(fsys FS, name string) bool {
@@ -265,8 +272,5 @@ func createFile(fsys FS, name string, data []byte) error {
 	if len(data) > 0 {
 		_, err = f.WriteAt(data, 0)
 	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return storageError("write", name, err)
-	}
-	return nil
+	return storageError("write", name, errors.Join(err, f.Close()))
 }

@@ -20,8 +20,8 @@ func TestDiskFormatsMatchGoldenBytes(t *testing.T) {
 	id := messages.TopicID{0x75, 0x98, 0xd2, 0x4e, 0x6f, 0x8b, 0x45, 0x4a, 0x93, 0x1c, 0x88, 0x67, 0x9c, 0x4c, 0xab, 0x37}
 	var prod producerState
 	p := prod.getOrCreate(7)
-	p.epoch, p.coordEpoch, p.lastTimestamp, p.txnFirst = 2, 3, 0x0102030405, 40
-	p.batches = []ProducerBatch{{FirstSequence: 5, LastSequence: 9, FirstOffset: 41, LastOffset: 45, Timestamp: 0x0102030405}}
+	p.ProducerEpoch, p.CoordinatorEpoch, p.LastTimestamp, p.TxnFirstOffset = 2, 3, 0x0102030405, 40
+	p.Batches = []ProducerBatch{{FirstSequence: 5, LastSequence: 9, FirstOffset: 41, LastOffset: 45, Timestamp: 0x0102030405}}
 	prod.getOrCreate(8)
 	m := manifest{
 		key: messages.PartitionKey{TopicID: id, CreatedAt: 9}, logStart: 10, recoveryPoint: 11, indexCheckpoint: 12, cleanedTo: 13, purgedTo: 14, cleaningTo: 15,
@@ -41,7 +41,7 @@ func TestDiskFormatsMatchGoldenBytes(t *testing.T) {
 		{"offset index entry", hexOf(appendOffsetEntry(nil, 100, offsetEntry{102, 77})), "000000020000004d"},
 		{"time index entry", hexOf(appendTimeEntry(nil, 100, timeEntry{0x0102030405, 103})), "000000010203040500000003"},
 		{
-			"transaction index entry", hexOf(appendTxnEntry(nil, AbortedTxn{7, 40, 46, 47})),
+			"transaction index entry", hexOf(appendTxnEntry(nil, AbortedTxn{ProducerID: 7, FirstOffset: 40, LastOffset: 46, LastStableOffset: 47})),
 			"0000" + "0000000000000007" + "0000000000000028" + "000000000000002e" + "000000000000002f",
 		},
 		{
@@ -72,7 +72,7 @@ func TestNewerFileVersionsAreRejected(t *testing.T) {
 	snap[1] = 2
 	_, err = decodeProducers("f", snap)
 	require.ErrorIs(t, err, ErrCorrupt)
-	entry := appendTxnEntry(nil, AbortedTxn{1, 2, 3, 4})
+	entry := appendTxnEntry(nil, AbortedTxn{ProducerID: 1, FirstOffset: 2, LastOffset: 3, LastStableOffset: 4})
 	entry[1] = 1
 	_, err = decodeTxnEntry(entry)
 	require.ErrorIs(t, err, ErrCorrupt)
@@ -92,15 +92,15 @@ func TestLogDirNamesParseAndFitFileNameLimit(t *testing.T) {
 	} {
 		name := logDirName(tp)
 		require.LessOrEqual(t, len(name), 255)
-		got, shortened, ok := parseLogDirName(name)
+		got, ok := parseLogDirName(name)
 		require.True(t, ok)
-		require.Equal(t, !shortened, got == tp)
+		require.Equal(t, !isShortened(got.Topic), got == tp)
 		require.LessOrEqual(t, len(scratchName(name, deleteSuffix)), 255)
 		require.True(t, isScratchName(scratchName(name, deleteSuffix)))
 		require.False(t, isScratchName(name))
 	}
 	for _, bad := range []string{"a", "-1", "a-", "a-01", "a-x", "a-2147483648", "a b-0"} {
-		_, _, ok := parseLogDirName(bad)
+		_, ok := parseLogDirName(bad)
 		require.False(t, ok, bad)
 	}
 	require.Equal(t, "/x/00000000000000000003.log", (&cachedFile{dir: "/x", base: 3, suffix: logSuffix}).path())

@@ -30,7 +30,7 @@ const (
 type indexFile struct {
 	cf        cachedFile
 	entrySize int
-	count     int64 // number of entries in the file; -1 until loadEntryCount has run
+	count     int64 // number of entries in the file; -1 until segment.loadIndexSizes has run
 	pending   []byte
 }
 
@@ -46,23 +46,6 @@ func newIndexFile(dir string, base int64, suffix string, entry int) *indexFile {
 	return &indexFile{cf: cachedFile{dir: dir, base: base, suffix: suffix}, entrySize: entry, count: -1}
 }
 
-// loadEntryCount counts the entries in the file. A missing file has none.
-func (ix *indexFile) loadEntryCount(c *fileCache) error {
-	if ix.count >= 0 {
-		return nil
-	}
-	st, err := c.fs.Stat(ix.cf.path())
-	switch {
-	case isNotExist(err):
-		ix.count = 0
-	case err != nil:
-		return storageError("stat", ix.cf.path(), err)
-	default:
-		ix.count = st.Size / int64(ix.entrySize)
-	}
-	return nil
-}
-
 func (ix *indexFile) entryCount() int64 {
 	return max(ix.count, 0) + int64(len(ix.pending)/ix.entrySize)
 }
@@ -70,9 +53,6 @@ func (ix *indexFile) entryCount() int64 {
 // writePending writes the pending entries to the file. The caller then updates the indexFile under
 // the log's lock.
 func (v indexView) writePending() error {
-	if len(v.pending) == 0 {
-		return nil
-	}
 	f, err := v.cache.acquire(&v.ix.cf, true)
 	if err != nil {
 		return storageError("open", v.ix.cf.path(), &retriableWriteError{err})

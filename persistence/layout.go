@@ -25,15 +25,11 @@ type layout struct {
 
 // readLayout changes no file. clean is the log's summary if it was closed cleanly, and otherwise nil.
 func readLayout(fsys FS, dir string, key messages.PartitionKey, clean *logSummary) (*layout, error) {
-	entries, err := fsys.ReadDir(dir)
+	names, err := listNames(fsys, dir)
 	if err != nil {
-		return nil, storageError("list", dir, err)
+		return nil, err
 	}
-	l := new(layout)
-	for _, e := range entries {
-		l.names = append(l.names, e.Name)
-	}
-	slices.Sort(l.names)
+	l := &layout{names: names}
 	if l.manifest, l.file, err = readManifest(fsys, dir); errors.Is(err, ErrCorrupt) {
 		if converted, failed := l.readFormat2(fsys, dir); converted || failed != nil {
 			err = failed

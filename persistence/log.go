@@ -6,6 +6,7 @@ import (
 
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/persistence/compact"
 )
 
 // Log is one replica's log of one partition.
@@ -268,12 +269,7 @@ type OpenTransaction struct {
 }
 
 // AbortedTxn is an entry of the transaction index.
-type AbortedTxn struct {
-	ProducerID       int64
-	FirstOffset      int64
-	LastOffset       int64 // offset of the ABORT marker
-	LastStableOffset int64 // last stable offset after the marker
-}
+type AbortedTxn = compact.Aborted
 
 // ProducerEntry is the state of one producer id.
 type ProducerEntry struct {

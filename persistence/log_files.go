@@ -5,7 +5,7 @@ import (
 	"errors"
 	"io/fs"
 	"path/filepath"
-	"slices"
+	"strconv"
 	"strings"
 
 	"go.uber.org/zap"
@@ -43,14 +43,10 @@ func (d *logFiles) remove(name string) error {
 
 // removeWhere deletes the files whose names match, in the order of their names.
 func (d *logFiles) removeWhere(match func(name string) bool) error {
-	list, err := d.fs.ReadDir(d.dir)
-	if err != nil {
-		return storageError("list", d.dir, err)
-	}
-	slices.SortFunc(list, func(a, b FileInfo) int { return strings.Compare(a.Name, b.Name) })
-	for _, e := range list {
-		if err == nil && match(e.Name) {
-			err = d.remove(e.Name)
+	names, err := listNames(d.fs, d.dir)
+	for _, name := range names {
+		if err == nil && match(name) {
+			err = d.remove(name)
 		}
 	}
 	return err
@@ -58,11 +54,14 @@ func (d *logFiles) removeWhere(match func(name string) bool) error {
 
 func (d *logFiles) syncDir() error { return syncDir(d.fs, d.dir) }
 
+// syncCached makes the file durable. It also fails if a sync during an earlier eviction failed.
 func (d *logFiles) syncCached(cf *cachedFile) error {
-	if err := d.cache.sync(cf); err != nil {
-		return storageError("sync", cf.path(), err)
+	f, err := d.cache.acquire(cf, true)
+	if err == nil {
+		err = d.cache.syncAcquired(cf, f)
+		d.cache.release(cf, false)
 	}
-	return nil
+	return storageError("sync", cf.path(), err)
 }
 
 func (d *logFiles) createSegmentFile(s *segment) error {
@@ -75,10 +74,7 @@ func (d *logFiles) createSegmentFile(s *segment) error {
 	if err == nil && n > 0 {
 		err = f.Truncate(0)
 	}
-	if err != nil {
-		return storageError("create", s.log.path(), err)
-	}
-	return nil
+	return storageError("create", s.log.path(), err)
 }
 
 func (d *logFiles) truncateAndSync(cf *cachedFile, size int64) error {
@@ -90,10 +86,7 @@ func (d *logFiles) truncateAndSync(cf *cachedFile, size int64) error {
 	if err := f.Truncate(size); err != nil {
 		return storageError("truncate", cf.path(), err)
 	}
-	if err := d.cache.syncAcquired(cf, f); err != nil {
-		return storageError("sync", cf.path(), err)
-	}
-	return nil
+	return storageError("sync", cf.path(), d.cache.syncAcquired(cf, f))
 }
 
 // dropFiles closes the files of segments as soon as no reader uses them.
@@ -105,36 +98,14 @@ func (d *logFiles) dropFiles(segs ...*segment) {
 	}
 }
 
-// listSnapshotOffsets returns the offsets of the producer snapshots on disk, in ascending order.
-func (d *logFiles) listSnapshotOffsets() ([]int64, error) {
-	list, err := d.fs.ReadDir(d.dir)
-	if err != nil {
-		return nil, storageError("list", d.dir, err)
-	}
-	var out []int64
-	for _, e := range list {
-		if off, ok := parseSegmentName(e.Name, snapshotSuffix); ok {
-			out = append(out, off)
-		}
-	}
-	slices.Sort(out)
-	return out, nil
-}
-
 // parseSegmentName reads the offset out of "00000000000000000012.log".
 func parseSegmentName(name, suffix string) (int64, bool) {
 	digits, ok := strings.CutSuffix(name, suffix)
-	if !ok || len(digits) != 20 {
+	offset, err := strconv.ParseUint(digits, 10, 63)
+	if !ok || len(digits) != 20 || err != nil {
 		return 0, false
 	}
-	v := int64(0)
-	for _, c := range digits {
-		if c < '0' || c > '9' || v > (1<<63-1-9)/10 {
-			return 0, false
-		}
-		v = v*10 + int64(c-'0')
-	}
-	return v, true
+	return int64(offset), true
 }
 
 func (d *logFiles) preserve(bases []int64) error {

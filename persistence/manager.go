@@ -44,20 +44,12 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	if o.Clock == nil {
-		o.Clock = clock.Wall{}
-	}
+	o.Clock = cmp.Or[clock.Clock](o.Clock, clock.Wall{})
 	o.Logger = cmp.Or(o.Logger, zap.NewNop())
-	if o.FS == nil {
-		o.FS = OSFS{}
-	}
-	if o.OpenFilesMax <= 0 {
-		o.OpenFilesMax = 4096
-	}
+	o.FS = cmp.Or[FS](o.FS, OSFS{})
+	o.OpenFilesMax = cmp.Or(max(o.OpenFilesMax, 0), 4096)
 	o.FlushInterval = cmp.Or(o.FlushInterval, time.Second)
-	if o.FlushParallel <= 0 {
-		o.FlushParallel = 256
-	}
+	o.FlushParallel = cmp.Or(max(o.FlushParallel, 0), 256)
 	return o
 }
 
@@ -157,12 +149,9 @@ func (m *Manager) loadDataDir(ctx context.Context) error {
 	dirs := make(map[string]bool, len(list))
 	for _, f := range list {
 		switch {
-		case isFormat2NodeFile(f.Name):
+		case isFormat2NodeFile(f.Name), f.Dir && isScratchName(f.Name):
 			m.removeLater(filepath.Join(m.dir, f.Name))
-		case !f.Dir:
-		case isScratchName(f.Name):
-			m.removeLater(filepath.Join(m.dir, f.Name))
-		default:
+		case f.Dir:
 			dirs[f.Name] = true
 		}
 	}
@@ -211,7 +200,7 @@ func (m *Manager) readLogDirs(ctx context.Context, dirs map[string]bool) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(8) // enough concurrent reads to keep a disk busy
 	for name := range dirs {
-		tp, shortened, ok := parseLogDirName(name)
+		tp, ok := parseLogDirName(name)
 		if !ok {
 			continue
 		}
@@ -219,7 +208,7 @@ func (m *Manager) readLogDirs(ctx context.Context, dirs map[string]bool) error {
 			if err := context.Cause(ctx); err != nil {
 				return err
 			}
-			info, err := readInfo(m.fs, m.dir, tp, shortened)
+			info, err := readInfo(m.fs, m.dir, tp)
 			if err != nil {
 				m.log.Error("skipping unreadable log directory", zap.String("directory", name), zap.Error(err))
 				return nil // one bad log must not block the others
@@ -329,9 +318,7 @@ func (m *Manager) create(l *segmentLog) error {
 		err = createFile(m.fs, filepath.Join(dir, topicFile), []byte(l.files.info.TopicPartition.Topic))
 	}
 	if err == nil {
-		if err = m.fs.Rename(dir, l.files.dir); err != nil {
-			err = storageError("rename", dir, err)
-		}
+		err = storageError("rename", dir, m.fs.Rename(dir, l.files.dir))
 	}
 	if err != nil {
 		return errors.Join(err, m.fs.RemoveAll(dir))

@@ -2,6 +2,7 @@ package persistence
 
 import (
 	"context"
+	"slices"
 
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -35,7 +36,7 @@ func (l *modelLog) Append(b []byte, opts AppendOptions) (AppendInfo, error) {
 		return AppendInfo{}, err
 	}
 	if len(hs) == 0 {
-		return emptyAppendInfo(l.end), nil
+		return AppendInfo{FirstOffset: l.end, LastOffset: l.end - 1, End: l.end, MaxTimestamp: noTimestamp, MaxEpoch: -1}, nil
 	}
 	pos := 0
 	for i, h := range hs {
@@ -62,16 +63,17 @@ func (l *modelLog) roll(h batch.Header, total int, first bool) {
 	}
 	full := s.size+int64(h.Size()) > int64(l.cfg.SegmentBytes)
 	full = full || (first && total <= l.cfg.SegmentBytes && s.size+int64(total) > int64(l.cfg.SegmentBytes))
-	if full || (s.firstTS >= 0 && h.MaxTimestamp-s.firstTS > l.cfg.SegmentMillis) {
+	firstTS := l.batches[slices.IndexFunc(l.batches, func(b modelBatch) bool { return b.h.BaseOffset >= s.base })].h.MaxTimestamp
+	if full || (firstTS >= 0 && h.MaxTimestamp-firstTS > l.cfg.SegmentMillis) {
 		l.segBases = append(l.segBases, l.end)
 	}
 }
 
 // summaries describes the segments that the real log would have.
-func (l *modelLog) summaries() []segmentSummary {
-	out := make([]segmentSummary, len(l.segBases))
+func (l *modelLog) summaries() []segmentRecord {
+	out := make([]segmentRecord, len(l.segBases))
 	for i, base := range l.segBases {
-		out[i] = segmentSummary{base: base, next: l.end, maxTS: noTimestamp, firstTS: noTimestamp}
+		out[i] = segmentRecord{base: base, next: l.end, maxTS: noTimestamp}
 		if i > 0 {
 			out[i-1].next = base
 		}
@@ -83,9 +85,6 @@ func (l *modelLog) summaries() []segmentSummary {
 		}
 		for i+1 < len(out) && b.h.BaseOffset >= out[i+1].base {
 			i++
-		}
-		if out[i].size == 0 {
-			out[i].firstTS = b.h.MaxTimestamp
 		}
 		out[i].size += int64(b.h.Size())
 		out[i].maxTS = max(out[i].maxTS, b.h.MaxTimestamp)

@@ -22,12 +22,13 @@ func (d *logFiles) loadSnapshot(offset int64) (producerState, error) {
 // pickSnapshot returns the offset of the newest valid producer snapshot in [minOffset, maxOffset],
 // or minOffset if there is none.
 func (d *logFiles) pickSnapshot(maxOffset, minOffset int64) (int64, error) {
-	list, err := d.listSnapshotOffsets()
+	names, err := listNames(d.fs, d.dir)
 	if err != nil {
 		return 0, err
 	}
-	for _, offset := range slices.Backward(list) {
-		if offset > maxOffset || offset < minOffset {
+	for _, name := range slices.Backward(names) {
+		offset, ok := parseSegmentName(name, snapshotSuffix)
+		if !ok || offset > maxOffset || offset < minOffset {
 			continue
 		}
 		if _, err := d.loadSnapshot(offset); !errors.Is(err, ErrCorrupt) {
@@ -75,11 +76,10 @@ func (c *logContents) producerStateAt(snapshotMax, endOffset int64) (producerSta
 				return nil
 			}
 			body, err := readIfControlBatch(h, pos, sc)
-			if err != nil {
-				return err
+			if err == nil {
+				prod.apply(h, body)
 			}
-			prod.apply(h, body)
-			return nil
+			return err
 		})
 		if err != nil {
 			return prod, err

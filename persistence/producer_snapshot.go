@@ -5,8 +5,6 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 	"slices"
-
-	"kagami/messages"
 )
 
 // Kafka's producer snapshot, version 1, file <offset>.snapshot: the state of
@@ -30,10 +28,7 @@ func (s *producerState) encode() []byte {
 	be.PutUint16(b, snapshotVersion)
 	be.PutUint32(b[6:], uint32(len(list)))
 	for _, p := range list {
-		last := ProducerBatch{LastSequence: noSequence, LastOffset: messages.NoOffset, FirstOffset: messages.NoOffset}
-		if n := len(p.Batches); n > 0 {
-			last = p.Batches[n-1]
-		}
+		last := p.lastBatch()
 		b = be.AppendUint64(b, uint64(p.ProducerID))
 		b = be.AppendUint16(b, uint16(p.ProducerEpoch))
 		b = be.AppendUint32(b, uint32(last.LastSequence))
@@ -65,16 +60,16 @@ func decodeProducers(name string, b []byte) (producerState, error) {
 	var s producerState
 	for b = b[snapshotHeader:]; len(b) > 0; b = b[snapshotEntrySize:] {
 		p := s.getOrCreate(int64(be.Uint64(b)))
-		p.epoch = int16(be.Uint16(b[8:]))
+		p.ProducerEpoch = int16(be.Uint16(b[8:]))
 		lastSeq, lastOffset := int32(be.Uint32(b[10:])), int64(be.Uint64(b[14:]))
 		delta := int32(be.Uint32(b[22:]))
-		p.lastTimestamp = int64(be.Uint64(b[26:]))
-		p.coordEpoch = int32(be.Uint32(b[34:]))
-		p.txnFirst = int64(be.Uint64(b[38:]))
+		p.LastTimestamp = int64(be.Uint64(b[26:]))
+		p.CoordinatorEpoch = int32(be.Uint32(b[34:]))
+		p.TxnFirstOffset = int64(be.Uint64(b[38:]))
 		if lastOffset >= 0 {
-			p.batches = []ProducerBatch{{
+			p.Batches = []ProducerBatch{{
 				FirstSequence: sequenceBefore(lastSeq, delta), LastSequence: lastSeq,
-				FirstOffset: lastOffset - int64(delta), LastOffset: lastOffset, Timestamp: p.lastTimestamp,
+				FirstOffset: lastOffset - int64(delta), LastOffset: lastOffset, Timestamp: p.LastTimestamp,
 			}}
 		}
 	}
@@ -93,8 +88,8 @@ func sequenceBefore(seq, by int32) int32 {
 func (s *producerState) rebuildOpenTransactions() {
 	s.open = nil
 	for id, p := range s.entries {
-		if p.txnFirst >= 0 {
-			s.open = append(s.open, OpenTransaction{ProducerID: id, ProducerEpoch: p.epoch, FirstOffset: p.txnFirst})
+		if p.TxnFirstOffset >= 0 {
+			s.open = append(s.open, OpenTransaction{ProducerID: id, ProducerEpoch: p.ProducerEpoch, FirstOffset: p.TxnFirstOffset})
 		}
 	}
 	slices.SortFunc(s.open, func(a, b OpenTransaction) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })

@@ -19,16 +19,8 @@ const (
 // producerState tracks producers and open transactions, like Kafka's ProducerStateManager. It is
 // guarded by logContents.mu.
 type producerState struct {
-	entries map[int64]*producer
+	entries map[int64]*ProducerEntry
 	open    []OpenTransaction // ordered by first offset
-}
-
-type producer struct {
-	epoch         int16
-	coordEpoch    int32
-	lastTimestamp int64
-	txnFirst      int64 // NoOffset if no transaction is open
-	batches       []ProducerBatch
 }
 
 // apply updates the state for an appended batch and returns the transactions that it aborts. body
@@ -57,13 +49,13 @@ func (s *producerState) apply(h batch.Header, body []byte) []AbortedTxn {
 	}
 }
 
-func (s *producerState) getOrCreate(id int64) *producer {
+func (s *producerState) getOrCreate(id int64) *ProducerEntry {
 	if s.entries == nil {
-		s.entries = make(map[int64]*producer)
+		s.entries = make(map[int64]*ProducerEntry)
 	}
 	p := s.entries[id]
 	if p == nil {
-		p = &producer{epoch: -1, coordEpoch: -1, lastTimestamp: -1, txnFirst: messages.NoOffset}
+		p = &ProducerEntry{ProducerID: id, ProducerEpoch: -1, CoordinatorEpoch: -1, LastTimestamp: -1, TxnFirstOffset: messages.NoOffset}
 		s.entries[id] = p
 	}
 	return p
@@ -72,36 +64,36 @@ func (s *producerState) getOrCreate(id int64) *producer {
 func (s *producerState) applyData(h batch.Header) {
 	p := s.getOrCreate(h.ProducerID)
 	p.setEpoch(h.ProducerEpoch)
-	if len(p.batches) == producerBatchesMax {
-		copy(p.batches, p.batches[1:])
-		p.batches = p.batches[:producerBatchesMax-1]
+	if len(p.Batches) == producerBatchesMax {
+		copy(p.Batches, p.Batches[1:])
+		p.Batches = p.Batches[:producerBatchesMax-1]
 	}
-	p.batches = append(p.batches, ProducerBatch{
+	p.Batches = append(p.Batches, ProducerBatch{
 		FirstSequence: h.BaseSequence, LastSequence: h.LastSequence(),
 		FirstOffset: h.BaseOffset, LastOffset: h.LastOffset(), Timestamp: h.MaxTimestamp,
 	})
-	p.lastTimestamp = h.MaxTimestamp
-	if h.IsTransactional() && p.txnFirst < 0 {
-		p.txnFirst = h.BaseOffset
+	p.LastTimestamp = h.MaxTimestamp
+	if h.IsTransactional() && p.TxnFirstOffset < 0 {
+		p.TxnFirstOffset = h.BaseOffset
 		s.open = append(s.open, OpenTransaction{ProducerID: h.ProducerID, ProducerEpoch: h.ProducerEpoch, FirstOffset: h.BaseOffset})
 	}
 }
 
-func (p *producer) setEpoch(epoch int16) {
-	if p.epoch != epoch {
-		p.epoch, p.batches = epoch, nil
+func (p *ProducerEntry) setEpoch(epoch int16) {
+	if p.ProducerEpoch != epoch {
+		p.ProducerEpoch, p.Batches = epoch, nil
 	}
 }
 
 func (s *producerState) endTxn(h batch.Header, c batch.Control) []AbortedTxn {
 	p := s.getOrCreate(h.ProducerID)
 	p.setEpoch(h.ProducerEpoch)
-	p.coordEpoch, p.lastTimestamp = c.CoordinatorEpoch, h.MaxTimestamp
-	if p.txnFirst < 0 {
+	p.CoordinatorEpoch, p.LastTimestamp = c.CoordinatorEpoch, h.MaxTimestamp
+	if p.TxnFirstOffset < 0 {
 		return nil
 	}
-	first := p.txnFirst
-	p.txnFirst = messages.NoOffset
+	first := p.TxnFirstOffset
+	p.TxnFirstOffset = messages.NoOffset
 	s.open = slices.DeleteFunc(s.open, func(t OpenTransaction) bool { return t.ProducerID == h.ProducerID })
 	if c.Type == batch.ControlCommit {
 		return nil
@@ -151,25 +143,25 @@ func (s *producerState) validateBatch(h batch.Header) error {
 		return nil // Kafka accepts any sequence from an unknown producer
 	}
 	first, last := h.BaseSequence, h.LastSequence()
-	if h.ProducerEpoch == p.epoch {
-		for _, b := range p.batches {
+	if h.ProducerEpoch == p.ProducerEpoch {
+		for _, b := range p.Batches {
 			if b.FirstSequence == first && b.LastSequence == last {
 				return &DuplicateError{FirstOffset: b.FirstOffset, LastOffset: b.LastOffset, Timestamp: b.Timestamp}
 			}
 		}
 	}
 	switch {
-	case h.ProducerEpoch < p.epoch:
-		return fmt.Errorf("%w: producer %d has epoch %d, current is %d", ErrInvalidProducerEpoch, h.ProducerID, h.ProducerEpoch, p.epoch)
-	case h.ProducerEpoch > p.epoch:
-		if first != 0 && p.epoch >= 0 {
+	case h.ProducerEpoch < p.ProducerEpoch:
+		return fmt.Errorf("%w: producer %d has epoch %d, current is %d", ErrInvalidProducerEpoch, h.ProducerID, h.ProducerEpoch, p.ProducerEpoch)
+	case h.ProducerEpoch > p.ProducerEpoch:
+		if first != 0 && p.ProducerEpoch >= 0 {
 			return fmt.Errorf("%w: producer %d starts epoch %d at sequence %d", ErrOutOfOrderSequence, h.ProducerID, h.ProducerEpoch, first)
 		}
-	case !inSequence(p.lastSequence(), first):
-		return fmt.Errorf("%w: producer %d sends sequence %d after %d", ErrOutOfOrderSequence, h.ProducerID, first, p.lastSequence())
+	case !inSequence(p.lastBatch().LastSequence, first):
+		return fmt.Errorf("%w: producer %d sends sequence %d after %d", ErrOutOfOrderSequence, h.ProducerID, first, p.lastBatch().LastSequence)
 	}
-	if p.txnFirst >= 0 && !h.IsTransactional() {
-		return fmt.Errorf("%w: producer %d has a transaction open since offset %d", ErrInvalidTxnState, h.ProducerID, p.txnFirst)
+	if p.TxnFirstOffset >= 0 && !h.IsTransactional() {
+		return fmt.Errorf("%w: producer %d has a transaction open since offset %d", ErrInvalidTxnState, h.ProducerID, p.TxnFirstOffset)
 	}
 	return nil
 }
@@ -178,16 +170,17 @@ func inSequence(last, next int32) bool {
 	return int64(next) == int64(last)+1 || (next == 0 && last == math.MaxInt32)
 }
 
-func (p *producer) lastSequence() int32 {
-	if len(p.batches) == 0 {
-		return noSequence
+// lastBatch returns the producer's latest batch, or one without offsets and sequence if there is none.
+func (p *ProducerEntry) lastBatch() ProducerBatch {
+	if len(p.Batches) == 0 {
+		return ProducerBatch{LastSequence: noSequence, FirstOffset: messages.NoOffset, LastOffset: messages.NoOffset}
 	}
-	return p.batches[len(p.batches)-1].LastSequence
+	return p.Batches[len(p.Batches)-1]
 }
 
 // expire removes producers that have no open transaction and last wrote before the given time.
 func (s *producerState) expire(before int64) {
-	maps.DeleteFunc(s.entries, func(_ int64, p *producer) bool { return p.txnFirst < 0 && p.lastTimestamp < before })
+	maps.DeleteFunc(s.entries, func(_ int64, p *ProducerEntry) bool { return p.TxnFirstOffset < 0 && p.LastTimestamp < before })
 }
 
 func (s *producerState) entry(id int64) (ProducerEntry, bool) {
@@ -195,10 +188,9 @@ func (s *producerState) entry(id int64) (ProducerEntry, bool) {
 	if p == nil {
 		return ProducerEntry{}, false
 	}
-	return ProducerEntry{
-		ProducerID: id, ProducerEpoch: p.epoch, CoordinatorEpoch: p.coordEpoch, LastTimestamp: p.lastTimestamp,
-		TxnFirstOffset: p.txnFirst, Batches: slices.Clone(p.batches),
-	}, true
+	e := *p
+	e.Batches = slices.Clone(p.Batches)
+	return e, true
 }
 
 func (s *producerState) list() []ProducerEntry {
@@ -224,7 +216,7 @@ func (s *producerState) openTransactions() []OpenTransaction {
 	out := slices.Clone(s.open)
 	for i := range out {
 		if p := s.entries[out[i].ProducerID]; p != nil {
-			out[i].ProducerEpoch = p.epoch
+			out[i].ProducerEpoch = p.ProducerEpoch
 		}
 	}
 	return out

@@ -1,6 +1,7 @@
 package persistence
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -187,7 +188,7 @@ func (r *recovery) openSegments() error {
 		st, err := r.files.fs.Stat(s.log.path())
 		if isNotExist(err) {
 			err = r.replaceMissingSegment(rec)
-		} else if err != nil {
+		} else {
 			err = storageError("stat", s.log.path(), err)
 		}
 		if err != nil {
@@ -226,7 +227,7 @@ func (r *recovery) findReplayStart() (int64, boundary, error) {
 		}
 		s := r.log.segs[segmentIndexFor(r.log.segs, from)]
 		at, err := r.log.findBatchBoundary(s, from)
-		if _, damaged := asCorrupt(err); err != nil && !damaged {
+		if err != nil && !errors.Is(err, ErrCorrupt) {
 			return 0, at, err
 		}
 		if from <= s.base || (err == nil && max(at.next, r.log.start.Load()) >= from) {

@@ -154,9 +154,8 @@ func (r *recovery) setAside(base int64) error {
 // flushedViews returns a view of the flushed part of each segment, starting with the segment that
 // holds offset.
 func (r *recovery) flushedViews(offset int64) (views []segView, err error) {
-	b, _ := r.files.fs.ReadFile(filepath.Join(r.files.dir, epochFile))
 	// Ignore errors in the leader epoch file. The segment checksums reveal damage even without it.
-	epochs, _ := decodeEpochs(epochFile, b)
+	epochs, _ := readEpochs(r.files.fs, r.files.dir)
 	for _, s := range r.log.segs[segmentIndexFor(r.log.segs, offset):] {
 		if err := r.log.statIndexes(s); err != nil {
 			return nil, err
@@ -331,5 +330,5 @@ func (r *recovery) salvage(v segView) (segmentRecord, error) {
 	if err != nil {
 		return segmentRecord{}, storageError("rewrite", name, err)
 	}
-	return fresh.record(), nil
+	return fresh.segmentRecord, nil
 }

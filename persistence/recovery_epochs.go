@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"path/filepath"
 	"slices"
 
 	"go.uber.org/zap"
@@ -15,14 +14,9 @@ import (
 // loadEpochs reads the leader epochs that start below replayOffset from the checkpoint file. If
 // the file is missing or contradicts the batches, it rebuilds the epochs from the batch headers.
 func (r *recovery) loadEpochs(replayOffset int64) error {
-	name := filepath.Join(r.files.dir, epochFile)
-	b, err := r.files.fs.ReadFile(name)
-	if err != nil && !isNotExist(err) {
-		return storageError("read", name, err)
-	}
-	var entries []EpochEntry
-	if err == nil {
-		entries, err = decodeEpochs(name, b)
+	entries, err := readEpochs(r.files.fs, r.files.dir)
+	if err != nil && !isNotExist(err) && !errors.Is(err, ErrCorrupt) {
+		return err
 	}
 	r.storedEpochs = entries
 	c := epochCache{entries: slices.Clone(entries)}
@@ -156,7 +150,7 @@ func (r *recovery) epochsFromBatches(from int64) (epochCache, error) {
 			c.assign(h.LeaderEpoch, h.BaseOffset)
 			return nil
 		})
-		if _, damaged := asCorrupt(err); err != nil && !damaged {
+		if err != nil && !errors.Is(err, ErrCorrupt) {
 			return c, err
 		}
 	}

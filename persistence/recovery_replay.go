@@ -79,8 +79,8 @@ func (r *recovery) replaySegment(s *segment, from int64, at boundary) (truncated
 		if err == nil && (h.BaseOffset < s.next || h.LastOffset() < h.BaseOffset || h.LastOffset()-s.base > math.MaxInt32) {
 			err = &CorruptError{File: s.log.path(), Pos: pos, Offset: h.BaseOffset, Reason: "offsets out of order"}
 		}
-		if c, damaged := asCorrupt(err); damaged {
-			r.files.logger().Warn("recovery found an incomplete or corrupt batch; truncating the log at that batch", zap.Error(c), zap.Int64("removed_segment_bytes", size-pos))
+		if errors.Is(err, ErrCorrupt) {
+			r.files.logger().Warn("recovery found an incomplete or corrupt batch; truncating the log at that batch", zap.Error(err), zap.Int64("removed_segment_bytes", size-pos))
 			return true, r.files.truncateAndSync(s.log, pos)
 		}
 		if err != nil {
@@ -105,12 +105,6 @@ func (r *recovery) replaySegment(s *segment, from int64, at boundary) (truncated
 			return false, err
 		}
 	}
-}
-
-func asCorrupt(err error) (*CorruptError, bool) {
-	var c *CorruptError
-	ok := errors.As(err, &c)
-	return c, ok
 }
 
 // resetSegment prepares s for replay by dropping its index entries for the batches from position at
@@ -182,10 +176,8 @@ func (r *recovery) rewriteBatch(sc *scanner, f File, last, pos int64, size int) 
 	if err != nil {
 		return err
 	}
-	if _, err := f.WriteAt(b, pos); err != nil {
-		return storageError("write", r.files.dir, err)
-	}
-	return nil
+	_, err = f.WriteAt(b, pos)
+	return storageError("write", r.files.dir, err)
 }
 
 // rewriteSize grows and shrinks the file by one byte, so that the next fsync writes the file size

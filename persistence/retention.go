@@ -48,17 +48,10 @@ func (l *segmentLog) ExpireProducers(nowMillis int64) {
 	}
 }
 
-// segmentSummary holds the properties of a segment that retention and compaction need.
-type segmentSummary struct {
-	base, next, size int64
-	maxTS            int64 // noTimestamp if its records have none
-	firstTS          int64
-}
-
 // planRetentionLogStart returns the log start offset that would result from deleting the segments
 // that exceed the policy's time or size limit.
 func (c *logContents) planRetentionLogStart(ctx context.Context, segs []*segment, p RetentionPolicy) (int64, error) {
-	list := make([]segmentSummary, 0, len(segs))
+	list := make([]segmentRecord, 0, len(segs))
 	for i, s := range segs {
 		if err := context.Cause(ctx); err != nil {
 			return 0, err
@@ -67,7 +60,7 @@ func (c *logContents) planRetentionLogStart(ctx context.Context, segs []*segment
 		if err != nil {
 			return 0, err
 		}
-		sum := segmentSummary{base: v.base, next: v.next, size: v.size, maxTS: v.maxTS}
+		sum := v.segmentRecord
 		if i+1 < len(segs) {
 			sum.next = segs[i+1].base
 		}
@@ -85,7 +78,7 @@ func (c *logContents) planRetentionLogStart(ctx context.Context, segs []*segment
 // logStartAfterRetention returns the log start offset that remains after retention has deleted the
 // oldest segments. A segment is deleted if it is too old, or if at least p.Bytes remain without
 // it. The last segment is deleted only by age.
-func logStartAfterRetention(segs []segmentSummary, start, end int64, p RetentionPolicy) int64 {
+func logStartAfterRetention(segs []segmentRecord, start, end int64, p RetentionPolicy) int64 {
 	excess := -p.Bytes
 	for _, s := range segs {
 		excess += s.size

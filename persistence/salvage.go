@@ -57,11 +57,11 @@ func ListOfflineLogs(dir string) ([]*OfflineLog, error) {
 	}
 	var logs []*OfflineLog
 	for _, e := range entries {
-		tp, shortened, ok := parseLogDirName(e.Name())
+		tp, ok := parseLogDirName(e.Name())
 		if !ok || !e.IsDir() {
 			continue
 		}
-		info, failed := readInfo(OSFS{}, dir, tp, shortened)
+		info, failed := readInfo(OSFS{}, dir, tp)
 		l := &OfflineLog{Info: info, Dir: filepath.Join(dir, e.Name())}
 		if failed = cmp.Or(failed, l.read(clean[info.TopicPartition])); failed == nil {
 			logs = append(logs, l)
@@ -190,8 +190,7 @@ func (s *offlineScan) expectedEpochs(want segmentRecord) (epochs epochCache) {
 	})
 	if want.digest.known && have.offsets == want.digest.offsets && have.headers != want.digest.headers {
 		// Ignore errors. Without the leader epoch file, batches are checked only by their CRCs.
-		b, _ := os.ReadFile(filepath.Join(s.log.Dir, epochFile))
-		epochs.entries, _ = decodeEpochs(epochFile, b)
+		epochs.entries, _ = readEpochs(OSFS{}, s.log.Dir)
 	}
 	return epochs
 }

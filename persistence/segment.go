@@ -21,23 +21,16 @@ const (
 )
 
 // segment is a .log file with its indexes. All fields except synced and the atomic ones are
-// guarded by segmentLog.mu.
+// guarded by logContents.mu.
 type segment struct {
-	base int64
-	log  *cachedFile
-	size int64
-	next int64 // offset after the last batch, or after the gap that compaction left there; base while new
-
-	tsKnown     bool  // false until maxTS and maxTSOffset have been determined
-	maxTS       int64 // largest batch timestamp, noTimestamp if none
-	maxTSOffset int64 // last offset of the first batch that has the timestamp maxTS
-	firstTS     int64 // largest timestamp of the first batch
+	segmentRecord // describes all batches, including those that are not flushed
+	log           *cachedFile
+	firstTS       int64 // largest timestamp of the first batch
 
 	off, time, txn *indexFile
 	sinceIndex     int   // bytes since the last offset index entry
 	lastIndexedTS  int64 // timestamp of the last time index entry
 
-	digest  digest
 	damaged atomic.Bool // set from the detection of damage until its repair
 	// headersVerified is set if the last scan of the batch headers produced the checksum that is
 	// stored for the segment.
@@ -51,8 +44,8 @@ type segment struct {
 
 func newSegment(dir string, base int64) *segment {
 	return &segment{
-		base: base, next: base, log: &cachedFile{dir: dir, base: base, suffix: logSuffix},
-		maxTS: noTimestamp, maxTSOffset: base, firstTS: noTimestamp, lastIndexedTS: noTimestamp,
+		segmentRecord: segmentRecord{base: base, next: base, maxTS: noTimestamp, maxTSOffset: base},
+		log:           &cachedFile{dir: dir, base: base, suffix: logSuffix}, firstTS: noTimestamp, lastIndexedTS: noTimestamp,
 		off:  newIndexFile(dir, base, indexSuffix, offsetEntrySize),
 		time: newIndexFile(dir, base, timeSuffix, timeEntrySize),
 		txn:  newIndexFile(dir, base, txnSuffix, txnEntrySize),
@@ -79,9 +72,7 @@ func (s *segment) trackBatch(h batch.Header, interval int) {
 	if s.size == 0 {
 		s.firstTS = h.MaxTimestamp
 	}
-	if h.MaxTimestamp > s.maxTS {
-		s.maxTS, s.maxTSOffset = h.MaxTimestamp, h.LastOffset()
-	}
+	s.trackTimestamp(h)
 	if s.sinceIndex > interval {
 		s.off.pending = appendOffsetEntry(s.off.pending, s.base, offsetEntry{h.LastOffset(), s.size})
 		s.indexMaxTimestamp()
@@ -91,6 +82,12 @@ func (s *segment) trackBatch(h batch.Header, interval int) {
 	s.sinceIndex += h.Size()
 	s.next = h.LastOffset() + 1
 	s.digest.addBatch(h)
+}
+
+func (s *segment) trackTimestamp(h batch.Header) {
+	if h.MaxTimestamp > s.maxTS {
+		s.maxTS, s.maxTSOffset = h.MaxTimestamp, h.LastOffset()
+	}
 }
 
 // trackAborted adds a transaction index entry.
@@ -109,20 +106,18 @@ func (s *segment) indexMaxTimestamp() {
 
 // segView is a snapshot of a segment that can be read without the log's lock.
 type segView struct {
-	seg              *segment
-	base, size, next int64
-	log              *cachedFile
-	maxTS, maxTSOff  int64
-	version          uint64 // the log's version counter at the time of the snapshot; it changes when batches are removed
-	off, time, txn   indexView
-	digest           digest
-	epochs           epochCache
-	logStart         int64
+	segmentRecord
+	seg            *segment
+	log            *cachedFile
+	version        uint64 // the log's version counter at the time of the snapshot; it changes when batches are removed
+	off, time, txn indexView
+	epochs         epochCache
+	logStart       int64
 }
 
 func (s *segment) view(c *fileCache) segView {
 	return segView{
-		seg: s, base: s.base, size: s.size, next: s.next, log: s.log, maxTS: s.maxTS, maxTSOff: s.maxTSOffset, digest: s.digest,
+		segmentRecord: s.segmentRecord, seg: s, log: s.log,
 		off:  indexView{c, s.off, s.off.count, s.off.pending},
 		time: indexView{c, s.time, s.time.count, s.time.pending},
 		txn:  indexView{c, s.txn, s.txn.count, s.txn.pending},
@@ -134,16 +129,29 @@ func (s *segment) statsLoaded() bool {
 	return s.tsKnown && s.off.count >= 0 && s.time.count >= 0 && s.txn.count >= 0
 }
 
+// loadIndexSizes counts the entries in the index files. The caller holds the log's lock.
+func (s *segment) loadIndexSizes(c *fileCache) error {
+	for _, ix := range s.indexes() {
+		if ix.count >= 0 {
+			continue
+		}
+		switch st, err := c.fs.Stat(ix.cf.path()); {
+		case isNotExist(err):
+			ix.count = 0
+		case err != nil:
+			return storageError("stat", ix.cf.path(), err)
+		default:
+			ix.count = st.Size / int64(ix.entrySize)
+		}
+	}
+	return nil
+}
+
 // loadStats reads the index sizes and the largest timestamp from disk. The caller holds the log's
 // lock.
 func (s *segment) loadStats(c *fileCache) error {
-	for _, ix := range s.indexes() {
-		if err := ix.loadEntryCount(c); err != nil {
-			return err
-		}
-	}
-	if s.tsKnown {
-		return nil
+	if err := s.loadIndexSizes(c); err != nil || s.tsKnown {
+		return err
 	}
 	f, err := c.acquire(s.log, false)
 	if err != nil {
@@ -158,19 +166,12 @@ func (s *segment) loadStats(c *fileCache) error {
 			s.maxTS, s.maxTSOffset, from = e.ts, e.offset, pos
 		}
 	}
-	sc := newScanner(f, s.log.path(), from, s.size)
-	defer sc.close()
-	for {
-		h, _, err := sc.next(false)
-		if _, damaged := asCorrupt(err); damaged || errors.Is(err, io.EOF) {
-			break // ignore a corrupt batch here, so that the batches before it stay readable
-		}
-		if err != nil {
-			return err
-		}
-		if h.MaxTimestamp > s.maxTS {
-			s.maxTS, s.maxTSOffset = h.MaxTimestamp, h.LastOffset()
-		}
+	err = newScanner(f, s.log.path(), from, s.size).each(false, func(h batch.Header, _ int64) error {
+		s.trackTimestamp(h)
+		return nil
+	})
+	if err != nil && !errors.Is(err, ErrCorrupt) { // ignore a corrupt batch here, so that the batches before it stay readable
+		return err
 	}
 	s.tsKnown = true
 	return nil

@@ -45,16 +45,18 @@ func (d digest) minus(o digest) digest {
 	return digest{d.known, d.offsets - o.offsets, d.headers - o.headers, d.aborted - o.aborted}
 }
 
-// segmentRecord is the manifest's description of a segment's flushed part, which is its first size
-// bytes. A batch's CRC does not include its base offset or leader epoch, so only the digest reveals
+// segmentRecord describes the first size bytes of a segment. In the manifest, that is the flushed
+// part. A batch's CRC does not include its base offset or leader epoch, so only the digest reveals
 // damage to them. The encoding consists of big-endian int64 values:
 //
 //	base | size | next | flags | offsets | headers | aborted | max timestamp | its offset
 type segmentRecord struct {
-	base, size, next   int64
-	digest             digest
-	tsKnown            bool
-	maxTS, maxTSOffset int64
+	base, size  int64
+	next        int64 // offset after the last batch, or after the gap that compaction left there; base while new
+	digest      digest
+	tsKnown     bool  // false until maxTS and maxTSOffset have been determined
+	maxTS       int64 // largest batch timestamp, noTimestamp if none
+	maxTSOffset int64 // last offset of the first batch that has the timestamp maxTS
 }
 
 const (
@@ -67,10 +69,6 @@ const (
 // unflushedRecord describes a segment of which nothing has been flushed.
 func unflushedRecord(base int64) segmentRecord {
 	return segmentRecord{base, 0, base, digest{known: true}, true, noTimestamp, base}
-}
-
-func (s *segment) record() segmentRecord {
-	return segmentRecord{s.base, s.size, s.next, s.digest, s.tsKnown, s.maxTS, s.maxTSOffset}
 }
 
 // segment returns a segment that consists of the flushed part.

@@ -208,12 +208,11 @@ func (s *segmentSet) finishEdit() error {
 			err = s.shortenEpochs()
 		}
 	case cleanupRestart:
-		// The epoch checkpoint is emptied rather than deleted. See layout.neverFlushed.
-		if err = createFile(s.files.fs, s.files.path(s.active.base, logSuffix), nil); err != nil {
-			err = &retriableWriteError{err}
-		} else if err = writeFileAtomic(s.files.fs, filepath.Join(s.files.dir, epochFile), encodeEpochs(nil), true); err != nil {
-			err = storageError("empty the epoch checkpoint in", s.files.dir, err)
+		if err := createFile(s.files.fs, s.files.path(s.active.base, logSuffix), nil); err != nil {
+			return &retriableWriteError{err}
 		}
+		// The epoch checkpoint is emptied rather than deleted. See layout.neverFlushed.
+		err = s.files.writeEpochs(nil)
 	}
 	if err != nil {
 		return err
@@ -294,13 +293,9 @@ func (s *segmentSet) shortenLast() error {
 // shortenEpochs removes the leader epochs of truncated batches from the epoch checkpoint. Recovery could not
 // tell one that starts at the log start offset from an epoch whose batches retention has deleted.
 func (s *segmentSet) shortenEpochs() error {
-	name := filepath.Join(s.files.dir, epochFile)
-	b, _ := s.files.fs.ReadFile(name) // ignore the errors: recovery rebuilds an unreadable file
-	entries, _ := decodeEpochs(name, b)
+	entries, _ := readEpochs(s.files.fs, s.files.dir) // ignore the error: recovery rebuilds an unreadable file
 	if epochs := (epochCache{entries: entries}); epochs.truncateEnd(s.active.next) {
-		if err := writeFileAtomic(s.files.fs, name, encodeEpochs(epochs.entries), true); err != nil {
-			return storageError("write", name, err)
-		}
+		return s.files.writeEpochs(epochs.entries)
 	}
 	return nil
 }

@@ -46,7 +46,7 @@ func (r *logReader) maxTimestamp(log logView) (best TimestampOffset, found bool,
 // maxTimestampFrom returns the largest timestamp of the segment's batches that end at or above
 // logStart.
 func (r *logReader) maxTimestampFrom(v segView, logStart int64) (int64, error) {
-	if v.maxTS >= 0 && v.maxTSOff >= logStart {
+	if v.maxTS >= 0 && v.maxTSOffset >= logStart {
 		return v.maxTS, nil
 	}
 	best := int64(noTimestamp)
@@ -106,7 +106,7 @@ func (r *logReader) firstRecordSince(v segView, ts, logStart int64) (t Timestamp
 // positionBefore returns a position below which all batches have timestamps less than ts.
 func (v segView) positionBefore(f File, ts int64) (int64, error) {
 	if ts >= 0 && ts == v.maxTS {
-		_, pos, err := v.findBatch(f, v.maxTSOff)
+		_, pos, err := v.findBatch(f, v.maxTSOffset)
 		return pos, err
 	}
 	n, err := v.time.search(func(b []byte) bool { return decodeTimeEntry(v.base, b).ts < ts })

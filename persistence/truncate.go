@@ -149,7 +149,7 @@ func (t *truncation) plan() error {
 			}
 			return nil
 		})
-		if _, damaged := asCorrupt(err); err != nil && !damaged {
+		if err != nil && !errors.Is(err, ErrCorrupt) {
 			return err
 		}
 		from = 0

@@ -78,12 +78,7 @@ func (c *logContents) findBatchBoundary(s *segment, offset int64) (boundary, err
 func (c *logContents) statIndexes(s *segment) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, ix := range s.indexes() {
-		if err := ix.loadEntryCount(c.files.cache); err != nil {
-			return err
-		}
-	}
-	return nil
+	return s.loadIndexSizes(c.files.cache)
 }
 
 // truncateIndexes drops the index entries of s for the batches after at.
@@ -152,7 +147,7 @@ func (c *logContents) reloadTimestamps(s *segment) error {
 		s.lastIndexedTS = decodeTimeEntry(s.base, b).ts
 	}
 	ts, err := c.files.firstBatchTimestamp(s.view(c.files.cache))
-	if _, damaged := asCorrupt(err); damaged {
+	if errors.Is(err, ErrCorrupt) {
 		return nil // ignore the damage: the first timestamp only decides when the segment is rolled
 	}
 	s.firstTS = ts

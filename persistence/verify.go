@@ -62,12 +62,7 @@ func (r *logReader) checkEpoch(v segView, h batch.Header) error {
 // verifyBatches checks the CRC, offsets and epoch of the batches between at and endPos.
 // It returns the boundary after the last valid one.
 func (r *logReader) verifyBatches(v segView, at boundary, endPos int64) (boundary, error) {
-	f, err := r.files.cache.acquire(v.log, false)
-	if err != nil {
-		return at, storageError("open", v.log.path(), err)
-	}
-	defer r.files.cache.release(v.log, false)
-	err = newScanner(f, v.log.path(), at.pos, endPos).each(true, func(h batch.Header, pos int64) error {
+	err := r.files.scanFile(v.log, at.pos, endPos, true, func(h batch.Header, pos int64, _ *scanner) error {
 		err := v.checkOffsets(h, at)
 		if err == nil {
 			err = r.checkEpoch(v, h)

@@ -46,18 +46,15 @@ type Pass struct {
 
 // Stats counts the input and output of [Pass.Filter].
 type Stats struct {
-	Batches, BatchesKept int
 	Records, RecordsKept int64
 	Bytes, BytesKept     int64
-	Keyless              int64 // records dropped because they have no key
 }
 
 // Plus returns the sum of s and o.
 func (s Stats) Plus(o Stats) Stats {
 	return Stats{
-		Batches: s.Batches + o.Batches, BatchesKept: s.BatchesKept + o.BatchesKept,
 		Records: s.Records + o.Records, RecordsKept: s.RecordsKept + o.RecordsKept,
-		Bytes: s.Bytes + o.Bytes, BytesKept: s.BytesKept + o.BytesKept, Keyless: s.Keyless + o.Keyless,
+		Bytes: s.Bytes + o.Bytes, BytesKept: s.BytesKept + o.BytesKept,
 	}
 }
 
@@ -117,7 +114,7 @@ func (p *Pass) TakeAborted() []Aborted {
 	return out
 }
 
-// Stats returns how many batches, records and bytes Filter has read and kept so far.
+// Stats returns how many records and bytes Filter has read and kept so far.
 func (p *Pass) Stats() Stats { return p.stats }
 
 // PurgedTo returns the offset after the last tombstone or marker that the pass removed, or NoOffset
@@ -132,17 +129,13 @@ func (p *Pass) NextDue() int64 { return p.nextDue }
 // Filter returns b unchanged, a rewritten batch, or nil if the batch is dropped. If lastInPass is
 // true, at least the batch header is retained, so that the cleaned range keeps its end offset.
 func (p *Pass) Filter(h batch.Header, b []byte, lastInPass bool) ([]byte, error) {
-	p.stats.Batches++
 	p.stats.Bytes += int64(len(b))
 	p.stats.Records += int64(h.Records)
 	out, err := p.filter(h, b, lastInPass)
 	if err != nil {
 		return nil, fmt.Errorf("batch at offset %d: %w", h.BaseOffset, err)
 	}
-	if out != nil {
-		p.stats.BatchesKept++
-		p.stats.BytesKept += int64(len(out))
-	}
+	p.stats.BytesKept += int64(len(out))
 	return out, nil
 }
 
@@ -202,9 +195,6 @@ func (p *Pass) retainsRecord(r batch.Record, horizonPassed bool) bool {
 	}
 	id, parent := p.o.Rule.Identity(r)
 	if id == nil {
-		if !p.o.Rule.KeepUnidentified {
-			p.stats.Keyless++
-		}
 		return p.o.Rule.KeepUnidentified
 	}
 	at, ok := p.keys.Latest(id)

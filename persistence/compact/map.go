@@ -41,14 +41,13 @@ func NewMap(bytesMax int) *Map {
 
 // Put records the latest offset of id. It returns false if id is new and the map is full.
 func (m *Map) Put(id []byte, offset int64) bool {
-	if m.used >= len(m.slots)/8*loadEighthsMax && !m.grow() {
-		if s := m.find(m.hash(id)); s.offset == 0 {
-			return false
-		}
-	}
+	full := m.used >= len(m.slots)/8*loadEighthsMax && !m.grow()
 	h := m.hash(id)
 	s := m.find(h)
 	if s.offset == 0 {
+		if full {
+			return false
+		}
 		m.used++
 	}
 	s.hash, s.offset = h, offset+1

@@ -15,7 +15,7 @@ type Aborted struct {
 	ProducerID       int64
 	FirstOffset      int64
 	LastOffset       int64 // offset of the ABORT marker
-	LastStableOffset int64
+	LastStableOffset int64 // last stable offset after the marker
 }
 
 // transactions tracks transactions while batches are read in order, like Kafka's
@@ -54,11 +54,7 @@ func (t *transactions) add(list []Aborted) {
 
 // forgetBelow removes the transactions that end below offset from t.known, to limit memory use.
 func (t *transactions) forgetBelow(offset int64) {
-	for k := range t.known {
-		if k[1] < offset {
-			delete(t.known, k)
-		}
-	}
+	maps.DeleteFunc(t.known, func(k [2]int64, _ struct{}) bool { return k[1] < offset })
 }
 
 // advanceTo moves the aborted transactions that begin at or below offset from t.aborted to
@@ -105,7 +101,7 @@ func (t *transactions) onControl(h batch.Header, b []byte) bool {
 		delete(t.committed, h.ProducerID)
 		return !seen
 	case batch.ControlMirrorPIDReset: // this marker ends all open transactions, and compaction never removes it
-		for _, id := range t.openProducers() {
+		for _, id := range slices.Sorted(maps.Keys(t.ongoing)) {
 			if t.ongoing[id].LastOffset <= h.LastOffset() {
 				t.endAbortedTxn(id, h.LastOffset())
 			}
@@ -127,10 +123,6 @@ func (t *transactions) endAbortedTxn(producer, marker int64) (seen bool) {
 		t.keep(o.Aborted)
 	}
 	return true
-}
-
-func (t *transactions) openProducers() []int64 {
-	return slices.Sorted(maps.Keys(t.ongoing))
 }
 
 // Active describes the last write of an active producer.
