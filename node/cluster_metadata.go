@@ -13,7 +13,6 @@ import (
 
 	"kagami/cluster/journal"
 	"kagami/cluster/membership"
-	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -79,14 +78,6 @@ func (n *Node) awaitMetadataRepair(ctx context.Context) {
 // waitForController waits until a controller has been elected and has initialized the cluster
 // metadata.
 func (n *Node) waitForController(ctx context.Context) error {
-	// From now on, heartbeats also carry the metadata offset up to which this node has opened its
-	// replicas.
-	n.members.SetSource(func() membership.Heartbeat {
-		opened := n.replicas.Opened()
-		b := n.health.Heartbeat()
-		b.Extension = replica.AppendOpened(b.Extension, opened)
-		return b
-	})
 	if err := n.serve(n.bus.Handle(n.controller.Route())); err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"encoding/binary"
 	"slices"
 	"testing"
 	"time"
@@ -9,7 +10,6 @@ import (
 
 	"kagami/cluster/journal"
 	"kagami/cluster/membership"
-	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -66,7 +66,7 @@ func TestHeartbeatOlderThanAssignmentIsStale(t *testing.T) {
 		return d.New
 	}
 	heartbeat := func(opened int64) membership.Heartbeat {
-		return membership.Heartbeat{Extension: replica.AppendOpened(nil, opened)}
+		return membership.Heartbeat{Extension: binary.BigEndian.AppendUint64(nil, uint64(opened))}
 	}
 	var s assignmentTracker
 	first := image(part(1, 1))

@@ -15,25 +15,35 @@ import (
 // the heartbeat lists journal shards, each of which stands for all of its partitions.
 const behindMax = 1024
 
-const behindKeySize = 28
+// These are the encoded sizes of a partition key and of the metadata offset that follows the keys.
+const (
+	behindKeySize = 28
+	openedSize    = 8
+)
 
-// Behind encodes the list of local replicas that are out of sync or failed to open. The node sends
-// the list in its membership heartbeat, and the controller does not make those replicas leaders.
+// Behind returns the extension of this node's membership heartbeat. It lists the local replicas that
+// are out of sync or failed to open, and the controller does not make those replicas leaders.
+//
+// The list is followed by the metadata offset up to which this node has opened its replicas. It says
+// nothing about replicas assigned later, so receivers must not assume that those are in sync.
 func (rep *Replicator) Behind() []byte {
+	opened := messages.NoOffset
+	var keys []messages.PartitionKey
+	if _, data := rep.attachedReplicas(); data != nil {
+		// Read the offset first, so that the list is at least as recent. A replica that opens late is
+		// scheduled for repair before it stops counting as unopened, so this order cannot miss it.
+		opened = data.Opened()
+		keys = slices.Collect(maps.Keys(data.unopenedKeys()))
+	}
 	rep.mu.Lock()
-	keys := make([]messages.PartitionKey, 0, len(rep.repairs))
 	for o := range rep.repairs {
 		keys = append(keys, o.local.key)
 	}
-	data := rep.data
 	rep.mu.Unlock()
 	for key := range rep.yielding.Range {
 		keys = append(keys, key.(messages.PartitionKey))
 	}
-	if data != nil {
-		keys = slices.AppendSeq(keys, maps.Keys(data.unopenedKeys()))
-	}
-	return encodeBehind(keys, rep.opts.Shards)
+	return binary.BigEndian.AppendUint64(encodeBehind(keys, rep.opts.Shards), uint64(opened))
 }
 
 func encodeBehind(keys []messages.PartitionKey, shards int32) []byte {
@@ -41,12 +51,7 @@ func encodeBehind(keys []messages.PartitionKey, shards int32) []byte {
 		keys = collapseToShardKeys(keys, shards)
 	}
 	slices.SortFunc(keys, compareKeys)
-	out := make([]byte, 0, behindKeySize*len(keys))
-	for _, key := range keys {
-		out = append(out, key.TopicID[:]...)
-		out = binary.BigEndian.AppendUint64(out, uint64(key.CreatedAt))
-		out = binary.BigEndian.AppendUint32(out, uint32(key.Partition))
-	}
+	out, _ := binary.Append(nil, binary.BigEndian, keys) // keys have a fixed size
 	return out
 }
 
@@ -137,20 +142,8 @@ func DecodeBehind(b []byte) []messages.PartitionKey {
 	return out
 }
 
-// openedSize is the size of the metadata offset that follows the partition keys in a heartbeat
-// extension. The offset is shorter than a key, so older versions of Kagami ignore it.
-const openedSize = 8
-
-// AppendOpened appends offset to the list of out-of-sync replicas in a heartbeat. offset is the
-// metadata offset up to which this node has opened its replicas (Replicas.Opened). The list says
-// nothing about replicas assigned later, so receivers must not assume that those are in sync. Read
-// the offset before building the list with Replicator.Behind, so that the list is at least as
-// recent.
-func AppendOpened(extension []byte, offset int64) []byte {
-	return binary.BigEndian.AppendUint64(extension, uint64(offset))
-}
-
-// OpenedOf returns the offset that AppendOpened added. ok is false if the extension has none.
+// OpenedOf returns the metadata offset in a node's Heartbeat.Extension; see [Replicator.Behind]. ok is
+// false if there is none, as in the heartbeats that a node sends before it has opened the journal.
 func OpenedOf(extension []byte) (offset int64, ok bool) {
 	if len(extension)%behindKeySize != openedSize {
 		return 0, false
