@@ -29,11 +29,7 @@ func (c *Controller) HandleBump(ctx context.Context, payload []byte) []byte {
 			cmd.Bumps = append(cmd.Bumps, messages.EpochBump{TopicID: t.TopicID, Partition: p.PartitionIndex, MinLeaderEpoch: p.MinLeaderEpoch})
 		}
 	}
-	who := messages.Requester{Principal: "User:node", RequestID: "bus"}
-	if req.NodeID >= 0 { // older builds do not send their node id
-		who.Principal = fmt.Sprintf("User:node-%d", req.NodeID)
-	}
-	out := c.Submit(ctx, who, cmd)
+	out := c.Submit(ctx, messages.Requester{Principal: fmt.Sprintf("User:node-%d", req.NodeID), RequestID: "bus"}, cmd)
 	if out.Err != nil {
 		resp.ErrorCode = actors.ErrorCode(out.Err)
 		return resp.AppendTo(nil)
