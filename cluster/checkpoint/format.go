@@ -11,19 +11,8 @@ import (
 )
 
 // The checkpoint file consists of a header and fixed-size records, so a corrupt record cannot hide
-// the next one. Fields are big-endian and listed by byte offset.
-//
-//	header   0 "KAGAMICP"   8 version uint32   12 zero uint32
-//	record   0 CRC-32C of the rest of the record
-//	         4 kind (1 put, 2 delete)   5 mode   6 pending operation
-//	         7 flags (1 replicated, 2 behind, 4 added)
-//	         8 topic ID   24 created at int64   32 partition int32
-//	        36 epoch int32   40 node int32   44 zero uint32
-//	        48 sequence   56 generation   64 log start   72 log end
-//	        80 mode offset   88 pending offset (int64 each)
-//	        96 truncated records   104 bytes   112 from   120 to (int64 each)
-//	       128 hash of the mirror's name uint64
-//	       136 sequence of the last truncation int64
+// the next one. The header is the magic string, the version as a big-endian uint32, and four zero
+// bytes. storedRecord is the layout of a record.
 const (
 	magic      = "KAGAMICP"
 	version    = 3
@@ -33,6 +22,25 @@ const (
 	kindPut    = 1
 	kindDelete = 2
 )
+
+// storedRecord is encoded as big-endian fields in order, without padding.
+type storedRecord struct {
+	Checksum uint32 // CRC-32C of the rest of the record
+	Kind     byte
+	Mode     messages.Mode
+	Pending  journal.OpKind
+	Flags    byte // 1 replicated, 2 behind, 4 added
+	Key      messages.PartitionKey
+	Epoch    int32
+	Node     messages.NodeID
+	_        uint32
+
+	Sequence, Generation, LogStart, LogEnd, ModeOffset, PendingOffset int64
+
+	Records, Bytes, From, To int64 // see Truncations
+	Mirror                   uint64
+	TruncatedAt              int64
+}
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -55,69 +63,39 @@ func checkHeader(b []byte) error {
 }
 
 func appendRecord(dst []byte, kind byte, c Record) []byte {
+	s, t := c.State, c.Truncations
+	r := storedRecord{
+		Kind: kind, Key: c.Key, Pending: c.Pending, PendingOffset: c.PendingOffset,
+		Mode: s.Mode, Epoch: s.Epoch, Node: s.Node, Sequence: s.Sequence, Generation: s.Generation,
+		LogStart: s.LogStart, LogEnd: s.LogEnd, ModeOffset: s.ModeOffset, TruncatedAt: s.TruncatedAt,
+		Records: t.Records, Bytes: t.Bytes, From: t.From, To: t.To, Mirror: t.Mirror,
+	}
+	for bit, set := range [...]bool{c.Replicated, c.Behind, c.Added} {
+		if set {
+			r.Flags |= 1 << bit
+		}
+	}
 	n := len(dst)
-	dst = append(dst, make([]byte, recordSize)...)
-	b := dst[n:]
-	be := binary.BigEndian
-	b[4], b[5], b[6] = kind, byte(c.State.Mode), byte(c.Pending)
-	if c.Replicated {
-		b[7] = 1
-	}
-	if c.Behind {
-		b[7] |= 2
-	}
-	if c.Added {
-		b[7] |= 4
-	}
-	copy(b[8:], c.Key.TopicID[:])
-	be.PutUint64(b[24:], uint64(c.Key.CreatedAt))
-	be.PutUint32(b[32:], uint32(c.Key.Partition))
-	be.PutUint32(b[36:], uint32(c.State.Epoch))
-	be.PutUint32(b[40:], uint32(c.State.Node))
-	be.PutUint64(b[48:], uint64(c.State.Sequence))
-	be.PutUint64(b[56:], uint64(c.State.Generation))
-	be.PutUint64(b[64:], uint64(c.State.LogStart))
-	be.PutUint64(b[72:], uint64(c.State.LogEnd))
-	be.PutUint64(b[80:], uint64(c.State.ModeOffset))
-	be.PutUint64(b[88:], uint64(c.PendingOffset))
-	be.PutUint64(b[96:], uint64(c.Truncations.Records))
-	be.PutUint64(b[104:], uint64(c.Truncations.Bytes))
-	be.PutUint64(b[112:], uint64(c.Truncations.From))
-	be.PutUint64(b[120:], uint64(c.Truncations.To))
-	be.PutUint64(b[128:], c.Truncations.Mirror)
-	be.PutUint64(b[136:], uint64(c.State.TruncatedAt))
-	be.PutUint32(b, crc32.Checksum(b[4:], castagnoli))
+	dst, _ = binary.Append(dst, binary.BigEndian, &r) // all fields have a fixed size
+	binary.BigEndian.PutUint32(dst[n:], crc32.Checksum(dst[n+4:], castagnoli))
 	return dst
 }
 
 // parseRecord decodes b, which must be exactly one record. ok is false if it is corrupt.
 func parseRecord(b []byte) (kind byte, c Record, ok bool) {
-	be := binary.BigEndian
-	if crc32.Checksum(b[4:], castagnoli) != be.Uint32(b) {
+	var r storedRecord
+	if _, err := binary.Decode(b, binary.BigEndian, &r); err != nil || r.Checksum != crc32.Checksum(b[4:], castagnoli) {
 		return 0, c, false
 	}
-	copy(c.Key.TopicID[:], b[8:24])
-	c.Key.CreatedAt = int64(be.Uint64(b[24:]))
-	c.Key.Partition = int32(be.Uint32(b[32:]))
-	c.State = journal.State{
-		Mode:       messages.Mode(b[5]),
-		Epoch:      int32(be.Uint32(b[36:])),
-		Node:       messages.NodeID(be.Uint32(b[40:])),
-		Sequence:   int64(be.Uint64(b[48:])),
-		Generation: int64(be.Uint64(b[56:])),
-		LogStart:   int64(be.Uint64(b[64:])),
-		LogEnd:     int64(be.Uint64(b[72:])),
-		ModeOffset: int64(be.Uint64(b[80:])),
-	}
-	c.Pending = journal.OpKind(b[6])
-	c.PendingOffset = int64(be.Uint64(b[88:]))
-	c.Replicated, c.Behind, c.Added = b[7]&1 != 0, b[7]&2 != 0, b[7]&4 != 0
-	c.State.TruncatedAt = int64(be.Uint64(b[136:]))
-	c.Truncations = Truncations{Mirror: be.Uint64(b[128:]), Truncation: persistence.Truncation{
-		Records: int64(be.Uint64(b[96:])), Bytes: int64(be.Uint64(b[104:])),
-		From: int64(be.Uint64(b[112:])), To: int64(be.Uint64(b[120:])),
-	}}
-	return b[4], c, b[4] == kindPut || b[4] == kindDelete
+	return r.Kind, Record{
+		Key: r.Key, Pending: r.Pending, PendingOffset: r.PendingOffset,
+		Replicated: r.Flags&1 != 0, Behind: r.Flags&2 != 0, Added: r.Flags&4 != 0,
+		State: journal.State{
+			Mode: r.Mode, Epoch: r.Epoch, Node: r.Node, Sequence: r.Sequence, Generation: r.Generation,
+			LogStart: r.LogStart, LogEnd: r.LogEnd, ModeOffset: r.ModeOffset, TruncatedAt: r.TruncatedAt,
+		},
+		Truncations: Truncations{Mirror: r.Mirror, Truncation: persistence.Truncation{Records: r.Records, Bytes: r.Bytes, From: r.From, To: r.To}},
+	}, r.Kind == kindPut || r.Kind == kindDelete
 }
 
 // replay decodes the contents of a checkpoint file. live has the latest checkpoint of
