@@ -12,6 +12,7 @@ import (
 
 	"kagami/internal/clock"
 	"kagami/internal/parallel"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -28,7 +29,7 @@ type Replica interface {
 
 // claimQueue holds the work of claimLoop.
 type claimQueue struct {
-	wake signal
+	wake chan struct{}
 
 	mu             sync.Mutex
 	img            *metadata.Image // the last image whose replicas were opened
@@ -46,7 +47,7 @@ func (q *claimQueue) add(img *metadata.Image, topics map[string]struct{}) {
 	defer q.mu.Unlock()
 	maps.Copy(q.topics, topics)
 	q.img, q.pending, q.notify = cmp.Or(img, q.img), q.pending || img != nil, true
-	q.wake.send()
+	wakeup.Send(q.wake)
 }
 
 // take empties the queue. img is nil if there is nothing to claim.
@@ -100,7 +101,7 @@ func (q *claimQueue) retryLocked(topic string) {
 	if _, ok := q.failed[topic]; ok {
 		delete(q.failed, topic)
 		q.topics[topic], q.pending = struct{}{}, true
-		q.wake.send()
+		wakeup.Send(q.wake)
 	}
 }
 
@@ -115,7 +116,7 @@ func (r *Reconciler) RetryAllClaims() { r.claims.retryAll() }
 // and then tells subscribers and callers of WaitApplied.
 func (r *Reconciler) claimLoop(ctx context.Context) {
 	var applied *metadata.Image
-	for r.claims.wake.receive(ctx) {
+	for wakeup.Receive(ctx, r.claims.wake) {
 		img, topics, notify := r.claims.take()
 		if img != nil {
 			if r.claimTopics(ctx, img, topics); ctx.Err() != nil {
@@ -125,7 +126,7 @@ func (r *Reconciler) claimLoop(ctx context.Context) {
 		}
 		if notify && applied != nil {
 			r.announced.announce(applied, topics, img != nil)
-			r.stopsWake.send() // a stop may have been waiting for this image
+			wakeup.Send(r.stopsWake) // a stop may have been waiting for this image
 			r.progress.advance(func(at *offsets) { at.applied = applied.Offset() })
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -57,7 +58,7 @@ func describe(node messages.NodeID, t *metadata.Topic, index int32, previous *me
 
 // imageQueue holds the work of openLoop.
 type imageQueue struct {
-	wake signal
+	wake chan struct{}
 
 	mu      sync.Mutex
 	newest  *metadata.Image
@@ -73,7 +74,7 @@ func (q *imageQueue) add(img *metadata.Image, topics map[string]struct{}, all bo
 	defer q.mu.Unlock()
 	maps.Copy(q.topics, topics)
 	q.newest, q.pending, q.all = cmp.Or(img, q.newest), true, q.all || all
-	q.wake.send()
+	wakeup.Send(q.wake)
 }
 
 // take empties the queue. img is nil if it was empty.
@@ -138,7 +139,7 @@ func (r *Reconciler) Reopen(topics map[string]struct{}) { r.images.add(nil, topi
 // claimLoop.
 func (r *Reconciler) openLoop(ctx context.Context) {
 	var previous *metadata.Image
-	for r.images.wake.receive(ctx) {
+	for wakeup.Receive(ctx, r.images.wake) {
 		img, topics := r.images.take()
 		if img == nil {
 			r.claims.add(nil, nil) // for a new subscriber

@@ -50,7 +50,7 @@ type Reconciler struct {
 	claims    claimQueue
 	announced announcements
 	progress  progress
-	stopsWake signal
+	stopsWake chan struct{}
 
 	stop    context.CancelCauseFunc
 	running sync.WaitGroup
@@ -60,9 +60,9 @@ type Reconciler struct {
 // even if ctx is cancelled.
 func New(ctx context.Context, replicas Replicas, o Options) *Reconciler {
 	r := &Reconciler{
-		opts: o, replicas: replicas, stopsWake: make(signal, 1),
-		images:    imageQueue{topics: make(map[string]struct{}), wanted: make(map[messages.TopicID]struct{}), wake: make(signal, 1)},
-		claims:    claimQueue{topics: make(map[string]struct{}), failed: make(map[string]struct{}), wake: make(signal, 1)},
+		opts: o, replicas: replicas, stopsWake: make(chan struct{}, 1),
+		images:    imageQueue{topics: make(map[string]struct{}), wanted: make(map[messages.TopicID]struct{}), wake: make(chan struct{}, 1)},
+		claims:    claimQueue{topics: make(map[string]struct{}), failed: make(map[string]struct{}), wake: make(chan struct{}, 1)},
 		announced: announcements{ahead: make(map[string]topicVersion)},
 		progress:  progress{at: offsets{messages.NoOffset, messages.NoOffset, messages.NoOffset}, moved: make(chan struct{})},
 	}
@@ -77,7 +77,7 @@ func New(ctx context.Context, replicas Replicas, o Options) *Reconciler {
 // Apply queues a metadata change without blocking.
 func (r *Reconciler) Apply(d metadata.Delta) {
 	r.images.add(d.New, d.Topics, d.Brokers)
-	r.stopsWake.send()
+	wakeup.Send(r.stopsWake)
 }
 
 // Close fails all waits and returns once the goroutines have stopped. It is idempotent.
@@ -163,18 +163,4 @@ func (p *progress) wait(ctx context.Context, offset int64, done func(offsets) bo
 		}
 	}
 	return fmt.Errorf("wait for replicas at metadata offset %d: %w", offset, err)
-}
-
-// signal wakes a goroutine. Signals that it has not received yet count as one.
-type signal chan struct{}
-
-func (s signal) send() { wakeup.Send(s) }
-
-// receive waits for a signal, and returns false if ctx is cancelled.
-func (s signal) receive(ctx context.Context) bool {
-	select {
-	case <-ctx.Done():
-	case <-s:
-	}
-	return ctx.Err() == nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -43,7 +44,7 @@ func (a *announcements) changedStoppedTopics(img *metadata.Image) (topics map[st
 // stopLoop applies the changes to stopped mirror topics without waiting for earlier changes to other
 // topics.
 func (r *Reconciler) stopLoop(ctx context.Context) {
-	for r.stopsWake.receive(ctx) {
+	for wakeup.Receive(ctx, r.stopsWake) {
 		img := r.images.peek()
 		topics, all := r.announced.changedStoppedTopics(img)
 		if len(topics) > 0 {

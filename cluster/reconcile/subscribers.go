@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 
+	"kagami/internal/wakeup"
 	"kagami/persistence/metadata"
 )
 
@@ -50,7 +51,7 @@ func (r *Reconciler) Subscribe(f func(AppliedImage)) (cancel func()) {
 	a.subsMu.Lock()
 	defer a.subsMu.Unlock()
 	a.subs = append(a.subs, s)
-	r.images.wake.send() // the first call follows the images that are already queued
+	wakeup.Send(r.images.wake) // the first call follows the images that are already queued
 	return func() {
 		a.subsMu.Lock()
 		defer a.subsMu.Unlock()

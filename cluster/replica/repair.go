@@ -66,10 +66,8 @@ func (rep *Replicator) scheduleRepair(o *replicatedOrderer) {
 
 func (rep *Replicator) queueLocked(job *repairJob) {
 	rep.repairable = append(rep.repairable, job)
-	rep.wakeRepairer()
+	wakeup.Send(rep.repairWake)
 }
-
-func (rep *Replicator) wakeRepairer() { wakeup.Send(rep.repairWake) }
 
 // nextRepair dequeues the oldest repair job, or returns nil if the queue is empty.
 func (rep *Replicator) nextRepair() *repairJob {
@@ -81,18 +79,13 @@ func (rep *Replicator) nextRepair() *repairJob {
 	job := rep.repairable[0]
 	rep.repairable[0] = nil
 	if rep.repairable = rep.repairable[1:]; len(rep.repairable) > 0 {
-		rep.wakeRepairer()
+		wakeup.Send(rep.repairWake)
 	}
 	return job
 }
 
 func (rep *Replicator) repairLoop(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-rep.repairWake:
-		}
+	for wakeup.Receive(ctx, rep.repairWake) {
 		for job := rep.nextRepair(); job != nil; job = rep.nextRepair() {
 			err := job.replica.repair(ctx, rep.opts.Copier)
 			if ctx.Err() != nil {

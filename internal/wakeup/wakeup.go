@@ -1,6 +1,8 @@
 // Package wakeup tells a goroutine that it has work to do, without blocking the sender.
 package wakeup
 
+import "context"
+
 // Send signals ch, which must have a buffer of one. Signals that the goroutine has not received yet
 // count as one.
 func Send(ch chan<- struct{}) {
@@ -8,4 +10,13 @@ func Send(ch chan<- struct{}) {
 	case ch <- struct{}{}:
 	default:
 	}
+}
+
+// Receive waits for a signal on ch, and returns false if ctx is cancelled.
+func Receive(ctx context.Context, ch <-chan struct{}) bool {
+	select {
+	case <-ctx.Done():
+	case <-ch:
+	}
+	return ctx.Err() == nil
 }

@@ -98,12 +98,7 @@ const leaderPollInterval = 100 * time.Millisecond
 // the next regular heartbeat, an ordinary JetStream election could take long enough to make them
 // give up their partition leaderships.
 func (s *Shard) pollLeaderLoop(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-s.leaderless:
-		}
+	for wakeup.Receive(ctx, s.leaderless) {
 		if s.set.clock.Sleep(ctx, leaderPollInterval) == nil {
 			s.sendHeartbeat(s.set.clock.Now())
 		}
@@ -173,12 +168,7 @@ func (set *Set) Heartbeat() {
 // is delivered again. The node can then resume leading partitions without waiting for the next
 // interval.
 func (set *Set) recoveryLoop(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-set.heartbeatReturned:
-		}
+	for wakeup.Receive(ctx, set.heartbeatReturned) {
 		for _, s := range set.shards {
 			if s.link.Load() != linkUp {
 				set.checkIsolation(s)
@@ -219,12 +209,7 @@ func (set *Set) checkIsolation(s *Shard) {
 // notifyLoop calls Host.IsolationChanged. It runs in its own goroutine so that it does not delay
 // heartbeats: with many partitions, the call can take longer than a heartbeat interval.
 func (set *Set) notifyLoop(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-set.notifyWake:
-		}
+	for wakeup.Receive(ctx, set.notifyWake) {
 		changed, recovered := map[int32]bool{}, false
 		for _, s := range set.shards {
 			if s.notifyDue.Swap(false) {

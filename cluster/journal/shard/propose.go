@@ -111,12 +111,7 @@ func (s *Shard) wakePublisher() {
 
 // publishLoop publishes this node's queued proposals to the stream, in order.
 func (s *Shard) publishLoop(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-s.publishWake:
-		}
+	for wakeup.Receive(ctx, s.publishWake) {
 		for ctx.Err() == nil {
 			s.mu.Lock()
 			number, payload, ok := s.proposer.Next()

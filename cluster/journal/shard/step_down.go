@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/internal/wakeup"
 	"kagami/messages"
 )
 
@@ -23,12 +24,7 @@ const stepDownTimeout = time.Second
 // isolated JetStream leader accepts messages that can never commit, and later needs two seconds to
 // roll back each one. JetStream itself would step down only after ten seconds or more.
 func (set *Set) stepDownWhenIsolated(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-set.stepDownWake:
-		}
+	for wakeup.Receive(ctx, set.stepDownWake) {
 		for again := true; again; again = set.clock.Sleep(ctx, set.opts.HeartbeatInterval) == nil {
 			left := set.awaitingStepDown()
 			if len(left) == 0 {
