@@ -1,7 +1,8 @@
 package journal
 
 import (
-	"container/heap"
+	"cmp"
+	"slices"
 	"sort"
 
 	"kagami/messages"
@@ -30,18 +31,10 @@ type ProposerOptions struct {
 }
 
 func (o ProposerOptions) withDefaults() ProposerOptions {
-	if o.GatherBytesMax <= 0 {
-		o.GatherBytesMax = GatherBytesMax
-	}
-	if o.InFlightBytesMax <= 0 {
-		o.InFlightBytesMax = InFlightBytesMax
-	}
-	if o.SmallInFlightMax <= 0 {
-		o.SmallInFlightMax = SmallInFlightMax
-	}
-	if o.UnappliedMax <= 0 {
-		o.UnappliedMax = unappliedMax
-	}
+	o.GatherBytesMax = cmp.Or(o.GatherBytesMax, GatherBytesMax)
+	o.InFlightBytesMax = cmp.Or(o.InFlightBytesMax, InFlightBytesMax)
+	o.SmallInFlightMax = cmp.Or(o.SmallInFlightMax, SmallInFlightMax)
+	o.UnappliedMax = cmp.Or(o.UnappliedMax, unappliedMax)
 	if o.Window == nil {
 		o.Window = NewWindow(int64(o.InFlightBytesMax))
 	}
@@ -85,8 +78,8 @@ type Proposer struct {
 	// starved is the size of the next message if that message has to wait because the node has too
 	// many bytes in flight. Otherwise it is 0.
 	starved   int
-	unapplied int // number of sent messages not yet read back from the stream
-	lost      numberHeap
+	unapplied int      // number of sent messages not yet read back from the stream
+	lost      []uint64 // numbers of the messages to resend, in ascending order
 	// where maps the ticket of a sent entry to the number of the message that contains the entry.
 	// It has only the entries whose result a caller still waits for.
 	where     map[Ticket]uint64
@@ -206,7 +199,7 @@ func (p *Proposer) popWaiting() {
 // reached. The caller must not modify the payload.
 func (p *Proposer) Next() (number uint64, payload []byte, ok bool) {
 	for len(p.lost) > 0 {
-		number := heap.Pop(&p.lost).(uint64)
+		number, p.lost = p.lost[0], p.lost[1:]
 		if m := p.findSent(number); m != nil && m.state == sentLost {
 			m.state = sentInFlight
 			return number, m.payload, true
@@ -332,7 +325,8 @@ func (p *Proposer) Lost(number uint64) bool {
 		p.dropCompleted()
 		return true
 	}
-	heap.Push(&p.lost, number)
+	i, _ := slices.BinarySearch(p.lost, number)
+	p.lost = slices.Insert(p.lost, i, number)
 	return true
 }
 
@@ -432,19 +426,3 @@ func (p *Proposer) Len() (entries, bytes int) { return p.live, p.liveBytes }
 
 // InFlight returns the number of undelivered messages and the size of the unacknowledged ones.
 func (p *Proposer) InFlight() (messages, bytes int) { return p.unapplied, p.unacked }
-
-// numberHeap is a min-heap of message numbers.
-type numberHeap []uint64
-
-func (h numberHeap) Len() int           { return len(h) }
-func (h numberHeap) Less(i, j int) bool { return h[i] < h[j] }
-func (h numberHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
-
-func (h *numberHeap) Push(x any) { *h = append(*h, x.(uint64)) }
-
-func (h *numberHeap) Pop() any {
-	old := *h
-	x := old[len(old)-1]
-	*h = old[:len(old)-1]
-	return x
-}

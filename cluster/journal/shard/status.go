@@ -33,10 +33,8 @@ func (set *Set) States(ctx context.Context) []Status {
 	out := make([]Status, 0, len(set.shards))
 	for id := journal.MetadataShard; id < set.opts.Shards; id++ {
 		s := set.shards[id]
-		s.recordMu.Lock()
-		needs := s.checkpointed.Needs()
-		s.recordMu.Unlock()
-		out = append(out, Status{Name: journal.ShardName(id), Applied: s.applied.Load(), Stable: needs, Isolated: s.Isolated()})
+		_, checkpointed := s.Records()
+		out = append(out, Status{Name: journal.ShardName(id), Applied: s.applied.Load(), Stable: checkpointed.Needs(), Isolated: s.Isolated()})
 	}
 	var requests sync.WaitGroup
 	for i := range out {
