@@ -195,10 +195,7 @@ func (n *Node) openJournal(ctx context.Context) error {
 		return n.journal.Finish()
 	})
 	n.health.Journal, n.health.Copying = n.journal, n.guard.CatchingUp
-	n.upkeep = &upkeep.Keeper{
-		Journal: n.journal, Members: n.members, Health: n.health, Disks: &n.disks, Image: n.currentImage,
-		Peers: n.cfg.cluster.Peers, Replicas: n.journalReplicas(), Clock: n.clock, Log: n.log,
-	}
+	n.upkeep = &upkeep.Keeper{Monitor: n.health, Peers: n.cfg.cluster.Peers, Replicas: n.journalReplicas(), Log: n.log}
 	n.members.SetSource(n.health.Heartbeat)
 	n.runInBackground(ctx, func(ctx context.Context) { n.journal.RepairDamage(ctx, n.manager, peers) })
 	if err := n.serve(n.journal.ServeCopies(n.peers)); err != nil {
@@ -257,7 +254,7 @@ func (n *Node) controllerPeers() *controller.Peers {
 	if n.journal == nil {
 		return nil
 	}
-	leaders := &placement.Leaders{Members: n.members, Journal: n.journal, Shards: n.formed.Shards, Disks: &n.disks, Static: n.cfg.static, Clock: n.clock}
+	leaders := &placement.Leaders{Monitor: n.health}
 	return &controller.Peers{
 		Candidate: n.mayBeController, WaitFor: n.store.WaitFor, Interval: placement.Interval,
 		Remote:    controller.Remote(n.bus),
@@ -304,10 +301,10 @@ func (n *Node) announceReady(ctx context.Context) error {
 	if err := n.serve(n.bus.Handle(n.health.Route())); err != nil {
 		return err
 	}
-	n.runInBackground(ctx, placement.Reassigner{Members: n.members, Health: n.health, Image: n.store.Image, Controller: n.controller, Clock: n.clock, Log: n.log}.Run)
+	n.runInBackground(ctx, placement.Reassigner{Monitor: n.health, Controller: n.controller, Log: n.log}.Run)
 	n.members.Serve()
 	n.onClose(func(ctx context.Context) error {
-		placement.Handover{Members: n.members, Health: n.health, Store: n.store, Clock: n.clock, Log: n.log}.Run(ctx)
+		placement.Handover{Monitor: n.health, Store: n.store, Log: n.log}.Run(ctx)
 		return nil
 	})
 	return nil

@@ -8,8 +8,6 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/health"
-	"kagami/cluster/membership"
-	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -23,11 +21,9 @@ const handoverPollInterval = 100 * time.Millisecond
 
 // Handover moves the leaderships of a stopping node to other nodes. All fields are required.
 type Handover struct {
-	Members *membership.Membership
-	Health  *health.Monitor
-	Store   *metadata.Store
-	Clock   clock.Clock
-	Log     *zap.Logger
+	*health.Monitor
+	Store *metadata.Store
+	Log   *zap.Logger
 }
 
 // Run performs a controlled shutdown. The node announces in its heartbeats that it
@@ -43,7 +39,7 @@ func (h Handover) Run(ctx context.Context) {
 	defer cancel()
 	for {
 		img := h.Store.Image()
-		left := TransferableLeaders(img, h.Members.Self(), h.Members.Active(), h.Health.InSync())
+		left := TransferableLeaders(img, h.Members.Self(), h.Members.Active(), h.InSync())
 		if len(h.Members.Active()) == 0 {
 			return // all nodes are shutting down, so none can take over
 		}

@@ -18,7 +18,6 @@ import (
 	"kagami/cluster/health"
 	"kagami/cluster/membership"
 	"kagami/cluster/replica"
-	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -40,12 +39,7 @@ const (
 // Leaders finds the partitions whose leader must change. All fields are required. It is not safe for
 // concurrent use.
 type Leaders struct {
-	Members *membership.Membership
-	Journal interface{ SingleNodeEnd() int64 }
-	Shards  int32 // number of journal shards
-	Disks   *disk.Guard
-	Static  map[string]string // settings from the node's config file
-	Clock   clock.Clock
+	*health.Monitor
 
 	// settled summarizes the last cluster state in which no leader had to move, so that Reconcile
 	// need not examine the same state again.

@@ -8,19 +8,14 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/health"
-	"kagami/cluster/membership"
-	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
 
 // Reassigner advances reassignments while this node is the controller. All fields are required.
 type Reassigner struct {
-	Members    *membership.Membership
-	Health     *health.Monitor
-	Image      func() *metadata.Image
+	*health.Monitor
 	Controller Controller
-	Clock      clock.Clock
 	Log        *zap.Logger
 }
 
@@ -57,7 +52,7 @@ func (r Reassigner) advance(ctx context.Context, img *metadata.Image) bool {
 		}
 		requests.Go(func() {
 			var err error
-			if responses[i], err = r.Health.Confirm(ctx, id, img, checks[id]); err != nil {
+			if responses[i], err = r.Confirm(ctx, id, img, checks[id]); err != nil {
 				r.Log.Debug("checking reassigned replicas failed; will retry", zap.Int32("peer", int32(id)), zap.Error(err))
 			}
 		})

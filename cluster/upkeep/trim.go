@@ -13,25 +13,17 @@ import (
 	"kagami/cluster/health"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
-	"kagami/cluster/membership"
-	"kagami/cluster/replica"
-	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
 
 // Keeper maintains the journal of a multi-node cluster. All fields are required.
 type Keeper struct {
-	Journal *replica.Replicator
-	Members *membership.Membership
-	Health  *health.Monitor
-	Disks   *disk.Guard
-	Image   func() *metadata.Image
+	*health.Monitor
 	// Peers holds the configured nodes, which may not have registered yet.
 	Peers map[messages.NodeID]string
 	// Replicas is the replication factor of the journal's streams.
 	Replicas int
-	Clock    clock.Clock
 	Log      *zap.Logger
 }
 
@@ -64,7 +56,7 @@ func (k *Keeper) TrimView() shard.TrimView {
 // soleCopies returns the partitions of a journal shard (one stream of the journal) of which only
 // the given nodes may have some committed records.
 func (k *Keeper) soleCopies(ctx context.Context, nodes []messages.NodeID, shard int32) (sole []messages.PartitionKey) {
-	behind := k.Health.Behind(k.Members.Heartbeats())
+	behind := k.Behind(k.Members.Heartbeats())
 	given := func(id messages.NodeID) bool { return slices.Contains(nodes, id) }
 	img, checks := k.Image(), map[messages.NodeID][]messages.PartitionKey{}
 	for _, t := range img.Topics() {
@@ -72,7 +64,7 @@ func (k *Keeper) soleCopies(ctx context.Context, nodes []messages.NodeID, shard 
 			key := t.Key(int32(i))
 			inSync := func(id messages.NodeID) bool { b, live := behind[id]; return live && !given(id) && !b.Has(key) }
 			switch {
-			case journal.ShardOf(key, k.Health.Shards) != shard, !slices.ContainsFunc(p.Holders(), given), holdAllRecords(t.Name, p, inSync):
+			case journal.ShardOf(key, k.Shards) != shard, !slices.ContainsFunc(p.Holders(), given), holdAllRecords(t.Name, p, inSync):
 			case !inSync(p.Leader):
 				sole = append(sole, key)
 			default:
@@ -83,7 +75,7 @@ func (k *Keeper) soleCopies(ctx context.Context, nodes []messages.NodeID, shard 
 		}
 	}
 	for leader, list := range checks {
-		keys, _ := k.Health.Confirm(ctx, leader, img, list) // an error confirms nothing
+		keys, _ := k.Confirm(ctx, leader, img, list) // an error confirms nothing
 		confirmed := make(map[messages.PartitionKey]bool, len(keys))
 		for _, key := range keys {
 			confirmed[key] = true
