@@ -86,7 +86,7 @@ func (m *Monitor) UpToDate(context.Context) error {
 func checkReplicasComplete(img *metadata.Image, behind []messages.PartitionKey) error {
 	count := 0
 	for _, key := range behind {
-		if key.TopicID == replica.MetadataTopicID {
+		if key.TopicID == messages.MetadataTopicID {
 			count++
 		} else if t := img.TopicByID(key.TopicID); t != nil {
 			if p, ok := t.Partition(key.Partition); ok && len(p.Holders()) > 1 {

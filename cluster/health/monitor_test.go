@@ -6,7 +6,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/cluster/membership"
-	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -41,5 +40,5 @@ func TestReadinessWaitsOnlyForReplicasThatHavePeers(t *testing.T) {
 	check := func(behind ...messages.PartitionKey) error { return checkReplicasComplete(img, behind) }
 	require.NoError(t, check(img.Topic("t").Key(0)), "the only replica")
 	require.NoError(t, check(messages.PartitionKey{TopicID: messages.TopicID{2}}), "a deleted topic")
-	require.ErrorContains(t, check(img.Topic("t").Key(1), messages.PartitionKey{TopicID: replica.MetadataTopicID}), "2 replica(s)")
+	require.ErrorContains(t, check(img.Topic("t").Key(1), messages.PartitionKey{TopicID: messages.MetadataTopicID}), "2 replica(s)")
 }

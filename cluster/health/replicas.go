@@ -153,7 +153,7 @@ func ShardEnds(heartbeats map[messages.NodeID]membership.Heartbeat) map[int32]ui
 // is open. The result is nil if the partition is unknown, and empty but not nil if this node has its
 // only replica. [replica.NewPeerClient] relies on that difference.
 func Peers(members *membership.Membership, img *metadata.Image, key messages.PartitionKey) []messages.NodeID {
-	if key.TopicID == replica.MetadataTopicID {
+	if key.TopicID == messages.MetadataTopicID {
 		return members.Others()
 	}
 	if img == nil || img.TopicByID(key.TopicID) == nil {

@@ -27,7 +27,6 @@ type applier struct {
 	key               messages.PartitionKey
 	tp                messages.TopicPartition
 	quarantine        *nodeQuarantine // nil if removed records are not quarantined
-	scope             string          // prefix for the names of the points at which tests can crash the node
 	state             journal.State
 	durable           journal.State     // the state in the checkpoint file
 	failed            error             // the error of a truncation that failed partway and must be retried, or nil
@@ -52,7 +51,7 @@ type applier struct {
 // appends, or shorter after a power failure.
 func openDirect(o Options) (*directOrderer, error) {
 	log, checkpoints, key, logger := o.Log, o.Checkpoints, o.Key, o.Logger
-	direct := &directOrderer{local: applier{log: log, checkpoints: checkpoints, key: key, tp: o.Partition, quarantine: o.quarantine, scope: faultPointScope(o.Partition), state: journal.NewState(), durable: journal.NewState()}}
+	direct := &directOrderer{local: applier{log: log, checkpoints: checkpoints, key: key, tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}}
 	d := &direct.local
 	cp, ok := checkpoints.Take(key)
 	if !ok {

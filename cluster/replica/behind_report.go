@@ -62,7 +62,7 @@ func collapseToShardKeys(keys []messages.PartitionKey, shards int32) []messages.
 	in := make(map[int32][]messages.PartitionKey)
 	for _, key := range keys {
 		shard := journal.MetadataShard
-		if key.TopicID != MetadataTopicID {
+		if key.TopicID != messages.MetadataTopicID {
 			shard = journal.ShardOf(key, shards)
 		}
 		in[shard] = append(in[shard], key)

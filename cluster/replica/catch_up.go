@@ -22,7 +22,7 @@ const bufferBytesMax = 4 << 20
 func openReplicated(o Options) (*replicatedOrderer, error) {
 	cp, known := o.Checkpoints.Peek(o.Key)
 	s := &replicatedOrderer{shard: o.shard, created: o.created, added: o.added || cp.Added, fresh: !known && o.startsEmpty}
-	s.local = applier{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, scope: faultPointScope(o.Partition), replicated: true,
+	s.local = applier{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, replicated: true,
 		tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}
 	var found catchup.Found
 	switch {

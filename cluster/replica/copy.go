@@ -91,10 +91,10 @@ func (c *PeerClient) Copy(ctx context.Context, key messages.PartitionKey, offset
 		errs = append(errs, errors.New("the replica assignment is not known yet"))
 		return copyChunk{}, errors.Join(errs...)
 	}
-	if len(nodes) == 0 && key.TopicID != MetadataTopicID {
+	if len(nodes) == 0 && key.TopicID != messages.MetadataTopicID {
 		return copyChunk{}, errOnlyReplica
 	}
-	if blank == len(nodes) && key.TopicID != MetadataTopicID {
+	if blank == len(nodes) && key.TopicID != messages.MetadataTopicID {
 		return copyChunk{}, errAllBlank
 	}
 	return copyChunk{}, errors.Join(errs...)

@@ -60,16 +60,14 @@ func (rep *Replicator) ServeSnapshots(link *peer.Transport, current func() *meta
 // replayed without one. It then waits for the log to reach the snapshot's end. It tries nodes in
 // order and retries until ctx is cancelled.
 func (rep *Replicator) FetchSnapshot(ctx context.Context, link *peer.Transport, nodes func() []messages.NodeID, dir string) error {
-	rep.mu.Lock()
-	log := rep.meta.log
-	rep.mu.Unlock()
+	meta, _ := rep.attachedReplicas()
 	for {
-		start := log.LogStart()
+		start := meta.log.LogStart()
 		ok, err := metadata.SnapshotsReach(persistence.OSFS{}, dir, start)
 		if ok || err != nil {
 			return err
 		}
-		err = rep.copySnapshot(ctx, link, nodes(), log, dir)
+		err = rep.copySnapshot(ctx, link, nodes(), meta.log, dir)
 		if err == nil {
 			continue
 		}

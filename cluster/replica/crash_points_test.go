@@ -54,7 +54,7 @@ func openFaultFixture(ctx context.Context, fsys *faultfs.FS) (g *faultFixture, e
 	if err != nil {
 		return g, err
 	}
-	g.r, err = Open(Options{
+	g.r, _, err = open(Options{
 		Key: testKey, Partition: info.TopicPartition, Node: 1, Log: log, Checkpoints: g.checkpoints, Admit: true, Logger: zap.NewNop(),
 	})
 	if err == nil {

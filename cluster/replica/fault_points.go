@@ -36,7 +36,7 @@ func faultPointScope(tp messages.TopicPartition) string {
 //	after         the operation is complete but not yet visible or acknowledged
 func (d *applier) faultPoint(op journal.Operation, place string) {
 	if invariant.FaultPoints {
-		invariant.Reached("journal." + d.scope + "." + faultPointName(op) + "." + place)
+		invariant.Reached("journal." + faultPointScope(d.tp) + "." + faultPointName(op) + "." + place)
 	}
 }
 

@@ -87,7 +87,7 @@ func (d *logDirectory) deleteStrayLogs(ctx context.Context, img *metadata.Image)
 	d.mu.Unlock()
 	err := d.checkpoints.Forget(func(key messages.PartitionKey) bool {
 		t := img.TopicByID(key.TopicID)
-		return key.TopicID == MetadataTopicID || key.CreatedAt > img.Offset() || t != nil && t.CreatedAt == key.CreatedAt
+		return key.TopicID == messages.MetadataTopicID || key.CreatedAt > img.Offset() || t != nil && t.CreatedAt == key.CreatedAt
 	})
 	if err != nil {
 		d.log.Error("removing checkpoints of deleted topics failed", zap.Error(err))

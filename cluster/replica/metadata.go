@@ -13,9 +13,6 @@ import (
 	"kagami/persistence"
 )
 
-// MetadataTopicID is Kafka's reserved id of __cluster_metadata.
-var MetadataTopicID = messages.MetadataTopicID
-
 // metadataSegmentBytes is well below Kafka's default of 1 GiB, so that snapshots free disk space
 // sooner.
 const metadataSegmentBytes = 64 << 20
@@ -36,7 +33,7 @@ func (rep *Replicator) OpenMetadataReplica(ctx context.Context, logs LogStore) (
 func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *checkpoint.Store, s *shardReplicas, logger *zap.Logger) (*Replica, error) {
 	info := persistence.Info{
 		TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic},
-		Key:            messages.PartitionKey{TopicID: MetadataTopicID},
+		Key:            messages.PartitionKey{TopicID: messages.MetadataTopicID},
 	}
 	cfg := persistence.Config{FlushAlways: s == nil, Replicated: s != nil, SegmentBytes: metadataSegmentBytes}
 	if s == nil {

@@ -89,7 +89,7 @@ func quarantiningReplica(t *testing.T, fs persistence.FS) *Replica {
 	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: 1}}
 	log, err := openOrCreate(t.Context(), m, info, persistence.Config{SegmentBytes: 1000})
 	require.NoError(t, err)
-	r, err := Open(Options{
+	r, _, err := open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: 1, Log: log, Checkpoints: checkpoints, Logger: zap.NewNop(),
 		quarantine: &nodeQuarantine{Store: openQuarantine(t, fs, "/data"), clock: fixedTime{}, log: zap.NewNop()},
 	})

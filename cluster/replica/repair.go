@@ -123,7 +123,7 @@ func (rep *Replicator) finishRepair(job *repairJob, err error) {
 	level := zap.WarnLevel
 	if errors.Is(err, ErrNoReplica) || errors.Is(err, errAllBlank) {
 		level = zap.ErrorLevel
-		if job.replica.local.key.TopicID != MetadataTopicID {
+		if job.replica.local.key.TopicID != messages.MetadataTopicID {
 			err = fmt.Errorf("no complete replica of %s is reachable; if none will return, see kagami cluster recover: %w", job.replica.local.tp, err)
 		}
 	}

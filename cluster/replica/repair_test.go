@@ -81,7 +81,7 @@ func TestCopierDistinguishesNoPeersFromUnavailablePeers(t *testing.T) {
 		require.ErrorIs(t, err, ErrNoReplica)
 		require.NotErrorIs(t, err, errAllBlank)
 	}
-	_, err = copier([]messages.NodeID{}).Copy(t.Context(), messages.PartitionKey{TopicID: MetadataTopicID}, 0, 0)
+	_, err = copier([]messages.NodeID{}).Copy(t.Context(), messages.PartitionKey{TopicID: messages.MetadataTopicID}, 0, 0)
 	require.ErrorIs(t, err, ErrNoReplica)
 }
 

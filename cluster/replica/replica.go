@@ -89,15 +89,9 @@ type Options struct {
 	shardStarted bool           // journal delivery has already begun, so the replica may have missed operations
 }
 
-// Open restores a replica from its log and checkpoint, and completes a truncation that a crash has
-// interrupted. Appends fail until this node has become the leader by calling Claim.
-func Open(o Options) (*Replica, error) {
-	r, _, err := open(o)
-	return r, err
-}
-
-// open implements Open. In a multi-node cluster, it also returns the replica's orderer, which the
-// caller must pass to its shard.
+// open restores a replica from its log and checkpoint, and completes a truncation that a crash has
+// interrupted. Appends fail until this node has become the leader by calling Claim. In a multi-node
+// cluster, open also returns the replica's orderer, which the caller must pass to its shard.
 func open(o Options) (r *Replica, replicated *replicatedOrderer, err error) {
 	r = &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine, disks: o.disks}
 	if o.shard == nil {

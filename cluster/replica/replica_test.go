@@ -51,7 +51,7 @@ func (f *replicaFixture) tryOpen() (err error) {
 	if f.checkpoints, err = checkpoint.Open(persistence.OSFS{}, f.dir, zap.NewNop()); err != nil {
 		return err
 	}
-	f.r, err = Open(Options{
+	f.r, _, err = open(Options{
 		Key: testKey, Partition: messages.TopicPartition{Topic: "t"}, Node: 1,
 		Log: f.log, Checkpoints: f.checkpoints, Admit: true, Logger: zap.NewNop(),
 	})

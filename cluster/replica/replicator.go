@@ -19,14 +19,13 @@ import (
 	"kagami/messages"
 )
 
-// ReplicatorOptions configures a Replicator. Checkpoints and Copier are required.
+// ReplicatorOptions configures a Replicator. Checkpoints, Copier and Stager are required.
 type ReplicatorOptions struct {
 	shard.Options
 	Checkpoints *checkpoint.Store
 	// Copier fetches from other nodes the records that a replica has missed.
 	Copier copier
-	// Stager sends the batches of large appends directly to followers, which is called staging. If
-	// Stager is nil, all batches travel through the journal.
+	// Stager sends the batches of large appends directly to followers, which is called staging.
 	Stager stager
 	// StageBytesMax is the size of the largest append that is sent directly to followers. Default
 	// 20 MiB.
@@ -123,7 +122,7 @@ func (rep *Replicator) attachedReplicas() (meta *Replica, data *Replicas) {
 }
 
 func (rep *Replicator) shardOf(key messages.PartitionKey) *shardReplicas {
-	if key.TopicID == MetadataTopicID {
+	if key.TopicID == messages.MetadataTopicID {
 		return rep.shards[journal.MetadataShard]
 	}
 	return rep.shards[journal.ShardOf(key, rep.opts.Shards)]
@@ -184,16 +183,10 @@ func (rep *Replicator) startDataShards(ctx context.Context, rs *Replicas) {
 
 // startsEmpty reports whether this node has seen a partition's entire history, so that a new
 // replica need not be copied. That is never true for topics created while the cluster had only one
-// node, because their history is not in the journal. The metadata log's ModeOffset identifies those
-// topics: it is set to the log end when the cluster grows, and never changes afterwards. The
-// partition was created at or after the metadata offset createdAt.
+// node, because their history is not in the journal. The partition was created at or after the
+// metadata offset createdAt.
 func (rep *Replicator) startsEmpty(key messages.PartitionKey, createdAt int64) bool {
-	meta, _ := rep.attachedReplicas()
-	covered := rep.shardOf(key).Covered()
-	if meta != nil {
-		covered = max(covered, meta.order.State().ModeOffset)
-	}
-	return createdAt >= covered
+	return createdAt >= max(rep.shardOf(key).Covered(), rep.SingleNodeEnd())
 }
 
 // WaitCaughtUp waits until this node has applied every message that was in a journal shard at the
@@ -216,7 +209,8 @@ func (rep *Replicator) WaitCaughtUp(ctx context.Context, shard int32) error {
 const caughtUpPoll = 20 * time.Millisecond
 
 // SingleNodeEnd returns the metadata offset at which the cluster grew from a single node, or 0 if
-// the cluster always had several nodes. Call it only after StartMetadata.
+// the cluster always had several nodes. Call it only after StartMetadata. The offset is the metadata
+// log's ModeOffset, which is set to the log end when the cluster grows and never changes afterwards.
 func (rep *Replicator) SingleNodeEnd() int64 {
 	meta, _ := rep.attachedReplicas()
 	if meta == nil {

@@ -108,7 +108,7 @@ type clusterNode struct {
 
 // Copy implements copier by calling the other nodes directly.
 func (n *clusterNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
-	if n.s.noCopies.Load() && key.TopicID != MetadataTopicID {
+	if n.s.noCopies.Load() && key.TopicID != messages.MetadataTopicID {
 		return copyChunk{}, ErrNoReplica
 	}
 	blank, others := 0, 0
@@ -154,7 +154,7 @@ func (n *clusterNode) Stage(ctx context.Context, node messages.NodeID, e journal
 
 // isAssigned reports whether n's metadata assigns the partition to the node with the given ID.
 func (n *clusterNode) isAssigned(id messages.NodeID, key messages.PartitionKey) bool {
-	if key.TopicID == MetadataTopicID {
+	if key.TopicID == messages.MetadataTopicID {
 		return true
 	}
 	t := n.store.Image().TopicByID(key.TopicID)

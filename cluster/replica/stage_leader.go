@@ -100,7 +100,7 @@ func (o *replicatedOrderer) stage(ctx context.Context, op journal.Operation, c c
 // the journal is expected to accept them.
 func (o *replicatedOrderer) shouldStage(op journal.Operation, route disk.Route) bool {
 	opts := &o.shard.replicator.opts
-	if opts.Stager == nil || op.Class == messages.ClassInternal || messages.IsInternalTopic(o.local.tp.Topic) ||
+	if op.Class == messages.ClassInternal || messages.IsInternalTopic(o.local.tp.Topic) ||
 		len(op.Batches) < opts.stageBytesMin && !route.AvoidJournal || len(op.Batches) > opts.StageBytesMax {
 		return false
 	}

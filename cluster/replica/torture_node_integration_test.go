@@ -124,12 +124,12 @@ func (n *tortureNode) attachDisk(fs *faultfs.FS) {
 // Copy fetches a chunk of a peer's log like PeerClient.Copy, but calls the other nodes directly. It
 // injects timeouts and delays, and sometimes crashes the peer.
 func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
-	if n.frozen.wait(); n.x.faultChance(5) || n.paused.Load() || n.cutFromPeers.Load() && key.TopicID != MetadataTopicID {
+	if n.frozen.wait(); n.x.faultChance(5) || n.paused.Load() || n.cutFromPeers.Load() && key.TopicID != messages.MetadataTopicID {
 		return copyChunk{}, messages.ErrTimedOut
 	}
 	n.x.sleep(time.Duration(n.x.intn(20)) * time.Millisecond)
 	var holders []messages.NodeID
-	if key.TopicID == MetadataTopicID {
+	if key.TopicID == messages.MetadataTopicID {
 		holders = []messages.NodeID{1, 2, 3}
 	} else if run := n.run.Load(); run != nil {
 		if t := run.store.Image().TopicByID(key.TopicID); t != nil {
@@ -173,10 +173,10 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 		}
 		err = errors.Join(err, e)
 	}
-	if others == 0 && key.TopicID != MetadataTopicID {
+	if others == 0 && key.TopicID != messages.MetadataTopicID {
 		return copyChunk{}, errOnlyReplica
 	}
-	if blank == others && key.TopicID != MetadataTopicID {
+	if blank == others && key.TopicID != messages.MetadataTopicID {
 		return copyChunk{}, errAllBlank
 	}
 	return copyChunk{}, err

@@ -245,7 +245,7 @@ func (t *tortureTrace) relevant(line string, shards map[int32]bool) bool {
 const traceStep = "-- "
 
 func (tor *torture) shardOf(key messages.PartitionKey) int32 {
-	if key.TopicID == MetadataTopicID {
+	if key.TopicID == messages.MetadataTopicID {
 		return journal.MetadataShard
 	}
 	return journal.ShardOf(key, testShards)
