@@ -106,8 +106,8 @@ func (n *Node) startHandbacks(ctx context.Context) (err error) {
 // serveQueries serves the web consoles of all nodes. The components that it reads must have started.
 func (n *Node) serveQueries(context.Context) error {
 	n.queries = query.New(query.Config{
-		Version: Version(), Members: n.members, Health: n.health, Journal: n.journal, Store: n.store, Replicas: n.replicas, Mirroring: n.mirroring,
-		Groups: n.groups, Handbacks: n.handbacks, Quarantine: n.quarantine, Disks: &n.disks, Bus: n.bus, Clock: n.clock,
+		Monitor: n.health, Version: Version(), Store: n.store, Replicas: n.replicas, Mirroring: n.mirroring,
+		Groups: n.groups, Handbacks: n.handbacks, Quarantine: n.quarantine,
 	})
 	return n.serve(n.bus.Handle(n.queries.Console.Routes()...))
 }

@@ -22,12 +22,9 @@ import (
 	"kagami/actors/mirrorservice"
 	"kagami/admin/views"
 	"kagami/cluster/bus"
-	"kagami/cluster/disk"
 	"kagami/cluster/health"
 	"kagami/cluster/journal"
-	"kagami/cluster/membership"
 	"kagami/cluster/replica"
-	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -36,22 +33,16 @@ import (
 	"kagami/persistence/quarantine"
 )
 
-// Config names the components that a [Service] reads. All fields are required, except that Journal is
-// nil in a single-node cluster.
+// Config names the components that a [Service] reads. All fields are required.
 type Config struct {
+	*health.Monitor
 	Version    string
-	Members    *membership.Membership
-	Health     *health.Monitor
-	Journal    *replica.Replicator
 	Store      *metadata.Store
 	Replicas   *replica.Replicas
 	Mirroring  *mirrorservice.Node
 	Groups     *group.Coordinator
 	Handbacks  *handback.Service
 	Quarantine *quarantine.Store
-	Disks      *disk.Guard
-	Bus        *bus.Bus
-	Clock      clock.Clock
 }
 
 // Service implements admin.Queries. It is safe for concurrent use.
@@ -71,7 +62,7 @@ type Row map[string]any
 func (q *Service) Live(context.Context) error { return nil }
 
 // Ready implements the readiness check.
-func (q *Service) Ready(ctx context.Context) error { return q.cfg.Health.Ready(ctx) }
+func (q *Service) Ready(ctx context.Context) error { return q.cfg.Ready(ctx) }
 
 // MirrorHealth returns an error with the reason for each mirror that is neither protected nor failed
 // over, and with each disk that has reached a reserve.
