@@ -106,7 +106,7 @@ func (r *logReader) readSegment(v segView, offset int64, maxBytes int, upTo int6
 		// first batch instead of failing.
 		if p, n, err := v.extendRead(f, endPos, next, limit, upTo); err == nil {
 			endPos, next = p, n
-		} else if !isDamage(err) && !v.seg.damaged.Load() {
+		} else if !IsDamage(err) && !v.seg.damaged.Load() {
 			return Chunk{}, err
 		}
 	}

@@ -79,7 +79,7 @@ func (r *recovery) inspectAdoptedSegments() error {
 			s.size, s.next, records = s.size+int64(h.Size()), h.LastOffset()+1, records+int64(h.Records)
 			return nil
 		})
-		if r.files.dropFiles(s); err != nil && !isDamage(err) {
+		if r.files.dropFiles(s); err != nil && !IsDamage(err) {
 			return err
 		}
 		if rec.base == m.active.base && rec.size == 0 {
@@ -120,7 +120,7 @@ func (r *recovery) preserveReplacedIfDamaged() error {
 	if err := r.log.statIndexes(s); err != nil {
 		return err
 	}
-	if err := r.reader.verifySegment(s.view(r.files.cache), func(int) error { return nil }); !isDamage(err) {
+	if err := r.reader.verifySegment(s.view(r.files.cache), func(int) error { return nil }); !IsDamage(err) {
 		return err
 	}
 	return r.files.preserve(slices.DeleteFunc(r.found.bases(), func(base int64) bool { return base < swap.from || base >= swap.to }))
@@ -197,7 +197,7 @@ func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error)
 		switch {
 		case err == nil:
 			_ = r.reader.reportDamage(v.seg, v.version, found)
-		case !isDamage(err):
+		case !IsDamage(err):
 			return false, err
 		case r.log.cfg.Replicated && r.log.end.Load() == 0 && !r.renew:
 			// Truncate the damaged batches, so that they are copied again from another replica. This is
@@ -218,7 +218,7 @@ func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error)
 func (r *recovery) hasDamagedHeaders() bool {
 	views, _ := r.flushedViews(0)
 	return slices.ContainsFunc(views, func(v segView) bool {
-		return isDamage(r.reader.reportDamage(v.seg, v.version, r.reader.verifyHeaders(v)))
+		return IsDamage(r.reader.reportDamage(v.seg, v.version, r.reader.verifyHeaders(v)))
 	})
 }
 
@@ -260,7 +260,7 @@ func (r *recovery) skipDamagedBatches() error {
 		if r.files.info.TopicPartition.Topic == messages.ClusterMetadataTopic {
 			break
 		}
-		if err = r.reader.verifySegment(v, func(int) error { return nil }); isDamage(err) {
+		if err = r.reader.verifySegment(v, func(int) error { return nil }); IsDamage(err) {
 			records[i], err = r.salvage(v)
 			checkpoint = min(checkpoint, v.base)
 		}
@@ -321,7 +321,7 @@ func (r *recovery) salvage(v segView) (segmentRecord, error) {
 		next = h.LastOffset() + 1
 		return err
 	})
-	if fillTo(v.next); err == nil || isDamage(err) {
+	if fillTo(v.next); err == nil || IsDamage(err) {
 		_, err = io.Copy(w, io.NewSectionReader(in, v.size, max(v.seg.size-v.size, 0))) // copy the unflushed batches unchanged
 	}
 	if err = errors.Join(err, w.Flush(), out.Sync(), out.Close()); err == nil {

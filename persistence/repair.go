@@ -96,7 +96,7 @@ func (p *patch) repair(s *segment, source BatchSource) (err error) {
 			p.advance(h)
 			return nil
 		})
-		if isDamage(err) {
+		if IsDamage(err) {
 			err = p.fetch(source)
 		}
 		if err != nil {

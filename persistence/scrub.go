@@ -129,7 +129,7 @@ func (m *Manager) Scrub(tp messages.TopicPartition, pace func(bytes int) error) 
 	var damage error
 	for _, s := range l.contents.segments() {
 		err := l.scrubSegment(s, count)
-		if err != nil && !isDamage(err) {
+		if err != nil && !IsDamage(err) {
 			return err
 		}
 		damage = cmp.Or(damage, err)

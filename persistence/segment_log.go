@@ -67,7 +67,7 @@ func (l *segmentLog) ensureLoaded() error {
 		return err
 	}
 	err := l.load()
-	if isDamage(err) || exists(l.files.fs, filepath.Join(l.files.dir, preservedDir)) {
+	if IsDamage(err) || exists(l.files.fs, filepath.Join(l.files.dir, preservedDir)) {
 		l.files.scrub.suspects.Store(l.files.info.TopicPartition, nil)
 	}
 	if err != nil {

@@ -113,7 +113,7 @@ func (s *segmentSet) roll(seg *segment, afterGap bool) error {
 		return err
 	}
 	err := s.files.createSegmentFile(seg)
-	if err != nil && !isDamage(err) {
+	if err != nil && !IsDamage(err) {
 		return &retriableWriteError{err}
 	}
 	if err = cmp.Or(err, s.files.syncDir()); err == nil {
@@ -303,7 +303,7 @@ func (s *segmentSet) shortenEpochs() error {
 // repair writes the manifest again if the file no longer holds it.
 func (s *segmentSet) repair() error {
 	switch _, stored, err := readManifest(s.files.fs, s.files.dir); {
-	case err != nil && !isDamage(err):
+	case err != nil && !IsDamage(err):
 		return err
 	case stored.sequence != s.file.sequence:
 	case stored.badHeader == 0:

@@ -205,7 +205,7 @@ func (t *truncation) remainder() (segmentRecord, error) {
 		return nil
 	})
 	r.digest = v.digest.minus(removed)
-	if isDamage(err) {
+	if IsDamage(err) {
 		r.digest.known, err = false, nil
 	}
 	return r, err

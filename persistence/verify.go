@@ -21,8 +21,8 @@ const (
 	rescanBytesMax = 256 << 10
 )
 
-// isDamage reports whether err means that stored bytes are wrong or unreadable.
-func isDamage(err error) bool { return errors.Is(err, ErrCorrupt) || errors.Is(err, syscall.EIO) }
+// IsDamage reports whether err means that stored bytes are wrong or unreadable.
+func IsDamage(err error) bool { return errors.Is(err, ErrCorrupt) || errors.Is(err, syscall.EIO) }
 
 // dense reports whether the segment is known to have no offset gaps. Each batch must then start at
 // the offset at which the previous batch ended.
@@ -146,7 +146,7 @@ func (r *logReader) verifyChunk(v segView, c Chunk) (Chunk, error) {
 // reportDamage marks s for repair if err indicates damage, and returns err. It does not mark s if
 // the log no longer has the given version, because batches were then removed during the read.
 func (r *logReader) reportDamage(s *segment, version uint64, err error) error {
-	if s == nil || !isDamage(err) || !r.contents.isCurrent(version) {
+	if s == nil || !IsDamage(err) || !r.contents.isCurrent(version) {
 		return err
 	}
 	if !s.damaged.Swap(true) {

@@ -19,12 +19,13 @@ func (n *Node) Describe(_ context.Context, mirror string) ([]protection.MirrorPa
 			return true
 		}
 		health := h.Health(n.config.Clock.Now())
+		rating := RatePartition(image.Topic(h.TopicPartition.Topic), health, limits)
 		row := protection.MirrorPartition{
 			Topic: h.TopicPartition.Topic, Partition: h.TopicPartition.Partition,
-			SourceOffset: health.SourceOffset, DestinationOffset: health.End, Lag: health.Lag, Stale: health.Stale, Stalled: health.Stalled,
+			SourceOffset: health.SourceOffset, DestinationOffset: health.End, Lag: rating.Lag, Stale: health.Stale, Stalled: health.Stalled,
 			LeaderEpoch: messages.NoEpoch, OpenTransactions: -1, State: h.Status().PartitionState,
 			LogEnd: messages.NoOffset, SeenSourceOffset: health.SeenOffset, SeenSourceAge: health.SeenAge, SeenLag: health.SeenLag,
-			CompactionRisk: health.CompactionRisk, Protection: RatePartition(image.Topic(h.TopicPartition.Topic), health, limits),
+			CompactionRisk: health.CompactionRisk, Protection: rating,
 		}
 		row.State.Error = cmp.Or(health.Cause, row.State.Error)
 		if r, err := n.config.Replicas.Get(h.TopicPartition); err == nil {

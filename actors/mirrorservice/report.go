@@ -4,12 +4,15 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"kagami/actors/mirror"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
+	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
 
@@ -57,7 +60,43 @@ func (n *Node) Report(name string) *protection.Report {
 		// After a failover from a lost source, there is nothing left to protect.
 		f.Risk = f.Risk && (reachable || !failedOver)
 	}
+	r.Findings = append(r.Findings, n.findDamage(image, name, topics)...)
 	return r
+}
+
+// findDamage returns a risk for each topic of which this node leads a partition that is offline because
+// of damage, and one for all topics if the log with the mirror's states is damaged. No partition actor
+// can report either.
+func (n *Node) findDamage(image *metadata.Image, mirrorName string, topics []*metadata.Topic) (found []protection.Finding) {
+	add := func(problem string, names ...string) {
+		found = append(found, protection.Finding{
+			Kind: protection.KindDamaged, Risk: true, Topics: names, Text: problem + `; follow "A log is damaged" in docs/how-to/troubleshoot.md`,
+		})
+	}
+	var names []string
+	for _, t := range topics {
+		names = append(names, t.Name)
+		var offline []string
+		for i := range t.Partitions {
+			if t.Partitions[i].Leader != n.config.Node {
+				continue
+			}
+			if _, err := n.config.Replicas.Get(messages.TopicPartition{Topic: t.Name, Partition: int32(i)}); persistence.IsDamage(err) {
+				offline = append(offline, strconv.Itoa(i))
+			}
+		}
+		if len(offline) > 0 {
+			add("the log of partition "+strings.Join(offline, ", ")+" is damaged and offline, which blocks its failover", t.Name)
+		}
+	}
+	if t := image.Topic(messages.MirrorStateTopic); t != nil {
+		tp := messages.TopicPartition{Topic: t.Name, Partition: messages.CoordinatorShard(mirrorName, int32(len(t.Partitions)))}
+		if r, err := n.config.Replicas.Get(tp); persistence.IsDamage(err) || err == nil && r.Log().Damaged() {
+			slices.Sort(names)
+			add("the mirror's state log "+tp.String()+" is damaged, which can block mirroring and a failover", names...)
+		}
+	}
+	return found
 }
 
 // isResolved reports whether a finding of the last metadata refresh no longer applies to a topic,

@@ -71,7 +71,7 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 	case h.desired == messages.DesiredStopped:
 		p.Level, p.RPO = protection.FailedOver, -1
 	case h.Damaged:
-		p.Reason, p.RPO = "its log is damaged; see the log of its leader", -1
+		p.Reason, p.Lag, p.RPO = "its log is damaged; see the log of its leader", -1, -1
 	case h.desired == messages.DesiredPaused:
 		p.Reason = "mirroring is paused"
 	case h.Stalled, h.Stale, h.unreachable, h.diskLow, h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace):

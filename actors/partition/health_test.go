@@ -95,4 +95,5 @@ func TestDamagedPartitionIsAtRisk(t *testing.T) {
 	p := h.Protection(protection.Limits{})
 	require.Equal(t, protection.AtRisk, p.Level)
 	require.Negative(t, p.RPO)
+	require.Negative(t, p.Lag)
 }

@@ -20,6 +20,7 @@ import (
 	"kagami/client"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/escape"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -59,7 +60,7 @@ type EventKind int
 
 // The kinds of events.
 const (
-	Notice   EventKind = iota + 1 // a step has completed, or a check had to be skipped
+	Notice   EventKind = iota + 1 // a step has completed, a check had to be skipped, or a log is damaged
 	Copying                       // a switchover waits for the mirror to catch up
 	Blocked                       // a switchover waits for something else, such as a client of the source
 	Stopping                      // the stop is requested, but not all partitions are writable yet
@@ -223,7 +224,7 @@ func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus) (cl
 // awaitWritable polls until all selected partitions are STOPPED, and returns their status. before is
 // the status from before the stop.
 func (op *operation) awaitWritable(ctx context.Context, before client.MirrorStatus) (client.MirrorStatus, error) {
-	var pending []string
+	var pending, damage []string
 	for {
 		m, err := op.readStatus(ctx)
 		switch {
@@ -233,13 +234,27 @@ func (op *operation) awaitWritable(ctx context.Context, before client.MirrorStat
 			if pending = notWritable(before, m); len(pending) == 0 {
 				return m, nil
 			}
+			damage = op.announceDamage(m, damage)
 			op.Progress(Event{Stopping, "Waiting until the partitions are writable", int64(len(pending))})
-			pending = slices.Concat(m.DiskWarnings, pending)
+			pending = slices.Concat(damage, m.DiskWarnings, pending)
 		}
 		if op.clock.Sleep(ctx, pollInterval) != nil {
 			return m, newError(ErrStopPending, pending, "%w; the stop continues on the cluster, so repeat the command to keep waiting. Not yet writable:%s", context.Cause(ctx), bulletList(pending))
 		}
 	}
+}
+
+// announceDamage describes the damaged logs of m, and sends a notice for each that is not in announced.
+func (op *operation) announceDamage(m client.MirrorStatus, announced []string) (damage []string) {
+	for _, f := range m.Findings {
+		if f.Kind != protection.KindDamaged {
+			continue
+		}
+		if damage = append(damage, f.String()); !slices.Contains(announced, f.String()) {
+			op.logf("Warning: %s.", escape.OneLine(f.String()))
+		}
+	}
+	return damage
 }
 
 // notWritable describes each partition that is not STOPPED in the current status (now), and each

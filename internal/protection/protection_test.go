@@ -66,3 +66,11 @@ func TestRetirePatternsAreSafeInAShell(t *testing.T) {
 	require.Equal(t, `a\.b,c`, RetirePatterns([]Finding{{Kind: KindDeleted, Risk: true, Topics: []string{"a.b", "c"}}, {Kind: KindStopped, Topics: []string{"note"}}}))
 	require.Equal(t, ".*", RetirePatterns([]Finding{{Kind: KindSkipped, Risk: true, Topics: []string{"';id'"}}}))
 }
+
+func TestLostSourceDoesNotHideAnUnreportedPartitionAfterAStop(t *testing.T) {
+	var sum Summary
+	sum.Add(messages.TopicPartition{Topic: "t"}, Unreported())
+	sum.AddTopic(&Report{Findings: []Finding{{Kind: KindSourceDown}}}, "t")
+	level, _ := sum.Level()
+	require.Equal(t, AtRisk, level)
+}

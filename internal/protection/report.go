@@ -25,6 +25,7 @@ const (
 	KindNotStarted        Kind = "not-started"        // a selected source topic could not be created here
 	KindMissingPartitions Kind = "missing-partitions" // a source topic has partitions that could not be created here
 	KindDeleted           Kind = "deleted"            // the source no longer has a mirrored topic
+	KindDamaged           Kind = "damaged"            // a damaged log may keep topics from failing over
 	KindProgressHeld      Kind = "progress-held"      // a partition that lacks records keeps progress from taking effect
 	KindNewerOffsets      Kind = "newer-offsets"      // groups have newer offsets on the source than those in effect
 	KindDefaultExclude    Kind = "default-exclude"    // only the default exclude pattern keeps a topic from being mirrored
@@ -181,7 +182,7 @@ func (s *Summary) AddTopic(r *Report, topic string) {
 	}
 	for _, f := range slices.Backward(r.Findings) {
 		switch {
-		case f.Kind == KindSourceDown:
+		case f.Kind == KindSourceDown && f.Risk:
 			s.Risk = ""
 			s.addFinding(f, SourceDown)
 		case f.Names(topic):
@@ -197,7 +198,7 @@ func (s *Summary) AddTopic(r *Report, topic string) {
 const SourceDown = "the source is down or unreachable"
 
 // isCause reports whether findings of this kind explain the partitions' errors, and so replace them.
-func (k Kind) isCause() bool { return k == KindSourceDown || k == KindDeleted }
+func (k Kind) isCause() bool { return k == KindSourceDown || k == KindDeleted || k == KindDamaged }
 
 func (s *Summary) addFinding(f Finding, reason string) {
 	if !f.Risk {
