@@ -178,15 +178,19 @@ func (sim *simulation) trimStream(shard int) {
 	}
 	var nodes []journal.Progress
 	for _, n := range sim.nodes {
-		p := journal.Progress{Node: n.id, Needs: sim.reports[n.id][shard], Live: n.running() && !n.hasBrokenDisk()}
+		p := journal.Progress{Node: n.id, Needs: sim.reports[n.id][shard], Live: n.running()}
 		if sim.carrying && shard != metaShard {
-			p.Sole = sim.metadataPending()
+			p.Live, p.Sole = p.Live && !n.hasBrokenDisk(), sim.metadataPending()
 		} else {
 			p.Sole = n.isIndispensable(shard) && !sim.fault.abandonOnlyReplica
 		}
 		nodes = append(nodes, p)
 	}
-	keep, abandoned := journal.Trim(s.first, s.size, limitBytes, nodes)
+	limit := int64(limitBytes)
+	if sim.carrying && shard != metaShard && slices.ContainsFunc(sim.nodes, (*node).hasBrokenDisk) {
+		limit /= 10 // As when a disk is low on space. Trims would otherwise rarely overtake a pin.
+	}
+	keep, abandoned := journal.Trim(s.first, s.size, limit, nodes)
 	if sim.fault.trimTooFar {
 		keep++
 	}
