@@ -45,6 +45,12 @@ func (l *segmentLog) closeLocked() ([]byte, error) {
 	if len(l.writer.staged) > 0 {
 		return nil, nil // the segment files hold uncommitted batches, so the next open must run crash recovery
 	}
+	// The summary vouches for all batches, so no power loss may take the record of their flush from the manifest.
+	if set := l.flusher.set; set.noted || set.unsynced && set.recoveryPoint > 0 {
+		if err := set.commit(func(*manifest) {}); err != nil {
+			return nil, err
+		}
+	}
 	l.contents.mu.RLock()
 	defer l.contents.mu.RUnlock()
 	a := l.contents.activeSegment()

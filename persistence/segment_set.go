@@ -34,6 +34,7 @@ type segmentSet struct {
 	// unsynced is set if a power loss could still undo more than the progress of flushes: a new log
 	// start offset, or an edit that was read at startup and that its writer may not have synced.
 	unsynced bool
+	noted    bool  // the last edit was made by note
 	failure  error // a write whose outcome is unknown; it fails all later ones
 }
 
@@ -88,7 +89,7 @@ func (s *segmentSet) save(edit func(*manifest), sync bool) error {
 	}
 	synced, err := s.file.save(s.files.fs, s.files.dir, &s.manifest, &next, sync)
 	if err == nil {
-		s.manifest, s.unsynced = next, s.unsynced && !synced
+		s.manifest, s.unsynced, s.noted = next, s.unsynced && !synced, !synced
 	} else if !isRetriableWrite(err) {
 		s.failure = err
 	}

@@ -380,3 +380,17 @@ func TestDamageAfterCrashGivesRightDataOrClearError(t *testing.T) {
 		})
 	}
 }
+
+// A flush is noted in the manifest without a sync. If a power loss after a clean shutdown undid that note,
+// damage to the last batches would look like a torn write, and they would be dropped without an error.
+func TestDamageIsFoundAfterCleanShutdownAndPowerLoss(t *testing.T) {
+	w := scenario{run: func(w *writer) { w.append(); w.shutDown() }}.play(t, 0, nil)
+	disk := w.node.disk.Restart(faultfs.LoseUnsynced, nil)
+	name := fmt.Sprintf("%s/%s/%020d.log", dataDir, partition, w.want.bases[len(w.want.bases)-1])
+	content := bytes.Clone(listFiles(disk, dataDir)[name])
+	content[len(content)-1]++
+	require.NoError(t, damage{file: name, content: content}.apply(disk))
+	found, err := startNode(t.Context(), disk, false).judge([]expectation{exactly(w.want)})
+	require.NoError(t, err)
+	require.True(t, found.reported)
+}
