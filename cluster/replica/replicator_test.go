@@ -358,6 +358,8 @@ func TestRestartedReplicaCatchesUp(t *testing.T) {
 			s.awaitEqual(1, "t")
 			s.awaitEqual(2, "idle")
 			s.moveLeader(1, 7, 3)
+			// The replica can be in sync before its shard has finished skipping the gap, which fails a claim in flight.
+			testkit.Eventually(t, s.nodes[3].get("t").Leads)
 			s.nodes[3].append("t", "d")
 			s.awaitEqual(3, "t")
 		})
