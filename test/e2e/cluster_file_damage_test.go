@@ -100,31 +100,37 @@ func startDamageFixture(t *testing.T, size int, scrubInterval string, topics []s
 	cl, err := newProducer(nodes.Bootstrap(), kgo.TransactionalID("damage"), kgo.ManualFlushing())
 	require.NoError(t, err)
 	defer cl.Close()
+	w.committed = map[string][]*kgo.Record{}
 	for round := range 13 {
+		commit := round%5 != 1
 		require.NoError(t, cl.BeginTransaction())
 		for i := range 10 * len(topics) {
-			cl.Produce(w.ctx, &kgo.Record{Topic: topics[i/10], Key: numberedValue(11*round + i%10), Value: make([]byte, 600)}, nil)
+			r := &kgo.Record{Topic: topics[i/10], Key: numberedValue(11*round + i%10), Value: make([]byte, 600)}
+			if cl.Produce(w.ctx, r, nil); commit {
+				w.committed[r.Topic] = append(w.committed[r.Topic], r)
+			}
 		}
 		require.NoError(t, cl.Flush(w.ctx))
-		require.NoError(t, cl.EndTransaction(w.ctx, round%5 != 1))
+		require.NoError(t, cl.EndTransaction(w.ctx, kgo.TransactionEndTry(commit)))
 	}
 	w.awaitIntact(topics)
 	w.awaitFlushed(topics)
 	return w
 }
 
-// damageLogEnd is the log end offset after 13 transactions, each with 10 records and one marker.
-const damageLogEnd = 13 * 11
-
 // awaitFlushed waits until the topics' logs are flushed on all nodes. Tests must damage only
 // flushed data, because recovery treats damage to unflushed data as the normal result of a power
 // failure.
 func (fix *fixture) awaitFlushed(topics []string) {
 	fix.t.Helper()
-	end := string(binary.BigEndian.AppendUint64(nil, damageLogEnd))
 	for _, id := range fix.nodes.IDs() {
 		for _, topic := range topics {
 			testkit.Await(fix.t, "the flush", func() error {
+				ends, err := fix.b.TopicEnds(fix.ctx, topic)
+				if err != nil {
+					return err
+				}
+				end := string(binary.BigEndian.AppendUint64(nil, uint64(ends[0].End)))
 				if b, _ := os.ReadFile(filepath.Join(fix.nodes.Node(id).DataDir(), topic+"-0", "partition.manifest")); !strings.Contains(string(b), end) {
 					return fmt.Errorf("%s is not flushed on node %d", topic, id)
 				}
@@ -142,8 +148,9 @@ func (fix *fixture) readIntact(ctx context.Context, topic string) error {
 	if err != nil {
 		return err
 	}
-	records := 0
-	for offset := int64(0); offset < damageLogEnd; {
+	want := fix.committed[topic]
+	lastMarker := want[len(want)-1].Offset + 1
+	for offset := int64(0); offset <= lastMarker; {
 		p, req := kmsg.NewFetchRequestTopicPartition(), kmsg.NewPtrFetchRequest()
 		p.FetchOffset, p.PartitionMaxBytes, req.IsolationLevel = offset, 1<<20, 1
 		req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, TopicID: detail.ID, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
@@ -158,14 +165,16 @@ func (fix *fixture) readIntact(ctx context.Context, topic string) error {
 			&resp.Topics[0].Partitions[0], kgo.DefaultDecompressor(), nil)
 		require.NoError(fix.t, got.Err, topic)
 		for _, r := range got.Records {
-			require.Equal(fix.t, numberedValue(int(r.Offset)), r.Key, topic)
+			require.NotEmpty(fix.t, want, topic)
+			require.Equal(fix.t, []any{want[0].Offset, want[0].Key}, []any{r.Offset, r.Key}, topic)
+			want = want[1:]
 		}
 		if next == offset {
 			return fmt.Errorf("%s has no stable records at %d", topic, offset)
 		}
-		records, offset = records+len(got.Records), next
+		offset = next
 	}
-	require.Equal(fix.t, 100, records, topic)
+	require.Empty(fix.t, want, topic)
 	return nil
 }
 

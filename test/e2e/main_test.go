@@ -63,6 +63,9 @@ type fixture struct {
 	nodes  *Cluster       // set instead of node for a multi-node destination
 	adm    *client.Client // client for the destination's mirror admin APIs
 	a, b   *Side
+	// committed has the records that startDamageFixture has committed, by topic. Their offsets vary, because
+	// a coordinator that times out writes a marker twice.
+	committed map[string][]*kgo.Record
 }
 
 func sharedKafka(t *testing.T) *kafka.Cluster {
