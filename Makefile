@@ -83,8 +83,8 @@ fuzz:
 ##        25 GB of disk. ROWS=produce,backlog selects rows, KAFKA=0 runs only Kagami, MB and BACKLOG_MB set the sizes, and
 ##        PROFILE=DIR saves the nodes' profiles and logs. test/bench/targets_test.go describes all settings.
 bench:
-	$(foreach v,ROWS KAFKA MB RUNS BACKLOG_MB,$(if $($v),KAGAMI_BENCH_$v=$($v))) $(if $(PROFILE),KAGAMI_BENCH_PROFILE=$(abspath $(PROFILE))) \
-	  $(GO) test -vet=off -tags bench -count=1 -timeout 60m -v -run '^TestTargets$$' ./test/bench
+	$(foreach v,ROWS KAFKA MB RUNS BACKLOG_MB SECONDS,$(if $($v),KAGAMI_BENCH_$v=$($v))) $(if $(PROFILE),KAGAMI_BENCH_PROFILE=$(abspath $(PROFILE))) \
+	  $(GO) test -vet=off -tags bench -count=1 -timeout 90m -v -run '^TestTargets$$' ./test/bench
 
 ## bench-all: every benchmark, which takes an hour or more
 bench-all:

@@ -47,9 +47,11 @@ func TestStartTime(t *testing.T) {
 	for _, stop := range []struct {
 		name string
 		call func() error
-	}{{"after a shutdown", node.Stop}, {"after a kill", node.Kill9}} {
+	}{{"after a shutdown", func() error { return node.Process().Stop(10 * time.Minute) }}, {"after a kill", node.Kill9}} {
 		for range e2e.EnvInt(t, "KAGAMI_BENCH_START_RUNS", 3) {
+			start = time.Now()
 			require.NoError(t, stop.call())
+			fmt.Printf("| %d | stop | %s | | |\n", len(topics)*perTopic, formatSeconds(time.Since(start)))
 			start = time.Now()
 			require.NoError(t, node.Start(ctx))
 			report(stop.name, start)

@@ -4,16 +4,21 @@ package bench
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
 	"kagami/test/e2e"
 	"kagami/test/kafka"
+	"kagami/test/kafka/pki"
 	"kagami/test/kafka/proc"
 	"kagami/test/testkit"
 )
@@ -21,35 +26,59 @@ import (
 // system is a running cluster of Kagami or Apache Kafka.
 type system struct {
 	bootstrap string
+	security  []kgo.Opt // what a client needs to connect to bootstrap
 	side      *e2e.Side
 	replicas  int
 	processes []*proc.Process // the processes whose resource usage is measured
 	nodes     []*e2e.Node     // empty for Apache Kafka
 }
 
-func connect(t *testing.T, bootstrap string, replicas int) *system {
+func connect(t *testing.T, bootstrap string, replicas int, security ...kgo.Opt) *system {
 	t.Helper()
-	side, err := e2e.NewSide(t.Name(), bootstrap)
+	side, err := e2e.NewSide(t.Name(), bootstrap, security...)
 	require.NoError(t, err)
 	t.Cleanup(side.Close)
-	return &system{bootstrap: bootstrap, side: side, replicas: replicas}
+	return &system{bootstrap: bootstrap, security: security, side: side, replicas: replicas}
 }
 
-func startThreeNodes(t *testing.T, props map[string]string) *e2e.Cluster {
+func startNodes(t *testing.T, count int, props map[string]string) *e2e.Cluster {
 	t.Helper()
-	return e2e.StartCluster(t, e2e.ClusterOptions{Properties: clusterProperties(props), Direct: true, DefaultTimers: true})
+	return e2e.StartCluster(t, e2e.ClusterOptions{Nodes: count, Properties: clusterProperties(props), Direct: true, DefaultTimers: true})
 }
 
-// startKagami starts one node or three, with default settings except for props.
+// startKagami starts count nodes, with default settings except for props.
 func startKagami(t *testing.T, count int, props map[string]string) *system {
 	t.Helper()
 	var nodes []*e2e.Node
 	if count == 1 {
 		nodes = append(nodes, e2e.StartNode(t, e2e.NodeOptions{Properties: clusterProperties(props), DefaultTimers: true}))
 	} else {
-		nodes = allNodes(startThreeNodes(t, props))
+		nodes = allNodes(startNodes(t, count, props))
 	}
-	s := connect(t, nodes[0].Bootstrap(), count)
+	return connect(t, nodes[0].Bootstrap(), min(count, 3)).measuring(nodes)
+}
+
+// startKagamiWithTLS starts three nodes that use TLS for clients and among themselves.
+func startKagamiWithTLS(t *testing.T) *system {
+	t.Helper()
+	ca, caFile, keyFile := pki.NewAuthority(t), filepath.Join(t.TempDir(), "ca.pem"), filepath.Join(t.TempDir(), "node.pem")
+	pki.Put(t, caFile, ca.CA())
+	pki.Put(t, keyFile, ca.Issue(t, "node", ca.Cert.NotAfter).PEM(t))
+	ports, err := proc.Ports(3)
+	require.NoError(t, err)
+	c := e2e.StartCluster(t, e2e.ClusterOptions{
+		Direct: true, DefaultTimers: true, Listeners: func(id int) []string { return []string{"SSL://" + proc.Addr(ports[id-1])} },
+		Properties: clusterProperties(map[string]string{
+			"ssl.keystore.type": "PEM", "ssl.keystore.location": keyFile,
+			"cluster.tls.certificate.file": keyFile, "cluster.tls.key.file": keyFile, "cluster.tls.ca.file": caFile,
+		}),
+	})
+	roots := x509.NewCertPool()
+	roots.AddCert(ca.Cert)
+	return connect(t, proc.Addr(ports[0]), 3, kgo.DialTLSConfig(&tls.Config{RootCAs: roots})).measuring(allNodes(c))
+}
+
+func (s *system) measuring(nodes []*e2e.Node) *system {
 	s.nodes = nodes
 	for _, n := range nodes {
 		s.processes = append(s.processes, n.Process())
@@ -61,26 +90,40 @@ func startKagami(t *testing.T, count int, props map[string]string) *system {
 // fixture otherwise reduces.
 func startKafka(t *testing.T, count int) *system {
 	t.Helper()
+	return startBrokers(t, count, false)
+}
+
+func startBrokers(t *testing.T, count int, secure bool) *system {
+	t.Helper()
 	t.Setenv(javaOptions, productionJVM+" -Xms1g -Xmx1g")
-	c := kafka.Start(t, kafka.Options{Brokers: count, Properties: map[string]string{
+	c := kafka.Start(t, kafka.Options{Brokers: count, Secure: secure, Properties: map[string]string{
 		"num.network.threads": "3", "num.io.threads": "8", "log.cleaner.backoff.ms": "15000", "log.retention.check.interval.ms": "300000",
 		"broker.session.timeout.ms": "9000", "broker.heartbeat.interval.ms": "2000",
 		"share.coordinator.state.topic.num.partitions": "50", "share.coordinator.state.topic.replication.factor": fmt.Sprint(count),
 	}})
-	s := connect(t, c.Bootstrap(), count)
+	var security []kgo.Opt
+	if secure {
+		security = c.Security().ClientOptions(c.Security().Broker)
+	}
+	s := connect(t, c.Bootstrap(), count, security...)
 	for _, id := range c.IDs() {
 		s.processes = append(s.processes, c.Process(id))
 	}
 	return s
 }
 
-// createTopic creates a topic with a replica on every server and waits until it has leaders.
+// createTopic creates a topic with three replicas, or one on a single server, and waits until it has leaders.
 func (s *system) createTopic(ctx context.Context, t *testing.T, topic string, configs map[string]*string) client.TopicMetadata {
 	t.Helper()
-	created, err := s.side.Admin.CreateTopic(ctx, targetPartitions, int16(s.replicas), configs, topic)
+	return s.createPartitions(ctx, t, topic, targetPartitions, configs)
+}
+
+func (s *system) createPartitions(ctx context.Context, t *testing.T, topic string, partitions int32, configs map[string]*string) client.TopicMetadata {
+	t.Helper()
+	created, err := s.side.Admin.CreateTopic(ctx, partitions, int16(s.replicas), configs, topic)
 	require.NoError(t, err)
 	s.awaitRecords(ctx, t, topic, 0)
-	return client.TopicMetadata{ID: [16]byte(created.ID), Partitions: targetPartitions}
+	return client.TopicMetadata{ID: [16]byte(created.ID), Partitions: partitions}
 }
 
 func (s *system) startMirror(ctx context.Context, t *testing.T, source, topic string, from client.TopicMetadata) {

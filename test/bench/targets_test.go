@@ -25,7 +25,7 @@ import (
 
 const (
 	targetPartitions = 16
-	targetRows       = "produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,share,rounds"
+	targetRows       = "defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,share,rounds"
 	allRows          = targetRows + ",small"
 	backlogTopic     = "backlog"
 )
@@ -42,16 +42,18 @@ type targets struct {
 // TestTargets measures three nodes and prints each figure next to its target. Apache Kafka and
 // MirrorMaker 2 run under the same load, one system at a time. A missed target does not fail the test.
 //
-//	KAGAMI_BENCH_ROWS             what to measure (produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,share,rounds);
+//	KAGAMI_BENCH_ROWS             what to measure (defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,
+//	                              latency,kill,wan,handback,share,rounds);
 //	                              "small" measures 100-byte records, and "all" selects everything
 //	KAGAMI_BENCH_KAFKA            0 skips Kafka and MirrorMaker 2, and mirrors from a Kagami node (1)
 //	KAGAMI_BENCH_MB               MiB per produce run, per handback and over the simulated link (1024)
 //	KAGAMI_BENCH_RUNS             produce runs after the warm-up, of which the median is reported (3)
 //	KAGAMI_BENCH_BACKLOG_MB       MiB in the backlog (5120)
-//	KAGAMI_BENCH_SECONDS          duration of the latency measurement (10)
+//	KAGAMI_BENCH_SECONDS          duration of the latency measurements, and of each run with default producer settings (10)
+//	KAGAMI_BENCH_LOADS            a regular expression that selects among the loads of the row "defaults"
 //	KAGAMI_BENCH_KILL_PARTITIONS  mirrored partitions when a node is killed (1000)
 func TestTargets(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 80*time.Minute)
 	defer cancel()
 	b := &targets{
 		ctx: ctx, rows: strings.Split(cmp.Or(os.Getenv("KAGAMI_BENCH_ROWS"), targetRows), ","), withKafka: e2e.EnvInt(t, "KAGAMI_BENCH_KAFKA", 1) != 0,
@@ -62,6 +64,21 @@ func TestTargets(t *testing.T) {
 		writeMachine(os.Stdout)
 		fmt.Printf("| Measure | Result | Target | Notes |\n| --- | --- | --- | --- |\n%s\n", &b.table)
 	}()
+	if b.selected("defaults") {
+		t.Run("defaults", b.compareDefaults)
+	}
+	if b.selected("tls") {
+		t.Run("tls", b.compareTLS)
+	}
+	if b.selected("growth") {
+		t.Run("growth", b.measureGrowth)
+	}
+	if b.selected("steady") {
+		t.Run("steady", b.compareSteadyMirroring)
+	}
+	if b.selected("failover") {
+		t.Run("failover", b.compareFailovers)
+	}
 	if b.selected("produce", "nosync", "small") {
 		t.Run("produce", b.compareProduce)
 	}

@@ -1,0 +1,320 @@
+//go:build bench
+
+package bench
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/errgroup"
+
+	"kagami/client/failover"
+	"kagami/test/e2e"
+	"kagami/test/kafka"
+	"kagami/test/testkit"
+)
+
+// load is traffic from producers with the Java client's default settings.
+type load struct {
+	name                  string
+	partitions, producers int32
+	recordBytes           int
+	goal                  target // for the throughput relative to Kafka
+	java                  bool   // Kafka's ProducerPerformance sends the records
+}
+
+var defaultLoads = []load{
+	{name: "1 partition", partitions: 1, producers: 1, recordBytes: recordBytes, goal: atLeast(1.2)},
+	{name: "16 partitions", partitions: 16, producers: 1, recordBytes: recordBytes, goal: atLeast(1.2)},
+	{name: "100 partitions", partitions: 100, producers: 1, recordBytes: recordBytes, goal: atLeast(1)},
+	{name: "100-byte records", partitions: 16, producers: 1, recordBytes: smallRecordBytes, goal: noTarget},
+	{name: "50 producers", partitions: 16, producers: 50, recordBytes: recordBytes, goal: noTarget},
+	{name: "ProducerPerformance", partitions: 16, recordBytes: recordBytes, goal: noTarget, java: true},
+}
+
+// defaultProducer returns an idempotent producer with the Java client's batch size, linger and buffer size.
+func defaultProducer(t *testing.T, s *system, topic string, recordBytes int) *kgo.Client {
+	t.Helper()
+	cl, err := smallProducer(s.bootstrap, topic, append(s.security, kgo.ProducerBatchMaxBytes(16<<10), kgo.ProducerLinger(5*time.Millisecond),
+		kgo.MaxBufferedRecords(32<<20/recordBytes), kgo.RecordPartitioner(kgo.StickyKeyPartitioner(nil)), kgo.MetadataMinAge(50*time.Millisecond))...)
+	require.NoError(t, err)
+	t.Cleanup(cl.Close)
+	return cl
+}
+
+// keyedRecords returns a function that makes the i-th record, with a key of its own and a random value.
+func keyedRecords(size int) func(i int) *kgo.Record {
+	const values = 4099
+	random := make([]byte, values*size)
+	rand.Read(random)
+	return func(i int) *kgo.Record {
+		return &kgo.Record{Key: strconv.AppendInt(nil, int64(i), 10), Value: random[i%values*size:][:size]}
+	}
+}
+
+func benchSeconds(t *testing.T) time.Duration {
+	t.Helper()
+	return time.Duration(e2e.EnvInt(t, "KAGAMI_BENCH_SECONDS", 10)) * time.Second
+}
+
+// saturate produces l to a new topic as fast as the system allows, and measures what it acknowledges in d.
+func (b *targets) saturate(t *testing.T, s *system, topic string, l load, d time.Duration) Run {
+	t.Helper()
+	s.createPartitions(b.ctx, t, topic, l.partitions, nil)
+	syscall.Sync()
+	warmMemoryPages(t, int64(d.Seconds())*300<<20)
+	defer profileNodes(t, topic, s.nodes)()
+	if l.java {
+		return b.runProducerPerformance(t, s, topic, l)
+	}
+	ctx, cancel := context.WithCancel(b.ctx)
+	var acknowledged atomic.Int64
+	var failure atomic.Pointer[error]
+	var producers sync.WaitGroup
+	record := keyedRecords(l.recordBytes)
+	for range l.producers {
+		cl := defaultProducer(t, s, topic, l.recordBytes*int(l.producers)) // together they buffer as much as one
+		producers.Go(func() {
+			defer cl.Close()
+			for i := 0; ctx.Err() == nil; i++ {
+				cl.Produce(ctx, record(i), func(r *kgo.Record, err error) {
+					if err == nil {
+						acknowledged.Add(int64(len(r.Value)))
+					} else if ctx.Err() == nil {
+						failure.Store(&err)
+					}
+				})
+			}
+		})
+	}
+	defer producers.Wait()
+	defer cancel()
+	require.NoError(t, pause(ctx, time.Second))
+	return s.measure(t, func() int64 {
+		before := acknowledged.Load()
+		require.NoError(t, pause(ctx, d))
+		require.Nil(t, failure.Load())
+		return acknowledged.Load() - before
+	})
+}
+
+// runProducerPerformance takes the rate from the tool's summary, which excludes the start of its JVM.
+func (b *targets) runProducerPerformance(t *testing.T, s *system, topic string, l load) Run {
+	t.Helper()
+	const records = 250_000
+	t.Setenv(javaOptions, productionJVM)
+	var out kafka.Result
+	run := s.measure(t, func() int64 {
+		var err error
+		out, err = kafka.Tool(b.ctx, kafka.ProducerPerf, "--bootstrap-server", s.bootstrap, "--topic", topic,
+			"--num-records", fmt.Sprint(records), "--record-size", fmt.Sprint(l.recordBytes), "--throughput", "-1")
+		require.NoError(t, err)
+		return records * int64(l.recordBytes)
+	})
+	var perSecond float64
+	lines := out.Lines()
+	_, err := fmt.Sscanf(lines[len(lines)-1], fmt.Sprint(records)+" records sent, %g", &perSecond)
+	require.NoError(t, err, out.Stdout)
+	run.Time = time.Duration(records / perSecond * float64(time.Second))
+	return run
+}
+
+// pace produces records at a steady rate, and returns the median time until one is acknowledged.
+func (b *targets) pace(t *testing.T, s *system, topic string, perSecond int, d time.Duration) time.Duration {
+	t.Helper()
+	cl, record, start := defaultProducer(t, s, topic, recordBytes), keyedRecords(recordBytes), time.Now()
+	took := make([]time.Duration, perSecond*int(d.Seconds()))
+	errs := make([]error, len(took))
+	for i := range took {
+		time.Sleep(time.Until(start.Add(time.Duration(i) * time.Second / time.Duration(perSecond))))
+		sent := time.Now()
+		cl.Produce(b.ctx, record(i), func(_ *kgo.Record, err error) { took[i], errs[i] = time.Since(sent), err })
+	}
+	require.NoError(t, cl.Flush(b.ctx))
+	require.Equal(t, []error{nil}, slices.Compact(errs))
+	slices.Sort(took)
+	return took[len(took)/2]
+}
+
+// consume reads a topic from its start to its end with a new consumer.
+func (b *targets) consume(t *testing.T, s *system, topic string) Run {
+	t.Helper()
+	left := s.awaitRecords(b.ctx, t, topic, 0)
+	return s.measure(t, func() (bytes int64) {
+		cl, err := testkit.NewClient(s.bootstrap, kgo.ConsumeTopics(topic))
+		require.NoError(t, err)
+		defer cl.Close()
+		for left > 0 {
+			fetches := cl.PollFetches(b.ctx)
+			require.NoError(t, fetches.Err())
+			fetches.EachRecord(func(r *kgo.Record) { left, bytes = left-1, bytes+int64(len(r.Value)) })
+		}
+		return bytes
+	})
+}
+
+// compareDefaults runs each load against three Kafka brokers, and then against three nodes.
+func (b *targets) compareDefaults(t *testing.T) {
+	selected, d := regexp.MustCompile(os.Getenv("KAGAMI_BENCH_LOADS")), benchSeconds(t)
+	reference := map[string]float64{}
+	measure := func(t *testing.T, name string, s *system, warmUp time.Duration) {
+		t.Helper()
+		compare := func(measure string, result float64, goal target) {
+			if len(s.nodes) == 0 {
+				reference[measure] = result
+			} else if b.withKafka {
+				b.add("Default producer, "+measure+" relative to Kafka", result/reference[measure], goal, "")
+			}
+		}
+		b.saturate(t, s, "warm-up", defaultLoads[1], warmUp)
+		b.saturate(t, s, "warm-up-1", defaultLoads[0], warmUp/2)
+		for i, l := range defaultLoads {
+			if !selected.MatchString(l.name) {
+				continue
+			}
+			run := b.saturate(t, s, fmt.Sprint("defaults-", i), l, d)
+			b.addRun(t, name+": default producer, "+l.name, s, run)
+			if compare(l.name+": throughput", run.MBps(), l.goal); len(s.nodes) > 0 && run.Written > 0 {
+				b.add("Default producer, "+l.name+": bytes written per byte", run.WrittenPerByte(), atMost(4.5), "")
+			}
+		}
+		if len(s.nodes) > 0 {
+			b.add("Default producer: peak memory per node, MiB", float64(slices.Max(s.peakMiB(t))), atMost(300), "")
+		}
+		if selected.MatchString("consumer") {
+			run := b.consume(t, s, "warm-up")
+			b.addRun(t, name+": consumer of those batches", s, run)
+			compare("consumer of those batches: throughput", run.MBps(), noTarget)
+		}
+		if selected.MatchString("latency") {
+			defer profileNodes(t, "acknowledgement", s.nodes)()
+			b.pace(t, s, "warm-up", 1000, d/2)
+			p50 := b.pace(t, s, "warm-up", 1000, d).Seconds() * 1e3
+			b.add(name+": acknowledgement p50 at 1,000 records/s, ms", p50, noTarget, "includes the linger")
+			compare("acknowledgement p50 at 1,000 records/s", p50, atMost(1.3))
+		}
+	}
+	if b.withKafka { // its JIT compiler needs a long warm-up
+		t.Run("kafka", func(t *testing.T) { measure(t, "Kafka", startKafka(t, 3), 15*d) })
+	}
+	t.Run("kagami", func(t *testing.T) { measure(t, "Kagami", startKagami(t, 3, nil), d) })
+}
+
+// compareTLS runs the load with 16 partitions with TLS, for clients and between the servers.
+func (b *targets) compareTLS(t *testing.T) {
+	measure := func(name string, start func(*testing.T) *system, warmUps time.Duration) (run Run) {
+		t.Run(name, func(t *testing.T) {
+			s := start(t)
+			b.saturate(t, s, "warm-up", defaultLoads[1], warmUps*benchSeconds(t))
+			run = b.saturate(t, s, "tls", defaultLoads[1], benchSeconds(t))
+			b.addRun(t, name+": default producer, 16 partitions, TLS", s, run)
+		})
+		return run
+	}
+	if run := measure("Kagami", startKagamiWithTLS, 1); b.withKafka {
+		reference := measure("Kafka", func(t *testing.T) *system { t.Helper(); return startBrokers(t, 3, true) }, 15)
+		b.add("Default producer, 16 partitions, TLS: throughput relative to Kafka", run.MBps()/reference.MBps(), noTarget, "")
+	}
+}
+
+// measureGrowth compares what the busiest of six nodes writes for each produced byte with the busiest of three.
+func (b *targets) measureGrowth(t *testing.T) {
+	busiest := map[int]float64{}
+	for _, count := range []int{3, 6} {
+		t.Run(fmt.Sprint(count), func(t *testing.T) {
+			s := startKagami(t, count, nil)
+			written := func() (each []int64) {
+				for _, p := range s.processes {
+					n, err := p.Written()
+					require.NoError(t, err)
+					each = append(each, n)
+				}
+				return each
+			}
+			before := written()
+			b.saturate(t, s, fmt.Sprint("growth-", count), load{partitions: 24, producers: 1, recordBytes: recordBytes}, benchSeconds(t))
+			produced := s.awaitRecords(b.ctx, t, fmt.Sprint("growth-", count), 0) * recordBytes
+			for i, n := range written() {
+				busiest[count] = max(busiest[count], float64(n-before[i])/float64(produced))
+			}
+		})
+	}
+	b.add("Bytes that the busiest node writes, six nodes relative to three", busiest[6]/busiest[3], atMost(0.6),
+		fmt.Sprintf("%.2f and %.2f bytes per produced byte; default producer, 24 partitions", busiest[6], busiest[3]))
+}
+
+// compareSteadyMirroring mirrors the traffic of a default producer into one node and into three.
+func (b *targets) compareSteadyMirroring(t *testing.T) {
+	const perSecond = 5000
+	source, d := b.startSource(t), benchSeconds(t)
+	runs, delays := map[int]Run{}, map[int]float64{}
+	source.createPartitions(b.ctx, t, "warm-up", 100, nil)
+	b.pace(t, source, "warm-up", perSecond, d)
+	for _, count := range []int{1, 3} {
+		t.Run(fmt.Sprint(count), func(t *testing.T) {
+			dest, topic := startKagami(t, count, nil), fmt.Sprint("steady-", count)
+			dest.startMirror(b.ctx, t, source.bootstrap, topic, source.createPartitions(b.ctx, t, topic, 100, map[string]*string{"message.timestamp.type": new("LogAppendTime")}))
+			b.pace(t, source, topic, perSecond, d/2)
+			skipped := dest.awaitRecords(b.ctx, t, topic, perSecond*int64((d/2).Seconds()))
+			consumer, err := testkit.NewClient(dest.bootstrap, kgo.ConsumeTopics(topic))
+			require.NoError(t, err)
+			defer consumer.Close()
+			var ages []float64
+			var reading errgroup.Group
+			reading.Go(func() error {
+				for int64(len(ages)) < skipped+perSecond*int64(d.Seconds()) {
+					fetches := consumer.PollFetches(b.ctx)
+					if err := fetches.Err(); err != nil {
+						return err
+					}
+					fetches.EachRecord(func(r *kgo.Record) { ages = append(ages, time.Since(r.Timestamp).Seconds()*1e3) })
+				}
+				return nil
+			})
+			defer profileNodes(t, topic, dest.nodes)()
+			runs[count] = dest.measure(t, func() int64 {
+				b.pace(t, source, topic, perSecond, d)
+				require.NoError(t, reading.Wait())
+				return perSecond * int64(d.Seconds()) * recordBytes
+			})
+			ages = ages[skipped:]
+			slices.Sort(ages)
+			delays[count] = ages[len(ages)/2]
+		})
+	}
+	const name = "Mirroring 5,000 records/s over 100 partitions: "
+	b.add(name+"CPU of three nodes relative to one", runs[3].CPUPerGB()/runs[1].CPUPerGB(), atMost(1.8),
+		fmt.Sprintf("%.2f and %.2f cores, with a consumer", runs[3].CPU.Seconds()/runs[3].Time.Seconds(), runs[1].CPU.Seconds()/runs[1].Time.Seconds()))
+	b.add(name+"bytes written per byte on three nodes", runs[3].WrittenPerByte(), atMost(6), "")
+	b.add(name+"p50 until readable, three nodes relative to one", delays[3]/delays[1], atMost(3), fmt.Sprintf("%.1f and %.1f ms", delays[3], delays[1]))
+}
+
+// compareFailovers times a failover on three nodes after the source has died.
+func (b *targets) compareFailovers(t *testing.T) {
+	took := map[int]float64{}
+	for _, n := range []int{1000, 10_000} {
+		t.Run(fmt.Sprint(n), func(t *testing.T) {
+			c := startMirroringOn(b.ctx, t, newFailoverSource(b.ctx, t, n), startNodes(t, 3, nil))
+			awaitSteadyCPU(b.ctx, t, c.nodes)
+			require.NoError(t, c.source.node.Kill9())
+			defer profileNodes(t, fmt.Sprint("failover-", n), c.runningNodes())()
+			start := time.Now()
+			_, err := failover.Failover(b.ctx, c.adm, failover.Options{Mirror: failoverMirror, Topics: []string{".*"}})
+			require.NoError(t, err)
+			took[n] = time.Since(start).Seconds()
+		})
+	}
+	b.add("Failover on three nodes, 10,000 partitions relative to 1,000", took[10_000]/took[1000], atMost(5), fmt.Sprintf("%.1f and %.1f s", took[10_000], took[1000]))
+}
