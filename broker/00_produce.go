@@ -17,6 +17,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -36,8 +37,10 @@ const (
 	produceTopicIDs    = 13
 )
 
-// produceAppendsMax limits how many partitions of one request are appended concurrently.
+// produceAppendsMax limits how many partitions of one group of requests are appended concurrently.
 const produceAppendsMax = 64
+
+const produceHeldBytesMax = 1 << 20
 
 const (
 	acksNone   = 0
@@ -45,18 +48,32 @@ const (
 	acksAll    = -1
 )
 
+// handleProduce handles r and the requests that follow it in its group.
 func (s *Server) handleProduce(ctx context.Context, r *request) reply {
-	req := r.body.(*kmsg.ProduceRequest)
-	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout(millis(req.TimeoutMillis)), messages.ErrTimedOut)
+	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout(millis(r.body.(*kmsg.ProduceRequest).TimeoutMillis)), messages.ErrTimedOut)
 	defer cancel()
-	resp := kmsg.NewPtrProduceResponse()
-	resp.Version = req.Version
-	tx := s.prepareTxnProduce(ctx, r, req)
-	defer tx.releaseGuards()
-	targets := s.produceTargets(r, req, resp, tx)
-	if err := s.produceAll(ctx, r, req, targets); err != nil {
+	first := &call{request: r}
+	group := append([]*call{first}, r.following...)
+	targets := make([][]*produceTarget, len(group))
+	for i, p := range group {
+		req, resp := p.body.(*kmsg.ProduceRequest), kmsg.NewPtrProduceResponse()
+		resp.Version, p.reply = req.Version, respond(resp)
+		tx := s.prepareTxnProduce(ctx, p.request, req)
+		defer tx.releaseGuards()
+		targets[i] = s.produceTargets(p.request, req, resp, tx)
+	}
+	if err := s.produceAll(ctx, r, slices.Concat(targets...)); err != nil {
 		return reply{drop: err}
 	}
+	for i, p := range group {
+		p.reply = s.produceReply(p.request, p.reply.resp.(*kmsg.ProduceResponse), targets[i])
+	}
+	return first.reply
+}
+
+// produceReply completes resp with the errors of its targets.
+func (s *Server) produceReply(r *request, resp *kmsg.ProduceResponse, targets []*produceTarget) reply {
+	req := r.body.(*kmsg.ProduceRequest)
 	hints := map[messages.NodeID]bool{}
 	var failed error
 	for _, t := range targets {
@@ -85,11 +102,12 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 
 // produceTarget is one partition entry of a Produce request, with its result.
 type produceTarget struct {
+	from  *request
 	name  string          // the topic name in the request, which is empty if it uses topic IDs
 	topic *metadata.Topic // nil if the topic is unknown
 	req   *kmsg.ProduceRequestTopicPartition
 	resp  *kmsg.ProduceResponseTopicPartition
-	guard *persistence.TxnGuard
+	write persistence.ClientAppend
 	err   error
 }
 
@@ -116,7 +134,7 @@ func (s *Server) produceTargets(r *request, req *kmsg.ProduceRequest, resp *kmsg
 			default:
 				err = tx.errs[at]
 			}
-			targets = append(targets, &produceTarget{name: t.Topic, topic: topic, req: p, resp: rp, guard: tx.guards[at], err: err})
+			targets = append(targets, &produceTarget{from: r, name: t.Topic, topic: topic, req: p, resp: rp, write: persistence.ClientAppend{Txn: tx.guards[at]}, err: err})
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
@@ -129,81 +147,113 @@ func (s *Server) produceTargets(r *request, req *kmsg.ProduceRequest, resp *kmsg
 // In a multi-node cluster an append mostly waits for replication, so different partitions are
 // appended concurrently. On a single node they are appended one by one, because starting goroutines
 // would cost more than it saves.
-func (s *Server) produceAll(ctx context.Context, r *request, req *kmsg.ProduceRequest, targets []*produceTarget) error {
-	inOrder := func(targets []*produceTarget) (err error) {
-		defer r.recoverPanic(&err)
-		for _, t := range targets {
-			if t.err == nil {
-				t.err = s.producePartition(ctx, r, req, t)
-			}
+func (s *Server) produceAll(ctx context.Context, r *request, targets []*produceTarget) (err error) {
+	defer r.recoverPanic(&err)
+	if len(targets) == 1 || !s.isCluster() {
+		for i := range targets {
+			s.producePartition(ctx, targets[i:i+1])
 		}
 		return nil
 	}
-	if len(targets) == 1 || len(s.image().Nodes()) == 1 {
-		return inOrder(targets)
-	}
-	byPartition := make(map[messages.TopicPartition][]*produceTarget) // a request may repeat a partition
+	byPartition := make(map[messages.PartitionKey][]*produceTarget)
 	for _, t := range targets {
 		if t.err == nil {
-			tp := messages.TopicPartition{Topic: t.topic.Name, Partition: t.req.Partition}
-			byPartition[tp] = append(byPartition[tp], t)
+			key := t.topic.Key(t.req.Partition)
+			byPartition[key] = append(byPartition[key], t)
 		}
 	}
 	var appends errgroup.Group
 	appends.SetLimit(produceAppendsMax)
 	for _, same := range byPartition {
-		appends.Go(func() error { return inOrder(same) })
+		appends.Go(func() (err error) {
+			defer r.recoverPanic(&err)
+			s.producePartition(ctx, same)
+			return nil
+		})
 	}
 	return appends.Wait()
 }
 
-// producePartition validates and appends the batch for one partition.
-func (s *Server) producePartition(ctx context.Context, r *request, req *kmsg.ProduceRequest, target *produceTarget) error {
-	t, p, rp := target.topic, target.req, target.resp
+func (s *Server) isCluster() bool { return len(s.image().Nodes()) > 1 }
+
+// producePartition validates the batches of one partition's targets, and appends the valid ones together.
+// Recompression can enlarge them, so it keeps only about produceHeldBytesMax at a time.
+func (s *Server) producePartition(ctx context.Context, targets []*produceTarget) {
+	for len(targets) > 0 {
+		var part Partition
+		var valid []*produceTarget
+		var appends []*persistence.ClientAppend
+		for size := 0; len(targets) > 0 && size < produceHeldBytesMax; targets = targets[1:] {
+			t := targets[0]
+			if t.err != nil {
+				continue
+			}
+			var p Partition
+			if p, t.err = s.prepareAppend(ctx, t); t.err == nil {
+				part, valid, appends, size = p, append(valid, t), append(appends, &t.write), size+len(t.write.Batches)
+			}
+		}
+		if part != nil {
+			part.AppendClient(ctx, appends...)
+		}
+		for _, t := range valid {
+			t.err, t.write.Batches = s.finishAppend(t, part), nil
+		}
+	}
+}
+
+// prepareAppend validates a target's batch, fills in target.write and returns the replica to append it to.
+func (s *Server) prepareAppend(ctx context.Context, target *produceTarget) (Partition, error) {
+	r, t, p, a := target.from, target.topic, target.req, &target.write
+	req := r.body.(*kmsg.ProduceRequest)
 	part, err := s.writableReplica(ctx, r, req, t, p.Partition)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	rules := s.produceRules(t, req.Version)
 	records, err := rules.validateAndRecompress(p.Records, s.decompression, &r.decompressedBytes)
 	if err != nil {
 		if _, ok := errors.AsType[*recordError](err); ok {
-			rp.LogStartOffset = part.State().LogStart
+			target.resp.LogStartOffset = part.State().LogStart
 		}
-		return err
+		return nil, err
 	}
-	if len(records) > s.topicConfigInt(t, config.SegmentBytes) {
-		return kafkaError(kerr.RecordListTooLarge, fmt.Sprintf("record batch of %d bytes, segment.bytes is %d", len(records), s.topicConfigInt(t, config.SegmentBytes)))
+	if limit := s.topicConfigInt(t, config.SegmentBytes); len(records) > limit {
+		return nil, kafkaError(kerr.RecordListTooLarge, fmt.Sprintf("record batch of %d bytes, segment.bytes is %d", len(records), limit))
 	}
-	opts := persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, LogAppendTime: rules.logAppendTime, NowMillis: rules.now, Txn: target.guard}
 	if req.Acks == acksAll {
-		opts.MinReplicas = s.topicConfigInt(t, config.MinInsyncReplicas)
-		if mp, ok := t.Partition(p.Partition); ok && len(mp.ISR) < opts.MinReplicas {
-			return kafkaError(kerr.NotEnoughReplicas, "")
+		a.MinReplicas = s.topicConfigInt(t, config.MinInsyncReplicas)
+		if mp, ok := t.Partition(p.Partition); ok && len(mp.ISR) < a.MinReplicas {
+			return nil, kafkaError(kerr.NotEnoughReplicas, "")
 		}
 	}
-	info, err := part.AppendClient(ctx, records, opts)
+	a.Batches, a.LeaderEpoch, a.LogAppendTime, a.NowMillis = records, messages.NoEpoch, rules.logAppendTime, rules.now
+	return part, nil
+}
+
+// finishAppend puts the result of target.write into the response, or returns the error for the client.
+func (s *Server) finishAppend(target *produceTarget, part Partition) error {
+	t, partition, rp, a := target.topic, target.req.Partition, target.resp, &target.write
+	appendTime := int64(-1)
+	if a.LogAppendTime {
+		appendTime = a.NowMillis
+	}
 	var dup *persistence.DuplicateError
-	switch {
+	switch err := a.Err; {
 	case errors.As(err, &dup):
-		info.FirstOffset = dup.FirstOffset
-	case errors.Is(err, messages.ErrReadOnlyTopic) && s.leadershipMoving(t, p.Partition):
-		return fmt.Errorf("leadership of %s partition %d is moving: %w", t.Name, p.Partition, messages.ErrNotLeader)
+		// For a duplicate, Kafka returns the original timestamp regardless of message.timestamp.type.
+		a.FirstOffset, appendTime = dup.FirstOffset, dup.Timestamp
+	case errors.Is(err, messages.ErrReadOnlyTopic) && s.leadershipMoving(t, partition):
+		return fmt.Errorf("leadership of %s partition %d is moving: %w", t.Name, partition, messages.ErrNotLeader)
 	case errors.Is(err, messages.ErrReadOnlyTopic):
-		return s.readOnlyError(t, p.Partition)
+		return s.readOnlyError(t, partition)
 	case errors.Is(err, persistence.ErrOutOfOrderSequence), errors.Is(err, persistence.ErrInvalidProducerEpoch), errors.Is(err, persistence.ErrInvalidTxnState):
 		rp.LogStartOffset = part.State().LogStart
 		return err
 	case err != nil:
 		return err
 	}
-	rp.BaseOffset, rp.LogAppendTime, rp.LogStartOffset = info.FirstOffset, -1, part.State().LogStart
-	if rules.logAppendTime {
-		rp.LogAppendTime = rules.now
-	}
-	if dup != nil {
-		rp.LogAppendTime = dup.Timestamp // for a duplicate, Kafka returns the original timestamp regardless of message.timestamp.type
-	}
+	rp.BaseOffset, rp.LogAppendTime, rp.LogStartOffset = a.FirstOffset, appendTime, part.State().LogStart
 	return nil
 }
 

@@ -36,6 +36,7 @@ const (
 //	socket -> reader -> queue -> handler -> socket
 type conn struct {
 	redirects redirects // used only by the goroutine that handles requests
+	pipeline  producePipeline
 
 	s        *Server
 	listener *listener
@@ -118,7 +119,7 @@ func (c *conn) run(ctx context.Context) {
 	if readErr := <-readerDone; err == nil {
 		err = readErr
 	}
-	for f := range c.queue { // free the requests that will not be handled
+	for f := range c.frames { // free the requests that will not be handled
 		f.release(c)
 	}
 	c.endShareSessions(ctx)
@@ -301,7 +302,7 @@ func (c *conn) reset() {
 }
 
 func (c *conn) serveRequests(ctx context.Context) error {
-	for f := range c.queue {
+	for f := range c.frames {
 		err := c.serveRequest(ctx, f)
 		f.release(c)
 		c.pending.Add(-1)
@@ -356,6 +357,9 @@ func (c *conn) serveRequest(ctx context.Context, f frame) error {
 	defer c.idleSince.Store(0)
 	if waitsForOtherClients(f.key) {
 		c.beginIdle()
+	}
+	if f.key == keyProduce {
+		return c.serveProduces(ctx, &call{request: r, frame: f, release: releaseRequest})
 	}
 	rep := c.handle(ctx, r)
 	if rep.fetch != nil {

@@ -41,10 +41,10 @@ type Partition interface {
 	// Log returns the log for reading. Writes must use the methods below.
 	Log() persistence.Log
 	State() persistence.ReplicaState
-	// AppendClient appends a producer's validated batches, which it may modify in place, and
-	// returns their offsets. A *persistence.DuplicateError means that they were already stored at
-	// the offsets it carries. The caller reuses batches as soon as the call returns.
-	AppendClient(ctx context.Context, batches []byte, opts persistence.ClientAppend) (persistence.AppendInfo, error)
+	// AppendClient appends producers' validated batches in order, and sets the result of each append.
+	// It may modify them in place. A *persistence.DuplicateError means that a batch was already stored
+	// at the offsets it carries. The caller reuses the batches as soon as the call returns.
+	AppendClient(ctx context.Context, appends ...*persistence.ClientAppend)
 	// GuardTxn returns a verification guard (KIP-890), or nil if the transaction is already open
 	// in this partition. Take the guard before contacting the coordinator, pass it as
 	// ClientAppend.Txn, and free it with ReleaseTxn.

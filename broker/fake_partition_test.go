@@ -13,6 +13,7 @@ import (
 
 // fakePartition implements Partition over a real log, with state and errors that tests control.
 type fakePartition struct {
+	groups    []int // the number of appends in each call of AppendClient
 	log       persistence.Log
 	mu        sync.Mutex
 	state     persistence.ReplicaState
@@ -35,7 +36,17 @@ func (p *fakePartition) State() persistence.ReplicaState {
 	return p.state
 }
 
-func (p *fakePartition) AppendClient(_ context.Context, b []byte, opts persistence.ClientAppend) (persistence.AppendInfo, error) {
+func (p *fakePartition) AppendClient(_ context.Context, appends ...*persistence.ClientAppend) {
+	p.mu.Lock()
+	p.groups = append(p.groups, len(appends))
+	p.mu.Unlock()
+	for _, a := range appends {
+		info, err := p.appendOne(a.Batches, a)
+		a.FirstOffset, a.Err = info.FirstOffset, err
+	}
+}
+
+func (p *fakePartition) appendOne(b []byte, opts *persistence.ClientAppend) (persistence.AppendInfo, error) {
 	p.mu.Lock()
 	if p.onAppend != nil {
 		p.onAppend()

@@ -18,8 +18,9 @@ type ReplicaState struct {
 	ReadOnly      bool // client writes are rejected because the mirror partition is not STOPPED
 }
 
-// ClientAppend holds the options for appending a producer's batches.
+// ClientAppend is an append of a producer's batches, with its options and its result.
 type ClientAppend struct {
+	Batches []byte
 	// LeaderEpoch is the expected leader epoch. NoEpoch skips the check.
 	LeaderEpoch int32
 	// LogAppendTime stamps batches with NowMillis (message.timestamp.type).
@@ -30,6 +31,10 @@ type ClientAppend struct {
 	// Txn lets the append detect that the transaction has ended since its coordinator verified it.
 	// It is nil if the transaction is already open in the partition.
 	Txn *TxnGuard
+
+	// The append sets Err, and FirstOffset if Err is nil.
+	FirstOffset int64
+	Err         error
 }
 
 // TxnGuard detects that a transaction ended between its verification and the append of its first

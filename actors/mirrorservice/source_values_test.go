@@ -29,7 +29,9 @@ func (n *testNode) write(tp messages.TopicPartition) error {
 	r, err := n.replicas.Get(tp)
 	if err == nil {
 		b := batch.Append(nil, batch.Plain(), batch.Record{Value: []byte("local")})
-		_, err = r.AppendClient(n.t.Context(), b, persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
+		a := persistence.ClientAppend{Batches: b, LeaderEpoch: messages.NoEpoch}
+		r.AppendClient(n.t.Context(), &a)
+		err = a.Err
 	}
 	return err
 }

@@ -277,8 +277,9 @@ func sourceBatch(base int64, epoch int32, txn bool) []byte {
 }
 
 func produce(n *node) error {
-	_, err := n.replica().AppendClient(n.t.Context(), batch.Single(1, nil, []byte("mine")), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
-	return err
+	a := persistence.ClientAppend{Batches: batch.Single(1, nil, []byte("mine")), LeaderEpoch: messages.NoEpoch}
+	n.replica().AppendClient(n.t.Context(), &a)
+	return a.Err
 }
 
 func freshImage(t *testing.T, d messages.Desired) *metadata.Image {

@@ -81,36 +81,6 @@ func (r *Replica) assignOffsets(s journal.State, class messages.Class, batches [
 	return op, nil
 }
 
-// AppendClient appends a producer's batches after checking their sequence numbers. It writes the
-// offsets, the leader epoch and, with LogAppendTime, the timestamp into batches in place. The
-// caller must have validated CRCs, sizes and records.
-//
-// A *persistence.DuplicateError means that the batch was already appended, at the offsets given in
-// the error. Besides the errors listed on [Replica], AppendClient returns producer errors such as
-// persistence.ErrOutOfOrderSequence, messages.ErrUnknownLeaderEpoch if the client's leader epoch is
-// newer, and messages.ErrInvalidRequest.
-func (r *Replica) AppendClient(ctx context.Context, batches []byte, opts persistence.ClientAppend) (persistence.AppendInfo, error) {
-	route, err := r.admitAppend(ctx, batches, disk.ProduceReserve)
-	if err != nil {
-		return persistence.AppendInfo{}, err
-	}
-	return r.appendAtEnd(ctx, copies{replicasMin: opts.MinReplicas, route: route}, func(s journal.State) (journal.Operation, error) {
-		if err := r.checkWritable(s, opts.LeaderEpoch); err != nil {
-			return journal.Operation{}, err
-		}
-		if r.gate.fenced.Load() {
-			return journal.Operation{}, fmt.Errorf("append to %s, which is fenced: %w", r.tp, messages.ErrReadOnlyTopic)
-		}
-		return r.assignOffsets(s, messages.ClassClient, batches, func(h batch.Header, b []byte) error {
-			err := r.checkClientBatch(h, len(b) == len(batches), opts.Txn)
-			if err == nil && opts.LogAppendTime {
-				batch.SetLogAppendTime(b, opts.NowMillis)
-			}
-			return err
-		})
-	})
-}
-
 // ConfirmFence returns nil once producers can add no more records to the log. That requires this node
 // to be the leader and the topic to have the config mirror.write.fence. It waits for the append in
 // progress and invalidates earlier appends that timed out but may still be in the journal.
@@ -145,28 +115,6 @@ func (r *Replica) checkWritable(s journal.State, epoch int32) error {
 	return nil
 }
 
-// checkClientBatch rejects batches that would corrupt the log's offsets or producer state.
-func (r *Replica) checkClientBatch(h batch.Header, only bool, guard *persistence.TxnGuard) error {
-	switch {
-	case h.IsControl():
-		return fmt.Errorf("clients cannot write control batches: %w", messages.ErrInvalidRequest)
-	case h.Records != h.LastOffsetDelta+1:
-		return fmt.Errorf("batch of %d records with last offset delta %d: %w", h.Records, h.LastOffsetDelta, messages.ErrInvalidRequest)
-	case h.ProducerID >= 0 && !only:
-		// The sequence check sees only the log, not earlier batches of the same request, so it
-		// cannot validate several batches.
-		return fmt.Errorf("an idempotent batch must be the only batch for its partition: %w", messages.ErrInvalidRequest)
-	case h.ProducerID >= 0:
-		if err := r.log.CheckProducer(h); err != nil {
-			return err
-		}
-	}
-	if h.IsTransactional() {
-		return r.checkTxn(h, guard)
-	}
-	return nil
-}
-
 // AppendMirrorAt appends batches from the source cluster unchanged. base is the fetch offset and
 // must still be the log end, or the error wraps ErrNotLogEnd. The first batch may start above
 // base, as on compacted topics. If a batch's epoch exceeds the leader epoch, nothing is appended
@@ -186,7 +134,7 @@ func (r *Replica) AppendMirrorAt(ctx context.Context, generation, base int64, ba
 	if err != nil {
 		return persistence.AppendInfo{}, fmt.Errorf("append to %s: %w", r.tp, err)
 	}
-	route, err := r.admitAppend(ctx, batches, disk.MirrorReserve)
+	route, err := r.admitAppend(ctx, len(batches), disk.MirrorReserve)
 	if err != nil {
 		return persistence.AppendInfo{}, err
 	}

@@ -60,7 +60,7 @@ func (n *clusterNode) put(topic, key, value string) {
 	if value == "" {
 		r.Value = nil
 	}
-	_, err := n.get(topic).AppendClient(n.s.t.Context(), batch.Append(nil, batch.Plain(), r), anyEpoch)
+	_, err := n.get(topic).produce(n.s.t.Context(), batch.Append(nil, batch.Plain(), r), anyEpoch)
 	require.NoError(n.s.t, err)
 }
 

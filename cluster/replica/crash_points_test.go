@@ -109,7 +109,7 @@ func stepAppend(class messages.Class, n int) faultStep {
 		return m, func() (err error) {
 			switch class {
 			case messages.ClassClient:
-				_, err = g.r.AppendClient(ctx, b, anyEpoch)
+				_, err = g.r.produce(ctx, b, anyEpoch)
 			case messages.ClassInternal:
 				_, err = g.r.AppendInternal(ctx, b)
 			case messages.ClassMirror:
@@ -270,7 +270,7 @@ func checkAfterCrash(ctx context.Context, fsys *faultfs.FS, loss faultfs.Loss, a
 	if _, err := g.r.SetMode(ctx, messages.ModeWritable); err != nil {
 		return err
 	}
-	info, err := g.r.AppendClient(ctx, records(0, 1, 0), anyEpoch)
+	info, err := g.r.produce(ctx, records(0, 1, 0), anyEpoch)
 	if err != nil || info.FirstOffset != s.End {
 		return fmt.Errorf("append after the crash at %d: %w", info.FirstOffset, err)
 	}

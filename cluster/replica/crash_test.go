@@ -82,7 +82,7 @@ func (f *replicaFixture) applyRandomOperation(rnd *rand.Rand, m *crashModel) {
 		var err error
 		switch m.mode {
 		case messages.ModeWritable:
-			_, err = f.r.AppendClient(ctx, records(0, n, 0), anyEpoch)
+			_, err = f.r.produce(ctx, records(0, n, 0), anyEpoch)
 		case messages.ModeSealed:
 			_, err = f.r.AppendInternal(ctx, records(0, n, 0))
 		case messages.ModeMirroring:

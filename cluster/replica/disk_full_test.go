@@ -33,11 +33,11 @@ func TestReplicaContinuesAfterDiskWasFull(t *testing.T) {
 			if _, err := g.r.SetMode(ctx, messages.ModeWritable); err != nil {
 				return err
 			}
-			_, err := g.r.AppendClient(ctx, batch.Single(1, nil, []byte("after")), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
+			_, err := g.r.produce(ctx, batch.Single(1, nil, []byte("after")), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
 			return err
 		}
 		for range 10 {
-			_, err := g.r.AppendClient(ctx, batch.Single(1, nil, []byte("before")), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
+			_, err := g.r.produce(ctx, batch.Single(1, nil, []byte("before")), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
 			require.NoError(t, err)
 		}
 		fsys.SpaceLeft = left
@@ -80,7 +80,7 @@ func TestTruncationCompletesAfterDiskFull(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, g.r.Claim(ctx, 1))
 			for range 10 {
-				_, err := g.r.AppendClient(ctx, batch.Single(1, nil, []byte("before")), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
+				_, err := g.r.produce(ctx, batch.Single(1, nil, []byte("before")), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
 				require.NoError(t, err)
 			}
 			_, err = g.r.SetMode(ctx, messages.ModeSealed)

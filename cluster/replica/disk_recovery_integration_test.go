@@ -24,7 +24,7 @@ func TestSingleNodeStorageRecoversWithoutRestart(t *testing.T) {
 	n.start()
 	n.writeMetadata(topicRecords("t", 1, 1)...)
 	put := func() error {
-		_, err := n.get("t", 0).AppendClient(t.Context(), batch.Single(1, nil, []byte("a")), anyEpoch)
+		_, err := n.get("t", 0).produce(t.Context(), batch.Single(1, nil, []byte("a")), anyEpoch)
 		return err
 	}
 	require.NoError(t, put())

@@ -15,11 +15,11 @@ const journalWrites = 3
 
 // admitAppend checks that enough replicas have disk space for a producer's or a mirror's batches. It
 // can block briefly, so the caller must not hold r.mu.
-func (r *Replica) admitAppend(ctx context.Context, batches []byte, reserve disk.Reserve) (disk.Route, error) {
+func (r *Replica) admitAppend(ctx context.Context, bytes int, reserve disk.Reserve) (disk.Route, error) {
 	if r.disks == nil {
 		return disk.Route{}, nil
 	}
-	w := r.order.diskWrite(len(batches))
+	w := r.order.diskWrite(bytes)
 	w.Reserve = reserve
 	return r.disks.Admit(ctx, w)
 }

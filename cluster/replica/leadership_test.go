@@ -100,12 +100,12 @@ func TestResignInvalidatesClaimInFlight(t *testing.T) {
 	require.ErrorIs(t, g.r.Claim(ctx, 12), messages.ErrNotLeader)
 	<-resigned
 	require.False(t, g.r.Leads())
-	_, err := g.r.AppendClient(ctx, records(0, 1, 0), anyEpoch)
+	_, err := g.r.produce(ctx, records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 	slow.meanwhile = nil
 	require.NoError(t, g.r.Claim(ctx, 13))
 	require.True(t, g.r.Leads())
-	_, err = g.r.AppendClient(ctx, records(0, 1, 0), anyEpoch)
+	_, err = g.r.produce(ctx, records(0, 1, 0), anyEpoch)
 	require.NoError(t, err)
 }
 

@@ -44,6 +44,8 @@ type Replica struct {
 	// fence the operations in flight.
 	claimMu sync.Mutex
 
+	producing produceQueue
+
 	mu    sync.Mutex // serializes changes; see lock and append
 	order orderer
 	// replicated is set in a multi-node cluster. Only the leader then changes the log, and the journal

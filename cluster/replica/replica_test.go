@@ -89,16 +89,30 @@ func (r *Replica) AppendMirror(ctx context.Context, base int64, batches []byte) 
 
 var anyEpoch = persistence.ClientAppend{LeaderEpoch: messages.NoEpoch}
 
+// produce makes one append of a client. It takes the result's last offset from the batches.
+func (r *Replica) produce(ctx context.Context, batches []byte, a persistence.ClientAppend) (info persistence.AppendInfo, err error) {
+	a.Batches = batches
+	if r.AppendClient(ctx, &a); a.Err != nil {
+		return info, a.Err
+	}
+	info.FirstOffset = a.FirstOffset
+	err = eachBatch(batches, func(h batch.Header, _ []byte) error {
+		info.LastOffset, info.End = h.LastOffset(), h.LastOffset()+1
+		return nil
+	})
+	return info, err
+}
+
 func TestClientAppendAssignsOffsetsAndEpoch(t *testing.T) {
 	g := newReplicaFixture(t)
 	for i, want := range []int64{0, 3, 6} {
-		info, err := g.r.AppendClient(t.Context(), records(900, 3, 99), persistence.ClientAppend{LeaderEpoch: 5})
+		info, err := g.r.produce(t.Context(), records(900, 3, 99), persistence.ClientAppend{LeaderEpoch: 5})
 		require.NoError(t, err)
 		require.Equal(t, want, info.FirstOffset, "append %d", i)
 		require.Equal(t, int32(5), info.MaxEpoch)
 	}
 	two := append(records(0, 1, 0), records(0, 2, 0)...)
-	info, err := g.r.AppendClient(t.Context(), two, persistence.ClientAppend{LeaderEpoch: 5, LogAppendTime: true, NowMillis: 4711})
+	info, err := g.r.produce(t.Context(), two, persistence.ClientAppend{LeaderEpoch: 5, LogAppendTime: true, NowMillis: 4711})
 	require.NoError(t, err)
 	require.Equal(t, persistence.AppendInfo{FirstOffset: 9, LastOffset: 11, End: 12, MaxEpoch: 5, Bytes: len(two), Batches: 2}, info)
 	last := g.log.batches[len(g.log.batches)-1]
@@ -143,7 +157,7 @@ func TestRejectedClientAppendLeavesLogUnchanged(t *testing.T) {
 			if tc.prepare != nil {
 				tc.prepare(g)
 			}
-			_, err := g.r.AppendClient(t.Context(), tc.batches, tc.opts)
+			_, err := g.r.produce(t.Context(), tc.batches, tc.opts)
 			require.ErrorIs(t, err, tc.want)
 			require.Zero(t, g.r.State().End)
 			require.Empty(t, g.log.batches)
@@ -155,7 +169,7 @@ func TestAppendsFailBeforeLeadershipIsClaimed(t *testing.T) {
 	g := &replicaFixture{t: t, dir: t.TempDir(), log: &fakeLog{}}
 	g.open()
 	defer g.kill()
-	_, err := g.r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+	_, err := g.r.produce(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 	_, err = g.r.AppendInternal(t.Context(), records(0, 1, 0))
 	require.ErrorIs(t, err, messages.ErrNotLeader)
@@ -203,12 +217,12 @@ func TestReplicaEpochsNeverGoBack(t *testing.T) {
 	g.kill()
 	g.open()
 	require.NoError(t, g.r.Claim(t.Context(), 5))
-	_, err = g.r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+	_, err = g.r.produce(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrFencedLeaderEpoch)
 	_, err = g.r.AppendInternal(t.Context(), records(0, 1, 0))
 	require.ErrorIs(t, err, messages.ErrFencedLeaderEpoch)
 	require.NoError(t, g.r.Claim(t.Context(), 7))
-	_, err = g.r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+	_, err = g.r.produce(t.Context(), records(0, 1, 0), anyEpoch)
 	require.NoError(t, err)
 }
 
@@ -234,7 +248,7 @@ func TestReplicaFencesStaleFetchers(t *testing.T) {
 func TestTruncateRemovesWholeBatchesOfSealedPartition(t *testing.T) {
 	g := newReplicaFixture(t)
 	for range 3 {
-		_, err := g.r.AppendClient(t.Context(), records(0, 10, 0), anyEpoch)
+		_, err := g.r.produce(t.Context(), records(0, 10, 0), anyEpoch)
 		require.NoError(t, err)
 	}
 	_, err := g.r.Truncate(t.Context(), 15, testRemoval)
@@ -366,7 +380,7 @@ func TestWatchersAreNotifiedOfEveryChange(t *testing.T) {
 		f()
 		require.Greater(t, calls.Load(), before, what)
 	}
-	did("append", func() { _, err := g.r.AppendClient(t.Context(), records(0, 2, 0), anyEpoch); require.NoError(t, err) })
+	did("append", func() { _, err := g.r.produce(t.Context(), records(0, 2, 0), anyEpoch); require.NoError(t, err) })
 	did("log start", func() { require.NoError(t, g.r.RaiseLogStart(t.Context(), 1)) })
 	did("epoch", func() { require.NoError(t, g.r.Claim(t.Context(), 6)) })
 	did("gate", func() { g.r.SetAdmit(false) })
@@ -448,7 +462,7 @@ func TestTruncationIsAtomicAcrossPowerFailure(t *testing.T) {
 
 func TestReplicaCleanRestartWritesNothing(t *testing.T) {
 	g := newReplicaFixture(t)
-	_, err := g.r.AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
+	_, err := g.r.produce(t.Context(), records(0, 3, 0), anyEpoch)
 	require.NoError(t, err)
 	require.NoError(t, g.r.Close())
 	require.NoError(t, g.r.Close())
@@ -489,7 +503,7 @@ func TestReplicaStateIsConsistent(t *testing.T) {
 	}
 	for i := range 300 {
 		require.NoError(t, g.r.Claim(t.Context(), int32(6+i)))
-		_, err := g.r.AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
+		_, err := g.r.produce(t.Context(), records(0, 3, 0), anyEpoch)
 		require.NoError(t, err)
 		require.NoError(t, g.r.RaiseLogStart(t.Context(), g.r.State().End))
 	}
@@ -501,7 +515,7 @@ func TestReplicaStateIsConsistent(t *testing.T) {
 
 func TestApplyRetentionAdvancesLogStart(t *testing.T) {
 	g := newReplicaFixture(t)
-	_, err := g.r.AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
+	_, err := g.r.produce(t.Context(), records(0, 3, 0), anyEpoch)
 	require.NoError(t, err)
 	n, err := g.r.ApplyRetention(t.Context(), persistence.RetentionPolicy{Bytes: 0})
 	require.NoError(t, err)

@@ -247,7 +247,7 @@ func TestReplicasReflectMetadataChanges(t *testing.T) {
 	w.apply(removeTopic(id))
 	_, err = w.rs.Get(tp)
 	require.ErrorIs(t, err, messages.ErrUnknownTopicOrPartition)
-	_, err = r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+	_, err = r.produce(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 	require.Len(t, w.store.Infos(), 1)
 }
@@ -257,7 +257,7 @@ func TestRecreatedTopicStartsEmpty(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
 	old := w.get("a", 0)
-	_, err := old.AppendClient(t.Context(), records(0, 5, 0), anyEpoch)
+	_, err := old.produce(t.Context(), records(0, 5, 0), anyEpoch)
 	require.NoError(t, err)
 	id := w.img.Topic("a").ID
 	w.applyAsync(removeTopic(id))
@@ -268,7 +268,7 @@ func TestRecreatedTopicStartsEmpty(t *testing.T) {
 	require.Equal(t, id, r.Key().TopicID)
 
 	// While the node is down, recreate topic a and delete topic b.
-	_, err = r.AppendClient(t.Context(), records(0, 5, 0), anyEpoch)
+	_, err = r.produce(t.Context(), records(0, 5, 0), anyEpoch)
 	require.NoError(t, err)
 	w.apply(topicRecords("b", 2, 1)...)
 	w.stop()
@@ -299,7 +299,7 @@ func TestReplicasKeepLogsThatTheMetadataLost(t *testing.T) {
 func TestTopicDeletionRemovesLogThatFailedToOpen(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
-	_, err := w.get("a", 0).AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
+	_, err := w.get("a", 0).produce(t.Context(), records(0, 3, 0), anyEpoch)
 	require.NoError(t, err)
 	w.stop()
 	tp := messages.TopicPartition{Topic: "a"}
@@ -324,7 +324,7 @@ func TestWriteGateClosesWithMetadata(t *testing.T) {
 	r := w.get("a", 0)
 	refused := func() {
 		t.Helper()
-		_, err := r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+		_, err := r.produce(t.Context(), records(0, 1, 0), anyEpoch)
 		require.ErrorIs(t, err, messages.ErrReadOnlyTopic)
 	}
 	w.applyAsync(topicConfig("a", messages.MirrorNameConfig, "m"))
@@ -341,7 +341,7 @@ func TestWriteGateClosesWithMetadata(t *testing.T) {
 	require.NoError(t, err)
 	refused()
 	r.SetAdmit(true)
-	_, err = r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+	_, err = r.produce(t.Context(), records(0, 1, 0), anyEpoch)
 	require.NoError(t, err)
 	w.apply(topicConfig("a", "retention.ms", "5"))
 	require.False(t, r.State().ReadOnly, "another config changes nothing")
@@ -367,13 +367,13 @@ func TestWriteFenceRejectsRecordsAlsoAfterARestart(t *testing.T) {
 	w.apply(topicConfig("a", "mirror.write.fence", "handback"))
 	for range 2 {
 		require.NoError(t, w.get("a", 0).ConfirmFence(t.Context()))
-		_, err := w.get("a", 0).AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+		_, err := w.get("a", 0).produce(t.Context(), records(0, 1, 0), anyEpoch)
 		require.ErrorIs(t, err, messages.ErrReadOnlyTopic)
 		w.stop()
 		w.start()
 	}
 	w.apply(metadata.ConfigRecord(messages.ResourceTopic, "a", "mirror.write.fence", nil))
-	_, err := w.get("a", 0).AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+	_, err := w.get("a", 0).produce(t.Context(), records(0, 1, 0), anyEpoch)
 	require.NoError(t, err)
 }
 
@@ -427,7 +427,7 @@ func TestPeriodicRetentionRespectsCleanupPolicy(t *testing.T) {
 		w.apply(topicRecords("kept", 2, 1, "cleanup.policy", "compact", "retention.bytes", "10")...)
 		w.apply(topicRecords("handback", 3, 1, "retention.bytes", "10", "mirror.handback", "m")...)
 		for _, name := range []string{"old", "kept", "handback"} {
-			_, err := w.get(name, 0).AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
+			_, err := w.get(name, 0).produce(t.Context(), records(0, 3, 0), anyEpoch)
 			require.NoError(t, err)
 		}
 		time.Sleep(time.Hour/10 + time.Second)
@@ -438,7 +438,7 @@ func TestPeriodicRetentionRespectsCleanupPolicy(t *testing.T) {
 
 		// Logs without new appends are checked for retention only once every idleRounds intervals.
 		// Verify that such a log still expires within that time after a restart.
-		_, err := w.get("old", 0).AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
+		_, err := w.get("old", 0).produce(t.Context(), records(0, 3, 0), anyEpoch)
 		require.NoError(t, err)
 		w.stop()
 		w.start()
@@ -455,7 +455,7 @@ func TestClosedReplicasRejectAppendsAndWaits(t *testing.T) {
 	r := w.get("a", 0)
 	require.NoError(t, w.rs.Close())
 	require.NoError(t, w.rs.Close())
-	_, err := r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+	_, err := r.produce(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 	require.ErrorIs(t, w.rs.WaitApplied(t.Context(), 1<<40), cluster.ErrClosed)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -484,13 +484,13 @@ func TestAppendsSurviveConcurrentMetadataChanges(t *testing.T) {
 					t.Error(err)
 					return
 				}
-				if _, err := r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch); err != nil {
+				if _, err := r.produce(t.Context(), records(0, 1, 0), anyEpoch); err != nil {
 					t.Error(err)
 					return
 				}
 				acked[p]++
 				if c, err := w.rs.Leading(messages.TopicPartition{Topic: "comes and goes"}, messages.TopicID{}); err == nil {
-					_, err = c.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+					_, err = c.produce(t.Context(), records(0, 1, 0), anyEpoch)
 					if err != nil && !errors.Is(err, messages.ErrNotLeader) && !errors.Is(err, messages.ErrReadOnlyTopic) {
 						t.Error(err)
 						return
@@ -555,7 +555,7 @@ func BenchmarkReplicaAppend(b *testing.B) {
 			b.ReportAllocs()
 			b.SetBytes(int64(len(raw)))
 			for b.Loop() {
-				if _, err := g.r.AppendClient(b.Context(), raw, anyEpoch); err != nil {
+				if _, err := g.r.produce(b.Context(), raw, anyEpoch); err != nil {
 					b.Fatal(err)
 				}
 				g.log.batches = g.log.batches[:0]
@@ -605,7 +605,7 @@ func TestMetadataLogRestoresTopicsAfterRestart(t *testing.T) {
 		got, err := rs.Leading(messages.TopicPartition{Topic: "a", Partition: 1}, messages.TopicID{})
 		require.NoError(t, err)
 		require.Equal(t, int64(3*round), got.State().End)
-		_, err = got.AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
+		_, err = got.produce(t.Context(), records(0, 3, 0), anyEpoch)
 		require.NoError(t, err)
 		cancel()
 		require.NoError(t, rs.Close())

@@ -269,7 +269,7 @@ func (n *clusterNode) get(topic string) *Replica {
 func (n *clusterNode) append(topic, value string) {
 	n.s.t.Helper()
 	b := batch.Append(nil, batch.Plain(), batch.Record{Value: []byte(value)})
-	_, err := n.get(topic).AppendClient(n.s.t.Context(), b, anyEpoch)
+	_, err := n.get(topic).produce(n.s.t.Context(), b, anyEpoch)
 	require.NoError(n.s.t, err)
 }
 
@@ -317,7 +317,7 @@ func TestAppendsReplicateAcrossLeaderChange(t *testing.T) {
 		s.nodes[1].append("t", fmt.Sprint("a", i))
 	}
 	s.awaitEqual(1, "t")
-	_, err := s.nodes[2].get("t").AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+	_, err := s.nodes[2].get("t").produce(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 
 	s.moveLeader(1, 7, 2)
@@ -325,7 +325,7 @@ func TestAppendsReplicateAcrossLeaderChange(t *testing.T) {
 	testkit.Eventually(t, func() bool { return s.nodes[1].get("t").order.State().Node == 2 })
 	_, err = s.nodes[1].get("t").SetMode(t.Context(), messages.ModeSealed)
 	require.ErrorIs(t, err, messages.ErrNotLeader, "a former leader must not use the new leader's generation")
-	_, err = s.nodes[1].get("t").AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+	_, err = s.nodes[1].get("t").produce(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 	for i := range 50 {
 		s.nodes[2].append("t", fmt.Sprint("b", i))
@@ -409,7 +409,7 @@ func TestNewReplicaIsCopiedDuringWrites(t *testing.T) {
 				return
 			default:
 				b := batch.Append(nil, batch.Plain(), batch.Record{Value: fmt.Append(nil, "b", i)})
-				if _, err := s.nodes[1].get("t").AppendClient(t.Context(), b, anyEpoch); err != nil {
+				if _, err := s.nodes[1].get("t").produce(t.Context(), b, anyEpoch); err != nil {
 					t.Errorf("append %d: %v", i, err)
 					return
 				}
@@ -438,7 +438,7 @@ func TestIsolatedLeaderStopsLeading(t *testing.T) {
 	s.nodes[1].clock.SetAhead(2 * isolatedAfter)
 	testkit.Eventually(t, func() bool { return r.LeadershipVersion()%2 == 0 })
 	require.False(t, r.Leads())
-	_, err := r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+	_, err := r.produce(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 	st.Stall(false)
 	testkit.Eventually(t, r.Leads)
@@ -471,7 +471,7 @@ func TestResumedProcessIsIsolatedImmediately(t *testing.T) {
 	st.Stall(true)
 	s.nodes[1].clock.SetAhead(2 * isolatedAfter)
 	require.False(t, r.Leads())
-	_, err := r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+	_, err := r.produce(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 	st.Stall(false)
 	testkit.Eventually(t, r.Leads)
@@ -483,7 +483,7 @@ func TestSingleNodeLogIsReplicatedToAddedNode(t *testing.T) {
 	single.writeMetadata(topicRecords("t", 7, 1, "", "")...)
 	for i := range 20 {
 		b := batch.Append(nil, batch.Plain(), batch.Record{Value: fmt.Append(nil, "a", i)})
-		_, err := single.get("t", 0).AppendClient(t.Context(), b, anyEpoch)
+		_, err := single.get("t", 0).produce(t.Context(), b, anyEpoch)
 		require.NoError(t, err)
 	}
 	single.stop()

@@ -250,10 +250,10 @@ func TestProducerResetForgetsSourceProducers(t *testing.T) {
 	require.NoError(t, err)
 	_, err = r.SetMode(ctx, messages.ModeWritable)
 	require.NoError(t, err)
-	info, err := r.AppendClient(ctx, produce(0, "new"), anyEpoch)
+	info, err := r.produce(ctx, produce(0, "new"), anyEpoch)
 	require.NoError(t, err)
 	require.Equal(t, int64(5), info.FirstOffset)
-	_, err = r.AppendClient(ctx, produce(0, "new"), anyEpoch)
+	_, err = r.produce(ctx, produce(0, "new"), anyEpoch)
 	var dup *persistence.DuplicateError
 	require.ErrorAs(t, err, &dup)
 	require.Equal(t, int64(5), dup.FirstOffset)
@@ -299,7 +299,7 @@ func BenchmarkSegmentsAppend(b *testing.B) {
 			b.ReportAllocs()
 			b.SetBytes(int64(len(raw)))
 			for b.Loop() {
-				if _, err := client.AppendClient(b.Context(), raw, anyEpoch); err != nil {
+				if _, err := client.produce(b.Context(), raw, anyEpoch); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -21,7 +21,7 @@ import (
 const (
 	// stageBytesMin is the size from which an append is staged, that is, sent directly to the replicas.
 	// Smaller appends are cheaper inside the journal, where many partitions share one fsync.
-	stageBytesMin = 64 << 10
+	stageBytesMin = 32 << 10
 	// stageTimeout limits how long a slow follower can delay an append.
 	stageTimeout = 2 * time.Second
 	// stageBackoff is how long the leader sends nothing to a follower that has timed out.

@@ -75,11 +75,11 @@ func TestInlineFallbackDoesNotBypassMinInsyncReplicas(t *testing.T) {
 	opts := persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, MinReplicas: 3}
 	s.nodes[3].noStaging.Store(true)
 	for range 2 {
-		_, err := s.nodes[1].get("t").AppendClient(t.Context(), largeBatch("a"), opts)
+		_, err := s.nodes[1].get("t").produce(t.Context(), largeBatch("a"), opts)
 		require.ErrorIs(t, err, messages.ErrNotEnoughReplicas)
 	}
 	s.nodes[3].noStaging.Store(false)
-	info, err := s.nodes[1].get("t").AppendClient(t.Context(), largeBatch("b"), opts)
+	info, err := s.nodes[1].get("t").produce(t.Context(), largeBatch("b"), opts)
 	require.NoError(t, err)
 	require.Zero(t, info.FirstOffset)
 	s.awaitEqual(1, "t")
@@ -150,7 +150,7 @@ func TestStagedBatchesAreKeptForALateCommit(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	failed := make(chan error)
 	go func() {
-		_, err := leader.AppendClient(ctx, b, anyEpoch)
+		_, err := leader.produce(ctx, b, anyEpoch)
 		failed <- err
 	}()
 	testkit.Eventually(t, func() bool { return s.nodes[1].journal.Shard(id).Stats().InFlightMessages > 0 })
@@ -177,7 +177,7 @@ func TestLogIsRepairedAfterStagingFailedToSync(t *testing.T) {
 	s := (&testCluster{t: t, unsynced: new(atomic.Pointer[string])}).startNodes(1, 2, 3)
 	s.createTopic("t", 7, 1, 2, 3)
 	produce := func() bool {
-		_, err := s.nodes[1].get("t").AppendClient(t.Context(), largeBatch("a"), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, MinReplicas: 3})
+		_, err := s.nodes[1].get("t").produce(t.Context(), largeBatch("a"), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, MinReplicas: 3})
 		return err == nil
 	}
 	for _, n := range s.nodes {

@@ -307,7 +307,7 @@ func (run *tortureRun) open(ctx context.Context, n *tortureNode, log *zap.Logger
 		return err
 	}
 	run.replicas = NewReplicas(ctx, ReplicasOptions{
-		Node: n.id, Logs: run.manager, Checkpoints: run.checkpoints, Replicator: run.journal, Quarantine: kept, Logger: log,
+		Node: n.id, Logs: stagingLogs{run.manager, x.oracle}, Checkpoints: run.checkpoints, Replicator: run.journal, Quarantine: kept, Logger: log,
 		ClaimRetry: 200 * time.Millisecond, ClaimTimeout: 3 * time.Second / tortureSpeed, Clock: n.clock(),
 	})
 	run.cancel = run.store.Subscribe(run.replicas.Apply)

@@ -241,14 +241,29 @@ func (tor *torture) append(ctx context.Context, r *Replica, s persistence.Replic
 		if r.Log().LatestEpoch() > 0 {
 			batch.SetOffsetAndEpoch(b, base, s.LeaderEpoch)
 		}
-		tor.oracle.offer(b)
 		_, err = r.AppendMirrorAt(ctx, s.Generation, s.End, b)
 	case class < 6:
 		_, err = r.AppendInternal(ctx, b)
 	default:
-		tor.oracle.offer(b)
-		_, err = r.AppendClient(ctx, b, persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, MinReplicas: []int{0, 0, 0, 0, 2, 3}[tor.intn(6)]})
+		tor.produce(ctx, r, b)
+		return
 	}
+	tor.finishAppend(r, b, err)
+}
+
+// produce appends up to three copies of b as one group of a client.
+func (tor *torture) produce(ctx context.Context, r *Replica, b []byte) {
+	appends, replicasMin := make([]*persistence.ClientAppend, 1+tor.intn(3)), []int{0, 0, 0, 0, 2, 3}[tor.intn(6)]
+	for i := range appends {
+		appends[i] = &persistence.ClientAppend{Batches: slices.Clone(b), LeaderEpoch: messages.NoEpoch, MinReplicas: replicasMin}
+	}
+	r.AppendClient(ctx, appends...)
+	for _, a := range appends {
+		tor.finishAppend(r, a.Batches, a.Err)
+	}
+}
+
+func (tor *torture) finishAppend(r *Replica, b []byte, err error) {
 	if err == nil {
 		tor.checkAcknowledged(r.key, b)
 	}

@@ -3,6 +3,7 @@
 package replica
 
 import (
+	"context"
 	"fmt"
 	"hash/fnv"
 	"os"
@@ -14,6 +15,7 @@ import (
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/persistence"
 )
 
 // tortureOracle is the reference model of the random fault test. It computes the expected logs from
@@ -22,7 +24,7 @@ type tortureOracle struct {
 	mu       sync.Mutex
 	messages int
 	commits  int
-	offered  map[int][][]byte // the batches that the test has tried to append, by size
+	staged   map[uint64][]byte // the batches that any node has staged, by digest
 	logs     map[messages.PartitionKey]*oracleLog
 }
 
@@ -30,7 +32,7 @@ type oracleLog struct {
 	states   []journal.State // the state after each operation
 	ops      []oracleOp
 	batches  []oracleBatch
-	accepted map[uint64]bool // hashes of the accepted appends
+	accepted map[uint64]bool // hashes of the accepted batches
 }
 
 type oracleBatch struct {
@@ -39,27 +41,35 @@ type oracleBatch struct {
 }
 
 func newTortureOracle() *tortureOracle {
-	return &tortureOracle{logs: map[messages.PartitionKey]*oracleLog{}, offered: map[int][][]byte{}}
+	return &tortureOracle{logs: map[messages.PartitionKey]*oracleLog{}, staged: map[uint64][]byte{}}
 }
 
-func (o *tortureOracle) offer(b []byte) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.offered[len(b)] = append(o.offered[len(b)], slices.Clone(b))
+// stagingLogs shows the oracle the batches that a node stages, which the journal does not contain.
+type stagingLogs struct {
+	LogStore
+	oracle *tortureOracle
 }
 
-// committedBatchLocked returns the batch whose size and digest a Commit operation names, from among
-// those that the test has tried to append. It returns nil if there is none.
-func (o *tortureOracle) committedBatchLocked(commit journal.Operation, epoch int32) []byte {
-	for _, b := range o.offered[int(commit.Size)] {
-		if b = slices.Clone(b); commit.Class == messages.ClassClient {
-			batch.SetOffsetAndEpoch(b, commit.Base, epoch)
-		}
-		if batch.Digest(b) == commit.Digest {
-			return b
-		}
-	}
-	return nil
+type stagingLog struct {
+	persistence.Log
+	oracle *tortureOracle
+}
+
+func (s stagingLogs) Open(ctx context.Context, tp messages.TopicPartition, cfg persistence.Config) (persistence.Log, error) {
+	l, err := s.LogStore.Open(ctx, tp, cfg)
+	return stagingLog{l, s.oracle}, err
+}
+
+func (s stagingLogs) Create(ctx context.Context, info persistence.Info, cfg persistence.Config) (persistence.Log, error) {
+	l, err := s.LogStore.Create(ctx, info, cfg)
+	return stagingLog{l, s.oracle}, err
+}
+
+func (l stagingLog) Stage(batches []byte) error {
+	l.oracle.mu.Lock()
+	l.oracle.staged[batch.Digest(batches)] = slices.Clone(batches)
+	l.oracle.mu.Unlock()
+	return l.Log.Stage(batches)
 }
 
 func appendHash(b []byte) uint64 {
@@ -97,11 +107,11 @@ func (o *tortureOracle) apply(x *torture, sequence uint64, payload []byte) {
 		switch e.Op.Kind {
 		case journal.OpCommit:
 			o.commits++
-			e.Op.Batches = o.committedBatchLocked(e.Op, next.Epoch)
+			e.Op.Batches = o.staged[e.Op.Digest]
 			fallthrough
 		case journal.OpAppend:
-			l.accepted[appendHash(e.Op.Batches)] = true
 			err := eachBatch(e.Op.Batches, func(h batch.Header, b []byte) error {
+				l.accepted[appendHash(b)] = true
 				l.batches = append(l.batches, oracleBatch{h.BaseOffset, h.LastOffset(), b})
 				return batch.CheckCRC(b)
 			})

@@ -35,7 +35,7 @@ func TestFirstTransactionalBatchNeedsValidGuard(t *testing.T) {
 	write := func(p txns.Producer, sequence int32, guard *persistence.TxnGuard) error {
 		opts := anyEpoch
 		opts.Txn = guard
-		_, err := r.AppendClient(ctx, idempotentBatch(p, sequence, batch.AttrTransactional, 1), opts)
+		_, err := r.produce(ctx, idempotentBatch(p, sequence, batch.AttrTransactional, 1), opts)
 		return err
 	}
 	mark := func(epoch int16, v txns.Version) error {
@@ -84,7 +84,7 @@ func TestLaterBatchCannotOvertakeRejectedBatch(t *testing.T) {
 		defer r.ReleaseTxn(me.ID, guard)
 		opts := anyEpoch
 		opts.Txn = guard
-		_, err := r.AppendClient(t.Context(), idempotentBatch(me, sequence, batch.AttrTransactional, 1), opts)
+		_, err := r.produce(t.Context(), idempotentBatch(me, sequence, batch.AttrTransactional, 1), opts)
 		return err
 	}
 	// Begin verifying a transactional batch and give up without appending it, as happens when the
@@ -276,7 +276,7 @@ func TestProducerSequenceChecksMatchModel(t *testing.T) {
 				if !m.known {
 					delete(models, id)
 				}
-				info, err := part.AppendClient(t.Context(), idempotentBatch(txns.Producer{ID: id, Epoch: epoch}, first, 0, count), anyEpoch)
+				info, err := part.produce(t.Context(), idempotentBatch(txns.Producer{ID: id, Epoch: epoch}, first, 0, count), anyEpoch)
 				got := produceResult{first: info.FirstOffset, err: err}
 				if dup, ok := errors.AsType[*persistence.DuplicateError](err); ok {
 					got = produceResult{first: dup.FirstOffset}

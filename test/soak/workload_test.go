@@ -27,10 +27,13 @@ const (
 	smallInterval    = 500 * time.Millisecond
 )
 
-// producerKinds describes the producers of each workload. Bulk producers send large batches, which
-// the leader replicates directly to its followers. The other producers send small batches to all
+// producerKinds describes the producers of each workload. Bulk producers write much at once, which the
+// leader replicates directly to its followers. Those that are pipelined split it into batches of the Java
+// client's default size, several of which are in flight. The other producers send small batches to all
 // partitions, and those batches are replicated through JetStream.
-var producerKinds = [...]struct{ transactional, bulk bool }{{true, true}, {true, true}, {false, true}, {true, false}, {false, false}}
+var producerKinds = [...]struct{ transactional, bulk, pipelined bool }{
+	{true, true, false}, {true, true, true}, {false, true, true}, {true, false, false}, {false, false, false},
+}
 
 // workload is a topic with its producers and its consumer.
 type workload struct {
@@ -199,6 +202,9 @@ func (p *producer) connect() *kgo.Client {
 		kgo.DefaultProduceTopic(p.topic), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()),
 		kgo.ManualFlushing(), kgo.UnknownTopicRetries(-1), kgo.StopProducerOnDataLossDetected(),
 	}
+	if producerKinds[p.index].pipelined {
+		opts = append(opts, kgo.ProducerBatchMaxBytes(16<<10))
+	}
 	if p.transactional {
 		opts = append(opts, kgo.TransactionalID(fmt.Sprint(p.topic, "-", p.index)), kgo.TransactionTimeout(time.Minute))
 	}
@@ -280,14 +286,14 @@ func (p *producer) plan() (partitions []int, records int) {
 	partitions, records = p.random.Perm(len(p.partitions)), 1+p.random.IntN(2)
 	interval := smallInterval
 	if p.bulk {
-		partitions, records = partitions[:3], 16+p.random.IntN(224) // A batch has between 64 KiB and 1 MB.
+		partitions, records = partitions[:3], 16+p.random.IntN(224) // A partition gets between 64 KiB and 1 MB.
 		interval = time.Duration(float64(len(partitions)*records*bulkRecordBytes) / (p.rate / bulkProducers) * float64(time.Second))
 	}
 	p.due, p.earliest = p.due.Add(interval), time.Now().Add(interval/2)
 	return partitions, records
 }
 
-// send produces one batch to each of several partitions and waits for the responses. txn is nil outside
+// send produces records to several partitions and waits for the responses. txn is nil outside
 // a transaction.
 func (p *producer) send(cl *kgo.Client, txn *write) error {
 	var responses sync.WaitGroup

@@ -2,6 +2,7 @@
 package journaltest
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"sync"
@@ -18,7 +19,13 @@ type Stream struct {
 	moved    chan struct{}
 	stalled  bool // while set, Publish queues messages instead of storing them
 	lose     int  // number of upcoming messages to discard
-	held     []func()
+	held     []heldMessage
+}
+
+type heldMessage struct {
+	id      string
+	payload []byte
+	done    func(uint64, error)
 }
 
 // NewStream returns an empty stream.
@@ -32,7 +39,7 @@ func (s *Stream) Publish(id string, payload []byte, done func(uint64, error)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stalled {
-		s.held = append(s.held, func() { s.Publish(id, payload, done) })
+		s.held = append(s.held, heldMessage{id, payload, done})
 		return
 	}
 	if s.lose > 0 && id != "" {
@@ -58,9 +65,16 @@ func (s *Stream) Stall(on bool) {
 	held := s.held
 	s.held = nil
 	s.mu.Unlock()
-	for _, f := range held {
-		f()
+	for _, m := range held {
+		s.Publish(m.id, m.payload, m.done)
 	}
+}
+
+// Holds reports whether a stalled stream has queued a message that contains part.
+func (s *Stream) Holds(part []byte) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.held, func(m heldMessage) bool { return bytes.Contains(m.payload, part) })
 }
 
 // Follow implements journal.OrderedStream.
