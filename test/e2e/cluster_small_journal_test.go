@@ -72,14 +72,14 @@ func TestDeadOnlyReplicaDoesNotFillJournal(t *testing.T) {
 	s.createLocalTopic("busy", 3, 3)
 	dead := int(s.awaitLeaders([]string{"alone"}, s.nodes.IDs()...)["alone"][0])
 	alive := s.nodes.Others(dead)
-	// Batches of 40 kB travel inside the journal.
-	require.NoError(t, Produce(s.ctx, s.nodes.Bootstrap(), "alone", Records{Count: 6_000, Size: 1_000}))
+	// Batches of 30 kB travel inside the journal.
+	require.NoError(t, Produce(s.ctx, s.nodes.Bootstrap(), "alone", Records{Count: 6_000, Size: 1_000, PerFlush: 30}))
 	require.NoError(t, s.nodes.Node(dead).Kill9())
 	s.awaitLeadersAmong(alive, "busy", "mirrored")
 
 	ctx, cancel := context.WithTimeout(s.ctx, 2*testkit.Timeout)
 	defer cancel()
-	require.NoError(t, Produce(ctx, s.nodes.BootstrapOf(alive...), "busy", Records{Count: 30_000, Size: 1_000}))
+	require.NoError(t, Produce(ctx, s.nodes.BootstrapOf(alive...), "busy", Records{Count: 30_000, Size: 1_000, PerFlush: 30}))
 	s.script.Update(func(st *stub.State) { st.Topics["mirrored"].Partitions[0].Fill(20) })
 	s.viaNodes(alive, func(w *fixture) {
 		testkit.Await(w.t, "the mirror continues", func() error {
