@@ -89,7 +89,7 @@ func (r *Replica) AppendMirror(ctx context.Context, base int64, batches []byte) 
 
 var anyEpoch = persistence.ClientAppend{LeaderEpoch: messages.NoEpoch}
 
-// produce makes one append of a client. It takes the result's last offset from the batches.
+// produce makes one append of a client. It takes the rest of the result from the batches.
 func (r *Replica) produce(ctx context.Context, batches []byte, a persistence.ClientAppend) (info persistence.AppendInfo, err error) {
 	a.Batches = batches
 	if r.AppendClient(ctx, &a); a.Err != nil {
@@ -97,7 +97,8 @@ func (r *Replica) produce(ctx context.Context, batches []byte, a persistence.Cli
 	}
 	info.FirstOffset = a.FirstOffset
 	err = eachBatch(batches, func(h batch.Header, _ []byte) error {
-		info.LastOffset, info.End = h.LastOffset(), h.LastOffset()+1
+		info.LastOffset, info.End, info.MaxEpoch = h.LastOffset(), h.LastOffset()+1, h.LeaderEpoch
+		info.Bytes, info.Batches = info.Bytes+h.Size(), info.Batches+1
 		return nil
 	})
 	return info, err
