@@ -40,6 +40,7 @@ const (
 // produceAppendsMax limits how many partitions of one group of requests are appended concurrently.
 const produceAppendsMax = 64
 
+// produceHeldBytesMax is the size of a partition's validated batches at which they are appended.
 const produceHeldBytesMax = 1 << 20
 
 const (

@@ -134,7 +134,16 @@ func (c *conn) decodeFollowing(ctx context.Context, first *call, f frame) *call 
 	}
 	noWait, cancel := context.WithCancel(ctx)
 	cancel()
-	r, release, err := c.decode(noWait, first.api, f)
+	// The budgets exempt small frames and requests, but only because a connection otherwise holds few of them.
+	releaseExempt, err := f.budgets.reserveRequest(noWait, c, 2*budgetSmall)
+	if err != nil {
+		return nil
+	}
+	r, releaseRequest, err := c.decode(noWait, first.api, f)
+	release := func() {
+		releaseRequest()
+		releaseExempt()
+	}
 	if err == nil {
 		a, b := first.body.(*kmsg.ProduceRequest), r.body.(*kmsg.ProduceRequest)
 		if a.Acks == b.Acks && a.TimeoutMillis == b.TimeoutMillis {

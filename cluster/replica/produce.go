@@ -39,15 +39,21 @@ var (
 // persistence.ErrOutOfOrderSequence, messages.ErrUnknownLeaderEpoch if the client's leader epoch is
 // newer, and messages.ErrInvalidRequest.
 func (r *Replica) AppendClient(ctx context.Context, appends ...*persistence.ClientAppend) {
-	if len(appends) == 0 {
-		return
-	}
 	call := &produceCall{pending: appends}
 	call.deadline, _ = ctx.Deadline()
-	for r.producing.enter(call); len(call.pending) > 0; {
-		group, ctx, cancel := r.producing.nextGroup(ctx)
-		r.producing.complete(r.appendGroup(ctx, group))
-		cancel()
+	// A call that needs several operations goes to the back of the queue after each, so that it cannot hold up others.
+	for len(call.pending) > 0 {
+		if r.producing.enter(call); len(call.pending) == 0 {
+			return
+		}
+		group, shared, cancel := r.producing.nextGroup(ctx)
+		r.producing.complete(r.appendGroup(shared, group))
+		if cancel(); ctx.Err() != nil {
+			for _, a := range call.pending {
+				a.Err = fmt.Errorf("append to %s: %w", r.tp, context.Cause(ctx))
+			}
+			return
+		}
 	}
 }
 
@@ -165,8 +171,7 @@ type produceCall struct {
 	wake     chan struct{}               // nil if the call has never waited
 }
 
-// produceQueue holds a partition's calls of AppendClient. The first call appends on behalf of all, until
-// its own appends have their results.
+// produceQueue holds a partition's calls of AppendClient. The first call makes one operation on behalf of all.
 type produceQueue struct {
 	mu    sync.Mutex
 	calls []*produceCall
@@ -211,8 +216,8 @@ calls:
 	return group, ctx, cancel
 }
 
-// complete removes the n oldest pending appends. It wakes the calls that have none left, and a call that
-// has become the first.
+// complete removes the n oldest pending appends, and the first call. It wakes the other calls that have
+// none left, and a call that has become the first.
 func (q *produceQueue) complete(n int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -222,7 +227,7 @@ func (q *produceQueue) complete(n int) {
 		if call.pending, n = call.pending[taken:], n-taken; done > 0 {
 			close(call.wake)
 		}
-		if len(call.pending) > 0 {
+		if len(call.pending) > 0 && done > 0 {
 			break
 		}
 		done++

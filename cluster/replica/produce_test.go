@@ -174,3 +174,23 @@ func TestGroupThatTimedOutIsNotAppendedTwice(t *testing.T) {
 	}
 	require.EqualValues(t, 10, r.State().End)
 }
+
+// Each of the first call's batches starts a producer epoch, and so needs an operation of its own.
+func TestCallWithManyOperationsDoesNotHoldUpOthers(t *testing.T) {
+	r, stream := stalledLeader(t)
+	var many []*persistence.ClientAppend
+	for epoch := range int16(50) {
+		many = append(many, clientAppend(idempotentBatch(txns.Producer{ID: 7, Epoch: epoch}, 0, 0, 1)))
+	}
+	var calls sync.WaitGroup
+	other := clientAppend(records(0, 1, 0))
+	startAppend(t.Context(), t, r, &calls, many...)
+	awaitInFlight(t, r)
+	startAppend(t.Context(), t, r, &calls, other)
+	stream.Stall(false)
+	calls.Wait()
+	require.NoError(t, other.Err)
+	require.EqualValues(t, 1, other.FirstOffset)
+	require.NoError(t, many[49].Err)
+	require.EqualValues(t, 50, many[49].FirstOffset)
+}
