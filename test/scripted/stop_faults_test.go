@@ -160,6 +160,9 @@ func stopStates() []stopState {
 		{name: "MIRRORING", state: "MIRRORING"},
 		{name: "PAUSING", state: "MIRRORING", beforeStop: func(c *stopCase) {
 			c.requireOK(c.adm.PauseMirrorTopics(c.ctx, c.mirror, []string{c.name}))
+			// The response means only that the request is stored. A partition that sees it together
+			// with the stop never enters PAUSING.
+			c.awaitPartition(c.name, 0, func(p client.DescribedPartition) bool { return p.State == "PAUSING" || p.State == "PAUSED" })
 		}},
 		{name: "PAUSED", state: "PAUSED", reach: func(c *stopCase) {
 			c.requireOK(c.adm.PauseMirrorTopics(c.ctx, c.mirror, []string{c.name}))
