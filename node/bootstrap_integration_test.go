@@ -113,7 +113,7 @@ func TestClusterWaitsForBootstrapNodeWithData(t *testing.T) {
 // When a cluster grows from two nodes to three, the journal gets a third replica.
 func TestJournalGainsReplicaOnNewNode(t *testing.T) {
 	t.Parallel()
-	c := nodetest.NewCluster(t, []messages.NodeID{1, 2}, "kagami.journal.shards=3")
+	c := nodetest.NewCluster(t, []messages.NodeID{1, 2})
 	c.Start(1, 2)
 	_, cl, _ := c.Connect(1)
 	testkit.CreateTopic(t, cl, "t", 2, 2)
@@ -124,7 +124,7 @@ func TestJournalGainsReplicaOnNewNode(t *testing.T) {
 	c.Peers[3] = nodetest.FreeAddr(t)
 	c.Start(1, 2, 3)
 	require.Equal(t, id, c.Nodes[3].ClusterID())
-	for _, shard := range []int32{journal.MetadataShard, 0, 2} {
+	for _, shard := range []int32{journal.MetadataShard, 0} {
 		testkit.Await(t, "three copies of the journal", func() error {
 			st, err := c.Nodes[1].Streams.Lookup(t.Context(), journal.ShardName(shard))
 			if err != nil {

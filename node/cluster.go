@@ -83,7 +83,7 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	}
 	n.onClose(func(context.Context) error { return n.streams.Close() })
 	formed, err := membership.Bootstrap(ctx, membership.BootstrapOptions{
-		Streams: n.streams, Stored: meta.ClusterID, Configured: expectedID, Shards: n.cfg.journalShards, Replicas: n.journalReplicas(),
+		Streams: n.streams, Stored: meta.ClusterID, Configured: expectedID, Replicas: n.journalReplicas(),
 		HadJournal: n.guard.LastDelivered(membership.MetadataJournal).Sequence > 0,
 		OnWait:     func(reason string) { n.log.Info("waiting for the cluster to form", zap.String("reason", reason)) }, Clock: n.clock, Logger: n.log,
 	})
@@ -169,7 +169,7 @@ func (n *Node) openPeers(ctx context.Context) error {
 
 // openJournal opens the replicated journal. A single-node cluster has none.
 func (n *Node) openJournal(ctx context.Context) error {
-	n.health = &health.Monitor{Members: n.members, Shards: n.formed.Shards, Disks: &n.disks, Bus: n.bus, Image: n.currentImage, Static: n.cfg.static, Clock: n.clock}
+	n.health = &health.Monitor{Members: n.members, Disks: &n.disks, Bus: n.bus, Image: n.currentImage, Static: n.cfg.static, Clock: n.clock}
 	if n.cfg.cluster == nil {
 		return nil
 	}

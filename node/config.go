@@ -55,7 +55,6 @@ type Config struct {
 	cluster            *bus.ClusterOptions // settings for connecting to the other nodes; nil in a single-node cluster
 	clusterID          string              // value of cluster.id; empty if the operator did not set it
 	natsReplicas       int                 // replication factor of the journal on an external NATS cluster
-	journalShards      int32               // number of journal streams; used only when the cluster is created
 	checkpointInterval time.Duration
 
 	retentionInterval time.Duration
@@ -202,7 +201,6 @@ func parseConfig(static map[string]string) (Config, error) {
 // parseCluster reads the settings of a multi-node cluster, if there are any.
 func (c *Config) parseCluster(v config.Values, invalid func(key, reason string)) error {
 	c.clusterID = v.String(config.ClusterID)
-	c.journalShards = int32(v.Int(config.JournalShards))
 	c.checkpointInterval = time.Duration(v.Int64(config.JournalCheckpointMs)) * time.Millisecond
 	peers, external := messages.ParseList(v.String(config.ClusterPeers)), messages.ParseList(v.String(config.NATSURL))
 	if len(peers) == 0 && len(external) == 0 {

@@ -55,7 +55,7 @@ func (l *Leaders) Reconcile(img *metadata.Image) messages.Command {
 	heartbeats := map[messages.NodeID]membership.Heartbeat{}
 	for _, id := range cmd.Live {
 		if b, _, ok := l.Members.LastHeartbeat(id); ok {
-			heartbeats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension), l.Shards, img.PartitionKeys)
+			heartbeats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension), img.PartitionKeys)
 		}
 	}
 	cmd.Lagging = l.progress.laggingNodes(l.Clock.Now(), heartbeats)

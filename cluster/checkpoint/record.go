@@ -31,13 +31,13 @@ type Record struct {
 // checkpoint file can store it.
 func positionRecord(id int32, r journal.ShardRecord) Record {
 	cp := Record{Key: journal.ShardKey(id), State: journal.NewState(), Replicated: true}
-	cp.State.Sequence, cp.State.Generation, cp.State.LogStart = int64(r.Sequence), int64(r.Fingerprint), r.Covered
+	cp.State.Sequence, cp.State.Generation, cp.State.LogStart, cp.State.TruncatedAt = int64(r.Sequence), int64(r.Fingerprint), r.Covered, int64(r.SplitAt)
 	return cp
 }
 
 // Position unpacks a record whose key is a journal.ShardKey: this node's position in that shard.
 func (c Record) Position() journal.ShardRecord {
-	return journal.ShardRecord{Sequence: uint64(c.State.Sequence), Fingerprint: uint64(c.State.Generation), Covered: c.State.LogStart}
+	return journal.ShardRecord{Sequence: uint64(c.State.Sequence), Fingerprint: uint64(c.State.Generation), Covered: c.State.LogStart, SplitAt: uint64(c.State.TruncatedAt)}
 }
 
 // Truncations sums up what was truncated from a partition while it belonged to one mirror.

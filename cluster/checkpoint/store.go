@@ -387,12 +387,18 @@ func (c *Store) rewriteLocked(live map[messages.PartitionKey]Record) error {
 	// Write the partition checkpoints first and the node's journal positions last. Loading ignores
 	// the positions that follow a corrupt record. A node that loses a partition's checkpoint thus
 	// also loses its positions, and cannot skip operations that the partition needs again.
-	for _, positions := range []bool{false, true} {
-		for _, cp := range live {
-			if journal.IsShardKey(cp.Key) == positions {
-				b = appendRecord(b, kindPut, cp)
-			}
+	var positions []Record
+	for _, cp := range live {
+		if journal.IsShardKey(cp.Key) {
+			positions = append(positions, cp)
+		} else {
+			b = appendRecord(b, kindPut, cp)
 		}
+	}
+	// For the same reason, a shard precedes its parent, whose position may be past the split.
+	slices.SortFunc(positions, func(a, b Record) int { return int(b.Key.Partition - a.Key.Partition) })
+	for _, cp := range positions {
+		b = appendRecord(b, kindPut, cp)
 	}
 	tmp := c.path + ".tmp"
 	if err := c.writeFile(tmp, b); err != nil {

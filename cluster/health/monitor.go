@@ -28,7 +28,6 @@ import (
 type Monitor struct {
 	Members *membership.Membership
 	Journal *replica.Replicator
-	Shards  int32 // number of journal shards
 	// Copying reports whether this node's NATS server is still copying the journal from its peers.
 	Copying func() bool
 	Disks   *disk.Guard
@@ -60,7 +59,7 @@ func (m *Monitor) Ready(ctx context.Context) error {
 		return err
 	}
 	img := m.Image()
-	return checkReplicasComplete(img, replica.ExpandBehind(replica.DecodeBehind(m.Journal.Behind()), m.Shards, img.PartitionKeys))
+	return checkReplicasComplete(img, replica.ExpandBehind(replica.DecodeBehind(m.Journal.Behind()), img.PartitionKeys))
 }
 
 // UpToDate returns an error if this node's view of the cluster may be outdated.
@@ -105,8 +104,8 @@ func checkReplicasComplete(img *metadata.Image, behind []messages.PartitionKey) 
 // its embedded NATS server has a complete copy of the journal. Until then the node is not up to date:
 // a replica may appear to be in sync only because the node has not yet noticed what it has missed.
 func (m *Monitor) WatchCatchUp(ctx context.Context) {
-	for id := journal.MetadataShard; id < m.Shards; id++ {
-		for m.Journal.Shard(id).CatchUp(ctx) != nil || m.Copying() {
+	for s := range m.Journal.All() {
+		for s.CatchUp(ctx) != nil || m.Copying() {
 			if m.Clock.Sleep(ctx, catchUpPoll) != nil {
 				return
 			}

@@ -29,12 +29,12 @@ func (m *Monitor) Report(id messages.NodeID, key messages.PartitionKey, position
 	if !ok {
 		return ReplicaReport{}
 	}
-	return reportFromHeartbeat(heartbeat, m.Members.IsLive(id), key, m.Shards, position)
+	return reportFromHeartbeat(heartbeat, m.Members.IsLive(id), key, position)
 }
 
-func reportFromHeartbeat(heartbeat membership.Heartbeat, live bool, key messages.PartitionKey, shards int32, position int64) ReplicaReport {
-	r := ReplicaReport{Live: live, Behind: replica.NewBehindSet(heartbeat.Extension, shards).Has(key)}
-	shard := journal.ShardOf(key, shards)
+func reportFromHeartbeat(heartbeat membership.Heartbeat, live bool, key messages.PartitionKey, position int64) ReplicaReport {
+	r := ReplicaReport{Live: live, Behind: replica.NewBehindSet(heartbeat.Extension).Has(key)}
+	shard := journal.LayoutOf(heartbeat.Shards).ShardOf(key)
 	for _, s := range heartbeat.Shards {
 		if s.Shard == shard {
 			r.Applied = s.Applied >= journal.SequenceOf(position)
@@ -56,7 +56,7 @@ func (m *Monitor) InSync() func(messages.NodeID, messages.PartitionKey) bool {
 	}
 	return func(id messages.NodeID, key messages.PartitionKey) bool {
 		behind, ok := live[id]
-		return ok && !behind.Has(key) && m.lag.isInSync(heartbeats[id], journal.ShardOf(key, m.Shards))
+		return ok && !behind.Has(key) && m.lag.isInSync(heartbeats[id], m.Journal.Layout().ShardOf(key))
 	}
 }
 
@@ -64,7 +64,7 @@ func (m *Monitor) InSync() func(messages.NodeID, messages.PartitionKey) bool {
 func (m *Monitor) Behind(heartbeats map[messages.NodeID]membership.Heartbeat) map[messages.NodeID]replica.BehindSet {
 	behind := map[messages.NodeID]replica.BehindSet{}
 	for id, b := range heartbeats {
-		behind[id] = replica.NewBehindSet(b.Extension, m.Shards)
+		behind[id] = replica.NewBehindSet(b.Extension)
 	}
 	return behind
 }

@@ -12,12 +12,10 @@ import (
 	"kagami/messages"
 )
 
-const journalShards = 4
-
 func TestReplicaStatusIsDerivedFromHeartbeat(t *testing.T) {
 	key := messages.PartitionKey{TopicID: messages.TopicID{3}, CreatedAt: 9, Partition: 2}
 	other := messages.PartitionKey{TopicID: messages.TopicID{3}, CreatedAt: 9, Partition: 1}
-	shard := journal.ShardOf(key, journalShards)
+	shard := journal.Layout(0b1111).ShardOf(key)
 	named := func(keys ...messages.PartitionKey) (out []byte) {
 		for _, k := range keys {
 			out = append(out, k.TopicID[:]...)
@@ -27,7 +25,9 @@ func TestReplicaStatusIsDerivedFromHeartbeat(t *testing.T) {
 		return out
 	}
 	at := func(applied uint64) []journal.ShardProgress {
-		return []journal.ShardProgress{{Shard: shard + 1, Applied: 1000}, {Shard: shard, Applied: applied}}
+		out := []journal.ShardProgress{{Shard: 0, Applied: 1000}, {Shard: 1, Applied: 1000}, {Shard: 2, Applied: 1000}, {Shard: 3, Applied: 1000}}
+		out[shard].Applied = applied
+		return out
 	}
 	for name, row := range map[string]struct {
 		heartbeat membership.Heartbeat
@@ -40,12 +40,12 @@ func TestReplicaStatusIsDerivedFromHeartbeat(t *testing.T) {
 		"shard is not reported":     {membership.Heartbeat{}, true, ReplicaReport{Live: true}},
 		"another replica is behind": {membership.Heartbeat{Shards: at(50), Extension: named(other)}, true, ReplicaReport{Live: true, Applied: true}},
 		"replica is behind":         {membership.Heartbeat{Shards: at(50), Extension: named(other, key)}, true, ReplicaReport{Live: true, Behind: true, Applied: true}},
-		"its shard is behind": {membership.Heartbeat{Shards: at(50), Extension: named(messages.PartitionKey{TopicID: messages.TopicID{15: 3}, Partition: shard})}, true,
+		"all topics are behind": {membership.Heartbeat{Shards: at(50), Extension: named(messages.PartitionKey{TopicID: messages.TopicID{15: 3}})}, true,
 			ReplicaReport{Live: true, Behind: true, Applied: true}},
 		"dead": {membership.Heartbeat{Shards: at(50)}, false, ReplicaReport{Applied: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := reportFromHeartbeat(row.heartbeat, row.live, key, journalShards, journal.At(50, 3)); got != row.want {
+			if got := reportFromHeartbeat(row.heartbeat, row.live, key, journal.At(50, 3)); got != row.want {
 				t.Fatalf("%+v", got)
 			}
 		})

@@ -84,6 +84,18 @@ func (c *Carried) AddMark(m Message) {
 	}
 }
 
+// NextSplit returns the earliest split up to the sequence last that the Marks list and l lacks.
+func (c *Carried) NextSplit(l Layout, last uint64) (next Split, ok bool) {
+	for _, m := range c.marks {
+		for _, s := range m.Splits {
+			if !l.Has(s.Shard) && 0 < s.At && s.At <= last {
+				next, last, ok = s, s.At, true
+			}
+		}
+	}
+	return next, ok
+}
+
 // earliest returns a sequence before which a partition is known to have no operations.
 func (c *Carried) earliest(key messages.PartitionKey) (sequence uint64) {
 	for _, m := range c.marks {

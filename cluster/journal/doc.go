@@ -6,7 +6,7 @@
 // # Terms
 //
 // An [Operation] is a proposed change, such as an append, a truncation or a leader's claim.
-// Partitions are hashed to shards, and each shard is one [OrderedStream] of [Message] values. A
+// Partitions are hashed to shards (see [Layout]), and each shard is one [OrderedStream] of [Message] values. A
 // position identifies an operation within its stream.
 //
 // A generation is a fencing token. Every claim, truncation and mode change starts a new one, and
@@ -42,6 +42,9 @@
 // If a node has a gap, the outcome of its proposals in flight is unknown. A proposal that the node
 // has given up on may still be delivered. Only the checks of its generation and base offset can
 // then keep it from taking effect.
+//
+// A node reads a shard that was split off another (see [Split]) only after its checkpoints of the
+// moved partitions include all their operations in the parent, or say that they are behind.
 //
 // A stream is never trimmed past a node that has the only in-sync replica of a partition.
 package journal

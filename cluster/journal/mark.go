@@ -1,6 +1,10 @@
 package journal
 
-import "kagami/messages"
+import (
+	"encoding/binary"
+
+	"kagami/messages"
+)
 
 // Mark is a message that is published to a stream before the stream is trimmed. It tells readers
 // which topics were created too recently to have any operation in the trimmed messages.
@@ -16,7 +20,20 @@ type Mark struct {
 	Below int64
 	// CarriedBytes is the size of the operations that were carried over the trim (see Carried).
 	CarriedBytes int64
+	// Splits lists the shards that were split off this one, so that a reader learns of them although
+	// the messages that split them are trimmed. A Mark that only splits a shard has Sequence 0.
+	Splits []Split
 }
+
+// Split moves half of a shard's partitions to a new shard. Their operations in later messages of the
+// parent's stream have no effect.
+type Split struct {
+	Shard int32
+	At    uint64 // sequence of the first Mark that listed the shard; 0 in that Mark itself
+}
+
+// splitSize is the encoded size of a Split: one byte for the shard, and the sequence.
+const splitSize = 9
 
 // markKey is a reserved key that no partition uses.
 var markKey = messages.PartitionKey{TopicID: messages.TopicID{15: 4}}
@@ -24,7 +41,11 @@ var markKey = messages.PartitionKey{TopicID: messages.TopicID{15: 4}}
 // Message returns the journal message that carries the mark. The message has no number for
 // deduplication, because duplicate marks are harmless.
 func (m Mark) Message(author Author) Message {
-	return Message{Author: author, Entries: []Entry{{Key: markKey, Op: Operation{Kind: opMark, Base: int64(m.Sequence), Offset: m.Below, End: m.CarriedBytes}}}}
+	op := Operation{Kind: opMark, Base: int64(m.Sequence), Offset: m.Below, End: m.CarriedBytes}
+	for _, s := range m.Splits {
+		op.Batches = binary.BigEndian.AppendUint64(append(op.Batches, byte(s.Shard)), s.At)
+	}
+	return Message{Author: author, Entries: []Entry{{Key: markKey, Op: op}}}
 }
 
 // MarkOf returns the mark that m carries, if any.
@@ -33,7 +54,11 @@ func MarkOf(m Message) (mark Mark, ok bool) {
 		return Mark{}, false
 	}
 	op := m.Entries[0].Op
-	return Mark{Sequence: uint64(op.Base), Below: op.Offset, CarriedBytes: op.End}, true
+	mark = Mark{Sequence: uint64(op.Base), Below: op.Offset, CarriedBytes: op.End}
+	for b := op.Batches; len(b) >= splitSize; b = b[splitSize:] {
+		mark.Splits = append(mark.Splits, Split{Shard: int32(b[0]), At: binary.BigEndian.Uint64(b[1:])})
+	}
+	return mark, true
 }
 
 // Cover tells a node that missed the messages up to sequence gapEnd which topics are unaffected. It

@@ -15,6 +15,9 @@ type ShardRecord struct {
 	// Covered is an offset in the metadata log. This node has missed no operation of the topics
 	// that were created at or after that offset.
 	Covered int64
+	// SplitAt is the sequence in the parent's stream at which the shard was split off, or 0 if the
+	// cluster was created with the shard.
+	SplitAt uint64
 }
 
 // Fingerprint hashes a message's header, which includes its author, number and checksum.

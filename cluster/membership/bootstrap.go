@@ -63,9 +63,6 @@ type BootstrapOptions struct {
 	// the cluster, because a new, empty journal would lack the operations that its logs already
 	// contain.
 	HadJournal bool
-	// Shards is the number of journal streams (shards) that carry partition data. It applies only
-	// if this node creates the cluster. Default 1.
-	Shards int32
 	// Replicas is the replication factor of the metadata stream. Default 3, capped at the number
 	// of nodes.
 	Replicas int
@@ -83,7 +80,7 @@ type BootstrapResult struct {
 	Creator   messages.NodeID
 	Created   bool   // true if this call created the cluster
 	Origin    Origin // empty for clusters created by older versions
-	Shards    int32  // number of journal streams for partition data; never changes
+	Shards    int32  // number of journal streams for partition data before the first split; a power of two
 }
 
 // parseCluster decodes the cluster's ID, creator, origin and shard count from the key-value
@@ -97,8 +94,8 @@ func parseCluster(stored map[string]string) (BootstrapResult, error) {
 		return BootstrapResult{}, fmt.Errorf("read creator of stream %s: %w", MetadataJournal, err)
 	}
 	shards, err := strconv.ParseInt(cmp.Or(stored[metaShards], strconv.Itoa(legacyShards)), 10, 32)
-	if err != nil || shards < 1 || shards >= shardsMax {
-		return BootstrapResult{}, fmt.Errorf("%w: stream %s has the invalid shard count %q", cluster.ErrBadOption, MetadataJournal, stored[metaShards])
+	if err != nil || shards < 1 || shards > journal.ShardsMax || shards&(shards-1) != 0 {
+		return BootstrapResult{}, fmt.Errorf("%w: stream %s has the shard count %q, which is not a power of two up to 64; mirror the cluster into a new one with its previous build", cluster.ErrBadOption, MetadataJournal, stored[metaShards])
 	}
 	return BootstrapResult{ClusterID: stored[metaClusterID], Creator: messages.NodeID(creator), Origin: Origin(stored[metaOrigin]), Shards: int32(shards)}, nil
 }
@@ -232,7 +229,7 @@ func (b *bootstrapper) run(ctx context.Context) (BootstrapResult, error) {
 			}
 			if created != "" {
 				b.log.Info("bootstrapped a new cluster", zap.String("cluster", created), zap.String("reason", d.reason))
-				return BootstrapResult{ClusterID: created, Creator: b.status.Node, Created: true, Origin: b.origin(), Shards: max(b.opts.Shards, 1)}, nil
+				return BootstrapResult{ClusterID: created, Creator: b.status.Node, Created: true, Origin: b.origin(), Shards: 1}, nil
 			}
 			d.reason = reason
 		case actionWait:
@@ -294,7 +291,7 @@ func (b *bootstrapper) collectView(ctx context.Context) (v bootstrapView, existi
 func (b *bootstrapper) tryCreate(ctx context.Context, id string) (created, reason string, err error) {
 	stored, err := b.streams.TryCreate(ctx, stream.Options{Name: MetadataJournal, Replicas: b.opts.Replicas, Metadata: map[string]string{
 		metaClusterID: id, metaCreator: strconv.Itoa(int(b.status.Node)), metaOrigin: string(b.origin()),
-		metaShards: strconv.Itoa(int(max(b.opts.Shards, 1))),
+		metaShards: "1",
 	}})
 	switch {
 	case err == nil:

@@ -207,7 +207,7 @@ func openStreams(tb testing.TB, srv *bus.Server) *stream.Client {
 }
 
 func TestClusterKeepsItsShardCount(t *testing.T) {
-	for stored, want := range map[string]int32{"": 16, "4": 4, "7": 7, "0": 0, "many": 0} {
+	for stored, want := range map[string]int32{"": 16, "4": 4, "7": 0, "0": 0, "many": 0} {
 		got, err := parseCluster(map[string]string{metaClusterID: "id", metaLegacyCreator: "1", metaShards: stored})
 		require.Equal(t, want == 0, err != nil, "%q: %v", stored, err)
 		require.Equal(t, want, got.Shards)

@@ -25,10 +25,11 @@ var (
 // followers alike change their log only when the journal delivers an operation, and a proposal
 // completes with that delivery.
 type replicatedOrderer struct {
-	shard     *shardReplicas
-	applied   func()       // makes the new state visible to readers and notifies watchers; called without mu
-	dirty     atomic.Bool  // set if the replica has changed since the last periodic checkpoint
-	history   stageHistory // guarded by Replica.mu
+	rep       *Replicator
+	shard     func() journalShard // returns the partition's shard, which a split changes
+	applied   func()              // makes the new state visible to readers and notifies watchers; called without mu
+	dirty     atomic.Bool         // set if the replica has changed since the last periodic checkpoint
+	history   stageHistory        // guarded by Replica.mu
 	watchers  *watchList
 	proposals proposalQueue
 
@@ -62,7 +63,7 @@ func (o *replicatedOrderer) stopApplying() {
 	o.mu.Lock()
 	o.closed = true
 	o.mu.Unlock()
-	o.shard.unroute(o)
+	o.rep.unroute(o)
 }
 
 // deleteCheckpoint implements orderer. A closed replica skips operations while this node's journal
@@ -75,7 +76,7 @@ func (o *replicatedOrderer) deleteCheckpoint() error {
 	return o.local.checkpoints.Delete(o.local.key)
 }
 
-func (o *replicatedOrderer) holdPosition() { o.shard.pinnedAtClose.Store(true) }
+func (o *replicatedOrderer) holdPosition() { o.rep.pinnedAtClose.Store(true) }
 
 // apply handles an operation that the journal has delivered. awaited is true if this process
 // proposed the operation and is waiting for the result. The error is a refusal, errAlreadyApplied,
@@ -157,7 +158,7 @@ func (o *replicatedOrderer) executeLocked(position int64, op journal.Operation) 
 
 func (o *replicatedOrderer) markDirtyLocked() {
 	if !o.dirty.Swap(true) {
-		o.shard.markDirty(o)
+		o.rep.markDirty(o)
 	}
 }
 
@@ -180,10 +181,10 @@ func (o *replicatedOrderer) State() journal.State {
 func (o *replicatedOrderer) ready() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.catchUp.CaughtUp() && !o.closed && !o.shard.Isolated()
+	return o.catchUp.CaughtUp() && !o.closed && !o.shard().Isolated()
 }
 
-func (o *replicatedOrderer) connected() bool { return !o.shard.Isolated() }
+func (o *replicatedOrderer) connected() bool { return !o.shard().Isolated() }
 
 func (o *replicatedOrderer) inSync() bool {
 	o.mu.Lock()

@@ -7,12 +7,11 @@ import (
 	"maps"
 	"slices"
 
-	"kagami/cluster/journal"
 	"kagami/messages"
 )
 
 // behindMax limits the out-of-sync replicas listed in a membership heartbeat. If there are more,
-// the heartbeat lists journal shards, each of which stands for all of its partitions.
+// the heartbeat reports all replicas of topics as out of sync.
 const behindMax = 1024
 
 // These are the encoded sizes of a partition key and of the metadata offset that follows the keys.
@@ -43,93 +42,63 @@ func (rep *Replicator) Behind() []byte {
 	for key := range rep.yielding.Range {
 		keys = append(keys, key.(messages.PartitionKey))
 	}
-	return binary.BigEndian.AppendUint64(encodeBehind(keys, rep.opts.Shards), uint64(opened))
+	for id := range rep.stalled {
+		if rep.stalled[id].Load() {
+			for _, o := range rep.routed(shardApplier{rep, int32(id)}.has) {
+				keys = append(keys, o.local.key)
+			}
+		}
+	}
+	return binary.BigEndian.AppendUint64(encodeBehind(keys), uint64(opened))
 }
 
-func encodeBehind(keys []messages.PartitionKey, shards int32) []byte {
+// allTopics stands for every partition except that of the metadata log.
+var allTopics = messages.PartitionKey{TopicID: messages.TopicID{15: 3}}
+
+func encodeBehind(keys []messages.PartitionKey) []byte {
 	if len(keys) > behindMax {
-		keys = collapseToShardKeys(keys, shards)
+		keys = append(slices.DeleteFunc(keys, isTopicKey), allTopics)
 	}
 	slices.SortFunc(keys, compareKeys)
-	out, _ := binary.Append(nil, binary.BigEndian, keys) // keys have a fixed size
+	out, _ := binary.Append(nil, binary.BigEndian, slices.Compact(keys)) // keys have a fixed size
 	return out
 }
 
-// collapseToShardKeys shortens a list of partitions to at most behindMax keys. It replaces all
-// partitions of a journal shard with one key that stands for the whole shard, starting with the
-// shard that has the most partitions in the list.
-func collapseToShardKeys(keys []messages.PartitionKey, shards int32) []messages.PartitionKey {
-	in := make(map[int32][]messages.PartitionKey)
-	for _, key := range keys {
-		shard := journal.MetadataShard
-		if key.TopicID != messages.MetadataTopicID {
-			shard = journal.ShardOf(key, shards)
-		}
-		in[shard] = append(in[shard], key)
-	}
-	ids := slices.SortedFunc(maps.Keys(in), func(a, b int32) int {
-		return cmp.Or(cmp.Compare(len(in[b]), len(in[a])), cmp.Compare(a, b))
-	})
-	left := len(keys)
-	for _, id := range ids {
-		if left <= behindMax {
-			break
-		}
-		left += 1 - len(in[id])
-		in[id] = []messages.PartitionKey{journal.ShardKey(id)}
-	}
-	return slices.Concat(slices.Collect(maps.Values(in))...)
-}
+func isTopicKey(key messages.PartitionKey) bool { return key.TopicID != messages.MetadataTopicID }
 
 func compareKeys(a, b messages.PartitionKey) int {
 	return cmp.Or(slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.CreatedAt, b.CreatedAt), cmp.Compare(a.Partition, b.Partition))
 }
 
 // BehindSet is the set of replicas that a node's heartbeat reports as unable to lead.
-type BehindSet struct {
-	keys   map[messages.PartitionKey]bool
-	shards int32
-}
+type BehindSet map[messages.PartitionKey]bool
 
 // NewBehindSet decodes the list of out-of-sync replicas in a node's Heartbeat.Extension.
-func NewBehindSet(extension []byte, shards int32) BehindSet {
-	b := BehindSet{keys: make(map[messages.PartitionKey]bool), shards: shards}
+func NewBehindSet(extension []byte) BehindSet {
+	b := BehindSet{}
 	for _, key := range DecodeBehind(extension) {
-		b.keys[key] = true
+		b[key] = true
 	}
 	return b
 }
 
 // Has reports whether the set includes the partition, either by its own key or by the key that
-// stands for all partitions of its journal shard.
+// stands for all topics.
 func (b BehindSet) Has(key messages.PartitionKey) bool {
-	return len(b.keys) > 0 && (b.keys[key] || b.keys[journal.ShardKey(journal.ShardOf(key, b.shards))])
+	return b[key] || b[allTopics] && isTopicKey(key)
 }
 
-// ExpandBehind replaces every key that stands for a whole journal shard with the keys of that
-// shard's partitions, which it selects from allPartitions.
-func ExpandBehind(keys []messages.PartitionKey, shards int32, allPartitions iter.Seq[messages.PartitionKey]) []messages.PartitionKey {
-	named := make(map[int32]bool)
-	keys = slices.DeleteFunc(keys, func(key messages.PartitionKey) bool {
-		if journal.IsShardKey(key) {
-			named[key.Partition] = true
-		}
-		return journal.IsShardKey(key)
-	})
-	if len(named) == 0 {
-		return keys
+// ExpandBehind replaces the key that stands for all topics with allPartitions.
+func ExpandBehind(keys []messages.PartitionKey, allPartitions iter.Seq[messages.PartitionKey]) []messages.PartitionKey {
+	if slices.Contains(keys, allTopics) {
+		keys = slices.AppendSeq(slices.DeleteFunc(keys, isTopicKey), allPartitions)
+		slices.SortFunc(keys, compareKeys)
 	}
-	for key := range allPartitions {
-		if named[journal.ShardOf(key, shards)] {
-			keys = append(keys, key)
-		}
-	}
-	slices.SortFunc(keys, compareKeys)
-	return slices.Compact(keys)
+	return keys
 }
 
 // DecodeBehind returns the sorted keys of the out-of-sync replicas in a node's
-// Heartbeat.Extension. A key can stand for a whole journal shard; see [ExpandBehind].
+// Heartbeat.Extension. A key can stand for all topics; see [ExpandBehind].
 func DecodeBehind(b []byte) []messages.PartitionKey {
 	out := make([]messages.PartitionKey, 0, len(b)/behindKeySize)
 	for ; len(b) >= behindKeySize; b = b[behindKeySize:] {

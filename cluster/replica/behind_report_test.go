@@ -9,10 +9,9 @@ import (
 	"kagami/messages"
 )
 
-// If too many replicas are out of sync to list in a heartbeat, their journal shards are listed
+// If too many replicas are out of sync to list in a heartbeat, all topics are listed
 // instead, so that none of them appears to be in sync.
-func TestBehindReportFallsBackToShards(t *testing.T) {
-	const shards = 16
+func TestBehindReportFallsBackToAllTopics(t *testing.T) {
 	for _, n := range []int{0, 3, behindMax, behindMax + 1, 20_000} {
 		var keys, all []messages.PartitionKey
 		for i := range 2*n + 10 {
@@ -21,10 +20,10 @@ func TestBehindReportFallsBackToShards(t *testing.T) {
 				keys = append(keys, key)
 			}
 		}
-		b := encodeBehind(slices.Clone(keys), shards)
+		b := encodeBehind(slices.Clone(keys))
 		require.LessOrEqual(t, len(b), 64<<10)
-		got := ExpandBehind(DecodeBehind(b), shards, slices.Values(all))
-		set := NewBehindSet(b, shards)
+		got := ExpandBehind(DecodeBehind(b), slices.Values(all))
+		set := NewBehindSet(b)
 		for _, key := range keys {
 			if _, ok := slices.BinarySearchFunc(got, key, compareKeys); !ok || !set.Has(key) {
 				t.Fatalf("with %d keys, %s is not reported", n, key)
@@ -34,6 +33,6 @@ func TestBehindReportFallsBackToShards(t *testing.T) {
 			require.Len(t, got, n)
 			require.False(t, set.Has(all[len(all)-1]))
 		}
-		require.Equal(t, b, encodeBehind(slices.Clone(keys), shards), "the encoding must be deterministic")
+		require.Equal(t, b, encodeBehind(slices.Clone(keys)), "the encoding must be deterministic")
 	}
 }

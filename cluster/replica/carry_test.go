@@ -57,14 +57,14 @@ func TestReplicasOnDeadNodesRecoverCarriedOperations(t *testing.T) {
 			for _, id := range row.replicas {
 				n := s.nodes[id]
 				n.start()
-				require.NoError(t, n.journal.Shard(n.journal.shardOf(key).id).CatchUp(t.Context()))
-				require.Positive(t, n.journal.Shard(n.journal.shardOf(key).id).Stats().Gaps)
+				require.NoError(t, n.journal.ShardOf(key).CatchUp(t.Context()))
+				require.Positive(t, n.journal.ShardOf(key).Stats().Gaps)
 				require.Equal(t, complete, n.get("t").InSync())
 				if complete {
 					n.kill() // the recovered operations must be durable, because the trimmed messages are not replayed again
 					s.nodes[1].trimPast(key)
 					n.start()
-					require.NoError(t, n.journal.Shard(n.journal.shardOf(key).id).CatchUp(t.Context()))
+					require.NoError(t, n.journal.ShardOf(key).CatchUp(t.Context()))
 					require.Equal(t, want, n.logBytes("t"))
 					n.stop()
 				}
@@ -85,7 +85,7 @@ func TestReplicaOnFailingDiskRecoversCarriedOperations(t *testing.T) {
 	n.kill()
 	n.broken.unopened.Store(new("t"))
 	n.start()
-	require.NoError(t, n.journal.Shard(n.journal.shardOf(key).id).CatchUp(t.Context()))
+	require.NoError(t, n.journal.ShardOf(key).CatchUp(t.Context()))
 	s.nodes[1].trimPast(key)
 	s.nodes[1].trimPast(key)
 
@@ -136,7 +136,7 @@ func TestReplicaThatIsBehindKeepsCarriedOperations(t *testing.T) {
 	o.mu.Unlock()
 
 	seal := journal.Operation{Kind: journal.OpMode, Mode: messages.ModeSealed, Generation: o.State().Generation}
-	carried := []journal.CarriedOperation{{Position: journal.At(o.shard.Applied()+1, 0), Op: seal}}
+	carried := []journal.CarriedOperation{{Position: journal.At(o.shard().Applied()+1, 0), Op: seal}}
 	require.ErrorIs(t, o.applyCarried(carried), errOnlyCopyUnwritable)
 	n.broken.unsynced.Store(nil)
 	testkit.Eventually(t, n.get("t").InSync)
@@ -154,8 +154,8 @@ func TestPartitionCreatedAfterTrimSurvivesGap(t *testing.T) {
 			s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
 			n := s.nodes[2]
 			n.advanceAndCheckpoint()
-			for id := range int32(testShards) {
-				n.journal.shards[id].pinUnopened(messages.PartitionKey{}) // keeps the stored position from advancing
+			for partition := range int32(64) { // keeps the stored position of every shard from advancing
+				n.journal.pinUnopened(messages.PartitionKey{Partition: partition})
 			}
 			s.nodes[1].trimPast()
 			s.createTopic("t", 7, 2)
@@ -170,7 +170,7 @@ func TestPartitionCreatedAfterTrimSurvivesGap(t *testing.T) {
 			}
 
 			n.start()
-			shard := n.journal.Shard(n.journal.shardOf(key).id)
+			shard := n.journal.ShardOf(key)
 			require.NoError(t, shard.CatchUp(t.Context()))
 			require.Positive(t, shard.Stats().Gaps)
 			require.True(t, n.get("t").InSync())

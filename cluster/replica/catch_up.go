@@ -21,7 +21,8 @@ const bufferBytesMax = 4 << 20
 // Otherwise it must copy a peer's log.
 func openReplicated(o Options) (*replicatedOrderer, error) {
 	cp, known := o.Checkpoints.Peek(o.Key)
-	s := &replicatedOrderer{shard: o.shard, created: o.created, added: o.added || cp.Added, fresh: !known && o.startsEmpty}
+	s := &replicatedOrderer{rep: o.replicator, created: o.created, added: o.added || cp.Added, fresh: !known && o.startsEmpty}
+	s.shard = func() journalShard { return s.rep.ShardOf(s.local.key) }
 	s.local = applier{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, replicated: true,
 		tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}
 	var found catchup.Found
@@ -47,7 +48,7 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 		retained := true
 		if o.shardStarted {
 			found.Facts = catchup.Late
-			found.Stored, retained = o.shard.replayStartFor(o.Key)
+			found.Stored, retained = o.replicator.replayStartFor(o.Key)
 		}
 		complete, err := s.restore(cp, cp.Behind || !retained, o.Logger)
 		if err != nil {
@@ -132,7 +133,7 @@ func (o *replicatedOrderer) update(f func() error) error {
 func (o *replicatedOrderer) attach() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.catchUp.Attach(o.shard.Applied())
+	o.catchUp.Attach(o.shard().Applied())
 }
 
 var errOnlyCopyUnwritable = errors.New("the journal may have the only copy of its last records, so this node waits for its disk; repair the disk or delete the topic")
@@ -193,7 +194,7 @@ func (r catchUpReplica) Perform(e catchup.Effect) error {
 	case catchup.MarkChanged:
 		r.o.markDirtyLocked()
 	case catchup.ScheduleRepair:
-		r.o.shard.replicator.scheduleRepair(r.o)
+		r.o.rep.scheduleRepair(r.o)
 	case catchup.StartBuffer, catchup.ReplayFromBuffer, catchup.ReplayFromCheckpoint: // performed by the machine
 	}
 	return nil
@@ -225,7 +226,7 @@ func (r catchUpReplica) Moved(t *catchup.Transition) {
 	if t.On[0] == catchup.LogShortened {
 		level = zap.WarnLevel // a disk has lost records
 	}
-	if e := r.o.shard.log.Check(level, "replica changed its catch-up state"); e != nil {
+	if e := r.o.rep.log.Check(level, "replica changed its catch-up state"); e != nil {
 		e.Write(zap.Stringer("replica", r.o.local.key), zap.String("transition", t.Name), zap.Stringer("state", r.o.catchUp.State()),
 			zap.Int64("log_end", r.o.local.log.End()), zap.String("reason", t.Why), zap.Error(r.o.catchUp.Cause()))
 	}

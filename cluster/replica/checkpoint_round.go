@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"sync/atomic"
 
 	"go.uber.org/zap"
@@ -32,44 +30,58 @@ func (rep *Replicator) checkpointLoop(ctx context.Context) {
 // position does not advance while one of its replicas still needs to reread older messages. Calls
 // must not overlap.
 func (rep *Replicator) Checkpoint() error {
+	rep.dirtyMu.Lock()
+	// The layout is read last, so that it includes every shard in records.
+	records, layout, dirty := rep.advancedPositionsLocked(), rep.Layout(), make(map[int32][]*replicatedOrderer)
+	for o := range rep.dirty {
+		if id := layout.ShardOf(o.local.key); records[id].Sequence > 0 {
+			dirty[id] = append(dirty[id], o)
+			delete(rep.dirty, o)
+		}
+	}
+	// Read both sets under one lock. A replica that opens moves from unopened to dirty, so a
+	// later check of unopened could miss the replica in both.
+	for key := range rep.unopened {
+		delete(records, layout.ShardOf(key))
+	}
+	rep.rolledBack = false
+	rep.dirtyMu.Unlock()
 	var errs []error
-	records := make(map[int32]journal.ShardRecord)
-	for id, s := range rep.shards {
-		s.dirtyMu.Lock()
-		at, stable := s.Records()
-		dirty := s.dirty
-		s.dirty, s.rolledBack = make(map[*replicatedOrderer]struct{}), false
-		// Read both sets under one lock. A replica that opens moves from unopened to dirty, so a
-		// later check of unopened could miss the replica in both.
-		unopened := len(s.unopened) > 0
-		s.dirtyMu.Unlock()
-		if at.Sequence == stable.Sequence {
-			s.restoreDirty(dirty)
-			continue
-		}
-		if keepPosition, err := s.flushAndCheckpoint(dirty); err != nil || keepPosition || unopened {
+	for id, replicas := range dirty {
+		if keepPosition, err := rep.flushAndCheckpoint(replicas); err != nil || keepPosition {
 			errs = append(errs, err)
-			continue
+			delete(records, id)
 		}
-		at.Covered = s.Covered()
-		records[id] = at
 	}
 	if err := rep.checkpoints.PutPositions(records); err != nil {
 		return errors.Join(append(errs, err)...)
 	}
-	for id, at := range records {
-		rep.shards[id].allowTrim(at)
-	}
+	rep.allowTrim(records)
 	return errors.Join(errs...)
 }
 
-// allowTrim lets the journal be trimmed up to a position that Checkpoint has stored, unless a
-// replica has meanwhile scheduled a replay from the previous position.
-func (s *shardReplicas) allowTrim(at journal.ShardRecord) {
-	s.dirtyMu.Lock()
-	defer s.dirtyMu.Unlock()
-	if !s.rolledBack {
-		s.Checkpointed(at)
+// advancedPositionsLocked returns this node's positions in the shards that have delivered messages since
+// their positions were stored.
+func (rep *Replicator) advancedPositionsLocked() map[int32]journal.ShardRecord {
+	records := make(map[int32]journal.ShardRecord)
+	for s := range rep.All() {
+		if at, stable := s.Records(); at.Sequence != stable.Sequence {
+			at.Covered = s.Covered()
+			records[s.ID()] = at
+		}
+	}
+	return records
+}
+
+// allowTrim lets the journal be trimmed up to the positions that Checkpoint has stored, unless a
+// replica has meanwhile scheduled a replay from a previous position.
+func (rep *Replicator) allowTrim(records map[int32]journal.ShardRecord) {
+	rep.dirtyMu.Lock()
+	defer rep.dirtyMu.Unlock()
+	if !rep.rolledBack {
+		for id, at := range records {
+			rep.Shard(id).Checkpointed(at)
+		}
 	}
 }
 
@@ -77,34 +89,36 @@ func (s *shardReplicas) allowTrim(at journal.ShardRecord) {
 // back to its checkpoint. The replica must already block journal trimming. A running Checkpoint may
 // have flushed the replica before the disk failed, so replayStartAfterRollback also keeps that call
 // from allowing a trim.
-func (s *shardReplicas) replayStartAfterRollback() uint64 {
-	s.dirtyMu.Lock()
-	defer s.dirtyMu.Unlock()
-	s.rolledBack = true
-	return s.firstNeededSequence()
+func (o *replicatedOrderer) replayStartAfterRollback() uint64 {
+	o.rep.dirtyMu.Lock()
+	defer o.rep.dirtyMu.Unlock()
+	o.rep.rolledBack = true
+	return o.rep.firstNeededSequence(o.local.key)
 }
 
 // Finish stores this node's final journal positions after the replicas have been closed. If a
-// replica's checkpoint failed, Finish skips its shard, and the next start replays that from the
+// replica's checkpoint failed, it stores none, and the next start replays the journal from the
 // last periodic checkpoint.
 func (rep *Replicator) Finish() error {
-	records := make(map[int32]journal.ShardRecord)
-	for id, s := range rep.shards {
-		if at, stable := s.Records(); at.Sequence != stable.Sequence && !s.pinnedAtClose.Load() && len(s.unopenedKeys()) == 0 {
-			at.Covered = s.Covered()
-			records[id] = at
-		}
+	if rep.pinnedAtClose.Load() {
+		return nil
 	}
+	rep.dirtyMu.Lock()
+	records := rep.advancedPositionsLocked()
+	for key := range rep.unopened {
+		delete(records, rep.Layout().ShardOf(key))
+	}
+	rep.dirtyMu.Unlock()
 	return rep.checkpoints.PutPositions(records)
 }
 
-// flushAndCheckpoint flushes the given changed replicas and writes their checkpoints without an
+// flushAndCheckpoint flushes the given replicas and writes their checkpoints without an
 // fsync. keepPosition is true if this node's checkpointed journal position must not advance,
 // because a replica may have to reread the journal from there. After an error, all the replicas
-// remain marked as changed.
-func (s *shardReplicas) flushAndCheckpoint(dirty map[*replicatedOrderer]struct{}) (keepPosition bool, err error) {
+// are marked as changed.
+func (r *routing) flushAndCheckpoint(replicas []*replicatedOrderer) (keepPosition bool, err error) {
 	var holds atomic.Bool
-	replicas, errs := slices.Collect(maps.Keys(dirty)), make([]error, len(dirty))
+	errs := make([]error, len(replicas))
 	parallel.For(len(replicas), concurrentFlushesMax, func(i int) {
 		if held, err := replicas[i].flushAndCheckpoint(); err != nil {
 			errs[i] = fmt.Errorf("checkpoint %s: %w", replicas[i].local.key, err)
@@ -113,7 +127,10 @@ func (s *shardReplicas) flushAndCheckpoint(dirty map[*replicatedOrderer]struct{}
 		}
 	})
 	if err = cmp.Or(errs...); err != nil {
-		s.restoreDirty(dirty)
+		for _, o := range replicas {
+			o.dirty.Store(true)
+			r.markDirty(o)
+		}
 	}
 	return holds.Load(), err
 }
@@ -121,15 +138,6 @@ func (s *shardReplicas) flushAndCheckpoint(dirty map[*replicatedOrderer]struct{}
 // concurrentFlushesMax limits the parallel log flushes per shard. It is high because flushes
 // mostly wait for the disk.
 const concurrentFlushesMax = 64
-
-func (s *shardReplicas) restoreDirty(dirty map[*replicatedOrderer]struct{}) {
-	s.dirtyMu.Lock()
-	defer s.dirtyMu.Unlock()
-	maps.Copy(s.dirty, dirty)
-	for o := range dirty {
-		o.dirty.Store(true)
-	}
-}
 
 // flushAndCheckpoint flushes the log and writes a checkpoint without an fsync. The flush runs
 // without the lock and is repeated if the replica was truncated or changed status meanwhile.

@@ -161,5 +161,5 @@ func (rep *Replicator) replica(key messages.PartitionKey) *replicatedOrderer {
 	if meta, data := rep.attachedReplicas(); meta == nil || data == nil && key != meta.key {
 		return nil // its shard has not started
 	}
-	return rep.shardOf(key).replica(key)
+	return rep.routeOf(key)
 }

@@ -89,7 +89,7 @@ func (d damageRepair) attempt(ctx context.Context, yield bool) error {
 	}
 	defer d.rep.yielding.Delete(key)
 	err := d.logs.Repair(tp, func(offset int64) ([]byte, error) {
-		p, err := d.peers.Copy(ctx, key, offset, o.shard.Applied())
+		p, err := d.peers.Copy(ctx, key, offset, o.shard().Applied())
 		if err == nil && yield {
 			d.rep.yielding.Store(key, nil)
 		}
@@ -122,7 +122,7 @@ func (d damageRepair) copyWholeLog(ctx context.Context) error {
 		d.rep.log.Warn("damaged log cannot be repaired in place; copying all of it from a peer", zap.Stringer("replica", o.local.tp), zap.Int32("peer", int32(node)))
 		return o.update(func() error {
 			o.intactPeer = peer
-			o.catchUp.Replace(o.shard.Applied())
+			o.catchUp.Replace(o.shard().Applied())
 			return nil
 		})
 	}
@@ -133,7 +133,7 @@ func (d damageRepair) copyWholeLog(ctx context.Context) error {
 // batches, checks their CRCs and discards them.
 func (o *replicatedOrderer) readWholeLog(ctx context.Context, peer copier) error {
 	for offset, end := int64(0), o.local.log.End(); offset < end; {
-		p, err := peer.Copy(ctx, o.local.key, offset, o.shard.Applied())
+		p, err := peer.Copy(ctx, o.local.key, offset, o.shard().Applied())
 		if err != nil {
 			return err
 		}

@@ -19,7 +19,7 @@ func (o *replicatedOrderer) recoverLog() error {
 	if err := o.local.log.Renew(); err != nil {
 		return err
 	}
-	return o.update(func() error { return o.catchUp.Renewed(o.shard.replayStartAfterRollback) })
+	return o.update(func() error { return o.catchUp.Renewed(o.replayStartAfterRollback) })
 }
 
 // recoverStorage makes the checkpoint file and, on a single node, the logs writable again after a

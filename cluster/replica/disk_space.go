@@ -25,7 +25,7 @@ func (r *Replica) admitAppend(ctx context.Context, bytes int, reserve disk.Reser
 }
 
 func (o *replicatedOrderer) diskWrite(bytes int) disk.Write {
-	rep, w := o.shard.replicator, disk.Write{Bytes: int64(bytes), Quorum: 1}
+	rep, w := o.rep, disk.Write{Bytes: int64(bytes), Quorum: 1}
 	if bytes < rep.opts.stageBytesMin {
 		w.Bytes *= journalWrites
 	}

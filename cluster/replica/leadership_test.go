@@ -128,8 +128,8 @@ func TestClaimIsRetriedWhenIsolationEnds(t *testing.T) {
 	s := (&testCluster{t: t, noTimers: true}).startNodes(1, 2)
 	s.createTopic("t", 7, 1, 2)
 	two := s.nodes[2].get("t")
-	sh := s.nodes[2].journal.shardOf(two.Key())
-	st := s.streams[sh.id]
+	sh := s.nodes[2].journal.ShardOf(two.Key())
+	st := s.streams[sh.ID()]
 	st.Stall(true)
 	s.nodes[2].clock.SetAhead(2 * isolatedAfter)
 	s.nodes[2].journal.Heartbeat()
@@ -156,7 +156,7 @@ func TestClaimIsRetriedAfterRepair(t *testing.T) {
 	s.nodes[1].awaitLeader("t")
 	s.nodes[2].stop()
 	s.nodes[1].append("t", "missed")
-	st := s.streams[s.nodes[1].journal.shardOf(s.nodes[1].get("t").Key()).id]
+	st := s.streams[s.nodes[1].journal.ShardOf(s.nodes[1].get("t").Key()).ID()]
 	_, last, err := st.Bounds(t.Context())
 	require.NoError(t, err)
 	st.Drop(last)

@@ -8,7 +8,6 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/checkpoint"
-	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -27,16 +26,16 @@ func OpenMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStor
 // OpenMetadataReplica opens or creates the metadata log of a multi-node cluster. Pass the result
 // to StartMetadata.
 func (rep *Replicator) OpenMetadataReplica(ctx context.Context, logs LogStore) (*Replica, error) {
-	return openMetadataReplica(ctx, rep.opts.Node, logs, rep.checkpoints, rep.shards[journal.MetadataShard], rep.opts.Logger)
+	return openMetadataReplica(ctx, rep.opts.Node, logs, rep.checkpoints, rep, rep.opts.Logger)
 }
 
-func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *checkpoint.Store, s *shardReplicas, logger *zap.Logger) (*Replica, error) {
+func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *checkpoint.Store, rep *Replicator, logger *zap.Logger) (*Replica, error) {
 	info := persistence.Info{
 		TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic},
 		Key:            messages.PartitionKey{TopicID: messages.MetadataTopicID},
 	}
-	cfg := persistence.Config{FlushAlways: s == nil, Replicated: s != nil, SegmentBytes: metadataSegmentBytes}
-	if s == nil {
+	cfg := persistence.Config{FlushAlways: rep == nil, Replicated: rep != nil, SegmentBytes: metadataSegmentBytes}
+	if rep == nil {
 		_, cfg.MustExist = checkpoints.Peek(info.Key)
 	}
 	log, err := openOrCreate(ctx, logs, info, cfg)
@@ -49,14 +48,14 @@ func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStor
 	}
 	r, o, err := open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: node, Log: log, Checkpoints: checkpoints, Admit: true, Logger: logger.Named("metadata"),
-		shard: s, startsEmpty: true,
+		replicator: rep, startsEmpty: true,
 	})
 	if err != nil {
 		return nil, errors.Join(err, log.Close())
 	}
 	if o != nil {
 		r.localStart = true
-		s.route(o)
+		rep.route(o)
 	}
 	return r, nil
 }

@@ -118,9 +118,9 @@ func (o *opener) Update(ctx context.Context, g reconcile.Group) {
 			opened = append(opened, k.opened)
 		}
 		if k.order != nil { // before the topic is visible, because the shard stops waiting for it then
-			k.order.shard.route(k.order)
+			k.order.rep.route(k.order)
 			k.order.attach()
-			k.order.shard.unpin(k.info.Key)
+			k.order.rep.unpin(k.info.Key)
 		}
 	}
 	o.topics.publish(next, opened)
@@ -198,20 +198,13 @@ func (o *opener) open(ctx context.Context, k *openTask) (*Replica, *replicatedOr
 	r, order, err := open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: o.opts.Node, Log: log, Checkpoints: o.opts.Checkpoints,
 		Admit: k.Topic.Desired == messages.DesiredNone, Logger: o.log, quarantine: o.quarantine, disks: o.opts.Disks,
-		shard: o.shardOf(info.Key), created: k.created, added: k.Added, shardStarted: o.shardsStarted,
+		replicator: o.opts.Replicator, created: k.created, added: k.Added, shardStarted: o.shardsStarted,
 		startsEmpty: k.New && o.opts.Replicator != nil && o.opts.Replicator.startsEmpty(info.Key, k.CreatedFrom),
 	})
 	if err != nil {
 		return nil, nil, errors.Join(err, log.Close())
 	}
 	return r, order, nil
-}
-
-func (o *opener) shardOf(key messages.PartitionKey) *shardReplicas {
-	if o.opts.Replicator == nil {
-		return nil
-	}
-	return o.opts.Replicator.shardOf(key)
 }
 
 // removeDeleted closes and deletes a replica of a deleted or recreated topic. r is nil if it failed to
@@ -228,8 +221,8 @@ func (o *opener) removeDeleted(ctx context.Context, info persistence.Info, r *Re
 		err = nil
 	}
 	o.logs.forget(tp)
-	if shard := o.shardOf(info.Key); shard != nil {
-		shard.unpin(info.Key)
+	if rep := o.opts.Replicator; rep != nil {
+		rep.unpin(info.Key)
 	}
 	if err = errors.Join(err, o.opts.Checkpoints.Delete(info.Key)); err != nil {
 		o.log.Error("deleting a replica failed", zap.Stringer("replica", tp), zap.Error(err))
@@ -265,10 +258,10 @@ func (o *opener) removeUnassigned(ctx context.Context, k *openTask) {
 		err = o.opts.Checkpoints.Delete(key)
 	}
 	err = errors.Join(err, o.opts.Checkpoints.Sync())
-	if shard := o.shardOf(key); shard != nil {
+	if rep := o.opts.Replicator; rep != nil {
 		// Stop blocking journal trimming even after an error. If the checkpoint's deletion could not be
 		// written, it is written before this node stores its next journal position.
-		shard.unpin(key)
+		rep.unpin(key)
 	}
 	if err == nil {
 		err = o.logs.Delete(ctx, tp)

@@ -25,6 +25,7 @@ var (
 type proposal struct {
 	*shard.Proposal
 	orderer *replicatedOrderer
+	shard   journalShard
 	kind    journal.OpKind
 	end     int64 // the log end after an Append or Commit
 	doomed  bool  // set once an earlier proposal has failed; guarded by proposalQueue.mu
@@ -86,7 +87,7 @@ func (q *proposalQueue) fail(cause error, spared journal.OpKind) {
 }
 
 func (p *proposal) wait(ctx context.Context) (Applied, error) {
-	result, err := p.orderer.shard.Wait(ctx, p.Proposal)
+	result, err := p.shard.Wait(ctx, p.Proposal)
 	p.orderer.proposals.remove(p, err)
 	done, _ := result.(Applied) // result is nil if the operation was not delivered
 	return done, err
@@ -122,13 +123,13 @@ func (o *replicatedOrderer) enqueue(ctx context.Context, op journal.Operation) s
 	if ctx.Err() != nil {
 		return submitted{err: context.Cause(ctx)}
 	}
-	p := &proposal{Proposal: shard.NewProposal(), orderer: o, kind: op.Kind, end: op.End}
+	p := &proposal{Proposal: shard.NewProposal(), orderer: o, shard: o.shard(), kind: op.Kind, end: op.End}
 	o.mu.Lock()
 	err := o.checkUsableLocked()
 	o.proposals.push(p) // under the lock, so that closing the replica either refuses or aborts it
 	o.mu.Unlock()
 	if err == nil {
-		err = o.shard.Submit(ctx, p.Proposal, journal.Entry{Key: o.local.key, Op: op})
+		err = p.shard.Submit(ctx, p.Proposal, journal.Entry{Key: o.local.key, Op: op})
 	}
 	if err != nil {
 		o.proposals.remove(p, err)

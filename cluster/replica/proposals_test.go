@@ -19,7 +19,7 @@ func stalledLeader(t *testing.T) (*Replica, *journaltest.Stream) {
 	s.createTopic("t", 7, 1)
 	s.nodes[1].awaitLeader("t")
 	r := s.nodes[1].get("t")
-	stream := s.streams[s.nodes[1].journal.shardOf(r.Key()).id]
+	stream := s.streams[s.nodes[1].journal.ShardOf(r.Key()).ID()]
 	stream.Stall(true)
 	return r, stream
 }

@@ -26,7 +26,7 @@ type SyncCheck struct {
 // NewSyncCheck returns a check that a replica passes once it has seen a leader claim the given epoch
 // or a later one, and has applied the partition's journal shard as far as this node has now.
 func (rep *Replicator) NewSyncCheck(key messages.PartitionKey, leaderEpoch int32) SyncCheck {
-	return SyncCheck{Key: key, LeaderEpoch: leaderEpoch, Sequence: rep.shardOf(key).Applied()}
+	return SyncCheck{Key: key, LeaderEpoch: leaderEpoch, Sequence: rep.ShardOf(key).Applied()}
 }
 
 // ConfirmInSync returns the keys of the local replicas that are in sync and have reached the leader
@@ -38,7 +38,7 @@ func (rep *Replicator) ConfirmInSync(ctx context.Context, req SyncRequest) (conf
 	}
 	for _, c := range req.Checks {
 		o := rep.replica(c.Key)
-		if o == nil || rep.shardOf(c.Key).WaitApplied(ctx, c.Sequence) != nil {
+		if o == nil || rep.WaitApplied(ctx, c.Key, c.Sequence) != nil {
 			continue
 		}
 		if now, err := o.stateOnlyChunk(); err == nil && now.state.Epoch >= c.LeaderEpoch {

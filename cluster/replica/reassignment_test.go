@@ -90,7 +90,7 @@ func TestReplicaReturnsAfterCrashDuringRemoval(t *testing.T) {
 	require.NoError(t, err)
 	<-closed
 	leader.append("t", "b")
-	require.NoError(t, n.journal.Shard(n.journal.shardOf(r.key).id).CatchUp(t.Context()))
+	require.NoError(t, n.journal.ShardOf(r.key).CatchUp(t.Context()))
 	n.advanceAndCheckpoint()
 	dir := n.copyDirectory()
 	resume()
@@ -140,8 +140,8 @@ func TestMovedUnopenedReplicaAllowsJournalTrim(t *testing.T) {
 	n.stop()
 	n.broken.unopened.Store(new("t"))
 	n.start()
-	shard := n.journal.shardOf(n.store.Image().Topic("t").Key(0))
-	testkit.Eventually(t, func() bool { return len(shard.unopenedKeys()) == 1 })
+	shard := shardApplier{n.journal, n.journal.ShardOf(n.store.Image().Topic("t").Key(0)).ID()}
+	testkit.Eventually(t, func() bool { return len(shard.unopenedKeys(shard.has)) == 1 })
 	before := n.firstNeededSequence(7)
 
 	unsynced.Store(&n.dir)

@@ -125,7 +125,7 @@ func (r *Replica) TruncationNeedsRecopy(offset int64) bool {
 // has compacted further than the leader. The truncation would remove the latest values of keys
 // whose older values the follower has already discarded. The follower must then copy a peer's log.
 func (o *replicatedOrderer) cleanedTooFarLocked(position int64, op journal.Operation) bool {
-	if op.Kind != journal.OpTruncate || o.local.state.Node == o.shard.replicator.opts.Node {
+	if op.Kind != journal.OpTruncate || o.local.state.Node == o.rep.opts.Node {
 		return false
 	}
 	if _, verdict := journal.Decide(o.local.state, position, op); verdict != journal.Accepted {

@@ -167,7 +167,7 @@ func (o *replicatedOrderer) repair(ctx context.Context, peers copier) error {
 
 // copyLog copies a peer's log for as long as the replica needs one.
 func (o *replicatedOrderer) copyLog(ctx context.Context, peers copier) error {
-	rep, key := o.shard.replicator, o.local.key
+	rep, key := o.rep, o.local.key
 	postponed := rep.paceCopy(key, 0)
 	for at := o.local.log.End(); ; {
 		o.mu.Lock()
@@ -213,7 +213,7 @@ func (o *replicatedOrderer) copyLog(ctx context.Context, peers copier) error {
 // The exception is a partition that was created while this process ran and has no other replica,
 // which the argument sole indicates.
 func (o *replicatedOrderer) startEmpty(sole bool) bool {
-	missedNothing := journal.StartsEmpty(o.local.key, o.shard.Covered(), o.added) || sole && o.created
+	missedNothing := journal.StartsEmpty(o.local.key, o.shard().Covered(), o.added) || sole && o.created
 	return o.update(func() error { return o.catchUp.AllBlank(missedNothing) }) == nil && !o.isBehind()
 }
 
@@ -293,7 +293,7 @@ func (w chunkWriter) Adopt(s journal.State) {
 // sequence, and returns the replica's state and the batches from offset on. The chunk has no
 // batches if offset is outside the log.
 func (o *replicatedOrderer) readChunk(ctx context.Context, offset int64, sequence uint64) (copyChunk, error) {
-	if err := o.shard.WaitApplied(ctx, sequence); err != nil {
+	if err := o.rep.WaitApplied(ctx, o.local.key, sequence); err != nil {
 		return copyChunk{}, err
 	}
 	p, err := o.stateOnlyChunk()
@@ -304,7 +304,7 @@ func (o *replicatedOrderer) readChunk(ctx context.Context, offset int64, sequenc
 	if offset < max(p.state.LogStart, log.LogStart()) || offset >= p.state.LogEnd {
 		return p, nil
 	}
-	if p.batches, err = persistence.ReadBatches(log, offset, o.shard.replicator.opts.copyBytes, p.state.LogEnd); err != nil {
+	if p.batches, err = persistence.ReadBatches(log, offset, o.rep.opts.copyBytes, p.state.LogEnd); err != nil {
 		return p, err
 	}
 	again, err := o.stateOnlyChunk()
@@ -329,6 +329,6 @@ func (o *replicatedOrderer) stateOnlyChunk() (copyChunk, error) {
 	}
 	state := o.local.state
 	state.LogStart = max(state.LogStart, o.local.log.LogStart())
-	at := journal.At(o.shard.Applied()+1, 0) - 1
-	return copyChunk{from: o.shard.replicator.opts.Node, position: max(at, state.Sequence), state: state, truncations: o.local.truncations, purged: o.local.log.PurgedTo()}, nil
+	at := journal.At(o.shard().Applied()+1, 0) - 1
+	return copyChunk{from: o.rep.opts.Node, position: max(at, state.Sequence), state: state, truncations: o.local.truncations, purged: o.local.log.PurgedTo()}, nil
 }

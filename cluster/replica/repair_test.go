@@ -43,10 +43,10 @@ func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 			t.Cleanup(func() { _ = cps.Close() })
 			s, err := openReplicated(Options{
 				Key: testKey, Log: &fakeLog{}, Checkpoints: cps, created: row.created,
-				shard: &shardReplicas{journalShard: coveredShard{from: row.covered}, log: zap.NewNop(), dirty: map[*replicatedOrderer]struct{}{}},
+				replicator: &Replicator{routing: newRouting(), log: zap.NewNop()},
 			})
 			require.NoError(t, err)
-			s.applied = func() {}
+			s.applied, s.shard = func() {}, func() journalShard { return coveredShard{from: row.covered} }
 			if row.overflowed {
 				s.catchUp.Buffer(1, journal.Operation{Batches: make([]byte, bufferBytesMax)})
 			}
@@ -99,12 +99,12 @@ func (n *clusterNode) trimAll(sole ...messages.PartitionKey) {
 			}
 			return nil, false, false
 		},
-		SoleCopies: func(_ context.Context, _ []messages.NodeID, shard int32) []messages.PartitionKey {
-			return slices.DeleteFunc(slices.Clone(sole), func(key messages.PartitionKey) bool { return journal.ShardOf(key, testShards) != shard })
+		SoleCopies: func(_ context.Context, _ []messages.NodeID, inShard func(messages.PartitionKey) bool) []messages.PartitionKey {
+			return slices.DeleteFunc(slices.Clone(sole), func(key messages.PartitionKey) bool { return !inShard(key) })
 		},
 	}
-	for id := journal.MetadataShard; id < testShards; id++ {
-		require.NoError(n.s.t, n.journal.Trim(n.s.t.Context(), v, id))
+	for s := range n.journal.All() {
+		require.NoError(n.s.t, n.journal.Trim(n.s.t.Context(), v, s.ID()))
 	}
 }
 

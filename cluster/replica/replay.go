@@ -26,7 +26,7 @@ func (o *replicatedOrderer) replayStream(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, copyTimeout, messages.ErrTimedOut)
 	defer cancel()
-	next, err := o.shard.Replay(ctx, o.local.key, first, last, func(position int64, op journal.Operation) error {
+	next, err := o.shard().Replay(ctx, o.local.key, first, last, func(position int64, op journal.Operation) error {
 		return o.update(func() error { return o.catchUp.Replay(position, op) })
 	})
 	_, trimmed := errors.AsType[*journal.GapError](err)
@@ -49,7 +49,7 @@ func (o *replicatedOrderer) releasePinIfCopyable(ctx context.Context, peers copi
 	}
 	_, err := peers.Copy(ctx, o.local.key, o.local.log.End(), journal.SequenceOf(at))
 	if err != nil {
-		o.shard.log.Error("replica cannot write to disk; the journal keeps its records, and grows, until the disk recovers or another replica confirms that it has them",
+		o.rep.log.Error("replica cannot write to disk; the journal keeps its records, and grows, until the disk recovers or another replica confirms that it has them",
 			zap.Stringer("replica", o.local.key), zap.NamedError("peer_error", err))
 		return
 	}
@@ -60,42 +60,39 @@ func (o *replicatedOrderer) releasePinIfCopyable(ctx context.Context, peers copi
 
 // pinUnopened blocks trimming of the journal shard for a replica that failed to open, until the
 // replica opens or a peer is known to have its data.
-func (s *shardReplicas) pinUnopened(key messages.PartitionKey) {
-	s.dirtyMu.Lock()
-	defer s.dirtyMu.Unlock()
-	if s.unopened == nil {
-		s.unopened = make(map[messages.PartitionKey]struct{})
-	}
-	s.unopened[key] = struct{}{}
+func (r *routing) pinUnopened(key messages.PartitionKey) {
+	r.dirtyMu.Lock()
+	defer r.dirtyMu.Unlock()
+	r.unopened[key] = struct{}{}
 }
 
 // replayStartFor returns the first journal sequence to replay for a replica that earlier failed to
 // open. ok is false if the journal was not retained for that replica.
-func (s *shardReplicas) replayStartFor(key messages.PartitionKey) (from uint64, ok bool) {
-	s.dirtyMu.Lock()
-	defer s.dirtyMu.Unlock()
-	_, ok = s.unopened[key]
-	return s.firstNeededSequence(), ok
+func (rep *Replicator) replayStartFor(key messages.PartitionKey) (from uint64, ok bool) {
+	rep.dirtyMu.Lock()
+	defer rep.dirtyMu.Unlock()
+	_, ok = rep.unopened[key]
+	return rep.firstNeededSequence(key), ok
 }
 
-func (s *shardReplicas) unpin(keys ...messages.PartitionKey) {
-	s.dirtyMu.Lock()
-	defer s.dirtyMu.Unlock()
+func (r *routing) unpin(keys ...messages.PartitionKey) {
+	r.dirtyMu.Lock()
+	defer r.dirtyMu.Unlock()
 	for _, key := range keys {
-		delete(s.unopened, key)
+		delete(r.unopened, key)
 	}
 }
 
-func (s *shardReplicas) unopenedKeys() []messages.PartitionKey {
-	s.dirtyMu.Lock()
-	defer s.dirtyMu.Unlock()
-	return slices.Collect(maps.Keys(s.unopened))
+func (r *routing) unopenedKeys(selected func(messages.PartitionKey) bool) []messages.PartitionKey {
+	r.dirtyMu.Lock()
+	defer r.dirtyMu.Unlock()
+	return slices.DeleteFunc(slices.Collect(maps.Keys(r.unopened)), func(key messages.PartitionKey) bool { return !selected(key) })
 }
 
 // abandonUnopened durably marks replicas that failed to open as out of sync, and lets the journal
 // be trimmed of the operations that they have missed. Their logs are copied from a peer once they
 // open.
-func (rep *Replicator) abandonUnopened(s *shardReplicas, keys ...messages.PartitionKey) error {
+func (rep *Replicator) abandonUnopened(keys ...messages.PartitionKey) error {
 	if len(keys) == 0 {
 		return nil
 	}
@@ -111,10 +108,10 @@ func (rep *Replicator) abandonUnopened(s *shardReplicas, keys ...messages.Partit
 		return cp.Behind && !was
 	})
 	if err == nil && len(left) > 0 {
-		return fmt.Errorf("journal shard %d: %d replicas are being opened", s.id, len(left))
+		return fmt.Errorf("%d replicas are being opened", len(left))
 	}
 	if err == nil {
-		s.unpin(keys...)
+		rep.unpin(keys...)
 	}
 	return err
 }
@@ -122,16 +119,15 @@ func (rep *Replicator) abandonUnopened(s *shardReplicas, keys ...messages.Partit
 // releaseUnopened stops a replica that failed to open from blocking the trimming of the journal. It
 // does so only if the replica is no longer assigned to this node or a peer has its data.
 func (rep *Replicator) releaseUnopened(ctx context.Context, key messages.PartitionKey, assigned bool) {
-	s := rep.shardOf(key)
-	if _, ok := s.replayStartFor(key); !ok {
+	if _, ok := rep.replayStartFor(key); !ok {
 		return
 	}
 	var err error
 	if assigned {
-		_, err = rep.opts.Copier.Copy(ctx, key, 0, s.Applied())
+		_, err = rep.opts.Copier.Copy(ctx, key, 0, rep.ShardOf(key).Applied())
 	}
 	if err == nil {
-		err = rep.abandonUnopened(s, key)
+		err = rep.abandonUnopened(key)
 	}
 	if err != nil && ctx.Err() == nil {
 		rep.log.Error("a replica failed to open, and scheduling its repair failed too; the journal keeps growing until this succeeds, so check the disk", zap.Stringer("replica", key), zap.Error(err))

@@ -66,30 +66,31 @@ func (l *brokenLog) RecoveryPoint() int64 {
 // the shard of the topic with the given ID.
 func (n *clusterNode) firstNeededSequence(id byte) uint64 {
 	key := messages.PartitionKey{TopicID: messages.TopicID{id}}
-	return n.journal.shardOf(key).firstNeededSequence()
+	return n.journal.firstNeededSequence(key)
 }
 
 // advanceAndCheckpoint waits until every journal shard has delivered a few messages beyond the
 // current end of its stream, such as heartbeats, and then checkpoints the node.
 func (n *clusterNode) advanceAndCheckpoint() {
 	n.s.t.Helper()
-	for id, s := range n.journal.shards {
-		_, at, _ := n.s.streams[id].Bounds(n.s.t.Context())
-		testkit.Eventually(n.s.t, func() bool { return s.Applied() > at+2 }, "shard %d", id)
+	for s := range n.journal.All() {
+		require.NoError(n.s.t, s.CatchUp(n.s.t.Context()))
+		at := s.Applied()
+		testkit.Eventually(n.s.t, func() bool { return s.Applied() > at+2 }, "shard %d", s.ID())
 	}
 	require.NoError(n.s.t, n.journal.Checkpoint())
 }
 
 // pauseCheckpoint starts a periodic checkpoint and pauses it after it has collected the changed
-// replicas of a journal shard. finish resumes the checkpoint and waits for it.
-func (n *clusterNode) pauseCheckpoint(s *shardReplicas) (finish func()) {
-	t := n.s.t
+// replicas of a partition's journal shard. finish resumes the checkpoint and waits for it.
+func (n *clusterNode) pauseCheckpoint(key messages.PartitionKey) (finish func()) {
+	t, s := n.s.t, n.journal.ShardOf(key)
 	t.Helper()
 	_, checkpointed := s.Records()
 	require.NoError(t, s.WaitApplied(t.Context(), max(s.Applied(), checkpointed.Sequence)+2))
-	blocker := &replicatedOrderer{closed: true, local: applier{log: n.meta.Log()}}
+	blocker := &replicatedOrderer{closed: true, local: applier{key: key, log: n.meta.Log()}}
 	blocker.mu.Lock()
-	s.markDirty(blocker)
+	n.journal.markDirty(blocker)
 	result := make(chan error)
 	go func() { result <- n.journal.Checkpoint() }()
 	finish = sync.OnceFunc(func() {
@@ -98,9 +99,9 @@ func (n *clusterNode) pauseCheckpoint(s *shardReplicas) (finish func()) {
 	})
 	t.Cleanup(finish)
 	testkit.Eventually(t, func() bool {
-		s.dirtyMu.Lock()
-		defer s.dirtyMu.Unlock()
-		_, waiting := s.dirty[blocker]
+		n.journal.dirtyMu.Lock()
+		defer n.journal.dirtyMu.Unlock()
+		_, waiting := n.journal.dirty[blocker]
 		return !waiting
 	})
 	return finish
@@ -139,7 +140,7 @@ func TestUnopenedSoleReplicaBlocksJournalTrim(t *testing.T) {
 	require.True(t, n.replicas.retryUnopened(), "the replica must still be unopened")
 	n.advanceAndCheckpoint()
 	require.Equal(t, before, n.firstNeededSequence(7), "the stream must retain the only copy")
-	require.True(t, NewBehindSet(n.journal.Behind(), testShards).Has(messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: n.store.Image().Topic("t").CreatedAt}),
+	require.True(t, NewBehindSet(n.journal.Behind()).Has(messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: n.store.Image().Topic("t").CreatedAt}),
 		"the replica must be reported as behind")
 
 	n.broken.unopened.Store(nil)
@@ -165,19 +166,18 @@ func TestReplicaThatOpensDuringCheckpointKeepsJournalPosition(t *testing.T) {
 	n.append("t", "checkpointed")
 	n.advanceAndCheckpoint()
 	n.append("t", "acknowledged")
-	want, shard := n.logBytes("t"), n.journal.shardOf(n.get("t").Key())
-	acknowledged := shard.Applied() + 1
+	want, key := n.logBytes("t"), n.get("t").Key()
+	acknowledged := n.journal.ShardOf(key).Applied() + 1
 
 	n.kill()
 	n.broken.unopened.Store(new("t"))
 	n.start()
-	shard = n.journal.shards[shard.id]
-	require.NoError(t, shard.WaitApplied(t.Context(), acknowledged))
-	finish := n.pauseCheckpoint(shard)
+	require.NoError(t, n.journal.WaitApplied(t.Context(), key, acknowledged))
+	finish := n.pauseCheckpoint(key)
 	n.broken.unsynced.Store(new("t")) // keeps the repair from writing a checkpoint
 	n.broken.unopened.Store(nil)
 	n.replicas.retryUnopened()
-	testkit.Eventually(t, func() bool { return len(shard.unopenedKeys()) == 0 })
+	testkit.Eventually(t, func() bool { _, pinned := n.journal.replayStartFor(key); return !pinned })
 	finish()
 
 	n.kill()
@@ -196,7 +196,7 @@ func TestRollbackDuringCheckpointBlocksJournalTrim(t *testing.T) {
 	n.awaitLeader("t")
 	n.append("t", "checkpointed")
 	o := n.get("t").order.(*replicatedOrderer)
-	finish := n.pauseCheckpoint(o.shard)
+	finish := n.pauseCheckpoint(o.local.key)
 	testkit.Eventually(t, func() bool {
 		o.mu.Lock()
 		defer o.mu.Unlock()
@@ -216,7 +216,7 @@ func TestRollbackDuringCheckpointBlocksJournalTrim(t *testing.T) {
 	require.NoError(t, o.recoverLog())
 	finish()
 
-	s.streams[o.shard.id].Drop(o.shard.firstNeededSequence() - 1)
+	s.streams[n.journal.ShardOf(o.local.key).ID()].Drop(n.journal.firstNeededSequence(o.local.key) - 1)
 	require.NoError(t, o.repair(t.Context(), n))
 	require.Equal(t, want, n.logBytes("t"))
 }

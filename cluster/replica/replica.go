@@ -84,19 +84,19 @@ type Options struct {
 	quarantine *nodeQuarantine
 	disks      *disk.Guard
 
-	shard        *shardReplicas // nil in a single-node cluster
-	created      bool           // the partition was created while this process ran
-	startsEmpty  bool           // the partition is new and has had no operations
-	added        bool           // the partition existed before it was assigned to this node
-	shardStarted bool           // journal delivery has already begun, so the replica may have missed operations
+	replicator   *Replicator // nil in a single-node cluster
+	created      bool        // the partition was created while this process ran
+	startsEmpty  bool        // the partition is new and has had no operations
+	added        bool        // the partition existed before it was assigned to this node
+	shardStarted bool        // journal delivery has already begun, so the replica may have missed operations
 }
 
 // open restores a replica from its log and checkpoint, and completes a truncation that a crash has
 // interrupted. Appends fail until this node has become the leader by calling Claim. In a multi-node
-// cluster, open also returns the replica's orderer, which the caller must pass to its shard.
+// cluster, open also returns the replica's orderer, which the caller must route.
 func open(o Options) (r *Replica, replicated *replicatedOrderer, err error) {
 	r = &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine, disks: o.disks}
-	if o.shard == nil {
+	if o.replicator == nil {
 		r.order, err = openDirect(o)
 	} else if replicated, err = openReplicated(o); err == nil {
 		r.order, r.replicated, replicated.watchers = replicated, true, &r.watchList

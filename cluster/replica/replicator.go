@@ -49,11 +49,11 @@ const repairWorkers = 4
 // behind. It is safe for concurrent use.
 type Replicator struct {
 	*shard.Set
+	*routing
 	opts        ReplicatorOptions
 	log         *zap.Logger
 	clock       clock.Clock
 	checkpoints *checkpoint.Store
-	shards      map[int32]*shardReplicas
 	stop        context.CancelCauseFunc
 	running     sync.WaitGroup
 	throttle    copyThrottle
@@ -63,6 +63,8 @@ type Replicator struct {
 	// yielding is the set of partitions whose local log is damaged. This node should give up their
 	// leadership so that it can repair them.
 	yielding sync.Map
+	// stalled is set for a data shard whose delivery has stopped at a split that this node cannot apply.
+	stalled [journal.ShardsMax]atomic.Bool
 
 	mu         sync.Mutex
 	meta       *Replica
@@ -84,15 +86,11 @@ func NewReplicator(ctx context.Context, o ReplicatorOptions) (*Replicator, error
 	o.stageBytesMin, o.StageBytesMax = cmp.Or(o.stageBytesMin, stageBytesMin), cmp.Or(o.StageBytesMax, 20<<20)
 	rep := &Replicator{
 		opts: o, log: o.Logger.Named("journal"), clock: o.Clock, checkpoints: o.Checkpoints,
-		shards: make(map[int32]*shardReplicas), repairs: make(map[*replicatedOrderer]*repairJob), repairWake: make(chan struct{}, 1),
+		routing: newRouting(), repairs: make(map[*replicatedOrderer]*repairJob), repairWake: make(chan struct{}, 1),
 	}
 	var err error
 	if rep.Set, err = shard.Open(ctx, shardHost{rep}, o.Options); err != nil {
 		return nil, err
-	}
-	for id := journal.MetadataShard; id < o.Shards; id++ {
-		rep.shards[id] = &shardReplicas{journalShard: rep.Shard(id), replicator: rep, id: id, log: rep.log.With(zap.Int32("shard", id)),
-			routes: make(map[messages.PartitionKey]*replicatedOrderer), dirty: make(map[*replicatedOrderer]struct{})}
 	}
 	ctx, rep.stop = context.WithCancelCause(context.WithoutCancel(ctx))
 	rep.running.Go(func() { rep.checkpointLoop(ctx) })
@@ -121,20 +119,13 @@ func (rep *Replicator) attachedReplicas() (meta *Replica, data *Replicas) {
 	return rep.meta, rep.data
 }
 
-func (rep *Replicator) shardOf(key messages.PartitionKey) *shardReplicas {
-	if key.TopicID == messages.MetadataTopicID {
-		return rep.shards[journal.MetadataShard]
-	}
-	return rep.shards[journal.ShardOf(key, rep.opts.Shards)]
-}
-
 // StartMetadata starts delivering the operations of the metadata journal shard to meta, the local
 // replica of the metadata log.
 func (rep *Replicator) StartMetadata(meta *Replica) {
 	rep.mu.Lock()
 	rep.meta = meta
 	rep.mu.Unlock()
-	rep.Start(journal.MetadataShard, rep.shards[journal.MetadataShard])
+	rep.Start(journal.MetadataShard, shardApplier{rep, journal.MetadataShard})
 	rep.replica(meta.key).attach()
 }
 
@@ -157,7 +148,7 @@ func (rep *Replicator) markAbsentBehind(unopened map[messages.PartitionKey]struc
 	})
 	if err == nil {
 		for _, key := range pins {
-			rep.shardOf(key).pinUnopened(key)
+			rep.pinUnopened(key)
 		}
 	}
 	return err
@@ -176,8 +167,10 @@ func (rep *Replicator) startDataShards(ctx context.Context, rs *Replicas) {
 	rep.mu.Lock()
 	rep.data = rs
 	rep.mu.Unlock()
-	for id := range rep.opts.Shards {
-		rep.Start(id, rep.shards[id])
+	for s := range rep.All() {
+		if s.ID() != journal.MetadataShard {
+			rep.Start(s.ID(), shardApplier{rep, s.ID()})
+		}
 	}
 }
 
@@ -186,7 +179,7 @@ func (rep *Replicator) startDataShards(ctx context.Context, rs *Replicas) {
 // node, because their history is not in the journal. The partition was created at or after the
 // metadata offset createdAt.
 func (rep *Replicator) startsEmpty(key messages.PartitionKey, createdAt int64) bool {
-	return createdAt >= max(rep.shardOf(key).Covered(), rep.SingleNodeEnd())
+	return createdAt >= max(rep.ShardOf(key).Covered(), rep.SingleNodeEnd())
 }
 
 // WaitCaughtUp waits until this node has applied every message that was in a journal shard at the
@@ -196,7 +189,7 @@ func (rep *Replicator) WaitCaughtUp(ctx context.Context, shard int32) error {
 		return err
 	}
 	for {
-		if s := rep.shards[shard]; !slices.ContainsFunc(s.replicas(), (*replicatedOrderer).isBehind) {
+		if s := (shardApplier{rep, shard}); !slices.ContainsFunc(s.routed(s.has), (*replicatedOrderer).isBehind) {
 			s.publishAll() // a repair publishes its result a moment later
 			return nil
 		}

@@ -46,7 +46,11 @@ type testCluster struct {
 	checkpointFS persistence.FS          // optional file system for the checkpoint files
 }
 
-const testShards = 3
+// A test cluster is created with testShards data shards, and splits can raise that to testShardsMax.
+const (
+	testShards    = 2
+	testShardsMax = 8
+)
 
 // isolatedAfter is so long that only a test that advances a node's clock isolates the node.
 const isolatedAfter = time.Hour
@@ -67,7 +71,7 @@ func (c *testCluster) startNodes(nodes ...messages.NodeID) *testCluster {
 	t := c.t
 	t.Helper()
 	c.streams, c.nodes = map[int32]*journaltest.Stream{}, map[messages.NodeID]*clusterNode{}
-	for id := journal.MetadataShard; id < testShards; id++ {
+	for id := journal.MetadataShard; id < testShardsMax; id++ {
 		c.streams[id] = journaltest.NewStream()
 	}
 	for _, id := range nodes {
@@ -433,7 +437,7 @@ func TestIsolatedLeaderStopsLeading(t *testing.T) {
 	s.createTopic("t", 7, 1, 2)
 	s.nodes[1].append("t", "a")
 	r := s.nodes[1].get("t")
-	st := s.streams[s.nodes[1].journal.shardOf(r.Key()).id]
+	st := s.streams[s.nodes[1].journal.ShardOf(r.Key()).ID()]
 	st.Stall(true)
 	s.nodes[1].clock.SetAhead(2 * isolatedAfter)
 	testkit.Eventually(t, func() bool { return r.LeadershipVersion()%2 == 0 })
@@ -452,7 +456,7 @@ func TestLostMessageIsResent(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.createTopic("t", 7, 1, 2)
 	s.nodes[1].append("t", "a")
-	st := s.streams[s.nodes[1].journal.shardOf(s.nodes[1].get("t").Key()).id]
+	st := s.streams[s.nodes[1].journal.ShardOf(s.nodes[1].get("t").Key()).ID()]
 	st.Lose(3)
 	s.nodes[1].append("t", "b")
 	s.awaitEqual(1, "t")
@@ -466,8 +470,8 @@ func TestResumedProcessIsIsolatedImmediately(t *testing.T) {
 	s.createTopic("t", 7, 1, 2)
 	s.nodes[1].append("t", "a")
 	r := s.nodes[1].get("t")
-	sh := s.nodes[1].journal.shardOf(r.Key())
-	st := s.streams[sh.id]
+	sh := s.nodes[1].journal.ShardOf(r.Key())
+	st := s.streams[sh.ID()]
 	st.Stall(true)
 	s.nodes[1].clock.SetAhead(2 * isolatedAfter)
 	require.False(t, r.Leads())

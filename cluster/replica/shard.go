@@ -9,8 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"go.uber.org/zap"
-
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
 	"kagami/messages"
@@ -25,25 +23,17 @@ type journalShard interface {
 	Isolated() bool
 
 	Applied() uint64
-	WaitApplied(ctx context.Context, sequence uint64) error
 	Covered() int64
 	Replay(ctx context.Context, key messages.PartitionKey, from, to uint64, f func(position int64, op journal.Operation) error) (next uint64, err error)
-
-	Records() (applied, checkpointed journal.ShardRecord)
-	Checkpointed(record journal.ShardRecord)
 }
 
-// shardReplicas routes the operations of one journal shard to the local replicas, and tracks which
-// of those replicas need a new checkpoint.
-type shardReplicas struct {
-	journalShard
-	replicator    *Replicator
-	id            int32
-	log           *zap.Logger
-	pinnedAtClose atomic.Bool // set if a replica closed without a checkpoint, so the stored journal position must not advance
+// routing holds the local replicas that receive the journal's operations, and tracks which of them need
+// a new checkpoint. It is not divided by shard, because a split changes a partition's shard.
+type routing struct {
+	pinnedAtClose atomic.Bool // set if a replica closed without a checkpoint, so the stored journal positions must not advance
 
 	routesMu sync.RWMutex
-	routes   map[messages.PartitionKey]*replicatedOrderer // the replicas that receive operations
+	routes   map[messages.PartitionKey]*replicatedOrderer
 
 	dirtyMu  sync.Mutex
 	dirty    map[*replicatedOrderer]struct{}    // replicas that changed since the last periodic checkpoint
@@ -52,14 +42,94 @@ type shardReplicas struct {
 	rolledBack bool
 }
 
+func newRouting() *routing {
+	return &routing{
+		routes: make(map[messages.PartitionKey]*replicatedOrderer), dirty: make(map[*replicatedOrderer]struct{}),
+		unopened: make(map[messages.PartitionKey]struct{}),
+	}
+}
+
+// route makes the journal deliver a partition's operations to o, until o is closed.
+func (r *routing) route(o *replicatedOrderer) {
+	r.routesMu.Lock()
+	defer r.routesMu.Unlock()
+	r.routes[o.local.key] = o
+}
+
+func (r *routing) unroute(o *replicatedOrderer) {
+	r.routesMu.Lock()
+	defer r.routesMu.Unlock()
+	if r.routes[o.local.key] == o {
+		delete(r.routes, o.local.key)
+	}
+}
+
+func (r *routing) routeOf(key messages.PartitionKey) *replicatedOrderer {
+	r.routesMu.RLock()
+	defer r.routesMu.RUnlock()
+	return r.routes[key]
+}
+
+// routed returns the replicas of the selected partitions.
+func (r *routing) routed(selected func(messages.PartitionKey) bool) []*replicatedOrderer {
+	r.routesMu.RLock()
+	defer r.routesMu.RUnlock()
+	return slices.DeleteFunc(slices.Collect(maps.Values(r.routes)), func(o *replicatedOrderer) bool { return !selected(o.local.key) })
+}
+
+func (r *routing) markDirty(o *replicatedOrderer) {
+	r.dirtyMu.Lock()
+	defer r.dirtyMu.Unlock()
+	r.dirty[o] = struct{}{}
+}
+
+// awaitReplica returns the local replica of a partition, or nil if this node has none. It first
+// waits until this node has processed the metadata that created the partition.
+func (rep *Replicator) awaitReplica(ctx context.Context, key messages.PartitionKey) (*replicatedOrderer, error) {
+	if key.TopicID != messages.MetadataTopicID {
+		_, data := rep.attachedReplicas()
+		if data == nil {
+			return nil, errBehind
+		}
+		if err := data.awaitPartition(ctx, key); err != nil {
+			return nil, err
+		}
+	}
+	return rep.routeOf(key), nil
+}
+
+// firstNeededSequence returns the first sequence of a partition's journal shard that this node would
+// need after a crash. The stream retains the messages from there on.
+func (rep *Replicator) firstNeededSequence(key messages.PartitionKey) uint64 {
+	_, checkpointed := rep.ShardOf(key).Records()
+	return checkpointed.Needs()
+}
+
+// shardApplier implements shard.Applier for the shard with the given ID.
+type shardApplier struct {
+	*Replicator
+	id int32
+}
+
+func (s shardApplier) has(key messages.PartitionKey) bool { return s.Layout().ShardOf(key) == s.id }
+
+// publishAll brings the state that readers see up to date for all replicas of the shard.
+func (s shardApplier) publishAll() {
+	for _, o := range s.routed(s.has) {
+		o.applied()
+	}
+}
+
 // Apply implements shard.Applier.
-func (s *shardReplicas) Apply(ctx context.Context, position int64, e journal.Entry, own *shard.Proposal) error {
+func (s shardApplier) Apply(ctx context.Context, position int64, e journal.Entry, own *shard.Proposal) error {
 	o, err := s.awaitReplica(ctx, e.Key)
 	if err != nil {
 		return err
 	}
 	var done Applied
-	if o == nil {
+	if !s.has(e.Key) {
+		err = fmt.Errorf("%s has moved to another journal shard: %w", e.Key, messages.ErrNotLeader)
+	} else if o == nil {
 		err = fmt.Errorf("%s is not on this node: %w", e.Key, messages.ErrNotLeader)
 	} else if done, err = o.apply(position, e.Op, own != nil); errors.Is(err, errAlreadyApplied) {
 		err = shard.ErrUnknownOutcome // the operation's effect was copied from a peer, so its result is not known here
@@ -70,60 +140,11 @@ func (s *shardReplicas) Apply(ctx context.Context, position int64, e journal.Ent
 	return nil
 }
 
-// route makes the shard deliver a partition's operations to o, until o is closed.
-func (s *shardReplicas) route(o *replicatedOrderer) {
-	s.routesMu.Lock()
-	defer s.routesMu.Unlock()
-	s.routes[o.local.key] = o
-}
-
-func (s *shardReplicas) unroute(o *replicatedOrderer) {
-	s.routesMu.Lock()
-	defer s.routesMu.Unlock()
-	if s.routes[o.local.key] == o {
-		delete(s.routes, o.local.key)
-	}
-}
-
-func (s *shardReplicas) replica(key messages.PartitionKey) *replicatedOrderer {
-	s.routesMu.RLock()
-	defer s.routesMu.RUnlock()
-	return s.routes[key]
-}
-
-func (s *shardReplicas) replicas() []*replicatedOrderer {
-	s.routesMu.RLock()
-	defer s.routesMu.RUnlock()
-	return slices.Collect(maps.Values(s.routes))
-}
-
-// publishAll brings the state that readers see up to date for all replicas of the shard.
-func (s *shardReplicas) publishAll() {
-	for _, o := range s.replicas() {
-		o.applied()
-	}
-}
-
-// awaitReplica returns the local replica of a partition, or nil if this node has none. It first
-// waits until this node has processed the metadata that created the partition.
-func (s *shardReplicas) awaitReplica(ctx context.Context, key messages.PartitionKey) (*replicatedOrderer, error) {
-	if s.id != journal.MetadataShard {
-		_, data := s.replicator.attachedReplicas()
-		if data == nil {
-			return nil, errBehind
-		}
-		if err := data.awaitPartition(ctx, key); err != nil {
-			return nil, err
-		}
-	}
-	return s.replica(key), nil
-}
-
 // Skip implements shard.Applier. It is called when this node has missed trimmed journal messages.
 // A replica whose operations were carried over applies them. Skip durably marks the shard's other
 // replicas as out of sync and stores record as the new journal position.
-func (s *shardReplicas) Skip(record journal.ShardRecord, missed func(key messages.PartitionKey, applied int64) ([]journal.CarriedOperation, bool)) (err error) {
-	for _, o := range s.replicas() {
+func (s shardApplier) Skip(record journal.ShardRecord, missed func(key messages.PartitionKey, applied int64) ([]journal.CarriedOperation, bool)) (err error) {
+	for _, o := range s.routed(s.has) {
 		o.mu.Lock()
 		applied := o.catchUp.BeginSkip()
 		o.mu.Unlock()
@@ -133,8 +154,8 @@ func (s *shardReplicas) Skip(record journal.ShardRecord, missed func(key message
 			err = errors.Join(err, o.markGap(record.Sequence))
 		}
 	}
-	for _, key := range s.unopenedKeys() {
-		cp, _ := s.replicator.checkpoints.Peek(key)
+	for _, key := range s.unopenedKeys(s.has) {
+		cp, _ := s.checkpoints.Peek(key)
 		if _, ok := missed(key, cp.State.Sequence); ok {
 			err = errors.Join(err, fmt.Errorf("%s is not open: %w", key, errOnlyCopyUnwritable))
 		}
@@ -142,23 +163,29 @@ func (s *shardReplicas) Skip(record journal.ShardRecord, missed func(key message
 	if err != nil {
 		return err
 	}
-	if err := s.replicator.abandonUnopened(s, s.unopenedKeys()...); err != nil {
+	if err := s.abandonUnopened(s.unopenedKeys(s.has)...); err != nil {
 		return err
 	}
-	return s.replicator.checkpoints.PutPositions(map[int32]journal.ShardRecord{s.id: record})
+	return s.checkpoints.PutPositions(map[int32]journal.ShardRecord{s.id: record})
 }
 
-func (s *shardReplicas) markDirty(o *replicatedOrderer) {
-	s.dirtyMu.Lock()
-	defer s.dirtyMu.Unlock()
-	s.dirty[o] = struct{}{}
-}
-
-// firstNeededSequence returns the first journal sequence that this node would need after a crash.
-// The stream retains the messages from there on.
-func (s *shardReplicas) firstNeededSequence() uint64 {
-	_, checkpointed := s.Records()
-	return checkpointed.Needs()
+// Split implements shard.Applier. It fails while one of the moved replicas pins the journal, because that
+// replica may still need operations of this shard. The shard is then stalled, so the node reports all its
+// replicas in it as behind, and other nodes take over their partitions.
+func (s shardApplier) Split(child int32, record journal.ShardRecord, moved func(messages.PartitionKey) bool) (_ shard.Applier, err error) {
+	defer func() { s.stalled[s.id].Store(err != nil) }()
+	// A replica that opens is routed before it stops counting as unopened, so this order cannot miss it.
+	if unopened := s.unopenedKeys(moved); len(unopened) > 0 {
+		return nil, fmt.Errorf("%s is not open: %w", unopened[0], errOnlyCopyUnwritable)
+	}
+	pinned, err := s.flushAndCheckpoint(s.routed(moved))
+	if pinned {
+		return nil, fmt.Errorf("a replica is not writable: %w", errOnlyCopyUnwritable)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return shardApplier{s.Replicator, child}, s.checkpoints.PutPositions(map[int32]journal.ShardRecord{child: record})
 }
 
 // shardHost implements shard.Host.
@@ -184,7 +211,7 @@ func (h shardHost) ImageOffset() (int64, bool) {
 
 func (h shardHost) IsolationChanged(shards map[int32]bool, recovered bool) {
 	for id := range shards {
-		h.shards[id].publishAll()
+		shardApplier{h.Replicator, id}.publishAll()
 	}
 	if _, data := h.attachedReplicas(); data != nil && recovered {
 		data.RetryAllClaims()

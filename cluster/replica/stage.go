@@ -43,7 +43,7 @@ func (rep *Replicator) stageAsFollower(ctx context.Context, e journal.Entry, rel
 	// Wait for twice the leader's timeout, so that the leader gives up first.
 	ctx, cancel := context.WithTimeoutCause(ctx, 2*stageTimeout, messages.ErrTimedOut)
 	defer cancel()
-	o, err := rep.shardOf(e.Key).awaitReplica(ctx, e.Key)
+	o, err := rep.awaitReplica(ctx, e.Key)
 	if o == nil {
 		return errors.Join(fmt.Errorf("%s is not open on node %d", e.Key, rep.opts.Node), err)
 	}
@@ -89,7 +89,7 @@ func (o *replicatedOrderer) stageLocally(commit journal.Operation, release func(
 	o.mu.Unlock()
 	// Sync after a failed write too, to find out whether the log is still usable. The sync runs
 	// without the lock, so that it does not block the journal shard.
-	if err == nil && !o.shard.replicator.opts.NoSync || errors.Is(err, messages.ErrStorage) {
+	if err == nil && !o.rep.opts.NoSync || errors.Is(err, messages.ErrStorage) {
 		if failed := o.local.log.Sync(); failed != nil {
 			o.mu.Lock()
 			o.syncFailedLocked(failed)
@@ -104,7 +104,7 @@ func (o *replicatedOrderer) stageLocally(commit journal.Operation, release func(
 // made its log writable again.
 func (o *replicatedOrderer) syncFailedLocked(err error) {
 	if !o.closed {
-		o.catchUp.SyncFailed(o.shard.Applied(), fmt.Errorf("sync %s: %w", o.local.key, err))
+		o.catchUp.SyncFailed(o.shard().Applied(), fmt.Errorf("sync %s: %w", o.local.key, err))
 	}
 }
 
@@ -200,6 +200,6 @@ func (o *replicatedOrderer) saveTail(offset int64) error {
 // saveTail and saveStaged), if those batches end at or below offset.
 func (o *replicatedOrderer) deleteTailsLocked(offset int64) {
 	if err := o.local.log.Tails().DeleteThrough(offset); err != nil {
-		o.shard.log.Warn("deleting a recovery file that is no longer needed failed", zap.Stringer("replica", o.local.tp), zap.Error(err))
+		o.rep.log.Warn("deleting a recovery file that is no longer needed failed", zap.Stringer("replica", o.local.tp), zap.Error(err))
 	}
 }

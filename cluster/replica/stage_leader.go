@@ -60,7 +60,7 @@ func (o *replicatedOrderer) stage(ctx context.Context, op journal.Operation, c c
 	if !o.shouldStage(op, c.route) {
 		return op, nil, nil
 	}
-	rep := o.shard.replicator
+	rep := o.rep
 	inlineSuffices := c.replicasMin <= journalCopies && c.route.Skip == nil
 	if o.history.generation == op.Generation && o.history.base == op.Base {
 		if inlineSuffices {
@@ -99,7 +99,7 @@ func (o *replicatedOrderer) stage(ctx context.Context, op journal.Operation, c c
 // through the journal. That applies to large client or mirror appends to non-internal topics, if
 // the journal is expected to accept them.
 func (o *replicatedOrderer) shouldStage(op journal.Operation, route disk.Route) bool {
-	opts := &o.shard.replicator.opts
+	opts := &o.rep.opts
 	if op.Class == messages.ClassInternal || messages.IsInternalTopic(o.local.tp.Topic) ||
 		len(op.Batches) < opts.stageBytesMin && !route.AvoidJournal || len(op.Batches) > opts.StageBytesMax {
 		return false
@@ -115,7 +115,7 @@ func (o *replicatedOrderer) shouldStage(op journal.Operation, route disk.Route) 
 // Like a Kafka leader, it waits for every follower that keeps up, not only for a majority.
 // Otherwise a slower follower could receive the Commit before the batches and fall out of sync.
 func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Operation, minReplicas int, skip []messages.NodeID) error {
-	rep := o.shard.replicator
+	rep := o.rep
 	followers, majority, err := rep.followers(o.local.key)
 	if err != nil {
 		return err

@@ -11,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/cluster/disk"
-	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -145,7 +144,7 @@ func TestStagedBatchesAreKeptForALateCommit(t *testing.T) {
 	s.awaitEqual(1, "t")
 	s.noCopies.Store(true)
 	leader, b := s.nodes[1].get("t"), largeBatch("a")
-	id := journal.ShardOf(leader.key, testShards)
+	id := s.nodes[1].journal.ShardOf(leader.key).ID()
 	s.streams[id].Stall(true)
 	ctx, cancel := context.WithCancel(t.Context())
 	failed := make(chan error)

@@ -117,8 +117,8 @@ func runTorture(t *testing.T, seed uint64) {
 		t: t, seed: seed, oracle: newTortureOracle(), shared: map[int32]*tortureStream{}, clock: fastClock{time.Now()},
 		rnd: rand.New(rand.NewPCG(seed, 11)),
 	}
-	for id := journal.MetadataShard; id < testShards; id++ {
-		x.shared[id] = &tortureStream{x: x, first: 1, ids: map[string]uint64{}, moved: make(chan struct{})}
+	for id := journal.MetadataShard; id < testShardsMax; id++ {
+		x.shared[id] = &tortureStream{x: x, id: id, first: 1, ids: map[string]uint64{}, moved: make(chan struct{})}
 	}
 	for id := messages.NodeID(1); id <= 3; id++ {
 		n := &tortureNode{x: x, id: id}
@@ -167,7 +167,7 @@ func runTorture(t *testing.T, seed uint64) {
 	for _, n := range x.nodes {
 		quarantinedBatches(t, openQuarantine(t, n.fs, "/data")) // fails if recovery or repair damaged a quarantine entry
 	}
-	t.Logf("%s; %d messages, %d commits, %d appends acknowledged, %d chunks copied", &x.steps, x.oracle.messages, x.oracle.commits, x.acked.Load(), x.copied.Load())
+	t.Logf("%s; %d shards, %d messages, %d commits, %d appends acknowledged, %d chunks copied", &x.steps, x.oracle.shards().Next(), x.oracle.messages, x.oracle.commits, x.acked.Load(), x.copied.Load())
 }
 
 // step performs one random action, and then compares the in-sync replicas with their expected
@@ -191,11 +191,12 @@ var tortureSteps = []struct {
 	percent int
 	do      func(x *torture, n *tortureNode)
 }{
-	{"op", 38, func(x *torture, _ *tortureNode) {
+	{"op", 35, func(x *torture, _ *tortureNode) {
 		for range 1 + x.intn(25) {
 			x.startRandomOperation()
 		}
 	}},
+	{"split", 3, func(x *torture, n *tortureNode) { x.split(n) }},
 	{"lead", 6, func(x *torture, _ *tortureNode) { x.moveLeader() }},
 	{"replicas", 4, func(x *torture, _ *tortureNode) { x.changeReplicas() }},
 	{"create", 2, func(x *torture, _ *tortureNode) { x.createTopic() }},
@@ -225,7 +226,7 @@ var tortureSteps = []struct {
 		x.blackout()
 	}},
 	{"stall", 2, func(x *torture, _ *tortureNode) {
-		st := x.shared[int32(x.intn(testShards+1))-1]
+		st := x.shared[int32(x.intn(int(x.oracle.shards().Next())+1))-1]
 		st.Stall(!st.stalled)
 	}},
 	{"sleep", 5, func(x *torture, _ *tortureNode) { x.sleep(time.Duration(x.intn(6000)) * time.Millisecond) }},
@@ -313,8 +314,8 @@ func (tor *torture) lowestAppliedSequence() uint64 {
 	least := uint64(math.MaxUint64)
 	for _, n := range tor.nodes {
 		if run := n.run.Load(); run != nil {
-			for _, s := range run.journal.shards {
-				least = min(least, s.Applied())
+			for s := range run.journal.All() {
+				least = min(least, s.Applied()-tortureBase(s.ID()))
 			}
 		}
 	}
@@ -348,6 +349,9 @@ func (tor *torture) firstMismatch() string {
 		}
 		if why := tor.diffFromOracle(n, run.meta); why != "" {
 			return why
+		}
+		if got, want := run.journal.Layout(), tor.oracle.shards(); got != want {
+			return fmt.Sprintf("node %d reads the shards %b, want %b", n.id, got, want)
 		}
 		if why := run.pendingWork(); why != "" {
 			return fmt.Sprintf("node %d: %s", n.id, why)
@@ -386,7 +390,7 @@ func (tor *torture) diffFromOracle(n *tortureNode, r *Replica) string {
 	// A replica without state cannot tell whether the journal messages that it missed had records
 	// for it. If no peer has any state either, it waits for an operator. Let it start empty if the
 	// reference model shows that the partition never had an operation.
-	if want == journal.NewState() && o.catchUp.Blank() && !journal.StartsEmpty(r.key, o.shard.Covered(), false) {
+	if want == journal.NewState() && o.catchUp.Blank() && !journal.StartsEmpty(r.key, o.shard().Covered(), false) {
 		_ = o.catchUp.Adopted() // after a disk error, the repair applies the buffer
 	}
 	if !o.catchUp.CaughtUp() || got.Generation != want.Generation || got.LogEnd != want.LogEnd || got.Mode != want.Mode ||

@@ -395,7 +395,12 @@ func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 	if err != nil {
 		return // the node crashed before it created the file
 	}
-	img := tor.image()
+	img, layout := tor.image(), journal.Layout(1<<testShards-1)
+	for key := range live {
+		if journal.IsShardKey(key) {
+			layout = layout.With(key.Partition)
+		}
+	}
 	for key, cp := range live {
 		if journal.IsShardKey(key) || cp.Behind || !cp.Replicated {
 			continue
@@ -405,7 +410,7 @@ func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 		if t := img.TopicByID(key.TopicID); key.CreatedAt <= img.Offset() && (t == nil || t.CreatedAt != key.CreatedAt) {
 			continue
 		}
-		record := live[journal.ShardKey(tor.shardOf(key))].Position()
+		record := live[journal.ShardKey(layout.ShardOf(key))].Position()
 		want, stored := tor.oracle.stateAt(key, journal.At(record.Sequence+1, 0)-1), cp.State
 		// Ignore a difference in Sequence. A refused operation changes only that field, and need
 		// not be checkpointed.
@@ -413,7 +418,7 @@ func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 		if want.Sequence > cp.State.Sequence && stored != want {
 			tor.markFailed(key, key.String())
 			tor.errorf("node %d after %s: the record of shard %d is at %d, the checkpoint of %s at %s, its operation at %s is in neither (pending %s)",
-				n.id, loss, tor.shardOf(key), record.Sequence, key, formatPosition(cp.State.Sequence), formatPosition(want.Sequence), cp.Pending)
+				n.id, loss, layout.ShardOf(key), record.Sequence, key, formatPosition(cp.State.Sequence), formatPosition(want.Sequence), cp.Pending)
 		}
 	}
 }
@@ -472,11 +477,11 @@ func (tor *torture) image() *metadata.Image {
 }
 
 // soleCopies implements TrimView.SoleCopies by inspecting the nodes directly.
-func (tor *torture) soleCopies(_ context.Context, nodes []messages.NodeID, shard int32) (sole []messages.PartitionKey) {
+func (tor *torture) soleCopies(_ context.Context, nodes []messages.NodeID, inShard func(messages.PartitionKey) bool) (sole []messages.PartitionKey) {
 	for _, t := range tor.image().Topics() {
 		for i, p := range t.Partitions {
 			key, affected := t.Key(int32(i)), len(messages.NodesExcept(p.Replicas, nodes)) < len(p.Replicas)
-			if journal.ShardOf(key, testShards) == shard && affected && (slices.Contains(nodes, p.Leader) || !tor.leaderEstablished(key, p)) {
+			if inShard(key) && affected && (slices.Contains(nodes, p.Leader) || !tor.leaderEstablished(key, p)) {
 				sole = append(sole, key)
 			}
 		}
@@ -556,9 +561,9 @@ func (c frozenClock) Sleep(ctx context.Context, d time.Duration) error {
 // pendingWork describes proposals that are still queued or in flight, or returns "". Once all
 // faults have stopped, such proposals indicate a lost message that was never resent.
 func (run *tortureRun) pendingWork() string {
-	for id := range run.journal.shards {
-		if s := run.journal.Shard(id).Stats(); s.InFlightMessages > 0 || s.InFlightBytes > 0 || s.QueuedEntries > 0 {
-			return fmt.Sprintf("shard %d is not idle: %+v", id, s)
+	for sh := range run.journal.All() {
+		if s := sh.Stats(); s.InFlightMessages > 0 || s.InFlightBytes > 0 || s.QueuedEntries > 0 {
+			return fmt.Sprintf("shard %d is not idle: %+v", sh.ID(), s)
 		}
 	}
 	return ""

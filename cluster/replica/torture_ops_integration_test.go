@@ -158,11 +158,14 @@ func (tor *torture) leaderEstablished(key messages.PartitionKey, p metadata.Part
 		return false
 	}
 	shard := tor.shardOf(key)
+	if run.journal.Layout().ShardOf(key) != shard {
+		return false
+	}
 	st := tor.shared[shard]
 	st.mu.Lock()
 	// gap is true if the stream has trimmed messages that the node has not read. The node itself
 	// may not have noticed yet.
-	gap := run.journal.shards[shard].Applied()+1 < st.first
+	gap := run.journal.Shard(shard).Applied()+1 < tortureBase(shard)+st.first
 	st.mu.Unlock()
 	if gap {
 		return false
@@ -305,6 +308,22 @@ func (tor *torture) truncateAndCrash(n *tortureNode) {
 	n.truncating.Store(false)
 }
 
+// split lets n add a shard while operations are in flight, whatever state the other nodes are in.
+func (tor *torture) split(n *tortureNode) {
+	run := n.run.Load()
+	if run == nil || run.journal.Layout().Next() == testShardsMax {
+		return
+	}
+	for range 10 {
+		tor.startRandomOperation()
+	}
+	tor.ops.Go(func() {
+		ctx, cancel := tor.withTimeout(tor.t.Context(), 2*time.Second)
+		defer cancel()
+		_ = run.journal.Split(ctx, run.journal.Layout().Next()) // the oracle sees whether the split was stored
+	})
+}
+
 // rewindStream stops all nodes and replaces the tail of a stream with different messages. Every
 // node must detect this and refuse to continue, or its logs would mix two histories.
 func (tor *torture) rewindStream() {
@@ -314,7 +333,7 @@ func (tor *torture) rewindStream() {
 	first, last := st.first, st.first+uint64(len(st.stored))
 	st.mu.Unlock()
 	for _, n := range tor.nodes {
-		last = min(last, n.run.Load().journal.shards[id].Applied())
+		last = min(last, n.run.Load().journal.Shard(id).Applied())
 	}
 	// The stream will be cut back to keep. Choose it so that every node has already applied some of
 	// the messages that are lost.
@@ -356,7 +375,7 @@ func (tor *torture) rewindStream() {
 		}
 		// A shard starts after the metadata has been read, and is isolated only some time later.
 		if err := testkit.Poll(ctx, func() error {
-			if !run.journal.shards[id].Isolated() {
+			if !run.journal.Shard(id).Isolated() {
 				return errors.New("it is not isolated")
 			}
 			return nil

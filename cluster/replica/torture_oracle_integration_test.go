@@ -22,6 +22,7 @@ import (
 // the messages that the streams store.
 type tortureOracle struct {
 	mu       sync.Mutex
+	layout   journal.Layout
 	messages int
 	commits  int
 	staged   map[uint64][]byte // the batches that any node has staged, by digest
@@ -41,7 +42,7 @@ type oracleBatch struct {
 }
 
 func newTortureOracle() *tortureOracle {
-	return &tortureOracle{logs: map[messages.PartitionKey]*oracleLog{}, staged: map[uint64][]byte{}}
+	return &tortureOracle{layout: 1<<testShards - 1, logs: map[messages.PartitionKey]*oracleLog{}, staged: map[uint64][]byte{}}
 }
 
 // stagingLogs shows the oracle the batches that a node stages, which the journal does not contain.
@@ -78,7 +79,7 @@ func appendHash(b []byte) uint64 {
 	return h.Sum64()
 }
 
-func (o *tortureOracle) apply(x *torture, sequence uint64, payload []byte) {
+func (o *tortureOracle) apply(x *torture, shard int32, sequence uint64, payload []byte) {
 	m, err := journal.Parse(payload)
 	if err != nil {
 		x.errorf("message %d: %v", sequence, err)
@@ -87,10 +88,17 @@ func (o *tortureOracle) apply(x *torture, sequence uint64, payload []byte) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.messages++
-	if _, ok := journal.MarkOf(m); ok || journal.IsCarried(m) { // carried operations were applied at their own positions
+	mark, ok := journal.MarkOf(m)
+	for _, split := range mark.Splits {
+		o.layout = o.layout.With(split.Shard)
+	}
+	if ok || journal.IsCarried(m) { // carried operations were applied at their own positions
 		return
 	}
 	for i, e := range m.Entries {
+		if o.layout.ShardOf(e.Key) != shard { // proposed by a node that had not yet read a split
+			continue
+		}
 		l := o.logs[e.Key]
 		if l == nil {
 			l = &oracleLog{states: []journal.State{journal.NewState()}, accepted: map[uint64]bool{}}
@@ -124,6 +132,12 @@ func (o *tortureOracle) apply(x *torture, sequence uint64, payload []byte) {
 			l.batches = nil
 		}
 	}
+}
+
+func (o *tortureOracle) shards() journal.Layout {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.layout
 }
 
 func (o *tortureOracle) latestState(key messages.PartitionKey) journal.State {
@@ -255,17 +269,14 @@ func (t *tortureTrace) relevant(line string, shards map[int32]bool) bool {
 const traceStep = "-- "
 
 func (tor *torture) shardOf(key messages.PartitionKey) int32 {
-	if key.TopicID == messages.MetadataTopicID {
-		return journal.MetadataShard
-	}
-	return journal.ShardOf(key, testShards)
+	return tor.oracle.shards().ShardOf(key)
 }
 
 // describe formats the state of a replica and its shard on this node.
 func (run *tortureRun) describe(key messages.PartitionKey) string {
-	s := run.journal.shardOf(key)
+	s := run.journal.ShardOf(key)
 	_, record := s.Records()
-	shard := fmt.Sprintf("shard applied %d, record %+v, covered %d, gaps %d", s.Applied(), record, s.Covered(), run.journal.Shard(s.id).Stats().Gaps)
+	shard := fmt.Sprintf("shard applied %d, record %+v, covered %d, gaps %d", s.Applied(), record, s.Covered(), s.Stats().Gaps)
 	if t := run.store.Image().TopicByID(key.TopicID); t != nil {
 		if p, ok := t.Partition(key.Partition); ok {
 			shard += fmt.Sprintf("; image %d has leader %d, epoch %d, replicas %v", run.store.Image().Offset(), p.Leader, p.LeaderEpoch, p.Replicas)

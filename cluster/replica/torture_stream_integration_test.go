@@ -17,6 +17,7 @@ import (
 type tortureStream struct {
 	x       *torture
 	mu      sync.Mutex
+	id      int32
 	first   uint64
 	stored  [][]byte
 	bytes   int
@@ -24,6 +25,14 @@ type tortureStream struct {
 	moved   chan struct{}
 	stalled bool
 	held    []func()
+}
+
+// tortureBase returns the number that nodes add to the sequences of a shard's stream.
+func tortureBase(shard int32) uint64 {
+	if shard < testShards {
+		return 0
+	}
+	return journal.SplitBase(shard)
 }
 
 var errTorture = errors.New("injected stream failure")
@@ -39,7 +48,7 @@ func (s *tortureStream) store(id string, payload []byte) uint64 {
 	s.bytes += len(payload)
 	sequence := s.first + uint64(len(s.stored)) - 1
 	s.ids[id] = sequence
-	s.x.oracle.apply(s.x, sequence, payload)
+	s.x.oracle.apply(s.x, s.id, tortureBase(s.id)+sequence, payload)
 	close(s.moved)
 	s.moved = make(chan struct{})
 	return sequence

@@ -46,9 +46,12 @@ func (c Candidate) BetterThan(other Candidate) bool {
 // unclean election. It fails if no election is needed, because the replica is in sync or may still
 // recover all committed records on its own.
 func (rep *Replicator) Candidate(ctx context.Context, key messages.PartitionKey) (Candidate, error) {
-	s := rep.shardOf(key)
-	if err := rep.Shard(s.id).CatchUp(ctx); err != nil {
-		return Candidate{}, err
+	var s *shard.Shard
+	for s != rep.ShardOf(key) { // catching up may reveal a split
+		s = rep.ShardOf(key)
+		if err := s.CatchUp(ctx); err != nil {
+			return Candidate{}, err
+		}
 	}
 	o, err := rep.localOrderer(key)
 	if err != nil {
@@ -57,7 +60,7 @@ func (rep *Replicator) Candidate(ctx context.Context, key messages.PartitionKey)
 	o.mu.Lock()
 	after := o.catchUp.BufferAfter()
 	o.mu.Unlock()
-	if err := s.WaitApplied(ctx, journal.SequenceOf(after)); err != nil {
+	if err := rep.WaitApplied(ctx, key, journal.SequenceOf(after)); err != nil {
 		return Candidate{}, err
 	}
 	o.mu.Lock()
@@ -82,7 +85,7 @@ func (o *replicatedOrderer) candidateLocked() (Candidate, error) {
 	s, log := o.local.state, o.local.log
 	known := max(s.LogEnd, o.journalEnd)
 	s.LogStart, s.LogEnd, s.Epoch = min(max(s.LogStart, log.LogStart()), log.End()), log.End(), max(s.Epoch, log.LatestEpoch())
-	return Candidate{Node: o.shard.replicator.opts.Node, State: s, KnownEnd: known, BufferAfter: o.catchUp.BufferAfter(), Buffered: len(o.catchUp.Buffered())}, nil
+	return Candidate{Node: o.rep.opts.Node, State: s, KnownEnd: known, BufferAfter: o.catchUp.BufferAfter(), Buffered: len(o.catchUp.Buffered())}, nil
 }
 
 // UncleanElection is an operator's decision to continue a partition with a candidate's log.
@@ -107,7 +110,7 @@ func (rep *Replicator) ElectUnclean(ctx context.Context, key messages.PartitionK
 		return cmp.Or(err, errCandidateChanged)
 	}
 	s := e.Candidate.State
-	_, err = rep.Shard(o.shard.id).Propose(ctx, shard.NewProposal(), journal.Entry{Key: key, Op: journal.Operation{
+	_, err = rep.ShardOf(key).Propose(ctx, shard.NewProposal(), journal.Entry{Key: key, Op: journal.Operation{
 		Kind: journal.OpUncleanElection, Epoch: e.Epoch, Node: rep.opts.Node, Mode: s.Mode, Base: s.Sequence, Offset: s.LogStart, End: s.LogEnd,
 		Reason: encodeRemoval(messages.Removal{Reason: messages.RemovalUncleanElection, Principal: e.Principal, Detail: fmt.Sprint("leader epoch ", e.Epoch)}),
 	}})

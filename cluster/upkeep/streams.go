@@ -5,7 +5,9 @@ import (
 	"slices"
 	"time"
 
+	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
+	"kagami/cluster/replica"
 	"kagami/messages"
 )
 
@@ -26,6 +28,10 @@ func (k *Keeper) PeersView() shard.PeersView {
 			v.Cordoned = append(v.Cordoned, node.ID)
 		}
 	}
+	v.Settled = !slices.ContainsFunc(v.Live, func(id messages.NodeID) bool {
+		b, _, _ := k.Members.LastHeartbeat(id)
+		return b.CatchingUp || len(replica.DecodeBehind(b.Extension)) > 0 || journal.LayoutOf(b.Shards) != k.Journal.Layout()
+	})
 	return v
 }
 

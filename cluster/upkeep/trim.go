@@ -55,7 +55,7 @@ func (k *Keeper) TrimView() shard.TrimView {
 
 // soleCopies returns the partitions of a journal shard (one stream of the journal) of which only
 // the given nodes may have some committed records.
-func (k *Keeper) soleCopies(ctx context.Context, nodes []messages.NodeID, shard int32) (sole []messages.PartitionKey) {
+func (k *Keeper) soleCopies(ctx context.Context, nodes []messages.NodeID, inShard func(messages.PartitionKey) bool) (sole []messages.PartitionKey) {
 	behind := k.Behind(k.Members.Heartbeats())
 	given := func(id messages.NodeID) bool { return slices.Contains(nodes, id) }
 	img, checks := k.Image(), map[messages.NodeID][]messages.PartitionKey{}
@@ -64,7 +64,7 @@ func (k *Keeper) soleCopies(ctx context.Context, nodes []messages.NodeID, shard 
 			key := t.Key(int32(i))
 			inSync := func(id messages.NodeID) bool { b, live := behind[id]; return live && !given(id) && !b.Has(key) }
 			switch {
-			case journal.ShardOf(key, k.Shards) != shard, !slices.ContainsFunc(p.Holders(), given), holdAllRecords(t.Name, p, inSync):
+			case !inShard(key), !slices.ContainsFunc(p.Holders(), given), holdAllRecords(t.Name, p, inSync):
 			case !inSync(p.Leader):
 				sole = append(sole, key)
 			default:

@@ -73,7 +73,6 @@ const (
 	ClusterHeartbeatMs    = "kagami.cluster.heartbeat.interval.ms"
 	ClusterNodeTimeoutMs  = "kagami.cluster.node.timeout.ms"
 	JournalSyncMs         = "kagami.journal.sync.interval.ms"
-	JournalShards         = "kagami.journal.shards"
 	JournalBytes          = "kagami.journal.max.bytes"
 	JournalCheckpointMs   = "kagami.journal.checkpoint.interval.ms"
 	JournalElectionMs     = "kagami.journal.election.timeout.ms"
@@ -244,7 +243,6 @@ func brokerClusterDefs() []Def {
 		{Name: ClusterHeartbeatMs, Type: TypeLong, Default: new("250"), Change: ChangeRestart, check: atLeast(10), Doc: "Interval between the heartbeats that a node sends to its peers."},
 		{Name: ClusterNodeTimeoutMs, Type: TypeLong, Default: new("2500"), Change: ChangeRestart, check: atLeast(100), Doc: "Time without a heartbeat after which a node is considered dead. A node that loses contact with the journal for this long stops leading its partitions."},
 		{Name: JournalSyncMs, Type: TypeLong, Default: new("0"), Change: ChangeRestart, check: atLeast(0), Doc: "Interval at which the journal, the replicated log that orders all writes, is synced to disk. 0 syncs every write before it is acknowledged. Any other value also skips the fsync of large appends in the segments."},
-		{Name: JournalShards, Type: TypeInt, Default: new("1"), Change: ChangeRestart, check: between(1, 64), Doc: "Number of journal streams over which partitions are spread. It is fixed when the cluster is created. One stream batches best and needs the least CPU. More streams let small appends use more cores."},
 		{Name: JournalBytes, Type: TypeLong, Default: new("8589934592"), Change: ChangeRestart, check: atLeast(1 << 20), Doc: "Maximum size of one journal shard. At three quarters of it, small appends of producers and mirrors are retried until the shard is trimmed."},
 		{Name: JournalCheckpointMs, Type: TypeLong, Default: new("5000"), Change: ChangeRestart, check: atLeast(10), Doc: "Interval between checkpoints of a node's replicas. The journal retains all writes since the last checkpoint."},
 		{Name: JournalElectionMs, Type: TypeLong, Default: new("1000"), Change: ChangeRestart, check: atLeast(0), Doc: "Election timeout for journal streams. A silent leader is replaced after one to two times this value. Use the same value, from 500 to 4000, on all nodes. Low values can mistake a long pause for a failure. 0 uses the NATS default of 4 to 9 seconds."},

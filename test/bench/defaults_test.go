@@ -235,6 +235,7 @@ func (b *targets) measureGrowth(t *testing.T) {
 	for _, count := range []int{3, 6} {
 		t.Run(fmt.Sprint(count), func(t *testing.T) {
 			s := startKagami(t, count, nil)
+			testkit.Await(t, "the journal to spread", func() error { return s.nodes[0].CheckJournalSpread(b.ctx, count) })
 			written := func() (each []int64) {
 				for _, p := range s.processes {
 					n, err := p.Written()

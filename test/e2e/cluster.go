@@ -176,9 +176,12 @@ func (c *Cluster) peerAddresses(id, port int) (listen, advertised string) {
 }
 
 // peerProperties returns the properties that make a node a cluster member.
-func (c *Cluster) peerProperties(id int) map[string]string {
+func (c *Cluster) peerProperties(id int, members ...int) map[string]string {
+	if members == nil {
+		members = slices.Sorted(maps.Keys(c.routes))
+	}
 	var peers []string
-	for _, other := range slices.Sorted(maps.Keys(c.routes)) {
+	for _, other := range members {
 		_, at := c.peerAddresses(other, c.routes[other])
 		peers = append(peers, fmt.Sprintf("%d@%s", other, at))
 	}
@@ -191,8 +194,10 @@ func (c *Cluster) peerProperties(id int) map[string]string {
 }
 
 // Join adds the peer list to a standalone node's configuration. It takes effect at the next
-// start.
-func (c *Cluster) Join(id int) error { return c.nodes[id].Configure(c.peerProperties(id)) }
+// start. The list has the given members, by default all nodes.
+func (c *Cluster) Join(id int, members ...int) error {
+	return c.nodes[id].Configure(c.peerProperties(id, members...))
+}
 
 // StartCluster runs a cluster for the duration of a test and waits until all nodes are ready.
 func StartCluster(tb testing.TB, opts ClusterOptions) *Cluster {
@@ -310,3 +315,21 @@ func (c *Cluster) AdminOf(ids ...int) (*client.Client, error) {
 // Side returns a client that reads the cluster's logs and offsets, to compare them with another
 // cluster's. The caller must close it.
 func (c *Cluster) Side() (*Side, error) { return NewSide("B", c.Bootstrap()) }
+
+// CheckJournalSpread returns an error unless each of the given number of nodes stores exactly one data
+// shard of the journal.
+func (n *Node) CheckJournalSpread(ctx context.Context, nodes int) error {
+	rows, err := n.Query(ctx, "journal")
+	copies, holders := 0, map[any]bool{}
+	for _, row := range rows {
+		if current, _ := row["current"].([]any); row["shard"] != "meta" {
+			for _, id := range current {
+				copies, holders[id] = copies+1, true
+			}
+		}
+	}
+	if err == nil && (copies != nodes || len(holders) != nodes) {
+		err = fmt.Errorf("the journal is not spread over %d nodes: %v", nodes, rows)
+	}
+	return err
+}

@@ -3,14 +3,17 @@
 package e2e
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"kagami/messages"
+	"kagami/test/testkit"
 )
 
 // A single node with a mirroring topic and a STOPPED topic grows into a three-node cluster without
@@ -75,4 +78,39 @@ func TestSingleNodeGrowsIntoCluster(t *testing.T) {
 		w.awaitReplicas(3, all...)
 	})
 	w.checkLeadership()
+}
+
+// Three nodes join a running cluster. Its journal spreads over all six while a producer writes and a
+// mirror copies, and the cluster then survives the loss of a node's disk and a restart of all nodes.
+func TestJournalSpreadsAsClusterGrows(t *testing.T) {
+	t.Parallel()
+	nodes := StartCluster(t, ClusterOptions{Nodes: 6, Alone: true, Direct: true, Properties: map[string]string{
+		"offsets.topic.num.partitions": "6", "mirror.state.topic.num.partitions": "6",
+	}})
+	for id := 1; id <= 3; id++ {
+		require.NoError(t, errors.Join(nodes.Join(id, 1, 2, 3), nodes.Join(id+3)))
+	}
+	require.NoError(t, nodes.Start(t.Context(), 1, 2, 3))
+	s := withStubSource(t, nodes, "")
+	s.createStubTopics(10, map[string]int{mirroredTopic: 12})
+	s.createStubMirror(scriptMirror)
+	s.start(scriptMirror, mirroredTopic)
+	s.createMovedTopic(slices.Repeat([][]int32{{1, 2, 3}, {2, 3, 1}, {3, 1, 2}}, 4)...)
+	check := s.loadMovedTopic()
+
+	require.NoError(t, nodes.Start(s.ctx, 4, 5, 6))
+	testkit.AwaitWithin(t, 2*testTimeout, "the journal to spread", func() error { return nodes.Node(1).CheckJournalSpread(s.ctx, 6) })
+	check(3)
+
+	check = s.loadMovedTopic()
+	require.NoError(t, nodes.Node(3).Kill9())
+	require.NoError(t, os.RemoveAll(nodes.Node(3).DataDir()))
+	require.NoError(t, nodes.Start(s.ctx, 3))
+	check(3)
+	for _, id := range nodes.IDs() {
+		require.NoError(t, errors.Join(nodes.Node(id).Kill9(), nodes.Join(id)))
+	}
+	require.NoError(t, nodes.Start(s.ctx, nodes.IDs()...))
+	s.awaitReplicas(3, movedTopic, mirroredTopic)
+	s.checkServes(12)
 }

@@ -96,7 +96,8 @@ func (s *Shard) readCarried(ctx context.Context) (c *journal.Carried, trimmed ui
 // trimmed and the partition's operations were not carried over. next is the sequence at which to
 // continue after an error.
 func (s *Shard) Replay(ctx context.Context, key messages.PartitionKey, first, last uint64, f func(position int64, op journal.Operation) error) (next uint64, err error) {
-	for next = first; ; {
+	// A replica that a split has moved here has checkpointed all its operations in the parent.
+	for next = max(first, s.stream.base+1); ; {
 		err := s.scan(ctx, next, last, func(sequence uint64, m journal.Message) error {
 			for i, e := range m.Entries {
 				if e.Key != key || journal.IsCarried(m) {

@@ -13,5 +13,5 @@
 // that one partition does not block its shard. Messages are trimmed only after the package's user
 // has called [Shard.Checkpointed] to declare them durable on this node.
 //
-// Start with set.go, then read propose.go and shard.go.
+// Start with set.go, then read propose.go and shard.go. split.go adds shards to a running cluster.
 package shard

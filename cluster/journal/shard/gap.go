@@ -13,7 +13,7 @@ import (
 // In the background, it reads the current end of the metadata log and stores it as Shard.Covered.
 // Topics created from that offset on are too new to have had operations in the missed messages.
 func (set *Set) findCoverage(ctx context.Context, s *Shard) {
-	meta := set.shards[journal.MetadataShard]
+	meta := set.Shard(journal.MetadataShard)
 	if s == meta {
 		return
 	}
@@ -67,7 +67,7 @@ func (set *Set) buildMark(s *Shard) (m journal.Mark, ok bool) {
 	if !ok || covered == math.MaxInt64 || s.id == journal.MetadataShard {
 		return m, false
 	}
-	m.Below = max(image+1, covered)
+	m.Below, m.Splits = max(image+1, covered), s.splits()
 	return m, true
 }
 
@@ -95,12 +95,19 @@ func (s *Shard) skipGap(ctx context.Context, gap *journal.GapError) error {
 		}
 		carried, sequence = found, max(sequence, trimmed)
 	}
+	// Skip only as far as a split. The rest of the gap does not concern the partitions that have moved.
+	if split, ok := carried.NextSplit(s.set.Layout(), sequence); ok {
+		if sequence = split.At - 1; sequence <= s.Applied() {
+			return s.applySplits(ctx, split.At, []journal.Split{split})
+		}
+	}
 	s.gaps.Add(1)
 	s.recordMu.Lock()
 	s.gapEnd = sequence
 	s.covered.Store(math.MaxInt64)
 	s.recordMu.Unlock()
 	record := journal.AfterGap(sequence)
+	record.SplitAt = s.splitAt
 	err := s.applier.Skip(record, func(key messages.PartitionKey, applied int64) ([]journal.CarriedOperation, bool) {
 		return carried.Between(key, max(gap.Next, journal.SequenceOf(applied+1)), sequence)
 	})

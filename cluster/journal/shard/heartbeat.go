@@ -9,7 +9,6 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/bus"
-	"kagami/cluster/journal"
 	"kagami/internal/wakeup"
 )
 
@@ -146,9 +145,9 @@ func (set *Set) Heartbeat() {
 	set.checkRewoundNodes()
 	var started []*Shard
 	set.mu.Lock()
-	for id := journal.MetadataShard; id < set.opts.Shards; id++ {
-		if set.started[id] {
-			started = append(started, set.shards[id])
+	for s := range set.All() {
+		if s.started {
+			started = append(started, s)
 		}
 	}
 	set.mu.Unlock()
@@ -169,7 +168,7 @@ func (set *Set) Heartbeat() {
 // interval.
 func (set *Set) recoveryLoop(ctx context.Context) {
 	for wakeup.Receive(ctx, set.heartbeatReturned) {
-		for _, s := range set.shards {
+		for s := range set.All() {
 			if s.link.Load() != linkUp {
 				set.checkIsolation(s)
 			}
@@ -211,7 +210,7 @@ func (set *Set) checkIsolation(s *Shard) {
 func (set *Set) notifyLoop(ctx context.Context) {
 	for wakeup.Receive(ctx, set.notifyWake) {
 		changed, recovered := map[int32]bool{}, false
-		for _, s := range set.shards {
+		for s := range set.All() {
 			if s.notifyDue.Swap(false) {
 				changed[s.id] = true
 				recovered = recovered || s.link.Load() == linkUp
@@ -223,4 +222,4 @@ func (set *Set) notifyLoop(ctx context.Context) {
 
 // Isolated reports whether this node is cut off from the given shard's stream; see
 // [Shard.Isolated].
-func (set *Set) Isolated(shard int32) bool { return set.shards[shard].Isolated() }
+func (set *Set) Isolated(shard int32) bool { return set.Shard(shard).Isolated() }

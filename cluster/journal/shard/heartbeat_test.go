@@ -88,7 +88,7 @@ func TestIsolatedNodeStepsDown(t *testing.T) {
 			for _, st := range streams {
 				st.connected.Store(true)
 			}
-			testkit.Eventually(t, func() bool { return !set.shards[0].Isolated() && !set.shards[journal.MetadataShard].Isolated() })
+			testkit.Eventually(t, func() bool { return !set.Shard(0).Isolated() && !set.Shard(journal.MetadataShard).Isolated() })
 			for _, st := range streams {
 				require.Equal(t, round, st.resignations.Load())
 				st.connected.Store(false)
@@ -102,7 +102,7 @@ func TestIsolatedNodeStepsDown(t *testing.T) {
 func TestHeartbeatsSlowDownWithoutDeliveries(t *testing.T) {
 	st := &droppingStream{Stream: journaltest.NewStream()}
 	set := &Set{opts: Options{HeartbeatInterval: time.Second}.WithDefaults(), log: zap.NewNop()}
-	s := &Shard{set: set, stream: st, log: set.log, proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
+	s := &Shard{set: set, stream: offsetStream{inner: st}, log: set.log, proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
 	at := time.Unix(1000, 0)
 	for _, step := range []struct {
 		after    time.Duration
@@ -172,7 +172,7 @@ func TestMessageThatStaysPendingDoesNotBlockLaterOnes(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		for range 2 {
-			_, err := set.shards[0].Propose(ctx, NewProposal(), journal.Entry{Op: journal.Operation{Kind: journal.OpClaim}})
+			_, err := set.Shard(0).Propose(ctx, NewProposal(), journal.Entry{Op: journal.Operation{Kind: journal.OpClaim}})
 			require.ErrorIs(t, err, ErrUnknownOutcome)
 			require.ErrorIs(t, err, journal.ErrMessagePending)
 			require.ErrorIs(t, err, messages.ErrNotLeader, "a fetcher must retry instead of failing its partition")
@@ -183,7 +183,7 @@ func TestMessageThatStaysPendingDoesNotBlockLaterOnes(t *testing.T) {
 // A heartbeat that is delivered late proves only that the stream was reachable when the heartbeat
 // was sent, so the shard records the send time.
 func TestHeartbeatAgeCountsFromSendTime(t *testing.T) {
-	sh := &Shard{stream: journaltest.NewStream(), log: zap.NewNop(), proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
+	sh := &Shard{stream: offsetStream{inner: journaltest.NewStream()}, log: zap.NewNop(), proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
 	began := time.Unix(1000, 0)
 	for i := range 3 {
 		sh.sendHeartbeat(began.Add(time.Duration(i) * time.Second))

@@ -24,6 +24,9 @@ type PeersView struct {
 	Live         []messages.NodeID          // nodes that are alive and not shutting down
 	Cordoned     []messages.NodeID          // nodes that must give up their stream replicas
 	Removed      []messages.NodeID          // nodes that were removed from the cluster
+	// Settled is true if every live node reads the same shards as this one, and has no replica that is out
+	// of sync. A split then delays none of them.
+	Settled bool
 }
 
 // streamMove moves a replica of a shard's stream or, if from is NoNode, its leadership.
@@ -46,7 +49,8 @@ func planStreams(v PeersView, streams map[int32]journal.StreamState) (moves []st
 			leads[s.Leader]++
 		}
 	}
-	plan := racks.NewPlan(racks.Layout{Racks: v.Racks, Eligible: messages.NodesExcept(v.Live, v.Cordoned)}, sets...)
+	layout := racks.Layout{Racks: v.Racks, Eligible: messages.NodesExcept(v.Live, v.Cordoned)}
+	plan := racks.NewPlan(layout, sets...)
 	planned := func() (out []streamMove) {
 		// Return at most one move per stream, because a JetStream request can replace only one
 		// replica.
@@ -67,6 +71,11 @@ func planStreams(v PeersView, streams map[int32]journal.StreamState) (moves []st
 	if moves != nil || len(shards) < len(streams) {
 		return moves, false
 	}
+	if len(shards) > 2 && shards[0] == journal.MetadataShard {
+		// The metadata stream has little traffic. Counting it could leave two data shards on one node.
+		shards, sets = shards[1:], sets[1:]
+		plan = racks.NewPlan(layout, sets...)
+	}
 	if plan.BalanceOnce() {
 		return planned(), true
 	}
@@ -85,8 +94,8 @@ func planStreams(v PeersView, streams map[int32]journal.StreamState) (moves []st
 const placementPoll = 500 * time.Millisecond
 
 // BalanceStreams keeps the streams' replicas spread over the racks and off cordoned nodes until ctx
-// is cancelled. Once per interval, it also makes one move towards an even load. It does nothing
-// with external NATS.
+// is cancelled. It adds shards as the cluster grows. Once per interval, it also makes one move
+// towards an even load. It does nothing with external NATS.
 func (set *Set) BalanceStreams(ctx context.Context, interval time.Duration, view func() PeersView) {
 	if set.opts.Streams == nil || !set.opts.Streams.Server().Embedded() {
 		return
@@ -112,8 +121,9 @@ func (set *Set) BalanceStreams(ctx context.Context, interval time.Duration, view
 
 // balanceOnce performs one step of stream placement. If a node that was removed from the cluster
 // still has a JetStream server, it removes that server. Otherwise it starts the moves that
-// planStreams returns, but skips a move that only evens out the load unless evenLoad is set. placed
-// is true if all streams are healthy, spread over the racks and off cordoned nodes.
+// planStreams returns, but skips a move that only evens out the load unless evenLoad is set. If the
+// cluster has outgrown its shards, it adds one.
+// placed is true if all streams are healthy, spread over the racks and off cordoned nodes.
 func (set *Set) balanceOnce(ctx context.Context, v PeersView, evenLoad bool) (placed bool, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, trimTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -131,14 +141,34 @@ func (set *Set) balanceOnce(ctx context.Context, v PeersView, evenLoad bool) (pl
 	if !v.Complete() {
 		return false, nil
 	}
-	moves, placed := planStreams(v, set.streamStates(ctx))
-	if placed && !evenLoad {
+	states, next := set.streamStates(ctx), set.Layout().Next()
+	// The stream of a new shard is created empty, and is spread over the racks before it gets partitions.
+	growing := next < journal.ShardsFor(len(messages.NodesExcept(v.Live, v.Cordoned))) && v.Settled && !set.halted.Load()
+	if growing {
+		states[next], err = set.prepareStream(ctx, next) // after an error, the other streams can still be moved
+	}
+	moves, placed := planStreams(v, states)
+	switch {
+	case placed && growing:
+		return false, set.Split(ctx, next)
+	case placed && !evenLoad:
 		return true, nil
 	}
 	for _, m := range moves {
 		err = errors.Join(err, set.startMove(ctx, m))
 	}
 	return placed, err
+}
+
+// prepareStream creates the stream of a future shard if it does not exist, and returns its state.
+func (set *Set) prepareStream(ctx context.Context, id int32) (journal.StreamState, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, trimTimeout/2, messages.ErrTimedOut)
+	defer cancel()
+	st, err := set.opts.OpenStream(ctx, id)
+	if err != nil {
+		return journal.StreamState{}, err
+	}
+	return st.State(ctx)
 }
 
 // Complete reports whether every live node is registered and every registered node is live or
@@ -159,16 +189,16 @@ func (set *Set) StreamsPlaced(ctx context.Context, v PeersView) bool {
 // value.
 func (set *Set) streamStates(ctx context.Context) map[int32]journal.StreamState {
 	states := map[int32]journal.StreamState{}
-	for i, s := range set.States(ctx) {
-		states[journal.MetadataShard+int32(i)] = s.StreamState
+	for _, s := range set.States(ctx) {
+		states[s.id] = s.StreamState
 	}
 	return states
 }
 
 func (set *Set) startMove(ctx context.Context, m streamMove) error {
-	st, ok := set.shards[m.shard].stream.(*stream.Stream)
-	if !ok {
-		return nil
+	st, err := set.opts.Streams.Lookup(ctx, journal.ShardName(m.shard))
+	if err != nil {
+		return err
 	}
 	if m.from == messages.NoNode {
 		set.log.Info("moving leadership of a journal stream", zap.Int32("shard", m.shard), zap.Int32("new_leader", int32(m.to)))

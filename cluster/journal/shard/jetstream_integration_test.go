@@ -22,11 +22,11 @@ import (
 func TestStreamsRebalanceWhenNodesChange(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := connectStreams(t, c.Servers[1])
-	set := &Set{opts: Options{Streams: s, Shards: 7}, log: zap.NewNop(), clock: clock.Wall{}, shards: map[int32]*Shard{}}
+	set := &Set{opts: Options{Streams: s, Shards: 7}, log: zap.NewNop(), clock: clock.Wall{}}
 	for id := journal.MetadataShard; id < set.opts.Shards; id++ {
 		st, err := s.Open(bustest.Context(t), journal.ShardName(id), 3)
 		require.NoError(t, err)
-		set.shards[id] = &Shard{id: id, stream: st}
+		set.add(&Shard{id: id, stream: offsetStream{inner: st}})
 	}
 	v := PeersView{IsController: true}
 	settle := func(nodes ...messages.NodeID) (copies, leads map[messages.NodeID]int) {
@@ -40,7 +40,7 @@ func TestStreamsRebalanceWhenNodesChange(t *testing.T) {
 				t.Log(err) // errors are expected while a new server is still joining
 			}
 			copies, leads = map[messages.NodeID]int{}, map[messages.NodeID]int{}
-			for _, sh := range set.shards {
+			for sh := range set.All() {
 				state, err := sh.stream.State(bustest.Context(t))
 				if err != nil || state.Moving || len(state.Current) != 3 {
 					return false

@@ -148,7 +148,7 @@ func (s *Shard) awaitWindow(bytes int) {
 // publisher and all publishers that are blocked by the node's limit on bytes in flight.
 func (s *Shard) wakeBlockedPublishers() {
 	s.wakePublisher()
-	for _, other := range s.set.shards {
+	for other := range s.set.All() {
 		if other.awaitingWindow.Load() {
 			other.wakePublisher()
 		}

@@ -38,7 +38,7 @@ func (s *Shard) verifyHistory(ctx context.Context) {
 // node received before restarting. If a message was lost, WaitVerified blocks until ctx ends, so
 // that the node stays up and reports [Set.Rewound] to its peers.
 func (set *Set) WaitVerified(ctx context.Context) error {
-	for _, s := range set.shards {
+	for s := range set.All() {
 		select {
 		case <-s.verified:
 		case <-ctx.Done():
@@ -70,7 +70,7 @@ func (s *Shard) reportReadError(err error) {
 
 // Rewound reports whether a stream has lost a message that this node has applied.
 func (set *Set) Rewound() bool {
-	for _, s := range set.shards {
+	for s := range set.All() {
 		if s.rewound.Load() {
 			return true
 		}

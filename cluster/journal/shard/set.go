@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,12 +36,17 @@ type Applier interface {
 	// applied were not carried over. Skip must durably apply them or mark the replica as out of sync, and
 	// then store record as the node's new position.
 	Skip(record journal.ShardRecord, missed func(key messages.PartitionKey, applied int64) ([]journal.CarriedOperation, bool)) error
+
+	// Split reports that the partitions for which moved returns true continue in a new shard. It must
+	// durably checkpoint their replicas, so that none needs this shard again, and then store record as the
+	// node's position in the new shard. It returns that shard's Applier. After an error, it is called again.
+	Split(shard int32, record journal.ShardRecord, moved func(messages.PartitionKey) bool) (Applier, error)
 }
 
 // Host gives a Set access to the state of its node. It must be safe for concurrent use.
 type Host interface {
 	// LoadRecord returns a shard's checkpointed position, or the zero record. Open calls it
-	// once per shard.
+	// once for every possible shard.
 	LoadRecord(shard int32) journal.ShardRecord
 	// MetadataEnd returns the end offset of the metadata log. ok is false if that log is not open
 	// yet.
@@ -56,7 +63,7 @@ type Host interface {
 type Options struct {
 	Node        messages.NodeID
 	Incarnation messages.TopicID // random ID of this process
-	Shards      int32            // number of shards, not counting the metadata shard; equal on all nodes and never changed
+	Shards      int32            // number of data shards with which the cluster was created; see Set.Split
 	// Streams is the JetStream client, and Replicas is the replication factor of its streams.
 	Streams  *stream.Client
 	Replicas int
@@ -121,14 +128,15 @@ type Set struct {
 	log     *zap.Logger
 	clock   clock.Clock
 	author  journal.Author
-	shards  map[int32]*Shard
 	window  *journal.Window
 	stop    context.CancelCauseFunc
 	running sync.WaitGroup
 
-	mu      sync.Mutex // guards started and closed
-	started map[int32]bool
-	closed  bool
+	shards [1 + journal.ShardsMax]atomic.Pointer[Shard] // by ID, from journal.MetadataShard; never removed
+	layout atomic.Uint64
+
+	mu     sync.Mutex // guards closed and Shard.started
+	closed bool
 
 	heartbeatReturned chan struct{} // signals that an isolated shard has read back its own heartbeat
 	notifyWake        chan struct{} // signals that a call of Host.IsolationChanged is due
@@ -146,28 +154,24 @@ func Open(ctx context.Context, host Host, o Options) (*Set, error) {
 	run, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	set := &Set{
 		opts: o, host: host, log: o.Logger.Named("journal"), clock: o.Clock, stop: stop,
-		author: journal.Author{Node: o.Node, Incarnation: o.Incarnation},
-		shards: make(map[int32]*Shard), window: journal.NewWindow(0), started: make(map[int32]bool),
+		author:            journal.Author{Node: o.Node, Incarnation: o.Incarnation},
+		window:            journal.NewWindow(0),
 		heartbeatReturned: make(chan struct{}, 1), notifyWake: make(chan struct{}, 1), stepDownWake: make(chan struct{}, 1),
 	}
-	for id := journal.MetadataShard; id < o.Shards; id++ {
+	for id := journal.MetadataShard; id < journal.ShardsMax; id++ {
+		record := host.LoadRecord(id)
+		if id >= o.Shards && record.SplitAt == 0 {
+			continue
+		}
 		st, err := o.OpenStream(ctx, id)
 		if err != nil {
 			stop(cluster.ErrClosed)
 			return nil, fmt.Errorf("open journal shard %d: %w", id, err)
 		}
-		set.shards[id] = set.newShard(id, st, host.LoadRecord(id))
+		set.add(set.newShard(id, st, record))
 	}
-	for _, s := range set.shards {
-		set.running.Go(func() { s.runWhenStarted(run, s.publishLoop) })
-		set.running.Go(func() {
-			s.verifyHistory(run)
-			s.runWhenStarted(run, s.deliverLoop)
-		})
-		set.running.Go(func() { s.pollLeaderLoop(run) })
-		if o.BytesMax > 0 && s.id != journal.MetadataShard {
-			set.running.Go(func() { s.measureLoop(run) })
-		}
+	for _, s := range slices.Collect(set.All()) {
+		set.run(run, s)
 	}
 	set.running.Go(func() { set.heartbeatLoop(run) })
 	set.running.Go(func() { set.notifyLoop(run) })
@@ -181,31 +185,73 @@ func Open(ctx context.Context, host Host, o Options) (*Set, error) {
 
 func (set *Set) newShard(id int32, st journal.OrderedStream, record journal.ShardRecord) *Shard {
 	s := &Shard{
-		set: set, id: id, stream: st, log: set.log.With(zap.Int32("shard", id)),
+		set: set, id: id, stream: offsetStream{inner: st}, splitAt: record.SplitAt, log: set.log.With(zap.Int32("shard", id)),
 		proposer: journal.NewProposer(set.author, journal.ProposerOptions{Window: set.window}),
 		waiting:  make(map[journal.Ticket]*Proposal), lastSeen: make(map[messages.NodeID]int64),
 		ready: make(chan struct{}), verified: make(chan struct{}), publishWake: make(chan struct{}, 1), leaderless: make(chan struct{}, 1),
 		checkpointed: record, last: record, gapEnd: record.Sequence,
+	}
+	if s.splitAt > 0 {
+		s.stream.base = journal.SplitBase(id)
 	}
 	s.applied.Store(record.Sequence)
 	s.covered.Store(record.Covered)
 	return s
 }
 
-// Shard returns the shard with the given ID, from journal.MetadataShard to Options.Shards-1.
-func (set *Set) Shard(id int32) *Shard { return set.shards[id] }
+// add makes a shard visible to other goroutines.
+func (set *Set) add(s *Shard) {
+	set.shards[s.id-journal.MetadataShard].Store(s)
+	set.layout.Or(uint64(journal.Layout(0).With(s.id)))
+}
+
+// run starts a shard's goroutines.
+func (set *Set) run(ctx context.Context, s *Shard) {
+	set.running.Go(func() { s.runWhenStarted(ctx, s.publishLoop) })
+	set.running.Go(func() {
+		s.verifyHistory(ctx)
+		s.runWhenStarted(ctx, s.deliverLoop)
+	})
+	set.running.Go(func() { s.pollLeaderLoop(ctx) })
+	if set.opts.BytesMax > 0 && s.id != journal.MetadataShard {
+		set.running.Go(func() { s.measureLoop(ctx) })
+	}
+}
+
+// Layout returns the data shards that this node reads. Another node may already, or not yet, have more.
+func (set *Set) Layout() journal.Layout { return journal.Layout(set.layout.Load()) }
+
+// Shard returns the metadata shard or a data shard, or nil if the latter is not in the Layout.
+func (set *Set) Shard(id int32) *Shard { return set.shards[id-journal.MetadataShard].Load() }
+
+// ShardOf returns the shard from which this node applies a partition's operations. A split changes it.
+func (set *Set) ShardOf(key messages.PartitionKey) *Shard {
+	return set.Shard(set.Layout().ShardOf(key))
+}
+
+// All yields the shards in the order of their IDs, including one that is meanwhile split off the current shard.
+func (set *Set) All() iter.Seq[*Shard] {
+	return func(yield func(*Shard) bool) {
+		for i := range set.shards {
+			if s := set.shards[i].Load(); s != nil && !yield(s) {
+				return
+			}
+		}
+	}
+}
 
 // Start begins to deliver a shard's entries to applier. Later calls for the shard do nothing.
 func (set *Set) Start(id int32, applier Applier) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
-	if set.closed || set.started[id] {
-		return
+	if s := set.Shard(id); !set.closed && !s.started {
+		s.startLocked(applier)
 	}
-	set.started[id] = true
-	s := set.shards[id]
-	s.applier = applier
-	now := set.clock.Now().UnixNano()
+}
+
+func (s *Shard) startLocked(applier Applier) {
+	s.started, s.applier = true, applier
+	now := s.set.clock.Now().UnixNano()
 	s.heartbeatAt.Store(now)
 	s.startedAt.Store(now)
 	close(s.ready)
@@ -220,7 +266,7 @@ func (set *Set) Close() {
 	if !first {
 		return
 	}
-	for _, s := range set.shards {
+	for s := range set.All() {
 		s.mu.Lock()
 		s.closed = true
 		s.failAllLocked(fmt.Errorf("%w: %w", cluster.ErrClosed, messages.ErrNotLeader))

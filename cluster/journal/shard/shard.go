@@ -22,7 +22,9 @@ import (
 type Shard struct {
 	set     *Set
 	id      int32
-	stream  journal.OrderedStream
+	stream  offsetStream
+	splitAt uint64 // see journal.ShardRecord
+	started bool   // guarded by Set.mu
 	log     *zap.Logger
 	applier Applier       // receives the delivered entries; set by Set.Start
 	ready   chan struct{} // closed by Set.Start
@@ -120,6 +122,9 @@ func (s *Shard) applyMessage(ctx context.Context, sequence uint64, payload []byt
 	s.usage.delivered.Add(int64(len(payload)) + messageOverhead)
 	var own []*Proposal
 	if mark, ok := journal.MarkOf(m); ok {
+		if err := s.applySplits(ctx, sequence, mark.Splits); err != nil {
+			return err
+		}
 		s.applyMark(mark)
 		m.Entries = nil
 	} else if journal.IsCarried(m) {
@@ -204,6 +209,9 @@ func (s *Shard) WaitApplied(ctx context.Context, sequence uint64) error {
 	return nil
 }
 
+// ID returns journal.MetadataShard or the number of a data shard.
+func (s *Shard) ID() int32 { return s.id }
+
 // Applied returns the sequence of the last message that this node has applied.
 func (s *Shard) Applied() uint64 { return s.applied.Load() }
 
@@ -217,7 +225,9 @@ func (s *Shard) Covered() int64 { return s.covered.Load() }
 func (s *Shard) Records() (applied, checkpointed journal.ShardRecord) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
-	return s.last, s.checkpointed
+	applied = s.last
+	applied.SplitAt = s.splitAt
+	return applied, s.checkpointed
 }
 
 // Checkpointed tells the shard that all operations up to the given position are durable on this

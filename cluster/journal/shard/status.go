@@ -13,6 +13,7 @@ import (
 // Status describes a shard, as seen from this node, for operators.
 type Status struct {
 	Name string // the shard number, or "meta"
+	id   int32
 	journal.StreamState
 	Err     error  // set if StreamState could not be read
 	Applied uint64 // last sequence applied on this node
@@ -30,15 +31,14 @@ const statusTimeout = 2 * time.Second
 func (set *Set) States(ctx context.Context) []Status {
 	ctx, cancel := context.WithTimeoutCause(ctx, statusTimeout, errors.New("no response from the stream's leader"))
 	defer cancel()
-	out := make([]Status, 0, len(set.shards))
-	for id := journal.MetadataShard; id < set.opts.Shards; id++ {
-		s := set.shards[id]
+	var out []Status
+	for s := range set.All() {
 		_, checkpointed := s.Records()
-		out = append(out, Status{Name: journal.ShardName(id), Applied: s.applied.Load(), Stable: checkpointed.Needs(), Isolated: s.Isolated()})
+		out = append(out, Status{Name: journal.ShardName(s.id), id: s.id, Applied: s.applied.Load(), Stable: checkpointed.Needs(), Isolated: s.Isolated()})
 	}
 	var requests sync.WaitGroup
 	for i := range out {
-		requests.Go(func() { out[i].StreamState, out[i].Err = set.shards[journal.MetadataShard+int32(i)].stream.State(ctx) })
+		requests.Go(func() { out[i].StreamState, out[i].Err = set.Shard(out[i].id).stream.State(ctx) })
 	}
 	requests.Wait()
 	return out
@@ -47,7 +47,7 @@ func (set *Set) States(ctx context.Context) []Status {
 // Silence returns the time since a journal shard last delivered a message from the given node. If
 // there was no such message, it returns the time since the shard started.
 func (set *Set) Silence(shard int32, node messages.NodeID) time.Duration {
-	s := set.shards[shard]
+	s := set.Shard(shard)
 	s.mu.Lock()
 	at, ok := s.lastSeen[node]
 	s.mu.Unlock()
@@ -58,11 +58,10 @@ func (set *Set) Silence(shard int32, node messages.NodeID) time.Duration {
 }
 
 // Shards returns this node's progress in every shard, ordered by ID, for its membership heartbeat.
-func (set *Set) Shards() []journal.ShardProgress {
-	out := make([]journal.ShardProgress, 0, len(set.shards))
-	for id := journal.MetadataShard; id < set.opts.Shards; id++ {
-		_, checkpointed := set.shards[id].Records()
-		out = append(out, journal.ShardProgress{Shard: id, Applied: set.shards[id].Applied(), Checkpointed: checkpointed.Needs()})
+func (set *Set) Shards() (out []journal.ShardProgress) {
+	for s := range set.All() {
+		_, checkpointed := s.Records()
+		out = append(out, journal.ShardProgress{Shard: s.id, Applied: s.Applied(), Checkpointed: checkpointed.Needs()})
 	}
 	return out
 }

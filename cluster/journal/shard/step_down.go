@@ -40,7 +40,7 @@ func (set *Set) stepDownWhenIsolated(ctx context.Context) {
 // awaitingStepDown returns the shards that this node cannot reach and whose stream leadership it
 // has not yet tried to resign.
 func (set *Set) awaitingStepDown() (out []*Shard) {
-	for _, s := range set.shards {
+	for s := range set.All() {
 		if s.link.Load() == linkIsolated {
 			out = append(out, s)
 		}
@@ -65,7 +65,7 @@ func (set *Set) stepDown(ctx context.Context, shards []*Shard) {
 	defer cancel()
 	var all sync.WaitGroup
 	for _, s := range shards {
-		st, ok := s.stream.(resigner)
+		st, ok := s.stream.inner.(resigner)
 		if s.link.CompareAndSwap(linkIsolated, linkSteppedDown); !ok {
 			continue
 		}

@@ -24,18 +24,18 @@ type TrimView struct {
 	// Progress returns a node's positions in the journal shards, from its last membership
 	// heartbeat, and whether the node is alive. ok is false if no heartbeat was received from it.
 	Progress func(node messages.NodeID) (shards []journal.ShardProgress, live, ok bool)
-	// SoleCopies returns the partitions of the shard that have a replica on one of the given nodes,
+	// SoleCopies returns the partitions that inShard selects, that have a replica on one of the given nodes,
 	// and whose committed records are not all known to be on another node. It is called before a
 	// trim removes messages that those nodes have not checkpointed.
-	SoleCopies func(ctx context.Context, nodes []messages.NodeID, shard int32) []messages.PartitionKey
+	SoleCopies func(ctx context.Context, nodes []messages.NodeID, inShard func(messages.PartitionKey) bool) []messages.PartitionKey
 }
 
 func (set *Set) trimLoop(ctx context.Context) {
 	for set.clock.Sleep(ctx, set.opts.TrimInterval) == nil {
 		if v := set.opts.Trim(); v.IsController && !set.halted.Load() {
-			for id := journal.MetadataShard; id < set.opts.Shards; id++ {
-				if err := set.Trim(ctx, v, id); err != nil && ctx.Err() == nil {
-					set.log.Warn("deleting old messages from a journal shard failed; will retry", zap.Int32("shard", id), zap.Error(err))
+			for s := range set.All() {
+				if err := set.Trim(ctx, v, s.id); err != nil && ctx.Err() == nil {
+					set.log.Warn("deleting old messages from a journal shard failed; will retry", zap.Int32("shard", s.id), zap.Error(err))
 				}
 			}
 		}
@@ -50,7 +50,7 @@ type scalable interface {
 // scaleUp raises a stream's replication factor to the configured value once enough nodes are alive.
 // The factor is never lowered.
 func (set *Set) scaleUp(ctx context.Context, v TrimView, id int32, state journal.StreamState) error {
-	st, ok := set.shards[id].stream.(scalable)
+	st, ok := set.Shard(id).stream.inner.(scalable)
 	if !ok || state.Replicas == 0 || state.Replicas >= set.opts.Replicas || state.Moving {
 		return nil
 	}
@@ -75,7 +75,7 @@ func (set *Set) scaleUp(ctx context.Context, v TrimView, id int32, state journal
 func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	prepare, cancel := context.WithTimeoutCause(ctx, trimTimeout, messages.ErrTimedOut)
 	defer cancel()
-	s := set.shards[id]
+	s := set.Shard(id)
 	state, err := s.stream.State(prepare)
 	if err != nil {
 		return err
@@ -119,7 +119,7 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	}
 	var sole []messages.PartitionKey
 	if len(passed) > 0 {
-		sole = v.SoleCopies(prepare, passed, id)
+		sole = v.SoleCopies(prepare, passed, s.hasCarried)
 	}
 	return s.carryAndPurge(ctx, state, keep-1, sole, mark)
 }
@@ -158,7 +158,7 @@ func (s *Shard) carryAndPurge(ctx context.Context, state journal.StreamState, la
 	}
 	mark.CarriedBytes = carried.Bytes()
 	extra := s.usage.carried.Load()
-	w, canExpand := s.stream.(expandable)
+	w, canExpand := s.stream.inner.(expandable)
 	for _, m := range append(carried.Messages(s.set.author), mark.Message(s.set.author)) {
 		err := s.publish(ctx, m)
 		if canExpand && errors.Is(err, journal.ErrJournalFull) {
@@ -184,7 +184,7 @@ func (set *Set) metadataStale(ctx context.Context) bool {
 	if !set.Isolated(journal.MetadataShard) {
 		return false
 	}
-	meta := set.shards[journal.MetadataShard]
+	meta := set.Shard(journal.MetadataShard)
 	_, last, err := meta.stream.Bounds(ctx)
 	return err != nil || meta.applied.Load() < last
 }

@@ -67,22 +67,24 @@ func TestFullStreamCanBeTrimmed(t *testing.T) {
 			return f
 		})
 		testkit.Eventually(t, func() bool {
-			return set.Isolated(journal.MetadataShard) && set.shards[journal.MetadataShard].applied.Load() == 10 && set.shards[0].applied.Load() == 10
+			return set.Isolated(journal.MetadataShard) && set.Shard(journal.MetadataShard).applied.Load() == 10 && set.Shard(0).applied.Load() == 10
 		})
 		synctest.Wait() // time now stands still, so no heartbeat is stored while a trim raises the limit
-		set.shards[0].covered.Store(0)
+		set.Shard(0).covered.Store(0)
 		v := TrimView{
 			Nodes: []messages.NodeID{1, 2},
 			Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
 				needs := map[messages.NodeID]uint64{1: 9, 2: 3}[id]
 				return []journal.ShardProgress{{Shard: journal.MetadataShard, Applied: 10, Checkpointed: needs}, {Shard: 0, Applied: 10, Checkpointed: needs}}, id == 1, true
 			},
-			SoleCopies: func(context.Context, []messages.NodeID, int32) []messages.PartitionKey { return nil },
+			SoleCopies: func(context.Context, []messages.NodeID, func(messages.PartitionKey) bool) []messages.PartitionKey {
+				return nil
+			},
 		}
-		set.shards[journal.MetadataShard].applied.Store(8)
+		set.Shard(journal.MetadataShard).applied.Store(8)
 		require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))
 		require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(), "stale metadata must not abandon a node")
-		set.shards[journal.MetadataShard].applied.Store(10)
+		set.Shard(journal.MetadataShard).applied.Store(10)
 
 		set.opts.TrimBytes = 1 << 30
 		require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))
