@@ -4,7 +4,7 @@
 // There are two workloads. One writes to Apache Kafka, from which the nodes mirror it, and the other
 // writes to the nodes directly. A read_committed consumer on the nodes checks every record against a
 // ledger of what the producers were told. Between faults, the segment files of all replicas and of
-// the source are compared byte for byte.
+// the source are compared byte for byte. In the last quarter, three nodes are added and one is drained.
 //
 // The ledger forgets a record once it is checked, and producers wait if retention could overtake the
 // checks. Memory and disk use therefore do not depend on the duration.

@@ -4,9 +4,13 @@ package soak
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
+
+	"kagami/test/e2e"
 )
 
 // fault is a failure that affects one or more nodes at once. If both isolate and kill are set, the
@@ -44,10 +48,7 @@ func (s *soak) injectFaults(spared int, done func() bool) {
 		}
 		f := faults[s.round[0]]
 		s.round = s.round[1:]
-		ids := s.nodes.IDs()
-		if f.kill {
-			ids = s.nodes.Others(spared)
-		}
+		ids := slices.DeleteFunc(slices.Clone(s.members), func(id int) bool { return f.kill && id == spared })
 		s.random.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
 		s.inject(f, slices.Sorted(slices.Values(ids[:min(f.nodes, len(ids))])))
 
@@ -95,6 +96,35 @@ func (s *soak) inject(f fault, ids []int) {
 	s.awaitHealthy(ended)
 	s.recoveries = append(s.recoveries, time.Since(ended))
 	s.event("  recovered %.1f s after the fault ended", time.Since(ended).Seconds())
+}
+
+// addNodes adds the remaining nodes to the running cluster, and waits until the journal has spread over them.
+func (s *soak) addNodes() {
+	added, began := s.nodes.IDs()[len(s.members):], time.Now()
+	s.event("add the nodes %v", added)
+	s.startNodes(added...)
+	s.members = s.nodes.IDs()
+	for _, id := range s.members {
+		s.must(s.nodes.Join(id))
+	}
+	s.retry("the journal to spread", func() error { return s.nodes.Node(1).CheckJournalSpread(s.ctx, nodesMax) })
+	s.event("  the journal had spread after %.1f s", time.Since(began).Seconds())
+	s.awaitHealthy(time.Now())
+}
+
+// drainNode moves all replicas and journal streams off a node, which then stays in the cluster.
+func (s *soak) drainNode(id int) {
+	s.event("drain node %d", id)
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(s.ctx, s.timeout)
+	defer cancel()
+	res, err := e2e.Run(ctx, "kagami", "cluster", "drain", fmt.Sprint(id), "--bootstrap-server", s.nodes.Bootstrap())
+	if err != nil || !strings.Contains(res.Stdout, "is drained") {
+		s.must(errors.Join(fmt.Errorf("node %d was not drained: %s%s", id, res.Stdout, res.Stderr), err))
+	}
+	s.event("  drained after %.1f s", time.Since(began).Seconds())
+	s.retry("three in-sync replicas", s.checkInSync)
+	s.awaitHealthy(time.Now())
 }
 
 // startNodes starts nodes and ends the run if one of them exits without being killed.

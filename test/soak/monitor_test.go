@@ -63,7 +63,7 @@ func (s *soak) monitor() {
 // sampleNodes records the nodes' resource usage and returns it as text for the progress line. A
 // node that is down shows zeros.
 func (s *soak) sampleNodes() string {
-	var values [len(resources)][3]float64
+	var values [len(resources)][nodesMax]float64
 	for at, id := range s.nodes.IDs() {
 		ctx, cancel := context.WithTimeout(s.ctx, 4*time.Second)
 		metrics, err := s.nodes.Node(id).Get(ctx, "/metrics")

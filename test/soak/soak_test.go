@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 
 	"kagami/client"
 	"kagami/test/e2e"
@@ -28,6 +29,9 @@ import (
 )
 
 const mirrorName = "soak"
+
+// Every partition has three replicas. The cluster starts with as many nodes, and grows to nodesMax.
+const replicas, nodesMax = 3, 6
 
 // errFinished ends a run in which no check has failed.
 var errFinished = errors.New("finished")
@@ -59,6 +63,8 @@ type soak struct {
 	usage      usage // only the monitor goroutine accesses this field until it exits
 
 	// Only the test's goroutine uses the remaining fields.
+	placement   kadm.TopicDetails // where the replicas are
+	members     []int             // ids of the nodes that have joined the cluster
 	random      *rand.Rand
 	round       []int // indexes into faults that are still to be injected; reshuffled when empty
 	history     []string
@@ -72,7 +78,7 @@ func TestSoak(t *testing.T) {
 	s := newSoak(t)
 	s.startClusters()
 	defer s.report()
-	s.startNodes(s.nodes.IDs()...)
+	s.startNodes(s.members...)
 	s.startWorkloads()
 	s.monitoring.Go(s.monitor)
 	s.awaitHealthy(s.began)
@@ -86,8 +92,11 @@ func TestSoak(t *testing.T) {
 	spared := 1 + s.random.IntN(3)
 	s.event("node %d is exempt from kills", spared)
 	s.longLived.Store(int64(spared))
-	s.injectFaults(spared, after(85))
+	s.injectFaults(spared, after(75))
 	s.longLived.Store(0)
+	s.addNodes()
+	s.injectFaults(0, after(85))
+	s.drainNode(spared)
 	// If a slow machine has not reached 90% of the planned data volume in time, extend the run by
 	// up to 25%.
 	volume := 0.9 * float64(s.rateMiB<<20) * s.duration.Seconds()
@@ -132,8 +141,12 @@ func (s *soak) startClusters() {
 	t := s.t
 	t.Cleanup(func() { require.NoError(t, e2e.RemovePrograms()) })
 	var err error
-	s.nodes, err = e2e.PrepareCluster(e2e.ClusterOptions{Dir: s.dir, DefaultTimers: true})
+	s.nodes, err = e2e.PrepareCluster(e2e.ClusterOptions{Nodes: nodesMax, Dir: s.dir, DefaultTimers: true})
 	require.NoError(t, err)
+	s.members = s.nodes.IDs()[:replicas]
+	for _, id := range s.members {
+		require.NoError(t, s.nodes.Join(id, s.members...))
+	}
 	dir := filepath.Join(s.dir, "kafka")
 	require.NoError(t, os.Mkdir(dir, 0o755))
 	// Enable the optimizing JIT compiler, which package test/kafka disables to speed up short
@@ -171,6 +184,7 @@ func (s *soak) startWorkloads() {
 		client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{s.mirrored.topic: from}})
 	s.must(errors.Join(err, res.Err()))
 	s.retry("the mirror to start", s.checkMirrorState)
+	s.retry("three in-sync replicas", s.checkInSync)
 	s.began = time.Now()
 	s.mirrored.startProducers(s.kafka.Bootstrap())
 	local.startProducers(s.nodes.Bootstrap())
@@ -190,7 +204,7 @@ func (s *soak) addWorkload(w *workload) client.TopicMetadata {
 	w.retention = min(w.retention, max(32<<20, int64(w.rate*s.duration.Seconds())/int64(count)/4))
 	s.retry("all nodes to register", func() error {
 		brokers, err := s.destination.Admin.ListBrokers(s.ctx)
-		if err == nil && len(brokers) < len(s.nodes.IDs()) {
+		if err == nil && len(brokers) < len(s.members) {
 			err = fmt.Errorf("only nodes %v are live", brokers.NodeIDs())
 		}
 		return err
@@ -251,7 +265,7 @@ func (s *soak) report() {
 		s.print("faults by kind and number of nodes: %v", s.faultCounts)
 		s.print("%d recoveries: median %.1f s, longest %.1f s", n, s.recoveries[n/2].Seconds(), s.recoveries[n-1].Seconds())
 	}
-	for _, id := range s.nodes.IDs() {
+	for _, id := range s.members {
 		s.print("node %d has %d MiB in quarantine", id, diskUsage(filepath.Join(s.nodes.Node(id).DataDir(), "quarantine"))>>20)
 	}
 	err := s.reportUsage()

@@ -60,16 +60,20 @@ func (s *soak) awaitHealthy(since time.Time) {
 	s.retry("the mirror's state", s.checkMirrorState)
 }
 
+// checkInSync also refreshes s.placement.
 func (s *soak) checkInSync() error {
 	topics, err := s.destination.Admin.ListTopicsWithInternal(s.ctx)
 	for _, topic := range topics {
 		for _, p := range topic.Partitions {
-			if len(p.ISR) != len(s.nodes.IDs()) {
+			if len(p.ISR) != replicas {
 				return fmt.Errorf("%s-%d has the ISR %v", p.Topic, p.Partition, p.ISR)
 			}
 		}
 	}
-	return errors.Join(err, topics.Error())
+	if err = errors.Join(err, topics.Error()); err == nil {
+		s.placement = topics
+	}
+	return err
 }
 
 func (s *soak) checkMirrorState() error {
@@ -95,8 +99,8 @@ func (w *workload) dirs(partition int) (dirs []string) {
 	if w.sourceDir != "" {
 		dirs = append(dirs, filepath.Join(w.sourceDir, name))
 	}
-	for _, id := range w.nodes.IDs() {
-		dirs = append(dirs, filepath.Join(w.nodes.Node(id).DataDir(), name))
+	for _, id := range w.placement[w.topic].Partitions[int32(partition)].Replicas {
+		dirs = append(dirs, filepath.Join(w.nodes.Node(int(id)).DataDir(), name))
 	}
 	return dirs
 }
