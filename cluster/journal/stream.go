@@ -58,7 +58,7 @@ func (s StreamState) Healthy() bool {
 // implements it on JetStream. Implementations must be safe for concurrent use.
 type OrderedStream interface {
 	// Publish sends messages in call order and deduplicates them by id, unless id is empty. It
-	// calls done from another goroutine. After an error, the message may still have been stored.
+	// calls done once, from another goroutine. After an error, the message may still have been stored.
 	Publish(id string, payload []byte, done func(sequence uint64, err error))
 	// Follow calls f for every message starting at the given sequence, in order, until ctx is
 	// cancelled or f fails. It returns a *GapError if messages were purged.

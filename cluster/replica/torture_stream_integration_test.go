@@ -97,12 +97,13 @@ func (n *nodeStream) Publish(id string, payload []byte, done func(uint64, error)
 	x := n.s.x
 	payload = slices.Clone(payload)
 	n.n.frozen.wait()
-	reported := done
+	// Like the real client, report one result, even if a message is stored after its publish has failed.
+	report, once := done, new(sync.Once)
 	done = func(sequence uint64, err error) {
 		n.n.frozen.wait()
-		reported(sequence, err)
+		once.Do(func() { report(sequence, err) })
 	}
-	response := sync.OnceFunc(func() { done(0, errTorture) })
+	response := func() { done(0, errTorture) }
 	later := func(d time.Duration, f func()) {
 		x.late.Go(func() {
 			x.sleep(d)
