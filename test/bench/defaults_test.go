@@ -248,6 +248,7 @@ func (b *targets) measureGrowth(t *testing.T) {
 			b.saturate(t, s, fmt.Sprint("growth-", count), load{partitions: 24, producers: 1, recordBytes: recordBytes}, benchSeconds(t))
 			produced := s.awaitRecords(b.ctx, t, fmt.Sprint("growth-", count), 0) * recordBytes
 			for i, n := range written() {
+				t.Logf("node %d wrote %.2f bytes per byte of %d MB", i+1, float64(n-before[i])/float64(produced), produced/1e6)
 				busiest[count] = max(busiest[count], float64(n-before[i])/float64(produced))
 			}
 		})
