@@ -55,14 +55,25 @@ func (cli Client) findActor(ctx context.Context, mirror string) (*actor.PID, err
 
 var errMirrorStopped = errors.New("the mirror actor stopped before responding")
 
-// request sends a message to a mirror's actor and waits for the response. Messages to a stopped
-// actor are silently dropped, so request sends from a temporary actor that also watches for the
-// mirror actor's termination.
+// request sends a message to a mirror's actor and waits for the response. If the mirror has just been
+// deleted and created again, the message can reach the old actor as it stops. It then goes to the new one.
 func (cli Client) request(ctx context.Context, mirror string, request any) (any, error) {
-	to, err := cli.findActor(ctx, mirror)
-	if err != nil {
-		return nil, err
+	for stopped := (*actor.PID)(nil); ; {
+		to, err := cli.findActor(ctx, mirror)
+		if err != nil {
+			return nil, err
+		}
+		response, err := cli.ask(ctx, to, mirror, request)
+		if !errors.Is(err, errMirrorStopped) || to == stopped {
+			return response, err
+		}
+		stopped = to
 	}
+}
+
+// ask sends a message to one actor and waits for the response. Messages to a stopped actor are silently
+// dropped, so ask sends from a temporary actor that also watches for the mirror actor's termination.
+func (cli Client) ask(ctx context.Context, to *actor.PID, mirror string, request any) (any, error) {
 	response := make(chan any, 1)
 	self := cli.System.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
 		switch m := c.Message().(type) {
