@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -27,6 +27,7 @@ import (
 	"kagami/messages"
 	"kagami/test/kafka/pki"
 	"kagami/test/nodetest"
+	"kagami/test/kafka/proxy"
 	"kagami/test/testkit"
 )
 
@@ -44,73 +45,30 @@ func reauthDuration(t *testing.T) time.Duration {
 
 // relay is a TCP proxy that counts connections and can close them all.
 type relay struct {
-	net.Listener
-	mu    sync.Mutex
-	to    string
-	open  map[net.Conn]bool
-	count int
+	*proxy.Server
+	to    atomic.Pointer[string]
+	count atomic.Int64
 }
 
 func newRelay(t *testing.T) *relay {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	server, err := proxy.Listen(proxy.AnyPort)
 	require.NoError(t, err)
-	r := &relay{Listener: l, open: map[net.Conn]bool{}}
-	var wg sync.WaitGroup
-	t.Cleanup(func() {
-		_ = l.Close()
-		r.closeAll()
-		wg.Wait()
-	})
-	wg.Go(func() {
-		for {
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
-			wg.Go(func() { r.forward(c) })
-		}
+	t.Cleanup(server.Close)
+	r := &relay{Server: server}
+	r.to.Store(new(""))
+	pump := func(to, from net.Conn) {
+		_, _ = io.Copy(to, from)
+		_ = to.Close()
+	}
+	server.Serve(func(client net.Conn) {
+		r.count.Add(1)
+		server.Forward(client, *r.to.Load(), pump, pump)
 	})
 	return r
 }
 
-func (r *relay) forward(c net.Conn) {
-	defer c.Close()
-	r.mu.Lock()
-	to := r.to
-	r.count++
-	r.mu.Unlock()
-	upstream, err := net.Dial("tcp", to)
-	if err != nil {
-		return
-	}
-	defer upstream.Close()
-	r.mu.Lock()
-	r.open[c] = true
-	r.mu.Unlock()
-	go func() {
-		_, _ = io.Copy(upstream, c)
-		_ = upstream.Close()
-	}()
-	_, _ = io.Copy(c, upstream)
-	r.mu.Lock()
-	delete(r.open, c)
-	r.mu.Unlock()
-}
-
-func (r *relay) closeAll() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for c := range r.open {
-		_ = c.Close()
-	}
-}
-
-func (r *relay) connections() int {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.count
-}
+func (r *relay) connections() int { return int(r.count.Load()) }
 
 // relayedPair is a source and a destination node whose mirror connects through a TCP proxy.
 type relayedPair struct {
@@ -124,10 +82,8 @@ type relayedPair struct {
 func newRelayedPair(t *testing.T, source ...string) *relayedPair {
 	t.Helper()
 	w := &relayedPair{relay: newRelay(t)}
-	src := nodetest.Start(t, t.TempDir(), append(source, "listeners=PLAINTEXT://127.0.0.1:0,MIRROR://127.0.0.1:0", "advertised.listeners=MIRROR://"+w.relay.Addr().String())...)
-	w.relay.mu.Lock()
-	w.relay.to = src.Addr("MIRROR")
-	w.relay.mu.Unlock()
+	src := nodetest.Start(t, t.TempDir(), append(source, "listeners=PLAINTEXT://127.0.0.1:0,MIRROR://127.0.0.1:0", "advertised.listeners=MIRROR://"+w.relay.Addr())...)
+	w.relay.to.Store(new(src.Addr("MIRROR")))
 	core, logs := observer.New(zap.DebugLevel)
 	dst := nodetest.StartWithLogger(t, zap.New(core), t.TempDir(), "mirror.failed.retry.initial.backoff.ms=100", "mirror.fetch.backoff.ms=100")
 	w.logs = logs
@@ -140,7 +96,7 @@ func newRelayedPair(t *testing.T, source ...string) *relayedPair {
 
 func (p *relayedPair) startMirror(configs map[string]string) {
 	p.T.Helper()
-	set := map[string]*string{"bootstrap.servers": new(p.relay.Addr().String())}
+	set := map[string]*string{"bootstrap.servers": new(p.relay.Addr())}
 	for k, v := range configs {
 		set[k] = &v
 	}
@@ -244,9 +200,9 @@ func TestMirrorReloadsRotatedCertificates(t *testing.T) {
 	})
 	ends := time.Now().Add(2 * time.Second)
 	put(old, ends)
-	w.relay.closeAll()
+	w.relay.ResetAll()
 	testkit.Eventually(t, func() bool { return time.Now().After(ends) })
-	w.relay.closeAll() // force the mirror to reconnect, which fails now that the certificates have expired
+	w.relay.ResetAll() // force the mirror to reconnect, which fails now that the certificates have expired
 	nodetest.Produce(t, w.SrcClient, "t", 5)
 	before := w.relay.connections()
 	testkit.Eventually(t, func() bool { return w.relay.connections() > before }, "the mirror reconnects")
@@ -254,7 +210,7 @@ func TestMirrorReloadsRotatedCertificates(t *testing.T) {
 	for range 2 { // rotate twice: first while the mirror cannot connect, then while it is connected
 		put(pki.NewAuthority(t), time.Now().Add(time.Hour))
 		w.AwaitCaughtUp("t")
-		w.relay.closeAll()
+		w.relay.ResetAll()
 		nodetest.Produce(t, w.SrcClient, "t", 5)
 		w.AwaitCaughtUp("t")
 	}
@@ -269,7 +225,7 @@ func TestMirrorResumesAfterPasswordRotation(t *testing.T) {
 	nodetest.SetSCRAM(t, w.SrcClient, "mirror", "mirror-4711")
 	w.startMirror(scramConfigs("mirror", "mirror-4711"))
 	nodetest.SetSCRAM(t, w.SrcClient, "mirror", "other-0815")
-	w.relay.closeAll()
+	w.relay.ResetAll()
 	nodetest.Produce(t, w.SrcClient, "t", 5)
 	reason := ""
 	testkit.Eventually(t, func() bool {

@@ -16,51 +16,30 @@ import (
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/bustest"
 	"kagami/messages"
+	"kagami/test/kafka/proxy"
 	"kagami/test/testkit"
 )
 
 // silentProxy is a TCP proxy that can blackhole its current connections while it still forwards
 // new ones.
 type silentProxy struct {
-	net.Listener
+	*proxy.Server
 	mu      sync.Mutex
 	silence chan struct{} // closing it blackholes the connections accepted so far
-	open    []net.Conn
-	work    sync.WaitGroup
 }
 
 func newSilentProxy(t *testing.T, target string) *silentProxy {
 	t.Helper()
-	l, err := net.Listen("tcp4", "127.0.0.1:0")
+	server, err := proxy.Listen(proxy.AnyPort)
 	require.NoError(t, err)
-	p := &silentProxy{Listener: l, silence: make(chan struct{})}
-	p.work.Go(func() {
-		for {
-			in, err := l.Accept()
-			if err != nil {
-				return
-			}
-			out, err := net.Dial("tcp4", target)
-			if err != nil {
-				in.Close()
-				continue
-			}
-			p.mu.Lock()
-			silence := p.silence
-			p.open = append(p.open, in, out)
-			p.mu.Unlock()
-			p.work.Go(func() { pumpUntil(silence, in, out) })
-			p.work.Go(func() { pumpUntil(silence, out, in) })
-		}
-	})
-	t.Cleanup(func() {
-		l.Close()
+	t.Cleanup(server.Close)
+	p := &silentProxy{Server: server, silence: make(chan struct{})}
+	server.Serve(func(client net.Conn) {
 		p.mu.Lock()
-		for _, c := range p.open {
-			c.Close()
-		}
+		silence := p.silence
 		p.mu.Unlock()
-		p.work.Wait()
+		pump := func(to, from net.Conn) { pumpUntil(silence, to, from) }
+		server.Forward(client, target, pump, pump)
 	})
 	return p
 }
@@ -107,7 +86,7 @@ func TestSilentRouteIsReplaced(t *testing.T) {
 	})
 	for id, target := range c.Peers {
 		proxies[id] = newSilentProxy(t, target)
-		peers[id] = proxies[id].Addr().String()
+		peers[id] = proxies[id].Addr()
 	}
 	c.Start(1)
 	c.Start(2)

@@ -60,7 +60,7 @@ func (p *Faulty) Set(f Fault) {
 	close(p.changed)
 	p.changed = make(chan struct{})
 	if f == Reset {
-		p.resetAll()
+		p.ResetAll()
 	}
 }
 
@@ -69,7 +69,7 @@ func (p *Faulty) SetTarget(target string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.target = target
-	p.resetAll()
+	p.ResetAll()
 }
 
 // Close releases stalled connections and stops the proxy. It is idempotent.

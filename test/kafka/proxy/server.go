@@ -80,7 +80,8 @@ func (s *Server) track(c net.Conn, use func()) {
 	delete(s.conns, c)
 }
 
-func (s *Server) resetAll() {
+// ResetAll resets the open connections. The server still accepts new ones.
+func (s *Server) ResetAll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
@@ -103,6 +104,6 @@ func (s *Server) Close() {
 	s.mu.Lock()
 	s.closed = true
 	s.mu.Unlock()
-	s.resetAll()
+	s.ResetAll()
 	s.handlers.Wait()
 }
