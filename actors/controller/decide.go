@@ -129,6 +129,8 @@ type plan struct {
 	partitions    int           // partitions in the cluster and in this command, without internal topics; counted on first use
 	nodes         *racks.Layout // built on first use
 	loads         *leaderLoads  // leader counts per node, including partitions that this command creates; built on first use
+	// followers has the result of followerCounts for the topic that was placed last.
+	followers map[string]map[messages.NodeID]int
 }
 
 func (p *plan) fail(err error) {

@@ -170,3 +170,22 @@ func TestRebalancingTerminates(t *testing.T) {
 		}
 	}
 }
+
+// A node's share of a busy topic's writes is its share of the topic's replicas.
+func TestNewFollowersAreSpread(t *testing.T) {
+	w := newFixture(t, 1, 2, 3, 4, 5, 6)
+	for i := range 20 {
+		name := fmt.Sprint("topic-", i)
+		w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, Partitions: 7, ReplicationFactor: 3}}})
+		w.mustRun(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: name, Count: 24}}})
+		replicas := map[messages.NodeID]int{}
+		for _, p := range w.img.Topic(name).Partitions {
+			for _, node := range p.Replicas {
+				replicas[node]++
+			}
+		}
+		for node, n := range replicas {
+			require.InDelta(t, 12, n, 1, "replicas of %s on node %d", name, node)
+		}
+	}
+}
