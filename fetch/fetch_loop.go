@@ -23,6 +23,8 @@ const (
 	// partitions are fetched again soon.
 	busyPause = 10 * time.Millisecond
 	busyWait  = 50 * time.Millisecond
+	// gatherPause limits how long one slow append delays the next request for all partitions.
+	gatherPause = 25 * time.Millisecond
 	// throttlePollInterval is how often an exhausted throttle is checked again.
 	throttlePollInterval = 200 * time.Millisecond
 	// reserveMin is the minimum number of bytes that a request reserves for its response in the
@@ -88,6 +90,7 @@ func (w *Worker) run(ctx context.Context) {
 		case ctx.Err() != nil:
 		case len(plan.entries) > 0:
 			w.fetch(ctx, plan)
+			w.awaitSmallAppends(ctx)
 		case !plan.retryAt.IsZero():
 			w.waitForWakeup(ctx, plan.retryAt.Sub(w.clock.Now()))
 		case plan.throttled:
@@ -95,6 +98,22 @@ func (w *Worker) run(ctx context.Context) {
 		default:
 			w.waitForWakeup(ctx, -1)
 		}
+	}
+}
+
+// awaitSmallAppends delays the next request until the batches of a small response are appended, for at
+// most gatherPause. An append costs a round of replication almost regardless of its size, so the batches
+// that arrive meanwhile are cheaper to fetch and to append together.
+func (w *Worker) awaitSmallAppends(ctx context.Context) {
+	if w.lastBytes == 0 || w.lastBytes >= mergeBytesMax {
+		return
+	}
+	for until := w.clock.Now().Add(gatherPause); ctx.Err() == nil && w.isAppending(); {
+		left := until.Sub(w.clock.Now())
+		if left <= 0 {
+			return
+		}
+		w.waitForWakeup(ctx, left)
 	}
 }
 

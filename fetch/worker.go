@@ -211,6 +211,13 @@ func (w *Worker) appendBacklog() int {
 	return w.appending + w.waitingBytesLocked()
 }
 
+// isAppending reports whether fetched batches are being appended or wait for that.
+func (w *Worker) isAppending() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.appending > 0 || len(w.ready) > 0
+}
+
 // appendersSaturated reports whether the fetched data that is waiting for an appender goroutine
 // exceeds both AppendersBytes and the size of two full responses. Fetching more would then only use
 // memory. Only the fetch loop may call it.
