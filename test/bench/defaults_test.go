@@ -3,6 +3,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -165,51 +166,76 @@ func (b *targets) consume(t *testing.T, s *system, topic string) Run {
 	})
 }
 
-// compareDefaults runs each load against three Kafka brokers, and then against three nodes.
+// compareDefaults runs each load against three nodes and three Kafka brokers in turn, so that a change
+// in the machine's speed affects both.
 func (b *targets) compareDefaults(t *testing.T) {
 	selected, d := regexp.MustCompile(os.Getenv("KAGAMI_BENCH_LOADS")), benchSeconds(t)
-	reference := map[string]float64{}
-	measure := func(t *testing.T, name string, s *system, warmUp time.Duration) {
-		t.Helper()
-		compare := func(measure string, result float64, goal target) {
-			if len(s.nodes) == 0 {
-				reference[measure] = result
-			} else if b.withKafka {
-				b.add("Default producer, "+measure+" relative to Kafka", result/reference[measure], goal, "")
+	names, systems := []string{"Kagami"}, []*system{startKagami(t, 3, nil)}
+	if b.withKafka {
+		names, systems = append(names, "Kafka"), append(systems, startKafka(t, 3))
+	}
+	saturate := func(s *system, topic string, l load, d time.Duration) Run {
+		run := b.saturate(t, s, topic, l, d)
+		_, err := s.side.Admin.DeleteTopic(b.ctx, topic)
+		require.NoError(t, err)
+		require.NoError(t, pause(b.ctx, time.Second)) // the servers delete the files in the background
+		return run
+	}
+	// compare returns each system's median run, and reports the median ratio of their results.
+	compare := func(name string, goal target, measure func(s *system, round int) Run, result func(Run) float64) (medians []Run) {
+		runs, ratios := make([][]Run, len(systems)), []float64{}
+		for round := range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
+			for i, s := range systems {
+				runs[i] = append(runs[i], measure(s, round))
+				t.Logf("%s, %s: %.1f", names[i], name, result(runs[i][round]))
 			}
+			ratios = append(ratios, result(runs[0][round])/result(runs[len(systems)-1][round]))
 		}
-		b.saturate(t, s, "warm-up", defaultLoads[1], warmUp)
-		b.saturate(t, s, "warm-up-1", defaultLoads[0], warmUp/2)
-		for i, l := range defaultLoads {
-			if !selected.MatchString(l.name) {
-				continue
-			}
-			run := b.saturate(t, s, fmt.Sprint("defaults-", i), l, d)
-			b.addRun(t, name+": default producer, "+l.name, s, run)
-			if compare(l.name+": throughput", run.MBps(), l.goal); len(s.nodes) > 0 && run.Written > 0 {
-				b.add("Default producer, "+l.name+": bytes written per byte", run.WrittenPerByte(), atMost(4.5), "")
-			}
+		if slices.Sort(ratios); b.withKafka {
+			b.add("Default producer, "+name+" relative to Kafka", ratios[len(ratios)/2], goal, fmt.Sprintf("%.2f", ratios))
 		}
-		if len(s.nodes) > 0 {
-			b.add("Default producer: peak memory per node, MiB", float64(slices.Max(s.peakMiB(t))), atMost(300), "")
+		for _, each := range runs {
+			slices.SortFunc(each, func(x, y Run) int { return cmp.Compare(result(x), result(y)) })
+			medians = append(medians, each[len(each)/2])
 		}
-		if selected.MatchString("consumer") {
-			run := b.consume(t, s, "warm-up")
-			b.addRun(t, name+": consumer of those batches", s, run)
-			compare("consumer of those batches: throughput", run.MBps(), noTarget)
+		return medians
+	}
+	for i, s := range systems {
+		warmUp := []time.Duration{d, 15 * d}[i] // Kafka's JIT compiler needs a long time
+		saturate(s, "warm-up-16", defaultLoads[1], warmUp)
+		saturate(s, "warm-up-1", defaultLoads[0], warmUp)
+	}
+	for n, l := range defaultLoads {
+		if !selected.MatchString(l.name) {
+			continue
 		}
-		if selected.MatchString("latency") {
-			defer profileNodes(t, "acknowledgement", s.nodes)()
-			b.pace(t, s, "warm-up", 1000, d/2)
-			p50 := b.pace(t, s, "warm-up", 1000, d).Seconds() * 1e3
-			b.add(name+": acknowledgement p50 at 1,000 records/s, ms", p50, noTarget, "includes the linger")
-			compare("acknowledgement p50 at 1,000 records/s", p50, atMost(1.3))
+		runs := compare(l.name+": throughput", l.goal, func(s *system, round int) Run {
+			return saturate(s, fmt.Sprintf("defaults-%d-%d", n, round), l, d)
+		}, Run.MBps)
+		for i, run := range runs {
+			b.addRun(t, names[i]+": default producer, "+l.name, systems[i], run)
+		}
+		if runs[0].Written > 0 {
+			b.add("Default producer, "+l.name+": bytes written per byte", runs[0].WrittenPerByte(), atMost(4.5), "")
 		}
 	}
-	if b.withKafka { // its JIT compiler needs a long warm-up
-		t.Run("kafka", func(t *testing.T) { measure(t, "Kafka", startKafka(t, 3), 15*d) })
+	b.add("Default producer: peak memory per node, MiB", float64(slices.Max(systems[0].peakMiB(t))), atMost(300), "")
+	for _, s := range systems {
+		b.saturate(t, s, "filled", defaultLoads[1], d)
 	}
-	t.Run("kagami", func(t *testing.T) { measure(t, "Kagami", startKagami(t, 3, nil), d) })
+	if selected.MatchString("consumer") {
+		for i, run := range compare("consumer of those batches: throughput", noTarget, func(s *system, _ int) Run { return b.consume(t, s, "filled") }, Run.MBps) {
+			b.addRun(t, names[i]+": consumer of those batches", systems[i], run)
+		}
+	}
+	if selected.MatchString("latency") {
+		const name = "acknowledgement p50 at 1,000 records/s"
+		defer profileNodes(t, "acknowledgement", systems[0].nodes)()
+		millis := func(r Run) float64 { return r.Time.Seconds() * 1e3 }
+		for i, run := range compare(name, atMost(1.3), func(s *system, _ int) Run { return Run{Time: b.pace(t, s, "filled", 1000, d)} }, millis) {
+			b.add(names[i]+": "+name+", ms", millis(run), noTarget, "includes the linger")
+		}
+	}
 }
 
 // compareTLS runs the load with 16 partitions with TLS, for clients and between the servers.
@@ -311,6 +337,8 @@ func (b *targets) compareFailovers(t *testing.T) {
 			c := startMirroringOn(b.ctx, t, newFailoverSource(b.ctx, t, n), startNodes(t, 3, nil))
 			awaitSteadyCPU(b.ctx, t, c.nodes)
 			require.NoError(t, c.source.node.Kill9())
+			// Until the mirror has found the source unreachable, a stop waits up to 2 s for its group offsets.
+			require.NoError(t, pause(b.ctx, 7*time.Second))
 			defer profileNodes(t, fmt.Sprint("failover-", n), c.runningNodes())()
 			start := time.Now()
 			_, err := failover.Failover(b.ctx, c.adm, failover.Options{Mirror: failoverMirror, Topics: []string{".*"}})
