@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"sync"
 
 	"go.uber.org/zap"
@@ -113,6 +114,7 @@ func (s *Shard) wakePublisher() {
 func (s *Shard) publishLoop(ctx context.Context) {
 	for wakeup.Receive(ctx, s.publishWake) {
 		for ctx.Err() == nil {
+			s.yieldToProposers()
 			s.mu.Lock()
 			number, payload, ok := s.proposer.Next()
 			author, wait, starved := s.proposer.Author(), s.backoff, s.proposer.Starved()
@@ -130,6 +132,25 @@ func (s *Shard) publishLoop(ctx context.Context) {
 			s.sending = 0
 			s.mu.Unlock()
 		}
+	}
+}
+
+// yieldsMax limits how often the publisher lets other goroutines run before it builds a message.
+const yieldsMax = 8
+
+// yieldToProposers lets other goroutines run for as long as they add proposals. The partitions of one
+// request propose from separate goroutines, and the first wakes the publisher. If it were published
+// alone, the others would wait for its round of replication, and then for their own.
+func (s *Shard) yieldToProposers() {
+	for yields, seen := 0, 0; yields < yieldsMax; yields++ {
+		s.mu.Lock()
+		proposals := len(s.waiting)
+		s.mu.Unlock()
+		if proposals <= seen {
+			return
+		}
+		seen = proposals
+		runtime.Gosched()
 	}
 }
 
