@@ -17,6 +17,9 @@ type fileCache struct {
 	max   int
 	group *groupSync // syncs many files with one syncfs call; nil if syncfs is unavailable
 
+	// syncs is a semaphore. A file stays open while it waits for a sync, and a failover syncs all
+	// partitions at once, of which there can be more than the process may open files.
+	syncs   chan struct{}
 	closing sync.WaitGroup // calls of closeInBackground that have not finished
 
 	mu   sync.Mutex
@@ -47,7 +50,7 @@ type cachedFile struct {
 }
 
 func newFileCache(fsys FS, limit int, group *groupSync) *fileCache {
-	c := &fileCache{fs: fsys, max: limit, group: group}
+	c := &fileCache{fs: fsys, max: limit, group: group, syncs: make(chan struct{}, max(directSyncsMax, limit/2))}
 	c.idle.prev, c.idle.nextIdle = &c.idle, &c.idle
 	return c
 }

@@ -4,7 +4,9 @@ import (
 	"errors"
 	"os"
 	"testing"
+	"testing/synctest"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -82,4 +84,22 @@ func TestEvictedDirtyFileBecomesDurable(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestFilesThatWaitForASyncStayWithinTheLimit(t *testing.T) {
+	const limit = 40
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		disk := make(chan struct{})
+		group := &groupSync{syncfs: func(*os.File) error { <-disk; return nil }, sameFS: func(string) bool { return true }}
+		cache := newFileCache(OSFS{}, limit, group)
+		for base := range int64(3 * limit) {
+			cf := &cachedFile{dir: dir, base: base, suffix: logSuffix, syncRound: 1}
+			go func() { assert.NoError(t, (&logFiles{cache: cache}).syncCached(cf)) }()
+		}
+		synctest.Wait()
+		assert.LessOrEqual(t, cache.openFiles(), limit)
+		close(disk)
+		synctest.Wait()
+	})
 }

@@ -56,6 +56,8 @@ func (d *logFiles) syncDir() error { return syncDir(d.fs, d.dir) }
 
 // syncCached makes the file durable. It also fails if a sync during an earlier eviction failed.
 func (d *logFiles) syncCached(cf *cachedFile) error {
+	d.cache.syncs <- struct{}{}
+	defer func() { <-d.cache.syncs }()
 	f, err := d.cache.acquire(cf, true)
 	if err == nil {
 		err = d.cache.syncAcquired(cf, f)
