@@ -56,18 +56,17 @@ func (cli Client) findActor(ctx context.Context, mirror string) (*actor.PID, err
 var errMirrorStopped = errors.New("the mirror actor stopped before responding")
 
 // request sends a message to a mirror's actor and waits for the response. If the mirror has just been
-// deleted and created again, the message can reach the old actor as it stops. It then goes to the new one.
+// deleted and created again, the message can reach the old actor as it stops. Whatever that one responds,
+// the message then goes to the new one.
 func (cli Client) request(ctx context.Context, mirror string, request any) (any, error) {
-	for stopped := (*actor.PID)(nil); ; {
+	for {
 		to, err := cli.findActor(ctx, mirror)
 		if err != nil {
 			return nil, err
 		}
-		response, err := cli.ask(ctx, to, mirror, request)
-		if !errors.Is(err, errMirrorStopped) || to == stopped {
+		if response, err := cli.ask(ctx, to, mirror, request); ctx.Err() != nil || cli.Mirror(mirror) == to {
 			return response, err
 		}
-		stopped = to
 	}
 }
 
