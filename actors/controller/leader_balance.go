@@ -73,8 +73,11 @@ func (p *plan) chooseReplicas(topic string, id messages.TopicID, n int32, replic
 	class, layout := loadClass(topic), rankedFor(p.layout(), id, n)
 	leader := slices.MinFunc(layout.Eligible, func(a, b messages.NodeID) int { return p.loads.compareNodes(class, id, a, b) })
 	p.loads.add(class, id, leader, 1)
-	followers := p.followerCounts(topic)
+	followers, ranked := p.followerCounts(topic), slices.Clone(layout.Eligible)
 	slices.SortStableFunc(layout.Eligible, func(a, b messages.NodeID) int { return cmp.Compare(followers[a], followers[b]) })
+	// The hash orders the chosen followers, so that they share the partitions of a leader that fails.
+	followersAndLeader := layout.Fill([]messages.NodeID{leader}, replicas)
+	layout.Eligible = slices.DeleteFunc(ranked, func(node messages.NodeID) bool { return !slices.Contains(followersAndLeader, node) })
 	chosen := layout.Fill([]messages.NodeID{leader}, replicas)
 	if len(chosen) < replicas {
 		layout.Eligible = p.downNodes()

@@ -189,3 +189,16 @@ func TestNewFollowersAreSpread(t *testing.T) {
 		}
 	}
 }
+
+func TestFollowersShareThePartitionsOfAFailedLeader(t *testing.T) {
+	w := newFixture(t, 1, 2, 3)
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "earlier", Partitions: 1, ReplicationFactor: 3}}})
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 3000, ReplicationFactor: 3}}})
+	successors := map[[2]messages.NodeID]int{}
+	for _, p := range w.img.Topic("t").Partitions {
+		successors[[2]messages.NodeID(p.Replicas)]++
+	}
+	for pair, n := range successors {
+		require.InDelta(t, 500, n, 120, "leader and first follower %v", pair)
+	}
+}
