@@ -16,9 +16,8 @@ import (
 
 // sendBehindAppend sends reqs to a node of a cluster while an earlier append of the connection waits, and
 // lets that append finish once the node has read two of them.
-func sendBehindAppend(t *testing.T, reqs ...kmsg.Request) (*rawConn, *fakePartition, []int32) {
+func sendBehindAppend(t *testing.T, w *fakeNode, reqs ...kmsg.Request) (*rawConn, *fakePartition, []int32) {
 	t.Helper()
-	w := newFakeNode(t)
 	w.apply(metadata.NodeRecord(messages.Node{ID: 2}))
 	w.createTopic("t", 1, nil)
 	p, started, resume := w.partition("t", 0), make(chan struct{}), make(chan struct{})
@@ -61,7 +60,7 @@ func TestPipelinedProduceRequestsShareAnAppend(t *testing.T) {
 	corrupt := pipelinedProduce(3)
 	corrupt.Topics[0].Partitions[0].Records[62]++
 	reqs := []kmsg.Request{pipelinedProduce(1), pipelinedProduce(2), corrupt, pipelinedProduce(4), pipelinedProduce(2), pipelinedProduce(3)}
-	c, p, ids := sendBehindAppend(t, reqs...)
+	c, p, ids := sendBehindAppend(t, newFakeNode(t), reqs...)
 	for i, want := range []struct {
 		code   int16
 		offset int64
@@ -78,13 +77,25 @@ func TestOtherRequestEndsAProduceGroup(t *testing.T) {
 	otherAcks.Acks, otherVersion.Version = acksLeader, 8
 	for _, other := range []kmsg.Request{kmsg.NewPtrMetadataRequest(), otherAcks, otherVersion} {
 		reqs := []kmsg.Request{pipelinedProduce(1), other, pipelinedProduce(2)}
-		c, p, ids := sendBehindAppend(t, reqs...)
+		c, p, ids := sendBehindAppend(t, newFakeNode(t), reqs...)
 		for i, req := range reqs {
 			c.receive(req, ids[i])
 		}
 		require.Equal(t, 1, slices.Max(p.groupSizes()))
 		require.EqualValues(t, 3, p.State().End)
 	}
+}
+
+func TestProduceRequestsAreNotGroupedWithoutMemory(t *testing.T) {
+	w := newFakeNode(t)
+	budget := w.srv.shared.requests
+	require.True(t, budget.sem.TryAcquire(budget.limit))
+	reqs := []kmsg.Request{pipelinedProduce(1), pipelinedProduce(2), pipelinedProduce(3)}
+	c, p, ids := sendBehindAppend(t, w, reqs...)
+	for i, req := range reqs {
+		require.EqualValues(t, i+1, resultOf(c.receive(req, ids[i])).BaseOffset)
+	}
+	require.Equal(t, 1, slices.Max(p.groupSizes()))
 }
 
 // truncatedProduce is a Produce request whose body ends early.
@@ -94,7 +105,7 @@ func (p truncatedProduce) AppendTo(b []byte) []byte { return append(b, 0) }
 
 func TestRequestsBeforeAMalformedOneAreAnswered(t *testing.T) {
 	good := pipelinedProduce(1)
-	c, _, ids := sendBehindAppend(t, good, truncatedProduce{pipelinedProduce(2)})
+	c, _, ids := sendBehindAppend(t, newFakeNode(t), good, truncatedProduce{pipelinedProduce(2)})
 	require.EqualValues(t, 1, resultOf(c.receive(good, ids[0])).BaseOffset)
 	c.requireClosed()
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/fetch"
+	"kagami/internal/clock"
 	"kagami/messages/batch"
 	"kagami/test/kafka/stub"
 	"kagami/test/testkit"
@@ -34,7 +36,11 @@ func (s waitingSink) AppendMirror(ctx context.Context, at int64, b []byte) (fetc
 	s.gate.mu.Lock()
 	s.gate.waiting++
 	s.gate.mu.Unlock()
-	<-s.gate.open
+	select {
+	case <-s.gate.open:
+	case <-ctx.Done():
+		return fetch.Appended{}, context.Cause(ctx)
+	}
 	return s.memSink.AppendMirror(ctx, at, b)
 }
 
@@ -147,6 +153,35 @@ func TestResponsesThatArriveDuringAnAppendShareTheNextOne(t *testing.T) {
 	require.LessOrEqual(t, s.gate.count(), 2)
 	require.NoError(t, w.Close())
 	require.Zero(t, budget.Used())
+}
+
+// stoppedClock counts the timers that are set on it. They never expire.
+type stoppedClock struct {
+	clock.Wall
+	timers atomic.Int32
+}
+
+func (c *stoppedClock) Now() time.Time { return time.Unix(1, 0) }
+
+func (c *stoppedClock) AfterFunc(time.Duration, func()) func() bool {
+	c.timers.Add(1)
+	return func() bool { return true }
+}
+
+func TestFetchAfterASmallResponseWaitsForItsAppend(t *testing.T) {
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(1) })
+	stopped := &stoppedClock{}
+	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Clock = stopped })
+	s := waitingSink{newMemSink(), &appendGate{open: make(chan struct{})}}
+	open := sync.OnceFunc(func() { close(s.gate.open) })
+	defer open()
+	a := assignment(s.memSink, 0)
+	a.Sink = s
+	require.NoError(t, w.Add(t.Context(), a))
+	testkit.Eventually(t, func() bool { return s.gate.count() == 1 && stopped.timers.Load() > 0 })
+	require.Len(t, fetchRequests(c.Seen()), 1)
+	open()
+	awaitFetchAt(t, c, 1)
 }
 
 func TestFetchingWaitsForSaturatedAppenders(t *testing.T) {

@@ -26,8 +26,8 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/kafka/pki"
-	"kagami/test/nodetest"
 	"kagami/test/kafka/proxy"
+	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
 
