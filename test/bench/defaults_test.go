@@ -3,10 +3,10 @@
 package bench
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
+	"math"
 	"os"
 	"regexp"
 	"slices"
@@ -149,6 +149,32 @@ func (b *targets) pace(t *testing.T, s *system, topic string, perSecond int, d t
 	return took[len(took)/2]
 }
 
+const transactionRecords = 20
+
+// transact commits one transaction after another for the duration d.
+func (b *targets) transact(t *testing.T, s *system, topic string, d time.Duration) Run {
+	t.Helper()
+	cl, err := testkit.NewClient(s.bootstrap, kgo.TransactionalID("bench"), kgo.DefaultProduceTopic(topic), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	require.NoError(t, err)
+	defer cl.Close()
+	record, records := keyedRecords(recordBytes), make([]*kgo.Record, transactionRecords)
+	commit := func() {
+		require.NoError(t, cl.BeginTransaction())
+		for i := range records {
+			records[i] = record(i)
+		}
+		require.NoError(t, cl.ProduceSync(b.ctx, records...).FirstErr())
+		require.NoError(t, cl.EndTransaction(b.ctx, kgo.TryCommit))
+	}
+	commit() // finds the coordinator
+	return s.measure(t, func() (bytes int64) {
+		for start := time.Now(); time.Since(start) < d; bytes += transactionRecords * recordBytes {
+			commit()
+		}
+		return bytes
+	})
+}
+
 // consume reads a topic from its start to its end with a new consumer.
 func (b *targets) consume(t *testing.T, s *system, topic string) Run {
 	t.Helper()
@@ -181,24 +207,22 @@ func (b *targets) compareDefaults(t *testing.T) {
 		require.NoError(t, pause(b.ctx, time.Second)) // the servers delete the files in the background
 		return run
 	}
-	// compare returns each system's median run, and reports the median ratio of their results.
-	compare := func(name string, goal target, measure func(s *system, round int) Run, result func(Run) float64) (medians []Run) {
-		runs, ratios := make([][]Run, len(systems)), []float64{}
+	// compare returns each system's best run, and reports the ratio of their results. Even after the warm-up,
+	// some of Kafka's runs are half as fast as others, so the median would flatter Kagami.
+	compare := func(name string, goal target, measure func(s *system, round int) Run, result func(Run) float64, best func(x, y float64) float64) []Run {
+		runs, results := make([]Run, len(systems)), make([][]float64, len(systems))
 		for round := range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
 			for i, s := range systems {
-				runs[i] = append(runs[i], measure(s, round))
-				t.Logf("%s, %s: %.1f", names[i], name, result(runs[i][round]))
+				run := measure(s, round)
+				if results[i] = append(results[i], result(run)); round == 0 || best(result(run), result(runs[i])) == result(run) {
+					runs[i] = run
+				}
 			}
-			ratios = append(ratios, result(runs[0][round])/result(runs[len(systems)-1][round]))
 		}
-		if slices.Sort(ratios); b.withKafka {
-			b.add("Default producer, "+name+" relative to Kafka", ratios[len(ratios)/2], goal, fmt.Sprintf("%.2f", ratios))
+		if b.withKafka {
+			b.add("Default producer, "+name+" relative to Kafka", result(runs[0])/result(runs[1]), goal, fmt.Sprintf("best of %.1f and of %.1f", results[0], results[1]))
 		}
-		for _, each := range runs {
-			slices.SortFunc(each, func(x, y Run) int { return cmp.Compare(result(x), result(y)) })
-			medians = append(medians, each[len(each)/2])
-		}
-		return medians
+		return runs
 	}
 	for i, s := range systems {
 		warmUp := []time.Duration{d, 15 * d}[i] // Kafka's JIT compiler needs a long time
@@ -211,7 +235,7 @@ func (b *targets) compareDefaults(t *testing.T) {
 		}
 		runs := compare(l.name+": throughput", l.goal, func(s *system, round int) Run {
 			return saturate(s, fmt.Sprintf("defaults-%d-%d", n, round), l, d)
-		}, Run.MBps)
+		}, Run.MBps, math.Max)
 		for i, run := range runs {
 			b.addRun(t, names[i]+": default producer, "+l.name, systems[i], run)
 		}
@@ -224,15 +248,22 @@ func (b *targets) compareDefaults(t *testing.T) {
 		b.saturate(t, s, "filled", defaultLoads[1], d)
 	}
 	if selected.MatchString("consumer") {
-		for i, run := range compare("consumer of those batches: throughput", noTarget, func(s *system, _ int) Run { return b.consume(t, s, "filled") }, Run.MBps) {
+		for i, run := range compare("consumer of those batches: throughput", noTarget, func(s *system, _ int) Run { return b.consume(t, s, "filled") }, Run.MBps, math.Max) {
 			b.addRun(t, names[i]+": consumer of those batches", systems[i], run)
+		}
+	}
+	if selected.MatchString("transactions") {
+		const name = "transactions of 20 records per second"
+		perSecond := func(r Run) float64 { return float64(r.Bytes/transactionRecords/recordBytes) / r.Time.Seconds() }
+		for i, run := range compare(name, noTarget, func(s *system, _ int) Run { return b.transact(t, s, "filled", d) }, perSecond, math.Max) {
+			b.add(names[i]+": "+name, perSecond(run), noTarget, "")
 		}
 	}
 	if selected.MatchString("latency") {
 		const name = "acknowledgement p50 at 1,000 records/s"
 		defer profileNodes(t, "acknowledgement", systems[0].nodes)()
 		millis := func(r Run) float64 { return r.Time.Seconds() * 1e3 }
-		for i, run := range compare(name, atMost(1.3), func(s *system, _ int) Run { return Run{Time: b.pace(t, s, "filled", 1000, d)} }, millis) {
+		for i, run := range compare(name, atMost(1.3), func(s *system, _ int) Run { return Run{Time: b.pace(t, s, "filled", 1000, d)} }, millis, math.Min) {
 			b.add(names[i]+": "+name+", ms", millis(run), noTarget, "includes the linger")
 		}
 	}

@@ -47,7 +47,7 @@ type targets struct {
 //	                              "small" measures 100-byte records, and "all" selects everything
 //	KAGAMI_BENCH_KAFKA            0 skips Kafka and MirrorMaker 2, and mirrors from a Kagami node (1)
 //	KAGAMI_BENCH_MB               MiB per produce run, per handback and over the simulated link (1024)
-//	KAGAMI_BENCH_RUNS             runs after the warm-up, of which the median is reported (3)
+//	KAGAMI_BENCH_RUNS             runs after the warm-up (3)
 //	KAGAMI_BENCH_BACKLOG_MB       MiB in the backlog (5120)
 //	KAGAMI_BENCH_SECONDS          duration of the latency measurements, and of each run with default producer settings (10)
 //	KAGAMI_BENCH_LOADS            a regular expression that selects among the loads of the row "defaults"
