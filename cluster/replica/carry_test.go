@@ -130,6 +130,7 @@ func TestReplicaThatIsBehindKeepsCarriedOperations(t *testing.T) {
 	s.createTopic("t", 7, 1)
 	n.append("t", "applied")
 	o := n.get("t").order.(*replicatedOrderer)
+	require.NoError(t, n.journal.ShardOf(o.local.key).CatchUp(t.Context())) // an append returns before its message counts as applied
 	n.broken.unsynced.Store(new("t"))
 	o.mu.Lock()
 	o.syncFailedLocked(errBrokenDisk)
