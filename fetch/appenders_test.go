@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/fetch"
@@ -182,6 +183,36 @@ func TestFetchAfterASmallResponseWaitsForItsAppend(t *testing.T) {
 	require.Len(t, fetchRequests(c.Seen()), 1)
 	open()
 	awaitFetchAt(t, c, 1)
+}
+
+// racingClock advances by a second whenever it is read.
+type racingClock struct {
+	clock.Wall
+	seconds atomic.Int64
+}
+
+func (c *racingClock) Now() time.Time { return time.Unix(c.seconds.Add(1), 0) }
+
+func (c *racingClock) AfterFunc(d time.Duration, f func()) func() bool {
+	return c.Wall.AfterFunc(min(d, time.Millisecond), f)
+}
+
+// A partition's backoff can end between planning a request and waiting for that backoff.
+func TestFetchResumesAfterABackoffThatHasJustEnded(t *testing.T) {
+	for extra := range time.Duration(4) { // one of these ends between two particular reads of the clock
+		c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+			topic.Partitions[0].Fill(1)
+			topic.Partitions[0].Code = kerr.KafkaStorageError.Code
+		})
+		w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) {
+			cfg.Clock, cfg.Backoff = &racingClock{}, (20+extra)*time.Second+time.Second/2
+		})
+		s := newMemSink()
+		require.NoError(t, w.Add(t.Context(), assignment(s, 0)))
+		testkit.Eventually(t, func() bool { return len(fetchRequests(c.Seen())) >= 3 })
+		c.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Code = 0 })
+		s.waitEnd(t, 1)
+	}
 }
 
 func TestFetchingWaitsForSaturatedAppenders(t *testing.T) {

@@ -3,6 +3,7 @@ package fetch
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"time"
 
@@ -25,6 +26,8 @@ const (
 	busyWait  = 50 * time.Millisecond
 	// gatherPause limits how long one slow append delays the next request for all partitions.
 	gatherPause = 25 * time.Millisecond
+	// forever is a wait without a timeout.
+	forever = time.Duration(math.MaxInt64)
 	// throttlePollInterval is how often an exhausted throttle is checked again.
 	throttlePollInterval = 200 * time.Millisecond
 	// reserveMin is the minimum number of bytes that a request reserves for its response in the
@@ -75,7 +78,7 @@ func (w *Worker) run(ctx context.Context) {
 		default:
 		}
 		if w.appendersSaturated() {
-			w.waitForWakeup(ctx, -1)
+			w.waitForWakeup(ctx, forever)
 			continue
 		}
 		if w.fetchPipelined(ctx) {
@@ -96,7 +99,7 @@ func (w *Worker) run(ctx context.Context) {
 		case plan.throttled:
 			w.waitForWakeup(ctx, throttlePollInterval)
 		default:
-			w.waitForWakeup(ctx, -1)
+			w.waitForWakeup(ctx, forever)
 		}
 	}
 }
@@ -117,10 +120,10 @@ func (w *Worker) awaitSmallAppends(ctx context.Context) {
 	}
 }
 
-// waitForWakeup waits until d has passed, wakeLoop is called or ctx ends. A negative d means no timeout.
+// waitForWakeup waits until d has passed, wakeLoop is called or ctx ends.
 func (w *Worker) waitForWakeup(ctx context.Context, d time.Duration) {
 	var expired chan struct{}
-	if d >= 0 {
+	if d != forever {
 		expired = make(chan struct{})
 		stop := w.clock.AfterFunc(d, func() { close(expired) })
 		defer stop()
