@@ -64,7 +64,7 @@ func TestDemoBinarySucceeds(t *testing.T) {
 		res, err := Run(ctx, "kagami", "demo", "--phase", "2s", "--nodes", "3")
 		require.NoError(t, err)
 		require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
-		require.Contains(t, res.Stdout, "The files of all 12 replicas on B hold the same batches")
+		require.Contains(t, res.Stdout, "The files of all 21 replicas on B hold the same batches")
 		require.Contains(t, res.Stdout, "6. Every batch on A equals the one on B")
 	})
 	t.Run("kafka", func(t *testing.T) {
@@ -79,6 +79,7 @@ func TestDemoBinarySucceeds(t *testing.T) {
 		require.NoError(t, err)
 		require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
 		require.Contains(t, res.Stdout, "3. Killed A")
+		require.Contains(t, res.Stdout, "The total is unchanged")
 		require.Contains(t, res.Stdout, "8. A accepted a write")
 	})
 }

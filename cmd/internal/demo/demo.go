@@ -16,18 +16,22 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
+	"kagami/client/failover"
 	"kagami/cmd/internal/verify"
 	"kagami/messages"
 )
 
 const mirrorName = "demo"
 
+// loadTopics receive the steady load.
+var loadTopics = []string{"orders", "payments"}
+
 // demo holds the state of one run. A is the source cluster and B the destination.
 type demo struct {
 	Options
 	out    io.Writer
 	dir    string
-	topics []string
+	topics []string // the mirrored topics
 
 	a                *nodeProcess
 	b                []*nodeProcess
@@ -52,7 +56,10 @@ func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
 	if err != nil {
 		return fmt.Errorf("create the demo directory: %w", err)
 	}
-	d := &demo{out: stdout, dir: dir, topics: []string{"orders", "payments"}, Options: o}
+	d := &demo{out: stdout, dir: dir, topics: loadTopics, Options: o}
+	if !o.Live && (o.SourceBootstrap == "" || o.SourceCommand != "") { // the demo kills the source
+		d.topics = slices.Concat(loadTopics, []string{accountsTopic})
+	}
 	defer func() {
 		d.shutdown()
 		if o.Keep {
@@ -63,9 +70,9 @@ func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
 			_, _ = fmt.Fprintf(stderr, "remove %s: %v\n", dir, err)
 		}
 	}()
-	steps := []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.compareReplicas, d.restartSource, d.failback, d.compareFailback}
+	steps := []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.checkTotal, d.compareReplicas, d.restartSource, d.failback, d.compareFailback}
 	if d.SourceCommand != "" {
-		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.compareReplicas, d.restartSource, d.handBack}
+		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.checkTotal, d.compareReplicas, d.restartSource, d.handBack}
 	} else if d.SourceBootstrap != "" {
 		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.compareMirror, d.failover, d.compareReplicas}
 	}
@@ -118,7 +125,8 @@ func (d *demo) startClusters(ctx context.Context) error {
 		return err
 	}
 	d.logf("1. Source A at %s, destination B at %s.", d.sourceAddr(), d.destinationAddrs())
-	for topic, partitions := range map[string]int32{"orders": 3, "payments": 1} {
+	for _, topic := range d.topics {
+		partitions := map[string]int32{"orders": 3, "payments": 1, accountsTopic: accounts}[topic]
 		resp, err := d.clientA.admin.CreateTopics(ctx, partitions, 1, d.topicConfigs(), topic)
 		if err == nil {
 			err = resp[topic].Err
@@ -140,7 +148,7 @@ func (d *demo) sourceAddr() string {
 // mirrorUnderLoad produces to source A while destination B mirrors it. It ends by killing A,
 // unless A is an external cluster.
 func (d *demo) mirrorUnderLoad(ctx context.Context) error {
-	load, err := startLoad(ctx, d.sourceAddr(), d.topics, d.Rate)
+	load, err := startLoad(ctx, d.sourceAddr(), loadTopics, d.Rate)
 	if err != nil {
 		return err
 	}
@@ -148,6 +156,11 @@ func (d *demo) mirrorUnderLoad(ctx context.Context) error {
 	if err := createAndStartMirror(ctx, d.clientB, d.clientA, d.sourceAddr(), d.topics); err != nil {
 		return errors.Join(err, load.finish(ctx, false))
 	}
+	stopTransfers, err := d.startTransfers(ctx)
+	if err != nil {
+		return errors.Join(err, load.finish(ctx, false))
+	}
+	defer stopTransfers()
 	if err := d.watchMirroring(ctx); err != nil {
 		return errors.Join(err, load.finish(ctx, false))
 	}
@@ -218,15 +231,17 @@ func formatStateCounts(states map[string]int) string {
 // failover stops mirroring on destination B and then produces to B.
 func (d *demo) failover(ctx context.Context) error {
 	began := time.Now()
-	if err := stopAndWait(ctx, d.clientB, d.topics); err != nil {
-		return err
+	bounded, cancel := context.WithTimeoutCause(ctx, time.Minute, messages.ErrTimedOut)
+	defer cancel()
+	if _, err := failover.Failover(bounded, d.clientB.mirrors, failover.Options{Mirror: mirrorName, Topics: d.topics}); err != nil {
+		return fmt.Errorf("fail over: %w", err)
 	}
 	offset, err := produceOne(ctx, d.destinationAddrs(), d.topics[0], "first write after the failover")
 	if err != nil {
 		return fmt.Errorf("first write on B: %w", err)
 	}
 	d.logf("4. Failed over to B. It accepted its first write at offset %d after %d ms.", offset, time.Since(began).Milliseconds())
-	load, err := startLoad(ctx, d.destinationAddrs(), d.topics, d.Rate)
+	load, err := startLoad(ctx, d.destinationAddrs(), loadTopics, d.Rate)
 	if err != nil {
 		return err
 	}
@@ -248,6 +263,9 @@ func (d *demo) failover(ctx context.Context) error {
 func (d *demo) restartSource(ctx context.Context) error {
 	if err := d.a.start(ctx); err != nil {
 		return err
+	}
+	if err := d.endTransfers(ctx); err != nil {
+		return fmt.Errorf("end the open transaction on A: %w", err)
 	}
 	var before int64
 	// Kafka elects the partitions' leaders shortly after it begins to serve requests.
@@ -362,27 +380,6 @@ func createAndStartMirror(ctx context.Context, dst, src *clusterClient, bootstra
 		return fmt.Errorf("start mirror topics: %w", err)
 	}
 	return nil
-}
-
-func stopAndWait(ctx context.Context, c *clusterClient, topics []string) error {
-	results, err := c.mirrors.StopMirrorTopics(ctx, mirrorName, topics)
-	if err == nil {
-		err = results.Err()
-	}
-	if err != nil {
-		return fmt.Errorf("stop mirror topics: %w", err)
-	}
-	return waitFor(ctx, time.Minute, func() (bool, string, error) {
-		desc, err := c.mirrors.DescribeClusterMirrors(ctx, []string{mirrorName}, client.DescribeOptions{})
-		if err != nil {
-			return false, "", err
-		}
-		states := map[string]int{}
-		for _, p := range desc.Mirrors[mirrorName].Partitions {
-			states[p.State]++
-		}
-		return len(states) == 1 && states[messages.StateStopped.String()] > 0, "states " + formatStateCounts(states), nil
-	})
 }
 
 // waitFor polls check until it reports done. On timeout, the error includes the last status that

@@ -1,0 +1,145 @@
+package demo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// Each partition of accountsTopic is one account, and each record is a change of its balance.
+const (
+	accountsTopic  = "accounts"
+	accounts       = 3
+	openingBalance = 1000
+)
+
+func (d *demo) hasTransfers() bool { return slices.Contains(d.topics, accountsTopic) }
+
+func (d *demo) newTransferClient() (*kgo.Client, error) {
+	return kgo.NewClient(kgo.SeedBrokers(d.sourceAddr()), kgo.TransactionalID("transfers"),
+		kgo.DefaultProduceTopic(accountsTopic), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+}
+
+// startTransfers moves money between the accounts on A, with one transaction per transfer. It returns
+// once B has a consistent point that includes a transfer. The caller must call stop.
+func (d *demo) startTransfers(ctx context.Context) (stop func(), _ error) {
+	if !d.hasTransfers() {
+		return func() {}, nil
+	}
+	cl, err := d.newTransferClient()
+	if err != nil {
+		return nil, err
+	}
+	if err := transfer(ctx, cl, 0); err != nil {
+		cl.Close()
+		return nil, fmt.Errorf("first transfer on A: %w", err)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		// The transfers end with an error when A is killed.
+		for n, pace := 1, time.Tick(burstInterval); transfer(ctx, cl, n) == nil; n++ {
+			<-pace
+		}
+	}()
+	stop = func() { cancel(); cl.Close(); <-done }
+	if err := d.awaitConsistentPoint(ctx, time.Now()); err != nil {
+		stop()
+		return nil, fmt.Errorf("wait for a consistent point on B: %w", err)
+	}
+	d.logf("   Transactions on A move money between %d accounts that hold %d in total, each in its own partition.", accounts, accounts*openingBalance)
+	return stop, nil
+}
+
+// transfer debits one account and credits the next.
+func transfer(ctx context.Context, cl *kgo.Client, n int) error {
+	if err := cl.BeginTransaction(); err != nil {
+		return err
+	}
+	amount := 1 + n%100
+	debit := &kgo.Record{Partition: int32(n % accounts), Value: fmt.Append(nil, -amount)}
+	credit := &kgo.Record{Partition: int32((n + 1) % accounts), Value: fmt.Append(nil, amount)}
+	if err := cl.ProduceSync(ctx, debit, credit).FirstErr(); err != nil {
+		return err
+	}
+	return cl.EndTransaction(ctx, kgo.TryCommit)
+}
+
+func (d *demo) awaitConsistentPoint(ctx context.Context, after time.Time) error {
+	topics, err := messages.CompilePatterns([]string{accountsTopic})
+	if err != nil {
+		return err
+	}
+	return waitFor(ctx, time.Minute, func() (bool, string, error) {
+		status, err := d.clientB.mirrors.Status(ctx, mirrorName, topics)
+		if len(status) == 0 {
+			return false, fmt.Sprint("no status: ", err), nil // a node may not know the new mirror yet
+		}
+		point, ok := protection.Find(status[0].Findings, "consistent-point")
+		return ok && point.Since.After(after), fmt.Sprint("the status reports ", status[0].Findings), nil
+	})
+}
+
+// checkTotal verifies that B has both halves of each transfer or neither. The topic must be failed over.
+func (d *demo) checkTotal(ctx context.Context) error {
+	if !d.hasTransfers() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, time.Minute, messages.ErrTimedOut)
+	defer cancel()
+	unread, err := d.clientB.sumEndOffsets(ctx, []string{accountsTopic})
+	if err != nil {
+		return fmt.Errorf("list end offsets on B: %w", err)
+	}
+	// Each partition ends with a marker, so the consumer must see markers to know that it is done.
+	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(d.destinationAddrs(), ",")...), kgo.ConsumeTopics(accountsTopic),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	total, changes, next := accounts*openingBalance, 0, [accounts]int64{}
+	for unread > 0 {
+		fetches := cl.PollFetches(ctx)
+		err := fetches.Err()
+		for _, r := range fetches.Records() {
+			unread, next[r.Partition] = unread-(r.Offset+1-next[r.Partition]), r.Offset+1
+			if !r.Attrs.IsControl() {
+				amount, invalid := strconv.Atoi(string(r.Value))
+				total, changes, err = total+amount, changes+1, errors.Join(err, invalid)
+			}
+		}
+		if err != nil {
+			return fmt.Errorf("read the accounts on B: %w", err)
+		}
+	}
+	if total != accounts*openingBalance || changes == 0 {
+		return fmt.Errorf("the accounts on B hold %d after %d debits and credits, but began with %d", total, changes, accounts*openingBalance)
+	}
+	d.logf("   B has %d complete transfers and no partial one. The total is unchanged at %d.", changes/2, total)
+	return nil
+}
+
+// endTransfers ends the transaction that the kill has left open on A, which would otherwise take until
+// its timeout.
+func (d *demo) endTransfers(ctx context.Context) error {
+	return waitFor(ctx, time.Minute, func() (bool, string, error) {
+		cl, err := d.newTransferClient()
+		if err != nil {
+			return false, "", err
+		}
+		defer cl.Close()
+		_, _, err = cl.ProducerID(ctx)
+		return err == nil, fmt.Sprint(err), nil
+	})
+}
