@@ -25,7 +25,7 @@ import (
 
 const (
 	targetPartitions = 16
-	targetRows       = "defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,share,rounds"
+	targetRows       = "defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,share,rounds,consistent"
 	allRows          = targetRows + ",small"
 	backlogTopic     = "backlog"
 )
@@ -43,13 +43,13 @@ type targets struct {
 // MirrorMaker 2 run under the same load, one system at a time. A missed target does not fail the test.
 //
 //	KAGAMI_BENCH_ROWS             what to measure (defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,
-//	                              latency,kill,wan,handback,share,rounds);
+//	                              latency,kill,wan,handback,share,rounds,consistent);
 //	                              "small" measures 100-byte records, and "all" selects everything
 //	KAGAMI_BENCH_KAFKA            0 skips Kafka and MirrorMaker 2, and mirrors from a Kagami node (1)
 //	KAGAMI_BENCH_MB               MiB per produce run, per handback and over the simulated link (1024)
 //	KAGAMI_BENCH_RUNS             runs after the warm-up (3)
 //	KAGAMI_BENCH_BACKLOG_MB       MiB in the backlog (5120)
-//	KAGAMI_BENCH_SECONDS          duration of the latency measurements, and of each run with default producer settings (10)
+//	KAGAMI_BENCH_SECONDS          duration of the latency measurements, and of each run of "defaults" and "consistent" (10)
 //	KAGAMI_BENCH_LOADS            a regular expression that selects among the loads of the row "defaults"
 //	KAGAMI_BENCH_KILL_PARTITIONS  mirrored partitions when a node is killed (1000)
 func TestTargets(t *testing.T) {
@@ -96,6 +96,9 @@ func TestTargets(t *testing.T) {
 	}
 	if b.selected("rounds") {
 		t.Run("rounds", b.measureRounds)
+	}
+	if b.selected("consistent") {
+		t.Run("consistent", b.measureConsistentPoint)
 	}
 	if b.selected("wan") {
 		t.Run("wan", func(t *testing.T) {
