@@ -139,7 +139,7 @@ func diverge(req inspectRequest, localStart int64, prefix fetch.Prefix, failover
 // failover locates a failover, which always begins a leader epoch.
 type failover struct {
 	start    int64 // the first offset that was not mirrored
-	reset    int64 // the MIRROR_PID_RESET marker, which follows the ABORT markers, or start if there is none
+	reset    int64 // the MIRROR_PID_RESET marker, which follows the transaction markers, or start if there is none
 	previous int64 // the start of the leader epoch before it, or 0
 }
 
