@@ -13,7 +13,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all soak damage handback-faults client-switch upgrade sim random promise release release-files test-deploy clean
+.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all soak damage handback-faults exactly-once client-switch upgrade sim random promise release release-files test-deploy clean
 
 all: build
 
@@ -105,6 +105,15 @@ damage:
 ## handback-faults: kill Kagami, brokers and controllers during handbacks to Apache Kafka, and abort in every state
 handback-faults:
 	KAGAMI_HANDBACK_FAULTS=1 $(GO) test -vet=off -tags integration -count=1 -parallel 3 -timeout 60m -v -run '^TestHandback(Faults|SurvivesKill)' ./test/e2e
+
+EXACTLY_ONCE_RUNS := streams=20,streams39=10,lag=5,pipeline=5,connect=5
+
+## exactly-once: kill Apache Kafka under exactly-once applications, fail over and check their results. RUNS=streams=2,lag=1
+##               selects scenarios and counts, and SEED fixes the random choices. LATEST=1 fails over with --latest, which
+##               shows that the checks fail without the consistent point.
+exactly-once:
+	KAGAMI_EXACTLY_ONCE_RUNS=$(or $(RUNS),$(EXACTLY_ONCE_RUNS)) KAGAMI_EXACTLY_ONCE_SEED=$(SEED) KAGAMI_EXACTLY_ONCE_LATEST=$(LATEST) \
+	  $(GO) test -vet=off -tags integration -count=1 -timeout 0 -v -run '^TestExactlyOnceAcrossFailover$$' ./test/e2e
 
 ## client-switch: switch running clients from Apache Kafka to Kagami, and write the results to docs/reference/clients.md
 client-switch:

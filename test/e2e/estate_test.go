@@ -52,7 +52,7 @@ func scramProperties(user string) map[string]string {
 	}
 }
 
-func newEstate(t *testing.T) *estate {
+func newEstate(t *testing.T, version kafka.Version) *estate {
 	t.Helper()
 	ports, err := proc.Ports(4)
 	require.NoError(t, err)
@@ -64,7 +64,7 @@ func newEstate(t *testing.T) *estate {
 	ofKafka := maps.Clone(secured)
 	ofKafka["listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config"] = "org.apache.kafka.common.security.scram.ScramLoginModule required;"
 	ofKafka["broker.session.timeout.ms"] = "60000" // The JVMs that start next to the broker must not get it fenced.
-	source := kafka.Start(t, kafka.Options{Listeners: listener(0), Properties: ofKafka})
+	source := kafka.Start(t, kafka.Options{Version: version, Listeners: listener(0), Properties: ofKafka})
 	nodes := StartCluster(t, ClusterOptions{Listeners: listener, Properties: secured, Direct: true, DefaultTimers: true})
 	e := &estate{fixture: newClusterFixtureFor(t, source, nodes), onA: proc.Addr(ports[0]), onB: proc.Addr(ports[1])}
 
@@ -222,7 +222,7 @@ func TestEstateMovesToKagami(t *testing.T) {
 	t.Parallel()
 	for _, how := range []string{"switchover", "failover"} {
 		t.Run(how, func(t *testing.T) {
-			e, guarantee := newEstate(t), map[string]string{"switchover": "exactly_once_v2", "failover": "at_least_once"}[how]
+			e, guarantee := newEstate(t, kafka.Latest), map[string]string{"switchover": "exactly_once_v2", "failover": "at_least_once"}[how]
 			old, url := kafka.ConnectWorker(t, e.onA, scramProperties("connect"))
 			counter, stopShop := e.startWordCount(e.onA, guarantee), e.startShop()
 			kafka.SchemaHistory(t, e.onA, estateHistory, scramProperties("debezium"), estateSchema...)

@@ -39,8 +39,8 @@ func connectArgs(tb testing.TB, dir, mainClass string, properties map[string]str
 // ConnectWorker runs a distributed Kafka Connect worker for the duration of a test, and returns the URL
 // of its REST API, which may not respond yet. It has the connectors in java/Rows.java. Its group, its
 // connectors' groups and its three topics have their usual names, which start with "connect-". client
-// has the security configs of all its clients.
-func ConnectWorker(tb testing.TB, bootstrap string, client map[string]string) (worker *proc.Process, url string) {
+// has the security configs of all its clients, and configs are further worker configs, as key=value.
+func ConnectWorker(tb testing.TB, bootstrap string, client map[string]string, configs ...string) (worker *proc.Process, url string) {
 	tb.Helper()
 	dir := tb.TempDir()
 	services := filepath.Join(dir, "META-INF", "services")
@@ -63,6 +63,10 @@ func ConnectWorker(tb testing.TB, bootstrap string, client map[string]string) (w
 		"consumer.session.timeout.ms": "15000", "scheduled.rebalance.max.delay.ms": "0",
 	}
 	addWithPrefixes(all, client, "", "producer.", "consumer.", "admin.")
+	for _, config := range configs {
+		key, value, _ := strings.Cut(config, "=")
+		all[key] = value
+	}
 	worker, err = proc.Start(proc.Spec{
 		Name: "connect", Path: "java", Log: filepath.Join(dir, "connect.log"),
 		Args: connectArgs(tb, dir, "org.apache.kafka.connect.cli.ConnectDistributed", all),
