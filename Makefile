@@ -130,7 +130,7 @@ upgrade:
 ## sim: run the simulation for one seed (SEED=7), the first N seeds (SEEDS=20000), or N seeds starting
 ##      at SEED. A failing seed prints a minimal script for test/sim/testdata.
 sim:
-	KAGAMI_SIM_SEED=$(SEED) KAGAMI_SIM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,1000)) $(GO) test -count=1 -timeout 0 ./test/sim/...
+	KAGAMI_SIM_SEED=$(SEED) KAGAMI_SIM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,1000)) $(GO) test -count=1 -timeout 0 ./test/sim/... ./fsm/cut
 
 ## random: random operator commands and faults on two real clusters: one seed (SEED=7), the first N (SEEDS=200), N from one
 ##         on (both), or the first 50

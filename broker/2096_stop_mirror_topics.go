@@ -20,13 +20,13 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	for _, t := range req.Topics {
 		topics = append(topics, messages.MirrorTopic{Name: t.TopicName, ID: t.TopicID})
 	}
-	stop := messages.StopMirrorTopics{Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns, Retire: req.Retire, AtMillis: s.clock.Now().UnixMilli()}
+	stop := messages.StopMirrorTopics{Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns, Retire: req.Retire, Consistent: req.Consistent, AtMillis: s.clock.Now().UnixMilli()}
 	before := s.image()
 	var offsets map[string]messages.OffsetSync
 	var items []messages.Item
 	err := s.checkStop(r, req, topics)
 	if err == nil {
-		offsets = s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName, latestOffsetTopics(req, before)...)
+		offsets = s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName, newerOffsets(req, before))
 		err = s.checkStop(r, req, topics) // the mirror may have gained topics during the sync
 	}
 	if err == nil {
@@ -48,17 +48,25 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
-// latestOffsetTopics returns the topics that take the newest known group offsets.
-func latestOffsetTopics(req *wire.StopMirrorTopicsRequest, image *metadata.Image) (names []string) {
-	if !req.LatestOffsets {
-		return nil
+// newerOffsets returns the topics whose group offsets need not wait for the consistent point.
+func newerOffsets(req *wire.StopMirrorTopicsRequest, image *metadata.Image) (newer messages.NewerOffsets) {
+	patterns, err := messages.CompilePatterns(req.Patterns)
+	if req.Consistent || err != nil {
+		return newer
 	}
+	named := map[string]bool{}
 	for _, t := range req.Topics {
-		if found := image.Topic(t.TopicName); found != nil {
-			names = append(names, found.Name)
+		named[t.TopicName] = true
+	}
+	for _, t := range image.TopicsOfMirror(req.MirrorName) {
+		switch {
+		case named[t.Name] && req.LatestOffsets:
+			newer.Latest = append(newer.Latest, t.Name)
+		case named[t.Name] || patterns.Match(t.Name):
+			newer.Copied = append(newer.Copied, t.Name)
 		}
 	}
-	return names
+	return newer
 }
 
 func (s *Server) checkStop(r *request, req *wire.StopMirrorTopicsRequest, topics []messages.MirrorTopic) error {

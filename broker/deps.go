@@ -98,8 +98,7 @@ type Mirrors interface {
 	// FinalOffsetSync makes a last, time-limited attempt to copy consumer group offsets from the
 	// source before a failover. It returns how recently each topic's offsets were synced, omitting
 	// topics for which that is unknown.
-	// The topics in latest take the newest known offsets instead of those whose results were copied.
-	FinalOffsetSync(ctx context.Context, mirror string, latest ...string) map[string]messages.OffsetSync
+	FinalOffsetSync(ctx context.Context, mirror string, newer messages.NewerOffsets) map[string]messages.OffsetSync
 	// Report returns the mirror's risks and notes, or nil unless this node coordinates the
 	// mirror. The caller may modify the result.
 	Report(mirror string) *protection.Report

@@ -449,7 +449,7 @@ func (fn *fakeNode) CheckStart(_ context.Context, cmd messages.StartMirrorTopics
 	return checks
 }
 
-func (fn *fakeNode) FinalOffsetSync(context.Context, string, ...string) map[string]messages.OffsetSync {
+func (fn *fakeNode) FinalOffsetSync(context.Context, string, messages.NewerOffsets) map[string]messages.OffsetSync {
 	return nil
 }
 

@@ -45,6 +45,8 @@ type MirrorStatus struct {
 	// Findings are the risks and notes that concern the selected topics or the whole mirror.
 	Findings []protection.Finding `json:"findings"`
 	Topics   []TopicStatus        `json:"topics"` // sorted by name
+	// Points has the consistent points of the selected topics. They can name other topics too.
+	Points []protection.Point `json:"consistentPoints,omitempty"`
 	// OtherTopics counts the mirror's topics that were not selected. The status says nothing about them.
 	OtherTopics int `json:"otherTopics,omitempty"`
 	// DiskWarnings describes the disks of this cluster that have reached a reserve.
@@ -124,6 +126,7 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 	}
 	if report != nil {
 		m.OffsetsAgeMillis, m.Findings = millis(report.OffsetsAge), append(m.Findings, report.Findings...)
+		m.Points = report.Points
 	}
 	var total protection.Summary
 	var lastKnownLag int64

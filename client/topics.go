@@ -53,6 +53,15 @@ func (c *Client) StopMirrorTopics(ctx context.Context, mirror string, topics []s
 	return c.stop(ctx, wire.NewPtrStopMirrorTopicsRequest(), mirror, topics, patterns)
 }
 
+// StopMirrorTopicsAtConsistentPoint is like [Client.StopMirrorTopics], but topics that have a consistent
+// point roll back to it, so that exactly-once applications stay exact. The removed records are quarantined.
+// Stop all topics of a point together; [MirrorStatus].Points lists them.
+func (c *Client) StopMirrorTopicsAtConsistentPoint(ctx context.Context, mirror string, topics []string, patterns ...string) (TopicResults, error) {
+	req := wire.NewPtrStopMirrorTopicsRequest()
+	req.Consistent = true
+	return c.stop(ctx, req, mirror, topics, patterns)
+}
+
 // StopMirrorTopicsAtLatest is like [Client.StopMirrorTopics], but the topics take the newest known
 // group offsets. Consumers then skip the work whose results were not copied.
 func (c *Client) StopMirrorTopicsAtLatest(ctx context.Context, mirror string, topics []string, patterns ...string) (TopicResults, error) {

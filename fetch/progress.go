@@ -17,6 +17,9 @@ type ProgressGate interface {
 	// Horizon returns a time, by this node's clock, such that progress which was read from the source
 	// until then may take effect. It is zero if none may.
 	Horizon() time.Time
+	// RecordHorizon is the same for the records of progress topics. It does not wait for the consistent
+	// point, because they can be part of transactions.
+	RecordHorizon() time.Time
 	// ProgressTopics selects the topics whose records are progress. It returns the same pointer for
 	// as long as the selection is unchanged.
 	ProgressTopics() *messages.Patterns
@@ -103,7 +106,7 @@ func (w *Worker) holdRecords(p *partition, queued queuedResponse, d *Decision) b
 	}
 	end := &p.held.end
 	next, _, _ := nextFetchPosition(d.Scan.Good, queued.offset, frameBytesMax)
-	end.advance(sighting{queued.received, max(next, queued.response.HighWatermark)}, w.cfg.Progress.Horizon())
+	end.advance(sighting{queued.received, max(next, queued.response.HighWatermark)}, w.cfg.Progress.RecordHorizon())
 	allowed := batchesBelow(d.Scan.Good, end.allowed)
 	if len(allowed) == len(d.Scan.Good) || len(end.waiting) == 0 {
 		return false
@@ -153,7 +156,7 @@ func (w *Worker) recordsMustWait(p *partition, now time.Time) bool {
 	if wait == nil {
 		return false
 	}
-	if now.Before(wait.refetchAt) && wait.seenAt.After(w.cfg.Progress.Horizon()) {
+	if now.Before(wait.refetchAt) && wait.seenAt.After(w.cfg.Progress.RecordHorizon()) {
 		return true
 	}
 	p.recordsWait.CompareAndSwap(wait, nil)

@@ -20,6 +20,7 @@ type manualGate struct {
 }
 
 func (g *manualGate) Horizon() time.Time                 { return *g.at.Load() }
+func (g *manualGate) RecordHorizon() time.Time           { return g.Horizon() }
 func (g *manualGate) ProgressTopics() *messages.Patterns { return g.topics }
 
 func mirrorBehindGate(t *testing.T, c *stub.Cluster, s *memSink, progressTopics ...string) (*manualGate, *fetch.Lag) {

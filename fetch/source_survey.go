@@ -146,6 +146,15 @@ func (p SourcePartition) supersedes(other SourcePartition) bool {
 // has messages.NoOffset where the leader is unknown, returned an error, or did not respond before
 // ctx ended.
 func (s *Source) EndOffsets(ctx context.Context, topics []SourceTopic) map[string][]int64 {
+	return s.latestOffsets(ctx, topics, 0)
+}
+
+// StableOffsets is like [Source.EndOffsets], but reads the last stable offsets.
+func (s *Source) StableOffsets(ctx context.Context, topics []SourceTopic) map[string][]int64 {
+	return s.latestOffsets(ctx, topics, 1)
+}
+
+func (s *Source) latestOffsets(ctx context.Context, topics []SourceTopic, isolation int8) map[string][]int64 {
 	ends := make(map[string][]int64, len(topics))
 	requests := map[messages.NodeID]*kmsg.ListOffsetsRequest{}
 	for _, t := range topics {
@@ -159,7 +168,7 @@ func (s *Source) EndOffsets(ctx context.Context, topics []SourceTopic) map[strin
 			req := requests[p.Leader.ID]
 			if req == nil {
 				req = kmsg.NewPtrListOffsetsRequest()
-				req.ReplicaID, requests[p.Leader.ID] = -1, req
+				req.ReplicaID, req.IsolationLevel, requests[p.Leader.ID] = -1, isolation, req
 			}
 			if len(req.Topics) == 0 || req.Topics[len(req.Topics)-1].Topic != t.Name {
 				req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: t.Name})
@@ -168,11 +177,16 @@ func (s *Source) EndOffsets(ctx context.Context, topics []SourceTopic) map[strin
 			last.Partitions = append(last.Partitions, one)
 		}
 	}
-	responses := make(chan *kmsg.ListOffsetsResponse, len(requests)) // nil for a failure
-	for leader := range requests {
+	askLeaders(ctx, s, requests, func(resp *kmsg.ListOffsetsResponse) { readEndOffsets(resp, ends) })
+	return ends
+}
+
+// askLeaders sends each broker its request, and passes the responses that arrive before ctx ends to use.
+func askLeaders[Request kmsg.Request, Response kmsg.Response](ctx context.Context, s *Source, requests map[messages.NodeID]Request, use func(Response)) {
+	responses := make(chan kmsg.Response, len(requests)) // nil for a failure
+	for leader, req := range requests {
 		go func() { // nobody waits for it; see askInTurn
-			kresp, err := redialingBroker{s.client.Broker(int(leader))}.Request(ctx, requests[leader])
-			resp, _ := kresp.(*kmsg.ListOffsetsResponse)
+			resp, err := redialingBroker{s.client.Broker(int(leader))}.Request(ctx, req)
 			if err != nil {
 				s.client.ForceMetadataRefresh()
 				resp = nil
@@ -183,14 +197,13 @@ func (s *Source) EndOffsets(ctx context.Context, topics []SourceTopic) map[strin
 	for range requests {
 		select {
 		case resp := <-responses:
-			if resp != nil {
-				readEndOffsets(resp, ends)
+			if resp, ok := resp.(Response); ok {
+				use(resp)
 			}
 		case <-ctx.Done():
-			return ends
+			return
 		}
 	}
-	return ends
 }
 
 func readEndOffsets(resp *kmsg.ListOffsetsResponse, ends map[string][]int64) {

@@ -102,8 +102,9 @@ type (
 	// and the log accepts no more mirrored batches.
 	Sealed struct {
 		Work       uint32
-		LastEpoch  int32 // The leader epoch of the last mirrored batch, or NoEpoch.
-		ResetEpoch int32 // The leader epoch of this stop's MIRROR_PID_RESET record, or NoEpoch if not yet written.
+		LastEpoch  int32      // The leader epoch of the last mirrored batch, or NoEpoch.
+		ResetEpoch int32      // The leader epoch of this stop's MIRROR_PID_RESET record, or NoEpoch if not yet written.
+		Truncation Truncation // What the rollback to the consistent point has removed, if anything.
 	}
 	// StepDone is the result of every stop step except StepDetach.
 	StepDone struct {

@@ -45,6 +45,11 @@ func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction
 		return truncate, ""
 	case messages.RemovalSourceGap:
 		return RemoveRecords, ""
+	case messages.RemovalRollback:
+		if f.Compacted { // nothing can be copied again, and a failover never waits for an operator
+			return KeepRecords, ""
+		}
+		return RemoveRecords, ""
 	case messages.RemovalSourceDeleted:
 		if f.FollowLogStart {
 			return RemoveRecords, ""

@@ -153,6 +153,8 @@ type StopMirrorTopics struct {
 	// Retire makes the topics no longer count against the mirror's protection, and adds Patterns to the
 	// exclude list as if the operator had configured them.
 	Retire bool
+	// Consistent rolls the topics back to the consistent point.
+	Consistent bool `json:",omitempty"`
 }
 
 // PauseMirrorTopics suspends mirroring of topics. They stay read-only.

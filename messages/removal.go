@@ -12,7 +12,7 @@ const (
 	// RemovalFailback removes, at failback, the local records that the other cluster had not yet
 	// mirrored when it took over.
 	RemovalFailback RemovalReason = "failback"
-	// RemovalStopMarkers removes the ABORT and MIRROR_PID_RESET markers that this cluster wrote
+	// RemovalStopMarkers removes the transaction markers and the MIRROR_PID_RESET that this cluster wrote
 	// when it stopped mirroring.
 	RemovalStopMarkers RemovalReason = "stop-markers"
 	// RemovalLocalRecords removes local records that the source lacks when mirroring starts, unless
@@ -34,6 +34,8 @@ const (
 	// RemovalHandback removes the records that a finished handback has copied to the source. They are
 	// mirrored again, with the leader epoch and producer IDs that they have there.
 	RemovalHandback RemovalReason = "handback"
+	// RemovalRollback removes the records beyond the consistent point at a failover.
+	RemovalRollback RemovalReason = "rollback"
 	// RemovalTargetTail labels the records that a handback removed from its target. They never were
 	// in a local log.
 	RemovalTargetTail RemovalReason = "target-tail"

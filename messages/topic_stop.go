@@ -3,6 +3,7 @@ package messages
 import (
 	"encoding/json"
 	"fmt"
+	"strings"
 )
 
 // TopicStop describes the stop of a mirror topic. It is stored in a topic config until the topic is
@@ -12,15 +13,23 @@ type TopicStop struct {
 	// Retired means that the topic is no longer expected to follow the source, so that it does not
 	// count against the mirror's protection.
 	Retired bool
+	// Consistent means that the topic rolls back to the consistent point, if it has one.
+	Consistent bool
 }
 
-const topicStopFormat = "%d %t"
+const topicStopFormat, consistentSuffix = "%d %t", " consistent"
 
 // String encodes s for [ParseTopicStop].
-func (s TopicStop) String() string { return fmt.Sprintf(topicStopFormat, s.At, s.Retired) }
+func (s TopicStop) String() string {
+	if s.Consistent {
+		return fmt.Sprintf(topicStopFormat+consistentSuffix, s.At, s.Retired)
+	}
+	return fmt.Sprintf(topicStopFormat, s.At, s.Retired)
+}
 
 // ParseTopicStop decodes a config value. An empty or malformed one yields the zero value.
 func ParseTopicStop(value string) (s TopicStop) {
+	value, s.Consistent = strings.CutSuffix(value, consistentSuffix)
 	if _, err := fmt.Sscanf(value, topicStopFormat, &s.At, &s.Retired); err != nil {
 		return TopicStop{}
 	}

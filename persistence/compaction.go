@@ -25,7 +25,10 @@ type CompactionPolicy struct {
 	Force bool
 	// HighWatermark limits compaction: records at or above it are never compacted.
 	HighWatermark int64
-	MapBytes      int // memory limit of the offset map; default 128 MiB
+	// Pin, if set, returns the offset from which a mirror partition may still be rolled back. The replica lowers
+	// HighWatermark to it.
+	Pin      func(context.Context) int64
+	MapBytes int // memory limit of the offset map; default 128 MiB
 	// Pace, if set, throttles compaction. It receives the bytes read or written since the previous
 	// call and may block. An error aborts the compaction.
 	Pace func(ctx context.Context, bytes int) error

@@ -12,6 +12,7 @@ type ReplicaState struct {
 	// appends that carry an earlier value are rejected.
 	Generation    int64
 	Mode          messages.Mode
+	ModeOffset    int64 // the log end when the Mode last changed, or End if that is lower
 	LogStart      int64
 	HighWatermark int64
 	End           int64

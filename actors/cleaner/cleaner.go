@@ -34,7 +34,9 @@ type Replica interface {
 type Config struct {
 	// CheckSpace, if set, returns an error if the disk has no room for more temporary files.
 	CheckSpace func() error
-	Node       messages.NodeID
+	// Pin, if set, returns the offset from which a mirror partition must not be compacted.
+	Pin  func(context.Context, messages.TopicPartition) int64
+	Node messages.NodeID
 	// Each calls f for every replica of a compacted topic until f returns false.
 	Each   func(f func(Replica, replica.CompactionSettings) bool)
 	Static map[string]string // settings from the node's config file
@@ -216,6 +218,9 @@ func (c *Cleaner) compactLog(ctx context.Context, d dueLog) {
 	end := d.log.Log().End()
 	p := d.state.settings.Policy()
 	p.NowMillis, p.MapBytes, p.Force, p.Pace = now.UnixMilli(), settings.mapBytes, d.force, c.throttle
+	if c.config.Pin != nil {
+		p.Pin = func(ctx context.Context) int64 { return c.config.Pin(ctx, d.log.TopicPartition()) }
+	}
 	done, err := d.log.Compact(ctx, p)
 	state := d.state
 	state.checked, state.end, state.dueMillis = true, end, done.NextDue

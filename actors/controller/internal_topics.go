@@ -27,6 +27,8 @@ func (p *plan) internalTopic(name string) messages.NewTopic {
 		// Allow large messages, because a single record holds the last mirror epochs of all partitions
 		// of a mirror.
 		configs[config.MaxMessageBytes] = new(strconv.Itoa(16 << 20))
+		// A coordinator replays the active segment in full, and consistent points fill it steadily.
+		configs[config.SegmentBytes] = new(strconv.Itoa(32 << 20))
 	} else {
 		configs[config.SegmentBytes] = new(strconv.Itoa(v.Int(spec.segmentBytesKey)))
 	}

@@ -335,7 +335,7 @@ func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]mes
 	stops := map[string]messages.TopicStop{}
 	if c.AtMillis != 0 && len(changed) <= stopsDescribedMax {
 		for topic := range changed {
-			stops[topic] = messages.TopicStop{At: c.AtMillis}
+			stops[topic] = messages.TopicStop{At: c.AtMillis, Consistent: c.Consistent}
 		}
 	}
 	for _, requested := range c.Topics {

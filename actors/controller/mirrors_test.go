@@ -34,7 +34,7 @@ func TestCreateMirrorMakesTheStateTopic(t *testing.T) {
 		if s == nil || len(s.Partitions) != 50 || len(s.Partitions[0].Replicas) != min(3, len(nodes)) {
 			t.Fatalf("%d nodes: %+v", len(nodes), s)
 		}
-		want := map[string]string{"cleanup.policy": "compact", "compression.type": "producer", "retention.ms": "-1", "max.message.bytes": "16777216"}
+		want := map[string]string{"cleanup.policy": "compact", "compression.type": "producer", "retention.ms": "-1", "max.message.bytes": "16777216", "segment.bytes": "33554432"}
 		if !maps.Equal(s.Configs, want) {
 			t.Fatalf("configs %v", s.Configs)
 		}

@@ -48,6 +48,12 @@ func encodeStateRecord(r mirrorstate.Record, millis int64) ([]byte, error) {
 		key := wire.NewLastMirrorEpochsKey()
 		key.MirrorName = r.Mirror
 		return batch.Single(millis, key.AppendTo(nil), nil, headers...), nil
+	case mirrorstate.RecordPoint:
+		key, value := wire.ConsistentPointKey{MirrorName: r.Mirror}, []byte(nil)
+		if r.Point != nil {
+			value = (&wire.ConsistentPointValue{Point: r.Point}).AppendTo(nil)
+		}
+		return batch.Single(millis, key.AppendTo(nil), value, headers...), nil
 	default:
 		return nil, fmt.Errorf("encode %s record of mirror %s: %w", r.Kind, r.Mirror, messages.ErrInvalidRequest)
 	}
@@ -130,6 +136,13 @@ func DecodeStateRecord(rec batch.Record) (mirrorstate.Record, error) {
 		err = decodeState(rec, &out)
 	case wire.RecordTypeLastMirrorEpochs:
 		err = decodeEpochs(rec, &out)
+	case wire.RecordTypeConsistentPoint:
+		var key wire.ConsistentPointKey
+		var value wire.ConsistentPointValue
+		if err = key.ReadFrom(rec.Key); err == nil && rec.Value != nil {
+			err = value.ReadFrom(rec.Value)
+		}
+		out.Kind, out.Mirror, out.Point = mirrorstate.RecordPoint, key.MirrorName, slices.Clone(value.Point)
 	default:
 		return out, fmt.Errorf("%w: %d", errUnknownRecord, kind)
 	}

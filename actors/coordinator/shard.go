@@ -47,6 +47,7 @@ type shardActor struct {
 
 	queue      []pendingRequest
 	reads      []pendingRead // reads that wait for the append in flight
+	points     []pointCall
 	inFlight   *writeGroup
 	needsPrune bool // set if mirrors or topics may have been deleted, so that their states must be removed
 }
@@ -65,7 +66,8 @@ type pendingRead struct {
 // writeGroup is the set of write requests that share one append.
 type writeGroup struct {
 	plan     mirrorstate.Plan
-	requests []pendingRequest // the combined requests, in the same order as plan.Results
+	requests []pendingRequest     // the combined requests, in the same order as plan.Results
+	point    chan<- pointResponse // set instead if the plan stores a consistent point
 }
 
 // Receive implements [actor.Actor].
@@ -75,6 +77,13 @@ func (s *shardActor) Receive(c actor.Context) {
 		s.serve(c)
 	case coordinatorRequest:
 		s.handleRequest(c, m)
+	case pointCall:
+		if err := s.CheckAvailable(); err != nil {
+			m.Reply <- pointResponse{err: err}
+			return
+		}
+		s.points = append(s.points, m)
+		s.flush(c)
 	case lifecycle.Loaded, lifecycle.Prune:
 		s.needsPrune = true
 		s.flush(c)
@@ -106,7 +115,10 @@ func (s *shardActor) failPendingRequests(err error) {
 	for _, r := range s.queue {
 		r.reply <- encodeWriteError(r.req, s.CheckAvailable())
 	}
-	s.queue = nil
+	for _, p := range s.points {
+		p.Reply <- pointResponse{err: err}
+	}
+	s.queue, s.points = nil, nil
 	s.servePendingReads()
 }
 
@@ -253,6 +265,8 @@ func (s *shardActor) flush(c actor.Context) {
 		case s.needsPrune:
 			s.needsPrune = false
 			s.storeWriteGroup(c, writeGroup{plan: s.planPrune()})
+		case len(s.points) > 0:
+			s.servePoint(c)
 		case len(s.queue) > 0:
 			s.storeWriteGroup(c, s.takeWriteGroup())
 		default:
@@ -329,6 +343,9 @@ func (s *shardActor) finishWriteGroup(err error) {
 		s.Core.Commit(g.plan)
 	} else if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		err = fmt.Errorf("append mirror states: %w", messages.ErrTimedOut)
+	}
+	if g.point != nil {
+		g.point <- pointResponse{err: err}
 	}
 	responses := g.plan.Results
 	for _, r := range g.requests {

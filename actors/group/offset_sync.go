@@ -40,11 +40,11 @@ func (co *Coordinator) commitMirroredOffsets(ctx context.Context, q *pb.FollowGr
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	follows := func(topic string) bool {
 		t := co.topics.Load().image.Topic(topic)
-		return t != nil && t.Mirror == q.GetMirror() && t.Desired == messages.DesiredActive
+		return t != nil && t.Mirror == q.GetMirror() && (t.Desired == messages.DesiredActive || q.GetFinal())
 	}
 	lifecycle.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
 		g := q.GetGroups()[i]
-		req := groups.Follow{Group: g.GetGroup(), Follows: follows}
+		req := groups.Follow{Group: g.GetGroup(), Follows: follows, Final: q.GetFinal()}
 		for _, o := range g.GetOffsets() {
 			req.Positions = append(req.Positions, groups.FollowPosition{Expected: o.GetWas(), Position: groups.Position{
 				Topic: o.GetTopic(), Partition: o.GetPartition(), Offset: o.GetOffset(), LeaderEpoch: o.GetLeaderEpoch(), Metadata: o.GetMetadata(),

@@ -22,14 +22,14 @@ type Ref struct {
 	cancel  context.CancelFunc
 }
 
-// Call sends a request to a coordinator's actor (a shard), which must embed [Server], and waits for
+// Call sends a request to a coordinator's actor (a shard), which must embed [Server] or handle [Pending], and waits for
 // the response. The error wraps [messages.ErrNotCoordinator] if the shard stops first, and
 // [messages.ErrCoordinatorNotAvailable] if ctx ends or the optional channel abandoned is closed. As in
 // Kafka, it is never a timeout, which is fatal for the Java client in most coordinator responses. The
 // request may still take effect after an error.
 func Call[Resp, Req any](ctx context.Context, to *Ref, req Req, abandoned <-chan struct{}) (resp Resp, err error) {
 	reply := make(chan Resp, 1)
-	to.root.Send(to.pid, call[Req, Resp]{req: req, reply: reply})
+	to.root.Send(to.pid, Pending[Req, Resp]{Request: req, Reply: reply})
 	select {
 	case resp = <-reply:
 		return resp, nil

@@ -36,9 +36,10 @@ type (
 	Expire struct{}
 )
 
-type call[Req, Resp any] struct {
-	req   Req
-	reply chan<- Resp // receives the response; buffered so that the actor never blocks
+// Pending is the message that [Call] sends to a shard.
+type Pending[Req, Resp any] struct {
+	Request Req
+	Reply   chan<- Resp // receives the response; buffered so that the actor never blocks
 }
 
 // ServerHooks adapt a [Server] to one kind of coordinator.
@@ -66,7 +67,7 @@ type Server[Core, Req, Resp, Write any] struct {
 	hooks ServerHooks[Core, Req, Resp, Write]
 
 	lastTicket int64
-	pending    map[int64]call[Req, Resp]
+	pending    map[int64]Pending[Req, Resp]
 	queue      []Write
 	inFlight   []Write
 
@@ -81,7 +82,7 @@ type Server[Core, Req, Resp, Write any] struct {
 // NewServer returns a server that begins to load when its actor starts.
 func NewServer[Core, Req, Resp, Write any](env Env, hooks ServerHooks[Core, Req, Resp, Write]) *Server[Core, Req, Resp, Write] {
 	noTimer := func() bool { return false }
-	s := &Server[Core, Req, Resp, Write]{hooks: hooks, pending: map[int64]call[Req, Resp]{}, stopTick: noTimer, stopExpire: noTimer}
+	s := &Server[Core, Req, Resp, Write]{hooks: hooks, pending: map[int64]Pending[Req, Resp]{}, stopTick: noTimer, stopExpire: noTimer}
 	s.Lifecycle = NewLifecycle(env, Hooks[Core]{Replay: hooks.Replay, Unloaded: s.onUnloaded})
 	return s
 }
@@ -100,22 +101,22 @@ func (s *Server[Core, Req, Resp, Write]) Next(c actor.Context) any {
 		}
 	case *actor.Stopping, *actor.Restarting:
 		s.stopExpire()
-	case call[Req, Resp]:
+	case Pending[Req, Resp]:
 		s.ReloadIfStale(c)
 		err := s.CheckAvailable()
 		if err == nil && len(s.pending) >= pendingMax {
 			err = s.set.shardError(s.Number, fmt.Errorf("%d requests are pending: %w", len(s.pending), messages.ErrCoordinatorNotAvailable))
 		}
 		if err == nil {
-			err = s.chargeRequest(c, m.req)
+			err = s.chargeRequest(c, m.Request)
 		}
 		if err != nil {
-			m.reply <- s.hooks.Reject(m.req, err)
+			m.Reply <- s.hooks.Reject(m.Request, err)
 			return nil
 		}
 		s.lastTicket++
 		s.pending[s.lastTicket] = m
-		return Request[Req]{Ticket: s.lastTicket, Body: m.req}
+		return Request[Req]{Ticket: s.lastTicket, Body: m.Request}
 	case Appended:
 		message, s.inFlight = Stored[Write](s.inFlight), nil
 		s.scheduleMeasure(c)
@@ -135,7 +136,7 @@ func (s *Server[Core, Req, Resp, Write]) Next(c actor.Context) any {
 func (s *Server[Core, Req, Resp, Write]) Reply(ticket int64, resp Resp) {
 	if m, ok := s.pending[ticket]; ok {
 		delete(s.pending, ticket)
-		m.reply <- resp
+		m.Reply <- resp
 	}
 }
 
@@ -181,6 +182,6 @@ func (s *Server[Core, Req, Resp, Write]) onUnloaded(err error) {
 		s.hooks.Unloaded()
 	}
 	for ticket, m := range s.pending {
-		s.Reply(ticket, s.hooks.Reject(m.req, err))
+		s.Reply(ticket, s.hooks.Reject(m.Request, err))
 	}
 }

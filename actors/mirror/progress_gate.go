@@ -36,9 +36,10 @@ type progressGate struct {
 	rounds   *roundState
 	findings *findingBoard
 
-	at       atomic.Pointer[time.Time]
-	wanted   atomic.Bool // Horizon was called since the coordinator was last asked
-	patterns atomic.Pointer[progressPatterns]
+	// at is the horizon. released is the same, but never beyond the consistent point.
+	at, released atomic.Pointer[time.Time]
+	wanted       atomic.Bool // Horizon was called since the coordinator was last asked
+	patterns     atomic.Pointer[progressPatterns]
 	// heldGroups names groups with newer offsets than those in effect. The offset sync sets it.
 	heldGroups atomic.Pointer[[]string]
 	// state has one element, which a goroutine takes while it uses it.
@@ -48,6 +49,8 @@ type progressGate struct {
 type gateState struct {
 	horizon
 	from *Rounds // the last input
+	// limitMillis is the time of the consistent point. It is 0 until that is known.
+	limitMillis int64
 }
 
 // progressPatterns caches the compiled mirror.progress.topics of one version of the mirror.
@@ -59,6 +62,7 @@ type progressPatterns struct {
 func newProgressGate(config Config, mirror string, rounds *roundState, findings *findingBoard) *progressGate {
 	g := &progressGate{Config: config, mirror: mirror, rounds: rounds, findings: findings, state: make(chan *gateState, 1)}
 	g.at.Store(&time.Time{})
+	g.released.Store(&time.Time{})
 	g.heldGroups.Store(new([]string))
 	g.state <- &gateState{}
 	return g
@@ -67,7 +71,60 @@ func newProgressGate(config Config, mirror string, rounds *roundState, findings 
 // Horizon implements fetch.ProgressGate.
 func (g *progressGate) Horizon() time.Time {
 	g.wanted.Store(true)
+	return *g.released.Load()
+}
+
+// RecordHorizon implements fetch.ProgressGate.
+func (g *progressGate) RecordHorizon() time.Time {
+	g.wanted.Store(true)
 	return *g.at.Load()
+}
+
+// release advances g.released. The caller holds the state.
+func (g *progressGate) release(state *gateState) {
+	if state.at.IsZero() {
+		return
+	}
+	next := state.at
+	if state.limitMillis < next.UnixMilli() {
+		next = time.UnixMilli(state.limitMillis)
+	}
+	if was := *g.released.Load(); state.limitMillis > 0 && next.After(was) || was.After(state.at) { // the latter if the clock was set back
+		g.released.Store(&next)
+	}
+}
+
+// LimitProgress keeps a mirror's group offsets and purges from passing a Unix time in milliseconds, and returns
+// the time up to which they have taken effect. They stand still until a new coordinator has called it.
+func (ms *Manager) LimitProgress(mirror string, limitMillis int64) (releasedMillis int64) {
+	h := ms.findHandle(mirror)
+	if h == nil {
+		return 0
+	}
+	g := h.offsets.gate
+	state := <-g.state
+	defer func() { g.state <- state }()
+	state.limitMillis = limitMillis
+	g.release(state)
+	return g.released.Load().UnixMilli()
+}
+
+// Progress describes the copying of a mirror's progress on its coordinator. The times are zero if unknown.
+type Progress struct {
+	Horizon time.Time // without regard to the consistent point
+	// SyncBegan and SyncEnded describe the latest read of all group offsets, which may not be in effect yet.
+	SyncBegan, SyncEnded time.Time
+}
+
+// Progress returns the state of a mirror that this node coordinates.
+func (ms *Manager) Progress(mirror string) (p Progress) {
+	if h := ms.findHandle(mirror); h != nil {
+		if read := h.offsets.lastWhole.Load(); read != nil {
+			p = *read
+		}
+		p.Horizon = *h.offsets.gate.at.Load()
+	}
+	return p
 }
 
 // ProgressTopics implements fetch.ProgressGate.
@@ -118,6 +175,7 @@ func (g *progressGate) update() bool {
 			return known[topic]
 		})
 		g.at.Store(new(state.at))
+		g.release(state)
 	}
 	holder := image.Topic(state.holder.Topic)
 	g.findings.Set("progress", state.describe(r, holder != nil && holder.Desired == messages.DesiredPaused, *g.heldGroups.Load())...)
@@ -165,8 +223,10 @@ func (g *progressGate) askCoordinator(ctx context.Context) {
 	defer cancel()
 	coordinator, asked := t.Partitions[messages.CoordinatorShard(g.mirror, int32(len(t.Partitions)))].Leader, g.Clock.Now()
 	res, err := actors.Horizon.Call(ctx, g.Bus, coordinator, &pb.HorizonQuery{Mirror: g.mirror})
-	if err == nil && res.GetAgeMillis() >= 0 {
-		g.at.Store(new(asked.Add(-time.Duration(res.GetAgeMillis()) * time.Millisecond)))
+	for at, age := range map[*atomic.Pointer[time.Time]]int64{&g.released: res.GetAgeMillis(), &g.at: res.GetCopiedAgeMillis()} {
+		if err == nil && age > 0 {
+			at.Store(new(asked.Add(-time.Duration(age) * time.Millisecond)))
+		}
 	}
 }
 
@@ -198,9 +258,11 @@ func (ms *Manager) Horizon(mirror string) (*pb.Horizon, error) {
 	if h == nil || !ms.config.Host.Coordinates(mirror) {
 		return nil, fmt.Errorf("coordinator of mirror %s: %w", mirror, messages.ErrNotLeader)
 	}
-	at := h.offsets.gate.Horizon()
-	if at.IsZero() {
-		return &pb.Horizon{AgeMillis: -1}, nil
+	age := func(at time.Time) int64 {
+		if at.IsZero() {
+			return -1
+		}
+		return max(0, ms.config.Clock.Now().Sub(at).Milliseconds()) + 1
 	}
-	return &pb.Horizon{AgeMillis: max(0, ms.config.Clock.Now().Sub(at).Milliseconds()) + 1}, nil
+	return &pb.Horizon{AgeMillis: age(h.offsets.gate.Horizon()), CopiedAgeMillis: age(h.offsets.gate.RecordHorizon())}, nil
 }

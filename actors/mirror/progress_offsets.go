@@ -94,11 +94,20 @@ func (h heldOffsets) size() (offsets int) {
 
 // release removes the reads that may take effect, and returns them as one.
 func (h *heldOffsets) release(horizon time.Time) (out offsetRead) {
-	for len(*h) > 0 && (len((*h)[0].groups) == 0 || !(*h)[0].ended.After(horizon)) {
-		out.absorb((*h)[0])
-		*h = slices.Delete(*h, 0, 1)
+	n := h.due(horizon)
+	for _, r := range (*h)[:n] {
+		out.absorb(r)
 	}
+	*h = slices.Delete(*h, 0, n)
 	return out
+}
+
+// due returns how many of the oldest reads a horizon has passed.
+func (h heldOffsets) due(horizon time.Time) (n int) {
+	for n < len(h) && (len(h[n].groups) == 0 || !h[n].ended.After(horizon)) {
+		n++
+	}
+	return n
 }
 
 // forget drops what waits for a group, because newer offsets are taking effect.

@@ -43,7 +43,8 @@ type Coverage struct {
 	// ISRShortfall is nil unless the source's ISR is below min.insync.replicas.
 	ISRShortfall *fetch.ISRShortfall
 
-	appeared bool // a round of this coordinator lacked the partition
+	// Appeared means that a round of this coordinator lacked the partition.
+	Appeared bool
 }
 
 // Rounds returns the latest observations of a mirror's source. It returns nil if this node does not

@@ -277,7 +277,7 @@ func (o *observer) findAppeared(topics map[string]fetch.SourceTopic, listedAll b
 func (o *observer) coverageOf(tp messages.TopicPartition) Coverage {
 	c, known := o.Partitions[tp]
 	if lacked, ok := o.appeared[tp]; ok && !known {
-		c = Coverage{Round: lacked, appeared: true}
+		c = Coverage{Round: lacked, Appeared: true}
 	}
 	c.ISRShortfall = o.observed[tp].ISRShortfall
 	return c
@@ -377,7 +377,7 @@ func (o *observer) cover(ctx context.Context, all bool) {
 	for name := range o.missing {
 		for i := range o.Topics[name].Partitions {
 			tp := messages.TopicPartition{Topic: name, Partition: int32(i)}
-			if c := o.coverageOf(tp); c.appeared {
+			if c := o.coverageOf(tp); c.Appeared {
 				partitions[tp] = c
 			}
 		}
@@ -409,7 +409,7 @@ func (o *observer) cover(ctx context.Context, all bool) {
 		if reached := time.UnixMilli(answer.Round); !reached.Before(o.since) && !reached.After(o.Newest) {
 			c.Round = reached
 		}
-		c.FirstCopy, lastSeen = answer.FirstCopy && !c.appeared, max(lastSeen, answer.SeenAt)
+		c.FirstCopy, lastSeen = answer.FirstCopy && !c.Appeared, max(lastSeen, answer.SeenAt)
 		partitions[tp] = c
 	}
 	if seen := time.UnixMilli(lastSeen); o.Err != nil && o.Newest.IsZero() && lastSeen > 0 && seen.Before(o.UnreachableSince) {

@@ -170,7 +170,7 @@ func (s *syncer) storeGroups(ctx context.Context, source map[string]committedOff
 					commits = append(commits, g)
 				}
 			}
-			s.commitOffsets(ctx, commits, errs)
+			s.commitOffsets(ctx, commits, false, errs)
 		}
 		if errs.count > 0 {
 			return nil
@@ -240,14 +240,32 @@ func (s *syncer) queryLocalGroups(ctx context.Context, names, topics []string, e
 	return out
 }
 
+// CommitFinalOffsets commits the group offsets of a consistent point, for topics that are being stopped. It
+// skips the groups that the mirror does not select or that are in use here. It modifies its argument.
+func (ms *Manager) CommitFinalOffsets(ctx context.Context, mirror string, commits []*pb.GroupOffsets) error {
+	c := ms.config
+	include, exclude, err := groupPatterns(c.Host.Image().Mirror(mirror))
+	if err != nil {
+		return err
+	}
+	commits = slices.DeleteFunc(commits, func(g *pb.GroupOffsets) bool { return !include.Match(g.GetGroup()) || exclude.Match(g.GetGroup()) })
+	var errs groupErrors
+	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", c.Node), ClientID: "mirror-" + mirror}
+	s := syncer{refresher: refresher{mirror: mirror, host: c.Host, who: who, log: c.Log}, bus: c.Bus, wall: c.Clock}
+	for chunk := range slices.Chunk(commits, groupChunkSize) {
+		s.commitOffsets(ctx, chunk, true, &errs)
+	}
+	return errs.join()
+}
+
 // commitOffsets sends the planned offsets to this cluster's group coordinators.
-func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, errs *groupErrors) {
+func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, final bool, errs *groupErrors) {
 	byName := map[string]*pb.GroupOffsets{}
 	for _, g := range commits {
 		byName[g.GetGroup()] = g
 	}
 	for node, subset := range s.splitByCoordinator(ctx, slices.Sorted(maps.Keys(byName)), errs) {
-		q := &pb.FollowGroups{Mirror: s.mirror}
+		q := &pb.FollowGroups{Mirror: s.mirror, Final: final}
 		for _, name := range subset {
 			q.Groups = append(q.Groups, byName[name])
 		}

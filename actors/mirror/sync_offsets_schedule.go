@@ -54,6 +54,7 @@ type offsetSync struct {
 	// freshness records when offsets were last synced. It is nil while this node does not
 	// coordinate the mirror.
 	freshness atomic.Pointer[offsetFreshness]
+	lastWhole atomic.Pointer[Progress] // without the horizon
 }
 
 func newOffsetSync(gate *progressGate) *offsetSync {
@@ -210,6 +211,9 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source, r *offs
 		if !st.store(ctx, &s, read.ready) {
 			read.waiting.whole = nil
 		}
+		if whole := read.waiting.whole; whole != nil {
+			o.lastWhole.Store(&Progress{SyncBegan: whole.began, SyncEnded: read.waiting.ended})
+		}
 		st.held.add(read.waiting)
 	})
 	return offsetSyncPause(read.rereadGroups, int64(read.rereadOffsets), o.clock.Now().Sub(began)), true
@@ -229,8 +233,14 @@ func (o *offsetSync) release(ctx context.Context) {
 	})
 }
 
-// takeLatest stores the newest known offsets of the topics, without regard to the horizon.
-func (o *offsetSync) takeLatest(ctx context.Context, names []string) {
+// takeNewer stores offsets that are still waiting, for topics that are about to be stopped.
+func (o *offsetSync) takeNewer(ctx context.Context, newer messages.NewerOffsets) {
+	o.takeUntil(ctx, newer.Latest, o.clock.Now().Add(time.Hour))
+	o.takeUntil(ctx, newer.Copied, o.gate.RecordHorizon())
+}
+
+// takeUntil stores the newest offsets of the topics that were read until the given time.
+func (o *offsetSync) takeUntil(ctx context.Context, names []string, until time.Time) {
 	s := o.template.Load()
 	if s == nil || len(names) == 0 {
 		return
@@ -240,7 +250,7 @@ func (o *offsetSync) takeLatest(ctx context.Context, names []string) {
 		topics[name] = true
 	}
 	o.withStore(ctx, func(st *offsetStore) {
-		read := st.held.takeNewest(topics)
+		read := st.held[:st.held.due(until)].takeNewest(topics)
 		if f := o.freshness.Load(); st.store(ctx, s, read.groups) && read.whole != nil && f != nil {
 			taken := wholeSync{began: read.whole.began, topics: maps.Clone(read.whole.topics)}
 			maps.DeleteFunc(taken.topics, func(name string, _ *metadata.Topic) bool { return !topics[name] })
@@ -313,15 +323,15 @@ func (o *offsetSync) syncBeforeStop(ctx context.Context) {
 // its offsets were last synced. If ctx ends first, the result reflects earlier syncs. SyncOffsets
 // fails with [messages.ErrNotLeader] unless this node coordinates the mirror.
 //
-// It does not wait for partitions that hold the offsets back. The topics in latest take the newest
-// known offsets regardless, even if the source is down.
-func (ms *Manager) SyncOffsets(ctx context.Context, mirror string, latest ...string) (*pb.SyncedOffsets, error) {
+// It does not wait for partitions that hold the offsets back. The topics in newer take those
+// offsets regardless, even if the source is down.
+func (ms *Manager) SyncOffsets(ctx context.Context, mirror string, newer messages.NewerOffsets) (*pb.SyncedOffsets, error) {
 	h := ms.findHandle(mirror)
 	if h == nil || !ms.config.Host.Coordinates(mirror) {
 		return nil, fmt.Errorf("coordinator of mirror %s: %w", mirror, messages.ErrNotLeader)
 	}
 	requested := ms.config.Clock.Now()
-	h.offsets.takeLatest(ctx, latest) // first, because the sync may take all the time
+	h.offsets.takeNewer(ctx, newer) // first, because the sync may take all the time
 	syncing, cancel := context.WithCancel(ctx)
 	defer cancel()
 	// Sync in a goroutine, because the Kafka client does not return promptly if ctx ends while it
@@ -332,7 +342,7 @@ func (ms *Manager) SyncOffsets(ctx context.Context, mirror string, latest ...str
 	})
 	<-syncing.Done()
 	if ctx.Err() == nil {
-		h.offsets.takeLatest(ctx, latest)
+		h.offsets.takeNewer(ctx, newer)
 	}
 	out := &pb.SyncedOffsets{}
 	f, now := h.offsets.freshness.Load(), ms.config.Clock.Now()

@@ -103,9 +103,8 @@ func isPastLogTruncation(s partition.Status) bool {
 // FinalOffsetSync makes one last attempt, limited to two seconds, to copy a mirror's group offsets.
 // Call it before submitting a stop, while no partition is writable and the group coordinators still
 // accept copied offsets. The result says how recently each topic's offsets were synced, and omits
-// topics for which that is unknown. The topics in latest take the newest known offsets, even if the
-// results of that work were not copied.
-func (n *Node) FinalOffsetSync(ctx context.Context, mirror string, latest ...string) map[string]messages.OffsetSync {
+// topics for which that is unknown.
+func (n *Node) FinalOffsetSync(ctx context.Context, mirror string, newer messages.NewerOffsets) map[string]messages.OffsetSync {
 	ctx, cancel := context.WithTimeoutCause(ctx, finalSyncTimeout, messages.ErrTimedOut)
 	defer cancel()
 	var res *pb.SyncedOffsets
@@ -115,7 +114,7 @@ func (n *Node) FinalOffsetSync(ctx context.Context, mirror string, latest ...str
 			return messages.ErrCoordinatorNotAvailable
 		}
 		leader := t.Partitions[messages.CoordinatorShard(mirror, int32(len(t.Partitions)))].Leader
-		res, err = syncOffsets.Call(ctx, n.config.Bus, leader, &pb.SyncOffsets{Mirror: mirror, LatestTopics: latest})
+		res, err = syncOffsets.Call(ctx, n.config.Bus, leader, &pb.SyncOffsets{Mirror: mirror, LatestTopics: newer.Latest, CopiedTopics: newer.Copied})
 		return err
 	})
 	if err != nil {

@@ -334,7 +334,7 @@ func (n *testNode) awaitSync() {
 		}
 		return nil
 	})
-	_, err := n.Mirrors.SyncOffsets(n.t.Context(), "m")
+	_, err := n.Mirrors.SyncOffsets(n.t.Context(), "m", messages.NewerOffsets{})
 	require.NoError(n.t, err)
 }
 

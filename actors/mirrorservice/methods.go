@@ -26,7 +26,7 @@ const (
 // Routes serves the requests of all nodes to this node's mirrors and partitions. Requests about
 // partitions are served from published snapshots, so they do not wait for a busy actor.
 func (n *Node) Routes() []bus.Route {
-	return []bus.Route{
+	return append(n.Points.Routes(),
 		planStart.Route(n.planLocalPartitions), recoverMirror.Route(n.recoverLocalPartitions), namesInUse.Route(n.localInUse), coverRound.Route(n.cover),
 		actors.ListActors.Route(n.listActors), actors.ListPartitions.Route(n.listPartitions), actors.ListMirrors.Route(n.listMirrors),
 		actors.PartitionRanges.Route(n.partitionRanges),
@@ -40,9 +40,9 @@ func (n *Node) Routes() []bus.Route {
 		syncOffsets.Route(func(ctx context.Context, q *pb.SyncOffsets) (*pb.SyncedOffsets, error) {
 			ctx, cancel := context.WithTimeoutCause(ctx, finalSyncTimeout-finalSyncMargin, messages.ErrTimedOut)
 			defer cancel()
-			return n.Mirrors.SyncOffsets(ctx, q.GetMirror(), q.GetLatestTopics()...)
+			return n.Mirrors.SyncOffsets(ctx, q.GetMirror(), messages.NewerOffsets{Latest: q.GetLatestTopics(), Copied: q.GetCopiedTopics()})
 		}),
-	}
+	)
 }
 
 // runOnLeaders runs the request concurrently on every node that leads a partition of the topics. It

@@ -10,16 +10,19 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
+	"kagami/actors/consistency"
 	"kagami/actors/controller"
 	"kagami/actors/coordinator"
 	"kagami/actors/lifecycle"
 	"kagami/actors/mirror"
 	"kagami/actors/partition"
 	"kagami/cluster/bus"
+	"kagami/cluster/disk"
 	"kagami/cluster/health"
 	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/fsm"
+	"kagami/fsm/cut"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/security/secrets"
@@ -49,6 +52,8 @@ type Config struct {
 	// DiskParallel limits how many partitions truncate their log or append markers at a time. Zero
 	// selects the default (see [partition.Config.DiskParallel]).
 	DiskParallel int
+	// Disks, if set, knows which disks have reached a reserve.
+	Disks *disk.Guard
 	// ProgressFile is where the node saves how far each mirror partition has been copied, so that
 	// lag can be reported after a restart.
 	ProgressFile string
@@ -63,6 +68,7 @@ type Node struct {
 	Coordinators *coordinator.Coordinator
 	Mirrors      *mirror.Manager
 	Partitions   *partition.Manager
+	Points       *consistency.Manager
 
 	config   Config
 	throttle *fetch.Meter
@@ -98,6 +104,9 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	link := n.Mirrors.Client()
 	n.Partitions = partition.NewManager(ctx, partition.Config{
 		System: cfg.System, Node: cfg.Node, Source: link, Fetchers: link, States: n.states, Bumper: host{n},
+		Decision: func(ctx context.Context, mirror, topic string, stoppedAt int64) (cut.Point, error) {
+			return n.Points.Decision(ctx, mirror, topic, stoppedAt)
+		},
 		DiskParallel: cfg.DiskParallel, ClampOffsets: n.ClampOffsets, Policy: n.retryPolicy, Random: cfg.Random, Convergence: n.newTruncatedReplicaCounter(), Clock: cfg.Clock, Log: cfg.Log,
 		Replica: func(tp messages.TopicPartition) (partition.Replica, error) {
 			r, err := cfg.Replicas.Get(tp)
@@ -108,12 +117,17 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 		},
 	})
 	listener.Manager = n.Partitions
+	n.Points = consistency.NewManager(ctx, consistency.Config{
+		System: cfg.System, Bus: cfg.Bus, Image: cfg.Store.Image, Coordinator: n.Coordinators, Mirrors: n.Mirrors, Partitions: n.Partitions, Settings: n.settings,
+		DiskFull: func() bool { return cfg.Disks != nil && len(cfg.Disks.Reached(disk.ProduceReserve)) > 0 }, Clock: cfg.Clock, Log: cfg.Log,
+	})
 	n.cancels = append(n.cancels,
 		n.trackProgress(ctx),
 		n.watchSources(ctx),
 		cfg.Replicas.Subscribe(func(a replica.AppliedImage) {
 			n.Coordinators.Apply(a.Image, a.Topics)
 			n.Mirrors.Apply(a.Image, a.Topics)
+			n.Points.Apply(a.Image)
 			n.Partitions.Apply(a.Image, a.Topics)
 		}),
 		cfg.Store.Subscribe(func(d metadata.Delta) {
@@ -196,7 +210,7 @@ func (n *Node) Close() error {
 		cancel()
 	}
 	n.cancels = nil
-	return errors.Join(n.Mirrors.Close(), n.Partitions.Close(), n.Coordinators.Close())
+	return errors.Join(n.Points.Close(), n.Mirrors.Close(), n.Partitions.Close(), n.Coordinators.Close())
 }
 
 // host implements [mirror.Host] and [partition.EpochBumper].

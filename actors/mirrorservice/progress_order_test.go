@@ -46,7 +46,7 @@ func TestOffsetsWaitForResultsUntilTheTopicResumes(t *testing.T) {
 		newer, _ := protection.Find(n.Mirrors.Findings("m"), protection.KindNewerOffsets)
 		return held.Names("out") && len(newer.Groups) == 2
 	})
-	require.False(t, n.FinalOffsetSync(t.Context(), "m")["t"].Final)
+	require.False(t, n.FinalOffsetSync(t.Context(), "m", messages.NewerOffsets{})["t"].Final)
 	require.EqualValues(t, 2, n.committedPosition("g", in).Offset)
 	require.NoError(t, n.checkShareStartOffset("s", in, 3))
 

@@ -54,6 +54,9 @@ func (n *Node) Report(name string) *protection.Report {
 			r.Findings = append(r.Findings, f)
 		}
 	}
+	if !failedOver {
+		n.Points.AddToReport(r, name, n.ProtectionLimits().RPO)
+	}
 	for i := range r.Findings {
 		f := &r.Findings[i]
 		f.Topics, f.Groups = slices.Sorted(slices.Values(f.Topics)), slices.Sorted(slices.Values(f.Groups))

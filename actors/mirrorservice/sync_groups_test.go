@@ -334,7 +334,7 @@ func TestFinalOffsetSyncReportsWhichTopicsWereSynced(t *testing.T) {
 	n.startTopics(src, "t", "paused", "recreated")
 	var got map[string]messages.OffsetSync
 	sync := func() bool {
-		got = n.FinalOffsetSync(t.Context(), "m")
+		got = n.FinalOffsetSync(t.Context(), "m", messages.NewerOffsets{})
 		return got["t"].Final
 	}
 	testkit.Eventually(t, sync)
@@ -354,7 +354,7 @@ func TestFinalOffsetSyncReportsWhichTopicsWereSynced(t *testing.T) {
 	require.False(t, sync(), "the results may be in the recreated topic")
 	require.EqualValues(t, 11, n.committedPosition("g", at).Offset)
 	testkit.Eventually(t, func() bool {
-		got = n.FinalOffsetSync(t.Context(), "m", "t", "recreated")
+		got = n.FinalOffsetSync(t.Context(), "m", messages.NewerOffsets{Latest: []string{"t", "recreated"}})
 		return got["t"].Final
 	})
 	require.EqualValues(t, 17, n.committedPosition("g", at).Offset)

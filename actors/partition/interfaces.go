@@ -2,6 +2,7 @@ package partition
 
 import (
 	"context"
+	"iter"
 
 	"kagami/actors"
 	"kagami/fetch"
@@ -28,6 +29,7 @@ type replicaReader interface {
 	GapAtOpen(mirror string) (from, to int64, ok bool)
 	HasTruncations() bool
 	TruncationNeedsRecopy(offset int64) bool
+	Quarantined(from int64, match func(messages.QuarantineEntry) bool) iter.Seq2[[]byte, error]
 	// TakeRetriedTruncations returns the truncations that failed on a full disk and have since
 	// completed. Each is returned only once.
 	TakeRetriedTruncations() persistence.Truncation

@@ -34,6 +34,8 @@ type worker struct {
 	mirror   string
 	replicas int
 	lag      *fetch.Lag
+
+	transactions *transactionWatch
 }
 
 // jobFor returns the background job that performs a state machine output.

@@ -15,6 +15,7 @@ import (
 	"kagami/actors/coordinator"
 	"kagami/fetch"
 	"kagami/fsm"
+	"kagami/fsm/cut"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -35,6 +36,8 @@ type Config struct {
 	Replica  func(tp messages.TopicPartition) (Replica, error)
 	Source   Source
 	Fetchers Fetchers
+	// Decision returns the consistent point for a topic's stop at the given time, or an error once ctx ends.
+	Decision func(ctx context.Context, mirror, topic string, stoppedAt int64) (cut.Point, error)
 	States   coordinator.Client
 	Bumper   EpochBumper
 	// Policy returns the current retry policy. Call [Manager.PolicyChanged] when it changes.
@@ -83,6 +86,8 @@ type Handle struct {
 	assigned atomic.Pointer[assignment]
 	status   atomic.Pointer[Status]
 	lag      *fetch.Lag
+
+	transactions transactionWatch
 }
 
 // Status is a snapshot of a partition actor's state.

@@ -3,6 +3,7 @@ package partition
 import (
 	"context"
 	"errors"
+	"iter"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -230,3 +231,7 @@ func memoryInUse() int64 {
 func (*idleReplica) SetSourceLogStart(int64) {}
 
 func (*idleReplica) ExpiredBelow(sourceStart, _ int64) int64 { return sourceStart }
+
+func (*idleReplica) Quarantined(int64, func(messages.QuarantineEntry) bool) iter.Seq2[[]byte, error] {
+	return nil
+}

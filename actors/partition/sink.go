@@ -109,6 +109,7 @@ func (s *replicaSink) ReadBatches(offset int64, maxBytes int) ([]byte, error) {
 
 // AppendMirror implements [fetch.SinkWriter].
 func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte) (fetch.Appended, error) {
+	s.transactions.note(s.replica.Log(), batches, s.manager.config.Clock.Now)
 	info, err := s.replica.AppendMirrorAt(ctx, s.generation.Load(), at, batches)
 	if err != nil {
 		return fetch.Appended{}, sinkError(err)

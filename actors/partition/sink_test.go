@@ -36,7 +36,7 @@ func newMirroringSink(t *testing.T) (*replicaSink, *replica.Replica) {
 
 	shared := &Manager{}
 	shared.image.Store(freshImage(t, messages.DesiredActive))
-	s := worker{manager: shared, replica: r, tp: tp0}.newSink(nil)
+	s := worker{manager: shared, replica: r, tp: tp0, transactions: &transactionWatch{}}.newSink(nil)
 	s.State()
 	return s, r
 }

@@ -20,7 +20,7 @@ func (w worker) runStopStep(ctx context.Context, o fsm.RunStep) fsm.Input {
 	case fsm.StepBump:
 		return w.bumpEpochForStop(ctx, o)
 	case fsm.StepAbort:
-		if err := w.abortTransactions(ctx); err != nil {
+		if err := w.endTransactions(ctx); err != nil {
 			return failureInput(o.Work, "abort open transactions", err)
 		}
 		return fsm.StepDone{Work: o.Work, Step: o.Step}
@@ -45,8 +45,20 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 	}
 	w.reconcileProgress(sealed)
 	in := fsm.Sealed{Work: work, LastEpoch: messages.NoEpoch, ResetEpoch: messages.NoEpoch}
+	r, err := w.rollbackFor(ctx)
+	if r != nil {
+		err = r.truncate()
+		_, sealed, _ = r.Bounds()
+		in.Truncation = r.truncation
+	}
+	if err != nil {
+		return failureInput(work, "roll back to the consistent point", err)
+	}
 	if sealed > 0 {
 		in.LastEpoch = w.replica.Log().EpochForOffset(sealed - 1)
+	}
+	if r != nil {
+		return in // MIRROR_PID_RESET is not its last append, so all steps are repeated
 	}
 	if in.ResetEpoch, err = pidResetEpoch(w.replica.Log(), sealed); err != nil {
 		return failureInput(work, "read the end of the log", err)
@@ -116,11 +128,11 @@ func (w worker) appendControlBatch(ctx context.Context, b []byte) error {
 	})
 }
 
-// abortTransactions appends an ABORT marker for each open transaction, because the source's
-// markers will never arrive after the stop.
-func (w worker) abortTransactions(ctx context.Context) error {
+// endTransactions appends an ABORT marker for each open transaction, because the source's
+// markers will never arrive after the stop. Those that the consistent point includes get a COMMIT marker.
+func (w worker) endTransactions(ctx context.Context) error {
 	for tries := 1; ; tries++ {
-		err := w.appendAbortMarkers(ctx)
+		err := w.appendMarkers(ctx)
 		if err == nil || tries == stopAbortTries {
 			return err
 		}
@@ -134,7 +146,11 @@ func (w worker) abortTransactions(ctx context.Context) error {
 // many open transactions delay the stop.
 const abortMarkersMax = 500
 
-func (w worker) appendAbortMarkers(ctx context.Context) error {
+func (w worker) appendMarkers(ctx context.Context) error {
+	r, err := w.rollbackFor(ctx)
+	if err != nil {
+		return err
+	}
 	log := w.replica.Log()
 	for open := range slices.Chunk(log.OpenTransactions(), abortMarkersMax) {
 		var markers []byte
@@ -143,7 +159,11 @@ func (w worker) appendAbortMarkers(ctx context.Context) error {
 			if e, ok := log.Producer(txn.ProducerID); ok {
 				coordinatorEpoch = max(0, e.CoordinatorEpoch)
 			}
-			markers = append(markers, batch.AbortMarker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpoch, w.manager.config.Clock.Now().UnixMilli())...)
+			marker := batch.AbortMarker
+			if r.commits(txn) {
+				marker = batch.CommitMarker
+			}
+			markers = append(markers, marker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpoch, w.manager.config.Clock.Now().UnixMilli())...)
 		}
 		if err := w.appendControlBatch(ctx, markers); err != nil {
 			return fmt.Errorf("producer %d: %w", open[0].ProducerID, err)
@@ -152,13 +172,16 @@ func (w worker) appendAbortMarkers(ctx context.Context) error {
 	return nil
 }
 
-// resetProducers expires the source's producer IDs and flushes the log, with retries. It returns false
-// if ctx ends first.
+// resetProducers expires the source's producer IDs, appends the plain records of a rollback again and flushes
+// the log, with retries. It returns false if ctx ends first.
 func (w worker) resetProducers(ctx context.Context) bool {
 	for {
 		var err error
 		if mayHaveProducerState(w.replica.Log()) {
 			err = w.appendControlBatch(ctx, batch.MirrorPIDReset(w.replica.State().LeaderEpoch, w.manager.config.Clock.Now().UnixMilli(), w.manager.config.Source.SourceClusterID(w.mirror)))
+		}
+		if err == nil {
+			err = w.restorePlain(ctx)
 		}
 		if err == nil {
 			// Flush before STOPPED is stored. Otherwise a power failure could leave a writable

@@ -1,9 +1,11 @@
 package partition
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 
 	"kagami/fetch"
 	"kagami/fsm"
@@ -82,7 +84,7 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 		// records that local retention has already deleted.
 		plan.offset = min(plan.offset, prefix.SourceStart)
 	}
-	if plan.logTail, err = scanTail(w.replica, plan.offset); err != nil {
+	if plan.logTail, err = scanTail(w.replica, plan.offset, own); err != nil {
 		return plan, err
 	}
 	lacks := fmt.Sprintf("the source lacks %d record(s) from offset %d", plan.dataRecords, max(plan.offset, log.LogStart()))
@@ -117,24 +119,26 @@ func epochEndOffset(log persistence.Log, epoch int32) int64 {
 type logTail struct {
 	records, bytes int64 // totals for all batches, including control batches
 	dataRecords    int64
-	// onlyStopMarkers is set if the range has neither data records nor COMMIT markers. It can have
-	// other control records, such as the ABORT markers that a failover writes.
+	// onlyStopMarkers is set if the range has neither data records nor mirrored COMMIT markers. It can have
+	// other control records, such as the markers that a failover writes.
 	onlyStopMarkers bool
 }
 
-func scanTail(replica Replica, offset int64) (logTail, error) {
-	var tail logTail
-	var markers []int64
-	log := replica.Log()
+// scanTail summarizes the log from offset on. A COMMIT marker with a leader epoch above lastMirrorEpoch was not
+// mirrored. If no data precedes it in the range, a stop wrote it.
+func scanTail(replica Replica, offset int64, lastMirrorEpoch int32) (logTail, error) {
+	tail, mirroredCommit, log := logTail{}, false, replica.Log()
 	for at, end := max(offset, log.LogStart()), log.End(); at < end; {
-		next, err := visitHeaders(log, at, func(h batch.Header) {
+		next, err := visitHeaders(log, at, end, scanChunkBytes, func(h batch.Header, control []byte) error {
 			tail.records += int64(h.Records)
 			tail.bytes += int64(h.Size())
 			if !h.IsControl() {
 				tail.dataRecords += int64(h.Records)
-			} else if tail.dataRecords == 0 && h.Records > 0 {
-				markers = append(markers, h.BaseOffset)
+			} else if h.Records > 0 && (lastMirrorEpoch == messages.NoEpoch || h.LeaderEpoch <= lastMirrorEpoch) {
+				c, err := batch.ParseControl(control)
+				mirroredCommit = mirroredCommit || err != nil || c.Type == batch.ControlCommit
 			}
+			return nil
 		})
 		if err != nil {
 			return tail, fmt.Errorf("scan the log at offset %d: %w", at, err)
@@ -144,22 +148,17 @@ func scanTail(replica Replica, offset int64) (logTail, error) {
 		}
 		at = next
 	}
-	for _, at := range markers {
-		b, err := persistence.ReadBatches(log, at, 1, log.End())
-		if err != nil {
-			return tail, err
-		}
-		if control, err := batch.ParseControl(b); err != nil || control.Type == batch.ControlCommit {
-			return tail, err
-		}
-	}
-	tail.onlyStopMarkers = tail.dataRecords == 0
+	tail.onlyStopMarkers = tail.dataRecords == 0 && !mirroredCommit
 	return tail, nil
 }
 
-// visitHeaders visits the batch headers of one chunk of the log and returns the offset after it.
-func visitHeaders(log persistence.Log, offset int64, visit func(batch.Header)) (next int64, err error) {
-	chunk, err := log.Read(offset, scanChunkBytes, log.End(), true)
+// controlBytesMax is more than the size of any control batch that Kafka or Kagami writes.
+const controlBytesMax = 1024
+
+// visitHeaders visits the batch headers of one chunk of the log below end, and returns the offset after it. For a
+// control batch, visit also gets the batch, which it must not retain.
+func visitHeaders(log persistence.Log, offset, end int64, bytesMax int, visit func(h batch.Header, control []byte) error) (next int64, err error) {
+	chunk, err := log.Read(offset, bytesMax, end, true)
 	if err != nil {
 		return offset, err
 	}
@@ -167,25 +166,24 @@ func visitHeaders(log persistence.Log, offset int64, visit func(batch.Header)) (
 	if chunk.Len == 0 {
 		return offset, nil
 	}
-	head := make([]byte, batch.HeaderSize)
-	for pos := int64(0); pos < int64(chunk.Len); {
-		switch {
-		case chunk.File != nil:
-			_, err = chunk.File.ReadAt(head, chunk.Pos+pos)
-		case int(pos)+batch.HeaderSize > len(chunk.Bytes):
-			err = errors.New("batch is incomplete")
-		default:
-			copy(head, chunk.Bytes[pos:])
-		}
-		if err != nil {
+	var source io.ReaderAt = bytes.NewReader(chunk.Bytes)
+	if chunk.File != nil {
+		source = io.NewSectionReader(chunk.File, chunk.Pos, int64(chunk.Len))
+	}
+	buffer := make([]byte, controlBytesMax)
+	for pos := 0; pos < chunk.Len; {
+		head := buffer[:min(len(buffer), chunk.Len-pos)]
+		if _, err := source.ReadAt(head, int64(pos)); err != nil {
 			return chunk.NextOffset, fmt.Errorf("read batch header: %w", err)
 		}
 		h, err := batch.ParseHeader(head)
+		if err == nil {
+			err = visit(h, head)
+		}
 		if err != nil {
 			return chunk.NextOffset, err
 		}
-		visit(h)
-		pos += int64(h.Size())
+		pos += h.Size()
 	}
 	return chunk.NextOffset, nil
 }
@@ -206,7 +204,7 @@ func (m *Manager) PlanStart(ctx context.Context, mirror string, facts StartFacts
 	}
 	offset, why, refusal := w.newSink(&removalGrant{force: facts.Force}).decideTruncation(plan.offset, plan.why)
 	if offset != plan.offset {
-		if plan.logTail, err = scanTail(replica, offset); err != nil {
+		if plan.logTail, err = scanTail(replica, offset, facts.Own.At(tp.Partition)); err != nil {
 			return err
 		}
 	}

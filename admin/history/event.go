@@ -17,6 +17,7 @@ const (
 	KindNote             Kind = "note"            // a partition's state is unchanged, but new details such as a truncation were recorded
 	KindLastEpoch        Kind = "last-epoch"      // a failover recorded the last leader epoch mirrored from the source
 	KindLastEpochDeleted Kind = "no-last-epoch"   // the last mirror epoch was deleted with its topic
+	KindPoint            Kind = "point"           // topics gained or lost their consistent point, or a failover used it
 	KindTombstone        Kind = "forgotten"       // a tombstone deleted the mirror's states or epochs
 	KindDamaged          Kind = "damaged"         // a record cannot be decoded
 	KindCreated          Kind = "created"         // the mirror was created

@@ -67,6 +67,8 @@ func (e Event) Summary() string {
 		return "last mirror epoch"
 	case KindLastEpochDeleted:
 		return "last mirror epoch dropped"
+	case KindPoint:
+		return "consistent point"
 	case KindDamaged:
 		return "DAMAGED RECORD"
 	case KindStart, KindPause, KindResume, KindStop:

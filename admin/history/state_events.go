@@ -59,6 +59,10 @@ func (s *stateReplay) apply(b []byte) ([]Event, error) {
 			out = append(out, s.applyStateRecord(r, template))
 		case mirrorstate.RecordEpochs:
 			out = append(out, s.applyEpochsRecord(r, template)...)
+		case mirrorstate.RecordPoint:
+			if template.Kind, template.Detail, template.Cause = KindPoint, r.Cause, ""; r.Cause != "" {
+				out = append(out, template)
+			}
 		case mirrorstate.RecordStatesTombstone, mirrorstate.RecordEpochsTombstone:
 			template.Kind, template.Detail = KindTombstone, "all states"
 			if r.Kind == mirrorstate.RecordEpochsTombstone {

@@ -13,6 +13,9 @@ import (
 var (
 	// ErrNoTopics means that a pattern selects no topic. Nothing was changed.
 	ErrNoTopics = errors.New("no topic is selected")
+	// ErrSplitsTransactions means that the selection has only some of the topics of a consistent point. Its
+	// reasons are the missing topics. Nothing was changed.
+	ErrSplitsTransactions = errors.New("the topics share transactions with others")
 	// ErrWouldLose means that waiting cannot make a switchover lossless, for example because a partition
 	// is paused. Nothing was changed.
 	ErrWouldLose = errors.New("the switchover would lose records")

@@ -32,7 +32,8 @@ const pollInterval = 250 * time.Millisecond
 type Options struct {
 	Mirror string   // may be empty if the cluster has exactly one mirror
 	Topics []string // names or patterns that select the mirror's topics, such as ".*"; required
-	// Latest selects the newest known group offsets, instead of those whose results have been copied.
+	// Latest keeps all copied records instead of rolling back to the consistent point, and selects the newest
+	// known group offsets instead of those whose results have been copied.
 	Latest bool
 	// Confirm, if not nil, is called before anything is changed. An error cancels the operation and is
 	// returned as it is.
@@ -128,18 +129,23 @@ func begin(ctx context.Context, dst *client.Client, o Options) (*operation, clie
 }
 
 // Failover stops mirroring and waits until the topics are writable. Records that have not been copied
-// are lost. Its errors include [ErrNoTopics], [ErrStopPending] and [ErrMovedAway].
+// are lost, and topics with a consistent point roll back to it. Its errors include [ErrNoTopics],
+// [ErrSplitsTransactions], [ErrStopPending] and [ErrMovedAway].
 func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, error) {
 	op, m, err := begin(ctx, dst, o)
 	if err != nil {
 		return nil, err
+	}
+	if missing := unselectedPeers(m); len(missing) > 0 && !o.Latest {
+		return nil, newError(ErrSplitsTransactions, missing, "nothing was changed, because the selected topics share transactions with others. "+
+			"Add these to --topics, or pass --latest, after which exactly-once applications may repeat work:%s", bulletList(missing))
 	}
 	if topics := mirroredTopics(m); len(topics) > 0 {
 		if err := op.Confirm(Plan{Status: m, Topics: topics}); err != nil {
 			return nil, err
 		}
 	}
-	results, err := op.requestStop(ctx, m)
+	results, err := op.requestStop(ctx, m, op.dst.StopMirrorTopicsAtConsistentPoint)
 	if err != nil {
 		return nil, err
 	}
@@ -155,6 +161,19 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	report := op.reviewACLs(ctx, newReport(after, results))
 	report.addUnknowns(m)
 	return report, nil
+}
+
+// unselectedPeers returns the topics that share a consistent point with those of m, but are not among them.
+func unselectedPeers(m client.MirrorStatus) (missing []string) {
+	selected := topicNames(m)
+	for _, p := range m.Points {
+		for _, name := range p.Topics {
+			if _, found := slices.BinarySearch(selected, name); !found {
+				missing = append(missing, name)
+			}
+		}
+	}
+	return missing
 }
 
 // findMovedAway describes the topics of m that have failed over, but reject writes because a later
@@ -205,9 +224,9 @@ func (op *operation) readStatus(ctx context.Context) (client.MirrorStatus, error
 }
 
 // requestStop asks the destination to stop mirroring the topics of m. The request includes
-// op.Topics, so that new source topics that match those patterns are not mirrored either.
-func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus) (client.TopicResults, error) {
-	stop := op.dst.StopMirrorTopics
+// op.Topics, so that new source topics that match those patterns are not mirrored either. op.Latest
+// overrides stop.
+func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, stop func(context.Context, string, []string, ...string) (client.TopicResults, error)) (client.TopicResults, error) {
 	if op.Latest {
 		stop = op.dst.StopMirrorTopicsAtLatest
 	}

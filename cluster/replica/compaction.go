@@ -84,7 +84,11 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 	if r.closed.Load() {
 		return persistence.Compaction{}, fmt.Errorf("compact %s: %w", r.tp, cluster.ErrClosed)
 	}
-	p.HighWatermark = r.State().End
+	end := r.State().End
+	p.HighWatermark = end
+	if p.Pin != nil && r.State().Mode == messages.ModeMirroring {
+		p.HighWatermark = min(end, p.Pin(ctx))
+	}
 	p.Durable = func(offset int64) error {
 		return errors.Join(r.order.checkpointThrough(offset), r.quarantineUncompacted(offset))
 	}
@@ -102,7 +106,7 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 	if r.cleanupSuspended() {
 		return postponed, nil
 	}
-	appending := r.log.End() > p.HighWatermark // the high watermark advances just after the log end
+	appending := r.log.End() > p.HighWatermark // the high watermark advances just after the log end, and a pin later
 	done, err := r.log.Compact(ctx, p)
 	if errors.Is(err, errSealed) || err == nil && appending {
 		done.NextDue, err = p.NowMillis, nil

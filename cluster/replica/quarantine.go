@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"sync/atomic"
 	"syscall"
@@ -196,6 +197,14 @@ func (r *Replica) quarantineRange(request func() quarantine.Request) error {
 		}
 	})
 	return err
+}
+
+// Quarantined yields the batches of this replica's newest matching quarantine entry, from an offset on.
+func (r *Replica) Quarantined(from int64, match func(messages.QuarantineEntry) bool) iter.Seq2[[]byte, error] {
+	if r.quarantine == nil {
+		return func(func([]byte, error) bool) {}
+	}
+	return r.quarantine.Batches(r.key, from, match)
 }
 
 // observe passes the quarantine limits, retention settings and topic deletions in a

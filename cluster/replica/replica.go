@@ -141,7 +141,7 @@ func (r *Replica) publishState() {
 	r.pubMu.Lock()
 	defer r.pubMu.Unlock()
 	s := r.order.State()
-	now := &persistence.ReplicaState{LeaderEpoch: s.Epoch, Generation: s.Generation, Mode: s.Mode, LogStart: s.LogStart, End: s.LogEnd, HighWatermark: s.LogEnd}
+	now := &persistence.ReplicaState{LeaderEpoch: s.Epoch, Generation: s.Generation, Mode: s.Mode, ModeOffset: s.ModeOffset, LogStart: s.LogStart, End: s.LogEnd, HighWatermark: s.LogEnd}
 	if old := r.published.Load(); old != nil && old.Generation != s.Generation {
 		r.sourceStart.Store(0)
 	}

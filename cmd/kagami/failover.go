@@ -30,11 +30,12 @@ func failoverCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "failover", Short: "Make mirror topics writable now, even if the source is lost", Args: noArgs,
 		Long: `Show the expected loss, ask for confirmation, stop mirroring and wait until the topics are writable.
-Records that have not been copied are lost. If the source is healthy, use kagami switchover instead.`,
+Records that have not been copied are lost. Topics with transactions roll back to their consistent point, so that
+exactly-once applications stay exact. If the source is healthy, use kagami switchover instead.`,
 		Example: "  kagami failover\n  kagami failover --mirror dr --topics 'orders.*' --yes",
 	}
 	addTimeoutFlag(cmd, failoverTimeout)
-	latest := cmd.Flags().Bool("latest", false, "use the newest known group offsets, even if consumers then skip work whose results were not copied")
+	latest := cmd.Flags().Bool("latest", false, "keep all copied records and use the newest known group offsets, even if applications then repeat or skip work")
 	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, o failover.Options, confirm func(string) error) (*failover.Report, error) {
 		o.Latest = *latest
 		o.Confirm = func(p failover.Plan) error {
@@ -55,6 +56,19 @@ func printPreview(w io.Writer, m client.MirrorStatus, latest bool) error {
 		return err
 	}
 	printf(w, "\n")
+	if len(m.Points) > 0 {
+		var point, copied time.Duration
+		for _, p := range m.Points {
+			point = max(point, p.Age)
+		}
+		for _, p := range m.Details {
+			copied = max(copied, p.Protection.RPO)
+		}
+		chosen := map[bool]string{latest: " (chosen)"}
+		printf(w, "Topics with transactions can continue from two states:\n")
+		printf(w, "  without --latest: The consistent point. It loses at most the writes of the last %s, and exactly-once applications stay exact.%s\n", status.Seconds(max(point, copied).Milliseconds()), chosen[false])
+		printf(w, "  with --latest:    All copied records. It loses at most those of the last %s, and transactions can be incomplete.%s\n\n", status.Seconds(copied.Milliseconds()), chosen[true])
+	}
 	if newer, differ := protection.Find(m.Findings, protection.KindNewerOffsets); differ {
 		inEffect, chosen := "The offsets whose results were copied", map[bool]string{latest: " (chosen)"}
 		if !newer.Since.IsZero() {

@@ -54,6 +54,11 @@ func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 				current = &o
 			}
 		}
+		if r.Final {
+			if p.Expected = messages.NoOffset; current != nil && current.Mirrored {
+				p.Expected = current.Offset
+			}
+		}
 		if err := c.validateOffsetSync(g, at, current, p, r.Follows); err != nil {
 			out.Positions[i] = err
 			continue

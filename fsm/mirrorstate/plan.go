@@ -126,16 +126,20 @@ func (p *planner) setLastMirrorEpoch(w fsm.Write) {
 	p.dirty[w.Mirror] = w
 }
 
-// PlanDeleteMirror returns the two tombstones for a deleted mirror, or an empty plan if the mirror
+// PlanDeleteMirror returns the tombstones for a deleted mirror, or an empty plan if the mirror
 // has no stored data.
 func (s *Shard) PlanDeleteMirror(mirror, cause string) Plan {
 	if s.mirrors[mirror] == nil {
 		return Plan{}
 	}
-	return Plan{Records: []Record{
+	plan := Plan{Records: []Record{
 		{Kind: RecordEpochsTombstone, Mirror: mirror, Created: messages.NoOffset, Cause: cause},
 		{Kind: RecordStatesTombstone, Mirror: mirror, Created: messages.NoOffset, Cause: cause},
 	}}
+	if s.Point(mirror) != nil {
+		plan.Records = append(plan.Records, Record{Kind: RecordPoint, Mirror: mirror, Created: messages.NoOffset})
+	}
+	return plan
 }
 
 // TopicLookup returns the metadata offset at which a topic was created, or false if the topic does

@@ -24,6 +24,7 @@ const (
 	RecordEpochs                                // The LastMirrorEpochs of an entire mirror.
 	RecordStatesTombstone                       // Deletes a mirror's partition states.
 	RecordEpochsTombstone                       // Deletes a mirror's last mirror epochs.
+	RecordPoint                                 // The consistent point of an entire mirror, or its tombstone. A Kagami extension.
 )
 
 // String returns a short lowercase name.
@@ -37,6 +38,8 @@ func (k RecordKind) String() string {
 		return "states tombstone"
 	case RecordEpochsTombstone:
 		return "epochs tombstone"
+	case RecordPoint:
+		return "point"
 	default:
 		return fmt.Sprintf("RecordKind(%d)", int8(k))
 	}
@@ -53,6 +56,8 @@ type Record struct {
 	Created   int64                   // Metadata offset of the topic's creation, or NoOffset.
 
 	Epochs map[messages.TopicPartition]int32 // The last mirror epochs in a RecordEpochs record. Must not be modified.
+
+	Point []byte // The encoded value of a RecordPoint record, or nil for its tombstone.
 
 	Cause, Principal, RequestID string
 }
@@ -81,6 +86,7 @@ type entry struct {
 type mirrorStates struct {
 	states map[messages.TopicPartition]entry
 	epochs map[messages.TopicPartition]int32 // The last mirror epochs. Records share this map, so copy it before changing it.
+	point  []byte
 }
 
 // Shard is the in-memory state of one __mirror_state partition, built by applying its records in
@@ -195,6 +201,9 @@ func (s *Shard) Apply(r Record) error {
 	case RecordEpochs:
 		s.getOrCreateMirror(r.Mirror).epochs = r.Epochs
 		s.removeMirrorIfEmpty(r.Mirror)
+	case RecordPoint:
+		s.getOrCreateMirror(r.Mirror).point = r.Point
+		s.removeMirrorIfEmpty(r.Mirror)
 	case RecordStatesTombstone:
 		if m := s.mirrors[r.Mirror]; m != nil {
 			m.states = map[messages.TopicPartition]entry{}
@@ -212,7 +221,7 @@ func (s *Shard) Apply(r Record) error {
 }
 
 func (s *Shard) removeMirrorIfEmpty(mirror string) {
-	if m := s.mirrors[mirror]; m != nil && len(m.states) == 0 && len(m.epochs) == 0 {
+	if m := s.mirrors[mirror]; m != nil && len(m.states) == 0 && len(m.epochs) == 0 && m.point == nil {
 		delete(s.mirrors, mirror)
 	}
 }
@@ -267,6 +276,14 @@ func (s *Shard) Get(mirror string, tp messages.TopicPartition, created int64) me
 
 func topicWasRecreated(a, b int64) bool {
 	return a != messages.NoOffset && b != messages.NoOffset && a != b
+}
+
+// Point returns a mirror's encoded consistent point, or nil if it has none.
+func (s *Shard) Point(mirror string) []byte {
+	if m := s.mirrors[mirror]; m != nil {
+		return m.point
+	}
+	return nil
 }
 
 // Mirrors returns the sorted names of the mirrors that have stored data.

@@ -19,6 +19,7 @@ const (
 	MirrorACLInclude             = "mirror.acl.include"
 	MirrorTopicPropertiesExclude = "mirror.topic.properties.exclude"
 	MirrorLogStartFollow         = "mirror.log.start.follow"
+	MirrorConsistentPoint        = "mirror.consistent.point"
 	MirrorProgressTopics         = "mirror.progress.topics"
 
 	MirrorQuotasImport = "mirror.quotas.import"
@@ -83,7 +84,7 @@ func ControlsCleanup(topicConfig string) bool {
 func ReconnectNeeded(key string) bool {
 	switch key {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorACLBlockedBy, MirrorSourceClusterID,
-		MirrorLogStartFollow, MirrorProgressTopics, MirrorGroupsSyncInterval, MirrorTopicsHistory, MirrorSourceOutage, MirrorHandbackConfig:
+		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval, MirrorTopicsHistory, MirrorSourceOutage, MirrorHandbackConfig:
 		return false
 	case MirrorQuotasImport, MirrorUsersExclude:
 		return false
@@ -178,6 +179,8 @@ func mirrorFilterDefs() []Def {
 			Doc: "Topic configs that are not copied from the source. Regardless of this list, min.insync.replicas and mirror.* configs are never copied, and a stop sets the source's message.timestamp.* values unless you have set them on the mirror topic."},
 		{Name: MirrorLogStartFollow, Type: TypeBoolean, Default: new("true"),
 			Doc: "Whether to delete records when the source deletes them. If false, only local retention applies, and reductions of the source's retention are not copied."},
+		{Name: MirrorConsistentPoint, Type: TypeBoolean, Default: new("true"),
+			Doc: "Whether to keep a point at which all transactions are complete, for kagami failover to roll back to. While mirrored topics have transactions, this reads everything that the source writes to __transaction_state and __consumer_offsets."},
 		{Name: MirrorSourceOutage, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Since when the source is down, and why."},
 		{Name: MirrorProgressTopics, Type: TypeList, Default: new(`(?i).*connect.*offsets?([-_.].*)?,mm2-offsets[.].*,mirrormaker2-cluster-offsets`), check: regexList(),
 			Doc: "Mirrored topics that record how far an application has come, such as the offset topics of Kafka Connect. Their records are copied only after everything that the source's other topics had at that time, so that a failover skips no work."},

@@ -17,18 +17,20 @@ type Kind string
 
 // The kinds that this package and its callers treat specially.
 const (
-	KindSourceDown        Kind = "source-down"        // no broker of the source responds
-	KindStopped           Kind = "stopped"            // mirroring was stopped, and the topic is not retired
-	KindSkipped           Kind = "skipped"            // a source topic is not started, because an earlier stop's pattern matches it
-	KindConflict          Kind = "conflict"           // a different local topic has a source topic's name
-	KindDenied            Kind = "denied"             // the source denies access to a topic that the include list names
-	KindNotStarted        Kind = "not-started"        // a selected source topic could not be created here
-	KindMissingPartitions Kind = "missing-partitions" // a source topic has partitions that could not be created here
-	KindDeleted           Kind = "deleted"            // the source no longer has a mirrored topic
-	KindDamaged           Kind = "damaged"            // a damaged log may keep topics from failing over
-	KindProgressHeld      Kind = "progress-held"      // a partition that lacks records keeps progress from taking effect
-	KindNewerOffsets      Kind = "newer-offsets"      // groups have newer offsets on the source than those in effect
-	KindDefaultExclude    Kind = "default-exclude"    // only the default exclude pattern keeps a topic from being mirrored
+	KindSourceDown        Kind = "source-down"         // no broker of the source responds
+	KindStopped           Kind = "stopped"             // mirroring was stopped, and the topic is not retired
+	KindSkipped           Kind = "skipped"             // a source topic is not started, because an earlier stop's pattern matches it
+	KindConflict          Kind = "conflict"            // a different local topic has a source topic's name
+	KindDenied            Kind = "denied"              // the source denies access to a topic that the include list names
+	KindNotStarted        Kind = "not-started"         // a selected source topic could not be created here
+	KindMissingPartitions Kind = "missing-partitions"  // a source topic has partitions that could not be created here
+	KindDeleted           Kind = "deleted"             // the source no longer has a mirrored topic
+	KindDamaged           Kind = "damaged"             // a damaged log may keep topics from failing over
+	KindProgressHeld      Kind = "progress-held"       // a partition that lacks records keeps progress from taking effect
+	KindNewerOffsets      Kind = "newer-offsets"       // groups have newer offsets on the source than those in effect
+	KindPoint             Kind = "consistent-point"    // transactional topics have a consistent point; Since is its time
+	KindNoPoint           Kind = "no-consistent-point" // transactional topics have none
+	KindDefaultExclude    Kind = "default-exclude"     // only the default exclude pattern keeps a topic from being mirrored
 )
 
 // NotCopied reports whether findings of this kind name topics with records that are not being copied.
@@ -113,6 +115,22 @@ type Report struct {
 	Pending bool
 	// OffsetsAge is the time since group offsets were last copied, or negative if that is unknown.
 	OffsetsAge time.Duration
+	// Points has the sets of topics that a failover rolls back.
+	Points []Point `json:",omitempty"`
+}
+
+// Point describes the consistent point of topics that transactions connect. They must fail over together.
+type Point struct {
+	Topics []string      `json:"topics"` // sorted
+	Age    time.Duration `json:"ageNs"`
+	Late   bool          `json:"late,omitempty"` // Age is above [Limits].RPO
+}
+
+// addPoint widens the window to a point, because a failover loses what is newer.
+func (s *Summary) addPoint(p Point) {
+	if s.KnownRPO = max(s.KnownRPO, p.Age); p.Late {
+		s.Delay = cmp.Or(s.Delay, fmt.Sprintf("the consistent point is %s old", p.Age.Round(time.Second)))
+	}
 }
 
 // Select returns the part of r that concerns the matching topics or the whole mirror.
@@ -122,6 +140,7 @@ func (r *Report) Select(match func(topic string) bool) *Report {
 	}
 	out := *r
 	out.Findings = nil
+	out.Points = slices.DeleteFunc(slices.Clone(r.Points), func(p Point) bool { return !slices.ContainsFunc(p.Topics, match) })
 	for _, f := range r.Findings {
 		named := len(f.Topics) > 0 || f.Hidden > 0 && len(f.Groups) == 0
 		if named {
@@ -159,6 +178,9 @@ func (s *Summary) AddMirror(r *Report) {
 	for _, f := range r.Findings {
 		s.addFinding(f, f.String())
 	}
+	for _, p := range r.Points {
+		s.addPoint(p)
+	}
 	switch {
 	case s.FailedOver == s.Partitions:
 	case r.Pending:
@@ -179,6 +201,11 @@ func (s *Summary) AddTopic(r *Report, topic string) {
 	case r == nil:
 		s.AddMirror(nil)
 		return
+	}
+	for _, p := range r.Points {
+		if _, found := slices.BinarySearch(p.Topics, topic); found {
+			s.addPoint(p)
+		}
 	}
 	for _, f := range slices.Backward(r.Findings) {
 		switch {

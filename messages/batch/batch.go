@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"math"
+	"slices"
 )
 
 // Layout of a record batch, magic 2 (KIP-98):
@@ -151,6 +153,15 @@ func SetProducerID(b []byte, id int64) {
 	be.PutUint64(b[43:], uint64(id))
 	size := int(int32(be.Uint32(b[8:]))) + Overhead
 	be.PutUint32(b[17:], crc32.Checksum(b[21:size], castagnoli))
+}
+
+// WithoutProducer returns a copy of one batch without its producer ID, epoch and sequence numbers.
+func WithoutProducer(b []byte) []byte {
+	b = slices.Clone(b)
+	binary.BigEndian.PutUint16(b[51:], math.MaxUint16)
+	binary.BigEndian.PutUint32(b[53:], math.MaxUint32)
+	SetProducerID(b, NoProducer)
+	return b
 }
 
 // Split divides a sequence of batches into a head of at most bytesMax bytes and the rest. The head

@@ -25,6 +25,8 @@ type Follow struct {
 	Positions []FollowPosition
 	// Follows is called by the coordinator to check that a topic is still being mirrored.
 	Follows func(topic string) bool
+	// Final ignores Expected, and replaces every offset that no client of this cluster has committed.
+	Final bool
 }
 
 // FollowPosition is an offset to commit, with the currently committed offset that the caller

@@ -1483,9 +1483,11 @@ func (x *GroupOffset) GetWas() int64 {
 // which skips groups with members, topics that are no longer mirrored, and offsets that changed
 // concurrently.
 type FollowGroups struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Mirror        string                 `protobuf:"bytes,1,opt,name=mirror" json:"mirror,omitempty"`
-	Groups        []*GroupOffsets        `protobuf:"bytes,2,rep,name=groups" json:"groups,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Mirror string                 `protobuf:"bytes,1,opt,name=mirror" json:"mirror,omitempty"`
+	Groups []*GroupOffsets        `protobuf:"bytes,2,rep,name=groups" json:"groups,omitempty"`
+	// The offsets are those of a consistent point. They apply to stopped topics, and replace any copied offset.
+	Final         bool `protobuf:"varint,3,opt,name=final" json:"final,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1532,6 +1534,13 @@ func (x *FollowGroups) GetGroups() []*GroupOffsets {
 		return x.Groups
 	}
 	return nil
+}
+
+func (x *FollowGroups) GetFinal() bool {
+	if x != nil {
+		return x.Final
+	}
+	return false
 }
 
 // FollowedGroups is the response to FollowGroups, in request order.
@@ -1647,7 +1656,9 @@ type SyncOffsets struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Mirror string                 `protobuf:"bytes,1,opt,name=mirror" json:"mirror,omitempty"`
 	// Topics that take the newest known offsets, even if the results of that work were not copied.
-	LatestTopics  []string `protobuf:"bytes,2,rep,name=latest_topics,json=latestTopics" json:"latest_topics,omitempty"`
+	LatestTopics []string `protobuf:"bytes,2,rep,name=latest_topics,json=latestTopics" json:"latest_topics,omitempty"`
+	// Topics that take the newest offsets whose results were copied, even if they are beyond the consistent point.
+	CopiedTopics  []string `protobuf:"bytes,3,rep,name=copied_topics,json=copiedTopics" json:"copied_topics,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1692,6 +1703,13 @@ func (x *SyncOffsets) GetMirror() string {
 func (x *SyncOffsets) GetLatestTopics() []string {
 	if x != nil {
 		return x.LatestTopics
+	}
+	return nil
+}
+
+func (x *SyncOffsets) GetCopiedTopics() []string {
+	if x != nil {
+		return x.CopiedTopics
 	}
 	return nil
 }
@@ -1746,9 +1764,11 @@ func (x *HorizonQuery) GetMirror() string {
 type Horizon struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Rounded up; -1 if no progress may take effect yet.
-	AgeMillis     int64 `protobuf:"varint,1,opt,name=age_millis,json=ageMillis" json:"age_millis,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AgeMillis int64 `protobuf:"varint,1,opt,name=age_millis,json=ageMillis" json:"age_millis,omitempty"`
+	// The same for the records of progress topics, which do not wait for the consistent point.
+	CopiedAgeMillis int64 `protobuf:"varint,2,opt,name=copied_age_millis,json=copiedAgeMillis" json:"copied_age_millis,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Horizon) Reset() {
@@ -1784,6 +1804,13 @@ func (*Horizon) Descriptor() ([]byte, []int) {
 func (x *Horizon) GetAgeMillis() int64 {
 	if x != nil {
 		return x.AgeMillis
+	}
+	return 0
+}
+
+func (x *Horizon) GetCopiedAgeMillis() int64 {
+	if x != nil {
+		return x.CopiedAgeMillis
 	}
 	return 0
 }
@@ -3315,24 +3342,27 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\x06offset\x18\x03 \x01(\x03R\x06offset\x12!\n" +
 	"\fleader_epoch\x18\x04 \x01(\x05R\vleaderEpoch\x12\x1a\n" +
 	"\bmetadata\x18\x05 \x01(\tR\bmetadata\x12\x10\n" +
-	"\x03was\x18\x06 \x01(\x03R\x03was\"]\n" +
+	"\x03was\x18\x06 \x01(\x03R\x03was\"s\n" +
 	"\fFollowGroups\x12\x16\n" +
 	"\x06mirror\x18\x01 \x01(\tR\x06mirror\x125\n" +
-	"\x06groups\x18\x02 \x03(\v2\x1d.kagami.actor.v1.GroupOffsetsR\x06groups\"H\n" +
+	"\x06groups\x18\x02 \x03(\v2\x1d.kagami.actor.v1.GroupOffsetsR\x06groups\x12\x14\n" +
+	"\x05final\x18\x03 \x01(\bR\x05final\"H\n" +
 	"\x0eFollowedGroups\x126\n" +
 	"\x06groups\x18\x01 \x03(\v2\x1e.kagami.actor.v1.FollowedGroupR\x06groups\"l\n" +
 	"\rFollowedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05moved\x18\x02 \x01(\bR\x05moved\x12/\n" +
-	"\x06status\x18\x03 \x01(\v2\x17.kagami.actor.v1.StatusR\x06status\"J\n" +
+	"\x06status\x18\x03 \x01(\v2\x17.kagami.actor.v1.StatusR\x06status\"o\n" +
 	"\vSyncOffsets\x12\x16\n" +
 	"\x06mirror\x18\x01 \x01(\tR\x06mirror\x12#\n" +
-	"\rlatest_topics\x18\x02 \x03(\tR\flatestTopics\"&\n" +
+	"\rlatest_topics\x18\x02 \x03(\tR\flatestTopics\x12#\n" +
+	"\rcopied_topics\x18\x03 \x03(\tR\fcopiedTopics\"&\n" +
 	"\fHorizonQuery\x12\x16\n" +
-	"\x06mirror\x18\x01 \x01(\tR\x06mirror\"(\n" +
+	"\x06mirror\x18\x01 \x01(\tR\x06mirror\"T\n" +
 	"\aHorizon\x12\x1d\n" +
 	"\n" +
-	"age_millis\x18\x01 \x01(\x03R\tageMillis\"E\n" +
+	"age_millis\x18\x01 \x01(\x03R\tageMillis\x12*\n" +
+	"\x11copied_age_millis\x18\x02 \x01(\x03R\x0fcopiedAgeMillis\"E\n" +
 	"\rSyncedOffsets\x124\n" +
 	"\x06topics\x18\x01 \x03(\v2\x1c.kagami.actor.v1.SyncedTopicR\x06topics\"X\n" +
 	"\vSyncedTopic\x12\x14\n" +

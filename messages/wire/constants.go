@@ -119,6 +119,9 @@ const (
 	RecordTypePartitionState     int16 = 2
 )
 
+// RecordTypeConsistentPoint is the type of Kagami's own record in __mirror_state.
+const RecordTypeConsistentPoint int16 = 100
+
 // TagCopiedACL is a tagged field without content in DescribeAcls responses. It marks an ACL that a
 // mirror has copied. Kafka's clients ignore it.
 const TagCopiedACL uint32 = 2000

@@ -223,6 +223,8 @@ func allMessages() map[string]codec {
 		"UserScramCredentialRecord":                  NewPtrUserScramCredentialRecord(),
 		"LastMirrorEpochsKey":                        NewPtrLastMirrorEpochsKey(),
 		"LastMirrorEpochsValue":                      NewPtrLastMirrorEpochsValue(),
+		"ConsistentPointKey":                         NewPtrConsistentPointKey(),
+		"ConsistentPointValue":                       NewPtrConsistentPointValue(),
 		"MirrorPartitionStateKey":                    NewPtrMirrorPartitionStateKey(),
 		"MirrorPartitionStateValue":                  NewPtrMirrorPartitionStateValue(),
 		"ShareSnapshotKey":                           NewPtrShareSnapshotKey(),

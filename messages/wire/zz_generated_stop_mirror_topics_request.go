@@ -26,6 +26,8 @@ type StopMirrorTopicsRequest struct {
 	Retire bool `json:"retire"`
 	// The named topics take the newest known group offsets, even if the results of that work were not copied. Tag 2310.
 	LatestOffsets bool `json:"latestOffsets"`
+	// Topics that have a consistent point roll back to it. LatestOffsets is then ignored. Tag 2311.
+	Consistent bool `json:"consistent"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -38,6 +40,7 @@ func (m *StopMirrorTopicsRequest) Default() {
 	m.Patterns = nil
 	m.Retire = false
 	m.LatestOffsets = false
+	m.Consistent = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -75,6 +78,10 @@ func (m *StopMirrorTopicsRequest) append(dst []byte, v int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.LatestOffsets)
 		t.end(2310)
 	}
+	if m.Consistent {
+		t.buf = kbin.AppendBool(t.buf, m.Consistent)
+		t.end(2311)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -108,6 +115,9 @@ func (m *StopMirrorTopicsRequest) read(r *reader, v int16) {
 			it.done(r)
 		case 2310:
 			m.LatestOffsets = t.bool()
+			it.done(r)
+		case 2311:
+			m.Consistent = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -222,6 +222,9 @@ func (p *Pass) retainsRecord(r batch.Record, horizonPassed bool) bool {
 // Rule.SupersededMillis. If so, it lowers nextDue to the time at which the record reaches that
 // age.
 func (p *Pass) tooRecentToRemove(r batch.Record) bool {
+	if p.o.Rule.Transient != nil && p.o.Rule.Transient(r) {
+		return false
+	}
 	age := p.o.Rule.SupersededMillis
 	if age <= 0 {
 		return age < 0

@@ -19,6 +19,8 @@ type Rule struct {
 	// SupersededMillis is the minimum age at which a superseded record or an expired tombstone is
 	// removed. 0 means at once, and -1 never.
 	SupersededMillis int64
+	// Transient, if set, selects the records to which SupersededMillis does not apply.
+	Transient func(r batch.Record) bool
 	// FromStart builds the offset map from the log start in every pass, rather than from the first
 	// dirty offset. That finds the superseded records that earlier passes kept because of
 	// SupersededMillis.
@@ -30,8 +32,8 @@ func ByKey() Rule {
 	return Rule{Identity: func(r batch.Record) (id, parent []byte) { return r.Key, nil }}
 }
 
-// mirrorPartitionState is the key type of partition state records in __mirror_state.
-const mirrorPartitionState = 2
+// The key types of partition states and consistent points in __mirror_state.
+const mirrorPartitionState, mirrorConsistentPoint = 2, 100
 
 // MirrorState returns the compaction rule for __mirror_state. In KIP-1279, the key of a partition
 // state record is only the mirror name. So that different partitions do not supersede each other,
@@ -39,7 +41,13 @@ const mirrorPartitionState = 2
 // states of its mirror. Superseded records are kept as an audit trail for auditMillis, or forever
 // if it is -1.
 func MirrorState(auditMillis int64) Rule {
-	return Rule{Identity: mirrorIdentity, KeepUnidentified: true, SupersededMillis: auditMillis, FromStart: true}
+	return Rule{Identity: mirrorIdentity, KeepUnidentified: true, SupersededMillis: auditMillis, Transient: isRoutinePoint, FromStart: true}
+}
+
+// isRoutinePoint reports whether r only advances a consistent point. Only a point with a cause, which is a
+// header, belongs to the audit trail.
+func isRoutinePoint(r batch.Record) bool {
+	return len(r.Key) >= 2 && binary.BigEndian.Uint16(r.Key) == mirrorConsistentPoint && len(r.Headers) == 0 && r.Value != nil
 }
 
 func mirrorIdentity(r batch.Record) (id, parent []byte) {

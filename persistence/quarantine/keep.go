@@ -40,9 +40,9 @@ func (r Request) entryID() string {
 
 // Keep durably adds the requested records to a quarantine entry. It skips offsets that the entry
 // already has, so it can be repeated after a crash. It does nothing if the quarantine is disabled
-// (Limits.RetentionMillis is 0). Errors wrap persistence.ErrStorage.
+// (Limits.RetentionMillis is 0), except for a rollback. Errors wrap persistence.ErrStorage.
 func (s *Store) Keep(log persistence.Log, r Request) error {
-	if s.limits.Load().RetentionMillis == 0 {
+	if s.limits.Load().RetentionMillis == 0 && r.Removal.Reason != messages.RemovalRollback {
 		return nil
 	}
 	// If a damaged quarantine entry already has this ID, do not overwrite it. Changing r.Scope

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"slices"
 
 	"kagami/messages"
@@ -72,6 +73,31 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 		page.Next = Cursor{Offset: seg.To}
 	}
 	return page, nil
+}
+
+// Batches yields the batches of a partition's newest matching entry, beginning with the one that contains from
+// or follows it. It stops after an error, which wraps messages.ErrResourceNotFound.
+func (s *Store) Batches(key messages.PartitionKey, from int64, match func(messages.QuarantineEntry) bool) iter.Seq2[[]byte, error] {
+	return func(yield func([]byte, error) bool) {
+		found := s.matchingEntries(func(m manifest) bool { return m.Key == key && match(m.QuarantineEntry) })
+		if len(found) == 0 {
+			return
+		}
+		m := found[len(found)-1]
+		for at := (Cursor{Offset: max(from, m.StartOffset)}); at.Offset < m.EndOffset; {
+			page, err := s.Read(m.Topic, m.ID, at, false)
+			if err != nil {
+				yield(nil, fmt.Errorf("%w: %w", messages.ErrResourceNotFound, err))
+				return
+			}
+			for _, b, rest, err := batch.Next(page.Batches); err == nil; _, b, rest, err = batch.Next(rest) {
+				if !yield(b, nil) {
+					return
+				}
+			}
+			at = page.Next
+		}
+	}
 }
 
 func readHeader(r *io.SectionReader, pos int64) (batch.Header, error) {

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -18,6 +19,10 @@ const (
 	lowDiskPercent = 5
 	lowDiskBytes   = 4 << 30
 )
+
+// rollbackRetentionMin is how long the records of a rollback are kept whatever the limits, because the stop
+// appends some of them again.
+const rollbackRetentionMin = time.Hour
 
 // evictable lists the removal reasons whose entries are evicted when disk space is low, in order of
 // eviction.
@@ -46,7 +51,9 @@ func (s *Store) DropDeletedTopics(deleted func(messages.PartitionKey) bool) erro
 // is exceeded or disk space is low. It never evicts records that were truncated from the end of a
 // log.
 func (s *Store) Sweep() error {
-	err := s.deleteWhere("expired", func(m manifest) bool { return s.expired(m.Time) })
+	err := s.deleteWhere("expired", func(m manifest) bool {
+		return s.expired(m.Time) && (m.Reason != messages.RemovalRollback || s.opts.Clock.Now().Sub(m.Time) > rollbackRetentionMin)
+	})
 	if limit := s.limits.Load().DeletedBytesMax; limit >= 0 {
 		excess := s.Stats()[messages.RemovalSourceDeleted].Bytes - limit
 		err = errors.Join(err, s.evict("kagami.quarantine.max.bytes exceeded", excess, messages.RemovalSourceDeleted))

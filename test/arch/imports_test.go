@@ -43,6 +43,7 @@ var mayImport = map[string]string{
 	"actors":               "actors/lifecycle cluster fetch fsm persistence",
 	"actors/mirror":        "actors/fetcher cluster/bus fetch fsm persistence/metadata",
 	"actors/partition":     "actors/coordinator cluster/health cluster/replica fetch fsm persistence",
+	"actors/consistency":   "actors/coordinator actors/mirror actors/partition cluster/bus fetch fsm persistence/metadata",
 	"actors/placement":     "actors/controller cluster persistence/metadata",
 	"actors/handback":      "actors/controller cluster fetch fsm persistence",
 	"actors/mirrorservice": "actors cluster fetch fsm persistence",

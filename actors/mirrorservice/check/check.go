@@ -94,6 +94,7 @@ func Run(ctx context.Context, node Node, request messages.SourceCheck) ([]messag
 		c.checkConflicts(topics)
 		c.checkLoops(ctx, topics)
 	}
+	c.checkConsistentPoint(ctx)
 	c.checkGroups(ctx)
 	c.checkACLs(ctx)
 	c.checkSettings(ctx)

@@ -60,6 +60,25 @@ func (c *checker) checkTopicPermissions(ctx context.Context, topics map[string]f
 	}
 }
 
+// checkConsistentPoint says whether the source allows a consistent point. Mirroring works without one.
+func (c *checker) checkConsistentPoint(ctx context.Context) {
+	const check, without = "transactions", "exactly-once applications may repeat work after a failover: "
+	if !config.MirrorValues(c.configs).Bool(config.MirrorConsistentPoint) {
+		return
+	}
+	err := c.source.ProbeInternalTopics(ctx)
+	switch denied, ok := errors.AsType[*fetch.InternalDeniedError](err); {
+	case ok:
+		c.warn(check, without+err.Error(), c.grant("Read", "topic", denied.Topics))
+	case errors.Is(err, fetch.ErrNoTransactionLog):
+		c.ok(check, "the source has no transaction log, so there is no consistent point until it has one")
+	case err != nil:
+		c.incomplete(check, err)
+	default:
+		c.ok(check, "the source's transactions can be read, so a failover can roll back to a consistent point")
+	}
+}
+
 func (c *checker) checkGroups(ctx context.Context) {
 	v := config.MirrorValues(c.configs)
 	include, includeErr := messages.CompilePatterns(v.List(config.MirrorGroupsInclude))

@@ -158,6 +158,8 @@ func decodeMirrorState(r batch.Record) (mirrorStateRecord, error) {
 		key, value = &wire.LastMirrorEpochsKey{}, &wire.LastMirrorEpochsValue{}
 	case wire.RecordTypePartitionState:
 		key, value = &wire.MirrorPartitionStateKey{}, &wire.MirrorPartitionStateValue{}
+	case wire.RecordTypeConsistentPoint:
+		key, value = &wire.ConsistentPointKey{}, &wire.ConsistentPointValue{}
 	default:
 		return out, fmt.Errorf("%w: %d", wire.ErrUnknownType, typ)
 	}

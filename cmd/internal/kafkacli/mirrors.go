@@ -20,7 +20,7 @@ type mirrorsTool struct {
 	Streams
 	*flags
 	bootstrap, commandConfig, mirror, mirrorConfig, topics, exclude *string
-	asJSON, failed, dryRun, waits, force                            *bool
+	asJSON, failed, dryRun, consistent, waits, force                *bool
 	actions                                                         map[string]*bool
 
 	client       *client.Client
@@ -84,6 +84,7 @@ func newMirrorsTool(s Streams) *mirrorsTool {
 	t.failed = f.Bool("failed", false, "Show failed partitions only, with retry counter and error. Only with --describe.")
 	t.dryRun = f.Bool("dry-run", false, "Change nothing. For each partition, print what would be truncated (--start) or has not been mirrored yet (--stop).")
 	t.force = f.Bool("force", false, "Follow the source even if local records must be moved to quarantine. Only with --start and --recover; needs DELETE on the topics.")
+	t.consistent = f.Bool("consistent", false, "With --stop, roll topics with transactions back to their consistent point, as kagami failover does.")
 	t.waits = f.Bool("wait", false, "Wait until every partition is STOPPED (--stop) or MIRRORING (--start), and print progress to standard error.")
 	f.defaultTimeout = func() time.Duration {
 		if *t.waits {
@@ -139,6 +140,8 @@ func (t *mirrorsTool) validateOptions() (action, error) {
 		return a, usagef("--force is only valid with --start and --recover")
 	case *t.dryRun && a.name != "start" && a.name != "stop":
 		return a, usagef("--dry-run is only valid with --start and --stop")
+	case *t.consistent && (*t.dryRun || a.name != "stop"):
+		return a, usagef("--consistent is only valid with --stop, without --dry-run")
 	case *t.waits && (*t.dryRun || a.name != "start" && a.name != "stop"):
 		return a, usagef("--wait is only valid with --start and --stop, without --dry-run")
 	}
@@ -238,7 +241,11 @@ func (t *mirrorsTool) stop(ctx context.Context) error {
 	if *t.dryRun {
 		return t.dryRunStop(ctx, topics, m)
 	}
-	results, err := t.client.StopMirrorTopics(ctx, *t.mirror, topics, messages.ParseList(*t.topics)...)
+	stop := t.client.StopMirrorTopics
+	if *t.consistent {
+		stop = t.client.StopMirrorTopicsAtConsistentPoint
+	}
+	results, err := stop(ctx, *t.mirror, topics, messages.ParseList(*t.topics)...)
 	if err != nil {
 		return err
 	}

@@ -37,7 +37,7 @@ func Print(w io.Writer, m client.MirrorStatus) error {
 		}
 		fmt.Fprintf(&b, "%s, you would lose %s.\n", condition, loss(m.Exposure))
 		if m.OffsetsAgeMillis >= 0 {
-			fmt.Fprintf(&b, "Group offsets were copied %s ago.\n", seconds(m.OffsetsAgeMillis))
+			fmt.Fprintf(&b, "Group offsets were copied %s ago.\n", Seconds(m.OffsetsAgeMillis))
 		}
 	}
 	if i := slices.IndexFunc(m.Details, func(p client.DescribedPartition) bool { return p.CompactionRisk }); i >= 0 {
@@ -67,7 +67,7 @@ func Print(w io.Writer, m client.MirrorStatus) error {
 			if !said[t.Reason] {
 				status += ": " + escape.OneLine(t.Reason)
 			}
-			_, _ = fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\n", t.Name, t.Partitions, lag, seconds(t.RPOMillis), status)
+			_, _ = fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\n", t.Name, t.Partitions, lag, Seconds(t.RPOMillis), status)
 		}
 		_ = table.Flush() // a strings.Builder never fails
 	}
@@ -80,16 +80,17 @@ func Print(w io.Writer, m client.MirrorStatus) error {
 func loss(e client.Exposure) string {
 	switch {
 	case e.Lag >= 0 && e.RPOMillis >= 0:
-		return fmt.Sprintf("%d known record(s), and at most the writes of the last %s", e.Lag, seconds(e.RPOMillis))
+		return fmt.Sprintf("%d known record(s), and at most the writes of the last %s", e.Lag, Seconds(e.RPOMillis))
 	case e.Lag >= 0:
 		return fmt.Sprintf("%d record(s) that have not been copied yet", e.Lag)
 	case e.RPOMillis >= 0:
-		return fmt.Sprintf("an unknown number of records (%d at the last check), and at most the writes of the last %s", e.LastKnownLag, seconds(e.RPOMillis))
+		return fmt.Sprintf("an unknown number of records (%d at the last check), and at most the writes of the last %s", e.LastKnownLag, Seconds(e.RPOMillis))
 	}
 	return "an unknown number of records, because the copy is not known to have been complete"
 }
 
-func seconds(millis int64) string {
+// Seconds formats a duration in milliseconds, which is unknown if it is negative.
+func Seconds(millis int64) string {
 	switch {
 	case millis < 0:
 		return "-"

@@ -1,0 +1,182 @@
+package partition
+
+import (
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kagami/fsm/cut"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence"
+)
+
+// This file describes the transactions in a node's mirror partitions to the mirror's coordinator, which
+// computes the consistent point from them.
+
+const (
+	// firstTransactionAge is for how long after a log's first transactional batch a report begins with it.
+	firstTransactionAge = 10 * time.Second
+	// A response has about reportRunsMax runs at most, but each partition may contribute reportRunsMin.
+	reportRunsMax = 20_000
+	reportRunsMin = 20
+	// reportChunkBytes is how much of a log a report covers between two checks of those limits.
+	reportChunkBytes = 1 << 20
+)
+
+// transactionWatch tells where a log has transactional batches, so that a log without any is never scanned.
+type transactionWatch struct {
+	once sync.Once
+	from int64 // the log end when the watch began
+	had  bool  // the log had transactional producers by then
+
+	first atomic.Pointer[firstTransaction] // since from
+	end   atomic.Int64                     // no transactional batch since from reaches beyond this offset
+}
+
+type firstTransaction struct {
+	offset int64
+	at     time.Time
+}
+
+func (t *transactionWatch) begin(log persistence.Log) {
+	t.once.Do(func() {
+		t.from = log.End()
+		t.had = t.from > 0 && slices.ContainsFunc(log.Producers(), func(p persistence.ProducerEntry) bool {
+			return p.CoordinatorEpoch >= 0 || p.TxnFirstOffset != messages.NoOffset
+		})
+	})
+}
+
+// note must be called before the batches are appended to the log.
+func (t *transactionWatch) note(log persistence.Log, batches []byte, now func() time.Time) {
+	t.begin(log)
+	for h, _, rest, err := batch.Next(batches); err == nil; h, _, rest, err = batch.Next(rest) {
+		if h.IsTransactional() {
+			if t.first.Load() == nil {
+				t.first.Store(&firstTransaction{h.BaseOffset, now()})
+			}
+			t.end.Store(max(t.end.Load(), h.LastOffset()+1))
+		}
+		if len(rest) == 0 {
+			return
+		}
+	}
+}
+
+// Position is where the next report about a partition begins.
+type Position struct {
+	messages.TopicPartition
+	Offset int64 // messages.NoOffset for a first report
+	Epoch  int32 // the leader epoch of the offset before it, which reveals a truncation
+}
+
+// TransactionsRequest asks a node about the partitions of a mirror that it leads.
+type TransactionsRequest struct {
+	Mirror    string
+	Positions []Position
+}
+
+// TransactionsReport describes one partition.
+type TransactionsReport struct {
+	messages.TopicPartition
+	cut.Report
+	Epoch  int32 // for the next Position
+	LogEnd int64 // above End if the report had to be shortened
+	// Whole means that the log has no transactional batch before those in this report.
+	Whole bool `json:",omitempty"`
+}
+
+// ReportTransactions describes the requested partitions, and all others that have had transactions. It omits
+// those that this node does not lead or cannot read.
+func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []TransactionsReport) {
+	positions := make(map[messages.TopicPartition]Position, len(q.Positions))
+	for _, p := range q.Positions {
+		positions[p.TopicPartition] = p
+	}
+	runsMax, now := max(reportRunsMin, reportRunsMax/max(1, len(positions))), m.config.Clock.Now()
+	m.Range(func(h *Handle) bool {
+		if h.Mirror != q.Mirror || !holdsCopy(h.Status()) {
+			return true
+		}
+		h.transactions.begin(h.replica.Log())
+		p, requested := positions[h.TopicPartition]
+		if !requested && !h.transactions.had && h.transactions.first.Load() == nil {
+			return true
+		}
+		r, err := TransactionsReport{}, errDiscontinuous
+		if requested && p.Offset != messages.NoOffset {
+			r, err = h.reportFrom(p, runsMax)
+		}
+		if errors.Is(err, errDiscontinuous) {
+			r, err = h.firstReport(now, !requested || p.Offset == messages.NoOffset, runsMax)
+		}
+		if err == nil {
+			r.TopicPartition, r.Epoch = h.TopicPartition, h.replica.Log().EpochForOffset(r.End-1)
+			reports = append(reports, r)
+		}
+		return true
+	})
+	return reports
+}
+
+// holdsCopy reports whether everything in the partition's log has come from the source.
+func holdsCopy(s Status) bool {
+	state := s.State
+	if state == messages.StateFailed || state == messages.StateStopping {
+		return s.Previous != messages.StateLogTruncation
+	}
+	return state != messages.StateUnknown && state != messages.StateLogTruncation && state != messages.StateStopped
+}
+
+var errDiscontinuous = errors.New("records have been removed since the previous report")
+
+func (h *Handle) reportFrom(p Position, runsMax int) (TransactionsReport, error) {
+	log, state := h.replica.Log(), h.replica.State()
+	switch {
+	case p.Offset < state.LogStart, p.Offset > state.End,
+		p.Offset > state.LogStart && p.Epoch != messages.NoEpoch && p.Epoch != log.EpochForOffset(p.Offset-1):
+		return TransactionsReport{}, errDiscontinuous
+	case p.Offset >= max(h.transactions.from, h.transactions.end.Load()):
+		return TransactionsReport{Report: cut.Report{End: state.End}, LogEnd: state.End}, nil
+	}
+	scanner := cut.NewScanner(p.Offset)
+	for at := p.Offset; at < state.End && scanner.Runs() < runsMax; {
+		next, err := visitHeaders(log, at, state.End, reportChunkBytes, func(h batch.Header, control []byte) error { return scanner.Add(h, control, nil) })
+		if errors.Is(err, persistence.ErrOffsetOutOfRange) || errors.Is(err, batch.ErrCorrupt) || err == nil && next <= at {
+			err = errDiscontinuous
+		}
+		if at = next; err != nil {
+			return TransactionsReport{}, err
+		}
+	}
+	report, complete := scanner.Report()
+	if !complete {
+		return TransactionsReport{}, errDiscontinuous
+	}
+	return TransactionsReport{Report: report, LogEnd: state.End}, nil
+}
+
+// firstReport begins at the log's first transactional batch if that is recent and whole is set, and otherwise
+// at the log end.
+func (h *Handle) firstReport(now time.Time, whole bool, runsMax int) (TransactionsReport, error) {
+	log, t := h.replica.Log(), &h.transactions
+	if first := t.first.Load(); whole && !t.had && first != nil && now.Sub(first.at) < firstTransactionAge {
+		if r, err := h.reportFrom(Position{Offset: min(first.offset, h.replica.State().End), Epoch: messages.NoEpoch}, runsMax); err == nil {
+			r.Joined, r.Whole = true, true
+			return r, nil
+		}
+	}
+	end := h.replica.State().End
+	open := log.OpenTransactions()
+	if log.End() != end || len(open) > reportRunsMax {
+		return TransactionsReport{}, errDiscontinuous // an append has intervened, so the next request tries again
+	}
+	r := TransactionsReport{Report: cut.Report{Joined: true, End: end}, LogEnd: end, Whole: whole && !t.had && t.first.Load() == nil}
+	for _, txn := range open {
+		r.Runs = append(r.Runs, cut.Run{Producer: txn.ProducerID, First: txn.FirstOffset, End: end, Marker: messages.NoOffset})
+	}
+	return r, nil
+}

@@ -1,0 +1,219 @@
+package cut
+
+import (
+	"fmt"
+	"math"
+
+	"kagami/messages"
+)
+
+// stream is one producer's activity in one log. Its decisions and its markers are in the same order, and
+// each decision has at least one marker.
+type stream struct {
+	log       *log
+	producer  int64
+	decisions []*decision // those that list the log
+	runs      []*run      // the closed ones
+	open      *run
+	before    bounds // of the last run that has been pruned
+	pruned    int    // the leading decisions that prune is about to remove
+}
+
+// allRuns yields the closed runs and then the open one.
+func (s *stream) allRuns(yield func(*run) bool) {
+	for _, r := range s.runs {
+		if !yield(r) {
+			return
+		}
+	}
+	if s.open != nil {
+		yield(s.open)
+	}
+}
+
+// bounds says that a marker belongs to one of the decisions lo to hi of its stream. The index earlier
+// stands for all decisions that the tracker has pruned or never saw, and len(decisions) for all that it has
+// not read yet.
+type bounds struct{ lo, hi int }
+
+const (
+	earlier = -1
+	// unbounded replaces len(decisions) in hi between two cuts, while more decisions are read.
+	unbounded = math.MaxInt
+)
+
+type run struct {
+	Run
+	log   *log
+	after int64 // the last round without its marker
+
+	// The bounds only ever narrow. Pruning forgets the evidence for them, and a cut must not take back what an
+	// earlier one included.
+	bounds
+	owners []*decision // the commits that it may belong to
+	cause  *log        // why it is excluded, or nil
+}
+
+func (r *run) hasData() bool { return r.First < r.End }
+
+// matters reports whether the run commits anything that is mirrored.
+func (r *run) matters() bool {
+	return r.Committed && r.hasData() && (r.log.topic != nil || len(r.Commits) > 0)
+}
+
+// computation holds the state of one call of [Tracker.Advance].
+type computation struct {
+	*Tracker
+	disabled  rule
+	readAt    int64  // the last round up to which all of __transaction_state has been read
+	runs      []*run // the closed runs that matter
+	ambiguous []messages.TopicPartition
+	groupEnds map[string]groupEnd
+	changed   bool
+}
+
+func (c *computation) matchAll() error {
+	for _, d := range c.decisions {
+		d.missing, d.cause = nil, nil
+		if d.complete != messages.NoOffset {
+			d.completeIn = min(d.completeIn, d.log.firstWith(d.complete))
+		}
+	}
+	for _, l := range c.logs {
+		ambiguous := false
+		for _, s := range l.streams {
+			if !c.match(s) {
+				return fmt.Errorf("%w: producer %d in %s", ErrContradiction, s.producer, l.tp)
+			}
+			s.requireData()
+			for _, r := range s.runs {
+				if r.owners, r.cause = nil, nil; r.matters() {
+					c.addRun(s, r)
+					ambiguous = ambiguous || len(r.owners) > 1
+				}
+			}
+		}
+		if ambiguous {
+			c.ambiguous = append(c.ambiguous, l.tp)
+		}
+	}
+	return nil
+}
+
+func (c *computation) addRun(s *stream, r *run) {
+	for _, d := range s.decisions[max(r.lo, 0):min(r.hi+1, len(s.decisions))] {
+		if d.committed {
+			r.owners = append(r.owners, d)
+		}
+	}
+	if r.hi == len(s.decisions) && c.applies(ruleDecided) {
+		r.cause = s.log
+		if p := c.producers[s.producer]; p != nil {
+			r.cause = p.log
+		} else if len(c.txnLogs) > 0 {
+			r.cause = c.txnLogs[0]
+		}
+	}
+	c.runs = append(c.runs, r)
+}
+
+// match sets the bounds of the stream's runs, and returns false if one of them fits no decision. With
+// transaction version 2, the epoch identifies the decision. With version 1, the markers are counted: one
+// that closes data belongs to the next decision, and an empty one to the next or the same.
+func (c *computation) match(s *stream) bool {
+	n, before, complete := len(s.decisions), s.before, 0
+	// A last decision without a Complete record may be void. It then has no marker, and counting skips it.
+	certain := n
+	if n > 0 && s.decisions[n-1].complete == messages.NoOffset {
+		certain--
+	}
+	// The markers of decisions from before the log joined may have been missed.
+	for before.hi < n-1 && s.decisions[before.hi+1].after < s.log.joinedAt {
+		before.hi++
+	}
+	if c.readAt < s.log.joinedAt {
+		before.hi = n
+	}
+	for i, r := range s.runs {
+		if r.lo, r.hi = max(r.lo, before.lo), min(r.hi, n); before.hi+1 < certain {
+			r.hi = min(r.hi, before.hi+1)
+		}
+		if r.hasData() && before.lo != earlier {
+			r.lo = max(r.lo, min(before.lo+1, n))
+		}
+		// A round after a Complete record has that decision's marker. If the round lacks the next run, this
+		// one belongs to that decision or a later one.
+		withoutNext := s.log.covered()
+		if i+1 < len(s.runs) {
+			withoutNext = s.runs[i+1].after
+		}
+		for complete < n && s.decisions[complete].completeIn < withoutNext {
+			complete++
+		}
+		if r.lo = max(r.lo, complete-1); !c.narrow(s, r) {
+			return false
+		}
+		before = r.bounds
+	}
+	for i := len(s.runs) - 1; i > 0; i-- {
+		r, previous := s.runs[i], s.runs[i-1]
+		previous.lo, previous.hi = max(previous.lo, min(r.lo, certain)-1), min(previous.hi, r.hi)
+		if r.hasData() && r.hi < n {
+			previous.hi = min(previous.hi, max(r.hi-1, earlier))
+		}
+		if !c.narrow(s, previous) {
+			return false
+		}
+	}
+	return true
+}
+
+// narrow removes the impossible decisions from both ends of the bounds, and reports whether any is left.
+func (c *computation) narrow(s *stream, r *run) bool {
+	for r.lo <= r.hi && !c.isPossible(s, r, r.lo) {
+		r.lo++
+	}
+	for r.lo < r.hi && !c.isPossible(s, r, r.hi) {
+		r.hi--
+	}
+	return r.lo <= r.hi
+}
+
+// isPossible reports whether a marker can belong to the decision with index i. A decision is written before
+// its markers, and they before its Complete record. So every round after one that contains the later
+// record contains the earlier one too. An empty marker may be a late repetition.
+func (c *computation) isPossible(s *stream, r *run, i int) bool {
+	p := c.producers[s.producer]
+	switch {
+	case i == earlier:
+		return (p == nil || r.Epoch <= p.sinceEpoch) && (!r.hasData() || c.mayBeEarlier(s, r, r.after))
+	case i == len(s.decisions) && p == nil:
+		return c.readAt <= s.log.firstWith(r.Marker)
+	case i == len(s.decisions):
+		return int32(r.Epoch) >= p.nextEpoch && p.log.covered() <= s.log.firstWith(r.Marker)
+	}
+	d := s.decisions[i]
+	return d.producer.Epoch == r.Epoch && d.committed == r.Committed &&
+		d.after <= s.log.firstWith(r.Marker) && (!r.hasData() || r.after <= d.completeIn)
+}
+
+// mayBeEarlier reports whether a run's data can belong to a decision that the tracker never saw, given a
+// round without its marker.
+func (c *computation) mayBeEarlier(s *stream, r *run, withoutMarker int64) bool {
+	p := c.producers[s.producer]
+	return r.First < s.log.unknownBelow && (p == nil || withoutMarker <= p.log.firstWith(p.since))
+}
+
+// requireData marks the decisions whose data the log may lack. Proof that it has all of it is the decision's
+// marker, a later marker of the producer, or a round after the Complete record.
+func (s *stream) requireData() {
+	proven := s.before.lo
+	if len(s.runs) > 0 {
+		proven = s.runs[len(s.runs)-1].lo
+	}
+	for i, d := range s.decisions {
+		if i > proven && !d.copied && (!s.log.joined || s.log.covered() <= d.completeIn) {
+			d.missing = s.log
+		}
+	}
+}

@@ -1,0 +1,250 @@
+package cut
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"kagami/messages"
+)
+
+func (c *computation) result() Result {
+	out := Result{
+		Point: Point{}, Holders: map[string]messages.TopicPartition{}, Excluded: c.connectTopics(),
+		Stable: map[messages.TopicPartition]int64{}, Ambiguous: c.ambiguous,
+	}
+	setAt, waiting := map[*topic]int64{}, map[*topic]bool{}
+	for _, tp := range slices.SortedFunc(maps.Keys(c.logs), messages.TopicPartition.Compare) {
+		l := c.logs[tp]
+		if l.topic == nil {
+			continue
+		}
+		set := l.topic.root()
+		waiting[set] = waiting[set] || !l.joined || l.unsure || l.at < l.joinedAt
+		at, known := setAt[set]
+		if !known || l.at < at {
+			setAt[set] = l.at
+		}
+		if _, named := out.Holders[set.name]; l.holder != nil && (!named || l.at < at || l.unsure) {
+			out.Holders[set.name] = l.holder.tp
+		}
+	}
+	c.applyPlainCommits(setAt)
+	for tp, l := range c.logs {
+		if l.topic == nil {
+			continue
+		}
+		set, p := l.topic.root(), l.partition()
+		if out.Stable[tp] = p.Stable; waiting[set] {
+			out.Waiting = append(out.Waiting, tp.Topic)
+			if holder, ok := out.Holders[set.name]; ok {
+				out.Holders[tp.Topic] = holder
+			}
+			continue
+		}
+		if out.Point[tp.Topic].Partitions == nil {
+			out.Point[tp.Topic] = Topic{Set: set.name, At: setAt[set], Partitions: map[int32]Partition{}}
+		}
+		out.Point[tp.Topic].Partitions[tp.Partition] = p
+	}
+	slices.Sort(out.Waiting)
+	out.Waiting = slices.Compact(out.Waiting)
+	c.addOffsets(out.Point)
+	return out
+}
+
+// connectTopics puts the topics of each decision into one set, and counts the excluded decisions by set.
+func (c *computation) connectTopics() map[string]int {
+	for _, d := range c.decisions {
+		var set *topic
+		for _, s := range d.streams {
+			if s.log.topic != nil {
+				set = set.connect(s.log.topic)
+			}
+		}
+	}
+	for _, r := range c.runs {
+		var set *topic
+		for l := range c.touched(r) {
+			set = set.connect(l.topic)
+		}
+		for _, d := range r.owners {
+			if t := d.topic(); t != nil && set != nil {
+				set.connect(t)
+			}
+		}
+	}
+	excluded := map[string]int{}
+	for _, d := range c.decisions {
+		if t := d.topic(); t != nil && d.cause != nil {
+			excluded[t.root().name]++
+		}
+	}
+	return excluded
+}
+
+// topic returns one of the mirrored topics that the transaction wrote to, or nil.
+func (d *decision) topic() *topic {
+	for _, s := range d.streams {
+		if s.log.topic != nil {
+			return s.log.topic
+		}
+	}
+	return nil
+}
+
+// partition returns the cut of a mirrored log, without its offsets.
+func (l *log) partition() Partition {
+	p := Partition{End: l.cutEnd, Stable: l.stable}
+	add := func(r *run) {
+		if r.hasData() && r.Marker >= l.cutEnd {
+			if p.Stable = min(p.Stable, r.First); r.Committed && r.cause == nil {
+				p.Commit = append(p.Commit, r.Producer)
+			}
+		}
+	}
+	for _, r := range l.resolved {
+		add(r)
+	}
+	for _, s := range l.streams {
+		for _, r := range s.runs {
+			add(r)
+		}
+	}
+	slices.Sort(p.Commit)
+	return p
+}
+
+func (c *computation) storeCommit(commit Commit) {
+	if input := c.logs[commit.Input]; input != nil && commit.At >= input.offsets[commit.Group].At {
+		input.offsets[commit.Group] = commit
+	}
+}
+
+// applyPlainCommits applies the commits outside transactions once the cut has everything that preceded them.
+func (c *computation) applyPlainCommits(setAt map[*topic]int64) {
+	c.plain = slices.DeleteFunc(c.plain, func(p plainCommit) bool {
+		input := c.logs[p.Input]
+		due := input == nil || p.log.firstWith(p.At) < setAt[input.topic.root()]
+		if due {
+			c.storeCommit(p.Commit)
+		}
+		return due
+	})
+}
+
+func (c *computation) addOffsets(point Point) {
+	for _, r := range c.runs {
+		for i := 0; r.cause == nil && i < len(r.Commits); i++ {
+			c.storeCommit(r.Commits[i])
+		}
+	}
+	for name, t := range point {
+		for index, p := range t.Partitions {
+			for group, commit := range c.logs[messages.TopicPartition{Topic: name, Partition: index}].offsets {
+				if p.Offsets == nil && commit.Value >= 0 {
+					p.Offsets = map[string]Offset{}
+				}
+				if commit.Value >= 0 {
+					p.Offsets[group] = commit.Offset
+				}
+			}
+			t.Partitions[index] = p
+		}
+	}
+}
+
+// prune forgets the transactions that are final: aborted or in the cut, and with all their markers known.
+func (c *computation) prune() {
+	blocked := map[int64]bool{}
+	c.decisions = slices.DeleteFunc(c.decisions, func(d *decision) bool {
+		if blocked[d.producer.ID] = blocked[d.producer.ID] || !d.isFinal(); blocked[d.producer.ID] {
+			return false
+		}
+		for _, s := range d.streams {
+			s.resolveRuns(s.pruned)
+			s.pruned++
+		}
+		if p := c.producers[d.producer.ID]; p != nil && len(d.streams) > 0 {
+			p.since, p.sinceEpoch = d.complete, d.producer.Epoch
+		}
+		if id := c.ids[d.id]; id != nil && id.pending == nil && (id.lastCommit == nil || id.lastCommit == d || id.lastCommit.streams == nil) {
+			delete(c.ids, d.id)
+		}
+		d.streams, d.previous = nil, nil
+		return true
+	})
+	oldest := c.newest
+	for _, l := range c.logs {
+		for id, s := range l.streams {
+			if s.compact(); len(s.decisions)+len(s.runs) == 0 && s.open == nil {
+				delete(l.streams, id)
+			}
+		}
+		l.resolved = slices.DeleteFunc(l.resolved, func(r *run) bool { return r.Marker < l.cutEnd })
+		if l.topic != nil {
+			oldest = min(oldest, max(l.at, l.joinedAt))
+		}
+	}
+	c.pruneRounds(max(oldest, c.newest-unresolvedMillisMax))
+	maps.DeleteFunc(c.producers, func(_ int64, p *producer) bool { return c.newest-p.seenAt > producerIdleMillis })
+}
+
+// isFinal reports whether nothing can change about the decision, or about a run that may belong to it. The
+// earlier decisions of its producer must have been pruned.
+func (d *decision) isFinal() bool {
+	if len(d.streams) > 0 && (d.complete == messages.NoOffset || d.missing != nil) || d.cause != nil {
+		return false
+	}
+	return !slices.ContainsFunc(d.streams, func(s *stream) bool {
+		for _, r := range s.runs {
+			if r.lo > s.pruned {
+				break
+			}
+			if !s.isFinal(r) {
+				return true
+			}
+		}
+		return false
+	})
+}
+
+func (s *stream) isFinal(r *run) bool {
+	return r.cause == nil && r.hi < len(s.decisions) && (r.hi == earlier || s.decisions[r.hi].complete != messages.NoOffset)
+}
+
+// resolveRuns removes the leading final runs that may belong to the decision with index i or an earlier one.
+func (s *stream) resolveRuns(i int) {
+	for len(s.runs) > 0 && s.runs[0].lo <= i && s.isFinal(s.runs[0]) {
+		r := s.runs[0]
+		if s.runs, s.before, r.owners = s.runs[1:], r.bounds, nil; s.log.topic != nil {
+			s.log.resolved = append(s.log.resolved, r)
+		}
+	}
+}
+
+// compact removes the pruned decisions, and the runs of decisions that the tracker never saw.
+func (s *stream) compact() {
+	for len(s.runs) > 0 && s.runs[0].hi < s.pruned && s.runs[0].cause == nil {
+		s.resolveRuns(min(s.runs[0].lo, s.pruned-1))
+	}
+	shift := func(b bounds) bounds { return bounds{max(b.lo-s.pruned, earlier), max(b.hi-s.pruned, earlier)} }
+	for _, r := range s.runs {
+		if r.bounds = shift(r.bounds); r.hi == len(s.decisions)-s.pruned {
+			r.hi = unbounded
+		}
+	}
+	s.before = shift(s.before)
+	s.decisions, s.pruned = slices.Delete(s.decisions, 0, s.pruned), 0
+}
+
+// pruneRounds drops the rounds before the given one, except the last of each log. That loses precision only.
+func (c *computation) pruneRounds(oldest int64) {
+	if len(c.decisions) > 0 {
+		oldest = min(oldest, c.decisions[0].after)
+	}
+	for _, l := range slices.AppendSeq(slices.Clone(c.txnLogs), maps.Values(c.logs)) {
+		n, _ := slices.BinarySearchFunc(l.samples, max(oldest, c.newest-unresolvedMillisMax), func(s sample, at int64) int { return cmp.Compare(s.last, at) })
+		l.samples = slices.Delete(l.samples, 0, max(0, n-1))
+	}
+}

@@ -1,0 +1,368 @@
+package cut
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"kagami/messages"
+	"kagami/messages/txns"
+)
+
+// After one of these errors, a [Tracker] must be replaced.
+var (
+	ErrContradiction = errors.New("a transaction marker matches no decision of the source's transaction coordinator")
+	ErrTooLarge      = errors.New("too many transactions are unresolved")
+	ErrStuck         = errors.New("a transaction has been unresolved for five minutes")
+)
+
+const (
+	unresolvedMillisMax = int64(5 * time.Minute / time.Millisecond)
+	producerIdleMillis  = int64(time.Hour / time.Millisecond)
+	// sizeMax limits the runs, decisions, commits and producers that a tracker holds, and thus its memory
+	// to about 100 MiB. A string counts as one more for each stringUnit bytes.
+	sizeMax    = 500_000
+	stringUnit = 128
+)
+
+// Tracker computes the greatest consistent cut of one mirror. It keeps only the transactions that are
+// not in the cut yet. It is not safe for concurrent use.
+//
+// It needs no history. It begins anywhere in the logs, and returns a topic once the cut has passed
+// everything that it has not seen.
+type Tracker struct {
+	mirrored func(messages.TopicPartition) bool
+
+	logs      map[messages.TopicPartition]*log // the mirrored partitions and those of __consumer_offsets
+	txnLogs   []*log
+	topics    map[string]*topic
+	producers map[int64]*producer
+	ids       map[string]*txnID
+	decisions []*decision // the unresolved ones, in the order in which they were read
+	groups    map[string]bool
+	plain     []plainCommit
+	newest    int64 // the latest round
+}
+
+// producer is what __transaction_state has shown of a producer ID.
+type producer struct {
+	log *log
+	// All transactions of the producer that the tracker does not hold had written their markers before the
+	// record at offset since. Their epochs are at most sinceEpoch.
+	since      int64
+	sinceEpoch int16
+	// Decisions that have not been read yet have at least the epoch nextEpoch.
+	nextEpoch int32
+	seenAt    int64
+}
+
+// txnID has the last decisions of a transactional ID.
+type txnID struct{ pending, lastCommit *decision }
+
+// decision is a PrepareCommit or PrepareAbort record.
+type decision struct {
+	id        string
+	producer  txns.Producer
+	committed bool
+	log       *log
+	after     int64     // the last round without the record
+	readAt    int64     // the latest round when it was read
+	complete  int64     // the offset of its Complete record, or messages.NoOffset
+	streams   []*stream // one for each partition that it lists
+	previous  *decision // the previous commit of its transactional ID
+
+	completeIn int64 // the first round with its Complete record
+	missing    *log  // a partition that may lack some of its data
+	copied     bool  // an earlier cut had proof of all its data, which a log loses when it joins again
+	cause      *log  // why it is excluded, or nil
+}
+
+// plainCommit is an offset that a transactional group committed or lost outside a transaction.
+type plainCommit struct {
+	Commit
+	log *log
+}
+
+// NewTracker returns a tracker that begins at the given offsets of the source's internal topics, which
+// are indexed by partition. Those of __consumer_offsets must be last stable offsets.
+//
+// mirrored selects the partitions that transactions must be complete in. It may drop a partition at any
+// time. It may add one only if the tracker has read no decision that lists it.
+func NewTracker(transactionState, consumerOffsets []int64, mirrored func(messages.TopicPartition) bool) *Tracker {
+	t := &Tracker{
+		mirrored: mirrored, logs: map[messages.TopicPartition]*log{}, topics: map[string]*topic{},
+		producers: map[int64]*producer{}, ids: map[string]*txnID{}, groups: map[string]bool{},
+	}
+	for i, start := range transactionState {
+		t.txnLogs = append(t.txnLogs, &log{tp: messages.TopicPartition{Topic: messages.TransactionStateTopic, Partition: int32(i)}, end: start})
+	}
+	for i, start := range consumerOffsets {
+		tp := messages.TopicPartition{Topic: messages.ConsumerOffsetsTopic, Partition: int32(i)}
+		t.logs[tp] = &log{tp: tp, joined: true, end: start, joinedAt: 1, unknownBelow: never, streams: map[int64]*stream{}}
+	}
+	return t
+}
+
+// logOf returns a partition's log, or nil if the partition is not mirrored.
+func (t *Tracker) logOf(tp messages.TopicPartition) *log {
+	l := t.logs[tp]
+	if l == nil && !messages.IsInternalTopic(tp.Topic) && t.mirrored(tp) {
+		if t.topics[tp.Topic] == nil {
+			t.topics[tp.Topic] = &topic{name: tp.Topic}
+		}
+		l = &log{tp: tp, topic: t.topics[tp.Topic], streams: map[int64]*stream{}, offsets: map[string]Commit{}}
+		t.logs[tp] = l
+	}
+	return l
+}
+
+// Track makes a mirrored partition part of the cut. Before each call of [Tracker.Advance], the caller must
+// track all partitions of the topics in [Tracker.Positions]. A partition that a stored point lacked would keep
+// its part of a later transaction, while the other partitions rolled theirs back.
+func (t *Tracker) Track(tp messages.TopicPartition) { t.logOf(tp) }
+
+// Positions returns the offset at which the next report or transaction record of each log must begin. It
+// is messages.NoOffset for a mirrored partition that must join.
+func (t *Tracker) Positions() map[messages.TopicPartition]int64 {
+	out := make(map[messages.TopicPartition]int64, len(t.logs)+len(t.txnLogs))
+	for tp, l := range t.logs {
+		if out[tp] = l.end; !l.joined {
+			out[tp] = messages.NoOffset
+		}
+	}
+	for _, l := range t.txnLogs {
+		out[l.tp] = l.end
+	}
+	return out
+}
+
+// AddRound adds the source's high watermarks of any of the logs. They must have been requested at the
+// given time, after everything that has been added so far was read. Times must increase.
+func (t *Tracker) AddRound(at int64, ends map[messages.TopicPartition]int64) {
+	if at <= t.newest {
+		return
+	}
+	t.newest = at
+	for _, l := range slices.AppendSeq(slices.Clone(t.txnLogs), maps.Values(t.logs)) {
+		if end, ok := ends[l.tp]; ok {
+			l.addSample(at, end)
+		}
+	}
+}
+
+// AddTransaction adds the record at the given offset of a partition of __transaction_state.
+func (t *Tracker) AddTransaction(partition int32, offset int64, r txns.Record) {
+	l, id := t.txnLogs[partition], t.ids[r.ID]
+	l.end = offset + 1
+	completes := r.State != nil && (r.State.Status == txns.CompleteCommit || r.State.Status == txns.CompleteAbort)
+	if id != nil && id.pending != nil {
+		if completes {
+			id.pending.complete = offset
+		} else {
+			t.discard(id)
+		}
+		id.pending = nil
+	}
+	if r.State == nil {
+		return
+	}
+	p := t.producers[r.State.ID]
+	if p == nil {
+		p = &producer{log: l, since: offset, sinceEpoch: r.State.Epoch}
+		t.producers[r.State.ID] = p
+	}
+	if completes { // a Prepare record may be void, and its epoch may then be used again
+		if p.nextEpoch = int32(r.State.Epoch); r.State.Version.Bumps() {
+			p.nextEpoch++
+		}
+	}
+	if p.seenAt = t.newest; r.State.Status.Preparing() {
+		t.addDecision(l, offset, r)
+	}
+}
+
+// discard drops a Prepare record that no Complete record follows. The coordinator saw its append fail and
+// went on, so it decided nothing.
+func (t *Tracker) discard(id *txnID) {
+	d := id.pending
+	for _, s := range d.streams {
+		s.decisions = slices.DeleteFunc(s.decisions, func(other *decision) bool { return other == d })
+		n := len(s.decisions)
+		s.before = bounds{min(s.before.lo, n-1), min(s.before.hi, n-1)}
+		for _, r := range s.runs {
+			if r.lo = min(r.lo, n); r.hi == n {
+				r.hi--
+			}
+		}
+	}
+	if d.streams = nil; id.lastCommit == d {
+		id.lastCommit = d.previous
+	}
+	d.committed = false
+}
+
+func (t *Tracker) addDecision(l *log, offset int64, r txns.Record) {
+	d := &decision{
+		id: r.ID, producer: r.State.Producer, committed: r.State.Status == txns.PrepareCommit,
+		log: l, after: l.lastWithout(offset), readAt: t.newest, complete: messages.NoOffset, completeIn: never,
+	}
+	for _, tp := range slices.Compact(r.State.Partitions) {
+		if listed := t.logOf(tp); listed != nil {
+			s := listed.streamOf(d.producer.ID)
+			s.decisions, d.streams = append(s.decisions, d), append(d.streams, s)
+		}
+	}
+	if len(d.streams) == 0 {
+		return
+	}
+	id := t.ids[r.ID]
+	if id == nil {
+		id = &txnID{}
+		t.ids[r.ID] = id
+	}
+	if id.pending = d; d.committed {
+		d.previous, id.lastCommit = id.lastCommit, d
+	}
+	t.decisions = append(t.decisions, d)
+}
+
+// AddReport adds a report about a mirrored partition or a partition of __consumer_offsets.
+func (t *Tracker) AddReport(tp messages.TopicPartition, r Report) {
+	l := t.logOf(tp)
+	if l == nil || !l.joined && !r.Joined {
+		return
+	}
+	if r.Joined {
+		t.join(l, r.CleanAt)
+	}
+	l.end = r.End
+	for _, next := range r.Runs {
+		s := l.streamOf(next.Producer)
+		if open := s.open; open != nil {
+			if next.First == next.End {
+				next.End = open.End
+			}
+			next.First, next.Commits = open.First, append(open.Commits, next.Commits...)
+		}
+		next.Commits = slices.DeleteFunc(next.Commits, func(c Commit) bool {
+			return messages.IsInternalTopic(c.Input.Topic) || !t.mirrored(c.Input) || t.logOf(c.Input) == nil
+		})
+		for _, c := range next.Commits {
+			t.groups[c.Group] = true
+		}
+		if s.open = (&run{Run: next, log: l, bounds: bounds{earlier, unbounded}}); next.Marker != messages.NoOffset {
+			s.open.after = l.lastWithout(next.Marker)
+			s.runs, s.open = append(s.runs, s.open), nil
+		}
+	}
+	for _, c := range r.Commits {
+		if input := t.logs[c.Input]; t.groups[c.Group] && input != nil && input.topic != nil {
+			t.plain = append(t.plain, plainCommit{c, l})
+		}
+	}
+}
+
+// join makes a log start over, without the runs of earlier reports.
+func (t *Tracker) join(l *log, cleanAt int64) {
+	if l.joined || cleanAt == 0 {
+		l.joinedAt, l.unknownBelow = t.newest+1, never
+	} else {
+		l.at = cleanAt
+	}
+	l.joined, l.samples, l.resolved = true, nil, nil
+	for _, s := range l.streams {
+		s.runs, s.open, s.before = nil, nil, bounds{earlier, earlier}
+		for i, d := range s.decisions {
+			if d.copied { // so later data cannot belong to it
+				s.before = bounds{i, i}
+			}
+		}
+	}
+}
+
+// Result is what [Tracker.Advance] has computed.
+type Result struct {
+	// Point has the sets of topics in which the cut has passed all unknown history.
+	Point Point
+	// Waiting has the other topics that are part of transactions.
+	Waiting []string
+	// Holders has, for each set or waiting topic that is held back, the log whose records are missing.
+	Holders map[string]messages.TopicPartition
+	// Excluded counts, for each set, the committed transactions that are known and not in the cut.
+	Excluded map[string]int
+	// Stable is the offset of each partition below which no later cut changes anything.
+	Stable map[messages.TopicPartition]int64
+	// Ambiguous lists the partitions in which markers match several decisions. Only rounds that follow each
+	// other closely can tell them apart.
+	Ambiguous []messages.TopicPartition
+}
+
+// Advance computes the cut from everything that has been added, and forgets what is final. The result
+// shares no memory with the tracker.
+func (t *Tracker) Advance() (Result, error) { return t.advance(0) }
+
+func (t *Tracker) advance(disabled rule) (Result, error) {
+	t.removeUnmirrored()
+	if size := t.size(); size > sizeMax {
+		return Result{}, fmt.Errorf("%w: more than %d records about them", ErrTooLarge, sizeMax)
+	}
+	c := computation{Tracker: t, disabled: disabled, readAt: never, groupEnds: map[string]groupEnd{}}
+	for _, l := range t.txnLogs {
+		c.readAt = min(c.readAt, l.covered())
+	}
+	if err := c.matchAll(); err != nil {
+		return Result{}, err
+	}
+	if err := c.exclude(); err != nil {
+		return Result{}, err
+	}
+	c.date()
+	result := c.result()
+	c.prune()
+	if len(t.decisions) > 0 && t.newest-t.decisions[0].readAt > unresolvedMillisMax {
+		return Result{}, ErrStuck
+	}
+	return result, nil
+}
+
+func (t *Tracker) removeUnmirrored() {
+	removed := false
+	for tp, l := range t.logs {
+		if l.topic != nil && !t.mirrored(tp) {
+			l.removed, removed = true, true
+			delete(t.logs, tp)
+		}
+	}
+	for i := 0; removed && i < len(t.decisions); i++ {
+		d := t.decisions[i]
+		d.streams = slices.DeleteFunc(d.streams, func(s *stream) bool { return s.log.removed })
+	}
+}
+
+func (t *Tracker) size() int {
+	n := len(t.producers) + len(t.groups) + len(t.topics)
+	count := func(c Commit) { n += 1 + (len(c.Group)+len(c.Metadata))/stringUnit }
+	for _, d := range t.decisions {
+		n += 1 + len(d.streams) + len(d.id)/stringUnit
+	}
+	for _, c := range t.plain {
+		count(c.Commit)
+	}
+	for _, l := range t.logs {
+		n += 1 + len(l.resolved)
+		for _, c := range l.offsets {
+			count(c)
+		}
+		for _, s := range l.streams {
+			for r := range s.allRuns {
+				n++
+				for _, c := range r.Commits {
+					count(c)
+				}
+			}
+		}
+	}
+	return n
+}
