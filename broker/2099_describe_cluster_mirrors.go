@@ -129,6 +129,7 @@ func partitionDetail(p protection.MirrorPartition) wire.DescribeClusterMirrorsRe
 	d.SeenLag, d.Stale, d.Stalled, d.CompactionRisk = p.SeenLag, p.Stale, p.Stalled, p.CompactionRisk
 	if stop := p.State.StopRecord(); stop != nil {
 		d.StopLag, d.StopLagAgeMs, d.LocalWritesFrom = stop.Lag, stop.LagAgeMillis, stop.LocalWritesFrom
+		d.Consistent, d.Inconsistent = stop.Consistent, stop.Inconsistent
 		d.MirroredEnd, d.CompleteEpoch = p.State.Progress.End, p.State.Progress.CompleteEpoch
 	}
 	d.Hold = string(p.State.Hold)

@@ -244,7 +244,7 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 		Protection: protection.Partition{Level: protection.Level(p.Protection), Reason: p.ProtectionReason, Lag: p.Lag, RPO: durationOrUnknown(p.RpoMs)},
 	}
 	if p.LocalWritesFrom >= 0 {
-		out.Stop = &messages.StopRecord{Lag: p.StopLag, LagAgeMillis: p.StopLagAgeMs, LocalWritesFrom: p.LocalWritesFrom}
+		out.Stop = &messages.StopRecord{Lag: p.StopLag, LagAgeMillis: p.StopLagAgeMs, LocalWritesFrom: p.LocalWritesFrom, Consistent: p.Consistent, Inconsistent: p.Inconsistent}
 	}
 	if p.Protection == "" {
 		out.Protection.Level, out.Protection.Reason = protection.AtRisk, "its leader does not report protection; upgrade that node"

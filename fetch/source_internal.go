@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -93,7 +94,7 @@ type InternalDeniedError struct{ Topics []string }
 
 // Error names the topics.
 func (e *InternalDeniedError) Error() string {
-	return fmt.Sprintf("READ is missing on the source's %s", messages.FormatList(e.Topics))
+	return fmt.Sprintf("READ is missing on the source's %s", strings.Join(e.Topics, " and "))
 }
 
 // ProbeInternalTopics returns nil if the mirror can read the source's transactions. The error is an

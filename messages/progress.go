@@ -33,6 +33,9 @@ type Progress struct {
 	// StoppedAt is when the partition was stopped, and LocalWritesFrom is the first offset
 	// available to local producers after that. Both are cleared when mirroring resumes.
 	StoppedAt, LocalWritesFrom int64
+	// PointAt is the time of the consistent point to which the stop has rolled back. It is -1 if that was
+	// not possible, and is cleared by the next start.
+	PointAt int64
 }
 
 // CompactionRiskWarning explains Progress.CompactionRiskAt to operators.
@@ -55,6 +58,10 @@ type StopRecord struct {
 	// LocalWritesFrom is the offset of the first record produced to this cluster after the
 	// failover.
 	LocalWritesFrom int64 `json:"localWritesFrom"`
+	// Consistent means that the partition was rolled back to the consistent point. Lag includes what that removed.
+	Consistent bool `json:"consistent,omitempty"`
+	// Inconsistent means that it has transactions, and that the stop has asked for the point but not reached it.
+	Inconsistent bool `json:"inconsistent,omitempty"`
 }
 
 // StopRecord returns the failover details of a STOPPED partition. It returns nil in any other
@@ -64,9 +71,12 @@ func (s PartitionState) StopRecord() *StopRecord {
 	if s.State != StateStopped || p.StoppedAt == 0 {
 		return nil
 	}
-	r := &StopRecord{Lag: p.Lag(), LagAgeMillis: -1, LocalWritesFrom: p.LocalWritesFrom}
+	r := &StopRecord{Lag: p.Lag(), LagAgeMillis: -1, LocalWritesFrom: p.LocalWritesFrom, Consistent: p.PointAt > 0, Inconsistent: p.PointAt < 0}
 	if p.SeenAt != 0 {
 		r.LagAgeMillis = max(0, p.StoppedAt-cmp.Or(p.CoveredAt, p.SeenAt))
+	}
+	if p.SeenAt != 0 && r.Consistent {
+		r.LagAgeMillis = max(r.LagAgeMillis, p.StoppedAt-p.PointAt)
 	}
 	return r
 }
@@ -76,6 +86,11 @@ func (r StopRecord) String() string {
 	lag := "lag unknown"
 	if r.Lag >= 0 {
 		lag = fmt.Sprintf("last known lag %d (%s old)", r.Lag, time.Duration(r.LagAgeMillis)*time.Millisecond)
+	}
+	if r.Consistent {
+		lag += " at the consistent point"
+	} else if r.Inconsistent {
+		lag += ", not at a consistent point"
 	}
 	return fmt.Sprintf("%s, local writes begin at offset %d", lag, r.LocalWritesFrom)
 }

@@ -7,6 +7,7 @@ import (
 
 	"kagami/actors/mirror"
 	"kagami/actors/partition"
+	"kagami/fetch"
 	"kagami/fsm/cut"
 	"kagami/internal/config"
 	"kagami/internal/parallel"
@@ -32,7 +33,6 @@ type tracking struct {
 	// seen the transactions from before it began, so their data must have been reported, and their offsets synced.
 	earliest   int64
 	syncedAt   int64 // the end of the first offset sync since it began, or 0
-	adopted    bool  // one of its points has been stored
 	unanswered bool  // the source did not answer the latest step
 }
 
@@ -50,7 +50,7 @@ func (s *session) coverage(tp messages.TopicPartition) mirror.Coverage {
 }
 
 // isMirrored reports whether a transaction must be complete in a partition. That includes those that are about
-// to be created. A partition in its first copy would hold everything back, so it has no point until it is done.
+// to be created, but not those that the source has deleted.
 func (s *session) isMirrored(tp messages.TopicPartition) bool {
 	t := s.image.Topic(tp.Topic)
 	switch {
@@ -59,10 +59,9 @@ func (s *session) isMirrored(tp messages.TopicPartition) bool {
 	case t.Mirror != s.mirror:
 		return false
 	case t.Desired == messages.DesiredStopped:
-		entry, ok := s.stored[t.Name]
-		return ok && entry.StoppedAt == 0 && consistentStop(t) != 0 // for the last step before the decision
+		return s.awaitsDecision(t)
 	}
-	return !s.coverage(tp).FirstCopy
+	return s.rounds == nil || !fetch.IsUnknownTopic(s.rounds.Topics[t.Name].Err)
 }
 
 // readCopies passes the leaders' reports to the tracker, if there is one. It returns whether a partition
@@ -106,7 +105,7 @@ func (s *session) planRequests() (requests map[messages.NodeID]*partition.Transa
 	}
 	requests = map[messages.NodeID]*partition.TransactionsRequest{}
 	for _, t := range s.image.TopicsOfMirror(s.mirror) {
-		if entry, ok := s.stored[t.Name]; t.Desired == messages.DesiredStopped && (!ok || entry.StoppedAt != 0) {
+		if t.Desired == messages.DesiredStopped && !s.awaitsDecision(t) {
 			continue
 		}
 		for i, p := range t.Partitions {
@@ -137,6 +136,9 @@ func (s *session) addReport(r partition.TransactionsReport) {
 	case tracked && r.Joined && s.Settings().Int64(config.QuarantineRetentionMs) == 0:
 		s.ends[r.Topic][r.Partition] = messages.NoOffset // a rollback cannot restore the log from before a gap
 	case tracked:
+	case s.coverage(r.TopicPartition).FirstCopy:
+		t.Track(r.TopicPartition) // its set waits, but its history is of no use
+		return
 	case r.Whole && p.cleanAt != 0:
 		r.CleanAt = p.cleanAt
 	case p.since != t.began:
@@ -145,6 +147,19 @@ func (s *session) addReport(r partition.TransactionsReport) {
 	}
 	t.epochs[r.TopicPartition] = r.Epoch
 	t.AddReport(r.TopicPartition, r.Report)
+}
+
+// trackWholeTopics gives every partition of a transactional topic an entry in the point. One without an entry
+// would keep its first transaction, even if the other partitions rolled that back.
+func (s *session) trackWholeTopics() {
+	seen := map[string]bool{}
+	for tp := range s.tracking.Positions() {
+		t := s.image.Topic(tp.Topic)
+		for i := 0; t != nil && !seen[t.Name] && t.Mirror == s.mirror && i < len(t.Partitions); i++ {
+			s.tracking.Track(messages.TopicPartition{Topic: t.Name, Partition: int32(i)})
+		}
+		seen[tp.Topic] = true
+	}
 }
 
 // notePartitions records since when each partition is mirrored.
@@ -181,11 +196,11 @@ func (s *session) checkUntracked(answered map[messages.NodeID]bool) {
 		if _, tracked := t.epochs[tp]; tracked {
 			continue
 		}
-		if round := s.coverage(tp).Round.UnixMilli(); round >= p.since && answered[s.image.Topic(tp.Topic).Partitions[tp.Partition].Leader] {
+		if round := s.coverage(tp).Round.UnixMilli(); round >= p.since && !s.coverage(tp).FirstCopy && answered[s.image.Topic(tp.Topic).Partitions[tp.Partition].Leader] {
 			p.cleanAt = round
 			t.partitions[tp] = p
 		}
-		checked = checked && (p.cleanAt != 0 || p.since != t.began)
+		checked = checked && (p.cleanAt != 0 || p.since != t.began || s.coverage(tp).FirstCopy)
 	}
 	progress := s.Mirrors.Progress(s.mirror)
 	if t.syncedAt == 0 && progress.SyncBegan.UnixMilli() >= t.began {

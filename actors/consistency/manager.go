@@ -128,8 +128,16 @@ type stop struct {
 
 // decision has the stops for which the point is final and its group offsets have been committed.
 type decision struct {
-	Stops map[string]int64 // the time of each topic's stop
-	Point cut.Point        // only the topics that have a point
+	Stops map[string]outcome // by topic
+	Point cut.Point          // only the topics that have a point
+}
+
+// outcome describes the stop of one topic.
+type outcome struct {
+	At int64
+	// Partial means that the rollback does not make the topic's applications exact, because a group's offsets
+	// could not be committed or the stop lacks a topic of the set.
+	Partial bool `json:",omitempty"`
 }
 
 // pins has, by topic and partition, the offset from which a rollback may still change the log.
@@ -173,7 +181,7 @@ func (m *Manager) decide(ctx context.Context, q stop) (decision, error) {
 	if h == nil {
 		return decision{}, notCoordinator(q.Mirror)
 	}
-	if s := m.snapshot(q.Mirror); s == nil || s.decision.Stops[q.Topic] != q.At {
+	if s := m.snapshot(q.Mirror); s == nil || s.decision.Stops[q.Topic].At != q.At {
 		m.config.System.Root.Send(h.pid, decideRequest{at: q.At, done: done})
 		select {
 		case <-done:
@@ -181,7 +189,7 @@ func (m *Manager) decide(ctx context.Context, q stop) (decision, error) {
 			return decision{}, context.Cause(ctx)
 		}
 	}
-	if s := m.snapshot(q.Mirror); s != nil && s.decision.Stops[q.Topic] == q.At {
+	if s := m.snapshot(q.Mirror); s != nil && s.decision.Stops[q.Topic].At == q.At {
 		return s.decision, nil
 	}
 	return decision{}, notCoordinator(q.Mirror) // or its metadata does not have the stop yet
@@ -215,12 +223,13 @@ func callCoordinator[Request, Response any](ctx context.Context, c Config, metho
 }
 
 // Decision returns the point for the stop of a topic at the given time. It has no entry for that stop if the
-// topic keeps all copied records. Like the stop's other steps, it waits for the mirror's coordinator until ctx ends.
-func (m *Manager) Decision(ctx context.Context, mirror, topic string, stoppedAt int64) (cut.Point, error) {
+// topic keeps all copied records. partial means that applications will not be exact despite the rollback.
+// Like the stop's other steps, it waits for the mirror's coordinator until ctx ends.
+func (m *Manager) Decision(ctx context.Context, mirror, topic string, stoppedAt int64) (_ cut.Point, partial bool, _ error) {
 	for {
 		// A topic that has been started again or deleted in the meantime gets no decision.
 		if t := m.config.Image().Topic(topic); t == nil || messages.ParseTopicStop(t.Configs[config.MirrorStop]).At != stoppedAt {
-			return nil, nil
+			return nil, false, nil
 		}
 		err := notCoordinator(mirror)
 		if h := m.handle(mirror); h != nil {
@@ -228,14 +237,14 @@ func (m *Manager) Decision(ctx context.Context, mirror, topic string, stoppedAt 
 			select {
 			case d = <-h.decision:
 			case <-ctx.Done():
-				return nil, context.Cause(ctx)
+				return nil, false, context.Cause(ctx)
 			}
-			if d.Stops[topic] != stoppedAt {
+			if d.Stops[topic].At != stoppedAt {
 				d, err = callCoordinator(ctx, m.config, readDecision, mirror, stop{mirror, topic, stoppedAt})
 			}
-			if d.Stops[topic] == stoppedAt {
+			if d.Stops[topic].At == stoppedAt {
 				h.decision <- d
-				return d.Point, nil
+				return d.Point, d.Stops[topic].Partial, nil
 			}
 			slept := m.config.Clock.Sleep(ctx, retryDelay) // before the next partition asks
 			if h.decision <- d; slept == nil {
@@ -243,7 +252,7 @@ func (m *Manager) Decision(ctx context.Context, mirror, topic string, stoppedAt 
 			}
 		}
 		if slept := m.config.Clock.Sleep(ctx, retryDelay); slept != nil {
-			return nil, errors.Join(slept, err)
+			return nil, false, errors.Join(slept, err)
 		}
 	}
 }

@@ -36,8 +36,10 @@ const (
 	// An unchanged point is stored again after refreshAfter, so that its age is about right after a restart.
 	refreshAfter = 10 * time.Second
 	// pointBytesMax keeps the record within one append of the coordinator.
-	pointBytesMax = 400 << 10
-	storeTimeout  = 10 * time.Second
+	pointBytesMax     = 400 << 10
+	lagMax            = 5 * time.Minute
+	candidatePatience = 30 * time.Second
+	storeTimeout      = 10 * time.Second
 	// offsetsTimeout is the longest that unavailable group coordinators delay a failover.
 	offsetsTimeout = 20 * time.Second
 	// reopenDelay is the pause after the source has refused its internal topics or sent invalid records.
@@ -68,7 +70,7 @@ type term struct {
 	stored   cut.Point // only its times can be later than those in __mirror_state
 	storedAt time.Time
 	size     int // of the encoded point, in bytes
-	decided  map[string]int64
+	decided  map[string]outcome
 
 	tracking *tracking // nil while there are no transactions, or problem prevents it
 	problem  error
@@ -99,8 +101,13 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	if off != nil {
 		s.tracking, s.problem = nil, off
 	}
-	s.result = s.track(reading, off == nil, len(stops) > 0)
-	if err := s.update(ctx, off != nil, len(stops) > 0); err != nil {
+	stopping := len(stops) > 0 || slices.ContainsFunc(s.image.TopicsOfMirror(s.mirror), s.awaitsDecision)
+	if errors.Is(off, errDisabled) {
+		s.result, s.transactional = cut.Result{}, nil
+	} else {
+		s.result = s.track(reading, off == nil, stopping)
+	}
+	if err := s.update(ctx, off != nil); err != nil {
 		if ctx.Err() == nil {
 			s.log.Warn("cannot store the consistent point; reading it again", zap.Error(err))
 		}
@@ -138,7 +145,7 @@ func (s *session) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.loaded, s.ticket, s.decided = true, stored.Ticket, map[string]int64{}
+	s.loaded, s.ticket = true, stored.Ticket
 	if len(stored.Value) > 0 {
 		r, err := gzip.NewReader(bytes.NewReader(stored.Value))
 		if err == nil {
@@ -154,25 +161,40 @@ func (s *session) load(ctx context.Context) error {
 	return nil
 }
 
-// limitProgress keeps group offsets and purges from passing the stored point.
+// limitProgress keeps group offsets and purges from passing the stored point. They also wait a little for a set
+// that has only been computed, because it can be stored only once it has overtaken them. A set with a progress
+// topic never would.
 func (s *session) limitProgress() {
 	limit, ok := s.stored.Oldest()
 	if !ok {
 		limit = math.MaxInt64
 	}
+	horizon := s.Mirrors.Progress(s.mirror).Horizon.UnixMilli()
+	for name, t := range s.result.Point {
+		if _, stored := s.stored[name]; !stored && s.tracking != nil && t.At >= s.tracking.earliest && horizon-t.At < candidatePatience.Milliseconds() {
+			limit = min(limit, t.At)
+		}
+	}
 	s.Mirrors.LimitProgress(s.mirror, limit)
 }
 
 // update replaces the stored point if the result calls for it.
-func (s *session) update(ctx context.Context, off, stopping bool) error {
+func (s *session) update(ctx context.Context, off bool) error {
 	facts := cut.Facts{Topics: map[string]cut.TopicFacts{}, Earliest: math.MaxInt64}
-	if t := s.tracking; t != nil && (t.adopted || !stopping) { // the offsets that go with a first point take a moment
+	if t := s.tracking; t != nil {
 		facts.Earliest, facts.Released = t.earliest, s.Mirrors.LimitProgress(s.mirror, 0)
+		facts.Unsynced = s.Mirrors.Progress(s.mirror).InEffect.UnixMilli() < t.began
+	}
+	var copiedAt int64
+	if s.rounds != nil && len(s.stored)+len(s.result.Point) > 0 {
+		for _, c := range s.rounds.Partitions {
+			copiedAt = max(copiedAt, c.Round.UnixMilli())
+		}
 	}
 	for _, point := range []cut.Point{s.stored, s.result.Point} {
 		for name := range point {
 			if t := s.image.Topic(name); t != nil && t.Mirror == s.mirror && (!off || point[name].StoppedAt != 0) {
-				facts.Topics[name] = s.topicFacts(t)
+				facts.Topics[name] = s.topicFacts(t, copiedAt)
 			}
 		}
 	}
@@ -187,21 +209,28 @@ func (s *session) update(ctx context.Context, off, stopping bool) error {
 	if err != nil {
 		return err
 	}
-	if at, ok := next.Oldest(); ok && s.tracking != nil && at >= s.tracking.earliest {
-		s.tracking.adopted = true
-	}
 	s.limitProgress()
 	return nil
 }
 
-func (s *session) topicFacts(t *metadata.Topic) cut.TopicFacts {
-	f := cut.TopicFacts{Created: t.CreatedAt, Stopped: t.Desired == messages.DesiredStopped, StoppedAt: consistentStop(t), Ends: s.ends[t.Name]}
-	for i := range t.Partitions {
-		if round := s.coverage(messages.TopicPartition{Topic: t.Name, Partition: int32(i)}).Round; !round.IsZero() {
-			f.CopiedAt = max(f.CopiedAt, round.UnixMilli())
+// topicFacts describes a topic. copiedAt is the latest round that any partition of the mirror has reached. A set
+// that lags as a whole keeps its point for longer than one that is stuck, but it holds back the group offsets of
+// all topics, so not for more than lagMax.
+func (s *session) topicFacts(t *metadata.Topic, copiedAt int64) cut.TopicFacts {
+	f := cut.TopicFacts{Created: t.CreatedAt, Stopped: t.Desired == messages.DesiredStopped, StoppedAt: consistentStop(t), CopiedAt: copiedAt, Ends: s.ends[t.Name]}
+	if _, advancing := s.result.Point[t.Name]; advancing {
+		f.CopiedAt -= (lagMax - cut.TrailMax).Milliseconds()
+		for i := range t.Partitions {
+			f.CopiedAt = max(f.CopiedAt, s.coverage(messages.TopicPartition{Topic: t.Name, Partition: int32(i)}).Round.UnixMilli())
 		}
 	}
 	return f
+}
+
+// awaitsDecision reports whether a topic is being stopped at a point that is not final yet.
+func (s *session) awaitsDecision(t *metadata.Topic) bool {
+	entry, ok := s.stored[t.Name]
+	return ok && entry.StoppedAt == 0 && consistentStop(t) != 0
 }
 
 // consistentStop returns the time of the topic's stop if that uses the point, and otherwise 0.
@@ -248,39 +277,61 @@ func (s *session) decide(ctx context.Context, stops map[int64]bool) {
 	if len(stops) == 0 {
 		return
 	}
-	decided, groups := map[string]int64{}, map[string]*pb.GroupOffsets{}
+	running := map[string]bool{} // the sets with a topic that is still mirrored
+	for _, t := range s.stored {
+		running[t.Set] = running[t.Set] || t.StoppedAt == 0
+	}
+	decided, groups := map[string]outcome{}, map[string]*pb.GroupOffsets{}
 	for _, t := range s.image.TopicsOfMirror(s.mirror) {
-		at := consistentStop(t)
-		if at == 0 || !stops[at] && s.decided[t.Name] != at {
-			continue
-		}
-		if decided[t.Name] = at; s.decided[t.Name] == at {
-			continue
-		}
-		for index, p := range s.stored[t.Name].Partitions {
-			for group, o := range p.Offsets {
-				if groups[group] == nil {
-					groups[group] = &pb.GroupOffsets{Group: group}
-				}
-				groups[group].Offsets = append(groups[group].Offsets, &pb.GroupOffset{Topic: t.Name, Partition: index, Offset: o.Value, LeaderEpoch: messages.NoEpoch, Metadata: o.Metadata})
-			}
+		at, entry := consistentStop(t), s.stored[t.Name]
+		if at != 0 && s.decided[t.Name].At == at {
+			decided[t.Name] = s.decided[t.Name]
+		} else if stops[at] {
+			decided[t.Name] = outcome{At: at, Partial: running[entry.Set] || entry.Unsynced}
+			addOffsets(groups, t.Name, entry)
 		}
 	}
-	limited, cancel := context.WithTimeoutCause(ctx, offsetsTimeout, messages.ErrTimedOut)
-	defer cancel()
-	for len(groups) > 0 {
-		err := s.Mirrors.CommitFinalOffsets(limited, s.mirror, slices.Collect(maps.Values(groups)))
-		if err == nil {
-			break
-		}
-		if s.Clock.Sleep(limited, actors.NotReadyDelay) != nil {
-			s.log.Error("cannot commit the group offsets of the consistent point; exactly-once applications may repeat work", zap.Error(err))
-			break
+	for _, name := range s.commitOffsets(ctx, groups) {
+		for _, o := range groups[name].GetOffsets() {
+			decided[o.GetTopic()] = outcome{At: decided[o.GetTopic()].At, Partial: true}
 		}
 	}
 	if ctx.Err() == nil {
 		s.decided = decided
 	}
+}
+
+func addOffsets(groups map[string]*pb.GroupOffsets, name string, t cut.Topic) {
+	for index, p := range t.Partitions {
+		for group, o := range p.Offsets {
+			if groups[group] == nil {
+				groups[group] = &pb.GroupOffsets{Group: group}
+			}
+			groups[group].Offsets = append(groups[group].Offsets, &pb.GroupOffset{Topic: name, Partition: index, Offset: o.Value, LeaderEpoch: messages.NoEpoch, Metadata: o.Metadata})
+		}
+	}
+}
+
+// commitOffsets returns the groups whose offsets could not be committed.
+func (s *session) commitOffsets(ctx context.Context, groups map[string]*pb.GroupOffsets) (missed []string) {
+	ctx, cancel := context.WithTimeoutCause(ctx, offsetsTimeout, messages.ErrTimedOut)
+	defer cancel()
+	for len(groups) > 0 {
+		var err error
+		missed, err = s.Mirrors.CommitFinalOffsets(ctx, s.mirror, slices.Collect(maps.Values(groups)))
+		if err != nil && s.Clock.Sleep(ctx, actors.NotReadyDelay) == nil {
+			continue
+		}
+		if err != nil {
+			missed = slices.Sorted(maps.Keys(groups))
+		}
+		if len(missed) > 0 {
+			s.log.Error("cannot commit the offsets of the consistent point for groups that are in use here or unavailable; they may repeat work",
+				zap.Strings("groups", missed[:min(len(missed), 20)]), zap.Error(err))
+		}
+		break
+	}
+	return missed
 }
 
 // abandon discards the tracker. The stored point stays in force for a while.
@@ -316,6 +367,7 @@ func (s *session) track(ctx context.Context, enabled, stopping bool) (result cut
 		err = s.readSource(ctx)
 	}
 	if err == nil {
+		s.trackWholeTopics()
 		result, err = s.tracking.Advance()
 	}
 	if err != nil {

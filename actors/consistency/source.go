@@ -26,7 +26,7 @@ const (
 	burstRounds   = 40
 	burstDuration = 250 * time.Millisecond
 	// One batch of an internal topic may have batchBytesMax when it is decompressed, and a step reads at most
-	// stepRecordsMax records and partitions of transactions.
+	// stepRecordsMax records. A large record counts as several.
 	batchBytesMax  = 16 << 20
 	stepRecordsMax = 500_000
 	// internalPartitionsMax limits the partitions of each internal topic. Kafka's default is 50.
@@ -220,7 +220,7 @@ func (s *session) addChunk(ctx context.Context, tp messages.TopicPartition, from
 func (s *session) addRecords(tp messages.TopicPartition, b []byte, budget *int) (commits []cut.Commit, _ error) {
 	const offsetKeyVersionMax = 1 // higher versions of the key are about the members of groups
 	for r, err := range batch.DecompressRecords(b, batchBytesMax) {
-		switch *budget--; {
+		switch *budget -= 1 + r.Size/128; {
 		case err != nil:
 		case tp.Topic == messages.TransactionStateTopic:
 			var record txns.Record

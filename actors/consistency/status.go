@@ -71,7 +71,8 @@ func (s *session) publish() {
 }
 
 func (s *session) describeMissing() (findings []protection.Finding) {
-	names, byCause := maps.Clone(s.transactional), map[string][]string{}
+	names, byCause := map[string]bool{}, map[string][]string{}
+	maps.Copy(names, s.transactional)
 	for tp := range s.result.Stable {
 		names[tp.Topic] = true
 	}
@@ -104,6 +105,8 @@ func (s *session) explain(topic string) string {
 		return "it cannot be computed while the source is down"
 	case s.tracking == nil || s.tracking.earliest > s.Clock.Now().UnixMilli():
 		return "it waits until the records and group offsets have caught up"
+	case !held && s.result.Point[topic].Partitions == nil:
+		return "it waits until all partitions of these topics have caught up"
 	case !held:
 		return "it is being computed"
 	case holder.Topic == messages.TransactionStateTopic:

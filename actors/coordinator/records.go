@@ -234,15 +234,19 @@ func formatProgress(p messages.Progress) string {
 	if p.Version == 0 {
 		return ""
 	}
-	return fmt.Sprintf("version=%d source=%d seen=%d end=%d complete=%d stopped=%d local=%d copying=%d risk=%d covered=%d epoch=%d",
+	text := fmt.Sprintf("version=%d source=%d seen=%d end=%d complete=%d stopped=%d local=%d copying=%d risk=%d covered=%d epoch=%d",
 		p.Version, p.SourceOffset, p.SeenAt, p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom, p.CopyStartedAt, p.CompactionRiskAt, p.CoveredAt, p.CompleteEpoch)
+	if p.PointAt != 0 {
+		text += fmt.Sprint(" point=", p.PointAt)
+	}
+	return text
 }
 
 func parseProgress(text string) messages.Progress {
 	n := parseNumbers(text)
 	return messages.Progress{
 		Version: n["version"], SourceOffset: n["source"], SeenAt: n["seen"], End: n["end"],
-		CompleteAt: n["complete"], StoppedAt: n["stopped"], LocalWritesFrom: n["local"],
+		CompleteAt: n["complete"], StoppedAt: n["stopped"], LocalWritesFrom: n["local"], PointAt: n["point"],
 		CopyStartedAt: n["copying"], CompactionRiskAt: n["risk"], CoveredAt: n["covered"], CompleteEpoch: int32(n["epoch"]),
 	}
 }

@@ -114,6 +114,7 @@ type Progress struct {
 	Horizon time.Time // without regard to the consistent point
 	// SyncBegan and SyncEnded describe the latest read of all group offsets, which may not be in effect yet.
 	SyncBegan, SyncEnded time.Time
+	InEffect             time.Time // when the latest such read that has taken effect began
 }
 
 // Progress returns the state of a mirror that this node coordinates.
@@ -121,6 +122,9 @@ func (ms *Manager) Progress(mirror string) (p Progress) {
 	if h := ms.findHandle(mirror); h != nil {
 		if read := h.offsets.lastWhole.Load(); read != nil {
 			p = *read
+		}
+		if f := h.offsets.freshness.Load(); f != nil && f.topics != nil {
+			p.InEffect = f.mirror
 		}
 		p.Horizon = *h.offsets.gate.at.Load()
 	}

@@ -241,25 +241,25 @@ func (s *syncer) queryLocalGroups(ctx context.Context, names, topics []string, e
 }
 
 // CommitFinalOffsets commits the group offsets of a consistent point, for topics that are being stopped. It
-// skips the groups that the mirror does not select or that are in use here. It modifies its argument.
-func (ms *Manager) CommitFinalOffsets(ctx context.Context, mirror string, commits []*pb.GroupOffsets) error {
+// skips the groups that the mirror does not select, and returns those that are in use here. It modifies its argument.
+func (ms *Manager) CommitFinalOffsets(ctx context.Context, mirror string, commits []*pb.GroupOffsets) (inUse []string, _ error) {
 	c := ms.config
 	include, exclude, err := groupPatterns(c.Host.Image().Mirror(mirror))
 	if err != nil {
-		return err
+		return nil, err
 	}
 	commits = slices.DeleteFunc(commits, func(g *pb.GroupOffsets) bool { return !include.Match(g.GetGroup()) || exclude.Match(g.GetGroup()) })
 	var errs groupErrors
 	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", c.Node), ClientID: "mirror-" + mirror}
 	s := syncer{refresher: refresher{mirror: mirror, host: c.Host, who: who, log: c.Log}, bus: c.Bus, wall: c.Clock}
 	for chunk := range slices.Chunk(commits, groupChunkSize) {
-		s.commitOffsets(ctx, chunk, true, &errs)
+		inUse = append(inUse, s.commitOffsets(ctx, chunk, true, &errs)...)
 	}
-	return errs.join()
+	return inUse, errs.join()
 }
 
-// commitOffsets sends the planned offsets to this cluster's group coordinators.
-func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, final bool, errs *groupErrors) {
+// commitOffsets sends the planned offsets to this cluster's group coordinators, and returns the groups that are in use here.
+func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, final bool, errs *groupErrors) (inUse []string) {
 	byName := map[string]*pb.GroupOffsets{}
 	for _, g := range commits {
 		byName[g.GetGroup()] = g
@@ -277,9 +277,11 @@ func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, 
 			}
 			if g.GetMoved() {
 				s.log.Debug("skipping offset sync for a group that is in use on this cluster", zap.String("group", g.GetGroup()))
+				inUse = append(inUse, g.GetGroup())
 			}
 		}
 	}
+	return inUse
 }
 
 // splitByCoordinator groups the consumer group names by the node that coordinates them. It creates

@@ -104,7 +104,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	link := n.Mirrors.Client()
 	n.Partitions = partition.NewManager(ctx, partition.Config{
 		System: cfg.System, Node: cfg.Node, Source: link, Fetchers: link, States: n.states, Bumper: host{n},
-		Decision: func(ctx context.Context, mirror, topic string, stoppedAt int64) (cut.Point, error) {
+		Decision: func(ctx context.Context, mirror, topic string, stoppedAt int64) (cut.Point, bool, error) {
 			return n.Points.Decision(ctx, mirror, topic, stoppedAt)
 		},
 		DiskParallel: cfg.DiskParallel, ClampOffsets: n.ClampOffsets, Policy: n.retryPolicy, Random: cfg.Random, Convergence: n.newTruncatedReplicaCounter(), Clock: cfg.Clock, Log: cfg.Log,

@@ -29,7 +29,7 @@ type replicaReader interface {
 	GapAtOpen(mirror string) (from, to int64, ok bool)
 	HasTruncations() bool
 	TruncationNeedsRecopy(offset int64) bool
-	Quarantined(from int64, match func(messages.QuarantineEntry) bool) iter.Seq2[[]byte, error]
+	Quarantined(from int64, match func(messages.QuarantineEntry) bool) (messages.QuarantineEntry, iter.Seq2[[]byte, error])
 	// TakeRetriedTruncations returns the truncations that failed on a full disk and have since
 	// completed. Each is returned only once.
 	TakeRetriedTruncations() persistence.Truncation
@@ -40,6 +40,7 @@ type replicaChanger interface {
 	Truncate(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, error)
 	AppendInternal(ctx context.Context, batches []byte) (persistence.AppendInfo, error)
 	ResetTruncations(ctx context.Context, mirror string) error
+	ReserveDisk(ctx context.Context, bytes int64, mirrored bool) error
 	SetAdmit(admit bool)
 	SuspendCleanup() (resume func())
 	// Flush makes everything appended durable.

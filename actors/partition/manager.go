@@ -37,7 +37,8 @@ type Config struct {
 	Source   Source
 	Fetchers Fetchers
 	// Decision returns the consistent point for a topic's stop at the given time, or an error once ctx ends.
-	Decision func(ctx context.Context, mirror, topic string, stoppedAt int64) (cut.Point, error)
+	// partial means that applications will not be exact despite the rollback.
+	Decision func(ctx context.Context, mirror, topic string, stoppedAt int64) (_ cut.Point, partial bool, _ error)
 	States   coordinator.Client
 	Bumper   EpochBumper
 	// Policy returns the current retry policy. Call [Manager.PolicyChanged] when it changes.

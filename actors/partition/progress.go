@@ -28,7 +28,7 @@ import (
 const (
 	// progressFormat is the header of an encoded ProgressTable. Big-endian progressRow values
 	// follow it, and then a CRC-32 of all preceding bytes.
-	progressFormat = "kagami-progress-3\n"
+	progressFormat = "kagami-progress-4\n"
 	// The progress table is saved every second. A table with more than 1,000 rows is saved less
 	// often, so that at most 1,000 rows are written per second.
 	progressIntervalMin    = time.Second
@@ -131,6 +131,8 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 	switch stopped := w.lag.Snapshot().Progress.StoppedAt != 0; {
 	case state == messages.StateStopped && !stopped:
 		w.lag.Update(now, func(p *messages.Progress) { p.StoppedAt, p.LocalWritesFrom = now.UnixMilli(), endOffset })
+	case state == messages.StateLogTruncation && w.lag.Snapshot().Progress.PointAt != 0:
+		w.lag.Update(now, func(p *messages.Progress) { p.PointAt = 0 })
 	case state == messages.StateMirroring && stopped:
 		w.lag.Update(now, func(p *messages.Progress) {
 			if endOffset >= p.LocalWritesFrom {

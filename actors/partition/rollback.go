@@ -1,9 +1,11 @@
 package partition
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -16,17 +18,25 @@ import (
 	"kagami/persistence"
 )
 
-// rollbackReadBytes is the size of one read during a rollback.
-const rollbackReadBytes = 1 << 20
+const (
+	rollbackReadBytes = 1 << 20 // the size of one read
+	rollbackTries     = 3       // for an error of the disk, which may pass
+	// restoreBytesMax limits how much of a log from before a gap is restored, and so how long that takes.
+	restoreBytesMax = 1 << 30
+)
 
-var errCompacted = errors.New("compaction has already used the records that would be removed")
+var (
+	errCompacted   = errors.New("compaction has already used the records that would be removed")
+	errNoEntry     = errors.New("this replica was repaired after the truncation, so only other nodes have the removed records in their quarantine")
+	errUnreachable = errors.New("neither the log nor the quarantine has the records at the point")
+)
 
 // rollback returns a partition to the consistent point during one stop step. It implements cut.Log.
 type rollback struct {
 	worker
 	ctx        context.Context //nolint:containedctx // of the stop step
 	plan       cut.Rollback
-	at         int64 // the time of the point
+	at         int64 // the time of the point, or -1 if applications will not be exact
 	why        messages.Removal
 	truncation fsm.Truncation
 }
@@ -42,15 +52,21 @@ func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 	if !stop.Consistent {
 		return nil, nil
 	}
-	point, err := w.manager.config.Decision(ctx, w.mirror, t.Name, stop.At)
+	point, partial, err := w.manager.config.Decision(ctx, w.mirror, t.Name, stop.At)
 	entry, ok := point.Of(w.tp, stop.At)
 	if !ok {
+		if w.transactions.begin(w.replica.Log(), w.manager.config.Clock.Now()); err == nil && w.transactions.any() {
+			w.notePoint(-1)
+		}
 		return nil, err
 	}
 	r := &rollback{worker: w, ctx: ctx, at: point[t.Name].At}
 	r.plan = cut.Rollback{Partition: entry, Log: r}
 	// The detail is unique to the stop, and identifies its quarantine entries after a crash.
 	r.why = messages.Removal{Reason: messages.RemovalRollback, Detail: fmt.Sprintf("the failover at %s rolled back to the consistent point of %s", formatMillis(stop.At), formatMillis(r.at))}
+	if partial {
+		r.at = -1
+	}
 	return r, nil
 }
 
@@ -58,37 +74,67 @@ func formatMillis(millis int64) string {
 	return time.UnixMilli(millis).UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
-// tolerate drops an error that no retry can resolve, because a failover must complete.
-func (r *rollback) tolerate(err error) error {
-	for _, permanent := range []error{errCompacted, persistence.ErrCorrupt, batch.ErrCorrupt, messages.ErrLowDiskSpace, messages.ErrResourceNotFound} {
-		if errors.Is(err, permanent) {
+func (w worker) notePoint(at int64) {
+	w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) { p.PointAt = at })
+}
+
+// attempt runs a step of the rollback. A failover must complete, so after an error that retries cannot resolve, it
+// only notes that the partition is not at the point.
+func (r *rollback) attempt(step func() error) (err error) {
+	for try := 1; ; try++ {
+		err = step()
+		isAny := func(kinds ...error) bool {
+			return slices.ContainsFunc(kinds, func(kind error) bool { return errors.Is(err, kind) })
+		}
+		switch {
+		case !isAny(errCompacted, errUnreachable, errNoEntry, persistence.ErrCorrupt, persistence.ErrStorage, batch.ErrCorrupt,
+			messages.ErrLowDiskSpace, messages.ErrResourceNotFound, messages.ErrTooLarge):
+			return err
+		case try < rollbackTries && isAny(persistence.ErrStorage):
+			if r.manager.config.Clock.Sleep(r.ctx, jobRetryDelay) != nil {
+				return err
+			}
+		default:
 			r.manager.config.Log.Error("cannot finish the rollback to the consistent point; exactly-once applications may repeat work, and removed records are in the quarantine",
 				zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition), zap.Error(err))
+			r.notePoint(-1)
 			return nil
 		}
 	}
-	return err
 }
 
-// truncate removes what the point excludes, and widens the partition's window to the point if it had to.
+// truncate removes what the point excludes.
 func (r *rollback) truncate() error {
-	err := r.tolerate(r.plan.Truncate())
-	if _, mirrored, _ := r.Bounds(); err == nil && mirrored < r.lag.Snapshot().Progress.End {
-		r.lag.Update(r.manager.config.Clock.Now(), func(p *messages.Progress) {
-			p.End, p.CoveredAt, p.CompleteAt = mirrored, min(p.CoveredAt, r.at), min(p.CompleteAt, r.at)
-		})
+	r.notePoint(r.at)
+	_, _, before := r.Bounds()
+	err := r.attempt(func() error {
+		err := r.plan.Truncate()
+		if start, mirrored, _ := r.Bounds(); err == nil && (start > r.plan.End || mirrored < r.plan.End) {
+			err = errUnreachable
+		}
+		return err
+	})
+	_, mirrored, end := r.Bounds()
+	if end < min(before, r.plan.End) { // the log from before a gap was restored only in part
+		r.clampOffsets(end)
 	}
+	r.lag.Update(r.manager.config.Clock.Now(), func(p *messages.Progress) { p.End = min(p.End, mirrored) })
 	return err
 }
 
 // restorePlain appends the plain records that a rollback has removed, if any. They follow MIRROR_PID_RESET,
 // because a handback takes everything before that for the end of the source's transactions.
-func (w worker) restorePlain(ctx context.Context) error {
+func (w worker) restorePlain(ctx context.Context, again bool) error {
 	r, err := w.rollbackFor(ctx)
 	if r == nil {
 		return err
 	}
-	return r.tolerate(r.plan.RestorePlain())
+	if again { // an append that has timed out must take effect now or never
+		if _, err := w.replica.SetMode(ctx, messages.ModeSealed); err != nil {
+			return err
+		}
+	}
+	return r.attempt(r.plan.RestorePlain)
 }
 
 // Bounds implements [cut.Log].
@@ -127,6 +173,16 @@ func (r *rollback) Truncate(offset int64) error {
 	if action, _ := fsm.DecideRemoval(r.why.Reason, fsm.RemovalFacts{Compacted: compacted}); action != fsm.RemoveRecords {
 		return errCompacted
 	}
+	var copied int64 // to the quarantine, which links the other segments
+	err := r.replica.Log().WithExtents(offset, r.replica.State().End, func(extents []persistence.Extent) error {
+		if len(extents) > 0 {
+			copied = extents[0].Size
+		}
+		return nil
+	})
+	if err = cmp.Or(err, r.replica.ReserveDisk(r.ctx, copied, false)); err != nil {
+		return err
+	}
 	return r.remove(offset, func() (persistence.Truncation, error) { return r.replica.Truncate(r.ctx, offset, r.why) })
 }
 
@@ -138,15 +194,20 @@ func (r *rollback) RestartAt(offset int64) error {
 	})
 }
 
-// remove lowers group offsets to end, and then calls f. Mirrored offsets never pass the point, so this
-// concerns only groups that read from this cluster, and they must not block the failover.
-func (r *rollback) remove(end int64, f func() (persistence.Truncation, error)) error {
+// clampOffsets lowers group offsets to end. Mirrored offsets never pass the point, so this concerns only groups
+// that read from this cluster, and they must not block the failover.
+func (r *rollback) clampOffsets(end int64) {
 	if clamp := r.manager.config.ClampOffsets; clamp != nil {
 		if err := clamp(r.ctx, r.tp, end); err != nil {
-			r.manager.config.Log.Warn("cannot lower group offsets before a rollback; groups that have read from this cluster may skip records",
+			r.manager.config.Log.Warn("cannot lower group offsets for a rollback; groups that have read from this cluster may skip records",
 				zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition), zap.Error(err))
 		}
 	}
+}
+
+// remove calls f, which moves the log end to end.
+func (r *rollback) remove(end int64, f func() (persistence.Truncation, error)) error {
+	r.clampOffsets(end)
 	return r.withDiskSlot(r.ctx, func() error {
 		truncation, err := f()
 		r.truncation = fsm.Truncation(truncation)
@@ -169,16 +230,27 @@ func (r *rollback) AppendMirrored(batches []byte) error {
 // Append implements [cut.Log].
 func (r *rollback) Append(batches []byte) error { return r.appendControlBatch(r.ctx, batches) }
 
-// BeforeGap implements [cut.Log].
+// BeforeGap implements [cut.Log]. It yields nothing if the log is too large to be restored.
 func (r *rollback) BeforeGap(from, end int64) cut.Batches {
-	return r.replica.Quarantined(from, func(e messages.QuarantineEntry) bool {
+	entry, batches := r.replica.Quarantined(from, func(e messages.QuarantineEntry) bool {
 		return e.Reason == messages.RemovalSourceGap && e.StartOffset <= end && end <= e.EndOffset
 	})
+	bytes := int64(float64(entry.Bytes) * float64(max(0, end-max(from, entry.StartOffset))) / float64(max(1, entry.EndOffset-entry.StartOffset)))
+	if bytes > restoreBytesMax || r.replica.ReserveDisk(r.ctx, bytes, true) != nil {
+		return func(func([]byte, error) bool) {}
+	}
+	return batches
 }
 
 // RolledBack implements [cut.Log].
 func (r *rollback) RolledBack() cut.Batches {
-	return r.replica.Quarantined(0, func(e messages.QuarantineEntry) bool { return e.Reason == r.why.Reason && e.Detail == r.why.Detail })
+	entry, batches := r.replica.Quarantined(0, func(e messages.QuarantineEntry) bool { return e.Reason == r.why.Reason && e.Detail == r.why.Detail })
+	if h := r.manager.Get(r.tp); entry.ID == "" && h != nil {
+		if s := h.Status(); s.TruncatedRecords > 0 && s.TruncatedFrom == r.replica.State().ModeOffset && s.TruncatedTo > s.TruncatedFrom {
+			return func(yield func([]byte, error) bool) { yield(nil, errNoEntry) }
+		}
+	}
+	return batches
 }
 
 // commits reports whether an open transaction is part of the point. r may be nil.

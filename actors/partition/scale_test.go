@@ -232,6 +232,8 @@ func (*idleReplica) SetSourceLogStart(int64) {}
 
 func (*idleReplica) ExpiredBelow(sourceStart, _ int64) int64 { return sourceStart }
 
-func (*idleReplica) Quarantined(int64, func(messages.QuarantineEntry) bool) iter.Seq2[[]byte, error] {
-	return nil
+func (*idleReplica) Quarantined(int64, func(messages.QuarantineEntry) bool) (messages.QuarantineEntry, iter.Seq2[[]byte, error]) {
+	return messages.QuarantineEntry{}, nil
 }
+
+func (*idleReplica) ReserveDisk(context.Context, int64, bool) error { return nil }

@@ -109,7 +109,7 @@ func (s *replicaSink) ReadBatches(offset int64, maxBytes int) ([]byte, error) {
 
 // AppendMirror implements [fetch.SinkWriter].
 func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte) (fetch.Appended, error) {
-	s.transactions.note(s.replica.Log(), batches, s.manager.config.Clock.Now)
+	s.transactions.note(s.replica.Log(), batches, s.manager.config.Clock.Now())
 	info, err := s.replica.AppendMirrorAt(ctx, s.generation.Load(), at, batches)
 	if err != nil {
 		return fetch.Appended{}, sinkError(err)
@@ -181,6 +181,7 @@ func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.
 		truncation, generation, err := s.replica.RestartAt(ctx, offset, why)
 		if err == nil {
 			s.generation.Store(generation)
+			s.transactions.skippedAt.Store(s.manager.config.Clock.Now().UnixMilli())
 		}
 		return truncation, err
 	})

@@ -34,7 +34,7 @@ func newMirroringSink(t *testing.T) (*replicaSink, *replica.Replica) {
 	_, err = r.SetMode(ctx, messages.ModeMirroring)
 	require.NoError(t, err)
 
-	shared := &Manager{}
+	shared := &Manager{config: Config{Clock: clock.Wall{}}}
 	shared.image.Store(freshImage(t, messages.DesiredActive))
 	s := worker{manager: shared, replica: r, tp: tp0, transactions: &transactionWatch{}}.newSink(nil)
 	s.State()

@@ -175,13 +175,13 @@ func (w worker) appendMarkers(ctx context.Context) error {
 // resetProducers expires the source's producer IDs, appends the plain records of a rollback again and flushes
 // the log, with retries. It returns false if ctx ends first.
 func (w worker) resetProducers(ctx context.Context) bool {
-	for {
+	for again := false; ; again = true {
 		var err error
 		if mayHaveProducerState(w.replica.Log()) {
 			err = w.appendControlBatch(ctx, batch.MirrorPIDReset(w.replica.State().LeaderEpoch, w.manager.config.Clock.Now().UnixMilli(), w.manager.config.Source.SourceClusterID(w.mirror)))
 		}
 		if err == nil {
-			err = w.restorePlain(ctx)
+			err = w.restorePlain(ctx, again)
 		}
 		if err == nil {
 			// Flush before STOPPED is stored. Otherwise a power failure could leave a writable

@@ -22,7 +22,8 @@ const (
 	// A response has about reportRunsMax runs at most, but each partition may contribute reportRunsMin.
 	reportRunsMax = 20_000
 	reportRunsMin = 20
-	// reportChunkBytes is how much of a log a report covers between two checks of those limits.
+	// reportDuration is for how long a response scans logs. It then reports the remaining ones as unchanged.
+	reportDuration   = 400 * time.Millisecond
 	reportChunkBytes = 1 << 20
 )
 
@@ -32,8 +33,9 @@ type transactionWatch struct {
 	from int64 // the log end when the watch began
 	had  bool  // the log had transactional producers by then
 
-	first atomic.Pointer[firstTransaction] // since from
-	end   atomic.Int64                     // no transactional batch since from reaches beyond this offset
+	first     atomic.Pointer[firstTransaction] // since from
+	skippedAt atomic.Int64                     // the Unix time in milliseconds at which the log last skipped offsets, or may have
+	end       atomic.Int64                     // no transactional batch since from reaches beyond this offset
 }
 
 type firstTransaction struct {
@@ -41,22 +43,30 @@ type firstTransaction struct {
 	at     time.Time
 }
 
-func (t *transactionWatch) begin(log persistence.Log) {
+func (t *transactionWatch) begin(log persistence.Log, now time.Time) {
 	t.once.Do(func() {
-		t.from = log.End()
+		if t.from = log.End(); t.from > 0 {
+			t.skippedAt.Store(now.UnixMilli())
+		}
 		t.had = t.from > 0 && slices.ContainsFunc(log.Producers(), func(p persistence.ProducerEntry) bool {
 			return p.CoordinatorEpoch >= 0 || p.TxnFirstOffset != messages.NoOffset
 		})
 	})
 }
 
+func (t *transactionWatch) any() bool { return t.had || t.first.Load() != nil }
+
 // note must be called before the batches are appended to the log.
-func (t *transactionWatch) note(log persistence.Log, batches []byte, now func() time.Time) {
-	t.begin(log)
+func (t *transactionWatch) note(log persistence.Log, batches []byte, now time.Time) {
+	t.begin(log, now)
+	next := log.End()
 	for h, _, rest, err := batch.Next(batches); err == nil; h, _, rest, err = batch.Next(rest) {
-		if h.IsTransactional() {
+		if h.BaseOffset != next || h.Records != h.LastOffsetDelta+1 {
+			t.skippedAt.Store(now.UnixMilli())
+		}
+		if next = h.LastOffset() + 1; h.IsTransactional() {
 			if t.first.Load() == nil {
-				t.first.Store(&firstTransaction{h.BaseOffset, now()})
+				t.first.Store(&firstTransaction{h.BaseOffset, now})
 			}
 			t.end.Store(max(t.end.Load(), h.LastOffset()+1))
 		}
@@ -97,21 +107,24 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 		positions[p.TopicPartition] = p
 	}
 	runsMax, now := max(reportRunsMin, reportRunsMax/max(1, len(positions))), m.config.Clock.Now()
+	isFull := func(s *cut.Scanner) bool {
+		return s.Runs() >= runsMax || m.config.Clock.Now().Sub(now) >= reportDuration
+	}
 	m.Range(func(h *Handle) bool {
 		if h.Mirror != q.Mirror || !holdsCopy(h.Status()) {
 			return true
 		}
-		h.transactions.begin(h.replica.Log())
+		h.transactions.begin(h.replica.Log(), now)
 		p, requested := positions[h.TopicPartition]
-		if !requested && !h.transactions.had && h.transactions.first.Load() == nil {
+		if !requested && !h.transactions.any() {
 			return true
 		}
 		r, err := TransactionsReport{}, errDiscontinuous
 		if requested && p.Offset != messages.NoOffset {
-			r, err = h.reportFrom(p, runsMax)
+			r, err = h.reportFrom(p, isFull)
 		}
 		if errors.Is(err, errDiscontinuous) {
-			r, err = h.firstReport(now, !requested || p.Offset == messages.NoOffset, runsMax)
+			r, err = h.firstReport(now, !requested || p.Offset == messages.NoOffset, isFull)
 		}
 		if err == nil {
 			r.TopicPartition, r.Epoch = h.TopicPartition, h.replica.Log().EpochForOffset(r.End-1)
@@ -131,9 +144,12 @@ func holdsCopy(s Status) bool {
 	return state != messages.StateUnknown && state != messages.StateLogTruncation && state != messages.StateStopped
 }
 
-var errDiscontinuous = errors.New("records have been removed since the previous report")
+var (
+	errDiscontinuous = errors.New("records have been removed since the previous report")
+	errFull          = errors.New("the report is full")
+)
 
-func (h *Handle) reportFrom(p Position, runsMax int) (TransactionsReport, error) {
+func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (TransactionsReport, error) {
 	log, state := h.replica.Log(), h.replica.State()
 	switch {
 	case p.Offset < state.LogStart, p.Offset > state.End,
@@ -143,8 +159,16 @@ func (h *Handle) reportFrom(p Position, runsMax int) (TransactionsReport, error)
 		return TransactionsReport{Report: cut.Report{End: state.End}, LogEnd: state.End}, nil
 	}
 	scanner := cut.NewScanner(p.Offset)
-	for at := p.Offset; at < state.End && scanner.Runs() < runsMax; {
-		next, err := visitHeaders(log, at, state.End, reportChunkBytes, func(h batch.Header, control []byte) error { return scanner.Add(h, control, nil) })
+	for at := p.Offset; at < state.End && !isFull(scanner); {
+		next, err := visitHeaders(log, at, state.End, reportChunkBytes, func(h batch.Header, control []byte) error {
+			if isFull(scanner) {
+				return errFull
+			}
+			return scanner.Add(h, control, nil)
+		})
+		if errors.Is(err, errFull) {
+			break
+		}
 		if errors.Is(err, persistence.ErrOffsetOutOfRange) || errors.Is(err, batch.ErrCorrupt) || err == nil && next <= at {
 			err = errDiscontinuous
 		}
@@ -161,10 +185,11 @@ func (h *Handle) reportFrom(p Position, runsMax int) (TransactionsReport, error)
 
 // firstReport begins at the log's first transactional batch if that is recent and whole is set, and otherwise
 // at the log end.
-func (h *Handle) firstReport(now time.Time, whole bool, runsMax int) (TransactionsReport, error) {
+func (h *Handle) firstReport(now time.Time, whole bool, isFull func(*cut.Scanner) bool) (TransactionsReport, error) {
 	log, t := h.replica.Log(), &h.transactions
+	whole = whole && now.Sub(time.UnixMilli(t.skippedAt.Load())) > firstTransactionAge // the skipped batches may have been transactional
 	if first := t.first.Load(); whole && !t.had && first != nil && now.Sub(first.at) < firstTransactionAge {
-		if r, err := h.reportFrom(Position{Offset: min(first.offset, h.replica.State().End), Epoch: messages.NoEpoch}, runsMax); err == nil {
+		if r, err := h.reportFrom(Position{Offset: min(first.offset, h.replica.State().End), Epoch: messages.NoEpoch}, isFull); err == nil {
 			r.Joined, r.Whole = true, true
 			return r, nil
 		}
@@ -174,7 +199,7 @@ func (h *Handle) firstReport(now time.Time, whole bool, runsMax int) (Transactio
 	if log.End() != end || len(open) > reportRunsMax {
 		return TransactionsReport{}, errDiscontinuous // an append has intervened, so the next request tries again
 	}
-	r := TransactionsReport{Report: cut.Report{Joined: true, End: end}, LogEnd: end, Whole: whole && !t.had && t.first.Load() == nil}
+	r := TransactionsReport{Report: cut.Report{Joined: true, End: end}, LogEnd: end, Whole: whole && !t.any()}
 	for _, txn := range open {
 		r.Runs = append(r.Runs, cut.Run{Producer: txn.ProducerID, First: txn.FirstOffset, End: end, Marker: messages.NoOffset})
 	}

@@ -73,6 +73,10 @@ type Report struct {
 	Topics []TopicReport `json:"topics"`
 	// NotCopied describes the selected source topics and partitions that this cluster lacks altogether.
 	NotCopied []protection.Finding `json:"notCopied,omitempty"`
+	// Consistent lists the topics that were rolled back to their consistent point. Inconsistent lists those that
+	// were part of transactions and were not, or not in all partitions, although Options.Latest was not set.
+	Consistent   []string `json:"consistent,omitempty"`
+	Inconsistent []string `json:"inconsistent,omitempty"`
 	// Denials lists the copied ACLs that keep producers from writing to the topics.
 	Denials []Denial `json:"denials,omitempty"`
 	// ReverseMirror names the mirror that now copies the topics back to the old source, if any.
@@ -160,6 +164,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	}
 	report := op.reviewACLs(ctx, newReport(after, results))
 	report.addUnknowns(m)
+	report.addPoints(after)
 	return report, nil
 }
 
@@ -341,6 +346,24 @@ func (r *Report) addUnknowns(before client.MirrorStatus) {
 	for _, f := range before.Findings {
 		if f.Kind.NotCopied() && f.Kind != protection.KindStopped {
 			r.NotCopied = append(r.NotCopied, f)
+		}
+	}
+}
+
+// addPoints notes which topics have reached the consistent point.
+func (r *Report) addPoints(after client.MirrorStatus) {
+	reached, missed := map[string]bool{}, map[string]bool{}
+	for _, p := range after.Details {
+		if p.Stop != nil {
+			reached[p.Topic], missed[p.Topic] = reached[p.Topic] || p.Stop.Consistent, missed[p.Topic] || p.Stop.Inconsistent
+		}
+	}
+	for _, t := range r.Topics {
+		switch {
+		case missed[t.Name]:
+			r.Inconsistent = append(r.Inconsistent, t.Name)
+		case reached[t.Name]:
+			r.Consistent = append(r.Consistent, t.Name)
 		}
 	}
 }

@@ -24,6 +24,19 @@ func (r *Replica) admitAppend(ctx context.Context, bytes int, reserve disk.Reser
 	return r.disks.Admit(ctx, w)
 }
 
+// ReserveDisk fails with messages.ErrLowDiskSpace unless enough replicas have room for the given bytes: above
+// the mirror reserve if they are mirrored records, and above the produce reserve otherwise.
+func (r *Replica) ReserveDisk(ctx context.Context, bytes int64, mirrored bool) (err error) {
+	reserve := disk.ProduceReserve
+	if mirrored {
+		reserve = disk.MirrorReserve
+	}
+	if bytes > 0 {
+		_, err = r.admitAppend(ctx, int(bytes), reserve)
+	}
+	return err
+}
+
 func (o *replicatedOrderer) diskWrite(bytes int) disk.Write {
 	rep, w := o.rep, disk.Write{Bytes: int64(bytes), Quorum: 1}
 	if bytes < rep.opts.stageBytesMin {

@@ -199,10 +199,10 @@ func (r *Replica) quarantineRange(request func() quarantine.Request) error {
 	return err
 }
 
-// Quarantined yields the batches of this replica's newest matching quarantine entry, from an offset on.
-func (r *Replica) Quarantined(from int64, match func(messages.QuarantineEntry) bool) iter.Seq2[[]byte, error] {
+// Quarantined returns this replica's newest matching quarantine entry, if any, and its batches from an offset on.
+func (r *Replica) Quarantined(from int64, match func(messages.QuarantineEntry) bool) (messages.QuarantineEntry, iter.Seq2[[]byte, error]) {
 	if r.quarantine == nil {
-		return func(func([]byte, error) bool) {}
+		return messages.QuarantineEntry{}, func(func([]byte, error) bool) {}
 	}
 	return r.quarantine.Batches(r.key, from, match)
 }

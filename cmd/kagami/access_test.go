@@ -146,7 +146,9 @@ func TestUsersQuotasAndGroupConfigsFollowTheSource(t *testing.T) {
 	allow := func(kind messages.ACLResourceType, name string, op messages.ACLOperation) {
 		nodetest.CreateACLs(t, a.cl, nodetest.Allow("mirror", kind, name, op))
 	}
-	allow(messages.ACLTopic, "t", messages.ACLAll)
+	for _, topic := range []string{"t", messages.TransactionStateTopic, messages.ConsumerOffsetsTopic} {
+		allow(messages.ACLTopic, topic, messages.ACLAll)
+	}
 	allow(messages.ACLGroup, "*", messages.ACLDescribe)
 	nodetest.CreateACLs(t, a.cl, nodetest.Allow("app", messages.ACLTopic, "t", messages.ACLWrite))
 	nodetest.CreateACLs(t, b.cl, nodetest.Allow("ops", messages.ACLTopic, "t", messages.ACLDelete), nodetest.Allow("bob", messages.ACLClusterMirror, "m", messages.ACLAll))

@@ -76,6 +76,8 @@ func TestCheckNamesEachMissingACL(t *testing.T) {
 		{"DESCRIBE_CONFIGS is missing on topic t", messages.ACLTopic, "t", messages.ACLDescribeConfigs},
 		{"failed permissions: ACLs cannot be copied: DESCRIBE is missing on the cluster", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe},
 		{"warning permissions: DESCRIBE covers 0 group(s) but not all names", messages.ACLGroup, "*", messages.ACLDescribe},
+		{"READ is missing on the source's __transaction_state", messages.ACLTopic, messages.TransactionStateTopic, messages.ACLRead},
+		{"READ is missing on the source's __consumer_offsets", messages.ACLTopic, messages.ConsumerOffsetsTopic, messages.ACLRead},
 		{"warning permissions: client quotas are not copied", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribeConfigs},
 	} {
 		require.Contains(t, runCheck(t, dst, "--topics", "t"), step.problem)

@@ -113,7 +113,8 @@ func TestFailoverRollsBackToTheConsistentPoint(t *testing.T) {
 			if strings.HasPrefix(command, "--") {
 				b.mustRunTool(command + " --wait --topics .*")
 			} else {
-				b.kagami(exitOK, "", command, "without --latest: The consistent point", "with --latest:    All copied records")
+				out := b.kagami(exitOK, "", command, "without --latest: The consistent point", "with --latest:    All copied records")
+				require.Equal(t, rollsBack, strings.Contains(out, "topics out, state, t: at the consistent point"), out)
 			}
 			if !rollsBack {
 				require.Equal(t, 5, b.countRecords("out", ""))
@@ -186,6 +187,24 @@ func TestStatusAndCheckNameTheMissingACLOfTheConsistentPoint(t *testing.T) {
 	b.awaitStatus(exitOK, "topic t: no consistent point, so a failover keeps all copied records and exactly-once applications may repeat work; READ is missing on the source's __transaction_state")
 	_, out := b.tryKagami("", "check --mirror m")
 	require.Contains(t, out, "--operation Read --topic '__transaction_state'")
-	b.kagami(exitOK, "", "failover --yes", "no consistent point")
+	b.kagami(exitOK, "", "failover --yes", "no consistent point", "topic t: NOT at a consistent point")
 	require.Equal(t, 21, b.countRecords("t", ""))
+}
+
+// The records of a progress topic are copied late on purpose, so their transactions always trail the group offsets.
+func TestTransactionsWithAProgressTopicGetAConsistentPoint(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	nodetest.CreateTopic(t, a.cl, "connect-offsets", 1, 0, nil)
+	b.mustRunTool("--start --topics connect-offsets")
+	connector := testkit.Client(t, a.address, kgo.TransactionalID("connector"))
+	testkit.Eventually(t, func() bool {
+		require.NoError(t, connector.BeginTransaction())
+		require.NoError(t, connector.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}, &kgo.Record{Topic: "connect-offsets"}).FirstErr())
+		require.NoError(t, connector.EndTransaction(t.Context(), kgo.TryCommit))
+		_, out := b.tryKagami("", "status")
+		return strings.Contains(out, "topics connect-offsets, t: the consistent point is")
+	})
+	b.kagami(exitOK, "", "failover --yes")
+	require.Equal(t, b.countRecords("t", "")-20, b.countRecords("connect-offsets", ""))
 }

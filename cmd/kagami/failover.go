@@ -272,6 +272,13 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 	for _, f := range r.NotCopied {
 		printf(w, "\nAlso lost: %s.\n", escape.OneLine(f.String()))
 	}
+	printTopics := func(topics []string, text string) {
+		if len(topics) > 0 {
+			printf(w, "\nNote: %s.\n", protection.Finding{Topics: topics, Text: text})
+		}
+	}
+	printTopics(r.Consistent, "at the consistent point; the counts include what was rolled back, which kagami quarantine list shows. Start Kafka Streams with an empty state.dir")
+	printTopics(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete and exactly-once applications may repeat work")
 	printDenials(w, r.Denials, conn)
 	switch {
 	case r.ReverseMirror != "":

@@ -130,7 +130,7 @@ func (c *computation) date() {
 		}
 	}
 	for _, l := range c.logs {
-		at := min(internalAt, l.lastWithout(l.cutEnd))
+		at := min(internalAt, max(l.cleanAt, l.lastWithout(l.cutEnd)))
 		if limit, ok := limits[l]; ok {
 			at = min(at, limit)
 		}

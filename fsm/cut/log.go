@@ -24,6 +24,8 @@ type log struct {
 	// The log's history before it joined is unknown. joinedAt is after every round until then, and
 	// unknownBelow is the log's end in the first round since. Both are 0 if it has no such history.
 	joinedAt, unknownBelow int64
+	// cleanAt is [Report.CleanAt]. It says nothing about the transactions that commit offsets on the log.
+	cleanAt int64
 	// at is a time before which everything that the source committed here is in the cut.
 	at int64
 	// resolved has runs whose outcome is final, for as long as their markers are beyond cutEnd.

@@ -20,6 +20,9 @@ type Topic struct {
 	Set     string // the same for all topics that transactions connect
 	// At is a time before which everything that the source committed in the set is part of the point.
 	At int64
+	// Unsynced is set for a moment in a tracker's first points. Those lack the offsets that were committed before
+	// it began, and the ordinary offset sync cannot apply them while an older point is in force.
+	Unsynced bool `json:",omitempty"`
 	// StoppedAt is the time of the stop that uses this entry, or 0. Such an entry never changes.
 	StoppedAt  int64 `json:",omitempty"`
 	Partitions map[int32]Partition
@@ -58,6 +61,8 @@ type Facts struct {
 	// Earliest is the earliest time that a computed point may have. A tracker's points lack the offsets that
 	// were committed before it started, so a later sync of offsets must take effect before one is stored.
 	Earliest int64
+	// Unsynced is set until an offset sync from after the tracker's start has taken effect.
+	Unsynced bool
 }
 
 // Next returns the point to store, given that p is stored and computed is the tracker's result, if any.
@@ -68,8 +73,13 @@ func (p Point) Next(computed Point, f Facts) Point {
 	stored := p.usable(f, func(name string, t Topic) bool { return t.StoppedAt == 0 && t.Created == f.Topics[name].Created })
 	next := computed.usable(f, func(name string, t Topic) bool {
 		_, known := stored[name]
-		return t.At >= f.Earliest && (known || t.At >= f.Released && !f.Topics[name].Stopped)
+		stopped := f.Topics[name].Stopped
+		return t.At >= f.Earliest && (known || t.At >= f.Released && !stopped) && !(stopped && f.Unsynced)
 	})
+	for name, t := range next {
+		t.Unsynced = f.Unsynced
+		next[name] = t
+	}
 	for name := range stored {
 		if _, ok := next[name]; !ok {
 			next = stored

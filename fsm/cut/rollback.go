@@ -32,7 +32,7 @@ type Log interface {
 }
 
 // appendBytesMax is the size at which a rollback appends the batches that it has collected.
-const appendBytesMax = 1 << 20
+const appendBytesMax = 256 << 10
 
 // Rollback returns one partition to a consistent point. After a crash, all of it is repeated.
 //

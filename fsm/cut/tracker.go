@@ -269,7 +269,7 @@ func (t *Tracker) join(l *log, cleanAt int64) {
 	if l.joined || cleanAt == 0 {
 		l.joinedAt, l.unknownBelow = t.newest+1, never
 	} else {
-		l.at = cleanAt
+		l.cleanAt = cleanAt
 	}
 	l.joined, l.samples, l.resolved = true, nil, nil
 	for _, s := range l.streams {

@@ -356,6 +356,10 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	MirroredEnd int64 `json:"mirroredEnd"`
 	// The source's leader epoch when the copy was last caught up; 0 if unknown or not STOPPED. Tag 2210.
 	CompleteEpoch int32 `json:"completeEpoch"`
+	// The stop has rolled the partition back to the consistent point. Tag 2211.
+	Consistent bool `json:"consistent"`
+	// The partition has transactions, and the stop has asked for the consistent point but not reached it. Tag 2212.
+	Inconsistent bool `json:"inconsistent"`
 	// The initial copy took longer than delete.retention.ms, so tombstones or transaction markers may be missing. Tag 2249.
 	CompactionRisk bool `json:"compactionRisk"`
 
@@ -397,6 +401,8 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.RpoMs = -1
 	m.MirroredEnd = -1
 	m.CompleteEpoch = 0
+	m.Consistent = false
+	m.Inconsistent = false
 	m.CompactionRisk = false
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -521,6 +527,14 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendInt32(t.buf, m.CompleteEpoch)
 		t.end(2210)
 	}
+	if m.Consistent {
+		t.buf = kbin.AppendBool(t.buf, m.Consistent)
+		t.end(2211)
+	}
+	if m.Inconsistent {
+		t.buf = kbin.AppendBool(t.buf, m.Inconsistent)
+		t.end(2212)
+	}
 	if m.CompactionRisk {
 		t.buf = kbin.AppendBool(t.buf, m.CompactionRisk)
 		t.end(2249)
@@ -618,6 +632,12 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2210:
 			m.CompleteEpoch = t.int32()
+			it.done(r)
+		case 2211:
+			m.Consistent = t.bool()
+			it.done(r)
+		case 2212:
+			m.Inconsistent = t.bool()
 			it.done(r)
 		case 2249:
 			m.CompactionRisk = t.bool()

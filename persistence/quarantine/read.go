@@ -75,19 +75,18 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 	return page, nil
 }
 
-// Batches yields the batches of a partition's newest matching entry, beginning with the one that contains from
-// or follows it. It stops after an error, which wraps messages.ErrResourceNotFound.
-func (s *Store) Batches(key messages.PartitionKey, from int64, match func(messages.QuarantineEntry) bool) iter.Seq2[[]byte, error] {
-	return func(yield func([]byte, error) bool) {
-		found := s.matchingEntries(func(m manifest) bool { return m.Key == key && match(m.QuarantineEntry) })
-		if len(found) == 0 {
-			return
-		}
-		m := found[len(found)-1]
+// Batches returns a partition's newest matching entry, or the zero value if there is none. The sequence begins
+// with the batch that contains from or follows it, and stops after an error of [Store.Read].
+func (s *Store) Batches(key messages.PartitionKey, from int64, match func(messages.QuarantineEntry) bool) (messages.QuarantineEntry, iter.Seq2[[]byte, error]) {
+	var m messages.QuarantineEntry
+	if found := s.matchingEntries(func(m manifest) bool { return m.Key == key && match(m.QuarantineEntry) }); len(found) > 0 {
+		m = found[len(found)-1].QuarantineEntry
+	}
+	return m, func(yield func([]byte, error) bool) {
 		for at := (Cursor{Offset: max(from, m.StartOffset)}); at.Offset < m.EndOffset; {
 			page, err := s.Read(m.Topic, m.ID, at, false)
 			if err != nil {
-				yield(nil, fmt.Errorf("%w: %w", messages.ErrResourceNotFound, err))
+				yield(nil, err)
 				return
 			}
 			for _, b, rest, err := batch.Next(page.Batches); err == nil; _, b, rest, err = batch.Next(rest) {

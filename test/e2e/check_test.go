@@ -46,6 +46,8 @@ func TestCheckFindsMissingACLsOnKafka(t *testing.T) {
 		require.Equal(t, 1, awaitOutput(step.problem).Code)
 		w.grant(step.fix)
 	}
+	awaitOutput("--operation Read --topic '__consumer_offsets' --topic '__transaction_state'")
+	w.grant(mirrorACL(kmsg.ACLResourceTypeTopic, "__", kmsg.ACLOperationRead))
 	awaitOutput("client quotas are not copied")
 	w.grant(mirrorACL(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribeConfigs))
 	require.Zero(t, awaitOutput("0 warning(s), 0 failed").Code)

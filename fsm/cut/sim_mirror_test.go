@@ -1,0 +1,450 @@
+package cut_test
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+
+	"kagami/fsm/cut"
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+const stepMillis = 500
+
+type round struct {
+	at   int64
+	ends map[messages.TopicPartition]int64
+}
+
+// snapshot is an ordinary sync of group offsets and log starts.
+type snapshot struct {
+	begunAt, readAt int64
+	offsets         map[*position]int64
+	starts          map[*partition]int64
+}
+
+// coordinator has everything that a crash of the mirror's coordinator loses.
+type coordinator struct {
+	*cut.Tracker
+	startedAt int64
+	result    cut.Result
+	polled    map[*partition]bool // while it covered a round begun after the start
+	clean     map[*partition]cleanLog
+	syncedAt  int64 // the end of the first sync that was begun after the start and that the horizon has passed
+}
+
+// cleanLog says that a log had no transactional batch below end, and covered the round at the given time.
+type cleanLog struct{ at, end int64 }
+
+// mirror models the caller of the package: the leaders of the copies, and the coordinator.
+type mirror struct {
+	*source
+	copies      []*partition
+	byName      map[messages.TopicPartition]*partition
+	without     string // the exclusion rule to ignore
+	actions     int    // of the source in each step
+	troublePct  int    // scales the rates of lag, crashes and lost responses
+	syncSteps   int
+	rounds      []round
+	snapshots   []snapshot
+	synced      map[*position]int64
+	released    int64
+	stored      cut.Point
+	coordinator *coordinator
+	stoppedAt   int64
+	counts      map[string]int
+}
+
+func newMirror(s *source, without string) *mirror {
+	m := &mirror{
+		source: s, without: without, byName: map[messages.TopicPartition]*partition{}, synced: map[*position]int64{},
+		actions: pick(s.rng, []int{8, 25, 60}), troublePct: pick(s.rng, []int{0, 50, 100, 200}),
+		syncSteps: pick(s.rng, []int{1, 2, 6}), counts: map[string]int{},
+	}
+	for _, p := range s.data {
+		if p.replica != nil {
+			m.copies, m.byName[p.tp] = append(m.copies, p), p
+		}
+	}
+	return m
+}
+
+func (m *mirror) trouble(percent int) bool {
+	return !m.calm && m.rng.IntN(10_000) < percent*m.troublePct
+}
+
+// elapse lets the source and the fetchers work for up to the given number of actions.
+func (m *mirror) elapse(actions int) {
+	for range m.rng.IntN(actions + 1) {
+		if m.act(); m.chance(20) {
+			m.fetch(pick(m.rng, m.copies))
+		}
+	}
+	m.now++
+}
+
+func (m *mirror) fetch(p *partition) {
+	r, to := p.replica, p.end()
+	if !m.alive() || !m.calm && m.now < r.stalledUntil {
+		return
+	}
+	if r.end < p.start {
+		m.tracef("gap in %s from %d to %d", p.tp, r.end, p.start)
+		r.beforeGaps = append(r.beforeGaps, r.segment)
+		r.segment, r.mirrored, r.holeAt = segment{start: p.start, end: p.start}, p.start, m.now
+	}
+	if m.trouble(15) {
+		to = r.end + m.rng.Int64N(to-r.end+1)
+	}
+	for _, next := range p.records[r.end:to] {
+		if next.raw == nil {
+			continue
+		}
+		if next.offset != r.end {
+			r.holeAt = m.now
+		}
+		if err := r.AppendMirrored(next.raw); err != nil {
+			panic(err)
+		}
+	}
+}
+
+// cover updates the rounds that the copies cover, and returns the horizon: the time up to which all are copied.
+func (m *mirror) cover() int64 {
+	horizon := int64(math.MaxInt64)
+	for _, p := range m.copies {
+		r := p.replica
+		for i := r.covered; i < len(m.rounds); i++ {
+			if end, ok := m.rounds[i].ends[p.tp]; ok && end > r.end {
+				break
+			} else if ok {
+				r.covered, r.coveredAt = i+1, m.rounds[i].at
+			}
+		}
+		horizon = min(horizon, r.coveredAt)
+	}
+	return horizon
+}
+
+// step lets half a second pass, and then runs one step of the coordinator.
+func (m *mirror) step() error {
+	for range 4 {
+		m.now += stepMillis / 5
+		m.elapse(m.actions / 2)
+	}
+	for _, p := range m.copies {
+		if m.trouble(2) {
+			p.replica.stalledUntil = m.now + m.rng.Int64N(4000)
+		}
+		if m.trouble(1) { // its leader crashes
+			p.replica.stalledUntil, p.replica.silentUntil = m.now+m.rng.Int64N(2000), m.now+m.rng.Int64N(2000)
+		}
+		if m.fetch(p); p.compact && m.chance(20) {
+			m.compactCopy(p)
+		}
+	}
+	if m.rng.IntN(m.syncSteps) == 0 {
+		m.sync()
+	}
+	if m.release(); m.trouble(1) {
+		m.tracef("the coordinator crashes")
+		m.coordinator, m.snapshots = nil, nil
+	}
+	if m.coordinator == nil {
+		m.start()
+	}
+	return m.coordinate()
+}
+
+func (m *mirror) start() {
+	var transactions, offsets []int64
+	for _, p := range m.txnLogs {
+		m.elapse(1)
+		transactions = append(transactions, p.end())
+	}
+	for _, p := range m.offsets {
+		m.elapse(1)
+		offsets = append(offsets, p.lastStable())
+	}
+	if m.alive() {
+		m.tracef("a tracker starts at %v and %v", transactions, offsets)
+		m.coordinator = &coordinator{
+			Tracker:   cut.NewTracker(transactions, offsets, func(tp messages.TopicPartition) bool { return m.byName[tp] != nil }),
+			startedAt: m.now, polled: map[*partition]bool{}, clean: map[*partition]cleanLog{},
+		}
+	}
+}
+
+func (m *mirror) coordinate() error {
+	c := m.coordinator
+	if c == nil {
+		return nil
+	}
+	ends := m.poll()
+	for i := 0; i < 4 && len(c.result.Ambiguous) > 0; i++ {
+		m.round()
+	}
+	m.round()
+	m.readInternalLogs()
+	for tp := range c.Positions() {
+		for _, p := range m.copies {
+			if p.tp.Topic == tp.Topic {
+				c.Track(p.tp)
+			}
+		}
+	}
+	result, err := c.AdvanceWithout(m.without)
+	if err != nil {
+		return err
+	}
+	m.tracef("computed %+v", result)
+	for _, p := range m.copies {
+		// Without a rule, only the final logs count as evidence.
+		if before, now := c.result.Stable[p.tp], result.Stable[p.tp]; now < before && m.without == "" {
+			return fmt.Errorf("the stable offset of %s fell from %d to %d", p.tp, before, now)
+		}
+	}
+	c.result = result
+	m.store(m.stored.Next(c.result.Point, m.facts(ends)))
+	return nil
+}
+
+// store may fail, except at a failover.
+func (m *mirror) store(next cut.Point) {
+	if m.stoppedAt != 0 || !m.trouble(5) {
+		m.stored = next
+		m.tracef("stored %+v, released %d", next, m.released)
+	}
+}
+
+func (m *mirror) facts(ends map[*partition]int64) cut.Facts {
+	f := cut.Facts{Topics: map[string]cut.TopicFacts{}, Released: m.released, Earliest: math.MaxInt64}
+	if c := m.coordinator; c != nil && len(c.polled) == len(m.copies) && c.syncedAt != 0 {
+		f.Earliest, f.Unsynced = c.syncedAt, m.released < c.syncedAt
+	}
+	for _, p := range m.copies {
+		t, known := f.Topics[p.tp.Topic]
+		if !known {
+			t = cut.TopicFacts{Created: 1, Stopped: m.stoppedAt != 0, StoppedAt: m.stoppedAt, Ends: map[int32]int64{}}
+		}
+		if end, ok := ends[p]; ok {
+			t.Ends[p.tp.Partition] = end
+		}
+		t.CopiedAt = max(t.CopiedAt, p.replica.coveredAt)
+		f.Topics[p.tp.Topic] = t
+	}
+	return f
+}
+
+// poll adds the reports of the leaders, and returns their log ends.
+func (m *mirror) poll() map[*partition]int64 {
+	c, ends := m.coordinator, map[*partition]int64{}
+	positions := c.Positions()
+	m.cover()
+	for _, p := range m.copies {
+		r := p.replica
+		if m.elapse(1); !m.calm && m.now < r.silentUntil || m.trouble(2) {
+			continue
+		}
+		from, tracked := positions[p.tp]
+		if ends[p] = r.end; r.coveredAt > c.startedAt {
+			c.polled[p] = true
+		}
+		if !tracked && !slices.ContainsFunc(r.entries, entry.IsTransactional) {
+			if c.polled[p] {
+				c.clean[p] = cleanLog{r.coveredAt, r.end}
+			}
+			continue
+		}
+		report, ok := r.scan(from)
+		if clean, known := c.clean[p]; !tracked || from == messages.NoOffset {
+			// A log that has skipped offsets since the start may have skipped transactional batches.
+			report, ok = r.scan(clean.end)
+			report.Joined, report.CleanAt, ok = true, clean.at, ok && known && r.holeAt < c.startedAt
+		}
+		if !ok {
+			report = cut.Report{Joined: true, End: r.end}
+			for _, e := range r.openTransactions() {
+				report.Runs = append(report.Runs, cut.Run{Producer: e.ProducerID, First: e.BaseOffset, End: r.end, Marker: messages.NoOffset})
+			}
+		}
+		m.tracef("report of %s: %+v", p.tp, report)
+		c.AddReport(p.tp, report)
+	}
+	return ends
+}
+
+func (r *replica) scan(from int64) (report cut.Report, complete bool) {
+	if from < r.start {
+		return cut.Report{}, false
+	}
+	s := cut.NewScanner(from)
+	for _, e := range r.between(from, r.end) {
+		if err := s.Add(e.Header, e.raw, nil); err != nil {
+			panic(err)
+		}
+	}
+	return s.Report()
+}
+
+// round samples each end offset at a different instant.
+func (m *mirror) round() {
+	m.now++
+	next, logs := round{m.now, map[messages.TopicPartition]int64{}}, slices.Concat(m.txnLogs, m.offsets, m.copies)
+	for _, i := range m.rng.Perm(len(logs)) {
+		if m.chance(m.actions) {
+			m.elapse(1)
+		}
+		if m.alive() && !m.trouble(2) {
+			next.ends[logs[i].tp] = logs[i].end()
+		}
+	}
+	m.tracef("round %v", next)
+	m.rounds = append(m.rounds, next)
+	m.coordinator.AddRound(next.at, next.ends)
+}
+
+func (m *mirror) readInternalLogs() {
+	c := m.coordinator
+	positions := c.Positions()
+	unread := func(p *partition) []*record {
+		m.elapse(2)
+		records := p.records[positions[p.tp]:]
+		if !m.alive() {
+			return nil
+		} else if m.trouble(12) {
+			records = records[:m.rng.IntN(len(records)+1)]
+		}
+		m.tracef("read %s up to %d", p.tp, positions[p.tp]+int64(len(records)))
+		return records
+	}
+	for _, p := range m.txnLogs {
+		for _, r := range unread(p) {
+			c.AddTransaction(p.tp.Partition, r.offset, r.state)
+		}
+	}
+	for _, p := range m.offsets {
+		s := cut.NewScanner(positions[p.tp])
+		for _, r := range unread(p) {
+			h, _ := batch.ParseHeader(r.raw)
+			if err := s.Add(h, r.raw, r.commits); err != nil {
+				panic(err)
+			}
+		}
+		report, _ := s.Report()
+		c.AddReport(p.tp, report)
+	}
+}
+
+func (m *mirror) sync() {
+	m.now++
+	s := snapshot{begunAt: m.now, offsets: map[*position]int64{}, starts: map[*partition]int64{}}
+	for _, g := range m.groups {
+		m.elapse(2)
+		for _, at := range g.positions {
+			s.offsets[at] = at.committed
+		}
+	}
+	for _, p := range m.copies {
+		s.starts[p] = p.start
+	}
+	if s.readAt = m.now; m.alive() {
+		m.snapshots = append(m.snapshots, s)
+	}
+}
+
+// release applies the syncs that both the horizon and the stored point have passed.
+func (m *mirror) release() {
+	horizon, c := m.cover(), m.coordinator
+	limit := horizon
+	if oldest, ok := m.stored.Oldest(); ok {
+		limit = min(limit, oldest)
+	}
+	for _, s := range m.snapshots {
+		if c != nil && c.syncedAt == 0 && s.begunAt > c.startedAt && s.readAt < horizon {
+			c.syncedAt = s.readAt
+		}
+	}
+	m.applySyncs(limit)
+}
+
+func (m *mirror) applySyncs(limit int64) {
+	m.snapshots = slices.DeleteFunc(m.snapshots, func(s snapshot) bool {
+		if s.readAt >= limit {
+			return false
+		}
+		m.tracef("the sync from %d to %d takes effect", s.begunAt, s.readAt)
+		m.released = max(m.released, s.readAt)
+		maps.Copy(m.synced, s.offsets)
+		for p, start := range s.starts {
+			if r := p.replica; start > r.start {
+				r.start, r.entries = start, r.between(start, r.end)
+			}
+		}
+		return true
+	})
+}
+
+func (m *mirror) compactCopy(p *partition) {
+	r := p.replica
+	below := r.end - 1
+	for _, e := range r.openTransactions() {
+		below = min(below, e.BaseOffset)
+	}
+	if stored, ok := m.stored[p.tp.Topic].Partitions[p.tp.Partition]; ok {
+		below = min(below, stored.Stable)
+	}
+	if c := m.coordinator; c != nil {
+		if stable, ok := c.result.Stable[p.tp]; ok {
+			below = min(below, stable)
+		}
+	}
+	for _, obsolete := range p.obsolete(below, func(r *record) bool { return !r.compacted && !r.compactedOnCopy }) {
+		obsolete.compactedOnCopy = true
+	}
+	r.entries = slices.DeleteFunc(r.entries, func(e entry) bool { return p.records[e.BaseOffset].compactedOnCopy })
+	m.tracef("compact the copy of %s below %d", p.tp, below)
+}
+
+// lastStep stores the point for the stop. Like any step, it may apply the source's purges.
+func (m *mirror) lastStep() error {
+	m.stoppedAt = m.now
+	if m.coordinator == nil || m.chance(40) {
+		m.coordinator = nil
+		m.stored = m.stored.Next(nil, m.facts(nil))
+		return nil
+	}
+	return m.coordinate()
+}
+
+// failOver returns the offsets and the logs to the stored point.
+func (m *mirror) failOver() error {
+	m.tracef("fail over to %+v", m.stored)
+	for _, p := range m.copies {
+		r := p.replica
+		target, ok := m.stored.Of(p.tp, m.stoppedAt)
+		for _, at := range p.readers {
+			if offset, ok := target.Offsets[at.group.name]; ok {
+				m.synced[at] = offset.Value
+			}
+		}
+		if ok && r.start > target.End {
+			m.counts["gaps undone"]++
+		}
+		r.crashes = func() bool { return m.chance(25) }
+		err := r.stop(target, ok)
+		for errors.Is(err, errCrash) {
+			err = r.stop(target, ok)
+		}
+		if err != nil {
+			return fmt.Errorf("stop %s: %w", p.tp, err)
+		}
+		m.counts["batches rolled back"] += len(r.rolledBack)
+		m.counts["commits appended"] += len(target.Commit)
+		m.tracef("%s is [%d, %d), and was mirrored up to %d", p.tp, r.start, r.end, r.mirrored)
+	}
+	return nil
+}
