@@ -83,6 +83,7 @@ fuzz:
 ##        25 GB of disk. ROWS=produce,backlog selects rows, KAFKA=0 runs only Kagami, MB and BACKLOG_MB set the sizes, and
 ##        PROFILE=DIR saves the nodes' profiles and logs. test/bench/targets_test.go describes all settings.
 bench:
+	$(if $(PROFILE),mkdir -p $(PROFILE))
 	$(foreach v,ROWS KAFKA MB RUNS BACKLOG_MB SECONDS,$(if $($v),KAGAMI_BENCH_$v=$($v))) $(if $(PROFILE),KAGAMI_BENCH_PROFILE=$(abspath $(PROFILE))) \
 	  $(GO) test -vet=off -tags bench -count=1 -timeout 90m -v -run '^TestTargets$$' ./test/bench
 

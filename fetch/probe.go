@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"math"
+	"net"
 	"slices"
+	"syscall"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -123,4 +126,28 @@ func (s *Source) LogSizes(ctx context.Context, brokers []Broker) (map[messages.T
 		}
 	}
 	return sizes, nil
+}
+
+// refusalTimeout is how long [Source.Refuses] waits for an address.
+const refusalTimeout = 200 * time.Millisecond
+
+// Refuses reports whether the bootstrap servers and the given brokers all refuse connections, as they do once
+// their processes have died. Requests would take seconds to find that out, because the client retries them.
+func (s *Source) Refuses(ctx context.Context, brokers []Broker) bool {
+	ctx, cancel := context.WithTimeout(ctx, refusalTimeout)
+	defer cancel()
+	addresses := slices.Clone(s.cfg.Source.Bootstrap)
+	for _, b := range brokers {
+		addresses = append(addresses, b.Address())
+	}
+	for _, address := range addresses {
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		if err == nil {
+			_ = conn.Close() // nothing was sent
+		}
+		if !errors.Is(err, syscall.ECONNREFUSED) {
+			return false
+		}
+	}
+	return true
 }

@@ -363,7 +363,7 @@ func (s *session) track(ctx context.Context, enabled, stopping bool) (result cut
 		return cut.Result{}
 	}
 	var err error
-	if reachable && (!stopping || !s.tracking.unanswered) {
+	if reachable && (!stopping || !s.tracking.unanswered && !s.sourceRefuses(ctx)) {
 		err = s.readSource(ctx)
 	}
 	if err == nil {

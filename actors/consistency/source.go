@@ -88,6 +88,12 @@ func (s *session) connect(ctx context.Context, probe bool) (connection, error) {
 	})
 }
 
+func (s *session) sourceRefuses(ctx context.Context) bool {
+	source, err := s.Mirrors.Client().Source(ctx, s.mirror)
+	view := s.Mirrors.View(s.mirror)
+	return err != nil || view != nil && source.Refuses(ctx, view.Brokers)
+}
+
 // open starts a tracker at the end of the source's internal topics.
 func (s *session) open(ctx context.Context) {
 	ctx, cancel := context.WithTimeoutCause(ctx, 2*sourceTimeout, messages.ErrTimedOut)
@@ -129,7 +135,7 @@ func (s *session) readSource(ctx context.Context) error {
 		t.unanswered = errors.Is(context.Cause(ctx), messages.ErrTimedOut) || err != nil && (t.unanswered || ctx.Err() == nil)
 	}()
 	if err != nil {
-		return nil //nolint:nilerr // the next step tries again
+		return nil // the next step tries again
 	}
 	for _, topic := range c.internal {
 		if len(topic.Partitions) != t.counts[topic.Name] && (topic.Err == nil || fetch.IsUnknownTopic(topic.Err)) {

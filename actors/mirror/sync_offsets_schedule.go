@@ -297,11 +297,11 @@ func (s *syncer) checkSourceReachable(ctx context.Context, timeout time.Duration
 }
 
 // syncBeforeStop triggers an immediate group offset sync and waits until it finishes or ctx ends.
-// It does nothing if there is no source metadata yet, or if the source was unreachable during the
-// last sync and still is.
+// It does nothing if there is no source metadata yet, if the source refuses connections, or if it was
+// unreachable during the last sync and still is.
 func (o *offsetSync) syncBeforeStop(ctx context.Context) {
 	s := o.template.Load()
-	if s == nil || o.unreachable.Load() && s.checkSourceReachable(ctx, finalReachabilityTimeout) != nil {
+	if s == nil || s.source.Refuses(ctx, s.view.Brokers) || o.unreachable.Load() && s.checkSourceReachable(ctx, finalReachabilityTimeout) != nil {
 		return
 	}
 	done := make(chan struct{})

@@ -84,6 +84,12 @@ func (b *targets) measureRollback(t *testing.T, source *system) {
 		_, err := m.trail(b.ctx)
 		return err
 	})
+	defer func() {
+		for i, n := range m.dest.nodes {
+			saveLog(t, n, fmt.Sprint("rollback-", i))
+		}
+	}()
+	defer startProfiles(b.ctx, t, "rollback", "profile?seconds=5", m.dest.nodes...)()
 	require.NoError(t, source.processes[0].Kill())
 	start := time.Now()
 	_, err := failover.Failover(b.ctx, m.adm, failover.Options{Topics: []string{".*"}})
