@@ -28,7 +28,7 @@ func (p *plan) internalTopic(name string) messages.NewTopic {
 		// of a mirror.
 		configs[config.MaxMessageBytes] = new(strconv.Itoa(16 << 20))
 		// A coordinator replays the active segment in full, and consistent points fill it steadily.
-		configs[config.SegmentBytes] = new(strconv.Itoa(32 << 20))
+		configs[config.SegmentBytes] = new(strconv.Itoa(min(32<<20, v.Int("log.segment.bytes"))))
 	} else {
 		configs[config.SegmentBytes] = new(strconv.Itoa(v.Int(spec.segmentBytesKey)))
 	}
