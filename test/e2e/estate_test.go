@@ -134,6 +134,12 @@ func (e *estate) startShop() (stop func()) {
 	return stop
 }
 
+// feedWordCount is like startShop, but first waits until the word count works.
+func (e *estate) feedWordCount() (stop func()) {
+	(&wordProducer{fix: e.fixture, topic: estateInput, counts: map[string]int64{}}).awaitFirstCounts(estateOutput)
+	return e.startShop()
+}
+
 // audit reads some input as a plain consumer group, commits, and returns the records.
 func (e *estate) audit(bootstrap string) []*kgo.Record {
 	cl := e.dialAsShop(bootstrap, kgo.ConsumerGroup(estateGroup), kgo.ConsumeTopics(estateInput), kgo.DisableAutoCommit())
@@ -224,9 +230,10 @@ func TestEstateMovesToKagami(t *testing.T) {
 		t.Run(how, func(t *testing.T) {
 			e, guarantee := newEstate(t, kafka.Latest), map[string]string{"switchover": "exactly_once_v2", "failover": "at_least_once"}[how]
 			old, url := kafka.ConnectWorker(t, e.onA, scramProperties("connect"))
-			counter, stopShop := e.startWordCount(e.onA, guarantee), e.startShop()
+			counter := e.startWordCount(e.onA, guarantee)
 			kafka.SchemaHistory(t, e.onA, estateHistory, scramProperties("debezium"), estateSchema...)
 			e.createConnectors(url)
+			stopShop := e.feedWordCount()
 			e.awaitCounts(e.source.Bootstrap(), estateOutput, "word-", 100)
 			audited := e.audit(e.onA)
 			e.awaitSteadyState()

@@ -123,7 +123,7 @@ func (d *disaster) checkWordCount(disturb func(), configs ...string) {
 		return kafka.WordCount(d.t, append(configs, "bootstrap.servers="+bootstrap, "application.id=shop",
 			"processing.guarantee=exactly_once_v2", "statestore.cache.max.bytes=0")...)
 	}
-	old, stopInput := start(d.source.Bootstrap()), d.startShop()
+	old, stopInput := start(d.source.Bootstrap()), d.feedWordCount()
 	d.awaitProgress(wordCountTopics...)
 	if disturb != nil {
 		disturb()

@@ -45,6 +45,14 @@ func (p *wordProducer) produce(cl *kgo.Client, prefix string) error {
 	return cl.ProduceSync(p.fix.ctx, records...).FirstErr()
 }
 
+// awaitFirstCounts writes each word once per partition to the source, and waits for the counts. Steady input must not
+// begin earlier. It would pile up while Kafka Streams starts, and on a busy machine the application's second stage
+// would wait for minutes behind that backlog.
+func (p *wordProducer) awaitFirstCounts(output string) {
+	require.NoError(p.fix.t, p.produce(p.fix.dial(p.fix.source.Bootstrap()), "word-"))
+	p.fix.awaitCounts(p.fix.source.Bootstrap(), output, "word-", wordPartitions)
+}
+
 // start keeps producing to the source until stop is called.
 func (p *wordProducer) start() (stop func()) {
 	cl := p.fix.dial(p.fix.source.Bootstrap())
@@ -149,7 +157,9 @@ func TestSwitchoverKeepsKafkaStreamsCountsExact(t *testing.T) {
 			"session.timeout.ms=6000", "heartbeat.interval.ms=1000", "repartition.purge.interval.ms=500")
 	}
 	producer := &wordProducer{fix: w, topic: input, counts: map[string]int64{}}
-	onKafka, stopProducer := startApp(w.source.Bootstrap()), producer.start()
+	onKafka := startApp(w.source.Bootstrap())
+	producer.awaitFirstCounts(output)
+	stopProducer := producer.start()
 	w.awaitCounts(w.source.Bootstrap(), output, "word-", 100)
 
 	switchover := w.startSwitchover()
@@ -186,7 +196,9 @@ func TestStreamsGroupContinuesWithClassicProtocol(t *testing.T) {
 		return kafka.WordCount(t, "bootstrap.servers="+bootstrap, "application.id="+app, "processing.guarantee=exactly_once_v2", "group.protocol="+protocol)
 	}
 	producer := &wordProducer{fix: w, topic: input, counts: map[string]int64{}}
-	onKafka, stopProducer := startApp(w.source.Bootstrap(), "streams"), producer.start()
+	onKafka := startApp(w.source.Bootstrap(), "streams")
+	producer.awaitFirstCounts(output)
+	stopProducer := producer.start()
 	w.awaitCounts(w.source.Bootstrap(), output, "word-", 100)
 	for _, command := range []string{"check", "status"} {
 		testkit.Await(t, "a warning from kagami "+command, func() error {
