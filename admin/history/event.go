@@ -78,6 +78,20 @@ type Event struct {
 	Error           string
 	Configs         map[string]string // new values of the changed configs, with secrets hidden
 	Detail          string
+
+	progress *messages.Progress // what Stop was computed from
+	stopping int                // the number of partitions of a KindStop
+	retiring bool               // the KindStop also retires the topic
+}
+
+// Failed reports whether the event is a failure of a partition or a damaged record.
+func (e Event) Failed() bool {
+	return e.Kind == KindDamaged || e.Kind == KindTransition && e.To == messages.StateFailed.String() ||
+		e.Kind == KindHandback && e.To == string(messages.PartitionFailed)
+}
+
+func (e Event) topicPartition() messages.TopicPartition {
+	return messages.TopicPartition{Topic: e.Topic, Partition: e.Partition}
 }
 
 // Truncation describes the records that were removed from the end of a log.

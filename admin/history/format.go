@@ -43,7 +43,7 @@ func (e Event) Subject() string {
 	case e.Partition < 0:
 		return e.Topic
 	}
-	return messages.TopicPartition{Topic: e.Topic, Partition: e.Partition}.String()
+	return e.topicPartition().String()
 }
 
 // Summary says what happened, in a few words.

@@ -18,6 +18,9 @@ import (
 // too, because they may be sensitive in a newer version.
 const hiddenValue = "(hidden)"
 
+// topicCreated begins the detail of a start that created its topic.
+const topicCreated = "topic created"
+
 // displayValue returns the text to print for a config value, hiding secrets.
 func displayValue(set *config.Set, name string, value *string) string {
 	def := set.Lookup(name)
@@ -143,9 +146,11 @@ func (r *metadataReplay) topicEvents(step metadata.Step, name string, template E
 	}
 	if kind := requestKind(before, now, wasMember, isMember); kind != "" {
 		e := template
-		e.Kind = kind
+		if e.Kind = kind; kind == KindStop {
+			e.stopping, e.retiring = len(now.Partitions), isRetired(now)
+		}
 		if before == nil {
-			e.Detail = fmt.Sprintf("topic created, id %s, partitions: %d", now.ID, len(now.Partitions))
+			e.Detail = fmt.Sprintf("%s, id %s, partitions: %d", topicCreated, now.ID, len(now.Partitions))
 		}
 		if forced := now.Configs[config.MirrorStartForced]; kind == KindStart && forced == config.StartedByHandback {
 			e.Detail = "after a handback"

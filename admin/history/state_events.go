@@ -112,6 +112,9 @@ func (s *stateReplay) applyStateRecord(r mirrorstate.Record, e Event) Event {
 	} else {
 		s.since[tp], e.Stop = e.Millis, now.StopRecord()
 	}
+	if e.Stop != nil {
+		e.progress = new(now.Progress)
+	}
 	if now.State == messages.StateFailed || now.Error != before.Error {
 		e.Error = now.Error
 	}

@@ -146,7 +146,7 @@ func requireAuditMatchesLiveState(t *testing.T, p *nodetest.Pair, adm *client.Cl
 // state with --data as with --bootstrap-server.
 func requireSameAuditFromFilesAndCluster(t *testing.T, p *nodetest.Pair) {
 	t.Helper()
-	for _, more := range [][]string{nil, {"--json"}, {"--at", fmt.Sprint(time.Now().UnixMilli())}} {
+	for _, more := range [][]string{nil, {"--events", "--json"}, {"--at", fmt.Sprint(time.Now().UnixMilli())}} {
 		testkit.Await(t, fmt.Sprintf("the same output %v", more), func() error { // retry, because the state may change between the two audits
 			args := append([]string{"audit", "--mirror", "m"}, more...)
 			code1, files, notes1 := runKagami(t, append(args, "--data", p.Dst.Config.DataDir)...)
@@ -200,7 +200,7 @@ func TestAuditMatchesLiveState(t *testing.T) {
 
 	dir := p.Dst.Config.DataDir
 	nodetest.Stop(t, p.Dst)
-	code, out, errs := runKagami(t, "audit", "--mirror", "m", "--data", dir)
+	code, out, errs := runKagami(t, "audit", "--mirror", "m", "--data", dir, "--events")
 	require.Equal(t, exitOK, code, errs)
 	require.Empty(t, errs, "the history is complete")
 	for _, want := range []string{
@@ -242,6 +242,7 @@ func TestAuditRejectsInvalidArguments(t *testing.T) {
 		{"too early by protocol", []string{"--mirror", "m", "--bootstrap-server", p.Dst.Kafka(), "--at", "1970-01-01T00:00:00Z"}, "begins at"},
 		{"future", []string{"--mirror", "m", "--data", dir, "--at", future}, "is in the future"},
 		{"at and follow", []string{"--mirror", "m", "--data", dir, "--at", "1000", "--follow"}, "mutually exclusive"},
+		{"at and events", []string{"--mirror", "m", "--data", dir, "--at", "1000", "--events"}, "mutually exclusive"},
 		{"--command-config with --data", []string{"--mirror", "m", "--data", dir, "--command-config", "x"}, "only valid with"},
 		{"unknown option", []string{"--x"}, "unknown option"},
 	} {
@@ -260,7 +261,7 @@ func TestAuditShowsNoSecrets(t *testing.T) {
 	adm, _, _ := nodetest.Connect(t, n.Kafka())
 	bootstrap, jaas := "127.0.0.1:1", `org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="s3cret";`
 	require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap, "sasl.jaas.config": &jaas}))
-	for _, more := range [][]string{nil, {"--json"}} {
+	for _, more := range [][]string{nil, {"--json"}, {"--events"}, {"--events", "--json"}} {
 		var out, errs bytes.Buffer
 		require.Equal(t, exitOK, run(t.Context(), append([]string{"audit", "--mirror", "m", "--data", n.Config.DataDir}, more...), &out, &errs), errs.String())
 		require.Contains(t, out.String(), "127.0.0.1:1")
@@ -339,6 +340,8 @@ func TestAuditShowsTruncations(t *testing.T) {
 	})
 	requireAuditMatchesLiveState(t, q, back, "MIRRORING", "MIRRORING")
 	_, out, _ := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka())
+	require.Regexp(t, `start by User:ANONYMOUS \(1 topic, 2 partitions, 7 records truncated|truncation \(1 topic, 1 partition, 7 records truncated`, out)
+	_, out, _ = runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka(), "--events")
 	require.Contains(t, out, `truncated="7 records, `)
 }
 
@@ -378,9 +381,11 @@ func TestAuditShowsLagAndOffsetAtFailover(t *testing.T) {
 	end := endOffsets(t, p.DstClient)["t-0"]
 	nodetest.Produce(t, p.DstClient, "t", 3)
 	for want, args := range map[string][]string{
-		`t-0 +STOPPING -> STOPPED .*last known lag 0 .*local writes begin at offset ` + end + `"`: nil,
-		`"to":"STOPPED".*"stop":{"lag":0,"lagAgeMs":\d+,"localWritesFrom":` + end + `}`:           {"--json"},
-		`"state":"STOPPED".*"localWritesFrom":` + end + `}`:                                       {"--json", "--at", fmt.Sprint(time.Now().UnixMilli())},
+		`t-0 +STOPPING -> STOPPED .*last known lag 0 .*local writes begin at offset ` + end + `"`:                           {"--events"},
+		`failover by User:ANONYMOUS .*\n.*t-\[0-1\]: STOPPED\n +lost: .*known to be missing`:                                nil,
+		`"incident":"failover".*"by":{"principal":"User:ANONYMOUS".*"loss":{"partitions":\d,"stoppedAtMs":\d+,"records":0,`: {"--json"},
+		`"to":"STOPPED".*"stop":{"lag":0,"lagAgeMs":\d+,"localWritesFrom":` + end + `}`:                                     {"--events", "--json"},
+		`"state":"STOPPED".*"localWritesFrom":` + end + `}`:                                                                 {"--json", "--at", fmt.Sprint(time.Now().UnixMilli())},
 	} {
 		code, out, errs := runKagami(t, append([]string{"audit", "--mirror", "m", "--bootstrap-server", p.Dst.Kafka()}, args...)...)
 		require.Equal(t, exitOK, code, errs)

@@ -141,7 +141,7 @@ func TestACLSyncNeedsDescribeOnSource(t *testing.T) {
 	})
 	require.Len(t, dstACLs(), 5)
 	var out strings.Builder
-	require.Zero(t, run(t.Context(), []string{"audit", "--mirror", "m", "--bootstrap-server", dst.Kafka()}, &out, io.Discard))
+	require.Zero(t, run(t.Context(), []string{"audit", "--events", "--mirror", "m", "--bootstrap-server", dst.Kafka()}, &out, io.Discard))
 	require.Contains(t, out.String(), "acls copied")
 	require.Contains(t, out.String(), "acls left")
 }

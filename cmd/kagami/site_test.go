@@ -116,7 +116,7 @@ func (s *site) setMirrorVersion(level int16) {
 
 func (s *site) requireAudit(want string) {
 	s.t.Helper()
-	out, err := s.runKagami("audit", "--mirror", "m")
+	out, err := s.runKagami("audit", "--mirror", "m", "--events")
 	require.NoError(s.t, err)
 	require.Contains(s.t, out, want)
 }

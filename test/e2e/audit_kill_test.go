@@ -128,7 +128,7 @@ func compareAuditsWithLiveState(ctx context.Context, node *Node, adm *client.Cli
 	if d := cmp.Diff(want, got); d != "" {
 		return fmt.Errorf("the replay differs (-live +replay): %s", d)
 	}
-	for _, more := range [][]string{{"--at", at, "--json"}, {"--json"}, nil} {
+	for _, more := range [][]string{{"--at", at, "--json"}, {"--events", "--json"}, nil} {
 		args := append([]string{"audit", "--mirror", "m"}, more...)
 		files, err1 := Run(ctx, "kagami", append(args, "--data", node.DataDir())...)
 		protocol, err2 := Run(ctx, "kagami", append(args, "--bootstrap-server", node.Bootstrap())...)

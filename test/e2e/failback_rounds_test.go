@@ -332,7 +332,7 @@ func (f *failback) describeMirror(c *cluster) map[int32]describeRow {
 // audit` since the previous call.
 func (f *failback) newAuditedTruncations(c *cluster) map[int32][]truncation {
 	f.t.Helper()
-	res, err := Run(f.ctx, "kagami", "audit", "--bootstrap-server", c.node.Bootstrap(), "--mirror", "m", "--json")
+	res, err := Run(f.ctx, "kagami", "audit", "--bootstrap-server", c.node.Bootstrap(), "--mirror", "m", "--events", "--json")
 	require.NoError(f.t, err)
 	require.Zero(f.t, res.Code, res.Stderr)
 	out, n := map[int32][]truncation{}, 0

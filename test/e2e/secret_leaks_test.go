@@ -452,7 +452,7 @@ func (f *leakFixture) runTools() {
 		for _, args := range [][]string{{"--list"}, {"--describe"}, {"--describe", "--json"}, {"--create", "--mirror", "by-tool", "--mirror-config", c}} {
 			f.runTool(f.ctx, "kafka-cluster-mirrors", append(slices.Clone(at), args...)...)
 		}
-		f.runTool(f.ctx, "kagami", append([]string{"audit", "--mirror", leakMarker}, at...)...)
+		f.runTool(f.ctx, "kagami", append([]string{"audit", "--events", "--mirror", leakMarker}, at...)...)
 		f.runTool(f.ctx, "kagami", "verify", "--bootstrap-server", f.dst.Bootstrap(), "--mirror", leakMarker, "--source-config", c, "--timeout", "20s")
 	}
 	for name, password := range map[string]string{"right": f.secrets["password of the admin port"], "wrong": f.secrets["a wrong password"]} {

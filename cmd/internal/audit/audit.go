@@ -25,7 +25,8 @@ type Options struct {
 	CommandConfig string // optional client properties file
 
 	At     string // if set, print the state at this time (RFC 3339 or Unix ms)
-	Follow bool   // keep printing new events until ctx ends
+	Events bool   // print every event instead of the incidents
+	Follow bool   // keep printing new events until ctx ends; implies Events
 	JSON   bool   // print one JSON object per line
 
 	Out, Err io.Writer // Err receives notes about missing history
@@ -65,7 +66,11 @@ func Run(ctx context.Context, o Options) error {
 		o.printNotes(h.notes())
 		return p.printStates(o.Mirror, at, rows)
 	}
-	err = h.EmitUnreadEvents(ctx, p.printEvent)
+	if o.Events || o.Follow {
+		err = h.EmitUnreadEvents(ctx, p.printEvent)
+	} else {
+		err = p.printIncidents(ctx, h.History)
+	}
 	if o.Follow && ctx.Err() != nil {
 		return nil
 	}
@@ -93,6 +98,8 @@ func (o Options) validate() (at int64, err error) {
 		return 0, UsageError("--command-config is only valid with --bootstrap-server")
 	case o.At != "" && o.Follow:
 		return 0, UsageError("--at and --follow are mutually exclusive")
+	case o.At != "" && o.Events:
+		return 0, UsageError("--at and --events are mutually exclusive")
 	case o.At == "":
 		return 0, nil
 	}

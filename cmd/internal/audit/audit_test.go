@@ -26,8 +26,15 @@ var update = flag.Bool("update", false, "rewrite golden files")
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// runAudit audits a data directory. The mirror defaults to "m".
+// runAudit prints the events of a data directory, or its states at a time.
 func runAudit(t *testing.T, dir string, o Options) (out, notes string, err error) {
+	t.Helper()
+	o.Events = o.At == ""
+	return run(t, dir, o)
+}
+
+// run audits a data directory. The mirror defaults to "m".
+func run(t *testing.T, dir string, o Options) (out, notes string, err error) {
 	t.Helper()
 	var o1, o2 bytes.Buffer
 	if o.Mirror == "" {
@@ -72,6 +79,11 @@ func TestOutputMatchesGoldenFiles(t *testing.T) {
 			require.NotContains(t, out, "s3cret")
 			requireGolden(t, tc.name, out)
 		})
+	}
+	for name, asJSON := range map[string]bool{"incidents.txt": false, "incidents.jsonl": true} {
+		out, _, err := run(t, f.dir, Options{JSON: asJSON})
+		require.NoError(t, err)
+		requireGolden(t, name, out)
 	}
 }
 

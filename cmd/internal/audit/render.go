@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,17 +15,29 @@ import (
 // errPrint marks errors from writing the output.
 var errPrint = errors.New("print")
 
-// printer writes events as lines of text or JSON.
+// printer writes incidents and events as text or JSON.
 type printer struct {
 	out    io.Writer
 	asJSON bool
 }
 
-func (p printer) printEvent(e history.Event) error {
-	if p.asJSON {
-		return p.printJSON(e)
+func (p printer) printEvent(e history.Event) error { return p.print(e, e.Line) }
+
+func (p printer) printIncidents(ctx context.Context, h *history.History) error {
+	incidents, err := h.Incidents(ctx, nil)
+	for _, in := range incidents {
+		if err := p.print(in, in.String); err != nil {
+			return err
+		}
 	}
-	if _, err := fmt.Fprintln(p.out, e.Line()); err != nil {
+	return err
+}
+
+func (p printer) print(v any, text func() string) error {
+	if p.asJSON {
+		return p.printJSON(v)
+	}
+	if _, err := fmt.Fprintln(p.out, text()); err != nil {
 		return fmt.Errorf("%w: %w", errPrint, err)
 	}
 	return nil

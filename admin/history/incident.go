@@ -1,0 +1,270 @@
+package history
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"kagami/internal/escape"
+	"kagami/messages"
+)
+
+// These limit the size of an incident, however many partitions it has.
+const (
+	detailsMax     = 10 // lines, besides the loss and the partitions' final states
+	topicsNamedMax = 5  // in one line
+	rangesNamedMax = 5  // of one topic's partitions
+)
+
+// Severity says how prominently to show an incident.
+type Severity string
+
+// The severities. Their values appear in the output of --json.
+const (
+	Routine Severity = "routine" // ordinary work of a mirror, such as copying ACLs
+	Notable Severity = "notable" // a request or another change of what the mirror does
+	Failure Severity = "failure"
+)
+
+// Incident is something that happened to a mirror, such as a failover, with its events folded into a few
+// lines. It is also the format of "kagami audit --json".
+type Incident struct {
+	ID       string   `json:"id"`       // stays the same until compaction removes the first event
+	Time     string   `json:"time"`     // of the first event, in RFC 3339 format
+	End      string   `json:"end"`      // of the last event that was part of the work
+	Name     string   `json:"incident"` // such as "failover" or "source lost"
+	Title    string   `json:"title"`    // Name, and who requested it
+	Severity Severity `json:"severity"`
+	Mirror   string   `json:"mirror"`
+
+	By      *requesterJSON `json:"by,omitempty"` // nil if unknown, or if a node acted by itself
+	Summary string         `json:"summary"`      // such as "2 topics, 21 partitions, 240ms"
+	Events  int            `json:"events"`
+	Loss    *Loss          `json:"loss,omitempty"` // only for a stop
+	Details []Detail       `json:"details"`
+
+	Millis int64 `json:"-"` // Time in Unix milliseconds
+}
+
+// Detail is one line of an incident.
+type Detail struct {
+	Subjects string `json:"subjects,omitempty"` // such as "orders-[0-20], payments"; empty for the whole incident
+	Text     string `json:"text"`
+}
+
+// String formats the incident as a heading with indented details, without a final newline.
+func (in Incident) String() string {
+	var b strings.Builder
+	b.WriteString(in.Time + "  " + in.Title)
+	if in.Summary != "" {
+		b.WriteString(" (" + in.Summary + ")")
+	}
+	for _, d := range in.Details {
+		b.WriteString("\n    ")
+		if d.Subjects != "" {
+			b.WriteString(d.Subjects + ": ")
+		}
+		b.WriteString(escape.OneLine(d.Text))
+	}
+	return b.String()
+}
+
+// subjects is a set of topics and partitions. A partition of -1 stands for the topic itself.
+type subjects map[messages.TopicPartition]struct{}
+
+// String names the subjects, with consecutive partitions as ranges.
+func (s subjects) String() string {
+	byTopic := map[string][]int32{}
+	for tp := range s {
+		byTopic[tp.Topic] = append(byTopic[tp.Topic], tp.Partition)
+	}
+	topics := slices.Sorted(maps.Keys(byTopic))
+	names := make([]string, min(len(topics), topicsNamedMax))
+	for i := range names {
+		names[i] = topics[i] + partitionRanges(byTopic[topics[i]])
+	}
+	if more := len(topics) - len(names); more > 0 {
+		return strings.Join(names, ", ") + " and " + count(more, "more topic")
+	}
+	return strings.Join(names, ", ")
+}
+
+// partitionRanges returns the suffix of a topic's name, such as "-3" or "-[0-4,7]".
+func partitionRanges(partitions []int32) string {
+	slices.Sort(partitions)
+	switch {
+	case partitions[0] < 0:
+		return ""
+	case len(partitions) == 1:
+		return fmt.Sprintf("-%d", partitions[0])
+	}
+	var ranges []string
+	for len(partitions) > 0 && len(ranges) < rangesNamedMax {
+		n := 1
+		for n < len(partitions) && partitions[n] == partitions[n-1]+1 {
+			n++
+		}
+		text := fmt.Sprint(partitions[0])
+		if n > 1 {
+			text += fmt.Sprint("-", partitions[n-1])
+		}
+		ranges, partitions = append(ranges, text), partitions[n:]
+	}
+	if len(partitions) > 0 {
+		ranges = append(ranges, fmt.Sprintf(" and %d more", len(partitions)))
+	}
+	return "-[" + strings.Join(ranges, ",") + "]"
+}
+
+// folding collects the events of one incident.
+type folding struct {
+	Incident
+	by        messages.Requester // without the request ID, so that a series of requests can be one incident
+	desired   messages.Desired   // what the request asked for, or 0 if the incident is none
+	requested int                // partitions that the request told to stop
+	end       int64
+	topics    map[string]struct{}
+	states    map[messages.TopicPartition]string // the state in which the incident left each partition, or ""
+	lines     []string                           // in the order of their first occurrence
+	about     map[string]subjects                // by line
+	omitted   int                                // events whose line did not fit
+	loss      Loss
+	truncated int64 // records
+}
+
+// add folds an event in. It extends the incident's duration unless it is an aftereffect.
+func (f *folding) add(e Event, aftereffect bool) {
+	if f.Events++; !aftereffect {
+		f.end = max(f.end, e.Millis)
+	}
+	if e.Topic != "" {
+		f.topics[e.Topic] = struct{}{}
+	}
+	if e.Failed() {
+		f.Severity = Failure
+	}
+	if e.Partition < 0 {
+		f.note(e, f.describe(e))
+		return
+	}
+	tp := e.topicPartition()
+	if e.Kind == KindTransition || e.Kind == KindHandback {
+		f.states[tp] = e.To
+	} else if _, seen := f.states[tp]; !seen {
+		f.states[tp] = ""
+	}
+	if e.Kind == KindTransition && e.To == messages.StateStopped.String() {
+		f.loss.Add(*cmp.Or(e.progress, &messages.Progress{}))
+	}
+	if e.Failed() {
+		f.note(e, "failed: "+quoteIfNeeded(e.Error))
+	}
+	if e.Truncation != nil {
+		f.truncated += e.Truncation.Records
+		f.note(e, "truncated")
+	}
+	if e.Gap != nil {
+		f.note(e, "the source deleted records before they were copied")
+	}
+	if e.Kind == KindLeader && e.From != "" {
+		f.note(e, e.Summary())
+	}
+	if e.Log == LogStates && isUser(e.By) {
+		f.note(e, "cause="+quoteIfNeeded(e.Cause)+" by="+quoteIfNeeded(e.By.Principal))
+	}
+}
+
+// describe returns the line for an event about a topic or the mirror. It leaves out what the title says.
+func (f *folding) describe(e Event) string {
+	var words []string
+	if name, _ := nameOf(e); name != f.Name && e.Kind != KindPoint || e.Kind == KindHandback {
+		words = append(words, e.Summary())
+	}
+	if e.Kind == KindStart {
+		e.Detail, _, _ = strings.Cut(e.Detail, topicCreated) // the rest differs for each topic
+	}
+	words = append(words, strings.TrimSpace(e.Detail))
+	by := messages.Requester{}
+	if isUser(e.By) && e.By.Principal != f.by.Principal {
+		by.Principal = e.By.Principal
+	}
+	e.Detail, e.By = "", by
+	return strings.Join(slices.DeleteFunc(append(words, e.Fields()...), func(w string) bool { return w == "" }), " ")
+}
+
+// note records that a line applies to the event's subject.
+func (f *folding) note(e Event, line string) {
+	if line == "" && e.Topic == "" {
+		return
+	}
+	if f.about[line] == nil {
+		if len(f.lines) == detailsMax {
+			f.omitted++
+			return
+		}
+		f.lines, f.about[line] = append(f.lines, line), subjects{}
+	}
+	if e.Topic != "" {
+		f.about[line][e.topicPartition()] = struct{}{}
+	}
+}
+
+// finish returns the incident after its last event.
+func (f *folding) finish() Incident {
+	in := f.Incident
+	in.End, in.Details = FormatTime(f.end), []Detail{}
+	byState, reported := map[string]subjects{}, map[string]bool{}
+	for tp, state := range f.states {
+		if byState[state] == nil {
+			byState[state] = subjects{}
+		}
+		byState[state][tp], reported[tp.Topic] = struct{}{}, true
+	}
+	for _, state := range slices.Sorted(maps.Keys(byState)) {
+		if state != "" || len(f.lines) == 0 {
+			in.Details = append(in.Details, Detail{byState[state].String(), cmp.Or(state, "state unchanged")})
+		}
+	}
+	if f.desired == messages.DesiredStopped {
+		in.Loss = &f.loss
+		for i, line := range f.loss.Describe(max(f.requested, len(f.states))) {
+			if i == 0 {
+				line = "lost: " + line
+			}
+			in.Details = append(in.Details, Detail{Text: line})
+		}
+	}
+	for _, line := range f.lines {
+		if line == "" { // these topics are named only if their partitions are not
+			maps.DeleteFunc(f.about[line], func(tp messages.TopicPartition, _ struct{}) bool { return reported[tp.Topic] })
+		}
+		if line != "" || len(f.about[line]) > 0 {
+			in.Details = append(in.Details, Detail{f.about[line].String(), cmp.Or(line, f.Name)})
+		}
+	}
+	if f.omitted > 0 {
+		in.Details = append(in.Details, Detail{Text: "and " + count(f.omitted, "more event")})
+	}
+	in.Summary = f.summary()
+	return in
+}
+
+func (f *folding) summary() string {
+	var parts []string
+	if len(f.topics) > 0 {
+		parts = append(parts, count(len(f.topics), "topic"))
+	}
+	if len(f.states) > 0 {
+		parts = append(parts, count(len(f.states), "partition"))
+	}
+	if f.truncated > 0 {
+		parts = append(parts, count(f.truncated, "record")+" truncated")
+	}
+	if f.end > f.Millis {
+		parts = append(parts, (time.Duration(f.end-f.Millis) * time.Millisecond).String())
+	}
+	return strings.Join(parts, ", ")
+}

@@ -1,0 +1,87 @@
+package history
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"kagami/messages"
+)
+
+// Loss sums up what the partitions of a failover lacked when they stopped. The zero value has no
+// partitions. Times are Unix milliseconds.
+type Loss struct {
+	Partitions int   `json:"partitions"`
+	StoppedAt  int64 `json:"stoppedAtMs"` // when the last partition stopped
+	// Records is the sum of the last known lags, including what a rollback removed.
+	Records int64 `json:"records"`
+	// Unbounded counts the partitions that were never known to be complete. The others have everything
+	// that the source committed before CompleteAt, apart from Records. WindowMillis is the longest time from
+	// a partition's last complete state to its stop.
+	Unbounded    int   `json:"unboundedPartitions"`
+	CompleteAt   int64 `json:"completeAtMs"`
+	WindowMillis int64 `json:"windowMs"`
+	// Consistent counts the partitions that were rolled back to a consistent point, and PointAt is the
+	// oldest such point, or 0. Inconsistent counts those with transactions that should have been, but were not.
+	Consistent   int   `json:"consistentPartitions"`
+	PointAt      int64 `json:"pointAtMs"`
+	Inconsistent int   `json:"inconsistentPartitions"`
+}
+
+// Add adds a STOPPED partition.
+func (l *Loss) Add(p messages.Progress) {
+	one := Loss{Partitions: 1, StoppedAt: p.StoppedAt, Records: max(0, p.Lag()), PointAt: max(0, p.PointAt)}
+	if p.PointAt > 0 {
+		one.Consistent = 1
+	} else if p.PointAt < 0 {
+		one.Inconsistent = 1
+	}
+	if p.CoveredAt == 0 || p.SeenAt == 0 || p.StoppedAt == 0 {
+		one.Unbounded = 1
+	} else {
+		one.CompleteAt = earliest(p.CoveredAt, one.PointAt)
+		one.WindowMillis = max(0, p.StoppedAt-one.CompleteAt)
+	}
+	l.Merge(one)
+}
+
+// Merge adds the partitions of other.
+func (l *Loss) Merge(other Loss) {
+	l.Partitions, l.Records, l.Unbounded = l.Partitions+other.Partitions, l.Records+other.Records, l.Unbounded+other.Unbounded
+	l.Consistent, l.Inconsistent = l.Consistent+other.Consistent, l.Inconsistent+other.Inconsistent
+	l.StoppedAt, l.WindowMillis = max(l.StoppedAt, other.StoppedAt), max(l.WindowMillis, other.WindowMillis)
+	l.CompleteAt, l.PointAt = earliest(l.CompleteAt, other.CompleteAt), earliest(l.PointAt, other.PointAt)
+}
+
+// earliest returns the earlier of two times, of which 0 means none.
+func earliest(a, b int64) int64 { return min(cmp.Or(a, b), cmp.Or(b, a)) }
+
+// Describe says what was lost, in one or more sentences without a final period. partitions is how many
+// were meant to stop. The loss is unknown if some of them have not been added.
+func (l Loss) Describe(partitions int) []string {
+	var out []string
+	known := "known to be missing: " + count(l.Records, "record")
+	switch {
+	case l.Partitions < partitions:
+		out = append(out, fmt.Sprintf("unknown, because %d of %s did not report a completed stop; %s", partitions-l.Partitions, count(partitions, "partition"), known))
+	case l.Unbounded > 0:
+		out = append(out, fmt.Sprintf("unknown, because the copy of %s was never known to be complete; %s", count(l.Unbounded, "partition"), known))
+	default:
+		window := (time.Duration(l.WindowMillis) * time.Millisecond).Round(100 * time.Millisecond)
+		out = append(out, fmt.Sprintf("%s known to be missing, and any that the source accepted after %s (%s before the stop)", count(l.Records, "record"), FormatTime(l.CompleteAt), window))
+	}
+	if l.Consistent > 0 {
+		out = append(out, fmt.Sprintf("%s rolled back to the consistent point of %s; the count includes what that moved to the quarantine", count(l.Consistent, "partition"), FormatTime(l.PointAt)))
+	}
+	if l.Inconsistent > 0 {
+		out = append(out, count(l.Inconsistent, "partition")+" with transactions did NOT reach a consistent point, so exactly-once applications may repeat work")
+	}
+	return out
+}
+
+func count[N int | int64](n N, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
+}

@@ -1,0 +1,160 @@
+package history
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
+)
+
+var (
+	ops  = messages.Requester{Principal: "User:ops", Host: "10.0.0.7"}
+	node = messages.Requester{Principal: "User:node-1"}
+)
+
+// script builds a history whose time begins at 1970-01-01T00:01:40Z.
+type script struct {
+	events []Event
+	millis int64
+}
+
+func (s *script) add(kind Kind, log, topic string, partition int32, by messages.Requester) *Event {
+	e := newEvent(kind, log, "m", 100_000+s.millis, int64(len(s.events)))
+	e.Topic, e.Partition, e.By = topic, partition, by
+	s.events = append(s.events, e)
+	return &s.events[len(s.events)-1]
+}
+
+func (s *script) request(kind Kind, topic string, by messages.Requester) *Event {
+	return s.add(kind, LogMetadata, topic, -1, by)
+}
+
+func (s *script) move(topic string, partition int32, to messages.State, cause string) *Event {
+	e := s.add(KindTransition, LogStates, topic, partition, node)
+	e.To, e.Cause = to.String(), cause
+	return e
+}
+
+// stop takes 10 ms to stop a partition that was last complete at 00:01:20.
+func (s *script) stop(topic string, partition int32, lag, pointAt int64) *Event {
+	s.move(topic, partition, messages.StateStopping, "desired stopped (stop)")
+	s.add(KindLeader, LogMetadata, topic, partition, node)
+	s.add(KindLastEpoch, LogStates, topic, partition, node)
+	s.millis += 10
+	e := s.move(topic, partition, messages.StateStopped, "stop done (finish-stop)")
+	e.progress = &messages.Progress{SourceOffset: lag, SeenAt: 81_000, CoveredAt: 80_000, StoppedAt: e.Millis, PointAt: pointAt}
+	return e
+}
+
+func TestEventsAreFoldedIntoIncidents(t *testing.T) {
+	for _, tc := range []struct {
+		name  string
+		write func(*script)
+		want  string
+	}{
+		{"a failover of 21 partitions", func(s *script) {
+			s.request(KindSourceLost, "", node).Error = "refused"
+			s.request(KindStop, "orders", ops).stopping = 20
+			s.request(KindStop, "pay", ops).stopping = 1
+			s.add(KindPoint, LogStates, "", -1, messages.Requester{}).Detail = "topic pay: the failover rolls back"
+			for p := range int32(20) {
+				s.stop("orders", p, 1, 0)
+			}
+			s.stop("pay", 0, 4, 70_000).Truncation = &Truncation{Records: 3}
+		}, `
+source lost
+    error=refused
+failover by User:ops (2 topics, 21 partitions, 3 records truncated, 210ms)
+    orders-[0-19], pay-0: STOPPED
+    lost: 24 records known to be missing, and any that the source accepted after 1970-01-01T00:01:10.000Z (30.2s before the stop)
+    1 partition rolled back to the consistent point of 1970-01-01T00:01:10.000Z; the count includes what that moved to the quarantine
+    topic pay: the failover rolls back
+    pay-0: truncated`},
+		{"a partition that does not stop", func(s *script) {
+			s.request(KindStop, "t", ops).stopping = 3
+			s.stop("t", 0, 1, -1)
+			s.move("t", 1, messages.StateStopping, "desired stopped (stop)")
+			s.move("t", 1, messages.StateFailed, "error").Error = "disk\nfull"
+		}, `
+failover by User:ops (1 topic, 2 partitions, 10ms)
+    t-1: FAILED
+    t-0: STOPPED
+    lost: unknown, because 2 of 3 partitions did not report a completed stop; known to be missing: 1 record
+    1 partition with transactions did NOT reach a consistent point, so exactly-once applications may repeat work
+    t-1: failed: "disk\nfull"`},
+		{"a stop during the first copy, whose request is not readable", func(s *script) {
+			s.stop("t", 0, 5, 0).progress.CoveredAt = 0
+		}, `
+failover by an unknown user (1 topic, 1 partition, 10ms)
+    t-0: STOPPED
+    lost: unknown, because the copy of 1 partition was never known to be complete; known to be missing: 5 records`},
+		{"a later failure is not blamed on the last request", func(s *script) {
+			s.request(KindResume, "t", ops)
+			s.add(KindLeader, LogMetadata, "t", 0, node)
+			s.move("t", 0, messages.StateMirroring, "desired active (resume)")
+			for range 2 {
+				s.millis += 600_000
+				for _, p := range []int32{0, 1, 3} {
+					s.move("t", p, messages.StateFailed, "error").Error = "broken"
+				}
+			}
+			s.move("t", 3, messages.StateMirroring, "recover --force").By = ops
+		}, `
+resume by User:ops (1 topic, 1 partition)
+    t-0: MIRRORING
+partition failure (1 topic, 3 partitions, 10m0s)
+    t-[0-1]: FAILED
+    t-3: MIRRORING
+    t-[0-1,3]: failed: broken
+    t-3: cause="recover --force" by=User:ops`},
+		{"requests of different users or with another one between them stay apart", func(s *script) {
+			s.request(KindPause, "a", ops)
+			s.request(KindPause, "b", messages.Requester{Principal: "User:eve\nx"})
+			s.request(KindResume, "a", ops)
+			s.request(KindPause, "c", messages.Requester{Principal: "User:eve\nx"})
+		}, `
+pause by User:ops (1 topic)
+    a: pause
+pause by "User:eve\nx" (1 topic)
+    b: pause
+resume by User:ops (1 topic)
+    a: resume
+pause by "User:eve\nx" (1 topic)
+    c: pause`},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			var s script
+			tc.write(&s)
+			byID := map[string]int{}
+			tl := newTimeline(func(_ Event, id string) { byID[id]++ })
+			for _, e := range s.events {
+				tl.add(e)
+			}
+			got, events := "", 0
+			for _, in := range tl.finish() {
+				got, events = got+"\n"+strings.TrimPrefix(in.String(), in.Time+"  "), events+in.Events
+				require.Equal(t, in.Events, byID[in.ID])
+			}
+			require.Equal(t, tc.want, got)
+			require.Len(t, s.events, events)
+		})
+	}
+}
+
+func TestIncidentStaysShortWithManyPartitions(t *testing.T) {
+	var s script
+	for i := range int32(5000) {
+		s.move("t"+strings.Repeat("x", int(i%7)), i*2, messages.StateFailed, "error").Error = FormatTime(int64(i))
+	}
+	tl := newTimeline(nil)
+	for _, e := range s.events {
+		tl.add(e)
+	}
+	incidents := tl.finish()
+	require.Len(t, incidents, 1)
+	require.Less(t, len(incidents[0].String()), 1000)
+	require.Contains(t, incidents[0].String(), "t-[0,14,28,42,56, and 710 more]")
+	require.Contains(t, incidents[0].String(), "and 2 more topics: FAILED")
+}
