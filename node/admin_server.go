@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -30,6 +31,9 @@ func (n *Node) serveAdmin(ctx context.Context) error {
 		Console: n.queries.Console, Broker: n.broker, Listeners: n.cfg.listeners, AdminExpires: secure.expires, AdminClientAuth: secure.clientCertificate,
 		Static: n.cfg.static, Secrets: n.cfg.secrets, Clock: n.clock,
 	}
+	charts := sampler.Charts{Console: n.queries.Console, File: filepath.Join(n.cfg.DataDir, "console-charts"), Clock: n.clock, Log: n.log.Named("admin")}
+	charts.Load()
+	n.runInBackground(ctx, charts.Run)
 	n.admin, err = admin.Start(admin.Config{
 		Listen: n.cfg.adminAddr, LoopbackOnly: isLoopback(n.cfg.adminAddr), TLS: secure.config, ClientCertificate: secure.clientCertificate,
 		User: n.cfg.adminUser, Password: config.BrokerValues(nil, n.cfg.static).String(config.AdminPassword),

@@ -51,14 +51,16 @@ func TestConsoleShowsTheWholeClusterFromAnyNode(t *testing.T) {
 		awaitConsole(t, n, "overview", `"level":"protected".*"states":{"MIRRORING":6},"offsetsAgeMs":\d`)
 		awaitConsole(t, n, "topics", `"level":"protected".*"partitions":6,.*"offsetsAgeMs":\d`)
 		awaitConsole(t, n, "partitions?level=protected", `"total":6`)
-		awaitConsole(t, n, "groups", `"group":"billing"`)
+		awaitConsole(t, n, "groups", `"group":"billing".*"lag":0,"resumed":false`)
 		awaitConsole(t, n, "quarantine", `"reason":"source-deleted".*"nodes":\[1,2,3\]`)
 	}
 
 	mirrors, _, _ := c.Connect(1)
 	nodetest.StopTopics(t, mirrors, "t")
 	for _, n := range c.Nodes {
-		awaitConsole(t, n, "events?mirror=m&search=finish-stop", `"total":6`)
+		awaitConsole(t, n, "events?mirror=m&search=finish-stop", `"total":6,.*"incidents":`)
+		awaitConsole(t, n, "overview?range=1h", `"failover":{"topics":1,"pattern":"t","timeMs":[1-9].*"lost":\["0 records known to be missing.*"chart":\[{`)
+		awaitConsole(t, n, "stop-requests?mirror=m", `"principal":"User:ANONYMOUS"`)
 		awaitConsole(t, n, "replay?mirror=m&at="+mirroring, `"states":{"MIRRORING":6}`)
 		awaitConsole(t, n, "events?mirror=x", `no history found for x \(known mirrors: m\)`)
 	}
@@ -80,6 +82,6 @@ func TestConsoleReplaysFromMetadataSnapshot(t *testing.T) {
 	awaitConsole(t, n, "events?mirror=m", `a snapshot replaced`)
 	mirrors, _, _ := nodetest.Connect(t, n.Kafka())
 	nodetest.StopTopics(t, mirrors, "t")
-	awaitConsole(t, n, "events?mirror=m&search=finish-stop", `"total":2`)
+	awaitConsole(t, n, "events?mirror=m&search=finish-stop", `"total":2,.*"incidents":`)
 	awaitConsole(t, n, "replay?mirror=m&at="+time.Now().UTC().Format(time.RFC3339Nano), `"states":{"MIRRORING":1,"STOPPED":2}`)
 }

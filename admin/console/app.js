@@ -10,13 +10,13 @@ import {clearResults, isStale, link, pollStatus, state} from './state.js';
 import {empty, icon, levelOf, levels, notice} from './widgets.js';
 
 const views = new Map(Object.entries({
-  overview: ['Overview', overview, 'What would be lost if a source failed now'],
+  overview: ['Overview', overview, 'What would be lost if a source failed now, and how a failover went'],
   topics: ['Topics', topics, 'The topics that belong to a mirror'],
   partitions: ['Partitions', partitions, 'Each mirror partition, as its leader reports it'],
   groups: ['Groups', groups, 'After a failover, consumers continue from the offsets that were copied last'],
   nodes: ['Nodes', nodes, 'The members of this cluster'],
   quarantine: ['Quarantine', quarantine, 'Records that mirroring removed and that you can still restore'],
-  audit: ['Audit', audit, 'Every request and state change, replayed from __mirror_state and the metadata log'],
+  audit: ['Audit', audit, 'What happened to a mirror and who requested it'],
 }));
 
 // headline returns the label and color for the page header. They reflect the mirror with the worst
@@ -81,14 +81,15 @@ function route() {
   }
   state.view = next;
   state.params = Object.fromEntries(new URLSearchParams(query));
+  pollStatus();
   render();
 }
 
 addEventListener('hashchange', route);
+addEventListener('resize', render);
 addEventListener('redraw', render);
 document.addEventListener('visibilitychange', render);
 // Render every second, so that an outdated status is marked as unknown and the current view reloads
 // its data.
 setInterval(render, 1000);
 route();
-pollStatus();

@@ -1,4 +1,4 @@
-// The audit view: a mirror's events, and its partition states at a chosen moment.
+// The audit view: a mirror's incidents and their events, and its partition states at a chosen moment.
 
 import {h} from './dom.js';
 import * as fmt from './format.js';
@@ -12,16 +12,18 @@ const once = {once: true};
 const choose = ms => setParams({at: fmt.iso(ms), statesAfter: ''});
 
 export function audit() {
-  const {search, after, statesSearch, statesAfter, mirror = state.overview.mirrors[0]?.name} = state.params;
+  const {search, incident, show, after, incidentsAfter, statesSearch, statesAfter, mirror = state.overview.mirrors[0]?.name} = state.params;
   if (!mirror) return h('section.card', empty('No mirrors yet', 'The history begins when you create a mirror.'));
-  const events = load('console/events', {mirror, search: search?.replaceAll('→', '->'), after}, once);
+  const events = load('console/events', {mirror, search: search?.replaceAll('→', '->'), incident, after, incidentsAfter}, once);
+  const raw = Boolean(search || incident || show === 'events');
+  const tab = (label, pressed, params) => h('button', {'aria-pressed': String(pressed), onclick: () => setParams({search: '', incident: '', after: '', ...params})}, label);
   const at = state.params.at ?? (events.data && fmt.iso(events.data.toMs));
   const atMs = Date.parse(at);
   const states = at ? load('console/replay', {mirror, at, search: statesSearch, after: statesAfter}, once) : events;
   const options = mirrorOptions().some(([name]) => name === mirror) ? mirrorOptions() : [[mirror, mirror], ...mirrorOptions()];
   const showLatest = () => {
     clearResults();
-    setParams({at: '', after: ''});
+    setParams({at: '', after: '', incidentsAfter: ''});
     redraw();
   };
   return [
@@ -33,8 +35,11 @@ export function audit() {
       events.data && timeline(events.data, atMs)),
     h('div.columns',
       h('section.card.events',
-        h('div.toolbar', h('h2', 'Events'), searchBox('Search events')),
-        paged(events, rows => h('ol', rows.map(e => eventItem(e, atMs))), empty('No events', 'Nothing matches the search.'))),
+        h('div.toolbar',
+          h('div.tabs', tab('Incidents', !raw, {show: ''}), tab(incident ? 'Events of one incident ×' : 'All events', raw, {show: 'events'})),
+          searchBox('Search events')),
+        raw ? paged(events, rows => h('ol', rows.map(e => eventItem(e, atMs))), empty('No events', 'Nothing matches the search.'))
+          : paged({...events, data: events.data?.incidents}, rows => h('ol', rows.map(i => incidentItem(i, atMs))), empty('No incidents', 'The history is empty.'), 'incidentsAfter')),
       h('section.card.replay',
         h('div.toolbar', h('h2', `States at ${fmt.time(atMs)} UTC`), searchBox('Search topics', 'statesSearch', 'statesAfter')),
         states.data && h('div.legend.padded', Object.entries(states.data.states).map(([name, n]) => h('span', `${fmt.number(n)} `, stateName(name)))),
@@ -48,8 +53,36 @@ export function audit() {
   ];
 }
 
-// timeline draws the number of events per interval, above a slider that chooses the moment.
-function timeline({buckets, fromMs, toMs}, atMs) {
+const tones = {failure: 'bad', notable: 'info', routine: 'none'};
+const [laneHeight, lanesMax, characterWidth] = [20, 6, 7];
+
+// labels marks incidents above the timeline. Each label takes the lowest lane in which it fits, and the newest come first.
+// One that fits nowhere leaves only its line.
+function labels(marks, fromMs, toMs) {
+  const width = document.querySelector('.timeline')?.clientWidth ?? 300;
+  const lanes = [];
+  const placed = marks.map(mark => {
+    const text = mark.title.length > 40 ? `${mark.title.slice(0, 39)}…` : mark.title;
+    const x = Math.min(width - 1, width * (mark.timeMs - fromMs) / Math.max(1, toMs - fromMs) + 1);
+    const length = text.length * characterWidth + 10;
+    const leftward = x + length > width && x > width / 2;
+    const [left, right] = leftward ? [x - length, x] : [x, x + length];
+    let lane = lanes.findIndex(taken => taken.every(([l, r]) => right < l || r < left));
+    if (lane < 0 && lanes.length < lanesMax) lane = lanes.push([]) - 1;
+    lanes[lane]?.push([left, right]);
+    return {...mark, text, x, leftward, lane};
+  });
+  const height = Math.max(1, lanes.length) * laneHeight + 6;
+  const top = ({lane}) => (lane < 0 ? height - 6 : height - 6 - (lane + 1) * laneHeight);
+  return h('svg.labels', {height},
+    placed.map(m => h(`line.${tones[m.severity]}`, {x1: m.x, x2: m.x, y1: top(m) + 2, y2: height + 40})),
+    placed.map(m => m.lane >= 0 && h(`text.${tones[m.severity]}`,
+      {x: m.x + (m.leftward ? -5 : 5), y: top(m) + 14, 'text-anchor': m.leftward && 'end', onclick: () => choose(m.timeMs)},
+      h('title', `${m.title} at ${fmt.time(m.timeMs)} UTC`), m.text)));
+}
+
+// timeline draws the incidents and the number of events per interval, with a slider that chooses the moment.
+function timeline({buckets, marks, fromMs, toMs}, atMs) {
   const most = Math.max(1, ...buckets.map(b => b.events));
   // Bar heights use a square-root scale, so that a single event stays visible beside a burst.
   const bar = (selector, i, n) => {
@@ -57,17 +90,22 @@ function timeline({buckets, fromMs, toMs}, atMs) {
     return n > 0 && h(selector, {x: i + 0.1, width: 0.8, y: 1 - height, height});
   };
   return h('div.timeline',
-    h('svg', {viewBox: `0 0 ${buckets.length} 1`, preserveAspectRatio: 'none', 'aria-hidden': 'true'},
+    labels(marks, fromMs, toMs),
+    h('svg.bars', {viewBox: `0 0 ${buckets.length} 1`, preserveAspectRatio: 'none', 'aria-hidden': 'true'},
       buckets.map((b, i) => [bar('rect', i, b.events), bar('rect.bad', i, b.failures)])),
     h('input', {
       type: 'range', min: 0, max: toMs - fromMs, value: atMs - fromMs, 'aria-label': 'Moment',
       onchange: ({target}) => choose(fromMs + Number(target.value)),
     }),
-    h('div.axis.x', h('span', fmt.time(fromMs)), h('span', 'Click the timeline or an event to replay that moment'), h('span', fmt.time(toMs))));
+    h('div.axis.x', h('span', fmt.time(fromMs)), h('span', 'Click the timeline or an incident to replay that moment'), h('span', fmt.time(toMs))));
 }
 
-const eventItem = (e, atMs) => h(`li.${e.failure ? 'bad' : ''}.${e.timeMs > atMs ? 'later' : ''}.${e.timeMs === atMs ? 'chosen' : ''}`,
-  h('button', {onclick: () => choose(e.timeMs)},
-    h('span.what', h('strong', e.subject), ' ', e.summary.replace('->', '→')),
-    h('time', fmt.iso(e.timeMs).slice(5, 23).replace('T', ' '))),
+const item = (tone, timeMs, atMs, what, ...content) => h(`li.${tone}.${timeMs > atMs ? 'later' : ''}.${timeMs === atMs ? 'chosen' : ''}`,
+  h('button', {onclick: () => choose(timeMs)}, h('span.what', what), h('time', fmt.iso(timeMs).slice(5, 23).replace('T', ' '))), content);
+
+const eventItem = (e, atMs) => item(e.failure ? 'bad' : '', e.timeMs, atMs, [h('strong', e.subject), ' ', e.summary.replace('->', '→')],
   e.details && h('div.reason', e.details));
+
+const incidentItem = (i, atMs) => item(`incident.${tones[i.severity]}`, Date.parse(i.time), atMs, h('strong', i.title),
+  i.details.map(d => h('div.reason', d.subjects && h('span.subjects', `${d.subjects}: `), d.text)),
+  h('div.reason', i.summary && `${i.summary} · `, h('a', {href: link('audit', {...state.params, incident: i.id, after: ''})}, fmt.count(i.events, 'event'))));

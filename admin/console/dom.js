@@ -1,6 +1,6 @@
 // Builds and updates the DOM. Strings always become text nodes, so data is never parsed as HTML.
 
-const svgTags = new Set(['svg', 'path', 'rect', 'line']);
+const svgTags = new Set(['svg', 'path', 'rect', 'line', 'text', 'title']);
 const handlers = ['onclick', 'oninput', 'onchange', 'onpointermove', 'onpointerleave'];
 
 // Control characters and bidirectional overrides could disguise a name, so they are shown as escapes.

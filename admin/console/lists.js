@@ -1,6 +1,7 @@
 // The views that list topics, partitions, groups, nodes and quarantine entries.
 
 import {h} from './dom.js';
+import {resumption} from './failover.js';
 import * as fmt from './format.js';
 import {offsetsAge} from './overview.js';
 import {link, load, setParams, state} from './state.js';
@@ -9,7 +10,7 @@ import {badge, command, commands, empty, facts, levelOf, levels, loaded, mirrorO
 const card = (toolbar, ...content) => h('section.card', h('div.toolbar', toolbar), content);
 const mirrorFilter = () => select('mirror', 'Mirror', [['', 'All mirrors'], ...mirrorOptions()]);
 const status = row => badge(levelOf(row.level));
-const nothing = noun => empty(`No ${noun}`, Object.keys(state.params).length > 0 ? 'Nothing matches the search and the filters.' : `This cluster has no ${noun} yet.`);
+const nothing = noun => empty(`No ${noun}`, Object.keys(state.params).some(name => name !== 'sort') ? 'Nothing matches the search and the filters.' : `This cluster has no ${noun} yet.`);
 
 function topicCommands({mirror, topic, desired}, {failed, force}) {
   const target = ['--mirror', mirror, '--topics', fmt.topicPattern(topic)];
@@ -26,13 +27,14 @@ function topicCommands({mirror, topic, desired}, {failed, force}) {
 export const topics = () => card(
   [searchBox('Search topics'), mirrorFilter()],
   paged(load('console/topics', state.params), rows => table([
-    ['Topic', t => h('a', {href: link('partitions', {topic: t.topic})}, t.topic), 'name'],
-    ['Status', status],
-    ['Mirror', t => t.mirror],
-    ['Partitions', t => fmt.number(t.partitions), 'num'],
-    ['Lag', t => fmt.number(t.lag), 'num'],
-    ['RPO', t => fmt.duration(t.rpoMs), 'num'],
-    ['Group offsets copied', t => offsetsAge(t.offsetsAgeMs), 'num'],
+    ['Topic', t => h('a', {href: link('partitions', {topic: t.topic})}, t.topic), 'name', 'name'],
+    ['Status', status, '', 'status'],
+    ['Mirror', t => t.mirror, '', 'mirror'],
+    ['Partitions', t => fmt.number(t.partitions), 'num', 'partitions'],
+    ['Size', t => fmt.bytes(t.size), 'num', 'size'],
+    ['Lag', t => fmt.number(t.lag), 'num', 'lag'],
+    ['RPO', t => fmt.duration(t.rpoMs), 'num', 'rpo'],
+    ['Group offsets copied', t => offsetsAge(t.offsetsAgeMs), 'num', 'offsets'],
   ], rows, {key: t => t.topic, note: t => t.reason, details: t => topicCommands(t, {failed: t.states.FAILED > 0})}), nothing('mirror topics')));
 
 const partitionDetails = p => [
@@ -58,43 +60,63 @@ export const partitions = () => card(
     state.params.topic && h('button.chip', {onclick: () => setParams({topic: '', after: ''}), title: 'Show all topics'}, `Topic ${state.params.topic} ×`),
   ],
   paged(load('console/partitions', state.params), rows => table([
-    ['Partition', p => [p.topic, h('span.muted', `-${p.partition}`)], 'name'],
-    ['Status', status],
-    ['State', p => stateName(p.state)],
-    ['Mirror', p => p.mirror],
-    ['Leader', p => fmt.number(p.leader), 'num'],
-    ['Source offset', p => fmt.number(p.sourceOffset), 'num'],
-    ['Local offset', p => fmt.number(p.endOffset), 'num'],
-    ['Lag', p => fmt.number(p.lag), 'num'],
-    ['RPO', p => fmt.duration(p.rpoMs), 'num'],
+    ['Partition', p => [p.topic, h('span.muted', `-${p.partition}`)], 'name', 'name'],
+    ['Status', status, '', 'status'],
+    ['State', p => stateName(p.state), '', 'state'],
+    ['Mirror', p => p.mirror, '', 'mirror'],
+    ['Leader', p => fmt.number(p.leader), 'num', 'leader'],
+    ['Source offset', p => fmt.number(p.sourceOffset), 'num', 'source'],
+    ['Local offset', p => fmt.number(p.endOffset), 'num', 'end'],
+    ['Size', p => fmt.bytes(p.size), 'num', 'size'],
+    ['Lag', p => fmt.number(p.lag), 'num', 'lag'],
+    ['RPO', p => fmt.duration(p.rpoMs), 'num', 'rpo'],
   ], rows, {key: p => `${p.topic}-${p.partition}`, note: p => p.reason, details: partitionDetails}), nothing('mirror partitions')));
 
 export function groups() {
   const mirrors = state.overview.mirrors.filter(m => m.level !== 'failed over' && m.topics > 0);
+  const failedOver = state.overview.mirrors.filter(m => m.failover);
+  const {mirror} = state.params;
   return [
     mirrors.length > 0 && h('div.tiles', mirrors.map(m => h('a.card.tile', {href: link('topics', {mirror: m.name})},
       h('span', `Mirror ${m.name} copied offsets`), h('strong', offsetsAge(m.offsetsAgeMs))))),
-    card(searchBox('Search groups'), paged(load('console/groups', state.params), rows => table([
-      ['Group', g => g.group, 'name'],
-      ['State', g => stateName(g.state)],
-      ['Type', g => g.type],
-      ['Members', g => fmt.number(g.members), 'num'],
-      ['Committed partitions', g => fmt.number(g.offsets), 'num'],
-      ['Coordinator', g => g.node, 'num'],
-    ], rows, {note: g => g.members > 0 && mirrors.length > 0 && 'The group has members on this cluster, so no mirror overwrites its offsets.'}), nothing('groups'))),
+    card([searchBox('Search groups'), (failedOver.length > 0 || mirror) && select('mirror', 'Failover', [['', 'All groups'], ...failedOver.map(m => [m.name, `Failover of ${m.name}`])])],
+      paged(load('console/groups', state.params), rows => table([
+        ['Group', g => g.group, 'name', 'name'],
+        mirror && ['Status', resumption, '', 'resumed'],
+        ['State', g => stateName(g.state), '', 'state'],
+        ['Type', g => g.type, '', 'type'],
+        ['Members', g => fmt.number(g.members), 'num', 'members'],
+        ['Lag', g => fmt.number(g.lag), 'num', 'lag'],
+        ['Committed partitions', g => fmt.number(g.offsets), 'num', 'offsets'],
+        ['Coordinator', g => g.node, 'num', 'node'],
+      ].filter(Boolean), rows, {note: g => g.members > 0 && mirrors.length > 0 && 'The group has members on this cluster, so no mirror overwrites its offsets.'}), nothing('groups'))),
   ];
 }
 
+const diskUse = n => (n.diskBytes ? 1 - n.diskFreeBytes / n.diskBytes : -1);
+
+const disk = n => (diskUse(n) < 0 ? fmt.unknown : h(`div.disk.${n.diskFreeBytes <= n.diskReserveBytes ? 'bad' : diskUse(n) > 0.85 ? 'warn' : 'info'}`,
+  {title: `Mirroring stops at ${fmt.bytes(n.diskReserveBytes)} free`},
+  `${Math.round(100 * diskUse(n))}% `, h('span.muted', `· ${fmt.bytes(n.diskFreeBytes)} free`), h('progress', {value: diskUse(n), 'aria-label': 'Disk use'})));
+
+// The list of nodes has no pages, so the browser sorts it.
+function sortNodes(rows) {
+  const [, descending, column] = (state.params.sort ?? 'node').match(/(-?)(.*)/);
+  const value = n => (column === 'disk' ? diskUse(n) : n[column] ?? '');
+  return rows.toSorted((a, b) => (descending ? -1 : 1) * ((value(a) > value(b)) - (value(a) < value(b))));
+}
+
 export const nodes = () => h('section.card', loaded(load('nodes'), rows => table([
-  ['Node', n => [n.node, n.controller && h('span.tag', 'controller'), n.node === state.overview.node && h('span.tag', 'this node')], 'nowrap'],
-  ['Status', n => badge(!n.live ? {label: 'Down', tone: 'bad'} : n.behind > 0 ? {label: 'Repairing', tone: 'warn'} : {label: 'Up', tone: 'good'})],
+  ['Node', n => [n.node, n.controller && h('span.tag', 'controller'), n.node === state.overview.node && h('span.tag', 'this node')], '', 'node'],
+  ['Status', n => badge(!n.live ? {label: 'Down', tone: 'bad'} : n.behind > 0 ? {label: 'Repairing', tone: 'warn'} : {label: 'Up', tone: 'good'}), '', 'live'],
   ['Listeners', n => (n.endpoints ?? []).map(e => h('div', h('code', `${e.Listener}://${e.Host}:${e.Port}`))), 'nowrap'],
-  ['Rack', n => n.rack || fmt.unknown],
-  ['Partitions led', n => fmt.number(n.leaders), 'num'],
-  ['Replicas behind', n => fmt.number(n.behind), 'num'],
-  ['Journal lag', n => fmt.number(n.journalLag), 'num'],
+  ['Rack', n => n.rack || fmt.unknown, '', 'rack'],
+  ['Disk used', disk, 'num', 'disk'],
+  ['Partitions led', n => fmt.number(n.leaders), 'num', 'leaders'],
+  ['Replicas behind', n => fmt.number(n.behind), 'num', 'behind'],
+  ['Journal lag', n => fmt.number(n.journalLag), 'num', 'journalLag'],
   ['Heartbeat age', n => n.heartbeatAge.replace(/^-$/, fmt.unknown), 'num'],
-], rows)));
+], sortNodes(rows), {sorted: 'node'})));
 
 function quarantineDetails(e) {
   if (e.reason === 'damaged') return h('p', `The manifest is unreadable. The files are in quarantine/${e.id} in the data directory.`);
@@ -108,11 +130,11 @@ function quarantineDetails(e) {
 export const quarantine = () => card(
   searchBox('Search topics'),
   paged(load('console/quarantine', state.params), rows => table([
-    ['Partition', e => (e.topic ? [e.topic, h('span.muted', `-${e.partition}`)] : fmt.unknown), 'name'],
-    ['Reason', e => stateName(e.reason)],
-    ['Removed (UTC)', e => fmt.time(Date.parse(e.time)), 'nowrap'],
+    ['Partition', e => (e.topic ? [e.topic, h('span.muted', `-${e.partition}`)] : fmt.unknown), 'name', 'name'],
+    ['Reason', e => stateName(e.reason), '', 'reason'],
+    ['Removed (UTC)', e => fmt.time(Date.parse(e.time)), 'nowrap', 'time'],
     ['Offsets', e => (e.topic ? `${fmt.number(e.startOffset)}–${fmt.number(e.endOffset - 1)}` : fmt.unknown), 'num'],
-    ['Size', e => fmt.bytes(e.bytes), 'num'],
+    ['Size', e => fmt.bytes(e.bytes), 'num', 'size'],
     ['Nodes', e => e.nodes.join(', '), 'num'],
-  ], rows, {key: e => e.id, note: e => e.detail, details: quarantineDetails}),
+  ], rows, {key: e => e.id, note: e => e.detail, details: quarantineDetails, sorted: '-time'}),
   state.params.search ? nothing('entries') : empty('The quarantine is empty', 'Records appear here if mirroring has to remove them, for example at a failback.')));

@@ -1,9 +1,11 @@
 // The overview page: one card per mirror, with its protection status, charts and commands.
 
+import {history} from './charts.js';
 import {h} from './dom.js';
+import {failoverSection} from './failover.js';
 import * as fmt from './format.js';
 import {handbackSection, isRunning} from './handback.js';
-import {isStale, link, redraw, state} from './state.js';
+import {isStale, link, state} from './state.js';
 import {command, commands, disclosure, facts, icon, levelOf, levels, notice} from './widgets.js';
 
 export function overview() {
@@ -27,7 +29,6 @@ const firstSteps = () => h('section.card.welcome',
 function mirrorCard(m) {
   const {label, tone} = levelOf(m.level);
   const stale = isStale();
-  const samples = state.history.get(m.name);
   const key = `commands of ${m.name}`;
   return h(`section.card.mirror.${tone}`,
     h('header',
@@ -36,17 +37,16 @@ function mirrorCard(m) {
         h('p', stale ? 'The status is unknown until this node responds again.' : verdict(m))),
       h('div.source', h('span', 'Source'), h('code', m.source))),
     !stale && explanations(m),
-    !stale && m.level === 'catching up' && progress(m, samples),
-    m.level !== 'failed over' && m.partitions > 0 && h('div.charts',
-      chart('Recovery point (RPO)', samples, 'rpoMs', fmt.duration, 1000),
-      chart('Lag in records', samples, 'lag', fmt.number, 10, fmt.compact),
-      chart('Throughput', samples, 'throughput', fmt.rate, 1000)),
+    !stale && m.level === 'catching up' && progress(m),
+    !stale && m.failover && failoverSection(m),
+    !stale && m.handback && handbackSection(m),
+    m.partitions > 0 && history(m),
     !stale && h('div.summary', facts([
       ['Topics', h('a', {href: link('topics', {mirror: m.name})}, fmt.number(m.topics))],
       ['Partitions', h('a', {href: link('partitions', {mirror: m.name})}, fmt.number(m.partitions))],
+      ['Size of one replica', fmt.bytes(m.size)],
       m.level !== 'failed over' && ['Group offsets copied', offsetsAge(m.offsetsAgeMs)],
     ]), breakdown(m)),
-    !stale && m.handback && handbackSection(m),
     h('footer', disclosure(key, 'Commands'), h('a', {href: link('audit', {mirror: m.name})}, 'History')),
     state.expanded.has(key) && h('div.padded.shaded', commands(mirrorCommands(m))));
 }
@@ -71,19 +71,20 @@ function verdict(m) {
 function explanations(m) {
   const notices = [
     m.reason && notice(levelOf(m.level).tone, m.reason),
-    ...m.findings.filter(f => f.text !== m.reason).map(f => notice(f.risk ? 'bad' : 'info', f.text)),
+    // The failover has its own section, so a stop is worth a notice only if it is a risk.
+    ...m.findings.filter(f => f.text !== m.reason && (f.risk || f.kind !== 'stopped')).map(f => notice(f.risk ? 'bad' : f.kind === 'no-consistent-point' ? 'warn' : 'note', f.text)),
     m.retire && commands([['If this is intended, retire the topics', command('kagami retire', '--mirror', m.name, '--topics', m.retire)]]),
   ].filter(Boolean);
   return notices.length > 0 && h('div.padded', notices);
 }
 
-function progress(m, samples) {
+function progress(m) {
   if (m.lag <= 0) return null;
   const done = m.records / (m.records + m.lag);
   // Estimate the time left to catch up from how fast the lag has fallen in the last 30 s.
-  const now = samples.at(-1);
-  const then = samples.find(s => s.lag >= 0 && s.timeMs > now.timeMs - 30000);
-  const left = then.lag > m.lag ? `about ${fmt.duration(Math.max(1000, m.lag * (now.timeMs - then.timeMs) / (then.lag - m.lag)))} left` : then !== now && 'the lag is not falling';
+  const now = state.overview.timeMs;
+  const then = m.chart?.slice(0, -1).find(p => p.lag >= 0 && p.timeMs > now - 30000);
+  const left = then && (then.lag > m.lag ? `about ${fmt.duration(Math.max(1000, m.lag * (now - then.timeMs) / (then.lag - m.lag)))} left` : 'the lag is not falling');
   return h('div.progress',
     h('div', h('strong', `${Math.floor(done * 100)}% copied`), h('span', [`${fmt.number(m.records)} of ${fmt.count(m.records + m.lag, 'record')}`, left].filter(Boolean).join(' · '))),
     h('progress', {value: done, 'aria-label': 'Catch-up progress'}));
@@ -115,45 +116,4 @@ function mirrorCommands(m) {
     m.handback && ['Show the handback', kagami('handback status')],
     ['Print the history', kagami('audit')],
   ];
-}
-
-// roundUp returns a round number that is at least n.
-function roundUp(n) {
-  const unit = 10 ** Math.floor(Math.log10(n));
-  return unit * [1, 2, 3, 4, 6, 8, 10].find(step => step * unit >= n);
-}
-
-// chart draws one field of the samples. An unknown value or a missed sample leaves a gap.
-function chart(title, samples, field, format, scaleMin, formatAxis = format) {
-  const [width, height] = [300, 100];
-  const end = samples.at(-1).timeMs + (isStale() ? Date.now() - state.receivedAt : 0);
-  const span = Math.max(10000, end - samples[0].timeMs);
-  const top = roundUp(Math.max(scaleMin, ...samples.map(s => s[field] * 1.1)));
-  const x = s => (width * (1 - (end - s.timeMs) / span)).toFixed(1);
-  const runs = [[]];
-  for (const s of samples) {
-    if (!s.continuous || s[field] < 0) runs.push([]);
-    if (s[field] >= 0) runs.at(-1).push([x(s), (height * (1 - s[field] / top)).toFixed(1)]);
-  }
-  const drawn = runs.filter(run => run.length > 0);
-  const latest = !isStale() && drawn.length > 0 && samples.at(-1)[field] >= 0 && drawn.at(-1).at(-1);
-  const hovered = samples.find(s => s.timeMs === state.hover);
-  const hover = event => {
-    const box = event.currentTarget.getBoundingClientRect();
-    const at = end - span * (box.right - event.clientX) / box.width;
-    state.hover = event.type === 'pointerleave' ? null : (samples.find(s => s.timeMs >= at) ?? samples.at(-1)).timeMs;
-    redraw();
-  };
-  return h(`figure.chart.${field}`,
-    h('figcaption', title, hovered && h('span', `${fmt.clock(hovered.timeMs)} UTC`)),
-    h('strong', hovered || !isStale() ? format((hovered ?? samples.at(-1))[field]) : fmt.unknown),
-    h('div.plot',
-      h('div.axis.y', [top, top / 2].map(v => h('span', formatAxis(v))), h('span', '0')),
-      h('svg', {viewBox: `0 0 ${width} ${height}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': `${title} over time`, onpointermove: hover, onpointerleave: hover},
-        [0, height / 2, height].map(y => h('line.grid', {x1: 0, x2: width, y1: y, y2: y})),
-        h('path.area', {d: drawn.map(run => `M${run[0][0]},${height}L${run.join(' ')}V${height}Z`).join('')}),
-        h('path.line', {d: drawn.map(run => `M${run[0]}L${run.join(' ')}`).join('')}),
-        latest && h('path.line.dot', {d: `M${latest}L${latest}`}),
-        hovered && h('line.cursor', {x1: x(hovered), x2: x(hovered), y1: 0, y2: height})),
-      h('div.axis.x', h('span', fmt.clock(end - span)), h('span', fmt.clock(end)))));
 }

@@ -8,7 +8,6 @@ const requestTimeoutMillis = 6000;
 const replayTimeoutMillis = 65000;
 // A status expires after this time even if no request has failed, for example after the computer slept.
 const expiryMillis = 10000;
-const historyMillis = 10 * 60 * 1000;
 
 export const state = {
   view: 'overview',
@@ -16,10 +15,9 @@ export const state = {
   overview: null, // the latest status of the cluster
   receivedAt: 0,
   error: '', // why the latest status request failed
-  history: new Map(), // chart samples by mirror
-  results: new Map(), // {url, data, error} by endpoint, for the current view
+  results: new Map(), // {url, data, error} by key, for the current view
   expanded: new Set(), // keys of the expanded rows and command lists
-  hover: null, // the time under the pointer in a chart
+  hover: null, // {mirror, timeMs} under the pointer in a chart
 };
 
 // redraw asks app.js to render the page again.
@@ -57,15 +55,15 @@ async function get(url, timeoutMillis, ...signals) {
 
 // load returns {data, error} for an endpoint, and requests the data if it is missing or old. While
 // a request is in flight, the previous result remains, marked as superseded if its parameters
-// differ. With once, the data is not refreshed.
-export function load(endpoint, params = {}, {once = false} = {}) {
+// differ. With once, the data is not refreshed. A view that needs several results of one endpoint gives each a key.
+export function load(endpoint, params = {}, {once = false, key = endpoint} = {}) {
   const url = `${endpoint}?${query(params)}`;
-  const last = state.results.get(endpoint) ?? {};
+  const last = state.results.get(key) ?? {};
   if (last.url === url && (last.pending || once || Date.now() - last.at < pollMillis)) return last;
   last.request?.abort();
   const result = {...last, url, request: new AbortController(), pending: true, superseded: last.url !== url};
   if (Date.now() - last.at > expiryMillis && !once) result.data = null;
-  state.results.set(endpoint, result);
+  state.results.set(key, result);
   const response = get(url, once ? replayTimeoutMillis : requestTimeoutMillis, result.request.signal);
   response.then(data => ({data, error: ''}), err => ({data: null, error: err.message})).then(outcome => {
     Object.assign(result, outcome, {pending: false, superseded: false, at: Date.now()});
@@ -80,28 +78,23 @@ export function clearResults() {
   state.results.clear();
 }
 
-// pollStatus refreshes the status for as long as the page is open.
-export async function pollStatus() {
-  try {
-    state.overview = await get('console/overview', requestTimeoutMillis);
-    state.receivedAt = Date.now();
-    state.error = '';
-    recordSamples(state.overview);
-  } catch (err) {
-    state.error = err.message;
-  }
-  setTimeout(pollStatus, pollMillis);
-  redraw();
-}
+export const ranges = {'10m': '10 min', '1h': '1 h', '6h': '6 h', '24h': '24 h'};
 
-function recordSamples({mirrors, timeMs}) {
-  state.history = new Map(mirrors.map(m => {
-    const samples = (state.history.get(m.name) ?? []).filter(s => s.timeMs > timeMs - historyMillis && s.timeMs < timeMs);
-    const last = samples.at(-1);
-    const continuous = last !== undefined && timeMs - last.timeMs < expiryMillis;
-    // The count of mirrored bytes drops when a partition changes its leader. The throughput of such
-    // an interval is unknown.
-    const throughput = continuous && last.bytes >= 0 && m.bytes >= last.bytes ? (m.bytes - last.bytes) * 1000 / (timeMs - last.timeMs) : -1;
-    return [m.name, [...samples, {timeMs, continuous, throughput, bytes: m.bytes, lag: m.lag, rpoMs: m.rpoMs}]];
-  }));
+// chartRange returns how far back the charts reach, or '' in a view that has none.
+export const chartRange = () => (state.view !== 'overview' ? '' : Object.hasOwn(ranges, state.params.range) ? state.params.range : '1h');
+
+let poll = null;
+
+// pollStatus refreshes the status for as long as the page is open. A later call takes over if the charts need another range.
+export async function pollStatus() {
+  if (poll?.range === chartRange()) return;
+  const mine = poll = {range: chartRange()};
+  while (poll === mine) {
+    const outcome = await get(`console/overview?${query(mine)}`, requestTimeoutMillis)
+      .then(overview => ({overview, receivedAt: Date.now(), error: ''}), err => ({error: err.message}));
+    if (poll !== mine) return;
+    Object.assign(state, outcome);
+    redraw();
+    await new Promise(resolve => setTimeout(resolve, pollMillis));
+  }
 }

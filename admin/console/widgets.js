@@ -17,6 +17,7 @@ const icons = {
   bad: 'M12 3l10 18H2zM12 10v4M12 17.5h.01',
   info: 'M4 8h15l-4-4M20 16H5l4 4',
   none: 'M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18M8 12h8',
+  note: 'M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18M12 11v5M12 7.5h.01',
   chevron: 'M9 6l6 6-6 6',
 };
 
@@ -68,11 +69,21 @@ export const commands = pairs => h('div.commands', pairs.filter(Boolean).map(([p
 export const disclosure = (key, label, name) => h('button.disclosure',
   {onclick: () => toggle(key), 'aria-expanded': state.expanded.has(key) ? 'true' : 'false', 'aria-label': name}, icon('chevron'), label);
 
-// table renders rows. A column is [heading, cell function, class]. note returns text to show below
+// heading renders a column's heading. If the column has a sort key, a click sorts by it, and the next one reverses the
+// order. Numbers begin with the highest. sorted is the order of the list if the address has none.
+function heading([text, , cls = '', column], sorted) {
+  if (!column) return h(`th.${cls}`, text);
+  const current = state.params.sort ?? sorted;
+  const direction = current === column ? 'ascending' : current === `-${column}` && 'descending';
+  const descend = direction ? direction === 'ascending' : cls === 'num' || column === 'status';
+  return h(`th.${cls}`, {'aria-sort': direction}, h('button', {onclick: () => setParams({sort: descend ? `-${column}` : column, after: ''})}, text));
+}
+
+// table renders rows. A column is [heading, cell function, class, sort key]. note returns text to show below
 // a row. If details is set, a row can be expanded, and key must identify it.
-export function table(columns, rows, {key, details, note} = {}) {
+export function table(columns, rows, {key, details, note, sorted = 'name'} = {}) {
   return h('div.scroll', h('table',
-    h('thead', h('tr', details && h('th.expand', {'aria-label': 'Details'}), columns.map(([heading, , cls = '']) => h(`th.${cls}`, heading)))),
+    h('thead', h('tr', details && h('th.expand', {'aria-label': 'Details'}), columns.map(column => heading(column, sorted)))),
     h('tbody', rows.map(row => [
       h(note?.(row) ? 'tr.noted' : 'tr',
         details && h('td.expand', disclosure(key(row), '', `Details of ${key(row)}`)),

@@ -2,12 +2,14 @@ package query
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"kagami/actors/mirrorservice"
 	"kagami/admin/views"
 	"kagami/internal/protection"
 	"kagami/messages"
+	"kagami/messages/groups"
 )
 
 func newConsole(c Config) *views.Console {
@@ -34,7 +36,10 @@ func (l consoleLocal) Partitions() func(messages.TopicPartition) (views.Partitio
 			State: status.State.String(), SinceMillis: max(0, status.Since.UnixMilli()), Error: health.Cause, NeedsForce: status.Hold.NeedsOperator(),
 			Attempt: status.RetryAttempt, NextRetryMillis: max(0, status.NextRetry.UnixMilli()), LeaderEpoch: log.LeaderEpoch,
 			StartOffset: log.LogStart, EndOffset: log.End, SourceOffset: health.SourceOffset, LastKnownLag: health.SeenLag,
-			TruncatedRecords: status.TruncatedRecords, GapFrom: status.GapFrom, GapTo: status.GapTo,
+			TruncatedRecords: status.TruncatedRecords, GapFrom: status.GapFrom, GapTo: status.GapTo, Size: r.Log().SizeBytes(),
+		}
+		if status.State == messages.StateStopped {
+			p.Progress = h.Lag().Snapshot().Progress
 		}
 		if health.CompactionRisk {
 			p.Warning = messages.CompactionRiskWarning
@@ -49,13 +54,34 @@ func (l consoleLocal) TopicOffsetsAge(mirror, topic string) time.Duration {
 	return l.cfg.Mirroring.Mirrors.TopicOffsetSyncAge(mirror, topic)
 }
 
-func (l consoleLocal) Groups(ctx context.Context) ([]views.Group, error) {
+func (l consoleLocal) Groups(ctx context.Context, match func(string) bool, topics map[string]struct{}) (out []views.Group, _ error) {
 	listed, err := l.cfg.Groups.List(ctx)
-	out := make([]views.Group, len(listed))
-	for i, g := range listed {
-		out[i] = views.Group{Name: g.Group, Type: g.Type, State: g.State, Members: g.Members, Offsets: g.Offsets, Node: l.cfg.Members.Self()}
+	if err != nil {
+		return nil, err
 	}
-	return out, err
+	for _, g := range listed {
+		if !match(g.Group) {
+			continue
+		}
+		row := views.Group{Name: g.Group, Type: g.Type, State: g.State, Members: g.Members, Offsets: g.Offsets, Node: l.cfg.Members.Self()}
+		if g.Offsets > 0 && g.Type != groups.TypeShare {
+			resp, ok := l.cfg.Groups.Handle(ctx, nil, groups.LookupOffsets{Group: g.Group, Topics: topics}).(*groups.LookupOffsetsResponse)
+			if !ok || resp.Err != nil {
+				return nil, fmt.Errorf("read a group's offsets: %w", messages.ErrCoordinatorNotAvailable)
+			}
+			row.Positions = resp.Positions
+		}
+		out = append(out, row)
+	}
+	return out, nil
+}
+
+func (l consoleLocal) EndOffset(tp messages.TopicPartition) (int64, bool) {
+	r, err := l.cfg.Replicas.Leading(tp, messages.TopicID{})
+	if err != nil {
+		return 0, false
+	}
+	return r.State().HighWatermark, true
 }
 
 func (l consoleLocal) Quarantine() []messages.QuarantineEntry { return l.cfg.Quarantine.List() }

@@ -351,12 +351,18 @@ func (q *Service) nodeRows() any {
 			}
 		}
 	}
+	disks := q.cfg.Disks.Usages()
 	for _, id := range q.nodeIDs() {
 		r := Row{
 			"node": id, "live": q.cfg.Members.IsLive(id), "controller": image.Controller() == id, "leaders": leaders[id], "coordinators": coordinators[id],
 			"behind": -1, "journalLag": -1, "heartbeatAge": "-",
 		}
 		rows = append(rows, r)
+		for _, u := range disks {
+			if u.Node == id && u.Size > 0 {
+				r["diskBytes"], r["diskFreeBytes"], r["diskReserveBytes"] = u.Size, u.Free, u.MirrorReserve
+			}
+		}
 		if n := image.Node(id); n != nil {
 			r["rack"], r["endpoints"] = n.Rack, n.Endpoints
 		}

@@ -1,5 +1,5 @@
 // Package sampler reads the values of the metrics from a node's components. Package admin names and
-// exports them. A [Sampler] changes nothing.
+// exports them. A [Sampler] changes nothing. [Charts] takes the samples for the web console and saves them.
 package sampler
 
 import (

@@ -1,6 +1,7 @@
 package views
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,6 +22,8 @@ const (
 	ChunkBytes = 512 << 10
 	// timelineBuckets is the number of bars in the audit view's chart of events over time.
 	timelineBuckets = 120
+	// marksMax is the number of incidents that the timeline marks.
+	marksMax = 50
 )
 
 type stateLogRequest struct {
@@ -74,6 +77,23 @@ func (c *Console) metadataSnapshot() (*metadata.Image, error) {
 // withHistory calls f with a mirror's history. The metadata log is local, and __mirror_state is read
 // from the mirror's coordinator.
 func (c *Console) withHistory(ctx context.Context, mirror string, f func(*history.History) error) error {
+	return c.withMetadataHistory(ctx, mirror, func(h *history.History) error {
+		if t := c.cfg.Metadata.Image().Topic(messages.MirrorStateTopic); t != nil {
+			shard := messages.CoordinatorShard(mirror, int32(len(t.Partitions)))
+			h.AddStateLog(readBatches(0, func(ctx context.Context, offset int64) ([]byte, error) {
+				batches, err := send(ctx, c, stateLogCall, t.Partitions[shard].Leader, stateLogRequest{shard, offset})
+				if err != nil {
+					return nil, fmt.Errorf("read %s-%d from its leader: %w", t.Name, shard, err)
+				}
+				return batches, nil
+			}))
+		}
+		return f(h)
+	})
+}
+
+// withMetadataHistory calls f with the part of a mirror's history that is in the metadata log.
+func (c *Console) withMetadataHistory(ctx context.Context, mirror string, f func(*history.History) error) error {
 	select {
 	case c.replays <- struct{}{}:
 		defer func() { <-c.replays }()
@@ -92,16 +112,6 @@ func (c *Console) withHistory(ctx context.Context, mirror string, f func(*histor
 		}
 		return p.Batches, err
 	}))
-	if t := c.cfg.Metadata.Image().Topic(messages.MirrorStateTopic); t != nil {
-		shard := messages.CoordinatorShard(mirror, int32(len(t.Partitions)))
-		h.AddStateLog(readBatches(0, func(ctx context.Context, offset int64) ([]byte, error) {
-			batches, err := send(ctx, c, stateLogCall, t.Partitions[shard].Leader, stateLogRequest{shard, offset})
-			if err != nil {
-				return nil, fmt.Errorf("read %s-%d from its leader: %w", t.Name, shard, err)
-			}
-			return batches, nil
-		}))
-	}
 	switch err := f(h); {
 	case errors.Is(err, history.ErrUnknownMirror), errors.Is(err, history.ErrNoSuchTime):
 		return notFoundError{err}
@@ -126,12 +136,7 @@ type eventRow struct {
 }
 
 func toEventRow(e history.Event) eventRow {
-	return eventRow{e.Millis, e.Subject(), e.Summary(), strings.Join(e.Fields(), " "), isFailure(e)}
-}
-
-func isFailure(e history.Event) bool {
-	return e.Kind == history.KindDamaged || e.Kind == history.KindTransition && e.To == messages.StateFailed.String() ||
-		e.Kind == history.KindHandback && e.To == string(messages.PartitionFailed)
+	return eventRow{e.Millis, e.Subject(), e.Summary(), strings.Join(e.Fields(), " "), e.Failed()}
 }
 
 type bucket struct {
@@ -139,60 +144,77 @@ type bucket struct {
 	Failures int `json:"failures"`
 }
 
+// mark is an incident on the timeline.
+type mark struct {
+	TimeMillis int64            `json:"timeMs"`
+	Title      string           `json:"title"`
+	Severity   history.Severity `json:"severity"`
+}
+
 type eventPage struct {
 	page[eventRow]
+	Incidents page[history.Incident] `json:"incidents"`
+	Marks     []mark                 `json:"marks"` // the latest incidents that are not routine, newest first
 	// Buckets divide the time from the first event until now into equal intervals.
 	Buckets    [timelineBuckets]bucket `json:"buckets"`
 	FromMillis int64                   `json:"fromMs"`
 	ToMillis   int64                   `json:"toMs"`
 }
 
-// events returns a page of a mirror's events, newest first. The cursor, after, is the number of
-// older events that earlier pages have not shown. Counting from the oldest event keeps the pages
-// stable when new events arrive.
-func (c *Console) events(ctx context.Context, f filter, after string) (out eventPage, err error) {
+// newestFirst completes a page of a list that grows at its end. recent holds the page's rows, oldest first, and is
+// reversed. end is the page's cursor: the number of older rows that earlier pages have not shown, or 0 for the first
+// page. Counting from the oldest row keeps the pages stable when new ones arrive.
+func newestFirst[Row any](recent []Row, total, end int) page[Row] {
+	slices.Reverse(recent)
+	p := page[Row]{Rows: append([]Row{}, recent...), Total: total}
+	if end > 0 {
+		p.Start = max(0, total-end)
+	}
+	if older := total - p.Start - len(recent); older > 0 {
+		p.Next = strconv.Itoa(older)
+	}
+	return p
+}
+
+// events returns a page of a mirror's incidents and a page of its events, from one replay. The events are limited
+// by the search, and to one incident if its ID is given.
+func (c *Console) events(ctx context.Context, f filter, incident, after, incidentsAfter string) (out eventPage, err error) {
 	end, err := parseOffset(after)
-	if err != nil {
+	incidentsEnd, other := parseOffset(incidentsAfter)
+	if err = cmp.Or(err, other); err != nil {
 		return out, err
 	}
 	var times, failures []int64
 	var recent []history.Event // the events of the requested page, oldest first
-	err = c.withHistory(ctx, f.Mirror, func(h *history.History) error {
-		err := h.EmitUnreadEvents(ctx, func(e history.Event) error {
+	var incidents []history.Incident
+	var notes []string
+	err = c.withHistory(ctx, f.Mirror, func(h *history.History) (err error) {
+		incidents, err = h.Incidents(ctx, func(e history.Event, id string) {
 			if out.FromMillis == 0 || e.Millis < out.FromMillis {
 				out.FromMillis = e.Millis
 			}
 			out.ToMillis = max(out.ToMillis, e.Millis)
-			if f.Search != "" && !f.matches(e.Line()) {
-				return nil
+			if incident != "" && id != incident || f.Search != "" && !f.matches(e.Line()) {
+				return
 			}
-			if times = append(times, e.Millis); isFailure(e) {
+			if times = append(times, e.Millis); e.Failed() {
 				failures = append(failures, e.Millis)
 			}
 			if end == 0 || len(times) <= end {
 				recent = append(recent[max(0, len(recent)-pageSize+1):], e)
 			}
-			return nil
 		})
-		if err != nil {
+		if notes = h.Notes(); err != nil {
 			return err
 		}
-		out.Warnings = h.Notes()
 		return h.CheckMirrorExists()
 	})
 	if err != nil {
 		return out, err
 	}
-	out.Rows, out.Total = []eventRow{}, len(times)
-	if end > 0 {
-		out.Start = max(0, out.Total-end)
-	}
-	for _, e := range slices.Backward(recent) {
-		out.Rows = append(out.Rows, toEventRow(e))
-	}
-	if older := out.Total - out.Start - len(out.Rows); older > 0 {
-		out.Next = strconv.Itoa(older)
-	}
+	out.page = newestFirst(pageAt(recent, 0, toEventRow).Rows, len(times), end)
+	out.addIncidents(incidents, incidentsEnd)
+	out.Warnings, out.Incidents.Warnings = notes, notes
 	if out.ToMillis = max(out.ToMillis, c.cfg.Clock.Now().UnixMilli()); out.FromMillis == 0 {
 		out.FromMillis = out.ToMillis
 	}
@@ -206,6 +228,17 @@ func (c *Console) events(ctx context.Context, f filter, after string) (out event
 		bucketAt(t).Failures++
 	}
 	return out, nil
+}
+
+func (p *eventPage) addIncidents(all []history.Incident, end int) {
+	p.Marks = []mark{}
+	for _, in := range slices.Backward(all) {
+		if in.Severity != history.Routine && len(p.Marks) < marksMax {
+			p.Marks = append(p.Marks, mark{in.Millis, in.Title, in.Severity})
+		}
+	}
+	last := min(cmp.Or(end, len(all)), len(all))
+	p.Incidents = newestFirst(all[max(0, last-pageSize):last], len(all), end)
 }
 
 type replayedRow struct {

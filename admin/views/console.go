@@ -4,7 +4,7 @@
 // node over actor RPC, and each node reports what it knows through [Local]. Nodes search and page
 // their own partitions, so a response stays small however many partitions there are.
 //
-// The package keeps no state between queries and changes nothing.
+// The package changes nothing in the cluster. Its only state is the history behind the charts (charts.go).
 package views
 
 import (
@@ -43,8 +43,10 @@ type Local interface {
 	// TopicOffsetsAge returns the time since a topic's group offsets were last copied, or -1 if this
 	// node has not copied them.
 	TopicOffsetsAge(mirror, topic string) time.Duration
-	// Groups lists the groups that this node coordinates.
-	Groups(ctx context.Context) ([]Group, error)
+	// Groups lists the matching groups that this node coordinates, with their offsets in the given topics.
+	Groups(ctx context.Context, match func(name string) bool, topics map[string]struct{}) ([]Group, error)
+	// EndOffset returns the high watermark of any partition, or false unless this node leads it.
+	EndOffset(messages.TopicPartition) (int64, bool)
 	// Quarantine lists this node's quarantine entries.
 	Quarantine() []messages.QuarantineEntry
 	// Handback reports the progress of a mirror's handback, whichever node runs it.
@@ -80,6 +82,7 @@ type Config struct {
 type Console struct {
 	cfg     Config
 	replays chan struct{}
+	charts  charts
 }
 
 // New returns a console.
@@ -88,20 +91,22 @@ func New(cfg Config) *Console { return &Console{cfg: cfg, replays: make(chan str
 // Query returns a view, to be encoded as JSON. args are the URL parameters of the view.
 func (c *Console) Query(ctx context.Context, view string, args url.Values) (any, error) {
 	f := filter{Mirror: args.Get("mirror"), Topic: args.Get("topic"), Search: strings.ToLower(strings.TrimSpace(args.Get("search")))}
-	after := args.Get("after")
+	sort, after := args.Get("sort"), args.Get("after")
 	switch view {
 	case "overview":
-		return c.overview(ctx), nil
+		return c.overview(ctx, args.Get("range"))
+	case "stop-requests":
+		return c.stopRequests(ctx, f.Mirror)
 	case "topics":
-		return c.topics(ctx, f, after)
+		return c.topics(ctx, f, sort, after)
 	case "partitions":
-		return c.partitions(ctx, f, args.Get("level"), after)
+		return c.partitions(ctx, f, args.Get("level"), sort, after)
 	case "groups":
-		return c.groups(ctx, f, after), nil
+		return c.groups(ctx, f, sort, after)
 	case "quarantine":
-		return c.quarantine(ctx, f, after)
+		return c.quarantine(ctx, f, sort, after)
 	case "events":
-		return c.events(ctx, f, after)
+		return c.events(ctx, f, args.Get("incident"), after, args.Get("incidentsAfter"))
 	case "replay":
 		return c.replay(ctx, f, args.Get("at"), after)
 	}
@@ -112,7 +117,8 @@ func (c *Console) Query(ctx context.Context, view string, args url.Values) (any,
 const (
 	talliesCall    bus.Method[tallyRequest, tallies]                = "console.tallies"
 	partitionsCall bus.Method[partitionRequest, page[partitionRow]] = "console.partitions"
-	groupsCall     bus.Method[groupRequest, page[Group]]            = "console.groups"
+	groupsCall     bus.Method[groupRequest, groupPage]              = "console.groups"
+	endsCall       bus.Method[[]string, topicEnds]                  = "console.end-offsets"
 	quarantineCall bus.Method[filter, []messages.QuarantineEntry]   = "console.quarantine"
 	stateLogCall   bus.Method[stateLogRequest, []byte]              = "console.state-log"
 )
@@ -121,6 +127,7 @@ const (
 func (c *Console) Routes() []bus.Route {
 	return []bus.Route{
 		groupsCall.Route(c.localGroups),
+		endsCall.Route(func(_ context.Context, topics []string) (topicEnds, error) { return c.localEnds(topics), nil }),
 		talliesCall.Route(func(_ context.Context, r tallyRequest) (tallies, error) { return c.localTallies(r), nil }),
 		partitionsCall.Route(func(_ context.Context, r partitionRequest) (page[partitionRow], error) {
 			return c.localShare().page(r), nil
@@ -219,20 +226,6 @@ func pageAt[T, Row any](all []T, start int, toRow func(T) Row) page[Row] {
 		p.Next = strconv.Itoa(end)
 	}
 	return p
-}
-
-// mergePages combines the pages that several nodes returned for the same cursor.
-func mergePages[Row any](pages []page[Row], compare func(a, b Row) int, cursor func(Row) string) page[Row] {
-	out := page[Row]{Rows: []Row{}}
-	for _, p := range pages {
-		out.Rows, out.Start, out.Total = append(out.Rows, p.Rows...), out.Start+p.Start, out.Total+p.Total
-	}
-	slices.SortFunc(out.Rows, compare)
-	out.Rows = out.Rows[:min(len(out.Rows), pageSize)]
-	if n := len(out.Rows); n > 0 && out.Start+n < out.Total {
-		out.Next = cursor(out.Rows[n-1])
-	}
-	return out
 }
 
 // millis converts a duration to milliseconds, keeping -1 for unknown.

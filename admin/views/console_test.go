@@ -16,11 +16,13 @@ import (
 	"kagami/internal/clock"
 	"kagami/internal/protection"
 	"kagami/messages"
+	"kagami/messages/groups"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
 
-// fakeNode reports every partition as protected with a lag of 1, except for one that has failed.
+// fakeNode reports every partition as protected with a lag of 1, except for one that has failed and
+// those of stopped topics.
 type fakeNode struct {
 	Local
 	Metadata
@@ -33,10 +35,10 @@ type fakeNode struct {
 	handback   messages.HandbackReport
 }
 
-func (n *fakeNode) Image() *metadata.Image                       { return n.image }
-func (n *fakeNode) TopicOffsetsAge(string, string) time.Duration { return time.Second }
-func (n *fakeNode) Groups(context.Context) ([]Group, error)      { return slices.Clone(n.groups), nil }
-func (n *fakeNode) Quarantine() []messages.QuarantineEntry       { return slices.Clone(n.quarantine) }
+func (n *fakeNode) Image() *metadata.Image                          { return n.image }
+func (n *fakeNode) TopicOffsetsAge(string, string) time.Duration    { return time.Second }
+func (n *fakeNode) EndOffset(messages.TopicPartition) (int64, bool) { return 100, true }
+func (n *fakeNode) Quarantine() []messages.QuarantineEntry          { return slices.Clone(n.quarantine) }
 func (n *fakeNode) Report(string) *protection.Report {
 	if n.follower {
 		return nil
@@ -44,12 +46,26 @@ func (n *fakeNode) Report(string) *protection.Report {
 	return &protection.Report{OffsetsAge: time.Second}
 }
 
+func (n *fakeNode) Groups(_ context.Context, match func(string) bool, topics map[string]struct{}) (out []Group, _ error) {
+	for _, g := range n.groups {
+		g.Positions = slices.DeleteFunc(slices.Clone(g.Positions), func(p groups.Position) bool { _, ok := topics[p.Topic]; return !ok })
+		if match(g.Name) {
+			out = append(out, g)
+		}
+	}
+	return out, nil
+}
+
 func (n *fakeNode) Partitions() func(messages.TopicPartition) (Partition, bool) {
 	return func(tp messages.TopicPartition) (Partition, bool) {
 		if tp == n.failed {
 			return Partition{State: "FAILED", Protection: protection.Partition{Level: protection.AtRisk, Reason: "broken", Lag: -1}}, true
 		}
-		return Partition{State: "MIRRORING", Protection: protection.Partition{Level: protection.Protected, Lag: 1}}, true
+		if n.image.Topic(tp.Topic).Desired == messages.DesiredStopped {
+			progress := messages.Progress{SourceOffset: 92, End: 90, SeenAt: 5000, CoveredAt: 4000, StoppedAt: 9000, LocalWritesFrom: 90}
+			return Partition{State: "STOPPED", EndOffset: 100, Progress: progress, Protection: protection.Partition{Level: protection.FailedOver}}, true
+		}
+		return Partition{State: "MIRRORING", Size: int64(tp.Partition % 5), Protection: protection.Partition{Level: protection.Protected, Lag: 1}}, true
 	}
 }
 
@@ -108,7 +124,11 @@ func query[T any](tb testing.TB, c *Console, view, params string) T {
 func allPages[Row any](t *testing.T, c *Console, view, params string) (rows []Row) {
 	t.Helper()
 	for after := ""; ; {
-		p := query[page[Row]](t, c, view, params+"&after="+url.QueryEscape(after))
+		result := query[any](t, c, view, params+"&after="+url.QueryEscape(after))
+		if g, ok := result.(groupPage); ok {
+			result = g.page
+		}
+		p := result.(page[Row])
 		require.Equal(t, len(rows), p.Start)
 		require.LessOrEqual(t, len(p.Rows), pageSize)
 		if rows, after = append(rows, p.Rows...), p.Next; after == "" {
@@ -129,6 +149,11 @@ func TestPagesCoverEveryPartitionOnceWhileANodeIsDown(t *testing.T) {
 	require.Len(t, allPages[partitionRow](t, c, "partitions", "level=at+risk"), 80)
 	require.Len(t, allPages[partitionRow](t, c, "partitions", "level=protected&search=T00001"), 80)
 	require.Empty(t, allPages[partitionRow](t, c, "partitions", "mirror=other"))
+
+	slices.SortStableFunc(rows, func(a, b partitionRow) int { return int(b.Size - a.Size) })
+	require.Equal(t, rows, allPages[partitionRow](t, c, "partitions", "sort=-size"))
+	require.Equal(t, protection.AtRisk, allPages[partitionRow](t, c, "partitions", "sort=-lag")[79].Level, "an unknown lag comes first")
+	require.Equal(t, "t000019", allPages[partitionRow](t, c, "partitions", "sort=-name")[0].Topic)
 }
 
 func TestOneFailureAmong100000PartitionsIsFound(t *testing.T) {
@@ -144,10 +169,18 @@ func TestOneFailureAmong100000PartitionsIsFound(t *testing.T) {
 	rows := allPages[partitionRow](t, c, "partitions", "level=at+risk")
 	require.Len(t, rows, 1)
 	require.Equal(t, []any{"t000987", int32(65), "broken"}, []any{rows[0].Topic, rows[0].Index, rows[0].Reason})
-	last := query[page[partitionRow]](t, c, "partitions", "after=t000999/89")
+	last := query[page[partitionRow]](t, c, "partitions", `after={"name":"t000999","i":89}`)
 	require.Equal(t, []any{99_990, 10, 100_000, ""}, []any{last.Start, len(last.Rows), last.Total, last.Next})
 	topics := allPages[topicRow](t, c, "topics", "")
 	require.Equal(t, []protection.Level{protection.Protected, protection.AtRisk}, []protection.Level{topics[986].Level, topics[987].Level})
+	require.Equal(t, topics[987], query[page[topicRow]](t, c, "topics", "sort=-status").Rows[0])
+}
+
+func TestTooManyTopicsAreSortedByNameWithAWarning(t *testing.T) {
+	c, _ := newCluster(t, newImage(t, measuredTopicsMax+1, 1, 1))
+	p := query[page[topicRow]](t, c, "topics", "sort=-lag")
+	require.Equal(t, []any{"t000000", int64(1), 1}, []any{p.Rows[0].Topic, p.Rows[0].Lag, len(p.Warnings)})
+	require.Empty(t, query[page[topicRow]](t, c, "topics", "sort=-lag&search=t00001").Warnings)
 }
 
 func TestMirrorIsAtRiskIfNoNodeReportsAPartition(t *testing.T) {
@@ -167,19 +200,19 @@ func TestMirrorIsAtRiskIfNoNodeReportsAPartition(t *testing.T) {
 
 func TestGroupsAndQuarantineAreMergedAcrossNodes(t *testing.T) {
 	c, nodes := newCluster(t, newImage(t, 0, 0, 1))
-	var want []Group
+	var want []groupRow
 	for i := range 160 {
 		g := Group{Name: fmt.Sprintf("g/%03d", i), Node: messages.NodeID(i%2 + 1)}
-		want, nodes[g.Node].groups = append(want, g), append(nodes[g.Node].groups, g)
+		want, nodes[g.Node].groups = append(want, groupRow{Group: g, Lag: -1}), append(nodes[g.Node].groups, g)
 	}
-	require.Equal(t, want, allPages[Group](t, c, "groups", ""))
-	require.Equal(t, want[150:], allPages[Group](t, c, "groups", "search=G/15"))
+	require.Equal(t, want, allPages[groupRow](t, c, "groups", ""))
+	require.Equal(t, want[150:], allPages[groupRow](t, c, "groups", "search=G/15"))
 
 	complete, damaged := messages.QuarantineEntry{ID: "a", Topic: "t", Bytes: 9}, messages.QuarantineEntry{ID: "b", Reason: messages.QuarantineDamaged}
 	nodes[1].quarantine = []messages.QuarantineEntry{{ID: "a", Topic: "t", Bytes: 4}, {ID: "c", Topic: "other-x"}}
 	nodes[2].quarantine, nodes[3].down = []messages.QuarantineEntry{complete, damaged}, true
 	p := query[page[quarantineRow]](t, c, "quarantine", "")
-	require.Equal(t, []quarantineRow{{complete, []messages.NodeID{1, 2}}, {damaged, []messages.NodeID{2}}}, p.Rows[:2])
+	require.Equal(t, []quarantineRow{{damaged, []messages.NodeID{2}}, {complete, []messages.NodeID{1, 2}}}, []quarantineRow{p.Rows[0], p.Rows[2]})
 	require.Len(t, p.Warnings, 1)
 	require.Contains(t, p.Warnings[0], "node 3")
 	require.Len(t, allPages[quarantineRow](t, c, "quarantine", "search=-x"), 2, "a damaged entry may belong to any topic")
@@ -189,6 +222,7 @@ func TestInvalidParametersAreRejected(t *testing.T) {
 	c, _ := newCluster(t, newImage(t, 1, 1, 1))
 	for _, tc := range [][3]string{
 		{"x", "", ""}, {"topics", "after", "-1"}, {"partitions", "after", "t"}, {"events", "after", "x"}, {"replay", "at", "noon"}, {"replay", "at", "9999-01-01T00:00:00Z"},
+		{"groups", "sort", "-color"}, {"quarantine", "after", "null"}, {"overview", "range", "25h"}, {"events", "incidentsAfter", "x"},
 	} {
 		_, err := c.Query(t.Context(), tc[0], url.Values{tc[1]: {tc[2]}})
 		require.ErrorIs(t, err, messages.ErrInvalidRequest, tc)
@@ -200,7 +234,7 @@ func TestInvalidParametersAreRejected(t *testing.T) {
 func BenchmarkViews(b *testing.B) {
 	for _, topics := range []int{1000, 100_000} {
 		c, _ := newCluster(b, newImage(b, topics, 100_000/topics, 1))
-		for _, view := range [][2]string{{"overview", ""}, {"topics", "search=9"}, {"partitions", "after=t000900/0"}, {"partitions", "level=at+risk"}} {
+		for _, view := range [][2]string{{"overview", ""}, {"topics", "search=9"}, {"partitions", `after={"name":"t000900"}`}, {"partitions", "sort=-lag"}, {"partitions", "level=at+risk"}} {
 			b.Run(fmt.Sprintf("partitions=100000/topics=%d/%s?%s", topics, view[0], view[1]), func(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {

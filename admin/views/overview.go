@@ -3,6 +3,7 @@ package views
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net"
 	"slices"
 	"strconv"
@@ -24,6 +25,8 @@ type tally struct {
 	Summary        protection.Summary
 	States         map[string]int // number of partitions by state; the key "" counts those that no node reported
 	Records, Bytes int64
+	Size           int64         // bytes of the leaders' logs
+	Failover       failoverTally // only for a mirror
 	// Report is the part of the coordinator's report that concerns the topic or the mirror.
 	Report     *protection.Report
 	OffsetsAge time.Duration // time since group offsets were last copied, or -1
@@ -46,7 +49,9 @@ func (ts tallies) merge(other tallies) {
 		for state, n := range o.States {
 			t.States[state] += n
 		}
-		t.Records, t.Bytes = t.Records+o.Records, t.Bytes+o.Bytes
+		t.Records, t.Bytes, t.Size = t.Records+o.Records, t.Bytes+o.Bytes, t.Size+o.Size
+		t.Failover.Loss.Merge(o.Failover.Loss)
+		t.Failover.Written += o.Failover.Written
 		t.Report, t.OffsetsAge = cmp.Or(o.Report, t.Report), max(t.OffsetsAge, o.OffsetsAge)
 	}
 }
@@ -74,6 +79,15 @@ func (s share) tallies(r tallyRequest) tallies {
 	// Declare tp outside the loop. Summary.Add makes it escape to the heap, which would otherwise
 	// cost one allocation per partition.
 	var tp messages.TopicPartition
+	failedOver := map[*metadata.Topic]bool{}
+	for _, m := range s.image.Mirrors() {
+		if len(r.Topics) > 0 {
+			break
+		}
+		for _, topic := range failedOverTopics(s.image, m.Name) {
+			failedOver[topic] = true
+		}
+	}
 	r.each(s.image, func(name string, topic *metadata.Topic) {
 		t := out.get(name)
 		for i := range topic.Partitions {
@@ -87,7 +101,11 @@ func (s share) tallies(r tallyRequest) tallies {
 			if p.Protection.Level != protection.FailedOver {
 				t.Records += p.EndOffset - p.StartOffset
 			}
-			t.Bytes += p.Bytes
+			t.Bytes, t.Size = t.Bytes+p.Bytes, t.Size+p.Size
+			if p.Progress.StoppedAt != 0 && failedOver[topic] {
+				t.Failover.Loss.Add(p.Progress)
+				t.Failover.Written += max(0, p.EndOffset-p.Progress.LocalWritesFrom)
+			}
 		}
 	})
 	return out
@@ -155,6 +173,9 @@ func (row *mirrorRow) addFindings(r *protection.Report) {
 		return
 	}
 	for _, f := range r.Findings {
+		if f.Kind == protection.KindPoint {
+			f.Since = time.Time{} // the text has the point's age
+		}
 		row.Findings = append(row.Findings, findingRow{f.Kind, f.Risk, f.String()})
 	}
 	row.Retire = protection.RetirePatterns(r.Findings)
@@ -192,11 +213,16 @@ type summaryRow struct {
 	Partitions       int            `json:"partitions"`
 	States           map[string]int `json:"states"`
 	OffsetsAgeMillis int64          `json:"offsetsAgeMs"`
+	Size             int64          `json:"size"` // bytes of one replica; -1 if any partition did not report
 }
 
 func (t *tally) row() summaryRow {
 	level, reason := t.Summary.Level()
-	return summaryRow{verdict{level, reason, t.Summary.Lag(), millis(t.Summary.RPO())}, t.Summary.Partitions, t.States, millis(t.OffsetsAge)}
+	row := summaryRow{verdict{level, reason, t.Summary.Lag(), millis(t.Summary.RPO())}, t.Summary.Partitions, t.States, millis(t.OffsetsAge), t.Size}
+	if t.States[""] > 0 {
+		row.Size = -1
+	}
+	return row
 }
 
 type mirrorRow struct {
@@ -212,7 +238,9 @@ type mirrorRow struct {
 	Records int64 `json:"records"`
 	Bytes   int64 `json:"bytes"` // total bytes mirrored; -1 if any partition did not report
 
+	Failover *failoverRow `json:"failover,omitempty"`
 	Handback *handbackRow `json:"handback,omitempty"`
+	Chart    []point      `json:"chart,omitempty"`
 }
 
 type overview struct {
@@ -228,9 +256,14 @@ type overview struct {
 	Mirrors     []mirrorRow       `json:"mirrors"`
 }
 
-func (c *Console) overview(ctx context.Context) overview {
+// overview returns the status of all mirrors, with their charts if chartRange is set.
+func (c *Console) overview(ctx context.Context, chartRange string) (overview, error) {
+	span, err := parseRange(chartRange)
+	if err != nil {
+		return overview{}, err
+	}
 	image := c.cfg.Metadata.Image()
-	o := overview{TimeMillis: c.cfg.Clock.Now().UnixMilli(), ClusterID: image.ClusterID(), Node: c.cfg.Node, Version: c.cfg.Version, Mirrors: []mirrorRow{}}
+	o := overview{ClusterID: image.ClusterID(), Node: c.cfg.Node, Version: c.cfg.Version}
 	if n := image.Node(c.cfg.Node); n != nil && len(n.Endpoints) > 0 {
 		e := n.Endpoints[0]
 		o.Bootstrap, o.Secured = net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port))), e.Protocol != "PLAINTEXT"
@@ -241,30 +274,43 @@ func (c *Console) overview(ctx context.Context) overview {
 	if c.cfg.DiskWarnings != nil {
 		o.Disks = c.cfg.DiskWarnings()
 	}
-	var all tallies
-	all, o.Unreachable = c.mirrorTallies(ctx, image)
+	o.Mirrors, o.Unreachable = c.sampleMirrors(ctx, image)
+	o.TimeMillis = c.cfg.Clock.Now().UnixMilli()
+	var wg sync.WaitGroup
+	for i, m := range o.Mirrors {
+		if span > 0 {
+			o.Mirrors[i].Chart = c.charts.since(m.Name, o.TimeMillis-span.Milliseconds())
+		}
+		wg.Go(func() { o.Mirrors[i].Handback = c.handback(ctx, image.Handback(m.Name)) })
+	}
+	wg.Wait()
+	return o, nil
+}
+
+// sampleMirrors returns the status of all mirrors and the nodes that did not respond, and adds a sample to the charts.
+func (c *Console) sampleMirrors(ctx context.Context, image *metadata.Image) ([]mirrorRow, []messages.NodeID) {
+	now, rows := c.cfg.Clock.Now().UnixMilli(), []mirrorRow{}
+	all, unreachable := c.mirrorTallies(ctx, image)
 	for _, m := range image.Mirrors() {
 		t := all.get(m.Name)
 		s := &t.Summary
 		if t.States[""] > 0 {
 			t.Bytes = -1
 		}
-		o.Mirrors = append(o.Mirrors, mirrorRow{
+		rows = append(rows, mirrorRow{
 			summaryRow: t.row(), Name: m.Name, Source: m.Configs[config.BootstrapServers], Findings: []findingRow{},
-			Topics: len(image.TopicsOfMirror(m.Name)), Records: t.Records, Bytes: t.Bytes,
+			Topics: len(image.TopicsOfMirror(m.Name)), Records: t.Records, Bytes: t.Bytes, Failover: newFailoverRow(image, m.Name, t.Failover),
 			Levels: map[protection.Level]int{
 				protection.AtRisk: s.AtRisk, protection.CatchingUp: s.CatchingUp, protection.FailedOver: s.FailedOver,
 				protection.Protected: s.Partitions - s.AtRisk - s.CatchingUp - s.FailedOver,
 			},
 		})
-		o.Mirrors[len(o.Mirrors)-1].addFindings(t.Report)
+		rows[len(rows)-1].addFindings(t.Report)
 	}
-	var wg sync.WaitGroup
-	for i, m := range o.Mirrors {
-		wg.Go(func() { o.Mirrors[i].Handback = c.handback(ctx, image.Handback(m.Name)) })
+	if ctx.Err() == nil { // otherwise the values are unknown only because the caller has left
+		c.charts.record(now, rows, c.SampleInterval())
 	}
-	wg.Wait()
-	return o
+	return rows, unreachable
 }
 
 type topicRow struct {
@@ -274,25 +320,66 @@ type topicRow struct {
 	Desired string `json:"desired"`
 }
 
-func (c *Console) topics(ctx context.Context, f filter, after string) (page[topicRow], error) {
-	start, err := parseOffset(after)
+var topicList = list[topicRow]{
+	name: func(t topicRow) (string, int32) { return t.Topic, 0 },
+	columns: map[string]func(topicRow) sortKey{
+		"mirror":     func(t topicRow) sortKey { return sortKey{Text: t.Mirror} },
+		"partitions": func(t topicRow) sortKey { return number(t.Partitions) },
+		"status":     func(t topicRow) sortKey { return severity(t.Level) },
+		"size":       func(t topicRow) sortKey { return number(t.Size) },
+		"lag":        func(t topicRow) sortKey { return measured(t.Lag) },
+		"rpo":        func(t topicRow) sortKey { return measured(t.RPOMillis) },
+		"offsets":    func(t topicRow) sortKey { return measured(t.OffsetsAgeMillis) },
+	},
+}
+
+// measuredTopicsMax is the number of topics that can be sorted by a value that their leaders measure. A topic
+// spans nodes, so that takes every node's tally of every topic.
+const measuredTopicsMax = 2000
+
+func (c *Console) topics(ctx context.Context, f filter, sort, after string) (page[topicRow], error) {
+	o, err := topicList.parse(sort, after)
 	if err != nil {
 		return page[topicRow]{}, err
 	}
 	image := c.cfg.Metadata.Image()
-	selected := slices.DeleteFunc(slices.Clone(image.Topics()), func(t *metadata.Topic) bool { return !f.selects(t) })
-	var r tallyRequest
-	p := pageAt(selected, start, func(t *metadata.Topic) topicRow {
-		r.Topics = append(r.Topics, t.Name)
-		return topicRow{Topic: t.Name, Mirror: t.Mirror, Desired: t.Desired.String()}
-	})
-	if len(p.Rows) > 0 {
-		all, _ := c.clusterTallies(ctx, image, r)
-		for i := range p.Rows {
-			t := all.get(p.Rows[i].Topic)
-			t.Summary.AddTopic(t.Report, p.Rows[i].Topic)
-			p.Rows[i].summaryRow = t.row()
+	var rows []topicRow
+	for _, t := range image.Topics() {
+		if f.selects(t) {
+			rows = append(rows, topicRow{summaryRow{Partitions: len(t.Partitions)}, t.Name, t.Mirror, t.Desired.String()})
 		}
 	}
+	var warnings []string
+	if !slices.Contains([]string{byName, "mirror", "partitions"}, o.Column) {
+		if len(rows) <= measuredTopicsMax {
+			c.fillTopics(ctx, image, rows)
+			return topicList.page(o, rows), nil
+		}
+		o = order{Column: byName, After: o.After}
+		warnings = []string{fmt.Sprintf("This list is sorted by name, because it has more than %d topics. Narrow it with the search, or sort the partitions instead.", measuredTopicsMax)}
+	}
+	p := topicList.page(o, rows)
+	c.fillTopics(ctx, image, p.Rows)
+	p.Warnings = warnings
 	return p, nil
+}
+
+// fillTopics sets the summaries of rows. It requests a page at a time, so that the responses stay small.
+func (c *Console) fillTopics(ctx context.Context, image *metadata.Image, rows []topicRow) {
+	var wg sync.WaitGroup
+	for chunk := range slices.Chunk(rows, pageSize) {
+		wg.Go(func() {
+			var r tallyRequest
+			for _, row := range chunk {
+				r.Topics = append(r.Topics, row.Topic)
+			}
+			all, _ := c.clusterTallies(ctx, image, r)
+			for i := range chunk {
+				t := all.get(chunk[i].Topic)
+				t.Summary.AddTopic(t.Report, chunk[i].Topic)
+				chunk[i].summaryRow = t.row()
+			}
+		})
+	}
+	wg.Wait()
 }

@@ -1,12 +1,8 @@
 package views
 
 import (
-	"cmp"
 	"context"
-	"fmt"
 	"slices"
-	"strconv"
-	"strings"
 
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -18,6 +14,7 @@ import (
 type Partition struct {
 	Protection protection.Partition `json:"-"`
 	Bytes      int64                `json:"-"` // bytes mirrored since this node became the leader
+	Progress   messages.Progress    `json:"-"` // set only if the partition is STOPPED
 
 	State            string `json:"state"`
 	SinceMillis      int64  `json:"sinceMs"`
@@ -29,6 +26,7 @@ type Partition struct {
 	StartOffset      int64  `json:"startOffset"`
 	EndOffset        int64  `json:"endOffset"`
 	SourceOffset     int64  `json:"sourceOffset"`
+	Size             int64  `json:"size"` // bytes of the leader's log
 	LastKnownLag     int64  `json:"lastKnownLag"`
 	TruncatedRecords int64  `json:"truncatedRecords"`
 	GapFrom          int64  `json:"gapFrom"`
@@ -37,7 +35,7 @@ type Partition struct {
 }
 
 func unreportedPartition() Partition {
-	return Partition{Protection: protection.Unreported(), LeaderEpoch: -1, StartOffset: -1, EndOffset: -1, SourceOffset: -1, LastKnownLag: -1}
+	return Partition{Protection: protection.Unreported(), LeaderEpoch: -1, StartOffset: -1, EndOffset: -1, SourceOffset: -1, Size: -1, LastKnownLag: -1}
 }
 
 // verdict is the protection level of a partition, topic or mirror, with the reason for that level.
@@ -86,61 +84,65 @@ func (s share) describe(tp messages.TopicPartition) Partition {
 	return unreportedPartition()
 }
 
-// partitionRequest requests the page of partitions that follows After.
+var partitionList = list[partitionRow]{
+	name: func(p partitionRow) (string, int32) { return p.Topic, p.Index },
+	columns: map[string]func(partitionRow) sortKey{
+		"status": func(p partitionRow) sortKey { return severity(p.Level) },
+		"state":  func(p partitionRow) sortKey { return sortKey{Text: p.State} },
+		"mirror": func(p partitionRow) sortKey { return sortKey{Text: p.Mirror} },
+		"leader": func(p partitionRow) sortKey { return number(p.Leader) },
+		"source": func(p partitionRow) sortKey { return number(p.SourceOffset) },
+		"end":    func(p partitionRow) sortKey { return number(p.EndOffset) },
+		"size":   func(p partitionRow) sortKey { return number(p.Size) },
+		"lag":    func(p partitionRow) sortKey { return measured(p.Lag) },
+		"rpo":    func(p partitionRow) sortKey { return measured(p.RPOMillis) },
+	},
+}
+
+// partitionRequest requests a page of partitions.
 type partitionRequest struct {
 	Filter filter
 	Level  protection.Level // protection level to filter by; empty selects all
-	After  messages.TopicPartition
+	Order  order
 }
 
-func (s share) page(r partitionRequest) (out page[partitionRow]) {
+func (s share) fill(row *partitionRow) {
+	p := s.describe(messages.TopicPartition{Topic: row.Topic, Partition: row.Index})
+	row.Partition, row.verdict = p, verdict{p.Protection.Level, p.Protection.Reason, p.Protection.Lag, millis(p.Protection.RPO)}
+}
+
+func (s share) page(r partitionRequest) page[partitionRow] {
+	pager, namesSuffice := partitionList.pager(r.Order), r.Level == "" && r.Order.Column == byName
 	for _, t := range s.image.Topics() {
 		if !r.Filter.selects(t) {
 			continue
 		}
 		for i := range t.Partitions {
-			tp, leader := messages.TopicPartition{Topic: t.Name, Partition: int32(i)}, t.Partitions[i].Leader
-			if !s.covers(leader) {
+			row := partitionRow{Topic: t.Name, Index: int32(i), Mirror: t.Mirror, Desired: t.Desired.String(), Leader: t.Partitions[i].Leader}
+			if !s.covers(row.Leader) {
 				continue
 			}
-			earlier := cmp.Or(strings.Compare(tp.Topic, r.After.Topic), cmp.Compare(tp.Partition, r.After.Partition)) <= 0
-			shown := !earlier && len(out.Rows) < pageSize
-			var p Partition
-			if shown || r.Level != "" {
-				p = s.describe(tp)
+			if !namesSuffice {
+				s.fill(&row)
 			}
-			if r.Level != "" && p.Protection.Level != r.Level {
-				continue
-			}
-			out.Total++
-			if earlier {
-				out.Start++
-			}
-			if shown {
-				v := verdict{p.Protection.Level, p.Protection.Reason, p.Protection.Lag, millis(p.Protection.RPO)}
-				out.Rows = append(out.Rows, partitionRow{t.Name, tp.Partition, t.Mirror, t.Desired.String(), leader, v, p})
+			if r.Level == "" || row.Level == r.Level {
+				pager.add(row)
 			}
 		}
+	}
+	out := pager.page()
+	for i := 0; namesSuffice && i < len(out.Rows); i++ {
+		s.fill(&out.Rows[i])
 	}
 	return out
 }
 
-// partitions returns a page of partitions. The cursor has the form "topic/partition".
-func (c *Console) partitions(ctx context.Context, f filter, level, after string) (page[partitionRow], error) {
-	r := partitionRequest{Filter: f, Level: protection.Level(level)}
-	if after != "" {
-		topic, number, _ := strings.Cut(after, "/")
-		index, err := strconv.ParseInt(number, 10, 32)
-		if err != nil {
-			return page[partitionRow]{}, fmt.Errorf("%w: after=%q is not of the form topic/partition", messages.ErrInvalidRequest, after)
-		}
-		r.After = messages.TopicPartition{Topic: topic, Partition: int32(index)}
+func (c *Console) partitions(ctx context.Context, f filter, level, sort, after string) (page[partitionRow], error) {
+	o, err := partitionList.parse(sort, after)
+	if err != nil {
+		return page[partitionRow]{}, err
 	}
-	image := c.cfg.Metadata.Image()
+	r, image := partitionRequest{f, protection.Level(level), o}, c.cfg.Metadata.Image()
 	g := gather(ctx, c, partitionsCall, image, r)
-	return mergePages(append(g.responses, unreportedShare(image, g.nodes).page(r)),
-		func(a, b partitionRow) int {
-			return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Index, b.Index))
-		},
-		func(p partitionRow) string { return fmt.Sprintf("%s/%d", p.Topic, p.Index) }), nil
+	return partitionList.merge(o, append(g.responses, unreportedShare(image, g.nodes).page(r))), nil
 }

@@ -76,7 +76,7 @@ func (g *Guard) Local() Usage {
 
 // Reached returns the live nodes whose disk has reached a reserve, sorted by ID.
 func (g *Guard) Reached(r Reserve) (nodes []messages.NodeID) {
-	for _, u := range g.usages() {
+	for _, u := range g.Usages() {
 		if u.Reached(r) {
 			nodes = append(nodes, u.Node)
 		}
@@ -86,7 +86,7 @@ func (g *Guard) Reached(r Reserve) (nodes []messages.NodeID) {
 
 // Warnings describes the disks of live nodes that have reached a reserve, sorted by node ID.
 func (g *Guard) Warnings() (warnings []string) {
-	for _, u := range g.usages() {
+	for _, u := range g.Usages() {
 		if w := u.Warning(); w != "" {
 			warnings = append(warnings, w)
 		}
@@ -94,7 +94,8 @@ func (g *Guard) Warnings() (warnings []string) {
 	return warnings
 }
 
-func (g *Guard) usages() (all []Usage) {
+// Usages returns the latest measurement of each live node, by ascending node ID.
+func (g *Guard) Usages() (all []Usage) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, id := range slices.Sorted(maps.Keys(g.disks)) {

@@ -122,6 +122,8 @@ func TestFailoverRollsBackToTheConsistentPoint(t *testing.T) {
 			}
 			require.Equal(t, [3]int{2, 2, 18}, b.processed())
 			b.requireAudit("topics out, state, t: the failover rolls back to the point of")
+			b.kagami(exitOK, "", "audit --mirror m", "partitions rolled back to the consistent point of", "\n    topics out, state, t: the failover rolls back")
+			require.Contains(t, adminPage(t, b.node, "/api/console/overview"), "partitions rolled back to the consistent point of")
 			b.kagami(exitOK, "", "quarantine list", "rollback")
 
 			// As after a drill, the rollback is no reason to need --force.

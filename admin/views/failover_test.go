@@ -1,0 +1,66 @@
+package views
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/messages/groups"
+	"kagami/persistence/metadata"
+)
+
+func withStops(t *testing.T, image *metadata.Image, stops map[string]messages.TopicStop) *metadata.Image {
+	t.Helper()
+	var records []metadata.Record
+	for topic, stop := range stops {
+		records = append(records, metadata.ConfigRecord(messages.ResourceTopic, topic, messages.MirrorNameConfig, new("m.stopped")),
+			metadata.ConfigRecord(messages.ResourceTopic, topic, config.MirrorStop, new(stop.String())))
+	}
+	delta, err := image.Apply(image.Offset()+1, records)
+	require.NoError(t, err)
+	return delta.New
+}
+
+func TestFailoverCoversTheStoppedTopicsThatAreNotRetired(t *testing.T) {
+	retired := messages.TopicStop{At: 1, Retired: true}
+	for want, stops := range map[string]map[string]messages.TopicStop{
+		"":                {"t000000": retired},
+		"t000001":         {"t000000": retired, "t000001": {At: 5}},
+		"t000001,t000002": {"t000000": retired, "t000001": {At: 5, Retired: true}, "t000002": {At: 5, Retired: true}},
+	} {
+		got := ""
+		if row := newFailoverRow(withStops(t, newImage(t, 3, 1, 1), stops), "m", failoverTally{}); row != nil {
+			got = row.Pattern
+		}
+		require.Equal(t, want, got)
+	}
+}
+
+func TestFailoverShowsLossAndGroupsOfAllNodesOrSaysUnknown(t *testing.T) {
+	c, nodes := newCluster(t, withStops(t, newImage(t, 2, 3, 1), map[string]messages.TopicStop{"t000001": {At: 8000}}))
+	nodes[1].groups = []Group{
+		{Name: "elsewhere", Positions: []groups.Position{{Topic: "t000000", Offset: 1}}},
+		{Name: "resumed", Positions: []groups.Position{{Topic: "t000001", Offset: 99}, {Topic: "t000001", Partition: 2, Offset: 90, Mirrored: true}}},
+	}
+	nodes[2].groups = []Group{{Name: "waiting", Positions: []groups.Position{{Topic: "t000001", Offset: 70, Mirrored: true}, {Topic: "t000000", Offset: 5}}}}
+	describeGroups := func() (out []any) {
+		p := query[groupPage](t, c, "groups", "mirror=m&sort=-lag")
+		require.Equal(t, 1, p.Resumed)
+		for _, g := range p.Rows {
+			out = append(out, g.Name, int(g.Lag), g.Resumed)
+		}
+		return out
+	}
+	require.Equal(t, []any{"waiting", 30, false, "resumed", 11, true}, describeGroups())
+	require.Equal(t, &failoverRow{Topics: 1, Pattern: "t000001", TimeMillis: 9000, Written: 30, Lost: []string{
+		"6 records known to be missing, and any that the source accepted after 1970-01-01T00:00:04.000Z (5s before the stop)",
+	}}, query[overview](t, c, "overview", "").Mirrors[0].Failover)
+
+	nodes[3].down = true
+	require.Equal(t, []any{"resumed", -1, true, "waiting", 30, false}, describeGroups())
+	require.Equal(t, &failoverRow{Topics: 1, Pattern: "t000001", Written: -1, Lost: []string{
+		"unknown, because 1 of 3 partitions did not report a completed stop; known to be missing: 4 records",
+	}}, query[overview](t, c, "overview", "").Mirrors[0].Failover)
+}

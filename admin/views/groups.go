@@ -1,0 +1,168 @@
+package views
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"kagami/messages"
+	"kagami/messages/groups"
+	"kagami/persistence/metadata"
+)
+
+// endsTimeout bounds a group coordinator's wait for end offsets. It must stay below nodeTimeout.
+const endsTimeout = 2 * time.Second
+
+// Group is a group as its coordinator knows it.
+type Group struct {
+	Name    string          `json:"group"`
+	Type    string          `json:"type"`
+	State   string          `json:"state"`
+	Members int             `json:"members"`
+	Offsets int             `json:"offsets"` // number of partitions with a committed offset
+	Node    messages.NodeID `json:"node"`
+	// Positions has the committed offsets in the requested topics. A share group has none.
+	Positions []groups.Position `json:"-"`
+}
+
+type groupRow struct {
+	Group
+	// Lag is the number of offsets between the group's positions and the ends of the logs on this cluster. It is -1
+	// if the group has no position, or if a leader did not respond.
+	Lag int64 `json:"lag"`
+	// Resumed means that a client has committed one of the positions on this cluster. For a share group, it means
+	// that the group has members.
+	Resumed bool `json:"resumed"`
+}
+
+var groupList = list[groupRow]{
+	name: func(g groupRow) (string, int32) { return g.Name, 0 },
+	columns: map[string]func(groupRow) sortKey{
+		"state":   func(g groupRow) sortKey { return sortKey{Text: g.State} },
+		"type":    func(g groupRow) sortKey { return sortKey{Text: g.Type} },
+		"members": func(g groupRow) sortKey { return number(g.Members) },
+		"offsets": func(g groupRow) sortKey { return number(g.Offsets) },
+		"node":    func(g groupRow) sortKey { return number(g.Node) },
+		"lag":     func(g groupRow) sortKey { return measured(g.Lag) },
+		"resumed": func(g groupRow) sortKey { return number(map[bool]int{true: 1}[g.Resumed]) },
+	},
+}
+
+// groupRequest requests a page of groups. If Filter.Mirror is set, only offsets in the topics of that mirror's
+// failover count, and groups without any are left out.
+type groupRequest struct {
+	Filter filter
+	Order  order
+}
+
+type groupPage struct {
+	page[groupRow]
+	Resumed int `json:"resumed"` // on all pages
+}
+
+func (c *Console) localGroups(ctx context.Context, r groupRequest) (out groupPage, _ error) {
+	image, names := c.cfg.Metadata.Image(), map[string]struct{}{}
+	topics := image.Topics()
+	if r.Filter.Mirror != "" {
+		topics = failedOverTopics(image, r.Filter.Mirror)
+	}
+	for _, t := range topics {
+		names[t.Name] = struct{}{}
+	}
+	all, err := c.cfg.Local.Groups(ctx, r.Filter.matches, names)
+	if err != nil {
+		return out, err
+	}
+	ends, pager := c.endOffsets(ctx, image, all), groupList.pager(r.Order)
+	for _, g := range all {
+		share := g.Type == groups.TypeShare
+		if r.Filter.Mirror != "" && len(g.Positions) == 0 && !share {
+			continue
+		}
+		row := groupRow{Group: g, Resumed: share && g.Members > 0}
+		known := len(g.Positions) > 0
+		for _, p := range g.Positions {
+			end, ok := ends[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
+			row.Lag, row.Resumed, known = row.Lag+max(0, end-p.Offset), row.Resumed || !p.Mirrored, known && ok
+		}
+		if !known {
+			row.Lag = -1
+		}
+		if pager.add(row); row.Resumed {
+			out.Resumed++
+		}
+	}
+	out.page = pager.page()
+	return out, nil
+}
+
+// endOffsets asks the leaders for the end offsets of the groups' partitions. It leaves out those that it did not get.
+func (c *Console) endOffsets(ctx context.Context, image *metadata.Image, all []Group) map[messages.TopicPartition]int64 {
+	wanted := map[messages.NodeID]map[string]struct{}{}
+	for _, g := range all {
+		for _, p := range g.Positions {
+			if t := image.Topic(p.Topic); t != nil && int(p.Partition) < len(t.Partitions) {
+				leader := t.Partitions[p.Partition].Leader
+				if wanted[leader] == nil {
+					wanted[leader] = map[string]struct{}{}
+				}
+				wanted[leader][t.Name] = struct{}{}
+			}
+		}
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, endsTimeout, messages.ErrTimedOut)
+	defer cancel()
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	out := map[messages.TopicPartition]int64{}
+	for leader, topics := range wanted {
+		wg.Go(func() {
+			response, _ := send(ctx, c, endsCall, leader, slices.Collect(maps.Keys(topics))) // an error leaves the lags unknown
+			mu.Lock()
+			defer mu.Unlock()
+			for topic, ends := range response {
+				for index, end := range ends {
+					out[messages.TopicPartition{Topic: topic, Partition: index}] = end
+				}
+			}
+		})
+	}
+	wg.Wait()
+	return out
+}
+
+// topicEnds holds end offsets by topic and partition.
+type topicEnds map[string]map[int32]int64
+
+func (c *Console) localEnds(topics []string) topicEnds {
+	out := topicEnds{}
+	tallyRequest{Topics: topics}.each(c.cfg.Metadata.Image(), func(name string, t *metadata.Topic) {
+		out[name] = map[int32]int64{}
+		for i := range t.Partitions {
+			if t.Partitions[i].Leader != c.cfg.Node {
+				continue
+			}
+			if end, ok := c.cfg.Local.EndOffset(messages.TopicPartition{Topic: name, Partition: int32(i)}); ok {
+				out[name][int32(i)] = end
+			}
+		}
+	})
+	return out
+}
+
+func (c *Console) groups(ctx context.Context, f filter, sort, after string) (out groupPage, _ error) {
+	o, err := groupList.parse(sort, after)
+	if err != nil {
+		return out, err
+	}
+	g := gather(ctx, c, groupsCall, c.cfg.Metadata.Image(), groupRequest{f, o})
+	var pages []page[groupRow]
+	for _, response := range g.responses {
+		pages, out.Resumed = append(pages, response.page), out.Resumed+response.Resumed
+	}
+	out.page = groupList.merge(o, pages)
+	out.Warnings = g.warnings
+	return out, nil
+}
