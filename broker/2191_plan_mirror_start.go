@@ -4,7 +4,8 @@ package broker
 //
 // This dry run of StartMirrorTopics reports what would be truncated on the partitions that this
 // node leads. It runs on the node because only nodes have the source's credentials. It requires
-// DESCRIBE on the mirror and omits topics that the client may not describe.
+// DESCRIBE on the mirror and omits topics that the client may not describe. With ListOnly, it
+// only lists the source's topics, so that a client can start them without those credentials.
 
 import (
 	"context"
@@ -18,10 +19,30 @@ func (s *Server) handlePlanMirrorStart(ctx context.Context, r *request) reply {
 	req := r.body.(*wire.PlanMirrorStartRequest)
 	resp := wire.NewPtrPlanMirrorStartResponse()
 	resp.Topics = []wire.PlanMirrorStartResponsePlannedTopic{}
-	plans, err := s.planStart(ctx, r, req)
+	err := s.checkPlan(r, req)
+	if err == nil && req.ListOnly {
+		err = s.listSourceTopics(ctx, r, req, resp)
+	} else if err == nil {
+		err = s.planStart(ctx, r, req, resp)
+	}
+	resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
+	return respond(resp)
+}
+
+func (s *Server) listSourceTopics(ctx context.Context, r *request, req *wire.PlanMirrorStartRequest, resp *wire.PlanMirrorStartResponse) error {
+	topics, err := s.deps.Planner.SourceTopics(ctx, req.MirrorName, req.IncludePatterns)
+	for _, t := range topics {
+		if s.allowed(r, OpDescribe, KindTopic, t.Name) {
+			resp.Topics = append(resp.Topics, wire.PlanMirrorStartResponsePlannedTopic{TopicName: t.Name, SourceTopicID: t.ID, SourcePartitions: t.NumPartitions})
+		}
+	}
+	return err
+}
+
+func (s *Server) planStart(ctx context.Context, r *request, req *wire.PlanMirrorStartRequest, resp *wire.PlanMirrorStartResponse) error {
+	plans, err := s.deps.Planner.PlanStart(ctx, messages.StartMirrorTopics{Mirror: req.MirrorName, Force: req.Force, Include: req.IncludePatterns, Exclude: req.ExcludePatterns})
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
-		return respond(resp)
+		return err
 	}
 	for _, p := range plans {
 		if !s.allowed(r, OpDescribe, KindTopic, p.Topic) {
@@ -38,18 +59,18 @@ func (s *Server) handlePlanMirrorStart(ctx context.Context, r *request) reply {
 		d.LastMirrorEpoch, d.Reason, d.Unknown, d.Refused = p.LastMirrorEpoch, p.Reason, p.Unknown, p.Refused
 		t.Partitions = append(t.Partitions, d)
 	}
-	return respond(resp)
+	return nil
 }
 
-func (s *Server) planStart(ctx context.Context, r *request, req *wire.PlanMirrorStartRequest) ([]messages.PlannedStart, error) {
+func (s *Server) checkPlan(r *request, req *wire.PlanMirrorStartRequest) error {
 	if err := s.checkMirroringEnabled(); err != nil {
-		return nil, err
+		return err
 	}
 	if !s.allowed(r, OpDescribe, KindClusterMirror, req.MirrorName) {
-		return nil, r.denied(OpDescribe, KindClusterMirror, req.MirrorName)
+		return r.denied(OpDescribe, KindClusterMirror, req.MirrorName)
 	}
 	if s.image().Mirror(req.MirrorName) == nil {
-		return nil, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.MirrorName)
+		return fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.MirrorName)
 	}
-	return s.deps.Planner.PlanStart(ctx, messages.StartMirrorTopics{Mirror: req.MirrorName, Force: req.Force, Include: req.IncludePatterns, Exclude: req.ExcludePatterns})
+	return nil
 }

@@ -153,6 +153,7 @@ func adminAndMirrorAPIs() []api {
 		mirrorAPI(wire.KeyListQuarantine, (*Server).handleListQuarantine),
 		mirrorAPI(wire.KeyReadQuarantine, (*Server).handleReadQuarantine),
 		mirrorAPI(wire.KeyDropQuarantine, (*Server).handleDropQuarantine),
+		mirrorAPI(wire.KeyApplyClusterMirror, (*Server).handleApplyClusterMirror),
 		mirrorAPI(wire.KeyCheckMirrorSource, (*Server).handleCheckMirrorSource),
 		mirrorAPI(wire.KeyHandback, (*Server).handleHandback),
 	}

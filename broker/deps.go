@@ -118,6 +118,8 @@ type Planner interface {
 	// PlanStart reports what starting to mirror would truncate from each partition that matches
 	// the patterns. It omits partitions that another node leads.
 	PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([]messages.PlannedStart, error)
+	// SourceTopics lists the topics of a mirror's source that match the patterns, except internal ones.
+	SourceTopics(ctx context.Context, mirror string, patterns []string) ([]messages.MirrorTopic, error)
 	// CheckSource tests whether this node, whose data directory is dir, can mirror from a source.
 	CheckSource(ctx context.Context, check messages.SourceCheck, dir LogDir) ([]messages.Finding, error)
 }

@@ -419,6 +419,10 @@ func (fn *fakeNode) CheckSource(context.Context, messages.SourceCheck, LogDir) (
 	return []messages.Finding{{Check: "source", Status: messages.CheckOK}}, nil
 }
 
+func (fn *fakeNode) SourceTopics(context.Context, string, []string) ([]messages.MirrorTopic, error) {
+	return nil, fn.planErr
+}
+
 func (fn *fakeNode) PlanStart(context.Context, messages.StartMirrorTopics) ([]messages.PlannedStart, error) {
 	return fn.planned, fn.planErr
 }

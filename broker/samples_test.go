@@ -131,6 +131,8 @@ func sampleMirrorRequest(key int16) kmsg.Request {
 		req.MirrorName, req.Topics = "m", []wire.RecoverMirrorTopicsRequestTopicData{{TopicName: "copy"}}
 	case *wire.DeleteClusterMirrorRequest:
 		req.MirrorName = "m2"
+	case *wire.ApplyClusterMirrorRequest:
+		req.MirrorName, req.Config = "m", []wire.ApplyClusterMirrorRequestDeclaredConfig{{Name: "bootstrap.servers", Value: new("127.0.0.1:9")}}
 	case *wire.CheckMirrorSourceRequest:
 		req.MirrorName = "m"
 	case *wire.HandbackRequest:

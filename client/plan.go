@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -100,4 +101,23 @@ func mergePlan(rows map[messages.TopicPartition]messages.PlannedStart, resp *wir
 			}
 		}
 	}
+}
+
+// SourceTopics returns the topics of a mirror's source that match the patterns, whatever the mirror's
+// own patterns are. A node queries the source with the mirror's credentials. The call requires
+// DESCRIBE on the mirror, and omits topics that the caller may not describe on this cluster.
+func (c *Client) SourceTopics(ctx context.Context, mirror string, patterns []string) (map[string]TopicMetadata, error) {
+	req := &wire.PlanMirrorStartRequest{MirrorName: mirror, IncludePatterns: patterns, ListOnly: true}
+	raw, err := c.request(ctx, req, func(r kmsg.Response) (int16, *string) {
+		resp := r.(*wire.PlanMirrorStartResponse)
+		return resp.ErrorCode, resp.ErrorMessage
+	})
+	if err != nil {
+		return nil, err
+	}
+	topics := map[string]TopicMetadata{}
+	for _, t := range raw.(*wire.PlanMirrorStartResponse).Topics {
+		topics[t.TopicName] = TopicMetadata{ID: t.SourceTopicID, Partitions: t.SourcePartitions}
+	}
+	return topics, nil
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // ErrNoMirrors means that the cluster has no mirror that the user may describe.
-var ErrNoMirrors = errors.New("the cluster has no mirror that this user may describe; create one with kagami server --mirror-from or kafka-cluster-mirrors --create")
+var ErrNoMirrors = errors.New("the cluster has no mirror that this user may describe; create one with kagami server --mirror-from, kagami apply or kagami mirror create")
 
 // Exposure says what a topic or a mirror would lose if its source failed now. The lag and the RPO
 // leave out partitions that have already failed over.

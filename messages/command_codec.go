@@ -18,6 +18,7 @@ func commandDecoders() map[string]func(d *json.Decoder) (Command, error) {
 		"CreatePartitions":     decodeCommand[CreatePartitions],
 		"AlterConfigs":         decodeCommand[AlterConfigs],
 		"CreateMirror":         decodeCommand[CreateMirror],
+		"ApplyMirror":          decodeCommand[ApplyMirror],
 		"DeleteMirror":         decodeCommand[DeleteMirror],
 		"StartMirrorTopics":    decodeCommand[StartMirrorTopics],
 		"StopMirrorTopics":     decodeCommand[StopMirrorTopics],

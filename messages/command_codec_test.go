@@ -17,6 +17,7 @@ func TestForwardedCommandRoundTrip(t *testing.T) {
 		CreatePartitions{Topics: []PartitionCount{{Topic: "t", Count: 4, Assignment: [][]NodeID{{1}}}}, Mirror: true},
 		AlterConfigs{Resources: []ResourceChange{{Type: ResourceTopic, Name: "t", Changes: []ConfigChange{{Name: "k", Op: ConfigAppend, Value: &value}}}}, Replace: true, Internal: true, Expect: map[string]string{"a": "b"}},
 		CreateMirror{Name: "m", Configs: []ConfigChange{{Name: "k"}}},
+		ApplyMirror{Name: "m", Configs: map[string]*string{"k": &value, "kept": nil}, DryRun: true},
 		DeleteMirror{Name: "m"},
 		StartMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t", ID: TopicID{3}, NumPartitions: 5}}, Include: []string{"a.*"}, Exclude: []string{"b"}},
 		StopMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t"}}, Patterns: []string{".*"}},

@@ -281,4 +281,6 @@ type Item struct {
 	FirstProducerID int64
 	Count           int32
 	ACLs            []ACL // the ACLs deleted by one DeleteACLs filter
+
+	Applied *AppliedMirror `json:",omitempty"` // the result of ApplyMirror
 }

@@ -217,6 +217,51 @@ func (t TopicPatterns) Restart(topics []string) TopicPatterns {
 	return t.withPrunedHistory()
 }
 
+// Declare returns t with the lists of a declaration, and the exclude patterns that it kept although
+// they are not declared. lastExclude is the exclude list of the previous declaration.
+//
+// An exclude pattern is removed only if it was declared and no stop request added it. Declare thus
+// lifts no stop or retirement. It does not include a pattern that was moved to the exclude list.
+func (t TopicPatterns) Declare(declared TopicPatterns, lastExclude []string) (out TopicPatterns, kept []string) {
+	configured := t.configuredExcludes()
+	kept = slices.DeleteFunc(slices.Clone(t.Exclude), func(p string) bool {
+		return slices.Contains(configured, p) && (slices.Contains(declared.Exclude, p) || slices.Contains(lastExclude, p))
+	})
+	out.Exclude = reorderLike(t.Exclude, slices.Concat(declared.Exclude, kept))
+	out.Include = reorderLike(t.Include, slices.DeleteFunc(slices.Clone(declared.Include), func(p string) bool {
+		return slices.Contains(kept, p) && !slices.Contains(t.Include, p)
+	}))
+	// A restart of the stopped topics restores the include patterns that are declared now.
+	for _, entry := range t.History {
+		switch p := entry[1:]; {
+		case !isStopEntry(entry):
+		case !slices.Contains(declared.Include, p):
+			entry = markStop + p
+		case !slices.Contains(out.Include, p):
+			entry = markStopIncluded + p
+		}
+		out.History = append(out.History, entry)
+	}
+	return out.withPrunedHistory(), kept
+}
+
+// reorderLike returns the distinct items, beginning with those of old in their old order.
+func reorderLike(old, items []string) []string {
+	retained := slices.DeleteFunc(slices.Clone(old), func(p string) bool { return !slices.Contains(items, p) })
+	return ParseList(FormatList(append(retained, items...)))
+}
+
+// Declared returns the include and exclude lists without the effects of stop requests.
+func (t TopicPatterns) Declared() TopicPatterns {
+	out := TopicPatterns{Include: slices.Clone(t.Include), Exclude: t.configuredExcludes()}
+	for _, entry := range t.History {
+		if p, ok := strings.CutPrefix(entry, markStopIncluded); ok && !slices.Contains(out.Include, p) {
+			out.Include = append(out.Include, p)
+		}
+	}
+	return out
+}
+
 // configuredExcludes returns the exclude patterns other than those added by stop requests.
 func (t TopicPatterns) configuredExcludes() []string {
 	return slices.DeleteFunc(slices.Clone(t.Exclude), func(p string) bool {

@@ -50,6 +50,7 @@ type Config struct {
 	LogJSON     bool
 	pprof       bool
 	rack        string
+	mirrorsFile string
 	unknown     []string // unrecognized keys and environment variables, logged at startup
 
 	cluster            *bus.ClusterOptions // settings for connecting to the other nodes; nil in a single-node cluster
@@ -143,6 +144,7 @@ func parseConfig(static map[string]string) (Config, error) {
 		static: static, unknown: unknown, limits: process.ReadLimits(), DiskSpace: process.DiskSpace,
 		NodeID:            messages.NodeID(v.Int64(config.NodeIDConfig)),
 		rack:              v.String("broker.rack"),
+		mirrorsFile:       v.String(config.MirrorsFile),
 		adminAddr:         v.String(config.AdminListen),
 		adminUser:         v.String(config.AdminUser),
 		LogJSON:           v.String("kagami.log.format") == "json",

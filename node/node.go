@@ -41,6 +41,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/mirrorfile"
 	"kagami/internal/process"
 	"kagami/messages"
 	"kagami/persistence"
@@ -136,6 +137,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"bind listeners", n.listenAndRegister},
 		{"serve clients", n.serveClients},
 		{"serve admin requests", n.serveAdmin},
+		{"watch the mirrors file", n.watchMirrorsFile},
 		{"announce readiness", n.announceReady},
 	} {
 		if err := step.run(ctx); err != nil {
@@ -156,6 +158,16 @@ func (n *Node) Addr(name string) string { return n.broker.Addr(name).String() }
 // EnsureMirror creates the mirror unless it exists or was deleted. See [initial.Node.Ensure].
 func (n *Node) EnsureMirror(ctx context.Context, m initial.Mirror) (string, error) {
 	return initial.Node{ID: n.cfg.NodeID, Image: n.store.Image, Submit: n.controller.Submit, Secrets: n.cfg.secrets, Clock: n.clock, Log: n.log}.Ensure(ctx, m)
+}
+
+func (n *Node) watchMirrorsFile(ctx context.Context) error {
+	if path := n.cfg.mirrorsFile; path != "" {
+		submit := func(ctx context.Context, cmd messages.Command) messages.Outcome {
+			return n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "mirrors-file"), cmd)
+		}
+		n.runInBackground(ctx, (&mirrorfile.Watcher{Path: path, Submit: submit, Clock: n.clock, Log: n.log.Named("mirrors-file")}).Run)
+	}
+	return nil
 }
 
 // Failed delivers the first fatal error of a component. The receiver must then call Close.

@@ -88,6 +88,7 @@ func TestMirrorRequestsRequireACLs(t *testing.T) {
 			req.Resources = append(req.Resources, res)
 			return req
 		}(), on(messages.ACLAlterConfigs), forbidden},
+		{"apply", &wire.ApplyClusterMirrorRequest{MirrorName: "m", DryRun: true, Config: []wire.ApplyClusterMirrorRequestDeclaredConfig{{Name: "bootstrap.servers", Value: &bootstrap}}}, on(messages.ACLAlterConfigs), forbidden},
 		{"plan", &wire.PlanMirrorStartRequest{MirrorName: "m"}, on(messages.ACLDescribe), forbidden},
 		{"check", &wire.CheckMirrorSourceRequest{MirrorName: "m", ConnectionOnly: true}, on(messages.ACLAlter), forbidden},
 		{"read the metadata log", &wire.ReadMetadataLogRequest{MaxBytes: 1}, []kmsg.CreateACLsRequestCreation{

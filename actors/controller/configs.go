@@ -51,29 +51,38 @@ type resource struct {
 }
 
 func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfigs) error {
+	r, updated, err := p.changeConfigs(c, cmd)
+	if err == nil {
+		p.addConfigRecords(c.Type, c.Name, r.valuesBeforeChange(), updated)
+	}
+	return err
+}
+
+// changeConfigs validates a change, and returns the resource and its configs after the change.
+func (p *plan) changeConfigs(c messages.ResourceChange, cmd messages.AlterConfigs) (resource, map[string]string, error) {
 	r, err := p.findResource(c, cmd)
 	if err != nil {
-		return err
+		return r, nil, err
 	}
 	updated, err := r.applyChanges(cmd)
 	if err != nil {
-		return err
+		return r, nil, err
 	}
 	if cmd.Internal && len(r.undecryptable) > 0 {
 		// Keep the secrets that this node cannot decrypt. A change that Kagami makes itself, such
 		// as storing the source's cluster id, must not delete them.
 		maps.Copy(updated, r.undecryptable)
 	} else if err := r.validateValues(updated); err != nil {
-		return err
+		return r, nil, err
 	}
 	if c.Type == messages.ResourceGroup {
 		if err := config.CheckGroup(updated, p.settings()); err != nil {
-			return err
+			return r, nil, err
 		}
 	}
 	if c.Type == messages.ResourceClusterMirror && !cmd.Internal {
 		if err := r.restrictMirrorChange(cmd.Unprivileged, updated); err != nil {
-			return err
+			return r, nil, err
 		}
 		clearSourceIDIfConnectionChanged(r.old, updated)
 		// mirror.topics.history lists the patterns of earlier start and stop requests. Drop the
@@ -85,14 +94,13 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 	if c.Type == messages.ResourceTopic && updated[config.MirrorWriteFence] != r.old[config.MirrorWriteFence] {
 		// A handback relies on the fence to keep the two clusters from both accepting writes.
 		if err := checkNotInHandback(p.img.Topic(c.Name)); err != nil {
-			return err
+			return r, nil, err
 		}
 	}
 	if c.Type == messages.ResourceTopic && cmd.Internal {
 		updateCopiedConfigList(c.Changes, updated)
 	}
-	p.addConfigRecords(c.Type, c.Name, r.valuesBeforeChange(), updated)
-	return nil
+	return r, updated, nil
 }
 
 // findResource returns the resource that c changes, with its current configs and their definitions.

@@ -61,6 +61,8 @@ func (p *plan) run(cmd messages.Command) {
 		p.alterConfigs(c)
 	case messages.CreateMirror:
 		p.runIfMirroringEnabled(func() error { return p.createMirror(c) })
+	case messages.ApplyMirror:
+		p.runIfMirroringEnabled(func() error { return p.applyMirror(c) })
 	case messages.DeleteMirror:
 		p.runIfMirroringEnabled(func() error { return p.deleteMirror(c) })
 	case messages.StartMirrorTopics:

@@ -120,6 +120,8 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 		item := messages.Item{Name: t.Name}
 		if c.CreateOnly && p.img.Topic(t.Name) != nil {
 			err = fmt.Errorf("%w: %s", messages.ErrTopicExists, t.Name)
+		} else if c.CreateOnly && selector.SkipsAfterStop(t.Name) {
+			err = fmt.Errorf("%w: a stop that matches topic %s came after its discovery", messages.ErrBeingStopped, t.Name)
 		} else if item, err = p.startTopic(&desired, t, selector.Exclude); err != nil {
 			p.records = p.records[:before]
 		} else {

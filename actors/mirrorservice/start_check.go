@@ -259,19 +259,7 @@ func (n *Node) selectTopics(ctx context.Context, image *metadata.Image, cmd mess
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, loopCheckTimeout, actors.ErrSourceTimeout)
-	defer cancel()
-	var listed fetch.Cluster
-	source, err := n.Mirrors.Client().Source(ctx, cmd.Mirror)
-	if err == nil {
-		listed, err = source.Topics(ctx, nil)
-	}
-	var topics []messages.MirrorTopic
-	for name, t := range listed.Topics {
-		if t.Err == nil && selector.Discovers(name) {
-			topics = append(topics, messages.MirrorTopic{Name: name, ID: t.ID, NumPartitions: int32(len(t.Partitions))})
-		}
-	}
+	topics, err := n.listSource(ctx, cmd.Mirror, selector)
 	if err == nil {
 		return topics, nil
 	}
@@ -281,7 +269,36 @@ func (n *Node) selectTopics(ctx context.Context, image *metadata.Image, cmd mess
 		}
 	}
 	if len(topics) == 0 {
-		return nil, fmt.Errorf("%w: list the topics of the source of mirror %s: %w", messages.ErrTimedOut, cmd.Mirror, err)
+		return nil, err
+	}
+	return topics, nil
+}
+
+// SourceTopics lists the source topics that match the patterns, except internal ones.
+func (n *Node) SourceTopics(ctx context.Context, mirrorName string, patterns []string) ([]messages.MirrorTopic, error) {
+	selector, err := messages.TopicPatterns{Include: patterns}.Compile()
+	if err != nil {
+		return nil, err
+	}
+	return n.listSource(ctx, mirrorName, selector)
+}
+
+func (n *Node) listSource(ctx context.Context, mirrorName string, selector messages.TopicSelector) ([]messages.MirrorTopic, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, loopCheckTimeout, actors.ErrSourceTimeout)
+	defer cancel()
+	var listed fetch.Cluster
+	source, err := n.Mirrors.Client().Source(ctx, mirrorName)
+	if err == nil {
+		listed, err = source.Topics(ctx, nil)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: list the topics of the source of mirror %s: %w", messages.ErrTimedOut, mirrorName, err)
+	}
+	var topics []messages.MirrorTopic
+	for name, t := range listed.Topics {
+		if t.Err == nil && selector.Discovers(name) {
+			topics = append(topics, messages.MirrorTopic{Name: name, ID: t.ID, NumPartitions: int32(len(t.Partitions))})
+		}
 	}
 	return topics, nil
 }

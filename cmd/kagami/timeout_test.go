@@ -2,11 +2,14 @@ package main
 
 import (
 	"net"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
+
+	"kagami/test/nodetest"
 )
 
 // silentServer returns the address of a port whose connections the kernel accepts and nothing answers.
@@ -24,6 +27,8 @@ func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
 	required := map[string]string{
 		"audit": "--mirror m", "verify": "--mirror m", "switchover": "--quiet-period 0s", "retire": "--topics t", "cluster drain": "1", "query": "nodes",
 		"quarantine export": "--topic t", "quarantine drop": "--topic t", "quarantine restore": "--topic t --to-topic u",
+		"apply": "-f " + nodetest.WriteFile(t, filepath.Join(t.TempDir(), "m.yaml"), "mirrors: {m: {topics: [t], config: {bootstrap.servers: 'a:1'}}}"), "mirror delete": "--mirror m",
+		"mirror create": "--source a:1", "mirror alter": "--unset k", "mirror start": "--topics t", "mirror pause": "--topics t", "mirror resume": "--topics t", "mirror recover": "--topics t",
 		"topic create": "t", "topic delete": "t", "topic describe": "t", "topic produce": "t", "topic consume": "t",
 		"kafka-cluster-mirrors": "--stop --mirror m --topics t --wait", "kafka-acls": "--list",
 		"kafka-configs": "--describe --entity-type topics --entity-name t", "kafka-dump-log": "--mirror-state-decoder",

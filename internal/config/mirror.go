@@ -39,6 +39,8 @@ const (
 	MirrorSourceOutage = "mirror.source.outage"
 	// MirrorHandbackConfig holds the settings of a running handback, including its credentials.
 	MirrorHandbackConfig = "mirror.handback.config"
+	// MirrorDeclared holds the source and the exclude patterns of the last applied declaration.
+	MirrorDeclared = "mirror.declared"
 )
 
 // MechanismIAM is the SASL mechanism of Amazon MSK, and LoginModuleIAM the simple name of its JAAS class.
@@ -47,8 +49,25 @@ const (
 	LoginModuleIAM = "IAMLoginModule"
 )
 
-// InitialMirrors is a cluster-wide node config that `kagami server --mirror-from` maintains.
+// InitialMirrors is a cluster-wide node config that lists the mirrors from the nodes' own options and files.
 const InitialMirrors = "kagami.initial.mirrors"
+
+// MirrorsFile is the node config that names a file of mirrors to apply and watch.
+const MirrorsFile = "kagami.mirrors.file"
+
+// CheckDeclarable returns nil if a mirrors file may set the mirror config, else an error that wraps
+// messages.ErrInvalidConfig.
+func CheckDeclarable(key string) error {
+	if key == MirrorSourceClusterID {
+		return mirrorSet.Lookup(key).errorf("it cannot be declared; accept another source cluster with kagami mirror alter")
+	}
+	return mirrorSet.Settable(key)
+}
+
+// DeclarableNames returns the sorted mirror configs that pass [CheckDeclarable].
+func DeclarableNames() []string {
+	return slices.DeleteFunc(slices.Clone(mirrorSet.Names()), func(key string) bool { return CheckDeclarable(key) != nil })
+}
 
 // NeverCopied reports whether a topic config must not be copied from a source,
 // even if mirror.topic.properties.exclude doesn't name it.
@@ -86,7 +105,7 @@ func ReconnectNeeded(key string) bool {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorACLBlockedBy, MirrorSourceClusterID,
 		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval, MirrorTopicsHistory, MirrorSourceOutage, MirrorHandbackConfig:
 		return false
-	case MirrorQuotasImport, MirrorUsersExclude:
+	case MirrorQuotasImport, MirrorUsersExclude, MirrorDeclared:
 		return false
 	}
 	return !ImportsUsers(key)
@@ -184,6 +203,7 @@ func mirrorFilterDefs() []Def {
 		{Name: MirrorSourceOutage, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Since when the source is down, and why."},
 		{Name: MirrorProgressTopics, Type: TypeList, Default: new(`(?i).*connect.*offsets?([-_.].*)?,mm2-offsets[.].*,mirrormaker2-cluster-offsets`), check: regexList(),
 			Doc: "Mirrored topics that record how far an application has come, such as the offset topics of Kafka Connect. Their records are copied only after everything that the source's other topics had at that time, so that a failover skips no work."},
+		{Name: MirrorDeclared, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Source and exclude patterns of the last applied declaration."},
 		{Name: MirrorHandbackConfig, Type: TypePassword, Change: ChangeNever, Internal: true, Doc: "Settings of the running handback."},
 		{Name: MirrorSourceClusterID, Type: TypeString,
 			Doc: "ID of the source cluster, recorded on first contact to detect a replaced source. Set it to accept a cluster that was rebuilt at the same address. It is cleared when a connection setting changes."},

@@ -23,8 +23,9 @@ const (
 	KeyReadQuarantine  int16 = 2193
 	KeyDropQuarantine  int16 = 2194
 
-	KeyCheckMirrorSource int16 = 2196
-	KeyHandback          int16 = 2197
+	KeyApplyClusterMirror int16 = 2195
+	KeyCheckMirrorSource  int16 = 2196
+	KeyHandback           int16 = 2197
 )
 
 // Keys returns this package's API keys in ascending order. All have only version 0.
@@ -34,7 +35,7 @@ func Keys() []int16 {
 		KeyDescribeClusterMirrors, KeyReadMirrorStates, KeyWriteMirrorStates, KeyPauseMirrorTopics,
 		KeyResumeMirrorTopics, KeyDeleteClusterMirror, KeyBumpLeaderEpochs, KeyRecoverMirrorTopics,
 		KeyReadMetadataLog, KeyPlanMirrorStart, KeyListQuarantine, KeyReadQuarantine, KeyDropQuarantine,
-		KeyCheckMirrorSource, KeyHandback,
+		KeyApplyClusterMirror, KeyCheckMirrorSource, KeyHandback,
 	}
 }
 
@@ -75,6 +76,8 @@ func KeyName(key int16) string {
 		return "ReadQuarantine"
 	case KeyDropQuarantine:
 		return "DropQuarantine"
+	case KeyApplyClusterMirror:
+		return "ApplyClusterMirror"
 	case KeyCheckMirrorSource:
 		return "CheckMirrorSource"
 	case KeyHandback:

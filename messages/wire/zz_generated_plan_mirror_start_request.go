@@ -22,6 +22,8 @@ type PlanMirrorStartRequest struct {
 	ExcludePatterns []string `json:"excludePatterns"`
 	// Plan a forced start. Tag 2120.
 	Force bool `json:"force"`
+	// Only list the source's topics that match IncludePatterns, without partitions. Tag 2320.
+	ListOnly bool `json:"listOnly"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -33,6 +35,7 @@ func (m *PlanMirrorStartRequest) Default() {
 	m.IncludePatterns = nil
 	m.ExcludePatterns = nil
 	m.Force = false
+	m.ListOnly = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -66,6 +69,10 @@ func (m *PlanMirrorStartRequest) append(dst []byte, _ int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.Force)
 		t.end(2120)
 	}
+	if m.ListOnly {
+		t.buf = kbin.AppendBool(t.buf, m.ListOnly)
+		t.end(2320)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -95,6 +102,9 @@ func (m *PlanMirrorStartRequest) read(r *reader, _ int16) {
 		switch it.tag {
 		case 2120:
 			m.Force = t.bool()
+			it.done(r)
+		case 2320:
+			m.ListOnly = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -5,6 +5,8 @@ package wire
 import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/messages"
 )
 
 // PlanMirrorStartResponse is the response to PlanMirrorStartRequest.
@@ -133,6 +135,10 @@ type PlanMirrorStartResponsePlannedTopic struct {
 	TopicName string `json:"topicName"`
 	// Partitions that the responding node leads or that do not exist yet.
 	Partitions []PlanMirrorStartResponsePlannedPartition `json:"partitions"`
+	// With ListOnly, the topic's ID on the source. Tag 2321.
+	SourceTopicID messages.TopicID `json:"sourceTopicId"`
+	// With ListOnly, the topic's partition count on the source. Tag 2322.
+	SourcePartitions int32 `json:"sourcePartitions"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -142,6 +148,8 @@ type PlanMirrorStartResponsePlannedTopic struct {
 func (m *PlanMirrorStartResponsePlannedTopic) Default() {
 	m.TopicName = ""
 	m.Partitions = nil
+	m.SourceTopicID = messages.TopicID{}
+	m.SourcePartitions = 0
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -159,7 +167,16 @@ func (m *PlanMirrorStartResponsePlannedTopic) append(dst []byte, v int16) []byte
 		dst = m.Partitions[i].append(dst, v)
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if !m.SourceTopicID.IsZero() {
+		t.buf = append(t.buf, m.SourceTopicID[:]...)
+		t.end(2321)
+	}
+	if m.SourcePartitions != 0 {
+		t.buf = kbin.AppendInt32(t.buf, m.SourcePartitions)
+		t.end(2322)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -176,7 +193,19 @@ func (m *PlanMirrorStartResponsePlannedTopic) read(r *reader, v int16) {
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2321:
+			m.SourceTopicID = t.uuid()
+			it.done(r)
+		case 2322:
+			m.SourcePartitions = t.int32()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

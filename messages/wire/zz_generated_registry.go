@@ -43,6 +43,8 @@ func RequestForKey(key int16) kmsg.Request {
 		return NewPtrReadQuarantineRequest()
 	case 2194:
 		return NewPtrDropQuarantineRequest()
+	case 2195:
+		return NewPtrApplyClusterMirrorRequest()
 	case 2196:
 		return NewPtrCheckMirrorSourceRequest()
 	case 2197:
@@ -89,6 +91,8 @@ func ResponseForKey(key int16) kmsg.Response {
 		return NewPtrReadQuarantineResponse()
 	case 2194:
 		return NewPtrDropQuarantineResponse()
+	case 2195:
+		return NewPtrApplyClusterMirrorResponse()
 	case 2196:
 		return NewPtrCheckMirrorSourceResponse()
 	case 2197:
@@ -179,6 +183,8 @@ func allMessages() map[string]codec {
 		"ReadQuarantineResponse":                     NewPtrReadQuarantineResponse(),
 		"DropQuarantineRequest":                      NewPtrDropQuarantineRequest(),
 		"DropQuarantineResponse":                     NewPtrDropQuarantineResponse(),
+		"ApplyClusterMirrorRequest":                  NewPtrApplyClusterMirrorRequest(),
+		"ApplyClusterMirrorResponse":                 NewPtrApplyClusterMirrorResponse(),
 		"CheckMirrorSourceRequest":                   NewPtrCheckMirrorSourceRequest(),
 		"CheckMirrorSourceResponse":                  NewPtrCheckMirrorSourceResponse(),
 		"HandbackRequest":                            NewPtrHandbackRequest(),

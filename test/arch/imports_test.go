@@ -52,7 +52,7 @@ var mayImport = map[string]string{
 	"admin/sampler": "actors admin/views broker cluster persistence",
 	"admin/views":   "admin/history cluster/bus persistence/metadata",
 	"admin/history": "actors/coordinator fsm persistence",
-	"node":          "actors admin broker cluster fetch internal/process persistence",
+	"node":          "actors admin broker cluster fetch internal/mirrorfile internal/process persistence",
 	"cmd":           "actors/mirrorservice/initial admin/history client cluster/racks cluster/rebuild cmd/internal fetch internal node persistence",
 }
 

@@ -29,6 +29,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"gopkg.in/yaml.v3"
 
+	kagami "kagami/client"
+	"kagami/messages/wire"
 	"kagami/node"
 	"kagami/test/e2e"
 	"kagami/test/kafka/pki"
@@ -87,7 +89,9 @@ func TestChartPassesLintAndRejectsBadValues(t *testing.T) {
 func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 	for name, values := range map[string]string{"tls": withTLS, "plaintext": withoutTLS} {
 		t.Run(name, func(t *testing.T) {
-			r := render(t, values, `--set-json=config={"log.retention.ms": 604800000}`)
+			r := render(t, values, `--set-json=config={"log.retention.ms": 604800000}`, "--set=mirrorSecrets={source}",
+				`--set-json=mirrors={"dr": {"topics": [], "config": {"bootstrap.servers": {"file": "/etc/kagami/secrets/source/address"}, "mirror.groups.sync.interval.ms": 60000000}}}`)
+			r.objects["Secret/source"] = object{Data: map[string]string{"address": "127.0.0.1:1"}}
 			pods := r.createPods(t)
 			require.Len(t, pods, 3)
 
@@ -114,11 +118,23 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 				options = append(options, kgo.DialTLSConfig(r.clientTLS))
 			}
 			r.requireOnlyAdminHasAccess(t, r.addresses[pods[0].host+":9094"], options)
-			cl := testkit.Client(t, r.addresses[pods[0].host+":9094"], append(options, r.asAdmin())...)
+			cl := testkit.Client(t, r.addresses[pods[0].host+":9094"], append(options, r.asAdmin(), kagami.MaxVersions())...)
 			created, err := kadm.NewClient(cl).CreateTopic(ctx, 1, -1, nil, "t")
 			require.NoError(t, err)
 			require.EqualValues(t, 3, created.ReplicationFactor)
 			require.NoError(t, testkit.AwaitTopic(ctx, cl, "t", 1))
+			awaitSource := func() {
+				testkit.Eventually(t, func() bool {
+					listed, _ := wire.NewPtrListClusterMirrorsRequest().RequestWith(ctx, cl)
+					return listed != nil && len(listed.Mirrors) == 1 && listed.Mirrors[0].SourceBootstrap == r.objects["Secret/source"].Data["address"]
+				})
+			}
+			awaitSource()
+			r.objects["Secret/source"].Data["address"] = "127.0.0.1:2"
+			for _, p := range pods {
+				nodetest.WriteFile(t, filepath.Join(p.root, "etc/kagami/secrets/source/address"), "127.0.0.1:2")
+			}
+			awaitSource()
 			for _, p := range slices.Backward(pods) {
 				require.NoError(t, p.process.Stop(time.Duration(r.set.Spec.Template.Spec.TerminationGracePeriodSeconds)*time.Second))
 				require.NoError(t, p.process.Err())

@@ -145,6 +145,7 @@ func mirrorRequests() []kmsg.Request {
 		&wire.ListQuarantineRequest{Topic: "t"},
 		&wire.ReadQuarantineRequest{Topic: "t"},
 		&wire.DropQuarantineRequest{Topic: "t"},
+		&wire.ApplyClusterMirrorRequest{MirrorName: m},
 		&wire.CheckMirrorSourceRequest{MirrorName: m},
 		&wire.HandbackRequest{Request: []byte(`{"action":"status","mirror":"m"}`)},
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -25,7 +26,8 @@ type mirrorsTool struct {
 
 	client       *client.Client
 	pollInterval time.Duration // how often --wait checks the partition states
-	source       func(ctx context.Context, mirror string, configs map[string]string) (mirrorSource, error)
+	// source connects to a mirror's source. If it is nil, the cluster always lists the source's topics.
+	source func(ctx context.Context, mirror string, configs map[string]string) (mirrorSource, error)
 }
 
 // action describes an action option, such as --start, and the options that it requires.
@@ -77,7 +79,7 @@ func newMirrorsTool(s Streams) *mirrorsTool {
 		t.actions[name] = f.Bool(name, false, help)
 	}
 	t.mirror = f.stringOption("mirror", "mirror name", "The name of the mirror. Required for all actions except --list and --describe.")
-	t.mirrorConfig = f.stringOption("mirror-config", "property file", "Properties file with the source cluster's configs. Required for --create. With --start, it overrides the stored configs and supplies passwords, which the cluster never returns.")
+	t.mirrorConfig = f.stringOption("mirror-config", "property file", "Properties file with the source cluster's configs. Required for --create. With --start, it overrides the stored configs for listing the source's topics.")
 	t.topics = f.stringOption("topics", "names or regex", "Comma separated list of topic names or regular expressions, such as my-topic,orders-.*,payments. Required for --start, --stop, --pause, --resume and --recover.")
 	t.exclude = f.stringOption("exclude", "names or regex", "Comma separated list of topic names or regular expressions that are not mirrored. Only with --start.")
 	t.asJSON = f.Bool("json", false, "Print JSON. Only with --describe.")
@@ -153,45 +155,53 @@ func (t *mirrorsTool) create(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	configs := make(map[string]*string, len(props))
-	for k, v := range props {
-		configs[k] = &v
-	}
-	if err := t.client.CreateClusterMirror(ctx, *t.mirror, configs); err != nil {
+	if err := t.client.CreateClusterMirror(ctx, *t.mirror, ConfigPointers(props)); err != nil {
 		return err
 	}
 	t.outf("Created mirror %s\n", *t.mirror)
-	t.warnIfSourceUnusable(ctx, props)
+	WarnIfSourceUnusable(ctx, t.client, *t.mirror, props, t.Err)
 	return nil
+}
+
+// ConfigPointers converts configs to the form that the client takes.
+func ConfigPointers(configs map[string]string) map[string]*string {
+	out := make(map[string]*string, len(configs))
+	for k, v := range configs {
+		out[k] = &v
+	}
+	return out
 }
 
 // createCheckTimeout limits the connection test that follows --create. It gives the nodes time to
 // try the source's bootstrap servers and then its brokers.
 const createCheckTimeout = 12 * time.Second
 
-// warnIfSourceUnusable asks the nodes to connect to the new mirror's source, and prints a warning
+// WarnIfSourceUnusable asks the nodes to connect to the new mirror's source, and prints a warning
 // for each problem. The request includes the configs, because testing supplied configs needs only
 // CREATE on the mirror, whereas testing the stored ones needs ALTER.
-func (t *mirrorsTool) warnIfSourceUnusable(ctx context.Context, configs map[string]string) {
+func WarnIfSourceUnusable(ctx context.Context, c *client.Client, mirror string, configs map[string]string, w io.Writer) {
 	ctx, cancel := context.WithTimeout(ctx, createCheckTimeout)
 	defer cancel()
-	findings, err := t.client.CheckMirrorSource(ctx, messages.SourceCheck{Mirror: *t.mirror, Configs: configs, ConnectionOnly: true})
+	findings, err := c.CheckMirrorSource(ctx, messages.SourceCheck{Mirror: mirror, Configs: configs, ConnectionOnly: true})
 	// Do not warn if the cluster lacks CheckMirrorSource, which only Kagami implements.
 	if err != nil && !errors.Is(err, client.ErrNoMirroring) {
-		t.errf("Warning: the source could not be checked: %v\n", err)
+		printf(w, "Warning: the source could not be checked: %v\n", err)
 	}
 	findings = slices.DeleteFunc(findings, func(f client.Finding) bool { return f.Status == messages.CheckOK || f.Check == "nodes" })
 	for _, f := range findings {
-		t.errf("Warning: %s. %s\n", escape.OneLine(strings.TrimSuffix(f.Message, ".")), f.Fix)
+		printf(w, "Warning: %s. %s\n", escape.OneLine(strings.TrimSuffix(f.Message, ".")), f.Fix)
 	}
 	if len(findings) > 0 {
-		t.errf("Correct the mirror's settings with kafka-configs, and test them with: kagami check --mirror %s\n", *t.mirror)
+		printf(w, "Correct the mirror's settings with kagami mirror alter, and test them with: kagami check --mirror %s\n", mirror)
 	}
 }
 
 func (t *mirrorsTool) delete(ctx context.Context) error {
 	if err := t.client.DeleteClusterMirror(ctx, *t.mirror); err != nil {
 		return err
+	}
+	if *t.asJSON {
+		return t.printJSON(map[string]any{"mirror": *t.mirror, "deleted": true})
 	}
 	t.outf("Deleted mirror %s\n", *t.mirror)
 	return nil
@@ -332,6 +342,9 @@ func (t *mirrorsTool) applyToTopics(ctx context.Context, send func(context.Conte
 // printResults prints one summary line for the accepted topics, and one line to standard error for each
 // rejected topic.
 func (t *mirrorsTool) printResults(results client.TopicResults, format string) error {
+	if *t.asJSON {
+		return t.printResultsJSON(results)
+	}
 	if ok := results.Accepted(); len(ok) > 0 {
 		t.outf(format, len(ok), *t.mirror, strings.Join(ok, ", "))
 	}
@@ -362,6 +375,13 @@ func (t *mirrorsTool) list(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if *t.asJSON {
+		rows := []map[string]any{}
+		for _, m := range mirrors {
+			rows = append(rows, map[string]any{"mirror": m.Name, "topics": m.TopicCount, "sourceClusterId": m.SourceClusterID, "source": m.SourceBootstrap})
+		}
+		return t.printJSON(rows)
+	}
 	if len(mirrors) == 0 {
 		t.outln("No mirrors found")
 		return nil
@@ -376,8 +396,8 @@ func (t *mirrorsTool) list(ctx context.Context) error {
 }
 
 // mirrorNotFoundError returns the error of --start for a mirror that does not exist.
-func (t *mirrorsTool) mirrorNotFoundError() error {
-	return fmt.Errorf("Mirror '%s' not found or has no configuration", *t.mirror) //nolint:staticcheck // The capitalized message is part of the tool's stable output.
+func mirrorNotFoundError(mirror string) error {
+	return fmt.Errorf("Mirror '%s' not found or has no configuration", mirror) //nolint:staticcheck // The capitalized message is part of the tool's stable output.
 }
 
 // withMirrorName adds the mirror's name to an error that lacks it.

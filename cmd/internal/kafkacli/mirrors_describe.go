@@ -3,7 +3,6 @@ package kafkacli
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"strings"
 	"time"
@@ -152,10 +151,5 @@ func (t *mirrorsTool) describeJSON(rows []partitionRow) error {
 		}
 		out = append(out, p)
 	}
-	enc := json.NewEncoder(t.Out)
-	enc.SetEscapeHTML(false)
-	if err := enc.Encode(out); err != nil {
-		return fmt.Errorf("print JSON: %w", err)
-	}
-	return nil
+	return t.printJSON(out)
 }

@@ -2,6 +2,7 @@ package kafkacli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -121,7 +122,7 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 	for _, n := range plan.Unreachable {
 		t.errf("Warning: node %d (%s) did not respond: %v. Its partitions are missing.\n", n.Node, n.Addr, n.Err)
 	}
-	if len(plan.Partitions) == 0 && len(plan.Unreachable) == 0 {
+	if len(plan.Partitions) == 0 && len(plan.Unreachable) == 0 && !*t.asJSON {
 		t.outf("No matching topics found yet.\n%s\n", dryRunEnd)
 		return nil
 	}
@@ -145,6 +146,7 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 	}
 	var cells [][]string
 	var sum planTotals
+	rows := []map[string]any{}
 	for _, p := range plan.Partitions {
 		sum.add(p)
 		reason := p.Reason
@@ -155,6 +157,13 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 			reason = "refused: " + reason
 		}
 		cells = append(cells, []string{p.Topic, formatNumber(p.Partition), formatNumber(p.LogEnd), formatNumber(p.TruncateTo), formatNumber(p.Records), formatNumber(p.Bytes), escape.OneLine(reason)})
+		rows = append(rows, map[string]any{
+			"topic": p.Topic, "partition": p.Partition, "logEnd": p.LogEnd, "truncateTo": p.TruncateTo, "records": p.Records, "bytes": p.Bytes,
+			"reason": p.Reason, "unknown": p.Unknown, "refused": p.Refused,
+		})
+	}
+	if *t.asJSON {
+		return errors.Join(t.printJSON(rows), sum.checkStartable(len(plan.Unreachable)))
 	}
 	printTable(t.Out, columns, cells)
 	t.outf("Would truncate %d records, %d bytes in %d partition(s).\n%s\n", sum.records, sum.bytes, sum.truncated, dryRunEnd)

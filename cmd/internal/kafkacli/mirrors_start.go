@@ -36,15 +36,15 @@ func openSource(_ context.Context, mirror string, configs map[string]string) (mi
 	return fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: mirror, Node: messages.NoNode, RequestTimeout: sourceTimeout, Log: zap.NewNop()})
 }
 
-// storedConfigs reads the mirror's configs from the destination. The cluster does not return
+// StoredConfigs reads the configs that are set on a mirror from the destination. The cluster does not return
 // passwords, so secretKeys lists the keys whose values are missing.
-func (t *mirrorsTool) storedConfigs(ctx context.Context) (configs map[string]string, secretKeys []string, err error) {
-	entries, err := describeResource(ctx, t.client.Kgo(), messages.ResourceClusterMirror, *t.mirror, false, config.Mirror().Names()...)
+func StoredConfigs(ctx context.Context, c *client.Client, mirror string) (configs map[string]string, secretKeys []string, err error) {
+	entries, err := describeResource(ctx, c.Kgo(), messages.ResourceClusterMirror, mirror, false, config.Mirror().Names()...)
 	if isUnknownMirror(err) {
-		return nil, nil, t.mirrorNotFoundError()
+		return nil, nil, mirrorNotFoundError(mirror)
 	}
 	if err != nil {
-		return nil, nil, ExplainMirrorConfigError(ctx, t.client, err)
+		return nil, nil, ExplainMirrorConfigError(ctx, c, err)
 	}
 	configs = map[string]string{}
 	for _, e := range entries {
@@ -57,7 +57,7 @@ func (t *mirrorsTool) storedConfigs(ctx context.Context) (configs map[string]str
 		}
 	}
 	if configs["bootstrap.servers"] == "" {
-		return nil, nil, t.mirrorNotFoundError()
+		return nil, nil, mirrorNotFoundError(mirror)
 	}
 	return configs, secretKeys, nil
 }
@@ -75,7 +75,7 @@ func ExplainMirrorConfigError(ctx context.Context, c *client.Client, err error) 
 }
 
 func (t *mirrorsTool) start(ctx context.Context) error {
-	configs, secretKeys, err := t.storedConfigs(ctx)
+	configs, secretKeys, err := StoredConfigs(ctx, t.client, *t.mirror)
 	if err != nil {
 		return err
 	}
@@ -87,27 +87,16 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	connection, err := t.sourceConfigs(configs, secretKeys)
+	meta, err := t.sourceTopics(ctx, configs, secretKeys, include)
 	if err != nil {
 		return err
-	}
-	src, err := t.source(ctx, *t.mirror, connection)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = src.Close() }()
-	cluster, err := src.Topics(ctx, nil)
-	if err != nil {
-		return fmt.Errorf("list topics of the source: %w", err)
 	}
 	var topics, excluded []string
-	meta := map[string]client.TopicMetadata{}
-	for name, st := range cluster.Topics {
+	for name := range meta {
 		// If --topics names a topic exactly, request it even if the mirror's stored patterns
 		// exclude it. The user then sees the cluster's reason for rejecting the topic.
-		if st.Err == nil && (selector.Discovers(name) || len(exclude) == 0 && slices.Contains(include, name)) {
+		if selector.Discovers(name) || len(exclude) == 0 && slices.Contains(include, name) {
 			topics = append(topics, name)
-			meta[name] = client.TopicMetadata{ID: st.ID, Partitions: int32(len(st.Partitions))}
 		} else if selector.Excludes(name) {
 			excluded = append(excluded, name)
 		}
@@ -125,7 +114,7 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 		return err
 	}
 	t.warnStillMirrored(ctx, exclude)
-	if len(topics) == 0 {
+	if len(topics) == 0 && !*t.asJSON {
 		t.printNothingStarted(len(skipped), excluded, selector.Exclude)
 		return nil
 	}
@@ -170,28 +159,37 @@ func (t *mirrorsTool) warnStillMirrored(ctx context.Context, exclude []string) {
 	}
 }
 
-// sourceConfigs overlays the --mirror-config file on the mirror's stored configs. It fails unless
-// the file supplies a value for each of secretKeys.
-func (t *mirrorsTool) sourceConfigs(stored map[string]string, secretKeys []string) (map[string]string, error) {
-	out := maps.Clone(stored)
+// sourceTopics lists at least those of the source's topics that match include. As in KIP-1279, the tool
+// asks the source itself, with the mirror's stored configs overlaid by --mirror-config. If that
+// leaves one of secretKeys without a value, it has the cluster ask instead.
+func (t *mirrorsTool) sourceTopics(ctx context.Context, stored map[string]string, secretKeys, include []string) (map[string]client.TopicMetadata, error) {
+	connection := maps.Clone(stored)
 	if *t.mirrorConfig != "" {
 		props, err := loadClientProperties(*t.mirrorConfig)
 		if err != nil {
 			return nil, err
 		}
-		maps.Copy(out, props)
+		maps.Copy(connection, props)
 	}
-	var missing []string
-	for _, key := range secretKeys {
-		if _, given := out[key]; !given {
-			missing = append(missing, key)
+	if t.source == nil || slices.ContainsFunc(secretKeys, func(key string) bool { _, given := connection[key]; return !given }) {
+		return t.client.SourceTopics(ctx, *t.mirror, include)
+	}
+	src, err := t.source(ctx, *t.mirror, connection)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = src.Close() }()
+	cluster, err := src.Topics(ctx, nil)
+	if err != nil {
+		return nil, fmt.Errorf("list topics of the source: %w", err)
+	}
+	topics := map[string]client.TopicMetadata{}
+	for name, st := range cluster.Topics {
+		if st.Err == nil {
+			topics[name] = client.TopicMetadata{ID: st.ID, Partitions: int32(len(st.Partitions))}
 		}
 	}
-	if len(missing) > 0 {
-		slices.Sort(missing)
-		return nil, fmt.Errorf("mirror %s needs %s to reach its source, but the cluster does not return secrets: add --mirror-config with the source settings", *t.mirror, strings.Join(missing, ", "))
-	}
-	return out, nil
+	return topics, nil
 }
 
 // describeResource returns the given configs of one resource, or all non-internal configs if keys

@@ -498,16 +498,19 @@ func TestStartReportsMirrorSourceAndTopicErrors(t *testing.T) {
 	require.Equal(t, "b: matches the exclude entry b\n", errs)
 }
 
-// The cluster never returns passwords, so --start must read them from --mirror-config.
-func TestStartNeedsSecretsFromFile(t *testing.T) {
+// The cluster never returns passwords, so it lists the source's topics unless --mirror-config has them.
+func TestStartNeedsNoSecrets(t *testing.T) {
 	b := newFakeDestination(t)
 	b.serveConfigs(map[string]*string{"bootstrap.servers": new("a:1"), "sasl.jaas.config": nil})
 	b.acceptTopics(nil, nil)
 	b.source.topics = sourceTopics("a")
+	b.servePlan(wire.PlanMirrorStartResponse{Topics: []wire.PlanMirrorStartResponsePlannedTopic{{TopicName: "a", SourceTopicID: messages.TopicID{7}, SourcePartitions: 3}}})
 	code, _, errs := b.runMirrors(t, "--start", "--mirror", "m", "--topics", "a")
-	require.Equal(t, 1, code)
-	require.Contains(t, errs, "sasl.jaas.config")
-	require.Contains(t, errs, "--mirror-config")
+	require.Zero(t, code, errs)
+	require.Nil(t, b.connection)
+	started := b.Requests(wire.KeyStartMirrorTopics)[0].(*wire.StartMirrorTopicsRequest).Topics[0]
+	require.EqualValues(t, messages.TopicID{7}, started.TopicID)
+	require.EqualValues(t, 3, started.NumPartitions)
 	file := filepath.Join(t.TempDir(), "m.properties")
 	require.NoError(t, os.WriteFile(file, []byte("sasl.jaas.config=secret\n"), 0o600))
 	code, out, errs := b.runMirrors(t, "--start", "--mirror", "m", "--topics", "a", "--mirror-config", file)

@@ -45,6 +45,11 @@ networkPolicy:
 # For advertised.listeners and broker.rack, which differ between pods, use extraEnv.
 config: {}
 
+# Mirrors by name, as in docs/how-to/declare-mirrors.md. The nodes apply a change without a restart.
+mirrors: {}
+# Secrets that the mirrors refer to. Each is mounted at /etc/kagami/secrets/NAME, and may be created later.
+mirrorSecrets: []
+
 # Additional environment variables. A value can refer to $(POD_NAME) and $(KAGAMI_NODE_ID).
 extraEnv: []
 

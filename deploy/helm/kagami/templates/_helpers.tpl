@@ -37,6 +37,7 @@
   "cluster.user" "kagami"
   "kagami.admin.listen" "0.0.0.0:9644"
   "kagami.admin.user" "admin"
+  "kagami.mirrors.file" "/etc/kagami/config/mirrors.yaml"
   "kagami.log.format" "json" }}
 {{- $security := dict "cluster.allow.clear" "true" "kagami.admin.allow.clear" "true" }}
 {{- if .Values.tls.enabled }}

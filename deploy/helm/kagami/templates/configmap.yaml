@@ -6,3 +6,5 @@ metadata:
 data:
   node.properties: |
     {{- include "kagami.properties" . | trim | nindent 4 }}
+  mirrors.yaml: |
+    {{- toYaml (dict "mirrors" (.Values.mirrors | default dict)) | nindent 4 }}

@@ -110,6 +110,9 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/kagami}
             - {name: config, mountPath: /etc/kagami/config, readOnly: true}
+            {{- range $index, $secret := .Values.mirrorSecrets }}
+            - {name: mirror-secret-{{ $index }}, mountPath: "/etc/kagami/secrets/{{ $secret }}", readOnly: true}
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - {name: server-tls, mountPath: /etc/kagami/server-tls, readOnly: true}
             - {name: cluster-tls, mountPath: /etc/kagami/cluster-tls, readOnly: true}
@@ -117,6 +120,11 @@ spec:
       volumes:
         - name: config
           configMap: {name: {{ $name }}}
+        {{- range $index, $secret := .Values.mirrorSecrets }}
+        # The Secret is optional, because a node must start whatever is wrong with a mirror.
+        - name: mirror-secret-{{ $index }}
+          secret: {secretName: {{ quote $secret }}, optional: true, defaultMode: 288}
+        {{- end }}
         {{- if .Values.tls.enabled }}
         - name: server-tls
           secret:

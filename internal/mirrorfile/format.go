@@ -1,0 +1,100 @@
+package mirrorfile
+
+import (
+	"io"
+	"slices"
+
+	"gopkg.in/yaml.v3"
+
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+// File is a mirrors file in a form that encodes as YAML and as JSON.
+type File struct {
+	Mirrors map[string]Entry `json:"mirrors" yaml:"mirrors"`
+}
+
+// Entry is one mirror of a [File]. Create it with [Export].
+type Entry struct {
+	Topics  []string       `json:"topics" yaml:"topics"`
+	Exclude *[]string      `json:"exclude,omitempty" yaml:"exclude,omitempty"` // nil for the default
+	Config  map[string]any `json:"config" yaml:"config"`
+}
+
+// Export returns the declaration of a mirror. configs holds the configs that are set, and secrets the
+// keys of those whose values are hidden. Applying the result to the same mirror changes nothing.
+func Export(configs map[string]string, secrets []string) Entry {
+	patterns := messages.EffectiveTopicPatterns(configs).Declared()
+	e := Entry{Topics: append([]string{}, patterns.Include...), Config: map[string]any{}}
+	if !slices.Equal(patterns.Exclude, []string{messages.MirrorTopicsExcludeDefault}) {
+		e.Exclude = new(append([]string{}, patterns.Exclude...))
+	}
+	for _, key := range config.DeclarableNames() {
+		switch text, set := configs[key]; {
+		case slices.Contains(secrets, key):
+			e.Config[key] = map[string]bool{keyKeep: true}
+		case set && patternKeys[key] == "":
+			e.Config[key] = text
+		}
+	}
+	return e
+}
+
+// Format writes f as YAML.
+func Format(w io.Writer, f File) error {
+	encoder := yaml.NewEncoder(w)
+	encoder.SetIndent(2)
+	if err := encoder.Encode(f); err != nil {
+		return err
+	}
+	return encoder.Close()
+}
+
+type object = map[string]any
+
+// Schema returns the file's JSON schema, ready to be encoded. It checks keys and types. Only [Parse]
+// checks the values.
+func Schema() map[string]any {
+	configs := object{}
+	for _, key := range config.DeclarableNames() {
+		if def := config.Mirror().Lookup(key); patternKeys[key] == "" {
+			configs[key] = object{"description": def.Doc, "allOf": []object{{"$ref": "#/definitions/" + schemaKind(def)}}}
+		}
+	}
+	mirror := closedObject(object{
+		keyConfig: closedObject(configs, config.BootstrapServers),
+	}, keyTopics, keyConfig)
+	texts := object{"type": []string{"array", "string"}, "items": object{"type": "string"}}
+	for key, own := range patternKeys {
+		mirror["properties"].(object)[own] = object{"description": config.Mirror().Lookup(key).Doc, "allOf": []object{texts}}
+	}
+	scalar := object{"type": []string{"string", "number", "boolean"}}
+	reference := object{"$ref": "#/definitions/reference"}
+	schema := closedObject(object{keyMirrors: object{"type": "object", "description": "The mirrors, by name.", "additionalProperties": mirror}}, keyMirrors)
+	schema["$schema"], schema["title"] = "http://json-schema.org/draft-07/schema#", "Kagami mirrors"
+	schema["definitions"] = object{
+		"reference": object{"anyOf": []object{
+			closedObject(object{keyFile: object{"type": "string", "description": "File with the value. A relative path starts at this file's directory."}}, keyFile),
+			closedObject(object{keyEnv: object{"type": "string", "description": "Environment variable with the value."}}, keyEnv),
+		}},
+		"secret": object{"anyOf": []object{reference, closedObject(object{keyKeep: object{"const": true, "description": "Keep the stored secret."}}, keyKeep)}},
+		"list":   object{"anyOf": []object{texts, reference}},
+		"scalar": object{"anyOf": []object{scalar, reference}},
+	}
+	return schema
+}
+
+func schemaKind(def *config.Def) string {
+	switch {
+	case def.Sensitive():
+		return "secret"
+	case def.Type == config.TypeList:
+		return "list"
+	}
+	return "scalar"
+}
+
+func closedObject(properties object, required ...string) object {
+	return object{"type": "object", "additionalProperties": false, "properties": properties, "required": required}
+}

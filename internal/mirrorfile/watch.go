@@ -1,0 +1,97 @@
+package mirrorfile
+
+import (
+	"context"
+	"reflect"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/internal/clock"
+	"kagami/messages"
+)
+
+const (
+	// The watcher polls, because Kubernetes updates a mounted file by replacing a link above it.
+	pollInterval = time.Second
+	applyTimeout = 30 * time.Second
+)
+
+// Watcher applies a file when it starts, and again when the file or a file that it refers to
+// changes. It never reapplies a mirror whose declaration is unchanged. Nodes that briefly see
+// different versions of the file therefore do not keep overwriting each other. Set all exported fields.
+type Watcher struct {
+	Path string
+	// Submit hands a command to the controller.
+	Submit func(context.Context, messages.Command) messages.Outcome
+	Clock  clock.Clock
+	Log    *zap.Logger
+
+	read     declarations      // at the previous poll
+	applied  declarations      // by this watcher, successfully
+	problems map[string]string // at the previous poll, by mirror, or under "" for the whole file
+}
+
+// declarations holds the resolved configs of mirrors, by name.
+type declarations map[string]map[string]*string
+
+// Run watches until ctx ends. It logs each problem once, and keeps trying.
+func (w *Watcher) Run(ctx context.Context) {
+	for {
+		w.poll(ctx)
+		if w.Clock.Sleep(ctx, pollInterval) != nil {
+			return
+		}
+	}
+}
+
+func (w *Watcher) poll(ctx context.Context) {
+	read, applied, problems := declarations{}, declarations{}, map[string]string{}
+	report := func(mirror string, err error) {
+		if problems[mirror] = err.Error(); problems[mirror] != w.problems[mirror] && ctx.Err() == nil {
+			w.Log.Error("cannot apply the mirrors file; the stored settings remain in effect", zap.String(messages.FieldMirror, mirror), zap.Error(err))
+		}
+	}
+	mirrors, err := Load(w.Path)
+	if err != nil {
+		report("", err)
+		applied = w.applied
+	}
+	for _, m := range mirrors {
+		applied[m.Name] = w.applied[m.Name]
+		configs, err := m.Resolve()
+		if err != nil {
+			report(m.Name, err)
+			continue
+		}
+		// Wait for two equal readings, because a file that is half written can be valid.
+		if read[m.Name] = configs; !reflect.DeepEqual(configs, w.read[m.Name]) || reflect.DeepEqual(configs, w.applied[m.Name]) {
+			continue
+		}
+		if err := w.apply(ctx, m.Name, configs); err != nil {
+			report(m.Name, err)
+			configs = nil // after a timeout, either version may be in effect
+		}
+		applied[m.Name] = configs
+	}
+	w.read, w.applied, w.problems = read, applied, problems
+}
+
+func (w *Watcher) apply(ctx context.Context, name string, configs map[string]*string) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, applyTimeout, messages.ErrTimedOut)
+	defer cancel()
+	out := w.Submit(ctx, messages.ApplyMirror{Name: name, Configs: configs, CreateOnce: true})
+	if err := out.Failure(); err != nil {
+		return err
+	}
+	result, log := out.Items[0].Applied, w.Log.With(zap.String(messages.FieldMirror, name))
+	var keys []string
+	for _, c := range result.Changes {
+		keys = append(keys, c.Name)
+	}
+	log.Info("applied the mirrors file", zap.Bool("created", result.Created), zap.Strings("changed", keys))
+	if len(result.Notes) > 0 {
+		log.Warn("the mirror differs from the mirrors file", zap.Strings("reasons", result.Notes))
+	}
+	return nil
+}
