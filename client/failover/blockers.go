@@ -315,7 +315,7 @@ func describeMembers(ctx context.Context, src *kadm.Client, kind string, names [
 // have none. For a share group, those are its start offsets. inTxn lists the groups for which the
 // cluster reports an uncommitted offset.
 func fetchCommitted(ctx context.Context, adm *kadm.Client, listed []kadm.ListedGroup, topics []string) (committed map[string]offsets, inTxn []string, _ error) {
-	fetched, err := fetchOffsets(ctx, adm, listed)
+	fetched, err := client.FetchGroupOffsets(ctx, adm, listed)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -345,35 +345,6 @@ func fetchCommitted(ctx context.Context, adm *kadm.Client, listed []kadm.ListedG
 		}
 	}
 	return committed, inTxn, nil
-}
-
-// fetchOffsets reads the offsets of groups of all types.
-func fetchOffsets(ctx context.Context, adm *kadm.Client, listed []kadm.ListedGroup) (kadm.FetchOffsetsResponses, error) {
-	var ordinary, share []string
-	for _, g := range listed {
-		if g.GroupType == groups.TypeShare {
-			share = append(share, g.Group)
-		} else {
-			ordinary = append(ordinary, g.Group)
-		}
-	}
-	fetched := adm.FetchManyOffsets(ctx, ordinary...)
-	// Return early, because kadm would treat an empty list of share groups as all groups.
-	if len(share) == 0 {
-		return fetched, nil
-	}
-	described, err := adm.DescribeShareGroupOffsets(ctx, share...)
-	if err != nil {
-		return nil, fmt.Errorf("read offsets of share groups: %w", err)
-	}
-	for _, g := range described {
-		var starts kadm.OffsetResponses
-		g.Offsets.Each(func(o kadm.ShareOffset) {
-			starts.Add(kadm.OffsetResponse{Offset: kadm.Offset{Topic: o.Topic, Partition: o.Partition, At: o.StartOffset}, Err: o.Err})
-		})
-		fetched[g.Group] = kadm.FetchOffsetsResponse{Group: g.Group, Fetched: starts, Err: g.Err}
-	}
-	return fetched, nil
 }
 
 // listOffsets calls one of kadm's List*Offsets methods. It fails if any partition has an error.

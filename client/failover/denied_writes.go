@@ -22,7 +22,7 @@ const aclTimeout = 5 * time.Second
 // create such ACLs to fence the source.
 type Denial struct {
 	ACL string `json:"acl"`
-	// RemoveArgs are the arguments of kafka-acls that remove the ACL, without those for the connection,
+	// RemoveArgs are the options of "kagami acl remove" that select the ACL, without those for the connection,
 	// quoted for a POSIX shell.
 	RemoveArgs string `json:"removeArgs"`
 }
@@ -59,7 +59,7 @@ func (op *operation) reviewACLs(ctx context.Context, r *Report) *Report {
 			blocks := a.Permission == messages.ACLDeny && (a.Includes(messages.ACLWrite) || a.Includes(messages.ACLDescribe))
 			if copied && blocks && len(a.CoveredIn(topics)) > 0 {
 				r.Denials = append(r.Denials, Denial{ACL: a.String(), RemoveArgs: fmt.Sprintf(
-					"--remove --force --deny-principal %s --deny-host %s --operation %s --topic %s --resource-pattern-type %s",
+					"--deny-principal %s --deny-host %s --operation %s --topic %s --resource-pattern-type %s",
 					escape.Shell(a.Principal), escape.Shell(a.Host), a.Operation, escape.Shell(a.Name), strings.ToLower(a.Pattern.String()))})
 			}
 		}

@@ -100,9 +100,9 @@ func TestStagedMigrationKeepsTheAccessOfMovedApplications(t *testing.T) {
 
 	// The report names the fence, and no other denial.
 	out := b.kagami(exitOK, "", "switchover --topics t --yes --quiet-period 0s", "DENY User:app WRITE TOPIC t from *")
-	commands := regexp.MustCompile(`kafka-acls .*`).FindAllString(out, -1)
+	commands := regexp.MustCompile(`acl remove .*`).FindAllString(out, -1)
 	require.Len(t, commands, 1, out)
-	code, stdout, stderr := runKagami(t, strings.Fields(strings.ReplaceAll(commands[0], "'", ""))...)
+	code, stdout, stderr := runKagami(t, strings.Fields(strings.ReplaceAll(commands[0]+" --yes", "'", ""))...)
 	require.Equal(t, exitOK, code, stdout+stderr)
 	producer := b.login("app", "app-4711", kgo.TransactionalID("x-1"))
 	write := func() {

@@ -193,6 +193,9 @@ func TestAuthorizationErrorsNameTheMissingACL(t *testing.T) {
 		`User:ANONYMOUS needs DESCRIBE_CONFIGS on mirror "m"`: "kafka-cluster-mirrors --start --mirror m --topics t",
 		`User:ANONYMOUS needs ALTER_CONFIGS on topic "t"`:     "kafka-configs --alter --topic t --add-config retention.ms=1",
 		`User:ANONYMOUS needs DESCRIBE on the cluster`:        "kafka-acls --list",
+		`this user needs DESCRIBE on the cluster`:             "user list",
+		`this user needs DESCRIBE_CONFIGS on the cluster`:     "quota list",
+		`this user lacks DESCRIBE on it`:                      "group lag g",
 	} {
 		code, _, errs := runKagami(t, append(strings.Fields(args), "--bootstrap-server", n.Kafka())...)
 		require.Equal(t, exitFailed, code)

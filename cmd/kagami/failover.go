@@ -234,7 +234,7 @@ func printDenials(w io.Writer, denials []failover.Denial, conn *connection) {
 	if len(denials) == 0 {
 		return
 	}
-	command := "kafka-acls --bootstrap-server " + escape.Shell(conn.bootstrap)
+	command := "kagami acl remove --bootstrap-server " + escape.Shell(conn.bootstrap)
 	if conn.commandConfig != "" {
 		command += " --command-config " + escape.Shell(conn.commandConfig)
 	}

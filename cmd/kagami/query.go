@@ -65,12 +65,12 @@ func queryCommand() *cobra.Command {
 			_, err = cmd.OutOrStdout().Write(body)
 			return err
 		}
-		return printRows(cmd.OutOrStdout(), queryColumns[what], body)
+		return printQueryRows(cmd.OutOrStdout(), queryColumns[what], body)
 	}
 	return cmd
 }
 
-func printRows(w io.Writer, columns []string, body []byte) error {
+func printQueryRows(w io.Writer, columns []string, body []byte) error {
 	var rows []map[string]any
 	dec := json.NewDecoder(strings.NewReader(string(body)))
 	dec.UseNumber()

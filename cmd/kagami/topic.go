@@ -128,7 +128,7 @@ func topicCreateCommand(conn *connection) *cobra.Command {
 			return topicError(args[0], "CREATE", err, created.ErrMessage)
 		}
 		awaitTopic(cmd.Context(), cl, args[0])
-		return printDone(cmd.OutOrStdout(), *asJSON, "Created", args[0])
+		return printDone(cmd.OutOrStdout(), *asJSON, "Created", "topic", args[0])
 	})
 	return cmd
 }
@@ -165,16 +165,16 @@ func topicDeleteCommand(conn *connection) *cobra.Command {
 		if err != nil {
 			return topicError(args[0], "DELETE", err, deleted.ErrMessage)
 		}
-		return printDone(cmd.OutOrStdout(), *asJSON, "Deleted", args[0])
+		return printDone(cmd.OutOrStdout(), *asJSON, "Deleted", "topic", args[0])
 	})
 	return cmd
 }
 
-func printDone(w io.Writer, asJSON bool, verb, topic string) error {
+func printDone(w io.Writer, asJSON bool, verb, kind, name string) error {
 	if asJSON {
-		return printJSON(w, map[string]any{"topic": topic, strings.ToLower(verb): true})
+		return printJSON(w, map[string]any{kind: name, strings.ToLower(verb): true})
 	}
-	_, err := fmt.Fprintf(w, "%s topic %s.\n", verb, topic)
+	_, err := fmt.Fprintf(w, "%s %s %s.\n", verb, kind, name)
 	return err
 }
 

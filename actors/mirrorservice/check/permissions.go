@@ -19,7 +19,7 @@ import (
 // mirror is assumed to have a wildcard ACL, which also applies to groups created later.
 const unknownGroup = "__kagami_check"
 
-// grant returns advice with the kafka-acls command that allows the mirror's user an operation on
+// grant returns advice with the command that allows the mirror's user an operation on
 // the named source resources. With more than namesShown names, the command uses "*" instead.
 func (c *checker) grant(operation, resourceType string, names []string) string {
 	user := c.conn.Auth.User
@@ -36,7 +36,7 @@ func (c *checker) grant(operation, resourceType string, names []string) string {
 	for _, name := range slices.Sorted(slices.Values(names)) {
 		resources += fmt.Sprintf(" --%s '%s'", resourceType, strings.ReplaceAll(name, "'", `'\''`))
 	}
-	return fmt.Sprintf("On the source, run: kafka-acls --bootstrap-server %s --command-config ADMIN.properties --add --allow-principal User:%s --operation %s%s",
+	return fmt.Sprintf("On the source, run: kagami acl add --bootstrap-server %s --command-config ADMIN.properties --allow-principal User:%s --operation %s%s",
 		c.conn.Bootstrap[0], cmp.Or(user, "PRINCIPAL"), operation, resources)
 }
 

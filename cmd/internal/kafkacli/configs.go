@@ -37,6 +37,7 @@ func entities() []entity {
 		{"cluster-mirrors", "cluster-mirror", "mirror", messages.ResourceClusterMirror, false},
 		{"groups", "group", "group", messages.ResourceGroup, false},
 		{"clients", "client", "client", 0, true},
+		{"users", "user", "user", 0, true},
 	}
 }
 
@@ -52,11 +53,12 @@ func entityTypes() string {
 type configsTool struct {
 	Streams
 	*flags
-	bootstrap, commandConfig, entityType, entityName *string
-	addConfig, addConfigFile, deleteConfig           *string
-	alter, describe, all, entityDefault              *bool
-	named                                            map[string]*string // values of the shorthand options, such as --topic
-	brokerDefaults, clientDefaults                   *bool
+	bootstrap, commandConfig, entityName         *string
+	addConfig, addConfigFile, deleteConfig       *string
+	alter, describe, all, entityDefault          *bool
+	named                                        map[string]*string // values of the shorthand options, such as --topic
+	brokerDefaults, clientDefaults, userDefaults *bool
+	entityTypes                                  *[]string
 
 	entity    entity
 	name      string // entity name from the command line; empty selects all entities, unless isDefault is set
@@ -65,15 +67,15 @@ type configsTool struct {
 }
 
 // Configs runs kafka-configs and returns its exit code. It supports topics, brokers, cluster
-// mirrors, groups and client quotas.
+// mirrors, groups, the quotas of clients and users, and SCRAM credentials.
 func Configs(ctx context.Context, args []string, s Streams) int {
-	f := newFlags("kafka-configs", "This tool helps to manipulate and describe entity config for a topic, broker, cluster mirror or client.")
+	f := newFlags("kafka-configs", "This tool helps to manipulate and describe entity config for a topic, broker, cluster mirror, group, client or user.")
 	t := &configsTool{Streams: s, flags: f, named: map[string]*string{}}
 	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to", "The Kafka servers to connect to.")
 	t.commandConfig = f.stringOption("command-config", "property file", "Properties file with the admin client's configs.")
-	t.entityType = f.stringOption("entity-type", "String", "Type of entity ("+entityTypes()+").")
-	t.entityName = f.stringOption("entity-name", "String", "Name of entity (topic name, broker id, mirror name, client id).")
-	t.entityDefault = f.Bool("entity-default", false, "Default entity for brokers and clients.")
+	t.entityTypes, f.args["entity-type"] = f.StringArray("entity-type", nil, "Type of entity ("+entityTypes()+")."), "String"
+	t.entityName = f.stringOption("entity-name", "String", "Name of entity (topic name, broker id, mirror name, client id, user name).")
+	t.entityDefault = f.Bool("entity-default", false, "Default entity for brokers, clients and users.")
 	t.addConfig = f.stringOption("add-config", "String", "Key Value pairs of configs to add. Square brackets can be used to group values which contain commas: 'k1=v1,k2=[v1,v2,v2],k3=v3'.")
 	t.addConfigFile = f.stringOption("add-config-file", "String", "Path to a properties file with configs to add.")
 	t.deleteConfig = f.stringOption("delete-config", "String", "config keys to remove 'k1,k2'.")
@@ -85,6 +87,7 @@ func Configs(ctx context.Context, args []string, s Streams) int {
 	}
 	t.brokerDefaults = f.Bool("broker-defaults", false, "The config defaults for all brokers.")
 	t.clientDefaults = f.Bool("client-defaults", false, "The config defaults for all clients.")
+	t.userDefaults = f.Bool("user-defaults", false, "The config defaults for all users.")
 	return t.execute(ctx, args, s, t.run)
 }
 
@@ -98,8 +101,12 @@ func (t *configsTool) run(ctx context.Context) error {
 	}
 	defer cl.Close()
 	t.client = cl
-	isClient := t.entity.typ == "clients"
+	isClient, isUser := t.entity.typ == "clients", t.entity.typ == "users"
 	switch {
+	case *t.describe && isUser:
+		err = t.describeUsers(ctx)
+	case isUser:
+		err = t.alterUser(ctx)
 	case *t.describe && isClient:
 		err = t.describeClientQuotas(ctx)
 	case *t.describe:
@@ -147,7 +154,7 @@ func (t *configsTool) validateOptions() error {
 func (t *configsTool) checkEntity() error {
 	var found []entity
 	for _, e := range entities() {
-		if *t.entityType == e.typ {
+		if slices.Contains(*t.entityTypes, e.typ) {
 			found = append(found, e)
 			t.name, t.isDefault = *t.entityName, *t.entityDefault
 		}
@@ -155,22 +162,22 @@ func (t *configsTool) checkEntity() error {
 			found = append(found, e)
 			t.name = *t.named[e.short]
 		}
-		if e.short == "broker" && *t.brokerDefaults || e.short == "client" && *t.clientDefaults {
+		if e.short == "broker" && *t.brokerDefaults || e.short == "client" && *t.clientDefaults || e.short == "user" && *t.userDefaults {
 			found = append(found, e)
 			t.isDefault = true
 		}
 	}
 	switch {
-	case *t.entityType != "" && len(found) == 0:
-		return usagef("Invalid entity type %s, the entity type must be one of %s with the --bootstrap-server argument", *t.entityType, entityTypes())
+	case len(*t.entityTypes) > 0 && len(found) == 0:
+		return usagef("Invalid entity type %s, the entity type must be one of %s with the --bootstrap-server argument", (*t.entityTypes)[0], entityTypes())
 	case len(found) == 0:
 		return usagef("At least one entity type must be specified")
-	case len(found) > 1:
-		return usagef("Only one entity may be specified")
+	case len(found) > 1 || len(*t.entityTypes) > 1:
+		return usagef("Only one entity may be specified. For the quota of a user with a client ID, use kagami quota.")
 	}
 	t.entity = found[0]
 	if t.isDefault && !t.entity.defaults {
-		return usagef("--entity-default is only valid with brokers and clients")
+		return usagef("--entity-default is only valid with brokers, clients and users")
 	}
 	if t.isDefault && t.name != "" {
 		return usagef("--entity-name and --entity-default cannot be used together")

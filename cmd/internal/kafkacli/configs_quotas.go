@@ -15,7 +15,13 @@ import (
 	"kagami/messages"
 )
 
-const clientEntity = "client-id"
+// quotaEntity returns the type of the selected entity in quota requests.
+func (t *configsTool) quotaEntity() string {
+	if t.entity.typ == "users" {
+		return "user"
+	}
+	return "client-id"
+}
 
 // supportsAPI reports whether the cluster supports an API key. Callers check this first to give a
 // specific error, because kgo would report only that the broker is too old.
@@ -47,7 +53,7 @@ func (t *configsTool) alterClientQuotas(ctx context.Context) error {
 	}
 	req := kmsg.NewPtrAlterClientQuotasRequest()
 	entry := kmsg.NewAlterClientQuotasRequestEntry()
-	entity := kmsg.AlterClientQuotasRequestEntryEntity{Type: clientEntity}
+	entity := kmsg.AlterClientQuotasRequestEntryEntity{Type: t.quotaEntity()}
 	if !t.isDefault {
 		entity.Name = &t.name
 	}
@@ -68,7 +74,7 @@ func (t *configsTool) alterClientQuotas(ctx context.Context) error {
 	}
 	resp, err := req.RequestWith(ctx, t.client)
 	if err != nil {
-		return fmt.Errorf("alter quotas of client %s: %w", t.name, err)
+		return fmt.Errorf("alter quotas of %s %s: %w", t.entity.singular, t.name, err)
 	}
 	for _, e := range resp.Entries {
 		if err := responseError(e.ErrorCode, e.ErrorMessage); err != nil {
@@ -81,7 +87,7 @@ func (t *configsTool) alterClientQuotas(ctx context.Context) error {
 
 func (t *configsTool) describeClientQuotas(ctx context.Context) error {
 	req := kmsg.NewPtrDescribeClientQuotasRequest()
-	c := kmsg.DescribeClientQuotasRequestComponent{EntityType: clientEntity, MatchType: kmsg.QuotasMatchTypeAny}
+	c := kmsg.DescribeClientQuotasRequestComponent{EntityType: t.quotaEntity(), MatchType: kmsg.QuotasMatchTypeAny}
 	switch {
 	case t.isDefault:
 		c.MatchType = kmsg.QuotasMatchTypeDefault
@@ -102,6 +108,9 @@ func (t *configsTool) describeClientQuotas(ctx context.Context) error {
 	for _, e := range resp.Entries {
 		var who, values []string
 		for _, en := range e.Entity {
+			if en.Type == "user" {
+				en.Type = "user-principal"
+			}
 			if en.Name == nil {
 				who = append(who, "the default "+en.Type)
 			} else {

@@ -109,6 +109,11 @@ func TestConfigsToolMatchesApacheKafka(t *testing.T) {
 		{"--alter", "--entity-type", "clients", "--entity-name", "c", "--add-config", "consumer_byte_rate=1024,request_percentage=12.5"},
 		{"--describe", "--entity-type", "clients", "--entity-name", "c"},
 		{"--describe", "--entity-type", "clients"},
+		{"--alter", "--entity-type", "users", "--entity-name", "u", "--add-config", "SCRAM-SHA-512=[iterations=8192,password=u-4711]"},
+		{"--alter", "--user", "u", "--add-config", "producer_byte_rate=1024"},
+		{"--describe", "--user", "u"},
+		{"--alter", "--user-defaults", "--add-config", "consumer_byte_rate=2048"},
+		{"--describe", "--user-defaults"},
 	} {
 		t.Run(strings.Join(args, " "), func(t *testing.T) {
 			want, err := c.Tool(ctx, kafka.Configs, args...)
