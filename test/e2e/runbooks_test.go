@@ -29,6 +29,17 @@ import (
 // it, if any, which shows what the commands print.
 type step struct{ commands, output string }
 
+// readProperties returns the "properties" code blocks of a page under docs/.
+func readProperties(t *testing.T, page string) (blocks []string) {
+	t.Helper()
+	content, err := os.ReadFile(filepath.Join("../../docs", page))
+	require.NoError(t, err)
+	for _, block := range regexp.MustCompile("(?s)```properties\n(.*?) *```").FindAllStringSubmatch(string(content), -1) {
+		blocks = append(blocks, block[1])
+	}
+	return blocks
+}
+
 // readSteps returns the steps of a page under docs/. If headings are given, it returns only the steps
 // of those second-level sections.
 func readSteps(t *testing.T, page string, headings ...string) (steps []step) {
@@ -90,8 +101,10 @@ func (s shell) run(fix *fixture, steps []step) {
 		commands := expectedFailure.ReplaceAllString(actual.Replace(st.commands), "{ $1; } && exit 1 || [ $$? = 1 ]")
 		script += fmt.Sprintf("{\n%s\n} > %s/%d.out 2>&1 <<< y\n", commands, dir, i)
 	}
-	_, err := Program("kafka-configs")
-	require.NoError(t, err)
+	for _, link := range []string{"kafka-configs", "kafka-configs.sh", "kafka-acls.sh"} {
+		_, err := Program(link)
+		require.NoError(t, err)
+	}
 	tool, err := Program("kafka-cluster-mirrors")
 	require.NoError(t, err)
 	cmd := exec.CommandContext(fix.ctx, "bash", "-c", script)
@@ -152,6 +165,39 @@ func TestTutorialRunsAsWritten(t *testing.T) {
 		// B may read A's end offset between the last record and the kill.
 		alternatives: []string{"(1 at the last check)", "(0 at the last check)", "_ 1, and any", "_ 0, and any"},
 	}.run(&fixture{t: t, ctx: ctx}, readSteps(t, "tutorial.md"))
+}
+
+// The node starts once, with the settings of both sections of the guide.
+func TestSecurityGuideRunsAsWritten(t *testing.T) {
+	t.Parallel()
+	kafka.RequireProgram(t, "openssl")
+	const page = "how-to/secure-a-cluster.md"
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	ports, err := proc.Ports(2)
+	require.NoError(t, err)
+	guide, files := readSteps(t, page), readProperties(t, page)
+	require.Len(t, guide, 6)
+	require.Len(t, files, 3)
+	start := step{commands: fmt.Sprintf("cat > node.properties <<EOF\n%s%sEOF\ncat > admin.properties <<EOF\n%sEOF", files[0], files[2], files[1]) + `
+		echo ops:PASSWORD > ops.credentials
+		kagami server --config node.properties > node.log 2>&1 &
+		until grep -q 'admin at' node.log; do kill -0 $! || { cat node.log; exit 1; }; sleep 0.1; done
+		kagami topic create orders -b b:9094 --command-config admin.properties`}
+	// useApp checks the application's access, and removes it for the next variant of the commands.
+	useApp := func(password string) step {
+		return step{`
+			sed 's/"admin"/"app"/; s/PASSWORD/` + password + `/' admin.properties > app.properties
+			echo ` + password + `-wrote | kagami topic produce orders -b b:9094 --command-config app.properties
+			kagami topic consume orders -b b:9094 --group app --command-config app.properties
+			kagami topic create other -b b:9094 --command-config app.properties # exits with 1
+			kagami user delete app --yes -b b:9094 --command-config admin.properties
+			kagami acl remove --principal User:app --yes -b b:9094 --command-config admin.properties`, password + "-wrote\nnot authorized\nRemoved 5 ACL(s)."}
+	}
+	b, admin := proc.Addr(ports[0]), proc.Addr(ports[1])
+	shell{replace: []string{
+		"/etc/kagami", "$PWD", "/var/lib/kagami", "$PWD/data", "DNS:b", "IP:127.0.0.1", "b:9094", b, "//:9094", "//" + b, "b:9644", admin, "0.0.0.0:9644", admin,
+	}}.run(&fixture{t: t, ctx: ctx}, []step{guide[0], guide[1], start, guide[2], guide[3], useApp("y"), guide[4], useApp("APP_PASSWORD"), guide[5]})
 }
 
 // mirrorOrders returns a step that writes 100 records to the topic "orders" on cluster A, consumes
