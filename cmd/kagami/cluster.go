@@ -14,7 +14,7 @@ import (
 
 func clusterCommand() *cobra.Command {
 	return parentCommand("cluster", "Maintain or recover a cluster of several nodes",
-		waitCommand(), recoverCommand(), rebuildCommand(),
+		waitCommand(), recoverCommand(), rebuildCommand(), moveCommand(), unregisterCommand(), mirroringCommand(),
 		movingReplicas(&cobra.Command{
 			Use: "rebalance", Short: "Spread replicas evenly over the racks and nodes", Args: noArgs,
 			Example: "  kagami cluster rebalance --dry-run",

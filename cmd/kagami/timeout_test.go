@@ -33,6 +33,8 @@ func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
 		"kafka-cluster-mirrors": "--stop --mirror m --topics t --wait", "kafka-acls": "--list",
 		"group reset": "g --to earliest", "user create": "u", "user update": "u", "user delete": "u", "quota set": "--user u k=1", "quota delete": "--user u",
 		"acl add": "--cluster --allow-principal User:u", "acl remove": "--cluster",
+		"transaction list": "t", "transaction abort": "t --partition 0 --start-offset 0",
+		"cluster move": "t --partition 0 --cancel", "cluster unregister": "1 --yes", "cluster mirroring": "enable",
 		"kafka-configs": "--describe --entity-type topics --entity-name t", "kafka-dump-log": "--mirror-state-decoder",
 	}
 	lines := []string{"status --wait 6s --bootstrap-server"}

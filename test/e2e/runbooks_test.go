@@ -238,7 +238,7 @@ func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
 	kafka.Require(t)
 	a, fix := StartNode(t, NodeOptions{}), newFixtureFor(t, nil, NodeOptions{})
 	steps := append(mirrorOrders("kagami topic create orders -b a:9092 -p 3"), step{commands: "lose-a"})
-	steps = append(steps, readSteps(t, "how-to/failover.md", "Steps")...)
+	steps = append(steps, readSteps(t, "how-to/failover.md", "Steps", "After the failover")...)
 	steps = append(steps, groupContinues(), step{commands: "echo new | kagami topic produce orders -b b:9094\nrestore-a"})
 	steps = append(steps, readSteps(t, "how-to/failback.md")...)
 	steps = append(steps, step{"kagami topic consume orders -b a:9092", "new"})
@@ -247,9 +247,8 @@ func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
 		// The age of the group offsets is unknown if the final sync reports its timeout too late.
 		alternatives: []string{"3 - 0, and any", "3 _ 0, and any"},
 		programs: map[string]func([]string) (string, error){
-			"lose-a":                   func([]string) (string, error) { return "", a.Kill9() },
-			"restore-a":                func([]string) (string, error) { return "", a.Start(fix.ctx) },
-			"kafka-consumer-groups.sh": fix.consumerGroupsTool,
+			"lose-a":    func([]string) (string, error) { return "", a.Kill9() },
+			"restore-a": func([]string) (string, error) { return "", a.Start(fix.ctx) },
 		},
 	}.run(fix, steps)
 }
@@ -312,11 +311,6 @@ func TestHandbackCleanupRunbookRunsAsWritten(t *testing.T) {
 	shell{replace: []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap(), "original.json", file}, programs: programs}.run(fix, steps)
 }
 
-func (fix *fixture) consumerGroupsTool(args []string) (string, error) {
-	res, err := JavaTool(fix.ctx, kafka.ConsumerGroups, args...)
-	return res.Stdout, err
-}
-
 // The records' values are numbers: 1 to 100 are mirrored before the failover, 101 to 105 remain on A,
 // and 201 to 400 are written on B. The group orders-app stops with lag, and orders-audit without.
 func TestMirrorMakerFailbackRunbookRunsAsWritten(t *testing.T) {
@@ -344,7 +338,7 @@ func TestMirrorMakerFailbackRunbookRunsAsWritten(t *testing.T) {
 	move := readSteps(t, page, "Move the applications")
 	move[0].output = "A has all 300 records of B, and 0 more."
 	steps = append(steps, move[0], step{commands: `
-		lags() { kafka-consumer-groups.sh --bootstrap-server a:9092 --describe --group orders-audit | awk '$2 == "orders" { printf $6 }'; }
+		lags() { kagami group lag -b a:9092 orders-audit | awk '$3 == "orders" { printf $7 }'; }
 		until [ "$(lags)" = 000 ]; do sleep 0.5; done`,
 	})
 	steps = append(append(steps, move[1:]...), step{`
@@ -366,8 +360,7 @@ func TestMirrorMakerFailbackRunbookRunsAsWritten(t *testing.T) {
 		replace: []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap(), "replication.factor = 3", "replication.factor = 1"},
 		env:     []string{"MIRRORMAKER=" + strings.Join(kafka.MirrorMakerArgs(t, 512), " ")},
 		programs: map[string]func([]string) (string, error){
-			"kafka-consumer-groups.sh": fix.consumerGroupsTool,
-			"abort-transaction":        func([]string) (string, error) { return "", fix.abortTransaction("orders", 60) },
+			"abort-transaction": func([]string) (string, error) { return "", fix.abortTransaction("orders", 60) },
 		},
 	}.run(fix, steps)
 }
