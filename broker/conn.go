@@ -52,7 +52,8 @@ type conn struct {
 
 	toHost hostConn // used only by a guest
 
-	// These two are accessed only by the handler goroutine.
+	// These three are accessed only by the handler goroutine.
+	relay           sourceRelay
 	hasShareSession bool
 	shareSettings   *cachedShareSettings
 
@@ -99,6 +100,7 @@ func (c *conn) run(ctx context.Context) {
 	c.log.Debug("connection opened", zap.String("listener", c.listener.Name))
 
 	defer c.toHost.close()
+	defer c.relay.close()
 	r := bufio.NewReaderSize(c.nc, readBufferSize)
 	if err := c.authenticate(ctx, r); err != nil {
 		cancel(net.ErrClosed)

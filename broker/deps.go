@@ -3,6 +3,8 @@ package broker
 import (
 	"context"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"kagami/broker/share"
 	"kagami/internal/protection"
 	"kagami/internal/security/secrets"
@@ -122,6 +124,16 @@ type Planner interface {
 	SourceTopics(ctx context.Context, mirror string, patterns []string) ([]messages.MirrorTopic, error)
 	// CheckSource tests whether this node, whose data directory is dir, can mirror from a source.
 	CheckSource(ctx context.Context, check messages.SourceCheck, dir LogDir) ([]messages.Finding, error)
+	// OpenSource returns a client of m's source with m's credentials. It does not connect yet.
+	OpenSource(m *metadata.Mirror) (Source, error)
+}
+
+// Source is a client of a mirror's source cluster.
+type Source interface {
+	// Relay sends req to the broker that advertises address, or to any broker if address is empty. It
+	// must not connect to any other address. The caller checks the ACLs.
+	Relay(ctx context.Context, address string, req kmsg.Request) (kmsg.Response, error)
+	Close() error
 }
 
 // Handbacks runs handbacks into Apache Kafka.

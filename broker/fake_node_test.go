@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/zap"
 
 	"kagami/cluster/replica"
@@ -418,6 +419,17 @@ func (fn *fakeNode) Describe(_ context.Context, mirror string) ([]protection.Mir
 func (fn *fakeNode) CheckSource(context.Context, messages.SourceCheck, LogDir) ([]messages.Finding, error) {
 	return []messages.Finding{{Check: "source", Status: messages.CheckOK}}, nil
 }
+
+func (fn *fakeNode) OpenSource(*metadata.Mirror) (Source, error) { return emptySource{}, nil }
+
+// emptySource responds to every request with default values.
+type emptySource struct{}
+
+func (emptySource) Relay(_ context.Context, _ string, req kmsg.Request) (kmsg.Response, error) {
+	return req.ResponseKind(), nil
+}
+
+func (emptySource) Close() error { return nil }
 
 func (fn *fakeNode) SourceTopics(context.Context, string, []string) ([]messages.MirrorTopic, error) {
 	return nil, fn.planErr

@@ -135,6 +135,8 @@ func sampleMirrorRequest(key int16) kmsg.Request {
 		req.MirrorName, req.Config = "m", []wire.ApplyClusterMirrorRequestDeclaredConfig{{Name: "bootstrap.servers", Value: new("127.0.0.1:9")}}
 	case *wire.CheckMirrorSourceRequest:
 		req.MirrorName = "m"
+	case *wire.RelayToSourceRequest:
+		req.MirrorName, req.RequestKey, req.Request = "m", keyAPIVersions, []byte{0, 0}
 	case *wire.HandbackRequest:
 		req.Request = []byte(`{"action":"plan","mirror":"m"}`)
 	case *wire.PlanMirrorStartRequest:

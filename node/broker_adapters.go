@@ -3,10 +3,13 @@ package node
 import (
 	"context"
 
+	"go.uber.org/zap"
+
 	"kagami/actors/mirrorservice"
 	"kagami/actors/mirrorservice/check"
 	"kagami/broker"
 	"kagami/cluster/replica"
+	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -63,6 +66,18 @@ func (p brokerPlanner) CheckSource(ctx context.Context, request messages.SourceC
 		self.LogBytes[l.TopicPartition] = l.Bytes
 	}
 	return check.Run(ctx, self, request)
+}
+
+func (p brokerPlanner) OpenSource(m *metadata.Mirror) (broker.Source, error) {
+	configs, err := metadata.OpenConfigs(p.node.cfg.secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
+	if err != nil {
+		return nil, err
+	}
+	conn, err := fetch.ParseConfig(configs)
+	if err != nil {
+		return nil, err
+	}
+	return fetch.NewSource(fetch.SourceConfig{Source: conn, Mirror: m.Name, Node: p.node.cfg.NodeID, Role: "relay", Log: zap.NewNop()})
 }
 
 func (n *Node) brokerDeps() broker.Deps {

@@ -96,7 +96,7 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 	}
 	var o failover.SwitchoverOptions
 	fs, timeout := cmd.Flags(), addTimeoutFlag(cmd, failoverTimeout)
-	sourceConfig := fs.String("source-config", "", "properties `FILE` that overrides the mirror's source settings, e.g. to supply passwords")
+	sourceConfig := fs.String("source-config", "", "properties `FILE` with which to connect to the source directly, instead of with the cluster's credentials")
 	fs.DurationVar(&o.Quiet, "quiet-period", 5*time.Second, "how long the source must be idle before its clients count as stopped")
 	fs.BoolVar(&o.AllowUnderMinISR, "allow-under-min-isr", false, "do not wait for source partitions whose ISR is below min.insync.replicas; may lose acks=1 records")
 	reverse := fs.Bool("reverse", false, "afterwards, make the old source mirror this cluster; the source must be Kagami")
@@ -118,7 +118,13 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 		}
 		o.Overtime = func() func() { return deadline.Pause(ctx) }
 		o.ConnectSource = func(ctx context.Context, mirror string, configs map[string]string) (*kgo.Client, error) {
-			return kafkacli.ConnectSource(ctx, mirror, configs, *sourceConfig)
+			source := kafkacli.SourceOptions{
+				Mirror: mirror, Bootstrap: cmd.Flag("bootstrap-server").Value.String(), CommandConfig: cmd.Flag("command-config").Value.String(), SourceConfig: *sourceConfig,
+			}
+			if *reverse {
+				source.NoRelay = "--reverse"
+			}
+			return kafkacli.ConnectSource(ctx, configs, source)
 		}
 		o.Confirm = func(p failover.Plan) error {
 			question := "Move %d topic(s) here from %s once their clients have stopped?"

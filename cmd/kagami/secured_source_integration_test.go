@@ -70,9 +70,8 @@ func TestMirrorAndVerifyWithMinimumACLs(t *testing.T) {
 	code, out, errs := runKagami(t, "verify", "--bootstrap-server", dst.Kafka(), "--mirror", "m", "--source-config", scram)
 	require.Equal(t, exitOK, code, out+errs)
 	require.Contains(t, out, "equal")
-	code, _, errs = runKagami(t, "verify", "--bootstrap-server", dst.Kafka(), "--mirror", "m")
-	require.Equal(t, exitInconclusive, code)
-	require.Contains(t, errs, "--source-config")
+	code, out, errs = runKagami(t, "verify", "--bootstrap-server", dst.Kafka(), "--mirror", "m") // with the stored credentials
+	require.Equal(t, exitOK, code, out+errs)
 	code, out, errs = runKagami(t, "verify", "--bootstrap-server", src.Addr("BOTH"), "--command-config", plain, "--mirror", "none")
 	require.Equal(t, exitInconclusive, code, out)
 	require.Contains(t, errs, `unknown cluster mirror: "none"`)

@@ -21,7 +21,7 @@ The exit code is 0 if they match, 1 if they differ, and 2 if they could not be c
 	var o verify.Options
 	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "mirror to verify (required)")
-	fs.StringVar(&o.SourceConfig, "source-config", "", "properties `FILE` that overrides the mirror's source settings, e.g. to supply passwords")
+	fs.StringVar(&o.SourceConfig, "source-config", "", "properties `FILE` with which to connect to the source directly, instead of with the cluster's credentials")
 	fs.StringVar(&o.Topics, "topics", ".*", "comma-separated topic names or patterns")
 	fs.BoolVar(&o.Deep, "deep", false, "compare every byte, not only headers and checksums")
 	addTimeoutFlag(cmd, time.Hour)

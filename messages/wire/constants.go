@@ -26,6 +26,7 @@ const (
 	KeyApplyClusterMirror int16 = 2195
 	KeyCheckMirrorSource  int16 = 2196
 	KeyHandback           int16 = 2197
+	KeyRelayToSource      int16 = 2199
 )
 
 // Keys returns this package's API keys in ascending order. All have only version 0.
@@ -35,7 +36,7 @@ func Keys() []int16 {
 		KeyDescribeClusterMirrors, KeyReadMirrorStates, KeyWriteMirrorStates, KeyPauseMirrorTopics,
 		KeyResumeMirrorTopics, KeyDeleteClusterMirror, KeyBumpLeaderEpochs, KeyRecoverMirrorTopics,
 		KeyReadMetadataLog, KeyPlanMirrorStart, KeyListQuarantine, KeyReadQuarantine, KeyDropQuarantine,
-		KeyApplyClusterMirror, KeyCheckMirrorSource, KeyHandback,
+		KeyApplyClusterMirror, KeyCheckMirrorSource, KeyHandback, KeyRelayToSource,
 	}
 }
 
@@ -82,6 +83,8 @@ func KeyName(key int16) string {
 		return "CheckMirrorSource"
 	case KeyHandback:
 		return "Handback"
+	case KeyRelayToSource:
+		return "RelayToSource"
 	default:
 		return ""
 	}

@@ -49,6 +49,8 @@ func RequestForKey(key int16) kmsg.Request {
 		return NewPtrCheckMirrorSourceRequest()
 	case 2197:
 		return NewPtrHandbackRequest()
+	case 2199:
+		return NewPtrRelayToSourceRequest()
 	default:
 		return nil
 	}
@@ -97,6 +99,8 @@ func ResponseForKey(key int16) kmsg.Response {
 		return NewPtrCheckMirrorSourceResponse()
 	case 2197:
 		return NewPtrHandbackResponse()
+	case 2199:
+		return NewPtrRelayToSourceResponse()
 	default:
 		return nil
 	}
@@ -189,6 +193,8 @@ func allMessages() map[string]codec {
 		"CheckMirrorSourceResponse":                  NewPtrCheckMirrorSourceResponse(),
 		"HandbackRequest":                            NewPtrHandbackRequest(),
 		"HandbackResponse":                           NewPtrHandbackResponse(),
+		"RelayToSourceRequest":                       NewPtrRelayToSourceRequest(),
+		"RelayToSourceResponse":                      NewPtrRelayToSourceResponse(),
 		"ShareGroupMemberMetadataKey":                NewPtrShareGroupMemberMetadataKey(),
 		"ShareGroupMemberMetadataValue":              NewPtrShareGroupMemberMetadataValue(),
 		"ShareGroupMetadataKey":                      NewPtrShareGroupMetadataKey(),

@@ -148,6 +148,7 @@ func mirrorRequests() []kmsg.Request {
 		&wire.ApplyClusterMirrorRequest{MirrorName: m},
 		&wire.CheckMirrorSourceRequest{MirrorName: m},
 		&wire.HandbackRequest{Request: []byte(`{"action":"status","mirror":"m"}`)},
+		&wire.RelayToSourceRequest{MirrorName: m},
 	}
 }
 

@@ -70,7 +70,7 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 	if err != nil {
 		return nil, err
 	}
-	src, err := kafkacli.ConnectSource(ctx, o.Mirror, configs, o.SourceConfig)
+	src, err := kafkacli.ConnectSource(ctx, configs, kafkacli.SourceOptions{Mirror: o.Mirror, Bootstrap: o.Bootstrap, CommandConfig: o.CommandConfig, SourceConfig: o.SourceConfig})
 	if err != nil {
 		return nil, err
 	}
