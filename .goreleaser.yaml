@@ -24,6 +24,7 @@ archives:
       - README.md
       - CHANGELOG.md
       - docs
+      - {src: bin/release/THIRD-PARTY-NOTICES.txt, dst: ., strip_parent: true}
       - deploy/prometheus/alerts.yml
       - deploy/grafana/kagami.json
       - {src: bin/release/links/*, dst: ., strip_parent: true}
@@ -51,6 +52,7 @@ nfpms:
       - {src: deploy/prometheus/alerts.yml, dst: /usr/share/kagami/alerts.yml}
       - {src: deploy/grafana/kagami.json, dst: /usr/share/kagami/grafana-dashboard.json}
       - {src: CHANGELOG.md, dst: /usr/share/doc/kagami/CHANGELOG.md}
+      - {src: bin/release/THIRD-PARTY-NOTICES.txt, dst: /usr/share/doc/kagami/THIRD-PARTY-NOTICES.txt}
       - {src: docs, dst: /usr/share/doc/kagami/docs, type: tree}
     scripts:
       preinstall: deploy/packaging/preinstall.sh

@@ -155,6 +155,7 @@ release-files: build
 	cp -RP $(foreach tool,$(TOOLS),$(BIN)/$(tool) $(BIN)/$(tool).sh) $(BIN)/release/links
 	$(BIN)/kagami man $(BIN)/release/man && gzip -9n $(BIN)/release/man/*
 	set -e; for shell in bash zsh fish; do $(BIN)/kagami completion $$shell > $(BIN)/release/completions/kagami.$$shell; done
+	GO='$(GO)' deploy/packaging/notices.sh > $(BIN)/release/THIRD-PARTY-NOTICES.txt
 
 ## test-deploy: lint the Helm chart, and run three nodes from its rendered configuration. HELM=helm uses an installed Helm.
 test-deploy:
