@@ -5,24 +5,15 @@ import (
 	"strings"
 )
 
-const compatibilityHeader = `# Protocol compatibility with Apache Kafka 4.4
+// generatedMarker separates the hand-written part of the compatibility page from the generated table.
+const generatedMarker = "<!-- The rest of this page is generated from test/diff/known*.go by: go test ./test/diff -run TestCompatibilityPage -update -->\n"
 
-<!-- Generated from test/diff/known*.go by: go test ./test/diff -run TestCompatibilityPage -update -->
-
-This page lists the intended differences between the responses of Kagami and Apache Kafka 4.4. Treat any other
-difference as a bug. [Permissions](permissions.md) covers requests that fail authorization.
-
-An integration test (test/diff) keeps the list current. It sends the same valid and invalid requests to a Kafka broker
-and a Kagami node, in every API version that both support, and compares the responses field by field. Addresses, IDs and
-timestamps are normalized, and error messages are compared only for presence.
-
-"Case" is the name of the test step. The Kafka and Kagami columns are empty where the value varies.
-
+const compatibilityHeader = generatedMarker + `
 | API | Case | Response field | Kafka | Kagami | Reason |
 | --- | --- | --- | --- | --- | --- |
 `
 
-// renderCompatibilityPage generates the Markdown page that lists the intended differences from
+// renderCompatibilityPage generates the Markdown table that lists the intended differences from
 // Kafka. Adjacent entries with the same API, values and reason share a row.
 func renderCompatibilityPage(table []knownDifference) string {
 	var out strings.Builder

@@ -3,6 +3,7 @@ package diff
 import (
 	"flag"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -13,12 +14,14 @@ var update = flag.Bool("update", false, "regenerate the reference pages")
 const compatibility = "../../docs/reference/compatibility.md"
 
 func TestCompatibilityPage(t *testing.T) {
-	want := renderCompatibilityPage(knownDifferences())
-	if *update {
-		require.NoError(t, os.WriteFile(compatibility, []byte(want), 0o600))
-	}
 	have, err := os.ReadFile(compatibility)
 	require.NoError(t, err)
+	handWritten, _, _ := strings.Cut(string(have), generatedMarker)
+	want := handWritten + renderCompatibilityPage(knownDifferences())
+	if *update {
+		require.NoError(t, os.WriteFile(compatibility, []byte(want), 0o600))
+		return
+	}
 	require.Equal(t, want, string(have), "the page is out of date: run go test ./test/diff -run TestCompatibilityPage -update")
 }
 
