@@ -137,7 +137,7 @@ sim:
 ##         on (both), or the first 50
 random:
 	KAGAMI_RANDOM_SEED=$(SEED) KAGAMI_RANDOM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,50)) \
-	  $(GO) test -tags integration -count=1 -timeout 0 -parallel 6 -run '^TestRandomOperations$$' ./cmd/kagami
+	  $(GO) test -tags integration -count=1 -timeout 0 -parallel 6 -run '^TestRandomOperations' ./cmd/kagami
 
 ## promise: check the status and the failover's report against an Apache Kafka source that changes at random. SEED and SEEDS
 ##          work as for random, and the default is the first 20 seeds.

@@ -69,7 +69,7 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 		if items[i].Err = checks[n].Err; items[i].Err != nil {
 			continue
 		}
-		cmd.LastEpochs[topics[i].Name] = checks[n].LastEpochs
+		cmd.LastEpochs[topics[i].Name], topics[i].StartOffsets = checks[n].LastEpochs, checks[n].StartOffsets
 		cmd.Topics, sent = append(cmd.Topics, topics[i]), append(sent, i)
 	}
 	if len(cmd.Topics) == 0 && len(cmd.Include) == 0 && len(cmd.Exclude) == 0 {

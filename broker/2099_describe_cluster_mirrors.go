@@ -1,7 +1,7 @@
 package broker
 
 // DescribeClusterMirrors: served version 0 (KIP-1279). Kagami adds tagged fields for errors,
-// retries, truncation and gaps.
+// retries, truncation and gaps, and for clusters that mirror the topics from here.
 //
 // Each node reports the partitions that it leads, and the client merges the responses. STOPPED
 // partitions are included because failback needs their last mirror epoch, the leader epoch of the
@@ -48,6 +48,12 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 			err = messages.ErrMirrorNotAuthorized
 		case img.Mirror(name) == nil:
 			err = fmt.Errorf("%w: %q", messages.ErrUnknownMirror, name)
+		case req.Downstream != "" || req.IncludePoint:
+			m.Upstream, err = json.Marshal(s.deps.Mirrors.Upstream(ctx, messages.UpstreamQuery{
+				Mirror: name, Downstream: req.Downstream, Point: req.IncludePoint,
+				MayRead:     func(topic string) bool { return s.allowed(r, OpRead, KindTopic, topic) },
+				MayDescribe: func(group string) bool { return s.allowed(r, OpDescribe, KindGroup, group) },
+			}))
 		default:
 			if req.IncludeAuthorizedOperations {
 				m.AuthorizedOperations = s.authorizedOperations(r, KindClusterMirror, name)
@@ -109,7 +115,7 @@ func (s *Server) describeMirror(ctx context.Context, mirror string) ([]wire.Desc
 	for _, p := range parts {
 		if len(out) == 0 || out[len(out)-1].TopicName != p.Topic {
 			t := wire.NewDescribeClusterMirrorsResponseTopicPartitions()
-			t.TopicName = p.Topic
+			t.TopicName, t.StartOffsets = p.Topic, string(s.image().Topic(p.Topic).StartOffsets())
 			out = append(out, t)
 		}
 		t := &out[len(out)-1]

@@ -114,6 +114,7 @@ func (c *conn) handshakeTLS(ctx context.Context, t *tls.Conn, deadline time.Time
 		return err
 	}
 	c.principal = userPrefix + user
+	c.recordPrincipal()
 	return nil
 }
 
@@ -210,8 +211,8 @@ func (c *conn) handleSASLToken(ctx context.Context, token []byte) ([]byte, error
 		c.failAuthentication(ctx, err)
 		return nil, err
 	case c.session.exchange == nil: // the exchange is complete
-		c.recordAuthSuccess(reauth)
 		c.principal = userPrefix + c.session.user
+		c.recordAuthSuccess(reauth)
 		c.s.exemptFromEviction(c)
 	}
 	return response, nil

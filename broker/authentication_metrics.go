@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -38,7 +39,8 @@ type AuthCount struct {
 // authMetrics holds a listener's live counters and the logger for its failures.
 type authMetrics struct {
 	successful, failed, reauthenticated, failedReauths rateCounter
-	expiredKilled, handshakeFailures                   atomic.Int64
+	expiredKilled, handshakeFailures, principalCount   atomic.Int64
+	principals                                         sync.Map // a set
 
 	log *sampledLogger
 }
@@ -177,6 +179,33 @@ func (c *conn) recordAuthSuccess(reauth bool) {
 		counter = &c.listener.auth.reauthenticated
 	}
 	counter.add(c.s.clock.Now())
+	c.recordPrincipal()
+}
+
+func (c *conn) recordPrincipal() {
+	if m := &c.listener.auth; m.principalCount.Load() < principalsMax {
+		if _, seen := m.principals.LoadOrStore(c.principal, nil); !seen {
+			m.principalCount.Add(1)
+		}
+	}
+}
+
+// principalsMax limits the principals that a listener remembers.
+const principalsMax = 1000
+
+// Principals returns, in order, the first thousand principals that have authenticated on the named listener.
+func (s *Server) Principals(listener string) (names []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range s.listeners {
+		for principal := range l.auth.principals.Range {
+			if name, _ := principal.(string); l.Name == listener {
+				names = append(names, name)
+			}
+		}
+	}
+	slices.Sort(names)
+	return names
 }
 
 // recordHandshakeFailure counts a failed TLS handshake. It logs a warning unless the client merely

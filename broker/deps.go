@@ -104,6 +104,8 @@ type Mirrors interface {
 	// Report returns the mirror's risks and notes, or nil unless this node coordinates the
 	// mirror. The caller may modify the result.
 	Report(mirror string) *protection.Report
+	// Upstream answers a cluster that mirrors the mirror's topics from this one. It can wait briefly for the source.
+	Upstream(ctx context.Context, q messages.UpstreamQuery) messages.Upstream
 	// CheckStart reports, for each topic of cmd in order, whether it may start.
 	CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck
 	// CheckDelete checks that all of the mirror's partitions are STOPPED, and returns the leader

@@ -469,6 +469,10 @@ func (fn *fakeNode) FinalOffsetSync(context.Context, string, messages.NewerOffse
 	return nil
 }
 
+func (fn *fakeNode) Upstream(context.Context, messages.UpstreamQuery) messages.Upstream {
+	return messages.Upstream{}
+}
+
 func (fn *fakeNode) Report(string) *protection.Report {
 	if fn.findings == nil {
 		return nil

@@ -69,7 +69,7 @@ func (s *Source) UnreadableTopics(ctx context.Context, b Broker, topics []string
 func (s *Source) TopicsWithHiddenConfigs(ctx context.Context, topics []string) ([]string, error) {
 	var denied []string
 	for chunk := range slices.Chunk(topics, probeChunk) {
-		configs, err := s.topicConfigs(ctx, chunk, []string{config.CleanupPolicy})
+		configs, err := s.TopicConfigs(ctx, chunk, config.CleanupPolicy)
 		if err != nil {
 			return nil, err
 		}

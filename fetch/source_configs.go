@@ -22,12 +22,8 @@ type TopicConfigs struct {
 
 // TopicConfigs reads the configs of the named topics. The result has an entry for every name. The
 // source does not return sensitive values.
-func (s *Source) TopicConfigs(ctx context.Context, names []string) (map[string]TopicConfigs, error) {
-	return s.topicConfigs(ctx, names, nil)
-}
-
-// topicConfigs reads the given config keys, or all keys if keys is nil.
-func (s *Source) topicConfigs(ctx context.Context, names, keys []string) (map[string]TopicConfigs, error) {
+// It reads only the given keys, if there are any.
+func (s *Source) TopicConfigs(ctx context.Context, names []string, keys ...string) (map[string]TopicConfigs, error) {
 	return describeTopicConfigs(ctx, s.client, strings.Join(s.cfg.Source.Bootstrap, ","), names, keys)
 }
 

@@ -38,6 +38,9 @@ type UnlistedTopic struct {
 type SourceMirror struct {
 	SourceClusterID string // the cluster that this mirror reads from; empty if not reported
 	Partitions      map[messages.TopicPartition]MirroredPartition
+	StartOffsets    map[string]messages.StartOffsets // by topic
+	// Upstream says where the topics come from. It is nil if the mirror reads from a downstream cluster, or may do so.
+	Upstream *messages.Upstream
 }
 
 // MirroredPartition is the source's view of a partition that it mirrors itself.
@@ -81,9 +84,19 @@ func (m Mirrors) stoppedEpochs(mirror, ownID, topic string, partitions int, epoc
 	return epochs
 }
 
-// CheckLoop returns an error that wraps [ErrMirrorLoop] if the topic is itself a mirror topic on
-// the source, and not all of its partitions are STOPPED there. The result is inconclusive if the
-// error wraps [ErrMirrorMoving] or [ErrLoopUnknown].
+// StartOffsets returns what a start position has left out of the source's copy of this cluster's topic.
+func (m Mirrors) StartOffsets(ownID, topic string) messages.StartOffsets {
+	for _, sm := range m.Mirrors {
+		if offsets := sm.StartOffsets[topic]; offsets != "" && sm.SourceClusterID == ownID {
+			return offsets
+		}
+	}
+	return ""
+}
+
+// CheckLoop returns an error that wraps [ErrMirrorLoop] if the source mirrors the topic from a downstream
+// cluster, directly or through others, and not all of its partitions are STOPPED there. The result is
+// inconclusive if the error wraps [ErrMirrorMoving] or [ErrLoopUnknown].
 func (m Mirrors) CheckLoop(topic string) error {
 	names := make([]string, 0, len(m.Mirrors))
 	for name := range m.Mirrors {
@@ -91,9 +104,18 @@ func (m Mirrors) CheckLoop(topic string) error {
 	}
 	slices.Sort(names)
 	for _, name := range names {
-		for tp, p := range m.Mirrors[name].Partitions {
-			if tp.Topic == topic && p.State != messages.StateStopped.String() {
+		sm := m.Mirrors[name]
+		for tp, p := range sm.Partitions {
+			switch {
+			case tp.Topic != topic || p.State == messages.StateStopped.String():
+			case sm.Upstream == nil:
 				return fmt.Errorf("%w: topic %s is in mirror %s on the source, partition %d is %s; stop it there first", ErrMirrorLoop, topic, name, tp.Partition, p.State)
+			case slices.Contains(sm.Upstream.Loops, topic):
+				return fmt.Errorf("%w: topic %s is in mirror %s on the source, which leads back to this cluster; stop it on the cluster that should accept its writes", ErrMirrorLoop, topic, name)
+			case slices.Contains(sm.Upstream.Chains, topic):
+				return nil
+			default:
+				return fmt.Errorf("%w: topic %s is in mirror %s there, and a cluster from which that copies does not answer", ErrLoopUnknown, topic, name)
 			}
 		}
 	}
@@ -109,7 +131,7 @@ func (m Mirrors) checkLoopByTopicConfig(topic string) error {
 	case visible:
 		return fmt.Errorf("%w: topic %s in mirror %s", ErrMirrorMoving, topic, u.Mirror)
 	case u.Mirror != "" && u.Desired != messages.DesiredStopped:
-		return fmt.Errorf("%w: topic %s is in mirror %s on the source; stop it there first", ErrMirrorLoop, topic, u.Mirror)
+		return fmt.Errorf("%w: topic %s is in mirror %s on the source; stop it there first, or grant DESCRIBE on that mirror if it copies from a third cluster", ErrMirrorLoop, topic, u.Mirror)
 	case m.Disabled:
 		return fmt.Errorf("%w: it has mirror.version=0", ErrLoopUnknown)
 	case u.Err != nil:
@@ -120,8 +142,9 @@ func (m Mirrors) checkLoopByTopicConfig(topic string) error {
 	return nil
 }
 
-// AllMirrors queries every source broker for the mirrors that exist on the source.
-func (s *Source) AllMirrors(ctx context.Context) (Mirrors, error) {
+// AllMirrors queries every source broker for the mirrors that exist on the source. downstream has the ID of this
+// cluster, and those of the clusters on whose behalf it asks.
+func (s *Source) AllMirrors(ctx context.Context, downstream ...string) (Mirrors, error) {
 	m, err := s.describeMirrors(ctx)
 	if err != nil || !m.Supported && !m.Disabled {
 		return m, err
@@ -129,6 +152,7 @@ func (s *Source) AllMirrors(ctx context.Context) (Mirrors, error) {
 	if m.Unlisted, err = s.findUnlistedTopics(ctx, m); err != nil {
 		return Mirrors{}, err
 	}
+	s.traceChains(ctx, m, downstream)
 	return m, nil
 }
 
@@ -160,7 +184,7 @@ func (s *Source) findUnlistedTopics(ctx context.Context, m Mirrors) (map[string]
 	}
 	out := make(map[string]UnlistedTopic)
 	for names := range slices.Chunk(slices.Sorted(maps.Keys(missing)), unlistedChunk) {
-		configs, err := s.topicConfigs(ctx, names, []string{messages.MirrorNameConfig})
+		configs, err := s.TopicConfigs(ctx, names, messages.MirrorNameConfig)
 		if err != nil {
 			return nil, err
 		}
@@ -258,10 +282,13 @@ func (s *Source) describeMirrorsOnBroker(ctx context.Context, b Broker, into *Mi
 func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResponseDescribedMirror) {
 	sm, ok := into[m.MirrorName]
 	if !ok {
-		sm = SourceMirror{SourceClusterID: m.SourceClusterID, Partitions: make(map[messages.TopicPartition]MirroredPartition)}
+		sm = SourceMirror{SourceClusterID: m.SourceClusterID, Partitions: make(map[messages.TopicPartition]MirroredPartition), StartOffsets: map[string]messages.StartOffsets{}}
 		into[m.MirrorName] = sm
 	}
 	for _, t := range m.Topics {
+		if t.StartOffsets != "" {
+			sm.StartOffsets[t.TopicName] = messages.StartOffsets(t.StartOffsets)
+		}
 		for _, p := range t.Partitions {
 			tp := messages.TopicPartition{Topic: t.TopicName, Partition: p.PartitionIndex}
 			if previous, ok := sm.Partitions[tp]; ok && previous.LastMirrorEpoch > p.LastMirrorEpoch {

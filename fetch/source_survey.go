@@ -146,15 +146,26 @@ func (p SourcePartition) supersedes(other SourcePartition) bool {
 // has messages.NoOffset where the leader is unknown, returned an error, or did not respond before
 // ctx ended.
 func (s *Source) EndOffsets(ctx context.Context, topics []SourceTopic) map[string][]int64 {
-	return s.latestOffsets(ctx, topics, 0)
+	return s.listOffsets(ctx, topics, timestampLatest, 0)
 }
 
 // StableOffsets is like [Source.EndOffsets], but reads the last stable offsets.
 func (s *Source) StableOffsets(ctx context.Context, topics []SourceTopic) map[string][]int64 {
-	return s.latestOffsets(ctx, topics, 1)
+	return s.listOffsets(ctx, topics, timestampLatest, 1)
 }
 
-func (s *Source) latestOffsets(ctx context.Context, topics []SourceTopic, isolation int8) map[string][]int64 {
+// LogStarts is like [Source.EndOffsets], but reads the log start offsets.
+func (s *Source) LogStarts(ctx context.Context, topics []SourceTopic) map[string][]int64 {
+	return s.listOffsets(ctx, topics, timestampEarliest, 0)
+}
+
+// OffsetsAt is like [Source.EndOffsets], but reads the offset of the first record whose timestamp is not before at.
+// That is messages.SourceOffsetMax if there is no such record.
+func (s *Source) OffsetsAt(ctx context.Context, topics []SourceTopic, at time.Time) map[string][]int64 {
+	return s.listOffsets(ctx, topics, at.UnixMilli(), 0)
+}
+
+func (s *Source) listOffsets(ctx context.Context, topics []SourceTopic, timestamp int64, isolation int8) map[string][]int64 {
 	ends := make(map[string][]int64, len(topics))
 	requests := map[messages.NodeID]*kmsg.ListOffsetsRequest{}
 	for _, t := range topics {
@@ -164,7 +175,7 @@ func (s *Source) latestOffsets(ctx context.Context, topics []SourceTopic, isolat
 				continue
 			}
 			one := kmsg.NewListOffsetsRequestTopicPartition()
-			one.Partition, one.Timestamp, one.CurrentLeaderEpoch, one.MaxNumOffsets = int32(i), timestampLatest, p.Leader.Epoch, 1
+			one.Partition, one.Timestamp, one.CurrentLeaderEpoch, one.MaxNumOffsets = int32(i), timestamp, p.Leader.Epoch, 1
 			req := requests[p.Leader.ID]
 			if req == nil {
 				req = kmsg.NewPtrListOffsetsRequest()
@@ -177,7 +188,7 @@ func (s *Source) latestOffsets(ctx context.Context, topics []SourceTopic, isolat
 			last.Partitions = append(last.Partitions, one)
 		}
 	}
-	askLeaders(ctx, s, requests, func(resp *kmsg.ListOffsetsResponse) { readEndOffsets(resp, ends) })
+	askLeaders(ctx, s, requests, func(resp *kmsg.ListOffsetsResponse) { readEndOffsets(resp, ends, timestamp >= 0) })
 	return ends
 }
 
@@ -206,10 +217,13 @@ func askLeaders[Request kmsg.Request, Response kmsg.Response](ctx context.Contex
 	}
 }
 
-func readEndOffsets(resp *kmsg.ListOffsetsResponse, ends map[string][]int64) {
+func readEndOffsets(resp *kmsg.ListOffsetsResponse, ends map[string][]int64, byTime bool) {
 	for _, t := range resp.Topics {
 		topic := ends[t.Topic]
 		for _, p := range t.Partitions {
+			if byTime && p.Offset == messages.NoOffset && resp.Version > 0 {
+				p.Offset = messages.SourceOffsetMax
+			}
 			if p.ErrorCode == 0 && p.Partition >= 0 && int(p.Partition) < len(topic) && p.Offset >= 0 && checkOffset("offset", p.Offset) == nil {
 				topic[p.Partition] = p.Offset
 			}

@@ -120,6 +120,8 @@ type MirrorTopic struct {
 	Name          string
 	ID            TopicID
 	NumPartitions int32
+	// StartOffsets is set if one of the two clusters lacks the oldest records because of a start position.
+	StartOffsets StartOffsets `json:",omitempty"`
 }
 
 // StartMirrorTopics adds topics to a mirror, creates the missing ones and updates the mirror's

@@ -24,6 +24,8 @@ type StartCheck struct {
 	// LastEpochs holds the last leader epoch that this cluster previously mirrored into each
 	// partition. It helps to distinguish a failback from a start in the wrong direction.
 	LastEpochs Epochs
+	// StartOffsets is the value for [MirrorTopic].
+	StartOffsets StartOffsets
 }
 
 // RecoverMirrorTopics retries the FAILED partitions of topics.

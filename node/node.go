@@ -155,6 +155,9 @@ func (n *Node) ClusterID() string { return membership.PublicClusterID(n.clusterI
 // Addr returns the host:port that the named Kafka listener is bound to. The listener must exist.
 func (n *Node) Addr(name string) string { return n.broker.Addr(name).String() }
 
+// Principals returns, in order, the first thousand principals that have authenticated on the named Kafka listener.
+func (n *Node) Principals(listener string) []string { return n.broker.Principals(listener) }
+
 // EnsureMirror creates the mirror unless it exists or was deleted. See [initial.Node.Ensure].
 func (n *Node) EnsureMirror(ctx context.Context, m initial.Mirror) (string, error) {
 	return initial.Node{ID: n.cfg.NodeID, Image: n.store.Image, Submit: n.controller.Submit, Secrets: n.cfg.secrets, Clock: n.clock, Log: n.log}.Ensure(ctx, m)

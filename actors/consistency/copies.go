@@ -25,15 +25,41 @@ const (
 // tracking is one tracker, with what the session knows about the partitions that it does not have.
 type tracking struct {
 	*cut.Tracker
-	began      int64          // when it began to read the source's internal topics
-	counts     map[string]int // their partitions
+	warmup
+	counts     map[string]int // the partitions of the source's internal topics
 	epochs     map[messages.TopicPartition]int32
 	partitions map[messages.TopicPartition]untracked
-	// earliest is the earliest time of a usable point, or math.MaxInt64 while that is unknown. The tracker has not
-	// seen the transactions from before it began, so their data must have been reported, and their offsets synced.
-	earliest   int64
-	syncedAt   int64 // the end of the first offset sync since it began, or 0
-	unanswered bool  // the source did not answer the latest step
+	unanswered bool // the source did not answer the latest step
+}
+
+// warmup is the beginning of a series of points. They lack the transactions from before the series, so the data
+// of those must have been copied, and their offsets synced.
+type warmup struct {
+	began    int64
+	syncedAt int64 // the end of the first offset sync since it began, or 0
+	earliest int64 // the earliest time of a usable point, or math.MaxInt64 while that is unknown
+}
+
+// advance finds the earliest time of a point. Unless all partitions have been checked, it waits longer.
+func (w *warmup) advance(progress mirror.Progress, checked bool) {
+	if w.syncedAt == 0 && progress.SyncBegan.UnixMilli() >= w.began {
+		w.syncedAt = progress.SyncEnded.UnixMilli() + 1
+	}
+	horizon := progress.Horizon.UnixMilli()
+	if w.earliest == math.MaxInt64 && w.syncedAt != 0 && horizon >= w.syncedAt && (checked || horizon >= w.began+uncheckedPatience.Milliseconds()) {
+		w.earliest = w.syncedAt
+	}
+}
+
+// series returns the warmup of the points that are being computed or inherited, or nil.
+func (s *session) series() *warmup {
+	switch {
+	case s.tracking != nil:
+		return &s.tracking.warmup
+	case s.inherited != nil:
+		return &s.inherited.warmup
+	}
+	return nil
 }
 
 // untracked describes a partition that has shown no transaction so far.
@@ -202,12 +228,5 @@ func (s *session) checkUntracked(answered map[messages.NodeID]bool) {
 		}
 		checked = checked && (p.cleanAt != 0 || p.since != t.began || s.coverage(tp).FirstCopy)
 	}
-	progress := s.Mirrors.Progress(s.mirror)
-	if t.syncedAt == 0 && progress.SyncBegan.UnixMilli() >= t.began {
-		t.syncedAt = progress.SyncEnded.UnixMilli() + 1
-	}
-	horizon := progress.Horizon.UnixMilli()
-	if t.earliest == math.MaxInt64 && t.syncedAt != 0 && horizon >= t.syncedAt && (checked || horizon >= t.began+uncheckedPatience.Milliseconds()) {
-		t.earliest = t.syncedAt
-	}
+	t.advance(s.Mirrors.Progress(s.mirror), checked)
 }

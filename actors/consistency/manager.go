@@ -117,6 +117,7 @@ func (m *Manager) Close() (err error) {
 const (
 	readTransactions bus.Method[partition.TransactionsRequest, []partition.TransactionsReport] = "points.transactions"
 	readDecision     bus.Method[stop, decision]                                                = "points.decision"
+	readOffer        bus.Method[string, offer]                                                 = "points.offer"
 	readPins         bus.Method[string, pins]                                                  = "points.pins"
 )
 
@@ -155,6 +156,12 @@ func (m *Manager) Routes() []bus.Route {
 			return m.config.Partitions.ReportTransactions(q), nil
 		}),
 		readDecision.Route(m.decide),
+		readOffer.Route(func(_ context.Context, mirror string) (offer, error) {
+			if s := m.snapshot(mirror); s != nil {
+				return s.offer, nil
+			}
+			return offer{}, notCoordinator(mirror)
+		}),
 		readPins.Route(func(_ context.Context, mirror string) (pins, error) {
 			if s := m.snapshot(mirror); s != nil {
 				return s.pins, nil

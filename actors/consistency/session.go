@@ -72,10 +72,12 @@ type term struct {
 	size     int // of the encoded point, in bytes
 	decided  map[string]outcome
 
-	tracking *tracking // nil while there are no transactions, or problem prevents it
-	problem  error
-	reopenAt time.Time
-	result   cut.Result
+	tracking   *tracking    // nil while there are no transactions, or problem prevents it
+	inherited  *inheritance // set instead of tracking in a chain
+	generation int64        // when the latest series began whose offsets have been synced
+	problem    error
+	reopenAt   time.Time
+	result     cut.Result
 
 	// These are set anew by each step.
 	image         *metadata.Image
@@ -99,7 +101,7 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	s.selector, _ = messages.EffectiveTopicPatterns(mi.Configs).Compile() // the controller stores only valid patterns
 	off := s.whyOff(mi)
 	if off != nil {
-		s.tracking, s.problem = nil, off
+		s.tracking, s.inherited, s.problem = nil, nil, off
 	}
 	stopping := len(stops) > 0 || slices.ContainsFunc(s.image.TopicsOfMirror(s.mirror), s.awaitsDecision)
 	if errors.Is(off, errDisabled) {
@@ -171,7 +173,7 @@ func (s *session) limitProgress() {
 	}
 	horizon := s.Mirrors.Progress(s.mirror).Horizon.UnixMilli()
 	for name, t := range s.result.Point {
-		if _, stored := s.stored[name]; !stored && s.tracking != nil && t.At >= s.tracking.earliest && horizon-t.At < candidatePatience.Milliseconds() {
+		if _, stored := s.stored[name]; !stored && s.series() != nil && t.At >= s.series().earliest && horizon-t.At < candidatePatience.Milliseconds() {
 			limit = min(limit, t.At)
 		}
 	}
@@ -181,9 +183,11 @@ func (s *session) limitProgress() {
 // update replaces the stored point if the result calls for it.
 func (s *session) update(ctx context.Context, off bool) error {
 	facts := cut.Facts{Topics: map[string]cut.TopicFacts{}, Earliest: math.MaxInt64}
-	if t := s.tracking; t != nil {
+	if t := s.series(); t != nil {
 		facts.Earliest, facts.Released = t.earliest, s.Mirrors.LimitProgress(s.mirror, 0)
-		facts.Unsynced = s.Mirrors.Progress(s.mirror).InEffect.UnixMilli() < t.began
+		if facts.Unsynced = s.Mirrors.Progress(s.mirror).InEffect.UnixMilli() < t.began; !facts.Unsynced {
+			s.generation = t.began
+		}
 	}
 	var copiedAt int64
 	if s.rounds != nil && len(s.stored)+len(s.result.Point) > 0 {
@@ -339,7 +343,7 @@ func (s *session) abandon(err error) {
 	if s.problem == nil || s.problem.Error() != err.Error() {
 		s.log.Warn("cannot advance the consistent point; starting over", zap.Error(err))
 	}
-	s.tracking, s.problem, s.reopenAt = nil, err, s.Clock.Now().Add(reopenDelay)
+	s.tracking, s.inherited, s.problem, s.reopenAt = nil, nil, err, s.Clock.Now().Add(reopenDelay)
 }
 
 // track gives the tracker what has happened since the last step, and returns its result.
@@ -352,7 +356,11 @@ func (s *session) track(ctx context.Context, enabled, stopping bool) (result cut
 	}()
 	wanted := s.readCopies(ctx)
 	reachable := s.rounds != nil && s.rounds.Err == nil
-	if s.tracking == nil {
+	if enabled && s.inChain() && !s.Clock.Now().Before(s.reopenAt) {
+		s.tracking, s.problem = nil, nil
+		return s.inherit(ctx, reachable && !stopping)
+	}
+	if s.inherited = nil; s.tracking == nil {
 		if enabled && wanted && reachable && !stopping && !s.Clock.Now().Before(s.reopenAt) {
 			s.open(ctx)
 		}

@@ -109,7 +109,7 @@ func (s *session) open(ctx context.Context) {
 		return
 	}
 	starts := c.StableOffsets(ctx, c.internal)
-	t := &tracking{counts: map[string]int{}, epochs: map[messages.TopicPartition]int32{}, earliest: math.MaxInt64}
+	t := &tracking{counts: map[string]int{}, epochs: map[messages.TopicPartition]int32{}, warmup: warmup{earliest: math.MaxInt64}}
 	for topic, offsets := range starts {
 		if t.counts[topic] = len(offsets); slices.Contains(offsets, messages.NoOffset) {
 			s.problem = fmt.Errorf("a partition of the source's %s is not available", topic)

@@ -24,6 +24,7 @@ type snapshot struct {
 	without  []protection.Finding // about the transactional topics that have no point
 	pins     pins
 	decision decision
+	offer    offer
 }
 
 // set describes topics that transactions connect and that have a point.
@@ -35,7 +36,7 @@ type set struct {
 }
 
 func (s *session) publish() {
-	out := &snapshot{pins: pins{}, decision: decision{Stops: s.decided, Point: cut.Point{}}}
+	out := &snapshot{pins: pins{}, decision: decision{Stops: s.decided, Point: cut.Point{}}, offer: offer{s.stored, s.generation}}
 	pin := func(tp messages.TopicPartition, offset int64) {
 		if out.pins[tp.Topic] == nil {
 			out.pins[tp.Topic] = map[int32]int64{}
@@ -103,7 +104,9 @@ func (s *session) explain(topic string) string {
 		return s.problem.Error()
 	case s.rounds != nil && s.rounds.Err != nil:
 		return "it cannot be computed while the source is down"
-	case s.tracking == nil || s.tracking.earliest > s.Clock.Now().UnixMilli():
+	case s.inherited != nil && s.inherited.reached[topic].Partitions == nil && s.inherited.pending[topic].Partitions == nil:
+		return "in a chain it comes from the source's mirror, which has none for these topics or is too far ahead"
+	case s.series() == nil || s.series().earliest > s.Clock.Now().UnixMilli():
 		return "it waits until the records and group offsets have caught up"
 	case !held && s.result.Point[topic].Partitions == nil:
 		return "it waits until all partitions of these topics have caught up"

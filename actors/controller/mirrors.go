@@ -126,6 +126,9 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 			p.records = p.records[:before]
 		} else {
 			p.storeStartOptions(t.Name, c)
+			if t.StartOffsets != "" {
+				p.updateTopicConfig(t.Name, config.MirrorStartOffsets, string(t.StartOffsets))
+			}
 			if was := p.img.Topic(t.Name); was != nil && was.Mirror == c.Mirror {
 				restarted = append(restarted, t.Name)
 			}

@@ -301,6 +301,16 @@ func (p *planner) checkRelated(related map[string]bool) {
 	if known := p.image.Mirror(p.req.Mirror).Configs[config.MirrorSourceClusterID]; len(unmirrored) < len(p.report.Topics) && known != "" && known != p.report.TargetClusterID {
 		p.note("the target is not the cluster that the mirror was created for, so mirroring from it will be held. %s", messages.AcceptSourceAdvice(p.req.Mirror, p.report.TargetClusterID))
 	}
+	var leftOut []string
+	for _, part := range p.report.Partitions {
+		start := p.image.Topic(part.Topic).StartOffsets().At(part.Partition)
+		if part.CopyFrom <= part.LocalStart && part.TargetStart < min(start, part.LocalStart, part.TargetEnd) {
+			leftOut = append(leftOut, part.TopicPartition().String())
+		}
+	}
+	if len(leftOut) > 0 {
+		p.risk("these partitions are replaced as a whole, which moves the records that the start position has left out from the target to the quarantine: %s", shortList(leftOut))
+	}
 	hasTail := func(part messages.HandbackProgress) bool { return part.SaveFrom < part.TargetEnd }
 	if p.nodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(p.report.Partitions, hasTail) {
 		p.risk("the quarantine is disabled (%s=0), so the records that only the target has will be lost", config.QuarantineRetentionMs)

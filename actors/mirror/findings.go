@@ -118,7 +118,7 @@ func (r refresher) findReversed(ctx context.Context, image *metadata.Image) map[
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, reverseLookupTimeout, messages.ErrTimedOut)
 	defer cancel()
-	mirrors, err := r.source.AllMirrors(ctx)
+	mirrors, err := r.source.AllMirrors(ctx, r.host.Image().ClusterID())
 	mirrors.Unlisted = nil // a mirror whose state is hidden may not be running
 	reversed := map[string]bool{}
 	for _, t := range stopped {

@@ -89,8 +89,13 @@ func (r refresher) run(ctx context.Context) refreshResult {
 		r.log.Warn("source topics are not mirrored because local topics have the same names",
 			zap.Int("count", len(plan.conflicts)), zap.Strings("topics", plan.conflicts[:min(len(plan.conflicts), cycleNamesShown)]))
 	}
+	if err := ApplyStartPosition(ctx, r.source, image, r.mirror, plan.discovered); err != nil {
+		return refreshResult{err: err}
+	}
 	view.Findings = r.executePlan(ctx, plan)
 	if in.coordinator {
+		r.closeStartPosition(ctx, in, plan)
+		view.LeftOut = r.findLeftOut(ctx, r.host.Image(), view)
 		view.Findings, view.Reversed = append(view.Findings, r.findUncopied(ctx, in, plan, selector)...), r.findReversed(ctx, image)
 		if listing && in.listed == nil {
 			view.Findings = append(view.Findings, r.previous.findingsFromListing()...)
@@ -280,20 +285,20 @@ func (r refresher) withoutOwnCopies(ctx context.Context, conflicts []string, in 
 	if !slices.ContainsFunc(conflicts, sameID) {
 		return conflicts
 	}
-	mirrors, err := r.source.AllMirrors(ctx)
+	mirrors, err := r.source.AllMirrors(ctx, r.host.Image().ClusterID())
 	mirrors.Unlisted = nil // a mirror whose state is hidden may not be running
 	return slices.DeleteFunc(conflicts, func(name string) bool {
 		return err == nil && sameID(name) && errors.Is(mirrors.CheckLoop(name), fetch.ErrMirrorLoop)
 	})
 }
 
-// withoutLoops drops the topics that the source is itself mirroring, since mirroring them here
-// could form a loop.
+// withoutLoops drops the topics that the source mirrors from this cluster, since mirroring them here
+// would form a loop.
 func (r refresher) withoutLoops(ctx context.Context, topics []messages.MirrorTopic) []messages.MirrorTopic {
 	if len(topics) == 0 {
 		return nil
 	}
-	mirrors, err := r.source.AllMirrors(ctx)
+	mirrors, err := r.source.AllMirrors(ctx, r.host.Image().ClusterID())
 	if err != nil {
 		r.log.Warn("cannot check for mirror loops, skipping topic discovery", zap.Error(err))
 		return nil

@@ -180,7 +180,7 @@ func sourceMirrors(ctx context.Context, source *fetch.Source, host Host, name st
 			return fetch.Mirrors{}, err
 		}
 	}
-	return source.AllMirrors(ctx)
+	return source.AllMirrors(ctx, image.ClusterID())
 }
 
 // ErrWrongCluster means that the cluster at the source address does not have the stored cluster

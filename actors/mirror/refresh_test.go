@@ -95,7 +95,7 @@ func TestStaleRefreshDoesNotStoreClusterID(t *testing.T) {
 }
 
 func TestLoopIsNotClearedWhileSourceIsUnreachable(t *testing.T) {
-	r := refresher{mirror: "m", log: zap.NewNop(), loops: []string{"t"}}
+	r := refresher{mirror: "m", host: newTestCluster(t, "m"), log: zap.NewNop(), loops: []string{"t"}}
 	config, err := fetch.ParseConfig(map[string]string{config.BootstrapServers: "127.0.0.1:1"})
 	require.NoError(t, err)
 	r.source, err = fetch.NewSource(fetch.SourceConfig{Source: config, Mirror: "m", Log: zap.NewNop()})

@@ -22,6 +22,8 @@ type SourceView struct {
 	// knows either.
 	Findings []protection.Finding
 	Reversed map[string]bool
+	// LeftOut has the start offsets below which the source still has records. Only the coordinator knows them.
+	LeftOut map[messages.TopicPartition]int64
 	// Listed has the source topics that Findings accounts for. It is nil unless this node was the
 	// mirror's coordinator during the refresh.
 	Listed map[string]bool

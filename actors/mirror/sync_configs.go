@@ -15,6 +15,7 @@ import (
 
 	"kagami/fetch"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -35,6 +36,9 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 			return err
 		}
 		maps.Copy(read, subset)
+	}
+	if err := s.followChains(ctx, read); err != nil {
+		return err
 	}
 	plan := planTopicConfigs(topics, mi.Configs, read)
 	for _, n := range plan.notes {
@@ -60,6 +64,38 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 		errs = append(errs, s.host.Submit(ctx, s.who, messages.AlterConfigs{Internal: true, Resources: part}).Failure())
 	}
 	return errors.Join(errs...)
+}
+
+// followChains replaces the note about the topics that the source mirrors itself, and adds to read the configs
+// that they would get at a stop there.
+func (s *syncer) followChains(ctx context.Context, read map[string]fetch.TopicConfigs) error {
+	var chained []string
+	for name, configs := range read {
+		if mirror, desired := messages.ParseMirrorName(configs.Overrides[messages.MirrorNameConfig]); mirror != "" && desired != messages.DesiredStopped {
+			chained = append(chained, name)
+		}
+	}
+	// A topic that was not read this time stays as it was.
+	previous, _ := protection.Find(s.findings.list(), protection.KindChain)
+	all := append(slices.DeleteFunc(slices.Clone(previous.Topics), func(name string) bool {
+		t := s.host.Image().Topic(name)
+		return read[name].Overrides != nil || t == nil || t.Desired == messages.DesiredStopped
+	}), chained...)
+	var note []protection.Finding
+	if len(all) > 0 {
+		note = []protection.Finding{{Kind: protection.KindChain, Topics: all, Text: "the source is itself a mirror; if both it and its own source fail, their window adds to this one"}}
+	}
+	s.findings.Set(string(protection.KindChain), note...)
+	for chunk := range slices.Chunk(chained, configChunkSize) {
+		hidden, err := s.source.TopicConfigs(ctx, chunk, config.MirrorDeferredConfigs)
+		if err != nil {
+			return err
+		}
+		for _, name := range chunk {
+			maps.Copy(read[name].Defaults, config.ParseDeferred(hidden[name].Overrides[config.MirrorDeferredConfigs]))
+		}
+	}
+	return nil
 }
 
 // withoutHeldTopics drops the config changes of topics in which a partition has failed with its

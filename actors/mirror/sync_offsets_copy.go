@@ -34,6 +34,7 @@ type offsetReader struct {
 type offsetStore struct {
 	held       heldOffsets
 	shortfalls map[string]shortfall // by group; only those that have one
+	belowStart map[string]bool      // the groups that need records which the start position has left out
 }
 
 // sourceOffsets is what one sync has read.
@@ -158,10 +159,14 @@ func (st *offsetStore) store(ctx context.Context, s *syncer, read map[string]gro
 			t := active[tp.Topic]
 			return t == nil || t.CreatedAt != g.topics[tp.Topic].CreatedAt
 		})
+		delete(st.belowStart, name)
 		if delete(st.shortfalls, name); len(g.offsets) > 0 && include.Match(name) && !exclude.Match(name) {
-			byKind[g.share][name] = g.offsets
+			if byKind[g.share][name] = g.offsets; s.view.needsLeftOut(g.offsets) {
+				st.belowStart[name] = true
+			}
 		}
 	}
+	s.noteGroupsBelowStart(st.belowStart)
 	ok := true
 	for share, task := range map[bool]SyncTask{false: SyncGroups, true: SyncShareGroups} {
 		ok = s.runTask(ctx, task, func(ctx context.Context) error {

@@ -59,7 +59,7 @@ type offsetSync struct {
 
 func newOffsetSync(gate *progressGate) *offsetSync {
 	o := &offsetSync{mirror: gate.mirror, host: gate.Host, clock: gate.Clock, gate: gate, store: make(chan *offsetStore, 1), requests: make(chan chan struct{})}
-	o.store <- &offsetStore{shortfalls: map[string]shortfall{}}
+	o.store <- &offsetStore{shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}}
 	return o
 }
 
@@ -78,7 +78,9 @@ func (o *offsetSync) withStore(ctx context.Context, f func(*offsetStore)) {
 // forget starts over, without the offsets that were read so far.
 func (o *offsetSync) forget(ctx context.Context, r *offsetReader) {
 	*r = offsetReader{schedule: newGroupSchedule()}
-	o.withStore(ctx, func(st *offsetStore) { *st = offsetStore{shortfalls: map[string]shortfall{}} })
+	o.withStore(ctx, func(st *offsetStore) {
+		*st = offsetStore{shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}}
+	})
 }
 
 // offsetFreshness records the last offset sync without errors that has taken effect. It is immutable.
@@ -199,6 +201,7 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source, r *offs
 	}
 	o.withStore(ctx, func(st *offsetStore) {
 		maps.DeleteFunc(st.shortfalls, func(name string, _ shortfall) bool { return r.schedule.byName[name] == nil })
+		maps.DeleteFunc(st.belowStart, func(name string, _ bool) bool { return r.schedule.byName[name] == nil })
 		for name := range st.shortfalls {
 			r.schedule.byName[name].retry = true
 		}

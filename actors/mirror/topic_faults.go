@@ -82,7 +82,7 @@ func (r refresher) checkLoops(ctx context.Context, result *refreshResult) {
 	if len(r.loops) == 0 {
 		return
 	}
-	mirrors, err := r.source.AllMirrors(ctx)
+	mirrors, err := r.source.AllMirrors(ctx, r.host.Image().ClusterID())
 	if err != nil {
 		r.log.Warn("cannot check whether a mirror loop has ended; the partitions that failed because of the loop stay FAILED", zap.Error(err))
 	}

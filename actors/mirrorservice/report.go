@@ -57,6 +57,9 @@ func (n *Node) Report(name string) *protection.Report {
 	if !failedOver {
 		n.Points.AddToReport(r, name, n.ProtectionLimits().RPO)
 	}
+	if at, result, ok := strings.Cut(m.Configs[config.MirrorLastDrill], " "); ok && !failedOver {
+		r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindDrill, Text: "the last drill " + result + " at " + at})
+	}
 	for i := range r.Findings {
 		f := &r.Findings[i]
 		f.Topics, f.Groups = slices.Sorted(slices.Values(f.Topics)), slices.Sorted(slices.Values(f.Groups))

@@ -101,7 +101,8 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 	mirrors, sourceErr := n.Mirrors.Client().SourceMirrors(lookup, cmd.Mirror)
 	request := planRequest{Mirror: cmd.Mirror, MetadataOffset: image.Offset(), Topics: map[string]partition.StartFacts{}}
 	checks, newPartitions := make([]messages.StartCheck, len(cmd.Topics)), 0
-	for i, source := range cmd.Topics {
+	topics, positionErr := n.applyStartPosition(ctx, image, cmd)
+	for i, source := range topics {
 		t, check, loop := image.Topic(source.Name), &checks[i], sourceErr
 		if loop == nil {
 			loop = mirrors.CheckLoop(source.Name)
@@ -122,6 +123,7 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 				continue
 			}
 			newPartitions += partitions
+			check.StartOffsets, check.Err = source.StartOffsets, positionErr
 			check.LastEpochs = mirrors.ReachedEpochs(cmd.Mirror, image.ClusterID(), source.Name, partitions)
 			continue
 		}
@@ -129,10 +131,35 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 			facts := partition.StartFacts{Force: cmd.Force, Unknown: partition.LoopCheckFailure(loop, cmd.Force)}
 			facts.Own, facts.Source = check.LastEpochs, mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
 			facts.Reached = mirrors.ReachedEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
+			check.StartOffsets = higherOffsets(t.StartOffsets(), mirrors.StartOffsets(image.ClusterID(), t.Name), len(t.Partitions))
+			facts.KeepBelow = check.StartOffsets
 			request.Topics[t.Name] = facts
 		}
 	}
 	return request, checks
+}
+
+// applyStartPosition returns the topics of cmd with their start offsets.
+func (n *Node) applyStartPosition(ctx context.Context, image *metadata.Image, cmd messages.StartMirrorTopics) ([]messages.MirrorTopic, error) {
+	if !mirror.AwaitsFirstStart(image, cmd.Mirror) {
+		return cmd.Topics, nil
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, planTimeout, actors.ErrSourceTimeout)
+	defer cancel()
+	topics := slices.Clone(cmd.Topics)
+	source, err := n.Mirrors.Client().Source(ctx, cmd.Mirror)
+	if err == nil {
+		err = mirror.ApplyStartPosition(ctx, source, image, cmd.Mirror, topics)
+	}
+	return topics, err
+}
+
+func higherOffsets(a, b messages.StartOffsets, partitions int) messages.StartOffsets {
+	offsets := a.All(partitions)
+	for i, offset := range b.All(partitions) {
+		offsets[i] = max(offsets[i], offset)
+	}
+	return messages.NewStartOffsets(offsets)
 }
 
 // LastMirrorEpochs returns this cluster's last mirror epoch for each partition of a topic,

@@ -174,6 +174,9 @@ func (s *replicaSink) clampGroupOffsets(ctx context.Context, endOffset int64) er
 
 // RestartAt implements [fetch.SinkWriter].
 func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.Removal) (fetch.Truncation, error) {
+	if state := s.replica.State(); why.Reason == messages.RemovalSourceGap && state.LogStart < state.End && s.neverCopied(offset) {
+		why = messages.Removal{Reason: messages.RemovalLocalRecords, Detail: why.Detail + ", because its start position has left out the records that this cluster has"}
+	}
 	if action, err := s.decideRemoval(&why, false); action == fsm.KeepRecords {
 		return fetch.Truncation{}, err
 	}
@@ -187,6 +190,13 @@ func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.
 	})
 }
 
+// neverCopied reports whether a start position explains that the source's log starts at offset. The source has
+// then not deleted the records below it.
+func (s *replicaSink) neverCopied(offset int64) bool {
+	start := s.manager.image.Load().Topic(s.tp.Topic).StartOffsets().At(s.tp.Partition)
+	return start > 0 && offset <= start
+}
+
 // ExpiredBelow implements [fetch.Sink].
 func (s *replicaSink) ExpiredBelow(sourceStart, sourceEnd int64) int64 {
 	return s.replica.ExpiredBelow(sourceStart, sourceEnd)
@@ -195,7 +205,7 @@ func (s *replicaSink) ExpiredBelow(sourceStart, sourceEnd int64) int64 {
 // RaiseLogStart implements [fetch.SinkWriter].
 func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64, why messages.Removal) error {
 	s.replica.SetSourceLogStart(offset)
-	if action, err := s.decideRemoval(&why, false); action == fsm.KeepRecords {
+	if action, err := s.decideRemoval(&why, false); action == fsm.KeepRecords || s.neverCopied(offset) {
 		return err
 	}
 	return sinkError(s.replica.FollowLogStart(ctx, offset, why))

@@ -40,7 +40,7 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	if err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
 		return failureInput(work, "describe the source's mirrors", err)
 	}
-	facts := StartFacts{Force: grant.force, Unknown: LoopCheckFailure(err, grant.force)}
+	facts := StartFacts{Force: grant.force, Unknown: LoopCheckFailure(err, grant.force), KeepBelow: t.StartOffsets()}
 	facts.Own = messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
 	facts.Source = mirrors.LastMirrorEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
 	facts.Reached = mirrors.ReachedEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
@@ -55,6 +55,13 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	}
 	if err != nil {
 		return failureInput(work, "compare the log with the source", err)
+	}
+	if start := facts.KeepBelow.At(w.tp.Partition); start > 0 && w.replica.State().End == 0 && !grant.force {
+		why := messages.Removal{Reason: messages.RemovalSourceGap, Detail: "the start position leaves out older records"}
+		if _, err := w.newSink(nil).RestartAt(ctx, start, why); err != nil {
+			return failureInput(work, "move to the start position", err)
+		}
+		return fsm.Truncated{Work: work}
 	}
 	if w.replica.State().End <= plan.offset {
 		return fsm.Truncated{Work: work}

@@ -28,6 +28,8 @@ type StartFacts struct {
 	// HandedBackFrom is set if a handback has just copied the partition to the source, starting at
 	// this offset. The source has those records with another leader epoch and other producer IDs.
 	HandedBackFrom *int64 `json:",omitempty"`
+	// KeepBelow is where the logs begin to be comparable, if a start position has left records out of either.
+	KeepBelow messages.StartOffsets `json:",omitempty"`
 }
 
 // LoopCheckFailure interprets err, the result of checking whether the source is itself mirroring a
@@ -83,6 +85,9 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 		// Restart no later than the source's log start offset. Otherwise the copy would lack source
 		// records that local retention has already deleted.
 		plan.offset = min(plan.offset, prefix.SourceStart)
+	}
+	if start := facts.KeepBelow.At(w.tp.Partition); start <= prefix.SourceEnd {
+		plan.offset = max(plan.offset, min(start, w.replica.State().End))
 	}
 	if plan.logTail, err = scanTail(w.replica, plan.offset, own); err != nil {
 		return plan, err

@@ -71,7 +71,8 @@ const (
 type Report struct {
 	Mirror string        `json:"mirror"`
 	Topics []TopicReport `json:"topics"`
-	// NotCopied describes the selected source topics and partitions that this cluster lacks altogether.
+	// NotCopied describes the selected source topics and partitions that this cluster lacks altogether, and
+	// the records that a start position has left out.
 	NotCopied []protection.Finding `json:"notCopied,omitempty"`
 	// Consistent lists the topics that were rolled back to their consistent point. Inconsistent lists those that
 	// were part of transactions and were not, or not in all partitions, although Options.Latest was not set.
@@ -140,7 +141,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if err != nil {
 		return nil, err
 	}
-	if missing := unselectedPeers(m); len(missing) > 0 && !o.Latest {
+	if missing := UnselectedPeers(m); len(missing) > 0 && !o.Latest {
 		return nil, newError(ErrSplitsTransactions, missing, "nothing was changed, because the selected topics share transactions with others. "+
 			"Add these to --topics, or pass --latest, after which exactly-once applications may repeat work:%s", bulletList(missing))
 	}
@@ -168,8 +169,8 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	return report, nil
 }
 
-// unselectedPeers returns the topics that share a consistent point with those of m, but are not among them.
-func unselectedPeers(m client.MirrorStatus) (missing []string) {
+// UnselectedPeers returns the topics that share a consistent point with those of m, but are not among them.
+func UnselectedPeers(m client.MirrorStatus) (missing []string) {
 	selected := topicNames(m)
 	for _, p := range m.Points {
 		for _, name := range p.Topics {
@@ -344,7 +345,7 @@ func (r *Report) addUnknowns(before client.MirrorStatus) {
 		}
 	}
 	for _, f := range before.Findings {
-		if f.Kind.NotCopied() && f.Kind != protection.KindStopped {
+		if f.Kind.NotCopied() && f.Kind != protection.KindStopped || f.Kind == protection.KindLeftOut {
 			r.NotCopied = append(r.NotCopied, f)
 		}
 	}

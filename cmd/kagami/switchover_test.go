@@ -207,13 +207,13 @@ func TestReverseMirrorTakesCorrectedSettingsAndOnlyTheMovedTopics(t *testing.T) 
 func TestStatusIsAtRiskWhileDiscoverySkipsASelectedTopic(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
-	// The source mirrors the topic itself, and chained copies are refused.
-	origin := newSite(t)
-	nodetest.CreateTopic(t, origin.cl, "chained", 1, 1, nil)
-	a.createMirrorOf(origin)
-	a.mustRunTool("--start --topics chained --wait")
-	nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t,chained")})
-	b.awaitStatus(exitFailed, "topic chained: mirroring could not be started")
+	// The source still mirrors the topic from this cluster, so starting it here would form a loop.
+	nodetest.CreateTopic(t, b.cl, "loop", 1, 1, nil)
+	a.createMirrorOf(b)
+	a.mustRunTool("--start --topics loop --wait")
+	b.kagami(exitOK, "", "topic delete loop --yes")
+	nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t,loop")})
+	b.awaitStatus(exitFailed, "topic loop: mirroring could not be started")
 }
 
 func TestCheckOfAnExistingMirrorNeedsDescribe(t *testing.T) {

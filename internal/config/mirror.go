@@ -3,6 +3,7 @@ package config
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"kagami/messages"
 )
@@ -21,6 +22,12 @@ const (
 	MirrorLogStartFollow         = "mirror.log.start.follow"
 	MirrorConsistentPoint        = "mirror.consistent.point"
 	MirrorProgressTopics         = "mirror.progress.topics"
+
+	// MirrorStartPosition is StartEarliest, StartLatest or a time. It has no effect once MirrorStarted is set.
+	MirrorStartPosition = "mirror.start.position"
+	MirrorStarted       = "mirror.started"
+	// MirrorLastDrill holds the time and the result of the latest drill, separated by a space.
+	MirrorLastDrill = "mirror.last.drill"
 
 	MirrorQuotasImport = "mirror.quotas.import"
 	MirrorUsersImport  = "mirror.users.import"
@@ -58,8 +65,11 @@ const MirrorsFile = "kagami.mirrors.file"
 // CheckDeclarable returns nil if a mirrors file may set the mirror config, else an error that wraps
 // messages.ErrInvalidConfig.
 func CheckDeclarable(key string) error {
-	if key == MirrorSourceClusterID {
+	switch key {
+	case MirrorSourceClusterID:
 		return mirrorSet.Lookup(key).errorf("it cannot be declared; accept another source cluster with kagami mirror alter")
+	case MirrorLastDrill:
+		return mirrorSet.Lookup(key).errorf("it cannot be declared; kagami drill sets it")
 	}
 	return mirrorSet.Settable(key)
 }
@@ -105,7 +115,7 @@ func ReconnectNeeded(key string) bool {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorACLBlockedBy, MirrorSourceClusterID,
 		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval, MirrorTopicsHistory, MirrorSourceOutage, MirrorHandbackConfig:
 		return false
-	case MirrorQuotasImport, MirrorUsersExclude, MirrorDeclared:
+	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorStarted, MirrorLastDrill, MirrorDeclared:
 		return false
 	}
 	return !ImportsUsers(key)
@@ -200,6 +210,10 @@ func mirrorFilterDefs() []Def {
 			Doc: "Whether to delete records when the source deletes them. If false, only local retention applies, and reductions of the source's retention are not copied."},
 		{Name: MirrorConsistentPoint, Type: TypeBoolean, Default: new("true"),
 			Doc: "Whether to keep a point at which all transactions are complete, for kagami failover to roll back to. While mirrored topics have transactions, this reads everything that the source writes to __transaction_state and __consumer_offsets."},
+		{Name: MirrorStartPosition, Type: TypeString, Default: new(StartEarliest), check: startPosition(),
+			Doc: "Where the copy of a partition begins. It applies only to the partitions of the mirror's first start. Compacted topics, and topics and partitions that are added later, are copied whole."},
+		{Name: MirrorStarted, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Set once the start position has been used."},
+		{Name: MirrorLastDrill, Type: TypeString, check: drillResult(), Doc: "When the latest drill ran, and its result. kagami drill sets it, and kagami status shows it."},
 		{Name: MirrorSourceOutage, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Since when the source is down, and why."},
 		{Name: MirrorProgressTopics, Type: TypeList, Default: new(`(?i).*connect.*offsets?([-_.].*)?,mm2-offsets[.].*,mirrormaker2-cluster-offsets`), check: regexList(),
 			Doc: "Mirrored topics that record how far an application has come, such as the offset topics of Kafka Connect. Their records are copied only after everything that the source's other topics had at that time, so that a failover skips no work."},
@@ -208,4 +222,37 @@ func mirrorFilterDefs() []Def {
 		{Name: MirrorSourceClusterID, Type: TypeString,
 			Doc: "ID of the source cluster, recorded on first contact to detect a replaced source. Set it to accept a cluster that was rebuilt at the same address. It is cleared when a connection setting changes."},
 	}
+}
+
+// The values of [MirrorStartPosition] that are not a time.
+const (
+	StartEarliest = "earliest"
+	StartLatest   = "latest"
+)
+
+// StartTime returns the time that a value of [MirrorStartPosition] names, if any.
+func StartTime(position string) (_ time.Time, ok bool) {
+	at, err := time.Parse(time.RFC3339, position)
+	return at, err == nil && at.UnixMilli() >= 0
+}
+
+func startPosition() check {
+	const text = "earliest, latest, or a time such as 2026-01-31T00:00:00Z"
+	return check{text, func(value string) string {
+		if _, ok := StartTime(value); !ok && value != StartEarliest && value != StartLatest {
+			return "must be " + text
+		}
+		return ""
+	}}
+}
+
+func drillResult() check {
+	const text = "a time, a space, and passed, failed or ended"
+	return check{text, func(value string) string {
+		at, result, _ := strings.Cut(value, " ")
+		if _, ok := StartTime(at); !ok || result != "passed" && result != "failed" && result != "ended" {
+			return "must be " + text
+		}
+		return ""
+	}}
 }

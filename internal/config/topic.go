@@ -36,6 +36,9 @@ const (
 	// messages.Epochs), so that a failback can use it after the mirror is deleted or the topic
 	// starts mirroring again.
 	MirrorLastEpochs = "mirror.last.epochs"
+	// MirrorStartOffsets holds a messages.StartOffsets. The copy that has left out the records stores it, and so
+	// does its source in a failback, in order to keep them.
+	MirrorStartOffsets = messages.StartOffsetsConfig
 
 	// MirrorWriteFence makes a topic reject produce requests. Its value names the reason.
 	MirrorWriteFence = "mirror.write.fence"
@@ -187,6 +190,7 @@ func topicMirrorDefs() []Def {
 		{Name: MirrorHandback, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Mirror whose running handback includes the topic."},
 		{Name: messages.SourceTopicIDConfig, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "ID of the topic on the source, if it may differ from the local one."},
 		{Name: MirrorLastEpochs, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Last mirror epoch of each partition."},
+		{Name: MirrorStartOffsets, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Offset of each partition below which a start position has left out records."},
 		{Name: MirrorDeferredConfigs, Type: TypeList, Change: ChangeNever, Internal: true, Doc: "Configs of the source's topic that take effect at the stop."},
 		{Name: MirrorCopiedConfigs, Type: TypeList, Change: ChangeNever, Internal: true,
 			Doc: "Keys of this topic that were copied from the source."},

@@ -30,6 +30,9 @@ const (
 	KindNewerOffsets      Kind = "newer-offsets"       // groups have newer offsets on the source than those in effect
 	KindPoint             Kind = "consistent-point"    // transactional topics have a consistent point; Since is its time
 	KindNoPoint           Kind = "no-consistent-point" // transactional topics have none
+	KindChain             Kind = "chain"               // the source mirrors these topics itself
+	KindLeftOut           Kind = "left-out"            // the start position has left out records that the source still has
+	KindDrill             Kind = "drill"               // the result of the latest drill
 	KindDefaultExclude    Kind = "default-exclude"     // only the default exclude pattern keeps a topic from being mirrored
 )
 

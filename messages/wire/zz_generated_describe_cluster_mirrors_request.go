@@ -18,6 +18,10 @@ type DescribeClusterMirrorsRequest struct {
 	MirrorNames []string `json:"mirrorNames"`
 	// Whether to fill AuthorizedOperations.
 	IncludeAuthorizedOperations bool `json:"includeAuthorizedOperations"`
+	// Ids of the clusters that want to mirror the topics from here, separated by spaces. If set, the response has Upstream instead of Topics. Tag 2120.
+	Downstream string `json:"downstream"`
+	// If set, the response has Upstream, with the consistent point, instead of Topics. Tag 2121.
+	IncludePoint bool `json:"includePoint"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -27,6 +31,8 @@ type DescribeClusterMirrorsRequest struct {
 func (m *DescribeClusterMirrorsRequest) Default() {
 	m.MirrorNames = nil
 	m.IncludeAuthorizedOperations = false
+	m.Downstream = ""
+	m.IncludePoint = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -51,7 +57,16 @@ func (m *DescribeClusterMirrorsRequest) append(dst []byte, _ int16) []byte {
 	}
 	dst = kbin.AppendBool(dst, m.IncludeAuthorizedOperations)
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.Downstream != "" {
+		t.buf = appendString(t.buf, m.Downstream, true)
+		t.end(2120)
+	}
+	if m.IncludePoint {
+		t.buf = kbin.AppendBool(t.buf, m.IncludePoint)
+		t.end(2121)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -67,7 +82,19 @@ func (m *DescribeClusterMirrorsRequest) read(r *reader, _ int16) {
 	}
 	m.IncludeAuthorizedOperations = r.bool()
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2120:
+			m.Downstream = t.string(true)
+			it.done(r)
+		case 2121:
+			m.IncludePoint = t.bool()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

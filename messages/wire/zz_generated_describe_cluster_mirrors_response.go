@@ -139,6 +139,8 @@ type DescribeClusterMirrorsResponseDescribedMirror struct {
 	SourceClusterID string `json:"sourceClusterId"`
 	// The mirror's risks and notes as JSON; empty unless the responding node coordinates the mirror. Tag 2121.
 	Report []byte `json:"report"`
+	// Where the mirror's topics come from and their consistent point, as JSON, if the request asks for it. Tag 2122.
+	Upstream []byte `json:"upstream"`
 	// One description per live node whose disk has reached a reserve. Tag 2129.
 	DiskWarnings []string `json:"diskWarnings"`
 	// Topics of the mirror.
@@ -155,6 +157,7 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) Default() {
 	m.AuthorizedOperations = -2147483648
 	m.SourceClusterID = ""
 	m.Report = nil
+	m.Upstream = nil
 	m.DiskWarnings = nil
 	m.Topics = nil
 	m.UnknownTags = kmsg.Tags{}
@@ -184,6 +187,10 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) append(dst []byte, v int
 	if len(m.Report) > 0 {
 		t.buf = appendBytes(t.buf, m.Report, true)
 		t.end(2121)
+	}
+	if len(m.Upstream) > 0 {
+		t.buf = appendBytes(t.buf, m.Upstream, true)
+		t.end(2122)
 	}
 	if len(m.DiskWarnings) > 0 {
 		t.buf = appendArrayLen(t.buf, len(m.DiskWarnings), true)
@@ -220,6 +227,9 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) read(r *reader, v int16)
 		case 2121:
 			m.Report = t.bytes(true)
 			it.done(r)
+		case 2122:
+			m.Upstream = t.bytes(true)
+			it.done(r)
 		case 2129:
 			if n := t.arrayLen(1, true); n >= 0 {
 				m.DiskWarnings = make([]string, 0, min(n, prealloc))
@@ -241,6 +251,8 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) read(r *reader, v int16)
 type DescribeClusterMirrorsResponseTopicPartitions struct {
 	// Topic name.
 	TopicName string `json:"topicName"`
+	// For each partition, the offset below which a start position has left out records, separated by spaces. Tag 2120.
+	StartOffsets string `json:"startOffsets"`
 	// Partitions that the responding node leads.
 	Partitions []DescribeClusterMirrorsResponsePartitionDetail `json:"partitions"`
 
@@ -251,6 +263,7 @@ type DescribeClusterMirrorsResponseTopicPartitions struct {
 // Default sets every field to its default.
 func (m *DescribeClusterMirrorsResponseTopicPartitions) Default() {
 	m.TopicName = ""
+	m.StartOffsets = ""
 	m.Partitions = nil
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -269,7 +282,12 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) append(dst []byte, v int
 		dst = m.Partitions[i].append(dst, v)
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.StartOffsets != "" {
+		t.buf = appendString(t.buf, m.StartOffsets, true)
+		t.end(2120)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -286,7 +304,16 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) read(r *reader, v int16)
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2120:
+			m.StartOffsets = t.string(true)
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

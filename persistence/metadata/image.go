@@ -68,6 +68,14 @@ func (t *Topic) SourceID() messages.TopicID {
 	return t.ID
 }
 
+// StartOffsets returns what a start position has left out of this topic or of its copy. t may be nil.
+func (t *Topic) StartOffsets() messages.StartOffsets {
+	if t == nil {
+		return ""
+	}
+	return messages.StartOffsets(t.Configs[messages.StartOffsetsConfig])
+}
+
 // Partition holds the leader and replicas of a partition.
 type Partition struct {
 	Leader         messages.NodeID // NoNode if there is none

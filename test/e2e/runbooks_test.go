@@ -224,7 +224,19 @@ func TestDrillAndMigrationRunbooksRunAsWritten(t *testing.T) {
 	t.Parallel()
 	fix := newFixture(t, NodeOptions{})
 	fix.createTopic("runbook", 3, 1)
-	steps := append(mirrorOrders(""), readSteps(t, "how-to/failover.md", "Run a drill")...)
+	fix.createTopic("runbook-live", 1, 1)
+	steps := append(mirrorOrders(""), step{commands: `
+		while [ ! -e done ]; do echo x | kagami topic produce orders-live -b a:9092; done > /dev/null &
+		producer=$!
+		until [ -e done ]; do kagami status -b b:9094 > status || { cat status; exit 1; }; sleep 0.2; done > unprotected &
+		watcher=$!`})
+	steps = append(steps, readSteps(t, "how-to/drill.md")...)
+	steps = append(steps, step{`
+		touch done; wait $producer; cat unprotected; wait $watcher
+		echo "$(kagami topic consume orders -b b:9094 | wc -l) records on B."
+		kagami failover -b b:9094
+		echo mistake | kagami topic produce orders -b b:9094`, "100 records on B."})
+	steps = append(steps, readSteps(t, "how-to/failover.md", "Undo a failover")...)
 	steps = append(steps, readSteps(t, "how-to/migrate.md")...)
 	steps = append(steps, groupContinues(), step{commands: `
 		echo new | kagami topic produce orders -b b:9094

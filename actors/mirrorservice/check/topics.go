@@ -139,10 +139,10 @@ func (c *checker) checkConflicts(topics map[string]fetch.SourceTopic) {
 	}
 }
 
-// checkLoops records a failure if the source is itself mirroring any of the topics, and a warning
+// checkLoops records a failure if the source mirrors any of the topics from this cluster, and a warning
 // if the source does not disclose that. It records nothing if the source has no mirror APIs.
 func (c *checker) checkLoops(ctx context.Context, topics map[string]fetch.SourceTopic) {
-	mirrors, err := c.source.AllMirrors(ctx)
+	mirrors, err := c.source.AllMirrors(ctx, c.node.Image.ClusterID())
 	if err != nil {
 		c.incomplete("loops", err)
 		return

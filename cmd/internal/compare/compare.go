@@ -50,6 +50,8 @@ type Topic struct {
 	Partitions int32
 	SourceID   string // its config messages.SourceTopicIDConfig, or empty
 	Copying    bool   // the topic is being mirrored, so the copy may trail a source that is in use
+	// StartOffsets has the offsets below which the copy is not expected to have the source's records.
+	StartOffsets messages.StartOffsets
 }
 
 // Run compares the topics and returns one row per partition, in order. An error means that the
@@ -92,7 +94,7 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 				opts.Progress(left)
 				left--
 			}
-			row, err := comparePartition(ctx, source, dest, t.Name, p, opts)
+			row, err := comparePartition(ctx, source, dest, t, p, opts)
 			// Under load, the source moves on while the copy is read.
 			target, copying := targets[messages.TopicPartition{Topic: t.Name, Partition: p}]
 			if trailing := copying && target <= row.DestEnd && row.DestEnd < row.SourceEnd; err == nil && row.Equal() && row.SourceEnd != row.DestEnd && !trailing {
@@ -146,7 +148,8 @@ func awaitCatchUp(ctx context.Context, source, dest *Side, topics []Topic, patie
 }
 
 // comparePartition compares the offsets that both clusters have, and the log start offsets.
-func comparePartition(ctx context.Context, source, dest *Side, topic string, p int32, opts Options) (Row, error) {
+func comparePartition(ctx context.Context, source, dest *Side, t Topic, p int32, opts Options) (Row, error) {
+	topic := t.Name
 	row := Row{Topic: topic, Partition: p}
 	// Read the destination's offsets before the source's. In the opposite order, both clusters
 	// could delete old records between the two reads, and those records would appear to be missing
@@ -161,7 +164,7 @@ func comparePartition(ctx context.Context, source, dest *Side, topic string, p i
 	}
 	row.SourceStart, row.SourceEnd, row.DestStart, row.DestEnd = sb.start, sb.end, db.start, db.end
 	from, to := max(sb.start, db.start), min(sb.end, db.end)
-	below := &reader{side: source, topic: topic, partition: p, offset: sb.start, end: min(db.start, sb.end)}
+	below := &reader{side: source, topic: topic, partition: p, offset: max(sb.start, t.StartOffsets.At(p)), end: min(db.start, sb.end)}
 	first, _, found, err := below.next(ctx)
 	if err != nil {
 		return row, err

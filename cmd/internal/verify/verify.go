@@ -105,7 +105,7 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string, 
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, name := range names {
 		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
-			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: name, ConfigNames: []string{messages.MirrorNameConfig, messages.SourceTopicIDConfig, config.MirrorStop, cleanupPolicy},
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: name, ConfigNames: []string{messages.MirrorNameConfig, messages.SourceTopicIDConfig, config.MirrorStop, config.MirrorStartOffsets, cleanupPolicy},
 		})
 	}
 	resp, err := req.RequestWith(ctx, cl)
@@ -134,6 +134,7 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string, 
 			}
 			topics = append(topics, compare.Topic{
 				Name: name, Partitions: int32(len(details[name].Partitions)), SourceID: values[messages.SourceTopicIDConfig], Copying: desired == messages.DesiredActive,
+				StartOffsets: messages.StartOffsets(values[config.MirrorStartOffsets]),
 			})
 		}
 	}

@@ -1,0 +1,205 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+	"go.uber.org/zap"
+
+	"kagami/client"
+	"kagami/cmd/internal/deadline"
+	"kagami/cmd/internal/drill"
+	"kagami/cmd/internal/kafkacli"
+	"kagami/cmd/internal/progress"
+	"kagami/cmd/internal/status"
+	"kagami/internal/config"
+	"kagami/internal/escape"
+	"kagami/messages"
+	"kagami/node"
+)
+
+// drillGrace is how long an interrupted command may take to exit, and a drill to record its result.
+const drillGrace = 10 * time.Second
+
+// drillRun is one invocation of kagami drill.
+type drillRun struct {
+	drill.Options
+	conn                        *connection
+	topics, nodeConfig, outFile string
+}
+
+func drillCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "drill [-- COMMAND...]", Short: "Rehearse a failover on a temporary copy, while the mirror keeps running",
+		Long: `Copy the standby to a temporary node on this machine, fail that node over, and run a command against it.
+The copy has the records, group offsets, consistent point, configs, ACLs and SCRAM users that a failover would leave.
+
+The command finds the copy in $KAGAMI_BOOTSTRAP_SERVER, and its exit code becomes that of the drill. Without a command,
+the drill runs until it is interrupted. It then writes a report, and deletes the copy.`,
+		Example:     "  kagami drill --topics 'orders.*' -- ./smoke-test.sh\n  kagami drill --listen drill.example.com:9095 --since 1h",
+		Annotations: map[string]string{inconclusiveOnError: ""},
+	}
+	d, fs := &drillRun{conn: addConnectionFlags(cmd)}, cmd.Flags()
+	fs.StringVar(&d.Mirror, "mirror", "", "the mirror; required if the cluster has several")
+	fs.StringVar(&d.topics, "topics", ".*", "comma-separated topic names or patterns")
+	fs.DurationVar(&d.Since, "since", 0, "leave out older records, except in compacted topics (default: copy all)")
+	fs.StringVar(&d.Listen, "listen", "127.0.0.1:0", "`[NAME://]HOST:PORT` for the applications; NAME defaults to the protocol in --command-config")
+	fs.StringVar(&d.nodeConfig, "config", "", "node properties `FILE` with the TLS and SASL settings of that listener")
+	fs.StringVar(&d.Dir, "dir", "", "`DIRECTORY` for the copy (default: the system's temporary directory)")
+	fs.StringVar(&d.outFile, "report", "", "`FILE` for the report (default: drill-TIME.json)")
+	addTimeoutFlag(cmd, noTimeout)
+	cmd.RunE = d.run
+	return cmd
+}
+
+func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
+	ctx, stderr := cmd.Context(), cmd.ErrOrStderr()
+	if err := d.parse(cmd, args); err != nil {
+		return err
+	}
+	cl, err := d.conn.open(ctx)
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	meter := progress.New(stderr)
+	core, _ := newLogCore(node.Config{LogLevel: zap.ErrorLevel}, stderr)
+	d.Standby, d.Log, d.Progress = client.Wrap(cl), zap.New(core), func(task string, records int64) { meter.Show(task, records, "records") }
+	c, err := drill.Prepare(ctx, d.Options)
+	if meter.Clear(); err != nil {
+		return err
+	}
+	defer func() {
+		if closeErr := c.Close(ctx); closeErr != nil {
+			err = fmt.Errorf("delete the copy: %w", closeErr)
+		}
+	}()
+	printf(stderr, "%d topic(s) are writable on the copy at %s (%s).\n", len(c.Report.Failover.Topics), c.Address(), c.Protocol())
+	for _, text := range c.Report.Differences {
+		printf(stderr, "Note: %s.\n", text)
+	}
+	began := time.Now()
+	result, outcome := exercise(cmd, c, args)
+	if err := d.finish(ctx, stderr, c, result, time.Since(began)); err != nil {
+		return err
+	}
+	return outcome
+}
+
+// parse checks the options before anything is copied.
+func (d *drillRun) parse(cmd *cobra.Command, args []string) (err error) {
+	if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
+		return fmt.Errorf("unexpected argument %q; put -- before the command", args[0])
+	} else if len(args) > 0 {
+		if _, err := exec.LookPath(args[0]); err != nil {
+			return err
+		}
+	}
+	if d.Topics, d.Connection = messages.ParseList(d.topics), map[string]string{}; d.Since < 0 {
+		return errors.New("--since must not be negative")
+	}
+	if d.conn.commandConfig != "" {
+		if d.Connection, err = kafkacli.LoadMirrorConfig(d.conn.commandConfig, io.Discard); err != nil {
+			return err
+		}
+	}
+	if d.Connection[config.BootstrapServers] = d.conn.bootstrap; d.nodeConfig != "" {
+		d.Security, err = kafkacli.LoadProperties(d.nodeConfig)
+	}
+	return err
+}
+
+// exercise runs the command, or waits for an interrupt. It returns the drill's result, and the error with which
+// the drill exits.
+func exercise(cmd *cobra.Command, c *drill.Copy, args []string) (result string, _ error) {
+	ctx := cmd.Context()
+	if len(args) == 0 {
+		printf(cmd.ErrOrStderr(), "Press Ctrl+C to end the drill.\n")
+		select {
+		case <-ctx.Done():
+			return drill.Ended, nil
+		case err := <-c.Failed():
+			return drill.Failed, fmt.Errorf("the temporary node failed: %w", err)
+		}
+	}
+	child := exec.CommandContext(ctx, args[0], args[1:]...)
+	child.Env = append(os.Environ(), "KAGAMI_BOOTSTRAP_SERVER="+c.Address())
+	child.Stdin, child.Stdout, child.Stderr = cmd.InOrStdin(), cmd.OutOrStdout(), cmd.ErrOrStderr()
+	child.Cancel, child.WaitDelay = func() error {
+		deadline.Pause(ctx) // for good, because the drill only ends from here on
+		return child.Process.Signal(syscall.SIGTERM)
+	}, drillGrace
+	err := child.Run()
+	code := child.ProcessState.ExitCode()
+	c.Report.Command, c.Report.ExitCode = args, &code
+	switch {
+	case errors.Is(context.Cause(ctx), deadline.ErrExceeded):
+		return drill.Failed, context.Cause(ctx)
+	case ctx.Err() != nil:
+		return drill.Ended, errors.New("the command was interrupted")
+	case code == 0:
+		return drill.Passed, nil
+	case code > 0:
+		return drill.Failed, exitError(code)
+	}
+	return drill.Failed, err
+}
+
+// finish writes the report and stores the result on the standby, even if ctx has ended.
+func (d *drillRun) finish(ctx context.Context, w io.Writer, c *drill.Copy, result string, elapsed time.Duration) error {
+	deadline.Pause(ctx) // for good: only the cleanup follows
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drillGrace)
+	defer cancel()
+	r := &c.Report
+	if err := c.Finish(ctx, result, elapsed); err != nil {
+		printf(w, "Warning: the report may lack groups: %v\n", err)
+	}
+	printDrill(w, r)
+	if err := d.storeResult(ctx, r); err != nil {
+		printf(w, "Warning: kagami status will not show this drill, which needs ALTER_CONFIGS on the mirror: %v\n", err)
+	}
+	file := cmp.Or(d.outFile, "drill-"+r.Began.Format("20060102T150405Z")+".json")
+	text, err := json.MarshalIndent(r, "", "  ")
+	if err := errors.Join(err, os.WriteFile(file, append(text, '\n'), 0o600)); err != nil {
+		return fmt.Errorf("write the report: %w", err)
+	}
+	printf(w, "The report is in %s.\n", file)
+	return nil
+}
+
+func (d *drillRun) storeResult(ctx context.Context, r *drill.Report) error {
+	cl, err := d.conn.open(ctx) // an interrupt has closed the first client
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	return client.Wrap(cl).AlterMirrorConfigs(ctx, r.Standby.Name, map[string]*string{config.MirrorLastDrill: new(r.Ended.Format(time.RFC3339) + " " + r.Result)})
+}
+
+func printDrill(w io.Writer, r *drill.Report) {
+	printf(w, "\nThe drill %s.\n", r.Result)
+	if r.RecoveryPointMillis < 0 {
+		printf(w, "Recovery point: unknown\n")
+	} else {
+		printf(w, "Recovery point: a failover would have lost at most the writes of the last %s\n", status.Seconds(r.RecoveryPointMillis))
+	}
+	printf(w, "Recovery time:  the topics were writable after %s", status.Seconds(r.FailoverMillis))
+	if r.RecoveryTimeMillis >= 0 {
+		printf(w, ", and the command had passed after %s", status.Seconds(r.RecoveryTimeMillis))
+	}
+	list := func(names []string) string { return escape.OneLine(cmp.Or(strings.Join(names, ", "), "none")) }
+	printf(w, "\nGroups:         %s\nUsers:          %s\n", list(r.Groups), list(r.Users))
+	if !r.Protected() {
+		printf(w, "Warning: the standby was %s: %s\n", r.Standby.Status, escape.OneLine(cmp.Or(r.Standby.Reason, "see kagami status")))
+	}
+}
