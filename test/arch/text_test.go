@@ -21,7 +21,7 @@ func readFiles(t *testing.T, suffixes ...string) map[string]string {
 	require.NoError(t, fs.WalkDir(repository, ".", func(name string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
-		case d.IsDir() && slices.Contains([]string{".git", ".cache", "data", "node_modules", "target"}, d.Name()):
+		case d.IsDir() && slices.Contains([]string{".git", ".cache", "bin", "data", "dist", "node_modules", "target"}, d.Name()):
 			return fs.SkipDir
 		case slices.ContainsFunc(suffixes, func(s string) bool { return strings.HasSuffix(name, s) }):
 			var b []byte
