@@ -242,7 +242,7 @@ func TestEstateMovesToKagami(t *testing.T) {
 			if how == "switchover" {
 				stopShop()
 				require.NoError(t, errors.Join(counter.Kill(), old.Kill()))
-				e.kagami("switchover", "--yes", "--source-config", e.mirrorConfig)
+				e.kagami("switchover", "--yes") // with the stored credentials
 			} else {
 				require.NoError(t, errors.Join(e.source.Kill(1), counter.Kill(), old.Kill()))
 				stopShop()
