@@ -46,6 +46,7 @@ func TestRandomOperationsOnThreeClusters(t *testing.T) {
 }
 
 func runChains(t *testing.T, rng *rand.Rand) {
+	t.Helper()
 	var sites []*chainSite
 	for _, name := range []string{"A", "B", "C"} {
 		sites = append(sites, &chainSite{site: newSite(t), name: name})

@@ -28,6 +28,9 @@ type mirrorsTool struct {
 	pollInterval time.Duration // how often --wait checks the partition states
 	// source connects to a mirror's source. If it is nil, the cluster always lists the source's topics.
 	source func(ctx context.Context, mirror string, configs map[string]string) (mirrorSource, error)
+
+	// repeatable makes a start accept the topics that the mirror is copying already. The KIP rejects them.
+	repeatable bool
 }
 
 // action describes an action option, such as --start, and the options that it requires.

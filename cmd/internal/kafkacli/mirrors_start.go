@@ -113,6 +113,7 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	t.acceptRunning(ctx, results)
 	t.warnStillMirrored(ctx, exclude)
 	if len(topics) == 0 && !*t.asJSON {
 		t.printNothingStarted(len(skipped), excluded, selector.Exclude)
@@ -126,6 +127,19 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 		}
 	}
 	return t.printResultsAndWait(ctx, results, "Started %d mirror topic(s) in mirror %s: [%s]\n", messages.StateMirroring)
+}
+
+// acceptRunning clears the errors of the topics that the mirror is copying already, if the start is repeatable.
+func (t *mirrorsTool) acceptRunning(ctx context.Context, results client.TopicResults) {
+	if !t.repeatable || !errors.Is(results.Err(), messages.ErrTopicInMirror) {
+		return
+	}
+	members, _ := t.client.MirrorTopics(ctx) // without them, the errors stand
+	for i, r := range results {
+		if errors.Is(r.Err, messages.ErrTopicInMirror) && members[r.Topic] == (client.Membership{Mirror: *t.mirror, Desired: messages.DesiredActive}) {
+			results[i].Err = nil
+		}
+	}
 }
 
 // printNothingStarted explains a start that only saved its patterns.
