@@ -242,7 +242,7 @@ func TestDrillAndMigrationRunbooksRunAsWritten(t *testing.T) {
 		echo new | kagami topic produce orders -b b:9094
 		echo late | kagami topic produce orders -b a:9092
 		kagami switchover -b b:9094 # exits with 1`, output: "topic orders lacks 1 record(s)"})
-	shell{replace: []string{"orders", "runbook", "a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap()}}.run(fix, steps)
+	shell{replace: []string{"orders", "runbook", "1 topic(s)", "2 topic(s)", "a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap()}}.run(fix, steps)
 }
 
 func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
