@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"os/signal"
 	"strings"
 	"syscall"
 	"time"
@@ -63,7 +64,14 @@ the drill runs until it is interrupted. It then writes a report, and deletes the
 }
 
 func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
-	ctx, stderr := cmd.Context(), cmd.ErrOrStderr()
+	// A closed terminal or pipe must not leave the copy behind either.
+	ctx, stop := signal.NotifyContext(cmd.Context(), syscall.SIGHUP)
+	defer stop()
+	brokenPipes := make(chan os.Signal, 1)
+	signal.Notify(brokenPipes, syscall.SIGPIPE)
+	defer signal.Stop(brokenPipes)
+	stderr := cmd.ErrOrStderr()
+	cmd.SetContext(ctx)
 	if err := d.parse(cmd, args); err != nil {
 		return err
 	}
@@ -108,6 +116,10 @@ func (d *drillRun) parse(cmd *cobra.Command, args []string) (err error) {
 	if d.Topics, d.Connection = messages.ParseList(d.topics), map[string]string{}; d.Since < 0 {
 		return errors.New("--since must not be negative")
 	}
+	d.outFile = cmp.Or(d.outFile, "drill-"+time.Now().UTC().Format("20060102T150405Z")+".json")
+	if err := checkWritable(d.outFile); err != nil {
+		return fmt.Errorf("choose another --report: %w", err)
+	}
 	if d.conn.commandConfig != "" {
 		if d.Connection, err = kafkacli.LoadMirrorConfig(d.conn.commandConfig, io.Discard); err != nil {
 			return err
@@ -117,6 +129,19 @@ func (d *drillRun) parse(cmd *cobra.Command, args []string) (err error) {
 		d.Security, err = kafkacli.LoadProperties(d.nodeConfig)
 	}
 	return err
+}
+
+// checkWritable returns an error if file cannot be written. It leaves the file as it was.
+func checkWritable(file string) error {
+	_, missing := os.Lstat(file)
+	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	if err := f.Close(); err != nil || missing == nil {
+		return err
+	}
+	return os.Remove(file)
 }
 
 // exercise runs the command, or waits for an interrupt. It returns the drill's result, and the error with which
@@ -168,12 +193,11 @@ func (d *drillRun) finish(ctx context.Context, w io.Writer, c *drill.Copy, resul
 	if err := d.storeResult(ctx, r); err != nil {
 		printf(w, "Warning: kagami status will not show this drill, which needs ALTER_CONFIGS on the mirror: %v\n", err)
 	}
-	file := cmp.Or(d.outFile, "drill-"+r.Began.Format("20060102T150405Z")+".json")
 	text, err := json.MarshalIndent(r, "", "  ")
-	if err := errors.Join(err, os.WriteFile(file, append(text, '\n'), 0o600)); err != nil {
+	if err := errors.Join(err, os.WriteFile(d.outFile, append(text, '\n'), 0o600)); err != nil {
 		return fmt.Errorf("write the report: %w", err)
 	}
-	printf(w, "The report is in %s.\n", file)
+	printf(w, "The report is in %s.\n", d.outFile)
 	return nil
 }
 

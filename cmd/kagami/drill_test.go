@@ -70,6 +70,8 @@ func TestDrillExitsWithItsCommandAndNeedsNoSource(t *testing.T) {
 	a, b := mirroredSites(t)
 	nodetest.Stop(t, a.node)
 	b.awaitStatus(exitFailed, "is at risk")
+	b.kagami(exitInconclusive, "", "drill --report "+t.TempDir(), "choose another --report")
+	b.kagami(exitInconclusive, "", "drill --listen "+b.address, "choose another --listen")
 	file := filepath.Join(t.TempDir(), "report")
 	code, out, errs := runKagami(t, "drill", "-b", b.address, "--since", "1h", "--report", file, "--", "sh", "-c", `echo "at $KAGAMI_BOOTSTRAP_SERVER"; exit 7`)
 	require.Equal(t, 7, code, errs)

@@ -48,7 +48,12 @@ func newSettings(ctx context.Context, o Options, password string) (settings, err
 	if err := s.chooseListener(o); err != nil {
 		return s, err
 	}
-	var err error
+	// The node binds the address only after the copy, which can take long.
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", s.hostPort)
+	if err != nil {
+		return s, fmt.Errorf("choose another --listen: %w", err)
+	}
+	_ = l.Close()
 	s.inherited, err = readNodeSettings(ctx, kadm.NewClient(o.Standby.Kgo()))
 	return s, err
 }
