@@ -92,3 +92,30 @@ func TestFailedFlushBlocksJournalTrimUntilPeerHasData(t *testing.T) {
 	}
 	s.awaitEqual(1, "t")
 }
+
+// After a gap in the journal, replicas of topics from beyond MetadataEnd start empty. A node whose
+// metadata replica is out of sync must therefore not report the end of its own log.
+func TestMetadataEndIsUnknownWhileTheReplicaIsOutOfSync(t *testing.T) {
+	t.Parallel()
+	s := newTestCluster(t, 1, 2)
+	n := s.nodes[1]
+	n.broken.unsynced.Store(new(messages.ClusterMetadataTopic))
+	s.createTopic("first", 7, 2)
+	testkit.Eventually(t, func() bool {
+		_ = n.journal.Checkpoint() // it finds the disk failure
+		return !n.meta.order.ready()
+	})
+	_, err := s.nodes[2].store.Append(t.Context(), topicRecords("second", 8, 2), messages.Requester{})
+	require.NoError(t, err)
+	require.NoError(t, n.journal.Shard(journal.MetadataShard).CatchUp(t.Context()))
+	want := s.nodes[2].meta.State().End
+	if end, ok := (shardHost{n.journal}).MetadataEnd(); ok {
+		require.Equal(t, want, end)
+	}
+
+	n.broken.unsynced.Store(nil)
+	testkit.Eventually(t, func() bool {
+		end, ok := shardHost{n.journal}.MetadataEnd()
+		return ok && end == want
+	})
+}

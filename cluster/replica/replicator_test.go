@@ -195,7 +195,7 @@ func (n *clusterNode) start() {
 		},
 	})
 	require.NoError(t, err)
-	n.meta, err = n.journal.OpenMetadataReplica(ctx, n.manager)
+	n.meta, err = n.journal.OpenMetadataReplica(ctx, n.broken.wrap(n.manager))
 	require.NoError(t, err)
 	n.journal.StartMetadata(n.meta)
 	if n.s.awaitMetadata {

@@ -196,8 +196,9 @@ func (h shardHost) LoadRecord(id int32) journal.ShardRecord {
 }
 
 func (h shardHost) MetadataEnd() (int64, bool) {
-	if meta, _ := h.attachedReplicas(); meta != nil {
-		return meta.State().End, true
+	// A replica that is out of sync has not appended what its shard has delivered.
+	if meta, _ := h.attachedReplicas(); meta != nil && meta.order.ready() {
+		return meta.order.State().LogEnd, meta.order.ready()
 	}
 	return 0, false
 }

@@ -49,7 +49,7 @@ type Host interface {
 	// once for every possible shard.
 	LoadRecord(shard int32) journal.ShardRecord
 	// MetadataEnd returns the end offset of the metadata log. ok is false if that log is not open
-	// yet.
+	// yet, or is out of sync.
 	MetadataEnd() (offset int64, ok bool)
 	// ImageOffset returns the metadata log offset up to which this node knows the cluster's
 	// topics. ok is false until topic replication has started.
