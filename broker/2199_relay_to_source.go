@@ -156,7 +156,7 @@ func (c *relayCheck) allowMirrorTopic(op Operation, name string) {
 	}
 }
 
-// request checks req, and resets the fields with which it could do more than a consumer's.
+// request authorizes req. It clears the fields that would create topics, act as a replica or join a fetch session.
 func (c *relayCheck) request(req kmsg.Request) {
 	switch req := req.(type) {
 	case *kmsg.ApiVersionsRequest, *kmsg.ListGroupsRequest, *wire.ListClusterMirrorsRequest:

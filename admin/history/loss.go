@@ -57,7 +57,7 @@ func (l *Loss) Merge(other Loss) {
 func earliest(a, b int64) int64 { return min(cmp.Or(a, b), cmp.Or(b, a)) }
 
 // Describe says what was lost, in one or more sentences without a final period. partitions is how many
-// were meant to stop. The loss is unknown if some of them have not been added.
+// the failover included. The loss is reported as unknown if l has data for fewer.
 func (l Loss) Describe(partitions int) []string {
 	var out []string
 	known := "known to be missing: " + count(l.Records, "record")
