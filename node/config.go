@@ -211,6 +211,9 @@ func (c *Config) parseCluster(v config.Values, invalid func(key, reason string))
 	if len(peers) == 0 && len(external) == 0 {
 		return nil
 	}
+	if _, set := c.static["log.flush.interval.ms"]; !set {
+		c.flushInterval = c.checkpointInterval // the journal has every append since the last checkpoint
+	}
 	if _, set := c.static[config.DefaultReplicationFactor]; !set {
 		c.static[config.DefaultReplicationFactor] = "3" // so that topics survive the loss of a node, as the journal does
 	}

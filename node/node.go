@@ -236,7 +236,7 @@ func (n *Node) openDataDir(ctx context.Context) error {
 	}
 	n.onClose(func(context.Context) error { return n.checkpoints.Close() })
 	n.quarantine, err = quarantine.Open(quarantine.Options{
-		FS: persistence.OSFS{}, DataDir: n.cfg.DataDir, Clock: n.clock, Logger: n.log.Named("quarantine"),
+		FS: n.manager.FS(), DataDir: n.cfg.DataDir, Clock: n.clock, Logger: n.log.Named("quarantine"),
 		Disk: n.meter.SpaceAboveReserve, // entries are evicted before they can stop mirroring
 	})
 	return err

@@ -222,6 +222,9 @@ func (m *Manager) readLogDirs(ctx context.Context, dirs map[string]bool) error {
 	return g.Wait()
 }
 
+// FS returns the file system of the logs, which combines concurrent syncs. It is valid until Close.
+func (m *Manager) FS() FS { return m.fs }
+
 // Dir returns the path of the data directory.
 func (m *Manager) Dir() string { return m.dir }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"runtime"
 	"sync"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -69,6 +70,9 @@ func (s *Shard) Submit(ctx context.Context, p *Proposal, e journal.Entry) (err e
 	}
 	p.kind, p.ticket = e.Op.Kind, s.proposer.Add(e)
 	s.waiting[p.ticket] = p
+	if journal.RemovesBytes(e.Op) {
+		s.removalQueued.Store(true)
+	}
 	s.mu.Unlock()
 	s.wakePublisher()
 	return nil
@@ -114,6 +118,7 @@ func (s *Shard) wakePublisher() {
 func (s *Shard) publishLoop(ctx context.Context) {
 	for wakeup.Receive(ctx, s.publishWake) {
 		for ctx.Err() == nil {
+			s.gatherRemovals(ctx)
 			s.yieldToProposers()
 			s.mu.Lock()
 			number, payload, ok := s.proposer.Next()
@@ -132,6 +137,20 @@ func (s *Shard) publishLoop(ctx context.Context) {
 			s.sending = 0
 			s.mu.Unlock()
 		}
+	}
+}
+
+// The publisher waits for further removals in steps of removalGatherStep, at most removalGatherSteps times.
+const (
+	removalGatherStep  = 10 * time.Millisecond
+	removalGatherSteps = 10
+)
+
+// gatherRemovals waits for as long as truncations are being proposed. Every node applies those of one message
+// concurrently, but one message after the other, and each then takes some twenty syncs in a row.
+func (s *Shard) gatherRemovals(ctx context.Context) {
+	for steps := 0; s.removalQueued.Swap(false) && steps < removalGatherSteps; steps++ {
+		_ = s.set.clock.Sleep(ctx, removalGatherStep) // the caller checks ctx
 	}
 }
 
