@@ -64,12 +64,12 @@ the drill runs until it is interrupted. It then writes a report, and deletes the
 }
 
 func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
-	// A closed terminal or pipe must not leave the copy behind either.
+	// Neither a closed terminal or pipe nor a second interrupt may leave the copy behind.
 	ctx, stop := signal.NotifyContext(cmd.Context(), syscall.SIGHUP)
 	defer stop()
-	brokenPipes := make(chan os.Signal, 1)
-	signal.Notify(brokenPipes, syscall.SIGPIPE)
-	defer signal.Stop(brokenPipes)
+	ignored := make(chan os.Signal, 1)
+	signal.Notify(ignored, syscall.SIGPIPE, os.Interrupt, syscall.SIGTERM)
+	defer signal.Stop(ignored)
 	stderr := cmd.ErrOrStderr()
 	cmd.SetContext(ctx)
 	if err := d.parse(cmd, args); err != nil {
@@ -85,6 +85,9 @@ func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
 	d.Standby, d.Log, d.Progress = client.Wrap(cl), zap.New(core), func(task string, records int64) { meter.Show(task, records, "records") }
 	c, err := drill.Prepare(ctx, d.Options)
 	if meter.Clear(); err != nil {
+		if failed, ok := errors.AsType[*drill.CopyError](err); ok && !isInterrupted(ctx) {
+			d.storeResult(ctx, stderr, failed.Mirror, time.Now(), drill.Failed)
+		}
 		return err
 	}
 	defer func() {
@@ -159,25 +162,37 @@ func exercise(cmd *cobra.Command, c *drill.Copy, args []string) (result string, 
 	}
 	child := exec.CommandContext(ctx, args[0], args[1:]...)
 	child.Env = append(os.Environ(), "KAGAMI_BOOTSTRAP_SERVER="+c.Address())
-	child.Stdin, child.Stdout, child.Stderr = cmd.InOrStdin(), cmd.OutOrStdout(), cmd.ErrOrStderr()
+	child.Stdout, child.Stderr = cmd.OutOrStdout(), cmd.ErrOrStderr()
+	if in, ok := cmd.InOrStdin().(*os.File); !ok || !progress.IsTerminal(in) { // reading a terminal would suspend the group
+		child.Stdin = cmd.InOrStdin()
+	}
+	child.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	child.Cancel, child.WaitDelay = func() error {
 		deadline.Pause(ctx) // for good, because the drill only ends from here on
-		return child.Process.Signal(syscall.SIGTERM)
+		return syscall.Kill(-child.Process.Pid, syscall.SIGTERM)
 	}, drillGrace
 	err := child.Run()
+	if child.Process != nil { // processes that the command has left running would outlive the copy
+		_ = syscall.Kill(-child.Process.Pid, syscall.SIGKILL)
+	}
 	code := child.ProcessState.ExitCode()
 	c.Report.Command, c.Report.ExitCode = args, &code
 	switch {
-	case errors.Is(context.Cause(ctx), deadline.ErrExceeded):
-		return drill.Failed, context.Cause(ctx)
-	case ctx.Err() != nil:
+	case isInterrupted(ctx):
 		return drill.Ended, errors.New("the command was interrupted")
+	case ctx.Err() != nil:
+		return drill.Failed, context.Cause(ctx)
 	case code == 0:
 		return drill.Passed, nil
 	case code > 0:
 		return drill.Failed, exitError(code)
 	}
 	return drill.Failed, err
+}
+
+// isInterrupted reports whether ctx has ended for another reason than the timeout.
+func isInterrupted(ctx context.Context) bool {
+	return ctx.Err() != nil && !errors.Is(context.Cause(ctx), deadline.ErrExceeded)
 }
 
 // finish writes the report and stores the result on the standby, even if ctx has ended.
@@ -190,9 +205,7 @@ func (d *drillRun) finish(ctx context.Context, w io.Writer, c *drill.Copy, resul
 		printf(w, "Warning: the report may lack groups: %v\n", err)
 	}
 	printDrill(w, r)
-	if err := d.storeResult(ctx, r); err != nil {
-		printf(w, "Warning: kagami status will not show this drill, which needs ALTER_CONFIGS on the mirror: %v\n", err)
-	}
+	d.storeResult(ctx, w, r.Standby.Name, r.Ended, result)
 	text, err := json.MarshalIndent(r, "", "  ")
 	if err := errors.Join(err, os.WriteFile(d.outFile, append(text, '\n'), 0o600)); err != nil {
 		return fmt.Errorf("write the report: %w", err)
@@ -201,13 +214,19 @@ func (d *drillRun) finish(ctx context.Context, w io.Writer, c *drill.Copy, resul
 	return nil
 }
 
-func (d *drillRun) storeResult(ctx context.Context, r *drill.Report) error {
+// storeResult sets what the status of the mirror says about its last drill, even if ctx has ended.
+func (d *drillRun) storeResult(ctx context.Context, w io.Writer, mirror string, at time.Time, result string) {
+	deadline.Pause(ctx) // for good: only the cleanup follows
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drillGrace)
+	defer cancel()
 	cl, err := d.conn.open(ctx) // an interrupt has closed the first client
-	if err != nil {
-		return err
+	if err == nil {
+		defer cl.Close()
+		err = client.Wrap(cl).AlterMirrorConfigs(ctx, mirror, map[string]*string{config.MirrorLastDrill: new(at.UTC().Format(time.RFC3339) + " " + result)})
 	}
-	defer cl.Close()
-	return client.Wrap(cl).AlterMirrorConfigs(ctx, r.Standby.Name, map[string]*string{config.MirrorLastDrill: new(r.Ended.Format(time.RFC3339) + " " + r.Result)})
+	if err != nil {
+		printf(w, "Warning: kagami status will not show this drill, which needs ALTER_CONFIGS on the mirror: %v\n", err)
+	}
 }
 
 func printDrill(w io.Writer, r *drill.Report) {

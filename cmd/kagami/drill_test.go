@@ -5,8 +5,10 @@ import (
 	"encoding/json"
 	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -16,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"kagami/cmd/internal/deadline"
 	"kagami/cmd/internal/drill"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -80,6 +83,43 @@ func TestDrillExitsWithItsCommandAndNeedsNoSource(t *testing.T) {
 	require.Contains(t, errs, "Warning: the standby was at risk")
 	require.FileExists(t, file)
 	b.awaitStatusText("the last drill failed at")
+}
+
+func TestDrillThatCannotFailOverReplacesTheLastResult(t *testing.T) {
+	t.Parallel()
+	_, b := mirroredSites(t)
+	ctx, end := context.WithCancelCause(t.Context())
+	defer end(nil)
+	w := struct{ io.Writer }{&triggerWriter{text: "Failing over the copy", f: func() { end(deadline.ErrExceeded) }}}
+	require.Equal(t, exitInconclusive, run(ctx, []string{"drill", "-b", b.address, "--report", filepath.Join(t.TempDir(), "report")}, w, w))
+	b.awaitStatusText("the last drill failed at")
+}
+
+func TestDrillLeavesNothingBehindAfterSignals(t *testing.T) {
+	t.Parallel()
+	_, b := mirroredSites(t)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+	defer cancel()
+	dir, out := t.TempDir(), &testkit.Output{}
+	// The script outlasts SIGTERM until its input ends, and starts a process that ignores it.
+	cmd := exec.CommandContext(ctx, os.Args[0], "drill", "-b", b.address, "--dir", dir, "--report", filepath.Join(t.TempDir(), "report"), "--",
+		"sh", "-c", `trap 'echo terminated; read line' TERM; (trap '' TERM; echo started; exec sleep 600) & wait`)
+	cmd.Env, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = append(os.Environ(), childEnv+"=1"), out, out, testkit.Timeout
+	input, err := cmd.StdinPipe()
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start())
+	testkit.Eventually(t, func() bool { return strings.Contains(out.String(), "started") })
+	require.NoError(t, cmd.Process.Signal(os.Interrupt))
+	testkit.Eventually(t, func() bool { return strings.Contains(out.String(), "terminated") })
+	for _, s := range []os.Signal{os.Interrupt, syscall.SIGHUP, syscall.SIGPIPE} {
+		require.NoError(t, cmd.Process.Signal(s))
+	}
+	require.NoError(t, input.Close())
+	require.EqualError(t, cmd.Wait(), "exit status 2", out.String())
+	require.NoError(t, ctx.Err(), "a process has kept the output open")
+	left, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	require.Empty(t, left)
 }
 
 func TestDrillKeepsTheStandbysAccessRules(t *testing.T) {

@@ -33,7 +33,15 @@ const (
 
 var allTopics = []string{".*"}
 
-func (c *Copy) copyAndFailOver(ctx context.Context) error {
+// CopyError means that the checks had passed, but the standby could not be copied or the copy could not fail over.
+type CopyError struct {
+	Mirror string // of the standby
+	error
+}
+
+func (e *CopyError) Unwrap() error { return e.error }
+
+func (c *Copy) copyAndFailOver(ctx context.Context) (err error) {
 	var topics []string
 	for _, t := range c.Report.Standby.Topics {
 		topics = append(topics, t.Name)
@@ -43,6 +51,11 @@ func (c *Copy) copyAndFailOver(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	defer func() {
+		if err != nil {
+			err = &CopyError{c.Report.Standby.Name, err}
+		}
+	}()
 	if err := c.startMirror(ctx, configs, topics); err != nil {
 		return fmt.Errorf("start copying the standby: %w", err)
 	}
