@@ -81,6 +81,7 @@ type Node struct {
 	system      *actors.System
 	controller  *controller.Controller
 	mirroring   *mirrorservice.Node
+	mirrorsFile mirrorfile.Watcher
 	groups      *group.Coordinator
 	shares      *share.Coordinator
 	txns        *txn.Service
@@ -168,7 +169,9 @@ func (n *Node) watchMirrorsFile(ctx context.Context) error {
 		submit := func(ctx context.Context, cmd messages.Command) messages.Outcome {
 			return n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "mirrors-file"), cmd)
 		}
-		n.runInBackground(ctx, (&mirrorfile.Watcher{Path: path, Submit: submit, Clock: n.clock, Log: n.log.Named("mirrors-file")}).Run)
+		w := &n.mirrorsFile
+		w.Path, w.Submit, w.Clock, w.Log = path, submit, n.clock, n.log.Named("mirrors-file")
+		n.runInBackground(ctx, w.Run)
 	}
 	return nil
 }
@@ -340,7 +343,7 @@ const singleNodeAppendBytesMax = 1 << 20
 func (n *Node) startMirroring(ctx context.Context) error {
 	cfg := mirrorservice.Config{
 		AppendBytesMax: singleNodeAppendBytesMax, DiskParallel: n.cfg.limits.DiskParallelism(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
-		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller, Disks: &n.disks,
+		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller, Disks: &n.disks, FileFails: n.mirrorsFile.Fails,
 		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.FetchBytes(n.cfg.static)), Random: rand.Float64, Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
 	}
 	if n.journal != nil {

@@ -2,6 +2,7 @@ package mirrorservice
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -18,6 +19,9 @@ import (
 
 // kindUnconfirmed is the note that explains why rounds are not being covered.
 const kindUnconfirmed protection.Kind = "single-broker"
+
+// kindMirrorsFile is the note that the coordinator's node cannot apply its mirrors file.
+const kindMirrorsFile protection.Kind = "mirrors-file"
 
 // Report returns what this node knows about the protection of a mirror as a whole, or nil unless it
 // coordinates the mirror. It does not block. The caller may modify the result.
@@ -59,6 +63,11 @@ func (n *Node) Report(name string) *protection.Report {
 	}
 	if at, result, ok := strings.Cut(m.Configs[config.MirrorLastDrill], " "); ok && !failedOver {
 		r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindDrill, Text: "the last drill " + result + " at " + at})
+	}
+	if n.config.FileFails != nil && n.config.FileFails(name) { // The reason may concern a mirror that the reader must not see.
+		r.Findings = append(r.Findings, protection.Finding{
+			Kind: kindMirrorsFile, Text: fmt.Sprintf("node %d cannot apply its mirrors file, so changes to the file are not in effect; its log has the reason", n.config.Node),
+		})
 	}
 	for i := range r.Findings {
 		f := &r.Findings[i]

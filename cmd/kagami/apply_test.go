@@ -67,6 +67,8 @@ func TestDeclaredMirrorThroughRotationFailoverAndRestart(t *testing.T) {
 		return strings.Contains(b.node.Store.Image().Mirror("m").Configs[config.MirrorTopicsInclude], "u")
 	})
 	require.Equal(t, messages.DesiredStopped, b.node.Store.Image().Topic("t").Desired)
+	nodetest.WriteFile(t, file, "mirror: {}")
+	b.awaitStatusText("cannot apply its mirrors file")
 	require.Contains(t, kagami("mirror start --topics t --dry-run --json"), `"refused":false`)
 	require.Contains(t, kagami("mirror start --topics t --wait"), "Started 1 mirror topic(s) in mirror m: [t]")
 	kagami("failover --yes")

@@ -3,6 +3,7 @@ package mirrorfile
 import (
 	"context"
 	"reflect"
+	"sync"
 	"time"
 
 	"go.uber.org/zap"
@@ -29,6 +30,7 @@ type Watcher struct {
 
 	read     declarations      // at the previous poll
 	applied  declarations      // by this watcher, successfully
+	mu       sync.Mutex        // guards problems against Fails
 	problems map[string]string // at the previous poll, by mirror, or under "" for the whole file
 }
 
@@ -74,7 +76,17 @@ func (w *Watcher) poll(ctx context.Context) {
 		}
 		applied[m.Name] = configs
 	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	w.read, w.applied, w.problems = read, applied, problems
+}
+
+// Fails reports whether the latest attempt to read the file, or to apply its declaration of a mirror, has failed.
+// It may be called concurrently with Run.
+func (w *Watcher) Fails(mirror string) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.problems[""] != "" || w.problems[mirror] != ""
 }
 
 func (w *Watcher) apply(ctx context.Context, name string, configs map[string]*string) error {
