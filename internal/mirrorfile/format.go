@@ -69,18 +69,16 @@ func Schema() map[string]any {
 	for key, own := range patternKeys {
 		mirror["properties"].(object)[own] = object{"description": config.Mirror().Lookup(key).Doc, "allOf": []object{texts}}
 	}
-	scalar := object{"type": []string{"string", "number", "boolean"}}
-	reference := object{"$ref": "#/definitions/reference"}
 	schema := closedObject(object{keyMirrors: object{"type": "object", "description": "The mirrors, by name.", "additionalProperties": mirror}}, keyMirrors)
 	schema["$schema"], schema["title"] = "http://json-schema.org/draft-07/schema#", "Kagami mirrors"
 	schema["definitions"] = object{
-		"reference": object{"anyOf": []object{
+		"secret": object{"anyOf": []object{
 			closedObject(object{keyFile: object{"type": "string", "description": "File with the value. A relative path starts at this file's directory."}}, keyFile),
 			closedObject(object{keyEnv: object{"type": "string", "description": "Environment variable with the value."}}, keyEnv),
+			closedObject(object{keyKeep: object{"const": true, "description": "Keep the stored secret."}}, keyKeep),
 		}},
-		"secret": object{"anyOf": []object{reference, closedObject(object{keyKeep: object{"const": true, "description": "Keep the stored secret."}}, keyKeep)}},
-		"list":   object{"anyOf": []object{texts, reference}},
-		"scalar": object{"anyOf": []object{scalar, reference}},
+		"list":   texts,
+		"scalar": object{"type": []string{"string", "number", "boolean"}},
 	}
 	return schema
 }

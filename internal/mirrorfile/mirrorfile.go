@@ -70,8 +70,11 @@ func Parse(path string, text []byte) ([]Mirror, error) {
 		return nil, fmt.Errorf("%s is empty; it must have the key %s", path, keyMirrors)
 	case err != nil:
 		return nil, fmt.Errorf("%s: %w", path, err)
-	case !errors.Is(decoder.Decode(&next), io.EOF):
-		return nil, fmt.Errorf("%s has several YAML documents; put all mirrors under one key %s", path, keyMirrors)
+	}
+	for err := decoder.Decode(&next); !errors.Is(err, io.EOF); err = decoder.Decode(&next) {
+		if err != nil || next.Content[0].ShortTag() != "!!null" { // Generators often end with an empty document.
+			return nil, fmt.Errorf("%s has several YAML documents; put all mirrors under one key %s", path, keyMirrors)
+		}
 	}
 	p := &parser{path: path}
 	var mirrors []Mirror
@@ -114,6 +117,14 @@ func followAlias(n *yaml.Node) *yaml.Node {
 
 func isText(n *yaml.Node) bool { return n.Kind == yaml.ScalarNode && n.ShortTag() != "!!null" }
 
+// firstWord returns s up to the first character that could begin a secret.
+func firstWord(s string) string {
+	if i := strings.IndexAny(s, "= \t\n"); i >= 0 {
+		return s[:i]
+	}
+	return s
+}
+
 // eachEntry calls f for the entries of the mapping n, which errors call what.
 func (p *parser) eachEntry(n *yaml.Node, what string, f func(key, value *yaml.Node)) {
 	if n.Kind != yaml.MappingNode {
@@ -123,6 +134,10 @@ func (p *parser) eachEntry(n *yaml.Node, what string, f func(key, value *yaml.No
 	seen := map[string]bool{}
 	for pair := range slices.Chunk(n.Content, 2) {
 		key := followAlias(pair[0])
+		if word := firstWord(key.Value); word != key.Value { // such as a pasted line of a properties file
+			p.failf(key, "the key that begins with %q in %s has a space or an equals sign; write KEY: VALUE", word, what)
+			continue
+		}
 		if seen[key.Value] {
 			p.failf(key, "%s has the key %q twice", what, key.Value)
 			continue
@@ -174,8 +189,12 @@ func (p *parser) mirror(name, body *yaml.Node) Mirror {
 }
 
 func (p *parser) value(key string, n *yaml.Node) value {
-	secret, v := config.Mirror().Lookup(key).Sensitive(), value{position: p.position(n)}
-	if n.Kind != yaml.MappingNode && !secret {
+	v := value{position: p.position(n)}
+	switch secret := config.Mirror().Lookup(key).Sensitive(); {
+	case !secret && n.Kind == yaml.MappingNode: // Other values are shown, so a reference would publish any file of the node.
+		p.failf(n, "write the value of %s here; only a secret can be read from a file or the environment", key)
+		return v
+	case !secret:
 		return p.literal(key, n)
 	}
 	// The error quotes nothing from the node, which may be a secret that was pasted here.
@@ -188,14 +207,12 @@ func (p *parser) value(key string, n *yaml.Node) value {
 		if v.file = arg; !filepath.IsAbs(arg) {
 			v.file = filepath.Join(filepath.Dir(p.path), arg)
 		}
-	case kind == keyEnv && arg != "":
+	case kind == keyEnv && arg != "" && arg == firstWord(arg):
 		v.env = arg
-	case kind == keyKeep && arg == "true" && secret:
+	case kind == keyKeep && arg == "true":
 		v.keep = true
-	case secret:
-		p.failf(n, "%s is a secret, so it must be {%s: PATH}, {%s: VARIABLE} or {%s: true}", key, keyFile, keyEnv, keyKeep)
 	default:
-		p.failf(n, "%s must be a value, {%s: PATH} or {%s: VARIABLE}", key, keyFile, keyEnv)
+		p.failf(n, "%s is a secret, so it must be {%s: PATH}, {%s: VARIABLE} or {%s: true}", key, keyFile, keyEnv, keyKeep)
 	}
 	return v
 }

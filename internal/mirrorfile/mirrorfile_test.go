@@ -43,14 +43,17 @@ func TestErrorsNameTheirLineAndNoSecret(t *testing.T) {
 		valid + "    exclude:":       "f:6: mirror.topics.exclude needs a value",
 		valid + "      sasl.mech: [": "f: yaml: line 6",
 
-		valid + "    exclude: ['a{1,2}']":             "f:6: an item of mirror.topics.exclude must be a string without commas",
-		valid + "      sasl.mechanisms: PLAIN":        `f:6: invalid config: unknown cluster mirror config "sasl.mechanisms"; did you mean sasl.mechanism?`,
-		valid + "      mirror.topics.include: t":      "f:6: declare mirror.topics.include with the mirror's key topics",
-		valid + "      mirror.source.cluster.id: x":   "cannot be declared",
-		valid + "      sasl.jaas.config: hunter2":     "f:6: sasl.jaas.config is a secret",
-		valid + "      sasl.jaas.config: {hunter2}":   "f:6: sasl.jaas.config is a secret",
-		valid + "      sasl.jaas.config: {env: NONE}": "f:6: sasl.jaas.config: the environment variable NONE is not set",
-		valid + "      sasl.jaas.config: {file: nil}": "f:6: sasl.jaas.config: open nil",
+		valid + "    exclude: ['a{1,2}']":                            "f:6: an item of mirror.topics.exclude must be a string without commas",
+		valid + "      sasl.mechanisms: PLAIN":                       `f:6: invalid config: unknown cluster mirror config "sasl.mechanisms"; did you mean sasl.mechanism?`,
+		valid + "      mirror.topics.include: t":                     "f:6: declare mirror.topics.include with the mirror's key topics",
+		valid + "      mirror.source.cluster.id: x":                  "cannot be declared",
+		valid + "      sasl.jaas.config: hunter2":                    "f:6: sasl.jaas.config is a secret",
+		valid + "      sasl.jaas.config: {hunter2}":                  "f:6: sasl.jaas.config is a secret",
+		valid + "      sasl.jaas.config: {env: password=hunter2}":    "f:6: sasl.jaas.config is a secret",
+		valid + "      sasl.jaas.config=hunter2: x":                  `f:6: the key that begins with "sasl.jaas.config"`,
+		valid + "      ssl.truststore.location: {file: keys}\n---\n": "f:6: write the value of ssl.truststore.location here",
+		valid + "      sasl.jaas.config: {env: NONE}":                "f:6: sasl.jaas.config: the environment variable NONE is not set",
+		valid + "      sasl.jaas.config: {file: nil}":                "f:6: sasl.jaas.config: open nil",
 	} {
 		mirrors, err := Parse("f", []byte(text))
 		if err == nil {
