@@ -34,8 +34,8 @@ func ParseList(value string) []string {
 // FormatList is the inverse of [ParseList].
 func FormatList(items []string) string { return strings.Join(items, ",") }
 
-// Patterns is a list of RE2 expressions, each anchored at both ends. The zero value and nil match
-// nothing.
+// Patterns is a list of RE2 expressions, each anchored at both ends. A dot also matches a line break,
+// which a group ID may contain. The zero value and nil match nothing.
 type Patterns struct {
 	items []string
 	res   []*regexp.Regexp
@@ -59,7 +59,7 @@ func CompilePatterns(items []string) (*Patterns, error) {
 		}
 		p.res = append(p.res, re)
 	}
-	re, err := regexp.Compile(`\A(?:(?:` + strings.Join(items, `)|(?:`) + `))\z`)
+	re, err := regexp.Compile(`\A(?s:(?:` + strings.Join(items, `)|(?:`) + `))\z`)
 	if err != nil {
 		return nil, fmt.Errorf("%w: the list %q is too large or too complex: %w", ErrInvalidRegex, FormatList(items), err)
 	}
@@ -79,7 +79,7 @@ func compilePattern(item string) (*regexp.Regexp, error) {
 	if _, err := regexp.Compile(item); err != nil {
 		return nil, fmt.Errorf("%w: pattern %q: %w", ErrInvalidRegex, item, err)
 	}
-	re, err := regexp.Compile(`\A(?:` + item + `)\z`)
+	re, err := regexp.Compile(`\A(?s:` + item + `)\z`)
 	if err != nil {
 		return nil, fmt.Errorf("%w: pattern %q: %w", ErrInvalidRegex, item, err)
 	}

@@ -20,6 +20,7 @@ func TestPatternsMatchWholeNames(t *testing.T) {
 		{"a.b", "axb", "a.b"},
 		{"", "a", ""},
 		{"__.*", "__mirror_state", "__.*"},
+		{".*", "a\nb", ".*"},
 		{"a$,b", "a\n", ""},
 	}
 	for _, tt := range tests {
