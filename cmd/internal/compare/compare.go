@@ -100,7 +100,9 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 			if trailing := copying && target <= row.DestEnd && row.DestEnd < row.SourceEnd; err == nil && row.Equal() && row.SourceEnd != row.DestEnd && !trailing {
 				row.Difference = fmt.Sprintf("log end offset is %d on the source, %d on the destination", row.SourceEnd, row.DestEnd)
 			}
-			rows = append(rows, row)
+			if err == nil || !row.Equal() { // a partition that could not be read must not be called equal
+				rows = append(rows, row)
+			}
 			if err != nil {
 				return rows, err
 			}

@@ -159,7 +159,7 @@ func TestUnreadableClusterIsAnError(t *testing.T) {
 	}
 	rows, err := Run(t.Context(), startStubCluster(t, "source", bad), startStubCluster(t, "destination", good), []Topic{{Name: "t", Partitions: 1}}, Options{})
 	require.ErrorContains(t, err, "source")
-	require.Len(t, rows, 1)
+	require.Empty(t, rows, "an unread partition is not equal")
 }
 
 // A partial batch at the end of a response is fetched again. A partial first batch is an error.
