@@ -24,6 +24,9 @@ const (
 	FieldAttempt   = "attempt"
 )
 
+// MirrorsFileRequest is the request ID of the changes that a node makes for its mirrors file.
+const MirrorsFileRequest = "mirrors-file"
+
 // NodeRequester identifies a node as the sender of a command that no client has asked for.
 func NodeRequester(node NodeID, request string) Requester {
 	return Requester{Principal: fmt.Sprintf("User:node-%d", node), ClientID: "kagami", RequestID: request}

@@ -167,7 +167,7 @@ func (n *Node) EnsureMirror(ctx context.Context, m initial.Mirror) (string, erro
 func (n *Node) watchMirrorsFile(ctx context.Context) error {
 	if path := n.cfg.mirrorsFile; path != "" {
 		submit := func(ctx context.Context, cmd messages.Command) messages.Outcome {
-			return n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "mirrors-file"), cmd)
+			return n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, messages.MirrorsFileRequest), cmd)
 		}
 		w := &n.mirrorsFile
 		w.Path, w.Submit, w.Clock, w.Log = path, submit, n.clock, n.log.Named("mirrors-file")

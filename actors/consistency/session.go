@@ -295,9 +295,15 @@ func (s *session) decide(ctx context.Context, stops map[int64]bool) {
 			addOffsets(groups, t.Name, entry)
 		}
 	}
+	inexact := map[string]bool{} // by set, because a group that repeats work writes its results again
 	for _, name := range s.commitOffsets(ctx, groups) {
 		for _, o := range groups[name].GetOffsets() {
-			decided[o.GetTopic()] = outcome{At: decided[o.GetTopic()].At, Partial: true}
+			inexact[s.stored[o.GetTopic()].Set] = true
+		}
+	}
+	for name, d := range decided {
+		if entry, ok := s.stored[name]; ok && stops[d.At] && inexact[entry.Set] {
+			decided[name] = outcome{At: d.At, Partial: true}
 		}
 	}
 	if ctx.Err() == nil {

@@ -80,8 +80,8 @@ func (r refresher) findUncopied(ctx context.Context, in refreshInput, plan refre
 	}
 	return slices.Concat(unlisted,
 		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept, and is read-only until it is retired"),
-		topicFinding(protection.KindConflict, conflicts, "not mirrored, because a local topic has the same name; delete the local topic, or start the topic by name if that is a copy"),
-		topicFinding(protection.KindSkipped, skipped, "not mirrored, because of the pattern of an earlier stop; start it with kafka-cluster-mirrors --start"),
+		topicFinding(protection.KindConflict, conflicts, "not mirrored, because a local topic has the same name; if applications use the local topic, exclude it, and if it is a stale copy, start it by name"),
+		topicFinding(protection.KindSkipped, skipped, "not mirrored, because of the pattern of an earlier stop; start it with kagami mirror start"),
 		topicFinding(protection.KindDenied, r.findDenied(ctx, in, selector), "not mirrored, because the source denies access; kagami check prints the ACLs to grant"),
 		topicFinding(protection.KindDefaultExclude, hidden, "not mirrored, because "+messages.DefaultExcludeAdvice),
 	)

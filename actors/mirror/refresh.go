@@ -60,6 +60,9 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	}
 	cluster, _, err := r.source.Survey(ctx, names)
 	if err != nil {
+		if r.previous == nil || r.previous.LeftOut == nil { // A failover must report this even if the source was never seen.
+			r.findLeftOut(ctx, image, &SourceView{})
+		}
 		return refreshResult{err: err}
 	}
 	if wrongCluster, err := r.checkClusterID(ctx, mi, cluster.ID, image.ClusterID()); wrongCluster != nil || err != nil {

@@ -15,6 +15,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/internal/parallel"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/groups"
 	pb "kagami/messages/proto"
@@ -133,6 +134,7 @@ func (s *syncer) readGroups(ctx context.Context, names []string) (map[string]com
 type shortfall struct {
 	skipped []string // topics whose offsets could not be stored
 	behind  []string // topics whose offsets were lowered to the end of a log that is still catching up
+	live    bool     // the group has members here, so its offsets were left alone
 }
 
 // findShortfall compares a group's offsets with the local logs.
@@ -160,10 +162,11 @@ func (s *syncer) storeGroups(ctx context.Context, source map[string]committedOff
 		}
 		topics := slices.Sorted(maps.Keys(set))
 		ranges := s.queryLogRanges(ctx, topics, errs)
+		var local map[string]*localGroup
 		if share {
 			s.storeShareChunk(ctx, names, source, ranges, errs)
 		} else {
-			local := s.queryLocalGroups(ctx, names, topics, errs)
+			local = s.queryLocalGroups(ctx, names, topics, errs)
 			var commits []*pb.GroupOffsets
 			for _, name := range names {
 				if g := planGroupOffsets(name, source[name], ranges, local[name]); g != nil {
@@ -177,10 +180,23 @@ func (s *syncer) storeGroups(ctx context.Context, source map[string]committedOff
 		}
 		out := map[string]shortfall{}
 		for _, name := range names {
-			out[name] = findShortfall(source[name], ranges)
+			short := findShortfall(source[name], ranges)
+			short.live = local[name] != nil && local[name].live
+			out[name] = short
 		}
 		return out
 	})
+}
+
+// noteLiveGroups replaces the note about the groups whose offsets are not copied because they have members here.
+func (s *syncer) noteLiveGroups(live map[string]bool) {
+	const kind = "live-group"
+	var note []protection.Finding
+	if len(live) > 0 {
+		note = []protection.Finding{{Kind: kind, Groups: slices.Sorted(maps.Keys(live)), Text: "there are members on this cluster, so the source's offsets are not copied " +
+			"and a failover does not reset them; stop those members, or add the group to " + config.MirrorGroupsExclude}}
+	}
+	s.findings.Set(kind, note...)
 }
 
 // queryLogRanges asks this cluster's partition leaders for the start and end offsets of the topics'

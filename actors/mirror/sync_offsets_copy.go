@@ -34,6 +34,7 @@ type offsetReader struct {
 type offsetStore struct {
 	held       heldOffsets
 	shortfalls map[string]shortfall // by group; only those that have one
+	live       map[string]bool      // the groups that had members here when they were last stored
 	belowStart map[string]bool      // the groups that need records which the start position has left out
 }
 
@@ -160,6 +161,7 @@ func (st *offsetStore) store(ctx context.Context, s *syncer, read map[string]gro
 			return t == nil || t.CreatedAt != g.topics[tp.Topic].CreatedAt
 		})
 		delete(st.belowStart, name)
+		delete(st.live, name)
 		if delete(st.shortfalls, name); len(g.offsets) > 0 && include.Match(name) && !exclude.Match(name) {
 			if byKind[g.share][name] = g.offsets; s.view.needsLeftOut(g.offsets) {
 				st.belowStart[name] = true
@@ -176,6 +178,9 @@ func (st *offsetStore) store(ctx context.Context, s *syncer, read map[string]gro
 				if !stored {
 					short = findShortfall(offsets, nil)
 				}
+				if short.live {
+					st.live[name] = true
+				}
 				if len(short.skipped)+len(short.behind) > 0 {
 					st.shortfalls[name] = short
 				}
@@ -186,6 +191,7 @@ func (st *offsetStore) store(ctx context.Context, s *syncer, read map[string]gro
 			return nil
 		}) && ok
 	}
+	s.noteLiveGroups(st.live)
 	return ok
 }
 

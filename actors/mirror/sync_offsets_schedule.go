@@ -59,7 +59,7 @@ type offsetSync struct {
 
 func newOffsetSync(gate *progressGate) *offsetSync {
 	o := &offsetSync{mirror: gate.mirror, host: gate.Host, clock: gate.Clock, gate: gate, store: make(chan *offsetStore, 1), requests: make(chan chan struct{})}
-	o.store <- &offsetStore{shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}}
+	o.store <- &offsetStore{shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}, live: map[string]bool{}}
 	return o
 }
 
@@ -79,7 +79,7 @@ func (o *offsetSync) withStore(ctx context.Context, f func(*offsetStore)) {
 func (o *offsetSync) forget(ctx context.Context, r *offsetReader) {
 	*r = offsetReader{schedule: newGroupSchedule()}
 	o.withStore(ctx, func(st *offsetStore) {
-		*st = offsetStore{shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}}
+		*st = offsetStore{shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}, live: map[string]bool{}}
 	})
 }
 
@@ -201,7 +201,9 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source, r *offs
 	}
 	o.withStore(ctx, func(st *offsetStore) {
 		maps.DeleteFunc(st.shortfalls, func(name string, _ shortfall) bool { return r.schedule.byName[name] == nil })
-		maps.DeleteFunc(st.belowStart, func(name string, _ bool) bool { return r.schedule.byName[name] == nil })
+		unlisted := func(name string, _ bool) bool { return r.schedule.byName[name] == nil }
+		maps.DeleteFunc(st.belowStart, unlisted)
+		maps.DeleteFunc(st.live, unlisted)
 		for name := range st.shortfalls {
 			r.schedule.byName[name].retry = true
 		}

@@ -139,7 +139,7 @@ func addStoppedTopics(r *protection.Report, topics []*metadata.Topic, exempt fun
 		byTime[stop.At] = append(byTime[stop.At], t.Name)
 	}
 	for _, at := range slices.Sorted(maps.Keys(byTime)) {
-		f := protection.Finding{Kind: protection.KindStopped, Risk: true, Topics: byTime[at], Text: "mirroring is stopped; records that the source accepts are not copied until kafka-cluster-mirrors --start"}
+		f := protection.Finding{Kind: protection.KindStopped, Risk: true, Topics: byTime[at], Text: "mirroring is stopped; records that the source accepts are not copied; after a failover, keep clients away from the source and hand back or fail back, and otherwise run kagami mirror start"}
 		if at != 0 {
 			f.Since = time.UnixMilli(at)
 		}

@@ -106,7 +106,7 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	case plan.offset < epochEndOffset(log, own):
 		plan.why.Detail = lacks + ", including records that were mirrored earlier"
 	default:
-		plan.why.Detail = lacks + ", which clients wrote here after the failover"
+		plan.why.Detail = lacks + ", which clients wrote here after the failover or its rollback appended again"
 	}
 	return plan, nil
 }

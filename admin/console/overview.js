@@ -62,6 +62,7 @@ function verdict(m) {
     return stopping > 0 ? `The failover is in progress: ${fmt.count(stopping, 'partition')} left.` : 'Mirroring has stopped. The topics accept writes on this cluster.';
   }
   if (m.partitions === 0) return 'This mirror protects no data yet.';
+  if (m.states.STOPPED === m.partitions) return 'Its topics have failed over to this cluster.';
   const known = m.lag >= 0 && m.level !== 'at risk';
   if (m.rpoMs < 0) return known ? `If the source failed now, you would lose about ${fmt.count(m.lag, 'record')}.` : 'How much you would lose is unknown.';
   if (!known) return `The copy was last known to be complete ${fmt.duration(m.rpoMs)} ago. Later writes to the source may be missing.`;

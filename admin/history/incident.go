@@ -160,7 +160,8 @@ func (f *folding) add(e Event, aftereffect bool) {
 		f.loss.Add(*cmp.Or(e.progress, &messages.Progress{}))
 	}
 	if e.Failed() {
-		f.note(e, "failed: "+quoteIfNeeded(e.Error))
+		// Without the partition's name, equal errors share a line.
+		f.note(e, "failed: "+quoteIfNeeded(strings.ReplaceAll(e.Error, tp.String(), "the partition")))
 	}
 	if e.Truncation != nil {
 		f.truncated += e.Truncation.Records

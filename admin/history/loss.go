@@ -71,7 +71,7 @@ func (l Loss) Describe(partitions int) []string {
 		out = append(out, fmt.Sprintf("%s known to be missing, and any that the source accepted after %s (%s before the stop)", count(l.Records, "record"), FormatTime(l.CompleteAt), window))
 	}
 	if l.Consistent > 0 {
-		out = append(out, fmt.Sprintf("%s rolled back to the consistent point of %s; the count includes what that moved to the quarantine", count(l.Consistent, "partition"), FormatTime(l.PointAt)))
+		out = append(out, fmt.Sprintf("%s rolled back to the consistent point of %s; the count includes anything that this moved to the quarantine", count(l.Consistent, "partition"), FormatTime(l.PointAt)))
 	}
 	if l.Inconsistent > 0 {
 		out = append(out, count(l.Inconsistent, "partition")+" with transactions did NOT reach a consistent point, so exactly-once applications may repeat work")

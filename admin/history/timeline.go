@@ -178,6 +178,8 @@ func (t *timeline) incidentFor(e Event) *folding {
 	by, desired, f := messages.Requester{}, desiredBy[e.Kind], t.byName[name]
 	if isUser(e.By) {
 		by, by.RequestID = e.By, ""
+	} else if e.By.RequestID == messages.MirrorsFileRequest {
+		by.RequestID = e.By.RequestID
 	}
 	switch {
 	case f == nil, e.Kind == KindSourceLost, e.Kind == KindSourceRegained:
@@ -199,6 +201,8 @@ func (t *timeline) incidentFor(e Event) *folding {
 		f.By, f.Title = new(requesterJSON(e.By)), name+" by "+quoteIfNeeded(e.By.Principal)
 	} else if desired != 0 && e.By.Principal == "" {
 		f.Title += " by an unknown user"
+	} else if e.By.RequestID == messages.MirrorsFileRequest {
+		f.Title += " from the mirrors file"
 	}
 	if t.incidents, t.byName[name] = append(t.incidents, f), f; desired != 0 {
 		t.request = f

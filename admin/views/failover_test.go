@@ -42,9 +42,9 @@ func TestFailoverShowsLossAndGroupsOfAllNodesOrSaysUnknown(t *testing.T) {
 	c, nodes := newCluster(t, withStops(t, newImage(t, 2, 3, 1), map[string]messages.TopicStop{"t000001": {At: 8000}}))
 	nodes[1].groups = []Group{
 		{Name: "elsewhere", Positions: []groups.Position{{Topic: "t000000", Offset: 1}}},
-		{Name: "resumed", Positions: []groups.Position{{Topic: "t000001", Offset: 99}, {Topic: "t000001", Partition: 2, Offset: 90, Mirrored: true}}},
+		{Name: "resumed", Positions: []groups.Position{{Topic: "t000001", Offset: 99, CommitMillis: 8001}, {Topic: "t000001", Partition: 2, Offset: 90, Mirrored: true}}},
 	}
-	nodes[2].groups = []Group{{Name: "waiting", Positions: []groups.Position{{Topic: "t000001", Offset: 70, Mirrored: true}, {Topic: "t000000", Offset: 5}}}}
+	nodes[2].groups = []Group{{Name: "waiting", Positions: []groups.Position{{Topic: "t000001", Offset: 70, Mirrored: true, CommitMillis: 8001}, {Topic: "t000001", Partition: 1, Offset: 1000, CommitMillis: 7999}, {Topic: "t000000", Offset: 5}}}}
 	describeGroups := func() (out []any) {
 		p := query[groupPage](t, c, "groups", "mirror=m&sort=-lag")
 		require.Equal(t, 1, p.Resumed)

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/persistence/metadata"
@@ -32,7 +33,7 @@ type groupRow struct {
 	// Lag is the number of offsets between the group's positions and the ends of the logs on this cluster. It is -1
 	// if the group has no position, or if a leader did not respond.
 	Lag int64 `json:"lag"`
-	// Resumed means that a client has committed one of the positions on this cluster. For a share group, it means
+	// Resumed means that a client has committed one of the positions on this cluster since the stop. For a share group, it means
 	// that the group has members.
 	Resumed bool `json:"resumed"`
 }
@@ -68,8 +69,9 @@ func (c *Console) localGroups(ctx context.Context, r groupRequest) (out groupPag
 	if r.Filter.Mirror != "" {
 		topics = failedOverTopics(image, r.Filter.Mirror)
 	}
+	stoppedAt := map[string]int64{}
 	for _, t := range topics {
-		names[t.Name] = struct{}{}
+		names[t.Name], stoppedAt[t.Name] = struct{}{}, messages.ParseTopicStop(t.Configs[config.MirrorStop]).At
 	}
 	all, err := c.cfg.Local.Groups(ctx, r.Filter.matches, names)
 	if err != nil {
@@ -85,7 +87,7 @@ func (c *Console) localGroups(ctx context.Context, r groupRequest) (out groupPag
 		known := len(g.Positions) > 0
 		for _, p := range g.Positions {
 			end, ok := ends[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
-			row.Lag, row.Resumed, known = row.Lag+max(0, end-p.Offset), row.Resumed || !p.Mirrored, known && ok
+			row.Lag, row.Resumed, known = row.Lag+max(0, end-p.Offset), row.Resumed || !p.Mirrored && p.CommitMillis >= stoppedAt[p.Topic], known && ok
 		}
 		if !known {
 			row.Lag = -1

@@ -154,7 +154,7 @@ func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus, rever
 	}
 	for _, p := range m.Details {
 		if p.State == messages.StatePaused.String() || p.Hold != "" {
-			problems = append(problems, describeState(p)+"; resume or recover it with kafka-cluster-mirrors")
+			problems = append(problems, describeState(p)+"; resume or recover it with kagami mirror")
 		}
 	}
 	// If some topics have already failed over, refuse to continue if they lack any of the source's
@@ -180,7 +180,7 @@ func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus, rever
 	// ListGroups silently omits the groups that the user may not describe. Request the offsets of a
 	// made-up group to find out whether the user may describe all groups.
 	if _, err := kadm.NewClient(s.src).FetchOffsets(ctx, "kagami-permission-probe"); isPermanent(err) {
-		s.logf("Warning: the source does not grant DESCRIBE on all groups. A group without it is neither waited for nor copied.")
+		s.logf("Warning: the source does not grant DESCRIBE on all groups, or this cluster does not grant it to you. A group without it is neither waited for nor copied.")
 	}
 	return nil
 }

@@ -67,6 +67,7 @@ func TestDeclaredMirrorThroughRotationFailoverAndRestart(t *testing.T) {
 		return strings.Contains(b.node.Store.Image().Mirror("m").Configs[config.MirrorTopicsInclude], "u")
 	})
 	require.Equal(t, messages.DesiredStopped, b.node.Store.Image().Topic("t").Desired)
+	require.Contains(t, kagami("audit --mirror m"), "from the mirrors file")
 	nodetest.WriteFile(t, file, "mirror: {}")
 	b.awaitStatusText("cannot apply its mirrors file")
 	require.Contains(t, kagami("mirror start --topics t --dry-run --json"), `"refused":false`)

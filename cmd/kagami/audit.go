@@ -21,9 +21,12 @@ func auditCommand() *cobra.Command {
 	fs.BoolVar(&o.Follow, "follow", false, "keep printing new events until interrupted; implies --events")
 	addTimeoutFlag(cmd, noTimeout)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		o.Out, o.Err, o.JSON, o.CommandConfig = cmd.OutOrStdout(), cmd.ErrOrStderr(), *asJSON, conn.commandConfig
-		if o.Data == "" || fs.Changed("bootstrap-server") {
+		o.Out, o.Err, o.JSON = cmd.OutOrStdout(), cmd.ErrOrStderr(), *asJSON
+		if o.Data == "" || fs.Changed("bootstrap-server") { // --data overrides the environment
 			o.Bootstrap = conn.bootstrap
+		}
+		if o.Data == "" || fs.Changed("command-config") {
+			o.CommandConfig = conn.commandConfig
 		}
 		return audit.Run(cmd.Context(), o)
 	}

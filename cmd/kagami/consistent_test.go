@@ -135,6 +135,16 @@ func TestFailoverRollsBackToTheConsistentPoint(t *testing.T) {
 	}
 }
 
+func TestGroupWithMembersHereSpoilsTheWholeSet(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	startProcessor(t, a, b, nil)
+	member := testkit.Client(t, b.address, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableAutoCommit())
+	require.NoError(t, member.PollFetches(t.Context()).Err())
+	b.awaitStatusText("group g: there are members on this cluster")
+	b.kagami(exitOK, "", "failover --yes", "group g: there are members on this cluster", "topics out, state, t: NOT at a consistent point")
+}
+
 // The source purges input that has not been copied, so the copy of "t" restarts at a gap. The point cannot pass
 // the gap, because "state" lacks the results.
 func TestRollbackRestoresTheInputBeforeAGap(t *testing.T) {

@@ -283,8 +283,8 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 			printf(w, "\nNote: %s.\n", protection.Finding{Topics: topics, Text: text})
 		}
 	}
-	printTopics(r.Consistent, "at the consistent point; the counts include what was rolled back, which kagami quarantine list shows. Start Kafka Streams with an empty state.dir")
-	printTopics(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete and exactly-once applications may repeat work")
+	printTopics(r.Consistent, "at the consistent point; the counts include what was rolled back, which kagami quarantine list shows, although records outside transactions were appended again. Start Kafka Streams with an empty state.dir")
+	printTopics(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete, and exactly-once applications that use them may repeat work in any topic")
 	printDenials(w, r.Denials, conn)
 	switch {
 	case r.ReverseMirror != "":

@@ -76,7 +76,7 @@ func noArgs(cmd *cobra.Command, args []string) error {
 // oneArg requires exactly one positional argument. what describes that argument.
 func oneArg(what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
-		if len(args) == 0 {
+		if len(args) == 0 || args[0] == "" {
 			return errors.New("specify " + what)
 		}
 		return noArgs(cmd, args[1:])

@@ -86,6 +86,9 @@ func groupLagCommand(conn *connection) *cobra.Command {
 				return fmt.Errorf("group %s does not exist, or this user lacks DESCRIBE on it; see kagami group list", name)
 			}
 		}
+		if len(listed) == 0 && !*asJSON {
+			printf(cmd.ErrOrStderr(), "Note: the cluster has no groups, or this user lacks DESCRIBE on them.\n")
+		}
 		selected := slices.DeleteFunc(listed.Sorted(), func(g kadm.ListedGroup) bool { return len(names) > 0 && !slices.Contains(names, g.Group) })
 		lags, err := readLags(cmd.Context(), kadm.NewClient(cl), selected)
 		if *asJSON {

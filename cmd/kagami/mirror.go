@@ -204,8 +204,8 @@ func (m *mirrorCommands) alter() *cobra.Command {
 func (m *mirrorCommands) export() *cobra.Command {
 	cmd := m.command("export", "Print the mirrors' settings as a file for kagami apply, without secrets", "> mirrors.yaml", func(cmd *cobra.Command, c *client.Client) error {
 		names, err := m.mirrorNames(cmd.Context(), c)
-		if err != nil {
-			return err
+		if err != nil || len(names) == 0 { // The user may lack DESCRIBE, so an empty file could be wrong.
+			return cmp.Or(err, client.ErrNoMirrors)
 		}
 		file := mirrorfile.File{Mirrors: map[string]mirrorfile.Entry{}}
 		for _, name := range names {

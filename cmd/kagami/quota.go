@@ -162,7 +162,7 @@ controller_mutation_rate. Addresses have connection_creation_rate. A byte rate m
 		for _, arg := range args {
 			key, text, _ := strings.Cut(arg, "=")
 			value, err := strconv.ParseFloat(text, 64)
-			if err != nil && strings.HasSuffix(key, "_byte_rate") {
+			if err != nil && strings.HasSuffix(key, "_byte_rate") && !strings.Contains(text, ",") { // ParseBytes would read 1,5 as 15
 				var bytes uint64
 				bytes, err = humanize.ParseBytes(text)
 				value = float64(bytes)

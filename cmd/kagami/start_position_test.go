@@ -58,7 +58,12 @@ func TestStartPositionLeavesOutOldRecords(t *testing.T) {
 			require.Equal(t, []int{25 - position.leftOut, 5, 4}, []int{b.countRecords("t", ""), b.countRecords("state", ""), b.countRecords("later", "")})
 
 			// The failback must not take the records from a that b never had.
+			nodetest.Stop(t, a.node)
+			nodetest.Stop(t, b.node)
+			b.start()
+			b.awaitStatus(exitFailed, "topic t: the start position has left out up to")
 			b.kagami(exitOK, "", "failover --yes", "Also lost: topic t: the start position")
+			a.start()
 			b.produce(1)
 			a.createMirrorOf(b)
 			a.mustRunTool("--start --topics t")

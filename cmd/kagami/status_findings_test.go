@@ -89,6 +89,7 @@ func TestStoppedTopicCountsUntilItIsRetiredOrSwitchedOver(t *testing.T) {
 	b.mustRunTool("--start --topics orders --wait")
 	b.kagami(exitOK, "", "failover --yes")
 	b.awaitEverywhere(protection.AtRisk, "topics orders, t: mirroring is stopped")
+	b.awaitStatusText("Its topics have failed over to this cluster.")
 	b.mustRunTool("--start --topics orders,t --wait")
 	b.kagami(exitOK, "", switchover+" --topics orders")
 	b.awaitEverywhere(protection.Protected, "")

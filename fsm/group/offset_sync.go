@@ -22,7 +22,9 @@ func (c *Core) lookupOffsets(r groups.LookupOffsets) *groups.LookupOffsetsRespon
 	}
 	for _, p := range g.offsetKeys() {
 		if _, ok := r.Topics[p.topic]; ok {
-			out.Positions = append(out.Positions, g.committedPosition(p, false))
+			position := g.committedPosition(p, false)
+			position.CommitMillis = g.offsets[p].CommitMillis
+			out.Positions = append(out.Positions, position)
 		}
 	}
 	return out

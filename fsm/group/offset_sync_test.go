@@ -38,7 +38,7 @@ func TestOffsetSyncComparesAndSets(t *testing.T) {
 	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", 50, 40)), "the offset may move backwards with the source")
 	looked := responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"t": {}}}))
 	require.Equal(t, "Empty", looked.State)
-	require.Equal(t, []groups.Position{{Topic: "t", Offset: 40, LeaderEpoch: 3, Metadata: "m", Mirrored: true}}, looked.Positions)
+	require.Equal(t, []groups.Position{{Topic: "t", Offset: 40, LeaderEpoch: 3, Metadata: "m", Mirrored: true, CommitMillis: w.now}}, looked.Positions)
 	require.Empty(t, responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"u": {}}})).Positions)
 
 	r := offsetSyncRequest("t", 40, 60)

@@ -111,13 +111,14 @@ type Left struct {
 
 // Position is a committed offset. Err and Mirrored are used only in responses.
 type Position struct {
-	Err         error
-	Topic       string
-	Partition   int32
-	Offset      int64
-	LeaderEpoch int32 // -1 if not known
-	Metadata    string
-	Mirrored    bool // see [Offset.Mirrored]
+	Err          error
+	Topic        string
+	Partition    int32
+	Offset       int64
+	LeaderEpoch  int32 // -1 if not known
+	Metadata     string
+	Mirrored     bool  // see [Offset.Mirrored]
+	CommitMillis int64 // set only in a [LookupOffsetsResponse]
 }
 
 // Commit is an OffsetCommit request. A client that is not a member sends generation -1 and no

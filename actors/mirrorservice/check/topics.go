@@ -132,7 +132,7 @@ func (c *checker) checkConflicts(topics map[string]fetch.SourceTopic) {
 	}
 	if len(copies) > 0 {
 		c.warn("conflicts", "the destination has a writable copy, which is not mirrored, of "+list("topic", copies),
-			"This is expected after a failover. To see what mirroring again would remove, run kafka-cluster-mirrors --start --dry-run.")
+			"This is expected after a failover. To see what mirroring again would remove, run kagami mirror start --dry-run.")
 	}
 	if len(foreign)+len(copies) == 0 {
 		c.ok("conflicts", "no topic on the destination is in the way")

@@ -93,7 +93,7 @@ func (n Node) ensure(ctx context.Context, m Mirror) (result string, err error) {
 	case stored != nil:
 		result, err = n.updateMirror(ctx, m, stored, seen && len(image.TopicsOfMirror(m.Name)) == 0)
 	case seen:
-		return "is not created again, because it was deleted; use kafka-cluster-mirrors --create, or another --mirror name", nil
+		return "is not created again, because it was deleted; use kagami mirror create, or another --mirror name", nil
 	default:
 		result, err = n.createMirror(ctx, m)
 	}

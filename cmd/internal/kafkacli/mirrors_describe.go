@@ -60,7 +60,7 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 		conflict, _ := protection.Find(cmp.Or(d.Mirrors[name].Report, &protection.Report{}).Findings, protection.KindConflict)
 		if conflicts := conflict.Topics; len(conflicts) > 0 {
 			t.errf("Warning: conflict in mirror %s: %d source topic(s) are not mirrored because local topics have the same names: [%s]. "+
-				"Exclude them, delete the local topics, or start them by name.\n", name, len(conflicts), strings.Join(conflicts, ", "))
+				"Exclude them, or start them by name if the local topics are stale copies.\n", name, len(conflicts), strings.Join(conflicts, ", "))
 		}
 		for _, p := range d.Mirrors[name].Partitions {
 			if !*t.failed || p.State == messages.StateFailed.String() {

@@ -30,7 +30,11 @@ func Print(w io.Writer, m client.MirrorStatus) error {
 	if m.Handback != "" {
 		b.WriteString(m.Handback + "\n")
 	}
-	if m.Status != protection.FailedOver && m.Partitions > 0 {
+	switch {
+	case m.Status == protection.FailedOver || m.Partitions == 0:
+	case len(m.Details) > 0 && !slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool { return p.State != messages.StateStopped.String() }):
+		b.WriteString("Its topics have failed over to this cluster.\n")
+	default:
 		condition := "If the source failed now"
 		if _, down := protection.Find(m.Findings, protection.KindSourceDown); down {
 			condition = "If you failed over now"
