@@ -84,11 +84,11 @@ func TestWatcherAppliesEachSettledVersionOnce(t *testing.T) {
 	poll(3)
 	require.Equal(t, 1, logs.Len(), "the missing file is logged once")
 
-	t.Setenv("SOURCE", "a:1")
+	t.Setenv("KEY", "k")
 	write("jaas", "one\n")
 	write("mirrors.yaml", `mirrors:
-  broken: {topics: [t], config: {bootstrap.servers: {file: missing}}}
-  dr: {topics: [t], config: {bootstrap.servers: {env: SOURCE}, sasl.jaas.config: {file: jaas}}}`)
+  broken: {topics: [t], config: {bootstrap.servers: "a:1", sasl.jaas.config: {file: missing}}}
+  dr: {topics: [t], config: {bootstrap.servers: "a:1", ssl.key.password: {env: KEY}, sasl.jaas.config: {file: jaas}}}`)
 	poll(4)
 	write("jaas", "tw")
 	poll(1)
