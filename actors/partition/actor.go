@@ -99,6 +99,9 @@ type partitionActor struct {
 	// is not persisted, so if the leader changes first, the partition fails again and the operator
 	// must repeat the request.
 	grant *removalGrant
+	// recovering holds the replies to recover requests until the retry is stored. An earlier reply would let
+	// the operator's next status show the old failure, as if the recovery had not worked.
+	recovering []chan<- bool
 
 	readNumber int64  // number of the latest read request to the coordinator
 	fetchWork  uint32 // id of the state machine's latest request to start fetching (fsm.Fetch.Work)
@@ -165,7 +168,7 @@ func (p *partitionActor) Receive(c actor.Context) {
 			p.bumping = false
 		}
 	case recoverRequest:
-		m.reply <- p.recoverIfFailed(c, m.request)
+		p.recoverIfFailed(c, m.request, m.reply)
 	case resign:
 		p.resigning = true
 		p.handleInput(c, fsm.Resign{})
@@ -174,18 +177,19 @@ func (p *partitionActor) Receive(c actor.Context) {
 	}
 }
 
-// recoverIfFailed retries the partition if it is FAILED, and reports whether it did. A request with
+// recoverIfFailed retries the partition if it is FAILED, and replies whether it did. A request with
 // --force also permits the retry to remove local records.
-func (p *partitionActor) recoverIfFailed(c actor.Context, request fsm.Recover) bool {
+func (p *partitionActor) recoverIfFailed(c actor.Context, request fsm.Recover, reply chan<- bool) {
 	if !p.core.View().Loaded || p.core.State() != messages.StateFailed {
-		return false
+		reply <- false
+		return
 	}
 	if request.Force {
 		p.expireRemovalGrant()
 		p.grant = &removalGrant{principal: request.By.Principal, force: true}
 	}
+	p.recovering = append(p.recovering, reply)
 	p.handleInput(c, request)
-	return true
 }
 
 func (p *partitionActor) expireRemovalGrant() {
@@ -239,6 +243,12 @@ func (p *partitionActor) handleInput(c actor.Context, in fsm.Input) {
 		status.DesiredSince = p.manager.config.Clock.Now()
 	}
 	p.handle.status.Store(&status)
+	if v.State != messages.StateFailed || !v.Writing {
+		for _, reply := range p.recovering {
+			reply <- true
+		}
+		p.recovering = nil
+	}
 }
 
 func (p *partitionActor) performOutput(c actor.Context, o fsm.Output) {

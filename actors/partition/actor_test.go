@@ -480,6 +480,7 @@ func TestPartitionRecoversFromSourceFailures(t *testing.T) {
 	count, err := n.partitions.Recover(t.Context(), fsm.Recover{By: messages.Requester{Principal: "User:op"}}, "m", "t")
 	require.NoError(t, err)
 	require.Equal(t, 1, count)
+	require.NotEqual(t, messages.StateFailed, n.status().State, "a status after the response must not show the old failure")
 	n.awaitState(messages.StateMirroring)
 	count, err = n.partitions.Recover(t.Context(), fsm.Recover{}, "m", "t")
 	require.NoError(t, err)

@@ -166,7 +166,8 @@ func (m *Manager) Range(f func(*Handle) bool) {
 	m.handles.Range(func(_, h any) bool { return f(h.(*Handle)) }) //nolint:forcetypeassert // the map holds only *Handle values
 }
 
-// Recover retries the FAILED partitions of a topic that this node leads and returns their number.
+// Recover retries the FAILED partitions of a topic that this node leads, and returns their number once
+// the retries are stored.
 func (m *Manager) Recover(ctx context.Context, request fsm.Recover, mirror, topic string) (recovered int, err error) {
 	var replies []chan bool
 	m.Range(func(h *Handle) bool {
