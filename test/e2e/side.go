@@ -96,19 +96,21 @@ type Ends struct{ Start, End int64 }
 
 // TopicEnds returns the start and end offsets of each partition of a topic.
 func (s *Side) TopicEnds(ctx context.Context, topic string) (map[int32]Ends, error) {
-	starts, err := s.Admin.ListStartOffsets(ctx, topic)
-	if err == nil {
-		err = starts.Error()
-	}
-	if err != nil {
-		return nil, fmt.Errorf("%s: list start offsets of %s: %w", s.Name, topic, err)
-	}
+	// A mirror that restarts inside a batch lowers its log start, appends and raises the start again. Reading
+	// the start first could pair the old start with the new end, which looks like the final state.
 	ends, err := s.Admin.ListEndOffsets(ctx, topic)
 	if err == nil {
 		err = ends.Error()
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: list end offsets of %s: %w", s.Name, topic, err)
+	}
+	starts, err := s.Admin.ListStartOffsets(ctx, topic)
+	if err == nil {
+		err = starts.Error()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: list start offsets of %s: %w", s.Name, topic, err)
 	}
 	out := map[int32]Ends{}
 	for p, o := range ends[topic] {
