@@ -23,6 +23,14 @@ func (l *segmentLog) load() error {
 	if err != nil {
 		return err
 	}
+	if err := l.loadLayout(found, clean); err != nil {
+		return err
+	}
+	l.reader.verifyMarked(found.names)
+	return nil
+}
+
+func (l *segmentLog) loadLayout(found *layout, clean *logSummary) (err error) {
 	r := newRecovery(&l.reader, found)
 	if found.isAsClosed(clean) {
 		if err = r.resume(clean); err == nil {

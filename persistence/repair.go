@@ -163,7 +163,7 @@ func (p *patch) apply(truncations uint64) error {
 	if err := cmp.Or(p.files.cache.syncAcquired(s.log, f), p.files.syncDir()); err != nil {
 		return p.contents.markFailed(storageError("sync", s.log.path(), err))
 	}
-	s.damaged.Store(false)
+	p.files.markIntact(s)
 	p.files.scrub.repaired.Add(1)
 	p.files.logger().Info("repaired a damaged segment from other replicas", zap.String("file", s.log.path()))
 	return nil

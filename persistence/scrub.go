@@ -176,7 +176,7 @@ func (l *segmentLog) scrubSegment(s *segment, pace func(int) error) error {
 			err = l.reader.verifySegment(v, pace)
 		}
 		if err == nil {
-			s.damaged.Store(false)
+			l.files.markIntact(s)
 			return nil
 		}
 		if now, _ := l.contents.view(s); now.version == v.version && l.contents.hasSegment(s) {

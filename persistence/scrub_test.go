@@ -80,3 +80,49 @@ func TestScrubKeepsToItsRateLimit(t *testing.T) {
 		})
 	}
 }
+
+func TestKnownDamageSurvivesRestartUntilItIsResolved(t *testing.T) {
+	const segment = "/data/t-0/00000000000000000000"
+	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{9}}}
+	for _, crash := range []bool{false, true} {
+		fsys, cfg := faultfs.New(), persistence.Config{SegmentBytes: 1500}
+		m, err := persistence.Open(t.Context(), "/data", options(fsys))
+		require.NoError(t, err)
+		l, err := m.Create(t.Context(), info, cfg)
+		require.NoError(t, err)
+		add := func() {
+			b := batch.Single(1, nil, make([]byte, 1000))
+			batch.SetOffsetAndEpoch(b, l.End(), 0)
+			_, err := l.Append(b, persistence.AppendOptions{})
+			require.NoError(t, err)
+			require.NoError(t, l.Flush())
+		}
+		restart := func() {
+			if crash {
+				fsys.Crash()
+			}
+			_ = m.Close() // fails after a crash
+			fsys = fsys.Restart(faultfs.LoseUnsynced, nil)
+			m, err = persistence.Open(t.Context(), "/data", options(fsys))
+			require.NoError(t, err)
+			l, err = m.Open(t.Context(), info.TopicPartition, cfg)
+			require.NoError(t, err)
+			add()
+		}
+		add()
+		add()
+		require.NoError(t, fsys.Flip(segment+".log", 500, 1))
+		require.ErrorIs(t, m.Scrub(info.TopicPartition, func(int) error { return nil }), persistence.ErrCorrupt)
+		restart()
+		restart()
+		require.True(t, l.Damaged(), "crash: %t", crash)
+		require.Equal(t, []messages.TopicPartition{info.TopicPartition}, m.Damaged())
+
+		require.NoError(t, fsys.Flip(segment+".log", 500, 1)) // as if restored from a backup
+		restart()
+		require.False(t, l.Damaged())
+		_, err = fsys.Stat(segment + ".damaged")
+		require.Error(t, err)
+		require.NoError(t, m.Close())
+	}
+}

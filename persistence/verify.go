@@ -149,7 +149,7 @@ func (r *logReader) reportDamage(s *segment, version uint64, err error) error {
 	if s == nil || !IsDamage(err) || !r.contents.isCurrent(version) {
 		return err
 	}
-	if !s.damaged.Swap(true) {
+	if r.files.markDamaged(s) {
 		r.files.scrub.found.Add(1)
 		r.files.logger().Error("log segment is damaged; its damaged batches are not served", zap.Error(err), zap.String("remedy", r.remedy()))
 	}
