@@ -55,24 +55,40 @@ func TestStopAppliesSourceTimestampConfigs(t *testing.T) {
 	require.Equal(t, []string{"CreateTime", "", ""}, current(), "this cluster has another default")
 }
 
-func TestTimestampConfigsNeverMakeAStopTooLarge(t *testing.T) {
-	const topics = 16_000 // with names of 249 characters, all their configs would exceed commandBytesMax
+// stopManyTopics stops a mirror of that many topics at the consistent point, and returns their names.
+func stopManyTopics(t *testing.T, topics, nameLength int) (*fixture, []string) {
+	t.Helper()
 	w := newFixture(t, 1)
 	w.createMirror("m")
 	deferred := config.FormatDeferred(map[string]string{config.MessageTimestampType: "LogAppendTime", config.MessageTimestampBefore: "5", config.MessageTimestampAfter: "6"})
 	var records []metadata.Record
 	for i := range topics {
-		name, id := fmt.Sprintf("%0249d", i), messages.TopicID{1, byte(i >> 8), byte(i)}
+		name, id := fmt.Sprintf("%0*d", nameLength, i), messages.TopicID{1, byte(i >> 8), byte(i)}
 		records = append(records, &wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}),
 			metadata.ConfigRecord(messages.ResourceTopic, name, config.MirrorName, new("m")),
 			metadata.ConfigRecord(messages.ResourceTopic, name, config.MirrorDeferredConfigs, &deferred))
 	}
 	w.apply(records)
-	d := decide(w.img, messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}, AtMillis: 1}, w.env)
+	d := decide(w.img, messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}, AtMillis: 1, Consistent: true}, w.env)
 	require.NoError(t, d.outcome.Err)
 	require.NoError(t, checkRecordBytes(d.records))
 	w.apply(d.records)
 	stopped, _ := w.img.FailedOver()
 	require.Len(t, stopped, topics)
+	return w, stopped
+}
+
+func TestTimestampConfigsNeverMakeAStopTooLarge(t *testing.T) {
+	w, stopped := stopManyTopics(t, 16_000, 249) // all their configs would exceed commandBytesMax
 	require.Equal(t, "LogAppendTime", w.topicConfig(stopped[0], config.MessageTimestampType))
+}
+
+func TestLargeStopRollsBackAllTopicsOrNone(t *testing.T) {
+	for nameLength, want := range map[int]bool{50: true, 249: false} {
+		w, stopped := stopManyTopics(t, 30_000, nameLength)
+		for _, topic := range stopped {
+			require.Equal(t, want, messages.ParseTopicStop(w.topicConfig(topic, config.MirrorStop)).Consistent)
+		}
+		require.Equal(t, want, w.topicConfig(stopped[len(stopped)-1], config.MessageTimestampType) == "LogAppendTime")
+	}
 }

@@ -331,14 +331,11 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 	return nil
 }
 
-// stopsDescribedMax is the number of topics above which a stop does not store their
-// [messages.TopicStop], so that those records never make a failover too large.
-const stopsDescribedMax = 20_000
-
-// describeStops stores when c stopped the topics in changed, and retires the topics that c names.
+// describeStops stores when c stopped the topics in changed, and retires the topics that c names. If that would
+// make a failover too large, it stores nothing, because topics that share transactions must roll back together.
 func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]messages.Desired) {
 	stops := map[string]messages.TopicStop{}
-	if c.AtMillis != 0 && len(changed) <= stopsDescribedMax {
+	if c.AtMillis != 0 {
 		for topic := range changed {
 			stops[topic] = messages.TopicStop{At: c.AtMillis, Consistent: c.Consistent}
 		}
@@ -350,8 +347,12 @@ func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]mes
 			stops[t.Name] = stop
 		}
 	}
+	before := len(p.records)
 	for _, topic := range slices.Sorted(maps.Keys(stops)) {
 		p.updateTopicConfig(topic, config.MirrorStop, stops[topic].String())
+	}
+	if !c.Retire && (len(p.records) > CommandRecordsMax || recordBytes(p.records) > commandBytesMax) {
+		p.records = p.records[:before]
 	}
 }
 

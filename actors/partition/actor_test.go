@@ -367,6 +367,16 @@ func TestStopAppendsResetOnlyForProducerState(t *testing.T) {
 	}
 }
 
+func TestStopWithoutDescriptionReportsMissedPoint(t *testing.T) {
+	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredActive))
+	sink := n.awaitFetching().Sink
+	_, err := sink.AppendMirror(t.Context(), sink.State().End, sourceBatch(0, 3, true))
+	require.NoError(t, err)
+	n.setDesired(messages.DesiredStopped)
+	n.awaitState(messages.StateStopped)
+	require.EqualValues(t, -1, n.status().Progress.PointAt)
+}
+
 func TestRestartKeepsLogAndStoredState(t *testing.T) {
 	dir := t.TempDir()
 	image := freshImage(t, messages.DesiredActive)

@@ -50,13 +50,16 @@ func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 	}
 	stop := messages.ParseTopicStop(t.Configs[config.MirrorStop])
 	if !stop.Consistent {
+		if stop.At == 0 { // the stop was too large to record whether it asked for a rollback
+			w.noteMissedPoint()
+		}
 		return nil, nil
 	}
 	point, partial, err := w.manager.config.Decision(ctx, w.mirror, t.Name, stop.At)
 	entry, ok := point.Of(w.tp, stop.At)
 	if !ok {
-		if w.transactions.begin(w.replica.Log(), w.manager.config.Clock.Now()); err == nil && w.transactions.any() {
-			w.notePoint(-1)
+		if err == nil {
+			w.noteMissedPoint()
 		}
 		return nil, err
 	}
@@ -72,6 +75,13 @@ func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 
 func formatMillis(millis int64) string {
 	return time.UnixMilli(millis).UTC().Format("2006-01-02T15:04:05.000Z")
+}
+
+// noteMissedPoint makes the failover report a partition that has had transactions but is not rolled back.
+func (w worker) noteMissedPoint() {
+	if w.transactions.begin(w.replica.Log(), w.manager.config.Clock.Now()); w.transactions.any() {
+		w.notePoint(-1)
+	}
 }
 
 func (w worker) notePoint(at int64) {
