@@ -4,6 +4,8 @@ import (
 	"errors"
 	"slices"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestPatternsMatchWholeNames(t *testing.T) {
@@ -127,5 +129,16 @@ func TestRestartUndoesTheStopOfItsTopics(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestResolutionOfAHoldSelectsOnlyItsTopic(t *testing.T) {
+	require.Contains(t, HoldSourceDiverged.Resolution("m", "a.b"), `kagami mirror recover --force --mirror m --topics 'a\.b'`)
+}
+
+func TestSourceCannotAddToAnAdvisedCommand(t *testing.T) {
+	require.Contains(t, AcceptSourceAdvice("m", "Ab-9_z"), "=Ab-9_z if")
+	for _, id := range []string{"x; reboot", "$(reboot)", "x --set bootstrap.servers=evil:1", "x\nreboot"} {
+		require.Contains(t, AcceptSourceAdvice("m", id), "=CLUSTER_ID if")
 	}
 }

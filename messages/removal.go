@@ -1,6 +1,9 @@
 package messages
 
-import "fmt"
+import (
+	"fmt"
+	"regexp"
+)
 
 // RemovalReason says why records are to be removed from a mirror partition. The
 // values are stored in the journal, in quarantine manifests and in the audit trail,
@@ -103,19 +106,22 @@ func (h Hold) NeedsOperator() bool {
 // Resolution returns instructions for an operator to get the partition out of FAILED. It returns
 // "" for the zero Hold.
 func (h Hold) Resolution(mirror, topic string) string {
+	if pattern := regexp.QuoteMeta(topic); pattern != topic { // a.b would also select a-b
+		topic = "'" + pattern + "'"
+	}
 	target := fmt.Sprintf("--mirror %s --topics %s", mirror, topic)
 	var next string
 	switch h {
 	case HoldSourceDiverged, HoldLocalRecords:
-		next = "To follow the source and quarantine the difference, run --recover --force " + target
+		next = "To follow the source and quarantine the difference, run kagami mirror recover --force " + target
 	case HoldMissedCompaction:
-		next = "To copy the partition again, run --recover --force " + target
+		next = "To copy the partition again, run kagami mirror recover --force " + target
 	case HoldSourceInvalid:
-		next = "Once the source reports valid values again, run --recover " + target
+		next = "Once the source reports valid values again, run kagami mirror recover " + target
 	case HoldTopicMissing:
 		next = "Mirroring resumes when the source lists the topic again"
 	case HoldTopicMismatch:
-		next = "To mirror the source's topic instead, stop and delete the local topic and run --start " + target
+		next = "To mirror the source's topic instead, fail over and delete the local topic and run kagami mirror start " + target
 	case HoldMirrorLoop:
 		next = "Mirroring resumes when the topic is stopped on the source"
 	case HoldSourceChanged:
@@ -123,13 +129,18 @@ func (h Hold) Resolution(mirror, topic string) string {
 	default:
 		return ""
 	}
-	return next + ". To keep the local records and make the topic writable, run --stop " + target
+	return next + ". To keep the local records and make the topic writable, run kagami failover " + target
 }
+
+var plainWord = regexp.MustCompile(`\A[\w.-]+\z`)
 
 // AcceptSourceAdvice tells an operator how to make a mirror accept the cluster with the given ID as its
 // source.
 func AcceptSourceAdvice(mirror, clusterID string) string {
-	return fmt.Sprintf("Run kafka-configs --alter --entity-type cluster-mirrors --entity-name %s --add-config mirror.source.cluster.id=%s if the source was rebuilt", mirror, clusterID)
+	if !plainWord.MatchString(clusterID) { // the source chooses it, and the operator pastes the command into a shell
+		clusterID = "CLUSTER_ID"
+	}
+	return fmt.Sprintf("Run kagami mirror alter --mirror %s --set mirror.source.cluster.id=%s if the source was rebuilt", mirror, clusterID)
 }
 
 // HoldError is a mirroring failure that must not be retried automatically. Hold gives the reason.

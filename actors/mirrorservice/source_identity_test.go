@@ -122,7 +122,7 @@ func TestAcceptedSourceClusterIsComparedBeforeMirroringContinues(t *testing.T) {
 			n.startTopics(src, "t")
 			restartSource(src, func(s *stub.State) { s.ClusterID = "rebuilt"; s.Topics["t"].Partitions[1].Truncate(10) })
 			if noticed {
-				require.ErrorContains(t, n.refresh(), "--entity-name m --add-config mirror.source.cluster.id=rebuilt")
+				require.ErrorContains(t, n.refresh(), "kagami mirror alter --mirror m --set mirror.source.cluster.id=rebuilt")
 				n.awaitHold(messages.HoldSourceChanged, actortest.TP("t", 0))
 			}
 			n.alter(messages.ResourceClusterMirror, "m", config.MirrorSourceClusterID, "rebuilt")

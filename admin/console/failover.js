@@ -65,9 +65,9 @@ function wayBack(m) {
     'The source is Kagami: fail back': [
       `If the source uses TLS or SASL, add --command-config FILE.${secured ? ' Add the settings for connecting to this cluster to back.properties.' : ''}`,
       ['1. On the source, create a mirror of this cluster',
-        `echo ${fmt.shellWord(`bootstrap.servers=${bootstrap}`)} > back.properties\n${onSource('kafka-cluster-mirrors', '--create', '--mirror-config', 'back.properties')}`],
-      ['2. Preview which records the source moves to its quarantine', onSource('kafka-cluster-mirrors', '--start', '--dry-run', ...topics)],
-      ['3. Copy the new records to the source, while the applications keep running here', onSource('kafka-cluster-mirrors', '--start', '--wait', ...topics)],
+        `echo ${fmt.shellWord(`bootstrap.servers=${bootstrap}`)} > back.properties\n${onSource('kagami mirror create', '--mirror-config', 'back.properties')}`],
+      ['2. Preview which records the source moves to its quarantine', onSource('kagami mirror start', '--dry-run', ...topics)],
+      ['3. Copy the new records to the source, while the applications keep running here', onSource('kagami mirror start', '--wait', ...topics)],
       ['4. Stop the applications, switch over, and start them on the source', onSource('kagami switchover', '--reverse')]],
   };
   return h('div.padded.shaded.back', h('h3', 'The way back'), h('p.muted', 'When the source returns, keep clients away from it until you have taken these steps.'),

@@ -14,12 +14,12 @@ const nothing = noun => empty(`No ${noun}`, Object.keys(state.params).some(name 
 
 function topicCommands({mirror, topic, desired}, {failed, force}) {
   const target = ['--mirror', mirror, '--topics', fmt.topicPattern(topic)];
-  const tool = (...action) => command('kafka-cluster-mirrors', ...target, ...action);
+  const tool = (action, ...options) => command(`kagami mirror ${action}`, ...target, ...options);
   if (desired === 'stopped') return commands([['Print the history of the mirror', command('kagami audit', '--mirror', mirror)]]);
   return commands([
-    failed && !force && ['Retry now', tool('--recover')],
-    force && ['Follow the source and quarantine the difference', tool('--recover', '--force')],
-    desired === 'paused' ? ['Resume this topic', tool('--resume')] : ['Pause this topic', tool('--pause')],
+    failed && !force && ['Retry now', tool('recover')],
+    force && ['Follow the source and quarantine the difference', tool('recover', '--force')],
+    desired === 'paused' ? ['Resume this topic', tool('resume')] : ['Pause this topic', tool('pause')],
     ['Fail over this topic', command('kagami failover', ...target)],
   ]);
 }

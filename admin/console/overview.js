@@ -21,9 +21,8 @@ const firstSteps = () => h('section.card.welcome',
   h('p', 'This cluster does not protect any data yet. A mirror copies the topics of another Kafka cluster with identical offsets.'),
   commands([
     ['Restart this node with the address of your source', 'kagami server --mirror-from HOST:9092'],
-    ['Or create a mirror while the node runs', "echo bootstrap.servers=HOST:9092 > dr.properties\n" +
-      command('kafka-cluster-mirrors', '--mirror', 'dr', '--create', '--mirror-config', 'dr.properties') + '\n' +
-      command('kafka-cluster-mirrors', '--mirror', 'dr', '--start', '--topics', '.*')],
+    ['Or create a mirror while the node runs', command('kagami mirror create', '--mirror', 'dr', '--source', 'HOST:9092') + '\n' +
+      command('kagami mirror start', '--mirror', 'dr', '--topics', '.*')],
   ]));
 
 function mirrorCard(m) {
@@ -103,15 +102,15 @@ function breakdown(m) {
 
 function mirrorCommands(m) {
   const kagami = name => command(`kagami ${name}`, '--mirror', m.name);
-  const tool = action => command('kafka-cluster-mirrors', '--mirror', m.name, action, '--topics', '.*');
+  const tool = action => command(`kagami mirror ${action}`, '--mirror', m.name, '--topics', '.*');
   const mirroring = m.level !== 'failed over' && m.partitions > 0;
   return [
     ['Show this status', kagami('status')],
     ['Test the connection and permissions', kagami('check')],
-    m.partitions === 0 && ['Mirror all topics', tool('--start')],
-    m.states.FAILED > 0 && ['Retry the failed partitions', tool('--recover')],
-    m.states.PAUSED > 0 && ['Resume mirroring', tool('--resume')],
-    m.states.MIRRORING > 0 && ['Pause mirroring', tool('--pause')],
+    m.partitions === 0 && ['Mirror all topics', tool('start')],
+    m.states.FAILED > 0 && ['Retry the failed partitions', tool('recover')],
+    m.states.PAUSED > 0 && ['Resume mirroring', tool('resume')],
+    m.states.MIRRORING > 0 && ['Pause mirroring', tool('pause')],
     mirroring && ['Switch over from a healthy source, without loss', kagami('switchover')],
     mirroring && ['Fail over after losing the source', kagami('failover')],
     m.handback && ['Show the handback', kagami('handback status')],

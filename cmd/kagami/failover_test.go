@@ -192,7 +192,7 @@ func TestMirrorKeepsRecordsThatSourceLostUntilForced(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
 	a.losePartition()
-	b.awaitOutput("--describe --failed", "--recover --force --mirror m --topics t")
+	b.awaitOutput("--describe --failed", "kagami mirror recover --force --mirror m --topics t")
 	nodetest.Stop(t, b.node)
 	b.start()
 	require.Contains(t, b.mustRunTool("--describe --json"), `"hold":"source-diverged"`)

@@ -75,7 +75,8 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	b.search("PAY")
 	b.awaitText(".pager", "1–1 of 1")
 	b.click("td .disclosure", "")
-	b.awaitText(".details", `--topics 'payments\.eu' --pause`)
+	b.awaitText(".details", "kagami mirror pause")
+	b.awaitText(".details", `--topics 'payments\.eu'`)
 	b.checkLayouts("partitions")
 	b.open("Groups")
 	b.await("tbody", "the lags", regexp.MustCompile(`(?s)billing.*fraud\s+Empty\s+classic\s+0\s+5\s`).MatchString)
@@ -116,7 +117,7 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	b.click(".back button", "hand back")
 	b.awaitText(".back", "kagami handback start --bootstrap-server "+dst.Kafka()+" --mirror m\n")
 	b.click(".back button", "fail back")
-	b.awaitText(".back", `--mirror back --start --wait --topics 'orders,payments\.eu'`)
+	b.awaitText(".back", `--mirror back --wait --topics 'orders,payments\.eu'`)
 	b.checkLayouts("way-back")
 
 	b.open("Audit")
