@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -161,7 +162,7 @@ func (f *folding) add(e Event, aftereffect bool) {
 	}
 	if e.Failed() {
 		// Without the partition's name, equal errors share a line.
-		f.note(e, "failed: "+quoteIfNeeded(strings.ReplaceAll(e.Error, tp.String(), "the partition")))
+		f.note(e, "failed: "+quoteIfNeeded(withoutPartition(e.Error, tp)))
 	}
 	if e.Truncation != nil {
 		f.truncated += e.Truncation.Records
@@ -176,6 +177,18 @@ func (f *folding) add(e Event, aftereffect bool) {
 	if e.Log == LogStates && isUser(e.By) {
 		f.note(e, "cause="+quoteIfNeeded(e.Cause)+" by="+quoteIfNeeded(e.By.Principal))
 	}
+}
+
+// nameInText matches a partition's name, and all of a host, an address or a path that contains one.
+var nameInText = regexp.MustCompile(`[\w./-]*\w(:\d+)?`)
+
+func withoutPartition(text string, tp messages.TopicPartition) string {
+	return nameInText.ReplaceAllStringFunc(text, func(name string) string {
+		if name == tp.String() {
+			return "the partition"
+		}
+		return name
+	})
 }
 
 // describe returns the line for an event about a topic or the mirror. It leaves out what the title says.

@@ -158,3 +158,9 @@ func TestIncidentStaysShortWithManyPartitions(t *testing.T) {
 	require.Contains(t, incidents[0].String(), "t-[0,14,28,42,56, and 710 more]")
 	require.Contains(t, incidents[0].String(), "and 2 more topics: FAILED")
 }
+
+func TestOnlyThePartitionIsReplacedInAnError(t *testing.T) {
+	const others = "kafka-1:9092, kafka-1.example.com, my-kafka-1, kafka-10, /data/kafka-1/0.log"
+	got := withoutPartition("fetch kafka-1: "+others+" and kafka-1.", messages.TopicPartition{Topic: "kafka", Partition: 1})
+	require.Equal(t, "fetch the partition: "+others+" and the partition.", got)
+}
