@@ -84,7 +84,7 @@ type Copy struct {
 }
 
 // Prepare returns a copy that has failed over and accepts applications. It changes nothing on the standby.
-// An error that is not due to the options or to missing permissions wraps a [CopyError].
+// If the checks pass but copying or failing over does not, the error wraps a [CopyError].
 func Prepare(ctx context.Context, o Options) (_ *Copy, err error) {
 	c := &Copy{options: o, Report: Report{Began: time.Now().UTC().Truncate(time.Second), Version: node.Version(), Differences: []string{}}}
 	if err := c.readStandby(ctx); err != nil {
