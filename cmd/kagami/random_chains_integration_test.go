@@ -15,7 +15,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
-	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
@@ -135,7 +134,7 @@ func (s *chainSite) converge() {
 			return errors.Join(errors.New("not described"), err)
 		}
 		p := d.Mirrors[s.mirror].Partitions[0]
-		if messages.Hold(p.Hold).NeedsOperator() { // other holds can end before the command arrives
+		if p.Hold.NeedsOperator() { // other holds can end before the command arrives
 			s.kagami(exitOK, "", "mirror recover --topics t --force")
 		}
 		if p.State != "MIRRORING" || p.LogEnd != nodetest.EndOffset(s.t, s.source.adm, "t") || s.records() != s.source.records() {
