@@ -192,7 +192,7 @@ func (h *horizon) describe(r *Rounds, holderPaused bool, heldGroups []string) (o
 	if held {
 		out = append(out, protection.Finding{
 			Kind: protection.KindProgressHeld, Topics: []string{h.holder.Topic}, Since: h.heldSince,
-			Text: fmt.Sprintf("partition %d is behind the source and holds back group offsets, progress topics and purges for up to five minutes; resume it or let it catch up", h.holder.Partition),
+			Text: fmt.Sprintf("partition %d is behind the source and holds back group offsets, progress topics and purges for up to five minutes; resume or recover it, or let it catch up", h.holder.Partition),
 		})
 	}
 	if len(heldGroups) > 0 && (held || r.Err != nil) {

@@ -193,6 +193,7 @@ func TestMirrorKeepsRecordsThatSourceLostUntilForced(t *testing.T) {
 	a, b := mirroredSites(t)
 	a.losePartition()
 	b.awaitOutput("--describe --failed", "kagami mirror recover --force --mirror m --topics t")
+	b.awaitStatus(exitFailed, "kagami mirror describe --failed")
 	nodetest.Stop(t, b.node)
 	b.start()
 	require.Contains(t, b.mustRunTool("--describe --json"), `"hold":"source-diverged"`)

@@ -71,6 +71,9 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 		mirrors, err := awaitProtected(cmd, *wait, show)
 		if i := slices.IndexFunc(mirrors, func(m client.MirrorStatus) bool { return m.Status == protection.AtRisk }); i >= 0 && !*asJSON {
 			printf(cmd.ErrOrStderr(), "\nTo test the source and its permissions: kagami check -b %s --mirror %s\n", conn.bootstrap, mirrors[i].Name)
+			if slices.ContainsFunc(mirrors[i].Details, func(p client.DescribedPartition) bool { return p.Hold != "" }) {
+				printf(cmd.ErrOrStderr(), "To see how to resolve the held partitions: kagami mirror describe --failed -b %s --mirror %s\n", conn.bootstrap, mirrors[i].Name)
+			}
 		}
 		return statusResult(mirrors, err)
 	}

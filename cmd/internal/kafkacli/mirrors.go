@@ -322,7 +322,7 @@ func (t *mirrorsTool) recover(ctx context.Context) error {
 	} else if topics, m, err := t.mirrorTopics(ctx); err == nil && slices.ContainsFunc(m.Partitions, func(p client.DescribedPartition) bool {
 		return p.Hold != "" && slices.Contains(topics, p.Topic)
 	}) {
-		t.errf("Warning: held partitions are held again unless the cause is gone; check with --describe --failed.\n")
+		t.errf("Warning: held partitions are held again a moment later unless the cause is gone; confirm the recovery with kagami status --wait 1m.\n")
 	}
 	return t.applyToTopics(ctx, send, "Recovered mirroring for %d topic(s) in mirror %s: [%s]\n")
 }
