@@ -241,7 +241,7 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 		GapFrom: p.GapFrom, GapTo: p.GapTo, OpenTransactions: p.OpenTransactions,
 		LogEnd: p.LogEnd, SeenSourceOffset: p.SeenSourceOffset, SeenSourceAge: durationOrUnknown(p.SeenSourceAgeMs),
 		SeenLag: p.SeenLag, Stale: p.Stale, Stalled: p.Stalled, CompactionRisk: p.CompactionRisk, MirroredEnd: p.MirroredEnd,
-		Protection: protection.Partition{Level: protection.Level(p.Protection), Reason: p.ProtectionReason, Lag: p.Lag, RPO: durationOrUnknown(p.RpoMs)},
+		Protection: protection.Partition{Level: protection.Level(p.Protection), Reason: p.ProtectionReason, Lag: p.Lag, RPO: durationOrUnknown(p.RpoMs), Damaged: p.Damaged},
 	}
 	if p.LocalWritesFrom >= 0 {
 		out.Stop = &messages.StopRecord{Lag: p.StopLag, LagAgeMillis: p.StopLagAgeMs, LocalWritesFrom: p.LocalWritesFrom, Consistent: p.Consistent, Inconsistent: p.Inconsistent}

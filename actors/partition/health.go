@@ -61,8 +61,8 @@ const fetchErrorGrace = 5 * time.Second
 // Protection rates how well the partition is protected if the source fails now: protected, catching
 // up, at risk or already failed over. limits is the most lag that still counts as protected.
 func (h Health) Protection(limits protection.Limits) protection.Partition {
-	p := protection.Partition{Level: protection.AtRisk, Lag: h.Lag, RPO: -1}
-	if h.wasComplete {
+	p := protection.Partition{Level: protection.AtRisk, Lag: h.Lag, RPO: -1, Damaged: h.Damaged}
+	if h.wasComplete && !h.Damaged {
 		p.RPO = h.RPO
 	}
 	switch {
@@ -71,7 +71,7 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 	case h.desired == messages.DesiredStopped:
 		p.Level, p.RPO = protection.FailedOver, -1
 	case h.Damaged:
-		p.Reason, p.Lag, p.RPO = "its log is damaged; see the log of its leader", -1, -1
+		p.Reason, p.Lag = protection.DamagedLog, -1
 	case h.desired == messages.DesiredPaused:
 		p.Reason = "mirroring is paused"
 	case h.Stalled, h.Stale, h.unreachable, h.diskLow, h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace):

@@ -130,7 +130,12 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 	now, endOffset := w.manager.config.Clock.Now(), w.replica.State().End
 	switch stopped := w.lag.Snapshot().Progress.StoppedAt != 0; {
 	case state == messages.StateStopped && !stopped:
-		w.lag.Update(now, func(p *messages.Progress) { p.StoppedAt, p.LocalWritesFrom = now.UnixMilli(), endOffset })
+		damaged := w.replica.Log().Damaged()
+		w.lag.Update(now, func(p *messages.Progress) {
+			if p.StoppedAt, p.LocalWritesFrom = now.UnixMilli(), endOffset; damaged {
+				p.CoveredAt = 0 // no round bounds the loss
+			}
+		})
 	case state == messages.StateLogTruncation && w.lag.Snapshot().Progress.PointAt != 0:
 		w.lag.Update(now, func(p *messages.Progress) { p.PointAt = 0 })
 	case state == messages.StateMirroring && stopped:

@@ -15,7 +15,7 @@ type Loss struct {
 	StoppedAt  int64 `json:"stoppedAtMs"` // when the last partition stopped
 	// Records is the sum of the last known lags, including what a rollback removed.
 	Records int64 `json:"records"`
-	// Unbounded counts the partitions that were never known to be complete. The others have everything
+	// Unbounded counts the partitions that were damaged or never known to be complete. The others have everything
 	// that the source committed before CompleteAt, apart from Records. WindowMillis is the longest time from
 	// a partition's last complete state to its stop.
 	Unbounded    int   `json:"unboundedPartitions"`
@@ -65,7 +65,7 @@ func (l Loss) Describe(partitions int) []string {
 	case l.Partitions < partitions:
 		out = append(out, fmt.Sprintf("unknown, because %d of %s did not report a completed stop; %s", partitions-l.Partitions, count(partitions, "partition"), known))
 	case l.Unbounded > 0:
-		out = append(out, fmt.Sprintf("unknown, because the copy of %s was never known to be complete; %s", count(l.Unbounded, "partition"), known))
+		out = append(out, fmt.Sprintf("unknown, because the copy of %s was damaged or never known to be complete; %s", count(l.Unbounded, "partition"), known))
 	default:
 		window := (time.Duration(l.WindowMillis) * time.Millisecond).Round(100 * time.Millisecond)
 		out = append(out, fmt.Sprintf("%s known to be missing, and any that the source accepted after %s (%s before the stop)", count(l.Records, "record"), FormatTime(l.CompleteAt), window))

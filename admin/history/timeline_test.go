@@ -89,7 +89,7 @@ failover by User:ops (1 topic, 2 partitions, 10ms)
 		}, `
 failover by an unknown user (1 topic, 1 partition, 10ms)
     t-0: STOPPED
-    lost: unknown, because the copy of 1 partition was never known to be complete; known to be missing: 5 records`},
+    lost: unknown, because the copy of 1 partition was damaged or never known to be complete; known to be missing: 5 records`},
 		{"a later failure is not blamed on the last request", func(s *script) {
 			s.request(KindResume, "t", ops)
 			s.add(KindLeader, LogMetadata, "t", 0, node)

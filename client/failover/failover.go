@@ -71,8 +71,8 @@ const (
 type Report struct {
 	Mirror string        `json:"mirror"`
 	Topics []TopicReport `json:"topics"`
-	// NotCopied describes the selected source topics and partitions that this cluster lacks altogether, and
-	// the records that a start position has left out.
+	// NotCopied describes the selected source topics and partitions that this cluster lacks altogether,
+	// the records that a start position has left out, and the topics with damaged logs.
 	NotCopied []protection.Finding `json:"notCopied,omitempty"`
 	// Consistent lists the topics that were rolled back to their consistent point. Inconsistent lists those that
 	// were part of transactions and were not, or not in all partitions, although Options.Latest was not set.
@@ -315,7 +315,11 @@ func newReport(m client.MirrorStatus, results client.TopicResults) *Report {
 		}
 	}
 	r := &Report{Mirror: m.Name}
+	damage := protection.Finding{Kind: protection.KindDamaged, Risk: true, Text: protection.DamagedLog}
 	for _, p := range m.Details {
+		if p.Protection.Damaged && !damage.Names(p.Topic) {
+			damage.Topics = append(damage.Topics, p.Topic)
+		}
 		if len(r.Topics) == 0 || r.Topics[len(r.Topics)-1].Name != p.Topic {
 			t := TopicReport{Name: p.Topic, OffsetsAgeMillis: -1}
 			if age, ok := offsetsAge[p.Topic]; ok {
@@ -324,11 +328,14 @@ func newReport(m client.MirrorStatus, results client.TopicResults) *Report {
 			r.Topics = append(r.Topics, t)
 		}
 		t := &r.Topics[len(r.Topics)-1]
-		if t.Partitions++; p.Stop == nil || p.Stop.Lag < 0 || t.Missing < 0 {
+		if t.Partitions++; p.Stop == nil || p.Stop.Lag < 0 || p.Protection.Damaged || t.Missing < 0 {
 			t.Missing, t.MissingAgeMillis = -1, -1
 		} else {
 			t.Missing, t.MissingAgeMillis = t.Missing+p.Stop.Lag, max(t.MissingAgeMillis, p.Stop.LagAgeMillis)
 		}
+	}
+	if len(damage.Topics) > 0 {
+		r.NotCopied = append(r.NotCopied, damage)
 	}
 	return r
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 
 	"kagami/internal/protection"
 	"kagami/messages"
+	"kagami/messages/batch"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
@@ -41,4 +43,28 @@ func TestStatusAndFailoverNameAnOfflineLog(t *testing.T) {
 	nodetest.Stop(t, a.node)
 	require.NoError(t, os.Mkdir(filepath.Join(b.dir, "orders-0"), 0o700))
 	lose(messages.MirrorStateTopic+"-0", "topics orders, t: the mirror's state log __mirror_state-0 is damaged")
+}
+
+func TestDamageIsReportedThroughRestartOutageAndFailover(t *testing.T) {
+	t.Parallel()
+	const reason = "t-0: its log is damaged"
+	a, b := sitesMirroringAll(t, "kagami.scrub.interval.ms=1000")
+	a.produce(1) // the mirror rereads the last batch, so damage an earlier one
+	b.awaitCopyOf(a)
+	segment, err := os.OpenFile(filepath.Join(b.dir, "t-0", "00000000000000000000.log"), os.O_WRONLY, 0)
+	require.NoError(t, err)
+	_, err = segment.WriteAt([]byte("damage"), batch.HeaderSize)
+	require.NoError(t, errors.Join(err, segment.Close()))
+	b.awaitEverywhere(protection.AtRisk, reason)
+
+	nodetest.Stop(t, a.node)
+	nodetest.Stop(t, b.node)
+	b.start()
+	b.awaitStatus(exitFailed, protection.SourceDown)
+	b.awaitEverywhere(protection.AtRisk, reason)
+	for range 2 {
+		require.Regexp(t, `\nt +1 .* unknown\n`, b.kagami(exitOK, "", "failover --yes", "Also lost: topic t: its log is damaged"))
+	}
+	b.awaitEverywhere(protection.FailedOver, reason)
+	b.kagami(exitOK, "", "audit --mirror m", "was damaged")
 }

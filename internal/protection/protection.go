@@ -47,7 +47,12 @@ type Partition struct {
 	Reason string        // why the level is CatchingUp or AtRisk
 	Lag    int64         // records that the copy lacks, or -1 without a recent response from the source
 	RPO    time.Duration // time since the copy was last caught up; negative if it never was
+	// Damaged means that some records cannot be read. Unlike Reason, it is reported beside other problems and after a failover.
+	Damaged bool
 }
+
+// DamagedLog is the reason for a partition that is Damaged.
+const DamagedLog = `its log is damaged, so some records cannot be read; follow "A log is damaged" in docs/how-to/troubleshoot.md`
 
 // Unreported returns the protection of a partition whose leader did not respond.
 func Unreported() Partition {
@@ -67,11 +72,14 @@ type Summary struct {
 	// Risk is the first recorded reason for being AtRisk, and Delay is the first recorded reason
 	// for being CatchingUp. Each is empty if no such reason was recorded.
 	Risk, Delay string
+	Damage      string // describes the first damaged partition, if there is one
 }
 
 // Add adds partition p to the summary. name, such as "orders-3", is prefixed to p's reason.
 func (s *Summary) Add(name fmt.Stringer, p Partition) {
-	s.Partitions++
+	if s.Partitions++; p.Damaged && s.Damage == "" {
+		s.Damage = name.String() + ": " + DamagedLog
+	}
 	switch p.Level {
 	case FailedOver:
 		s.FailedOver++
@@ -105,11 +113,18 @@ func (s *Summary) Merge(other Summary) {
 	s.FailedOver += other.FailedOver
 	s.KnownLag, s.KnownRPO = s.KnownLag+other.KnownLag, max(s.KnownRPO, other.KnownRPO)
 	s.UnknownLags, s.UnknownRPOs = s.UnknownLags+other.UnknownLags, s.UnknownRPOs+other.UnknownRPOs
-	s.Risk, s.Delay = cmp.Or(s.Risk, other.Risk), cmp.Or(s.Delay, other.Delay)
+	s.Risk, s.Delay, s.Damage = cmp.Or(s.Risk, other.Risk), cmp.Or(s.Delay, other.Delay), cmp.Or(s.Damage, other.Damage)
 }
 
-// Level returns the combined level, and a reason if that is CatchingUp or AtRisk.
+// Level returns the combined level, and a reason if that is CatchingUp or AtRisk, or if a log is damaged.
 func (s *Summary) Level() (level Level, reason string) {
+	if level, reason = s.levelWithoutDamage(); reason == "" || s.Damage == "" || reason == s.Damage {
+		return level, cmp.Or(reason, s.Damage)
+	}
+	return level, s.Damage + "; " + reason
+}
+
+func (s *Summary) levelWithoutDamage() (level Level, reason string) {
 	switch {
 	case s.Risk != "":
 		return AtRisk, s.Risk

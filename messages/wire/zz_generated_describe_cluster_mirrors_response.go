@@ -387,6 +387,8 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	Consistent bool `json:"consistent"`
 	// The partition has transactions, and the stop has asked for the consistent point but not reached it. Tag 2212.
 	Inconsistent bool `json:"inconsistent"`
+	// Some records in the leader's log cannot be read. Tag 2213.
+	Damaged bool `json:"damaged"`
 	// The initial copy took longer than delete.retention.ms, so tombstones or transaction markers may be missing. Tag 2249.
 	CompactionRisk bool `json:"compactionRisk"`
 
@@ -430,6 +432,7 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.CompleteEpoch = 0
 	m.Consistent = false
 	m.Inconsistent = false
+	m.Damaged = false
 	m.CompactionRisk = false
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -562,6 +565,10 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendBool(t.buf, m.Inconsistent)
 		t.end(2212)
 	}
+	if m.Damaged {
+		t.buf = kbin.AppendBool(t.buf, m.Damaged)
+		t.end(2213)
+	}
 	if m.CompactionRisk {
 		t.buf = kbin.AppendBool(t.buf, m.CompactionRisk)
 		t.end(2249)
@@ -665,6 +672,9 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2212:
 			m.Inconsistent = t.bool()
+			it.done(r)
+		case 2213:
+			m.Damaged = t.bool()
 			it.done(r)
 		case 2249:
 			m.CompactionRisk = t.bool()
