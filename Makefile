@@ -40,15 +40,15 @@ endif
 
 ## test: unit, simulation and in-process end-to-end tests
 test:
-	$(GO) run $(TESTSUM) -- -vet=off -p 3 -parallel 4 $(TESTFLAGS) ./...
+	$(GO) run $(TESTSUM) -- -vet=off -tags synctests -p 3 -parallel 4 $(TESTFLAGS) ./...
 
 ## test-race: the same tests under the race detector
 test-race:
-	$(GO) run $(TESTSUM) -- -vet=off -race -parallel 4 -timeout 20m $(TESTFLAGS) ./...
+	$(GO) run $(TESTSUM) -- -vet=off -tags synctests -race -parallel 4 -timeout 20m $(TESTFLAGS) ./...
 
 INTEGRATION_FILES = $(shell grep -rl --include='*_test.go' '^//go:build integration' .)
 INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz)[A-Za-z0-9_]+' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|' -)
-INTEGRATION_RUN   = $(GO) run $(TESTSUM) -- -vet=off -tags integration -count=1 -p 2 -parallel 4 -timeout 60m \
+INTEGRATION_RUN   = $(GO) run $(TESTSUM) -- -vet=off -tags integration,synctests -count=1 -p 2 -parallel 4 -timeout 60m \
   -run '^($(INTEGRATION_TESTS))$$' $(TESTFLAGS)
 
 ## test-integration: the tests in files with the build tag "integration". They need a JDK 17, Maven, kcat, npm and Prometheus.
@@ -137,13 +137,13 @@ sim:
 ##         on (both), or the first 50
 random:
 	KAGAMI_RANDOM_SEED=$(SEED) KAGAMI_RANDOM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,50)) \
-	  $(GO) test -tags integration -count=1 -timeout 0 -parallel 6 -run '^TestRandomOperations' ./cmd/kagami
+	  $(GO) test -tags integration -count=1 -timeout 0 -parallel 6 -run '^TestRandomOperations' ./cmd/cli
 
 ## promise: check the status and the failover's report against an Apache Kafka source that changes at random. SEED and SEEDS
 ##          work as for random, and the default is the first 20 seeds.
 promise:
 	KAGAMI_PROMISE_SEED=$(SEED) KAGAMI_PROMISE_SEEDS=$(or $(SEEDS),$(if $(SEED),1,20)) \
-	  $(GO) test -vet=off -tags integration -count=1 -timeout 0 -v -run '^TestWindowIsAPromiseAboutTheSource$$' ./cmd/kagami
+	  $(GO) test -vet=off -tags integration -count=1 -timeout 0 -v -run '^TestWindowIsAPromiseAboutTheSource$$' ./cmd/cli
 
 ## release: archives, deb and rpm packages and checksums in dist/. A commit without a version tag gets a snapshot version.
 release:

@@ -16,7 +16,7 @@ import (
 
 func TestAuthenticationCannotBeBypassed(t *testing.T) {
 	metrics := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "THE METRICS") })
-	s, err := Start(Config{Listen: "127.0.0.1:0", User: "u", Password: "p", Metrics: metrics, Pprof: true}, fakeQueries{}, zap.NewNop())
+	s, err := Start(t.Context(), Config{Listen: "127.0.0.1:0", User: "u", Password: "p", Metrics: metrics, Pprof: true}, fakeQueries{}, zap.NewNop())
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close(context.Background())) })
 	for _, head := range []string{

@@ -34,7 +34,7 @@ func TestRequestsOfOtherSitesAreRefused(t *testing.T) {
 		{Config{User: "ops"}, "GET", "http://proxy.example/api/mirrors", "", 401},
 	} {
 		tc.cfg.Listen, tc.cfg.Metrics, tc.cfg.Level = "127.0.0.1:0", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), new(zap.NewAtomicLevel())
-		s, err := Start(tc.cfg, fakeQueries{}, zap.NewNop())
+		s, err := Start(t.Context(), tc.cfg, fakeQueries{}, zap.NewNop())
 		require.NoError(t, err)
 		req, resp := httptest.NewRequestWithContext(t.Context(), tc.method, tc.url, nil), httptest.NewRecorder()
 		req.Header.Set("Sec-Fetch-Site", tc.site)

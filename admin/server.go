@@ -18,6 +18,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"kagami/internal/network"
 	"kagami/messages"
 )
 
@@ -80,10 +81,10 @@ type Server struct {
 }
 
 // Start binds the listener and serves in the background. The caller must call Close.
-func Start(cfg Config, q Queries, log *zap.Logger) (*Server, error) {
+func Start(ctx context.Context, cfg Config, q Queries, log *zap.Logger) (*Server, error) {
 	cfg.QueryTimeout = cmp.Or(cfg.QueryTimeout, 10*time.Second)
 	cfg.HeaderTimeout = cmp.Or(cfg.HeaderTimeout, 10*time.Second)
-	ln, err := net.Listen("tcp", cfg.Listen)
+	ln, err := network.Listen(ctx, "tcp", cfg.Listen)
 	if err != nil {
 		return nil, fmt.Errorf("listen for admin requests on %s: %w", cfg.Listen, err)
 	}

@@ -38,7 +38,7 @@ func (fakeQueries) Query(_ context.Context, what string, args url.Values) (any, 
 
 func TestRoutesServeHealthQueriesAndConsole(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
-	s, err := Start(Config{Listen: "127.0.0.1:0"}, fakeQueries{readyErr: errors.New("shutting down")}, zap.NewNop())
+	s, err := Start(t.Context(), Config{Listen: "127.0.0.1:0"}, fakeQueries{readyErr: errors.New("shutting down")}, zap.NewNop())
 	require.NoError(t, err)
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	for _, tc := range []struct {
@@ -90,7 +90,7 @@ func (q blockedQueries) Query(context.Context, string, url.Values) (any, error) 
 
 func TestConcurrentQueriesAndRequestBodiesAreLimited(t *testing.T) {
 	q := blockedQueries{started: make(chan struct{}), resume: make(chan struct{})}
-	s, err := Start(Config{Listen: "127.0.0.1:0", QueryTimeout: 500 * time.Millisecond, Level: new(zap.NewAtomicLevel())}, q, zap.NewNop())
+	s, err := Start(t.Context(), Config{Listen: "127.0.0.1:0", QueryTimeout: 500 * time.Millisecond, Level: new(zap.NewAtomicLevel())}, q, zap.NewNop())
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.Close(t.Context())) }()
 	status := func(method, path, body string) int {

@@ -27,7 +27,7 @@ func startTLS(t *testing.T, cfg Config, log *zap.Logger) (*Server, *http.Client)
 	node := ca.Issue(t, "node", time.Now().Add(time.Hour))
 	cfg.Listen = "127.0.0.1:0"
 	cfg.TLS = &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{{Certificate: [][]byte{node.Cert.Raw}, PrivateKey: node.Key}}}
-	s, err := Start(cfg, fakeQueries{}, log)
+	s, err := Start(t.Context(), cfg, fakeQueries{}, log)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close(context.Background())) })
 	pool := x509.NewCertPool()
@@ -118,9 +118,9 @@ func TestConnectionFloodDoesNotBlockHealthProbes(t *testing.T) {
 }
 
 func TestLoopbackOnlyRejectsExternalAddress(t *testing.T) {
-	_, err := Start(Config{Listen: "0.0.0.0:0", LoopbackOnly: true}, fakeQueries{}, zap.NewNop())
+	_, err := Start(t.Context(), Config{Listen: "0.0.0.0:0", LoopbackOnly: true}, fakeQueries{}, zap.NewNop())
 	require.ErrorIs(t, err, ErrNotLoopback)
-	s, err := Start(Config{Listen: "localhost:0", LoopbackOnly: true}, fakeQueries{}, zap.NewNop())
+	s, err := Start(t.Context(), Config{Listen: "localhost:0", LoopbackOnly: true}, fakeQueries{}, zap.NewNop())
 	require.NoError(t, err)
 	require.NoError(t, s.Close(t.Context()))
 }

@@ -50,7 +50,7 @@ func (r *sourceRelay) close() {
 
 func (s *Server) handleRelayToSource(ctx context.Context, r *request) reply {
 	req, resp := r.body.(*wire.RelayToSourceRequest), wire.NewPtrRelayToSourceResponse()
-	inner, err := s.prepareRelay(r, req)
+	inner, err := s.prepareRelay(ctx, r, req)
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
@@ -84,7 +84,7 @@ func relayVersionMax(a *api) int16 {
 }
 
 // prepareRelay returns the decoded and authorized request, and opens the connection's relay.
-func (s *Server) prepareRelay(r *request, req *wire.RelayToSourceRequest) (kmsg.Request, error) {
+func (s *Server) prepareRelay(ctx context.Context, r *request, req *wire.RelayToSourceRequest) (kmsg.Request, error) {
 	if err := s.checkMirroringEnabled(); err != nil {
 		return nil, err
 	}
@@ -117,7 +117,7 @@ func (s *Server) prepareRelay(r *request, req *wire.RelayToSourceRequest) (kmsg.
 	}
 	if relay := &r.conn.relay; relay.mirror != m.Name || !maps.Equal(relay.configs, m.Configs) {
 		relay.close()
-		source, err := s.deps.Planner.OpenSource(m)
+		source, err := s.deps.Planner.OpenSource(ctx, m)
 		if err != nil {
 			return nil, fmt.Errorf("%w: settings of mirror %s: %w", messages.ErrInvalidConfig, m.Name, err)
 		}

@@ -127,7 +127,7 @@ type Planner interface {
 	// CheckSource tests whether this node, whose data directory is dir, can mirror from a source.
 	CheckSource(ctx context.Context, check messages.SourceCheck, dir LogDir) ([]messages.Finding, error)
 	// OpenSource returns a client of m's source with m's credentials. It does not connect yet.
-	OpenSource(m *metadata.Mirror) (Source, error)
+	OpenSource(ctx context.Context, m *metadata.Mirror) (Source, error)
 }
 
 // Source is a client of a mirror's source cluster.

@@ -420,7 +420,9 @@ func (fn *fakeNode) CheckSource(context.Context, messages.SourceCheck, LogDir) (
 	return []messages.Finding{{Check: "source", Status: messages.CheckOK}}, nil
 }
 
-func (fn *fakeNode) OpenSource(*metadata.Mirror) (Source, error) { return emptySource{}, nil }
+func (fn *fakeNode) OpenSource(context.Context, *metadata.Mirror) (Source, error) {
+	return emptySource{}, nil
+}
 
 // emptySource responds to every request with default values.
 type emptySource struct{}

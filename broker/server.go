@@ -15,6 +15,7 @@ import (
 	"kagami/broker/share"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/network"
 )
 
 // Server is a node's Kafka protocol server. Call New, Listen, Serve and Close, in that order.
@@ -113,12 +114,11 @@ func (s *Server) Listen(ctx context.Context) error {
 	if s.closed {
 		return ErrServerClosed
 	}
-	var lc net.ListenConfig
 	for _, l := range s.cfg.Listeners {
 		socket := l.Socket
 		if socket == nil {
 			var err error
-			if socket, err = lc.Listen(ctx, "tcp", l.Address); err != nil {
+			if socket, err = network.Listen(ctx, "tcp", l.Address); err != nil {
 				for _, bound := range s.listeners {
 					_ = bound.socket.Close()
 				}

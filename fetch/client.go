@@ -40,8 +40,8 @@ type clientOptions struct {
 	latency *latencyMeter // if set, measures response latency and counts new connections
 }
 
-func (o clientOptions) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	c, err := o.config.Auth.Dial(ctx, network, address)
+func (o clientOptions) dial(ctx context.Context, kind, address string) (net.Conn, error) {
+	c, err := o.config.Auth.Dial(ctx, kind, address)
 	if o.latency == nil {
 		return c, err
 	}
@@ -55,8 +55,8 @@ func (o clientOptions) logLevel() kgo.LogLevel {
 	return kgo.LogLevelWarn
 }
 
-// newClient creates a kgo client that is used only to send raw requests.
-func newClient(o clientOptions, more ...kgo.Opt) (*kgo.Client, error) {
+// newClient creates a kgo client that is used only to send raw requests. ctx only selects its network.
+func newClient(ctx context.Context, o clientOptions, more ...kgo.Opt) (*kgo.Client, error) {
 	authOpts, err := o.config.Auth.ClientOptions()
 	if err != nil {
 		return nil, err
@@ -79,6 +79,8 @@ func newClient(o clientOptions, more ...kgo.Opt) (*kgo.Client, error) {
 		kgo.DisableClientMetrics(),
 		kgo.WithLogger(kzap.New(o.log.WithOptions(zap.AddStacktrace(zapcore.DPanicLevel)), kzap.LevelFn(o.logLevel))),
 		kgo.Dialer(o.dial),
+		// kgo dials with the context of a request, or with this one when it loads metadata by itself.
+		kgo.WithContext(context.WithoutCancel(ctx)),
 	}
 	return kgo.NewClient(slices.Concat(opts, authOpts, more)...)
 }
@@ -88,9 +90,9 @@ func newClient(o clientOptions, more ...kgo.Opt) (*kgo.Client, error) {
 const toolMetadataAge = 50 * time.Millisecond
 
 // NewClient returns a kgo client with the given connection settings, for use by command line
-// tools. The caller must close it.
-func NewClient(c Config, clientID string, log *zap.Logger, more ...kgo.Opt) (*kgo.Client, error) {
-	client, err := newClient(clientOptions{
+// tools. ctx only selects its network. The caller must close it.
+func NewClient(ctx context.Context, c Config, clientID string, log *zap.Logger, more ...kgo.Opt) (*kgo.Client, error) {
+	client, err := newClient(ctx, clientOptions{
 		config: c, clientID: clientID, seeds: c.Bootstrap, timeout: 30 * time.Second, retries: sourceRetries, log: log,
 	}, append(more, kgo.MetadataMinAge(toolMetadataAge))...)
 	if err != nil {

@@ -109,7 +109,7 @@ func TestCallbackClassesRefusedAtConnect(t *testing.T) {
 		"bootstrap.servers": "a:1", "security.protocol": "SASL_SSL", "sasl.client.callback.handler.class": "com.example.Handler",
 	})
 	require.NoError(t, err)
-	_, err = fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", Log: testkit.Logger(t, zap.DebugLevel)})
+	_, err = fetch.NewSource(t.Context(), fetch.SourceConfig{Source: cfg, Mirror: "m", Log: testkit.Logger(t, zap.DebugLevel)})
 	require.ErrorIs(t, err, messages.ErrInvalidConfig)
 	require.ErrorContains(t, err, "sasl.client.callback.handler.class")
 }

@@ -20,7 +20,7 @@ func (w *Worker) verifyClusterID(ctx context.Context) error {
 	if w.cfg.ClusterID == "" || dials == w.checkedDials {
 		return nil
 	}
-	client, err := newClient(clientOptions{
+	client, err := newClient(ctx, clientOptions{
 		config: w.cfg.Source, clientID: w.cfg.ClientID(), seeds: []string{w.cfg.Address}, timeout: w.cfg.RequestTimeout, log: w.log, quiet: w.outage.Load,
 	})
 	if err != nil {

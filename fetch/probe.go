@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"math"
-	"net"
 	"slices"
 	"syscall"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/internal/config"
+	"kagami/internal/network"
 	"kagami/messages"
 )
 
@@ -141,7 +141,7 @@ func (s *Source) Refuses(ctx context.Context, brokers []Broker) bool {
 		addresses = append(addresses, b.Address())
 	}
 	for _, address := range addresses {
-		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		conn, err := network.Dial(ctx, "tcp", address)
 		if err == nil {
 			_ = conn.Close() // nothing was sent
 		}

@@ -48,8 +48,8 @@ type Source struct {
 	surveys  atomic.Int64
 }
 
-// NewSource returns a Source. It does not connect until the first request.
-func NewSource(cfg SourceConfig) (*Source, error) {
+// NewSource returns a Source. It does not connect until the first request. ctx only selects its network.
+func NewSource(ctx context.Context, cfg SourceConfig) (*Source, error) {
 	if cfg.RequestTimeout == 0 {
 		cfg.RequestTimeout = 30 * time.Second
 	}
@@ -60,7 +60,7 @@ func NewSource(cfg SourceConfig) (*Source, error) {
 	if cfg.Role != "" {
 		prefix += "-" + cfg.Role
 	}
-	client, err := newClient(clientOptions{
+	client, err := newClient(ctx, clientOptions{
 		config: cfg.Source, clientID: prefix + "-mirror-" + cfg.Mirror, seeds: cfg.Source.Bootstrap,
 		timeout: cfg.RequestTimeout, retries: sourceRetries, log: cfg.Log.With(zap.String(messages.FieldMirror, cfg.Mirror)),
 	})

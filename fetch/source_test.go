@@ -16,7 +16,7 @@ import (
 
 func newSource(tb testing.TB, address string) *fetch.Source {
 	tb.Helper()
-	s, err := fetch.NewSource(fetch.SourceConfig{
+	s, err := fetch.NewSource(t.Context(), fetch.SourceConfig{
 		Source: plainConfig(tb, address), Mirror: "m", Node: 7, RequestTimeout: requestTimeout, Log: testkit.Logger(tb, zap.DebugLevel),
 	})
 	require.NoError(tb, err)
@@ -92,7 +92,7 @@ func TestSourceAuthenticatesWithPlainAndSCRAM(t *testing.T) {
 				})
 				require.NoError(t, err)
 				require.NotContains(t, cfg.String(), password)
-				s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel)})
+				s, err := fetch.NewSource(t.Context(), fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel)})
 				require.NoError(t, err)
 				defer s.Close()
 				_, err = s.ClusterID(t.Context())

@@ -73,7 +73,7 @@ func NewWorker(ctx context.Context, cfg WorkerConfig) (*Worker, error) {
 	cfg = cfg.withDefaults()
 	log := cfg.Log.With(zap.String(messages.FieldMirror, cfg.Mirror), zap.Int32(messages.FieldSource, int32(cfg.SourceBroker)), zap.String("worker", cfg.Name()))
 	outage, wait := &atomic.Bool{}, &latencyMeter{clock: cfg.Clock}
-	client, err := newClient(clientOptions{
+	client, err := newClient(ctx, clientOptions{
 		config: cfg.Source, clientID: cfg.ClientID(), seeds: []string{cfg.Address}, timeout: cfg.RequestTimeout, log: log, quiet: outage.Load, latency: wait,
 	})
 	if err != nil {

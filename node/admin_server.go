@@ -34,7 +34,7 @@ func (n *Node) serveAdmin(ctx context.Context) error {
 	charts := sampler.Charts{Console: n.queries.Console, File: filepath.Join(n.cfg.DataDir, "console-charts"), Clock: n.clock, Log: n.log.Named("admin")}
 	charts.Load()
 	n.runInBackground(ctx, charts.Run)
-	n.admin, err = admin.Start(admin.Config{
+	n.admin, err = admin.Start(ctx, admin.Config{
 		Listen: n.cfg.adminAddr, LoopbackOnly: isLoopback(n.cfg.adminAddr), TLS: secure.config, ClientCertificate: secure.clientCertificate,
 		User: n.cfg.adminUser, Password: config.BrokerValues(nil, n.cfg.static).String(config.AdminPassword),
 		Hosts: n.cfg.adminHosts(), Pprof: n.cfg.pprof, Level: &n.level, Metrics: admin.MetricsHandler(func() admin.Sample { return n.sampler.Sample(context.WithoutCancel(ctx)) }),

@@ -68,7 +68,7 @@ func (p brokerPlanner) CheckSource(ctx context.Context, request messages.SourceC
 	return check.Run(ctx, self, request)
 }
 
-func (p brokerPlanner) OpenSource(m *metadata.Mirror) (broker.Source, error) {
+func (p brokerPlanner) OpenSource(ctx context.Context, m *metadata.Mirror) (broker.Source, error) {
 	configs, err := metadata.OpenConfigs(p.node.cfg.secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
 	if err != nil {
 		return nil, err
@@ -77,7 +77,7 @@ func (p brokerPlanner) OpenSource(m *metadata.Mirror) (broker.Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	return fetch.NewSource(fetch.SourceConfig{Source: conn, Mirror: m.Name, Node: p.node.cfg.NodeID, Role: "relay", Log: zap.NewNop()})
+	return fetch.NewSource(ctx, fetch.SourceConfig{Source: conn, Mirror: m.Name, Node: p.node.cfg.NodeID, Role: "relay", Log: zap.NewNop()})
 }
 
 func (n *Node) brokerDeps() broker.Deps {

@@ -137,7 +137,7 @@ func asLeader[In partitioned, Out any](s *Service, run func(context.Context, *re
 	return whenApplied(s, func(ctx context.Context, req leaderRequest[In]) (_ []leaderReply[Out], err error) {
 		var cluster *target.Cluster
 		if req.Client != nil {
-			if cluster, err = target.NewCluster(req.Client, s.Log); err != nil {
+			if cluster, err = target.NewCluster(ctx, req.Client, s.Log); err != nil {
 				return nil, err
 			}
 			defer cluster.Close()

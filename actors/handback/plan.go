@@ -76,7 +76,7 @@ func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ mes
 	if p.settings, err = s.settings(req.Mirror, p.given); err != nil {
 		return p.report, nil, err
 	}
-	if p.cluster, err = target.NewCluster(p.settings.Brokers, s.Log); err != nil {
+	if p.cluster, err = target.NewCluster(ctx, p.settings.Brokers, s.Log); err != nil {
 		return p.report, nil, err
 	}
 	defer p.cluster.Close()

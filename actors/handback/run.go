@@ -138,7 +138,7 @@ func (s *Service) startRun(ctx context.Context, h *metadata.Handback) *run {
 		r.parts[tp] = &progress{}
 	}
 	ctx, r.cancel = context.WithCancel(ctx)
-	if err := r.connect(); err != nil {
+	if err := r.connect(ctx); err != nil {
 		r.log.Error("cannot continue the handback", zap.Error(err))
 		setText(&r.problem, err)
 		return r
@@ -151,14 +151,14 @@ func (s *Service) startRun(ctx context.Context, h *metadata.Handback) *run {
 	return r
 }
 
-func (r *run) connect() (err error) {
+func (r *run) connect(ctx context.Context) (err error) {
 	if r.settings, err = r.Service.settings(r.mirror, nil); err != nil {
 		return err
 	}
 	if r.controller, err = target.NewController(r.stored.Controllers, r.settings.Controller); err != nil {
 		return err
 	}
-	r.cluster, err = target.NewCluster(r.settings.Brokers, r.log)
+	r.cluster, err = target.NewCluster(ctx, r.settings.Brokers, r.log)
 	r.view = target.NewMetadata(r.controller, r.Clock, topicNames(r.stored.Topics), r.guest.BrokerID)
 	return err
 }

@@ -109,7 +109,7 @@ func (s *Service) saveTail(ctx context.Context, req tailRequest) (_ struct{}, er
 // fetchTail appends the target's batches that this cluster lacks to log, and returns a hash of their
 // headers.
 func (s *Service) fetchTail(ctx context.Context, req tailRequest, log persistence.Log) (digest uint64, _ error) {
-	cluster, err := target.NewCluster(req.Client, s.Log)
+	cluster, err := target.NewCluster(ctx, req.Client, s.Log)
 	if err != nil {
 		return 0, err
 	}

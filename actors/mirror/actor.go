@@ -267,15 +267,15 @@ func (m *mirrorActor) connect() {
 	}
 	if m.connErr == nil {
 		config := fetch.SourceConfig{Source: m.config, Mirror: m.name, Node: m.node, RequestTimeout: m.settings().RequestTimeout, Log: m.baseLog}
-		if m.source, m.connErr = fetch.NewSource(config); m.connErr == nil {
-			m.syncSource, m.connErr = fetch.NewSource(config)
+		if m.source, m.connErr = fetch.NewSource(m.ctx, config); m.connErr == nil {
+			m.syncSource, m.connErr = fetch.NewSource(m.ctx, config)
 		}
 		if m.connErr == nil {
-			m.groupSource, m.connErr = fetch.NewSource(config)
+			m.groupSource, m.connErr = fetch.NewSource(m.ctx, config)
 		}
 		if m.connErr == nil {
 			config.Role, config.Log = "rounds", zap.NewNop() // the client would log an outage once per round
-			m.roundSource, m.connErr = fetch.NewSource(config)
+			m.roundSource, m.connErr = fetch.NewSource(m.ctx, config)
 		}
 	}
 	// Start the group offset sync even if connecting failed, so that it still reports how stale

@@ -98,7 +98,7 @@ func TestLoopIsNotClearedWhileSourceIsUnreachable(t *testing.T) {
 	r := refresher{mirror: "m", host: newTestCluster(t, "m"), log: zap.NewNop(), loops: []string{"t"}}
 	config, err := fetch.ParseConfig(map[string]string{config.BootstrapServers: "127.0.0.1:1"})
 	require.NoError(t, err)
-	r.source, err = fetch.NewSource(fetch.SourceConfig{Source: config, Mirror: "m", Log: zap.NewNop()})
+	r.source, err = fetch.NewSource(t.Context(), fetch.SourceConfig{Source: config, Mirror: "m", Log: zap.NewNop()})
 	require.NoError(t, err)
 	require.NoError(t, r.source.Close())
 	result := refreshResult{view: &SourceView{}, healthy: []string{"t", "u"}}

@@ -115,12 +115,12 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	return report, s.finish(ctx, m, idle, o.Reverse, report)
 }
 
-func connectSource(_ context.Context, mirror string, configs map[string]string) (*kgo.Client, error) {
+func connectSource(ctx context.Context, mirror string, configs map[string]string) (*kgo.Client, error) {
 	cfg, err := fetch.ParseConfig(configs)
 	if err != nil {
 		return nil, fmt.Errorf("settings of mirror %s: %w (the cluster does not reveal passwords: set ConnectSource)", mirror, err)
 	}
-	return fetch.NewClient(cfg, "kagami-admin", zap.NewNop())
+	return fetch.NewClient(ctx, cfg, "kagami-admin", zap.NewNop())
 }
 
 // preflight identifies both clusters. It returns an error for problems that waiting cannot solve,

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/internal/config"
+	"kagami/internal/network"
 	"kagami/messages"
 )
 
@@ -110,11 +111,13 @@ func Parse(configs map[string]string) (Config, error) {
 // relies on a Java class. TLS is applied by [Config.Dial].
 func (c Config) ClientOptions() ([]kgo.Opt, error) { return c.saslOptions(), c.unusable }
 
-// Dial opens a connection and performs the TLS handshake if the protocol requires one.
-func (c Config) Dial(ctx context.Context, network, address string) (net.Conn, error) {
-	dialer := &net.Dialer{Timeout: dialTimeout}
+// Dial opens a connection on the network of ctx, and performs the TLS handshake if the protocol
+// requires one.
+func (c Config) Dial(ctx context.Context, kind, address string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
 	if c.tls == nil {
-		return dialer.DialContext(ctx, network, address)
+		return network.Dial(ctx, kind, address)
 	}
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
@@ -124,7 +127,16 @@ func (c Config) Dial(ctx context.Context, network, address string) (net.Conn, er
 	if err != nil {
 		return nil, err
 	}
-	return (&tls.Dialer{NetDialer: dialer, Config: settings}).DialContext(ctx, network, address)
+	socket, err := network.Dial(ctx, kind, address)
+	if err != nil {
+		return nil, err
+	}
+	conn := tls.Client(socket, settings)
+	if err := conn.HandshakeContext(ctx); err != nil {
+		_ = socket.Close() // the handshake's error is the cause
+		return nil, err
+	}
+	return conn, nil
 }
 
 func valueOr(configs map[string]string, key, otherwise string) string {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/url"
 	"regexp"
@@ -132,7 +131,7 @@ func newTokenSource(credentials clientcredentials.Config, settings *tlsSettings,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
 			DisableKeepAlives: true, // Token requests are too rare to keep a connection open.
-			DialContext:       (&net.Dialer{Timeout: dialTimeout}).DialContext,
+			DialContext:       Config{}.Dial,
 			DialTLSContext:    secure.Dial,
 		},
 	}

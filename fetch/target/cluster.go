@@ -47,16 +47,16 @@ type Cluster struct {
 
 // NewCluster returns a client with the given Kafka client configs. It does not connect until the
 // first request. The caller must close it.
-func NewCluster(configs map[string]string, log *zap.Logger) (*Cluster, error) {
+func NewCluster(ctx context.Context, configs map[string]string, log *zap.Logger) (*Cluster, error) {
 	cfg, err := fetch.ParseConfig(configs)
 	if err != nil {
 		return nil, err
 	}
-	source, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "handback", Log: log})
+	source, err := fetch.NewSource(ctx, fetch.SourceConfig{Source: cfg, Mirror: "handback", Log: log})
 	if err != nil {
 		return nil, err
 	}
-	client, err := fetch.NewClient(cfg, clientID, zap.NewNop())
+	client, err := fetch.NewClient(ctx, cfg, clientID, zap.NewNop())
 	if err != nil {
 		return nil, errors.Join(err, source.Close())
 	}

@@ -58,7 +58,7 @@ func (c *Controller) Close() {
 
 // Request sends req to the active controller. It implements [kmsg.Requestor].
 func (c *Controller) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	client, address, err := c.clientFor(req)
+	client, address, err := c.clientFor(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -69,13 +69,13 @@ func (c *Controller) Request(ctx context.Context, req kmsg.Request) (kmsg.Respon
 	return resp, nil
 }
 
-func (c *Controller) clientFor(req kmsg.Request) (_ *kgo.Client, address string, err error) {
+func (c *Controller) clientFor(ctx context.Context, req kmsg.Request) (_ *kgo.Client, address string, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	key := connection{address: c.addresses[c.active], heartbeats: req.Key() == kmsg.BrokerHeartbeat.Int16()}
 	client := c.clients[key]
 	if client == nil {
-		if client, err = fetch.NewClient(fetch.Config{Bootstrap: []string{key.address}, Auth: c.config.Auth}, clientID, zap.NewNop()); err != nil {
+		if client, err = fetch.NewClient(ctx, fetch.Config{Bootstrap: []string{key.address}, Auth: c.config.Auth}, clientID, zap.NewNop()); err != nil {
 			return nil, "", err
 		}
 		c.clients[key] = client

@@ -8,7 +8,7 @@ import (
 )
 
 // foundation lists the packages that any package may import.
-const foundation = "messages internal/clock internal/config internal/escape internal/invariant internal/parallel internal/protection internal/security internal/suggest internal/wakeup"
+const foundation = "messages internal/clock internal/config internal/escape internal/invariant internal/network internal/parallel internal/protection internal/security internal/suggest internal/wakeup"
 
 // mayImport lists what each package may import besides its parent packages and those in the
 // foundation constant. A path includes its subpackages. A package without an entry uses the entry
@@ -53,7 +53,7 @@ var mayImport = map[string]string{
 	"admin/views":   "admin/history cluster/bus persistence/metadata",
 	"admin/history": "actors/coordinator fsm persistence",
 	"node":          "actors admin broker cluster fetch internal/mirrorfile internal/process persistence",
-	"cmd":           "actors/mirrorservice/initial admin/history client cluster/racks cluster/rebuild cmd/internal fetch internal node persistence",
+	"cmd":           "actors/mirrorservice/initial admin/history client cluster/racks cluster/rebuild cmd/cli cmd/internal fetch internal node persistence",
 }
 
 // libraryUsers lists the only packages that may import each third-party library.

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -20,6 +21,7 @@ import (
 	"kagami/internal/ports"
 	"kagami/node"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 // NoRebalanceDelay is the setting that lets a new group form immediately.
@@ -88,9 +90,17 @@ func Stop(t *testing.T, n *Node) {
 	require.NoError(t, n.Close(ctx))
 }
 
+// On virtual time, a test has all ports to itself. virtualPorts counts those that FreeAddr has returned.
+const virtualPortMin = 20000
+
+var virtualPorts atomic.Int32
+
 // FreeAddr returns an unused loopback address.
 func FreeAddr(t *testing.T) string {
 	t.Helper()
+	if virtual.Network() != nil {
+		return ports.Addr(virtualPortMin + int(virtualPorts.Add(1)))
+	}
 	a, err := ports.FreeAddr()
 	require.NoError(t, err)
 	return a

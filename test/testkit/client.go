@@ -7,6 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/internal/network"
 )
 
 // metadataMinAge is how long a client, including kadm, caches metadata. With the default of 5 s,
@@ -21,11 +23,15 @@ const unknownTopicRetries = int(Timeout / metadataMinAge)
 // opts override the kit's defaults: a test that expects a produce to a missing topic to fail must
 // set kgo.UnknownTopicRetries. Use it for constructors such as kgo.NewGroupTransactSession.
 func Options(bootstrap string, opts ...kgo.Opt) []kgo.Opt {
-	return append([]kgo.Opt{
+	defaults := []kgo.Opt{
 		kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
 		kgo.MetadataMinAge(metadataMinAge),
 		kgo.UnknownTopicRetries(unknownTopicRetries),
-	}, opts...)
+	}
+	if network.Default != (network.TCP{}) { // kgo.DialTLSConfig rejects any dialer
+		defaults = append(defaults, kgo.Dialer(network.Dial))
+	}
+	return append(defaults, opts...)
 }
 
 // NewClient returns a franz-go client with [Options]. The caller must close it.

@@ -9,6 +9,6 @@
 // [NewClient], [Poll] and [AwaitTopic] return errors instead, for harnesses and background
 // goroutines that cannot fail a test.
 //
-// The package imports nothing from this module, so the tests of any package can use it. The tests
-// in test/arch reject clients and polling loops that bypass it.
+// The package imports only internal/network from this module, so the tests of any package can use it. The
+// tests in test/arch reject clients and polling loops that bypass it.
 package testkit

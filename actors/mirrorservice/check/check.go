@@ -84,7 +84,7 @@ func Run(ctx context.Context, node Node, request messages.SourceCheck) ([]messag
 	if c.checkConnections(ctx); len(c.brokers) == 0 || request.ConnectionOnly {
 		return c.findings, nil
 	}
-	if c.source, err = c.open(c.brokers[0].Address()); err != nil {
+	if c.source, err = c.open(ctx, c.brokers[0].Address()); err != nil {
 		return nil, err
 	}
 	defer func() { _ = c.source.Close() }()
@@ -103,10 +103,10 @@ func Run(ctx context.Context, node Node, request messages.SourceCheck) ([]messag
 	return c.findings, nil
 }
 
-func (c *checker) open(address string) (*fetch.Source, error) {
+func (c *checker) open(ctx context.Context, address string) (*fetch.Source, error) {
 	conn := c.conn
 	conn.Bootstrap = []string{address}
-	return fetch.NewSource(fetch.SourceConfig{Source: conn, Mirror: c.request.Mirror, Node: c.node.ID, Log: zap.NewNop()})
+	return fetch.NewSource(ctx, fetch.SourceConfig{Source: conn, Mirror: c.request.Mirror, Node: c.node.ID, Log: zap.NewNop()})
 }
 
 func (c *checker) ok(check, message string) {

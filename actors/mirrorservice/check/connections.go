@@ -139,7 +139,7 @@ func (c *checker) probe(ctx context.Context, address string) probe {
 		return failed("tls", err, wrongProtocol+" Then check the ssl.* settings and the broker's certificate.")
 	}
 	_ = conn.Close()
-	source, err := c.open(address)
+	source, err := c.open(ctx, address)
 	if err != nil {
 		return failed("credentials", err, "Correct the sasl.* settings.")
 	}

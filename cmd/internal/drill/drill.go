@@ -19,6 +19,7 @@ import (
 	"kagami/client"
 	"kagami/client/failover"
 	"kagami/cmd/internal/deadline"
+	"kagami/internal/network"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/node"
@@ -158,7 +159,7 @@ func (c *Copy) start(ctx context.Context, config node.Config) (err error) {
 	if c.node, err = node.Start(ctx, config, c.options.Log, zap.NewAtomicLevel()); err != nil {
 		return fmt.Errorf("start the temporary node: %w", err)
 	}
-	c.admin, err = client.New(kgo.SeedBrokers(c.node.Addr(privateListener)), kgo.SASL(plain.Auth{User: privateUser, Pass: c.settings.password}.AsMechanism()))
+	c.admin, err = client.New(kgo.SeedBrokers(c.node.Addr(privateListener)), kgo.Dialer(network.From(ctx).Dial), kgo.SASL(plain.Auth{User: privateUser, Pass: c.settings.password}.AsMechanism()))
 	return err
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"kagami/internal/config"
+	"kagami/internal/network"
 	"kagami/messages"
 )
 
@@ -49,7 +50,7 @@ func newSettings(ctx context.Context, o Options, password string) (settings, err
 		return s, err
 	}
 	// The node binds the address only after the copy, which can take long.
-	l, err := new(net.ListenConfig).Listen(ctx, "tcp", s.hostPort)
+	l, err := network.Listen(ctx, "tcp", s.hostPort)
 	if err != nil {
 		return s, fmt.Errorf("choose another --listen: %w", err)
 	}

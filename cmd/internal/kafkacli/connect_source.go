@@ -62,7 +62,7 @@ func ConnectSource(ctx context.Context, configs map[string]string, o SourceOptio
 		return nil, err
 	}
 	r := relay{cluster, o.Mirror}
-	return fetch.NewClient(fetch.Config{Bootstrap: []string{anySourceBroker}}, toolClientID, zap.NewNop(), kgo.Dialer(r.dial), kgo.WithHooks(r))
+	return fetch.NewClient(ctx, fetch.Config{Bootstrap: []string{anySourceBroker}}, toolClientID, zap.NewNop(), kgo.Dialer(r.dial), kgo.WithHooks(r))
 }
 
 func connectDirectly(ctx context.Context, mirror string, configs map[string]string) (*kgo.Client, error) {
@@ -70,7 +70,7 @@ func connectDirectly(ctx context.Context, mirror string, configs map[string]stri
 	if err != nil {
 		return nil, fmt.Errorf("settings of mirror %s: %w", mirror, err)
 	}
-	return fetch.NewClient(cfg, toolClientID, zap.NewNop(), deadline.ClientOptions(ctx, cfg.Bootstrap, cfg.Auth.Dial)...)
+	return fetch.NewClient(ctx, cfg, toolClientID, zap.NewNop(), deadline.ClientOptions(ctx, cfg.Bootstrap, cfg.Auth.Dial)...)
 }
 
 // anySourceBroker is the bootstrap address of a relayed client. It is never resolved.

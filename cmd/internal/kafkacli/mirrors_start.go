@@ -28,12 +28,12 @@ type mirrorSource interface {
 	Close() error
 }
 
-func openSource(_ context.Context, mirror string, configs map[string]string) (mirrorSource, error) {
+func openSource(ctx context.Context, mirror string, configs map[string]string) (mirrorSource, error) {
 	cfg, err := fetch.ParseConfig(configs)
 	if err != nil {
 		return nil, err
 	}
-	return fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: mirror, Node: messages.NoNode, RequestTimeout: sourceTimeout, Log: zap.NewNop()})
+	return fetch.NewSource(ctx, fetch.SourceConfig{Source: cfg, Mirror: mirror, Node: messages.NoNode, RequestTimeout: sourceTimeout, Log: zap.NewNop()})
 }
 
 // StoredConfigs reads the configs that are set on a mirror from the destination. The cluster does not return

@@ -1,0 +1,122 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"kagami/client"
+	"kagami/cmd/internal/kafkacli"
+	"kagami/internal/config"
+	"kagami/internal/escape"
+	"kagami/messages"
+)
+
+// mirrorOptions holds the options that describe a mirror and its source.
+type mirrorOptions struct{ name, source, configFile, topics string }
+
+// addMirrorOptions defines the flags that describe a mirror. sourceFlag and sourceUsage are the
+// name and help text of the flag for the source's address.
+func addMirrorOptions(cmd *cobra.Command, sourceFlag, sourceUsage string) *mirrorOptions {
+	o, fs := &mirrorOptions{}, cmd.Flags()
+	fs.StringVar(&o.source, sourceFlag, "", sourceUsage)
+	fs.StringVar(&o.name, "mirror", "dr", "`NAME` of the mirror")
+	fs.StringVar(&o.configFile, "mirror-config", "", "properties `FILE` with the mirror's settings, such as TLS and SASL for the source")
+	fs.StringVar(&o.topics, "topics", "", "comma-separated topic names or `PATTERNS` (default: all topics)")
+	return o
+}
+
+// configs returns the mirror's configs, or nil if the options name no source. It writes notes about
+// the file to w.
+func (o *mirrorOptions) configs(w io.Writer) (configs map[string]string, err error) {
+	if o.source == "" && o.configFile == "" {
+		return nil, nil //nolint:nilnil // Both options are optional.
+	}
+	configs = map[string]string{}
+	if o.configFile != "" {
+		if configs, err = kafkacli.LoadMirrorConfig(o.configFile, w); err != nil {
+			return nil, err
+		}
+	}
+	if o.source != "" {
+		configs[config.BootstrapServers] = o.source
+	}
+	if len(configs) == 0 {
+		return nil, fmt.Errorf("%s is empty: set %s in it", o.configFile, config.BootstrapServers)
+	}
+	return configs, nil
+}
+
+func checkCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "check", Short: "Test whether the nodes can mirror from a source", Args: noArgs,
+		Long: `Test whether the nodes can mirror from a source, without changing anything.
+Every node tests each source broker, TLS, the credentials, the ACLs, topic names and its disk space.
+
+With --source or --mirror-config, the nodes test those settings, and the mirror need not exist.
+Otherwise they test the settings of an existing mirror. The exit code is 1 if a check fails.`,
+		Example: `  kagami check --source kafka:9092 --topics 'orders.*'
+  kagami check --mirror-config dr.properties
+  kagami check --mirror dr`,
+	}
+	conn, asJSON := addConnectionFlags(cmd), addJSONFlag(cmd)
+	o := addMirrorOptions(cmd, "source", "`HOST:PORT` of a source to test")
+	fromEnvironment(cmd, "mirror")
+	addTimeoutFlag(cmd, 2*time.Minute)
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		configs, err := o.configs(cmd.ErrOrStderr())
+		if err != nil {
+			return err
+		}
+		cl, err := conn.open(cmd.Context())
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		findings, err := client.Wrap(cl).CheckMirrorSource(cmd.Context(), messages.SourceCheck{Mirror: o.name, Configs: configs, Topics: messages.ParseList(o.topics)})
+		if errors.Is(err, messages.ErrUnknownMirror) {
+			return fmt.Errorf("%w; name an existing mirror with --mirror, or a source with --source or --mirror-config", err)
+		} else if err != nil {
+			return err
+		}
+		passed := !slices.ContainsFunc(findings, func(f client.Finding) bool { return f.Status == messages.CheckFailed })
+		if *asJSON {
+			err = printJSON(cmd.OutOrStdout(), map[string]any{"passed": passed, "findings": findings})
+		} else {
+			printFindings(cmd.OutOrStdout(), findings)
+		}
+		if err == nil && !passed {
+			return exitError(exitFailed)
+		}
+		return err
+	}
+	return cmd
+}
+
+// printFindings prints the results of the source check. A finding that only some nodes reported is
+// printed with the IDs of those nodes.
+func printFindings(w io.Writer, findings []client.Finding) {
+	nodes, counts := map[int32]bool{}, map[messages.CheckStatus]int{}
+	for _, f := range findings {
+		counts[f.Status]++
+		for _, n := range f.Nodes {
+			nodes[n] = true
+		}
+	}
+	for _, f := range findings {
+		where := ""
+		if len(f.Nodes) < len(nodes) {
+			where = "node " + strings.ReplaceAll(strings.Trim(fmt.Sprint(f.Nodes), "[]"), " ", ", ") + ": "
+		}
+		printf(w, "%-8s %-12s %s%s\n", strings.ToUpper(string(f.Status)), f.Check, where, escape.OneLine(f.Message))
+		if f.Fix != "" {
+			printf(w, "%21s Fix: %s\n", "", escape.OneLine(f.Fix))
+		}
+	}
+	printf(w, "\n%d passed, %d warning(s), %d failed on %d node(s).\n", counts[messages.CheckOK], counts[messages.CheckWarning], counts[messages.CheckFailed], len(nodes))
+}

@@ -1,0 +1,248 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+	"go.uber.org/zap"
+
+	"kagami/client"
+	"kagami/cmd/internal/deadline"
+	"kagami/cmd/internal/drill"
+	"kagami/cmd/internal/kafkacli"
+	"kagami/cmd/internal/progress"
+	"kagami/cmd/internal/status"
+	"kagami/internal/config"
+	"kagami/internal/escape"
+	"kagami/messages"
+	"kagami/node"
+)
+
+// drillGrace is how long an interrupted command may take to exit, and a drill to record its result.
+const drillGrace = 10 * time.Second
+
+// drillRun is one invocation of kagami drill.
+type drillRun struct {
+	drill.Options
+	conn                        *connection
+	topics, nodeConfig, outFile string
+}
+
+func drillCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "drill [-- COMMAND...]", Short: "Rehearse a failover on a temporary copy, while the mirror keeps running",
+		Long: `Copy the standby to a temporary node on this machine, fail that node over, and run a command against it.
+The copy has the records, group offsets, consistent point, configs, ACLs and SCRAM users that a failover would leave.
+
+The command finds the copy in $KAGAMI_BOOTSTRAP_SERVER, and its exit code becomes that of the drill. Without a command,
+the drill runs until it is interrupted. It then writes a report, and deletes the copy.`,
+		Example:     "  kagami drill --topics 'orders.*' -- ./smoke-test.sh\n  kagami drill --listen drill.example.com:9095 --since 1h",
+		Annotations: map[string]string{inconclusiveOnError: ""},
+	}
+	d, fs := &drillRun{conn: addConnectionFlags(cmd)}, cmd.Flags()
+	fs.StringVar(&d.Mirror, "mirror", "", "the mirror; required if the cluster has several")
+	fs.StringVar(&d.topics, "topics", ".*", "comma-separated topic names or patterns")
+	fs.DurationVar(&d.Since, "since", 0, "leave out older records, except in compacted topics (default: copy all)")
+	fs.StringVar(&d.Listen, "listen", "127.0.0.1:0", "`[NAME://]HOST:PORT` for the applications; NAME defaults to the protocol in --command-config")
+	fs.StringVar(&d.nodeConfig, "config", "", "node properties `FILE` with the TLS and SASL settings of that listener")
+	fs.StringVar(&d.Dir, "dir", "", "`DIRECTORY` for the copy (default: the system's temporary directory)")
+	fs.StringVar(&d.outFile, "report", "", "`FILE` for the report (default: drill-TIME.json)")
+	addTimeoutFlag(cmd, noTimeout)
+	cmd.RunE = d.run
+	return cmd
+}
+
+func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
+	// Neither a closed terminal or pipe nor a second interrupt may leave the copy behind.
+	ctx, stop := signal.NotifyContext(cmd.Context(), syscall.SIGHUP)
+	defer stop()
+	ignored := make(chan os.Signal, 1)
+	signal.Notify(ignored, syscall.SIGPIPE, os.Interrupt, syscall.SIGTERM)
+	defer signal.Stop(ignored)
+	stderr := cmd.ErrOrStderr()
+	cmd.SetContext(ctx)
+	if err := d.parse(cmd, args); err != nil {
+		return err
+	}
+	cl, err := d.conn.open(ctx)
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	meter := progress.New(stderr)
+	core, _ := newLogCore(node.Config{LogLevel: zap.ErrorLevel}, stderr)
+	d.Standby, d.Log, d.Progress = client.Wrap(cl), zap.New(core), func(task string, records int64) { meter.Show(task, records, "records") }
+	c, err := drill.Prepare(ctx, d.Options)
+	if meter.Clear(); err != nil {
+		if failed, ok := errors.AsType[*drill.CopyError](err); ok && !isInterrupted(ctx) {
+			d.storeResult(ctx, stderr, failed.Mirror, time.Now(), drill.Failed)
+		}
+		return err
+	}
+	defer func() {
+		if closeErr := c.Close(ctx); closeErr != nil {
+			err = fmt.Errorf("delete the copy: %w", closeErr)
+		}
+	}()
+	printf(stderr, "%d topic(s) are writable on the copy at %s (%s).\n", len(c.Report.Failover.Topics), c.Address(), c.Protocol())
+	for _, text := range c.Report.Differences {
+		printf(stderr, "Note: %s.\n", text)
+	}
+	began := time.Now()
+	result, outcome := exercise(cmd, c, args)
+	if err := d.finish(ctx, stderr, c, result, time.Since(began)); err != nil {
+		return err
+	}
+	return outcome
+}
+
+// parse checks the options before anything is copied.
+func (d *drillRun) parse(cmd *cobra.Command, args []string) (err error) {
+	if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
+		return fmt.Errorf("unexpected argument %q; put -- before the command", args[0])
+	} else if len(args) > 0 {
+		if _, err := exec.LookPath(args[0]); err != nil {
+			return err
+		}
+	}
+	if d.Topics, d.Connection = messages.ParseList(d.topics), map[string]string{}; d.Since < 0 {
+		return errors.New("--since must not be negative")
+	}
+	d.outFile = cmp.Or(d.outFile, "drill-"+time.Now().UTC().Format("20060102T150405Z")+".json")
+	if err := checkWritable(d.outFile); err != nil {
+		return fmt.Errorf("choose another --report: %w", err)
+	}
+	if d.conn.commandConfig != "" {
+		if d.Connection, err = kafkacli.LoadMirrorConfig(d.conn.commandConfig, io.Discard); err != nil {
+			return err
+		}
+	}
+	if d.Connection[config.BootstrapServers] = d.conn.bootstrap; d.nodeConfig != "" {
+		d.Security, err = kafkacli.LoadProperties(d.nodeConfig)
+	}
+	return err
+}
+
+// checkWritable returns an error if file cannot be written. It leaves the file as it was.
+func checkWritable(file string) error {
+	_, missing := os.Lstat(file)
+	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	if err := f.Close(); err != nil || missing == nil {
+		return err
+	}
+	return os.Remove(file)
+}
+
+// exercise runs the command, or waits for an interrupt. It returns the drill's result, and the error with which
+// the drill exits.
+func exercise(cmd *cobra.Command, c *drill.Copy, args []string) (result string, _ error) {
+	ctx := cmd.Context()
+	if len(args) == 0 {
+		printf(cmd.ErrOrStderr(), "Press Ctrl+C to end the drill.\n")
+		select {
+		case <-ctx.Done():
+			return drill.Ended, nil
+		case err := <-c.Failed():
+			return drill.Failed, fmt.Errorf("the temporary node failed: %w", err)
+		}
+	}
+	child := exec.CommandContext(ctx, args[0], args[1:]...)
+	child.Env = append(os.Environ(), "KAGAMI_BOOTSTRAP_SERVER="+c.Address())
+	child.Stdout, child.Stderr = cmd.OutOrStdout(), cmd.ErrOrStderr()
+	if in, ok := cmd.InOrStdin().(*os.File); !ok || !progress.IsTerminal(in) { // reading a terminal would suspend the group
+		child.Stdin = cmd.InOrStdin()
+	}
+	child.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	child.Cancel, child.WaitDelay = func() error {
+		deadline.Pause(ctx) // for good, because the drill only ends from here on
+		return syscall.Kill(-child.Process.Pid, syscall.SIGTERM)
+	}, drillGrace
+	err := child.Run()
+	if child.Process != nil { // processes that the command has left running would outlive the copy
+		_ = syscall.Kill(-child.Process.Pid, syscall.SIGKILL)
+	}
+	code := child.ProcessState.ExitCode()
+	c.Report.Command, c.Report.ExitCode = args, &code
+	switch {
+	case isInterrupted(ctx):
+		return drill.Ended, errors.New("the command was interrupted")
+	case ctx.Err() != nil:
+		return drill.Failed, context.Cause(ctx)
+	case code == 0:
+		return drill.Passed, nil
+	case code > 0:
+		return drill.Failed, exitError(code)
+	}
+	return drill.Failed, err
+}
+
+// isInterrupted reports whether ctx has ended for another reason than the timeout.
+func isInterrupted(ctx context.Context) bool {
+	return ctx.Err() != nil && !errors.Is(context.Cause(ctx), deadline.ErrExceeded)
+}
+
+// finish writes the report and stores the result on the standby, even if ctx has ended.
+func (d *drillRun) finish(ctx context.Context, w io.Writer, c *drill.Copy, result string, elapsed time.Duration) error {
+	deadline.Pause(ctx) // for good: only the cleanup follows
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drillGrace)
+	defer cancel()
+	r := &c.Report
+	if err := c.Finish(ctx, result, elapsed); err != nil {
+		printf(w, "Warning: the report may lack groups: %v\n", err)
+	}
+	printDrill(w, r)
+	d.storeResult(ctx, w, r.Standby.Name, r.Ended, result)
+	text, err := json.MarshalIndent(r, "", "  ")
+	if err := errors.Join(err, os.WriteFile(d.outFile, append(text, '\n'), 0o600)); err != nil {
+		return fmt.Errorf("write the report: %w", err)
+	}
+	printf(w, "The report is in %s.\n", d.outFile)
+	return nil
+}
+
+// storeResult sets what the status of the mirror says about its last drill, even if ctx has ended.
+func (d *drillRun) storeResult(ctx context.Context, w io.Writer, mirror string, at time.Time, result string) {
+	deadline.Pause(ctx) // for good: only the cleanup follows
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drillGrace)
+	defer cancel()
+	cl, err := d.conn.open(ctx) // an interrupt has closed the first client
+	if err == nil {
+		defer cl.Close()
+		err = client.Wrap(cl).AlterMirrorConfigs(ctx, mirror, map[string]*string{config.MirrorLastDrill: new(at.UTC().Format(time.RFC3339) + " " + result)})
+	}
+	if err != nil {
+		printf(w, "Warning: kagami status will not show this drill, which needs ALTER_CONFIGS on the mirror: %v\n", err)
+	}
+}
+
+func printDrill(w io.Writer, r *drill.Report) {
+	printf(w, "\nThe drill %s.\n", r.Result)
+	if r.RecoveryPointMillis < 0 {
+		printf(w, "Recovery point: unknown\n")
+	} else {
+		printf(w, "Recovery point: a failover would have lost at most the writes of the last %s\n", status.Seconds(r.RecoveryPointMillis))
+	}
+	printf(w, "Recovery time:  the topics were writable after %s", status.Seconds(r.FailoverMillis))
+	if r.RecoveryTimeMillis >= 0 {
+		printf(w, ", and the command had passed after %s", status.Seconds(r.RecoveryTimeMillis))
+	}
+	list := func(names []string) string { return escape.OneLine(cmp.Or(strings.Join(names, ", "), "none")) }
+	printf(w, "\nGroups:         %s\nUsers:          %s\n", list(r.Groups), list(r.Users))
+	if !r.Protected() {
+		printf(w, "Warning: the standby was %s: %s\n", r.Standby.Status, escape.OneLine(cmp.Or(r.Standby.Reason, "see kagami status")))
+	}
+}

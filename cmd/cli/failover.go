@@ -1,0 +1,298 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/client"
+	"kagami/client/failover"
+	"kagami/cmd/internal/deadline"
+	"kagami/cmd/internal/kafkacli"
+	"kagami/cmd/internal/progress"
+	"kagami/cmd/internal/status"
+	"kagami/internal/escape"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+const failoverTimeout = 5 * time.Minute
+
+func failoverCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "failover", Short: "Make mirror topics writable now, even if the source is lost", Args: noArgs,
+		Long: `Show the expected loss, ask for confirmation, stop mirroring and wait until the topics are writable.
+Records that have not been copied are lost. Topics with transactions roll back to their consistent point, so that
+exactly-once applications stay exact. If the source is healthy, use kagami switchover instead.`,
+		Example: "  kagami failover\n  kagami failover --mirror dr --topics 'orders.*' --yes",
+	}
+	addTimeoutFlag(cmd, failoverTimeout)
+	latest := cmd.Flags().Bool("latest", false, "keep all copied records and use the newest known group offsets, even if applications then repeat or skip work")
+	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, o failover.Options, confirm func(string) error) (*failover.Report, error) {
+		o.Latest = *latest
+		o.Confirm = func(p failover.Plan) error {
+			if err := printPreview(cmd.ErrOrStderr(), p.Status, *latest); err != nil {
+				return err
+			}
+			return confirm(fmt.Sprintf("Stop mirroring %d topic(s) and make them writable here?", len(p.Topics)))
+		}
+		return failover.Failover(ctx, dst, o)
+	})
+	return cmd
+}
+
+// printPreview shows what a failover would lose, and the two sets of group offsets that it can use if
+// they differ.
+func printPreview(w io.Writer, m client.MirrorStatus, latest bool) error {
+	if err := status.Print(w, m); err != nil {
+		return err
+	}
+	printf(w, "\n")
+	if len(m.Points) > 0 {
+		var point, copied time.Duration
+		for _, p := range m.Points {
+			point = max(point, p.Age)
+		}
+		for _, p := range m.Details {
+			copied = max(copied, p.Protection.RPO)
+		}
+		chosen := map[bool]string{latest: " (chosen)"}
+		printf(w, "Topics with transactions can continue from two states:\n")
+		printf(w, "  without --latest: The consistent point. It loses at most the writes of the last %s, and exactly-once applications stay exact.%s\n", status.Seconds(max(point, copied).Milliseconds()), chosen[false])
+		printf(w, "  with --latest:    All copied records. It loses at most those of the last %s, and transactions can be incomplete.%s\n\n", status.Seconds(copied.Milliseconds()), chosen[true])
+	}
+	if newer, differ := protection.Find(m.Findings, protection.KindNewerOffsets); differ {
+		inEffect, chosen := "The offsets whose results were copied", map[bool]string{latest: " (chosen)"}
+		if !newer.Since.IsZero() {
+			inEffect += ", as of " + newer.Since.UTC().Format(time.RFC3339)
+		}
+		printf(w, "Consumers can continue from two sets of group offsets:\n")
+		printf(w, "  without --latest: %s. They repeat more work and skip none.%s\n", inEffect, chosen[false])
+		printf(w, "  with --latest:    The newest known offsets. They skip the work whose results were not copied.%s\n\n", chosen[true])
+	}
+	if m.Lag >= 0 && m.Status != protection.AtRisk {
+		printf(w, "The source responded a moment ago. If it is still up, kagami switchover moves the topics without loss.\n")
+	}
+	return nil
+}
+
+func switchoverCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "switchover", Short: "Move mirror topics here without loss, while the source is healthy", Args: noArgs,
+		Long: `Wait until the source's producers and consumer groups have stopped, no transaction is open, and all records
+and group offsets have been copied. Then make the topics writable, and check that the source took no late write.
+
+A Kagami source is first made to reject writes. On a timeout or an interrupt before the topics are stopped, that
+fence is lifted and the mirror keeps running. The command can be repeated at any point.`,
+		Example: "  kagami switchover\n  kagami switchover --mirror dr --topics 'orders.*' --reverse --yes",
+	}
+	var o failover.SwitchoverOptions
+	fs, timeout := cmd.Flags(), addTimeoutFlag(cmd, failoverTimeout)
+	sourceConfig := fs.String("source-config", "", "properties `FILE` with which to connect to the source directly, instead of with the cluster's credentials")
+	fs.DurationVar(&o.Quiet, "quiet-period", 5*time.Second, "how long the source must be idle before its clients count as stopped")
+	fs.BoolVar(&o.AllowUnderMinISR, "allow-under-min-isr", false, "do not wait for source partitions whose ISR is below min.insync.replicas; may lose acks=1 records")
+	reverse := fs.Bool("reverse", false, "afterwards, make the old source mirror this cluster; the source must be Kagami")
+	reverseConfig := fs.String("reverse-config", "", "properties `FILE` with the settings of a new reverse mirror, e.g. its credentials")
+	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, common failover.Options, confirm func(string) error) (_ *failover.Report, err error) {
+		switch o.Options = common; {
+		case o.Quiet < 0 || o.Quiet >= *timeout:
+			return nil, errors.New("--quiet-period must be between 0 and --timeout")
+		case *reverseConfig != "" && !*reverse:
+			return nil, errors.New("--reverse-config needs --reverse")
+		case *reverseConfig != "":
+			if o.Reverse, err = kafkacli.LoadMirrorConfig(*reverseConfig, cmd.ErrOrStderr()); err != nil {
+				return nil, err
+			}
+		case *reverse && cmd.Flag("command-config").Value.String() != "":
+			return nil, errors.New("--reverse with --command-config needs --reverse-config, which says how the old source authenticates to this cluster")
+		case *reverse:
+			o.Reverse = map[string]string{}
+		}
+		o.Overtime = func() func() { return deadline.Pause(ctx) }
+		o.ConnectSource = func(ctx context.Context, mirror string, configs map[string]string) (*kgo.Client, error) {
+			source := kafkacli.SourceOptions{
+				Mirror: mirror, Bootstrap: cmd.Flag("bootstrap-server").Value.String(), CommandConfig: cmd.Flag("command-config").Value.String(), SourceConfig: *sourceConfig,
+			}
+			if *reverse {
+				source.NoRelay = "--reverse"
+			}
+			return kafkacli.ConnectSource(ctx, configs, source)
+		}
+		o.Confirm = func(p failover.Plan) error {
+			question := "Move %d topic(s) here from %s once their clients have stopped?"
+			if p.FenceSource {
+				question = "Block writes to %d topic(s) on %s and move them here?"
+			}
+			return confirm(fmt.Sprintf(question, len(p.Topics), p.Status.Source))
+		}
+		return failover.Switchover(ctx, dst, o)
+	})
+	return cmd
+}
+
+func retireCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "retire", Short: "Declare that topics no longer need to follow the source", Args: noArgs,
+		Long: `Retire topics that kagami status reports as stopped, deleted on the source or not mirrored, so that they
+no longer put the mirror at risk. No record is removed, and topics that are being copied are left alone.
+
+The copy of a deleted topic becomes writable. A retired copy counts again once it is started. A source topic
+without a copy is added to mirror.topics.exclude.`,
+		Example: "  kagami retire --mirror dr --topics orders",
+	}
+	var o failover.Options
+	conn, fs := addConnectionFlags(cmd), cmd.Flags()
+	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
+	topics := fs.String("topics", "", "comma-separated topic names or patterns (required)")
+	addTimeoutFlag(cmd, time.Minute)
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if o.Topics = messages.ParseList(*topics); len(o.Topics) == 0 {
+			return errors.New("name the topics with --topics; kagami status lists those that can be retired")
+		}
+		cl, err := conn.open(cmd.Context())
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		retired, err := failover.Retire(cmd.Context(), client.Wrap(cl), o)
+		if err == nil {
+			printf(cmd.OutOrStdout(), "Retired %d topic(s): %s\n", len(retired), escape.OneLine(strings.Join(retired, ", ")))
+		}
+		return err
+	}
+	return cmd
+}
+
+// addFailoverFlags defines the options that failover and switchover share, and makes cmd call run.
+func addFailoverFlags(cmd *cobra.Command, run func(_ context.Context, _ *client.Client, _ failover.Options, confirm func(string) error) (*failover.Report, error)) {
+	var o failover.Options
+	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
+	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
+	topics := fs.String("topics", ".*", "comma-separated topic names or patterns")
+	confirm := addConfirmation(cmd)
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		cl, err := conn.open(cmd.Context())
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		meter := progress.New(cmd.ErrOrStderr())
+		o.Topics, o.Progress = messages.ParseList(*topics), func(e failover.Event) {
+			if e.Kind != failover.Notice {
+				meter.Show(e.Text, e.Remaining, map[failover.EventKind]string{failover.Copying: "records", failover.Stopping: "partitions"}[e.Kind])
+				return
+			}
+			meter.Clear()
+			printf(cmd.ErrOrStderr(), "%s\n", e.Text)
+		}
+		report, err := run(cmd.Context(), client.Wrap(cl), o, confirm)
+		meter.Clear()
+		switch {
+		case report == nil:
+			return err
+		case *asJSON:
+			return errors.Join(err, printJSON(cmd.OutOrStdout(), report))
+		}
+		return errors.Join(err, printReport(cmd.OutOrStdout(), report, conn))
+	}
+}
+
+// addConfirmation defines --yes. The returned function asks a question on standard error unless
+// --yes was given, and returns nil if the user agrees.
+func addConfirmation(cmd *cobra.Command) func(question string) error {
+	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
+	return func(question string) error {
+		if *yes {
+			return nil
+		}
+		defer deadline.Pause(cmd.Context())()
+		printf(cmd.ErrOrStderr(), "%s [y/N] ", question)
+		answer := make(chan string, 1)
+		go func() { // reading a terminal cannot be canceled, so an interrupt leaves this goroutine behind
+			line, _ := bufio.NewReader(cmd.InOrStdin()).ReadString('\n')
+			answer <- line
+		}()
+		var line string
+		select {
+		case line = <-answer:
+		case <-cmd.Context().Done():
+		}
+		if word := strings.ToLower(strings.TrimSpace(line)); word == "y" || word == "yes" {
+			return nil
+		}
+		if !strings.HasSuffix(line, "\n") {
+			printf(cmd.ErrOrStderr(), "\n")
+		}
+		return errors.New("not confirmed, so nothing was changed; --yes skips the question")
+	}
+}
+
+// printDenials names the copied ACLs that reject writes, each with the command that removes it.
+func printDenials(w io.Writer, denials []failover.Denial, conn *connection) {
+	if len(denials) == 0 {
+		return
+	}
+	command := "kagami acl remove --bootstrap-server " + escape.Shell(conn.bootstrap)
+	if conn.commandConfig != "" {
+		command += " --command-config " + escape.Shell(conn.commandConfig)
+	}
+	printf(w, "\nThese ACLs were copied from the source and deny writes here too. Remove those that only fence the source:\n")
+	for _, d := range denials {
+		printf(w, "  %s\n    %s\n", escape.OneLine(d.ACL), escape.OneLine(command+" "+d.RemoveArgs))
+	}
+}
+
+func printReport(w io.Writer, r *failover.Report, conn *connection) error {
+	age := func(millis int64) string {
+		if millis < 0 {
+			return "-"
+		}
+		return (time.Duration(millis) * time.Millisecond).String()
+	}
+	printf(w, "%d topic(s) of mirror %s are writable on this cluster.\n\n", len(r.Topics), r.Mirror)
+	table := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
+	printf(table, "TOPIC\tPARTITIONS\tGROUP-OFFSETS-AGE\tRECORDS-NOT-COPIED\n")
+	for _, t := range r.Topics {
+		missing := fmt.Sprint(t.Missing)
+		switch {
+		case t.Missing < 0:
+			missing = "unknown"
+		case t.MissingAgeMillis < 0:
+			missing = "at least " + missing
+		case !t.Final:
+			missing += ", and any written since " + age(t.MissingAgeMillis) + " before the stop"
+		}
+		printf(table, "%s\t%d\t%s\t%s\n", t.Name, t.Partitions, age(t.OffsetsAgeMillis), missing)
+	}
+	if err := table.Flush(); err != nil {
+		return err
+	}
+	for _, f := range r.NotCopied {
+		printf(w, "\nAlso lost: %s.\n", escape.OneLine(f.String()))
+	}
+	printTopics := func(topics []string, text string) {
+		if len(topics) > 0 {
+			printf(w, "\nNote: %s.\n", protection.Finding{Topics: topics, Text: text})
+		}
+	}
+	printTopics(r.Consistent, "at the consistent point; the counts include what was rolled back, which kagami quarantine list shows, although records outside transactions were appended again. Start Kafka Streams with an empty state.dir")
+	printTopics(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete, and exactly-once applications that use them may repeat work in any topic")
+	printDenials(w, r.Denials, conn)
+	switch {
+	case r.ReverseMirror != "":
+		printf(w, "\nThe old source now copies these topics from this cluster, as mirror %s.\n", r.ReverseMirror)
+	case r.SourceFenced:
+		printf(w, "\nThe old source rejects writes to these topics.\n")
+	default:
+		printf(w, "\nKeep clients away from the old source. Records that it accepts from now on are not copied.\n")
+	}
+	return nil
+}

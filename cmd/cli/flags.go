@@ -1,0 +1,149 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/cmd/internal/kafkacli"
+	"kagami/internal/suggest"
+)
+
+// parentCommand returns a command that only groups subcommands. Without a subcommand it prints its
+// help on standard error and fails.
+func parentCommand(name, short string, children ...*cobra.Command) *cobra.Command {
+	parent := &cobra.Command{
+		Use: name, Short: short, Args: cobra.ArbitraryArgs,
+		// Ignore the options of a mistyped subcommand, so that the error names the subcommand.
+		FParseErrWhitelist: cobra.FParseErrWhitelist{UnknownFlags: true},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				printf(cmd.ErrOrStderr(), "%s", cmd.UsageString())
+				return exitError(exitFailed)
+			}
+			var names []string
+			for _, c := range cmd.Commands() {
+				names = append(names, c.Name())
+			}
+			return unknownName(cmd, "command", args[0], names)
+		},
+	}
+	parent.AddCommand(children...)
+	return parent
+}
+
+// unknownName returns a one-line error for an unknown command or option. The error suggests the
+// most similar known name or, if none is similar, points to the help.
+func unknownName(cmd *cobra.Command, kind, name string, known []string) error {
+	closest := suggest.Closest(name, known)
+	for _, k := range known {
+		if closest == "" && strings.HasPrefix(k, name) {
+			closest = k
+		}
+	}
+	if closest == "" {
+		return fmt.Errorf("unknown %s %q; see %s --help", kind, name, cmd.CommandPath())
+	}
+	return fmt.Errorf("unknown %s %q; did you mean %s?", kind, name, closest)
+}
+
+func suggestFlag(cmd *cobra.Command, err error) error {
+	unknown, ok := errors.AsType[*pflag.NotExistError](err)
+	if !ok || unknown.GetSpecifiedShortnames() != "" {
+		return fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())
+	}
+	var names []string
+	cmd.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, "--"+f.Name) })
+	return unknownName(cmd, "option", "--"+unknown.GetSpecifiedName(), names)
+}
+
+func noArgs(cmd *cobra.Command, args []string) error {
+	if len(args) > 0 {
+		return fmt.Errorf("unexpected argument %q; see %s --help", args[0], cmd.CommandPath())
+	}
+	return nil
+}
+
+// oneArg requires exactly one positional argument. what describes that argument.
+func oneArg(what string) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 || args[0] == "" {
+			return errors.New("specify " + what)
+		}
+		return noArgs(cmd, args[1:])
+	}
+}
+
+// environmentAnnotation is the flag annotation that holds the name of an environment variable.
+const environmentAnnotation = "environment"
+
+// fromEnvironment lets the named flags of cmd take their defaults from environment variables. For
+// example, the variable of --bootstrap-server is KAGAMI_BOOTSTRAP_SERVER.
+func fromEnvironment(cmd *cobra.Command, flags ...string) {
+	for _, name := range flags {
+		f, variable := cmd.Flag(name), "KAGAMI_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
+		f.Annotations = map[string][]string{environmentAnnotation: {variable}}
+		f.Usage += " [$" + variable + "]"
+	}
+}
+
+func applyEnvironment(cmd *cobra.Command, _ []string) (err error) {
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		for _, variable := range f.Annotations[environmentAnnotation] {
+			if value := os.Getenv(variable); value != "" && !f.Changed {
+				err = errors.Join(err, f.Value.Set(value))
+			}
+		}
+	})
+	return err
+}
+
+// connection holds the options with which a command connects to a cluster.
+type connection struct{ bootstrap, commandConfig string }
+
+// addConnectionFlags defines the connection options on cmd and its subcommands.
+func addConnectionFlags(cmd *cobra.Command) *connection {
+	c := &connection{}
+	cmd.PersistentFlags().StringVarP(&c.bootstrap, "bootstrap-server", "b", "localhost:9094", "`HOST:PORT` of the cluster")
+	cmd.PersistentFlags().StringVar(&c.commandConfig, "command-config", "", "properties `FILE` with client settings for TLS and SASL")
+	fromEnvironment(cmd, "bootstrap-server", "command-config")
+	return c
+}
+
+// open returns a client, which the caller must close.
+func (c *connection) open(ctx context.Context, options ...kgo.Opt) (*kgo.Client, error) {
+	return kafkacli.Connect(ctx, c.bootstrap, c.commandConfig, options...)
+}
+
+// bootstrapHint returns advice to append to err if err is a failure to connect to the port in
+// --bootstrap-server. Otherwise it returns "".
+func bootstrapHint(cmd *cobra.Command, err error) string {
+	bootstrap := cmd.Flag("bootstrap-server")
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" && bootstrap != nil {
+		if addr, ok := op.Addr.(*net.TCPAddr); ok && strings.Contains(bootstrap.Value.String(), fmt.Sprint(":", addr.Port)) {
+			return fmt.Sprintf("; is a node running at %s? Select the cluster with --bootstrap-server", bootstrap.Value)
+		}
+	}
+	return ""
+}
+
+func addJSONFlag(cmd *cobra.Command) *bool { return cmd.Flags().Bool("json", false, "print JSON") }
+
+// printJSON writes v as one line.
+func printJSON(w io.Writer, v any) error {
+	enc := json.NewEncoder(w)
+	enc.SetEscapeHTML(false)
+	return enc.Encode(v)
+}
+
+// printf ignores write errors, such as a closed pipe.
+func printf(w io.Writer, format string, args ...any) { _, _ = fmt.Fprintf(w, format, args...) }

@@ -1,0 +1,141 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/client"
+	"kagami/messages"
+)
+
+func groupCommand() *cobra.Command {
+	cmd := parentCommand("group", "List groups, show their lag and reset their offsets")
+	conn := addConnectionFlags(cmd)
+	cmd.AddCommand(groupListCommand(conn), groupLagCommand(conn), groupResetCommand(conn))
+	return cmd
+}
+
+func listGroups(ctx context.Context, cl *kgo.Client) (kadm.ListedGroups, error) {
+	listed, err := kadm.NewClient(cl).ListGroups(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("list groups: %w", err)
+	}
+	return listed, nil
+}
+
+func groupListCommand(conn *connection) *cobra.Command {
+	cmd := &cobra.Command{Use: "list", Short: "List groups and their states", Example: "  kagami group list", Args: noArgs}
+	asJSON := addJSONFlag(cmd)
+	type row struct {
+		Group string `json:"group"`
+		Type  string `json:"type"`
+		State string `json:"state"`
+	}
+	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, _ []string) error {
+		listed, err := listGroups(cmd.Context(), cl)
+		if err != nil {
+			return err
+		}
+		rows, table := []row{}, [][]any{}
+		for _, g := range listed.Sorted() {
+			rows, table = append(rows, row{g.Group, g.GroupType, g.State}), append(table, []any{g.Group, g.GroupType, g.State})
+		}
+		if *asJSON {
+			return printJSON(cmd.OutOrStdout(), rows)
+		}
+		return printRows(cmd.OutOrStdout(), "GROUP TYPE STATE", table)
+	})
+	return cmd
+}
+
+// groupLag is one group in the output of kagami group lag.
+type groupLag struct {
+	Group      string         `json:"group"`
+	State      string         `json:"state"`
+	Partitions []partitionLag `json:"partitions"`
+}
+
+type partitionLag struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	Offset    int64  `json:"offset"`
+	End       int64  `json:"endOffset"` // End and Lag are -1 if the partition is unavailable
+	Lag       int64  `json:"lag"`       // also -1 if Offset is beyond End
+}
+
+func groupLagCommand(conn *connection) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "lag [GROUP...]", Short: "Show the committed offsets and the lag of some groups, or of all",
+		Example: "  kagami group lag\n  kagami group lag orders-app --json",
+	}
+	asJSON := addJSONFlag(cmd)
+	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, names []string) error {
+		listed, err := listGroups(cmd.Context(), cl)
+		if err != nil {
+			return err
+		}
+		for _, name := range names {
+			if _, known := listed[name]; !known {
+				return fmt.Errorf("group %s does not exist, or this user lacks DESCRIBE on it; see kagami group list", name)
+			}
+		}
+		if len(listed) == 0 && !*asJSON {
+			printf(cmd.ErrOrStderr(), "Note: the cluster has no groups, or this user lacks DESCRIBE on them.\n")
+		}
+		selected := slices.DeleteFunc(listed.Sorted(), func(g kadm.ListedGroup) bool { return len(names) > 0 && !slices.Contains(names, g.Group) })
+		lags, err := readLags(cmd.Context(), kadm.NewClient(cl), selected)
+		if *asJSON {
+			return errors.Join(err, printJSON(cmd.OutOrStdout(), lags))
+		}
+		var table [][]any
+		for _, g := range lags {
+			if len(g.Partitions) == 0 {
+				table = append(table, []any{g.Group, g.State, "", "", "", "", ""})
+			}
+			for _, p := range g.Partitions {
+				table = append(table, []any{g.Group, g.State, p.Topic, p.Partition, p.Offset, p.End, p.Lag})
+			}
+		}
+		return errors.Join(err, printRows(cmd.OutOrStdout(), "GROUP STATE TOPIC PARTITION OFFSET END-OFFSET LAG", table))
+	})
+	return cmd
+}
+
+// readLags returns the lags of the groups whose offsets it could read, and the first error of the others.
+func readLags(ctx context.Context, adm *kadm.Client, listed []kadm.ListedGroup) ([]groupLag, error) {
+	lags := []groupLag{}
+	fetched, err := client.FetchGroupOffsets(ctx, adm, listed)
+	if err != nil {
+		return lags, err
+	}
+	var ends kadm.ListedOffsets
+	if topics := fetched.CommittedPartitions().Topics(); len(topics) > 0 {
+		ends, _ = adm.ListEndOffsets(ctx, topics...) // an unavailable partition must not hide the others
+	}
+	for _, g := range listed {
+		offsets := fetched[g.Group]
+		if failure := cmp.Or(offsets.Err, offsets.Fetched.Error()); failure != nil {
+			err = cmp.Or(err, fmt.Errorf("read the offsets of group %s: %w", g.Group, failure))
+			continue
+		}
+		lag := groupLag{Group: g.Group, State: g.State, Partitions: []partitionLag{}}
+		for _, o := range offsets.Fetched.Sorted() {
+			p := partitionLag{o.Topic, o.Partition, o.At, messages.NoOffset, -1}
+			if end, ok := ends.Lookup(o.Topic, o.Partition); ok && end.Err == nil {
+				p.End, p.Lag = end.Offset, max(end.Offset-o.At, -1)
+			}
+			if o.At >= 0 {
+				lag.Partitions = append(lag.Partitions, p)
+			}
+		}
+		lags = append(lags, lag)
+	}
+	return lags, cmp.Or(err, ctx.Err())
+}

@@ -1,0 +1,207 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/spf13/cobra"
+
+	"kagami/client"
+	"kagami/cmd/internal/handback"
+	"kagami/cmd/internal/kafkacli"
+	"kagami/internal/clock"
+	"kagami/messages"
+)
+
+func handbackCommand() *cobra.Command {
+	return parentCommand("handback", "Move topics into an unmodified Apache Kafka, with the same offsets",
+		handbackPlanCommand(), handbackStartCommand(), handbackStatusCommand(), handbackFinishCommand(), handbackAbortCommand())
+}
+
+func handbackPlanCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "plan", Short: "Show what a handback would truncate, copy and change", Args: noArgs,
+		Long:    "Inspect the target and show what a handback would do. Nothing is changed. The exit code is 1 if the handback could not start.",
+		Example: "  kagami handback plan --target-config target.properties",
+	}
+	request := addHandbackPlanFlags(cmd)
+	addTimeoutFlag(cmd, 5*time.Minute)
+	addHandbackFlags(cmd, 0, func(ctx context.Context, c handback.Command) (*handback.Report, error) {
+		req, err := request()
+		if err != nil {
+			return nil, err
+		}
+		return c.Plan(ctx, req)
+	})
+	return cmd
+}
+
+func handbackStartCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "start", Short: "Lock the target's topics and copy the records", Args: noArgs,
+		Long: `Show the plan, ask for confirmation, start the handback and wait until the target has caught up.
+Applications keep running on Kagami. If the handback is already running, the command resumes the wait or,
+with --throttle, only changes the throttle.`,
+		Example: "  kagami handback start --target-config target.properties\n  kagami handback start --throttle 50MiB",
+	}
+	request := addHandbackPlanFlags(cmd)
+	acceptRisks := cmd.Flags().Bool("accept-risks", false, "start although the plan lists risks")
+	noWait := cmd.Flags().Bool("no-wait", false, "do not wait until the target has caught up")
+	addHandbackFlags(cmd, time.Hour, func(ctx context.Context, c handback.Command) (*handback.Report, error) {
+		req, err := request()
+		if err != nil {
+			return nil, err
+		}
+		req.AcceptRisks = *acceptRisks
+		return c.Start(ctx, handback.StartOptions{Request: req, SetThrottle: cmd.Flags().Changed("throttle"), NoWait: *noWait})
+	})
+	return cmd
+}
+
+func handbackStatusCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "status", Short: "Show the progress or the result of a handback", Args: noArgs,
+		Long:    "Show the mirror's latest handback. The exit code is 0 only if the handback has finished or is running without a problem.",
+		Example: "  kagami handback status",
+	}
+	addHandbackFlags(cmd, 0, func(ctx context.Context, c handback.Command) (*handback.Report, error) { return c.Status(ctx) })
+	return cmd
+}
+
+func handbackFinishCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "finish", Short: "Stop writes here and make the topics writable on the target", Args: noArgs,
+		Long: `Verify the copy, reject writes on Kagami, copy the last records and the group offsets, and unlock the
+target's topics. The command can be repeated at any point.`,
+		Example: "  kagami handback finish",
+	}
+	decisions := addDecisionFlags(cmd)
+	addHandbackFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.Command) (*handback.Report, error) {
+		chosen, err := decisions()
+		if err == nil {
+			err = c.Decide(ctx, chosen)
+		}
+		if err != nil {
+			return nil, err
+		}
+		return c.Finish(ctx)
+	})
+	return cmd
+}
+
+func handbackAbortCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "abort", Short: "End a handback without completing it", Args: noArgs,
+		Long: `Return the partitions to the target's brokers, and show what each partition holds.
+Topics with a partial copy stay locked on the target.`,
+		Example: "  kagami handback abort",
+	}
+	force := cmd.Flags().Bool("force", false, "end at once without cleaning up the target, e.g. because the target is lost")
+	addHandbackFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.Command) (*handback.Report, error) {
+		return c.Abort(ctx, *force)
+	})
+	return cmd
+}
+
+// addHandbackPlanFlags defines the options that plan and start share. The returned function builds
+// their request.
+func addHandbackPlanFlags(cmd *cobra.Command) func() (messages.HandbackRequest, error) {
+	var req messages.HandbackRequest
+	fs := cmd.Flags()
+	topics := fs.String("topics", "", "comma-separated topic names or patterns (default: the mirror's topics)")
+	file := fs.String("target-config", "", "properties `FILE` with the settings for the target and for Kagami's temporary broker")
+	throttle := fs.String("throttle", "0", "limit the copy to this many `BYTES` per second, e.g. 50MiB; 0 means unlimited")
+	fs.Int16Var(&req.ReplicationFactor, "replication-factor", 0, "replicas of the topics that are created on the target (default: chosen by the plan)")
+	fs.BoolVar(&req.CopyACLs, "acls", false, "also copy ACLs to the target")
+	decisions := addDecisionFlags(cmd)
+	return func() (_ messages.HandbackRequest, err error) {
+		if req.Decisions, err = decisions(); err != nil {
+			return req, err
+		}
+		rate, err := humanize.ParseBytes(*throttle)
+		switch {
+		case err != nil || rate > math.MaxInt64:
+			return req, fmt.Errorf("--throttle %s is not a number of bytes per second, such as 1000000 or 50MiB", *throttle)
+		case req.ReplicationFactor < 0:
+			return req, errors.New("--replication-factor must be positive")
+		case *file != "":
+			req.Config, err = kafkacli.LoadProperties(*file)
+		}
+		req.Topics, req.ThrottleBytes = messages.ParseList(*topics), int64(rate)
+		return req, err
+	}
+}
+
+// addDecisionFlags defines --keep-kagami and --keep-target. The returned function combines them.
+func addDecisionFlags(cmd *cobra.Command) func() (messages.HandbackDecisions, error) {
+	kagami := cmd.Flags().StringSlice("keep-kagami", nil, "give the target Kagami's side of the differences with these `NAMES` in the plan")
+	target := cmd.Flags().StringSlice("keep-target", nil, "keep the target's side of the differences with these `NAMES` in the plan")
+	return func() (messages.HandbackDecisions, error) {
+		if len(*kagami)+len(*target) == 0 {
+			return nil, nil
+		}
+		decisions := messages.HandbackDecisions{}
+		for _, name := range *kagami {
+			decisions[name] = messages.KeepKagami
+		}
+		for _, name := range *target {
+			if decisions[name] == messages.KeepKagami {
+				return nil, fmt.Errorf("%s is in both --keep-kagami and --keep-target", name)
+			}
+			decisions[name] = messages.KeepTarget
+		}
+		return decisions, nil
+	}
+}
+
+// addHandbackFlags defines the options that all subcommands share, and makes cmd call run. timeout
+// is the default of --timeout, or 0 for a subcommand that changes nothing and does not wait.
+func addHandbackFlags(cmd *cobra.Command, timeout time.Duration, run func(context.Context, handback.Command) (*handback.Report, error)) {
+	c := handback.Command{Clock: clock.Wall{}}
+	conn, asJSON := addConnectionFlags(cmd), addJSONFlag(cmd)
+	cmd.Flags().StringVar(&c.Mirror, "mirror", "", "the mirror; required if the cluster has several")
+	if timeout > 0 {
+		addTimeoutFlag(cmd, timeout)
+		c.Confirm = addConfirmation(cmd)
+	}
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		cl, err := conn.open(cmd.Context())
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		cluster := client.Wrap(cl)
+		if c.Cluster, c.Log = cluster, cmd.ErrOrStderr(); c.Mirror == "" {
+			if c.Mirror, err = onlyMirror(cmd.Context(), cluster); err != nil {
+				return err
+			}
+		}
+		report, err := run(cmd.Context(), c)
+		switch {
+		case report == nil:
+		case *asJSON:
+			err = errors.Join(err, printJSON(cmd.OutOrStdout(), report))
+		default:
+			printf(cmd.OutOrStdout(), "%s", report)
+		}
+		return err
+	}
+}
+
+// onlyMirror returns the name of the cluster's mirror, and fails unless there is exactly one.
+func onlyMirror(ctx context.Context, c *client.Client) (string, error) {
+	switch mirrors, err := c.ListClusterMirrors(ctx); {
+	case err != nil:
+		return "", err
+	case len(mirrors) == 0:
+		return "", client.ErrNoMirrors
+	case len(mirrors) > 1:
+		return "", fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror", len(mirrors), mirrors[0].Name)
+	default:
+		return mirrors[0].Name, nil
+	}
+}

@@ -1,0 +1,103 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/test/nodetest"
+	"kagami/test/testkit"
+)
+
+func TestHandbackRejectsInvalidOptions(t *testing.T) {
+	for line, want := range map[string]string{
+		"plan --throttle fast":               "--throttle fast is not a number of bytes",
+		"start --throttle -1":                "--throttle -1 is not a number of bytes",
+		"plan --replication-factor -1":       "--replication-factor must be positive",
+		"start --target-config /nonexistent": "read /nonexistent",
+		"finish --timeout 0s":                "--timeout must be positive",
+	} {
+		code, _, errs := runKagami(t, strings.Fields("handback "+line+" --mirror m -b 127.0.0.1:1")...)
+		require.Equal(t, exitFailed, code)
+		require.Contains(t, errs, want)
+	}
+}
+
+func TestStuckHandbackIsReportedAndCanBeAbandoned(t *testing.T) {
+	t.Parallel()
+	p := nodetest.StartPair(t, nodetest.EnableACLs, "allow.everyone.if.no.acl.found=true")
+	kagami := func(wantCode int, line string) string {
+		t.Helper()
+		code, out, errs := runKagami(t, append(strings.Fields(line), "-b", p.Dst.Kafka())...)
+		require.Equal(t, wantCode, code, out+errs)
+		return out + errs
+	}
+	require.Contains(t, kagami(exitFailed, "handback status"), "has no handback")
+	p.StoreStuckHandback("secret")
+	testkit.Await(t, "the status shows a problem", func() error {
+		if code, out, _ := runKagami(t, "handback", "status", "-b", p.Dst.Kafka()); code != exitFailed || !strings.Contains(out, "PREPARING, but has a problem") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	require.Contains(t, kagami(exitOK, "status --topics c --wait 1m"), "The handback of mirror m is PREPARING")
+	require.Contains(t, kagami(exitOK, "handback start --throttle 2MiB --json"), `"throttleBytes":2097152`)
+	require.Contains(t, kagami(exitFailed, "handback finish --yes --timeout 1s"), "timed out after 1s")
+	require.Contains(t, kagami(exitOK, "handback abort --force --yes"), "Broker 1000 may still be registered")
+	require.Regexp(t, `handback PREPARING -> ABORTED +cause=abandon by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m --events"))
+	require.Regexp(t, `handback by User:ops .*(\n .*)*handback PREPARING -> ABORTED cause=abandon by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m"))
+
+	(&site{t: t, cl: p.DstClient}).denyOperation(messages.ACLCluster, messages.ACLClusterName, kmsg.ACLOperationDescribe)
+	require.Contains(t, kagami(exitFailed, "handback status"), "needs DESCRIBE on the cluster")
+	kagami(exitOK, "status --topics c --wait 1m")
+}
+
+func TestClientsCanNeitherReadNorChangeAHandbacksSettings(t *testing.T) {
+	t.Parallel()
+	const password = "secret-4711"
+	p := nodetest.StartPair(t)
+	p.StoreStuckHandback(password)
+	mirror := kmsg.ConfigResourceType(messages.ResourceClusterMirror)
+	stored := func() [2]string {
+		image := p.Dst.Store.Image()
+		return [2]string{image.Mirror("m").Configs[config.MirrorHandbackConfig], image.Topic("t").Configs[config.MirrorHandback]}
+	}
+	before := stored()
+	require.NotContains(t, before, "")
+
+	replace := func(kind kmsg.ConfigResourceType, name string, configs ...kmsg.AlterConfigsRequestResourceConfig) error {
+		req := &kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{ResourceType: kind, ResourceName: name, Configs: configs}}}
+		resp, err := req.RequestWith(t.Context(), p.DstClient.SeedBrokers()[0])
+		require.NoError(t, err)
+		return kerr.ErrorForCode(resp.Resources[0].ErrorCode)
+	}
+	source := kmsg.AlterConfigsRequestResourceConfig{Name: config.BootstrapServers, Value: new(p.Src.Kafka())}
+	require.NoError(t, replace(mirror, "m", source))
+	require.NoError(t, replace(kmsg.ConfigResourceTypeTopic, "t"))
+	require.Error(t, replace(mirror, "m", source, kmsg.AlterConfigsRequestResourceConfig{Name: config.MirrorHandbackConfig, Value: new("x")}))
+	require.Error(t, replace(kmsg.ConfigResourceTypeTopic, "t", kmsg.AlterConfigsRequestResourceConfig{Name: config.MirrorHandback, Value: new("x")}))
+	require.NotZero(t, nodetest.AlterMirror(t, p.DstClient, "m", map[string]*string{config.MirrorHandbackConfig: nil}).ErrorCode)
+	require.Error(t, p.Mirrors.CreateClusterMirror(t.Context(), "other", map[string]*string{source.Name: source.Value, config.MirrorHandbackConfig: new("x")}))
+	require.Equal(t, before, stored())
+
+	log := wire.NewPtrReadMetadataLogRequest()
+	log.MaxBytes = 1 << 20
+	describe := &kmsg.DescribeConfigsRequest{IncludeSynonyms: true, Resources: []kmsg.DescribeConfigsRequestResource{
+		{ResourceType: mirror, ResourceName: "m", ConfigNames: []string{config.MirrorHandbackConfig}},
+	}}
+	for _, req := range []kmsg.Request{log, describe} {
+		resp, err := p.DstClient.SeedBrokers()[0].Request(t.Context(), req)
+		require.NoError(t, err)
+		text := string(resp.AppendTo(nil))
+		require.Contains(t, text, config.MirrorHandbackConfig)
+		require.False(t, strings.Contains(text, password) || strings.Contains(text, before[0]), fmt.Sprintf("%T reveals the settings", resp))
+	}
+}

@@ -1,0 +1,205 @@
+package cli
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"kagami/client"
+	"kagami/cmd/internal/deadline"
+	"kagami/cmd/internal/handback"
+	"kagami/cmd/internal/progress"
+	"kagami/cmd/internal/status"
+	"kagami/internal/clock"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+const (
+	statusTimeout         = 30 * time.Second       // timeout for fetching the status once
+	handbackStatusTimeout = 5 * time.Second        // timeout for fetching the handbacks, within statusTimeout
+	statusWaitMin         = 2 * time.Second        // leaves a very short --wait the time for one reading
+	statusFreshFor        = 15 * time.Second       // how old the last reading of --wait may be
+	pollInterval          = 500 * time.Millisecond // pause between the polls of a command that waits
+)
+
+func statusCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "status", Short: "Show what would be lost if the source failed now", Args: noArgs,
+		Long: `Show what would be lost if the source failed now, in records and seconds, per mirror and topic.
+The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the status could not be read.`,
+		Example:     "  kagami status\n  kagami status --mirror dr --topics 'orders.*' --watch\n  kagami status --wait 10m",
+		Annotations: map[string]string{inconclusiveOnError: ""},
+	}
+	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
+	mirror := fs.String("mirror", "", "show only this mirror")
+	topics := fs.String("topics", ".*", "comma-separated topic names or patterns")
+	watch := fs.BoolP("watch", "w", false, "refresh every second until interrupted")
+	wait := fs.Duration("wait", 0, "wait up to this long for the topics to become protected")
+	addTimeoutFlag(cmd, noTimeout) // each reading has its own limit
+	cmd.MarkFlagsMutuallyExclusive("watch", "wait")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		patterns, err := messages.CompilePatterns(messages.ParseList(*topics))
+		if err != nil {
+			return err
+		}
+		cl, err := conn.open(cmd.Context())
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		show := func(ctx context.Context, w io.Writer) ([]client.MirrorStatus, error) {
+			var mirrors []client.MirrorStatus
+			if err := deadline.Run(ctx, statusTimeout, func(ctx context.Context) (err error) {
+				mirrors, err = client.Wrap(cl).Status(ctx, *mirror, patterns)
+				addHandbacks(ctx, client.Wrap(cl), mirrors)
+				return err
+			}); err != nil {
+				return nil, err
+			}
+			return mirrors, printStatus(w, mirrors, *asJSON, conn.bootstrap)
+		}
+		if *watch {
+			return watchStatus(cmd, *asJSON, show)
+		}
+		mirrors, err := awaitProtected(cmd, *wait, show)
+		if i := slices.IndexFunc(mirrors, func(m client.MirrorStatus) bool { return m.Status == protection.AtRisk }); i >= 0 && !*asJSON {
+			printf(cmd.ErrOrStderr(), "\nTo test the source and its permissions: kagami check -b %s --mirror %s\n", conn.bootstrap, mirrors[i].Name)
+			if slices.ContainsFunc(mirrors[i].Details, func(p client.DescribedPartition) bool { return p.Hold != "" }) {
+				printf(cmd.ErrOrStderr(), "To see how to resolve the held partitions: kagami mirror describe --failed -b %s --mirror %s\n", conn.bootstrap, mirrors[i].Name)
+			}
+		}
+		return statusResult(mirrors, err)
+	}
+	return cmd
+}
+
+// addHandbacks mentions the running handbacks in mirrors. It ignores errors, because the user may
+// lack DESCRIBE on the cluster.
+func addHandbacks(ctx context.Context, c *client.Client, mirrors []client.MirrorStatus) {
+	ctx, cancel := context.WithTimeout(ctx, handbackStatusTimeout)
+	defer cancel()
+	for i, m := range mirrors {
+		if r, err := c.Handback(ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: m.Name}); err == nil && !r.Phase.Ended() {
+			mirrors[i].Handback = (&handback.Report{HandbackReport: r}).Summary()
+		}
+	}
+}
+
+func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, bootstrap string) error {
+	if asJSON {
+		return printJSON(w, mirrors)
+	}
+	for i, m := range mirrors {
+		if i > 0 {
+			printf(w, "\n")
+		}
+		if err := status.Print(w, m); err != nil {
+			return err
+		}
+		if topics := protection.RetirePatterns(m.Findings); topics != "" {
+			printf(w, "\nIf this is intended, retire the topic(s): kagami retire -b %s --mirror %s --topics '%s'\n", bootstrap, m.Name, topics)
+		}
+	}
+	return nil
+}
+
+// statusResult returns err if it is not nil. Otherwise it returns exit code 1 if any mirror is not
+// protected, and nil if all are.
+func statusResult(mirrors []client.MirrorStatus, err error) error {
+	if err == nil && slices.ContainsFunc(mirrors, func(m client.MirrorStatus) bool { return m.Status != protection.Protected }) {
+		return exitError(exitFailed)
+	}
+	return err
+}
+
+// awaitProtected calls show until all mirrors are protected or the timeout has passed, and prints only
+// the last reading. It also retries errors, because the node may still be starting. With a timeout of
+// 0, it calls show once.
+func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context.Context, io.Writer) ([]client.MirrorStatus, error)) (mirrors []client.MirrorStatus, err error) {
+	if timeout <= 0 {
+		return show(cmd.Context(), cmd.OutOrStdout())
+	}
+	err = deadline.Run(cmd.Context(), max(timeout, statusWaitMin), func(ctx context.Context) (failure error) {
+		var page bytes.Buffer
+		var readAt time.Time
+		meter := progress.New(cmd.ErrOrStderr())
+		for {
+			var next bytes.Buffer
+			// The deadline usually interrupts a reading. The previous one stands if it is recent.
+			if m, err := show(ctx, &next); ctx.Err() == nil || time.Since(readAt) > statusFreshFor {
+				mirrors, page, failure, readAt = m, next, err, time.Now()
+			}
+			if statusResult(mirrors, failure) == nil {
+				break
+			}
+			if showBacklog(meter, mirrors); (clock.Wall{}).Sleep(ctx, pollInterval) != nil {
+				break
+			}
+		}
+		meter.Clear()
+		_, writeErr := page.WriteTo(cmd.OutOrStdout())
+		return cmp.Or(failure, writeErr)
+	})
+	return mirrors, err
+}
+
+// showBacklog shows how many records the mirrors that are catching up still have to copy.
+func showBacklog(meter *progress.Meter, mirrors []client.MirrorStatus) {
+	var backlog int64
+	for _, m := range mirrors {
+		if m.Status == protection.CatchingUp {
+			backlog += m.LastKnownLag
+		}
+	}
+	if backlog > 0 {
+		meter.Show("Catching up", backlog, "records")
+	} else {
+		meter.Clear()
+	}
+}
+
+// watchStatus calls show every second until the command is interrupted, and returns the result of the
+// last complete reading. On a terminal, each reading replaces the previous one.
+func watchStatus(cmd *cobra.Command, asJSON bool, show func(context.Context, io.Writer) ([]client.MirrorStatus, error)) error {
+	const clearScreen = "\x1b[H\x1b[2J"
+	ctx, out := cmd.Context(), cmd.OutOrStdout()
+	redraw, meter := progress.IsTerminal(out) && !asJSON, progress.New(out)
+	defer meter.Clear()
+	var result error = exitError(exitInconclusive)
+	for {
+		var page bytes.Buffer
+		if redraw {
+			page.WriteString(clearScreen)
+		}
+		if !asJSON {
+			fmt.Fprintln(&page, time.Now().Format(time.DateTime))
+		}
+		mirrors, err := show(ctx, &page)
+		if ctx.Err() != nil {
+			return result
+		}
+		if _, err := page.WriteTo(out); err != nil {
+			return err
+		}
+		if result = statusResult(mirrors, nil); err != nil {
+			result = exitError(exitInconclusive)
+			printf(cmd.ErrOrStderr(), "The status is unknown: %v\n", err)
+		}
+		if !asJSON {
+			printf(out, "\n")
+		}
+		if redraw {
+			showBacklog(meter, mirrors)
+		}
+		if (clock.Wall{}).Sleep(ctx, time.Second) != nil {
+			return result
+		}
+	}
+}
