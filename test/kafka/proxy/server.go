@@ -4,10 +4,13 @@
 package proxy
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"sync"
 	"time"
+
+	"kagami/internal/network"
 )
 
 const dialTimeout = 5 * time.Second
@@ -27,7 +30,7 @@ type Server struct {
 
 // Listen opens a listener. The caller must call Serve and, eventually, Close.
 func Listen(addr string) (*Server, error) {
-	l, err := net.Listen("tcp4", addr)
+	l, err := network.Listen(context.Background(), "tcp4", addr)
 	if err != nil {
 		return nil, fmt.Errorf("start proxy: %w", err)
 	}
@@ -53,7 +56,9 @@ func (s *Server) Serve(handle func(client net.Conn)) {
 // Forward connects to target and runs one function per direction until both have
 // returned. If target is unreachable, it resets the client's connection.
 func (s *Server) Forward(client net.Conn, target string, requests, responses func(dst, src net.Conn)) {
-	server, err := net.DialTimeout("tcp4", target, dialTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), dialTimeout)
+	server, err := network.Dial(ctx, "tcp4", target)
+	cancel()
 	if err != nil {
 		reset(client)
 		return
@@ -89,9 +94,11 @@ func (s *Server) ResetAll() {
 	}
 }
 
-// reset closes c with a TCP RST.
+// reset closes c with a TCP RST. A connection in memory is only closed.
 func reset(c net.Conn) {
-	_ = c.(*net.TCPConn).SetLinger(0)
+	if tcp, ok := c.(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0)
+	}
 	_ = c.Close()
 }
 

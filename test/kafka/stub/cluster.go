@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/internal/clock"
+	"kagami/internal/network"
 	"kagami/internal/ports"
 	"kagami/messages/wire"
 )
@@ -86,8 +87,7 @@ func Start(o Options) (*Cluster, error) {
 	if o.Host == "" {
 		o.Host = "127.0.0.1"
 	}
-	// Reserve the ports. Another test could take an ephemeral port while its broker is down.
-	reserved, err := ports.Free(o.Brokers)
+	reserved, err := reservePorts(o.Brokers)
 	if err != nil {
 		return nil, err
 	}
@@ -99,6 +99,15 @@ func Start(o Options) (*Cluster, error) {
 		c.brokers = append(c.brokers, b)
 	}
 	return c, nil
+}
+
+// reservePorts returns n ports that no other test takes while their broker is down. A network in memory
+// belongs to one test, so there it returns zeros, which select any free port.
+func reservePorts(n int) ([]int, error) {
+	if network.Default != (network.TCP{}) {
+		return make([]int, n), nil
+	}
+	return ports.Free(n)
 }
 
 // Close stops all brokers and waits for their goroutines. It is idempotent.
@@ -304,7 +313,7 @@ func (b *Broker) Down() {
 func (b *Broker) Up() error { return b.listen(b.Address()) }
 
 func (b *Broker) listen(address string) error {
-	l, err := net.Listen("tcp", address)
+	l, err := network.Listen(context.Background(), "tcp", address)
 	if err != nil {
 		return fmt.Errorf("listen at %s: %w", address, err)
 	}
