@@ -16,7 +16,7 @@ import (
 
 func newSource(tb testing.TB, address string) *fetch.Source {
 	tb.Helper()
-	s, err := fetch.NewSource(t.Context(), fetch.SourceConfig{
+	s, err := fetch.NewSource(tb.Context(), fetch.SourceConfig{
 		Source: plainConfig(tb, address), Mirror: "m", Node: 7, RequestTimeout: requestTimeout, Log: testkit.Logger(tb, zap.DebugLevel),
 	})
 	require.NoError(tb, err)
