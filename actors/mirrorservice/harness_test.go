@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
@@ -37,13 +35,6 @@ import (
 	"kagami/test/kafka/stub"
 	"kagami/test/testkit"
 )
-
-func TestMain(m *testing.M) {
-	// These tests mostly wait for timers, so run more of them at once than there are cores.
-	_ = flag.Set("test.parallel", "6")
-	// Ignore the goroutine that protoactor keeps for a second after each undeliverable message.
-	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewDeadLetter.NewThrottle.func4.1"))
-}
 
 // testNode is a Node with real logs, metadata, bus, controller and group coordinators.
 type testNode struct {
@@ -69,8 +60,7 @@ func startNode(t *testing.T, dir string, static ...string) *testNode {
 	t.Helper()
 	core, logs := observer.New(zapcore.InfoLevel)
 	n := &testNode{t: t, dir: dir, logs: logs, static: map[string]string{
-		config.MirrorStateTopicPartitions: "3", config.MirrorFailedRetryInitial: "50", config.MirrorFetchBackoff: "50",
-		config.ReplicaFetchWaitMax: "50", config.MirrorRefreshInterval: "200", config.OffsetsTopicPartitions: "3", config.ShareStateTopicPartitions: "4",
+		config.MirrorStateTopicPartitions: "3", config.OffsetsTopicPartitions: "3", config.ShareStateTopicPartitions: "4",
 	}}
 	for _, s := range static {
 		k, v, _ := strings.Cut(s, "=")
@@ -122,7 +112,7 @@ func (n *testNode) start(log *zap.Logger) {
 	n.Node = NewNode(ctx, Config{
 		ProgressFile: filepath.Join(n.dir, "mirror-progress"),
 		System:       n.system, Node: 1, Store: n.store, Replicas: n.replicas, Bus: nodeBus, Controller: n.controller, Static: n.static,
-		Budget: fetch.NewBudget(64 << 20), Random: func() float64 { return 0.5 }, RefreshPause: 200 * time.Millisecond, Clock: clk, Log: log,
+		Budget: fetch.NewBudget(64 << 20), Random: func() float64 { return 0.5 }, Clock: clk, Log: log,
 	})
 	onStop(n.Node.Close)
 	n.startGroups(nodeBus, log, onStop)

@@ -1,7 +1,6 @@
 package mirrorservice
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -59,8 +58,6 @@ type Config struct {
 	// ProgressFile is where the node saves how far each mirror partition has been copied, so that
 	// lag can be reported after a restart.
 	ProgressFile string
-	// RefreshPause is the lower bound of the metadata refresh interval. Zero means one second.
-	RefreshPause time.Duration
 	Clock        clock.Clock
 	Log          *zap.Logger
 }
@@ -83,7 +80,6 @@ type Node struct {
 // NewNode starts the actors and subscribes them to metadata changes. They run until Close, even if
 // ctx is canceled. Close the node before the dependencies in cfg. The caller must serve [Node.Routes].
 func NewNode(ctx context.Context, cfg Config) *Node {
-	cfg.RefreshPause = cmp.Or(cfg.RefreshPause, refreshPauseMin)
 	n := &Node{config: cfg}
 	n.fetches = fetch.NewStats(cfg.Clock)
 	n.throttle = fetch.NewMeter(cfg.Clock, n.settings().Int64(config.MirrorThrottledRate))
@@ -185,7 +181,7 @@ func (n *Node) mirrorSettings() mirror.Settings {
 	v := n.settings()
 	ms := func(key string) time.Duration { return time.Duration(v.Int64(key)) * time.Millisecond }
 	return mirror.Settings{
-		Refresh:        max(n.config.RefreshPause, ms(config.MirrorRefreshInterval)),
+		Refresh:        max(refreshPauseMin, ms(config.MirrorRefreshInterval)),
 		Fetchers:       int32(v.Int64(config.MirrorNumReplicaFetchers)),
 		RequestTimeout: ms(config.ReplicaSocketTimeout),
 		Authorizes:     v.String(config.AuthorizerClass) != "",
@@ -270,5 +266,5 @@ func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, wai
 	}
 }
 
-// refreshPauseMin is the default of Config.RefreshPause.
+// refreshPauseMin is the lower bound of the metadata refresh interval.
 const refreshPauseMin = time.Second

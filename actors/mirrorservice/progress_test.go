@@ -10,6 +10,7 @@ import (
 	"kagami/actors/actortest"
 	"kagami/messages"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 // mirrorThenStopSource mirrors the 20 records of t-0, then takes the source down.
@@ -29,22 +30,23 @@ func mirrorThenStopSource(t *testing.T) (n *testNode, progress func(*testNode) m
 }
 
 func TestProgressSurvivesRestartAndStop(t *testing.T) {
-	t.Parallel()
-	n, progress := mirrorThenStopSource(t)
-	before := progress(n)
-	require.NoError(t, n.stop())
-	down := time.Now()
+	virtual.Run(t, func(t *testing.T) {
+		n, progress := mirrorThenStopSource(t)
+		before := progress(n)
+		require.NoError(t, n.stop())
+		down := time.Now()
 
-	n = startNode(t, n.dir)
-	n.stopTopics("t")
-	n.awaitState(messages.StateStopped, actortest.TP("t", 0))
-	stopped := progress(n)
-	require.WithinRange(t, time.UnixMilli(stopped.CompleteAt), time.UnixMilli(before.CompleteAt), down)
-	require.Equal(t, []int64{0, 21}, []int64{stopped.Lag(), stopped.LocalWritesFrom})
-	require.NoError(t, n.stop())
+		n = startNode(t, n.dir)
+		n.stopTopics("t")
+		n.awaitState(messages.StateStopped, actortest.TP("t", 0))
+		stopped := progress(n)
+		require.WithinRange(t, time.UnixMilli(stopped.CompleteAt), time.UnixMilli(before.CompleteAt), down)
+		require.Equal(t, []int64{0, 21}, []int64{stopped.Lag(), stopped.LocalWritesFrom})
+		require.NoError(t, n.stop())
 
-	require.NoError(t, os.WriteFile(n.config.ProgressFile, []byte("damaged"), 0o600))
-	n = startNode(t, n.dir)
-	n.awaitState(messages.StateStopped, actortest.TP("t", 0))
-	require.Equal(t, stopped, progress(n))
+		require.NoError(t, os.WriteFile(n.config.ProgressFile, []byte("damaged"), 0o600))
+		n = startNode(t, n.dir)
+		n.awaitState(messages.StateStopped, actortest.TP("t", 0))
+		require.Equal(t, stopped, progress(n))
+	})
 }

@@ -13,6 +13,7 @@ import (
 	"kagami/messages"
 	"kagami/test/kafka/stub"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 var upgradedID = messages.TopicID{7, 7}
@@ -58,100 +59,105 @@ func (n *testNode) requireMirroringContinues(src *stub.Cluster) {
 }
 
 func TestMirroringContinuesWhenSourceTopicsGetIDs(t *testing.T) {
-	t.Parallel()
-	n, src := mirrorOldSource(t)
-	restartSource(src, upgrade)
-	n.awaitSourceTopicID(upgradedID)
-	n.requireMirroringContinues(src)
-	n.awaitSync()
+	virtual.Run(t, func(t *testing.T) {
+		n, src := mirrorOldSource(t)
+		restartSource(src, upgrade)
+		n.awaitSourceTopicID(upgradedID)
+		n.requireMirroringContinues(src)
+		n.awaitSync()
 
-	// A failover drill.
-	n.stopTopics("t")
-	n.awaitState(messages.StateStopped, actortest.TP("t", 0), actortest.TP("t", 1))
-	n.startTopics(src, "t")
+		// A failover drill.
+		n.stopTopics("t")
+		n.awaitState(messages.StateStopped, actortest.TP("t", 0), actortest.TP("t", 1))
+		n.startTopics(src, "t")
 
-	// A downgrade, and another upgrade in which the topic is recreated.
-	restartSource(src, func(s *stub.State) { s.Versions = stub.Versions21() })
-	n.requireMirroringContinues(src)
-	restartSource(src, func(s *stub.State) { upgrade(s); s.Topics["t"].ID = messages.TopicID{8} })
-	n.awaitHold(messages.HoldTopicMismatch, actortest.TP("t", 0))
+		// A downgrade, and another upgrade in which the topic is recreated.
+		restartSource(src, func(s *stub.State) { s.Versions = stub.Versions21() })
+		n.requireMirroringContinues(src)
+		restartSource(src, func(s *stub.State) { upgrade(s); s.Topics["t"].ID = messages.TopicID{8} })
+		n.awaitHold(messages.HoldTopicMismatch, actortest.TP("t", 0))
+	})
 }
 
 func TestPartitionLeaderWithoutTopicIDsIsMirroredDuringAnUpgrade(t *testing.T) {
-	t.Parallel()
-	n, src := mirrorOldSource(t)
-	// Only the fetchers still see an old broker.
-	src.Edit(kmsg.Metadata.Int16(), func(r *stub.Request, resp kmsg.Response) {
-		for i := range resp.(*kmsg.MetadataResponse).Topics {
-			if strings.Contains(r.ClientID, "fetcher") {
-				resp.(*kmsg.MetadataResponse).Topics[i].TopicID = messages.TopicID{}
+	virtual.Run(t, func(t *testing.T) {
+		n, src := mirrorOldSource(t)
+		// Only the fetchers still see an old broker.
+		src.Edit(kmsg.Metadata.Int16(), func(r *stub.Request, resp kmsg.Response) {
+			for i := range resp.(*kmsg.MetadataResponse).Topics {
+				if strings.Contains(r.ClientID, "fetcher") {
+					resp.(*kmsg.MetadataResponse).Topics[i].TopicID = messages.TopicID{}
+				}
 			}
-		}
+		})
+		restartSource(src, func(s *stub.State) { upgrade(s); s.Versions[kmsg.Fetch.Int16()] = stub.Range{Min: 4, Max: 11} })
+		n.awaitSourceTopicID(upgradedID)
+		require.NoError(t, n.refresh())
+		n.requireMirroringContinues(src)
 	})
-	restartSource(src, func(s *stub.State) { upgrade(s); s.Versions[kmsg.Fetch.Int16()] = stub.Range{Min: 4, Max: 11} })
-	n.awaitSourceTopicID(upgradedID)
-	require.NoError(t, n.refresh())
-	n.requireMirroringContinues(src)
 }
 
 func TestTopicRecreatedDuringAnUpgradeIsHeld(t *testing.T) {
-	t.Parallel()
-	n, src := mirrorOldSource(t)
-	restartSource(src, func(s *stub.State) {
-		upgrade(s)
-		p := s.Topics["t"].Partitions[0]
-		p.Batches = nil
-		for i := range int64(30) {
-			p.Put(stub.Build(stub.Spec{Base: i, Records: []stub.Record{{Value: []byte("other")}}}))
-		}
+	virtual.Run(t, func(t *testing.T) {
+		n, src := mirrorOldSource(t)
+		restartSource(src, func(s *stub.State) {
+			upgrade(s)
+			p := s.Topics["t"].Partitions[0]
+			p.Batches = nil
+			for i := range int64(30) {
+				p.Put(stub.Build(stub.Spec{Base: i, Records: []stub.Record{{Value: []byte("other")}}}))
+			}
+		})
+		n.awaitHold(messages.HoldSourceDiverged, actortest.TP("t", 0))
+		r, err := n.replicas.Get(actortest.TP("t", 0))
+		require.NoError(t, err)
+		require.Equal(t, int64(20), r.State().End)
 	})
-	n.awaitHold(messages.HoldSourceDiverged, actortest.TP("t", 0))
-	r, err := n.replicas.Get(actortest.TP("t", 0))
-	require.NoError(t, err)
-	require.Equal(t, int64(20), r.State().End)
 }
 
 func TestAcceptedSourceClusterIsComparedBeforeMirroringContinues(t *testing.T) {
 	t.Parallel()
 	for name, noticed := range map[string]bool{"while held": true, "before the next refresh": false} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			src := stubSource(t, 2, 2)
-			n := startNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
-			n.createMirror(src)
-			n.startTopics(src, "t")
-			restartSource(src, func(s *stub.State) { s.ClusterID = "rebuilt"; s.Topics["t"].Partitions[1].Truncate(10) })
-			if noticed {
-				require.ErrorContains(t, n.refresh(), "kagami mirror alter --mirror m --set mirror.source.cluster.id=rebuilt")
-				n.awaitHold(messages.HoldSourceChanged, actortest.TP("t", 0))
-			}
-			n.alter(messages.ResourceClusterMirror, "m", config.MirrorSourceClusterID, "rebuilt")
-			src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Fill(5) })
-			testkit.Await(t, "the shorter partition is held", func() error { return n.checkOnHold(actortest.TP("t", 1), "diverges") })
-			r, err := n.replicas.Get(actortest.TP("t", 0))
-			require.NoError(t, err)
-			testkit.Eventually(t, func() bool { return r.State().End == 25 })
+			virtual.Run(t, func(t *testing.T) {
+				src := stubSource(t, 2, 2)
+				n := startNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
+				n.createMirror(src)
+				n.startTopics(src, "t")
+				restartSource(src, func(s *stub.State) { s.ClusterID = "rebuilt"; s.Topics["t"].Partitions[1].Truncate(10) })
+				if noticed {
+					require.ErrorContains(t, n.refresh(), "kagami mirror alter --mirror m --set mirror.source.cluster.id=rebuilt")
+					n.awaitHold(messages.HoldSourceChanged, actortest.TP("t", 0))
+				}
+				n.alter(messages.ResourceClusterMirror, "m", config.MirrorSourceClusterID, "rebuilt")
+				src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Fill(5) })
+				testkit.Await(t, "the shorter partition is held", func() error { return n.checkOnHold(actortest.TP("t", 1), "diverges") })
+				r, err := n.replicas.Get(actortest.TP("t", 0))
+				require.NoError(t, err)
+				testkit.Eventually(t, func() bool { return r.State().End == 25 })
+			})
 		})
 	}
 }
 
 func TestTopicsHandedBackToARebuiltSourceAreMirroredOnceItIsAccepted(t *testing.T) {
-	t.Parallel()
-	src, tp, newID := stubSource(t, 2, 1), actortest.TP("t", 0), messages.TopicID{9}
-	n := startNode(t, t.TempDir())
-	n.createMirror(src)
-	n.startTopics(src, "t")
-	n.stopTopics("t")
-	n.awaitState(messages.StateStopped, tp)
-	restartSource(src, func(s *stub.State) { s.ClusterID = "rebuilt"; s.NewTopic("t", newID, 1).Partitions[0].Fill(21) })
-	n.submit(messages.StartHandback{
-		Handback:   messages.Handback{Mirror: "m", ID: "1", Topics: []messages.HandbackTopic{{Name: "t", Partitions: 1, TargetID: newID, MirrorBack: true}}},
-		Partitions: []messages.HandbackPartition{{Topic: "t"}}, Config: "{}",
+	virtual.Run(t, func(t *testing.T) {
+		src, tp, newID := stubSource(t, 2, 1), actortest.TP("t", 0), messages.TopicID{9}
+		n := startNode(t, t.TempDir())
+		n.createMirror(src)
+		n.startTopics(src, "t")
+		n.stopTopics("t")
+		n.awaitState(messages.StateStopped, tp)
+		restartSource(src, func(s *stub.State) { s.ClusterID = "rebuilt"; s.NewTopic("t", newID, 1).Partitions[0].Fill(21) })
+		n.submit(messages.StartHandback{
+			Handback:   messages.Handback{Mirror: "m", ID: "1", Topics: []messages.HandbackTopic{{Name: "t", Partitions: 1, TargetID: newID, MirrorBack: true}}},
+			Partitions: []messages.HandbackPartition{{Topic: "t"}}, Config: "{}",
+		})
+		for _, event := range []messages.HandbackEvent{handback.Prepared, handback.Finish, handback.Fence, handback.Release, handback.Restored} {
+			n.submit(messages.ChangeHandback{Mirror: "m", ID: "1", Event: event})
+		}
+		n.awaitHold(messages.HoldSourceChanged, tp)
+		n.alter(messages.ResourceClusterMirror, "m", config.MirrorSourceClusterID, "rebuilt")
+		n.requireMirroringContinues(src)
 	})
-	for _, event := range []messages.HandbackEvent{handback.Prepared, handback.Finish, handback.Fence, handback.Release, handback.Restored} {
-		n.submit(messages.ChangeHandback{Mirror: "m", ID: "1", Event: event})
-	}
-	n.awaitHold(messages.HoldSourceChanged, tp)
-	n.alter(messages.ResourceClusterMirror, "m", config.MirrorSourceClusterID, "rebuilt")
-	n.requireMirroringContinues(src)
 }

@@ -16,6 +16,7 @@ import (
 	"kagami/persistence"
 	"kagami/test/kafka/stub"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 func (n *testNode) awaitHold(hold messages.Hold, tp messages.TopicPartition) {
@@ -103,58 +104,61 @@ func TestInvalidSourceValueHoldsOnlyItsPartition(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			src, tp := stubSource(t, 1, 2), actortest.TP("t", 0)
-			n := startNode(t, t.TempDir())
-			n.createMirror(src)
-			n.startTopics(src, "t")
-			misbehave(src)
-			appendToSource(src, 1)
-			n.awaitHold(messages.HoldSourceInvalid, tp)
-			r, err := n.replicas.Get(tp)
-			require.NoError(t, err)
-			require.Zero(t, r.State().LogStart, "no record is removed")
-			require.NoError(t, n.inState(messages.StateMirroring, actortest.TP("t", 1)))
-			n.requireFailover(tp)
+			virtual.Run(t, func(t *testing.T) {
+				src, tp := stubSource(t, 1, 2), actortest.TP("t", 0)
+				n := startNode(t, t.TempDir())
+				n.createMirror(src)
+				n.startTopics(src, "t")
+				misbehave(src)
+				appendToSource(src, 1)
+				n.awaitHold(messages.HoldSourceInvalid, tp)
+				r, err := n.replicas.Get(tp)
+				require.NoError(t, err)
+				require.Zero(t, r.State().LogStart, "no record is removed")
+				require.NoError(t, n.inState(messages.StateMirroring, actortest.TP("t", 1)))
+				n.requireFailover(tp)
+			})
 		})
 	}
 }
 
 func TestPartitionWithInvalidEpochRecoversOnceTheSourceIsValid(t *testing.T) {
-	t.Parallel()
-	src, tp := stubSource(t, 1, 1), actortest.TP("t", 0)
-	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Epoch = math.MaxInt32 })
-	n := startNode(t, t.TempDir())
-	n.createMirror(src, config.MirrorTopicsInclude+"=t")
-	n.awaitHold(messages.HoldSourceInvalid, tp)
-	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Epoch = 1 })
-	require.NoError(t, n.refresh())
-	require.NoError(t, n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}})[0].Err)
-	testkit.Await(t, "mirroring", func() error { return n.matchesSource(src, "t") })
+	virtual.Run(t, func(t *testing.T) {
+		src, tp := stubSource(t, 1, 1), actortest.TP("t", 0)
+		src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Epoch = math.MaxInt32 })
+		n := startNode(t, t.TempDir())
+		n.createMirror(src, config.MirrorTopicsInclude+"=t")
+		n.awaitHold(messages.HoldSourceInvalid, tp)
+		src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Epoch = 1 })
+		require.NoError(t, n.refresh())
+		require.NoError(t, n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}})[0].Err)
+		testkit.Await(t, "mirroring", func() error { return n.matchesSource(src, "t") })
+	})
 }
 
 func TestLargestValidSourceValuesAllowAFailover(t *testing.T) {
-	t.Parallel()
-	const transactions = 1200
-	src := stubSource(t, 1, 1)
-	src.Update(func(s *stub.State) {
-		p, records := s.Topics["t"].Partitions[0], []stub.Record{{}}
-		p.Epoch = messages.SourceEpochMax
-		p.Put(stub.Build(stub.Spec{Base: 21, Epoch: p.Epoch, Records: records, LastOffsetDelta: math.MaxInt32}))
-		for i := range int64(transactions) {
-			p.Put(stub.Build(stub.Spec{
-				Base: messages.SourceOffsetMax - transactions + i, Epoch: p.Epoch, Records: records, Timestamp: math.MaxInt64,
-				Transactional: true, Producer: true, ProducerID: math.MaxInt64 - i, ProducerEpoch: math.MaxInt16, BaseSequence: math.MaxInt32,
-			}))
-		}
+	virtual.Run(t, func(t *testing.T) {
+		const transactions = 1200
+		src := stubSource(t, 1, 1)
+		src.Update(func(s *stub.State) {
+			p, records := s.Topics["t"].Partitions[0], []stub.Record{{}}
+			p.Epoch = messages.SourceEpochMax
+			p.Put(stub.Build(stub.Spec{Base: 21, Epoch: p.Epoch, Records: records, LastOffsetDelta: math.MaxInt32}))
+			for i := range int64(transactions) {
+				p.Put(stub.Build(stub.Spec{
+					Base: messages.SourceOffsetMax - transactions + i, Epoch: p.Epoch, Records: records, Timestamp: math.MaxInt64,
+					Transactional: true, Producer: true, ProducerID: math.MaxInt64 - i, ProducerEpoch: math.MaxInt16, BaseSequence: math.MaxInt32,
+				}))
+			}
+		})
+		n := startNode(t, t.TempDir())
+		n.createMirror(src)
+		n.startTopics(src, "t")
+		n.stopTopics("t")
+		n.awaitState(messages.StateStopped, actortest.TP("t", 0))
+		r, err := n.replicas.Get(actortest.TP("t", 0))
+		require.NoError(t, err)
+		require.Equal(t, messages.SourceOffsetMax+transactions+1, r.State().End, "one ABORT marker each, and MIRROR_PID_RESET")
+		n.requireFailover(actortest.TP("t", 0))
 	})
-	n := startNode(t, t.TempDir())
-	n.createMirror(src)
-	n.startTopics(src, "t")
-	n.stopTopics("t")
-	n.awaitState(messages.StateStopped, actortest.TP("t", 0))
-	r, err := n.replicas.Get(actortest.TP("t", 0))
-	require.NoError(t, err)
-	require.Equal(t, messages.SourceOffsetMax+transactions+1, r.State().End, "one ABORT marker each, and MIRROR_PID_RESET")
-	n.requireFailover(actortest.TP("t", 0))
 }

@@ -17,6 +17,7 @@ import (
 	"kagami/messages"
 	"kagami/test/kafka/stub"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 // setACLs replaces the source's ACLs.
@@ -54,135 +55,138 @@ const withAuthorizer = config.AuthorizerClass + "=" + config.StandardAuthorizer
 // The mirror adds and removes ACLs to match the source, but keeps the ACLs that the operator
 // created locally. Nothing is removed while the source's ACLs cannot be read.
 func TestACLSyncKeepsLocalACLs(t *testing.T) {
-	t.Parallel()
-	src := stubSource(t, 2, 1)
-	dir := t.TempDir()
-	n := startNode(t, dir, withAuthorizer)
-	own, copied, later := actortest.ReadACL("own"), actortest.ReadACL("copied"), actortest.Denied(actortest.ReadACL("later"))
-	n.submit(messages.CreateACLs{Entries: []messages.ACL{own, actortest.MirrorACL("m")}})
-	setACLs(src, copied, actortest.MirrorACL("of the source"))
-	n.createMirror(src)
-	n.startTopics(src, "t")
-	testkit.Await(t, "copied", n.hasACLs(own, actortest.MirrorACL("m"), copied))
-	require.Equal(t, []string{"m"}, n.store.Image().ACL(copied).Mirrors)
-	setACLs(src, copied, later, own)
-	testkit.Await(t, "copied as well", n.hasACLs(own, actortest.MirrorACL("m"), copied, later))
+	virtual.Run(t, func(t *testing.T) {
+		src := stubSource(t, 2, 1)
+		dir := t.TempDir()
+		n := startNode(t, dir, withAuthorizer)
+		own, copied, later := actortest.ReadACL("own"), actortest.ReadACL("copied"), actortest.Denied(actortest.ReadACL("later"))
+		n.submit(messages.CreateACLs{Entries: []messages.ACL{own, actortest.MirrorACL("m")}})
+		setACLs(src, copied, actortest.MirrorACL("of the source"))
+		n.createMirror(src)
+		n.startTopics(src, "t")
+		testkit.Await(t, "copied", n.hasACLs(own, actortest.MirrorACL("m"), copied))
+		require.Equal(t, []string{"m"}, n.store.Image().ACL(copied).Mirrors)
+		setACLs(src, copied, later, own)
+		testkit.Await(t, "copied as well", n.hasACLs(own, actortest.MirrorACL("m"), copied, later))
 
-	// Make the source's ACLs unreadable, and restart the node to check that it remembers which
-	// ACLs the mirror copied.
-	require.NoError(t, n.stop())
-	setACLs(src, own)
-	var code atomic.Int32
-	code.Store(31) // DescribeAcls on the source fails with CLUSTER_AUTHORIZATION_FAILED
-	src.Edit(29, func(_ *stub.Request, resp kmsg.Response) {
-		if c := int16(code.Load()); c != 0 {
-			resp.(*kmsg.DescribeACLsResponse).ErrorCode, resp.(*kmsg.DescribeACLsResponse).Resources = c, nil
-		}
-	})
-	n = startNode(t, dir, withAuthorizer)
-	testkit.Await(t, "counted", func() error {
-		if n.Mirrors.SyncErrors(mirror.SyncACLs) == 0 {
-			return fmt.Errorf("no error is counted")
-		}
-		return nil
-	})
-	require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
-	code.Store(54) // DescribeAcls on the source now fails with SECURITY_DISABLED
-	n.awaitSync()
-	failed := n.Mirrors.SyncErrors(mirror.SyncACLs)
-	n.awaitSync()
-	require.Equal(t, failed, n.Mirrors.SyncErrors(mirror.SyncACLs), "SECURITY_DISABLED must not count as an error")
-	require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
+		// Make the source's ACLs unreadable, and restart the node to check that it remembers which
+		// ACLs the mirror copied.
+		require.NoError(t, n.stop())
+		setACLs(src, own)
+		var code atomic.Int32
+		code.Store(31) // DescribeAcls on the source fails with CLUSTER_AUTHORIZATION_FAILED
+		src.Edit(29, func(_ *stub.Request, resp kmsg.Response) {
+			if c := int16(code.Load()); c != 0 {
+				resp.(*kmsg.DescribeACLsResponse).ErrorCode, resp.(*kmsg.DescribeACLsResponse).Resources = c, nil
+			}
+		})
+		n = startNode(t, dir, withAuthorizer)
+		testkit.Await(t, "counted", func() error {
+			if n.Mirrors.SyncErrors(mirror.SyncACLs) == 0 {
+				return fmt.Errorf("no error is counted")
+			}
+			return nil
+		})
+		require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
+		code.Store(54) // DescribeAcls on the source now fails with SECURITY_DISABLED
+		n.awaitSync()
+		failed := n.Mirrors.SyncErrors(mirror.SyncACLs)
+		n.awaitSync()
+		require.Equal(t, failed, n.Mirrors.SyncErrors(mirror.SyncACLs), "SECURITY_DISABLED must not count as an error")
+		require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
 
-	// An ACL is not removed while all topics are paused or the mirror's ACL include rules do not
-	// select it.
-	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "TOPIC;copied")
-	n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
-	n.awaitState(messages.StatePaused, actortest.TP("t", 0))
-	n.awaitSync() // a sync that began earlier still includes the topic
-	code.Store(0)
-	require.NoError(t, n.refresh())
-	require.NoError(t, n.refresh())
-	require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
-	n.submit(messages.ResumeMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
-	testkit.Await(t, "removed", n.hasACLs(own, actortest.MirrorACL("m"), later))
-	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "")
-	n.awaitSync()
-	require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), later)())
-	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "*")
-	testkit.Await(t, "removed as well", n.hasACLs(own, actortest.MirrorACL("m")))
-	var logged []string
-	for _, e := range n.logs.FilterMessage("synced ACLs from the source").All() {
-		logged = append(logged, fmt.Sprint(slices.Collect(maps.Values(e.ContextMap()))))
-	}
-	require.Contains(t, strings.Join(logged, "\n"), copied.String())
+		// An ACL is not removed while all topics are paused or the mirror's ACL include rules do not
+		// select it.
+		n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "TOPIC;copied")
+		n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
+		n.awaitState(messages.StatePaused, actortest.TP("t", 0))
+		n.awaitSync() // a sync that began earlier still includes the topic
+		code.Store(0)
+		require.NoError(t, n.refresh())
+		require.NoError(t, n.refresh())
+		require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
+		n.submit(messages.ResumeMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
+		testkit.Await(t, "removed", n.hasACLs(own, actortest.MirrorACL("m"), later))
+		n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "")
+		n.awaitSync()
+		require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), later)())
+		n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "*")
+		testkit.Await(t, "removed as well", n.hasACLs(own, actortest.MirrorACL("m")))
+		var logged []string
+		for _, e := range n.logs.FilterMessage("synced ACLs from the source").All() {
+			logged = append(logged, fmt.Sprint(slices.Collect(maps.Values(e.ContextMap()))))
+		}
+		require.Contains(t, strings.Join(logged, "\n"), copied.String())
+	})
 }
 
 // A copied ACL is not removed while any source broker still has it or returns an error. New ACLs
 // are copied regardless.
 func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
-	t.Parallel()
-	src := stubSource(t, 2, 1)
-	n := startNode(t, t.TempDir(), withAuthorizer)
-	first, second := actortest.Denied(actortest.ReadACL("t")), actortest.Denied(actortest.ReadACL("u"))
-	setACLs(src, first)
-	n.createMirror(src)
-	n.startTopics(src, "t")
-	testkit.Await(t, "copied", n.hasACLs(first))
-	before := n.store.Image().ACL(first).ID
-	var mode atomic.Int32
-	src.Edit(29, func(r *stub.Request, resp kmsg.Response) {
-		a := resp.(*kmsg.DescribeACLsResponse)
-		switch {
-		case mode.Load() == 0 && r.Broker == 0:
-			a.Resources = nil
-		case mode.Load() == 1 && r.Broker == 1:
-			a.ErrorCode, a.Resources = 41, nil
-		}
-	})
-	requested := func(broker int32, more int) func() error {
-		count := func() (c int) {
-			for _, s := range src.Seen(29) {
-				if s.Broker == broker {
-					c++
+	virtual.Run(t, func(t *testing.T) {
+		src := stubSource(t, 2, 1)
+		n := startNode(t, t.TempDir(), withAuthorizer)
+		first, second := actortest.Denied(actortest.ReadACL("t")), actortest.Denied(actortest.ReadACL("u"))
+		setACLs(src, first)
+		n.createMirror(src)
+		n.startTopics(src, "t")
+		testkit.Await(t, "copied", n.hasACLs(first))
+		before := n.store.Image().ACL(first).ID
+		var mode atomic.Int32
+		src.Edit(29, func(r *stub.Request, resp kmsg.Response) {
+			a := resp.(*kmsg.DescribeACLsResponse)
+			switch {
+			case mode.Load() == 0 && r.Broker == 0:
+				a.Resources = nil
+			case mode.Load() == 1 && r.Broker == 1:
+				a.ErrorCode, a.Resources = 41, nil
+			}
+		})
+		requested := func(broker int32, more int) func() error {
+			count := func() (c int) {
+				for _, s := range src.Seen(29) {
+					if s.Broker == broker {
+						c++
+					}
 				}
+				return c
 			}
-			return c
-		}
-		at := count() + more
-		return func() error {
-			if current := count(); current < at {
-				return fmt.Errorf("%d of %d", current, at)
+			at := count() + more
+			return func() error {
+				if current := count(); current < at {
+					return fmt.Errorf("%d of %d", current, at)
+				}
+				return nil
 			}
-			return nil
 		}
-	}
-	testkit.Await(t, "requests to the lagging broker", requested(0, 3))
-	n.awaitSync()
-	require.NotNil(t, n.store.Image().ACL(first))
-	require.Equal(t, before, n.store.Image().ACL(first).ID, "the ACL must never have been removed")
-	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
+		testkit.Await(t, "requests to the lagging broker", requested(0, 3))
+		n.awaitSync()
+		require.NotNil(t, n.store.Image().ACL(first))
+		require.Equal(t, before, n.store.Image().ACL(first).ID, "the ACL must never have been removed")
+		require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
 
-	mode.Store(1)
-	setACLs(src, second)
-	testkit.Await(t, "new ACL copied", n.hasACLs(first, second))
-	testkit.Await(t, "requests to the failing broker", requested(1, 3))
-	n.awaitSync()
-	require.NoError(t, n.hasACLs(first, second)())
-	require.Positive(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
-	mode.Store(2)
-	testkit.Await(t, "gone", n.hasACLs(second))
+		mode.Store(1)
+		setACLs(src, second)
+		testkit.Await(t, "new ACL copied", n.hasACLs(first, second))
+		testkit.Await(t, "requests to the failing broker", requested(1, 3))
+		n.awaitSync()
+		require.NoError(t, n.hasACLs(first, second)())
+		require.Positive(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
+		mode.Store(2)
+		testkit.Await(t, "gone", n.hasACLs(second))
+	})
 }
 
 func TestSourceACLsAreNotRequestedWithoutLocalAuthorizer(t *testing.T) {
-	t.Parallel()
-	src := stubSource(t, 1, 1)
-	n := startNode(t, t.TempDir())
-	setACLs(src, actortest.ReadACL("t"))
-	src.Edit(29, func(_ *stub.Request, _ kmsg.Response) { t.Error("the source was asked for its ACLs") })
-	n.createMirror(src)
-	n.startTopics(src, "t")
-	n.awaitSync()
-	require.NoError(t, n.hasACLs()())
-	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
+	virtual.Run(t, func(t *testing.T) {
+		src := stubSource(t, 1, 1)
+		n := startNode(t, t.TempDir())
+		setACLs(src, actortest.ReadACL("t"))
+		src.Edit(29, func(_ *stub.Request, _ kmsg.Response) { t.Error("the source was asked for its ACLs") })
+		n.createMirror(src)
+		n.startTopics(src, "t")
+		n.awaitSync()
+		require.NoError(t, n.hasACLs()())
+		require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
+	})
 }
