@@ -1,5 +1,3 @@
-//go:build integration
-
 package scripted
 
 import (
@@ -16,12 +14,17 @@ import (
 	"kagami/test/e2e"
 	"kagami/test/kafka/stub"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
-// compactionProperties returns node properties for frequent compaction of small segments.
+// cleanerBackoff is the default of log.cleaner.backoff.ms. Tests sleep through it, because polling
+// a whole log for that long is costly.
+const cleanerBackoff = 15 * time.Second
+
+// compactionProperties returns node properties for eager compaction of small segments.
 func compactionProperties(more ...string) []string {
 	return append([]string{
-		"log.cleaner.backoff.ms=100", "log.cleaner.min.cleanable.ratio=0.01", "log.segment.bytes=4000", "mirror.state.topic.num.partitions=1",
+		"log.cleaner.min.cleanable.ratio=0.01", "log.segment.bytes=4000", "mirror.state.topic.num.partitions=1",
 	}, more...)
 }
 
@@ -56,135 +59,145 @@ func (fix *fixture) stateRecords() (times map[int64]time.Time, superseded map[in
 // All partition states of a mirror share one key in __mirror_state, yet compaction must keep the
 // latest state and last mirror epoch of each partition.
 func TestCompactionKeepsEveryPartitionState(t *testing.T) {
-	const partitions = 100
-	w := onDedicatedNode(t, compactionProperties("mirror.state.audit.retention.ms=0")...)
-	topic := w.createSourceTopic("t", partitions, func(tp *stub.Topic) {
-		for _, p := range tp.Partitions {
-			p.Epoch = 5
-			p.Fill(2)
+	virtual.Run(t, func(t *testing.T) {
+		const partitions = 100
+		w := newFixture(t, compactionProperties("mirror.state.audit.retention.ms=0")...)
+		topic := w.createSourceTopic("t", partitions, func(tp *stub.Topic) {
+			for _, p := range tp.Partitions {
+				p.Epoch = 5
+				p.Fill(2)
+			}
+		})
+		w.mirrorAndAwait(topic)
+		w.stop(topic)
+		time.Sleep(cleanerBackoff)
+		testkit.Await(t, "compaction of the state records", func() error {
+			// Each partition has four state records before compaction. Wait until at most two per
+			// partition are left.
+			if times, _ := w.stateRecords(); len(times) > 2*partitions {
+				return fmt.Errorf("%d records are left", len(times))
+			}
+			return nil
+		})
+		known := func() {
+			t.Helper()
+			w.awaitState("STOPPED", topic)
+			ps, err := e2e.Partitions(w.ctx, w.adm, w.mirror)
+			require.NoError(t, err)
+			require.Len(t, ps, partitions)
+			for _, p := range ps {
+				require.Equal(t, "STOPPED", p.State)
+				require.Equal(t, int32(5), p.LastMirrorEpoch, "partition %d", p.Partition)
+			}
 		}
+		known()
+		w.restart()
+		known()
+		w.killAndRestart()
+		known()
 	})
-	w.mirrorAndAwait(topic)
-	w.stop(topic)
-	testkit.Await(t, "compaction of the state records", func() error {
-		// Each partition has four state records before compaction. Wait until at most two per
-		// partition are left.
-		if times, _ := w.stateRecords(); len(times) > 2*partitions {
-			return fmt.Errorf("%d records are left", len(times))
-		}
-		return nil
-	})
-	known := func() {
-		t.Helper()
-		w.awaitState("STOPPED", topic)
-		ps, err := e2e.Partitions(w.ctx, w.adm, w.mirror)
-		require.NoError(t, err)
-		require.Len(t, ps, partitions)
-		for _, p := range ps {
-			require.Equal(t, "STOPPED", p.State)
-			require.Equal(t, int32(5), p.LastMirrorEpoch, "partition %d", p.Partition)
-		}
-	}
-	known()
-	w.restart()
-	known()
-	w.killAndRestart()
-	known()
 }
 
 // Compaction removes superseded state records only after mirror.state.audit.retention.ms.
 func TestCompactionHonorsAuditRetention(t *testing.T) {
-	const audit = 3 * time.Second
-	w := onDedicatedNode(t, compactionProperties(fmt.Sprint("mirror.state.audit.retention.ms=", audit.Milliseconds()))...)
-	topic := w.createSourceTopic("t", 20, nil)
-	w.createMirror()
-	w.start(topic)
-	first, _ := w.stateRecords()
-	require.NotEmpty(t, first)
-	seen := map[int64]time.Time{}
-	for round := 0; ; round++ {
-		w.pause(topic)
-		w.resume(topic)
-		now, _ := w.stateRecords()
-		read := time.Now()
-		for offset, at := range seen {
-			if _, ok := now[offset]; !ok {
-				require.Greater(t, read.Sub(at), audit, "the record at %d is gone after %s", offset, read.Sub(at))
+	virtual.Run(t, func(t *testing.T) {
+		const audit = time.Minute
+		w := newFixture(t, compactionProperties(fmt.Sprint("mirror.state.audit.retention.ms=", audit.Milliseconds()))...)
+		topic := w.createSourceTopic("t", 20, nil)
+		w.createMirror()
+		w.start(topic)
+		first, _ := w.stateRecords()
+		require.NotEmpty(t, first)
+		seen := map[int64]time.Time{}
+		for round := 0; ; round++ {
+			w.pause(topic)
+			w.resume(topic)
+			time.Sleep(audit / 10)
+			now, _ := w.stateRecords()
+			read := time.Now()
+			for offset, at := range seen {
+				if _, ok := now[offset]; !ok {
+					require.Greater(t, read.Sub(at), audit, "the record at %d is gone after %s", offset, read.Sub(at))
+				}
 			}
-		}
-		maps.Copy(seen, now)
-		gone := 0
-		for offset := range first {
-			if _, ok := now[offset]; !ok {
-				gone++
+			maps.Copy(seen, now)
+			gone := 0
+			for offset := range first {
+				if _, ok := now[offset]; !ok {
+					gone++
+				}
 			}
+			// Require only half of the records to be gone, because the rest may be in the active
+			// segment, which is not compacted.
+			if gone > len(first)/2 {
+				return
+			}
+			require.NoError(t, w.ctx.Err(), "after %d rounds %d of the first %d records are gone", round, gone, len(first))
 		}
-		// Require only half of the records to be gone, because the rest may be in the active
-		// segment, which is not compacted.
-		if gone > len(first)/2 {
-			return
-		}
-		require.NoError(t, w.ctx.Err(), "after %d rounds %d of the first %d records are gone", round, gone, len(first))
-	}
+	})
 }
 
 // Local compaction runs on mirror topics and preserves the offsets and values of the remaining
 // records.
 func TestMirrorTopicsAreCompactedLocally(t *testing.T) {
-	w := onDedicatedNode(t, compactionProperties("log.cleanup.policy=compact")...)
-	const n = 400
-	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
-		for i := range n {
-			b := batch.Single(time.Now().UnixMilli(), fmt.Appendf(nil, "key %d", i%5), fmt.Appendf(nil, "value %d", i))
-			batch.SetOffsetAndEpoch(b, int64(i), 0)
-			tp.Partitions[0].Put(b)
-		}
-	})
-	w.createMirror()
-	w.start(topic)
-	w.awaitEnd(topic, 0, n)
-	var rs []int64
-	testkit.Await(t, "compaction", func() error {
-		rs = nil
-		for _, h := range parseHeaders(t, w.logBytes(topic, 0)) {
-			for r, err := range batch.Records(h.raw) {
-				require.NoError(t, err)
-				require.Equal(t, fmt.Sprintf("value %d", r.Offset), string(r.Value))
-				rs = append(rs, r.Offset)
+	virtual.Run(t, func(t *testing.T) {
+		w := newFixture(t, compactionProperties("log.cleanup.policy=compact")...)
+		const n = 400
+		topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
+			for i := range n {
+				b := batch.Single(time.Now().UnixMilli(), fmt.Appendf(nil, "key %d", i%5), fmt.Appendf(nil, "value %d", i))
+				batch.SetOffsetAndEpoch(b, int64(i), 0)
+				tp.Partitions[0].Put(b)
 			}
-		}
-		if len(rs) > n/2 {
-			return fmt.Errorf("%d records are left", len(rs))
-		}
-		return nil
+		})
+		w.createMirror()
+		w.start(topic)
+		w.awaitEnd(topic, 0, n)
+		var rs []int64
+		time.Sleep(cleanerBackoff)
+		testkit.Await(t, "compaction", func() error {
+			rs = nil
+			for _, h := range parseHeaders(t, w.logBytes(topic, 0)) {
+				for r, err := range batch.Records(h.raw) {
+					require.NoError(t, err)
+					require.Equal(t, fmt.Sprintf("value %d", r.Offset), string(r.Value))
+					rs = append(rs, r.Offset)
+				}
+			}
+			if len(rs) > n/2 {
+				return fmt.Errorf("%d records are left", len(rs))
+			}
+			return nil
+		})
+		require.Equal(t, int64(n), w.endOffset(topic, 0))
+		require.Equal(t, []int64{395, 396, 397, 398, 399}, rs[len(rs)-5:])
+		require.Equal(t, int64(0), w.logStart(topic, 0))
+		w.killAndRestart()
+		w.awaitState("MIRRORING", topic)
+		require.Equal(t, int64(n), w.endOffset(topic, 0))
+		w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(3) })
+		w.awaitEnd(topic, 0, n+3)
 	})
-	require.Equal(t, int64(n), w.endOffset(topic, 0))
-	require.Equal(t, []int64{395, 396, 397, 398, 399}, rs[len(rs)-5:])
-	require.Equal(t, int64(0), w.logStart(topic, 0))
-	w.killAndRestart()
-	w.awaitState("MIRRORING", topic)
-	require.Equal(t, int64(n), w.endOffset(topic, 0))
-	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(3) })
-	w.awaitEnd(topic, 0, n+3)
 }
 
 func TestSlowInitialCopyLeavesLastingWarning(t *testing.T) {
-	w := onDedicatedNode(t)
-	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
-		tp.Configs["delete.retention.ms"] = "0"
-		tp.Partitions[0].Fill(5)
-		tp.Partitions[0].EndAt = 10 // The source reports end offset 10 but serves only five records, so the initial copy cannot finish.
+	virtual.Run(t, func(t *testing.T) {
+		w := newFixture(t)
+		topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
+			tp.Configs["delete.retention.ms"] = "0"
+			tp.Partitions[0].Fill(5)
+			tp.Partitions[0].EndAt = 10 // The source reports end offset 10 but serves only five records, so the initial copy cannot finish.
+		})
+		w.createMirror()
+		w.start(topic)
+		w.awaitEnd(topic, 0, 5)
+		w.restart()
+		w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(stub.Build(stub.Spec{Base: 9, Records: make([]stub.Record, 1)})) })
+		w.awaitEnd(topic, 0, 10)
+		w.restart()
+		w.awaitState("MIRRORING", topic)
+		stdout, stderr := w.node.tool("kafka-cluster-mirrors", "--describe", "--json")
+		require.Contains(t, stdout, `"compactionRisk":true`)
+		require.Contains(t, stderr, "the initial copy took longer")
 	})
-	w.createMirror()
-	w.start(topic)
-	w.awaitEnd(topic, 0, 5)
-	w.restart()
-	w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(stub.Build(stub.Spec{Base: 9, Records: make([]stub.Record, 1)})) })
-	w.awaitEnd(topic, 0, 10)
-	w.restart()
-	w.awaitState("MIRRORING", topic)
-	res, err := w.node.Mirrors(w.ctx, "--describe", "--json")
-	require.NoError(t, err)
-	require.Contains(t, res.Stdout, `"compactionRisk":true`)
-	require.Contains(t, res.Stderr, "the initial copy took longer")
 }

@@ -1,5 +1,3 @@
-//go:build integration
-
 package scripted
 
 import (
@@ -12,6 +10,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/test/kafka/stub"
+	"kagami/test/virtual"
 )
 
 // createDivergedTopic gives the node a failed-over topic with four mirrored records, a
@@ -47,6 +46,7 @@ const oneWay = "the source does not support KIP-1279; to fail back into it, use 
 // diverge (the last mirror epoch). A start must then be rejected unless --force allows it to
 // replace the local log.
 func TestStartWithoutLastMirrorEpochNeedsForce(t *testing.T) {
+	t.Parallel()
 	mirror := func(w *fixture, f func(*wire.DescribeClusterMirrorsResponseDescribedMirror)) func(*stub.State) {
 		return func(s *stub.State) {
 			s.Versions = stub.VersionsWithMirrors()
@@ -79,25 +79,27 @@ func TestStartWithoutLastMirrorEpochNeedsForce(t *testing.T) {
 		{"no mirror API", func(*fixture) func(*stub.State) { return func(*stub.State) {} }, true},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			w := onSharedNode(t)
-			topic := w.createDivergedTopic(row.peer(w))
-			require.ErrorContains(t, w.tryStart(topic), "would remove 5 record(s)")
-			w.forceStart(topic)
-			w.awaitEqual(topic)
-			p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.Lag == 0 })
-			require.Equal(t, []int64{6, 0, 6}, []int64{p.TruncatedRecords, p.TruncatedFrom, p.TruncatedTo})
-			require.NotZero(t, w.produce(topic, plainBatch("x")).ErrorCode)
-			want := 0
-			if row.oneWay {
-				want = 1
-			}
-			warnings := 0
-			for line := range strings.Lines(w.node.Process().Log()) {
-				if strings.Contains(line, `"mirror": "`+w.mirror+`"`) && strings.Contains(line, oneWay) {
-					warnings++
+			virtual.Run(t, func(t *testing.T) {
+				w := newFixture(t)
+				topic := w.createDivergedTopic(row.peer(w))
+				require.ErrorContains(t, w.tryStart(topic), "would remove 5 record(s)")
+				w.forceStart(topic)
+				w.awaitEqual(topic)
+				p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.Lag == 0 })
+				require.Equal(t, []int64{6, 0, 6}, []int64{p.TruncatedRecords, p.TruncatedFrom, p.TruncatedTo})
+				require.NotZero(t, w.produce(topic, plainBatch("x")).ErrorCode)
+				want := 0
+				if row.oneWay {
+					want = 1
 				}
-			}
-			require.Equal(t, want, warnings, "number of one-way warnings")
+				warnings := 0
+				for line := range strings.Lines(w.node.log.String()) {
+					if strings.Contains(line, `"mirror": "`+w.mirror+`"`) && strings.Contains(line, oneWay) {
+						warnings++
+					}
+				}
+				require.Equal(t, want, warnings, "number of one-way warnings")
+			})
 		})
 	}
 }
@@ -106,6 +108,7 @@ func TestStartWithoutLastMirrorEpochNeedsForce(t *testing.T) {
 // stays FAILED until --recover --force truncates it to the records that both logs share. The
 // source's new log may be longer than the copy, shorter or empty.
 func TestUncleanSourceElectionNeedsForcedRecovery(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct {
 		name       string
 		lost, more int
@@ -114,32 +117,34 @@ func TestUncleanSourceElectionNeedsForcedRecovery(t *testing.T) {
 		{"ahead", 7, 20, 7}, {"behind", 7, 2, 7}, {"nothing new", 7, 0, 7}, {"empty", 25, 0, 25}, {"empty then new records", 25, 3, 25},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			w := onSharedNode(t)
-			w.src = startSource(t, stub.Options{Brokers: 2, ClusterID: "source-of-" + w.mirror})
-			topic := w.createSourceTopic("t", 2, func(tp *stub.Topic) {
-				tp.Configs["unclean.leader.election.enable"] = "true"
-				tp.Partitions[0].Epoch = 1
-				tp.Partitions[0].Fill(25)
-				tp.Partitions[1].Fill(5)
+			virtual.Run(t, func(t *testing.T) {
+				w := newFixture(t)
+				w.src = startSource(t, stub.Options{Brokers: 2, ClusterID: "source-of-" + w.mirror})
+				topic := w.createSourceTopic("t", 2, func(tp *stub.Topic) {
+					tp.Configs["unclean.leader.election.enable"] = "true"
+					tp.Partitions[0].Epoch = 1
+					tp.Partitions[0].Fill(25)
+					tp.Partitions[1].Fill(5)
+				})
+				w.mirrorAndAwait(topic)
+				w.updateSource(topic, 0, func(p *stub.Partition) {
+					p.Truncate(int64(25 - row.lost))
+					p.Leader, p.Epoch = 1, 2
+					for range row.more {
+						p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: 2, Records: []stub.Record{{Value: []byte("after the election")}}}))
+					}
+				})
+				w.recoverFromDivergence(topic, 25)
+				w.awaitEqual(topic)
+				p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.TruncatedRecords > 0 })
+				require.Equal(t, []int64{row.truncated, 25 - row.truncated}, []int64{p.TruncatedRecords, p.TruncatedFrom})
+				w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(3) })
+				w.updateSource(topic, 1, func(p *stub.Partition) { p.Fill(3) })
+				w.awaitEqual(topic)
+				require.Zero(t, w.describe(topic, 1).TruncatedRecords)
+				w.stop(topic)
+				require.Equal(t, int32(2), w.describe(topic, 0).LastMirrorEpoch)
 			})
-			w.mirrorAndAwait(topic)
-			w.updateSource(topic, 0, func(p *stub.Partition) {
-				p.Truncate(int64(25 - row.lost))
-				p.Leader, p.Epoch = 1, 2
-				for range row.more {
-					p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: 2, Records: []stub.Record{{Value: []byte("after the election")}}}))
-				}
-			})
-			w.recoverFromDivergence(topic, 25)
-			w.awaitEqual(topic)
-			p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.TruncatedRecords > 0 })
-			require.Equal(t, []int64{row.truncated, 25 - row.truncated}, []int64{p.TruncatedRecords, p.TruncatedFrom})
-			w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(3) })
-			w.updateSource(topic, 1, func(p *stub.Partition) { p.Fill(3) })
-			w.awaitEqual(topic)
-			require.Zero(t, w.describe(topic, 1).TruncatedRecords)
-			w.stop(topic)
-			require.Equal(t, int32(2), w.describe(topic, 0).LastMirrorEpoch)
 		})
 	}
 }

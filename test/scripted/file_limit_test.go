@@ -1,5 +1,3 @@
-//go:build integration
-
 package scripted
 
 import (
@@ -16,7 +14,6 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/wire"
-	"kagami/test/e2e"
 	"kagami/test/kafka/stub"
 	"kagami/test/testkit"
 )
@@ -24,38 +21,31 @@ import (
 const (
 	// fileBytesMax is the node's file size limit. An append beyond it fails as on a full disk, but
 	// only for that file.
-	fileBytesMax = 8 << 20
-	bulk         = 1_000_000 // size in bytes of the large record values that fill a log up to fileBytesMax
+	fileBytesMax = 2 << 20
+	bulk         = 250_000 // size in bytes of the large record values that fill a log up to fileBytesMax
 )
 
-// withFileLimit returns a fixture with a dedicated node that has a file size limit. Each
-// restart reapplies the limit.
+// withFileLimit returns a fixture whose node has a file size limit.
 func withFileLimit(t *testing.T, properties ...string) *fixture {
 	t.Helper()
-	t.Parallel()
-	all := nodeProperties(append(properties, "mirror.state.topic.num.partitions=1", "mirror.num.replica.fetchers=1", "kagami.log.level=info")...)
-	script := e2e.LimitedServer(t, fmt.Sprint("-S -f ", fileBytesMax/512))
-	w := startNode(t, e2e.NodeOptions{Properties: all, Program: script})
-	require.Equal(t, uint64(fileBytesMax), w.setFileLimit(nil))
+	w := newFixture(t, append(properties, "mirror.state.topic.num.partitions=1", "mirror.num.replica.fetchers=1")...)
+	w.setFileLimit(fileBytesMax)
+	t.Cleanup(w.removeFileLimit)
 	return w
 }
 
-// setFileLimit returns the node's file size limit and, if bytes is not nil, replaces it.
-func (fix *fixture) setFileLimit(bytes *uint64) uint64 {
+// setFileLimit limits the size of the files that the test's process writes.
+func (fix *fixture) setFileLimit(bytes uint64) {
 	fix.t.Helper()
-	var old unix.Rlimit
-	require.NoError(fix.t, unix.Prlimit(fix.node.Process().Pid(), unix.RLIMIT_FSIZE, nil, &old))
-	if bytes != nil {
-		now := unix.Rlimit{Cur: *bytes, Max: old.Max}
-		require.NoError(fix.t, unix.Prlimit(fix.node.Process().Pid(), unix.RLIMIT_FSIZE, &now, nil))
-	}
-	return old.Cur
+	var limit unix.Rlimit
+	require.NoError(fix.t, unix.Getrlimit(unix.RLIMIT_FSIZE, &limit))
+	limit.Cur = min(bytes, limit.Max)
+	require.NoError(fix.t, unix.Setrlimit(unix.RLIMIT_FSIZE, &limit))
 }
 
-// removeFileLimit removes the file size limit from the running process.
 func (fix *fixture) removeFileLimit() {
 	fix.t.Helper()
-	fix.setFileLimit(new(uint64(unix.RLIM_INFINITY)))
+	fix.setFileLimit(unix.RLIM_INFINITY)
 }
 
 // largeBatch builds a batch with one large record. The timestamp is current, because an old one

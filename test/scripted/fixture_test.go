@@ -1,15 +1,13 @@
-//go:build integration
-
 package scripted
 
 import (
 	"bytes"
 	"context"
 	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -28,60 +26,38 @@ import (
 )
 
 const (
-	testTimeout = 4 * time.Minute
+	// testTimeout ends a request that hangs.
+	testTimeout = 30 * time.Minute
 	// waitTimeout bounds a wait for a partition's state. It must stay below the 60 s socket timeout
 	// that the failover tests configure, so that those tests fail if a failover waits for the source.
 	waitTimeout = 45 * time.Second
+	// refreshInterval is the default of mirror.metadata.refresh.interval.ms.
+	refreshInterval = 30 * time.Second
 )
 
-// fixture is a node, a stub source and a mirror named after the test.
+// fewPartitions shrinks the internal topics, whose logs would take much of a test's time to create.
+var fewPartitions = []string{"mirror.state.topic.num.partitions=3", "offsets.topic.num.partitions=3"}
+
+// fixture is a node, a stub source and the name of a mirror between them.
 type fixture struct {
-	t         *testing.T
-	ctx       context.Context
-	node      *e2e.Node
-	dedicated bool // true if no other test uses the node, so this test may restart it
-	adm       *client.Client
-	src       *stub.Cluster
-	mirror    string
+	t       *testing.T
+	ctx     context.Context
+	node    *node
+	adm     *client.Client
+	src     *stub.Cluster
+	mirror  string
+	clients []*kgo.Client
 }
 
-// onSharedNode marks the test as parallel and returns a fixture on the shared node.
-func onSharedNode(t *testing.T) *fixture {
+// newFixture starts a source, and a node with key=value properties. Call it inside virtual.Run.
+func newFixture(t *testing.T, properties ...string) *fixture {
 	t.Helper()
-	t.Parallel()
-	n, err := sharedOnce()
-	require.NoError(t, err)
-	return newFixture(t, n)
-}
-
-// onDedicatedNode marks the test as parallel and returns a fixture with a dedicated node,
-// configured with key=value properties.
-func onDedicatedNode(t *testing.T, properties ...string) *fixture {
-	t.Helper()
-	t.Parallel()
-	return startNode(t, e2e.NodeOptions{Properties: nodeProperties(properties...)})
-}
-
-func startNode(t *testing.T, opts e2e.NodeOptions) *fixture {
-	t.Helper()
-	n := e2e.StartNode(t, opts)
-	t.Cleanup(func() { require.NoError(t, checkNodeLog(n)) })
-	w := newFixture(t, n)
-	w.dedicated = true
-	return w
-}
-
-func newFixture(t *testing.T, n *e2e.Node) *fixture {
-	t.Helper()
-	w := &fixture{t: t, node: n, mirror: strings.ReplaceAll(t.Name(), "/", "-")}
-	var cancel context.CancelFunc
-	w.ctx, cancel = context.WithTimeout(context.Background(), testTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
+	w := &fixture{t: t, ctx: ctx, mirror: "dr"}
 	w.src = startSource(t, stub.Options{ClusterID: "source-of-" + w.mirror})
-	var err error
-	w.adm, err = n.Admin()
-	require.NoError(t, err)
-	t.Cleanup(w.adm.Close)
+	w.node = startNode(t, slices.Concat(fewPartitions, properties)...)
+	w.adm = client.Wrap(w.newClient(client.MaxVersions()))
 	return w
 }
 
@@ -94,31 +70,15 @@ func startSource(t *testing.T, o stub.Options) *stub.Cluster {
 	return c
 }
 
-// forSubtest returns a copy of the fixture for a subtest.
-func (fix *fixture) forSubtest(t *testing.T) *fixture {
-	t.Helper()
-	s := *fix
-	s.t = t
-	return &s
-}
-
-// createSourceTopic creates a source topic and returns its name, which is prefixed with the
-// mirror's name.
+// createSourceTopic creates a source topic and returns its name.
 func (fix *fixture) createSourceTopic(name string, partitions int, fill func(*stub.Topic)) string {
-	fix.t.Helper()
-	name = fix.mirror + "-" + name
-	fix.createSourceTopicNamed(name, partitions, fill)
-	return name
-}
-
-func (fix *fixture) createSourceTopicNamed(name string, partitions int, fill func(*stub.Topic)) {
-	fix.t.Helper()
 	fix.src.Update(func(s *stub.State) {
 		t := s.NewTopic(name, messages.NewTopicID(), partitions)
 		if fill != nil {
 			fill(t)
 		}
 	})
+	return name
 }
 
 // updateSource modifies a source partition.
@@ -267,10 +227,7 @@ func (fix *fixture) awaitFailed(topic string, partition int32, texts ...string) 
 // queryPartition returns the partition's row from `kagami query partitions`.
 func (fix *fixture) queryPartition(topic string, partition int32) map[string]any {
 	fix.t.Helper()
-	body, err := fix.node.Get(fix.ctx, "/api/partitions?topic="+url.QueryEscape(topic))
-	require.NoError(fix.t, err)
-	var rows []map[string]any
-	require.NoError(fix.t, json.Unmarshal(body, &rows))
+	rows := fix.node.query("partitions?topic=" + url.QueryEscape(topic))
 	for _, r := range rows {
 		if r["partition"] == float64(partition) {
 			return r
@@ -407,10 +364,9 @@ func parseHeaders(t *testing.T, b []byte) []header {
 func (fix *fixture) compareWithSource(topic string, partition int32) error {
 	fix.t.Helper()
 	var start, end int64
-	var want []byte
 	fix.src.Read(func(s *stub.State) {
 		p := s.Topics[topic].Partitions[partition]
-		start, end, want = p.LogStart, p.End(), p.Bytes()
+		start, end = p.LogStart, p.End()
 	})
 	for ts, o := range map[int64]int64{earliest: start, latest: end} {
 		if p := fix.listOffset(topic, partition, ts, 0); p.ErrorCode != 0 || p.Offset != o {
@@ -421,7 +377,7 @@ func (fix *fixture) compareWithSource(topic string, partition int32) error {
 	if err != nil {
 		return err
 	}
-	if !bytes.Equal(got, want) {
+	if want := fix.sourceBytes(topic, partition); !bytes.Equal(got, want) {
 		return fmt.Errorf("%s-%d: %d bytes differ from the source's %d", topic, partition, len(got), len(want))
 	}
 	return nil
@@ -472,7 +428,16 @@ func (fix *fixture) write(topic, value string, offset int64) {
 // newClient returns a new franz-go client for the node.
 func (fix *fixture) newClient(opts ...kgo.Opt) *kgo.Client {
 	fix.t.Helper()
-	return testkit.Client(fix.t, fix.node.Bootstrap(), opts...)
+	cl := testkit.Client(fix.t, fix.node.kafka, opts...)
+	fix.clients = append(fix.clients, cl)
+	return cl
+}
+
+// closeClients closes adm and all other clients of the test.
+func (fix *fixture) closeClients() {
+	for _, cl := range fix.clients {
+		cl.Close()
+	}
 }
 
 func (fix *fixture) newAdminClient() *kadm.Client { return kadm.NewClient(fix.newClient()) }
@@ -502,19 +467,18 @@ func offsets(rs []*kgo.Record) []int64 {
 
 func readCommitted() kgo.Opt { return kgo.FetchIsolationLevel(kgo.ReadCommitted()) }
 
-// restart gracefully restarts a dedicated node.
+// restart gracefully restarts the node.
 func (fix *fixture) restart() {
 	fix.t.Helper()
-	require.True(fix.t, fix.dedicated, "the shared node must not be restarted")
-	require.NoError(fix.t, fix.node.Restart(fix.ctx))
+	fix.node.stop()
+	fix.node.start()
 }
 
-// killAndRestart kills a dedicated node and starts it again.
+// killAndRestart kills the node and starts it again.
 func (fix *fixture) killAndRestart() {
 	fix.t.Helper()
-	require.True(fix.t, fix.dedicated, "the shared node must not be killed")
-	require.NoError(fix.t, fix.node.Kill9())
-	require.NoError(fix.t, fix.node.Start(fix.ctx))
+	fix.node.kill()
+	fix.node.start()
 }
 
 // topicConfig returns a topic's effective config value on the node and whether it has one.

@@ -1,5 +1,3 @@
-//go:build integration
-
 package scripted
 
 import (
@@ -13,6 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/internal/network"
 )
 
 const (
@@ -28,7 +28,7 @@ type conn struct {
 
 func dial(t *testing.T, addr string) *conn {
 	t.Helper()
-	c, err := net.DialTimeout("tcp", addr, rawTimeout)
+	c, err := network.Dial(t.Context(), "tcp", addr)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
 	return &conn{c: c}
@@ -82,7 +82,7 @@ func (c *conn) roundTrip(req kmsg.Request) (kmsg.Response, error) {
 func roundTrip[R kmsg.Response](w *fixture, req kmsg.Request, version int16) R {
 	w.t.Helper()
 	req.SetVersion(version)
-	c := dial(w.t, w.node.Bootstrap())
+	c := dial(w.t, w.node.kafka)
 	defer c.c.Close()
 	resp, err := c.roundTrip(req)
 	require.NoError(w.t, err)

@@ -1,5 +1,3 @@
-//go:build integration
-
 package scripted
 
 import (
@@ -23,6 +21,7 @@ import (
 	"kagami/test/e2e"
 	"kagami/test/kafka/stub"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 const (
@@ -36,56 +35,59 @@ const (
 // The leader epoch that clients see in Metadata never decreases and is never below the epoch of a
 // batch in the log.
 func TestAdvertisedEpochIsNeverBelowLogEpoch(t *testing.T) {
-	w := onSharedNode(t)
-	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
-		tp.Partitions[0].Epoch = 12
-		tp.Partitions[0].Fill(50)
-	})
-	w.createMirror()
-	require.NoError(t, w.tryStart(topic))
-	last := int32(-1)
-	watch := func() {
-		t.Helper()
-		end := w.endOffset(topic, 0)
-		highest := int32(-1)
-		if end > 0 {
-			hs := parseHeaders(t, w.fetch(topic, 0, end-1, 0).RecordBatches)
-			highest = hs[len(hs)-1].epoch
+	virtual.Run(t, func(t *testing.T) {
+		w := newFixture(t)
+		topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
+			tp.Partitions[0].Epoch = 12
+			tp.Partitions[0].Fill(50)
+		})
+		w.createMirror()
+		require.NoError(t, w.tryStart(topic))
+		last := int32(-1)
+		watch := func() {
+			t.Helper()
+			end := w.endOffset(topic, 0)
+			highest := int32(-1)
+			if end > 0 {
+				hs := parseHeaders(t, w.fetch(topic, 0, end-1, 0).RecordBatches)
+				highest = hs[len(hs)-1].epoch
+			}
+			l, err := w.newAdminClient().ListTopics(w.ctx, topic)
+			require.NoError(t, err)
+			e := l[topic].Partitions[0].LeaderEpoch
+			require.GreaterOrEqual(t, e, highest)
+			require.GreaterOrEqual(t, e, last)
+			last = e
 		}
-		l, err := w.newAdminClient().ListTopics(w.ctx, topic)
-		require.NoError(t, err)
-		e := l[topic].Partitions[0].LeaderEpoch
-		require.GreaterOrEqual(t, e, highest)
-		require.GreaterOrEqual(t, e, last)
-		last = e
-	}
-	testkit.Await(t, "equal logs", func() error {
-		watch()
-		return w.compareWithSource(topic, 0)
-	})
-	e, end := w.epochEnd(topic, 0, 12)
-	require.Equal(t, []int64{12, 50}, []int64{int64(e), end})
-	from := time.Now()
-	cl := w.newClient(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(40).WithEpoch(12)}}))
-	rs := cl.PollFetches(w.ctx)
-	require.NoError(t, rs.Err())
-	require.Equal(t, int64(40), rs.Records()[0].Offset)
-	require.Less(t, time.Since(from), waitTimeout)
-	for range 13 {
-		w.simulateSourceElections(topic, 1)
 		testkit.Await(t, "equal logs", func() error {
 			watch()
 			return w.compareWithSource(topic, 0)
 		})
-	}
-	require.GreaterOrEqual(t, last, int32(25))
-	e, end = w.epochEnd(topic, 0, 12)
-	require.Equal(t, []int64{12, 50}, []int64{int64(e), end})
-	require.Len(t, w.consume(topic, 40, 23), 23)
+		e, end := w.epochEnd(topic, 0, 12)
+		require.Equal(t, []int64{12, 50}, []int64{int64(e), end})
+		from := time.Now()
+		cl := w.newClient(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(40).WithEpoch(12)}}))
+		rs := cl.PollFetches(w.ctx)
+		require.NoError(t, rs.Err())
+		require.Equal(t, int64(40), rs.Records()[0].Offset)
+		require.Less(t, time.Since(from), waitTimeout)
+		for range 13 {
+			w.simulateSourceElections(topic, 1)
+			testkit.Await(t, "equal logs", func() error {
+				watch()
+				return w.compareWithSource(topic, 0)
+			})
+		}
+		require.GreaterOrEqual(t, last, int32(25))
+		e, end = w.epochEnd(topic, 0, 12)
+		require.Equal(t, []int64{12, 50}, []int64{int64(e), end})
+		require.Len(t, w.consume(topic, 40, 23), 23)
+	})
 }
 
 // A mirror topic rejects all modifications until it is STOPPED.
 func TestTopicIsReadOnlyUntilStopped(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct {
 		state string
 		enter func(w *fixture, topic string)
@@ -107,33 +109,37 @@ func TestTopicIsReadOnlyUntilStopped(t *testing.T) {
 		}},
 	} {
 		t.Run(row.state, func(t *testing.T) {
-			w := onSharedNode(t)
-			topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
-			w.mirrorAndAwait(topic)
-			row.enter(w, topic)
-			w.checkReadOnly(topic, 10)
-			w.requireOK(w.adm.StopMirrorTopics(w.ctx, w.mirror, []string{topic}))
-			w.awaitState("STOPPED", topic)
-			w.write(topic, "open", 11)
+			virtual.Run(t, func(t *testing.T) {
+				w := newFixture(t)
+				topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
+				w.mirrorAndAwait(topic)
+				row.enter(w, topic)
+				w.checkReadOnly(topic, 10)
+				w.requireOK(w.adm.StopMirrorTopics(w.ctx, w.mirror, []string{topic}))
+				w.awaitState("STOPPED", topic)
+				w.write(topic, "open", 11)
+			})
 		})
 	}
 	t.Run("LOG_TRUNCATION", func(t *testing.T) {
-		w := onSharedNode(t)
-		var hangs atomic.Bool
-		w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
-		w.src.Intercept(keyDescribeMirrors, func(*stub.Request) stub.Reply { return stub.Reply{Hang: hangs.Load()} })
-		topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
-		w.mirrorAndAwait(topic)
-		w.stop(topic)
-		w.write(topic, "open", 11)
-		hangs.Store(true)
-		// The node asks the source whether the start would create a mirror loop. That request
-		// hangs, and the start succeeds after the request has timed out.
-		w.forceStart(topic)
-		w.awaitState("LOG_TRUNCATION", topic)
-		w.checkReadOnly(topic, 12)
-		w.stop(topic)
-		w.write(topic, "open", -1)
+		virtual.Run(t, func(t *testing.T) {
+			w := newFixture(t)
+			var hangs atomic.Bool
+			w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
+			w.src.Intercept(keyDescribeMirrors, func(*stub.Request) stub.Reply { return stub.Reply{Hang: hangs.Load()} })
+			topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
+			w.mirrorAndAwait(topic)
+			w.stop(topic)
+			w.write(topic, "open", 11)
+			hangs.Store(true)
+			// The node asks the source whether the start would create a mirror loop. That request
+			// hangs, and the start succeeds after the request has timed out.
+			w.forceStart(topic)
+			w.awaitState("LOG_TRUNCATION", topic)
+			w.checkReadOnly(topic, 12)
+			w.stop(topic)
+			w.write(topic, "open", -1)
+		})
 	})
 }
 
@@ -160,7 +166,7 @@ func (fix *fixture) checkReadOnly(topic string, end int64) {
 			}
 		}
 	}
-	c := dial(t, fix.node.Bootstrap())
+	c := dial(t, fix.node.kafka)
 	require.NoError(t, c.send(produceRequest(0, map[string][]byte{topic: plainBatch("x")})))
 	_, err := c.receive()
 	require.True(t, errors.Is(err, io.EOF) || strings.Contains(err.Error(), "reset"), "acks=0 closes the connection: %v", err)
@@ -225,254 +231,268 @@ func (fix *fixture) checkReadOnly(topic string, end int64) {
 
 // An incremental fetch session returns only the partitions that changed.
 func TestNodeServesIncrementalFetches(t *testing.T) {
-	w := onSharedNode(t)
-	var topics []string
-	for _, n := range []string{"a", "b", "c"} {
-		topic := w.mirror + "-" + n
-		testkit.CreateTopic(t, w.newClient(), topic, 1, 1)
-		w.write(topic, "first", 0)
-		topics = append(topics, topic)
-	}
-	c := dial(t, w.node.Bootstrap())
-	fetch := func(id, epoch int32, change func(*kmsg.FetchRequest)) (*kmsg.FetchResponse, []string) {
-		t.Helper()
-		req := fetchRequest("", 0, 0)
-		req.Topics, req.SessionID, req.SessionEpoch, req.MinBytes = nil, id, epoch, 0
-		if change != nil {
-			change(req)
+	virtual.Run(t, func(t *testing.T) {
+		w := newFixture(t)
+		var topics []string
+		for _, n := range []string{"a", "b", "c"} {
+			topic := w.mirror + "-" + n
+			testkit.CreateTopic(t, w.newClient(), topic, 1, 1)
+			w.write(topic, "first", 0)
+			topics = append(topics, topic)
 		}
-		resp, err := c.roundTrip(req)
-		require.NoError(t, err)
-		r := resp.(*kmsg.FetchResponse)
-		var names []string
-		for _, ft := range r.Topics {
-			names = append(names, ft.Topic)
+		c := dial(t, w.node.kafka)
+		fetch := func(id, epoch int32, change func(*kmsg.FetchRequest)) (*kmsg.FetchResponse, []string) {
+			t.Helper()
+			req := fetchRequest("", 0, 0)
+			req.Topics, req.SessionID, req.SessionEpoch, req.MinBytes = nil, id, epoch, 0
+			if change != nil {
+				change(req)
+			}
+			resp, err := c.roundTrip(req)
+			require.NoError(t, err)
+			r := resp.(*kmsg.FetchResponse)
+			var names []string
+			for _, ft := range r.Topics {
+				names = append(names, ft.Topic)
+			}
+			return r, names
 		}
-		return r, names
-	}
-	r, names := fetch(0, 0, func(req *kmsg.FetchRequest) {
-		for _, topic := range topics {
-			req.Topics = append(req.Topics, fetchTopic(topic, 0, 1))
+		r, names := fetch(0, 0, func(req *kmsg.FetchRequest) {
+			for _, topic := range topics {
+				req.Topics = append(req.Topics, fetchTopic(topic, 0, 1))
+			}
+		})
+		require.Zero(t, r.ErrorCode)
+		if r.SessionID == 0 {
+			return // A broker may decline to create a session.
 		}
+		id := r.SessionID
+		require.Len(t, names, 3)
+		r, names = fetch(id, 1, nil)
+		require.Equal(t, id, r.SessionID)
+		require.Empty(t, names, "nothing changed")
+		w.write(topics[1], "second", 1)
+		_, names = fetch(id, 2, nil)
+		require.Equal(t, topics[1:2], names)
+		_, names = fetch(id, 3, func(req *kmsg.FetchRequest) {
+			req.Topics = append(req.Topics, fetchTopic(topics[1], 0, 2))
+			f := kmsg.NewFetchRequestForgottenTopic()
+			f.Topic, f.Partitions = topics[2], []int32{0}
+			req.ForgottenTopics = append(req.ForgottenTopics, f)
+		})
+		require.NotContains(t, names, topics[2])
+		w.write(topics[2], "unseen", 1)
+		w.write(topics[0], "seen", 1)
+		_, names = fetch(id, 4, nil)
+		require.Equal(t, topics[:1], names)
+		r, _ = fetch(id, 2, nil)
+		require.Equal(t, codeSessionEpoch, r.ErrorCode)
+		r, _ = fetch(id+1_000_000, 1, nil)
+		require.Equal(t, codeSessionNotFound, r.ErrorCode)
 	})
-	require.Zero(t, r.ErrorCode)
-	if r.SessionID == 0 {
-		return // A broker may decline to create a session.
-	}
-	id := r.SessionID
-	require.Len(t, names, 3)
-	r, names = fetch(id, 1, nil)
-	require.Equal(t, id, r.SessionID)
-	require.Empty(t, names, "nothing changed")
-	w.write(topics[1], "second", 1)
-	_, names = fetch(id, 2, nil)
-	require.Equal(t, topics[1:2], names)
-	_, names = fetch(id, 3, func(req *kmsg.FetchRequest) {
-		req.Topics = append(req.Topics, fetchTopic(topics[1], 0, 2))
-		f := kmsg.NewFetchRequestForgottenTopic()
-		f.Topic, f.Partitions = topics[2], []int32{0}
-		req.ForgottenTopics = append(req.ForgottenTopics, f)
-	})
-	require.NotContains(t, names, topics[2])
-	w.write(topics[2], "unseen", 1)
-	w.write(topics[0], "seen", 1)
-	_, names = fetch(id, 4, nil)
-	require.Equal(t, topics[:1], names)
-	r, _ = fetch(id, 2, nil)
-	require.Equal(t, codeSessionEpoch, r.ErrorCode)
-	r, _ = fetch(id+1_000_000, 1, nil)
-	require.Equal(t, codeSessionNotFound, r.ErrorCode)
 }
 
 // An unsupported ApiVersions version gets a v0 error response, and the connection stays usable.
 func TestNodeRejectsTooNewAPIVersions(t *testing.T) {
-	w := onSharedNode(t)
-	c := dial(t, w.node.Bootstrap())
-	req := kmsg.NewPtrApiVersionsRequest()
-	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = 127, "x", "1"
-	require.NoError(t, c.send(req))
-	b, err := c.receive()
-	require.NoError(t, err)
-	resp := kmsg.NewPtrApiVersionsResponse()
-	require.NoError(t, resp.ReadFrom(b))
-	require.Equal(t, codeUnsupportedVersion, resp.ErrorCode)
-	require.True(t, slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == keyAPIVersions && k.MaxVersion >= 3 }))
-	req.Version = 0
-	again, err := c.roundTrip(req)
-	require.NoError(t, err)
-	require.Zero(t, again.(*kmsg.ApiVersionsResponse).ErrorCode)
+	virtual.Run(t, func(t *testing.T) {
+		w := newFixture(t)
+		c := dial(t, w.node.kafka)
+		req := kmsg.NewPtrApiVersionsRequest()
+		req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = 127, "x", "1"
+		require.NoError(t, c.send(req))
+		b, err := c.receive()
+		require.NoError(t, err)
+		resp := kmsg.NewPtrApiVersionsResponse()
+		require.NoError(t, resp.ReadFrom(b))
+		require.Equal(t, codeUnsupportedVersion, resp.ErrorCode)
+		require.True(t, slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == keyAPIVersions && k.MaxVersion >= 3 }))
+		req.Version = 0
+		again, err := c.roundTrip(req)
+		require.NoError(t, err)
+		require.Zero(t, again.(*kmsg.ApiVersionsResponse).ErrorCode)
+	})
 }
 
 // A topic with compression.type=zstd rejects Fetch versions below 10. With
 // compression.type=producer, zstd batches are returned unchanged.
 func TestOnlyZstdTopicsRejectOldFetchVersions(t *testing.T) {
-	w := onSharedNode(t)
-	for _, row := range []struct {
-		compression string
-		old         int16
-		want        int16
-	}{{"zstd", 9, codeUnsupportedCompress}, {"producer", 4, 0}} {
-		topic := w.mirror + "-" + row.compression
-		testkit.CreateTopic(t, w.newClient(), topic, 1, 1, "compression.type="+row.compression)
-		cl := w.newClient(kgo.ProducerBatchCompression(kgo.ZstdCompression()), kgo.DefaultProduceTopic(topic))
-		require.NoError(t, cl.ProduceSync(w.ctx, kgo.StringRecord(strings.Repeat("value ", 500))).FirstErr())
-		newer := roundTrip[*kmsg.FetchResponse](w, fetchRequest(topic, 0, 0), 10).Topics[0].Partitions[0]
-		require.Zero(t, newer.ErrorCode)
-		require.Equal(t, int16(4), parseHeaders(t, newer.RecordBatches)[0].attrs&7)
-		older := roundTrip[*kmsg.FetchResponse](w, fetchRequest(topic, 0, 0), row.old).Topics[0].Partitions[0]
-		require.Equal(t, row.want, older.ErrorCode)
-		if row.want == 0 {
-			require.Equal(t, newer.RecordBatches, older.RecordBatches)
-		} else {
-			require.Empty(t, older.RecordBatches)
+	virtual.Run(t, func(t *testing.T) {
+		w := newFixture(t)
+		for _, row := range []struct {
+			compression string
+			old         int16
+			want        int16
+		}{{"zstd", 9, codeUnsupportedCompress}, {"producer", 4, 0}} {
+			topic := w.mirror + "-" + row.compression
+			testkit.CreateTopic(t, w.newClient(), topic, 1, 1, "compression.type="+row.compression)
+			cl := w.newClient(kgo.ProducerBatchCompression(kgo.ZstdCompression()), kgo.DefaultProduceTopic(topic))
+			require.NoError(t, cl.ProduceSync(w.ctx, kgo.StringRecord(strings.Repeat("value ", 500))).FirstErr())
+			newer := roundTrip[*kmsg.FetchResponse](w, fetchRequest(topic, 0, 0), 10).Topics[0].Partitions[0]
+			require.Zero(t, newer.ErrorCode)
+			require.Equal(t, int16(4), parseHeaders(t, newer.RecordBatches)[0].attrs&7)
+			older := roundTrip[*kmsg.FetchResponse](w, fetchRequest(topic, 0, 0), row.old).Topics[0].Partitions[0]
+			require.Equal(t, row.want, older.ErrorCode)
+			if row.want == 0 {
+				require.Equal(t, newer.RecordBatches, older.RecordBatches)
+			} else {
+				require.Empty(t, older.RecordBatches)
+			}
 		}
-	}
+	})
 }
 
 func TestNodeServesEveryAdvertisedVersion(t *testing.T) {
-	w := onSharedNode(t)
-	list := roundTrip[*kmsg.ApiVersionsResponse](w, kmsg.NewPtrApiVersionsRequest(), 0)
-	require.NotEmpty(t, list.ApiKeys)
-	for _, k := range list.ApiKeys {
-		for v := k.MinVersion; v <= k.MaxVersion; v++ {
-			req := kmsg.RequestForKey(k.ApiKey)
-			if req == nil {
-				req = wire.RequestForKey(k.ApiKey)
+	virtual.Run(t, func(t *testing.T) {
+		w := newFixture(t)
+		list := roundTrip[*kmsg.ApiVersionsResponse](w, kmsg.NewPtrApiVersionsRequest(), 0)
+		require.NotEmpty(t, list.ApiKeys)
+		for _, k := range list.ApiKeys {
+			for v := k.MinVersion; v <= k.MaxVersion; v++ {
+				req := kmsg.RequestForKey(k.ApiKey)
+				if req == nil {
+					req = wire.RequestForKey(k.ApiKey)
+				}
+				require.NotNil(t, req, "key %d", k.ApiKey)
+				req.SetVersion(v)
+				if p, ok := req.(*kmsg.ProduceRequest); ok {
+					p.Acks = -1
+				}
+				c := dial(t, w.node.kafka)
+				_, err := c.roundTrip(req)
+				require.NoError(t, err, "%s v%d", kmsg.NameForKey(k.ApiKey), v)
+				_ = c.c.Close()
 			}
-			require.NotNil(t, req, "key %d", k.ApiKey)
-			req.SetVersion(v)
-			if p, ok := req.(*kmsg.ProduceRequest); ok {
-				p.Acks = -1
-			}
-			c := dial(t, w.node.Bootstrap())
-			_, err := c.roundTrip(req)
-			require.NoError(t, err, "%s v%d", kmsg.NameForKey(k.ApiKey), v)
-			_ = c.c.Close()
 		}
-	}
+	})
 }
 
 // A cluster refuses to mirror itself, even through a different host name.
 func TestSelfMirroringIsRejected(t *testing.T) {
-	w := onSharedNode(t)
-	topic := w.mirror + "-t"
-	testkit.CreateTopic(t, w.newClient(), topic, 1, 1)
-	w.write(topic, "ours", 0)
-	own := strings.Replace(w.node.Bootstrap(), "127.0.0.1", "localhost", 1)
-	require.NoError(t, w.tryCreate(w.mirror, "bootstrap.servers="+own))
-	res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, []string{topic}, client.StartOptions{
-		TopicMetadata: map[string]client.TopicMetadata{topic: {ID: w.topicID(topic), Partitions: 1}},
+	virtual.Run(t, func(t *testing.T) {
+		w := newFixture(t)
+		topic := w.mirror + "-t"
+		testkit.CreateTopic(t, w.newClient(), topic, 1, 1)
+		w.write(topic, "ours", 0)
+		own := strings.Replace(w.node.kafka, "127.0.0.1", "localhost", 1)
+		require.NoError(t, w.tryCreate(w.mirror, "bootstrap.servers="+own))
+		res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, []string{topic}, client.StartOptions{
+			TopicMetadata: map[string]client.TopicMetadata{topic: {ID: w.topicID(topic), Partitions: 1}},
+		})
+		require.NoError(t, err)
+		require.ErrorIs(t, res.Err(), kerr.InvalidRequest)
+		require.Equal(t, int64(1), w.endOffset(topic, 0))
+		w.write(topic, "still ours", 1)
+		// Selecting the topic with an include pattern must not start mirroring it either.
+		res, err = w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{w.mirror + ".*"}})
+		require.NoError(t, err)
+		require.NoError(t, res.Err())
+		w.write(topic, "still ours", 2)
+		require.NoError(t, w.adm.DeleteClusterMirror(w.ctx, w.mirror))
+		w.write(topic, "still ours", 3)
 	})
-	require.NoError(t, err)
-	require.ErrorIs(t, res.Err(), kerr.InvalidRequest)
-	require.Equal(t, int64(1), w.endOffset(topic, 0))
-	w.write(topic, "still ours", 1)
-	// Selecting the topic with an include pattern must not start mirroring it either.
-	res, err = w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{w.mirror + ".*"}})
-	require.NoError(t, err)
-	require.NoError(t, res.Err())
-	w.write(topic, "still ours", 2)
-	require.NoError(t, w.adm.DeleteClusterMirror(w.ctx, w.mirror))
-	w.write(topic, "still ours", 3)
 }
 
 // While a topic is mirrored from A to B, mirroring it from B to A is rejected.
 func TestLoopBetweenNodesIsRejected(t *testing.T) {
-	b := onSharedNode(t)
-	a := &fixture{t: t, ctx: b.ctx, node: e2e.StartNode(t, e2e.NodeOptions{Properties: nodeProperties()}), mirror: b.mirror}
-	var err error
-	a.adm, err = a.node.Admin()
-	require.NoError(t, err)
-	t.Cleanup(a.adm.Close)
-	topic := b.mirror + "-t"
-	testkit.CreateTopic(t, a.newClient(), topic, 1, 1)
-	a.write(topic, "one", 0)
-	meta := map[string]client.TopicMetadata{topic: {ID: a.topicID(topic), Partitions: 1}}
+	virtual.Run(t, func(t *testing.T) {
+		b := newFixture(t)
+		a := newFixture(t)
+		topic := b.mirror + "-t"
+		testkit.CreateTopic(t, a.newClient(), topic, 1, 1)
+		a.write(topic, "one", 0)
+		meta := map[string]client.TopicMetadata{topic: {ID: a.topicID(topic), Partitions: 1}}
 
-	require.NoError(t, b.tryCreate(b.mirror, "bootstrap.servers="+a.node.Bootstrap()))
-	res, err := b.adm.StartMirrorTopics(b.ctx, b.mirror, []string{topic}, client.StartOptions{TopicMetadata: meta})
-	b.requireOK(res, err)
-	b.awaitState("MIRRORING", topic)
-	b.awaitEnd(topic, 0, 1)
+		require.NoError(t, b.tryCreate(b.mirror, "bootstrap.servers="+a.node.kafka))
+		res, err := b.adm.StartMirrorTopics(b.ctx, b.mirror, []string{topic}, client.StartOptions{TopicMetadata: meta})
+		b.requireOK(res, err)
+		b.awaitState("MIRRORING", topic)
+		b.awaitEnd(topic, 0, 1)
 
-	require.NoError(t, a.adm.CreateClusterMirror(a.ctx, a.mirror, map[string]*string{"bootstrap.servers": new(b.node.Bootstrap())}))
-	res, err = a.adm.StartMirrorTopics(a.ctx, a.mirror, []string{topic}, client.StartOptions{TopicMetadata: meta})
-	require.NoError(t, err)
-	require.ErrorIs(t, res.Err(), kerr.InvalidRequest)
-	a.write(topic, "two", 1)
-	b.awaitEnd(topic, 0, 2)
-	require.Equal(t, a.logBytes(topic, 0), b.logBytes(topic, 0), "no record twice")
-	b.stop(topic)
+		require.NoError(t, a.adm.CreateClusterMirror(a.ctx, a.mirror, map[string]*string{"bootstrap.servers": new(b.node.kafka)}))
+		res, err = a.adm.StartMirrorTopics(a.ctx, a.mirror, []string{topic}, client.StartOptions{TopicMetadata: meta})
+		require.NoError(t, err)
+		require.ErrorIs(t, res.Err(), kerr.InvalidRequest)
+		a.write(topic, "two", 1)
+		b.awaitEnd(topic, 0, 2)
+		require.Equal(t, a.logBytes(topic, 0), b.logBytes(topic, 0), "no record twice")
+		b.stop(topic)
+	})
 }
 
 // The pattern ".*" excludes topics whose names start with two underscores.
 func TestWildcardSkipsInternalTopics(t *testing.T) {
-	w := onDedicatedNode(t)
-	for _, n := range []string{"__consumer_offsets", "__transaction_state", "__mirror_state", "__anything", "_schemas", "t"} {
-		w.createSourceTopicNamed(n, 1, func(tp *stub.Topic) {
-			tp.Internal = n == "__consumer_offsets" || n == "__transaction_state"
-			tp.Partitions[0].Fill(2)
-		})
-	}
-	w.createMirror()
-	res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{".*"}})
-	w.requireOK(res, err)
-	testkit.Await(t, "the matching topics", func() error {
-		if here := w.localTopics(); !slices.Contains(here, "t") || !slices.Contains(here, "_schemas") {
-			return fmt.Errorf("%v", here)
+	virtual.Run(t, func(t *testing.T) {
+		w := newFixture(t)
+		for _, n := range []string{"__consumer_offsets", "__transaction_state", "__mirror_state", "__anything", "_schemas", "t"} {
+			w.createSourceTopic(n, 1, func(tp *stub.Topic) {
+				tp.Internal = n == "__consumer_offsets" || n == "__transaction_state"
+				tp.Partitions[0].Fill(2)
+			})
 		}
-		return nil
+		w.createMirror()
+		res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{".*"}})
+		w.requireOK(res, err)
+		testkit.Await(t, "the matching topics", func() error {
+			if here := w.localTopics(); !slices.Contains(here, "t") || !slices.Contains(here, "_schemas") {
+				return fmt.Errorf("%v", here)
+			}
+			return nil
+		})
+		w.awaitState("MIRRORING", "t", "_schemas")
+		w.awaitRefreshes(2)
+		ps, err := e2e.Partitions(w.ctx, w.adm, w.mirror)
+		require.NoError(t, err)
+		require.Len(t, ps, 2)
+		require.ErrorIs(t, w.tryStart("__anything"), kerr.InvalidRequest)
 	})
-	w.awaitState("MIRRORING", "t", "_schemas")
-	w.awaitRefreshes(2)
-	ps, err := e2e.Partitions(w.ctx, w.adm, w.mirror)
-	require.NoError(t, err)
-	require.Len(t, ps, 2)
-	require.ErrorIs(t, w.tryStart("__anything"), kerr.InvalidRequest)
 }
 
 // A topic that one mirror is copying cannot be added to a second mirror, by name or by pattern.
 func TestSecondMirrorCannotClaimTopic(t *testing.T) {
-	w := onSharedNode(t)
-	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(2) })
-	w.mirrorAndAwait(topic)
-	second := w.forSubtest(t)
-	second.mirror = w.mirror + "-second"
-	second.src = startSource(t, stub.Options{ClusterID: "another"})
-	second.createSourceTopicNamed(topic, 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(7) })
-	second.createMirror()
-	require.ErrorIs(t, second.tryStart(topic), messages.ErrTopicInMirror)
-	res, err := second.adm.StartMirrorTopics(w.ctx, second.mirror, nil, client.StartOptions{IncludePatterns: []string{topic}})
-	second.requireOK(res, err)
-	second.awaitRefreshes(2)
-	name, _ := w.topicConfig(topic, "mirror.name")
-	require.Equal(t, w.mirror, name)
-	require.Equal(t, int64(2), w.endOffset(topic, 0))
-	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(1) })
-	w.awaitEqual(topic)
+	virtual.Run(t, func(t *testing.T) {
+		w := newFixture(t)
+		topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(2) })
+		w.mirrorAndAwait(topic)
+		second := *w
+		second.mirror = w.mirror + "-second"
+		second.src = startSource(t, stub.Options{ClusterID: "another"})
+		second.createSourceTopic(topic, 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(7) })
+		second.createMirror()
+		require.ErrorIs(t, second.tryStart(topic), messages.ErrTopicInMirror)
+		res, err := second.adm.StartMirrorTopics(w.ctx, second.mirror, nil, client.StartOptions{IncludePatterns: []string{topic}})
+		second.requireOK(res, err)
+		second.awaitRefreshes(2)
+		name, _ := w.topicConfig(topic, "mirror.name")
+		require.Equal(t, w.mirror, name)
+		require.Equal(t, int64(2), w.endOffset(topic, 0))
+		w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(1) })
+		w.awaitEqual(topic)
+	})
 }
 
 // Invalid patterns are rejected and leave existing mirrors unchanged.
 func TestInvalidPatternsChangeNothing(t *testing.T) {
-	w := onSharedNode(t)
-	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(2) })
-	w.mirrorAndAwait(topic)
-	long := strings.Repeat("x", 40_000)
-	for _, bad := range []string{"(", long} {
-		require.ErrorIs(t, w.tryCreate(w.mirror+"-bad", "mirror.topics.include="+bad), kerr.InvalidConfig)
-		_, code, _ := w.alterConfig(resourceMirror, w.mirror, "mirror.topics.include", bad)
-		require.Equal(t, codeInvalidConfig, code)
-		_, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{bad}})
-		require.Error(t, err)
-		_, err = w.adm.StopMirrorTopics(w.ctx, w.mirror, nil, bad)
-		require.Error(t, err)
-	}
-	_, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{"("}})
-	require.ErrorIs(t, err, kerr.InvalidRegularExpression)
-	require.Empty(t, w.mirrorConfig("mirror.topics.include"))
-	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(1) })
-	w.awaitEqual(topic)
-	list, err := w.adm.ListClusterMirrors(w.ctx)
-	require.NoError(t, err)
-	require.False(t, slices.ContainsFunc(list, func(m client.ListedMirror) bool { return m.Name == w.mirror+"-bad" }))
+	virtual.Run(t, func(t *testing.T) {
+		w := newFixture(t)
+		topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(2) })
+		w.mirrorAndAwait(topic)
+		long := strings.Repeat("x", 40_000)
+		for _, bad := range []string{"(", long} {
+			require.ErrorIs(t, w.tryCreate(w.mirror+"-bad", "mirror.topics.include="+bad), kerr.InvalidConfig)
+			_, code, _ := w.alterConfig(resourceMirror, w.mirror, "mirror.topics.include", bad)
+			require.Equal(t, codeInvalidConfig, code)
+			_, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{bad}})
+			require.Error(t, err)
+			_, err = w.adm.StopMirrorTopics(w.ctx, w.mirror, nil, bad)
+			require.Error(t, err)
+		}
+		_, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{"("}})
+		require.ErrorIs(t, err, kerr.InvalidRegularExpression)
+		require.Empty(t, w.mirrorConfig("mirror.topics.include"))
+		w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(1) })
+		w.awaitEqual(topic)
+		list, err := w.adm.ListClusterMirrors(w.ctx)
+		require.NoError(t, err)
+		require.False(t, slices.ContainsFunc(list, func(m client.ListedMirror) bool { return m.Name == w.mirror+"-bad" }))
+	})
 }

@@ -1,12 +1,10 @@
-//go:build integration
-
 package scripted
 
 import (
-	"bytes"
+	"crypto/tls"
 	"errors"
 	"fmt"
-	"maps"
+	"runtime/pprof"
 	"slices"
 	"strings"
 	"sync"
@@ -16,11 +14,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
-	"kagami/internal/ports"
-	"kagami/test/e2e"
+	"kagami/test/kafka/pki"
 	"kagami/test/kafka/proxy"
 	"kagami/test/kafka/stub"
+	"kagami/test/memnet"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 func corruptSource(c *stopCase) { c.appendCorruptBatch(c.name) }
@@ -83,9 +82,8 @@ func sourceFaults() []sourceFault {
 		}},
 		{"black hole", false, fault(proxy.BlackHole)},
 		{"SYN dropped", false, func(c *stopCase) {
-			c.proxy.StopListening()
+			c.dropNewConnections()
 			c.proxy.Set(proxy.BlackHole)
-			listenWithFullBacklog(c.t, c.proxy.Addr())
 		}},
 		{"half response", false, fault(proxy.HalfResponse)},
 		{"drip", false, fault(proxy.Drip)},
@@ -167,7 +165,7 @@ func stopStates() []stopState {
 		{name: "PAUSED", state: "PAUSED", reach: func(c *stopCase) {
 			c.requireOK(c.adm.PauseMirrorTopics(c.ctx, c.mirror, []string{c.name}))
 		}},
-		{name: "FAILED, to be retried", state: "FAILED", reach: corruptSource},
+		{name: "FAILED with retries left", state: "FAILED", reach: corruptSource},
 		{name: "FAILED permanently", state: "FAILED", permanent: true, reach: corruptSource},
 		{name: "STOPPING", state: "MIRRORING", concurrent: true},
 		{name: "STOPPED", state: "STOPPED", reach: func(c *stopCase) {
@@ -180,94 +178,56 @@ func stopStates() []stopState {
 // makes the topic writable and leaks no source connections.
 func TestStopFromEveryStateUnderNetworkFaults(t *testing.T) {
 	t.Parallel()
-	retrying, nonRetrying := startNodeWithMaxAttempts(t, "5"), startNodeWithMaxAttempts(t, "1")
-	t.Run("faults", func(t *testing.T) {
-		for _, f := range sourceFaults() {
-			t.Run(f.name, func(t *testing.T) {
-				t.Parallel()
-				stopFromEveryState(t, f, retrying, nonRetrying)
+	for _, f := range sourceFaults() {
+		for _, s := range stopStates() {
+			t.Run(f.name+"/"+s.name, func(t *testing.T) {
+				virtual.Run(t, func(t *testing.T) {
+					attempts := 5
+					if s.permanent {
+						attempts = 1
+					}
+					c := newStopCase(t, f, attempts)
+					c.start(c.name)
+					c.awaitEqual(c.name)
+					if s.reach != nil {
+						s.reach(c)
+					}
+					c.awaitState(s.state, c.name)
+					c.checkStopUnderFault(f, s)
+				})
 			})
 		}
-	})
-	checkNoSourceClients(t, retrying)
-	checkNoSourceClients(t, nonRetrying)
-}
-
-// checkNoSourceClients checks that no source client goroutines remain after all mirrors are
-// deleted, then stops the node.
-func checkNoSourceClients(t *testing.T, n *e2e.Node) {
-	t.Helper()
-	w := newFixture(t, n)
-	testkit.AwaitWithin(w.t, waitTimeout, "the source clients to close", func() error {
-		dump, err := n.Get(w.ctx, "/debug/pprof/goroutine?debug=2")
-		if err == nil && bytes.Contains(dump, []byte("franz-go/pkg/kgo")) {
-			err = fmt.Errorf("clients of sources are left:\n%s", dump)
-		}
-		return err
-	})
-	require.NoError(t, n.Stop())
-	require.NoError(t, checkNodeLog(n))
+	}
 }
 
 // A topic can be stopped even if its source was never reachable.
 func TestStopBeforeSourceWasReached(t *testing.T) {
 	t.Parallel()
-	n := startNodeWithMaxAttempts(t, "0")
-	faults := sourceFaults()
-	cases := make([]*stopCase, len(faults))
-	var all sync.WaitGroup
-	for i, f := range faults {
-		c := newStopCase(t, f, stopState{name: "start"}, n)
-		f.do(c)
-		cases[i] = c
-	}
-	errs := make([]error, len(faults))
-	for i, c := range cases {
-		all.Go(func() { errs[i] = c.tryStart(c.name) }) // Start concurrently, because each start waits seconds for its mirror loop check to time out.
-	}
-	all.Wait()
-	var stops sync.WaitGroup
-	for i, f := range faults {
-		stops.Go(func() {
-			t.Run(f.name, func(t *testing.T) {
-				require.NoError(t, errs[i])
-				c := *cases[i]
-				c.fixture = c.forSubtest(t)
+	for _, f := range sourceFaults() {
+		t.Run(f.name, func(t *testing.T) {
+			virtual.Run(t, func(t *testing.T) {
+				c := newStopCase(t, f, 0)
+				f.do(c)
+				require.NoError(t, c.tryStart(c.name))
 				c.stopAndWrite(1, func(client.DescribedPartition) {
 					require.Zero(t, c.endOffset(c.name, 0), "an empty log has no producer state to reset")
 				})
 			})
 		})
 	}
-	stops.Wait()
-	checkNoSourceClients(t, n)
 }
 
 // A node can shut down, restart and stop its topics while their sources are unreachable.
 func TestStopAfterRestartWithoutSource(t *testing.T) {
 	t.Parallel()
-	n := startNodeWithMaxAttempts(t, "0")
-	faults := sourceFaults()
-	cases := make([]*stopCase, len(faults))
-	for i, f := range faults {
-		cases[i] = newStopCase(t, f, stopState{name: "restart"}, n)
-		require.NoError(t, cases[i].tryStart(cases[i].name))
-	}
-	for i, c := range cases {
-		c.awaitState("MIRRORING", c.name)
-		c.awaitEqual(c.name)
-		faults[i].do(c)
-	}
-	begun := time.Now()
-	require.NoError(t, n.Stop(), "the node must shut down gracefully")
-	t.Logf("shut down after %v", time.Since(begun).Round(time.Millisecond))
-	require.NoError(t, n.Start(cases[0].ctx))
-	var stops sync.WaitGroup
-	for i, f := range faults {
-		stops.Go(func() {
-			t.Run(f.name, func(t *testing.T) {
-				c := *cases[i]
-				c.fixture = c.forSubtest(t)
+	for _, f := range sourceFaults() {
+		t.Run(f.name, func(t *testing.T) {
+			virtual.Run(t, func(t *testing.T) {
+				c := newStopCase(t, f, 0)
+				c.start(c.name)
+				c.awaitEqual(c.name)
+				f.do(c)
+				c.restart()
 				c.stopAndWrite(1, func(p client.DescribedPartition) {
 					require.Equal(t, stopEpoch, p.LastMirrorEpoch)
 					require.Equal(t, int64(6), c.endOffset(c.name, 0), "five records and the reset")
@@ -275,66 +235,13 @@ func TestStopAfterRestartWithoutSource(t *testing.T) {
 			})
 		})
 	}
-	stops.Wait()
-	checkNoSourceClients(t, n)
 }
 
-func startNodeWithMaxAttempts(t *testing.T, attempts string) *e2e.Node {
+// newStopCase creates a mirror whose source is behind a proxy. A FAILED partition has the given number
+// of attempts, and is not retried before the test stops it.
+func newStopCase(t *testing.T, f sourceFault, attempts int) *stopCase {
 	t.Helper()
-	all := nodeProperties()
-	maps.Copy(all, map[string]string{
-		"replica.socket.timeout.ms":              "60000",
-		"mirror.failed.retry.initial.backoff.ms": "100000",
-		"mirror.failed.retry.max.backoff.ms":     "300000",
-		"mirror.failed.retry.max.attempts":       attempts,
-		"kagami.pprof.enable":                    "true",
-	})
-	return e2e.StartNode(t, e2e.NodeOptions{Properties: all})
-}
-
-// stopFromEveryState injects the fault f and fails over one partition from each of stopStates,
-// concurrently. Cases that need an exhausted retry count run on the node nonRetrying.
-func stopFromEveryState(t *testing.T, f sourceFault, retrying, nonRetrying *e2e.Node) {
-	t.Helper()
-	states := stopStates()
-	cases := make([]*stopCase, len(states))
-	for i, s := range states {
-		n := retrying
-		if s.permanent {
-			n = nonRetrying
-		}
-		cases[i] = newStopCase(t, f, s, n)
-		require.NoError(t, cases[i].tryStart(cases[i].name))
-	}
-	for _, c := range cases {
-		c.awaitState("MIRRORING", c.name)
-		c.awaitEqual(c.name)
-	}
-	for i, s := range states {
-		if s.reach != nil {
-			s.reach(cases[i])
-		}
-	}
-	for i, s := range states {
-		cases[i].awaitState(s.state, cases[i].name)
-	}
-	var stops sync.WaitGroup
-	for i, s := range states {
-		stops.Go(func() {
-			t.Run(s.name, func(t *testing.T) {
-				c := *cases[i]
-				c.fixture = c.forSubtest(t)
-				c.checkStopUnderFault(f, s)
-			})
-		})
-	}
-	stops.Wait()
-}
-
-func newStopCase(t *testing.T, f sourceFault, s stopState, n *e2e.Node) *stopCase {
-	t.Helper()
-	w := newFixture(t, n)
-	w.mirror = strings.NewReplacer("/", "-", " ", "_", ",", "").Replace(f.name + "-" + s.name)
+	w := newFixture(t, "replica.socket.timeout.ms=60000", "mirror.failed.retry.initial.backoff.ms=100000", fmt.Sprint("mirror.failed.retry.max.attempts=", attempts))
 	c := &stopCase{fixture: w, hang: map[int16]*hangSwitch{keyDescribeMirrors: {}, keyMetadata: {}}}
 	var configs []string
 	if f.tls {
@@ -342,11 +249,8 @@ func newStopCase(t *testing.T, f sourceFault, s stopState, n *e2e.Node) *stopCas
 		c.src = startSource(t, stub.Options{ClusterID: w.mirror, TLS: settings})
 		configs = append(configs, "security.protocol=SSL", "ssl.truststore.type=PEM", "ssl.truststore.certificates="+trust)
 	}
-	// FreeAddr reserves the port, so no other test takes it when a fault closes the proxy's
-	// listener.
-	addr, err := ports.FreeAddr()
-	require.NoError(t, err)
-	c.proxy, err = proxy.NewFaulty(addr, c.src.Address())
+	var err error
+	c.proxy, err = proxy.NewFaulty(proxy.AnyPort, c.src.Address())
 	require.NoError(t, err)
 	t.Cleanup(c.proxy.Close)
 	c.src.Broker(0).Advertise(c.proxy.Addr())
@@ -354,12 +258,31 @@ func newStopCase(t *testing.T, f sourceFault, s stopState, n *e2e.Node) *stopCas
 		c.src.Intercept(key, h.reply)
 	}
 	c.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
-	c.name = c.createSourceTopic("t", 1, func(tp *stub.Topic) {
+	c.name = c.createSourceTopic("orders", 1, func(tp *stub.Topic) {
 		tp.Partitions[0].Epoch = stopEpoch
 		tp.Partitions[0].Fill(5)
 	})
 	c.createMirror(append(configs, "bootstrap.servers="+c.proxy.Addr())...)
 	return c
+}
+
+// newServerTLS returns a server TLS config for 127.0.0.1 and the PEM certificate of its issuer.
+func newServerTLS(t *testing.T) (settings *tls.Config, trust string) {
+	t.Helper()
+	ca := pki.NewAuthority(t)
+	pair := ca.Issue(t, "source", time.Now().Add(time.Hour))
+	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{pair.Cert.Raw}, PrivateKey: pair.Key}}}, string(ca.CA())
+}
+
+// dropNewConnections gives the proxy's port to a host that the node cannot reach, so that a dial
+// gets no answer.
+func (c *stopCase) dropNewConnections() {
+	c.t.Helper()
+	const unreachable = "unreachable"
+	c.proxy.StopListening()
+	virtual.Network().SetLink(nodeHost, unreachable, memnet.Link{Cut: true})
+	_, err := virtual.Network().Host(unreachable).Listen(c.ctx, "tcp", c.proxy.Addr())
+	require.NoError(c.t, err)
 }
 
 // checkStopUnderFault injects the fault, stops mirroring and verifies the result.
@@ -388,7 +311,7 @@ func (c *stopCase) checkStopUnderFault(f sourceFault, s stopState) {
 
 // stopAndWrite sends the given number of concurrent stop requests and calls check once the
 // partition is STOPPED. It then writes to the topic, deletes the mirror and waits until the node
-// has no connection to the source.
+// has no connection to the source and no client for it.
 func (c *stopCase) stopAndWrite(times int, check func(client.DescribedPartition)) {
 	t := c.t
 	t.Helper()
@@ -401,11 +324,11 @@ func (c *stopCase) stopAndWrite(times int, check func(client.DescribedPartition)
 			errs[i] = errors.Join(err, res.Err())
 		})
 	}
-	queryTime := c.queryStatus()
+	c.queryStatus()
 	all.Wait()
 	require.NoError(t, errors.Join(errs...))
 	c.awaitState("STOPPED", c.name)
-	stopped := time.Since(begun)
+	require.Less(t, time.Since(begun), waitTimeout, "the stop must not wait for the source")
 	p := c.describe(c.name, 0)
 	require.Zero(t, p.RetryAttempt)
 	check(p)
@@ -416,17 +339,20 @@ func (c *stopCase) stopAndWrite(times int, check func(client.DescribedPartition)
 	require.Equal(t, "first", string(rs[0].Value))
 	c.requireOK(c.adm.StopMirrorTopics(c.ctx, c.mirror, []string{c.name}))
 	require.Equal(t, end+1, c.endOffset(c.name, 0), "one more stop changes nothing")
-	links := c.connections()
-	require.LessOrEqual(t, len(links), connectionsMax, "connections to the source: %v", links)
+	require.LessOrEqual(t, c.node.host.connections(c.proxy.Addr()), connectionsMax, "connections to the source")
 	require.NoError(t, c.adm.DeleteClusterMirror(c.ctx, c.mirror))
-	testkit.AwaitWithin(c.t, waitTimeout, "the connections to close", func() error {
-		if left := c.connections(); len(left) > 0 {
-			return fmt.Errorf("the mirror is deleted, connections to its source are left: %v", left)
+	c.closeClients() // Their goroutines look like those of the node's clients.
+	testkit.AwaitWithin(t, waitTimeout, "the source clients to close", func() error {
+		if left := c.node.host.connections(c.proxy.Addr()); left > 0 {
+			return fmt.Errorf("the mirror is deleted, but %d connections to its source are left", left)
+		}
+		var stacks strings.Builder
+		require.NoError(t, pprof.Lookup("goroutine").WriteTo(&stacks, 1))
+		if strings.Contains(stacks.String(), "franz-go/pkg/kgo") {
+			return fmt.Errorf("clients of the source are left:\n%s", &stacks)
 		}
 		return nil
 	})
-	t.Logf("stopped after %v; status requests took %v; mirror deleted after %v; %d connections while stopped",
-		stopped.Round(time.Millisecond), queryTime.Round(time.Millisecond), time.Since(begun).Round(time.Millisecond), len(links))
 }
 
 // checkLog verifies that the log contains the five mirrored batches and ends with MIRROR_PID_RESET
@@ -463,28 +389,21 @@ func (c *stopCase) checkLog(s stopState, before, after client.DescribedPartition
 // checkTools checks that the command-line tools can describe the mirror.
 func (c *stopCase) checkTools() {
 	c.t.Helper()
-	res, err := c.node.Mirrors(c.ctx, "--describe", "--mirror", c.mirror)
-	require.NoError(c.t, err)
-	require.Zero(c.t, res.Code, res.Stderr)
-	require.Contains(c.t, res.Stdout, c.name)
-	res, err = e2e.Run(c.ctx, "kagami", "query", "partitions", "--topic", c.name, "--admin", c.node.AdminAddr())
-	require.NoError(c.t, err)
-	require.Zero(c.t, res.Code, res.Stderr)
-	require.Contains(c.t, res.Stdout, c.name)
+	stdout, _ := c.node.tool("kafka-cluster-mirrors", "--describe", "--mirror", c.mirror)
+	require.Contains(c.t, stdout, c.name)
+	stdout, _ = c.node.command("query", "partitions", "--topic", c.name, "--admin", c.node.admin)
+	require.Contains(c.t, stdout, c.name)
 }
 
 // queryStatus sends describe, list and query requests, which must succeed while the source is
-// unreachable. It returns how long they took.
-func (c *stopCase) queryStatus() time.Duration {
+// unreachable.
+func (c *stopCase) queryStatus() {
 	c.t.Helper()
-	begun := time.Now()
 	c.describe(c.name, 0)
 	require.Equal(c.t, c.name, c.queryPartition(c.name, 0)["topic"])
-	rows, err := c.node.Query(c.ctx, "mirrors")
-	require.NoError(c.t, err)
+	rows := c.node.query("mirrors")
 	require.True(c.t, slices.ContainsFunc(rows, func(r map[string]any) bool { return r["mirror"] == c.mirror || r["name"] == c.mirror }), "%v", rows)
 	list, err := c.adm.ListClusterMirrors(c.ctx)
 	require.NoError(c.t, err)
 	require.True(c.t, slices.ContainsFunc(list, func(m client.ListedMirror) bool { return m.Name == c.mirror }))
-	return time.Since(begun)
 }
