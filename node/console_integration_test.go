@@ -4,9 +4,6 @@ package node_test
 
 import (
 	"fmt"
-	"io"
-	"net/http"
-	"regexp"
 	"testing"
 	"time"
 
@@ -17,22 +14,6 @@ import (
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
-
-// awaitConsole waits until the JSON of a console view matches a regular expression.
-func awaitConsole(t *testing.T, n *nodetest.Node, view, pattern string) {
-	t.Helper()
-	testkit.Await(t, fmt.Sprintf("%s in %s of node %d", pattern, view, n.Config.NodeID), func() error {
-		resp, err := http.Get(n.AdminURL() + "/api/console/" + view)
-		require.NoError(t, err)
-		defer resp.Body.Close()
-		body, err := io.ReadAll(resp.Body)
-		require.NoError(t, err)
-		if !regexp.MustCompile(pattern).Match(body) {
-			return fmt.Errorf("%s", body)
-		}
-		return nil
-	})
-}
 
 func TestConsoleShowsTheWholeClusterFromAnyNode(t *testing.T) {
 	t.Parallel()
@@ -70,18 +51,4 @@ func TestConsoleShowsTheWholeClusterFromAnyNode(t *testing.T) {
 	survivor := c.Nodes[coordinator%3+1]
 	awaitConsole(t, survivor, "overview", fmt.Sprintf(`"unreachable":\[%d\]`, coordinator))
 	awaitConsole(t, survivor, "events?mirror=m", `^read __mirror_state-\d from its leader`)
-}
-
-func TestConsoleReplaysFromMetadataSnapshot(t *testing.T) {
-	t.Parallel()
-	p := nodetest.StartPair(t)
-	// Encrypting a stored secret makes the node replace its metadata log with a snapshot.
-	nodetest.SetSCRAM(t, p.DstClient, "alice", "alice-4711")
-	nodetest.Stop(t, p.Dst)
-	n := nodetest.Start(t, p.Dst.Config.DataDir, "kagami.secrets.key.file="+keyFile(t, newSecretsKey(t)))
-	awaitConsole(t, n, "events?mirror=m", `a snapshot replaced`)
-	mirrors, _, _ := nodetest.Connect(t, n.Kafka())
-	nodetest.StopTopics(t, mirrors, "t")
-	awaitConsole(t, n, "events?mirror=m&search=finish-stop", `"total":2,.*"incidents":`)
-	awaitConsole(t, n, "replay?mirror=m&at="+time.Now().UTC().Format(time.RFC3339Nano), `"states":{"MIRRORING":1,"STOPPED":2}`)
 }

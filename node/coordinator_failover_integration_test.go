@@ -27,7 +27,7 @@ func TestClassicGroupSurvivesCoordinatorShutdown(t *testing.T) {
 	testkit.CreateTopic(t, cl, "t", 1, 3)
 	nodetest.Produce(t, cl, "t", 10)
 	seeds := c.Addrs()
-	member := groupClient(t, seeds[0], "g", "t", kgo.SeedBrokers(seeds...), kgo.Dialer(dialRetriably), kgo.SessionTimeout(30*time.Second))
+	member := groupClient(t, seeds[0], "g", "t", kgo.SeedBrokers(seeds...), kgo.Dialer(dialRetriably), kgo.SessionTimeout(30*time.Second), kgo.HeartbeatInterval(200*time.Millisecond))
 	first := consume(t, member, 10)
 	require.NoError(t, member.CommitRecords(t.Context(), first[:7]...))
 
@@ -72,7 +72,7 @@ func dialRetriably(ctx context.Context, network, host string) (net.Conn, error) 
 // Members of a KIP-848 group keep their epochs when the coordinator's node stops.
 func TestConsumerGroupSurvivesCoordinatorShutdown(t *testing.T) {
 	t.Parallel()
-	c := nodetest.StartCluster(t, nodetest.NoRebalanceDelay, fastHeartbeat, "group.consumer.session.timeout.ms=15000")
+	c := nodetest.StartCluster(t, nodetest.NoRebalanceDelay, "group.consumer.heartbeat.interval.ms=100", "group.consumer.session.timeout.ms=15000")
 	_, cl, adm := c.Connect(1)
 	testkit.CreateTopic(t, cl, "t", 4, 3)
 	nodetest.Produce(t, cl, "t", 8)

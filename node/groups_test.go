@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/url"
 	"sync"
 	"testing"
@@ -17,8 +16,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/admin/query"
+	"kagami/test/memnet"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 // groupClient returns a group consumer with auto-commit disabled.
@@ -26,7 +27,7 @@ func groupClient(t *testing.T, addr, group, topic string, more ...kgo.Opt) *kgo.
 	t.Helper()
 	cl := testkit.Client(t, addr, append([]kgo.Opt{
 		kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
-		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.SessionTimeout(6 * time.Second), kgo.HeartbeatInterval(200 * time.Millisecond),
+		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 	}, more...)...)
 	t.Cleanup(cl.CloseAllowingRebalance)
 	return cl
@@ -50,21 +51,22 @@ func consume(t *testing.T, cl *kgo.Client, n int) []*kgo.Record {
 }
 
 func TestGroupResumesAfterRestart(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	n := nodetest.Start(t, dir, nodetest.NoRebalanceDelay)
-	_, cl, _ := nodetest.Connect(t, n.Kafka())
-	nodetest.CreateTopic(t, cl, "t", 1, 10, nil)
-	c := groupClient(t, n.Kafka(), "g", "t")
-	first := consume(t, c, 10)
-	require.Len(t, first, 10)
-	require.NoError(t, c.CommitRecords(t.Context(), first[:7]...))
-	c.CloseAllowingRebalance()
-	nodetest.Stop(t, n)
+	virtual.Run(t, func(t *testing.T) {
+		dir := t.TempDir()
+		n := nodetest.Start(t, dir)
+		_, cl, _ := nodetest.Connect(t, n.Kafka())
+		nodetest.CreateTopic(t, cl, "t", 1, 10, nil)
+		c := groupClient(t, n.Kafka(), "g", "t")
+		first := consume(t, c, 10)
+		require.Len(t, first, 10)
+		require.NoError(t, c.CommitRecords(t.Context(), first[:7]...))
+		c.CloseAllowingRebalance()
+		nodetest.Stop(t, n)
 
-	n = nodetest.Start(t, dir, nodetest.NoRebalanceDelay)
-	again := consume(t, groupClient(t, n.Kafka(), "g", "t"), 3)
-	require.Equal(t, int64(7), again[0].Offset)
+		n = nodetest.Start(t, dir)
+		again := consume(t, groupClient(t, n.Kafka(), "g", "t"), 3)
+		require.Equal(t, int64(7), again[0].Offset)
+	})
 }
 
 // awaitBalanced polls the clients until group g is stable, all partitions are assigned and every
@@ -102,129 +104,105 @@ func awaitBalanced(t *testing.T, partitions int, clients ...*kgo.Client) {
 }
 
 func TestGroupRebalancesWhenMembersJoinDisconnectOrLeave(t *testing.T) {
-	t.Parallel()
-	n := nodetest.Start(t, t.TempDir(), nodetest.NoRebalanceDelay, "group.min.session.timeout.ms=1000")
-	_, cl, adm := nodetest.Connect(t, n.Kafka())
-	nodetest.CreateTopic(t, cl, "t", 4, 4, nil)
-	opts := []kgo.Opt{kgo.Balancers(kgo.CooperativeStickyBalancer()), kgo.SessionTimeout(1500 * time.Millisecond), kgo.RebalanceTimeout(3 * time.Second)}
-	a, b := groupClient(t, n.Kafka(), "g", "t", opts...), groupClient(t, n.Kafka(), "g", "t", opts...)
-	awaitBalanced(t, 4, a, b)
-	dead := newFaultyDialer(t)
-	c := groupClient(t, n.Kafka(), "g", "t", append(opts, kgo.Dialer(dead.dial))...)
-	awaitBalanced(t, 4, a, b, c)
-	dead.setOffline(true)
-	awaitBalanced(t, 4, a, b)
-	b.LeaveGroup()
-	awaitBalanced(t, 4, a)
-	a.LeaveGroup()
-	testkit.Await(t, "empty group", func() error {
-		groups, err := adm.DescribeGroups(t.Context(), "g")
-		if err != nil || groups["g"].State != "Empty" {
-			return fmt.Errorf("%w: %s", errors.Join(err, errNotYet), groups["g"].State)
-		}
-		return nil
+	virtual.Run(t, func(t *testing.T) {
+		n := nodetest.Start(t, t.TempDir())
+		_, cl, adm := nodetest.Connect(t, n.Kafka())
+		nodetest.CreateTopic(t, cl, "t", 4, 4, nil)
+		cooperative := kgo.Balancers(kgo.CooperativeStickyBalancer())
+		a, b := groupClient(t, n.Kafka(), "g", "t", cooperative), groupClient(t, n.Kafka(), "g", "t", cooperative)
+		awaitBalanced(t, 4, a, b)
+		ownHost, setCut := isolatable()
+		c := groupClient(t, n.Kafka(), "g", "t", cooperative, ownHost)
+		awaitBalanced(t, 4, a, b, c)
+		setCut(true)
+		awaitBalanced(t, 4, a, b)
+		b.LeaveGroup()
+		awaitBalanced(t, 4, a)
+		a.LeaveGroup()
+		testkit.Await(t, "empty group", func() error {
+			groups, err := adm.DescribeGroups(t.Context(), "g")
+			if err != nil || groups["g"].State != "Empty" {
+				return fmt.Errorf("%w: %s", errors.Join(err, errNotYet), groups["g"].State)
+			}
+			return nil
+		})
+		setCut(false)
 	})
-	dead.setOffline(false) // reconnect the client, or its Close would retry LeaveGroup for 30 s
 }
 
 var errNotYet = errors.New("not yet")
 
-// faultyDialer can disconnect one client from the network.
-type faultyDialer struct {
-	mu      sync.Mutex
-	offline bool
-	conns   []net.Conn
-}
-
-func newFaultyDialer(t *testing.T) *faultyDialer {
-	t.Helper()
-	c := &faultyDialer{}
-	t.Cleanup(func() { c.setOffline(true) })
-	return c
-}
-
-func (d *faultyDialer) dial(ctx context.Context, network, host string) (net.Conn, error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.offline {
-		return nil, net.ErrClosed
-	}
-	conn, err := new(net.Dialer).DialContext(ctx, network, host)
-	if err == nil {
-		d.conns = append(d.conns, conn)
-	}
-	return conn, err
-}
-
-func (d *faultyDialer) setOffline(gone bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.offline = gone
-	for _, conn := range d.conns {
-		_ = conn.Close()
+// isolatable returns the option for a client on a host of its own, and a function that cuts or restores that
+// host's link to the node.
+func isolatable() (_ kgo.Opt, setCut func(bool)) {
+	const host = "isolatable"
+	return kgo.Dialer(virtual.Network().Host(host).Dial), func(cut bool) {
+		virtual.Network().SetLink(host, virtual.TestHost, memnet.Link{Cut: cut})
 	}
 }
 
 func TestStaticMemberRejoinsWithoutRebalance(t *testing.T) {
-	t.Parallel()
-	n := nodetest.Start(t, t.TempDir(), nodetest.NoRebalanceDelay)
-	_, cl, adm := nodetest.Connect(t, n.Kafka())
-	nodetest.CreateTopic(t, cl, "t", 1, 10, nil)
-	first := groupClient(t, n.Kafka(), "g", "t", kgo.InstanceID("one"))
-	require.NoError(t, first.CommitRecords(t.Context(), consume(t, first, 10)[:4]...))
-	_, before := first.GroupMetadata()
-	first.CloseAllowingRebalance() // a static member stays in the group when its client closes
-	again := groupClient(t, n.Kafka(), "g", "t", kgo.InstanceID("one"))
-	require.Equal(t, int64(4), consume(t, again, 6)[0].Offset)
-	_, after := again.GroupMetadata()
-	require.Equal(t, before, after)
-	left, err := adm.LeaveGroup(t.Context(), kadm.LeaveGroup("g").InstanceIDs("one"))
-	require.NoError(t, err)
-	require.NoError(t, left.Error())
+	virtual.Run(t, func(t *testing.T) {
+		n := nodetest.Start(t, t.TempDir())
+		_, cl, adm := nodetest.Connect(t, n.Kafka())
+		nodetest.CreateTopic(t, cl, "t", 1, 10, nil)
+		first := groupClient(t, n.Kafka(), "g", "t", kgo.InstanceID("one"))
+		require.NoError(t, first.CommitRecords(t.Context(), consume(t, first, 10)[:4]...))
+		_, before := first.GroupMetadata()
+		first.CloseAllowingRebalance() // a static member stays in the group when its client closes
+		again := groupClient(t, n.Kafka(), "g", "t", kgo.InstanceID("one"))
+		require.Equal(t, int64(4), consume(t, again, 6)[0].Offset)
+		_, after := again.GroupMetadata()
+		require.Equal(t, before, after)
+		left, err := adm.LeaveGroup(t.Context(), kadm.LeaveGroup("g").InstanceIDs("one"))
+		require.NoError(t, err)
+		require.NoError(t, left.Error())
+	})
 }
 
 // An admin client can commit and delete offsets and delete groups. Deleting a topic deletes its
 // offsets.
 func TestAdminClientDeletesOffsetsAndGroups(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	n := nodetest.Start(t, dir, nodetest.NoRebalanceDelay)
-	_, cl, adm := nodetest.Connect(t, n.Kafka())
-	for _, name := range []string{"t", "u", "v"} {
-		nodetest.CreateTopic(t, cl, name, 1, 1, nil)
-	}
-	var offsets kadm.Offsets
-	for _, name := range []string{"t", "u", "v"} {
-		offsets.Add(kadm.Offset{Topic: name, At: 1, LeaderEpoch: -1, Metadata: "m"})
-	}
-	require.NoError(t, adm.CommitAllOffsets(t.Context(), "g", offsets))
-	gone, err := adm.DeleteOffsets(t.Context(), "g", kadm.TopicsSet{"u": {0: {}}})
-	require.NoError(t, err)
-	require.NoError(t, gone.Error())
-	_, err = adm.DeleteTopic(t.Context(), "v")
-	require.NoError(t, err)
-	testkit.Await(t, "offsets of the deleted topic are gone", func() error {
-		got, err := adm.FetchOffsets(t.Context(), "g")
-		if err != nil || len(got) != 1 {
-			return fmt.Errorf("%w: %v", errors.Join(err, errNotYet), got)
+	virtual.Run(t, func(t *testing.T) {
+		dir := t.TempDir()
+		n := nodetest.Start(t, dir)
+		_, cl, adm := nodetest.Connect(t, n.Kafka())
+		for _, name := range []string{"t", "u", "v"} {
+			nodetest.CreateTopic(t, cl, name, 1, 1, nil)
 		}
-		require.Equal(t, "m", got["t"][0].Metadata)
-		return nil
+		var offsets kadm.Offsets
+		for _, name := range []string{"t", "u", "v"} {
+			offsets.Add(kadm.Offset{Topic: name, At: 1, LeaderEpoch: -1, Metadata: "m"})
+		}
+		require.NoError(t, adm.CommitAllOffsets(t.Context(), "g", offsets))
+		gone, err := adm.DeleteOffsets(t.Context(), "g", kadm.TopicsSet{"u": {0: {}}})
+		require.NoError(t, err)
+		require.NoError(t, gone.Error())
+		_, err = adm.DeleteTopic(t.Context(), "v")
+		require.NoError(t, err)
+		testkit.Await(t, "offsets of the deleted topic are gone", func() error {
+			got, err := adm.FetchOffsets(t.Context(), "g")
+			if err != nil || len(got) != 1 {
+				return fmt.Errorf("%w: %v", errors.Join(err, errNotYet), got)
+			}
+			require.Equal(t, "m", got["t"][0].Metadata)
+			return nil
+		})
+		nodetest.Stop(t, n)
+		n = nodetest.Start(t, dir)
+		_, _, adm = nodetest.Connect(t, n.Kafka())
+		got, err := adm.FetchOffsets(t.Context(), "g")
+		require.NoError(t, err)
+		require.Len(t, got, 1)
+		deleted, err := adm.DeleteGroup(t.Context(), "g")
+		require.NoError(t, err)
+		require.NoError(t, deleted.Err)
+		listed, err := adm.ListGroups(t.Context())
+		require.NoError(t, err)
+		require.Empty(t, listed)
+		_, err = adm.DeleteGroup(t.Context(), "g")
+		require.ErrorIs(t, err, kerr.GroupIDNotFound)
 	})
-	nodetest.Stop(t, n)
-	n = nodetest.Start(t, dir, nodetest.NoRebalanceDelay)
-	_, _, adm = nodetest.Connect(t, n.Kafka())
-	got, err := adm.FetchOffsets(t.Context(), "g")
-	require.NoError(t, err)
-	require.Len(t, got, 1)
-	deleted, err := adm.DeleteGroup(t.Context(), "g")
-	require.NoError(t, err)
-	require.NoError(t, deleted.Err)
-	listed, err := adm.ListGroups(t.Context())
-	require.NoError(t, err)
-	require.Empty(t, listed)
-	_, err = adm.DeleteGroup(t.Context(), "g")
-	require.ErrorIs(t, err, kerr.GroupIDNotFound)
 }
 
 // A group consumes and commits on a mirror topic. After the failover it reads local writes without
@@ -236,27 +214,29 @@ func TestGroupConsumesAcrossFailover(t *testing.T) {
 		"consumer": {kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			p := nodetest.StartPair(t, nodetest.NoRebalanceDelay, fastHeartbeat)
-			member := groupClient(t, p.Dst.Kafka(), "g", "t", protocol...)
-			mirrored := consume(t, member, 30)
-			require.NoError(t, member.CommitRecords(t.Context(), mirrored...))
-			_, generation := member.GroupMetadata()
-			nodetest.StopTopics(t, p.Mirrors, "t")
-			testkit.Await(t, "a stopped topic", func() error {
-				return p.DstClient.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("ours")}).FirstErr()
+			virtual.Run(t, func(t *testing.T) {
+				p := nodetest.StartPair(t)
+				member := groupClient(t, p.Dst.Kafka(), "g", "t", protocol...)
+				mirrored := consume(t, member, 30)
+				require.NoError(t, member.CommitRecords(t.Context(), mirrored...))
+				_, generation := member.GroupMetadata()
+				nodetest.StopTopics(t, p.Mirrors, "t")
+				testkit.Await(t, "a stopped topic", func() error {
+					return p.DstClient.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("ours")}).FirstErr()
+				})
+				ours := consume(t, member, 1)
+				require.Len(t, ours, 1)
+				require.Equal(t, "ours", string(ours[0].Value))
+				require.NoError(t, member.CommitRecords(t.Context(), ours...))
+				time.Sleep(time.Minute) // the member would learn of a rebalance from a heartbeat
+				_, now := member.GroupMetadata()
+				require.Equal(t, generation, now)
+				committed, err := kadm.NewClient(p.DstClient).FetchOffsets(t.Context(), "g")
+				require.NoError(t, err)
+				at, ok := committed.Lookup("t", ours[0].Partition)
+				require.True(t, ok)
+				require.Equal(t, ours[0].Offset+1, at.At)
 			})
-			ours := consume(t, member, 1)
-			require.Len(t, ours, 1)
-			require.Equal(t, "ours", string(ours[0].Value))
-			require.NoError(t, member.CommitRecords(t.Context(), ours...))
-			_, now := member.GroupMetadata()
-			require.Equal(t, generation, now)
-			committed, err := kadm.NewClient(p.DstClient).FetchOffsets(t.Context(), "g")
-			require.NoError(t, err)
-			at, ok := committed.Lookup("t", ours[0].Partition)
-			require.True(t, ok)
-			require.Equal(t, ours[0].Offset+1, at.At)
 		})
 	}
 }
@@ -264,36 +244,32 @@ func TestGroupConsumesAcrossFailover(t *testing.T) {
 // The Java consumer fails on any error in a JoinGroup response except a few that concern its coordinator
 // or its membership. A rolling restart during a rebalance must not cause such an error.
 func TestShutdownTellsJoiningMemberToFindItsCoordinator(t *testing.T) {
-	t.Parallel()
-	n := nodetest.Start(t, t.TempDir(), "group.initial.rebalance.delay.ms=600000")
-	_, _, adm := nodetest.Connect(t, n.Kafka())
-	awaitState := func(want string) {
-		testkit.Eventually(t, func() bool {
-			described, err := adm.DescribeGroups(t.Context(), "g")
-			return err == nil && described["g"].State == want
-		}, want)
-	}
-	awaitState("Dead") // the coordinator has loaded
-	req := kmsg.NewPtrJoinGroupRequest()
-	req.Group, req.InstanceID, req.SessionTimeoutMillis, req.RebalanceTimeoutMillis = "g", new("i"), 600000, 600000
-	req.ProtocolType, req.Protocols = "any", []kmsg.JoinGroupRequestProtocol{{Name: "any"}}
-	broker, joined := nodetest.Dial(t, n.Kafka()).SeedBrokers()[0], make(chan error, 1)
-	go func() {
-		resp, err := req.RequestWith(t.Context(), broker)
-		if err == nil {
-			err = kerr.ErrorForCode(resp.ErrorCode)
+	virtual.Run(t, func(t *testing.T) {
+		n := nodetest.Start(t, t.TempDir(), "group.initial.rebalance.delay.ms=600000")
+		_, _, adm := nodetest.Connect(t, n.Kafka())
+		awaitState := func(want string) {
+			testkit.Eventually(t, func() bool {
+				described, err := adm.DescribeGroups(t.Context(), "g")
+				return err == nil && described["g"].State == want
+			}, want)
 		}
-		joined <- err
-	}()
-	awaitState("PreparingRebalance")
-	nodetest.Stop(t, n)
-	require.ErrorIs(t, <-joined, kerr.CoordinatorNotAvailable)
+		awaitState("Dead") // the coordinator has loaded
+		req := kmsg.NewPtrJoinGroupRequest()
+		req.Group, req.InstanceID, req.SessionTimeoutMillis, req.RebalanceTimeoutMillis = "g", new("i"), 600000, 600000
+		req.ProtocolType, req.Protocols = "any", []kmsg.JoinGroupRequestProtocol{{Name: "any"}}
+		broker, joined := nodetest.Dial(t, n.Kafka()).SeedBrokers()[0], make(chan error, 1)
+		go func() {
+			resp, err := req.RequestWith(t.Context(), broker)
+			if err == nil {
+				err = kerr.ErrorForCode(resp.ErrorCode)
+			}
+			joined <- err
+		}()
+		awaitState("PreparingRebalance")
+		nodetest.Stop(t, n)
+		require.ErrorIs(t, <-joined, kerr.CoordinatorNotAvailable)
+	})
 }
-
-const (
-	fastHeartbeat = "group.consumer.heartbeat.interval.ms=100"
-	shortSession  = "group.consumer.session.timeout.ms=6000"
-)
 
 // consumerProtocolMember returns a member of group g that uses the KIP-848 protocol.
 func consumerProtocolMember(t *testing.T, addr, topic string, more ...kgo.Opt) *kgo.Client {
@@ -348,62 +324,63 @@ func awaitStableGroup(t *testing.T, adm *kadm.Client, members, partitions int) k
 // Members of a KIP-848 group join, lose their connection and leave. The group survives a node
 // restart.
 func TestConsumerProtocolGroupRebalancesAndSurvivesRestart(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	n := nodetest.Start(t, dir, nodetest.NoRebalanceDelay, fastHeartbeat, shortSession)
-	_, cl, adm := nodetest.Connect(t, n.Kafka())
-	nodetest.CreateTopic(t, cl, "t", 6, 6, nil)
-	a := consumerProtocolMember(t, n.Kafka(), "t")
-	require.NoError(t, a.CommitRecords(t.Context(), consume(t, a, 6)...))
-	b := consumerProtocolMember(t, n.Kafka(), "t")
-	stopB := pollInBackground(t, b)
-	stopA := pollInBackground(t, a)
-	g := awaitStableGroup(t, adm, 2, 6)
-	require.Equal(t, "uniform", g.AssignorName)
-	rows, err := n.Queries().Query(t.Context(), "groups", url.Values{"group": {"g"}})
-	require.NoError(t, err)
-	require.Len(t, rows, 1)
-	r := rows.([]query.Row)[0]
-	require.Equal(t, []any{"g", "consumer", "Stable", int32(2), g.Epoch}, []any{r["group"], r["type"], r["state"], r["members"], r["epoch"]})
-	none, err := n.Queries().Query(t.Context(), "groups", url.Values{"group": {"other"}})
-	require.NoError(t, err)
-	require.Empty(t, none)
-	samples := n.Sample().Groups
-	require.Len(t, samples, 1)
-	require.Equal(t, 2, samples[0].Members)
-	dead := newFaultyDialer(t)
-	c := consumerProtocolMember(t, n.Kafka(), "t", kgo.Dialer(dead.dial))
-	stopC := pollInBackground(t, c)
-	awaitStableGroup(t, adm, 3, 6)
-	dead.setOffline(true)
-	awaitStableGroup(t, adm, 2, 6)
-	stopA()
-	stopB()
-	stopC()
-	epoch := g.Epoch
-	stopB = pollInBackground(t, b)
-	b.LeaveGroup()
-	stopB()
-	stopA = pollInBackground(t, a)
-	require.Greater(t, awaitStableGroup(t, adm, 1, 6).Epoch, epoch)
-	stopA()
-	a.CloseAllowingRebalance()
-	dead.setOffline(false)
-	c.CloseAllowingRebalance()
-	testkit.Await(t, "empty group", func() error {
-		groups, err := adm.DescribeConsumerGroups(t.Context(), "g")
-		if err != nil || groups["g"].State != "Empty" {
-			return fmt.Errorf("%w: %s", errNotYet, groups["g"].State)
-		}
-		return nil
+	virtual.Run(t, func(t *testing.T) {
+		dir := t.TempDir()
+		n := nodetest.Start(t, dir)
+		_, cl, adm := nodetest.Connect(t, n.Kafka())
+		nodetest.CreateTopic(t, cl, "t", 6, 6, nil)
+		a := consumerProtocolMember(t, n.Kafka(), "t")
+		require.NoError(t, a.CommitRecords(t.Context(), consume(t, a, 6)...))
+		b := consumerProtocolMember(t, n.Kafka(), "t")
+		stopB := pollInBackground(t, b)
+		stopA := pollInBackground(t, a)
+		g := awaitStableGroup(t, adm, 2, 6)
+		require.Equal(t, "uniform", g.AssignorName)
+		rows, err := n.Queries().Query(t.Context(), "groups", url.Values{"group": {"g"}})
+		require.NoError(t, err)
+		require.Len(t, rows, 1)
+		r := rows.([]query.Row)[0]
+		require.Equal(t, []any{"g", "consumer", "Stable", int32(2), g.Epoch}, []any{r["group"], r["type"], r["state"], r["members"], r["epoch"]})
+		none, err := n.Queries().Query(t.Context(), "groups", url.Values{"group": {"other"}})
+		require.NoError(t, err)
+		require.Empty(t, none)
+		samples := n.Sample().Groups
+		require.Len(t, samples, 1)
+		require.Equal(t, 2, samples[0].Members)
+		ownHost, setCut := isolatable()
+		c := consumerProtocolMember(t, n.Kafka(), "t", ownHost)
+		stopC := pollInBackground(t, c)
+		awaitStableGroup(t, adm, 3, 6)
+		setCut(true)
+		awaitStableGroup(t, adm, 2, 6)
+		stopA()
+		stopB()
+		stopC()
+		epoch := g.Epoch
+		stopB = pollInBackground(t, b)
+		b.LeaveGroup()
+		stopB()
+		stopA = pollInBackground(t, a)
+		require.Greater(t, awaitStableGroup(t, adm, 1, 6).Epoch, epoch)
+		stopA()
+		a.CloseAllowingRebalance()
+		setCut(false)
+		c.CloseAllowingRebalance()
+		testkit.Await(t, "empty group", func() error {
+			groups, err := adm.DescribeConsumerGroups(t.Context(), "g")
+			if err != nil || groups["g"].State != "Empty" {
+				return fmt.Errorf("%w: %s", errNotYet, groups["g"].State)
+			}
+			return nil
+		})
+		nodetest.Stop(t, n)
+		n = nodetest.Start(t, dir)
+		_, _, adm = nodetest.Connect(t, n.Kafka())
+		listed, err := adm.ListGroupsByType(t.Context(), []string{"consumer"})
+		require.NoError(t, err)
+		require.Equal(t, "Empty", listed["g"].State, "the group was persisted")
+		committed, err := adm.FetchOffsets(t.Context(), "g")
+		require.NoError(t, err)
+		require.NotEmpty(t, committed["t"])
 	})
-	nodetest.Stop(t, n)
-	n = nodetest.Start(t, dir, nodetest.NoRebalanceDelay, fastHeartbeat, shortSession)
-	_, _, adm = nodetest.Connect(t, n.Kafka())
-	listed, err := adm.ListGroupsByType(t.Context(), []string{"consumer"})
-	require.NoError(t, err)
-	require.Equal(t, "Empty", listed["g"].State, "the group was persisted")
-	committed, err := adm.FetchOffsets(t.Context(), "g")
-	require.NoError(t, err)
-	require.NotEmpty(t, committed["t"])
 }

@@ -10,34 +10,38 @@ import (
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/test/nodetest"
+	"kagami/test/virtual"
 )
 
 func TestRestartKeepsDataAndLeaksNoGoroutines(t *testing.T) {
-	defer goleak.VerifyNone(t, goleak.IgnoreCurrent(), goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewDeadLetter.NewThrottle.func4.1"))
-	dir := t.TempDir()
-	n := nodetest.Start(t, dir)
-	_, cl, _ := nodetest.Connect(t, n.Kafka())
-	nodetest.CreateTopic(t, cl, "t", 1, 10, nil)
-	cluster := n.ClusterID()
-	cl.Close()
-	nodetest.Stop(t, n)
-	nodetest.Stop(t, n)
-	again := nodetest.Start(t, dir)
-	require.Equal(t, cluster, again.ClusterID())
-	_, cl, adm := nodetest.Connect(t, again.Kafka())
-	require.Equal(t, int64(10), nodetest.EndOffset(t, adm, "t"))
-	nodetest.Produce(t, cl, "t", 1)
-	cl.Close()
-	nodetest.Stop(t, again)
+	virtual.Run(t, func(t *testing.T) {
+		defer goleak.VerifyNone(t, goleak.IgnoreCurrent(), goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewDeadLetter.NewThrottle.func4.1"))
+		dir := t.TempDir()
+		n := nodetest.Start(t, dir)
+		_, cl, _ := nodetest.Connect(t, n.Kafka())
+		nodetest.CreateTopic(t, cl, "t", 1, 10, nil)
+		cluster := n.ClusterID()
+		cl.Close()
+		nodetest.Stop(t, n)
+		nodetest.Stop(t, n)
+		again := nodetest.Start(t, dir)
+		require.Equal(t, cluster, again.ClusterID())
+		_, cl, adm := nodetest.Connect(t, again.Kafka())
+		require.Equal(t, int64(10), nodetest.EndOffset(t, adm, "t"))
+		nodetest.Produce(t, cl, "t", 1)
+		cl.Close()
+		nodetest.Stop(t, again)
+	})
 }
 
 func TestDataDirectoryOfAnotherNodeIsRejected(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	nodetest.Stop(t, nodetest.Start(t, dir))
-	_, err := nodetest.TryStart(t, dir, "node.id=2")
-	require.ErrorIs(t, err, persistence.ErrForeignDir)
-	require.ErrorContains(t, err, dir)
+	virtual.Run(t, func(t *testing.T) {
+		dir := t.TempDir()
+		nodetest.Stop(t, nodetest.Start(t, dir))
+		_, err := nodetest.TryStart(t, dir, "node.id=2")
+		require.ErrorIs(t, err, persistence.ErrForeignDir)
+		require.ErrorContains(t, err, dir)
+	})
 }
 
 func TestPortInUseIsRefused(t *testing.T) {
@@ -52,20 +56,21 @@ func TestPortInUseIsRefused(t *testing.T) {
 }
 
 func TestSuspendedReplicaIsNotCompacted(t *testing.T) {
-	t.Parallel()
-	n := nodetest.Start(t, t.TempDir())
-	_, cl, _ := nodetest.Connect(t, n.Kafka())
-	nodetest.CreateTopic(t, cl, "t", 1, 1, map[string]*string{"cleanup.policy": new("compact")})
-	local, err := n.Replicas.Get(messages.TopicPartition{Topic: "t"})
-	require.NoError(t, err)
-	offered := func() (found bool) {
-		n.Replicas.Compacted(func(r *replica.Replica, _ replica.CompactionSettings) bool { found = r == local; return !found })
-		return found
-	}
-	resume := local.SuspendCleanup()
-	require.False(t, offered())
-	resume()
-	require.True(t, offered())
+	virtual.Run(t, func(t *testing.T) {
+		n := nodetest.Start(t, t.TempDir())
+		_, cl, _ := nodetest.Connect(t, n.Kafka())
+		nodetest.CreateTopic(t, cl, "t", 1, 1, map[string]*string{"cleanup.policy": new("compact")})
+		local, err := n.Replicas.Get(messages.TopicPartition{Topic: "t"})
+		require.NoError(t, err)
+		offered := func() (found bool) {
+			n.Replicas.Compacted(func(r *replica.Replica, _ replica.CompactionSettings) bool { found = r == local; return !found })
+			return found
+		}
+		resume := local.SuspendCleanup()
+		require.False(t, offered())
+		resume()
+		require.True(t, offered())
+	})
 }
 
 func TestRemotePeersRequireSecurity(t *testing.T) {

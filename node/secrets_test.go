@@ -23,6 +23,7 @@ import (
 	"kagami/test/kafka/leak"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 const (
@@ -141,111 +142,113 @@ func requireOwnerOnlyFiles(t *testing.T, dir string) {
 // With an encryption key, no file contains a plaintext secret. Adding or rotating a key rewrites
 // the existing secrets, and the node does not start without the key.
 func TestEncryptionLeavesNoPlaintextSecretsOnDisk(t *testing.T) {
-	t.Parallel()
-	dir := filepath.Join(t.TempDir(), "data")
-	n := nodetest.Start(t, dir, withSCRAMListener()...)
-	writeSecrets(t, n.Kafka(), "m")
-	scanner := secretScanner(t, n, nil)
-	require.NotEmpty(t, scanner.ScanDir(t, dir), "the scanner must find unencrypted secrets")
-	requireAuthentication(t, n.Addr("SCRAM"), true)
-	nodetest.Stop(t, n)
-
-	first, second := newSecretsKey(t), newSecretsKey(t)
-	awaitClean := func(n *nodetest.Node, scanner *leak.Scanner) {
-		t.Helper()
-		testkit.Await(t, "the secrets disappear from disk", func() error {
-			if found := scanner.ScanDir(t, dir); len(found) > 0 {
-				return errors.New(leak.Describe(found))
-			}
-			return nil
-		})
-		values, _ := decryptSecrets(t, n, "m")
-		require.Contains(t, values["sasl.jaas.config"], mirrorPassword)
-		require.Equal(t, storePassword, values["ssl.truststore.password"])
+	virtual.Run(t, func(t *testing.T) {
+		dir := filepath.Join(t.TempDir(), "data")
+		n := nodetest.Start(t, dir, withSCRAMListener()...)
+		writeSecrets(t, n.Kafka(), "m")
+		scanner := secretScanner(t, n, nil)
+		require.NotEmpty(t, scanner.ScanDir(t, dir), "the scanner must find unencrypted secrets")
 		requireAuthentication(t, n.Addr("SCRAM"), true)
-	}
-	n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, first))...)
-	require.Equal(t, map[string]int{keyID(t, first): 4}, n.Store.Image().SecretCounts())
-	scanner = secretScanner(t, n, map[string]string{"the key": first})
-	awaitClean(n, scanner)
-	requireOwnerOnlyFiles(t, dir)
-	writeSecrets(t, n.Kafka(), "m2")
-	require.Equal(t, map[string]int{keyID(t, first): 6}, n.Store.Image().SecretCounts())
-	require.Empty(t, scanner.ScanDir(t, dir))
-	_, cl, _ := nodetest.Connect(t, n.Kafka())
-	alter := nodetest.AlterMirror(t, cl, "m2", map[string]*string{"ssl.truststore.password": new("another word 99")})
-	require.Zero(t, alter.ErrorCode, alter.ErrorMessage)
-	nodetest.Stop(t, n)
+		nodetest.Stop(t, n)
 
-	_, err := nodetest.TryStart(t, dir, withSCRAMListener()...)
-	require.ErrorIs(t, err, metadata.ErrSecretsKey)
-	require.ErrorContains(t, err, keyID(t, first))
-	require.ErrorContains(t, err, "kagami.secrets.key.file")
-	_, err = nodetest.TryStart(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, second))...)
-	require.ErrorIs(t, err, metadata.ErrSecretsKey)
+		first, second := newSecretsKey(t), newSecretsKey(t)
+		awaitClean := func(n *nodetest.Node, scanner *leak.Scanner) {
+			t.Helper()
+			testkit.Await(t, "the secrets disappear from disk", func() error {
+				if found := scanner.ScanDir(t, dir); len(found) > 0 {
+					return errors.New(leak.Describe(found))
+				}
+				return nil
+			})
+			values, _ := decryptSecrets(t, n, "m")
+			require.Contains(t, values["sasl.jaas.config"], mirrorPassword)
+			require.Equal(t, storePassword, values["ssl.truststore.password"])
+			requireAuthentication(t, n.Addr("SCRAM"), true)
+		}
+		n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, first))...)
+		require.Equal(t, map[string]int{keyID(t, first): 4}, n.Store.Image().SecretCounts())
+		scanner = secretScanner(t, n, map[string]string{"the key": first})
+		awaitClean(n, scanner)
+		requireOwnerOnlyFiles(t, dir)
+		writeSecrets(t, n.Kafka(), "m2")
+		require.Equal(t, map[string]int{keyID(t, first): 6}, n.Store.Image().SecretCounts())
+		require.Empty(t, scanner.ScanDir(t, dir))
+		_, cl, _ := nodetest.Connect(t, n.Kafka())
+		alter := nodetest.AlterMirror(t, cl, "m2", map[string]*string{"ssl.truststore.password": new("another word 99")})
+		require.Zero(t, alter.ErrorCode, alter.ErrorMessage)
+		nodetest.Stop(t, n)
 
-	// Rotate: the second key encrypts, and the first only decrypts existing secrets.
-	old := leak.New(t, map[string]string{"id of the first key": keyID(t, first)})
-	require.NotEmpty(t, old.ScanDir(t, dir))
-	n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, "# of May", second, first))...)
-	awaitClean(n, old)
-	awaitClean(n, scanner)
-	nodetest.Stop(t, n)
-	n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, second))...)
-	awaitClean(n, scanner)
-	values, _ := decryptSecrets(t, n, "m2")
-	require.Equal(t, "another word 99", values["ssl.truststore.password"])
-	nodetest.Stop(t, n)
+		_, err := nodetest.TryStart(t, dir, withSCRAMListener()...)
+		require.ErrorIs(t, err, metadata.ErrSecretsKey)
+		require.ErrorContains(t, err, keyID(t, first))
+		require.ErrorContains(t, err, "kagami.secrets.key.file")
+		_, err = nodetest.TryStart(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, second))...)
+		require.ErrorIs(t, err, metadata.ErrSecretsKey)
 
-	// Turn encryption off again.
-	n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, "clear", second))...)
-	require.Equal(t, map[string]int{"": 6}, n.Store.Image().SecretCounts())
-	requireAuthentication(t, n.Addr("SCRAM"), true)
-	nodetest.Stop(t, n)
-	n = nodetest.Start(t, dir, withSCRAMListener()...)
-	requireAuthentication(t, n.Addr("SCRAM"), true)
+		// Rotate: the second key encrypts, and the first only decrypts existing secrets.
+		old := leak.New(t, map[string]string{"id of the first key": keyID(t, first)})
+		require.NotEmpty(t, old.ScanDir(t, dir))
+		n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, "# of May", second, first))...)
+		awaitClean(n, old)
+		awaitClean(n, scanner)
+		nodetest.Stop(t, n)
+		n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, second))...)
+		awaitClean(n, scanner)
+		values, _ := decryptSecrets(t, n, "m2")
+		require.Equal(t, "another word 99", values["ssl.truststore.password"])
+		nodetest.Stop(t, n)
+
+		// Turn encryption off again.
+		n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, "clear", second))...)
+		require.Equal(t, map[string]int{"": 6}, n.Store.Image().SecretCounts())
+		requireAuthentication(t, n.Addr("SCRAM"), true)
+		nodetest.Stop(t, n)
+		n = nodetest.Start(t, dir, withSCRAMListener()...)
+		requireAuthentication(t, n.Addr("SCRAM"), true)
+	})
 }
 
 // A node that is allowed to start without its key serves everything that needs no secret and never
 // writes plaintext secrets. With a new key, the secrets can be set again.
 func TestSecretsCanBeSetAgainAfterKeyIsLost(t *testing.T) {
-	t.Parallel()
-	dir := filepath.Join(t.TempDir(), "data")
-	n := nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, newSecretsKey(t)))...)
-	writeSecrets(t, n.Kafka(), "m")
-	scanner := secretScanner(t, n, nil)
-	nodetest.Stop(t, n)
+	virtual.Run(t, func(t *testing.T) {
+		dir := filepath.Join(t.TempDir(), "data")
+		n := nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, newSecretsKey(t)))...)
+		writeSecrets(t, n.Kafka(), "m")
+		scanner := secretScanner(t, n, nil)
+		nodetest.Stop(t, n)
 
-	n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.unreadable.allow=true")...)
-	requireAuthentication(t, n.Addr("SCRAM"), false)
-	testkit.Await(t, "the mirror's error", func() error {
-		result, err := n.Queries().Query(t.Context(), "mirrors", url.Values{})
-		if text := fmt.Sprint(result); err != nil || !strings.Contains(text, secrets.ErrNoKey.Error()) || !strings.Contains(text, "sasl.jaas.config") {
-			return fmt.Errorf("%s: %w", text, err)
-		}
-		return nil
-	})
-	_, cl, _ := nodetest.Connect(t, n.Kafka())
-	refused := nodetest.AlterMirror(t, cl, "m", map[string]*string{"ssl.truststore.password": new(storePassword), "sasl.jaas.config": nil, "security.protocol": new("SSL")})
-	require.Equal(t, int16(44), refused.ErrorCode)
-	require.Contains(t, *refused.ErrorMessage, "kagami.secrets.key.file")
-	require.Empty(t, scanner.ScanDir(t, dir))
-	nodetest.Stop(t, n)
+		n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.unreadable.allow=true")...)
+		requireAuthentication(t, n.Addr("SCRAM"), false)
+		testkit.Await(t, "the mirror's error", func() error {
+			result, err := n.Queries().Query(t.Context(), "mirrors", url.Values{})
+			if text := fmt.Sprint(result); err != nil || !strings.Contains(text, secrets.ErrNoKey.Error()) || !strings.Contains(text, "sasl.jaas.config") {
+				return fmt.Errorf("%s: %w", text, err)
+			}
+			return nil
+		})
+		_, cl, _ := nodetest.Connect(t, n.Kafka())
+		refused := nodetest.AlterMirror(t, cl, "m", map[string]*string{"ssl.truststore.password": new(storePassword), "sasl.jaas.config": nil, "security.protocol": new("SSL")})
+		require.Equal(t, int16(44), refused.ErrorCode)
+		require.Contains(t, *refused.ErrorMessage, "kagami.secrets.key.file")
+		require.Empty(t, scanner.ScanDir(t, dir))
+		nodetest.Stop(t, n)
 
-	n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.unreadable.allow=true", "kagami.secrets.key.file="+keyFile(t, newSecretsKey(t)))...)
-	_, cl, _ = nodetest.Connect(t, n.Kafka())
-	refused = nodetest.AlterMirror(t, cl, "m", map[string]*string{"mirror.topics.include": new("a.*")})
-	require.Equal(t, int16(44), refused.ErrorCode)
-	require.Contains(t, *refused.ErrorMessage, "sasl.jaas.config")
-	require.Contains(t, *refused.ErrorMessage, "set or delete")
-	done := nodetest.AlterMirror(t, cl, "m", map[string]*string{
-		"ssl.truststore.password": new(storePassword),
-		"sasl.jaas.config":        new(`org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="` + mirrorPassword + `";`),
+		n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.unreadable.allow=true", "kagami.secrets.key.file="+keyFile(t, newSecretsKey(t)))...)
+		_, cl, _ = nodetest.Connect(t, n.Kafka())
+		refused = nodetest.AlterMirror(t, cl, "m", map[string]*string{"mirror.topics.include": new("a.*")})
+		require.Equal(t, int16(44), refused.ErrorCode)
+		require.Contains(t, *refused.ErrorMessage, "sasl.jaas.config")
+		require.Contains(t, *refused.ErrorMessage, "set or delete")
+		done := nodetest.AlterMirror(t, cl, "m", map[string]*string{
+			"ssl.truststore.password": new(storePassword),
+			"sasl.jaas.config":        new(`org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="` + mirrorPassword + `";`),
+		})
+		require.Zero(t, done.ErrorCode, done.ErrorMessage)
+		res, err := kadm.NewClient(cl).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "u", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: userPassword}})
+		require.NoError(t, errors.Join(err, res.Error()))
+		requireAuthentication(t, n.Addr("SCRAM"), true)
+		require.Empty(t, n.Store.Image().Undecryptable(n.Secrets()))
+		require.Empty(t, secretScanner(t, n, nil).ScanDir(t, dir))
 	})
-	require.Zero(t, done.ErrorCode, done.ErrorMessage)
-	res, err := kadm.NewClient(cl).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "u", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: userPassword}})
-	require.NoError(t, errors.Join(err, res.Error()))
-	requireAuthentication(t, n.Addr("SCRAM"), true)
-	require.Empty(t, n.Store.Image().Undecryptable(n.Secrets()))
-	require.Empty(t, secretScanner(t, n, nil).ScanDir(t, dir))
 }

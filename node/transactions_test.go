@@ -21,6 +21,7 @@ import (
 	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 // txnClient returns a transactional producer.
@@ -94,106 +95,108 @@ func awaitCommitted(t *testing.T, want [][]string, topic, seed string) {
 // A transactional consume-transform-produce loop outputs each record exactly once across node
 // restarts.
 func TestTxnOutputIsExactlyOnceAcrossRestarts(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	n := nodetest.Start(t, dir, nodetest.NoRebalanceDelay)
-	_, cl, _ := nodetest.Connect(t, n.Kafka())
-	nodetest.CreateTopic(t, cl, "in", 1, 100, nil)
-	nodetest.CreateTopic(t, cl, "out", 1, 0, nil)
-	var want []string
-	for round := range 3 {
-		s, err := kgo.NewGroupTransactSession(testkit.Options(n.Kafka(), kgo.TransactionalID("eos"), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
-			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxBytes(100), kgo.SessionTimeout(30*time.Second))...)
-		require.NoError(t, err)
-		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
-		for done, tried := 0, 0; done < 20; tried++ {
-			fetches := s.PollRecords(ctx, 7)
-			require.NoError(t, fetches.Err0())
-			records := fetches.Records()
-			require.NoError(t, s.Begin())
-			written := kgo.AbortingFirstErrPromise(s.Client())
-			for _, r := range records {
-				s.Produce(ctx, &kgo.Record{Topic: "out", Value: fmt.Appendf(nil, "%d", r.Offset)}, written.Promise())
-			}
-			require.NoError(t, written.Err())
-			commit := (tried+round)%3 != 1
-			ok, err := s.End(ctx, kgo.TransactionEndTry(commit))
+	virtual.Run(t, func(t *testing.T) {
+		dir := t.TempDir()
+		n := nodetest.Start(t, dir)
+		_, cl, _ := nodetest.Connect(t, n.Kafka())
+		nodetest.CreateTopic(t, cl, "in", 1, 100, nil)
+		nodetest.CreateTopic(t, cl, "out", 1, 0, nil)
+		var want []string
+		for round := range 3 {
+			s, err := kgo.NewGroupTransactSession(testkit.Options(n.Kafka(), kgo.TransactionalID("eos"), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
+				kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxBytes(100))...)
 			require.NoError(t, err)
-			require.Equal(t, commit, ok)
-			if ok {
-				done += len(records)
+			ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+			for done, tried := 0, 0; done < 20; tried++ {
+				fetches := s.PollRecords(ctx, 7)
+				require.NoError(t, fetches.Err0())
+				records := fetches.Records()
+				require.NoError(t, s.Begin())
+				written := kgo.AbortingFirstErrPromise(s.Client())
 				for _, r := range records {
-					want = append(want, fmt.Sprint(r.Offset))
+					s.Produce(ctx, &kgo.Record{Topic: "out", Value: fmt.Appendf(nil, "%d", r.Offset)}, written.Promise())
+				}
+				require.NoError(t, written.Err())
+				commit := (tried+round)%3 != 1
+				ok, err := s.End(ctx, kgo.TransactionEndTry(commit))
+				require.NoError(t, err)
+				require.Equal(t, commit, ok)
+				if ok {
+					done += len(records)
+					for _, r := range records {
+						want = append(want, fmt.Sprint(r.Offset))
+					}
 				}
 			}
+			s.Close()
+			cancel()
+			nodetest.Stop(t, n)
+			n = nodetest.Start(t, dir)
 		}
-		s.Close()
-		cancel()
-		nodetest.Stop(t, n)
-		n = nodetest.Start(t, dir, nodetest.NoRebalanceDelay)
-	}
-	for i, v := range want {
-		require.Equal(t, fmt.Sprint(i), v, "each input is committed once and in order")
-	}
-	require.Equal(t, [][]string{want}, readCommitted(t, "out", 1, n.Kafka()))
-	_, _, adm := nodetest.Connect(t, n.Kafka())
-	testkit.Await(t, "the offset commit completes", func() error {
-		offsets, err := adm.FetchOffsets(t.Context(), "g")
-		if err != nil {
-			return err
+		for i, v := range want {
+			require.Equal(t, fmt.Sprint(i), v, "each input is committed once and in order")
 		}
-		if o, _ := offsets.Lookup("in", 0); o.At != int64(len(want)) {
-			return fmt.Errorf("committed offset %d, want %d", o.At, len(want))
-		}
-		return nil
+		require.Equal(t, [][]string{want}, readCommitted(t, "out", 1, n.Kafka()))
+		_, _, adm := nodetest.Connect(t, n.Kafka())
+		testkit.Await(t, "the offset commit completes", func() error {
+			offsets, err := adm.FetchOffsets(t.Context(), "g")
+			if err != nil {
+				return err
+			}
+			if o, _ := offsets.Lookup("in", 0); o.At != int64(len(want)) {
+				return fmt.Errorf("committed offset %d, want %d", o.At, len(want))
+			}
+			return nil
+		})
 	})
 }
 
 // Offsets committed in an open transaction are invisible, and a fetch with RequireStable gets
 // UNSTABLE_OFFSET_COMMIT (KIP-447).
 func TestTxnOffsetsAreInvisibleUntilCommit(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	n := nodetest.Start(t, dir, nodetest.NoRebalanceDelay)
-	_, cl, adm := nodetest.Connect(t, n.Kafka())
-	nodetest.CreateTopic(t, cl, "t", 1, 1, nil)
-	_, err := adm.CommitOffsets(t.Context(), "g", kadm.OffsetsFromRecords(kgo.Record{Topic: "t", Offset: 3}))
-	require.NoError(t, err)
-	at := func(stable bool) (int64, error) {
-		req := kmsg.NewPtrOffsetFetchRequest()
-		req.RequireStable = stable
-		g := kmsg.NewOffsetFetchRequestGroup()
-		rt := kmsg.NewOffsetFetchRequestGroupTopic()
-		g.Group, rt.Topic, rt.Partitions = "g", "t", []int32{0}
-		g.Topics = append(g.Topics, rt)
-		req.Groups = append(req.Groups, g)
-		resp, err := req.RequestWith(t.Context(), cl)
+	virtual.Run(t, func(t *testing.T) {
+		dir := t.TempDir()
+		n := nodetest.Start(t, dir)
+		_, cl, adm := nodetest.Connect(t, n.Kafka())
+		nodetest.CreateTopic(t, cl, "t", 1, 1, nil)
+		_, err := adm.CommitOffsets(t.Context(), "g", kadm.OffsetsFromRecords(kgo.Record{Topic: "t", Offset: 3}))
 		require.NoError(t, err)
-		p := resp.Groups[0].Topics[0].Partitions[0]
-		return p.Offset, kerr.ErrorForCode(p.ErrorCode)
-	}
-	p := newRawTxn(t, cl, "x")
-	for i, commit := range []bool{false, true} {
-		p.commitOffset("g", "t", int64(10+i))
-		got, err := at(false)
-		require.NoError(t, err)
-		require.Equal(t, int64(4), got)
-		_, err = at(true)
-		require.ErrorIs(t, err, kerr.UnstableOffsetCommit)
-		if commit { // pending offsets must survive a restart
-			nodetest.Stop(t, n)
-			n = nodetest.Start(t, dir, nodetest.NoRebalanceDelay)
-			_, cl, _ = nodetest.Connect(t, n.Kafka())
-			p.cl = cl
+		at := func(stable bool) (int64, error) {
+			req := kmsg.NewPtrOffsetFetchRequest()
+			req.RequireStable = stable
+			g := kmsg.NewOffsetFetchRequestGroup()
+			rt := kmsg.NewOffsetFetchRequestGroupTopic()
+			g.Group, rt.Topic, rt.Partitions = "g", "t", []int32{0}
+			g.Topics = append(g.Topics, rt)
+			req.Groups = append(req.Groups, g)
+			resp, err := req.RequestWith(t.Context(), cl)
+			require.NoError(t, err)
+			p := resp.Groups[0].Topics[0].Partitions[0]
+			return p.Offset, kerr.ErrorForCode(p.ErrorCode)
+		}
+		p := newRawTxn(t, cl, "x")
+		for i, commit := range []bool{false, true} {
+			p.commitOffset("g", "t", int64(10+i))
+			got, err := at(false)
+			require.NoError(t, err)
+			require.Equal(t, int64(4), got)
 			_, err = at(true)
 			require.ErrorIs(t, err, kerr.UnstableOffsetCommit)
+			if commit { // pending offsets must survive a restart
+				nodetest.Stop(t, n)
+				n = nodetest.Start(t, dir)
+				_, cl, _ = nodetest.Connect(t, n.Kafka())
+				p.cl = cl
+				_, err = at(true)
+				require.ErrorIs(t, err, kerr.UnstableOffsetCommit)
+			}
+			p.end(commit)
+			testkit.Await(t, "stable offsets", func() error { _, err := at(true); return err })
 		}
-		p.end(commit)
-		testkit.Await(t, "stable offsets", func() error { _, err := at(true); return err })
-	}
-	got, err := at(true)
-	require.NoError(t, err)
-	require.Equal(t, int64(11), got)
+		got, err := at(true)
+		require.NoError(t, err)
+		require.Equal(t, int64(11), got)
+	})
 }
 
 // rawTxn sends a transactional producer's requests directly, in their latest versions.
@@ -258,122 +261,124 @@ func (r *rawTxn) end(commit bool) {
 }
 
 func TestTimedOutTxnIsAbortedAndProducerFenced(t *testing.T) {
-	t.Parallel()
-	n := nodetest.Start(t, t.TempDir())
-	_, cl, adm := nodetest.Connect(t, n.Kafka())
-	nodetest.CreateTopic(t, cl, "t", 1, 0, nil)
-	require.NoError(t, writeTxn(t.Context(), txnClient(t, "slow", time.Minute, n.Kafka()), "t", 1, "a", true))
-	p := txnClient(t, "slow", 3*time.Second, n.Kafka())
-	require.NoError(t, p.BeginTransaction())
-	require.NoError(t, p.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("b")}).FirstErr())
-	require.Equal(t, [][]string{{"a"}}, readCommitted(t, "t", 1, n.Kafka()))
-	testkit.Await(t, "the abort", func() error {
-		stable, err := adm.ListCommittedOffsets(t.Context(), "t")
-		if err != nil {
-			return err
-		}
-		if o, _ := stable.Lookup("t", 0); o.Offset != 4 {
-			return fmt.Errorf("last stable offset %d", o.Offset)
-		}
-		return nil
+	virtual.Run(t, func(t *testing.T) {
+		n := nodetest.Start(t, t.TempDir())
+		_, cl, adm := nodetest.Connect(t, n.Kafka())
+		nodetest.CreateTopic(t, cl, "t", 1, 0, nil)
+		require.NoError(t, writeTxn(t.Context(), txnClient(t, "slow", time.Minute, n.Kafka()), "t", 1, "a", true))
+		p := txnClient(t, "slow", 3*time.Second, n.Kafka())
+		require.NoError(t, p.BeginTransaction())
+		require.NoError(t, p.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("b")}).FirstErr())
+		require.Equal(t, [][]string{{"a"}}, readCommitted(t, "t", 1, n.Kafka()))
+		testkit.Await(t, "the abort", func() error {
+			stable, err := adm.ListCommittedOffsets(t.Context(), "t")
+			if err != nil {
+				return err
+			}
+			if o, _ := stable.Lookup("t", 0); o.Offset != 4 {
+				return fmt.Errorf("last stable offset %d", o.Offset)
+			}
+			return nil
+		})
+		require.Error(t, p.EndTransaction(t.Context(), kgo.TryCommit))
+		require.Equal(t, [][]string{{"a"}}, readCommitted(t, "t", 1, n.Kafka()))
+		described, err := adm.DescribeTransactions(t.Context(), "slow")
+		require.NoError(t, err)
+		require.Equal(t, "CompleteAbort", described["slow"].State)
 	})
-	require.Error(t, p.EndTransaction(t.Context(), kgo.TryCommit))
-	require.Equal(t, [][]string{{"a"}}, readCommitted(t, "t", 1, n.Kafka()))
-	described, err := adm.DescribeTransactions(t.Context(), "slow")
-	require.NoError(t, err)
-	require.Equal(t, "CompleteAbort", described["slow"].State)
 }
 
 // Mirrored transactions keep their outcome. A mirror topic accepts transactional writes only after
 // it is stopped. If mirroring restarts during a transaction, the transaction still commits on its
 // other topics.
 func TestMirrorTopicAcceptsTxnsOnlyAfterStop(t *testing.T) {
-	t.Parallel()
-	p := nodetest.StartPair(t)
-	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
-	defer cancel()
-	srcProducer := txnClient(t, "there", time.Minute, p.Src.Kafka())
-	require.NoError(t, writeTxn(ctx, srcProducer, "t", 2, "committed", true))
-	require.NoError(t, writeTxn(ctx, srcProducer, "t", 2, "aborted", false))
-	require.NoError(t, srcProducer.BeginTransaction())
-	for n := range int32(2) {
-		require.NoError(t, srcProducer.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: n, Value: []byte("open")}).FirstErr())
-	}
-	p.AwaitCaughtUp("t")
-	before := readCommitted(t, "t", 2, p.Src.Kafka())
-	awaitCommitted(t, before, "t", p.Dst.Kafka())
-
-	dstProducer := txnClient(t, "here", time.Minute, p.Dst.Kafka())
-	require.ErrorIs(t, writeTxn(ctx, dstProducer, "t", 2, "refused", true), kerr.PolicyViolation)
-	raw := newRawTxn(t, p.DstClient, "raw")
-	add := kmsg.NewPtrAddPartitionsToTxnRequest()
-	add.Version = 3
-	add.TransactionalID, add.ProducerID, add.ProducerEpoch = raw.id, raw.pid, raw.epoch
-	add.Topics = []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "t", Partitions: []int32{0}}}
-	old := testkit.Client(t, p.Dst.Kafka(), kgo.MaxVersions(kversion.V3_0_0()))
-	added, err := add.RequestWith(ctx, old)
-	require.NoError(t, err)
-	require.Equal(t, kerr.PolicyViolation.Code, added.Topics[0].Partitions[0].ErrorCode)
-
-	res, err := p.Mirrors.StopMirrorTopics(ctx, "m", []string{"t"})
-	require.NoError(t, errors.Join(err, res.Err()))
-	testkit.Await(t, "a stopped topic", func() error {
-		return p.DstClient.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: 0, Value: []byte("plain")}).FirstErr()
-	})
-	testkit.Await(t, "a stopped topic", func() error {
-		return p.DstClient.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: 1, Value: []byte("plain")}).FirstErr()
-	})
-	dstProducer = txnClient(t, "here", time.Minute, p.Dst.Kafka())
-	require.NoError(t, writeTxn(ctx, dstProducer, "t", 2, "ours", true))
-	require.NoError(t, writeTxn(ctx, dstProducer, "t", 2, "not ours", false))
-	for n := range before {
-		before[n] = append(before[n], "plain", "ours")
-	}
-	awaitCommitted(t, before, "t", p.Dst.Kafka())
-
-	nodetest.CreateTopic(t, p.DstClient, "own", 1, 0, nil)
-	require.NoError(t, dstProducer.BeginTransaction())
-	for _, r := range []*kgo.Record{{Topic: "t", Value: []byte("lost")}, {Topic: "own", Value: []byte("kept")}} {
-		require.NoError(t, dstProducer.ProduceSync(ctx, r).FirstErr())
-	}
-	res, err = p.Mirrors.StartMirrorTopics(ctx, "m", []string{"t"}, client.StartOptions{Force: true})
-	require.NoError(t, errors.Join(err, res.Err()))
-	require.NoError(t, dstProducer.EndTransaction(ctx, kgo.TryCommit))
-	testkit.Await(t, "the end of the transaction", func() error {
-		described, err := kadm.NewClient(p.DstClient).DescribeTransactions(ctx, "here")
-		if err != nil {
-			return err
+	virtual.Run(t, func(t *testing.T) {
+		p := nodetest.StartPair(t)
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+		defer cancel()
+		srcProducer := txnClient(t, "there", time.Minute, p.Src.Kafka())
+		require.NoError(t, writeTxn(ctx, srcProducer, "t", 2, "committed", true))
+		require.NoError(t, writeTxn(ctx, srcProducer, "t", 2, "aborted", false))
+		require.NoError(t, srcProducer.BeginTransaction())
+		for n := range int32(2) {
+			require.NoError(t, srcProducer.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: n, Value: []byte("open")}).FirstErr())
 		}
-		if state := described["here"].State; state != "CompleteCommit" {
-			return fmt.Errorf("state is %s", state)
+		p.AwaitCaughtUp("t")
+		before := readCommitted(t, "t", 2, p.Src.Kafka())
+		awaitCommitted(t, before, "t", p.Dst.Kafka())
+
+		dstProducer := txnClient(t, "here", time.Minute, p.Dst.Kafka())
+		require.ErrorIs(t, writeTxn(ctx, dstProducer, "t", 2, "refused", true), kerr.PolicyViolation)
+		raw := newRawTxn(t, p.DstClient, "raw")
+		add := kmsg.NewPtrAddPartitionsToTxnRequest()
+		add.Version = 3
+		add.TransactionalID, add.ProducerID, add.ProducerEpoch = raw.id, raw.pid, raw.epoch
+		add.Topics = []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "t", Partitions: []int32{0}}}
+		old := testkit.Client(t, p.Dst.Kafka(), kgo.MaxVersions(kversion.V3_0_0()))
+		added, err := add.RequestWith(ctx, old)
+		require.NoError(t, err)
+		require.Equal(t, kerr.PolicyViolation.Code, added.Topics[0].Partitions[0].ErrorCode)
+
+		res, err := p.Mirrors.StopMirrorTopics(ctx, "m", []string{"t"})
+		require.NoError(t, errors.Join(err, res.Err()))
+		testkit.Await(t, "a stopped topic", func() error {
+			return p.DstClient.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: 0, Value: []byte("plain")}).FirstErr()
+		})
+		testkit.Await(t, "a stopped topic", func() error {
+			return p.DstClient.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: 1, Value: []byte("plain")}).FirstErr()
+		})
+		dstProducer = txnClient(t, "here", time.Minute, p.Dst.Kafka())
+		require.NoError(t, writeTxn(ctx, dstProducer, "t", 2, "ours", true))
+		require.NoError(t, writeTxn(ctx, dstProducer, "t", 2, "not ours", false))
+		for n := range before {
+			before[n] = append(before[n], "plain", "ours")
 		}
-		return nil
+		awaitCommitted(t, before, "t", p.Dst.Kafka())
+
+		nodetest.CreateTopic(t, p.DstClient, "own", 1, 0, nil)
+		require.NoError(t, dstProducer.BeginTransaction())
+		for _, r := range []*kgo.Record{{Topic: "t", Value: []byte("lost")}, {Topic: "own", Value: []byte("kept")}} {
+			require.NoError(t, dstProducer.ProduceSync(ctx, r).FirstErr())
+		}
+		res, err = p.Mirrors.StartMirrorTopics(ctx, "m", []string{"t"}, client.StartOptions{Force: true})
+		require.NoError(t, errors.Join(err, res.Err()))
+		require.NoError(t, dstProducer.EndTransaction(ctx, kgo.TryCommit))
+		testkit.Await(t, "the end of the transaction", func() error {
+			described, err := kadm.NewClient(p.DstClient).DescribeTransactions(ctx, "here")
+			if err != nil {
+				return err
+			}
+			if state := described["here"].State; state != "CompleteCommit" {
+				return fmt.Errorf("state is %s", state)
+			}
+			return nil
+		})
+		require.Equal(t, [][]string{{"kept"}}, readCommitted(t, "own", 1, p.Dst.Kafka()))
+		p.AwaitCaughtUp("t")
 	})
-	require.Equal(t, [][]string{{"kept"}}, readCommitted(t, "own", 1, p.Dst.Kafka()))
-	p.AwaitCaughtUp("t")
 }
 
 // With transaction.version 2, every transaction bumps the producer epoch. With a lower version, or
 // with a Kafka 3.3 client, the epoch stays the same.
 func TestOnlyTxnVersion2BumpsEpochPerTransaction(t *testing.T) {
-	t.Parallel()
-	n := nodetest.Start(t, t.TempDir(), nodetest.NoRebalanceDelay)
-	_, cl, adm := nodetest.Connect(t, n.Kafka())
-	nodetest.CreateTopic(t, cl, "in", 1, 40, nil)
-	for _, row := range []struct {
-		name  string
-		level int16
-		opts  []kgo.Opt
-		epoch int16 // expected producer epoch after four transactions
-	}{
-		{"newer", 2, nil, 4},
-		{"downgraded", 1, nil, 0},
-		{"older", 2, []kgo.Opt{kgo.MaxVersions(kversion.V3_3_0())}, 0},
-		{"feature disabled", 0, nil, 0},
-	} {
-		t.Run(row.name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
-			defer cancel()
+	virtual.Run(t, func(t *testing.T) {
+		n := nodetest.Start(t, t.TempDir())
+		_, cl, adm := nodetest.Connect(t, n.Kafka())
+		nodetest.CreateTopic(t, cl, "in", 1, 40, nil)
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+		defer cancel()
+		for _, row := range []struct {
+			name  string
+			level int16
+			opts  []kgo.Opt
+			epoch int16 // expected producer epoch after four transactions
+		}{
+			{"newer", 2, nil, 4},
+			{"downgraded", 1, nil, 0},
+			{"older", 2, []kgo.Opt{kgo.MaxVersions(kversion.V3_3_0())}, 0},
+			{"feature disabled", 0, nil, 0},
+		} {
+			t.Log(row.name)
 			setFeature(ctx, t, n, cl, "transaction.version", row.level)
 			out := fmt.Sprintf("out-%d-%d", row.level, len(row.opts))
 			nodetest.CreateTopic(t, cl, out, 1, 0, nil)
@@ -382,7 +387,7 @@ func TestOnlyTxnVersion2BumpsEpochPerTransaction(t *testing.T) {
 				kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 			}, row.opts...)...)...)
 			require.NoError(t, err)
-			defer s.Close()
+			t.Cleanup(s.Close)
 			for txn := range 4 {
 				fetches := s.PollRecords(ctx, 10)
 				require.NoError(t, fetches.Err0())
@@ -409,8 +414,8 @@ func TestOnlyTxnVersion2BumpsEpochPerTransaction(t *testing.T) {
 			require.NoError(t, err)
 			at, _ := offsets.Lookup("in", 0)
 			require.Equal(t, int64(len(readCommitted(t, out, 1, n.Kafka())[0])), at.At)
-		})
-	}
+		}
+	})
 }
 
 // setFeature sets a feature level and waits until it is in the node's metadata.
@@ -443,63 +448,65 @@ func setFeature(ctx context.Context, t *testing.T, n *nodetest.Node, cl *kgo.Cli
 // Producer state expires after producer.id.expiration.ms regardless of the topic's retention, and
 // the producer can still write afterwards. A producer with an open transaction does not expire.
 func TestIdleProducersExpire(t *testing.T) {
-	t.Parallel()
-	n := nodetest.Start(t, t.TempDir(), nodetest.NoRebalanceDelay, "producer.id.expiration.ms=1000", "log.retention.check.interval.ms=100")
-	_, cl, adm := nodetest.Connect(t, n.Kafka())
-	topics := []string{"default", "forever", "compacted"}
-	nodetest.CreateTopic(t, cl, "default", 1, 0, nil)
-	nodetest.CreateTopic(t, cl, "forever", 1, 0, map[string]*string{"retention.ms": new("-1")})
-	nodetest.CreateTopic(t, cl, "compacted", 1, 0, map[string]*string{"cleanup.policy": new("compact")})
-	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
-	defer cancel()
-	producers := func(name string) int {
-		t.Helper()
-		var set kadm.TopicsSet
-		set.Add(name, 0)
-		got, err := adm.DescribeProducers(ctx, set)
-		require.NoError(t, err)
-		return len(got[name].Partitions[0].ActiveProducers)
-	}
-	idle := testkit.Client(t, n.Kafka(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	open := txnClient(t, "open", time.Minute, n.Kafka())
-	require.NoError(t, open.BeginTransaction())
-	for _, name := range topics {
-		for range 2 {
+	virtual.Run(t, func(t *testing.T) {
+		n := nodetest.Start(t, t.TempDir(), "producer.id.expiration.ms=1000", "log.retention.check.interval.ms=100")
+		_, cl, adm := nodetest.Connect(t, n.Kafka())
+		topics := []string{"default", "forever", "compacted"}
+		nodetest.CreateTopic(t, cl, "default", 1, 0, nil)
+		nodetest.CreateTopic(t, cl, "forever", 1, 0, map[string]*string{"retention.ms": new("-1")})
+		nodetest.CreateTopic(t, cl, "compacted", 1, 0, map[string]*string{"cleanup.policy": new("compact")})
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+		defer cancel()
+		producers := func(name string) int {
+			t.Helper()
+			var set kadm.TopicsSet
+			set.Add(name, 0)
+			got, err := adm.DescribeProducers(ctx, set)
+			require.NoError(t, err)
+			return len(got[name].Partitions[0].ActiveProducers)
+		}
+		idle := testkit.Client(t, n.Kafka(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		open := txnClient(t, "open", time.Minute, n.Kafka())
+		require.NoError(t, open.BeginTransaction())
+		for _, name := range topics {
+			for range 2 {
+				require.NoError(t, idle.ProduceSync(ctx, &kgo.Record{Topic: name, Key: []byte("k")}).FirstErr())
+			}
+			require.NoError(t, open.ProduceSync(ctx, &kgo.Record{Topic: name, Key: []byte("k")}).FirstErr())
+		}
+		for _, name := range topics {
+			testkit.Await(t, "expiry of idle producers in "+name, func() error {
+				if left := producers(name); left != 1 {
+					return fmt.Errorf("%d are left", left)
+				}
+				return nil
+			})
+		}
+		for _, name := range topics {
 			require.NoError(t, idle.ProduceSync(ctx, &kgo.Record{Topic: name, Key: []byte("k")}).FirstErr())
 		}
-		require.NoError(t, open.ProduceSync(ctx, &kgo.Record{Topic: name, Key: []byte("k")}).FirstErr())
-	}
-	for _, name := range topics {
-		testkit.Await(t, "expiry of idle producers in "+name, func() error {
-			if left := producers(name); left != 1 {
-				return fmt.Errorf("%d are left", left)
-			}
-			return nil
-		})
-	}
-	for _, name := range topics {
-		require.NoError(t, idle.ProduceSync(ctx, &kgo.Record{Topic: name, Key: []byte("k")}).FirstErr())
-	}
-	require.NoError(t, open.EndTransaction(ctx, kgo.TryCommit))
+		require.NoError(t, open.EndTransaction(ctx, kgo.TryCommit))
+	})
 }
 
 // A producer that commits offsets for a group without consumers may be the first to need __consumer_offsets.
 func TestAddOffsetsToTxnCreatesTheOffsetsTopic(t *testing.T) {
-	t.Parallel()
-	n := nodetest.Start(t, t.TempDir())
-	p := txnClient(t, "id", time.Minute, n.Kafka())
-	req := kmsg.NewPtrAddOffsetsToTxnRequest()
-	req.TransactionalID, req.Group = "id", "g"
-	var err error
-	req.ProducerID, req.ProducerEpoch, err = p.ProducerID(t.Context())
-	require.NoError(t, err)
-	require.Nil(t, n.Store.Image().Topic(messages.ConsumerOffsetsTopic))
-	testkit.Await(t, "the offsets to join the transaction", func() error {
-		resp, err := req.RequestWith(t.Context(), p)
-		if err != nil {
-			return err
-		}
-		return kerr.ErrorForCode(resp.ErrorCode)
+	virtual.Run(t, func(t *testing.T) {
+		n := nodetest.Start(t, t.TempDir())
+		p := txnClient(t, "id", time.Minute, n.Kafka())
+		req := kmsg.NewPtrAddOffsetsToTxnRequest()
+		req.TransactionalID, req.Group = "id", "g"
+		var err error
+		req.ProducerID, req.ProducerEpoch, err = p.ProducerID(t.Context())
+		require.NoError(t, err)
+		require.Nil(t, n.Store.Image().Topic(messages.ConsumerOffsetsTopic))
+		testkit.Await(t, "the offsets to join the transaction", func() error {
+			resp, err := req.RequestWith(t.Context(), p)
+			if err != nil {
+				return err
+			}
+			return kerr.ErrorForCode(resp.ErrorCode)
+		})
 	})
 }
 
@@ -507,37 +514,33 @@ func TestAddOffsetsToTxnCreatesTheOffsetsTopic(t *testing.T) {
 // transaction. Its producer then gets INVALID_PRODUCER_ID_MAPPING, and a new producer can reuse
 // the ID.
 func TestIdleTransactionalIDsExpire(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	settings := []string{nodetest.NoRebalanceDelay, "transactional.id.expiration.ms=3000", "transaction.remove.expired.transaction.cleanup.interval.ms=100"}
-	n := nodetest.Start(t, dir, settings...)
-	_, cl, adm := nodetest.Connect(t, n.Kafka())
-	nodetest.CreateTopic(t, cl, "t", 1, 0, nil)
-	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
-	defer cancel()
-	idle, open := txnClient(t, "idle", time.Minute, n.Kafka()), txnClient(t, "open", time.Minute, n.Kafka())
-	require.NoError(t, writeTxn(ctx, idle, "t", 1, "a", true))
-	require.NoError(t, open.BeginTransaction())
-	require.NoError(t, open.ProduceSync(ctx, &kgo.Record{Topic: "t", Value: []byte("b")}).FirstErr())
-	gone := func() error {
-		described, err := adm.DescribeTransactions(ctx, "idle")
-		if err != nil {
-			return err
+	virtual.Run(t, func(t *testing.T) {
+		dir := t.TempDir()
+		settings := []string{"transactional.id.expiration.ms=3000", "transaction.remove.expired.transaction.cleanup.interval.ms=100"}
+		n := nodetest.Start(t, dir, settings...)
+		_, cl, adm := nodetest.Connect(t, n.Kafka())
+		nodetest.CreateTopic(t, cl, "t", 1, 0, nil)
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+		defer cancel()
+		idle, open := txnClient(t, "idle", time.Minute, n.Kafka()), txnClient(t, "open", time.Minute, n.Kafka())
+		require.NoError(t, writeTxn(ctx, idle, "t", 1, "a", true))
+		require.NoError(t, open.BeginTransaction())
+		require.NoError(t, open.ProduceSync(ctx, &kgo.Record{Topic: "t", Value: []byte("b")}).FirstErr())
+		gone := func() error {
+			described, err := adm.DescribeTransactions(ctx, "idle")
+			if err != nil {
+				return err
+			}
+			if err := described["idle"].Err; !errors.Is(err, kerr.TransactionalIDNotFound) {
+				return errors.Join(errors.New("the ID still exists"), err)
+			}
+			return nil
 		}
-		if err := described["idle"].Err; !errors.Is(err, kerr.TransactionalIDNotFound) {
-			return errors.Join(errors.New("the ID still exists"), err)
-		}
-		return nil
-	}
-	testkit.Await(t, "the ID expires", gone)
-	require.ErrorIs(t, writeTxn(ctx, idle, "t", 1, "c", true), kerr.InvalidProducerIDMapping)
-	require.NoError(t, writeTxn(ctx, txnClient(t, "idle", time.Minute, n.Kafka()), "t", 1, "d", true))
-	require.NoError(t, open.EndTransaction(ctx, kgo.TryCommit))
-	testkit.Await(t, "the ID expires again", gone)
-	testkit.Await(t, "all records", func() error {
-		if got := fmt.Sprint(readCommitted(t, "t", 1, n.Kafka())[0]); got != "[a b d]" && got != "[a d b]" {
-			return errors.New(got)
-		}
-		return nil
+		testkit.Await(t, "the ID expires", gone)
+		require.ErrorIs(t, writeTxn(ctx, idle, "t", 1, "c", true), kerr.InvalidProducerIDMapping)
+		require.NoError(t, writeTxn(ctx, txnClient(t, "idle", time.Minute, n.Kafka()), "t", 1, "d", true))
+		require.NoError(t, open.EndTransaction(ctx, kgo.TryCommit))
+		testkit.Await(t, "the ID expires again", gone)
+		require.Equal(t, [][]string{{"a", "b", "d"}}, readCommitted(t, "t", 1, n.Kafka()))
 	})
 }

@@ -1,6 +1,9 @@
 package testkit
 
 import (
+	"context"
+	"crypto/tls"
+	"net"
 	"strings"
 	"testing"
 	"time"
@@ -28,10 +31,30 @@ func Options(bootstrap string, opts ...kgo.Opt) []kgo.Opt {
 		kgo.MetadataMinAge(metadataMinAge),
 		kgo.UnknownTopicRetries(unknownTopicRetries),
 	}
-	if network.Default != (network.TCP{}) { // kgo.DialTLSConfig rejects any dialer
+	if network.Default != (network.TCP{}) { // kgo.DialTLSConfig rejects any dialer; see TLS
 		defaults = append(defaults, kgo.Dialer(network.Dial))
 	}
 	return append(defaults, opts...)
+}
+
+// TLS is like kgo.DialTLSConfig, but also works on virtual time.
+func TLS(config *tls.Config) kgo.Opt {
+	return kgo.Dialer(func(ctx context.Context, protocol, address string) (net.Conn, error) {
+		config := config.Clone()
+		if config.ServerName == "" {
+			config.ServerName, _, _ = net.SplitHostPort(address) // Dial reports an invalid address
+		}
+		conn, err := network.Dial(ctx, protocol, address)
+		if err != nil {
+			return nil, err
+		}
+		secured := tls.Client(conn, config)
+		if err := secured.HandshakeContext(ctx); err != nil {
+			_ = conn.Close()
+			return nil, err
+		}
+		return secured, nil
+	})
 }
 
 // NewClient returns a franz-go client with [Options]. The caller must close it.
