@@ -125,7 +125,8 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		src := stubSource(t, 2, 1)
-		n := startNode(t, t.TempDir(), withAuthorizer)
+		// A sync may ask either broker first, so the test needs many of them.
+		n := startNode(t, t.TempDir(), withAuthorizer, config.MirrorRefreshInterval+"=1000")
 		first, second := actortest.Denied(actortest.ReadACL("t")), actortest.Denied(actortest.ReadACL("u"))
 		setACLs(src, first)
 		n.createMirror(src)
