@@ -5,6 +5,9 @@ SEED     ?=
 SEEDS    ?=
 SOURCE   ?= kagami
 NODES    ?= 1
+# CLUSTERS is how many integration tests run at once. A test run lists the tests that took longer than SLOW.
+CLUSTERS ?= 3
+SLOW     ?= 5s
 TESTSUM  := gotest.tools/gotestsum@v1.13.0
 LINT     := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 HELM     ?= $(GO) run helm.sh/helm/v4/cmd/helm@v4.3.2
@@ -13,7 +16,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all soak damage handback-faults exactly-once client-switch upgrade sim random promise release release-files test-deploy clean
+.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak damage handback-faults exactly-once client-switch upgrade sim random promise release release-files test-deploy clean
 
 all: build
 
@@ -38,25 +41,55 @@ else
 	$(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live)
 endif
 
-## test: unit, simulation and in-process end-to-end tests
-test:
-	$(GO) run $(TESTSUM) -- -vet=off -tags synctests -p 3 -parallel 4 $(TESTFLAGS) ./...
+# gotest runs go test, and then lists the slow tests. The results of the last run of each target remain in $(BIN).
+gotest = mkdir -p $(BIN) && $(GO) run $(TESTSUM) --jsonfile $(BIN)/$@.json \
+  --post-run-command '$(GO) run $(TESTSUM) tool slowest --threshold $(SLOW)' -- -vet=off
 
-## test-race: the same tests under the race detector
+## test: unit tests, simulations, and tests of complete nodes on virtual time
+test:
+	$(gotest) -tags synctests -p 3 -parallel 4 $(TESTFLAGS) ./...
+
+# The code and the tests of these packages share no memory between goroutines, so the race detector would only slow them down.
+SEQUENTIAL := kagami/fsm% kagami/test/sim% kagami/test/arch kagami/test/damage kagami/messages/%/gen
+
+## test-race: the same tests under the race detector, except those of sequential code
 test-race:
-	$(GO) run $(TESTSUM) -- -vet=off -tags synctests -race -parallel 4 -timeout 20m $(TESTFLAGS) ./...
+	@$(gotest) -tags synctests -race -parallel 4 -timeout 20m $(TESTFLAGS) $(filter-out $(SEQUENTIAL),$(shell $(GO) list ./...))
+
+# tests_in returns the names of the tests in the files $1.
+tests_in = $(filter-out TestMain,$(shell grep -hoE '^func (Test|Fuzz)[A-Za-z0-9_]+' $1 /dev/null | cut -c6-))
+# any_of returns a regular expression that matches any of the words $1.
+any_of = ($(shell echo $1 | tr ' ' '|'))
 
 INTEGRATION_FILES = $(shell grep -rl --include='*_test.go' '^//go:build integration' .)
-INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz)[A-Za-z0-9_]+' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|' -)
-INTEGRATION_RUN   = $(GO) run $(TESTSUM) -- -vet=off -tags integration,synctests -count=1 -p 2 -parallel 4 -timeout 60m \
-  -run '^($(INTEGRATION_TESTS))$$' $(TESTFLAGS)
+INTEGRATION_TESTS = $(call tests_in,$(INTEGRATION_FILES))
+GATE              = $(shell sed 's/\#.*//' test/gate.txt)
+GATE_FILES        = $(shell grep -l '^//go:build integration' $(addsuffix *_test.go,$(filter ./%,$(GATE))) /dev/null)
+GATE_TESTS        = $(filter-out ./%,$(GATE)) $(call tests_in,$(GATE_FILES))
+GATE_UNKNOWN      = $(filter-out $(INTEGRATION_TESTS) $(dir $(INTEGRATION_FILES)),$(GATE))
 
-## test-integration: the tests in files with the build tag "integration". They need a JDK 17, Maven, kcat, npm and Prometheus.
-##                   test/e2e takes longest, so it starts first. ./node runs alone: it has a dozen nodes in one
-##                   process, and they miss their heartbeats if they share two cores with the JVMs of test/e2e.
+# integration runs the integration tests named $1. On the wall clock, a node that waits for a CPU misses its heartbeats.
+# So the server is compiled first, and -p 1 lets no compiler and no other package run beside a package's tests.
+define integration
+$(if $(GATE_UNKNOWN),$(error test/gate.txt lists what is neither an integration test nor a directory of them: $(GATE_UNKNOWN)))
+$(GO) build -ldflags '-s -w' -o /dev/null ./cmd/kagami
+@$(gotest) -tags integration,synctests -count=1 -p 1 -parallel $(CLUSTERS) -timeout 90m -run '^$(call any_of,$1)$$' $(TESTFLAGS) \
+  $(sort $(dir $(shell grep -lE '^func $(call any_of,$1)\b' $(INTEGRATION_FILES))))
+endef
+
+## test-gate: the integration tests in test/gate.txt. They need a JDK 17, Maven, kcat and curl.
+test-gate:
+	$(call integration,$(GATE_TESTS))
+
+## test-rest: all other tests in files with the build tag "integration". They also need Chromium, npm and Prometheus.
+test-rest:
+	$(GO) build -tags faultpoints -ldflags '-s -w' -o /dev/null ./cmd/kagami
+	$(call integration,$(filter-out $(GATE_TESTS),$(INTEGRATION_TESTS)))
+
+## test-integration: both, one after the other
 test-integration:
-	@$(INTEGRATION_RUN) ./test/e2e/ $(filter-out ./node/,$(sort $(dir $(INTEGRATION_FILES))))
-	@$(INTEGRATION_RUN) ./node/
+	$(MAKE) test-gate
+	$(MAKE) test-rest
 
 ## check: formatting, lint and the race detector
 check: format lint test-race

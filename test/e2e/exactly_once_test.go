@@ -41,11 +41,23 @@ type disaster struct {
 // Applications produce every result exactly once, although Apache Kafka is killed at a random moment
 // and they continue on Kagami.
 //
-//	KAGAMI_EXACTLY_ONCE_RUNS    runs by scenario, such as streams=20,lag=5 (one of each)
+//	KAGAMI_EXACTLY_ONCE_RUNS    runs by scenario, such as streams=20,lag=5 (one of each but streams)
 //	KAGAMI_EXACTLY_ONCE_SEED    the seed of each scenario's first run (random)
 //	KAGAMI_EXACTLY_ONCE_LATEST  1 fails over with --latest, so that the checks should fail in some runs
 func TestExactlyOnceAcrossFailover(t *testing.T) {
 	t.Parallel()
+	runDisasters(t, cmp.Or(os.Getenv("KAGAMI_EXACTLY_ONCE_RUNS"), "connect=1,lag=1,pipeline=1,streams39=1"))
+}
+
+// This scenario is a test of its own, so that the landing gate can run it without the others.
+func TestKafkaStreamsIsExactlyOnceAcrossFailover(t *testing.T) {
+	t.Parallel()
+	runDisasters(t, "streams=1")
+}
+
+// runDisasters runs the scenarios in plan, which has the format of KAGAMI_EXACTLY_ONCE_RUNS.
+func runDisasters(t *testing.T, plan string) {
+	t.Helper()
 	scenarios := map[string]struct {
 		source kafka.Version
 		check  func(*disaster)
@@ -58,7 +70,7 @@ func TestExactlyOnceAcrossFailover(t *testing.T) {
 	}
 	all := strings.Join(slices.Sorted(maps.Keys(scenarios)), "=1,") + "=1"
 	seed := EnvInt(t, "KAGAMI_EXACTLY_ONCE_SEED", rand.IntN(1_000_000))
-	for item := range strings.SplitSeq(cmp.Or(os.Getenv("KAGAMI_EXACTLY_ONCE_RUNS"), all), ",") {
+	for item := range strings.SplitSeq(plan, ",") {
 		name, count, _ := strings.Cut(item, "=")
 		runs, err := strconv.Atoi(count)
 		require.True(t, err == nil && scenarios[name].check != nil, "%q is not one of %s", item, all)
