@@ -109,7 +109,7 @@ func TestCompactionHonorsAuditRetention(t *testing.T) {
 		first, _ := w.stateRecords()
 		require.NotEmpty(t, first)
 		seen := map[int64]time.Time{}
-		for round := 0; ; round++ {
+		for range 15 { // one and a half retention periods
 			w.pause(topic)
 			w.resume(topic)
 			time.Sleep(audit / 10)
@@ -121,19 +121,17 @@ func TestCompactionHonorsAuditRetention(t *testing.T) {
 				}
 			}
 			maps.Copy(seen, now)
-			gone := 0
-			for offset := range first {
-				if _, ok := now[offset]; !ok {
-					gone++
-				}
-			}
-			// Require only half of the records to be gone, because the rest may be in the active
-			// segment, which is not compacted.
-			if gone > len(first)/2 {
-				return
-			}
-			require.NoError(t, w.ctx.Err(), "after %d rounds %d of the first %d records are gone", round, gone, len(first))
 		}
+		left, _ := w.stateRecords()
+		gone := 0
+		for offset := range first {
+			if _, ok := left[offset]; !ok {
+				gone++
+			}
+		}
+		// Require only half of the records to be gone, because the rest may be in the active
+		// segment, which is not compacted.
+		require.Greater(t, gone, len(first)/2, "of the first %d records", len(first))
 	})
 }
 
