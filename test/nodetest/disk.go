@@ -26,7 +26,8 @@ func (d *Disk) Free() { d.full.Store(false) }
 // Resize gives the disk a size in bytes, against which the files in the data directory count.
 func (d *Disk) Resize(bytes int64) { d.size.Store(bytes) }
 
-func (d *Disk) space(dir string) (total, usable int64) {
+// Space implements node.Config.DiskSpace.
+func (d *Disk) Space(dir string) (total, usable int64) {
 	total, usable = defaultDiskBytes, defaultDiskBytes
 	if size := d.size.Load(); size > 0 {
 		total, usable = size, max(0, size-fileBytes(dir))

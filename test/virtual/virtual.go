@@ -23,8 +23,9 @@ import (
 	"kagami/test/memnet"
 )
 
-// childVariable holds the name of the test that a process was started for.
-const childVariable = "KAGAMI_VIRTUAL_TEST"
+// childVariable holds the name of the test that a process was started for. A node would warn about a
+// name that begins with KAGAMI_.
+const childVariable = "VIRTUAL_TEST_NAME"
 
 // stragglerTime lets goroutines end that only wait for a timer, such as protoactor's dead-letter throttle.
 const stragglerTime = 10 * time.Minute

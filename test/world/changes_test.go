@@ -1,0 +1,98 @@
+package world
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+)
+
+// This file has the changes that a team makes on its home.
+
+func (t *team) addExtraTopic() {
+	t.restart(func() { t.createTopic(fmt.Sprint(t.prefix(), "extra", t.serial.Add(1))) })
+	t.disturb(0, t.name+" has a new topic")
+}
+
+func (t *team) addPartition(topic string) {
+	t.restart(func() {
+		t.logf("%s gets another partition on %s", topic, t.home)
+		added, err := t.home.adm.CreatePartitions(t.t.Context(), 1, topic)
+		require.NoError(t.t, cmp.Or(err, added.Error()))
+	})
+	t.disturb(0, topic+" has a new partition")
+}
+
+// purge deletes the records that the team no longer needs. Like Kafka Streams, it keeps unprocessed input.
+func (t *team) purge(topic string) {
+	t.checkRemovals(topic)
+	now := t.home.read(topic)
+	below := map[int32]int64{}
+	for _, r := range now.readable {
+		below[r.partition] = max(below[r.partition], r.offset)
+	}
+	if topic == t.input() && t.copier != noCopier {
+		below = t.home.offsets(t.group(), topic)
+	}
+	var offsets kadm.Offsets
+	for p, offset := range below {
+		if id := (partitionID{now.id, p}); !now.unavailable[p] && offset > now.start[p] {
+			offsets.AddOffset(topic, p, offset, -1)
+			t.purgedBelow[id] = max(t.purgedBelow[id], offset)
+		}
+	}
+	t.logf("%s is purged on %s below %v", topic, t.home, below)
+	deleted, err := t.home.adm.DeleteRecords(t.t.Context(), offsets)
+	if err = cmp.Or(err, deleted.Error()); err != nil {
+		t.logf("the purge fails: %v", err)
+	}
+	t.checkRemovals(topic)
+}
+
+// deleteTopic deletes a topic, and creates it again if the applications need it or recreate is set.
+func (t *team) deleteTopic(topic string, recreate bool) {
+	t.restart(func() {
+		t.home.deleteTopic(topic)
+		if recreate || !isExtra(topic) {
+			t.createTopic(topic)
+		}
+	})
+	t.disturb(untilRepaired, topic+" was deleted")
+}
+
+func (s *site) deleteTopic(topic string) {
+	s.mustRun("topic delete --yes %s", topic)
+	s.forget(topic, func(record) bool { return true })
+}
+
+// resetOffsets moves the copier's offsets to a position that kagami group reset understands.
+func (t *team) resetOffsets(position string) {
+	t.restart(func() {
+		if !t.home.run("group reset %s --topic %s --to %s --execute", t.group(), t.input(), position).ok() {
+			return
+		}
+		t.checkRemovals(t.input())
+		now := t.home.read(t.input())
+		for _, r := range t.home.recordsOf(t.input()) {
+			t.mayRepeat[r.value] = true
+			t.maySkip[r.value] = t.maySkip[r.value] || position != "earliest"
+		}
+		for value := range now.pending {
+			t.maySkip[value] = t.maySkip[value] || position != "earliest"
+		}
+	})
+	t.disturb(0, t.group()+" was reset")
+}
+
+func (t *team) resetOffsetsRandomly() {
+	t.resetOffsets(pick(t.world, "earliest", "latest", time.Now().Add(-t.between(time.Second, time.Minute)).UTC().Format(time.RFC3339)))
+}
+
+func (t *team) changePassword() { t.restart(t.setPassword) }
+
+// grantReader lets a new principal read one of the team's topics.
+func (t *team) grantReader(topic string) {
+	t.home.mustRun("acl add --allow-principal User:reader%d --operation Read --topic %s", t.serial.Add(1), topic)
+}

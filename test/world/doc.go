@@ -1,0 +1,25 @@
+// Package world tests the whole product on virtual time. Single nodes with default settings, franz-go
+// applications and the kagami commands run in one bubble of [kagami/test/virtual].
+//
+// A world has the sites A, B and sometimes C. B mirrors A, C mirrors B, and A mirrors B after a failback.
+// Several teams own topics and run applications on one site each. A generated scenario changes the source,
+// injects faults and acts as the operator. A scripted test takes the same steps in a fixed order.
+//
+// The oracle knows only what clients were told and what commands printed. A record is readable if a
+// read_committed consumer gets it. A failure names one of these rules:
+//
+//	window      Every selected record that the source committed before the stated window, and still had,
+//	            is readable after a failover.
+//	removal     A readable record disappears only through a purge, compaction, a failover, a failback or
+//	            --force. The last three keep it for kagami quarantine export, and a failover counts it.
+//	work        No application skips work unless a command named its group or topic beforehand. One that
+//	            was called exact repeats none.
+//	isolation   Whatever happens in one team's topics, the rollback of another team with a healthy copy
+//	            removes at most five seconds of its transactions.
+//	command     A command that exits with 0 has done what it says. A failover, a failback and a switchover
+//	            of a protected mirror succeed.
+//	recovery    When the faults end, the mirror becomes protected or names what the operator must do, and
+//	            the applications run.
+//
+// known_test.go lists the violations that the product still has.
+package world

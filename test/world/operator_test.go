@@ -1,0 +1,426 @@
+package world
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+
+	"kagami/client"
+	"kagami/internal/protection"
+	"kagami/test/testkit"
+)
+
+// This file has what an operator does, as the runbooks describe it.
+
+// apply declares the site's mirror with the given topic patterns and further configs.
+func (s *site) apply(patterns []string, configs ...string) {
+	file := "mirrors:\n  " + mirrorName + ":\n    topics: ['" + strings.Join(patterns, "', '") + "']\n    config:\n"
+	for _, config := range append(s.mirrorConfigs(), configs...) {
+		key, value, _ := strings.Cut(config, "=")
+		if key == "sasl.jaas.config" {
+			value = "{file: " + s.writeFile(value) + "}"
+		}
+		file += fmt.Sprintf("      %s: %s\n", key, value)
+	}
+	s.declared = file
+	s.applyAgain()
+}
+
+func (s *site) applyAgain() {
+	if !s.runWithInput(s.declared, "apply -f -").ok() {
+		require.True(s.t, s.hasMirror, "apply fails")
+		return
+	}
+	s.hasMirror = true
+	if r := s.runQuietly(s.declared, "apply --dry-run -f -"); !strings.Contains(r.out, ": unchanged") {
+		s.violate(violation{rule: ruleCommand, site: s}, "the file still differs after apply: %s", r)
+	}
+}
+
+// protect makes B mirror all teams.
+func (w *world) protect(configs ...string) {
+	w.b.apply([]string{".*"}, configs...)
+	for _, t := range w.teams {
+		t.standby = w.b
+	}
+	w.inject(0, fault{name: "the first copy begins"})
+}
+
+// protectFrom is like protect, with a start position that lies no later than now.
+func (w *world) protectFrom(position string) {
+	w.protect("mirror.start.position=" + position)
+	w.selectedFrom = time.Now().Add(2 * time.Second) // the mirror resolves the position when it starts the topics
+}
+
+// addChain starts C, which mirrors B.
+func (w *world) addChain() {
+	w.c = w.newSite("c", 3, nil)
+	w.c.source = w.b
+	w.c.apply([]string{".*"})
+}
+
+// pause suspends the mirroring of a topic on the team's standby.
+func (t *team) pause(d time.Duration, topic string) {
+	s := t.standby
+	name := fmt.Sprintf("%s is paused on %s", topic, s)
+	if t.isActive(name) || !s.run("mirror pause --topics %s", topic).ok() {
+		return
+	}
+	t.wait(time.Second / 2)
+	before, moves := s.read(topic), t.moves
+	t.inject(d, fault{name: name, team: t, needs: s, end: func() {
+		if t.moves == moves && len(s.read(topic).readable) > len(before.readable) {
+			t.violate(violation{rule: ruleCommand, site: s, team: t, topic: topic}, "%s has grown while it was paused", topic)
+		}
+		s.run("mirror resume --topics %s", topic)
+	}})
+}
+
+func patternsOf(teams []*team) string {
+	var patterns []string
+	for _, t := range teams {
+		patterns = append(patterns, t.pattern())
+	}
+	return strings.Join(patterns, ",")
+}
+
+// prepare records what is known just before a move.
+func (m *move) prepare() {
+	s := m.to
+	s.checkRemovals("")
+	m.statusAt = time.Now()
+	m.status = s.status(m.selection())
+	m.began = time.Now()
+	m.healthy = map[*team]bool{}
+	for _, t := range m.teams {
+		m.healthy[t] = s.wasHealthy(t, m.lostAt(), m.disaster)
+	}
+}
+
+// lostAt returns when copying has ended.
+func (m *move) lostAt() time.Time {
+	if m.disaster != nil {
+		return m.disaster.from
+	}
+	return m.began
+}
+
+// selection returns the value of --topics.
+func (m *move) selection() string {
+	if len(m.teams) == len(m.to.teams) {
+		return ".*"
+	}
+	return patternsOf(m.teams)
+}
+
+// failOver makes the topics of m.teams writable on m.to, and moves the applications there. interrupt, if not nil,
+// runs while the command does.
+func (m *move) failOver(interrupt func()) {
+	s := m.to
+	m.prepare()
+	command := "failover --yes --json --topics " + m.selection()
+	if m.latest {
+		command += " --latest"
+	}
+	done := make(chan result)
+	go func() { done <- s.run("%s", command) }()
+	if interrupt != nil {
+		interrupt()
+	}
+	r := <-done
+	if !r.ok() && interrupt != nil {
+		r = s.run("%s", command)
+	}
+	if !r.ok() {
+		s.violate(violation{rule: ruleCommand, site: s, move: m}, "the failover fails: %s", r)
+		return
+	}
+	require.NoError(s.t, json.Unmarshal([]byte(r.out), &m.report))
+	m.finish()
+}
+
+// switchOver moves the teams without loss. It reports whether they have moved.
+func (m *move) switchOver(reverse bool) bool {
+	s, from := m.to, m.to.source
+	m.planned = true
+	clean := true
+	for _, t := range m.teams {
+		clean = t.stop() && clean
+	}
+	m.prepare()
+	command := "switchover --yes --json --timeout 90s --topics " + m.selection()
+	if reverse {
+		// The operator's own connection reaches the source as a super user.
+		command += " --reverse --source-config " + s.writeFile("bootstrap.servers="+from.address, "security.protocol=PLAINTEXT") + " --reverse-config " + s.writeFile(from.mirrorConfigs()...)
+	}
+	r := s.run("%s", command)
+	if !r.ok() && clean && m.status.Status == protection.Protected && s.wasHealthy(nil, m.began, nil) {
+		s.violate(violation{rule: ruleCommand, site: s, move: m}, "the switchover of a protected mirror fails: %s", r)
+	}
+	if r.out == "" {
+		for _, t := range m.teams {
+			t.start()
+		}
+		return false
+	}
+	require.NoError(s.t, json.Unmarshal([]byte(r.out), &m.report))
+	m.planned = r.ok()
+	for _, t := range m.teams {
+		m.checkOffsets(t)
+	}
+	m.finish()
+	return true
+}
+
+// checkOffsets requires that a switchover lets the team's copier continue where it stopped.
+func (m *move) checkOffsets(t *team) {
+	if !m.planned {
+		return
+	}
+	here, there := m.to.offsets(t.group(), t.input()), m.to.source.offsets(t.group(), t.input())
+	if !maps.Equal(here, there) {
+		t.violate(violation{rule: ruleCommand, site: m.to, team: t, move: m}, "%s has the offsets %v after the switchover, and had %v", t.group(), here, there)
+	}
+}
+
+// finish checks the result of a move, and starts the applications on their new home.
+func (m *move) finish() {
+	s := m.to
+	for _, t := range m.teams {
+		t.kill()
+	}
+	for _, t := range m.teams {
+		m.checkRecords(t)
+		t.former, t.home, t.standby, t.fenced = t.home, s, nil, m.report.SourceFenced
+		t.checkWork(m)
+		t.moves++
+		if m.report.ReverseMirror != "" {
+			t.former.hasMirror = true
+			t.followedBy(t.former)
+		}
+	}
+	s.endFaults(func(f *fault) bool { return f.name == s.fullDisk() })
+	s.wait(time.Second / 2)
+	for _, t := range m.teams {
+		m.checkLogin(t)
+		for _, topic := range t.coreTopics() {
+			if _, exists := s.topic(topic); !exists {
+				t.createTopic(topic)
+			}
+		}
+		t.start()
+	}
+}
+
+// checkLogin requires that the team's user and ACLs have arrived, if they had the time. Otherwise the operator
+// creates them.
+func (m *move) checkLogin(t *team) {
+	err := t.logIn()
+	if err == nil {
+		return
+	}
+	if m.healthy[t] && m.lostAt().Sub(t.passwordSet) > settleTime && !t.userCreator[t.home] && t.home != t.c {
+		t.violate(violation{rule: ruleRecovery, site: t.home, team: t, move: m}, "user %s cannot use its topics: %v", t, err)
+	}
+	t.setPassword()
+	t.grantAccess()
+}
+
+func (t *team) logIn() error {
+	cl := testkit.Client(t.t, t.home.login, kgo.SASL(scram.Auth{User: t.name, Pass: t.password}.AsSha256Mechanism()), kgo.RequestRetries(0))
+	defer cl.Close()
+	visible, err := kadm.NewClient(cl).ListTopics(t.t.Context())
+	if err == nil && len(visible) == 0 {
+		return errors.New("it may not describe any topic")
+	}
+	return err
+}
+
+// followedBy records that s has begun to mirror the team's home, for which it may truncate its topics.
+func (t *team) followedBy(s *site) {
+	t.standby, t.former, t.fenced = s, nil, false
+	for _, topic := range s.topicsOf(t.prefix()) {
+		s.truncatable[topic] = true
+	}
+	t.disturb(0, fmt.Sprintf("%s begins to mirror team %s", s, t))
+}
+
+// failBack makes the team's former home mirror its current one.
+func (t *team) failBack() {
+	s := t.former
+	if !s.hasMirror {
+		s.mustRun("mirror create --mirror %s --mirror-config %s", mirrorName, t.writeFile(s.mirrorConfigs()...))
+		s.hasMirror = true
+	}
+	t.follow(s, false)
+}
+
+// undoFailover returns the team to its former home, and gives up what it has written since the failover.
+func (t *team) undoFailover() {
+	t.stop()
+	s := t.home
+	t.home = t.former
+	t.follow(s, true)
+	if t.logIn() != nil {
+		t.setPassword() // it was changed after the failover
+	}
+	t.start()
+}
+
+var refusedTopic = regexp.MustCompile(`(?m)^(\S+): invalid request`)
+
+// follow starts the team's topics on s, where they are writable.
+func (t *team) follow(s *site, mayNeedForce bool) {
+	t.checkRemovals(t.prefix())
+	theirs := t.home.topics(t.prefix())
+	for _, ours := range s.topics(t.prefix()) {
+		// Only the same topic, with all of its partitions, can be continued.
+		i := slices.IndexFunc(theirs, func(d kadm.TopicDetail) bool { return d.ID == ours.ID })
+		if i < 0 || len(theirs[i].Partitions) < len(ours.Partitions) {
+			s.deleteTopic(ours.Topic)
+		}
+	}
+	for topic := range s.retired {
+		if t.teamOf(topic) == t {
+			delete(s.retired, topic)
+		}
+	}
+	command := "mirror start --topics " + strings.Join(append(namesOf(theirs), t.pattern()), ",")
+	if r := s.run("%s", command); !r.ok() {
+		for _, refused := range refusedTopic.FindAllStringSubmatch(r.err, -1) {
+			if topic := refused[1]; !mayNeedForce && !t.emptyAtMove[topic] {
+				t.violate(violation{rule: ruleCommand, site: s, team: t, topic: topic}, "the failback of %s needs --force: %s", topic, r)
+			}
+		}
+		s.mustRun("%s --force", command)
+	}
+	t.followedBy(s)
+	t.wait(time.Second / 2)
+}
+
+// repairTimeout exceeds the product's longest timers, which are five minutes.
+const repairTimeout = 7 * time.Minute
+
+// repair follows the advice of kagami status until the mirror is protected or has failed over. No fault may
+// be active.
+func (s *site) repair() {
+	var m client.MirrorStatus
+	for began, pause := time.Now(), 2*time.Second; time.Since(began) < repairTimeout; pause = min(2*pause, 30*time.Second) {
+		m = s.look()
+		if m.Status == protection.Protected || m.Status == protection.FailedOver && len(s.mirroredTeams()) == 0 {
+			return
+		}
+		s.followAdvice()
+		s.wait(pause)
+	}
+	s.violate(violation{rule: ruleRecovery, site: s}, "the mirror is still %s after %s without faults: %s", m.Status, repairTimeout, m.Reason)
+}
+
+var (
+	retireAdvice  = regexp.MustCompile(`kagami retire .*--topics '(.*)'`)
+	recoverAdvice = regexp.MustCompile(`run kagami (mirror recover --force)`)
+)
+
+// followAdvice does what kagami status recommends.
+func (s *site) followAdvice() {
+	advice := s.runQuietly("", "status").String()
+	if patterns := retireAdvice.FindStringSubmatch(advice); patterns != nil {
+		s.retire(patterns[1])
+		return
+	}
+	if !strings.Contains(advice, "kagami mirror describe --failed") {
+		return
+	}
+	var rows []struct{ Topic, Resolution string }
+	require.NoError(s.t, json.Unmarshal([]byte(s.mustRun("mirror describe --failed --json").out), &rows))
+	for _, row := range slices.Compact(rows) {
+		switch {
+		case recoverAdvice.MatchString(row.Resolution):
+			s.truncatable[row.Topic] = true
+			s.run("mirror recover --force --topics %s", row.Topic)
+		case strings.Contains(row.Resolution, "delete the local topic"):
+			s.replaceTopic(row.Topic)
+		}
+	}
+}
+
+func (s *site) retire(patterns string) {
+	_, retired, _ := strings.Cut(s.run("retire --topics %s", patterns).out, ": ")
+	for topic := range strings.SplitSeq(strings.TrimSpace(retired), ", ") {
+		s.retired[topic] = topic != ""
+	}
+}
+
+// replaceTopic mirrors a topic that the source has recreated.
+func (s *site) replaceTopic(topic string) {
+	if r := s.run("failover --yes --topics %s", topic); !r.ok() {
+		require.Contains(s.t, r.err, "pass --latest")
+		s.mustRun("failover --yes --latest --topics %s", topic)
+	}
+	s.deleteTopic(topic)
+	s.run("mirror start --topics %s", topic)
+}
+
+// abandon gives up sites for good.
+func (w *world) abandon(sites ...*site) {
+	w.endFaults(everyFault)
+	for _, s := range sites {
+		s.close()
+		s.hasMirror = false
+	}
+}
+
+// repairAll ends all faults, and repairs every mirror, upstream ones first.
+func (w *world) repairAll() {
+	w.endFaults(everyFault)
+	for _, s := range w.sites() {
+		if s.hasMirror {
+			s.repair()
+		}
+	}
+	w.inject(0, fault{name: "the mirrors were repaired"})
+}
+
+// finish repairs the mirrors, and requires that every team's applications work.
+func (w *world) finish() {
+	w.repairAll()
+	for _, t := range w.teams {
+		t.awaitProgress()
+	}
+	for _, t := range w.teams {
+		t.stop()
+	}
+	w.wait(2 * time.Second)
+	w.checkRemovals("")
+	w.checkAccess()
+	for _, t := range w.teams {
+		t.checkWork(nil)
+	}
+}
+
+// awaitProgress waits until the team's applications have written to all of their topics since it was called.
+func (t *team) awaitProgress() {
+	began := time.Now()
+	isIdle := func(topic string) bool {
+		return !slices.ContainsFunc(t.home.recordsOf(topic), func(r record) bool { return !r.written.Before(began.Add(-busyTime)) })
+	}
+	var idle []string
+	for range repairTimeout / time.Second {
+		idle = slices.DeleteFunc(t.coreTopics(), func(topic string) bool { return !isIdle(topic) })
+		if len(idle) == 0 {
+			return
+		}
+		t.wait(time.Second - time.Millisecond)
+	}
+	t.violate(violation{rule: ruleRecovery, site: t.home, team: t}, "team %s does not write to %v", t, idle)
+}

@@ -1,0 +1,295 @@
+package world
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"kagami/client"
+	"kagami/client/failover"
+	"kagami/internal/protection"
+)
+
+// rule is one of the rules in the package comment.
+type rule string
+
+const (
+	ruleWindow    rule = "window"
+	ruleRemoval   rule = "removal"
+	ruleWork      rule = "work"
+	ruleIsolation rule = "isolation"
+	ruleCommand   rule = "command"
+	ruleRecovery  rule = "recovery"
+)
+
+// violation is a broken rule, with the facts by which a known failure is recognized.
+type violation struct {
+	rule    rule
+	text    string
+	site    *site
+	team    *team    // nil if it concerns no single team
+	topic   string   // empty if it concerns no single topic
+	records []record // the records or inputs concerned
+	counted int64    // how many of the records a command has counted
+	move    *move    // the failover or switchover that showed it, or nil
+}
+
+// violate ends the test, unless the violation is a known failure.
+func (w *world) violate(v violation, format string, args ...any) {
+	w.t.Helper()
+	v.text = fmt.Sprintf(format, args...)
+	w.logf("VIOLATION of the rule %q on %s: %s", v.rule, v.site, v.text)
+	for _, known := range knownFailures {
+		if known.rule == v.rule && known.matches(v) {
+			w.sawKnown[known.name] = true
+			w.t.Logf("known failure: %s", known.name)
+			return
+		}
+	}
+	w.t.Fatalf("the rule %q is broken on %s: %s", v.rule, v.site, v.text)
+}
+
+// teamOf returns the owner of a topic.
+func (w *world) teamOf(topic string) *team {
+	return w.teams[slices.IndexFunc(w.teams, func(t *team) bool { return strings.HasPrefix(topic, t.prefix()) })]
+}
+
+// topicsOf returns the names of the topics with the prefix that the site has or had.
+func (s *site) topicsOf(prefix string) []string {
+	return slices.Compact(slices.Sorted(slices.Values(append(namesOf(s.topics(prefix)), s.knownTopics(prefix)...))))
+}
+
+// checkRemovals reads the topics with the prefix on all sites that are up.
+func (w *world) checkRemovals(prefix string) {
+	for _, s := range w.sites() {
+		if s.isUp() {
+			s.checkRemovalsHere(prefix)
+		}
+	}
+}
+
+func (s *site) checkRemovalsHere(prefix string) {
+	for _, topic := range s.topicsOf(prefix) {
+		_, gone := s.observe(topic)
+		v := violation{rule: ruleRemoval, site: s, team: s.teamOf(topic), topic: topic, records: gone}
+		switch {
+		case len(gone) == 0:
+		case !s.truncatable[topic]:
+			s.violate(v, "%s has lost %s without a request", topic, describe(gone))
+		default:
+			s.checkExport(v)
+		}
+	}
+}
+
+// checkExport requires that the records of v can be exported. It returns the number of those that cannot.
+func (s *site) checkExport(v violation) int {
+	s.logf("(%s on %s no longer has %s)", v.topic, s, describe(v.records))
+	v.records = s.notExported(v.topic, v.records)
+	if len(v.records) > 0 {
+		s.violate(v, "kagami quarantine export lacks %s that left %s", describe(v.records), v.topic)
+	}
+	return len(v.records)
+}
+
+// mirroredTeams returns the teams whose topics the site copies.
+func (s *site) mirroredTeams() []*team {
+	return slices.DeleteFunc(slices.Clone(s.teams), func(t *team) bool {
+		if s == s.c {
+			return t.home == s.c
+		}
+		return t.standby != s
+	})
+}
+
+// windowOf returns the window that a status states for a topic. It is negative if there is none.
+func windowOf(m client.MirrorStatus, topic string) time.Duration {
+	millis := m.RPOMillis
+	if i := slices.IndexFunc(m.Topics, func(t client.TopicStatus) bool { return t.Name == topic }); i >= 0 {
+		millis = m.Topics[i].RPOMillis
+	}
+	return time.Duration(millis) * time.Millisecond
+}
+
+// checkWindow requires that the site has the records that its source had committed by the given time, except
+// for as many as the command has counted.
+func (s *site) checkWindow(v violation, now contents, committedBy time.Time, counted int64, statedBy string) {
+	for _, r := range s.source.recordsOf(v.topic) {
+		selected := !s.retired[v.topic] && (r.written.After(s.selectedFrom) || isCompacted(v.topic))
+		if selected && !r.purged && r.known.Before(committedBy) && !now.has(r) && !s.wasPurged(now, r) {
+			v.records = append(v.records, r)
+		}
+	}
+	v.counted = max(0, counted)
+	if int64(len(v.records)) > v.counted {
+		s.violate(v, "%s covers %s until %.3f and counts %d, but it lacks %s, the first of which %s had at %.3f", statedBy, v.topic,
+			committedBy.Sub(s.began).Seconds(), v.counted, describe(v.records), s.source, v.records[0].known.Sub(s.began).Seconds())
+	}
+}
+
+// look runs kagami status, and checks the window that it states.
+func (s *site) look() client.MirrorStatus {
+	s.checkRemovals("")
+	asked := time.Now()
+	m := s.status(".*")
+	for _, t := range s.mirroredTeams() {
+		for _, topic := range s.source.knownTopics(t.prefix()) {
+			if window := windowOf(m, topic); window >= 0 {
+				s.checkWindow(violation{rule: ruleWindow, site: s, team: t, topic: topic}, s.read(topic), asked.Add(-window), 0, "the status")
+			}
+		}
+	}
+	if m.Status == protection.Protected {
+		s.checkRemovalsHere("")
+		clear(s.truncatable)
+	}
+	return m
+}
+
+// checkAccess requires that only a team's home accepts its writes, and its former home unless that is fenced.
+func (w *world) checkAccess() {
+	for _, s := range w.sites() {
+		if !s.isUp() {
+			continue
+		}
+		for _, topic := range s.topics("") {
+			t := w.teamOf(topic.Topic)
+			want := s == t.home || s == t.former && !t.fenced
+			for _, p := range topic.Partitions {
+				if p.Leader >= 0 && !s.retired[topic.Topic] && s.acceptsWrites(topic, p.Partition) != want {
+					w.violate(violation{rule: ruleCommand, site: s, team: t, topic: topic.Topic}, "%s-%d should have writable=%t", topic.Topic, p.Partition, want)
+				}
+			}
+		}
+	}
+}
+
+// move is a failover or a switchover.
+type move struct {
+	to       *site
+	teams    []*team
+	planned  bool   // it is a switchover
+	latest   bool   // it has --latest
+	disaster *fault // the loss of the source, or nil
+
+	status          client.MirrorStatus // from just before
+	statusAt, began time.Time
+	healthy         map[*team]bool
+	report          failover.Report
+}
+
+func (m *move) topicReport(topic string) (failover.TopicReport, bool) {
+	for _, t := range m.report.Topics {
+		if t.Name == topic {
+			return t, true
+		}
+	}
+	return failover.TopicReport{}, false
+}
+
+// checkRecords checks a team's topics right after they have moved.
+func (m *move) checkRecords(t *team) {
+	s := m.to
+	t.emptyAtMove = map[string]bool{}
+	for _, topic := range slices.Compact(slices.Sorted(slices.Values(append(s.topicsOf(t.prefix()), s.source.knownTopics(t.prefix())...)))) {
+		now, gone := s.observe(topic)
+		t.emptyAtMove[topic] = len(now.readable) == 0
+		v := violation{rule: ruleWindow, site: s, team: t, topic: topic, move: m}
+		report, reported := m.topicReport(topic)
+		if window := windowOf(m.status, topic); window >= 0 {
+			s.checkWindow(v, now, m.statusAt.Add(-window), 0, "the status before the move")
+		}
+		if reported && report.MissingAgeMillis >= 0 && !report.Final {
+			s.checkWindow(v, now, m.began.Add(-time.Duration(report.MissingAgeMillis)*time.Millisecond), report.Missing, "the failover's report")
+		}
+		v.rule = ruleCommand
+		if m.planned {
+			s.checkWindow(v, now, time.Now(), 0, "the switchover")
+		}
+		if len(now.pending) > 0 {
+			s.violate(v, "a transaction is still open in %s", topic)
+		}
+		if len(gone) > 0 {
+			m.checkRollback(violation{rule: ruleRemoval, site: s, team: t, topic: topic, records: gone, move: m})
+		}
+	}
+}
+
+// rollbackMax is how much of a healthy team's transactions a failover may remove.
+const rollbackMax = 5 * time.Second
+
+// checkRollback judges the records of v, which the move has removed.
+func (m *move) checkRollback(v violation) {
+	s := m.to
+	unexported := s.checkExport(v)
+	if s.truncatable[v.topic] {
+		return
+	}
+	if report, _ := m.topicReport(v.topic); report.Missing >= 0 && report.Missing < int64(len(v.records)-unexported) {
+		s.violate(v, "the report counts %d for %s, which has lost %s", report.Missing, v.topic, describe(v.records))
+	}
+	var commits []time.Time
+	for _, r := range s.source.recordsOf(v.topic) {
+		if slices.ContainsFunc(v.records, func(gone record) bool { return gone.value == r.value }) {
+			commits = append(commits, r.known)
+		}
+	}
+	if len(commits) == 0 || !m.healthy[v.team] || s == s.c {
+		return
+	}
+	if span := slices.MaxFunc(commits, time.Time.Compare).Sub(slices.MinFunc(commits, time.Time.Compare)); span > rollbackMax {
+		v.rule = ruleIsolation
+		s.violate(v, "the copy of %s was healthy, but has lost %s of transactions: %s", v.topic, span, describe(v.records))
+	}
+}
+
+// warnedOfSkips reports whether the operator was told that the team's copier may skip work.
+func (m *move) warnedOfSkips(t *team) bool {
+	return m.latest || slices.ContainsFunc(m.status.Findings, func(f protection.Finding) bool {
+		namesGroup := slices.Contains(f.Groups, t.group()) && f.Kind != protection.KindNewerOffsets // which promises the opposite
+		return namesGroup || (f.Names(t.input()) || f.Names(t.output())) && strings.Contains(f.Text, "skip")
+	})
+}
+
+// calledExact reports whether the operator was told that the team's copier repeats nothing.
+func (m *move) calledExact(t *team) bool {
+	inexact := slices.ContainsFunc(m.report.Inconsistent, func(topic string) bool { return strings.HasPrefix(topic, t.prefix()) })
+	return t.copier == exactlyOnce && (m.planned || !inexact && slices.Contains(m.report.Consistent, t.output()))
+}
+
+// checkWork finds the inputs that the team's copier has skipped or repeated on its home, or will once it starts.
+// m is the move that has just brought the team there, or nil.
+func (t *team) checkWork(m *move) {
+	if t.copier == noCopier {
+		return
+	}
+	offsets, results := t.home.offsets(t.group(), t.input()), map[string]int{}
+	for value := range t.home.read(t.output()).readable {
+		input, _, _ := strings.Cut(value, resultSeparator)
+		results[input]++
+	}
+	var skipped, repeated []record
+	for _, r := range t.home.recordsOf(t.input()) {
+		count := results[r.value]
+		if !r.purged && r.offset >= offsets[r.partition] {
+			count++
+		}
+		switch {
+		case count == 0 && !t.maySkip[r.value] && r.written.After(t.selectedFrom):
+			skipped, t.maySkip[r.value] = append(skipped, r), true
+		case count > 1 && !t.mayRepeat[r.value]:
+			repeated, t.mayRepeat[r.value] = append(repeated, r), true
+		}
+	}
+	t.logf("(%s has the offsets %v, skips %d inputs and repeats %d)", t.group(), offsets, len(skipped), len(repeated))
+	v := violation{rule: ruleWork, site: t.home, team: t, topic: t.input(), move: m}
+	if len(skipped) > 0 && (m == nil || !m.warnedOfSkips(t)) {
+		v.records = skipped
+		t.violate(v, "%s skips %s without a warning", t.group(), describe(skipped))
+	}
+	if len(repeated) > 0 && (m == nil && t.copier == exactlyOnce || m != nil && m.calledExact(t)) {
+		v.records = repeated
+		t.violate(v, "%s was called exact, but repeats %s", t.group(), describe(repeated))
+	}
+}
