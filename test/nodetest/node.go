@@ -74,7 +74,7 @@ func launch(ctx context.Context, settings []string, disk *Disk, log *zap.Logger)
 	if err != nil {
 		return nil, err
 	}
-	cfg.DiskSpace = disk.space
+	cfg.DiskSpace = disk.Space
 	n, err := node.Start(ctx, cfg, log, zap.NewAtomicLevel())
 	if err != nil {
 		return nil, err
