@@ -109,6 +109,9 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 		return
 	}
 	m.syncState, m.syncBegun = taskRunning, now
+	if m.refreshState == taskDue {
+		m.syncState.request() // the mirror may have gained topics during the refresh, which this sync leaves out
+	}
 	s := *template
 	s.source, s.access, s.login = m.syncSource, m.access, m.config.Auth
 	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.connCtx
