@@ -16,7 +16,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak damage handback-faults exactly-once client-switch upgrade sim random promise release release-files test-deploy clean
+.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak damage handback-faults exactly-once client-switch upgrade sim world world-days random promise release release-files test-deploy clean
 
 all: build
 
@@ -52,9 +52,9 @@ test:
 # The code and the tests of these packages share no memory between goroutines, so the race detector would only slow them down.
 SEQUENTIAL := kagami/fsm% kagami/test/sim% kagami/test/arch kagami/test/damage kagami/messages/%/gen
 
-## test-race: the same tests under the race detector, except those of sequential code
+## test-race: the same tests under the race detector, except those of sequential code, and with one seed of test/world
 test-race:
-	@$(gotest) -tags synctests -race -parallel 4 -timeout 20m $(TESTFLAGS) $(filter-out $(SEQUENTIAL),$(shell $(GO) list ./...))
+	@export KAGAMI_WORLD_SEEDS=1; $(gotest) -tags synctests -race -parallel 4 -timeout 20m $(TESTFLAGS) $(filter-out $(SEQUENTIAL),$(shell $(GO) list ./...))
 
 # tests_in returns the names of the tests in the files $1.
 tests_in = $(filter-out TestMain,$(shell grep -hoE '^func (Test|Fuzz)[A-Za-z0-9_]+' $1 /dev/null | cut -c6-))
@@ -166,14 +166,25 @@ upgrade:
 sim:
 	KAGAMI_SIM_SEED=$(SEED) KAGAMI_SIM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,1000)) $(GO) test -count=1 -timeout 0 ./test/sim/... ./fsm/cut
 
-## random: random operator commands and faults on two real clusters: one seed (SEED=7), the first N (SEEDS=200), N from one
-##         on (both), or the first 50
+## world: generated scenarios for the whole product on virtual time: one seed (SEED=7), the first N (SEEDS=50), N from
+##        one on (both), or the first 500, which take about 20 minutes on two cores
+world:
+	KAGAMI_WORLD_SEED=$(SEED) KAGAMI_WORLD_SEEDS=$(or $(SEEDS),$(if $(SEED),1,500)) \
+	  $(GO) test -vet=off -tags synctests -count=1 -timeout 0 $(if $(SEED),-v) -run '^TestGeneratedScenarios$$' ./test/world
+
+## world-days: three virtual days of light traffic and faults, over which memory, goroutines and disk use must be level
+world-days:
+	KAGAMI_WORLD_SEED=$(SEED) KAGAMI_WORLD_DAYS=1 \
+	  $(GO) test -vet=off -tags synctests -count=1 -timeout 0 -v -run '^TestResourcesAreLevelOverDays$$' ./test/world
+
+## random: random operator commands, damage and hostile responses between one node and three, on the wall clock. SEED and
+##         SEEDS work as for world, and the default is the first 50 seeds.
 random:
 	KAGAMI_RANDOM_SEED=$(SEED) KAGAMI_RANDOM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,50)) \
-	  $(GO) test -tags integration -count=1 -timeout 0 -parallel 6 -run '^TestRandomOperations' ./cmd/cli
+	  $(GO) test -tags integration -count=1 -timeout 0 -parallel $(CLUSTERS) -run '^TestRandomOperations$$' ./cmd/cli
 
 ## promise: check the status and the failover's report against an Apache Kafka source that changes at random. SEED and SEEDS
-##          work as for random, and the default is the first 20 seeds.
+##          work as for world, and the default is the first 20 seeds.
 promise:
 	KAGAMI_PROMISE_SEED=$(SEED) KAGAMI_PROMISE_SEEDS=$(or $(SEEDS),$(if $(SEED),1,20)) \
 	  $(GO) test -vet=off -tags integration -count=1 -timeout 0 -v -run '^TestWindowIsAPromiseAboutTheSource$$' ./cmd/cli

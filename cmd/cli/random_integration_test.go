@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	randomSeeds      = 8 // number of seeds to run unless KAGAMI_RANDOM_SEEDS is set
+	randomSeeds      = 3 // number of seeds to run unless KAGAMI_RANDOM_SEEDS is set
 	randomSteps      = 120
 	randomPartitions = 2
 	compactedTopic   = "state"
@@ -24,7 +24,7 @@ const (
 // TestRandomOperations drives two clusters that mirror each other through random commands (see
 // randomCommands) and checks the safety invariants after each one (see randomRun.checkInvariants). The seed
 // fixes the random choices but not the scheduling of the servers, so a failure that depends on a
-// race may need several runs. With every fourth seed, one of the clusters has three nodes.
+// race may need several runs. Cluster A has one node and B has three. test/world covers two single nodes.
 func TestRandomOperations(t *testing.T) {
 	t.Parallel()
 	first := numberFromEnv(t, "KAGAMI_RANDOM_SEED", 1)
@@ -63,11 +63,7 @@ func (r *randomRun) run() {
 	defer func() {
 		r.t.Logf("commands:\n%s\nrepeat with: make random SEED=%d", strings.Join(r.trace, "\n"), r.seed)
 	}()
-	nodes := 1
-	if r.seed%4 == 0 {
-		nodes = 3
-	}
-	a, b := newRandomSite(r.t, "A", 1), newRandomSite(r.t, "B", nodes)
+	a, b := newRandomSite(r.t, "A", 1), newRandomSite(r.t, "B", 3)
 	a.peer, b.peer = b, a
 	for _, name := range []string{"t1", "t2", compactedTopic} {
 		x, y := &siteTopic{randomRun: r, site: a, name: name}, &siteTopic{randomRun: r, site: b, name: name}

@@ -59,7 +59,7 @@ func (t *team) deleteTopic(topic string, recreate bool) {
 			t.createTopic(topic)
 		}
 	})
-	t.disturb(untilRepaired, topic+" was deleted")
+	t.inject(untilRepaired, fault{name: topic + " was deleted", team: t, deletion: true})
 }
 
 func (s *site) deleteTopic(topic string) {

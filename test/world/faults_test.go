@@ -21,6 +21,7 @@ type fault struct {
 	needs       *site  // a site that must be up for end to be called, or nil
 	end         func()
 	from, until time.Time // until is when it is due to end, and then when it has ended
+	deletion    bool      // the team has deleted a topic, whose copy remains until the operator acts
 	ended       bool
 }
 
@@ -73,7 +74,7 @@ func (w *world) endFaults(which func(*fault) bool) {
 func everyFault(*fault) bool { return true }
 
 // settleTime is how long after a fault a copy counts as healthy again.
-const settleTime = time.Minute
+const settleTime = 20 * time.Second
 
 // wasHealthy reports whether no fault except ignored has affected the team since settleTime before at. A nil
 // team stands for all teams.

@@ -16,7 +16,7 @@ import (
 
 const (
 	defaultSeeds   = 6
-	stepsPerSeed   = 16
+	stepsPerSeed   = 14
 	scenarioLength = 75 * time.Minute // no step begins after this much time
 )
 
@@ -57,9 +57,11 @@ func (w *world) generate() {
 	if w.chance(70) {
 		w.wait(settleTime)
 	}
+	// Leaving out some kinds of steps lets the others meet more often, and undisturbed.
+	enabled := slices.DeleteFunc(steps(), func(s step) bool { return s.weight < essentialWeight && w.chance(40) })
 	for range stepsPerSeed {
 		if time.Since(w.began) < scenarioLength {
-			w.takeRandomStep()
+			w.takeRandomStep(enabled)
 			w.checkAccess()
 			w.wait(w.between(0, 3*time.Second))
 		}
@@ -116,6 +118,9 @@ type step struct {
 	take    func(*team)
 }
 
+// essentialWeight is the least weight of the steps that every scenario may take.
+const essentialWeight = 8
+
 func steps() []step {
 	always := func(*team) bool { return true }
 	canChange := func(t *team) bool { return t.home.isUp() && !t.isActive(t.home.fullDisk()) }
@@ -126,7 +131,7 @@ func steps() []step {
 		{3, canChange, (*team).addExtraTopic},
 		{2, canChange, func(t *team) { t.addPartition(t.randomTopic()) }},
 		{4, canChange, (*team).purgeRandomTopic},
-		{4, canChange, (*team).deleteRandomTopic},
+		{6, canChange, (*team).deleteRandomTopic},
 		{2, hasCopier, (*team).resetOffsetsRandomly},
 		{1, canChange, (*team).changePassword},
 		{1, canChange, func(t *team) { t.grantReader(t.randomTopic()) }},
@@ -153,10 +158,10 @@ func steps() []step {
 }
 
 // takeRandomStep picks a team, and then a step by weight among those that apply to it.
-func (w *world) takeRandomStep() {
+func (w *world) takeRandomStep(enabled []step) {
 	t := pick(w, w.teams...)
 	var weighted []step
-	for _, s := range steps() {
+	for _, s := range enabled {
 		if s.applies(t) {
 			weighted = append(weighted, slices.Repeat([]step{s}, s.weight)...)
 		}

@@ -227,7 +227,11 @@ func (s *site) observe(topic string) (now contents, gone []record) {
 }
 
 func (w *world) wasPurged(c contents, r record) bool {
-	return r.offset < w.purgedBelow[partitionID{c.id, r.partition}]
+	return r.offset < w.purgedBelow[partitionID{c.id, r.partition}] || w.hasExpired(r)
+}
+
+func (w *world) hasExpired(r record) bool {
+	return w.retention > 0 && time.Since(r.written) > w.retention
 }
 
 // notExported returns those of the records that kagami quarantine export does not print.

@@ -56,6 +56,12 @@ func (w *world) protect(configs ...string) {
 	w.inject(0, fault{name: "the first copy begins"})
 }
 
+// protectAndSettle is like protect, and waits until the copies count as healthy.
+func (w *world) protectAndSettle() {
+	w.protect()
+	w.wait(settleTime + time.Second)
+}
+
 // protectFrom is like protect, with a start position that lies no later than now.
 func (w *world) protectFrom(position string) {
 	w.protect("mirror.start.position=" + position)
@@ -149,6 +155,14 @@ func (m *move) failOver(interrupt func()) {
 	m.finish()
 }
 
+// loseAndFailOver crashes the source of a site, and fails over all teams.
+func (w *world) loseAndFailOver(to *site) *move {
+	to.source.checkRemovalsHere("")
+	m := &move{to: to, teams: w.teams, disaster: to.source.crashFor(untilRepaired)}
+	m.failOver(nil)
+	return m
+}
+
 // switchOver moves the teams without loss. It reports whether they have moved.
 func (m *move) switchOver(reverse bool) bool {
 	s, from := m.to, m.to.source
@@ -229,7 +243,7 @@ func (m *move) checkLogin(t *team) {
 	if err == nil {
 		return
 	}
-	if m.healthy[t] && m.lostAt().Sub(t.passwordSet) > settleTime && !t.userCreator[t.home] && t.home != t.c {
+	if m.healthy[t] && m.lostAt().Sub(t.passwordSet) > time.Minute && !t.userCreator[t.home] && t.home != t.c {
 		t.violate(violation{rule: ruleRecovery, site: t.home, team: t, move: m}, "user %s cannot use its topics: %v", t, err)
 	}
 	t.setPassword()
@@ -257,12 +271,16 @@ func (t *team) followedBy(s *site) {
 
 // failBack makes the team's former home mirror its current one.
 func (t *team) failBack() {
-	s := t.former
+	t.former.createMirror()
+	t.follow(t.former, false)
+}
+
+// createMirror creates the site's mirror without topics, unless it exists.
+func (s *site) createMirror() {
 	if !s.hasMirror {
-		s.mustRun("mirror create --mirror %s --mirror-config %s", mirrorName, t.writeFile(s.mirrorConfigs()...))
+		s.mustRun("mirror create --mirror %s --mirror-config %s", mirrorName, s.writeFile(s.mirrorConfigs()...))
 		s.hasMirror = true
 	}
-	t.follow(s, false)
 }
 
 // undoFailover returns the team to its former home, and gives up what it has written since the failover.

@@ -40,8 +40,8 @@ func (w *world) violate(v violation, format string, args ...any) {
 	w.t.Helper()
 	v.text = fmt.Sprintf(format, args...)
 	w.logf("VIOLATION of the rule %q on %s: %s", v.rule, v.site, v.text)
-	for _, known := range knownFailures {
-		if known.rule == v.rule && known.matches(v) {
+	for _, known := range knownFailures() {
+		if known.matches(v) {
 			w.sawKnown[known.name] = true
 			w.t.Logf("known failure: %s", known.name)
 			return
@@ -276,6 +276,7 @@ func (t *team) checkWork(m *move) {
 			count++
 		}
 		switch {
+		case t.hasExpired(r):
 		case count == 0 && !t.maySkip[r.value] && r.written.After(t.selectedFrom):
 			skipped, t.maySkip[r.value] = append(skipped, r), true
 		case count > 1 && !t.mayRepeat[r.value]:

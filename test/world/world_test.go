@@ -27,6 +27,7 @@ type world struct {
 
 	// selectedFrom is when the first record was committed that B's start position does not leave out.
 	selectedFrom time.Time
+	retention    time.Duration // of all topics; 0 if no record gets that old
 	purgedBelow  map[partitionID]int64
 	// sawKnown has the names of the known failures that have occurred.
 	sawKnown map[string]bool
@@ -138,6 +139,12 @@ func (tr *trace) add(step bool, text string) {
 		list, text = &tr.lines, "      | "+text
 	}
 	*list = append((*list)[max(0, len(*list)-traceEntriesMax):], traceEntry{time.Now(), strings.TrimSpace(text + " ")})
+}
+
+func (tr *trace) clear() {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	tr.steps, tr.lines = nil, nil
 }
 
 func (tr *trace) print(t *testing.T, began time.Time) {
