@@ -310,7 +310,7 @@ func TestMirrorFailoverAndFailback(t *testing.T) {
 	require.Empty(t, log.Producers(), "the source's producer state must be cleared")
 	require.Equal(t, int64(6), log.End(), "3 mirrored, ABORT, MIRROR_PID_RESET, ours")
 	require.Equal(t, int32(3), log.EpochForOffset(2))
-	require.Equal(t, int32(6), log.EpochForOffset(3), "markers must carry the raised epoch")
+	require.Equal(t, int32(6+stopEpochGap), log.EpochForOffset(3), "markers must carry the raised epoch")
 	require.Equal(t, int32(3), n.status().LastMirrorEpoch)
 	_, err := a.Sink.AppendMirror(t.Context(), 6, sourceBatch(6, 3, false))
 	require.ErrorIs(t, err, messages.ErrNotLeader, "a batch fetched before the stop must be rejected")
@@ -362,7 +362,7 @@ func TestStopAppendsResetOnlyForProducerState(t *testing.T) {
 			require.EqualValues(t, len(tc.mirrored)+tc.markers, log.End())
 			require.Empty(t, log.Producers())
 			testkit.Eventually(t, func() bool { return produce(n) == nil }, "writable")
-			require.EqualValues(t, 6, log.LatestEpoch(), "local records must have a new epoch")
+			require.EqualValues(t, 6+stopEpochGap, log.LatestEpoch(), "local records must have a new epoch")
 		})
 	}
 }

@@ -155,7 +155,7 @@ func (m *memoryNode) WriteMirrorStates(ctx context.Context, _ string, body []byt
 func (m *memoryNode) Bump(_ context.Context, bumps []messages.EpochBump) ([]error, error) {
 	m.bumps.Add(1)
 	for _, b := range bumps {
-		m.replicas[b.Partition].raiseEpoch(6)
+		m.replicas[b.Partition].raiseEpoch(b.MinLeaderEpoch + 1)
 	}
 	return make([]error, len(bumps)), nil
 }

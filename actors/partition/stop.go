@@ -89,12 +89,20 @@ func pidResetEpoch(log persistence.Log, sealed int64) (int32, error) {
 	return h.LeaderEpoch, nil
 }
 
-// bumpEpochForStop raises the local leader epoch above both the last mirror epoch and its current value.
+// stopEpochGap is how many leader epochs a stop skips. The source may have had elections that the mirror has not
+// seen. If local records had one of those epochs or a lower one, a consumer that has read beyond the copy on the
+// source would not detect the truncation (KIP-320), and would skip local records.
+const stopEpochGap = 1000
+
+// bumpEpochForStop raises the local leader epoch far above both the last mirror epoch and its current value.
 // It retries unless the controller rejects the request permanently.
 func (w worker) bumpEpochForStop(ctx context.Context, o fsm.RunStep) fsm.Input {
 	minEpoch := max(o.Min, w.replica.State().LeaderEpoch)
+	if minEpoch <= messages.SourceEpochMax-stopEpochGap { // the controller refuses a gap near the limit
+		minEpoch += stopEpochGap
+	}
 	for {
-		err := w.requestEpochBump(ctx, o.Min)
+		err := w.requestEpochBump(ctx, minEpoch)
 		if err == nil {
 			if err = w.awaitEpoch(ctx, minEpoch); err == nil {
 				return fsm.StepDone{Work: o.Work, Step: o.Step, Epoch: w.replica.State().LeaderEpoch}

@@ -222,13 +222,14 @@ func (p *crashPair) compareWithBaseline(base *crashPair) error {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
+	const stopEpochGap = 1000 // a stop that a crash interrupts may skip these epochs again
 	crashes := int32(p.a.crashes + p.b.crashes)
 	check(len(p.snapshots) == len(base.snapshots), "%d snapshots, want %d", len(p.snapshots), len(base.snapshots))
 	for i := range min(len(p.snapshots), len(base.snapshots)) {
 		want, got := base.snapshots[i], p.snapshots[i]
 		low, high := want.LastMirrorEpoch, want.LastMirrorEpoch
 		if low >= 0 {
-			low, high = low-1, high+2*crashes+20
+			low, high = low-1, high+(2+stopEpochGap)*crashes+20
 		}
 		check(got.LastMirrorEpoch >= low && got.LastMirrorEpoch <= high, "snapshot %d: last mirror epoch %d, baseline %d", i, got.LastMirrorEpoch, want.LastMirrorEpoch)
 		want.LastMirrorEpoch, got.LastMirrorEpoch = 0, 0
