@@ -174,12 +174,14 @@ func (p *Partition) onNotification(in Input, env Env) {
 }
 
 // onRefreshed handles the result of a refresh of the source metadata. A successful refresh recovers
-// a FAILED partition that ran out of retries during a source outage, or that failed because the
-// source cluster had changed.
+// a FAILED partition that failed because the source cluster had changed, or because of a source outage.
+// After an outage, the partition does not wait for its retry timer, which can have minutes left.
 //
 // The cause of a failure is not stored, so it is unknown after a restart. If the first refresh
 // after the restart fails, the cause is assumed to be a source outage.
 func (p *Partition) onRefreshed(ok bool, env Env) {
+	outageEnded := ok && (p.refreshFailed && p.stored.Hold == "" || p.retry == retryExhausted)
+	p.refreshFailed = !ok
 	if p.State() != messages.StateFailed {
 		return
 	}
@@ -188,7 +190,7 @@ func (p *Partition) onRefreshed(ok bool, env Env) {
 		p.cause = CauseInternal
 	case p.cause == CauseUnknown:
 		p.cause = CauseConnection
-	case p.cause == CauseConnection && ok && p.retry == retryExhausted, ok && p.stored.Hold == messages.HoldSourceChanged:
+	case p.cause == CauseConnection && outageEnded, ok && p.stored.Hold == messages.HoldSourceChanged:
 		p.fireEvent(EventRecover, env, eventDetails{})
 	}
 }

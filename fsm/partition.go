@@ -51,6 +51,8 @@ type Partition struct {
 	timer uint32
 	retry retryState
 
+	refreshFailed bool // The latest refresh of the source metadata has failed.
+
 	cause      Cause
 	stopFailed bool // The partition went from STOPPING to FAILED under the current leader.
 	// stopFailures counts the failed attempts to stop. The coordinator's count is not enough,

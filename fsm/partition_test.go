@@ -516,6 +516,23 @@ func TestPermanentFailureRecoversAfterOutage(t *testing.T) {
 		r.sendInput(fsm.Refreshed{OK: true})
 		require.Equal(t, messages.StateMirroring, r.part.State())
 	})
+	t.Run("retries are left", func(t *testing.T) {
+		r := newMirroringFixture(t)
+		r.failCurrentWork(fsm.CauseConnection)
+		r.sendInput(fsm.Refreshed{OK: true})
+		require.Equal(t, messages.StateFailed, r.part.State(), "without an outage, the backoff applies")
+		r.sendInput(fsm.Refreshed{OK: false})
+		r.sendInput(fsm.Refreshed{OK: true})
+		require.Equal(t, messages.StateMirroring, r.part.State())
+	})
+	t.Run("a hold outlasts an outage", func(t *testing.T) {
+		r := newMirroringFixture(t)
+		r.sendInput(fsm.Fault{Hold: messages.HoldTopicMismatch, Text: "x"})
+		r.restart()
+		r.sendInput(fsm.Refreshed{OK: false})
+		r.sendInput(fsm.Refreshed{OK: true})
+		require.Equal(t, messages.StateFailed, r.part.State())
+	})
 	t.Run("other causes stay failed", func(t *testing.T) {
 		r := permanent(t, fsm.CauseInternal)
 		r.sendInput(fsm.Refreshed{OK: false})

@@ -172,3 +172,15 @@ func TestFirstRequestCreatesAMirrorWithoutWaitingForItsSource(t *testing.T) {
 		require.Less(t, time.Since(began), localTime)
 	})
 }
+
+// When the source returns, the backoff of the failed partition has minutes left.
+func TestFailedPartitionResumesWhenTheSourceReturns(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		w := newOrdersWorld(t)
+		w.mirrorOrders()
+		w.a.crashFor(330 * time.Second)
+		w.endFault(w.b.crashFor(0))
+		w.wait(331 * time.Second)
+		w.b.mustRun("status --wait 35s")
+	})
+}
