@@ -40,8 +40,8 @@ func runChild(t *testing.T) {
 	})
 	cmd := exec.CommandContext(t.Context(), binary, args...)
 	// A bubble rarely has work for two threads, and the idle one would spin. Without GOGC, a node would
-	// collect garbage after every few idle seconds.
-	cmd.Env = append([]string{"GOMAXPROCS=1", "GOGC=300", "GORACE=atexit_sleep_ms=0"}, os.Environ()...)
+	// collect garbage after every few idle seconds. Stacks that shrink only have to grow again.
+	cmd.Env = append([]string{"GOMAXPROCS=1", "GOGC=500", "GODEBUG=gcshrinkstackoff=1", "GORACE=atexit_sleep_ms=0"}, os.Environ()...)
 	dir := tempDir(t)
 	cmd.Env = append(cmd.Env, childVariable+"="+t.Name(), "TMPDIR="+dir, "GOTMPDIR="+dir)
 	var output bytes.Buffer

@@ -92,7 +92,16 @@ func (t *team) resetOffsetsRandomly() {
 
 func (t *team) changePassword() { t.restart(t.setPassword) }
 
+// grant is an ACL that a team has created.
+type grant struct {
+	principal string
+	site      *site
+	at        time.Time
+}
+
 // grantReader lets a new principal read one of the team's topics.
 func (t *team) grantReader(topic string) {
-	t.home.mustRun("acl add --allow-principal User:reader%d --operation Read --topic %s", t.serial.Add(1), topic)
+	principal := fmt.Sprint("User:reader", t.serial.Add(1))
+	t.home.mustRun("acl add --allow-principal %s --operation Read --topic %s", principal, topic)
+	t.grants = append(t.grants, grant{principal, t.home, time.Now()})
 }

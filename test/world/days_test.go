@@ -27,10 +27,14 @@ const (
 // hours. The peaks of the third day must not exceed those of the second.
 func TestResourcesAreLevelOverDays(t *testing.T) {
 	if os.Getenv("KAGAMI_WORLD_DAYS") == "" {
-		t.Skip("it takes a quarter of an hour; run make world-days")
+		t.Skip("it takes about 20 minutes; run make world-days")
 	}
 	virtual.Run(t, func(t *testing.T) {
-		settings := []string{fmt.Sprint("offsets.retention.minutes=", daysRetention.Minutes())}
+		// With fewer partitions in the internal topics, an idle hour costs a third less.
+		settings := []string{
+			"offsets.topic.num.partitions=2", "transaction.state.log.num.partitions=2", "mirror.state.topic.num.partitions=2",
+			fmt.Sprint("offsets.retention.minutes=", daysRetention.Minutes()),
+		}
 		for _, key := range []string{
 			"log.retention.ms", "log.roll.ms", "log.cleaner.delete.retention.ms", "producer.id.expiration.ms", "transactional.id.expiration.ms",
 			"kagami.quarantine.retention.ms", "mirror.state.audit.retention.ms",

@@ -89,6 +89,13 @@ func (l ledger) forget(topic string, which func(record) bool) {
 	}
 }
 
+func (l ledger) knows(topic, value string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, known := l.records[topic][value]
+	return known
+}
+
 // recordsOf returns a topic's records in the order of their timestamps.
 func (l ledger) recordsOf(topic string) []record {
 	l.mu.Lock()

@@ -187,8 +187,14 @@ func (m *move) switchOver(reverse bool) bool {
 		}
 		return false
 	}
-	require.NoError(s.t, json.Unmarshal([]byte(r.out), &m.report))
-	m.planned = r.ok()
+	if !r.ok() { // the topics are writable, and the command asks to be repeated
+		s.endFaults(func(f *fault) bool { return !f.deletion })
+		r = s.run("%s", command)
+	}
+	require.NoError(s.t, json.Unmarshal([]byte(r.out), &m.report), "%s", r)
+	if !r.ok() {
+		s.violate(violation{rule: ruleCommand, site: s, move: m}, "the switchover cannot be completed: %s", r)
+	}
 	for _, t := range m.teams {
 		m.checkOffsets(t)
 	}
@@ -198,9 +204,6 @@ func (m *move) switchOver(reverse bool) bool {
 
 // checkOffsets requires that a switchover lets the team's copier continue where it stopped.
 func (m *move) checkOffsets(t *team) {
-	if !m.planned {
-		return
-	}
 	here, there := m.to.offsets(t.group(), t.input()), m.to.source.offsets(t.group(), t.input())
 	if !maps.Equal(here, there) {
 		t.violate(violation{rule: ruleCommand, site: m.to, team: t, move: m}, "%s has the offsets %v after the switchover, and had %v", t.group(), here, there)
@@ -215,6 +218,8 @@ func (m *move) finish() {
 	}
 	for _, t := range m.teams {
 		m.checkRecords(t)
+		// A copy that was held may have seen inputs that the team has given up since.
+		s.forget(t.input(), func(r record) bool { return r.purged && !t.home.knows(t.input(), r.value) })
 		t.former, t.home, t.standby, t.fenced = t.home, s, nil, m.report.SourceFenced
 		t.checkWork(m)
 		t.moves++
@@ -227,6 +232,7 @@ func (m *move) finish() {
 	s.wait(time.Second / 2)
 	for _, t := range m.teams {
 		m.checkLogin(t)
+		m.checkGrants(t)
 		for _, topic := range t.coreTopics() {
 			if _, exists := s.topic(topic); !exists {
 				t.createTopic(topic)
@@ -243,11 +249,26 @@ func (m *move) checkLogin(t *team) {
 	if err == nil {
 		return
 	}
-	if m.healthy[t] && m.lostAt().Sub(t.passwordSet) > time.Minute && !t.userCreator[t.home] && t.home != t.c {
+	if m.hadTimeToSync(t, t.passwordSet) && !t.userCreator[t.home] {
 		t.violate(violation{rule: ruleRecovery, site: t.home, team: t, move: m}, "user %s cannot use its topics: %v", t, err)
 	}
 	t.setPassword()
 	t.grantAccess()
+}
+
+func (m *move) checkGrants(t *team) {
+	for _, g := range t.grants {
+		if g.site == m.to.source && m.hadTimeToSync(t, g.at) && !strings.Contains(m.to.mustRun("acl list --principal %s", g.principal).out, g.principal) {
+			t.violate(violation{rule: ruleRecovery, site: m.to, team: t, move: m}, "the ACL of %s was not copied", g.principal)
+		}
+	}
+}
+
+// hadTimeToSync reports whether the team's user or ACL has been on the source for longer than the sync's interval
+// of 30 s, with a healthy mirror. In a chain that also depends on the first step.
+func (m *move) hadTimeToSync(t *team, changed time.Time) bool {
+	since := m.lostAt().Add(-35 * time.Second)
+	return changed.Before(since) && t.wasHealthy(t, since.Add(settleTime), m.disaster) && m.to != t.c
 }
 
 func (t *team) logIn() error {
@@ -289,6 +310,10 @@ func (t *team) undoFailover() {
 	s := t.home
 	t.home = t.former
 	t.follow(s, true)
+	if len(t.home.offsets(t.group(), t.input())) == 0 { // the runbook says that nothing would replace its offsets
+		_, err := s.adm.DeleteGroup(t.t.Context(), t.group())
+		t.logf("%s is deleted on %s: %v", t.group(), s, err)
+	}
 	if t.logIn() != nil {
 		t.setPassword() // it was changed after the failover
 	}

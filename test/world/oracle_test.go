@@ -246,7 +246,11 @@ func (m *move) checkRollback(v violation) {
 
 // warnedOfSkips reports whether the operator was told that the team's copier may skip work.
 func (m *move) warnedOfSkips(t *team) bool {
-	return m.latest || slices.ContainsFunc(m.status.Findings, func(f protection.Finding) bool {
+	findings := m.status.Findings
+	if m.to == t.c { // its status refers to that of B
+		findings = slices.Concat(findings, t.b.lastStatus.Findings)
+	}
+	return m.latest || slices.ContainsFunc(findings, func(f protection.Finding) bool {
 		namesGroup := slices.Contains(f.Groups, t.group()) && f.Kind != protection.KindNewerOffsets // which promises the opposite
 		return namesGroup || (f.Names(t.input()) || f.Names(t.output())) && strings.Contains(f.Text, "skip")
 	})

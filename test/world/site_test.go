@@ -44,10 +44,11 @@ type site struct {
 	cl   *kgo.Client
 	adm  *kadm.Client
 
-	source    *site // the site that its mirror copies
-	hasMirror bool
-	declared  string          // the mirrors file that was last applied
-	retired   map[string]bool // topics that the operator no longer expects to follow the source
+	source     *site // the site that its mirror copies
+	lastStatus client.MirrorStatus
+	hasMirror  bool
+	declared   string          // the mirrors file that was last applied
+	retired    map[string]bool // topics that the operator no longer expects to follow the source
 
 	ledger
 }
@@ -173,6 +174,7 @@ func (s *site) status(patterns string) (m client.MirrorStatus) {
 	var mirrors []client.MirrorStatus
 	require.NoError(s.t, json.Unmarshal([]byte(r.out), &mirrors), "status of %s: %s", s, r)
 	m = mirrors[0]
+	s.lastStatus = m
 	text := fmt.Sprintf("%s$ kagami status --topics %s\n            %s, window %d ms: %s", s, patterns, m.Status, m.RPOMillis, m.Reason)
 	for _, f := range m.Findings {
 		text += fmt.Sprintf("\n            %s (risk: %t): %.250s", f.Kind, f.Risk, f)

@@ -53,6 +53,7 @@ type team struct {
 	password     string
 	passwordSet  time.Time
 	userCreator  map[*site]bool // the sites on which an operator has set the password
+	grants       []grant
 	copierPaused bool
 	running      *deployment // nil while the applications are down
 
