@@ -173,7 +173,7 @@ func tryConnect(t *testing.T, configs map[string]string) error {
 	t.Helper()
 	cfg, err := fetch.ParseConfig(configs)
 	require.NoError(t, err)
-	s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel)})
+	s, err := fetch.NewSource(t.Context(), fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel)})
 	require.NoError(t, err)
 	defer s.Close()
 	_, err = s.ClusterID(t.Context())
@@ -228,7 +228,7 @@ func TestTrustStoreIsReloaded(t *testing.T) {
 		"bootstrap.servers": c.Address(), "security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": file,
 	})
 	require.NoError(t, err)
-	s, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel)})
+	s, err := fetch.NewSource(t.Context(), fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel)})
 	require.NoError(t, err)
 	defer s.Close()
 	_, err = s.ClusterID(t.Context())

@@ -106,9 +106,16 @@ func TestKnownFailuresStillOccur(t *testing.T) {
 	}
 }
 
-// hasAborted reports whether a transactional record that is not readable is still in the log.
+// hasAborted reports whether a transactional record that is not readable is still in the log, or has left
+// the kind of hole that compaction makes of an aborted one.
 func (s *site) hasAborted(topic string, r record) bool {
 	detail, _ := s.topic(topic)
 	rest, _, err := s.fetch(detail, r.partition, r.offset, false)
-	return r.transactional && err == nil && len(rest) > 0 && string(rest[0].Value) == r.value
+	if err != nil || !r.transactional {
+		return false
+	}
+	if len(rest) == 0 || rest[0].Offset > r.offset {
+		return isCompacted(topic)
+	}
+	return string(rest[0].Value) == r.value
 }
