@@ -73,6 +73,9 @@ linters:
       # directive would be unused in the others.
       - path: admin/console\.go
         linters: [gosec]
+      # As with t.Run, this function is a test and not a helper.
+      - source: virtual\.Run\(
+        linters: [thelper]
       - path: messages/wire/
         text: function-length
         linters: [revive]

@@ -139,7 +139,7 @@ func (h *Host) Dial(ctx context.Context, network, address string) (net.Conn, err
 		}
 		answered := began.Add(2 * (latency + link.Delay))
 		switch {
-		case ctx.Err() == context.DeadlineExceeded: //nolint:errorlint // ctx.Err does not wrap
+		case ctx.Err() == context.DeadlineExceeded:
 			err = dialTimeoutError{}
 		case ctx.Err() != nil:
 			err = ctx.Err()
@@ -166,7 +166,7 @@ type dialTimeoutError struct{}
 func (dialTimeoutError) Error() string     { return "i/o timeout" }
 func (dialTimeoutError) Timeout() bool     { return true }
 func (dialTimeoutError) Temporary() bool   { return true }
-func (dialTimeoutError) Is(err error) bool { return err == context.DeadlineExceeded } //nolint:errorlint // errors.Is calls this
+func (dialTimeoutError) Is(err error) bool { return err == context.DeadlineExceeded }
 
 // resolve takes every host name for 127.0.0.1.
 func resolve(address string) (*net.TCPAddr, error) {
