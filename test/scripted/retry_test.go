@@ -306,7 +306,8 @@ func TestBlockedEpochBumpDelaysBatch(t *testing.T) {
 		blocked.on = false
 		blocked.mu.Unlock()
 		w.awaitEqual(topic)
-		w.awaitStoredState(topic, "MIRRORING/UNKNOWN/0")
+		// Either the retry timer or the end of the outage has resumed the partition.
+		w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.RetryAttempt <= 0 })
 		require.Len(t, parseHeaders(t, w.logBytes(topic, 0)), 4, "appended once")
 		require.Greater(t, w.describe(topic, 0).LeaderEpoch, aheadEpoch)
 		for _, s := range w.storedStates(topic, 0) {

@@ -155,6 +155,9 @@ func (w *world) checkAccess() {
 		}
 		for _, topic := range s.topics("") {
 			t := w.teamOf(topic.Topic)
+			if _, moved := t.emptyAtMove[topic.Topic]; s == t.former && !moved {
+				continue // its mirror may have discovered the topic since
+			}
 			want := s == t.home || s == t.former && !t.fenced
 			for _, p := range topic.Partitions {
 				if p.Leader >= 0 && !s.retired[topic.Topic] && s.acceptsWrites(topic, p.Partition) != want {

@@ -46,7 +46,8 @@ type team struct {
 	standby *site // the site that mirrors its home, or nil
 	former  *site // its previous home, if that does not mirror the current one yet
 	fenced  bool  // a switchover has made former read-only
-	// emptyAtMove has the topics of which the last move found nothing copied. Nothing marks them as a failback.
+	// emptyAtMove says for each topic of the last move whether nothing had been copied. Nothing marks such a
+	// topic as a failback.
 	emptyAtMove map[string]bool
 	moves       int // number of its failovers and switchovers
 

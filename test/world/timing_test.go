@@ -104,6 +104,7 @@ func TestRetriesAreCountedOneByOneAcrossACrash(t *testing.T) {
 		awaitAttempt(4)
 		w.b.crash()
 		w.b.start()
+		restarted := time.Now()
 		awaitAttempt(5)
 
 		// After the start, failures and retries alternate.
@@ -112,6 +113,9 @@ func TestRetriesAreCountedOneByOneAcrossACrash(t *testing.T) {
 		for i := 0; i < 8; i += 2 {
 			failed, retried, next := history[i], history[i+1], history[i+2]
 			require.Equal(t, i/2+1, failed.Attempt)
+			if failed.Attempt == 4 {
+				failed.Time = restarted // a new leader waits for the whole backoff
+			}
 			backoff := time.Second << failed.Attempt
 			require.InDelta(t, backoff, retried.Time.Sub(failed.Time), float64(backoff/5+localTime), "the backoff after attempt %d", failed.Attempt)
 			require.InDelta(t, fetchWait, next.Time.Sub(retried.Time), float64(localTime))
