@@ -71,6 +71,27 @@ func knownFailures() []knownFailure {
 			},
 		},
 		{
+			name: "topics are called exact although the offsets of their group are not copied",
+			matches: func(v violation) bool {
+				if v.rule != ruleWork || !v.repeats || v.move == nil {
+					return false
+				}
+				skipped, _ := protection.Find(v.move.status.Findings, "live-group")
+				return slices.Contains(skipped.Groups, v.team.group())
+			},
+			reproduce: func(w *world) {
+				red := w.addTeam("red", workload{transactions: true, copier: exactlyOnce, interval: time.Second})
+				w.protectAndSettle()
+				first := w.loseAndFailOver(w.b)
+				w.wait(busyTime)
+				red.pauseCopier(untilRepaired)
+				w.endFault(first.disaster) // A keeps the group's member until its session times out
+				red.failBack()
+				w.wait(busyTime)
+				w.loseAndFailOver(w.a)
+			},
+		},
+		{
 			name: "a switchover lets a group skip the records below the start position",
 			matches: func(v violation) bool {
 				if v.rule != ruleCommand || v.move == nil || !v.move.planned || v.topic != "" || v.team == nil {

@@ -29,6 +29,8 @@ func (s *site) apply(patterns []string, configs ...string) {
 		key, value, _ := strings.Cut(config, "=")
 		if key == "sasl.jaas.config" {
 			value = "{file: " + s.writeFile(value) + "}"
+		} else {
+			value = "'" + value + "'"
 		}
 		file += fmt.Sprintf("      %s: %s\n", key, value)
 	}

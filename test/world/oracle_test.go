@@ -31,6 +31,7 @@ type violation struct {
 	team    *team    // nil if it concerns no single team
 	topic   string   // empty if it concerns no single topic
 	records []record // the records or inputs concerned
+	repeats bool     // the inputs are repeated, and not skipped
 	counted int64    // how many of the records a command has counted
 	move    *move    // the failover or switchover that showed it, or nil
 }
@@ -297,7 +298,7 @@ func (t *team) checkWork(m *move) {
 		t.violate(v, "%s skips %s without a warning", t.group(), describe(skipped))
 	}
 	if len(repeated) > 0 && (m == nil && t.copier == exactlyOnce || m != nil && m.calledExact(t)) {
-		v.records = repeated
+		v.records, v.repeats = repeated, true
 		t.violate(v, "%s was called exact, but repeats %s", t.group(), describe(repeated))
 	}
 }

@@ -187,6 +187,7 @@ func (s *site) status(patterns string) (m client.MirrorStatus) {
 func (s *site) mirrorConfigs() []string {
 	return []string{
 		"bootstrap.servers=" + s.source.login, "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", "mirror.users.import=true",
+		"mirror.acl.include=*;*;*;ALLOW", // two sites that mirror each other would restore the DENY of a fault for good
 		`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="mirror-` + s.name + `" password="secret";`,
 	}
 }
