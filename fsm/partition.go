@@ -51,7 +51,7 @@ type Partition struct {
 	timer uint32
 	retry retryState
 
-	refreshFailed bool // The latest refresh of the source metadata has failed.
+	refreshFailed bool // The last refresh of the source metadata that this partition heard of has failed.
 
 	cause      Cause
 	stopFailed bool // The partition went from STOPPING to FAILED under the current leader.

@@ -97,7 +97,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	}
 	view.Findings = r.executePlan(ctx, plan)
 	if in.coordinator {
-		r.closeStartPosition(ctx, in, plan)
+		r.closeStartPosition(ctx, in)
 		view.LeftOut = r.findLeftOut(ctx, r.host.Image(), view)
 		view.Findings, view.Reversed = append(view.Findings, r.findUncopied(ctx, in, plan, selector)...), r.findReversed(ctx, image)
 		if listing && in.listed == nil {

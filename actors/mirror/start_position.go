@@ -70,11 +70,11 @@ func ApplyStartPosition(ctx context.Context, source *fetch.Source, image *metada
 	return context.Cause(ctx)
 }
 
-// closeStartPosition records that the first start is over, so that later topics are copied whole even if the
-// mirror has none now.
-func (r refresher) closeStartPosition(ctx context.Context, in refreshInput, plan refreshPlan) {
-	nothingToStart := in.discovering && in.listed != nil && len(plan.discovered) == 0
-	if hasUnusedPosition(in.image.Mirror(r.mirror)) && (nothingToStart || len(r.host.Image().TopicsOfMirror(r.mirror)) > 0) {
+// closeStartPosition records that the first start is over, so that later topics are copied whole even if all
+// earlier ones have been deleted. A mirror that finds nothing to start, for example because of a mistyped
+// pattern, keeps its position.
+func (r refresher) closeStartPosition(ctx context.Context, in refreshInput) {
+	if hasUnusedPosition(in.image.Mirror(r.mirror)) && len(r.host.Image().TopicsOfMirror(r.mirror)) > 0 {
 		r.submit(ctx, "record the first start", messages.AlterConfigs{Internal: true, Resources: []messages.ResourceChange{{
 			Type: messages.ResourceClusterMirror, Name: r.mirror, Changes: []messages.ConfigChange{{Name: config.MirrorStarted, Op: messages.ConfigSet, Value: new("true")}},
 		}}})

@@ -13,7 +13,7 @@
 //	removal     A readable record disappears only through a purge, compaction, a failover, a failback or
 //	            --force. The last three keep it for kagami quarantine export, and a failover counts it.
 //	work        No application skips work unless a command named its group or topic beforehand. One that
-//	            was called exact repeats none.
+//	            was called exact repeats none. None reads an aborted record.
 //	isolation   Whatever happens in one team's topics, the rollback of another team with a healthy copy
 //	            removes at most five seconds of its transactions.
 //	command     A command that exits with 0 has done what it says. A failover, a failback and a switchover

@@ -16,7 +16,7 @@ import (
 
 const (
 	defaultSeeds   = 6
-	stepsPerSeed   = 14
+	stepsPerSeed   = 12
 	scenarioLength = 75 * time.Minute // no step begins after this much time
 )
 
@@ -59,6 +59,9 @@ func (w *world) generate() {
 	}
 	// Leaving out some kinds of steps lets the others meet more often, and undisturbed.
 	enabled := slices.DeleteFunc(steps(), func(s step) bool { return s.weight < essentialWeight && w.chance(40) })
+	if w.chance(60) { // without these, a team's copy is often healthy when it fails over
+		enabled = append(enabled, siteFaults()...)
+	}
 	for range stepsPerSeed {
 		if time.Since(w.began) < scenarioLength {
 			w.takeRandomStep(enabled)
@@ -121,8 +124,18 @@ type step struct {
 // essentialWeight is the least weight of the steps that every scenario may take.
 const essentialWeight = 8
 
+func always(*team) bool { return true }
+
+// siteFaults returns the steps that affect all teams.
+func siteFaults() []step {
+	return []step{
+		{5, always, func(t *team) { t.stopRandomSite() }},
+		{5, always, func(t *team) { pick(t.world, t.sites()...).impairLink(t.randomDuration(), t.randomLink()) }},
+		{1, always, func(t *team) { pick(t.world, t.sites()...).fillDisk(t.randomDuration()) }},
+	}
+}
+
 func steps() []step {
-	always := func(*team) bool { return true }
 	canChange := func(t *team) bool { return t.home.isUp() && !t.isActive(t.home.fullDisk()) }
 	hasCopier := func(t *team) bool { return canChange(t) && t.copier != noCopier }
 	canFailOver := func(t *team) bool { return t.standby != nil && t.standby.isUp() && t.standby.hasTopicsOf(t) }
@@ -136,9 +149,6 @@ func steps() []step {
 		{1, canChange, (*team).changePassword},
 		{1, canChange, func(t *team) { t.grantReader(t.randomTopic()) }},
 
-		{5, always, func(t *team) { t.stopRandomSite() }},
-		{5, always, func(t *team) { pick(t.world, t.sites()...).impairLink(t.randomDuration(), t.randomLink()) }},
-		{1, always, func(t *team) { pick(t.world, t.sites()...).fillDisk(t.randomDuration()) }},
 		{5, canChange, func(t *team) { t.losePartition(t.randomDuration(), t.randomTopic(), 0) }},
 		{1, hasCopier, func(t *team) { t.pauseCopier(t.randomDuration()) }},
 		{2, func(t *team) bool { return canChange(t) && t.standby != nil }, func(t *team) {

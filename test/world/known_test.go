@@ -41,7 +41,10 @@ func knownFailures() []knownFailure {
 		{
 			name: "a deleted topic freezes the consistent points of other teams",
 			matches: func(v violation) bool {
-				return v.rule == ruleIsolation && slices.ContainsFunc(v.site.faults, func(f *fault) bool { return f.deletion && !f.ended && f.team != v.team })
+				return v.rule == ruleIsolation && slices.ContainsFunc(v.site.faults, func(f *fault) bool {
+					frozenSince := f.from.Add(-rollbackMax - v.team.openFor)
+					return f.deletion && !f.ended && f.team != v.team && v.records[0].written.After(frozenSince)
+				})
 			},
 			reproduce: func(w *world) {
 				red := w.addTeam("red", workload{plain: true, copier: exactlyOnce, interval: time.Second})
@@ -56,7 +59,9 @@ func knownFailures() []knownFailure {
 			name: "the window of a chain leaves out the age of the point that it has taken over",
 			matches: func(v violation) bool {
 				inChain := v.rule == ruleWindow && v.move != nil && v.site == v.site.c && slices.Contains(v.move.report.Consistent, v.topic)
-				return inChain && !slices.ContainsFunc(v.records, func(r record) bool { return !r.transactional })
+				// B's point is late only after a fault, and is lost after five minutes.
+				return inChain && !v.site.wasHealthy(nil, v.move.lostAt(), v.move.disaster) &&
+					!slices.ContainsFunc(v.records, func(r record) bool { return !r.transactional || v.move.lostAt().Sub(r.known) > 6*time.Minute })
 			},
 			reproduce: func(w *world) {
 				red := w.addTeam("red", workload{transactions: true, interval: time.Second})
@@ -131,12 +136,12 @@ func TestKnownFailuresStillOccur(t *testing.T) {
 // the kind of hole that compaction makes of an aborted one.
 func (s *site) hasAborted(topic string, r record) bool {
 	detail, _ := s.topic(topic)
-	rest, _, err := s.fetch(detail, r.partition, r.offset, false)
+	rest, end, err := s.fetch(detail, r.partition, r.offset, false)
 	if err != nil || !r.transactional {
 		return false
 	}
 	if len(rest) == 0 || rest[0].Offset > r.offset {
-		return isCompacted(topic)
+		return isCompacted(topic) && end > r.offset
 	}
 	return string(rest[0].Value) == r.value
 }

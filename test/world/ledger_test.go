@@ -130,7 +130,10 @@ type keyInPartition struct {
 
 // has reports whether the topic still has r, or may have compacted it.
 func (c contents) has(r record) bool {
-	_, readable := c.readable[r.value]
+	found, readable := c.readable[r.value]
+	if readable && r.transactional { // only a record without a transaction can be appended again
+		return found.partition == r.partition && found.offset == r.offset
+	}
 	latest, hasKey := c.latest[keyInPartition{r.key, r.partition}]
 	compacted := isCompacted(c.topic) && hasKey && latest > r.offset
 	return readable || compacted || c.pending[r.value] || c.unavailable[r.partition]
@@ -228,6 +231,9 @@ func (s *site) observe(topic string) (now contents, gone []record) {
 	}
 	s.forget(topic, func(r record) bool { return isGone[r.value] })
 	for _, r := range now.readable {
+		if strings.HasPrefix(r.value, abortedPrefix) {
+			s.violate(violation{rule: ruleWork, site: s, topic: topic}, "%s has the aborted record %s", topic, r)
+		}
 		s.remember(topic, r)
 	}
 	return now, gone
@@ -252,7 +258,7 @@ func (s *site) notExported(topic string, records []record) []record {
 		}
 		require.NoError(s.t, json.Unmarshal([]byte(line), &r))
 		key := keyInPartition{r.Key, r.Partition}
-		exported.readable[r.Value], exported.latest[key] = record{}, max(exported.latest[key], r.Offset)
+		exported.readable[r.Value], exported.latest[key] = record{partition: r.Partition, offset: r.Offset}, max(exported.latest[key], r.Offset)
 	}
 	return slices.DeleteFunc(slices.Clone(records), exported.has)
 }

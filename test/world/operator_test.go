@@ -457,7 +457,7 @@ func (w *world) finish() {
 func (t *team) awaitProgress() {
 	began := time.Now()
 	isIdle := func(topic string) bool {
-		return !slices.ContainsFunc(t.home.recordsOf(topic), func(r record) bool { return !r.written.Before(began.Add(-busyTime)) })
+		return !slices.ContainsFunc(t.home.recordsOf(topic), func(r record) bool { return !r.written.Before(began) })
 	}
 	var idle []string
 	for range repairTimeout / time.Second {

@@ -15,6 +15,8 @@ func TestStartPositionIsUsedOnlyOnce(t *testing.T) {
 		red := w.addTeam("red", workload{plain: true, interval: time.Second})
 		w.wait(5 * time.Second)
 		red.stop()
+		w.b.apply([]string{"mistyped"}, "mirror.start.position=latest")
+		w.wait(5 * time.Second)
 		w.protectFrom("latest")
 		w.wait(5 * time.Second)
 		require.Empty(t, w.b.read(red.input()).readable)

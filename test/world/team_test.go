@@ -289,6 +289,9 @@ func (d *deployment) produce(random *rand.Rand) error {
 	})
 }
 
+// abortedPrefix begins the values of a transaction that will be aborted.
+const abortedPrefix = "aborted"
+
 func (d *deployment) produceTransactions(random *rand.Rand) error {
 	cl, err := testkit.NewClient(d.site.login, d.clientOptions(kgo.TransactionalID(d.prefix()+"producer"), kgo.TransactionTimeout(d.openFor+time.Minute))...)
 	if err != nil {
@@ -299,18 +302,21 @@ func (d *deployment) produceTransactions(random *rand.Rand) error {
 		if err := cl.BeginTransaction(); err != nil {
 			return err
 		}
-		records := d.newRecords(random, d.input(), "t", 1+random.IntN(4))
+		commit, prefix := true, "t"
+		if random.IntN(10) == 0 {
+			commit, prefix = false, abortedPrefix
+		}
+		records := d.newRecords(random, d.input(), prefix, 1+random.IntN(4))
 		if err := cl.ProduceSync(d.alive, records...).FirstErr(); err != nil {
 			return err
 		}
 		if random.IntN(8) == 0 {
 			d.sleep(d.openFor)
 		}
-		records = append(records, d.newRecords(random, d.audit(), "t", 1)...)
+		records = append(records, d.newRecords(random, d.audit(), prefix, 1)...)
 		if err := cl.ProduceSync(d.alive, records[len(records)-1]).FirstErr(); err != nil {
 			return err
 		}
-		commit := random.IntN(10) > 0
 		err := cl.EndTransaction(d.alive, kgo.TransactionEndTry(commit))
 		if commit && err == nil {
 			d.acknowledged(records)
