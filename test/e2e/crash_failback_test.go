@@ -222,7 +222,6 @@ func (p *crashPair) compareWithBaseline(base *crashPair) error {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	const stopEpochGap = 1000 // a stop that a crash interrupts may skip these epochs again
 	crashes := int32(p.a.crashes + p.b.crashes)
 	check(len(p.snapshots) == len(base.snapshots), "%d snapshots, want %d", len(p.snapshots), len(base.snapshots))
 	for i := range min(len(p.snapshots), len(base.snapshots)) {

@@ -213,6 +213,9 @@ func epochRecordsPerStop(states []string) (counts []int) {
 	return counts
 }
 
+// stopEpochGap is how many leader epochs a stop skips. One that a crash interrupts may skip them again.
+const stopEpochGap = 1000
+
 // compareWithBaseline returns an error if this run's outcome differs from what the scenario expects
 // or from base, the outcome of a run without crashes. The leader epoch may differ within a margin,
 // because a crash can add or avoid an epoch bump.
@@ -240,7 +243,7 @@ func (r *crashRun) compareWithBaseline(s *crashScenario, base crashOutcome) erro
 	for _, e := range got.TailEpochs {
 		check(e > last && e <= got.LeaderEpoch, "local batch has epoch %d, last mirror epoch %d, leader epoch %d", e, last, got.LeaderEpoch)
 	}
-	check(got.LeaderEpoch >= base.LeaderEpoch-1-s.epochSlack && got.LeaderEpoch <= base.LeaderEpoch+int32(r.crashes)+s.epochSlack, "leader epoch %d after %d crashes, baseline %d", got.LeaderEpoch, r.crashes, base.LeaderEpoch)
+	check(got.LeaderEpoch >= base.LeaderEpoch-1-s.epochSlack && got.LeaderEpoch <= base.LeaderEpoch+(1+stopEpochGap)*int32(r.crashes)+s.epochSlack, "leader epoch %d after %d crashes, baseline %d", got.LeaderEpoch, r.crashes, base.LeaderEpoch)
 	for _, a := range r.acked {
 		if slices.Contains(s.tail, a.value) {
 			check(slices.Equal(got.Stored[a.value], []int64{a.offset}), "%q is at %v, acknowledged at %d", a.value, got.Stored[a.value], a.offset)
