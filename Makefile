@@ -54,7 +54,7 @@ SEQUENTIAL := kagami/fsm% kagami/test/sim% kagami/test/arch kagami/test/damage k
 
 ## test-race: the same tests under the race detector, except those of sequential code, and with one seed of test/world
 test-race:
-	@export KAGAMI_WORLD_SEEDS=1; $(gotest) -tags synctests -race -parallel 4 -timeout 20m $(TESTFLAGS) $(filter-out $(SEQUENTIAL),$(shell $(GO) list ./...))
+	@export WORLD_SEEDS=1; $(gotest) -tags synctests -race -parallel 4 -timeout 20m $(TESTFLAGS) $(filter-out $(SEQUENTIAL),$(shell $(GO) list ./...))
 
 # tests_in returns the names of the tests in the files $1.
 tests_in = $(filter-out TestMain,$(shell grep -hoE '^func (Test|Fuzz)[A-Za-z0-9_]+' $1 /dev/null | cut -c6-))
@@ -169,12 +169,12 @@ sim:
 ## world: generated scenarios for the whole product on virtual time: one seed (SEED=7), the first N (SEEDS=50), N from
 ##        one on (both), or the first 500, which take about 20 minutes on two cores
 world:
-	KAGAMI_WORLD_SEED=$(SEED) KAGAMI_WORLD_SEEDS=$(or $(SEEDS),$(if $(SEED),1,500)) \
+	WORLD_SEED=$(SEED) WORLD_SEEDS=$(or $(SEEDS),$(if $(SEED),1,500)) \
 	  $(GO) test -vet=off -tags synctests -count=1 -timeout 0 $(if $(SEED),-v) -run '^TestGeneratedScenarios$$' ./test/world
 
 ## world-days: three virtual days of light traffic and faults, over which memory, goroutines and disk use must be level
 world-days:
-	KAGAMI_WORLD_SEED=$(SEED) KAGAMI_WORLD_DAYS=1 \
+	WORLD_SEED=$(SEED) WORLD_DAYS=1 \
 	  $(GO) test -vet=off -tags synctests -count=1 -timeout 0 -v -run '^TestResourcesAreLevelOverDays$$' ./test/world
 
 ## random: random operator commands, damage and hostile responses between one node and three, on the wall clock. SEED and

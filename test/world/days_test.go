@@ -26,8 +26,8 @@ const (
 // TestResourcesAreLevelOverDays runs three days of light traffic and faults, with all retention and expiry at six
 // hours. The peaks of the third day must not exceed those of the second.
 func TestResourcesAreLevelOverDays(t *testing.T) {
-	if os.Getenv("KAGAMI_WORLD_DAYS") == "" {
-		t.Skip("it takes about 20 minutes; run make world-days")
+	if os.Getenv("WORLD_DAYS") == "" {
+		t.Skip("it takes about half an hour; run make world-days")
 	}
 	virtual.Run(t, func(t *testing.T) {
 		// With fewer partitions in the internal topics, an idle hour costs a third less.
@@ -41,7 +41,7 @@ func TestResourcesAreLevelOverDays(t *testing.T) {
 		} {
 			settings = append(settings, fmt.Sprint(key, "=", daysRetention.Milliseconds()))
 		}
-		w := newWorld(t, numberFromEnv(t, "KAGAMI_WORLD_SEED", 1), settings...)
+		w := newWorld(t, numberFromEnv(t, "WORLD_SEED", 1), settings...)
 		w.retention = daysRetention
 		w.watchdog.Reset(4 * day)
 		w.addTeam("red", workload{transactions: true, copier: exactlyOnce, interval: 20 * time.Second})

@@ -24,8 +24,8 @@ const (
 // goroutines run, and a choice can depend on an earlier outcome.
 func TestGeneratedScenarios(t *testing.T) {
 	t.Parallel()
-	first := numberFromEnv(t, "KAGAMI_WORLD_SEED", 1)
-	for i := range numberFromEnv(t, "KAGAMI_WORLD_SEEDS", defaultSeeds) {
+	first := numberFromEnv(t, "WORLD_SEED", 1)
+	for i := range numberFromEnv(t, "WORLD_SEEDS", defaultSeeds) {
 		t.Run(fmt.Sprint("seed=", first+i), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				t.Logf("repeat with: make world SEED=%d", first+i)

@@ -78,7 +78,9 @@ func knownFailures() []knownFailure {
 		{
 			name: "topics are called exact although the offsets of their group are not copied",
 			matches: func(v violation) bool {
-				if v.rule != ruleWork || !v.repeats || v.move == nil {
+				// A switchover overlooks such a group's offset if a purge has moved the log start past it.
+				staleOffset := v.rule == ruleCommand && v.move != nil && v.move.planned && v.team != nil && v.topic == ""
+				if v.move == nil || !v.repeats && !staleOffset {
 					return false
 				}
 				skipped, _ := protection.Find(v.move.status.Findings, "live-group")

@@ -19,8 +19,8 @@ import (
 // it would close a loop, every copy converges to its source, and no record leaves both the log and the quarantine.
 func TestTopicIsPassedAroundThreeSites(t *testing.T) {
 	t.Parallel()
-	first := numberFromEnv(t, "KAGAMI_WORLD_SEED", 1)
-	for i := range numberFromEnv(t, "KAGAMI_WORLD_SEEDS", 2) {
+	first := numberFromEnv(t, "WORLD_SEED", 1)
+	for i := range numberFromEnv(t, "WORLD_SEEDS", 2) {
 		t.Run(fmt.Sprint("seed=", first+i), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				w := newWorld(t, first+i)
