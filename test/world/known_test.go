@@ -99,6 +99,22 @@ func knownFailures() []knownFailure {
 			},
 		},
 		{
+			name: "just after a restart the window leaves out the stored consistent point",
+			matches: func(v violation) bool {
+				unloaded := v.rule == ruleWindow && v.move != nil && len(v.move.status.Points) == 0 && v.move.statusAt.Sub(v.site.startedAt).Abs() < time.Second
+				return unloaded && !slices.ContainsFunc(v.records, func(r record) bool { return !r.transactional })
+			},
+			reproduce: func(w *world) {
+				red := w.addTeam("red", workload{transactions: true, interval: time.Second})
+				w.protectAndSettle()
+				red.pause(untilRepaired, red.audit())
+				w.wait(2 * busyTime)
+				m := &move{to: w.b, teams: w.teams, disaster: w.a.crashFor(untilRepaired)}
+				w.endFault(w.b.crashFor(0))
+				m.failOver(nil)
+			},
+		},
+		{
 			name: "a switchover lets a group skip the records below the start position",
 			matches: func(v violation) bool {
 				if v.rule != ruleCommand || v.move == nil || !v.move.planned || v.topic != "" || v.team == nil {

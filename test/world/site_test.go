@@ -39,10 +39,11 @@ type site struct {
 	settings       []string
 	disk           nodetest.Disk
 
-	node *node.Node // nil while the site is down
-	host *memnet.Host
-	cl   *kgo.Client
-	adm  *kadm.Client
+	node      *node.Node // nil while the site is down
+	startedAt time.Time
+	host      *memnet.Host
+	cl        *kgo.Client
+	adm       *kadm.Client
 
 	source     *site // the site that its mirror copies
 	lastStatus client.MirrorStatus
@@ -90,7 +91,7 @@ func (s *site) start() {
 	require.NoError(s.t, err, "start %s", s)
 	s.cl, err = testkit.NewClient(s.address, client.MaxVersions())
 	require.NoError(s.t, err)
-	s.adm = kadm.NewClient(s.cl)
+	s.adm, s.startedAt = kadm.NewClient(s.cl), time.Now()
 }
 
 // The trace leaves out these log messages.
