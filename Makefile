@@ -54,9 +54,12 @@ SEQUENTIAL := kagami/fsm% kagami/test/sim% kagami/test/arch kagami/test/damage k
 # Neither do these tests of ./persistence, which repeat one sequence with a crash or a lost file at each point.
 ENUMERATIONS := TestLogRecoversFromCrashAtEveryFileOperation|TestCompactedLogSurvivesLossOfOneMetadataFile|TestFormat2IsConvertedDespiteACrashAtAnyPoint
 
+# This test of ./test/world only adds idle time to its neighbors.
+IDLE := TestPointOutlivesAnHourWithoutAPartition
+
 ## test-race: the same tests under the race detector, except those of sequential code, and with one seed of test/world
 test-race:
-	@export WORLD_SEEDS=1; $(gotest) -tags synctests -race -parallel 4 -timeout 20m -skip '^($(ENUMERATIONS))$$' $(TESTFLAGS) $(filter-out $(SEQUENTIAL),$(shell $(GO) list ./...))
+	@export WORLD_SEEDS=1; $(gotest) -tags synctests -race -parallel 4 -timeout 20m -skip '^($(ENUMERATIONS)|$(IDLE))$$' $(TESTFLAGS) $(filter-out $(SEQUENTIAL),$(shell $(GO) list ./...))
 
 # tests_in returns the names of the tests in the files $1.
 tests_in = $(filter-out TestMain,$(shell grep -hoE '^func (Test|Fuzz)[A-Za-z0-9_]+' $1 /dev/null | cut -c6-))

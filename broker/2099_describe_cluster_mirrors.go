@@ -133,7 +133,9 @@ func partitionDetail(p protection.MirrorPartition) wire.DescribeClusterMirrorsRe
 	d.LogEnd, d.SeenSourceOffset, d.SeenSourceAgeMs = p.LogEnd, p.SeenSourceOffset, millisOrUnknown(p.SeenSourceAge)
 	d.Protection, d.ProtectionReason, d.RpoMs = string(p.Protection.Level), p.Protection.Reason, millisOrUnknown(p.Protection.RPO)
 	d.SeenLag, d.Stale, d.Stalled, d.CompactionRisk = p.SeenLag, p.Stale, p.Stalled, p.CompactionRisk
+	d.CompleteAtMs, d.Transactional = p.Protection.CompleteAt, p.Protection.Transactional
 	if stop := p.State.StopRecord(); stop != nil {
+		d.CompleteAtMs, d.RolledBack = stop.CompleteAt, stop.RolledBack
 		d.StopLag, d.StopLagAgeMs, d.LocalWritesFrom = stop.Lag, stop.LagAgeMillis, stop.LocalWritesFrom
 		d.Consistent, d.Inconsistent = stop.Consistent, stop.Inconsistent
 		d.MirroredEnd, d.CompleteEpoch = p.State.Progress.End, p.State.Progress.CompleteEpoch

@@ -245,6 +245,9 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 	}
 	if p.LocalWritesFrom >= 0 {
 		out.Stop = &messages.StopRecord{Lag: p.StopLag, LagAgeMillis: p.StopLagAgeMs, LocalWritesFrom: p.LocalWritesFrom, Consistent: p.Consistent, Inconsistent: p.Inconsistent}
+		out.Stop.CompleteAt, out.Stop.RolledBack = p.CompleteAtMs, p.RolledBack
+	} else {
+		out.Protection.CompleteAt, out.Protection.Transactional = p.CompleteAtMs, p.Transactional
 	}
 	if p.Protection == "" {
 		out.Protection.Level, out.Protection.Reason = protection.AtRisk, "its leader does not report protection; upgrade that node"

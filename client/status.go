@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -26,8 +27,10 @@ type Exposure struct {
 	Lag          int64 `json:"lag"`
 	LastKnownLag int64 `json:"lastKnownLag"`
 	// RPOMillis is the time since the copy was last known to be complete, or -1 if unknown.
-	RPOMillis  int64 `json:"rpoMs"`
-	Partitions int   `json:"partitions"`
+	RPOMillis int64 `json:"rpoMs"`
+	// MissingAfter is that time by the cluster's clock: the source's later writes may be missing. It is zero if unknown.
+	MissingAfter time.Time `json:"missingAfter,omitzero"`
+	Partitions   int       `json:"partitions"`
 }
 
 // TopicStatus is the status of one mirror topic.
@@ -47,6 +50,8 @@ type MirrorStatus struct {
 	Topics   []TopicStatus        `json:"topics"` // sorted by name
 	// Points has the consistent points of the selected topics. They can name other topics too.
 	Points []protection.Point `json:"consistentPoints,omitempty"`
+	// PointsUnknown means that topics may have a point that Points lacks, because the mirror's coordinator is changing.
+	PointsUnknown bool `json:"consistentPointsUnknown,omitempty"`
 	// OtherTopics counts the mirror's topics that were not selected. The status says nothing about them.
 	OtherTopics int `json:"otherTopics,omitempty"`
 	// DiskWarnings describes the disks of this cluster that have reached a reserve.
@@ -57,6 +62,23 @@ type MirrorStatus struct {
 
 	SourceClusterID string               `json:"sourceClusterId"`
 	Details         []DescribedPartition `json:"-"` // sorted by topic and partition
+}
+
+// RollsBack counts, by selected topic, the committed records that a failover would make unreadable. It omits the topics
+// with none, and is -1 for a topic whose count is not known.
+func (m MirrorStatus) RollsBack() map[string]int64 {
+	all, selected := map[string]int64{}, map[string]int64{}
+	for _, p := range m.Points {
+		maps.Copy(all, p.RollsBack)
+	}
+	for _, p := range m.Details {
+		if m.PointsUnknown && p.Protection.Transactional && p.Protection.Level != protection.FailedOver {
+			selected[p.Topic] = -1
+		} else if all[p.Topic] != 0 {
+			selected[p.Topic] = all[p.Topic]
+		}
+	}
+	return selected
 }
 
 // Status works out what the named mirror, or each mirror if name is empty, would lose if its source
@@ -157,6 +179,7 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 		total.Merge(protection.Summary{Risk: fmt.Sprintf("no node reported %d topic(s)", missing), UnknownLags: 1, UnknownRPOs: 1})
 	}
 	total.AddMirror(report)
+	m.PointsUnknown = total.Transactional && (report == nil || report.PointsUnknown)
 	m.Exposure = exposure(total, lastKnownLag)
 	return m
 }
@@ -164,6 +187,9 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 func exposure(s protection.Summary, lastKnownLag int64) Exposure {
 	e := Exposure{Lag: s.Lag(), LastKnownLag: lastKnownLag, RPOMillis: millis(s.RPO()), Partitions: s.Partitions}
 	e.Status, e.Reason = s.Level()
+	if e.RPOMillis >= 0 && s.CompleteAt > 0 {
+		e.MissingAfter = time.UnixMilli(s.CompleteAt).UTC()
+	}
 	return e
 }
 

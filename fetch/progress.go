@@ -14,9 +14,9 @@ import (
 
 // ProgressGate tells a worker when progress may take effect. Its methods must not block.
 type ProgressGate interface {
-	// Horizon returns a time, by this node's clock, such that progress which was read from the source
-	// until then may take effect. It is zero if none may.
-	Horizon() time.Time
+	// PurgeHorizon returns a time, by this node's clock, such that a topic's purges which were read from the
+	// source until then may take effect. It is zero if none may.
+	PurgeHorizon(topic string) time.Time
 	// RecordHorizon is the same for the records of progress topics. It does not wait for the consistent
 	// point, because they can be part of transactions.
 	RecordHorizon() time.Time
@@ -141,7 +141,7 @@ func (w *Worker) holdPurge(p *partition, local LocalState, queued queuedResponse
 	if start.isNew(sourceStart) {
 		start.allowed = max(start.allowed, p.sink.ExpiredBelow(sourceStart, queued.response.HighWatermark))
 	}
-	start.advance(sighting{queued.received, sourceStart}, w.cfg.Progress.Horizon())
+	start.advance(sighting{queued.received, sourceStart}, w.cfg.Progress.PurgeHorizon(p.tp.Topic))
 	if len(start.waiting) == 0 {
 		p.purgeWait.Store(nil)
 	} else {
@@ -167,7 +167,7 @@ func (w *Worker) recordsMustWait(p *partition, now time.Time) bool {
 // an unchanged log start again, so an empty response is queued once a purge may be followed.
 func (w *Worker) releasePurge(ctx context.Context, p *partition, requested fetchEntry, version int16, e fetchTiming) {
 	wait := p.purgeWait.Load()
-	if wait == nil || requested.refetchLast || wait.at.After(w.cfg.Progress.Horizon()) {
+	if wait == nil || requested.refetchLast || wait.at.After(w.cfg.Progress.PurgeHorizon(p.tp.Topic)) {
 		return
 	}
 	reply := PartitionResponse{HighWatermark: p.reportedHW, LogStart: wait.offset, DivergingEpoch: messages.NoEpoch, DivergingEnd: messages.NoOffset}

@@ -19,8 +19,8 @@ type manualGate struct {
 	topics *messages.Patterns
 }
 
-func (g *manualGate) Horizon() time.Time                 { return *g.at.Load() }
-func (g *manualGate) RecordHorizon() time.Time           { return g.Horizon() }
+func (g *manualGate) PurgeHorizon(string) time.Time      { return *g.at.Load() }
+func (g *manualGate) RecordHorizon() time.Time           { return *g.at.Load() }
 func (g *manualGate) ProgressTopics() *messages.Patterns { return g.topics }
 
 func mirrorBehindGate(t *testing.T, c *stub.Cluster, s *memSink, progressTopics ...string) (*manualGate, *fetch.Lag) {

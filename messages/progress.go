@@ -36,17 +36,20 @@ type Progress struct {
 	// PointAt is the time of the consistent point to which the stop has rolled back. It is -1 if that was
 	// not possible, and is cleared by the next start.
 	PointAt int64
+	// CopiedEnd is what End was before the rollback, if that has removed anything. RolledBack counts the committed
+	// records that it has made unreadable, and is -1 if that is unknown. The next start clears both.
+	CopiedEnd, RolledBack int64
 }
 
 // CompactionRiskWarning explains Progress.CompactionRiskAt to operators.
 const CompactionRiskWarning = "the initial copy took longer than the source's delete.retention.ms, so tombstones or transaction markers may be missing; check with kagami verify"
 
-// Lag returns the last known lag in records, or -1 if the source never responded.
+// Lag returns the last known lag in offsets, or -1 if the source never responded. A rollback does not add to it.
 func (p Progress) Lag() int64 {
 	if p.SeenAt == 0 {
 		return -1
 	}
-	return max(0, p.SourceOffset-p.End)
+	return max(0, p.SourceOffset-max(p.End, p.CopiedEnd))
 }
 
 // StopRecord is what was known about a partition when it failed over.
@@ -58,7 +61,11 @@ type StopRecord struct {
 	// LocalWritesFrom is the offset of the first record produced to this cluster after the
 	// failover.
 	LocalWritesFrom int64 `json:"localWritesFrom"`
-	// Consistent means that the partition was rolled back to the consistent point. Lag includes what that removed.
+	// CompleteAt is the Unix time in milliseconds that lies LagAgeMillis before the stop, or 0.
+	CompleteAt int64 `json:"-"`
+	// RolledBack is [Progress.RolledBack].
+	RolledBack int64 `json:"rolledBack,omitempty"`
+	// Consistent means that the partition was rolled back to the consistent point.
 	Consistent bool `json:"consistent,omitempty"`
 	// Inconsistent means that it has transactions, and that the stop has asked for the point but not reached it.
 	Inconsistent bool `json:"inconsistent,omitempty"`
@@ -71,12 +78,16 @@ func (s PartitionState) StopRecord() *StopRecord {
 	if s.State != StateStopped || p.StoppedAt == 0 {
 		return nil
 	}
-	r := &StopRecord{Lag: p.Lag(), LagAgeMillis: -1, LocalWritesFrom: p.LocalWritesFrom, Consistent: p.PointAt > 0, Inconsistent: p.PointAt < 0}
-	if p.SeenAt != 0 {
-		r.LagAgeMillis = max(0, p.StoppedAt-cmp.Or(p.CoveredAt, p.SeenAt))
+	r := &StopRecord{
+		Lag: p.Lag(), LagAgeMillis: -1, LocalWritesFrom: p.LocalWritesFrom,
+		RolledBack: p.RolledBack, Consistent: p.PointAt > 0, Inconsistent: p.PointAt < 0,
 	}
-	if p.SeenAt != 0 && r.Consistent {
-		r.LagAgeMillis = max(r.LagAgeMillis, p.StoppedAt-p.PointAt)
+	if p.SeenAt != 0 {
+		r.CompleteAt = cmp.Or(p.CoveredAt, p.SeenAt)
+		if r.Consistent {
+			r.CompleteAt = min(r.CompleteAt, p.PointAt)
+		}
+		r.LagAgeMillis = max(0, p.StoppedAt-r.CompleteAt)
 	}
 	return r
 }
@@ -86,6 +97,9 @@ func (r StopRecord) String() string {
 	lag := "lag unknown"
 	if r.Lag >= 0 {
 		lag = fmt.Sprintf("last known lag %d (%s old)", r.Lag, time.Duration(r.LagAgeMillis)*time.Millisecond)
+	}
+	if r.RolledBack > 0 {
+		lag += fmt.Sprintf(" and %d rolled back", r.RolledBack)
 	}
 	if r.Consistent {
 		lag += " at the consistent point"

@@ -25,9 +25,9 @@ type Upstream struct {
 	// Loops has the topics that come from a downstream cluster, and Chains those that come from another. A topic
 	// is in neither if a cluster on the way did not answer. Both are sorted.
 	Loops, Chains []string
-	// Point is a cut.Point. Only points of the same Generation name all offsets that changed between them.
-	Point      json.RawMessage `json:",omitempty"`
-	Generation int64           `json:",omitempty"`
+	// Point is a cut.Point, and Now is the Unix time in milliseconds by the clock of its times.
+	Point json.RawMessage `json:",omitempty"`
+	Now   int64           `json:",omitempty"`
 }
 
 // StartOffsets holds, for each partition of a topic, the offset below which a start position has left out the

@@ -13,6 +13,7 @@ import (
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
+	"kagami/persistence/quarantine"
 )
 
 // brokerPartitions gives the broker access to this node's replicas.
@@ -84,7 +85,7 @@ func (n *Node) brokerDeps() broker.Deps {
 	return broker.Deps{
 		Partitions: brokerPartitions{n.replicas}, Images: brokerImages{n.store, n.replicas}, Controller: n.controller, Mirrors: n.mirroring, Planner: brokerPlanner{n.mirroring, n},
 		History: n.store, Secrets: n.cfg.secrets, Bus: n.mirroring.States(), Groups: n.groups, Shares: n.shares, Transactions: n.txns,
-		Authorizer: n.authorizer(), Quarantine: n.quarantine, Handbacks: n.handbacks,
+		Authorizer: n.authorizer(), Quarantine: resolvedQuarantine{n.quarantine, n.replicas}, Handbacks: n.handbacks,
 	}
 }
 
@@ -106,4 +107,16 @@ func (n *Node) describeLogDir() broker.LogDir {
 		}
 	}
 	return d
+}
+
+// resolvedQuarantine brings the outcomes of transactions up to date for an export, which begins with a list.
+type resolvedQuarantine struct {
+	*quarantine.Store
+	replicas *replica.Replicas
+}
+
+// List implements [broker.Quarantine].
+func (q resolvedQuarantine) List() []messages.QuarantineEntry {
+	_ = q.replicas.ResolveQuarantine() // the periodic cleanup retries, and logs the error
+	return q.Store.List()
 }

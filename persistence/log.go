@@ -113,6 +113,9 @@ type Log interface {
 	FirstUnstable() (int64, bool)
 	// OpenTransactions returns the open transactions, ordered by first offset.
 	OpenTransactions() []OpenTransaction
+	// OpenTransactionsAt returns those that would be open if the log ended at a batch boundary. It reads up to a
+	// segment of batch headers.
+	OpenTransactionsAt(offset int64) ([]OpenTransaction, error)
 	// AbortedTxns returns the aborted transactions that overlap [from, to), ordered by first
 	// offset.
 	AbortedTxns(from, to int64) ([]AbortedTxn, error)

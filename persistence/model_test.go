@@ -2,6 +2,7 @@ package persistence
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"kagami/messages"
@@ -219,6 +220,10 @@ func (l *modelLog) Producers() []ProducerEntry {
 
 func (l *modelLog) OpenTransactions() []OpenTransaction {
 	return l.prod.openTransactions()
+}
+
+func (l *modelLog) OpenTransactionsAt(int64) ([]OpenTransaction, error) {
+	return nil, errors.ErrUnsupported
 }
 
 func (l *modelLog) EpochEndOffset(epoch int32) (int32, int64, bool) {

@@ -184,6 +184,16 @@ func (l *segmentLog) OpenTransactions() []OpenTransaction {
 	return c.producers.openTransactions()
 }
 
+func (l *segmentLog) OpenTransactionsAt(offset int64) ([]OpenTransaction, error) {
+	if err := l.ensureLoaded(); err != nil {
+		return nil, err
+	}
+	l.freeze()
+	defer l.thaw()
+	state, err := l.contents.producerStateAt(offset, offset)
+	return state.openTransactions(), err
+}
+
 func (l *segmentLog) Producers() []ProducerEntry {
 	c := l.readLock()
 	defer c.mu.RUnlock()

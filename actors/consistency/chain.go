@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"maps"
-	"math"
 	"slices"
 	"time"
 
@@ -16,72 +15,83 @@ import (
 // A source that mirrors the topics itself has no decisions about their transactions. It has a consistent point
 // instead, which is also one here as soon as the copy has everything that the source had at the time.
 
-// inheritPatience is how long the copy may take to reach a point of the source. Once the source has a later
-// point, it can compact records of this one that have not been copied.
-const inheritPatience = 15 * time.Second
+const (
+	// inheritPatience is how long the copy may take to reach a point of the source. Once the source has a later
+	// point, it can compact records of this one that have not been copied.
+	inheritPatience = 15 * time.Second
+	// offerInterval is how often the source is asked while some of its sets have not been reached.
+	offerInterval = time.Second
+	// hiddenTopic stands for a topic of a set that the asking cluster may not read.
+	hiddenTopic = "(hidden)"
+)
 
-// offer is a point that another cluster may inherit.
+// offer is a point that another cluster may inherit, and the time by the same clock.
 type offer struct {
-	Point      cut.Point
-	Generation int64
+	Point cut.Point
+	Now   int64
 }
 
-// inheritance follows the points of the source's mirrors.
+// inheritance follows the points of the source's mirrors, set by set.
 type inheritance struct {
-	warmup
-	generation int64
-	reached    cut.Point
-	pending    cut.Point // received at pendingAt, and not reached yet
-	pendingAt  time.Time
+	reached, pending cut.Point
+	askedAt          time.Time
+	offeredSince     map[string]int64 // by topic
 }
 
-// inChain reports whether the point must come from the source's mirrors. A tracker serves only if none of the
-// transactional topics comes from those.
-func (s *session) inChain() bool {
-	chained, ok := protection.Find(s.Mirrors.Findings(s.mirror), protection.KindChain)
-	return ok && (len(s.transactional) == 0 || slices.ContainsFunc(chained.Topics, func(name string) bool { return s.transactional[name] }))
+func (s *session) findChained() {
+	chain, _ := protection.Find(s.Mirrors.Findings(s.mirror), protection.KindChain)
+	s.chained = make(map[string]bool, len(chain.Topics))
+	for _, name := range chain.Topics {
+		s.chained[name] = true
+	}
 }
 
-// inherit returns the source's latest point that the copy has reached. With ask, it also reads the next one.
-func (s *session) inherit(ctx context.Context, ask bool) cut.Result {
-	if s.inherited == nil {
-		s.inherited = &inheritance{warmup: warmup{began: s.Clock.Now().UnixMilli() + 1, earliest: math.MaxInt64}}
+// inherit returns the source's latest sets that the copy has reached. With ask, it also reads the next ones.
+func (s *session) inherit(ctx context.Context, ask bool) cut.Point {
+	in, now := &s.inherited, s.Clock.Now()
+	if len(s.chained) == 0 || in.reached == nil {
+		*in = inheritance{reached: cut.Point{}, pending: cut.Point{}}
 	}
-	in := s.inherited
-	switch {
-	case s.Clock.Now().Sub(in.pendingAt) > inheritPatience:
-		in.pending = nil
-	case in.pending != nil && s.allPartitions(in.pending, func(tp messages.TopicPartition) bool { return s.coverage(tp).Round.After(in.pendingAt) }):
-		in.reached, in.pending = in.pending, nil
+	isOlder := func(age time.Duration) func(string, cut.Topic) bool {
+		return func(name string, t cut.Topic) bool {
+			return !s.chained[name] || now.Sub(time.UnixMilli(t.AskedAt)) > age
+		}
 	}
-	if ask && in.pending == nil {
+	in.pending.DeleteSets(in.pending.Sets(isOlder(inheritPatience)))
+	in.reached.DeleteSets(in.reached.Sets(isOlder(2 * inheritPatience)))
+	advanced := in.advance(func(name string, t cut.Topic) bool {
+		for index := range t.Partitions {
+			if s.coverage(messages.TopicPartition{Topic: name, Partition: index}).Round.UnixMilli() <= t.AskedAt {
+				return true
+			}
+		}
+		return false
+	})
+	if ask && len(s.chained) > 0 && s.isReachable() && (advanced || len(in.pending) == 0 || now.Sub(in.askedAt) >= offerInterval) {
 		s.readOffer(ctx, in)
 	}
-	in.advance(s.Mirrors.Progress(s.mirror), true)
-	result := cut.Result{Point: in.reached, Stable: map[messages.TopicPartition]int64{}}
-	for _, point := range []cut.Point{in.pending, in.reached} {
-		for name, t := range point {
-			for index, p := range t.Partitions {
-				result.Stable[messages.TopicPartition{Topic: name, Partition: index}] = p.Stable
-			}
-		}
-	}
-	return result
+	// The source has accepted a set without groups because its own offset sync had caught up. So must this one.
+	usable, syncedAt := maps.Clone(in.reached), s.Mirrors.Progress(s.mirror).InEffect.UnixMilli()
+	withGroups := usable.Sets(func(_ string, t cut.Topic) bool { return len(t.Groups) > 0 })
+	usable.DeleteSets(usable.Sets(func(name string, t cut.Topic) bool {
+		return !withGroups[t.Set] && s.stored[name].Partitions == nil && syncedAt < in.offeredSince[name]
+	}))
+	return usable
 }
 
-func (s *session) allPartitions(point cut.Point, check func(messages.TopicPartition) bool) bool {
-	for name, t := range point {
-		for index := range t.Partitions {
-			if !check(messages.TopicPartition{Topic: name, Partition: index}) {
-				return false
-			}
-		}
+// advance moves the sets that have no topic behind from pending to reached, and reports whether there were any.
+func (in *inheritance) advance(isBehind func(name string, t cut.Topic) bool) bool {
+	arrived := maps.Clone(in.pending)
+	arrived.DeleteSets(arrived.Sets(isBehind))
+	in.reached.DeleteSets(in.reached.Sets(func(name string, _ cut.Topic) bool { return arrived[name].Partitions != nil }))
+	for name, t := range arrived {
+		in.reached[name] = t
+		delete(in.pending, name)
 	}
-	return true
+	return len(arrived) > 0
 }
 
-// readOffer makes the source's current point the pending one. Its time becomes that of the request, because the
-// source holds group offsets and purges back until its point has their results.
+// readOffer adds the source's current sets to the pending ones, except where an earlier one is still pending.
 func (s *session) readOffer(ctx context.Context, in *inheritance) {
 	ctx, cancel := context.WithTimeoutCause(ctx, sourceTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -96,55 +106,73 @@ func (s *session) readOffer(ctx context.Context, in *inheritance) {
 	if err != nil {
 		return // the next step tries again
 	}
-	point, generation := cut.Point{}, int64(0)
+	offered, since := cut.Point{}, map[string]int64{}
 	for _, u := range answers {
-		if part := s.usablePart(u.Point, asked); len(part) > 0 {
-			maps.Copy(point, part)
-			generation += u.Generation
-		}
+		maps.Copy(offered, s.usablePart(u, asked.UnixMilli()))
 	}
-	if len(point) == 0 {
-		in.reached = nil
-		return
+	for name := range offered {
+		since[name] = protection.Earliest(in.offeredSince[name], s.Clock.Now().UnixMilli()+1)
 	}
-	if generation != in.generation {
-		*in = inheritance{warmup: warmup{began: s.Clock.Now().UnixMilli() + 1, earliest: math.MaxInt64}, generation: generation}
-	}
-	in.pending, in.pendingAt = point, s.Clock.Now()
+	isWithdrawn := func(name string, _ cut.Topic) bool { return since[name] == 0 }
+	in.reached.DeleteSets(in.reached.Sets(isWithdrawn))
+	in.pending.DeleteSets(in.pending.Sets(isWithdrawn))
+	offered.DeleteSets(offered.Sets(func(name string, _ cut.Topic) bool { return in.pending[name].Partitions != nil }))
+	maps.Copy(in.pending, offered)
+	in.askedAt, in.offeredSince = asked, since
 }
 
 // usablePart decodes a point of the source, and keeps the mirrored topics of the sets that are valid and have
-// finished their first copy.
-func (s *session) usablePart(encoded []byte, at time.Time) cut.Point {
+// finished their first copy. It converts their times to this node's clock.
+func (s *session) usablePart(u messages.Upstream, askedAt int64) cut.Point {
 	var offered cut.Point
-	if json.Unmarshal(encoded, &offered) != nil {
+	if json.Unmarshal(u.Point, &offered) != nil {
 		return nil
 	}
-	point, unusable := cut.Point{}, map[string]bool{}
+	point, unmirrored := cut.Point{}, map[string][]string{}
 	for name, t := range offered {
-		local := s.image.Topic(name)
 		if !s.isMirrored(messages.TopicPartition{Topic: name}) {
+			unmirrored[t.Set] = append(unmirrored[t.Set], name)
 			continue
 		}
-		unusable[t.Set] = unusable[t.Set] || t.Unsynced || local == nil || len(t.Partitions) == 0
+		age := min(max(0, u.Now-t.At), askedAt-1)
+		point[name] = cut.Topic{
+			Set: t.Set, At: askedAt - age, AskedAt: askedAt, Overtaken: t.Overtaken, Unsynced: t.Unsynced,
+			Groups: t.Groups, Unmirrored: t.Unmirrored, Partitions: t.Partitions,
+		}
+	}
+	point.DeleteSets(point.Sets(func(name string, t cut.Topic) bool {
 		for index, p := range t.Partitions {
 			c := s.coverage(messages.TopicPartition{Topic: name, Partition: index})
-			unusable[t.Set] = unusable[t.Set] || c.Round.IsZero() || c.FirstCopy || p.Stable < 0 || p.Stable > p.End
+			if c.Round.IsZero() || c.FirstCopy || p.Stable < 0 || p.Stable > p.End {
+				return true
+			}
 		}
-		point[name] = cut.Topic{Set: t.Set, At: at.UnixMilli(), Partitions: t.Partitions}
+		return t.Unsynced || !s.chained[name] || s.image.Topic(name) == nil || len(t.Partitions) == 0
+	}))
+	for _, name := range slices.Sorted(maps.Keys(point)) {
+		t := point[name]
+		t.Unmirrored = slices.Sorted(slices.Values(slices.Concat(t.Unmirrored, unmirrored[t.Set])))
+		point[name] = t
+		delete(unmirrored, t.Set)
 	}
-	maps.DeleteFunc(point, func(_ string, t cut.Topic) bool { return unusable[t.Set] })
 	return point
 }
 
-// Export returns a mirror's point as JSON, for a cluster that mirrors its topics. It returns nil if there is
-// none, or the coordinator does not respond.
-func (m *Manager) Export(ctx context.Context, q messages.UpstreamQuery) (_ []byte, generation int64) {
+// Export returns a mirror's point as JSON, for a cluster that mirrors its topics, and the time by the point's clock.
+// It returns nil if there is none, or the coordinator does not respond.
+func (m *Manager) Export(ctx context.Context, q messages.UpstreamQuery) (_ []byte, now int64) {
 	o, err := callCoordinator(ctx, m.config, readOffer, q.Mirror, q.Mirror)
 	visible := cut.Point{}
+	incomplete := o.Point.Sets(func(name string, t cut.Topic) bool {
+		return !q.MayRead(name) || slices.ContainsFunc(t.Unmirrored, func(other string) bool { return !q.MayRead(other) })
+	})
 	for name, t := range o.Point {
-		if t.StoppedAt != 0 || !q.MayRead(name) {
+		if !q.MayRead(name) {
 			continue
+		}
+		t.Groups = slices.DeleteFunc(slices.Clone(t.Groups), func(group string) bool { return !q.MayDescribe(group) })
+		if incomplete[t.Set] {
+			t.Unmirrored = []string{hiddenTopic}
 		}
 		t.Partitions = maps.Clone(t.Partitions)
 		for index, p := range t.Partitions {
@@ -158,5 +186,5 @@ func (m *Manager) Export(ctx context.Context, q messages.UpstreamQuery) (_ []byt
 		return nil, 0
 	}
 	encoded, _ := json.Marshal(visible) // it has only numbers and strings
-	return encoded, o.Generation
+	return encoded, o.Now
 }

@@ -2,14 +2,12 @@ package consistency
 
 import (
 	"context"
-	"math"
 	"time"
 
 	"kagami/actors/mirror"
 	"kagami/actors/partition"
 	"kagami/fetch"
 	"kagami/fsm/cut"
-	"kagami/internal/config"
 	"kagami/internal/parallel"
 	"kagami/messages"
 )
@@ -17,49 +15,38 @@ import (
 const (
 	// reportTimeout is how long a step waits for a leader. A silent leader's last report stays in force.
 	reportTimeout = time.Second
-	// uncheckedPatience is how far the other partitions may get before a first point stops waiting for one that
-	// is behind and has shown no transaction.
-	uncheckedPatience = 10 * time.Second
+	// warmupPatience is how long the first points of a tracker wait for the rest of the mirror.
+	warmupPatience = 10 * time.Second
 )
 
 // tracking is one tracker, with what the session knows about the partitions that it does not have.
 type tracking struct {
 	*cut.Tracker
-	warmup
+	cut.Warmup
+	began      int64
+	syncedAt   int64          // the end of the first offset sync since it began, or 0
 	counts     map[string]int // the partitions of the source's internal topics
 	epochs     map[messages.TopicPartition]int32
 	partitions map[messages.TopicPartition]untracked
-	unanswered bool // the source did not answer the latest step
+	rereadAt   time.Time // when group offsets may be read again after a failure
+	unanswered bool      // the source did not answer the latest step
 }
 
-// warmup is the beginning of a series of points. They lack the transactions from before the series, so the data
-// of those must have been copied, and their offsets synced.
-type warmup struct {
-	began    int64
-	syncedAt int64 // the end of the first offset sync since it began, or 0
-	earliest int64 // the earliest time of a usable point, or math.MaxInt64 while that is unknown
-}
-
-// advance finds the earliest time of a point. Unless all partitions have been checked, it waits longer.
-func (w *warmup) advance(progress mirror.Progress, checked bool) {
-	if w.syncedAt == 0 && progress.SyncBegan.UnixMilli() >= w.began {
-		w.syncedAt = progress.SyncEnded.UnixMilli() + 1
+// warmUp finds out which points are usable. A transaction from before the tracker can have used any topic and any
+// group, so the first points wait until all partitions have been checked and copied, and the offsets synced. A topic
+// that is behind must not delay other sets for long, so they then make do with the transactions that they have seen.
+func (t *tracking) warmUp(progress mirror.Progress, checked bool, now time.Time) {
+	if t.syncedAt == 0 && progress.SyncBegan.UnixMilli() >= t.began {
+		t.syncedAt = progress.SyncEnded.UnixMilli() + 1
 	}
-	horizon := progress.Horizon.UnixMilli()
-	if w.earliest == math.MaxInt64 && w.syncedAt != 0 && horizon >= w.syncedAt && (checked || horizon >= w.began+uncheckedPatience.Milliseconds()) {
-		w.earliest = w.syncedAt
+	impatient := now.Sub(time.UnixMilli(t.began)) >= warmupPatience
+	if checked && t.syncedAt != 0 && progress.Horizon.UnixMilli() >= t.syncedAt {
+		t.Earliest = min(t.Earliest, t.syncedAt)
+	} else if impatient {
+		t.Earliest = min(t.Earliest, t.began)
 	}
-}
-
-// series returns the warmup of the points that are being computed or inherited, or nil.
-func (s *session) series() *warmup {
-	switch {
-	case s.tracking != nil:
-		return &s.tracking.warmup
-	case s.inherited != nil:
-		return &s.inherited.warmup
-	}
-	return nil
+	t.SyncedAt = max(0, progress.InEffect.UnixMilli())
+	t.Unsynced = t.SyncedAt < t.began && !impatient
 }
 
 // untracked describes a partition that has shown no transaction so far.
@@ -87,13 +74,31 @@ func (s *session) isMirrored(tp messages.TopicPartition) bool {
 	case t.Desired == messages.DesiredStopped:
 		return s.awaitsDecision(t)
 	}
-	return s.rounds == nil || !fetch.IsUnknownTopic(s.rounds.Topics[t.Name].Err)
+	return !s.isDeleted(t.Name)
+}
+
+// isTracked reports whether a partition's point comes from the tracker.
+func (s *session) isTracked(tp messages.TopicPartition) bool {
+	return !s.chained[tp.Topic] && s.isMirrored(tp)
+}
+
+// isDeleted reports whether the source no longer has a mirrored topic.
+func (s *session) isDeleted(topic string) bool {
+	return s.rounds != nil && fetch.IsUnknownTopic(s.rounds.Topics[topic].Err)
+}
+
+func (s *session) countCopies() (n int) {
+	for _, partitions := range s.copies {
+		n += len(partitions)
+	}
+	return n
 }
 
 // readCopies passes the leaders' reports to the tracker, if there is one. It returns whether a partition
-// that needs the point has had transactions.
+// that needs the tracker has had transactions.
 func (s *session) readCopies(ctx context.Context) (wanted bool) {
 	requests, nodes := s.planRequests()
+	s.askedAt = s.Clock.Now().UnixMilli()
 	ctx, cancel := context.WithTimeoutCause(ctx, reportTimeout, messages.ErrTimedOut)
 	defer cancel()
 	responses, errs := make([][]partition.TransactionsReport, len(nodes)), make([]error, len(nodes))
@@ -103,16 +108,16 @@ func (s *session) readCopies(ctx context.Context) (wanted bool) {
 	if s.tracking != nil {
 		s.notePartitions()
 	}
-	s.ends, s.transactional = map[string]map[int32]int64{}, map[string]bool{}
+	s.copies = map[string]map[int32]cut.Copy{}
 	answered := map[messages.NodeID]bool{}
 	for i, reports := range responses {
 		answered[nodes[i]] = errs[i] == nil
 		for _, r := range reports {
-			if s.ends[r.Topic] == nil {
-				s.ends[r.Topic] = map[int32]int64{}
+			if s.copies[r.Topic] == nil {
+				s.copies[r.Topic] = map[int32]cut.Copy{}
 			}
-			s.ends[r.Topic][r.Partition], s.transactional[r.Topic] = r.LogEnd, true
-			if s.isMirrored(r.TopicPartition) {
+			s.copies[r.Topic][r.Partition] = r.Copy
+			if s.isTracked(r.TopicPartition) {
 				wanted = true
 				s.addReport(r)
 			}
@@ -142,10 +147,16 @@ func (s *session) planRequests() (requests map[messages.NodeID]*partition.Transa
 				requests[p.Leader], nodes = &partition.TransactionsRequest{Mirror: s.mirror}, append(nodes, p.Leader)
 			}
 			tp := messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
-			if offset, ok := positions[tp]; ok {
-				requests[p.Leader].Positions = append(requests[p.Leader].Positions, partition.Position{TopicPartition: tp, Offset: offset, Epoch: s.tracking.epochs[tp]})
-			} else if _, ok := s.stored[t.Name].Partitions[tp.Partition]; ok {
-				requests[p.Leader].Positions = append(requests[p.Leader].Positions, partition.Position{TopicPartition: tp, Offset: messages.NoOffset})
+			position := partition.Position{TopicPartition: tp, Offset: messages.NoOffset}
+			offset, tracked := positions[tp]
+			if tracked {
+				position.Offset, position.Epoch = offset, s.tracking.epochs[tp]
+			}
+			if entry, ok := s.stored[t.Name].Partitions[tp.Partition]; ok {
+				position.Point = &cut.Partition{End: entry.End, Stable: entry.Stable, Commit: entry.Commit}
+			}
+			if tracked || position.Point != nil {
+				requests[p.Leader].Positions = append(requests[p.Leader].Positions, position)
 			}
 		}
 	}
@@ -159,17 +170,12 @@ func (s *session) addReport(r partition.TransactionsReport) {
 	}
 	_, tracked := t.epochs[r.TopicPartition]
 	switch p := t.partitions[r.TopicPartition]; {
-	case tracked && r.Joined && s.Settings().Int64(config.QuarantineRetentionMs) == 0:
-		s.ends[r.Topic][r.Partition] = messages.NoOffset // a rollback cannot restore the log from before a gap
 	case tracked:
 	case s.coverage(r.TopicPartition).FirstCopy:
 		t.Track(r.TopicPartition) // its set waits, but its history is of no use
 		return
 	case r.Whole && p.cleanAt != 0:
 		r.CleanAt = p.cleanAt
-	case p.since != t.began:
-		s.tracking = nil // it has ignored this partition's earlier decisions
-		return
 	}
 	t.epochs[r.TopicPartition] = r.Epoch
 	t.AddReport(r.TopicPartition, r.Report)
@@ -197,7 +203,7 @@ func (s *session) notePartitions() {
 			tp := messages.TopicPartition{Topic: topic.Name, Partition: int32(i)}
 			p, known := t.partitions[tp]
 			switch {
-			case !s.isMirrored(tp):
+			case !s.isTracked(tp):
 				delete(t.epochs, tp)
 				continue
 			case known:
@@ -228,5 +234,5 @@ func (s *session) checkUntracked(answered map[messages.NodeID]bool) {
 		}
 		checked = checked && (p.cleanAt != 0 || p.since != t.began || s.coverage(tp).FirstCopy)
 	}
-	t.advance(s.Mirrors.Progress(s.mirror), checked)
+	t.warmUp(s.Mirrors.Progress(s.mirror), checked, s.Clock.Now())
 }

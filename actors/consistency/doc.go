@@ -4,5 +4,6 @@
 // [Manager] runs one actor per mirror. On the mirror's coordinator, the actor repeats a step (session.go): it
 // collects the leaders' reports (copies.go), reads the source's internal topics (source.go), has fsm/cut compute
 // the point and stores that in __mirror_state. A mirror without transactions sends no request to its source.
-// In a chain, the step takes the point of the source's mirror instead (chain.go).
+// For the topics of a chain, the step takes the point of the source's mirror instead (chain.go). At a failover it
+// commits the point's group offsets (decide.go).
 package consistency

@@ -32,8 +32,7 @@ type Config struct {
 	Coordinator *coordinator.Coordinator
 	Mirrors     *mirror.Manager
 	Partitions  *partition.Manager
-	Settings    func() config.Values // this node's
-	DiskFull    func() bool          // reports whether a node's disk has no room for a rollback
+	DiskFull    func() bool // reports whether a node's disk has no room for a rollback
 	Clock       clock.Clock
 	Log         *zap.Logger
 }
@@ -137,7 +136,7 @@ type decision struct {
 type outcome struct {
 	At int64
 	// Partial means that the rollback does not make the topic's applications exact, because a group's offsets
-	// could not be committed or the stop lacks a topic of the set.
+	// could not be committed, or the mirror or the stop lacks something that they use.
 	Partial bool `json:",omitempty"`
 }
 
@@ -158,7 +157,7 @@ func (m *Manager) Routes() []bus.Route {
 		readDecision.Route(m.decide),
 		readOffer.Route(func(_ context.Context, mirror string) (offer, error) {
 			if s := m.snapshot(mirror); s != nil {
-				return s.offer, nil
+				return offer{s.offered, m.config.Clock.Now().UnixMilli()}, nil
 			}
 			return offer{}, notCoordinator(mirror)
 		}),

@@ -19,8 +19,8 @@ import (
 	"kagami/actors/mirror"
 	"kagami/fsm/cut"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/messages"
-	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
 )
 
@@ -37,9 +37,10 @@ const (
 	refreshAfter = 10 * time.Second
 	// pointBytesMax keeps the record within one append of the coordinator.
 	pointBytesMax     = 400 << 10
-	lagMax            = 5 * time.Minute
 	candidatePatience = 30 * time.Second
 	storeTimeout      = 10 * time.Second
+	// aheadMax limits the groups that are stored as ahead of a point.
+	aheadMax = 1000
 	// offsetsTimeout is the longest that unavailable group coordinators delay a failover.
 	offsetsTimeout = 20 * time.Second
 	// reopenDelay is the pause after the source has refused its internal topics or sent invalid records.
@@ -63,28 +64,39 @@ type session struct {
 	term
 }
 
+// record is what a mirror stores in __mirror_state.
+type record struct {
+	Point cut.Point
+	// Ahead has the groups whose offsets have changed here since a set was overtaken, in order.
+	Ahead []string `json:",omitempty"`
+}
+
 // term is what a session forgets when its node stops being the coordinator.
 type term struct {
 	loaded   bool
 	ticket   int64
 	stored   cut.Point // only its times can be later than those in __mirror_state
+	ahead    []string  // see record
 	storedAt time.Time
-	size     int // of the encoded point, in bytes
+	size     int // of the encoded record, in bytes
 	decided  map[string]outcome
+	missed   []protection.Finding // about the groups whose offsets a stop could not set
 
-	tracking   *tracking    // nil while there are no transactions, or problem prevents it
-	inherited  *inheritance // set instead of tracking in a chain
-	generation int64        // when the latest series began whose offsets have been synced
-	problem    error
-	reopenAt   time.Time
-	result     cut.Result
+	tracking  *tracking // nil while there are no transactions, or problem prevents it
+	inherited inheritance
+	problem   error
+	reopenAt  time.Time
+	result    cut.Result
 
 	// These are set anew by each step.
-	image         *metadata.Image
-	rounds        *mirror.Rounds
-	selector      messages.TopicSelector
-	ends          map[string]map[int32]int64 // the log ends that the leaders have reported
-	transactional map[string]bool            // the topics that they have reported
+	image    *metadata.Image
+	rounds   *mirror.Rounds
+	selector messages.TopicSelector
+	chained  map[string]bool // the topics that the source mirrors itself
+	// copies has what the leaders have reported since askedAt, which is about the topics that have had transactions.
+	copies   map[string]map[int32]cut.Copy
+	askedAt  int64
+	computed cut.Point // the sets of result and inherited that may be stored
 }
 
 // step advances the point once, decides the stops with the given times, and returns the pause until the
@@ -99,15 +111,18 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	}
 	s.rounds = s.Mirrors.Rounds(s.mirror)
 	s.selector, _ = messages.EffectiveTopicPatterns(mi.Configs).Compile() // the controller stores only valid patterns
+	s.findChained()
 	off := s.whyOff(mi)
 	if off != nil {
-		s.tracking, s.inherited, s.problem = nil, nil, off
+		s.tracking, s.inherited, s.problem = nil, inheritance{}, off
 	}
 	stopping := len(stops) > 0 || slices.ContainsFunc(s.image.TopicsOfMirror(s.mirror), s.awaitsDecision)
-	if errors.Is(off, errDisabled) {
-		s.result, s.transactional = cut.Result{}, nil
-	} else {
-		s.result = s.track(reading, off == nil, stopping)
+	s.result, s.computed = s.track(reading, off, stopping), cut.Point{}
+	if s.tracking != nil {
+		s.computed = s.result.Usable(s.tracking.Warmup)
+	}
+	if off == nil {
+		maps.Copy(s.computed, s.inherit(reading, !stopping))
 	}
 	if err := s.update(ctx, off != nil); err != nil {
 		if ctx.Err() == nil {
@@ -118,7 +133,7 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	}
 	s.decide(ctx, stops)
 	s.publish()
-	cost := max(time.Duration(len(s.result.Stable))*stepCostPartition, time.Duration(s.size/storedBytesPerMilli)*time.Millisecond)
+	cost := max(time.Duration(s.countCopies())*stepCostPartition, time.Duration(s.size/storedBytesPerMilli)*time.Millisecond)
 	return max(roleInterval, min(max(stepIntervalMin, cost), stepIntervalMax)-s.Clock.Now().Sub(began))
 }
 
@@ -134,7 +149,7 @@ func (s *session) whyOff(mi *metadata.Mirror) error {
 
 func (s *session) resign() {
 	if s.loaded {
-		s.Mirrors.LimitProgress(s.mirror, 0)
+		s.Mirrors.HaltProgress(s.mirror)
 		s.handle.snapshot.Store(nil)
 	}
 	s.term = term{}
@@ -149,12 +164,14 @@ func (s *session) load(ctx context.Context) error {
 	}
 	s.loaded, s.ticket = true, stored.Ticket
 	if len(stored.Value) > 0 {
+		var decoded record
 		r, err := gzip.NewReader(bytes.NewReader(stored.Value))
 		if err == nil {
-			err = json.NewDecoder(r).Decode(&s.stored)
+			err = json.NewDecoder(r).Decode(&decoded)
 		}
-		if err != nil {
-			s.stored = nil
+		if err == nil {
+			s.stored, s.ahead = decoded.Point, decoded.Ahead
+		} else {
 			s.log.Error("the stored consistent point is damaged; computing a new one", zap.Error(err))
 		}
 	}
@@ -172,42 +189,50 @@ func (s *session) limitProgress() {
 		limit = math.MaxInt64
 	}
 	horizon := s.Mirrors.Progress(s.mirror).Horizon.UnixMilli()
-	for name, t := range s.result.Point {
-		if _, stored := s.stored[name]; !stored && s.series() != nil && t.At >= s.series().earliest && horizon-t.At < candidatePatience.Milliseconds() {
-			limit = min(limit, t.At)
+	for name, t := range s.computed {
+		if _, stored := s.stored[name]; !stored && horizon-t.ProgressAt() < candidatePatience.Milliseconds() {
+			limit = min(limit, t.ProgressAt())
 		}
 	}
-	s.Mirrors.LimitProgress(s.mirror, limit)
+	s.Mirrors.LimitProgress(s.mirror, limit, overtakenTopics(s.stored))
+}
+
+func overtakenTopics(p cut.Point) (names []string) {
+	for name, t := range p {
+		if t.Overtaken && t.StoppedAt == 0 {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
 }
 
 // update replaces the stored point if the result calls for it.
 func (s *session) update(ctx context.Context, off bool) error {
-	facts := cut.Facts{Topics: map[string]cut.TopicFacts{}, Earliest: math.MaxInt64}
-	if t := s.series(); t != nil {
-		facts.Earliest, facts.Released = t.earliest, s.Mirrors.LimitProgress(s.mirror, 0)
-		if facts.Unsynced = s.Mirrors.Progress(s.mirror).InEffect.UnixMilli() < t.began; !facts.Unsynced {
-			s.generation = t.began
-		}
+	var released mirror.Released
+	if len(s.stored)+len(s.computed) > 0 {
+		released = s.Mirrors.HaltProgress(s.mirror)
 	}
-	var copiedAt int64
-	if s.rounds != nil && len(s.stored)+len(s.result.Point) > 0 {
-		for _, c := range s.rounds.Partitions {
-			copiedAt = max(copiedAt, c.Round.UnixMilli())
-		}
-	}
-	for _, point := range []cut.Point{s.stored, s.result.Point} {
-		for name := range point {
-			if t := s.image.Topic(name); t != nil && t.Mirror == s.mirror && (!off || point[name].StoppedAt != 0) {
-				facts.Topics[name] = s.topicFacts(t, copiedAt)
+	facts := cut.Facts{Topics: map[string]cut.TopicFacts{}, Released: released.At, Overdue: released.Overdue}
+	for _, point := range []cut.Point{s.stored, s.computed} {
+		for name, entry := range point {
+			t := s.image.Topic(name)
+			if t == nil || t.Mirror != s.mirror || entry.StoppedAt == 0 && (off || s.isDeleted(name) && !s.rounds.Unconfirmed) {
+				continue
 			}
+			facts.Topics[name] = cut.TopicFacts{Created: t.CreatedAt, Stopped: t.Desired == messages.DesiredStopped, StoppedAt: consistentStop(t), Copies: s.copies[name]}
 		}
 	}
-	next := s.stored.Next(s.result.Point, facts)
+	next := record{Point: s.stored.Next(s.computed, facts)}
+	if len(overtakenTopics(next.Point)) > 0 {
+		next.Ahead = slices.Compact(slices.Sorted(slices.Values(slices.Concat(s.ahead, released.Ahead))))
+		next.Ahead = next.Ahead[:min(len(next.Ahead), aheadMax)]
+	}
 	err := s.store(ctx, next)
 	if errors.Is(err, errTooLarge) {
 		s.abandon(err)
-		next = maps.Clone(s.stored)
-		maps.DeleteFunc(next, func(_ string, t cut.Topic) bool { return t.StoppedAt == 0 })
+		next = record{Point: maps.Clone(s.stored)}
+		maps.DeleteFunc(next.Point, func(_ string, t cut.Topic) bool { return t.StoppedAt == 0 })
 		err = s.store(ctx, next)
 	}
 	if err != nil {
@@ -215,20 +240,6 @@ func (s *session) update(ctx context.Context, off bool) error {
 	}
 	s.limitProgress()
 	return nil
-}
-
-// topicFacts describes a topic. copiedAt is the latest round that any partition of the mirror has reached. A set
-// that lags as a whole keeps its point for longer than one that is stuck, but it holds back the group offsets of
-// all topics, so not for more than lagMax.
-func (s *session) topicFacts(t *metadata.Topic, copiedAt int64) cut.TopicFacts {
-	f := cut.TopicFacts{Created: t.CreatedAt, Stopped: t.Desired == messages.DesiredStopped, StoppedAt: consistentStop(t), CopiedAt: copiedAt, Ends: s.ends[t.Name]}
-	if _, advancing := s.result.Point[t.Name]; advancing {
-		f.CopiedAt -= (lagMax - cut.TrailMax).Milliseconds()
-		for i := range t.Partitions {
-			f.CopiedAt = max(f.CopiedAt, s.coverage(messages.TopicPartition{Topic: t.Name, Partition: int32(i)}).Round.UnixMilli())
-		}
-	}
-	return f
 }
 
 // awaitsDecision reports whether a topic is being stopped at a point that is not final yet.
@@ -245,11 +256,10 @@ func consistentStop(t *metadata.Topic) int64 {
 	return 0
 }
 
-func (s *session) store(ctx context.Context, next cut.Point) error {
-	before, _ := s.stored.Oldest()
-	after, _ := next.Oldest()
-	if next.SameState(s.stored) && (after == before || s.Clock.Now().Sub(s.storedAt) < refreshAfter) {
-		s.stored = next
+func (s *session) store(ctx context.Context, next record) error {
+	sameTimes := maps.EqualFunc(next.Point, s.stored, func(a, b cut.Topic) bool { return a.At == b.At && a.AskedAt == b.AskedAt })
+	if next.Point.SameState(s.stored) && slices.Equal(next.Ahead, s.ahead) && (sameTimes || s.Clock.Now().Sub(s.storedAt) < refreshAfter) {
+		s.stored = next.Point
 		return nil
 	}
 	var value bytes.Buffer
@@ -262,7 +272,7 @@ func (s *session) store(ctx context.Context, next cut.Point) error {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, storeTimeout, messages.ErrTimedOut)
 	defer cancel()
-	cause := s.describeChange(next)
+	cause := s.describeChange(next.Point)
 	actors.FaultPoint("consistency", "store", "before")
 	if err := s.Coordinator.WritePoint(ctx, s.mirror, coordinator.StoredPoint{Value: value.Bytes(), Ticket: s.ticket}, cause); err != nil {
 		return err
@@ -271,77 +281,8 @@ func (s *session) store(ctx context.Context, next cut.Point) error {
 	if cause != "" {
 		s.log.Info("consistent point changed", zap.String("change", cause))
 	}
-	s.stored, s.storedAt, s.size = next, s.Clock.Now(), value.Len()
+	s.stored, s.ahead, s.storedAt, s.size = next.Point, next.Ahead, s.Clock.Now(), value.Len()
 	return nil
-}
-
-// decide commits the group offsets of the stopped topics' point, and then lets their partitions continue.
-// The stored point never changes for those topics, so all of this can be repeated.
-func (s *session) decide(ctx context.Context, stops map[int64]bool) {
-	if len(stops) == 0 {
-		return
-	}
-	running := map[string]bool{} // the sets with a topic that is still mirrored
-	for _, t := range s.stored {
-		running[t.Set] = running[t.Set] || t.StoppedAt == 0
-	}
-	decided, groups := map[string]outcome{}, map[string]*pb.GroupOffsets{}
-	for _, t := range s.image.TopicsOfMirror(s.mirror) {
-		at, entry := consistentStop(t), s.stored[t.Name]
-		if at != 0 && s.decided[t.Name].At == at {
-			decided[t.Name] = s.decided[t.Name]
-		} else if stops[at] {
-			decided[t.Name] = outcome{At: at, Partial: running[entry.Set] || entry.Unsynced}
-			addOffsets(groups, t.Name, entry)
-		}
-	}
-	inexact := map[string]bool{} // by set, because a group that repeats work writes its results again
-	for _, name := range s.commitOffsets(ctx, groups) {
-		for _, o := range groups[name].GetOffsets() {
-			inexact[s.stored[o.GetTopic()].Set] = true
-		}
-	}
-	for name, d := range decided {
-		if entry, ok := s.stored[name]; ok && stops[d.At] && inexact[entry.Set] {
-			decided[name] = outcome{At: d.At, Partial: true}
-		}
-	}
-	if ctx.Err() == nil {
-		s.decided = decided
-	}
-}
-
-func addOffsets(groups map[string]*pb.GroupOffsets, name string, t cut.Topic) {
-	for index, p := range t.Partitions {
-		for group, o := range p.Offsets {
-			if groups[group] == nil {
-				groups[group] = &pb.GroupOffsets{Group: group}
-			}
-			groups[group].Offsets = append(groups[group].Offsets, &pb.GroupOffset{Topic: name, Partition: index, Offset: o.Value, LeaderEpoch: messages.NoEpoch, Metadata: o.Metadata})
-		}
-	}
-}
-
-// commitOffsets returns the groups whose offsets could not be committed.
-func (s *session) commitOffsets(ctx context.Context, groups map[string]*pb.GroupOffsets) (missed []string) {
-	ctx, cancel := context.WithTimeoutCause(ctx, offsetsTimeout, messages.ErrTimedOut)
-	defer cancel()
-	for len(groups) > 0 {
-		var err error
-		missed, err = s.Mirrors.CommitFinalOffsets(ctx, s.mirror, slices.Collect(maps.Values(groups)))
-		if err != nil && s.Clock.Sleep(ctx, actors.NotReadyDelay) == nil {
-			continue
-		}
-		if err != nil {
-			missed = slices.Sorted(maps.Keys(groups))
-		}
-		if len(missed) > 0 {
-			s.log.Error("cannot commit the offsets of the consistent point for groups that are in use here or unavailable; they may repeat work",
-				zap.Strings("groups", missed[:min(len(missed), 20)]), zap.Error(err))
-		}
-		break
-	}
-	return missed
 }
 
 // abandon discards the tracker. The stored point stays in force for a while.
@@ -349,30 +290,33 @@ func (s *session) abandon(err error) {
 	if s.problem == nil || s.problem.Error() != err.Error() {
 		s.log.Warn("cannot advance the consistent point; starting over", zap.Error(err))
 	}
-	s.tracking, s.inherited, s.problem, s.reopenAt = nil, nil, err, s.Clock.Now().Add(reopenDelay)
+	s.tracking, s.problem, s.reopenAt = nil, err, s.Clock.Now().Add(reopenDelay)
 }
 
-// track gives the tracker what has happened since the last step, and returns its result.
-func (s *session) track(ctx context.Context, enabled, stopping bool) (result cut.Result) {
+// track gives the tracker what has happened since the last step, and returns its result. off says why there must be
+// no point, if so.
+func (s *session) track(ctx context.Context, off error, stopping bool) (result cut.Result) {
+	if errors.Is(off, errDisabled) {
+		s.copies = nil
+		return cut.Result{}
+	}
 	defer func() {
 		if reason := recover(); reason != nil { // the source's records must cost no more than the point
 			s.abandon(fmt.Errorf("internal error: %v", reason))
 			result = cut.Result{}
 		}
 	}()
-	wanted := s.readCopies(ctx)
-	reachable := s.rounds != nil && s.rounds.Err == nil
-	if enabled && s.inChain() && !s.Clock.Now().Before(s.reopenAt) {
-		s.tracking, s.problem = nil, nil
-		return s.inherit(ctx, reachable && !stopping)
+	if s.tracking != nil {
+		s.tracking.Resume(s.stored, s.Clock.Now().UnixMilli())
 	}
-	if s.inherited = nil; s.tracking == nil {
-		if enabled && wanted && reachable && !stopping && !s.Clock.Now().Before(s.reopenAt) {
+	wanted, reachable := s.readCopies(ctx), s.isReachable()
+	if s.tracking == nil {
+		if off == nil && wanted && reachable && !stopping && !s.Clock.Now().Before(s.reopenAt) {
 			s.open(ctx)
 		}
 		return cut.Result{}
 	}
-	if !wanted && s.ends != nil && len(s.result.Stable) == 0 {
+	if !wanted && len(s.result.Stable) == 0 {
 		s.tracking = nil // the transactional topics have been stopped or deleted
 		return cut.Result{}
 	}
@@ -387,5 +331,10 @@ func (s *session) track(ctx context.Context, enabled, stopping bool) (result cut
 	if err != nil {
 		s.abandon(err)
 	}
+	for _, tp := range result.Contradicted {
+		s.log.Warn("the consistent point of a partition starts over", zap.Stringer("source_partition", tp), zap.Error(cut.ErrContradiction))
+	}
 	return result
 }
+
+func (s *session) isReachable() bool { return s.rounds != nil && s.rounds.Err == nil }

@@ -29,6 +29,8 @@ const (
 	// stepRecordsMax records. A large record counts as several.
 	batchBytesMax  = 16 << 20
 	stepRecordsMax = 500_000
+	// stepGroupsMax limits the groups whose offsets a step reads.
+	stepGroupsMax = 500
 	// internalPartitionsMax limits the partitions of each internal topic. Kafka's default is 50.
 	internalPartitionsMax = 10_000
 )
@@ -109,14 +111,14 @@ func (s *session) open(ctx context.Context) {
 		return
 	}
 	starts := c.StableOffsets(ctx, c.internal)
-	t := &tracking{counts: map[string]int{}, epochs: map[messages.TopicPartition]int32{}, warmup: warmup{earliest: math.MaxInt64}}
+	t := &tracking{counts: map[string]int{}, epochs: map[messages.TopicPartition]int32{}, Warmup: cut.Warmup{Earliest: math.MaxInt64}}
 	for topic, offsets := range starts {
 		if t.counts[topic] = len(offsets); slices.Contains(offsets, messages.NoOffset) {
 			s.problem = fmt.Errorf("a partition of the source's %s is not available", topic)
 			return
 		}
 	}
-	t.Tracker = cut.NewTracker(starts[messages.TransactionStateTopic], starts[messages.ConsumerOffsetsTopic], s.isMirrored)
+	t.Tracker = cut.NewTracker(starts[messages.TransactionStateTopic], starts[messages.ConsumerOffsetsTopic], s.isTracked)
 	t.began, s.tracking, s.problem = s.Clock.Now().UnixMilli()+1, t, nil
 	s.notePartitions()
 }
@@ -143,6 +145,7 @@ func (s *session) readSource(ctx context.Context) error {
 			return errOvertaken
 		}
 	}
+	s.readOffsets(ctx, c)
 	until := s.Clock.Now().Add(burstDuration)
 	for i := 0; len(s.result.Ambiguous) > 0 && i < burstRounds && s.Clock.Now().Before(until); i++ {
 		s.takeRound(ctx, c, s.result.Ambiguous)
@@ -166,6 +169,34 @@ func (s *session) readSource(ctx context.Context) error {
 	return nil
 }
 
+// readOffsets gives the tracker the offsets of the groups that are new to it. It leaves the rest of the step enough
+// time, because a group's coordinator may be down.
+func (s *session) readOffsets(ctx context.Context, c connection) {
+	if len(s.result.Unread) == 0 || s.Clock.Now().Before(s.tracking.rereadAt) {
+		return
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, sourceTimeout/2, messages.ErrTimedOut)
+	defer cancel()
+	groups := s.result.Unread[:min(len(s.result.Unread), stepGroupsMax)]
+	answers, _ := await(ctx, func() (map[string]fetch.GroupOffsets, error) { return c.GroupsOffsets(ctx, groups), nil })
+	read := map[string]map[messages.TopicPartition]cut.Offset{}
+	for name, g := range answers {
+		switch {
+		case fetch.IsDenied(g.Err):
+			read[name] = nil
+		case g.Err == nil || fetch.IsUnknownGroup(g.Err):
+			read[name] = map[messages.TopicPartition]cut.Offset{}
+			for tp, o := range g.Offsets {
+				read[name][tp] = cut.Offset{Value: o.Offset, Metadata: o.Metadata}
+			}
+		}
+	}
+	if len(read) < len(groups) {
+		s.tracking.rereadAt = s.Clock.Now().Add(reopenDelay)
+	}
+	s.tracking.AddOffsets(read)
+}
+
 // takeRound reads the end offsets of the internal topics and the given partitions, and adds them to the tracker.
 func (s *session) takeRound(ctx context.Context, c connection, partitions []messages.TopicPartition) map[messages.TopicPartition]int64 {
 	selected := map[string]fetch.SourceTopic{}
@@ -173,6 +204,9 @@ func (s *session) takeRound(ctx context.Context, c connection, partitions []mess
 		known, t := s.rounds.Topics[tp.Topic], selected[tp.Topic]
 		if messages.IsInternalTopic(tp.Topic) || tp.Partition < 0 || int(tp.Partition) >= len(known.Partitions) {
 			continue
+		}
+		if local := s.image.Topic(tp.Topic); local != nil && !local.IsCopyOf(known.ID) {
+			continue // the end of a recreated topic says nothing about this copy
 		}
 		if t.Partitions == nil {
 			t = fetch.SourceTopic{Name: tp.Topic, Partitions: slices.Repeat([]fetch.SourcePartition{{Leader: fetch.Leader{ID: messages.NoNode}}}, len(known.Partitions))}

@@ -5,12 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
+	"kagami/actors/mirror"
 	"kagami/fetch"
 	"kagami/fsm/cut"
+	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -21,63 +25,165 @@ const heldAfter = 5 * time.Second
 // snapshot is the outcome of a step. It is immutable.
 type snapshot struct {
 	sets     []set
-	without  []protection.Finding // about the transactional topics that have no point
+	findings []protection.Finding // all but those that state a point
 	pins     pins
 	decision decision
-	offer    offer
+	offered  cut.Point
 }
 
 // set describes topics that transactions connect and that have a point.
 type set struct {
-	topics   []string
-	at       time.Time
-	excluded int
-	holder   string // what holds it back, if that is worth saying
+	topics    []string
+	at        time.Time
+	rollsBack map[string]int64 // see protection.Point
+	holder    string           // what holds it back, if that is worth saying
 }
 
 func (s *session) publish() {
-	out := &snapshot{pins: pins{}, decision: decision{Stops: s.decided, Point: cut.Point{}}, offer: offer{s.stored, s.generation}}
-	pin := func(tp messages.TopicPartition, offset int64) {
-		if out.pins[tp.Topic] == nil {
-			out.pins[tp.Topic] = map[int32]int64{}
-		}
-		out.pins[tp.Topic][tp.Partition] = offset
-	}
-	for tp, offset := range s.result.Stable {
-		pin(tp, offset)
-	}
-	bySet := map[string]*set{}
-	for _, name := range slices.Sorted(maps.Keys(s.stored)) {
-		t := s.stored[name]
-		for index, p := range t.Partitions {
-			pin(messages.TopicPartition{Topic: name, Partition: index}, p.Stable)
-		}
+	out := &snapshot{pins: s.findPins(), decision: decision{Stops: s.decided, Point: cut.Point{}}, offered: cut.Point{}}
+	running := cut.Point{}
+	for name, t := range s.stored {
 		if t.StoppedAt != 0 {
 			out.decision.Point[name] = t
-			continue
+		} else {
+			running[name] = t
 		}
-		if bySet[t.Set] == nil {
-			bySet[t.Set] = &set{at: time.UnixMilli(t.At), excluded: s.result.Excluded[t.Set]}
-			if s.rounds != nil && s.rounds.Newest.Sub(bySet[t.Set].at) > heldAfter {
-				bySet[t.Set].holder = s.explain(name)
+	}
+	for _, topics := range topicsBySet(running) {
+		one := set{topics: topics, at: time.UnixMilli(running[topics[0]].At), rollsBack: s.countUndone(topics)}
+		if s.rounds != nil && s.rounds.Newest.Sub(one.at) > heldAfter {
+			one.holder = s.explain(topics[0])
+		}
+		for _, name := range topics {
+			t := running[name]
+			if len(one.rollsBack) == 0 { // the point has everything that this cluster had then
+				t.At = max(t.At, s.askedAt)
 			}
+			out.offered[name] = t
 		}
-		bySet[t.Set].topics = append(bySet[t.Set].topics, name)
+		out.sets, out.findings = append(out.sets, one), append(out.findings, s.describeAhead(one)...)
 	}
-	for _, name := range slices.Sorted(maps.Keys(bySet)) {
-		out.sets = append(out.sets, *bySet[name])
-	}
-	out.without = s.describeMissing()
+	s.missed = slices.DeleteFunc(s.missed, func(f protection.Finding) bool {
+		return !slices.ContainsFunc(f.For, func(name string) bool { return s.stored[name].StoppedAt != 0 })
+	})
+	out.findings = slices.Concat(out.findings, s.describeInexact(running), s.describeMissing(), s.missed)
 	s.handle.snapshot.Store(out)
 }
 
-func (s *session) describeMissing() (findings []protection.Finding) {
-	names, byCause := map[string]bool{}, map[string][]string{}
-	maps.Copy(names, s.transactional)
-	for tp := range s.result.Stable {
-		names[tp.Topic] = true
+// topicsBySet returns the topics of each set, all in order.
+func topicsBySet(p cut.Point) (sets [][]string) {
+	index := map[string]int{}
+	for _, name := range slices.Sorted(maps.Keys(p)) {
+		i, known := index[p[name].Set]
+		if !known {
+			i, sets = len(sets), append(sets, nil)
+			index[p[name].Set] = i
+		}
+		sets[i] = append(sets[i], name)
 	}
-	for _, name := range slices.Sorted(maps.Keys(names)) {
+	return sets
+}
+
+// findPins returns the lowest stable offset of each partition in any point that a failover may yet use.
+func (s *session) findPins() pins {
+	out := pins{}
+	pin := func(topic string, partition int32, offset int64) {
+		if out[topic] == nil {
+			out[topic] = map[int32]int64{}
+		}
+		out[topic][partition] = offset
+	}
+	for tp, offset := range s.result.Stable {
+		pin(tp.Topic, tp.Partition, offset)
+	}
+	for _, point := range []cut.Point{s.inherited.pending, s.inherited.reached, s.stored} {
+		for name, t := range point {
+			for index, p := range t.Partitions {
+				pin(name, index, p.Stable)
+			}
+		}
+	}
+	return out
+}
+
+// countUndone returns what the leaders have counted for the topics of a set.
+func (s *session) countUndone(topics []string) (byTopic map[string]int64) {
+	for _, name := range topics {
+		var records int64
+		for index := range s.stored[name].Partitions {
+			undo := s.copies[name][index].Undo
+			if undo == nil {
+				records = -1
+				break
+			}
+			records += undo.Records
+		}
+		if records != 0 && byTopic == nil {
+			byTopic = map[string]int64{}
+		}
+		if records != 0 {
+			byTopic[name] = records
+		}
+	}
+	return byTopic
+}
+
+// describeAhead names the groups whose offsets are newer than a set's point, and which a failover does not restore.
+func (s *session) describeAhead(one set) []protection.Finding {
+	if !s.stored[one.topics[0]].Overtaken || len(one.rollsBack) == 0 {
+		return nil
+	}
+	restored := map[string]bool{}
+	for _, t := range s.stored {
+		for _, group := range t.Groups {
+			restored[group] = true
+		}
+	}
+	groups := slices.DeleteFunc(slices.Clone(s.ahead), func(group string) bool { return restored[group] })
+	if len(groups) == 0 {
+		return nil
+	}
+	return []protection.Finding{{
+		Kind: protection.KindProgressAhead, Risk: true, Groups: groups, For: one.topics,
+		Text: "offsets have moved past a consistent point that is over five minutes old; a group that writes its results in transactions, " +
+			"but commits outside them, may skip work after a failover; let the point catch up, or fail over with --latest",
+	}}
+}
+
+// describeInexact names the groups and topics that the transactions of a set use and the mirror leaves out.
+func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
+	isSelected := sync.OnceValue(func() func(string) bool { return mirror.SelectedGroups(s.image.Mirror(s.mirror)) })
+	for _, topics := range topicsBySet(p) {
+		var groups, unmirrored []string
+		for _, name := range topics {
+			groups, unmirrored = append(groups, p[name].AllGroups()...), append(unmirrored, p[name].Unmirrored...)
+		}
+		groups = slices.DeleteFunc(groups, func(group string) bool { return isSelected()(group) })
+		unmirrored = slices.DeleteFunc(unmirrored, s.isDeleted)
+		if len(groups) > 0 {
+			findings = append(findings, protection.Finding{
+				Kind: protection.KindInexact, Groups: slices.Compact(slices.Sorted(slices.Values(groups))), For: topics,
+				Text: "commits in transactions, but its offsets are not mirrored, so its application will repeat or skip work after a failover; " +
+					"check " + config.MirrorGroupsInclude + " and " + config.MirrorGroupsExclude,
+			})
+		}
+		if len(unmirrored) > 0 {
+			findings = append(findings, protection.Finding{
+				Kind: protection.KindInexact, Topics: slices.Compact(slices.Sorted(slices.Values(unmirrored))), For: topics,
+				Text: "not mirrored, but used in transactions by an application of mirrored topics, which will not be exact after a failover; start mirroring it",
+			})
+		}
+	}
+	return findings
+}
+
+func (s *session) describeMissing() (findings []protection.Finding) {
+	names, byCause := slices.Collect(maps.Keys(s.copies)), map[string][]string{}
+	for tp := range s.result.Stable {
+		names = append(names, tp.Topic)
+	}
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
 		t := s.image.Topic(name)
 		if _, has := s.stored[name]; !has && t != nil && t.Desired != messages.DesiredStopped {
 			cause := s.explain(name)
@@ -95,18 +201,22 @@ func (s *session) describeMissing() (findings []protection.Finding) {
 
 // explain says why a topic's point is missing or old.
 func (s *session) explain(topic string) string {
-	if denied, ok := errors.AsType[*fetch.InternalDeniedError](s.problem); ok {
+	if denied, ok := errors.AsType[*fetch.InternalDeniedError](s.problem); ok && !s.chained[topic] {
 		return denied.Error() + ", and kagami check prints the ACL to grant"
 	}
 	holder, held := s.result.Holders[cmp.Or(s.result.Point[topic].Set, topic)]
 	switch t := s.image.Topic(holder.Topic); {
-	case s.problem != nil:
+	case s.problem != nil && (!s.chained[topic] || s.inherited.reached == nil):
 		return s.problem.Error()
 	case s.rounds != nil && s.rounds.Err != nil:
 		return "it cannot be computed while the source is down"
-	case s.inherited != nil && s.inherited.reached[topic].Partitions == nil && s.inherited.pending[topic].Partitions == nil:
-		return "in a chain it comes from the source's mirror, which has none for these topics or is too far ahead"
-	case s.series() == nil || s.series().earliest > s.Clock.Now().UnixMilli():
+	case s.isDeleted(topic):
+		return "the source no longer has the topic"
+	case s.chained[topic] && s.inherited.offeredSince[topic] == 0:
+		return "in a chain it comes from the source's mirror, which has none for these topics"
+	case s.chained[topic]:
+		return "in a chain it comes from the source's mirror, and waits for that point or for this copy"
+	case s.tracking == nil || s.tracking.Earliest == math.MaxInt64 || s.result.Point[topic].Partitions != nil && s.computed[topic].Partitions == nil:
 		return "it waits until the records and group offsets have caught up"
 	case !held && s.result.Point[topic].Partitions == nil:
 		return "it waits until all partitions of these topics have caught up"
@@ -128,6 +238,9 @@ func (s *session) describeChange(next cut.Point) string {
 		switch {
 		case t.StoppedAt != before.StoppedAt:
 			what := "the failover rolls back to the point of " + time.UnixMilli(t.At).UTC().Format("2006-01-02T15:04:05.000Z")
+			changes[what] = append(changes[what], name)
+		case t.Overtaken && !before.Overtaken:
+			const what = "group offsets no longer wait for the point"
 			changes[what] = append(changes[what], name)
 		case !had:
 			changes["a point exists"] = append(changes["a point exists"], name)
@@ -154,34 +267,36 @@ func (s *session) describeChange(next cut.Point) string {
 func (m *Manager) AddToReport(r *protection.Report, mirror string, ageMax time.Duration) {
 	s := m.snapshot(mirror)
 	if s == nil {
-		r.Pending = true
+		r.Pending, r.PointsUnknown = true, true
 		return
 	}
-	now, current := m.config.Clock.Now(), set{}
-	describe := func(s set) protection.Finding {
-		text := fmt.Sprintf("the consistent point is %s old; a failover rolls back to it", now.Sub(s.at).Round(100*time.Millisecond))
-		if s.excluded > 0 {
-			text += fmt.Sprintf(", which undoes %d later transaction(s)", s.excluded)
-		}
-		if s.holder != "" {
-			text += "; " + s.holder
-		}
-		return protection.Finding{Kind: protection.KindPoint, Topics: slices.Clone(s.topics), Since: s.at, Text: text}
-	}
+	now, current := m.config.Clock.Now(), set{rollsBack: map[string]int64{}}
 	for _, one := range s.sets {
 		age := max(0, now.Sub(one.at))
-		r.Points = append(r.Points, protection.Point{Topics: one.topics, Age: age, Late: age > ageMax})
+		r.Points = append(r.Points, protection.Point{Topics: one.topics, At: one.at.UTC(), Age: age, Late: age > ageMax, RollsBack: one.rollsBack})
 		if one.holder != "" {
-			r.Findings = append(r.Findings, describe(one))
+			r.Findings = append(r.Findings, one.describe(now))
 			continue
 		}
 		if current.topics == nil || one.at.Before(current.at) {
 			current.at = one.at
 		}
-		current.topics, current.excluded = append(current.topics, one.topics...), current.excluded+one.excluded
+		current.topics = append(current.topics, one.topics...)
+		maps.Copy(current.rollsBack, one.rollsBack)
 	}
 	if current.topics != nil {
-		r.Findings = append(r.Findings, describe(current))
+		r.Findings = append(r.Findings, current.describe(now))
 	}
-	r.Findings = append(r.Findings, s.without...)
+	r.Findings = append(r.Findings, s.findings...)
+}
+
+func (s set) describe(now time.Time) protection.Finding {
+	text := fmt.Sprintf("the consistent point is %s old; a failover rolls back to it", now.Sub(s.at).Round(100*time.Millisecond))
+	if count := protection.CountRolledBack(s.rollsBack); count != "0" {
+		text += ", which undoes " + count + " copied record(s)"
+	}
+	if s.holder != "" {
+		text += "; " + s.holder
+	}
+	return protection.Finding{Kind: protection.KindPoint, Topics: slices.Clone(s.topics), Since: s.at, Text: text}
 }

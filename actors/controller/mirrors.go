@@ -229,6 +229,7 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	s.plan.updateTopicConfig(topic, config.MirrorWriteFence, "")
 	if t := s.plan.img.Topic(topic); t != nil && d != messages.DesiredStopped && (t.Desired == messages.DesiredStopped || t.Desired == messages.DesiredNone) {
 		s.plan.deferConfigs(t)
+		s.plan.updateTopicConfig(topic, config.MirrorOffsetsPending, fmt.Sprint(s.plan.img.Offset()))
 	}
 }
 

@@ -237,7 +237,7 @@ func formatProgress(p messages.Progress) string {
 	text := fmt.Sprintf("version=%d source=%d seen=%d end=%d complete=%d stopped=%d local=%d copying=%d risk=%d covered=%d epoch=%d",
 		p.Version, p.SourceOffset, p.SeenAt, p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom, p.CopyStartedAt, p.CompactionRiskAt, p.CoveredAt, p.CompleteEpoch)
 	if p.PointAt != 0 {
-		text += fmt.Sprint(" point=", p.PointAt)
+		text += fmt.Sprintf(" point=%d copied=%d undone=%d", p.PointAt, p.CopiedEnd, p.RolledBack)
 	}
 	return text
 }
@@ -248,5 +248,6 @@ func parseProgress(text string) messages.Progress {
 		Version: n["version"], SourceOffset: n["source"], SeenAt: n["seen"], End: n["end"],
 		CompleteAt: n["complete"], StoppedAt: n["stopped"], LocalWritesFrom: n["local"], PointAt: n["point"],
 		CopyStartedAt: n["copying"], CompactionRiskAt: n["risk"], CoveredAt: n["covered"], CompleteEpoch: int32(n["epoch"]),
+		CopiedEnd: n["copied"], RolledBack: n["undone"],
 	}
 }

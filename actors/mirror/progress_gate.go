@@ -23,8 +23,6 @@ const (
 	// heldNoteAfter is how long a partition holds progress back before the status names it. A shorter
 	// wait is ordinary lag.
 	heldNoteAfter = 5 * time.Second
-
-	kindProgressAhead = "progress-ahead"
 )
 
 // progressGate publishes a mirror's [horizon] on one node. The coordinator computes it, and the other
@@ -40,6 +38,8 @@ type progressGate struct {
 	at, released atomic.Pointer[time.Time]
 	wanted       atomic.Bool // Horizon was called since the coordinator was last asked
 	patterns     atomic.Pointer[progressPatterns]
+	// overtaken has the topics whose consistent point no longer holds released back, in order.
+	overtaken atomic.Pointer[[]string]
 	// heldGroups names groups with newer offsets than those in effect. The offset sync sets it.
 	heldGroups atomic.Pointer[[]string]
 	// state has one element, which a goroutine takes while it uses it.
@@ -51,6 +51,8 @@ type gateState struct {
 	from *Rounds // the last input
 	// limitMillis is the time of the consistent point. It is 0 until that is known.
 	limitMillis int64
+	// ahead has the groups whose offsets have changed here while a topic was overtaken.
+	ahead map[string]bool
 }
 
 // progressPatterns caches the compiled mirror.progress.topics of one version of the mirror.
@@ -63,15 +65,42 @@ func newProgressGate(config Config, mirror string, rounds *roundState, findings 
 	g := &progressGate{Config: config, mirror: mirror, rounds: rounds, findings: findings, state: make(chan *gateState, 1)}
 	g.at.Store(&time.Time{})
 	g.released.Store(&time.Time{})
+	g.overtaken.Store(new([]string))
 	g.heldGroups.Store(new([]string))
 	g.state <- &gateState{}
 	return g
 }
 
-// Horizon implements fetch.ProgressGate.
+// Horizon returns the time up to which group offsets may take effect.
 func (g *progressGate) Horizon() time.Time {
 	g.wanted.Store(true)
 	return *g.released.Load()
+}
+
+// PurgeHorizon implements fetch.ProgressGate. A rollback needs the input of the results that it removes.
+func (g *progressGate) PurgeHorizon(topic string) time.Time {
+	at := g.Horizon() // first, because it advances only after a topic is listed
+	if _, found := slices.BinarySearch(*g.overtaken.Load(), topic); found {
+		return time.Time{}
+	}
+	return at
+}
+
+// noteReleased records the groups whose changed offsets are about to take effect.
+func (g *progressGate) noteReleased(groups map[string]groupOffsets) {
+	if len(groups) == 0 || len(*g.overtaken.Load()) == 0 {
+		return
+	}
+	state := <-g.state
+	defer func() { g.state <- state }()
+	if state.ahead == nil {
+		state.ahead = map[string]bool{}
+	}
+	for name := range groups {
+		if len(state.ahead) < heldGroupsShown {
+			state.ahead[name] = true
+		}
+	}
 }
 
 // RecordHorizon implements fetch.ProgressGate.
@@ -94,19 +123,48 @@ func (g *progressGate) release(state *gateState) {
 	}
 }
 
-// LimitProgress keeps a mirror's group offsets and purges from passing a Unix time in milliseconds, and returns
-// the time up to which they have taken effect. They stand still until a new coordinator has called it.
-func (ms *Manager) LimitProgress(mirror string, limitMillis int64) (releasedMillis int64) {
+// LimitProgress keeps a mirror's group offsets and purges from passing a Unix time in milliseconds. The purges of the
+// overtaken topics, which must be sorted, stand still. So does everything until a new coordinator has called it.
+func (ms *Manager) LimitProgress(mirror string, limitMillis int64, overtaken []string) {
 	h := ms.findHandle(mirror)
 	if h == nil {
-		return 0
+		return
 	}
 	g := h.offsets.gate
 	state := <-g.state
 	defer func() { g.state <- state }()
+	if len(overtaken) == 0 {
+		state.ahead = nil
+	}
+	g.overtaken.Store(&overtaken)
 	state.limitMillis = limitMillis
 	g.release(state)
-	return g.released.Load().UnixMilli()
+}
+
+// Released describes the progress that has taken effect. Its times are Unix milliseconds.
+type Released struct {
+	At int64
+	// Overdue is the time before which nothing may hold progress back any longer, or 0.
+	Overdue int64
+	// Ahead has up to 1,000 groups whose offsets have changed here while a topic was overtaken.
+	Ahead []string
+}
+
+// HaltProgress keeps a mirror's group offsets and purges where they are until the next call of LimitProgress.
+func (ms *Manager) HaltProgress(mirror string) Released {
+	h := ms.findHandle(mirror)
+	if h == nil {
+		return Released{}
+	}
+	g := h.offsets.gate
+	state := <-g.state
+	defer func() { g.state <- state }()
+	state.limitMillis = 0
+	r := Released{At: g.released.Load().UnixMilli(), Ahead: slices.Collect(maps.Keys(state.ahead))}
+	if state.isOverdue() {
+		r.Overdue = state.marks[0].began.UnixMilli()
+	}
+	return r
 }
 
 // Progress describes the copying of a mirror's progress on its coordinator. The times are zero if unknown.
@@ -203,7 +261,7 @@ func (h *horizon) describe(r *Rounds, holderPaused bool, heldGroups []string) (o
 	}
 	if len(h.overtaken) > 0 {
 		ahead := protection.Finding{
-			Kind: kindProgressAhead, Risk: true, Since: slices.MinFunc(slices.Collect(maps.Values(h.overtaken)), time.Time.Compare),
+			Kind: protection.KindProgressAhead, Risk: true, Since: slices.MinFunc(slices.Collect(maps.Values(h.overtaken)), time.Time.Compare),
 			Text: "behind the source for over five minutes, so group offsets, progress topics and purges have moved on and work may be skipped after a failover; resume or recover the topic, or let it catch up",
 		}
 		for tp := range h.overtaken {
@@ -227,6 +285,9 @@ func (g *progressGate) askCoordinator(ctx context.Context) {
 	defer cancel()
 	coordinator, asked := t.Partitions[messages.CoordinatorShard(g.mirror, int32(len(t.Partitions)))].Leader, g.Clock.Now()
 	res, err := actors.Horizon.Call(ctx, g.Bus, coordinator, &pb.HorizonQuery{Mirror: g.mirror})
+	if err == nil {
+		g.overtaken.Store(new(res.GetOvertakenTopics()))
+	}
 	for at, age := range map[*atomic.Pointer[time.Time]]int64{&g.released: res.GetAgeMillis(), &g.at: res.GetCopiedAgeMillis()} {
 		if err == nil && age > 0 {
 			at.Store(new(asked.Add(-time.Duration(age) * time.Millisecond)))
@@ -268,5 +329,12 @@ func (ms *Manager) Horizon(mirror string) (*pb.Horizon, error) {
 		}
 		return max(0, ms.config.Clock.Now().Sub(at).Milliseconds()) + 1
 	}
-	return &pb.Horizon{AgeMillis: age(h.offsets.gate.Horizon()), CopiedAgeMillis: age(h.offsets.gate.RecordHorizon())}, nil
+	g := h.offsets.gate
+	return &pb.Horizon{AgeMillis: age(g.Horizon()), CopiedAgeMillis: age(g.RecordHorizon()), OvertakenTopics: *g.overtaken.Load()}, nil
+}
+
+// SelectedGroups returns a function that reports whether a mirror copies the offsets of a group.
+func SelectedGroups(mi *metadata.Mirror) func(group string) bool {
+	include, exclude, err := groupPatterns(mi)
+	return func(group string) bool { return err == nil && include.Match(group) && !exclude.Match(group) }
 }

@@ -60,7 +60,7 @@ func (h *horizon) advance(r *Rounds, ordinary func(topic string) bool) {
 	if r.Newest.Before(h.pausedUntil) {
 		return
 	}
-	overdue := h.marks[len(h.marks)-1].reachable-h.marks[0].reachable >= holdMax
+	overdue := h.isOverdue()
 	oldest, overtaken := r.Newest, map[messages.TopicPartition]time.Time{}
 	counted := make(map[messages.TopicPartition]time.Time, len(h.counted))
 	for tp, c := range r.Partitions {
@@ -92,6 +92,11 @@ func (h *horizon) advance(r *Rounds, ordinary func(topic string) bool) {
 			h.roundsBehind++
 		}
 	}
+}
+
+// isOverdue reports whether the source has been reachable for holdMax since the first mark.
+func (h *horizon) isOverdue() bool {
+	return len(h.marks) > 0 && h.marks[len(h.marks)-1].reachable-h.marks[0].reachable >= holdMax
 }
 
 // mark records a round, unless it is known.

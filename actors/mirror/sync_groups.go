@@ -190,13 +190,13 @@ func (s *syncer) storeGroups(ctx context.Context, source map[string]committedOff
 
 // noteLiveGroups replaces the note about the groups whose offsets are not copied because they have members here.
 func (s *syncer) noteLiveGroups(live map[string]bool) {
-	const kind = "live-group"
+	const kind = protection.KindLiveGroup
 	var note []protection.Finding
 	if len(live) > 0 {
 		note = []protection.Finding{{Kind: kind, Groups: slices.Sorted(maps.Keys(live)), Text: "there are members on this cluster, so the source's offsets are not copied " +
 			"and a failover does not reset them; stop those members, or add the group to " + config.MirrorGroupsExclude}}
 	}
-	s.findings.Set(kind, note...)
+	s.findings.Set(string(kind), note...)
 }
 
 // queryLogRanges asks this cluster's partition leaders for the start and end offsets of the topics'

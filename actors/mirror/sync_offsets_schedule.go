@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.uber.org/zap"
+
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -55,6 +57,7 @@ type offsetSync struct {
 	// coordinate the mirror.
 	freshness atomic.Pointer[offsetFreshness]
 	lastWhole atomic.Pointer[Progress] // without the horizon
+	cleared   *offsetFreshness         // what clearPending has last acted on; only run uses it
 }
 
 func newOffsetSync(gate *progressGate) *offsetSync {
@@ -232,10 +235,36 @@ func (o *offsetSync) release(ctx context.Context) {
 	}
 	o.withStore(ctx, func(st *offsetStore) {
 		read := st.held.release(o.gate.Horizon())
+		o.gate.noteReleased(read.groups)
 		if (len(read.groups) == 0 || st.store(ctx, s, read.groups)) && read.whole != nil {
 			o.recordSync(read.whole.began, read.whole, st)
 		}
 	})
+	o.clearPending(ctx, s)
+}
+
+// clearPending removes config.MirrorOffsetsPending from the topics whose offsets have been synced since their start.
+func (o *offsetSync) clearPending(ctx context.Context, s *syncer) {
+	f := o.freshness.Load()
+	if f == o.cleared {
+		return
+	}
+	o.cleared = f
+	var changes []messages.ResourceChange
+	for _, t := range o.host.Image().TopicsOfMirror(o.mirror) {
+		start := t.Configs[config.MirrorOffsetsPending]
+		if last, ok := f.lastSync(t); ok && start != "" && last.topic.Configs[config.MirrorOffsetsPending] == start {
+			remove := []messages.ConfigChange{{Name: config.MirrorOffsetsPending, Op: messages.ConfigDelete}}
+			changes = append(changes, messages.ResourceChange{Type: messages.ResourceTopic, Name: t.Name, Changes: remove})
+		}
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, reachabilityTimeout, messages.ErrTimedOut)
+	defer cancel()
+	for part := range slices.Chunk(changes, configChunkSize) {
+		if err := o.host.Submit(ctx, s.who, messages.AlterConfigs{Internal: true, Resources: part}).Failure(); err != nil {
+			s.log.Debug("cannot record that group offsets have been copied; the next sync tries again", zap.Error(err))
+		}
+	}
 }
 
 // takeNewer stores offsets that are still waiting, for topics that are about to be stopped.

@@ -116,7 +116,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	})
 	listener.Manager = n.Partitions
 	n.Points = consistency.NewManager(ctx, consistency.Config{
-		System: cfg.System, Bus: cfg.Bus, Image: cfg.Store.Image, Coordinator: n.Coordinators, Mirrors: n.Mirrors, Partitions: n.Partitions, Settings: n.settings,
+		System: cfg.System, Bus: cfg.Bus, Image: cfg.Store.Image, Coordinator: n.Coordinators, Mirrors: n.Mirrors, Partitions: n.Partitions,
 		DiskFull: func() bool { return cfg.Disks != nil && len(cfg.Disks.Reached(disk.ProduceReserve)) > 0 }, Clock: cfg.Clock, Log: cfg.Log,
 	})
 	n.cancels = append(n.cancels,

@@ -58,9 +58,8 @@ func (n *Node) Report(name string) *protection.Report {
 			r.Findings = append(r.Findings, f)
 		}
 	}
-	if !failedOver {
-		n.Points.AddToReport(r, name, n.ProtectionLimits().RPO)
-	}
+	addPendingOffsets(r, topics)
+	n.Points.AddToReport(r, name, n.ProtectionLimits().RPO)
 	if at, result, ok := strings.Cut(m.Configs[config.MirrorLastDrill], " "); ok && !failedOver {
 		r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindDrill, Text: "the last drill " + result + " at " + at})
 	}
@@ -143,6 +142,23 @@ func addStoppedTopics(r *protection.Report, topics []*metadata.Topic, exempt fun
 		if at != 0 {
 			f.Since = time.UnixMilli(at)
 		}
+		r.Findings = append(r.Findings, f)
+	}
+}
+
+// addPendingOffsets names the topics that have started again and whose groups still have the offsets from before.
+// The start may have removed the results of that work.
+func addPendingOffsets(r *protection.Report, topics []*metadata.Topic) {
+	f := protection.Finding{
+		Kind: protection.KindOffsetsPending,
+		Text: "group offsets have not been copied since mirroring started again, so groups have those that they committed here, and may skip or repeat work after a failover",
+	}
+	for _, t := range topics {
+		if t.Desired != messages.DesiredStopped && t.Configs[config.MirrorOffsetsPending] != "" {
+			f.Topics = append(f.Topics, t.Name)
+		}
+	}
+	if len(f.Topics) > 0 {
 		r.Findings = append(r.Findings, f)
 	}
 }

@@ -20,7 +20,7 @@ func (n *Node) Upstream(ctx context.Context, q messages.UpstreamQuery) (u messag
 	ctx, cancel := context.WithTimeoutCause(ctx, fetch.TraceTimeout, messages.ErrTimedOut)
 	defer cancel()
 	if q.Point {
-		u.Point, u.Generation = n.Points.Export(ctx, q)
+		u.Point, u.Now = n.Points.Export(ctx, q)
 	}
 	if q.Downstream == "" || len(q.Downstream) > downstreamBytesMax {
 		return u

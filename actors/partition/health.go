@@ -45,13 +45,14 @@ type Health struct {
 	// Cause is the current error, or else why the partition is stale or stalled.
 	Cause string
 
-	state       messages.State
-	desired     messages.Desired
-	wasComplete bool // the partition has covered a round at least once
-	fetchFailed bool // the latest fetch failed
-	unreachable bool // the latest fetch failed because no connection to the source could be opened
-	diskLow     bool // the latest fetched records found no disk space
-	shortfall   *fetch.ISRShortfall
+	state         messages.State
+	desired       messages.Desired
+	coveredAt     int64 // the newest round that the partition has covered, or 0
+	transactional bool  // it may have transactions
+	fetchFailed   bool  // the latest fetch failed
+	unreachable   bool  // the latest fetch failed because no connection to the source could be opened
+	diskLow       bool  // the latest fetched records found no disk space
+	shortfall     *fetch.ISRShortfall
 }
 
 // fetchErrorGrace is how long fetches may fail before a partition is at risk. It covers an
@@ -61,15 +62,15 @@ const fetchErrorGrace = 5 * time.Second
 // Protection rates how well the partition is protected if the source fails now: protected, catching
 // up, at risk or already failed over. limits is the most lag that still counts as protected.
 func (h Health) Protection(limits protection.Limits) protection.Partition {
-	p := protection.Partition{Level: protection.AtRisk, Lag: h.Lag, RPO: -1, Damaged: h.Damaged}
-	if h.wasComplete && !h.Damaged {
-		p.RPO = h.RPO
+	p := protection.Partition{Level: protection.AtRisk, Lag: h.Lag, RPO: -1, Damaged: h.Damaged, Transactional: h.transactional}
+	if h.coveredAt != 0 && !h.Damaged {
+		p.RPO, p.CompleteAt = h.RPO, h.coveredAt
 	}
 	switch {
 	case h.state == messages.StateFailed:
 		p.Reason = "FAILED: " + h.Cause
 	case h.desired == messages.DesiredStopped:
-		p.Level, p.RPO = protection.FailedOver, -1
+		p.Level, p.RPO, p.CompleteAt = protection.FailedOver, -1, 0
 	case h.Damaged:
 		p.Reason, p.Lag = protection.DamagedLog, -1
 	case h.desired == messages.DesiredPaused:
@@ -80,7 +81,7 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 		p.Reason = h.shortfall.String()
 	case h.Lag < 0:
 		p.Level, p.Reason = protection.CatchingUp, "mirroring is starting"
-	case !h.wasComplete:
+	case h.coveredAt == 0:
 		p.Level, p.Reason = protection.CatchingUp, "the initial copy is in progress"
 	case h.Lag > limits.Lag || h.RPO > limits.RPO:
 		p.Level, p.Reason = protection.CatchingUp, fmt.Sprintf("%d records and %s behind", h.Lag, h.RPO.Round(time.Second))
@@ -93,7 +94,7 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 // Health assesses the partition at the given time.
 func (h *Handle) Health(now time.Time) Health {
 	health := assessHealth(h.Status(), h.lag.Snapshot(), h.replica.State().End, now)
-	health.Damaged = h.replica.Log().Damaged()
+	health.Damaged, health.transactional = h.replica.Log().Damaged(), h.transactions.mayHaveAny()
 	return health
 }
 
@@ -103,7 +104,7 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 		return h // the actor has not started yet
 	}
 	p, mirroring := lag.Progress, st.State == messages.StateMirroring
-	h.state, h.desired, h.wasComplete, h.fetchFailed = st.State, st.Desired, p.CoveredAt != 0, mirroring && lag.LastError != nil
+	h.state, h.desired, h.coveredAt, h.fetchFailed = st.State, st.Desired, p.CoveredAt, mirroring && lag.LastError != nil
 	h.CompactionRisk, h.shortfall = p.CompactionRiskAt != 0, lag.ISRShortfall
 	age := func(millis int64) time.Duration {
 		return max(0, now.Sub(time.UnixMilli(cmp.Or(millis, st.DesiredSince.UnixMilli()))))

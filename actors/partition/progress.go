@@ -28,7 +28,7 @@ import (
 const (
 	// progressFormat is the header of an encoded ProgressTable. Big-endian progressRow values
 	// follow it, and then a CRC-32 of all preceding bytes.
-	progressFormat = "kagami-progress-4\n"
+	progressFormat = "kagami-progress-5\n"
 	// The progress table is saved every second. A table with more than 1,000 rows is saved less
 	// often, so that at most 1,000 rows are written per second.
 	progressIntervalMin    = time.Second
@@ -137,7 +137,7 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 			}
 		})
 	case state == messages.StateLogTruncation && w.lag.Snapshot().Progress.PointAt != 0:
-		w.lag.Update(now, func(p *messages.Progress) { p.PointAt = 0 })
+		w.lag.Update(now, func(p *messages.Progress) { p.PointAt, p.CopiedEnd, p.RolledBack = 0, 0, 0 })
 	case state == messages.StateMirroring && stopped:
 		w.lag.Update(now, func(p *messages.Progress) {
 			if endOffset >= p.LocalWritesFrom {

@@ -36,7 +36,8 @@ type rollback struct {
 	worker
 	ctx        context.Context //nolint:containedctx // of the stop step
 	plan       cut.Rollback
-	at         int64 // the time of the point, or -1 if applications will not be exact
+	at         int64 // the time of the point
+	partial    bool  // applications will not be exact
 	why        messages.Removal
 	truncation fsm.Truncation
 }
@@ -63,13 +64,10 @@ func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 		}
 		return nil, err
 	}
-	r := &rollback{worker: w, ctx: ctx, at: point[t.Name].At}
+	r := &rollback{worker: w, ctx: ctx, at: point[t.Name].At, partial: partial}
 	r.plan = cut.Rollback{Partition: entry, Log: r}
 	// The detail is unique to the stop, and identifies its quarantine entries after a crash.
 	r.why = messages.Removal{Reason: messages.RemovalRollback, Detail: fmt.Sprintf("the failover at %s rolled back to the consistent point of %s", formatMillis(stop.At), formatMillis(r.at))}
-	if partial {
-		r.at = -1
-	}
 	return r, nil
 }
 
@@ -116,6 +114,9 @@ func (r *rollback) attempt(step func() error) (err error) {
 // truncate removes what the point excludes.
 func (r *rollback) truncate() error {
 	r.notePoint(r.at)
+	if r.partial {
+		r.notePoint(-1)
+	}
 	_, _, before := r.Bounds()
 	err := r.attempt(func() error {
 		err := r.plan.Truncate()
@@ -128,8 +129,40 @@ func (r *rollback) truncate() error {
 	if end < min(before, r.plan.End) { // the log from before a gap was restored only in part
 		r.clampOffsets(end)
 	}
-	r.lag.Update(r.manager.config.Clock.Now(), func(p *messages.Progress) { p.End = min(p.End, mirrored) })
+	undone := r.countUndone()
+	r.lag.Update(r.manager.config.Clock.Now(), func(p *messages.Progress) {
+		p.End, p.CoveredAt = min(p.End, mirrored), min(p.CoveredAt, r.at)
+		if entry, _ := r.replica.Quarantined(0, r.isOwnEntry); entry.ID != "" {
+			p.CopiedEnd, p.RolledBack = entry.EndOffset, undone
+		}
+	})
 	return err
+}
+
+// countUndone counts the committed records that this stop has made unreadable, or returns -1. It counts them in the
+// quarantine, so that a repeated stop gets the same result and an export has them all.
+func (r *rollback) countUndone() int64 {
+	_, batches := r.replica.Quarantined(0, r.isOwnEntry)
+	tail := cut.NewTail(0)
+	for b, err := range batches {
+		if err != nil {
+			return -1
+		}
+		h, _ := batch.ParseHeader(b)
+		tail.Add(h, b)
+	}
+	return tail.Undo(r.plan.Partition).Records
+}
+
+func (r *rollback) isOwnEntry(e messages.QuarantineEntry) bool {
+	return e.Reason == r.why.Reason && e.Detail == r.why.Detail
+}
+
+// isLogBeforeGap matches the entry with a log that was quarantined at a gap and reached at least up to end.
+func isLogBeforeGap(end int64) func(messages.QuarantineEntry) bool {
+	return func(e messages.QuarantineEntry) bool {
+		return e.Reason == messages.RemovalSourceGap && e.StartOffset <= end && end <= e.EndOffset
+	}
 }
 
 // restorePlain appends the plain records that a rollback has removed, if any. They follow MIRROR_PID_RESET,
@@ -183,10 +216,14 @@ func (r *rollback) Truncate(offset int64) error {
 	if action, _ := fsm.DecideRemoval(r.why.Reason, fsm.RemovalFacts{Compacted: compacted}); action != fsm.RemoveRecords {
 		return errCompacted
 	}
-	var copied int64 // to the quarantine, which links the other segments
-	err := r.replica.Log().WithExtents(offset, r.replica.State().End, func(extents []persistence.Extent) error {
-		if len(extents) > 0 {
-			copied = extents[0].Size
+	// The quarantine copies at most the reopened transactions and the rest of the segment. It links the other segments.
+	var copied int64
+	state := r.replica.State()
+	err := r.replica.Log().WithExtents(max(r.plan.Stable, state.LogStart), state.End, func(extents []persistence.Extent) error {
+		for _, e := range extents {
+			if e.From <= offset {
+				copied += e.Size
+			}
 		}
 		return nil
 	})
@@ -242,9 +279,7 @@ func (r *rollback) Append(batches []byte) error { return r.appendControlBatch(r.
 
 // BeforeGap implements [cut.Log]. It yields nothing if the log is too large to be restored.
 func (r *rollback) BeforeGap(from, end int64) cut.Batches {
-	entry, batches := r.replica.Quarantined(from, func(e messages.QuarantineEntry) bool {
-		return e.Reason == messages.RemovalSourceGap && e.StartOffset <= end && end <= e.EndOffset
-	})
+	entry, batches := r.replica.Quarantined(from, isLogBeforeGap(end))
 	bytes := int64(float64(entry.Bytes) * float64(max(0, end-max(from, entry.StartOffset))) / float64(max(1, entry.EndOffset-entry.StartOffset)))
 	if bytes > restoreBytesMax || r.replica.ReserveDisk(r.ctx, bytes, true) != nil {
 		return func(func([]byte, error) bool) {}
@@ -254,11 +289,9 @@ func (r *rollback) BeforeGap(from, end int64) cut.Batches {
 
 // RolledBack implements [cut.Log].
 func (r *rollback) RolledBack() cut.Batches {
-	entry, batches := r.replica.Quarantined(0, func(e messages.QuarantineEntry) bool { return e.Reason == r.why.Reason && e.Detail == r.why.Detail })
-	if h := r.manager.Get(r.tp); entry.ID == "" && h != nil {
-		if s := h.Status(); s.TruncatedRecords > 0 && s.TruncatedFrom == r.replica.State().ModeOffset && s.TruncatedTo > s.TruncatedFrom {
-			return func(yield func([]byte, error) bool) { yield(nil, errNoEntry) }
-		}
+	entry, batches := r.replica.Quarantined(0, r.isOwnEntry)
+	if entry.ID == "" && r.lag.Snapshot().Progress.CopiedEnd > r.replica.State().ModeOffset {
+		return func(yield func([]byte, error) bool) { yield(nil, errNoEntry) }
 	}
 	return batches
 }

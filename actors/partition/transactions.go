@@ -33,6 +33,8 @@ type transactionWatch struct {
 	from int64 // the log end when the watch began
 	had  bool  // the log had transactional producers by then
 
+	began     atomic.Bool
+	tail      atomic.Pointer[watchedTail]      // nil while a report uses it
 	first     atomic.Pointer[firstTransaction] // since from
 	skippedAt atomic.Int64                     // the Unix time in milliseconds at which the log last skipped offsets, or may have
 	end       atomic.Int64                     // no transactional batch since from reaches beyond this offset
@@ -51,8 +53,15 @@ func (t *transactionWatch) begin(log persistence.Log, now time.Time) {
 		t.had = t.from > 0 && slices.ContainsFunc(log.Producers(), func(p persistence.ProducerEntry) bool {
 			return p.CoordinatorEpoch >= 0 || p.TxnFirstOffset != messages.NoOffset
 		})
+		t.began.Store(true)
 	})
 }
+
+// mayHaveAny is like any, but can be called before the watch has begun.
+func (t *transactionWatch) mayHaveAny() bool { return !t.began.Load() || t.any() }
+
+// isPlainFrom reports whether the log is known to have no transactional batch from an offset on.
+func (t *transactionWatch) isPlainFrom(offset int64) bool { return offset >= max(t.from, t.end.Load()) }
 
 func (t *transactionWatch) any() bool { return t.had || t.first.Load() != nil }
 
@@ -81,6 +90,8 @@ type Position struct {
 	messages.TopicPartition
 	Offset int64 // messages.NoOffset for a first report
 	Epoch  int32 // the leader epoch of the offset before it, which reveals a truncation
+	// Point is the partition's part of the stored point, without the group offsets. It is nil if there is none.
+	Point *cut.Partition `json:",omitempty"`
 }
 
 // TransactionsRequest asks a node about the partitions of a mirror that it leads.
@@ -93,8 +104,8 @@ type TransactionsRequest struct {
 type TransactionsReport struct {
 	messages.TopicPartition
 	cut.Report
-	Epoch  int32 // for the next Position
-	LogEnd int64 // above End if the report had to be shortened
+	Epoch int32    // for the next Position
+	Copy  cut.Copy // its End is above the report's if that had to be shortened
 	// Whole means that the log has no transactional batch before those in this report.
 	Whole bool `json:",omitempty"`
 }
@@ -128,11 +139,50 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 		}
 		if err == nil {
 			r.TopicPartition, r.Epoch = h.TopicPartition, h.replica.Log().EpochForOffset(r.End-1)
+			r.Copy = h.describeCopy(p.Point, func() bool { return m.config.Clock.Now().Sub(now) >= reportDuration })
 			reports = append(reports, r)
 		}
 		return true
 	})
 	return reports
+}
+
+// watchedTail is valid for as long as the log has the same generation.
+type watchedTail struct {
+	*cut.Tail
+	generation int64
+}
+
+// describeCopy measures what a rollback to the point, if any, would undo. If it runs out of time, the next call continues.
+func (h *Handle) describeCopy(point *cut.Partition, isLate func() bool) cut.Copy {
+	state, tail := h.replica.State(), h.transactions.tail.Swap(nil)
+	c := cut.Copy{Start: state.LogStart, End: state.End}
+	if point == nil {
+		return c
+	}
+	if c.Start > point.End {
+		if entry, _ := h.replica.Quarantined(0, isLogBeforeGap(point.End)); entry.ID != "" {
+			c.Start = entry.StartOffset
+		}
+	}
+	if tail == nil || tail.generation != state.Generation || !tail.Serves(*point) {
+		tail = &watchedTail{cut.NewTail(point.Stable), state.Generation}
+	}
+	defer h.transactions.tail.Store(tail)
+	for tail.Skip(state.LogStart); tail.Next() < state.End && !h.transactions.isPlainFrom(tail.Next()); {
+		at := tail.Next()
+		next, err := visitHeaders(h.replica.Log(), at, state.End, reportChunkBytes, func(h batch.Header, control []byte) error {
+			tail.Add(h, control)
+			return nil
+		})
+		if err != nil || next <= at || isLate() && next < state.End {
+			return c
+		}
+		tail.Skip(next)
+	}
+	tail.Skip(state.End)
+	c.Undo = new(tail.Undo(*point))
+	return c
 }
 
 // holdsCopy reports whether everything in the partition's log has come from the source.
@@ -155,8 +205,8 @@ func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (Transac
 	case p.Offset < state.LogStart, p.Offset > state.End,
 		p.Offset > state.LogStart && p.Epoch != messages.NoEpoch && p.Epoch != log.EpochForOffset(p.Offset-1):
 		return TransactionsReport{}, errDiscontinuous
-	case p.Offset >= max(h.transactions.from, h.transactions.end.Load()):
-		return TransactionsReport{Report: cut.Report{End: state.End}, LogEnd: state.End}, nil
+	case h.transactions.isPlainFrom(p.Offset):
+		return TransactionsReport{Report: cut.Report{End: state.End}}, nil
 	}
 	scanner := cut.NewScanner(p.Offset)
 	for at := p.Offset; at < state.End && !isFull(scanner); {
@@ -180,7 +230,7 @@ func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (Transac
 	if !complete {
 		return TransactionsReport{}, errDiscontinuous
 	}
-	return TransactionsReport{Report: report, LogEnd: state.End}, nil
+	return TransactionsReport{Report: report}, nil
 }
 
 // firstReport begins at the log's first transactional batch if that is recent and whole is set, and otherwise
@@ -199,7 +249,7 @@ func (h *Handle) firstReport(now time.Time, whole bool, isFull func(*cut.Scanner
 	if log.End() != end || len(open) > reportRunsMax {
 		return TransactionsReport{}, errDiscontinuous // an append has intervened, so the next request tries again
 	}
-	r := TransactionsReport{Report: cut.Report{Joined: true, End: end}, LogEnd: end, Whole: whole && !t.any()}
+	r := TransactionsReport{Report: cut.Report{Joined: true, End: end}, Whole: whole && !t.any()}
 	for _, txn := range open {
 		r.Runs = append(r.Runs, cut.Run{Producer: txn.ProducerID, First: txn.FirstOffset, End: end, Marker: messages.NoOffset})
 	}

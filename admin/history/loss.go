@@ -1,10 +1,10 @@
 package history
 
 import (
-	"cmp"
 	"fmt"
 	"time"
 
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -13,8 +13,9 @@ import (
 type Loss struct {
 	Partitions int   `json:"partitions"`
 	StoppedAt  int64 `json:"stoppedAtMs"` // when the last partition stopped
-	// Records is the sum of the last known lags, including what a rollback removed.
-	Records int64 `json:"records"`
+	// Records is the sum of the last known lags, and RolledBack counts the copied records that a rollback made unreadable.
+	Records    int64 `json:"records"`
+	RolledBack int64 `json:"rolledBack"`
 	// Unbounded counts the partitions that were damaged or never known to be complete. The others have everything
 	// that the source committed before CompleteAt, apart from Records. WindowMillis is the longest time from
 	// a partition's last complete state to its stop.
@@ -30,16 +31,16 @@ type Loss struct {
 
 // Add adds a STOPPED partition.
 func (l *Loss) Add(p messages.Progress) {
-	one := Loss{Partitions: 1, StoppedAt: p.StoppedAt, Records: max(0, p.Lag()), PointAt: max(0, p.PointAt)}
+	one := Loss{Partitions: 1, StoppedAt: p.StoppedAt, Records: max(0, p.Lag()), RolledBack: max(0, p.RolledBack), PointAt: max(0, p.PointAt)}
 	if p.PointAt > 0 {
 		one.Consistent = 1
 	} else if p.PointAt < 0 {
 		one.Inconsistent = 1
 	}
-	if p.CoveredAt == 0 || p.SeenAt == 0 || p.StoppedAt == 0 {
+	if p.CoveredAt == 0 || p.SeenAt == 0 || p.StoppedAt == 0 || p.RolledBack < 0 {
 		one.Unbounded = 1
 	} else {
-		one.CompleteAt = earliest(p.CoveredAt, one.PointAt)
+		one.CompleteAt = protection.Earliest(p.CoveredAt, one.PointAt)
 		one.WindowMillis = max(0, p.StoppedAt-one.CompleteAt)
 	}
 	l.Merge(one)
@@ -48,13 +49,11 @@ func (l *Loss) Add(p messages.Progress) {
 // Merge adds the partitions of other.
 func (l *Loss) Merge(other Loss) {
 	l.Partitions, l.Records, l.Unbounded = l.Partitions+other.Partitions, l.Records+other.Records, l.Unbounded+other.Unbounded
+	l.RolledBack += other.RolledBack
 	l.Consistent, l.Inconsistent = l.Consistent+other.Consistent, l.Inconsistent+other.Inconsistent
 	l.StoppedAt, l.WindowMillis = max(l.StoppedAt, other.StoppedAt), max(l.WindowMillis, other.WindowMillis)
-	l.CompleteAt, l.PointAt = earliest(l.CompleteAt, other.CompleteAt), earliest(l.PointAt, other.PointAt)
+	l.CompleteAt, l.PointAt = protection.Earliest(l.CompleteAt, other.CompleteAt), protection.Earliest(l.PointAt, other.PointAt)
 }
-
-// earliest returns the earlier of two times, of which 0 means none.
-func earliest(a, b int64) int64 { return min(cmp.Or(a, b), cmp.Or(b, a)) }
 
 // Describe says what was lost, in one or more sentences without a final period. partitions is how many
 // the failover included. The loss is reported as unknown if l has data for fewer.
@@ -71,7 +70,10 @@ func (l Loss) Describe(partitions int) []string {
 		out = append(out, fmt.Sprintf("%s known to be missing, and any that the source accepted after %s (%s before the stop)", count(l.Records, "record"), FormatTime(l.CompleteAt), window))
 	}
 	if l.Consistent > 0 {
-		out = append(out, fmt.Sprintf("%s rolled back to the consistent point of %s; the count includes anything that this moved to the quarantine", count(l.Consistent, "partition"), FormatTime(l.PointAt)))
+		out = append(out, fmt.Sprintf("%s rolled back to the consistent point of %s", count(l.Consistent, "partition"), FormatTime(l.PointAt)))
+	}
+	if l.RolledBack > 0 {
+		out = append(out, "the rollback moved "+count(l.RolledBack, "committed record")+" to the quarantine")
 	}
 	if l.Inconsistent > 0 {
 		out = append(out, count(l.Inconsistent, "partition")+" with transactions did NOT reach a consistent point, so exactly-once applications may repeat work")

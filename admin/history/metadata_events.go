@@ -105,8 +105,8 @@ func (r *metadataReplay) mirrorEvent(step metadata.Step, e Event) (Event, bool) 
 		e.Kind = KindConfigs
 	}
 	e.Configs = changedConfigs(step.Records, messages.ResourceClusterMirror, r.mirror, config.Mirror())
-	// A handback stores its settings in an internal config, and has its own events.
-	return e, len(e.Configs) > 0 || !step.Delta.Handbacks
+	// Internal configs are not shown. A handback stores its settings in one, and has its own events.
+	return e, len(e.Configs) > 0 || e.Kind != KindConfigs && !step.Delta.Handbacks
 }
 
 func changedConfigs(records []metadata.Record, kind messages.ResourceType, name string, set *config.Set) map[string]string {

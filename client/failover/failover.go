@@ -8,7 +8,6 @@
 package failover
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,8 +24,12 @@ import (
 	"kagami/messages"
 )
 
-// pollInterval is the pause between two reads of the clusters' state.
-const pollInterval = 250 * time.Millisecond
+const (
+	// pollInterval is the pause between two reads of the clusters' state.
+	pollInterval = 250 * time.Millisecond
+	// countPatience is the longest that a failover waits to learn what its rollback would undo.
+	countPatience = 3 * time.Second
+)
 
 // Options configures [Failover] and [Switchover].
 type Options struct {
@@ -67,42 +70,6 @@ const (
 	Stopping                      // the stop is requested, but not all partitions are writable yet
 )
 
-// Report describes the topics after they have become writable.
-type Report struct {
-	Mirror string        `json:"mirror"`
-	Topics []TopicReport `json:"topics"`
-	// NotCopied describes the selected source topics and partitions that this cluster lacks altogether,
-	// the records that a start position has left out, and the topics with damaged logs.
-	NotCopied []protection.Finding `json:"notCopied,omitempty"`
-	// Consistent lists the topics that were rolled back to their consistent point. Inconsistent lists those that
-	// were part of transactions and were not, or not in all partitions, although Options.Latest was not set.
-	Consistent   []string `json:"consistent,omitempty"`
-	Inconsistent []string `json:"inconsistent,omitempty"`
-	// Denials lists the copied ACLs that keep producers from writing to the topics.
-	Denials []Denial `json:"denials,omitempty"`
-	// ReverseMirror names the mirror that now copies the topics back to the old source, if any.
-	ReverseMirror string `json:"reverseMirror,omitempty"`
-	// SourceFenced means that the old source cluster now rejects writes to the topics.
-	SourceFenced bool `json:"sourceFenced"`
-}
-
-// TopicReport describes one topic that has become writable.
-type TopicReport struct {
-	Name       string `json:"topic"`
-	Partitions int    `json:"partitions"`
-	// Missing is the number of offsets that the source is known to have and the copy lacks. It is -1
-	// if nothing bounds the loss, for example because the source never reported some partition.
-	Missing int64 `json:"missing"`
-	// Final is true if Missing was measured on the source after mirroring stopped. Otherwise Missing
-	// is the last known lag, and the copy may also lack what the source committed in the
-	// MissingAgeMillis before the stop, or later. MissingAgeMillis is -1 if unknown.
-	Final            bool  `json:"final"`
-	MissingAgeMillis int64 `json:"missingAgeMs"`
-	// OffsetsAgeMillis is how long before the stop the topic's group offsets were last copied. It
-	// is -1 if that is unknown or an earlier command stopped the topic.
-	OffsetsAgeMillis int64 `json:"groupOffsetsAgeMs"`
-}
-
 // operation holds what the steps of a failover or switchover share.
 type operation struct {
 	Options
@@ -137,13 +104,9 @@ func begin(ctx context.Context, dst *client.Client, o Options) (*operation, clie
 // are lost, and topics with a consistent point roll back to it. Its errors include [ErrNoTopics],
 // [ErrSplitsTransactions], [ErrStopPending] and [ErrMovedAway].
 func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, error) {
-	op, m, err := begin(ctx, dst, o)
+	op, m, err := beginFailover(ctx, dst, o)
 	if err != nil {
 		return nil, err
-	}
-	if missing := UnselectedPeers(m); len(missing) > 0 && !o.Latest {
-		return nil, newError(ErrSplitsTransactions, missing, "nothing was changed, because the selected topics share transactions with others. "+
-			"Add these to --topics, or pass --latest, after which exactly-once applications may repeat work:%s", bulletList(missing))
 	}
 	if topics := mirroredTopics(m); len(topics) > 0 {
 		if err := op.Confirm(Plan{Status: m, Topics: topics}); err != nil {
@@ -166,7 +129,40 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	report := op.reviewACLs(ctx, newReport(after, results))
 	report.addUnknowns(m)
 	report.addPoints(after)
+	report.addWarnings(m)
+	report.addWarnings(after)
 	return report, nil
+}
+
+// Preview returns the report that [Failover] would give now, and the status behind it. It changes nothing and does
+// not call Options.Confirm. While the source accepts writes, the figures keep changing.
+func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, client.MirrorStatus, error) {
+	op, m, err := beginFailover(ctx, dst, o)
+	if err != nil {
+		return nil, m, err
+	}
+	return op.reviewACLs(ctx, newPreview(m, o.Latest)), m, nil
+}
+
+// beginFailover is like begin. It waits briefly until the cost of the rollback is known, which it is not for a moment
+// after a restart, and fails if the selection would split a set.
+func beginFailover(ctx context.Context, dst *client.Client, o Options) (*operation, client.MirrorStatus, error) {
+	op, m, err := begin(ctx, dst, o)
+	if err != nil || o.Latest {
+		return op, m, err
+	}
+	waiting, cancel := context.WithTimeoutCause(ctx, countPatience, messages.ErrTimedOut)
+	defer cancel()
+	for slices.Contains(slices.Collect(maps.Values(m.RollsBack())), -1) && op.clock.Sleep(waiting, pollInterval) == nil {
+		if now, err := op.readStatus(waiting); err == nil && len(now.Topics) >= len(m.Topics) {
+			m = now
+		}
+	}
+	if missing := UnselectedPeers(m); len(missing) > 0 {
+		return nil, m, newError(ErrSplitsTransactions, missing, "nothing was changed, because the selected topics share transactions with others. "+
+			"Add these to --topics, or pass --latest, after which exactly-once applications may repeat work:%s", bulletList(missing))
+	}
+	return op, m, nil
 }
 
 // UnselectedPeers returns the topics that share a consistent point with those of m, but are not among them.
@@ -304,74 +300,4 @@ func describeState(p client.DescribedPartition) string {
 		return fmt.Sprintf("%s-%d has no leader that responds", p.Topic, p.Partition)
 	}
 	return strings.TrimSuffix(fmt.Sprintf("%s-%d is %s: %s", p.Topic, p.Partition, p.State, p.ErrorText), ": ")
-}
-
-// newReport summarizes the STOPPED partitions of m and the response to the stop request.
-func newReport(m client.MirrorStatus, results client.TopicResults) *Report {
-	offsetsAge := map[string]time.Duration{}
-	for _, r := range results {
-		if r.Offsets != nil && r.Offsets.Age >= 0 {
-			offsetsAge[r.Topic] = r.Offsets.Age
-		}
-	}
-	r := &Report{Mirror: m.Name}
-	damage := protection.Finding{Kind: protection.KindDamaged, Risk: true, Text: protection.DamagedLog}
-	for _, p := range m.Details {
-		if p.Protection.Damaged && !damage.Names(p.Topic) {
-			damage.Topics = append(damage.Topics, p.Topic)
-		}
-		if len(r.Topics) == 0 || r.Topics[len(r.Topics)-1].Name != p.Topic {
-			t := TopicReport{Name: p.Topic, OffsetsAgeMillis: -1}
-			if age, ok := offsetsAge[p.Topic]; ok {
-				t.OffsetsAgeMillis = age.Milliseconds()
-			}
-			r.Topics = append(r.Topics, t)
-		}
-		t := &r.Topics[len(r.Topics)-1]
-		if t.Partitions++; p.Stop == nil || p.Stop.Lag < 0 || p.Protection.Damaged || t.Missing < 0 {
-			t.Missing, t.MissingAgeMillis = -1, -1
-		} else {
-			t.Missing, t.MissingAgeMillis = t.Missing+p.Stop.Lag, max(t.MissingAgeMillis, p.Stop.LagAgeMillis)
-		}
-	}
-	if len(damage.Topics) > 0 {
-		r.NotCopied = append(r.NotCopied, damage)
-	}
-	return r
-}
-
-// addUnknowns adds the losses that the status before the stop could not bound.
-func (r *Report) addUnknowns(before client.MirrorStatus) {
-	unbounded := map[string]bool{}
-	for _, t := range before.Topics {
-		unbounded[t.Name] = t.Status != protection.FailedOver && t.RPOMillis < 0
-	}
-	for i := range r.Topics {
-		if t := &r.Topics[i]; unbounded[t.Name] {
-			t.Missing, t.MissingAgeMillis = cmp.Or(t.Missing, -1), -1
-		}
-	}
-	for _, f := range before.Findings {
-		if f.Kind.NotCopied() && f.Kind != protection.KindStopped || f.Kind == protection.KindLeftOut {
-			r.NotCopied = append(r.NotCopied, f)
-		}
-	}
-}
-
-// addPoints notes which topics have reached the consistent point.
-func (r *Report) addPoints(after client.MirrorStatus) {
-	reached, missed := map[string]bool{}, map[string]bool{}
-	for _, p := range after.Details {
-		if p.Stop != nil {
-			reached[p.Topic], missed[p.Topic] = reached[p.Topic] || p.Stop.Consistent, missed[p.Topic] || p.Stop.Inconsistent
-		}
-	}
-	for _, t := range r.Topics {
-		switch {
-		case missed[t.Name]:
-			r.Inconsistent = append(r.Inconsistent, t.Name)
-		case reached[t.Name]:
-			r.Consistent = append(r.Consistent, t.Name)
-		}
-	}
 }

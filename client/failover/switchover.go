@@ -299,7 +299,8 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 	var late []string
 	for i := range report.Topics {
 		t := &report.Topics[i]
-		if t.Missing, t.Final, t.MissingAgeMillis = missing[t.Name], true, 0; t.Missing > 0 {
+		t.Missing, t.Final, t.MissingAfter = missing[t.Name], true, time.Time{}
+		if t.Missing > 0 {
 			late = append(late, fmt.Sprintf("topic %s lacks %d record(s) that were written to the source too late", t.Name, t.Missing))
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -161,7 +162,7 @@ func TestExpiredCertificatesBlockOnlyNewConnections(t *testing.T) {
 		return false
 	}, "a log entry about the expiry")
 	require.Empty(t, c.Servers[3].Connected())
-	require.Equal(t, []messages.NodeID{2}, c.Servers[1].Connected())
+	testkit.Eventually(t, func() bool { return slices.Equal(c.Servers[1].Connected(), []messages.NodeID{2}) }, "node 1 notices that node 3 has stopped")
 	for id := range c.Peers {
 		ca.issueUntil(name(id), inAnHour)
 	}

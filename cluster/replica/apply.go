@@ -185,7 +185,7 @@ func (d *applier) applyTruncation(next journal.State, op journal.Operation) (per
 	if op.Kind == journal.OpTruncate && op.Offset >= d.log.End() || op.Kind == journal.OpRestartAt && d.log.LogStart() == op.Offset && d.log.End() == op.Offset {
 		return persistence.Truncation{From: d.log.End(), To: d.log.End()}, nil // nothing to remove
 	}
-	if err := d.quarantineTruncated(op); err != nil {
+	if err := d.quarantineTruncated(op, next); err != nil {
 		return persistence.Truncation{}, err
 	}
 	before := d.truncations

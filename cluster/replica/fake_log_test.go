@@ -215,6 +215,8 @@ func (l *fakeLog) Renew() error { return nil }
 
 func (l *fakeLog) ExpireProducers(int64) {}
 
+func (l *fakeLog) OpenTransactionsAt(int64) ([]persistence.OpenTransaction, error) { return nil, nil }
+
 func (l *fakeLog) CleanerDependsOn(int64) (bool, error) { return false, nil }
 
 func (l *fakeLog) WithExtents(int64, int64, func([]persistence.Extent) error) error {

@@ -79,14 +79,18 @@ func (d *applier) checkpointLogEnd() error {
 }
 
 // quarantineTruncated quarantines the records that op, a Truncate or RestartAt, is about to remove.
-func (d *applier) quarantineTruncated(op journal.Operation) error {
+func (d *applier) quarantineTruncated(op journal.Operation, next journal.State) error {
 	r := quarantine.Request{From: d.log.LogStart(), To: d.log.End(), Removal: decodeRemoval(op.Reason), Scope: fmt.Sprint(op.Kind, op.Offset, op.Base)}
-	if !d.removesWholeLog(op) {
-		r.From, r.InPlace = op.Offset, true
+	if d.quarantine != nil && !d.removesWholeLog(op) {
+		reopened, err := quarantine.Reopened(d.log, op.Offset)
+		if err != nil && !errors.Is(err, persistence.ErrCorrupt) { // a truncation may be what removes the damage
+			return err
+		}
+		r.From, r.InPlace, r.Reopened, r.NextLineage = op.Offset, true, reopened, next.TruncatedAt
 	}
-	// The control records that a failover wrote need not be quarantined. Do not rely on the
-	// operation's reason alone: also verify that the range contains no data records.
-	if r.Removal.Reason == messages.RemovalStopMarkers && onlyMarkersFrom(d.log, r.From) {
+	// The control records that a failover wrote need not be quarantined, unless they commit records. Do not rely
+	// on the operation's reason alone: also verify that the range contains no data records.
+	if r.Removal.Reason == messages.RemovalStopMarkers && len(r.Reopened) == 0 && onlyMarkersFrom(d.log, r.From) {
 		r.From = r.To
 	}
 	return d.quarantineRange(r)
@@ -246,16 +250,20 @@ func (q *nodeQuarantine) observe(img *metadata.Image, topics map[string]struct{}
 // quarantined transactions, until ctx is cancelled.
 func (rs *Replicas) sweepQuarantine(ctx context.Context) {
 	for rs.opts.Clock.Sleep(ctx, sweepInterval) == nil {
-		err := errors.Join(rs.quarantine.Sweep(), rs.quarantine.SavePolicies())
-		for key := range rs.quarantine.Undecided() {
-			if r, _, _ := rs.lookup(key); r != nil {
-				if failed := r.quarantineRange(func() quarantine.Request { return quarantine.Request{} }); !errors.Is(failed, errBehind) {
-					err = errors.Join(err, failed)
-				}
-			}
-		}
-		if err != nil {
+		if err := errors.Join(rs.quarantine.Sweep(), rs.quarantine.SavePolicies(), rs.ResolveQuarantine()); err != nil {
 			rs.log.Warn("periodic cleanup of the quarantine failed; will retry", zap.Error(err))
 		}
 	}
+}
+
+// ResolveQuarantine records the outcome of the quarantined transactions that the logs have ended.
+func (rs *Replicas) ResolveQuarantine() (err error) {
+	for key := range rs.quarantine.Undecided() {
+		if r, _, _ := rs.lookup(key); r != nil {
+			if failed := r.quarantineRange(func() quarantine.Request { return quarantine.Request{} }); !errors.Is(failed, errBehind) {
+				err = errors.Join(err, failed)
+			}
+		}
+	}
+	return err
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -32,17 +33,29 @@ func failoverCommand() *cobra.Command {
 		Long: `Show the expected loss, ask for confirmation, stop mirroring and wait until the topics are writable.
 Records that have not been copied are lost. Topics with transactions roll back to their consistent point, so that
 exactly-once applications stay exact. If the source is healthy, use kagami switchover instead.`,
-		Example: "  kagami failover\n  kagami failover --mirror dr --topics 'orders.*' --yes",
+		Example: "  kagami failover --dry-run\n  kagami failover --mirror dr --topics 'orders.*' --yes",
 	}
 	addTimeoutFlag(cmd, failoverTimeout)
 	latest := cmd.Flags().Bool("latest", false, "keep all copied records and use the newest known group offsets, even if applications then repeat or skip work")
+	dryRun := cmd.Flags().Bool("dry-run", false, "show what the failover would lose, and change nothing")
 	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, o failover.Options, confirm func(string) error) (*failover.Report, error) {
 		o.Latest = *latest
+		if *dryRun {
+			report, m, err := failover.Preview(ctx, dst, o)
+			if err != nil {
+				return nil, err
+			}
+			return report, printPreview(cmd.ErrOrStderr(), m, *latest)
+		}
 		o.Confirm = func(p failover.Plan) error {
 			if err := printPreview(cmd.ErrOrStderr(), p.Status, *latest); err != nil {
 				return err
 			}
-			return confirm(fmt.Sprintf("Stop mirroring %d topic(s) and make them writable here?", len(p.Topics)))
+			rollback := ""
+			if count := protection.CountRolledBack(p.Status.RollsBack()); count != "0" && !*latest {
+				rollback = ", roll back " + count + " record(s)"
+			}
+			return confirm(fmt.Sprintf("Stop mirroring %d topic(s)%s and make them writable here?", len(p.Topics), rollback))
 		}
 		return failover.Failover(ctx, dst, o)
 	})
@@ -57,17 +70,7 @@ func printPreview(w io.Writer, m client.MirrorStatus, latest bool) error {
 	}
 	printf(w, "\n")
 	if len(m.Points) > 0 {
-		var point, copied time.Duration
-		for _, p := range m.Points {
-			point = max(point, p.Age)
-		}
-		for _, p := range m.Details {
-			copied = max(copied, p.Protection.RPO)
-		}
-		chosen := map[bool]string{latest: " (chosen)"}
-		printf(w, "Topics with transactions can continue from two states:\n")
-		printf(w, "  without --latest: The consistent point. It loses at most the writes of the last %s, and exactly-once applications stay exact.%s\n", status.Seconds(max(point, copied).Milliseconds()), chosen[false])
-		printf(w, "  with --latest:    All copied records. It loses at most those of the last %s, and transactions can be incomplete.%s\n\n", status.Seconds(copied.Milliseconds()), chosen[true])
+		printStates(w, m, latest)
 	}
 	if newer, differ := protection.Find(m.Findings, protection.KindNewerOffsets); differ {
 		inEffect, chosen := "The offsets whose results were copied", map[bool]string{latest: " (chosen)"}
@@ -82,6 +85,27 @@ func printPreview(w io.Writer, m client.MirrorStatus, latest bool) error {
 		printf(w, "The source responded a moment ago. If it is still up, kagami switchover moves the topics without loss.\n")
 	}
 	return nil
+}
+
+// printStates compares the consistent point with all copied records.
+func printStates(w io.Writer, m client.MirrorStatus, latest bool) {
+	var copiedAt int64
+	for _, p := range m.Details {
+		copiedAt = protection.Earliest(copiedAt, p.Protection.CompleteAt)
+	}
+	pointLoss, copiedLoss := "", ""
+	if !m.MissingAfter.IsZero() {
+		pointLoss = " Writes after " + status.TimeOfDay(m.MissingAfter) + " may be missing."
+		copiedLoss = " Writes after " + status.TimeOfDay(time.UnixMilli(copiedAt)) + " may be missing."
+	}
+	outcome := "Exactly-once applications stay exact."
+	if slices.ContainsFunc(m.Findings, func(f protection.Finding) bool { return f.Kind.AffectsWork() || f.Kind == protection.KindNoPoint }) {
+		outcome = "Some applications may not be exact; see above."
+	}
+	chosen := map[bool]string{latest: " (chosen)"}
+	printf(w, "Topics with transactions can continue from two states:\n")
+	printf(w, "  without --latest: The consistent point. It rolls back %s copied record(s).%s %s%s\n", protection.CountRolledBack(m.RollsBack()), pointLoss, outcome, chosen[false])
+	printf(w, "  with --latest:    All copied records.%s Transactions can be incomplete.%s\n\n", copiedLoss, chosen[true])
 }
 
 func switchoverCommand() *cobra.Command {
@@ -250,29 +274,46 @@ func printDenials(w io.Writer, denials []failover.Denial, conn *connection) {
 	}
 }
 
-func printReport(w io.Writer, r *failover.Report, conn *connection) error {
-	age := func(millis int64) string {
-		if millis < 0 {
-			return "-"
-		}
-		return (time.Duration(millis) * time.Millisecond).String()
-	}
-	printf(w, "%d topic(s) of mirror %s are writable on this cluster.\n\n", len(r.Topics), r.Mirror)
+// printLosses prints the table of a report. It has the column ROLLED-BACK only if a rollback applies.
+func printLosses(w io.Writer, r *failover.Report) error {
+	rollsBack := len(r.Consistent) > 0 || slices.ContainsFunc(r.Topics, func(t failover.TopicReport) bool { return t.RolledBack != 0 })
 	table := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
-	printf(table, "TOPIC\tPARTITIONS\tGROUP-OFFSETS-AGE\tRECORDS-NOT-COPIED\n")
+	row := func(topic, partitions, age, rolledBack, missing string) {
+		if rollsBack {
+			age += "\t" + rolledBack
+		}
+		printf(table, "%s\t%s\t%s\t%s\n", topic, partitions, age, missing)
+	}
+	row("TOPIC", "PARTITIONS", "GROUP-OFFSETS-AGE", "ROLLED-BACK", "RECORDS-NOT-COPIED")
 	for _, t := range r.Topics {
-		missing := fmt.Sprint(t.Missing)
+		age, rolledBack, missing := "-", "unknown", fmt.Sprint(t.Missing)
+		if t.OffsetsAgeMillis >= 0 {
+			age = (time.Duration(t.OffsetsAgeMillis) * time.Millisecond).String()
+		}
+		if t.RolledBack >= 0 {
+			rolledBack = fmt.Sprint(t.RolledBack)
+		}
 		switch {
 		case t.Missing < 0:
 			missing = "unknown"
-		case t.MissingAgeMillis < 0:
+		case t.Final:
+		case t.MissingAfter.IsZero():
 			missing = "at least " + missing
-		case !t.Final:
-			missing += ", and any written since " + age(t.MissingAgeMillis) + " before the stop"
+		default:
+			missing += ", and any written since " + status.TimeOfDay(t.MissingAfter)
 		}
-		printf(table, "%s\t%d\t%s\t%s\n", t.Name, t.Partitions, age(t.OffsetsAgeMillis), missing)
+		row(t.Name, fmt.Sprint(t.Partitions), age, rolledBack, missing)
 	}
-	if err := table.Flush(); err != nil {
+	return table.Flush()
+}
+
+func printReport(w io.Writer, r *failover.Report, conn *connection) error {
+	if r.DryRun {
+		printf(w, "Nothing was changed. A failover would make %d topic(s) of mirror %s writable, with this result:\n\n", len(r.Topics), r.Mirror)
+	} else {
+		printf(w, "%d topic(s) of mirror %s are writable on this cluster.\n\n", len(r.Topics), r.Mirror)
+	}
+	if err := printLosses(w, r); err != nil {
 		return err
 	}
 	for _, f := range r.NotCopied {
@@ -283,10 +324,14 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 			printf(w, "\nNote: %s.\n", protection.Finding{Topics: topics, Text: text})
 		}
 	}
-	printTopics(r.Consistent, "at the consistent point; the counts include what was rolled back, which kagami quarantine list shows, although records outside transactions were appended again. Start Kafka Streams with an empty state.dir")
+	printTopics(r.Consistent, "at the consistent point; kagami quarantine export prints what the failover rolls back; start Kafka Streams with an empty state.dir")
 	printTopics(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete, and exactly-once applications that use them may repeat work in any topic")
+	for _, f := range r.Warnings {
+		printf(w, "\nWarning: %s.\n", escape.OneLine(f.String()))
+	}
 	printDenials(w, r.Denials, conn)
 	switch {
+	case r.DryRun:
 	case r.ReverseMirror != "":
 		printf(w, "\nThe old source now copies these topics from this cluster, as mirror %s.\n", r.ReverseMirror)
 	case r.SourceFenced:

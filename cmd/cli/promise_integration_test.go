@@ -231,7 +231,6 @@ func (r *promiseRun) copiedEnds() (ends kadm.ListedOffsets) {
 // failOver checks the last status and the failover's report against the records that consumers find.
 func (r *promiseRun) failOver() {
 	_, covered := r.tick()
-	asked := time.Now()
 	code, out, errs := runKagami(r.t, "failover", "--yes", "--json", "-b", r.address)
 	require.Equal(r.t, exitOK, code, out+errs)
 	var report failover.Report
@@ -245,7 +244,7 @@ func (r *promiseRun) failOver() {
 		// A topic that the report lacks must be inside the window of one that it has.
 		listed := slices.ContainsFunc(report.Topics, func(t failover.TopicReport) bool { return t.Name == a.tp.Topic })
 		if !slices.ContainsFunc(report.Topics, func(t failover.TopicReport) bool {
-			return (t.Name == a.tp.Topic || !listed) && (t.Missing < 0 || !a.at.Before(windowStart(asked, t.MissingAgeMillis)))
+			return (t.Name == a.tp.Topic || !listed) && (t.Missing < 0 || !a.at.Before(t.MissingAfter))
 		}) {
 			unexplained[a.tp.Topic]++
 		}

@@ -19,3 +19,6 @@ func (t *Tracker) Held() int {
 	}
 	return n
 }
+
+// GiveUpAfter shortens the time after which the tracker gives up an unresolved transaction.
+func (t *Tracker) GiveUpAfter(millis int64) { t.patience = millis }

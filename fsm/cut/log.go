@@ -24,6 +24,11 @@ type log struct {
 	// The log's history before it joined is unknown. joinedAt is after every round until then, and
 	// unknownBelow is the log's end in the first round since. Both are 0 if it has no such history.
 	joinedAt, unknownBelow int64
+	// forgotten means that the tracker has dropped decisions whose markers the log may still get.
+	forgotten bool
+	// since is after every round until the log first joined. The cut must pass waitFor, which is after every round
+	// until the tracker last gave up a transaction that touches the log.
+	since, waitFor int64
 	// cleanAt is [Report.CleanAt]. It says nothing about the transactions that commit offsets on the log.
 	cleanAt int64
 	// at is a time before which everything that the source committed here is in the cut.
@@ -93,6 +98,7 @@ func (l *log) streamOf(producer int64) *stream {
 type topic struct {
 	name   string
 	parent *topic
+	applications
 }
 
 // root returns the topic with the lowest name in the set.

@@ -70,6 +70,8 @@ type computation struct {
 	ambiguous []messages.TopicPartition
 	groupEnds map[string]groupEnd
 	changed   bool
+
+	contradicted []messages.TopicPartition
 }
 
 func (c *computation) matchAll() error {
@@ -80,11 +82,11 @@ func (c *computation) matchAll() error {
 		}
 	}
 	for _, l := range c.logs {
+		if err := c.matchLog(l); err != nil {
+			return err
+		}
 		ambiguous := false
 		for _, s := range l.streams {
-			if !c.match(s) {
-				return fmt.Errorf("%w: producer %d in %s", ErrContradiction, s.producer, l.tp)
-			}
 			s.requireData()
 			for _, r := range s.runs {
 				if r.owners, r.cause = nil, nil; r.matters() {
@@ -95,6 +97,23 @@ func (c *computation) matchAll() error {
 		}
 		if ambiguous {
 			c.ambiguous = append(c.ambiguous, l.tp)
+		}
+	}
+	return nil
+}
+
+// matchLog matches the streams of a log. A contradiction makes a mirrored partition start over, which delays only its set.
+func (c *computation) matchLog(l *log) error {
+	for _, s := range l.streams {
+		switch {
+		case c.match(s):
+		case l.topic == nil:
+			return fmt.Errorf("%w: producer %d in %s", ErrContradiction, s.producer, l.tp)
+		default:
+			l.joined, l.forgotten = false, true
+			l.dropRuns()
+			c.contradicted = append(c.contradicted, l.tp)
+			return nil
 		}
 	}
 	return nil
@@ -186,7 +205,7 @@ func (c *computation) isPossible(s *stream, r *run, i int) bool {
 	p := c.producers[s.producer]
 	switch {
 	case i == earlier:
-		return (p == nil || r.Epoch <= p.sinceEpoch) && (!r.hasData() || c.mayBeEarlier(s, r, r.after))
+		return (p == nil || r.Epoch <= p.sinceEpoch || s.log.forgotten) && (!r.hasData() || c.mayBeEarlier(s, r, r.after))
 	case i == len(s.decisions) && p == nil:
 		return c.readAt <= s.log.firstWith(r.Marker)
 	case i == len(s.decisions):
@@ -201,7 +220,7 @@ func (c *computation) isPossible(s *stream, r *run, i int) bool {
 // round without its marker.
 func (c *computation) mayBeEarlier(s *stream, r *run, withoutMarker int64) bool {
 	p := c.producers[s.producer]
-	return r.First < s.log.unknownBelow && (p == nil || withoutMarker <= p.log.firstWith(p.since))
+	return r.First < s.log.unknownBelow && (p == nil || s.log.forgotten || withoutMarker <= p.log.firstWith(p.since))
 }
 
 // requireData marks the decisions whose data the log may lack. Proof that it has all of it is the decision's

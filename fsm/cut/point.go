@@ -1,14 +1,11 @@
 package cut
 
 import (
+	"cmp"
 	"maps"
 	"reflect"
-	"time"
+	"slices"
 )
-
-// TrailMax is how far a point may trail the copy. Beyond that, a rollback would cost more than it is worth,
-// and the topics have no point.
-const TrailMax = time.Minute
 
 // Point is a consistent point, by topic. It has only topics that are part of transactions. It must not be
 // modified.
@@ -20,12 +17,34 @@ type Topic struct {
 	Set     string // the same for all topics that transactions connect
 	// At is a time before which everything that the source committed in the set is part of the point.
 	At int64
-	// Unsynced is set for a moment in a tracker's first points. Those lack the offsets that were committed before
-	// it began, and the ordinary offset sync cannot apply them while an older point is in force.
+	// AskedAt is set in a chain, where the source holds progress back for the same point. It is when the source
+	// still had this point.
+	AskedAt int64 `json:",omitempty"`
+	// Overtaken means that group offsets from after the point may have taken effect.
+	Overtaken bool `json:",omitempty"`
+	// Unsynced is set for a moment in a tracker's first points. Those lack the offsets of the groups that it does not
+	// know, and the ordinary offset sync cannot apply them while an older point is in force.
 	Unsynced bool `json:",omitempty"`
 	// StoppedAt is the time of the stop that uses this entry, or 0. Such an entry never changes.
-	StoppedAt  int64 `json:",omitempty"`
+	StoppedAt int64 `json:",omitempty"`
+	// Groups lists the groups of which Partitions has every offset in the topic, in order.
+	Groups []string `json:",omitempty"`
+	// Unmirrored lists some of the topics outside the mirror that the topic's transactional producers use, in order.
+	Unmirrored []string `json:",omitempty"`
 	Partitions map[int32]Partition
+}
+
+// ProgressAt returns the time up to which group offsets and purges have all their results in the point.
+func (t Topic) ProgressAt() int64 { return cmp.Or(t.AskedAt, t.At) }
+
+// AllGroups returns the groups of which the entry has some or all offsets, in order.
+func (t Topic) AllGroups() []string {
+	groups := slices.Clone(t.Groups)
+	for _, p := range t.Partitions {
+		groups = slices.AppendSeq(groups, maps.Keys(p.Offsets))
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups)
 }
 
 // Partition is one partition's part of a [Point].
@@ -34,10 +53,30 @@ type Partition struct {
 	End int64
 	// Stable is the first offset of the earliest transaction that is open at End, or else End.
 	Stable int64
+	// Start is the copy's log start when the point was last advanced.
+	Start int64 `json:",omitempty"`
 	// Commit lists the producers whose transaction is open at End and part of the point.
 	Commit []int64 `json:",omitempty"`
 	// Offsets has the offsets of the groups that commit in transactions.
 	Offsets map[string]Offset `json:",omitempty"`
+}
+
+// needsRecordsBelow reports whether the log start has passed records that a group or a transaction would continue with.
+func (p Partition) needsRecordsBelow(start int64) bool {
+	isGone := func(offset int64) bool { return p.Start <= offset && offset < min(start, p.End) }
+	for _, o := range p.Offsets {
+		if isGone(o.Value) {
+			return true
+		}
+	}
+	return isGone(p.Stable)
+}
+
+// Copy is what the leader of a partition has just reported.
+type Copy struct {
+	// Start is the lowest offset that a rollback can keep or restore, and End is the log end.
+	Start, End int64
+	Undo       *Undo `json:",omitempty"` // by the stored point; nil if there is none, or it is not known yet
 }
 
 // TopicFacts is the state of a mirror topic, for [Point.Next].
@@ -46,10 +85,7 @@ type TopicFacts struct {
 	// Stopped is set once a stop has been requested. StoppedAt is its time if it uses the point, and 0 otherwise.
 	Stopped   bool
 	StoppedAt int64
-	// CopiedAt is the latest time up to which one of its partitions is known to have been copied, or 0.
-	CopiedAt int64
-	// Ends has the log ends that the leaders have just reported.
-	Ends map[int32]int64
+	Copies    map[int32]Copy
 }
 
 // Facts is what [Point.Next] needs to know besides the two points.
@@ -58,39 +94,36 @@ type Facts struct {
 	// Released is the time up to which group offsets and purges have taken effect. An older point would undo
 	// the results of that work.
 	Released int64
-	// Earliest is the earliest time that a computed point may have. A tracker's points lack the offsets that
-	// were committed before it started, so a later sync of offsets must take effect before one is stored.
-	Earliest int64
-	// Unsynced is set until an offset sync from after the tracker's start has taken effect.
-	Unsynced bool
+	// Overdue is the time before which a point may no longer hold them back.
+	Overdue int64
 }
 
-// Next returns the point to store, given that p is stored and computed is the tracker's result, if any.
+// Next returns the point to store, given that p is stored and computed has the usable results, if any.
 //
-// Entries of different points do not fit together. So while computed lacks a topic, as it does for some
-// seconds after a gap or a restart, p stays in force as a whole, until it trails the copy by [TrailMax].
+// Each set is decided on its own. Its entries in different points do not fit together, so a stored set stays in
+// force until computed has all of its topics, or it expires.
 func (p Point) Next(computed Point, f Facts) Point {
-	stored := p.usable(f, func(name string, t Topic) bool { return t.StoppedAt == 0 && t.Created == f.Topics[name].Created })
+	stored := p.usable(f, func(name string, t Topic) bool { return t.Created == f.Topics[name].Created })
 	next := computed.usable(f, func(name string, t Topic) bool {
 		_, known := stored[name]
 		stopped := f.Topics[name].Stopped
-		return t.At >= f.Earliest && (known || t.At >= f.Released && !stopped) && !(stopped && f.Unsynced)
+		return (known || t.ProgressAt() >= f.Released && !stopped) && !(stopped && t.Unsynced)
+	})
+	overtaken := next.Sets(func(name string, t Topic) bool {
+		return t.Overtaken || stored[name].Overtaken && t.ProgressAt() < f.Released
 	})
 	for name, t := range next {
-		t.Unsynced = f.Unsynced
-		next[name] = t
+		t.Overtaken = overtaken[t.Set]
+		next[name] = t.withStarts(stored[name], f.Topics[name].Copies)
 	}
-	for name := range stored {
-		if _, ok := next[name]; !ok {
-			next = stored
-			break
-		}
-	}
+	next.keepUnreplaced(stored.withoutExpired(f))
 	for name, t := range next {
 		facts := f.Topics[name]
 		t.Created, t.StoppedAt = facts.Created, facts.StoppedAt
+		t.Overtaken = t.Overtaken || t.ProgressAt() < f.Overdue
 		next[name] = t
 	}
+	next.DeleteSets(next.incomplete(f, stored.undoBySet(f)))
 	for name, t := range p {
 		if facts := f.Topics[name]; t.StoppedAt != 0 && t.StoppedAt == facts.StoppedAt && t.Created == facts.Created {
 			next[name] = t
@@ -99,29 +132,110 @@ func (p Point) Next(computed Point, f Facts) Point {
 	return next
 }
 
-// usable returns the sets of p whose topics all pass the check and can still return to the point. It omits
-// topics that have left the mirror or were stopped without the point.
-func (p Point) usable(f Facts, check func(name string, t Topic) bool) Point {
-	out, broken := Point{}, map[string]bool{}
+// Sets returns the sets that have a matching topic.
+func (p Point) Sets(match func(name string, t Topic) bool) map[string]bool {
+	out := map[string]bool{}
 	for name, t := range p {
-		facts, exists := f.Topics[name]
-		if !exists || facts.Stopped && facts.StoppedAt == 0 || t.StoppedAt != 0 {
-			continue
-		}
-		out[name], broken[t.Set] = t, broken[t.Set] || !check(name, t) || facts.CopiedAt-t.At > TrailMax.Milliseconds()
-		for index, end := range facts.Ends {
-			broken[t.Set] = broken[t.Set] || end < t.Partitions[index].End // a single node lost power, or followed a truncation
+		if match(name, t) {
+			out[t.Set] = true
 		}
 	}
-	maps.DeleteFunc(out, func(_ string, t Topic) bool { return broken[t.Set] })
 	return out
 }
 
-// Oldest returns the earliest time of the topics that have not been stopped. ok is false if there are none.
+// DeleteSets removes all topics of the given sets. The caller must own p.
+func (p Point) DeleteSets(sets map[string]bool) {
+	maps.DeleteFunc(p, func(_ string, t Topic) bool { return sets[t.Set] })
+}
+
+// usable returns the sets of p whose topics all pass the check and whose logs still reach the point. It omits
+// topics that have left the mirror, or have been stopped already or without the point.
+func (p Point) usable(f Facts, check func(name string, t Topic) bool) Point {
+	out := Point{}
+	for name, t := range p {
+		if facts, exists := f.Topics[name]; exists && t.StoppedAt == 0 && (!facts.Stopped || facts.StoppedAt != 0) {
+			out[name] = t
+		}
+	}
+	out.DeleteSets(out.Sets(func(name string, t Topic) bool {
+		for index, c := range f.Topics[name].Copies {
+			if c.End < t.Partitions[index].End { // a single node lost power, or followed a truncation
+				return true
+			}
+		}
+		return !check(name, t)
+	}))
+	return out
+}
+
+// withStarts returns a computed entry with the current log starts, or with those of the stored one unless it is newer.
+func (t Topic) withStarts(stored Topic, copies map[int32]Copy) Topic {
+	partitions := make(map[int32]Partition, len(t.Partitions))
+	for index, p := range t.Partitions {
+		p.Start = stored.Partitions[index].Start
+		if c, reported := copies[index]; reported && t.At > stored.At && c.Start <= p.End {
+			p.Start = c.Start
+		}
+		partitions[index] = p
+	}
+	t.Partitions = partitions
+	return t
+}
+
+func (p Point) undoBySet(f Facts) map[string]Undo {
+	bySet := map[string]Undo{}
+	for name, t := range p {
+		for _, c := range f.Topics[name].Copies {
+			if c.Undo != nil {
+				bySet[t.Set] = bySet[t.Set].Plus(*c.Undo)
+			}
+		}
+	}
+	return bySet
+}
+
+// withoutExpired returns the sets of a stored point that do not undo too much.
+func (p Point) withoutExpired(f Facts) Point {
+	out, undo := maps.Clone(p), p.undoBySet(f)
+	maps.DeleteFunc(out, func(_ string, t Topic) bool { return undo[t.Set].isExcessive() })
+	return out
+}
+
+// incomplete returns the sets that a rollback cannot reach, or for which it would remove results whose input is gone.
+func (p Point) incomplete(f Facts, undo map[string]Undo) map[string]bool {
+	return p.Sets(func(name string, t Topic) bool {
+		for index, c := range f.Topics[name].Copies {
+			entry := t.Partitions[index]
+			if entry.needsRecordsBelow(c.Start) && (undo[t.Set].Records > 0 || c.Start > entry.End) {
+				return true
+			}
+		}
+		return false
+	})
+}
+
+// keepUnreplaced adds the stored sets of which p lacks a topic, in place of the sets of p that overlap them.
+func (p Point) keepUnreplaced(stored Point) {
+	for {
+		kept := stored.Sets(func(name string, _ Topic) bool { return p[name].Partitions == nil })
+		overlapping := p.Sets(func(name string, _ Topic) bool { return kept[stored[name].Set] })
+		if len(overlapping) == 0 {
+			for name, t := range stored {
+				if kept[t.Set] {
+					p[name] = t
+				}
+			}
+			return
+		}
+		p.DeleteSets(overlapping)
+	}
+}
+
+// Oldest returns the time up to which the point lets progress take effect. ok is false if it holds nothing back.
 func (p Point) Oldest() (at int64, ok bool) {
 	for _, t := range p {
-		if t.StoppedAt == 0 && (!ok || t.At < at) {
-			at, ok = t.At, true
+		if t.StoppedAt == 0 && !t.Overtaken && (!ok || t.ProgressAt() < at) {
+			at, ok = t.ProgressAt(), true
 		}
 	}
 	return at, ok
@@ -130,7 +244,7 @@ func (p Point) Oldest() (at int64, ok bool) {
 // SameState reports whether two points differ at most in their times.
 func (p Point) SameState(other Point) bool {
 	return maps.EqualFunc(p, other, func(a, b Topic) bool {
-		a.At = b.At
+		a.At, a.AskedAt = b.At, b.AskedAt
 		return reflect.DeepEqual(a, b)
 	})
 }

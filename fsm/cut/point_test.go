@@ -18,30 +18,55 @@ func stopped(t cut.Topic, at int64) cut.Topic {
 	return t
 }
 
+func overtaken(t cut.Topic) cut.Topic {
+	t.Overtaken = true
+	return t
+}
+
+func copyOfA(c cut.Copy) cut.TopicFacts {
+	return cut.TopicFacts{Created: 1, Copies: map[int32]cut.Copy{0: c}}
+}
+
 func TestNextChoosesThePointToStore(t *testing.T) {
-	old, fresh, other := topicAt("a", 10), topicAt("a", 20), topicAt("c", 20)
+	old, fresh, oldOther, other := topicAt("a", 10), topicAt("a", 20), topicAt("c", 10), topicAt("c", 20)
 	stored, computed := cut.Point{"a": old, "b": old}, cut.Point{"a": fresh, "b": fresh}
+	late := cut.Point{"a": overtaken(old), "b": overtaken(old)}
 	stop := cut.TopicFacts{Created: 1, Stopped: true, StoppedAt: 30}
+	spanning := func(millis int64) cut.TopicFacts {
+		return copyOfA(cut.Copy{End: 30, Undo: &cut.Undo{Records: 2, FirstCommit: 10, LastCommit: 10 + millis}})
+	}
+	unread := topicAt("a", 10)
+	unread.Partitions[0] = cut.Partition{End: 10, Stable: 10, Offsets: map[string]cut.Offset{"g": {Value: 5}}}
 	tests := []struct {
 		name                   string
 		stored, computed, want cut.Point
-		earliest, released     int64
+		released, overdue      int64
 		a                      cut.TopicFacts // the default is a topic that is being mirrored
 	}{
 		{name: "first point", computed: computed, want: computed},
 		{name: "newer point", stored: stored, computed: computed, want: computed},
 		{name: "no result", stored: stored, want: stored},
-		{name: "result lacks a stored topic", stored: stored, computed: cut.Point{"a": fresh, "c": other}, want: stored},
-		{name: "result is too early", stored: stored, computed: computed, earliest: 21, want: stored},
+		{
+			name: "only the set that the result lacks a topic of stays", stored: cut.Point{"a": old, "b": old, "c": oldOther},
+			computed: cut.Point{"a": fresh, "c": other}, want: cut.Point{"a": old, "b": old, "c": other},
+		},
+		{
+			name: "merged set waits for all of its stored sets", stored: cut.Point{"a": old, "b": old, "c": oldOther},
+			computed: cut.Point{"a": fresh, "c": fresh}, want: cut.Point{"a": old, "b": old, "c": oldOther},
+		},
 		{name: "new topic precedes released work", computed: computed, released: 21, want: cut.Point{}},
 		{name: "new topic follows released work", computed: computed, released: 20, want: computed},
 		{name: "topic has left the mirror", computed: cut.Point{"a": fresh, "gone": fresh}, want: cut.Point{"a": fresh}},
 		{name: "recreated topic voids its set", stored: stored, a: cut.TopicFacts{Created: 2}, want: cut.Point{}},
-		{
-			name: "trailing set is dropped", stored: cut.Point{"a": old, "b": old, "c": other},
-			a: cut.TopicFacts{Created: 1, CopiedAt: 11 + cut.TrailMax.Milliseconds()}, want: cut.Point{"c": other},
-		},
-		{name: "shortened log voids its set", stored: stored, a: cut.TopicFacts{Created: 1, Ends: map[int32]int64{0: 9}}, want: cut.Point{}},
+		{name: "set that undoes a minute stays", stored: stored, a: spanning(60_000), want: stored},
+		{name: "set that undoes more expires", stored: cut.Point{"a": old, "b": old, "c": other}, a: spanning(60_001), want: cut.Point{"c": other}},
+		{name: "newer point replaces an expired one", stored: stored, computed: computed, a: spanning(60_001), released: 21, want: computed},
+		{name: "overdue set is overtaken", stored: stored, overdue: 11, want: late},
+		{name: "overtaken set stays so until it has caught up", stored: late, computed: stored, released: 11, want: late},
+		{name: "overtaken set has caught up", stored: late, computed: computed, released: 20, want: computed},
+		{name: "shortened log voids its set", stored: stored, a: copyOfA(cut.Copy{End: 9}), want: cut.Point{}},
+		{name: "input of undone results is gone", stored: cut.Point{"a": unread}, a: copyOfA(cut.Copy{Start: 6, End: 30, Undo: &cut.Undo{Records: 1}}), want: cut.Point{}},
+		{name: "processed input is gone", stored: cut.Point{"a": unread}, a: copyOfA(cut.Copy{Start: 5, End: 30, Undo: &cut.Undo{Records: 1}}), want: cut.Point{"a": unread}},
 		{name: "stop takes the result", stored: stored, computed: computed, a: stop, want: cut.Point{"a": stopped(fresh, 30), "b": fresh}},
 		{name: "stop takes the stored point", stored: stored, a: stop, want: cut.Point{"a": stopped(old, 30), "b": old}},
 		{name: "stop takes no first point", computed: computed, a: stop, want: cut.Point{}},
@@ -58,7 +83,7 @@ func TestNextChoosesThePointToStore(t *testing.T) {
 			if tt.a.Created != 0 {
 				topics["a"] = tt.a
 			}
-			require.Equal(t, tt.want, tt.stored.Next(tt.computed, cut.Facts{Topics: topics, Earliest: tt.earliest, Released: tt.released}))
+			require.Equal(t, tt.want, tt.stored.Next(tt.computed, cut.Facts{Topics: topics, Released: tt.released, Overdue: tt.overdue}))
 		})
 	}
 }

@@ -30,6 +30,7 @@ type Run struct {
 	First, End int64 // the offsets of its data; equal if it has none
 	Marker     int64 // the marker's offset, or messages.NoOffset while the run is open
 	Epoch      int16 // the marker's producer epoch
+	Time       int64 `json:",omitempty"` // the marker's timestamp
 	Committed  bool
 	Commits    []Commit `json:"-"`
 }
@@ -83,6 +84,7 @@ func (s *Scanner) Add(h batch.Header, raw []byte, commits []Commit) error {
 		return err
 	}
 	r.Marker, r.Epoch, r.Committed = h.BaseOffset, h.ProducerEpoch, control.Type == batch.ControlCommit
+	r.Time = h.MaxTimestamp
 	s.report.Runs = append(s.report.Runs, r)
 	delete(s.open, h.ProducerID)
 	return nil

@@ -10,17 +10,18 @@ import (
 
 func (c *computation) result() Result {
 	out := Result{
-		Point: Point{}, Holders: map[string]messages.TopicPartition{}, Excluded: c.connectTopics(),
-		Stable: map[messages.TopicPartition]int64{}, Ambiguous: c.ambiguous,
+		Point: Point{}, Holders: map[string]messages.TopicPartition{}, Unknown: map[string]int64{},
+		Stable: map[messages.TopicPartition]int64{}, Ambiguous: c.ambiguous, Contradicted: c.contradicted,
 	}
-	setAt, waiting := map[*topic]int64{}, map[*topic]bool{}
+	c.connectTopics()
+	setAt, waiting := map[*topic]int64{}, c.findExcessiveSets()
 	for _, tp := range slices.SortedFunc(maps.Keys(c.logs), messages.TopicPartition.Compare) {
 		l := c.logs[tp]
 		if l.topic == nil {
 			continue
 		}
 		set := l.topic.root()
-		waiting[set] = waiting[set] || !l.joined || l.unsure || l.at < l.joinedAt
+		waiting[set] = waiting[set] || !l.joined || l.unsure || l.at < max(l.joinedAt, l.waitFor)
 		at, known := setAt[set]
 		if !known || l.at < at {
 			setAt[set] = l.at
@@ -30,6 +31,8 @@ func (c *computation) result() Result {
 		}
 	}
 	c.applyPlainCommits(setAt)
+	unread, unknown := c.applyBaselines(setAt)
+	out.Unread = unread
 	for tp, l := range c.logs {
 		if l.topic == nil {
 			continue
@@ -46,6 +49,9 @@ func (c *computation) result() Result {
 			out.Point[tp.Topic] = Topic{Set: set.name, At: setAt[set], Partitions: map[int32]Partition{}}
 		}
 		out.Point[tp.Topic].Partitions[tp.Partition] = p
+		if unknown[set] {
+			out.Unknown[set.name] = max(out.Unknown[set.name], l.since)
+		}
 	}
 	slices.Sort(out.Waiting)
 	out.Waiting = slices.Compact(out.Waiting)
@@ -53,20 +59,43 @@ func (c *computation) result() Result {
 	return out
 }
 
-// connectTopics puts the topics of each decision into one set, and counts the excluded decisions by set.
-func (c *computation) connectTopics() map[string]int {
+// findExcessiveSets returns the sets whose cut undoes too much.
+func (c *computation) findExcessiveSets() map[*topic]bool {
+	undo, excessive := map[*topic]Undo{}, map[*topic]bool{}
+	for _, r := range c.runs {
+		if r.cause != nil && r.log.topic != nil {
+			set := r.log.topic.root()
+			undo[set] = undo[set].Plus(Undo{r.End - r.First, r.Time, r.Time})
+			excessive[set] = undo[set].isExcessive()
+		}
+	}
+	return excessive
+}
+
+// connectTopics puts the topics of each transaction into one set, together with the topic that it waits for.
+func (c *computation) connectTopics() {
+	join := func(set *topic, l *log) *topic {
+		if l == nil || l.topic == nil {
+			return set
+		}
+		return set.connect(l.topic)
+	}
 	for _, d := range c.decisions {
-		var set *topic
+		set := join(nil, d.cause)
 		for _, s := range d.streams {
-			if s.log.topic != nil {
-				set = set.connect(s.log.topic)
-			}
+			set = join(set, s.log)
+		}
+		if t := d.topic(); t != nil {
+			c.noteTransaction(t, d.producer.ID)
 		}
 	}
 	for _, r := range c.runs {
-		var set *topic
+		set := join(nil, r.cause)
 		for l := range c.touched(r) {
-			set = set.connect(l.topic)
+			set = join(set, l)
+			if l != r.log {
+				c.noteTransaction(l.topic, r.Producer)
+			}
 		}
 		for _, d := range r.owners {
 			if t := d.topic(); t != nil && set != nil {
@@ -74,13 +103,6 @@ func (c *computation) connectTopics() map[string]int {
 			}
 		}
 	}
-	excluded := map[string]int{}
-	for _, d := range c.decisions {
-		if t := d.topic(); t != nil && d.cause != nil {
-			excluded[t.root().name]++
-		}
-	}
-	return excluded
 }
 
 // topic returns one of the mirrored topics that the transaction wrote to, or nil.
@@ -151,14 +173,23 @@ func (c *computation) addOffsets(point Point) {
 			}
 			t.Partitions[index] = p
 		}
+		point[name] = c.describeApplications(name, t)
 	}
 }
 
-// prune forgets the transactions that are final: aborted or in the cut, and with all their markers known.
-func (c *computation) prune() {
+// prune forgets the transactions that are final: aborted or in the cut, and with all their markers known. It gives
+// up those that were read before the round overdue.
+func (c *computation) prune(overdue int64) {
 	blocked := map[int64]bool{}
 	c.decisions = slices.DeleteFunc(c.decisions, func(d *decision) bool {
-		if blocked[d.producer.ID] = blocked[d.producer.ID] || !d.isFinal(); blocked[d.producer.ID] {
+		switch {
+		case blocked[d.producer.ID]:
+			return false
+		case d.isFinal():
+		case d.readAt < overdue && d.complete != messages.NoOffset:
+			c.giveUp(d)
+		default:
+			blocked[d.producer.ID] = true
 			return false
 		}
 		for _, s := range d.streams {
@@ -188,6 +219,31 @@ func (c *computation) prune() {
 	}
 	c.pruneRounds(max(oldest, c.newest-unresolvedMillisMax))
 	maps.DeleteFunc(c.producers, func(_ int64, p *producer) bool { return c.newest-p.seenAt > producerIdleMillis })
+	maps.DeleteFunc(c.unmirrored, func(_ int64, names lastUse) bool {
+		names.expire(c.newest)
+		return len(names) == 0
+	})
+}
+
+// giveUp makes a transaction part of the unknown history of the partitions that it touches. Their set waits until
+// the cut has passed it, and the other sets continue.
+func (c *computation) giveUp(d *decision) {
+	for _, s := range d.streams {
+		if s.log.topic != nil || s.log == d.missing {
+			s.log.forgotten, s.log.unknownBelow, s.log.waitFor = true, never, c.newest+1
+		}
+		for len(s.runs) > 0 && s.runs[0].lo <= s.pruned {
+			r := s.runs[0]
+			for l := range c.touched(r) {
+				l.waitFor = c.newest + 1
+			}
+			for i := 0; r.Committed && i < len(r.Commits); i++ {
+				c.storeCommit(r.Commits[i])
+			}
+			s.runs, s.before = s.runs[1:], r.bounds
+		}
+	}
+	d.cause = nil
 }
 
 // isFinal reports whether nothing can change about the decision, or about a run that may belong to it. The

@@ -45,13 +45,17 @@ type mirror struct {
 	copies      []*partition
 	byName      map[messages.TopicPartition]*partition
 	without     string // the exclusion rule to ignore
-	actions     int    // of the source in each step
-	troublePct  int    // scales the rates of lag, crashes and lost responses
+	patience    int64  // if not 0, replaces that of the trackers
+	lateTopic   string // the trackers ignore it until lateUntil
+	lateUntil   int64
+	actions     int // of the source in each step
+	troublePct  int // scales the rates of lag, crashes and lost responses
 	syncSteps   int
 	rounds      []round
 	snapshots   []snapshot
 	synced      map[*position]int64
 	released    int64
+	syncedAt    int64 // when the latest sync that has taken effect began
 	stored      cut.Point
 	coordinator *coordinator
 	stoppedAt   int64
@@ -172,10 +176,17 @@ func (m *mirror) start() {
 	if m.alive() {
 		m.tracef("a tracker starts at %v and %v", transactions, offsets)
 		m.coordinator = &coordinator{
-			Tracker:   cut.NewTracker(transactions, offsets, func(tp messages.TopicPartition) bool { return m.byName[tp] != nil }),
+			Tracker:   cut.NewTracker(transactions, offsets, m.isMirrored),
 			startedAt: m.now, polled: map[*partition]bool{}, clean: map[*partition]cleanLog{},
 		}
+		if m.patience != 0 {
+			m.coordinator.GiveUpAfter(m.patience)
+		}
 	}
+}
+
+func (m *mirror) isMirrored(tp messages.TopicPartition) bool {
+	return m.byName[tp] != nil && (tp.Topic != m.lateTopic || m.now >= m.lateUntil)
 }
 
 func (m *mirror) coordinate() error {
@@ -183,7 +194,9 @@ func (m *mirror) coordinate() error {
 	if c == nil {
 		return nil
 	}
+	c.Resume(m.stored, m.now)
 	ends := m.poll()
+	m.readOffsets()
 	for i := 0; i < 4 && len(c.result.Ambiguous) > 0; i++ {
 		m.round()
 	}
@@ -201,6 +214,9 @@ func (m *mirror) coordinate() error {
 		return err
 	}
 	m.tracef("computed %+v", result)
+	if len(result.Contradicted) > 0 {
+		return fmt.Errorf("%w in %v", cut.ErrContradiction, result.Contradicted)
+	}
 	for _, p := range m.copies {
 		// Without a rule, only the final logs count as evidence.
 		if before, now := c.result.Stable[p.tp], result.Stable[p.tp]; now < before && m.without == "" {
@@ -208,8 +224,28 @@ func (m *mirror) coordinate() error {
 		}
 	}
 	c.result = result
-	m.store(m.stored.Next(c.result.Point, m.facts(ends)))
+	warmup := cut.Warmup{Earliest: math.MaxInt64}
+	if len(c.polled) == len(m.copies) && c.syncedAt != 0 {
+		warmup = cut.Warmup{Earliest: c.syncedAt, SyncedAt: m.syncedAt, Unsynced: m.released < c.syncedAt}
+	}
+	m.store(m.stored.Next(result.Usable(warmup), m.facts(ends)))
 	return nil
+}
+
+// readOffsets reads the groups that the tracker has asked for.
+func (m *mirror) readOffsets() {
+	read := map[string]map[messages.TopicPartition]cut.Offset{}
+	for _, g := range m.groups {
+		if !slices.Contains(m.coordinator.result.Unread, g.name) || !m.alive() || !m.calm && m.now%10 == 0 {
+			continue
+		}
+		read[g.name] = map[messages.TopicPartition]cut.Offset{}
+		for _, at := range g.positions {
+			read[g.name][at.input.tp] = cut.Offset{Value: at.committed}
+		}
+	}
+	m.tracef("read the offsets %v", read)
+	m.coordinator.AddOffsets(read)
 }
 
 // store may fail, except at a failover.
@@ -221,19 +257,15 @@ func (m *mirror) store(next cut.Point) {
 }
 
 func (m *mirror) facts(ends map[*partition]int64) cut.Facts {
-	f := cut.Facts{Topics: map[string]cut.TopicFacts{}, Released: m.released, Earliest: math.MaxInt64}
-	if c := m.coordinator; c != nil && len(c.polled) == len(m.copies) && c.syncedAt != 0 {
-		f.Earliest, f.Unsynced = c.syncedAt, m.released < c.syncedAt
-	}
+	f := cut.Facts{Topics: map[string]cut.TopicFacts{}, Released: m.released}
 	for _, p := range m.copies {
 		t, known := f.Topics[p.tp.Topic]
 		if !known {
-			t = cut.TopicFacts{Created: 1, Stopped: m.stoppedAt != 0, StoppedAt: m.stoppedAt, Ends: map[int32]int64{}}
+			t = cut.TopicFacts{Created: 1, Stopped: m.stoppedAt != 0, StoppedAt: m.stoppedAt, Copies: map[int32]cut.Copy{}}
 		}
 		if end, ok := ends[p]; ok {
-			t.Ends[p.tp.Partition] = end
+			t.Copies[p.tp.Partition] = cut.Copy{End: end}
 		}
-		t.CopiedAt = max(t.CopiedAt, p.replica.coveredAt)
 		f.Topics[p.tp.Topic] = t
 	}
 	return f
@@ -249,12 +281,16 @@ func (m *mirror) poll() map[*partition]int64 {
 		if m.elapse(1); !m.calm && m.now < r.silentUntil || m.trouble(2) {
 			continue
 		}
+		if !m.isMirrored(p.tp) {
+			c.polled[p] = true
+			continue
+		}
 		from, tracked := positions[p.tp]
 		if ends[p] = r.end; r.coveredAt > c.startedAt {
 			c.polled[p] = true
 		}
 		if !tracked && !slices.ContainsFunc(r.entries, entry.IsTransactional) {
-			if c.polled[p] {
+			if c.polled[p] && (p.tp.Topic != m.lateTopic || r.coveredAt > m.lateUntil) {
 				c.clean[p] = cleanLog{r.coveredAt, r.end}
 			}
 			continue
@@ -377,7 +413,7 @@ func (m *mirror) applySyncs(limit int64) {
 			return false
 		}
 		m.tracef("the sync from %d to %d takes effect", s.begunAt, s.readAt)
-		m.released = max(m.released, s.readAt)
+		m.released, m.syncedAt = max(m.released, s.readAt), max(m.syncedAt, s.begunAt)
 		maps.Copy(m.synced, s.offsets)
 		for p, start := range s.starts {
 			if r := p.replica; start > r.start {

@@ -149,6 +149,27 @@ func TestFailoverIsConsistentUnderRandomFaults(t *testing.T) {
 	}
 }
 
+func TestFailoverIsConsistentIfTransactionsAreGivenUp(t *testing.T) {
+	from, to := seedRange(t, 100)
+	for seed := from; seed < to; seed++ {
+		m := newSimulation(seed, "", nil)
+		m.patience = 3 * stepMillis
+		require.NoError(t, m.run(), "seed %d", seed)
+	}
+}
+
+// The late topic must not make the tracker start over, and must get a point although its first decisions were ignored.
+func TestTopicCanJoinARunningTracker(t *testing.T) {
+	from, to := seedRange(t, 100)
+	for seed := from; seed < to; seed++ {
+		m := newSimulation(seed, "", nil)
+		m.lateTopic, m.lateUntil = pick(m.rng, m.copies).tp.Topic, m.now+10*stepMillis
+		require.NoError(t, m.steps(15), "seed %d", seed)
+		require.NoError(t, m.heal(), "seed %d", seed)
+		require.NoError(t, m.run(), "seed %d", seed)
+	}
+}
+
 // TestSeedsThatFoundRareBugsPass loses its meaning if the simulation draws its random numbers differently.
 func TestSeedsThatFoundRareBugsPass(t *testing.T) {
 	for name, seed := range map[string]uint64{

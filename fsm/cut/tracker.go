@@ -1,6 +1,7 @@
 package cut
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -15,11 +16,12 @@ import (
 var (
 	ErrContradiction = errors.New("a transaction marker matches no decision of the source's transaction coordinator")
 	ErrTooLarge      = errors.New("too many transactions are unresolved")
-	ErrStuck         = errors.New("a transaction has been unresolved for five minutes")
 )
 
 const (
+	// A transaction is given up after unresolvedMillisMax, or after crowdedMillisMax once the tracker is half full.
 	unresolvedMillisMax = int64(5 * time.Minute / time.Millisecond)
+	crowdedMillisMax    = int64(10 * time.Second / time.Millisecond)
 	producerIdleMillis  = int64(time.Hour / time.Millisecond)
 	// sizeMax limits the runs, decisions, commits and producers that a tracker holds, and thus its memory
 	// to about 100 MiB. A string counts as one more for each stringUnit bytes.
@@ -44,6 +46,10 @@ type Tracker struct {
 	groups    map[string]bool
 	plain     []plainCommit
 	newest    int64 // the latest round
+	patience  int64 // the milliseconds after which an unresolved transaction is given up
+
+	ignored    map[string]bool   // the topics that decisions have listed while they were not mirrored
+	unmirrored map[int64]lastUse // by producer ID
 }
 
 // producer is what __transaction_state has shown of a producer ID.
@@ -88,12 +94,12 @@ type plainCommit struct {
 // NewTracker returns a tracker that begins at the given offsets of the source's internal topics, which
 // are indexed by partition. Those of __consumer_offsets must be last stable offsets.
 //
-// mirrored selects the partitions that transactions must be complete in. It may drop a partition at any
-// time. It may add one only if the tracker has read no decision that lists it.
+// mirrored selects the partitions that transactions must be complete in. It may add or drop a topic at any time.
 func NewTracker(transactionState, consumerOffsets []int64, mirrored func(messages.TopicPartition) bool) *Tracker {
 	t := &Tracker{
 		mirrored: mirrored, logs: map[messages.TopicPartition]*log{}, topics: map[string]*topic{},
 		producers: map[int64]*producer{}, ids: map[string]*txnID{}, groups: map[string]bool{},
+		ignored: map[string]bool{}, unmirrored: map[int64]lastUse{}, patience: unresolvedMillisMax,
 	}
 	for i, start := range transactionState {
 		t.txnLogs = append(t.txnLogs, &log{tp: messages.TopicPartition{Topic: messages.TransactionStateTopic, Partition: int32(i)}, end: start})
@@ -112,7 +118,7 @@ func (t *Tracker) logOf(tp messages.TopicPartition) *log {
 		if t.topics[tp.Topic] == nil {
 			t.topics[tp.Topic] = &topic{name: tp.Topic}
 		}
-		l = &log{tp: tp, topic: t.topics[tp.Topic], streams: map[int64]*stream{}, offsets: map[string]Commit{}}
+		l = &log{tp: tp, topic: t.topics[tp.Topic], forgotten: t.ignored[tp.Topic], streams: map[int64]*stream{}, offsets: map[string]Commit{}}
 		t.logs[tp] = l
 	}
 	return l
@@ -212,6 +218,9 @@ func (t *Tracker) addDecision(l *log, offset int64, r txns.Record) {
 		if listed := t.logOf(tp); listed != nil {
 			s := listed.streamOf(d.producer.ID)
 			s.decisions, d.streams = append(s.decisions, d), append(d.streams, s)
+		} else if !messages.IsInternalTopic(tp.Topic) {
+			t.ignored[tp.Topic] = true
+			t.noteUnmirrored(d.producer.ID, tp.Topic)
 		}
 	}
 	if len(d.streams) == 0 {
@@ -246,12 +255,7 @@ func (t *Tracker) AddReport(tp messages.TopicPartition, r Report) {
 			}
 			next.First, next.Commits = open.First, append(open.Commits, next.Commits...)
 		}
-		next.Commits = slices.DeleteFunc(next.Commits, func(c Commit) bool {
-			return messages.IsInternalTopic(c.Input.Topic) || !t.mirrored(c.Input) || t.logOf(c.Input) == nil
-		})
-		for _, c := range next.Commits {
-			t.groups[c.Group] = true
-		}
+		next.Commits = t.mirroredCommits(next.Producer, next.Commits)
 		if s.open = (&run{Run: next, log: l, bounds: bounds{earlier, unbounded}}); next.Marker != messages.NoOffset {
 			s.open.after = l.lastWithout(next.Marker)
 			s.runs, s.open = append(s.runs, s.open), nil
@@ -264,6 +268,21 @@ func (t *Tracker) AddReport(tp messages.TopicPartition, r Report) {
 	}
 }
 
+// mirroredCommits returns the commits of a transaction that concern mirrored partitions, and notes their groups.
+func (t *Tracker) mirroredCommits(producer int64, commits []Commit) (kept []Commit) {
+	for _, c := range commits {
+		switch {
+		case messages.IsInternalTopic(c.Input.Topic):
+		case !t.mirrored(c.Input):
+			t.noteUnmirrored(producer, c.Input.Topic)
+		default:
+			t.addGroup(t.logOf(c.Input).topic, c.Group)
+			kept = append(kept, c)
+		}
+	}
+	return kept
+}
+
 // join makes a log start over, without the runs of earlier reports.
 func (t *Tracker) join(l *log, cleanAt int64) {
 	if l.joined || cleanAt == 0 {
@@ -271,7 +290,12 @@ func (t *Tracker) join(l *log, cleanAt int64) {
 	} else {
 		l.cleanAt = cleanAt
 	}
-	l.joined, l.samples, l.resolved = true, nil, nil
+	l.joined, l.since = true, cmp.Or(l.since, t.newest+1)
+	l.dropRuns()
+}
+
+func (l *log) dropRuns() {
+	l.samples, l.resolved = nil, nil
 	for _, s := range l.streams {
 		s.runs, s.open, s.before = nil, nil, bounds{earlier, earlier}
 		for i, d := range s.decisions {
@@ -290,13 +314,37 @@ type Result struct {
 	Waiting []string
 	// Holders has, for each set or waiting topic that is held back, the log whose records are missing.
 	Holders map[string]messages.TopicPartition
-	// Excluded counts, for each set, the committed transactions that are known and not in the cut.
-	Excluded map[string]int
+	// Unknown has the sets whose applications or offsets the tracker does not know completely, each with a time. An
+	// ordinary offset sync must have begun since then and taken effect before their point is usable.
+	Unknown map[string]int64
+	// Unread lists the groups for which the tracker needs [Tracker.AddOffsets].
+	Unread []string
+	// Contradicted lists the mirrored partitions that start over because of [ErrContradiction].
+	Contradicted []messages.TopicPartition
 	// Stable is the offset of each partition below which no later cut changes anything.
 	Stable map[messages.TopicPartition]int64
 	// Ambiguous lists the partitions in which markers match several decisions. Only rounds that follow each
 	// other closely can tell them apart.
 	Ambiguous []messages.TopicPartition
+}
+
+// Warmup describes how far the mirror has come since a tracker began.
+type Warmup struct {
+	Earliest int64 // the earliest time of a usable point
+	SyncedAt int64 // when the latest offset sync that has taken effect began
+	Unsynced bool  // see [Topic.Unsynced]
+}
+
+// Usable returns the sets that may be stored.
+func (r Result) Usable(w Warmup) Point {
+	out := Point{}
+	for name, t := range r.Point {
+		if t.At >= w.Earliest && r.Unknown[t.Set] <= w.SyncedAt {
+			t.Unsynced = w.Unsynced
+			out[name] = t
+		}
+	}
+	return out
 }
 
 // Advance computes the cut from everything that has been added, and forgets what is final. The result
@@ -305,8 +353,11 @@ func (t *Tracker) Advance() (Result, error) { return t.advance(0) }
 
 func (t *Tracker) advance(disabled rule) (Result, error) {
 	t.removeUnmirrored()
-	if size := t.size(); size > sizeMax {
+	size, patience := t.size(), t.patience
+	if size > sizeMax {
 		return Result{}, fmt.Errorf("%w: more than %d records about them", ErrTooLarge, sizeMax)
+	} else if size > sizeMax/2 {
+		patience = crowdedMillisMax
 	}
 	c := computation{Tracker: t, disabled: disabled, readAt: never, groupEnds: map[string]groupEnd{}}
 	for _, l := range t.txnLogs {
@@ -320,10 +371,7 @@ func (t *Tracker) advance(disabled rule) (Result, error) {
 	}
 	c.date()
 	result := c.result()
-	c.prune()
-	if len(t.decisions) > 0 && t.newest-t.decisions[0].readAt > unresolvedMillisMax {
-		return Result{}, ErrStuck
-	}
+	c.prune(t.newest - patience)
 	return result, nil
 }
 
@@ -332,6 +380,7 @@ func (t *Tracker) removeUnmirrored() {
 	for tp, l := range t.logs {
 		if l.topic != nil && !t.mirrored(tp) {
 			l.removed, removed = true, true
+			t.ignored[tp.Topic], l.topic.applications = true, applications{}
 			delete(t.logs, tp)
 		}
 	}
@@ -342,7 +391,16 @@ func (t *Tracker) removeUnmirrored() {
 }
 
 func (t *Tracker) size() int {
-	n := len(t.producers) + len(t.groups) + len(t.topics)
+	n := len(t.producers) + len(t.groups) + len(t.ignored)
+	for _, names := range t.unmirrored {
+		n += len(names)
+	}
+	for _, topic := range t.topics {
+		n += 1 + len(topic.groups) + len(topic.unmirrored)
+		for _, b := range topic.groups {
+			n += len(b.offsets)
+		}
+	}
 	count := func(c Commit) { n += 1 + (len(c.Group)+len(c.Metadata))/stringUnit }
 	for _, d := range t.decisions {
 		n += 1 + len(d.streams) + len(d.id)/stringUnit

@@ -39,7 +39,7 @@ const refreshDivisor = 4
 // in flight.
 //
 // A position of NoOffset means that the source has none. It removes an offset that a client
-// committed here, and keeps one that was copied earlier.
+// committed here, and keeps one that was copied earlier unless it is final.
 func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 	g := c.groups[r.Group]
 	if g != nil && !g.isEmpty() {
@@ -66,7 +66,7 @@ func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 			continue
 		}
 		if p.Offset == messages.NoOffset {
-			if current != nil && !current.Mirrored {
+			if current != nil && (!current.Mirrored || r.Final) {
 				records = append(records, g.tombstone(at))
 			}
 			continue

@@ -22,6 +22,9 @@ const (
 	// MirrorConfigsPending is set from the start of mirroring until the source's topic configs have
 	// been copied. While it is set, retention and compaction do not run on the topic.
 	MirrorConfigsPending = "mirror.configs.pending"
+	// MirrorOffsetsPending is set from the start of an existing topic until its group offsets have been copied. Its
+	// value is different for each start.
+	MirrorOffsetsPending = "mirror.offsets.pending"
 	// MirrorStartPrincipal and MirrorStartForced record who last started mirroring the topic, and
 	// whether that request used --force.
 	MirrorStartPrincipal = "mirror.start.principal"
@@ -184,6 +187,7 @@ func topicMirrorDefs() []Def {
 			Doc: "Suspends retention and compaction. It is set from the start of mirroring until the source's topic configs have been copied. If it remains after a failover, set cleanup.policy and the retention limits, then delete it."},
 		{Name: MirrorWriteFence, Type: TypeString,
 			Doc: "If set, produce requests fail with POLICY_VIOLATION and this text. kagami switchover sets it on the source, and kagami handback finish on this cluster. It is deleted when the topic starts or stops mirroring. Never copied from the source."},
+		{Name: MirrorOffsetsPending, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Set until group offsets have been copied after a start."},
 		{Name: MirrorStartPrincipal, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Principal of the latest start request."},
 		{Name: MirrorStartForced, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Set if the latest start request was forced."},
 		{Name: MirrorStop, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "When the topic was stopped, and whether it is retired."},

@@ -47,6 +47,10 @@ type Partition struct {
 	Reason string        // why the level is CatchingUp or AtRisk
 	Lag    int64         // records that the copy lacks, or -1 without a recent response from the source
 	RPO    time.Duration // time since the copy was last caught up; negative if it never was
+	// CompleteAt is the Unix time in milliseconds from which RPO counts, or 0.
+	CompleteAt int64
+	// Transactional means that the partition may have transactions, and so a consistent point.
+	Transactional bool
 	// Damaged means that some records cannot be read. Unlike Reason, it is reported beside other problems and after a failover.
 	Damaged bool
 }
@@ -69,6 +73,10 @@ type Summary struct {
 	KnownLag                 int64
 	KnownRPO                 time.Duration
 	UnknownLags, UnknownRPOs int
+	// CompleteAt is the Unix time in milliseconds from which KnownRPO counts, or 0.
+	CompleteAt int64
+	// Transactional means that one of the partitions that have not failed over is.
+	Transactional bool
 	// Risk is the first recorded reason for being AtRisk, and Delay is the first recorded reason
 	// for being CatchingUp. Each is empty if no such reason was recorded.
 	Risk, Delay string
@@ -97,6 +105,7 @@ func (s *Summary) Add(name fmt.Stringer, p Partition) {
 		}
 	}
 	s.KnownLag, s.KnownRPO = s.KnownLag+max(0, p.Lag), max(s.KnownRPO, p.RPO)
+	s.CompleteAt, s.Transactional = Earliest(s.CompleteAt, p.CompleteAt), s.Transactional || p.Transactional
 	if p.Lag < 0 {
 		s.UnknownLags++
 	}
@@ -112,6 +121,7 @@ func (s *Summary) Merge(other Summary) {
 	s.AtRisk += other.AtRisk
 	s.FailedOver += other.FailedOver
 	s.KnownLag, s.KnownRPO = s.KnownLag+other.KnownLag, max(s.KnownRPO, other.KnownRPO)
+	s.CompleteAt, s.Transactional = Earliest(s.CompleteAt, other.CompleteAt), s.Transactional || other.Transactional
 	s.UnknownLags, s.UnknownRPOs = s.UnknownLags+other.UnknownLags, s.UnknownRPOs+other.UnknownRPOs
 	s.Risk, s.Delay, s.Damage = cmp.Or(s.Risk, other.Risk), cmp.Or(s.Delay, other.Delay), cmp.Or(s.Damage, other.Damage)
 }
@@ -155,3 +165,6 @@ func (s *Summary) RPO() time.Duration {
 	}
 	return s.KnownRPO
 }
+
+// Earliest returns the earlier of two Unix times, of which 0 means none.
+func Earliest(a, b int64) int64 { return min(cmp.Or(a, b), cmp.Or(b, a)) }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -30,6 +31,10 @@ const (
 	KindNewerOffsets      Kind = "newer-offsets"       // groups have newer offsets on the source than those in effect
 	KindPoint             Kind = "consistent-point"    // transactional topics have a consistent point; Since is its time
 	KindNoPoint           Kind = "no-consistent-point" // transactional topics have none
+	KindInexact           Kind = "inexact"             // a rollback does not make some exactly-once applications exact
+	KindProgressAhead     Kind = "progress-ahead"      // progress has taken effect although a failover would lack its results
+	KindLiveGroup         Kind = "live-group"          // groups have members here, so their offsets are not copied
+	KindOffsetsPending    Kind = "offsets-pending"     // group offsets have not been copied since the topics started again
 	KindChain             Kind = "chain"               // the source mirrors these topics itself
 	KindLeftOut           Kind = "left-out"            // the start position has left out records that the source still has
 	KindDrill             Kind = "drill"               // the result of the latest drill
@@ -39,6 +44,12 @@ const (
 // NotCopied reports whether findings of this kind name topics with records that are not being copied.
 func (k Kind) NotCopied() bool {
 	return slices.Contains([]Kind{KindStopped, KindSkipped, KindConflict, KindDenied, KindNotStarted, KindMissingPartitions}, k)
+}
+
+// AffectsWork reports whether findings of this kind mean that applications may skip work after a failover, or repeat
+// it although they are exactly-once.
+func (k Kind) AffectsWork() bool {
+	return slices.Contains([]Kind{KindInexact, KindProgressAhead, KindLiveGroup, KindOffsetsPending}, k)
 }
 
 // Retirable reports whether "kagami retire" resolves findings of this kind.
@@ -55,6 +66,8 @@ type Finding struct {
 	// mirror. They are sorted in a [Report].
 	Topics []string `json:"topics,omitempty"`
 	Groups []string `json:"groups,omitempty"`
+	// For has the mirror's topics whose applications are concerned, if the finding names something else.
+	For []string `json:"for,omitempty"`
 	// Hidden counts the names that were left out, because the reader may not describe them.
 	Hidden int       `json:"hidden,omitempty"`
 	Since  time.Time `json:"since,omitzero"` // zero if unknown
@@ -120,19 +133,45 @@ type Report struct {
 	OffsetsAge time.Duration
 	// Points has the sets of topics that a failover rolls back.
 	Points []Point `json:",omitempty"`
+	// PointsUnknown means that the coordinator has not read them yet.
+	PointsUnknown bool `json:",omitempty"`
 }
 
 // Point describes the consistent point of topics that transactions connect. They must fail over together.
 type Point struct {
 	Topics []string      `json:"topics"` // sorted
+	At     time.Time     `json:"at"`
 	Age    time.Duration `json:"ageNs"`
-	Late   bool          `json:"late,omitempty"` // Age is above [Limits].RPO
+	// RollsBack counts, by topic, the committed records that a failover would make unreadable. It omits the topics
+	// with none, and is -1 for one whose leaders have not all counted them.
+	RollsBack map[string]int64 `json:"rollsBack,omitempty"`
+	Late      bool             `json:"late,omitempty"` // Age is above [Limits].RPO
+}
+
+// CountRolledBack returns the sum of [Point.RollsBack] as text, such as "12" or "an unknown number of".
+func CountRolledBack(byTopic map[string]int64) string {
+	var sum int64
+	for _, records := range byTopic {
+		if records < 0 {
+			return "an unknown number of"
+		}
+		sum += records
+	}
+	return strconv.FormatInt(sum, 10)
 }
 
 // addPoint widens the window to a point, because a failover loses what is newer.
 func (s *Summary) addPoint(p Point) {
-	if s.KnownRPO = max(s.KnownRPO, p.Age); p.Late {
+	s.KnownRPO, s.CompleteAt = max(s.KnownRPO, p.Age), Earliest(s.CompleteAt, p.At.UnixMilli())
+	if p.Late {
 		s.Delay = cmp.Or(s.Delay, fmt.Sprintf("the consistent point is %s old", p.Age.Round(time.Second)))
+	}
+}
+
+// addUnknownPoints makes the window unknown if a point that r lacks could widen it.
+func (s *Summary) addUnknownPoints(r *Report) {
+	if s.Transactional && (r == nil || r.PointsUnknown) {
+		s.UnknownRPOs++
 	}
 }
 
@@ -145,6 +184,12 @@ func (r *Report) Select(match func(topic string) bool) *Report {
 	out.Findings = nil
 	out.Points = slices.DeleteFunc(slices.Clone(r.Points), func(p Point) bool { return !slices.ContainsFunc(p.Topics, match) })
 	for _, f := range r.Findings {
+		if len(f.For) > 0 {
+			if slices.ContainsFunc(f.For, match) {
+				out.Findings = append(out.Findings, f)
+			}
+			continue
+		}
 		named := len(f.Topics) > 0 || f.Hidden > 0 && len(f.Groups) == 0
 		if named {
 			f.Topics, f.Hidden = slices.DeleteFunc(slices.Clone(f.Topics), func(topic string) bool { return !match(topic) }), 0
@@ -169,6 +214,7 @@ const noCoordinator = "the mirror's coordinator did not respond, so the state of
 
 // AddMirror completes the summary of a mirror's partitions with the report of its coordinator.
 func (s *Summary) AddMirror(r *Report) {
+	s.addUnknownPoints(r)
 	if r == nil {
 		s.Merge(Summary{Risk: noCoordinator})
 		return
@@ -205,6 +251,7 @@ func (s *Summary) AddTopic(r *Report, topic string) {
 		s.AddMirror(nil)
 		return
 	}
+	s.addUnknownPoints(r)
 	for _, p := range r.Points {
 		if _, found := slices.BinarySearch(p.Topics, topic); found {
 			s.addPoint(p)
@@ -215,7 +262,7 @@ func (s *Summary) AddTopic(r *Report, topic string) {
 		case f.Kind == KindSourceDown && f.Risk:
 			s.Risk = ""
 			s.addFinding(f, SourceDown)
-		case f.Names(topic):
+		case f.Names(topic) || slices.Contains(f.For, topic):
 			if f.Risk && f.Kind.isCause() {
 				s.Risk = ""
 			}

@@ -1767,6 +1767,8 @@ type Horizon struct {
 	AgeMillis int64 `protobuf:"varint,1,opt,name=age_millis,json=ageMillis" json:"age_millis,omitempty"`
 	// The same for the records of progress topics, which do not wait for the consistent point.
 	CopiedAgeMillis int64 `protobuf:"varint,2,opt,name=copied_age_millis,json=copiedAgeMillis" json:"copied_age_millis,omitempty"`
+	// The topics whose purges wait regardless, because progress has moved past their consistent point.
+	OvertakenTopics []string `protobuf:"bytes,3,rep,name=overtaken_topics,json=overtakenTopics" json:"overtaken_topics,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1813,6 +1815,13 @@ func (x *Horizon) GetCopiedAgeMillis() int64 {
 		return x.CopiedAgeMillis
 	}
 	return 0
+}
+
+func (x *Horizon) GetOvertakenTopics() []string {
+	if x != nil {
+		return x.OvertakenTopics
+	}
+	return nil
 }
 
 // SyncedOffsets lists the topics for which the time of the last complete sync is known.
@@ -3358,11 +3367,12 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\rlatest_topics\x18\x02 \x03(\tR\flatestTopics\x12#\n" +
 	"\rcopied_topics\x18\x03 \x03(\tR\fcopiedTopics\"&\n" +
 	"\fHorizonQuery\x12\x16\n" +
-	"\x06mirror\x18\x01 \x01(\tR\x06mirror\"T\n" +
+	"\x06mirror\x18\x01 \x01(\tR\x06mirror\"\x7f\n" +
 	"\aHorizon\x12\x1d\n" +
 	"\n" +
 	"age_millis\x18\x01 \x01(\x03R\tageMillis\x12*\n" +
-	"\x11copied_age_millis\x18\x02 \x01(\x03R\x0fcopiedAgeMillis\"E\n" +
+	"\x11copied_age_millis\x18\x02 \x01(\x03R\x0fcopiedAgeMillis\x12)\n" +
+	"\x10overtaken_topics\x18\x03 \x03(\tR\x0fovertakenTopics\"E\n" +
 	"\rSyncedOffsets\x124\n" +
 	"\x06topics\x18\x01 \x03(\v2\x1c.kagami.actor.v1.SyncedTopicR\x06topics\"X\n" +
 	"\vSyncedTopic\x12\x14\n" +

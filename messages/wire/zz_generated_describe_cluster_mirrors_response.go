@@ -389,6 +389,12 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	Inconsistent bool `json:"inconsistent"`
 	// Some records in the leader's log cannot be read. Tag 2213.
 	Damaged bool `json:"damaged"`
+	// Unix time in milliseconds from which RpoMs or StopLagAgeMs counts; 0 if unknown. Tag 2214.
+	CompleteAtMs int64 `json:"completeAtMs"`
+	// Committed records that the stop has made unreadable, or -1 if unknown. Tag 2215.
+	RolledBack int64 `json:"rolledBack"`
+	// The partition may have transactions, so that a consistent point can widen RpoMs. Tag 2216.
+	Transactional bool `json:"transactional"`
 	// The initial copy took longer than delete.retention.ms, so tombstones or transaction markers may be missing. Tag 2249.
 	CompactionRisk bool `json:"compactionRisk"`
 
@@ -433,6 +439,9 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.Consistent = false
 	m.Inconsistent = false
 	m.Damaged = false
+	m.CompleteAtMs = 0
+	m.RolledBack = 0
+	m.Transactional = false
 	m.CompactionRisk = false
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -569,6 +578,18 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendBool(t.buf, m.Damaged)
 		t.end(2213)
 	}
+	if m.CompleteAtMs != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.CompleteAtMs)
+		t.end(2214)
+	}
+	if m.RolledBack != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.RolledBack)
+		t.end(2215)
+	}
+	if m.Transactional {
+		t.buf = kbin.AppendBool(t.buf, m.Transactional)
+		t.end(2216)
+	}
 	if m.CompactionRisk {
 		t.buf = kbin.AppendBool(t.buf, m.CompactionRisk)
 		t.end(2249)
@@ -675,6 +696,15 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2213:
 			m.Damaged = t.bool()
+			it.done(r)
+		case 2214:
+			m.CompleteAtMs = t.int64()
+			it.done(r)
+		case 2215:
+			m.RolledBack = t.int64()
+			it.done(r)
+		case 2216:
+			m.Transactional = t.bool()
 			it.done(r)
 		case 2249:
 			m.CompactionRisk = t.bool()

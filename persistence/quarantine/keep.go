@@ -29,6 +29,10 @@ type Request struct {
 	// InPlace means that the first segment file of the range will be truncated rather than
 	// deleted. Its records must be copied, because a hard link would be truncated too.
 	InPlace bool
+	// Reopened lists the committed transactions that begin below From and lose their marker (see [Reopened]).
+	// Their records are kept too. NextLineage is the log's lineage after that truncation.
+	Reopened    []persistence.OpenTransaction
+	NextLineage int64
 	// Renew restarts the retention of an entry that already has the records.
 	Renew bool
 }
@@ -107,6 +111,11 @@ func (s *Store) extendEntry(m *manifest, log persistence.Log, r Request) error {
 		return err
 	}
 	m.Segments, m.Time = slices.Clone(m.Segments), s.opts.Clock.Now().UTC()
+	if len(m.Segments) == 0 && len(r.Reopened) > 0 {
+		if err := s.addReopened(m, log, r); err != nil {
+			return err
+		}
+	}
 	err := log.WithExtents(r.From, r.To, func(extents []persistence.Extent) error {
 		for i, e := range extents {
 			if e.Size == 0 || s.growLastSegment(m, e) {

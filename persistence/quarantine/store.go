@@ -77,8 +77,12 @@ type manifest struct {
 	Key      messages.PartitionKey `json:"key"`
 	Lineage  int64                 `json:"lineage"`
 	Segments []segment             `json:"segments"`
-	Aborted  []transaction         `json:"abortedTransactions,omitempty"`
+	Aborted  []transaction         `json:"abortedTransactions,omitempty"` // and those that are committed in the log again
 	Open     []transaction         `json:"openTransactions,omitempty"`
+	// Reopened has the transactions that a truncation has left without their COMMIT marker, until the log with
+	// the lineage NextLineage has ended them again.
+	Reopened    []transaction `json:"reopenedTransactions,omitempty"`
+	NextLineage int64         `json:"nextLineage,omitempty"`
 }
 
 // segment is the byte range of a quarantined file that holds the offsets [From, To).

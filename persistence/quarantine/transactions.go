@@ -52,10 +52,10 @@ func (m *manifest) addTransactions(log persistence.Log, from, to int64) error {
 }
 
 // Undecided returns the partitions for which [Store.Resolve] must be called. These have records
-// that were quarantined, because the source deleted them, while their transaction was still open.
+// in the quarantine whose transaction is still open in the log.
 func (s *Store) Undecided() map[messages.PartitionKey]bool {
 	keys := map[messages.PartitionKey]bool{}
-	for _, m := range s.matchingEntries(manifest.awaitsTxnOutcome) {
+	for _, m := range s.matchingEntries(func(m manifest) bool { return m.awaitsTxnOutcome() || len(m.Reopened) > 0 }) {
 		keys[m.Key] = true
 	}
 	return keys
@@ -71,6 +71,9 @@ func (m manifest) awaitsTxnOutcome() bool {
 func (s *Store) Resolve(log persistence.Log, key messages.PartitionKey, lineage int64) (err error) {
 	for _, m := range s.matchingEntries(func(m manifest) bool { return m.awaitsTxnOutcome() && m.Key == key && m.Lineage == lineage }) {
 		err = errors.Join(err, s.resolveOpenTransactions(log, m.ID))
+	}
+	for _, m := range s.matchingEntries(func(m manifest) bool { return len(m.Reopened) > 0 && m.Key == key && m.NextLineage == lineage }) {
+		err = errors.Join(err, s.resolveReopened(log, m.ID))
 	}
 	return err
 }

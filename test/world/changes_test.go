@@ -28,6 +28,7 @@ func (t *team) addPartition(topic string) {
 // purge deletes the records that the team no longer needs. Like Kafka Streams, it keeps unprocessed input.
 func (t *team) purge(topic string) {
 	t.checkRemovals(topic)
+	t.pointAt = time.Time{}
 	now := t.home.read(topic)
 	below := map[int32]int64{}
 	for _, r := range now.readable {
@@ -59,6 +60,7 @@ func (t *team) deleteTopic(topic string, recreate bool) {
 			t.createTopic(topic)
 		}
 	})
+	t.pointAt = time.Time{}
 	t.inject(untilRepaired, fault{name: topic + " was deleted", team: t, deletion: true})
 }
 

@@ -11,11 +11,13 @@
 //	window      Every selected record that the source committed before the stated window, and still had,
 //	            is readable after a failover.
 //	removal     A readable record disappears only through a purge, compaction, a failover, a failback or
-//	            --force. The last three keep it for kagami quarantine export, and a failover counts it.
+//	            --force. The last three keep it for kagami quarantine export, and a failover counts it,
+//	            as its --dry-run did.
 //	work        No application skips work unless a command named its group or topic beforehand. One that
 //	            was called exact repeats none. None reads an aborted record.
 //	isolation   Whatever happens in one team's topics, the rollback of another team with a healthy copy
 //	            removes at most five seconds of its transactions.
+//	point       A team keeps its consistent point for as long as its later commits span less than a minute.
 //	command     A command that exits with 0 has done what it says. A failover, a failback and a switchover
 //	            of a protected mirror succeed.
 //	recovery    When the faults end, the mirror becomes protected or names what the operator must do, and

@@ -86,7 +86,10 @@ func (w *world) wasHealthy(t *team, at time.Time, ignored *fault) bool {
 }
 
 // disturb records a change after which the team's copy needs some time, or the operator.
-func (t *team) disturb(d time.Duration, what string) { t.inject(d, fault{name: what, team: t}) }
+func (t *team) disturb(d time.Duration, what string) {
+	t.pointAt = time.Time{}
+	t.inject(d, fault{name: what, team: t})
+}
 
 func (s *site) crashFor(d time.Duration) *fault {
 	s.crash()
@@ -147,6 +150,18 @@ func (t *team) losePartition(d time.Duration, topic string, partition int32) {
 	id := partitionID{detail.ID, partition}
 	s.setLeader(id, false)
 	t.inject(d, fault{name: name, team: t, needs: s, end: func() { s.setLeader(id, true) }})
+}
+
+// breakDown makes a partition unavailable, which soon ends the team's applications too.
+func (t *team) breakDown(d time.Duration, topic string) {
+	t.losePartition(d, topic, 0)
+	t.wait(t.between(0, 5*time.Second))
+	t.kill()
+	t.inject(d, fault{name: "the applications of " + t.name + " are down", team: t, end: func() {
+		if t.running == nil {
+			t.start()
+		}
+	}})
 }
 
 // denyMirror makes the team's home deny its standby an operation on a topic.

@@ -161,6 +161,7 @@ func steps() []step {
 		{1, func(t *team) bool { return t.b.isUp() }, func(t *team) { t.b.applyAgain() }},
 		{2, always, func(t *team) { t.repairAll() }},
 		{14, canFailOver, (*team).failOverRandomly},
+		{8, func(t *team) bool { return canFailOver(t) && canChange(t) }, (*team).failOverAfterTrouble},
 		{5, func(t *team) bool { return canFailOver(t) && t.home.isUp() }, (*team).switchOverRandomly},
 		{14, hasMoved, func(t *team) { t.reconnect(t.failBack) }},
 		{8, func(t *team) bool { return hasMoved(t) && !t.fenced }, func(t *team) { t.reconnect(t.undoFailover) }},
@@ -239,6 +240,25 @@ func (t *team) failOverRandomly() {
 		}
 	}
 	m.failOver(interrupt)
+}
+
+// failOverAfterTrouble lets one team's trouble last for a while, and then fails over all teams that have its standby.
+func (t *team) failOverAfterTrouble() {
+	s, d := t.standby, pick(t.world, t.between(10*time.Second, 50*time.Second), t.between(65*time.Second, 100*time.Second), t.randomDuration())
+	if t.chance(50) {
+		t.repairAll()
+		t.wait(settleTime + time.Second)
+	}
+	s.look()
+	pick(t.world,
+		func() { t.deleteRandomTopic() },
+		func() { t.breakDown(d+time.Minute, t.randomTopic()) },
+		func() { t.pause(d+time.Minute, t.randomTopic()) },
+	)()
+	t.wait(d)
+	m := &move{to: s, teams: slices.DeleteFunc(s.mirroredTeams(), func(other *team) bool { return !s.hasTopicsOf(other) })}
+	m.loseSourceRandomly()
+	m.failOver(nil)
 }
 
 // loseSourceRandomly may let a disaster precede the move, and then the time that people need to decide.

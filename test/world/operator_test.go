@@ -109,9 +109,10 @@ func (m *move) prepare() {
 	m.statusAt = time.Now()
 	m.status = s.status(m.selection())
 	m.began = time.Now()
-	m.healthy = map[*team]bool{}
+	m.healthy, m.keepsPoint = map[*team]bool{}, map[*team]bool{}
 	for _, t := range m.teams {
 		m.healthy[t] = s.wasHealthy(t, m.lostAt(), m.disaster)
+		m.keepsPoint[t] = !m.planned && !m.latest && s == t.standby && !t.pointAt.IsZero() && !m.mayLosePoint(t)
 	}
 }
 
@@ -139,6 +140,9 @@ func (m *move) failOver(interrupt func()) {
 	command := "failover --yes --json --topics " + m.selection()
 	if m.latest {
 		command += " --latest"
+	}
+	if r := s.runQuietly("", command+" --dry-run"); r.ok() {
+		require.NoError(s.t, json.Unmarshal([]byte(r.out), &m.preview))
 	}
 	done := make(chan result)
 	go func() { done <- s.run("%s", command) }()
@@ -220,6 +224,7 @@ func (m *move) finish() {
 	}
 	for _, t := range m.teams {
 		m.checkRecords(t)
+		m.checkPoint(t)
 		// A copy that was held may have seen inputs that the team has given up since.
 		s.forget(t.input(), func(r record) bool { return r.purged && !t.home.knows(t.input(), r.value) })
 		t.former, t.home, t.standby, t.fenced = t.home, s, nil, m.report.SourceFenced

@@ -19,6 +19,7 @@ const (
 	ruleRemoval   rule = "removal"
 	ruleWork      rule = "work"
 	ruleIsolation rule = "isolation"
+	rulePoint     rule = "point"
 	ruleCommand   rule = "command"
 	ruleRecovery  rule = "recovery"
 )
@@ -31,8 +32,6 @@ type violation struct {
 	team    *team    // nil if it concerns no single team
 	topic   string   // empty if it concerns no single topic
 	records []record // the records or inputs concerned
-	repeats bool     // the inputs are repeated, and not skipped
-	counted int64    // how many of the records a command has counted
 	move    *move    // the failover or switchover that showed it, or nil
 }
 
@@ -84,14 +83,13 @@ func (s *site) checkRemovalsHere(prefix string) {
 	}
 }
 
-// checkExport requires that the records of v can be exported. It returns the number of those that cannot.
-func (s *site) checkExport(v violation) int {
+// checkExport requires that the records of v can be exported.
+func (s *site) checkExport(v violation) {
 	s.logf("(%s on %s no longer has %s)", v.topic, s, describe(v.records))
 	v.records = s.notExported(v.topic, v.records)
 	if len(v.records) > 0 {
 		s.violate(v, "kagami quarantine export lacks %s that left %s", describe(v.records), v.topic)
 	}
-	return len(v.records)
 }
 
 // mirroredTeams returns the teams whose topics the site copies.
@@ -122,10 +120,9 @@ func (s *site) checkWindow(v violation, now contents, committedBy time.Time, cou
 			v.records = append(v.records, r)
 		}
 	}
-	v.counted = max(0, counted)
-	if int64(len(v.records)) > v.counted {
+	if int64(len(v.records)) > max(0, counted) {
 		s.violate(v, "%s covers %s until %.3f and counts %d, but it lacks %s, the first of which %s had at %.3f", statedBy, v.topic,
-			committedBy.Sub(s.began).Seconds(), v.counted, describe(v.records), s.source, v.records[0].known.Sub(s.began).Seconds())
+			committedBy.Sub(s.began).Seconds(), counted, describe(v.records), s.source, v.records[0].known.Sub(s.began).Seconds())
 	}
 }
 
@@ -180,11 +177,12 @@ type move struct {
 	status          client.MirrorStatus // from just before
 	statusAt, began time.Time
 	healthy         map[*team]bool
-	report          failover.Report
+	keepsPoint      map[*team]bool  // nothing has happened that may cost the team its consistent point
+	preview, report failover.Report // of --dry-run just before, and of the move
 }
 
-func (m *move) topicReport(topic string) (failover.TopicReport, bool) {
-	for _, t := range m.report.Topics {
+func topicReport(r failover.Report, topic string) (failover.TopicReport, bool) {
+	for _, t := range r.Topics {
 		if t.Name == topic {
 			return t, true
 		}
@@ -200,12 +198,15 @@ func (m *move) checkRecords(t *team) {
 		now, gone := s.observe(topic)
 		t.emptyAtMove[topic] = len(now.readable) == 0
 		v := violation{rule: ruleWindow, site: s, team: t, topic: topic, move: m}
-		report, reported := m.topicReport(topic)
+		report, reported := topicReport(m.report, topic)
 		if window := windowOf(m.status, topic); window >= 0 {
 			s.checkWindow(v, now, m.statusAt.Add(-window), 0, "the status before the move")
 		}
-		if reported && report.MissingAgeMillis >= 0 && !report.Final {
-			s.checkWindow(v, now, m.began.Add(-time.Duration(report.MissingAgeMillis)*time.Millisecond), report.Missing, "the failover's report")
+		if !report.MissingAfter.IsZero() {
+			s.checkWindow(v, now, report.MissingAfter, report.Missing, "the failover's report")
+		}
+		if reported {
+			m.checkPreview(violation{rule: ruleRemoval, site: s, team: t, topic: topic, move: m}, report)
 		}
 		v.rule = ruleCommand
 		if m.planned {
@@ -220,18 +221,67 @@ func (m *move) checkRecords(t *team) {
 	}
 }
 
+// checkPreview requires that a failover does what --dry-run has said, if nothing could be copied in between.
+func (m *move) checkPreview(v violation, report failover.TopicReport) {
+	const calm = 5 * time.Second
+	preview, ok := topicReport(m.preview, v.topic)
+	if !ok || m.disaster == nil || m.began.Sub(m.disaster.from) < calm || m.disaster.ended || m.to.startedAt.After(m.began) {
+		return
+	}
+	if preview.RolledBack >= 0 && preview.RolledBack != report.RolledBack {
+		m.to.violate(v, "the preview rolls back %d records of %s, and the failover %d", preview.RolledBack, v.topic, report.RolledBack)
+	}
+	if report.MissingAfter.Before(preview.MissingAfter) {
+		v.rule = ruleWindow
+		m.to.violate(v, "the preview covers %s until %s, and the failover until %s", v.topic, preview.MissingAfter, report.MissingAfter)
+	}
+}
+
+// notePoints records the points that a status of the site shows for its healthy teams.
+func (s *site) notePoints(m client.MirrorStatus) {
+	for _, p := range m.Points {
+		if t := s.teamOf(p.Topics[0]); t.standby == s && t.wasHealthy(t, time.Now(), nil) && slices.Equal(p.Topics, t.transactionalTopics()) {
+			t.pointAt = p.At
+		}
+	}
+}
+
+// mayLosePoint reports whether the team's commits since its last known point can span a minute, or a disk was full.
+func (m *move) mayLosePoint(t *team) bool {
+	limit := t.pointAt.Add(55 * time.Second)
+	for _, topic := range t.transactionalTopics() {
+		if m.lostAt().After(limit) && slices.ContainsFunc(m.to.source.recordsOf(topic), func(r record) bool { return r.transactional && r.known.After(limit) }) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(t.faults, func(f *fault) bool { return f.name == m.to.fullDisk() && (!f.ended || f.until.After(t.pointAt)) })
+}
+
+// checkPoint requires that the team has failed over to a consistent point, unless something explains why not.
+func (m *move) checkPoint(t *team) {
+	liveGroup, _ := protection.Find(m.report.Warnings, protection.KindLiveGroup)
+	if !m.keepsPoint[t] || slices.Contains(liveGroup.Groups, t.group()) {
+		return
+	}
+	for _, topic := range t.transactionalTopics() {
+		if !slices.Contains(m.report.Consistent, topic) {
+			t.violate(violation{rule: rulePoint, site: m.to, team: t, topic: topic, move: m}, "%s had a point at %.3f, but is not at one", topic, t.pointAt.Sub(t.began).Seconds())
+		}
+	}
+}
+
 // rollbackMax is how much of a healthy team's transactions a failover may remove.
 const rollbackMax = 5 * time.Second
 
 // checkRollback judges the records of v, which the move has removed.
 func (m *move) checkRollback(v violation) {
 	s := m.to
-	unexported := s.checkExport(v)
+	s.checkExport(v)
 	if s.truncatable[v.topic] {
 		return
 	}
-	if report, _ := m.topicReport(v.topic); report.Missing >= 0 && report.Missing < int64(len(v.records)-unexported) {
-		s.violate(v, "the report counts %d for %s, which has lost %s", report.Missing, v.topic, describe(v.records))
+	if report, _ := topicReport(m.report, v.topic); report.RolledBack < int64(len(v.records)) {
+		s.violate(v, "the report counts %d for %s, which has lost %s", report.RolledBack, v.topic, describe(v.records))
 	}
 	var commits []time.Time
 	for _, r := range s.source.recordsOf(v.topic) {
@@ -262,7 +312,10 @@ func (m *move) warnedOfSkips(t *team) bool {
 
 // calledExact reports whether the operator was told that the team's copier repeats nothing.
 func (m *move) calledExact(t *team) bool {
-	inexact := slices.ContainsFunc(m.report.Inconsistent, func(topic string) bool { return strings.HasPrefix(topic, t.prefix()) })
+	isOwn := func(name string) bool { return strings.HasPrefix(name, t.prefix()) }
+	inexact := slices.ContainsFunc(m.report.Inconsistent, isOwn) || slices.ContainsFunc(m.report.Warnings, func(f protection.Finding) bool {
+		return f.Kind != protection.KindProgressAhead && slices.ContainsFunc(slices.Concat(f.Topics, f.Groups), isOwn) // which is about skips
+	})
 	return t.copier == exactlyOnce && (m.planned || !inexact && slices.Contains(m.report.Consistent, t.output()))
 }
 
@@ -298,7 +351,7 @@ func (t *team) checkWork(m *move) {
 		t.violate(v, "%s skips %s without a warning", t.group(), describe(skipped))
 	}
 	if len(repeated) > 0 && (m == nil && t.copier == exactlyOnce || m != nil && m.calledExact(t)) {
-		v.records, v.repeats = repeated, true
+		v.records = repeated
 		t.violate(v, "%s was called exact, but repeats %s", t.group(), describe(repeated))
 	}
 }

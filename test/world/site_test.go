@@ -176,6 +176,7 @@ func (s *site) status(patterns string) (m client.MirrorStatus) {
 	require.NoError(s.t, json.Unmarshal([]byte(r.out), &mirrors), "status of %s: %s", s, r)
 	m = mirrors[0]
 	s.lastStatus = m
+	s.notePoints(m)
 	text := fmt.Sprintf("%s$ kagami status --topics %s\n            %s, window %d ms: %s", s, patterns, m.Status, m.RPOMillis, m.Reason)
 	for _, f := range m.Findings {
 		text += fmt.Sprintf("\n            %s (risk: %t): %.250s", f.Kind, f.Risk, f)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -51,6 +52,9 @@ type team struct {
 	emptyAtMove map[string]bool
 	moves       int // number of its failovers and switchovers
 
+	// pointAt is the time of the latest point that its standby has shown. A change of its topics clears it.
+	pointAt time.Time
+
 	password     string
 	passwordSet  time.Time
 	userCreator  map[*site]bool // the sites on which an operator has set the password
@@ -89,6 +93,13 @@ func (t *team) coreTopics() []string {
 		topics = append(topics, t.changelog())
 	}
 	return topics
+}
+
+// transactionalTopics returns the topics that its transactions use, in order.
+func (t *team) transactionalTopics() []string {
+	return slices.DeleteFunc(slices.Sorted(slices.Values(t.coreTopics())), func(topic string) bool {
+		return t.copier != exactlyOnce && (!t.transactions || topic == t.output())
+	})
 }
 
 // addTeam creates a team on A and starts its applications.

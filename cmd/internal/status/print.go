@@ -40,6 +40,12 @@ func Print(w io.Writer, m client.MirrorStatus) error {
 			condition = "If you failed over now"
 		}
 		fmt.Fprintf(&b, "%s, you would lose %s.\n", condition, loss(m.Exposure))
+		if !m.MissingAfter.IsZero() {
+			fmt.Fprintf(&b, "The source's writes after %s may be missing.\n", TimeOfDay(m.MissingAfter))
+		}
+		if count := protection.CountRolledBack(m.RollsBack()); count != "0" {
+			fmt.Fprintf(&b, "A failover would also roll back %s copied record(s).\n", count)
+		}
 		if m.OffsetsAgeMillis >= 0 {
 			fmt.Fprintf(&b, "Group offsets were copied %s ago.\n", Seconds(m.OffsetsAgeMillis))
 		}
@@ -92,6 +98,9 @@ func loss(e client.Exposure) string {
 	}
 	return "an unknown number of records, because the copy is not known to have been complete"
 }
+
+// TimeOfDay formats the time after which writes may be missing. It rounds down, so that a loss is never understated.
+func TimeOfDay(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
 // Seconds formats a duration in milliseconds, which is unknown if it is negative.
 func Seconds(millis int64) string {

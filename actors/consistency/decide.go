@@ -1,0 +1,119 @@
+package consistency
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"go.uber.org/zap"
+
+	"kagami/actors"
+	"kagami/fsm/cut"
+	"kagami/internal/protection"
+	"kagami/messages"
+	pb "kagami/messages/proto"
+)
+
+// decide commits the group offsets of the stopped topics' point, and then lets their partitions continue.
+// The stored point never changes for those topics, so all of this can be repeated.
+func (s *session) decide(ctx context.Context, stops map[int64]bool) {
+	if len(stops) == 0 {
+		return
+	}
+	decided, stopped, groups := map[string]outcome{}, cut.Point{}, map[string]*pb.GroupOffsets{}
+	for _, t := range s.image.TopicsOfMirror(s.mirror) {
+		at := consistentStop(t)
+		if at != 0 && s.decided[t.Name].At == at {
+			decided[t.Name] = s.decided[t.Name]
+		} else if stops[at] {
+			decided[t.Name] = outcome{At: at}
+			if entry, ok := s.stored[t.Name]; ok {
+				stopped[t.Name] = entry
+				addOffsets(groups, t.Name, entry)
+			}
+		}
+	}
+	missed := protection.Finding{
+		Kind: protection.KindInexact, Groups: s.commitOffsets(ctx, groups),
+		Text: "the failover could not set the offsets of the consistent point, because of members, local commits or an unavailable coordinator; work may be repeated or skipped",
+	}
+	inexact := s.findInexactSets(stopped) // by set, because a group that repeats work writes its results again
+	for _, name := range missed.Groups {
+		for _, o := range groups[name].GetOffsets() {
+			inexact[stopped[o.GetTopic()].Set] = true
+			missed.For = append(missed.For, o.GetTopic())
+		}
+	}
+	for name, entry := range stopped {
+		decided[name] = outcome{At: decided[name].At, Partial: inexact[entry.Set]}
+	}
+	if ctx.Err() != nil {
+		return
+	}
+	s.decided = decided
+	if len(missed.For) > 0 {
+		missed.For = slices.Compact(slices.Sorted(slices.Values(missed.For)))
+		s.missed = append(s.missed, missed)
+	}
+}
+
+// findInexactSets returns the sets whose applications will not be exact although the stopped topics roll back.
+func (s *session) findInexactSets(stopped cut.Point) map[string]bool {
+	inexact := map[string]bool{}
+	for _, t := range s.stored {
+		if t.StoppedAt == 0 { // the stop lacks this topic of the set
+			inexact[t.Set] = true
+		}
+	}
+	for _, t := range stopped {
+		inexact[t.Set] = inexact[t.Set] || t.Unsynced
+	}
+	for _, f := range s.describeInexact(stopped) {
+		inexact[stopped[f.For[0]].Set] = true
+	}
+	return inexact
+}
+
+// addOffsets adds those of a topic's entry. If later offsets have taken effect, it also removes the offsets that a
+// group did not have at the point.
+func addOffsets(groups map[string]*pb.GroupOffsets, name string, t cut.Topic) {
+	add := func(group string, partition int32, o cut.Offset) {
+		if groups[group] == nil {
+			groups[group] = &pb.GroupOffsets{Group: group}
+		}
+		offset := &pb.GroupOffset{Topic: name, Partition: partition, Offset: o.Value, LeaderEpoch: messages.NoEpoch, Metadata: o.Metadata}
+		groups[group].Offsets = append(groups[group].Offsets, offset)
+	}
+	for index, p := range t.Partitions {
+		for group, o := range p.Offsets {
+			add(group, index, o)
+		}
+		for _, group := range t.Groups {
+			if _, committed := p.Offsets[group]; !committed && t.Overtaken {
+				add(group, index, cut.Offset{Value: messages.NoOffset})
+			}
+		}
+	}
+}
+
+// commitOffsets returns the groups whose offsets could not be committed.
+func (s *session) commitOffsets(ctx context.Context, groups map[string]*pb.GroupOffsets) (missed []string) {
+	ctx, cancel := context.WithTimeoutCause(ctx, offsetsTimeout, messages.ErrTimedOut)
+	defer cancel()
+	for len(groups) > 0 {
+		var err error
+		missed, err = s.Mirrors.CommitFinalOffsets(ctx, s.mirror, slices.Collect(maps.Values(groups)))
+		if err != nil && s.Clock.Sleep(ctx, actors.NotReadyDelay) == nil {
+			continue
+		}
+		if err != nil {
+			missed = slices.Sorted(maps.Keys(groups))
+		}
+		if len(missed) > 0 {
+			s.log.Error("cannot commit the offsets of the consistent point for groups that are in use here or unavailable; they may repeat work",
+				zap.Strings("groups", missed[:min(len(missed), 20)]), zap.Error(err))
+		}
+		break
+	}
+	return missed
+}

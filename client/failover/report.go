@@ -1,0 +1,183 @@
+package failover
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"kagami/client"
+	"kagami/internal/protection"
+)
+
+// Report describes the topics after they have become writable.
+type Report struct {
+	Mirror string `json:"mirror"`
+	// DryRun means that nothing was changed, and the report is what [Preview] expects.
+	DryRun bool          `json:"dryRun,omitempty"`
+	Topics []TopicReport `json:"topics"`
+	// Warnings names the groups and topics whose applications may skip work, or repeat it although they are exactly-once.
+	Warnings []protection.Finding `json:"warnings,omitempty"`
+	// NotCopied describes the selected source topics and partitions that this cluster lacks altogether,
+	// the records that a start position has left out, and the topics with damaged logs.
+	NotCopied []protection.Finding `json:"notCopied,omitempty"`
+	// Consistent lists the topics that were rolled back to their consistent point. Inconsistent lists those that
+	// were part of transactions and were not, or not in all partitions, although Options.Latest was not set.
+	Consistent   []string `json:"consistent,omitempty"`
+	Inconsistent []string `json:"inconsistent,omitempty"`
+	// Denials lists the copied ACLs that keep producers from writing to the topics.
+	Denials []Denial `json:"denials,omitempty"`
+	// ReverseMirror names the mirror that now copies the topics back to the old source, if any.
+	ReverseMirror string `json:"reverseMirror,omitempty"`
+	// SourceFenced means that the old source cluster now rejects writes to the topics.
+	SourceFenced bool `json:"sourceFenced"`
+}
+
+// TopicReport describes one topic that has become writable.
+type TopicReport struct {
+	Name       string `json:"topic"`
+	Partitions int    `json:"partitions"`
+	// Missing is the number of offsets that the source is known to have and that were never copied. It is -1
+	// if nothing bounds the loss, for example because the source never reported some partition.
+	Missing int64 `json:"missing"`
+	// RolledBack counts the copied and committed records that the rollback to the consistent point has made unreadable.
+	// The quarantine has them. It is -1 if unknown.
+	RolledBack int64 `json:"rolledBack"`
+	// Final is true if Missing was measured on the source after mirroring stopped. Otherwise Missing is the last known
+	// lag, and the copy may also lack what the source committed after MissingAfter, which is zero if unknown.
+	Final        bool      `json:"final"`
+	MissingAfter time.Time `json:"missingAfter,omitzero"`
+	// OffsetsAgeMillis is how long before the stop the topic's group offsets were last copied. It
+	// is -1 if that is unknown or an earlier command stopped the topic.
+	OffsetsAgeMillis int64 `json:"groupOffsetsAgeMs"`
+}
+
+// newReport summarizes the STOPPED partitions of m and the response to the stop request.
+func newReport(m client.MirrorStatus, results client.TopicResults) *Report {
+	offsetsAge := map[string]time.Duration{}
+	for _, r := range results {
+		if r.Offsets != nil && r.Offsets.Age >= 0 {
+			offsetsAge[r.Topic] = r.Offsets.Age
+		}
+	}
+	r := &Report{Mirror: m.Name}
+	damage := protection.Finding{Kind: protection.KindDamaged, Risk: true, Text: protection.DamagedLog}
+	for _, p := range m.Details {
+		if p.Protection.Damaged && !damage.Names(p.Topic) {
+			damage.Topics = append(damage.Topics, p.Topic)
+		}
+		if len(r.Topics) == 0 || r.Topics[len(r.Topics)-1].Name != p.Topic {
+			t := TopicReport{Name: p.Topic, OffsetsAgeMillis: -1}
+			if age, ok := offsetsAge[p.Topic]; ok {
+				t.OffsetsAgeMillis = age.Milliseconds()
+			}
+			r.Topics = append(r.Topics, t)
+		}
+		t := &r.Topics[len(r.Topics)-1]
+		t.addPartition(p)
+	}
+	if len(damage.Topics) > 0 {
+		r.NotCopied = append(r.NotCopied, damage)
+	}
+	return r
+}
+
+func (t *TopicReport) addPartition(p client.DescribedPartition) {
+	t.Partitions++
+	if p.Stop == nil || p.Stop.RolledBack < 0 || t.RolledBack < 0 {
+		t.RolledBack = -1
+	} else {
+		t.RolledBack += p.Stop.RolledBack
+	}
+	if p.Stop == nil || p.Stop.Lag < 0 || p.Protection.Damaged || t.Missing < 0 {
+		t.Missing, t.MissingAfter = -1, time.Time{}
+		return
+	}
+	t.Missing += p.Stop.Lag
+	if at := time.UnixMilli(p.Stop.CompleteAt).UTC(); t.Partitions == 1 || at.Before(t.MissingAfter) {
+		t.MissingAfter = at
+	}
+}
+
+// newPreview returns the report that a failover would give if nothing changed in the meantime.
+func newPreview(m client.MirrorStatus, latest bool) *Report {
+	r, rollsBack := &Report{Mirror: m.Name, DryRun: true}, m.RollsBack()
+	for _, t := range m.Topics {
+		if t.Status == protection.FailedOver {
+			continue
+		}
+		expected := TopicReport{Name: t.Name, Partitions: t.Partitions, Missing: t.LastKnownLag, MissingAfter: t.MissingAfter, OffsetsAgeMillis: m.OffsetsAgeMillis}
+		if !latest {
+			expected.RolledBack = rollsBack[t.Name]
+		}
+		r.Topics = append(r.Topics, expected)
+	}
+	r.addUnknowns(m)
+	r.addWarnings(m)
+	if latest {
+		return r
+	}
+	inexact := map[string]bool{}
+	for _, f := range m.Findings {
+		if f.Kind == protection.KindNoPoint {
+			r.Inconsistent = append(r.Inconsistent, f.Topics...)
+		}
+		for _, name := range f.For {
+			inexact[name] = inexact[name] || f.Kind == protection.KindInexact
+		}
+	}
+	for _, p := range m.Points {
+		if inexact[p.Topics[0]] {
+			r.Inconsistent = append(r.Inconsistent, p.Topics...)
+		} else {
+			r.Consistent = append(r.Consistent, p.Topics...)
+		}
+	}
+	slices.Sort(r.Consistent)
+	slices.Sort(r.Inconsistent)
+	return r
+}
+
+// addWarnings adds the findings of a status that affect the work of applications, unless the report has them.
+func (r *Report) addWarnings(m client.MirrorStatus) {
+	for _, f := range m.Findings {
+		if f.Kind.AffectsWork() && !slices.ContainsFunc(r.Warnings, func(known protection.Finding) bool { return known.String() == f.String() }) {
+			r.Warnings = append(r.Warnings, f)
+		}
+	}
+}
+
+// addUnknowns adds the losses that the status before the stop could not bound.
+func (r *Report) addUnknowns(before client.MirrorStatus) {
+	unbounded := map[string]bool{}
+	for _, t := range before.Topics {
+		unbounded[t.Name] = t.Status != protection.FailedOver && t.RPOMillis < 0
+	}
+	for i := range r.Topics {
+		if t := &r.Topics[i]; unbounded[t.Name] {
+			t.Missing, t.MissingAfter = cmp.Or(t.Missing, -1), time.Time{}
+		}
+	}
+	for _, f := range before.Findings {
+		if f.Kind.NotCopied() && f.Kind != protection.KindStopped || f.Kind == protection.KindLeftOut {
+			r.NotCopied = append(r.NotCopied, f)
+		}
+	}
+}
+
+// addPoints notes which topics have reached the consistent point.
+func (r *Report) addPoints(after client.MirrorStatus) {
+	reached, missed := map[string]bool{}, map[string]bool{}
+	for _, p := range after.Details {
+		if p.Stop != nil {
+			reached[p.Topic], missed[p.Topic] = reached[p.Topic] || p.Stop.Consistent, missed[p.Topic] || p.Stop.Inconsistent
+		}
+	}
+	for _, t := range r.Topics {
+		switch {
+		case missed[t.Name]:
+			r.Inconsistent = append(r.Inconsistent, t.Name)
+		case reached[t.Name]:
+			r.Consistent = append(r.Consistent, t.Name)
+		}
+	}
+}

@@ -1,0 +1,183 @@
+package cut
+
+import (
+	"maps"
+	"slices"
+
+	"kagami/messages"
+)
+
+// unmirroredMax limits the topics outside the mirror that are named for a producer or a topic.
+const unmirroredMax = 20
+
+// applications is what a tracker knows about the transactional applications of a topic.
+type applications struct {
+	known      bool // the tracker has seen one of its transactions, or continues a point that has the topic
+	groups     map[string]*baseline
+	unmirrored lastUse
+}
+
+// baseline is what a group had committed in a topic when the tracker first saw it there. The logs show only the
+// partitions in which it has committed since.
+type baseline struct {
+	state   baselineState
+	round   int64 // the latest round when it was read
+	offsets map[int32]Offset
+}
+
+type baselineState int8
+
+const (
+	baselineUnread baselineState = iota + 1
+	baselineAhead                // it may be newer than the cut
+	baselineApplied
+	baselineDenied
+)
+
+// lastUse has topics, each with the latest round in which a transaction used it.
+type lastUse map[string]int64
+
+func (u lastUse) add(name string, round int64) lastUse {
+	if u == nil {
+		u = lastUse{}
+	}
+	if last, known := u[name]; known || len(u) < unmirroredMax {
+		u[name] = max(last, round)
+	}
+	return u
+}
+
+func (u lastUse) expire(newest int64) {
+	maps.DeleteFunc(u, func(_ string, round int64) bool { return newest-round > producerIdleMillis })
+}
+
+func (t *Tracker) noteUnmirrored(producer int64, name string) {
+	t.unmirrored[producer] = t.unmirrored[producer].add(name, t.newest)
+}
+
+// noteTransaction records that a producer's transaction uses a topic. An idle topic keeps its unmirrored ones.
+func (t *Tracker) noteTransaction(used *topic, producer int64) {
+	used.known = true
+	used.unmirrored.expire(t.newest)
+	for name, round := range t.unmirrored[producer] {
+		used.unmirrored = used.unmirrored.add(name, round)
+	}
+}
+
+func (t *Tracker) addGroup(input *topic, group string) {
+	t.groups[group] = true
+	if input.groups == nil {
+		input.groups = map[string]*baseline{}
+	}
+	if input.groups[group] == nil {
+		input.groups[group] = &baseline{state: baselineUnread}
+	}
+}
+
+// Resume tells the tracker the sets, groups and unmirrored topics of a stored point, so that it does not have to wait
+// for their next transactions. now is the current time. It ignores the topics that it knows already.
+func (t *Tracker) Resume(stored Point, now int64) {
+	sets := map[string]*topic{}
+	for name, entry := range stored {
+		if entry.StoppedAt != 0 || t.topics[name] != nil && t.topics[name].known {
+			continue
+		}
+		l := t.logOf(messages.TopicPartition{Topic: name})
+		if l == nil {
+			continue
+		}
+		l.topic.known, sets[entry.Set] = true, sets[entry.Set].connect(l.topic)
+		for _, group := range entry.AllGroups() {
+			t.addGroup(l.topic, group)
+		}
+		for _, other := range entry.Unmirrored {
+			l.topic.unmirrored = l.topic.unmirrored.add(other, now)
+		}
+	}
+}
+
+// AddOffsets adds all committed offsets of the groups in [Result.Unread], which must have been read from the source
+// after that result. A nil map means that the group's offsets cannot be read.
+func (t *Tracker) AddOffsets(groups map[string]map[messages.TopicPartition]Offset) {
+	for group, offsets := range groups {
+		for tp, offset := range offsets {
+			if topic := t.topics[tp.Topic]; topic != nil {
+				topic.groups[group].add(tp.Partition, offset)
+			}
+		}
+	}
+	for _, topic := range t.topics {
+		for group, b := range topic.groups {
+			switch offsets, read := groups[group]; {
+			case !read || b.state != baselineUnread:
+			case offsets == nil:
+				b.state = baselineDenied
+			default:
+				b.state, b.round = baselineAhead, t.newest
+			}
+		}
+	}
+}
+
+func (b *baseline) add(partition int32, offset Offset) {
+	if b == nil || b.state != baselineUnread {
+		return
+	}
+	if b.offsets == nil {
+		b.offsets = map[int32]Offset{}
+	}
+	b.offsets[partition] = offset
+}
+
+// applyBaselines applies those that the cut has passed. It returns the groups that have not been read, and the sets
+// that lack a baseline or have no known topic.
+func (c *computation) applyBaselines(setAt map[*topic]int64) (unread []string, unknown map[*topic]bool) {
+	known, unknown := map[*topic]bool{}, map[*topic]bool{}
+	for _, t := range c.topics {
+		set := t.root()
+		known[set] = known[set] || t.known
+		for group, b := range t.groups {
+			if b.state == baselineAhead && b.round < setAt[set] {
+				c.applyBaseline(t, group, b)
+			}
+			if b.state == baselineUnread {
+				unread = append(unread, group)
+			}
+			unknown[set] = unknown[set] || b.state == baselineUnread || b.state == baselineAhead
+		}
+	}
+	for set := range setAt {
+		unknown[set] = unknown[set] || !known[set]
+	}
+	slices.Sort(unread)
+	return slices.Compact(unread), unknown
+}
+
+func (c *computation) applyBaseline(t *topic, group string, b *baseline) {
+	for index, offset := range b.offsets {
+		l := c.logs[messages.TopicPartition{Topic: t.name, Partition: index}]
+		if l == nil {
+			continue
+		}
+		if _, seen := l.offsets[group]; !seen {
+			l.offsets[group] = Commit{Group: group, Input: l.tp, Offset: offset}
+		}
+	}
+	b.state, b.offsets = baselineApplied, nil
+}
+
+// describeApplications completes a topic's entry, which has its offsets already.
+func (c *computation) describeApplications(name string, entry Topic) Topic {
+	t := c.topics[name]
+	if len(t.groups) > 0 {
+		entry.Groups = slices.DeleteFunc(entry.AllGroups(), func(group string) bool {
+			return t.groups[group] == nil || t.groups[group].state != baselineApplied
+		})
+	}
+	maps.DeleteFunc(t.unmirrored, func(other string, _ int64) bool { return c.mirrored(messages.TopicPartition{Topic: other}) })
+	entry.Unmirrored = slices.Sorted(maps.Keys(t.unmirrored))
+	if len(entry.Groups) == 0 {
+		entry.Groups = nil // as it is after decoding
+	}
+	return entry
+}

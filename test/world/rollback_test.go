@@ -1,0 +1,369 @@
+package world
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/internal/protection"
+	"kagami/test/memnet"
+	"kagami/test/nodetest"
+	"kagami/test/testkit"
+	"kagami/test/virtual"
+)
+
+// These tests lead to states that the oracle judges, and add what it cannot know.
+
+var (
+	writesTransactions = workload{transactions: true, interval: time.Second}
+	copiesExactlyOnce  = workload{plain: true, copier: exactlyOnce, interval: time.Second}
+)
+
+func script(t *testing.T, f func(*world)) {
+	t.Helper()
+	virtual.Run(t, func(t *testing.T) { f(newWorld(t, 1)) })
+}
+
+func (m *move) rolledBack() (records int64) {
+	for _, t := range m.report.Topics {
+		records += t.RolledBack
+	}
+	return records
+}
+
+// failOverLater crashes the source, and fails over all teams once the operator has decided.
+func (w *world) failOverLater(to *site, after time.Duration) *move {
+	to.source.checkRemovalsHere("")
+	m := &move{to: to, teams: w.teams, disaster: to.source.crashFor(untilRepaired)}
+	w.wait(after)
+	m.failOver(nil)
+	return m
+}
+
+// keepBusy lets time pass without a quiet time.
+func (w *world) keepBusy(d time.Duration) {
+	for end := time.Now().Add(d); time.Now().Before(end); {
+		w.wait(busyTime)
+	}
+}
+
+func TestRecordsThatLoseTheirMarkerAreCountedAndExported(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", writesTransactions)
+		w.protectAndSettle()
+		red.stop()
+		w.wait(3 * time.Second)
+		red.pause(untilRepaired, red.audit())
+		producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID("large"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		require.NoError(w.t, producer.BeginTransaction())
+		records := []*kgo.Record{{Topic: red.audit(), Value: []byte("one")}}
+		for i := range 1000 {
+			records = append(records, &kgo.Record{Topic: red.input(), Value: fmt.Append(nil, "large", i)})
+		}
+		require.NoError(w.t, producer.ProduceSync(w.t.Context(), records...).FirstErr())
+		require.NoError(w.t, producer.EndTransaction(w.t.Context(), kgo.TryCommit))
+		producer.Close()
+		w.wait(3 * time.Second)
+
+		refused := w.b.runWithInput("n\n", "failover")
+		require.Contains(w.t, refused.err, "A failover would also roll back 1000 copied record(s).")
+		require.Contains(w.t, refused.err, "roll back 1000 record(s) and make them writable here?")
+		require.Regexp(w.t, `Nothing was changed(.|\n)*ROLLED-BACK(.|\n)*red-in +\d +\S+ +1000 +0, and any`, w.b.mustRun("failover --dry-run").out)
+		w.checkAccess()
+		m := w.failOverLater(w.b, busyTime)
+		require.EqualValues(w.t, 1000, m.rolledBack())
+		require.Equal(w.t, 1000, strings.Count(w.b.runQuietly("", "quarantine export --topic "+red.input()).out, "\n"))
+	})
+}
+
+// The second transaction loses its marker too, but is part of the point and is committed again.
+func TestExportOmitsTransactionsThatAreCommittedAgain(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", writesTransactions)
+		w.protectAndSettle()
+		red.stop()
+		w.wait(3 * time.Second)
+		red.pause(untilRepaired, red.audit())
+		begin := func(id string, topics ...string) *kgo.Client {
+			producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID(id), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			require.NoError(w.t, producer.BeginTransaction())
+			for _, topic := range topics {
+				require.NoError(w.t, producer.ProduceSync(w.t.Context(), &kgo.Record{Topic: topic, Value: []byte(id)}).FirstErr())
+			}
+			return producer
+		}
+		for _, producer := range []*kgo.Client{begin("undone", red.input(), red.audit()), begin("kept", red.input())} {
+			require.NoError(w.t, producer.EndTransaction(w.t.Context(), kgo.TryCommit))
+			producer.Close()
+			w.wait(2 * time.Second)
+		}
+		w.a.crashFor(untilRepaired)
+		require.Regexp(w.t, `red-in +\d +\S+ +1 +0, and any`, w.b.mustRun("failover --yes").out)
+		exported := w.b.mustRun("quarantine export --topic %s", red.input()).out
+		require.Contains(w.t, exported, "undone")
+		require.NotContains(w.t, exported, "kept")
+		require.Contains(w.t, w.b.read(red.input()).readable, "kept")
+	})
+}
+
+func TestTroubleOfOneTeamLeavesThePointOfAnotherAlone(t *testing.T) {
+	t.Parallel()
+	for name, trouble := range map[string]func(*team){
+		"recreated changelog for 30 s": func(red *team) {
+			red.deleteTopic(red.changelog(), true)
+			red.keepBusy(30 * time.Second)
+		},
+		"recreated changelog for 80 s": func(red *team) {
+			red.deleteTopic(red.changelog(), true)
+			red.keepBusy(80 * time.Second)
+		},
+		"paused topic when its transactions are given up": func(red *team) {
+			red.pause(untilRepaired, red.changelog())
+			red.wait(290 * time.Second)
+			red.keepBusy(14 * time.Second)
+		},
+		"paused topic and a restart": func(red *team) {
+			red.pause(untilRepaired, red.changelog())
+			red.endFault(red.b.crashFor(0))
+			red.keepBusy(2 * settleTime)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			script(t, func(w *world) {
+				red, blue := w.addTeam("red", copiesExactlyOnce), w.addTeam("blue", copiesExactlyOnce)
+				w.protectAndSettle()
+				trouble(red)
+				m := w.failOverLater(w.b, busyTime)
+				require.True(w.t, m.healthy[blue])
+				require.True(w.t, m.calledExact(blue))
+			})
+		})
+	}
+}
+
+// checkPointOutlives lets a team lose a partition that its standby was behind on, and then fails over after an outage.
+func checkPointOutlives(t *testing.T, outage func(*world)) {
+	t.Helper()
+	script(t, func(w *world) {
+		red := w.addTeam("red", copiesExactlyOnce)
+		w.protectAndSettle()
+		red.pause(untilRepaired, red.changelog())
+		w.wait(3 * time.Second)
+		red.breakDown(untilRepaired, red.changelog())
+		outage(w)
+		m := w.failOverLater(w.b, busyTime)
+		require.Positive(w.t, m.rolledBack())
+		require.True(w.t, m.calledExact(red))
+	})
+}
+
+func TestPointOutlivesAnHourWithoutAPartition(t *testing.T) {
+	checkPointOutlives(t, func(w *world) { w.wait(time.Hour) })
+}
+
+func TestPointOutlivesTheReturnOfPartOfTheSource(t *testing.T) {
+	checkPointOutlives(t, func(w *world) {
+		w.a.crashFor(80 * time.Second)
+		w.wait(3 * time.Minute)
+	})
+}
+
+func TestPointExpiresWhenItWouldUndoMoreThanAMinute(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", writesTransactions)
+		w.protectAndSettle()
+		red.pause(untilRepaired, red.audit())
+		w.keepBusy(70 * time.Second)
+		m := w.failOverLater(w.b, busyTime)
+		require.Zero(w.t, m.rolledBack())
+		require.Contains(w.t, m.report.Inconsistent, red.input())
+	})
+}
+
+// After five minutes, offsets and purges no longer wait for the point. The restart shows that the stored point knows.
+func TestFailoverRestoresOrNamesWhatHasOvertakenThePoint(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", copiesExactlyOnce)
+		blue := w.addTeam("blue", workload{plain: true, copier: atLeastOnce, interval: time.Second})
+		w.protectAndSettle()
+		red.pause(untilRepaired, red.changelog())
+		w.wait(busyTime)
+		red.stop()
+		red.purge(red.input())
+		w.wait(6 * time.Minute)
+		require.Equal(w.t, w.a.offsets(red.group(), red.input()), w.b.offsets(red.group(), red.input()))
+
+		m := &move{to: w.b, teams: w.teams, disaster: w.a.crashFor(untilRepaired)}
+		w.endFault(w.b.crashFor(0))
+		w.wait(busyTime)
+		m.failOver(nil)
+		require.Positive(w.t, m.rolledBack())
+		require.True(w.t, m.calledExact(red))
+		ahead, _ := protection.Find(m.report.Warnings, protection.KindProgressAhead)
+		require.Equal(w.t, []string{blue.group()}, ahead.Groups)
+		start := w.b.read(red.input()).start
+		for p, offset := range w.b.offsets(red.group(), red.input()) {
+			require.LessOrEqual(w.t, start[p], offset, "the purge has removed input whose results are rolled back")
+		}
+	})
+}
+
+func TestFailoverNamesWhatAnExactlyOnceApplicationLacks(t *testing.T) {
+	t.Parallel()
+	for config, named := range map[string]string{
+		"mirror.groups.exclude=red-copier":    "group red-copier: commits in transactions, but its offsets are not mirrored",
+		"mirror.topics.exclude=red-changelog": "topic red-changelog: not mirrored, but used in transactions",
+	} {
+		t.Run(config, func(t *testing.T) {
+			script(t, func(w *world) {
+				w.addTeam("red", copiesExactlyOnce)
+				w.addTeam("blue", copiesExactlyOnce)
+				w.protect()
+				w.b.mustRun("mirror alter --mirror %s --set %s", mirrorName, config)
+				w.wait(settleTime)
+				require.Contains(w.t, w.b.run("status --topics red-in,red-out").out, named)
+				require.NotContains(w.t, w.b.run("status --topics blue-.*").out, named)
+
+				w.a.crashFor(untilRepaired)
+				w.endFault(w.b.crashFor(0))
+				r := w.b.mustRun("failover --yes")
+				require.NotContains(w.t, r.err, "stay exact")
+				require.Contains(w.t, r.out, "Warning: "+named)
+				require.Contains(w.t, r.out, "red-in, red-out: NOT at a consistent point")
+				require.Contains(w.t, r.out, "topics blue-changelog, blue-in, blue-out: at the consistent point")
+			})
+		})
+	}
+}
+
+func TestIdleTopicIsAtThePointAfterAnUndoneFailover(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", writesTransactions)
+		w.protectAndSettle()
+		red.stop()
+		w.wait(3 * time.Second)
+		w.b.mustRun("failover --yes")
+		nodetest.Produce(w.t, w.b.cl, red.audit(), 3)
+		w.b.mustRun("mirror start --topics %s --force", red.pattern())
+		w.wait(settleTime)
+		require.Contains(w.t, w.b.mustRun("failover --yes").out, "topics red-audit, red-in: at the consistent point")
+	})
+}
+
+// The undo removes the results of what the copier has done on B, and A is lost before its offsets replace B's.
+func TestFailoverRightAfterAnUndoWarnsOfLocalOffsets(t *testing.T) {
+	script(t, func(w *world) {
+		red, blue := w.addTeam("red", copiesExactlyOnce), w.addTeam("blue", writesTransactions)
+		w.protectAndSettle()
+		(&move{to: w.b, teams: []*team{red}}).failOver(nil)
+		w.wait(busyTime)
+		blue.pause(untilRepaired, blue.audit()) // which holds the offsets back
+		red.undoFailover()
+		w.wait(busyTime)
+		m := &move{to: w.b, teams: w.teams, disaster: w.a.crashFor(untilRepaired)}
+		w.endFault(w.b.crashFor(0))
+		m.failOver(nil)
+		pending, _ := protection.Find(m.report.Warnings, protection.KindOffsetsPending)
+		require.Contains(w.t, pending.Topics, red.input())
+	})
+}
+
+func TestNoteAboutLocalOffsetsEndsWithTheirSync(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", copiesExactlyOnce)
+		w.protectAndSettle()
+		(&move{to: w.b, teams: w.teams}).failOver(nil)
+		w.wait(busyTime)
+		red.undoFailover()
+		w.keepBusy(settleTime)
+		require.True(w.t, w.loseAndFailOver(w.b).calledExact(red))
+	})
+}
+
+// A keeps the group's member until its session times out, so it does not copy the group's offsets.
+func TestFailoverNamesAGroupWhoseOffsetsAreNotCopied(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", workload{transactions: true, copier: exactlyOnce, interval: time.Second})
+		w.protectAndSettle()
+		first := w.loseAndFailOver(w.b)
+		w.wait(busyTime)
+		red.pauseCopier(untilRepaired)
+		w.endFault(first.disaster)
+		red.failBack()
+		w.wait(busyTime)
+		live, _ := protection.Find(w.loseAndFailOver(w.a).report.Warnings, protection.KindLiveGroup)
+		require.Equal(w.t, []string{red.group()}, live.Groups)
+	})
+}
+
+func TestWindowOfAChainIncludesTheAgeOfThePoint(t *testing.T) {
+	script(t, func(w *world) {
+		red, blue := w.addTeam("red", writesTransactions), w.addTeam("blue", copiesExactlyOnce)
+		w.addChain()
+		w.protectAndSettle()
+		red.pause(untilRepaired, red.audit())
+		for range 8 {
+			w.wait(5 * time.Second)
+			w.checkRemovals("")
+		}
+		status := w.c.look()
+		require.Greater(w.t, windowOf(status, red.input()), 38*time.Second)
+		require.Less(w.t, windowOf(status, blue.output()), rollbackMax)
+		m := w.failOverLater(w.c, busyTime)
+		require.Positive(w.t, m.rolledBack())
+		require.True(w.t, m.calledExact(blue))
+	})
+}
+
+func TestChainAndLocalTransactionsBothGetAPoint(t *testing.T) {
+	script(t, func(w *world) {
+		red, blue := w.addTeam("red", copiesExactlyOnce), w.addTeam("blue", copiesExactlyOnce)
+		w.addChain()
+		w.protectAndSettle()
+		red.stop()
+		w.wait(3 * time.Second)
+		(&move{to: w.b, teams: []*team{red}}).failOver(nil)
+		w.keepBusy(time.Minute)
+		m := w.loseAndFailOver(w.c)
+		require.True(w.t, m.calledExact(red))
+		require.True(w.t, m.calledExact(blue))
+		require.Less(w.t, windowOf(m.status, red.output()), rollbackMax)
+	})
+}
+
+func TestWindowIncludesTheStoredPointRightAfterARestart(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", writesTransactions)
+		w.protectAndSettle()
+		red.pause(untilRepaired, red.audit())
+		w.wait(2 * busyTime)
+		m := &move{to: w.b, teams: w.teams, disaster: w.a.crashFor(untilRepaired)}
+		w.endFault(w.b.crashFor(0))
+		for range 50 {
+			window := windowOf(w.b.status(".*"), red.input())
+			require.True(w.t, window < 0 || window > 2*busyTime, window)
+			time.Sleep(10 * time.Millisecond)
+		}
+		m.failOver(nil)
+	})
+}
+
+func TestStatusPromptAndReportShowTheSameTime(t *testing.T) {
+	script(t, func(w *world) {
+		w.addTeam("red", writesTransactions)
+		w.protectAndSettle()
+		w.b.impairLink(untilRepaired, memnet.Link{Cut: true})
+		w.wait(10 * time.Second)
+		at := w.b.status(".*").MissingAfter.Format(time.RFC3339)
+		require.Contains(w.t, w.b.run("status").out, "The source's writes after "+at+" may be missing.")
+		w.wait(30 * time.Second)
+		r := w.b.mustRun("failover --yes")
+		require.Contains(w.t, r.err, "Writes after "+at+" may be missing.")
+		require.Contains(w.t, r.out, "any written since "+at)
+		require.Contains(w.t, w.b.mustRun("audit --mirror %s", mirrorName).out, "accepted after "+strings.TrimSuffix(at, "Z"))
+	})
+}
