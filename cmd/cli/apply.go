@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 
 	"github.com/spf13/cobra"
 
@@ -63,12 +64,14 @@ func readMirrorsFile(cmd *cobra.Command, path string) (mirrors []mirrorfile.Mirr
 	case "":
 		err = errors.New("--file must be specified")
 	case "-":
-		var text []byte
-		if text, err = io.ReadAll(cmd.InOrStdin()); err == nil {
-			mirrors, err = mirrorfile.Parse("stdin", text)
-		}
+		mirrors, err = mirrorfile.Read("stdin", cmd.InOrStdin())
 	default:
-		mirrors, err = mirrorfile.Load(path)
+		f, openErr := os.Open(path) // it may be a pipe, as with a shell's process substitution
+		if openErr != nil {
+			return nil, nil, openErr
+		}
+		defer func() { _ = f.Close() }()
+		mirrors, err = mirrorfile.Read(path, f)
 	}
 	for _, m := range mirrors {
 		resolved, resolveErr := m.Resolve()

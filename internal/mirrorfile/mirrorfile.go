@@ -51,9 +51,18 @@ type value struct {
 	keep      bool // the cluster keeps the stored value
 }
 
-// Load reads and parses a file.
+// Load reads and parses a regular file.
 func Load(path string) ([]Mirror, error) {
-	text, err := os.ReadFile(path)
+	text, err := readRegularFile(path, fileBytesMax)
+	if err != nil {
+		return nil, err
+	}
+	return Parse(path, text)
+}
+
+// Read is like [Load], but takes the text from r, which may be a pipe.
+func Read(path string, r io.Reader) ([]Mirror, error) {
+	text, err := readAtMost(path, r, fileBytesMax)
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +70,8 @@ func Load(path string) ([]Mirror, error) {
 }
 
 // Parse returns the mirrors that text declares, in order. path names the file in errors, and relative
-// paths in the file start at its directory. The error has a line "PATH:LINE: problem" for each problem.
+// paths in the file start at its directory. The error has a line "PATH:LINE: problem" for each of the
+// first problems.
 func Parse(path string, text []byte) ([]Mirror, error) {
 	var root, next yaml.Node
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
@@ -75,6 +85,9 @@ func Parse(path string, text []byte) ([]Mirror, error) {
 		if err != nil || next.Content[0].ShortTag() != "!!null" { // Generators often end with an empty document.
 			return nil, fmt.Errorf("%s has several YAML documents; put all mirrors under one key %s", path, keyMirrors)
 		}
+	}
+	if remainingBudget(&root, expandedBytesMax) < 0 {
+		return nil, fmt.Errorf("%s is too large once its aliases are expanded; declare fewer mirrors or shorter lists in it", path)
 	}
 	p := &parser{path: path}
 	var mirrors []Mirror
@@ -90,8 +103,9 @@ func Parse(path string, text []byte) ([]Mirror, error) {
 }
 
 type parser struct {
-	path string
-	errs []error
+	path        string
+	errs        []error
+	secretFiles int // references so far
 }
 
 func (p *parser) position(n *yaml.Node) string { return fmt.Sprintf("%s:%d", p.path, n.Line) }
@@ -133,6 +147,9 @@ func (p *parser) eachEntry(n *yaml.Node, what string, f func(key, value *yaml.No
 	}
 	seen := map[string]bool{}
 	for pair := range slices.Chunk(n.Content, 2) {
+		if len(p.errs) >= errorsMax {
+			return
+		}
 		key := followAlias(pair[0])
 		if word := firstWord(key.Value); word != key.Value { // such as a pasted line of a properties file
 			p.failf(key, "the key that begins with %q in %s has a space or an equals sign; write KEY: VALUE", word, what)
@@ -203,7 +220,10 @@ func (p *parser) value(key string, n *yaml.Node) value {
 		kind, arg = n.Content[0].Value, followAlias(n.Content[1]).Value
 	}
 	switch {
+	case kind == keyFile && p.secretFiles == secretFilesMax:
+		p.failf(n, "at most %d secrets can be read from files", secretFilesMax)
 	case kind == keyFile && arg != "":
+		p.secretFiles++
 		if v.file = arg; !filepath.IsAbs(arg) {
 			v.file = filepath.Join(filepath.Dir(p.path), arg)
 		}
@@ -268,7 +288,7 @@ func (m Mirror) Resolve() (map[string]*string, error) {
 func (v value) read() (string, error) {
 	switch {
 	case v.file != "":
-		b, err := os.ReadFile(v.file)
+		b, err := readRegularFile(v.file, secretBytesMax)
 		text := strings.TrimRight(string(b), "\r\n")
 		if err == nil && text == "" {
 			err = fmt.Errorf("%s is empty", v.file)
