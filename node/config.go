@@ -115,6 +115,9 @@ func LoadConfig(file string, overrides []string) (Config, error) {
 // NewConfig validates settings. Unlike [LoadConfig], it ignores the environment.
 func NewConfig(values map[string]string) (Config, error) { return parseConfig(values) }
 
+// SetSecretsKeys replaces the keys with which the node encrypts the secrets that it stores.
+func (c *Config) SetSecretsKeys(keys *secrets.Ring) { c.secrets = keys }
+
 // ApplyProcessLimits sets the Go runtime's memory limit and lowers the defaults that do not
 // fit the process's limits. Call it before Start if the node is the only one in its process.
 func (c *Config) ApplyProcessLimits(log *zap.Logger) { c.limits.Apply(c.static, log) }

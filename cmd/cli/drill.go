@@ -166,14 +166,17 @@ func exercise(cmd *cobra.Command, c *drill.Copy, args []string) (result string, 
 	if in, ok := cmd.InOrStdin().(*os.File); !ok || !progress.IsTerminal(in) { // reading a terminal would suspend the group
 		child.Stdin = cmd.InOrStdin()
 	}
-	child.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	guard := drill.GuardProcessGroup(ctx)
+	defer guard.Close()
+	child.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: guard.Group()}
+	signalGroup := func(s syscall.Signal) error { return syscall.Kill(-cmp.Or(guard.Group(), child.Process.Pid), s) }
 	child.Cancel, child.WaitDelay = func() error {
 		deadline.Pause(ctx) // for good, because the drill only ends from here on
-		return syscall.Kill(-child.Process.Pid, syscall.SIGTERM)
+		return signalGroup(syscall.SIGTERM)
 	}, drillGrace
 	err := child.Run()
 	if child.Process != nil { // processes that the command has left running would outlive the copy
-		_ = syscall.Kill(-child.Process.Pid, syscall.SIGKILL)
+		_ = signalGroup(syscall.SIGKILL)
 	}
 	code := child.ProcessState.ExitCode()
 	c.Report.Command, c.Report.ExitCode = args, &code

@@ -21,6 +21,7 @@ import (
 	"kagami/cmd/internal/deadline"
 	"kagami/internal/network"
 	"kagami/internal/protection"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
 	"kagami/node"
 )
@@ -79,6 +80,7 @@ type Copy struct {
 
 	options  Options
 	settings settings
+	guard    *Guard // of the data directory
 	node     *node.Node
 	admin    *client.Client
 	offsets  map[string]kadm.OffsetResponses // by group, when the applications got access
@@ -100,6 +102,7 @@ func Prepare(ctx context.Context, o Options) (_ *Copy, err error) {
 	if c.settings.dir, err = os.MkdirTemp(o.Dir, "kagami-drill-"); err != nil {
 		return nil, fmt.Errorf("create the data directory: %w", err)
 	}
+	c.guard = guardDirectory(ctx, c.settings.dir)
 	if err := c.prepare(ctx); err != nil {
 		return nil, errors.Join(err, c.Close(ctx))
 	}
@@ -112,6 +115,14 @@ func (c *Copy) prepare(ctx context.Context) error {
 	if err != nil || privateErr != nil {
 		return fmt.Errorf("check --listen, and pass the listener's TLS and SASL settings with --config: %w", errors.Join(err, privateErr))
 	}
+	// The key exists only in memory, so files that outlive the process do not reveal the operator's password.
+	key, keyErr := secrets.NewKey()
+	keys, err := secrets.Parse(key)
+	if err := errors.Join(keyErr, err); err != nil {
+		return fmt.Errorf("create a secrets key: %w", err)
+	}
+	private.SetSecretsKeys(keys)
+	public.SetSecretsKeys(keys)
 	if err := c.start(ctx, private); err != nil {
 		return err
 	}
@@ -226,6 +237,7 @@ func (r *Report) Protected() bool { return r.Standby.Status == protection.Protec
 // Close stops the node and deletes its data, even if ctx has ended.
 func (c *Copy) Close(ctx context.Context) error {
 	defer deadline.Pause(ctx)()
+	defer c.guard.Close()
 	_ = c.stop(ctx) // an unclean stop harms only the data that is deleted next
 	return os.RemoveAll(c.settings.dir)
 }
