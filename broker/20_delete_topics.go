@@ -101,7 +101,7 @@ func (s *Server) topicToDelete(r *request, img *metadata.Image, wanted *kmsg.Del
 	} else {
 		name = *wanted.Topic
 	}
-	all := s.allowedCluster(r, OpDelete) // as in Kafka, DELETE on the cluster permits deleting any topic
+	all := s.deps.Authorizer.AllowedThroughCluster(r.requester, OpDelete, name) // as in Kafka, DELETE on the cluster permits deleting any topic
 	switch {
 	case !all && !s.allowed(r, OpDescribe, KindTopic, name):
 		// The client sent only a topic ID, and is not authorized to learn the topic's name.

@@ -46,7 +46,7 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 		last.ACLs = append(last.ACLs, kmsg.DescribeACLsResponseResourceACL{
 			Principal: a.Principal, Host: a.Host, Operation: kmsg.ACLOperation(a.Operation), PermissionType: kmsg.ACLPermissionType(a.Permission),
 		})
-		if len(a.Mirrors) > 0 {
+		if a.IsCopied() {
 			last.ACLs[len(last.ACLs)-1].UnknownTags.Set(wire.TagCopiedACL, nil)
 		}
 	}

@@ -6,14 +6,24 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/messages"
+	"kagami/messages/wire"
 )
 
 func (s *Server) allowed(r *request, op Operation, kind ResourceKind, name string) bool {
 	ok := s.deps.Authorizer.Allowed(r.requester, op, kind, name)
+	if !ok && isPartOfStop(r, op) {
+		ok = s.deps.Authorizer.AllowedLocally(r.requester, op, kind, name)
+	}
 	if !ok && r.log.Core().Enabled(zap.DebugLevel) {
 		r.log.Debug("authorization denied", zap.String("api", r.api.name), zap.String(messages.FieldPrincipal, r.requester.Principal), zap.Stringer("operation", op), zap.Stringer("resource_type", kind), zap.String("resource", name))
 	}
 	return ok
+}
+
+// isPartOfStop reports whether r needs op to stop topics, or to fence them on the source in a
+// switchover. No copied ACL may prevent that.
+func isPartOfStop(r *request, op Operation) bool {
+	return r.api.key == wire.KeyStopMirrorTopics || r.api.key == wire.KeyRelayToSource && op == OpAlterConfigs
 }
 
 // denied returns the error for a client that lacks a permission. The message names the missing

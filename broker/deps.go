@@ -229,6 +229,10 @@ type Authorizer interface {
 	Allowed(who messages.Requester, op Operation, on ResourceKind, name string) bool
 	// AllowedAny reports whether op is allowed on at least one resource of the type.
 	AllowedAny(who messages.Requester, op Operation, on ResourceKind) bool
+	// AllowedLocally is like Allowed, but ignores the ACLs that mirrors have copied.
+	AllowedLocally(who messages.Requester, op Operation, on ResourceKind, name string) bool
+	// AllowedThroughCluster reports whether op on the cluster permits op on the topic.
+	AllowedThroughCluster(who messages.Requester, op Operation, topic string) bool
 }
 
 // AllowAll is an Authorizer that allows everything.
@@ -239,3 +243,9 @@ func (AllowAll) Allowed(messages.Requester, Operation, ResourceKind, string) boo
 
 // AllowedAny is always true.
 func (AllowAll) AllowedAny(messages.Requester, Operation, ResourceKind) bool { return true }
+
+// AllowedLocally is always true.
+func (AllowAll) AllowedLocally(messages.Requester, Operation, ResourceKind, string) bool { return true }
+
+// AllowedThroughCluster is always true.
+func (AllowAll) AllowedThroughCluster(messages.Requester, Operation, string) bool { return true }

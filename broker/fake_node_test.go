@@ -259,6 +259,14 @@ func (fn *fakeNode) AllowedAny(who messages.Requester, op Operation, on Resource
 	return fn.Allowed(who, op, on, "")
 }
 
+func (fn *fakeNode) AllowedLocally(who messages.Requester, op Operation, on ResourceKind, name string) bool {
+	return fn.Allowed(who, op, on, name)
+}
+
+func (fn *fakeNode) AllowedThroughCluster(who messages.Requester, op Operation, _ string) bool {
+	return fn.Allowed(who, op, KindCluster, ClusterResourceName)
+}
+
 func (fn *fakeNode) Submit(_ context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
 	fn.mu.Lock()
 	defer fn.mu.Unlock()

@@ -150,6 +150,18 @@ var aclOperations = map[ACLResourceType][]ACLOperation{
 // ACLOperations returns the operations that apply to a resource type, not including ACLAll.
 func ACLOperations(t ACLResourceType) []ACLOperation { return aclOperations[t] }
 
+var administrativeOperations = [ACLClusterMirror + 1][]ACLOperation{
+	ACLCluster: {ACLAlter, ACLAlterConfigs, ACLClusterAction},
+	ACLTopic:   {ACLDelete, ACLAlterConfigs},
+}
+
+// AdministrativeOperations returns the operations that a copied ACL does not grant on the cluster, or
+// on a topic that is internal or being mirrored. With them, the source could take over the copy. t must
+// be valid.
+func AdministrativeOperations(t ACLResourceType) []ACLOperation {
+	return administrativeOperations[t]
+}
+
 // Check validates the ACL. The error wraps ErrInvalidRequest.
 func (a ACL) Check() error {
 	bad := func(format string, args ...any) error {
@@ -278,6 +290,7 @@ type ACLReview int8
 const (
 	ACLKept             ACLReview = 1 // the source lacks the grant, but applications here may need it
 	ACLGrantedAfterStop ACLReview = 2 // the grant reached a topic that had already failed over
+	ACLOrphaned         ACLReview = 3 // the mirror that copied the ACL has been deleted
 )
 
 // ACLChange is an ACL that a mirror copies or keeps or, if Gone is set, that the source has deleted.

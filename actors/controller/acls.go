@@ -23,18 +23,19 @@ func (p *plan) createACLs(c messages.CreateACLs) {
 		switch {
 		case existing == nil:
 			p.addRecords(metadata.ACLRecord(metadata.StoredACL{ACL: a, ID: p.env.newID()}))
-		case len(existing.Mirrors) > 0:
-			p.setACLOwners(existing, nil)
+		case existing.IsCopied():
+			p.addRecords(metadata.ACLRecord(metadata.StoredACL{ACL: a, ID: existing.ID}))
 		}
 	}
 }
 
 // setACLOwners records which mirrors own an ACL, that is, have copied it from their sources. An ACL
-// that no mirror owns belongs to the operator.
+// that loses its last owner stays marked as copied, so that deleting a mirror does not release the
+// grants that were withheld from its source.
 func (p *plan) setACLOwners(existing *metadata.StoredACL, mirrors []string) {
 	s := *existing
 	if s.Mirrors = mirrors; len(mirrors) == 0 {
-		s.Review = 0
+		s.Review = messages.ACLOrphaned
 	}
 	p.addRecords(metadata.ACLRecord(s))
 }

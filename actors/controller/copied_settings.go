@@ -112,7 +112,7 @@ func (p *plan) takeOverGroupConfigs(c messages.ResourceChange, replace bool) {
 }
 
 // releaseCopies removes a deleted mirror from the owners of all ACLs and settings, so that a later
-// mirror with the same name cannot change them. What it alone owned now belongs to the operator.
+// mirror with the same name cannot change them. Only the operator can change what it alone owned.
 func (p *plan) releaseCopies(mirror string) {
 	acls := p.img.ACLs()
 	for i := range acls {

@@ -21,6 +21,7 @@ const (
 	findingUnreadable   = "settings-unreadable"
 	findingNotCopied    = "settings-not-copied"
 	findingACLReview    = "acl-review"
+	findingACLWithheld  = "acl-withheld"
 )
 
 // detailsHidden stands in for the users and ACLs in the generic text of a finding.
@@ -29,8 +30,8 @@ const detailsHidden = " (the details require DESCRIBE on the cluster)"
 // findingsShown limits the findings of one kind, and the user names in one finding.
 const findingsShown = 50
 
-// AccessFindings returns the findings that depend on the current metadata: missing and shared users, and
-// ACLs that were kept or copied after a stop. Call it on the mirror's coordinator.
+// AccessFindings returns the findings that depend on the current metadata: missing and shared users,
+// withheld grants, and ACLs that were kept or copied after a stop. Call it on the mirror's coordinator.
 func (ms *Manager) AccessFindings(mirror string) (out []protection.Finding) {
 	h, image := ms.findHandle(mirror), ms.config.Host.Image()
 	if h == nil {
@@ -44,7 +45,7 @@ func (ms *Manager) AccessFindings(mirror string) (out []protection.Finding) {
 			userFinding(protection.Finding{Kind: findingUsersMissing}, doubtful,
 				"SCRAM users that may use the topics have no credential for their mechanism here", MissingUsersAdvice))
 	}
-	out = append(out, sharedUsers(image, mirror, ms.config.Static)...)
+	out = slices.Concat(out, sharedUsers(image, mirror, ms.config.Static), withheldGrants(image, mirror))
 	reviews := map[messages.ACLReview][]messages.ACL{}
 	for _, a := range image.ACLs() {
 		if a.Review != 0 && slices.Contains(a.Mirrors, mirror) {
@@ -58,6 +59,32 @@ func (ms *Manager) AccessFindings(mirror string) (out []protection.Finding) {
 	return slices.Concat(out,
 		aclNotes(reviews[messages.ACLKept], stopped, "is kept for the moved applications, although the source has revoked it; to end this note, create or delete the ACL here"),
 		aclNotes(reviews[messages.ACLGrantedAfterStop], stopped, "was copied from the source after the stop; to end this note, create the ACL here, or delete it on both clusters"))
+}
+
+// withheldGrants returns the notes about the principals to which a mirror's ACLs grant less than on the
+// source. See [messages.AdministrativeOperations].
+func withheldGrants(image *metadata.Image, mirror string) []protection.Finding {
+	var mirrored []string
+	for _, t := range image.TopicsOfMirror(mirror) {
+		if t.IsMirrored() {
+			mirrored = append(mirrored, t.Name)
+		}
+	}
+	onCluster, onTopics := map[string]bool{}, map[string]bool{}
+	for _, a := range image.ACLs() {
+		switch {
+		case a.Permission != messages.ACLAllow, !slices.Contains(a.Mirrors, mirror):
+		case a.Type == messages.ACLCluster && slices.ContainsFunc(messages.AdministrativeOperations(a.Type), a.Includes):
+			onCluster[a.Principal] = true
+		case a.Type == messages.ACLTopic && slices.ContainsFunc(messages.AdministrativeOperations(a.Type), a.Includes) && len(a.CoveredIn(mirrored)) > 0:
+			onTopics[a.Principal] = true
+		}
+	}
+	return slices.Concat(
+		userFinding(protection.Finding{Kind: findingACLWithheld, AfterFailover: true}, slices.Sorted(maps.Keys(onCluster)),
+			"copied ACLs do not grant ALTER, ALTER_CONFIGS or CLUSTER_ACTION on this cluster", "to grant them, create the ACLs here"),
+		userFinding(protection.Finding{Kind: findingACLWithheld}, slices.Sorted(maps.Keys(onTopics)),
+			"copied ACLs do not grant DELETE or ALTER_CONFIGS on mirrored topics", "they apply in full after a failover"))
 }
 
 // sharedUsers returns the findings about imported credentials whose users have since been given

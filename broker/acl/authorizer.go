@@ -1,6 +1,7 @@
 package acl
 
 import (
+	"slices"
 	"sync/atomic"
 
 	"kagami/messages"
@@ -34,8 +35,8 @@ func New(o Options) *Authorizer {
 	return a
 }
 
-func (a *Authorizer) currentIndex() *index {
-	acls := a.image().ACLs()
+func (a *Authorizer) indexOf(image *metadata.Image) *index {
+	acls := image.ACLs()
 	if x := a.index.Load(); x.builtFrom(acls) {
 		return x
 	}
@@ -46,38 +47,95 @@ func (a *Authorizer) currentIndex() *index {
 
 // Allowed reports whether the requester may perform op on a resource. Super users always may.
 // Otherwise any matching DENY wins, and access requires a matching ALLOW unless AllowIfNone
-// applies. A mirror without ACLs is then as protected as the cluster, because whoever controls a
-// mirror controls its credentials and the ACLs that it copies.
+// applies. Copied ACLs neither grant [messages.AdministrativeOperations] nor lock operators out: see
+// docs/reference/security.md.
 func (a *Authorizer) Allowed(requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType, name string) bool {
 	if a.super[requester.Principal] {
 		return true
 	}
-	x := a.currentIndex()
-	if resourceType <= 0 || int(resourceType) >= len(x.byType) {
+	if resourceType <= 0 || resourceType > messages.ACLClusterMirror {
 		return false
 	}
-	v := x.byType[resourceType].evaluate(requester, op, name)
+	image := a.image()
+	x, q := a.indexOf(image), query{requester, op, resourceType, name, ruleFor(image, op, resourceType, name)}
+	if a.decide(x, q) {
+		return true
+	}
+	q.copies = copiesIgnored
+	return x.copies && overridesCopies(x, q) && a.decide(x, q)
+}
+
+// AllowedLocally reports whether the requester would be allowed if no ACL had been copied.
+func (a *Authorizer) AllowedLocally(requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType, name string) bool {
+	valid := resourceType > 0 && resourceType <= messages.ACLClusterMirror
+	return a.super[requester.Principal] || valid && a.decide(a.indexOf(a.image()), query{requester, op, resourceType, name, copiesIgnored})
+}
+
+// AllowedThroughCluster reports whether the requester has op on the cluster, as a substitute for op on
+// the topic. A grant that would be withheld on the topic is withheld here too.
+func (a *Authorizer) AllowedThroughCluster(requester messages.Requester, op messages.ACLOperation, topic string) bool {
+	image := a.image()
+	q := query{requester, op, messages.ACLCluster, messages.ACLClusterName, ruleFor(image, op, messages.ACLTopic, topic)}
+	return a.super[requester.Principal] || a.decide(a.indexOf(image), q)
+}
+
+// ruleFor decides whether copied ACLs may grant op on a resource. Internal topics are protected like
+// mirrored ones, because their configs can make a stop fail.
+func ruleFor(image *metadata.Image, op messages.ACLOperation, kind messages.ACLResourceType, name string) copyRule {
+	if !slices.Contains(messages.AdministrativeOperations(kind), op) {
+		return copiesApply
+	}
+	if kind == messages.ACLTopic && !messages.IsInternalTopic(name) && !image.Topic(name).IsMirrored() {
+		return copiesApply
+	}
+	return copiesDenyOnly
+}
+
+// overridesCopies reports whether local ACLs alone may allow q. That is so for the status of a mirror,
+// for what an operator reads during a failover or switchover, and for an administrator's removal of
+// the ACLs that deny writes afterwards.
+func overridesCopies(x *index, q query) bool {
 	switch {
+	case q.op == messages.ACLDescribe && q.kind == messages.ACLClusterMirror:
+		return true
+	case q.op == messages.ACLDescribe, q.op == messages.ACLDescribeConfigs && q.kind != messages.ACLCluster:
+		return x.isOperator(q.who)
+	case q.op == messages.ACLAlter && q.kind == messages.ACLCluster, q.kind == messages.ACLClusterMirror:
+		return x.isAdministrator(q.who)
+	default:
+		return false
+	}
+}
+
+// decide evaluates q for a user who is not a super user. With AllowIfNone, a mirror without ACLs is as
+// protected as the cluster, because whoever controls a mirror controls its credentials and the ACLs
+// that it copies.
+func (a *Authorizer) decide(x *index, q query) bool {
+	switch v := x.evaluate(&q); {
 	case v.deny:
 		return false
 	case v.allow:
 		return true
 	case v.found || !a.allowIfNone:
 		return false
-	case resourceType == messages.ACLClusterMirror:
-		return a.allowedOnEveryMirror(requester, op)
+	case q.kind == messages.ACLClusterMirror:
+		return a.allowedOnEveryMirror(x, q)
 	default:
 		return true
 	}
 }
 
-// allowedOnEveryMirror reports whether the cluster's ACLs permit op on the mirrors that have no
+// allowedOnEveryMirror reports whether the cluster's ACLs permit q on the mirrors that have no
 // ACLs. CREATE on the cluster does not count, because applications have it to create topics.
-func (a *Authorizer) allowedOnEveryMirror(requester messages.Requester, op messages.ACLOperation) bool {
+func (a *Authorizer) allowedOnEveryMirror(x *index, q query) bool {
 	onCluster := func(op messages.ACLOperation) bool {
-		return a.Allowed(requester, op, messages.ACLCluster, messages.ACLClusterName)
+		copies := q.copies
+		if copies == copiesApply && slices.Contains(messages.AdministrativeOperations(messages.ACLCluster), op) {
+			copies = copiesDenyOnly
+		}
+		return a.decide(x, query{q.who, op, messages.ACLCluster, messages.ACLClusterName, copies})
 	}
-	return onCluster(messages.ACLAlter) || op != messages.ACLCreate && onCluster(op)
+	return onCluster(messages.ACLAlter) || q.op != messages.ACLCreate && onCluster(q.op)
 }
 
 // anyName is an arbitrary resource name. Like Kafka, AllowedAny first checks access to this name,
@@ -90,21 +148,22 @@ func (a *Authorizer) AllowedAny(requester messages.Requester, op messages.ACLOpe
 	if a.Allowed(requester, op, resourceType, anyName) {
 		return true
 	}
-	x := a.currentIndex()
-	if resourceType <= 0 || int(resourceType) >= len(x.byType) {
+	x := a.indexOf(a.image())
+	return resourceType > 0 && int(resourceType) < len(x.byType) && x.byType[resourceType].grantsAny(requester, op)
+}
+
+// grantsAny reports whether an ALLOW ACL for op matches some resource name that no DENY ACL matches.
+func (i *typeIndex) grantsAny(requester messages.Requester, op messages.ACLOperation) bool {
+	if i.hasRule(i.literal[messages.ACLWildcard], requester, op, true) {
 		return false
 	}
-	k := &x.byType[resourceType]
-	if k.hasRule(k.literal[messages.ACLWildcard], requester, op, true) {
-		return false
-	}
-	for name, entries := range k.literal {
-		if k.hasRule(entries, requester, op, false) && (name == messages.ACLWildcard || !k.isNameDenied(requester, op, name, k.literal[name])) {
+	for name, entries := range i.literal {
+		if i.hasRule(entries, requester, op, false) && (name == messages.ACLWildcard || !i.isNameDenied(requester, op, name, i.literal[name])) {
 			return true
 		}
 	}
-	for prefix, entries := range k.prefixed {
-		if k.hasRule(entries, requester, op, false) && !k.isNameDenied(requester, op, prefix, nil) {
+	for prefix, entries := range i.prefixed {
+		if i.hasRule(entries, requester, op, false) && !i.isNameDenied(requester, op, prefix, nil) {
 			return true
 		}
 	}

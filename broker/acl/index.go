@@ -13,6 +13,7 @@ import (
 type index struct {
 	source []metadata.StoredACL // the ACLs that the index was built from
 	byType [messages.ACLClusterMirror + 1]typeIndex
+	copies bool // some ACL is copied
 }
 
 // typeIndex holds the ACLs of one resource type.
@@ -29,6 +30,25 @@ type entry struct {
 	address   netip.Addr // parsed host; invalid if host is not an IP address
 	op        messages.ACLOperation
 	deny      bool
+	copied    bool // see [metadata.StoredACL.IsCopied]
+}
+
+// copyRule says what copied ACLs mean for a decision.
+type copyRule int
+
+const (
+	copiesApply    copyRule = iota + 1
+	copiesDenyOnly          // they grant nothing, but still deny and still close a resource that has no other ACL
+	copiesIgnored
+)
+
+// query is a permission to be decided.
+type query struct {
+	who    messages.Requester
+	op     messages.ACLOperation
+	kind   messages.ACLResourceType
+	name   string
+	copies copyRule
 }
 
 // anyUser is the wildcard principal.
@@ -40,7 +60,8 @@ func newIndex(acls []metadata.StoredACL) *index {
 		if s.Type <= 0 || int(s.Type) >= len(x.byType) {
 			continue
 		}
-		e := entry{principal: s.Principal, host: s.Host, op: s.Operation, deny: s.Permission == messages.ACLDeny}
+		e := entry{principal: s.Principal, host: s.Host, op: s.Operation, deny: s.Permission == messages.ACLDeny, copied: s.IsCopied()}
+		x.copies = x.copies || e.copied
 		if a, err := netip.ParseAddr(s.Host); err == nil {
 			e.address = a.Unmap()
 		}
@@ -73,31 +94,47 @@ func (i *index) builtFrom(acls []metadata.StoredACL) bool {
 // allows or denies the request.
 type verdict struct{ found, allow, deny bool }
 
-func (v *verdict) add(entries []entry, who messages.Requester, op messages.ACLOperation) {
+func (v *verdict) add(entries []entry, q *query) {
 	for i := range entries {
 		e := &entries[i]
+		if e.copied && q.copies == copiesIgnored {
+			continue
+		}
 		v.found = true
 		switch {
-		case !e.appliesTo(who):
+		case !e.appliesTo(q.who):
 		case e.deny:
-			v.deny = v.deny || e.op == op || e.op == messages.ACLAll
-		default:
-			v.allow = v.allow || e.grants(op)
+			v.deny = v.deny || e.op == q.op || e.op == messages.ACLAll
+		case !e.copied || q.copies == copiesApply:
+			v.allow = v.allow || e.grants(q.op)
 		}
 	}
 }
 
-func (i *typeIndex) evaluate(who messages.Requester, op messages.ACLOperation, name string) (v verdict) {
-	v.add(i.literal[name], who, op)
-	if name != messages.ACLWildcard {
-		v.add(i.literal[messages.ACLWildcard], who, op)
+func (i *index) evaluate(q *query) (v verdict) {
+	k := &i.byType[q.kind]
+	v.add(k.literal[q.name], q)
+	if q.name != messages.ACLWildcard {
+		v.add(k.literal[messages.ACLWildcard], q)
 	}
-	for _, n := range i.lengths {
-		if n <= len(name) {
-			v.add(i.prefixed[name[:n]], who, op)
+	for _, n := range k.lengths {
+		if n <= len(q.name) {
+			v.add(k.prefixed[q.name[:n]], q)
 		}
 	}
 	return v
+}
+
+// isAdministrator reports whether the local ACLs explicitly give who ALTER on the cluster.
+func (i *index) isAdministrator(who messages.Requester) bool {
+	v := i.evaluate(&query{who, messages.ACLAlter, messages.ACLCluster, messages.ACLClusterName, copiesIgnored})
+	return v.allow && !v.deny
+}
+
+// isOperator reports whether the local ACLs explicitly give who ALTER on the cluster or on a mirror.
+// ACLs on mirrors are always local.
+func (i *index) isOperator(who messages.Requester) bool {
+	return i.isAdministrator(who) || i.byType[messages.ACLClusterMirror].grantsAny(who, messages.ACLAlter)
 }
 
 // appliesTo reports whether the entry matches the requester's principal and host.

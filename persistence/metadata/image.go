@@ -59,6 +59,11 @@ func (t *Topic) IsCopyOf(source messages.TopicID) bool {
 	return messages.IsSameTopic(source, t.ID, t.Configs[messages.SourceTopicIDConfig])
 }
 
+// IsMirrored reports whether t belongs to a mirror and no stop has been requested. t may be nil.
+func (t *Topic) IsMirrored() bool {
+	return t != nil && t.Mirror != "" && t.Desired != messages.DesiredStopped
+}
+
 // SourceID returns the ID that t's original is known to have on the source. It is zero if the source has
 // not reported one yet.
 func (t *Topic) SourceID() messages.TopicID {

@@ -14,10 +14,13 @@ import (
 type StoredACL struct {
 	messages.ACL
 	ID messages.TopicID
-	// Mirrors lists the mirrors that copied the ACL. It is empty if an operator created it.
+	// Mirrors lists the existing mirrors that copied the ACL. It is empty if an operator created it.
 	Mirrors []string
 	Review  messages.ACLReview // zero for an operator's ACL
 }
+
+// IsCopied reports whether the ACL came from a source, and no operator has created it here since.
+func (s StoredACL) IsCopied() bool { return len(s.Mirrors) > 0 || s.Review == messages.ACLOrphaned }
 
 // ACLs returns all ACLs in sorted order. Successive images share the slice until an ACL changes.
 func (i *Image) ACLs() []StoredACL { return i.acls }
