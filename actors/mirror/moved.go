@@ -193,7 +193,10 @@ func (m *moved) stays(mirror string, a messages.ACL) bool {
 func (m *moved) controls(s messages.Setting, exists bool) bool {
 	switch s.Kind {
 	case messages.SettingQuota:
-		return s.Entity.User.Name != "" && m.hasUser(s.Entity.User.Name)
+		if user := s.Entity.User.Name; user != "" {
+			return m.hasUser(user)
+		}
+		return len(m.topics) > 0 // any application may have the client ID or address, or be subject to a default
 	case messages.SettingGroupConfig:
 		_, used := slices.BinarySearch(m.inUse.Groups, s.Name)
 		return used
