@@ -126,11 +126,11 @@ func (v *SourceView) needsLeftOut(offsets committedOffsets) bool {
 
 // noteGroupsBelowStart replaces the risk about the groups that need records which were left out.
 func (s *syncer) noteGroupsBelowStart(groups map[string]bool) {
-	const kind = "below-start"
+	const kind = protection.KindBelowStart
 	var risk []protection.Finding
 	if len(groups) > 0 {
 		risk = []protection.Finding{{Kind: kind, Risk: true, Groups: slices.Sorted(maps.Keys(groups)), Text: "an offset lies below the start position, so a failover would skip records; " +
 			"wait until the group has consumed them, or add it to " + config.MirrorGroupsExclude}}
 	}
-	s.findings.Set(kind, risk...)
+	s.findings.Set(string(kind), risk...)
 }

@@ -14,7 +14,6 @@ import (
 
 	"kagami/client"
 	"kagami/fetch"
-	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/groups"
@@ -121,16 +120,11 @@ func (s *switchover) findBlockers(ctx context.Context, m client.MirrorStatus, wa
 		behind = append(behind, "the new topic "+topic+" is not mirrored yet")
 	}
 	slices.Sort(behind)
-	if blockers = append(blockers, behind...); err != nil || len(blockers) > 0 {
+	blockers = slices.Concat(blockers, behind, findUncopied(m))
+	if err != nil || len(blockers) > 0 {
 		return state, blockers, err
 	}
-	differing, err := s.compareGroupOffsets(ctx, state, func(source, copied int64) bool { return copied == source })
-	if _, held := protection.Find(m.Findings, protection.KindNewerOffsets); held && len(differing) > 0 {
-		blockers = append(blockers, "another topic of the mirror holds group offsets back; kagami status names it")
-	}
-	for _, group := range differing {
-		blockers = append(blockers, fmt.Sprintf("the offsets of group %s have not been copied (if the group already runs here, add it to %s)", group, config.MirrorGroupsExclude))
-	}
+	blockers, err = s.findGroupBlockers(ctx, m, state)
 	return state, blockers, err
 }
 
@@ -149,6 +143,29 @@ func (s *switchover) checkISRs(ctx context.Context, m client.MirrorStatus) (bloc
 	}
 	slices.Sort(blockers)
 	return blockers, waived, nil
+}
+
+// isBehind reports whether a partition of m is not protected. The topics in waived are excused for their ISR
+// on the source, but not for a damaged copy.
+func isBehind(m client.MirrorStatus, waived map[string]bool) bool {
+	return slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
+		excused := waived[p.Topic] && !p.Protection.Damaged
+		return p.Protection.Level != protection.Protected && p.Protection.Level != protection.FailedOver && !excused
+	})
+}
+
+// findUncopied describes the selected source topics that the mirror will not copy until the operator acts.
+func findUncopied(m client.MirrorStatus) (problems []string) {
+	for _, f := range m.Findings {
+		if f.Kind == protection.KindSkipped || f.Kind == protection.KindDenied {
+			problems = append(problems, f.String()+"; if it is not needed, leave it out with --topics or kagami retire")
+		}
+	}
+	conflict, _ := protection.Find(m.Findings, protection.KindConflict)
+	for _, topic := range conflict.Topics {
+		problems = append(problems, fmt.Sprintf("topic %s is not mirrored, because a local topic has the same name; leave it out with --topics", topic))
+	}
+	return problems
 }
 
 // coveredSince reports whether the window of every mirrored partition of m is at most idle. The
@@ -179,35 +196,6 @@ func (s *switchover) findUndiscovered(ctx context.Context, m client.MirrorStatus
 	return found, nil
 }
 
-// compareGroupOffsets returns the groups for which the destination lacks one of the source's
-// committed offsets, or has an offset for which acceptable returns false. Both offsets are first
-// clamped between the destination's log start and the source's high watermark.
-func (s *switchover) compareGroupOffsets(ctx context.Context, source sourceState, acceptable func(source, copied int64) bool) (differing []string, _ error) {
-	if len(source.committed) == 0 {
-		return nil, nil
-	}
-	dst := kadm.NewClient(s.dst.Kgo())
-	starts, err := listOffsets(ctx, dst.ListStartOffsets, source.topics)
-	if err != nil {
-		return nil, fmt.Errorf("read the destination's start offsets: %w", err)
-	}
-	committing := slices.DeleteFunc(slices.Clone(source.groups), func(g kadm.ListedGroup) bool { return source.committed[g.Group] == nil })
-	copied, _, err := fetchCommitted(ctx, dst, committing, source.topics)
-	if err != nil {
-		return nil, fmt.Errorf("destination: %w", err)
-	}
-	for _, g := range committing {
-		for tp, want := range source.committed[g.Group] {
-			clamp := func(offset int64) int64 { return min(max(offset, starts[tp]), source.ends[tp]) }
-			if got, ok := copied[g.Group][tp]; !ok || !acceptable(clamp(want), clamp(got)) {
-				differing = append(differing, g.Group)
-				break
-			}
-		}
-	}
-	return differing, nil
-}
-
 // readSource reads the offsets and groups of the sorted topics from the source.
 func (s *switchover) readSource(ctx context.Context, topics []string) (state sourceState, err error) {
 	if state.topics, state.readAt = topics, s.clock.Now(); len(topics) == 0 {
@@ -236,13 +224,11 @@ func (s *switchover) readSource(ctx context.Context, topics []string) (state sou
 
 // listMirroredGroups returns the source's groups whose offsets the mirror copies.
 func (s *switchover) listMirroredGroups(ctx context.Context, src *kadm.Client) ([]kadm.ListedGroup, error) {
-	include, includeErr := messages.CompilePatterns(messages.ParseList(s.configs[config.MirrorGroupsInclude]))
-	exclude, excludeErr := messages.CompilePatterns(messages.ParseList(s.configs[config.MirrorGroupsExclude]))
 	listed, err := src.ListGroups(ctx)
-	if err = cmp.Or(includeErr, excludeErr, err); err != nil {
+	if err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(listed.Sorted(), func(g kadm.ListedGroup) bool { return !include.Match(g.Group) || exclude.Match(g.Group) }), nil
+	return slices.DeleteFunc(listed.Sorted(), func(g kadm.ListedGroup) bool { return !s.copiesGroup(g.Group) }), nil
 }
 
 // findActiveGroups returns the groups that have members, and that either have committed offsets in

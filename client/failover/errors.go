@@ -16,8 +16,8 @@ var (
 	// ErrSplitsTransactions means that the selection has only some of the topics of a consistent point. Its
 	// reasons are the missing topics. Nothing was changed.
 	ErrSplitsTransactions = errors.New("the topics share transactions with others")
-	// ErrWouldLose means that waiting cannot make a switchover lossless, for example because a partition
-	// is paused. Nothing was changed.
+	// ErrWouldLose means that a switchover cannot be lossless until someone acts, for example because a partition
+	// is paused or a group needs records that the copy lacks. Nothing was changed.
 	ErrWouldLose = errors.New("the switchover would lose records")
 	// ErrNotDrained means that the context ended before the source was idle and the copy complete. The
 	// mirror keeps running.

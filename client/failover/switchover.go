@@ -49,9 +49,10 @@ type switchover struct {
 	overtime         func() (end func())
 	src              *kgo.Client
 	configs          map[string]string // the mirror's settings
-	clusterID        string            // of the destination
-	canFence         bool              // true if the source is a Kagami cluster, which can be told to reject writes
-	fenced           []string          // topics for which this run has tried to block writes on the source before the stop
+	copiesGroup      func(group string) bool
+	clusterID        string   // of the destination
+	canFence         bool     // true if the source is a Kagami cluster, which can be told to reject writes
+	fenced           []string // topics for which this run has tried to block writes on the source before the stop
 }
 
 // Switchover moves topics to the destination without loss. It fences writes on a Kagami source,
@@ -74,6 +75,9 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 		o.ConnectSource = connectSource
 	}
 	if s.configs, err = dst.MirrorConfigs(ctx, m.Name); err != nil {
+		return nil, err
+	}
+	if s.copiesGroup, err = groupFilter(s.configs); err != nil {
 		return nil, err
 	}
 	if s.src, err = o.ConnectSource(ctx, m.Name, s.configs); err != nil {
@@ -148,10 +152,11 @@ func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus, rever
 	if err != nil {
 		return err
 	}
-	conflict, _ := protection.Find(m.Findings, protection.KindConflict)
-	for _, topic := range conflict.Topics {
-		problems = append(problems, fmt.Sprintf("topic %s is not mirrored, because a local topic has the same name; leave it out with --topics", topic))
+	skipping, err := s.findGroupsBelowStart(ctx, m)
+	if err != nil {
+		return err
 	}
+	problems = slices.Concat(problems, findUncopied(m), skipping)
 	for _, p := range m.Details {
 		if p.State == messages.StatePaused.String() || p.Hold != "" {
 			problems = append(problems, describeState(p)+"; resume or recover it with kagami mirror")
@@ -202,9 +207,7 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 		// Block writes on the source only once the copy has nearly caught up, so that producers are
 		// not blocked for long. If the mirror picks up a new topic, a later iteration blocks that
 		// one too.
-		behind := slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
-			return p.Protection.Level != protection.Protected && p.Protection.Level != protection.FailedOver && !waived[p.Topic]
-		})
+		behind := isBehind(m, waived)
 		if topics := mirroredTopics(m); err == nil && s.canFence && !behind && !slices.Equal(topics, s.fenced) {
 			s.fenced, watch = topics, activity{}
 			if _, err := s.setFence(ctx, topics); err != nil {
@@ -338,7 +341,11 @@ func (s *switchover) findLateCommits(ctx context.Context, m client.MirrorStatus,
 	if err != nil {
 		return nil, err
 	}
-	return s.compareGroupOffsets(ctx, now, func(source, copied int64) bool { return copied >= source })
+	c, err := s.compareGroups(ctx, now)
+	if err != nil {
+		return nil, err
+	}
+	return c.groupsWhere(c.isLower), nil
 }
 
 // readMissing returns, for each topic that has failed over, how many offsets the source has beyond

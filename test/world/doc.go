@@ -23,5 +23,5 @@
 //	recovery    When the faults end, the mirror becomes protected or names what the operator must do, and
 //	            the applications run.
 //
-// known_test.go lists the violations that the product still has.
+// known_test.go lists the violations that are tolerated until the product is fixed.
 package world

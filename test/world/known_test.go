@@ -1,13 +1,10 @@
 package world
 
 import (
-	"slices"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/internal/protection"
 	"kagami/test/virtual"
 )
 
@@ -20,29 +17,7 @@ type knownFailure struct {
 
 // knownFailures is the only place that excuses a violation. When you fix one, remove its entry and keep its
 // reproduction as a test.
-func knownFailures() []knownFailure {
-	return []knownFailure{
-		{
-			name: "a switchover lets a group skip the records below the start position",
-			matches: func(v violation) bool {
-				if v.rule != ruleCommand || v.move == nil || !v.move.planned || v.topic != "" || v.team == nil {
-					return false
-				}
-				below, _ := protection.Find(v.move.status.Findings, "below-start")
-				return slices.Contains(below.Groups, v.team.group())
-			},
-			reproduce: func(w *world) {
-				red := w.addTeam("red", workload{plain: true, copier: atLeastOnce, interval: time.Second})
-				w.wait(6 * time.Second)
-				red.pauseCopier(untilRepaired)
-				w.wait(5 * time.Second)
-				w.protectFrom("latest")
-				w.wait(5 * time.Second)
-				(&move{to: w.b, teams: w.teams}).switchOver(false)
-			},
-		},
-	}
-}
+func knownFailures() []knownFailure { return []knownFailure{} }
 
 // TestKnownFailuresStillOccur keeps the list free of fixed faults, and shows that the oracle detects them.
 func TestKnownFailuresStillOccur(t *testing.T) {
