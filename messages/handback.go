@@ -186,6 +186,8 @@ type HandbackPartition struct {
 	Divergence
 	// Partial is set if an earlier handback had left the target with part of a copy.
 	Partial bool `json:"partial,omitempty"`
+	// Purged is set if the target has deleted records that a group has yet to consume on this cluster.
+	Purged bool `json:"purged,omitempty"`
 	// EarlierEpochs lists the values of Epoch in the aborted handbacks that preceded this one.
 	EarlierEpochs []int32 `json:"earlierEpochs,omitempty"`
 

@@ -19,6 +19,9 @@ import (
 // parallelCommits limits the groups whose offsets are committed on the target at once.
 const parallelCommits = 32
 
+// groupsShown limits the groups that a note names for the operator to check.
+const groupsShown = 100
+
 // groupOffsets holds a group's offsets in the topics of a handback.
 type groupOffsets struct {
 	Name    string
@@ -65,7 +68,7 @@ func (s *Service) localOffsetsOf(ctx context.Context, g groupOffsets) (out []tar
 		return nil, errors.New("unexpected response")
 	}
 	for _, p := range fetched.Positions {
-		out = append(out, target.GroupOffset{TopicPartition: messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}, Offset: p.Offset, Metadata: p.Metadata, Mirrored: p.Mirrored})
+		out = append(out, target.GroupOffset{TopicPartition: messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}, Offset: p.Offset, Metadata: p.Metadata})
 	}
 	return out, fetched.Err
 }
@@ -120,55 +123,98 @@ func targetGroups(ctx context.Context, cluster *target.Cluster, partitions map[m
 	return out, nil
 }
 
-// mergeGroups returns the offsets to store on the target, sorted by group. A group gets the offsets
-// that it has committed on this cluster. In any other partition it keeps its offset on the target, up
-// to the point where the two logs diverge, so that it skips none of the copied records. An offset that
-// a mirror has copied may be out of date, and is used only if the target has none.
+// bothGroups holds the groups of both clusters, with their offsets in the partitions of a handback.
+type bothGroups struct {
+	local  []groupOffsets
+	theirs map[string]groupOffsets // on the target, by name
+}
+
+// readGroups reads the groups that use the partitions from both clusters.
+func (s *Service) readGroups(ctx context.Context, cluster *target.Cluster, topics []messages.HandbackTopic, partitions map[messages.TopicPartition]messages.HandbackPartition) (b bothGroups, err error) {
+	if b.theirs, err = targetGroups(ctx, cluster, partitions); err != nil {
+		return b, err
+	}
+	b.local, err = s.allLocalGroups(ctx, topicNames(topics))
+	return b, err
+}
+
+// findPurged returns the partitions in which the target has deleted records that a group has consumed only
+// there. logs holds the offsets of the target's partitions.
+func (b bothGroups) findPurged(logs map[messages.TopicPartition]target.Offsets) map[messages.TopicPartition]bool {
+	purged := map[messages.TopicPartition]bool{}
+	for _, g := range b.local {
+		// A group that is below the log start on the target too is probably abandoned, and not worth a whole copy.
+		passed := map[messages.TopicPartition]bool{}
+		for _, o := range b.theirs[g.Name].Offsets {
+			passed[o.TopicPartition] = o.Offset >= logs[o.TopicPartition].Start
+		}
+		for _, o := range g.Offsets {
+			if passed[o.TopicPartition] && o.Offset < logs[o.TopicPartition].Start {
+				purged[o.TopicPartition] = true
+			}
+		}
+	}
+	return purged
+}
+
+// merge returns the offsets to store on the target, sorted by group. This cluster's offsets win, even those
+// that a mirror has copied: the target's may be newer, but the results of that work are truncated. For the same
+// reason, a consumer group gets NoOffset in the other partitions of a topic in which it has an offset here.
+//
+// Any other offset on the target is kept, up to the point where the two logs diverge, so that the group skips
+// none of the copied records. kept names those groups.
 //
 // Active is set in the result if the group has members on the target, which prevents the commit.
-func mergeGroups(local []groupOffsets, theirs map[string]groupOffsets, partitions map[messages.TopicPartition]messages.HandbackPartition) []groupOffsets {
-	offsets := map[string]map[messages.TopicPartition]target.GroupOffset{}
-	merged := maps.Clone(theirs)
-	set := func(group string, o target.GroupOffset, limit int64) {
-		if offsets[group] == nil {
-			offsets[group] = map[messages.TopicPartition]target.GroupOffset{}
-		}
-		if limit != messages.NoOffset {
-			o.Offset = min(o.Offset, limit)
-		}
-		offsets[group][o.TopicPartition] = o
+func (b bothGroups) merge(partitions map[messages.TopicPartition]messages.HandbackPartition) (commits []groupOffsets, kept []string) {
+	local := map[string]groupOffsets{}
+	for _, g := range b.local {
+		local[g.Name] = g
 	}
-	own := map[string]map[messages.TopicPartition]bool{}
-	for _, g := range theirs {
-		own[g.Name] = map[messages.TopicPartition]bool{}
-		for _, o := range g.Offsets {
-			own[g.Name][o.TopicPartition] = true
-			// Commit the offset again even if its value stays the same. That removes its leader epoch,
-			// which may not exist in the copied log.
-			// A share group may also have acknowledged records of the tail above its start offset.
-			if p := partitions[o.TopicPartition]; o.Offset > p.CopyFrom || p.CopyFrom == 0 || g.Share && p.DivergedAt < p.TargetEnd {
-				set(g.Name, o, p.DivergedAt)
+	all := maps.Collect(maps.All(b.theirs))
+	maps.Copy(all, local)
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		g := groupOffsets{Name: name, Share: all[name].Share, Active: b.theirs[name].Active}
+		replaced, consumed := map[messages.TopicPartition]bool{}, map[string]bool{}
+		for _, o := range local[name].Offsets {
+			if p, ok := partitions[o.TopicPartition]; ok {
+				replaced[o.TopicPartition], consumed[o.Topic] = true, true
+				g.Offsets = append(g.Offsets, atMost(o, p.End))
 			}
 		}
-	}
-	for _, g := range local {
-		merged[g.Name] = groupOffsets{Name: g.Name, Share: g.Share, Active: theirs[g.Name].Active}
-		for _, o := range g.Offsets {
-			// A copied offset beyond the divergence point has come from a third cluster.
-			if p, ok := partitions[o.TopicPartition]; ok && (!o.Mirrored || !own[g.Name][o.TopicPartition] || o.Offset > p.DivergedAt) {
-				set(g.Name, o, p.End)
+		for _, o := range b.theirs[name].Offsets {
+			switch p := partitions[o.TopicPartition]; {
+			case replaced[o.TopicPartition]:
+			case consumed[o.Topic] && !g.Share:
+				g.Offsets = append(g.Offsets, target.GroupOffset{TopicPartition: o.TopicPartition, Offset: messages.NoOffset})
+			default:
+				kept = append(kept, name)
+				// Commit the offset again even if its value stays the same. That removes its leader epoch,
+				// which may not exist in the copied log.
+				// A share group may also have acknowledged records of the tail above its start offset.
+				if o.Offset > p.CopyFrom || p.CopyFrom == 0 || g.Share && p.DivergedAt < p.TargetEnd {
+					g.Offsets = append(g.Offsets, atMost(o, p.DivergedAt))
+				}
 			}
 		}
+		slices.SortFunc(g.Offsets, func(x, y target.GroupOffset) int { return x.Compare(y.TopicPartition) })
+		if len(g.Offsets) > 0 {
+			commits = append(commits, g)
+		}
 	}
-	var out []groupOffsets
-	for _, name := range slices.Sorted(maps.Keys(offsets)) {
-		g := merged[name]
-		g.Offsets = slices.SortedFunc(maps.Values(offsets[name]), func(a, b target.GroupOffset) int {
-			return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-		})
-		out = append(out, g)
+	return commits, slices.Compact(kept)
+}
+
+// atMost lowers an offset to limit, unless that is NoOffset.
+func atMost(o target.GroupOffset, limit int64) target.GroupOffset {
+	if limit != messages.NoOffset {
+		o.Offset = min(o.Offset, limit)
 	}
-	return out
+	return o
+}
+
+// keptOffsetsNote names the groups that keep offsets which only the target has.
+func keptOffsetsNote(names []string) string {
+	return "these groups have offsets that only the target knows, and may skip work whose results are truncated there; check their offsets before you start them: " + listAtMost(names, groupsShown)
 }
 
 func activeNames(list []groupOffsets) (names []string) {
@@ -181,40 +227,42 @@ func activeNames(list []groupOffsets) (names []string) {
 	return names
 }
 
-// planGroups returns the offsets to store on the target, and the groups that have members on this
-// cluster. It fails while one of the groups has members on the target.
-func (r *run) planGroups(ctx context.Context, h *metadata.Handback) (commits []groupOffsets, activeHere []string, _ error) {
-	theirs, err := targetGroups(ctx, r.cluster, h.Partitions)
+// planGroups returns the offsets to store on the target, and notes for the operator. It fails while one of
+// the groups has members on the target.
+func (r *run) planGroups(ctx context.Context, h *metadata.Handback) (commits []groupOffsets, notes []string, _ error) {
+	both, err := r.readGroups(ctx, r.cluster, h.Topics, h.Partitions)
 	if err != nil {
 		return nil, nil, err
 	}
-	local, err := r.allLocalGroups(ctx, topicNames(h.Topics))
-	if err != nil {
-		return nil, nil, err
-	}
-	commits = mergeGroups(local, theirs, h.Partitions)
+	commits, kept := both.merge(h.Partitions)
 	if active := activeNames(commits); len(active) > 0 {
 		return nil, nil, fmt.Errorf("stop the consumers of these groups on the target, so that their offsets can be replaced: %s", shortList(active))
 	}
-	return commits, activeNames(local), nil
+	if active := activeNames(both.local); len(active) > 0 {
+		notes = append(notes, "these groups still had members on Kagami, and will read again on the target what they have consumed since: "+shortList(active))
+	}
+	if len(kept) > 0 {
+		notes = append(notes, keptOffsetsNote(kept))
+	}
+	return commits, notes, nil
 }
 
 // copyGroups stores the group offsets on the target, and returns notes for the operator. logs holds
 // the offsets of the target's partitions.
-func (r *run) copyGroups(ctx context.Context, h *metadata.Handback, logs map[messages.TopicPartition]target.Offsets) (notes []string, _ error) {
-	commits, activeHere, err := r.planGroups(ctx, h)
+func (r *run) copyGroups(ctx context.Context, h *metadata.Handback, logs map[messages.TopicPartition]target.Offsets) ([]string, error) {
+	commits, notes, err := r.planGroups(ctx, h)
 	if err != nil {
 		return nil, err
-	}
-	if len(activeHere) > 0 {
-		notes = append(notes, "these groups still had members on Kagami, and will read again on the target what they have consumed since: "+shortList(activeHere))
 	}
 	errs := make([]error, len(commits))
 	parallel.For(len(commits), parallelCommits, func(i int) {
 		g := commits[i]
 		for j, o := range g.Offsets {
-			// Below the log start, auto.offset.reset would apply, which by default skips the whole log.
-			g.Offsets[j].TopicID, g.Offsets[j].Offset = h.Topic(o.Topic).TargetID, max(o.Offset, logs[o.TopicPartition].Start)
+			g.Offsets[j].TopicID = h.Topic(o.Topic).TargetID
+			if o.Offset != messages.NoOffset {
+				// Below the log start, auto.offset.reset would apply, which by default skips the whole log.
+				g.Offsets[j].Offset = max(o.Offset, logs[o.TopicPartition].Start)
+			}
 		}
 		if !g.Share {
 			errs[i] = r.cluster.Commit(ctx, g.Name, g.Offsets)

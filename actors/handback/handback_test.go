@@ -62,38 +62,64 @@ func TestNoGroupSkipsCopiedRecords(t *testing.T) {
 	}
 	local := []groupOffsets{group("moved", kept, 110), group("past-markers", kept, 201), group("running", kept, 5)}
 	running.Offsets = local[2].Offsets
+	commits, named := bothGroups{local, theirs}.merge(partitions)
 	require.Equal(t, []groupOffsets{
 		group("in-tail", kept, 100), group("moved", kept, 110), group("old-epoch", whole, 50), group("past-markers", kept, 200), running,
-	}, mergeGroups(local, theirs, partitions))
+	}, commits)
+	require.Equal(t, []string{"below", "in-tail", "old-epoch"}, named)
 }
 
-func TestGroupThatNeverRanHereKeepsItsOffsetOnTheTarget(t *testing.T) {
-	tp := messages.TopicPartition{Topic: "t"}
-	// The logs diverge at 100, and the target's has expired up to 150.
-	partitions := map[messages.TopicPartition]messages.HandbackPartition{tp: {End: 300, Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 150}}}
-	const none = -1
+func TestOffsetsOnKagamiWin(t *testing.T) {
+	first, second, other := messages.TopicPartition{Topic: "t"}, messages.TopicPartition{Topic: "t", Partition: 1}, messages.TopicPartition{Topic: "u"}
+	// The logs diverge at 100, and the target's have expired up to 150.
+	p := messages.HandbackPartition{End: 300, Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 150}}
+	partitions := map[messages.TopicPartition]messages.HandbackPartition{first: p, second: p, other: p}
+	type offsets = map[messages.TopicPartition]int64
 	for _, tc := range []struct {
 		name               string
-		ours, theirs, want int64
-		mirrored           bool
+		ours, theirs, want offsets
+		share, named       bool
 	}{
-		{"only on the target, beyond the divergence", none, 150, 100, false},
-		{"only on the target, before the divergence", none, 70, 70, false},
-		{"continued on the target", 20, 70, 70, true},
-		{"continued into the tail", 20, 150, 100, true},
-		{"rewound on the target", 20, 5, 5, true},
-		{"expired on the target", 20, none, 20, true},
-		{"rewound here", 20, 70, 20, false},
-		{"mirrored from a third cluster", 250, 70, 250, true},
+		{name: "only on the target, beyond the divergence", theirs: offsets{first: 150}, want: offsets{first: 100}, named: true},
+		{name: "only on the target, before the divergence", theirs: offsets{first: 70}, want: offsets{first: 70}, named: true},
+		{name: "continued on the target", ours: offsets{first: 20}, theirs: offsets{first: 70}, want: offsets{first: 20}},
+		{name: "rewound on the target", ours: offsets{first: 20}, theirs: offsets{first: 5}, want: offsets{first: 20}},
+		{name: "expired on the target", ours: offsets{first: 20}, want: offsets{first: 20}},
+		{name: "another partition on the target", ours: offsets{first: 20}, theirs: offsets{second: 70}, want: offsets{first: 20, second: messages.NoOffset}},
+		{name: "another topic on the target", ours: offsets{first: 20}, theirs: offsets{other: 70}, want: offsets{first: 20, other: 70}, named: true},
+		{name: "share group", ours: offsets{first: 20}, theirs: offsets{first: 70, second: 70}, want: offsets{first: 20, second: 70}, share: true, named: true},
 	} {
-		group := func(offset int64, mirrored bool) (g groupOffsets) {
-			if g.Name = "g"; offset != none {
-				g.Offsets = []target.GroupOffset{{TopicPartition: tp, Offset: offset, Mirrored: mirrored}}
+		group := func(in offsets) groupOffsets {
+			g := groupOffsets{Name: "g", Share: tc.share}
+			for _, tp := range []messages.TopicPartition{first, second, other} {
+				if offset, ok := in[tp]; ok {
+					g.Offsets = append(g.Offsets, target.GroupOffset{TopicPartition: tp, Offset: offset})
+				}
 			}
 			return g
 		}
-		merged := mergeGroups([]groupOffsets{group(tc.ours, tc.mirrored)}, map[string]groupOffsets{"g": group(tc.theirs, false)}, partitions)
-		require.Equal(t, tc.want, merged[0].Offsets[0].Offset, tc.name)
+		commits, named := bothGroups{[]groupOffsets{group(tc.ours)}, map[string]groupOffsets{"g": group(tc.theirs)}}.merge(partitions)
+		require.Equal(t, []groupOffsets{group(tc.want)}, commits, tc.name)
+		require.Equal(t, tc.named, len(named) > 0, tc.name)
+	}
+}
+
+func TestPurgedInputIsCopiedAgain(t *testing.T) {
+	tp := messages.TopicPartition{Topic: "t"}
+	group := func(offset int64) groupOffsets {
+		return groupOffsets{Name: "g", Offsets: []target.GroupOffset{{TopicPartition: tp, Offset: offset}}}
+	}
+	for _, tc := range []struct {
+		name         string
+		ours, theirs int64
+		want         bool
+	}{
+		{"consumed only on the target", 20, 50, true},
+		{"consumed on both clusters", 50, 70, false},
+		{"abandoned", 20, 20, false},
+	} {
+		both := bothGroups{[]groupOffsets{group(tc.ours)}, map[string]groupOffsets{"g": group(tc.theirs)}}
+		require.Equal(t, tc.want, both.findPurged(map[messages.TopicPartition]target.Offsets{tp: {Start: 50}})[tp], tc.name)
 	}
 }
 
@@ -193,6 +219,7 @@ func TestShareGroupForgetsAcknowledgementsInTheTail(t *testing.T) {
 	group := groupOffsets{Name: "g", Share: true, Offsets: []target.GroupOffset{{TopicPartition: tp, Offset: 95}}}
 	for end, want := range map[int64][]groupOffsets{100: nil, 120: {group}} {
 		p := messages.HandbackPartition{Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 100, CopyFrom: 100, TargetEnd: end}}
-		require.Equal(t, want, mergeGroups(nil, map[string]groupOffsets{"g": group}, map[messages.TopicPartition]messages.HandbackPartition{tp: p}))
+		commits, _ := bothGroups{theirs: map[string]groupOffsets{"g": group}}.merge(map[messages.TopicPartition]messages.HandbackPartition{tp: p})
+		require.Equal(t, want, commits)
 	}
 }

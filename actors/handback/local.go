@@ -37,7 +37,7 @@ type inspectRequest struct {
 	partitionRequest
 	Target    target.Offsets
 	Compacted bool
-	// Refill is set if the target must get back the old records that its retention has deleted.
+	// Refill is set if the target must get back the old records that it has deleted.
 	Refill bool
 	// DivergedAt is what an aborted handback found before it changed the target's log, or 0.
 	DivergedAt int64
@@ -48,7 +48,7 @@ type inspectRequest struct {
 
 func newInspectRequest(t messages.HandbackTopic, p messages.HandbackPartition, theirs target.Offsets) inspectRequest {
 	req := inspectRequest{partitionRequest: partitionRequest{p.TopicPartition()}, Target: theirs, Compacted: t.Compacted}
-	req.Refill = t.Interim[config.RetentionMs] != "" || t.Interim[config.RetentionBytes] != ""
+	req.Refill = p.Purged || t.Interim[config.RetentionMs] != "" || t.Interim[config.RetentionBytes] != ""
 	if len(p.EarlierEpochs) > 0 {
 		req.DivergedAt = p.DivergedAt
 	}

@@ -45,6 +45,8 @@ type planner struct {
 	description target.Description
 	policy      targetPolicy
 	hosts       []target.Broker // the live brokers except the guests of other handbacks, ordered by ID
+	groups      bothGroups
+	groupsErr   error // why groups could not be read, which does not end the planning
 }
 
 func addFinding(list *[]string, format string, args []any) {
@@ -215,25 +217,28 @@ func (p *planner) checkTransactions(ctx context.Context) error {
 	return err
 }
 
-// checkGroups checks that the group offsets can be copied.
-func (p *planner) checkGroups(ctx context.Context) error {
+// partitions returns the partitions that have been planned.
+func (p *planner) partitions() map[messages.TopicPartition]messages.HandbackPartition {
 	partitions := map[messages.TopicPartition]messages.HandbackPartition{}
 	for _, part := range p.report.Partitions {
 		partitions[part.TopicPartition()] = part.HandbackPartition
 	}
-	local, err := p.allLocalGroups(ctx, topicNames(p.report.Topics))
-	if err != nil {
-		return err
-	}
-	theirs, err := targetGroups(ctx, p.cluster, partitions)
-	if err != nil {
-		return err
+	return partitions
+}
+
+// checkGroups checks that the group offsets can be copied.
+func (p *planner) checkGroups(ctx context.Context) error {
+	if p.groupsErr != nil {
+		return p.groupsErr
 	}
 	p.report.ShareGroups = p.description.ShareGroups
-	commits := mergeGroups(local, theirs, partitions)
+	commits, kept := p.groups.merge(p.partitions())
+	if len(kept) > 0 {
+		p.note("%s", keptOffsetsNote(kept))
+	}
 	for _, g := range commits {
 		allowed, err := p.cluster.MayCommit(ctx, p.hosts[0].BrokerID, g.Name)
-		switch existing, exists := theirs[g.Name]; {
+		switch existing, exists := p.groups.theirs[g.Name]; {
 		case err != nil:
 			return err
 		case g.Share && !p.report.ShareGroups:

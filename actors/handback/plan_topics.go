@@ -224,8 +224,9 @@ func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *
 func (p *planner) planPartitions(ctx context.Context) error {
 	quietUntil := p.Clock.Now().Add(quietPeriod)
 	var leaders []target.Replica
-	var requests []inspectRequest
+	topics := map[string]messages.HandbackTopic{}
 	for _, t := range p.report.Topics {
+		topics[t.Name] = t
 		for n := range t.Partitions {
 			part := messages.HandbackPartition{Topic: t.Name, Partition: n, Epoch: messages.NoEpoch, Reader: messages.NoNode, End: messages.NoOffset}
 			if now, exists := p.view.Partition(part.TopicPartition()); exists {
@@ -238,15 +239,19 @@ func (p *planner) planPartitions(ctx context.Context) error {
 				part.Replicas, leaders = now.Replicas, append(leaders, now.LeaderReplica())
 			}
 			p.report.Partitions = append(p.report.Partitions, messages.HandbackProgress{HandbackPartition: part, Copied: messages.NoOffset})
-			requests = append(requests, newInspectRequest(t, part, target.Offsets{}))
 		}
 	}
 	before, err := p.cluster.Offsets(ctx, leaders)
 	if err != nil {
 		return err
 	}
-	for i := range requests {
-		requests[i].Target = before[requests[i].TopicPartition]
+	p.groups, p.groupsErr = p.readGroups(ctx, p.cluster, p.report.Topics, p.partitions())
+	purged := p.groups.findPurged(before)
+	var requests []inspectRequest
+	for i := range p.report.Partitions {
+		part := &p.report.Partitions[i].HandbackPartition
+		part.Purged = purged[part.TopicPartition()]
+		requests = append(requests, newInspectRequest(topics[part.Topic], *part, before[part.TopicPartition()]))
 	}
 	related := map[string]bool{}
 	for i, res := range p.inspectAll(ctx, p.settings.Brokers, requests) {

@@ -316,8 +316,9 @@ func describeStrays(partitions []string, guest int32) string {
 }
 
 // shortList joins the first few names.
-func shortList(names []string) string {
-	const shown = 5
+func shortList(names []string) string { return listAtMost(names, 5) }
+
+func listAtMost(names []string, shown int) string {
 	if len(names) > shown {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
 	}

@@ -18,11 +18,12 @@ type GroupOffset struct {
 	TopicID  messages.TopicID // on the target
 	Offset   int64
 	Metadata string
-	Mirrored bool // the offset is a copy that a mirror has made
 }
 
 // Commit stores the offsets of a consumer group that has no members. It stores no leader epoch,
 // because a Java consumer whose committed epoch is above the partition's receives no records.
+// Kafka stores NoOffset like any other value, and clients then treat the partition as having no offset.
+// Unlike OffsetDelete, that needs no DELETE on the group.
 func (c *Cluster) Commit(ctx context.Context, group string, offsets []GroupOffset) error {
 	resp, err := request[*kmsg.OffsetCommitResponse](ctx, c.client, commitRequest(group, offsets))
 	if err != nil {

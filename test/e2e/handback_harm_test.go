@@ -158,7 +158,7 @@ func (w *harmTest) checkOutcome() {
 		limit, _ := w.topicConfig(side, retried, "max.message.bytes")
 		require.Equal(t, []string{"604800000", "5000000"}, []string{retention, limit}, side.Name)
 	}
-	require.Equal(t, []int64{100, 70, 90, 20}, []int64{
+	require.Equal(t, []int64{100, 70, 20, 20}, []int64{
 		w.committedOffset(w.a, "late", expired), w.committedOffset(w.a, "early", expired), w.committedOffset(w.a, "idle", retried), w.committedOffset(w.a, "rewound", retried),
 	})
 	w.createLocalTopic("restored", 1, 1)

@@ -302,6 +302,7 @@ func (r *Report) writeAborted(b *page) {
 	case len(configs) > 0:
 		b.paragraphf("These topics remain locked on the target (%s=0), because their copy may be incomplete.", messages.HandbackWriteLock)
 		b.linef("A new handback completes them. Restore their configs yourself only if you accept what they hold.")
+		b.linef("In that case first reset the target's groups, which may otherwise skip work whose results were truncated.")
 		b.table("LOCKED-TOPIC ORIGINAL-CONFIGS", configs, len(configs))
 	default:
 		b.paragraphf("The target's topics have their original configs and assignments.")
