@@ -23,6 +23,29 @@ func ConnectionConfigs(all map[string]string) map[string]string {
 	return out
 }
 
+// MirrorCoordinator returns the partition of __mirror_state whose leader coordinates a mirror. Its leader
+// epoch is the coordinator's epoch. Without that topic, the result has NoNode and NoEpoch.
+func MirrorCoordinator(image *metadata.Image, mirror string) metadata.Partition {
+	t := image.Topic(messages.MirrorStateTopic)
+	if t == nil || len(t.Partitions) == 0 {
+		return metadata.Partition{Leader: messages.NoNode, LeaderEpoch: messages.NoEpoch}
+	}
+	return t.Partitions[messages.CoordinatorShard(mirror, int32(len(t.Partitions)))]
+}
+
+// CheckCoordinatorEpoch fails unless epoch is that of the mirror's coordinator in image. A later epoch must wait
+// for the metadata, because until then the former coordinator could still overwrite what it stores.
+func CheckCoordinatorEpoch(image *metadata.Image, mirror string, epoch int32) error {
+	current := MirrorCoordinator(image, mirror).LeaderEpoch
+	switch {
+	case epoch < current:
+		return fmt.Errorf("the coordinator of mirror %s has epoch %d, not %d: %w", mirror, current, epoch, messages.ErrFencedLeaderEpoch)
+	case epoch > current:
+		return fmt.Errorf("epoch %d of the coordinator of mirror %s is not in the local metadata yet: %w", epoch, mirror, bus.ErrNotReady)
+	}
+	return nil
+}
+
 // InternalTopics creates the cluster's internal topics on first use.
 type InternalTopics struct {
 	Image  func() *metadata.Image

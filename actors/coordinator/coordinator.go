@@ -7,6 +7,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
+	"kagami/actors"
 	"kagami/actors/lifecycle"
 	"kagami/fsm/mirrorstate"
 	"kagami/internal/clock"
@@ -71,13 +72,7 @@ func deletesMirrorOrTopic(old, image *metadata.Image, topics map[string]struct{}
 // Coordinates reports whether this node leads the __mirror_state partition that stores the
 // mirror's states.
 func (cs *Coordinator) Coordinates(mirror string) bool {
-	image := cs.shards.Image()
-	t := image.Topic(messages.MirrorStateTopic)
-	if t == nil || len(t.Partitions) == 0 {
-		return false
-	}
-	p, ok := t.Partition(messages.CoordinatorShard(mirror, int32(len(t.Partitions))))
-	return ok && p.Leader == cs.config.Node
+	return actors.MirrorCoordinator(cs.shards.Image(), mirror).Leader == cs.config.Node
 }
 
 // Close stops the actors of all __mirror_state partitions and waits for their workers. It is

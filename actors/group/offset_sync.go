@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"kagami/actors"
 	"kagami/actors/lifecycle"
 	"kagami/messages"
 	"kagami/messages/groups"
@@ -38,13 +39,16 @@ func (co *Coordinator) committedOffsets(ctx context.Context, q *pb.GroupOffsetsQ
 // commitMirroredOffsets commits offsets that a mirror has copied from its source.
 func (co *Coordinator) commitMirroredOffsets(ctx context.Context, q *pb.FollowGroups) (*pb.FollowedGroups, error) {
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
-	follows := func(topic string) bool {
-		t := co.topics.Load().image.Topic(topic)
-		return t != nil && t.Mirror == q.GetMirror() && (t.Desired == messages.DesiredActive || q.GetFinal())
+	check := func(topic string) error {
+		image := co.topics.Load().image
+		if t := image.Topic(topic); t == nil || t.Mirror != q.GetMirror() || t.Desired != messages.DesiredActive && !q.GetFinal() {
+			return fmt.Errorf("%w: topic %s is no longer active in the mirror", messages.ErrSettingsChanged, topic)
+		}
+		return actors.CheckCoordinatorEpoch(image, q.GetMirror(), q.GetCoordinatorEpoch())
 	}
 	lifecycle.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
 		g := q.GetGroups()[i]
-		req := groups.Follow{Group: g.GetGroup(), Follows: follows, Final: q.GetFinal()}
+		req := groups.Follow{Group: g.GetGroup(), Check: check, Final: q.GetFinal()}
 		for _, o := range g.GetOffsets() {
 			req.Positions = append(req.Positions, groups.FollowPosition{Expected: o.GetWas(), Position: groups.Position{
 				Topic: o.GetTopic(), Partition: o.GetPartition(), Offset: o.GetOffset(), LeaderEpoch: o.GetLeaderEpoch(), Metadata: o.GetMetadata(),

@@ -158,6 +158,8 @@ type syncer struct {
 	healthy      map[string]struct{}
 	logged       *logOnce
 	countFailure func(SyncTask)
+	// epoch is the coordinator's epoch in which the offsets that are being stored were read.
+	epoch int32
 
 	authorizes bool // this cluster has an authorizer
 	access     *accessSync

@@ -267,11 +267,19 @@ func (ms *Manager) CommitFinalOffsets(ctx context.Context, mirror string, commit
 	commits = slices.DeleteFunc(commits, func(g *pb.GroupOffsets) bool { return !include.Match(g.GetGroup()) || exclude.Match(g.GetGroup()) })
 	var errs groupErrors
 	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", c.Node), ClientID: "mirror-" + mirror}
-	s := syncer{refresher: refresher{mirror: mirror, host: c.Host, who: who, log: c.Log}, bus: c.Bus, wall: c.Clock}
+	s := syncer{refresher: refresher{mirror: mirror, host: c.Host, who: who, log: c.Log}, bus: c.Bus, wall: c.Clock, epoch: c.coordinatorEpoch(mirror)}
 	for chunk := range slices.Chunk(commits, groupChunkSize) {
 		inUse = append(inUse, s.commitOffsets(ctx, chunk, true, &errs)...)
 	}
 	return inUse, errs.join()
+}
+
+// coordinatorEpoch returns the epoch in which this node coordinates a mirror, or NoEpoch if it does not.
+func (c Config) coordinatorEpoch(mirror string) int32 {
+	if p := actors.MirrorCoordinator(c.Host.Image(), mirror); p.Leader == c.Node {
+		return p.LeaderEpoch
+	}
+	return messages.NoEpoch
 }
 
 // commitOffsets sends the planned offsets to this cluster's group coordinators, and returns the groups that are in use here.
@@ -281,7 +289,7 @@ func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, 
 		byName[g.GetGroup()] = g
 	}
 	for node, subset := range s.splitByCoordinator(ctx, slices.Sorted(maps.Keys(byName)), errs) {
-		q := &pb.FollowGroups{Mirror: s.mirror, Final: final}
+		q := &pb.FollowGroups{Mirror: s.mirror, Final: final, CoordinatorEpoch: s.epoch}
 		for _, name := range subset {
 			q.Groups = append(q.Groups, byName[name])
 		}

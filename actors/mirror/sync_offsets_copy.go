@@ -24,6 +24,7 @@ const (
 
 // offsetReader is the state of the goroutine that reads group offsets over one source connection.
 type offsetReader struct {
+	epoch       int32 // as in offsetStore
 	schedule    *groupSchedule
 	topics      topicSet  // of the previous sync
 	shardEndsAt time.Time // when __consumer_offsets may be described again
@@ -32,6 +33,7 @@ type offsetReader struct {
 // offsetStore is the state behind the offsets that are stored in this cluster. One goroutine at a
 // time holds it (see offsetSync.withStore), so that older offsets cannot overwrite newer ones.
 type offsetStore struct {
+	epoch      int32 // of the coordinator, from before it read any of these offsets
 	held       heldOffsets
 	shortfalls map[string]shortfall // by group; only those that have one
 	live       map[string]bool      // the groups that had members here when they were last stored
@@ -151,7 +153,9 @@ func (s *syncer) readPicked(ctx context.Context, picked []*scheduledGroup, topic
 
 // store stores the groups' offsets in this cluster, and reports whether there was no error. It needs
 // no response from the source.
-func (st *offsetStore) store(ctx context.Context, s *syncer, read map[string]groupOffsets) bool {
+func (st *offsetStore) store(ctx context.Context, template *syncer, read map[string]groupOffsets) bool {
+	s := new(*template)
+	s.epoch = st.epoch
 	image, active := s.host.Image(), s.activeTopicSet()
 	include, exclude, patternErr := groupPatterns(image.Mirror(s.mirror))
 	byKind := map[bool]map[string]committedOffsets{false: {}, true: {}}

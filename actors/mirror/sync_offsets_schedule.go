@@ -80,9 +80,9 @@ func (o *offsetSync) withStore(ctx context.Context, f func(*offsetStore)) {
 
 // forget starts over, without the offsets that were read so far.
 func (o *offsetSync) forget(ctx context.Context, r *offsetReader) {
-	*r = offsetReader{schedule: newGroupSchedule()}
+	*r = offsetReader{epoch: o.gate.coordinatorEpoch(o.mirror), schedule: newGroupSchedule()}
 	o.withStore(ctx, func(st *offsetStore) {
-		*st = offsetStore{shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}, live: map[string]bool{}}
+		*st = offsetStore{epoch: r.epoch, shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}, live: map[string]bool{}}
 	})
 }
 
@@ -183,6 +183,9 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source, r *offs
 		o.forget(ctx, r)
 		o.freshness.Store(nil)
 		return 0, false
+	}
+	if r.epoch != o.gate.coordinatorEpoch(o.mirror) {
+		o.forget(ctx, r) // another coordinator may have stored newer offsets in between
 	}
 	began := o.clock.Now()
 	o.freshness.CompareAndSwap(nil, &offsetFreshness{mirror: began})

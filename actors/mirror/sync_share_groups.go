@@ -48,7 +48,7 @@ func (s *syncer) readShareGroups(ctx context.Context, names []string) (map[strin
 
 func (s *syncer) storeShareChunk(ctx context.Context, names []string, source map[string]committedOffsets, ranges map[messages.TopicPartition]logRange, errs *groupErrors) {
 	for node, subset := range s.splitByCoordinator(ctx, names, errs) {
-		q := &pb.FollowGroups{Mirror: s.mirror}
+		q := &pb.FollowGroups{Mirror: s.mirror, CoordinatorEpoch: s.epoch}
 		for _, name := range subset {
 			if g := planGroupOffsets(name, source[name], ranges, &localGroup{}); g != nil {
 				q.Groups = append(q.Groups, g)

@@ -49,10 +49,10 @@ type testNode struct {
 	groups     *group.Coordinator
 	shares     *share.Coordinator
 	groupsDown atomic.Bool // makes queries to the group coordinator time out
-	// beforeShareQuery, if set, runs once, before the next query to the share coordinator.
-	beforeShareQuery atomic.Pointer[func()]
-	logs             *observer.ObservedLogs
-	closers          []func() error
+	// These hooks, if set, run once, before the next query to the group or share coordinator.
+	beforeGroupQuery, beforeShareQuery atomic.Pointer[func()]
+	logs                               *observer.ObservedLogs
+	closers                            []func() error
 }
 
 // startNode starts a node in dir. static holds additional settings as key=value.
@@ -143,6 +143,9 @@ func (n *testNode) startGroups(nodeBus *bus.Bus, log *zap.Logger, onStop func(fu
 	onStop(func() error { applied(); return nil })
 	groups, shares := n.groups.Routes(), n.shares.Routes()
 	intercept(groups, func() error {
+		if hook := n.beforeGroupQuery.Swap(nil); hook != nil {
+			(*hook)()
+		}
 		if n.groupsDown.Load() {
 			return messages.ErrTimedOut
 		}

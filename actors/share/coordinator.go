@@ -123,6 +123,10 @@ func (c *Coordinator) DescribeOffsets(ctx context.Context, group string) (*group
 // ErrUnknownGroup if a group of another type has that name, and with ErrNonEmptyGroup if the group has
 // members. The caller checks that the topics exist.
 func (c *Coordinator) Alter(ctx context.Context, group string, set []groups.ShareSet) error {
+	return c.alter(ctx, group, groups.ShareStates{Set: set})
+}
+
+func (c *Coordinator) alter(ctx context.Context, group string, r groups.ShareStates) error {
 	described, err := callGroup[*groups.LookupOffsetsResponse](ctx, c.config.Groups, groups.LookupOffsets{Group: group})
 	if err == nil {
 		err = described.Err
@@ -136,7 +140,7 @@ func (c *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 	if err != nil {
 		return err
 	}
-	if len(set) == 0 {
+	if len(r.Set) == 0 {
 		return nil
 	}
 	unlock, err := c.lock(ctx, group, 1)
@@ -144,12 +148,12 @@ func (c *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 		return err
 	}
 	defer unlock()
-	if _, err := c.requestStates(ctx, groups.ShareStates{Set: set}); err != nil {
+	if _, err := c.requestStates(ctx, r); err != nil {
 		return err
 	}
 	byTopic := map[messages.TopicID]int{}
 	alter := groups.AlterShare{Group: group}
-	for _, one := range set {
+	for _, one := range r.Set {
 		i, ok := byTopic[one.Key.Topic]
 		if !ok {
 			t := c.config.Image().TopicByID(one.Key.Topic)
@@ -254,7 +258,7 @@ func (c *Coordinator) storeMirroredOffsets(ctx context.Context, q *pb.FollowGrou
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	lifecycle.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
 		g := q.GetGroups()[i]
-		err := c.Alter(ctx, g.GetGroup(), c.startOffsetUpdates(q.GetMirror(), g))
+		err := c.alter(ctx, g.GetGroup(), groups.ShareStates{Set: c.startOffsetUpdates(q.GetMirror(), g), Mirror: q.GetMirror(), CoordinatorEpoch: q.GetCoordinatorEpoch()})
 		other := errors.Is(err, messages.ErrUnknownGroup)
 		if other || errors.Is(err, messages.ErrNonEmptyGroup) {
 			err = nil

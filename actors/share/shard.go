@@ -5,6 +5,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
+	"kagami/actors"
 	"kagami/actors/lifecycle"
 	"kagami/fsm/sharestate"
 	"kagami/messages"
@@ -37,6 +38,10 @@ func (s *shareStateShard) Receive(c actor.Context) {
 			s.applyEffects(s.Core.TopicsGone(func(id messages.TopicID) bool { return image.TopicByID(id) != nil }))
 		}
 	case lifecycle.Request[groups.ShareStates]:
+		if err := s.checkMirror(m.Body); err != nil {
+			s.Reply(m.Ticket, &groups.ShareStatesResponse{Err: err})
+			return
+		}
 		s.applyEffects(s.Core.Handle(s.NowMillis(), sharestate.Ticket(m.Ticket), m.Body))
 	case lifecycle.Stored[sharestate.Write]:
 		for _, w := range m {
@@ -44,6 +49,14 @@ func (s *shareStateShard) Receive(c actor.Context) {
 		}
 	}
 	s.Flush(c)
+}
+
+// checkMirror rejects the offsets that a former coordinator of a mirror has copied.
+func (s *shareStateShard) checkMirror(r groups.ShareStates) error {
+	if r.Mirror == "" {
+		return nil
+	}
+	return actors.CheckCoordinatorEpoch(s.Image(), r.Mirror, r.CoordinatorEpoch)
 }
 
 func (s *shareStateShard) applyEffects(e sharestate.Effects) {

@@ -104,7 +104,7 @@ func splitStates[Owner comparable](r groups.ShareStates, ownerOf func(groups.Sha
 	of := func(k groups.ShareKey) *groups.ShareStates {
 		owner := ownerOf(k)
 		if parts[owner] == nil {
-			parts[owner] = &groups.ShareStates{}
+			parts[owner] = &groups.ShareStates{Mirror: r.Mirror, CoordinatorEpoch: r.CoordinatorEpoch}
 		}
 		return parts[owner]
 	}
@@ -140,7 +140,7 @@ func (c *Coordinator) callShard(ctx context.Context, ref *lifecycle.Ref, r group
 }
 
 func encodeShareStates(r groups.ShareStates) *pb.ShareStates {
-	out := &pb.ShareStates{}
+	out := &pb.ShareStates{Mirror: r.Mirror, CoordinatorEpoch: r.CoordinatorEpoch}
 	for _, x := range r.Set {
 		out.Set = append(out.Set, &pb.ShareStateSet{Key: encodeShareKey(x.Key), Start: x.Start})
 	}
@@ -181,7 +181,7 @@ func encodeShareKey(k groups.ShareKey) *pb.ShareStateKey {
 }
 
 func decodeShareStates(q *pb.ShareStates) (groups.ShareStates, error) {
-	var out groups.ShareStates
+	out := groups.ShareStates{Mirror: q.GetMirror(), CoordinatorEpoch: q.GetCoordinatorEpoch()}
 	var bad error
 	key := func(k *pb.ShareStateKey) groups.ShareKey {
 		out := groups.ShareKey{Group: k.GetGroup(), Partition: k.GetPartition()}

@@ -61,7 +61,7 @@ func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 				p.Expected = current.Offset
 			}
 		}
-		if err := c.validateOffsetSync(g, at, current, p, r.Follows); err != nil {
+		if err := c.validateOffsetSync(g, at, current, p, r.Check); err != nil {
 			out.Positions[i] = err
 			continue
 		}
@@ -87,14 +87,15 @@ func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 	c.emitWrite(write{records: records, groups: []*group{c.getOrCreate(r.Group)}, then: func(int64) { c.reply(t, out) }})
 }
 
-func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset, p groups.FollowPosition, follows func(topic string) bool) error {
+func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset, p groups.FollowPosition, check func(topic string) error) error {
+	if err := check(p.Topic); err != nil {
+		return err
+	}
 	previous := messages.NoOffset
 	if current != nil {
 		previous = current.Offset
 	}
 	switch {
-	case !follows(p.Topic):
-		return fmt.Errorf("%w: topic %s is no longer active in the mirror", messages.ErrSettingsChanged, p.Topic)
 	case g != nil && g.hasPendingTxnOffset(at):
 		return messages.ErrUnstableOffset
 	case previous != p.Expected:

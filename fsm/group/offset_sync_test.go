@@ -12,10 +12,10 @@ import (
 	"kagami/messages/groups"
 )
 
-func anyTopic(string) bool { return true }
+func anyTopic(string) error { return nil }
 
 func offsetSyncRequest(topic string, previous, offset int64) groups.Follow {
-	return groups.Follow{Group: "g", Follows: anyTopic, Positions: []groups.FollowPosition{{
+	return groups.Follow{Group: "g", Check: anyTopic, Positions: []groups.FollowPosition{{
 		Position: groups.Position{Topic: topic, Offset: offset, LeaderEpoch: 3, Metadata: "m"}, Expected: previous,
 	}}}
 }
@@ -42,7 +42,7 @@ func TestOffsetSyncComparesAndSets(t *testing.T) {
 	require.Empty(t, responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"u": {}}})).Positions)
 
 	r := offsetSyncRequest("t", 40, 60)
-	r.Follows = func(string) bool { return false }
+	r.Check = func(string) error { return messages.ErrSettingsChanged }
 	require.ErrorIs(t, w.syncOffsets(r), messages.ErrSettingsChanged)
 	long := offsetSyncRequest("t", 40, 60)
 	long.Positions[0].Metadata = "longer than is kept"

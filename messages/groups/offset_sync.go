@@ -23,8 +23,9 @@ type LookupOffsetsResponse struct {
 type Follow struct {
 	Group     string
 	Positions []FollowPosition
-	// Follows is called by the coordinator to check that a topic is still being mirrored.
-	Follows func(topic string) bool
+	// Check is called by the coordinator just before it writes. An error rejects the topic's positions,
+	// for example because the topic is no longer mirrored.
+	Check func(topic string) error
 	// Final ignores Expected, and replaces every offset that no client of this cluster has committed.
 	Final bool
 }

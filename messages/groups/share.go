@@ -177,6 +177,10 @@ type ShareStates struct {
 	// Clamp, if set, lowers the start offset of every share group on one partition to at most
 	// Clamp.Start. Clamp.Key.Group is ignored.
 	Clamp *ShareSet
+	// Mirror is set if a mirror has copied the offsets in Set. The request is then rejected unless
+	// CoordinatorEpoch is the epoch of that mirror's coordinator.
+	Mirror           string
+	CoordinatorEpoch int32
 }
 
 // ShareSet resets a share-partition to a start offset.

@@ -574,10 +574,13 @@ type ShareStates struct {
 	Forget []*ShareStateKey       `protobuf:"bytes,2,rep,name=forget" json:"forget,omitempty"`
 	Get    []*ShareStateKey       `protobuf:"bytes,3,rep,name=get" json:"get,omitempty"`
 	// States to create without a start offset, unless they exist.
-	Create        []*ShareStateKey    `protobuf:"bytes,4,rep,name=create" json:"create,omitempty"`
-	Update        []*ShareStateUpdate `protobuf:"bytes,5,rep,name=update" json:"update,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Create []*ShareStateKey    `protobuf:"bytes,4,rep,name=create" json:"create,omitempty"`
+	Update []*ShareStateUpdate `protobuf:"bytes,5,rep,name=update" json:"update,omitempty"`
+	// These are set as in FollowGroups if a mirror has copied the offsets in set.
+	Mirror           string `protobuf:"bytes,6,opt,name=mirror" json:"mirror,omitempty"`
+	CoordinatorEpoch int32  `protobuf:"varint,7,opt,name=coordinator_epoch,json=coordinatorEpoch" json:"coordinator_epoch,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ShareStates) Reset() {
@@ -643,6 +646,20 @@ func (x *ShareStates) GetUpdate() []*ShareStateUpdate {
 		return x.Update
 	}
 	return nil
+}
+
+func (x *ShareStates) GetMirror() string {
+	if x != nil {
+		return x.Mirror
+	}
+	return ""
+}
+
+func (x *ShareStates) GetCoordinatorEpoch() int32 {
+	if x != nil {
+		return x.CoordinatorEpoch
+	}
+	return 0
 }
 
 // ShareStateUpdate stores the progress of a share-partition's consumers. In state, snapshot_epoch and
@@ -1487,9 +1504,11 @@ type FollowGroups struct {
 	Mirror string                 `protobuf:"bytes,1,opt,name=mirror" json:"mirror,omitempty"`
 	Groups []*GroupOffsets        `protobuf:"bytes,2,rep,name=groups" json:"groups,omitempty"`
 	// The offsets are those of a consistent point. They apply to stopped topics, and replace any copied offset.
-	Final         bool `protobuf:"varint,3,opt,name=final" json:"final,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Final bool `protobuf:"varint,3,opt,name=final" json:"final,omitempty"`
+	// The epoch of the mirror's coordinator when it read the offsets. Any but the current one is rejected.
+	CoordinatorEpoch int32 `protobuf:"varint,4,opt,name=coordinator_epoch,json=coordinatorEpoch" json:"coordinator_epoch,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *FollowGroups) Reset() {
@@ -1541,6 +1560,13 @@ func (x *FollowGroups) GetFinal() bool {
 		return x.Final
 	}
 	return false
+}
+
+func (x *FollowGroups) GetCoordinatorEpoch() int32 {
+	if x != nil {
+		return x.CoordinatorEpoch
+	}
+	return 0
 }
 
 // FollowedGroups is the response to FollowGroups, in request order.
@@ -3283,13 +3309,15 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x03R\x04size\x12\x12\n" +
-	"\x04data\x18\x04 \x01(\fR\x04data\"\x9c\x02\n" +
+	"\x04data\x18\x04 \x01(\fR\x04data\"\xe1\x02\n" +
 	"\vShareStates\x120\n" +
 	"\x03set\x18\x01 \x03(\v2\x1e.kagami.actor.v1.ShareStateSetR\x03set\x126\n" +
 	"\x06forget\x18\x02 \x03(\v2\x1e.kagami.actor.v1.ShareStateKeyR\x06forget\x120\n" +
 	"\x03get\x18\x03 \x03(\v2\x1e.kagami.actor.v1.ShareStateKeyR\x03get\x126\n" +
 	"\x06create\x18\x04 \x03(\v2\x1e.kagami.actor.v1.ShareStateKeyR\x06create\x129\n" +
-	"\x06update\x18\x05 \x03(\v2!.kagami.actor.v1.ShareStateUpdateR\x06update\"w\n" +
+	"\x06update\x18\x05 \x03(\v2!.kagami.actor.v1.ShareStateUpdateR\x06update\x12\x16\n" +
+	"\x06mirror\x18\x06 \x01(\tR\x06mirror\x12+\n" +
+	"\x11coordinator_epoch\x18\a \x01(\x05R\x10coordinatorEpoch\"w\n" +
 	"\x10ShareStateUpdate\x120\n" +
 	"\x03key\x18\x01 \x01(\v2\x1e.kagami.actor.v1.ShareStateKeyR\x03key\x121\n" +
 	"\x05state\x18\x02 \x01(\v2\x1b.kagami.actor.v1.ShareStateR\x05state\"r\n" +
@@ -3351,11 +3379,12 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\x06offset\x18\x03 \x01(\x03R\x06offset\x12!\n" +
 	"\fleader_epoch\x18\x04 \x01(\x05R\vleaderEpoch\x12\x1a\n" +
 	"\bmetadata\x18\x05 \x01(\tR\bmetadata\x12\x10\n" +
-	"\x03was\x18\x06 \x01(\x03R\x03was\"s\n" +
+	"\x03was\x18\x06 \x01(\x03R\x03was\"\xa0\x01\n" +
 	"\fFollowGroups\x12\x16\n" +
 	"\x06mirror\x18\x01 \x01(\tR\x06mirror\x125\n" +
 	"\x06groups\x18\x02 \x03(\v2\x1d.kagami.actor.v1.GroupOffsetsR\x06groups\x12\x14\n" +
-	"\x05final\x18\x03 \x01(\bR\x05final\"H\n" +
+	"\x05final\x18\x03 \x01(\bR\x05final\x12+\n" +
+	"\x11coordinator_epoch\x18\x04 \x01(\x05R\x10coordinatorEpoch\"H\n" +
 	"\x0eFollowedGroups\x126\n" +
 	"\x06groups\x18\x01 \x03(\v2\x1e.kagami.actor.v1.FollowedGroupR\x06groups\"l\n" +
 	"\rFollowedGroup\x12\x14\n" +
