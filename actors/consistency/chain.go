@@ -54,7 +54,7 @@ func (s *session) inherit(ctx context.Context, ask bool) cut.Point {
 	}
 	isOlder := func(age time.Duration) func(string, cut.Topic) bool {
 		return func(name string, t cut.Topic) bool {
-			return !s.chained[name] || now.Sub(time.UnixMilli(t.AskedAt)) > age
+			return !s.chained[name] || s.replaced[name] || now.Sub(time.UnixMilli(t.AskedAt)) > age
 		}
 	}
 	in.pending.DeleteSets(in.pending.Sets(isOlder(inheritPatience)))
@@ -70,11 +70,11 @@ func (s *session) inherit(ctx context.Context, ask bool) cut.Point {
 	if ask && len(s.chained) > 0 && s.isReachable() && (advanced || len(in.pending) == 0 || now.Sub(in.askedAt) >= offerInterval) {
 		s.readOffer(ctx, in)
 	}
-	// The source has accepted a set without groups because its own offset sync had caught up. So must this one.
+	// The source has accepted a set whose transactions it has not seen because its own offset sync had caught up. So must this one.
 	usable, syncedAt := maps.Clone(in.reached), s.Mirrors.Progress(s.mirror).InEffect.UnixMilli()
-	withGroups := usable.Sets(func(_ string, t cut.Topic) bool { return len(t.Groups) > 0 })
+	observed := usable.Sets(func(_ string, t cut.Topic) bool { return t.Observed })
 	usable.DeleteSets(usable.Sets(func(name string, t cut.Topic) bool {
-		return !withGroups[t.Set] && s.stored[name].Partitions == nil && syncedAt < in.offeredSince[name]
+		return !observed[t.Set] && s.stored[name].Partitions == nil && syncedAt < in.offeredSince[name]
 	}))
 	return usable
 }
@@ -137,7 +137,7 @@ func (s *session) usablePart(u messages.Upstream, askedAt int64) cut.Point {
 		age := min(max(0, u.Now-t.At), askedAt-1)
 		point[name] = cut.Topic{
 			Set: t.Set, At: askedAt - age, AskedAt: askedAt, Overtaken: t.Overtaken, Unsynced: t.Unsynced,
-			Groups: t.Groups, Unmirrored: t.Unmirrored, Partitions: t.Partitions,
+			Observed: t.Observed, Groups: t.Groups, Unmirrored: t.Unmirrored, Partitions: t.Partitions,
 		}
 	}
 	point.DeleteSets(point.Sets(func(name string, t cut.Topic) bool {

@@ -1,13 +1,16 @@
 package consistency
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"time"
 
 	"kagami/actors/mirror"
 	"kagami/actors/partition"
 	"kagami/fetch"
 	"kagami/fsm/cut"
+	"kagami/internal/config"
 	"kagami/internal/parallel"
 	"kagami/messages"
 )
@@ -17,6 +20,10 @@ const (
 	reportTimeout = time.Second
 	// warmupPatience is how long the first points of a tracker wait for the rest of the mirror.
 	warmupPatience = 10 * time.Second
+	// absentAfter is how long the source's metadata may lack a partition that a transaction has listed. awaitedMax limits
+	// how many such partitions are remembered.
+	absentAfter = 3 * time.Second
+	awaitedMax  = 100_000
 )
 
 // tracking is one tracker, with what the session knows about the partitions that it does not have.
@@ -28,6 +35,7 @@ type tracking struct {
 	counts     map[string]int // the partitions of the source's internal topics
 	epochs     map[messages.TopicPartition]int32
 	partitions map[messages.TopicPartition]untracked
+	awaited    map[messages.TopicPartition]time.Time
 	rereadAt   time.Time // when group offsets may be read again after a failure
 	unanswered bool      // the source did not answer the latest step
 }
@@ -79,7 +87,53 @@ func (s *session) isMirrored(tp messages.TopicPartition) bool {
 
 // isTracked reports whether a partition's point comes from the tracker.
 func (s *session) isTracked(tp messages.TopicPartition) bool {
-	return !s.chained[tp.Topic] && s.isMirrored(tp)
+	return !s.chained[tp.Topic] && !s.replaced[tp.Topic] && s.isMirrored(tp) && !s.isAbsent(tp)
+}
+
+// life tells the local topics of one name apart, and the starts of one topic.
+type life struct {
+	created int64
+	start   string // the latest value of config.MirrorOffsetsPending
+}
+
+// findReplaced notices what no step could see, because it happened between two of them.
+func (s *session) findReplaced() {
+	lives := make(map[string]life, len(s.lives))
+	s.replaced = map[string]bool{}
+	for _, t := range s.image.TopicsOfMirror(s.mirror) {
+		before, known := s.lives[t.Name]
+		lives[t.Name] = life{t.CreatedAt, cmp.Or(t.Configs[config.MirrorOffsetsPending], before.start)}
+		if known && before != lives[t.Name] {
+			s.replaced[t.Name] = true
+		}
+	}
+	s.lives = lives
+}
+
+// isAbsent reports whether a partition that a transaction has listed will never be created here, because the source
+// has deleted it since or hides it.
+func (s *session) isAbsent(tp messages.TopicPartition) bool {
+	if s.tracking == nil || s.rounds == nil || s.existsHere(tp) {
+		return false
+	}
+	since, awaited := s.tracking.awaited[tp]
+	return awaited && s.rounds.Newest.Sub(since) > absentAfter && int(tp.Partition) >= len(s.rounds.Topics[tp.Topic].Partitions)
+}
+
+func (s *session) existsHere(tp messages.TopicPartition) bool {
+	t := s.image.Topic(tp.Topic)
+	return t != nil && int(tp.Partition) < len(t.Partitions)
+}
+
+// noteAwaited records since when the tracker has waited for each partition that does not exist here.
+func (s *session) noteAwaited(positions map[messages.TopicPartition]int64) {
+	awaited := s.tracking.awaited
+	maps.DeleteFunc(awaited, func(tp messages.TopicPartition, _ time.Time) bool { return s.existsHere(tp) })
+	for tp := range positions {
+		if _, known := awaited[tp]; !known && !messages.IsInternalTopic(tp.Topic) && !s.existsHere(tp) && len(awaited) < awaitedMax {
+			awaited[tp] = s.Clock.Now()
+		}
+	}
 }
 
 // isDeleted reports whether the source no longer has a mirrored topic.
@@ -133,6 +187,7 @@ func (s *session) planRequests() (requests map[messages.NodeID]*partition.Transa
 	var positions map[messages.TopicPartition]int64
 	if s.tracking != nil {
 		positions = s.tracking.Positions()
+		s.noteAwaited(positions)
 	}
 	requests = map[messages.NodeID]*partition.TransactionsRequest{}
 	for _, t := range s.image.TopicsOfMirror(s.mirror) {

@@ -35,7 +35,7 @@ func (s *session) decide(ctx context.Context, stops map[int64]bool) {
 	}
 	missed := protection.Finding{
 		Kind: protection.KindInexact, Groups: s.commitOffsets(ctx, groups),
-		Text: "the failover could not set the offsets of the consistent point, because of members, local commits or an unavailable coordinator; work may be repeated or skipped",
+		Text: "the failover could not set the offsets of the consistent point, because the group is in use here or its coordinator is unavailable; work may be repeated or skipped",
 	}
 	inexact := s.findInexactSets(stopped) // by set, because a group that repeats work writes its results again
 	for _, name := range missed.Groups {
@@ -64,9 +64,6 @@ func (s *session) findInexactSets(stopped cut.Point) map[string]bool {
 		if t.StoppedAt == 0 { // the stop lacks this topic of the set
 			inexact[t.Set] = true
 		}
-	}
-	for _, t := range stopped {
-		inexact[t.Set] = inexact[t.Set] || t.Unsynced
 	}
 	for _, f := range s.describeInexact(stopped) {
 		inexact[stopped[f.For[0]].Set] = true

@@ -87,12 +87,14 @@ type term struct {
 	problem   error
 	reopenAt  time.Time
 	result    cut.Result
+	lives     map[string]life // by topic
 
 	// These are set anew by each step.
 	image    *metadata.Image
 	rounds   *mirror.Rounds
 	selector messages.TopicSelector
 	chained  map[string]bool // the topics that the source mirrors itself
+	replaced map[string]bool // the topics that have been recreated or started again since the previous step
 	// copies has what the leaders have reported since askedAt, which is about the topics that have had transactions.
 	copies   map[string]map[int32]cut.Copy
 	askedAt  int64
@@ -112,6 +114,7 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	s.rounds = s.Mirrors.Rounds(s.mirror)
 	s.selector, _ = messages.EffectiveTopicPatterns(mi.Configs).Compile() // the controller stores only valid patterns
 	s.findChained()
+	s.findReplaced()
 	off := s.whyOff(mi)
 	if off != nil {
 		s.tracking, s.inherited, s.problem = nil, inheritance{}, off
@@ -119,7 +122,7 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	stopping := len(stops) > 0 || slices.ContainsFunc(s.image.TopicsOfMirror(s.mirror), s.awaitsDecision)
 	s.result, s.computed = s.track(reading, off, stopping), cut.Point{}
 	if s.tracking != nil {
-		s.computed = s.result.Usable(s.tracking.Warmup)
+		s.computed = s.result.Usable(s.tracking.Warmup, s.stored)
 	}
 	if off == nil {
 		maps.Copy(s.computed, s.inherit(reading, !stopping))

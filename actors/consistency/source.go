@@ -111,7 +111,10 @@ func (s *session) open(ctx context.Context) {
 		return
 	}
 	starts := c.StableOffsets(ctx, c.internal)
-	t := &tracking{counts: map[string]int{}, epochs: map[messages.TopicPartition]int32{}, Warmup: cut.Warmup{Earliest: math.MaxInt64}}
+	t := &tracking{
+		Warmup: cut.Warmup{Earliest: math.MaxInt64}, counts: map[string]int{},
+		epochs: map[messages.TopicPartition]int32{}, awaited: map[messages.TopicPartition]time.Time{},
+	}
 	for topic, offsets := range starts {
 		if t.counts[topic] = len(offsets); slices.Contains(offsets, messages.NoOffset) {
 			s.problem = fmt.Errorf("a partition of the source's %s is not available", topic)

@@ -150,7 +150,7 @@ func (s *session) describeAhead(one set) []protection.Finding {
 	}}
 }
 
-// describeInexact names the groups and topics that the transactions of a set use and the mirror leaves out.
+// describeInexact says what the applications of each set would lack after a rollback.
 func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
 	isSelected := sync.OnceValue(func() func(string) bool { return mirror.SelectedGroups(s.image.Mirror(s.mirror)) })
 	for _, topics := range topicsBySet(p) {
@@ -160,6 +160,12 @@ func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
 		}
 		groups = slices.DeleteFunc(groups, func(group string) bool { return isSelected()(group) })
 		unmirrored = slices.DeleteFunc(unmirrored, s.isDeleted)
+		if p[topics[0]].Unsynced {
+			findings = append(findings, protection.Finding{
+				Kind: protection.KindInexact, Topics: slices.Clone(topics), For: topics,
+				Text: "the consistent point is not complete until the group offsets have caught up, so exactly-once applications may repeat work after a failover",
+			})
+		}
 		if len(groups) > 0 {
 			findings = append(findings, protection.Finding{
 				Kind: protection.KindInexact, Groups: slices.Compact(slices.Sorted(slices.Values(groups))), For: topics,

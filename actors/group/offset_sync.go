@@ -7,6 +7,7 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/lifecycle"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/groups"
 	pb "kagami/messages/proto"
@@ -48,7 +49,10 @@ func (co *Coordinator) commitMirroredOffsets(ctx context.Context, q *pb.FollowGr
 	}
 	lifecycle.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
 		g := q.GetGroups()[i]
-		req := groups.Follow{Group: g.GetGroup(), Check: check, Final: q.GetFinal()}
+		req := groups.Follow{Group: g.GetGroup(), Check: check}
+		if q.GetFinal() {
+			req.StoppedAt = co.stoppedAt
+		}
 		for _, o := range g.GetOffsets() {
 			req.Positions = append(req.Positions, groups.FollowPosition{Expected: o.GetWas(), Position: groups.Position{
 				Topic: o.GetTopic(), Partition: o.GetPartition(), Offset: o.GetOffset(), LeaderEpoch: o.GetLeaderEpoch(), Metadata: o.GetMetadata(),
@@ -58,6 +62,15 @@ func (co *Coordinator) commitMirroredOffsets(ctx context.Context, q *pb.FollowGr
 		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: conflict, Status: pb.NewStatus(err)}
 	})
 	return out, nil
+}
+
+// stoppedAt returns the Unix time in milliseconds at which a topic was stopped, or 0.
+func (co *Coordinator) stoppedAt(topic string) int64 {
+	t := co.topics.Load().image.Topic(topic)
+	if t == nil {
+		return 0
+	}
+	return messages.ParseTopicStop(t.Configs[config.MirrorStop]).At
 }
 
 // commitOutcome interprets the response to a commit of mirrored offsets. If the commit was

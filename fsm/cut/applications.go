@@ -12,7 +12,8 @@ const unmirroredMax = 20
 
 // applications is what a tracker knows about the transactional applications of a topic.
 type applications struct {
-	known      bool // the tracker has seen one of its transactions, or continues a point that has the topic
+	observed   bool // see [Topic.Observed]
+	resumed    bool
 	groups     map[string]*baseline
 	unmirrored lastUse
 }
@@ -57,7 +58,7 @@ func (t *Tracker) noteUnmirrored(producer int64, name string) {
 
 // noteTransaction records that a producer's transaction uses a topic. An idle topic keeps its unmirrored ones.
 func (t *Tracker) noteTransaction(used *topic, producer int64) {
-	used.known = true
+	used.observed = true
 	used.unmirrored.expire(t.newest)
 	for name, round := range t.unmirrored[producer] {
 		used.unmirrored = used.unmirrored.add(name, round)
@@ -75,18 +76,19 @@ func (t *Tracker) addGroup(input *topic, group string) {
 }
 
 // Resume tells the tracker the sets, groups and unmirrored topics of a stored point, so that it does not have to wait
-// for their next transactions. now is the current time. It ignores the topics that it knows already.
+// for their next transactions. now is the current time. It ignores the topics that it has resumed already.
 func (t *Tracker) Resume(stored Point, now int64) {
 	sets := map[string]*topic{}
 	for name, entry := range stored {
-		if entry.StoppedAt != 0 || t.topics[name] != nil && t.topics[name].known {
+		if entry.StoppedAt != 0 || t.topics[name] != nil && t.topics[name].resumed {
 			continue
 		}
 		l := t.logOf(messages.TopicPartition{Topic: name})
 		if l == nil {
 			continue
 		}
-		l.topic.known, sets[entry.Set] = true, sets[entry.Set].connect(l.topic)
+		l.topic.resumed, l.topic.observed = true, l.topic.observed || entry.Observed
+		sets[entry.Set] = sets[entry.Set].connect(l.topic)
 		for _, group := range entry.AllGroups() {
 			t.addGroup(l.topic, group)
 		}
@@ -130,12 +132,12 @@ func (b *baseline) add(partition int32, offset Offset) {
 }
 
 // applyBaselines applies those that the cut has passed. It returns the groups that have not been read, and the sets
-// that lack a baseline or have no known topic.
+// that lack a baseline or have no observed topic.
 func (c *computation) applyBaselines(setAt map[*topic]int64) (unread []string, unknown map[*topic]bool) {
-	known, unknown := map[*topic]bool{}, map[*topic]bool{}
+	observed, unknown := map[*topic]bool{}, map[*topic]bool{}
 	for _, t := range c.topics {
 		set := t.root()
-		known[set] = known[set] || t.known
+		observed[set] = observed[set] || t.observed
 		for group, b := range t.groups {
 			if b.state == baselineAhead && b.round < setAt[set] {
 				c.applyBaseline(t, group, b)
@@ -147,7 +149,7 @@ func (c *computation) applyBaselines(setAt map[*topic]int64) (unread []string, u
 		}
 	}
 	for set := range setAt {
-		unknown[set] = unknown[set] || !known[set]
+		unknown[set] = unknown[set] || !observed[set]
 	}
 	slices.Sort(unread)
 	return slices.Compact(unread), unknown
@@ -169,6 +171,7 @@ func (c *computation) applyBaseline(t *topic, group string, b *baseline) {
 // describeApplications completes a topic's entry, which has its offsets already.
 func (c *computation) describeApplications(name string, entry Topic) Topic {
 	t := c.topics[name]
+	entry.Observed = t.observed
 	if len(t.groups) > 0 {
 		entry.Groups = slices.DeleteFunc(entry.AllGroups(), func(group string) bool {
 			return t.groups[group] == nil || t.groups[group].state != baselineApplied

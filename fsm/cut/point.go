@@ -22,8 +22,10 @@ type Topic struct {
 	AskedAt int64 `json:",omitempty"`
 	// Overtaken means that group offsets from after the point may have taken effect.
 	Overtaken bool `json:",omitempty"`
-	// Unsynced is set for a moment in a tracker's first points. Those lack the offsets of the groups that it does not
-	// know, and the ordinary offset sync cannot apply them while an older point is in force.
+	// Observed means that a tracker has seen a transaction that uses the topic, and so knows its application.
+	Observed bool `json:",omitempty"`
+	// Unsynced is set in a tracker's first points. Those lack the offsets of the groups that it does not know, and the
+	// ordinary offset sync cannot apply them while an older point is in force.
 	Unsynced bool `json:",omitempty"`
 	// StoppedAt is the time of the stop that uses this entry, or 0. Such an entry never changes.
 	StoppedAt int64 `json:",omitempty"`

@@ -228,7 +228,7 @@ func (m *mirror) coordinate() error {
 	if len(c.polled) == len(m.copies) && c.syncedAt != 0 {
 		warmup = cut.Warmup{Earliest: c.syncedAt, SyncedAt: m.syncedAt, Unsynced: m.released < c.syncedAt}
 	}
-	m.store(m.stored.Next(result.Usable(warmup), m.facts(ends)))
+	m.store(m.stored.Next(result.Usable(warmup, m.stored), m.facts(ends)))
 	return nil
 }
 

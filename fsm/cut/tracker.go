@@ -335,12 +335,16 @@ type Warmup struct {
 	Unsynced bool  // see [Topic.Unsynced]
 }
 
-// Usable returns the sets that may be stored.
-func (r Result) Usable(w Warmup) Point {
+// Usable returns the sets that may be stored. One that is stored already and has shown no transaction does not wait
+// for the offset sync, because it holds that back itself.
+func (r Result) Usable(w Warmup, stored Point) Point {
+	observed := r.Point.Sets(func(_ string, t Topic) bool { return t.Observed })
+	continued := r.Point.Sets(func(name string, _ Topic) bool { return stored[name].Partitions != nil })
 	out := Point{}
 	for name, t := range r.Point {
-		if t.At >= w.Earliest && r.Unknown[t.Set] <= w.SyncedAt {
-			t.Unsynced = w.Unsynced
+		unsynced := r.Unknown[t.Set] > w.SyncedAt
+		if t.At >= w.Earliest && (!unsynced || continued[t.Set] && !observed[t.Set]) {
+			t.Unsynced = w.Unsynced || unsynced
 			out[name] = t
 		}
 	}

@@ -56,8 +56,10 @@ func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 				current = &o
 			}
 		}
-		if r.Final {
-			if p.Expected = messages.NoOffset; current != nil && current.Mirrored {
+		final := r.StoppedAt != nil
+		if final {
+			p.Expected = messages.NoOffset
+			if current != nil && (current.Mirrored || current.CommitMillis < r.StoppedAt(p.Topic)) {
 				p.Expected = current.Offset
 			}
 		}
@@ -66,7 +68,7 @@ func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 			continue
 		}
 		if p.Offset == messages.NoOffset {
-			if current != nil && (!current.Mirrored || r.Final) {
+			if current != nil && (!current.Mirrored || final) {
 				records = append(records, g.tombstone(at))
 			}
 			continue

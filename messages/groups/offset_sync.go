@@ -26,8 +26,9 @@ type Follow struct {
 	// Check is called by the coordinator just before it writes. An error rejects the topic's positions,
 	// for example because the topic is no longer mirrored.
 	Check func(topic string) error
-	// Final ignores Expected, and replaces every offset that no client of this cluster has committed.
-	Final bool
+	// StoppedAt is set for the final offsets of a failover, and returns the Unix time in milliseconds of a topic's stop.
+	// They ignore Expected, and replace every offset that no client of this cluster has committed since then.
+	StoppedAt func(topic string) int64
 }
 
 // FollowPosition is an offset to commit, with the currently committed offset that the caller

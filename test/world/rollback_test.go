@@ -367,3 +367,38 @@ func TestStatusPromptAndReportShowTheSameTime(t *testing.T) {
 		require.Contains(w.t, w.b.mustRun("audit --mirror %s", mirrorName).out, "accepted after "+strings.TrimSuffix(at, "Z"))
 	})
 }
+
+// The local topic is replaced between two steps of the coordinator, and has fewer partitions afterwards.
+func TestPointRecoversFromAReplacedTopic(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", writesTransactions)
+		red.addPartition(red.audit())
+		red.addPartition(red.audit())
+		w.protectAndSettle()
+		red.deleteTopic(red.audit(), true)
+		w.wait(3 * time.Second)
+		w.b.replaceTopic(red.audit())
+		w.repairAll()
+		w.keepBusy(settleTime + time.Second)
+		m := w.loseAndFailOver(w.b)
+		require.True(w.t, m.healthy[red])
+		require.Contains(w.t, m.report.Consistent, red.audit())
+	})
+}
+
+// Blue holds the offsets back, so red's group still has the offsets that it committed on B before the undo.
+func TestFailoverReplacesLocalOffsetsFromBeforeTheStop(t *testing.T) {
+	script(t, func(w *world) {
+		red, blue := w.addTeam("red", copiesExactlyOnce), w.addTeam("blue", writesTransactions)
+		w.protectAndSettle()
+		red.stop()
+		(&move{to: w.b, teams: []*team{red}}).failOver(nil)
+		w.wait(busyTime)
+		blue.pause(untilRepaired, blue.audit())
+		red.undoFailover()
+		w.keepBusy(settleTime)
+		w.loseAndFailOver(w.b)
+		require.Empty(w.t, red.maySkip)
+		require.Empty(w.t, red.mayRepeat)
+	})
+}
