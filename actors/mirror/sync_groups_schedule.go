@@ -94,7 +94,10 @@ func (s *groupSchedule) restart(topics map[string]bool) {
 		return
 	}
 	for _, g := range s.order {
-		g.unread = g.unread || slices.ContainsFunc(g.topics, func(topic string) bool { return topics[topic] })
+		if slices.ContainsFunc(g.topics, func(topic string) bool { return topics[topic] }) {
+			// The horizon has advanced without these topics, so it says nothing about the results of earlier commits.
+			g.unread, g.seenAt = true, time.Time{}
+		}
 	}
 }
 

@@ -89,7 +89,7 @@ func TestRestoredProgressIsCheckedAgainstTheLog(t *testing.T) {
 }
 
 func TestDamagedPartitionIsAtRisk(t *testing.T) {
-	h := Health{state: messages.StateMirroring, desired: messages.DesiredActive, wasComplete: true}
+	h := Health{state: messages.StateMirroring, desired: messages.DesiredActive, coveredAt: 1}
 	require.Equal(t, protection.Protected, h.Protection(protection.Limits{}).Level)
 	h.Damaged = true
 	p := h.Protection(protection.Limits{})

@@ -15,7 +15,7 @@ type Loss struct {
 	StoppedAt  int64 `json:"stoppedAtMs"` // when the last partition stopped
 	// Records is the sum of the last known lags, and RolledBack counts the copied records that a rollback made unreadable.
 	Records    int64 `json:"records"`
-	RolledBack int64 `json:"rolledBack"`
+	RolledBack int64 `json:"rolledBack,omitempty"`
 	// Unbounded counts the partitions that were damaged or never known to be complete. The others have everything
 	// that the source committed before CompleteAt, apart from Records. WindowMillis is the longest time from
 	// a partition's last complete state to its stop.

@@ -39,13 +39,13 @@ type TopicReport struct {
 	// Missing is the number of offsets that the source is known to have and that were never copied. It is -1
 	// if nothing bounds the loss, for example because the source never reported some partition.
 	Missing int64 `json:"missing"`
-	// RolledBack counts the copied and committed records that the rollback to the consistent point has made unreadable.
-	// The quarantine has them. It is -1 if unknown.
-	RolledBack int64 `json:"rolledBack"`
 	// Final is true if Missing was measured on the source after mirroring stopped. Otherwise Missing is the last known
 	// lag, and the copy may also lack what the source committed after MissingAfter, which is zero if unknown.
 	Final        bool      `json:"final"`
 	MissingAfter time.Time `json:"missingAfter,omitzero"`
+	// RolledBack counts the copied and committed records that the rollback to the consistent point has made unreadable.
+	// The quarantine has them. It is -1 if unknown.
+	RolledBack int64 `json:"rolledBack"`
 	// OffsetsAgeMillis is how long before the stop the topic's group offsets were last copied. It
 	// is -1 if that is unknown or an earlier command stopped the topic.
 	OffsetsAgeMillis int64 `json:"groupOffsetsAgeMs"`

@@ -402,3 +402,23 @@ func TestFailoverReplacesLocalOffsetsFromBeforeTheStop(t *testing.T) {
 		require.Empty(w.t, red.mayRepeat)
 	})
 }
+
+// A keeps running after a mistaken failover. When B follows it again, the offsets must wait for their results.
+func TestOffsetsWaitForTheirResultsAfterAnUndo(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", workload{plain: true, copier: atLeastOnce, interval: time.Second})
+		w.addTeam("blue", workload{plain: true, interval: time.Second}) // keeps the offset sync running
+		w.protectAndSettle()
+		w.b.mustRun("failover --yes --topics %s", red.pattern())
+		w.wait(busyTime)
+		red.stop()
+		w.wait(busyTime)
+		before := w.b.offsets(red.group(), red.input())
+		require.NotEqual(w.t, w.a.offsets(red.group(), red.input()), before)
+
+		w.b.mustRun("mirror start --topics %s", red.pattern())
+		red.pause(untilRepaired, red.output())
+		w.wait(busyTime)
+		require.Equal(w.t, before, w.b.offsets(red.group(), red.input()))
+	})
+}
