@@ -74,7 +74,7 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 // encodeReport returns the mirror's report as JSON, or nil unless this node coordinates the mirror. It
 // leaves out the groups, and the topics outside the mirror, that the client may not describe, and also
 // users and ACLs unless it may describe the cluster. A risk remains without them, so that every client
-// sees the same level.
+// sees the same level, and so does a warning about the work of applications.
 func (s *Server) encodeReport(r *request, mirror string) []byte {
 	report, image := s.deps.Mirrors.Report(mirror), s.image()
 	if report == nil {
@@ -92,7 +92,8 @@ func (s *Server) encodeReport(r *request, mirror string) []byte {
 			return (t == nil || t.Mirror != mirror) && !s.allowed(r, OpDescribe, KindTopic, topic)
 		})
 		f.Groups = slices.DeleteFunc(f.Groups, func(group string) bool { return !s.allowed(r, OpDescribe, KindGroup, group) })
-		if f.Hidden = named - len(f.Topics) - len(f.Groups); f.Risk || f.Hidden < named || named == 0 {
+		f.Hidden = named - len(f.Topics) - len(f.Groups)
+		if f.Risk || f.Kind.AffectsWork() || f.Hidden < named || named == 0 {
 			report.Findings = append(report.Findings, f)
 		}
 	}

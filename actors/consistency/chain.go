@@ -21,8 +21,8 @@ const (
 	inheritPatience = 15 * time.Second
 	// offerInterval is how often the source is asked while some of its sets have not been reached.
 	offerInterval = time.Second
-	// hiddenTopic stands for a topic of a set that the asking cluster may not read.
-	hiddenTopic = "(hidden)"
+	// hiddenName stands for a topic or group of a set that the asking cluster may not see.
+	hiddenName = "(hidden)"
 )
 
 // offer is a point that another cluster may inherit, and the time by the same clock.
@@ -137,7 +137,7 @@ func (s *session) usablePart(u messages.Upstream, askedAt int64) cut.Point {
 		age := min(max(0, u.Now-t.At), askedAt-1)
 		point[name] = cut.Topic{
 			Set: t.Set, At: askedAt - age, AskedAt: askedAt, Overtaken: t.Overtaken, Unsynced: t.Unsynced,
-			Observed: t.Observed, Groups: t.Groups, Unmirrored: t.Unmirrored, Partitions: t.Partitions,
+			Observed: t.Observed, Groups: slices.Compact(t.Groups), Denied: slices.Compact(t.Denied), Unmirrored: t.Unmirrored, Partitions: t.Partitions,
 		}
 	}
 	point.DeleteSets(point.Sets(func(name string, t cut.Topic) bool {
@@ -170,9 +170,13 @@ func (m *Manager) Export(ctx context.Context, q messages.UpstreamQuery) (_ []byt
 		if !q.MayRead(name) {
 			continue
 		}
-		t.Groups = slices.DeleteFunc(slices.Clone(t.Groups), func(group string) bool { return !q.MayDescribe(group) })
+		isHidden := func(group string) bool { return !q.MayDescribe(group) }
+		if slices.ContainsFunc(t.AllGroups(), isHidden) {
+			t.Denied = []string{hiddenName}
+		}
+		t.Groups = slices.DeleteFunc(slices.Clone(t.Groups), isHidden)
 		if incomplete[t.Set] {
-			t.Unmirrored = []string{hiddenTopic}
+			t.Unmirrored = []string{hiddenName}
 		}
 		t.Partitions = maps.Clone(t.Partitions)
 		for index, p := range t.Partitions {

@@ -141,6 +141,12 @@ func (s *session) isDeleted(topic string) bool {
 	return s.rounds != nil && fetch.IsUnknownTopic(s.rounds.Topics[topic].Err)
 }
 
+// isOverrun reports whether a computed entry is old because the tracker cannot keep up with a log. The tracker then does
+// not know how much it would undo.
+func (s *session) isOverrun(name string, t cut.Topic) bool {
+	return s.shortened[name] && s.askedAt-t.At > cut.UndoSpanMax.Milliseconds()
+}
+
 func (s *session) countCopies() (n int) {
 	for _, partitions := range s.copies {
 		n += len(partitions)
@@ -162,7 +168,7 @@ func (s *session) readCopies(ctx context.Context) (wanted bool) {
 	if s.tracking != nil {
 		s.notePartitions()
 	}
-	s.copies = map[string]map[int32]cut.Copy{}
+	s.copies, s.shortened = map[string]map[int32]cut.Copy{}, map[string]bool{}
 	answered := map[messages.NodeID]bool{}
 	for i, reports := range responses {
 		answered[nodes[i]] = errs[i] == nil
@@ -171,6 +177,7 @@ func (s *session) readCopies(ctx context.Context) (wanted bool) {
 				s.copies[r.Topic] = map[int32]cut.Copy{}
 			}
 			s.copies[r.Topic][r.Partition] = r.Copy
+			s.shortened[r.Topic] = s.shortened[r.Topic] || r.Shortened
 			if s.isTracked(r.TopicPartition) {
 				wanted = true
 				s.addReport(r)

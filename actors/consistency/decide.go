@@ -14,6 +14,9 @@ import (
 	pb "kagami/messages/proto"
 )
 
+// removalsMax limits the pairs of a group and a partition that a stop examines for offsets to remove.
+const removalsMax = 1_000_000
+
 // decide commits the group offsets of the stopped topics' point, and then lets their partitions continue.
 // The stored point never changes for those topics, so all of this can be repeated.
 func (s *session) decide(ctx context.Context, stops map[int64]bool) {
@@ -21,6 +24,7 @@ func (s *session) decide(ctx context.Context, stops map[int64]bool) {
 		return
 	}
 	decided, stopped, groups := map[string]outcome{}, cut.Point{}, map[string]*pb.GroupOffsets{}
+	removals := removalsMax
 	for _, t := range s.image.TopicsOfMirror(s.mirror) {
 		at := consistentStop(t)
 		if at != 0 && s.decided[t.Name].At == at {
@@ -29,7 +33,7 @@ func (s *session) decide(ctx context.Context, stops map[int64]bool) {
 			decided[t.Name] = outcome{At: at}
 			if entry, ok := s.stored[t.Name]; ok {
 				stopped[t.Name] = entry
-				addOffsets(groups, t.Name, entry)
+				addOffsets(groups, t.Name, entry, &removals)
 			}
 		}
 	}
@@ -53,7 +57,13 @@ func (s *session) decide(ctx context.Context, stops map[int64]bool) {
 	s.decided = decided
 	if len(missed.For) > 0 {
 		missed.For = slices.Compact(slices.Sorted(slices.Values(missed.For)))
-		s.missed = append(s.missed, missed)
+		s.warnings = append(s.warnings, missed)
+	}
+	for _, topics := range topicsBySet(stopped) {
+		for _, f := range s.describeAhead(set{topics: topics, rollsBack: s.countUndone(topics)}) {
+			f.Risk = false // it is too late to act
+			s.warnings = append(s.warnings, f)
+		}
 	}
 }
 
@@ -72,8 +82,8 @@ func (s *session) findInexactSets(stopped cut.Point) map[string]bool {
 }
 
 // addOffsets adds those of a topic's entry. If later offsets have taken effect, it also removes the offsets that a
-// group did not have at the point.
-func addOffsets(groups map[string]*pb.GroupOffsets, name string, t cut.Topic) {
+// group did not have at the point, for as long as the budget lasts.
+func addOffsets(groups map[string]*pb.GroupOffsets, name string, t cut.Topic, budget *int) {
 	add := func(group string, partition int32, o cut.Offset) {
 		if groups[group] == nil {
 			groups[group] = &pb.GroupOffsets{Group: group}
@@ -85,32 +95,32 @@ func addOffsets(groups map[string]*pb.GroupOffsets, name string, t cut.Topic) {
 		for group, o := range p.Offsets {
 			add(group, index, o)
 		}
-		for _, group := range t.Groups {
-			if _, committed := p.Offsets[group]; !committed && t.Overtaken {
-				add(group, index, cut.Offset{Value: messages.NoOffset})
+		for i := 0; t.Overtaken && i < len(t.Groups) && *budget > 0; i++ {
+			*budget--
+			if _, committed := p.Offsets[t.Groups[i]]; !committed {
+				add(t.Groups[i], index, cut.Offset{Value: messages.NoOffset})
 			}
 		}
 	}
 }
 
-// commitOffsets returns the groups whose offsets could not be committed.
-func (s *session) commitOffsets(ctx context.Context, groups map[string]*pb.GroupOffsets) (missed []string) {
+// commitOffsets returns the groups whose offsets could not be committed, in order.
+func (s *session) commitOffsets(ctx context.Context, groups map[string]*pb.GroupOffsets) []string {
 	ctx, cancel := context.WithTimeoutCause(ctx, offsetsTimeout, messages.ErrTimedOut)
 	defer cancel()
-	for len(groups) > 0 {
+	missed := slices.Sorted(maps.Keys(groups))
+	for len(missed) > 0 {
+		var commits []*pb.GroupOffsets
+		for _, name := range missed {
+			commits = append(commits, groups[name])
+		}
 		var err error
-		missed, err = s.Mirrors.CommitFinalOffsets(ctx, s.mirror, slices.Collect(maps.Values(groups)))
-		if err != nil && s.Clock.Sleep(ctx, actors.NotReadyDelay) == nil {
-			continue
-		}
-		if err != nil {
-			missed = slices.Sorted(maps.Keys(groups))
-		}
-		if len(missed) > 0 {
+		missed, err = s.Mirrors.CommitFinalOffsets(ctx, s.mirror, commits)
+		if len(missed) > 0 && (err == nil || s.Clock.Sleep(ctx, actors.NotReadyDelay) != nil) {
 			s.log.Error("cannot commit the offsets of the consistent point for groups that are in use here or unavailable; they may repeat work",
 				zap.Strings("groups", missed[:min(len(missed), 20)]), zap.Error(err))
+			break
 		}
-		break
 	}
 	return missed
 }

@@ -39,6 +39,8 @@ const (
 	pointBytesMax     = 400 << 10
 	candidatePatience = 30 * time.Second
 	storeTimeout      = 10 * time.Second
+	// stopPatience is how long the partitions of a stopped topic may take to stop fetching.
+	stopPatience = 5 * time.Minute
 	// aheadMax limits the groups that are stored as ahead of a point.
 	aheadMax = 1000
 	// offsetsTimeout is the longest that unavailable group coordinators delay a failover.
@@ -80,7 +82,7 @@ type term struct {
 	storedAt time.Time
 	size     int // of the encoded record, in bytes
 	decided  map[string]outcome
-	missed   []protection.Finding // about the groups whose offsets a stop could not set
+	warnings []protection.Finding // about the groups whose offsets a stop has not set to the point
 
 	tracking  *tracking // nil while there are no transactions, or problem prevents it
 	inherited inheritance
@@ -96,9 +98,10 @@ type term struct {
 	chained  map[string]bool // the topics that the source mirrors itself
 	replaced map[string]bool // the topics that have been recreated or started again since the previous step
 	// copies has what the leaders have reported since askedAt, which is about the topics that have had transactions.
-	copies   map[string]map[int32]cut.Copy
-	askedAt  int64
-	computed cut.Point // the sets of result and inherited that may be stored
+	copies    map[string]map[int32]cut.Copy
+	shortened map[string]bool // the topics with a report that ends before its log
+	askedAt   int64
+	computed  cut.Point // the sets of result and inherited that may be stored
 }
 
 // step advances the point once, decides the stops with the given times, and returns the pause until the
@@ -123,6 +126,7 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	s.result, s.computed = s.track(reading, off, stopping), cut.Point{}
 	if s.tracking != nil {
 		s.computed = s.result.Usable(s.tracking.Warmup, s.stored)
+		s.computed.DeleteSets(s.computed.Sets(s.isOverrun))
 	}
 	if off == nil {
 		maps.Copy(s.computed, s.inherit(reading, !stopping))
@@ -184,8 +188,7 @@ func (s *session) load(ctx context.Context) error {
 }
 
 // limitProgress keeps group offsets and purges from passing the stored point. They also wait a little for a set
-// that has only been computed, because it can be stored only once it has overtaken them. A set with a progress
-// topic never would.
+// that is new or overtaken, because it must catch up with them first. A set with a progress topic never would.
 func (s *session) limitProgress() {
 	limit, ok := s.stored.Oldest()
 	if !ok {
@@ -193,21 +196,20 @@ func (s *session) limitProgress() {
 	}
 	horizon := s.Mirrors.Progress(s.mirror).Horizon.UnixMilli()
 	for name, t := range s.computed {
-		if _, stored := s.stored[name]; !stored && horizon-t.ProgressAt() < candidatePatience.Milliseconds() {
+		if entry, stored := s.stored[name]; (!stored || entry.Overtaken) && horizon-t.ProgressAt() < candidatePatience.Milliseconds() {
 			limit = min(limit, t.ProgressAt())
 		}
 	}
-	s.Mirrors.LimitProgress(s.mirror, limit, overtakenTopics(s.stored))
-}
-
-func overtakenTopics(p cut.Point) (names []string) {
-	for name, t := range p {
-		if t.Overtaken && t.StoppedAt == 0 {
-			names = append(names, name)
+	var unpurged []string
+	for name, t := range s.stored {
+		// A partition fetches until it has learned of its stop, and then needs the input of what it rolls back.
+		stopping := t.StoppedAt != 0 && s.Clock.Now().Sub(time.UnixMilli(t.StoppedAt)) < stopPatience
+		if stopping || t.Overtaken && t.StoppedAt == 0 {
+			unpurged = append(unpurged, name)
 		}
 	}
-	slices.Sort(names)
-	return names
+	slices.Sort(unpurged)
+	s.Mirrors.LimitProgress(s.mirror, limit, unpurged)
 }
 
 // update replaces the stored point if the result calls for it.
@@ -227,7 +229,7 @@ func (s *session) update(ctx context.Context, off bool) error {
 		}
 	}
 	next := record{Point: s.stored.Next(s.computed, facts)}
-	if len(overtakenTopics(next.Point)) > 0 {
+	if len(next.Point.Sets(func(_ string, t cut.Topic) bool { return t.Overtaken })) > 0 {
 		next.Ahead = slices.Compact(slices.Sorted(slices.Values(slices.Concat(s.ahead, released.Ahead))))
 		next.Ahead = next.Ahead[:min(len(next.Ahead), aheadMax)]
 	}

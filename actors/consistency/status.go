@@ -63,10 +63,10 @@ func (s *session) publish() {
 		}
 		out.sets, out.findings = append(out.sets, one), append(out.findings, s.describeAhead(one)...)
 	}
-	s.missed = slices.DeleteFunc(s.missed, func(f protection.Finding) bool {
+	s.warnings = slices.DeleteFunc(s.warnings, func(f protection.Finding) bool {
 		return !slices.ContainsFunc(f.For, func(name string) bool { return s.stored[name].StoppedAt != 0 })
 	})
-	out.findings = slices.Concat(out.findings, s.describeInexact(running), s.describeMissing(), s.missed)
+	out.findings = slices.Concat(out.findings, s.describeInexact(running), s.describeMissing(), s.warnings)
 	s.handle.snapshot.Store(out)
 }
 
@@ -110,13 +110,16 @@ func (s *session) findPins() pins {
 func (s *session) countUndone(topics []string) (byTopic map[string]int64) {
 	for _, name := range topics {
 		var records int64
-		for index := range s.stored[name].Partitions {
-			undo := s.copies[name][index].Undo
-			if undo == nil {
+		for index, p := range s.stored[name].Partitions {
+			c, reported := s.copies[name][index]
+			if reported && p.End >= c.End { // the count is against the previous point
+				continue
+			}
+			if c.Undo == nil {
 				records = -1
 				break
 			}
-			records += undo.Records
+			records += c.Undo.Records
 		}
 		if records != 0 && byTopic == nil {
 			byTopic = map[string]int64{}
@@ -159,6 +162,9 @@ func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
 			groups, unmirrored = append(groups, p[name].AllGroups()...), append(unmirrored, p[name].Unmirrored...)
 		}
 		groups = slices.DeleteFunc(groups, func(group string) bool { return isSelected()(group) })
+		for _, name := range topics {
+			groups = append(groups, p[name].Denied...)
+		}
 		unmirrored = slices.DeleteFunc(unmirrored, s.isDeleted)
 		if p[topics[0]].Unsynced {
 			findings = append(findings, protection.Finding{
@@ -170,7 +176,7 @@ func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
 			findings = append(findings, protection.Finding{
 				Kind: protection.KindInexact, Groups: slices.Compact(slices.Sorted(slices.Values(groups))), For: topics,
 				Text: "commits in transactions, but its offsets are not mirrored, so its application will repeat or skip work after a failover; " +
-					"check " + config.MirrorGroupsInclude + " and " + config.MirrorGroupsExclude,
+					"check " + config.MirrorGroupsInclude + ", " + config.MirrorGroupsExclude + " and that the source grants DESCRIBE on it",
 			})
 		}
 		if len(unmirrored) > 0 {

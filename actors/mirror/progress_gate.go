@@ -38,7 +38,7 @@ type progressGate struct {
 	at, released atomic.Pointer[time.Time]
 	wanted       atomic.Bool // Horizon was called since the coordinator was last asked
 	patterns     atomic.Pointer[progressPatterns]
-	// overtaken has the topics whose consistent point no longer holds released back, in order.
+	// overtaken has the topics that may roll back to a consistent point which no longer holds released back, in order.
 	overtaken atomic.Pointer[[]string]
 	// heldGroups names groups with newer offsets than those in effect. The offset sync sets it.
 	heldGroups atomic.Pointer[[]string]

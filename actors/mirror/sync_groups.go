@@ -257,21 +257,19 @@ func (s *syncer) queryLocalGroups(ctx context.Context, names, topics []string, e
 }
 
 // CommitFinalOffsets commits the group offsets of a consistent point, for topics that are being stopped. It
-// skips the groups that the mirror does not select, and returns those that are in use here. It modifies its argument.
-func (ms *Manager) CommitFinalOffsets(ctx context.Context, mirror string, commits []*pb.GroupOffsets) (inUse []string, _ error) {
+// skips the groups that the mirror does not select, and returns those that are in use here or have failed. Only the
+// latter cause an error. It modifies its argument.
+func (ms *Manager) CommitFinalOffsets(ctx context.Context, mirror string, commits []*pb.GroupOffsets) (missed []string, _ error) {
 	c := ms.config
-	include, exclude, err := groupPatterns(c.Host.Image().Mirror(mirror))
-	if err != nil {
-		return nil, err
-	}
-	commits = slices.DeleteFunc(commits, func(g *pb.GroupOffsets) bool { return !include.Match(g.GetGroup()) || exclude.Match(g.GetGroup()) })
+	isSelected := SelectedGroups(c.Host.Image().Mirror(mirror))
+	commits = slices.DeleteFunc(commits, func(g *pb.GroupOffsets) bool { return !isSelected(g.GetGroup()) })
 	var errs groupErrors
 	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", c.Node), ClientID: "mirror-" + mirror}
 	s := syncer{refresher: refresher{mirror: mirror, host: c.Host, who: who, log: c.Log}, bus: c.Bus, wall: c.Clock, epoch: c.coordinatorEpoch(mirror)}
 	for chunk := range slices.Chunk(commits, groupChunkSize) {
-		inUse = append(inUse, s.commitOffsets(ctx, chunk, true, &errs)...)
+		missed = append(missed, s.commitOffsets(ctx, chunk, true, &errs)...)
 	}
-	return inUse, errs.join()
+	return missed, errs.join()
 }
 
 // coordinatorEpoch returns the epoch in which this node coordinates a mirror, or NoEpoch if it does not.
@@ -282,8 +280,9 @@ func (c Config) coordinatorEpoch(mirror string) int32 {
 	return messages.NoEpoch
 }
 
-// commitOffsets sends the planned offsets to this cluster's group coordinators, and returns the groups that are in use here.
-func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, final bool, errs *groupErrors) (inUse []string) {
+// commitOffsets sends the planned offsets to this cluster's group coordinators, and returns the groups that are in use here
+// or have failed.
+func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, final bool, errs *groupErrors) (missed []string) {
 	byName := map[string]*pb.GroupOffsets{}
 	for _, g := range commits {
 		byName[g.GetGroup()] = g
@@ -296,16 +295,17 @@ func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, 
 		res, err := callNode(ctx, s, actors.FollowGroups, node, q)
 		errs.add(err)
 		for _, g := range res.GetGroups() {
-			if err := g.GetStatus().Err(); err != nil {
+			switch err := g.GetStatus().Err(); {
+			case err != nil:
 				errs.add(fmt.Errorf("group %s: %w", g.GetGroup(), err))
-			}
-			if g.GetMoved() {
+			case g.GetMoved():
 				s.log.Debug("skipping offset sync for a group that is in use on this cluster", zap.String("group", g.GetGroup()))
-				inUse = append(inUse, g.GetGroup())
+			default:
+				delete(byName, g.GetGroup())
 			}
 		}
 	}
-	return inUse
+	return slices.Sorted(maps.Keys(byName))
 }
 
 // splitByCoordinator groups the consumer group names by the node that coordinates them. It creates

@@ -19,7 +19,9 @@ import (
 const (
 	// firstTransactionAge is for how long after a log's first transactional batch a report begins with it.
 	firstTransactionAge = 10 * time.Second
-	// A response has about reportRunsMax runs at most, but each partition may contribute reportRunsMin.
+	// A response has about reportRunsMax runs at most. Each partition may contribute a share of what is left, and at
+	// least reportRunsMin.
+	reportShares  = 8
 	reportRunsMax = 20_000
 	reportRunsMin = 20
 	// reportDuration is for how long a response scans logs. It then reports the remaining ones as unchanged.
@@ -104,8 +106,10 @@ type TransactionsRequest struct {
 type TransactionsReport struct {
 	messages.TopicPartition
 	cut.Report
-	Epoch int32    // for the next Position
-	Copy  cut.Copy // its End is above the report's if that had to be shortened
+	Epoch int32 // for the next Position
+	Copy  cut.Copy
+	// Shortened means that the report ends before the log.
+	Shortened bool `json:",omitempty"`
 	// Whole means that the log has no transactional batch before those in this report.
 	Whole bool `json:",omitempty"`
 }
@@ -117,9 +121,9 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 	for _, p := range q.Positions {
 		positions[p.TopicPartition] = p
 	}
-	runsMax, now := max(reportRunsMin, reportRunsMax/max(1, len(positions))), m.config.Clock.Now()
+	runsLeft, now := reportRunsMax, m.config.Clock.Now()
 	isFull := func(s *cut.Scanner) bool {
-		return s.Runs() >= runsMax || m.config.Clock.Now().Sub(now) >= reportDuration
+		return s.Runs() >= max(reportRunsMin, runsLeft/reportShares) || m.config.Clock.Now().Sub(now) >= reportDuration
 	}
 	m.Range(func(h *Handle) bool {
 		if h.Mirror != q.Mirror || !holdsCopy(h.Status()) {
@@ -140,7 +144,7 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 		if err == nil {
 			r.TopicPartition, r.Epoch = h.TopicPartition, h.replica.Log().EpochForOffset(r.End-1)
 			r.Copy = h.describeCopy(p.Point, func() bool { return m.config.Clock.Now().Sub(now) >= reportDuration })
-			reports = append(reports, r)
+			reports, runsLeft = append(reports, r), runsLeft-len(r.Runs)
 		}
 		return true
 	})
@@ -230,7 +234,7 @@ func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (Transac
 	if !complete {
 		return TransactionsReport{}, errDiscontinuous
 	}
-	return TransactionsReport{Report: report}, nil
+	return TransactionsReport{Report: report, Shortened: report.End < state.End}, nil
 }
 
 // firstReport begins at the log's first transactional batch if that is recent and whole is set, and otherwise

@@ -101,6 +101,10 @@ func (t *TopicReport) addPartition(p client.DescribedPartition) {
 // newPreview returns the report that a failover would give if nothing changed in the meantime.
 func newPreview(m client.MirrorStatus, latest bool) *Report {
 	r, rollsBack := &Report{Mirror: m.Name, DryRun: true}, m.RollsBack()
+	copiedAt := map[string]int64{}
+	for _, p := range m.Details {
+		copiedAt[p.Topic] = protection.Earliest(copiedAt[p.Topic], p.Protection.CompleteAt)
+	}
 	for _, t := range m.Topics {
 		if t.Status == protection.FailedOver {
 			continue
@@ -108,6 +112,8 @@ func newPreview(m client.MirrorStatus, latest bool) *Report {
 		expected := TopicReport{Name: t.Name, Partitions: t.Partitions, Missing: t.LastKnownLag, MissingAfter: t.MissingAfter, OffsetsAgeMillis: m.OffsetsAgeMillis}
 		if !latest {
 			expected.RolledBack = rollsBack[t.Name]
+		} else if !t.MissingAfter.IsZero() {
+			expected.MissingAfter = time.UnixMilli(copiedAt[t.Name]).UTC()
 		}
 		r.Topics = append(r.Topics, expected)
 	}

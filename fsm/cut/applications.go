@@ -7,8 +7,12 @@ import (
 	"kagami/messages"
 )
 
-// unmirroredMax limits the topics outside the mirror that are named for a producer or a topic.
-const unmirroredMax = 20
+const (
+	// unmirroredMax limits the topics outside the mirror that are named for a producer or a topic.
+	unmirroredMax = 20
+	// deniedRetryMillis is the pause before the offsets of a denied group are requested again.
+	deniedRetryMillis = 30_000
+)
 
 // applications is what a tracker knows about the transactional applications of a topic.
 type applications struct {
@@ -111,9 +115,9 @@ func (t *Tracker) AddOffsets(groups map[string]map[messages.TopicPartition]Offse
 	for _, topic := range t.topics {
 		for group, b := range topic.groups {
 			switch offsets, read := groups[group]; {
-			case !read || b.state != baselineUnread:
+			case !read || !b.isMissing():
 			case offsets == nil:
-				b.state = baselineDenied
+				b.state, b.round = baselineDenied, t.newest
 			default:
 				b.state, b.round = baselineAhead, t.newest
 			}
@@ -121,8 +125,10 @@ func (t *Tracker) AddOffsets(groups map[string]map[messages.TopicPartition]Offse
 	}
 }
 
+func (b *baseline) isMissing() bool { return b.state == baselineUnread || b.state == baselineDenied }
+
 func (b *baseline) add(partition int32, offset Offset) {
-	if b == nil || b.state != baselineUnread {
+	if b == nil || !b.isMissing() {
 		return
 	}
 	if b.offsets == nil {
@@ -142,7 +148,7 @@ func (c *computation) applyBaselines(setAt map[*topic]int64) (unread []string, u
 			if b.state == baselineAhead && b.round < setAt[set] {
 				c.applyBaseline(t, group, b)
 			}
-			if b.state == baselineUnread {
+			if b.state == baselineUnread || b.state == baselineDenied && c.newest-b.round > deniedRetryMillis {
 				unread = append(unread, group)
 			}
 			unknown[set] = unknown[set] || b.state == baselineUnread || b.state == baselineAhead
@@ -172,15 +178,16 @@ func (c *computation) applyBaseline(t *topic, group string, b *baseline) {
 func (c *computation) describeApplications(name string, entry Topic) Topic {
 	t := c.topics[name]
 	entry.Observed = t.observed
-	if len(t.groups) > 0 {
-		entry.Groups = slices.DeleteFunc(entry.AllGroups(), func(group string) bool {
-			return t.groups[group] == nil || t.groups[group].state != baselineApplied
-		})
+	for _, group := range entry.AllGroups() {
+		switch b := t.groups[group]; {
+		case b == nil:
+		case b.state == baselineApplied:
+			entry.Groups = append(entry.Groups, group)
+		case b.state == baselineDenied:
+			entry.Denied = append(entry.Denied, group)
+		}
 	}
 	maps.DeleteFunc(t.unmirrored, func(other string, _ int64) bool { return c.mirrored(messages.TopicPartition{Topic: other}) })
 	entry.Unmirrored = slices.Sorted(maps.Keys(t.unmirrored))
-	if len(entry.Groups) == 0 {
-		entry.Groups = nil // as it is after decoding
-	}
 	return entry
 }

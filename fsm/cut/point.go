@@ -31,6 +31,8 @@ type Topic struct {
 	StoppedAt int64 `json:",omitempty"`
 	// Groups lists the groups of which Partitions has every offset in the topic, in order.
 	Groups []string `json:",omitempty"`
+	// Denied lists the groups whose offsets the source does not let the mirror read, in order.
+	Denied []string `json:",omitempty"`
 	// Unmirrored lists some of the topics outside the mirror that the topic's transactional producers use, in order.
 	Unmirrored []string `json:",omitempty"`
 	Partitions map[int32]Partition

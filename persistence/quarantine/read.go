@@ -79,7 +79,7 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 // with the batch that contains from or follows it, and stops after an error of [Store.Read].
 func (s *Store) Batches(key messages.PartitionKey, from int64, match func(messages.QuarantineEntry) bool) (messages.QuarantineEntry, iter.Seq2[[]byte, error]) {
 	var m messages.QuarantineEntry
-	if found := s.matchingEntries(func(m manifest) bool { return m.Key == key && match(m.QuarantineEntry) }); len(found) > 0 {
+	if found := s.entriesOf(key, func(m manifest) bool { return match(m.QuarantineEntry) }); len(found) > 0 {
 		m = found[len(found)-1].QuarantineEntry
 	}
 	return m, func(yield func([]byte, error) bool) {

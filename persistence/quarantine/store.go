@@ -64,6 +64,7 @@ type Store struct {
 	// entries maps the ID of each quarantine entry to its description. The slices in a description
 	// are never modified in place, so a copy can be read without holding mu.
 	entries       map[string]manifest
+	byKey         map[messages.PartitionKey][]string // the IDs of each partition's entries
 	evicted       map[messages.RemovalReason]int64
 	policies      map[string]policyHistory
 	policiesDirty bool
@@ -96,7 +97,7 @@ type segment struct {
 // Open loads the quarantine of a data directory. No entry expires until SetLimits is called.
 func Open(opts Options) (*Store, error) {
 	s := &Store{
-		opts: opts, dir: filepath.Join(opts.DataDir, "quarantine"), entries: map[string]manifest{},
+		opts: opts, dir: filepath.Join(opts.DataDir, "quarantine"), entries: map[string]manifest{}, byKey: map[messages.PartitionKey][]string{},
 		damaged: map[string]bool{}, evicted: map[messages.RemovalReason]int64{}, policies: map[string]policyHistory{},
 	}
 	s.SetLimits(Limits{RetentionMillis: 1<<63 - 1, DeletedBytesMax: -1})
@@ -140,7 +141,7 @@ func (s *Store) loadEntry(id string) error {
 	// update of the list in m. Drop them from the list.
 	for len(m.Segments) > 0 {
 		if _, err := s.opts.FS.Stat(s.segmentPath(id, m.Segments[0])); !errors.Is(err, fs.ErrNotExist) || !slices.Contains(evictable, m.Reason) {
-			s.entries[id] = m.withTotals()
+			s.putEntry(m.withTotals())
 			return nil
 		}
 		s.logger(m).Warn("the oldest segment of a quarantine entry is missing; assuming that it was evicted just before a crash")
@@ -179,8 +180,24 @@ func (s *Store) matchingEntries(match func(manifest) bool) (out []manifest) {
 		}
 	}
 	s.mu.Unlock()
-	slices.SortFunc(out, func(a, b manifest) int { return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.ID, b.ID)) })
-	return out
+	return oldestFirst(out)
+}
+
+// entriesOf is like matchingEntries, for one partition.
+func (s *Store) entriesOf(key messages.PartitionKey, match func(manifest) bool) (out []manifest) {
+	s.mu.Lock()
+	for _, id := range s.byKey[key] {
+		if match(s.entries[id]) {
+			out = append(out, s.entries[id])
+		}
+	}
+	s.mu.Unlock()
+	return oldestFirst(out)
+}
+
+func oldestFirst(entries []manifest) []manifest {
+	slices.SortFunc(entries, func(a, b manifest) int { return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.ID, b.ID)) })
+	return entries
 }
 
 // List returns all entries, oldest first, followed by the damaged ones (see
@@ -244,10 +261,17 @@ func (s *Store) saveManifest(m *manifest) error {
 	if err := s.writeJSON(filepath.Join(s.dir, m.ID, manifestFile), m); err != nil {
 		return err
 	}
+	s.putEntry(*m)
+	return nil
+}
+
+func (s *Store) putEntry(m manifest) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.entries[m.ID] = *m
-	return nil
+	if _, known := s.entries[m.ID]; !known {
+		s.byKey[m.Key] = append(s.byKey[m.Key], m.ID)
+	}
+	s.entries[m.ID] = m
 }
 
 // checksummed wraps the content of a JSON file. Earlier versions wrote the content alone.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -103,6 +104,11 @@ func (s *Store) deleteLocked(id string) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	key := s.entries[id].Key
+	s.byKey[key] = slices.DeleteFunc(s.byKey[key], func(other string) bool { return other == id })
+	if len(s.byKey[key]) == 0 {
+		delete(s.byKey, key)
+	}
 	delete(s.entries, id)
 	return nil
 }

@@ -69,10 +69,10 @@ func (m manifest) awaitsTxnOutcome() bool {
 // quarantined. It must run before their COMMIT or ABORT markers are deleted from the log, and the
 // log must not change during the call.
 func (s *Store) Resolve(log persistence.Log, key messages.PartitionKey, lineage int64) (err error) {
-	for _, m := range s.matchingEntries(func(m manifest) bool { return m.awaitsTxnOutcome() && m.Key == key && m.Lineage == lineage }) {
+	for _, m := range s.entriesOf(key, func(m manifest) bool { return m.awaitsTxnOutcome() && m.Lineage == lineage }) {
 		err = errors.Join(err, s.resolveOpenTransactions(log, m.ID))
 	}
-	for _, m := range s.matchingEntries(func(m manifest) bool { return len(m.Reopened) > 0 && m.Key == key && m.NextLineage == lineage }) {
+	for _, m := range s.entriesOf(key, func(m manifest) bool { return len(m.Reopened) > 0 && m.NextLineage == lineage }) {
 		err = errors.Join(err, s.resolveReopened(log, m.ID))
 	}
 	return err

@@ -205,6 +205,7 @@ func TestFailoverRestoresOrNamesWhatHasOvertakenThePoint(t *testing.T) {
 		require.True(w.t, m.calledExact(red))
 		ahead, _ := protection.Find(m.report.Warnings, protection.KindProgressAhead)
 		require.Equal(w.t, []string{blue.group()}, ahead.Groups)
+		require.Contains(w.t, w.b.mustRun("failover --yes").out, "Warning: group blue-copier", "a repeated command")
 		start := w.b.read(red.input()).start
 		for p, offset := range w.b.offsets(red.group(), red.input()) {
 			require.LessOrEqual(w.t, start[p], offset, "the purge has removed input whose results are rolled back")
@@ -420,5 +421,29 @@ func TestOffsetsWaitForTheirResultsAfterAnUndo(t *testing.T) {
 		red.pause(untilRepaired, red.output())
 		w.wait(busyTime)
 		require.Equal(w.t, before, w.b.offsets(red.group(), red.input()))
+	})
+}
+
+// The warning reaches an operator who may not see the group, although the mirror itself may not see it either.
+func TestDeniedGroupIsNotCalledExact(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", copiesExactlyOnce)
+		w.a.mustRun("acl add --deny-principal User:mirror-b --operation Describe --group %s", red.group())
+		w.protectAndSettle()
+		require.Contains(w.t, w.b.run("status").out, "group red-copier: commits in transactions, but its offsets are not mirrored")
+
+		w.b.mustRun("acl add --deny-principal User:mirror-c --operation Describe --group %s", red.group())
+		login := w.writeFile("security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN",
+			`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="mirror-c" password="secret";`)
+		restricted := *w.b
+		restricted.address = w.b.login
+		r := restricted.mustRun("failover --dry-run --command-config %s", login)
+		require.NotContains(w.t, r.String(), red.group())
+		require.NotContains(w.t, r.err, "stay exact")
+		require.Contains(w.t, r.out, "NOT at a consistent point")
+
+		w.a.mustRun("acl remove --yes --deny-principal User:mirror-b --operation Describe --group %s", red.group())
+		w.keepBusy(time.Minute)
+		require.True(w.t, w.loseAndFailOver(w.b).calledExact(red))
 	})
 }
