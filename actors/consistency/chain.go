@@ -21,6 +21,8 @@ const (
 	inheritPatience = 15 * time.Second
 	// offerInterval is how often the source is asked while some of its sets have not been reached.
 	offerInterval = time.Second
+	// recheckInterval limits how often the source is asked early which topics it mirrors.
+	recheckInterval = 10 * time.Second
 	// hiddenName stands for a topic or group of a set that the asking cluster may not see.
 	hiddenName = "(hidden)"
 )
@@ -43,6 +45,15 @@ func (s *session) findChained() {
 	s.chained = make(map[string]bool, len(chain.Topics))
 	for _, name := range chain.Topics {
 		s.chained[name] = true
+	}
+}
+
+// recheckChain has the mirror find out soon which topics the source mirrors. The source changes that with a failover or
+// a start, which truncates its logs or withdraws its points.
+func (s *session) recheckChain() {
+	if now := s.Clock.Now(); now.Sub(s.recheckedAt) >= recheckInterval {
+		s.recheckedAt = now
+		s.Mirrors.Resync(s.mirror)
 	}
 }
 
@@ -112,6 +123,9 @@ func (s *session) readOffer(ctx context.Context, in *inheritance) {
 	}
 	for name := range offered {
 		since[name] = protection.Earliest(in.offeredSince[name], s.Clock.Now().UnixMilli()+1)
+	}
+	if len(since) < len(in.offeredSince) {
+		s.recheckChain()
 	}
 	isWithdrawn := func(name string, _ cut.Topic) bool { return since[name] == 0 }
 	in.reached.DeleteSets(in.reached.Sets(isWithdrawn))

@@ -232,6 +232,8 @@ func (s *session) addReport(r partition.TransactionsReport) {
 	}
 	_, tracked := t.epochs[r.TopicPartition]
 	switch p := t.partitions[r.TopicPartition]; {
+	case tracked && r.Joined:
+		s.recheckChain()
 	case tracked:
 	case s.coverage(r.TopicPartition).FirstCopy:
 		t.Track(r.TopicPartition) // its set waits, but its history is of no use

@@ -84,19 +84,21 @@ type term struct {
 	decided  map[string]outcome
 	warnings []protection.Finding // about the groups whose offsets a stop has not set to the point
 
-	tracking  *tracking // nil while there are no transactions, or problem prevents it
-	inherited inheritance
-	problem   error
-	reopenAt  time.Time
-	result    cut.Result
-	lives     map[string]life // by topic
+	tracking    *tracking // nil while there are no transactions, or problem prevents it
+	inherited   inheritance
+	problem     error
+	reopenAt    time.Time
+	result      cut.Result
+	recheckedAt time.Time
+	lives       map[string]life // by topic
 
 	// These are set anew by each step.
-	image    *metadata.Image
-	rounds   *mirror.Rounds
-	selector messages.TopicSelector
-	chained  map[string]bool // the topics that the source mirrors itself
-	replaced map[string]bool // the topics that have been recreated or started again since the previous step
+	image     *metadata.Image
+	rounds    *mirror.Rounds
+	selector  messages.TopicSelector
+	chained   map[string]bool // the topics that the source mirrors itself
+	replaced  map[string]bool // the topics that have been recreated or started again since the previous step
+	undecided map[int64]bool  // by the time of the stop
 	// copies has what the leaders have reported since askedAt, which is about the topics that have had transactions.
 	copies    map[string]map[int32]cut.Copy
 	shortened map[string]bool // the topics with a report that ends before its log
@@ -118,11 +120,12 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	s.selector, _ = messages.EffectiveTopicPatterns(mi.Configs).Compile() // the controller stores only valid patterns
 	s.findChained()
 	s.findReplaced()
+	s.findUndecided()
 	off := s.whyOff(mi)
 	if off != nil {
 		s.tracking, s.inherited, s.problem = nil, inheritance{}, off
 	}
-	stopping := len(stops) > 0 || slices.ContainsFunc(s.image.TopicsOfMirror(s.mirror), s.awaitsDecision)
+	stopping := len(stops) > 0 || len(s.undecided) > 0
 	s.result, s.computed = s.track(reading, off, stopping), cut.Point{}
 	if s.tracking != nil {
 		s.computed = s.result.Usable(s.tracking.Warmup, s.stored)
@@ -247,10 +250,20 @@ func (s *session) update(ctx context.Context, off bool) error {
 	return nil
 }
 
-// awaitsDecision reports whether a topic is being stopped at a point that is not final yet.
+// findUndecided notes the stops that use a point which is not final yet.
+func (s *session) findUndecided() {
+	s.undecided = map[int64]bool{}
+	for name, entry := range s.stored {
+		if t := s.image.Topic(name); t != nil && entry.StoppedAt == 0 && consistentStop(t) != 0 {
+			s.undecided[consistentStop(t)] = true
+		}
+	}
+}
+
+// awaitsDecision reports whether a topic is part of such a stop. That includes one without an entry, so that the last
+// step does not advance the rest of its set without it.
 func (s *session) awaitsDecision(t *metadata.Topic) bool {
-	entry, ok := s.stored[t.Name]
-	return ok && entry.StoppedAt == 0 && consistentStop(t) != 0
+	return len(s.undecided) > 0 && s.undecided[consistentStop(t)] && s.stored[t.Name].StoppedAt == 0
 }
 
 // consistentStop returns the time of the topic's stop if that uses the point, and otherwise 0.

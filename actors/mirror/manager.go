@@ -131,6 +131,13 @@ func (ms *Manager) PID(mirror string) *actor.PID {
 	return nil
 }
 
+// Resync requests a metadata refresh of a mirror and then a sync of its configs. It does not block.
+func (ms *Manager) Resync(mirror string) {
+	if pid := ms.PID(mirror); pid != nil {
+		ms.config.System.Root.Send(pid, mirrorChanged{})
+	}
+}
+
 // Client returns a client for this node's mirror actors.
 func (ms *Manager) Client() Client {
 	return Client{System: ms.config.System, Mirror: ms.PID, Image: ms.config.Host.Image, Clock: ms.config.Clock}

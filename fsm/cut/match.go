@@ -110,7 +110,7 @@ func (c *computation) matchLog(l *log) error {
 		case l.topic == nil:
 			return fmt.Errorf("%w: producer %d in %s", ErrContradiction, s.producer, l.tp)
 		default:
-			l.joined, l.forgotten = false, true
+			l.joined, l.forgotten, l.waitFor = false, true, c.newest+distrustMillis
 			l.dropRuns()
 			c.contradicted = append(c.contradicted, l.tp)
 			return nil

@@ -22,7 +22,9 @@ const (
 	// A transaction is given up after unresolvedMillisMax, or after crowdedMillisMax once the tracker is half full.
 	unresolvedMillisMax = int64(5 * time.Minute / time.Millisecond)
 	crowdedMillisMax    = int64(10 * time.Second / time.Millisecond)
-	producerIdleMillis  = int64(time.Hour / time.Millisecond)
+	// distrustMillis is how long a partition must go without a contradiction before it has a point again.
+	distrustMillis     = int64(5 * time.Second / time.Millisecond)
+	producerIdleMillis = int64(time.Hour / time.Millisecond)
 	// sizeMax limits the runs, decisions, commits and producers that a tracker holds, and thus its memory
 	// to about 100 MiB. A string counts as one more for each stringUnit bytes.
 	sizeMax    = 500_000

@@ -52,11 +52,12 @@ func (t *team) purge(topic string) {
 	t.checkRemovals(topic)
 }
 
-// deleteTopic deletes a topic, and creates it again if the applications need it or recreate is set.
+// deleteTopic deletes a topic, and creates it again if the applications need it or recreate is set. So it does on a
+// site with a mirror, which could otherwise discover the standby's copy later.
 func (t *team) deleteTopic(topic string, recreate bool) {
 	t.restart(func() {
 		t.home.deleteTopic(topic)
-		if recreate || !isExtra(topic) {
+		if recreate || !isExtra(topic) || t.home.hasMirror {
 			t.createTopic(topic)
 		}
 	})

@@ -327,7 +327,10 @@ func (t *team) undoFailover() {
 	t.start()
 }
 
-var refusedTopic = regexp.MustCompile(`(?m)^(\S+): invalid request`)
+var (
+	refusedTopic = regexp.MustCompile(`(?m)^(\S+): invalid request`)
+	loopingTopic = regexp.MustCompile(`(?m)^(\S+): invalid request: mirror loop: .* stop it there first`)
+)
 
 // follow starts the team's topics on s, where they are writable.
 func (t *team) follow(s *site, mayNeedForce bool) {
@@ -351,6 +354,9 @@ func (t *team) follow(s *site, mayNeedForce bool) {
 			if topic := refused[1]; !mayNeedForce && !t.emptyAtMove[topic] {
 				t.violate(violation{rule: ruleCommand, site: s, team: t, topic: topic}, "the failback of %s needs --force: %s", topic, r)
 			}
+		}
+		for _, looping := range loopingTopic.FindAllStringSubmatch(r.err, -1) { // a former home has discovered it
+			t.home.mustRun("failover --yes --latest --topics %s", looping[1])
 		}
 		s.mustRun("%s --force", command)
 	}
@@ -432,7 +438,11 @@ func (w *world) abandon(sites ...*site) {
 
 // repairAll ends all faults, and repairs every mirror, upstream ones first.
 func (w *world) repairAll() {
+	deleted := slices.ContainsFunc(w.faults, func(f *fault) bool { return f.deletion && !f.ended })
 	w.endFaults(everyFault)
+	if deleted {
+		w.wait(3 * time.Second) // until a round has seen it
+	}
 	for _, s := range w.sites() {
 		if s.hasMirror {
 			s.repair()

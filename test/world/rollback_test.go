@@ -447,3 +447,25 @@ func TestDeniedGroupIsNotCalledExact(t *testing.T) {
 		require.True(w.t, w.loseAndFailOver(w.b).calledExact(red))
 	})
 }
+
+// The copier's first transaction connects its input, which has no entry yet, to topics that have one. The source is
+// lost before the point can include that.
+func TestLastStepDoesNotAdvanceASetWithoutItsInput(t *testing.T) {
+	t.Parallel()
+	for _, lostAfter := range []time.Duration{200, 500, 800, 1100} {
+		t.Run(fmt.Sprint(lostAfter*time.Millisecond), func(t *testing.T) {
+			script(t, func(w *world) {
+				red := w.addTeam("red", copiesExactlyOnce)
+				w.wait(busyTime)
+				red.pauseCopier(settleTime + busyTime)
+				w.protectAndSettle()
+				w.endFaults(everyFault)
+				for results := len(w.a.recordsOf(red.output())); len(w.a.recordsOf(red.output())) == results; {
+					time.Sleep(10 * time.Millisecond)
+				}
+				time.Sleep(lostAfter * time.Millisecond)
+				require.True(w.t, w.failOverLater(w.b, busyTime).calledExact(red))
+			})
+		})
+	}
+}
