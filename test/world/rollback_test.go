@@ -435,8 +435,7 @@ func TestDeniedGroupIsNotCalledExact(t *testing.T) {
 		w.b.mustRun("acl add --deny-principal User:mirror-c --operation Describe --group %s", red.group())
 		login := w.writeFile("security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN",
 			`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="mirror-c" password="secret";`)
-		restricted := *w.b
-		restricted.address = w.b.login
+		restricted := &site{world: w, name: w.b.name, address: w.b.login}
 		r := restricted.mustRun("failover --dry-run --command-config %s", login)
 		require.NotContains(w.t, r.String(), red.group())
 		require.NotContains(w.t, r.err, "stay exact")
