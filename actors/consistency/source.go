@@ -220,6 +220,9 @@ func (s *session) takeRound(ctx context.Context, c connection, partitions []mess
 	if s.Clock.Sleep(ctx, time.Millisecond) != nil { // rounds need distinct times
 		return ends
 	}
+	// A leader that hangs must leave time to read the internal topics, or it would stop the sets of all other leaders too.
+	ctx, cancel := context.WithTimeoutCause(ctx, sourceTimeout/2, messages.ErrTimedOut)
+	defer cancel()
 	at := s.Clock.Now().UnixMilli()
 	for topic, offsets := range c.EndOffsets(ctx, slices.AppendSeq(slices.Clone(c.internal), maps.Values(selected))) {
 		for i, end := range offsets {

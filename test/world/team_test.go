@@ -269,9 +269,18 @@ func (d *deployment) clientOptions(more ...kgo.Opt) []kgo.Opt {
 
 // closeWhenKilled returns a function that closes the client. Only that ends a produce that may have been written.
 func (d *deployment) closeWhenKilled(cl *kgo.Client) func() {
-	closeOnce := sync.OnceFunc(cl.Close)
-	context.AfterFunc(d.alive, closeOnce)
-	return closeOnce
+	closed := make(chan struct{}) // unlike the mutex of sync.Once, it lets virtual time pass
+	stop := context.AfterFunc(d.alive, func() {
+		cl.Close()
+		close(closed)
+	})
+	return func() {
+		if stop() {
+			cl.Close()
+			return
+		}
+		<-closed
+	}
 }
 
 // produceAcknowledged writes records outside a transaction.
