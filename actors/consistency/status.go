@@ -29,6 +29,7 @@ type snapshot struct {
 	pins     pins
 	decision decision
 	offered  cut.Point
+	restored map[string]bool // the groups whose offsets a failover takes from the point
 }
 
 // set describes topics that transactions connect and that have a point.
@@ -41,6 +42,7 @@ type set struct {
 
 func (s *session) publish() {
 	out := &snapshot{pins: s.findPins(), decision: decision{Stops: s.decided, Point: cut.Point{}}, offered: cut.Point{}}
+	out.restored = s.findRestored()
 	running := cut.Point{}
 	for name, t := range s.stored {
 		if t.StoppedAt != 0 {
@@ -131,17 +133,22 @@ func (s *session) countUndone(topics []string) (byTopic map[string]int64) {
 	return byTopic
 }
 
-// describeAhead names the groups whose offsets are newer than a set's point, and which a failover does not restore.
-func (s *session) describeAhead(one set) []protection.Finding {
-	if !s.stored[one.topics[0]].Overtaken || len(one.rollsBack) == 0 {
-		return nil
-	}
+func (s *session) findRestored() map[string]bool {
 	restored := map[string]bool{}
 	for _, t := range s.stored {
 		for _, group := range t.Groups {
 			restored[group] = true
 		}
 	}
+	return restored
+}
+
+// describeAhead names the groups whose offsets are newer than a set's point, and which a failover does not restore.
+func (s *session) describeAhead(one set) []protection.Finding {
+	if !s.stored[one.topics[0]].Overtaken || len(one.rollsBack) == 0 {
+		return nil
+	}
+	restored := s.findRestored()
 	groups := slices.DeleteFunc(slices.Clone(s.ahead), func(group string) bool { return restored[group] })
 	if len(groups) == 0 {
 		return nil
@@ -281,6 +288,12 @@ func (m *Manager) AddToReport(r *protection.Report, mirror string, ageMax time.D
 	if s == nil {
 		r.Pending, r.PointsUnknown = true, true
 		return
+	}
+	if i := slices.IndexFunc(r.Findings, func(f protection.Finding) bool { return f.Kind == protection.KindFirstOffsets }); i >= 0 {
+		r.Findings[i].Groups = slices.DeleteFunc(slices.Clone(r.Findings[i].Groups), func(group string) bool { return s.restored[group] })
+		if len(r.Findings[i].Groups) == 0 {
+			r.Findings = slices.Delete(r.Findings, i, i+1)
+		}
 	}
 	now, current := m.config.Clock.Now(), set{rollsBack: map[string]int64{}}
 	for _, one := range s.sets {

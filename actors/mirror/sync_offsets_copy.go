@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -38,6 +39,63 @@ type offsetStore struct {
 	shortfalls map[string]shortfall // by group; only those that have one
 	live       map[string]bool      // the groups that had members here when they were last stored
 	belowStart map[string]bool      // the groups that need records which the start position has left out
+	// unplaced has the groups with a waiting offset in a partition in which they have none here. placed has the
+	// others that have been checked, with their number of offsets at the time.
+	unplaced map[string]bool
+	placed   map[string]int
+}
+
+func newOffsetStore(epoch int32) *offsetStore {
+	return &offsetStore{
+		epoch: epoch, shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}, live: map[string]bool{},
+		unplaced: map[string]bool{}, placed: map[string]int{},
+	}
+}
+
+// findUnplaced checks the consumer groups that have begun to commit in further partitions. Holding their offsets back is
+// not safe by itself, because a consumer without an offset starts at the log end by default.
+func (st *offsetStore) findUnplaced(ctx context.Context, s *syncer, waiting map[string]groupOffsets) {
+	var unchecked []string
+	for name, g := range waiting {
+		if !g.share && !st.unplaced[name] && st.placed[name] != len(g.offsets) {
+			unchecked = append(unchecked, name)
+		}
+	}
+	// A group that fails is checked again when its offsets change.
+	lacking, _ := forEachChunk(ctx, unchecked, func(names []string, errs *groupErrors) map[string]bool {
+		topics, out := map[string]bool{}, map[string]bool{}
+		for _, name := range names {
+			for tp := range waiting[name].offsets {
+				topics[tp.Topic] = true
+			}
+		}
+		for name, local := range s.queryLocalGroups(ctx, names, slices.Sorted(maps.Keys(topics)), errs) {
+			for tp := range waiting[name].offsets {
+				_, committed := local.offsets[tp]
+				out[name] = out[name] || !committed
+			}
+		}
+		return out
+	})
+	for name, lacks := range lacking {
+		if lacks {
+			st.unplaced[name] = true
+		} else {
+			st.placed[name] = len(waiting[name].offsets)
+		}
+	}
+}
+
+func (st *offsetStore) describeUnplaced() []protection.Finding {
+	if len(st.unplaced) == 0 {
+		return nil
+	}
+	names := slices.Sorted(maps.Keys(st.unplaced))
+	return []protection.Finding{{
+		Kind: protection.KindFirstOffsets, Groups: names[:min(len(names), heldGroupsShown)],
+		Text: "the first offsets in some partitions are not in effect yet, so after a failover consumers start there as auto.offset.reset says, " +
+			"which skips work by default; run kagami group reset before you start them",
+	}}
 }
 
 // sourceOffsets is what one sync has read.
@@ -166,6 +224,7 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 		})
 		delete(st.belowStart, name)
 		delete(st.live, name)
+		delete(st.unplaced, name)
 		if delete(st.shortfalls, name); len(g.offsets) > 0 && include.Match(name) && !exclude.Match(name) {
 			if byKind[g.share][name] = g.offsets; s.view.needsLeftOut(g.offsets) {
 				st.belowStart[name] = true

@@ -13,6 +13,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/internal/wakeup"
 	"kagami/messages"
 	pb "kagami/messages/proto"
@@ -62,7 +63,7 @@ type offsetSync struct {
 
 func newOffsetSync(gate *progressGate) *offsetSync {
 	o := &offsetSync{mirror: gate.mirror, host: gate.Host, clock: gate.Clock, gate: gate, store: make(chan *offsetStore, 1), requests: make(chan chan struct{})}
-	o.store <- &offsetStore{shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}, live: map[string]bool{}}
+	o.store <- newOffsetStore(0)
 	return o
 }
 
@@ -73,6 +74,7 @@ func (o *offsetSync) withStore(ctx context.Context, f func(*offsetStore)) {
 	case st := <-o.store:
 		f(st)
 		o.gate.heldGroups.Store(new(st.held.groupNames(heldGroupsShown)))
+		o.gate.findings.Set(string(protection.KindFirstOffsets), st.describeUnplaced()...)
 		o.store <- st
 	case <-ctx.Done():
 	}
@@ -81,9 +83,7 @@ func (o *offsetSync) withStore(ctx context.Context, f func(*offsetStore)) {
 // forget starts over, without the offsets that were read so far.
 func (o *offsetSync) forget(ctx context.Context, r *offsetReader) {
 	*r = offsetReader{epoch: o.gate.coordinatorEpoch(o.mirror), schedule: newGroupSchedule()}
-	o.withStore(ctx, func(st *offsetStore) {
-		*st = offsetStore{epoch: r.epoch, shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}, live: map[string]bool{}}
-	})
+	o.withStore(ctx, func(st *offsetStore) { *st = *newOffsetStore(r.epoch) })
 }
 
 // offsetFreshness records the last offset sync without errors that has taken effect. It is immutable.
@@ -210,6 +210,8 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source, r *offs
 		unlisted := func(name string, _ bool) bool { return r.schedule.byName[name] == nil }
 		maps.DeleteFunc(st.belowStart, unlisted)
 		maps.DeleteFunc(st.live, unlisted)
+		maps.DeleteFunc(st.unplaced, unlisted)
+		maps.DeleteFunc(st.placed, func(name string, _ int) bool { return r.schedule.byName[name] == nil })
 		for name := range st.shortfalls {
 			r.schedule.byName[name].retry = true
 		}
@@ -225,6 +227,7 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source, r *offs
 		if whole := read.waiting.whole; whole != nil {
 			o.lastWhole.Store(&Progress{SyncBegan: whole.began, SyncEnded: read.waiting.ended})
 		}
+		st.findUnplaced(ctx, &s, read.waiting.groups)
 		st.held.add(read.waiting)
 	})
 	return offsetSyncPause(read.rereadGroups, int64(read.rereadOffsets), o.clock.Now().Sub(began)), true

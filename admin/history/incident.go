@@ -274,7 +274,9 @@ func (f *folding) summary() string {
 	if len(f.states) > 0 {
 		parts = append(parts, count(len(f.states), "partition"))
 	}
-	if f.truncated > 0 {
+	if f.loss.RolledBack > 0 { // the truncations also count markers, and miss the records that only lose theirs
+		parts = append(parts, count(f.loss.RolledBack, "record")+" rolled back")
+	} else if f.truncated > 0 {
 		parts = append(parts, count(f.truncated, "record")+" truncated")
 	}
 	if f.end > f.Millis {

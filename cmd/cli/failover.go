@@ -77,8 +77,12 @@ func printPreview(w io.Writer, m client.MirrorStatus, latest bool) error {
 		if !newer.Since.IsZero() {
 			inEffect += ", as of " + newer.Since.UTC().Format(time.RFC3339)
 		}
+		skips := "skip none"
+		if slices.ContainsFunc(m.Findings, func(f protection.Finding) bool { return f.Kind.AffectsWork() }) {
+			skips = "skip none, except as noted above"
+		}
 		printf(w, "Consumers can continue from two sets of group offsets:\n")
-		printf(w, "  without --latest: %s. They repeat more work and skip none.%s\n", inEffect, chosen[false])
+		printf(w, "  without --latest: %s. They repeat more work and %s.%s\n", inEffect, skips, chosen[false])
 		printf(w, "  with --latest:    The newest known offsets. They skip the work whose results were not copied.%s\n\n", chosen[true])
 	}
 	if m.Lag >= 0 && m.Status != protection.AtRisk {

@@ -35,6 +35,7 @@ const (
 	KindProgressAhead     Kind = "progress-ahead"      // progress has taken effect although a failover would lack its results
 	KindLiveGroup         Kind = "live-group"          // groups have members here, so their offsets are not copied
 	KindOffsetsPending    Kind = "offsets-pending"     // group offsets have not been copied since the topics started again
+	KindFirstOffsets      Kind = "first-offsets"       // groups have no offset here yet in partitions in which they have one on the source
 	KindChain             Kind = "chain"               // the source mirrors these topics itself
 	KindLeftOut           Kind = "left-out"            // the start position has left out records that the source still has
 	KindBelowStart        Kind = "below-start"         // groups have yet to consume records that the start position has left out
@@ -50,7 +51,7 @@ func (k Kind) NotCopied() bool {
 // AffectsWork reports whether findings of this kind mean that applications may skip work after a failover, or repeat
 // it although they are exactly-once.
 func (k Kind) AffectsWork() bool {
-	return slices.Contains([]Kind{KindInexact, KindProgressAhead, KindLiveGroup, KindOffsetsPending}, k)
+	return slices.Contains([]Kind{KindInexact, KindProgressAhead, KindLiveGroup, KindOffsetsPending, KindFirstOffsets}, k)
 }
 
 // Retirable reports whether "kagami retire" resolves findings of this kind.

@@ -468,3 +468,18 @@ func TestLastStepDoesNotAdvanceASetWithoutItsInput(t *testing.T) {
 		})
 	}
 }
+
+func TestFailoverNamesAGroupWhoseFirstOffsetsWait(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", workload{plain: true, interval: time.Second})
+		blue := w.addTeam("blue", workload{plain: true, copier: atLeastOnce, interval: time.Second})
+		red.createTopic(red.output())
+		w.protectAndSettle()
+		red.pause(untilRepaired, red.output())
+		red.restart(func() { red.copier = atLeastOnce })
+		w.wait(2 * busyTime)
+		m := w.failOverLater(w.b, busyTime)
+		first, _ := protection.Find(m.report.Warnings, protection.KindFirstOffsets)
+		require.Equal(w.t, []string{red.group()}, first.Groups, "%s has offsets here", blue.group())
+	})
+}
