@@ -172,7 +172,7 @@ sim:
 	KAGAMI_SIM_SEED=$(SEED) KAGAMI_SIM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,1000)) $(GO) test -count=1 -timeout 0 ./test/sim/... ./fsm/cut
 
 ## world: generated scenarios for the whole product on virtual time: one seed (SEED=7), the first N (SEEDS=50), N from
-##        one on (both), or the first 500, which take about 20 minutes on two cores
+##        one on (both), or the first 500, which take about 15 minutes on two cores
 world:
 	WORLD_SEED=$(SEED) WORLD_SEEDS=$(or $(SEEDS),$(if $(SEED),1,500)) \
 	  $(GO) test -vet=off -tags synctests -count=1 -timeout 0 $(if $(SEED),-v) -run '^TestGeneratedScenarios$$' ./test/world
