@@ -111,14 +111,18 @@ func TestAddedReplicaNeverStartsEmpty(t *testing.T) {
 	require.NoError(t, n.replicas.WaitOpened(t.Context(), n.store.Image().Offset()))
 	n.broken.unopened.Store(nil)
 	require.True(t, n.replicas.retryUnopened())
-	testkit.Eventually(t, func() bool { return n.journal.replica(s.nodes[1].get("t").Key()) != nil })
+	isOpen := func() bool { // the journal knows the replica before the node serves it
+		_, err := n.replicas.Get(messages.TopicPartition{Topic: "t"})
+		return err == nil && n.journal.replica(s.nodes[1].get("t").Key()) != nil
+	}
+	testkit.Eventually(t, isOpen)
 	startEmpty := func() bool { return n.get("t").order.(*replicatedOrderer).startEmpty(false) }
 	require.False(t, startEmpty())
 
 	n.advanceAndCheckpoint()
 	n.stop()
 	n.start()
-	testkit.Eventually(t, func() bool { return n.journal.replica(s.nodes[1].get("t").Key()) != nil })
+	testkit.Eventually(t, isOpen)
 	require.False(t, startEmpty(), "after a restart")
 }
 
