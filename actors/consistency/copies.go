@@ -90,7 +90,7 @@ func (s *session) isTracked(tp messages.TopicPartition) bool {
 	return !s.chained[tp.Topic] && !s.replaced[tp.Topic] && s.isMirrored(tp) && !s.isAbsent(tp)
 }
 
-// life tells the local topics of one name apart, and the starts of one topic.
+// life identifies one period in which a topic is mirrored. It changes when the topic is recreated or started again.
 type life struct {
 	created int64
 	start   string // the latest value of config.MirrorOffsetsPending

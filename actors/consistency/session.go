@@ -190,8 +190,9 @@ func (s *session) load(ctx context.Context) error {
 	return nil
 }
 
-// limitProgress keeps group offsets and purges from passing the stored point. They also wait a little for a set
-// that is new or overtaken, because it must catch up with them first. A set with a progress topic never would.
+// limitProgress keeps group offsets and purges from passing the stored point. They also wait briefly for the computed
+// point of a new or overtaken set, which takes effect only once it is as recent as they are. Without that wait, a set
+// with a progress topic would never catch up, because its records are copied late on purpose.
 func (s *session) limitProgress() {
 	limit, ok := s.stored.Oldest()
 	if !ok {

@@ -332,9 +332,3 @@ func (ms *Manager) Horizon(mirror string) (*pb.Horizon, error) {
 	g := h.offsets.gate
 	return &pb.Horizon{AgeMillis: age(g.Horizon()), CopiedAgeMillis: age(g.RecordHorizon()), OvertakenTopics: *g.overtaken.Load()}, nil
 }
-
-// SelectedGroups returns a function that reports whether a mirror copies the offsets of a group.
-func SelectedGroups(mi *metadata.Mirror) func(group string) bool {
-	include, exclude, err := groupPatterns(mi)
-	return func(group string) bool { return err == nil && include.Match(group) && !exclude.Match(group) }
-}

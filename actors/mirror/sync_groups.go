@@ -75,6 +75,12 @@ func groupPatterns(mi *metadata.Mirror) (include, exclude *messages.Patterns, er
 	return include, exclude, nil
 }
 
+// SelectedGroups returns a function that reports whether a mirror copies the offsets of a group.
+func SelectedGroups(mi *metadata.Mirror) func(group string) bool {
+	include, exclude, err := groupPatterns(mi)
+	return func(group string) bool { return err == nil && include.Match(group) && !exclude.Match(group) }
+}
+
 // listGroups updates the schedule with the source's groups.
 func (s *syncer) listGroups(ctx context.Context, schedule *groupSchedule) error {
 	include, exclude, err := groupPatterns(s.host.Image().Mirror(s.mirror))

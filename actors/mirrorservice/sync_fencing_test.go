@@ -103,7 +103,7 @@ func TestFormerCoordinatorCannotChangeShareStartOffset(t *testing.T) {
 		testkit.Await(t, "the first offset", func() error { return n.checkShareStartOffset("g", tp, 5) })
 		synctest.Wait()
 
-		release := holdQuery(t, &n.beforeShareQuery, 1, func() {}) // on its way from the group's coordinator to the state's
+		release := holdQuery(t, &n.beforeShareQuery, 1, func() {}) // in flight from the group's coordinator to the state's
 		setSourceShareOffsets(src, "g", map[messages.TopicPartition]int64{tp: 12})
 		require.NoError(t, n.follow(actors.FollowShares, n.electCoordinator(), 9))
 		release()

@@ -151,7 +151,8 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 	return reports
 }
 
-// watchedTail is valid for as long as the log has the same generation.
+// watchedTail caches a scan of the log's end. A truncation or a leader change raises the replica's generation, which
+// invalidates the scan.
 type watchedTail struct {
 	*cut.Tail
 	generation int64

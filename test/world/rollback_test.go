@@ -51,13 +51,19 @@ func (w *world) keepBusy(d time.Duration) {
 	}
 }
 
+// addIdleTeamWithPausedAudit returns a team that has a consistent point, and whose audit topic is no longer copied.
+func (w *world) addIdleTeamWithPausedAudit() *team {
+	red := w.addTeam("red", writesTransactions)
+	w.protectAndSettle()
+	red.stop()
+	w.wait(3 * time.Second)
+	red.pause(untilRepaired, red.audit())
+	return red
+}
+
 func TestRecordsThatLoseTheirMarkerAreCountedAndExported(t *testing.T) {
 	script(t, func(w *world) {
-		red := w.addTeam("red", writesTransactions)
-		w.protectAndSettle()
-		red.stop()
-		w.wait(3 * time.Second)
-		red.pause(untilRepaired, red.audit())
+		red := w.addIdleTeamWithPausedAudit()
 		producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID("large"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		require.NoError(w.t, producer.BeginTransaction())
 		records := []*kgo.Record{{Topic: red.audit(), Value: []byte("one")}}
@@ -83,11 +89,7 @@ func TestRecordsThatLoseTheirMarkerAreCountedAndExported(t *testing.T) {
 // The second transaction loses its marker too, but is part of the point and is committed again.
 func TestExportOmitsTransactionsThatAreCommittedAgain(t *testing.T) {
 	script(t, func(w *world) {
-		red := w.addTeam("red", writesTransactions)
-		w.protectAndSettle()
-		red.stop()
-		w.wait(3 * time.Second)
-		red.pause(untilRepaired, red.audit())
+		red := w.addIdleTeamWithPausedAudit()
 		begin := func(id string, topics ...string) *kgo.Client {
 			producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID(id), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 			require.NoError(w.t, producer.BeginTransaction())
