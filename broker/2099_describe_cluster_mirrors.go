@@ -63,6 +63,9 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 			if s.cfg.DiskWarnings != nil {
 				m.DiskWarnings = s.cfg.DiskWarnings()
 			}
+			if s.cfg.NodeWarnings != nil {
+				m.NodeWarnings = s.cfg.NodeWarnings()
+			}
 			m.Topics, err = s.describeMirror(ctx, name)
 		}
 		m.ErrorCode = r.errorCode(err)

@@ -109,6 +109,9 @@ func (s *Server) addPartitionsToTxn(ctx context.Context, r *request, add txns.Ad
 		}
 		return codes
 	}
+	if s.resignedCoordinator(messages.TransactionStateTopic, add.TransactionalID()) {
+		return all(messages.ErrNotCoordinator)
+	}
 	handled := s.deps.Transactions.Handle(ctx, add)
 	out, ok := handled.(*txns.Added)
 	switch {

@@ -58,6 +58,9 @@ type Config struct {
 	// no in-sync replica. It returns a description of the lost records.
 	ElectUnclean func(ctx context.Context, by messages.Requester, key messages.PartitionKey, dryRun bool) (string, error)
 
+	// Fence is nil in a single-node cluster.
+	Fence Fence
+
 	// LogLevel, if set, is exposed to clients as the root broker logger.
 	LogLevel *zap.AtomicLevel
 
@@ -65,6 +68,8 @@ type Config struct {
 	LogDir func() LogDir
 	// DiskWarnings, if set, describes the disks of the cluster that have reached a reserve.
 	DiskWarnings func() []string
+	// NodeWarnings, if set, describes the nodes of the cluster that are sick or down.
+	NodeWarnings func() []string
 	// JournalUse, if set, reports how many JetStream streams of the replication journal still
 	// depend on this node. DescribeLogDirs returns the result to the tool that drains a node.
 	JournalUse func(context.Context) messages.JournalUse

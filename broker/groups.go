@@ -13,7 +13,12 @@ import (
 // response type that matches req.
 func callGroupCoordinator[A groups.Response](ctx context.Context, s *Server, r *request, op Operation, req groups.Request) (A, error) {
 	var a groups.Response
-	if s.allowed(r, op, KindGroup, req.GroupID()) {
+	switch {
+	case !s.allowed(r, op, KindGroup, req.GroupID()):
+		a = groups.ErrorResponse(req, r.denied(op, KindGroup, req.GroupID()))
+	case s.resignedCoordinator(messages.ConsumerOffsetsTopic, req.GroupID()):
+		a = groups.ErrorResponse(req, messages.ErrNotCoordinator)
+	default:
 		// Other requests keep their memory reserved until the coordinator has served them. A client could
 		// otherwise fill the coordinator's queue by disconnecting after each one.
 		var abandoned <-chan struct{}
@@ -21,8 +26,6 @@ func callGroupCoordinator[A groups.Response](ctx context.Context, s *Server, r *
 			abandoned = r.disconnected
 		}
 		a = s.deps.Groups.Handle(ctx, abandoned, req)
-	} else {
-		a = groups.ErrorResponse(req, r.denied(op, KindGroup, req.GroupID()))
 	}
 	out, ok := a.(A)
 	if !ok {

@@ -119,7 +119,11 @@ func (s *Server) leaderReplica(t *metadata.Topic, partition, epoch int32) (Parti
 	if _, ok := t.Partition(partition); !ok {
 		return nil, messages.ErrUnknownTopicOrPartition
 	}
-	p, err := s.deps.Partitions.Partition(messages.TopicPartition{Topic: t.Name, Partition: partition}, t.ID)
+	tp := messages.TopicPartition{Topic: t.Name, Partition: partition}
+	if s.resigned(tp) {
+		return nil, messages.ErrNotLeader
+	}
+	p, err := s.deps.Partitions.Partition(tp, t.ID)
 	if err != nil {
 		return nil, err
 	}

@@ -30,10 +30,13 @@ type Transactions interface {
 // the response type that matches req.
 func callTxnCoordinator[A txns.Response](ctx context.Context, s *Server, r *request, op Operation, req txns.Request) (A, error) {
 	var a txns.Response
-	if s.allowed(r, op, KindTxn, req.TransactionalID()) {
-		a = s.deps.Transactions.Handle(ctx, req)
-	} else {
+	switch {
+	case !s.allowed(r, op, KindTxn, req.TransactionalID()):
 		a = txns.ErrorResponse(req, r.denied(op, KindTxn, req.TransactionalID()))
+	case s.resignedCoordinator(messages.TransactionStateTopic, req.TransactionalID()):
+		a = txns.ErrorResponse(req, messages.ErrNotCoordinator)
+	default:
+		a = s.deps.Transactions.Handle(ctx, req)
 	}
 	out, ok := a.(A)
 	if !ok {

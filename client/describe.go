@@ -59,6 +59,8 @@ type DescribedMirror struct {
 	Report *protection.Report
 	// DiskWarnings has one description per live node whose disk has reached a reserve.
 	DiskWarnings []string
+	// NodeWarnings has one description per node that is sick or down.
+	NodeWarnings []string
 
 	index map[messages.TopicPartition]int // Each partition's index in Partitions; used only while merging the nodes' responses.
 }
@@ -206,6 +208,9 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 		}
 		if len(m.DiskWarnings) > len(existing.DiskWarnings) { // every node reports the whole cluster
 			existing.DiskWarnings = m.DiskWarnings
+		}
+		if len(m.NodeWarnings) > len(existing.NodeWarnings) {
+			existing.NodeWarnings = m.NodeWarnings
 		}
 		for _, t := range m.Topics {
 			for j := range t.Partitions {

@@ -56,6 +56,8 @@ type MirrorStatus struct {
 	OtherTopics int `json:"otherTopics,omitempty"`
 	// DiskWarnings describes the disks of this cluster that have reached a reserve.
 	DiskWarnings []string `json:"diskWarnings,omitempty"`
+	// NodeWarnings describes the nodes of this cluster that are sick or down.
+	NodeWarnings []string `json:"nodeWarnings,omitempty"`
 
 	// Handback describes a running handback in one sentence. [Client.Status] leaves it empty.
 	Handback string `json:"handback,omitempty"`
@@ -142,6 +144,7 @@ func UnusedPattern(mirrors []MirrorStatus, topics *messages.Patterns) string {
 
 func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) MirrorStatus {
 	m := MirrorStatus{Name: l.Name, Source: l.SourceBootstrap, SourceClusterID: l.SourceClusterID, OffsetsAgeMillis: -1, DiskWarnings: d.DiskWarnings, Topics: []TopicStatus{}, Findings: []protection.Finding{}}
+	m.NodeWarnings = d.NodeWarnings
 	report := d.Report
 	if !slices.Contains(topics.Items(), ".*") { // a selection drops the risks whose topics are hidden from the user
 		report = report.Select(topics.Match)

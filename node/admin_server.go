@@ -26,7 +26,7 @@ func (n *Node) serveAdmin(ctx context.Context) error {
 		return err
 	}
 	n.sampler = &sampler.Sampler{
-		Version: Version(), Members: n.members, Peers: n.peers, Journal: n.journal, Store: n.store, Logs: n.manager, Replicas: n.replicas,
+		Version: Version(), Health: n.health, Members: n.members, Peers: n.peers, Journal: n.journal, Store: n.store, Logs: n.manager, Replicas: n.replicas,
 		Quarantine: n.quarantine, Disks: n.meter, Cleaner: n.cleaner, Mirroring: n.mirroring, Groups: n.groups, Txns: n.txns.Coordinator,
 		Console: n.queries.Console, Broker: n.broker, Listeners: n.cfg.listeners, AdminExpires: secure.expires, AdminClientAuth: secure.clientCertificate,
 		Static: n.cfg.static, Secrets: n.cfg.secrets, Clock: n.clock,

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"time"
@@ -139,6 +140,7 @@ func (n *Node) openMembership(ctx context.Context) error {
 	n.members, err = membership.Open(ctx, membership.Options{
 		Bus: n.bus, Starting: true, Interval: n.cfg.cluster.HeartbeatInterval, DeadAfter: n.cfg.cluster.DeadAfter,
 		OnNodeIDTaken: n.fail,
+		Roles:         func(id messages.NodeID) int { return health.RankRoles(n.currentImage(), id) },
 		OnSuspended: func(d time.Duration) {
 			n.log.Warn("process was paused; this node must catch up with the journal before it can lead partitions again", zap.Duration("duration", d))
 		},
@@ -169,14 +171,16 @@ func (n *Node) openPeers(ctx context.Context) error {
 
 // openJournal opens the replicated journal. A single-node cluster has none.
 func (n *Node) openJournal(ctx context.Context) error {
-	n.health = &health.Monitor{Members: n.members, Disks: &n.disks, Bus: n.bus, Image: n.currentImage, Static: n.cfg.static, Clock: n.clock}
+	checker := &health.Checker{Dir: n.cfg.DataDir, Interval: membership.CheckInterval(0), Clock: n.clock}
+	n.health = &health.Monitor{Members: n.members, Checker: checker, Disks: &n.disks, Bus: n.bus, Image: n.currentImage, Static: n.cfg.static, Clock: n.clock}
 	if n.cfg.cluster == nil {
+		n.runInBackground(ctx, checker.Run)
 		return nil
 	}
 	var err error
 	peers := replica.NewPeerClient(n.peers, func(key messages.PartitionKey) []messages.NodeID {
 		return health.Peers(n.members, n.currentImage(), key)
-	}, n.members.IsLive)
+	}, n.health.Stores)
 	n.journal, err = replica.NewReplicator(ctx, replica.ReplicatorOptions{
 		Checkpoints: n.checkpoints, Copier: peers, Stager: peers, NoSync: n.cfg.cluster.SyncInterval > 0,
 		// A large append is normally sent directly to the followers ("staged"). If that fails, it
@@ -201,6 +205,9 @@ func (n *Node) openJournal(ctx context.Context) error {
 	})
 	n.health.Journal, n.health.Copying = n.journal, n.guard.CatchingUp
 	n.upkeep = &upkeep.Keeper{Monitor: n.health, Peers: n.cfg.cluster.Peers, Replicas: n.journalReplicas(), Log: n.log}
+	checker.Interval, checker.JetStream, checker.Journal = membership.CheckInterval(n.cfg.cluster.DeadAfter), n.tendJetStream, n.health.CheckJournal
+	checker.Dispensable, checker.GiveUp = n.health.Dispensable, n.fail
+	n.runInBackground(ctx, checker.Run)
 	n.members.SetSource(n.health.Heartbeat)
 	n.runInBackground(ctx, func(ctx context.Context) { n.journal.RepairDamage(ctx, n.manager, peers) })
 	if err := n.serve(n.journal.ServeCopies(n.peers)); err != nil {
@@ -216,6 +223,12 @@ func (n *Node) openJournal(ctx context.Context) error {
 		return "the journal has not confirmed this node's last writes: start all other nodes, and see docs/how-to/recover-a-cluster.md if they are lost or damaged"
 	})()
 	return n.journal.WaitVerified(ctx)
+}
+
+// tendJetStream checks the embedded JetStream, and replaces its leaders that are on unfit nodes.
+func (n *Node) tendJetStream() error {
+	n.natsServer.ReplaceLeaders(slices.Collect(maps.Keys(n.members.Unfit())))
+	return n.natsServer.CheckJetStream()
 }
 
 // journalTrimView is called from the moment that the journal opens. Nothing is trimmed until the
@@ -274,10 +287,13 @@ func (n *Node) mayBeController() bool {
 	if incumbent == messages.NoNode {
 		awaited = n.formed.Creator
 	}
+	_, unfit := n.members.Unfit()[incumbent]
+	heartbeat, _, _ := n.members.LastHeartbeat(incumbent)
 	return controller.Candidacy{
 		Node: n.cfg.NodeID, BootstrapNode: n.formed.Creator, Origin: n.formed.Origin, HasLog: n.metaReplica.Log().End() > 0,
 		Incumbent: incumbent, Isolated: n.journal.Isolated(journal.MetadataShard),
-		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, IncumbentLeaving: n.members.Leaving(incumbent), Live: n.members.Active(),
+		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, Live: n.members.Fit(),
+		IncumbentYields: unfit || heartbeat.Leaving, IncumbentWorks: n.members.Running(incumbent) && !heartbeat.Starting,
 	}.Eligible()
 }
 
@@ -291,6 +307,7 @@ func (n *Node) connectBroker(cfg *broker.Config) error {
 		Members: n.members, Local: n.journal, Bus: n.bus, Store: n.store, Controller: n.controller, ClampOffsets: n.mirroring.ClampOffsets, Log: n.log,
 	}
 	cfg.Live, cfg.InSync, cfg.OutOfSync, cfg.ElectUnclean = n.health.Advertised, n.health.InSync, n.health.OutOfSync, elector.Elect
+	cfg.Fence = n.health
 	if n.holdsJournal() {
 		cfg.JournalUse = n.upkeep.Use
 	}
@@ -307,6 +324,7 @@ func (n *Node) announceReady(ctx context.Context) error {
 		return err
 	}
 	n.runInBackground(ctx, placement.Reassigner{Monitor: n.health, Controller: n.controller, Log: n.log}.Run)
+	n.runInBackground(ctx, func(ctx context.Context) { n.health.WatchSick(ctx, n.log, n.broker.ResetConnections) })
 	n.members.Serve()
 	n.onClose(func(ctx context.Context) error {
 		placement.Handover{Monitor: n.health, Store: n.store, Log: n.log}.Run(ctx)

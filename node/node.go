@@ -373,7 +373,8 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 		IdleTimeout:   time.Duration(v.Int64("connections.max.idle.ms")) * time.Millisecond,
 		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"),
 		QuotaWindow: time.Duration((v.Int(config.QuotaWindowNum)-1)*v.Int(config.QuotaWindowSize)) * time.Second,
-		LogLevel:    &n.level, LogDir: n.describeLogDir, DiskWarnings: n.disks.Warnings, UnstableVersions: v.Bool("unstable.api.versions.enable"),
+		LogLevel:    &n.level, LogDir: n.describeLogDir, DiskWarnings: n.disks.Warnings, NodeWarnings: n.health.Warnings,
+		UnstableVersions: v.Bool("unstable.api.versions.enable"),
 	}
 	if err := n.connectBroker(&cfg); err != nil {
 		return err

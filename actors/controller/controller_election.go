@@ -83,12 +83,15 @@ type Candidacy struct {
 	// Silence is the time since the last heartbeat of the current controller or, if there is none,
 	// of the bootstrap node. That node counts as failed once Silence reaches DeadAfter.
 	Silence, DeadAfter time.Duration
-	IncumbentLeaving   bool              // the current controller has announced its shutdown
-	Live               []messages.NodeID // nodes that are running and not shutting down
+	IncumbentYields    bool // the current controller is unfit, or has announced its shutdown
+	// IncumbentWorks means that the current controller is running and is not unfit. Its silence is then due to
+	// a fault that other nodes share.
+	IncumbentWorks bool
+	Live           []messages.NodeID // nodes that are running, fit and not shutting down
 }
 
 // Eligible reports whether the node may become or remain the controller. The current controller
-// keeps the role until it misses its heartbeats or shuts down. The live node with the lowest
+// keeps the role until it misses its heartbeats, becomes unfit or shuts down. The live node with the lowest
 // controllerRank then takes over. If no node has taken over after three times DeadAfter, any live
 // node is eligible.
 func (c Candidacy) Eligible() bool {
@@ -99,7 +102,7 @@ func (c Candidacy) Eligible() bool {
 		return c.mayBootstrap()
 	case c.Incumbent == c.Node:
 		return true
-	case c.Silence < c.DeadAfter && !c.IncumbentLeaving:
+	case !c.IncumbentYields && (c.Silence < c.DeadAfter || c.IncumbentWorks):
 		return false
 	case c.Silence > 3*c.DeadAfter:
 		return true

@@ -280,9 +280,10 @@ func TestControllerEligibility(t *testing.T) {
 		"first-ranked node is down":                             {Candidacy{Node: second, Incumbent: first, Live: []messages.NodeID{second}, DeadAfter: dead, Silence: dead}, true},
 		"first-ranked node does not claim in time":              {Candidacy{Node: second, Incumbent: first, Live: live, DeadAfter: dead, Silence: 3*dead + 1}, true},
 		"isolated bootstrap node":                               {Candidacy{Node: first, BootstrapNode: first, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Isolated: true}, false},
-		"incumbent is shutting down":                            {Candidacy{Node: second, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, IncumbentLeaving: true}, false},
-		"successor of an incumbent that is shutting down":       {Candidacy{Node: first, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, IncumbentLeaving: true}, true},
-		"incumbent is shutting down without a successor":        {Candidacy{Node: second, Incumbent: second, DeadAfter: dead, IncumbentLeaving: true}, true},
+		"incumbent works, but the journal has been silent":      {Candidacy{Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: time.Hour, IncumbentWorks: true}, false},
+		"incumbent is shutting down":                            {Candidacy{Node: second, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, IncumbentYields: true}, false},
+		"successor of an incumbent that is shutting down":       {Candidacy{Node: first, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, IncumbentYields: true}, true},
+		"incumbent is shutting down without a successor":        {Candidacy{Node: second, Incumbent: second, DeadAfter: dead, IncumbentYields: true}, true},
 		"candidate is shutting down":                            {Candidacy{Node: second, Incumbent: first, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
 		"no live node":                                          {Candidacy{Node: first, Incumbent: second, DeadAfter: dead, Silence: dead}, false},
 	} {

@@ -20,6 +20,7 @@ type placement struct {
 	behind     map[messages.NodeID]map[messages.PartitionKey]bool
 	lagging    map[messages.NodeID]bool
 	full       []messages.NodeID
+	unfit      []messages.NodeID
 	registered map[messages.NodeID]bool // nodes that are registered in the metadata; nil means all
 	loads      *leaderLoads             // leader counts per node; nil if rebalancing is not possible (see canRebalance)
 	// rebalancesLeft is how many more partitions this command may take from healthy leaders in
@@ -38,7 +39,7 @@ func PlacementDue(img *metadata.Image, cmd messages.PlaceLeaders, node messages.
 // placeLeaders replaces failed leaders, moves leadership back to preferred leaders, adds missing
 // replicas and evens out the number of leaders per node. It changes at most c.Max partitions.
 func (p *plan) placeLeaders(c messages.PlaceLeaders) {
-	pl := placement{live: make(map[messages.NodeID]bool, len(c.Live)), behind: make(map[messages.NodeID]map[messages.PartitionKey]bool), lagging: make(map[messages.NodeID]bool), full: c.Full, rebalancesLeft: c.Back, changesLeft: c.Max}
+	pl := placement{live: make(map[messages.NodeID]bool, len(c.Live)), behind: make(map[messages.NodeID]map[messages.PartitionKey]bool), lagging: make(map[messages.NodeID]bool), full: c.Full, unfit: c.Unfit, rebalancesLeft: c.Back, changesLeft: c.Max}
 	for _, n := range c.Live {
 		pl.live[n] = true
 	}
@@ -90,23 +91,29 @@ func (p *plan) targetReplicationFactor(t *metadata.Topic, singleNodeEnd int64) i
 }
 
 // nextPartitionChange returns the next change for one partition, or nil if it needs none. In order
-// of priority, it replaces a leader that is down, behind or out of disk space, moves leadership back
+// of priority, it replaces a leader that is down, behind, unfit or out of disk space, moves leadership back
 // to the preferred leader, or changes the replica list.
 func (pl *placement) nextPartitionChange(t *metadata.Topic, n int32, part metadata.Partition, factor int) metadata.Record {
 	key := t.Key(n)
-	eligible := func(node messages.NodeID) bool { return pl.live[node] && !pl.behind[node][key] }
+	complete := func(node messages.NodeID) bool { return pl.live[node] && !pl.behind[node][key] }
+	eligible := func(node messages.NodeID) bool { return complete(node) && !slices.Contains(pl.unfit, node) }
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID = t.ID, n
-	if !pl.live[part.Leader] || pl.behind[part.Leader][key] {
+	if !eligible(part.Leader) {
 		i := slices.IndexFunc(part.Replicas, func(node messages.NodeID) bool { return eligible(node) && !pl.lagging[node] })
 		if i < 0 {
 			i = slices.IndexFunc(part.Replicas, eligible)
 		}
-		if i < 0 || part.Replicas[i] == part.Leader {
+		if i < 0 && !complete(part.Leader) {
+			i = slices.IndexFunc(part.Replicas, complete)
+		}
+		if i >= 0 {
+			r.Leader = int32(part.Replicas[i])
+			return r
+		}
+		if !complete(part.Leader) {
 			return nil // no other replica can lead, so wait for the old leader
 		}
-		r.Leader = int32(part.Replicas[i])
-		return r
 	}
 	if slices.Contains(pl.full, part.Leader) {
 		others := slices.DeleteFunc(slices.Clone(part.Replicas), func(node messages.NodeID) bool { return !eligible(node) || slices.Contains(pl.full, node) })

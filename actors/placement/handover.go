@@ -39,7 +39,7 @@ func (h Handover) Run(ctx context.Context) {
 	defer cancel()
 	for {
 		img := h.Store.Image()
-		left := TransferableLeaders(img, h.Members.Self(), h.Members.Active(), h.InSync())
+		left := TransferableLeaders(img, h.Members.Self(), h.Members.Fit(), h.InSync())
 		if len(h.Members.Active()) == 0 {
 			return // all nodes are shutting down, so none can take over
 		}

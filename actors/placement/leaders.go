@@ -66,13 +66,14 @@ func (l *Leaders) Reconcile(img *metadata.Image) messages.Command {
 	if len(low) >= len(cmd.Live) {
 		low = cmd.Full
 	}
-	for _, id := range append(l.assignments.staleNodes(img, heartbeats), low...) {
+	cmd.Unfit = messages.NodesExcept(cmd.Live, l.Members.Fit())
+	for _, id := range slices.Concat(l.assignments.staleNodes(img, heartbeats), low, cmd.Unfit, l.Resting()) {
 		if !slices.Contains(cmd.Lagging, id) {
 			cmd.Lagging = append(cmd.Lagging, id)
 		}
 	}
 	slices.Sort(cmd.Lagging)
-	seen := fmt.Sprint(img.Offset(), cmd.Live, cmd.Behind, cmd.Lagging, cmd.Full)
+	seen := fmt.Sprint(img.Offset(), cmd.Live, cmd.Behind, cmd.Lagging, cmd.Full, cmd.Unfit)
 	if l.settled == seen {
 		return nil
 	}

@@ -38,6 +38,7 @@ function alerts() {
   }
   return [
     o?.notReady && notice('bad', h('strong', 'This page may be out of date: '), `${o.notReady}. Open the console of another node.`),
+    o?.nodes && notice('bad', h('strong', 'Not all nodes work: '), `${o.nodes.join('; ')}.`),
     o?.disks && notice('bad', h('strong', 'Low disk space: '), `${o.disks.join('; ')}.`),
     o?.unreachable.length > 0 && notice('bad', `No response from node ${o.unreachable.join(', ')}. `, h('a', {href: link('nodes')}, 'Show the nodes')),
   ];

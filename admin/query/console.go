@@ -15,7 +15,7 @@ import (
 func newConsole(c Config) *views.Console {
 	return views.New(views.Config{
 		Node: c.Members.Self(), Version: c.Version, Local: consoleLocal{c}, Metadata: c.Store, Ready: c.UpToDate, DiskWarnings: c.Disks.Warnings, Clock: c.Clock,
-		Bus: c.Bus, Reachable: c.reachable,
+		NodeWarnings: c.Warnings, Bus: c.Bus, Reachable: c.reachable,
 	})
 }
 

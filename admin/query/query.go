@@ -351,11 +351,11 @@ func (q *Service) nodeRows() any {
 			}
 		}
 	}
-	disks := q.cfg.Disks.Usages()
+	disks, sick := q.cfg.Disks.Usages(), q.cfg.Sick()
 	for _, id := range q.nodeIDs() {
 		r := Row{
 			"node": id, "live": q.cfg.Members.IsLive(id), "controller": image.Controller() == id, "leaders": leaders[id], "coordinators": coordinators[id],
-			"behind": -1, "journalLag": -1, "heartbeatAge": "-",
+			"behind": -1, "journalLag": -1, "heartbeatAge": "-", "sick": sick[id].Text,
 		}
 		rows = append(rows, r)
 		for _, u := range disks {

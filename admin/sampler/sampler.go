@@ -37,6 +37,7 @@ type Sampler struct {
 	Version    string
 	Members    *membership.Membership
 	Peers      *peer.Transport
+	Health     *health.Monitor
 	Journal    *replica.Replicator
 	Store      *metadata.Store
 	Logs       *persistence.Manager
@@ -119,13 +120,20 @@ func (sp *Sampler) sampleCluster() admin.ClusterSample {
 	u := sp.Disks.Measure()
 	s.DiskBytes, s.DiskFreeBytes, s.MirrorReserveBytes, s.ProduceReserveBytes = u.Size, u.Free, u.MirrorReserve, u.ProduceReserve
 	s.Node, s.DataDir = fmt.Sprint(u.Node), u.Dir
-	live := append([]messages.NodeID{sp.Members.Self()}, sp.Members.Live()...)
+	sick := sp.Health.Sick()
+	s.Sick = map[string]string{}
+	for id, fault := range sick {
+		s.Sick[fmt.Sprint(id)] = string(fault.Cause)
+	}
+	down := func(id messages.NodeID) bool {
+		return !sp.Members.Running(id) || sick[id].Cause == membership.CauseDisk
+	}
 	for _, t := range image.Topics() {
 		for _, p := range t.Partitions {
-			if !slices.Contains(live, p.Leader) {
+			if down(p.Leader) {
 				s.Offline++
 			}
-			if slices.ContainsFunc(p.Established(), func(id messages.NodeID) bool { return !slices.Contains(live, id) || !slices.Contains(p.ISR, id) }) {
+			if slices.ContainsFunc(p.Established(), func(id messages.NodeID) bool { return down(id) || !slices.Contains(p.ISR, id) }) {
 				s.UnderReplicated++
 			}
 		}

@@ -75,6 +75,8 @@ type Config struct {
 	Ready func(context.Context) error
 	// DiskWarnings, if set, describes the disks of the cluster that have reached a reserve.
 	DiskWarnings func() []string
+	// NodeWarnings, if set, describes the nodes of the cluster that are sick or down.
+	NodeWarnings func() []string
 	Clock        clock.Clock
 }
 

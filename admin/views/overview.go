@@ -252,6 +252,7 @@ type overview struct {
 	Secured     bool              `json:"secured"`   // true if clients need TLS or SASL settings to connect to Bootstrap
 	NotReady    string            `json:"notReady"`
 	Disks       []string          `json:"disks,omitempty"` // describes the disks that have reached a reserve
+	Nodes       []string          `json:"nodes,omitempty"` // describes the nodes that are sick or down
 	Unreachable []messages.NodeID `json:"unreachable"`
 	Mirrors     []mirrorRow       `json:"mirrors"`
 }
@@ -273,6 +274,9 @@ func (c *Console) overview(ctx context.Context, chartRange string) (overview, er
 	}
 	if c.cfg.DiskWarnings != nil {
 		o.Disks = c.cfg.DiskWarnings()
+	}
+	if c.cfg.NodeWarnings != nil {
+		o.Nodes = c.cfg.NodeWarnings()
 	}
 	o.Mirrors, o.Unreachable = c.sampleMirrors(ctx, image)
 	o.TimeMillis = c.cfg.Clock.Now().UnixMilli()

@@ -16,6 +16,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"kagami/client"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -233,11 +235,16 @@ func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, sto
 		stop = op.dst.StopMirrorTopicsAtLatest
 	}
 	results, err := stop(ctx, op.Mirror, topicNames(m), op.Topics...)
+	// The request times out if the controller fails meanwhile. A stop can be repeated.
+	for errors.Is(errors.Join(err, results.Err()), kerr.RequestTimedOut) && op.clock.Sleep(ctx, pollInterval) == nil {
+		results, err = stop(ctx, op.Mirror, topicNames(m), op.Topics...)
+	}
+	warnings := slices.Concat(m.NodeWarnings, m.DiskWarnings)
 	if err = errors.Join(err, results.Err()); err != nil {
-		err = fmt.Errorf("stop mirroring: %w%s", err, bulletList(m.DiskWarnings))
+		err = fmt.Errorf("stop mirroring: %w%s", err, bulletList(warnings))
 	}
 	if err != nil && !isPermanent(err) {
-		err = newError(ErrStopPending, m.DiskWarnings, "%w", err)
+		err = newError(ErrStopPending, warnings, "%w", err)
 	}
 	return results, err
 }
@@ -257,7 +264,7 @@ func (op *operation) awaitWritable(ctx context.Context, before client.MirrorStat
 			}
 			damage = op.announceDamage(m, damage)
 			op.Progress(Event{Stopping, "Waiting until the partitions are writable", int64(len(pending))})
-			pending = slices.Concat(damage, m.DiskWarnings, pending)
+			pending = slices.Concat(damage, m.NodeWarnings, m.DiskWarnings, pending)
 		}
 		if op.clock.Sleep(ctx, pollInterval) != nil {
 			return m, newError(ErrStopPending, pending, "%w; the stop continues on the cluster, so repeat the command to keep waiting. Not yet writable:%s", context.Cause(ctx), bulletList(pending))

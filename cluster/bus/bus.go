@@ -82,6 +82,7 @@ type Bus struct {
 	unresponsiveSince atomic.Int64 // time of the last failed ping of the NATS server, in Unix nanoseconds; 0 after a successful ping
 
 	routes sync.Map // the Route of each method that this node serves, by name
+	calls  sync.Map // the target node of each call in flight, by its *context.CancelCauseFunc
 
 	mu     sync.Mutex
 	served map[*service]struct{}

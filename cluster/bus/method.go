@@ -53,13 +53,27 @@ func (m Method[Request, Response]) Call(ctx context.Context, b *Bus, node messag
 		return out.(Response), nil
 	}
 	payload, err := encode(request)
-	if err == nil {
-		payload, err = b.Request(ctx, b.NodeMethod(node, string(m)), payload)
-	}
 	if err != nil {
 		return response, err
 	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	b.calls.Store(&cancel, node)
+	defer b.calls.Delete(&cancel)
+	if payload, err = b.Request(ctx, b.NodeMethod(node, string(m)), payload); err != nil {
+		return response, err
+	}
 	return decode[Response](payload)
+}
+
+// Interrupt makes the calls that are waiting for a node time out now, so that their callers can turn to the nodes
+// that take over its roles.
+func (b *Bus) Interrupt(node messages.NodeID) {
+	for cancel, to := range b.calls.Range {
+		if to == node {
+			(*cancel.(*context.CancelCauseFunc))(fmt.Errorf("%w: node %d is sick", messages.ErrTimedOut, node))
+		}
+	}
 }
 
 func (b *Bus) callLocal(ctx context.Context, method string, request any) (_ any, err error) {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -86,6 +87,7 @@ type Server struct {
 	external     []nats.Option  // connection options for the external cluster
 	system       nkeys.KeyPair  // authenticates to the NATS system account; nil on a single node
 	stoppedSince time.Time      // when JetStream was first seen stopped
+	writeFailed  atomic.Bool    // JetStream has given up a store or a Raft group after an error
 }
 
 // OpenServer starts the server without waiting for other nodes.
@@ -135,9 +137,9 @@ func startServer(ctx context.Context, o ServerOptions, options *server.Options) 
 	if err != nil {
 		return nil, fmt.Errorf("create embedded NATS server: %w", err)
 	}
-	logger := natsLogger{log: o.Logger.Named("nats"), onNodeIDTaken: o.OnNodeIDTaken, node: o.Node, fatal: make(chan string, 1)}
-	srv.SetLoggerV2(logger, false, false, false)
 	s := &Server{opts: o, nats: srv}
+	logger := natsLogger{log: o.Logger.Named("nats"), onNodeIDTaken: o.OnNodeIDTaken, node: o.Node, fatal: make(chan string, 1), writeFailed: &s.writeFailed}
+	srv.SetLoggerV2(logger, false, false, false)
 	srv.Start()
 	if err := s.waitReady(ctx, logger.fatal); err != nil {
 		s.Close()

@@ -3,6 +3,7 @@ package bus
 import (
 	"fmt"
 	"strings"
+	"sync/atomic"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -17,6 +18,7 @@ type natsLogger struct {
 	node          messages.NodeID
 	onNodeIDTaken func(error)
 	fatal         chan string // receives the error that prevented startup
+	writeFailed   *atomic.Bool
 }
 
 func (l natsLogger) write(level zapcore.Level, format string, v []any) {
@@ -45,9 +47,12 @@ func (l natsLogger) Fatalf(format string, v ...any) {
 	}
 }
 
-// Errorf logs a server error. It also detects duplicate node IDs, which the server reports only in
-// its log.
+// Errorf logs a server error. It also detects duplicate node IDs and the errors after which JetStream stops
+// writing, which the server reports only in its log.
 func (l natsLogger) Errorf(format string, v ...any) {
+	if strings.Contains(strings.ToLower(format), "critical write error") {
+		l.writeFailed.Store(true)
+	}
 	level := zap.ErrorLevel
 	if strings.HasPrefix(format, "Error trying to connect to route") {
 		level = zap.WarnLevel // the server retries until the peer is up

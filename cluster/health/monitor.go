@@ -1,7 +1,8 @@
 // Package health tells which nodes and replicas are up to date. A [Monitor] fills this node's
 // heartbeats and interprets those of all nodes: whether this node is ready (monitor.go), and which
 // replicas are in sync (replicas.go). A heartbeat is always slightly old, so a decision that could
-// lose records asks the node itself (confirm.go). A [Disks] does the same for free space.
+// lose records asks the node itself (confirm.go). A [Disks] does the same for free space. A [Checker]
+// tests whether this node can work, and sick.go fences the nodes that cannot.
 //
 // The package changes no metadata. Packages placement and upkeep act on what it reports.
 package health
@@ -24,9 +25,11 @@ import (
 )
 
 // Monitor is one node's view of the cluster's health. All fields are required, and it is safe for
-// concurrent use. In a single-node cluster, Journal is nil and only Ready and UpToDate may be called.
+// concurrent use. In a single-node cluster, Journal is nil and only Ready, UpToDate, Sick and Warnings
+// may be called.
 type Monitor struct {
 	Members *membership.Membership
+	Checker *Checker
 	Journal *replica.Replicator
 	// Copying reports whether this node's NATS server is still copying the journal from its peers.
 	Copying func() bool
@@ -36,14 +39,16 @@ type Monitor struct {
 	Static  map[string]string // settings from the node's config file
 	Clock   clock.Clock
 
-	caughtUp atomic.Bool // this node has caught up with the journal since its start
-	lag      replicaLag
+	caughtUp  atomic.Bool // this node has caught up with the journal since its start
+	lag       replicaLag
+	published atomic.Pointer[fences]
 }
 
 // Heartbeat returns the state of this node's journal and disk for its next heartbeat.
 func (m *Monitor) Heartbeat() membership.Heartbeat {
 	return membership.Heartbeat{
 		Shards: m.Journal.Shards(), Rewound: m.Journal.Rewound(), CatchingUp: !m.caughtUp.Load() || m.Copying(), Disk: m.Disks.Local(), Extension: m.Journal.Behind(),
+		Checks: m.Checker.Result(),
 	}
 }
 
@@ -52,8 +57,8 @@ const catchUpPoll = 50 * time.Millisecond
 
 // Ready implements the readiness check. An orchestrator stops or replaces the next node once this
 // one is ready, so the check passes only if this node has complete copies of the journal and of its
-// partitions. A node that is not ready still serves clients. The health of mirrors and of other
-// nodes is ignored.
+// partitions, and is not sick. A node that is not ready still serves clients. The health of mirrors and of
+// other nodes is ignored.
 func (m *Monitor) Ready(ctx context.Context) error {
 	if err := m.UpToDate(ctx); err != nil || m.Journal == nil {
 		return err
@@ -64,17 +69,18 @@ func (m *Monitor) Ready(ctx context.Context) error {
 
 // UpToDate returns an error if this node's view of the cluster may be outdated.
 func (m *Monitor) UpToDate(context.Context) error {
+	fault, sick := m.Sick()[m.Members.Self()]
 	switch {
 	case m.Members.Leaving(m.Members.Self()):
 		return errors.New("this node is shutting down")
-	case m.Journal == nil:
-		return nil
-	case m.Journal.Isolated(journal.MetadataShard) && m.inMinority():
+	case m.Journal != nil && m.Journal.Isolated(journal.MetadataShard) && m.inMinority():
 		// This node has lost contact with the journal and also sees no majority of live nodes. Both
 		// conditions are required, because healthy nodes also lose contact with the journal while
 		// JetStream elects a stream leader.
 		return errors.New("this node cannot reach a majority of its cluster")
-	case !m.caughtUp.Load():
+	case sick:
+		return errors.New("this node is sick: " + fault.Text)
+	case m.Journal != nil && !m.caughtUp.Load():
 		return errors.New("this node is still copying the journal from its peers")
 	}
 	return nil
@@ -115,10 +121,15 @@ func (m *Monitor) WatchCatchUp(ctx context.Context) {
 }
 
 // Advertised reports whether Metadata responses include the given node. Normally they include
-// only live nodes. If this node is cut off from the majority, it considers its peers dead but lists
+// only running nodes. If this node is cut off from the majority, it considers its peers dead but lists
 // them anyway, so that its clients can find the rest of the cluster.
+//
+// A fenced node is listed only if it keeps a partition, and never by itself, because its metadata may be outdated.
 func (m *Monitor) Advertised(id messages.NodeID) bool {
-	return m.Members.IsLive(id) || m.Journal.Isolated(journal.MetadataShard) || m.inMinority()
+	if f, fenced := m.fences().fenced[id]; fenced {
+		return len(f.keeps) > 0 && id != m.Members.Self()
+	}
+	return m.Members.Running(id) || m.Journal.Isolated(journal.MetadataShard) || m.inMinority()
 }
 
 // inMinority reports whether this node sees no majority of live nodes.

@@ -17,7 +17,7 @@ import (
 
 // ReplicaReport describes a replica according to its node's latest heartbeat.
 type ReplicaReport struct {
-	Live    bool // the replica's node is alive
+	Live    bool // the replica's node is alive and its disk works
 	Behind  bool // the replica is missing records and is being repaired
 	Applied bool // the replica has applied the leader's truncation
 }
@@ -29,7 +29,7 @@ func (m *Monitor) Report(id messages.NodeID, key messages.PartitionKey, position
 	if !ok {
 		return ReplicaReport{}
 	}
-	return reportFromHeartbeat(heartbeat, m.Members.IsLive(id), key, position)
+	return reportFromHeartbeat(heartbeat, m.Stores(id), key, position)
 }
 
 func reportFromHeartbeat(heartbeat membership.Heartbeat, live bool, key messages.PartitionKey, position int64) ReplicaReport {

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
+	"time"
 
 	"kagami/cluster/disk"
 	"kagami/cluster/journal"
@@ -24,13 +26,19 @@ type Heartbeat struct {
 	Rewound     bool       // the journal has lost messages that the node has applied
 	CatchingUp  bool       // the node is still copying the journal, or applying what it missed before its start
 	final       bool       // the last heartbeat before the process exits
+
+	Checks      Checks
+	Hears       []messages.NodeID // the nodes from which a heartbeat has just arrived
+	Unreachable []messages.NodeID // the nodes that others hear and this node does not
 }
 
 // A heartbeat is encoded as follows. Numbers are varints, and (s) marks the signed ones.
 //
 //	version | flags | node (s) | incarnation, 16 bytes | number | leads |
 //	shard count | per shard: shard (s), applied, checkpointed | length | extension |
-//	with flagDisk: size (s), free (s), produce reserve (s), mirror reserve (s), length, directory
+//	with flagDisk: size (s), free (s), produce reserve (s), mirror reserve (s), length, directory |
+//	with flagChecks: passes per stage, length, cause, length, text, milliseconds failing,
+//	                 count, heard nodes (s), count, unreachable nodes (s)
 //
 // Add new data as a flag or to the extension. Any other change needs a new version, which older nodes reject.
 const (
@@ -40,6 +48,7 @@ const (
 	flagStarting      = 4
 	flagRewound       = 8
 	flagCatchingUp    = 16
+	flagChecks        = 32
 	flagDisk          = 128
 	shardsMax         = 1 << 12
 	extensionBytesMax = 64 << 10
@@ -68,6 +77,9 @@ func (h *Heartbeat) encode() []byte {
 	if h.Disk.Size > 0 {
 		flags |= flagDisk
 	}
+	if h.Checks != (Checks{}) || len(h.Hears)+len(h.Unreachable) > 0 {
+		flags |= flagChecks
+	}
 	out = append(out, heartbeatVersion, flags)
 	out = binary.AppendVarint(out, int64(h.Node))
 	out = append(out, h.Incarnation[:]...)
@@ -87,7 +99,41 @@ func (h *Heartbeat) encode() []byte {
 		}
 		out = append(binary.AppendUvarint(out, uint64(len(d.Dir))), d.Dir...)
 	}
+	if flags&flagChecks != 0 {
+		out = h.appendChecks(out)
+	}
 	return out
+}
+
+func (h *Heartbeat) appendChecks(out []byte) []byte {
+	for _, passed := range h.Checks.Passed {
+		out = binary.AppendUvarint(out, passed)
+	}
+	for _, text := range []string{string(h.Checks.Fault.Cause), h.Checks.Fault.Text} {
+		out = append(binary.AppendUvarint(out, uint64(len(text))), text...)
+	}
+	out = binary.AppendUvarint(out, uint64(max(0, h.Checks.FailingFor.Milliseconds())))
+	for _, ids := range [][]messages.NodeID{h.Hears, h.Unreachable} {
+		out = binary.AppendUvarint(out, uint64(len(ids)))
+		for _, id := range ids {
+			out = binary.AppendVarint(out, int64(id))
+		}
+	}
+	return out
+}
+
+func (h *Heartbeat) readChecks(r *heartbeatReader) {
+	for stage := range h.Checks.Passed {
+		h.Checks.Passed[stage] = r.readUvarint()
+	}
+	h.Checks.Fault.Cause = Cause(r.bytes(r.readUvarint()))
+	h.Checks.Fault.Text = string(r.bytes(r.readUvarint()))
+	h.Checks.FailingFor = time.Duration(min(r.readUvarint(), math.MaxInt32)) * time.Millisecond
+	for _, ids := range []*[]messages.NodeID{&h.Hears, &h.Unreachable} {
+		for left := r.readUvarint(); left > 0 && !r.short; left-- {
+			*ids = append(*ids, messages.NodeID(r.readVarint()))
+		}
+	}
 }
 
 func decodeHeartbeat(in []byte) (*Heartbeat, error) {
@@ -125,6 +171,9 @@ func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 	if in[1]&flagDisk != 0 {
 		b.Disk = disk.Usage{Size: r.readVarint(), Free: r.readVarint(), ProduceReserve: r.readVarint(), MirrorReserve: r.readVarint()}
 		b.Disk.Dir = string(r.bytes(r.readUvarint()))
+	}
+	if in[1]&flagChecks != 0 {
+		b.readChecks(&r)
 	}
 	if r.short || len(r.rest) > 0 {
 		return nil, fmt.Errorf("%w: length %d does not match the contents", errInvalidHeartbeat, len(in))

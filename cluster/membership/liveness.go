@@ -13,6 +13,11 @@ type livenessTable struct {
 	incarnation messages.TopicID
 	deadAfter   time.Duration
 	nodes       map[messages.NodeID]*nodeLiveness
+
+	// The following fields are explained in fitness.go.
+	rounds [stages]round
+	roles  func(messages.NodeID) int // see Options.Roles
+	unfit  map[messages.NodeID]Fault // replaced, but never changed
 }
 
 // nodeLiveness is the entry of one node. The local node has an entry too.
@@ -27,7 +32,13 @@ type nodeLiveness struct {
 	// duplicateAt is the time of the latest one.
 	duplicates  int
 	duplicateAt time.Time
+
+	passedIn    [stages]int64 // the latest round in which the node passed each stage of its check
+	brokenSince time.Time     // since when only other nodes have heard the node, or zero
 }
+
+// running reports whether this node or another live one receives the node's heartbeats.
+func (n *nodeLiveness) running() bool { return n.live || !n.brokenSince.IsZero() }
 
 const (
 	formerMax = 4
@@ -42,18 +53,36 @@ type heartbeatOutcome struct {
 }
 
 func newLivenessTable(self messages.NodeID, incarnation messages.TopicID, deadAfter time.Duration) *livenessTable {
-	return &livenessTable{self: self, incarnation: incarnation, deadAfter: deadAfter, nodes: make(map[messages.NodeID]*nodeLiveness)}
+	return &livenessTable{
+		self: self, incarnation: incarnation, deadAfter: deadAfter, nodes: make(map[messages.NodeID]*nodeLiveness),
+		roles: func(messages.NodeID) int { return 0 },
+	}
+}
+
+// entry returns the entry of a node, and adds it if necessary.
+func (t *livenessTable) entry(id messages.NodeID) *nodeLiveness {
+	if t.nodes[id] == nil {
+		t.nodes[id] = &nodeLiveness{}
+	}
+	return t.nodes[id]
+}
+
+// record stores a node's heartbeat, and reports whether the set of live nodes has changed.
+func (t *livenessTable) record(now time.Time, n *nodeLiveness, b *Heartbeat) (changed bool) {
+	t.notePasses(n, b)
+	changed = n.live == b.final
+	n.heartbeat, n.at, n.live, n.brokenSince = *b, now, !b.final, time.Time{}
+	if _, unfit := t.unfit[b.Node]; unfit {
+		t.judge()
+	}
+	return changed
 }
 
 func (t *livenessTable) receive(now time.Time, b *Heartbeat) heartbeatOutcome {
 	if b.Node == t.self && b.Incarnation == t.incarnation {
 		return heartbeatOutcome{} // our own heartbeat was recorded when it was sent
 	}
-	n := t.nodes[b.Node]
-	if n == nil {
-		n = &nodeLiveness{}
-		t.nodes[b.Node] = n
-	}
+	n := t.entry(b.Node)
 	switch {
 	case b.Node == t.self, slices.Contains(n.former, b.Incarnation):
 		return t.noteDuplicate(now, n, b)
@@ -65,9 +94,7 @@ func (t *livenessTable) receive(now time.Time, b *Heartbeat) heartbeatOutcome {
 		n.former = append(n.former, n.heartbeat.Incarnation)
 		n.former = n.former[max(0, len(n.former)-formerMax):]
 	}
-	live := n.live
-	n.heartbeat, n.at, n.live = *b, now, !b.final
-	return heartbeatOutcome{changed: n.live != live}
+	return heartbeatOutcome{changed: t.record(now, n, b)}
 }
 
 func (t *livenessTable) noteDuplicate(now time.Time, n *nodeLiveness, b *Heartbeat) heartbeatOutcome {
@@ -85,23 +112,19 @@ func (t *livenessTable) noteDuplicate(now time.Time, n *nodeLiveness, b *Heartbe
 // recordOwnHeartbeat stores a heartbeat that this node is sending, and reports whether the set of
 // live nodes has changed.
 func (t *livenessTable) recordOwnHeartbeat(now time.Time, b *Heartbeat) (changed bool) {
-	n := t.nodes[t.self]
-	if n == nil {
-		n = &nodeLiveness{}
-		t.nodes[t.self] = n
-	}
-	live := n.live
-	n.heartbeat, n.at, n.live = *b, now, !b.final
-	return n.live != live
+	return t.record(now, t.entry(t.self), b)
 }
 
-// sweep marks nodes as dead whose heartbeats have timed out.
+// sweep marks nodes as dead whose heartbeats have timed out, and decides which nodes are unfit.
 func (t *livenessTable) sweep(now time.Time) (changed bool) {
 	for id, n := range t.nodes {
 		if id != t.self && n.live && now.Sub(n.at) >= t.deadAfter {
 			n.live, changed = false, true
 		}
 	}
+	t.noteBrokenLinks(now)
+	t.endRounds(now)
+	t.judge()
 	return changed
 }
 

@@ -1,7 +1,7 @@
 // Package membership determines which cluster a node belongs to and which of its nodes are alive.
 // At startup, [Probe] checks the peers' cluster ID and [Bootstrap] joins or creates the cluster.
 // [Membership] then exchanges a [Heartbeat] with every node. The controller uses the heartbeats to
-// place replicas and leaders. The pure decisions are in bootstrap_rules.go and liveness.go.
+// place replicas and leaders. The pure decisions are in bootstrap_rules.go, liveness.go and fitness.go.
 package membership
 
 import (
@@ -54,6 +54,9 @@ type Options struct {
 	// Starting makes heartbeats announce that the node is not ready to lead partitions, until
 	// Serve is called.
 	Starting bool
+	// Roles ranks a node by the roles that it has according to the metadata. Of two nodes that cannot reach
+	// each other, the one with the lower rank is unfit. It must not block. By default, all ranks are equal.
+	Roles func(messages.NodeID) int
 	// OnNodeIDTaken is called, possibly repeatedly, when two processes use the same node ID. The
 	// error wraps cluster.ErrNodeIDTaken. The callback must not block.
 	OnNodeIDTaken func(error)
@@ -115,6 +118,9 @@ func Open(ctx context.Context, o Options) (*Membership, error) {
 	m := &Membership{self: o.Bus.Node(), opts: o, log: o.Logger.Named("membership")}
 	m.table = newLivenessTable(m.self, o.Incarnation, o.DeadAfter)
 	m.starting = o.Starting
+	if o.Roles != nil {
+		m.table.roles = o.Roles
+	}
 	var err error
 	if m.sub, err = o.Bus.Conn().Subscribe(o.Bus.Heartbeat(), m.receive); err != nil {
 		return nil, fmt.Errorf("open membership: subscribe to heartbeats: %w", err)
@@ -203,6 +209,28 @@ func (m *Membership) Live() []messages.NodeID {
 
 // Active returns the live nodes that are not shutting down.
 func (m *Membership) Active() []messages.NodeID { return slices.DeleteFunc(m.Live(), m.Leaving) }
+
+// Unfit returns the nodes, dead or alive, that should have no role because other nodes can work and they
+// cannot. The caller must not change the map.
+func (m *Membership) Unfit() map[messages.NodeID]Fault {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.table.unfit
+}
+
+// Fit returns the active nodes that are not unfit.
+func (m *Membership) Fit() []messages.NodeID {
+	unfit := m.Unfit()
+	return slices.DeleteFunc(m.Active(), func(id messages.NodeID) bool { return unfit[id] != Fault{} })
+}
+
+// Running reports whether a node is alive, or another live node receives its heartbeats.
+func (m *Membership) Running(node messages.NodeID) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	n := m.table.nodes[node]
+	return n != nil && n.running()
+}
 
 // Others returns the live nodes except this one.
 func (m *Membership) Others() []messages.NodeID {
@@ -318,7 +346,9 @@ func (m *Membership) sendHeartbeat(final bool) {
 	}
 	m.number++
 	b.Number, b.Starting, b.Leaving = m.number, m.starting, m.leaving || final
-	changed := m.table.recordOwnHeartbeat(m.opts.Clock.Now(), &b)
+	now := m.opts.Clock.Now()
+	b.Hears, b.Unreachable = m.table.recentlyHeard(now), m.table.unreachable(now)
+	changed := m.table.recordOwnHeartbeat(now, &b)
 	m.mu.Unlock()
 	m.logLiveIf(changed)
 	if err := m.opts.Bus.Conn().Publish(m.opts.Bus.Heartbeat(), b.encode()); err != nil {

@@ -14,11 +14,9 @@ import (
 	"kagami/internal/parallel"
 )
 
-// checkpointLoop checkpoints the changed replicas every CheckpointInterval. It also restarts
-// JetStream if a full disk has stopped it.
+// checkpointLoop checkpoints the changed replicas every CheckpointInterval.
 func (rep *Replicator) checkpointLoop(ctx context.Context) {
 	for rep.clock.Sleep(ctx, rep.opts.CheckpointInterval) == nil {
-		rep.MaintainServer()
 		if err := rep.Checkpoint(); err != nil && ctx.Err() == nil {
 			rep.log.Error("checkpointing replicas failed, so old journal messages cannot be deleted yet; will retry", zap.Error(err))
 		}

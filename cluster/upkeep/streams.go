@@ -28,7 +28,8 @@ func (k *Keeper) PeersView() shard.PeersView {
 			v.Cordoned = append(v.Cordoned, node.ID)
 		}
 	}
-	v.Settled = !slices.ContainsFunc(v.Live, func(id messages.NodeID) bool {
+	v.Resting = len(k.Resting()) > 0
+	v.Settled = !v.Resting && !slices.ContainsFunc(v.Live, func(id messages.NodeID) bool {
 		b, _, _ := k.Members.LastHeartbeat(id)
 		return b.CatchingUp || len(replica.DecodeBehind(b.Extension)) > 0 || journal.LayoutOf(b.Shards) != k.Journal.Layout()
 	})

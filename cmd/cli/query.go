@@ -20,7 +20,7 @@ var queryColumns = map[string][]string{
 	"partitions": {"mirror", "topic", "partition", "node", "state", "desired", "leaderEpoch", "logStart", "end", "sourceOffset", "lag", "lme", "attempt", "error"},
 	"mirrors":    {"mirror", "coordinator", "node", "sourceClusterId", "bootstrap", "topics", "partitions", "failed", "stalled", "lag", "rpoMs", "lastRefresh", "error", "problem"},
 	"actors":     {"node", "actor", "kind", "detail"},
-	"nodes":      {"node", "live", "controller", "leaders", "coordinators", "behind", "journalLag", "heartbeatAge", "rack"},
+	"nodes":      {"node", "live", "controller", "leaders", "coordinators", "behind", "journalLag", "heartbeatAge", "rack", "sick"},
 	"groups":     {"group", "node", "type", "state", "protocolType", "members", "offsets", "epoch", "shard", "error"},
 	"journal":    {"shard", "streamLeader", "current", "copies", "first", "last", "bytes", "node", "applied", "behind", "isolated", "error"},
 }

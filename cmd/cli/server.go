@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
@@ -82,8 +83,36 @@ func initialMirror(cmd *cobra.Command, o *mirrorOptions) (*initial.Mirror, error
 	return &m, err
 }
 
+// exitTimeout is how long a node may take to stop. A disk or a JetStream that hangs would keep it from ever
+// finishing, and the next start recovers as after a crash.
+const exitTimeout = 25 * time.Second
+
 // runServer runs a node until ctx is canceled or the node fails.
 func runServer(ctx context.Context, s node.Config, mirror startupMirror, stdout, stderr io.Writer) error {
+	return runWithExitTimeout(ctx, clock.Wall{}, func(ctx context.Context, stopping context.CancelCauseFunc) error {
+		return runNode(ctx, stopping, s, mirror, stdout, stderr)
+	})
+}
+
+// runWithExitTimeout calls run, and abandons it if it has not returned exitTimeout after ctx has ended or run has
+// called stopping.
+func runWithExitTimeout(ctx context.Context, clk clock.Clock, run func(ctx context.Context, stopping context.CancelCauseFunc) error) error {
+	ctx, stopping := context.WithCancelCause(ctx)
+	defer stopping(nil)
+	result := make(chan error, 2)
+	go func() { result <- run(ctx, stopping) }()
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+	}
+	defer clk.AfterFunc(exitTimeout, func() {
+		result <- fmt.Errorf("stop: %w; exiting although the node has not shut down within %s", context.Cause(ctx), exitTimeout)
+	})()
+	return <-result
+}
+
+func runNode(ctx context.Context, stopping context.CancelCauseFunc, s node.Config, mirror startupMirror, stdout, stderr io.Writer) error {
 	core, level := newLogCore(s, stderr)
 	deduplicated := logdedup.New(core, clock.Wall{})
 	defer deduplicated.Close()
@@ -113,6 +142,7 @@ func runServer(ctx context.Context, s node.Config, mirror startupMirror, stdout,
 	select {
 	case <-ctx.Done():
 	case ended = <-n.Failed():
+		stopping(ended)
 	}
 	log.Info("node is shutting down")
 	if err := errors.Join(ended, closeNode(ctx, n)); err != nil {

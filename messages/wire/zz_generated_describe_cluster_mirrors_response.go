@@ -143,6 +143,8 @@ type DescribeClusterMirrorsResponseDescribedMirror struct {
 	Upstream []byte `json:"upstream"`
 	// One description per live node whose disk has reached a reserve. Tag 2129.
 	DiskWarnings []string `json:"diskWarnings"`
+	// One description per node that is sick or down. Tag 2323.
+	NodeWarnings []string `json:"nodeWarnings"`
 	// Topics of the mirror.
 	Topics []DescribeClusterMirrorsResponseTopicPartitions `json:"topics"`
 
@@ -159,6 +161,7 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) Default() {
 	m.Report = nil
 	m.Upstream = nil
 	m.DiskWarnings = nil
+	m.NodeWarnings = nil
 	m.Topics = nil
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -199,6 +202,13 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) append(dst []byte, v int
 		}
 		t.end(2129)
 	}
+	if len(m.NodeWarnings) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.NodeWarnings), true)
+		for i := range m.NodeWarnings {
+			t.buf = appendString(t.buf, m.NodeWarnings[i], true)
+		}
+		t.end(2323)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -237,6 +247,16 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) read(r *reader, v int16)
 					var e string
 					e = t.string(true)
 					m.DiskWarnings = append(m.DiskWarnings, e)
+				}
+			}
+			it.done(r)
+		case 2323:
+			if n := t.arrayLen(1, true); n >= 0 {
+				m.NodeWarnings = make([]string, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e string
+					e = t.string(true)
+					m.NodeWarnings = append(m.NodeWarnings, e)
 				}
 			}
 			it.done(r)

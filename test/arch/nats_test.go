@@ -32,6 +32,8 @@ const reviewTimers = "cluster/bus/election.go: the linked variables must still b
 // natsInternals maps what to review to the private declarations of nats-server that it relies on.
 var natsInternals = map[string]string{
 	reviewTimers: linkedTimers + " minElectionTimeoutDefault maxElectionTimeoutDefault hbIntervalDefault",
+	"cluster/bus/jetstream_leaders.go: the linked functions must keep their signatures, a RaftNode must be a *raft, and an expired timeout must start an ordinary election": "Server.lookupRaftNode raft.resetElectWithLock raft.runAsFollower",
+	"Errorf in cluster/bus/server_log.go: each of these must log a \"critical write error\"":                                                                                "raft.setWriteErrLocked raft.error stream.setWriteErrLocked fileStore.setWriteErr jetStream.setMetaWriteErrLocked",
 	"the paths in cluster/bus/guard/files.go": "defaultStoreDirName defaultMetaGroupName streamsDir msgDir blkScan streamStreamStateFile " +
 		"snapshotsDir snapFileT termVoteFile peerStateFile",
 	"readStoreMeta in cluster/bus/guard/files.go": "fileStore.writeStreamMeta jetStream.createRaftGroup",

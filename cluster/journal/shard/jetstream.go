@@ -24,6 +24,8 @@ type PeersView struct {
 	Live         []messages.NodeID          // nodes that are alive and not shutting down
 	Cordoned     []messages.NodeID          // nodes that must give up their stream replicas
 	Removed      []messages.NodeID          // nodes that were removed from the cluster
+	// Resting is true while some live node must not be given roles. The load is then left uneven.
+	Resting bool
 	// Settled is true if every live node reads the same shards as this one, and has no replica that is out
 	// of sync. A split then delays none of them.
 	Settled bool
@@ -106,7 +108,7 @@ func (set *Set) BalanceStreams(ctx context.Context, interval time.Duration, view
 		if !v.IsController || !due && placedFor == fmt.Sprint(v) {
 			continue
 		}
-		placed, err := set.balanceOnce(ctx, v, due)
+		placed, err := set.balanceOnce(ctx, v, due && !v.Resting)
 		if placedFor = ""; placed {
 			placedFor = fmt.Sprint(v)
 		}
@@ -206,19 +208,6 @@ func (set *Set) startMove(ctx context.Context, m streamMove) error {
 	}
 	set.log.Info("moving a journal stream replica to another node", zap.Int32("shard", m.shard), zap.Int32("from_node", int32(m.from)), zap.Int32("to_node", int32(m.to)))
 	return st.Move(ctx, m.from, m.to)
-}
-
-// MaintainServer restarts the local JetStream if a full disk has stopped it. Call it periodically
-// from one goroutine.
-func (set *Set) MaintainServer() {
-	if set.opts.Streams == nil {
-		return
-	}
-	if done, err := set.opts.Streams.Server().RestartJetStream(); err != nil {
-		set.log.Error("restarting JetStream failed; will retry", zap.Error(err))
-	} else if done {
-		set.log.Info("restarted JetStream after disk space became available")
-	}
 }
 
 // This package finds the optional stream methods in these interfaces by type assertion. This check

@@ -63,7 +63,7 @@ func Print(w io.Writer, m client.MirrorStatus) error {
 			fmt.Fprintf(&b, "Note: %s.\n", escape.OneLine(f.String()))
 		}
 	}
-	for _, warning := range m.DiskWarnings {
+	for _, warning := range slices.Concat(m.NodeWarnings, m.DiskWarnings) {
 		fmt.Fprintf(&b, "Warning: %s.\n", escape.OneLine(warning))
 	}
 	if len(m.Topics) > 0 {

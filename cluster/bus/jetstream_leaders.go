@@ -1,0 +1,61 @@
+package bus
+
+import (
+	"maps"
+	"reflect"
+	"time"
+	"unsafe"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"kagami/messages"
+)
+
+// A Raft leader goes on sending heartbeats while its stream is stuck, and may be unable to step down.
+// nats-server has no API with which a follower replaces such a leader. RaftNode.Campaign only shortens the
+// election timeout, which the next heartbeat restores. CampaignImmediately also counts the votes of servers
+// with empty logs, which package guard relies on being ignored. So a follower lets its timeout expire.
+
+//go:linkname natsRaftNode github.com/nats-io/nats-server/v2/server.(*Server).lookupRaftNode
+func natsRaftNode(s *server.Server, group string) server.RaftNode
+
+//go:linkname natsResetElection github.com/nats-io/nats-server/v2/server.(*raft).resetElectWithLock
+func natsResetElection(raft unsafe.Pointer, timeout time.Duration)
+
+// ReplaceLeaders makes one attempt to take the leadership of JetStream's Raft groups from the unfit nodes. If
+// this node is one of them, it steps down. Otherwise it starts an ordinary election in each group that an unfit
+// node leads. It leaves a group alone unless the other members are a majority. It blocks while JetStream does.
+func (s *Server) ReplaceLeaders(unfit []messages.NodeID) {
+	if s.nats == nil || len(unfit) == 0 {
+		return
+	}
+	isUnfit := map[string]bool{}
+	for _, id := range unfit {
+		isUnfit[peerID(ServerName(id))] = true
+	}
+	for name, group := range s.raftGroups() {
+		fit := group.Size
+		for id := range isUnfit {
+			if _, member := group.Peers[id]; member || id == group.ID {
+				fit--
+			}
+		}
+		node := natsRaftNode(s.nats, name)
+		switch {
+		case node == nil, !isUnfit[group.Leader], fit < group.QuorumNeeded:
+		case group.Leader == group.ID:
+			_ = node.StepDown() // it fails if this server has just lost the leadership
+		case !isUnfit[group.ID]:
+			natsResetElection(reflect.ValueOf(node).UnsafePointer(), time.Millisecond)
+		}
+	}
+}
+
+// raftGroups returns the state of the embedded server's Raft groups by name.
+func (s *Server) raftGroups() map[string]server.RaftzGroup {
+	groups := map[string]server.RaftzGroup{}
+	for _, account := range []string{server.DEFAULT_SYSTEM_ACCOUNT, server.DEFAULT_GLOBAL_ACCOUNT} {
+		maps.Copy(groups, (*s.nats.Raftz(&server.RaftzOptions{AccountFilter: account}))[account])
+	}
+	return groups
+}
