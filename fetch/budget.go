@@ -7,7 +7,8 @@ import (
 
 // Budget limits the memory used by data that has been fetched but not yet appended. All workers of
 // a node share one Budget and stop sending requests while it is exhausted. Requests already in
-// flight can exceed the limit by at most two responses per worker.
+// flight can exceed the limit by at most two responses per worker, because a slow one gives up its
+// reservation.
 type Budget struct {
 	limit int64
 

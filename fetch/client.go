@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"kagami/internal/network"
 	"kagami/messages/wire"
 )
 
@@ -36,16 +37,23 @@ type clientOptions struct {
 	log      *zap.Logger
 	// quiet, if set, suppresses kgo's log output while it returns true. The worker logs an outage
 	// once, whereas kgo would log every failed attempt.
-	quiet   func() bool
-	latency *latencyMeter // if set, measures response latency and counts new connections
+	quiet    func() bool
+	latency  *latencyMeter     // if set, measures response latency and counts new connections
+	received *network.Progress // if set, counts the bytes that arrive
 }
 
 func (o clientOptions) dial(ctx context.Context, kind, address string) (net.Conn, error) {
 	c, err := o.config.Auth.Dial(ctx, kind, address)
-	if o.latency == nil {
-		return c, err
+	if err != nil {
+		return nil, err
 	}
-	return o.latency.wrap(c, err)
+	if o.received != nil {
+		c = o.received.Watch(c)
+	}
+	if o.latency != nil {
+		c = o.latency.wrap(c)
+	}
+	return c, nil
 }
 
 func (o clientOptions) logLevel() kgo.LogLevel {

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"kagami/fetch/auth"
+	"kagami/internal/network"
 	"kagami/messages"
 )
 
@@ -179,7 +180,7 @@ func (w *Worker) planFetch(now time.Time) fetchPlan {
 		case skipRemoved:
 		}
 	}
-	return w.completePlan(plan, orderChanged)
+	return w.completePlan(w.withoutServedTopics(plan), orderChanged)
 }
 
 // completePlan adds a serial number and lookup maps to the partitions selected for a Fetch request.
@@ -254,13 +255,16 @@ func (c cappedFetch) MaxVersion() int16 { return c.highest }
 type fetchCall struct {
 	plan     fetchPlan
 	req      *kmsg.FetchRequest
-	limit    int32 // requested maximum size of the response
-	reserved int64 // bytes reserved for the response in the node's memory budget
+	limit    int32  // requested maximum size of the response
+	reserved int64  // bytes reserved for the response in the node's memory budget
+	release  func() // releases them
 
-	resp    kmsg.Response
-	err     error
-	wait    time.Duration // time to first byte
-	elapsed time.Duration
+	resp     kmsg.Response
+	err      error
+	wait     time.Duration // time to first byte
+	elapsed  time.Duration
+	transfer time.Duration // elapsed without wait
+	received int64         // bytes that arrived meanwhile, including those of an overlapping response
 }
 
 // fetch sends one request in the fetch session and handles its response.
@@ -269,7 +273,8 @@ func (w *Worker) fetch(ctx context.Context, plan fetchPlan) {
 	if w.cfg.Budget.Reserve(ctx, call.reserved) != nil {
 		return
 	}
-	defer w.cfg.Budget.Release(call.reserved)
+	call.release = w.holdReservation(call.reserved)
+	defer call.release()
 	w.session.fillRequest(call.req, plan.entries, plan.byID, plan.serial)
 	w.roundTrip(ctx, call)
 	if call.err == nil {
@@ -280,7 +285,7 @@ func (w *Worker) fetch(ctx context.Context, plan fetchPlan) {
 
 // newFetchCall prepares a request, except for its partitions and its fetch session.
 func (w *Worker) newFetchCall(plan fetchPlan) *fetchCall {
-	limit := w.window.size(w.cfg.MaxBytes)
+	limit := w.pace.Limit(w.window.size(w.cfg.MaxBytes))
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID = -1
 	req.MaxWaitMillis = int32(min(w.cfg.MaxWait, longPollMax).Milliseconds())
@@ -290,7 +295,8 @@ func (w *Worker) newFetchCall(plan fetchPlan) *fetchCall {
 	req.MinBytes = w.cfg.MinBytes
 	req.MaxBytes = limit
 	for _, entry := range plan.entries {
-		req.MaxBytes = max(req.MaxBytes, entry.position.maxBytes)
+		// A broker returns the first batch whole. One that has not done so is given room for it.
+		req.MaxBytes = max(req.MaxBytes, w.pace.Limit(entry.position.maxBytes), entry.partialBytes)
 	}
 	return &fetchCall{plan: plan, req: req, limit: limit, reserved: max(reserveMin, min(w.lastBytes, int64(limit)))}
 }
@@ -299,8 +305,10 @@ func (w *Worker) newFetchCall(plan fetchPlan) *fetchCall {
 // other than the fetch loop's.
 func (w *Worker) roundTrip(ctx context.Context, call *fetchCall) {
 	call.plan.sent = w.clock.Now()
+	receivedBefore := w.received.Bytes()
 	call.resp, call.err = w.client.SeedBrokers()[0].Request(ctx, capFetchVersion(call.req, call.plan.byID))
 	call.wait, call.elapsed = w.latency.last(), w.clock.Now().Sub(call.plan.sent)
+	call.transfer, call.received = call.elapsed-call.wait, w.received.Bytes()-receivedBefore
 }
 
 // finishFetch handles the result of a request and adapts the size of the next one.
@@ -309,6 +317,8 @@ func (w *Worker) finishFetch(ctx context.Context, call *fetchCall) {
 	if call.err == nil && ok {
 		backlog := w.appendBacklog()
 		bounded := w.handleResponse(ctx, call.plan, resp, int64(call.limit))
+		w.rotateFetchOrder(resp, call.plan, call.transfer >= slowResponse)
+		w.pace.Observe(call.received, call.transfer)
 		w.window.adjust(windowSample{bounded: bounded, wait: call.wait, elapsed: call.elapsed, bytes: w.lastBytes, backlog: int64(backlog)})
 	} else if ctx.Err() == nil {
 		if isOversized(call.err) {
@@ -326,7 +336,7 @@ func (w *Worker) handleConnectionError(plan fetchPlan, err *ConnectionError) {
 	// source advanced the fetch session's epoch.
 	w.session.restart(true)
 	w.failedRequests++
-	w.window.scale = 1 // Return to the configured fetch size, in case a large response caused a timeout.
+	w.window.scale, w.pace = 1, network.Pace{} // The next connection may take another path.
 	w.outage.Store(true)
 	w.backoffUntil = now.Add(w.cfg.Backoff)
 	for _, m := range plan.members {
@@ -408,7 +418,6 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 	}
 	w.lastBytes = total
 	w.stats.recordResponse(total)
-	w.rotateFetchOrder(resp, plan)
 	return resp.ThrottleMillis == 0 && (bounded || total > limit/2)
 }
 
@@ -472,10 +481,11 @@ func (w *Worker) queueResponse(ctx context.Context, m plannedPartition, kp *kmsg
 }
 
 // rotateFetchOrder moves the partitions that received data to the end of the request order, so that
-// they cannot fill every response and starve the others. It does nothing within a fetch session,
-// where the source rotates the partitions itself.
-func (w *Worker) rotateFetchOrder(resp *kmsg.FetchResponse, plan fetchPlan) {
-	if w.session.epoch != 0 || len(w.order) < 2 {
+// they cannot fill every response and starve the others. Within a fetch session the source rotates
+// the partitions itself, so this is needed only after a slow response, whose topics may leave the session.
+func (w *Worker) rotateFetchOrder(resp *kmsg.FetchResponse, plan fetchPlan, slow bool) {
+	w.servedTopics = nil
+	if w.session.epoch != 0 && !slow || len(w.order) < 2 {
 		return
 	}
 	served := make(map[*partition]bool)
@@ -500,4 +510,10 @@ func (w *Worker) rotateFetchOrder(resp *kmsg.FetchResponse, plan fetchPlan) {
 		}
 	}
 	w.order = append(unserved, full...)
+	if slow {
+		w.servedTopics = make(map[string]bool)
+		for _, p := range full {
+			w.servedTopics[p.tp.Topic] = true
+		}
+	}
 }

@@ -57,6 +57,7 @@ type partition struct {
 	running           chan struct{} // closed when the current response has been processed; nil when idle
 	abort             context.CancelFunc
 	maxSize           int32 // PartitionMaxBytes of the next request
+	partialBytes      int32 // size of the next batch if the source has sent only a part of it, or 0
 	empty             bool  // the local log has no records
 	// comparisonsRequested is incremented whenever the source may have lost records, for example
 	// after a reconnect. comparisonsDone is set to the same value once the last local batch has been
@@ -358,6 +359,7 @@ func (p *partition) nextFetchEntry(now time.Time, credit int, quotaExceeded bool
 		return w, skipThrottled, until
 	}
 	w = fetchEntry{tp: p.tp, id: p.id, position: position{offset: p.next, leaderEpoch: p.sourceLeaderEpoch, lastEpoch: p.lastEpoch, maxBytes: size}, throttled: p.throttled && !p.caughtUp()}
+	w.partialBytes = p.partialBytes
 	if w.refetchLast = p.needsComparisonLocked(); w.refetchLast {
 		w.position.offset--
 	}
@@ -394,14 +396,15 @@ func (p *partition) setSourceEpoch(epoch int32) {
 
 func (p *partition) setMaxSize(n int32) {
 	p.mu.Lock()
-	p.maxSize = n
+	p.maxSize, p.partialBytes = n, 0
 	p.mu.Unlock()
 }
 
-// raiseMaxSize raises the partition's fetch size to n bytes, and reports whether it was lower.
+// raiseMaxSize makes room for a batch of n bytes, and reports whether the partition's fetch size was lower.
 func (p *partition) raiseMaxSize(n int32) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.partialBytes = n
 	if n <= p.maxSize {
 		return false
 	}

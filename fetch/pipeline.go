@@ -71,6 +71,7 @@ func (w *Worker) nextPipelinedCall() *fetchCall {
 	if !w.cfg.Budget.tryReserve(call.reserved) {
 		return nil
 	}
+	call.release = w.holdReservation(call.reserved)
 	new(session).fillRequest(call.req, plan.entries, plan.byID, 0)
 	call.req.SessionID, call.req.SessionEpoch = w.session.id, -1 // Session epoch -1 closes the fetch session, if there is one.
 	w.session.restart(false)
@@ -120,7 +121,7 @@ func (w *Worker) finishPipelinedCall(ctx context.Context, call *fetchCall) {
 	for _, p := range call.plan.partitions {
 		p.inFlight = false
 	}
-	w.cfg.Budget.Release(call.reserved)
+	call.release()
 }
 
 // connectionVerified reports whether the last request succeeded and no new connection has been

@@ -14,8 +14,9 @@ type fetchEntry struct {
 	id       messages.TopicID
 	position position
 
-	throttled   bool // the replication throttle applies, and the partition is not known to be caught up
-	refetchLast bool // fetch from one offset before the log end, to compare the last local batch
+	throttled    bool  // the replication throttle applies, and the partition is not known to be caught up
+	refetchLast  bool  // fetch from one offset before the log end, to compare the last local batch
+	partialBytes int32 // see partition.partialBytes
 }
 
 // position is the per-partition state of a fetch session. An incremental request lists a partition

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/zap"
 
+	"kagami/internal/network"
 	"kagami/messages"
 )
 
@@ -27,8 +28,8 @@ type SourceConfig struct {
 	Mirror string
 	Node   messages.NodeID // this node's id, used in the client id
 	Role   string          // if not empty, distinguishes the client id from those of the mirror's other clients
-	// RequestTimeout is replica.socket.timeout.ms; default 30 s. It bounds each
-	// request to one broker.
+	// RequestTimeout is replica.socket.timeout.ms; default 30 s. It bounds the wait for
+	// the next byte from a broker.
 	RequestTimeout time.Duration
 	Log            *zap.Logger
 }
@@ -46,6 +47,8 @@ type Source struct {
 	// brokers that the next one asks first.
 	surveyed atomic.Pointer[Cluster]
 	surveys  atomic.Int64
+	received *network.Progress
+	reads    sync.Map // the *logRead of each leader whose response ReadLogs has not used yet
 }
 
 // NewSource returns a Source. It does not connect until the first request. ctx only selects its network.
@@ -60,14 +63,21 @@ func NewSource(ctx context.Context, cfg SourceConfig) (*Source, error) {
 	if cfg.Role != "" {
 		prefix += "-" + cfg.Role
 	}
+	received := &network.Progress{}
 	client, err := newClient(ctx, clientOptions{
 		config: cfg.Source, clientID: prefix + "-mirror-" + cfg.Mirror, seeds: cfg.Source.Bootstrap,
-		timeout: cfg.RequestTimeout, retries: sourceRetries, log: cfg.Log.With(zap.String(messages.FieldMirror, cfg.Mirror)),
+		timeout: cfg.RequestTimeout, retries: sourceRetries, received: received, log: cfg.Log.With(zap.String(messages.FieldMirror, cfg.Mirror)),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open connection to source %s: %w", cfg.Source, err)
 	}
-	return &Source{cfg: cfg, client: client}, nil
+	return &Source{cfg: cfg, client: client, received: received}, nil
+}
+
+// WithTimeout returns a context that ends with messages.ErrTimedOut after timeout, which starts again as long as
+// large responses keep arriving from the source.
+func (s *Source) WithTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	return s.received.WithTimeout(ctx, timeout, messages.ErrTimedOut)
 }
 
 // Close cancels requests in flight and closes all connections. It is idempotent.

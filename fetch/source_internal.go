@@ -28,7 +28,10 @@ type LogChunk struct {
 }
 
 // ReadLogs fetches partitions of the topics from their leaders, beginning at the given offsets. It does not wait
-// for new records. The result lacks the partitions whose leader did not respond before ctx ended.
+// for new records. It returns the first leader's chunks that arrive, or none if there are none or ctx ends.
+//
+// The other requests continue, and later calls use their responses. A response that takes longer than
+// the caller can wait therefore still arrives, and delays no other leader.
 func (s *Source) ReadLogs(ctx context.Context, topics []SourceTopic, from map[messages.TopicPartition]int64) map[messages.TopicPartition]LogChunk {
 	requests := map[messages.NodeID]*kmsg.FetchRequest{}
 	for _, t := range topics {
@@ -50,23 +53,89 @@ func (s *Source) ReadLogs(ctx context.Context, topics []SourceTopic, from map[me
 			last.Partitions = append(last.Partitions, part)
 		}
 	}
-	capped := map[messages.NodeID]kmsg.Request{}
+	reads := map[messages.NodeID]*logRead{}
 	for leader, req := range requests {
-		capped[leader] = cappedFetch{FetchRequest: req, highest: fetchVersionByName}
+		reads[leader] = s.beginRead(ctx, leader, req)
+	}
+	return s.awaitChunks(ctx, reads, from)
+}
+
+// logRead is a request of [Source.ReadLogs] to one leader.
+type logRead struct {
+	req  *kmsg.FetchRequest
+	done chan struct{}
+	resp *kmsg.FetchResponse // valid once done is closed; nil after a failure
+}
+
+// beginRead sends req, unless an earlier request to the leader has not been used yet. It returns that one then.
+func (s *Source) beginRead(ctx context.Context, leader messages.NodeID, req *kmsg.FetchRequest) *logRead {
+	read := &logRead{req: req, done: make(chan struct{})}
+	if earlier, ok := s.reads.LoadOrStore(leader, read); ok {
+		return earlier.(*logRead)
+	}
+	go func() { // it ends with the response, a timeout of the connection, or Close
+		defer close(read.done)
+		resp, err := redialingBroker{s.client.Broker(int(leader))}.Request(context.WithoutCancel(ctx), capFetchVersion(req, false))
+		if err != nil {
+			s.client.ForceMetadataRefresh()
+			return
+		}
+		read.resp, _ = resp.(*kmsg.FetchResponse)
+	}()
+	return read
+}
+
+// awaitChunks returns the chunks of the first response that has any.
+func (s *Source) awaitChunks(ctx context.Context, reads map[messages.NodeID]*logRead, from map[messages.TopicPartition]int64) map[messages.TopicPartition]LogChunk {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	finished := make(chan messages.NodeID, len(reads))
+	for leader, read := range reads {
+		go func() {
+			select {
+			case <-read.done:
+				finished <- leader
+			case <-ctx.Done():
+			}
+		}()
+	}
+	for range reads {
+		select {
+		case leader := <-finished:
+			s.reads.Delete(leader)
+			if chunks := reads[leader].chunks(from); len(chunks) > 0 {
+				return chunks
+			}
+		case <-ctx.Done():
+			return nil
+		}
+	}
+	return nil
+}
+
+// chunks returns the results for the partitions that were requested at the offsets in from.
+func (r *logRead) chunks(from map[messages.TopicPartition]int64) map[messages.TopicPartition]LogChunk {
+	if r.resp == nil {
+		return nil
+	}
+	current := map[messages.TopicPartition]bool{}
+	for _, t := range r.req.Topics {
+		for _, p := range t.Partitions {
+			tp := messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}
+			offset, wanted := from[tp]
+			current[tp] = wanted && offset == p.FetchOffset
+		}
 	}
 	chunks := map[messages.TopicPartition]LogChunk{}
-	askLeaders(ctx, s, capped, func(resp *kmsg.FetchResponse) {
-		for _, t := range resp.Topics {
-			for _, p := range t.Partitions {
-				tp := messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}
-				if offset, wanted := from[tp]; wanted {
-					if chunk := toChunk(tp, offset, p); chunk.Err != nil || len(chunk.Batches) > 0 {
-						chunks[tp] = chunk
-					}
+	for _, t := range r.resp.Topics {
+		for _, p := range t.Partitions {
+			if tp := (messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}); current[tp] {
+				if chunk := toChunk(tp, from[tp], p); chunk.Err != nil || len(chunk.Batches) > 0 {
+					chunks[tp] = chunk
 				}
 			}
 		}
-	})
+	}
 	return chunks
 }
 

@@ -44,11 +44,11 @@ type windowSample struct {
 }
 
 // adjust doubles the scale if latency limits the throughput, and halves it if the response was not
-// full or appends are far behind. The scale does not grow while appends are the bottleneck, because
-// larger responses would only use memory.
+// full, took too long or appends are far behind. The scale does not grow while appends are the bottleneck,
+// because larger responses would only use memory.
 func (w *window) adjust(s windowSample) {
 	switch {
-	case !s.bounded, s.backlog > max(AppendersBytes, 2*s.bytes), s.backlog > int64(w.limit):
+	case !s.bounded, s.elapsed-s.wait > overlongResponse, s.backlog > max(AppendersBytes, 2*s.bytes), s.backlog > int64(w.limit):
 		w.scale = max(1, w.scale/2)
 	case s.backlog >= AppendersBytes:
 	case w.scale > 1 && s.bytes > int64(w.limit/4*3):
@@ -69,12 +69,9 @@ type latencyMeter struct {
 
 func (m *latencyMeter) last() time.Duration { return time.Duration(m.wait.Load()) }
 
-func (m *latencyMeter) wrap(c net.Conn, err error) (net.Conn, error) {
-	if err != nil {
-		return nil, err
-	}
+func (m *latencyMeter) wrap(c net.Conn) net.Conn {
 	m.dials.Add(1)
-	return &meteredConn{Conn: c, meter: m}, nil
+	return &meteredConn{Conn: c, meter: m}
 }
 
 type meteredConn struct {

@@ -30,6 +30,9 @@ func TestFetchWindowAdaptsToLatencyWithinLimits(t *testing.T) {
 	}
 	require.EqualValues(t, base, w.size(base), "small responses shrink the window")
 
+	w.adjust(windowSample{bounded: true, wait: time.Second, elapsed: 5 * time.Second})
+	require.EqualValues(t, base, w.size(base), "the link is thin")
+
 	off := window{scale: 1}
 	off.adjust(windowSample{bounded: true, wait: far, elapsed: far})
 	require.EqualValues(t, base, off.size(base), "disabled")

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/internal/clock"
+	"kagami/internal/network"
 	"kagami/messages"
 )
 
@@ -50,6 +51,9 @@ type Worker struct {
 	seenDials       int64
 	stats           *workerStats
 	window          window
+	pace            network.Pace
+	received        *network.Progress
+	servedTopics    map[string]bool // the topics with records in the last response, if that was slow
 	lastPlan        fetchPlan
 	spareEntries    []fetchEntry // spare slice that saves an allocation when the next request is built
 	sparePartitions []*partition
@@ -72,9 +76,9 @@ func NewWorker(ctx context.Context, cfg WorkerConfig) (*Worker, error) {
 	}
 	cfg = cfg.withDefaults()
 	log := cfg.Log.With(zap.String(messages.FieldMirror, cfg.Mirror), zap.Int32(messages.FieldSource, int32(cfg.SourceBroker)), zap.String("worker", cfg.Name()))
-	outage, wait := &atomic.Bool{}, &latencyMeter{clock: cfg.Clock}
+	outage, wait, received := &atomic.Bool{}, &latencyMeter{clock: cfg.Clock}, &network.Progress{}
 	client, err := newClient(ctx, clientOptions{
-		config: cfg.Source, clientID: cfg.ClientID(), seeds: []string{cfg.Address}, timeout: cfg.RequestTimeout, log: log, quiet: outage.Load, latency: wait,
+		config: cfg.Source, clientID: cfg.ClientID(), seeds: []string{cfg.Address}, timeout: cfg.RequestTimeout, log: log, quiet: outage.Load, latency: wait, received: received,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open connection to source %s: %w", cfg.Address, err)
@@ -83,7 +87,7 @@ func NewWorker(ctx context.Context, cfg WorkerConfig) (*Worker, error) {
 	w := &Worker{
 		cfg: cfg, log: log, clock: cfg.Clock, client: client, cancel: cancel, outage: outage,
 		wake: make(chan struct{}, 1), partitions: make(map[messages.TopicPartition]*partition), lastBytes: 64 << 10,
-		latency: wait, stats: cfg.Stats.registerWorker(cfg), window: window{limit: cfg.WindowMaxBytes, scale: 1},
+		latency: wait, received: received, stats: cfg.Stats.registerWorker(cfg), window: window{limit: cfg.WindowMaxBytes, scale: 1},
 	}
 	w.done.Go(func() { w.run(ctx) })
 	return w, nil

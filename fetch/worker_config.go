@@ -38,7 +38,7 @@ type WorkerConfig struct {
 	// Backoff is mirror.fetch.backoff.ms. It is at least 10 ms, to avoid a busy loop when requests
 	// fail immediately.
 	Backoff time.Duration
-	// RequestTimeout is replica.socket.timeout.ms; default 30 s.
+	// RequestTimeout is replica.socket.timeout.ms, the longest wait for the next byte; default 30 s.
 	RequestTimeout time.Duration
 	// Credit is how many bytes of one partition may wait to be appended before the partition is
 	// left out of requests. The default is twice PartitionMaxBytes, so that one fetch can be in

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// sourceTimeout limits all requests of one step to the source.
+	// sourceTimeout limits how long one step waits for the source. A later step uses the records that arrive after it.
 	sourceTimeout = 2 * time.Second
 	// While markers match several decisions, a step takes up to burstRounds rounds within burstDuration.
 	burstRounds   = 40

@@ -25,7 +25,7 @@ const (
 	roundCostListed       = 100 * time.Microsecond
 	roundCostRead         = 600 * time.Microsecond
 	roundIntervalPerDelay = 3 // the interval is also at least this many times the source's response time
-	// roundTimeout is how long a round waits for metadata before it calls the source unreachable.
+	// roundTimeout is how long a round waits for more metadata before it calls the source unreachable.
 	roundTimeout = 15 * time.Second
 	// leaderPatience is how much longer than for the metadata a round waits for a leader of either
 	// cluster, so that one that hangs barely delays the other partitions.
@@ -209,7 +209,7 @@ func (o *observer) survey(ctx context.Context, mi *metadata.Mirror) (c fetch.Clu
 			names = append(names, t.Name)
 		}
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, roundTimeout, messages.ErrTimedOut)
+	ctx, cancel := o.source.WithTimeout(ctx, roundTimeout)
 	defer cancel()
 	asked := o.Clock.Now()
 	switch c, confirmed, err = o.source.Survey(ctx, names); {

@@ -112,12 +112,12 @@ func Parse(configs map[string]string) (Config, error) {
 func (c Config) ClientOptions() ([]kgo.Opt, error) { return c.saslOptions(), c.unusable }
 
 // Dial opens a connection on the network of ctx, and performs the TLS handshake if the protocol
-// requires one.
+// requires one. The connection's deadlines limit only the time without progress.
 func (c Config) Dial(ctx context.Context, kind, address string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	if c.tls == nil {
-		return network.Dial(ctx, kind, address)
+		return dialSocket(ctx, kind, address)
 	}
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
@@ -127,7 +127,7 @@ func (c Config) Dial(ctx context.Context, kind, address string) (net.Conn, error
 	if err != nil {
 		return nil, err
 	}
-	socket, err := network.Dial(ctx, kind, address)
+	socket, err := dialSocket(ctx, kind, address)
 	if err != nil {
 		return nil, err
 	}
@@ -137,6 +137,14 @@ func (c Config) Dial(ctx context.Context, kind, address string) (net.Conn, error
 		return nil, err
 	}
 	return conn, nil
+}
+
+func dialSocket(ctx context.Context, kind, address string) (net.Conn, error) {
+	socket, err := network.Dial(ctx, kind, address)
+	if err != nil {
+		return nil, err
+	}
+	return network.WithSlidingDeadlines(socket), nil
 }
 
 func valueOr(configs map[string]string, key, otherwise string) string {

@@ -73,6 +73,12 @@ func (c *Cluster) Close() {
 func request[Response kmsg.Response](ctx context.Context, to kmsg.Requestor, req kmsg.Request) (Response, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, requestTimeout, messages.ErrTimedOut)
 	defer cancel()
+	return transfer[Response](ctx, to, req)
+}
+
+// transfer is like request, for a response that can be large. It fails only once no byte has arrived for the
+// client's timeout.
+func transfer[Response kmsg.Response](ctx context.Context, to kmsg.Requestor, req kmsg.Request) (Response, error) {
 	raw, err := to.Request(ctx, req)
 	resp, _ := raw.(Response)
 	if err != nil {
@@ -399,7 +405,7 @@ func fetchTopic(r Replica, offset int64, maxBytes int32) kmsg.FetchRequestTopic 
 }
 
 func (c *Cluster) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest) (map[partitionKey]kmsg.FetchResponseTopicPartition, error) {
-	resp, err := request[*kmsg.FetchResponse](ctx, c.broker(broker), req)
+	resp, err := transfer[*kmsg.FetchResponse](ctx, c.broker(broker), req)
 	if err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -16,13 +17,15 @@ import (
 
 	"kagami/fetch"
 	"kagami/internal/config"
+	"kagami/internal/network"
 	"kagami/messages"
 )
 
 // Controller is a client of the target's controller listeners. It sends each request to the
 // controller that [Metadata] last found to be active. It is safe for concurrent use.
 type Controller struct {
-	config fetch.Config
+	config   fetch.Config
+	received network.Progress
 
 	mu        sync.Mutex
 	addresses []string
@@ -75,12 +78,20 @@ func (c *Controller) clientFor(ctx context.Context, req kmsg.Request) (_ *kgo.Cl
 	key := connection{address: c.addresses[c.active], heartbeats: req.Key() == kmsg.BrokerHeartbeat.Int16()}
 	client := c.clients[key]
 	if client == nil {
-		if client, err = fetch.NewClient(ctx, fetch.Config{Bootstrap: []string{key.address}, Auth: c.config.Auth}, clientID, zap.NewNop()); err != nil {
+		if client, err = fetch.NewClient(ctx, fetch.Config{Bootstrap: []string{key.address}, Auth: c.config.Auth}, clientID, zap.NewNop(), kgo.Dialer(c.dial)); err != nil {
 			return nil, "", err
 		}
 		c.clients[key] = client
 	}
 	return client, key.address, nil
+}
+
+func (c *Controller) dial(ctx context.Context, kind, address string) (net.Conn, error) {
+	conn, err := c.config.Auth.Dial(ctx, kind, address)
+	if err != nil {
+		return nil, err
+	}
+	return c.received.Watch(conn), nil
 }
 
 // tryNext directs later requests to the next controller, and returns the number of controllers.

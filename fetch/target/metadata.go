@@ -38,7 +38,7 @@ const (
 type Metadata struct {
 	controller *Controller
 	clock      clock.Clock
-	timeout    time.Duration // of one fetch
+	timeout    time.Duration // of one fetch without progress
 	clusterID  *string       // if set, a controller of another cluster rejects the fetch
 
 	next        int64 // the offset to fetch
@@ -109,9 +109,9 @@ func (m *Metadata) poll(ctx context.Context, waitMillis int32) (hint string, _ e
 	req.MaxWaitMillis, req.MaxBytes, req.Topics = waitMillis, metadataFetchBytes, []kmsg.FetchRequestTopic{topic}
 	req.ClusterID = m.clusterID
 	sent := m.clock.Now()
-	bounded, cancel := context.WithTimeoutCause(ctx, m.timeout, messages.ErrTimedOut)
+	bounded, cancel := m.controller.received.WithTimeout(ctx, m.timeout, messages.ErrTimedOut)
 	defer cancel()
-	resp, err := request[*kmsg.FetchResponse](bounded, m.controller, req)
+	resp, err := transfer[*kmsg.FetchResponse](bounded, m.controller, req)
 	if err != nil {
 		return "", err
 	}
@@ -174,7 +174,7 @@ func (m *Metadata) loadSnapshot(ctx context.Context, end int64, epoch int32) err
 		req := kmsg.NewPtrFetchSnapshotRequest()
 		req.MaxBytes = metadataFetchBytes
 		req.Topics = []kmsg.FetchSnapshotRequestTopic{{Topic: messages.ClusterMetadataTopic, Partitions: []kmsg.FetchSnapshotRequestTopicPartition{part}}}
-		resp, err := request[*kmsg.FetchSnapshotResponse](ctx, m.controller, req)
+		resp, err := transfer[*kmsg.FetchSnapshotResponse](ctx, m.controller, req)
 		if err != nil {
 			return err
 		}

@@ -211,9 +211,9 @@ func brokerReplicaDefs() []Def {
 	return []Def{
 		{Name: ReplicaFetchWaitMax, Type: TypeInt, Default: new("500"), Change: ChangeRestart, check: atLeast(0), Doc: "How long the source may hold a mirror fetch while it waits for replica.fetch.min.bytes."},
 		{Name: ReplicaFetchMinBytes, Type: TypeInt, Default: new("1"), Change: ChangeRestart, check: atLeast(0), Doc: "Amount of data that the source waits for before it responds to a mirror fetch."},
-		{Name: ReplicaFetchResponseMaxBytes, Type: TypeInt, Default: new("10485760"), Change: ChangeRestart, check: atLeast(0), Doc: "Maximum size of a mirror fetch response. See also kagami.fetch.window.max.bytes."},
+		{Name: ReplicaFetchResponseMaxBytes, Type: TypeInt, Default: new("10485760"), Change: ChangeRestart, check: atLeast(0), Doc: "Maximum size of a mirror fetch response. On a thin link, responses are kept smaller, so that each takes about 2 s. See also kagami.fetch.window.max.bytes."},
 		{Name: ReplicaFetchMaxBytes, Type: TypeInt, Default: new("1048576"), Change: ChangeRestart, check: atLeast(0), Doc: "Maximum amount of data per partition in a mirror fetch response. The first batch is returned even if it is larger."},
-		{Name: ReplicaSocketTimeout, Type: TypeInt, Default: new("30000"), Change: ChangeRestart, check: atLeast(1), Doc: "Timeout for requests to a source cluster."},
+		{Name: ReplicaSocketTimeout, Type: TypeInt, Default: new("30000"), Change: ChangeRestart, check: atLeast(1), Doc: "How long a request to a source cluster may go without sending or receiving data. A response that keeps arriving does not time out."},
 		{Name: ReplicaSocketReceiveBuffer, Type: TypeInt, Default: new("65536"), Change: ChangeRestart, check: atLeast(-1), Doc: "Ignored. The operating system sizes the receive buffers of mirror fetches."},
 	}
 }

@@ -1,7 +1,10 @@
 // Package network is how Kafka and admin connections are opened. A context selects the [Network], so a
 // node uses the one of the context that started it, and a command the one of the context that runs it.
 //
-// Outside tests this is always [TCP]. Connections between the nodes of a cluster do not use this package.
+// Outside tests this is always [TCP]. Connections between the nodes of a cluster are not opened here.
+//
+// The package also has what all connections need on a thin link: timeouts that follow progress
+// ([WithSlidingDeadlines], [Progress]) and response sizes that follow the bandwidth ([Pace]).
 package network
 
 import (

@@ -108,11 +108,16 @@ var waitsForMutex = regexp.MustCompile(`\[sync\.(RW)?Mutex\.R?Lock.*synctest bub
 
 // reportStoppedClock ends the process once it has been idle for some seconds while a goroutine of the bubble
 // waits for a mutex. It counts ticks instead of reading the time, so a process that is suspended does not fail.
-func reportStoppedClock() {
+func reportStoppedClock(done <-chan struct{}) {
 	const idleTicksMax, busy = 10, 5 * time.Millisecond
 	var before time.Duration
 	idleTicks := 0
-	for range time.Tick(time.Second) {
+	for tick := time.Tick(time.Second); ; {
+		select {
+		case <-tick:
+		case <-done:
+			return
+		}
 		var usage syscall.Rusage
 		syscall.Getrusage(syscall.RUSAGE_SELF, &usage)
 		used := time.Duration(usage.Utime.Nano() + usage.Stime.Nano())

@@ -47,7 +47,7 @@ func Run(t *testing.T, f func(*testing.T)) {
 		runChild(t)
 		return
 	}
-	go reportStoppedClock()
+	go reportStoppedClock(t.Context().Done())
 	now := time.Now().Truncate(time.Second).Add(time.Second)
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(now))

@@ -1,0 +1,60 @@
+package network
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// drip returns a connection on which size bytes arrive every second, for a minute.
+func drip(t *testing.T, size int) net.Conn {
+	t.Helper()
+	near, far := net.Pipe()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for range 60 {
+			time.Sleep(time.Second)
+			_, _ = far.Write(make([]byte, size))
+		}
+	}()
+	t.Cleanup(func() { _ = near.Close(); <-done })
+	return near
+}
+
+func TestSlidingDeadlineFollowsDataUnlessInterrupted(t *testing.T) {
+	const timeout = 5 * time.Second
+	for interruptAfter, want := range map[time.Duration]time.Duration{time.Hour: time.Minute + timeout, 20 * time.Second: 20 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			c, began := WithSlidingDeadlines(drip(t, 1)), time.Now()
+			require.NoError(t, c.SetReadDeadline(began.Add(timeout)))
+			defer time.AfterFunc(interruptAfter, func() { _ = c.SetDeadline(time.Now()) }).Stop()
+			_, err := io.ReadAll(c)
+			require.ErrorIs(t, err, os.ErrDeadlineExceeded)
+			require.Equal(t, want, time.Since(began))
+		})
+	}
+}
+
+func TestTimeoutFollowsProgressButNotSingleBytes(t *testing.T) {
+	const timeout = 5 * time.Second
+	for size, want := range map[int]time.Duration{progressBytes: time.Minute + timeout, 1: timeout} {
+		synctest.Test(t, func(t *testing.T) {
+			var p Progress
+			c, began, cause := p.Watch(drip(t, size)), time.Now(), errors.New("silent")
+			go func() { _, _ = io.Copy(io.Discard, c) }()
+			ctx, cancel := p.WithTimeout(t.Context(), timeout, cause)
+			defer cancel()
+			<-ctx.Done()
+			require.ErrorIs(t, context.Cause(ctx), cause)
+			require.Equal(t, want, time.Since(began))
+		})
+	}
+}
