@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"time"
 
 	"kagami/cluster/peer"
 	"kagami/cluster/replica"
@@ -312,9 +311,6 @@ func (s *Service) readLocal(req readRequest) (_ []byte, release func(), _ error)
 	return *buf, func() { readBuffers.Put(buf) }, nil
 }
 
-// readTimeout limits a read from another node.
-const readTimeout = 5 * time.Second
-
 func (s *Service) serveRead(_ context.Context, header, _ []byte) ([]byte, error) {
 	var req readRequest
 	if err := json.Unmarshal(header, &req); err != nil {
@@ -335,9 +331,8 @@ func (s *Service) readAnywhere(ctx context.Context, req readRequest) (_ []byte, 
 		if node == s.Node || !s.IsLive(node) {
 			continue
 		}
-		bounded, cancel := context.WithTimeoutCause(ctx, readTimeout, messages.ErrTimedOut)
-		batches, err = s.Peers.Request(bounded, node, peer.Handback, payload, nil)
-		if cancel(); err == nil {
+		batches, err = s.Peers.Request(ctx, node, peer.Handback, payload, nil)
+		if err == nil {
 			return batches, func() {}, nil
 		}
 	}

@@ -10,20 +10,26 @@ import (
 	pool "github.com/libp2p/go-buffer-pool"
 
 	"kagami/cluster/bus"
+	"kagami/internal/network"
 	"kagami/messages"
 )
 
 // Request sends header and body to a node's handler and returns the response, which the caller may
 // return to the buffer pool. It does not use header or body after it returns. Cancelling ctx closes
-// the request's connection, so callers should not do that routinely.
+// the request's connection, so callers should not do that routinely. The service's timeout starts again
+// while the response is arriving, unless the request is relayed over the bus.
 //
 // It returns the handler's error as [bus.Method.Call] does, or one of the errors of [bus.Bus.Request].
 // bus.ErrNoResponders means that the node is down or does not serve s. After any error, the
 // handler may or may not have run.
 func (t *Transport) Request(ctx context.Context, node messages.NodeID, s Service, header, body []byte) ([]byte, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, requestTimeout, messages.ErrTimedOut)
+	call := &outbound{request: request{service: s, header: header, body: body}, deadline: t.clock.Now().Add(s.timeout())}
+	if deadline, ok := ctx.Deadline(); ok && deadline.Before(call.deadline) {
+		call.deadline = deadline
+	}
+	ctx, cancel := call.received.WithTimeout(ctx, s.timeout(), messages.ErrTimedOut)
 	defer cancel()
-	r, err := t.send(ctx, t.link(node), request{service: s, header: header, body: body})
+	r, err := t.send(ctx, t.link(node), call)
 	switch {
 	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
 		err = messages.ErrTimedOut
@@ -38,7 +44,14 @@ func (t *Transport) Request(ctx context.Context, node messages.NodeID, s Service
 	return nil, fmt.Errorf("%s request to node %d: %w", s, node, err)
 }
 
-func (t *Transport) send(ctx context.Context, l *link, call request) (response, error) {
+// outbound is a request of this node.
+type outbound struct {
+	request
+	deadline time.Time // for the response to begin
+	received network.Progress
+}
+
+func (t *Transport) send(ctx context.Context, l *link, call *outbound) (response, error) {
 	if err := checkSize(int64(len(call.header)+len(call.body)), t.frameBytesMax()); err != nil {
 		return response{}, err
 	}
@@ -59,7 +72,7 @@ func (t *Transport) send(ctx context.Context, l *link, call request) (response, 
 		if err == nil {
 			return r, nil
 		}
-		if ctx.Err() != nil || t.timeLeft(ctx) <= 0 {
+		if ctx.Err() != nil || t.timeLeft(call) <= 0 {
 			// The peer can close the connection at the deadline slightly before ctx expires here.
 			// Wait for ctx, so that the caller also sees it as expired.
 			<-ctx.Done()
@@ -74,12 +87,11 @@ func (t *Transport) send(ctx context.Context, l *link, call request) (response, 
 	}
 }
 
-func (t *Transport) timeLeft(ctx context.Context) time.Duration {
-	deadline, _ := ctx.Deadline()
-	return deadline.Sub(t.clock.Now())
+func (t *Transport) timeLeft(call *outbound) time.Duration {
+	return call.deadline.Sub(t.clock.Now())
 }
 
-func (t *Transport) sendDirect(ctx context.Context, l *link, to *endpoint, call request) (r response, err error) {
+func (t *Transport) sendDirect(ctx context.Context, l *link, to *endpoint, call *outbound) (r response, err error) {
 	c := t.takeIdle(l)
 	if c == nil {
 		if c, err = t.dial(ctx, to); err != nil {
@@ -87,8 +99,8 @@ func (t *Transport) sendDirect(ctx context.Context, l *link, to *endpoint, call 
 		}
 	}
 	err = c.use(ctx, func() (err error) {
-		if err = c.writeRequest(call, t.timeLeft(ctx)); err == nil {
-			r, err = c.readResponse(t.frameBytesMax())
+		if err = c.writeRequest(call.request, t.timeLeft(call)); err == nil {
+			r, err = c.readResponse(t.frameBytesMax(), &call.received)
 		}
 		return err
 	})
@@ -101,7 +113,9 @@ func (t *Transport) sendDirect(ctx context.Context, l *link, to *endpoint, call 
 }
 
 // relay sends a request over the NATS bus, for a peer whose replication port is unreachable.
-func (t *Transport) relay(ctx context.Context, l *link, call request) (response, error) {
+func (t *Transport) relay(ctx context.Context, l *link, call *outbound) (response, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, t.timeLeft(call), messages.ErrTimedOut)
+	defer cancel()
 	size := relayPrefixSize + len(call.header) + len(call.body)
 	weight := int64(min(size, relayedBytesMax))
 	if call.service != Stage {
@@ -110,8 +124,8 @@ func (t *Transport) relay(ctx context.Context, l *link, call request) (response,
 		weight = relayedBytesMax / 2
 	}
 	inFlight := l.lanes[call.service].relayedBytes
-	if err := inFlight.Acquire(ctx, weight); err != nil {
-		return response{}, err
+	if inFlight.Acquire(ctx, weight) != nil {
+		return response{}, context.Cause(ctx)
 	}
 	defer inFlight.Release(weight)
 	payload := binary.BigEndian.AppendUint32(pool.Get(size)[:0], uint32(len(call.header)))

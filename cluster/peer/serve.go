@@ -168,8 +168,8 @@ func (t *Transport) serveRequest(ctx context.Context, c *conn, from *link) error
 	if err := c.read(call.header); err != nil {
 		return err
 	}
-	if call.body, err = c.readPooled(p.bodySize); err != nil {
+	if call.body, err = readPooled(c.reader, p.bodySize); err != nil {
 		return err
 	}
-	return c.writeResponse(t.handle(ctx, call))
+	return c.writeResponse(t.handle(ctx, call), func() { c.setDeadline(t.clock.Now().Add(requestTimeout)) })
 }

@@ -48,6 +48,11 @@ func (s Service) String() string {
 	return [servicesEnd]string{Stage: "stage", Copy: "copy", Snapshot: "snapshot", Handback: "handback"}[s]
 }
 
+// timeout returns how long a request may go without progress. That includes the time that its handler takes.
+func (s Service) timeout() time.Duration {
+	return [servicesEnd]time.Duration{Stage: requestTimeout, Copy: 10 * time.Second, Snapshot: requestTimeout, Handback: 5 * time.Second}[s]
+}
+
 // Handler serves one request. It owns header and body, and may return body to the buffer pool.
 // ctx ends at the requester's deadline or when the service stops. A request whose connection breaks
 // is sent once more, so a handler must tolerate duplicates.
@@ -66,7 +71,7 @@ const (
 	connectionsMax = 4096
 
 	handshakeTimeout = 3 * time.Second
-	// requestTimeout applies to requests whose context has no earlier deadline.
+	// requestTimeout is the longest timeout of any service.
 	requestTimeout = 30 * time.Second
 	// idleTimeout is how long the requesting node keeps an unused connection open. The serving node
 	// closes it after twice that time.

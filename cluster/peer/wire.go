@@ -12,6 +12,7 @@ import (
 	pool "github.com/libp2p/go-buffer-pool"
 
 	"kagami/cluster/bus"
+	"kagami/internal/network"
 	"kagami/messages"
 )
 
@@ -79,9 +80,9 @@ func (c *conn) read(into []byte) error {
 }
 
 // readPooled reads size bytes into a buffer from the pool.
-func (c *conn) readPooled(size int64) ([]byte, error) {
+func readPooled(from io.Reader, size int64) ([]byte, error) {
 	b := pool.Get(int(size))
-	if err := c.read(b); err != nil {
+	if _, err := io.ReadFull(from, b); err != nil {
 		pool.Put(b)
 		return nil, err
 	}
@@ -129,11 +130,21 @@ func (c *conn) readRequestPrefix(bytesMax int) (requestPrefix, error) {
 	return p, checkSize(p.headerSize+p.bodySize, bytesMax)
 }
 
-func (c *conn) writeResponse(r response) error {
-	return c.write(binary.BigEndian.AppendUint32([]byte{r.status}, uint32(len(r.data))), r.data)
+// writeResponse calls renew before each piece of a large response, so that it can move the deadline.
+func (c *conn) writeResponse(r response, renew func()) error {
+	prefix := binary.BigEndian.AppendUint32([]byte{r.status}, uint32(len(r.data)))
+	if len(r.data) <= network.PieceBytes {
+		return c.write(prefix, r.data)
+	}
+	renew()
+	if err := c.write(prefix); err != nil {
+		return err
+	}
+	_, err := network.WritePieces(c.stream, r.data, renew)
+	return err
 }
 
-func (c *conn) readResponse(bytesMax int) (response, error) {
+func (c *conn) readResponse(bytesMax int, received *network.Progress) (response, error) {
 	var b [responsePrefixSize]byte
 	if err := c.read(b[:]); err != nil {
 		return response{}, err
@@ -142,7 +153,7 @@ func (c *conn) readResponse(bytesMax int) (response, error) {
 	if err := checkSize(size, bytesMax); err != nil {
 		return response{}, err
 	}
-	data, err := c.readPooled(size)
+	data, err := readPooled(io.TeeReader(c.reader, received), size)
 	return response{status: b[0], data: data}, err
 }
 

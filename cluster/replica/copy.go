@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"time"
 
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
@@ -31,10 +30,6 @@ type copyHeader struct {
 	State            journal.State
 	Truncations      checkpoint.Truncations
 }
-
-// copyTimeout bounds the request for one chunk of a peer's log. It includes the time that the peer
-// needs to reach the requester's journal position.
-const copyTimeout = 10 * time.Second
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -101,8 +96,6 @@ func (c *PeerClient) Copy(ctx context.Context, key messages.PartitionKey, offset
 }
 
 func (c *PeerClient) request(ctx context.Context, node messages.NodeID, request []byte) (copyChunk, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, copyTimeout, messages.ErrTimedOut)
-	defer cancel()
 	response, err := c.link.Request(ctx, node, peer.Copy, request, nil)
 	if err != nil {
 		return copyChunk{}, err

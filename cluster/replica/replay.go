@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -14,6 +15,9 @@ import (
 	"kagami/fsm/catchup"
 	"kagami/messages"
 )
+
+// replayTimeout bounds one call of replayStream.
+const replayTimeout = 10 * time.Second
 
 // replayStream rereads missed operations from the journal, if the replica is in the state
 // catchup.Replaying. After a timeout, the next call continues where this one stopped.
@@ -24,7 +28,7 @@ func (o *replicatedOrderer) replayStream(ctx context.Context) error {
 	if !ok {
 		return nil
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, copyTimeout, messages.ErrTimedOut)
+	ctx, cancel := context.WithTimeoutCause(ctx, replayTimeout, messages.ErrTimedOut)
 	defer cancel()
 	next, err := o.shard().Replay(ctx, o.local.key, first, last, func(position int64, op journal.Operation) error {
 		return o.update(func() error { return o.catchUp.Replay(position, op) })

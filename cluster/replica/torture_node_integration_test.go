@@ -157,7 +157,7 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 		if r == nil {
 			continue
 		}
-		ctx, cancel := n.x.withTimeout(ctx, copyTimeout)
+		ctx, cancel := n.x.withTimeout(ctx, 10*time.Second)
 		p, e := r.readChunk(ctx, offset, sequence)
 		cancel()
 		if e == nil {
