@@ -57,6 +57,11 @@ func (s *Server) handleRelayToSource(ctx context.Context, r *request) reply {
 	}
 	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
 	defer cancel()
+	if fetch, ok := inner.(*kmsg.FetchRequest); ok {
+		began := s.clock.Now()
+		fetch.MaxBytes = r.conn.pace.limit(began, fetch.MaxBytes)
+		defer func() { r.conn.pace.record(began, len(resp.Response)) }()
+	}
 	relayed, err := r.conn.relay.source.Relay(ctx, req.Address, inner)
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = kerr.BrokerNotAvailable.Code, new(err.Error())

@@ -52,7 +52,8 @@ type conn struct {
 
 	toHost hostConn // used only by a guest
 
-	// These three are accessed only by the handler goroutine.
+	// These four are accessed only by the handler goroutine.
+	pace            fetchPace
 	relay           sourceRelay
 	hasShareSession bool
 	shareSettings   *cachedShareSettings

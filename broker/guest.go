@@ -206,6 +206,7 @@ func (s *Server) checkBroker(r *request, replicaID int32) error {
 
 func (s *Server) handleGuestFetch(ctx context.Context, r *request) reply {
 	return s.serveFetch(r, func(f *pendingFetch) {
+		f.maxBytes = min(f.maxBytes, int(r.conn.pace.limit(s.clock.Now(), f.req.MaxBytes)))
 		denied := s.checkBroker(r, f.req.ReplicaState.ID)
 		expired := make(chan struct{})
 		defer s.clock.AfterFunc(min(millis(f.req.MaxWaitMillis), s.cfg.FetchWaitMax), func() { close(expired) })()
@@ -246,6 +247,7 @@ func (f *pendingFetch) readGuestPartitions(ctx context.Context, denied error) (d
 			total += t.chunk.Len
 		}
 	}
+	f.r.conn.pace.record(f.s.clock.Now(), total)
 	return due || total > 0
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/network"
 	"kagami/persistence"
 )
 
@@ -87,12 +88,24 @@ func (w *frameWriter) writeFetch(f *fetchReply, correlation int32) error {
 }
 
 func (w *frameWriter) flush(b *net.Buffers) error {
-	if len(*b) == 0 {
-		return nil
-	}
-	w.resetDeadline()
-	if _, err := b.WriteTo(w.nc); err != nil {
-		return fmt.Errorf("write response: %w", err)
+	for rest := *b; len(rest) > 0; {
+		// Each piece gets its own deadline. Small buffers share a piece, which saves system calls.
+		count, size := 1, len(rest[0])
+		for ; count < len(rest) && size+len(rest[count]) <= network.PieceBytes; count++ {
+			size += len(rest[count])
+		}
+		piece := rest[:count]
+		rest = rest[count:]
+		if count == 1 {
+			if err := w.write(piece[0]); err != nil {
+				return err
+			}
+			continue
+		}
+		w.resetDeadline()
+		if _, err := piece.WriteTo(w.nc); err != nil {
+			return fmt.Errorf("write response: %w", err)
+		}
 	}
 	*b = (*b)[:0]
 	return nil
@@ -100,7 +113,7 @@ func (w *frameWriter) flush(b *net.Buffers) error {
 
 func (w *frameWriter) write(b []byte) error {
 	w.resetDeadline()
-	if _, err := w.nc.Write(b); err != nil {
+	if _, err := network.WritePieces(w.nc, b, w.resetDeadline); err != nil {
 		return fmt.Errorf("write response: %w", err)
 	}
 	return nil
