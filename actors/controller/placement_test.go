@@ -206,3 +206,29 @@ func TestNodeRankingIsEvenAndStable(t *testing.T) {
 		t.Error("partitions of a topic have the same order")
 	}
 }
+
+func TestUnfitNodeLeadsOnlyIfNoOtherReplicaCan(t *testing.T) {
+	topic := &metadata.Topic{ID: messages.TopicID{7}, Name: "t"}
+	for name, row := range map[string]struct {
+		part metadata.Partition
+		want *wire.PartitionChangeRecord
+	}{
+		"it is replaced":                         {partitionLedBy(1, 1, 2), partitionChange(2)},
+		"it is not preferred again":              {partitionLedBy(2, 1, 2), nil},
+		"it is passed over":                      {partitionLedBy(4, 4, 1, 2), partitionChange(2)},
+		"it keeps its only replica":              {partitionLedBy(1, 1), nil},
+		"it keeps the last complete replica":     {partitionLedBy(1, 1, 3, 4), nil},
+		"it takes over as the last complete one": {partitionLedBy(4, 4, 3, 1), partitionChange(1)},
+	} {
+		t.Run(name, func(t *testing.T) { // node 1 is unfit, node 3 is behind and node 4 is dead
+			pl := placement{
+				live: map[messages.NodeID]bool{1: true, 2: true, 3: true}, unfit: []messages.NodeID{1}, rebalancesLeft: 1, changesLeft: 1,
+				behind: map[messages.NodeID]map[messages.PartitionKey]bool{3: {topic.Key(0): true}},
+			}
+			got, _ := pl.nextPartitionChange(topic, 0, row.part, 0).(*wire.PartitionChangeRecord)
+			if !reflect.DeepEqual(got, row.want) {
+				t.Fatalf("got %+v", got)
+			}
+		})
+	}
+}
