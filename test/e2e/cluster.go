@@ -41,16 +41,19 @@ type ClusterOptions struct {
 	// DefaultTimers keeps the mirrors' default refresh interval and backoffs, which the harness
 	// otherwise shortens.
 	DefaultTimers bool
+	// DiskBytes, if set, makes [StartCluster] call [Cluster.MountDisks] with this size.
+	DiskBytes int64
 }
 
 // Cluster is a set of Kagami nodes with ids starting at 1. Traffic between nodes passes
 // through proxies, so a test can isolate a node from its peers while clients still reach it.
 type Cluster struct {
 	nodes   map[int]*Node
-	routes  map[int]int  // port of each node's NATS server (cluster.listen), by node id
-	bulk    map[int]int  // port for record batches (cluster.replication.listen), by node id
-	proxies *PeerNetwork // proxies for the traffic between nodes; nil if the nodes connect directly or run in network namespaces
-	net     *Namespaces  // the nodes' network namespaces; nil if the nodes connect through proxies
+	routes  map[int]int   // port of each node's NATS server (cluster.listen), by node id
+	bulk    map[int]int   // port for record batches (cluster.replication.listen), by node id
+	proxies *PeerNetwork  // proxies for the traffic between nodes; nil if the nodes connect directly or run in network namespaces
+	net     *Namespaces   // the nodes' network namespaces; nil if the nodes connect through proxies
+	disks   map[int]*Disk // by node id; nil unless MountDisks was called
 }
 
 // PrepareCluster configures the nodes without starting them. The caller must close the
@@ -156,6 +159,12 @@ func (c *Cluster) Reconnect(id int) error {
 	return nil
 }
 
+// Cut blocks the traffic between two nodes, both of which still reach all others. It needs the proxies.
+func (c *Cluster) Cut(a, b int) { c.proxies.Cut(a, b) }
+
+// Mend restores the link between two nodes.
+func (c *Cluster) Mend(a, b int) { c.proxies.Mend(a, b) }
+
 func (c *Cluster) closeProxies() {
 	if c.proxies != nil {
 		c.proxies.Close()
@@ -215,6 +224,11 @@ func StartCluster(tb testing.TB, opts ClusterOptions) *Cluster {
 			tb.Errorf("stop cluster: %v", err)
 		}
 	})
+	if opts.DiskBytes > 0 {
+		if err := c.MountDisks(opts.DiskBytes); err != nil {
+			tb.Fatalf("mount disks: %v", err)
+		}
+	}
 	if opts.Alone {
 		return c
 	}
@@ -289,14 +303,14 @@ func (c *Cluster) Pause(id int) error { return c.nodes[id].process.Signal(syscal
 // Continue resumes a paused node with SIGCONT.
 func (c *Cluster) Continue(id int) error { return c.nodes[id].process.Signal(syscall.SIGCONT) }
 
-// Close kills all nodes. It is idempotent.
+// Close kills all nodes and deletes their disks. It is idempotent.
 func (c *Cluster) Close() error {
-	var errs []error
+	errs := []error{c.HealDisks()} // A process cannot exit while it waits for its disk.
 	for _, id := range c.IDs() {
 		errs = append(errs, c.nodes[id].Close())
 	}
 	c.closeProxies()
-	return errors.Join(errs...)
+	return errors.Join(append(errs, c.closeDisks())...)
 }
 
 // Running returns the ids of the nodes that have a live process, including paused ones.

@@ -278,6 +278,19 @@ func (h *ProduceHistory) Counts() string {
 	return fmt.Sprintf("acknowledged: %s; read: %d", strings.Join(out, ", "), len(h.read))
 }
 
+// CheckProgress returns an error unless every partition has acknowledged a record of an idempotent
+// producer after since.
+func (h *ProduceHistory) CheckProgress(since time.Time) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for p := range h.partitions {
+		if !h.lastAck[p].After(since) {
+			return fmt.Errorf("%s-%d has acknowledged no new record", h.topic, p)
+		}
+	}
+	return nil
+}
+
 // TakeLongestStall returns the longest time for which a partition acknowledged no record of the
 // idempotent producers, and resets that measurement.
 func (h *ProduceHistory) TakeLongestStall() time.Duration {
