@@ -16,7 +16,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak damage handback-faults exactly-once client-switch upgrade sim world world-days random promise release release-files test-deploy clean
+.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults exactly-once client-switch upgrade sim world world-days random promise release release-files test-deploy clean
 
 all: build
 
@@ -131,10 +131,15 @@ bench-all:
 	KAGAMI_BENCH_ROWS=all $(GO) test -tags bench -count=1 -timeout 120m -v ./test/bench/...
 
 ## soak: three nodes under load and random faults, for DURATION (60m; 168h is a week) at RATE MiB/s (16). SEED fixes the
-##       random choices. It needs Linux, a JDK 17, Maven and 25 GB in TMPDIR.
+##       random choices. It needs Linux, a JDK 17, Maven and 25 GB in TMPDIR, and for its disk faults root and loop
+##       devices. FAULTS=cpu replaces the faults with CPU overload, under which no role may move back and forth.
 soak:
-	KAGAMI_SOAK_DURATION=$(DURATION) KAGAMI_SOAK_SEED=$(SEED) KAGAMI_SOAK_RATE=$(RATE) \
+	KAGAMI_SOAK_FAULTS=$(FAULTS) KAGAMI_SOAK_DURATION=$(DURATION) KAGAMI_SOAK_SEED=$(SEED) KAGAMI_SOAK_RATE=$(RATE) \
 	  $(GO) test -vet=off -tags soak -count=1 -timeout 0 -v -run '^TestSoak$$' ./test/soak
+
+## sick-nodes: nodes whose disk fails, hangs, is frozen or is filled, and cut links. It needs root and loop devices.
+sick-nodes:
+	KAGAMI_DISK_FAULTS=1 $(GO) test -vet=off -tags integration -count=1 -parallel $(CLUSTERS) -timeout 30m -v -run '^TestSick' ./test/e2e
 
 ## damage: delete, truncate, zero and corrupt every file of a log at every crash point, and then every kind of file in the
 ##         data directory of real nodes

@@ -19,9 +19,15 @@ type fault struct {
 	name                 string
 	nodes                int
 	isolate, pause, kill bool
+
+	// The remaining fields describe partial faults.
+	disk    func(*e2e.Disk) error // injects the fault into a node's disk
+	cut     bool                  // the two nodes cannot reach each other
+	mayExit bool                  // the node may be unable to recover without a restart
+	remount bool                  // the fault ends only when the node is killed and its disk is mounted again
 }
 
-// faults lists the faults of one round. Each round injects all of them in a new random order, so
+// faults and partialFaults list the faults of one round. Each round injects all of them in a new random order, so
 // that every kind occurs regularly.
 var faults = []fault{
 	{name: "kill", nodes: 1, kill: true},
@@ -44,13 +50,18 @@ var faultSeconds = []time.Duration{1, 2, 3, 5, 8, 12, 20, 40}
 func (s *soak) injectFaults(spared int, done func() bool) {
 	for !done() {
 		if len(s.round) == 0 {
-			s.round = s.random.Perm(len(faults))
+			s.round = s.random.Perm(len(s.faults))
 		}
-		f := faults[s.round[0]]
+		f := s.faults[s.round[0]]
 		s.round = s.round[1:]
-		ids := slices.DeleteFunc(slices.Clone(s.members), func(id int) bool { return f.kill && id == spared })
+		ids := slices.DeleteFunc(slices.Clone(s.members), func(id int) bool { return (f.kill || f.mayExit) && id == spared })
 		s.random.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
-		s.inject(f, slices.Sorted(slices.Values(ids[:min(f.nodes, len(ids))])))
+		ids = slices.Sorted(slices.Values(ids[:min(f.nodes, len(ids))]))
+		if f.disk != nil || f.cut {
+			s.injectPartial(f, ids)
+		} else {
+			s.inject(f, ids)
+		}
 
 		// A recovery could also damage data that was already compared, so compare the entire
 		// retained log of one random partition again.
@@ -75,6 +86,7 @@ func (s *soak) inject(f fault, ids []int) {
 	length := min(faultSeconds[s.random.IntN(len(faultSeconds))]*time.Second, s.duration/20)
 	s.event("%s %v for %s", f.name, ids, length)
 	s.faultCounts[fmt.Sprintf("%s %d", f.name, len(ids))]++
+	s.faulty = ids
 	each(f.isolate, s.nodes.Isolate)
 	if f.isolate && f.kill {
 		s.wait(time.Second)
@@ -93,6 +105,13 @@ func (s *soak) inject(f fault, ids []int) {
 	if f.kill {
 		s.startNodes(ids...)
 	}
+	s.awaitRecovery(ended)
+}
+
+// awaitRecovery waits until the cluster is healthy after a fault, and records how long that took. It does not
+// wait for leaderships to return.
+func (s *soak) awaitRecovery(ended time.Time) {
+	s.faulty = nil
 	s.awaitHealthy(ended)
 	s.recoveries = append(s.recoveries, time.Since(ended))
 	s.event("  recovered %.1f s after the fault ended", time.Since(ended).Seconds())
@@ -127,7 +146,7 @@ func (s *soak) drainNode(id int) {
 	s.awaitHealthy(time.Now())
 }
 
-// startNodes starts nodes and ends the run if one of them exits without being killed.
+// startNodes starts nodes and ends the run if one of them exits without being killed or having permission.
 func (s *soak) startNodes(ids ...int) {
 	ctx, cancel := context.WithTimeout(s.ctx, s.timeout)
 	defer cancel()
@@ -136,7 +155,16 @@ func (s *soak) startNodes(ids ...int) {
 		p := s.nodes.Node(id).Process()
 		go func() {
 			<-p.Done()
-			if _, expected := s.killed.LoadAndDelete(p); !expected {
+			_, killed := s.killed.LoadAndDelete(p)
+			deadline, allowed := s.exitAllowed.Load(p)
+			switch {
+			case killed:
+			case p.Err() == nil:
+				s.fail(fmt.Errorf("node %d exited with code 0", id))
+			case allowed && time.Now().Before(deadline.(time.Time)):
+				s.print("  node %d exited: %v", id, p.Err())
+				s.exited.Store(p, true)
+			default:
 				s.fail(fmt.Errorf("node %d exited unexpectedly: %w", id, p.Err()))
 			}
 		}()

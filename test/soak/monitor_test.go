@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"kagami/test/e2e"
 )
 
 const (
@@ -111,11 +113,11 @@ func (s *soak) reportUsage() (err error) {
 	return err
 }
 
-// diskUsage returns the size of the files below dir, without Kafka's index files, which are sparse. It
-// ignores files that disappear meanwhile.
+// diskUsage returns the size of the files below dir, without Kafka's index files, which are sparse, and
+// without the file that fills a disk. It ignores files that disappear meanwhile.
 func diskUsage(dir string) (bytes int64) {
 	filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
-		if err == nil && !strings.HasSuffix(path, "index") {
+		if err == nil && !strings.HasSuffix(path, "index") && entry.Name() != e2e.BallastFile {
 			if info, err := entry.Info(); err == nil {
 				bytes += info.Size()
 			}

@@ -45,7 +45,8 @@ type soak struct {
 	duration time.Duration
 	timeout  time.Duration // bounds each wait; meant to detect hangs, not to check performance
 	seed     int
-	rateMiB  int // MiB per second, summed over the workloads
+	rateMiB  int  // MiB per second, summed over the workloads
+	cpuOnly  bool // CPU overload replaces all faults
 	dir      string
 	output   io.Writer
 	began    time.Time
@@ -57,19 +58,26 @@ type soak struct {
 	mirrored            *workload
 	workloads           []*workload
 
-	killed     sync.Map     // processes whose exit is expected
-	longLived  atomic.Int64 // id of the node that is currently exempt from kills, or 0
-	monitoring sync.WaitGroup
-	usage      usage // only the monitor goroutine accesses this field until it exits
+	killed      sync.Map     // processes whose exit is expected
+	exitAllowed sync.Map     // by process, the time until which it may exit by itself
+	exited      sync.Map     // processes that have done so, and whose nodes need a restart
+	longLived   atomic.Int64 // id of the node that is currently exempt from kills, or 0
+	monitoring  sync.WaitGroup
+	usage       usage // only the monitor goroutine accesses this field until it exits
 
 	// Only the test's goroutine uses the remaining fields.
 	placement   kadm.TopicDetails // where the replicas are
 	members     []int             // ids of the nodes that have joined the cluster
 	random      *rand.Rand
-	round       []int // indexes into faults that are still to be injected; reshuffled when empty
+	faults      []fault // the faults of one round
+	faulty      []int   // ids of the nodes that have a fault now
+	round       []int   // indexes into faults that are still to be injected; reshuffled when empty
 	history     []string
 	faultCounts map[string]int
 	recoveries  []time.Duration
+	stalls      map[string][]time.Duration // by partial fault, the times until all partitions made progress
+	roles       *e2e.RoleWatch             // nil unless cpuOnly is set
+	warning     string                     // repeated in the summary
 }
 
 // TestSoak runs the soak test that the package comment describes. It is configured by the
@@ -78,11 +86,24 @@ func TestSoak(t *testing.T) {
 	s := newSoak(t)
 	s.startClusters()
 	defer s.report()
+	if !s.cpuOnly {
+		s.chooseFaults()
+	}
 	s.startNodes(s.members...)
 	s.startWorkloads()
 	s.monitoring.Go(s.monitor)
 	s.awaitHealthy(s.began)
+	if s.cpuOnly {
+		s.runOverload()
+	} else {
+		s.runFaults()
+	}
+	s.failOver()
+	s.fail(errFinished)
+}
 
+// runFaults injects faults for the whole run, and adds and drains nodes towards its end.
+func (s *soak) runFaults() {
 	after := func(percent time.Duration) func() bool {
 		return func() bool { return time.Since(s.began) >= s.duration/100*percent }
 	}
@@ -105,14 +126,12 @@ func TestSoak(t *testing.T) {
 	if s.comparedTotal() < volume {
 		s.event("WARNING: the run did not sustain %d MiB/s", s.rateMiB)
 	}
-	s.failOver()
-	s.fail(errFinished)
 }
 
 func newSoak(t *testing.T) *soak {
 	t.Helper()
 	s := &soak{
-		t: t, began: time.Now(), faultCounts: map[string]int{},
+		t: t, began: time.Now(), faultCounts: map[string]int{}, stalls: map[string][]time.Duration{},
 		seed: e2e.EnvInt(t, "KAGAMI_SOAK_SEED", rand.IntN(1_000_000)), rateMiB: e2e.EnvInt(t, "KAGAMI_SOAK_RATE", 16),
 	}
 	s.ctx, s.fail = context.WithCancelCause(t.Context())
@@ -121,6 +140,9 @@ func newSoak(t *testing.T) *soak {
 	s.duration, err = time.ParseDuration(cmp.Or(os.Getenv("KAGAMI_SOAK_DURATION"), "60m"))
 	require.NoError(t, err)
 	require.Positive(t, s.rateMiB)
+	mode := cmp.Or(os.Getenv("KAGAMI_SOAK_FAULTS"), "all")
+	require.Contains(t, []string{"all", "cpu"}, mode, "FAULTS")
+	s.cpuOnly = mode == "cpu"
 	s.timeout = min(max(s.duration/2, 90*time.Second), 5*time.Minute)
 	s.dir, err = os.MkdirTemp("", "kagami-soak-") //nolint:usetesting // the logs must outlive the test
 	require.NoError(t, err)
@@ -133,7 +155,11 @@ func newSoak(t *testing.T) *soak {
 }
 
 func (s *soak) command() string {
-	return fmt.Sprintf("make soak DURATION=%s SEED=%d RATE=%d", s.duration, s.seed, s.rateMiB)
+	command := fmt.Sprintf("make soak DURATION=%s SEED=%d RATE=%d", s.duration, s.seed, s.rateMiB)
+	if s.cpuOnly {
+		command += " FAULTS=cpu"
+	}
+	return command
 }
 
 // startClusters starts the source and prepares the nodes and clients.
@@ -254,8 +280,12 @@ func (s *soak) failOver() {
 // report stops all processes and prints the summary. It keeps the logs, and after a failure also the data.
 func (s *soak) report() {
 	s.fail(errors.New("the test ended early"))
+	healErr := s.nodes.HealDisks() // The monitor may be waiting for a disk.
 	s.monitoring.Wait()
 	s.print("summary of %s", s.command())
+	if s.warning != "" {
+		s.print("%s", s.warning)
+	}
 	for _, w := range s.workloads {
 		s.print("topic %s: %.2f GiB equal on all copies; %d records checked; %d commits, %d aborts, %d writes interrupted by errors",
 			w.topic, float64(w.comparedBytes.Load())/(1<<30), w.records.Load(), w.commits.Load(), w.aborts.Load(), w.interrupted.Load())
@@ -265,15 +295,21 @@ func (s *soak) report() {
 		s.print("faults by kind and number of nodes: %v", s.faultCounts)
 		s.print("%d recoveries: median %.1f s, longest %.1f s", n, s.recoveries[n/2].Seconds(), s.recoveries[n-1].Seconds())
 	}
+	for _, f := range partialFaults {
+		if stalls := s.stalls[f.name]; len(stalls) > 0 {
+			s.print("%s: progress after %v", f.name, stalls)
+		}
+	}
 	for _, id := range s.members {
 		s.print("node %d has %d MiB in quarantine", id, diskUsage(filepath.Join(s.nodes.Node(id).DataDir(), "quarantine"))>>20)
 	}
-	err := s.reportUsage()
+	err := errors.Join(healErr, s.reportUsage(), s.reportRoles())
 	if cause := context.Cause(s.ctx); !errors.Is(cause, errFinished) {
 		err = errors.Join(cause, err)
 	}
 	if err != nil {
 		s.dumpNodes()
+		s.keepData()
 	}
 	if err = errors.Join(err, s.nodes.Close(), s.kafka.Close()); err != nil {
 		s.print("FAILED: %v\nLatest faults:\n%sThe full history, the logs and the data are in %s", err, strings.Join(s.history, ""), s.dir)

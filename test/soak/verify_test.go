@@ -13,13 +13,15 @@ import (
 	"kagami/test/testkit"
 )
 
-// retry repeats check until it succeeds, and ends the run if that takes too long.
+// retry repeats check until it succeeds, and ends the run if that takes too long. Meanwhile it restarts nodes
+// that have exited.
 func (s *soak) retry(what string, check func() error) {
 	const reportInterval = 15 * time.Second
 	report := time.Now().Add(reportInterval)
 	ctx, cancel := context.WithTimeout(s.ctx, s.timeout)
 	defer cancel()
 	err := testkit.Poll(ctx, func() error {
+		s.restartExited()
 		err := check()
 		if err != nil && time.Now().After(report) {
 			report = report.Add(reportInterval)
