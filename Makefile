@@ -139,7 +139,7 @@ soak:
 
 ## sick-nodes: nodes whose disk fails, hangs, is frozen or is filled, and cut links. It needs root and loop devices.
 sick-nodes:
-	KAGAMI_DISK_FAULTS=1 $(GO) test -vet=off -tags integration -count=1 -parallel $(CLUSTERS) -timeout 30m -v -run '^TestSick' ./test/e2e
+	$(GO) test -vet=off -tags integration -count=1 -parallel $(CLUSTERS) -timeout 30m -v -run '^TestSick' ./test/e2e
 
 ## damage: delete, truncate, zero and corrupt every file of a log at every crash point, and then every kind of file in the
 ##         data directory of real nodes

@@ -82,6 +82,13 @@ groups:
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
           runbook_url: docs/how-to/alerts.md#kagaminodedown
+      - alert: KagamiNodeSick
+        expr: max by (job, node, reason) (kagami_node_sick) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.node }} runs but cannot work because of its {{ $labels.reason }}."
+          runbook_url: docs/how-to/alerts.md#kagaminodesick
       - alert: KagamiMetricsAbsent
         expr: absent(kagami_build_info)
         for: 5m

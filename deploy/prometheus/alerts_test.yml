@@ -167,6 +167,20 @@ tests:
       - {alertname: KagamiNodeDown, eval_time: 21m}
   - interval: 1m
     input_series:
+      - {series: 'kagami_node_sick{job="kagami", instance="b1", node="3", reason="disk"}', values: _x9 1x9 stale}
+      - {series: 'kagami_node_sick{job="kagami", instance="b2", node="3", reason="disk"}', values: _x9 1x9 stale}
+    alert_rule_test:
+      - {alertname: KagamiNodeSick, eval_time: 9m}
+      - alertname: KagamiNodeSick
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kagami, node: "3", reason: disk}
+            exp_annotations:
+              summary: Node 3 runs but cannot work because of its disk.
+              runbook_url: docs/how-to/alerts.md#kagaminodesick
+      - {alertname: KagamiNodeSick, eval_time: 21m}
+  - interval: 1m
+    input_series:
       - {series: 'kagami_build_info{job="kagami", instance="b1"}', values: 1x9 stale _x9 1x9}
     alert_rule_test:
       - {alertname: KagamiMetricsAbsent, eval_time: 14m}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"sync"
@@ -46,12 +47,11 @@ type sickFixture struct {
 	failoverEnds map[int32]Ends // offsets of standbyTopic after the failover and a write; nil without a failover
 }
 
-// diskCluster returns the options of a cluster whose disks can fail. Mounting them needs root, so it skips
-// the test unless KAGAMI_DISK_FAULTS is set.
+// diskCluster returns the options of a cluster whose disks can fail. It skips the test if they cannot be mounted.
 func diskCluster(t *testing.T) ClusterOptions {
 	t.Helper()
-	if os.Getenv("KAGAMI_DISK_FAULTS") == "" {
-		t.Skip("set KAGAMI_DISK_FAULTS=1 to inject disk faults; they need root and loop devices")
+	if _, err := os.Stat("/dev/loop-control"); err != nil || os.Geteuid() != 0 {
+		t.Skip("disk faults need root and loop devices")
 	}
 	return ClusterOptions{DiskBytes: 2 << 30}
 }
@@ -74,7 +74,9 @@ func newSickFixture(t *testing.T, opts ClusterOptions) *sickFixture {
 	s.writes, err = StartProduceHistory(s.nodes, detail)
 	require.NoError(t, err)
 	t.Cleanup(s.writes.Stop)
-	s.transactions, err = StartTxnHistory(s.nodes.Bootstrap(), TxnHistoryOptions{Partitions: sickPartitions, Transformers: 1, Writers: 2, Timeout: 20 * time.Second})
+	s.transactions, err = StartTxnHistory(s.nodes.Bootstrap(), TxnHistoryOptions{
+		Partitions: sickPartitions, Transformers: 1, Writers: 2, Timeout: 20 * time.Second, OtherIDs: slices.Collect(maps.Values(transactionalIDPerCoordinator())),
+	})
 	require.NoError(t, err)
 	t.Cleanup(s.transactions.Stop)
 	t.Cleanup(s.endFaults) // It runs first, because the histories flush their producers when they stop.

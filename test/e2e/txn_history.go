@@ -45,6 +45,8 @@ type TxnHistoryOptions struct {
 	// Compacted must be set if __transaction_state is being compacted. Check then does not expect
 	// that topic to contain a record of every commit.
 	Compacted bool
+	// OtherIDs lists the transactional IDs of other clients, which Check ignores.
+	OtherIDs []string
 	// Timeout is the transaction timeout. It must exceed the time to recover from a node failure.
 	Timeout time.Duration
 }

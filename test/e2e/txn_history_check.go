@@ -43,7 +43,7 @@ func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 		rec, err := txns.Decode(r.Key, r.Value)
 		if err != nil {
 			h.addViolation("%s-%d at %d: %v", r.Topic, r.Partition, r.Offset, err)
-		} else if rec.State != nil {
+		} else if rec.State != nil && !slices.Contains(h.opts.OtherIDs, rec.ID) {
 			stored[rec.ID] = append(stored[rec.ID], *rec.State)
 		}
 	}, messages.TransactionStateTopic)
