@@ -49,6 +49,7 @@ type Source struct {
 	surveys  atomic.Int64
 	received *network.Progress
 	reads    sync.Map // the *logRead of each leader whose response ReadLogs has not used yet
+	paces    sync.Map // the *network.Pace of those requests, by leader
 }
 
 // NewSource returns a Source. It does not connect until the first request. ctx only selects its network.

@@ -8,6 +8,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/clock"
+	"kagami/internal/network"
 	"kagami/messages"
 )
 
@@ -73,16 +75,34 @@ func (s *Source) beginRead(ctx context.Context, leader messages.NodeID, req *kms
 	if earlier, ok := s.reads.LoadOrStore(leader, read); ok {
 		return earlier.(*logRead)
 	}
+	stored, _ := s.paces.LoadOrStore(leader, new(network.Pace))
+	pace := stored.(*network.Pace) // only one request to the leader uses it at a time
+	req.MaxBytes = pace.Limit(req.MaxBytes)
 	go func() { // it ends with the response, a timeout of the connection, or Close
 		defer close(read.done)
+		sent := clock.Wall{}.Now()
 		resp, err := redialingBroker{s.client.Broker(int(leader))}.Request(context.WithoutCancel(ctx), capFetchVersion(req, false))
 		if err != nil {
 			s.client.ForceMetadataRefresh()
 			return
 		}
 		read.resp, _ = resp.(*kmsg.FetchResponse)
+		pace.Observe(read.bytes(), clock.Wall{}.Now().Sub(sent))
 	}()
 	return read
+}
+
+// bytes returns the size of the records in the response.
+func (r *logRead) bytes() (n int64) {
+	if r.resp == nil {
+		return 0
+	}
+	for _, t := range r.resp.Topics {
+		for _, p := range t.Partitions {
+			n += int64(len(p.RecordBatches))
+		}
+	}
+	return n
 }
 
 // awaitChunks returns the chunks of the first response that has any.

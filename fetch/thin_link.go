@@ -31,8 +31,8 @@ func (w *Worker) holdReservation(n int64) (release func()) {
 	}
 }
 
-// withoutServedTopics removes the topics that had records in the last response, if that was slow and another
-// topic lags. The source rotates only partitions, so a topic would otherwise wait one slow response for each
+// withoutServedTopics removes the lagging partitions of the topics that had records in the last response, if that was
+// slow and another topic lags. The source rotates only partitions, so a topic would otherwise wait one slow response for each
 // partition of a backlog. A partition that returns to the fetch session joins the end of its order.
 func (w *Worker) withoutServedTopics(plan fetchPlan) fetchPlan {
 	if len(w.servedTopics) == 0 {
@@ -41,7 +41,7 @@ func (w *Worker) withoutServedTopics(plan fetchPlan) fetchPlan {
 	others, lagging := plan, false
 	others.entries, others.partitions = nil, nil
 	for i, p := range plan.partitions {
-		if !w.servedTopics[p.tp.Topic] {
+		if !w.servedTopics[p.tp.Topic] || !p.isLagging() {
 			others.entries, others.partitions = append(others.entries, plan.entries[i]), append(others.partitions, p)
 			lagging = lagging || p.isLagging()
 		}

@@ -178,11 +178,12 @@ func (n *Node) openJournal(ctx context.Context) error {
 		return nil
 	}
 	var err error
-	peers := replica.NewPeerClient(n.peers, func(key messages.PartitionKey) []messages.NodeID {
+	holders := func(key messages.PartitionKey) []messages.NodeID {
 		return health.Peers(n.members, n.currentImage(), key)
-	}, n.health.Stores)
+	}
+	peers := replica.NewPeerClient(n.peers, holders, n.members.IsLive) // a disk that fails writes may still be read
 	n.journal, err = replica.NewReplicator(ctx, replica.ReplicatorOptions{
-		Checkpoints: n.checkpoints, Copier: peers, Stager: peers, NoSync: n.cfg.cluster.SyncInterval > 0,
+		Checkpoints: n.checkpoints, Copier: peers, Stager: replica.NewPeerClient(n.peers, holders, n.health.Stores), NoSync: n.cfg.cluster.SyncInterval > 0,
 		// A large append is normally sent directly to the followers ("staged"). If that fails, it
 		// is sent through the journal instead, so it must also fit the journal's size limits.
 		StageBytesMax:      min(n.natsServer.BatchBytesMax(), int(n.cfg.cluster.JournalBytesMax/2)),
@@ -293,7 +294,8 @@ func (n *Node) mayBeController() bool {
 		Node: n.cfg.NodeID, BootstrapNode: n.formed.Creator, Origin: n.formed.Origin, HasLog: n.metaReplica.Log().End() > 0,
 		Incumbent: incumbent, Isolated: n.journal.Isolated(journal.MetadataShard),
 		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, Live: n.members.Fit(),
-		IncumbentYields: unfit || heartbeat.Leaving, IncumbentWorks: n.members.Running(incumbent) && !heartbeat.Starting,
+		IncumbentYields: unfit || heartbeat.Leaving, IncumbentRuns: n.members.Running(incumbent) && !heartbeat.Starting,
+		Connected: n.journal.ConnectedFor(journal.MetadataShard),
 	}.Eligible()
 }
 

@@ -83,11 +83,10 @@ type Candidacy struct {
 	// Silence is the time since the last heartbeat of the current controller or, if there is none,
 	// of the bootstrap node. That node counts as failed once Silence reaches DeadAfter.
 	Silence, DeadAfter time.Duration
-	IncumbentYields    bool // the current controller is unfit, or has announced its shutdown
-	// IncumbentWorks means that the current controller is running and is not unfit. Its silence is then due to
-	// a fault that other nodes share.
-	IncumbentWorks bool
-	Live           []messages.NodeID // nodes that are running, fit and not shutting down
+	IncumbentYields    bool              // the current controller is unfit, or has announced its shutdown
+	IncumbentRuns      bool              // the current controller has started, and some live node receives its membership heartbeats
+	Connected          time.Duration     // how long this node has reached the metadata log's stream without a break
+	Live               []messages.NodeID // nodes that are running, fit and not shutting down
 }
 
 // Eligible reports whether the node may become or remain the controller. The current controller
@@ -102,8 +101,10 @@ func (c Candidacy) Eligible() bool {
 		return c.mayBootstrap()
 	case c.Incumbent == c.Node:
 		return true
-	case !c.IncumbentYields && (c.Silence < c.DeadAfter || c.IncumbentWorks):
+	case !c.IncumbentYields && c.Silence < c.DeadAfter:
 		return false
+	case !c.IncumbentYields && c.IncumbentRuns && min(c.Silence, c.Connected) <= 3*c.DeadAfter:
+		return false // after an outage of the journal, the nodes return at different times
 	case c.Silence > 3*c.DeadAfter:
 		return true
 	}

@@ -24,7 +24,7 @@ func natsResetElection(raft unsafe.Pointer, timeout time.Duration)
 
 // ReplaceLeaders makes one attempt to take the leadership of JetStream's Raft groups from the unfit nodes. If
 // this node is one of them, it steps down. Otherwise it starts an ordinary election in each group that an unfit
-// node leads. It leaves a group alone unless the other members are a majority. It blocks while JetStream does.
+// node leads. A leader stays if its group has no fit member. It blocks while JetStream does.
 func (s *Server) ReplaceLeaders(unfit []messages.NodeID) {
 	if s.nats == nil || len(unfit) == 0 {
 		return
@@ -42,7 +42,7 @@ func (s *Server) ReplaceLeaders(unfit []messages.NodeID) {
 		}
 		node := natsRaftNode(s.nats, name)
 		switch {
-		case node == nil, !isUnfit[group.Leader], fit < group.QuorumNeeded:
+		case node == nil, !isUnfit[group.Leader], fit <= 0:
 		case group.Leader == group.ID:
 			_ = node.StepDown() // it fails if this server has just lost the leadership
 		case !isUnfit[group.ID]:

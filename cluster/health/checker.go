@@ -46,7 +46,7 @@ type Checker struct {
 
 	mu           sync.Mutex
 	result       membership.Checks
-	failingSince time.Time // start of the first check since one has passed both stages, or zero
+	failingSince time.Time // start of the first check since the last one that found no sickness, or zero
 	writingSince time.Time // start of the write that is in progress, or zero
 }
 
@@ -70,7 +70,7 @@ func (c *Checker) Run(ctx context.Context) {
 		c.check(ctx)
 	}
 	if c.pending != nil {
-		<-c.pending
+		_ = <-c.pending // the server must not be closed during the call
 	}
 }
 
@@ -86,6 +86,8 @@ func (c *Checker) check(ctx context.Context) {
 		c.report(membership.Fault{Cause: membership.CauseDisk, Text: "its disk fails writes: " + diskErr.Error()})
 	case serverErr != nil:
 		c.report(membership.Fault{Cause: membership.CauseJournal, Text: "its " + serverErr.Error()})
+	case errors.Is(journalErr, errStarting):
+		c.report(membership.Fault{Cause: membership.CauseStarting, Text: journalErr.Error()}, membership.StageLocal)
 	case journalErr != nil:
 		c.report(membership.Fault{Cause: membership.CauseJournal, Text: journalErr.Error()}, membership.StageLocal)
 	default:
@@ -113,9 +115,9 @@ func (c *Checker) report(fault membership.Fault, passed ...int) {
 	c.result.Fault = fault
 	for _, stage := range passed {
 		c.result.Passed[stage]++
-		if stage == membership.StageJournal {
-			c.failingSince = time.Time{}
-		}
+	}
+	if !isSickness(fault) {
+		c.failingSince = time.Time{}
 	}
 }
 
@@ -155,9 +157,9 @@ func (c *Checker) callJetStream(ctx context.Context) error {
 	}
 }
 
-// countBroken gives up if JetStream stays broken. A new process cannot start on a disk that is full or failing, so
-// the node stays up with such a disk, unless it fails and the node is of no use. A fault that all nodes share thus
-// causes no restart loop.
+// countBroken gives up if JetStream stays broken. A JetStream that only waits for free space is not. A new process
+// cannot start on a failing disk, so the node then stays up unless the others have taken over. A fault that all nodes
+// share thus causes no restart loop.
 func (c *Checker) countBroken(serverErr, diskErr error) {
 	if serverErr == nil || errors.Is(serverErr, bus.ErrJournalDiskFull) || diskErr != nil && !c.Dispensable() {
 		c.broken = 0
@@ -168,6 +170,8 @@ func (c *Checker) countBroken(serverErr, diskErr error) {
 		c.GiveUp(fmt.Errorf("%w: %w", ErrNeedsRestart, errors.Join(serverErr, diskErr)))
 	}
 }
+
+var errStarting = errors.New("it is starting")
 
 // ErrNeedsRestart means that the node cannot recover in this process.
 var ErrNeedsRestart = errors.New("this node cannot recover without a restart")

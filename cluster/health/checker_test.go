@@ -28,6 +28,7 @@ func TestCheckerNamesFaultsAndGivesUpOnlyIfARestartHelps(t *testing.T) {
 	}{
 		"healthy":                  {wantLocal: true},
 		"journal is unreachable":   {journal: errors.New("no journal"), dispensable: true, want: "no journal", wantLocal: true},
+		"starting":                 {journal: errStarting, want: "it is starting", wantLocal: true},
 		"JetStream hangs":          {hangs: true, want: "its JetStream does not respond", wantExit: true},
 		"the disk works again":     {server: stopped, want: "its " + stopped.Error(), wantExit: true},
 		"the disk is full":         {server: bus.ErrJournalDiskFull, dispensable: true, want: "its " + bus.ErrJournalDiskFull.Error()},
@@ -62,7 +63,8 @@ func TestCheckerNamesFaultsAndGivesUpOnlyIfARestartHelps(t *testing.T) {
 				require.Equal(t, tc.want, got.Fault.Text)
 				require.Equal(t, tc.wantLocal, got.Passed[membership.StageLocal] > 0)
 				require.Equal(t, tc.want == "", got.Passed[membership.StageJournal] > 0)
-				require.Equal(t, tc.want != "", got.FailingFor == 31*time.Second)
+				require.Equal(t, isSickness(got.Fault), got.FailingFor == 31*time.Second)
+				require.Equal(t, tc.want != "" && name != "starting", isSickness(got.Fault))
 				require.Equal(t, tc.wantExit, errors.Is(exit, ErrNeedsRestart))
 			})
 		})

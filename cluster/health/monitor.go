@@ -57,8 +57,8 @@ const catchUpPoll = 50 * time.Millisecond
 
 // Ready implements the readiness check. An orchestrator stops or replaces the next node once this
 // one is ready, so the check passes only if this node has complete copies of the journal and of its
-// partitions, and is not sick. A node that is not ready still serves clients. The health of mirrors and of
-// other nodes is ignored.
+// partitions, and is not sick. A node that is not ready still serves clients. The health of mirrors is ignored,
+// and other nodes matter only if the journal stops without them.
 func (m *Monitor) Ready(ctx context.Context) error {
 	if err := m.UpToDate(ctx); err != nil || m.Journal == nil {
 		return err

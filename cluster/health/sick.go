@@ -62,10 +62,11 @@ func (m *Monitor) WatchSick(ctx context.Context, log *zap.Logger, onFenced func(
 		}
 		m.published.Store(&now)
 		for id, f := range now.fenced {
-			if len(f.keeps) == 0 {
+			_, was := before[id]
+			if !was || len(f.keeps) == 0 || f.Cause == membership.CauseDisk {
 				m.Bus.Interrupt(id)
 			}
-			if _, was := before[id]; !was && id == m.Members.Self() {
+			if !was && id == m.Members.Self() {
 				onFenced()
 			}
 		}
@@ -86,13 +87,13 @@ func logFences(log *zap.Logger, before, now map[messages.NodeID]fence) {
 	}
 }
 
-// lastReplicas returns the partitions that a node leads and that no fit node can lead.
+// lastReplicas returns the partitions that a node leads and that no fit node is known to be able to lead.
 func (m *Monitor) lastReplicas(leader messages.NodeID, unfit map[messages.NodeID]membership.Fault) map[messages.TopicPartition]bool {
 	last, behind := map[messages.TopicPartition]bool{}, m.Behind(m.Members.Heartbeats())
 	for _, t := range m.Image().Topics() {
 		for i, p := range t.Partitions {
 			canLead := func(id messages.NodeID) bool {
-				return m.Members.Running(id) && unfit[id] == membership.Fault{} && !behind[id].Has(t.Key(int32(i)))
+				return m.Members.IsLive(id) && unfit[id] == membership.Fault{} && !behind[id].Has(t.Key(int32(i)))
 			}
 			if p.Leader == leader && !slices.ContainsFunc(p.Replicas, canLead) {
 				last[messages.TopicPartition{Topic: t.Name, Partition: int32(i)}] = true
@@ -120,22 +121,19 @@ func (m *Monitor) Dispensable() bool {
 	return fenced && len(f.keeps) == 0
 }
 
-// Stores reports whether it is worth sending records to a node, or requesting them from it.
+// Stores reports whether a node is alive, and is not fenced because of its disk.
 func (m *Monitor) Stores(id messages.NodeID) bool {
-	f := m.fences().fenced[id]
-	return m.Members.IsLive(id) && (f.Cause != membership.CauseDisk || len(f.keeps) > 0)
+	return m.Members.IsLive(id) && m.fences().fenced[id].Cause != membership.CauseDisk
 }
 
-// Resting returns the live nodes that are unfit, or have failed so often that they get no roles back yet.
+// Resting returns the live nodes that are fenced, or have failed so often that they get no roles back yet.
 func (m *Monitor) Resting() []messages.NodeID { return m.fences().resting }
 
 // Sick returns the fault of each sick node, whether or not it is fenced.
 func (m *Monitor) Sick() map[messages.NodeID]membership.Fault {
 	sick, checks := map[messages.NodeID]membership.Fault{}, map[messages.NodeID]membership.Checks{}
 	for id, b := range m.Members.Heartbeats() {
-		if !b.Starting {
-			checks[id] = b.Checks
-		}
+		checks[id] = b.Checks
 	}
 	checks[m.Members.Self()] = m.Checker.Result()
 	for id, c := range checks {
@@ -167,7 +165,7 @@ func (m *Monitor) Warnings() (warnings []string) {
 // CheckJournal returns an error unless this node has started and applies every shard of the journal.
 func (m *Monitor) CheckJournal() error {
 	if own, _, _ := m.Members.LastHeartbeat(m.Members.Self()); own.Starting {
-		return errors.New("it is starting")
+		return errStarting
 	}
 	for s := range m.Journal.All() {
 		if s.Isolated() {

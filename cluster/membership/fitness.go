@@ -51,7 +51,7 @@ const (
 type Checks struct {
 	Passed     [stages]uint64 // how often this process has passed each stage
 	Fault      Fault          // what the latest check has found, or what it waits for
-	FailingFor time.Duration  // how long no check has passed both stages; sent in milliseconds
+	FailingFor time.Duration  // how long the checks have found a fault other than CauseStarting; sent in milliseconds
 }
 
 // StalledRounds is the number of complete rounds without a pass after which a node is unfit.
@@ -152,7 +152,13 @@ func (t *livenessTable) unreachable(now time.Time) (ids []messages.NodeID) {
 // judge replaces t.unfit. Some live node always stays fit.
 func (t *livenessTable) judge() {
 	unfit := t.yieldingNodes()
+	_, t.yields = unfit[t.self]
 	for id, n := range t.nodes {
+		// A node does not see the links between the nodes that it cannot reach, and may yield needlessly. It
+		// has stopped serving all the same.
+		if id != t.self && n.live && n.heartbeat.Yields {
+			unfit[id] = cmp.Or(unfit[id], Fault{CauseNetwork, "it cannot reach all other nodes"})
+		}
 		switch {
 		case !t.stalled(n):
 		case n.live && n.heartbeat.Starting:

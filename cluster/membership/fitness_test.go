@@ -80,6 +80,7 @@ func (c *simCluster) step(id messages.NodeID, n *simNode) {
 	n.sent++
 	b := testHeartbeat(id, byte(id), n.sent)
 	b.Checks, b.Starting, b.Hears, b.Unreachable = n.checks, n.Starting, n.table.recentlyHeard(c.now), n.table.unreachable(c.now)
+	b.Yields = n.table.yields
 	n.table.recordOwnHeartbeat(c.now, b)
 	for other, to := range c.nodes {
 		if !to.Paused && !c.broken[[2]messages.NodeID{id, other}] {
@@ -196,6 +197,20 @@ func TestExactlyOneEndOfABrokenLinkYields(t *testing.T) {
 			c.requireUnfit(t, nil)
 		})
 	}
+}
+
+// Each of the three nodes sees only its own two broken links.
+func TestNodeThatYieldsByItselfIsUnfitForAll(t *testing.T) {
+	c := newSimCluster(5)
+	c.nodes[1].Roles = 100
+	for _, link := range [][2]messages.NodeID{{1, 2}, {1, 3}, {2, 3}} {
+		c.setLink(link[0], link[1], false)
+	}
+	c.run(time.Minute)
+	for id, n := range c.nodes {
+		require.Equal(t, n.table.unfit[id].Cause, c.nodes[5].table.unfit[id].Cause, "node %d", id)
+	}
+	require.Len(t, c.nodes[5].table.unfit, 3)
 }
 
 func TestCrashAndReturnAreNotABrokenLink(t *testing.T) {

@@ -30,6 +30,7 @@ type Heartbeat struct {
 	Checks      Checks
 	Hears       []messages.NodeID // the nodes from which a heartbeat has just arrived
 	Unreachable []messages.NodeID // the nodes that others hear and this node does not
+	Yields      bool              // the node gives up its roles because of a broken link
 }
 
 // A heartbeat is encoded as follows. Numbers are varints, and (s) marks the signed ones.
@@ -49,6 +50,7 @@ const (
 	flagRewound       = 8
 	flagCatchingUp    = 16
 	flagChecks        = 32
+	flagYields        = 64
 	flagDisk          = 128
 	shardsMax         = 1 << 12
 	extensionBytesMax = 64 << 10
@@ -73,6 +75,9 @@ func (h *Heartbeat) encode() []byte {
 	}
 	if h.Starting {
 		flags |= flagStarting
+	}
+	if h.Yields {
+		flags |= flagYields
 	}
 	if h.Disk.Size > 0 {
 		flags |= flagDisk
@@ -146,7 +151,7 @@ func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 	r := heartbeatReader{rest: in[2:]}
 	b := &Heartbeat{
 		final: in[1]&flagFinal != 0, Leaving: in[1]&flagLeaving != 0, Starting: in[1]&flagStarting != 0,
-		Rewound: in[1]&flagRewound != 0, CatchingUp: in[1]&flagCatchingUp != 0,
+		Rewound: in[1]&flagRewound != 0, CatchingUp: in[1]&flagCatchingUp != 0, Yields: in[1]&flagYields != 0,
 	}
 	b.Node = messages.NodeID(r.readVarint())
 	copy(b.Incarnation[:], r.bytes(uint64(len(b.Incarnation))))

@@ -18,6 +18,7 @@ type livenessTable struct {
 	rounds [stages]round
 	roles  func(messages.NodeID) int // see Options.Roles
 	unfit  map[messages.NodeID]Fault // replaced, but never changed
+	yields bool                      // this node has chosen itself as the end of a broken link that yields
 }
 
 // nodeLiveness is the entry of one node. The local node has an entry too.

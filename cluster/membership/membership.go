@@ -348,6 +348,7 @@ func (m *Membership) sendHeartbeat(final bool) {
 	b.Number, b.Starting, b.Leaving = m.number, m.starting, m.leaving || final
 	now := m.opts.Clock.Now()
 	b.Hears, b.Unreachable = m.table.recentlyHeard(now), m.table.unreachable(now)
+	b.Yields = m.table.yields
 	changed := m.table.recordOwnHeartbeat(now, &b)
 	m.mu.Unlock()
 	m.logLiveIf(changed)

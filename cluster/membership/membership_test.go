@@ -105,7 +105,7 @@ func TestMembershipTracksJoinsAndLeaves(t *testing.T) {
 	require.True(t, ok)
 	require.Equal(t, Heartbeat{
 		Node: 2, Incarnation: members[2].Incarnation(), Number: b.Number, Leads: 5,
-		Shards: []journal.ShardProgress{{Shard: -1, Applied: 10, Checkpointed: 9}}, Extension: []byte("x"),
+		Shards: []journal.ShardProgress{{Shard: -1, Applied: 10, Checkpointed: 9}}, Extension: []byte("x"), Hears: b.Hears,
 	}, b)
 	_, _, ok = members[1].LastHeartbeat(4)
 	require.False(t, ok)

@@ -19,7 +19,7 @@ import (
 // them. e is the Commit operation that will later add the batches to the log.
 func (c *PeerClient) Stage(ctx context.Context, node messages.NodeID, e journal.Entry) error {
 	if !c.live(node) {
-		return fmt.Errorf("node %d is down", node)
+		return fmt.Errorf("node %d is down or sick", node)
 	}
 	header := journal.Message{Entries: []journal.Entry{e}}
 	header.Entries[0].Op.Batches = nil

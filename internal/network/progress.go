@@ -16,6 +16,9 @@ import (
 // PieceBytes is how much [WritePieces] writes at once, and so how much a peer must accept within a timeout.
 const PieceBytes = 128 << 10
 
+// readStepBytes is how much must arrive to renew a read deadline. A peer that sends only a byte now and then times out.
+const readStepBytes = 4 << 10
+
 // WritePieces writes b in pieces, and calls renew between them so that it can move the write deadline.
 func WritePieces(c net.Conn, b []byte, renew func()) (written int, _ error) {
 	for {
@@ -29,7 +32,7 @@ func WritePieces(c net.Conn, b []byte, renew func()) (written int, _ error) {
 }
 
 // WithSlidingDeadlines returns a connection that takes a deadline as a timeout, which starts again whenever
-// data moves in that direction. A deadline that is not in the future still interrupts a read or write at once.
+// enough data has moved in that direction. A deadline that is not in the future still interrupts a read or write at once.
 // Put it below TLS, which reveals nothing until a whole record has arrived.
 func WithSlidingDeadlines(c net.Conn) net.Conn {
 	return &slidingConn{Conn: c, read: slidingDeadline{apply: c.SetReadDeadline}, write: slidingDeadline{apply: c.SetWriteDeadline}}
@@ -38,11 +41,12 @@ func WithSlidingDeadlines(c net.Conn) net.Conn {
 type slidingConn struct {
 	net.Conn
 	read, write slidingDeadline
+	received    atomic.Int64
 }
 
 func (c *slidingConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if n > 0 {
+	if c.received.Add(int64(n))%readStepBytes < int64(n) {
 		c.read.renew()
 	}
 	return n, err

@@ -31,14 +31,17 @@ func drip(t *testing.T, size int) net.Conn {
 
 func TestSlidingDeadlineFollowsDataUnlessInterrupted(t *testing.T) {
 	const timeout = 5 * time.Second
-	for interruptAfter, want := range map[time.Duration]time.Duration{time.Hour: time.Minute + timeout, 20 * time.Second: 20 * time.Second} {
+	for _, tc := range []struct {
+		size                 int
+		interruptAfter, want time.Duration
+	}{{readStepBytes, time.Hour, time.Minute + timeout}, {readStepBytes, 20 * time.Second, 20 * time.Second}, {1, time.Hour, timeout}} {
 		synctest.Test(t, func(t *testing.T) {
-			c, began := WithSlidingDeadlines(drip(t, 1)), time.Now()
+			c, began := WithSlidingDeadlines(drip(t, tc.size)), time.Now()
 			require.NoError(t, c.SetReadDeadline(began.Add(timeout)))
-			defer time.AfterFunc(interruptAfter, func() { _ = c.SetDeadline(time.Now()) }).Stop()
+			defer time.AfterFunc(tc.interruptAfter, func() { _ = c.SetDeadline(time.Now()) }).Stop()
 			_, err := io.ReadAll(c)
 			require.ErrorIs(t, err, os.ErrDeadlineExceeded)
-			require.Equal(t, want, time.Since(began))
+			require.Equal(t, tc.want, time.Since(began))
 		})
 	}
 }

@@ -187,6 +187,7 @@ func (set *Set) checkIsolation(s *Shard) {
 	changed := (s.link.Load() != linkUp) != isolated
 	if changed {
 		if !isolated {
+			s.connectedAt.Store(set.clock.Now().UnixNano())
 			s.link.Store(linkUp)
 			s.log.Warn("journal shard is reachable again; this node can lead the shard's partitions", zap.Duration("last_heartbeat_age", silent))
 		} else {

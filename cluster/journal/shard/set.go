@@ -254,6 +254,7 @@ func (s *Shard) startLocked(applier Applier) {
 	now := s.set.clock.Now().UnixNano()
 	s.heartbeatAt.Store(now)
 	s.startedAt.Store(now)
+	s.connectedAt.Store(now)
 	close(s.ready)
 }
 

@@ -46,9 +46,10 @@ type Shard struct {
 	removalQueued  atomic.Bool               // see gatherRemovals
 	sending        uint64                    // number of the message that is about to be published, or 0
 
-	applied   atomic.Uint64 // sequence of the last message applied
-	advanced  atomic.Pointer[chan struct{}]
-	startedAt atomic.Int64 // when the shard was started, in Unix nanoseconds
+	applied     atomic.Uint64 // sequence of the last message applied
+	advanced    atomic.Pointer[chan struct{}]
+	startedAt   atomic.Int64 // when the shard was started, in Unix nanoseconds
+	connectedAt atomic.Int64 // when link last became linkUp, in Unix nanoseconds
 	// heartbeatAt is when this node sent the latest heartbeat that it has read back from the
 	// stream, in Unix nanoseconds.
 	heartbeatAt atomic.Int64

@@ -57,6 +57,11 @@ func (set *Set) Silence(shard int32, node messages.NodeID) time.Duration {
 	return set.clock.Now().Sub(time.Unix(0, at))
 }
 
+// ConnectedFor returns the time since this node was last isolated from a shard. It is meaningless during an isolation.
+func (set *Set) ConnectedFor(shard int32) time.Duration {
+	return set.clock.Now().Sub(time.Unix(0, set.Shard(shard).connectedAt.Load()))
+}
+
 // Shards returns this node's progress in every shard, ordered by ID, for its membership heartbeat.
 func (set *Set) Shards() (out []journal.ShardProgress) {
 	for s := range set.All() {
