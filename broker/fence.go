@@ -91,7 +91,9 @@ func (s *Server) ResetConnections() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
-		c.reset()
-		c.evict()
+		s.wg.Go(func() { // closing a socket waits for a sendfile, which waits for the disk
+			c.reset()
+			c.evict()
+		})
 	}
 }

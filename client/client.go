@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sort"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -80,6 +81,9 @@ func (c *Client) request(ctx context.Context, req kmsg.Request, extractError fun
 func (c *Client) retry(ctx context.Context, req kmsg.Request, send func() (kmsg.Response, error), extractError func(kmsg.Response) (int16, *string)) (kmsg.Response, error) {
 	for attempt := 1; ; attempt++ {
 		resp, err := send()
+		if c.findOtherNodes(ctx, err) {
+			resp, err = send()
+		}
 		if err = ExplainUnsupported(req, err); errors.Is(err, ErrNoMirroring) {
 			return nil, err
 		} else if err != nil {
@@ -93,6 +97,16 @@ func (c *Client) retry(ctx context.Context, req kmsg.Request, send func() (kmsg.
 			return resp, errors.Join(topLevelError(n, text), err)
 		}
 	}
+}
+
+// findOtherNodes reports whether a request that failed with err should be repeated, because the client has only now
+// learned of the cluster's nodes. A sick node resets the connection of most requests, but still names the others.
+func (c *Client) findOtherNodes(ctx context.Context, err error) bool {
+	if !errors.Is(err, syscall.ECONNRESET) || len(c.kgo.DiscoveredBrokers()) > 0 {
+		return false
+	}
+	brokers, _ := kadm.NewClient(c.kgo).ListBrokers(ctx) // the caller reports the first error
+	return len(brokers) > 0
 }
 
 // retriable reports whether code is COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE,

@@ -317,8 +317,10 @@ func (n *Node) connectBroker(cfg *broker.Config) error {
 }
 
 // announceReady makes this node eligible for leadership and for reassigned replicas. It must be the
-// last startup step, so that Close hands over leadership before it stops any component.
+// last startup step, so that Close hands over leadership before it stops any component. Close then
+// disconnects the clients, because stopping the other components can hang with the disk.
 func (n *Node) announceReady(ctx context.Context) error {
+	n.onClose(n.broker.Close)
 	if n.journal == nil {
 		return nil
 	}
@@ -326,7 +328,6 @@ func (n *Node) announceReady(ctx context.Context) error {
 		return err
 	}
 	n.runInBackground(ctx, placement.Reassigner{Monitor: n.health, Controller: n.controller, Log: n.log}.Run)
-	n.runInBackground(ctx, func(ctx context.Context) { n.health.WatchSick(ctx, n.log, n.broker.ResetConnections) })
 	n.members.Serve()
 	n.onClose(func(ctx context.Context) error {
 		placement.Handover{Monitor: n.health, Store: n.store, Log: n.log}.Run(ctx)

@@ -382,6 +382,9 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 	if n.broker, err = broker.New(cfg, n.brokerDeps(), n.clock, n.log); err != nil {
 		return err
 	}
+	if n.journal != nil {
+		n.runInBackground(ctx, func(ctx context.Context) { n.health.WatchSick(ctx, n.log, n.broker.ResetConnections) })
+	}
 	if err := n.broker.Listen(ctx); err != nil {
 		return err
 	}

@@ -67,7 +67,11 @@ func TestNodeWithDeadlockedJetStreamLosesItsRolesAndGivesUp(t *testing.T) {
 	require.Equal(t, "journal", other.Sample().Cluster.Sick[fmt.Sprint(id)])
 
 	// A client that knows only the stuck node is sent to the others.
-	_, viaStuck, adm := c.Connect(id)
+	mirrors, viaStuck, adm := c.Connect(id)
+	_, err = mirrors.ListClusterMirrors(t.Context())
+	require.NoError(t, err)
+	_, err = stuck.Queries().Query(t.Context(), "nodes", nil)
+	require.ErrorContains(t, err, "query another node")
 	brokers, err := adm.ListBrokers(t.Context())
 	require.NoError(t, err)
 	require.Len(t, brokers, 2)

@@ -32,7 +32,7 @@ type Config struct {
 	Coordinator *coordinator.Coordinator
 	Mirrors     *mirror.Manager
 	Partitions  *partition.Manager
-	DiskFull    func() bool // reports whether a node's disk has no room for a rollback
+	DiskFull    func(mirror string) bool // reports whether the disks have no room for a rollback
 	Clock       clock.Clock
 	Log         *zap.Logger
 }

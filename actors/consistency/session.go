@@ -151,7 +151,7 @@ func (s *session) whyOff(mi *metadata.Mirror) error {
 	switch {
 	case !config.MirrorValues(mi.Configs).Bool(config.MirrorConsistentPoint):
 		return errDisabled
-	case s.DiskFull():
+	case s.DiskFull(s.mirror):
 		return errDiskFull
 	}
 	return nil

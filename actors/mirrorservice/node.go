@@ -117,7 +117,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	listener.Manager = n.Partitions
 	n.Points = consistency.NewManager(ctx, consistency.Config{
 		System: cfg.System, Bus: cfg.Bus, Image: cfg.Store.Image, Coordinator: n.Coordinators, Mirrors: n.Mirrors, Partitions: n.Partitions,
-		DiskFull: func() bool { return cfg.Disks != nil && len(cfg.Disks.Reached(disk.ProduceReserve)) > 0 }, Clock: cfg.Clock, Log: cfg.Log,
+		DiskFull: cfg.lacksRoomForRollback, Clock: cfg.Clock, Log: cfg.Log,
 	})
 	n.cancels = append(n.cancels,
 		n.trackProgress(ctx),
@@ -268,3 +268,25 @@ func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, wai
 
 // refreshPauseMin is the lower bound of the metadata refresh interval.
 const refreshPauseMin = time.Second
+
+// lacksRoomForRollback reports whether full disks leave one of a mirror's partitions without a majority of
+// replicas that can store records. A rollback appends some records again.
+func (c Config) lacksRoomForRollback(mirror string) bool {
+	if c.Disks == nil || len(c.Disks.Reached(disk.ProduceReserve)) == 0 {
+		return false
+	}
+	var roomy []messages.NodeID
+	for _, u := range c.Disks.Usages() {
+		if !u.Reached(disk.ProduceReserve) {
+			roomy = append(roomy, u.Node)
+		}
+	}
+	for _, t := range c.Store.Image().TopicsOfMirror(mirror) {
+		for _, p := range t.Partitions {
+			if 2*len(messages.NodesExcept(p.Replicas, roomy)) >= len(p.Replicas) {
+				return true
+			}
+		}
+	}
+	return false
+}

@@ -24,6 +24,7 @@ import (
 	"kagami/cluster/bus"
 	"kagami/cluster/health"
 	"kagami/cluster/journal"
+	"kagami/cluster/membership"
 	"kagami/cluster/replica"
 	"kagami/internal/config"
 	"kagami/internal/protection"
@@ -84,6 +85,9 @@ func (q *Service) MirrorHealth(ctx context.Context) (err error) {
 func (q *Service) Query(ctx context.Context, what string, args url.Values) (any, error) {
 	if view, ok := strings.CutPrefix(what, "console/"); ok {
 		return q.Console.Query(ctx, view, args)
+	}
+	if fault := q.cfg.Members.Unfit()[q.cfg.Members.Self()]; q.cfg.Fenced() && fault.Cause != membership.CauseNetwork {
+		return nil, fmt.Errorf("this node is sick, so its view of the cluster may be outdated; query another node: %s", fault.Text)
 	}
 	switch what {
 	case "partitions":

@@ -84,7 +84,9 @@ func (sp *Sampler) Sample(ctx context.Context) admin.Sample {
 	for _, m := range sp.Store.Image().Mirrors() {
 		s.Fetchers += len(sp.Mirroring.Mirrors.Fetchers(m.Name))
 	}
-	s.Health = sp.sampleHealth(ctx)
+	if !sp.Health.Fenced() {
+		s.Health = sp.sampleHealth(ctx)
+	}
 	sp.Mirroring.Partitions.Range(func(h *partition.Handle) bool {
 		state := h.Status().State
 		s.States[state]++
@@ -127,6 +129,9 @@ func (sp *Sampler) sampleCluster() admin.ClusterSample {
 	}
 	down := func(id messages.NodeID) bool {
 		return !sp.Members.Running(id) || sick[id].Cause == membership.CauseDisk
+	}
+	if sp.Health.Fenced() {
+		return s // its metadata may be outdated, and the other nodes report the partitions
 	}
 	for _, t := range image.Topics() {
 		for _, p := range t.Partitions {

@@ -24,6 +24,13 @@ const checkFile = "health-check"
 // take up to 30 s at the default interval.
 const brokenChecksMax = 24
 
+// A disk that stalls again and again would pass a check between its stalls. A write that takes stallIntervals
+// is therefore a stall, and a second one within stallMemoryIntervals fails all checks for that long.
+const (
+	stallIntervals       = 2
+	stallMemoryIntervals = 10
+)
+
 // Checker repeatedly checks that this node can work: it writes to the disk, calls the embedded JetStream and
 // looks at the journal's heartbeats. Package membership compares the results of all nodes. Only Result is safe
 // for concurrent use.
@@ -41,8 +48,9 @@ type Checker struct {
 	// GiveUp is called when only a new process can make the node work again.
 	GiveUp func(error)
 
-	pending chan error // the result of the call of JetStream that is in progress, or nil
-	broken  int        // see brokenChecksMax
+	pending chan error   // the result of the call of JetStream that is in progress, or nil
+	broken  int          // see brokenChecksMax
+	stalls  [2]time.Time // when the two latest stalls ended, the latest last
 
 	mu           sync.Mutex
 	result       membership.Checks
@@ -84,6 +92,8 @@ func (c *Checker) check(ctx context.Context) {
 	switch {
 	case diskErr != nil:
 		c.report(membership.Fault{Cause: membership.CauseDisk, Text: "its disk fails writes: " + diskErr.Error()})
+	case c.stallsRepeatedly():
+		c.report(membership.Fault{Cause: membership.CauseDisk, Text: "its disk stalls repeatedly"})
 	case serverErr != nil:
 		c.report(membership.Fault{Cause: membership.CauseJournal, Text: "its " + serverErr.Error()})
 	case errors.Is(journalErr, errStarting):
@@ -104,8 +114,16 @@ func (c *Checker) write() error {
 	err := writeCheckFile(c.Dir)
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if now := c.Clock.Now(); now.Sub(c.writingSince) >= stallIntervals*c.Interval {
+		c.stalls = [2]time.Time{c.stalls[1], now}
+	}
 	c.writingSince = time.Time{}
 	return err
+}
+
+func (c *Checker) stallsRepeatedly() bool {
+	memory := stallMemoryIntervals * c.Interval
+	return c.stalls[1].Sub(c.stalls[0]) < memory && c.Clock.Now().Sub(c.stalls[1]) < memory
 }
 
 // report records the current fault, and the stages that the check has passed.

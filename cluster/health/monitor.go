@@ -25,8 +25,8 @@ import (
 )
 
 // Monitor is one node's view of the cluster's health. All fields are required, and it is safe for
-// concurrent use. In a single-node cluster, Journal is nil and only Ready, UpToDate, Sick and Warnings
-// may be called.
+// concurrent use. In a single-node cluster, Journal is nil and only Ready, UpToDate, Sick, Fenced and
+// Warnings may be called.
 type Monitor struct {
 	Members *membership.Membership
 	Checker *Checker

@@ -172,7 +172,22 @@ func (t *livenessTable) judge() {
 	if !slices.ContainsFunc(t.liveNodes(), func(id messages.NodeID) bool { return unfit[id] == Fault{} }) {
 		clear(unfit)
 	}
+	for id := range unfit {
+		if _, was := t.unfit[id]; !was {
+			t.excuseJournalStage(unfit)
+		}
+	}
 	t.unfit = unfit
+}
+
+// excuseJournalStage gives the fit nodes new time for StageJournal. A node that has just become unfit may lead
+// a stream, and so be the reason why they fail.
+func (t *livenessTable) excuseJournalStage(unfit map[messages.NodeID]Fault) {
+	for id, n := range t.nodes {
+		if _, is := unfit[id]; !is {
+			n.passedIn[StageJournal] = max(n.passedIn[StageJournal], t.rounds[StageJournal].number-1)
+		}
+	}
 }
 
 // yieldingNodes chooses one end of every broken link. It prefers the node with the most broken links, and then

@@ -199,6 +199,18 @@ func TestExactlyOneEndOfABrokenLinkYields(t *testing.T) {
 	}
 }
 
+// The end that yields leads a stream, so the other end is cut off from the journal until that has moved.
+func TestOtherEndOfABrokenLinkGetsTimeForAnElection(t *testing.T) {
+	c := newSimCluster(3)
+	c.setLink(1, 3, false)
+	c.run(simDeadAfter)
+	c.nodes[1].LocalOnly = true
+	c.run(6500 * time.Millisecond)
+	c.nodes[1].LocalOnly = false
+	c.run(time.Minute)
+	require.Equal(t, map[messages.NodeID]bool{3: true}, c.everUnfit)
+}
+
 // Each of the three nodes sees only its own two broken links.
 func TestNodeThatYieldsByItselfIsUnfitForAll(t *testing.T) {
 	c := newSimCluster(5)

@@ -169,3 +169,20 @@ func TestUncleanElectionContinuesWithTheLongestSurvivingLog(t *testing.T) {
 	recovered.address = nodetest.Start(t, to, "node.id=7").Kafka()
 	recovered.awaitQuarantined(2)
 }
+
+func TestOneFullDiskOfThreeKeepsTheConsistentPoint(t *testing.T) {
+	t.Parallel()
+	a, c := newSite(t), nodetest.StartCluster(t)
+	b := &site{t: t, node: c.Nodes[1], address: c.Nodes[1].Kafka()}
+	b.mirrors, b.cl, b.adm = c.Connect(1)
+	nodetest.CreateTopic(t, a.cl, "t", 2, 20, nil)
+	b.createMirrorOf(a)
+	nodetest.StartTopics(t, b.mirrors, a.node, "m", "t")
+	b.awaitStatus(exitOK, "is protected")
+	failOverBeforeAGap(a, b, func() {
+		full := c.Nodes[1].Store.Image().Topic("t").Partitions[0].Leader
+		c.Disk(full).Fill()
+		testkit.Eventually(t, func() bool { return c.Nodes[1].Store.Image().Topic("t").Partitions[0].Leader != full })
+		b.awaitStatusText("it waits for records or a transaction marker in state-0")
+	})
+}

@@ -150,6 +150,12 @@ func TestGroupWithMembersHereSpoilsTheWholeSet(t *testing.T) {
 func TestRollbackRestoresTheInputBeforeAGap(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
+	failOverBeforeAGap(a, b, func() {})
+}
+
+func failOverBeforeAGap(a, b *site, beforeFailover func()) {
+	t := a.t
+	t.Helper()
 	p := startProcessor(t, a, b, nil)
 	b.pauseAndWait("state,t")
 	testkit.Eventually(t, func() bool { return strings.Count(b.mustRunTool("--describe"), "PAUSED") == 3 })
@@ -160,6 +166,7 @@ func TestRollbackRestoresTheInputBeforeAGap(t *testing.T) {
 	b.awaitEnd("t", 25)
 	b.awaitStatus(exitFailed, "it waits for records or a transaction marker in state-0")
 
+	beforeFailover()
 	b.kagami(exitOK, "", "failover --yes")
 	require.Equal(t, [3]int{2, 2, 18 + 1}, b.processed(), "the record after the gap is appended again")
 }

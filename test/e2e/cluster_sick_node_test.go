@@ -6,13 +6,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 
 	"kagami/test/testkit"
 )
@@ -55,6 +58,55 @@ func TestSickJournalLeaderWithFrozenFileSystemLosesItsRoles(t *testing.T) {
 	require.NoError(t, s.nodes.Disk(id).Freeze())
 	s.checkServesWithout(diskReasons, id)
 	require.NoError(t, s.nodes.Disk(id).Heal())
+	s.checkRecovery()
+}
+
+// Each stall is too short to be judged by itself, and the node works in between.
+func TestSickNodeWithStutteringDiskLosesItsRoles(t *testing.T) {
+	t.Parallel()
+	s := newSickFixture(t, diskCluster(t))
+	id := s.nodeWithRole("controller", "", "")
+	ctx, stop := context.WithCancel(s.ctx)
+	var stutter errgroup.Group
+	stutter.Go(func() (err error) {
+		for ctx.Err() == nil && err == nil {
+			err = s.nodes.Disk(id).Freeze()
+			wait(ctx, 3500*time.Millisecond)
+			err = errors.Join(err, s.nodes.Disk(id).Heal())
+			wait(ctx, 300*time.Millisecond)
+		}
+		return err
+	})
+	end := func() {
+		stop()
+		require.NoError(t, stutter.Wait())
+	}
+	defer end()
+	s.checkServesWithout(diskReasons, id)
+	end()
+	s.checkRecovery()
+}
+
+// The kernel cannot end a process that waits for its disk, so its sockets stay open unless it closes them first.
+func TestSickNodeThatIsStoppedRefusesClientsAlthoughItsDiskHangs(t *testing.T) {
+	t.Parallel()
+	s := newSickFixture(t, diskCluster(t))
+	id := s.dataShardLeader()
+	node := s.nodes.Node(id)
+	require.NoError(t, s.nodes.Disk(id).Freeze())
+	require.NoError(t, node.Process().Signal(syscall.SIGTERM))
+	testkit.Eventually(t, func() bool {
+		conn, err := new(net.Dialer).DialContext(s.ctx, "tcp", node.Bootstrap())
+		if err == nil {
+			conn.Close()
+		}
+		return errors.Is(err, syscall.ECONNREFUSED)
+	})
+	s.awaitApplications()
+	t.Logf("the running producers stalled for at most %v", s.writes.TakeLongestStall())
+	require.NoError(t, s.nodes.Disk(id).Heal())
+	testkit.Eventually(t, func() bool { return !node.Process().Running() })
+	require.NoError(t, s.nodes.Start(s.ctx, id))
 	s.checkRecovery()
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -62,26 +63,44 @@ func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 // awaitInputConsumed waits until the group's committed offsets have reached the end of the input
 // topic.
 func (h *TxnHistory) awaitInputConsumed(ctx context.Context, side *Side) error {
-	ctx, cancel := context.WithTimeout(ctx, txnCheckTimeout)
-	defer cancel()
-	return testkit.Poll(ctx, func() error {
-		one, cancel := context.WithTimeout(ctx, 10*time.Second)
-		defer cancel()
-		ends, err := side.TopicEnds(one, txnIn)
+	// The backlog can be long on a busy machine, so only the time without progress is limited.
+	for backlog := int64(math.MaxInt64); backlog > 0; {
+		wait, cancel := context.WithTimeout(ctx, txnCheckTimeout)
+		err := testkit.Poll(wait, func() error {
+			left, err := inputBacklog(wait, side)
+			if err == nil && left >= backlog {
+				err = fmt.Errorf("%d records of %s stay unconsumed; %s", left, txnIn, h.Counts())
+			}
+			if err == nil {
+				backlog = left
+			}
+			return err
+		})
+		cancel()
 		if err != nil {
 			return err
 		}
-		offsets, err := side.Admin.FetchOffsets(one, txnGroup)
-		if err != nil {
-			return fmt.Errorf("fetch offsets: %w", err)
-		}
-		for p, e := range ends {
-			if o, _ := offsets.Lookup(txnIn, p); o.At != e.End {
-				return fmt.Errorf("%s-%d: committed is %d, the end %d; %s", txnIn, p, o.At, e.End, h.Counts())
-			}
-		}
-		return nil
-	})
+	}
+	return nil
+}
+
+// inputBacklog returns how far the committed offsets of the transformers are from the end of their input.
+func inputBacklog(ctx context.Context, side *Side) (records int64, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	ends, err := side.TopicEnds(ctx, txnIn)
+	if err != nil {
+		return 0, err
+	}
+	offsets, err := side.Admin.FetchOffsets(ctx, txnGroup)
+	if err != nil {
+		return 0, fmt.Errorf("fetch offsets: %w", err)
+	}
+	for p, e := range ends {
+		o, _ := offsets.Lookup(txnIn, p)
+		records += max(e.End-o.At, o.At-e.End)
+	}
+	return records, nil
 }
 
 // awaitNoOpenTransactions waits until no transaction is open. Abandoned ones have to time out first.
