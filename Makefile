@@ -16,7 +16,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults exactly-once client-switch upgrade sim world world-days random promise release release-files test-deploy clean
+.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults exactly-once client-switch sim world world-days random promise release release-files test-deploy clean
 
 all: build
 
@@ -52,7 +52,7 @@ test:
 # The code and the tests of these packages share no memory between goroutines, so the race detector would only slow them down.
 SEQUENTIAL := kagami/fsm% kagami/test/sim% kagami/test/arch kagami/test/damage kagami/messages/%/gen
 # Neither do these tests of ./persistence, which repeat one sequence with a crash or a lost file at each point.
-ENUMERATIONS := TestLogRecoversFromCrashAtEveryFileOperation|TestCompactedLogSurvivesLossOfOneMetadataFile|TestFormat2IsConvertedDespiteACrashAtAnyPoint
+ENUMERATIONS := TestLogRecoversFromCrashAtEveryFileOperation|TestCompactedLogSurvivesLossOfOneMetadataFile
 
 # This test of ./test/world only adds idle time to its neighbors.
 IDLE := TestPointOutlivesAnHourWithoutAPartition
@@ -162,14 +162,6 @@ exactly-once:
 ## client-switch: switch running clients from Apache Kafka to Kagami, and write the results to docs/reference/clients.md
 client-switch:
 	KAGAMI_CLIENT_SWITCH=1 $(GO) test -vet=off -tags integration -count=1 -timeout 20m -v -run '^TestRunningClientsSwitchToKagami$$' ./test/e2e
-
-## upgrade: upgrade three nodes under load from the git revision PREVIOUS, which must have an earlier format version
-upgrade:
-	$(if $(PREVIOUS),,$(error set PREVIOUS to a git revision))
-	rm -rf $(BIN)/previous && mkdir -p $(BIN)/previous && git archive $(PREVIOUS) | tar -xC $(BIN)/previous
-	$(GO) build -C $(BIN)/previous -o ../kagami-previous ./cmd/kagami && rm -rf $(BIN)/previous
-	KAGAMI_PREVIOUS_SERVER=$(abspath $(BIN))/kagami-previous \
-	  $(GO) test -vet=off -tags integration -count=1 -v -run '^TestUpgradeFromPreviousFormat$$' ./test/e2e
 
 ## sim: run the simulation for one seed (SEED=7), the first N seeds (SEEDS=20000), or N seeds starting
 ##      at SEED. A failing seed prints a minimal script for test/sim/testdata.

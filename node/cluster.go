@@ -56,14 +56,9 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	server := bus.ServerOptions{
 		Node: n.cfg.NodeID, Cluster: n.cfg.cluster, Guard: n.guard, OnNodeIDTaken: n.fail, Clock: n.clock, Logger: n.log,
 	}
-	if meta.ClusterID != "" && meta.Version < persistence.FormatVersion {
-		if err := membership.AwaitOlderPeers(ctx, server, meta.ClusterID); err != nil {
-			return fmt.Errorf("wait for nodes with an earlier format version to stop: %w", err)
-		}
-	}
-	// Write the current on-disk format version to the data directory now, before JetStream writes
-	// any files there. openDataDir does the same, but runs too late for that.
-	if err := persistence.UpgradeFormat(persistence.OSFS{}, n.cfg.DataDir, n.cfg.NodeID); err != nil {
+	// Check the data directory before JetStream writes any files there. openDataDir does the same, but
+	// runs too late for that.
+	if err := persistence.CheckDataDir(persistence.OSFS{}, n.cfg.DataDir, n.cfg.NodeID); err != nil {
 		return err
 	}
 	embedded := n.cfg.cluster.External == nil

@@ -102,10 +102,7 @@ func readInfo(fsys FS, dir string, tp messages.TopicPartition) (Info, error) {
 	}
 	info := Info{TopicPartition: tp, Key: messages.PartitionKey{Partition: tp.Partition}}
 	m, _, err := readManifest(fsys, logDir)
-	if errors.Is(err, ErrCorrupt) {
-		m.key, err = readFormat2Key(fsys, logDir)
-	}
-	if err != nil {
+	if err != nil && !errors.Is(err, ErrCorrupt) {
 		return info, err
 	}
 	info.Key.TopicID, info.Key.CreatedAt = m.key.TopicID, m.key.CreatedAt
@@ -119,9 +116,8 @@ func readInfo(fsys FS, dir string, tp messages.TopicPartition) (Info, error) {
 	return info, nil
 }
 
-// FormatVersion is the data directory format that this build writes. It converts the previous format
-// (convert.go) and refuses older ones. Raise FormatVersion when an earlier build would misread the
-// directory, and update docs/how-to/upgrade.md.
+// FormatVersion is the only data directory format that this build reads and writes. Raise it when an
+// earlier build would misread the directory or the reverse, and update CHANGELOG.md.
 const FormatVersion = 3
 
 // Meta is the content of meta.properties, which identifies the owner of a data directory.
@@ -149,12 +145,12 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 				return m, true, &CorruptError{File: metaFile, Pos: -1, Offset: -1, Reason: "version " + value}
 			}
 			if m.Version > FormatVersion {
-				return m, true, fmt.Errorf("%w: %s has version %d, and this build supports up to %d: run the build that last used the directory, or a later one",
+				return m, true, fmt.Errorf("%w: %s has version %d, and this build supports only %d: run the build that last used the directory",
 					ErrNewerFormat, filepath.Join(dir, metaFile), m.Version, FormatVersion)
 			}
-			if m.Version < FormatVersion-1 {
-				return m, true, fmt.Errorf("%w: %s has version %d: first start and stop the node with a build that writes version %d",
-					ErrOlderFormat, filepath.Join(dir, metaFile), m.Version, FormatVersion-1)
+			if m.Version < FormatVersion {
+				return m, true, fmt.Errorf("%w: %s has version %d, and this build supports only %d: run the build that last used the directory, or start a new cluster with empty directories and mirror the topics into it",
+					ErrOlderFormat, filepath.Join(dir, metaFile), m.Version, FormatVersion)
 			}
 		case "cluster.id":
 			m.ClusterID = value
@@ -172,10 +168,9 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 	return m, true, nil
 }
 
-// UpgradeFormat writes FormatVersion to the meta.properties of the given node's data directory.
-// Builds that support only earlier formats then refuse the directory. Open does the same, so call
-// UpgradeFormat only if you write to the directory before calling Open.
-func UpgradeFormat(fsys FS, dir string, node messages.NodeID) error {
+// CheckDataDir returns an error if a data directory is in use, belongs to another node or has another
+// format version. Open does the same, so call it only if you write to the directory before calling Open.
+func CheckDataDir(fsys FS, dir string, node messages.NodeID) error {
 	lock, err := fsys.Lock(filepath.Join(dir, lockFile))
 	if err != nil {
 		return fmt.Errorf("lock %s: %w", dir, err)
@@ -184,7 +179,7 @@ func UpgradeFormat(fsys FS, dir string, node messages.NodeID) error {
 }
 
 // checkMeta verifies that meta.properties names the expected cluster and node. It durably writes the
-// file if it is missing or has an earlier format version. If want.ClusterID is empty, only the node
+// file if it is missing or lacks the format version. If want.ClusterID is empty, only the node
 // ID is compared and a missing file is not created.
 func checkMeta(fsys FS, dir string, want Meta) error {
 	have, ok, err := ReadMeta(fsys, dir)

@@ -18,7 +18,7 @@ var (
 	ErrLocked               = errors.New("data directory is in use by another process")
 	ErrForeignDir           = errors.New("data directory belongs to another cluster or node")
 	ErrNewerFormat          = errors.New("data directory has a newer format")
-	ErrOlderFormat          = errors.New("data directory has a format that is too old to convert")
+	ErrOlderFormat          = errors.New("data directory has an older format")
 	ErrOutOfOrderSequence   = errors.New("out of order sequence")
 	ErrInvalidProducerEpoch = errors.New("invalid producer epoch")
 	ErrInvalidTxnState      = errors.New("invalid transaction state in the log")

@@ -31,11 +31,7 @@ func readLayout(fsys FS, dir string, key messages.PartitionKey, clean *logSummar
 	}
 	l := &layout{names: names}
 	if l.manifest, l.file, err = readManifest(fsys, dir); errors.Is(err, ErrCorrupt) {
-		if converted, failed := l.readFormat2(fsys, dir); converted || failed != nil {
-			err = failed
-		} else {
-			err = l.listSurvivors(fsys, dir, clean, err)
-		}
+		err = l.listSurvivors(fsys, dir, clean, err)
 	}
 	l.key = key
 	return l, err
@@ -106,13 +102,8 @@ func (l *layout) unlisted() []int64 {
 // fileName returns the name of the file that holds a listed segment before finishEdit has run.
 func (l *layout) fileName(base int64) string {
 	name := segmentName(base, logSuffix)
-	if l.unfinished.kind == cleanupSwap && l.unfinished.from == base {
-		if swap, _, _ := l.format2Swap(); swap != "" {
-			return swap
-		}
-		if l.has(name + cleanedSuffix) {
-			return name + cleanedSuffix
-		}
+	if l.unfinished.kind == cleanupSwap && l.unfinished.from == base && l.has(name+cleanedSuffix) {
+		return name + cleanedSuffix
 	}
 	return name
 }

@@ -149,7 +149,7 @@ func (m *Manager) loadDataDir(ctx context.Context) error {
 	dirs := make(map[string]bool, len(list))
 	for _, f := range list {
 		switch {
-		case isFormat2NodeFile(f.Name), f.Dir && isScratchName(f.Name):
+		case f.Dir && isScratchName(f.Name):
 			m.removeLater(filepath.Join(m.dir, f.Name))
 		case f.Dir:
 			dirs[f.Name] = true

@@ -48,38 +48,37 @@ func TestOpenRejectsLockedOrForeignDataDir(t *testing.T) {
 	require.Equal(t, persistence.Meta{ClusterID: "c", NodeID: 1, Version: persistence.FormatVersion}, meta)
 }
 
-func TestFormatVersionIsRaisedAndNeverLowered(t *testing.T) {
-	const owner = "\ncluster.id=c\nnode.id=1\n"
+func TestOtherFormatVersionsAreRefused(t *testing.T) {
 	for name, tc := range map[string]struct {
-		before, want string
-		node         messages.NodeID
-		err          error
+		version any
+		node    messages.NodeID
+		err     error
 	}{
-		"too old":      {"version=1", "version=1", 1, persistence.ErrOlderFormat},
-		"previous":     {"version=2", "version=3", 1, nil},
-		"current":      {"version=3", "version=3", 1, nil},
-		"future":       {"version=4", "version=4", 1, persistence.ErrNewerFormat},
-		"damaged":      {"version=r", "version=r", 1, persistence.ErrCorrupt},
-		"another node": {"version=2", "version=2", 2, persistence.ErrForeignDir},
+		"older":        {persistence.FormatVersion - 1, 1, persistence.ErrOlderFormat},
+		"current":      {persistence.FormatVersion, 1, nil},
+		"newer":        {persistence.FormatVersion + 1, 1, persistence.ErrNewerFormat},
+		"damaged":      {"r", 1, persistence.ErrCorrupt},
+		"another node": {persistence.FormatVersion, 2, persistence.ErrForeignDir},
 	} {
 		dir := t.TempDir()
 		file := filepath.Join(dir, "meta.properties")
+		content := fmt.Sprintf("version=%v\ncluster.id=c\nnode.id=1\n", tc.version)
 		for _, open := range []func() error{
-			func() error { return persistence.UpgradeFormat(persistence.OSFS{}, dir, tc.node) },
+			func() error { return persistence.CheckDataDir(persistence.OSFS{}, dir, tc.node) },
 			func() error {
 				m, err := persistence.Open(t.Context(), dir, persistence.Options{ClusterID: "c", NodeID: tc.node})
 				if err != nil {
 					return err
 				}
-				require.ErrorIs(t, persistence.UpgradeFormat(persistence.OSFS{}, dir, tc.node), persistence.ErrLocked)
+				require.ErrorIs(t, persistence.CheckDataDir(persistence.OSFS{}, dir, tc.node), persistence.ErrLocked)
 				return m.Close()
 			},
 		} {
-			require.NoError(t, os.WriteFile(file, []byte(tc.before+owner), 0o600))
+			require.NoError(t, os.WriteFile(file, []byte(content), 0o600))
 			require.ErrorIs(t, open(), tc.err, name)
 			got, err := os.ReadFile(file)
 			require.NoError(t, err)
-			require.Equal(t, tc.want+owner, string(got), name)
+			require.Equal(t, content, string(got), name)
 		}
 	}
 }

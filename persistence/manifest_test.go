@@ -1,14 +1,9 @@
 package persistence_test
 
 import (
-	"archive/tar"
-	"compress/gzip"
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
 	"math/rand/v2"
-	"os"
 	"path"
 	"slices"
 	"strings"
@@ -16,8 +11,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/messages"
-	"kagami/messages/batch"
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/logtest"
@@ -255,85 +248,5 @@ func TestCreatingAndReopeningAnIdleLogSyncsNothingInIt(t *testing.T) {
 			require.NoError(t, m.Close())
 		}
 		fsys = fsys.Restart(faultfs.LoseNothing, nil)
-	}
-}
-
-// readFormat2Fixture returns the files of testdata/format2.tar.gz by case. The last build with format
-// version 2 wrote each case's data directory, and was stopped, or killed during or after the operation
-// that the case is named after. The files "batches" and "offsets" say what that build recovered.
-func readFormat2Fixture(t *testing.T) map[string]map[string][]byte {
-	t.Helper()
-	f, err := os.Open("testdata/format2.tar.gz")
-	require.NoError(t, err)
-	defer f.Close()
-	unzipped, err := gzip.NewReader(f)
-	require.NoError(t, err)
-	cases := map[string]map[string][]byte{}
-	for r := tar.NewReader(unzipped); ; {
-		h, err := r.Next()
-		if errors.Is(err, io.EOF) {
-			return cases
-		}
-		require.NoError(t, err)
-		name, file, _ := strings.Cut(h.Name, "/")
-		if cases[name] == nil {
-			cases[name] = map[string][]byte{}
-		}
-		cases[name]["/"+file], err = io.ReadAll(r)
-		require.NoError(t, err)
-	}
-}
-
-func TestFormat2IsConvertedDespiteACrashAtAnyPoint(t *testing.T) {
-	t.Parallel()
-	for name, files := range readFormat2Fixture(t) {
-		t.Run(name, func(t *testing.T) {
-			original, dir := faultfs.New(), t.TempDir()
-			for file, b := range files {
-				putFile(t, original, file, b)
-				require.NoError(t, errors.Join(os.MkdirAll(path.Dir(dir+file), 0o700), os.WriteFile(dir+file, b, 0o600)))
-			}
-			logs, err := persistence.ListOfflineLogs(dir + "/data")
-			require.NoError(t, err)
-			scanned := ""
-			require.NoError(t, logs[0].Scan(logs[0].LogStart, func(_ batch.Header, b []byte) bool { scanned += string(b); return true }))
-			require.Equal(t, string(files["/batches"]), scanned)
-			for at, crashed := 1, true; crashed; at++ {
-				fsys := original.Restart(faultfs.LoseNothing, nil)
-				fsys.CrashAt = at
-				_, _, _ = openCrashTestLog(t, fsys)
-				crashed = fsys.Crashed()
-				for _, loss := range []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseSome} {
-					requireConverted(t, fsys.Restart(loss, rand.New(rand.NewPCG(1, uint64(at)))), files)
-				}
-			}
-		})
-	}
-}
-
-func requireConverted(t *testing.T, fsys *faultfs.FS, files map[string][]byte) {
-	t.Helper()
-	m, l, err := openCrashTestLog(t, fsys)
-	require.NoError(t, err)
-	require.Equal(t, string(files["/offsets"]), fmt.Sprint(l.LogStart(), l.End(), l.Epochs()))
-	require.Equal(t, string(files["/batches"]), string(logtest.Contents(t, l, 1<<20)))
-	require.Equal(t, messages.PartitionKey{TopicID: messages.TopicID{9}, CreatedAt: 3}, m.Infos()[0].Key)
-	require.NoError(t, errors.Join(m.Scrub(crashTP, unpaced), m.Close()))
-	require.Zero(t, m.ScrubStats().Found)
-	for _, old := range []string{"t-0/kagami.state", "t-0/kagami.segments", "kagami.manifest", "kagami-logs"} {
-		_, err := fsys.Stat("/data/" + old)
-		require.ErrorIs(t, err, fs.ErrNotExist, old)
-	}
-}
-
-func TestConversionNoticesLostSegments(t *testing.T) {
-	cases := readFormat2Fixture(t)
-	for name, base := range map[string]int64{"stopped-done": 18, "roll-done": 54, "compaction-09": 0, "compaction-done": 45} {
-		fsys := faultfs.New()
-		for file, b := range cases[name] {
-			putFile(t, fsys, file, b)
-		}
-		require.NoError(t, fsys.Remove(segmentPath(base)))
-		requireDamageReported(t, fsys)
 	}
 }

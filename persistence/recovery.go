@@ -165,9 +165,6 @@ func (r *recovery) tidyDirectory() error {
 			return err
 		}
 	}
-	if err := r.set.removeFormat2(r.found); err != nil {
-		return err
-	}
 	if r.set.unfinished.kind == cleanupSwap {
 		if err := r.preserveReplacedIfDamaged(); err != nil {
 			return err

@@ -30,8 +30,6 @@ type nodeStatus struct {
 	Process    string          `json:"process"`    // random ID of the process
 	Stored     string          `json:"stored"`     // cluster ID in the data directory, if any
 	Configured string          `json:"configured"` // cluster ID in the configuration, if any
-	// Format is set in a response to the node's persistence.FormatVersion. Builds before version 3 omit it.
-	Format int `json:"format,omitempty"`
 	// Removed is set in a response to tell the requesting node that it was removed from the
 	// cluster.
 	Removed bool `json:"gone,omitempty"`

@@ -1,15 +1,12 @@
 package membership
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -122,51 +119,6 @@ func checkPeerClusterID(ctx context.Context, s *bus.Server, conn *nats.Conn, clk
 	}
 }
 
-// AwaitOlderPeers waits until no node of the cluster that runs a build with an earlier format version has
-// answered a probe for a few seconds, and logs those that do. It does not start JetStream. o.Clock is required.
-func AwaitOlderPeers(ctx context.Context, o bus.ServerOptions, clusterID string) error {
-	open := bus.OpenProbeServer
-	if o.Guard = nil; o.Cluster.External != nil {
-		open = bus.OpenServer
-	}
-	s, err := open(ctx, o)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	conn, err := s.Connect("probe", zap.NewNop())
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	inbox, responses := conn.NewRespInbox(), make(chan *nats.Msg, 256)
-	if _, err := conn.ChanSubscribe(inbox, responses); err != nil {
-		return err
-	}
-	heard := map[messages.NodeID]time.Time{}
-	var logged []messages.NodeID
-	for began := o.Clock.Now(); len(heard) > 0 || o.Clock.Now().Sub(began) <= probeTimeout; {
-		if err := cmp.Or(conn.PublishRequest(probeSubject, inbox, nil), o.Clock.Sleep(ctx, 4*probePause)); err != nil {
-			return err
-		}
-		now := o.Clock.Now()
-		for range len(responses) {
-			var other nodeStatus
-			if json.Unmarshal((<-responses).Data, &other) == nil && other.Stored == clusterID && other.Format < persistence.FormatVersion {
-				heard[other.Node] = now
-			}
-		}
-		maps.DeleteFunc(heard, func(_ messages.NodeID, at time.Time) bool { return now.Sub(at) > probeTimeout })
-		if older := slices.Sorted(maps.Keys(heard)); len(older) > 0 && !slices.Equal(older, logged) {
-			logged = older
-			o.Logger.Warn("waiting for the nodes that run a build with an earlier format version to stop",
-				zap.String("remedy", "stop "+nodeList(older)+" and then upgrade, or start this node with its previous build; see docs/how-to/upgrade.md"),
-				zap.Int("format_version", persistence.FormatVersion))
-		}
-	}
-	return nil
-}
-
 // ServeProbes answers starting nodes that ask for this node's cluster ID, until stop is called.
 // removed reports whether a node was removed from the cluster. It must not block.
 func ServeProbes(s *stream.Client, log *zap.Logger, clusterID string, removed func(messages.NodeID) bool) (stop func(), err error) {
@@ -174,7 +126,6 @@ func ServeProbes(s *stream.Client, log *zap.Logger, clusterID string, removed fu
 }
 
 func serveProbes(s *stream.Client, log *zap.Logger, status nodeStatus, removed func(messages.NodeID) bool) (stop func(), err error) {
-	status.Format = persistence.FormatVersion
 	sub, err := s.Conn().Subscribe(probeSubject, func(m *nats.Msg) {
 		var requester nodeStatus
 		response := status
