@@ -3,13 +3,16 @@ package broker
 // ListClusterMirrors: served version 0 (KIP-1279).
 //
 // Mirrors that the client may not describe are omitted. TopicCount includes paused and stopped
-// topics.
+// topics. Kagami adds tagged fields with the mirroring metadata of the topics that the request names.
+// Like their configs, it requires DESCRIBE_CONFIGS on the topic.
 
 import (
 	"context"
+	"slices"
 
 	"kagami/internal/config"
 	"kagami/messages/wire"
+	"kagami/persistence/metadata"
 )
 
 func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
@@ -35,5 +38,14 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 			TopicCount:      counts[m.Name],
 		})
 	}
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(r.body.(*wire.ListClusterMirrorsRequest).TopicNames))) {
+		if t := img.Topic(name); t != nil && s.allowed(r, OpDescribeConfigs, KindTopic, name) {
+			resp.Topics = append(resp.Topics, listedTopic(t))
+		}
+	}
 	return respond(resp)
+}
+
+func listedTopic(t *metadata.Topic) wire.ListClusterMirrorsResponseListedTopic {
+	return wire.ListClusterMirrorsResponseListedTopic{TopicName: t.Name, Retired: t.Stop.Retired, InHandback: t.Handback != ""}
 }

@@ -164,7 +164,9 @@ func (c *relayCheck) allowMirrorTopic(op Operation, name string) {
 // request authorizes req. It clears the fields that would create topics, act as a replica or join a fetch session.
 func (c *relayCheck) request(req kmsg.Request) {
 	switch req := req.(type) {
-	case *kmsg.ApiVersionsRequest, *kmsg.ListGroupsRequest, *wire.ListClusterMirrorsRequest:
+	case *kmsg.ApiVersionsRequest, *kmsg.ListGroupsRequest:
+	case *wire.ListClusterMirrorsRequest:
+		c.require(len(req.TopicNames) == 0)
 	case *kmsg.MetadataRequest:
 		c.require(req.Version >= relayMetadataVersionMin)
 		req.AllowAutoTopicCreation = false

@@ -180,6 +180,15 @@ func TestListAndDescribeMirrors(t *testing.T) {
 		{MirrorName: "empty", SourceBootstrap: "127.0.0.1:1"},
 		{MirrorName: "m", SourceBootstrap: "h:1,h:2", SourceClusterID: "src", TopicCount: 2},
 	}, list.Mirrors)
+	require.Empty(t, list.Topics)
+	list = c.call(&wire.ListClusterMirrorsRequest{TopicNames: []string{"a", "missing", "a", "b"}}).(*wire.ListClusterMirrorsResponse)
+	require.Len(t, list.Topics, 2)
+	w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
+		return on.Name == "secret" || on.Name == "a" && op == OpDescribeConfigs
+	}
+	list = c.call(&wire.ListClusterMirrorsRequest{TopicNames: []string{"a", "b"}}).(*wire.ListClusterMirrorsResponse)
+	require.Len(t, list.Topics, 1)
+	require.Equal(t, "b", list.Topics[0].TopicName)
 
 	all := c.call(wire.NewPtrDescribeClusterMirrorsRequest()).(*wire.DescribeClusterMirrorsResponse)
 	require.Len(t, all.Mirrors, 2)

@@ -187,19 +187,52 @@ type ListedMirror struct {
 // ListClusterMirrors returns the mirrors that the caller is authorized to describe, sorted by
 // name.
 func (c *Client) ListClusterMirrors(ctx context.Context) ([]ListedMirror, error) {
-	raw, err := c.request(ctx, wire.NewPtrListClusterMirrorsRequest(), func(r kmsg.Response) (int16, *string) {
+	resp, err := c.list(ctx, nil)
+	if err != nil {
+		return nil, err
+	}
+	var out []ListedMirror
+	for _, m := range resp.Mirrors {
+		out = append(out, ListedMirror{m.MirrorName, m.SourceBootstrap, m.SourceClusterID, m.TopicCount})
+	}
+	sort.Slice(out, func(i, j int) bool { return out[i].Name < out[j].Name })
+	return out, nil
+}
+
+// ListedTopic is what a cluster stores about the mirroring of a topic, apart from its configs.
+type ListedTopic struct {
+	Retired    bool // the topic is stopped and no longer expected to follow the source
+	InHandback bool // a running handback includes the topic
+}
+
+// ListMirrorTopics returns the given topics by name. It omits those that do not exist, and those whose
+// configs the caller is not authorized to describe.
+func (c *Client) ListMirrorTopics(ctx context.Context, topics []string) (map[string]ListedTopic, error) {
+	const topicsMax = 2000 // keeps a request within a node's limit on its cost
+	out := map[string]ListedTopic{}
+	for chunk := range slices.Chunk(topics, topicsMax) {
+		resp, err := c.list(ctx, chunk)
+		if err != nil {
+			return nil, err
+		}
+		for _, t := range resp.Topics {
+			out[t.TopicName] = ListedTopic{Retired: t.Retired, InHandback: t.InHandback}
+		}
+	}
+	return out, nil
+}
+
+func (c *Client) list(ctx context.Context, topics []string) (*wire.ListClusterMirrorsResponse, error) {
+	req := wire.NewPtrListClusterMirrorsRequest()
+	req.TopicNames = topics
+	raw, err := c.request(ctx, req, func(r kmsg.Response) (int16, *string) {
 		resp := r.(*wire.ListClusterMirrorsResponse)
 		return resp.ErrorCode, resp.ErrorMessage
 	})
 	if err != nil {
 		return nil, err
 	}
-	var out []ListedMirror
-	for _, m := range raw.(*wire.ListClusterMirrorsResponse).Mirrors {
-		out = append(out, ListedMirror{m.MirrorName, m.SourceBootstrap, m.SourceClusterID, m.TopicCount})
-	}
-	sort.Slice(out, func(i, j int) bool { return out[i].Name < out[j].Name })
-	return out, nil
+	return raw.(*wire.ListClusterMirrorsResponse), nil
 }
 
 // TopicResult is the outcome of a request for one topic. A nil Err means that the request was

@@ -1,13 +1,8 @@
 package messages
 
-import (
-	"encoding/json"
-	"fmt"
-	"strings"
-)
+import "encoding/json"
 
-// TopicStop describes the stop of a mirror topic. It is stored in a topic config until the topic is
-// started again.
+// TopicStop describes the stop of a mirror topic. It is stored until the topic is started again.
 type TopicStop struct {
 	At int64 // when the stop was requested, in milliseconds since 1970; 0 if unknown
 	// Retired means that the topic is no longer expected to follow the source, so that it does not
@@ -15,25 +10,6 @@ type TopicStop struct {
 	Retired bool
 	// Consistent means that the topic rolls back to the consistent point, if it has one.
 	Consistent bool
-}
-
-const topicStopFormat, consistentSuffix = "%d %t", " consistent"
-
-// String encodes s for [ParseTopicStop].
-func (s TopicStop) String() string {
-	if s.Consistent {
-		return fmt.Sprintf(topicStopFormat+consistentSuffix, s.At, s.Retired)
-	}
-	return fmt.Sprintf(topicStopFormat, s.At, s.Retired)
-}
-
-// ParseTopicStop decodes a config value. An empty or malformed one yields the zero value.
-func ParseTopicStop(value string) (s TopicStop) {
-	value, s.Consistent = strings.CutSuffix(value, consistentSuffix)
-	if _, err := fmt.Sscanf(value, topicStopFormat, &s.At, &s.Retired); err != nil {
-		return TopicStop{}
-	}
-	return s
 }
 
 // SourceOutage describes a source that does not respond. It is stored in a mirror config until the

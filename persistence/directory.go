@@ -118,7 +118,7 @@ func readInfo(fsys FS, dir string, tp messages.TopicPartition) (Info, error) {
 
 // FormatVersion is the only data directory format that this build reads and writes. Raise it when an
 // earlier build would misread the directory or the reverse, and update CHANGELOG.md.
-const FormatVersion = 3
+const FormatVersion = 4
 
 // Meta is the content of meta.properties, which identifies the owner of a data directory.
 type Meta struct {

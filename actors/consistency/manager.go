@@ -19,7 +19,6 @@ import (
 	"kagami/cluster/bus"
 	"kagami/fsm/cut"
 	"kagami/internal/clock"
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -234,7 +233,7 @@ func callCoordinator[Request, Response any](ctx context.Context, c Config, metho
 func (m *Manager) Decision(ctx context.Context, mirror, topic string, stoppedAt int64) (_ cut.Point, partial bool, _ error) {
 	for {
 		// A topic that has been started again or deleted in the meantime gets no decision.
-		if t := m.config.Image().Topic(topic); t == nil || messages.ParseTopicStop(t.Configs[config.MirrorStop]).At != stoppedAt {
+		if t := m.config.Image().Topic(topic); t == nil || t.Stop.At != stoppedAt {
 			return nil, false, nil
 		}
 		err := notCoordinator(mirror)

@@ -269,8 +269,8 @@ func (s *session) awaitsDecision(t *metadata.Topic) bool {
 
 // consistentStop returns the time of the topic's stop if that uses the point, and otherwise 0.
 func consistentStop(t *metadata.Topic) int64 {
-	if stop := messages.ParseTopicStop(t.Configs[config.MirrorStop]); stop.Consistent {
-		return stop.At
+	if t.Stop.Consistent {
+		return t.Stop.At
 	}
 	return 0
 }

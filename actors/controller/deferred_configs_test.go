@@ -84,11 +84,14 @@ func TestTimestampConfigsNeverMakeAStopTooLarge(t *testing.T) {
 }
 
 func TestLargeStopRollsBackAllTopicsOrNone(t *testing.T) {
-	for nameLength, want := range map[int]bool{50: true, 249: false} {
-		w, stopped := stopManyTopics(t, 30_000, nameLength)
+	for _, tc := range []struct {
+		topics, nameLength int
+		want               bool
+	}{{30_000, 50, true}, {58_000, 249, false}} {
+		w, stopped := stopManyTopics(t, tc.topics, tc.nameLength)
 		for _, topic := range stopped {
-			require.Equal(t, want, messages.ParseTopicStop(w.topicConfig(topic, config.MirrorStop)).Consistent)
+			require.Equal(t, tc.want, w.img.Topic(topic).Stop.Consistent)
 		}
-		require.Equal(t, want, w.topicConfig(stopped[len(stopped)-1], config.MessageTimestampType) == "LogAppendTime")
+		require.Equal(t, tc.want, w.topicConfig(stopped[len(stopped)-1], config.MessageTimestampType) == "LogAppendTime")
 	}
 }

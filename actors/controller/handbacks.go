@@ -11,7 +11,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// startHandback stores a new handback and marks its topics with the config mirror.handback.
+// startHandback stores a new handback.
 func (p *plan) startHandback(c messages.StartHandback) error {
 	h := c.Handback
 	if _, err := p.findMirror(h.Mirror); err != nil {
@@ -28,7 +28,6 @@ func (p *plan) startHandback(c messages.StartHandback) error {
 		if err := CheckHandbackTopic(t); err != nil {
 			return err
 		}
-		p.updateTopicConfig(t.Name, config.MirrorHandback, h.Mirror)
 	}
 	h.Phase = messages.HandbackPreparing
 	p.setConfig(messages.ResourceClusterMirror, h.Mirror, config.MirrorHandbackConfig, &c.Config)
@@ -55,8 +54,8 @@ func CheckHandbackTopic(t *metadata.Topic) error {
 // checkNotInHandback returns an error if t is being handed back. Deleting, growing or mirroring the
 // topic would then leave the target with a wrong copy.
 func checkNotInHandback(t *metadata.Topic) error {
-	if mirror := t.Configs[config.MirrorHandback]; mirror != "" {
-		return fmt.Errorf("%w: topic %s is part of the handback of mirror %s; finish or abort that first", messages.ErrInvalidRequest, t.Name, mirror)
+	if t.Handback != "" {
+		return fmt.Errorf("%w: topic %s is part of the handback of mirror %s; finish or abort that first", messages.ErrInvalidRequest, t.Name, t.Handback)
 	}
 	return nil
 }
@@ -125,9 +124,6 @@ func (p *plan) enterHandbackPhase(h messages.Handback, c messages.ChangeHandback
 			p.updateTopicConfig(t.Name, config.MirrorWriteFence, fence)
 		case aborts && !h.Released && p.img.Topic(t.Name).Configs[config.MirrorWriteFence] == fence:
 			p.updateTopicConfig(t.Name, config.MirrorWriteFence, "")
-		}
-		if h.Phase.Ended() {
-			p.updateTopicConfig(t.Name, config.MirrorHandback, "")
 		}
 	}
 	if h.Phase.Ended() {

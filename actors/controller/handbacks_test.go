@@ -73,7 +73,7 @@ func TestFinishedHandbackMirrorsAgainAndForgetsItsCredentials(t *testing.T) {
 		f.mustRun(startOfHandback("a"))
 		f.raise(handback.Prepared, handback.Finish, handback.Fence, handback.Release, handback.Restored)
 		require.Equal(t, messages.DesiredActive, f.img.Topic("a").Desired)
-		require.NotContains(t, f.img.Topic("a").Configs, config.MirrorHandback)
+		require.Empty(t, f.img.Topic("a").Handback)
 		require.NotContains(t, f.img.Mirror("m").Configs, config.MirrorHandbackConfig)
 		selector, err := messages.EffectiveTopicPatterns(f.img.Mirror("m").Configs).Compile()
 		require.NoError(t, err)

@@ -75,7 +75,7 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 	for _, t := range topics {
 		p.setConfig(messages.ResourceTopic, t.Name, config.MirrorName, nil)
 		p.storeLastMirrorEpochs(t.Name, c.LastEpochs)
-		p.updateTopicConfig(t.Name, config.MirrorStop, "")
+		p.setStop(t, messages.TopicStop{})
 		if _, ok := t.Configs[config.MirrorCopiedConfigs]; ok {
 			p.setConfig(messages.ResourceTopic, t.Name, config.MirrorCopiedConfigs, nil)
 		}
@@ -222,12 +222,12 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	s.changed[topic] = d
 	value := messages.FormatMirrorName(s.mirror, d)
 	s.plan.setConfig(messages.ResourceTopic, topic, config.MirrorName, &value)
-	s.plan.updateTopicConfig(topic, config.MirrorStop, "")
 	// A switchover sets mirror.write.fence to make a topic reject produce requests. Remove that
 	// config, because a mirror topic is read-only anyway, and the config would keep the topic
 	// read-only after the next failover.
 	s.plan.updateTopicConfig(topic, config.MirrorWriteFence, "")
 	if t := s.plan.img.Topic(topic); t != nil && d != messages.DesiredStopped && (t.Desired == messages.DesiredStopped || t.Desired == messages.DesiredNone) {
+		s.plan.setStop(t, messages.TopicStop{})
 		s.plan.deferConfigs(t)
 		s.plan.updateTopicConfig(topic, config.MirrorOffsetsPending, fmt.Sprint(s.plan.img.Offset()))
 	}
@@ -343,17 +343,23 @@ func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]mes
 	}
 	for _, requested := range c.Topics {
 		if t, err := p.findMirrorTopic(c.Mirror, requested); err == nil && c.Retire {
-			stop := cmp.Or(stops[t.Name], messages.ParseTopicStop(t.Configs[config.MirrorStop]))
+			stop := cmp.Or(stops[t.Name], t.Stop)
 			stop.Retired = true
 			stops[t.Name] = stop
 		}
 	}
 	before := len(p.records)
 	for _, topic := range slices.Sorted(maps.Keys(stops)) {
-		p.updateTopicConfig(topic, config.MirrorStop, stops[topic].String())
+		p.setStop(p.img.Topic(topic), stops[topic])
 	}
 	if !c.Retire && (len(p.records) > CommandRecordsMax || recordBytes(p.records) > commandBytesMax) {
 		p.records = p.records[:before]
+	}
+}
+
+func (p *plan) setStop(t *metadata.Topic, stop messages.TopicStop) {
+	if stop != t.Stop {
+		p.addRecords(metadata.TopicStopRecord(t.ID, stop))
 	}
 }
 

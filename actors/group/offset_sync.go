@@ -7,7 +7,6 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/lifecycle"
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/groups"
 	pb "kagami/messages/proto"
@@ -70,7 +69,7 @@ func (co *Coordinator) stoppedAt(topic string) int64 {
 	if t == nil {
 		return 0
 	}
-	return messages.ParseTopicStop(t.Configs[config.MirrorStop]).At
+	return t.Stop.At
 }
 
 // commitOutcome interprets the response to a commit of mirrored offsets. If the commit was

@@ -11,7 +11,6 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
-	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -111,7 +110,7 @@ const reverseLookupTimeout = 3 * time.Second
 // findReversed returns the stopped topics that the source now mirrors, as it does during a failback.
 func (r refresher) findReversed(ctx context.Context, image *metadata.Image) map[string]bool {
 	stopped := slices.DeleteFunc(slices.Clone(image.TopicsOfMirror(r.mirror)), func(t *metadata.Topic) bool {
-		return t.Desired != messages.DesiredStopped || messages.ParseTopicStop(t.Configs[config.MirrorStop]).Retired
+		return t.Desired != messages.DesiredStopped || t.Stop.Retired
 	})
 	if len(stopped) == 0 {
 		return nil

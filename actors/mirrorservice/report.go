@@ -131,11 +131,10 @@ func addStoppedTopics(r *protection.Report, topics []*metadata.Topic, exempt fun
 		if t.Desired != messages.DesiredStopped {
 			continue
 		}
-		stop := messages.ParseTopicStop(t.Configs[config.MirrorStop])
-		if stop.Retired || t.Configs[config.MirrorHandback] != "" || exempt(t.Name) {
+		if t.Stop.Retired || t.Handback != "" || exempt(t.Name) {
 			continue
 		}
-		byTime[stop.At] = append(byTime[stop.At], t.Name)
+		byTime[t.Stop.At] = append(byTime[t.Stop.At], t.Name)
 	}
 	for _, at := range slices.Sorted(maps.Keys(byTime)) {
 		f := protection.Finding{Kind: protection.KindStopped, Risk: true, Topics: byTime[at], Text: "mirroring is stopped; records that the source accepts are not copied; after a failover, keep clients away from the source and hand back or fail back, and otherwise run kagami mirror start"}

@@ -12,7 +12,6 @@ import (
 
 	"kagami/fsm"
 	"kagami/fsm/cut"
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -49,7 +48,7 @@ func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 	if t == nil {
 		return nil, nil
 	}
-	stop := messages.ParseTopicStop(t.Configs[config.MirrorStop])
+	stop := t.Stop
 	if !stop.Consistent {
 		if stop.At == 0 { // the stop was too large to record whether it asked for a rollback
 			w.noteMissedPoint()

@@ -147,7 +147,7 @@ func (r *metadataReplay) topicEvents(step metadata.Step, name string, template E
 	if kind := requestKind(before, now, wasMember, isMember); kind != "" {
 		e := template
 		if e.Kind = kind; kind == KindStop {
-			e.stopping, e.retiring = len(now.Partitions), isRetired(now)
+			e.stopping, e.retiring = len(now.Partitions), now.Stop.Retired
 		}
 		if before == nil {
 			e.Detail = fmt.Sprintf("%s, id %s, partitions: %d", topicCreated, now.ID, len(now.Partitions))
@@ -162,7 +162,7 @@ func (r *metadataReplay) topicEvents(step metadata.Step, name string, template E
 	if !wasMember || !isMember {
 		return out
 	}
-	if isRetired(now) && !isRetired(before) {
+	if now.Stop.Retired && !before.Stop.Retired {
 		e := template
 		e.Kind = KindRetired
 		out = append(out, e)
@@ -173,10 +173,6 @@ func (r *metadataReplay) topicEvents(step metadata.Step, name string, template E
 		out = append(out, e)
 	}
 	return append(out, leaderEvents(before, now, template)...)
-}
-
-func isRetired(t *metadata.Topic) bool {
-	return messages.ParseTopicStop(t.Configs[config.MirrorStop]).Retired
 }
 
 // requestKind derives the admin request from a change of the topic's mirror.name. It returns an

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"kagami/admin/history"
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -25,7 +24,7 @@ func failedOverTopics(image *metadata.Image, mirror string) []*metadata.Topic {
 			mirroring = true
 			continue
 		}
-		switch stop := messages.ParseTopicStop(t.Configs[config.MirrorStop]); {
+		switch stop := t.Stop; {
 		case !stop.Retired:
 			stopped = append(stopped, t)
 		case stop.At > lastAt:

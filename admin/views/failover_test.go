@@ -5,7 +5,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/persistence/metadata"
@@ -16,7 +15,7 @@ func withStops(t *testing.T, image *metadata.Image, stops map[string]messages.To
 	var records []metadata.Record
 	for topic, stop := range stops {
 		records = append(records, metadata.ConfigRecord(messages.ResourceTopic, topic, messages.MirrorNameConfig, new("m.stopped")),
-			metadata.ConfigRecord(messages.ResourceTopic, topic, config.MirrorStop, new(stop.String())))
+			metadata.TopicStopRecord(image.Topic(topic).ID, stop))
 	}
 	delta, err := image.Apply(image.Offset()+1, records)
 	require.NoError(t, err)

@@ -7,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/persistence/metadata"
@@ -71,7 +70,7 @@ func (c *Console) localGroups(ctx context.Context, r groupRequest) (out groupPag
 	}
 	stoppedAt := map[string]int64{}
 	for _, t := range topics {
-		names[t.Name], stoppedAt[t.Name] = struct{}{}, messages.ParseTopicStop(t.Configs[config.MirrorStop]).At
+		names[t.Name], stoppedAt[t.Name] = struct{}{}, t.Stop.At
 	}
 	all, err := c.cfg.Local.Groups(ctx, r.Filter.matches, names)
 	if err != nil {

@@ -425,7 +425,8 @@ func TestPeriodicRetentionRespectsCleanupPolicy(t *testing.T) {
 		w.start()
 		w.apply(topicRecords("old", 1, 1, "retention.bytes", "10")...)
 		w.apply(topicRecords("kept", 2, 1, "cleanup.policy", "compact", "retention.bytes", "10")...)
-		w.apply(topicRecords("handback", 3, 1, "retention.bytes", "10", "mirror.handback", "m")...)
+		w.apply(topicRecords("handback", 3, 1, "retention.bytes", "10")...)
+		w.apply(metadata.HandbackRecord("", messages.Handback{Mirror: "m", Phase: messages.HandbackPreparing, Topics: []messages.HandbackTopic{{Name: "handback"}}}))
 		for _, name := range []string{"old", "kept", "handback"} {
 			_, err := w.get(name, 0).produce(t.Context(), records(0, 3, 0), anyEpoch)
 			require.NoError(t, err)

@@ -68,7 +68,7 @@ func TestClientsCanNeitherReadNorChangeAHandbacksSettings(t *testing.T) {
 	mirror := kmsg.ConfigResourceType(messages.ResourceClusterMirror)
 	stored := func() [2]string {
 		image := p.Dst.Store.Image()
-		return [2]string{image.Mirror("m").Configs[config.MirrorHandbackConfig], image.Topic("t").Configs[config.MirrorHandback]}
+		return [2]string{image.Mirror("m").Configs[config.MirrorHandbackConfig], image.Topic("t").Handback}
 	}
 	before := stored()
 	require.NotContains(t, before, "")
@@ -83,7 +83,6 @@ func TestClientsCanNeitherReadNorChangeAHandbacksSettings(t *testing.T) {
 	require.NoError(t, replace(mirror, "m", source))
 	require.NoError(t, replace(kmsg.ConfigResourceTypeTopic, "t"))
 	require.Error(t, replace(mirror, "m", source, kmsg.AlterConfigsRequestResourceConfig{Name: config.MirrorHandbackConfig, Value: new("x")}))
-	require.Error(t, replace(kmsg.ConfigResourceTypeTopic, "t", kmsg.AlterConfigsRequestResourceConfig{Name: config.MirrorHandback, Value: new("x")}))
 	require.NotZero(t, nodetest.AlterMirror(t, p.DstClient, "m", map[string]*string{config.MirrorHandbackConfig: nil}).ErrorCode)
 	require.Error(t, p.Mirrors.CreateClusterMirror(t.Context(), "other", map[string]*string{source.Name: source.Value, config.MirrorHandbackConfig: new("x")}))
 	require.Equal(t, before, stored())

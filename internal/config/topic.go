@@ -31,10 +31,6 @@ const (
 	MirrorStartForced    = "mirror.start.forced"
 	// StartedByHandback is the value of MirrorStartForced if a finished handback started the topic.
 	StartedByHandback = "handback"
-	// MirrorStop describes the stop of a stopped topic (a messages.TopicStop).
-	MirrorStop = "mirror.stop"
-	// MirrorHandback names the mirror whose running handback includes the topic.
-	MirrorHandback = "mirror.handback"
 	// MirrorLastEpochs stores the leader epoch of each partition's last mirrored batch (a
 	// messages.Epochs), so that a failback can use it after the mirror is deleted or the topic
 	// starts mirroring again.
@@ -190,8 +186,6 @@ func topicMirrorDefs() []Def {
 		{Name: MirrorOffsetsPending, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Set until group offsets have been copied after a start."},
 		{Name: MirrorStartPrincipal, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Principal of the latest start request."},
 		{Name: MirrorStartForced, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Set if the latest start request was forced."},
-		{Name: MirrorStop, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "When the topic was stopped, and whether it is retired."},
-		{Name: MirrorHandback, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Mirror whose running handback includes the topic."},
 		{Name: messages.SourceTopicIDConfig, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "ID of the topic on the source, if it may differ from the local one."},
 		{Name: MirrorLastEpochs, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Last mirror epoch of each partition."},
 		{Name: MirrorStartOffsets, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Offset of each partition below which a start position has left out records."},

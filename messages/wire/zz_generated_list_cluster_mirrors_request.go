@@ -13,12 +13,16 @@ type ListClusterMirrorsRequest struct {
 	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
+	// Topics whose mirroring metadata to return. Tag 2120.
+	TopicNames []string `json:"topicNames"`
+
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
 // Default sets every field to its default.
 func (m *ListClusterMirrorsRequest) Default() {
+	m.TopicNames = nil
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -38,14 +42,38 @@ func NewPtrListClusterMirrorsRequest() *ListClusterMirrorsRequest {
 
 func (m *ListClusterMirrorsRequest) append(dst []byte, _ int16) []byte {
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if len(m.TopicNames) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.TopicNames), true)
+		for i := range m.TopicNames {
+			t.buf = appendString(t.buf, m.TopicNames[i], true)
+		}
+		t.end(2120)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
 
 func (m *ListClusterMirrorsRequest) read(r *reader, _ int16) {
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2120:
+			if n := t.arrayLen(1, true); n >= 0 {
+				m.TopicNames = make([]string, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e string
+					e = t.string(true)
+					m.TopicNames = append(m.TopicNames, e)
+				}
+			}
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

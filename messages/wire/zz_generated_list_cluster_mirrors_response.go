@@ -20,6 +20,8 @@ type ListClusterMirrorsResponse struct {
 	ErrorMessage *string `json:"errorMessage"`
 	// The mirrors.
 	Mirrors []ListClusterMirrorsResponseListedMirror `json:"mirrors"`
+	// The requested topics that exist and whose configs the client may describe. Tag 2120.
+	Topics []ListClusterMirrorsResponseListedTopic `json:"topics"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -31,6 +33,7 @@ func (m *ListClusterMirrorsResponse) Default() {
 	m.ErrorCode = 0
 	m.ErrorMessage = nil
 	m.Mirrors = nil
+	m.Topics = nil
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -57,7 +60,15 @@ func (m *ListClusterMirrorsResponse) append(dst []byte, v int16) []byte {
 		dst = m.Mirrors[i].append(dst, v)
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if len(m.Topics) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.Topics), true)
+		for i := range m.Topics {
+			t.buf = m.Topics[i].append(t.buf, v)
+		}
+		t.end(2120)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -76,7 +87,24 @@ func (m *ListClusterMirrorsResponse) read(r *reader, v int16) {
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2120:
+			if n := t.arrayLen(4, true); n >= 0 {
+				m.Topics = make([]ListClusterMirrorsResponseListedTopic, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e ListClusterMirrorsResponseListedTopic
+					e.Default()
+					e.read(t, v)
+					m.Topics = append(m.Topics, e)
+				}
+			}
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 
@@ -174,6 +202,53 @@ func (m *ListClusterMirrorsResponseListedMirror) read(r *reader, _ int16) {
 	m.SourceBootstrap = r.string(true)
 	m.SourceClusterID = r.string(true)
 	m.TopicCount = r.int32()
+
+	r.unknownTags(&m.UnknownTags)
+
+}
+
+// ListClusterMirrorsResponseListedTopic is part of [ListClusterMirrorsResponse].
+type ListClusterMirrorsResponseListedTopic struct {
+	// Topic name.
+	TopicName string `json:"topicName"`
+	// The topic is stopped and no longer expected to follow the source.
+	Retired bool `json:"retired"`
+	// A running handback includes the topic.
+	InHandback bool `json:"inHandback"`
+
+	// UnknownTags preserves tagged fields that are not in the schema.
+	UnknownTags kmsg.Tags `json:"-"`
+}
+
+// Default sets every field to its default.
+func (m *ListClusterMirrorsResponseListedTopic) Default() {
+	m.TopicName = ""
+	m.Retired = false
+	m.InHandback = false
+	m.UnknownTags = kmsg.Tags{}
+}
+
+// NewListClusterMirrorsResponseListedTopic returns a struct with all defaults.
+func NewListClusterMirrorsResponseListedTopic() ListClusterMirrorsResponseListedTopic {
+	var m ListClusterMirrorsResponseListedTopic
+	m.Default()
+	return m
+}
+
+func (m *ListClusterMirrorsResponseListedTopic) append(dst []byte, _ int16) []byte {
+	dst = appendString(dst, m.TopicName, true)
+	dst = kbin.AppendBool(dst, m.Retired)
+	dst = kbin.AppendBool(dst, m.InHandback)
+
+	dst = appendUnknownTags(dst, &m.UnknownTags)
+
+	return dst
+}
+
+func (m *ListClusterMirrorsResponseListedTopic) read(r *reader, _ int16) {
+	m.TopicName = r.string(true)
+	m.Retired = r.bool()
+	m.InHandback = r.bool()
 
 	r.unknownTags(&m.UnknownTags)
 

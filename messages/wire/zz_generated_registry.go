@@ -139,6 +139,8 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrRemoveUserScramCredentialRecord()
 	case 206:
 		return NewPtrSettingOwnersRecord()
+	case 207:
+		return NewPtrTopicStopRecord()
 	case 2:
 		return NewPtrTopicRecord()
 	case 203:
@@ -230,6 +232,7 @@ func allMessages() map[string]codec {
 		"RemoveTopicRecord":                          NewPtrRemoveTopicRecord(),
 		"RemoveUserScramCredentialRecord":            NewPtrRemoveUserScramCredentialRecord(),
 		"SettingOwnersRecord":                        NewPtrSettingOwnersRecord(),
+		"TopicStopRecord":                            NewPtrTopicStopRecord(),
 		"TopicRecord":                                NewPtrTopicRecord(),
 		"UnregisterNodeRecord":                       NewPtrUnregisterNodeRecord(),
 		"UserScramCredentialRecord":                  NewPtrUserScramCredentialRecord(),
@@ -277,6 +280,8 @@ func metadataRecordName(key int16) string {
 		return "RemoveUserScramCredentialRecord"
 	case 206:
 		return "SettingOwnersRecord"
+	case 207:
+		return "TopicStopRecord"
 	case 2:
 		return "TopicRecord"
 	case 203:

@@ -86,6 +86,9 @@ func (b *builder) setHandback(r *wire.HandbackRecord) error {
 			h = &Handback{Partitions: map[messages.TopicPartition]messages.HandbackPartition{}}
 		}
 		h.Handback = stored
+		if err := b.markHandbackTopics(stored); err != nil {
+			return err
+		}
 	case r.Partition == nil:
 		delete(b.img.handbacks, r.MirrorName)
 		return nil
@@ -99,6 +102,25 @@ func (b *builder) setHandback(r *wire.HandbackRecord) error {
 		h.Partitions[p.TopicPartition()] = p
 	}
 	b.img.handbacks[r.MirrorName] = h
+	return nil
+}
+
+// markHandbackTopics derives [Topic.Handback] from h. A handback keeps its topics, and is removed or
+// replaced only after it has ended.
+func (b *builder) markHandbackTopics(h messages.Handback) error {
+	from, to := "", h.Mirror
+	if h.Phase.Ended() {
+		from, to = to, from
+	}
+	for _, planned := range h.Topics {
+		if old := b.img.topics[planned.Name]; old != nil && old.Handback == from {
+			t, err := b.mutableTopic(old.ID, false)
+			if err != nil {
+				return err
+			}
+			t.Handback = to
+		}
+	}
 	return nil
 }
 

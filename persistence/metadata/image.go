@@ -51,6 +51,10 @@ type Topic struct {
 	// DesiredNone for a topic that is not mirrored.
 	Mirror  string
 	Desired messages.Desired
+
+	Stop messages.TopicStop // zero unless the topic is stopped
+	// Handback names the mirror whose running handback includes the topic. It is derived from that handback.
+	Handback string
 }
 
 // IsCopyOf reports whether the source topic with the given ID can be the original of t. See

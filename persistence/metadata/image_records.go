@@ -78,6 +78,9 @@ func (t *Topic) emitRecords(add func(Record)) {
 		add(PartitionRecord(t.ID, int32(n), p))
 	}
 	emitConfigRecords(add, messages.ResourceTopic, t.Name, t.Configs)
+	if t.Stop != (messages.TopicStop{}) {
+		add(TopicStopRecord(t.ID, t.Stop))
+	}
 }
 
 func emitConfigRecords(add func(Record), typ messages.ResourceType, name string, configs map[string]string) {

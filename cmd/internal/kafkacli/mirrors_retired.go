@@ -43,10 +43,14 @@ func (t *mirrorsTool) findRetiredWritable(ctx context.Context, topics []string) 
 	if len(topics) == 0 {
 		return found, nil
 	}
+	listed, err := t.client.ListMirrorTopics(ctx, topics)
+	if err != nil {
+		return nil, fmt.Errorf("look for retired topics: %w", err)
+	}
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, topic := range topics {
 		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
-			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, ConfigNames: []string{config.MirrorStop, config.MirrorWriteFence, config.MirrorHandback},
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, ConfigNames: []string{config.MirrorWriteFence},
 		})
 	}
 	resp, err := req.RequestWith(ctx, t.client.Kgo())
@@ -55,13 +59,8 @@ func (t *mirrorsTool) findRetiredWritable(ctx context.Context, topics []string) 
 	}
 	// A topic with an error either does not exist here, or this user may not start it.
 	for _, r := range resp.Resources {
-		values := map[string]string{}
-		for _, c := range r.Configs {
-			if c.Value != nil {
-				values[c.Name] = *c.Value
-			}
-		}
-		if messages.ParseTopicStop(values[config.MirrorStop]).Retired && values[config.MirrorWriteFence] == "" && values[config.MirrorHandback] == "" {
+		fenced := slices.ContainsFunc(r.Configs, func(c kmsg.DescribeConfigsResponseResourceConfig) bool { return c.Value != nil && *c.Value != "" })
+		if topic := listed[r.ResourceName]; topic.Retired && !topic.InHandback && !fenced {
 			found[r.ResourceName] = true
 		}
 	}

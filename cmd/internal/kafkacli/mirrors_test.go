@@ -45,6 +45,7 @@ func newFakeDestination(t *testing.T) *fakeDestination {
 	c, err := wiretest.NewCluster(1)
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
+	c.Handle(wire.KeyListClusterMirrors, func(int32, kmsg.Request) kmsg.Response { return wire.NewPtrListClusterMirrorsResponse() })
 	return &fakeDestination{Cluster: c, source: &fakeSource{}}
 }
 

@@ -102,33 +102,23 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string, 
 	if len(names) == 0 {
 		return nil, nil, fmt.Errorf("mirror %s has %w %s", mirror, errNoTopics, patterns)
 	}
-	req := kmsg.NewPtrDescribeConfigsRequest()
-	for _, name := range names {
-		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
-			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: name, ConfigNames: []string{messages.MirrorNameConfig, messages.SourceTopicIDConfig, config.MirrorStop, config.MirrorStartOffsets, cleanupPolicy},
-		})
-	}
-	resp, err := req.RequestWith(ctx, cl)
+	configs, err := topicConfigs(ctx, cl, names, messages.MirrorNameConfig, messages.SourceTopicIDConfig, config.MirrorStartOffsets, cleanupPolicy)
 	if err != nil {
-		return nil, nil, fmt.Errorf("read topic configs: %w", err)
+		return nil, nil, err
+	}
+	listed, err := client.Wrap(cl).ListMirrorTopics(ctx, names)
+	if err != nil {
+		return nil, nil, fmt.Errorf("list mirror topics: %w", err)
 	}
 	var topics []compare.Topic
 	var retired []string
 	named := want.Names()
 	compacted := map[string]bool{}
-	for _, r := range resp.Resources {
-		name, values := r.ResourceName, map[string]string{}
-		if err := kerr.ErrorForCode(r.ErrorCode); err != nil {
-			return nil, nil, fmt.Errorf("read configs of topic %s: %w", name, err)
-		}
-		for _, c := range r.Configs {
-			if c.Value != nil {
-				values[c.Name] = *c.Value
-			}
-		}
+	for _, name := range names {
+		values := configs[name]
 		compacted[name] = strings.Contains(values[cleanupPolicy], "compact")
 		if m, desired := messages.ParseMirrorName(values[messages.MirrorNameConfig]); m == mirror && want.Match(name) {
-			if messages.ParseTopicStop(values[config.MirrorStop]).Retired && !slices.Contains(named, name) {
+			if listed[name].Retired && !slices.Contains(named, name) {
 				retired = append(retired, name)
 				continue
 			}
@@ -149,6 +139,31 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string, 
 		return nil, nil, fmt.Errorf("mirror %s has %w %s", mirror, errNoTopics, patterns)
 	}
 	return topics, compacted, nil
+}
+
+// topicConfigs returns the given configs by topic.
+func topicConfigs(ctx context.Context, cl *kgo.Client, topics []string, keys ...string) (map[string]map[string]string, error) {
+	req := kmsg.NewPtrDescribeConfigsRequest()
+	for _, name := range topics {
+		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: name, ConfigNames: keys})
+	}
+	resp, err := req.RequestWith(ctx, cl)
+	if err != nil {
+		return nil, fmt.Errorf("read topic configs: %w", err)
+	}
+	out := map[string]map[string]string{}
+	for _, r := range resp.Resources {
+		if err := kerr.ErrorForCode(r.ErrorCode); err != nil {
+			return nil, fmt.Errorf("read configs of topic %s: %w", r.ResourceName, err)
+		}
+		out[r.ResourceName] = map[string]string{}
+		for _, c := range r.Configs {
+			if c.Value != nil {
+				out[r.ResourceName][c.Name] = *c.Value
+			}
+		}
+	}
+	return out, nil
 }
 
 // addCompactedOnSource marks the topics that the source compacts, since the mirrored configs may

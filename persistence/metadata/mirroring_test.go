@@ -1,0 +1,55 @@
+package metadata
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
+)
+
+// restoreFromSnapshot applies records to an image with the topic t and the mirror m. It returns the image
+// that the encoded records of a snapshot rebuild.
+func restoreFromSnapshot(t *testing.T, records func(topic messages.TopicID) []Record) *Image {
+	t.Helper()
+	base, err := EmptyImage().Apply(0, append(topicRecords("t", 7, 1), ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", new("h:1"))))
+	require.NoError(t, err)
+	topic, mirror := *base.New.Topic("t"), *base.New.Mirror("m")
+	applied, err := base.New.Apply(10, records(topic.ID))
+	require.NoError(t, err)
+	require.Equal(t, []any{topic, mirror}, []any{*base.New.Topic("t"), *base.New.Mirror("m")}, "an image is immutable")
+	var snapshot []Record
+	applied.New.emitRecords(func(r Record) {
+		decoded, err := readFrame(appendFrame(nil, r))
+		require.NoError(t, err)
+		snapshot = append(snapshot, decoded)
+	})
+	restored, err := EmptyImage().Apply(0, snapshot)
+	require.NoError(t, err)
+	require.Equal(t, applied.New.Topic("t"), restored.New.Topic("t"))
+	require.Equal(t, applied.New.Mirror("m"), restored.New.Mirror("m"))
+	return restored.New
+}
+
+func TestSnapshotKeepsATopicsStop(t *testing.T) {
+	for _, stop := range []messages.TopicStop{{}, {At: 5, Consistent: true}, {Retired: true}} {
+		image := restoreFromSnapshot(t, func(id messages.TopicID) []Record {
+			return []Record{TopicStopRecord(id, messages.TopicStop{At: 1}), TopicStopRecord(id, stop)}
+		})
+		require.Equal(t, stop, image.Topic("t").Stop)
+	}
+}
+
+func TestTopicIsInAHandbackUntilThatEnds(t *testing.T) {
+	handback := func(mirror string, phase messages.HandbackPhase) Record {
+		return HandbackRecord("", messages.Handback{Mirror: mirror, Phase: phase, Topics: []messages.HandbackTopic{{Name: "t"}}})
+	}
+	started, finished := handback("m", messages.HandbackPreparing), handback("m", messages.HandbackFinished)
+	for want, records := range map[string][]Record{
+		"m": {started},
+		"":  {started, finished},
+		"a": {started, finished, handback("a", messages.HandbackPreparing)},
+	} {
+		require.Equal(t, want, restoreFromSnapshot(t, func(messages.TopicID) []Record { return records }).Topic("t").Handback)
+	}
+}
