@@ -24,6 +24,7 @@ func commandDecoders() map[string]func(d *json.Decoder) (Command, error) {
 		"StopMirrorTopics":     decodeCommand[StopMirrorTopics],
 		"PauseMirrorTopics":    decodeCommand[PauseMirrorTopics],
 		"ResumeMirrorTopics":   decodeCommand[ResumeMirrorTopics],
+		"UpdateMirrorState":    decodeCommand[UpdateMirrorState],
 		"BumpLeaderEpochs":     decodeCommand[BumpLeaderEpochs],
 		"AllocateProducerIDs":  decodeCommand[AllocateProducerIDs],
 		"RegisterNode":         decodeCommand[RegisterNode],

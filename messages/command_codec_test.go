@@ -23,6 +23,7 @@ func TestForwardedCommandRoundTrip(t *testing.T) {
 		StopMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t"}}, Patterns: []string{".*"}},
 		PauseMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t"}}},
 		ResumeMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t"}}},
+		UpdateMirrorState{Mirror: "m", Outage: &SourceOutage{}, Started: true},
 		BumpLeaderEpochs{Bumps: []EpochBump{{TopicID: TopicID{4}, Partition: 1, MinLeaderEpoch: -1}}},
 		AllocateProducerIDs{Count: 10},
 		RegisterNode{Node: Node{ID: 2, Rack: "r", Incarnation: TopicID{5}, Endpoints: []Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "::1", Port: 9}}}},

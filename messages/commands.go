@@ -171,6 +171,14 @@ type ResumeMirrorTopics struct {
 	Topics []MirrorTopic
 }
 
+// UpdateMirrorState stores what a mirror's coordinator has observed. A field with its zero value changes
+// nothing.
+type UpdateMirrorState struct {
+	Mirror  string
+	Outage  *SourceOutage // the source was lost or regained
+	Started bool          // the start position has been used
+}
+
 // BumpLeaderEpochs sets each partition's leader epoch to max(MinLeaderEpoch, current) + 1. The
 // outcome has one item per bump.
 type BumpLeaderEpochs struct{ Bumps []EpochBump }
@@ -250,6 +258,7 @@ func (StartMirrorTopics) command()   {}
 func (StopMirrorTopics) command()    {}
 func (PauseMirrorTopics) command()   {}
 func (ResumeMirrorTopics) command()  {}
+func (UpdateMirrorState) command()   {}
 func (BumpLeaderEpochs) command()    {}
 func (AllocateProducerIDs) command() {}
 func (RegisterNode) command()        {}

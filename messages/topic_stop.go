@@ -1,7 +1,5 @@
 package messages
 
-import "encoding/json"
-
 // TopicStop describes the stop of a mirror topic. It is stored until the topic is started again.
 type TopicStop struct {
 	At int64 // when the stop was requested, in milliseconds since 1970; 0 if unknown
@@ -12,21 +10,12 @@ type TopicStop struct {
 	Consistent bool
 }
 
-// SourceOutage describes a source that does not respond. It is stored in a mirror config until the
-// source is back, so that it appears in the audit trail and outlasts a change of the coordinator.
+// SourceOutage describes a source that does not respond. It is stored until the source is back, so that
+// it appears in the audit trail and outlasts a change of the coordinator.
 type SourceOutage struct {
 	Since int64 // milliseconds since 1970
 	Error string
 }
 
-// String encodes o for [ParseSourceOutage].
-func (o SourceOutage) String() string {
-	encoded, _ := json.Marshal(o) // integers and a string always encode
-	return string(encoded)
-}
-
-// ParseSourceOutage decodes a config value. ok is false if it is empty or malformed.
-func ParseSourceOutage(value string) (o SourceOutage, ok bool) {
-	err := json.Unmarshal([]byte(value), &o)
-	return o, err == nil
-}
+// Down reports whether there is an outage. The zero value means that there is none.
+func (o SourceOutage) Down() bool { return o != SourceOutage{} }

@@ -1,7 +1,7 @@
 package controller
 
 import (
-	"encoding/json"
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,13 +11,6 @@ import (
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
-
-// lastDeclared is the value of mirror.declared. It holds the parts of the last applied declaration
-// that the next one needs to tell an edit of the file from an operator's change.
-type lastDeclared struct {
-	Source  []string `json:"source"`
-	Exclude []string `json:"exclude"`
-}
 
 // applyMirror creates a mirror or brings its configs in line with a declaration. It writes no record
 // for any topic, and the controller decides it against the latest metadata. A concurrent failover is
@@ -68,7 +61,7 @@ func (p *plan) createDeclaredMirror(c messages.ApplyMirror, declared map[string]
 	if err := p.createMirror(create); err != nil {
 		return messages.AppliedMirror{}, err
 	}
-	p.setConfig(messages.ResourceClusterMirror, c.Name, config.MirrorDeclared, new(summarizeDeclaration(declared)))
+	p.storeDeclaration(c.Name, metadata.MirrorState{}, declared)
 	result := messages.AppliedMirror{Created: true, Changes: diffMirrorConfigs(nil, declared)}
 	if err := config.CheckApproved(map[string]string{config.MirrorACLBlockedBy: c.Unprivileged}); err != nil {
 		result.Notes = []string{err.Error()}
@@ -79,8 +72,7 @@ func (p *plan) createDeclaredMirror(c messages.ApplyMirror, declared map[string]
 func (p *plan) updateDeclaredMirror(m *metadata.Mirror, c messages.ApplyMirror, declared map[string]string) (messages.AppliedMirror, error) {
 	stored, _ := metadata.OpenConfigs(p.env.secrets, messages.ResourceClusterMirror, m.Name, m.Configs) // changeConfigs deals with undecryptable secrets
 	merge := declarationMerge{stored: stored, wanted: maps.Clone(declared), kept: map[string]bool{}}
-	merge.last.Exclude = []string{messages.MirrorTopicsExcludeDefault}
-	_ = json.Unmarshal([]byte(stored[config.MirrorDeclared]), &merge.last) // it is unset before the first declaration
+	merge.last = cmp.Or(m.State.Declared, &metadata.Declaration{Exclude: []string{messages.MirrorTopicsExcludeDefault}})
 	for key, value := range c.Configs {
 		merge.kept[key] = value == nil
 	}
@@ -103,8 +95,8 @@ func (p *plan) updateDeclaredMirror(m *metadata.Mirror, c messages.ApplyMirror, 
 	if _, ok := stored[config.MirrorTopicsHistory]; ok {
 		updated[config.MirrorTopicsHistory] = messages.FormatList(patterns.History)
 	}
-	updated[config.MirrorDeclared] = summarizeDeclaration(declared)
 	p.addConfigRecords(messages.ResourceClusterMirror, m.Name, r.valuesBeforeChange(), updated)
+	p.storeDeclaration(m.Name, m.State, declared)
 
 	result := messages.AppliedMirror{Changes: diffMirrorConfigs(r.valuesBeforeChange(), updated), Notes: merge.notes}
 	if c.DryRun && c.Unprivileged != "" && slices.ContainsFunc(slices.Collect(maps.Keys(declared)), isMirrorSecret) {
@@ -120,9 +112,13 @@ func (p *plan) updateDeclaredMirror(m *metadata.Mirror, c messages.ApplyMirror, 
 
 func isMirrorSecret(key string) bool { return config.Mirror().Lookup(key).Sensitive() }
 
-func summarizeDeclaration(declared map[string]string) string {
-	b, _ := json.Marshal(lastDeclared{messages.ParseList(declared[config.BootstrapServers]), messages.EffectiveTopicPatterns(declared).Exclude}) // strings always encode
-	return string(b)
+// storeDeclaration adds the declaration to the mirror's state, unless that already has it.
+func (p *plan) storeDeclaration(mirror string, state metadata.MirrorState, declared map[string]string) {
+	next := metadata.Declaration{Source: messages.ParseList(declared[config.BootstrapServers]), Exclude: messages.EffectiveTopicPatterns(declared).Exclude}
+	if last := state.Declared; last == nil || !slices.Equal(last.Source, next.Source) || !slices.Equal(last.Exclude, next.Exclude) {
+		state.Declared = &next
+		p.addRecords(metadata.MirrorStateRecord(mirror, state))
+	}
 }
 
 // diffMirrorConfigs lists the differences in the configs that can be declared.
@@ -151,7 +147,7 @@ func diffMirrorConfigs(old, updated map[string]string) (diffs []messages.ConfigD
 // declarationMerge combines a declaration with what operators have done to an existing mirror.
 type declarationMerge struct {
 	stored map[string]string // the mirror's configs, with secrets decrypted
-	last   lastDeclared
+	last   *metadata.Declaration
 	wanted map[string]string // the configs to set; all others are deleted, unless they are kept
 	kept   map[string]bool
 	notes  []string

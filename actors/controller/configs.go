@@ -252,13 +252,13 @@ func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, er
 // checkSettable rejects a config change that the requester may not make, such as setting an unknown
 // or read-only key or changing the retention of an internal topic. There are two exceptions: a
 // request from the cluster itself (internal) may set a topic's deferred configs, pending offsets or still unknown source
-// ID, or a mirror's source outage or first start, and anyone may delete a key that this build does not know.
+// ID, and anyone may delete a key that this build does not know.
 func (r resource) checkSettable(ch messages.ConfigChange, internal bool) error {
 	unknownID := ch.Name == messages.SourceTopicIDConfig && r.old[ch.Name] == (messages.TopicID{}).String()
 	if r.change.Type == messages.ResourceTopic && internal && (unknownID || ch.Name == config.MirrorDeferredConfigs || ch.Name == config.MirrorOffsetsPending) {
 		return nil
 	}
-	if internal && (ch.Name == config.MirrorSourceOutage || ch.Name == config.MirrorStarted) || ch.Op == messages.ConfigDelete && r.set.Lookup(ch.Name) == nil {
+	if ch.Op == messages.ConfigDelete && r.set.Lookup(ch.Name) == nil {
 		return nil
 	}
 	if err := r.set.Settable(ch.Name); err != nil {

@@ -91,6 +91,22 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 	return nil
 }
 
+func (p *plan) updateMirrorState(c messages.UpdateMirrorState) error {
+	m, err := p.findMirror(c.Mirror)
+	if err != nil {
+		return err
+	}
+	state := m.State
+	state.Started = state.Started || c.Started
+	if c.Outage != nil {
+		state.Outage = *c.Outage
+	}
+	if state != m.State {
+		p.addRecords(metadata.MirrorStateRecord(m.Name, state))
+	}
+	return nil
+}
+
 func (p *plan) findMirror(name string) (*metadata.Mirror, error) {
 	if m := p.img.Mirror(name); m != nil {
 		return m, nil

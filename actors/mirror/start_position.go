@@ -21,7 +21,7 @@ func AwaitsFirstStart(image *metadata.Image, mirror string) bool {
 }
 
 func hasUnusedPosition(m *metadata.Mirror) bool {
-	return config.MirrorValues(m.Configs).String(config.MirrorStartPosition) != config.StartEarliest && m.Configs[config.MirrorStarted] == ""
+	return config.MirrorValues(m.Configs).String(config.MirrorStartPosition) != config.StartEarliest && !m.State.Started
 }
 
 // ApplyStartPosition sets the StartOffsets of the topics that do not exist here, if this is the first start of a
@@ -75,9 +75,7 @@ func ApplyStartPosition(ctx context.Context, source *fetch.Source, image *metada
 // pattern, keeps its position.
 func (r refresher) closeStartPosition(ctx context.Context, in refreshInput) {
 	if hasUnusedPosition(in.image.Mirror(r.mirror)) && len(r.host.Image().TopicsOfMirror(r.mirror)) > 0 {
-		r.submit(ctx, "record the first start", messages.AlterConfigs{Internal: true, Resources: []messages.ResourceChange{{
-			Type: messages.ResourceClusterMirror, Name: r.mirror, Changes: []messages.ConfigChange{{Name: config.MirrorStarted, Op: messages.ConfigSet, Value: new("true")}},
-		}}})
+		r.submit(ctx, "record the first start", messages.UpdateMirrorState{Mirror: r.mirror, Started: true})
 	}
 }
 

@@ -37,11 +37,11 @@ func (n *Node) Report(name string) *protection.Report {
 	selector, _ := messages.EffectiveTopicPatterns(m.Configs).Compile() // the controller stores only valid patterns
 	r := &protection.Report{Pending: view.Listed == nil || n.Mirrors.ComparingUsers(name), OffsetsAge: n.offsetsAge(name)}
 	rounds := n.Mirrors.Rounds(name)
-	outage, down := currentOutage(m, rounds)
-	if down {
+	outage := currentOutage(m, rounds)
+	if outage.Down() {
 		r.Findings = []protection.Finding{{Kind: protection.KindSourceDown, Risk: true, Since: time.UnixMilli(outage.Since), Text: protection.SourceDown + ": " + outage.Error}}
 	}
-	reachable := rounds != nil && !down
+	reachable := rounds != nil && !outage.Down()
 	if reachable && rounds.Unconfirmed && !failedOver {
 		r.Findings = append(r.Findings, protection.Finding{Kind: kindUnconfirmed, Text: "only one broker of the source responds and its metadata may be stale, so the window grows; check that this cluster can reach the other brokers"})
 	}

@@ -8,7 +8,6 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors/mirror"
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -66,38 +65,32 @@ func isOutdated(view *mirror.SourceView, rounds *mirror.Rounds, image *metadata.
 	return false
 }
 
-// currentOutage reports whether a mirror's source is down. rounds is nil until this node has observed the
+// currentOutage returns the outage of a mirror's source, if any. rounds is nil until this node has observed the
 // source, and the stored outage then decides.
-func currentOutage(m *metadata.Mirror, rounds *mirror.Rounds) (outage messages.SourceOutage, down bool) {
-	outage, stored := messages.ParseSourceOutage(m.Configs[config.MirrorSourceOutage])
+func currentOutage(m *metadata.Mirror, rounds *mirror.Rounds) messages.SourceOutage {
+	outage := m.State.Outage
 	switch {
 	case rounds == nil:
-		return outage, stored
+		return outage
 	case rounds.Err == nil:
-		return outage, false
-	case !stored:
+		return messages.SourceOutage{}
+	case !outage.Down():
 		outage.Since = rounds.UnreachableSince.UnixMilli()
 	}
 	outage.Error = fmt.Sprintf("%.1000v", rounds.Err)
-	return outage, true
+	return outage
 }
 
-// storeOutage records in the mirror's configs that its source was lost or regained.
+// storeOutage records that a mirror's source was lost or regained.
 func (n *Node) storeOutage(ctx context.Context, m *metadata.Mirror, rounds *mirror.Rounds) {
-	outage, down := currentOutage(m, rounds)
-	change := messages.ConfigChange{Name: config.MirrorSourceOutage, Op: messages.ConfigDelete}
-	if _, stored := m.Configs[config.MirrorSourceOutage]; down == stored || down && n.config.Clock.Now().Sub(rounds.UnreachableSince) < outageMin {
+	outage := currentOutage(m, rounds)
+	if outage.Down() == m.State.Outage.Down() || outage.Down() && n.config.Clock.Now().Sub(rounds.UnreachableSince) < outageMin {
 		return
-	}
-	if down {
-		change.Op, change.Value = messages.ConfigSet, new(outage.String())
 	}
 	limited, cancel := context.WithTimeoutCause(ctx, outageWriteTimeout, messages.ErrTimedOut)
 	defer cancel()
 	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", n.config.Node), ClientID: "mirror-" + m.Name}
-	err := n.config.Controller.Submit(limited, who, messages.AlterConfigs{Internal: true, Resources: []messages.ResourceChange{{
-		Type: messages.ResourceClusterMirror, Name: m.Name, Changes: []messages.ConfigChange{change},
-	}}}).Failure()
+	err := n.config.Controller.Submit(limited, who, messages.UpdateMirrorState{Mirror: m.Name, Outage: &outage}).Failure()
 	if err != nil && ctx.Err() == nil {
 		n.config.Log.Warn("cannot record that the source was lost or regained; this will be retried", zap.String(messages.FieldMirror, m.Name), zap.Error(err))
 	}

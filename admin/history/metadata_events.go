@@ -94,15 +94,12 @@ func (r *metadataReplay) mirrorEvent(step metadata.Step, e Event) (Event, bool) 
 		return e, before != nil
 	case before == nil:
 		e.Kind = KindCreated
-	case before.Configs[config.MirrorSourceOutage] != now.Configs[config.MirrorSourceOutage]:
-		outage, down := messages.ParseSourceOutage(now.Configs[config.MirrorSourceOutage])
-		if e.Kind, e.Error = KindSourceLost, outage.Error; !down {
-			outage, _ = messages.ParseSourceOutage(before.Configs[config.MirrorSourceOutage])
-			e.Kind = KindSourceRegained
-		}
-		e.Detail = "down since " + FormatTime(outage.Since)
-	default:
+	case before.State.Outage == now.State.Outage:
 		e.Kind = KindConfigs
+	case now.State.Outage.Down():
+		e.Kind, e.Error, e.Detail = KindSourceLost, now.State.Outage.Error, "down since "+FormatTime(now.State.Outage.Since)
+	default:
+		e.Kind, e.Detail = KindSourceRegained, "down since "+FormatTime(before.State.Outage.Since)
 	}
 	e.Configs = changedConfigs(step.Records, messages.ResourceClusterMirror, r.mirror, config.Mirror())
 	// Internal configs are not shown. A handback stores its settings in one, and has its own events.

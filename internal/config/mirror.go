@@ -23,9 +23,8 @@ const (
 	MirrorConsistentPoint        = "mirror.consistent.point"
 	MirrorProgressTopics         = "mirror.progress.topics"
 
-	// MirrorStartPosition is StartEarliest, StartLatest or a time. It has no effect once MirrorStarted is set.
+	// MirrorStartPosition is StartEarliest, StartLatest or a time. It has no effect after the mirror's first start.
 	MirrorStartPosition = "mirror.start.position"
-	MirrorStarted       = "mirror.started"
 	// MirrorLastDrill holds the time and the result of the latest drill, separated by a space.
 	MirrorLastDrill = "mirror.last.drill"
 
@@ -42,12 +41,8 @@ const (
 	// MirrorACLBlockedBy names the user without ALTER on the cluster who chose the mirror's source
 	// or its ACL rules. No ACLs, quotas, group configs or users are copied while it is set.
 	MirrorACLBlockedBy = "mirror.acl.blocked.by"
-	// MirrorSourceOutage is set while the source is down (a messages.SourceOutage).
-	MirrorSourceOutage = "mirror.source.outage"
 	// MirrorHandbackConfig holds the settings of a running handback, including its credentials.
 	MirrorHandbackConfig = "mirror.handback.config"
-	// MirrorDeclared holds the source and the exclude patterns of the last applied declaration.
-	MirrorDeclared = "mirror.declared"
 )
 
 // MechanismIAM is the SASL mechanism of Amazon MSK, and LoginModuleIAM the simple name of its JAAS class.
@@ -113,9 +108,9 @@ func ControlsCleanup(topicConfig string) bool {
 func ReconnectNeeded(key string) bool {
 	switch key {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorACLBlockedBy, MirrorSourceClusterID,
-		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval, MirrorTopicsHistory, MirrorSourceOutage, MirrorHandbackConfig:
+		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval, MirrorTopicsHistory, MirrorHandbackConfig:
 		return false
-	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorStarted, MirrorLastDrill, MirrorDeclared:
+	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorLastDrill:
 		return false
 	}
 	return !ImportsUsers(key)
@@ -212,12 +207,9 @@ func mirrorFilterDefs() []Def {
 			Doc: "Whether to keep a point at which all transactions are complete, for kagami failover to roll back to. While mirrored topics have transactions, this reads everything that the source writes to __transaction_state and __consumer_offsets."},
 		{Name: MirrorStartPosition, Type: TypeString, Default: new(StartEarliest), check: startPosition(),
 			Doc: "Where the copy of a partition begins. It applies only to the partitions of the mirror's first start. Compacted topics, and topics and partitions that are added later, are copied whole."},
-		{Name: MirrorStarted, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Set once the start position has been used."},
 		{Name: MirrorLastDrill, Type: TypeString, check: drillResult(), Doc: "When the latest drill ran, and its result. kagami drill sets it, and kagami status shows it."},
-		{Name: MirrorSourceOutage, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Since when the source is down, and why."},
 		{Name: MirrorProgressTopics, Type: TypeList, Default: new(`(?i).*connect.*offsets?([-_.].*)?,mm2-offsets[.].*,mirrormaker2-cluster-offsets`), check: regexList(),
 			Doc: "Mirrored topics that record how far an application has come, such as the offset topics of Kafka Connect. Their records are copied only after everything that the source's other topics had at that time, so that a failover skips no work."},
-		{Name: MirrorDeclared, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Source and exclude patterns of the last applied declaration."},
 		{Name: MirrorHandbackConfig, Type: TypePassword, Change: ChangeNever, Internal: true, Doc: "Settings of the running handback."},
 		{Name: MirrorSourceClusterID, Type: TypeString,
 			Doc: "ID of the source cluster, recorded on first contact to detect a replaced source. Set it to accept a cluster that was rebuilt at the same address. It is cleared when a connection setting changes."},

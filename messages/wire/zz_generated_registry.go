@@ -123,6 +123,8 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrFeatureLevelRecord()
 	case 204:
 		return NewPtrHandbackRecord()
+	case 208:
+		return NewPtrMirrorStateRecord()
 	case 5:
 		return NewPtrPartitionChangeRecord()
 	case 3:
@@ -224,6 +226,7 @@ func allMessages() map[string]codec {
 		"ControllerClaimRecord":                      NewPtrControllerClaimRecord(),
 		"FeatureLevelRecord":                         NewPtrFeatureLevelRecord(),
 		"HandbackRecord":                             NewPtrHandbackRecord(),
+		"MirrorStateRecord":                          NewPtrMirrorStateRecord(),
 		"PartitionChangeRecord":                      NewPtrPartitionChangeRecord(),
 		"PartitionRecord":                            NewPtrPartitionRecord(),
 		"ProducerIdsRecord":                          NewPtrProducerIdsRecord(),
@@ -264,6 +267,8 @@ func metadataRecordName(key int16) string {
 		return "FeatureLevelRecord"
 	case 204:
 		return "HandbackRecord"
+	case 208:
+		return "MirrorStateRecord"
 	case 5:
 		return "PartitionChangeRecord"
 	case 3:

@@ -79,6 +79,8 @@ func (b *builder) apply(offset int64, r Record) error {
 		return b.setConfig(r)
 	case *wire.TopicStopRecord:
 		return b.setTopicStop(r)
+	case *wire.MirrorStateRecord:
+		return b.setMirrorState(r)
 	case *wire.RegisterNodeRecord:
 		b.registerNode(r)
 	case *wire.UnregisterNodeRecord:
@@ -269,24 +271,33 @@ func (c *copiedConfigs) apply(configs map[string]map[string]string, r *wire.Conf
 	return configs
 }
 
-func (b *builder) setMirrorConfig(r *wire.ConfigRecord) {
+// mutableMirror returns a mutable copy of a mirror. It has no configs if the mirror does not exist.
+func (b *builder) mutableMirror(name string) *Mirror {
 	if b.copiedMirrors == nil {
 		b.copiedMirrors = make(map[string]*Mirror)
 	}
-	m := b.copiedMirrors[r.ResourceName]
+	m := b.copiedMirrors[name]
 	if m == nil {
-		m = &Mirror{Name: r.ResourceName}
-		if old := b.old.Mirror(r.ResourceName); old != nil {
-			m.Configs = maps.Clone(old.Configs)
+		m = &Mirror{Name: name}
+		if old := b.old.Mirror(name); old != nil {
+			m.Configs, m.State = maps.Clone(old.Configs), old.State
 		}
-		b.copiedMirrors[r.ResourceName] = m
+		b.copiedMirrors[name] = m
 	}
+	b.delta.Mirrors[name] = struct{}{}
+	return m
+}
+
+func (b *builder) setMirrorConfig(r *wire.ConfigRecord) {
+	m := b.mutableMirror(r.ResourceName)
 	if isSecretConfig(messages.ResourceClusterMirror, r.Name) {
 		old, had := m.Configs[r.Name]
 		b.markSecretChanged(old, had, secretsInRecord(r))
 	}
 	m.Configs = setOrDelete(m.Configs, r.Name, r.Value)
-	b.delta.Mirrors[r.ResourceName] = struct{}{}
+	if len(m.Configs) == 0 { // the mirror is deleted, and a later record may create it again
+		m.State = MirrorState{}
+	}
 }
 
 func (b *builder) registerNode(r *wire.RegisterNodeRecord) {

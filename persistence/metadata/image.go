@@ -132,6 +132,7 @@ func (p Partition) Moving() bool { return p.Target != nil || p.Former != nil }
 type Mirror struct {
 	Name    string
 	Configs map[string]string
+	State   MirrorState
 }
 
 // Key returns the partition's key, which changes if the topic is recreated.

@@ -64,6 +64,9 @@ func (i *Image) emitRecords(add func(Record)) {
 func (i *Image) emitMirrorAndBrokerRecords(add func(Record)) {
 	for _, m := range i.mirrors {
 		emitConfigRecords(add, messages.ResourceClusterMirror, m.Name, m.Configs)
+		if m.State != (MirrorState{}) {
+			add(MirrorStateRecord(m.Name, m.State))
+		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(i.brokers)) {
 		emitConfigRecords(add, messages.ResourceBroker, name, i.brokers[name])

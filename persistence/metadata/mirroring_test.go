@@ -53,3 +53,21 @@ func TestTopicIsInAHandbackUntilThatEnds(t *testing.T) {
 		require.Equal(t, want, restoreFromSnapshot(t, func(messages.TopicID) []Record { return records }).Topic("t").Handback)
 	}
 }
+
+func TestMirrorKeepsItsStateUntilItIsDeleted(t *testing.T) {
+	state := MirrorState{
+		Outage: messages.SourceOutage{Since: 5, Error: "refused"}, Started: true,
+		Declared: &Declaration{Source: []string{"h:1"}, Exclude: []string{"a", "b"}},
+	}
+	setSource := func(value *string) Record {
+		return ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", value)
+	}
+	image := restoreFromSnapshot(t, func(messages.TopicID) []Record { return []Record{MirrorStateRecord("m", state), setSource(new("h:2"))} })
+	require.Equal(t, state, image.Mirror("m").State)
+
+	recreated, err := image.Apply(20, []Record{setSource(nil), setSource(new("h:1"))})
+	require.NoError(t, err)
+	require.Zero(t, recreated.New.Mirror("m").State)
+	_, err = image.Apply(20, []Record{MirrorStateRecord("other", state)})
+	require.ErrorIs(t, err, ErrBadRecord)
+}

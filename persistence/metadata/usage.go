@@ -5,7 +5,8 @@ type Usage struct {
 	Mirrors, ACLs, Quotas, ScramCredentials int
 	// ConfiguredResources counts the groups and client metrics subscriptions that have configs.
 	ConfiguredResources int
-	// Bytes is the total length of the names and values in configs, ACLs, quotas and credentials.
+	// Bytes is the total length of the names and values in configs, ACLs, quotas and credentials, and
+	// of the lists that mirroring stores.
 	Bytes int
 }
 
@@ -26,6 +27,9 @@ func (i *Image) Usage() Usage {
 	}
 	for _, m := range i.mirrors {
 		addConfigs(m.Name, m.Configs)
+		if d := m.State.Declared; d != nil {
+			u.Bytes += textBytes(d.Source) + textBytes(d.Exclude)
+		}
 	}
 	for _, resources := range []map[string]map[string]string{i.brokers, i.groups, i.metrics} {
 		for name, configs := range resources {
@@ -42,4 +46,11 @@ func (i *Image) Usage() Usage {
 		u.Bytes += len(user.Name) + len(c.Salt) + len(c.StoredKey) + len(c.ServerKey)
 	}
 	return u
+}
+
+func textBytes(list []string) (n int) {
+	for _, s := range list {
+		n += len(s)
+	}
+	return n
 }
