@@ -47,5 +47,7 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 }
 
 func listedTopic(t *metadata.Topic) wire.ListClusterMirrorsResponseListedTopic {
-	return wire.ListClusterMirrorsResponseListedTopic{TopicName: t.Name, Retired: t.Stop.Retired, InHandback: t.Handback != ""}
+	return wire.ListClusterMirrorsResponseListedTopic{
+		TopicName: t.Name, Retired: t.Stop.Retired, InHandback: t.Handback != "", SourceTopicID: t.SourceID(), StartOffsets: t.Start.Offsets,
+	}
 }

@@ -119,7 +119,7 @@ func (s *Server) describeMirror(ctx context.Context, mirror string) ([]wire.Desc
 	for _, p := range parts {
 		if len(out) == 0 || out[len(out)-1].TopicName != p.Topic {
 			t := wire.NewDescribeClusterMirrorsResponseTopicPartitions()
-			t.TopicName, t.StartOffsets = p.Topic, string(s.image().Topic(p.Topic).StartOffsets())
+			t.TopicName, t.StartOffsets = p.Topic, s.image().Topic(p.Topic).StartOffsets()
 			out = append(out, t)
 		}
 		t := &out[len(out)-1]

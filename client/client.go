@@ -203,6 +203,9 @@ func (c *Client) ListClusterMirrors(ctx context.Context) ([]ListedMirror, error)
 type ListedTopic struct {
 	Retired    bool // the topic is stopped and no longer expected to follow the source
 	InHandback bool // a running handback includes the topic
+	// SourceID is the topic's ID on the source. It is zero if the source has not reported one yet.
+	SourceID     messages.TopicID
+	StartOffsets messages.StartOffsets
 }
 
 // ListMirrorTopics returns the given topics by name. It omits those that do not exist, and those whose
@@ -216,7 +219,7 @@ func (c *Client) ListMirrorTopics(ctx context.Context, topics []string) (map[str
 			return nil, err
 		}
 		for _, t := range resp.Topics {
-			out[t.TopicName] = ListedTopic{Retired: t.Retired, InHandback: t.InHandback}
+			out[t.TopicName] = ListedTopic{Retired: t.Retired, InHandback: t.InHandback, SourceID: t.SourceTopicID, StartOffsets: t.StartOffsets}
 		}
 	}
 	return out, nil

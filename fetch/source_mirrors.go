@@ -87,11 +87,11 @@ func (m Mirrors) stoppedEpochs(mirror, ownID, topic string, partitions int, epoc
 // StartOffsets returns what a start position has left out of the source's copy of this cluster's topic.
 func (m Mirrors) StartOffsets(ownID, topic string) messages.StartOffsets {
 	for _, sm := range m.Mirrors {
-		if offsets := sm.StartOffsets[topic]; offsets != "" && sm.SourceClusterID == ownID {
+		if offsets := sm.StartOffsets[topic]; len(offsets) > 0 && sm.SourceClusterID == ownID {
 			return offsets
 		}
 	}
-	return ""
+	return nil
 }
 
 // CheckLoop returns an error that wraps [ErrMirrorLoop] if the source mirrors the topic from a downstream
@@ -286,8 +286,8 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 		into[m.MirrorName] = sm
 	}
 	for _, t := range m.Topics {
-		if t.StartOffsets != "" {
-			sm.StartOffsets[t.TopicName] = messages.StartOffsets(t.StartOffsets)
+		if len(t.StartOffsets) > 0 {
+			sm.StartOffsets[t.TopicName] = t.StartOffsets
 		}
 		for _, p := range t.Partitions {
 			tp := messages.TopicPartition{Topic: t.TopicName, Partition: p.PartitionIndex}

@@ -39,18 +39,18 @@ func TestRecordsAreRemovedOnlyWhenPolicyAllows(t *testing.T) {
 
 func TestFailbackRequiresNewerEpochOnSource(t *testing.T) {
 	for name, tc := range map[string]struct {
-		source, own string
+		source, own messages.Epochs
 		want        []bool
 	}{
-		"never mirrored":             {"", "", []bool{false, false}},
-		"first failback":             {"0 3", "", []bool{true, true}},
-		"second round trip":          {"12 12", "0 3", []bool{true, true}},
-		"wrong direction":            {"0 3", "12 12", []bool{false, false, false}},
-		"equal epochs":               {"3", "3", []bool{false, false}},
-		"empty and added partitions": {"-1 3", "", []bool{true, true, true}},
-		"partitions disagree":        {"5 3", "3 5", []bool{true, false, false}},
+		"never mirrored":             {nil, nil, []bool{false, false}},
+		"first failback":             {messages.Epochs{0, 3}, nil, []bool{true, true}},
+		"second round trip":          {messages.Epochs{12, 12}, messages.Epochs{0, 3}, []bool{true, true}},
+		"wrong direction":            {messages.Epochs{0, 3}, messages.Epochs{12, 12}, []bool{false, false, false}},
+		"equal epochs":               {messages.Epochs{3}, messages.Epochs{3}, []bool{false, false}},
+		"empty and added partitions": {messages.Epochs{-1, 3}, nil, []bool{true, true, true}},
+		"partitions disagree":        {messages.Epochs{5, 3}, messages.Epochs{3, 5}, []bool{true, false, false}},
 	} {
-		l := fsm.Lineage{Source: messages.ParseEpochs(tc.source), Own: messages.ParseEpochs(tc.own)}
+		l := fsm.Lineage{Source: tc.source, Own: tc.own}
 		for p, want := range tc.want {
 			require.Equal(t, want, l.IsFailback(int32(p)), "%s, partition %d", name, p)
 		}

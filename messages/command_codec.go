@@ -25,6 +25,7 @@ func commandDecoders() map[string]func(d *json.Decoder) (Command, error) {
 		"PauseMirrorTopics":    decodeCommand[PauseMirrorTopics],
 		"ResumeMirrorTopics":   decodeCommand[ResumeMirrorTopics],
 		"UpdateMirrorState":    decodeCommand[UpdateMirrorState],
+		"UpdateTopicStarts":    decodeCommand[UpdateTopicStarts],
 		"BumpLeaderEpochs":     decodeCommand[BumpLeaderEpochs],
 		"AllocateProducerIDs":  decodeCommand[AllocateProducerIDs],
 		"RegisterNode":         decodeCommand[RegisterNode],

@@ -24,6 +24,7 @@ func TestForwardedCommandRoundTrip(t *testing.T) {
 		PauseMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t"}}},
 		ResumeMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t"}}},
 		UpdateMirrorState{Mirror: "m", Outage: &SourceOutage{}, Started: true},
+		UpdateTopicStarts{Topics: []StartUpdate{{Topic: "t", SourceID: TopicID{2}, OffsetsCopied: 7}}},
 		BumpLeaderEpochs{Bumps: []EpochBump{{TopicID: TopicID{4}, Partition: 1, MinLeaderEpoch: -1}}},
 		AllocateProducerIDs{Count: 10},
 		RegisterNode{Node: Node{ID: 2, Rack: "r", Incarnation: TopicID{5}, Endpoints: []Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "::1", Port: 9}}}},

@@ -179,6 +179,18 @@ type UpdateMirrorState struct {
 	Started bool          // the start position has been used
 }
 
+// UpdateTopicStarts completes the starts of active mirror topics. The outcome has one item per topic.
+type UpdateTopicStarts struct{ Topics []StartUpdate }
+
+// StartUpdate is one topic of an UpdateTopicStarts command. A field with its zero value changes nothing.
+type StartUpdate struct {
+	Topic    string
+	SourceID TopicID // the ID that the source has reported; ignored if one is already known
+	// OffsetsCopied identifies the start since which group offsets have been copied. It is ignored if
+	// the topic has been started again.
+	OffsetsCopied int64
+}
+
 // BumpLeaderEpochs sets each partition's leader epoch to max(MinLeaderEpoch, current) + 1. The
 // outcome has one item per bump.
 type BumpLeaderEpochs struct{ Bumps []EpochBump }
@@ -259,6 +271,7 @@ func (StopMirrorTopics) command()    {}
 func (PauseMirrorTopics) command()   {}
 func (ResumeMirrorTopics) command()  {}
 func (UpdateMirrorState) command()   {}
+func (UpdateTopicStarts) command()   {}
 func (BumpLeaderEpochs) command()    {}
 func (AllocateProducerIDs) command() {}
 func (RegisterNode) command()        {}

@@ -1,10 +1,5 @@
 package messages
 
-import (
-	"strconv"
-	"strings"
-)
-
 // The largest leader epoch and offset that a source may report. The copy continues both sequences after
 // a failover, so there must be room above them: for 147 million leader changes and 2^62 records.
 const (
@@ -23,27 +18,10 @@ func (e Epochs) At(partition int32) int32 {
 	return e[partition]
 }
 
-// String returns the epochs separated by spaces, without trailing NoEpoch entries.
-func (e Epochs) String() string {
+// Trimmed returns e without trailing NoEpoch entries.
+func (e Epochs) Trimmed() Epochs {
 	for len(e) > 0 && e[len(e)-1] == NoEpoch {
 		e = e[:len(e)-1]
 	}
-	fields := make([]string, len(e))
-	for i, epoch := range e {
-		fields[i] = strconv.Itoa(int(epoch))
-	}
-	return strings.Join(fields, " ")
-}
-
-// ParseEpochs is the inverse of [Epochs.String]. A malformed entry reads as NoEpoch.
-func ParseEpochs(s string) Epochs {
-	var out Epochs
-	for field := range strings.FieldsSeq(s) {
-		epoch, err := strconv.ParseInt(field, 10, 32)
-		if err != nil {
-			epoch = int64(NoEpoch)
-		}
-		out = append(out, int32(epoch))
-	}
-	return out
+	return e
 }

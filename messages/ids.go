@@ -43,15 +43,11 @@ func ParseTopicID(s string) (TopicID, error) {
 	return id, nil
 }
 
-// SourceTopicIDConfig is the topic config that holds the topic's ID on the source of its mirror, if that
-// may differ from the local ID. The zero ID means that the source has not reported one yet.
-const SourceTopicIDConfig = "mirror.source.topic.id"
-
-// IsSameTopic reports whether a source topic with the ID reported can be the original of the local topic
-// with the given ID and value of [SourceTopicIDConfig]. Without IDs to compare it returns true, and only
-// a comparison of the logs can tell.
-func IsSameTopic(reported, local TopicID, stored string) bool {
-	return reported.IsZero() || reported == local || stored == reported.String() || stored == TopicID{}.String()
+// IsSameTopic reports whether a source topic with the ID reported can be the original of the local topic.
+// stored is the ID that the original is known to have, or nil if that is the local one. Without IDs to
+// compare it returns true, and only a comparison of the logs can tell.
+func IsSameTopic(reported, local TopicID, stored *TopicID) bool {
+	return reported.IsZero() || reported == local || stored != nil && (*stored == reported || stored.IsZero())
 }
 
 // NewTopicID returns a random id: never the zero id, never one of Kafka's

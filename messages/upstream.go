@@ -1,11 +1,6 @@
 package messages
 
-import (
-	"encoding/json"
-	"slices"
-	"strconv"
-	"strings"
-)
+import "encoding/json"
 
 // UpstreamQuery is what a cluster asks about a mirror on its source, when the two form a chain.
 type UpstreamQuery struct {
@@ -31,46 +26,31 @@ type Upstream struct {
 }
 
 // StartOffsets holds, for each partition of a topic, the offset below which a start position has left out the
-// source's records. The offsets are separated by spaces, and 0 means that nothing was left out.
-type StartOffsets string
+// source's records. 0 means that nothing was left out.
+type StartOffsets []int64
 
-// StartOffsetsConfig is the topic config that holds [StartOffsets].
-const StartOffsetsConfig = "mirror.start.offsets"
-
-// startOffsetsBytesMax keeps [StartOffsets] within the limit of a config value.
-const startOffsetsBytesMax = 30_000
-
-// NewStartOffsets encodes offsets, which are indexed by partition. Partitions that do not fit get 0.
-func NewStartOffsets(offsets []int64) StartOffsets {
-	var text []byte
-	used := 0
-	for _, offset := range offsets {
-		if text = append(strconv.AppendInt(text, max(0, offset), 10), ' '); len(text) > startOffsetsBytesMax {
-			break
-		} else if offset > 0 {
-			used = len(text) - 1
+// NewStartOffsets takes offsets that are indexed by partition. The result is nil if nothing was left out.
+func NewStartOffsets(offsets []int64) (s StartOffsets) {
+	for partition, offset := range offsets {
+		if offset > 0 {
+			s = append(s, make([]int64, partition+1-len(s))...)
+			s[partition] = offset
 		}
 	}
-	return StartOffsets(text[:used])
+	return s
 }
 
-// All returns one offset for each of the given number of partitions. A malformed entry reads as 0.
+// All returns a new slice with one offset for each of the given number of partitions.
 func (s StartOffsets) All(partitions int) []int64 {
-	out := make([]int64, 0, partitions)
-	for field := range strings.FieldsSeq(string(s)) {
-		if len(out) == partitions {
-			break
-		}
-		offset, _ := strconv.ParseInt(field, 10, 64)
-		out = append(out, offset)
-	}
-	return append(out, slices.Repeat([]int64{0}, partitions-len(out))...)
+	out := make([]int64, partitions)
+	copy(out, s)
+	return out
 }
 
 // At returns the offset of one partition.
 func (s StartOffsets) At(partition int32) int64 {
-	if s == "" {
+	if int(partition) >= len(s) {
 		return 0
 	}
-	return s.All(int(partition) + 1)[partition]
+	return s[partition]
 }

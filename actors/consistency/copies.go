@@ -10,7 +10,6 @@ import (
 	"kagami/actors/partition"
 	"kagami/fetch"
 	"kagami/fsm/cut"
-	"kagami/internal/config"
 	"kagami/internal/parallel"
 	"kagami/messages"
 )
@@ -93,7 +92,7 @@ func (s *session) isTracked(tp messages.TopicPartition) bool {
 // life identifies one period in which a topic is mirrored. It changes when the topic is recreated or started again.
 type life struct {
 	created int64
-	start   string // the latest value of config.MirrorOffsetsPending
+	start   int64 // the latest value of metadata.TopicStart.OffsetsPending
 }
 
 // findReplaced notices what no step could see, because it happened between two of them.
@@ -102,7 +101,7 @@ func (s *session) findReplaced() {
 	s.replaced = map[string]bool{}
 	for _, t := range s.image.TopicsOfMirror(s.mirror) {
 		before, known := s.lives[t.Name]
-		lives[t.Name] = life{t.CreatedAt, cmp.Or(t.Configs[config.MirrorOffsetsPending], before.start)}
+		lives[t.Name] = life{t.CreatedAt, cmp.Or(t.Start.OffsetsPending, before.start)}
 		if known && before != lives[t.Name] {
 			s.replaced[t.Name] = true
 		}

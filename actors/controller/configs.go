@@ -251,11 +251,10 @@ func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, er
 
 // checkSettable rejects a config change that the requester may not make, such as setting an unknown
 // or read-only key or changing the retention of an internal topic. There are two exceptions: a
-// request from the cluster itself (internal) may set a topic's deferred configs, pending offsets or still unknown source
-// ID, and anyone may delete a key that this build does not know.
+// request from the cluster itself (internal) may set a topic's deferred configs, and anyone may
+// delete a key that this build does not know.
 func (r resource) checkSettable(ch messages.ConfigChange, internal bool) error {
-	unknownID := ch.Name == messages.SourceTopicIDConfig && r.old[ch.Name] == (messages.TopicID{}).String()
-	if r.change.Type == messages.ResourceTopic && internal && (unknownID || ch.Name == config.MirrorDeferredConfigs || ch.Name == config.MirrorOffsetsPending) {
+	if r.change.Type == messages.ResourceTopic && internal && ch.Name == config.MirrorDeferredConfigs {
 		return nil
 	}
 	if ch.Op == messages.ConfigDelete && r.set.Lookup(ch.Name) == nil {
@@ -367,7 +366,7 @@ func updateCopiedConfigList(changes []messages.ConfigChange, updated map[string]
 	copied := messages.ParseList(updated[config.MirrorCopiedConfigs])
 	for _, ch := range changes {
 		copied = slices.DeleteFunc(copied, func(k string) bool { return k == ch.Name })
-		if ch.Op != messages.ConfigDelete && ch.Name != messages.SourceTopicIDConfig && ch.Name != config.MirrorDeferredConfigs {
+		if ch.Op != messages.ConfigDelete && ch.Name != config.MirrorDeferredConfigs {
 			copied = append(copied, ch.Name)
 		}
 	}

@@ -50,7 +50,6 @@ func TestAlterConfigsAppliesOnlyValidChanges(t *testing.T) {
 		{"mirror without bootstrap", alter(mirror, "m", del("bootstrap.servers")), messages.ErrInvalidConfig, "", ""},
 		{"mirror BKS", alter(mirror, "m", set("ssl.keystore.type", "BKS")...), messages.ErrInvalidConfig, "", ""},
 		{"mirror SASL without credentials", alter(mirror, "m", set("security.protocol", "SASL_PLAINTEXT")...), messages.ErrInvalidConfig, "", ""},
-		{"source topic id by a client", alter(messages.ResourceTopic, "t", set(messages.SourceTopicIDConfig, "x")...), messages.ErrInvalidConfig, "", ""},
 		{"other resource", alter(8, "1", set("a", "b")...), messages.ErrInvalidRequest, "", ""},
 	}
 	for _, tt := range tests {

@@ -149,10 +149,11 @@ func (p *plan) mirrorBack(h messages.Handback, lastEpochs map[string]messages.Ep
 		}
 		names = append(names, t.Name)
 		p.updateTopicConfig(t.Name, config.MirrorConfigsPending, "true")
-		p.updateTopicConfig(t.Name, config.MirrorStartForced, config.StartedByHandback)
-		p.updateTopicConfig(t.Name, config.MirrorStartPrincipal, h.Principal)
-		p.updateTopicConfig(t.Name, messages.SourceTopicIDConfig, t.TargetID.String())
-		p.storeLastMirrorEpochs(t.Name, lastEpochs)
+		local := p.img.Topic(t.Name)
+		start := withLastEpochs(local.Start, lastEpochs[t.Name])
+		start.Principal, start.Forced, start.AfterHandback = h.Principal, true, true
+		start.SourceID, start.OffsetsPending = &t.TargetID, p.img.Offset()
+		p.setStart(local.ID, start)
 		desired.set(t.Name, messages.DesiredActive)
 	}
 	return p.storePatterns(m, messages.EffectiveTopicPatterns(m.Configs).Restart(names))

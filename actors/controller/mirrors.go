@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 
 	"kagami/internal/config"
@@ -74,7 +75,7 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 	}
 	for _, t := range topics {
 		p.setConfig(messages.ResourceTopic, t.Name, config.MirrorName, nil)
-		p.storeLastMirrorEpochs(t.Name, c.LastEpochs)
+		p.setStart(t.ID, withLastEpochs(t.Start, c.LastEpochs[t.Name]))
 		p.setStop(t, messages.TopicStop{})
 		if _, ok := t.Configs[config.MirrorCopiedConfigs]; ok {
 			p.setConfig(messages.ResourceTopic, t.Name, config.MirrorCopiedConfigs, nil)
@@ -141,10 +142,7 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 		} else if item, err = p.startTopic(&desired, t, selector.Exclude); err != nil {
 			p.records = p.records[:before]
 		} else {
-			p.storeStartOptions(t.Name, c)
-			if t.StartOffsets != "" {
-				p.updateTopicConfig(t.Name, config.MirrorStartOffsets, string(t.StartOffsets))
-			}
+			p.storeStart(item.TopicID, t, c)
 			if was := p.img.Topic(t.Name); was != nil && was.Mirror == c.Mirror {
 				restarted = append(restarted, t.Name)
 			}
@@ -155,26 +153,62 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 	return p.storePatterns(m, patterns.Restart(restarted))
 }
 
-// storeStartOptions stores the start request's --force flag, principal and last mirror epochs as
-// topic configs, which partitions read during LOG_TRUNCATION. Every start request overwrites the
-// flag, so an earlier --force does not carry over to a later start.
-func (p *plan) storeStartOptions(topic string, c messages.StartMirrorTopics) {
-	forced := ""
-	if c.Force {
-		forced = "true"
+// storeStart stores what the partitions of a started topic read during LOG_TRUNCATION. Every start
+// overwrites the --force flag, so that it does not carry over to a later one.
+func (p *plan) storeStart(id messages.TopicID, requested messages.MirrorTopic, c messages.StartMirrorTopics) {
+	t := p.img.Topic(requested.Name)
+	var start metadata.TopicStart
+	if t != nil { // a new topic has nothing to truncate, and no group offsets of its own
+		start = t.Start
+		start.Principal, start.OffsetsPending = c.Principal, p.img.Offset()
 	}
-	p.updateTopicConfig(topic, config.MirrorStartForced, forced)
-	// Store who requested the start, so that a log truncation can be attributed to that user. A new
-	// topic has nothing to truncate, so it needs no principal.
-	if p.img.Topic(topic) != nil {
-		p.updateTopicConfig(topic, config.MirrorStartPrincipal, c.Principal)
+	start.Forced, start.AfterHandback = c.Force, false
+	if requested.ID.IsZero() && (t == nil || t.Mirror == "" && len(t.Start.LastEpochs) == 0) {
+		// The local ID is not the source's, which may have none until it is upgraded. A metadata refresh
+		// stores the first one that the source reports.
+		start.SourceID = &messages.TopicID{}
 	}
-	p.storeLastMirrorEpochs(topic, c.LastEpochs)
+	if len(requested.StartOffsets) > 0 {
+		start.Offsets = requested.StartOffsets
+	}
+	p.setStart(id, withLastEpochs(start, c.LastEpochs[requested.Name]))
 }
 
-func (p *plan) storeLastMirrorEpochs(topic string, epochs map[string]messages.Epochs) {
-	if value := epochs[topic].String(); value != "" {
-		p.updateTopicConfig(topic, config.MirrorLastEpochs, value)
+// withLastEpochs replaces the last mirror epochs of start, unless no partition has one in epochs.
+func withLastEpochs(start metadata.TopicStart, epochs messages.Epochs) metadata.TopicStart {
+	if known := epochs.Trimmed(); len(known) > 0 {
+		start.LastEpochs = known
+	}
+	return start
+}
+
+// setStart writes a record only if start differs from what is stored.
+func (p *plan) setStart(id messages.TopicID, start metadata.TopicStart) {
+	var old metadata.TopicStart
+	if t := p.img.TopicByID(id); t != nil {
+		old = t.Start
+	}
+	if !reflect.DeepEqual(old, start) {
+		p.addRecords(metadata.TopicStartRecord(id, start))
+	}
+}
+
+func (p *plan) updateTopicStarts(c messages.UpdateTopicStarts) {
+	for _, u := range c.Topics {
+		t := p.img.Topic(u.Topic)
+		if t == nil || t.Desired != messages.DesiredActive {
+			p.addResult(u.Topic, fmt.Errorf("%w: topic %s is not active in a mirror", messages.ErrInvalidMirrorStates, u.Topic))
+			continue
+		}
+		start := t.Start
+		if t.SourceID().IsZero() {
+			start.SourceID = &u.SourceID
+		}
+		if start.OffsetsPending == u.OffsetsCopied {
+			start.OffsetsPending = 0
+		}
+		p.setStart(t.ID, start)
+		p.addResult(u.Topic, nil)
 	}
 }
 
@@ -245,7 +279,6 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	if t := s.plan.img.Topic(topic); t != nil && d != messages.DesiredStopped && (t.Desired == messages.DesiredStopped || t.Desired == messages.DesiredNone) {
 		s.plan.setStop(t, messages.TopicStop{})
 		s.plan.deferConfigs(t)
-		s.plan.updateTopicConfig(topic, config.MirrorOffsetsPending, fmt.Sprint(s.plan.img.Offset()))
 	}
 }
 
@@ -303,11 +336,6 @@ func (p *plan) startTopic(w *desiredStates, requested messages.MirrorTopic, excl
 		return item, fmt.Errorf("%w: topic %s is named twice", messages.ErrInvalidRequest, requested.Name)
 	default:
 		item.TopicID, item.Partitions = t.ID, int32(len(t.Partitions))
-	}
-	if requested.ID.IsZero() && (t == nil || t.Mirror == "" && t.Configs[config.MirrorLastEpochs] == "") {
-		// The local ID is not the source's, which may have none until it is upgraded. A metadata refresh
-		// stores the first one that the source reports.
-		p.updateTopicConfig(requested.Name, messages.SourceTopicIDConfig, requested.ID.String())
 	}
 	p.setConfig(messages.ResourceTopic, requested.Name, config.MirrorConfigsPending, new("true"))
 	w.set(requested.Name, messages.DesiredActive)

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -386,7 +388,7 @@ func TestDeleteMirrorRequiresStoppedTopics(t *testing.T) {
 	if w.img.Mirror("m") != nil || len(w.img.TopicsOfMirror("m")) != 0 {
 		t.Fatal("the mirror or one of its topic memberships still exists")
 	}
-	if !maps.Equal(w.img.Topic("a").Configs, map[string]string{"retention.ms": "5", config.MirrorConfigsPending: "true", messages.SourceTopicIDConfig: messages.TopicID{}.String()}) {
+	if !maps.Equal(w.img.Topic("a").Configs, map[string]string{"retention.ms": "5", config.MirrorConfigsPending: "true"}) || !w.img.Topic("a").SourceID().IsZero() {
 		t.Fatalf("configs of a: %v", w.img.Topic("a").Configs)
 	}
 	w.createMirror("m") // a deleted mirror's name can be reused
@@ -429,4 +431,30 @@ func TestClientsCannotSetMirrorName(t *testing.T) {
 	if got := w.topicConfig("t", "mirror.name"); got != "m" {
 		t.Fatalf("mirror.name %q", got)
 	}
+}
+
+func TestStartUpdatesNeverOverwriteNewerFacts(t *testing.T) {
+	w := newFixture(t)
+	w.createMirror("m")
+	w.startTopics("m", "t")
+	update := func(u messages.StartUpdate) messages.Outcome {
+		u.Topic = "t"
+		return w.run(messages.UpdateTopicStarts{Topics: []messages.StartUpdate{u}})
+	}
+	requireItemErrors(t, update(messages.StartUpdate{SourceID: messages.TopicID{7}}), nil)
+	requireItemErrors(t, update(messages.StartUpdate{SourceID: messages.TopicID{8}}), nil)
+	require.Equal(t, messages.TopicID{7}, w.img.Topic("t").SourceID())
+
+	restart := func() int64 {
+		w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "t")})
+		requireItemErrors(t, update(messages.StartUpdate{}), messages.ErrInvalidMirrorStates)
+		w.startTopics("m", "t")
+		require.NotZero(t, w.img.Topic("t").Start.OffsetsPending)
+		return w.img.Topic("t").Start.OffsetsPending
+	}
+	first, second := restart(), restart()
+	requireItemErrors(t, update(messages.StartUpdate{OffsetsCopied: first}), nil)
+	require.Equal(t, second, w.img.Topic("t").Start.OffsetsPending)
+	requireItemErrors(t, update(messages.StartUpdate{OffsetsCopied: second}), nil)
+	require.Zero(t, w.img.Topic("t").Start.OffsetsPending)
 }

@@ -211,8 +211,8 @@ func (r refresher) logFailure(what string, err error) {
 func (r refresher) executePlan(ctx context.Context, plan refreshPlan) []protection.Finding {
 	var growRefused, startRefused string
 	for part := range chunks(plan.identified, configChunkSize, nil) {
-		r.log.Info("storing the ids of source topics", zap.Int("count", len(part)), topicsField(part, func(c messages.ResourceChange) string { return c.Name }))
-		r.submit(ctx, "store source topic ids", messages.AlterConfigs{Internal: true, Resources: part})
+		r.log.Info("storing the ids of source topics", zap.Int("count", len(part)), topicsField(part, func(u messages.StartUpdate) string { return u.Topic }))
+		r.submit(ctx, "store source topic ids", messages.UpdateTopicStarts{Topics: part})
 	}
 	for part := range chunks(plan.grow, cycleTopicsMax, func(t messages.PartitionCount) int { return int(t.Count) }) {
 		r.log.Info("adding partitions to mirror topics to match the source", zap.Int("topic_count", len(part)), topicsField(part, func(t messages.PartitionCount) string { return t.Topic }))

@@ -48,7 +48,7 @@ type topicFault struct {
 type refreshPlan struct {
 	grow       []messages.PartitionCount
 	discovered []messages.MirrorTopic
-	identified []messages.ResourceChange // stores the ids that source topics report for the first time
+	identified []messages.StartUpdate // stores the ids that source topics report for the first time
 	faults     []topicFault
 	// healthy lists the topics that still exist on the source, with the same topic id and at least
 	// as many partitions as the local topic.
@@ -102,9 +102,7 @@ func planActiveTopic(in refreshInput, t *metadata.Topic, plan *refreshPlan) {
 	if t.SourceID().IsZero() && !src.id.IsZero() {
 		// The id cannot tell whether this is still the same topic. Each fetcher finds that out by
 		// comparing the logs, as it does for a source without ids.
-		plan.identified = append(plan.identified, messages.ResourceChange{Type: messages.ResourceTopic, Name: t.Name, Changes: []messages.ConfigChange{
-			{Name: messages.SourceTopicIDConfig, Op: messages.ConfigSet, Value: new(src.id.String())},
-		}})
+		plan.identified = append(plan.identified, messages.StartUpdate{Topic: t.Name, SourceID: src.id})
 	}
 	if len(src.partitions) > len(t.Partitions) {
 		plan.grow = append(plan.grow, messages.PartitionCount{Topic: t.Name, Count: int32(len(src.partitions))})

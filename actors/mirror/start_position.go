@@ -83,7 +83,7 @@ func (r refresher) closeStartPosition(ctx context.Context, in refreshInput) {
 func (r refresher) findLeftOut(ctx context.Context, image *metadata.Image, view *SourceView) map[messages.TopicPartition]int64 {
 	starts, described := map[string][]int64{}, []fetch.SourceTopic{}
 	for _, t := range image.TopicsOfMirror(r.mirror) {
-		if offsets := t.StartOffsets(); offsets != "" && t.Desired != messages.DesiredStopped {
+		if offsets := t.StartOffsets(); len(offsets) > 0 && t.Desired != messages.DesiredStopped {
 			starts[t.Name] = offsets.All(len(t.Partitions))
 			if source, ok := view.Topics[t.Name]; ok {
 				described = append(described, source)

@@ -249,25 +249,24 @@ func (o *offsetSync) release(ctx context.Context) {
 	o.clearPending(ctx, s)
 }
 
-// clearPending removes config.MirrorOffsetsPending from the topics whose offsets have been synced since their start.
+// clearPending records which topics have offsets that have been synced since their start.
 func (o *offsetSync) clearPending(ctx context.Context, s *syncer) {
 	f := o.freshness.Load()
 	if f == o.cleared {
 		return
 	}
 	o.cleared = f
-	var changes []messages.ResourceChange
+	var changes []messages.StartUpdate
 	for _, t := range o.host.Image().TopicsOfMirror(o.mirror) {
-		start := t.Configs[config.MirrorOffsetsPending]
-		if last, ok := f.lastSync(t); ok && start != "" && last.topic.Configs[config.MirrorOffsetsPending] == start {
-			remove := []messages.ConfigChange{{Name: config.MirrorOffsetsPending, Op: messages.ConfigDelete}}
-			changes = append(changes, messages.ResourceChange{Type: messages.ResourceTopic, Name: t.Name, Changes: remove})
+		start := t.Start.OffsetsPending
+		if last, ok := f.lastSync(t); ok && start != 0 && last.topic.Start.OffsetsPending == start {
+			changes = append(changes, messages.StartUpdate{Topic: t.Name, OffsetsCopied: start})
 		}
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, reachabilityTimeout, messages.ErrTimedOut)
 	defer cancel()
 	for part := range slices.Chunk(changes, configChunkSize) {
-		if err := o.host.Submit(ctx, s.who, messages.AlterConfigs{Internal: true, Resources: part}).Failure(); err != nil {
+		if err := o.host.Submit(ctx, s.who, messages.UpdateTopicStarts{Topics: part}).Failure(); err != nil {
 			s.log.Debug("cannot record that group offsets have been copied; the next sync tries again", zap.Error(err))
 		}
 	}

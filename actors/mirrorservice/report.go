@@ -153,7 +153,7 @@ func addPendingOffsets(r *protection.Report, topics []*metadata.Topic) {
 		Text: "group offsets have not been copied since mirroring started again, so groups have those that they committed here, and may skip or repeat work after a failover",
 	}
 	for _, t := range topics {
-		if t.Desired != messages.DesiredStopped && t.Configs[config.MirrorOffsetsPending] != "" {
+		if t.Desired != messages.DesiredStopped && t.Start.OffsetsPending != 0 {
 			f.Topics = append(f.Topics, t.Name)
 		}
 	}

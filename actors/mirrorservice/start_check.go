@@ -15,7 +15,6 @@ import (
 	"kagami/actors/mirror"
 	"kagami/actors/partition"
 	"kagami/fetch"
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -171,7 +170,7 @@ func higherOffsets(a, b messages.StartOffsets, partitions int) messages.StartOff
 // misleadingly low last mirror epoch. Each result is therefore at least the leader epoch in which
 // the partition became writable, minus one.
 func (n *Node) LastMirrorEpochs(ctx context.Context, t *metadata.Topic) (messages.Epochs, error) {
-	earlier := messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
+	earlier := t.Start.LastEpochs
 	if t.Mirror == "" {
 		return earlier, nil
 	}

@@ -8,7 +8,6 @@ import (
 
 	"kagami/fetch"
 	"kagami/fsm"
-	"kagami/internal/config"
 	"kagami/messages"
 )
 
@@ -26,7 +25,7 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 		return nil // the topic was deleted and the actor is stopping
 	}
 	if grant == nil {
-		grant = &removalGrant{principal: t.Configs[config.MirrorStartPrincipal], force: t.Configs[config.MirrorStartForced] != ""}
+		grant = &removalGrant{principal: t.Start.Principal, force: t.Start.Forced}
 	}
 	mirrors, err := source.SourceMirrors(ctx, w.mirror)
 	if err == nil {
@@ -41,10 +40,10 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 		return failureInput(work, "describe the source's mirrors", err)
 	}
 	facts := StartFacts{Force: grant.force, Unknown: LoopCheckFailure(err, grant.force), KeepBelow: t.StartOffsets()}
-	facts.Own = messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
+	facts.Own = t.Start.LastEpochs
 	facts.Source = mirrors.LastMirrorEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
 	facts.Reached = mirrors.ReachedEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
-	if h := image.Handback(w.mirror); h != nil && t.Configs[config.MirrorStartForced] == config.StartedByHandback {
+	if h := image.Handback(w.mirror); h != nil && t.Start.AfterHandback {
 		if p, ok := h.Partitions[w.tp]; ok && h.Phase == messages.HandbackFinished {
 			facts.HandedBackFrom = &p.CopyFrom
 		}

@@ -149,9 +149,9 @@ func (r *metadataReplay) topicEvents(step metadata.Step, name string, template E
 		if before == nil {
 			e.Detail = fmt.Sprintf("%s, id %s, partitions: %d", topicCreated, now.ID, len(now.Partitions))
 		}
-		if forced := now.Configs[config.MirrorStartForced]; kind == KindStart && forced == config.StartedByHandback {
+		if kind == KindStart && now.Start.AfterHandback {
 			e.Detail = "after a handback"
-		} else if kind == KindStart && forced != "" {
+		} else if kind == KindStart && now.Start.Forced {
 			e.Detail = strings.TrimSpace("--force " + e.Detail)
 		}
 		out = append(out, e)

@@ -226,7 +226,7 @@ func (q *nodeQuarantine) observe(img *metadata.Image, topics map[string]struct{}
 		// expire only because the source has a shorter retention. While the source's settings are
 		// not copied yet (pending), do so only for a topic that existed before mirroring started,
 		// as in a failback. Such a topic still has local settings of its own.
-		if s := o.settings(t, node); !s.pending || t.Configs[config.MirrorStartPrincipal] != "" {
+		if s := o.settings(t, node); !s.pending || t.Start.Principal != "" {
 			p := quarantine.Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: s.compacts}
 			if s.deletes {
 				p.RetentionMillis, p.RetentionBytes = max(s.retentionMillis, -1), max(s.retentionBytes, -1)

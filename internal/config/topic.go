@@ -22,22 +22,6 @@ const (
 	// MirrorConfigsPending is set from the start of mirroring until the source's topic configs have
 	// been copied. While it is set, retention and compaction do not run on the topic.
 	MirrorConfigsPending = "mirror.configs.pending"
-	// MirrorOffsetsPending is set from the start of an existing topic until its group offsets have been copied. Its
-	// value is different for each start.
-	MirrorOffsetsPending = "mirror.offsets.pending"
-	// MirrorStartPrincipal and MirrorStartForced record who last started mirroring the topic, and
-	// whether that request used --force.
-	MirrorStartPrincipal = "mirror.start.principal"
-	MirrorStartForced    = "mirror.start.forced"
-	// StartedByHandback is the value of MirrorStartForced if a finished handback started the topic.
-	StartedByHandback = "handback"
-	// MirrorLastEpochs stores the leader epoch of each partition's last mirrored batch (a
-	// messages.Epochs), so that a failback can use it after the mirror is deleted or the topic
-	// starts mirroring again.
-	MirrorLastEpochs = "mirror.last.epochs"
-	// MirrorStartOffsets holds a messages.StartOffsets. The copy that has left out the records stores it, and so
-	// does its source in a failback, in order to keep them.
-	MirrorStartOffsets = messages.StartOffsetsConfig
 
 	// MirrorWriteFence makes a topic reject produce requests. Its value names the reason.
 	MirrorWriteFence = "mirror.write.fence"
@@ -183,12 +167,6 @@ func topicMirrorDefs() []Def {
 			Doc: "Suspends retention and compaction. It is set from the start of mirroring until the source's topic configs have been copied. If it remains after a failover, set cleanup.policy and the retention limits, then delete it."},
 		{Name: MirrorWriteFence, Type: TypeString,
 			Doc: "If set, produce requests fail with POLICY_VIOLATION and this text. kagami switchover sets it on the source, and kagami handback finish on this cluster. It is deleted when the topic starts or stops mirroring. Never copied from the source."},
-		{Name: MirrorOffsetsPending, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Set until group offsets have been copied after a start."},
-		{Name: MirrorStartPrincipal, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Principal of the latest start request."},
-		{Name: MirrorStartForced, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Set if the latest start request was forced."},
-		{Name: messages.SourceTopicIDConfig, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "ID of the topic on the source, if it may differ from the local one."},
-		{Name: MirrorLastEpochs, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Last mirror epoch of each partition."},
-		{Name: MirrorStartOffsets, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Offset of each partition below which a start position has left out records."},
 		{Name: MirrorDeferredConfigs, Type: TypeList, Change: ChangeNever, Internal: true, Doc: "Configs of the source's topic that take effect at the stop."},
 		{Name: MirrorCopiedConfigs, Type: TypeList, Change: ChangeNever, Internal: true,
 			Doc: "Keys of this topic that were copied from the source."},

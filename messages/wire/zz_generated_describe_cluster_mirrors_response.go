@@ -271,8 +271,8 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) read(r *reader, v int16)
 type DescribeClusterMirrorsResponseTopicPartitions struct {
 	// Topic name.
 	TopicName string `json:"topicName"`
-	// For each partition, the offset below which a start position has left out records, separated by spaces. Tag 2120.
-	StartOffsets string `json:"startOffsets"`
+	// For each partition, the offset below which a start position has left out records. Tag 2120.
+	StartOffsets []int64 `json:"startOffsets"`
 	// Partitions that the responding node leads.
 	Partitions []DescribeClusterMirrorsResponsePartitionDetail `json:"partitions"`
 
@@ -283,7 +283,7 @@ type DescribeClusterMirrorsResponseTopicPartitions struct {
 // Default sets every field to its default.
 func (m *DescribeClusterMirrorsResponseTopicPartitions) Default() {
 	m.TopicName = ""
-	m.StartOffsets = ""
+	m.StartOffsets = nil
 	m.Partitions = nil
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -303,8 +303,11 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) append(dst []byte, v int
 	}
 
 	var t tagWriter
-	if m.StartOffsets != "" {
-		t.buf = appendString(t.buf, m.StartOffsets, true)
+	if len(m.StartOffsets) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.StartOffsets), true)
+		for i := range m.StartOffsets {
+			t.buf = kbin.AppendInt64(t.buf, m.StartOffsets[i])
+		}
 		t.end(2120)
 	}
 	dst = t.append(dst, &m.UnknownTags)
@@ -328,7 +331,14 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) read(r *reader, v int16)
 		t := &it.value
 		switch it.tag {
 		case 2120:
-			m.StartOffsets = t.string(true)
+			if n := t.arrayLen(8, true); n >= 0 {
+				m.StartOffsets = make([]int64, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e int64
+					e = t.int64()
+					m.StartOffsets = append(m.StartOffsets, e)
+				}
+			}
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

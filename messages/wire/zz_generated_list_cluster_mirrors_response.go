@@ -5,6 +5,8 @@ package wire
 import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/messages"
 )
 
 // ListClusterMirrorsResponse is the response to ListClusterMirrorsRequest.
@@ -91,7 +93,7 @@ func (m *ListClusterMirrorsResponse) read(r *reader, v int16) {
 		t := &it.value
 		switch it.tag {
 		case 2120:
-			if n := t.arrayLen(4, true); n >= 0 {
+			if n := t.arrayLen(21, true); n >= 0 {
 				m.Topics = make([]ListClusterMirrorsResponseListedTopic, 0, min(n, prealloc))
 				for ; n > 0 && t.err == nil; n-- {
 					var e ListClusterMirrorsResponseListedTopic
@@ -215,6 +217,10 @@ type ListClusterMirrorsResponseListedTopic struct {
 	Retired bool `json:"retired"`
 	// A running handback includes the topic.
 	InHandback bool `json:"inHandback"`
+	// The topic's ID on the source; zero if the source has not reported one yet.
+	SourceTopicID messages.TopicID `json:"sourceTopicId"`
+	// For each partition, the offset below which a start position has left out records.
+	StartOffsets []int64 `json:"startOffsets"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -225,6 +231,8 @@ func (m *ListClusterMirrorsResponseListedTopic) Default() {
 	m.TopicName = ""
 	m.Retired = false
 	m.InHandback = false
+	m.SourceTopicID = messages.TopicID{}
+	m.StartOffsets = nil
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -239,6 +247,11 @@ func (m *ListClusterMirrorsResponseListedTopic) append(dst []byte, _ int16) []by
 	dst = appendString(dst, m.TopicName, true)
 	dst = kbin.AppendBool(dst, m.Retired)
 	dst = kbin.AppendBool(dst, m.InHandback)
+	dst = append(dst, m.SourceTopicID[:]...)
+	dst = appendArrayLen(dst, len(m.StartOffsets), true)
+	for i := range m.StartOffsets {
+		dst = kbin.AppendInt64(dst, m.StartOffsets[i])
+	}
 
 	dst = appendUnknownTags(dst, &m.UnknownTags)
 
@@ -249,6 +262,15 @@ func (m *ListClusterMirrorsResponseListedTopic) read(r *reader, _ int16) {
 	m.TopicName = r.string(true)
 	m.Retired = r.bool()
 	m.InHandback = r.bool()
+	m.SourceTopicID = r.uuid()
+	if n := r.arrayLen(8, true); n >= 0 {
+		m.StartOffsets = make([]int64, 0, min(n, prealloc))
+		for ; n > 0 && r.err == nil; n-- {
+			var e int64
+			e = r.int64()
+			m.StartOffsets = append(m.StartOffsets, e)
+		}
+	}
 
 	r.unknownTags(&m.UnknownTags)
 

@@ -141,6 +141,8 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrRemoveUserScramCredentialRecord()
 	case 206:
 		return NewPtrSettingOwnersRecord()
+	case 209:
+		return NewPtrTopicStartRecord()
 	case 207:
 		return NewPtrTopicStopRecord()
 	case 2:
@@ -235,6 +237,7 @@ func allMessages() map[string]codec {
 		"RemoveTopicRecord":                          NewPtrRemoveTopicRecord(),
 		"RemoveUserScramCredentialRecord":            NewPtrRemoveUserScramCredentialRecord(),
 		"SettingOwnersRecord":                        NewPtrSettingOwnersRecord(),
+		"TopicStartRecord":                           NewPtrTopicStartRecord(),
 		"TopicStopRecord":                            NewPtrTopicStopRecord(),
 		"TopicRecord":                                NewPtrTopicRecord(),
 		"UnregisterNodeRecord":                       NewPtrUnregisterNodeRecord(),
@@ -285,6 +288,8 @@ func metadataRecordName(key int16) string {
 		return "RemoveUserScramCredentialRecord"
 	case 206:
 		return "SettingOwnersRecord"
+	case 209:
+		return "TopicStartRecord"
 	case 207:
 		return "TopicStopRecord"
 	case 2:

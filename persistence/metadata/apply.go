@@ -77,6 +77,8 @@ func (b *builder) apply(offset int64, r Record) error {
 		return b.removeTopic(r)
 	case *wire.ConfigRecord:
 		return b.setConfig(r)
+	case *wire.TopicStartRecord:
+		return b.setTopicStart(r)
 	case *wire.TopicStopRecord:
 		return b.setTopicStop(r)
 	case *wire.MirrorStateRecord:

@@ -52,7 +52,8 @@ type Topic struct {
 	Mirror  string
 	Desired messages.Desired
 
-	Stop messages.TopicStop // zero unless the topic is stopped
+	Start TopicStart
+	Stop  messages.TopicStop // zero unless the topic is stopped
 	// Handback names the mirror whose running handback includes the topic. It is derived from that handback.
 	Handback string
 }
@@ -60,7 +61,7 @@ type Topic struct {
 // IsCopyOf reports whether the source topic with the given ID can be the original of t. See
 // [messages.IsSameTopic].
 func (t *Topic) IsCopyOf(source messages.TopicID) bool {
-	return messages.IsSameTopic(source, t.ID, t.Configs[messages.SourceTopicIDConfig])
+	return messages.IsSameTopic(source, t.ID, t.Start.SourceID)
 }
 
 // IsMirrored reports whether t belongs to a mirror and no stop has been requested. t may be nil.
@@ -71,8 +72,8 @@ func (t *Topic) IsMirrored() bool {
 // SourceID returns the ID that t's original is known to have on the source. It is zero if the source has
 // not reported one yet.
 func (t *Topic) SourceID() messages.TopicID {
-	if id, err := messages.ParseTopicID(t.Configs[messages.SourceTopicIDConfig]); err == nil {
-		return id
+	if t.Start.SourceID != nil {
+		return *t.Start.SourceID
 	}
 	return t.ID
 }
@@ -80,9 +81,9 @@ func (t *Topic) SourceID() messages.TopicID {
 // StartOffsets returns what a start position has left out of this topic or of its copy. t may be nil.
 func (t *Topic) StartOffsets() messages.StartOffsets {
 	if t == nil {
-		return ""
+		return nil
 	}
-	return messages.StartOffsets(t.Configs[messages.StartOffsetsConfig])
+	return t.Start.Offsets
 }
 
 // Partition holds the leader and replicas of a partition.

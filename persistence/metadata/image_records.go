@@ -81,6 +81,9 @@ func (t *Topic) emitRecords(add func(Record)) {
 		add(PartitionRecord(t.ID, int32(n), p))
 	}
 	emitConfigRecords(add, messages.ResourceTopic, t.Name, t.Configs)
+	if !t.Start.IsZero() {
+		add(TopicStartRecord(t.ID, t.Start))
+	}
 	if t.Stop != (messages.TopicStop{}) {
 		add(TopicStopRecord(t.ID, t.Stop))
 	}

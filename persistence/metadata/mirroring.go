@@ -2,10 +2,63 @@ package metadata
 
 import (
 	"fmt"
+	"reflect"
 
 	"kagami/messages"
 	"kagami/messages/wire"
 )
+
+// TopicStart is what is stored about the start of a topic's mirroring. It outlasts a stop and the
+// deletion of the mirror.
+type TopicStart struct {
+	// Principal requested the latest start, and is named with any records that the start truncates. It is
+	// empty if that start created the topic.
+	Principal     string
+	Forced        bool // the latest start may truncate records that the source does not have
+	AfterHandback bool // a finished handback made the latest start
+	// OffsetsPending is set from the start of an existing topic until its group offsets have been copied,
+	// and is otherwise 0. Its value is different for each start.
+	OffsetsPending int64
+	// SourceID is the topic's ID on the source, if that may differ from the local ID. The zero ID means
+	// that the source has not reported one yet.
+	SourceID *messages.TopicID
+	// LastEpochs has the leader epoch of each partition's last mirrored batch, so that a failback can use
+	// it after the mirror is deleted or the topic starts mirroring again.
+	LastEpochs messages.Epochs
+	// Offsets is stored by the copy that has left out records, and by its source in a failback, in order
+	// to keep them.
+	Offsets messages.StartOffsets
+}
+
+// IsZero reports whether nothing is stored.
+func (s TopicStart) IsZero() bool { return reflect.ValueOf(s).IsZero() }
+
+// TopicStartRecord returns the record that replaces a topic's [Topic.Start].
+func TopicStartRecord(topic messages.TopicID, s TopicStart) *wire.TopicStartRecord {
+	r := &wire.TopicStartRecord{
+		TopicID: topic, Principal: s.Principal, Forced: s.Forced, AfterHandback: s.AfterHandback,
+		OffsetsPending: s.OffsetsPending, LastEpochs: s.LastEpochs, StartOffsets: s.Offsets,
+	}
+	if s.SourceID != nil {
+		r.HasSourceTopicID, r.SourceTopicID = true, *s.SourceID
+	}
+	return r
+}
+
+func (b *builder) setTopicStart(r *wire.TopicStartRecord) error {
+	t, err := b.mutableTopic(r.TopicID, false)
+	if err != nil {
+		return fmt.Errorf("topic start: %w", err)
+	}
+	t.Start = TopicStart{
+		Principal: r.Principal, Forced: r.Forced, AfterHandback: r.AfterHandback,
+		OffsetsPending: r.OffsetsPending, LastEpochs: nilIfEmpty(r.LastEpochs), Offsets: nilIfEmpty(r.StartOffsets),
+	}
+	if r.HasSourceTopicID {
+		t.Start.SourceID = new(messages.TopicID(r.SourceTopicID))
+	}
+	return nil
+}
 
 // TopicStopRecord returns the record that replaces a topic's [Topic.Stop].
 func TopicStopRecord(topic messages.TopicID, s messages.TopicStop) *wire.TopicStopRecord {
@@ -51,7 +104,15 @@ func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
 	}
 	m.State = MirrorState{Outage: messages.SourceOutage{Since: r.OutageSinceMs, Error: r.OutageError}, Started: r.Started}
 	if r.Declared {
-		m.State.Declared = &Declaration{Source: r.DeclaredSource, Exclude: r.DeclaredExclude}
+		m.State.Declared = &Declaration{Source: nilIfEmpty(r.DeclaredSource), Exclude: nilIfEmpty(r.DeclaredExclude)}
 	}
 	return nil
+}
+
+// nilIfEmpty makes an image independent of whether its records were decoded, which yields empty lists.
+func nilIfEmpty[T any](list []T) []T {
+	if len(list) == 0 {
+		return nil
+	}
+	return list
 }

@@ -31,6 +31,18 @@ func restoreFromSnapshot(t *testing.T, records func(topic messages.TopicID) []Re
 	return restored.New
 }
 
+func TestSnapshotKeepsATopicsStart(t *testing.T) {
+	for _, start := range []TopicStart{
+		{},
+		{SourceID: &messages.TopicID{}},
+		{Principal: "User:a", Forced: true, OffsetsPending: 9, LastEpochs: messages.Epochs{-1, 3}},
+		{AfterHandback: true, SourceID: &messages.TopicID{8}, Offsets: messages.StartOffsets{0, 70}},
+	} {
+		image := restoreFromSnapshot(t, func(id messages.TopicID) []Record { return []Record{TopicStartRecord(id, start)} })
+		require.Equal(t, start, image.Topic("t").Start)
+	}
+}
+
 func TestSnapshotKeepsATopicsStop(t *testing.T) {
 	for _, stop := range []messages.TopicStop{{}, {At: 5, Consistent: true}, {Retired: true}} {
 		image := restoreFromSnapshot(t, func(id messages.TopicID) []Record {

@@ -24,6 +24,7 @@ func (i *Image) Usage() Usage {
 	}
 	for _, t := range i.sorted {
 		addConfigs(t.Name, t.Configs)
+		u.Bytes += len(t.Start.Principal) + 4*len(t.Start.LastEpochs) + 8*len(t.Start.Offsets)
 	}
 	for _, m := range i.mirrors {
 		addConfigs(m.Name, m.Configs)

@@ -48,8 +48,8 @@ func (r Row) Equal() bool { return r.Difference == "" }
 type Topic struct {
 	Name       string
 	Partitions int32
-	SourceID   string // its config messages.SourceTopicIDConfig, or empty
-	Copying    bool   // the topic is being mirrored, so the copy may trail a source that is in use
+	SourceID   *messages.TopicID // see messages.IsSameTopic
+	Copying    bool              // the topic is being mirrored, so the copy may trail a source that is in use
 	// StartOffsets has the offsets below which the copy is not expected to have the source's records.
 	StartOffsets messages.StartOffsets
 }

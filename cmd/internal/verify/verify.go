@@ -22,7 +22,6 @@ import (
 	"kagami/cmd/internal/compare"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/progress"
-	"kagami/internal/config"
 	"kagami/messages"
 )
 
@@ -102,7 +101,7 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string, 
 	if len(names) == 0 {
 		return nil, nil, fmt.Errorf("mirror %s has %w %s", mirror, errNoTopics, patterns)
 	}
-	configs, err := topicConfigs(ctx, cl, names, messages.MirrorNameConfig, messages.SourceTopicIDConfig, config.MirrorStartOffsets, cleanupPolicy)
+	configs, err := topicConfigs(ctx, cl, names, messages.MirrorNameConfig, cleanupPolicy)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -123,8 +122,8 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string, 
 				continue
 			}
 			topics = append(topics, compare.Topic{
-				Name: name, Partitions: int32(len(details[name].Partitions)), SourceID: values[messages.SourceTopicIDConfig], Copying: desired == messages.DesiredActive,
-				StartOffsets: messages.StartOffsets(values[config.MirrorStartOffsets]),
+				Name: name, Partitions: int32(len(details[name].Partitions)), SourceID: new(listed[name].SourceID), Copying: desired == messages.DesiredActive,
+				StartOffsets: listed[name].StartOffsets,
 			})
 		}
 	}
