@@ -8,6 +8,7 @@ package broker
 
 import (
 	"context"
+	"maps"
 	"slices"
 
 	"kagami/internal/config"
@@ -47,7 +48,11 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 }
 
 func listedTopic(t *metadata.Topic) wire.ListClusterMirrorsResponseListedTopic {
-	return wire.ListClusterMirrorsResponseListedTopic{
+	out := wire.ListClusterMirrorsResponseListedTopic{
 		TopicName: t.Name, Retired: t.Stop.Retired, InHandback: t.Handback != "", SourceTopicID: t.SourceID(), StartOffsets: t.Start.Offsets,
 	}
+	for _, name := range slices.Sorted(maps.Keys(t.Sync.Deferred)) {
+		out.DeferredConfigs = append(out.DeferredConfigs, wire.ListClusterMirrorsResponseDeferredConfig{Name: name, Value: t.Sync.Deferred[name]})
+	}
+	return out
 }

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/messages/wire"
 )
 
 // TopicConfigs holds the configs of one source topic, or the error from reading them.
@@ -25,6 +27,26 @@ type TopicConfigs struct {
 // It reads only the given keys, if there are any.
 func (s *Source) TopicConfigs(ctx context.Context, names []string, keys ...string) (map[string]TopicConfigs, error) {
 	return describeTopicConfigs(ctx, s.client, strings.Join(s.cfg.Source.Bootstrap, ","), names, keys)
+}
+
+// DeferredConfigs returns, by topic, the configs that the source's own mirror topics would get at a stop. The
+// result is empty if the source lacks the mirror APIs or has disabled them.
+func (s *Source) DeferredConfigs(ctx context.Context, names []string) (map[string]map[string]string, error) {
+	if known, err := s.supportsAPI(ctx, s.client, Broker{}, wire.KeyListClusterMirrors); !known || err != nil {
+		return nil, err
+	}
+	resp, err := (&wire.ListClusterMirrorsRequest{TopicNames: names}).RequestWith(ctx, s.client)
+	if err != nil {
+		return nil, &ConnectionError{Address: strings.Join(s.cfg.Source.Bootstrap, ","), Request: "ListClusterMirrors", Err: err}
+	}
+	out := map[string]map[string]string{}
+	for _, t := range resp.Topics {
+		out[t.TopicName] = map[string]string{}
+		for _, c := range t.DeferredConfigs {
+			out[t.TopicName][c.Name] = c.Value
+		}
+	}
+	return out, nil
 }
 
 func describeTopicConfigs(ctx context.Context, to kmsg.Requestor, address string, names, keys []string) (map[string]TopicConfigs, error) {

@@ -97,6 +97,9 @@ type ResourceChange struct {
 	Type    ResourceType
 	Name    string
 	Changes []ConfigChange
+	// Deferred, if not empty, replaces the configs that a mirror topic gets when it is stopped. Only an
+	// internal command uses it.
+	Deferred map[string]string `json:",omitempty"`
 }
 
 // CreateMirror creates a cluster mirror without any topics.

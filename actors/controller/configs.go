@@ -52,10 +52,14 @@ type resource struct {
 
 func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfigs) error {
 	r, updated, err := p.changeConfigs(c, cmd)
-	if err == nil {
-		p.addConfigRecords(c.Type, c.Name, r.valuesBeforeChange(), updated)
+	if err != nil {
+		return err
 	}
-	return err
+	p.addConfigRecords(c.Type, c.Name, r.valuesBeforeChange(), updated)
+	if c.Type == messages.ResourceTopic && cmd.Internal {
+		p.storeConfigSync(c)
+	}
+	return nil
 }
 
 // changeConfigs validates a change, and returns the resource and its configs after the change.
@@ -96,9 +100,6 @@ func (p *plan) changeConfigs(c messages.ResourceChange, cmd messages.AlterConfig
 		if err := checkNotInHandback(p.img.Topic(c.Name)); err != nil {
 			return r, nil, err
 		}
-	}
-	if c.Type == messages.ResourceTopic && cmd.Internal {
-		updateCopiedConfigList(c.Changes, updated)
 	}
 	return r, updated, nil
 }
@@ -233,7 +234,7 @@ func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, er
 			return nil, fmt.Errorf("%w: config %q is named twice", messages.ErrInvalidRequest, ch.Name)
 		}
 		seen[ch.Name] = true
-		if err := r.checkSettable(ch, cmd.Internal); err != nil {
+		if err := r.checkSettable(ch); err != nil {
 			if errs = append(errs, err); len(errs) >= configErrorsMax {
 				break
 			}
@@ -250,13 +251,9 @@ func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, er
 }
 
 // checkSettable rejects a config change that the requester may not make, such as setting an unknown
-// or read-only key or changing the retention of an internal topic. There are two exceptions: a
-// request from the cluster itself (internal) may set a topic's deferred configs, and anyone may
-// delete a key that this build does not know.
-func (r resource) checkSettable(ch messages.ConfigChange, internal bool) error {
-	if r.change.Type == messages.ResourceTopic && internal && ch.Name == config.MirrorDeferredConfigs {
-		return nil
-	}
+// or read-only key or changing the retention of an internal topic. Anyone may delete a key that this
+// build does not know.
+func (r resource) checkSettable(ch messages.ConfigChange) error {
 	if ch.Op == messages.ConfigDelete && r.set.Lookup(ch.Name) == nil {
 		return nil
 	}
@@ -359,23 +356,29 @@ func clearSourceIDIfConnectionChanged(old, updated map[string]string) {
 	}
 }
 
-// updateCopiedConfigList records the changes of a config sync in the topic's list of configs that
-// were copied from the source: it adds the keys that were set and removes those that were deleted.
-// Later syncs delete only keys on that list.
-func updateCopiedConfigList(changes []messages.ConfigChange, updated map[string]string) {
-	copied := messages.ParseList(updated[config.MirrorCopiedConfigs])
-	for _, ch := range changes {
-		copied = slices.DeleteFunc(copied, func(k string) bool { return k == ch.Name })
-		if ch.Op != messages.ConfigDelete && ch.Name != config.MirrorDeferredConfigs {
-			copied = append(copied, ch.Name)
+// storeConfigSync stores a config sync's deferred configs, and updates the topic's list of copied configs:
+// it adds the keys that were set and removes those that were deleted. Later syncs delete only keys on
+// that list.
+func (p *plan) storeConfigSync(c messages.ResourceChange) {
+	t := p.img.Topic(c.Name)
+	sync := metadata.ConfigSync{Copied: slices.Clone(t.Sync.Copied), Deferred: t.Sync.Deferred}
+	for _, ch := range c.Changes {
+		sync.Copied = slices.DeleteFunc(sync.Copied, func(k string) bool { return k == ch.Name })
+		if ch.Op != messages.ConfigDelete {
+			sync.Copied = append(sync.Copied, ch.Name)
 		}
 	}
-	slices.Sort(copied)
-	if len(copied) == 0 {
-		delete(updated, config.MirrorCopiedConfigs)
-		return
+	slices.Sort(sync.Copied)
+	if len(c.Deferred) > 0 {
+		sync.Deferred = c.Deferred
 	}
-	updated[config.MirrorCopiedConfigs] = messages.FormatList(copied)
+	p.setConfigSync(t, sync)
+}
+
+func (p *plan) setConfigSync(t *metadata.Topic, sync metadata.ConfigSync) {
+	if !sync.Equal(t.Sync) {
+		p.addRecords(metadata.ConfigSyncRecord(t.ID, sync))
+	}
 }
 
 // addConfigRecords adds a record for every key that differs between the two maps.

@@ -108,11 +108,11 @@ func TestInternalConfigChangesTrackCopiedKeysAndSourceID(t *testing.T) {
 	// commands. flush.ms is set by a user, so it is not listed.
 	w.mustRun(alter(messages.ResourceTopic, "t", set("flush.ms", "1")...))
 	requireItemErrors(t, internal(messages.ResourceTopic, "t", set("retention.ms", "5", "cleanup.policy", "compact")...), nil)
-	if got := w.topicConfig("t", config.MirrorCopiedConfigs); got != "cleanup.policy,retention.ms" {
+	if got := messages.FormatList(w.img.Topic("t").Sync.Copied); got != "cleanup.policy,retention.ms" {
 		t.Fatalf("copied %q", got)
 	}
 	requireItemErrors(t, internal(messages.ResourceTopic, "t", messages.ConfigChange{Name: "cleanup.policy", Op: messages.ConfigDelete}), nil)
-	if got := w.topicConfig("t", config.MirrorCopiedConfigs); got != "retention.ms" || w.topicConfig("t", "cleanup.policy") != "" || w.topicConfig("t", "flush.ms") != "1" {
+	if got := messages.FormatList(w.img.Topic("t").Sync.Copied); got != "retention.ms" || w.topicConfig("t", "cleanup.policy") != "" || w.topicConfig("t", "flush.ms") != "1" {
 		t.Fatalf("copied %q, configs %v", got, w.img.Topic("t").Configs)
 	}
 	requireItemErrors(t, internal(messages.ResourceTopic, "plain", set("retention.ms", "5")...), messages.ErrInvalidMirrorStates)

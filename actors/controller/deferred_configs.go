@@ -1,6 +1,8 @@
 package controller
 
 import (
+	"strings"
+
 	"kagami/internal/config"
 	"kagami/persistence/metadata"
 )
@@ -24,9 +26,8 @@ func (p *plan) applyDeferredConfigsThatFit(topics []string) {
 // batch, so no node accepts a write without them. Values that are the default anyway are left out, to
 // keep a stop of many topics small.
 func (p *plan) applyDeferredConfigs(t *metadata.Topic) {
-	deferred := config.ParseDeferred(t.Configs[config.MirrorDeferredConfigs])
 	for _, key := range config.Deferred() {
-		value, known := deferred[key]
+		value, known := t.Sync.Deferred[key]
 		if _, set := t.Configs[key]; set || !known {
 			continue
 		}
@@ -40,8 +41,12 @@ func (p *plan) applyDeferredConfigs(t *metadata.Topic) {
 // stop can set the source's newer values. If the source is never read, that stop restores the
 // topic's own.
 func (p *plan) deferConfigs(t *metadata.Topic) {
-	p.updateTopicConfig(t.Name, config.MirrorDeferredConfigs, config.FormatDeferred(t.Configs))
+	deferred := map[string]string{}
 	for _, key := range config.Deferred() {
+		if value, ok := t.Configs[key]; ok {
+			deferred[key] = strings.TrimSpace(value)
+		}
 		p.updateTopicConfig(t.Name, key, "")
 	}
+	p.setConfigSync(t, metadata.ConfigSync{Copied: t.Sync.Copied, Deferred: deferred})
 }

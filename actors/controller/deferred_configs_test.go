@@ -18,8 +18,8 @@ func TestStopAppliesSourceTimestampConfigs(t *testing.T) {
 	w.createMirror("m")
 	w.startTopics("m", "t")
 	sync := func(values map[string]string) {
-		c := alter(messages.ResourceTopic, "t", set(config.MirrorDeferredConfigs, config.FormatDeferred(values))...)
-		requireItemErrors(t, w.run(c), messages.ErrInvalidConfig)
+		c := messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: messages.ResourceTopic, Name: "t", Deferred: values}}}
+		require.Empty(t, decide(w.img, c, w.env).records, "a client cannot store deferred configs")
 		c.Internal = true
 		w.mustRun(c)
 	}
@@ -60,13 +60,13 @@ func stopManyTopics(t *testing.T, topics, nameLength int) (*fixture, []string) {
 	t.Helper()
 	w := newFixture(t, 1)
 	w.createMirror("m")
-	deferred := config.FormatDeferred(map[string]string{config.MessageTimestampType: "LogAppendTime", config.MessageTimestampBefore: "5", config.MessageTimestampAfter: "6"})
+	deferred := map[string]string{config.MessageTimestampType: "LogAppendTime", config.MessageTimestampBefore: "5", config.MessageTimestampAfter: "6"}
 	var records []metadata.Record
 	for i := range topics {
 		name, id := fmt.Sprintf("%0*d", nameLength, i), messages.TopicID{1, byte(i >> 8), byte(i)}
 		records = append(records, &wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}),
 			metadata.ConfigRecord(messages.ResourceTopic, name, config.MirrorName, new("m")),
-			metadata.ConfigRecord(messages.ResourceTopic, name, config.MirrorDeferredConfigs, &deferred))
+			metadata.ConfigSyncRecord(id, metadata.ConfigSync{Deferred: deferred}))
 	}
 	w.apply(records)
 	d := decide(w.img, messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}, AtMillis: 1, Consistent: true}, w.env)

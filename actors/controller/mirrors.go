@@ -77,9 +77,7 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 		p.setConfig(messages.ResourceTopic, t.Name, config.MirrorName, nil)
 		p.setStart(t.ID, withLastEpochs(t.Start, c.LastEpochs[t.Name]))
 		p.setStop(t, messages.TopicStop{})
-		if _, ok := t.Configs[config.MirrorCopiedConfigs]; ok {
-			p.setConfig(messages.ResourceTopic, t.Name, config.MirrorCopiedConfigs, nil)
-		}
+		p.setConfigSync(t, metadata.ConfigSync{Deferred: t.Sync.Deferred})
 	}
 	p.releaseCopies(c.Name)
 	if p.img.Handback(c.Name) != nil {

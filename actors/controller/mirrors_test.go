@@ -415,7 +415,6 @@ func TestClientsCannotSetMirrorName(t *testing.T) {
 		"append":        alter(messages.ResourceTopic, "t", messages.ConfigChange{Name: "mirror.name", Op: messages.ConfigAppend, Value: new("x")}),
 		"by the node":   {Internal: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources},
 		"replace":       {Replace: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources},
-		"copied list":   alter(messages.ResourceTopic, "t", set(config.MirrorCopiedConfigs, "x")...),
 		"validate only": {ValidateOnly: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources},
 	} {
 		before := w.img.Offset()

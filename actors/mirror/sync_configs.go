@@ -87,12 +87,12 @@ func (s *syncer) followChains(ctx context.Context, read map[string]fetch.TopicCo
 	}
 	s.findings.Set(string(protection.KindChain), note...)
 	for chunk := range slices.Chunk(chained, configChunkSize) {
-		hidden, err := s.source.TopicConfigs(ctx, chunk, config.MirrorDeferredConfigs)
+		deferred, err := s.source.DeferredConfigs(ctx, chunk)
 		if err != nil {
 			return err
 		}
 		for _, name := range chunk {
-			maps.Copy(read[name].Defaults, config.ParseDeferred(hidden[name].Overrides[config.MirrorDeferredConfigs]))
+			maps.Copy(read[name].Defaults, deferred[name])
 		}
 	}
 	return nil
@@ -198,7 +198,7 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 		changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: &value})
 		now[key] = value
 	}
-	for _, key := range messages.ParseList(t.Configs[config.MirrorCopiedConfigs]) {
+	for _, key := range t.Sync.Copied {
 		_, set := source[key]
 		// Keep retention and compaction settings even if the source no longer reports them,
 		// because this cluster's defaults could delete records.
@@ -209,30 +209,30 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 		changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigDelete})
 		delete(now, key)
 	}
-	changes = append(changes, p.planDeferred(t, read)...)
+	deferred := p.planDeferred(t, read)
 	// Clear the flag that marks the topic as awaiting its first config sync, but only if the
 	// source's retention and compaction settings are known. They are not known if the source topic
 	// is itself a mirror topic that has this flag, because it then reports only broker defaults.
 	if configsPending(t.Configs) && cleanupKnown && !configsPending(read.Overrides) {
 		changes = append(changes, messages.ConfigChange{Name: config.MirrorConfigsPending, Op: messages.ConfigDelete})
 	}
-	if len(changes) == 0 {
+	if len(changes) == 0 && deferred == nil {
 		return
 	}
 	if err := validateKnownConfigs(now); err != nil {
 		p.notes = append(p.notes, topicNote{topic: t.Name, text: fmt.Sprintf("skipping all configs of the topic, because the result would be invalid: %v", err)})
 		return
 	}
-	p.changes = append(p.changes, messages.ResourceChange{Type: messages.ResourceTopic, Name: t.Name, Changes: changes})
+	p.changes = append(p.changes, messages.ResourceChange{Type: messages.ResourceTopic, Name: t.Name, Changes: changes, Deferred: deferred})
 }
 
 // timestampDifference is the limit for timestamps in both directions that Kafka had before 4.0. Since
 // 3.6 it applies only in a direction that has no limit of its own (KIP-937).
 const timestampDifference = "message.timestamp.difference.max.ms"
 
-// planDeferred returns the change, if any, that stores the source's effective values of the configs in
-// [config.Deferred] for the stop.
-func (p *configsPlan) planDeferred(t *metadata.Topic, read fetch.TopicConfigs) []messages.ConfigChange {
+// planDeferred returns the source's effective values of the configs in [config.Deferred], or nil if
+// they are already stored for the stop.
+func (p *configsPlan) planDeferred(t *metadata.Topic, read fetch.TopicConfigs) map[string]string {
 	source := maps.Collect(maps.All(read.Defaults))
 	maps.Copy(source, read.Overrides)
 	// A source that has a timestamp type but lacks a limit accepts every timestamp.
@@ -243,7 +243,7 @@ func (p *configsPlan) planDeferred(t *metadata.Topic, read fetch.TopicConfigs) [
 			}
 		}
 	}
-	deferred := config.ParseDeferred(t.Configs[config.MirrorDeferredConfigs])
+	deferred := maps.Collect(maps.All(t.Sync.Deferred))
 	for _, key := range config.Deferred() {
 		value, known := source[key]
 		if !known {
@@ -253,12 +253,12 @@ func (p *configsPlan) planDeferred(t *metadata.Topic, read fetch.TopicConfigs) [
 			p.notes = append(p.notes, topicNote{topic: t.Name, text: err.Error()})
 			continue
 		}
-		deferred[key] = value
+		deferred[key] = strings.TrimSpace(value)
 	}
-	if list := config.FormatDeferred(deferred); list != t.Configs[config.MirrorDeferredConfigs] {
-		return []messages.ConfigChange{{Name: config.MirrorDeferredConfigs, Op: messages.ConfigSet, Value: &list}}
+	if maps.Equal(deferred, t.Sync.Deferred) {
+		return nil
 	}
-	return nil
+	return deferred
 }
 
 // validateKnownConfigs validates a complete set of topic configs, ignoring keys that this build does not

@@ -75,23 +75,23 @@ func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 		n.startTopics(src, "t")
 		n.alter(messages.ResourceTopic, "t", throttled, "0:1")
 		n.alter(messages.ResourceTopic, "t", "segment.bytes", "1048576")
-		current := func(want map[string]string) func() error {
+		current := func(want map[string]string, copied ...string) func() error {
 			return func() error {
-				got := maps.Clone(n.store.Image().Topic("t").Configs)
+				topic := n.store.Image().Topic("t")
+				got := maps.Clone(topic.Configs)
 				delete(got, config.MirrorName)
-				delete(got, config.MirrorDeferredConfigs)
-				if !maps.Equal(got, want) {
-					return fmt.Errorf("%v, want %v", got, want)
+				if !maps.Equal(got, want) || !slices.Equal(topic.Sync.Copied, copied) {
+					return fmt.Errorf("%v with %v copied, want %v with %v", got, topic.Sync.Copied, want, copied)
 				}
 				return nil
 			}
 		}
 		first := map[string]string{
-			"segment.ms": "3600000", "cleanup.policy": "compact", throttled: "0:1", "segment.bytes": "1048576", config.MirrorCopiedConfigs: "cleanup.policy,segment.ms",
+			"segment.ms": "3600000", "cleanup.policy": "compact", throttled: "0:1", "segment.bytes": "1048576",
 		}
-		testkit.Await(t, "copied", current(first))
+		testkit.Await(t, "copied", current(first, "cleanup.policy", "segment.ms"))
 		n.alter(messages.ResourceTopic, "t", "segment.ms", "7") // the next config sync must restore the source's value
-		testkit.Await(t, "copied again", current(first))
+		testkit.Await(t, "copied again", current(first, "cleanup.policy", "segment.ms"))
 
 		// After a restart the node still knows which configs it copied, so it removes the one that the
 		// source has deleted.
@@ -100,8 +100,7 @@ func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 		n = startNode(t, dir)
 		second := maps.Clone(first)
 		delete(second, "segment.ms")
-		second[config.MirrorCopiedConfigs] = "cleanup.policy"
-		testkit.Await(t, "removed here too", current(second))
+		testkit.Await(t, "removed here too", current(second, "cleanup.policy"))
 		n.awaitSync()
 		require.Len(t, n.logs.FilterMessage(unsupportedConfigsWarning).All(), 1, "the warning must be logged once")
 
@@ -117,7 +116,7 @@ func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 			}
 			src.Update(func(s *stub.State) { s.Topics["t"].Configs["segment.ms"] = "1" })
 			n.awaitSync()
-			require.NoError(t, current(second)())
+			require.NoError(t, current(second, "cleanup.policy")())
 		}
 	})
 }

@@ -150,7 +150,7 @@ func TestOnlyDynamicConfigsAreSettable(t *testing.T) {
 	}{
 		{Topic(), RetentionMs, true},
 		{Topic(), MirrorName, false},
-		{Topic(), MirrorCopiedConfigs, false},
+		{Mirror(), MirrorACLBlockedBy, false},
 		{Mirror(), MirrorSourceClusterID, true},
 		{Mirror(), MirrorTopicsInclude, true},
 		{Broker(), MirrorThrottledRate, true},

@@ -10,15 +10,6 @@ import (
 const (
 	MirrorName = messages.MirrorNameConfig
 
-	// MirrorCopiedConfigs lists the topic's configs that were copied from the source, to
-	// distinguish them from local overrides. The controller maintains it.
-	MirrorCopiedConfigs = "mirror.copied.configs"
-
-	// MirrorDeferredConfigs holds the values that the [Deferred] configs get when the topic is stopped,
-	// as written by [FormatDeferred]. Config sync stores them in advance, because the source may be
-	// down at the stop.
-	MirrorDeferredConfigs = "mirror.deferred.configs"
-
 	// MirrorConfigsPending is set from the start of mirroring until the source's topic configs have
 	// been copied. While it is set, retention and compaction do not run on the topic.
 	MirrorConfigsPending = "mirror.configs.pending"
@@ -167,9 +158,6 @@ func topicMirrorDefs() []Def {
 			Doc: "Suspends retention and compaction. It is set from the start of mirroring until the source's topic configs have been copied. If it remains after a failover, set cleanup.policy and the retention limits, then delete it."},
 		{Name: MirrorWriteFence, Type: TypeString,
 			Doc: "If set, produce requests fail with POLICY_VIOLATION and this text. kagami switchover sets it on the source, and kagami handback finish on this cluster. It is deleted when the topic starts or stops mirroring. Never copied from the source."},
-		{Name: MirrorDeferredConfigs, Type: TypeList, Change: ChangeNever, Internal: true, Doc: "Configs of the source's topic that take effect at the stop."},
-		{Name: MirrorCopiedConfigs, Type: TypeList, Change: ChangeNever, Internal: true,
-			Doc: "Keys of this topic that were copied from the source."},
 	}
 }
 

@@ -93,7 +93,7 @@ func (m *ListClusterMirrorsResponse) read(r *reader, v int16) {
 		t := &it.value
 		switch it.tag {
 		case 2120:
-			if n := t.arrayLen(21, true); n >= 0 {
+			if n := t.arrayLen(22, true); n >= 0 {
 				m.Topics = make([]ListClusterMirrorsResponseListedTopic, 0, min(n, prealloc))
 				for ; n > 0 && t.err == nil; n-- {
 					var e ListClusterMirrorsResponseListedTopic
@@ -221,6 +221,8 @@ type ListClusterMirrorsResponseListedTopic struct {
 	SourceTopicID messages.TopicID `json:"sourceTopicId"`
 	// For each partition, the offset below which a start position has left out records.
 	StartOffsets []int64 `json:"startOffsets"`
+	// The configs that take effect when the topic is stopped.
+	DeferredConfigs []ListClusterMirrorsResponseDeferredConfig `json:"deferredConfigs"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -233,6 +235,7 @@ func (m *ListClusterMirrorsResponseListedTopic) Default() {
 	m.InHandback = false
 	m.SourceTopicID = messages.TopicID{}
 	m.StartOffsets = nil
+	m.DeferredConfigs = nil
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -243,7 +246,7 @@ func NewListClusterMirrorsResponseListedTopic() ListClusterMirrorsResponseListed
 	return m
 }
 
-func (m *ListClusterMirrorsResponseListedTopic) append(dst []byte, _ int16) []byte {
+func (m *ListClusterMirrorsResponseListedTopic) append(dst []byte, v int16) []byte {
 	dst = appendString(dst, m.TopicName, true)
 	dst = kbin.AppendBool(dst, m.Retired)
 	dst = kbin.AppendBool(dst, m.InHandback)
@@ -252,13 +255,17 @@ func (m *ListClusterMirrorsResponseListedTopic) append(dst []byte, _ int16) []by
 	for i := range m.StartOffsets {
 		dst = kbin.AppendInt64(dst, m.StartOffsets[i])
 	}
+	dst = appendArrayLen(dst, len(m.DeferredConfigs), true)
+	for i := range m.DeferredConfigs {
+		dst = m.DeferredConfigs[i].append(dst, v)
+	}
 
 	dst = appendUnknownTags(dst, &m.UnknownTags)
 
 	return dst
 }
 
-func (m *ListClusterMirrorsResponseListedTopic) read(r *reader, _ int16) {
+func (m *ListClusterMirrorsResponseListedTopic) read(r *reader, v int16) {
 	m.TopicName = r.string(true)
 	m.Retired = r.bool()
 	m.InHandback = r.bool()
@@ -271,6 +278,57 @@ func (m *ListClusterMirrorsResponseListedTopic) read(r *reader, _ int16) {
 			m.StartOffsets = append(m.StartOffsets, e)
 		}
 	}
+	if n := r.arrayLen(3, true); n >= 0 {
+		m.DeferredConfigs = make([]ListClusterMirrorsResponseDeferredConfig, 0, min(n, prealloc))
+		for ; n > 0 && r.err == nil; n-- {
+			var e ListClusterMirrorsResponseDeferredConfig
+			e.Default()
+			e.read(r, v)
+			m.DeferredConfigs = append(m.DeferredConfigs, e)
+		}
+	}
+
+	r.unknownTags(&m.UnknownTags)
+
+}
+
+// ListClusterMirrorsResponseDeferredConfig is part of [ListClusterMirrorsResponse].
+type ListClusterMirrorsResponseDeferredConfig struct {
+	// Name of the config.
+	Name string `json:"name"`
+	// Its value.
+	Value string `json:"value"`
+
+	// UnknownTags preserves tagged fields that are not in the schema.
+	UnknownTags kmsg.Tags `json:"-"`
+}
+
+// Default sets every field to its default.
+func (m *ListClusterMirrorsResponseDeferredConfig) Default() {
+	m.Name = ""
+	m.Value = ""
+	m.UnknownTags = kmsg.Tags{}
+}
+
+// NewListClusterMirrorsResponseDeferredConfig returns a struct with all defaults.
+func NewListClusterMirrorsResponseDeferredConfig() ListClusterMirrorsResponseDeferredConfig {
+	var m ListClusterMirrorsResponseDeferredConfig
+	m.Default()
+	return m
+}
+
+func (m *ListClusterMirrorsResponseDeferredConfig) append(dst []byte, _ int16) []byte {
+	dst = appendString(dst, m.Name, true)
+	dst = appendString(dst, m.Value, true)
+
+	dst = appendUnknownTags(dst, &m.UnknownTags)
+
+	return dst
+}
+
+func (m *ListClusterMirrorsResponseDeferredConfig) read(r *reader, _ int16) {
+	m.Name = r.string(true)
+	m.Value = r.string(true)
 
 	r.unknownTags(&m.UnknownTags)
 

@@ -141,6 +141,8 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrRemoveUserScramCredentialRecord()
 	case 206:
 		return NewPtrSettingOwnersRecord()
+	case 210:
+		return NewPtrTopicConfigSyncRecord()
 	case 209:
 		return NewPtrTopicStartRecord()
 	case 207:
@@ -237,6 +239,7 @@ func allMessages() map[string]codec {
 		"RemoveTopicRecord":                          NewPtrRemoveTopicRecord(),
 		"RemoveUserScramCredentialRecord":            NewPtrRemoveUserScramCredentialRecord(),
 		"SettingOwnersRecord":                        NewPtrSettingOwnersRecord(),
+		"TopicConfigSyncRecord":                      NewPtrTopicConfigSyncRecord(),
 		"TopicStartRecord":                           NewPtrTopicStartRecord(),
 		"TopicStopRecord":                            NewPtrTopicStopRecord(),
 		"TopicRecord":                                NewPtrTopicRecord(),
@@ -288,6 +291,8 @@ func metadataRecordName(key int16) string {
 		return "RemoveUserScramCredentialRecord"
 	case 206:
 		return "SettingOwnersRecord"
+	case 210:
+		return "TopicConfigSyncRecord"
 	case 209:
 		return "TopicStartRecord"
 	case 207:

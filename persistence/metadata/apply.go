@@ -79,6 +79,8 @@ func (b *builder) apply(offset int64, r Record) error {
 		return b.setConfig(r)
 	case *wire.TopicStartRecord:
 		return b.setTopicStart(r)
+	case *wire.TopicConfigSyncRecord:
+		return b.setConfigSync(r)
 	case *wire.TopicStopRecord:
 		return b.setTopicStop(r)
 	case *wire.MirrorStateRecord:

@@ -53,6 +53,7 @@ type Topic struct {
 	Desired messages.Desired
 
 	Start TopicStart
+	Sync  ConfigSync
 	Stop  messages.TopicStop // zero unless the topic is stopped
 	// Handback names the mirror whose running handback includes the topic. It is derived from that handback.
 	Handback string

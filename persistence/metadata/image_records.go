@@ -84,6 +84,9 @@ func (t *Topic) emitRecords(add func(Record)) {
 	if !t.Start.IsZero() {
 		add(TopicStartRecord(t.ID, t.Start))
 	}
+	if !t.Sync.Equal(ConfigSync{}) {
+		add(ConfigSyncRecord(t.ID, t.Sync))
+	}
 	if t.Stop != (messages.TopicStop{}) {
 		add(TopicStopRecord(t.ID, t.Stop))
 	}

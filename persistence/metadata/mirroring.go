@@ -2,7 +2,9 @@ package metadata
 
 import (
 	"fmt"
+	"maps"
 	"reflect"
+	"slices"
 
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -56,6 +58,41 @@ func (b *builder) setTopicStart(r *wire.TopicStartRecord) error {
 	}
 	if r.HasSourceTopicID {
 		t.Start.SourceID = new(messages.TopicID(r.SourceTopicID))
+	}
+	return nil
+}
+
+// ConfigSync is what is stored about the sync of a topic's configs from the source.
+type ConfigSync struct {
+	// Copied has the sorted names of the configs that were copied, to distinguish them from local overrides.
+	Copied []string
+	// Deferred has the values that the configs in config.Deferred get when the topic is stopped. They are
+	// stored in advance, because the source may be down at the stop.
+	Deferred map[string]string
+}
+
+// Equal reports whether s and o have the same content.
+func (s ConfigSync) Equal(o ConfigSync) bool {
+	return slices.Equal(s.Copied, o.Copied) && maps.Equal(s.Deferred, o.Deferred)
+}
+
+// ConfigSyncRecord returns the record that replaces a topic's [Topic.Sync].
+func ConfigSyncRecord(topic messages.TopicID, s ConfigSync) *wire.TopicConfigSyncRecord {
+	r := &wire.TopicConfigSyncRecord{TopicID: topic, Copied: s.Copied}
+	for _, name := range slices.Sorted(maps.Keys(s.Deferred)) {
+		r.Deferred = append(r.Deferred, wire.TopicConfigSyncRecordDeferredConfig{Name: name, Value: s.Deferred[name]})
+	}
+	return r
+}
+
+func (b *builder) setConfigSync(r *wire.TopicConfigSyncRecord) error {
+	t, err := b.mutableTopic(r.TopicID, false)
+	if err != nil {
+		return fmt.Errorf("config sync: %w", err)
+	}
+	t.Sync = ConfigSync{Copied: nilIfEmpty(r.Copied)}
+	for _, c := range r.Deferred {
+		t.Sync.Deferred = setOrDelete(t.Sync.Deferred, c.Name, &c.Value)
 	}
 	return nil
 }

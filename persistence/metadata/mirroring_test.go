@@ -43,6 +43,13 @@ func TestSnapshotKeepsATopicsStart(t *testing.T) {
 	}
 }
 
+func TestSnapshotKeepsATopicsConfigSync(t *testing.T) {
+	for _, sync := range []ConfigSync{{}, {Copied: []string{"a", "b"}}, {Deferred: map[string]string{"c": "1", "d": "2"}}} {
+		image := restoreFromSnapshot(t, func(id messages.TopicID) []Record { return []Record{ConfigSyncRecord(id, sync)} })
+		require.Equal(t, sync, image.Topic("t").Sync)
+	}
+}
+
 func TestSnapshotKeepsATopicsStop(t *testing.T) {
 	for _, stop := range []messages.TopicStop{{}, {At: 5, Consistent: true}, {Retired: true}} {
 		image := restoreFromSnapshot(t, func(id messages.TopicID) []Record {

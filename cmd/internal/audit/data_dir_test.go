@@ -206,7 +206,7 @@ func (d *testDataDir) writeLifecycle() {
 	d.writeState("m", "t", 1, messages.StateMirroring, unknown, 0, with("aligned (finish-truncation)")...)
 	gap := []string{"gap", fmt.Sprintf("from=5 to=9 at=%d", d.millis)}
 	d.writeState("m", "t", 1, messages.StateMirroring, unknown, 0, with("cut or gap", gap...)...)
-	d.writeMetadata(node, configRecord(messages.ResourceTopic, "t", "retention.ms", "1000"), configRecord(messages.ResourceTopic, "t", "mirror.copied.configs", "retention.ms"))
+	d.writeMetadata(node, configRecord(messages.ResourceTopic, "t", "retention.ms", "1000"), metadata.ConfigSyncRecord(messages.TopicID{15: 1}, metadata.ConfigSync{Copied: []string{"retention.ms"}}))
 	d.writeMetadata(node, epochBumpRecord(1, 0, 10), epochBumpRecord(1, 1, 10))
 	bob := messages.Requester{Principal: "User:bob", ClientID: "ops", Host: "10.0.0.8", RequestID: "2-b-9"}
 	d.writeMetadata(bob, mirrorConfig("bootstrap.servers", "a3:9092"), withNullValue(mirrorConfig("sasl.jaas.config", "")))
