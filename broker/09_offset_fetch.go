@@ -141,7 +141,8 @@ func (s *Server) groupOffsetsByTopic(r *request, img *metadata.Image, positions 
 		}
 		if n := len(out); n == 0 || out[n-1].Topic != p.Topic {
 			rt := kmsg.NewOffsetFetchResponseGroupTopic()
-			if rt.Topic = p.Topic; t != nil {
+			rt.Topic = p.Topic
+			if t != nil {
 				rt.TopicID = t.ID
 			}
 			out = append(out, rt)

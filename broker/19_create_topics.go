@@ -48,7 +48,8 @@ func extractMirrorInfo(src []byte) ([]byte, map[int]messages.TopicID, error) {
 			skipTags(&r, true)
 		}
 		copied = len(src) - len(r.Src)
-		if skipTags(&r, true); !r.Ok() {
+		skipTags(&r, true)
+		if !r.Ok() {
 			return nil, nil, r.Complete()
 		}
 	}
@@ -70,7 +71,8 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 		t := &req.Topics[i]
 		nt, err := s.validateNewTopic(r, t, seen[t.Topic])
 		if id, set := r.mirrorIDs[i]; set && err == nil {
-			if nt.ID = id; id.IsZero() {
+			nt.ID = id
+			if id.IsZero() {
 				err = fmt.Errorf("%w: MirrorInfo has no topic id; use the id of the source topic", messages.ErrInvalidRequest)
 			}
 		}

@@ -117,7 +117,8 @@ func (s *Server) prepareRelay(ctx context.Context, r *request, req *wire.RelayTo
 		return nil, fmt.Errorf("%w: decode the relayed request: %w", messages.ErrInvalidRequest, err)
 	}
 	check := relayCheck{s: s, r: r, mirror: m.Name}
-	if check.request(inner); check.err != nil {
+	check.request(inner)
+	if check.err != nil {
 		return nil, check.err
 	}
 	if relay := &r.conn.relay; relay.mirror != m.Name || !maps.Equal(relay.configs, m.Configs) {

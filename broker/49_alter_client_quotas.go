@@ -26,7 +26,8 @@ func (s *Server) handleAlterClientQuotas(ctx context.Context, r *request) reply 
 		if !s.allowedCluster(r, OpAlterConfigs) {
 			err = r.deniedCluster(OpAlterConfigs)
 		}
-		if items[i].Err = err; err == nil {
+		items[i].Err = err
+		if err == nil {
 			sent = append(sent, i)
 			cmd.Entries = append(cmd.Entries, entry)
 		}

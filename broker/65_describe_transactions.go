@@ -23,7 +23,8 @@ func (s *Server) handleDescribeTransactions(ctx context.Context, r *request) rep
 		state := kmsg.NewDescribeTransactionsResponseTransactionState()
 		state.TransactionalID = id
 		out, err := s.lookUpTxn(ctx, r, id)
-		if state.ErrorCode = r.errorCode(err); err == nil {
+		state.ErrorCode = r.errorCode(err)
+		if err == nil {
 			s.describeTxn(r, &state, out)
 		}
 		resp.TransactionStates = append(resp.TransactionStates, state)

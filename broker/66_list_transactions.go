@@ -40,7 +40,8 @@ func (s *Server) handleListTransactions(ctx context.Context, r *request) reply {
 	if err == nil {
 		list, err = s.deps.Transactions.List(ctx)
 	}
-	if resp.ErrorCode = r.errorCode(err); err != nil {
+	resp.ErrorCode = r.errorCode(err)
+	if err != nil {
 		return respond(resp)
 	}
 	slices.SortFunc(list, func(a, b txns.Listed) int { return strings.Compare(a.ID, b.ID) })

@@ -49,7 +49,8 @@ func (s *Server) handleListConfigResources(_ context.Context, r *request) reply 
 			resp.ConfigResources = append(resp.ConfigResources, kmsg.ListConfigResourcesResponseConfigResource{Name: n, Type: typ})
 		}
 	}
-	if resp.ErrorCode = r.errorCode(err); err != nil {
+	resp.ErrorCode = r.errorCode(err)
+	if err != nil {
 		resp.ConfigResources = []kmsg.ListConfigResourcesResponseConfigResource{}
 	}
 	return respond(resp)

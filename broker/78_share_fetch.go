@@ -144,7 +144,8 @@ func (q *shareRequest) fetch(ctx context.Context, req *kmsg.ShareFetchRequest, r
 		}
 		stop := q.s.clock.AfterFunc(retryAt.Sub(q.s.clock.Now()), notify)
 		woken := waiter.waitForChange(ctx, wake, nil)
-		if stop(); !woken {
+		stop()
+		if !woken {
 			return
 		}
 	}

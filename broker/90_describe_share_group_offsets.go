@@ -30,7 +30,8 @@ func (s *Server) handleDescribeShareGroupOffsets(ctx context.Context, r *request
 		g := kmsg.NewDescribeShareGroupOffsetsResponseGroup()
 		g.GroupID = req.Groups[i].GroupID
 		topics, err := s.describeShareGroupOffsets(ctx, r, img, &req.Groups[i])
-		if g.Topics = topics; err != nil {
+		g.Topics = topics
+		if err != nil {
 			g.Topics, g.ErrorCode, g.ErrorMessage = nil, r.errorCode(err), errorText(err)
 		}
 		resp.Groups = append(resp.Groups, g)

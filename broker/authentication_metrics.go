@@ -199,7 +199,8 @@ func (s *Server) Principals(listener string) (names []string) {
 	defer s.mu.Unlock()
 	for _, l := range s.listeners {
 		for principal := range l.auth.principals.Range {
-			if name, _ := principal.(string); l.Name == listener {
+			name, _ := principal.(string)
+			if l.Name == listener {
 				names = append(names, name)
 			}
 		}

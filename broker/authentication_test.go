@@ -368,7 +368,8 @@ func FuzzAuthenticationOrder(f *testing.F) {
 				if response, err := c.readFrame(); err != nil || len(response) > 0 {
 					return
 				}
-				if bare = false; user != "" && user != who {
+				bare = false
+				if user != "" && user != who {
 					t.Fatalf("%s became %s", user, who)
 				}
 				user = who

@@ -119,7 +119,8 @@ func (c *conn) run(ctx context.Context) {
 	close(quit)
 	cancel(net.ErrClosed)
 	_ = c.nc.Close()
-	if readErr := <-readerDone; err == nil {
+	readErr := <-readerDone
+	if err == nil {
 		err = readErr
 	}
 	for f := range c.frames { // free the requests that will not be handled
@@ -390,7 +391,8 @@ func (c *conn) writeReply(ctx context.Context, a *api, f frame, rep reply, throt
 	switch {
 	case rep.drop != nil:
 		if errors.Is(rep.drop, errOtherBroker) {
-			if onEncoded(); f.key == kmsg.DescribeConfigs.Int16() { // it is not about the guest itself
+			onEncoded()
+			if f.key == kmsg.DescribeConfigs.Int16() { // it is not about the guest itself
 				if ok, err := c.forward(ctx, f); ok {
 					return err
 				}

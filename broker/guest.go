@@ -225,7 +225,8 @@ func (s *Server) handleGuestFetch(ctx context.Context, r *request) reply {
 func (f *pendingFetch) readGuestPartitions(ctx context.Context, denied error) (due bool) {
 	total := 0
 	for _, t := range f.targets {
-		if t.reset(); denied != nil {
+		t.reset()
+		if denied != nil {
 			t.fail(f.r, denied)
 			continue
 		}

@@ -193,7 +193,8 @@ func (s *Server) handleGuestAPIVersions(ctx context.Context, r *request) reply {
 	}
 	resp.SupportedFeatures, resp.FinalizedFeatures, resp.FinalizedFeaturesEpoch = host.SupportedFeatures, host.FinalizedFeatures, host.FinalizedFeaturesEpoch
 	for _, k := range host.ApiKeys {
-		if a := s.byKey[k.ApiKey]; guestDecodes(k.ApiKey) {
+		a := s.byKey[k.ApiKey]
+		if guestDecodes(k.ApiKey) {
 			k.MinVersion, k.MaxVersion = max(k.MinVersion, a.min), min(k.MaxVersion, a.max)
 		}
 		if !isTelemetry(k.ApiKey) {
@@ -239,7 +240,8 @@ type guestExchange struct {
 // Next implements [sasl.Exchange].
 func (e *guestExchange) Next(ctx context.Context, token []byte) (response []byte, done bool, err error) {
 	c := e.c
-	if e.steps++; e.own != nil && !e.forward {
+	e.steps++
+	if e.own != nil && !e.forward {
 		response, done, err = e.own.Next(ctx, token)
 		if done && e.steps == 1 {
 			c.toHost.close()
@@ -251,7 +253,8 @@ func (e *guestExchange) Next(ctx context.Context, token []byte) (response []byte
 	}
 	if !e.forward {
 		if failed := c.dialHost(ctx); failed != nil {
-			if c.toHost.close(); e.own == nil {
+			c.toHost.close()
+			if e.own == nil {
 				err = fmt.Errorf("%w: %w", errNotForwarded, failed)
 			}
 			return response, false, err

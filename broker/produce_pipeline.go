@@ -68,7 +68,8 @@ func (c *conn) serveProduces(ctx context.Context, first *call) error {
 			throttle = max(throttle, c.s.chargeQuotas(p.request, len(p.frame.body), &p.reply, took))
 			took, err = 0, c.writeReply(ctx, p.api, p.frame, p.reply, throttle, func() {})
 		}
-		if p.release(); p != first {
+		p.release()
+		if p != first {
 			p.frame.release(c)
 			c.pending.Add(-1)
 		}

@@ -102,7 +102,8 @@ func (s *Server) shareSettings(c *conn, group string) config.ShareSettings {
 // resolve looks up a target's leader replica and share-partition, or sets its error.
 func (q *shareRequest) resolve(t *shareTarget, loadBy time.Time) (share.Access, bool) {
 	topic := q.s.image().TopicByID(t.Topic)
-	switch t.state = nil; {
+	t.state = nil
+	switch {
 	case topic == nil:
 		t.err = messages.ErrUnknownTopicID
 	case !q.s.allowed(q.r, OpRead, KindTopic, topic.Name):
@@ -156,14 +157,16 @@ func (q *shareRequest) acknowledge(ctx context.Context, renew bool) {
 			continue
 		}
 		access, ok := q.resolve(t, loadBy)
-		if t.ackErr = t.err; ok {
+		t.ackErr = t.err
+		if ok {
 			t.ackErr = checkAcks(t.acks, renew)
 		}
 		if t.ackErr != nil {
 			continue
 		}
 		store, err := t.state.Acknowledge(ctx, access, t.acks)
-		if t.ackErr = shareError(err); err == nil {
+		t.ackErr = shareError(err)
+		if err == nil {
 			q.store(ctx, store, &t.ackErr)
 		}
 	}

@@ -207,7 +207,8 @@ func eachRecord(batches []byte, visit func(*kgo.Record) error) error {
 		if err != nil {
 			return err
 		}
-		if batches = rest; h.IsControl() || h.Records == 0 {
+		batches = rest
+		if h.IsControl() || h.Records == 0 {
 			continue
 		}
 		for r, err := range batch.DecompressRecords(data, decompressedBytesMax) {

@@ -45,7 +45,8 @@ func (c *Client) RestoreQuarantine(ctx context.Context, topic string, entries ..
 	chunkBytes := 0
 	flush := func() error {
 		n, err := produceChunk(ctx, producer, chunk)
-		if restored, chunk, chunkBytes = restored+n, nil, 0; err != nil {
+		restored, chunk, chunkBytes = restored+n, nil, 0
+		if err != nil {
 			return fmt.Errorf("produce to %s, which must be writable and accept the records' size and timestamps: %w", topic, err)
 		}
 		return nil

@@ -200,7 +200,8 @@ func TestHealthySourceIsNotMistakenForDiverged(t *testing.T) {
 			})
 			var healed atomic.Bool
 			c.Edit(keyFetch, func(_ *stub.Request, resp kmsg.Response) {
-				if topics := resp.(*kmsg.FetchResponse).Topics; tc.empty && !healed.Load() {
+				topics := resp.(*kmsg.FetchResponse).Topics
+				if tc.empty && !healed.Load() {
 					topics[0].Partitions[0].RecordBatches = nil
 				}
 			})

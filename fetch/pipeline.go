@@ -32,7 +32,8 @@ func (w *Worker) fetchPipelined(ctx context.Context) (sent bool) {
 			if call == nil {
 				break
 			}
-			if sent = true; inFlight == 0 {
+			sent = true
+			if inFlight == 0 {
 				first = call
 			}
 			w.done.Go(func() {

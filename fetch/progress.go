@@ -84,7 +84,8 @@ type recordsWait struct{ seenAt, refetchAt time.Time }
 func (w *Worker) appendAllowed(ctx context.Context, p *partition, local LocalState, queued queuedResponse, d Decision) {
 	held := false
 	if w.cfg.Progress != nil {
-		if held = w.holdRecords(p, queued, &d); d.Restart < 0 {
+		held = w.holdRecords(p, queued, &d)
+		if d.Restart < 0 {
 			d.LogStart = w.holdPurge(p, local, queued, d.LogStart)
 		}
 	}

@@ -66,7 +66,8 @@ func quotaEntity(parts []kmsg.DescribeClientQuotasResponseEntryEntity) (e messag
 		if part == nil {
 			return e, false
 		}
-		if *part = (messages.QuotaPart{Set: true, Default: d.Name == nil}); d.Name != nil {
+		*part = (messages.QuotaPart{Set: true, Default: d.Name == nil})
+		if d.Name != nil {
 			part.Name = *d.Name
 		}
 	}

@@ -101,7 +101,8 @@ func TestIdleResponsesRefreshLagAndThrottledOnesDoNot(t *testing.T) {
 	c := startStubWithTopic(t, 1, nil)
 	var throttling atomic.Bool
 	c.Edit(keyFetch, func(_ *stub.Request, r kmsg.Response) {
-		if resp := r.(*kmsg.FetchResponse); throttling.Load() {
+		resp := r.(*kmsg.FetchResponse)
+		if throttling.Load() {
 			resp.ThrottleMillis, resp.Topics = 1, nil
 		}
 	})

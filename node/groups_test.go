@@ -309,7 +309,8 @@ func awaitStableGroup(t *testing.T, adm *kadm.Client, members, partitions int) k
 			for _, ps := range m.Assignment {
 				has += len(ps)
 			}
-			if n += has; has == 0 {
+			n += has
+			if has == 0 {
 				return fmt.Errorf("member %s has no partitions", m.MemberID)
 			}
 		}

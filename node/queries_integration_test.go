@@ -72,7 +72,8 @@ func TestQueriesSeeTheWholeClusterFromAnyNode(t *testing.T) {
 				if applied, _ := n["applied"].(map[string]uint64); n["live"] != true || len(applied) != 2 {
 					return fmt.Errorf("a node is %v", n)
 				}
-				if leaders += n["leaders"].(int); n["controller"] == true {
+				leaders += n["leaders"].(int)
+				if n["controller"] == true {
 					controllers++
 				}
 			}

@@ -83,7 +83,8 @@ func (w *logWriter) append(batches []byte, opts AppendOptions) (AppendInfo, erro
 	// copy any source log.
 	hs, first, from, pos := w.headers, 0, 0, 0
 	for i, h := range hs {
-		if pos += h.Size(); i+1 == len(hs) || hs[i+1].LastOffset()-h.LastOffset() > math.MaxInt32 {
+		pos += h.Size()
+		if i+1 == len(hs) || hs[i+1].LastOffset()-h.LastOffset() > math.MaxInt32 {
 			if err := w.appendParsed(batches[from:pos], hs[first:i+1]); err != nil {
 				return AppendInfo{}, err
 			}

@@ -176,7 +176,8 @@ func (c *cleaner) compactOnce(plan compactionPlan) (_ Compaction, more bool, err
 	}
 	out.CleanedTo = end
 	err = c.recordProgress(plan, func(m *manifest) {
-		if m.cleanedTo = max(m.cleanedTo, end); m.cleaningTo <= end {
+		m.cleanedTo = max(m.cleanedTo, end)
+		if m.cleaningTo <= end {
 			m.cleaningTo = 0
 		}
 	})

@@ -114,7 +114,8 @@ func (h *history) step(kind int) bool {
 		h.what = "retain"
 		p := persistence.RetentionPolicy{Millis: -1, Bytes: 1500, HighWatermark: end}
 		_, err = h.log.ApplyRetention(h.t.Context(), p)
-		if h.now.start = max(h.now.start, h.log.LogStart()); err != nil {
+		h.now.start = max(h.now.start, h.log.LogStart())
+		if err != nil {
 			h.now.start = end // the failed call may have persisted a higher log start than LogStart reports
 		}
 	case 4:
@@ -295,7 +296,8 @@ func runCrash(t *testing.T, seed uint64, crashAt int, loss faultfs.Loss, recover
 	m, l, err = openCrashTestLog(t, fsys)
 	require.NoError(t, err, "after %s", h.what)
 	require.NoError(t, m.Scrub(crashTP, unpaced), "a crash must not look like damage")
-	if h.check(l, loss); h.lost {
+	h.check(l, loss)
+	if h.lost {
 		return effects
 	}
 	// The recovered log must accept writes and survive another power loss.

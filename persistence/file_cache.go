@@ -239,7 +239,8 @@ func (c *fileCache) closeEvicted(victims []victim) {
 		if v.sync {
 			err = v.f.Sync()
 		}
-		if cerr := v.f.Close(); err == nil && v.wrote {
+		cerr := v.f.Close()
+		if err == nil && v.wrote {
 			err = cerr
 		}
 		if err != nil {

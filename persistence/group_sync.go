@@ -157,7 +157,8 @@ func (g *groupSync) waitLocked() bool {
 			g.mu.Unlock()
 			err := g.syncfs(g.root)
 			g.mu.Lock()
-			if g.failure = err; err == nil {
+			g.failure = err
+			if err == nil {
 				g.succeededRound = g.startedRound
 			}
 			close(g.running)

@@ -191,7 +191,8 @@ func decodeTxnEntry(b []byte) (AbortedTxn, error) {
 func (c *logContents) reindex(s *segment, producers *producerState) error {
 	fresh, interval := newEmptySegment(c.files.dir, s.base), c.config().IndexIntervalBytes
 	err := c.scan(s, 0, s.size, false, func(h batch.Header, pos int64, sc *scanner) error {
-		if fresh.trackBatch(h, interval); producers == nil {
+		fresh.trackBatch(h, interval)
+		if producers == nil {
 			return nil
 		}
 		body, err := readIfControlBatch(h, pos, sc)

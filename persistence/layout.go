@@ -39,7 +39,8 @@ func readLayout(fsys FS, dir string, key messages.PartitionKey, clean *logSummar
 
 // listSurvivors builds a manifest from the segment files, because the stored one is unreadable.
 func (l *layout) listSurvivors(fsys FS, dir string, clean *logSummary, cause error) error {
-	if l.manifest = newManifest(l.key, 0); l.neverFlushed() && (clean == nil || clean.end == 0) {
+	l.manifest = newManifest(l.key, 0)
+	if l.neverFlushed() && (clean == nil || clean.end == 0) {
 		return nil
 	}
 	l.lost, l.adopted = cause, l.has(acceptLossFile)
@@ -57,7 +58,8 @@ func (l *layout) listSurvivors(fsys FS, dir string, clean *logSummary, cause err
 		flushed = append(flushed, segmentRecord{base: base, size: st.Size, next: bases[min(i+1, len(bases)-1)]})
 		unflushed = append(unflushed, unflushedRecord(base))
 	}
-	switch l.setSegments(flushed); {
+	l.setSegments(flushed)
+	switch {
 	case clean != nil && clean.describes(&l.manifest):
 		l.adopted, l.logStart, l.recoveryPoint, l.active.next = true, clean.start, clean.end, clean.end
 	case l.adopted:

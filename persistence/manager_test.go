@@ -332,7 +332,8 @@ func readForever(ctx context.Context, t *testing.T, l persistence.Log, off int64
 		if err != nil {
 			t.Errorf("chunk at %d: %v", off, err)
 		}
-		if off = c.NextOffset; c.Len == 0 {
+		off = c.NextOffset
+		if c.Len == 0 {
 			off = l.LogStart()
 		}
 		c.Release()

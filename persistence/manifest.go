@@ -202,7 +202,8 @@ func (f *manifestFile) write(out File, old, m *manifest, sync bool) (synced bool
 	if _, err := out.WriteAt(next.encodeHeaders(m), 0); err != nil {
 		return false, &retriableWriteError{err}
 	}
-	if *f = next; sync {
+	*f = next
+	if sync {
 		err = out.Sync()
 	}
 	return sync, err

@@ -42,7 +42,8 @@ func (l *segmentLog) loadLayout(found *layout, clean *logSummary) (err error) {
 	if err := r.run(); err != nil {
 		return err
 	}
-	if l.flusher.set = r.set; !r.changed {
+	l.flusher.set = r.set
+	if !r.changed {
 		l.flusher.checkpointPos = l.contents.activeSegment().size
 		return nil
 	}
@@ -199,8 +200,10 @@ func (r *recovery) openSegments() error {
 		if err != nil {
 			return err
 		}
-		if s.size, s.synced = st.Size, true; r.set.isComplete(rec) {
-			if s = rec.segment(r.files.dir); st.Size < rec.size {
+		s.size, s.synced = st.Size, true
+		if r.set.isComplete(rec) {
+			s = rec.segment(r.files.dir)
+			if st.Size < rec.size {
 				_ = r.reader.reportDamage(s, r.log.version, tooShort(s.log.path(), st.Size, rec.size))
 			}
 		}

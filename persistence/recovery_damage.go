@@ -79,7 +79,8 @@ func (r *recovery) inspectAdoptedSegments() error {
 			s.size, s.next, records = s.size+int64(h.Size()), h.LastOffset()+1, records+int64(h.Records)
 			return nil
 		})
-		if r.files.dropFiles(s); err != nil && !IsDamage(err) {
+		r.files.dropFiles(s)
+		if err != nil && !IsDamage(err) {
 			return err
 		}
 		if rec.base == m.active.base && rec.size == 0 {
@@ -321,7 +322,8 @@ func (r *recovery) salvage(v segView) (segmentRecord, error) {
 		next = h.LastOffset() + 1
 		return err
 	})
-	if fillTo(v.next); err == nil || IsDamage(err) {
+	fillTo(v.next)
+	if err == nil || IsDamage(err) {
 		_, err = io.Copy(w, io.NewSectionReader(in, v.size, max(v.seg.size-v.size, 0))) // copy the unflushed batches unchanged
 	}
 	if err = errors.Join(err, w.Flush(), out.Sync(), out.Close()); err == nil {

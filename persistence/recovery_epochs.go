@@ -164,7 +164,8 @@ func (r *recovery) epochsFromBatches(from int64) (epochCache, error) {
 func (r *recovery) restoreEpochsInGap(h batch.Header) {
 	for len(r.storedEpochs) > 0 && r.storedEpochs[0].StartOffset < h.BaseOffset {
 		e := r.storedEpochs[0]
-		if r.storedEpochs = r.storedEpochs[1:]; e.StartOffset >= r.batchEnd && e.Epoch <= h.LeaderEpoch && e.Epoch >= r.log.epochs.latest() {
+		r.storedEpochs = r.storedEpochs[1:]
+		if e.StartOffset >= r.batchEnd && e.Epoch <= h.LeaderEpoch && e.Epoch >= r.log.epochs.latest() {
 			r.log.epochs.assign(e.Epoch, e.StartOffset)
 		}
 	}

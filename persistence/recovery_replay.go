@@ -19,7 +19,8 @@ func (r *recovery) replay(replayOffset int64, startPos boundary) error {
 	for i := segmentIndexFor(segs, replayOffset); ; i++ {
 		s := segs[i]
 		truncated, err := r.replaySegment(s, replayOffset, startPos)
-		if r.changed = r.changed || truncated; err != nil || i+1 == len(segs) {
+		r.changed = r.changed || truncated
+		if err != nil || i+1 == len(segs) {
 			return err
 		}
 		// A segment is rolled where it ends, so one that falls short has lost its unflushed end.

@@ -48,7 +48,8 @@ func runRenew(t *testing.T, seed uint64, firstFailure, failureCount int) (effect
 			require.NoError(t, h.redo(), h.what)
 			h.before = h.now
 		}
-		if h.check(l, faultfs.LoseNothing); h.lost {
+		h.check(l, faultfs.LoseNothing)
+		if h.lost {
 			return fsys.Effects() - opened, failed
 		}
 		h.before = h.now

@@ -100,7 +100,8 @@ func (l *OfflineLog) Scan(from int64, visit func(batch.Header, []byte) bool) err
 	err := s.readSegments()
 	for i := 0; i < len(l.tails) && !s.stopped; i++ {
 		before := s.end
-		if s.readTail(l.tails[i].Name); s.end > before {
+		s.readTail(l.tails[i].Name)
+		if s.end > before {
 			// This file extended the scanned range. Start over with the first file, because a file that
 			// was skipped earlier may have the batches that come next.
 			i = -1

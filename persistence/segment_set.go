@@ -81,7 +81,8 @@ func (s *segmentSet) save(edit func(*manifest), sync bool) error {
 		return s.failure
 	}
 	next := s.manifest
-	if edit(&next); !slices.Equal(s.sealed, next.sealed) {
+	edit(&next)
+	if !slices.Equal(s.sealed, next.sealed) {
 		// The new list may overwrite the one before the current list, so no header on disk must need that.
 		if err := s.sync(); err != nil {
 			return err

@@ -151,7 +151,8 @@ func (t *tailFile) read(fsys FS, offset int64, size int) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if t.searched, t.pos = offset, pos; h.BaseOffset >= offset {
+		t.searched, t.pos = offset, pos
+		if h.BaseOffset >= offset {
 			b := make([]byte, size)
 			_, err := f.ReadAt(b, pos)
 			return b, err

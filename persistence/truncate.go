@@ -107,7 +107,8 @@ func (l *segmentLog) truncate(offset int64, restart bool) (Truncation, error) {
 
 func (l *segmentLog) finishTruncationLocked(t *truncation) error {
 	err := t.finish()
-	if l.writer.unfinished = nil; isRetriableWrite(err) {
+	l.writer.unfinished = nil
+	if isRetriableWrite(err) {
 		l.writer.unfinished = t
 	}
 	if err != nil {
@@ -124,7 +125,8 @@ func (l *segmentLog) finishTruncationLocked(t *truncation) error {
 func (t *truncation) plan() error {
 	c := t.contents
 	segs, start, end := c.segments(), c.start.Load(), c.end.Load()
-	switch t.result.To = end; {
+	t.result.To = end
+	switch {
 	case t.restart:
 		t.result.From = t.offset
 	case t.offset >= end:

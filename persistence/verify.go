@@ -89,7 +89,8 @@ func (r *logReader) verifySegment(v segView, pace func(bytes int) error) error {
 			return err
 		}
 		found.addBatch(h)
-		if next = h.LastOffset() + 1; pace != nil {
+		next = h.LastOffset() + 1
+		if pace != nil {
 			return pace(h.Size())
 		}
 		_, err := readIfControlBatch(h, pos, sc)

@@ -48,7 +48,8 @@ func (a *pointActor) Receive(c actor.Context) {
 			a.startStep(c)
 		}
 	case decideRequest:
-		switch a.waiting = append(a.waiting, m); {
+		a.waiting = append(a.waiting, m)
+		switch {
 		case a.interrupt == nil:
 			a.startStep(c)
 		case len(a.serving) == 0:
@@ -58,7 +59,8 @@ func (a *pointActor) Receive(c actor.Context) {
 		for _, r := range a.serving {
 			close(r.done)
 		}
-		if a.serving, a.interrupt = nil, nil; len(a.waiting) > 0 {
+		a.serving, a.interrupt = nil, nil
+		if len(a.waiting) > 0 {
 			a.startStep(c)
 		} else {
 			actors.SendAfter(c, a.manager.config.Clock, m.pause, tick{a.ticks})

@@ -106,7 +106,8 @@ func (m *Manager) handle(mirror string) *handle {
 // Close stops the actors and waits for their workers. It is idempotent.
 func (m *Manager) Close() (err error) {
 	defer m.workers.Wait()
-	if m.cancel(); !m.closed.Swap(true) {
+	m.cancel()
+	if !m.closed.Swap(true) {
 		err = m.config.System.Root.StopFuture(m.pid).Wait()
 	}
 	return err
@@ -252,7 +253,8 @@ func (m *Manager) Decision(ctx context.Context, mirror, topic string, stoppedAt 
 				return d.Point, d.Stops[topic].Partial, nil
 			}
 			slept := m.config.Clock.Sleep(ctx, retryDelay) // before the next partition asks
-			if h.decision <- d; slept == nil {
+			h.decision <- d
+			if slept == nil {
 				continue
 			}
 		}

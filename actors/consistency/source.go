@@ -78,7 +78,8 @@ func (s *session) connect(ctx context.Context, probe bool) (connection, error) {
 		}
 		for _, topic := range fetch.InternalTopics {
 			t := cluster.Topics[topic]
-			switch t.Name = topic; {
+			t.Name = topic
+			switch {
 			case fetch.IsDenied(t.Err):
 				err = &fetch.InternalDeniedError{Topics: []string{topic}}
 			case len(t.Partitions) > internalPartitionsMax:
@@ -116,7 +117,8 @@ func (s *session) open(ctx context.Context) {
 		epochs: map[messages.TopicPartition]int32{}, awaited: map[messages.TopicPartition]time.Time{},
 	}
 	for topic, offsets := range starts {
-		if t.counts[topic] = len(offsets); slices.Contains(offsets, messages.NoOffset) {
+		t.counts[topic] = len(offsets)
+		if slices.Contains(offsets, messages.NoOffset) {
 			s.problem = fmt.Errorf("a partition of the source's %s is not available", topic)
 			return
 		}
@@ -266,7 +268,8 @@ func (s *session) addChunk(ctx context.Context, tp messages.TopicPartition, from
 func (s *session) addRecords(tp messages.TopicPartition, b []byte, budget *int) (commits []cut.Commit, _ error) {
 	const offsetKeyVersionMax = 1 // higher versions of the key are about the members of groups
 	for r, err := range batch.DecompressRecords(b, batchBytesMax) {
-		switch *budget -= 1 + r.Size/128; {
+		*budget -= 1 + r.Size/128
+		switch {
 		case err != nil:
 		case tp.Topic == messages.TransactionStateTopic:
 			var record txns.Record
@@ -278,7 +281,8 @@ func (s *session) addRecords(tp messages.TopicPartition, b []byte, budget *int) 
 			var record groups.Record
 			record, err = wire.DecodeGroupRecord(r.Key, r.Value)
 			commit := cut.Commit{At: r.Offset, Group: record.Group, Input: messages.TopicPartition{Topic: record.Topic, Partition: record.Partition}}
-			if commit.Value = messages.NoOffset; record.Offset != nil {
+			commit.Value = messages.NoOffset
+			if record.Offset != nil {
 				commit.Offset = cut.Offset{Value: record.Offset.Offset, Metadata: record.Offset.Metadata}
 			}
 			commits = append(commits, commit)

@@ -34,7 +34,8 @@ func (p *plan) createACLs(c messages.CreateACLs) {
 // grants that were withheld from its source.
 func (p *plan) setACLOwners(existing *metadata.StoredACL, mirrors []string) {
 	s := *existing
-	if s.Mirrors = mirrors; len(mirrors) == 0 {
+	s.Mirrors = mirrors
+	if len(mirrors) == 0 {
 		s.Review = messages.ACLOrphaned
 	}
 	p.addRecords(metadata.ACLRecord(s))
@@ -144,7 +145,8 @@ func (p *plan) alterScram(c messages.AlterScram) {
 			}
 			others = append(others, other)
 		}
-		if p.addResult(ch.User, err); err == nil {
+		p.addResult(ch.User, err)
+		if err == nil {
 			p.takeOver(messages.CredentialSetting(ch.User, ch.Mechanism))
 			applied[u] = true
 		}

@@ -21,7 +21,8 @@ func (p *plan) applyMirror(c messages.ApplyMirror) error {
 		if err := config.CheckDeclarable(key); err != nil {
 			return err
 		}
-		if m := p.img.Mirror(c.Name); c.Configs[key] != nil {
+		m := p.img.Mirror(c.Name)
+		if c.Configs[key] != nil {
 			if err := config.Mirror().Check(key, *c.Configs[key]); err != nil {
 				return err
 			}

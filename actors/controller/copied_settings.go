@@ -77,7 +77,8 @@ func (p *plan) writeSetting(ch messages.SettingChange) error {
 	if ch.Gone {
 		limit, text = nil, nil
 	}
-	switch user := (metadata.ScramUser{Name: s.Name, Mechanism: s.Mechanism}); {
+	user := (metadata.ScramUser{Name: s.Name, Mechanism: s.Mechanism})
+	switch {
 	case s.Kind == messages.SettingQuota:
 		return p.alterQuota(messages.QuotaEntry{Entity: s.Entity, Values: []messages.QuotaValue{{Key: s.Key, Value: limit}}})
 	case s.Kind == messages.SettingGroupConfig:

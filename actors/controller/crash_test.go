@@ -189,7 +189,8 @@ func TestClaimSkipsFencedEpochs(t *testing.T) {
 	tries := 0
 	n := &controllerNode{claim: func(claim func(context.Context, int32) error) func(context.Context, int32) error {
 		return func(ctx context.Context, epoch int32) error {
-			if tries++; epoch <= taken {
+			tries++
+			if epoch <= taken {
 				return fmt.Errorf("epoch %d: %w", epoch, messages.ErrFencedLeaderEpoch)
 			}
 			return claim(ctx, epoch)

@@ -355,10 +355,13 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 		if err := p.storePatterns(m, messages.EffectiveTopicPatterns(m.Configs).Retire(c.Patterns)); err != nil {
 			return err
 		}
-	} else if before := len(p.records); p.storePatterns(m, messages.EffectiveTopicPatterns(m.Configs).Stop(c.Patterns)) != nil {
-		// A full pattern list must not prevent a failover. Discovery never restarts a stopped topic, so
-		// the only effect is that new source topics are still mirrored.
-		p.records = p.records[:before]
+	} else {
+		before := len(p.records)
+		if p.storePatterns(m, messages.EffectiveTopicPatterns(m.Configs).Stop(c.Patterns)) != nil {
+			// A full pattern list must not prevent a failover. Discovery never restarts a stopped topic, so
+			// the only effect is that new source topics are still mirrored.
+			p.records = p.records[:before]
+		}
 	}
 	desired := desiredStates{plan: p, mirror: c.Mirror}
 	for _, requested := range c.Topics {

@@ -126,7 +126,8 @@ func TestEveryPlacementSpreadsReplicasOverRacks(t *testing.T) {
 		node := *w.img.Node(1)
 		node.ID, node.Rack = messages.NodeID(i+1), string(rack)
 		w.mustRun(messages.RegisterNode{Node: node})
-		if w.env.live = append(w.env.live, node.ID); i == 1 {
+		w.env.live = append(w.env.live, node.ID)
+		if i == 1 {
 			w.createMirror("m") // creates an internal topic while only one rack exists
 		}
 		w.settle()

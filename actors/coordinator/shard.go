@@ -258,7 +258,8 @@ func (s *shardActor) topicLookup() mirrorstate.TopicLookup {
 // are removed before queued writes are stored.
 func (s *shardActor) flush(c actor.Context) {
 	for s.Idle() {
-		if s.ReloadIfStale(c); s.Core == nil {
+		s.ReloadIfStale(c)
+		if s.Core == nil {
 			return
 		}
 		switch {

@@ -81,7 +81,8 @@ func (s *groupShard) applyEffects(e group.Effects) {
 // pruneDeletedTopics removes the committed offsets of deleted topics, if this node still leads the
 // __consumer_offsets partition.
 func (s *groupShard) pruneDeletedTopics() {
-	if image := s.owner.topics.Load().image; s.Replica.Leads() {
+	image := s.owner.topics.Load().image
+	if s.Replica.Leads() {
 		s.applyEffects(s.Core.TopicsGone(func(topic string) bool { return image.Topic(topic) != nil }))
 	}
 }

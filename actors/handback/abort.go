@@ -37,7 +37,8 @@ func (r *run) finishAbort(ctx context.Context, h *metadata.Handback) error {
 	touched := map[string]bool{}
 	var unknown []messages.HandbackPartition
 	for _, p := range h.Partitions {
-		switch touched[p.Topic] = touched[p.Topic] || p.Touched(); {
+		touched[p.Topic] = touched[p.Topic] || p.Touched()
+		switch {
 		case !r.targetHas(h.Topic(p.Topic)):
 			p.Missing = true
 			change.Partitions = append(change.Partitions, messages.HandbackChange{From: p.State, To: p})
@@ -63,7 +64,8 @@ func (r *run) finishAbort(ctx context.Context, h *metadata.Handback) error {
 	if err := r.restoreConfigs(ctx, h, change.Topics); err != nil {
 		return err
 	}
-	if change.Notes = r.leftovers(ctx, h); len(unlocked) > 0 {
+	change.Notes = r.leftovers(ctx, h)
+	if len(unlocked) > 0 {
 		change.Notes = append(change.Notes, "someone has unlocked these topics on the target, so both clusters accept writes and the target's copy may be incomplete: "+shortList(unlocked))
 	}
 	return r.advance(ctx, change)

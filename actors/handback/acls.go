@@ -66,10 +66,12 @@ func (c aclComparison) compare() (out aclChanges) {
 	}
 	guarded := resourceSet{} // by the ACLs that stay on the target
 	for _, a := range slices.SortedFunc(slices.Values(c.theirs), messages.ACL.Compare) {
-		if there[a] = true; !here[a] && a.Type != messages.ACLClusterMirror {
+		there[a] = true
+		if !here[a] && a.Type != messages.ACLClusterMirror {
 			d := messages.HandbackDifference{Name: aclName(a), ACL: a.String(), Kagami: "absent", Target: "present", Harm: c.harmOfTheirs(a)}
 			d.Keep = dec.decide(d, messages.KeepTarget, messages.KeepKagami)
-			if out.differences = append(out.differences, d); d.Keep == messages.KeepKagami {
+			out.differences = append(out.differences, d)
+			if d.Keep == messages.KeepKagami {
 				out.delete = append(out.delete, a)
 				continue
 			}
@@ -88,7 +90,8 @@ func (c aclComparison) compare() (out aclChanges) {
 		var byName messages.HandbackSide
 		d.Harm, byName = c.harmOfOurs(a, guarded)
 		d.Keep = dec.decide(d, usual, byName)
-		if out.differences = append(out.differences, d); d.Keep == messages.KeepKagami {
+		out.differences = append(out.differences, d)
+		if d.Keep == messages.KeepKagami {
 			out.create = append(out.create, a.ACL)
 		}
 	}

@@ -74,14 +74,16 @@ func (s *stepper) receive(c actor.Context) (due bool) {
 	case *actor.Started:
 		return true
 	case *actor.Stopping, *actor.Restarting, phaseChanged:
-		if s.delay = 0; s.cancelStep != nil {
+		s.delay = 0
+		if s.cancelStep != nil {
 			s.cancelStep()
 		}
 		return m == phaseChanged{} && s.cancelStep == nil
 	case stepDue:
 		return m.number == s.number && s.cancelStep == nil
 	case stepDone:
-		if s.cancelStep = nil; m.err == nil {
+		s.cancelStep = nil
+		if m.err == nil {
 			s.delay = 0
 			return true
 		}
@@ -89,7 +91,8 @@ func (s *stepper) receive(c actor.Context) (due bool) {
 		if phase := s.handback().Phase; phase == messages.HandbackDraining || phase == messages.HandbackReleasing {
 			limit = delayMaxFenced
 		}
-		if s.delay = min(max(2*s.delay, delayMin), limit); m.err.Error() != s.lastError {
+		s.delay = min(max(2*s.delay, delayMin), limit)
+		if m.err.Error() != s.lastError {
 			s.delay, s.lastError = delayMin, m.err.Error()
 		}
 		actors.SendAfter(c, s.Clock, s.delay, stepDue{number: s.number})
@@ -172,7 +175,8 @@ func (a *partitionActor) Receive(c actor.Context) {
 	// Take the state from the metadata log. A write that timed out may have been stored nevertheless.
 	h := a.handback()
 	p := h.Partitions[a.tp]
-	if a.machine.Set(p.State); p.State.Ended() || h.Phase.Ended() {
+	a.machine.Set(p.State)
+	if p.State.Ended() || h.Phase.Ended() {
 		return
 	}
 	a.start(c, func(ctx context.Context) any {

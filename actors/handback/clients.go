@@ -74,7 +74,8 @@ func (s *Service) listen(ctx context.Context, guest messages.Guest, settings tar
 			e, _ := host.Endpoint(client.Listener)
 			protocol = cmp.Or(protocol, e.Protocol)
 		}
-		switch settings.Clients[i].Protocol = protocol; {
+		settings.Clients[i].Protocol = protocol
+		switch {
 		case protocol == "" || client.Listener == guest.Listener:
 			return Listener{}, fmt.Errorf("%s: %s is not one of the other listeners of the target's running brokers", target.GuestClientListeners, client.Listener)
 		case protocol == "SSL":

@@ -56,7 +56,8 @@ func originalConfigs(now fetch.TopicConfigs, restore map[string]*string, policy 
 		out.Defaults[key] = policy.defaults.String(key)
 	}
 	for key, value := range restore {
-		if delete(out.Overrides, key); value != nil {
+		delete(out.Overrides, key)
+		if value != nil {
 			out.Overrides[key] = *value
 		} else if _, known := out.Defaults[key]; !known {
 			out.Defaults[key] = policy.defaults.String(key)
@@ -120,7 +121,8 @@ func interimFor(differences []messages.HandbackDifference) map[string]string {
 				interim[key] = d.Kagami
 			}
 		case config.CleanupPolicy:
-			if maps.Copy(interim, noCompaction); slices.Contains(messages.ParseList(d.Target), "delete") && !slices.Contains(messages.ParseList(d.Kagami), "delete") {
+			maps.Copy(interim, noCompaction)
+			if slices.Contains(messages.ParseList(d.Target), "delete") && !slices.Contains(messages.ParseList(d.Kagami), "delete") {
 				interim[config.RetentionMs], interim[config.RetentionBytes] = "-1", "-1"
 			}
 		case config.DeleteRetentionMs, config.MinCompactionLagMs:
@@ -138,7 +140,8 @@ func withoutLateDecisions(t messages.HandbackTopic, differences []messages.Handb
 		if protected := t.Adopt[key] == d.Kagami && len(t.Interim) > 0; d.Harm != deletesRecords || protected {
 			continue
 		}
-		if differences[i].Harm = tooLate; d.Keep == messages.KeepKagami {
+		differences[i].Harm = tooLate
+		if d.Keep == messages.KeepKagami {
 			differences[i].Keep = ""
 		}
 	}

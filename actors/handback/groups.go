@@ -182,7 +182,8 @@ func (b bothGroups) merge(partitions map[messages.TopicPartition]messages.Handba
 			}
 		}
 		for _, o := range b.theirs[name].Offsets {
-			switch p := partitions[o.TopicPartition]; {
+			p := partitions[o.TopicPartition]
+			switch {
 			case replaced[o.TopicPartition]:
 			case consumed[o.Topic] && !g.Share:
 				g.Offsets = append(g.Offsets, target.GroupOffset{TopicPartition: o.TopicPartition, Offset: messages.NoOffset})

@@ -334,7 +334,8 @@ func (r *run) restoreConfigs(ctx context.Context, h *metadata.Handback, topics [
 		if !ok || now.ID != t.TargetID {
 			continue
 		}
-		if changes[t.Name] = maps.Clone(t.Restore); h.Released {
+		changes[t.Name] = maps.Clone(t.Restore)
+		if h.Released {
 			changes[t.Name] = finalConfigs(t)
 		}
 		if t.LeftLocked {

@@ -136,7 +136,8 @@ func (s partitionStep) saveTail(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if s.p.Divergence = found.Divergence; found.SaveFrom >= found.TargetEnd {
+	s.p.Divergence = found.Divergence
+	if found.SaveFrom >= found.TargetEnd {
 		return nil
 	}
 	release, err := acquire(ctx, s.tailSlots)
@@ -219,7 +220,8 @@ func (s partitionStep) copy(ctx context.Context) error {
 			return errPending
 		}
 		reads, err := s.verifyTo(ctx, local.End, false)
-		if part.littleLeft.Store(err == nil && reads <= 1); err != nil {
+		part.littleLeft.Store(err == nil && reads <= 1)
+		if err != nil {
 			return err
 		}
 		part.verifiedAt.Store(began.UnixNano())

@@ -85,7 +85,8 @@ func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ mes
 	p.report = messages.HandbackReport{Node: messages.NoNode, Handback: messages.Handback{
 		Mirror: req.Mirror, Target: p.cluster.Address, ThrottleBytes: req.ThrottleBytes, CopyACLs: req.CopyACLs, Decisions: req.Decisions,
 	}}
-	if err = p.connect(ctx, topics); p.controller != nil {
+	err = p.connect(ctx, topics)
+	if p.controller != nil {
 		defer p.controller.Close()
 	}
 	if err == nil {
@@ -182,8 +183,11 @@ func (p *planner) planGuest(ctx context.Context) {
 	}
 	if listener, err := p.listen(ctx, *guest, p.settings.Listener, p.hosts, newLogs(nil)); err != nil {
 		p.refuse("the guest cannot listen like the target's inter-broker listener %s (%s): %s", guest.Listener, strings.TrimSpace(guest.Protocol+" "+guest.Mechanism), err)
-	} else if listener.Close(); isLoopback(listener.Endpoints[0]) && !slices.ContainsFunc(p.hosts[0].Endpoints, isLoopback) {
-		p.refuse("the target's brokers cannot reach the guest at %s; set %s to a listener of this cluster that advertises another host", listener.Endpoints[0].Host, target.GuestListener)
+	} else {
+		listener.Close()
+		if isLoopback(listener.Endpoints[0]) && !slices.ContainsFunc(p.hosts[0].Endpoints, isLoopback) {
+			p.refuse("the target's brokers cannot reach the guest at %s; set %s to a listener of this cluster that advertises another host", listener.Endpoints[0].Host, target.GuestListener)
+		}
 	}
 	version := p.description.MetadataVersion
 	if version < target.Version43 {

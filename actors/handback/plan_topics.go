@@ -202,7 +202,8 @@ func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *
 	planned.SegmentBytes = max(local.Int(config.SegmentBytes), segmentBytesMin)
 	planned.Configs[config.SegmentBytes] = strconv.Itoa(planned.SegmentBytes)
 	for key := range messages.HandbackLock() {
-		if planned.Restore[key] = nil; planned.Configs[key] != "" {
+		planned.Restore[key] = nil
+		if planned.Configs[key] != "" {
 			planned.Restore[key] = new(planned.Configs[key])
 		}
 	}
@@ -282,7 +283,8 @@ func (p *planner) continueAborted(t messages.HandbackTopic, part *messages.Handb
 		return
 	}
 	earlier, ok := p.image.Handback(p.req.Mirror).Partitions[part.TopicPartition()]
-	if part.DivergedAt, part.EarlierEpochs = earlier.DivergedAt, slices.Clone(earlier.EarlierEpochs); ok && earlier.Touched() {
+	part.DivergedAt, part.EarlierEpochs = earlier.DivergedAt, slices.Clone(earlier.EarlierEpochs)
+	if ok && earlier.Touched() {
 		part.EarlierEpochs = append(part.EarlierEpochs, earlier.Epoch)
 	}
 }

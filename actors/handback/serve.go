@@ -70,7 +70,8 @@ func (l *Logs) Offsets(tp messages.TopicPartition) (start, end int64, epoch int3
 	if !p.Touched() || local == nil {
 		return 0, 0, 0, messages.ErrNotLeader
 	}
-	if end = local.End; p.End != messages.NoOffset {
+	end = local.End
+	if p.End != messages.NoOffset {
 		end = p.End
 	}
 	return min(local.Start, end), end, p.Epoch, nil

@@ -133,7 +133,8 @@ func TestOnlyHostsWithTheRightLogJoinTheISR(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			f := newStepFixture(t, map[messages.HandbackState]messages.HandbackPhase{finish: messages.HandbackDraining, abort: messages.HandbackAborting}[tc.state], tc.state)
 			f.fetch(tc.hosts...)
-			if err := f.giveBack(t.Context()); tc.wantErr == "" {
+			err := f.giveBack(t.Context())
+			if tc.wantErr == "" {
 				require.ErrorIs(t, err, errPending)
 			} else {
 				require.ErrorContains(t, err, tc.wantErr)

@@ -176,7 +176,8 @@ func (f *tailFilter) missing(theirs []byte) (missing []byte, next int64, _ error
 		// Keep the marker of a transaction with missing batches, or they would count as uncommitted.
 		if !has || h.IsControl() && f.open[h.ProducerID] {
 			missing = append(missing, b...)
-			if delete(f.open, h.ProducerID); h.IsTransactional() && !h.IsControl() {
+			delete(f.open, h.ProducerID)
+			if h.IsTransactional() && !h.IsControl() {
 				f.open[h.ProducerID] = true
 			}
 		}

@@ -207,7 +207,8 @@ func (l *Lifecycle[Core]) Image() *metadata.Image { return l.set.Image() }
 func (l *Lifecycle[Core]) Go(c actor.Context, work func(context.Context) any) {
 	root, self, attempt := c.ActorSystem().Root, c.Self(), l.attempt
 	l.set.workers.Go(func() {
-		if result := work(l.ctx); l.ctx.Err() == nil {
+		result := work(l.ctx)
+		if l.ctx.Err() == nil {
 			root.Send(self, stamped{attempt: attempt, message: result})
 		}
 	})

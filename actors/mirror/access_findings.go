@@ -158,7 +158,8 @@ func aclNotes(acls []messages.ACL, stopped []string, text string) (out []protect
 				Kind: findingACLReview, Text: "the ACL " + subject + " " + text, GenericText: "an ACL" + detailsHidden + " " + text, AfterFailover: true,
 			}
 		}
-		if note := notes[key]; a.Type == messages.ACLTopic {
+		note := notes[key]
+		if a.Type == messages.ACLTopic {
 			note.Topics = append(note.Topics, a.CoveredIn(stopped)...)
 		} else if literal {
 			note.Groups = append(note.Groups, a.Name)

@@ -262,7 +262,8 @@ func (m *mirrorActor) connect() {
 	}
 	m.configs = actors.ConnectionConfigs(mi.Configs)
 	opened, err := metadata.OpenConfigs(m.secrets, messages.ResourceClusterMirror, m.name, mi.Configs)
-	if m.connErr = err; err == nil {
+	m.connErr = err
+	if err == nil {
 		m.config, m.connErr = fetch.ParseConfig(opened)
 	}
 	if m.connErr == nil {

@@ -64,7 +64,8 @@ func (cli Client) request(ctx context.Context, mirror string, request any) (any,
 		if err != nil {
 			return nil, err
 		}
-		if response, err := cli.ask(ctx, to, mirror, request); ctx.Err() != nil || cli.Mirror(mirror) == to {
+		response, err := cli.ask(ctx, to, mirror, request)
+		if ctx.Err() != nil || cli.Mirror(mirror) == to {
 			return response, err
 		}
 	}

@@ -159,7 +159,8 @@ func (m *moved) protectACLs(mirror string, changes []messages.ACLChange) (keep, 
 		case c.Gone:
 			for _, name := range names {
 				literal := c.ACL
-				if literal.Pattern, literal.Name = messages.ACLLiteral, name; name != messages.ACLWildcard && literal.Check() == nil && !m.stays(mirror, literal) {
+				literal.Pattern, literal.Name = messages.ACLLiteral, name
+				if name != messages.ACLWildcard && literal.Check() == nil && !m.stays(mirror, literal) {
 					kept[literal] = true
 				}
 			}

@@ -135,7 +135,8 @@ func TestACLSyncTakesNoAccessFromMovedApplications(t *testing.T) {
 			c.static[config.AllowEveryoneIfNoACL] = fmt.Sprint(tc.allowIfNone)
 			c.sync("m", tc.before)
 			c.stop()
-			if c.inUse = inUse; tc.unknown {
+			c.inUse = inUse
+			if tc.unknown {
 				c.inUse, c.inUseErr = InUse{}, errors.New("no response")
 			}
 			require.ElementsMatch(t, parseACLs(t, tc.held), c.sync("m", tc.after))

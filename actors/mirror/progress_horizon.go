@@ -107,7 +107,8 @@ func (h *horizon) mark(began time.Time) {
 		if last.began.Equal(began) {
 			return
 		}
-		if mark.reachable = last.reachable; !h.outage {
+		mark.reachable = last.reachable
+		if !h.outage {
 			mark.reachable += max(0, began.Sub(last.began))
 		}
 	}

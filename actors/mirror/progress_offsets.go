@@ -50,7 +50,8 @@ func (r *offsetRead) absorb(next offsetRead) {
 	if r.groups == nil {
 		r.groups = map[string]groupOffsets{}
 	}
-	if maps.Copy(r.groups, next.groups); len(next.groups) > 0 {
+	maps.Copy(r.groups, next.groups)
+	if len(next.groups) > 0 {
 		r.ended = next.ended
 	}
 	r.whole = cmp.Or(next.whole, r.whole)

@@ -152,7 +152,8 @@ func (s *groupSource) sync() (read map[string]bool, complete bool) {
 
 // syncsUntilRead commits an offset for a group, and counts the syncs until it is read.
 func (s *groupSource) syncsUntilRead(group string) (syncs int) {
-	if s.offsets[group]++; s.shardEnds != nil {
+	s.offsets[group]++
+	if s.shardEnds != nil {
 		s.shardEnds[messages.CoordinatorShard(group, int32(len(s.shardEnds)))]++
 	}
 	for read := map[string]bool{}; !read[group] && syncs < 1000; syncs++ {

@@ -300,7 +300,8 @@ func (o *observer) findMissing(image *metadata.Image, selector messages.TopicSel
 		}
 		missing[name], recent = m, recent || o.Newest.Sub(m.seen) < discoveryGrace
 	}
-	if o.missing = missing; recent {
+	o.missing = missing
+	if recent {
 		o.refresh()
 	}
 }
@@ -394,7 +395,8 @@ func (o *observer) cover(ctx context.Context, all bool) {
 				seen = ObservedPartition{TopicPartition: tp, Leader: messages.NoNode, RoundEnd: fetch.RoundEnd{Offset: messages.NoOffset, Epoch: messages.NoEpoch}}
 			}
 			c := o.coverageOf(tp)
-			if partitions[tp] = c; p.Leader != messages.NoNode && (all || seen.Offset >= 0 && c.Round.Before(o.Newest)) {
+			partitions[tp] = c
+			if p.Leader != messages.NoNode && (all || seen.Offset >= 0 && c.Round.Before(o.Newest)) {
 				byLeader[p.Leader] = append(byLeader[p.Leader], seen)
 			}
 		}
@@ -415,7 +417,8 @@ func (o *observer) cover(ctx context.Context, all bool) {
 	if seen := time.UnixMilli(lastSeen); o.Err != nil && o.Newest.IsZero() && lastSeen > 0 && seen.Before(o.UnreachableSince) {
 		o.UnreachableSince = seen // the outage began before this node became the coordinator
 	}
-	if o.Partitions = partitions; ctx.Err() == nil {
+	o.Partitions = partitions
+	if ctx.Err() == nil {
 		o.publish(o.Rounds)
 	}
 }

@@ -35,7 +35,8 @@ func (m aclModel) syncFromSource(mirror string, match func(messages.ACL) bool, s
 	}
 	for a, of := range m {
 		if !source[a] && match(a) && of[mirror] {
-			if delete(of, mirror); len(of) == 0 {
+			delete(of, mirror)
+			if len(of) == 0 {
 				delete(m, a)
 			}
 		}

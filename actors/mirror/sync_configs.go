@@ -236,7 +236,8 @@ func (p *configsPlan) planDeferred(t *metadata.Topic, read fetch.TopicConfigs) m
 	source := maps.Collect(maps.All(read.Defaults))
 	maps.Copy(source, read.Overrides)
 	// A source that has a timestamp type but lacks a limit accepts every timestamp.
-	if unlimited := strconv.FormatInt(math.MaxInt64, 10); source[config.MessageTimestampType] != "" {
+	unlimited := strconv.FormatInt(math.MaxInt64, 10)
+	if source[config.MessageTimestampType] != "" {
 		for _, key := range []string{config.MessageTimestampBefore, config.MessageTimestampAfter} {
 			if cmp.Or(source[key], unlimited) == unlimited && !slices.Contains(read.Hidden, key) {
 				source[key] = cmp.Or(source[timestampDifference], unlimited)

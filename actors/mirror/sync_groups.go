@@ -90,7 +90,8 @@ func (s *syncer) listGroups(ctx context.Context, schedule *groupSchedule) error 
 	listed, err := s.source.Groups(ctx) // after an error, continue with the groups of the brokers that responded
 	total := len(listed)
 	listed = slices.DeleteFunc(listed, func(g fetch.SourceGroup) bool { return !include.Match(g.Name) || exclude.Match(g.Name) })
-	if schedule.list(listed, total, err == nil, s.wall.Now()); err != nil {
+	schedule.list(listed, total, err == nil, s.wall.Now())
+	if err != nil {
 		return err
 	}
 	var names []string
@@ -106,7 +107,8 @@ func forEachChunk[V any](ctx context.Context, names []string, f func(part []stri
 	count := (len(names) + groupChunkSize - 1) / groupChunkSize
 	results, failures := make([]map[string]V, count), make([]groupErrors, count)
 	parallel.For(count, groupChunkParallelism, func(i int) {
-		if failures[i].add(context.Cause(ctx)); ctx.Err() == nil {
+		failures[i].add(context.Cause(ctx))
+		if ctx.Err() == nil {
 			results[i] = f(names[i*groupChunkSize:min(len(names), (i+1)*groupChunkSize)], &failures[i])
 		}
 	})

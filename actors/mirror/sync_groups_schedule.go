@@ -73,7 +73,8 @@ func (s *groupSchedule) list(selected []fetch.SourceGroup, total int, complete b
 		}
 		// Every type except share groups commits ordinary offsets, including streams groups (KIP-1071).
 		g.share, g.members = l.Type == groups.TypeShare, l.State != "" && l.State != "Empty" && l.State != "Dead"
-		if listed[l.Name] = g; g.members {
+		listed[l.Name] = g
+		if g.members {
 			g.activeUntil = now.Add(activeFor)
 		}
 	}
@@ -82,7 +83,8 @@ func (s *groupSchedule) list(selected []fetch.SourceGroup, total int, complete b
 			g.activeUntil = now.Add(newActiveFor)
 		}
 	}
-	if s.order = append(s.order, added...); complete {
+	s.order = append(s.order, added...)
+	if complete {
 		s.byName, s.relistAt = listed, now.Add(time.Duration(total)*time.Second/listedPerSecond)
 		s.order = slices.DeleteFunc(s.order, func(g *scheduledGroup) bool { return listed[g.name] == nil })
 	}

@@ -131,7 +131,8 @@ func (r *offsetReader) read(ctx context.Context, s *syncer, o *offsetSync, topic
 		}
 		changed := r.schedule.observe(g, offsets, shardEnds, ended)
 		maps.DeleteFunc(offsets, func(tp messages.TopicPartition, _ fetch.CommittedOffset) bool { return synced[tp.Topic] == nil })
-		switch read := (groupOffsets{share: g.share, offsets: offsets, topics: synced}); {
+		read := (groupOffsets{share: g.share, offsets: offsets, topics: synced})
+		switch {
 		case len(offsets) == 0 || !g.seenAt.After(horizon):
 			out.ready[g.name] = read
 		case changed:
@@ -225,8 +226,10 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 		delete(st.belowStart, name)
 		delete(st.live, name)
 		delete(st.unplaced, name)
-		if delete(st.shortfalls, name); len(g.offsets) > 0 && include.Match(name) && !exclude.Match(name) {
-			if byKind[g.share][name] = g.offsets; s.view.needsLeftOut(g.offsets) {
+		delete(st.shortfalls, name)
+		if len(g.offsets) > 0 && include.Match(name) && !exclude.Match(name) {
+			byKind[g.share][name] = g.offsets
+			if s.view.needsLeftOut(g.offsets) {
 				st.belowStart[name] = true
 			}
 		}

@@ -126,7 +126,8 @@ func (o *offsetSync) run(ctx context.Context, source *fetch.Source) {
 		if mi != nil {
 			interval = time.Duration(config.MirrorValues(mi.Configs).Int64(config.MirrorGroupsSyncInterval)) * time.Millisecond
 			if left := ended.Add(max(interval, pauseMin)).Sub(o.clock.Now()); left <= wait {
-				if due = true; left > 0 {
+				due = true
+				if left > 0 {
 					wait = left
 				}
 			}

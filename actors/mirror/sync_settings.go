@@ -122,7 +122,8 @@ func (s *syncer) copySettings(ctx context.Context, source fetch.Settings, read f
 			groups = append(groups, messages.ACL{Type: messages.ACLGroup, Pattern: messages.ACLLiteral, Name: c.Setting.Name})
 		}
 	}
-	if moved.lookUp(ctx, s.access, groups); moved.inUseErr != nil {
+	moved.lookUp(ctx, s.access, groups)
+	if moved.inUseErr != nil {
 		return nil, moved.inUseErr
 	}
 	changes = slices.DeleteFunc(changes, func(c messages.SettingChange) bool {

@@ -111,7 +111,8 @@ func (s *syncer) syncUsers(ctx context.Context, _ []*metadata.Topic) error {
 	}
 	var notes []protection.Finding
 	var importErr, err error
-	if reader := s.access.credentials.Swap(nil); config.MirrorValues(mi.Configs).Bool(config.MirrorUsersImport) {
+	reader := s.access.credentials.Swap(nil)
+	if config.MirrorValues(mi.Configs).Bool(config.MirrorUsersImport) {
 		if reader == nil {
 			reader = &target.CredentialReader{Clock: s.wall}
 		}

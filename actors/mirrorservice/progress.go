@@ -29,7 +29,8 @@ func (n *Node) trackProgress(ctx context.Context) (stop func()) {
 			if err != nil && !failing {
 				n.config.Log.Warn("cannot save the mirror progress file; lag and RPO may be outdated after a restart", zap.String("file", n.config.ProgressFile), zap.Error(err))
 			}
-			if failing = err != nil; last {
+			failing = err != nil
+			if last {
 				return
 			}
 			stalled = n.logStalls(stalled)

@@ -23,7 +23,8 @@ func (n *Node) cover(_ context.Context, request mirror.CoverRequest) (mirror.Cov
 		if h == nil || h.Mirror != request.Mirror {
 			continue
 		}
-		if known, _, _ := view.Leader(p.TopicPartition); p.Leader != messages.NoNode && h.Status().State == messages.StateMirroring {
+		known, _, _ := view.Leader(p.TopicPartition)
+		if p.Leader != messages.NoNode && h.Status().State == messages.StateMirroring {
 			outdated = outdated || p.Epoch > known.Epoch || p.Epoch == known.Epoch && p.Leader != known.ID
 		}
 		p.ValidAt = max(0, p.ValidAt-ahead)

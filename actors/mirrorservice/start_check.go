@@ -188,7 +188,8 @@ func (n *Node) LastMirrorEpochs(ctx context.Context, t *metadata.Topic) (message
 		if ok && s.State != messages.StateStopped && s.State != messages.StateUnknown {
 			return nil, fmt.Errorf("%w: %s is %s, it must be STOPPED", messages.ErrInvalidMirrorStates, tp, s.State)
 		}
-		if epochs[i] = earlier.At(tp.Partition); ok {
+		epochs[i] = earlier.At(tp.Partition)
+		if ok {
 			epochs[i] = max(epochs[i], s.LastMirrorEpoch, s.LeaderEpoch-1)
 		}
 	}

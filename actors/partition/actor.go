@@ -239,7 +239,8 @@ func (p *partitionActor) handleInput(c actor.Context, in fsm.Input) {
 	status := Status{View: v, Since: p.since, NextRetry: p.nextRetry}
 	status.Progress = p.handle.lag.Snapshot().Progress
 	before := p.handle.Status()
-	if status.DesiredSince = before.DesiredSince; before.Desired != v.Desired {
+	status.DesiredSince = before.DesiredSince
+	if before.Desired != v.Desired {
 		status.DesiredSince = p.manager.config.Clock.Now()
 	}
 	p.handle.status.Store(&status)

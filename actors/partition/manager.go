@@ -282,7 +282,8 @@ func (m *Manager) Close() error {
 	}
 	m.cancel()
 	err := m.config.System.Root.StopFuture(m.pid).Wait()
-	if kerr := m.config.System.Root.StopFuture(m.batcher).Wait(); err == nil {
+	kerr := m.config.System.Root.StopFuture(m.batcher).Wait()
+	if err == nil {
 		err = kerr
 	}
 	m.workers.Wait()

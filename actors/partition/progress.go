@@ -132,7 +132,8 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 	case state == messages.StateStopped && !stopped:
 		damaged := w.replica.Log().Damaged()
 		w.lag.Update(now, func(p *messages.Progress) {
-			if p.StoppedAt, p.LocalWritesFrom = now.UnixMilli(), endOffset; damaged {
+			p.StoppedAt, p.LocalWritesFrom = now.UnixMilli(), endOffset
+			if damaged {
 				p.CoveredAt = 0 // no round bounds the loss
 			}
 		})

@@ -76,7 +76,8 @@ func formatMillis(millis int64) string {
 
 // noteMissedPoint makes the failover report a partition that has had transactions but is not rolled back.
 func (w worker) noteMissedPoint() {
-	if w.transactions.begin(w.replica.Log(), w.manager.config.Clock.Now()); w.transactions.any() {
+	w.transactions.begin(w.replica.Log(), w.manager.config.Clock.Now())
+	if w.transactions.any() {
 		w.notePoint(-1)
 	}
 }
@@ -264,7 +265,8 @@ func (r *rollback) remove(end int64, f func() (persistence.Truncation, error)) e
 // AppendMirrored implements [cut.Log].
 func (r *rollback) AppendMirrored(batches []byte) error {
 	_, err := r.replica.SetMode(r.ctx, messages.ModeMirroring)
-	if s := r.replica.State(); err == nil {
+	s := r.replica.State()
+	if err == nil {
 		_, err = r.replica.AppendMirrorAt(r.ctx, s.Generation, s.End, batches)
 	}
 	if _, failed := r.replica.SetMode(r.ctx, messages.ModeSealed); failed != nil {

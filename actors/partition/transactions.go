@@ -75,7 +75,8 @@ func (t *transactionWatch) note(log persistence.Log, batches []byte, now time.Ti
 		if h.BaseOffset != next || h.Records != h.LastOffsetDelta+1 {
 			t.skippedAt.Store(now.UnixMilli())
 		}
-		if next = h.LastOffset() + 1; h.IsTransactional() {
+		next = h.LastOffset() + 1
+		if h.IsTransactional() {
 			if t.first.Load() == nil {
 				t.first.Store(&firstTransaction{h.BaseOffset, now})
 			}
@@ -227,7 +228,8 @@ func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (Transac
 		if errors.Is(err, persistence.ErrOffsetOutOfRange) || errors.Is(err, batch.ErrCorrupt) || err == nil && next <= at {
 			err = errDiscontinuous
 		}
-		if at = next; err != nil {
+		at = next
+		if err != nil {
 			return TransactionsReport{}, err
 		}
 	}

@@ -114,7 +114,8 @@ func (e Elector) chooseCandidate(ctx context.Context, key messages.PartitionKey,
 		if err != nil {
 			return best, "", fmt.Errorf("node %d: %w", id, err)
 		}
-		if knownEnd = max(knownEnd, c.KnownEnd); best.Node == messages.NoNode || c.BetterThan(best) {
+		knownEnd = max(knownEnd, c.KnownEnd)
+		if best.Node == messages.NoNode || c.BetterThan(best) {
 			best = c
 		}
 	}

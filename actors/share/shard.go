@@ -34,7 +34,8 @@ func newShareShard(env lifecycle.Env) actor.Actor {
 func (s *shareStateShard) Receive(c actor.Context) {
 	switch m := s.Next(c).(type) {
 	case lifecycle.Loaded, lifecycle.Prune:
-		if image := s.Image(); s.Replica.Leads() {
+		image := s.Image()
+		if s.Replica.Leads() {
 			s.applyEffects(s.Core.TopicsGone(func(id messages.TopicID) bool { return image.TopicByID(id) != nil }))
 		}
 	case lifecycle.Request[groups.ShareStates]:

@@ -36,7 +36,8 @@ func (r *metadataReplay) handbackEvents(step metadata.Step, template Event) []Ev
 		} else if rec.Partition != nil && json.Unmarshal([]byte(*rec.Partition), &p) == nil {
 			old := before.Partitions[p.TopicPartition()]
 			e.Topic, e.Partition, e.From, e.To = p.Topic, p.Partition, string(old.State), string(p.State)
-			if e.Detail = handbackPartitionDetail(old, p); p.State == messages.PartitionFailed {
+			e.Detail = handbackPartitionDetail(old, p)
+			if p.State == messages.PartitionFailed {
 				e.Error = p.Error
 			}
 		}

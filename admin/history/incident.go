@@ -138,7 +138,8 @@ type folding struct {
 
 // add folds an event in. It extends the incident's duration unless it is an aftereffect.
 func (f *folding) add(e Event, aftereffect bool) {
-	if f.Events++; !aftereffect {
+	f.Events++
+	if !aftereffect {
 		f.end = max(f.end, e.Millis)
 	}
 	if e.Topic != "" {

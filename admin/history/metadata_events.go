@@ -143,7 +143,8 @@ func (r *metadataReplay) topicEvents(step metadata.Step, name string, template E
 	}
 	if kind := requestKind(before, now, wasMember, isMember); kind != "" {
 		e := template
-		if e.Kind = kind; kind == KindStop {
+		e.Kind = kind
+		if kind == KindStop {
 			e.stopping, e.retiring = len(now.Partitions), now.Stop.Retired
 		}
 		if before == nil {

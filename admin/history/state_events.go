@@ -60,7 +60,8 @@ func (s *stateReplay) apply(b []byte) ([]Event, error) {
 		case mirrorstate.RecordEpochs:
 			out = append(out, s.applyEpochsRecord(r, template)...)
 		case mirrorstate.RecordPoint:
-			if template.Kind, template.Detail, template.Cause = KindPoint, r.Cause, ""; r.Cause != "" {
+			template.Kind, template.Detail, template.Cause = KindPoint, r.Cause, ""
+			if r.Cause != "" {
 				out = append(out, template)
 			}
 		case mirrorstate.RecordStatesTombstone, mirrorstate.RecordEpochsTombstone:

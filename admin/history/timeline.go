@@ -74,7 +74,8 @@ func (t *timeline) finish() []Incident {
 }
 
 func (t *timeline) put(f *folding, e Event, aftereffect bool) {
-	if f.add(e, aftereffect); t.each != nil {
+	f.add(e, aftereffect)
+	if t.each != nil {
 		t.each(e, f.ID)
 	}
 }
@@ -85,7 +86,8 @@ var leadingKinds = []Kind{KindCreated, KindDeleted, KindStop, KindStart, KindPau
 // addBatch adds the events of a metadata batch to the incident of its most significant event.
 func (t *timeline) addBatch() {
 	events := t.batch
-	if t.batch = nil; len(events) == 0 {
+	t.batch = nil
+	if len(events) == 0 {
 		return
 	}
 	lead := events[0]
@@ -204,7 +206,8 @@ func (t *timeline) incidentFor(e Event) *folding {
 	} else if e.By.RequestID == messages.MirrorsFileRequest {
 		f.Title += " from the mirrors file"
 	}
-	if t.incidents, t.byName[name] = append(t.incidents, f), f; desired != 0 {
+	t.incidents, t.byName[name] = append(t.incidents, f), f
+	if desired != 0 {
 		t.request = f
 	}
 	return f

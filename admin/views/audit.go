@@ -44,7 +44,8 @@ func readBatches(offset int64, read func(ctx context.Context, offset int64) ([]b
 					if h, raw, rest, err = batch.Next(rest); err != nil || h.LastOffset() < offset {
 						continue
 					}
-					if offset = h.LastOffset() + 1; !yield(raw, nil) {
+					offset = h.LastOffset() + 1
+					if !yield(raw, nil) {
 						return
 					}
 				}
@@ -68,7 +69,8 @@ func (c *Console) metadataSnapshot() (*metadata.Image, error) {
 		if cursor = p.Snapshot; cursor.Offset < 0 {
 			return metadata.EmptyImage(), nil
 		}
-		if batches = append(batches, p.Batches...); cursor.Position < 0 {
+		batches = append(batches, p.Batches...)
+		if cursor.Position < 0 {
 			return metadata.ReplaySnapshot(batches, cursor.Offset)
 		}
 	}
@@ -197,14 +199,16 @@ func (c *Console) events(ctx context.Context, f filter, incident, after, inciden
 			if incident != "" && id != incident || f.Search != "" && !f.matches(e.Line()) {
 				return
 			}
-			if times = append(times, e.Millis); e.Failed() {
+			times = append(times, e.Millis)
+			if e.Failed() {
 				failures = append(failures, e.Millis)
 			}
 			if end == 0 || len(times) <= end {
 				recent = append(recent[max(0, len(recent)-pageSize+1):], e)
 			}
 		})
-		if notes = h.Notes(); err != nil {
+		notes = h.Notes()
+		if err != nil {
 			return err
 		}
 		return h.CheckMirrorExists()
@@ -215,7 +219,8 @@ func (c *Console) events(ctx context.Context, f filter, incident, after, inciden
 	out.page = newestFirst(pageAt(recent, 0, toEventRow).Rows, len(times), end)
 	out.addIncidents(incidents, incidentsEnd)
 	out.Warnings, out.Incidents.Warnings = notes, notes
-	if out.ToMillis = max(out.ToMillis, c.cfg.Clock.Now().UnixMilli()); out.FromMillis == 0 {
+	out.ToMillis = max(out.ToMillis, c.cfg.Clock.Now().UnixMilli())
+	if out.FromMillis == 0 {
 		out.FromMillis = out.ToMillis
 	}
 	bucketAt := func(millis int64) *bucket {

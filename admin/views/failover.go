@@ -65,7 +65,8 @@ func newFailoverRow(image *metadata.Image, mirror string, t failoverTally) *fail
 	var patterns []string
 	partitions := 0
 	for _, topic := range topics {
-		if partitions += len(topic.Partitions); len(topics) <= patternTopicsMax {
+		partitions += len(topic.Partitions)
+		if len(topics) <= patternTopicsMax {
 			patterns = append(patterns, regexp.QuoteMeta(topic.Name))
 		}
 	}

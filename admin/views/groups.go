@@ -91,7 +91,8 @@ func (c *Console) localGroups(ctx context.Context, r groupRequest) (out groupPag
 		if !known {
 			row.Lag = -1
 		}
-		if pager.add(row); row.Resumed {
+		pager.add(row)
+		if row.Resumed {
 			out.Resumed++
 		}
 	}

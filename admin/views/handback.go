@@ -48,7 +48,8 @@ func (c *Console) handback(ctx context.Context, stored *metadata.Handback) *hand
 	var failed, waiting, others []messages.HandbackProgress
 	for _, p := range r.Partitions {
 		row.States[p.State]++
-		if from := max(p.CopyFrom, p.LocalStart); row.Total < 0 || p.Copied == messages.NoOffset || p.LocalEnd == messages.NoOffset {
+		from := max(p.CopyFrom, p.LocalStart)
+		if row.Total < 0 || p.Copied == messages.NoOffset || p.LocalEnd == messages.NoOffset {
 			row.Total, row.Left = -1, -1
 		} else {
 			row.Total, row.Left = row.Total+max(0, p.LocalEnd-from), row.Left+max(0, p.LocalEnd-max(from, p.Copied))

@@ -119,7 +119,8 @@ func (p *pager[Row]) trim() {
 }
 
 func (p *pager[Row]) page() page[Row] {
-	if p.trim(); p.last != nil && p.out.Start+pageSize < p.out.Total {
+	p.trim()
+	if p.last != nil && p.out.Start+pageSize < p.out.Total {
 		cursor, _ := json.Marshal(p.last) // integers and strings always encode
 		p.out.Next = string(cursor)
 	}

@@ -63,7 +63,8 @@ func TestUntrustedCACannotResumeSession(t *testing.T) {
 			}
 			_, err = c.Read(make([]byte, 1))
 			_ = near.Close()
-			if served := <-done; err == nil {
+			served := <-done
+			if err == nil {
 				err = served
 			}
 			return server.ConnectionState().DidResume, err

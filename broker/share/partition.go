@@ -303,7 +303,8 @@ func (p *Partition) Acquire(ctx context.Context, a Access, limits Limits) (d Del
 		if p.window.next > a.Replica.State().HighWatermark {
 			p.recheck.Store(true) // the log was truncated, and the stored start offset is about to be lowered
 		}
-		if d.RetryAt, _ = p.window.nextExpiry(); p.window.version != p.storedVersion {
+		d.RetryAt, _ = p.window.nextExpiry()
+		if p.window.version != p.storedVersion {
 			d.Store = p.storeFuncLocked()
 		}
 	}

@@ -281,7 +281,8 @@ func TestEveryRecordIsAcceptedExactlyOnce(t *testing.T) {
 				}
 			}
 			require.LessOrEqual(t, len(f.stored.Ranges), int(f.settings.RecordLocksMax))
-			if f.now = f.now.Add(20 * time.Second); random.IntN(20) == 0 {
+			f.now = f.now.Add(20 * time.Second)
+			if random.IntN(20) == 0 {
 				f.restart()
 			}
 		}

@@ -137,7 +137,8 @@ func (s *switchover) checkISRs(ctx context.Context, m client.MirrorStatus) (bloc
 	}
 	waived = map[string]bool{}
 	for tp, shortfall := range shortfalls {
-		if waived[tp.Topic] = s.allowUnderMinISR; !s.allowUnderMinISR {
+		waived[tp.Topic] = s.allowUnderMinISR
+		if !s.allowUnderMinISR {
 			blockers = append(blockers, fmt.Sprintf("%s: %s; --allow-under-min-isr accepts their loss", tp, shortfall))
 		}
 	}
@@ -198,7 +199,8 @@ func (s *switchover) findUndiscovered(ctx context.Context, m client.MirrorStatus
 
 // readSource reads the offsets and groups of the sorted topics from the source.
 func (s *switchover) readSource(ctx context.Context, topics []string) (state sourceState, err error) {
-	if state.topics, state.readAt = topics, s.clock.Now(); len(topics) == 0 {
+	state.topics, state.readAt = topics, s.clock.Now()
+	if len(topics) == 0 {
 		return state, nil
 	}
 	src := kadm.NewClient(s.src)
@@ -316,7 +318,8 @@ func fetchCommitted(ctx context.Context, adm *kadm.Client, listed []kadm.ListedG
 			if _, wanted := slices.BinarySearch(topics, o.Topic); !wanted {
 				continue
 			}
-			if g.Err = cmp.Or(g.Err, o.Err); o.Err == nil && o.At >= 0 {
+			g.Err = cmp.Or(g.Err, o.Err)
+			if o.Err == nil && o.At >= 0 {
 				if committed[group] == nil {
 					committed[group] = offsets{}
 				}
@@ -338,7 +341,8 @@ func listOffsets(ctx context.Context, list func(context.Context, ...string) (kad
 	listed, err := list(ctx, topics...)
 	out := offsets{}
 	listed.Each(func(o kadm.ListedOffset) {
-		if out[messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}] = o.Offset; o.Err != nil && err == nil {
+		out[messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}] = o.Offset
+		if o.Err != nil && err == nil {
 			err = fmt.Errorf("topic %s: %w", o.Topic, o.Err)
 		}
 	})

@@ -93,7 +93,8 @@ func begin(ctx context.Context, dst *client.Client, o Options) (*operation, clie
 	if unused := client.UnusedPattern([]client.MirrorStatus{m}, patterns); unused != "" || len(m.Topics) == 0 {
 		return nil, m, newError(ErrNoTopics, nil, "mirror %s has no topic that matches %q, so nothing was changed", m.Name, unused)
 	}
-	if o.Mirror = m.Name; o.Confirm == nil {
+	o.Mirror = m.Name
+	if o.Confirm == nil {
 		o.Confirm = func(Plan) error { return nil }
 	}
 	if o.Progress == nil {
@@ -278,7 +279,8 @@ func (op *operation) announceDamage(m client.MirrorStatus, announced []string) (
 		if f.Kind != protection.KindDamaged {
 			continue
 		}
-		if damage = append(damage, f.String()); !slices.Contains(announced, f.String()) {
+		damage = append(damage, f.String())
+		if !slices.Contains(announced, f.String()) {
 			op.logf("Warning: %s.", escape.OneLine(f.String()))
 		}
 	}

@@ -266,7 +266,8 @@ func (s *switchover) finish(ctx context.Context, m client.MirrorStatus, idle sou
 	if err != nil {
 		return fmt.Errorf("the topics are writable, but the source is not fenced; repeat the command: %w", err)
 	}
-	if report.SourceFenced = true; added > 0 {
+	report.SourceFenced = true
+	if added > 0 {
 		if err := s.checkNothingLost(ctx, m, idle, report); err != nil {
 			return err
 		}

@@ -114,7 +114,8 @@ func (b *Bus) ServerResponds() bool {
 		return false
 	}
 	ok := b.conn.FlushTimeout(pingTimeout) == nil
-	if b.unresponsiveSince.Store(0); !ok {
+	b.unresponsiveSince.Store(0)
+	if !ok {
 		b.unresponsiveSince.Store(now)
 	}
 	return ok
@@ -142,7 +143,8 @@ func (s *service) respond(m *nats.Msg) {
 	if limit := s.bus.opts.MessageBytesMax; len(out) > limit {
 		err = fmt.Errorf("request %s: response: %w: %d bytes, limit %d", s.subject, messages.ErrTooLarge, len(out), limit)
 	}
-	if reply.Data = out; err != nil {
+	reply.Data = out
+	if err != nil {
 		reply.Header.Set(headerError, "true")
 		reply.Data = EncodeError(err)
 	}

@@ -228,7 +228,8 @@ func (e *Entry) parse(b []byte) (rest []byte, ok bool) {
 	}
 	b = b[entryHeaderSize:]
 	e.Op.Reason = string(b[:reason])
-	if end := reason + int(batches); batches > 0 {
+	end := reason + int(batches)
+	if batches > 0 {
 		e.Op.Batches = b[reason:end:end]
 	}
 	return b[reason+int(batches):], true

@@ -230,7 +230,8 @@ func (p *Proposer) Starved() int { return p.starved }
 
 // addInFlight adds a message to the in-flight totals, or removes it if bytes is negative.
 func (p *Proposer) addInFlight(bytes int) {
-	if p.unacked += bytes; bytes > 0 {
+	p.unacked += bytes
+	if bytes > 0 {
 		p.unackedMessages++
 	} else {
 		p.unackedMessages--

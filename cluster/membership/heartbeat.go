@@ -98,7 +98,8 @@ func (h *Heartbeat) encode() []byte {
 	}
 	out = binary.AppendUvarint(out, uint64(len(h.Extension)))
 	out = append(out, h.Extension...)
-	if d := h.Disk; flags&flagDisk != 0 {
+	d := h.Disk
+	if flags&flagDisk != 0 {
 		for _, bytes := range []int64{d.Size, d.Free, d.ProduceReserve, d.MirrorReserve} {
 			out = binary.AppendVarint(out, bytes)
 		}

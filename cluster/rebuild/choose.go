@@ -102,7 +102,8 @@ func (p *Plan) choose(info persistence.Info, leaderEpoch int32, verify func(*log
 		}
 	}
 	c.doubt = c.best.doubt(copies, c.newest.State.LogEnd)
-	if c.chooseHead(copies); c.head != nil {
+	c.chooseHead(copies)
+	if c.head != nil {
 		verifyTo(c.head, min(c.headReaches, c.best.start))
 	}
 	return c
@@ -162,7 +163,8 @@ func (c *logCopy) verify(check func([]byte) error) {
 	if cp := c.checkpoint; cp.Pending != 0 {
 		// A crash interrupted a truncation of this copy. Ignore the records that the truncation
 		// would have removed.
-		if limit = min(limit, cp.PendingOffset); cp.Pending == journal.OpRestartAt || cp.PendingOffset < c.start {
+		limit = min(limit, cp.PendingOffset)
+		if cp.Pending == journal.OpRestartAt || cp.PendingOffset < c.start {
 			c.start = cp.PendingOffset
 		}
 	}

@@ -73,7 +73,8 @@ func (f FirstStart) Finish(ctx context.Context) error {
 	}
 	// End transactions before lowering group offsets, because committing a transaction can make
 	// more group offsets visible.
-	if f.Replicas.Range(retry(f.endOrphanedTransactions)); err != nil {
+	f.Replicas.Range(retry(f.endOrphanedTransactions))
+	if err != nil {
 		return err
 	}
 	f.Replicas.Range(retry(func(ctx context.Context, r *replica.Replica) error {
@@ -109,7 +110,8 @@ func (f FirstStart) endOrphanedTransactions(ctx context.Context, r *replica.Repl
 		var s txns.State
 		if i := slices.IndexFunc(known, func(l txns.Listed) bool { return l.ProducerID == txn.ProducerID }); i >= 0 {
 			described := f.Transactions.Handle(ctx, txns.Describe{Txn: txns.Txn(known[i].ID)}).(*txns.Described)
-			if s = described.State; described.Err != nil {
+			s = described.State
+			if described.Err != nil {
 				return described.Err
 			}
 		}

@@ -145,7 +145,8 @@ func (p *Plan) String() string {
 		if c.head != nil {
 			from, size = fmt.Sprintf("%d,%s", c.head.node, from), size+c.head.bytes
 		}
-		if bytes += size; loss != "" {
+		bytes += size
+		if loss != "" {
 			affected++
 		}
 		_, _ = fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%s\n", c.TopicPartition, from, c.start(), c.best.end, size, cmp.Or(loss, "intact"))

@@ -66,7 +66,8 @@ func (q *claimQueue) take() (img *metadata.Image, topics map[string]struct{}, no
 func (q *claimQueue) retryLater(topic string, c clock.Clock, delay time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.failed[topic] = struct{}{}; q.retryScheduled {
+	q.failed[topic] = struct{}{}
+	if q.retryScheduled {
 		return
 	}
 	q.retryScheduled = true
@@ -119,7 +120,8 @@ func (r *Reconciler) claimLoop(ctx context.Context) {
 	for wakeup.Receive(ctx, r.claims.wake) {
 		img, topics, notify := r.claims.take()
 		if img != nil {
-			if r.claimTopics(ctx, img, topics); ctx.Err() != nil {
+			r.claimTopics(ctx, img, topics)
+			if ctx.Err() != nil {
 				return
 			}
 			applied = img
@@ -158,7 +160,8 @@ func (r *Reconciler) claimTopics(ctx context.Context, img *metadata.Image, topic
 		}
 	}
 	parallel.For(len(todo), r.opts.ClaimsMax, func(i int) {
-		if c := &todo[i]; ctx.Err() == nil {
+		c := &todo[i]
+		if ctx.Err() == nil {
 			c.unready = !c.replica.Ready()
 			c.failed = !r.claim(ctx, c)
 		}

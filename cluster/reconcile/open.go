@@ -145,7 +145,8 @@ func (r *Reconciler) openLoop(ctx context.Context) {
 			r.claims.add(nil, nil) // for a new subscriber
 			continue
 		}
-		if r.open(ctx, img, previous, topics); ctx.Err() != nil {
+		r.open(ctx, img, previous, topics)
+		if ctx.Err() != nil {
 			return
 		}
 		r.progress.advance(func(at *offsets) { at.opened = img.Offset() })
@@ -178,7 +179,8 @@ func (r *Reconciler) open(ctx context.Context, img, previous *metadata.Image, to
 				g.Partitions = append(g.Partitions, describe(r.opts.Node, t, int32(i), previous))
 			}
 		}
-		if r.replicas.Update(ctx, g); ctx.Err() != nil {
+		r.replicas.Update(ctx, g)
+		if ctx.Err() != nil {
 			return
 		}
 		r.progress.advance(func(*offsets) {}) // for callers of Expedite

@@ -48,7 +48,8 @@ func (r *Reconciler) stopLoop(ctx context.Context) {
 		img := r.images.peek()
 		topics, all := r.announced.changedStoppedTopics(img)
 		if len(topics) > 0 {
-			if r.claimTopics(ctx, img, topics); ctx.Err() != nil {
+			r.claimTopics(ctx, img, topics)
+			if ctx.Err() != nil {
 				return
 			}
 			r.announced.announceStops(img, topics)

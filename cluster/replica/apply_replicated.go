@@ -124,7 +124,8 @@ func (o *replicatedOrderer) executeLocked(position int64, op journal.Operation) 
 		if o.local.retry() != nil {
 			return Applied{State: o.local.state}, catchup.Failed, o.local.failed
 		}
-		if o.markDirtyLocked(); position <= o.local.state.Sequence {
+		o.markDirtyLocked()
+		if position <= o.local.state.Sequence {
 			// The retry has completed op itself, which was the truncation that failed earlier.
 			return Applied{State: o.local.state}, catchup.Done, nil
 		}

@@ -16,7 +16,8 @@ func TestBehindReportFallsBackToAllTopics(t *testing.T) {
 		var keys, all []messages.PartitionKey
 		for i := range 2*n + 10 {
 			key := messages.PartitionKey{TopicID: messages.TopicID{byte(i), byte(i >> 8), 1}, CreatedAt: int64(i / 7), Partition: int32(i % 50)}
-			if all = append(all, key); i < n {
+			all = append(all, key)
+			if i < n {
 				keys = append(keys, key)
 			}
 		}

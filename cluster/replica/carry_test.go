@@ -47,7 +47,8 @@ func TestReplicasOnDeadNodesRecoverCarriedOperations(t *testing.T) {
 			s.nodes[3].kill()
 			complete := true
 			for _, carried := range row.carried {
-				if complete = complete && carried; carried {
+				complete = complete && carried
+				if carried {
 					s.nodes[1].trimPast(key)
 				} else {
 					s.nodes[1].trimPast()

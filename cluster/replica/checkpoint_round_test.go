@@ -50,7 +50,8 @@ func (f orderedFile) WriteAt(b []byte, pos int64) (int, error) {
 			f.order.pending[f.name] = true
 			continue
 		}
-		if f.order.records++; f.order.pending[f.name] {
+		f.order.records++
+		if f.order.pending[f.name] {
 			f.order.early++
 		}
 	}

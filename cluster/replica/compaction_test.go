@@ -74,7 +74,8 @@ func (n *clusterNode) latestValues(topic string) (values map[string]string, reco
 		for r, err := range batch.Records(whole) {
 			require.NoError(n.s.t, err)
 			records++
-			if values[string(r.Key)] = string(r.Value); r.Value == nil {
+			values[string(r.Key)] = string(r.Value)
+			if r.Value == nil {
 				delete(values, string(r.Key))
 			}
 		}

@@ -46,7 +46,8 @@ func TestRepairVerifiesPeerFromItsLogStart(t *testing.T) {
 			_, err := o.local.log.Append(records(0, 9, 0), persistence.AppendOptions{})
 			require.NoError(t, err)
 			peer := &scriptedPeer{state: journal.State{LogStart: 3, LogEnd: 9}, batches: map[int64][]byte{3: records(3, 3, 0), 6: row.last}}
-			if err := o.readWholeLog(t.Context(), peer); row.wantErr == "" {
+			err = o.readWholeLog(t.Context(), peer)
+			if row.wantErr == "" {
 				require.NoError(t, err)
 			} else {
 				require.ErrorContains(t, err, row.wantErr)

@@ -55,7 +55,8 @@ func (l *fakeLog) Append(batches []byte, _ persistence.AppendOptions) (persisten
 		if h.BaseOffset < end {
 			return info, fmt.Errorf("base offset %d below end %d", h.BaseOffset, end)
 		}
-		if info.Batches++; info.FirstOffset < 0 {
+		info.Batches++
+		if info.FirstOffset < 0 {
 			info.FirstOffset = h.BaseOffset
 		}
 		info.LastOffset, info.MaxEpoch = h.LastOffset(), max(info.MaxEpoch, h.LeaderEpoch)

@@ -96,7 +96,8 @@ func (o *opener) Update(ctx context.Context, g reconcile.Group) {
 	}
 	tasks := make([]openTask, len(g.Partitions))
 	parallel.For(len(tasks), partitionsParallel, func(i int) {
-		if p := g.Partitions[i]; ctx.Err() == nil {
+		p := g.Partitions[i]
+		if ctx.Err() == nil {
 			tasks[i] = openTask{Partition: p, info: infoOf(p.Topic, p.Index), next: next[p.Topic.Name], created: p.New}
 			if have := o.topics.named(p.Topic.Name); have != nil && int(p.Index) < len(have.failed) {
 				if e, ok := errors.AsType[openError](have.failed[p.Index]); ok {

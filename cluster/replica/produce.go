@@ -43,12 +43,14 @@ func (r *Replica) AppendClient(ctx context.Context, appends ...*persistence.Clie
 	call.deadline, _ = ctx.Deadline()
 	// A call that needs several operations goes to the back of the queue after each, so that it cannot hold up others.
 	for len(call.pending) > 0 {
-		if r.producing.enter(call); len(call.pending) == 0 {
+		r.producing.enter(call)
+		if len(call.pending) == 0 {
 			return
 		}
 		group, shared, cancel := r.producing.nextGroup(ctx)
 		r.producing.complete(r.appendGroup(shared, group))
-		if cancel(); ctx.Err() != nil {
+		cancel()
+		if ctx.Err() != nil {
 			for _, a := range call.pending {
 				a.Err = fmt.Errorf("append to %s: %w", r.tp, context.Cause(ctx))
 			}
@@ -96,10 +98,12 @@ func (r *Replica) buildGroup(s journal.State, group []*persistence.ClientAppend,
 		if errors.Is(err, errNextGroup) {
 			return op, i
 		}
-		if a.Err = err; err != nil {
+		a.Err = err
+		if err != nil {
 			continue
 		}
-		if a.FirstOffset, op.End = one.Base, one.End; len(group) == 1 {
+		a.FirstOffset, op.End = one.Base, one.End
+		if len(group) == 1 {
 			op.Batches = a.Batches
 		} else {
 			op.Batches = append(op.Batches, a.Batches...)
@@ -202,7 +206,8 @@ calls:
 			if size += len(a.Batches); len(group) > 0 && (size > groupBytesMax || a.MinReplicas != group[0].MinReplicas) {
 				break calls
 			}
-			if group = append(group, a); call.deadline.After(deadline) {
+			group = append(group, a)
+			if call.deadline.After(deadline) {
 				deadline = call.deadline
 			}
 		}
@@ -210,7 +215,8 @@ calls:
 	if len(group) <= len(q.calls[0].pending) {
 		return group, ctx, func() {}
 	}
-	if ctx, cancel = context.WithoutCancel(ctx), func() {}; !deadline.IsZero() {
+	ctx, cancel = context.WithoutCancel(ctx), func() {}
+	if !deadline.IsZero() {
 		ctx, cancel = context.WithDeadlineCause(ctx, deadline, messages.ErrTimedOut)
 	}
 	return group, ctx, cancel
@@ -224,7 +230,8 @@ func (q *produceQueue) complete(n int) {
 	done := 0
 	for _, call := range q.calls {
 		taken := min(n, len(call.pending))
-		if call.pending, n = call.pending[taken:], n-taken; done > 0 {
+		call.pending, n = call.pending[taken:], n-taken
+		if done > 0 {
 			close(call.wake)
 		}
 		if len(call.pending) > 0 && done > 0 {

@@ -66,7 +66,8 @@ func (q *proposalQueue) remove(p *proposal, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	i := slices.Index(q.inFlight, p)
-	if q.inFlight = slices.Delete(q.inFlight, i, i+1); err != nil {
+	q.inFlight = slices.Delete(q.inFlight, i, i+1)
+	if err != nil {
 		for _, behind := range q.inFlight[i:] {
 			behind.doomed = true
 			behind.Resolve(nil, errEarlierFailed)

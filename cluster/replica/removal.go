@@ -74,11 +74,13 @@ func (r *Replica) expireLocked(ctx context.Context, p persistence.RetentionPolic
 	if err != nil {
 		return 0, err
 	}
-	if p.HighWatermark = min(p.HighWatermark, start); len(replaced) == 0 {
+	p.HighWatermark = min(p.HighWatermark, start)
+	if len(replaced) == 0 {
 		return r.log.ApplyRetention(ctx, p)
 	}
 	op := r.quarantine.newRaiseLogStart(r.log, start, replaced, messages.Removal{Reason: messages.RemovalSourceDeleted, Detail: "retention was shortened while the topic was mirrored"})
-	if op.Generation = r.order.State().Generation; op.Reason != "" {
+	op.Generation = r.order.State().Generation
+	if op.Reason != "" {
 		if _, err := r.proposeLocked(ctx, op); err != nil {
 			return 0, err
 		}

@@ -36,7 +36,8 @@ func (o *replicatedOrderer) replayStream(ctx context.Context) error {
 	_, trimmed := errors.AsType[*journal.GapError](err)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.catchUp.Replayed(next, trimmed); err != nil && o.catchUp.State() == catchup.Replaying {
+	o.catchUp.Replayed(next, trimmed)
+	if err != nil && o.catchUp.State() == catchup.Replaying {
 		return fmt.Errorf("replay %s: %w", o.local.key, err)
 	}
 	return nil

@@ -92,7 +92,8 @@ var anyEpoch = persistence.ClientAppend{LeaderEpoch: messages.NoEpoch}
 // produce makes one append of a client. It takes the rest of the result from the batches.
 func (r *Replica) produce(ctx context.Context, batches []byte, a persistence.ClientAppend) (info persistence.AppendInfo, err error) {
 	a.Batches = batches
-	if r.AppendClient(ctx, &a); a.Err != nil {
+	r.AppendClient(ctx, &a)
+	if a.Err != nil {
 		return info, a.Err
 	}
 	info.FirstOffset = a.FirstOffset

@@ -115,7 +115,8 @@ func (o *replicatedOrderer) stageLocked(commit journal.Operation, release func()
 	if _, verdict := journal.Decide(o.local.state, 0, commit); verdict != journal.Accepted {
 		return journal.RefusalError(verdict, o.local.state, commit)
 	}
-	switch o.discardObsoleteLocked(); {
+	o.discardObsoleteLocked()
+	switch {
 	case o.staged.matches(commit): // the request was repeated
 		return nil
 	case o.staged != nil:

@@ -134,7 +134,8 @@ func runTorture(t *testing.T, seed uint64) {
 		r.ClusterID = "torture"
 		return []metadata.Record{r}
 	}); tries++ {
-		if x.sleep(200 * time.Millisecond); tries > 200 {
+		x.sleep(200 * time.Millisecond)
+		if tries > 200 {
 			t.Fatal("no node accepted the first metadata record")
 		}
 	}
@@ -243,7 +244,8 @@ func (tor *torture) resumeUnderLoad() {
 	for _, n := range tor.nodes {
 		n.freeze(false)
 		n.pause(false)
-		if n.crashCountdown.Store(-1); n.dead.Load() {
+		n.crashCountdown.Store(-1)
+		if n.dead.Load() {
 			n.crash()
 		}
 		starting.Go(func() { n.start() })

@@ -98,7 +98,8 @@ func (n *tortureNode) attachDisk(fs *faultfs.FS) {
 	n.dead.Store(false)
 	fs.OnSync = func(string) {
 		// Slow the fsync down, so that operations race with it.
-		if n.frozen.wait(); n.truncating.Load() && n.x.faultChance(70) {
+		n.frozen.wait()
+		if n.truncating.Load() && n.x.faultChance(70) {
 			time.Sleep(time.Duration(1+n.x.intn(3)) * time.Millisecond)
 		} else if n.x.faultChance(8) {
 			time.Sleep(2 * time.Millisecond)
@@ -124,7 +125,8 @@ func (n *tortureNode) attachDisk(fs *faultfs.FS) {
 // Copy fetches a chunk of a peer's log like PeerClient.Copy, but calls the other nodes directly. It
 // injects timeouts and delays, and sometimes crashes the peer.
 func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
-	if n.frozen.wait(); n.x.faultChance(5) || n.paused.Load() || n.cutFromPeers.Load() && key.TopicID != messages.MetadataTopicID {
+	n.frozen.wait()
+	if n.x.faultChance(5) || n.paused.Load() || n.cutFromPeers.Load() && key.TopicID != messages.MetadataTopicID {
 		return copyChunk{}, messages.ErrTimedOut
 	}
 	n.x.sleep(time.Duration(n.x.intn(20)) * time.Millisecond)
@@ -190,12 +192,14 @@ const tortureStageBytesMin = 180
 // loses, delays, repeats and corrupts requests, and loses responses.
 func (n *tortureNode) Stage(ctx context.Context, node messages.NodeID, e journal.Entry) error {
 	x, other := n.x, n.x.nodes[node-1]
-	if n.frozen.wait(); n.paused.Load() || n.cutFromPeers.Load() || other.cutFromPeers.Load() || x.faultChance(5) {
+	n.frozen.wait()
+	if n.paused.Load() || n.cutFromPeers.Load() || other.cutFromPeers.Load() || x.faultChance(5) {
 		return errTorture
 	}
 	responses := make(chan error, 2)
 	send := func(e journal.Entry, delayMillisMax int) {
-		if e.Op.Batches = bytes.Clone(e.Op.Batches); x.faultChance(2) {
+		e.Op.Batches = bytes.Clone(e.Op.Batches)
+		if x.faultChance(2) {
 			e.Op.Batches[x.intn(len(e.Op.Batches))] ^= 1
 		}
 		x.late.Go(func() {

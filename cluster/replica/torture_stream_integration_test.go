@@ -206,7 +206,8 @@ func (n *nodeStream) Purge(_ context.Context, upTo uint64) error {
 }
 
 func (n *nodeStream) State(ctx context.Context) (journal.StreamState, error) {
-	if n.n.frozen.wait(); n.n.paused.Load() || n.s.x.faultChance(2) {
+	n.n.frozen.wait()
+	if n.n.paused.Load() || n.s.x.faultChance(2) {
 		return journal.StreamState{}, errTorture
 	}
 	n.s.mu.Lock()

@@ -84,7 +84,8 @@ func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
 	core, _ := newLogCore(node.Config{LogLevel: zap.ErrorLevel}, stderr)
 	d.Standby, d.Log, d.Progress = client.Wrap(cl), zap.New(core), func(task string, records int64) { meter.Show(task, records, "records") }
 	c, err := drill.Prepare(ctx, d.Options)
-	if meter.Clear(); err != nil {
+	meter.Clear()
+	if err != nil {
 		if failed, ok := errors.AsType[*drill.CopyError](err); ok && !isInterrupted(ctx) {
 			d.storeResult(ctx, stderr, failed.Mirror, time.Now(), drill.Failed)
 		}
@@ -116,7 +117,8 @@ func (d *drillRun) parse(cmd *cobra.Command, args []string) (err error) {
 			return err
 		}
 	}
-	if d.Topics, d.Connection = messages.ParseList(d.topics), map[string]string{}; d.Since < 0 {
+	d.Topics, d.Connection = messages.ParseList(d.topics), map[string]string{}
+	if d.Since < 0 {
 		return errors.New("--since must not be negative")
 	}
 	d.outFile = cmp.Or(d.outFile, "drill-"+time.Now().UTC().Format("20060102T150405Z")+".json")
@@ -128,7 +130,8 @@ func (d *drillRun) parse(cmd *cobra.Command, args []string) (err error) {
 			return err
 		}
 	}
-	if d.Connection[config.BootstrapServers] = d.conn.bootstrap; d.nodeConfig != "" {
+	d.Connection[config.BootstrapServers] = d.conn.bootstrap
+	if d.nodeConfig != "" {
 		d.Security, err = kafkacli.LoadProperties(d.nodeConfig)
 	}
 	return err

@@ -130,7 +130,8 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 	reverse := fs.Bool("reverse", false, "afterwards, make the old source mirror this cluster; the source must be Kagami")
 	reverseConfig := fs.String("reverse-config", "", "properties `FILE` with the settings of a new reverse mirror, e.g. its credentials")
 	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, common failover.Options, confirm func(string) error) (_ *failover.Report, err error) {
-		switch o.Options = common; {
+		o.Options = common
+		switch {
 		case o.Quiet < 0 || o.Quiet >= *timeout:
 			return nil, errors.New("--quiet-period must be between 0 and --timeout")
 		case *reverseConfig != "" && !*reverse:

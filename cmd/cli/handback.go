@@ -175,7 +175,8 @@ func addHandbackFlags(cmd *cobra.Command, timeout time.Duration, run func(contex
 		}
 		defer cl.Close()
 		cluster := client.Wrap(cl)
-		if c.Cluster, c.Log = cluster, cmd.ErrOrStderr(); c.Mirror == "" {
+		c.Cluster, c.Log = cluster, cmd.ErrOrStderr()
+		if c.Mirror == "" {
 			if c.Mirror, err = onlyMirror(cmd.Context(), cluster); err != nil {
 				return err
 			}

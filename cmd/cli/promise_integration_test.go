@@ -263,7 +263,8 @@ func (r *promiseRun) consume() map[messages.TopicPartition]map[int64]string {
 	found, left := map[messages.TopicPartition]map[int64]string{}, map[messages.TopicPartition]int64{}
 	starts := map[string]map[int32]kgo.Offset{}
 	r.copiedEnds().Each(func(o kadm.ListedOffset) {
-		if tp := (messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}); o.Offset > 0 {
+		tp := (messages.TopicPartition{Topic: o.Topic, Partition: o.Partition})
+		if o.Offset > 0 {
 			if starts[o.Topic] == nil {
 				starts[o.Topic] = map[int32]kgo.Offset{}
 			}
@@ -278,7 +279,8 @@ func (r *promiseRun) consume() map[messages.TopicPartition]map[int64]string {
 		require.NoError(r.t, fetches.Err())
 		fetches.EachRecord(func(record *kgo.Record) {
 			tp := messages.TopicPartition{Topic: record.Topic, Partition: record.Partition}
-			if found[tp][record.Offset] = string(record.Value); record.Offset+1 >= left[tp] {
+			found[tp][record.Offset] = string(record.Value)
+			if record.Offset+1 >= left[tp] {
 				delete(left, tp)
 			}
 		})

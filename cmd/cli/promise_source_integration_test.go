@@ -127,7 +127,8 @@ func (s *promiseSource) produce(ctx context.Context, prefix, value string) (acke
 					led.Partitions = append(led.Partitions, kmsg.ProduceRequestTopicPartition{Partition: p.Partition, Records: records})
 				}
 			}
-			if names[topic.TopicID] = *topic.Topic; len(led.Partitions) > 0 {
+			names[topic.TopicID] = *topic.Topic
+			if len(led.Partitions) > 0 {
 				req.Topics = append(req.Topics, led)
 			}
 		}

@@ -37,7 +37,8 @@ func quarantineCommand() *cobra.Command {
 	add := func(action, short, example string) *cobra.Command {
 		child := &cobra.Command{Use: action, Short: short, Args: noArgs, Example: "  kagami quarantine " + action + " " + example}
 		child.RunE = func(cmd *cobra.Command, _ []string) error {
-			switch o.action = action; {
+			o.action = action
+			switch {
 			case cmd.Flags().Changed("id") && len(o.ids) == 0:
 				return errors.New("--id is empty")
 			case action != "list" && o.topic == "" && len(o.ids) == 0:

@@ -116,7 +116,8 @@ func (s *siteTopic) markSourceDamaged() {
 func (s *siteTopic) updateModelAfterDataLoss(p int32) {
 	left := s.readLog(p)
 	s.partitions[p].log, s.peer.partitions[p].sourceDamaged = left, true
-	if s.peer.updateModelIfDiscovered(); s.peer.absent() {
+	s.peer.updateModelIfDiscovered()
+	if s.peer.absent() {
 		return
 	}
 	for _, rec := range s.peer.readLog(p).records {
@@ -185,7 +186,8 @@ func (s *siteTopic) checkRecords() {
 			if !s.isMirrorTopic() || !m.mayTruncate && !s.mayExpire && rec.offset >= m.deletedBelow {
 				s.t.Fatalf("invariant removal: %s lost %+v; its log now spans %d to %d", s, rec, now.start, now.end)
 			}
-			if removed++; s.mayExpire || rec.offset < m.deletedBelow {
+			removed++
+			if s.mayExpire || rec.offset < m.deletedBelow {
 				s.evictable = append(s.evictable, rec)
 			} else {
 				s.quarantined = append(s.quarantined, rec)
@@ -250,9 +252,11 @@ func (r *randomRun) awaitConvergence() {
 				return err
 			})
 			x.checkRecords()
-			if m := &x.partitions[p]; hold == "" {
+			m := &x.partitions[p]
+			if hold == "" {
 				was := *m
-				if *m = (partitionModel{log: m.log}); m.log.start < x.peer.partitions[p].log.start {
+				*m = (partitionModel{log: m.log})
+				if m.log.start < x.peer.partitions[p].log.start {
 					m.deletedBelow = was.deletedBelow // the purge is still held back
 				}
 			} else if !m.held {
@@ -359,7 +363,8 @@ func (s *siteTopic) decodeRecords(p int32, batches []byte) (records []loggedReco
 	for len(batches) > 0 {
 		h, whole, rest, err := batch.Next(batches)
 		require.NoError(s.t, err)
-		if batches = rest; h.IsControl() {
+		batches = rest
+		if h.IsControl() {
 			if marker, err := batch.ParseControl(whole); err == nil && marker.Type == batch.ControlAbort {
 				for _, value := range s.produced[h.ProducerID] {
 					s.compactable[value] = true

@@ -116,7 +116,8 @@ func (s *randomSite) awaitReady() {
 				return err
 			}
 			defer resp.Body.Close()
-			if body, _ := io.ReadAll(resp.Body); resp.StatusCode != http.StatusOK {
+			body, _ := io.ReadAll(resp.Body)
+			if resp.StatusCode != http.StatusOK {
 				return fmt.Errorf("%s: %s", resp.Status, body)
 			}
 			return nil
@@ -163,7 +164,8 @@ func (s *randomSite) applyRetention() {
 func (s *randomSite) setDisksFull(full bool) {
 	want := 0
 	for _, n := range s.cluster.Nodes {
-		if n.Disk.Free(); full {
+		n.Disk.Free()
+		if full {
 			n.Disk.Fill()
 			want++
 		}

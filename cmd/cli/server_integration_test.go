@@ -102,7 +102,8 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 		feed(60)
 		at := len(seen)
 		testkit.Await(t, "work", func() error {
-			if read(); len(seen) == at {
+			read()
+			if len(seen) == at {
 				return fmt.Errorf("still %d output records", at)
 			}
 			return nil
@@ -113,7 +114,8 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 	}
 	feed(20)
 	testkit.Await(t, "all output records", func() error {
-		if read(); len(seen) < count {
+		read()
+		if len(seen) < count {
 			return fmt.Errorf("%d of %d records; %d transactions failed", len(seen), count, errs.Load())
 		}
 		return nil

@@ -133,13 +133,15 @@ func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context
 		for {
 			var next bytes.Buffer
 			// The deadline usually interrupts a reading. The previous one stands if it is recent.
-			if m, err := show(ctx, &next); ctx.Err() == nil || time.Since(readAt) > statusFreshFor {
+			m, err := show(ctx, &next)
+			if ctx.Err() == nil || time.Since(readAt) > statusFreshFor {
 				mirrors, page, failure, readAt = m, next, err, time.Now()
 			}
 			if statusResult(mirrors, failure) == nil {
 				break
 			}
-			if showBacklog(meter, mirrors); (clock.Wall{}).Sleep(ctx, pollInterval) != nil {
+			showBacklog(meter, mirrors)
+			if (clock.Wall{}).Sleep(ctx, pollInterval) != nil {
 				break
 			}
 		}
@@ -188,7 +190,8 @@ func watchStatus(cmd *cobra.Command, asJSON bool, show func(context.Context, io.
 		if _, err := page.WriteTo(out); err != nil {
 			return err
 		}
-		if result = statusResult(mirrors, nil); err != nil {
+		result = statusResult(mirrors, nil)
+		if err != nil {
 			result = exitError(exitInconclusive)
 			printf(cmd.ErrOrStderr(), "The status is unknown: %v\n", err)
 		}

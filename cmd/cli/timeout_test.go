@@ -44,7 +44,8 @@ func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
 			collect(child)
 		}
 		name := strings.TrimPrefix(cmd.CommandPath(), "kagami ")
-		switch line := name + " " + required[name] + " --timeout 6s"; {
+		line := name + " " + required[name] + " --timeout 6s"
+		switch {
 		case cmd.HasSubCommands():
 		case cmd.Flag("admin") != nil:
 			lines = append(lines, line+" --admin")

@@ -100,7 +100,8 @@ func produceLines(ctx context.Context, cl *kgo.Client, in io.Reader, separator [
 				})
 			}
 			if err != nil {
-				if inFlight.Wait(); !errors.Is(err, io.EOF) {
+				inFlight.Wait()
+				if !errors.Is(err, io.EOF) {
 					fail(fmt.Errorf("read standard input: %w", err))
 				}
 				return
@@ -241,7 +242,8 @@ func (c consumer) findRange(ctx context.Context, cl *kgo.Client) (starts map[int
 	starts, ends = map[int32]kgo.Offset{}, map[int32]int64{}
 	for partition, o := range first[c.topic] {
 		start, end := max(o.Offset, committed[c.topic][partition].At), last[c.topic][partition].Offset
-		if starts[partition] = kgo.NewOffset().At(start); start < end {
+		starts[partition] = kgo.NewOffset().At(start)
+		if start < end {
 			ends[partition] = end
 		}
 	}

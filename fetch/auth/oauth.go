@@ -165,7 +165,8 @@ func (t *tokenSource) currentToken(ctx context.Context) (oauth.Auth, error) {
 	if err != nil {
 		// Callers that are waiting for the lock give up when t.failed increases. So do not count a
 		// failure that was caused by the cancellation of this caller's context.
-		if t.lastErr = t.redactError(err); ctx.Err() == nil {
+		t.lastErr = t.redactError(err)
+		if ctx.Err() == nil {
 			t.failed.Add(1)
 		}
 	}
@@ -231,7 +232,8 @@ func (t *tokenSource) redactError(err error) error {
 		return out
 	}
 	if network, ok := errors.AsType[*url.Error](err); ok {
-		if out.Reason, out.Err = network.Err.Error(), network.Err; network.Timeout() {
+		out.Reason, out.Err = network.Err.Error(), network.Err
+		if network.Timeout() {
 			out.Reason = fmt.Sprintf("no response within %s", tokenTimeout)
 		}
 	}

@@ -320,7 +320,8 @@ func (c *Cluster) listOffsets(ctx context.Context, replicas []Replica, as int32,
 			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: replicas[i].Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}})
 		}
 		resp, err := request[*kmsg.ListOffsetsResponse](ctx, c.broker(broker), req)
-		if firstErr = cmp.Or(firstErr, err); err != nil {
+		firstErr = cmp.Or(firstErr, err)
+		if err != nil {
 			return
 		}
 		for _, t := range resp.Topics {

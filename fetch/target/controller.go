@@ -312,7 +312,8 @@ func inOrder[K comparable](keys []K, results map[K]error, requestErr error) []er
 	out := make([]error, len(keys))
 	for i, key := range keys {
 		err, ok := results[key]
-		if out[i] = cmp.Or(requestErr, err); !ok && requestErr == nil {
+		out[i] = cmp.Or(requestErr, err)
+		if !ok && requestErr == nil {
 			out[i] = errNotInResponse
 		}
 	}

@@ -165,7 +165,8 @@ func (i *image) apply(value []byte) error {
 	if r.version > versionMax {
 		return fmt.Errorf("%w: record type %d has version %d, which is newer than this build of Kagami", messages.ErrUnsupportedVersion, kind, r.version)
 	}
-	if read(r); !r.Ok() {
+	read(r)
+	if !r.Ok() {
 		return fmt.Errorf("%w: record type %d version %d is incomplete", batch.ErrCorrupt, kind, r.version)
 	}
 	return nil
@@ -222,7 +223,8 @@ func (i *image) changeBroker(r *recordReader) {
 
 func (i *image) addTopic(r *recordReader) {
 	name, id := r.CompactString(), messages.TopicID(r.Uuid())
-	if i.names[id] = name; i.wanted[name] {
+	i.names[id] = name
+	if i.wanted[name] {
 		i.topics[name] = Topic{ID: id, Configs: i.topics[name].Configs}
 	}
 }
@@ -242,7 +244,8 @@ func (i *image) setConfig(r *recordReader) {
 		return
 	}
 	t.Configs = maps.Collect(maps.All(t.Configs))
-	if delete(t.Configs, key); value != nil {
+	delete(t.Configs, key)
+	if value != nil {
 		t.Configs[key] = *value
 	}
 	i.topics[name] = t

@@ -83,12 +83,14 @@ func (s *Settings) setGuest(key, value string) error {
 	switch {
 	case key == GuestBrokerID:
 		id, err := strconv.ParseUint(value, 10, 31)
-		if s.BrokerID = int32(id); err != nil {
+		s.BrokerID = int32(id)
+		if err != nil {
 			return fmt.Errorf("must be a broker ID, not %q", value)
 		}
 	case key == GuestPort:
 		port, err := strconv.ParseUint(value, 10, 16)
-		if s.Listener.Port = int(port); err != nil {
+		s.Listener.Port = int(port)
+		if err != nil {
 			return fmt.Errorf("must be between 0 and 65535, not %q", value)
 		}
 	case key == GuestClientListeners:

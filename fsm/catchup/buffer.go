@@ -78,7 +78,8 @@ func (m *Machine) execute(position int64, op journal.Operation) error {
 		return nil
 	}
 	outcome, err := m.replica.Execute(position, op)
-	if m.Executed(position, op, outcome, err); outcome != Failed {
+	m.Executed(position, op, outcome, err)
+	if outcome != Failed {
 		return nil
 	}
 	return err

@@ -182,7 +182,8 @@ func (m *Machine) BeginSkip() (applied int64) {
 	if !m.CaughtUp() && !m.PinsJournal() {
 		return 0 // a copy may replace the state with an older one
 	}
-	if applied = m.replica.Local().State.Sequence; m.PinsJournal() {
+	applied = m.replica.Local().State.Sequence
+	if m.PinsJournal() {
 		m.buffer.dropThrough(applied)
 	}
 	return applied

@@ -40,7 +40,8 @@ func (c *computation) exclude() error {
 		}
 	}
 	for _, d := range c.decisions {
-		if d.copied = d.missing == nil; d.committed && c.applies(ruleComplete) {
+		d.copied = d.missing == nil
+		if d.committed && c.applies(ruleComplete) {
 			d.cause = d.missing
 		}
 	}
@@ -52,7 +53,8 @@ func (c *computation) exclude() error {
 			}
 		}
 		for _, r := range slices.Backward(c.runs) { // runs that share decisions are excluded from the last to the first
-			if c.checkRun(r); r.cause != nil {
+			c.checkRun(r)
+			if r.cause != nil {
 				c.excludeRun(r)
 			}
 		}
@@ -134,7 +136,8 @@ func (c *computation) date() {
 		if limit, ok := limits[l]; ok {
 			at = min(at, limit)
 		}
-		if l.at = max(l.at, at); l.holder == nil && l.covered() < internalAt {
+		l.at = max(l.at, at)
+		if l.holder == nil && l.covered() < internalAt {
 			l.holder = l
 		}
 	}
@@ -156,7 +159,8 @@ func (c *computation) limitStream(s *stream, limits map[*log]int64) {
 		}
 		unknown := r == s.open && c.mayBeEarlier(s, r, s.log.covered()) || r != s.open && r.lo == earlier
 		for l := range c.touched(r) {
-			if limit(l); unknown {
+			limit(l)
+			if unknown {
 				l.unsure, l.holder = true, cmp.Or(r.cause, s.log)
 			}
 		}

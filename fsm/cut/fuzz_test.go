@@ -26,7 +26,8 @@ func (s *script) next(n int) int {
 
 func (s *script) offset() int64 {
 	n := s.next(32)
-	if extremes := []int64{-1, math.MinInt64, math.MaxInt64}; n >= 29 {
+	extremes := []int64{-1, math.MinInt64, math.MaxInt64}
+	if n >= 29 {
 		return extremes[n-29]
 	}
 	return int64(n)

@@ -89,7 +89,8 @@ func (c *computation) matchAll() error {
 		for _, s := range l.streams {
 			s.requireData()
 			for _, r := range s.runs {
-				if r.owners, r.cause = nil, nil; r.matters() {
+				r.owners, r.cause = nil, nil
+				if r.matters() {
 					c.addRun(s, r)
 					ambiguous = ambiguous || len(r.owners) > 1
 				}
@@ -154,7 +155,8 @@ func (c *computation) match(s *stream) bool {
 		before.hi = n
 	}
 	for i, r := range s.runs {
-		if r.lo, r.hi = max(r.lo, before.lo), min(r.hi, n); before.hi+1 < certain {
+		r.lo, r.hi = max(r.lo, before.lo), min(r.hi, n)
+		if before.hi+1 < certain {
 			r.hi = min(r.hi, before.hi+1)
 		}
 		if r.hasData() && before.lo != earlier {
@@ -169,7 +171,8 @@ func (c *computation) match(s *stream) bool {
 		for complete < n && s.decisions[complete].completeIn < withoutNext {
 			complete++
 		}
-		if r.lo = max(r.lo, complete-1); !c.narrow(s, r) {
+		r.lo = max(r.lo, complete-1)
+		if !c.narrow(s, r) {
 			return false
 		}
 		before = r.bounds

@@ -38,7 +38,8 @@ func (c *computation) result() Result {
 			continue
 		}
 		set, p := l.topic.root(), l.partition()
-		if out.Stable[tp] = p.Stable; waiting[set] {
+		out.Stable[tp] = p.Stable
+		if waiting[set] {
 			out.Waiting = append(out.Waiting, tp.Topic)
 			if holder, ok := out.Holders[set.name]; ok {
 				out.Holders[tp.Topic] = holder
@@ -120,7 +121,8 @@ func (l *log) partition() Partition {
 	p := Partition{End: l.cutEnd, Stable: l.stable}
 	add := func(r *run) {
 		if r.hasData() && r.Marker >= l.cutEnd {
-			if p.Stable = min(p.Stable, r.First); r.Committed && r.cause == nil {
+			p.Stable = min(p.Stable, r.First)
+			if r.Committed && r.cause == nil {
 				p.Commit = append(p.Commit, r.Producer)
 			}
 		}
@@ -208,7 +210,8 @@ func (c *computation) prune(overdue int64) {
 	oldest := c.newest
 	for _, l := range c.logs {
 		for id, s := range l.streams {
-			if s.compact(); len(s.decisions)+len(s.runs) == 0 && s.open == nil {
+			s.compact()
+			if len(s.decisions)+len(s.runs) == 0 && s.open == nil {
 				delete(l.streams, id)
 			}
 		}
@@ -273,7 +276,8 @@ func (s *stream) isFinal(r *run) bool {
 func (s *stream) resolveRuns(i int) {
 	for len(s.runs) > 0 && s.runs[0].lo <= i && s.isFinal(s.runs[0]) {
 		r := s.runs[0]
-		if s.runs, s.before, r.owners = s.runs[1:], r.bounds, nil; s.log.topic != nil {
+		s.runs, s.before, r.owners = s.runs[1:], r.bounds, nil
+		if s.log.topic != nil {
 			s.log.resolved = append(s.log.resolved, r)
 		}
 	}
@@ -286,7 +290,8 @@ func (s *stream) compact() {
 	}
 	shift := func(b bounds) bounds { return bounds{max(b.lo-s.pruned, earlier), max(b.hi-s.pruned, earlier)} }
 	for _, r := range s.runs {
-		if r.bounds = shift(r.bounds); r.hi == len(s.decisions)-s.pruned {
+		r.bounds = shift(r.bounds)
+		if r.hi == len(s.decisions)-s.pruned {
 			r.hi = unbounded
 		}
 	}

@@ -79,7 +79,8 @@ func (r Rollback) undoGap() (bool, error) {
 		if err == nil && restart && !found {
 			err = r.Log.RestartAt(min(h.BaseOffset, r.End))
 		}
-		if found = true; err == nil && h.BaseOffset >= r.End {
+		found = true
+		if err == nil && h.BaseOffset >= r.End {
 			break
 		}
 		if err == nil {
@@ -166,7 +167,8 @@ func (c *collector) add(b []byte) error {
 
 func (c *collector) finish() error {
 	batches := c.batches
-	if c.batches = nil; len(batches) == 0 {
+	c.batches = nil
+	if len(batches) == 0 {
 		return nil
 	}
 	return c.flush(batches)

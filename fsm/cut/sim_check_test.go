@@ -25,7 +25,8 @@ func (m *mirror) readCommitted(p *partition) (out []*record) {
 			continue
 		}
 		for r := range batch.Records(e.raw) {
-			if id, _ := strconv.Atoi(string(r.Value)); !e.IsTransactional() || committed[e.ProducerID] {
+			id, _ := strconv.Atoi(string(r.Value))
+			if !e.IsTransactional() || committed[e.ProducerID] {
 				out = append(out, m.records[id])
 			}
 		}
@@ -47,7 +48,8 @@ func (m *mirror) check(copiedPlain []*record) error {
 	for _, p := range m.copies {
 		last := int64(-1)
 		for _, r := range m.readCommitted(p) {
-			if c.visible[r]++; !r.readable() {
+			c.visible[r]++
+			if !r.readable() {
 				return fmt.Errorf("aborted: %v is visible", r)
 			}
 			if r.offset <= last {

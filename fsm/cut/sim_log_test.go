@@ -50,7 +50,8 @@ func (s *segment) between(from, to int64) []entry {
 func (s *segment) openTransactions() (out []entry) {
 	open := map[int64]entry{}
 	for _, e := range s.entries {
-		if _, known := open[e.ProducerID]; e.IsControl() {
+		_, known := open[e.ProducerID]
+		if e.IsControl() {
 			delete(open, e.ProducerID)
 		} else if e.IsTransactional() && !known {
 			open[e.ProducerID] = e
@@ -125,7 +126,8 @@ func (r *replica) append(batches []byte, mirrored bool) error {
 		if h.BaseOffset < r.end || mirrored && r.mirrored != r.end {
 			return fmt.Errorf("append offset %d to a log that ends at %d and is mirrored up to %d", h.BaseOffset, r.end, r.mirrored)
 		}
-		if r.entries, r.end, batches = append(r.entries, entry{h, raw}), h.LastOffset()+1, rest; mirrored {
+		r.entries, r.end, batches = append(r.entries, entry{h, raw}), h.LastOffset()+1, rest
+		if mirrored {
 			r.mirrored = r.end
 		}
 		if err := r.changed(); err != nil {

@@ -83,7 +83,8 @@ func (m *mirror) trouble(percent int) bool {
 // elapse lets the source and the fetchers work for up to the given number of actions.
 func (m *mirror) elapse(actions int) {
 	for range m.rng.IntN(actions + 1) {
-		if m.act(); m.chance(20) {
+		m.act()
+		if m.chance(20) {
 			m.fetch(pick(m.rng, m.copies))
 		}
 	}
@@ -146,14 +147,16 @@ func (m *mirror) step() error {
 		if m.trouble(1) { // its leader crashes
 			p.replica.stalledUntil, p.replica.silentUntil = m.now+m.rng.Int64N(2000), m.now+m.rng.Int64N(2000)
 		}
-		if m.fetch(p); p.compact && m.chance(20) {
+		m.fetch(p)
+		if p.compact && m.chance(20) {
 			m.compactCopy(p)
 		}
 	}
 	if m.rng.IntN(m.syncSteps) == 0 {
 		m.sync()
 	}
-	if m.release(); m.trouble(1) {
+	m.release()
+	if m.trouble(1) {
 		m.tracef("the coordinator crashes")
 		m.coordinator, m.snapshots = nil, nil
 	}
@@ -278,7 +281,8 @@ func (m *mirror) poll() map[*partition]int64 {
 	m.cover()
 	for _, p := range m.copies {
 		r := p.replica
-		if m.elapse(1); !m.calm && m.now < r.silentUntil || m.trouble(2) {
+		m.elapse(1)
+		if !m.calm && m.now < r.silentUntil || m.trouble(2) {
 			continue
 		}
 		if !m.isMirrored(p.tp) {
@@ -286,7 +290,8 @@ func (m *mirror) poll() map[*partition]int64 {
 			continue
 		}
 		from, tracked := positions[p.tp]
-		if ends[p] = r.end; r.coveredAt > c.startedAt {
+		ends[p] = r.end
+		if r.coveredAt > c.startedAt {
 			c.polled[p] = true
 		}
 		if !tracked && !slices.ContainsFunc(r.entries, entry.IsTransactional) {
@@ -296,7 +301,8 @@ func (m *mirror) poll() map[*partition]int64 {
 			continue
 		}
 		report, ok := r.scan(from)
-		if clean, known := c.clean[p]; !tracked || from == messages.NoOffset {
+		clean, known := c.clean[p]
+		if !tracked || from == messages.NoOffset {
 			// A log that has skipped offsets since the start may have skipped transactional batches.
 			report, ok = r.scan(clean.end)
 			report.Joined, report.CleanAt, ok = true, clean.at, ok && known && r.holeAt < c.startedAt
@@ -387,7 +393,8 @@ func (m *mirror) sync() {
 	for _, p := range m.copies {
 		s.starts[p] = p.start
 	}
-	if s.readAt = m.now; m.alive() {
+	s.readAt = m.now
+	if m.alive() {
 		m.snapshots = append(m.snapshots, s)
 	}
 }

@@ -134,7 +134,8 @@ func newSource(rng *rand.Rand, versions []txns.Version, tracef func(string, ...a
 		topic := newPartitions(string(rune('a'+i)), 1+rng.IntN(3))
 		kind, plain, mirrored := rng.IntN(4), i == 0 || s.chance(30), i == 1 || s.chance(90)
 		for _, p := range topic {
-			if p.compact, p.purge, p.plain = kind == 0, kind == 1, plain; mirrored {
+			p.compact, p.purge, p.plain = kind == 0, kind == 1, plain
+			if mirrored {
 				p.replica = &replica{}
 			}
 		}
@@ -170,7 +171,8 @@ func (s *source) someTopics(from [][]*partition) []*partition {
 func (s *source) addClient(version txns.Version, g *group, outputs []*partition) {
 	s.nextPID++
 	c := &client{id: fmt.Sprint("c", len(s.clients)), version: version, log: pick(s.rng, s.txnLogs), group: g, outputs: outputs}
-	if c.ID = s.nextPID; s.chance(20) {
+	c.ID = s.nextPID
+	if s.chance(20) {
 		c.Epoch = math.MaxInt16 - 2 - int16(s.rng.IntN(10))
 	}
 	if s.chance(20) {
@@ -198,7 +200,8 @@ func (s *source) append(p *partition, r *record) *record {
 // produce writes a batch of one record, whose value is the record's ID.
 func (s *source) produce(p *partition, t *transaction) *record {
 	r, props := s.append(p, &record{txn: t, key: s.rng.IntN(4)}), batch.Plain()
-	if props.BaseOffset = r.offset; t != nil {
+	props.BaseOffset = r.offset
+	if t != nil {
 		props.Attributes, props.ProducerID, props.ProducerEpoch = batch.AttrTransactional, t.client.ID, t.client.Epoch
 		if _, ok := p.open[t.client.ID]; !ok {
 			p.open[t.client.ID] = r.offset
@@ -224,7 +227,8 @@ func (r *record) readable() bool { return !r.marker && (r.txn == nil || r.txn.co
 
 // act performs one random action.
 func (s *source) act() {
-	if s.now++; !s.alive() {
+	s.now++
+	if !s.alive() {
 		return
 	}
 	s.actionsLeft--
@@ -326,10 +330,12 @@ func (s *source) decide(t *transaction, commit, fence bool) {
 	if commit {
 		status = txns.PrepareCommit
 	}
-	if t.marker = c.Producer; fence || c.version.Bumps() {
+	t.marker = c.Producer
+	if fence || c.version.Bumps() {
 		t.marker.Epoch++
 	}
-	if s.writeState(c, t.marker, status, t.listed); s.fault(3) {
+	s.writeState(c, t.marker, status, t.listed)
+	if s.fault(3) {
 		s.tracef("  is void")
 		return
 	}
@@ -345,7 +351,8 @@ func (t *transaction) release() {
 		if p.owner != t {
 			continue
 		}
-		if p.owner = nil; t.committed {
+		p.owner = nil
+		if t.committed {
 			p.committed = p.value
 		}
 	}
@@ -368,10 +375,12 @@ func (s *source) finish(t *transaction) {
 		if t.committed {
 			status = txns.CompleteCommit
 		}
-		if c.Producer = t.marker; c.version.Bumps() {
+		c.Producer = t.marker
+		if c.version.Bumps() {
 			s.rollOver(c)
 		}
-		if s.writeState(c, c.Producer, status, nil); t.fenced || s.fault(2) { // InitProducerId
+		s.writeState(c, c.Producer, status, nil)
+		if t.fenced || s.fault(2) { // InitProducerId
 			c.Epoch = min(c.Epoch, math.MaxInt16-1) + 1
 			s.rollOver(c)
 			s.writeState(c, c.Producer, txns.Empty, nil)
@@ -395,7 +404,8 @@ func (s *source) writeMarker(t *transaction, p *partition) {
 	r.raw = build(t.marker.ID, t.marker.Epoch, 0, s.now)
 	batch.SetOffsetAndEpoch(r.raw, r.offset, 0)
 	delete(p.open, t.marker.ID)
-	if p.lastMarker[t.marker.ID] = r; t.client.group != nil && p == t.client.group.log {
+	p.lastMarker[t.marker.ID] = r
+	if t.client.group != nil && p == t.client.group.log {
 		t.release()
 	}
 	s.tracef("%v", r)

@@ -136,7 +136,8 @@ func (t *Tracker) Track(tp messages.TopicPartition) { t.logOf(tp) }
 func (t *Tracker) Positions() map[messages.TopicPartition]int64 {
 	out := make(map[messages.TopicPartition]int64, len(t.logs)+len(t.txnLogs))
 	for tp, l := range t.logs {
-		if out[tp] = l.end; !l.joined {
+		out[tp] = l.end
+		if !l.joined {
 			out[tp] = messages.NoOffset
 		}
 	}
@@ -182,11 +183,13 @@ func (t *Tracker) AddTransaction(partition int32, offset int64, r txns.Record) {
 		t.producers[r.State.ID] = p
 	}
 	if completes { // a Prepare record may be void, and its epoch may then be used again
-		if p.nextEpoch = int32(r.State.Epoch); r.State.Version.Bumps() {
+		p.nextEpoch = int32(r.State.Epoch)
+		if r.State.Version.Bumps() {
 			p.nextEpoch++
 		}
 	}
-	if p.seenAt = t.newest; r.State.Status.Preparing() {
+	p.seenAt = t.newest
+	if r.State.Status.Preparing() {
 		t.addDecision(l, offset, r)
 	}
 }
@@ -200,12 +203,14 @@ func (t *Tracker) discard(id *txnID) {
 		n := len(s.decisions)
 		s.before = bounds{min(s.before.lo, n-1), min(s.before.hi, n-1)}
 		for _, r := range s.runs {
-			if r.lo = min(r.lo, n); r.hi == n {
+			r.lo = min(r.lo, n)
+			if r.hi == n {
 				r.hi--
 			}
 		}
 	}
-	if d.streams = nil; id.lastCommit == d {
+	d.streams = nil
+	if id.lastCommit == d {
 		id.lastCommit = d.previous
 	}
 	d.committed = false
@@ -233,7 +238,8 @@ func (t *Tracker) addDecision(l *log, offset int64, r txns.Record) {
 		id = &txnID{}
 		t.ids[r.ID] = id
 	}
-	if id.pending = d; d.committed {
+	id.pending = d
+	if d.committed {
 		d.previous, id.lastCommit = id.lastCommit, d
 	}
 	t.decisions = append(t.decisions, d)
@@ -258,7 +264,8 @@ func (t *Tracker) AddReport(tp messages.TopicPartition, r Report) {
 			next.First, next.Commits = open.First, append(open.Commits, next.Commits...)
 		}
 		next.Commits = t.mirroredCommits(next.Producer, next.Commits)
-		if s.open = (&run{Run: next, log: l, bounds: bounds{earlier, unbounded}}); next.Marker != messages.NoOffset {
+		s.open = (&run{Run: next, log: l, bounds: bounds{earlier, unbounded}})
+		if next.Marker != messages.NoOffset {
 			s.open.after = l.lastWithout(next.Marker)
 			s.runs, s.open = append(s.runs, s.open), nil
 		}

@@ -64,7 +64,8 @@ func (con *consumer) supportsAny(protocols []groups.Protocol) bool {
 // the member will have. An empty ID means that the caller must respond with MEMBER_ID_REQUIRED.
 func (con *consumer) joiningMember(r groups.Join, uniqueID string) (*consumerMember, string, error) {
 	if r.Instance == "" {
-		switch m := con.members[r.Member]; {
+		m := con.members[r.Member]
+		switch {
 		case r.Member != "":
 			return m, r.Member, nil
 		case r.NeedsID:

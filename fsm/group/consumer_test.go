@@ -48,7 +48,8 @@ func (t *fakeTopics) withTopic(name string, partitions int32) *fakeTopics {
 	if next.counts == nil {
 		next.counts = map[string]int32{}
 	}
-	if next.counts[name] = partitions; partitions == 0 {
+	next.counts[name] = partitions
+	if partitions == 0 {
 		delete(next.counts, name)
 	}
 	return next

@@ -160,7 +160,8 @@ func (c *Core) Apply(r groups.Record) {
 		g.discardPendingOffsets(offsetKey{r.Topic, r.Partition})
 	case r.Tombstone:
 		if g != nil {
-			if g.stored = false; g.state == Empty {
+			g.stored = false
+			if g.state == Empty {
 				g.generation, g.protocolType = 0, ""
 			}
 			c.removeIfUnused(g)
@@ -292,7 +293,8 @@ func (c *Core) Stored(now, id int64) Effects {
 	}
 	delete(c.inFlight, id)
 	for _, g := range w.groups {
-		if g.writesInFlight--; w.classic {
+		g.writesInFlight--
+		if w.classic {
 			g.classicWrites--
 		}
 	}
@@ -360,7 +362,8 @@ func (c *Core) emitWrite(w write) {
 	c.lastWriteID++
 	w.classic = slices.ContainsFunc(w.records, func(r groups.Record) bool { return r.Kind == groups.KindGroup })
 	for _, g := range w.groups {
-		if g.writesInFlight++; w.classic {
+		g.writesInFlight++
+		if w.classic {
 			g.classicWrites++
 		}
 	}

@@ -176,7 +176,8 @@ func (c *Core) deleteOffsets(t Ticket, r groups.DeleteOffsets) {
 		for _, n := range topic.Partitions {
 			var err error
 			p := offsetKey{topic.Topic, n}
-			if _, ok := g.offsets[p]; !g.isEmpty() && (reads || !known) {
+			_, ok := g.offsets[p]
+			if !g.isEmpty() && (reads || !known) {
 				err = fmt.Errorf("%w: %q", messages.ErrGroupSubscribed, topic.Topic)
 			} else if ok {
 				records = append(records, g.tombstone(p))

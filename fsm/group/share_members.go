@@ -107,7 +107,8 @@ func (c *Core) shareHeartbeat(now int64, t Ticket, r groups.ShareHeartbeat) {
 	if r.Topics != nil || r.Epoch != s.epoch {
 		response.Assigned = m.target
 	}
-	if m.Assigned = m.target; m.Epoch != s.epoch {
+	m.Assigned = m.target
+	if m.Epoch != s.epoch {
 		m.previous, m.Epoch = r.Epoch, s.epoch
 	}
 	c.replyWhenStored(g, t, response)

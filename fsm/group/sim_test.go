@@ -109,7 +109,8 @@ func (s *sim) sendNext(p *simConsumer) {
 }
 
 func (c *simConsumer) subscribe(b *groups.ConsumerHeartbeat) {
-	if b.Topics = []string{"t"}; c.regex {
+	b.Topics = []string{"t"}
+	if c.regex {
 		pattern := "[tu].*"
 		b.Topics, b.Regex = nil, &pattern
 	}
@@ -176,7 +177,8 @@ func (s *sim) receive() {
 		case *groups.Joined:
 			s.onJoinResponse(p, a)
 		case *groups.Synced:
-			if p.joinResponse = nil; a.Err != nil {
+			p.joinResponse = nil
+			if a.Err != nil {
 				s.resetAfterError(p, a.Err)
 				continue
 			}

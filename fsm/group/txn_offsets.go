@@ -56,7 +56,8 @@ func (c *Core) ApplyMarker(producer int64, commit bool) {
 // because a later commit or deletion overrides them.
 func (g *group) discardPendingOffsets(p offsetKey) {
 	for producer, offsets := range g.txns {
-		if delete(offsets, p); len(offsets) == 0 {
+		delete(offsets, p)
+		if len(offsets) == 0 {
 			delete(g.txns, producer)
 		}
 	}

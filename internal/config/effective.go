@@ -99,7 +99,8 @@ func (s *Set) Candidates(name string, resourceLayers, nodeLayers []Layer) []Cand
 	if scaled {
 		// The last synonym has a different unit, as log.retention.hours does. Like Kafka, list its
 		// default only if the node's config sets one of the synonyms.
-		if written = nil; ofNode {
+		written = nil
+		if ofNode {
 			written = Broker().defs[last].Default
 		}
 	}

@@ -121,7 +121,8 @@ func ShareValues(own map[string]string, node Values) ShareSettings {
 		LockDuration: time.Duration(number(ShareLockDuration)) * time.Millisecond, DeliveryLimit: int(number(ShareDeliveryLimit)),
 		RecordLocksMax: number(ShareRecordLocksMax), ReadCommitted: v.String(ShareIsolationLevel) == "read_committed",
 	}
-	if s.ResetAge, _ = parseResetAge(v.String(ShareAutoOffsetReset)); v.String(ShareAutoOffsetReset) == "earliest" {
+	s.ResetAge, _ = parseResetAge(v.String(ShareAutoOffsetReset))
+	if v.String(ShareAutoOffsetReset) == "earliest" {
 		s.ResetAge = -1
 	}
 	return s

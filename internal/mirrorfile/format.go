@@ -58,7 +58,8 @@ type object = map[string]any
 func Schema() map[string]any {
 	configs := object{}
 	for _, key := range config.DeclarableNames() {
-		if def := config.Mirror().Lookup(key); patternKeys[key] == "" {
+		def := config.Mirror().Lookup(key)
+		if patternKeys[key] == "" {
 			configs[key] = object{"description": def.Doc, "allOf": []object{{"$ref": "#/definitions/" + schemaKind(def)}}}
 		}
 	}

@@ -224,7 +224,8 @@ func (p *parser) value(key string, n *yaml.Node) value {
 		p.failf(n, "at most %d secrets can be read from files", secretFilesMax)
 	case kind == keyFile && arg != "":
 		p.secretFiles++
-		if v.file = arg; !filepath.IsAbs(arg) {
+		v.file = arg
+		if !filepath.IsAbs(arg) {
 			v.file = filepath.Join(filepath.Dir(p.path), arg)
 		}
 	case kind == keyEnv && arg != "" && arg == firstWord(arg):

@@ -21,7 +21,8 @@ func TestPublishedSchemaIsUpToDate(t *testing.T) {
 	const path = "../../deploy/mirrors.schema.json"
 	want, err := json.MarshalIndent(Schema(), "", "  ")
 	require.NoError(t, err)
-	if want = append(want, '\n'); *update {
+	want = append(want, '\n')
+	if *update {
 		require.NoError(t, os.WriteFile(path, want, 0o600))
 	}
 	got, err := os.ReadFile(path)

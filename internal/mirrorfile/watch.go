@@ -67,7 +67,8 @@ func (w *Watcher) poll(ctx context.Context) {
 			continue
 		}
 		// Wait for two equal readings, because a file that is half written can be valid.
-		if read[m.Name] = configs; !reflect.DeepEqual(configs, w.read[m.Name]) || reflect.DeepEqual(configs, w.applied[m.Name]) {
+		read[m.Name] = configs
+		if !reflect.DeepEqual(configs, w.read[m.Name]) || reflect.DeepEqual(configs, w.applied[m.Name]) {
 			continue
 		}
 		if err := w.apply(ctx, m.Name, configs); err != nil {

@@ -85,7 +85,8 @@ type Summary struct {
 
 // Add adds partition p to the summary. name, such as "orders-3", is prefixed to p's reason.
 func (s *Summary) Add(name fmt.Stringer, p Partition) {
-	if s.Partitions++; p.Damaged && s.Damage == "" {
+	s.Partitions++
+	if p.Damaged && s.Damage == "" {
 		s.Damage = name.String() + ": " + DamagedLog
 	}
 	switch p.Level {
@@ -94,13 +95,15 @@ func (s *Summary) Add(name fmt.Stringer, p Partition) {
 		return
 	case Protected:
 	case CatchingUp:
-		if s.CatchingUp++; s.Delay == "" {
+		s.CatchingUp++
+		if s.Delay == "" {
 			s.Delay = name.String() + ": " + p.Reason
 		}
 	case AtRisk:
 		fallthrough
 	default:
-		if s.AtRisk++; s.Risk == "" {
+		s.AtRisk++
+		if s.Risk == "" {
 			s.Risk = name.String() + ": " + p.Reason
 		}
 	}

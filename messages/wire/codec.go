@@ -204,7 +204,8 @@ func (it *tagIter) next(r *reader) bool {
 	}
 	it.left--
 	it.tag = r.uvarint()
-	if size := r.uvarint(); r.err == nil {
+	size := r.uvarint()
+	if r.err == nil {
 		it.value = reader{src: r.readN(int(size))}
 	}
 	if r.err == nil && int64(it.tag) <= it.last {

@@ -43,7 +43,8 @@ func EncodeGroupRecord(r groups.Record) (key, value []byte) {
 		return encodeShareGroupRecord(r)
 	}
 	if r.Kind != groups.KindGroup {
-		if key = encodeConsumerKey(r); !r.Tombstone {
+		key = encodeConsumerKey(r)
+		if !r.Tombstone {
 			value = encodeConsumerValue(r)
 		}
 		return key, value

@@ -147,7 +147,8 @@ func checkTimestampLookups(tb testing.TB, batches [][]byte, l persistence.Log) {
 	for _, b := range batches {
 		for r, err := range batch.DecompressRecords(b, 1<<20) {
 			require.NoError(tb, err)
-			if all = append(all, r); r.Offset >= l.LogStart() {
+			all = append(all, r)
+			if r.Offset >= l.LogStart() {
 				top = max(top, r.Timestamp)
 			}
 		}

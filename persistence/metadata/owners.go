@@ -98,7 +98,8 @@ func (b *builder) setOwners(r *wire.SettingOwnersRecord) error {
 	if !b.copiedOwners {
 		b.img.owners, b.copiedOwners = maps.Collect(maps.All(b.img.owners)), true
 	}
-	if b.img.owners[s] = r.Mirrors; len(r.Mirrors) == 0 {
+	b.img.owners[s] = r.Mirrors
+	if len(r.Mirrors) == 0 {
 		delete(b.img.owners, s)
 	}
 	return nil

@@ -125,7 +125,8 @@ func TestSmallLogStartAdvancesShareAnEntry(t *testing.T) {
 		g.reopen()
 		require.Len(t, g.List(), 1)
 		require.Equal(t, offsetRange(1, 35), g.committedOffsets(id))
-		if m, _ := g.getEntry(id); links {
+		m, _ := g.getEntry(id)
+		if links {
 			require.Len(t, m.Segments, 4)
 		}
 	}

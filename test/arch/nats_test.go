@@ -78,7 +78,8 @@ func TestNATSServerInternalsAreUnchanged(t *testing.T) {
 		if slices.Contains(lines, line) && slices.Contains(reviewed, line) || reported[name] {
 			continue
 		}
-		if reported[name] = true; review[name] == "" {
+		reported[name] = true
+		if review[name] == "" {
 			review[name] = reviewTimers // a function that no longer uses a timer
 		}
 		t.Errorf("nats-server has changed %s. Review %s. Then run: go test ./test/arch -update", name, review[name])

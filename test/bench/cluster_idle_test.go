@@ -266,7 +266,8 @@ func (s *idleSource) awaitPartitions(ctx context.Context, t *testing.T, adm *cli
 		require.NoError(t, context.Cause(ctx))
 		good, states := 0, map[string]int{}
 		for _, p := range partitions {
-			if states[p.State]++; ok(p) {
+			states[p.State]++
+			if ok(p) {
 				good++
 			}
 		}

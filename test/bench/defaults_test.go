@@ -214,7 +214,8 @@ func (b *targets) compareDefaults(t *testing.T) {
 		for round := range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
 			for i, s := range systems {
 				run := measure(s, round)
-				if results[i] = append(results[i], result(run)); round == 0 || best(result(run), result(runs[i])) == result(run) {
+				results[i] = append(results[i], result(run))
+				if round == 0 || best(result(run), result(runs[i])) == result(run) {
 					runs[i] = run
 				}
 			}
@@ -280,7 +281,8 @@ func (b *targets) compareTLS(t *testing.T) {
 		})
 		return run
 	}
-	if run := measure("Kagami", startKagamiWithTLS, 1); b.withKafka {
+	run := measure("Kagami", startKagamiWithTLS, 1)
+	if b.withKafka {
 		reference := measure("Kafka", func(t *testing.T) *system { t.Helper(); return startBrokers(t, 3, true) }, 15)
 		b.add("Default producer, 16 partitions, TLS: throughput relative to Kafka", run.MBps()/reference.MBps(), noTarget, "")
 	}

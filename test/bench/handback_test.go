@@ -34,7 +34,8 @@ func (b *targets) compareHandback(t *testing.T) {
 	for run := range 1 + e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
 		reference := b.measureReassignment(t, target, fmt.Sprint("reassigned-", run))
 		took, pause := b.measureHandback(t, kagami, target, adm, fmt.Sprint("handed-back-", run))
-		if longestPause = max(longestPause, pause); run > 0 { // the first run warms up the JVMs
+		longestPause = max(longestPause, pause)
+		if run > 0 { // the first run warms up the JVMs
 			reassigned, handedBack = append(reassigned, float64(b.bytes)/1e6/reference.Seconds()), append(handedBack, float64(b.bytes)/1e6/took.Seconds())
 		}
 	}

@@ -41,7 +41,8 @@ func (b *targets) measureShareGroups(t *testing.T, s *system, name string) float
 	require.NoError(t, ProduceBulk(b.ctx, s.bootstrap, topic, b.bytes))
 	var rates []float64
 	for run := range 1 + e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
-		if rate := b.measureShareGroup(t, s, topic, fmt.Sprint("group-", run)); run > 0 { // the first run warms up the JVMs
+		rate := b.measureShareGroup(t, s, topic, fmt.Sprint("group-", run))
+		if run > 0 { // the first run warms up the JVMs
 			rates = append(rates, rate)
 		}
 	}

@@ -49,7 +49,8 @@ func (s scenario) play(t *testing.T, crashAt int, onStep func(*faultfs.FS)) *wri
 	if onStep != nil {
 		w.onStep = func() { onStep(disk) }
 	}
-	if w.fill(); s.prepare != nil {
+	w.fill()
+	if s.prepare != nil {
 		s.prepare(w)
 	}
 	require.NoError(t, w.err)
@@ -243,7 +244,8 @@ func (tr trial) runAlone() (reported bool, err error) {
 		w := &writer{node: n, want: first.matched.contents}
 		w.want.start = n.log.LogStart()
 		w.want.truncate(n.log.End())
-		if w.write(record{offset: w.want.end(), epoch: 99, producer: batch.NoProducer, key: "new key", value: "<new value>"}); w.err != nil {
+		w.write(record{offset: w.want.end(), epoch: 99, producer: batch.NoProducer, key: "new key", value: "<new value>"})
+		if w.err != nil {
 			return false, fmt.Errorf("the recovered log rejects a write: %w", w.err)
 		}
 		expected = []expectation{exactly(w.want)}
@@ -342,7 +344,8 @@ func newTally(t *testing.T) *tally {
 }
 
 func (ta *tally) add(name string, d damage, reported bool, err error) {
-	if ta.cases++; reported {
+	ta.cases++
+	if reported {
 		ta.reported++
 	}
 	if err == nil {

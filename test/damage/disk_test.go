@@ -33,7 +33,8 @@ func listFiles(disk *faultfs.FS, dir string) files {
 	all := files{}
 	entries, _ := disk.ReadDir(dir)
 	for _, e := range entries {
-		if name := filepath.Join(dir, e.Name); e.Dir {
+		name := filepath.Join(dir, e.Name)
+		if e.Dir {
 			maps.Copy(all, listFiles(disk, name))
 		} else {
 			all[name], _ = disk.ReadFile(name)

@@ -96,7 +96,8 @@ func TestPartialPermissionsMatchKafka(t *testing.T) {
 			steps[n].until = nil // do not poll, because a denied request would never reach the expected state
 		}
 		for _, d := range runSteps(t, user, steps) {
-			if d.step = set.name + ": " + d.step; concernsAuthorization(d) {
+			d.step = set.name + ": " + d.step
+			if concernsAuthorization(d) {
 				found = append(found, d)
 			}
 		}

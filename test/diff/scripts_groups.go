@@ -210,7 +210,8 @@ func leaveGroup(group string, members ...[2]string) func(*side, int16) kmsg.Requ
 		for _, m := range members {
 			r.MemberID = savedMemberID(s, m[0])
 			lm := kmsg.NewLeaveGroupRequestMember()
-			if lm.MemberID = r.MemberID; m[1] != "" {
+			lm.MemberID = r.MemberID
+			if m[1] != "" {
 				lm.InstanceID = new(m[1])
 			}
 			r.Members = append(r.Members, lm)

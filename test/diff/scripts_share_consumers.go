@@ -83,7 +83,8 @@ func (c shareConsumer) sessionStep(name string, build func(s *side, epoch int32)
 		r, _ := build(s, c.epoch(s, "session"))
 		return r
 	}, save: func(s *side, resp kmsg.Response) {
-		if _, sent := build(s, c.epoch(s, "session")); flatten(s, outcome{resp: resp})["ErrorCode"] == "0" {
+		_, sent := build(s, c.epoch(s, "session"))
+		if flatten(s, outcome{resp: resp})["ErrorCode"] == "0" {
 			s.saved["session"+c.group+c.member] = sent + 1
 		}
 	}}

@@ -255,7 +255,8 @@ func (c clientRun) testAdmin(t *testing.T) string {
 		"create-topic": "", "create-partitions": "", "alter-config": "", "describe-config": "7200000", "describe-topic": "3", "delete-records": "",
 		"list-offsets": fmt.Sprint(start), "list-groups": "true", "describe-group": "Empty", "alter-offsets": "", "fetch-offsets": "4",
 	} {
-		if got, ok := did[step]; !slices.Contains(lacks, step) {
+		got, ok := did[step]
+		if !slices.Contains(lacks, step) {
 			require.True(t, ok, "%s wasn't done: %v", step, did)
 			require.Equal(t, want, got, step)
 		}

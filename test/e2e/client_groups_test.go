@@ -115,7 +115,8 @@ func startMemberProcess(t *testing.T, command ...string) *membership {
 	m.join, m.leave = order("join"), order("leave")
 	m.close = sync.OnceValue(func() error {
 		err := errors.Join(in.Close(), cmd.Wait())
-		if m.stderr = errs.String(); err != nil {
+		m.stderr = errs.String()
+		if err != nil {
 			return fmt.Errorf("%s: %w: %s", command[0], err, errs.String())
 		}
 		return nil
@@ -172,7 +173,8 @@ func (c clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, par
 			if err != nil {
 				return err
 			}
-			if all = n; !enough(records) {
+			all = n
+			if !enough(records) {
 				return fmt.Errorf("only %d new records", len(records))
 			}
 			return nil

@@ -336,7 +336,8 @@ func (n *Node) CheckJournalSpread(ctx context.Context, nodes int) error {
 	rows, err := n.Query(ctx, "journal")
 	copies, holders := 0, map[any]bool{}
 	for _, row := range rows {
-		if current, _ := row["current"].([]any); row["shard"] != "meta" {
+		current, _ := row["current"].([]any)
+		if row["shard"] != "meta" {
 			for _, id := range current {
 				copies, holders[id] = copies+1, true
 			}

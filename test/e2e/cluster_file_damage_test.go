@@ -106,7 +106,8 @@ func startDamageFixture(t *testing.T, size int, scrubInterval string, topics []s
 		require.NoError(t, cl.BeginTransaction())
 		for i := range 10 * len(topics) {
 			r := &kgo.Record{Topic: topics[i/10], Key: numberedValue(11*round + i%10), Value: make([]byte, 600)}
-			if cl.Produce(w.ctx, r, nil); commit {
+			cl.Produce(w.ctx, r, nil)
+			if commit {
 				w.committed[r.Topic] = append(w.committed[r.Topic], r)
 			}
 		}
@@ -423,7 +424,8 @@ func TestDamageToNodeFiles(t *testing.T) {
 					_ = n.Kill9() // Ignore the error, because the process may already have exited.
 					require.NoError(t, errors.Join(os.RemoveAll(n.DataDir()), os.CopyFS(n.DataDir(), os.DirFS(backup)), n.Start(w.ctx)))
 				}
-				if w.awaitCleanScrub(1); size == 3 {
+				w.awaitCleanScrub(1)
+				if size == 3 {
 					w.awaitISR(topics, 1, 2, 3)
 					w.awaitReplicas(3, topics...)
 				}

@@ -145,7 +145,8 @@ func TestClusterSurvivesLossOfRack(t *testing.T) {
 			for _, id := range current {
 				racks = append(racks, (int(id.(float64))-1)/2)
 			}
-			if slices.Sort(racks); !slices.Equal(racks, []int{0, 1, 2}) {
+			slices.Sort(racks)
+			if !slices.Equal(racks, []int{0, 1, 2}) {
 				return fmt.Errorf("the current replicas are in racks %v: %v", racks, stream)
 			}
 		}

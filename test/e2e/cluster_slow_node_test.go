@@ -116,7 +116,8 @@ func (s *stubFixture) starveOfCPU(id int) (stop func()) {
 		for ctx.Err() == nil && failed == nil {
 			failed = s.nodes.Pause(id)
 			wait(ctx, 900*time.Millisecond)
-			if err := s.nodes.Continue(id); failed == nil {
+			err := s.nodes.Continue(id)
+			if failed == nil {
 				failed = err
 			}
 			wait(ctx, 100*time.Millisecond)

@@ -66,7 +66,8 @@ func (w *compactionWriter) write(ctx context.Context, n int) error {
 		if err := w.plain.ProduceSync(ctx, r).FirstErr(); err != nil {
 			return fmt.Errorf("produce: %w", err)
 		}
-		if w.trackCommitted(r); i%10 != 9 {
+		w.trackCommitted(r)
+		if i%10 != 9 {
 			continue
 		}
 		if err := w.transact(ctx, i%20 == 9); err != nil {
@@ -120,7 +121,8 @@ func readSurvivors(ctx context.Context, bootstrap, topic string, endOffset int64
 			return nil, err
 		}
 		f.EachRecord(func(r *kgo.Record) {
-			if next = r.Offset + 1; r.Offset < endOffset {
+			next = r.Offset + 1
+			if r.Offset < endOffset {
 				out = append(out, survivor{r.Offset, string(r.Key), string(r.Value), r.Attrs.IsControl()})
 			}
 		})
@@ -138,7 +140,8 @@ func lastValues(all []survivor) map[string]string {
 		if s.control {
 			continue
 		}
-		if out[s.key] = s.value; s.value == "" {
+		out[s.key] = s.value
+		if s.value == "" {
 			delete(out, s.key)
 		}
 	}

@@ -287,7 +287,8 @@ func (d *disaster) checkConnectSource() {
 		for _, value := range valuesOf(d.readAll(estateRows, kgo.ReadCommitted())) {
 			row, err := strconv.Atoi(value)
 			require.NoError(d.t, err)
-			if end = max(end, row+1); row < limit {
+			end = max(end, row+1)
+			if row < limit {
 				rows = append(rows, value)
 			}
 		}

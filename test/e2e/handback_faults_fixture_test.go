@@ -78,7 +78,8 @@ func (fix *fixture) checkStored(topic string, load *Load) error {
 			offset, _, _ := strings.Cut(record, " ")
 			_, rest, _ := strings.Cut(record, "=")
 			value, _, _ := strings.Cut(rest, " false")
-			if stored++; !slices.Contains(load.Stored()[value], fmt.Sprint(tp.Partition, ":", offset)) {
+			stored++
+			if !slices.Contains(load.Stored()[value], fmt.Sprint(tp.Partition, ":", offset)) {
 				return fmt.Errorf("%s has a record that was not acknowledged at its offset: %s", tp, record)
 			}
 		}
@@ -275,7 +276,8 @@ func (w *faultyHandback) restart(kill string, hold ...string) {
 	w.t.Helper()
 	require.NoError(w.t, errors.Join(w.node.Kill9(), os.RemoveAll(w.fifo), syscall.Mkfifo(w.fifo, 0o600), os.WriteFile(w.visits, nil, 0o600)))
 	w.node.SetEnv("KAGAMI_FAULT_LIST="+w.visits, "KAGAMI_FAULT_POINT=handback."+kill, "KAGAMI_FAULT_HOLD=handback."+strings.Join(hold, ",handback.")+"="+w.fifo)
-	if err := w.node.Start(w.ctx); kill == "" { // Otherwise the node may die before it is ready.
+	err := w.node.Start(w.ctx)
+	if kill == "" { // Otherwise the node may die before it is ready.
 		require.NoError(w.t, err)
 	}
 }
@@ -360,7 +362,8 @@ func (w *faultyHandback) requireAborted() messages.HandbackReport {
 		}
 		for _, host := range p.Replicas {
 			testkit.Await(w.t, fmt.Sprintf("%s on broker %d to hold %s", tp, host, p.Holds()), func() error {
-				if log := w.hostLog(host, tp); p.Touched() {
+				log := w.hostLog(host, tp)
+				if p.Touched() {
 					return w.checkCopy(tp, log, p.End)
 				} else if !bytes.Equal(log, w.original[tp].batches) {
 					return errors.New("the log has changed")
@@ -375,7 +378,8 @@ func (w *faultyHandback) requireAborted() messages.HandbackReport {
 	}
 	w.awaitSettings(want)
 	for _, topic := range w.topics {
-		if err := Produce(w.ctx, w.source.Bootstrap(), topic, Records{Count: 1}); locked[topic] {
+		err := Produce(w.ctx, w.source.Bootstrap(), topic, Records{Count: 1})
+		if locked[topic] {
 			require.ErrorIs(w.t, err, kerr.MessageTooLarge, topic)
 		} else {
 			require.NoError(w.t, err, topic)

@@ -51,7 +51,8 @@ func (w *faultyHandback) killAround(trigger func(), transitions ...string) {
 		w.awaitPoint(point)
 		<-w.node.Process().Done()
 		require.ErrorContains(w.t, w.node.Process().Err(), "killed")
-		if w.t.Log("killed at", point); !w.failed {
+		w.t.Log("killed at", point)
+		if !w.failed {
 			w.awaitGuestFenced()
 		}
 	}
@@ -259,7 +260,8 @@ func TestHandbackFaultsAbortInEveryState(t *testing.T) {
 			}
 			report := w.requireAborted()
 			require.Equal(t, row.touched, slices.ContainsFunc(report.Partitions, messages.HandbackProgress.Touched))
-			if require.Equal(t, released, report.Released); released {
+			require.Equal(t, released, report.Released)
+			if released {
 				require.ErrorIs(t, Produce(w.ctx, w.bootstrap(), w.name, Records{Count: 1}), kerr.PolicyViolation)
 				return
 			}

@@ -71,7 +71,8 @@ func (fix *fixture) readWithKgo(bootstrap, topic string, isolation kgo.Isolation
 	left := map[int32]int64{} // offset up to which each unfinished partition must be read
 	for p, e := range ends {
 		until := e.End
-		if lso, _ := stable.Lookup(topic, p); isolation == kgo.ReadCommitted() {
+		lso, _ := stable.Lookup(topic, p)
+		if isolation == kgo.ReadCommitted() {
 			until = lso.Offset
 		}
 		if until > e.Start {

@@ -75,7 +75,8 @@ func (w *RoleWatch) sample(ctx context.Context) error {
 		return err
 	}
 	for _, row := range nodes {
-		if id, _ := row["node"].(float64); row["controller"] == true {
+		id, _ := row["node"].(float64)
+		if row["controller"] == true {
 			w.record(Role{Kind: RoleController}, int(id))
 		}
 	}

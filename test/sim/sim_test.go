@@ -27,7 +27,8 @@ func runSeed(seed uint64, steps int) (*simulation, []string) {
 	for range steps {
 		c := g.nextCommand()
 		commands = append(commands, c)
-		if w.exec(c); w.violation != "" {
+		w.exec(c)
+		if w.violation != "" {
 			return w, commands
 		}
 	}

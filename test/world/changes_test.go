@@ -39,7 +39,8 @@ func (t *team) purge(topic string) {
 	}
 	var offsets kadm.Offsets
 	for p, offset := range below {
-		if id := (partitionID{now.id, p}); !now.unavailable[p] && offset > now.start[p] {
+		id := (partitionID{now.id, p})
+		if !now.unavailable[p] && offset > now.start[p] {
 			offsets.AddOffset(topic, p, offset, -1)
 			t.purgedBelow[id] = max(t.purgedBelow[id], offset)
 		}

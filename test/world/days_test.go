@@ -63,7 +63,8 @@ func TestResourcesAreLevelOverDays(t *testing.T) {
 func (w *world) runHour(hour int) {
 	t := pick(w, w.teams...)
 	t.runOneOffJob()
-	switch d := w.between(time.Second, 7*time.Minute); {
+	d := w.between(time.Second, 7*time.Minute)
+	switch {
 	case hour%6 == 1:
 		t.addExtraTopic()
 	case hour%6 == 3:

@@ -90,7 +90,8 @@ func (w *world) protectFromRandomPosition() {
 		w.protect()
 		return
 	}
-	if t := pick(w, w.teams...); w.chance(50) {
+	t := pick(w, w.teams...)
+	if w.chance(50) {
 		w.wait(5 * time.Second)
 		t.pauseCopier(w.randomDuration() + time.Minute)
 	}
@@ -233,7 +234,8 @@ func (t *team) failOverRandomly() {
 	m.latest = t.chance(12)
 	m.loseSourceRandomly()
 	var interrupt func()
-	if s := m.to; t.chance(12) {
+	s := m.to
+	if t.chance(12) {
 		interrupt = func() {
 			time.Sleep(pick(t.world, t.between(0, 20*time.Millisecond), t.between(0, 3*time.Second)))
 			t.endFault(s.crashFor(0))

@@ -81,7 +81,8 @@ func Run(ctx context.Context, node Node, request messages.SourceCheck) ([]messag
 	if err != nil {
 		return nil, err
 	}
-	if c.checkConnections(ctx); len(c.brokers) == 0 || request.ConnectionOnly {
+	c.checkConnections(ctx)
+	if len(c.brokers) == 0 || request.ConnectionOnly {
 		return c.findings, nil
 	}
 	if c.source, err = c.open(ctx, c.brokers[0].Address()); err != nil {

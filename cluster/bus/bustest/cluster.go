@@ -151,7 +151,8 @@ func OpenNodes(tb testing.TB, n messages.NodeID, change func(*bus.Config)) map[m
 	buses := map[messages.NodeID]*bus.Bus{}
 	for id := range n {
 		buses[id+1] = Open(tb, func(c *bus.Config) {
-			if c.Node, c.Server = id+1, server; change != nil {
+			c.Node, c.Server = id+1, server
+			if change != nil {
 				change(c)
 			}
 		})

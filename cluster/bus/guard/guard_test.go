@@ -41,7 +41,8 @@ func writeJournal(t *testing.T) (crashed, stopped string) {
 		return dir
 	}
 	c := bustest.StartCluster(t, 2, func(o *bus.ServerOptions) {
-		if o.Cluster.ElectionTimeout = bus.ElectionTimeoutMin; o.Node == 1 {
+		o.Cluster.ElectionTimeout = bus.ElectionTimeoutMin
+		if o.Node == 1 {
 			o.Cluster.StoreDir, o.Cluster.SyncInterval = filepath.Join(live, "j"), 0
 			g = open(t, o.Cluster.StoreDir, zap.NewNop())
 			o.Guard = g

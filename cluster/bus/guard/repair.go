@@ -31,7 +31,8 @@ func (g *Guard) Repair(self string, servers int) error {
 		return fmt.Errorf("list Raft groups of the journal: %w", err)
 	}
 	for _, dir := range dirs {
-		if p := g.progress.Groups[dir.Name()]; dir.IsDir() {
+		p := g.progress.Groups[dir.Name()]
+		if dir.IsDir() {
 			stream, _ := readStoreMeta(g.groupDir(dir.Name()))
 			p.Stream = cmp.Or(p.Stream, stream)
 			g.progress.Groups[dir.Name()] = p

@@ -58,7 +58,8 @@ func (s *Shard) collect(ctx context.Context, keys []messages.PartitionKey, first
 				c.Add(journal.At(sequence, i), e)
 			}
 		}
-		if read = sequence; c.Bytes() > carryBytesMax || s.set.clock.Now().Sub(began) > carryReadTime {
+		read = sequence
+		if c.Bytes() > carryBytesMax || s.set.clock.Now().Sub(began) > carryReadTime {
 			return errReplayDone
 		}
 		return nil
@@ -78,7 +79,8 @@ func (s *Shard) readCarried(ctx context.Context) (c *journal.Carried, trimmed ui
 		}
 		c = &journal.Carried{}
 		err = s.scan(ctx, first, last, func(sequence uint64, m journal.Message) error {
-			if c.AddMark(m); journal.IsCarried(m) {
+			c.AddMark(m)
+			if journal.IsCarried(m) {
 				for i, e := range m.Entries {
 					c.Add(journal.At(sequence, i), e)
 				}

@@ -53,7 +53,8 @@ func isolatedSet(t *testing.T, alive *atomic.Bool, over func(int32, *droppingStr
 		},
 		OpenStream: func(_ context.Context, shard int32) (journal.OrderedStream, error) {
 			st := &droppingStream{Stream: journaltest.NewStream()}
-			if streams = append(streams, st); over != nil {
+			streams = append(streams, st)
+			if over != nil {
 				return over(shard, st), nil
 			}
 			return st, nil

@@ -109,7 +109,8 @@ func (set *Set) BalanceStreams(ctx context.Context, interval time.Duration, view
 			continue
 		}
 		placed, err := set.balanceOnce(ctx, v, due && !v.Resting)
-		if placedFor = ""; placed {
+		placedFor = ""
+		if placed {
 			placedFor = fmt.Sprint(v)
 		}
 		if due {

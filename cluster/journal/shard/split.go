@@ -38,7 +38,8 @@ func (set *Set) Split(ctx context.Context, id int32) error {
 // applySplits switches to the shards that are listed in the Mark at sequence, if it has not done so yet.
 func (s *Shard) applySplits(ctx context.Context, sequence uint64, splits []journal.Split) error {
 	for _, split := range splits {
-		if split.At = cmp.Or(split.At, sequence); !s.set.Layout().Has(split.Shard) {
+		split.At = cmp.Or(split.At, sequence)
+		if !s.set.Layout().Has(split.Shard) {
 			if err := s.switchTo(ctx, split); err != nil {
 				return fmt.Errorf("switch to journal shard %d: %w", split.Shard, err)
 			}

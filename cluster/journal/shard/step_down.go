@@ -66,7 +66,8 @@ func (set *Set) stepDown(ctx context.Context, shards []*Shard) {
 	var all sync.WaitGroup
 	for _, s := range shards {
 		st, ok := s.stream.inner.(resigner)
-		if s.link.CompareAndSwap(linkIsolated, linkSteppedDown); !ok {
+		s.link.CompareAndSwap(linkIsolated, linkSteppedDown)
+		if !ok {
 			continue
 		}
 		all.Go(func() {

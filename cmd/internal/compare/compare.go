@@ -131,7 +131,8 @@ func awaitCatchUp(ctx context.Context, source, dest *Side, topics []Topic, patie
 			if err != nil {
 				return nil, err
 			}
-			if behind[tp] = b.end; b.end > before {
+			behind[tp] = b.end
+			if b.end > before {
 				progressed = time.Now()
 			}
 			if b.end >= targets[tp] {

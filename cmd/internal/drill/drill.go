@@ -179,7 +179,8 @@ func (c *Copy) stop(ctx context.Context) error {
 		c.admin.Close()
 	}
 	stopping := c.node
-	if c.node, c.admin = nil, nil; stopping == nil {
+	c.node, c.admin = nil, nil
+	if stopping == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), node.CloseTimeout)

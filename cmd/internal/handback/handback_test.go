@@ -132,7 +132,8 @@ func TestCommandsSendRequestsUntilTheGoalIsReached(t *testing.T) {
 				s := &script{responses: tc.responses}
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
-				if _, err := tc.run(s.command(), ctx); tc.wantErr == "" {
+				_, err := tc.run(s.command(), ctx)
+				if tc.wantErr == "" {
 					require.NoError(t, err)
 					require.GreaterOrEqual(t, len(s.requests), len(s.responses), "the command returned early")
 				} else {

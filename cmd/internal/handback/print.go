@@ -253,7 +253,8 @@ func (r *Report) writeProgress(b *page) {
 	for _, p := range r.partitionsBy(hasFailed, func(p messages.HandbackProgress) bool { return p.Waiting != "" }) {
 		var copied, behind any = "-", "-"
 		if p.Copied != messages.NoOffset {
-			if copied = p.Copied; p.LocalEnd != messages.NoOffset {
+			copied = p.Copied
+			if p.LocalEnd != messages.NoOffset {
 				behind = copyRange(p, p.Copied).size()
 			}
 		}

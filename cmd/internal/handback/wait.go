@@ -53,7 +53,8 @@ func (c Command) await(ctx context.Context, r *Report, next step) (*Report, erro
 			return r, err
 		}
 		if text := r.obstacle(failure); text != shown && c.Clock.Now().Sub(shownAt) >= obstacleInterval {
-			if shown = text; text != "" {
+			shown = text
+			if text != "" {
 				meter.Clear()
 				c.logf("  %s", escape.OneLine(text))
 				shownAt = c.Clock.Now()

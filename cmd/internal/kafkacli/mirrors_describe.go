@@ -137,7 +137,8 @@ func (t *mirrorsTool) describeJSON(rows []partitionRow) error {
 		if *t.failed {
 			p.Retry, p.Error = &r.RetryAttempt, &r.ErrorText
 		}
-		if p.healthJSON = r.health(); r.Stale || r.Stalled {
+		p.healthJSON = r.health()
+		if r.Stale || r.Stalled {
 			p.Error = &r.ErrorText
 		}
 		if r.TruncatedRecords > 0 || r.TruncatedBytes > 0 || r.TruncatedFrom >= 0 {

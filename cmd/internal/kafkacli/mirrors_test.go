@@ -240,7 +240,8 @@ func TestCreateSendsConfigsFromPropertiesFile(t *testing.T) {
 	code16 := int16(0)
 	b.Handle(wire.KeyCreateClusterMirror, func(int32, kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrCreateClusterMirrorResponse()
-		if resp.ErrorCode = code16; code16 != 0 {
+		resp.ErrorCode = code16
+		if code16 != 0 {
 			resp.ErrorMessage = new("Mirror 'my-mirror' already exists.")
 		}
 		return resp

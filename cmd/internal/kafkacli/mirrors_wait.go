@@ -33,7 +33,8 @@ func (t *mirrorsTool) waitForState(ctx context.Context, topics []string, state m
 		if polls == 0 || now.done != last.done || now.total != last.total {
 			t.errf("%s %d / %d\n", state, now.done, now.total)
 		}
-		if failedPolls++; now != last || now.failed == 0 || now.failed < now.total-now.done {
+		failedPolls++
+		if now != last || now.failed == 0 || now.failed < now.total-now.done {
 			failedPolls = 0
 		}
 		switch {
@@ -82,7 +83,8 @@ func (t *mirrorsTool) countPartitionStates(ctx context.Context, topics map[strin
 		if _, wanted := topics[p.Topic]; !wanted {
 			continue
 		}
-		if n.total++; n.pending == "" && p.State != state.String() {
+		n.total++
+		if n.pending == "" && p.State != state.String() {
 			n.pending = fmt.Sprintf(", where %s-%d is %s", p.Topic, p.Partition, p.State)
 		}
 		switch p.State {

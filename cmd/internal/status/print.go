@@ -55,7 +55,8 @@ func Print(w io.Writer, m client.MirrorStatus) error {
 	}
 	said := map[string]bool{"": true, m.Reason: true, protection.SourceDown: true} // reasons that the table does not repeat
 	for _, f := range m.Findings {
-		switch said[f.Clause()] = true; {
+		said[f.Clause()] = true
+		switch {
 		case f.String() == m.Reason:
 		case f.Risk:
 			fmt.Fprintf(&b, "Risk: %s.\n", escape.OneLine(f.String()))

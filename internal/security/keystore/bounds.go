@@ -76,7 +76,8 @@ func checkJKS(b []byte) error {
 		case jksPrivateKey:
 			w.skip(w.readUint32())
 			for range w.readUint32() {
-				if w.skipCertificate(); w.truncated {
+				w.skipCertificate()
+				if w.truncated {
 					return errLength
 				}
 			}
@@ -89,7 +90,8 @@ func checkJKS(b []byte) error {
 			return errLength
 		}
 	}
-	if w.skip(jksDigest); w.truncated {
+	w.skip(jksDigest)
+	if w.truncated {
 		return errLength
 	}
 	return nil

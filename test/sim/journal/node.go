@@ -296,7 +296,8 @@ func (n *node) applyCarried(shard int, sequence uint64, rewound bool) (done bool
 			r.apply(c.Position, c.Op, nil)
 			n.w.count.carried++
 		}
-		if r.syncOrFallBehind(); r.catchUp.PinsJournal() {
+		r.syncOrFallBehind()
+		if r.catchUp.PinsJournal() {
 			done = false
 		} else if r.catchUp.State() != catchup.Unannounced {
 			n.writeCheckpoint(r.key, r.checkpoint())
@@ -516,7 +517,8 @@ func (n *node) beginCheckpoint(shard int) {
 			if shardOf(r.key) != shard || !r.dirty || r.catchUp.State() == catchup.Unannounced {
 				continue
 			}
-			if r.syncOrFallBehind(); r.pinsJournal() {
+			r.syncOrFallBehind()
+			if r.pinsJournal() {
 				pinned = true
 				for range n.w.rng.IntN(2 * catchup.PinnedCheckpointsMin) { // A run is too short for that many real rounds.
 					r.catchUp.CountCheckpoint()

@@ -293,7 +293,8 @@ func (p chunk) Append() error {
 
 // Adopt implements catchup.ChunkWriter.
 func (p chunk) Adopt(s journal.State) {
-	if p.r.state = s; p.r.n.w.fault.wrongCopy {
+	p.r.state = s
+	if p.r.n.w.fault.wrongCopy {
 		p.r.state.Sequence = journal.At(p.r.n.shards[shardOf(p.r.key)].applied.Sequence+1, 0) - 1
 	}
 }

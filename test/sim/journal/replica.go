@@ -68,7 +68,8 @@ func (n *node) openReplica(key messages.PartitionKey, booting bool) {
 			found.Facts = catchup.Complete
 		}
 	case n.w.fault.alwaysNew || !booting && n.isNewPartition(key):
-		if r.rollBack(0); !booting && key != metaKey {
+		r.rollBack(0)
+		if !booting && key != metaKey {
 			n.maybeCrash()
 		}
 		n.writeCheckpoint(key, checkpoint{state: r.state})
@@ -165,7 +166,8 @@ func (r *replica) apply(position int64, op journal.Operation, x *proposal) resul
 	before := r.state.Generation
 	_, verdict := w.decide(r.state, position, op)
 	outcome, err := r.Execute(position, op)
-	if r.catchUp.Executed(position, op, outcome, err); outcome != catchup.Done {
+	r.catchUp.Executed(position, op, outcome, err)
+	if outcome != catchup.Done {
 		return unknown
 	}
 	if verdict != journal.Accepted {

@@ -20,7 +20,8 @@ const (
 func runSeed(seed uint64, f faults, steps int, tracing bool) *simulation {
 	w := newSimulation(seed, f, tracing)
 	for range steps {
-		if w.step(); w.violation != "" {
+		w.step()
+		if w.violation != "" {
 			return w
 		}
 	}
@@ -140,7 +141,8 @@ func (sim *simulation) heal() {
 	}
 	why := ""
 	for round := range 60_000 {
-		if sim.step(); sim.violation != "" {
+		sim.step()
+		if sim.violation != "" {
 			return
 		}
 		if round%200 == 199 {

@@ -129,7 +129,8 @@ func (n *node) countAcknowledgement(x *proposal, from messages.NodeID) {
 	if x.hasResult() || t.finished {
 		return
 	}
-	if t.acknowledged[from] = true; len(t.acknowledged) < t.quorum {
+	t.acknowledged[from] = true
+	if len(t.acknowledged) < t.quorum {
 		return
 	}
 	t.finished = true

@@ -52,7 +52,8 @@ func (s *stream) carried() *journal.Carried {
 			continue
 		}
 		m := s.message(sequence)
-		if c.AddMark(m); journal.IsCarried(m) {
+		c.AddMark(m)
+		if journal.IsCarried(m) {
 			for k, e := range m.Entries {
 				c.Add(journal.At(sequence, k), e)
 			}
