@@ -31,9 +31,9 @@ func clusterMetrics() []metric {
 				}
 			},
 		},
-		unlabeledMetric("kagami_cluster_offline_partitions", "Partitions whose leader is dead, or sick because of its disk. The mirror metrics omit them. Every node reports the whole cluster.",
+		unlabeledMetric("kagami_cluster_offline_partitions", "Partitions whose leader is dead, or fenced because of its disk. The mirror metrics omit them. Every node reports the whole cluster.",
 			prometheus.GaugeValue, func(s *Sample) float64 { return float64(s.Cluster.Offline) }),
-		unlabeledMetric("kagami_cluster_under_replicated_partitions", "Partitions with a replica that is out of sync, or on a dead node or a sick disk. Every node reports the whole cluster.",
+		unlabeledMetric("kagami_cluster_under_replicated_partitions", "Partitions with a replica that is out of sync, or on a node that is dead or fenced because of its disk. Every node reports the whole cluster.",
 			prometheus.GaugeValue, func(s *Sample) float64 { return float64(s.Cluster.UnderReplicated) }),
 		{
 			name: "kagami_node_sick", kind: prometheus.GaugeValue, labels: []string{"node", "reason"},

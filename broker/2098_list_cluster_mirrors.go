@@ -19,11 +19,17 @@ import (
 func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 	resp := wire.NewPtrListClusterMirrorsResponse()
 	resp.Mirrors = []wire.ListClusterMirrorsResponseListedMirror{}
+	img := s.image()
+	// A downstream cluster needs the deferred configs even while mirroring is suspended here.
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(r.body.(*wire.ListClusterMirrorsRequest).TopicNames))) {
+		if t := img.Topic(name); t != nil && s.allowed(r, OpDescribeConfigs, KindTopic, name) {
+			resp.Topics = append(resp.Topics, listedTopic(t))
+		}
+	}
 	if err := s.checkMirroringEnabled(); err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
-	img := s.image()
 	counts := map[string]int32{}
 	for _, t := range img.Topics() {
 		counts[t.Mirror]++
@@ -38,11 +44,6 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 			SourceClusterID: m.Configs[config.MirrorSourceClusterID],
 			TopicCount:      counts[m.Name],
 		})
-	}
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(r.body.(*wire.ListClusterMirrorsRequest).TopicNames))) {
-		if t := img.Topic(name); t != nil && s.allowed(r, OpDescribeConfigs, KindTopic, name) {
-			resp.Topics = append(resp.Topics, listedTopic(t))
-		}
 	}
 	return respond(resp)
 }

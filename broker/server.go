@@ -303,7 +303,7 @@ func (s *Server) Close(ctx context.Context) error {
 	}
 	s.mu.Lock()
 	for c := range s.conns {
-		c.abort()
+		s.wg.Go(c.abort) // as in ResetConnections
 	}
 	s.mu.Unlock()
 	<-done

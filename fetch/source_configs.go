@@ -30,7 +30,7 @@ func (s *Source) TopicConfigs(ctx context.Context, names []string, keys ...strin
 }
 
 // DeferredConfigs returns, by topic, the configs that the source's own mirror topics would get at a stop. The
-// result is empty if the source lacks the mirror APIs or has disabled them.
+// result is empty if the source lacks the mirror APIs.
 func (s *Source) DeferredConfigs(ctx context.Context, names []string) (map[string]map[string]string, error) {
 	if known, err := s.supportsAPI(ctx, s.client, Broker{}, wire.KeyListClusterMirrors); !known || err != nil {
 		return nil, err

@@ -127,8 +127,9 @@ func (sp *Sampler) sampleCluster() admin.ClusterSample {
 	for id, fault := range sick {
 		s.Sick[fmt.Sprint(id)] = string(fault.Cause)
 	}
+	unfit := sp.Members.Unfit()
 	down := func(id messages.NodeID) bool {
-		return !sp.Members.Running(id) || sick[id].Cause == membership.CauseDisk
+		return !sp.Members.Running(id) || unfit[id].Cause == membership.CauseDisk
 	}
 	if sp.Health.Fenced() {
 		return s // its metadata may be outdated, and the other nodes report the partitions

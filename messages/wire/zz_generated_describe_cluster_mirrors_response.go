@@ -271,7 +271,7 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) read(r *reader, v int16)
 type DescribeClusterMirrorsResponseTopicPartitions struct {
 	// Topic name.
 	TopicName string `json:"topicName"`
-	// For each partition, the offset below which a start position has left out records. Tag 2120.
+	// For each partition, the offset below which a start position has left out records. Tag 2324.
 	StartOffsets []int64 `json:"startOffsets"`
 	// Partitions that the responding node leads.
 	Partitions []DescribeClusterMirrorsResponsePartitionDetail `json:"partitions"`
@@ -308,7 +308,7 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) append(dst []byte, v int
 		for i := range m.StartOffsets {
 			t.buf = kbin.AppendInt64(t.buf, m.StartOffsets[i])
 		}
-		t.end(2120)
+		t.end(2324)
 	}
 	dst = t.append(dst, &m.UnknownTags)
 
@@ -330,7 +330,7 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) read(r *reader, v int16)
 	for it := r.tags(); it.next(r); {
 		t := &it.value
 		switch it.tag {
-		case 2120:
+		case 2324:
 			if n := t.arrayLen(8, true); n >= 0 {
 				m.StartOffsets = make([]int64, 0, min(n, prealloc))
 				for ; n > 0 && t.err == nil; n-- {

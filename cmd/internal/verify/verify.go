@@ -117,6 +117,9 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string, 
 		values := configs[name]
 		compacted[name] = strings.Contains(values[cleanupPolicy], "compact")
 		if m, desired := messages.ParseMirrorName(values[messages.MirrorNameConfig]); m == mirror && want.Match(name) {
+			if _, ok := listed[name]; !ok {
+				return nil, nil, fmt.Errorf("a node does not know topic %s yet; repeat the command", name)
+			}
 			if listed[name].Retired && !slices.Contains(named, name) {
 				retired = append(retired, name)
 				continue
