@@ -13,6 +13,8 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/fetcher"
+	"kagami/actors/mirror/access"
+	"kagami/actors/mirror/syncrun"
 	"kagami/cluster/bus"
 	"kagami/fetch"
 	"kagami/internal/clock"
@@ -35,12 +37,9 @@ type Settings struct {
 
 // Host is what a mirror needs from the rest of the node.
 type Host interface {
-	Image() *metadata.Image
-	Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
+	syncrun.Host
 	// Bump sends BumpLeaderEpochs over the bus and returns one error per bump.
 	Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error)
-	// Coordinates reports whether this node is the mirror's coordinator.
-	Coordinates(mirror string) bool
 	// States reads the stored states of partitions of a mirror.
 	States(ctx context.Context, mirror string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error)
 }
@@ -133,11 +132,10 @@ type mirrorActor struct {
 	view         *atomic.Pointer[SourceView] // latest source metadata; other goroutines read it through Manager.View
 	fetcherNames *atomic.Pointer[[]string]   // names of the running fetchers; other goroutines read them through Manager.Fetchers
 	failures     *atomic.Int64               // counts the failed metadata refreshes of all mirrors on this node
-	syncs        *syncCounts
+	shared       *syncrun.Shared
 	offsets      *offsetSync
-	access       *accessSync
+	access       *access.Sync
 	observer     observer // template for the rounds of each connection
-	findings     *findingBoard
 	clock        clock.Clock
 	log          *zap.Logger
 	baseLog      *zap.Logger // logger without the mirror's name, for package fetch, which adds the name itself
@@ -179,7 +177,6 @@ type mirrorActor struct {
 	syncState taskState
 	syncBegun time.Time // when the latest config and ACL sync started
 	syncCycle int64     // number of the metadata refresh that started the running config and ACL sync
-	logged    *logOnce  // suppresses repeated sync warnings
 
 	fetchers      map[fetcher.Key]*fetcherChild // running fetchers, to which partitions can be assigned
 	children      map[int64]*fetcherChild       // all fetchers by id, including those that are stopping

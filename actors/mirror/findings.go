@@ -3,9 +3,7 @@ package mirror
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"go.uber.org/zap"
@@ -16,33 +14,27 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// findingBoard holds the risks and notes that a mirror's background tasks have found. It is safe for
-// concurrent use.
-type findingBoard struct{ byKey sync.Map }
-
-// Set replaces the findings that are stored under key. The caller must not modify them afterwards.
-func (b *findingBoard) Set(key string, findings ...protection.Finding) { b.byKey.Store(key, findings) }
-
-// list returns all findings, ordered by key.
-func (b *findingBoard) list() (out []protection.Finding) {
-	all := map[string][]protection.Finding{}
-	for k, v := range b.byKey.Range {
-		key, _ := k.(string)
-		all[key], _ = v.([]protection.Finding)
-	}
-	for _, key := range slices.Sorted(maps.Keys(all)) {
-		out = append(out, all[key]...)
-	}
-	return out
-}
-
 // Findings returns the risks and notes that the background tasks of a mirror have stored on this node.
 // The names in them must not be modified.
 func (ms *Manager) Findings(mirror string) []protection.Finding {
 	if h := ms.findHandle(mirror); h != nil {
-		return h.findings.list()
+		return h.shared.Findings.List()
 	}
 	return nil
+}
+
+// AccessFindings returns the findings of [access.Sync.Findings]. Call it on the mirror's coordinator.
+func (ms *Manager) AccessFindings(mirror string) []protection.Finding {
+	if h := ms.findHandle(mirror); h != nil {
+		return h.access.Findings(ms.config.Host.Image(), mirror)
+	}
+	return nil
+}
+
+// ComparingUsers reports whether missing users may be about to put the mirror at risk.
+func (ms *Manager) ComparingUsers(mirror string) bool {
+	h := ms.findHandle(mirror)
+	return h != nil && h.access.ComparingUsers()
 }
 
 // topicFinding returns a finding about the topics, or none if there are no topics.
@@ -128,11 +120,11 @@ func (r refresher) findReversed(ctx context.Context, image *metadata.Image) map[
 
 // noteStreamsGroups replaces the note about the mirrored groups that use the streams protocol (KIP-1071).
 // It is no risk, because their records and offsets are copied.
-func (r refresher) noteStreamsGroups(groups []string) {
+func (s *syncer) noteStreamsGroups(groups []string) {
 	const kind = "streams-groups"
 	if len(groups) == 0 {
-		r.findings.Set(kind)
+		s.Findings.Set(kind)
 		return
 	}
-	r.findings.Set(kind, protection.Finding{Kind: kind, Groups: groups, Text: "Kagami does not support group.protocol=streams; after a failover, restart these Kafka Streams applications with group.protocol=classic"})
+	s.Findings.Set(kind, protection.Finding{Kind: kind, Groups: groups, Text: "Kagami does not support group.protocol=streams; after a failover, restart these Kafka Streams applications with group.protocol=classic"})
 }

@@ -10,6 +10,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
+	"kagami/actors/mirror/access"
+	"kagami/actors/mirror/syncrun"
 	"kagami/cluster/bus"
 	"kagami/internal/clock"
 	"kagami/internal/security/secrets"
@@ -27,11 +29,10 @@ type Config struct {
 	Cover    func(context.Context, messages.NodeID, CoverRequest) (CoverResponse, error)
 	Settings func() Settings
 	Static   map[string]string // the settings in the node's file
-	// InUse returns this cluster's groups and transactional IDs that one of the ACLs covers.
-	InUse   func(ctx context.Context, patterns []messages.ACL) (InUse, error)
-	Secrets *secrets.Ring // decrypts mirror configs; nil if the node has no keys
-	Clock   clock.Clock
-	Log     *zap.Logger
+	InUse    access.FindInUse
+	Secrets  *secrets.Ring // decrypts mirror configs; nil if the node has no keys
+	Clock    clock.Clock
+	Log      *zap.Logger
 }
 
 // Manager runs one actor for each mirror in the metadata image. It is safe for concurrent use.
@@ -42,7 +43,7 @@ type Manager struct {
 	handles  sync.Map                       // mirror name -> *mirrorHandle
 	newest   atomic.Pointer[metadata.Image] // latest cluster metadata, from which a restarted supervisor recreates the mirror actors
 	failures atomic.Int64                   // number of failed source metadata refreshes
-	syncs    syncCounts
+	syncs    syncrun.Counts
 	workers  sync.WaitGroup
 	cancel   context.CancelFunc
 	closed   atomic.Bool
@@ -58,8 +59,8 @@ type mirrorHandle struct {
 	sequence atomic.Int64
 	offsets  *offsetSync
 	rounds   *roundState
-	findings findingBoard
-	access   *accessSync
+	shared   *syncrun.Shared
+	access   *access.Sync
 }
 
 // Messages to the supervisor.
@@ -109,6 +110,10 @@ func (ms *Manager) Fetchers(mirror string) []string {
 		}
 	}
 	return nil
+}
+
+func (ms *Manager) newShared(mirror string) *syncrun.Shared {
+	return &syncrun.Shared{Mirror: mirror, Node: ms.config.Node, Host: ms.config.Host, Clock: ms.config.Clock, Counts: &ms.syncs}
 }
 
 func (ms *Manager) findHandle(name string) *mirrorHandle {

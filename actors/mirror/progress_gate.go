@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kagami/actors"
+	"kagami/actors/mirror/syncrun"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -32,7 +33,7 @@ type progressGate struct {
 	Config
 	mirror   string
 	rounds   *roundState
-	findings *findingBoard
+	findings *syncrun.Findings
 
 	// at is the horizon. released is the same, but never beyond the consistent point.
 	at, released atomic.Pointer[time.Time]
@@ -61,7 +62,7 @@ type progressPatterns struct {
 	compiled *messages.Patterns
 }
 
-func newProgressGate(config Config, mirror string, rounds *roundState, findings *findingBoard) *progressGate {
+func newProgressGate(config Config, mirror string, rounds *roundState, findings *syncrun.Findings) *progressGate {
 	g := &progressGate{Config: config, mirror: mirror, rounds: rounds, findings: findings, state: make(chan *gateState, 1)}
 	g.at.Store(&time.Time{})
 	g.released.Store(&time.Time{})

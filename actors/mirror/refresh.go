@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
+	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/internal/protection"
@@ -21,7 +22,6 @@ import (
 // Limits per controller command. A command is written as one batch, so a refresh splits large
 // changes into several commands.
 const (
-	cycleRecordsMax = 50_000
 	cycleTopicsMax  = 2_000
 	cycleBumpsMax   = 10_000
 	cycleNamesShown = 20 // maximum number of topic names in a log line
@@ -36,7 +36,7 @@ type refresher struct {
 	connection map[string]string // connection configs with which the source client was created
 	who        messages.Requester
 	loops      []string // topics that the source may itself be mirroring, which would form a loop
-	findings   *findingBoard
+	findings   *syncrun.Findings
 	previous   *SourceView // result of the last successful refresh, or nil
 	log        *zap.Logger
 }
@@ -118,7 +118,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 func (r refresher) listTopics(ctx context.Context, in *refreshInput, view *SourceView) {
 	all, _, err := r.source.Survey(ctx, nil)
 	if err == nil && all.ID != view.ClusterID {
-		err = fmt.Errorf("%w: the cluster id is now %s but was %s", ErrWrongCluster, all.ID, view.ClusterID)
+		err = fmt.Errorf("%w: the cluster id is now %s but was %s", syncrun.ErrWrongCluster, all.ID, view.ClusterID)
 	}
 	if err != nil {
 		r.log.Warn("cannot list source topics, skipping discovery and deletion checks", zap.Error(err))
@@ -167,7 +167,7 @@ func checkSourceIdentity(mirror, known, id, own string) error {
 	case known == "", known == id:
 		return nil
 	}
-	return fmt.Errorf("%w: the source's cluster id is %s, but mirror %s was created for %s. %s", ErrWrongCluster, id, mirror, known, messages.AcceptSourceAdvice(mirror, id))
+	return fmt.Errorf("%w: the source's cluster id is %s, but mirror %s was created for %s. %s", syncrun.ErrWrongCluster, id, mirror, known, messages.AcceptSourceAdvice(mirror, id))
 }
 
 // checkClusterID verifies the source's cluster id and stores it when it is first seen. It returns
@@ -186,7 +186,7 @@ func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, 
 	}}})
 	switch err := out.Failure(); {
 	case errors.Is(err, messages.ErrSettingsChanged):
-		return nil, fmt.Errorf("%w: the settings changed during the refresh: %w", ErrWrongCluster, err)
+		return nil, fmt.Errorf("%w: the settings changed during the refresh: %w", syncrun.ErrWrongCluster, err)
 	case err != nil:
 		r.log.Warn("cannot store the source's cluster id; the next metadata refresh will retry", zap.Error(err))
 	}
@@ -194,11 +194,11 @@ func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, 
 }
 
 // submit sends a command to the controller. A failure is logged, and the next metadata refresh issues
-// the command again. submit returns the [refusal] among the errors, if any.
+// the command again. submit returns the [syncrun.Refusal] among the errors, if any.
 func (r refresher) submit(ctx context.Context, what string, cmd messages.Command) (refused string) {
 	err := r.host.Submit(ctx, r.who, cmd).Failure()
 	r.logFailure(what, err)
-	return refusal(err)
+	return syncrun.Refusal(err)
 }
 
 func (r refresher) logFailure(what string, err error) {
@@ -210,21 +210,21 @@ func (r refresher) logFailure(what string, err error) {
 // executePlan returns findings about the planned topics and partitions that are still missing afterwards.
 func (r refresher) executePlan(ctx context.Context, plan refreshPlan) []protection.Finding {
 	var growRefused, startRefused string
-	for part := range chunks(plan.identified, configChunkSize, nil) {
+	for part := range syncrun.Chunks(plan.identified, configChunkSize, nil) {
 		r.log.Info("storing the ids of source topics", zap.Int("count", len(part)), topicsField(part, func(u messages.StartUpdate) string { return u.Topic }))
 		r.submit(ctx, "store source topic ids", messages.UpdateTopicStarts{Topics: part})
 	}
-	for part := range chunks(plan.grow, cycleTopicsMax, func(t messages.PartitionCount) int { return int(t.Count) }) {
+	for part := range syncrun.Chunks(plan.grow, cycleTopicsMax, func(t messages.PartitionCount) int { return int(t.Count) }) {
 		r.log.Info("adding partitions to mirror topics to match the source", zap.Int("topic_count", len(part)), topicsField(part, func(t messages.PartitionCount) string { return t.Topic }))
 		growRefused = cmp.Or(r.submit(ctx, "add partitions", messages.CreatePartitions{Topics: part, Mirror: true}), growRefused)
 	}
-	for part := range chunks(plan.bumps, cycleBumpsMax, nil) {
+	for part := range syncrun.Chunks(plan.bumps, cycleBumpsMax, nil) {
 		actors.FaultPoint("mirror", "bump", "before")
 		errs, err := r.host.Bump(ctx, part)
 		actors.FaultPoint("mirror", "bump", "after")
 		r.logFailure("raise leader epochs", errors.Join(append(errs, err)...))
 	}
-	for part := range chunks(r.withoutLoops(ctx, plan.discovered), cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
+	for part := range syncrun.Chunks(r.withoutLoops(ctx, plan.discovered), cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
 		r.log.Info("starting to mirror topics discovered on the source", zap.Int("count", len(part)), topicsField(part, topicName))
 		startRefused = cmp.Or(r.submit(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true}), startRefused)
 	}
@@ -254,31 +254,6 @@ func topicsField[T any](items []T, name func(T) string) zap.Field {
 		out = append(out, name(i))
 	}
 	return zap.Strings("topics", out)
-}
-
-// chunks splits items into consecutive slices. Each slice has at most limit items and a total cost
-// of at most cycleRecordsMax. An item costs 1 plus weight(item), or 1 if weight is nil. An item
-// that exceeds the maximum by itself gets its own slice.
-func chunks[T any](items []T, limit int, weight func(T) int) func(yield func([]T) bool) {
-	return func(yield func([]T) bool) {
-		from, sum := 0, 0
-		for i, it := range items {
-			w := 1
-			if weight != nil {
-				w += weight(it)
-			}
-			if i > from && (i-from >= limit || sum+w > cycleRecordsMax) {
-				if !yield(items[from:i]) {
-					return
-				}
-				from, sum = i, 0
-			}
-			sum += w
-		}
-		if from < len(items) {
-			yield(items[from:])
-		}
-	}
 }
 
 // withoutOwnCopies drops the conflicts in which the source's topic is a mirror of the local one, as after

@@ -2,7 +2,6 @@ package mirror
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -64,9 +63,13 @@ func (m *mirrorActor) refresh(c actor.Context, reason string) {
 func (m *mirrorActor) newRefresher(reason string) refresher {
 	return refresher{
 		mirror: m.name, source: m.source, host: m.host, clock: m.clock, connection: m.configs,
-		log: m.log.With(zap.String("refresh", reason)), loops: m.loopSuspects(), findings: m.findings, previous: m.view.Load(),
-		who: messages.Requester{Principal: fmt.Sprintf("User:node-%d", m.node), ClientID: "mirror-" + m.name, RequestID: fmt.Sprintf("refresh-%d", m.clock.Now().UnixMilli())},
+		log: m.log.With(zap.String("refresh", reason)), loops: m.loopSuspects(), findings: &m.shared.Findings, previous: m.view.Load(),
+		who: m.requester(),
 	}
+}
+
+func (m *mirrorActor) requester() messages.Requester {
+	return messages.Requester{Principal: fmt.Sprintf("User:node-%d", m.node), ClientID: "mirror-" + m.name, RequestID: fmt.Sprintf("refresh-%d", m.clock.Now().UnixMilli())}
 }
 
 func (m *mirrorActor) scheduleRefresh(c actor.Context) { m.refreshAfter(c, m.settings().Refresh) }
@@ -182,10 +185,6 @@ func sourceMirrors(ctx context.Context, source *fetch.Source, host Host, name st
 	}
 	return source.AllMirrors(ctx, image.ClusterID())
 }
-
-// ErrWrongCluster means that the cluster at the source address does not have the stored cluster
-// id.
-var ErrWrongCluster = errors.New("not the source of this mirror")
 
 func (m *mirrorActor) onSourceMirrorsDone(c actor.Context, done sourceMirrorsDone) {
 	if done.connection != m.connection {

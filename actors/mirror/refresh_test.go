@@ -2,81 +2,37 @@ package mirror
 
 import (
 	"context"
-	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
 	"kagami/actors"
-	"kagami/actors/controller"
+	"kagami/actors/mirror/mirrortest"
 	"kagami/fetch"
-	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
 
-// testCluster is a real controller with an in-memory metadata log.
-type testCluster struct {
+// clusterHost is a Host that has only a controller.
+type clusterHost struct {
 	Host
-	t          *testing.T
-	image      atomic.Pointer[metadata.Image]
-	controller *controller.Controller
+	cluster *mirrortest.Cluster
 }
 
-func newTestCluster(t *testing.T, mirrors ...string) *testCluster {
-	t.Helper()
-	c, system := &testCluster{t: t}, actors.NewSystem(zap.NewNop())
-	c.image.Store(metadata.EmptyImage())
-	var err error
-	c.controller, err = controller.New(t.Context(), system, controller.Options{
-		Node: 1, ClusterID: "dest", Store: c, Live: func() []messages.NodeID { return nil }, Clock: clock.Wall{}, Logger: zap.NewNop(),
-	})
-	require.NoError(t, err)
-	t.Cleanup(func() {
-		require.NoError(t, c.controller.Close())
-		system.Shutdown()
-	})
-	for _, name := range mirrors {
-		c.mustSubmit(messages.CreateMirror{Name: name, Configs: setBootstrap("h:9092")})
-	}
-	return c
-}
+func (h clusterHost) Image() *metadata.Image { return h.cluster.Image() }
 
-func setBootstrap(address string) []messages.ConfigChange {
-	return []messages.ConfigChange{{Name: config.BootstrapServers, Op: messages.ConfigSet, Value: &address}}
-}
-
-func (c *testCluster) Image() *metadata.Image { return c.image.Load() }
-
-func (c *testCluster) AppendAll(_ context.Context, changes []metadata.Change) (offsets []int64, err error) {
-	for _, change := range changes {
-		d, err := c.Image().Apply(c.Image().Offset()+1, change.Records)
-		if err != nil {
-			return nil, err
-		}
-		c.image.Store(d.New)
-		offsets = append(offsets, d.New.Offset())
-	}
-	return offsets, nil
-}
-
-func (c *testCluster) Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
-	return c.controller.Submit(ctx, who, cmd)
-}
-
-func (c *testCluster) mustSubmit(cmd messages.Command) {
-	c.t.Helper()
-	require.NoError(c.t, c.Submit(c.t.Context(), messages.Requester{}, cmd).Failure())
+func (h clusterHost) Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
+	return h.cluster.Submit(ctx, who, cmd)
 }
 
 // A refresh that was in flight while the connection settings changed must not store the old
 // source's cluster id as the id of the new source.
 func TestStaleRefreshDoesNotStoreClusterID(t *testing.T) {
-	c := newTestCluster(t, "m")
+	c := mirrortest.NewCluster(t, "m")
 	configs := func() map[string]string { return c.Image().Mirror("m").Configs }
-	r := refresher{mirror: "m", host: c, connection: actors.ConnectionConfigs(configs()), log: zap.NewNop()}
+	r := refresher{mirror: "m", host: clusterHost{cluster: c}, connection: actors.ConnectionConfigs(configs()), log: zap.NewNop()}
 	learn := func(id string) error {
 		_, err := r.checkClusterID(t.Context(), c.Image().Mirror("m"), id, "dest")
 		return err
@@ -84,7 +40,7 @@ func TestStaleRefreshDoesNotStoreClusterID(t *testing.T) {
 	require.NoError(t, learn("source"))
 	require.Equal(t, "source", configs()[config.MirrorSourceClusterID])
 
-	c.mustSubmit(messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: "m", Changes: setBootstrap("other:9092")}}})
+	c.MustSubmit(messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: "m", Changes: mirrortest.SetBootstrap("other:9092")}}})
 	require.Empty(t, configs()[config.MirrorSourceClusterID])
 	require.ErrorIs(t, learn("source"), messages.ErrSettingsChanged)
 	require.Empty(t, configs()[config.MirrorSourceClusterID])
@@ -95,7 +51,7 @@ func TestStaleRefreshDoesNotStoreClusterID(t *testing.T) {
 }
 
 func TestLoopIsNotClearedWhileSourceIsUnreachable(t *testing.T) {
-	r := refresher{mirror: "m", host: newTestCluster(t, "m"), log: zap.NewNop(), loops: []string{"t"}}
+	r := refresher{mirror: "m", host: clusterHost{cluster: mirrortest.NewCluster(t, "m")}, log: zap.NewNop(), loops: []string{"t"}}
 	config, err := fetch.ParseConfig(map[string]string{config.BootstrapServers: "127.0.0.1:1"})
 	require.NoError(t, err)
 	r.source, err = fetch.NewSource(t.Context(), fetch.SourceConfig{Source: config, Mirror: "m", Log: zap.NewNop()})

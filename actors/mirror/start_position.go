@@ -130,5 +130,5 @@ func (s *syncer) noteGroupsBelowStart(groups map[string]bool) {
 		risk = []protection.Finding{{Kind: kind, Risk: true, Groups: slices.Sorted(maps.Keys(groups)), Text: "an offset lies below the start position, so a failover would skip records; " +
 			"wait until the group has consumed them, or add it to " + config.MirrorGroupsExclude}}
 	}
-	s.findings.Set(string(kind), risk...)
+	s.Findings.Set(string(kind), risk...)
 }

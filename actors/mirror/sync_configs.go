@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/internal/protection"
@@ -25,13 +26,13 @@ const configChunkSize = 500
 
 // syncTopicConfigs copies the configs of the given topics from the source.
 func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic) error {
-	mi := s.host.Image().Mirror(s.mirror)
+	mi := s.Host.Image().Mirror(s.Mirror)
 	if mi == nil {
 		return nil
 	}
 	read := map[string]fetch.TopicConfigs{}
 	for part := range slices.Chunk(topicNames(topics), configChunkSize) {
-		subset, err := s.source.TopicConfigs(ctx, part)
+		subset, err := s.Source.TopicConfigs(ctx, part)
 		if err != nil {
 			return err
 		}
@@ -42,17 +43,17 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 	}
 	plan := planTopicConfigs(topics, mi.Configs, read)
 	for _, n := range plan.notes {
-		if s.logged.isFirstOccurrence(n.topic + "\x00" + n.text) {
-			s.log.Warn("topic config was not copied from the source", zap.String(messages.FieldTopic, n.topic), zap.String("error", n.text))
+		if s.IsFirstOccurrence(n.topic + "\x00" + n.text) {
+			s.Log.Warn("topic config was not copied from the source", zap.String(messages.FieldTopic, n.topic), zap.String("error", n.text))
 		}
 	}
 	// Report each unsupported config once per mirror, because vendors set theirs on every topic.
 	unsupported := slices.Compact(slices.Sorted(slices.Values(plan.unsupported)))
-	if unsupported = slices.DeleteFunc(unsupported, func(key string) bool { return !s.logged.isFirstOccurrence(key) }); len(unsupported) > 0 {
-		s.log.Warn("skipping source topic configs that Kagami does not support", zap.Strings("configs", unsupported))
+	if unsupported = slices.DeleteFunc(unsupported, func(key string) bool { return !s.IsFirstOccurrence(key) }); len(unsupported) > 0 {
+		s.Log.Warn("skipping source topic configs that Kagami does not support", zap.Strings("configs", unsupported))
 	}
 	if len(plan.changes) > 0 { // skip topics that were recreated on the source while their configs were read
-		replaced, err := s.findReplacedTopics(ctx, changedNames(plan.changes))
+		replaced, err := s.FindReplacedTopics(ctx, changedNames(plan.changes))
 		if err != nil {
 			return err
 		}
@@ -60,8 +61,8 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 	}
 	changes, err := s.withoutHeldTopics(ctx, plan.changes)
 	errs := append(plan.errs, err)
-	for part := range chunks(changes, configChunkSize, func(r messages.ResourceChange) int { return len(r.Changes) }) {
-		errs = append(errs, s.host.Submit(ctx, s.who, messages.AlterConfigs{Internal: true, Resources: part}).Failure())
+	for part := range syncrun.Chunks(changes, configChunkSize, func(r messages.ResourceChange) int { return len(r.Changes) }) {
+		errs = append(errs, s.Host.Submit(ctx, s.Who, messages.AlterConfigs{Internal: true, Resources: part}).Failure())
 	}
 	return errors.Join(errs...)
 }
@@ -76,18 +77,18 @@ func (s *syncer) followChains(ctx context.Context, read map[string]fetch.TopicCo
 		}
 	}
 	// A topic that was not read this time stays as it was.
-	previous, _ := protection.Find(s.findings.list(), protection.KindChain)
+	previous, _ := protection.Find(s.Findings.List(), protection.KindChain)
 	all := append(slices.DeleteFunc(slices.Clone(previous.Topics), func(name string) bool {
-		t := s.host.Image().Topic(name)
+		t := s.Host.Image().Topic(name)
 		return read[name].Overrides != nil || t == nil || t.Desired == messages.DesiredStopped
 	}), chained...)
 	var note []protection.Finding
 	if len(all) > 0 {
 		note = []protection.Finding{{Kind: protection.KindChain, Topics: all, Text: "the source is itself a mirror; if both it and its own source fail, their window adds to this one"}}
 	}
-	s.findings.Set(string(protection.KindChain), note...)
+	s.Findings.Set(string(protection.KindChain), note...)
 	for chunk := range slices.Chunk(chained, configChunkSize) {
-		deferred, err := s.source.DeferredConfigs(ctx, chunk)
+		deferred, err := s.Source.DeferredConfigs(ctx, chunk)
 		if err != nil {
 			return err
 		}
@@ -104,7 +105,7 @@ func (s *syncer) followChains(ctx context.Context, read map[string]fetch.TopicCo
 func (s *syncer) withoutHeldTopics(ctx context.Context, changes []messages.ResourceChange) ([]messages.ResourceChange, error) {
 	var tps []messages.TopicPartition
 	for _, c := range changes {
-		if t := s.host.Image().Topic(c.Name); t != nil {
+		if t := s.Host.Image().Topic(c.Name); t != nil {
 			for i := range t.Partitions {
 				tps = append(tps, messages.TopicPartition{Topic: t.Name, Partition: int32(i)})
 			}
@@ -113,7 +114,7 @@ func (s *syncer) withoutHeldTopics(ctx context.Context, changes []messages.Resou
 	if len(tps) == 0 {
 		return nil, nil
 	}
-	states, err := s.host.States(ctx, s.mirror, tps)
+	states, err := s.host.States(ctx, s.Mirror, tps)
 	if err != nil {
 		return nil, fmt.Errorf("look for held partitions: %w", err)
 	}

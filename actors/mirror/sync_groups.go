@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
+	"kagami/actors/mirror/syncrun"
 	"kagami/cluster/bus"
 	"kagami/fetch"
 	"kagami/internal/config"
@@ -61,36 +62,22 @@ func (e *groupErrors) join() error {
 	return fmt.Errorf("%d failures, such as: %w", e.count, errors.Join(e.shown...))
 }
 
-func groupPatterns(mi *metadata.Mirror) (include, exclude *messages.Patterns, err error) {
-	if mi == nil {
-		return nil, nil, messages.ErrUnknownMirror
-	}
-	v := config.MirrorValues(mi.Configs)
-	if include, err = messages.CompilePatterns(v.List(config.MirrorGroupsInclude)); err != nil {
-		return nil, nil, fmt.Errorf("%s: %w", config.MirrorGroupsInclude, err)
-	}
-	if exclude, err = messages.CompilePatterns(v.List(config.MirrorGroupsExclude)); err != nil {
-		return nil, nil, fmt.Errorf("%s: %w", config.MirrorGroupsExclude, err)
-	}
-	return include, exclude, nil
-}
-
 // SelectedGroups returns a function that reports whether a mirror copies the offsets of a group.
 func SelectedGroups(mi *metadata.Mirror) func(group string) bool {
-	include, exclude, err := groupPatterns(mi)
+	include, exclude, err := syncrun.GroupPatterns(mi)
 	return func(group string) bool { return err == nil && include.Match(group) && !exclude.Match(group) }
 }
 
 // listGroups updates the schedule with the source's groups.
 func (s *syncer) listGroups(ctx context.Context, schedule *groupSchedule) error {
-	include, exclude, err := groupPatterns(s.host.Image().Mirror(s.mirror))
+	include, exclude, err := syncrun.GroupPatterns(s.Host.Image().Mirror(s.Mirror))
 	if err != nil {
 		return err
 	}
-	listed, err := s.source.Groups(ctx) // after an error, continue with the groups of the brokers that responded
+	listed, err := s.Source.Groups(ctx) // after an error, continue with the groups of the brokers that responded
 	total := len(listed)
 	listed = slices.DeleteFunc(listed, func(g fetch.SourceGroup) bool { return !include.Match(g.Name) || exclude.Match(g.Name) })
-	schedule.list(listed, total, err == nil, s.wall.Now())
+	schedule.list(listed, total, err == nil, s.Clock.Now())
 	if err != nil {
 		return err
 	}
@@ -126,7 +113,7 @@ func forEachChunk[V any](ctx context.Context, names []string, f func(part []stri
 func (s *syncer) readGroups(ctx context.Context, names []string) (map[string]committedOffsets, error) {
 	return forEachChunk(ctx, names, func(part []string, errs *groupErrors) map[string]committedOffsets {
 		out := map[string]committedOffsets{}
-		for name, g := range s.source.GroupsOffsets(ctx, part) {
+		for name, g := range s.Source.GroupsOffsets(ctx, part) {
 			if g.Err == nil || fetch.IsUnknownGroup(g.Err) { // it may have been deleted since it was listed
 				out[name] = g.Offsets
 			} else {
@@ -204,14 +191,14 @@ func (s *syncer) noteLiveGroups(live map[string]bool) {
 		note = []protection.Finding{{Kind: kind, Groups: slices.Sorted(maps.Keys(live)), Text: "there are members on this cluster, so the source's offsets are not copied " +
 			"and a failover does not reset them; stop those members, or add the group to " + config.MirrorGroupsExclude}}
 	}
-	s.findings.Set(string(kind), note...)
+	s.Findings.Set(string(kind), note...)
 }
 
 // queryLogRanges asks this cluster's partition leaders for the start and end offsets of the topics'
 // logs. It omits partitions whose leader does not respond.
 func (s *syncer) queryLogRanges(ctx context.Context, topics []string, errs *groupErrors) map[messages.TopicPartition]logRange {
 	nodes := map[messages.NodeID]struct{}{}
-	image := s.host.Image()
+	image := s.Host.Image()
 	for _, name := range topics {
 		if t := image.Topic(name); t != nil {
 			for _, p := range t.Partitions {
@@ -223,7 +210,7 @@ func (s *syncer) queryLogRanges(ctx context.Context, topics []string, errs *grou
 	}
 	out := map[messages.TopicPartition]logRange{}
 	for node := range nodes {
-		res, err := callNode(ctx, s, actors.PartitionRanges, node, &pb.PartitionRangesQuery{Mirror: s.mirror, Topics: topics})
+		res, err := callNode(ctx, s, actors.PartitionRanges, node, &pb.PartitionRangesQuery{Mirror: s.Mirror, Topics: topics})
 		errs.add(err)
 		for _, r := range res.GetRanges() {
 			tp := messages.TopicPartition{Topic: r.GetTopic(), Partition: r.GetPartition()}
@@ -239,7 +226,7 @@ func (s *syncer) queryLocalGroups(ctx context.Context, names, topics []string, e
 	out := map[string]*localGroup{}
 	for node, subset := range s.splitByCoordinator(ctx, names, errs) {
 		var list []*pb.GroupOffsets
-		err := actors.RetryUntilReady(ctx, s.wall, func() error {
+		err := actors.RetryUntilReady(ctx, s.Clock, func() error {
 			res, err := callNode(ctx, s, actors.GroupOffsets, node, &pb.GroupOffsetsQuery{Groups: subset, Topics: topics})
 			list = res.GetGroups()
 			for _, g := range list {
@@ -273,7 +260,7 @@ func (ms *Manager) CommitFinalOffsets(ctx context.Context, mirror string, commit
 	commits = slices.DeleteFunc(commits, func(g *pb.GroupOffsets) bool { return !isSelected(g.GetGroup()) })
 	var errs groupErrors
 	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", c.Node), ClientID: "mirror-" + mirror}
-	s := syncer{refresher: refresher{mirror: mirror, host: c.Host, who: who, log: c.Log}, bus: c.Bus, wall: c.Clock, epoch: c.coordinatorEpoch(mirror)}
+	s := syncer{Run: syncrun.Run{Shared: ms.newShared(mirror), Who: who, Log: c.Log}, bus: c.Bus, epoch: c.coordinatorEpoch(mirror)}
 	for chunk := range slices.Chunk(commits, groupChunkSize) {
 		missed = append(missed, s.commitOffsets(ctx, chunk, true, &errs)...)
 	}
@@ -296,7 +283,7 @@ func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, 
 		byName[g.GetGroup()] = g
 	}
 	for node, subset := range s.splitByCoordinator(ctx, slices.Sorted(maps.Keys(byName)), errs) {
-		q := &pb.FollowGroups{Mirror: s.mirror, Final: final, CoordinatorEpoch: s.epoch}
+		q := &pb.FollowGroups{Mirror: s.Mirror, Final: final, CoordinatorEpoch: s.epoch}
 		for _, name := range subset {
 			q.Groups = append(q.Groups, byName[name])
 		}
@@ -307,7 +294,7 @@ func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, 
 			case err != nil:
 				errs.add(fmt.Errorf("group %s: %w", g.GetGroup(), err))
 			case g.GetMoved():
-				s.log.Debug("skipping offset sync for a group that is in use on this cluster", zap.String("group", g.GetGroup()))
+				s.Log.Debug("skipping offset sync for a group that is in use on this cluster", zap.String("group", g.GetGroup()))
 			default:
 				delete(byName, g.GetGroup())
 			}
@@ -340,7 +327,7 @@ func (s *syncer) splitByCoordinator(ctx context.Context, names []string, errs *g
 }
 
 func (s *syncer) ensureOffsetsTopic(ctx context.Context) (*metadata.Topic, error) {
-	return actors.InternalTopics{Image: s.host.Image, Submit: s.host.Submit, Clock: s.wall}.Ensure(ctx, s.who, messages.ConsumerOffsetsTopic)
+	return actors.InternalTopics{Image: s.Host.Image, Submit: s.Host.Submit, Clock: s.Clock}.Ensure(ctx, s.Who, messages.ConsumerOffsetsTopic)
 }
 
 func callNode[In, Out any](ctx context.Context, s *syncer, method bus.Method[In, Out], node messages.NodeID, in In) (Out, error) {

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -112,7 +113,7 @@ type sourceOffsets struct {
 func (r *offsetReader) read(ctx context.Context, s *syncer, o *offsetSync, topics topicSet, scale int) (out sourceOffsets) {
 	began, ok := o.clock.Now(), true
 	if !began.Before(r.schedule.relistAt) {
-		ok = s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.listGroups(ctx, r.schedule) })
+		ok = s.Do(ctx, syncrun.Groups, func(ctx context.Context) error { return s.listGroups(ctx, r.schedule) })
 	}
 	shardEnds := r.readShardEnds(ctx, s)
 	r.noteRestartedTopics(topics)
@@ -148,15 +149,15 @@ func (r *offsetReader) read(ctx context.Context, s *syncer, o *offsetSync, topic
 // readShardEnds returns the end offsets of the source's __consumer_offsets, or nil if they are not
 // needed or not available.
 func (r *offsetReader) readShardEnds(ctx context.Context, s *syncer) []int64 {
-	if s.wall.Now().Before(r.shardEndsAt) || !r.schedule.isLarge() {
+	if s.Clock.Now().Before(r.shardEndsAt) || !r.schedule.isLarge() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, leaderPatience, messages.ErrTimedOut)
 	defer cancel()
-	ends, err := s.source.GroupShardEnds(ctx)
+	ends, err := s.Source.GroupShardEnds(ctx)
 	if err != nil {
-		r.shardEndsAt = s.wall.Now().Add(shardEndsRetry)
-		s.log.Debug("cannot read the end offsets of the source's __consumer_offsets, so idle groups are read in turn", zap.Error(err))
+		r.shardEndsAt = s.Clock.Now().Add(shardEndsRetry)
+		s.Log.Debug("cannot read the end offsets of the source's __consumer_offsets, so idle groups are read in turn", zap.Error(err))
 	}
 	return ends
 }
@@ -181,11 +182,11 @@ func (s *syncer) readPicked(ctx context.Context, picked []*scheduledGroup, topic
 	for _, g := range picked {
 		names[g.share] = append(names[g.share], g.name)
 	}
-	consumersOK := s.runTask(ctx, SyncGroups, func(ctx context.Context) (err error) {
+	consumersOK := s.Do(ctx, syncrun.Groups, func(ctx context.Context) (err error) {
 		found, err = s.readGroups(ctx, names[false])
 		return err
 	})
-	sharesOK := s.runTask(ctx, SyncShareGroups, func(ctx context.Context) error {
+	sharesOK := s.Do(ctx, syncrun.ShareGroups, func(ctx context.Context) error {
 		shares, err := s.readShareGroups(ctx, names[true])
 		maps.Copy(found, shares)
 		return err
@@ -198,8 +199,8 @@ func (s *syncer) readPicked(ctx context.Context, picked []*scheduledGroup, topic
 			}
 		}
 	}
-	if synced = maps.Clone(topics); len(used) > 0 && !s.runTask(ctx, SyncGroups, func(ctx context.Context) error {
-		replaced, err := s.findReplacedTopics(ctx, slices.Sorted(maps.Keys(used)))
+	if synced = maps.Clone(topics); len(used) > 0 && !s.Do(ctx, syncrun.Groups, func(ctx context.Context) error {
+		replaced, err := s.FindReplacedTopics(ctx, slices.Sorted(maps.Keys(used)))
 		for name := range replaced {
 			delete(synced, name)
 		}
@@ -215,8 +216,8 @@ func (s *syncer) readPicked(ctx context.Context, picked []*scheduledGroup, topic
 func (st *offsetStore) store(ctx context.Context, template *syncer, read map[string]groupOffsets) bool {
 	s := new(*template)
 	s.epoch = st.epoch
-	image, active := s.host.Image(), s.activeTopicSet()
-	include, exclude, patternErr := groupPatterns(image.Mirror(s.mirror))
+	image, active := s.Host.Image(), s.activeTopicSet()
+	include, exclude, patternErr := syncrun.GroupPatterns(image.Mirror(s.Mirror))
 	byKind := map[bool]map[string]committedOffsets{false: {}, true: {}}
 	for name, g := range read {
 		maps.DeleteFunc(g.offsets, func(tp messages.TopicPartition, _ fetch.CommittedOffset) bool {
@@ -236,8 +237,8 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 	}
 	s.noteGroupsBelowStart(st.belowStart)
 	ok := true
-	for share, task := range map[bool]SyncTask{false: SyncGroups, true: SyncShareGroups} {
-		ok = s.runTask(ctx, task, func(ctx context.Context) error {
+	for share, task := range map[bool]syncrun.Task{false: syncrun.Groups, true: syncrun.ShareGroups} {
+		ok = s.Do(ctx, task, func(ctx context.Context) error {
 			results, err := s.storeGroups(ctx, byKind[share], share)
 			for name, offsets := range byKind[share] {
 				short, stored := results[name]
@@ -252,7 +253,7 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 				}
 			}
 			if err = errors.Join(patternErr, err); err != nil || len(st.shortfalls) == 0 { // a refused group has a shortfall
-				return s.recordRefusal(task, err)
+				return s.RecordRefusal(task, err)
 			}
 			return nil
 		}) && ok
@@ -261,10 +262,10 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 	return ok
 }
 
-// activeTopicSet returns healthyActiveTopics by name.
+// activeTopicSet returns HealthyActiveTopics by name.
 func (s *syncer) activeTopicSet() topicSet {
 	out := topicSet{}
-	for _, t := range s.healthyActiveTopics() {
+	for _, t := range s.HealthyActiveTopics() {
 		out[t.Name] = t
 	}
 	return out

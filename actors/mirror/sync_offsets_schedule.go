@@ -10,6 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -195,13 +196,13 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source, r *offs
 		return 0, false
 	}
 	s := *template
-	s.source = source
+	s.Source = source
 	topics := s.activeTopicSet()
 	if len(topics) == 0 {
 		o.forget(ctx, r)
 		return 0, false
 	}
-	reachable := s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.checkSourceReachable(ctx, reachabilityTimeout) })
+	reachable := s.Do(ctx, syncrun.Groups, func(ctx context.Context) error { return s.CheckSourceReachable(ctx, reachabilityTimeout) })
 	o.unreachable.Store(!reachable)
 	if !reachable {
 		return 0, true
@@ -267,8 +268,8 @@ func (o *offsetSync) clearPending(ctx context.Context, s *syncer) {
 	ctx, cancel := context.WithTimeoutCause(ctx, reachabilityTimeout, messages.ErrTimedOut)
 	defer cancel()
 	for part := range slices.Chunk(changes, configChunkSize) {
-		if err := o.host.Submit(ctx, s.who, messages.UpdateTopicStarts{Topics: part}).Failure(); err != nil {
-			s.log.Debug("cannot record that group offsets have been copied; the next sync tries again", zap.Error(err))
+		if err := o.host.Submit(ctx, s.Who, messages.UpdateTopicStarts{Topics: part}).Failure(); err != nil {
+			s.Log.Debug("cannot record that group offsets have been copied; the next sync tries again", zap.Error(err))
 		}
 	}
 }
@@ -328,20 +329,12 @@ func (o *offsetSync) recordSync(mirror time.Time, sync *wholeSync, st *offsetSto
 	o.freshness.Store(next)
 }
 
-// checkSourceReachable checks that the expected source cluster responds within timeout.
-func (s *syncer) checkSourceReachable(ctx context.Context, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
-	defer cancel()
-	_, err := s.findReplacedTopics(ctx, []string{})
-	return err
-}
-
 // syncBeforeStop triggers an immediate group offset sync and waits until it finishes or ctx ends.
 // It does nothing if there is no source metadata yet, if the source refuses connections, or if it was
 // unreachable during the last sync and still is.
 func (o *offsetSync) syncBeforeStop(ctx context.Context) {
 	s := o.template.Load()
-	if s == nil || s.source.Refuses(ctx, s.view.Brokers) || o.unreachable.Load() && s.checkSourceReachable(ctx, finalReachabilityTimeout) != nil {
+	if s == nil || s.Source.Refuses(ctx, s.Brokers) || o.unreachable.Load() && s.CheckSourceReachable(ctx, finalReachabilityTimeout) != nil {
 		return
 	}
 	done := make(chan struct{})
@@ -351,8 +344,8 @@ func (o *offsetSync) syncBeforeStop(ctx context.Context) {
 	}
 	// Also copy the configs of topics that have had no config sync yet. This is their last chance,
 	// because stopped topics are not synced.
-	pending := slices.DeleteFunc(s.healthyActiveTopics(), func(t *metadata.Topic) bool { return !configsPending(t.Configs) })
-	s.runTask(ctx, SyncTopicConfigs, func(ctx context.Context) error { return s.syncTopicConfigs(ctx, pending) })
+	pending := slices.DeleteFunc(s.HealthyActiveTopics(), func(t *metadata.Topic) bool { return !configsPending(t.Configs) })
+	s.Do(ctx, syncrun.TopicConfigs, func(ctx context.Context) error { return s.syncTopicConfigs(ctx, pending) })
 	select {
 	case <-done:
 	case <-ctx.Done():

@@ -7,7 +7,7 @@ import (
 	"maps"
 	"slices"
 
-	"kagami/actors/mirror"
+	"kagami/actors/mirror/access"
 	"kagami/cluster/bus"
 	"kagami/messages"
 	"kagami/messages/groups"
@@ -28,8 +28,8 @@ type ClientCoordinators struct {
 // SetClientCoordinators supplies the coordinators, which start after the Node.
 func (n *Node) SetClientCoordinators(c ClientCoordinators) { n.clients.Store(&c) }
 
-// inUse implements [mirror.Config.InUse]. It fails unless every coordinator responds.
-func (n *Node) inUse(ctx context.Context, patterns []messages.ACL) (all mirror.InUse, _ error) {
+// inUse implements [access.FindInUse]. It fails unless every coordinator responds.
+func (n *Node) inUse(ctx context.Context, patterns []messages.ACL) (all access.InUse, _ error) {
 	stateTopics := []string{messages.ConsumerOffsetsTopic, messages.TransactionStateTopic}
 	responses, failures := runOnLeaders(ctx, n, namesInUse, n.config.Store.Image(), stateTopics, patterns)
 	for _, r := range responses {
@@ -42,7 +42,7 @@ func (n *Node) inUse(ctx context.Context, patterns []messages.ACL) (all mirror.I
 	return all, errors.Join(failures[stateTopics[0]], failures[stateTopics[1]])
 }
 
-func (n *Node) localInUse(ctx context.Context, patterns []messages.ACL) (out mirror.InUse, _ error) {
+func (n *Node) localInUse(ctx context.Context, patterns []messages.ACL) (out access.InUse, _ error) {
 	c := n.clients.Load()
 	if c == nil {
 		return out, fmt.Errorf("%w: the coordinators have not started", bus.ErrNotReady)

@@ -8,6 +8,7 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/mirror"
+	"kagami/actors/mirror/access"
 	"kagami/cluster/bus"
 	"kagami/messages"
 	pb "kagami/messages/proto"
@@ -17,7 +18,7 @@ import (
 const (
 	planStart     bus.Method[planRequest, []messages.PlannedStart]         = "mirrors.plan"
 	recoverMirror bus.Method[messages.RecoverMirrorTopics, map[string]int] = "mirrors.recover"
-	namesInUse    bus.Method[[]messages.ACL, mirror.InUse]                 = "mirrors.in-use"
+	namesInUse    bus.Method[[]messages.ACL, access.InUse]                 = "mirrors.in-use"
 	coverRound    bus.Method[mirror.CoverRequest, mirror.CoverResponse]    = "mirrors.cover"
 	readProgress  bus.Method[*pb.Empty, *pb.Progress]                      = "mirrors.progress"
 	syncOffsets   bus.Method[*pb.SyncOffsets, *pb.SyncedOffsets]           = "mirrors.sync-offsets"

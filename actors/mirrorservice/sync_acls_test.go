@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/actors/actortest"
-	"kagami/actors/mirror"
+	"kagami/actors/mirror/syncrun"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
@@ -82,7 +82,7 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 		})
 		n = startNode(t, dir, withAuthorizer)
 		testkit.Await(t, "counted", func() error {
-			if n.Mirrors.SyncErrors(mirror.SyncACLs) == 0 {
+			if n.Mirrors.SyncErrors(syncrun.ACLs) == 0 {
 				return fmt.Errorf("no error is counted")
 			}
 			return nil
@@ -90,9 +90,9 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 		require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
 		code.Store(54) // DescribeAcls on the source now fails with SECURITY_DISABLED
 		n.awaitSync()
-		failed := n.Mirrors.SyncErrors(mirror.SyncACLs)
+		failed := n.Mirrors.SyncErrors(syncrun.ACLs)
 		n.awaitSync()
-		require.Equal(t, failed, n.Mirrors.SyncErrors(mirror.SyncACLs), "SECURITY_DISABLED must not count as an error")
+		require.Equal(t, failed, n.Mirrors.SyncErrors(syncrun.ACLs), "SECURITY_DISABLED must not count as an error")
 		require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
 
 		// An ACL is not removed while all topics are paused or the mirror's ACL include rules do not
@@ -164,7 +164,7 @@ func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
 		n.awaitSync()
 		require.NotNil(t, n.store.Image().ACL(first))
 		require.Equal(t, before, n.store.Image().ACL(first).ID, "the ACL must never have been removed")
-		require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
+		require.Zero(t, n.Mirrors.SyncErrors(syncrun.ACLs))
 
 		mode.Store(1)
 		setACLs(src, second)
@@ -172,7 +172,7 @@ func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
 		testkit.Await(t, "requests to the failing broker", requested(1, 3))
 		n.awaitSync()
 		require.NoError(t, n.hasACLs(first, second)())
-		require.Positive(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
+		require.Positive(t, n.Mirrors.SyncErrors(syncrun.ACLs))
 		mode.Store(2)
 		testkit.Await(t, "gone", n.hasACLs(second))
 	})
@@ -188,6 +188,6 @@ func TestSourceACLsAreNotRequestedWithoutLocalAuthorizer(t *testing.T) {
 		n.startTopics(src, "t")
 		n.awaitSync()
 		require.NoError(t, n.hasACLs()())
-		require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
+		require.Zero(t, n.Mirrors.SyncErrors(syncrun.ACLs))
 	})
 }

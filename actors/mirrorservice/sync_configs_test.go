@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"kagami/actors/actortest"
-	"kagami/actors/mirror"
+	"kagami/actors/mirror/syncrun"
 	"kagami/cluster/replica"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -148,7 +148,7 @@ func TestConfigSyncContinuesPastUnreadableTopic(t *testing.T) {
 			return nil
 		})
 		testkit.Await(t, "counted", func() error {
-			if n.Mirrors.SyncErrors(mirror.SyncTopicConfigs) == 0 {
+			if n.Mirrors.SyncErrors(syncrun.TopicConfigs) == 0 {
 				return fmt.Errorf("no error is counted")
 			}
 			return nil
@@ -352,7 +352,7 @@ func TestHangingConfigSyncBlocksNothingElse(t *testing.T) {
 		})
 		require.NoError(t, n.refresh(), "a refresh doesn't wait for the sync")
 		n.awaitPosition("g", actortest.TP("t", 0), 5)
-		require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncTopicConfigs), "the request is still in flight")
-		require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
+		require.Zero(t, n.Mirrors.SyncErrors(syncrun.TopicConfigs), "the request is still in flight")
+		require.Zero(t, n.Mirrors.SyncErrors(syncrun.Groups))
 	})
 }

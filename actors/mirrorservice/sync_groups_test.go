@@ -11,6 +11,7 @@ import (
 
 	"kagami/actors/actortest"
 	"kagami/actors/mirror"
+	"kagami/actors/mirror/syncrun"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/groups"
@@ -111,7 +112,7 @@ func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 		n.awaitSync()
 		require.Equal(t, int64(15), n.committedPosition("a-in", at).Offset)
 		require.Equal(t, int64(10), n.committedPosition("a-behind", at).Offset)
-		require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
+		require.Zero(t, n.Mirrors.SyncErrors(syncrun.Groups))
 
 		n.alter(messages.ResourceClusterMirror, "m", config.MirrorGroupsInclude, "b") // the new group filter must take effect without a restart
 		n.awaitPosition("b", at, 15)
@@ -248,7 +249,7 @@ func TestOffsetSyncContinuesPastUnreadableGroup(t *testing.T) {
 			n.awaitPosition(g, actortest.TP("t", 0), 3)
 		}
 		testkit.Await(t, "counted", func() error {
-			if n.Mirrors.SyncErrors(mirror.SyncGroups) == 0 {
+			if n.Mirrors.SyncErrors(syncrun.Groups) == 0 {
 				return fmt.Errorf("no error is counted")
 			}
 			return nil
@@ -269,7 +270,7 @@ func TestOffsetSyncWaitsForLocalCoordinator(t *testing.T) {
 		n.groupsDown.Store(true)
 		commitOnSource(src, "g", actortest.TP("t", 0), 9)
 		n.awaitSync()
-		testkit.Eventually(t, func() bool { return n.Mirrors.SyncErrors(mirror.SyncGroups) > 0 })
+		testkit.Eventually(t, func() bool { return n.Mirrors.SyncErrors(syncrun.Groups) > 0 })
 		require.Equal(t, int64(3), n.committedPosition("g", actortest.TP("t", 0)).Offset)
 		n.groupsDown.Store(false)
 		n.awaitPosition("g", actortest.TP("t", 0), 9)
@@ -308,7 +309,7 @@ func TestOffsetsOfManyGroupsAreFetchedInFewRequests(t *testing.T) {
 			reads += times
 		}
 		require.Less(t, requests, reads/20)
-		require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
+		require.Zero(t, n.Mirrors.SyncErrors(syncrun.Groups))
 	})
 }
 

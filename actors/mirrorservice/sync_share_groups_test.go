@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/actors/actortest"
-	"kagami/actors/mirror"
+	"kagami/actors/mirror/syncrun"
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/test/kafka/stub"
@@ -135,8 +135,8 @@ func TestOffsetSyncSkipsGroupsOfDifferentType(t *testing.T) {
 		n.awaitSync()
 		require.Equal(t, int64(5), n.committedPosition("a", actortest.TP("t", 0)).Offset)
 		require.NoError(t, n.checkShareStartOffset("b", actortest.TP("t", 0), 9))
-		require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncShareGroups))
-		require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
+		require.Zero(t, n.Mirrors.SyncErrors(syncrun.ShareGroups))
+		require.Zero(t, n.Mirrors.SyncErrors(syncrun.Groups))
 	})
 }
 
@@ -151,6 +151,6 @@ func TestSourceWithoutShareGroupsWarnsOnce(t *testing.T) {
 		n.awaitPosition("g", actortest.TP("t", 0), 5)
 		n.awaitSync()
 		require.Len(t, n.logs.FilterMessage("share group offsets are not synced because the source does not support them").All(), 1)
-		require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncShareGroups))
+		require.Zero(t, n.Mirrors.SyncErrors(syncrun.ShareGroups))
 	})
 }

@@ -12,7 +12,7 @@ import (
 
 	"kagami/actors/cleaner"
 	"kagami/actors/group"
-	"kagami/actors/mirror"
+	"kagami/actors/mirror/syncrun"
 	"kagami/actors/mirrorservice"
 	"kagami/actors/partition"
 	"kagami/actors/txn"
@@ -66,8 +66,8 @@ type Sampler struct {
 func (sp *Sampler) Sample(ctx context.Context) admin.Sample {
 	s := admin.Sample{
 		States: map[messages.State]int{}, RefreshErrors: sp.Mirroring.Mirrors.RefreshErrors(), Groups: sp.sampleGroups(ctx),
-		ConfigErrors: sp.Mirroring.Mirrors.SyncErrors(mirror.SyncTopicConfigs), GroupErrors: sp.Mirroring.Mirrors.SyncErrors(mirror.SyncGroups),
-		ShareErrors: sp.Mirroring.Mirrors.SyncErrors(mirror.SyncShareGroups), ACLErrors: sp.Mirroring.Mirrors.SyncErrors(mirror.SyncACLs),
+		ConfigErrors: sp.Mirroring.Mirrors.SyncErrors(syncrun.TopicConfigs), GroupErrors: sp.Mirroring.Mirrors.SyncErrors(syncrun.Groups),
+		ShareErrors: sp.Mirroring.Mirrors.SyncErrors(syncrun.ShareGroups), ACLErrors: sp.Mirroring.Mirrors.SyncErrors(syncrun.ACLs),
 	}
 	s.OffsetSyncAges = sp.Mirroring.Mirrors.OffsetSyncAges()
 	s.Cluster = sp.sampleCluster()

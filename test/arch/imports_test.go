@@ -41,12 +41,15 @@ var mayImport = map[string]string{
 	"cluster/replica":        "cluster/checkpoint cluster/disk cluster/journal cluster/peer cluster/reconcile fsm/catchup persistence",
 
 	"actors":               "actors/lifecycle cluster fetch fsm persistence",
-	"actors/mirror":        "actors/fetcher cluster/bus fetch fsm persistence/metadata",
+	"actors/mirror":        "actors/fetcher actors/mirror cluster/bus fetch fsm persistence/metadata",
 	"actors/partition":     "actors/coordinator cluster/health cluster/replica fetch fsm persistence",
 	"actors/consistency":   "actors/coordinator actors/mirror actors/partition cluster/bus fetch fsm persistence/metadata",
 	"actors/placement":     "actors/controller cluster persistence/metadata",
 	"actors/handback":      "actors/controller cluster fetch fsm persistence",
 	"actors/mirrorservice": "actors cluster fetch fsm persistence",
+
+	"actors/mirror/access":  "actors/mirror/syncrun fetch persistence/metadata",
+	"actors/mirror/syncrun": "fetch persistence/metadata",
 
 	"admin/query":   "actors admin/views cluster persistence",
 	"admin/sampler": "actors admin/views broker cluster persistence",

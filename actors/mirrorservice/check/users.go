@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"kagami/actors/mirror"
+	"kagami/actors/mirror/access"
 	"kagami/fetch"
 	"kagami/fetch/target"
 	"kagami/internal/config"
@@ -22,9 +22,9 @@ func (c *checker) checkUsers(ctx context.Context, topics []string) {
 		maps.DeleteFunc(credentials, func(k messages.Setting, _ messages.SettingValue) bool { return local[k.Name] == "" })
 		listed, err = credentials, nil
 	}
-	var users *mirror.SourceUsers
+	var users *access.SourceUsers
 	if err == nil {
-		users, err = mirror.ReadUsers(ctx, mirror.UserQuery{Source: c.source, Listed: listed, Configs: c.configs, Own: c.conn.Auth.User, Topics: topics})
+		users, err = access.ReadUsers(ctx, access.UserQuery{Source: c.source, Listed: listed, Configs: c.configs, Own: c.conn.Auth.User, Topics: topics})
 	}
 	switch {
 	case errors.Is(err, fetch.ErrUnsupported) && c.conn.Auth.Mechanism == "":
@@ -37,8 +37,8 @@ func (c *checker) checkUsers(ctx context.Context, topics []string) {
 	}
 }
 
-func (c *checker) reportUsers(users *mirror.SourceUsers) {
-	const fix = "Before a failover, " + mirror.MissingUsersAdvice + "."
+func (c *checker) reportUsers(users *access.SourceUsers) {
+	const fix = "Before a failover, " + access.MissingUsersAdvice + "."
 	needed, doubtful := users.Missing(c.node.Image, c.node.Static)
 	if len(needed) > 0 {
 		c.warn("users", "the mirror is at risk, because this cluster lacks SCRAM users with ACLs on the topics: "+list("user", needed), fix)

@@ -1,4 +1,4 @@
-package mirror
+package access
 
 import (
 	"errors"
@@ -7,14 +7,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/actors/mirror/mirrortest"
 	"kagami/internal/config"
 	"kagami/messages"
 )
 
 func TestImportedUsersThatBecomeLocalAreReportedWithoutLeakingNames(t *testing.T) {
-	c, key := newTestCluster(t, "m"), make([]byte, 32)
+	c, key := mirrortest.NewCluster(t, "m"), make([]byte, 32)
 	for _, user := range []string{"alice", "bob", "carol"} {
-		c.mustSubmit(messages.FollowSettings{Mirror: "m", Changes: []messages.SettingChange{{
+		c.MustSubmit(messages.FollowSettings{Mirror: "m", Changes: []messages.SettingChange{{
 			Setting: messages.CredentialSetting(user, messages.ScramSHA256),
 			Value:   messages.SettingValue{Credential: messages.ScramCredential{Salt: key, StoredKey: key, ServerKey: key, Iterations: 4096}},
 		}}})
@@ -22,7 +23,7 @@ func TestImportedUsersThatBecomeLocalAreReportedWithoutLeakingNames(t *testing.T
 	require.Empty(t, sharedUsers(c.Image(), "m", nil))
 
 	acls := parseACLs(t, "allow bob read topic t")
-	c.mustSubmit(messages.CreateACLs{Entries: acls})
+	c.MustSubmit(messages.CreateACLs{Entries: acls})
 	found := sharedUsers(c.Image(), "m", map[string]string{config.SuperUsers: "User:alice"})
 	require.Len(t, found, 2)
 	require.Equal(t, []bool{true, false}, []bool{found[0].Risk, found[1].Risk})

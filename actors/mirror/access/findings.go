@@ -1,4 +1,4 @@
-package mirror
+package access
 
 import (
 	"fmt"
@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/actors/mirror/syncrun"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -30,22 +31,18 @@ const detailsHidden = " (the details require DESCRIBE on the cluster)"
 // findingsShown limits the findings of one kind, and the user names in one finding.
 const findingsShown = 50
 
-// AccessFindings returns the findings that depend on the current metadata: missing and shared users,
+// Findings returns the findings that depend on the current metadata: missing and shared users,
 // withheld grants, and ACLs that were kept or copied after a stop. Call it on the mirror's coordinator.
-func (ms *Manager) AccessFindings(mirror string) (out []protection.Finding) {
-	h, image := ms.findHandle(mirror), ms.config.Host.Image()
-	if h == nil {
-		return nil
-	}
-	if users := h.access.users.Load(); users != nil {
-		needed, doubtful := users.Missing(image, ms.config.Static)
+func (s *Sync) Findings(image *metadata.Image, mirror string) (out []protection.Finding) {
+	if users := s.users.Load(); users != nil {
+		needed, doubtful := users.Missing(image, s.static)
 		out = slices.Concat(
 			userFinding(protection.Finding{Kind: findingUsersMissing, Risk: true}, needed,
 				"SCRAM users with ACLs on the topics do not exist here, so they could not log in after a failover", MissingUsersAdvice),
 			userFinding(protection.Finding{Kind: findingUsersMissing}, doubtful,
 				"SCRAM users that may use the topics have no credential for their mechanism here", MissingUsersAdvice))
 	}
-	out = slices.Concat(out, sharedUsers(image, mirror, ms.config.Static), withheldGrants(image, mirror))
+	out = slices.Concat(out, sharedUsers(image, mirror, s.static), withheldGrants(image, mirror))
 	reviews := map[messages.ACLReview][]messages.ACL{}
 	for _, a := range image.ACLs() {
 		if a.Review != 0 && slices.Contains(a.Mirrors, mirror) {
@@ -126,12 +123,6 @@ func userFinding(f protection.Finding, users []string, problem, advice string) [
 	return []protection.Finding{f}
 }
 
-// ComparingUsers reports whether missing users may be about to put the mirror at risk.
-func (ms *Manager) ComparingUsers(mirror string) bool {
-	h := ms.findHandle(mirror)
-	return h != nil && h.access.comparing.Load()
-}
-
 func joinSome(names []string) string {
 	text := strings.Join(names[:min(len(names), findingsShown)], ", ")
 	if len(names) > findingsShown {
@@ -180,17 +171,17 @@ func limitNotes(notes []protection.Finding) []protection.Finding {
 	return append(notes[:findingsShown], more)
 }
 
-func (s *syncer) reportHeldACLs(held []messages.ACL, stopped []string) {
+func (s *Pass) reportHeldACLs(held []messages.ACL, stopped []string) {
 	for _, a := range held {
-		if s.logged.isFirstOccurrence("held " + a.String()) {
-			s.log.Warn("not copying a source ACL that would take access from applications that have moved here", zap.Stringer("acl", a))
+		if s.IsFirstOccurrence("held " + a.String()) {
+			s.Log.Warn("not copying a source ACL that would take access from applications that have moved here", zap.Stringer("acl", a))
 		}
 	}
 	notes := aclNotes(held, stopped, "is not copied from the source, because it would take access from the moved applications; if it applies here too, create it here")
 	for i := range notes {
 		notes[i].AfterFailover = false // no later sync would update the note
 	}
-	s.findings.Set(SyncACLs.String(), notes...)
+	s.Findings.Set(syncrun.ACLs.String(), notes...)
 }
 
 // settingNotes returns a note for each of the source's settings that this cluster does not follow.

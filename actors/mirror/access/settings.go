@@ -1,4 +1,4 @@
-package mirror
+package access
 
 import (
 	"context"
@@ -6,15 +6,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync/atomic"
 
 	"go.uber.org/zap"
 
+	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
-	"kagami/fetch/target"
 	"kagami/internal/config"
 	"kagami/internal/protection"
-	"kagami/internal/security/secrets"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -23,17 +21,8 @@ import (
 // message size limit, even if every character is escaped.
 const settingChunkSize = 400
 
-// accessSync holds what the syncs of ACLs, users, quotas and group configs share between runs.
-type accessSync struct {
-	static  map[string]string // the settings in the node's file
-	secrets *secrets.Ring
-	inUse   func(ctx context.Context, patterns []messages.ACL) (InUse, error)
-
-	// comparing is set while the first comparison of users with a source that uses SASL is under way.
-	comparing, compared atomic.Bool
-	users               atomic.Pointer[SourceUsers]
-	credentials         atomic.Pointer[target.CredentialReader] // nil while a sync uses it
-}
+// settingsShown is the maximum number of settings in a log line.
+const settingsShown = 20
 
 // checkApproved fails while a mirror may not change who can do what on this cluster.
 func checkApproved(mi *metadata.Mirror) error {
@@ -43,13 +32,14 @@ func checkApproved(mi *metadata.Mirror) error {
 	return nil
 }
 
-func (s *syncer) syncQuotas(ctx context.Context, _ []*metadata.Topic) error {
-	mi := s.host.Image().Mirror(s.mirror)
+// SyncQuotas copies the source's client quotas, unless the operator has disabled that.
+func (s *Pass) SyncQuotas(ctx context.Context) error {
+	mi := s.Host.Image().Mirror(s.Mirror)
 	if mi == nil || !config.MirrorValues(mi.Configs).Bool(config.MirrorQuotasImport) {
-		s.findings.Set(SyncQuotas.String())
+		s.Findings.Set(syncrun.Quotas.String())
 		return nil
 	}
-	quotas, err := s.source.Quotas(ctx)
+	quotas, err := s.Source.Quotas(ctx)
 	var notes []protection.Finding
 	switch {
 	case fetch.IsConnection(err):
@@ -61,29 +51,30 @@ func (s *syncer) syncQuotas(ctx context.Context, _ []*metadata.Topic) error {
 	default:
 		notes, err = s.copySettings(ctx, quotas, func(k messages.Setting) bool { return k.Kind == messages.SettingQuota })
 	}
-	s.findings.Set(SyncQuotas.String(), notes...)
+	s.Findings.Set(syncrun.Quotas.String(), notes...)
 	return err
 }
 
-func (s *syncer) syncGroupConfigs(ctx context.Context, _ []*metadata.Topic) error {
-	image := s.host.Image()
-	mi := image.Mirror(s.mirror)
+// SyncGroupConfigs copies the configs of the groups that the mirror selects.
+func (s *Pass) SyncGroupConfigs(ctx context.Context) error {
+	image := s.Host.Image()
+	mi := image.Mirror(s.Mirror)
 	if mi == nil {
 		return nil
 	}
-	include, exclude, err := groupPatterns(mi)
+	include, exclude, err := syncrun.GroupPatterns(mi)
 	if err != nil {
 		return err
 	}
-	names, listErr := s.source.ConfiguredGroups(ctx) // after an error, continue with the groups that are known
-	for _, k := range image.SettingsOf(s.mirror) {
+	names, listErr := s.Source.ConfiguredGroups(ctx) // after an error, continue with the groups that are known
+	for _, k := range image.SettingsOf(s.Mirror) {
 		if k.Kind == messages.SettingGroupConfig {
 			names = append(names, k.Name)
 		}
 	}
 	selected := func(group string) bool { return include.Match(group) && !exclude.Match(group) }
 	slices.Sort(names)
-	configs, unread, err := s.source.GroupConfigs(ctx, slices.DeleteFunc(slices.Compact(names), func(group string) bool { return !selected(group) }))
+	configs, unread, err := s.Source.GroupConfigs(ctx, slices.DeleteFunc(slices.Compact(names), func(group string) bool { return !selected(group) }))
 	if err != nil {
 		return err
 	}
@@ -96,38 +87,38 @@ func (s *syncer) syncGroupConfigs(ctx context.Context, _ []*metadata.Topic) erro
 			Text: "group configs are not copied, because the source does not return them; grant DESCRIBE_CONFIGS on the source's groups",
 		})
 	}
-	s.findings.Set(SyncGroupConfigs.String(), notes...)
+	s.Findings.Set(syncrun.GroupConfigs.String(), notes...)
 	return errors.Join(listErr, err)
 }
 
 // copySettings makes this cluster's settings follow the source's, and returns notes about those that do
 // not. read selects the settings whose absence from source means that the source has deleted them.
-func (s *syncer) copySettings(ctx context.Context, source fetch.Settings, read func(messages.Setting) bool) ([]protection.Finding, error) {
-	image := s.host.Image()
-	mi := image.Mirror(s.mirror)
+func (s *Pass) copySettings(ctx context.Context, source fetch.Settings, read func(messages.Setting) bool) ([]protection.Finding, error) {
+	image := s.Host.Image()
+	mi := image.Mirror(s.Mirror)
 	if mi == nil {
 		return nil, nil
 	}
-	changes, skipped := planSettings(image, s.access, s.mirror, source, read)
+	changes, skipped := planSettings(image, s.state, s.Mirror, source, read)
 	if len(changes) == 0 {
 		return settingNotes(skipped), nil
 	}
 	if err := checkApproved(mi); err != nil {
 		return nil, err
 	}
-	moved := newMoved(image, s.access.static)
+	moved := newMoved(image, s.state.static)
 	var groups []messages.ACL
 	for _, c := range changes {
 		if c.Setting.Kind == messages.SettingGroupConfig {
 			groups = append(groups, messages.ACL{Type: messages.ACLGroup, Pattern: messages.ACLLiteral, Name: c.Setting.Name})
 		}
 	}
-	moved.lookUp(ctx, s.access, groups)
+	moved.lookUp(ctx, s.state, groups)
 	if moved.inUseErr != nil {
 		return nil, moved.inUseErr
 	}
 	changes = slices.DeleteFunc(changes, func(c messages.SettingChange) bool {
-		value, exists := image.Setting(s.access.secrets, c.Setting)
+		value, exists := image.Setting(s.state.secrets, c.Setting)
 		held := moved.controls(c.Setting, exists) && (c.Gone || !exists || !value.Equal(c.Value))
 		if held {
 			skipped[c.Setting] = errMoved
@@ -141,7 +132,7 @@ func (s *syncer) copySettings(ctx context.Context, source fetch.Settings, read f
 var errMoved = errors.New("its application may have moved here; if the source's change applies here too, make it here")
 
 // planSettings returns the changes that a mirror must make, and why it skips some of the source's settings.
-func planSettings(image *metadata.Image, a *accessSync, mirror string, source fetch.Settings, read func(messages.Setting) bool) (changes []messages.SettingChange, skipped map[messages.Setting]error) {
+func planSettings(image *metadata.Image, a *Sync, mirror string, source fetch.Settings, read func(messages.Setting) bool) (changes []messages.SettingChange, skipped map[messages.Setting]error) {
 	skipped = map[messages.Setting]error{}
 	var local map[string]string
 	for _, k := range slices.SortedFunc(maps.Keys(source), messages.Setting.Compare) {
@@ -172,16 +163,16 @@ func planSettings(image *metadata.Image, a *accessSync, mirror string, source fe
 }
 
 // submitSettings adds the changes that the controller rejects to skipped.
-func (s *syncer) submitSettings(ctx context.Context, changes []messages.SettingChange, failedOver uint64, skipped map[messages.Setting]error) error {
+func (s *Pass) submitSettings(ctx context.Context, changes []messages.SettingChange, failedOver uint64, skipped map[messages.Setting]error) error {
 	if len(changes) == 0 {
 		return nil
 	}
-	if err := s.checkSourceReachable(ctx, syncTaskTimeout); err != nil { // verify that the settings came from the expected cluster
+	if err := s.CheckSourceReachable(ctx, syncrun.TaskTimeout); err != nil { // verify that the settings came from the expected cluster
 		return err
 	}
 	var errs []error
 	for part := range slices.Chunk(changes, settingChunkSize) {
-		out := s.host.Submit(ctx, s.who, messages.FollowSettings{Mirror: s.mirror, Changes: part, Expect: s.connection, FailedOver: failedOver})
+		out := s.Host.Submit(ctx, s.Who, messages.FollowSettings{Mirror: s.Mirror, Changes: part, Expect: s.Connection, FailedOver: failedOver})
 		errs = append(errs, out.Err)
 		var applied []string
 		for i, item := range out.Items {
@@ -192,7 +183,7 @@ func (s *syncer) submitSettings(ctx context.Context, changes []messages.SettingC
 			}
 		}
 		if len(applied) > 0 {
-			s.log.Info("synced settings from the source", zap.Int("count", len(applied)), zap.Strings("settings", applied[:min(len(applied), cycleNamesShown)]))
+			s.Log.Info("synced settings from the source", zap.Int("count", len(applied)), zap.Strings("settings", applied[:min(len(applied), settingsShown)]))
 		}
 	}
 	return errors.Join(errs...)

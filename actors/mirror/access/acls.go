@@ -1,4 +1,4 @@
-package mirror
+package access
 
 import (
 	"cmp"
@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -26,10 +27,10 @@ const (
 	syncACLsShown = 20
 )
 
-// syncACLs copies the source's ACLs. It does nothing unless both clusters have an authorizer.
-func (s *syncer) syncACLs(ctx context.Context, _ []*metadata.Topic) error {
-	image := s.host.Image()
-	mi := image.Mirror(s.mirror)
+// SyncACLs copies the source's ACLs. It does nothing unless both clusters have an authorizer.
+func (s *Pass) SyncACLs(ctx context.Context) error {
+	image := s.Host.Image()
+	mi := image.Mirror(s.Mirror)
 	if mi == nil || !s.authorizes {
 		return nil
 	}
@@ -41,37 +42,37 @@ func (s *syncer) syncACLs(ctx context.Context, _ []*metadata.Topic) error {
 		s.reportHeldACLs(nil, nil)
 		return nil
 	}
-	read, err := s.source.ACLs(ctx)
+	read, err := s.Source.ACLs(ctx)
 	if errors.Is(err, fetch.ErrSecurityDisabled) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	image = s.host.Image() // a stop during the request would make the controller reject the changes
-	plan := planACLs(s.mirror, rules, image.ACLs(), sourceACLs(read))
+	image = s.Host.Image() // a stop during the request would make the controller reject the changes
+	plan := planACLs(s.Mirror, rules, image.ACLs(), sourceACLs(read))
 	if err := checkApproved(mi); err != nil && len(plan.changes) > 0 {
 		return err
 	}
 	for _, n := range plan.notes {
-		if s.logged.isFirstOccurrence(n) {
-			s.log.Warn("skipping an invalid source ACL", zap.String("error", n))
+		if s.IsFirstOccurrence(n) {
+			s.Log.Warn("skipping an invalid source ACL", zap.String("error", n))
 		}
 	}
-	moved := newMoved(image, s.access.static)
+	moved := newMoved(image, s.state.static)
 	var changed []messages.ACL
 	for _, c := range plan.changes {
 		changed = append(changed, c.ACL)
 	}
-	moved.lookUp(ctx, s.access, changed)
-	keep, rest, held := moved.protectACLs(s.mirror, plan.changes)
+	moved.lookUp(ctx, s.state, changed)
+	keep, rest, held := moved.protectACLs(s.Mirror, plan.changes)
 	s.reportHeldACLs(held, moved.topics)
 	if len(keep)+len(rest) == 0 {
 		return moved.inUseErr
 	}
 	unconfirmed := s.confirmRemovals(ctx, &plan)
-	keep, rest, _ = moved.protectACLs(s.mirror, plan.changes)
-	err = s.checkSourceReachable(ctx, syncTaskTimeout) // verify that the ACLs came from the expected cluster
+	keep, rest, _ = moved.protectACLs(s.Mirror, plan.changes)
+	err = s.CheckSourceReachable(ctx, syncrun.TaskTimeout) // verify that the ACLs came from the expected cluster
 	if err == nil {
 		err = s.submitACLs(ctx, keep, moved.digest)
 	}
@@ -81,15 +82,15 @@ func (s *syncer) syncACLs(ctx context.Context, _ []*metadata.Topic) error {
 	return errors.Join(moved.inUseErr, unconfirmed, err)
 }
 
-func (s *syncer) submitACLs(ctx context.Context, changes []messages.ACLChange, failedOver uint64) error {
+func (s *Pass) submitACLs(ctx context.Context, changes []messages.ACLChange, failedOver uint64) error {
 	var errs []error
-	for part := range chunks(changes, aclChunkSize, aclWeight) {
-		cmd := messages.FollowACLs{Mirror: s.mirror, Changes: part, Expect: s.connection, FailedOver: failedOver}
-		if err := s.host.Submit(ctx, s.who, cmd).Failure(); err != nil {
+	for part := range syncrun.Chunks(changes, aclChunkSize, aclWeight) {
+		cmd := messages.FollowACLs{Mirror: s.Mirror, Changes: part, Expect: s.Connection, FailedOver: failedOver}
+		if err := s.Host.Submit(ctx, s.Who, cmd).Failure(); err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		s.log.Info("synced ACLs from the source", zap.Int("count", len(part)), aclsField("copied", part, false), aclsField("removed", part, true))
+		s.Log.Info("synced ACLs from the source", zap.Int("count", len(part)), aclsField("copied", part, false), aclsField("removed", part, true))
 	}
 	return errors.Join(errs...)
 }
@@ -97,16 +98,16 @@ func (s *syncer) submitACLs(ctx context.Context, changes []messages.ACLChange, f
 // confirmRemovals cancels each planned ACL removal unless every source broker confirms that the ACL
 // is gone. The broker that listed the ACLs may lag and not know a new ACL yet, and removing a DENY
 // rule even briefly would grant access.
-func (s *syncer) confirmRemovals(ctx context.Context, plan *aclPlan) error {
-	if plan.hasRemovals() && len(s.view.Brokers) == 0 {
+func (s *Pass) confirmRemovals(ctx context.Context, plan *aclPlan) error {
+	if plan.hasRemovals() && len(s.Brokers) == 0 {
 		plan.cancelAllRemovals()
 		return fmt.Errorf("%w: the source lists no brokers", errRemovalUnconfirmed)
 	}
-	for _, b := range s.view.Brokers {
+	for _, b := range s.Brokers {
 		if !plan.hasRemovals() {
 			return nil
 		}
-		read, err := s.source.ACLsOf(ctx, b)
+		read, err := s.Source.ACLsOf(ctx, b)
 		if err != nil {
 			plan.cancelAllRemovals()
 			return fmt.Errorf("%w: broker %d: %w", errRemovalUnconfirmed, b.ID, err)

@@ -1,4 +1,4 @@
-package mirror
+package access
 
 import (
 	"encoding/json"
@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/actors/actortest"
+	"kagami/actors/mirror/mirrortest"
+	"kagami/actors/mirror/syncrun"
 	"kagami/internal/config"
 	"kagami/messages"
 	pb "kagami/messages/proto"
@@ -94,7 +96,7 @@ func TestACLSyncMatchesModel(t *testing.T) {
 	ruleTexts := []string{"*", "TOPIC", "TOPIC;a", "GROUP;*;*;DENY", "*;b;READ"}
 	for seed := range uint64(60) {
 		r := rand.New(rand.NewPCG(seed, 1))
-		w, model := newTestCluster(t, "m1", "m2"), aclModel{}
+		w, model := mirrortest.NewCluster(t, "m1", "m2"), aclModel{}
 		sources := map[string]map[messages.ACL]bool{"m1": {}, "m2": {}}
 		pick := func() messages.ACL { return universe[r.IntN(len(universe))] }
 		for step := range 60 {
@@ -103,12 +105,12 @@ func TestACLSyncMatchesModel(t *testing.T) {
 			case 0:
 				a := pick()
 				what = "the operator adds " + a.String()
-				w.mustSubmit(messages.CreateACLs{Entries: []messages.ACL{a}})
+				w.MustSubmit(messages.CreateACLs{Entries: []messages.ACL{a}})
 				model[a] = map[string]bool{"": true}
 			case 1:
 				a := pick()
 				what = "the operator removes " + a.String()
-				w.mustSubmit(messages.DeleteACLs{Filters: []messages.ACLFilter{{Type: a.Type, Pattern: a.Pattern, Name: &a.Name, Principal: &a.Principal, Host: &a.Host, Operation: a.Operation, Permission: a.Permission}}})
+				w.MustSubmit(messages.DeleteACLs{Filters: []messages.ACLFilter{{Type: a.Type, Pattern: a.Pattern, Name: &a.Name, Principal: &a.Principal, Host: &a.Host, Operation: a.Operation, Permission: a.Permission}}})
 				delete(model, a)
 			default:
 				name := []string{"m1", "m2"}[r.IntN(2)]
@@ -132,7 +134,7 @@ func TestACLSyncMatchesModel(t *testing.T) {
 				require.True(t, slices.IsSortedFunc(plan.changes, func(a, b messages.ACLChange) int { return grantsAccess(a) - grantsAccess(b) }))
 				// Sometimes send the command twice, as after a lost response.
 				for range 1 + r.IntN(2) {
-					w.mustSubmit(messages.FollowACLs{Mirror: name, Changes: plan.changes})
+					w.MustSubmit(messages.FollowACLs{Mirror: name, Changes: plan.changes})
 				}
 				model.syncFromSource(name, rules.Match, source)
 				require.Empty(t, planACLs(name, rules, w.Image().ACLs(), read).changes, "seed %d, step %d", seed, step)
@@ -152,7 +154,7 @@ func TestACLCommandsFitTheBus(t *testing.T) {
 		changes[i].Principal, changes[i].Host = "User:"+long[5:], fmt.Sprintf("%04d", i)+long[4:]
 	}
 	sum := 0
-	for part := range chunks(changes, aclChunkSize, aclWeight) {
+	for part := range syncrun.Chunks(changes, aclChunkSize, aclWeight) {
 		require.NoError(t, part[0].Check())
 		sum += len(part)
 		b, err := messages.ForwardedCommand{Command: messages.FollowACLs{Mirror: "m", Changes: part}}.MarshalJSON()
@@ -231,7 +233,7 @@ func TestACLPlanRespectsOwnershipAndRules(t *testing.T) {
 	plan := aclPlan{changes: []messages.ACLChange{{ACL: actortest.ReadACL("a"), Gone: true}, {ACL: actortest.ReadACL("b"), Gone: true}, {ACL: actortest.ReadACL("c")}}}
 	plan.cancelRemovals([]messages.ACL{actortest.ReadACL("b"), actortest.ReadACL("c")})
 	require.Equal(t, []messages.ACLChange{{ACL: actortest.ReadACL("a"), Gone: true}, {ACL: actortest.ReadACL("c")}}, plan.changes)
-	s := &syncer{view: &SourceView{}}
+	s := &Pass{}
 	require.ErrorIs(t, s.confirmRemovals(t.Context(), &plan), errRemovalUnconfirmed, "no broker has confirmed the removal")
 	require.Equal(t, []messages.ACLChange{{ACL: actortest.ReadACL("c")}}, plan.changes)
 	require.NoError(t, s.confirmRemovals(t.Context(), &plan))

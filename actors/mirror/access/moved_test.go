@@ -1,4 +1,4 @@
-package mirror
+package access
 
 import (
 	"bytes"
@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/actors/mirror/mirrortest"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -38,7 +39,8 @@ func parseACLs(t *testing.T, text string) (out []messages.ACL) {
 
 // stagedCluster has a mirror "m" of the topics "orders" and "other".
 type stagedCluster struct {
-	*testCluster
+	*mirrortest.Cluster
+	t        *testing.T
 	static   map[string]string
 	inUse    InUse
 	inUseErr error
@@ -46,21 +48,20 @@ type stagedCluster struct {
 
 func newStagedCluster(t *testing.T) *stagedCluster {
 	t.Helper()
-	c := &stagedCluster{testCluster: newTestCluster(t, "m", "m2"), static: map[string]string{config.AuthorizerClass: config.StandardAuthorizer}}
+	c := &stagedCluster{t: t, Cluster: mirrortest.NewCluster(t, "m", "m2"), static: map[string]string{config.AuthorizerClass: config.StandardAuthorizer}}
 	for i, name := range []string{"orders", "other"} {
 		id := messages.TopicID{byte(i + 1)}
-		d, err := c.Image().Apply(c.Image().Offset()+1, []metadata.Record{
+		_, err := c.AppendAll(t.Context(), []metadata.Change{{Records: []metadata.Record{
 			&wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}),
 			metadata.ConfigRecord(messages.ResourceTopic, name, config.MirrorName, new("m")),
-		})
+		}}})
 		require.NoError(t, err)
-		c.image.Store(d.New)
 	}
 	return c
 }
 
 func (c *stagedCluster) stop() {
-	c.mustSubmit(messages.StopMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "orders"}}})
+	c.MustSubmit(messages.StopMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "orders"}}})
 }
 
 // plan returns the command of one ACL sync, and the ACLs that it holds back.
@@ -75,7 +76,7 @@ func (c *stagedCluster) plan(mirror, source string) (messages.FollowACLs, []mess
 
 func (c *stagedCluster) sync(mirror, source string) []messages.ACL {
 	cmd, held := c.plan(mirror, source)
-	c.mustSubmit(cmd)
+	c.MustSubmit(cmd)
 	again, _ := c.plan(mirror, source)
 	require.Empty(c.t, again.Changes, "the next sync must have nothing to do")
 	return held
@@ -160,7 +161,7 @@ func TestKeptACLsEndWithTheStop(t *testing.T) {
 	c.requireACLs("", writer+","+ids, "") // the prefix stays for the instances that start later
 	c.sync("m", ids)
 	c.requireACLs(ids, writer, "")
-	c.mustSubmit(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "orders", ID: messages.TopicID{1}}}})
+	c.MustSubmit(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "orders", ID: messages.TopicID{1}}}})
 	c.sync("m", "")
 	c.sync("m2", "")
 	c.requireACLs("", "", "")
@@ -191,17 +192,17 @@ func TestSettingsHaveTheOwnershipRulesOfACLs(t *testing.T) {
 		},
 	} {
 		t.Run(tc.setting.String(), func(t *testing.T) {
-			c := newTestCluster(t, "m1", "m2")
+			c := mirrortest.NewCluster(t, "m1", "m2")
 			step := func(mirror string, source, want *messages.SettingValue, owners ...string) {
 				t.Helper()
 				read := fetch.Settings{}
 				if source != nil {
 					read[tc.setting] = *source
 				}
-				changes, skipped := planSettings(c.Image(), &accessSync{}, mirror, read, func(messages.Setting) bool { return true })
+				changes, skipped := planSettings(c.Image(), &Sync{}, mirror, read, func(messages.Setting) bool { return true })
 				require.Empty(t, skipped)
 				for range 2 { // as after a lost response
-					c.mustSubmit(messages.FollowSettings{Mirror: mirror, Changes: changes})
+					c.MustSubmit(messages.FollowSettings{Mirror: mirror, Changes: changes})
 				}
 				got, exists := c.Image().Setting(nil, tc.setting)
 				require.Equal(t, want != nil, exists)
@@ -216,13 +217,13 @@ func TestSettingsHaveTheOwnershipRulesOfACLs(t *testing.T) {
 			step("m2", second, second, "m2")
 			step("m2", nil, nil)
 			step("m2", first, first, "m2")
-			c.mustSubmit(messages.DeleteMirror{Name: "m2"})
-			c.mustSubmit(messages.CreateMirror{Name: "m2", Configs: setBootstrap("h:9092")})
+			c.MustSubmit(messages.DeleteMirror{Name: "m2"})
+			c.MustSubmit(messages.CreateMirror{Name: "m2", Configs: mirrortest.SetBootstrap("h:9092")})
 			step("m2", nil, first)
 
-			c = newTestCluster(t, "m1")
+			c = mirrortest.NewCluster(t, "m1")
 			step("m1", first, first, "m1")
-			c.mustSubmit(tc.operator)
+			c.MustSubmit(tc.operator)
 			step("m1", second, first)
 			step("m1", nil, first)
 		})
@@ -230,11 +231,11 @@ func TestSettingsHaveTheOwnershipRulesOfACLs(t *testing.T) {
 }
 
 func TestControllerRefusesDangerousCredentials(t *testing.T) {
-	c := newTestCluster(t, "m")
+	c := mirrortest.NewCluster(t, "m")
 	key := bytes.Repeat([]byte{1}, 32)
 	valid := messages.ScramCredential{Salt: key, StoredKey: key, ServerKey: key, Iterations: 4096}
-	c.mustSubmit(messages.CreateACLs{Entries: parseACLs(t, "allow ops read topic t")})
-	c.mustSubmit(messages.AlterScram{Changes: []messages.ScramChange{{User: "local", Mechanism: messages.ScramSHA512, Set: messages.ScramCredential{
+	c.MustSubmit(messages.CreateACLs{Entries: parseACLs(t, "allow ops read topic t")})
+	c.MustSubmit(messages.AlterScram{Changes: []messages.ScramChange{{User: "local", Mechanism: messages.ScramSHA512, Set: messages.ScramCredential{
 		Salt: key, StoredKey: bytes.Repeat(key, 2), ServerKey: bytes.Repeat(key, 2), Iterations: 4096,
 	}}}})
 	weak := valid

@@ -1,4 +1,4 @@
-package mirror
+package access
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"kagami/actors"
+	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
 	"kagami/fetch/target"
 	"kagami/internal/config"
@@ -18,7 +19,7 @@ import (
 )
 
 // importTimeout leaves time to compare the users' names after a failed import.
-const importTimeout = syncTaskTimeout / 2
+const importTimeout = syncrun.TaskTimeout / 2
 
 // SourceUsers holds the SCRAM users of a source that may have to log in here after a failover.
 type SourceUsers struct {
@@ -93,34 +94,34 @@ func (u *SourceUsers) Missing(image *metadata.Image, static map[string]string) (
 // MissingUsersAdvice is the way out for the users that [SourceUsers.Missing] returns.
 const MissingUsersAdvice = "create them here, set the mirror config " + config.MirrorUsersImport + "=true to copy their credentials, or list them in " + config.MirrorUsersExclude + " if they are not needed"
 
-// syncUsers imports the source's SCRAM credentials if the operator has asked for that. It always reads
-// the users' names, which [Manager.AccessFindings] compares with this cluster's.
-func (s *syncer) syncUsers(ctx context.Context, _ []*metadata.Topic) error {
-	image := s.host.Image()
-	mi := image.Mirror(s.mirror)
-	if mi == nil || !maps.Equal(actors.ConnectionConfigs(mi.Configs), s.connection) {
+// SyncUsers imports the source's SCRAM credentials if the operator has asked for that. It always reads
+// the users' names, which [Sync.Findings] compares with this cluster's.
+func (s *Pass) SyncUsers(ctx context.Context) error {
+	image := s.Host.Image()
+	mi := image.Mirror(s.Mirror)
+	if mi == nil || !maps.Equal(actors.ConnectionConfigs(mi.Configs), s.Connection) {
 		return nil // mi must not supply the credentials for controllers that an earlier source has named
 	}
-	defer s.access.comparing.Store(false)
-	defer s.access.compared.Store(true)
-	q := UserQuery{Source: s.source, Configs: mi.Configs, Own: s.login.User}
-	for _, t := range image.TopicsOfMirror(s.mirror) {
+	defer s.state.comparing.Store(false)
+	defer s.state.compared.Store(true)
+	q := UserQuery{Source: s.Source, Configs: mi.Configs, Own: s.login.User}
+	for _, t := range image.TopicsOfMirror(s.Mirror) {
 		if t.Desired != messages.DesiredStopped {
 			q.Topics = append(q.Topics, t.Name)
 		}
 	}
 	var notes []protection.Finding
 	var importErr, err error
-	reader := s.access.credentials.Swap(nil)
+	reader := s.state.credentials.Swap(nil)
 	if config.MirrorValues(mi.Configs).Bool(config.MirrorUsersImport) {
 		if reader == nil {
-			reader = &target.CredentialReader{Clock: s.wall}
+			reader = &target.CredentialReader{Clock: s.Clock}
 		}
 		q.Listed, notes, importErr = s.importUsers(ctx, mi, reader)
-		s.access.credentials.Store(reader)
+		s.state.credentials.Store(reader)
 	}
 	if q.Listed == nil {
-		q.Listed, err = s.source.ScramUsers(ctx)
+		q.Listed, err = s.Source.ScramUsers(ctx)
 	}
 	switch {
 	case fetch.IsConnection(err):
@@ -131,27 +132,27 @@ func (s *syncer) syncUsers(ctx context.Context, _ []*metadata.Topic) error {
 	default:
 		var users *SourceUsers
 		if users, err = ReadUsers(ctx, q); err == nil {
-			s.access.users.Store(users)
+			s.state.users.Store(users)
 		}
 	}
-	s.findings.Set(SyncUsers.String(), notes...)
+	s.Findings.Set(syncrun.Users.String(), notes...)
 	return errors.Join(importErr, err)
 }
 
 // importUsers returns the source's credentials that are not excluded, or nil if they could not be read.
-func (s *syncer) importUsers(ctx context.Context, mi *metadata.Mirror, reader *target.CredentialReader) (fetch.Settings, []protection.Finding, error) {
+func (s *Pass) importUsers(ctx context.Context, mi *metadata.Mirror, reader *target.CredentialReader) (fetch.Settings, []protection.Finding, error) {
 	// Check this before connecting, because the source names the hosts that get the controller.* credentials.
 	if err := checkApproved(mi); err != nil {
 		return nil, nil, err
 	}
-	configs, openErr := metadata.OpenConfigs(s.access.secrets, messages.ResourceClusterMirror, mi.Name, mi.Configs)
+	configs, openErr := metadata.OpenConfigs(s.state.secrets, messages.ResourceClusterMirror, mi.Name, mi.Configs)
 	excluded, err := messages.CompilePatterns(config.MirrorValues(mi.Configs).List(config.MirrorUsersExclude))
 	if err := errors.Join(openErr, err); err != nil {
 		return nil, nil, err
 	}
 	limited, cancel := context.WithTimeoutCause(ctx, importTimeout, messages.ErrTimedOut)
 	defer cancel()
-	all, err := reader.Read(limited, s.source, configs)
+	all, err := reader.Read(limited, s.Source, configs)
 	if err != nil {
 		return nil, unreadable("SCRAM credentials are not imported", err, "see kagami check"), err
 	}

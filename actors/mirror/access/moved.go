@@ -1,15 +1,19 @@
-package mirror
+package access
 
 import (
 	"context"
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
+
+// inUseTimeout limits the wait for the coordinators of groups and transactions.
+const inUseTimeout = 20 * time.Second
 
 // InUse holds sorted names of this cluster's groups and transactional IDs.
 type InUse struct {
@@ -71,7 +75,7 @@ func newMoved(image *metadata.Image, static map[string]string) *moved {
 }
 
 // lookUp fills inUse for the groups and transactional IDs that the ACLs cover.
-func (m *moved) lookUp(ctx context.Context, a *accessSync, acls []messages.ACL) {
+func (m *moved) lookUp(ctx context.Context, a *Sync, acls []messages.ACL) {
 	patterns := map[messages.ACL]bool{}
 	for _, acl := range acls {
 		if acl.Type == messages.ACLGroup || acl.Type == messages.ACLTransactionalID {
@@ -81,7 +85,7 @@ func (m *moved) lookUp(ctx context.Context, a *accessSync, acls []messages.ACL) 
 	if len(m.topics) == 0 || len(patterns) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, peerQueryTimeout, messages.ErrTimedOut)
+	ctx, cancel := context.WithTimeoutCause(ctx, inUseTimeout, messages.ErrTimedOut)
 	defer cancel()
 	if m.inUse, m.inUseErr = a.inUse(ctx, slices.Collect(maps.Keys(patterns))); m.inUseErr != nil {
 		m.inUseErr = fmt.Errorf("find the groups and transactional IDs in use: %w", m.inUseErr)
