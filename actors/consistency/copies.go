@@ -6,10 +6,11 @@ import (
 	"maps"
 	"time"
 
-	"kagami/actors/mirror"
+	"kagami/actors/mirror/groupsync"
 	"kagami/actors/partition"
 	"kagami/fetch"
 	"kagami/fsm/cut"
+	"kagami/fsm/source"
 	"kagami/internal/parallel"
 	"kagami/messages"
 )
@@ -42,7 +43,7 @@ type tracking struct {
 // warmUp finds out which points are usable. A transaction from before the tracker can have used any topic and any
 // group, so the first points wait until all partitions have been checked and copied, and the offsets synced. A topic
 // that is behind must not delay other sets for long, so they then make do with the transactions that they have seen.
-func (t *tracking) warmUp(progress mirror.Progress, checked bool, now time.Time) {
+func (t *tracking) warmUp(progress groupsync.Progress, checked bool, now time.Time) {
 	if t.syncedAt == 0 && progress.SyncBegan.UnixMilli() >= t.began {
 		t.syncedAt = progress.SyncEnded.UnixMilli() + 1
 	}
@@ -62,9 +63,9 @@ type untracked struct {
 	cleanAt int64 // a time after that, before which the source wrote no transaction to it; 0 if none is known
 }
 
-func (s *session) coverage(tp messages.TopicPartition) mirror.Coverage {
+func (s *session) coverage(tp messages.TopicPartition) source.Coverage {
 	if s.rounds == nil {
-		return mirror.Coverage{}
+		return source.Coverage{}
 	}
 	return s.rounds.Partitions[tp]
 }

@@ -16,8 +16,9 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/coordinator"
-	"kagami/actors/mirror"
+	"kagami/actors/mirror/groupsync"
 	"kagami/fsm/cut"
+	"kagami/fsm/source"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -94,7 +95,7 @@ type term struct {
 
 	// These are set anew by each step.
 	image     *metadata.Image
-	rounds    *mirror.Rounds
+	rounds    *source.Rounds
 	selector  messages.TopicSelector
 	chained   map[string]bool // the topics that the source mirrors itself
 	replaced  map[string]bool // the topics that have been recreated or started again since the previous step
@@ -218,7 +219,7 @@ func (s *session) limitProgress() {
 
 // update replaces the stored point if the result calls for it.
 func (s *session) update(ctx context.Context, off bool) error {
-	var released mirror.Released
+	var released groupsync.Released
 	if len(s.stored)+len(s.computed) > 0 {
 		released = s.Mirrors.HaltProgress(s.mirror)
 	}

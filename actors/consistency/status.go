@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"kagami/actors/mirror"
+	"kagami/actors/mirror/groupsync"
 	"kagami/fetch"
 	"kagami/fsm/cut"
 	"kagami/internal/config"
@@ -162,7 +162,7 @@ func (s *session) describeAhead(one set) []protection.Finding {
 
 // describeInexact says what the applications of each set would lack after a rollback.
 func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
-	isSelected := sync.OnceValue(func() func(string) bool { return mirror.SelectedGroups(s.image.Mirror(s.mirror)) })
+	isSelected := sync.OnceValue(func() func(string) bool { return groupsync.SelectedGroups(s.image.Mirror(s.mirror)) })
 	for _, topics := range topicsBySet(p) {
 		var groups, unmirrored []string
 		for _, name := range topics {

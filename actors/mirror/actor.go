@@ -14,8 +14,8 @@ import (
 	"kagami/actors"
 	"kagami/actors/fetcher"
 	"kagami/actors/mirror/access"
+	"kagami/actors/mirror/groupsync"
 	"kagami/actors/mirror/syncrun"
-	"kagami/cluster/bus"
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/security/secrets"
@@ -125,7 +125,6 @@ type mirrorActor struct {
 	name         string
 	node         messages.NodeID
 	host         Host
-	bus          *bus.Bus
 	listener     Listener
 	settings     func() Settings
 	secrets      *secrets.Ring               // decrypts the mirror's configs
@@ -133,7 +132,8 @@ type mirrorActor struct {
 	fetcherNames *atomic.Pointer[[]string]   // names of the running fetchers; other goroutines read them through Manager.Fetchers
 	failures     *atomic.Int64               // counts the failed metadata refreshes of all mirrors on this node
 	shared       *syncrun.Shared
-	offsets      *offsetSync
+	offsets      *groupsync.Sync
+	gate         *groupsync.Gate
 	access       *access.Sync
 	observer     observer // template for the rounds of each connection
 	clock        clock.Clock
@@ -147,15 +147,14 @@ type mirrorActor struct {
 	connection int64             // id of the current source connection; results from earlier connections are dropped
 	// sequence generates ids for connections, fetchers and requests. It outlives the actor, so ids
 	// stay unique across actor restarts.
-	sequence    *atomic.Int64
-	connCtx     context.Context //nolint:containedctx // canceled when the mirror reconnects
-	cancelConn  context.CancelFunc
-	source      *fetch.Source
-	syncSource  *fetch.Source // separate connection, so that slow config and ACL requests do not delay refreshes
-	groupSource *fetch.Source // separate connection for the offset sync
-	roundSource *fetch.Source // separate connection for the rounds
-	config      fetch.Config
-	connErr     error // error from creating the source clients, or nil
+	sequence   *atomic.Int64
+	connCtx    context.Context //nolint:containedctx // canceled when the mirror reconnects
+	cancelConn context.CancelFunc
+	source     *fetch.Source
+	syncSource *fetch.Source   // separate connection, so that slow config and ACL requests do not delay refreshes
+	clients    []*fetch.Source // all clients of the source, including those of the offset sync and the rounds
+	config     fetch.Config
+	connErr    error // error from creating the source clients, or nil
 
 	refreshState taskState
 	cycle        int64 // sequence number of the most recently started metadata refresh
@@ -250,8 +249,8 @@ func (m *mirrorActor) connect() {
 	}
 	m.connection = m.nextSequence()
 	m.connCtx, m.cancelConn = context.WithCancel(m.ctx)
-	m.offsets.template.Store(nil)
-	m.source, m.syncSource, m.groupSource, m.roundSource, m.configs, m.connErr = nil, nil, nil, nil, nil, nil
+	m.offsets.Disconnected()
+	m.source, m.syncSource, m.configs, m.connErr = nil, nil, nil, nil
 	mi := m.host.Image().Mirror(m.name)
 	if mi == nil {
 		m.connErr = fmt.Errorf("%w: %s", messages.ErrUnknownMirror, m.name)
@@ -263,30 +262,37 @@ func (m *mirrorActor) connect() {
 	if err == nil {
 		m.config, m.connErr = fetch.ParseConfig(opened)
 	}
-	if m.connErr == nil {
-		config := fetch.SourceConfig{Source: m.config, Mirror: m.name, Node: m.node, RequestTimeout: m.settings().RequestTimeout, Log: m.baseLog}
-		if m.source, m.connErr = fetch.NewSource(m.ctx, config); m.connErr == nil {
-			m.syncSource, m.connErr = fetch.NewSource(m.ctx, config)
-		}
-		if m.connErr == nil {
-			m.groupSource, m.connErr = fetch.NewSource(m.ctx, config)
-		}
-		if m.connErr == nil {
-			config.Role, config.Log = "rounds", zap.NewNop() // the client would log an outage once per round
-			m.roundSource, m.connErr = fetch.NewSource(m.ctx, config)
-		}
-	}
+	clientConfig := fetch.SourceConfig{Source: m.config, Mirror: m.name, Node: m.node, RequestTimeout: m.settings().RequestTimeout, Log: m.baseLog}
+	m.source = m.openClient(clientConfig)
+	m.syncSource = m.openClient(clientConfig)
+	groupSource := m.openClient(clientConfig)
+	clientConfig.Role, clientConfig.Log = "rounds", zap.NewNop() // the client would log an outage once per round
+	rounds := m.observer
+	rounds.source = m.openClient(clientConfig)
+	rounds.connErr = m.connErr
 	// Start the group offset sync even if connecting failed, so that it still reports how stale
 	// the offsets are.
-	linked, source, offsets := m.connCtx, m.groupSource, m.offsets
-	m.workers.Go(func() { offsets.run(linked, source) })
-	rounds := m.observer
-	rounds.source, rounds.connErr = m.roundSource, m.connErr
+	linked, offsets, gate := m.connCtx, m.offsets, m.gate
+	m.workers.Go(func() { offsets.Run(linked, groupSource) })
 	m.workers.Go(func() { rounds.run(linked) })
-	m.workers.Go(func() { offsets.gate.run(linked) })
+	m.workers.Go(func() { gate.Run(linked) })
 	if m.connErr != nil {
 		m.log.Error("cannot create a source client from the mirror's configs; the next metadata refresh will retry", zap.Error(m.connErr))
 	}
+}
+
+// openClient returns a new client of the source, or nil once connErr is set.
+func (m *mirrorActor) openClient(config fetch.SourceConfig) *fetch.Source {
+	if m.connErr != nil {
+		return nil
+	}
+	client, err := fetch.NewSource(m.ctx, config)
+	if err != nil {
+		m.connErr = err
+		return nil
+	}
+	m.clients = append(m.clients, client)
+	return client
 }
 
 // onImageChanged handles a change of the mirror or its topics in the cluster metadata. It
@@ -341,17 +347,14 @@ func (m *mirrorActor) publishFetcherNames() {
 }
 
 func (m *mirrorActor) closeSource() {
-	for _, s := range []*fetch.Source{m.source, m.syncSource, m.groupSource, m.roundSource} {
-		if s == nil {
-			continue
-		}
+	for _, s := range m.clients {
 		m.workers.Go(func() {
 			if err := s.Close(); err != nil {
 				m.log.Warn("cannot close the connection to the source", zap.Error(err))
 			}
 		})
 	}
-	m.source, m.syncSource, m.groupSource, m.roundSource = nil, nil, nil, nil
+	m.source, m.syncSource, m.clients = nil, nil, nil
 }
 
 // close cancels all background work and fails all pending requests.

@@ -3,9 +3,8 @@
 //
 // [Manager] runs one actor per mirror on every node; start with actor.go. The actor refreshes the
 // source's metadata (refresh*.go) and assigns partitions to fetchers (fetch*.go). On the node that
-// coordinates the mirror, it also discovers topics and syncs topic configs and group offsets
-// (sync*.go), and schedules the sync of package access. It holds progress back until its results
-// have been copied (progress*.go).
+// coordinates the mirror, it also discovers topics and syncs topic configs (sync*.go), and runs the
+// syncs of packages access and groupsync.
 //
 // Partitions call a mirror through [Client] and are notified through [Listener].
 package mirror

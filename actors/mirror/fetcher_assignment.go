@@ -225,7 +225,7 @@ func (m *mirrorActor) spawnFetcher(c actor.Context, key fetcher.Key, leader fetc
 	config.Source, config.Mirror, config.Node = m.config, m.name, m.node
 	config.SourceBroker, config.Address, config.Number = key.Broker, leader.Address(), key.Number
 	config.ClusterID = sourceClusterID(m.view.Load(), m.host.Image().Mirror(m.name))
-	config.Progress = m.offsets.gate
+	config.Progress = m.gate
 	config.RequestTimeout, config.Clock, config.Log = settings.RequestTimeout, m.clock, m.baseLog
 	id := m.nextSequence()
 	pid := c.SpawnPrefix(actors.Props(m.clock, m.log, fetcher.Producer(m.ctx, id, config, m.workers, m.log)), "fetcher-"+key.String())

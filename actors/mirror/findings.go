@@ -117,14 +117,3 @@ func (r refresher) findReversed(ctx context.Context, image *metadata.Image) map[
 	}
 	return reversed
 }
-
-// noteStreamsGroups replaces the note about the mirrored groups that use the streams protocol (KIP-1071).
-// It is no risk, because their records and offsets are copied.
-func (s *syncer) noteStreamsGroups(groups []string) {
-	const kind = "streams-groups"
-	if len(groups) == 0 {
-		s.Findings.Set(kind)
-		return
-	}
-	s.Findings.Set(kind, protection.Finding{Kind: kind, Groups: groups, Text: "Kagami does not support group.protocol=streams; after a failover, restart these Kafka Streams applications with group.protocol=classic"})
-}

@@ -11,6 +11,7 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/mirror/access"
+	"kagami/actors/mirror/groupsync"
 	"kagami/actors/mirror/syncrun"
 	"kagami/cluster/bus"
 	"kagami/internal/clock"
@@ -57,7 +58,8 @@ type mirrorHandle struct {
 	fetchers atomic.Pointer[[]string]
 	// sequence generates unique ids for connections, fetchers and requests.
 	sequence atomic.Int64
-	offsets  *offsetSync
+	offsets  *groupsync.Sync
+	gate     *groupsync.Gate
 	rounds   *roundState
 	shared   *syncrun.Shared
 	access   *access.Sync

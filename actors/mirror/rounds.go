@@ -1,62 +1,24 @@
 package mirror
 
 import (
+	"context"
+	"sync/atomic"
 	"time"
 
 	"kagami/fetch"
+	"kagami/fsm/source"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 )
 
-// Rounds is what a mirror's coordinator has observed of the source, and how much of it has been
-// copied. A round reads the source's topics, leaders and ISRs, and then their end offsets. See
-// docs/design/protection.md. A Rounds is immutable, and its times are from this node's clock.
-type Rounds struct {
-	// Newest is when the newest round that the source answered began. It is zero if there is none.
-	Newest time.Time
-	// Err says why the latest round got no answer from the source. UnreachableSince is when the source
-	// last answered, or the first failure if it never did. Both are zero while the source answers.
-	Err              error
-	UnreachableSince time.Time
-	// Unconfirmed means that only one of the source's brokers answered the newest round. Its
-	// metadata may be stale, so the round has no end offsets and covers nothing.
-	Unconfirmed bool
-	// Topics has all topics of the newest round: the source's whole list if the mirror has include
-	// patterns, and otherwise the mirror's topics. A mirrored topic that the list lacks has the error that
-	// the source returns for its name, if any. Topics is kept while the source is unreachable.
-	Topics map[string]fetch.SourceTopic
-	// Partitions has the partitions of the mirror's active and paused topics, and the selected
-	// partitions that have appeared on the source and do not exist here yet.
-	Partitions map[messages.TopicPartition]Coverage
-
-	replaced chan struct{} // closed when a newer Rounds is published
-}
-
-// Coverage says how far the copy of one partition has followed the rounds.
-type Coverage struct {
-	// Round is the start of the newest round whose end offset the copy has reached. It is zero if
-	// the copy has reached none of this coordinator's rounds. A partition that has appeared on the source
-	// begins with the last round that lacked it.
-	Round time.Time
-	// FirstCopy means that the partition's leader reports that it has never caught up with the source.
-	// It is false for a partition that has appeared on the source, because that has no backlog.
-	FirstCopy bool
-	// ISRShortfall is nil unless the source's ISR is below min.insync.replicas.
-	ISRShortfall *fetch.ISRShortfall
-
-	// Appeared means that a round of this coordinator lacked the partition.
-	Appeared bool
-}
-
 // Rounds returns the latest observations of a mirror's source. It returns nil if this node does not
 // coordinate the mirror, or has not finished a round since it became the coordinator.
-func (ms *Manager) Rounds(mirror string) *Rounds {
+func (ms *Manager) Rounds(mirror string) *source.Rounds {
 	if h := ms.findHandle(mirror); h != nil && ms.config.Host.Coordinates(mirror) {
-		return h.rounds.latest()
+		return h.rounds.Latest()
 	}
 	return nil
 }
-
-func (r *Rounds) isEmpty() bool { return r.Newest.IsZero() && r.Err == nil }
 
 // CoverRequest tells a node what the newest round found about the partitions that it leads.
 type CoverRequest struct {
@@ -83,3 +45,52 @@ type CoveredPartition struct {
 	SeenAt    int64 // when the source last responded to a fetch, in Unix milliseconds, or 0
 	FirstCopy bool  `json:",omitempty"`
 }
+
+// roundState is the part of a mirror's rounds that outlives a connection to the source. It implements
+// groupsync.Rounds.
+type roundState struct {
+	published atomic.Pointer[publishedRounds] // never nil
+	hurried   chan struct{}
+}
+
+type publishedRounds struct {
+	source.Rounds
+	replaced chan struct{} // closed when newer rounds are published
+}
+
+func newRoundState() *roundState {
+	s := &roundState{hurried: make(chan struct{}, 1)}
+	s.published.Store(&publishedRounds{replaced: make(chan struct{})})
+	return s
+}
+
+// Latest returns nil if there has been no round.
+func (s *roundState) Latest() *source.Rounds {
+	if r := s.published.Load(); !r.IsEmpty() {
+		return &r.Rounds
+	}
+	return nil
+}
+
+// Await hurries the next round, and reports whether the source has answered one that began after the given time.
+func (s *roundState) Await(ctx context.Context, after time.Time) bool {
+	s.hurry()
+	for r := s.published.Load(); !r.Newest.After(after); {
+		select {
+		case <-r.replaced:
+			if r = s.published.Load(); r.Err != nil {
+				return false
+			}
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return true
+}
+
+func (s *roundState) publish(r source.Rounds) {
+	close(s.published.Swap(&publishedRounds{Rounds: r, replaced: make(chan struct{})}).replaced)
+}
+
+// hurry makes the next round begin without waiting for the interval.
+func (s *roundState) hurry() { wakeup.Send(s.hurried) }

@@ -6,12 +6,11 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"kagami/fetch"
+	"kagami/fsm/source"
 	"kagami/internal/config"
-	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -35,39 +34,14 @@ const (
 	// firstPollDivisor gives the share of the interval after which the coordinator asks again about the
 	// partitions that are behind. The pause then doubles.
 	firstPollDivisor = 16
+	// coordinatorPoll is how often the other nodes check whether they have become the coordinator.
+	coordinatorPoll = 250 * time.Millisecond
 	// coverChunk limits the partitions in a CoverRequest, and thus the size of a bus message.
 	coverChunk = 2000
 	// discoveryGrace is how long a new source topic holds back the window of the whole mirror. If it
 	// has not been started by then, the status reports that as a risk of its own.
 	discoveryGrace = 15 * time.Second
 )
-
-// roundState is the part of a mirror's rounds that outlives a connection to the source.
-type roundState struct {
-	published atomic.Pointer[Rounds] // never nil
-	hurried   chan struct{}
-}
-
-func newRoundState() *roundState {
-	s := &roundState{hurried: make(chan struct{}, 1)}
-	s.published.Store(&Rounds{replaced: make(chan struct{})})
-	return s
-}
-
-func (s *roundState) latest() *Rounds {
-	if r := s.published.Load(); !r.isEmpty() {
-		return r
-	}
-	return nil
-}
-
-func (s *roundState) publish(r Rounds) {
-	r.replaced = make(chan struct{})
-	close(s.published.Swap(&r).replaced)
-}
-
-// hurry makes the next round begin without waiting for the interval.
-func (s *roundState) hurry() { wakeup.Send(s.hurried) }
 
 // observer runs a mirror's rounds on one connection to the source, while this node is the mirror's
 // coordinator. One goroutine owns it.
@@ -84,7 +58,7 @@ type observer struct {
 
 // observations is what an observer forgets when its node stops being the coordinator.
 type observations struct {
-	Rounds
+	source.Rounds
 	since     time.Time                             // when the first round began
 	confirmed time.Time                             // when the newest confirmed round began
 	listedAll bool                                  // Topics is the source's whole list
@@ -109,17 +83,17 @@ type missingTopic struct {
 
 // run takes rounds until ctx ends.
 func (o *observer) run(ctx context.Context) {
-	if previous := o.latest(); previous != nil {
+	if previous := o.Latest(); previous != nil {
 		o.Rounds = *previous
 	}
 	for ctx.Err() == nil {
 		mi := o.Host.Image().Mirror(o.mirror)
 		if mi == nil || !o.Host.Coordinates(o.mirror) {
-			if !o.isEmpty() {
+			if !o.IsEmpty() {
 				o.observations = observations{}
 				o.publish(o.Rounds)
 			}
-			_ = o.Clock.Sleep(ctx, offsetSyncTick) // the loop ends if ctx does
+			_ = o.Clock.Sleep(ctx, coordinatorPoll) // the loop ends if ctx does
 			continue
 		}
 		began := time.UnixMilli(o.Clock.Now().UnixMilli())
@@ -274,10 +248,10 @@ func (o *observer) findAppeared(topics map[string]fetch.SourceTopic, listedAll b
 }
 
 // coverageOf returns what is known about a partition before its leader answers.
-func (o *observer) coverageOf(tp messages.TopicPartition) Coverage {
+func (o *observer) coverageOf(tp messages.TopicPartition) source.Coverage {
 	c, known := o.Partitions[tp]
 	if lacked, ok := o.appeared[tp]; ok && !known {
-		c = Coverage{Round: lacked, Appeared: true}
+		c = source.Coverage{Round: lacked, Appeared: true}
 	}
 	c.ISRShortfall = o.observed[tp].ISRShortfall
 	return c
@@ -374,7 +348,7 @@ func (o *observer) cover(ctx context.Context, all bool) {
 	if !all && (o.Err != nil || o.allCovered()) {
 		return
 	}
-	partitions := make(map[messages.TopicPartition]Coverage, len(o.Partitions))
+	partitions := make(map[messages.TopicPartition]source.Coverage, len(o.Partitions))
 	for name := range o.missing {
 		for i := range o.Topics[name].Partitions {
 			tp := messages.TopicPartition{Topic: name, Partition: int32(i)}

@@ -111,24 +111,3 @@ func (r refresher) findLeftOut(ctx context.Context, image *metadata.Image, view 
 	r.findings.Set(string(protection.KindLeftOut), note...)
 	return leftOut
 }
-
-// needsLeftOut reports whether a group has yet to consume records that the start position has left out.
-func (v *SourceView) needsLeftOut(offsets committedOffsets) bool {
-	for tp, c := range offsets {
-		if c.Offset >= 0 && c.Offset < v.LeftOut[tp] {
-			return true
-		}
-	}
-	return false
-}
-
-// noteGroupsBelowStart replaces the risk about the groups that need records which were left out.
-func (s *syncer) noteGroupsBelowStart(groups map[string]bool) {
-	const kind = protection.KindBelowStart
-	var risk []protection.Finding
-	if len(groups) > 0 {
-		risk = []protection.Finding{{Kind: kind, Risk: true, Groups: slices.Sorted(maps.Keys(groups)), Text: "an offset lies below the start position, so a failover would skip records; " +
-			"wait until the group has consumed them, or add it to " + config.MirrorGroupsExclude}}
-	}
-	s.Findings.Set(string(kind), risk...)
-}

@@ -9,6 +9,7 @@ import (
 	"kagami/actors"
 	"kagami/actors/fetcher"
 	"kagami/actors/mirror/access"
+	"kagami/actors/mirror/groupsync"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -111,16 +112,17 @@ func (s *supervisor) mirrorsToRefresh(old *metadata.Image, m imageApplied) map[s
 
 func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
 	config, h := s.owner.config, &mirrorHandle{rounds: newRoundState(), shared: s.owner.newShared(name)}
-	h.offsets = newOffsetSync(newProgressGate(config, name, h.rounds, &h.shared.Findings))
+	h.gate = groupsync.NewGate(h.shared, config.Bus, h.rounds)
+	h.offsets = groupsync.NewSync(h.gate)
 	h.access = access.NewSync(config.Static, config.Secrets, config.InUse)
 	baseLog := config.Log.Named("mirror")
 	log := baseLog.With(zap.String(messages.FieldMirror, name))
 	h.pid = c.SpawnPrefix(actors.Props(config.Clock, log, func() actor.Actor {
 		m := &mirrorActor{
-			name: name, node: config.Node, host: config.Host, bus: config.Bus, listener: s.owner.listener, settings: config.Settings, secrets: config.Secrets,
+			name: name, node: config.Node, host: config.Host, listener: s.owner.listener, settings: config.Settings, secrets: config.Secrets,
 			view: &h.view, fetcherNames: &h.fetchers, sequence: &h.sequence, failures: &s.owner.failures, clock: config.Clock, log: log, baseLog: baseLog, workers: &s.owner.workers,
 			fetchers: map[fetcher.Key]*fetcherChild{}, children: map[int64]*fetcherChild{}, assignments: map[messages.TopicPartition]*assignment{},
-			waiting: map[messages.TopicPartition]*waitingFetch{}, suspects: map[string]suspect{}, offsets: h.offsets, shared: h.shared, access: h.access,
+			waiting: map[messages.TopicPartition]*waitingFetch{}, suspects: map[string]suspect{}, offsets: h.offsets, gate: h.gate, shared: h.shared, access: h.access,
 		}
 		m.observer = observer{Config: config, roundState: h.rounds, mirror: name, refresh: func() { s.owner.Client().Refresh(name, "round") }}
 		m.ctx, m.cancel = context.WithCancel(s.ctx)

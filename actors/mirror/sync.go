@@ -10,7 +10,6 @@ import (
 
 	"kagami/actors/mirror/access"
 	"kagami/actors/mirror/syncrun"
-	"kagami/cluster/bus"
 	"kagami/persistence/metadata"
 )
 
@@ -31,14 +30,14 @@ const syncIntervalMin = time.Second
 // the config and ACL sync, if the refresh interval has passed or the mirror has changed. The sync
 // runs in its own goroutine, so that it does not delay the refreshes that partitions wait for.
 func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
-	template := &syncer{host: m.host, bus: m.bus, view: r.view, Run: syncrun.Run{
+	run := syncrun.Run{
 		Shared: m.shared, Source: m.source, Connection: m.configs, ClusterID: r.view.ClusterID, Brokers: r.view.Brokers,
 		Healthy: map[string]struct{}{}, Who: m.requester(), Log: m.log.With(zap.String("refresh", "sync")),
-	}}
-	for _, name := range r.healthy {
-		template.Healthy[name] = struct{}{}
 	}
-	m.offsets.template.Store(template)
+	for _, name := range r.healthy {
+		run.Healthy[name] = struct{}{}
+	}
+	m.offsets.Refreshed(run, r.view.LeftOut)
 	now := m.clock.Now()
 	if now.Sub(m.syncBegun) >= m.settings().Refresh {
 		m.syncState.request()
@@ -50,7 +49,7 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	if m.refreshState == taskDue {
 		m.syncState.request() // the mirror may have gained topics during the refresh, which this sync leaves out
 	}
-	s := *template
+	s := syncer{Run: run, host: m.host}
 	s.Source = m.syncSource
 	pass := m.access.Begin(s.Run, m.config.Auth, m.settings().Authorizes)
 	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.connCtx
@@ -86,14 +85,10 @@ func (m *mirrorActor) minSyncInterval() time.Duration {
 	return min(syncIntervalMin, m.settings().Refresh)
 }
 
-// syncer syncs topic configs and group offsets.
+// syncer syncs topic configs, and runs the tasks of package access after them.
 type syncer struct {
 	syncrun.Run
 	host Host
-	bus  *bus.Bus
-	view *SourceView
-	// epoch is the coordinator's epoch in which the offsets that are being stored were read.
-	epoch int32
 }
 
 // run executes the tasks that follow a refresh in order, and continues after a failure.

@@ -67,6 +67,13 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 	return errors.Join(errs...)
 }
 
+// syncPendingConfigs copies the configs of the topics that have had no config sync yet. Before a stop
+// this is their last chance, because stopped topics are not synced.
+func (s *syncer) syncPendingConfigs(ctx context.Context) {
+	pending := slices.DeleteFunc(s.HealthyActiveTopics(), func(t *metadata.Topic) bool { return !configsPending(t.Configs) })
+	s.Do(ctx, syncrun.TopicConfigs, func(ctx context.Context) error { return s.syncTopicConfigs(ctx, pending) })
+}
+
 // followChains replaces the note about the topics that the source mirrors itself, and adds to read the configs
 // that they would get at a stop there.
 func (s *syncer) followChains(ctx context.Context, read map[string]fetch.TopicConfigs) error {

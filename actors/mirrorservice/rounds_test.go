@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/actors/actortest"
-	"kagami/actors/mirror"
 	"kagami/fetch"
+	"kagami/fsm/source"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -26,7 +26,7 @@ import (
 const noPeriodicRefresh = config.MirrorRefreshInterval + "=3600000"
 
 // awaitRounds waits until the rounds of mirror "m" satisfy done.
-func (n *testNode) awaitRounds(done func(*mirror.Rounds) bool) (r *mirror.Rounds) {
+func (n *testNode) awaitRounds(done func(*source.Rounds) bool) (r *source.Rounds) {
 	n.t.Helper()
 	testkit.Await(n.t, "rounds", func() error {
 		if r = n.Mirrors.Rounds("m"); r == nil || !done(r) {
@@ -38,10 +38,10 @@ func (n *testNode) awaitRounds(done func(*mirror.Rounds) bool) (r *mirror.Rounds
 }
 
 // awaitNextRound waits for a round that begins after the call.
-func (n *testNode) awaitNextRound() *mirror.Rounds {
+func (n *testNode) awaitNextRound() *source.Rounds {
 	n.t.Helper()
 	called := time.Now()
-	return n.awaitRounds(func(r *mirror.Rounds) bool { return r.Newest.After(called) })
+	return n.awaitRounds(func(r *source.Rounds) bool { return r.Newest.After(called) })
 }
 
 // coveredAt returns the start of the window of partition t-0.
@@ -70,13 +70,13 @@ func TestRoundsDiscoverNewPartitionsAndTopics(t *testing.T) {
 		for _, tp := range []messages.TopicPartition{actortest.TP("t", 2), actortest.TP("new", 0)} {
 			require.NotZero(t, r.Partitions[tp].Round, "%s begins with the last round that lacked it", tp)
 			require.False(t, r.Partitions[tp].FirstCopy)
-			n.awaitRounds(func(r *mirror.Rounds) bool { return r.Partitions[tp].Round.After(changed) })
+			n.awaitRounds(func(r *source.Rounds) bool { return r.Partitions[tp].Round.After(changed) })
 			require.NoError(t, n.matchesSource(src, tp.Topic))
 		}
 
 		// The list of all topics does not say why it lacks one, so the round asks by name.
 		src.Update(func(s *stub.State) { delete(s.Topics, "new") })
-		n.awaitRounds(func(r *mirror.Rounds) bool { return fetch.IsUnknownTopic(r.Topics["new"].Err) })
+		n.awaitRounds(func(r *source.Rounds) bool { return fetch.IsUnknownTopic(r.Topics["new"].Err) })
 	})
 }
 
@@ -185,12 +185,12 @@ func TestWindowAndOutageSurviveARestartWithoutTheSource(t *testing.T) {
 		covered := n.coveredAt()
 		src.Broker(0).Down()
 		down := time.Now()
-		require.False(t, n.awaitRounds(func(r *mirror.Rounds) bool { return r.Err != nil }).UnreachableSince.After(down))
+		require.False(t, n.awaitRounds(func(r *source.Rounds) bool { return r.Err != nil }).UnreachableSince.After(down))
 		require.NoError(t, n.stop())
 
 		restarted := time.Now()
 		n = startNode(t, dir)
-		n.awaitRounds(func(r *mirror.Rounds) bool { return r.Err != nil && r.UnreachableSince.Before(restarted) })
+		n.awaitRounds(func(r *source.Rounds) bool { return r.Err != nil && r.UnreachableSince.Before(restarted) })
 		testkit.Eventually(t, func() bool { return n.inState(messages.StateUnknown, actortest.TP("t", 0)) != nil }, "the stored state is loaded")
 		require.WithinRange(t, n.coveredAt(), covered, down)
 		require.Positive(t, n.protection().RPO)

@@ -8,6 +8,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors/mirror"
+	"kagami/fsm/source"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -48,7 +49,7 @@ func (n *Node) watchSources(ctx context.Context) (stop func()) {
 
 // isOutdated reports whether the last metadata refresh may have missed a finding: this node was not yet
 // the coordinator, or a round has since listed an included topic that is not in the mirror.
-func isOutdated(view *mirror.SourceView, rounds *mirror.Rounds, image *metadata.Image, m *metadata.Mirror) bool {
+func isOutdated(view *mirror.SourceView, rounds *source.Rounds, image *metadata.Image, m *metadata.Mirror) bool {
 	if view == nil || view.Listed == nil {
 		return true
 	}
@@ -67,7 +68,7 @@ func isOutdated(view *mirror.SourceView, rounds *mirror.Rounds, image *metadata.
 
 // currentOutage returns the outage of a mirror's source, if any. rounds is nil until this node has observed the
 // source, and the stored outage then decides.
-func currentOutage(m *metadata.Mirror, rounds *mirror.Rounds) messages.SourceOutage {
+func currentOutage(m *metadata.Mirror, rounds *source.Rounds) messages.SourceOutage {
 	outage := m.State.Outage
 	switch {
 	case rounds == nil:
@@ -82,7 +83,7 @@ func currentOutage(m *metadata.Mirror, rounds *mirror.Rounds) messages.SourceOut
 }
 
 // storeOutage records that a mirror's source was lost or regained.
-func (n *Node) storeOutage(ctx context.Context, m *metadata.Mirror, rounds *mirror.Rounds) {
+func (n *Node) storeOutage(ctx context.Context, m *metadata.Mirror, rounds *source.Rounds) {
 	outage := currentOutage(m, rounds)
 	if outage.Down() == m.State.Outage.Down() || outage.Down() && n.config.Clock.Now().Sub(rounds.UnreachableSince) < outageMin {
 		return

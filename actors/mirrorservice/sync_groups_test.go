@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/actors/actortest"
-	"kagami/actors/mirror"
 	"kagami/actors/mirror/syncrun"
+	"kagami/fsm/source"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/groups"
@@ -347,7 +347,7 @@ func TestFinalOffsetSyncReportsWhichTopicsWereSynced(t *testing.T) {
 		}
 		testkit.Eventually(t, sync)
 		require.Contains(t, n.Mirrors.OffsetSyncAges(), "m")
-		n.awaitRounds(func(r *mirror.Rounds) bool { // a partition in its first copy holds no offsets back
+		n.awaitRounds(func(r *source.Rounds) bool { // a partition in its first copy holds no offsets back
 			c := r.Partitions[actortest.TP("recreated", 0)]
 			return !c.Round.IsZero() && !c.FirstCopy
 		})

@@ -18,6 +18,7 @@ var mayImport = map[string]string{
 	"internal":    "",
 	"fsm":         "",
 	"fsm/catchup": "cluster/journal",
+	"fsm/source":  "fetch",
 	"admin":       "actors/cleaner actors/txn broker fetch persistence",
 	"client":      "",
 	"fetch":       "fetch/auth",
@@ -48,8 +49,9 @@ var mayImport = map[string]string{
 	"actors/handback":      "actors/controller cluster fetch fsm persistence",
 	"actors/mirrorservice": "actors cluster fetch fsm persistence",
 
-	"actors/mirror/access":  "actors/mirror/syncrun fetch persistence/metadata",
-	"actors/mirror/syncrun": "fetch persistence/metadata",
+	"actors/mirror/access":    "actors/mirror/syncrun fetch persistence/metadata",
+	"actors/mirror/groupsync": "actors/mirror/syncrun cluster/bus fetch fsm/source persistence/metadata",
+	"actors/mirror/syncrun":   "fetch persistence/metadata",
 
 	"admin/query":   "actors admin/views cluster persistence",
 	"admin/sampler": "actors admin/views broker cluster persistence",

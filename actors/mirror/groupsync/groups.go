@@ -1,4 +1,4 @@
-package mirror
+package groupsync
 
 import (
 	"context"
@@ -251,25 +251,9 @@ func (s *syncer) queryLocalGroups(ctx context.Context, names, topics []string, e
 	return out
 }
 
-// CommitFinalOffsets commits the group offsets of a consistent point, for topics that are being stopped. It
-// skips the groups that the mirror does not select, and returns those that are in use here or have failed. Only the
-// latter cause an error. It modifies its argument.
-func (ms *Manager) CommitFinalOffsets(ctx context.Context, mirror string, commits []*pb.GroupOffsets) (missed []string, _ error) {
-	c := ms.config
-	isSelected := SelectedGroups(c.Host.Image().Mirror(mirror))
-	commits = slices.DeleteFunc(commits, func(g *pb.GroupOffsets) bool { return !isSelected(g.GetGroup()) })
-	var errs groupErrors
-	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", c.Node), ClientID: "mirror-" + mirror}
-	s := syncer{Run: syncrun.Run{Shared: ms.newShared(mirror), Who: who, Log: c.Log}, bus: c.Bus, epoch: c.coordinatorEpoch(mirror)}
-	for chunk := range slices.Chunk(commits, groupChunkSize) {
-		missed = append(missed, s.commitOffsets(ctx, chunk, true, &errs)...)
-	}
-	return missed, errs.join()
-}
-
 // coordinatorEpoch returns the epoch in which this node coordinates a mirror, or NoEpoch if it does not.
-func (c Config) coordinatorEpoch(mirror string) int32 {
-	if p := actors.MirrorCoordinator(c.Host.Image(), mirror); p.Leader == c.Node {
+func coordinatorEpoch(s *syncrun.Shared) int32 {
+	if p := actors.MirrorCoordinator(s.Host.Image(), s.Mirror); p.Leader == s.Node {
 		return p.LeaderEpoch
 	}
 	return messages.NoEpoch
@@ -334,4 +318,15 @@ func callNode[In, Out any](ctx context.Context, s *syncer, method bus.Method[In,
 	ctx, cancel := context.WithTimeoutCause(ctx, peerQueryTimeout, messages.ErrTimedOut)
 	defer cancel()
 	return method.Call(ctx, s.bus, node, in)
+}
+
+// noteStreamsGroups replaces the note about the mirrored groups that use the streams protocol (KIP-1071).
+// It is no risk, because their records and offsets are copied.
+func (s *syncer) noteStreamsGroups(groups []string) {
+	const kind = "streams-groups"
+	if len(groups) == 0 {
+		s.Findings.Set(kind)
+		return
+	}
+	s.Findings.Set(kind, protection.Finding{Kind: kind, Groups: groups, Text: "Kagami does not support group.protocol=streams; after a failover, restart these Kafka Streams applications with group.protocol=classic"})
 }

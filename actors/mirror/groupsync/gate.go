@@ -1,4 +1,4 @@
-package mirror
+package groupsync
 
 import (
 	"context"
@@ -10,6 +10,8 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/mirror/syncrun"
+	"kagami/cluster/bus"
+	"kagami/fsm/source"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -26,14 +28,13 @@ const (
 	heldNoteAfter = 5 * time.Second
 )
 
-// progressGate publishes a mirror's [horizon] on one node. The coordinator computes it, and the other
+// Gate publishes a mirror's horizon on one node. The coordinator computes it, and the other
 // nodes ask for it while something waits. Without an answer it stands still, which only repeats work.
 // It implements fetch.ProgressGate and is safe for concurrent use.
-type progressGate struct {
-	Config
-	mirror   string
-	rounds   *roundState
-	findings *syncrun.Findings
+type Gate struct {
+	shared *syncrun.Shared
+	bus    *bus.Bus
+	rounds Rounds
 
 	// at is the horizon. released is the same, but never beyond the consistent point.
 	at, released atomic.Pointer[time.Time]
@@ -49,7 +50,7 @@ type progressGate struct {
 
 type gateState struct {
 	horizon
-	from *Rounds // the last input
+	from *source.Rounds // the last input
 	// limitMillis is the time of the consistent point. It is 0 until that is known.
 	limitMillis int64
 	// ahead has the groups whose offsets have changed here while a topic was overtaken.
@@ -62,8 +63,17 @@ type progressPatterns struct {
 	compiled *messages.Patterns
 }
 
-func newProgressGate(config Config, mirror string, rounds *roundState, findings *syncrun.Findings) *progressGate {
-	g := &progressGate{Config: config, mirror: mirror, rounds: rounds, findings: findings, state: make(chan *gateState, 1)}
+// Rounds gives a [Gate] access to the rounds of its mirror.
+type Rounds interface {
+	// Latest returns nil if there has been no round.
+	Latest() *source.Rounds
+	// Await hurries the next round, and reports whether the source has answered one that began after the given time.
+	Await(ctx context.Context, after time.Time) bool
+}
+
+// NewGate returns a gate that holds all progress back until it runs.
+func NewGate(shared *syncrun.Shared, b *bus.Bus, rounds Rounds) *Gate {
+	g := &Gate{shared: shared, bus: b, rounds: rounds, state: make(chan *gateState, 1)}
 	g.at.Store(&time.Time{})
 	g.released.Store(&time.Time{})
 	g.overtaken.Store(new([]string))
@@ -73,13 +83,13 @@ func newProgressGate(config Config, mirror string, rounds *roundState, findings 
 }
 
 // Horizon returns the time up to which group offsets may take effect.
-func (g *progressGate) Horizon() time.Time {
+func (g *Gate) Horizon() time.Time {
 	g.wanted.Store(true)
 	return *g.released.Load()
 }
 
 // PurgeHorizon implements fetch.ProgressGate. A rollback needs the input of the results that it removes.
-func (g *progressGate) PurgeHorizon(topic string) time.Time {
+func (g *Gate) PurgeHorizon(topic string) time.Time {
 	at := g.Horizon() // first, because it advances only after a topic is listed
 	if _, found := slices.BinarySearch(*g.overtaken.Load(), topic); found {
 		return time.Time{}
@@ -88,7 +98,7 @@ func (g *progressGate) PurgeHorizon(topic string) time.Time {
 }
 
 // noteReleased records the groups whose changed offsets are about to take effect.
-func (g *progressGate) noteReleased(groups map[string]groupOffsets) {
+func (g *Gate) noteReleased(groups map[string]groupOffsets) {
 	if len(groups) == 0 || len(*g.overtaken.Load()) == 0 {
 		return
 	}
@@ -105,13 +115,13 @@ func (g *progressGate) noteReleased(groups map[string]groupOffsets) {
 }
 
 // RecordHorizon implements fetch.ProgressGate.
-func (g *progressGate) RecordHorizon() time.Time {
+func (g *Gate) RecordHorizon() time.Time {
 	g.wanted.Store(true)
 	return *g.at.Load()
 }
 
 // release advances g.released. The caller holds the state.
-func (g *progressGate) release(state *gateState) {
+func (g *Gate) release(state *gateState) {
 	if state.at.IsZero() {
 		return
 	}
@@ -124,14 +134,9 @@ func (g *progressGate) release(state *gateState) {
 	}
 }
 
-// LimitProgress keeps a mirror's group offsets and purges from passing a Unix time in milliseconds. The purges of the
+// Limit keeps a mirror's group offsets and purges from passing a Unix time in milliseconds. The purges of the
 // overtaken topics, which must be sorted, stand still. So does everything until a new coordinator has called it.
-func (ms *Manager) LimitProgress(mirror string, limitMillis int64, overtaken []string) {
-	h := ms.findHandle(mirror)
-	if h == nil {
-		return
-	}
-	g := h.offsets.gate
+func (g *Gate) Limit(limitMillis int64, overtaken []string) {
 	state := <-g.state
 	defer func() { g.state <- state }()
 	if len(overtaken) == 0 {
@@ -151,13 +156,8 @@ type Released struct {
 	Ahead []string
 }
 
-// HaltProgress keeps a mirror's group offsets and purges where they are until the next call of LimitProgress.
-func (ms *Manager) HaltProgress(mirror string) Released {
-	h := ms.findHandle(mirror)
-	if h == nil {
-		return Released{}
-	}
-	g := h.offsets.gate
+// Halt keeps a mirror's group offsets and purges where they are until the next call of Limit.
+func (g *Gate) Halt() Released {
 	state := <-g.state
 	defer func() { g.state <- state }()
 	state.limitMillis = 0
@@ -168,31 +168,9 @@ func (ms *Manager) HaltProgress(mirror string) Released {
 	return r
 }
 
-// Progress describes the copying of a mirror's progress on its coordinator. The times are zero if unknown.
-type Progress struct {
-	Horizon time.Time // without regard to the consistent point
-	// SyncBegan and SyncEnded describe the latest read of all group offsets, which may not be in effect yet.
-	SyncBegan, SyncEnded time.Time
-	InEffect             time.Time // when the latest such read that has taken effect began
-}
-
-// Progress returns the state of a mirror that this node coordinates.
-func (ms *Manager) Progress(mirror string) (p Progress) {
-	if h := ms.findHandle(mirror); h != nil {
-		if read := h.offsets.lastWhole.Load(); read != nil {
-			p = *read
-		}
-		if f := h.offsets.freshness.Load(); f != nil && f.topics != nil {
-			p.InEffect = f.mirror
-		}
-		p.Horizon = *h.offsets.gate.at.Load()
-	}
-	return p
-}
-
 // ProgressTopics implements fetch.ProgressGate.
-func (g *progressGate) ProgressTopics() *messages.Patterns {
-	mi, cached := g.Host.Image().Mirror(g.mirror), g.patterns.Load()
+func (g *Gate) ProgressTopics() *messages.Patterns {
+	mi, cached := g.shared.Host.Image().Mirror(g.shared.Mirror), g.patterns.Load()
 	if mi == nil {
 		return nil
 	}
@@ -204,9 +182,9 @@ func (g *progressGate) ProgressTopics() *messages.Patterns {
 	return cached.compiled
 }
 
-// run keeps the horizon up to date until ctx ends.
-func (g *progressGate) run(ctx context.Context) {
-	for g.Clock.Sleep(ctx, horizonTick) == nil {
+// Run keeps the horizon up to date until ctx ends.
+func (g *Gate) Run(ctx context.Context) {
+	for g.shared.Clock.Sleep(ctx, horizonTick) == nil {
 		if !g.update() && g.wanted.Swap(false) {
 			g.askCoordinator(ctx)
 		}
@@ -215,18 +193,18 @@ func (g *progressGate) run(ctx context.Context) {
 
 // update computes the horizon from the latest rounds. It returns false if this node is not the
 // mirror's coordinator.
-func (g *progressGate) update() bool {
+func (g *Gate) update() bool {
 	state := <-g.state
 	defer func() { g.state <- state }()
-	r, coordinates := g.rounds.latest(), g.Host.Coordinates(g.mirror)
+	r, coordinates := g.rounds.Latest(), g.shared.Host.Coordinates(g.shared.Mirror)
 	if r == nil || !coordinates {
 		if state.from != nil {
 			*state = gateState{}
-			g.findings.Set("progress")
+			g.shared.Findings.Set("progress")
 		}
 		return coordinates
 	}
-	image := g.Host.Image()
+	image := g.shared.Host.Image()
 	if r != state.from {
 		progressTopics, known := g.ProgressTopics(), map[string]bool{}
 		state.from = r
@@ -241,12 +219,12 @@ func (g *progressGate) update() bool {
 		g.release(state)
 	}
 	holder := image.Topic(state.holder.Topic)
-	g.findings.Set("progress", state.describe(r, holder != nil && holder.Desired == messages.DesiredPaused, *g.heldGroups.Load())...)
+	g.shared.Findings.Set("progress", state.describe(r, holder != nil && holder.Desired == messages.DesiredPaused, *g.heldGroups.Load())...)
 	return true
 }
 
 // describe returns what an operator must know about the horizon.
-func (h *horizon) describe(r *Rounds, holderPaused bool, heldGroups []string) (out []protection.Finding) {
+func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []string) (out []protection.Finding) {
 	held := h.roundsBehind > 0 && holderPaused || h.roundsBehind > 1 && r.Newest.Sub(h.heldSince) >= heldNoteAfter
 	if held {
 		out = append(out, protection.Finding{
@@ -277,15 +255,15 @@ func (h *horizon) describe(r *Rounds, holderPaused bool, heldGroups []string) (o
 
 // askCoordinator takes over the coordinator's horizon. The age is counted from before the request,
 // so a slow response can only make the horizon earlier.
-func (g *progressGate) askCoordinator(ctx context.Context) {
-	t := g.Host.Image().Topic(messages.MirrorStateTopic)
+func (g *Gate) askCoordinator(ctx context.Context) {
+	t := g.shared.Host.Image().Topic(messages.MirrorStateTopic)
 	if t == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, horizonTimeout, messages.ErrTimedOut)
 	defer cancel()
-	coordinator, asked := t.Partitions[messages.CoordinatorShard(g.mirror, int32(len(t.Partitions)))].Leader, g.Clock.Now()
-	res, err := actors.Horizon.Call(ctx, g.Bus, coordinator, &pb.HorizonQuery{Mirror: g.mirror})
+	coordinator, asked := t.Partitions[messages.CoordinatorShard(g.shared.Mirror, int32(len(t.Partitions)))].Leader, g.shared.Clock.Now()
+	res, err := actors.Horizon.Call(ctx, g.bus, coordinator, &pb.HorizonQuery{Mirror: g.shared.Mirror})
 	if err == nil {
 		g.overtaken.Store(new(res.GetOvertakenTopics()))
 	}
@@ -298,38 +276,24 @@ func (g *progressGate) askCoordinator(ctx context.Context) {
 
 // catchUp takes a round that begins after the call, and updates the horizon. It does not wait for
 // partitions that lack that round.
-func (g *progressGate) catchUp(ctx context.Context) {
-	called := g.Clock.Now()
-	if g.Clock.Sleep(ctx, time.Millisecond) != nil { // the start of a round is rounded down
+func (g *Gate) catchUp(ctx context.Context) {
+	called := g.shared.Clock.Now()
+	if g.shared.Clock.Sleep(ctx, time.Millisecond) != nil { // the start of a round is rounded down
 		return
 	}
-	g.rounds.hurry()
-	for r := g.rounds.published.Load(); !r.Newest.After(called); {
-		select {
-		case <-r.replaced:
-			if r = g.rounds.published.Load(); r.Err != nil {
-				return
-			}
-		case <-ctx.Done():
-			return
-		}
+	if g.rounds.Await(ctx, called) {
+		g.update()
 	}
-	g.update()
 }
 
-// Horizon returns how long ago progress must have been read from a mirror's source to take effect. It
-// fails with [messages.ErrNotLeader] unless this node coordinates the mirror.
-func (ms *Manager) Horizon(mirror string) (*pb.Horizon, error) {
-	h := ms.findHandle(mirror)
-	if h == nil || !ms.config.Host.Coordinates(mirror) {
-		return nil, fmt.Errorf("coordinator of mirror %s: %w", mirror, messages.ErrNotLeader)
-	}
+// Ages returns how long ago progress must have been read from the source to take effect. It is the
+// coordinator's response to the gates of the other nodes.
+func (g *Gate) Ages() *pb.Horizon {
 	age := func(at time.Time) int64 {
 		if at.IsZero() {
 			return -1
 		}
-		return max(0, ms.config.Clock.Now().Sub(at).Milliseconds()) + 1
+		return max(0, g.shared.Clock.Now().Sub(at).Milliseconds()) + 1
 	}
-	g := h.offsets.gate
-	return &pb.Horizon{AgeMillis: age(g.Horizon()), CopiedAgeMillis: age(g.RecordHorizon()), OvertakenTopics: *g.overtaken.Load()}, nil
+	return &pb.Horizon{AgeMillis: age(g.Horizon()), CopiedAgeMillis: age(g.RecordHorizon()), OvertakenTopics: *g.overtaken.Load()}
 }

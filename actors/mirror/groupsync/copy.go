@@ -1,4 +1,4 @@
-package mirror
+package groupsync
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -18,6 +19,8 @@ import (
 const (
 	// shardEndsRetry is the pause after the source has refused to describe __consumer_offsets.
 	shardEndsRetry = time.Minute
+	// shardEndsTimeout keeps a source broker that hangs from delaying a sync.
+	shardEndsTimeout = 2 * time.Second
 	// finalSyncScale multiplies the budgets of the sync before a stop.
 	finalSyncScale = 4
 	// heldGroupsShown limits the groups that a finding names.
@@ -33,7 +36,7 @@ type offsetReader struct {
 }
 
 // offsetStore is the state behind the offsets that are stored in this cluster. One goroutine at a
-// time holds it (see offsetSync.withStore), so that older offsets cannot overwrite newer ones.
+// time holds it (see Sync.withStore), so that older offsets cannot overwrite newer ones.
 type offsetStore struct {
 	epoch      int32 // of the coordinator, from before it read any of these offsets
 	held       heldOffsets
@@ -110,7 +113,7 @@ type sourceOffsets struct {
 }
 
 // read reads the groups that are due from the source. scale multiplies the schedule's budgets.
-func (r *offsetReader) read(ctx context.Context, s *syncer, o *offsetSync, topics topicSet, scale int) (out sourceOffsets) {
+func (r *offsetReader) read(ctx context.Context, s *syncer, o *Sync, topics topicSet, scale int) (out sourceOffsets) {
 	began, ok := o.clock.Now(), true
 	if !began.Before(r.schedule.relistAt) {
 		ok = s.Do(ctx, syncrun.Groups, func(ctx context.Context) error { return s.listGroups(ctx, r.schedule) })
@@ -152,7 +155,7 @@ func (r *offsetReader) readShardEnds(ctx context.Context, s *syncer) []int64 {
 	if s.Clock.Now().Before(r.shardEndsAt) || !r.schedule.isLarge() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, leaderPatience, messages.ErrTimedOut)
+	ctx, cancel := context.WithTimeoutCause(ctx, shardEndsTimeout, messages.ErrTimedOut)
 	defer cancel()
 	ends, err := s.Source.GroupShardEnds(ctx)
 	if err != nil {
@@ -163,7 +166,7 @@ func (r *offsetReader) readShardEnds(ctx context.Context, s *syncer) []int64 {
 }
 
 // noteRestartedTopics schedules the groups of the topics that were not synced last time, or whose
-// offsets here may have changed since (see Manager.OffsetsCurrent).
+// offsets here may have changed since (see Sync.IsCurrent).
 func (r *offsetReader) noteRestartedTopics(topics topicSet) {
 	restarted := map[string]bool{}
 	for name, t := range topics {
@@ -230,7 +233,7 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 		delete(st.shortfalls, name)
 		if len(g.offsets) > 0 && include.Match(name) && !exclude.Match(name) {
 			byKind[g.share][name] = g.offsets
-			if s.view.needsLeftOut(g.offsets) {
+			if s.needsLeftOut(g.offsets) {
 				st.belowStart[name] = true
 			}
 		}
@@ -269,4 +272,25 @@ func (s *syncer) activeTopicSet() topicSet {
 		out[t.Name] = t
 	}
 	return out
+}
+
+// needsLeftOut reports whether a group has yet to consume records that the start position has left out.
+func (s *syncer) needsLeftOut(offsets committedOffsets) bool {
+	for tp, c := range offsets {
+		if c.Offset >= 0 && c.Offset < s.leftOut[tp] {
+			return true
+		}
+	}
+	return false
+}
+
+// noteGroupsBelowStart replaces the risk about the groups that need records which were left out.
+func (s *syncer) noteGroupsBelowStart(groups map[string]bool) {
+	const kind = protection.KindBelowStart
+	var risk []protection.Finding
+	if len(groups) > 0 {
+		risk = []protection.Finding{{Kind: kind, Risk: true, Groups: slices.Sorted(maps.Keys(groups)), Text: "an offset lies below the start position, so a failover would skip records; " +
+			"wait until the group has consumed them, or add it to " + config.MirrorGroupsExclude}}
+	}
+	s.Findings.Set(string(kind), risk...)
 }

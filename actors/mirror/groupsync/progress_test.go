@@ -1,4 +1,4 @@
-package mirror
+package groupsync
 
 import (
 	"errors"
@@ -11,6 +11,7 @@ import (
 
 	"kagami/actors/actortest"
 	"kagami/fetch"
+	"kagami/fsm/source"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -18,10 +19,10 @@ import (
 func second(n int) time.Time { return time.Unix(1_000_000+int64(n), 0) }
 
 // roundAt returns the round of the given second. covered has the newest covered round by topic.
-func roundAt(now int, covered map[string]int) *Rounds {
-	r := &Rounds{Newest: second(now), Topics: map[string]fetch.SourceTopic{}, Partitions: map[messages.TopicPartition]Coverage{}}
+func roundAt(now int, covered map[string]int) *source.Rounds {
+	r := &source.Rounds{Newest: second(now), Topics: map[string]fetch.SourceTopic{}, Partitions: map[messages.TopicPartition]source.Coverage{}}
 	for topic, round := range covered {
-		r.Topics[topic], r.Partitions[actortest.TP(topic, 0)] = fetch.SourceTopic{}, Coverage{Round: second(round)}
+		r.Topics[topic], r.Partitions[actortest.TP(topic, 0)] = fetch.SourceTopic{}, source.Coverage{Round: second(round)}
 	}
 	return r
 }
@@ -33,17 +34,17 @@ func except(topics ...string) func(string) bool {
 func TestHorizonIsTheOldestCoveredRoundOfTheOrdinaryPartitions(t *testing.T) {
 	slow := actortest.TP("slow", 0)
 	for name, row := range map[string]struct {
-		change   func(*Rounds)
+		change   func(*source.Rounds)
 		excepted string
 		want     time.Time
 	}{
-		"lagging":        {change: func(*Rounds) {}, want: second(4)},
-		"not reported":   {change: func(r *Rounds) { r.Partitions[slow] = Coverage{} }},
-		"source is down": {change: func(r *Rounds) { r.Err = errors.New("down") }},
-		"first copy":     {change: func(r *Rounds) { r.Partitions[slow] = Coverage{FirstCopy: true} }, want: second(9)},
-		"not listed":     {change: func(r *Rounds) { delete(r.Topics, "slow") }, want: second(4)},
-		"deleted":        {change: func(r *Rounds) { r.Topics["slow"] = fetch.SourceTopic{Err: &fetch.CodeError{Code: 3}} }, want: second(9)},
-		"progress topic": {change: func(*Rounds) {}, excepted: "slow", want: second(9)},
+		"lagging":        {change: func(*source.Rounds) {}, want: second(4)},
+		"not reported":   {change: func(r *source.Rounds) { r.Partitions[slow] = source.Coverage{} }},
+		"source is down": {change: func(r *source.Rounds) { r.Err = errors.New("down") }},
+		"first copy":     {change: func(r *source.Rounds) { r.Partitions[slow] = source.Coverage{FirstCopy: true} }, want: second(9)},
+		"not listed":     {change: func(r *source.Rounds) { delete(r.Topics, "slow") }, want: second(4)},
+		"deleted":        {change: func(r *source.Rounds) { r.Topics["slow"] = fetch.SourceTopic{Err: &fetch.CodeError{Code: 3}} }, want: second(9)},
+		"progress topic": {change: func(*source.Rounds) {}, excepted: "slow", want: second(9)},
 	} {
 		r, h := roundAt(10, map[string]int{"fast": 9, "slow": 4}), horizon{}
 		row.change(r)
@@ -54,7 +55,7 @@ func TestHorizonIsTheOldestCoveredRoundOfTheOrdinaryPartitions(t *testing.T) {
 
 func TestPartitionHoldsProgressForFiveMinutesOfAReachableSource(t *testing.T) {
 	var h horizon
-	var r *Rounds
+	var r *source.Rounds
 	run := func(from, to int, slow func(now int) int) {
 		for now := from; now <= to; now++ {
 			r = roundAt(now, map[string]int{"fast": now, "slow": slow(now)})
@@ -67,7 +68,7 @@ func TestPartitionHoldsProgressForFiveMinutesOfAReachableSource(t *testing.T) {
 	require.Len(t, h.describe(r, true, []string{"g"}), 2, "a paused partition is named at once")
 
 	run(4, 100, stuck)
-	h.advance(&Rounds{Newest: second(100), Err: errors.New("down")}, except())
+	h.advance(&source.Rounds{Newest: second(100), Err: errors.New("down")}, except())
 	run(5000, 5200, stuck)
 	require.Equal(t, second(0), h.at, "the outage does not count")
 	found := h.describe(r, false, nil)

@@ -1,4 +1,4 @@
-package mirror
+package groupsync
 
 import (
 	"cmp"
@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kagami/fetch"
+	"kagami/fsm/source"
 	"kagami/messages"
 )
 
@@ -48,7 +49,7 @@ type roundMark struct {
 // advance takes the latest rounds into account. ordinary reports whether a topic can hold progress
 // back. During an outage the horizon stands still, so that failing over one topic does not release
 // the progress of the others.
-func (h *horizon) advance(r *Rounds, ordinary func(topic string) bool) {
+func (h *horizon) advance(r *source.Rounds, ordinary func(topic string) bool) {
 	if r.Err != nil {
 		h.outage = true
 		return

@@ -1,8 +1,7 @@
-package mirror
+package groupsync
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"sync/atomic"
@@ -11,13 +10,13 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors/mirror/syncrun"
+	"kagami/cluster/bus"
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/internal/wakeup"
 	"kagami/messages"
-	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
 )
 
@@ -32,20 +31,22 @@ const (
 	offsetSyncTick = 250 * time.Millisecond
 	// finalRoundTimeout limits the wait for the round that follows the sync before a stop.
 	finalRoundTimeout = time.Second
+	// startChunkSize is the maximum number of topics per command.
+	startChunkSize = 500
 	// The offset sync pauses between runs for long enough to keep its reads from the source below
 	// these rates.
 	syncGroupsPerSecond  = 2000
 	syncOffsetsPerSecond = 20_000
 )
 
-// offsetSync schedules the copying of one mirror's group offsets; sync_offsets_copy.go does the
+// Sync schedules the copying of one mirror's group offsets; copy.go does the
 // copying. It has its own goroutine and source connection, so slow config or ACL requests do not
 // delay it. Offsets that it reads take effect once the gate's horizon has passed the read.
-type offsetSync struct {
+type Sync struct {
 	mirror string
-	host   Host
+	host   syncrun.Host
 	clock  clock.Clock
-	gate   *progressGate
+	gate   *Gate
 	store  chan *offsetStore // has one element; see withStore
 	// template holds the source metadata and other inputs that each offset sync copies when it
 	// starts. Every successful metadata refresh replaces the template. It is nil until the first
@@ -59,31 +60,53 @@ type offsetSync struct {
 	// coordinate the mirror.
 	freshness atomic.Pointer[offsetFreshness]
 	lastWhole atomic.Pointer[Progress] // without the horizon
-	cleared   *offsetFreshness         // what clearPending has last acted on; only run uses it
+	cleared   *offsetFreshness         // what clearPending has last acted on; only Run uses it
 }
 
-func newOffsetSync(gate *progressGate) *offsetSync {
-	o := &offsetSync{mirror: gate.mirror, host: gate.Host, clock: gate.Clock, gate: gate, store: make(chan *offsetStore, 1), requests: make(chan chan struct{})}
+// NewSync returns the offset sync of the gate's mirror.
+func NewSync(gate *Gate) *Sync {
+	o := &Sync{
+		mirror: gate.shared.Mirror, host: gate.shared.Host, clock: gate.shared.Clock, gate: gate,
+		store: make(chan *offsetStore, 1), requests: make(chan chan struct{}),
+	}
 	o.store <- newOffsetStore(0)
 	return o
 }
 
+// Refreshed supplies the result of a successful metadata refresh. leftOut has the start offsets below
+// which the source still has records.
+func (o *Sync) Refreshed(run syncrun.Run, leftOut map[messages.TopicPartition]int64) {
+	o.template.Store(&syncer{Run: run, bus: o.gate.bus, leftOut: leftOut})
+}
+
+// Disconnected suspends the sync until the next call of Refreshed.
+func (o *Sync) Disconnected() { o.template.Store(nil) }
+
+// syncer reads and stores offsets during one sync.
+type syncer struct {
+	syncrun.Run
+	bus     *bus.Bus
+	leftOut map[messages.TopicPartition]int64
+	// epoch is the coordinator's epoch in which the offsets that are being stored were read.
+	epoch int32
+}
+
 // withStore calls f with exclusive use of the store, unless ctx ends first. The store is never held
 // during a request to the source, so a dead source does not delay f.
-func (o *offsetSync) withStore(ctx context.Context, f func(*offsetStore)) {
+func (o *Sync) withStore(ctx context.Context, f func(*offsetStore)) {
 	select {
 	case st := <-o.store:
 		f(st)
 		o.gate.heldGroups.Store(new(st.held.groupNames(heldGroupsShown)))
-		o.gate.findings.Set(string(protection.KindFirstOffsets), st.describeUnplaced()...)
+		o.gate.shared.Findings.Set(string(protection.KindFirstOffsets), st.describeUnplaced()...)
 		o.store <- st
 	case <-ctx.Done():
 	}
 }
 
 // forget starts over, without the offsets that were read so far.
-func (o *offsetSync) forget(ctx context.Context, r *offsetReader) {
-	*r = offsetReader{epoch: o.gate.coordinatorEpoch(o.mirror), schedule: newGroupSchedule()}
+func (o *Sync) forget(ctx context.Context, r *offsetReader) {
+	*r = offsetReader{epoch: coordinatorEpoch(o.gate.shared), schedule: newGroupSchedule()}
 	o.withStore(ctx, func(st *offsetStore) { *st = *newOffsetStore(r.epoch) })
 }
 
@@ -114,8 +137,9 @@ func (f *offsetFreshness) lastSync(t *metadata.Topic) (topicSync, bool) {
 	return last, ok && last.topic.CreatedAt == t.CreatedAt
 }
 
-// run syncs group offsets periodically and on request until ctx ends.
-func (o *offsetSync) run(ctx context.Context, source *fetch.Source) {
+// Run syncs group offsets periodically and on request until ctx ends. source is nil if there is no
+// connection. The sync then only reports how stale the offsets are.
+func (o *Sync) Run(ctx context.Context, source *fetch.Source) {
 	var ended time.Time
 	var pauseMin time.Duration
 	var reader offsetReader
@@ -167,7 +191,7 @@ func (o *offsetSync) run(ctx context.Context, source *fetch.Source) {
 
 // drainRequests takes all waiting requests for an immediate sync, so that concurrent failovers
 // share one sync.
-func (o *offsetSync) drainRequests() (waiting []chan struct{}) {
+func (o *Sync) drainRequests() (waiting []chan struct{}) {
 	for {
 		select {
 		case done := <-o.requests:
@@ -180,13 +204,13 @@ func (o *offsetSync) drainRequests() (waiting []chan struct{}) {
 
 // syncOnce reads the groups that are due, if this node coordinates the mirror and has source
 // metadata. It returns the minimum pause before the next sync.
-func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source, r *offsetReader, scale int) (pause time.Duration, ran bool) {
+func (o *Sync) syncOnce(ctx context.Context, source *fetch.Source, r *offsetReader, scale int) (pause time.Duration, ran bool) {
 	if !o.host.Coordinates(o.mirror) {
 		o.forget(ctx, r)
 		o.freshness.Store(nil)
 		return 0, false
 	}
-	if r.epoch != o.gate.coordinatorEpoch(o.mirror) {
+	if r.epoch != coordinatorEpoch(o.gate.shared) {
 		o.forget(ctx, r) // another coordinator may have stored newer offsets in between
 	}
 	began := o.clock.Now()
@@ -236,7 +260,7 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source, r *offs
 }
 
 // release stores the offsets that the horizon has passed.
-func (o *offsetSync) release(ctx context.Context) {
+func (o *Sync) release(ctx context.Context) {
 	s := o.template.Load()
 	if s == nil || !o.host.Coordinates(o.mirror) {
 		return
@@ -252,7 +276,7 @@ func (o *offsetSync) release(ctx context.Context) {
 }
 
 // clearPending records which topics have offsets that have been synced since their start.
-func (o *offsetSync) clearPending(ctx context.Context, s *syncer) {
+func (o *Sync) clearPending(ctx context.Context, s *syncer) {
 	f := o.freshness.Load()
 	if f == o.cleared {
 		return
@@ -267,37 +291,11 @@ func (o *offsetSync) clearPending(ctx context.Context, s *syncer) {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, reachabilityTimeout, messages.ErrTimedOut)
 	defer cancel()
-	for part := range slices.Chunk(changes, configChunkSize) {
+	for part := range slices.Chunk(changes, startChunkSize) {
 		if err := o.host.Submit(ctx, s.Who, messages.UpdateTopicStarts{Topics: part}).Failure(); err != nil {
 			s.Log.Debug("cannot record that group offsets have been copied; the next sync tries again", zap.Error(err))
 		}
 	}
-}
-
-// takeNewer stores offsets that are still waiting, for topics that are about to be stopped.
-func (o *offsetSync) takeNewer(ctx context.Context, newer messages.NewerOffsets) {
-	o.takeUntil(ctx, newer.Latest, o.clock.Now().Add(time.Hour))
-	o.takeUntil(ctx, newer.Copied, o.gate.RecordHorizon())
-}
-
-// takeUntil stores the newest offsets of the topics that were read until the given time.
-func (o *offsetSync) takeUntil(ctx context.Context, names []string, until time.Time) {
-	s := o.template.Load()
-	if s == nil || len(names) == 0 {
-		return
-	}
-	topics := map[string]bool{}
-	for _, name := range names {
-		topics[name] = true
-	}
-	o.withStore(ctx, func(st *offsetStore) {
-		read := st.held[:st.held.due(until)].takeNewest(topics)
-		if f := o.freshness.Load(); st.store(ctx, s, read.groups) && read.whole != nil && f != nil {
-			taken := wholeSync{began: read.whole.began, topics: maps.Clone(read.whole.topics)}
-			maps.DeleteFunc(taken.topics, func(name string, _ *metadata.Topic) bool { return !topics[name] })
-			o.recordSync(f.mirror, &taken, st)
-		}
-	})
 }
 
 // offsetSyncPause returns the minimum pause before the next offset sync. The pause is longer if the
@@ -307,7 +305,7 @@ func offsetSyncPause(groups int, offsets int64, took time.Duration) time.Duratio
 }
 
 // recordSync records that the offsets of a sync have taken effect. mirror becomes offsetFreshness.mirror.
-func (o *offsetSync) recordSync(mirror time.Time, sync *wholeSync, st *offsetStore) {
+func (o *Sync) recordSync(mirror time.Time, sync *wholeSync, st *offsetStore) {
 	skipped, behind := map[string]bool{}, map[string]bool{}
 	for _, short := range st.shortfalls {
 		for _, topic := range short.skipped {
@@ -327,108 +325,4 @@ func (o *offsetSync) recordSync(mirror time.Time, sync *wholeSync, st *offsetSto
 		}
 	}
 	o.freshness.Store(next)
-}
-
-// syncBeforeStop triggers an immediate group offset sync and waits until it finishes or ctx ends.
-// It does nothing if there is no source metadata yet, if the source refuses connections, or if it was
-// unreachable during the last sync and still is.
-func (o *offsetSync) syncBeforeStop(ctx context.Context) {
-	s := o.template.Load()
-	if s == nil || s.Source.Refuses(ctx, s.Brokers) || o.unreachable.Load() && s.CheckSourceReachable(ctx, finalReachabilityTimeout) != nil {
-		return
-	}
-	done := make(chan struct{})
-	select {
-	case o.requests <- done:
-	case <-ctx.Done():
-	}
-	// Also copy the configs of topics that have had no config sync yet. This is their last chance,
-	// because stopped topics are not synced.
-	pending := slices.DeleteFunc(s.HealthyActiveTopics(), func(t *metadata.Topic) bool { return !configsPending(t.Configs) })
-	s.Do(ctx, syncrun.TopicConfigs, func(ctx context.Context) error { return s.syncTopicConfigs(ctx, pending) })
-	select {
-	case <-done:
-	case <-ctx.Done():
-	}
-}
-
-// SyncOffsets syncs a mirror's group offsets immediately and returns, for each topic, how long ago
-// its offsets were last synced. If ctx ends first, the result reflects earlier syncs. SyncOffsets
-// fails with [messages.ErrNotLeader] unless this node coordinates the mirror.
-//
-// It does not wait for partitions that hold the offsets back. The topics in newer take those
-// offsets regardless, even if the source is down.
-func (ms *Manager) SyncOffsets(ctx context.Context, mirror string, newer messages.NewerOffsets) (*pb.SyncedOffsets, error) {
-	h := ms.findHandle(mirror)
-	if h == nil || !ms.config.Host.Coordinates(mirror) {
-		return nil, fmt.Errorf("coordinator of mirror %s: %w", mirror, messages.ErrNotLeader)
-	}
-	requested := ms.config.Clock.Now()
-	h.offsets.takeNewer(ctx, newer) // first, because the sync may take all the time
-	syncing, cancel := context.WithCancel(ctx)
-	defer cancel()
-	// Sync in a goroutine, because the Kafka client does not return promptly if ctx ends while it
-	// is connecting.
-	ms.workers.Go(func() {
-		defer cancel()
-		h.offsets.syncBeforeStop(syncing)
-	})
-	<-syncing.Done()
-	if ctx.Err() == nil {
-		h.offsets.takeNewer(ctx, newer)
-	}
-	out := &pb.SyncedOffsets{}
-	f, now := h.offsets.freshness.Load(), ms.config.Clock.Now()
-	for _, t := range ms.config.Host.Image().TopicsOfMirror(mirror) {
-		if last, ok := f.lastSync(t); ok {
-			out.Topics = append(out.Topics, &pb.SyncedTopic{Topic: t.Name, AgeMillis: now.Sub(last.began).Milliseconds(), Final: !last.began.Before(requested)})
-		}
-	}
-	return out, nil
-}
-
-// OffsetSyncAges returns the time since the last group offset sync without errors, for each mirror
-// that this node coordinates and that has an active or paused topic.
-func (ms *Manager) OffsetSyncAges() map[string]time.Duration {
-	out := map[string]time.Duration{}
-	image := ms.config.Host.Image()
-	for _, mi := range image.Mirrors() {
-		h := ms.findHandle(mi.Name)
-		if h == nil || !ms.config.Host.Coordinates(mi.Name) {
-			continue
-		}
-		f := h.offsets.freshness.Load()
-		if f != nil && slices.ContainsFunc(image.TopicsOfMirror(mi.Name), func(t *metadata.Topic) bool { return t.Desired != messages.DesiredStopped }) {
-			out[mi.Name] = ms.config.Clock.Now().Sub(f.mirror)
-		}
-	}
-	return out
-}
-
-// TopicOffsetSyncAge returns the time since the last complete sync of a topic's group offsets, or -1
-// if this node has not synced them.
-func (ms *Manager) TopicOffsetSyncAge(mirror, topic string) time.Duration {
-	if h := ms.findHandle(mirror); h != nil {
-		if last, ok := h.offsets.freshness.Load().lastSync(ms.config.Host.Image().Topic(topic)); ok {
-			return ms.config.Clock.Now().Sub(last.began)
-		}
-	}
-	return -1
-}
-
-// OffsetsCurrent reports whether the last successful group offset sync copied the offsets of every
-// active topic of a mirror, after that topic had caught up with the source.
-func (ms *Manager) OffsetsCurrent(mirror string) bool {
-	h := ms.findHandle(mirror)
-	if h == nil {
-		return false
-	}
-	f := h.offsets.freshness.Load()
-	return f != nil && !slices.ContainsFunc(ms.config.Host.Image().TopicsOfMirror(mirror), func(t *metadata.Topic) bool {
-		// A stop raises the leader epochs. After a new epoch, the sync may therefore date from before a
-		// failover, since which local consumers and a truncation may have changed the offsets.
-		last, ok := f.lastSync(t)
-		current := ok && last.current && last.topic.Partitions[0].LeaderEpoch == t.Partitions[0].LeaderEpoch
-		return t.Desired == messages.DesiredActive && !current
-	})
 }

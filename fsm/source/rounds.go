@@ -1,0 +1,50 @@
+// Package source describes what a mirror's coordinator has observed of its source. It does no I/O.
+package source
+
+import (
+	"time"
+
+	"kagami/fetch"
+	"kagami/messages"
+)
+
+// Rounds is what a mirror's coordinator has observed of the source, and how much of it has been
+// copied. A round reads the source's topics, leaders and ISRs, and then their end offsets. See
+// docs/design/protection.md. A Rounds is immutable, and its times are from this node's clock.
+type Rounds struct {
+	// Newest is when the newest round that the source answered began. It is zero if there is none.
+	Newest time.Time
+	// Err says why the latest round got no answer from the source. UnreachableSince is when the source
+	// last answered, or the first failure if it never did. Both are zero while the source answers.
+	Err              error
+	UnreachableSince time.Time
+	// Unconfirmed means that only one of the source's brokers answered the newest round. Its
+	// metadata may be stale, so the round has no end offsets and covers nothing.
+	Unconfirmed bool
+	// Topics has all topics of the newest round: the source's whole list if the mirror has include
+	// patterns, and otherwise the mirror's topics. A mirrored topic that the list lacks has the error that
+	// the source returns for its name, if any. Topics is kept while the source is unreachable.
+	Topics map[string]fetch.SourceTopic
+	// Partitions has the partitions of the mirror's active and paused topics, and the selected
+	// partitions that have appeared on the source and do not exist here yet.
+	Partitions map[messages.TopicPartition]Coverage
+}
+
+// Coverage says how far the copy of one partition has followed the rounds.
+type Coverage struct {
+	// Round is the start of the newest round whose end offset the copy has reached. It is zero if
+	// the copy has reached none of this coordinator's rounds. A partition that has appeared on the source
+	// begins with the last round that lacked it.
+	Round time.Time
+	// FirstCopy means that the partition's leader reports that it has never caught up with the source.
+	// It is false for a partition that has appeared on the source, because that has no backlog.
+	FirstCopy bool
+	// ISRShortfall is nil unless the source's ISR is below min.insync.replicas.
+	ISRShortfall *fetch.ISRShortfall
+
+	// Appeared means that a round of this coordinator lacked the partition.
+	Appeared bool
+}
+
+// IsEmpty reports whether no round has ended yet.
+func (r *Rounds) IsEmpty() bool { return r.Newest.IsZero() && r.Err == nil }
