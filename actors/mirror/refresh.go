@@ -13,8 +13,8 @@ import (
 	"kagami/actors"
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
+	"kagami/fsm/source"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -27,7 +27,8 @@ const (
 	cycleNamesShown = 20 // maximum number of topic names in a log line
 )
 
-// refresher performs a single metadata refresh in a worker goroutine.
+// refresher performs a single metadata refresh in a worker goroutine. It asks the source about
+// topics by name, and carries out the plan that follows.
 type refresher struct {
 	mirror     string
 	source     *fetch.Source
@@ -37,123 +38,87 @@ type refresher struct {
 	who        messages.Requester
 	loops      []string // topics that the source may itself be mirroring, which would form a loop
 	findings   *syncrun.Findings
-	previous   *SourceView // result of the last successful refresh, or nil
+	previous   *SourceView     // result of the last successful refresh, or nil
+	listing    *source.Listing // from the rounds; nil if this node has none
 	log        *zap.Logger
 }
 
 func (r refresher) run(ctx context.Context) refreshResult {
 	image := r.host.Image()
-	mi := image.Mirror(r.mirror)
-	if mi == nil {
-		return refreshResult{err: fmt.Errorf("%w: %s", messages.ErrUnknownMirror, r.mirror)}
-	}
-	patterns := messages.EffectiveTopicPatterns(mi.Configs)
-	selector, err := patterns.Compile()
+	local, err := source.NewLocal(image, r.mirror)
 	if err != nil {
 		return refreshResult{err: err}
 	}
-	names := []string{}
-	for _, t := range image.TopicsOfMirror(r.mirror) {
-		if t.Desired == messages.DesiredActive {
-			names = append(names, t.Name)
-		}
-	}
-	cluster, _, err := r.source.Survey(ctx, names)
+	cluster, _, err := r.source.Survey(ctx, local.Names(r.listing))
 	if err != nil {
 		if r.previous == nil || r.previous.LeftOut == nil { // A failover must report this even if the source was never seen.
 			r.findLeftOut(ctx, image, &SourceView{})
 		}
 		return refreshResult{err: err}
 	}
-	if wrongCluster, err := r.checkClusterID(ctx, mi, cluster.ID, image.ClusterID()); wrongCluster != nil || err != nil {
+	if wrongCluster, err := r.checkClusterID(ctx, image.Mirror(r.mirror), cluster.ID, image.ClusterID()); wrongCluster != nil || err != nil {
 		return refreshResult{wrongCluster: wrongCluster, err: err}
 	}
-	in := refreshInput{
-		image: image, mirror: r.mirror, described: map[string]sourceTopic{},
-		coordinator: r.host.Coordinates(r.mirror),
-		included:    selector.Discovers,
-		discovering: len(selector.Include.Items()) > 0 || len(patterns.History) > 0, // a stop may have emptied the include list
+	in := source.Described{ClusterID: cluster.ID, Topics: cluster.Topics, Coordinator: r.host.Coordinates(r.mirror)}
+	if in.Coordinator && r.listing != nil && r.listing.ClusterID == cluster.ID {
+		in.Listing = r.listing
 	}
-	view := &SourceView{ClusterID: cluster.ID, At: r.clock.Now(), Topics: map[string]fetch.SourceTopic{}, Brokers: cluster.Brokers}
-	missing := false
-	for name, t := range cluster.Topics {
-		view.Topics[name] = t
-		s := toSourceTopic(t)
-		missing = missing || s.missing
-		in.described[name] = s
+	view := newSourceView(cluster, r.clock.Now(), image.TopicsOfMirror(r.mirror), in.Listing)
+	if local.LacksTopic(in) {
+		in.All = r.confirmDeletions(ctx, cluster.ID)
 	}
-	listing := missing || in.coordinator && in.discovering
-	if listing {
-		r.listTopics(ctx, &in, view)
-	}
-	plan := planRefresh(in)
-	plan.conflicts = r.withoutOwnCopies(ctx, plan.conflicts, in)
-	if len(plan.conflicts) > 0 {
-		r.log.Warn("source topics are not mirrored because local topics have the same names",
-			zap.Int("count", len(plan.conflicts)), zap.Strings("topics", plan.conflicts[:min(len(plan.conflicts), cycleNamesShown)]))
-	}
-	if err := ApplyStartPosition(ctx, r.source, image, r.mirror, plan.discovered); err != nil {
+	plan := local.Plan(in)
+	if err := ApplyStartPosition(ctx, r.source, image, r.mirror, plan.Discovered); err != nil {
 		return refreshResult{err: err}
 	}
-	view.Findings = r.executePlan(ctx, plan)
-	if in.coordinator {
-		r.closeStartPosition(ctx, in)
-		view.LeftOut = r.findLeftOut(ctx, r.host.Image(), view)
-		view.Findings, view.Reversed = append(view.Findings, r.findUncopied(ctx, in, plan, selector)...), r.findReversed(ctx, image)
-		if listing && in.listed == nil {
-			view.Findings = append(view.Findings, r.previous.findingsFromListing()...)
-		}
-		view.Listed = map[string]bool{}
-		for name := range in.listed {
-			view.Listed[name] = true
+	outcome := r.executePlan(ctx, plan)
+	if in.Coordinator {
+		after := r.host.Image()
+		r.closeStartPosition(ctx, image)
+		view.LeftOut = r.findLeftOut(ctx, after, view)
+		outcome.Reversed = r.findReversed(ctx, local.MayBeReversed(in, plan))
+		view.checks = local.Check(in, plan, outcome, after, r.previous.checked())
+		if conflicts := slices.DeleteFunc(plan.Conflicts, func(name string) bool { return outcome.Reversed[name] }); len(conflicts) > 0 {
+			r.log.Warn("source topics are not mirrored because local topics have the same names",
+				zap.Int("count", len(conflicts)), zap.Strings("topics", conflicts[:min(len(conflicts), cycleNamesShown)]))
 		}
 	}
-	result := refreshResult{view: view, faults: plan.faults, healthy: plan.healthy}
+	result := refreshResult{view: view, faults: plan.Faults, healthy: plan.Healthy}
 	r.checkLoops(ctx, &result)
 	return result
 }
 
-// listTopics lists all source topics, for discovery and to confirm that a missing topic was
-// deleted.
-func (r refresher) listTopics(ctx context.Context, in *refreshInput, view *SourceView) {
+// confirmDeletions returns all source topics, or nil if they cannot be listed. The rounds' listing cannot
+// confirm a deletion, because it may be older than the topic, and only the coordinator has it.
+func (r refresher) confirmDeletions(ctx context.Context, clusterID string) map[string]fetch.SourceTopic {
 	all, _, err := r.source.Survey(ctx, nil)
-	if err == nil && all.ID != view.ClusterID {
-		err = fmt.Errorf("%w: the cluster id is now %s but was %s", syncrun.ErrWrongCluster, all.ID, view.ClusterID)
+	if err == nil && all.ID != clusterID {
+		err = fmt.Errorf("%w: the cluster id is now %s but was %s", syncrun.ErrWrongCluster, all.ID, clusterID)
 	}
 	if err != nil {
-		r.log.Warn("cannot list source topics, skipping discovery and deletion checks", zap.Error(err))
-		return
+		r.log.Warn("cannot list source topics, skipping deletion checks", zap.Error(err))
+		return nil
 	}
-	in.listed = map[string]sourceTopic{}
-	for name, t := range all.Topics {
-		if t.Internal {
-			continue
-		}
-		s := toSourceTopic(t)
-		in.listed[name] = s
-		if _, described := view.Topics[name]; !described && !s.missing && s.err == nil && in.included(name) {
-			view.Topics[name] = t // cache the metadata, so that a newly discovered topic can be fetched without another refresh
-		}
-	}
+	return all.Topics
 }
 
-func toSourceTopic(t fetch.SourceTopic) sourceTopic {
-	s := sourceTopic{name: t.Name, id: t.ID}
-	if t.Err != nil {
-		s.missing = fetch.IsUnknownTopic(t.Err)
-		if !s.missing {
-			s.err = t.Err
-		}
-		return s
+// reverseLookupTimeout limits how long findReversed delays a refresh, for which other partitions may be waiting.
+const reverseLookupTimeout = 3 * time.Second
+
+// findReversed reports for each topic whether the source mirrors it from this cluster.
+func (r refresher) findReversed(ctx context.Context, topics []string) map[string]bool {
+	if len(topics) == 0 {
+		return nil
 	}
-	for _, p := range t.Partitions {
-		sp := sourcePartition{epoch: p.Leader.Epoch}
-		if p.Err != nil {
-			sp.epoch = messages.NoEpoch
-		}
-		s.partitions = append(s.partitions, sp)
+	ctx, cancel := context.WithTimeoutCause(ctx, reverseLookupTimeout, messages.ErrTimedOut)
+	defer cancel()
+	mirrors, err := r.source.AllMirrors(ctx, r.host.Image().ClusterID())
+	mirrors.Unlisted = nil // a mirror whose state is hidden may not be running
+	reversed := map[string]bool{}
+	for _, name := range topics {
+		reversed[name] = err == nil && errors.Is(mirrors.CheckLoop(name), fetch.ErrMirrorLoop)
 	}
-	return s
+	return reversed
 }
 
 // checkSourceIdentity fails if the source's cluster id equals this cluster's own id or differs
@@ -207,42 +172,26 @@ func (r refresher) logFailure(what string, err error) {
 	}
 }
 
-// executePlan returns findings about the planned topics and partitions that are still missing afterwards.
-func (r refresher) executePlan(ctx context.Context, plan refreshPlan) []protection.Finding {
-	var growRefused, startRefused string
-	for part := range syncrun.Chunks(plan.identified, configChunkSize, nil) {
+func (r refresher) executePlan(ctx context.Context, plan source.Plan) (outcome source.Outcome) {
+	for part := range syncrun.Chunks(plan.Identified, configChunkSize, nil) {
 		r.log.Info("storing the ids of source topics", zap.Int("count", len(part)), topicsField(part, func(u messages.StartUpdate) string { return u.Topic }))
 		r.submit(ctx, "store source topic ids", messages.UpdateTopicStarts{Topics: part})
 	}
-	for part := range syncrun.Chunks(plan.grow, cycleTopicsMax, func(t messages.PartitionCount) int { return int(t.Count) }) {
+	for part := range syncrun.Chunks(plan.Grow, cycleTopicsMax, func(t messages.PartitionCount) int { return int(t.Count) }) {
 		r.log.Info("adding partitions to mirror topics to match the source", zap.Int("topic_count", len(part)), topicsField(part, func(t messages.PartitionCount) string { return t.Topic }))
-		growRefused = cmp.Or(r.submit(ctx, "add partitions", messages.CreatePartitions{Topics: part, Mirror: true}), growRefused)
+		outcome.GrowRefused = cmp.Or(r.submit(ctx, "add partitions", messages.CreatePartitions{Topics: part, Mirror: true}), outcome.GrowRefused)
 	}
-	for part := range syncrun.Chunks(plan.bumps, cycleBumpsMax, nil) {
+	for part := range syncrun.Chunks(plan.Bumps, cycleBumpsMax, nil) {
 		actors.FaultPoint("mirror", "bump", "before")
 		errs, err := r.host.Bump(ctx, part)
 		actors.FaultPoint("mirror", "bump", "after")
 		r.logFailure("raise leader epochs", errors.Join(append(errs, err)...))
 	}
-	for part := range syncrun.Chunks(r.withoutLoops(ctx, plan.discovered), cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
+	for part := range syncrun.Chunks(r.withoutLoops(ctx, plan.Discovered), cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
 		r.log.Info("starting to mirror topics discovered on the source", zap.Int("count", len(part)), topicsField(part, topicName))
-		startRefused = cmp.Or(r.submit(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true}), startRefused)
+		outcome.StartRefused = cmp.Or(r.submit(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true}), outcome.StartRefused)
 	}
-	const seeLog = "see kagami check and the node's log"
-	after := r.host.Image()
-	var small, absent []string
-	for _, want := range plan.grow {
-		if t := after.Topic(want.Topic); t != nil && t.Desired == messages.DesiredActive && len(t.Partitions) < int(want.Count) {
-			small = append(small, t.Name)
-		}
-	}
-	for _, t := range plan.discovered {
-		if after.Topic(t.Name) == nil {
-			absent = append(absent, t.Name)
-		}
-	}
-	return append(topicFinding(protection.KindMissingPartitions, small, "the source has more partitions than the copy: "+cmp.Or(growRefused, seeLog)),
-		topicFinding(protection.KindNotStarted, absent, "mirroring could not be started: "+cmp.Or(startRefused, seeLog))...)
+	return outcome
 }
 
 func topicName(t messages.MirrorTopic) string { return t.Name }
@@ -254,20 +203,6 @@ func topicsField[T any](items []T, name func(T) string) zap.Field {
 		out = append(out, name(i))
 	}
 	return zap.Strings("topics", out)
-}
-
-// withoutOwnCopies drops the conflicts in which the source's topic is a mirror of the local one, as after
-// a partial failback. Such a topic is protected in the other direction.
-func (r refresher) withoutOwnCopies(ctx context.Context, conflicts []string, in refreshInput) []string {
-	sameID := func(name string) bool { return in.listed[name].id == in.image.Topic(name).ID }
-	if !slices.ContainsFunc(conflicts, sameID) {
-		return conflicts
-	}
-	mirrors, err := r.source.AllMirrors(ctx, r.host.Image().ClusterID())
-	mirrors.Unlisted = nil // a mirror whose state is hidden may not be running
-	return slices.DeleteFunc(conflicts, func(name string) bool {
-		return err == nil && sameID(name) && errors.Is(mirrors.CheckLoop(name), fetch.ErrMirrorLoop)
-	})
 }
 
 // withoutLoops drops the topics that the source mirrors from this cluster, since mirroring them here

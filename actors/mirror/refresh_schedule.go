@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/fsm/source"
 	"kagami/internal/config"
 	"kagami/messages"
 )
@@ -20,7 +21,7 @@ type refreshResult struct {
 	view         *SourceView // the source's metadata, or nil if the refresh failed
 	err          error
 	wrongCluster error // set if the source reported an unexpected cluster id, which aborts the refresh
-	faults       []topicFault
+	faults       []source.Fault
 	healthy      []string
 }
 
@@ -64,7 +65,8 @@ func (m *mirrorActor) newRefresher(reason string) refresher {
 	return refresher{
 		mirror: m.name, source: m.source, host: m.host, clock: m.clock, connection: m.configs,
 		log: m.log.With(zap.String("refresh", reason)), loops: m.loopSuspects(), findings: &m.shared.Findings, previous: m.view.Load(),
-		who: m.requester(),
+		listing: m.observer.listing.Load(),
+		who:     m.requester(),
 	}
 }
 

@@ -62,3 +62,21 @@ func TestLoopIsNotClearedWhileSourceIsUnreachable(t *testing.T) {
 	require.Equal(t, []string{"u"}, result.healthy)
 	require.Empty(t, result.faults)
 }
+
+func TestSourceIDFallsBackToStoredID(t *testing.T) {
+	known := &metadata.Mirror{Configs: map[string]string{config.MirrorSourceClusterID: "source"}}
+	for name, row := range map[string]struct {
+		view *SourceView
+		mi   *metadata.Mirror
+		want string
+	}{
+		"nothing yet":                   {nil, &metadata.Mirror{}, ""},
+		"deleted":                       {nil, nil, ""},
+		"remembered":                    {nil, known, "source"},
+		"seen":                          {&SourceView{ClusterID: "source"}, &metadata.Mirror{}, "source"},
+		"a source without ids":          {&SourceView{}, known, "source"},
+		"refreshed id takes precedence": {&SourceView{ClusterID: "seen"}, known, "seen"},
+	} {
+		require.Equal(t, row.want, sourceClusterID(row.view, row.mi), name)
+	}
+}

@@ -5,10 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kagami/fetch"
 	"kagami/fsm/source"
 	"kagami/internal/wakeup"
-	"kagami/messages"
 )
 
 // Rounds returns the latest observations of a mirror's source. It returns nil if this node does not
@@ -24,32 +22,18 @@ func (ms *Manager) Rounds(mirror string) *source.Rounds {
 type CoverRequest struct {
 	Mirror     string
 	SentAt     int64 // the coordinator's Unix time in milliseconds, to correct for a clock that is ahead
-	Partitions []ObservedPartition
-}
-
-// ObservedPartition is what a round found about one source partition.
-type ObservedPartition struct {
-	messages.TopicPartition
-	fetch.RoundEnd
-	Leader       messages.NodeID     // on the source, or messages.NoNode
-	ISRShortfall *fetch.ISRShortfall `json:",omitempty"`
+	Partitions []source.ObservedPartition
 }
 
 // CoverResponse has one entry for each partition of a [CoverRequest], in the same order. An entry is
 // nil if the node does not run the partition.
-type CoverResponse []*CoveredPartition
-
-// CoveredPartition is a leader's account of its copy.
-type CoveredPartition struct {
-	Round     int64 // the newest round that the copy has reached, or 0
-	SeenAt    int64 // when the source last responded to a fetch, in Unix milliseconds, or 0
-	FirstCopy bool  `json:",omitempty"`
-}
+type CoverResponse []*source.CoveredPartition
 
 // roundState is the part of a mirror's rounds that outlives a connection to the source. It implements
 // groupsync.Rounds.
 type roundState struct {
 	published atomic.Pointer[publishedRounds] // never nil
+	listing   atomic.Pointer[source.Listing]  // nil unless this node is the coordinator and has listed the topics
 	hurried   chan struct{}
 }
 

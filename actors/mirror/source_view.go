@@ -2,13 +2,14 @@ package mirror
 
 import (
 	"fmt"
-	"slices"
+	"maps"
 	"time"
 
 	"kagami/actors"
 	"kagami/fetch"
-	"kagami/internal/protection"
+	"kagami/fsm/source"
 	"kagami/messages"
+	"kagami/persistence/metadata"
 )
 
 // SourceView is an immutable snapshot of the source cluster's metadata.
@@ -17,27 +18,35 @@ type SourceView struct {
 	At        time.Time // when the metadata was read from the source
 	Topics    map[string]fetch.SourceTopic
 	Brokers   []fetch.Broker
-	// Findings describe the selected source topics and partitions that the refresh could not mirror.
-	// Reversed has the stopped topics that the source mirrors in turn. Only the mirror's coordinator
-	// knows either.
-	Findings []protection.Finding
-	Reversed map[string]bool
 	// LeftOut has the start offsets below which the source still has records. Only the coordinator knows them.
 	LeftOut map[messages.TopicPartition]int64
-	// Listed has the source topics that Findings accounts for. It is nil unless this node was the
-	// mirror's coordinator during the refresh.
-	Listed map[string]bool
+
+	checks *source.Checks // nil unless this node was the mirror's coordinator during the refresh
 }
 
-// findingsFromListing returns the findings that only a list of all source topics can confirm or refute.
-// They stay in force while that list is unavailable, for example because the source has just died.
-func (v *SourceView) findingsFromListing() []protection.Finding {
+// newSourceView adds the listing's metadata for those of the mirror's topics that were not described, such as
+// paused ones. listing may be nil.
+func newSourceView(described fetch.Cluster, at time.Time, mirrored []*metadata.Topic, listing *source.Listing) *SourceView {
+	v := &SourceView{ClusterID: described.ID, At: at, Topics: described.Topics, Brokers: described.Brokers}
+	if listing == nil {
+		return v
+	}
+	v.Topics = maps.Collect(maps.All(described.Topics))
+	for _, local := range mirrored {
+		_, known := v.Topics[local.Name]
+		if t, listed := listing.Topics[local.Name]; listed && !known && t.Err == nil {
+			v.Topics[local.Name] = t
+		}
+	}
+	return v
+}
+
+// checked returns nil if v is nil.
+func (v *SourceView) checked() *source.Checks {
 	if v == nil {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(v.Findings), func(f protection.Finding) bool {
-		return len(f.Topics) == 0 || f.Kind == protection.KindMissingPartitions
-	})
+	return v.checks
 }
 
 // brokerAddress returns the address of a source broker, or an empty host if it is unknown.

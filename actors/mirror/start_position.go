@@ -73,8 +73,8 @@ func ApplyStartPosition(ctx context.Context, source *fetch.Source, image *metada
 // closeStartPosition records that the first start is over, so that later topics are copied whole even if all
 // earlier ones have been deleted. A mirror that finds nothing to start, for example because of a mistyped
 // pattern, keeps its position.
-func (r refresher) closeStartPosition(ctx context.Context, in refreshInput) {
-	if hasUnusedPosition(in.image.Mirror(r.mirror)) && len(r.host.Image().TopicsOfMirror(r.mirror)) > 0 {
+func (r refresher) closeStartPosition(ctx context.Context, image *metadata.Image) {
+	if hasUnusedPosition(image.Mirror(r.mirror)) && len(r.host.Image().TopicsOfMirror(r.mirror)) > 0 {
 		r.submit(ctx, "record the first start", messages.UpdateMirrorState{Mirror: r.mirror, Started: true})
 	}
 }

@@ -124,7 +124,7 @@ func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
 			fetchers: map[fetcher.Key]*fetcherChild{}, children: map[int64]*fetcherChild{}, assignments: map[messages.TopicPartition]*assignment{},
 			waiting: map[messages.TopicPartition]*waitingFetch{}, suspects: map[string]suspect{}, offsets: h.offsets, gate: h.gate, shared: h.shared, access: h.access,
 		}
-		m.observer = observer{Config: config, roundState: h.rounds, mirror: name, refresh: func() { s.owner.Client().Refresh(name, "round") }}
+		m.observer = observer{Config: config, roundState: h.rounds, mirror: name, view: &h.view, refresh: func() { s.owner.Client().Refresh(name, "round") }}
 		m.ctx, m.cancel = context.WithCancel(s.ctx)
 		return m
 	}), "mirror-"+name)

@@ -8,6 +8,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/fsm/source"
 	"kagami/messages"
 )
 
@@ -51,11 +52,11 @@ func (m *mirrorActor) loopSuspects() []string {
 // so recently that this refresh may have seen stale metadata.
 func (m *mirrorActor) reportFaults(r refreshResult) map[string]struct{} {
 	for _, f := range r.faults {
-		m.listener.TopicFault(m.name, f.topic, f.hold, f.text)
-		if s := m.suspects[f.topic]; !s.loop {
+		m.listener.TopicFault(m.name, f.Topic, f.Hold, f.Text)
+		if s := m.suspects[f.Topic]; !s.loop {
 			// The suspicion is confirmed, so forget it. Every refresh checks for deleted and
 			// recreated topics anyway. Only the check for a mirror loop needs the entry.
-			delete(m.suspects, f.topic)
+			delete(m.suspects, f.Topic)
 		}
 	}
 	healthy := make(map[string]struct{}, len(r.healthy))
@@ -95,7 +96,7 @@ func (r refresher) checkLoops(ctx context.Context, result *refreshResult) {
 		}
 		loop := mirrors.CheckLoop(topic)
 		if errors.Is(loop, fetch.ErrMirrorLoop) {
-			result.faults = append(result.faults, topicFault{topic: topic, hold: messages.HoldMirrorLoop, text: loop.Error()})
+			result.faults = append(result.faults, source.Fault{Topic: topic, Hold: messages.HoldMirrorLoop, Text: loop.Error()})
 		}
 		return loop != nil
 	})

@@ -1,7 +1,6 @@
 package mirrorservice
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -10,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/actors/actortest"
+	"kagami/fsm/source"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -34,31 +34,38 @@ func TestDiscoveryResumesWhileATopicStaysStopped(t *testing.T) {
 	})
 }
 
-// The source can die between the two metadata requests of a refresh. The failover's report must still
-// name the topics that were never copied.
+// awaitTopicFindings waits until mirror "m" has exactly these findings about its topics after a refresh.
+func (n *testNode) awaitTopicFindings(want ...protection.Kind) {
+	n.t.Helper()
+	testkit.Await(n.t, fmt.Sprint("the findings ", want), func() error {
+		err := n.refresh()
+		found, _ := n.Mirrors.TopicFindings(n.store.Image(), "m")
+		if err == nil && !slices.EqualFunc(found, want, func(f protection.Finding, k protection.Kind) bool { return f.Kind == k }) {
+			err = fmt.Errorf("got %v", found)
+		}
+		return err
+	})
+}
+
+// If the source's topics can no longer be listed, a failover's report must still name the topics that were
+// never copied.
 func TestFindingsSurviveAFailedListing(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		src := stubSource(t, 1, 1)
 		n := startNode(t, t.TempDir())
 		n.submit(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 1, ReplicationFactor: 1}}})
 		n.createMirror(src, config.MirrorTopicsInclude+"=.*")
-		awaitFindings := func(want ...protection.Kind) {
-			testkit.Await(t, fmt.Sprint("the findings ", want), func() error {
-				view, err := n.Mirrors.Client().AwaitRefresh(t.Context(), "m")
-				if err == nil && !slices.EqualFunc(view.Findings, want, func(f protection.Finding, k protection.Kind) bool { return f.Kind == k }) {
-					err = fmt.Errorf("got %v", view.Findings)
-				}
-				return err
-			})
-		}
-		awaitFindings(protection.KindConflict)
+		n.awaitTopicFindings(protection.KindConflict)
 		src.Edit(kmsg.Metadata.Int16(), func(r *stub.Request, resp kmsg.Response) {
 			if r.Body.(*kmsg.MetadataRequest).Topics == nil {
 				resp.(*kmsg.MetadataResponse).ClusterID = new("another") // fails the listing at once
 			}
 		})
+		n.awaitRounds(func(r *source.Rounds) bool { return r.Err != nil })
 		for range 2 {
-			awaitFindings("discovery", protection.KindConflict)
+			n.awaitTopicFindings(protection.KindConflict)
+			_, down := protection.Find(n.Report("m").Findings, protection.KindSourceDown)
+			require.True(t, down, "the failed listing is a risk of its own")
 		}
 	})
 }
@@ -69,16 +76,11 @@ func TestTopicThatTheSourceMirrorsFromHereIsNoConflict(t *testing.T) {
 		n := startNode(t, t.TempDir())
 		n.submit(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", ID: messages.TopicID{1, 2, 3}, Partitions: 1, ReplicationFactor: 1}}})
 		n.createMirror(src, config.MirrorTopicsInclude+"=.*")
-		testkit.Await(t, "conflict", func() error {
-			view, err := n.Mirrors.Client().AwaitRefresh(t.Context(), "m")
-			if err == nil && len(view.Findings) == 0 {
-				err = errors.New("none yet")
-			}
-			return err
-		})
+		n.awaitTopicFindings(protection.KindConflict)
 		src.Update(withReverseMirror(messages.StateMirroring))
-		view, err := n.Mirrors.Client().AwaitRefresh(t.Context(), "m")
-		require.NoError(t, err)
-		require.Empty(t, view.Findings)
+		require.NoError(t, n.refresh())
+		found, pending := n.Mirrors.TopicFindings(n.store.Image(), "m")
+		require.Empty(t, found)
+		require.False(t, pending)
 	})
 }

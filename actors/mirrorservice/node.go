@@ -121,7 +121,6 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	})
 	n.cancels = append(n.cancels,
 		n.trackProgress(ctx),
-		n.watchSources(ctx),
 		cfg.Replicas.Subscribe(func(a replica.AppliedImage) {
 			n.Coordinators.Apply(a.Image, a.Topics)
 			n.Mirrors.Apply(a.Image, a.Topics)

@@ -1,15 +1,12 @@
 package mirrorservice
 
 import (
-	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
-	"kagami/actors/mirror"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -33,11 +30,10 @@ func (n *Node) Report(name string) *protection.Report {
 	}
 	topics := image.TopicsOfMirror(name)
 	failedOver := len(topics) > 0 && !slices.ContainsFunc(topics, func(t *metadata.Topic) bool { return t.Desired != messages.DesiredStopped })
-	view := cmp.Or(n.Mirrors.View(name), &mirror.SourceView{})
-	selector, _ := messages.EffectiveTopicPatterns(m.Configs).Compile() // the controller stores only valid patterns
-	r := &protection.Report{Pending: view.Listed == nil || n.Mirrors.ComparingUsers(name), OffsetsAge: n.offsetsAge(name)}
+	uncopied, pending := n.Mirrors.TopicFindings(image, name)
+	r := &protection.Report{Pending: pending || n.Mirrors.ComparingUsers(name), OffsetsAge: n.offsetsAge(name)}
 	rounds := n.Mirrors.Rounds(name)
-	outage := currentOutage(m, rounds)
+	outage := rounds.Outage(m.State.Outage)
 	if outage.Down() {
 		r.Findings = []protection.Finding{{Kind: protection.KindSourceDown, Risk: true, Since: time.UnixMilli(outage.Since), Text: protection.SourceDown + ": " + outage.Error}}
 	}
@@ -45,14 +41,7 @@ func (n *Node) Report(name string) *protection.Report {
 	if reachable && rounds.Unconfirmed && !failedOver {
 		r.Findings = append(r.Findings, protection.Finding{Kind: kindUnconfirmed, Text: "only one broker of the source responds and its metadata may be stale, so the window grows; check that this cluster can reach the other brokers"})
 	}
-	for _, f := range view.Findings {
-		named := len(f.Topics) > 0
-		f.Topics = slices.DeleteFunc(slices.Clone(f.Topics), func(topic string) bool { return isResolved(f.Kind, name, topic, image.Topic(topic), selector) })
-		if len(f.Topics) > 0 || !named {
-			r.Findings = append(r.Findings, f)
-		}
-	}
-	addStoppedTopics(r, topics, func(topic string) bool { return view.Reversed[topic] || selector.Exclude.Match(topic) })
+	r.Findings = append(r.Findings, uncopied...)
 	for _, f := range slices.Concat(n.Mirrors.Findings(name), n.Mirrors.AccessFindings(name)) {
 		if !failedOver || f.AfterFailover {
 			r.Findings = append(r.Findings, f)
@@ -111,38 +100,6 @@ func (n *Node) findDamage(image *metadata.Image, mirrorName string, topics []*me
 		}
 	}
 	return found
-}
-
-// isResolved reports whether a finding of the last metadata refresh no longer applies to a topic,
-// because the operator has acted since. local is nil if the topic does not exist here.
-func isResolved(kind protection.Kind, mirrorName, topic string, local *metadata.Topic, selector messages.TopicSelector) bool {
-	mirrored := local != nil && local.Mirror == mirrorName && local.Desired != messages.DesiredStopped
-	if kind == protection.KindDeleted || kind == protection.KindMissingPartitions {
-		return !mirrored
-	}
-	return mirrored || kind == protection.KindConflict && local == nil || kind.NotCopied() && selector.Exclude.Match(topic)
-}
-
-// addStoppedTopics adds a risk for the stopped topics that are still expected to follow the source, one
-// for each stop request. Topics that are retired, in a handback or exempt do not count.
-func addStoppedTopics(r *protection.Report, topics []*metadata.Topic, exempt func(topic string) bool) {
-	byTime := map[int64][]string{}
-	for _, t := range topics {
-		if t.Desired != messages.DesiredStopped {
-			continue
-		}
-		if t.Stop.Retired || t.Handback != "" || exempt(t.Name) {
-			continue
-		}
-		byTime[t.Stop.At] = append(byTime[t.Stop.At], t.Name)
-	}
-	for _, at := range slices.Sorted(maps.Keys(byTime)) {
-		f := protection.Finding{Kind: protection.KindStopped, Risk: true, Topics: byTime[at], Text: "mirroring is stopped; records that the source accepts are not copied; after a failover, keep clients away from the source and hand back or fail back, and otherwise run kagami mirror start"}
-		if at != 0 {
-			f.Since = time.UnixMilli(at)
-		}
-		r.Findings = append(r.Findings, f)
-	}
 }
 
 // addPendingOffsets names the topics that have started again and whose groups still have the offsets from before.

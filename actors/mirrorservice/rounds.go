@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"kagami/actors/mirror"
+	"kagami/fsm/source"
 	"kagami/messages"
 )
 
@@ -34,7 +35,7 @@ func (n *Node) cover(_ context.Context, request mirror.CoverRequest) (mirror.Cov
 		if halted && (progress.SeenAt != 0 && progress.End == p.Offset || p.Offset == 0) {
 			reached = p.Round // nothing is fetched, but the source has no new records either
 		}
-		response[i] = &mirror.CoveredPartition{
+		response[i] = &source.CoveredPartition{
 			Round: reached, SeenAt: progress.SeenAt,
 			// Until its state is loaded, the partition does not know whether it has ever caught up.
 			FirstCopy: h.Status().State != messages.StateUnknown && (progress.CompleteAt == 0 || progress.CopyStartedAt != 0),

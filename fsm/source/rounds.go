@@ -1,7 +1,7 @@
-// Package source describes what a mirror's coordinator has observed of its source. It does no I/O.
 package source
 
 import (
+	"fmt"
 	"time"
 
 	"kagami/fetch"
@@ -48,3 +48,43 @@ type Coverage struct {
 
 // IsEmpty reports whether no round has ended yet.
 func (r *Rounds) IsEmpty() bool { return r.Newest.IsZero() && r.Err == nil }
+
+// outageMin is how long a source must be down before that is stored, so that a brief network error
+// does not appear in the audit trail.
+const outageMin = 5 * time.Second
+
+// Outage returns the outage of the source, if any. r is nil until this node has observed the source, and the
+// stored outage then decides.
+func (r *Rounds) Outage(stored messages.SourceOutage) messages.SourceOutage {
+	switch {
+	case r == nil:
+		return stored
+	case r.Err == nil:
+		return messages.SourceOutage{}
+	case !stored.Down():
+		stored.Since = r.UnreachableSince.UnixMilli()
+	}
+	stored.Error = fmt.Sprintf("%.1000v", r.Err)
+	return stored
+}
+
+// OutageToStore returns what must replace the stored outage, because the source was lost or regained.
+func (r *Rounds) OutageToStore(stored messages.SourceOutage, now time.Time) (outage messages.SourceOutage, due bool) {
+	outage = r.Outage(stored)
+	return outage, outage.Down() != stored.Down() && (!outage.Down() || now.Sub(r.UnreachableSince) >= outageMin)
+}
+
+// ObservedPartition is what a round found about one source partition.
+type ObservedPartition struct {
+	messages.TopicPartition
+	fetch.RoundEnd
+	Leader       messages.NodeID     // on the source, or messages.NoNode
+	ISRShortfall *fetch.ISRShortfall `json:",omitempty"`
+}
+
+// CoveredPartition is a leader's account of its copy.
+type CoveredPartition struct {
+	Round     int64 // the newest round that the copy has reached, or 0
+	SeenAt    int64 // when the source last responded to a fetch, in Unix milliseconds, or 0
+	FirstCopy bool  `json:",omitempty"`
+}

@@ -18,7 +18,7 @@ var mayImport = map[string]string{
 	"internal":    "",
 	"fsm":         "",
 	"fsm/catchup": "cluster/journal",
-	"fsm/source":  "fetch",
+	"fsm/source":  "fetch persistence/metadata",
 	"admin":       "actors/cleaner actors/txn broker fetch persistence",
 	"client":      "",
 	"fetch":       "fetch/auth",

@@ -1,0 +1,238 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/fetch"
+	"kagami/fsm/source"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+const (
+	// roundTimeout is how long a round waits for more metadata before it calls the source unreachable.
+	roundTimeout = 15 * time.Second
+	// leaderPatience is how much longer than for the metadata a round waits for a leader of either
+	// cluster, so that one that hangs barely delays the other partitions.
+	leaderPatience = 2 * time.Second
+	// firstPollDivisor gives the share of the interval after which the coordinator asks again about the
+	// partitions that are behind. The pause then doubles.
+	firstPollDivisor = 16
+	// coordinatorPoll is how often the other nodes check whether they have become the coordinator.
+	coordinatorPoll = 250 * time.Millisecond
+	// coverChunk limits the partitions in a CoverRequest, and thus the size of a bus message.
+	coverChunk = 2000
+	// outageWriteTimeout limits the wait for the controller.
+	outageWriteTimeout = 10 * time.Second
+)
+
+// observer runs a mirror's rounds on one connection to the source, while this node is the mirror's
+// coordinator. It does the I/O, and [source.State] decides. One goroutine owns it.
+type observer struct {
+	Config
+	*roundState
+	mirror  string
+	source  *fetch.Source // nil if connErr is set
+	connErr error
+	view    *atomic.Pointer[SourceView]
+	// refresh requests a metadata refresh, which carries out a plan, so that the controller never delays a round.
+	refresh func()
+
+	state source.State
+}
+
+// run takes rounds until ctx ends.
+func (o *observer) run(ctx context.Context) {
+	if previous := o.Latest(); previous != nil {
+		o.state.Rounds = *previous
+	}
+	storing := make(chan struct{}, 1) // full while an outage is being stored
+	defer func() { storing <- struct{}{} }()
+	for ctx.Err() == nil {
+		image := o.Host.Image()
+		if image.Mirror(o.mirror) == nil || !o.Host.Coordinates(o.mirror) {
+			if !o.state.IsEmpty() {
+				o.state = source.State{}
+				o.listing.Store(nil)
+				o.publish(o.state.Rounds)
+			}
+			_ = o.Clock.Sleep(ctx, coordinatorPoll) // the loop ends if ctx does
+			continue
+		}
+		began := time.UnixMilli(o.Clock.Now().UnixMilli())
+		interval := o.round(ctx, image, source.Round{Began: began, Refresh: o.Settings().Refresh})
+		o.cover(ctx, true)
+		o.storeOutage(ctx, storing)
+		for step := interval / firstPollDivisor; o.pause(ctx, began.Add(interval), step); step *= 2 {
+			o.cover(ctx, false)
+		}
+	}
+}
+
+// pause waits for at most step and reports whether there is time left before the next round.
+func (o *observer) pause(ctx context.Context, next time.Time, step time.Duration) bool {
+	if o.Clock.Sleep(ctx, refreshPause/2) != nil { // limits the rate of hurried rounds
+		return false
+	}
+	expired := make(chan struct{})
+	stop := o.Clock.AfterFunc(max(0, min(step-refreshPause/2, next.Sub(o.Clock.Now()))), func() { close(expired) })
+	defer stop()
+	select {
+	case <-expired:
+		return o.Clock.Now().Before(next)
+	case <-o.hurried:
+	case <-ctx.Done():
+	}
+	return false
+}
+
+// round observes the source once and returns the interval until the next round.
+func (o *observer) round(ctx context.Context, image *metadata.Image, r source.Round) time.Duration {
+	local, err := source.NewLocal(image, o.mirror)
+	if err != nil {
+		return o.state.Fail(r, err)
+	}
+	seen, err := o.survey(ctx, image, o.state.Query(local, r))
+	if err = cmp.Or(err, ctx.Err()); err != nil { // a former connection must not publish its listing
+		return o.state.Fail(r, err)
+	}
+	delay := o.Clock.Now().Sub(r.Began)
+	local.Image = o.Host.Image()
+	topics, act := o.state.Observe(local, r, seen, o.view.Load().checked())
+	o.listing.Store(o.state.Listing)
+	if act {
+		o.refresh()
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, leaderPatience+source.IntervalPerDelay*delay, messages.ErrTimedOut)
+	defer cancel()
+	var ends map[string][]int64
+	var reading sync.WaitGroup
+	if seen.Confirmed {
+		reading.Go(func() { ends = o.source.EndOffsets(ctx, topics) })
+	}
+	shortfalls := o.source.ISRShortfalls(ctx, topics)
+	reading.Wait()
+	o.state.Record(o.Host.Image(), topics, ends, shortfalls)
+	return o.state.Interval(r, delay)
+}
+
+// survey reads the metadata of the named topics, or of all if names is nil. It fails if that comes from
+// another cluster than the mirror's.
+func (o *observer) survey(ctx context.Context, image *metadata.Image, names []string) (source.Observation, error) {
+	if o.connErr != nil {
+		return source.Observation{}, o.connErr
+	}
+	ctx, cancel := o.source.WithTimeout(ctx, roundTimeout)
+	defer cancel()
+	configs, asked := image.Mirror(o.mirror).Configs, o.Clock.Now()
+	c, confirmed, err := o.source.Survey(ctx, names)
+	switch {
+	case err == nil:
+		err = checkSourceIdentity(o.mirror, configs[config.MirrorSourceClusterID], c.ID, image.ClusterID())
+	case ctx.Err() != nil:
+		err = fmt.Errorf("%s did not respond within %s: %w", configs[config.BootstrapServers], roundTimeout, messages.ErrTimedOut)
+	}
+	if err == nil && names == nil {
+		o.explainUnlisted(ctx, image, c, leaderPatience+source.IntervalPerDelay*o.Clock.Now().Sub(asked))
+	}
+	return source.Observation{Cluster: c, Listed: names == nil, Confirmed: confirmed}, err
+}
+
+// explainUnlisted adds the source's errors for the mirrored topics that are missing from its whole list
+// to c. Only a request by name tells a deleted topic from one that the mirror's user may not describe. If
+// that request fails, the topics stay unlisted.
+func (o *observer) explainUnlisted(ctx context.Context, image *metadata.Image, c fetch.Cluster, timeout time.Duration) {
+	var unlisted []string
+	for _, t := range image.TopicsOfMirror(o.mirror) {
+		if _, listed := c.Topics[t.Name]; !listed && t.Desired != messages.DesiredStopped {
+			unlisted = append(unlisted, t.Name)
+		}
+	}
+	if len(unlisted) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
+	defer cancel()
+	named, _, err := o.source.Survey(ctx, unlisted)
+	if err != nil || named.ID != c.ID {
+		return
+	}
+	for _, name := range unlisted {
+		if t := named.Topics[name]; t.Err != nil {
+			c.Topics[name] = t
+		}
+	}
+}
+
+// cover sends the newest round to the partitions' leaders and publishes their answers. Unless all is
+// set, it asks only about the partitions that have not reached that round.
+func (o *observer) cover(ctx context.Context, all bool) {
+	poll, ok := o.state.Poll(o.Host.Image(), o.mirror, all)
+	if !ok {
+		return
+	}
+	o.state.Cover(poll, o.askLeaders(ctx, poll.ByLeader))
+	if ctx.Err() == nil {
+		o.publish(o.state.Rounds)
+	}
+}
+
+// askLeaders sends each node its partitions. The result lacks those for which no answer arrived in time.
+func (o *observer) askLeaders(ctx context.Context, byLeader map[messages.NodeID][]source.ObservedPartition) map[messages.TopicPartition]source.CoveredPartition {
+	ctx, cancel := context.WithTimeoutCause(ctx, leaderPatience, messages.ErrTimedOut)
+	defer cancel()
+	results := make(chan map[messages.TopicPartition]source.CoveredPartition, len(byLeader))
+	for node, led := range byLeader {
+		go func() {
+			answers := make(map[messages.TopicPartition]source.CoveredPartition, len(led))
+			for part := range slices.Chunk(led, coverChunk) {
+				// After an error the partitions stay uncovered, which their window shows.
+				response, _ := o.Cover(ctx, node, CoverRequest{Mirror: o.mirror, SentAt: o.Clock.Now().UnixMilli(), Partitions: part})
+				for i, answer := range response[:min(len(response), len(part))] {
+					if answer != nil {
+						answers[part[i].TopicPartition] = *answer
+					}
+				}
+			}
+			results <- answers
+		}()
+	}
+	all := map[messages.TopicPartition]source.CoveredPartition{}
+	for range byLeader {
+		maps.Copy(all, <-results)
+	}
+	return all
+}
+
+// storeOutage records that the source was lost or regained. It does not wait for the controller.
+func (o *observer) storeOutage(ctx context.Context, storing chan struct{}) {
+	mi := o.Host.Image().Mirror(o.mirror)
+	if mi == nil || ctx.Err() != nil || len(storing) > 0 || !o.Host.Coordinates(o.mirror) {
+		return
+	}
+	outage, due := o.state.OutageToStore(mi.State.Outage, o.Clock.Now())
+	if !due {
+		return
+	}
+	storing <- struct{}{}
+	go func() {
+		defer func() { <-storing }()
+		limited, cancel := context.WithTimeoutCause(ctx, outageWriteTimeout, messages.ErrTimedOut)
+		defer cancel()
+		who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", o.Node), ClientID: "mirror-" + o.mirror}
+		err := o.Host.Submit(limited, who, messages.UpdateMirrorState{Mirror: o.mirror, Outage: &outage}).Failure()
+		if err != nil && ctx.Err() == nil {
+			o.Log.Warn("cannot record that the source was lost or regained; this will be retried", zap.String(messages.FieldMirror, o.mirror), zap.Error(err))
+		}
+	}()
+}

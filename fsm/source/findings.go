@@ -1,0 +1,164 @@
+package source
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"kagami/fetch"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// Checks holds the facts that no listing shows, which the coordinator learns by carrying out a plan. It is immutable.
+type Checks struct {
+	clusterID string
+	listed    bool     // the plan had a listing
+	deleted   []string // confirmed by a list of all topics
+	denied    []string
+	// notStarted has the listed topics that the plan did not create, and tooSmall the partition counts
+	// that it did not reach.
+	notStarted map[string]bool
+	tooSmall   []messages.PartitionCount
+	outcome    Outcome
+}
+
+// Outcome is what came of carrying out a plan.
+type Outcome struct {
+	// StartRefused and GrowRefused say why this cluster has refused new topics or partitions, if it has.
+	StartRefused, GrowRefused string
+	// Reversed says for each topic of [Local.MayBeReversed] whether the source mirrors it from this cluster.
+	Reversed map[string]bool
+}
+
+// MayBeReversed returns the topics that are no risk if the source mirrors them from this cluster, as it
+// does during a failback.
+func (l Local) MayBeReversed(in Described, plan Plan) (names []string) {
+	for _, t := range l.topics() {
+		if t.Desired == messages.DesiredStopped && !t.Stop.Retired {
+			names = append(names, t.Name)
+		}
+	}
+	for _, name := range plan.Conflicts {
+		if l.mayBeOwnCopy(in.Listing.Topics[name]) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// Check returns the checks after a plan has been carried out. l is what the plan was made from, and after
+// is the metadata now. previous may be nil.
+func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.Image, previous *Checks) *Checks {
+	c := &Checks{clusterID: in.ClusterID, listed: in.Listing != nil, notStarted: map[string]bool{}, outcome: outcome}
+	for _, f := range plan.Faults {
+		if f.Hold == messages.HoldTopicMissing {
+			c.deleted = append(c.deleted, f.Topic)
+		}
+	}
+	if previous != nil && in.All == nil && l.LacksTopic(in) {
+		c.deleted = previous.deleted // the source may have just died, and a failover must still report them
+	}
+	for name, t := range in.Topics {
+		if in.Listing == nil || l.Image.Topic(name) != nil || after.Topic(name) != nil {
+			continue
+		}
+		if _, listed := in.Listing.Topics[name]; listed || t.Err == nil {
+			c.notStarted[name] = true
+		}
+		if fetch.IsDenied(t.Err) {
+			c.denied = append(c.denied, name)
+		}
+	}
+	for _, want := range plan.Grow {
+		if t := after.Topic(want.Topic); t != nil && t.Desired == messages.DesiredActive && len(t.Partitions) < int(want.Count) {
+			c.tooSmall = append(c.tooSmall, want)
+		}
+	}
+	return c
+}
+
+// isPending reports whether no plan has been carried out with a listing that the mirror needs.
+func (l Local) isPending(listing *Listing, c *Checks) bool {
+	return c == nil || l.discovers && (!c.listed || listing == nil || listing.ClusterID != c.clusterID)
+}
+
+// isUnchecked reports whether only a further plan can tell what to report about a listed topic.
+func (l Local) isUnchecked(t fetch.SourceTopic, s standing, c *Checks) bool {
+	_, asked := c.outcome.Reversed[t.Name]
+	return s == startable && !c.notStarted[t.Name] || s == conflicting && !asked && l.mayBeOwnCopy(t)
+}
+
+// Findings describes the selected topics and partitions that are not being copied. pending means that some
+// may be missing, because the source's topics have not been compared with the mirror's yet. listing and c may
+// be nil. The caller may modify the result.
+func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding, pending bool) {
+	pending = l.isPending(listing, c)
+	if c == nil || listing != nil && listing.ClusterID != c.clusterID {
+		listing = nil
+	}
+	c = cmp.Or(c, &Checks{})
+	var small []string
+	for _, want := range c.tooSmall {
+		if t := l.Image.Topic(want.Topic); l.follows(t) && len(t.Partitions) < int(want.Count) {
+			small = append(small, t.Name)
+		}
+	}
+	listed := l.selected(listing)
+	notStarted := filter(listed[startable], func(name string) bool { return c.notStarted[name] })
+	conflicts := filter(listed[conflicting], func(name string) bool {
+		reversed, asked := c.outcome.Reversed[name]
+		return asked && !reversed || !l.mayBeOwnCopy(listing.Topics[name])
+	})
+	deleted := filter(c.deleted, func(name string) bool { return l.follows(l.Image.Topic(name)) })
+	denied := filter(c.denied, func(name string) bool { return listing != nil && l.isUnlisted(listing, name) })
+	const seeLog = "see kagami check and the node's log"
+	return slices.Concat(
+		topicFinding(protection.KindMissingPartitions, small, "the source has more partitions than the copy: "+cmp.Or(c.outcome.GrowRefused, seeLog)),
+		topicFinding(protection.KindNotStarted, notStarted, "mirroring could not be started: "+cmp.Or(c.outcome.StartRefused, seeLog)),
+		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept, and is read-only until it is retired"),
+		topicFinding(protection.KindConflict, append(conflicts, listed[replaced]...), "not mirrored, because a local topic has the same name; if applications use the local topic, exclude it, and if it is a stale copy, start it by name"),
+		topicFinding(protection.KindSkipped, listed[skipped], "not mirrored, because of the pattern of an earlier stop; start it with kagami mirror start"),
+		topicFinding(protection.KindDenied, denied, "not mirrored, because the source denies access; kagami check prints the ACLs to grant"),
+		topicFinding(protection.KindDefaultExclude, listed[defaultExcluded], "not mirrored, because "+messages.DefaultExcludeAdvice),
+		stoppedTopics(l.topics(), func(topic string) bool { return c.outcome.Reversed[topic] || l.selector.Exclude.Match(topic) }),
+	), pending
+}
+
+// filter returns a new slice with the names to keep.
+func filter(names []string, keep func(name string) bool) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !keep(name) })
+}
+
+// topicFinding returns a finding about the topics, or none if there are no topics.
+func topicFinding(kind protection.Kind, topics []string, text string) []protection.Finding {
+	if len(topics) == 0 {
+		return nil
+	}
+	return []protection.Finding{{Kind: kind, Risk: kind != protection.KindDefaultExclude, Topics: topics, Text: text}}
+}
+
+// stoppedTopics returns a risk for the stopped topics that are still expected to follow the source, one
+// for each stop request. Topics that are retired, in a handback or exempt do not count.
+func stoppedTopics(topics []*metadata.Topic, exempt func(topic string) bool) (out []protection.Finding) {
+	byTime := map[int64][]string{}
+	for _, t := range topics {
+		if t.Desired != messages.DesiredStopped {
+			continue
+		}
+		if t.Stop.Retired || t.Handback != "" || exempt(t.Name) {
+			continue
+		}
+		byTime[t.Stop.At] = append(byTime[t.Stop.At], t.Name)
+	}
+	for _, at := range slices.Sorted(maps.Keys(byTime)) {
+		f := protection.Finding{Kind: protection.KindStopped, Risk: true, Topics: byTime[at], Text: "mirroring is stopped; records that the source accepts are not copied; after a failover, keep clients away from the source and hand back or fail back, and otherwise run kagami mirror start"}
+		if at != 0 {
+			f.Since = time.UnixMilli(at)
+		}
+		out = append(out, f)
+	}
+	return out
+}

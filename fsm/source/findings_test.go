@@ -1,0 +1,117 @@
+package source
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"kagami/fetch"
+	"kagami/internal/protection"
+)
+
+type findings map[protection.Kind][]string
+
+func findingsOf(l Local, listing *Listing, c *Checks) (findings, bool) {
+	found, pending := l.Findings(listing, c)
+	out := findings{}
+	for _, f := range found {
+		out[f.Kind] = f.Topics
+	}
+	return out, pending
+}
+
+// check makes a plan from the listing and the source's other answers. None of its actions succeeds.
+func check(l Local, listing *Listing, byNameOnly map[string]fetch.SourceTopic, reversed bool) *Checks {
+	in := Described{Topics: byName(), All: listing.Topics, Listing: listing, Coordinator: true}
+	for _, name := range l.Names(listing) {
+		in.Topics[name] = unknownTopic(name)
+		for _, answers := range []map[string]fetch.SourceTopic{listing.Topics, byNameOnly} {
+			if t, ok := answers[name]; ok {
+				in.Topics[name] = t
+			}
+		}
+	}
+	plan, outcome := l.Plan(in), Outcome{Reversed: map[string]bool{}}
+	for _, name := range l.MayBeReversed(in, plan) {
+		outcome.Reversed[name] = reversed
+	}
+	return l.Check(in, plan, outcome, l.Image, nil)
+}
+
+func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
+	topic := func(mirror string) []imageTopic {
+		return []imageTopic{{name: "a", id: idA, mirror: mirror, epochs: []int32{20}}}
+	}
+	same, other := byName(newSourceTopic("a", idA, 0)), byName(newSourceTopic("a", idB, 0))
+	denied := byName(fetch.SourceTopic{Name: "a", Err: &fetch.CodeError{Code: kerr.TopicAuthorizationFailed.Code}})
+	only := func(kind protection.Kind) findings { return findings{kind: {"a"}} }
+	for _, tc := range []struct {
+		name           string
+		local          []imageTopic
+		listed, byName map[string]fetch.SourceTopic
+		reversed       bool
+		want           findings
+		// The operator then changes the local topics or excludes "a", which ends the findings.
+		then    []imageTopic
+		exclude string
+	}{
+		{name: "mirrored", local: topic("m"), listed: same, want: findings{}, then: topic("m")},
+		{name: "on neither cluster", listed: byName(), want: findings{}},
+		{name: "not started", listed: same, want: only(protection.KindNotStarted), then: topic("m")},
+		{name: "denied", listed: byName(), byName: denied, want: only(protection.KindDenied), exclude: "a"},
+		{name: "deleted", local: topic("m"), listed: byName(), want: only(protection.KindDeleted)},
+		{name: "too small", local: topic("m"), listed: byName(newSourceTopic("a", idA, 0, 0)), want: only(protection.KindMissingPartitions)},
+		{name: "conflict, then deleted here", local: topic(""), listed: other, want: only(protection.KindConflict)},
+		{name: "conflict with the same id, then started", local: topic(""), listed: same, want: only(protection.KindConflict), then: topic("m")},
+		{name: "the source's copy of our topic", local: topic(""), listed: same, reversed: true, want: findings{}, then: topic("")},
+		{name: "stopped and mirrored back", local: topic("m.stopped"), listed: same, reversed: true, want: findings{}, then: topic("m.stopped")},
+		{
+			name: "stopped and recreated", local: topic("m.stopped"), listed: other, then: topic("m.stopped"), exclude: "a",
+			want: findings{protection.KindConflict: {"a"}, protection.KindStopped: {"a"}},
+		},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			l, listing := localOf(t, "a", "", tc.local...), &Listing{Topics: tc.listed}
+			checks := check(l, listing, tc.byName, tc.reversed)
+			got, pending := findingsOf(l, listing, checks)
+			require.Equal(t, tc.want, got)
+			require.False(t, pending)
+			got, _ = findingsOf(localOf(t, "a", tc.exclude, tc.then...), listing, checks)
+			require.Empty(t, got)
+		})
+	}
+}
+
+func TestFindingsArePendingUntilAListingOfTheSourceIsChecked(t *testing.T) {
+	for _, tc := range []struct {
+		name, include string
+		listing       *Listing
+		checks        *Checks
+		want          bool
+	}{
+		{name: "no plan", want: true},
+		{name: "no listing is needed", checks: &Checks{}},
+		{name: "no listing", include: ".*", checks: &Checks{listed: true}, want: true},
+		{name: "the plan had none", include: ".*", listing: &Listing{}, checks: &Checks{}, want: true},
+		{name: "another cluster's", include: ".*", listing: &Listing{ClusterID: "former"}, checks: &Checks{listed: true}, want: true},
+		{name: "checked", include: ".*", listing: &Listing{}, checks: &Checks{listed: true}},
+	} {
+		_, pending := findingsOf(localOf(t, tc.include, ""), tc.listing, tc.checks)
+		require.Equal(t, tc.want, pending, tc.name)
+	}
+}
+
+func TestDeletionIsStillReportedIfItCannotBeConfirmedAgain(t *testing.T) {
+	l := localOf(t, "", "", imageTopic{name: "a", id: idA, mirror: "m", epochs: []int32{20}})
+	in := Described{Topics: byName(unknownTopic("a")), Coordinator: true}
+	checks := l.Check(in, l.Plan(in), Outcome{}, l.Image, check(l, &Listing{Topics: byName()}, nil, false))
+	got, _ := findingsOf(l, nil, checks)
+	require.Equal(t, findings{protection.KindDeleted: {"a"}}, got)
+}
+
+func TestListedTopicThatIsGoneByNowIsNotStarted(t *testing.T) {
+	l, listing := localOf(t, ".*", ""), &Listing{Topics: byName(newSourceTopic("a", idA, 0))}
+	require.Equal(t, []string{"a"}, l.Names(listing))
+	require.Empty(t, l.Plan(Described{Topics: byName(unknownTopic("a")), Listing: listing, Coordinator: true}).Discovered)
+}

@@ -1,0 +1,108 @@
+package source
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"kagami/fetch"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// Local is this cluster's side of one mirror, as of one metadata image.
+type Local struct {
+	Mirror   string
+	Image    *metadata.Image
+	selector messages.TopicSelector
+	// includes means that the mirror has include patterns. discovers is also set if a stop has removed them,
+	// because the topics that the mirror then skips must be reported.
+	includes, discovers bool
+}
+
+// NewLocal fails if the image lacks the mirror.
+func NewLocal(image *metadata.Image, mirror string) (Local, error) {
+	mi := image.Mirror(mirror)
+	if mi == nil {
+		return Local{}, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, mirror)
+	}
+	return newLocal(image, mirror, messages.EffectiveTopicPatterns(mi.Configs))
+}
+
+func newLocal(image *metadata.Image, mirror string, patterns messages.TopicPatterns) (Local, error) {
+	selector, err := patterns.Compile()
+	if err != nil {
+		return Local{}, err
+	}
+	includes := len(selector.Include.Items()) > 0
+	return Local{Mirror: mirror, Image: image, selector: selector, includes: includes, discovers: includes || len(patterns.History) > 0}, nil
+}
+
+func (l Local) topics() []*metadata.Topic { return l.Image.TopicsOfMirror(l.Mirror) }
+
+// follows reports whether t is an active or paused topic of the mirror. t may be nil.
+func (l Local) follows(t *metadata.Topic) bool {
+	return t != nil && t.Mirror == l.Mirror && t.Desired != messages.DesiredStopped
+}
+
+// Listing is the newest list of all of the source's topics. It is immutable.
+type Listing struct {
+	ClusterID string
+	At        time.Time
+	Topics    map[string]fetch.SourceTopic
+}
+
+// standing says why a source topic is not being copied. The zero value means that it is, or need not be.
+type standing int8
+
+const (
+	startable       standing = iota + 1 // it is selected and does not exist here
+	conflicting                         // a local topic outside the mirror has its name
+	replaced                            // it is a new topic with the name of a stopped one
+	skipped                             // the pattern of an earlier stop matches it
+	defaultExcluded                     // only the default exclude pattern matches it
+)
+
+// classify is the one rule for what a source topic means to the mirror.
+func (l Local) classify(t fetch.SourceTopic) standing {
+	local := l.Image.Topic(t.Name)
+	switch {
+	case t.Internal || t.Err != nil || len(t.Partitions) == 0 || l.follows(local):
+	case l.selector.Discovers(t.Name):
+		switch {
+		case local == nil:
+			return startable
+		case local.Mirror != l.Mirror:
+			return conflicting // never started automatically, because clients may be using the local topic
+		case !local.IsCopyOf(t.ID):
+			return replaced
+		}
+	case local != nil:
+	case l.selector.SkipsAfterStop(t.Name):
+		return skipped
+	case l.selector.ExcludesOnlyByDefault(t.Name):
+		return defaultExcluded
+	}
+	return 0
+}
+
+// selected returns the sorted names of the listed topics that have a standing, by standing. listing may be nil.
+func (l Local) selected(listing *Listing) map[standing][]string {
+	if listing == nil || !l.discovers {
+		return nil
+	}
+	out := map[standing][]string{}
+	for name, t := range listing.Topics {
+		if s := l.classify(t); s != 0 {
+			out[s] = append(out[s], name)
+		}
+	}
+	for _, names := range out {
+		slices.Sort(names)
+	}
+	return out
+}
+
+// mayBeOwnCopy reports whether a conflicting source topic may be a mirror of the local one, as after a
+// partial failback. Such a topic is protected in the other direction.
+func (l Local) mayBeOwnCopy(t fetch.SourceTopic) bool { return t.ID == l.Image.Topic(t.Name).ID }

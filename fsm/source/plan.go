@@ -1,0 +1,142 @@
+package source
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"kagami/fetch"
+	"kagami/fsm"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// Names returns the topics that the source must describe for a plan: the mirror's active topics, and those
+// that it may have to start. The listing only nominates the latter, because it may be a few seconds old.
+// It is nil on the nodes that do not coordinate the mirror. The result is never nil.
+func (l Local) Names(listing *Listing) []string {
+	names := []string{}
+	for _, t := range l.topics() {
+		if t.Desired == messages.DesiredActive {
+			names = append(names, t.Name)
+		}
+	}
+	if listing == nil {
+		return names
+	}
+	// The source does not list the topics that the mirror's user may not describe.
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(l.selector.Include.Names()))) {
+		if l.isUnlisted(listing, name) {
+			names = append(names, name)
+		}
+	}
+	return append(names, l.selected(listing)[startable]...)
+}
+
+// isUnlisted reports whether the mirror selects a topic that is neither here nor in the listing.
+func (l Local) isUnlisted(listing *Listing, name string) bool {
+	_, listed := listing.Topics[name]
+	return !listed && l.Image.Topic(name) == nil && l.selector.Discovers(name)
+}
+
+// Described is what the source has said about the topics of [Local.Names].
+type Described struct {
+	ClusterID string
+	Topics    map[string]fetch.SourceTopic
+	// All is a list of all source topics that was read after Topics, to confirm a deletion. If it is nil,
+	// no topic counts as deleted.
+	All map[string]fetch.SourceTopic
+	// Listing is the argument of Names, or nil if it is from another cluster. Without it no topic is started.
+	Listing     *Listing
+	Coordinator bool // this node coordinates the mirror
+}
+
+// LacksTopic reports whether the source did not know one of the mirror's topics, so that a plan needs d.All.
+func (l Local) LacksTopic(d Described) bool {
+	return slices.ContainsFunc(l.topics(), func(t *metadata.Topic) bool { return fetch.IsUnknownTopic(d.Topics[t.Name].Err) })
+}
+
+// Fault is a problem with a source topic, such as its deletion, that suspends the mirroring of its partitions.
+type Fault struct {
+	Topic string
+	Hold  messages.Hold
+	Text  string
+}
+
+// Plan lists the actions that follow from a description of the source's topics.
+type Plan struct {
+	Grow       []messages.PartitionCount
+	Discovered []messages.MirrorTopic
+	Identified []messages.StartUpdate // stores the ids that source topics report for the first time
+	Faults     []Fault
+	// Healthy lists the topics that still exist on the source, with the same topic id and at least
+	// as many partitions as the local topic.
+	Healthy   []string
+	Bumps     []messages.EpochBump
+	Conflicts []string // source topics skipped because a local topic has the same name
+}
+
+// Plan compares source and local metadata. Every node detects deleted and recreated topics.
+// The mirror's coordinator also plans topic discovery, partition expansion and epoch bumps.
+func (l Local) Plan(in Described) (plan Plan) {
+	for _, t := range l.topics() {
+		if t.Desired == messages.DesiredActive {
+			plan.addActive(in, t)
+		}
+	}
+	if !in.Coordinator || in.Listing == nil {
+		return plan
+	}
+	for name, t := range in.Topics {
+		if l.classify(t) == startable {
+			plan.Discovered = append(plan.Discovered, messages.MirrorTopic{Name: name, ID: t.ID, NumPartitions: int32(len(t.Partitions))})
+		}
+	}
+	slices.SortFunc(plan.Discovered, func(a, b messages.MirrorTopic) int { return strings.Compare(a.Name, b.Name) })
+	plan.Conflicts = l.selected(in.Listing)[conflicting]
+	return plan
+}
+
+func (plan *Plan) addActive(in Described, t *metadata.Topic) {
+	src, requested := in.Topics[t.Name]
+	switch {
+	case fetch.IsUnknownTopic(src.Err):
+		// A broker with stale metadata also reports a topic as unknown, so the topic counts as
+		// deleted only if the list of all source topics lacks it too.
+		if _, listed := in.All[t.Name]; in.All != nil && !listed {
+			plan.Faults = append(plan.Faults, Fault{Topic: t.Name, Hold: messages.HoldTopicMissing, Text: "the source no longer lists topic " + t.Name})
+		}
+		return
+	case !requested || src.Err != nil:
+		return
+	case !t.IsCopyOf(src.ID):
+		plan.Faults = append(plan.Faults, Fault{Topic: t.Name, Hold: messages.HoldTopicMismatch, Text: fmt.Sprintf(
+			"topic %s was recreated on the source: its id there is %s, here %s",
+			t.Name, src.ID, t.SourceID())})
+		return
+	case len(src.Partitions) < len(t.Partitions):
+		plan.Faults = append(plan.Faults, Fault{Topic: t.Name, Hold: messages.HoldTopicMismatch, Text: fmt.Sprintf(
+			"topic %s has %d partitions here, %d on the source: a mirror topic cannot have more than its source",
+			t.Name, len(t.Partitions), len(src.Partitions))})
+		return
+	}
+	plan.Healthy = append(plan.Healthy, t.Name)
+	if !in.Coordinator {
+		return
+	}
+	if t.SourceID().IsZero() && !src.ID.IsZero() {
+		// The id cannot tell whether this is still the same topic. Each fetcher finds that out by
+		// comparing the logs, as it does for a source without ids.
+		plan.Identified = append(plan.Identified, messages.StartUpdate{Topic: t.Name, SourceID: src.ID})
+	}
+	if len(src.Partitions) > len(t.Partitions) {
+		plan.Grow = append(plan.Grow, messages.PartitionCount{Topic: t.Name, Count: int32(len(src.Partitions))})
+	}
+	for i, p := range t.Partitions {
+		if sourceEpoch := src.Partitions[i].Leader.Epoch; src.Partitions[i].Err == nil && sourceEpoch > p.LeaderEpoch-fsm.BumpThreshold {
+			if target, err := fsm.BumpTarget(sourceEpoch); err == nil {
+				plan.Bumps = append(plan.Bumps, messages.EpochBump{TopicID: t.ID, Partition: int32(i), MinLeaderEpoch: target})
+			}
+		}
+	}
+}
