@@ -13,14 +13,9 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/fetcher"
-	"kagami/actors/mirror/access"
-	"kagami/actors/mirror/groupsync"
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
-	"kagami/internal/clock"
-	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/persistence/metadata"
 )
 
 // Settings holds the node settings that mirrors use. The settings are read on every use, so dynamic
@@ -122,39 +117,18 @@ type Status struct {
 
 // mirrorActor owns one mirror's source connections, metadata refresh and fetchers on this node.
 type mirrorActor struct {
-	name         string
-	node         messages.NodeID
-	host         Host
-	listener     Listener
-	settings     func() Settings
-	secrets      *secrets.Ring               // decrypts the mirror's configs
-	view         *atomic.Pointer[SourceView] // latest source metadata; other goroutines read it through Manager.View
-	fetcherNames *atomic.Pointer[[]string]   // names of the running fetchers; other goroutines read them through Manager.Fetchers
-	failures     *atomic.Int64               // counts the failed metadata refreshes of all mirrors on this node
-	shared       *syncrun.Shared
-	offsets      *groupsync.Sync
-	gate         *groupsync.Gate
-	access       *access.Sync
-	observer     observer // template for the rounds of each connection
-	clock        clock.Clock
-	log          *zap.Logger
-	baseLog      *zap.Logger // logger without the mirror's name, for package fetch, which adds the name itself
-	workers      *sync.WaitGroup
+	Config
+	name     string
+	handle   *mirrorHandle
+	listener Listener
+	failures *atomic.Int64 // counts the failed metadata refreshes of all mirrors on this node
+	log      *zap.Logger
+	baseLog  *zap.Logger // logger without the mirror's name, for package fetch, which adds the name itself
+	workers  *sync.WaitGroup
+	ctx      context.Context //nolint:containedctx // canceled when the actor stops
+	cancel   context.CancelFunc
 
-	ctx        context.Context //nolint:containedctx // canceled when the actor stops
-	cancel     context.CancelFunc
-	configs    map[string]string // mirror configs with which the current source connection was created
-	connection int64             // id of the current source connection; results from earlier connections are dropped
-	// sequence generates ids for connections, fetchers and requests. It outlives the actor, so ids
-	// stay unique across actor restarts.
-	sequence   *atomic.Int64
-	connCtx    context.Context //nolint:containedctx // canceled when the mirror reconnects
-	cancelConn context.CancelFunc
-	source     *fetch.Source
-	syncSource *fetch.Source   // separate connection, so that slow config and ACL requests do not delay refreshes
-	clients    []*fetch.Source // all clients of the source, including those of the offset sync and the rounds
-	config     fetch.Config
-	connErr    error // error from creating the source clients, or nil
+	conn connection
 
 	refreshState taskState
 	cycle        int64 // sequence number of the most recently started metadata refresh
@@ -177,9 +151,7 @@ type mirrorActor struct {
 	syncBegun time.Time // when the latest config and ACL sync started
 	syncCycle int64     // number of the metadata refresh that started the running config and ACL sync
 
-	fetchers      map[fetcher.Key]*fetcherChild // running fetchers, to which partitions can be assigned
-	children      map[int64]*fetcherChild       // all fetchers by id, including those that are stopping
-	assignments   map[messages.TopicPartition]*assignment
+	pool          fetcherPool
 	waiting       map[messages.TopicPartition]*waitingFetch
 	stopWaitTimer func() bool
 }
@@ -189,7 +161,7 @@ func (m *mirrorActor) Receive(c actor.Context) {
 	switch msg := c.Message().(type) {
 	case *actor.Started:
 		m.syncState.request()
-		m.connect()
+		m.connect(c)
 		m.refresh(c, "start")
 		// If this actor has just been restarted, its old fetchers are gone. Tell the partition
 		// actors to request fetching again.
@@ -199,7 +171,7 @@ func (m *mirrorActor) Receive(c actor.Context) {
 	case mirrorChanged:
 		m.onImageChanged(c)
 	case settingsChanged:
-		m.rebalanceFetchers(c)
+		m.pool.rebalanceFetchers(c, m.handle.view.Load())
 		m.scheduleRefresh(c)
 	case mirrorRefreshNow:
 		m.log.Debug("source metadata refresh requested", zap.String("reason", msg.reason))
@@ -225,90 +197,37 @@ func (m *mirrorActor) Receive(c actor.Context) {
 	case unfetchRequest:
 		m.stopFetching(c, msg.tp, c.Sender())
 	case fetcher.Done:
-		m.onFetcherDone(c, msg)
+		m.pool.onFetcherDone(c, msg)
 	case fetcher.Stopped:
-		m.onFetcherStopped(c, msg.ID)
+		m.pool.onFetcherStopped(c, msg.ID)
 	case waitExpired:
 		m.expireWaiting(c)
 	case mirrorThrottle:
-		m.updateThrottle(c, msg.topic)
+		m.pool.updateThrottle(c, msg.topic)
 	case suspectTopic:
 		m.recordSuspectedFault(msg)
 		m.refresh(c, "suspected topic fault")
 	case sourceRequest:
-		c.Respond(sourceResponse{source: m.source, err: m.connErr})
+		c.Respond(sourceResponse{source: m.conn.source, err: m.conn.err})
 	case statusRequest:
 		c.Respond(m.status())
 	}
-}
-
-// connect creates the source clients from the mirror's current configs.
-func (m *mirrorActor) connect() {
-	if m.cancelConn != nil {
-		m.cancelConn()
-	}
-	m.connection = m.nextSequence()
-	m.connCtx, m.cancelConn = context.WithCancel(m.ctx)
-	m.offsets.Disconnected()
-	m.source, m.syncSource, m.configs, m.connErr = nil, nil, nil, nil
-	mi := m.host.Image().Mirror(m.name)
-	if mi == nil {
-		m.connErr = fmt.Errorf("%w: %s", messages.ErrUnknownMirror, m.name)
-		return
-	}
-	m.configs = actors.ConnectionConfigs(mi.Configs)
-	opened, err := metadata.OpenConfigs(m.secrets, messages.ResourceClusterMirror, m.name, mi.Configs)
-	m.connErr = err
-	if err == nil {
-		m.config, m.connErr = fetch.ParseConfig(opened)
-	}
-	clientConfig := fetch.SourceConfig{Source: m.config, Mirror: m.name, Node: m.node, RequestTimeout: m.settings().RequestTimeout, Log: m.baseLog}
-	m.source = m.openClient(clientConfig)
-	m.syncSource = m.openClient(clientConfig)
-	groupSource := m.openClient(clientConfig)
-	clientConfig.Role, clientConfig.Log = "rounds", zap.NewNop() // the client would log an outage once per round
-	rounds := m.observer
-	rounds.source = m.openClient(clientConfig)
-	rounds.connErr = m.connErr
-	// Start the group offset sync even if connecting failed, so that it still reports how stale
-	// the offsets are.
-	linked, offsets, gate := m.connCtx, m.offsets, m.gate
-	m.workers.Go(func() { offsets.Run(linked, groupSource) })
-	m.workers.Go(func() { rounds.run(linked) })
-	m.workers.Go(func() { gate.Run(linked) })
-	if m.connErr != nil {
-		m.log.Error("cannot create a source client from the mirror's configs; the next metadata refresh will retry", zap.Error(m.connErr))
-	}
-}
-
-// openClient returns a new client of the source, or nil once connErr is set.
-func (m *mirrorActor) openClient(config fetch.SourceConfig) *fetch.Source {
-	if m.connErr != nil {
-		return nil
-	}
-	client, err := fetch.NewSource(m.ctx, config)
-	if err != nil {
-		m.connErr = err
-		return nil
-	}
-	m.clients = append(m.clients, client)
-	return client
 }
 
 // onImageChanged handles a change of the mirror or its topics in the cluster metadata. It
 // reconnects to the source if the connection settings changed, and then refreshes the source's
 // metadata.
 func (m *mirrorActor) onImageChanged(c actor.Context) {
-	mi := m.host.Image().Mirror(m.name)
+	mi := m.Host.Image().Mirror(m.name)
 	if mi == nil {
 		return // the mirror was deleted, and the supervisor will stop this actor
 	}
 	m.syncState.request()
-	if now := actors.ConnectionConfigs(mi.Configs); !maps.Equal(now, m.configs) {
+	if now := actors.ConnectionConfigs(mi.Configs); !maps.Equal(now, m.conn.configs) {
 		m.log.Info("mirror connection settings changed, reconnecting")
 		m.reconnect(c)
 	}
-	m.observer.hurry()
+	m.handle.rounds.hurry()
 	m.refresh(c, "metadata")
 }
 
@@ -316,8 +235,8 @@ func (m *mirrorActor) onImageChanged(c actor.Context) {
 // source's before it appends again.
 func (m *mirrorActor) reconnect(c actor.Context) {
 	m.disconnect(c)
-	m.connect()
-	m.view.Store(nil)
+	m.connect(c)
+	m.handle.view.Store(nil)
 	m.listener.Reconnect(m.name)
 }
 
@@ -328,33 +247,8 @@ func (m *mirrorActor) disconnect(c actor.Context) {
 	for tp := range m.waiting {
 		m.failWaiting(c, tp, closed)
 	}
-	for _, p := range m.assignments {
-		m.cancelNextAssignment(c, p)
-	}
-	for _, child := range m.fetchers {
-		m.retireFetcher(c, child, false)
-	}
-	m.cancelConn()
-	m.closeSource()
-}
-
-func (m *mirrorActor) publishFetcherNames() {
-	names := make([]string, 0, len(m.fetchers))
-	for k := range m.fetchers {
-		names = append(names, k.String())
-	}
-	m.fetcherNames.Store(&names)
-}
-
-func (m *mirrorActor) closeSource() {
-	for _, s := range m.clients {
-		m.workers.Go(func() {
-			if err := s.Close(); err != nil {
-				m.log.Warn("cannot close the connection to the source", zap.Error(err))
-			}
-		})
-	}
-	m.source, m.syncSource, m.clients = nil, nil, nil
+	m.pool.retireAll(c)
+	m.conn.close(m.workers, m.log)
 }
 
 // close cancels all background work and fails all pending requests.
@@ -368,14 +262,7 @@ func (m *mirrorActor) close(c actor.Context) {
 	for tp := range m.waiting {
 		m.failWaiting(c, tp, closed)
 	}
-	for _, p := range m.assignments {
-		m.cancelNextAssignment(c, p)
-		m.reply(c, p.target.replyTo, closed)
-		for _, to := range p.removers {
-			m.reply(c, to, closed) // the error makes the partition actor repeat its request to stop fetching
-		}
-	}
-	clear(m.assignments)
+	m.pool.failAll(c, closed)
 	m.cancel()
 	m.timerEpoch++
 	if m.stopTimer != nil {
@@ -384,12 +271,12 @@ func (m *mirrorActor) close(c actor.Context) {
 	if m.stopWaitTimer != nil {
 		m.stopWaitTimer()
 	}
-	m.closeSource()
+	m.conn.close(m.workers, m.log)
 }
 
 func (m *mirrorActor) status() Status {
-	s := Status{Mirror: m.name, LastRefresh: m.lastRefresh, Fetching: len(m.assignments)}
-	if v := m.view.Load(); v != nil {
+	s := Status{Mirror: m.name, LastRefresh: m.lastRefresh, Fetching: len(m.pool.assignments)}
+	if v := m.handle.view.Load(); v != nil {
 		s.ClusterID = v.ClusterID
 	}
 	if m.lastError != nil {

@@ -6,11 +6,9 @@ import (
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
-	"go.uber.org/zap"
 
 	"kagami/actors"
 	"kagami/actors/fetcher"
-	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -43,14 +41,14 @@ type waitExpired struct{}
 func (m *mirrorActor) startFetching(c actor.Context, req fetchRequest, to *actor.PID) {
 	m.failWaiting(c, req.tp, errSuperseded)
 	if err := m.checkCanFetch(); err != nil {
-		m.reply(c, to, err)
+		reply(c, to, err)
 		return
 	}
 	if w, ok := m.resolveTarget(req, to); ok && !m.awaitsConfigs(req) {
-		m.assignToFetcher(c, w)
+		m.pool.assignToFetcher(c, w)
 		return
 	}
-	m.waiting[req.tp] = &waitingFetch{req: req, replyTo: to, cycle: m.cycle + 1, since: m.clock.Now()}
+	m.waiting[req.tp] = &waitingFetch{req: req, replyTo: to, cycle: m.cycle + 1, since: m.Clock.Now()}
 	m.startWaitTimer(c)
 	m.refresh(c, "no leader for "+req.tp.String())
 }
@@ -61,7 +59,7 @@ func (m *mirrorActor) startFetching(c actor.Context, req fetchRequest, to *actor
 // store from which they can be recovered). The request waits for about fetchWaitMax at most,
 // because the source's configs may be unreadable.
 func (m *mirrorActor) awaitsConfigs(req fetchRequest) bool {
-	t := m.host.Image().Topic(req.tp.Topic)
+	t := m.Host.Image().Topic(req.tp.Topic)
 	return req.leader == nil && t != nil && needsFirstSync(t)
 }
 
@@ -72,8 +70,8 @@ func needsFirstSync(t *metadata.Topic) bool {
 // checkCanFetch returns the error that prevents all fetching, or nil.
 func (m *mirrorActor) checkCanFetch() error {
 	switch {
-	case m.connErr != nil:
-		return m.connErr
+	case m.conn.err != nil:
+		return m.conn.err
 	case m.wrongCluster:
 		return m.lastError
 	}
@@ -82,7 +80,7 @@ func (m *mirrorActor) checkCanFetch() error {
 
 // resolveTarget determines which source broker to fetch from. It returns false if that is unknown.
 func (m *mirrorActor) resolveTarget(req fetchRequest, to *actor.PID) (fetchTarget, bool) {
-	view := m.view.Load()
+	view := m.handle.view.Load()
 	leader, id, ok := view.Leader(req.tp)
 	if h := req.leader; h != nil && h.ID != messages.NoNode && (!ok || h.Epoch >= leader.Epoch) {
 		l := *h
@@ -98,14 +96,14 @@ func (m *mirrorActor) startWaitTimer(c actor.Context) {
 	if m.stopWaitTimer != nil {
 		return
 	}
-	m.stopWaitTimer = actors.SendAfter(c, m.clock, fetchWaitMax, waitExpired{})
+	m.stopWaitTimer = actors.SendAfter(c, m.Clock, fetchWaitMax, waitExpired{})
 }
 
 // expireWaiting handles the fetch requests whose wait has timed out. It assigns a partition to a
 // fetcher if its source leader is known, and fails the request otherwise.
 func (m *mirrorActor) expireWaiting(c actor.Context) {
 	m.stopWaitTimer = nil
-	now := m.clock.Now()
+	now := m.Clock.Now()
 	for tp, h := range m.waiting {
 		// All waiting requests share one timer, so the deadline is approximate: when the timer
 		// fires, a request expires if it has waited for at least half of fetchWaitMax.
@@ -114,7 +112,7 @@ func (m *mirrorActor) expireWaiting(c actor.Context) {
 		}
 		if w, ok := m.resolveTarget(h.req, h.replyTo); ok && m.checkCanFetch() == nil {
 			delete(m.waiting, tp)
-			m.assignToFetcher(c, w)
+			m.pool.assignToFetcher(c, w)
 		} else {
 			m.failWaiting(c, tp, fmt.Errorf("%w: %s: the source did not respond in time", actors.ErrLeaderUnknown, tp))
 		}
@@ -137,7 +135,7 @@ func (m *mirrorActor) retryWaiting(c actor.Context, err error) {
 		if w, ok := m.resolveTarget(h.req, h.replyTo); ok {
 			if !m.awaitsConfigs(h.req) {
 				delete(m.waiting, tp)
-				m.assignToFetcher(c, w)
+				m.pool.assignToFetcher(c, w)
 			}
 			continue
 		}
@@ -146,7 +144,7 @@ func (m *mirrorActor) retryWaiting(c actor.Context, err error) {
 		case err != nil:
 			m.failWaiting(c, tp, fmt.Errorf("%w: %s: %w", actors.ErrLeaderUnknown, tp, err))
 		default:
-			m.failWaiting(c, tp, m.view.Load().noLeaderError(tp))
+			m.failWaiting(c, tp, m.handle.view.Load().noLeaderError(tp))
 		}
 	}
 }
@@ -154,7 +152,7 @@ func (m *mirrorActor) retryWaiting(c actor.Context, err error) {
 func (m *mirrorActor) failWaiting(c actor.Context, tp messages.TopicPartition, err error) {
 	if h := m.waiting[tp]; h != nil {
 		delete(m.waiting, tp)
-		m.reply(c, h.replyTo, err)
+		reply(c, h.replyTo, err)
 	}
 }
 
@@ -162,94 +160,39 @@ func (m *mirrorActor) failWaiting(c actor.Context, tp messages.TopicPartition, e
 // running or can start.
 func (m *mirrorActor) stopFetching(c actor.Context, tp messages.TopicPartition, to *actor.PID) {
 	m.failWaiting(c, tp, errSuperseded)
-	p := m.assignments[tp]
-	if p == nil {
-		m.reply(c, to, nil)
-		return
-	}
-	m.cancelNextAssignment(c, p)
-	if p.state != stateRemoving {
-		m.startRemoval(c, p)
-	}
-	if to != nil {
-		p.removers = append(p.removers, to)
-	}
+	m.pool.remove(c, tp, to)
 }
 
-func (m *mirrorActor) reply(c actor.Context, to *actor.PID, err error) {
+// fetchResponse is the response to fetchRequest and unfetchRequest.
+type fetchResponse struct{ err error }
+
+func reply(c actor.Context, to *actor.PID, err error) {
 	if to != nil {
 		c.ActorSystem().Root.Send(to, fetchResponse{err: err})
 	}
 }
 
-// rebalanceFetchers reassigns the partitions whose fetcher number, source leader, leader address,
-// leader epoch or topic id has changed. It also fails the partitions whose metadata is invalid, and stops fetchers
-// that have no partitions.
-func (m *mirrorActor) rebalanceFetchers(c actor.Context) {
-	n := max(1, m.settings().Fetchers)
-	view := m.view.Load()
-	var moves []fetchTarget
-	for tp, p := range m.assignments {
-		if p.state == stateRemoving {
-			continue
-		}
-		if held, ok := errors.AsType[*messages.HoldError](view.partitionError(tp)); ok {
-			p.target.req.notify(fetch.Failed{Err: held}) // the partition then asks to stop fetching
-			continue
-		}
-		w := fetchTarget{req: p.target.req, leader: p.target.leader, id: p.target.id}
-		// Switch to the leader that the source's metadata names. If that leader's epoch is lower
-		// than the one in use, the metadata may be stale, so switch only after the source has
-		// reported a lower epoch for a whole refresh interval.
-		if l, id, known := view.Leader(tp); known && (l.Epoch >= w.leader.Epoch || m.epochRegressed(p, view.At)) {
-			w.leader, w.id, p.regressedSince = l, id, time.Time{}
-		}
-		key := fetcher.Key{Broker: w.leader.ID, Number: messages.FetcherNumber(tp, n)}
-		if key != p.child.key || w.leader != p.target.leader || w.id != p.target.id {
-			moves = append(moves, w)
-		}
-	}
-	if len(moves) > 0 {
-		m.log.Info("reassigning partitions to fetchers", zap.Int("partitions", len(moves)), zap.Int32("fetchers_per_broker", n))
-	}
-	for _, w := range moves {
-		m.assignToFetcher(c, w)
-	}
-	for _, child := range m.fetchers {
-		if child.count == 0 {
-			m.retireFetcher(c, child, false)
-		}
-	}
+// spawnFetcher starts the actor of a fetcher with the settings of the current connection.
+func (m *mirrorActor) spawnFetcher(c actor.Context, child *fetcherChild) *actor.PID {
+	settings := m.Settings()
+	config := settings.Worker
+	config.Source, config.Mirror, config.Node = m.conn.config, m.name, m.Node
+	config.SourceBroker, config.Address, config.Number = child.key.Broker, child.address, child.key.Number
+	config.ClusterID = sourceClusterID(m.handle.view.Load(), m.Host.Image().Mirror(m.name))
+	config.Progress = m.handle.gate
+	config.RequestTimeout, config.Clock, config.Log = settings.RequestTimeout, m.Clock, m.baseLog
+	return c.SpawnPrefix(actors.Props(m.Clock, m.log, fetcher.Producer(m.ctx, child.id, config, m.workers, m.log)), "fetcher-"+child.key.String())
 }
 
-// epochRegressed is called while the source reports a lower leader epoch than the fetcher uses. It
-// reports whether that has lasted for a whole refresh interval. A source broker with stale metadata
-// would have caught up by then, so the topic was recreated or the source was restored from a
-// backup. The fetcher must then switch to the lower epoch. Otherwise the source would reject every
-// fetch, and the mirror would never find out whether the logs have diverged.
-func (m *mirrorActor) epochRegressed(p *assignment, at time.Time) bool {
-	if p.regressedSince.IsZero() {
-		p.regressedSince = at
+// sourceClusterID returns the source's cluster id, or "" if it is unknown. It falls back to the
+// stored id, because a fetch response that names a new leader can start a fetcher before any
+// metadata refresh has finished.
+func sourceClusterID(v *SourceView, mi *metadata.Mirror) string {
+	switch {
+	case v != nil && v.ClusterID != "":
+		return v.ClusterID
+	case mi != nil:
+		return mi.Configs[config.MirrorSourceClusterID]
 	}
-	return at.Sub(p.regressedSince) >= m.settings().Refresh
+	return ""
 }
-
-// updateThrottle passes a topic's current throttle setting to the fetchers of its partitions.
-func (m *mirrorActor) updateThrottle(c actor.Context, topic string) {
-	t := m.host.Image().Topic(topic)
-	if t == nil {
-		return
-	}
-	value := t.Configs[config.MirrorThrottledReplicas]
-	for n := range t.Partitions {
-		p := m.assignments[messages.TopicPartition{Topic: topic, Partition: int32(n)}]
-		if p == nil {
-			continue
-		}
-		now := config.Throttled(value, int32(n), m.node)
-		c.Send(p.child.pid, fetcher.Throttle{Partition: p.target.req.tp, Throttled: now})
-	}
-}
-
-// fetchResponse is the response to fetchRequest and unfetchRequest.
-type fetchResponse struct{ err error }

@@ -56,7 +56,7 @@ type mirrorHandle struct {
 	pid      *actor.PID
 	view     atomic.Pointer[SourceView]
 	fetchers atomic.Pointer[[]string]
-	// sequence generates unique ids for connections, fetchers and requests.
+	// sequence generates ids for connections, fetchers and requests, which stay unique across actor restarts.
 	sequence atomic.Int64
 	offsets  *groupsync.Sync
 	gate     *groupsync.Gate

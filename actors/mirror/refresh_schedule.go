@@ -36,21 +36,21 @@ func (m *mirrorActor) refresh(c actor.Context, reason string) {
 		m.refreshState.request()
 		return
 	}
-	if m.source == nil {
-		m.connect() // creating the source clients failed earlier, so try again
+	if m.conn.source == nil {
+		m.connect(c) // creating the source clients failed earlier, so try again
 	}
 	m.refreshWait, m.refreshNext = append(m.refreshWait, m.refreshNext...), nil
 	m.cycle++
-	if m.source == nil {
-		m.lastError = m.connErr
-		m.replyRefresh(c, refreshResponse{err: m.connErr})
-		m.retryWaiting(c, m.connErr)
+	if m.conn.source == nil {
+		m.lastError = m.conn.err
+		m.replyRefresh(c, refreshResponse{err: m.conn.err})
+		m.retryWaiting(c, m.conn.err)
 		m.scheduleRefresh(c)
 		return
 	}
 	m.refreshState = taskRunning
 	r := m.newRefresher(reason)
-	root, self, connection, cycle, ctx := c.ActorSystem().Root, c.Self(), m.connection, m.cycle, m.connCtx
+	root, self, connection, cycle, ctx := c.ActorSystem().Root, c.Self(), m.conn.id, m.cycle, m.conn.ctx
 	m.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout, fmt.Errorf("the source did not respond in time: %w", messages.ErrTimedOut))
 		defer cancel()
@@ -63,18 +63,18 @@ func (m *mirrorActor) refresh(c actor.Context, reason string) {
 
 func (m *mirrorActor) newRefresher(reason string) refresher {
 	return refresher{
-		mirror: m.name, source: m.source, host: m.host, clock: m.clock, connection: m.configs,
-		log: m.log.With(zap.String("refresh", reason)), loops: m.loopSuspects(), findings: &m.shared.Findings, previous: m.view.Load(),
-		listing: m.observer.listing.Load(),
+		mirror: m.name, source: m.conn.source, host: m.Host, clock: m.Clock, connection: m.conn.configs,
+		log: m.log.With(zap.String("refresh", reason)), loops: m.loopSuspects(), findings: &m.handle.shared.Findings, previous: m.handle.view.Load(),
+		listing: m.handle.rounds.listing.Load(),
 		who:     m.requester(),
 	}
 }
 
 func (m *mirrorActor) requester() messages.Requester {
-	return messages.Requester{Principal: fmt.Sprintf("User:node-%d", m.node), ClientID: "mirror-" + m.name, RequestID: fmt.Sprintf("refresh-%d", m.clock.Now().UnixMilli())}
+	return messages.Requester{Principal: fmt.Sprintf("User:node-%d", m.Node), ClientID: "mirror-" + m.name, RequestID: fmt.Sprintf("refresh-%d", m.Clock.Now().UnixMilli())}
 }
 
-func (m *mirrorActor) scheduleRefresh(c actor.Context) { m.refreshAfter(c, m.settings().Refresh) }
+func (m *mirrorActor) scheduleRefresh(c actor.Context) { m.refreshAfter(c, m.Settings().Refresh) }
 
 func (m *mirrorActor) refreshAfter(c actor.Context, d time.Duration) {
 	m.timerEpoch++
@@ -82,7 +82,7 @@ func (m *mirrorActor) refreshAfter(c actor.Context, d time.Duration) {
 		m.stopTimer()
 	}
 	root, self, epoch := c.ActorSystem().Root, c.Self(), m.timerEpoch
-	m.stopTimer = m.clock.AfterFunc(d, func() { root.Send(self, refreshTick{epoch: epoch}) })
+	m.stopTimer = m.Clock.AfterFunc(d, func() { root.Send(self, refreshTick{epoch: epoch}) })
 }
 
 // onRefreshDone applies the result of a refresh and schedules the next one.
@@ -91,12 +91,12 @@ func (m *mirrorActor) onRefreshDone(c actor.Context, done refreshDone) {
 		return // the result is from before an actor restart
 	}
 	m.refreshState.finish()
-	if done.connection != m.connection {
+	if done.connection != m.conn.id {
 		m.refresh(c, "connection changed")
 		return
 	}
 	r := done.result
-	if old := m.view.Load(); old != nil && r.view != nil && old.ClusterID != "" && r.view.ClusterID != "" && old.ClusterID != r.view.ClusterID {
+	if old := m.handle.view.Load(); old != nil && r.view != nil && old.ClusterID != "" && r.view.ClusterID != "" && old.ClusterID != r.view.ClusterID {
 		m.log.Info("an operator accepted another source cluster, reconnecting", zap.String("source_cluster_id", r.view.ClusterID))
 		m.reconnect(c) // the fetchers expect the previous cluster id
 		m.refresh(c, "source changed")
@@ -133,10 +133,10 @@ func (m *mirrorActor) onRefreshDone(c actor.Context, done refreshDone) {
 
 func (m *mirrorActor) onRefreshSuccess(c actor.Context, r refreshResult) {
 	m.lastRefresh = r.view.At
-	m.view.Store(r.view)
+	m.handle.view.Store(r.view)
 	m.wrongCluster = false
 	healthy := m.reportFaults(r)
-	m.rebalanceFetchers(c)
+	m.pool.rebalanceFetchers(c, m.handle.view.Load())
 	m.listener.Refreshed(m.name, true, healthy)
 	m.replyRefresh(c, refreshResponse{view: r.view})
 	m.startSyncIfDue(c, r)
@@ -158,12 +158,12 @@ func (m *mirrorActor) lookUpSourceMirrors(c actor.Context) {
 		return
 	}
 	m.lookupWait, m.lookupNext = m.lookupNext, nil
-	if m.source == nil {
-		m.replySourceMirrors(c, sourceMirrorsResponse{err: m.connErr})
+	if m.conn.source == nil {
+		m.replySourceMirrors(c, sourceMirrorsResponse{err: m.conn.err})
 		return
 	}
-	source, root, self, connection, ctx := m.source, c.ActorSystem().Root, c.Self(), m.connection, m.connCtx
-	host, name := m.host, m.name
+	source, root, self, connection, ctx := m.conn.source, c.ActorSystem().Root, c.Self(), m.conn.id, m.conn.ctx
+	host, name := m.Host, m.name
 	m.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout, fmt.Errorf("the source did not respond in time: %w", messages.ErrTimedOut))
 		defer cancel()
@@ -189,7 +189,7 @@ func sourceMirrors(ctx context.Context, source *fetch.Source, host Host, name st
 }
 
 func (m *mirrorActor) onSourceMirrorsDone(c actor.Context, done sourceMirrorsDone) {
-	if done.connection != m.connection {
+	if done.connection != m.conn.id {
 		m.lookupNext = append(m.lookupWait, m.lookupNext...)
 		m.lookupWait = nil
 	} else {

@@ -119,12 +119,14 @@ func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
 	log := baseLog.With(zap.String(messages.FieldMirror, name))
 	h.pid = c.SpawnPrefix(actors.Props(config.Clock, log, func() actor.Actor {
 		m := &mirrorActor{
-			name: name, node: config.Node, host: config.Host, listener: s.owner.listener, settings: config.Settings, secrets: config.Secrets,
-			view: &h.view, fetcherNames: &h.fetchers, sequence: &h.sequence, failures: &s.owner.failures, clock: config.Clock, log: log, baseLog: baseLog, workers: &s.owner.workers,
-			fetchers: map[fetcher.Key]*fetcherChild{}, children: map[int64]*fetcherChild{}, assignments: map[messages.TopicPartition]*assignment{},
-			waiting: map[messages.TopicPartition]*waitingFetch{}, suspects: map[string]suspect{}, offsets: h.offsets, gate: h.gate, shared: h.shared, access: h.access,
+			Config: config, name: name, handle: h, listener: s.owner.listener, failures: &s.owner.failures, log: log, baseLog: baseLog, workers: &s.owner.workers,
+			waiting: map[messages.TopicPartition]*waitingFetch{}, suspects: map[string]suspect{},
 		}
-		m.observer = observer{Config: config, roundState: h.rounds, mirror: name, view: &h.view, refresh: func() { s.owner.Client().Refresh(name, "round") }}
+		m.pool = fetcherPool{
+			node: config.Node, image: config.Host.Image, settings: config.Settings, log: log, sequence: &h.sequence, names: &h.fetchers,
+			checkCanFetch: m.checkCanFetch, spawn: m.spawnFetcher,
+			fetchers: map[fetcher.Key]*fetcherChild{}, children: map[int64]*fetcherChild{}, assignments: map[messages.TopicPartition]*assignment{},
+		}
 		m.ctx, m.cancel = context.WithCancel(s.ctx)
 		return m
 	}), "mirror-"+name)

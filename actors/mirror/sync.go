@@ -31,15 +31,15 @@ const syncIntervalMin = time.Second
 // runs in its own goroutine, so that it does not delay the refreshes that partitions wait for.
 func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	run := syncrun.Run{
-		Shared: m.shared, Source: m.source, Connection: m.configs, ClusterID: r.view.ClusterID, Brokers: r.view.Brokers,
+		Shared: m.handle.shared, Source: m.conn.source, Connection: m.conn.configs, ClusterID: r.view.ClusterID, Brokers: r.view.Brokers,
 		Healthy: map[string]struct{}{}, Who: m.requester(), Log: m.log.With(zap.String("refresh", "sync")),
 	}
 	for _, name := range r.healthy {
 		run.Healthy[name] = struct{}{}
 	}
-	m.offsets.Refreshed(run, r.view.LeftOut)
-	now := m.clock.Now()
-	if now.Sub(m.syncBegun) >= m.settings().Refresh {
+	m.handle.offsets.Refreshed(run, r.view.LeftOut)
+	now := m.Clock.Now()
+	if now.Sub(m.syncBegun) >= m.Settings().Refresh {
 		m.syncState.request()
 	}
 	if !m.syncDue() || now.Sub(m.syncBegun) < m.minSyncInterval() {
@@ -49,10 +49,10 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	if m.refreshState == taskDue {
 		m.syncState.request() // the mirror may have gained topics during the refresh, which this sync leaves out
 	}
-	s := syncer{Run: run, host: m.host}
-	s.Source = m.syncSource
-	pass := m.access.Begin(s.Run, m.config.Auth, m.settings().Authorizes)
-	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.connCtx
+	s := syncer{Run: run, host: m.Host}
+	s.Source = m.conn.syncSource
+	pass := m.handle.access.Begin(s.Run, m.conn.config.Auth, m.Settings().Authorizes)
+	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.conn.ctx
 	m.syncCycle = cycle
 	m.workers.Go(func() {
 		s.run(ctx, pass)
@@ -67,7 +67,7 @@ func (m *mirrorActor) onSyncDone(c actor.Context, done syncDone) {
 		return // the result is from before an actor restart
 	}
 	m.syncState.finish()
-	m.shared.Counts.Cycles.Add(1)
+	m.handle.shared.Counts.Cycles.Add(1)
 	if m.syncDue() {
 		m.refreshAfter(c, m.minSyncInterval())
 	}
@@ -75,14 +75,14 @@ func (m *mirrorActor) onSyncDone(c actor.Context, done syncDone) {
 
 // syncDue reports whether a sync has been requested and this node can start it.
 func (m *mirrorActor) syncDue() bool {
-	return m.syncState == taskDue && m.syncSource != nil && m.host.Coordinates(m.name)
+	return m.syncState == taskDue && m.conn.syncSource != nil && m.Host.Coordinates(m.name)
 }
 
 func (m *mirrorActor) minSyncInterval() time.Duration {
-	if slices.ContainsFunc(m.host.Image().TopicsOfMirror(m.name), needsFirstSync) {
+	if slices.ContainsFunc(m.Host.Image().TopicsOfMirror(m.name), needsFirstSync) {
 		return refreshPause // sync soon, because partitions wait for their first config sync before fetching
 	}
-	return min(syncIntervalMin, m.settings().Refresh)
+	return min(syncIntervalMin, m.Settings().Refresh)
 }
 
 // syncer syncs topic configs, and runs the tasks of package access after them.

@@ -67,7 +67,7 @@ func (m *mirrorActor) reportFaults(r refreshResult) map[string]struct{} {
 		delete(m.suspects, topic)
 		healthy[topic] = struct{}{}
 	}
-	image := m.host.Image()
+	image := m.Host.Image()
 	for topic := range m.suspects {
 		if t := image.Topic(topic); t == nil || t.Mirror != m.name || t.Desired == messages.DesiredStopped {
 			delete(m.suspects, topic)
