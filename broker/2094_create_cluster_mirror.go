@@ -7,7 +7,6 @@ package broker
 
 import (
 	"context"
-	"fmt"
 
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -30,9 +29,6 @@ func (s *Server) createMirror(ctx context.Context, r *request, req *wire.CreateC
 	}
 	if err := messages.CheckMirrorName(req.MirrorName); err != nil {
 		return err
-	}
-	if s.image().Mirror(req.MirrorName) != nil {
-		return fmt.Errorf("%w: %q", messages.ErrMirrorExists, req.MirrorName)
 	}
 	cmd := messages.CreateMirror{Name: req.MirrorName, Unprivileged: s.unprivileged(r)}
 	for _, c := range req.Config {

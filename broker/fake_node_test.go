@@ -300,6 +300,9 @@ func (fn *fakeNode) Submit(_ context.Context, who messages.Requester, cmd messag
 			out.Items = append(out.Items, item)
 		}
 	case messages.CreateMirror:
+		if fn.img.Mirror(c.Name) != nil {
+			return messages.Outcome{Err: messages.ErrMirrorExists}
+		}
 		for _, ch := range c.Configs {
 			fn.applyLocked(metadata.ConfigRecord(messages.ResourceClusterMirror, c.Name, ch.Name, ch.Value))
 		}
