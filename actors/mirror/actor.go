@@ -235,6 +235,7 @@ func (m *mirrorActor) onImageChanged(c actor.Context) {
 // source's before it appends again.
 func (m *mirrorActor) reconnect(c actor.Context) {
 	m.disconnect(c)
+	m.handle.rounds.listing.Store(nil) // another user may see other topics
 	m.connect(c)
 	m.handle.view.Store(nil)
 	m.listener.Reconnect(m.name)

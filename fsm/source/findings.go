@@ -107,13 +107,17 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 		}
 	}
 	listed := l.selected(listing)
-	notStarted := filter(listed[startable], func(name string) bool { return c.notStarted[name] })
+	// A topic that leaves or enters the listing may only have lost or gained a permission, so its finding stays
+	// until the next plan.
+	notStarted := filter(slices.Sorted(maps.Keys(c.notStarted)), func(name string) bool {
+		return listing != nil && (l.classify(listing.Topics[name]) == startable || l.isUnlisted(listing, name))
+	})
 	conflicts := filter(listed[conflicting], func(name string) bool {
 		reversed, asked := c.outcome.Reversed[name]
 		return asked && !reversed || !l.mayBeOwnCopy(listing.Topics[name])
 	})
 	deleted := filter(c.deleted, func(name string) bool { return l.follows(l.Image.Topic(name)) })
-	denied := filter(c.denied, func(name string) bool { return listing != nil && l.isUnlisted(listing, name) })
+	denied := filter(c.denied, func(name string) bool { return listing != nil && l.lacks(name) })
 	const seeLog = "see kagami check and the node's log"
 	return slices.Concat(
 		topicFinding(protection.KindMissingPartitions, small, "the source has more partitions than the copy: "+cmp.Or(c.outcome.GrowRefused, seeLog)),

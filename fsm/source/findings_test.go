@@ -83,6 +83,15 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 	}
 }
 
+func TestRiskOutlastsAChangeOfPermissionsUntilTheNextPlan(t *testing.T) {
+	l, hidden, visible := localOf(t, "a", ""), &Listing{Topics: byName()}, &Listing{Topics: byName(newSourceTopic("a", idA, 0))}
+	denied := byName(fetch.SourceTopic{Name: "a", Err: &fetch.CodeError{Code: kerr.TopicAuthorizationFailed.Code}})
+	got, _ := findingsOf(l, visible, check(l, hidden, denied, false))
+	require.Equal(t, findings{protection.KindDenied: {"a"}}, got)
+	got, _ = findingsOf(l, hidden, check(l, visible, nil, false))
+	require.Equal(t, findings{protection.KindNotStarted: {"a"}}, got)
+}
+
 func TestFindingsArePendingUntilAListingOfTheSourceIsChecked(t *testing.T) {
 	for _, tc := range []struct {
 		name, include string

@@ -36,7 +36,12 @@ func (l Local) Names(listing *Listing) []string {
 // isUnlisted reports whether the mirror selects a topic that is neither here nor in the listing.
 func (l Local) isUnlisted(listing *Listing, name string) bool {
 	_, listed := listing.Topics[name]
-	return !listed && l.Image.Topic(name) == nil && l.selector.Discovers(name)
+	return !listed && l.lacks(name)
+}
+
+// lacks reports whether the mirror selects a topic that does not exist here.
+func (l Local) lacks(name string) bool {
+	return l.Image.Topic(name) == nil && l.selector.Discovers(name)
 }
 
 // Described is what the source has said about the topics of [Local.Names].

@@ -115,8 +115,20 @@ func (s *State) Observe(l Local, r Round, o Observation, checks *Checks) (read [
 	s.findAppeared(topics, o.Listed && l.includes)
 	s.since = cmp.Or(s.since, r.Began)
 	s.Newest, s.Topics, s.Unconfirmed, s.Err, s.UnreachableSince = r.Began, topics, !o.Confirmed, nil, time.Time{}
-	due := s.findMissing(l, cmp.Or(checks, &Checks{}))
-	return s.currentTopics(l, r.Refresh), act || due
+	checks = cmp.Or(checks, &Checks{})
+	due := s.findMissing(l, checks)
+	return s.currentTopics(l, r.Refresh), act || due || s.contradicts(checks)
+}
+
+// contradicts reports whether the source has a topic again that was deleted, or no longer lists one that could
+// not be started.
+func (s *State) contradicts(c *Checks) bool {
+	for name := range c.notStarted {
+		if _, listed := s.Topics[name]; s.listedAll && !listed {
+			return true
+		}
+	}
+	return slices.ContainsFunc(c.deleted, func(name string) bool { return len(s.Topics[name].Partitions) > 0 })
 }
 
 // Interval returns the time from the start of a recorded round to the next. delay is how long the source

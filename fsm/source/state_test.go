@@ -88,6 +88,8 @@ func TestRoundAsksForAPlanOnlyIfThereIsSomethingToDo(t *testing.T) {
 		{"back", 33, byName(a), done, true},
 		{"a topic is lost", 34, byName(unknownTopic("a")), done, true},
 		{"it stays lost", 35, byName(unknownTopic("a")), done, false},
+		{"it is back after its deletion was confirmed", 36, byName(a), &Checks{listed: true, deleted: []string{"a"}}, true},
+		{"a topic that cannot be started is no longer listed", 37, byName(a), &Checks{listed: true, notStarted: map[string]bool{"new": true}}, true},
 	} {
 		if step.source == nil {
 			s.Fail(roundAt(step.second), messages.ErrTimedOut)
