@@ -48,7 +48,8 @@ type Checker struct {
 	// GiveUp is called when only a new process can make the node work again.
 	GiveUp func(error)
 
-	pending chan error   // the result of the call of JetStream that is in progress, or nil
+	pending chan error // the result of the call of JetStream that is in progress, or nil
+	calls   sync.WaitGroup
 	broken  int          // see brokenChecksMax
 	stalls  [2]time.Time // when the two latest stalls ended, the latest last
 
@@ -77,9 +78,7 @@ func (c *Checker) Run(ctx context.Context) {
 	for again := true; again; again = c.Clock.Sleep(ctx, c.Interval) == nil {
 		c.check(ctx)
 	}
-	if c.pending != nil {
-		_ = <-c.pending // the server must not be closed during the call
-	}
+	c.calls.Wait() // the server must not be closed during a call
 }
 
 func (c *Checker) check(ctx context.Context) {
@@ -161,7 +160,7 @@ func (c *Checker) callJetStream(ctx context.Context) error {
 	if c.pending == nil {
 		result := make(chan error, 1)
 		c.pending = result
-		go func() { result <- c.JetStream() }()
+		c.calls.Go(func() { result <- c.JetStream() })
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

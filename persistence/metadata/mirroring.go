@@ -57,7 +57,7 @@ func (b *builder) setTopicStart(r *wire.TopicStartRecord) error {
 		OffsetsPending: r.OffsetsPending, LastEpochs: nilIfEmpty(r.LastEpochs), Offsets: nilIfEmpty(r.StartOffsets),
 	}
 	if r.HasSourceTopicID {
-		t.Start.SourceID = new(messages.TopicID(r.SourceTopicID))
+		t.Start.SourceID = new(r.SourceTopicID)
 	}
 	return nil
 }
