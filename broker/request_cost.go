@@ -8,6 +8,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/messages/wire"
 )
 
 // The cost of a request estimates the memory, in bytes, for decoding it, handling it and building the
@@ -30,12 +32,7 @@ var errRequestTooLarge = errors.New("the request has too many elements or too mu
 // error wraps errRequestTooLarge if the cost exceeds requestCostMax, and errFrameMalformed if the
 // body is truncated.
 func requestCost(a *api, version int16, clientID string, body []byte) (int, error) {
-	l := a.layout(version)
-	s := costScanner{r: kbin.Reader{Src: body}, flexible: l.flexible}
-	if a.key == kmsg.DescribeConfigs.Int16() || a.key == kmsg.CreateTopics.Int16() {
-		s.topLevelCost = configListCost
-	}
-	s.scanStruct(l.fields, int64(len(clientID)))
+	s := scanRequest(a, version, clientID, body)
 	switch {
 	case s.cost > requestCostMax:
 		return 0, fmt.Errorf("%w: handling it would take more than %d MiB; split it into smaller requests", errRequestTooLarge, requestCostMax>>20)
@@ -45,13 +42,24 @@ func requestCost(a *api, version int16, clientID string, body []byte) (int, erro
 	return int(s.cost), nil
 }
 
+func scanRequest(a *api, version int16, clientID string, body []byte) costScanner {
+	l := a.layout(version)
+	s := costScanner{r: kbin.Reader{Src: body}, flexible: l.flexible, tagsAreArrays: a.key == wire.KeyListClusterMirrors}
+	if a.key == kmsg.DescribeConfigs.Int16() || a.key == kmsg.CreateTopics.Int16() {
+		s.topLevelCost = configListCost
+	}
+	s.scanStruct(l.fields, int64(len(clientID)))
+	return s
+}
+
 // costScanner adds up the cost of a request. It stops early once that exceeds requestCostMax.
 type costScanner struct {
-	r            kbin.Reader
-	flexible     bool
-	topLevelCost int64 // added for each element of an array that is not inside another
-	depth        int   // number of enclosing arrays
-	items, cost  int64
+	r             kbin.Reader
+	flexible      bool
+	topLevelCost  int64 // added for each element of an array that is not inside another
+	tagsAreArrays bool  // the elements of a tagged field can be shorter than tagBytesPerItem
+	depth         int   // number of enclosing arrays
+	items, cost   int64
 }
 
 func (s *costScanner) ok() bool { return s.r.Ok() && s.cost <= requestCostMax }
@@ -72,7 +80,13 @@ func (s *costScanner) scanStruct(fields []fieldLayout, text int64) {
 	}
 	for n := s.r.Uvarint(); n > 0 && s.ok(); n-- {
 		s.r.Uvarint()
-		s.cost += itemCost * int64(1+len(s.r.Span(int(s.r.Uvarint())))/tagBytesPerItem)
+		content := s.r.Span(int(s.r.Uvarint()))
+		items := int64(len(content) / tagBytesPerItem)
+		if s.tagsAreArrays {
+			declared, _ := kbin.Uvarint(content)
+			items = max(items, min(int64(declared), int64(len(content))))
+		}
+		s.cost += itemCost * (1 + items)
 	}
 }
 

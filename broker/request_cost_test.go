@@ -66,9 +66,7 @@ func TestLayoutMatchesEveryRequestVersion(t *testing.T) {
 		for version := a.min; version <= a.max; version++ {
 			for _, req := range []kmsg.Request{a.newRequest(version), filledRequest(&a, version, 1), filledRequest(&a, version, 3)} {
 				body := req.AppendTo(nil)
-				s := costScanner{flexible: req.IsFlexible()}
-				s.r.Src = body
-				s.scanStruct(a.layout(version).fields, 0)
+				s := scanRequest(&a, version, "", body)
 				require.True(t, s.r.Ok() && len(s.r.Src) == 0, "%s version %d: %d bytes are left", a.name, version, len(s.r.Src))
 
 				decoded, elements := a.newRequest(version), 0
