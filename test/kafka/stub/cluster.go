@@ -16,6 +16,7 @@ import (
 	"kagami/internal/network"
 	"kagami/internal/ports"
 	"kagami/messages/wire"
+	"kagami/test/testkit"
 )
 
 // Options configures [Start].
@@ -309,8 +310,11 @@ func (b *Broker) Down() {
 	b.Disconnect()
 }
 
-// Up resumes listening on the same address.
-func (b *Broker) Up() error { return b.listen(b.Address()) }
+// Up resumes listening on the same address. It waits for the port, because a child process that another test
+// is starting holds the closed listener for a moment.
+func (b *Broker) Up() error {
+	return testkit.Poll(context.Background(), func() error { return b.listen(b.Address()) })
+}
 
 func (b *Broker) listen(address string) error {
 	l, err := network.Listen(context.Background(), "tcp", address)
