@@ -93,7 +93,7 @@ type term struct {
 	recheckedAt time.Time
 	lives       map[string]life // by topic
 
-	// These are set anew by each step.
+	// Each step sets these again.
 	image     *metadata.Image
 	rounds    *source.Rounds
 	selector  messages.TopicSelector

@@ -37,7 +37,7 @@ type log struct {
 	resolved []*run
 	offsets  map[string]Commit // the latest final commit of each transactional group on this partition
 
-	// The remaining fields are computed anew for each cut.
+	// The remaining fields are recomputed for each cut.
 	cutEnd int64
 	stable int64 // the first offset of the earliest open or excluded run, or cutEnd
 	holder *log  // the log whose missing records keep the cut from advancing here

@@ -169,7 +169,7 @@ type copySession struct {
 	from *node // The only node that may supply chunks, or nil for any.
 }
 
-// chunk is a part of a peer's log on its way to the replica r. It implements catchup.ChunkWriter.
+// chunk is a part of a peer's log in flight to the replica r. It implements catchup.ChunkWriter.
 type chunk struct {
 	catchup.Chunk
 	r       *replica
