@@ -31,7 +31,7 @@ const syncIntervalMin = time.Second
 // runs in its own goroutine, so that it does not delay the refreshes that partitions wait for.
 func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	run := syncrun.Run{
-		Shared: m.handle.shared, Source: m.conn.source, Connection: m.conn.configs, ClusterID: r.view.ClusterID, Brokers: r.view.Brokers,
+		Shared: m.handle.shared, Source: m.conn.source, Connection: m.conn.configs, Login: m.conn.config, ClusterID: r.view.ClusterID, Brokers: r.view.Brokers,
 		Healthy: map[string]struct{}{}, Who: m.requester(), Log: m.log.With(zap.String("refresh", "sync")),
 	}
 	for _, name := range r.healthy {
@@ -51,7 +51,7 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	}
 	s := syncer{Run: run, host: m.Host}
 	s.Source = m.conn.syncSource
-	pass := m.handle.access.Begin(s.Run, m.conn.config.Auth, m.Settings().Authorizes)
+	pass := m.handle.access.Begin(s.Run, m.Settings().Authorizes)
 	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.conn.ctx
 	m.syncCycle = cycle
 	m.workers.Go(func() {

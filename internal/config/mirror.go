@@ -22,6 +22,7 @@ const (
 	MirrorLogStartFollow         = "mirror.log.start.follow"
 	MirrorConsistentPoint        = "mirror.consistent.point"
 	MirrorProgressTopics         = "mirror.progress.topics"
+	MirrorChecksWaived           = "mirror.checks.waived"
 
 	// MirrorStartPosition is StartEarliest, StartLatest or a time. It has no effect after the mirror's first start.
 	MirrorStartPosition = "mirror.start.position"
@@ -110,7 +111,7 @@ func ReconnectNeeded(key string) bool {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorACLBlockedBy, MirrorSourceClusterID,
 		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval, MirrorTopicsHistory, MirrorHandbackConfig:
 		return false
-	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorLastDrill:
+	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorLastDrill, MirrorChecksWaived:
 		return false
 	}
 	return !ImportsUsers(key)
@@ -210,6 +211,8 @@ func mirrorFilterDefs() []Def {
 		{Name: MirrorLastDrill, Type: TypeString, check: drillResult(), Doc: "When the latest drill ran, and its result. kagami drill sets it, and kagami status shows it."},
 		{Name: MirrorProgressTopics, Type: TypeList, Default: new(`(?i).*connect.*offsets?([-_.].*)?,mm2-offsets[.].*,mirrormaker2-cluster-offsets`), check: regexList(),
 			Doc: "Mirrored topics that record how far an application has come, such as the offset topics of Kafka Connect. Their records are copied only after everything that the source's other topics had at that time, so that a failover skips no work."},
+		{Name: MirrorChecksWaived, Type: TypeList, Default: new(""),
+			Doc: "Risks that an operator has accepted, which then count as notes. Each is a name that kagami check prints, optionally followed by a colon and one topic or group. kagami waive changes it."},
 		{Name: MirrorHandbackConfig, Type: TypePassword, Change: ChangeNever, Internal: true, Doc: "Settings of the running handback."},
 		{Name: MirrorSourceClusterID, Type: TypeString,
 			Doc: "ID of the source cluster, recorded on first contact to detect a replaced source. Set it to accept a cluster that was rebuilt at the same address. It is cleared when a connection setting changes."},

@@ -76,6 +76,11 @@ type Finding struct {
 	// Text says what is wrong and how to resolve it, without a capital or a final period. It must not
 	// name topics or groups.
 	Text string `json:"text"`
+	// Fix is longer advice in full sentences, such as the command that grants a permission. It may name anything, and
+	// only a client with ALTER on the mirror receives it.
+	Fix string `json:"fix,omitempty"`
+	// Event tells one occurrence from the next, if the finding reports something that has happened. A waiver must name it.
+	Event string `json:"event,omitempty"`
 	// GenericText is set if Text names users or ACLs. It replaces Text for a client that may not describe
 	// the cluster.
 	GenericText string `json:"-"`

@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 
 	"kagami/actors/mirror/syncrun"
-	"kagami/fetch/auth"
 	"kagami/fetch/target"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
@@ -44,15 +43,13 @@ func (s *Sync) ComparingUsers() bool { return s.comparing.Load() }
 type Pass struct {
 	syncrun.Run
 	state      *Sync
-	login      auth.Config
 	authorizes bool
 }
 
-// Begin starts a pass, which the caller must end. login is that of the connection to the source, and
-// authorizes means that this cluster has an authorizer.
-func (s *Sync) Begin(run syncrun.Run, login auth.Config, authorizes bool) *Pass {
-	s.comparing.Store(login.Mechanism != "" && !s.compared.Load())
-	return &Pass{Run: run, state: s, login: login, authorizes: authorizes}
+// Begin starts a pass, which the caller must end. authorizes means that this cluster has an authorizer.
+func (s *Sync) Begin(run syncrun.Run, authorizes bool) *Pass {
+	s.comparing.Store(run.Login.Auth.Mechanism != "" && !s.compared.Load())
+	return &Pass{Run: run, state: s, authorizes: authorizes}
 }
 
 // End ends the pass, whether or not all of its tasks have run.

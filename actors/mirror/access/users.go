@@ -104,7 +104,7 @@ func (s *Pass) SyncUsers(ctx context.Context) error {
 	}
 	defer s.state.comparing.Store(false)
 	defer s.state.compared.Store(true)
-	q := UserQuery{Source: s.Source, Configs: mi.Configs, Own: s.login.User}
+	q := UserQuery{Source: s.Source, Configs: mi.Configs, Own: s.Login.Auth.User}
 	for _, t := range image.TopicsOfMirror(s.Mirror) {
 		if t.Desired != messages.DesiredStopped {
 			q.Topics = append(q.Topics, t.Name)
@@ -125,7 +125,7 @@ func (s *Pass) SyncUsers(ctx context.Context) error {
 	}
 	switch {
 	case fetch.IsConnection(err):
-	case errors.Is(err, fetch.ErrUnsupported) && s.login.Mechanism == "":
+	case errors.Is(err, fetch.ErrUnsupported) && s.Login.Auth.Mechanism == "":
 		err = nil // nothing suggests that this old source has users
 	case err != nil:
 		notes, err = append(notes, unreadable("the source's SCRAM users cannot be compared with this cluster's", err, "grant DESCRIBE on the source cluster, or make sure that the applications can log in here")...), nil

@@ -61,6 +61,7 @@ type Run struct {
 	*Shared
 	Source     *fetch.Source
 	Connection map[string]string // the connection configs with which Source was created
+	Login      fetch.Config      // the same, parsed and with its secrets
 	ClusterID  string            // of the source
 	Brokers    []fetch.Broker    // of the source
 	// Healthy has the topics that the latest metadata refresh found on the source, neither deleted
