@@ -89,6 +89,9 @@ func (s *Server) encodeReport(r *request, mirror string) []byte {
 		if f.GenericText != "" && !s.allowedCluster(r, OpDescribe) {
 			f.Text = f.GenericText
 		}
+		if f.Fix != "" && !s.allowed(r, OpAlter, KindClusterMirror, mirror) {
+			f.Fix = ""
+		}
 		named := len(f.Topics) + len(f.Groups)
 		f.Topics = slices.DeleteFunc(f.Topics, func(topic string) bool {
 			t := image.Topic(topic)

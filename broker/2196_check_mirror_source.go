@@ -28,7 +28,7 @@ func (s *Server) handleCheckMirrorSource(ctx context.Context, r *request) reply 
 		resp.Nodes = append(resp.Nodes, int32(n.ID))
 	}
 	for _, f := range findings {
-		resp.Findings = append(resp.Findings, wire.CheckMirrorSourceResponseFinding{Check: f.Check, Status: string(f.Status), Message: f.Message, Fix: f.Fix})
+		resp.Findings = append(resp.Findings, wire.CheckMirrorSourceResponseFinding{Check: f.Check, Status: string(f.Status), Message: f.Message, Fix: f.Fix, Kind: f.Kind, Waiver: f.Waiver})
 	}
 	return respond(resp)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -17,11 +18,12 @@ import (
 // Finding is a result of [Client.CheckMirrorSource] and the nodes that reported it.
 type Finding struct {
 	messages.Finding
-	Nodes []int32 `json:"nodes"`
+	Nodes []int32 `json:"nodes,omitempty"` // empty for a result of the mirror's status
 }
 
 // CheckMirrorSource makes every node test whether it can mirror from a source, and merges equal
-// findings. A node that does not respond yields a failed finding. The call requires ALTER on the
+// findings. Unless check names configs or topics, the results of the list of checks are those of
+// [Client.Status], after the mirror has run them again. The call requires ALTER on the
 // mirror, or CREATE if check.Configs is set.
 func (c *Client) CheckMirrorSource(ctx context.Context, check messages.SourceCheck) ([]Finding, error) {
 	meta, err := kadm.NewClient(c.kgo).BrokerMetadata(ctx)
@@ -61,9 +63,32 @@ func (c *Client) CheckMirrorSource(ctx context.Context, check messages.SourceChe
 			findings = addFinding(findings, missing, node)
 		default:
 			for _, f := range responses[i].Findings {
-				findings = addFinding(findings, messages.Finding{Check: f.Check, Status: messages.CheckStatus(f.Status), Message: f.Message, Fix: f.Fix}, node)
+				findings = addFinding(findings, messages.Finding{Check: f.Check, Status: messages.CheckStatus(f.Status), Message: f.Message, Fix: f.Fix, Kind: f.Kind, Waiver: f.Waiver}, node)
 			}
 		}
+	}
+	previewed := slices.ContainsFunc(findings, func(f Finding) bool { return f.Check == string(protection.CheckTopics) })
+	if previewed || check.ConnectionOnly {
+		return findings, nil
+	}
+	return c.addStatusResults(ctx, check.Mirror, findings)
+}
+
+// addStatusResults appends the results of a mirror's own checks, which its coordinator has just run.
+func (c *Client) addStatusResults(ctx context.Context, mirror string, findings []Finding) ([]Finding, error) {
+	all, _ := messages.CompilePatterns([]string{".*"})
+	mirrors, err := c.Status(ctx, mirror, all)
+	if err != nil {
+		return nil, err
+	}
+	for i, f := range findings {
+		// The status says whether the mirror depends on a node or a broker that is down.
+		if f.Status == messages.CheckFailed && (f.Check == "nodes" || f.Check == "connection") && mirrors[0].Status != protection.AtRisk {
+			findings[i].Status = messages.CheckWarning
+		}
+	}
+	for _, row := range mirrors[0].view.Results() {
+		findings = append(findings, Finding{Finding: row})
 	}
 	return findings, nil
 }

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -44,7 +46,8 @@ type MirrorStatus struct {
 	Name   string `json:"mirror"`
 	Source string `json:"source"` // the source's bootstrap.servers
 	Exposure
-	OffsetsAgeMillis int64 `json:"groupOffsetsAgeMs"` // time since group offsets were last copied, or -1
+	Situation        protection.Situation `json:"situation"`
+	OffsetsAgeMillis int64                `json:"groupOffsetsAgeMs"` // time since group offsets were last copied, or -1
 	// Findings are the risks and notes that concern the selected topics or the whole mirror.
 	Findings []protection.Finding `json:"findings"`
 	Topics   []TopicStatus        `json:"topics"` // sorted by name
@@ -64,7 +67,12 @@ type MirrorStatus struct {
 
 	SourceClusterID string               `json:"sourceClusterId"`
 	Details         []DescribedPartition `json:"-"` // sorted by topic and partition
+
+	view protection.View
 }
+
+// Advise sets m.Situation, with commands that use conn. [Client.Status] uses the client's seed brokers and no config file.
+func (m *MirrorStatus) Advise(conn protection.Connection) { m.Situation = m.view.Situation(conn) }
 
 // RollsBack counts, by selected topic, the committed records that a failover would make unreadable. It omits the topics
 // with none, and is -1 for a topic whose count is not known.
@@ -118,12 +126,15 @@ func (c *Client) Status(ctx context.Context, name string, topics *messages.Patte
 	if len(out) != len(names) {
 		return nil, errors.New("the response lacks a mirror; repeat the command")
 	}
-	if pattern := UnusedPattern(out, topics); pattern != "" {
-		for i := range out {
-			if m := &out[i]; m.Status != protection.AtRisk {
-				m.Status, m.Reason = protection.AtRisk, fmt.Sprintf("no mirrored topic matches %q", pattern)
-			}
+	unused := UnusedPattern(out, topics)
+	seeds, _ := c.kgo.OptValue(kgo.SeedBrokers).([]string)
+	for i := range out {
+		m := &out[i]
+		if unused != "" && m.Status != protection.AtRisk {
+			m.view.Summary.Risk = fmt.Sprintf("no mirrored topic matches %q", unused)
+			m.Status, m.Reason = protection.AtRisk, m.view.Summary.Risk
 		}
+		m.Advise(protection.Connection{Bootstrap: messages.FormatList(seeds)})
 	}
 	return out, nil
 }
@@ -145,9 +156,10 @@ func UnusedPattern(mirrors []MirrorStatus, topics *messages.Patterns) string {
 func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) MirrorStatus {
 	m := MirrorStatus{Name: l.Name, Source: l.SourceBootstrap, SourceClusterID: l.SourceClusterID, OffsetsAgeMillis: -1, DiskWarnings: d.DiskWarnings, Topics: []TopicStatus{}, Findings: []protection.Finding{}}
 	m.NodeWarnings = d.NodeWarnings
+	m.view = protection.View{Mirror: l.Name, Source: l.SourceBootstrap, States: map[string]int{}}
 	report := d.Report
 	if !slices.Contains(topics.Items(), ".*") { // a selection drops the risks whose topics are hidden from the user
-		report = report.Select(topics.Match)
+		report, m.view.Selection = report.Select(topics.Match), messages.FormatList(topics.Items())
 	}
 	if report != nil {
 		m.OffsetsAgeMillis, m.Findings = millis(report.OffsetsAge), append(m.Findings, report.Findings...)
@@ -166,6 +178,7 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 			var lag int64
 			for _, p := range partitions {
 				sum.Add(messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}, p.Protection)
+				m.view.States[p.State]++
 				if p.Protection.Level != protection.FailedOver {
 					lag += max(0, p.SeenLag)
 				}
@@ -184,6 +197,7 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 	total.AddMirror(report)
 	m.PointsUnknown = total.Transactional && (report == nil || report.PointsUnknown)
 	m.Exposure = exposure(total, lastKnownLag)
+	m.view.Summary, m.view.Report = total, report
 	return m
 }
 

@@ -35,6 +35,8 @@ var (
 	ErrMirrorMoving = errors.New("no source broker currently reports the state of the mirrored partition")
 	// ErrOtherCluster means that a source broker's address now leads to a different cluster.
 	ErrOtherCluster = errors.New("the broker belongs to another cluster, not to the mirror's source")
+	// ErrWrongCluster means that the cluster at the source's address does not have the stored cluster id.
+	ErrWrongCluster = errors.New("not the source of this mirror")
 	// ErrClosed means that the Worker or Source has been closed.
 	ErrClosed = errors.New("the fetcher or source connection is closed")
 )
@@ -123,6 +125,11 @@ func IsConnection(err error) bool {
 	}
 	_, isConn := errors.AsType[*ConnectionError](err)
 	return isConn
+}
+
+// IsLoginFailure reports whether err is a failure of TLS or authentication, which does not mean that the source is down.
+func IsLoginFailure(err error) bool {
+	return auth.IsFailure(err) || auth.Advice(err) != "" || errors.Is(err, messages.ErrInvalidConfig)
 }
 
 // ConnectionError means that a request to the source received no response.

@@ -299,6 +299,11 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 	}
 }
 
+// SupportsMirroring reports whether a broker implements KIP-1279.
+func (s *Source) SupportsMirroring(ctx context.Context, b Broker) (bool, error) {
+	return s.supportsAPI(ctx, redialingBroker{s.client.Broker(int(b.ID))}, b, wire.KeyDescribeClusterMirrors)
+}
+
 // supportsAPI checks with ApiVersions whether a broker supports an API key. kgo's error for an
 // unsupported request is not exported, so it cannot be used for this.
 func (s *Source) supportsAPI(ctx context.Context, broker kmsg.Requestor, b Broker, key int16) (bool, error) {

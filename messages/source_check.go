@@ -8,7 +8,7 @@ type SourceCheck struct {
 	// sent to an address of its choice.
 	Configs map[string]string
 	// Topics holds the patterns of the topics to test. If it is empty, the mirror's topics and
-	// patterns apply, or all topics if the mirror has neither.
+	// patterns apply, or all topics if it has neither.
 	Topics []string
 	// ConnectionOnly skips the checks of permissions, topics and disk space.
 	ConnectionOnly bool
@@ -18,17 +18,20 @@ type SourceCheck struct {
 type CheckStatus string
 
 // These are the values of CheckStatus. CheckWarning means that mirroring works, but may not do all
-// that the operator expects.
+// that the operator expects. CheckNotRun has not passed, like CheckFailed.
 const (
 	CheckOK      CheckStatus = "ok"
 	CheckWarning CheckStatus = "warning"
 	CheckFailed  CheckStatus = "failed"
+	CheckNotRun  CheckStatus = "not run"
 )
 
 // Finding is one result of a [SourceCheck].
 type Finding struct {
-	Check   string      `json:"check"` // what was tested, such as "tls" or "disk"
+	Check   string      `json:"check"`          // what was tested, such as "tls" or "disk"
+	Kind    string      `json:"kind,omitempty"` // of the risk or note, as in "kagami status"
 	Status  CheckStatus `json:"status"`
 	Message string      `json:"message"`
-	Fix     string      `json:"fix,omitempty"` // advice on how to solve the problem; empty if Status is CheckOK
+	Fix     string      `json:"fix,omitempty"`    // advice on how to solve the problem, unless Message has it
+	Waiver  string      `json:"waiver,omitempty"` // the arguments of "kagami waive" that accept this failure, if it can be waived
 }

@@ -10,12 +10,23 @@ type TopicStop struct {
 	Consistent bool
 }
 
-// SourceOutage describes a source that does not respond. It is stored until the source is back, so that
+// SourceOutage describes a source that cannot be read. It is stored until the source is back, so that
 // it appears in the audit trail and outlasts a change of the coordinator.
 type SourceOutage struct {
 	Since int64 // milliseconds since 1970
+	Cause OutageCause
 	Error string
 }
+
+// OutageCause tells a lost source from one that may still take writes. Its values are stored.
+type OutageCause int8
+
+// The causes of an outage.
+const (
+	OutageDown     OutageCause = iota // no broker responds
+	OutageRefused                     // TLS or authentication fails, or the mirror's settings are unusable
+	OutageReplaced                    // another cluster responds
+)
 
 // Down reports whether there is an outage. The zero value means that there is none.
 func (o SourceOutage) Down() bool { return o != SourceOutage{} }

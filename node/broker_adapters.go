@@ -60,6 +60,7 @@ func (p brokerPlanner) CheckSource(ctx context.Context, request messages.SourceC
 		ID: cfg.NodeID, Image: image, Settings: config.BrokerValues(image.BrokerConfig(cfg.NodeID), cfg.static), Secrets: cfg.secrets,
 		Static: cfg.static, Clock: p.node.clock, FreeBytes: -1, LogBytes: map[messages.TopicPartition]int64{},
 	}
+	self.CheckNow = p.Mirrors.CheckNow
 	if size, free := p.node.meter.SpaceAboveReserve(); size > 0 {
 		self.FreeBytes = max(free, 0)
 	}

@@ -286,7 +286,7 @@ func (s *session) describeChange(next cut.Point) string {
 func (m *Manager) AddToReport(r *protection.Report, mirror string, ageMax time.Duration) {
 	s := m.snapshot(mirror)
 	if s == nil {
-		r.Pending, r.PointsUnknown = true, true
+		r.Pending, r.PointsUnknown = append(r.Pending, protection.CheckTransactions), true
 		return
 	}
 	if i := slices.IndexFunc(r.Findings, func(f protection.Finding) bool { return f.Kind == protection.KindFirstOffsets }); i >= 0 {

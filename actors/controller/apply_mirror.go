@@ -77,6 +77,9 @@ func (p *plan) updateDeclaredMirror(m *metadata.Mirror, c messages.ApplyMirror, 
 	for key, value := range c.Configs {
 		merge.kept[key] = value == nil
 	}
+	if _, isDeclared := c.Configs[config.MirrorChecksWaived]; !isDeclared {
+		merge.kept[config.MirrorChecksWaived] = true // kagami waive has set it
+	}
 	inUse := len(p.img.TopicsOfMirror(m.Name)) > 0
 	if inUse {
 		merge.keepMovedSource()

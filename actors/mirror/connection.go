@@ -10,6 +10,7 @@ import (
 
 	"kagami/actors"
 	"kagami/fetch"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -65,6 +66,10 @@ func (m *mirrorActor) connect(c actor.Context) {
 	ctx, cancel := context.WithCancel(m.ctx)
 	*conn = connection{id: h.sequence.Add(1), ctx: ctx, cancel: cancel}
 	h.offsets.Disconnected()
+	h.shared.Results.Reset()
+	h.shared.Findings.Set(string(protection.KindLoginFails))
+	h.inspected.Store(nil)
+	h.login.Store(nil)
 	mi := m.Host.Image().Mirror(m.name)
 	if mi == nil {
 		conn.err = fmt.Errorf("%w: %s", messages.ErrUnknownMirror, m.name)
@@ -84,7 +89,7 @@ func (m *mirrorActor) connect(c actor.Context) {
 	roundSource := conn.open(m.ctx, config)
 	root, self := c.ActorSystem().Root, c.Self()
 	rounds := &observer{
-		Config: m.Config, roundState: h.rounds, mirror: m.name, source: roundSource, connErr: conn.err, view: &h.view,
+		Config: m.Config, roundState: h.rounds, mirror: m.name, source: roundSource, connErr: conn.err, view: &h.view, results: &h.shared.Results,
 		refresh: func() { root.Send(self, mirrorRefreshNow{reason: "round"}) },
 	}
 	// Start the group offset sync even if connecting failed, so that it still reports how stale
@@ -94,5 +99,9 @@ func (m *mirrorActor) connect(c actor.Context) {
 	m.workers.Go(func() { h.gate.Run(ctx) })
 	if conn.err != nil {
 		m.log.Error("cannot create a source client from the mirror's configs; the next metadata refresh will retry", zap.Error(conn.err))
+		return
 	}
+	login := &loginTest{Config: m.Config, handle: h, source: config}
+	h.login.Store(login)
+	m.workers.Go(func() { login.repeat(ctx) })
 }

@@ -1,6 +1,10 @@
 package mirror
 
 import (
+	"context"
+	"slices"
+	"time"
+
 	"kagami/fsm/source"
 	"kagami/internal/protection"
 	"kagami/persistence/metadata"
@@ -15,29 +19,65 @@ func (ms *Manager) Findings(mirror string) []protection.Finding {
 	return nil
 }
 
-// AccessFindings returns the findings of [access.Sync.Findings]. Call it on the mirror's coordinator.
-func (ms *Manager) AccessFindings(mirror string) []protection.Finding {
-	if h := ms.findHandle(mirror); h != nil {
-		return h.access.Findings(ms.config.Host.Image(), mirror)
-	}
-	return nil
+// Checked holds the current results of a mirror's checks. The names in its findings must not be modified.
+type Checked struct {
+	Topics  []protection.Finding // about topics that are not being copied
+	Others  []protection.Finding
+	Pending []protection.Check // may have repetitions
+	Source  protection.SourceKind
 }
 
-// ComparingUsers reports whether missing users may be about to put the mirror at risk.
-func (ms *Manager) ComparingUsers(mirror string) bool {
-	h := ms.findHandle(mirror)
-	return h != nil && h.access.ComparingUsers()
-}
-
-// TopicFindings calls [source.Local.Findings] for a mirror that this node coordinates.
-func (ms *Manager) TopicFindings(image *metadata.Image, mirror string) (found []protection.Finding, pending bool) {
+// Checked returns the results for a mirror that this node coordinates.
+func (ms *Manager) Checked(image *metadata.Image, mirror string) Checked {
 	local, err := source.NewLocal(image, mirror)
 	if err != nil {
-		return nil, true
+		return Checked{Pending: protection.Checks()}
 	}
 	h := ms.findHandle(mirror)
 	if h == nil {
-		return local.Findings(nil, nil)
+		topics, _ := local.Findings(nil, nil)
+		return Checked{Topics: topics, Pending: protection.Checks()}
 	}
-	return local.Findings(h.rounds.listing.Load(), h.view.Load().checked())
+	view, inspected := h.view.Load(), h.inspected.Load()
+	topics, pending := local.Findings(h.rounds.listing.Load(), view.checked())
+	c := Checked{
+		Topics: inspected.Findings(local, topics), Pending: h.shared.Results.Pending(),
+		Others: slices.Concat(h.shared.Findings.List(), inspected.OtherFindings(local), h.access.Findings(image, mirror), h.shared.Results.Findings()),
+	}
+	if pending || !inspected.Covers(local) {
+		c.Pending = append(c.Pending, protection.CheckTopics)
+	}
+	if view != nil {
+		c.Source = view.kind
+	}
+	return c
+}
+
+// passPoll is how often CheckNow looks whether its pass has ended.
+const passPoll = 20 * time.Millisecond
+
+// CheckNow runs the checks of a mirror if this node coordinates it, and waits for their results. It returns nil at once if
+// the source cannot be read, because the report says that. The error is that of ctx.
+func (ms *Manager) CheckNow(ctx context.Context, mirror string) error {
+	h := ms.findHandle(mirror)
+	if h == nil || !ms.config.Host.Coordinates(mirror) {
+		return nil
+	}
+	if login := h.login.Load(); login != nil {
+		login.run(ctx)
+	}
+	if !h.rounds.Await(ctx, ms.config.Clock.Now()) {
+		return ctx.Err()
+	}
+	if _, err := ms.Client().AwaitRefresh(ctx, mirror); err != nil {
+		return ctx.Err()
+	}
+	next := h.shared.Results.Begun.Load() + 1
+	ms.Resync(mirror)
+	for h.shared.Results.Ended.Load() < next {
+		if err := ms.config.Clock.Sleep(ctx, passPoll); err != nil {
+			return err
+		}
+	}
+	return nil
 }

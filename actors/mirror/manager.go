@@ -12,6 +12,7 @@ import (
 	"kagami/actors"
 	"kagami/actors/mirror/access"
 	"kagami/actors/mirror/groupsync"
+	"kagami/actors/mirror/inspect"
 	"kagami/actors/mirror/syncrun"
 	"kagami/cluster/bus"
 	"kagami/internal/clock"
@@ -57,12 +58,14 @@ type mirrorHandle struct {
 	view     atomic.Pointer[SourceView]
 	fetchers atomic.Pointer[[]string]
 	// sequence generates ids for connections, fetchers and requests, which stay unique across actor restarts.
-	sequence atomic.Int64
-	offsets  *groupsync.Sync
-	gate     *groupsync.Gate
-	rounds   *roundState
-	shared   *syncrun.Shared
-	access   *access.Sync
+	sequence  atomic.Int64
+	offsets   *groupsync.Sync
+	gate      *groupsync.Gate
+	rounds    *roundState
+	shared    *syncrun.Shared
+	access    *access.Sync
+	inspected atomic.Pointer[inspect.Result]
+	login     atomic.Pointer[loginTest] // nil without a connection
 }
 
 // Messages to the supervisor.

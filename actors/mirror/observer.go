@@ -12,6 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
 	"kagami/fsm/source"
 	"kagami/internal/config"
@@ -36,6 +37,8 @@ const (
 	outageWriteTimeout = 10 * time.Second
 )
 
+var errUnusableSettings = fmt.Errorf("%w of the mirror", messages.ErrInvalidConfig)
+
 // observer runs a mirror's rounds on one connection to the source, while this node is the mirror's
 // coordinator. It does the I/O, and [source.State] decides. One goroutine owns it.
 type observer struct {
@@ -45,6 +48,7 @@ type observer struct {
 	source  *fetch.Source // nil if connErr is set
 	connErr error
 	view    *atomic.Pointer[SourceView]
+	results *syncrun.Results
 	// refresh requests a metadata refresh, which carries out a plan, so that the controller never delays a round.
 	refresh func()
 
@@ -64,6 +68,7 @@ func (o *observer) run(ctx context.Context) {
 			if !o.state.IsEmpty() {
 				o.state = source.State{}
 				o.listing.Store(nil)
+				o.results.Reset()
 				o.publish(o.state.Rounds)
 			}
 			_ = o.Clock.Sleep(ctx, coordinatorPoll) // the loop ends if ctx does
@@ -108,9 +113,10 @@ func (o *observer) round(ctx context.Context, image *metadata.Image, r source.Ro
 	}
 	delay := o.Clock.Now().Sub(r.Began)
 	local.Image = o.Host.Image()
+	first := o.state.IsEmpty() // the checks must run again, even if this node was the coordinator a moment ago
 	topics, act := o.state.Observe(local, r, seen, o.view.Load().checked())
 	o.listing.Store(o.state.Listing)
-	if act {
+	if act || first {
 		o.refresh()
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, leaderPatience+source.IntervalPerDelay*delay, messages.ErrTimedOut)
@@ -130,7 +136,7 @@ func (o *observer) round(ctx context.Context, image *metadata.Image, r source.Ro
 // another cluster than the mirror's.
 func (o *observer) survey(ctx context.Context, image *metadata.Image, names []string) (source.Observation, error) {
 	if o.connErr != nil {
-		return source.Observation{}, o.connErr
+		return source.Observation{}, fmt.Errorf("%w: %w", errUnusableSettings, o.connErr)
 	}
 	ctx, cancel := o.source.WithTimeout(ctx, roundTimeout)
 	defer cancel()
@@ -139,7 +145,7 @@ func (o *observer) survey(ctx context.Context, image *metadata.Image, names []st
 	switch {
 	case err == nil:
 		err = checkSourceIdentity(o.mirror, configs[config.MirrorSourceClusterID], c.ID, image.ClusterID())
-	case ctx.Err() != nil:
+	case ctx.Err() != nil && !fetch.IsLoginFailure(err):
 		err = fmt.Errorf("%s did not respond within %s: %w", configs[config.BootstrapServers], roundTimeout, messages.ErrTimedOut)
 	}
 	if err == nil && names == nil {

@@ -15,6 +15,7 @@ import (
 	"kagami/fetch"
 	"kagami/fsm/source"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -76,6 +77,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 		after := r.host.Image()
 		r.closeStartPosition(ctx, image)
 		view.LeftOut = r.findLeftOut(ctx, after, view)
+		view.kind = r.findKind(ctx, view.Brokers)
 		outcome.Reversed = r.findReversed(ctx, local.MayBeReversed(in, plan))
 		view.checks = local.Check(in, plan, outcome, after, r.previous.checked())
 		if conflicts := slices.DeleteFunc(plan.Conflicts, func(name string) bool { return outcome.Reversed[name] }); len(conflicts) > 0 {
@@ -93,7 +95,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 func (r refresher) confirmDeletions(ctx context.Context, clusterID string) map[string]fetch.SourceTopic {
 	all, _, err := r.source.Survey(ctx, nil)
 	if err == nil && all.ID != clusterID {
-		err = fmt.Errorf("%w: the cluster id is now %s but was %s", syncrun.ErrWrongCluster, all.ID, clusterID)
+		err = fmt.Errorf("%w: the cluster id is now %s but was %s", fetch.ErrWrongCluster, all.ID, clusterID)
 	}
 	if err != nil {
 		r.log.Warn("cannot list source topics, skipping deletion checks", zap.Error(err))
@@ -121,6 +123,25 @@ func (r refresher) findReversed(ctx context.Context, topics []string) map[string
 	return reversed
 }
 
+// findKind asks the source whether it implements KIP-1279, unless that is known.
+func (r refresher) findKind(ctx context.Context, brokers []fetch.Broker) protection.SourceKind {
+	if r.previous != nil && r.previous.kind != "" {
+		return r.previous.kind
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, reverseLookupTimeout, messages.ErrTimedOut)
+	defer cancel()
+	for _, b := range brokers {
+		switch mirrors, err := r.source.SupportsMirroring(ctx, b); {
+		case err != nil:
+		case mirrors:
+			return protection.SourceKagami
+		default:
+			return protection.SourceKafka
+		}
+	}
+	return ""
+}
+
 // checkSourceIdentity fails if the source's cluster id equals this cluster's own id or differs
 // from the known one.
 func checkSourceIdentity(mirror, known, id, own string) error {
@@ -132,7 +153,7 @@ func checkSourceIdentity(mirror, known, id, own string) error {
 	case known == "", known == id:
 		return nil
 	}
-	return fmt.Errorf("%w: the source's cluster id is %s, but mirror %s was created for %s. %s", syncrun.ErrWrongCluster, id, mirror, known, messages.AcceptSourceAdvice(mirror, id))
+	return fmt.Errorf("%w: the source's cluster id is %s, but mirror %s was created for %s. %s", fetch.ErrWrongCluster, id, mirror, known, messages.AcceptSourceAdvice(mirror, id))
 }
 
 // checkClusterID verifies the source's cluster id and stores it when it is first seen. It returns
@@ -151,7 +172,7 @@ func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, 
 	}}})
 	switch err := out.Failure(); {
 	case errors.Is(err, messages.ErrSettingsChanged):
-		return nil, fmt.Errorf("%w: the settings changed during the refresh: %w", syncrun.ErrWrongCluster, err)
+		return nil, fmt.Errorf("%w: the settings changed during the refresh: %w", fetch.ErrWrongCluster, err)
 	case err != nil:
 		r.log.Warn("cannot store the source's cluster id; the next metadata refresh will retry", zap.Error(err))
 	}
@@ -187,7 +208,11 @@ func (r refresher) executePlan(ctx context.Context, plan source.Plan) (outcome s
 		actors.FaultPoint("mirror", "bump", "after")
 		r.logFailure("raise leader epochs", errors.Join(append(errs, err)...))
 	}
-	for part := range syncrun.Chunks(r.withoutLoops(ctx, plan.Discovered), cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
+	startable, loops := r.withoutLoops(ctx, plan.Discovered)
+	if loops {
+		outcome.StartRefused = source.LoopText
+	}
+	for part := range syncrun.Chunks(startable, cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
 		r.log.Info("starting to mirror topics discovered on the source", zap.Int("count", len(part)), topicsField(part, topicName))
 		outcome.StartRefused = cmp.Or(r.submit(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true}), outcome.StartRefused)
 	}
@@ -206,23 +231,23 @@ func topicsField[T any](items []T, name func(T) string) zap.Field {
 }
 
 // withoutLoops drops the topics that the source mirrors from this cluster, since mirroring them here
-// would form a loop.
-func (r refresher) withoutLoops(ctx context.Context, topics []messages.MirrorTopic) []messages.MirrorTopic {
+// would form a loop, and reports whether there are any.
+func (r refresher) withoutLoops(ctx context.Context, topics []messages.MirrorTopic) (out []messages.MirrorTopic, loops bool) {
 	if len(topics) == 0 {
-		return nil
+		return nil, false
 	}
 	mirrors, err := r.source.AllMirrors(ctx, r.host.Image().ClusterID())
 	if err != nil {
 		r.log.Warn("cannot check for mirror loops, skipping topic discovery", zap.Error(err))
-		return nil
+		return nil, false
 	}
-	var out []messages.MirrorTopic
 	for _, t := range topics {
 		if err := mirrors.CheckLoop(t.Name); err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
 			r.log.Warn("skipping a discovered topic that failed the mirror loop check", zap.String(messages.FieldTopic, t.Name), zap.Error(err))
+			loops = loops || errors.Is(err, fetch.ErrMirrorLoop)
 			continue
 		}
 		out = append(out, t)
 	}
-	return out
+	return out, loops
 }

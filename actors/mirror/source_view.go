@@ -8,6 +8,7 @@ import (
 	"kagami/actors"
 	"kagami/fetch"
 	"kagami/fsm/source"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -21,7 +22,8 @@ type SourceView struct {
 	// LeftOut has the start offsets below which the source still has records. Only the coordinator knows them.
 	LeftOut map[messages.TopicPartition]int64
 
-	checks *source.Checks // nil unless this node was the mirror's coordinator during the refresh
+	kind   protection.SourceKind // empty unless this node has been the coordinator
+	checks *source.Checks        // nil unless this node was the mirror's coordinator during the refresh
 }
 
 // newSourceView adds the listing's metadata for those of the mirror's topics that were not described, such as

@@ -2,14 +2,18 @@ package mirror
 
 import (
 	"context"
+	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
 	"kagami/actors/mirror/access"
+	"kagami/actors/mirror/inspect"
 	"kagami/actors/mirror/syncrun"
+	"kagami/fsm/source"
 	"kagami/persistence/metadata"
 )
 
@@ -20,7 +24,13 @@ func (ms *Manager) SyncErrors(t syncrun.Task) int64 { return ms.syncs.Failed(t) 
 func (ms *Manager) SyncCycles() int64 { return ms.syncs.Cycles.Load() }
 
 // syncDone is sent when a config and ACL sync has ended.
-type syncDone struct{ cycle int64 }
+type syncDone struct {
+	cycle  int64
+	failed bool
+}
+
+// pendingRetry is the pause before a failed sync is repeated, if the mirror is not protected until it succeeds.
+const pendingRetry = 5 * time.Second
 
 // syncIntervalMin is the minimum time between the starts of two config and ACL syncs. It limits the
 // load on the source when many topics are started one by one.
@@ -39,7 +49,7 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	}
 	m.handle.offsets.Refreshed(run, r.view.LeftOut)
 	now := m.Clock.Now()
-	if now.Sub(m.syncBegun) >= m.Settings().Refresh {
+	if now.Sub(m.syncBegun) >= m.Settings().Refresh || len(r.healthy) > 0 && len(m.handle.shared.Results.Pending()) > 0 && !m.syncState.running() {
 		m.syncState.request()
 	}
 	if !m.syncDue() || now.Sub(m.syncBegun) < m.minSyncInterval() {
@@ -49,14 +59,16 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	if m.refreshState == taskDue {
 		m.syncState.request() // the mirror may have gained topics during the refresh, which this sync leaves out
 	}
-	s := syncer{Run: run, host: m.Host}
+	s := syncer{Run: run, host: m.Host, inspected: &m.handle.inspected}
 	s.Source = m.conn.syncSource
 	pass := m.handle.access.Begin(s.Run, m.Settings().Authorizes)
 	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.conn.ctx
 	m.syncCycle = cycle
+	number := s.Results.Begun.Add(1)
 	m.workers.Go(func() {
-		s.run(ctx, pass)
-		root.Send(self, syncDone{cycle: cycle})
+		failed := s.run(ctx, pass)
+		s.Results.Ended.Store(number)
+		root.Send(self, syncDone{cycle: cycle, failed: failed})
 	})
 }
 
@@ -70,6 +82,8 @@ func (m *mirrorActor) onSyncDone(c actor.Context, done syncDone) {
 	m.handle.shared.Counts.Cycles.Add(1)
 	if m.syncDue() {
 		m.refreshAfter(c, m.minSyncInterval())
+	} else if done.failed && len(m.handle.shared.Results.Pending()) > 0 {
+		m.refreshAfter(c, min(pendingRetry, m.Settings().Refresh))
 	}
 }
 
@@ -85,14 +99,15 @@ func (m *mirrorActor) minSyncInterval() time.Duration {
 	return min(syncIntervalMin, m.Settings().Refresh)
 }
 
-// syncer syncs topic configs, and runs the tasks of package access after them.
+// syncer syncs topic configs, and runs the tasks of the packages access and inspect after them.
 type syncer struct {
 	syncrun.Run
-	host Host
+	host      Host
+	inspected *atomic.Pointer[inspect.Result]
 }
 
 // run executes the tasks that follow a refresh in order, and continues after a failure.
-func (s *syncer) run(ctx context.Context, pass *access.Pass) {
+func (s *syncer) run(ctx context.Context, pass *access.Pass) (failed bool) {
 	defer pass.End()
 	var topics []*metadata.Topic
 	for _, t := range []struct {
@@ -101,14 +116,40 @@ func (s *syncer) run(ctx context.Context, pass *access.Pass) {
 	}{
 		{syncrun.TopicConfigs, func(ctx context.Context) error { return s.syncTopicConfigs(ctx, topics) }},
 		{syncrun.ACLs, pass.SyncACLs},
+		{syncrun.Permissions, s.inspect},
 		{syncrun.Users, pass.SyncUsers},
 		{syncrun.Quotas, pass.SyncQuotas},
 		{syncrun.GroupConfigs, pass.SyncGroupConfigs},
 	} {
 		topics = s.HealthyActiveTopics()
-		if ctx.Err() != nil || len(topics) == 0 || !s.Host.Coordinates(s.Mirror) {
-			return
+		if ctx.Err() != nil || !s.Host.Coordinates(s.Mirror) {
+			return failed
 		}
-		s.Do(ctx, t.task, func(ctx context.Context) error { return s.RecordRefusal(t.task, t.run(ctx)) })
+		if len(topics) == 0 && t.task != syncrun.Permissions { // missing permissions may be why there is no topic
+			continue
+		}
+		var err error
+		s.Do(ctx, t.task, func(ctx context.Context) error {
+			err = s.RecordRefusal(t.task, t.run(ctx))
+			return err
+		})
+		if ctx.Err() == nil {
+			s.Results.Record(t.task, err, s.Clock.Now())
+		}
+		failed = failed || err != nil
 	}
+	return failed
+}
+
+// inspect finds out what the source denies or hides, unless all topics have failed over.
+func (s *syncer) inspect(ctx context.Context) error {
+	local, err := source.NewLocal(s.Host.Image(), s.Mirror)
+	if err != nil || local.Image.HasFailedOver(s.Mirror) {
+		return err
+	}
+	result, err := inspect.Source(ctx, s.Run, local, slices.Sorted(maps.Keys(s.Healthy)))
+	if err == nil && ctx.Err() == nil {
+		s.inspected.Store(result)
+	}
+	return err
 }

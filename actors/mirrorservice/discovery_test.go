@@ -39,7 +39,7 @@ func (n *testNode) awaitTopicFindings(want ...protection.Kind) {
 	n.t.Helper()
 	testkit.Await(n.t, fmt.Sprint("the findings ", want), func() error {
 		err := n.refresh()
-		found, _ := n.Mirrors.TopicFindings(n.store.Image(), "m")
+		found := n.Mirrors.Checked(n.store.Image(), "m").Topics
 		if err == nil && !slices.EqualFunc(found, want, func(f protection.Finding, k protection.Kind) bool { return f.Kind == k }) {
 			err = fmt.Errorf("got %v", found)
 		}
@@ -64,7 +64,7 @@ func TestFindingsSurviveAFailedListing(t *testing.T) {
 		n.awaitRounds(func(r *source.Rounds) bool { return r.Err != nil })
 		for range 2 {
 			n.awaitTopicFindings(protection.KindConflict)
-			_, down := protection.Find(n.Report("m").Findings, protection.KindSourceDown)
+			_, down := protection.FindOutage(n.Report("m").Findings)
 			require.True(t, down, "the failed listing is a risk of its own")
 		}
 	})
@@ -79,8 +79,6 @@ func TestTopicThatTheSourceMirrorsFromHereIsNoConflict(t *testing.T) {
 		n.awaitTopicFindings(protection.KindConflict)
 		src.Update(withReverseMirror(messages.StateMirroring))
 		require.NoError(t, n.refresh())
-		found, pending := n.Mirrors.TopicFindings(n.store.Image(), "m")
-		require.Empty(t, found)
-		require.False(t, pending)
+		require.Empty(t, n.Mirrors.Checked(n.store.Image(), "m").Topics)
 	})
 }

@@ -13,7 +13,6 @@ import (
 
 	"kagami/actors/actortest"
 	"kagami/actors/fetcher"
-	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -135,7 +134,7 @@ func TestWrongSourceClusterHoldsPartitions(t *testing.T) {
 		}
 		testkit.Await(t, "held", held)
 		appendToSource(src, 3)
-		require.ErrorIs(t, n.refresh(), syncrun.ErrWrongCluster)
+		require.ErrorIs(t, n.refresh(), fetch.ErrWrongCluster)
 		require.Nil(t, n.store.Image().Topic("t-impostor"), "no discovery")
 		n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}})
 		testkit.Await(t, "held again after recover", held)
@@ -161,7 +160,7 @@ func TestWrongSourceClusterTruncatesNothing(t *testing.T) {
 		src.Update(func(s *stub.State) { s.ClusterID = "impostor" })
 		topics := []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{1, 2, 3}, NumPartitions: 1}}
 		refused := n.CheckStart(t.Context(), messages.StartMirrorTopics{Mirror: "m", Topics: topics})
-		require.ErrorIs(t, refused[0].Err, syncrun.ErrWrongCluster)
+		require.ErrorIs(t, refused[0].Err, fetch.ErrWrongCluster)
 		n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: topics}) // start anyway, as if the source had been swapped after CheckStart passed
 		n.awaitState(messages.StateFailed, actortest.TP("t", 0))
 		r, err := n.replicas.Get(actortest.TP("t", 0))

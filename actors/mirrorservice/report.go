@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"kagami/internal/config"
 	"kagami/internal/protection"
@@ -29,21 +28,23 @@ func (n *Node) Report(name string) *protection.Report {
 		return nil
 	}
 	topics := image.TopicsOfMirror(name)
-	failedOver := len(topics) > 0 && !slices.ContainsFunc(topics, func(t *metadata.Topic) bool { return t.Desired != messages.DesiredStopped })
-	uncopied, pending := n.Mirrors.TopicFindings(image, name)
-	r := &protection.Report{Pending: pending || n.Mirrors.ComparingUsers(name), OffsetsAge: n.offsetsAge(name)}
+	failedOver, checked := image.HasFailedOver(name), n.Mirrors.Checked(image, name)
+	r := &protection.Report{Pending: checked.Pending, Source: checked.Source, OffsetsAge: n.offsetsAge(name)}
+	if h := image.Handback(name); h != nil && !h.Phase.Ended() {
+		r.Handback = h.Phase
+	}
 	rounds := n.Mirrors.Rounds(name)
 	outage := rounds.Outage(m.State.Outage)
 	if outage.Down() {
-		r.Findings = []protection.Finding{{Kind: protection.KindSourceDown, Risk: true, Since: time.UnixMilli(outage.Since), Text: protection.SourceDown + ": " + outage.Error}}
+		r.Findings = []protection.Finding{protection.OutageFinding(outage)}
 	}
 	reachable := rounds != nil && !outage.Down()
 	if reachable && rounds.Unconfirmed && !failedOver {
 		r.Findings = append(r.Findings, protection.Finding{Kind: kindUnconfirmed, Text: "only one broker of the source responds and its metadata may be stale, so the window grows; check that this cluster can reach the other brokers"})
 	}
-	r.Findings = append(r.Findings, uncopied...)
-	for _, f := range slices.Concat(n.Mirrors.Findings(name), n.Mirrors.AccessFindings(name)) {
-		if !failedOver || f.AfterFailover {
+	r.Findings = append(r.Findings, checked.Topics...)
+	for _, f := range checked.Others {
+		if (!failedOver || f.AfterFailover) && (f.Kind != protection.KindLoginFails || !outage.Down()) {
 			r.Findings = append(r.Findings, f)
 		}
 	}
@@ -63,7 +64,9 @@ func (n *Node) Report(name string) *protection.Report {
 		// After a failover from a lost source, there is nothing left to protect.
 		f.Risk = f.Risk && (reachable || !failedOver)
 	}
-	r.Findings = append(r.Findings, n.findDamage(image, name, topics)...)
+	waivers := protection.Waivers(config.MirrorValues(m.Configs).List(config.MirrorChecksWaived))
+	r.Findings = append(waivers.Apply(r.Findings), n.findDamage(image, name, topics)...)
+	r.Pending = slices.DeleteFunc(protection.Checks(), func(c protection.Check) bool { return !slices.Contains(r.Pending, c) })
 	return r
 }
 

@@ -136,8 +136,10 @@ func TestSourceISRBelowMinimumIsARisk(t *testing.T) {
 		inSync.Store(3)
 		src.Edit(kmsg.Metadata.Int16(), func(_ *stub.Request, resp kmsg.Response) {
 			for _, topic := range resp.(*kmsg.MetadataResponse).Topics {
-				p := &topic.Partitions[0]
-				p.Replicas, p.ISR = []int32{0, 1, 2}, []int32{0, 1, 2}[:inSync.Load()]
+				for i := range topic.Partitions {
+					p := &topic.Partitions[i]
+					p.Replicas, p.ISR = []int32{0, 1, 2}, []int32{0, 1, 2}[:inSync.Load()]
+				}
 			}
 		})
 		src.Edit(kmsg.DescribeConfigs.Int16(), func(_ *stub.Request, resp kmsg.Response) {

@@ -79,7 +79,9 @@ func TestInvalidSourceValueHoldsOnlyItsPartition(t *testing.T) {
 		"epoch in metadata only": func(c *stub.Cluster) {
 			c.Edit(kmsg.Metadata.Int16(), func(_ *stub.Request, resp kmsg.Response) {
 				for _, topic := range resp.(*kmsg.MetadataResponse).Topics {
-					topic.Partitions[0].LeaderEpoch = epoch
+					if len(topic.Partitions) > 0 {
+						topic.Partitions[0].LeaderEpoch = epoch
+					}
 				}
 			})
 		},

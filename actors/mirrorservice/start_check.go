@@ -13,7 +13,6 @@ import (
 	"kagami/actors"
 	"kagami/actors/controller"
 	"kagami/actors/mirror"
-	"kagami/actors/mirror/syncrun"
 	"kagami/actors/partition"
 	"kagami/fetch"
 	"kagami/messages"
@@ -110,7 +109,7 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 		if check.Err = controller.CheckAdoptable(t, source); check.Err != nil {
 			continue
 		}
-		if errors.Is(loop, fetch.ErrMirrorLoop) || errors.Is(loop, syncrun.ErrWrongCluster) {
+		if errors.Is(loop, fetch.ErrMirrorLoop) || errors.Is(loop, fetch.ErrWrongCluster) {
 			check.Err = fmt.Errorf("%w: %w", messages.ErrInvalidRequest, loop)
 			continue
 		}

@@ -5,7 +5,7 @@ import {audit} from './audit.js';
 import {h, patch} from './dom.js';
 import * as fmt from './format.js';
 import {groups, nodes, partitions, quarantine, topics} from './lists.js';
-import {overview} from './overview.js';
+import {overview, situationOf} from './overview.js';
 import {clearResults, isStale, link, pollStatus, state} from './state.js';
 import {empty, icon, levelOf, levels, notice} from './widgets.js';
 
@@ -26,6 +26,7 @@ function headline() {
   if (isStale()) return {label: 'Status unknown', tone: 'bad'};
   const worst = Object.keys(levels).find(name => mirrors.some(m => m.level === name));
   if (!worst) return {label: state.overview ? 'No mirrors' : 'Connecting', tone: 'none'};
+  if (mirrors.length === 1) return situationOf(mirrors[0]);
   const n = mirrors.filter(m => m.level === worst).length;
   return {label: `${n < mirrors.length ? `${n} of ${mirrors.length} mirrors` : fmt.count(n, 'mirror')} ${worst}`, tone: levelOf(worst).tone};
 }
@@ -34,7 +35,7 @@ function alerts() {
   const o = state.overview;
   if (isStale()) {
     return notice('bad', state.error ? [h('strong', 'This node is not responding: '), `${state.error}. `] : h('strong', 'The status has expired. '),
-      o && `The last status arrived at ${fmt.clock(o.timeMs)} UTC. `, 'The console keeps trying.');
+      o && `The last status arrived at ${fmt.time(o.timeMs)}. `, 'The console keeps trying.');
   }
   return [
     o?.notReady && notice('bad', h('strong', 'This page may be out of date: '), `${o.notReady}. Open the console of another node.`),

@@ -41,12 +41,12 @@ export function audit() {
         raw ? paged(events, rows => h('ol', rows.map(e => eventItem(e, atMs))), empty('No events', 'Nothing matches the search.'))
           : paged({...events, data: events.data?.incidents}, rows => h('ol', rows.map(i => incidentItem(i, atMs))), empty('No incidents', 'The history is empty.'), 'incidentsAfter')),
       h('section.card.replay',
-        h('div.toolbar', h('h2', `States at ${fmt.time(atMs)} UTC`), searchBox('Search topics', 'statesSearch', 'statesAfter')),
+        h('div.toolbar', h('h2', `States at ${fmt.time(atMs)}`), searchBox('Search topics', 'statesSearch', 'statesAfter')),
         states.data && h('div.legend.padded', Object.entries(states.data.states).map(([name, n]) => h('span', `${fmt.number(n)} `, stateName(name)))),
         paged(states, rows => table([
           ['Partition', p => [p.topic, h('span.muted', `-${p.partition}`)], 'name'],
           ['State', p => stateName(p.state)],
-          ['Since (UTC)', p => fmt.time(p.sinceMs), 'nowrap'],
+          ['Since', p => fmt.time(p.sinceMs), 'nowrap'],
           ['Epoch', p => fmt.number(p.leaderEpoch), 'num'],
         ], rows, {note: p => p.error}), empty('No partitions', 'The mirror had no matching topics at that moment.'), 'statesAfter'),
         at && h('div.padded.shaded', commands([['Print these states', command('kagami audit', '--mirror', mirror, '--at', at)]])))),
@@ -78,7 +78,7 @@ function labels(marks, fromMs, toMs) {
     placed.map(m => h(`line.${tones[m.severity]}`, {x1: m.x, x2: m.x, y1: top(m) + 2, y2: height + 40})),
     placed.map(m => m.lane >= 0 && h(`text.${tones[m.severity]}`,
       {x: m.x + (m.leftward ? -5 : 5), y: top(m) + 14, 'text-anchor': m.leftward && 'end', onclick: () => choose(m.timeMs)},
-      h('title', `${m.title} at ${fmt.time(m.timeMs)} UTC`), m.text)));
+      h('title', `${m.title} at ${fmt.time(m.timeMs)}`), m.text)));
 }
 
 // timeline draws the incidents and the number of events per interval, with a slider that chooses the moment.

@@ -13,7 +13,7 @@ const gaps = points => points.slice(1).map((p, i) => [points[i].timeMs, p.fromMs
 export function history(m) {
   const points = m.chart ?? [];
   const lacking = [
-    points.length > 0 && points[0].fromMs > state.overview.timeMs - 0.95 * rangeMillis() && `This range has no data before ${fmt.time(points[0].fromMs)} UTC.`,
+    points.length > 0 && points[0].fromMs > state.overview.timeMs - 0.95 * rangeMillis() && `This range has no data before ${fmt.time(points[0].fromMs)}.`,
     gaps(points).length > 0 && 'Shaded: no data, because this node was not running.',
     m.failover?.timeMs > points[0]?.timeMs && 'The vertical line marks the failover.',
   ];
@@ -63,7 +63,7 @@ export function chart(m, title, field, format, scaleMin, formatAxis = format) {
     redraw();
   };
   const vertical = (selector, ms) => h(selector, {x1: x(ms), x2: x(ms), y1: 0, y2: height});
-  const axisTime = ms => (span > 6 * 3600000 ? fmt.time(ms).slice(5, 16) : fmt.clock(ms));
+  const axisTime = ms => (span > 6 * 3600000 ? fmt.time(ms).slice(5, 16).replace('T', ' ') : fmt.clock(ms));
   return h(`figure.chart.${field}`,
     h('figcaption', title, hovered && h('span', `${fmt.clock(hovered.timeMs)} UTC`)),
     h('strong', format(hovered ? hovered[field] : current)),

@@ -15,7 +15,7 @@ export function failoverSection(m) {
     h('div.padded',
       h('h3', f.topics < m.topics ? `Failover of ${fmt.number(f.topics)} of ${fmt.count(m.topics, 'topic')}` : 'Failover'),
       facts([
-        ['Completed', f.timeMs > 0 ? [`${fmt.time(f.timeMs)} UTC `, h('span.muted', `${fmt.duration(Math.max(0, state.overview.timeMs - f.timeMs))} ago`)] : 'Not confirmed by all partitions'],
+        ['Completed', f.timeMs > 0 ? [`${fmt.time(f.timeMs)} `, h('span.muted', `${fmt.duration(Math.max(0, state.overview.timeMs - f.timeMs))} ago`)] : 'Not confirmed by all partitions'],
         ['Requested by', requesters(m)],
         ['Written here since then', f.written >= 0 ? fmt.count(f.written, 'record') : 'Unknown'],
       ]),
@@ -49,13 +49,13 @@ const groups = ({name}) => h('div.resumed', loaded(load('console/groups', {mirro
   ], rows.slice(0, groupsShown)),
 ]));
 
-// Which way applies depends on the kind of the source, which cannot be asked while it is down.
+// The kind of the source is unknown if it has been down since the mirror's coordinator started.
 function wayBack(m) {
   const all = m.failover.topics === m.topics;
   const topics = ['--topics', m.failover.pattern || (all ? '.*' : 'TOPICS')];
   const handback = action => command(`kagami handback ${action}`, '--mirror', m.name, ...(all || action === 'finish' ? [] : topics));
   const {bootstrap, secured} = state.overview;
-  const onSource = (program, ...args) => `${program} ${['--bootstrap-server', m.source, '--mirror', 'back', ...args].map(fmt.shellWord).join(' ')}`;
+  const onSource = (program, ...args) => `${program} ${['-b', m.source, '--mirror', 'back', ...args].map(fmt.shellWord).join(' ')}`;
   const ways = {
     'The source is Apache Kafka: hand back': [
       'If the source uses TLS or SASL, add --target-config FILE to the first two commands.',
@@ -70,6 +70,7 @@ function wayBack(m) {
       ['3. Copy the new records to the source, while the applications keep running here', onSource('kagami mirror start', '--wait', ...topics)],
       ['4. Stop the applications, switch over, and start them on the source', onSource('kagami switchover', '--reverse')]],
   };
+  if (m.sourceKind) delete ways[Object.keys(ways)[m.sourceKind === 'kafka' ? 1 : 0]];
   return h('div.padded.shaded.back', h('h3', 'The way back'), h('p.muted', 'When the source returns, keep clients away from it until you have taken these steps.'),
     Object.entries(ways).map(([title, [hint, ...steps]]) => {
       const key = `${title} ${m.name}`;

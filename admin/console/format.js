@@ -14,22 +14,20 @@ export const bytes = orUnknown(n => {
 export const rate = orUnknown(n => bytes(n) + '/s');
 export const perSecond = orUnknown(n => compact(n) + '/s');
 
+// Durations and times are written as on the command line; see internal/timefmt.
 export const duration = orUnknown(ms => {
-  const s = Math.floor(ms / 1000);
-  if (s < 1) return `${Math.round(ms)} ms`;
-  if (s < 60) return `${+(ms / 1000).toFixed(s < 10 ? 1 : 0)} s`;
-  if (s < 3600) return `${Math.floor(s / 60)} min ${s % 60} s`;
-  if (s < 86400) return `${Math.floor(s / 3600)} h ${Math.floor(s / 60) % 60} min`;
-  return `${Math.floor(s / 86400)} d ${Math.floor(s / 3600) % 24} h`;
+  const tenths = Math.ceil(ms / 100);
+  if (tenths < 600) return `${(tenths / 10).toFixed(1)}s`;
+  const s = Math.ceil(ms / 1000);
+  return `${s >= 3600 ? `${Math.floor(s / 3600)}h` : ''}${Math.floor(s / 60) % 60}m${s % 60}s`;
 });
 
-// Times are in UTC, like those of the command line and the logs.
 export const iso = ms => new Date(ms).toISOString();
 export const clock = ms => iso(ms).slice(11, 19);
-export const time = ms => (ms > 0 ? iso(ms).slice(0, 19).replace('T', ' ') : unknown);
+export const time = ms => (ms > 0 ? `${iso(ms).slice(0, 19)}Z` : unknown);
 
-// sentence makes a sentence of a clause from the node, with its times in the format of the page.
-export const sentence = text => `${text[0].toUpperCase()}${text.slice(1).replace(/([\d-]{10})T([\d:]{8})\.\d+Z/g, '$1 $2 UTC')}.`;
+// sentence makes a sentence of a clause from the node.
+export const sentence = text => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
 // shellWord quotes a word for a POSIX shell if necessary.
 export const shellWord = word => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`);

@@ -40,11 +40,11 @@ export const topics = () => card(
 const partitionDetails = p => [
   facts([
     ['Desired state', p.desired],
-    p.sinceMs > 0 && ['In this state since', `${fmt.time(p.sinceMs)} UTC`],
+    p.sinceMs > 0 && ['In this state since', `${fmt.time(p.sinceMs)}`],
     ['Leader epoch', fmt.number(p.leaderEpoch)],
     p.lag < 0 && p.lastKnownLag >= 0 && ['Last known lag', fmt.count(p.lastKnownLag, 'record')],
     p.attempt > 0 && ['Failed attempts', p.attempt],
-    p.nextRetryMs > 0 && ['Next retry', `${fmt.time(p.nextRetryMs)} UTC`],
+    p.nextRetryMs > 0 && ['Next retry', `${fmt.time(p.nextRetryMs)}`],
     p.truncatedRecords > 0 && ['Truncated', h('a', {href: link('quarantine', {search: p.topic})}, fmt.count(p.truncatedRecords, 'record'))],
     p.gapTo > p.gapFrom && ['Never copied', `offsets ${fmt.number(p.gapFrom)} to ${fmt.number(p.gapTo - 1)}`],
   ]),
@@ -132,7 +132,7 @@ export const quarantine = () => card(
   paged(load('console/quarantine', state.params), rows => table([
     ['Partition', e => (e.topic ? [e.topic, h('span.muted', `-${e.partition}`)] : fmt.unknown), 'name', 'name'],
     ['Reason', e => stateName(e.reason), '', 'reason'],
-    ['Removed (UTC)', e => fmt.time(Date.parse(e.time)), 'nowrap', 'time'],
+    ['Removed', e => fmt.time(Date.parse(e.time)), 'nowrap', 'time'],
     ['Offsets', e => (e.topic ? `${fmt.number(e.startOffset)}–${fmt.number(e.endOffset - 1)}` : fmt.unknown), 'num'],
     ['Size', e => fmt.bytes(e.bytes), 'num', 'size'],
     ['Nodes', e => e.nodes.join(', '), 'num'],

@@ -4,7 +4,7 @@ import {history} from './charts.js';
 import {h} from './dom.js';
 import {failoverSection} from './failover.js';
 import * as fmt from './format.js';
-import {handbackSection, isRunning} from './handback.js';
+import {handbackSection} from './handback.js';
 import {isStale, link, state} from './state.js';
 import {command, commands, disclosure, facts, icon, levelOf, levels, notice} from './widgets.js';
 
@@ -26,16 +26,17 @@ const firstSteps = () => h('section.card.welcome',
   ]));
 
 function mirrorCard(m) {
-  const {label, tone} = levelOf(m.level);
+  const {label, tone} = situationOf(m);
   const stale = isStale();
   const key = `commands of ${m.name}`;
   return h(`section.card.mirror.${tone}`,
     h('header',
       h('div.emblem', icon(tone)),
       h('div.verdict', h('h2', h('span.name', m.name), h(`span.badge.${tone}`, label)),
-        h('p', stale ? 'The status is unknown until this node responds again.' : verdict(m))),
+        h('p', stale ? 'The status is unknown until this node responds again.' : m.situation.sentence)),
       h('div.source', h('span', 'Source'), h('code', m.source))),
-    !stale && explanations(m),
+    !stale && nextStep(m.situation),
+    !stale && details(m),
     !stale && m.level === 'catching up' && progress(m),
     !stale && m.failover && failoverSection(m),
     !stale && m.handback && handbackSection(m),
@@ -52,30 +53,28 @@ function mirrorCard(m) {
 
 export const offsetsAge = ms => (ms >= 0 ? `${fmt.duration(ms)} ago` : fmt.unknown);
 
-// verdict describes what mirror m would lose if its source failed now, or the progress of its
-// failover.
-function verdict(m) {
-  if (m.level === 'failed over') {
-    const stopping = m.partitions - (m.states.STOPPED ?? 0);
-    if (stopping === 0 && (isRunning(m.handback) || m.handback?.released)) return 'Mirroring has stopped.';
-    return stopping > 0 ? `The failover is in progress: ${fmt.count(stopping, 'partition')} left.` : 'Mirroring has stopped. The topics accept writes on this cluster.';
-  }
-  if (m.partitions === 0) return 'This mirror protects no data yet.';
-  if (m.states.STOPPED === m.partitions) return 'Its topics have failed over to this cluster.';
-  const known = m.lag >= 0 && m.level !== 'at risk';
-  if (m.rpoMs < 0) return known ? `If the source failed now, you would lose about ${fmt.count(m.lag, 'record')}.` : 'How much you would lose is unknown.';
-  if (!known) return `The copy was last known to be complete ${fmt.duration(m.rpoMs)} ago. Later writes to the source may be missing.`;
-  return `If the source failed now, you would lose at most the last ${fmt.duration(m.rpoMs)} of writes.`;
+// A source that is back needs attention, but the applications are running, so its card is not red.
+export function situationOf({level, situation: {name}}) {
+  if (isStale()) return levelOf(level);
+  return {label: name[0].toUpperCase() + name.slice(1), tone: name === 'source is back' ? 'warn' : levelOf(level).tone};
 }
 
-function explanations(m) {
-  const notices = [
-    m.reason && notice(levelOf(m.level).tone, m.reason),
-    // The failover has its own section, so a stop is worth a notice only if it is a risk.
-    ...m.findings.filter(f => f.text !== m.reason && (f.risk || f.kind !== 'stopped')).map(f => notice(f.risk ? 'bad' : f.kind === 'no-consistent-point' ? 'warn' : 'note', f.text)),
-    m.retire && commands([['If this is intended, retire the topics', command('kagami retire', '--mirror', m.name, '--topics', m.retire)]]),
-  ].filter(Boolean);
-  return notices.length > 0 && h('div.padded', notices);
+const nextStep = ({next, otherwise}) => next && h('div.padded.next', commands([next, otherwise].map(step => step && [step.purpose, step.command])));
+
+// details lists the risks and notes that the sentence does not state. They are folded if there is a step to take.
+function details(m) {
+  const stated = text => m.situation.sentence.toLowerCase() === `${text}.`.toLowerCase();
+  const all = m.findings.some(f => f.text === m.reason) || !m.reason ? m.findings : [{risk: m.level === 'at risk', text: m.reason}, ...m.findings];
+  // The failover has its own section, so a stop is worth a notice only if it is a risk.
+  const shown = all.filter(f => !stated(f.text) && (f.risk || f.kind !== 'stopped'));
+  if (shown.length === 0) return null;
+  const risks = shown.filter(f => f.risk).length;
+  const key = `details of ${m.name}`;
+  const folded = m.situation.next || m.failover;
+  const counts = [risks > 0 && fmt.count(risks, 'risk'), risks < shown.length && fmt.count(shown.length - risks, 'note')].filter(Boolean).join(', ');
+  return h('div.padded',
+    folded && disclosure(key, `Details (${counts})`),
+    (!folded || state.expanded.has(key)) && shown.map(f => notice(f.risk ? 'bad' : f.kind === 'no-consistent-point' ? 'warn' : 'note', f.text)));
 }
 
 function progress(m) {
@@ -106,13 +105,14 @@ function mirrorCommands(m) {
   const mirroring = m.level !== 'failed over' && m.partitions > 0;
   return [
     ['Show this status', kagami('status')],
-    ['Test the connection and permissions', kagami('check')],
+    ['Run the checks', kagami('check')],
     m.partitions === 0 && ['Mirror all topics', tool('start')],
     m.states.FAILED > 0 && ['Retry the failed partitions', tool('recover')],
     m.states.PAUSED > 0 && ['Resume mirroring', tool('resume')],
     m.states.MIRRORING > 0 && ['Pause mirroring', tool('pause')],
     mirroring && ['Switch over from a healthy source, without loss', kagami('switchover')],
     mirroring && ['Fail over after losing the source', kagami('failover')],
+    m.retire && ['Stop reporting topics that are not copied', command('kagami retire', '--mirror', m.name, '--topics', m.retire)],
     m.handback && ['Show the handback', kagami('handback status')],
     ['Print the history', kagami('audit')],
   ];

@@ -42,7 +42,7 @@ export const empty = (title, ...text) => h('div.empty', h('h3', title), h('p', t
 // command returns a command line that connects to this cluster.
 export function command(program, ...args) {
   const {bootstrap, secured} = state.overview;
-  const words = ['--bootstrap-server', bootstrap, ...(secured ? ['--command-config', 'client.properties'] : []), ...args];
+  const words = ['-b', bootstrap, ...(secured ? ['--command-config', 'client.properties'] : []), ...args];
   return `${program} ${words.map(fmt.shellWord).join(' ')}`;
 }
 

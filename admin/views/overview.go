@@ -173,12 +173,9 @@ func (row *mirrorRow) addFindings(r *protection.Report) {
 		return
 	}
 	for _, f := range r.Findings {
-		if f.Kind == protection.KindPoint {
-			f.Since = time.Time{} // the text has the point's age
-		}
 		row.Findings = append(row.Findings, findingRow{f.Kind, f.Risk, f.String()})
 	}
-	row.Retire = protection.RetirePatterns(r.Findings)
+	row.Retire, row.SourceKind = protection.RetirePatterns(r.Findings), r.Source
 }
 
 // label turns a string into the fmt.Stringer that [protection.Summary.Add] takes as a partition
@@ -227,12 +224,14 @@ func (t *tally) row() summaryRow {
 
 type mirrorRow struct {
 	summaryRow
-	Name     string                   `json:"name"`
-	Source   string                   `json:"source"`
-	Findings []findingRow             `json:"findings"`
-	Retire   string                   `json:"retire,omitempty"` // the topics for "kagami retire", if that resolves a risk
-	Topics   int                      `json:"topics"`
-	Levels   map[protection.Level]int `json:"levels"` // number of partitions by protection level
+	Name       string                   `json:"name"`
+	Source     string                   `json:"source"`
+	Situation  protection.Situation     `json:"situation"`
+	SourceKind protection.SourceKind    `json:"sourceKind,omitempty"`
+	Findings   []findingRow             `json:"findings"`
+	Retire     string                   `json:"retire,omitempty"` // the topics for "kagami retire", if that resolves a risk
+	Topics     int                      `json:"topics"`
+	Levels     map[protection.Level]int `json:"levels"` // number of partitions by protection level
 	// Records is the sum of end offset minus start offset over the partitions that have not failed
 	// over.
 	Records int64 `json:"records"`
@@ -265,10 +264,8 @@ func (c *Console) overview(ctx context.Context, chartRange string) (overview, er
 	}
 	image := c.cfg.Metadata.Image()
 	o := overview{ClusterID: image.ClusterID(), Node: c.cfg.Node, Version: c.cfg.Version}
-	if n := image.Node(c.cfg.Node); n != nil && len(n.Endpoints) > 0 {
-		e := n.Endpoints[0]
-		o.Bootstrap, o.Secured = net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port))), e.Protocol != "PLAINTEXT"
-	}
+	conn := c.connection(image)
+	o.Bootstrap, o.Secured = conn.Bootstrap, conn.CommandConfig != ""
 	if err := c.cfg.Ready(ctx); err != nil {
 		o.NotReady = err.Error()
 	}
@@ -291,6 +288,20 @@ func (c *Console) overview(ctx context.Context, chartRange string) (overview, er
 	return o, nil
 }
 
+// connection returns how the commands that the console suggests reach this node.
+func (c *Console) connection(image *metadata.Image) (conn protection.Connection) {
+	n := image.Node(c.cfg.Node)
+	if n == nil || len(n.Endpoints) == 0 {
+		return conn
+	}
+	e := n.Endpoints[0]
+	conn.Bootstrap = net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))
+	if e.Protocol != "PLAINTEXT" {
+		conn.CommandConfig = "client.properties"
+	}
+	return conn
+}
+
 // sampleMirrors returns the status of all mirrors and the nodes that did not respond, and adds a sample to the charts.
 func (c *Console) sampleMirrors(ctx context.Context, image *metadata.Image) ([]mirrorRow, []messages.NodeID) {
 	now, rows := c.cfg.Clock.Now().UnixMilli(), []mirrorRow{}
@@ -301,8 +312,9 @@ func (c *Console) sampleMirrors(ctx context.Context, image *metadata.Image) ([]m
 		if t.States[""] > 0 {
 			t.Bytes = -1
 		}
+		view := protection.View{Mirror: m.Name, Source: m.Configs[config.BootstrapServers], Summary: *s, States: t.States, Report: t.Report}
 		rows = append(rows, mirrorRow{
-			summaryRow: t.row(), Name: m.Name, Source: m.Configs[config.BootstrapServers], Findings: []findingRow{},
+			summaryRow: t.row(), Name: m.Name, Source: view.Source, Situation: view.Situation(c.connection(image)), Findings: []findingRow{},
 			Topics: len(image.TopicsOfMirror(m.Name)), Records: t.Records, Bytes: t.Bytes, Failover: newFailoverRow(image, m.Name, t.Failover),
 			Levels: map[protection.Level]int{
 				protection.AtRisk: s.AtRisk, protection.CatchingUp: s.CatchingUp, protection.FailedOver: s.FailedOver,

@@ -14,7 +14,7 @@ import (
 
 // Retire makes the topics that match o.Topics no longer count against the mirror's protection, and
 // returns their names. It affects only topics that are stopped, deleted on the source or not mirrored,
-// and fails with [ErrNoTopics] if there is none. Of the options, it uses Mirror and Topics.
+// and fails with [ErrNoTopics] if there is none. Of the options, it uses Mirror, Topics and Confirm.
 func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error) {
 	patterns, err := messages.CompilePatterns(o.Topics)
 	if err != nil {
@@ -40,6 +40,12 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 	if len(copies)+len(others) == 0 {
 		return nil, newError(ErrNoTopics, nil, "no topic of mirror %s that matches %q is stopped, deleted on the source or left out, so nothing was changed; to stop a topic, use kagami switchover or kagami failover", m.Name, messages.FormatList(o.Topics))
 	}
+	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(copies, others))))
+	if o.Confirm != nil {
+		if err := o.Confirm(Plan{Status: m, Topics: all}); err != nil {
+			return nil, err
+		}
+	}
 	for _, topic := range others {
 		excludes = append(excludes, regexp.QuoteMeta(topic))
 	}
@@ -47,7 +53,7 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 	if err = errors.Join(err, results.Err()); err != nil {
 		return nil, fmt.Errorf("retire topics: %w", err)
 	}
-	return slices.Compact(slices.Sorted(slices.Values(append(copies, others...)))), nil
+	return all, nil
 }
 
 // readMirror returns the status of the named mirror, or of the only one if name is empty.

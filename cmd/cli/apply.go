@@ -1,16 +1,21 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"slices"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"kagami/client"
+	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/mirrorfile"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -44,7 +49,11 @@ and never stops, resumes, truncates or deletes one. Mirrors that the file omits 
 		defer cl.Close()
 		var errs []error
 		for i, m := range mirrors {
-			switch result, err := client.Wrap(cl).ApplyClusterMirror(cmd.Context(), m.Name, configs[i], *dryRun); {
+			result, err := client.Wrap(cl).ApplyClusterMirror(cmd.Context(), m.Name, configs[i], *dryRun)
+			if err == nil {
+				result.Notes = append(result.Notes, selectionNotes(cmd.Context(), client.Wrap(cl), m.Name, configs[i])...)
+			}
+			switch {
 			case err != nil:
 				errs = append(errs, fmt.Errorf("mirror %s: %w", m.Name, err))
 			case *asJSON:
@@ -56,6 +65,37 @@ and never stops, resumes, truncates or deletes one. Mirrors that the file omits 
 		return errors.Join(errs...)
 	}
 	return cmd
+}
+
+// selectionTimeout limits how long a source that does not respond delays "kagami apply".
+const selectionTimeout = 8 * time.Second
+
+// selectionNotes says which of a declaration's topics the source lacks or denies. It returns nothing if that cannot be
+// found out, because the status reports the same later.
+func selectionNotes(ctx context.Context, c *client.Client, mirror string, declared map[string]*string) (notes []string) {
+	check := messages.SourceCheck{Mirror: mirror, Configs: map[string]string{}}
+	for key, value := range declared {
+		if value == nil { // a secret that only the cluster has
+			check.Configs = nil
+			break
+		}
+		check.Configs[key] = *value
+	}
+	if include := declared[config.MirrorTopicsInclude]; include != nil {
+		check.Topics = messages.ParseList(*include)
+	}
+	if len(check.Topics) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, selectionTimeout)
+	defer cancel()
+	findings, _ := c.CheckMirrorSource(ctx, check)
+	for _, f := range findings {
+		if slices.Contains([]protection.Kind{protection.KindMissing, protection.KindUnusedPattern, protection.KindDenied}, protection.Kind(f.Kind)) {
+			notes = append(notes, f.Message)
+		}
+	}
+	return notes
 }
 
 // readMirrorsFile returns the declared mirrors and, in the same order, their configs.

@@ -54,12 +54,12 @@ func (o *mirrorOptions) configs(w io.Writer) (configs map[string]string, err err
 
 func checkCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "check", Short: "Test whether the nodes can mirror from a source", Args: noArgs,
-		Long: `Test whether the nodes can mirror from a source, without changing anything.
-Every node tests each source broker, TLS, the credentials, the ACLs, topic names and its disk space.
+		Use: "check", Short: "Run the checks that decide whether applications would survive a failover", Args: noArgs,
+		Long: `Run the checks behind kagami status now, and print every result with its fix.
+Every node also tests each source broker, TLS, the credentials and its disk space.
 
-With --source or --mirror-config, the nodes test those settings, and the mirror need not exist.
-Otherwise they test the settings of an existing mirror. The exit code is 1 if a check fails.`,
+With --source, --mirror-config or --topics, the results are those that such a mirror would have. It need not exist,
+and nothing is changed. The exit code is 1 if a check fails or could not run.`,
 		Example: `  kagami check --source kafka:9092 --topics 'orders.*'
   kagami check --mirror-config dr.properties
   kagami check --mirror dr`,
@@ -84,7 +84,9 @@ Otherwise they test the settings of an existing mirror. The exit code is 1 if a 
 		} else if err != nil {
 			return err
 		}
-		passed := !slices.ContainsFunc(findings, func(f client.Finding) bool { return f.Status == messages.CheckFailed })
+		passed := !slices.ContainsFunc(findings, func(f client.Finding) bool {
+			return f.Status == messages.CheckFailed || f.Status == messages.CheckNotRun
+		})
 		if *asJSON {
 			err = printJSON(cmd.OutOrStdout(), map[string]any{"passed": passed, "findings": findings})
 		} else {
@@ -110,13 +112,20 @@ func printFindings(w io.Writer, findings []client.Finding) {
 	}
 	for _, f := range findings {
 		where := ""
-		if len(f.Nodes) < len(nodes) {
+		if len(f.Nodes) > 0 && len(f.Nodes) < len(nodes) {
 			where = "node " + strings.ReplaceAll(strings.Trim(fmt.Sprint(f.Nodes), "[]"), " ", ", ") + ": "
 		}
 		printf(w, "%-8s %-12s %s%s\n", strings.ToUpper(string(f.Status)), f.Check, where, escape.OneLine(f.Message))
 		if f.Fix != "" {
 			printf(w, "%21s Fix: %s\n", "", escape.OneLine(f.Fix))
 		}
+		if f.Waiver != "" {
+			printf(w, "%21s To accept this risk, waive: %s\n", "", escape.OneLine(f.Waiver))
+		}
 	}
-	printf(w, "\n%d passed, %d warning(s), %d failed on %d node(s).\n", counts[messages.CheckOK], counts[messages.CheckWarning], counts[messages.CheckFailed], len(nodes))
+	printf(w, "\n%d passed, %d warning(s), %d failed", counts[messages.CheckOK], counts[messages.CheckWarning], counts[messages.CheckFailed])
+	if counts[messages.CheckNotRun] > 0 {
+		printf(w, ", %d not run", counts[messages.CheckNotRun])
+	}
+	printf(w, " on %d node(s).\n", len(nodes))
 }

@@ -10,6 +10,7 @@ import (
 	"maps"
 	"net/http"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -39,11 +40,10 @@ func runCheck(t *testing.T, n *nodetest.Node, args ...string) string {
 	var problems strings.Builder
 	for _, f := range report.Findings {
 		if f.Status != messages.CheckOK {
-			require.NotEmpty(t, f.Fix, f.Message)
 			fmt.Fprintf(&problems, "%s %s: %s\n", f.Status, f.Check, f.Message)
 		}
 	}
-	require.Equal(t, !strings.Contains("\n"+problems.String(), "\nfailed"), report.Passed)
+	require.Equal(t, !regexp.MustCompile(`(?m)^(failed|not run)`).MatchString(problems.String()), report.Passed)
 	require.Equal(t, report.Passed, code == exitOK)
 	return problems.String()
 }
@@ -64,21 +64,21 @@ func TestCheckNamesEachMissingACL(t *testing.T) {
 	testkit.CreateTopic(t, admin, "t", 1, 1)
 	mirrors, _, _ := nodetest.Connect(t, dst.Kafka())
 	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "dr", nodetest.PlainMirrorConfig(src, "alice", "alice-4711")))
-	require.Contains(t, runCheck(t, dst), "warning topics: no source topic is selected")
+	require.Contains(t, runCheck(t, dst), "failed topics: no topic would be mirrored")
 	for _, step := range []struct {
 		problem string
 		kind    messages.ACLResourceType
 		name    string
 		op      messages.ACLOperation
 	}{
-		{"failed permissions: the mirror has no access to topic t", messages.ACLTopic, "t", messages.ACLDescribe},
-		{"failed permissions: records cannot be copied: READ is missing on topic t", messages.ACLTopic, "t", messages.ACLRead},
-		{"DESCRIBE_CONFIGS is missing on topic t", messages.ACLTopic, "t", messages.ACLDescribeConfigs},
+		{"failed topics: topic t: not mirrored, because the source denies access", messages.ACLTopic, "t", messages.ACLDescribe},
+		{"failed records: topic t: records cannot be copied, because READ is missing", messages.ACLTopic, "t", messages.ACLRead},
+		{"failed records: topic t: topic configs cannot be copied", messages.ACLTopic, "t", messages.ACLDescribeConfigs},
+		{"failed offsets: the source may hide groups", messages.ACLGroup, "*", messages.ACLDescribe},
 		{"failed permissions: ACLs cannot be copied: DESCRIBE is missing on the cluster", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe},
-		{"warning permissions: DESCRIBE covers 0 group(s) but not all names", messages.ACLGroup, "*", messages.ACLDescribe},
 		{"READ is missing on the source's __transaction_state", messages.ACLTopic, messages.TransactionStateTopic, messages.ACLRead},
 		{"READ is missing on the source's __consumer_offsets", messages.ACLTopic, messages.ConsumerOffsetsTopic, messages.ACLRead},
-		{"warning permissions: client quotas are not copied", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribeConfigs},
+		{"warning settings: client quotas are not copied", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribeConfigs},
 	} {
 		require.Contains(t, runCheck(t, dst, "--topics", "t"), step.problem)
 		nodetest.CreateACLs(t, admin, nodetest.Allow("alice", step.kind, step.name, step.op))
@@ -117,6 +117,7 @@ func TestCheckExplainsConnectionFailures(t *testing.T) {
 	} {
 		require.Contains(t, runCheck(t, dst, tc.flag, tc.value), tc.want)
 	}
+	testkit.CreateTopic(t, nodetest.Dial(t, src.Addr("CLEAR"), nodetest.Plain("admin", "admin-4711")), "t", 1, 1)
 	require.NotContains(t, runCheck(t, dst, "--mirror-config", writeMirrorConfig(t, good)), "failed")
 
 	code, out, errs := runMirrorsTool(t, dst, "--create", "--mirror-config", wrongPassword)
@@ -130,16 +131,17 @@ func TestCheckExplainsConnectionFailures(t *testing.T) {
 func TestCheckFindsConflictsAndLoops(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
+	b.awaitStatus(exitOK, "is protected")
 	require.Empty(t, runCheck(t, b.node, "--mirror", "m"))
-	require.Contains(t, runCheck(t, a.node, "--source", b.address), "failed loops: the source is itself mirroring topic t")
-	require.Contains(t, runCheck(t, b.node, "--mirror", "m", "--topics", "typo"), "failed topics: the source does not have topic typo")
+	require.Contains(t, runCheck(t, a.node, "--source", b.address), "warning topics: topic t: the source mirrors it from this cluster, so it cannot be mirrored here\nfailed topics: no topic would be")
+	require.Contains(t, runCheck(t, b.node, "--mirror", "m", "--topics", "typo"), "warning topics: topic typo: the mirror selects it, but the source has no such topic")
 	nodetest.CreateTopic(t, a.cl, "both", 1, 0, nil)
 	nodetest.CreateTopic(t, b.cl, "both", 1, 0, nil)
 	b.mustRunTool("--stop --topics t --wait")
-	require.Equal(t, "warning topics: nothing is mirrored after the failover of topic t\n", runCheck(t, b.node, "--mirror", "m"))
+	require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "failed topics: topic t: mirroring is stopped")
 	problems := runCheck(t, b.node, "--mirror", "m", "--topics", ".*")
-	require.Regexp(t, `failed conflicts: .* topic both\n`, problems)
-	require.Regexp(t, `warning conflicts: .* topic t\n`, problems)
+	require.Regexp(t, `failed topics: topic both: not mirrored, because a local topic`, problems)
+	require.Regexp(t, `warning topics: topic t: this cluster has a writable copy`, problems)
 }
 
 func TestCheckAndStatusWarnAboutStreamsGroups(t *testing.T) {
@@ -157,7 +159,7 @@ func TestCheckAndStatusWarnAboutStreamsGroups(t *testing.T) {
 	b := newSite(t)
 	require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(src.Address()), "mirror.groups.exclude": new("excluded")}))
 	b.mustRunTool("--start --topics t")
-	require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "warning groups: Kagami does not support group.protocol=streams, which the source uses for 2 groups (app, secret)\n")
+	require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "warning offsets: groups app, secret: Kagami does not support group.protocol=streams")
 	out, err := b.runKagami("status", "--wait", testkit.Timeout.String())
 	require.NoError(t, err, "the warning must not change the exit code")
 	require.Contains(t, out, "Note: groups app, secret: Kagami does not support group.protocol=streams; after a failover, restart these Kafka Streams applications with group.protocol=classic.")
@@ -166,6 +168,14 @@ func TestCheckAndStatusWarnAboutStreamsGroups(t *testing.T) {
 	overview, err := io.ReadAll(resp.Body)
 	require.NoError(t, errors.Join(err, resp.Body.Close()))
 	require.Contains(t, string(overview), "groups app, secret: ")
+
+	// A group that uses the mirror's topics would not start.
+	src.Update(func(s *stub.State) {
+		s.Groups["user"] = &stub.Group{Type: "streams", State: "Stable", Offsets: map[messages.TopicPartition]stub.GroupOffset{{Topic: "t"}: {Offset: 1}}}
+	})
+	require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "failed offsets: group user: Kagami does not support")
+	b.kagami(exitOK, "", "waive groups-streams:user")
+	b.awaitStatus(exitOK, "group.protocol=classic (waived)")
 
 	// The warning outlasts the source, and omits groups that the user may not describe.
 	stopSource()

@@ -65,7 +65,7 @@ exactly-once applications stay exact. If the source is healthy, use kagami switc
 // printPreview shows what a failover would lose, and the two sets of group offsets that it can use if
 // they differ.
 func printPreview(w io.Writer, m client.MirrorStatus, latest bool) error {
-	if err := status.Print(w, m); err != nil {
+	if err := status.Print(w, m, false); err != nil {
 		return err
 	}
 	printf(w, "\n")
@@ -167,6 +167,8 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 	return cmd
 }
 
+const retireQuestion = "the status, the health check and the alerts will no longer report writes to the source that are not copied. Retire?"
+
 func retireCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "retire", Short: "Declare that topics no longer need to follow the source", Args: noArgs,
@@ -181,6 +183,10 @@ without a copy is added to mirror.topics.exclude.`,
 	conn, fs := addConnectionFlags(cmd), cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	topics := fs.String("topics", "", "comma-separated topic names or patterns (required)")
+	confirm := addConfirmation(cmd)
+	o.Confirm = func(p failover.Plan) error {
+		return confirm(escape.OneLine(protection.Finding{Topics: p.Topics, Text: retireQuestion}.String()))
+	}
 	addTimeoutFlag(cmd, time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.Topics = messages.ParseList(*topics); len(o.Topics) == 0 {

@@ -18,6 +18,7 @@ import (
 	"kagami/cmd/internal/status"
 	"kagami/internal/clock"
 	"kagami/internal/protection"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -32,7 +33,8 @@ const (
 func statusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show what would be lost if the source failed now", Args: noArgs,
-		Long: `Show what would be lost if the source failed now, in records and seconds, per mirror and topic.
+		Long: `Show what would be lost if the source failed now, in records and seconds, per mirror and topic,
+and the next step if there is one.
 The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the status could not be read.`,
 		Example:     "  kagami status\n  kagami status --mirror dr --topics 'orders.*' --watch\n  kagami status --wait 10m",
 		Annotations: map[string]string{inconclusiveOnError: ""},
@@ -63,19 +65,12 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 			}); err != nil {
 				return nil, err
 			}
-			return mirrors, printStatus(w, mirrors, *asJSON, conn.bootstrap)
+			return mirrors, printStatus(w, mirrors, *asJSON, conn)
 		}
 		if *watch {
 			return watchStatus(cmd, *asJSON, show)
 		}
-		mirrors, err := awaitProtected(cmd, *wait, show)
-		if i := slices.IndexFunc(mirrors, func(m client.MirrorStatus) bool { return m.Status == protection.AtRisk }); i >= 0 && !*asJSON {
-			printf(cmd.ErrOrStderr(), "\nTo test the source and its permissions: kagami check -b %s --mirror %s\n", conn.bootstrap, mirrors[i].Name)
-			if slices.ContainsFunc(mirrors[i].Details, func(p client.DescribedPartition) bool { return p.Hold != "" }) {
-				printf(cmd.ErrOrStderr(), "To see how to resolve the held partitions: kagami mirror describe --failed -b %s --mirror %s\n", conn.bootstrap, mirrors[i].Name)
-			}
-		}
-		return statusResult(mirrors, err)
+		return statusResult(awaitProtected(cmd, *wait, show))
 	}
 	return cmd
 }
@@ -92,7 +87,10 @@ func addHandbacks(ctx context.Context, c *client.Client, mirrors []client.Mirror
 	}
 }
 
-func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, bootstrap string) error {
+func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, conn *connection) error {
+	for i := range mirrors {
+		mirrors[i].Advise(protection.Connection{Bootstrap: conn.bootstrap, CommandConfig: conn.commandConfig})
+	}
 	if asJSON {
 		return printJSON(w, mirrors)
 	}
@@ -100,11 +98,8 @@ func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, bootst
 		if i > 0 {
 			printf(w, "\n")
 		}
-		if err := status.Print(w, m); err != nil {
+		if err := status.Print(w, m, true); err != nil {
 			return err
-		}
-		if topics := protection.RetirePatterns(m.Findings); topics != "" {
-			printf(w, "\nIf this is intended, retire the topic(s): kagami retire -b %s --mirror %s --topics '%s'\n", bootstrap, m.Name, topics)
 		}
 	}
 	return nil
@@ -181,7 +176,7 @@ func watchStatus(cmd *cobra.Command, asJSON bool, show func(context.Context, io.
 			page.WriteString(clearScreen)
 		}
 		if !asJSON {
-			fmt.Fprintln(&page, time.Now().Format(time.DateTime))
+			fmt.Fprintln(&page, timefmt.Time(time.Now()))
 		}
 		mirrors, err := show(ctx, &page)
 		if ctx.Err() != nil {

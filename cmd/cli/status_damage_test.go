@@ -60,7 +60,7 @@ func TestDamageIsReportedThroughRestartOutageAndFailover(t *testing.T) {
 	nodetest.Stop(t, a.node)
 	nodetest.Stop(t, b.node)
 	b.start()
-	b.awaitStatus(exitFailed, protection.SourceDown)
+	b.awaitStatus(exitFailed, "the source is down")
 	b.awaitEverywhere(protection.AtRisk, reason)
 	for range 2 {
 		require.Regexp(t, `\nt +1 .* unknown\n`, b.kagami(exitOK, "", "failover --yes", "Also lost: topic t: its log is damaged"))

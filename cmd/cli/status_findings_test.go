@@ -49,7 +49,7 @@ func (s *site) retireAsAdvised(status string) {
 	s.t.Helper()
 	advice := regexp.MustCompile(`kagami (retire .*)\n`).FindStringSubmatch(status)
 	require.NotNil(s.t, advice, status)
-	s.kagami(exitOK, "", strings.ReplaceAll(advice[1], "'", ""), "Retired")
+	s.kagami(exitOK, "", strings.ReplaceAll(advice[1], "'", "")+" --yes", "Retired")
 }
 
 // sitesMirroringAll returns a source with the topics t and orders, and a destination that mirrors
@@ -89,7 +89,7 @@ func TestStoppedTopicCountsUntilItIsRetiredOrSwitchedOver(t *testing.T) {
 	b.mustRunTool("--start --topics orders --wait")
 	b.kagami(exitOK, "", "failover --yes")
 	b.awaitEverywhere(protection.AtRisk, "topics orders, t: mirroring is stopped")
-	b.awaitStatusText("Its topics have failed over to this cluster.")
+	b.awaitStatusText("The topics have failed over to this cluster")
 	b.mustRunTool("--start --topics orders,t --wait")
 	b.kagami(exitOK, "", switchover+" --topics orders")
 	b.awaitEverywhere(protection.Protected, "")
@@ -133,7 +133,7 @@ func TestStatusNamesEachTopicThatIsNotCopied(t *testing.T) {
 	a, b := sitesMirroringAll(t)
 	nodetest.CreateTopic(t, a.cl, "__connect-offsets", 1, 1, nil)
 	b.awaitStatus(exitOK, "Note: topic __connect-offsets: not mirrored, because mirror.topics.exclude has the default pattern __.*")
-	require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "the default exclude pattern leaves out topic __connect-offsets\n")
+	require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "warning topics: topic __connect-offsets: not mirrored")
 
 	_, err := a.adm.DeleteTopic(t.Context(), "orders")
 	require.NoError(t, err)
@@ -189,7 +189,7 @@ func TestLostSourceIsReportedOnceAndAudited(t *testing.T) {
 	nodetest.Stop(t, a.node)
 	awaitEvent("source lost")
 	status := b.awaitEverywhere(protection.AtRisk, "the source is down or unreachable (since 20")
-	require.Equal(t, 1, strings.Count(status, "the source is down"), status)
+	require.Equal(t, 1, strings.Count(status, "the source is down or unreachable"), status)
 	require.Contains(t, status, "If you failed over now, you would lose an unknown number of records")
 	require.Regexp(t, `orders +1 +- +\S+s +at risk\n`, status)
 

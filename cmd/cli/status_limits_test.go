@@ -59,7 +59,7 @@ func TestStatusReportsBlockedACLsUntilTheFailover(t *testing.T) {
 	b.mustRunTool("--start --topics t")
 	b.awaitStatus(exitFailed, "at risk: the sync of ACLs fails: policy violation ("+config.MirrorACLBlockedBy+")")
 	b.mustRunTool("--stop --topics t --wait")
-	b.kagami(exitOK, "", "retire --topics t")
+	b.kagami(exitOK, "", "retire --yes --topics t")
 	b.kagami(exitFailed, "", "status", "is failed over")
 }
 

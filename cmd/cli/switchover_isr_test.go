@@ -21,7 +21,9 @@ func TestISRBelowMinimumBlocksOnlyItsOwnTopic(t *testing.T) {
 	})
 	src.Edit(kmsg.Metadata.Int16(), func(_ *stub.Request, resp kmsg.Response) {
 		for _, topic := range resp.(*kmsg.MetadataResponse).Topics {
-			topic.Partitions[0].Replicas = []int32{0, 1} // the ISR has only broker 0
+			if len(topic.Partitions) > 0 {
+				topic.Partitions[0].Replicas = []int32{0, 1} // the ISR has only broker 0
+			}
 		}
 	})
 	b := newSite(t)

@@ -25,7 +25,7 @@ func silentServer(t *testing.T) string {
 func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
 	t.Parallel()
 	required := map[string]string{
-		"audit": "--mirror m", "verify": "--mirror m", "switchover": "--quiet-period 0s", "retire": "--topics t", "cluster drain": "1", "query": "nodes",
+		"audit": "--mirror m", "verify": "--mirror m", "switchover": "--quiet-period 0s", "retire": "--topics t", "waive": "x", "cluster drain": "1", "query": "nodes",
 		"quarantine export": "--topic t", "quarantine drop": "--topic t", "quarantine restore": "--topic t --to-topic u",
 		"apply": "-f " + nodetest.WriteFile(t, filepath.Join(t.TempDir(), "m.yaml"), "mirrors: {m: {topics: [t], config: {bootstrap.servers: 'a:1'}}}"), "mirror delete": "--mirror m",
 		"mirror create": "--source a:1", "mirror alter": "--unset k", "mirror start": "--topics t", "mirror pause": "--topics t", "mirror resume": "--topics t", "mirror recover": "--topics t",

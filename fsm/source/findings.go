@@ -18,6 +18,7 @@ type Checks struct {
 	listed    bool     // the plan had a listing
 	deleted   []string // confirmed by a list of all topics
 	denied    []string
+	unmatched []unmatched
 	// notStarted has the listed topics that the plan did not create, and tooSmall the partition counts
 	// that it did not reach.
 	notStarted map[string]bool
@@ -52,7 +53,7 @@ func (l Local) MayBeReversed(in Described, plan Plan) (names []string) {
 // Check returns the checks after a plan has been carried out. l is what the plan was made from, and after
 // is the metadata now. previous may be nil.
 func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.Image, previous *Checks) *Checks {
-	c := &Checks{clusterID: in.ClusterID, listed: in.Listing != nil, notStarted: map[string]bool{}, outcome: outcome}
+	c := &Checks{clusterID: in.ClusterID, listed: in.Listing != nil, unmatched: l.findUnmatched(in), notStarted: map[string]bool{}, outcome: outcome}
 	for _, f := range plan.Faults {
 		if f.Hold == messages.HoldTopicMissing {
 			c.deleted = append(c.deleted, f.Topic)
@@ -117,17 +118,23 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 		return asked && !reversed || !l.mayBeOwnCopy(listing.Topics[name])
 	})
 	deleted := filter(c.deleted, func(name string) bool { return l.follows(l.Image.Topic(name)) })
-	denied := filter(c.denied, func(name string) bool { return listing != nil && l.lacks(name) })
-	const seeLog = "see kagami check and the node's log"
+	denied := filter(c.denied, func(name string) bool { return listing != nil && l.Lacks(name) })
+	const seeLog = "see the log of the mirror's coordinator"
+	reversed := filter(slices.Sorted(maps.Keys(c.outcome.Reversed)), func(name string) bool {
+		t := l.Image.Topic(name)
+		return c.outcome.Reversed[name] && t != nil && t.Mirror == l.Mirror && t.Desired == messages.DesiredStopped && !t.Stop.Retired
+	})
 	return slices.Concat(
 		topicFinding(protection.KindMissingPartitions, small, "the source has more partitions than the copy: "+cmp.Or(c.outcome.GrowRefused, seeLog)),
 		topicFinding(protection.KindNotStarted, notStarted, "mirroring could not be started: "+cmp.Or(c.outcome.StartRefused, seeLog)),
 		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept, and is read-only until it is retired"),
 		topicFinding(protection.KindConflict, append(conflicts, listed[replaced]...), "not mirrored, because a local topic has the same name; if applications use the local topic, exclude it, and if it is a stale copy, start it by name"),
 		topicFinding(protection.KindSkipped, listed[skipped], "not mirrored, because of the pattern of an earlier stop; start it with kagami mirror start"),
-		topicFinding(protection.KindDenied, denied, "not mirrored, because the source denies access; kagami check prints the ACLs to grant"),
-		topicFinding(protection.KindDefaultExclude, listed[defaultExcluded], "not mirrored, because "+messages.DefaultExcludeAdvice),
+		topicFinding(protection.KindDenied, denied, DeniedText),
+		topicNote(protection.KindDefaultExclude, listed[defaultExcluded], "not mirrored, because "+messages.DefaultExcludeAdvice),
 		stoppedTopics(l.topics(), func(topic string) bool { return c.outcome.Reversed[topic] || l.selector.Exclude.Match(topic) }),
+		topicNote(protection.KindReversed, reversed, "the source mirrors it from this cluster"),
+		l.describeSelection(listing, c.unmatched),
 	), pending
 }
 
@@ -136,13 +143,31 @@ func filter(names []string, keep func(name string) bool) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !keep(name) })
 }
 
-// topicFinding returns a finding about the topics, or none if there are no topics.
+// Texts that the findings of "kagami check" share with these.
+const (
+	DeniedText = "not mirrored, because the source denies access"
+	LoopText   = "the source mirrors it from this cluster, directly or through others; stop that, or exclude it here"
+)
+
+// topicFinding returns a risk about the topics, or none if there are no topics.
 func topicFinding(kind protection.Kind, topics []string, text string) []protection.Finding {
+	found := topicNote(kind, topics, text)
+	for i := range found {
+		found[i].Risk = true
+	}
+	return found
+}
+
+// topicNote returns a note about the topics, or none if there are no topics.
+func topicNote(kind protection.Kind, topics []string, text string) []protection.Finding {
 	if len(topics) == 0 {
 		return nil
 	}
-	return []protection.Finding{{Kind: kind, Risk: kind != protection.KindDefaultExclude, Topics: topics, Text: text}}
+	return []protection.Finding{{Kind: kind, Topics: topics, Text: text}}
 }
+
+const stoppedText = "mirroring is stopped; records that the source accepts are not copied; if applications have moved here, return the topic or retire it, " +
+	"and otherwise run kagami mirror start"
 
 // stoppedTopics returns a risk for the stopped topics that are still expected to follow the source, one
 // for each stop request. Topics that are retired, in a handback or exempt do not count.
@@ -158,7 +183,7 @@ func stoppedTopics(topics []*metadata.Topic, exempt func(topic string) bool) (ou
 		byTime[t.Stop.At] = append(byTime[t.Stop.At], t.Name)
 	}
 	for _, at := range slices.Sorted(maps.Keys(byTime)) {
-		f := protection.Finding{Kind: protection.KindStopped, Risk: true, Topics: byTime[at], Text: "mirroring is stopped; records that the source accepts are not copied; after a failover, keep clients away from the source and hand back or fail back, and otherwise run kagami mirror start"}
+		f := protection.Finding{Kind: protection.KindStopped, Risk: true, Topics: byTime[at], Text: stoppedText}
 		if at != 0 {
 			f.Since = time.UnixMilli(at)
 		}

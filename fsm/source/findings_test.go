@@ -57,7 +57,7 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 		exclude string
 	}{
 		{name: "mirrored", local: topic("m"), listed: same, want: findings{}, then: topic("m")},
-		{name: "on neither cluster", listed: byName(), want: findings{}},
+		{name: "on neither cluster", listed: byName(), want: only(protection.KindMissing), exclude: "a"},
 		{name: "not started", listed: same, want: only(protection.KindNotStarted), then: topic("m")},
 		{name: "denied", listed: byName(), byName: denied, want: only(protection.KindDenied), exclude: "a"},
 		{name: "deleted", local: topic("m"), listed: byName(), want: only(protection.KindDeleted)},
@@ -65,7 +65,7 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 		{name: "conflict, then deleted here", local: topic(""), listed: other, want: only(protection.KindConflict)},
 		{name: "conflict with the same id, then started", local: topic(""), listed: same, want: only(protection.KindConflict), then: topic("m")},
 		{name: "the source's copy of our topic", local: topic(""), listed: same, reversed: true, want: findings{}, then: topic("")},
-		{name: "stopped and mirrored back", local: topic("m.stopped"), listed: same, reversed: true, want: findings{}, then: topic("m.stopped")},
+		{name: "stopped and mirrored back", local: topic("m.stopped"), listed: same, reversed: true, want: only(protection.KindReversed), then: topic("m")},
 		{
 			name: "stopped and recreated", local: topic("m.stopped"), listed: other, then: topic("m.stopped"), exclude: "a",
 			want: findings{protection.KindConflict: {"a"}, protection.KindStopped: {"a"}},

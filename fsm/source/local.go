@@ -38,6 +38,19 @@ func newLocal(image *metadata.Image, mirror string, patterns messages.TopicPatte
 	return Local{Mirror: mirror, Image: image, selector: selector, includes: includes, discovers: includes || len(patterns.History) > 0}, nil
 }
 
+// NewPreview returns the Local of a mirror that selects topics with selector instead of its stored patterns.
+func NewPreview(image *metadata.Image, mirror string, selector messages.TopicSelector) Local {
+	return Local{Mirror: mirror, Image: image, selector: selector, includes: true, discovers: true}
+}
+
+// Included returns the mirror's include patterns.
+func (l Local) Included() *messages.Patterns { return l.selector.Include }
+
+// Wants reports whether the mirror copies a topic, or selects it.
+func (l Local) Wants(name string) bool {
+	return l.follows(l.Image.Topic(name)) || l.selector.Discovers(name)
+}
+
 func (l Local) topics() []*metadata.Topic { return l.Image.TopicsOfMirror(l.Mirror) }
 
 // follows reports whether t is an active or paused topic of the mirror. t may be nil.

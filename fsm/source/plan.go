@@ -36,11 +36,11 @@ func (l Local) Names(listing *Listing) []string {
 // isUnlisted reports whether the mirror selects a topic that is neither here nor in the listing.
 func (l Local) isUnlisted(listing *Listing, name string) bool {
 	_, listed := listing.Topics[name]
-	return !listed && l.lacks(name)
+	return !listed && l.Lacks(name)
 }
 
-// lacks reports whether the mirror selects a topic that does not exist here.
-func (l Local) lacks(name string) bool {
+// Lacks reports whether the mirror selects a topic that does not exist here.
+func (l Local) Lacks(name string) bool {
 	return l.Image.Topic(name) == nil && l.selector.Discovers(name)
 }
 

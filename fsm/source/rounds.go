@@ -1,6 +1,7 @@
 package source
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -64,14 +65,25 @@ func (r *Rounds) Outage(stored messages.SourceOutage) messages.SourceOutage {
 	case !stored.Down():
 		stored.Since = r.UnreachableSince.UnixMilli()
 	}
-	stored.Error = fmt.Sprintf("%.1000v", r.Err)
+	stored.Cause, stored.Error = causeOf(r.Err), fmt.Sprintf("%.1000v", r.Err)
 	return stored
 }
 
-// OutageToStore returns what must replace the stored outage, because the source was lost or regained.
+func causeOf(err error) messages.OutageCause {
+	switch {
+	case errors.Is(err, fetch.ErrWrongCluster), errors.Is(err, fetch.ErrMirrorLoop):
+		return messages.OutageReplaced
+	case fetch.IsLoginFailure(err):
+		return messages.OutageRefused
+	}
+	return messages.OutageDown
+}
+
+// OutageToStore returns what must replace the stored outage, because the source was lost or regained, or the cause has changed.
 func (r *Rounds) OutageToStore(stored messages.SourceOutage, now time.Time) (outage messages.SourceOutage, due bool) {
 	outage = r.Outage(stored)
-	return outage, outage.Down() != stored.Down() && (!outage.Down() || now.Sub(r.UnreachableSince) >= outageMin)
+	changed := outage.Down() != stored.Down() || outage.Cause != stored.Cause
+	return outage, changed && (!outage.Down() || now.Sub(r.UnreachableSince) >= outageMin)
 }
 
 // ObservedPartition is what a round found about one source partition.

@@ -37,7 +37,7 @@ func TestSummaryReportsTheWorstPartition(t *testing.T) {
 		"source down":         {[]Partition{{Level: AtRisk, Reason: "dial", RPO: s}}, []Finding{{Kind: KindSourceDown, Risk: true, Text: "down"}}, s, AtRisk, "down", -1, s},
 		"name conflict":       {[]Partition{good}, []Finding{{Kind: KindConflict, Risk: true, Hidden: 1, Text: "conflict"}}, s, AtRisk, "1 resource(s) that you may not describe: conflict", -1, -1},
 		"old group offsets":   {[]Partition{good}, nil, time.Hour, AtRisk, "group offsets were last copied 1h0m0s ago", 2, s},
-		"offsets not yet due": {[]Partition{good}, nil, -1, CatchingUp, "group offsets have not been copied yet", 2, s},
+		"offsets not yet due": {[]Partition{good}, nil, -1, CatchingUp, "group offsets are not known to be current yet", 2, s},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var sum Summary
@@ -54,7 +54,7 @@ func TestSummaryReportsTheWorstPartition(t *testing.T) {
 }
 
 func TestNothingIsProtectedWithoutTheCoordinator(t *testing.T) {
-	for want, report := range map[Level]*Report{AtRisk: nil, CatchingUp: {Pending: true}} {
+	for want, report := range map[Level]*Report{AtRisk: nil, CatchingUp: {Pending: []Check{CheckUsers}}} {
 		sum := Summary{Partitions: 1}
 		sum.AddMirror(report)
 		level, _ := sum.Level()

@@ -3,12 +3,12 @@ package protection
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -18,29 +18,38 @@ type Kind string
 
 // The kinds that this package and its callers treat specially.
 const (
-	KindSourceDown        Kind = "source-down"         // no broker of the source responds
-	KindStopped           Kind = "stopped"             // mirroring was stopped, and the topic is not retired
-	KindSkipped           Kind = "skipped"             // a source topic is not started, because an earlier stop's pattern matches it
-	KindConflict          Kind = "conflict"            // a different local topic has a source topic's name
-	KindDenied            Kind = "denied"              // the source denies access to a topic that the include list names
-	KindNotStarted        Kind = "not-started"         // a selected source topic could not be created here
-	KindMissingPartitions Kind = "missing-partitions"  // a source topic has partitions that could not be created here
-	KindDeleted           Kind = "deleted"             // the source no longer has a mirrored topic
-	KindDamaged           Kind = "damaged"             // a damaged log may keep topics from failing over
-	KindProgressHeld      Kind = "progress-held"       // a partition that lacks records keeps progress from taking effect
-	KindNewerOffsets      Kind = "newer-offsets"       // groups have newer offsets on the source than those in effect
-	KindPoint             Kind = "consistent-point"    // transactional topics have a consistent point; Since is its time
-	KindNoPoint           Kind = "no-consistent-point" // transactional topics have none
-	KindInexact           Kind = "inexact"             // a rollback does not make some exactly-once applications exact
-	KindProgressAhead     Kind = "progress-ahead"      // progress has taken effect although a failover would lack its results
-	KindLiveGroup         Kind = "live-group"          // groups have members here, so their offsets are not copied
-	KindOffsetsPending    Kind = "offsets-pending"     // group offsets have not been copied since the topics started again
-	KindFirstOffsets      Kind = "first-offsets"       // groups have no offset here yet in partitions in which they have one on the source
-	KindChain             Kind = "chain"               // the source mirrors these topics itself
-	KindLeftOut           Kind = "left-out"            // the start position has left out records that the source still has
-	KindBelowStart        Kind = "below-start"         // groups have yet to consume records that the start position has left out
-	KindDrill             Kind = "drill"               // the result of the latest drill
-	KindDefaultExclude    Kind = "default-exclude"     // only the default exclude pattern keeps a topic from being mirrored
+	KindSourceDown        Kind = "source-down"          // no broker of the source responds
+	KindSourceRefuses     Kind = "source-refuses"       // this cluster cannot log in to the source
+	KindSourceReplaced    Kind = "source-replaced"      // another cluster responds at the source's address
+	KindLoginFails        Kind = "login-fails"          // the source still serves the present connections, but refuses new ones
+	KindUnreadable        Kind = "records-denied"       // the source lists a selected topic, but denies READ on it
+	KindMissing           Kind = "topic-missing"        // the include list names a topic that neither cluster has
+	KindUnusedPattern     Kind = "topic-pattern-unused" // an include pattern matches no topic
+	KindReversed          Kind = "reversed"             // the source mirrors the topic from this cluster
+	KindGroupsDenied      Kind = "groups-denied"        // the source denies the offsets of selected groups
+	KindOffsetsAge        Kind = "groups-age"           // only in [View.Results]: the copied offsets are old, or not known to be current
+	KindStopped           Kind = "stopped"              // mirroring was stopped, and the topic is not retired
+	KindSkipped           Kind = "skipped"              // a source topic is not started, because an earlier stop's pattern matches it
+	KindConflict          Kind = "conflict"             // a different local topic has a source topic's name
+	KindDenied            Kind = "denied"               // the source denies all access to a selected topic
+	KindNotStarted        Kind = "not-started"          // a selected source topic could not be created here
+	KindMissingPartitions Kind = "missing-partitions"   // a source topic has partitions that could not be created here
+	KindDeleted           Kind = "deleted"              // the source no longer has a mirrored topic
+	KindDamaged           Kind = "damaged"              // a damaged log may keep topics from failing over
+	KindProgressHeld      Kind = "progress-held"        // a partition that lacks records keeps progress from taking effect
+	KindNewerOffsets      Kind = "newer-offsets"        // groups have newer offsets on the source than those in effect
+	KindPoint             Kind = "consistent-point"     // transactional topics have a consistent point; Since is its time
+	KindNoPoint           Kind = "no-consistent-point"  // transactional topics have none
+	KindInexact           Kind = "inexact"              // a rollback does not make some exactly-once applications exact
+	KindProgressAhead     Kind = "progress-ahead"       // progress has taken effect although a failover would lack its results
+	KindLiveGroup         Kind = "live-group"           // groups have members here, so their offsets are not copied
+	KindOffsetsPending    Kind = "offsets-pending"      // group offsets have not been copied since the topics started again
+	KindFirstOffsets      Kind = "first-offsets"        // groups have no offset here yet in partitions in which they have one on the source
+	KindChain             Kind = "chain"                // the source mirrors these topics itself
+	KindLeftOut           Kind = "left-out"             // the start position has left out records that the source still has
+	KindBelowStart        Kind = "below-start"          // groups have yet to consume records that the start position has left out
+	KindDrill             Kind = "drill"                // the result of the latest drill
+	KindDefaultExclude    Kind = "default-exclude"      // only the default exclude pattern keeps a topic from being mirrored
 )
 
 // NotCopied reports whether findings of this kind name topics with records that are not being copied.
@@ -81,6 +90,8 @@ type Finding struct {
 	Fix string `json:"fix,omitempty"`
 	// Event tells one occurrence from the next, if the finding reports something that has happened. A waiver must name it.
 	Event string `json:"event,omitempty"`
+	// Waived marks a note that would be a risk without one of the mirror's [Waivers].
+	Waived bool `json:"waived,omitempty"`
 	// GenericText is set if Text names users or ACLs. It replaces Text for a client that may not describe
 	// the cluster.
 	GenericText string `json:"-"`
@@ -90,6 +101,14 @@ type Finding struct {
 
 // String describes the finding in one line, such as "topics a, b: text".
 func (f Finding) String() string {
+	if subject := f.subject(); subject != "" {
+		return subject + ": " + f.Clause()
+	}
+	return f.Clause()
+}
+
+// subject names the topics or groups, such as "topics a, b". It is empty if the finding concerns the whole mirror.
+func (f Finding) subject() string {
 	const namesShown = 10
 	noun, names := "topic", f.Topics
 	if len(names) == 0 {
@@ -99,24 +118,28 @@ func (f Finding) String() string {
 	list, more := strings.Join(shown, ", "), len(names)-len(shown)+f.Hidden
 	switch {
 	case len(names) == 0 && more == 0:
-		return f.Clause()
+		return ""
 	case len(names) == 0:
-		return fmt.Sprintf("%d resource(s) that you may not describe: %s", more, f.Clause())
+		return fmt.Sprintf("%d resource(s) that you may not describe", more)
 	case more > 0:
-		return fmt.Sprintf("%ss %s and %d more: %s", noun, list, more, f.Clause())
+		return fmt.Sprintf("%ss %s and %d more", noun, list, more)
 	case len(names) > 1:
 		noun += "s"
 	}
-	return noun + " " + list + ": " + f.Clause()
+	return noun + " " + list
 }
 
-// Clause returns Text, with Since inserted before its first colon or semicolon.
+// Clause returns Text, with Since inserted before its first colon or semicolon, and a remark if it is waived.
 func (f Finding) Clause() string {
-	if f.Since.IsZero() {
-		return f.Text
+	text := f.Text
+	if !f.Since.IsZero() {
+		end := strings.IndexAny(text+";", ":;")
+		text = text[:end] + " (since " + timefmt.Time(f.Since) + ")" + text[end:]
 	}
-	end := strings.IndexAny(f.Text+";", ":;")
-	return f.Text[:end] + " (since " + f.Since.UTC().Format(time.RFC3339) + ")" + f.Text[end:]
+	if f.Waived {
+		text += " (waived)"
+	}
+	return text
 }
 
 // Names reports whether the finding names topic.
@@ -125,17 +148,25 @@ func (f Finding) Names(topic string) bool {
 	return found
 }
 
-// StreamsAdvice tells operators how to move the applications of streams groups (KIP-1071).
-const StreamsAdvice = "After a failover, restart these Kafka Streams applications with group.protocol=classic. Their offsets are mirrored."
+// SourceKind says how topics return to a source. It is empty if that is unknown.
+type SourceKind string
+
+// The kinds of sources.
+const (
+	SourceKafka  SourceKind = "kafka"  // it lacks KIP-1279, so it needs a handback
+	SourceKagami SourceKind = "kagami" // it implements KIP-1279, so it can mirror the topics back
+)
 
 // Report is what a mirror's coordinator knows about the mirror's protection. Together with the
 // partitions' reports, it decides the mirror's [Level]. A nil Report stands for a coordinator that did
 // not respond.
 type Report struct {
 	Findings []Finding
-	// Pending means that the coordinator has not yet compared the source's topics with the mirror's, so
-	// that findings may be missing.
-	Pending bool
+	// Pending has the checks that the coordinator has not completed yet, so that findings may be missing.
+	Pending []Check    `json:",omitempty"`
+	Source  SourceKind `json:",omitempty"`
+	// Handback is the phase of the running handback, or empty.
+	Handback messages.HandbackPhase `json:",omitempty"`
 	// OffsetsAge is the time since group offsets were last copied, or negative if that is unknown.
 	OffsetsAge time.Duration
 	// Points has the sets of topics that a failover rolls back.
@@ -171,7 +202,7 @@ func CountRolledBack(byTopic map[string]int64) string {
 func (s *Summary) addPoint(p Point) {
 	s.KnownRPO, s.CompleteAt = max(s.KnownRPO, p.Age), Earliest(s.CompleteAt, p.At.UnixMilli())
 	if p.Late {
-		s.Delay = cmp.Or(s.Delay, fmt.Sprintf("the consistent point is %s old", p.Age.Round(time.Second)))
+		s.Delay = cmp.Or(s.Delay, "the consistent point has not moved since "+timefmt.Time(p.At))
 	}
 }
 
@@ -237,15 +268,38 @@ func (s *Summary) AddMirror(r *Report) {
 	for _, p := range r.Points {
 		s.addPoint(p)
 	}
-	switch {
-	case s.FailedOver == s.Partitions:
-	case r.Pending:
-		s.Delay = cmp.Or(s.Delay, "the source's topics have not been listed yet")
-	case r.OffsetsAge < 0:
-		s.Delay = cmp.Or(s.Delay, "group offsets have not been copied yet")
-	case r.OffsetsAge > OffsetsAgeMax:
-		s.Risk = cmp.Or(s.Risk, fmt.Sprintf("group offsets were last copied %s ago", r.OffsetsAge.Round(time.Second)))
+	if s.FailedOver == s.Partitions {
+		return
 	}
+	offsets, late := r.offsetsProblem()
+	if late {
+		s.Risk = cmp.Or(s.Risk, offsets)
+	} else {
+		s.Delay = cmp.Or(s.Delay, r.pendingReason(), offsets)
+	}
+}
+
+// pendingReason names the checks that have not run, or returns "" if there are none.
+func (r *Report) pendingReason() string {
+	var names []string
+	for _, check := range r.Pending {
+		names = append(names, string(check))
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return "these checks have not run yet: " + strings.Join(names, ", ")
+}
+
+// offsetsProblem says why the copied group offsets keep the mirror from being protected. late means that they are a risk.
+func (r *Report) offsetsProblem() (reason string, late bool) {
+	switch {
+	case r.OffsetsAge < 0:
+		return "group offsets are not known to be current yet", false
+	case r.OffsetsAge > OffsetsAgeMax:
+		return "group offsets were last copied " + timefmt.Duration(r.OffsetsAge) + " ago", true
+	}
+	return "", false
 }
 
 // AddTopic completes the summary of a topic's partitions with the report of the mirror's coordinator.
@@ -266,9 +320,9 @@ func (s *Summary) AddTopic(r *Report, topic string) {
 	}
 	for _, f := range slices.Backward(r.Findings) {
 		switch {
-		case f.Kind == KindSourceDown && f.Risk:
+		case f.Kind.isOutage() && f.Risk:
 			s.Risk = ""
-			s.addFinding(f, SourceDown)
+			s.addFinding(f, f.Headline())
 		case f.Names(topic) || slices.Contains(f.For, topic):
 			if f.Risk && f.Kind.isCause() {
 				s.Risk = ""
@@ -278,18 +332,49 @@ func (s *Summary) AddTopic(r *Report, topic string) {
 	}
 }
 
-// SourceDown begins the text of a finding of [KindSourceDown], and is the reason that it gives each topic.
-const SourceDown = "the source is down or unreachable"
+// OutageFinding returns the finding about a source that cannot be read.
+func OutageFinding(o messages.SourceOutage) Finding {
+	f := Finding{Kind: KindSourceDown, Risk: true, Since: time.UnixMilli(o.Since), Text: "the source is down or unreachable"}
+	switch o.Cause {
+	case messages.OutageRefused:
+		f.Kind, f.Text = KindSourceRefuses, "this cluster cannot log in to the source"
+	case messages.OutageReplaced:
+		f.Kind, f.Text = KindSourceReplaced, "another cluster answers at the source's address"
+	case messages.OutageDown:
+	}
+	f.Text += ": " + o.Error
+	return f
+}
+
+// FindOutage returns the finding of [OutageFinding], if there is one.
+func FindOutage(findings []Finding) (Finding, bool) {
+	if i := slices.IndexFunc(findings, func(f Finding) bool { return f.Kind.isOutage() }); i >= 0 {
+		return findings[i], true
+	}
+	return Finding{}, false
+}
+
+// Headline returns Text up to its first colon. It is the reason that an outage gives each topic.
+func (f Finding) Headline() string {
+	headline, _, _ := strings.Cut(f.Text, ":")
+	return headline
+}
+
+func (k Kind) isOutage() bool {
+	return k == KindSourceDown || k == KindSourceRefuses || k == KindSourceReplaced
+}
 
 // isCause reports whether findings of this kind explain the partitions' errors, and so replace them.
-func (k Kind) isCause() bool { return k == KindSourceDown || k == KindDeleted || k == KindDamaged }
+func (k Kind) isCause() bool {
+	return k.isOutage() || k == KindDeleted || k == KindDamaged || k == KindUnreadable
+}
 
 func (s *Summary) addFinding(f Finding, reason string) {
 	if !f.Risk {
 		return
 	}
 	s.Risk = cmp.Or(s.Risk, reason)
-	if f.Kind.NotCopied() || f.Kind == KindSourceDown {
+	if f.Kind.NotCopied() || f.Kind.isOutage() {
 		s.UnknownLags++
 	}
 	if f.Kind.NotCopied() {
@@ -298,20 +383,16 @@ func (s *Summary) addFinding(f Finding, reason string) {
 }
 
 // RetirePatterns returns the value of --topics with which "kagami retire" resolves the risks among
-// findings, or "" if it resolves none. The value is safe between single quotes in a shell.
+// findings, or "" if it resolves none.
 func RetirePatterns(findings []Finding) string {
-	const namesMax = 20
-	var patterns []string
+	var topics []string
 	for _, f := range findings {
-		if !f.Risk || !f.Kind.Retirable() {
-			continue
-		}
-		for _, topic := range f.Topics {
-			if len(patterns) == namesMax || messages.CheckTopicName(topic) != nil {
-				return ".*" // the command leaves topics without such a finding alone
-			}
-			patterns = append(patterns, regexp.QuoteMeta(topic))
+		if f.Risk && f.Kind.Retirable() {
+			topics = append(topics, f.Topics...)
 		}
 	}
-	return messages.FormatList(patterns)
+	if patterns, named := topicPatterns(topics); named || len(topics) == 0 {
+		return patterns
+	}
+	return ".*" // the command leaves topics without such a finding alone
 }

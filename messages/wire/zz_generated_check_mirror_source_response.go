@@ -81,7 +81,7 @@ func (m *CheckMirrorSourceResponse) read(r *reader, v int16) {
 			m.Nodes = append(m.Nodes, e)
 		}
 	}
-	if n := r.arrayLen(5, true); n >= 0 {
+	if n := r.arrayLen(7, true); n >= 0 {
 		m.Findings = make([]CheckMirrorSourceResponseFinding, 0, min(n, prealloc))
 		for ; n > 0 && r.err == nil; n-- {
 			var e CheckMirrorSourceResponseFinding
@@ -146,12 +146,16 @@ func (m *CheckMirrorSourceResponse) SetThrottle(millis int32) { m.ThrottleTimeMs
 type CheckMirrorSourceResponseFinding struct {
 	// What was tested.
 	Check string `json:"check"`
-	// ok, warning or failed.
+	// ok, warning, failed or not run.
 	Status string `json:"status"`
 	// What the node found.
 	Message string `json:"message"`
 	// How to resolve a warning or a failure.
 	Fix string `json:"fix"`
+	// The kind of the risk or note, or empty.
+	Kind string `json:"kind"`
+	// The waivers that accept this failure, separated by spaces, or empty.
+	Waiver string `json:"waiver"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -163,6 +167,8 @@ func (m *CheckMirrorSourceResponseFinding) Default() {
 	m.Status = ""
 	m.Message = ""
 	m.Fix = ""
+	m.Kind = ""
+	m.Waiver = ""
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -178,6 +184,8 @@ func (m *CheckMirrorSourceResponseFinding) append(dst []byte, _ int16) []byte {
 	dst = appendString(dst, m.Status, true)
 	dst = appendString(dst, m.Message, true)
 	dst = appendString(dst, m.Fix, true)
+	dst = appendString(dst, m.Kind, true)
+	dst = appendString(dst, m.Waiver, true)
 
 	dst = appendUnknownTags(dst, &m.UnknownTags)
 
@@ -189,6 +197,8 @@ func (m *CheckMirrorSourceResponseFinding) read(r *reader, _ int16) {
 	m.Status = r.string(true)
 	m.Message = r.string(true)
 	m.Fix = r.string(true)
+	m.Kind = r.string(true)
+	m.Waiver = r.string(true)
 
 	r.unknownTags(&m.UnknownTags)
 

@@ -16,6 +16,8 @@ type MirrorStateRecord struct {
 	MirrorName string `json:"mirrorName"`
 	// Since when the source is down, in Unix milliseconds; 0 if it is not.
 	OutageSinceMs int64 `json:"outageSinceMs"`
+	// 0 if no broker responds, 1 if the login fails, and 2 if another cluster responds.
+	OutageCause int8 `json:"outageCause"`
 	// Why the source is considered down; empty if it is not.
 	OutageError string `json:"outageError"`
 	// The start position has been used.
@@ -35,6 +37,7 @@ type MirrorStateRecord struct {
 func (m *MirrorStateRecord) Default() {
 	m.MirrorName = ""
 	m.OutageSinceMs = 0
+	m.OutageCause = 0
 	m.OutageError = ""
 	m.Started = false
 	m.Declared = false
@@ -60,6 +63,7 @@ func NewPtrMirrorStateRecord() *MirrorStateRecord {
 func (m *MirrorStateRecord) append(dst []byte, _ int16) []byte {
 	dst = appendString(dst, m.MirrorName, true)
 	dst = kbin.AppendInt64(dst, m.OutageSinceMs)
+	dst = kbin.AppendInt8(dst, m.OutageCause)
 	dst = appendString(dst, m.OutageError, true)
 	dst = kbin.AppendBool(dst, m.Started)
 	dst = kbin.AppendBool(dst, m.Declared)
@@ -80,6 +84,7 @@ func (m *MirrorStateRecord) append(dst []byte, _ int16) []byte {
 func (m *MirrorStateRecord) read(r *reader, _ int16) {
 	m.MirrorName = r.string(true)
 	m.OutageSinceMs = r.int64()
+	m.OutageCause = r.int8()
 	m.OutageError = r.string(true)
 	m.Started = r.bool()
 	m.Declared = r.bool()

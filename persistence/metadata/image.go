@@ -208,6 +208,12 @@ func (i *Image) TopicsOfMirror(mirror string) []*Topic {
 	return out
 }
 
+// HasFailedOver reports whether a mirror has topics, and all of them are stopped.
+func (i *Image) HasFailedOver(mirror string) bool {
+	topics := i.TopicsOfMirror(mirror)
+	return len(topics) > 0 && !slices.ContainsFunc(topics, func(t *Topic) bool { return t.Desired != messages.DesiredStopped })
+}
+
 // WithTopics returns an image with the same offset in which the given topics replace their other
 // versions. Each must exist in i under the same name and ID.
 func (i *Image) WithTopics(topics []*Topic) *Image {
@@ -222,6 +228,20 @@ func (i *Image) WithTopics(topics []*Topic) *Image {
 	for n, t := range out.sorted {
 		out.sorted[n] = out.topics[t.Name]
 	}
+	return &out
+}
+
+// WithMirrorConfigs returns an image with the same offset in which a mirror exists and has the given configs.
+func (i *Image) WithMirrorConfigs(name string, configs map[string]string) *Image {
+	out := *i
+	out.mirrors = slices.Clone(i.mirrors)
+	n, exists := slices.BinarySearchFunc(i.mirrors, name, compareMirror)
+	if !exists {
+		out.mirrors = slices.Insert(out.mirrors, n, &Mirror{Name: name})
+	}
+	changed := *out.mirrors[n]
+	changed.Configs = configs
+	out.mirrors[n] = &changed
 	return &out
 }
 

@@ -127,7 +127,7 @@ type Declaration struct {
 
 // MirrorStateRecord returns the record that replaces a mirror's state.
 func MirrorStateRecord(mirror string, s MirrorState) *wire.MirrorStateRecord {
-	r := &wire.MirrorStateRecord{MirrorName: mirror, OutageSinceMs: s.Outage.Since, OutageError: s.Outage.Error, Started: s.Started}
+	r := &wire.MirrorStateRecord{MirrorName: mirror, OutageSinceMs: s.Outage.Since, OutageCause: int8(s.Outage.Cause), OutageError: s.Outage.Error, Started: s.Started}
 	if s.Declared != nil {
 		r.Declared, r.DeclaredSource, r.DeclaredExclude = true, s.Declared.Source, s.Declared.Exclude
 	}
@@ -139,7 +139,7 @@ func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
 	if len(m.Configs) == 0 {
 		return fmt.Errorf("%w: state of mirror %s, which does not exist", ErrBadRecord, r.MirrorName)
 	}
-	m.State = MirrorState{Outage: messages.SourceOutage{Since: r.OutageSinceMs, Error: r.OutageError}, Started: r.Started}
+	m.State = MirrorState{Outage: messages.SourceOutage{Since: r.OutageSinceMs, Cause: messages.OutageCause(r.OutageCause), Error: r.OutageError}, Started: r.Started}
 	if r.Declared {
 		m.State.Declared = &Declaration{Source: nilIfEmpty(r.DeclaredSource), Exclude: nilIfEmpty(r.DeclaredExclude)}
 	}

@@ -51,6 +51,7 @@ var mayImport = map[string]string{
 
 	"actors/mirror/access":    "actors/mirror/syncrun fetch persistence/metadata",
 	"actors/mirror/groupsync": "actors/mirror/syncrun cluster/bus fetch fsm/source persistence/metadata",
+	"actors/mirror/inspect":   "actors/mirror/syncrun fetch fsm/source",
 	"actors/mirror/syncrun":   "fetch persistence/metadata",
 
 	"admin/query":   "actors admin/views cluster persistence",

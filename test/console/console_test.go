@@ -45,7 +45,7 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	commitOffset(t, producer, "billing", "orders")
 	commitOffset(t, producer, "fraud", "payments.eu")
 	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(src.Kafka())}))
-	b.awaitText(".mirror.bad", "no topic is mirrored")
+	b.awaitText(".mirror.bad", "No topic is mirrored")
 	nodetest.StartTopics(t, mirrors, src, "m", "orders", "payments.eu")
 	b.awaitText(".mirror.good", "61 protected")
 	b.await(".throughput strong", "a throughput above 0", func(text string) bool {
@@ -53,7 +53,7 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 		return regexp.MustCompile(`^[1-9].*B/s$`).MatchString(text)
 	})
 	b.click("button", "Commands")
-	b.awaitText(".commands", "kagami failover --bootstrap-server "+dst.Kafka()+" --mirror m")
+	b.awaitText(".commands", "kagami failover -b "+dst.Kafka()+" --mirror m")
 	b.checkLayouts("healthy")
 
 	b.open("Topics")
@@ -90,7 +90,7 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	b.awaitText(".mirror.bad", "61 at risk")
 	b.awaitText(".lag strong", "–")
 	require.NotContains(t, strings.ToLower(b.text("body")), "protected")
-	b.awaitText(".mirror.bad", "the source is down")
+	b.awaitText(".mirror.bad", "The source has not responded since")
 	b.checkLayouts("source-lost")
 	b.open("Audit")
 	b.await(".events", "the outage", func(text string) bool {
@@ -114,8 +114,7 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	})
 	b.click("footer button", "Commands")
 	b.checkLayouts("failed-over")
-	b.click(".back button", "hand back")
-	b.awaitText(".back", "kagami handback start --bootstrap-server "+dst.Kafka()+" --mirror m\n")
+	require.NotContains(t, b.text(".back"), "hand back", "the source is known to be Kagami")
 	b.click(".back button", "fail back")
 	b.awaitText(".back", `--mirror back --wait --topics 'orders,payments\.eu'`)
 	b.checkLayouts("way-back")
@@ -166,6 +165,7 @@ func TestConsoleShowsProgressOfThrottledCopy(t *testing.T) {
 	nodetest.StartTopics(t, mirrors, src, "m", "t")
 	b := openBrowser(t, dst.AdminURL())
 	b.awaitText(".mirror.warn .progress", "of 1,000 records")
+	b.awaitSituation("Catching up", "")
 	b.checkLayouts("catching-up")
 }
 
@@ -197,6 +197,7 @@ func TestConsoleShowsStuckHandback(t *testing.T) {
 	p.StoreStuckHandback("secret")
 	b := openBrowser(t, p.Dst.AdminURL())
 	b.awaitText(".handback .badge.bad", "PREPARING")
+	b.awaitSituation("Handing back", "kagami handback status")
 	b.click(".handback button", "Partitions")
 	b.awaitText(".handback tbody", "PLANNED")
 	b.checkLayouts("handback")
@@ -264,7 +265,7 @@ func TestConsoleShowsHostileTextLiterally(t *testing.T) {
 	b.open("Quarantine")
 	b.awaitText("tbody", "source-deleted")
 	b.click("td .disclosure", "")
-	b.awaitText(".details", "kagami quarantine export --bootstrap-server "+p.Dst.Kafka()+" --id ")
+	b.awaitText(".details", "kagami quarantine export -b "+p.Dst.Kafka()+" --id ")
 	b.checkLayouts("quarantine")
 
 	// Get the hostile HTML onto more pages. As the path of a missing trust store, it appears in the
@@ -273,6 +274,8 @@ func TestConsoleShowsHostileTextLiterally(t *testing.T) {
 	result := nodetest.AlterMirror(t, cl, "m", map[string]*string{"security.protocol": new("SSL"), "ssl.truststore.location": new("/" + hostile)})
 	require.Zero(t, result.ErrorCode, "%v", result.ErrorMessage)
 	b.open("Overview")
+	b.awaitText(".verdict", "unable to log in")
+	b.click("button", "Details")
 	requireLiteral(".mirror.bad", "hostile-overview")
 	b.open("Partitions")
 	requireLiteral("tbody", "hostile-partitions")

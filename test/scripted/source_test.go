@@ -327,6 +327,10 @@ func TestSourceThrottleDelaysFetches(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		w := newFixture(t)
 		topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(7) })
+		// Without an authorizer, no Fetch is sent to test permissions.
+		w.src.Edit(kmsg.DescribeACLs.Int16(), func(_ *stub.Request, resp kmsg.Response) {
+			resp.(*kmsg.DescribeACLsResponse).ErrorCode = kerr.SecurityDisabled.Code
+		})
 		var mu sync.Mutex
 		throttled := 0
 		w.src.Intercept(keyFetch, func(r *stub.Request) stub.Reply {

@@ -22,6 +22,8 @@
 //	            of a protected mirror succeed.
 //	recovery    When the faults end, the mirror becomes protected or names what the operator must do, and
 //	            the applications run.
+//	agreement   kagami check, kagami status, the console, the health endpoint and the metrics have the same
+//	            level and the same kinds of risks and notes.
 //
 // known_test.go lists the violations that are tolerated until the product is fixed.
 package world

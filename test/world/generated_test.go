@@ -217,6 +217,7 @@ func (w *world) randomLink() memnet.Link {
 func (t *team) lookAtRandomSite() {
 	if s := pick(t.world, t.sites()...); s.isUp() && s.hasMirror {
 		s.look()
+		s.checkAgreement()
 	}
 }
 
@@ -252,6 +253,7 @@ func (t *team) failOverAfterTrouble() {
 		t.wait(settleTime + time.Second)
 	}
 	s.look()
+	s.checkAgreement()
 	pick(t.world,
 		func() { t.deleteRandomTopic() },
 		func() { t.breakDown(d+time.Minute, t.randomTopic()) },

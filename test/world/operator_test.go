@@ -382,16 +382,13 @@ func (s *site) repair() {
 	s.violate(violation{rule: ruleRecovery, site: s}, "the mirror is still %s after %s without faults: %s", m.Status, repairTimeout, m.Reason)
 }
 
-var (
-	retireAdvice  = regexp.MustCompile(`kagami retire .*--topics '(.*)'`)
-	recoverAdvice = regexp.MustCompile(`run kagami (mirror recover --force)`)
-)
+var recoverAdvice = regexp.MustCompile(`run kagami (mirror recover --force)`)
 
-// followAdvice does what kagami status recommends.
+// followAdvice retires the topics that the last status allows, or else does what kagami status recommends.
 func (s *site) followAdvice() {
 	advice := s.runQuietly("", "status").String()
-	if patterns := retireAdvice.FindStringSubmatch(advice); patterns != nil {
-		s.retire(patterns[1])
+	if patterns := protection.RetirePatterns(s.lastStatus.Findings); patterns != "" {
+		s.retire(patterns)
 		return
 	}
 	if !strings.Contains(advice, "kagami mirror describe --failed") {
@@ -411,7 +408,7 @@ func (s *site) followAdvice() {
 }
 
 func (s *site) retire(patterns string) {
-	_, retired, _ := strings.Cut(s.run("retire --topics %s", patterns).out, ": ")
+	_, retired, _ := strings.Cut(s.run("retire --yes --topics %s", patterns).out, ": ")
 	for topic := range strings.SplitSeq(strings.TrimSpace(retired), ", ") {
 		s.retired[topic] = topic != ""
 	}

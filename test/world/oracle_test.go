@@ -22,6 +22,7 @@ const (
 	rulePoint     rule = "point"
 	ruleCommand   rule = "command"
 	ruleRecovery  rule = "recovery"
+	ruleAgreement rule = "agreement"
 )
 
 // violation is a broken rule, with the facts by which a known failure is recognized.

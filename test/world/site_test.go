@@ -35,6 +35,7 @@ type site struct {
 	*world
 	name           string
 	address, login string // of the plain and the SASL listener
+	admin          string // the admin server's address
 	dir            string
 	settings       []string
 	disk           nodetest.Disk
@@ -63,8 +64,9 @@ const mirrorUsers = `org.apache.kafka.common.security.plain.PlainLoginModule req
 func (w *world) newSite(name string, number int, settings []string) *site {
 	s := &site{world: w, name: name, dir: filepath.Join(w.dir, name), retired: map[string]bool{}, ledger: newLedger()}
 	s.address, s.login = fmt.Sprintf("%s:%d092", name, number), fmt.Sprintf("%s:%d093", name, number)
+	s.admin = fmt.Sprintf("127.0.0.1:%d644", number)
 	s.settings = append([]string{
-		"log.dirs=" + s.dir, "listeners=PLAINTEXT://" + s.address + ",SASL_PLAINTEXT://" + s.login, fmt.Sprintf("kagami.admin.listen=127.0.0.1:%d644", number),
+		"log.dirs=" + s.dir, "listeners=PLAINTEXT://" + s.address + ",SASL_PLAINTEXT://" + s.login, "kagami.admin.listen=" + s.admin,
 		"sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256", "listener.name.sasl_plaintext.plain.sasl.jaas.config=" + mirrorUsers,
 		nodetest.EnableACLs, "super.users=User:ANONYMOUS",
 	}, settings...)

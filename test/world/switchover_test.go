@@ -71,7 +71,7 @@ func TestSwitchoverRefusesSkippedTopic(t *testing.T) {
 		red.createTopic("red-extra2")
 		w.wait(35 * time.Second)
 		red.requireNoSwitchover("nothing was changed", "topic red-extra2: not mirrored", "kagami retire")
-		w.b.mustRun("retire --topics red-extra2")
+		w.b.mustRun("retire --yes --topics red-extra2")
 		w.b.mustRun("switchover --yes --topics %s", red.pattern())
 	})
 }

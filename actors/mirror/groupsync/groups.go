@@ -78,15 +78,7 @@ func (s *syncer) listGroups(ctx context.Context, schedule *groupSchedule) error 
 	total := len(listed)
 	listed = slices.DeleteFunc(listed, func(g fetch.SourceGroup) bool { return !include.Match(g.Name) || exclude.Match(g.Name) })
 	schedule.list(listed, total, err == nil, s.Clock.Now())
-	if err != nil {
-		return err
-	}
-	var names []string
-	for _, g := range fetch.StreamsGroups(listed) {
-		names = append(names, g.Name)
-	}
-	s.noteStreamsGroups(names)
-	return nil
+	return err
 }
 
 // forEachChunk calls f concurrently for chunks of names and merges the results and the errors.
@@ -318,15 +310,4 @@ func callNode[In, Out any](ctx context.Context, s *syncer, method bus.Method[In,
 	ctx, cancel := context.WithTimeoutCause(ctx, peerQueryTimeout, messages.ErrTimedOut)
 	defer cancel()
 	return method.Call(ctx, s.bus, node, in)
-}
-
-// noteStreamsGroups replaces the note about the mirrored groups that use the streams protocol (KIP-1071).
-// It is no risk, because their records and offsets are copied.
-func (s *syncer) noteStreamsGroups(groups []string) {
-	const kind = "streams-groups"
-	if len(groups) == 0 {
-		s.Findings.Set(kind)
-		return
-	}
-	s.Findings.Set(kind, protection.Finding{Kind: kind, Groups: groups, Text: "Kagami does not support group.protocol=streams; after a failover, restart these Kafka Streams applications with group.protocol=classic"})
 }

@@ -7,7 +7,6 @@ package syncrun
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -38,6 +37,7 @@ type Shared struct {
 	Clock    clock.Clock
 	Counts   *Counts
 	Findings Findings
+	Results  Results
 
 	logged      sync.Map
 	loggedCount atomic.Int64
@@ -70,10 +70,6 @@ type Run struct {
 	Who     messages.Requester
 	Log     *zap.Logger
 }
-
-// ErrWrongCluster means that the cluster at the source address does not have the stored cluster
-// id.
-var ErrWrongCluster = errors.New("not the source of this mirror")
 
 // Do runs a task with a timeout and reports whether it succeeded. A failure is logged and counted.
 func (r *Run) Do(ctx context.Context, task Task, run func(context.Context) error) bool {
@@ -108,7 +104,7 @@ func (r *Run) FindReplacedTopics(ctx context.Context, topics []string) (map[stri
 		return nil, err
 	}
 	if now.ID != r.ClusterID {
-		return nil, fmt.Errorf("%w: the cluster id is now %s but was %s", ErrWrongCluster, now.ID, r.ClusterID)
+		return nil, fmt.Errorf("%w: the cluster id is now %s but was %s", fetch.ErrWrongCluster, now.ID, r.ClusterID)
 	}
 	out := map[string]bool{}
 	for _, name := range topics {

@@ -12,12 +12,14 @@ type Task int8
 // refresh of the source's metadata.
 const (
 	TopicConfigs Task = iota + 1
+	Permissions
 	Groups
 	ShareGroups
 	ACLs
 	Users
 	Quotas
 	GroupConfigs
+	taskCount = iota + 1
 )
 
 // String names the task in logs.
@@ -25,6 +27,8 @@ func (t Task) String() string {
 	switch t {
 	case TopicConfigs:
 		return "topic configs"
+	case Permissions:
+		return "permissions"
 	case Groups:
 		return "offsets of consumer groups"
 	case ShareGroups:
@@ -47,8 +51,8 @@ const TaskTimeout = 2 * time.Minute
 
 // Counts holds totals for all mirrors on this node since startup.
 type Counts struct {
-	Cycles atomic.Int64                   // finished syncs of configs and ACLs
-	failed [GroupConfigs + 1]atomic.Int64 // indexed by Task
+	Cycles atomic.Int64            // finished syncs of configs and ACLs
+	failed [taskCount]atomic.Int64 // indexed by Task
 }
 
 // Failed returns how often a task has failed.

@@ -1,22 +1,25 @@
-// Package check tests whether this node can mirror from a source: connections, TLS, credentials,
-// ACLs, topic names and disk space. It uses its own connections and changes nothing on either
-// cluster.
+// Package check is a node's part of "kagami check". Every node tests its own connections to the source and its
+// disk space. The list of checks in package protection is run by the mirror's coordinator, or as a preview if the
+// mirror does not copy the topics yet. A preview changes nothing on either cluster.
 package check
 
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/fsm/source"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/internal/security/secrets"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -28,8 +31,8 @@ const (
 	// response, so that they receive the findings.
 	totalTimeout = 25 * time.Second
 	namesShown   = 5
-	// importTimeout keeps an unreachable controller from using up totalTimeout.
-	importTimeout = 15 * time.Second
+	// passTimeout limits the wait for the coordinator's checks, and leaves time for that of the disk.
+	passTimeout = 15 * time.Second
 )
 
 // Node describes the node that runs the checks.
@@ -44,16 +47,20 @@ type Node struct {
 	FreeBytes int64
 	// LogBytes holds the size of each replica on the node.
 	LogBytes map[messages.TopicPartition]int64
+	// CheckNow runs the checks of a mirror if the node coordinates it, and waits for their results.
+	CheckNow func(ctx context.Context, mirror string) error
 }
 
 type checker struct {
-	node     Node
-	request  messages.SourceCheck
-	configs  map[string]string
-	conn     fetch.Config
-	source   *fetch.Source
-	brokers  []fetch.Broker // the source brokers that responded
-	findings []messages.Finding
+	node      Node
+	request   messages.SourceCheck
+	configs   map[string]string
+	conn      fetch.Config
+	local     source.Local
+	clusterID string // of the source
+	source    *fetch.Source
+	brokers   []fetch.Broker // the source brokers that responded
+	findings  []messages.Finding
 }
 
 // Run tests the source and returns the findings in the order in which the checks ran. A check is
@@ -77,31 +84,68 @@ func Run(ctx context.Context, node Node, request messages.SourceCheck) ([]messag
 	if c.conn, err = fetch.ParseConfig(c.configs); err != nil {
 		return nil, err
 	}
-	selector, err := c.topicSelector()
+	if request.ConnectionOnly {
+		c.checkConnections(ctx)
+		return c.findings, nil
+	}
+	running, err := c.selectTopics()
 	if err != nil {
 		return nil, err
 	}
+	var coordinator sync.WaitGroup
+	var late error
+	if running {
+		coordinator.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, passTimeout)
+			defer cancel()
+			late = node.CheckNow(ctx, request.Mirror)
+		})
+	}
 	c.checkConnections(ctx)
-	if len(c.brokers) == 0 || request.ConnectionOnly {
+	coordinator.Wait()
+	switch {
+	case len(c.brokers) == 0 && running:
 		return c.findings, nil
+	case len(c.brokers) == 0:
+		return append(c.findings, protection.Results(nil, protection.Checks())...), nil
+	case late != nil:
+		c.warn("source", "not all checks have finished within "+timefmt.Duration(passTimeout)+", so some results below are from an earlier run", "Repeat the command in a minute.")
 	}
 	if c.source, err = c.open(ctx, c.brokers[0].Address()); err != nil {
 		return nil, err
 	}
 	defer func() { _ = c.source.Close() }()
-	topics := c.checkTopics(ctx, selector)
-	if len(topics) > 0 {
-		c.checkTopicPermissions(ctx, topics)
-		c.checkConflicts(topics)
-		c.checkLoops(ctx, topics)
+	wanted := c.local.Wants
+	if !running {
+		topics := c.preview(ctx)
+		wanted = func(name string) bool {
+			_, found := slices.BinarySearch(topics, name)
+			return found
+		}
 	}
-	c.checkConsistentPoint(ctx)
-	c.checkGroups(ctx)
-	c.checkACLs(ctx)
-	c.checkSettings(ctx)
-	c.checkUsers(ctx, slices.Sorted(maps.Keys(topics)))
-	c.checkDisk(ctx, topics)
+	c.checkDisk(ctx, wanted)
 	return c.findings, nil
+}
+
+// selectTopics sets c.local. running means that the request is about what an existing mirror copies now.
+func (c *checker) selectTopics() (running bool, err error) {
+	image, name := c.node.Image, c.request.Mirror
+	if c.request.Configs != nil {
+		image = image.WithMirrorConfigs(name, c.request.Configs)
+	}
+	if c.local, err = source.NewLocal(image, name); err != nil {
+		return false, err
+	}
+	include := c.request.Topics
+	if len(include) == 0 && len(c.local.Included().Items()) == 0 && len(image.TopicsOfMirror(name)) == 0 {
+		include = []string{".*"}
+	}
+	if len(include) == 0 {
+		return c.request.Configs == nil, nil
+	}
+	selector, err := messages.EffectiveTopicPatterns(c.configs).StartSelector(include, nil)
+	c.local = source.NewPreview(image, name, selector)
+	return false, err
 }
 
 func (c *checker) open(ctx context.Context, address string) (*fetch.Source, error) {
@@ -124,8 +168,8 @@ func (c *checker) fail(check, message, fix string) {
 
 // incomplete records that a check could not finish. It reports a failure rather than a warning,
 // because the source may have the problem that the check looks for.
-func (c *checker) incomplete(check string, err error) {
-	c.fail(check, "the check did not finish: "+err.Error(), "Check that all source brokers are reachable and healthy, and try again.")
+func (c *checker) incomplete(err error) {
+	c.fail("source", "a check did not finish: "+err.Error(), "Check that all source brokers are reachable and healthy, and try again.")
 }
 
 // list formats a count and the first few names, such as "2 topics (a, b)". A single name is

@@ -49,6 +49,7 @@ func (c *checker) checkConnections(ctx context.Context) {
 		return
 	}
 	cluster := seeds[first].cluster
+	c.clusterID = cluster.ID
 	slices.SortFunc(cluster.Brokers, func(a, b fetch.Broker) int { return cmp.Compare(a.ID, b.ID) })
 	var addresses []string
 	for _, b := range cluster.Brokers {
@@ -148,7 +149,7 @@ func (c *checker) probe(ctx context.Context, address string) probe {
 	switch {
 	case err == nil:
 		return probe{cluster: cluster}
-	case auth.IsFailure(err), errors.Is(err, messages.ErrInvalidConfig):
+	case fetch.IsLoginFailure(err):
 		return failed("credentials", err, "Check the credentials, and that security.protocol and sasl.mechanism match the listener.")
 	default:
 		return failed("connection", err, wrongProtocol)

@@ -13,51 +13,94 @@ import (
 	"kagami/client"
 	"kagami/internal/escape"
 	"kagami/internal/protection"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
-// Print writes the mirror's status in words, followed by a table of its topics.
-func Print(w io.Writer, m client.MirrorStatus) error {
-	var b strings.Builder
-	fmt.Fprintf(&b, "Mirror %s of %s is %s", m.Name, m.Source, m.Status)
-	if m.Reason != "" {
-		fmt.Fprintf(&b, ": %s", escape.OneLine(m.Reason))
+// headlines completes "Mirror m is at risk: " or another level, for the situations that are not named after theirs.
+var headlines = map[protection.SituationName]string{
+	protection.SourceIsDown:     "the source is down",
+	protection.SourceRefuses:    "the source refuses us",
+	protection.SourceIsReplaced: "the source has been replaced",
+	protection.SourceIsBack:     "the source is back",
+	protection.TopicDeleted:     "a topic was deleted on the source",
+	protection.FailingOver:      "the failover is in progress",
+	protection.HandingBack:      "a handback is in progress",
+	protection.FailingBack:      "a failback is in progress",
+	protection.StatusUnknown:    "its status is unknown",
+}
+
+// printSituation writes the first lines, and returns the reason if they state it.
+func printSituation(b *strings.Builder, m client.MirrorStatus, advise bool) (stated string) {
+	fmt.Fprintf(b, "Mirror %s of %s is %s", m.Name, m.Source, m.Status)
+	switch headline, special := headlines[m.Situation.Name]; {
+	case special:
+		fmt.Fprintf(b, ": %s.\n%s\n", headline, escape.OneLine(m.Situation.Sentence))
+	case m.Reason != "":
+		stated = m.Reason
+		fmt.Fprintf(b, ": %s.\n", escape.OneLine(m.Reason))
+	case m.Status == protection.FailedOver:
+		fmt.Fprintf(b, ".\n%s\n", m.Situation.Sentence)
+	default:
+		b.WriteString(".\n") // the loss follows
 	}
-	b.WriteString(".\n")
+	if advise && m.Situation.Next != nil {
+		printStep(b, m.Situation.Next)
+		printStep(b, m.Situation.Otherwise)
+		b.WriteString("\n")
+	}
+	return stated
+}
+
+func printStep(b *strings.Builder, step *protection.Step) {
+	if step != nil {
+		fmt.Fprintf(b, "%s:\n  %s\n", step.Purpose, escape.OneLine(step.Command))
+	}
+}
+
+// printLoss writes what a failover would lose, unless all topics have failed over.
+func printLoss(b *strings.Builder, m client.MirrorStatus) {
+	if !slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool { return p.Protection.Level != protection.FailedOver }) {
+		return
+	}
+	condition := "If the source failed now"
+	if _, lost := protection.FindOutage(m.Findings); lost {
+		condition = "If you failed over now"
+	}
+	fmt.Fprintf(b, "%s, you would lose %s.\n", condition, loss(m.Exposure))
+	if !m.MissingAfter.IsZero() && m.Situation.Name != protection.SourceIsDown { // whose sentence has the time
+		fmt.Fprintf(b, "The source's writes after %s may be missing.\n", timefmt.Time(m.MissingAfter))
+	}
+	if count := protection.CountRolledBack(m.RollsBack()); count != "0" {
+		fmt.Fprintf(b, "A failover would also roll back %s copied record(s).\n", count)
+	}
+	if m.OffsetsAgeMillis >= 0 {
+		fmt.Fprintf(b, "Group offsets were copied %s ago.\n", timefmt.Millis(m.OffsetsAgeMillis))
+	}
+}
+
+// Print writes the mirror's situation, its next step if advise is set, the details, and a table of its topics.
+func Print(w io.Writer, m client.MirrorStatus, advise bool) error {
+	var b strings.Builder
+	stated := printSituation(&b, m, advise)
 	if m.OtherTopics > 0 {
 		fmt.Fprintf(&b, "This covers only the selected topics. The mirror has %d more.\n", m.OtherTopics)
 	}
 	if m.Handback != "" {
 		b.WriteString(m.Handback + "\n")
 	}
-	switch {
-	case m.Status == protection.FailedOver || m.Partitions == 0:
-	case len(m.Details) > 0 && !slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool { return p.State != messages.StateStopped.String() }):
-		b.WriteString("Its topics have failed over to this cluster.\n")
-	default:
-		condition := "If the source failed now"
-		if _, down := protection.Find(m.Findings, protection.KindSourceDown); down {
-			condition = "If you failed over now"
-		}
-		fmt.Fprintf(&b, "%s, you would lose %s.\n", condition, loss(m.Exposure))
-		if !m.MissingAfter.IsZero() {
-			fmt.Fprintf(&b, "The source's writes after %s may be missing.\n", TimeOfDay(m.MissingAfter))
-		}
-		if count := protection.CountRolledBack(m.RollsBack()); count != "0" {
-			fmt.Fprintf(&b, "A failover would also roll back %s copied record(s).\n", count)
-		}
-		if m.OffsetsAgeMillis >= 0 {
-			fmt.Fprintf(&b, "Group offsets were copied %s ago.\n", Seconds(m.OffsetsAgeMillis))
-		}
+	printLoss(&b, m)
+	if m.Reason != stated && !slices.ContainsFunc(m.Findings, func(f protection.Finding) bool { return f.String() == m.Reason }) {
+		fmt.Fprintf(&b, "Risk: %s.\n", escape.OneLine(m.Reason))
 	}
 	if i := slices.IndexFunc(m.Details, func(p client.DescribedPartition) bool { return p.CompactionRisk }); i >= 0 {
 		fmt.Fprintf(&b, "Warning: %s: %s.\n", m.Details[i].Topic, messages.CompactionRiskWarning)
 	}
-	said := map[string]bool{"": true, m.Reason: true, protection.SourceDown: true} // reasons that the table does not repeat
+	said := map[string]bool{"": true, m.Reason: true} // reasons that the table does not repeat
 	for _, f := range m.Findings {
-		said[f.Clause()] = true
+		said[f.Clause()], said[f.Headline()] = true, true
 		switch {
-		case f.String() == m.Reason:
+		case f.String() == stated:
 		case f.Risk:
 			fmt.Fprintf(&b, "Risk: %s.\n", escape.OneLine(f.String()))
 		default:
@@ -78,7 +121,7 @@ func Print(w io.Writer, m client.MirrorStatus) error {
 			if !said[t.Reason] {
 				status += ": " + escape.OneLine(t.Reason)
 			}
-			_, _ = fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\n", t.Name, t.Partitions, lag, Seconds(t.RPOMillis), status)
+			_, _ = fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\n", t.Name, t.Partitions, lag, timefmt.Millis(t.RPOMillis), status)
 		}
 		_ = table.Flush() // a strings.Builder never fails
 	}
@@ -91,13 +134,13 @@ func Print(w io.Writer, m client.MirrorStatus) error {
 func loss(e client.Exposure) string {
 	switch {
 	case e.Lag >= 0 && e.RPOMillis >= 0:
-		return fmt.Sprintf("%d known record(s), and at most the writes of the last %s", e.Lag, Seconds(e.RPOMillis))
+		return fmt.Sprintf("%d known record(s), and at most the writes of the last %s", e.Lag, timefmt.Millis(e.RPOMillis))
 	case e.Lag >= 0:
 		return fmt.Sprintf("%d record(s) that have not been copied yet", e.Lag)
 	case e.RPOMillis >= 0:
-		return fmt.Sprintf("an unknown number of records (%d at the last check), and at most the writes of the last %s", e.LastKnownLag, Seconds(e.RPOMillis))
+		return fmt.Sprintf("an unknown number of records (%d at the last check), and at most the writes of the last %s", e.LastKnownLag, timefmt.Millis(e.RPOMillis))
 	}
-	return "an unknown number of records, because the copy is not known to have been complete"
+	return "an unknown number of records"
 }
 
 // TimeOfDay formats the time after which writes may be missing. It rounds down, so that a loss is never understated.

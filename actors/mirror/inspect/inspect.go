@@ -1,0 +1,243 @@
+// Package inspect finds the topics, groups and transactions that the source denies to a mirror or hides from it.
+// The mirror's coordinator does that in every sync, and "kagami check" also for a mirror that does not exist.
+//
+// [Source] reads, and [Result.Findings] compares the result with the current metadata. The package changes nothing.
+package inspect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"kagami/actors/mirror/syncrun"
+	"kagami/fetch"
+	"kagami/fsm/source"
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// Result is what one inspection has found. It is immutable.
+type Result struct {
+	login    fetch.Config
+	included []string // the include patterns at that time
+
+	unreadable, withoutConfigs []string // among the topics to copy
+	hidden                     []string // selected topics that exist, and that the source does not list
+	doubtful                   []string // include patterns under which the source may hide topics
+	others                     []protection.Finding
+}
+
+type inspector struct {
+	syncrun.Run
+	local  source.Local
+	topics []string
+	// acls is empty if aclErr is set. Whoever may read them also gets complete lists of groups and logs.
+	acls   []fetch.SourceACL
+	aclErr error
+}
+
+// Source inspects the source for a mirror that copies, or would copy, the sorted topics.
+func Source(ctx context.Context, run syncrun.Run, local source.Local, topics []string) (*Result, error) {
+	in := &inspector{Run: run, local: local, topics: topics}
+	r := &Result{login: run.Login, included: local.Included().Items()}
+	in.acls, in.aclErr = run.Source.ACLs(ctx)
+	var err error
+	if in.hasAuthorizer() {
+		r.unreadable, err = in.askAnyBroker(func(b fetch.Broker) ([]string, error) { return run.Source.UnreadableTopics(ctx, b, topics) })
+		if err != nil {
+			return nil, err
+		}
+		r.withoutConfigs, _ = run.Source.TopicsWithHiddenConfigs(ctx, topics) // the sync of configs reports other errors
+		if r.hidden, r.doubtful, err = in.findHiddenTopics(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if r.others, err = in.inspectGroups(ctx); err != nil {
+		return nil, err
+	}
+	r.others = append(r.others, in.inspectTransactions(ctx)...)
+	return r, nil
+}
+
+// askAnyBroker returns the first answer, because any broker checks permissions.
+func (in *inspector) askAnyBroker(ask func(fetch.Broker) ([]string, error)) (names []string, err error) {
+	for _, b := range in.Brokers {
+		if names, err = ask(b); err == nil {
+			break
+		}
+	}
+	return names, err
+}
+
+func (in *inspector) hasAuthorizer() bool { return !errors.Is(in.aclErr, fetch.ErrSecurityDisabled) }
+
+// madeUp is part of the names with which the source is asked about resources that do not exist.
+const madeUp = "kagami-check"
+
+// madeUpNames returns names that a pattern selects. If the source denies all of them, the mirror's user has no ACL
+// that covers the pattern. There are several, because "orders.*" is often meant for an ACL with the prefix "orders.".
+func madeUpNames(pattern string, selects func(string) bool) []string {
+	re, err := regexp.Compile(pattern)
+	if err != nil {
+		return nil
+	}
+	prefix, _ := re.LiteralPrefix()
+	names := []string{prefix + madeUp, strings.NewReplacer(".*", madeUp, ".+", madeUp, `\.`, ".").Replace(pattern)}
+	if prefix != "" {
+		names = append(names, prefix+"."+madeUp, prefix+"-"+madeUp, prefix+"_"+madeUp)
+	}
+	own, _ := messages.CompilePatterns([]string{pattern}) // nil matches nothing
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool {
+		return !strings.Contains(name, madeUp) || !own.Match(name) || !selects(name)
+	})
+}
+
+// deniedPatterns returns the sorted patterns whose made-up names are all denied.
+func deniedPatterns(namesByPattern map[string][]string, denied []string) (patterns []string) {
+	for pattern, names := range namesByPattern {
+		if len(names) > 0 && !slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(denied, name) }) {
+			patterns = append(patterns, pattern)
+		}
+	}
+	slices.Sort(patterns)
+	return patterns
+}
+
+// findHiddenTopics looks for selected topics that the source's list omits, because the mirror's user may not describe
+// them. It leaves out those that the include list names, about which every refresh asks.
+func (in *inspector) findHiddenTopics(ctx context.Context) (hidden, doubtful []string, _ error) {
+	known := map[string]bool{}
+	for _, name := range slices.Concat(in.topics, in.local.Included().Names()) {
+		known[name] = true
+	}
+	mayBeHidden := func(name string) bool {
+		return !known[name] && in.local.Lacks(name) && messages.CheckTopicName(name) == nil
+	}
+	probes, suspects := map[string][]string{}, []string{}
+	for _, pattern := range in.local.Included().Items() {
+		if !known[strings.ReplaceAll(pattern, `\.`, ".")] {
+			probes[pattern] = madeUpNames(pattern, mayBeHidden)
+			suspects = append(suspects, probes[pattern]...)
+		}
+	}
+	// With allow.everyone.if.no.acl.found, a made-up name is allowed, but a topic with another user's ACL is not.
+	for _, a := range in.acls {
+		if acl := a.ACL(); acl.Type == messages.ACLTopic && mayBeHidden(acl.Name) {
+			suspects = append(suspects, acl.Name)
+		}
+	}
+	denied, err := in.deniedTopics(ctx, suspects)
+	if err != nil || len(denied) == 0 {
+		return nil, nil, err
+	}
+	logs, err := in.Source.LogSizes(ctx, in.Brokers)
+	if err != nil && in.aclErr == nil && fetch.IsConnection(err) {
+		return nil, nil, err
+	}
+	if err != nil {
+		return nil, in.doubtfulPatterns(probes, denied), nil //nolint:nilerr // without the list of logs, the suspicion stands
+	}
+	var existing []string
+	for tp := range logs {
+		if tp.Partition == 0 && mayBeHidden(tp.Topic) {
+			existing = append(existing, tp.Topic)
+		}
+	}
+	hidden, err = in.deniedTopics(ctx, existing)
+	return hidden, nil, err
+}
+
+// doubtfulPatterns returns the include patterns that have no ACL, or that select a denied name from another user's ACL.
+func (in *inspector) doubtfulPatterns(probes map[string][]string, denied []string) []string {
+	patterns := deniedPatterns(probes, denied)
+	for _, name := range denied {
+		if pattern, ok := in.local.Included().MatchedBy(name); ok && !strings.Contains(name, madeUp) {
+			patterns = append(patterns, pattern)
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(patterns)))
+}
+
+// deniedTopics returns the sorted names that the mirror's user may not describe. The topics need not exist.
+func (in *inspector) deniedTopics(ctx context.Context, names []string) (denied []string, _ error) {
+	if len(names) == 0 {
+		return nil, nil
+	}
+	described, err := in.Source.Topics(ctx, slices.Compact(slices.Sorted(slices.Values(names))))
+	for _, name := range slices.Sorted(maps.Keys(described.Topics)) {
+		if fetch.IsDenied(described.Topics[name].Err) {
+			denied = append(denied, name)
+		}
+	}
+	return denied, err
+}
+
+// inspectTransactions says if the source allows no consistent point. Mirroring works without one.
+func (in *inspector) inspectTransactions(ctx context.Context) []protection.Finding {
+	mi := in.local.Image.Mirror(in.Mirror)
+	if !in.hasAuthorizer() || !config.MirrorValues(mi.Configs).Bool(config.MirrorConsistentPoint) {
+		return nil
+	}
+	denied, ok := errors.AsType[*fetch.InternalDeniedError](in.Source.ProbeInternalTopics(ctx))
+	if !ok {
+		return nil
+	}
+	return []protection.Finding{{
+		Kind: "transactions-unreadable", Text: "exactly-once applications, if there are any, may repeat work after a failover, because " + denied.Error(),
+		Fix: in.Grant("Read", "topic", denied.Topics...),
+	}}
+}
+
+// Covers reports whether the inspection has seen all of the mirror's include patterns. r may be nil.
+func (r *Result) Covers(local source.Local) bool {
+	if r == nil {
+		return false
+	}
+	now := local.Included().Items()
+	return slices.Equal(now, r.included) || !slices.ContainsFunc(now, func(pattern string) bool { return !slices.Contains(r.included, pattern) })
+}
+
+// Findings returns known, with the topics that the source denies and the mirror still wants. r may be nil.
+func (r *Result) Findings(local source.Local, known []protection.Finding) []protection.Finding {
+	if r == nil {
+		return known
+	}
+	found := slices.Clone(known)
+	add := func(f protection.Finding, topics []string, concerns func(string) bool, operation string) {
+		f.Topics = slices.DeleteFunc(slices.Sorted(slices.Values(topics)), func(name string) bool { return !concerns(name) })
+		if len(f.Topics) > 0 {
+			f.Risk, f.Fix = true, syncrun.Grant(r.login, operation, "topic", f.Topics...)
+			found = append(found, f)
+		}
+	}
+	denied, _ := protection.Find(found, protection.KindDenied)
+	found = slices.DeleteFunc(found, func(f protection.Finding) bool { return f.Kind == protection.KindDenied })
+	add(protection.Finding{Kind: protection.KindDenied, Text: source.DeniedText}, slices.Concat(denied.Topics, r.hidden), local.Lacks, readAndDescribeConfigs)
+	add(protection.Finding{Kind: protection.KindUnreadable, Text: "records cannot be copied, because READ is missing on the source"}, r.unreadable, local.Wants, "Read")
+	add(protection.Finding{Kind: "configs-denied", Text: "topic configs cannot be copied, because DESCRIBE_CONFIGS is missing on the source"}, r.withoutConfigs, local.Wants, "DescribeConfigs")
+	return found
+}
+
+// OtherFindings returns the findings that name no topic. r may be nil.
+func (r *Result) OtherFindings(local source.Local) []protection.Finding {
+	if r == nil {
+		return nil
+	}
+	doubtful := slices.DeleteFunc(slices.Clone(r.doubtful), func(pattern string) bool { return !slices.Contains(local.Included().Items(), pattern) })
+	if len(doubtful) == 0 {
+		return r.others
+	}
+	return append(slices.Clip(r.others), protection.Finding{
+		Kind: "topics-hidden", Risk: true,
+		Text: fmt.Sprintf("the source may hide selected topics, because the mirror's user may not describe every name that %.200q matches; grant more, or narrow the pattern",
+			messages.FormatList(doubtful)),
+		Fix: syncrun.Grant(r.login, readAndDescribeConfigs, "topic", "*") + ". With DESCRIBE on the cluster instead, the mirror finds out which topics are hidden.",
+	})
+}
+
+const readAndDescribeConfigs = "Read --operation DescribeConfigs"

@@ -1,0 +1,68 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/fetch"
+	"kagami/internal/protection"
+)
+
+// loginTimeout limits the test of a new connection.
+const loginTimeout = 5 * time.Second
+
+// loginTest opens a new connection to the source. Established connections outlive a changed password or an expired
+// certificate, so mirroring would otherwise look healthy until a restart.
+type loginTest struct {
+	Config
+	handle *mirrorHandle
+	source fetch.SourceConfig
+}
+
+// repeat runs the test once per refresh interval, until ctx ends.
+func (l *loginTest) repeat(ctx context.Context) {
+	for l.Clock.Sleep(ctx, max(l.Settings().Refresh, loginTimeout)) == nil {
+		l.run(ctx)
+	}
+}
+
+// run replaces the finding, unless the result says nothing about the login. It does nothing on a node that is not the coordinator.
+func (l *loginTest) run(ctx context.Context) {
+	view := l.handle.view.Load()
+	if l.source.Source.Auth.Protocol == "PLAINTEXT" || view == nil || !l.Host.Coordinates(l.source.Mirror) {
+		return
+	}
+	for _, b := range view.Brokers {
+		err := l.connect(ctx, b.Address())
+		switch {
+		case ctx.Err() != nil:
+		case err == nil:
+			l.handle.shared.Findings.Set(string(protection.KindLoginFails))
+		case fetch.IsLoginFailure(err):
+			l.handle.shared.Findings.Set(string(protection.KindLoginFails), protection.Finding{
+				Kind: protection.KindLoginFails, Risk: true,
+				Text: fmt.Sprintf("new connections to the source fail, so mirroring stops when the present ones close: %.500v", err),
+			})
+		default:
+			continue
+		}
+		return
+	}
+}
+
+func (l *loginTest) connect(ctx context.Context, address string) error {
+	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
+	defer cancel()
+	config := l.source
+	config.Source.Bootstrap, config.Role, config.Log = []string{address}, "login", zap.NewNop()
+	client, err := fetch.NewSource(ctx, config)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = client.Close() }()
+	_, err = client.Probe(ctx)
+	return err
+}

@@ -1,0 +1,38 @@
+package syncrun
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/internal/protection"
+)
+
+func TestCheckThatKeepsFailingNeverPasses(t *testing.T) {
+	var r Results
+	began, broken := time.Unix(1000, 0), errors.New("broken")
+	record := func(after time.Duration, err error) {
+		for task := range Task(taskCount) {
+			r.Record(task, err, began.Add(after))
+		}
+	}
+	require.Contains(t, r.Pending(), protection.CheckUsers)
+	record(0, broken)
+	require.Contains(t, r.Pending(), protection.CheckACLs)
+	require.NotContains(t, r.Pending(), protection.CheckUsers, "a managed cluster may never list its users")
+	require.Empty(t, r.Findings())
+
+	record(failingAfter, broken)
+	acls, _ := protection.Find(r.Findings(), "acl-unsynced")
+	users, found := protection.Find(r.Findings(), "users-unchecked")
+	require.True(t, acls.Risk && found && !users.Risk)
+
+	record(time.Hour, nil)
+	record(time.Hour+time.Minute, broken)
+	require.Empty(t, r.Pending(), "a broker's restart keeps the last result")
+	require.Empty(t, r.Findings())
+	r.Reset()
+	require.Contains(t, r.Pending(), protection.CheckACLs)
+}

@@ -1,0 +1,68 @@
+package check
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/dustin/go-humanize"
+
+	"kagami/actors/mirror/syncrun"
+	"kagami/fetch"
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+// diskUseWarning is the fraction of the free disk space that the data to be copied may take before
+// the disk check warns.
+const diskUseWarning = 0.8
+
+func (c *checker) checkDisk(ctx context.Context, wanted func(topic string) bool) {
+	if c.node.FreeBytes < 0 {
+		c.warn("disk", "the free disk space is unknown on this operating system", "Compare the free space in log.dirs with the size of the source's topics.")
+		return
+	}
+	free := humanize.IBytes(uint64(c.node.FreeBytes))
+	sizes, err := c.source.LogSizes(ctx, c.brokers)
+	if fetch.IsDenied(err) {
+		c.warn("disk", free+" are free, but the source does not disclose the size of its topics", syncrun.Grant(c.conn, "Describe", "cluster"))
+		return
+	} else if err != nil {
+		c.warn("disk", fmt.Sprintf("%s are free, but the size of the source's topics is unknown: %v", free, err), "Compare the free space with the size of the source's topics.")
+		return
+	}
+	c.compareWithFreeSpace(c.bytesToCopy(wanted, sizes))
+}
+
+func (c *checker) compareWithFreeSpace(needed int64) {
+	message := fmt.Sprintf("about %s remain to be copied, and %s are free", humanize.IBytes(uint64(needed)), humanize.IBytes(uint64(c.node.FreeBytes)))
+	const fix = "Add disk space or nodes, mirror fewer topics, or shorten their retention on the source."
+	switch {
+	case needed > c.node.FreeBytes:
+		c.fail("disk", message, fix)
+	case float64(needed) > diskUseWarning*float64(c.node.FreeBytes):
+		c.warn("disk", message, fix)
+	default:
+		c.ok("disk", message)
+	}
+}
+
+// bytesToCopy estimates how much the selected topics will add to this node's disk. It assumes that
+// new partitions are spread evenly over the nodes.
+func (c *checker) bytesToCopy(wanted func(topic string) bool, sizes map[messages.TopicPartition]int64) int64 {
+	share := min(1, float64(c.node.Settings.Int(config.DefaultReplicationFactor))/float64(max(1, len(c.node.Image.Nodes()))))
+	var total float64
+	for tp, size := range sizes {
+		if !wanted(tp.Topic) {
+			continue
+		}
+		local := c.node.Image.Topic(tp.Topic)
+		if local == nil || int(tp.Partition) >= len(local.Partitions) {
+			total += float64(size) * share
+		} else if p, _ := local.Partition(tp.Partition); slices.Contains(p.Replicas, c.node.ID) {
+			total += float64(max(0, size-c.node.LogBytes[tp]))
+		}
+	}
+	return int64(min(math.Ceil(total), math.MaxInt64/2))
+}

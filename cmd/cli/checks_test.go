@@ -1,0 +1,175 @@
+package cli
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/test/nodetest"
+	"kagami/test/testkit"
+	"kagami/test/virtual"
+)
+
+// awaitAgreement is like awaitEverywhere, and also requires that kagami check has the reason and the matching exit code.
+func (s *site) awaitAgreement(level protection.Level, reason string) (check string) {
+	s.t.Helper()
+	s.awaitEverywhere(level, reason)
+	return s.kagami(map[bool]int{false: exitOK, true: exitFailed}[level == protection.AtRisk], "", "check --mirror m", reason)
+}
+
+func TestMistypedTopicsAreReportedEverywhere(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		a, b := newSite(t), newSite(t)
+		for _, topic := range []string{"t", "payments", "orders-eu", "_schemas"} {
+			nodetest.CreateTopic(t, a.cl, topic, 1, 1, nil)
+		}
+		file := func(topics string) string {
+			return fmt.Sprintf("mirrors:\n  m:\n    topics: [%s]\n    config:\n      bootstrap.servers: %s\n", topics, a.address)
+		}
+		const typo = "topic paymnets: the mirror selects it, but the source has no such topic; if you meant payments, which has no copy"
+		b.kagami(exitFailed, "", "check --topics t,paymnets --source "+a.address, typo)
+		b.kagami(exitOK, file("t, paymnets"), "apply --dry-run -f -", "Note: "+typo)
+		b.kagami(exitOK, file("t, paymnets"), "apply -f -", "Note: "+typo)
+		require.Contains(t, b.awaitAgreement(protection.AtRisk, typo), "waive: topic-missing:paymnets")
+
+		const unused = `no source topic matches the regular expression "orders-*" (did you mean "orders-.*"?)`
+		b.kagami(exitOK, file("t, payments, 'orders-*'"), "apply -f -", "Note: "+unused)
+		require.Contains(t, b.awaitAgreement(protection.Protected, ""), unused)
+		b.kagami(exitOK, "", "status", "Note: "+unused, "Note: topic _schemas: not mirrored, although a schema registry")
+
+		// A dot may stand for itself or for any character.
+		require.NotContains(t, b.kagami(exitOK, file("t, payments, orders.eu, _schemas"), "apply -f -"), "Note")
+		require.NotContains(t, b.awaitAgreement(protection.Protected, ""), "WARNING")
+	})
+}
+
+func TestWaiverCoversOnlyWhatItNames(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		a, b := newSite(t), newSite(t)
+		nodetest.CreateTopic(t, a.cl, "t", 1, 1, nil)
+		nodetest.CreateTopic(t, a.cl, "unselected", 1, 1, nil)
+		file := "mirrors:\n  m:\n    topics: [t, planned, later]\n    config:\n      bootstrap.servers: " + a.address
+		b.kagami(exitOK, file, "apply -f -")
+		b.awaitAgreement(protection.AtRisk, "topics later, planned: the mirror selects it")
+		for _, name := range []string{"topic-missing:t", "topic-mising", "stopped", "topic-missing:later,source-down"} {
+			b.kagami(exitFailed, "", "waive "+name, "nothing was changed")
+		}
+		b.kagami(exitOK, "", "waive topic-missing:planned")
+		b.awaitAgreement(protection.AtRisk, "topic later: the mirror selects it")
+		b.kagami(exitOK, "", "waive topic-missing:later")
+		b.kagami(exitOK, file, "apply -f -", "unchanged")
+		require.Contains(t, b.awaitAgreement(protection.Protected, ""), "create the topic there (waived)")
+		b.kagami(exitOK, "", "waive --revoke topic-missing:later")
+		b.awaitAgreement(protection.AtRisk, "topic later: the mirror selects it")
+
+		// No waiver hides records that are not being copied.
+		b.kagami(exitOK, "", "failover --yes --topics t")
+		require.Zero(t, nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorChecksWaived: new("topic-missing,stopped")}).ErrorCode)
+		b.awaitAgreement(protection.AtRisk, "mirroring is stopped")
+	})
+}
+
+func TestTopicsAndGroupsThatTheSourceHidesAreRisks(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		source, b := nodetest.StartWithUsers(t, t.TempDir()), newSite(t)
+		admin := source.DialAs(t, "admin")
+		nodetest.CreateTopic(t, admin, "orders.eu", 1, 1, nil)
+		nodetest.CreateTopic(t, admin, "orders.us", 1, 1, nil)
+		var offsets kadm.Offsets
+		offsets.AddOffset("orders.eu", 0, 1, -1)
+		testkit.Await(t, "a commit", func() error { return kadm.NewClient(admin).CommitAllOffsets(t.Context(), "billing", offsets) })
+		nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLTopic, "orders.eu", messages.ACLAll))
+		configs := nodetest.PlainMirrorConfig(source, "alice", "alice-4711")
+		configs[config.MirrorTopicsInclude], configs[config.MirrorACLInclude] = new("orders.*"), new("")
+		require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", configs))
+		require.Contains(t, b.awaitAgreement(protection.AtRisk, "the source may hide groups"), "the source may hide selected topics")
+
+		// kagami check runs the checks at once, and the status has their results.
+		nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe))
+		exact := []string{"topic orders.us: not mirrored, because the source denies access", "group billing: offsets cannot be copied"}
+		require.NotContains(t, b.kagami(exitFailed, "", "check --mirror m", append(exact, "--operation Describe --group 'billing'")...), "may hide")
+		b.kagami(exitFailed, "", "status", exact...)
+		b.kagami(exitFailed, "", "waive groups-denied", "nothing was changed")
+
+		nodetest.CreateACLs(t, admin, prefixed(nodetest.Allow("alice", messages.ACLTopic, "orders.", messages.ACLAll)),
+			nodetest.Allow("alice", messages.ACLGroup, "billing", messages.ACLDescribe))
+		b.awaitAgreement(protection.Protected, "")
+		b.kagami(exitOK, "", "status", "orders.us", "READ is missing on the source's __")
+	})
+}
+
+func TestEachSituationHasOneNextStep(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		a, b := sitesMirroringAll(t)
+		await := func(name protection.SituationName, headline, command string) {
+			t.Helper()
+			b.awaitStatusText(headline+"\n", command)
+			require.Contains(t, adminPage(t, b.node, "/api/console/overview"), fmt.Sprintf(`"situation":{"name":%q`, name))
+		}
+		here := " -b " + b.address + " --mirror m"
+		require.NotContains(t, b.kagami(exitOK, "", "status"), "kagami ")
+
+		b.mustRunTool("--pause --topics t")
+		await("at risk", "mirroring is paused.", "kagami mirror resume"+here+" --topics '.*'\n")
+		b.mustRunTool("--resume --topics t")
+
+		_, err := a.adm.DeleteTopic(t.Context(), "orders")
+		require.NoError(t, err)
+		await(protection.TopicDeleted, "a topic was deleted on the source.", "kagami failover"+here+" --topics orders\n")
+		b.kagami(exitFailed, "n\n", "retire --topics orders", "the health check", "nothing was changed")
+		b.retireAsAdvised(b.kagami(exitFailed, "", "status"))
+
+		nodetest.Stop(t, a.node)
+		await(protection.SourceIsDown, "is at risk: the source is down.", "fail over:\n  kagami failover"+here+"\n")
+		rebuilt := &site{t: t, dir: t.TempDir(), address: a.address}
+		rebuilt.start()
+		await(protection.SourceIsReplaced, "the source has been replaced.", "kagami check"+here+"\n")
+		require.Contains(t, adminPage(t, b.node, "/metrics"), `kagami_mirror_source_up{mirror="m"} 1`)
+		nodetest.Stop(t, rebuilt.node)
+
+		b.kagami(exitOK, "", "failover --yes")
+		await("failed over", "is failed over.", "start the applications here")
+		a.start()
+		await(protection.SourceIsBack, "the source is back.", "kagami mirror create -b "+a.address+" --mirror back --source "+b.address+"\n")
+		require.NotContains(t, b.kagami(exitFailed, "", "status"), "kagami retire")
+		a.createMirrorOf(b)
+		a.mustRunTool("--start --topics t --wait")
+		await(protection.FailingBack, "a failback is in progress.", "kagami switchover -b "+a.address+" --reverse\n")
+	})
+}
+
+func TestChangedPasswordIsNotAnOutage(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		login := nodetest.FreeAddr(t)
+		a, b := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t)}, newSite(t)
+		a.options = []string{"listeners=PLAINTEXT://" + a.address + ",SASL_PLAINTEXT://" + login, "sasl.enabled.mechanisms=SCRAM-SHA-256"}
+		a.start()
+		nodetest.CreateTopic(t, a.cl, "t", 1, 1, nil)
+		nodetest.SetSCRAM(t, a.cl, "mirror", "old-4711")
+		require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{
+			config.BootstrapServers: &login, "security.protocol": new("SASL_PLAINTEXT"), "sasl.mechanism": new("SCRAM-SHA-256"), config.MirrorTopicsInclude: new("t"),
+			config.SASLJAAS: new(`org.apache.kafka.common.security.scram.ScramLoginModule required username="mirror" password="old-4711";`),
+		}))
+		b.awaitAgreement(protection.Protected, "")
+
+		nodetest.SetSCRAM(t, a.cl, "mirror", "new-4711")
+		b.awaitAgreement(protection.AtRisk, "new connections to the source fail")
+		nodetest.SetSCRAM(t, a.cl, "mirror", "old-4711")
+		b.kagami(exitOK, "", "check --mirror m")
+
+		nodetest.SetSCRAM(t, a.cl, "mirror", "new-4711")
+		nodetest.Stop(t, b.node)
+		b.start()
+		time.Sleep(time.Minute)
+		b.awaitAgreement(protection.AtRisk, "this cluster cannot log in to the source")
+		status := b.kagami(exitFailed, "", "status", "is at risk: the source refuses us.", "Do not fail over")
+		require.NotContains(t, status, "kagami failover")
+		require.NotContains(t, status, "down")
+	})
+}

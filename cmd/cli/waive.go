@@ -1,0 +1,44 @@
+package cli
+
+import (
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"kagami/client"
+	"kagami/client/failover"
+	"kagami/internal/escape"
+)
+
+func waiveCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "waive NAME...", Short: "Accept a risk, so that it counts as a note", Args: cobra.MinimumNArgs(1),
+		Long: `Accept risks that the applications do not depend on. kagami check prints the name of each risk that can be waived.
+A name such as groups-streams covers all present and future risks of that kind, and groups-streams:app only one group's.
+
+A waived risk stays in kagami status as a note. The names are stored in the mirror config mirror.checks.waived.`,
+		Example: "  kagami waive --mirror dr groups-streams:app\n  kagami waive --mirror dr --revoke groups-streams:app",
+	}
+	conn, fs := addConnectionFlags(cmd), cmd.Flags()
+	mirror := fs.String("mirror", "", "the mirror; required if the cluster has several")
+	revoke := fs.Bool("revoke", false, "remove the waivers instead")
+	addTimeoutFlag(cmd, time.Minute)
+	cmd.RunE = func(cmd *cobra.Command, names []string) error {
+		cl, err := conn.open(cmd.Context())
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		change, done := failover.Waive, "Waived"
+		if *revoke {
+			change, done = failover.RevokeWaivers, "No longer waived"
+		}
+		if err := change(cmd.Context(), client.Wrap(cl), *mirror, names); err != nil {
+			return err
+		}
+		printf(cmd.OutOrStdout(), "%s: %s\n", done, escape.OneLine(strings.Join(names, ", ")))
+		return nil
+	}
+	return cmd
+}

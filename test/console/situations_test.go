@@ -1,0 +1,86 @@
+//go:build integration
+
+package console
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"kagami/test/nodetest"
+)
+
+// awaitSituation waits for a situation, and requires that a laptop's screen shows its sentence and its command, if
+// there is one, without scrolling.
+func (b *browser) awaitSituation(name, command string) {
+	b.t.Helper()
+	const width, height, browserBars = 1366, 768, 140
+	b.do(chromedp.EmulateViewport(width, height))
+	b.awaitText(".verdict .badge", name)
+	last := ".verdict p"
+	if command != "" {
+		last = ".next code"
+		b.awaitText(last, command)
+	}
+	require.Less(b.t, evaluate[float64](b, `document.querySelector(%q).getBoundingClientRect().bottom + scrollY`, last), float64(height-browserBars), name)
+	require.NotContains(b.t, b.text("#view"), "--latest")
+	if dir := os.Getenv("KAGAMI_SCREENSHOTS"); dir != "" {
+		png, err := chromedp.Run(b.ctx, chromedp.CaptureScreenshot())
+		require.NoError(b.t, err)
+		require.NoError(b.t, os.WriteFile(filepath.Join(dir, "situation-"+strings.ReplaceAll(strings.ToLower(name), " ", "-")+".png"), png, 0o644))
+	}
+}
+
+func TestConsoleShowsTheNextStepOfEachSituation(t *testing.T) {
+	t.Parallel()
+	dir, address := t.TempDir(), nodetest.FreeAddr(t)
+	startSource := func(dir string) *nodetest.Node { return nodetest.Start(t, dir, "listeners=PLAINTEXT://"+address) }
+	src, dst := startSource(dir), nodetest.Start(t, t.TempDir())
+	back, producer, _ := nodetest.Connect(t, address)
+	mirrors, cl, _ := nodetest.Connect(t, dst.Kafka())
+	nodetest.CreateTopic(t, producer, "orders", 3, 30, nil)
+	nodetest.CreateTopic(t, producer, "payments", 1, 12, nil)
+	commitOffset(t, producer, "billing", "orders")
+	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &address, "mirror.topics.include": new(".*")}))
+	b, here := openBrowser(t, dst.AdminURL()), " -b "+dst.Kafka()+" --mirror m"
+	b.awaitSituation("Protected", "")
+
+	alter := func(configs map[string]*string) {
+		require.Zero(t, nodetest.AlterMirror(t, cl, "m", configs).ErrorCode)
+	}
+	alter(map[string]*string{"mirror.topics.include": new(".*,paymnets")})
+	b.awaitSituation("At risk", "kagami check"+here)
+	alter(map[string]*string{"mirror.topics.include": new(".*"), "security.protocol": new("SSL"), "ssl.truststore.location": new("/missing")})
+	b.awaitSituation("Source refuses us", "kagami check"+here)
+	alter(map[string]*string{"security.protocol": nil, "ssl.truststore.location": nil})
+	b.awaitSituation("Protected", "")
+
+	_, err := kadm.NewClient(producer).DeleteTopic(t.Context(), "payments")
+	require.NoError(t, err)
+	b.awaitSituation("Topic deleted", "kagami failover"+here+" --topics payments")
+	b.awaitText(".next", "kagami retire")
+	_, err = mirrors.RetireMirrorTopics(t.Context(), "m", []string{"payments"})
+	require.NoError(t, err)
+
+	nodetest.Stop(t, src)
+	b.awaitSituation("Source down", "kagami failover"+here)
+	rebuilt := startSource(t.TempDir())
+	b.awaitSituation("Source replaced", "kagami check"+here)
+	nodetest.Stop(t, rebuilt)
+	b.awaitSituation("Source down", "kagami failover"+here)
+	nodetest.StopTopics(t, mirrors, "orders")
+	b.awaitSituation("Failed over", "")
+
+	startSource(dir)
+	b.awaitSituation("Source is back", "kagami mirror create -b "+address)
+	b.awaitText(".mirror.warn", "keep clients away")
+	require.NotContains(t, b.text("#view"), "retire")
+	nodetest.CreateMirror(t, back, "back", map[string]*string{"bootstrap.servers": new(dst.Kafka())})
+	nodetest.StartTopics(t, back, dst, "back", "orders")
+	b.awaitSituation("Failing back", "kagami switchover -b "+address)
+}
