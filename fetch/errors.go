@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
@@ -130,6 +133,18 @@ func IsConnection(err error) bool {
 // IsLoginFailure reports whether err is a failure of TLS or authentication, which does not mean that the source is down.
 func IsLoginFailure(err error) bool {
 	return auth.IsFailure(err) || auth.Advice(err) != "" || errors.Is(err, messages.ErrInvalidConfig)
+}
+
+// IsLeaderChange reports whether a fetch can get err while a broker restarts or a leader moves, on either cluster. A
+// source that is down causes the same errors, so only the mirror's rounds can tell the two apart.
+func IsLeaderChange(err error) bool {
+	if op, ok := errors.AsType[*net.OpError](err); ok && IsConnection(err) {
+		return op.Op == "dial" || op.Op == "read" || op.Op == "write" // the others are TLS alerts
+	}
+	return slices.ContainsFunc([]error{
+		io.EOF, io.ErrUnexpectedEOF, kerr.NotLeaderForPartition, kerr.LeaderNotAvailable, kerr.ReplicaNotAvailable,
+		kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch, messages.ErrNotLeader, messages.ErrFencedLeaderEpoch,
+	}, func(target error) bool { return errors.Is(err, target) })
 }
 
 // ConnectionError means that a request to the source received no response.

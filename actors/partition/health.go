@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"net"
 	"time"
 
 	"kagami/fetch"
 	"kagami/internal/protection"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -50,14 +50,22 @@ type Health struct {
 	coveredAt     int64 // the newest round that the partition has covered, or 0
 	transactional bool  // it may have transactions
 	fetchFailed   bool  // the latest fetch failed
-	unreachable   bool  // the latest fetch failed because no connection to the source could be opened
+	leaderChange  bool  // the latest fetch failed as it does while a broker restarts
 	diskLow       bool  // the latest fetched records found no disk space
 	shortfall     *fetch.ISRShortfall
 }
 
-// fetchErrorGrace is how long fetches may fail before a partition is at risk. It covers an
-// ordinary leader change on the source.
+// fetchErrorGrace is how long fetches may fail for any reason before a partition is at risk.
 const fetchErrorGrace = 5 * time.Second
+
+// isInterrupted reports whether a problem with fetching puts the partition at risk. A silent or missing leader does not
+// while the window is within its limit, because the source replaces one only after its session has timed out. If the whole
+// source is gone, the mirror's coordinator reports that.
+func (h Health) isInterrupted(limits protection.Limits) bool {
+	failing := h.Stale || h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace)
+	mayPass := !h.fetchFailed || h.leaderChange
+	return failing && (!mayPass || h.coveredAt == 0 || h.RPO > limits.RPO)
+}
 
 // Protection rates how well the partition is protected if the source fails now: protected, catching
 // up, at risk or already failed over. limits is the most lag that still counts as protected.
@@ -75,16 +83,16 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 		p.Reason, p.Lag = protection.DamagedLog, -1
 	case h.desired == messages.DesiredPaused:
 		p.Reason = "mirroring is paused"
-	case h.Stalled, h.Stale, h.unreachable, h.diskLow, h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace):
+	case h.Stalled, h.diskLow, h.isInterrupted(limits):
 		p.Reason = h.Cause
 	case h.shortfall != nil:
 		p.Reason = h.shortfall.String()
-	case h.Lag < 0:
+	case h.state != messages.StateMirroring && h.state != messages.StateEpochFencing, h.Lag < 0 && h.coveredAt == 0:
 		p.Level, p.Reason = protection.CatchingUp, "mirroring is starting"
 	case h.coveredAt == 0:
 		p.Level, p.Reason = protection.CatchingUp, "the initial copy is in progress"
-	case h.Lag > limits.Lag || h.RPO > limits.RPO:
-		p.Level, p.Reason = protection.CatchingUp, fmt.Sprintf("%d records and %s behind", h.Lag, h.RPO.Round(time.Second))
+	case h.SeenLag > limits.Lag || h.RPO > limits.RPO: // Lag is unknown after each leader change, but these two are not
+		p.Level, p.Reason = protection.CatchingUp, fmt.Sprintf("%d records and %s behind", max(0, h.SeenLag), timefmt.Duration(h.RPO))
 	default:
 		p.Level = protection.Protected
 	}
@@ -127,8 +135,7 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 	h.Stalled = st.Desired == messages.DesiredActive && min(now.Sub(st.DesiredSince), now.Sub(lag.AdvancedAt)) >= stalledAfter
 	switch {
 	case h.fetchFailed:
-		op, ok := errors.AsType[*net.OpError](lag.LastError.Err)
-		h.Cause, h.unreachable = lag.LastError.Err.Error(), ok && op.Op == "dial"
+		h.Cause, h.leaderChange = lag.LastError.Err.Error(), fetch.IsLeaderChange(lag.LastError.Err)
 		h.diskLow = errors.Is(lag.LastError.Err, messages.ErrLowDiskSpace)
 	case h.Stale:
 		h.Cause = cmp.Or(lag.Delay, "the source has not responded")

@@ -17,6 +17,9 @@ import (
 func TestHealthDetectsStaleAndStalledPartitions(t *testing.T) {
 	const s = time.Second
 	now := time.Unix(1_000_000, 0)
+	refused := &fetch.ConnectionError{Err: &net.OpError{Op: "dial", Err: errors.New("refused")}}
+	alert := &fetch.ConnectionError{Err: &net.OpError{Op: "remote error", Err: errors.New("tls: bad certificate")}}
+	denied, moved := &fetch.CodeError{Code: 29}, &fetch.CodeError{Code: 6}
 	for _, tc := range []struct {
 		name                  string
 		state                 messages.State
@@ -32,11 +35,18 @@ func TestHealthDetectsStaleAndStalledPartitions(t *testing.T) {
 	}{
 		{"idle", messages.StateMirroring, messages.DesiredActive, s, s, time.Hour, 10, nil, 0, false, false, "", protection.Protected},
 		{"still fresh", messages.StateMirroring, messages.DesiredActive, 15 * s, 15 * s, time.Hour, 12, nil, 2, false, false, "", protection.Protected},
-		{"hung source", messages.StateMirroring, messages.DesiredActive, 16 * s, 16 * s, time.Hour, 10, nil, -1, true, false, "the source has not responded", protection.AtRisk},
+		{"hung leader", messages.StateMirroring, messages.DesiredActive, 16 * s, 16 * s, time.Hour, 10, nil, -1, true, false, "the source has not responded", protection.Protected},
+		{"leader hangs beyond the limit", messages.StateMirroring, messages.DesiredActive, 31 * s, 31 * s, time.Hour, 10, nil, -1, true, false, "the source has not responded", protection.AtRisk},
 		{"killed source", messages.StateMirroring, messages.DesiredActive, 100 * s, 100 * s, time.Hour, 10, errors.New("refused"), -1, true, true, "refused", protection.AtRisk},
 		{"source leader change", messages.StateMirroring, messages.DesiredActive, 2 * s, 2 * s, time.Hour, 10, errors.New("moved"), 0, false, false, "moved", protection.Protected},
-		{"source just died", messages.StateMirroring, messages.DesiredActive, 6 * s, 6 * s, time.Hour, 10, errors.New("refused"), 0, false, false, "refused", protection.AtRisk},
-		{"source refuses connections", messages.StateMirroring, messages.DesiredActive, s, s, time.Hour, 10, &net.OpError{Op: "dial", Err: errors.New("refused")}, 0, false, false, "dial: refused", protection.AtRisk},
+		{"read denied", messages.StateMirroring, messages.DesiredActive, 6 * s, 6 * s, time.Hour, 10, denied, 0, false, false, denied.Error(), protection.AtRisk},
+		{"TLS alert", messages.StateMirroring, messages.DesiredActive, 6 * s, 6 * s, time.Hour, 10, alert, 0, false, false, alert.Error(), protection.AtRisk},
+		{"killed leader", messages.StateMirroring, messages.DesiredActive, 12 * s, 12 * s, time.Hour, 10, refused, 0, false, false, refused.Error(), protection.Protected},
+		{"leader is gone beyond the limit", messages.StateMirroring, messages.DesiredActive, 31 * s, 31 * s, time.Hour, 10, refused, -1, true, false, refused.Error(), protection.AtRisk},
+		{"slow election", messages.StateMirroring, messages.DesiredActive, 12 * s, 12 * s, time.Hour, 10, moved, 0, false, false, moved.Error(), protection.Protected},
+		{"epoch bump", messages.StateEpochFencing, messages.DesiredActive, s, s, time.Hour, 10, nil, -1, false, false, "", protection.Protected},
+		{"epoch bump with a large lag", messages.StateEpochFencing, messages.DesiredActive, s, s, time.Hour, 111, nil, -1, false, false, "", protection.CatchingUp},
+		{"start after a stop", messages.StateLogTruncation, messages.DesiredActive, s, s, s, 10, nil, -1, false, false, "", protection.CatchingUp},
 		{"large lag", messages.StateMirroring, messages.DesiredActive, s, s, time.Hour, 111, nil, 101, false, false, "", protection.CatchingUp},
 		{"no progress", messages.StateMirroring, messages.DesiredActive, s, 60 * s, time.Hour, 15, nil, 5, false, true, "the source responds but sends no records", protection.AtRisk},
 		{"just resumed", messages.StateMirroring, messages.DesiredActive, s, time.Hour, s, 15, nil, 5, false, false, "", protection.CatchingUp},
@@ -57,6 +67,8 @@ func TestHealthDetectsStaleAndStalledPartitions(t *testing.T) {
 			require.Equal(t, []any{tc.source - 10, tc.seen, tc.advanced}, []any{h.SeenLag, h.SeenAge, h.RPO})
 			limits := protection.Limits{Lag: 100, RPO: 30 * s}
 			require.Equal(t, tc.wantLevel, h.Protection(limits).Level)
+			lag.Lag = -1
+			require.Equal(t, tc.wantLevel, assessHealth(st, lag, 10, now).Protection(limits).Level, "a new fetcher has had no response yet")
 			lag.Progress.CoveredAt = 0
 			initial := assessHealth(st, lag, 10, now).Protection(limits)
 			require.NotEqual(t, protection.Protected, initial.Level, "a copy that was never complete")

@@ -166,7 +166,7 @@ func (r *offsetReader) readShardEnds(ctx context.Context, s *syncer) []int64 {
 }
 
 // noteRestartedTopics schedules the groups of the topics that were not synced last time, or whose
-// offsets here may have changed since (see Sync.IsCurrent).
+// offsets here may have changed since. A stop raises the leader epochs.
 func (r *offsetReader) noteRestartedTopics(topics topicSet) {
 	restarted := map[string]bool{}
 	for name, t := range topics {

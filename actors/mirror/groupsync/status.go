@@ -49,10 +49,10 @@ func (o *Sync) TopicSyncedAt(t *metadata.Topic) (began time.Time, ok bool) {
 func (o *Sync) IsCurrent() bool {
 	f := o.freshness.Load()
 	return f != nil && !slices.ContainsFunc(o.host.Image().TopicsOfMirror(o.mirror), func(t *metadata.Topic) bool {
-		// A stop raises the leader epochs. After a new epoch, the sync may therefore date from before a
-		// failover, since which local consumers and a truncation may have changed the offsets.
+		// A sync from before the latest start does not count, because local consumers and a truncation may have
+		// changed the offsets since.
 		last, ok := f.lastSync(t)
-		current := ok && last.current && last.topic.Partitions[0].LeaderEpoch == t.Partitions[0].LeaderEpoch
+		current := ok && last.current && (t.Start.OffsetsPending == 0 || t.Start.OffsetsPending == last.topic.Start.OffsetsPending)
 		return t.Desired == messages.DesiredActive && !current
 	})
 }
