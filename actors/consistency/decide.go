@@ -39,7 +39,8 @@ func (s *session) decide(ctx context.Context, stops map[int64]bool) {
 	}
 	missed := protection.Finding{
 		Kind: protection.KindInexact, Groups: s.commitOffsets(ctx, groups),
-		Text: "the failover could not set the offsets of the consistent point, because the group is in use here or its coordinator is unavailable; work may be repeated or skipped",
+		Text: "may repeat or skip work, because the failover could not set its offsets to the consistent point while it was in use here or its coordinator was unavailable; " +
+			"stop its members, and check its offsets with kagami group describe",
 	}
 	inexact := s.findInexactSets(stopped) // by set, because a group that repeats work writes its results again
 	for _, name := range missed.Groups {

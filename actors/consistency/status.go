@@ -16,11 +16,15 @@ import (
 	"kagami/fsm/cut"
 	"kagami/internal/config"
 	"kagami/internal/protection"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
 // heldAfter is how far the point trails the source's rounds before the status says what holds it back.
 const heldAfter = 5 * time.Second
+
+// kindPointHeld is the note that names the partition for which a consistent point waits.
+const kindPointHeld protection.Kind = "point-held"
 
 // snapshot is the outcome of a step. It is immutable.
 type snapshot struct {
@@ -30,6 +34,9 @@ type snapshot struct {
 	decision decision
 	offered  cut.Point
 	restored map[string]bool // the groups whose offsets a failover takes from the point
+	// reachable means that the source responds. Otherwise lastContact is when it last did, or zero if that is unknown.
+	reachable   bool
+	lastContact time.Time
 }
 
 // set describes topics that transactions connect and that have a point.
@@ -42,7 +49,10 @@ type set struct {
 
 func (s *session) publish() {
 	out := &snapshot{pins: s.findPins(), decision: decision{Stops: s.decided, Point: cut.Point{}}, offered: cut.Point{}}
-	out.restored = s.findRestored()
+	out.restored, out.reachable = s.findRestored(), s.isReachable()
+	if s.rounds != nil {
+		out.lastContact = s.rounds.UnreachableSince
+	}
 	running := cut.Point{}
 	for name, t := range s.stored {
 		if t.StoppedAt != 0 {
@@ -53,8 +63,9 @@ func (s *session) publish() {
 	}
 	for _, topics := range topicsBySet(running) {
 		one := set{topics: topics, at: time.UnixMilli(running[topics[0]].At), rollsBack: s.countUndone(topics)}
-		if s.rounds != nil && s.rounds.Newest.Sub(one.at) > heldAfter {
-			one.holder = s.explain(topics[0])
+		if s.isReachable() && s.rounds.Newest.Sub(one.at) > heldAfter {
+			why := s.explain(topics[0])
+			one.holder, out.findings = why.text, append(out.findings, why.describePartition(topics)...)
 		}
 		for _, name := range topics {
 			t := running[name]
@@ -155,8 +166,8 @@ func (s *session) describeAhead(one set) []protection.Finding {
 	}
 	return []protection.Finding{{
 		Kind: protection.KindProgressAhead, Risk: true, Groups: groups, For: one.topics,
-		Text: "offsets have moved past a consistent point that is over five minutes old; a group that writes its results in transactions, " +
-			"but commits outside them, may skip work after a failover; let the point catch up, or fail over with --latest",
+		Text: "may skip work after a failover if it writes its results in transactions but commits offsets outside them, because its offsets have passed " +
+			"a consistent point that has stood still for five minutes; fix what holds the point back, or fail over with --latest",
 	}}
 }
 
@@ -176,7 +187,7 @@ func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
 		if p[topics[0]].Unsynced {
 			findings = append(findings, protection.Finding{
 				Kind: protection.KindInexact, Topics: slices.Clone(topics), For: topics,
-				Text: "the consistent point is not complete until the group offsets have caught up, so exactly-once applications may repeat work after a failover",
+				Text: "exactly-once applications may repeat work after a failover, because the consistent point does not have their group offsets yet; wait until those have been copied",
 			})
 		}
 		if len(groups) > 0 {
@@ -197,7 +208,7 @@ func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
 }
 
 func (s *session) describeMissing() (findings []protection.Finding) {
-	names, byCause := slices.Collect(maps.Keys(s.copies)), map[string][]string{}
+	names, byCause := slices.Collect(maps.Keys(s.copies)), map[cause][]string{}
 	for tp := range s.result.Stable {
 		names = append(names, tp.Topic)
 	}
@@ -205,48 +216,87 @@ func (s *session) describeMissing() (findings []protection.Finding) {
 	for _, name := range slices.Compact(names) {
 		t := s.image.Topic(name)
 		if _, has := s.stored[name]; !has && t != nil && t.Desired != messages.DesiredStopped {
-			cause := s.explain(name)
-			byCause[cause] = append(byCause[cause], name)
+			why := s.explain(name)
+			byCause[why] = append(byCause[why], name)
 		}
 	}
-	for _, cause := range slices.Sorted(maps.Keys(byCause)) {
+	for _, why := range slices.SortedFunc(maps.Keys(byCause), func(a, b cause) int { return cmp.Compare(byCause[a][0], byCause[b][0]) }) {
 		findings = append(findings, protection.Finding{
-			Kind: protection.KindNoPoint, Topics: byCause[cause],
-			Text: "no consistent point, so a failover keeps all copied records and exactly-once applications may repeat work; " + cause,
+			Kind: protection.KindNoPoint, Topics: byCause[why],
+			Text: "no consistent point, so a failover keeps all copied records and exactly-once applications may repeat work; " + why.text,
 		})
+		findings = append(findings, why.describePartition(byCause[why])...)
 	}
 	return findings
 }
 
+// cause says why a point is missing or old.
+type cause struct {
+	text      string
+	partition messages.TopicPartition // the mirrored partition that it waits for, if any
+}
+
+// describePartition names the partition, if there is one, in a finding of its own. The reader of the
+// point's topics may not be allowed to see its name.
+func (c cause) describePartition(topics []string) []protection.Finding {
+	if c.partition.Topic == "" {
+		return nil
+	}
+	return []protection.Finding{{
+		Kind: kindPointHeld, Topics: []string{c.partition.Topic}, For: topics,
+		Text: fmt.Sprintf("partition %d holds back the consistent point; resume or recover it, let it catch up, or end its open transaction on the source", c.partition.Partition),
+	}}
+}
+
+const causeUnmatched = "a producer with transaction version 1 commits about once per round trip to the source or faster, so its transactions " +
+	"cannot be told apart; pause it once for a few seconds, let it commit less often, or use transaction version 2 (Kafka 4.0 brokers and clients)"
+
 // explain says why a topic's point is missing or old.
-func (s *session) explain(topic string) string {
+func (s *session) explain(topic string) cause {
+	if text := s.explainUncomputed(topic); text != "" {
+		return cause{text: text}
+	}
+	holder, held := s.result.Holders[cmp.Or(s.result.Point[topic].Set, topic)]
+	t := s.image.Topic(holder.Topic)
+	mirrored := t != nil && t.Mirror == s.mirror
+	switch {
+	// Some partition always lacks the newest transaction. That is the cause only if its copy is really behind.
+	case s.result.Unmatched[topic] && (!mirrored || s.rounds.Newest.Sub(s.coverage(holder).Round) <= heldAfter):
+		return cause{text: causeUnmatched}
+	case !held && s.result.Point[topic].Partitions == nil:
+		return cause{text: "it waits until all partitions of these topics have caught up"}
+	case !held:
+		return cause{text: "it is being computed"}
+	case messages.IsInternalTopic(holder.Topic):
+		return cause{text: fmt.Sprintf("it waits for records of the source's %s; if this lasts, check that this partition has a leader", holder)}
+	case mirrored:
+		return cause{"it waits for records or a transaction marker in one partition", holder}
+	}
+	return cause{text: "it waits for a topic that has not been created here"}
+}
+
+// explainUncomputed says why the tracker's result does not decide a topic's point, or returns "" if it does.
+func (s *session) explainUncomputed(topic string) string {
 	if denied, ok := errors.AsType[*fetch.InternalDeniedError](s.problem); ok && !s.chained[topic] {
 		return denied.Error() + ", and kagami check prints the ACL to grant"
 	}
-	holder, held := s.result.Holders[cmp.Or(s.result.Point[topic].Set, topic)]
-	switch t := s.image.Topic(holder.Topic); {
+	switch {
 	case s.problem != nil && (!s.chained[topic] || s.inherited.reached == nil):
 		return s.problem.Error()
-	case s.rounds != nil && s.rounds.Err != nil:
+	case s.rounds == nil:
+		return "it is being computed"
+	case s.rounds.Err != nil:
 		return "it cannot be computed while the source is down"
 	case s.isDeleted(topic):
 		return "the source no longer has the topic"
 	case s.chained[topic] && s.inherited.offeredSince[topic] == 0:
-		return "in a chain it comes from the source's mirror, which has none for these topics"
+		return "in a chain it comes from the source's mirror, which has none for these topics; run kagami status on the source"
 	case s.chained[topic]:
 		return "in a chain it comes from the source's mirror, and waits for that point or for this copy"
-	case s.tracking == nil || s.tracking.Earliest == math.MaxInt64 || s.result.Point[topic].Partitions != nil && s.computed[topic].Partitions == nil:
+	case s.tracking == nil || s.tracking.Earliest == math.MaxInt64 || s.result.Point[topic].Partitions != nil && s.computed[topic].Partitions == nil && !s.result.Unmatched[topic]:
 		return "it waits until the records and group offsets have caught up"
-	case !held && s.result.Point[topic].Partitions == nil:
-		return "it waits until all partitions of these topics have caught up"
-	case !held:
-		return "it is being computed"
-	case holder.Topic == messages.TransactionStateTopic:
-		return "transaction markers cannot be matched to the source's decisions yet"
-	case holder.Topic == messages.ConsumerOffsetsTopic || t != nil && t.Mirror == s.mirror:
-		return fmt.Sprintf("it waits for records or a transaction marker in %s", holder)
 	}
-	return "it waits for a topic that has not been created here"
+	return ""
 }
 
 // describeChange returns the entry for the audit trail, or "" if next merely advances the stored point.
@@ -256,7 +306,7 @@ func (s *session) describeChange(next cut.Point) string {
 		before, had := s.stored[name]
 		switch {
 		case t.StoppedAt != before.StoppedAt:
-			what := "the failover rolls back to the point of " + time.UnixMilli(t.At).UTC().Format("2006-01-02T15:04:05.000Z")
+			what := "the failover rolls back to the point of " + timefmt.Time(time.UnixMilli(t.At))
 			changes[what] = append(changes[what], name)
 		case t.Overtaken && !before.Overtaken:
 			const what = "group offsets no longer wait for the point"
@@ -300,7 +350,7 @@ func (m *Manager) AddToReport(r *protection.Report, mirror string, ageMax time.D
 		age := max(0, now.Sub(one.at))
 		r.Points = append(r.Points, protection.Point{Topics: one.topics, At: one.at.UTC(), Age: age, Late: age > ageMax, RollsBack: one.rollsBack})
 		if one.holder != "" {
-			r.Findings = append(r.Findings, one.describe(now))
+			r.Findings = append(r.Findings, s.describe(one))
 			continue
 		}
 		if current.topics == nil || one.at.Before(current.at) {
@@ -310,18 +360,28 @@ func (m *Manager) AddToReport(r *protection.Report, mirror string, ageMax time.D
 		maps.Copy(current.rollsBack, one.rollsBack)
 	}
 	if current.topics != nil {
-		r.Findings = append(r.Findings, current.describe(now))
+		r.Findings = append(r.Findings, s.describe(current))
 	}
 	r.Findings = append(r.Findings, s.findings...)
 }
 
-func (s set) describe(now time.Time) protection.Finding {
-	text := fmt.Sprintf("the consistent point is %s old; a failover rolls back to it", now.Sub(s.at).Round(100*time.Millisecond))
-	if count := protection.CountRolledBack(s.rollsBack); count != "0" {
-		text += ", which undoes " + count + " copied record(s)"
+// describe says what a failover does to a set. The text changes only if the outcome does, so it has no age, and no
+// time while the point follows the source.
+func (s *snapshot) describe(one set) protection.Finding {
+	text := "a failover rolls back to the consistent point"
+	if !s.reachable || one.holder != "" {
+		text += " of " + timefmt.Time(one.at)
 	}
-	if s.holder != "" {
-		text += "; " + s.holder
+	if s.lastContact.After(one.at) {
+		text += " (" + timefmt.Duration(s.lastContact.Sub(one.at)) + " before the last contact with the source)"
 	}
-	return protection.Finding{Kind: protection.KindPoint, Topics: slices.Clone(s.topics), Since: s.at, Text: text}
+	undone := "no copied record"
+	if count := protection.CountRolledBack(one.rollsBack); count != "0" {
+		undone = count + " copied record(s)"
+	}
+	text += ", which undoes " + undone
+	if one.holder != "" {
+		text += "; the point is held back: " + one.holder
+	}
+	return protection.Finding{Kind: protection.KindPoint, Topics: slices.Clone(one.topics), Text: text}
 }

@@ -183,6 +183,6 @@ func TestOneFullDiskOfThreeKeepsTheConsistentPoint(t *testing.T) {
 		full := c.Nodes[1].Store.Image().Topic("t").Partitions[0].Leader
 		c.Disk(full).Fill()
 		testkit.Eventually(t, func() bool { return c.Nodes[1].Store.Image().Topic("t").Partitions[0].Leader != full })
-		b.awaitStatusText("it waits for records or a transaction marker in state-0")
+		b.awaitStatusText("topic state: partition 0 holds back the consistent point")
 	})
 }

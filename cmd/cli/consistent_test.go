@@ -3,6 +3,7 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -65,9 +66,8 @@ func (s *site) awaitPoint(topics ...string) {
 		if err != nil {
 			return err
 		}
-		f, _ := protection.Find(status[0].Findings, protection.KindPoint)
 		for _, topic := range topics {
-			if !f.Names(topic) || !f.Since.After(called) {
+			if !slices.ContainsFunc(status[0].Points, func(p protection.Point) bool { return slices.Contains(p.Topics, topic) && p.At.After(called) }) {
 				return fmt.Errorf("the findings are %v", status[0].Findings)
 			}
 		}
@@ -107,7 +107,7 @@ func TestFailoverRollsBackToTheConsistentPoint(t *testing.T) {
 			nodetest.Stop(t, a.node)
 			nodetest.Stop(t, b.node)
 			b.start()
-			b.awaitStatus(exitFailed, "topics out, state, t: the consistent point is")
+			b.awaitStatus(exitFailed, "topics out, state, t: a failover rolls back to the consistent point of 20")
 			b.kagami(exitFailed, "", "failover --yes --topics out,t", "share transactions", "\n  state")
 
 			if strings.HasPrefix(command, "--") {
@@ -164,7 +164,7 @@ func failOverBeforeAGap(a, b *site, beforeFailover func()) {
 	a.deleteRecordsBelow(24)
 	b.mustRunTool("--resume --topics t")
 	b.awaitEnd("t", 25)
-	b.awaitStatus(exitFailed, "it waits for records or a transaction marker in state-0")
+	b.awaitStatus(exitFailed, "topic state: partition 0 holds back the consistent point")
 
 	beforeFailover()
 	b.kagami(exitOK, "", "failover --yes")
@@ -188,7 +188,7 @@ func TestCompactionStaysBelowTheConsistentPoint(t *testing.T) {
 		}
 		return nil
 	})
-	b.awaitStatus(exitFailed, "it waits for records or a transaction marker in out-0")
+	b.awaitStatus(exitFailed, "topic out: partition 0 holds back the consistent point")
 
 	b.kagami(exitOK, "", "failover --yes")
 	require.Equal(t, [3]int{2, 1, 18}, b.processed())
@@ -222,7 +222,7 @@ func TestTransactionsWithAProgressTopicGetAConsistentPoint(t *testing.T) {
 		require.NoError(t, connector.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}, &kgo.Record{Topic: "connect-offsets"}).FirstErr())
 		require.NoError(t, connector.EndTransaction(t.Context(), kgo.TryCommit))
 		_, out := b.tryKagami("", "status")
-		return strings.Contains(out, "topics connect-offsets, t: the consistent point is")
+		return strings.Contains(out, "topics connect-offsets, t: a failover rolls back to the consistent point")
 	})
 	b.kagami(exitOK, "", "failover --yes")
 	require.Equal(t, b.countRecords("t", "")-20, b.countRecords("connect-offsets", ""))

@@ -10,7 +10,7 @@ import (
 
 func (c *computation) result() Result {
 	out := Result{
-		Point: Point{}, Holders: map[string]messages.TopicPartition{}, Unknown: map[string]int64{},
+		Point: Point{}, Holders: map[string]messages.TopicPartition{}, Unknown: map[string]int64{}, Unmatched: map[string]bool{},
 		Stable: map[messages.TopicPartition]int64{}, Ambiguous: c.ambiguous, Contradicted: c.contradicted,
 	}
 	c.connectTopics()
@@ -33,12 +33,16 @@ func (c *computation) result() Result {
 	c.applyPlainCommits(setAt)
 	unread, unknown := c.applyBaselines(setAt)
 	out.Unread = unread
+	unmatched := c.findUnmatchedSets()
 	for tp, l := range c.logs {
 		if l.topic == nil {
 			continue
 		}
 		set, p := l.topic.root(), l.partition()
 		out.Stable[tp] = p.Stable
+		if unmatched[set] {
+			out.Unmatched[tp.Topic] = true
+		}
 		if waiting[set] {
 			out.Waiting = append(out.Waiting, tp.Topic)
 			if holder, ok := out.Holders[set.name]; ok {
@@ -71,6 +75,20 @@ func (c *computation) findExcessiveSets() map[*topic]bool {
 		}
 	}
 	return excessive
+}
+
+// findUnmatchedSets returns the sets with an excluded run whose marker matches several commits.
+func (c *computation) findUnmatchedSets() map[*topic]bool {
+	unmatched := map[*topic]bool{}
+	for _, r := range c.runs {
+		if r.cause == nil || len(r.owners) <= 1 {
+			continue
+		}
+		for l := range c.touched(r) {
+			unmatched[l.topic.root()] = true
+		}
+	}
+	return unmatched
 }
 
 // connectTopics puts the topics of each transaction into one set, together with the topic that it waits for.

@@ -323,6 +323,9 @@ type Result struct {
 	Waiting []string
 	// Holders has, for each set or waiting topic that is held back, the log whose records are missing.
 	Holders map[string]messages.TopicPartition
+	// Unmatched has the topics whose set excludes a transaction that cannot be told from its neighbors. Its exclusion
+	// then spreads to the earlier ones, however many records arrive.
+	Unmatched map[string]bool
 	// Unknown has the sets whose applications or offsets the tracker does not know completely, each with a time. An
 	// ordinary offset sync must have begun since then and taken effect before their point is usable.
 	Unknown map[string]int64

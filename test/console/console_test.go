@@ -177,7 +177,7 @@ func TestConsoleKeepsChartsAcrossARestartAndShowsTheConsistentPoint(t *testing.T
 	require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("x")}).FirstErr())
 	require.NoError(t, cl.EndTransaction(t.Context(), kgo.TryCommit))
 	b := openBrowser(t, p.Dst.AdminURL())
-	b.await(".notice.note", "the point", regexp.MustCompile(`topic t: the consistent point is \S+ old; a failover rolls back`).MatchString)
+	b.await(".notice.note", "the point", regexp.MustCompile(`topic t: a failover rolls back to the consistent point, which undoes`).MatchString)
 	b.awaitText(".ranges", "This range has no data before")
 	begin := b.text(".ranges span")
 	require.NotContains(t, begin, "Shaded")
@@ -187,7 +187,7 @@ func TestConsoleKeepsChartsAcrossARestartAndShowsTheConsistentPoint(t *testing.T
 	b.do(chromedp.Navigate(p.Dst.AdminURL() + "/#/overview?range=24h"))
 	b.awaitText(".ranges [aria-pressed=true]", "24 h")
 	b.awaitText(".ranges", begin+" Shaded: no data")
-	b.awaitText(".mirror.good .notice.note", "the consistent point is")
+	b.awaitText(".mirror.good .notice.note", "a failover rolls back to the consistent point")
 	b.checkLayouts("restarted")
 }
 
