@@ -151,10 +151,11 @@ func (s *switchover) findGroupBlockers(ctx context.Context, m client.MirrorStatu
 		blockers = append(blockers, "another topic of the mirror holds group offsets back; kagami status names it")
 	}
 	// The mirror removes the offsets that only a client of this cluster has committed, unless the group has members.
-	live, _ := protection.Find(m.Findings, protection.KindLiveGroup)
-	for _, group := range live.Groups {
-		if c.hasOwnOffset(group) && !slices.Contains(differing, group) {
-			differing = append(differing, group)
+	for _, f := range m.Findings {
+		for _, group := range f.Groups {
+			if f.Kind == protection.KindLiveGroup && c.hasOwnOffset(group) && !slices.Contains(differing, group) {
+				differing = append(differing, group)
+			}
 		}
 	}
 	for _, group := range differing {

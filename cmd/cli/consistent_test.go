@@ -141,7 +141,7 @@ func TestGroupWithMembersHereSpoilsTheWholeSet(t *testing.T) {
 	startProcessor(t, a, b, nil)
 	member := testkit.Client(t, b.address, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableAutoCommit())
 	require.NoError(t, member.PollFetches(t.Context()).Err())
-	b.awaitStatusText("group g: there are members on this cluster")
+	b.awaitStatus(exitFailed, "is at risk: group g: there are members on this cluster and on the source")
 	b.kagami(exitOK, "", "failover --yes", "group g: there are members on this cluster", "topics out, state, t: NOT at a consistent point")
 }
 

@@ -73,7 +73,7 @@ func printPreview(w io.Writer, m client.MirrorStatus, latest bool) error {
 		printStates(w, m, latest)
 	}
 	if newer, differ := protection.Find(m.Findings, protection.KindNewerOffsets); differ {
-		inEffect, chosen := "The offsets whose results were copied", map[bool]string{latest: " (chosen)"}
+		inEffect, chosen := "The safe offsets", map[bool]string{latest: " (chosen)"}
 		if !newer.Since.IsZero() {
 			inEffect += ", as of " + newer.Since.UTC().Format(time.RFC3339)
 		}
@@ -82,8 +82,8 @@ func printPreview(w io.Writer, m client.MirrorStatus, latest bool) error {
 			skips = "skip none, except as noted above"
 		}
 		printf(w, "Consumers can continue from two sets of group offsets:\n")
-		printf(w, "  without --latest: %s. They repeat more work and %s.%s\n", inEffect, skips, chosen[false])
-		printf(w, "  with --latest:    The newest known offsets. They skip the work whose results were not copied.%s\n\n", chosen[true])
+		printf(w, "  without --latest: %s. Consumers repeat their latest work and %s.%s\n", inEffect, skips, chosen[false])
+		printf(w, "  with --latest:    The newest offsets. Consumers skip that work, even if its results were lost with the source.%s\n\n", chosen[true])
 	}
 	if m.Lag >= 0 && m.Status != protection.AtRisk {
 		printf(w, "The source responded a moment ago. If it is still up, kagami switchover moves the topics without loss.\n")
@@ -311,7 +311,7 @@ func printLosses(w io.Writer, r *failover.Report) error {
 		case t.MissingAfter.IsZero():
 			missing = "at least " + missing
 		default:
-			missing += ", and any written since " + status.TimeOfDay(t.MissingAfter)
+			missing += " known; writes after " + status.TimeOfDay(t.MissingAfter) + " may be missing"
 		}
 		row(t.Name, fmt.Sprint(t.Partitions), age, rolledBack, missing)
 	}

@@ -46,7 +46,7 @@ func TestFailoverSkipsNoWorkUnlessTheLatestOffsetsAreChosen(t *testing.T) {
 			nodetest.Produce(t, a.cl, "out", 7)
 			commitGroupOffset(t, a.adm, "t", 12)
 			b.awaitStatus(exitFailed, "topic out: partition 0 is behind the source")
-			b.awaitStatus(exitFailed, "group g: newer offsets are known")
+			b.awaitStatus(exitFailed, "group g: will repeat its latest work")
 			testkit.Await(t, "a round that has seen all 7 results", func() error {
 				if _, out := b.tryKagami("", "status --json"); !strings.Contains(out, `"lastKnownLag":7`) {
 					return errors.New(out)
@@ -55,7 +55,7 @@ func TestFailoverSkipsNoWorkUnlessTheLatestOffsetsAreChosen(t *testing.T) {
 			})
 			nodetest.Stop(t, a.node)
 
-			b.kagami(exitOK, "", "failover --yes "+option, "without --latest:", "with --latest:", " 7, and any written since")
+			b.kagami(exitOK, "", "failover --yes "+option, "without --latest:", "with --latest:", " 7 known; writes after")
 			require.Equal(t, wantResults, b.countRecords("out", "")+b.countRecords("t", "--group g"))
 		})
 	}

@@ -166,7 +166,7 @@ func TestFailoverAsksAndNeedsNoSource(t *testing.T) {
 	b.kagami(exitFailed, "", "failover --yes --topics t,typo", `no topic that matches "typo"`)
 	b.requireReadOnly()
 
-	b.kagami(exitOK, "y\n", "failover", "1 topic(s) of mirror m are writable", "0, and any written since")
+	b.kagami(exitOK, "y\n", "failover", "1 topic(s) of mirror m are writable", "0 known; writes after")
 	b.produce(1)
 	b.kagami(exitOK, "", "failover --json", `"topic":"t","partitions":2,"missing":0,"final":false`)
 	b.awaitStatus(exitFailed, "is failed over")

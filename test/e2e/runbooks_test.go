@@ -163,7 +163,7 @@ func TestTutorialRunsAsWritten(t *testing.T) {
 		replace: []string{"make build", "", "localhost:9092", a, "localhost:9094", b, "localhost:9645", proc.Addr(ports[2]), "--wait 1m", "--wait 3m"},
 		env:     []string{"KAGAMI_LISTENERS=PLAINTEXT://" + b, "KAGAMI_BOOTSTRAP_SERVER=" + b, "KAGAMI_ADMIN_LISTEN=" + proc.Addr(ports[3])},
 		// B may read A's end offset between the last record and the kill.
-		alternatives: []string{"(1 at the last check)", "(0 at the last check)", "_ 1, and any", "_ 0, and any"},
+		alternatives: []string{"(1 at the last check)", "(0 at the last check)", "_ 1 known; writes after", "_ 0 known; writes after"},
 	}.run(&fixture{t: t, ctx: ctx}, readSteps(t, "tutorial.md"))
 }
 
@@ -257,7 +257,7 @@ func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
 	shell{
 		replace: []string{"a:9092", a.Bootstrap(), "b:9094", fix.bootstrap()},
 		// The age of the group offsets is unknown if the final sync reports its timeout too late.
-		alternatives: []string{"3 - 0, and any", "3 _ 0, and any"},
+		alternatives: []string{"3 - 0 known; writes after", "3 _ 0 known; writes after"},
 		programs: map[string]func([]string) (string, error){
 			"lose-a":    func([]string) (string, error) { return "", a.Kill9() },
 			"restore-a": func([]string) (string, error) { return "", a.Start(fix.ctx) },

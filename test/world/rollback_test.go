@@ -78,7 +78,7 @@ func TestRecordsThatLoseTheirMarkerAreCountedAndExported(t *testing.T) {
 		refused := w.b.runWithInput("n\n", "failover")
 		require.Contains(w.t, refused.err, "A failover would also roll back 1000 copied record(s).")
 		require.Contains(w.t, refused.err, "roll back 1000 record(s) and make them writable here?")
-		require.Regexp(w.t, `Nothing was changed(.|\n)*ROLLED-BACK(.|\n)*red-in +\d +\S+ +1000 +0, and any`, w.b.mustRun("failover --dry-run").out)
+		require.Regexp(w.t, `Nothing was changed(.|\n)*ROLLED-BACK(.|\n)*red-in +\d +\S+ +1000 +0 known; writes after`, w.b.mustRun("failover --dry-run").out)
 		w.checkAccess()
 		m := w.failOverLater(w.b, busyTime)
 		require.EqualValues(w.t, 1000, m.rolledBack())
@@ -104,7 +104,7 @@ func TestExportOmitsTransactionsThatAreCommittedAgain(t *testing.T) {
 			w.wait(2 * time.Second)
 		}
 		w.a.crashFor(untilRepaired)
-		require.Regexp(w.t, `red-in +\d +\S+ +1 +0, and any`, w.b.mustRun("failover --yes").out)
+		require.Regexp(w.t, `red-in +\d +\S+ +1 +0 known; writes after`, w.b.mustRun("failover --yes").out)
 		exported := w.b.mustRun("quarantine export --topic %s", red.input()).out
 		require.Contains(w.t, exported, "undone")
 		require.NotContains(w.t, exported, "kept")
@@ -366,7 +366,7 @@ func TestStatusPromptAndReportShowTheSameTime(t *testing.T) {
 		w.wait(30 * time.Second)
 		r := w.b.mustRun("failover --yes")
 		require.Contains(w.t, r.err, "Writes after "+at+" may be missing.")
-		require.Contains(w.t, r.out, "any written since "+at)
+		require.Contains(w.t, r.out, "known; writes after "+at)
 		require.Contains(w.t, w.b.mustRun("audit --mirror %s", mirrorName).out, "accepted after "+strings.TrimSuffix(at, "Z"))
 	})
 }

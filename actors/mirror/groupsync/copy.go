@@ -25,6 +25,9 @@ const (
 	finalSyncScale = 4
 	// heldGroupsShown limits the groups that a finding names.
 	heldGroupsShown = 1000
+	// firstOffsetsPatience is how long a group's first offsets may wait before that is a risk. Those of every new group
+	// wait for a round or two.
+	firstOffsetsPatience = time.Minute
 )
 
 // offsetReader is the state of the goroutine that reads group offsets over one source connection.
@@ -42,17 +45,18 @@ type offsetStore struct {
 	held       heldOffsets
 	shortfalls map[string]shortfall // by group; only those that have one
 	live       map[string]bool      // the groups that had members here when they were last stored
+	onBoth     map[string]bool      // those of them that also had members on the source at the last sync
 	belowStart map[string]bool      // the groups that need records which the start position has left out
-	// unplaced has the groups with a waiting offset in a partition in which they have none here. placed has the
-	// others that have been checked, with their number of offsets at the time.
-	unplaced map[string]bool
+	// unplaced has the groups with a waiting offset in a partition in which they have none here, and since when. placed
+	// has the others that have been checked, with their number of offsets at the time.
+	unplaced map[string]time.Time
 	placed   map[string]int
 }
 
 func newOffsetStore(epoch int32) *offsetStore {
 	return &offsetStore{
 		epoch: epoch, shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}, live: map[string]bool{},
-		unplaced: map[string]bool{}, placed: map[string]int{},
+		unplaced: map[string]time.Time{}, placed: map[string]int{},
 	}
 }
 
@@ -61,7 +65,7 @@ func newOffsetStore(epoch int32) *offsetStore {
 func (st *offsetStore) findUnplaced(ctx context.Context, s *syncer, waiting map[string]groupOffsets) {
 	var unchecked []string
 	for name, g := range waiting {
-		if !g.share && !st.unplaced[name] && st.placed[name] != len(g.offsets) {
+		if !g.share && st.unplaced[name].IsZero() && st.placed[name] != len(g.offsets) {
 			unchecked = append(unchecked, name)
 		}
 	}
@@ -83,22 +87,22 @@ func (st *offsetStore) findUnplaced(ctx context.Context, s *syncer, waiting map[
 	})
 	for name, lacks := range lacking {
 		if lacks {
-			st.unplaced[name] = true
+			st.unplaced[name] = s.Clock.Now()
 		} else {
 			st.placed[name] = len(waiting[name].offsets)
 		}
 	}
 }
 
-func (st *offsetStore) describeUnplaced() []protection.Finding {
+func (st *offsetStore) describeUnplaced(now time.Time) []protection.Finding {
 	if len(st.unplaced) == 0 {
 		return nil
 	}
-	names := slices.Sorted(maps.Keys(st.unplaced))
+	names, oldest := slices.Sorted(maps.Keys(st.unplaced)), slices.MinFunc(slices.Collect(maps.Values(st.unplaced)), time.Time.Compare)
 	return []protection.Finding{{
-		Kind: protection.KindFirstOffsets, Groups: names[:min(len(names), heldGroupsShown)],
-		Text: "the first offsets in some partitions are not in effect yet, so after a failover consumers start there as auto.offset.reset says, " +
-			"which skips work by default; run kagami group reset before you start them",
+		Kind: protection.KindFirstOffsets, Risk: now.Sub(oldest) > firstOffsetsPatience, Groups: names[:min(len(names), heldGroupsShown)],
+		Text: "may skip work after a failover, because it has no offset here yet in some partitions and would start as auto.offset.reset says; " +
+			"let the mirror catch up, or run kagami group reset after the failover and before you start its consumers",
 	}}
 }
 
@@ -261,7 +265,7 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 			return nil
 		}) && ok
 	}
-	s.noteLiveGroups(st.live)
+	s.noteLiveGroups(st)
 	return ok
 }
 

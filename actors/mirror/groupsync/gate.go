@@ -235,13 +235,14 @@ func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []str
 	if len(heldGroups) > 0 && (held || r.Err != nil) {
 		out = append(out, protection.Finding{
 			Kind: protection.KindNewerOffsets, Groups: heldGroups, Since: h.at,
-			Text: "newer offsets are known but not in effect, because the results of that work may not have been copied; kagami failover --latest takes them",
+			Text: "will repeat its latest work after a failover; its newest offsets are held back, because what it wrote in that time may not have been copied; " +
+				"that is the safe choice, and kagami failover --latest skips that work instead",
 		})
 	}
 	if len(h.overtaken) > 0 {
 		ahead := protection.Finding{
 			Kind: protection.KindProgressAhead, Risk: true, Since: slices.MinFunc(slices.Collect(maps.Values(h.overtaken)), time.Time.Compare),
-			Text: "behind the source for over five minutes, so group offsets, progress topics and purges have moved on and work may be skipped after a failover; resume or recover the topic, or let it catch up",
+			Text: "behind the source for over five minutes, so applications that write to it may skip work after a failover; their group offsets no longer wait for it; resume or recover the topic, or let it catch up",
 		}
 		for tp := range h.overtaken {
 			ahead.Topics = append(ahead.Topics, tp.Topic)

@@ -175,15 +175,25 @@ func (s *syncer) storeGroups(ctx context.Context, source map[string]committedOff
 	})
 }
 
-// noteLiveGroups replaces the note about the groups whose offsets are not copied because they have members here.
-func (s *syncer) noteLiveGroups(live map[string]bool) {
-	const kind = protection.KindLiveGroup
-	var note []protection.Finding
-	if len(live) > 0 {
-		note = []protection.Finding{{Kind: kind, Groups: slices.Sorted(maps.Keys(live)), Text: "there are members on this cluster, so the source's offsets are not copied " +
-			"and a failover does not reset them; stop those members, or add the group to " + config.MirrorGroupsExclude}}
+// noteLiveGroups replaces the findings about the groups whose offsets are not copied because they have members here. A
+// group that has moved here ahead of its topics is only a note. One that still runs on the source would continue
+// where the members here have stopped.
+func (s *syncer) noteLiveGroups(st *offsetStore) {
+	const (
+		kind   = protection.KindLiveGroup
+		advice = "; stop the members here, or add the group to " + config.MirrorGroupsExclude
+	)
+	risk := protection.Finding{Kind: kind, Risk: true, Text: "there are members on this cluster and on the source, so the source's offsets are not copied " +
+		"and its consumers may skip work after a failover" + advice}
+	note := protection.Finding{Kind: kind, Text: "there are members on this cluster, so the source's offsets are not copied and a failover does not reset them" + advice}
+	for _, name := range slices.Sorted(maps.Keys(st.live)) {
+		if st.onBoth[name] {
+			risk.Groups = append(risk.Groups, name)
+		} else {
+			note.Groups = append(note.Groups, name)
+		}
 	}
-	s.Findings.Set(string(kind), note...)
+	s.Findings.Set(string(kind), slices.DeleteFunc([]protection.Finding{risk, note}, func(f protection.Finding) bool { return len(f.Groups) == 0 })...)
 }
 
 // queryLogRanges asks this cluster's partition leaders for the start and end offsets of the topics'

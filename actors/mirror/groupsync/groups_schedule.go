@@ -90,6 +90,17 @@ func (s *groupSchedule) list(selected []fetch.SourceGroup, total int, complete b
 	}
 }
 
+// withMembers returns those of the groups that have members on the source.
+func (s *groupSchedule) withMembers(names map[string]bool) map[string]bool {
+	found := map[string]bool{}
+	for name := range names {
+		if g := s.byName[name]; g != nil && g.members {
+			found[name] = true
+		}
+	}
+	return found
+}
+
 // restart makes the groups that have offsets in any of the topics count as unread.
 func (s *groupSchedule) restart(topics map[string]bool) {
 	if len(topics) == 0 {

@@ -98,7 +98,7 @@ func (o *Sync) withStore(ctx context.Context, f func(*offsetStore)) {
 	case st := <-o.store:
 		f(st)
 		o.gate.heldGroups.Store(new(st.held.groupNames(heldGroupsShown)))
-		o.gate.shared.Findings.Set(string(protection.KindFirstOffsets), st.describeUnplaced()...)
+		o.gate.shared.Findings.Set(string(protection.KindFirstOffsets), st.describeUnplaced(o.clock.Now())...)
 		o.store <- st
 	case <-ctx.Done():
 	}
@@ -236,7 +236,7 @@ func (o *Sync) syncOnce(ctx context.Context, source *fetch.Source, r *offsetRead
 		unlisted := func(name string, _ bool) bool { return r.schedule.byName[name] == nil }
 		maps.DeleteFunc(st.belowStart, unlisted)
 		maps.DeleteFunc(st.live, unlisted)
-		maps.DeleteFunc(st.unplaced, unlisted)
+		maps.DeleteFunc(st.unplaced, func(name string, _ time.Time) bool { return r.schedule.byName[name] == nil })
 		maps.DeleteFunc(st.placed, func(name string, _ int) bool { return r.schedule.byName[name] == nil })
 		for name := range st.shortfalls {
 			r.schedule.byName[name].retry = true
@@ -247,6 +247,7 @@ func (o *Sync) syncOnce(ctx context.Context, source *fetch.Source, r *offsetRead
 		for name := range read.ready {
 			st.held.forget(name)
 		}
+		st.onBoth = r.schedule.withMembers(st.live)
 		if !st.store(ctx, &s, read.ready) {
 			read.waiting.whole = nil
 		}
