@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"go.uber.org/zap"
 
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -76,7 +77,7 @@ func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local 
 	case w.confirmTopic(ctx, p):
 		w.recopyPartition(ctx, p, max(0, queued.response.LogStart), fmt.Sprintf(
 			"tombstones or transaction markers may be missing: the source compacted records from offset %d on, and the copy was last complete at %s, more than delete.retention.ms=%d ago",
-			local.End, time.UnixMilli(since).UTC().Format(time.RFC3339), p.deleteRetentionMillis))
+			local.End, timefmt.Time(time.UnixMilli(since)), p.deleteRetentionMillis))
 	}
 }
 

@@ -3,7 +3,8 @@ package messages
 import (
 	"cmp"
 	"fmt"
-	"time"
+
+	"kagami/internal/timefmt"
 )
 
 // Progress is what a mirror partition last knew about its source. It survives restarts
@@ -96,7 +97,7 @@ func (s PartitionState) StopRecord() *StopRecord {
 func (r StopRecord) String() string {
 	lag := "lag unknown"
 	if r.Lag >= 0 {
-		lag = fmt.Sprintf("last known lag %d (%s old)", r.Lag, time.Duration(r.LagAgeMillis)*time.Millisecond)
+		lag = fmt.Sprintf("last known lag %d (%s old)", r.Lag, timefmt.Millis(r.LagAgeMillis))
 	}
 	if r.RolledBack > 0 {
 		lag += fmt.Sprintf(" and %d rolled back", r.RolledBack)

@@ -12,6 +12,7 @@ import (
 
 	"kagami/fsm"
 	"kagami/fsm/cut"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -65,13 +66,10 @@ func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 	}
 	r := &rollback{worker: w, ctx: ctx, at: point[t.Name].At, partial: partial}
 	r.plan = cut.Rollback{Partition: entry, Log: r}
-	// The detail is unique to the stop, and identifies its quarantine entries after a crash.
-	r.why = messages.Removal{Reason: messages.RemovalRollback, Detail: fmt.Sprintf("the failover at %s rolled back to the consistent point of %s", formatMillis(stop.At), formatMillis(r.at))}
+	// The detail identifies the stop's quarantine entries after a crash, so it has the time of the stop in milliseconds.
+	stoppedAt := time.UnixMilli(stop.At).UTC().Format("2006-01-02T15:04:05.000Z")
+	r.why = messages.Removal{Reason: messages.RemovalRollback, Detail: fmt.Sprintf("the failover at %s rolled back to the consistent point of %s", stoppedAt, timefmt.Time(time.UnixMilli(r.at)))}
 	return r, nil
-}
-
-func formatMillis(millis int64) string {
-	return time.UnixMilli(millis).UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
 // noteMissedPoint makes the failover report a partition that has had transactions but is not rolled back.

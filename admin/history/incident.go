@@ -7,9 +7,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"kagami/internal/escape"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -281,7 +281,7 @@ func (f *folding) summary() string {
 		parts = append(parts, count(f.truncated, "record")+" truncated")
 	}
 	if f.end > f.Millis {
-		parts = append(parts, (time.Duration(f.end-f.Millis) * time.Millisecond).String())
+		parts = append(parts, timefmt.Millis(f.end-f.Millis))
 	}
 	return strings.Join(parts, ", ")
 }

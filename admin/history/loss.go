@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"kagami/internal/protection"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -66,11 +67,11 @@ func (l Loss) Describe(partitions int) []string {
 	case l.Unbounded > 0:
 		out = append(out, fmt.Sprintf("unknown, because the copy of %s was damaged or never known to be complete; %s", count(l.Unbounded, "partition"), known))
 	default:
-		window := (time.Duration(l.WindowMillis) * time.Millisecond).Round(100 * time.Millisecond)
-		out = append(out, fmt.Sprintf("%s known to be missing, and any that the source accepted after %s (%s before the stop)", count(l.Records, "record"), FormatTime(l.CompleteAt), window))
+		out = append(out, fmt.Sprintf("%s known to be missing, and any that the source accepted after %s (%s before the stop)",
+			count(l.Records, "record"), timefmt.Time(time.UnixMilli(l.CompleteAt)), timefmt.Millis(l.WindowMillis)))
 	}
 	if l.Consistent > 0 {
-		out = append(out, fmt.Sprintf("%s rolled back to the consistent point of %s", count(l.Consistent, "partition"), FormatTime(l.PointAt)))
+		out = append(out, fmt.Sprintf("%s rolled back to the consistent point of %s", count(l.Consistent, "partition"), timefmt.Time(time.UnixMilli(l.PointAt))))
 	}
 	if l.RolledBack > 0 {
 		out = append(out, "the rollback moved "+count(l.RolledBack, "committed record")+" to the quarantine")

@@ -6,8 +6,10 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"kagami/internal/config"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/wire"
@@ -97,9 +99,9 @@ func (r *metadataReplay) mirrorEvent(step metadata.Step, e Event) (Event, bool) 
 	case before.State.Outage == now.State.Outage:
 		e.Kind = KindConfigs
 	case now.State.Outage.Down():
-		e.Kind, e.Error, e.Detail = KindSourceLost, now.State.Outage.Error, "down since "+FormatTime(now.State.Outage.Since)
+		e.Kind, e.Error, e.Detail = KindSourceLost, now.State.Outage.Error, "down since "+timefmt.Time(time.UnixMilli(now.State.Outage.Since))
 	default:
-		e.Kind, e.Detail = KindSourceRegained, "down since "+FormatTime(before.State.Outage.Since)
+		e.Kind, e.Detail = KindSourceRegained, "down since "+timefmt.Time(time.UnixMilli(before.State.Outage.Since))
 	}
 	e.Configs = changedConfigs(step.Records, messages.ResourceClusterMirror, r.mirror, config.Mirror())
 	// Internal configs are not shown. A handback stores its settings in one, and has its own events.

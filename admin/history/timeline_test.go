@@ -68,7 +68,7 @@ source lost
     error=refused
 failover by User:ops (2 topics, 21 partitions, 3 records truncated, 210ms)
     orders-[0-19], pay-0: STOPPED
-    lost: 24 records known to be missing, and any that the source accepted after 1970-01-01T00:01:10.000Z (30.2s before the stop)
+    lost: 24 records known to be missing, and any that the source accepted after 1970-01-01T00:01:10Z (30.2s before the stop)
     1 partition rolled back to the consistent point of 1970-01-01T00:01:10.000Z
     topic pay: the failover rolls back
     pay-0: truncated`},

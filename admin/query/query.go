@@ -28,6 +28,7 @@ import (
 	"kagami/cluster/replica"
 	"kagami/internal/config"
 	"kagami/internal/protection"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
@@ -230,7 +231,7 @@ func (r Row) fillPartitionState(s *pb.PartitionState, err error) {
 		r["fetcher"] = f
 	}
 	if ms := s.GetNextRetryMillis(); ms > 0 {
-		r["nextRetry"] = time.UnixMilli(ms).UTC().Format(time.RFC3339Nano)
+		r["nextRetry"] = timefmt.Time(time.UnixMilli(ms))
 	}
 }
 
@@ -300,7 +301,7 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 		}
 		r["error"], r["reachable"] = s.GetLastRefreshError(), s.GetSourceReachable()
 		if ms := s.GetLastRefreshMillis(); ms > 0 {
-			r["lastRefresh"] = time.UnixMilli(ms).UTC().Format(time.RFC3339)
+			r["lastRefresh"] = timefmt.Time(time.UnixMilli(ms))
 		}
 	}
 	r["topics"], r["partitions"], r["failed"] = topics, partitions, states[messages.StateFailed.String()]
@@ -379,7 +380,7 @@ func (q *Service) nodeRows() any {
 			applied[journal.ShardName(s.Shard)] = s.Applied
 			lag += newest[s.Shard] - s.Applied
 		}
-		r["applied"], r["journalLag"], r["behind"], r["heartbeatAge"] = applied, lag, len(replica.DecodeBehind(b.Extension)), age.Round(time.Millisecond).String()
+		r["applied"], r["journalLag"], r["behind"], r["heartbeatAge"] = applied, lag, len(replica.DecodeBehind(b.Extension)), timefmt.Duration(max(0, age))
 		if b.CatchingUp {
 			r["journalLag"] = -1
 		}

@@ -54,7 +54,7 @@ func TestFailoverShowsLossAndGroupsOfAllNodesOrSaysUnknown(t *testing.T) {
 	}
 	require.Equal(t, []any{"waiting", 30, false, "resumed", 11, true}, describeGroups())
 	require.Equal(t, &failoverRow{Topics: 1, Pattern: "t000001", TimeMillis: 9000, Written: 30, Lost: []string{
-		"6 records known to be missing, and any that the source accepted after 1970-01-01T00:00:04.000Z (5s before the stop)",
+		"6 records known to be missing, and any that the source accepted after 1970-01-01T00:00:04Z (5.0s before the stop)",
 	}}, query[overview](t, c, "overview", "").Mirrors[0].Failover)
 
 	nodes[3].down = true

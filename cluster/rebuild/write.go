@@ -16,6 +16,7 @@ import (
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/membership"
 	"kagami/internal/config"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/wire"
@@ -67,7 +68,7 @@ func (p *Plan) Write(ctx context.Context, dir string, by messages.Requester, now
 	if err := p.clearTarget(dir); err != nil {
 		return err
 	}
-	report := fmt.Appendf(nil, "Rebuilt at %s by %s on %s\n%s", now.UTC().Format(time.RFC3339), by.Principal, by.Host, p)
+	report := fmt.Appendf(nil, "Rebuilt at %s by %s on %s\n%s", timefmt.Time(now), by.Principal, by.Host, p)
 	if err := persistence.ReplaceFile(persistence.OSFS{}, filepath.Join(dir, copyingFile), report); err != nil {
 		return err
 	}

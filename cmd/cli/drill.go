@@ -22,9 +22,9 @@ import (
 	"kagami/cmd/internal/drill"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/progress"
-	"kagami/cmd/internal/status"
 	"kagami/internal/config"
 	"kagami/internal/escape"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 	"kagami/node"
 )
@@ -228,7 +228,7 @@ func (d *drillRun) storeResult(ctx context.Context, w io.Writer, mirror string, 
 	cl, err := d.conn.open(ctx) // an interrupt has closed the first client
 	if err == nil {
 		defer cl.Close()
-		err = client.Wrap(cl).AlterMirrorConfigs(ctx, mirror, map[string]*string{config.MirrorLastDrill: new(at.UTC().Format(time.RFC3339) + " " + result)})
+		err = client.Wrap(cl).AlterMirrorConfigs(ctx, mirror, map[string]*string{config.MirrorLastDrill: new(timefmt.Time(at) + " " + result)})
 	}
 	if err != nil {
 		printf(w, "Warning: kagami status will not show this drill, which needs ALTER_CONFIGS on the mirror: %v\n", err)
@@ -240,11 +240,11 @@ func printDrill(w io.Writer, r *drill.Report) {
 	if r.RecoveryPointMillis < 0 {
 		printf(w, "Recovery point: unknown\n")
 	} else {
-		printf(w, "Recovery point: a failover would have lost at most the writes of the last %s\n", status.Seconds(r.RecoveryPointMillis))
+		printf(w, "Recovery point: a failover would have lost at most the writes of the last %s\n", timefmt.Millis(r.RecoveryPointMillis))
 	}
-	printf(w, "Recovery time:  the topics were writable after %s", status.Seconds(r.FailoverMillis))
+	printf(w, "Recovery time:  the topics were writable after %s", timefmt.Millis(r.FailoverMillis))
 	if r.RecoveryTimeMillis >= 0 {
-		printf(w, ", and the command had passed after %s", status.Seconds(r.RecoveryTimeMillis))
+		printf(w, ", and the command had passed after %s", timefmt.Millis(r.RecoveryTimeMillis))
 	}
 	list := func(names []string) string { return escape.OneLine(cmp.Or(strings.Join(names, ", "), "none")) }
 	printf(w, "\nGroups:         %s\nUsers:          %s\n", list(r.Groups), list(r.Users))

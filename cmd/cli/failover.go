@@ -22,6 +22,7 @@ import (
 	"kagami/cmd/internal/status"
 	"kagami/internal/escape"
 	"kagami/internal/protection"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -75,7 +76,7 @@ func printPreview(w io.Writer, m client.MirrorStatus, latest bool) error {
 	if newer, differ := protection.Find(m.Findings, protection.KindNewerOffsets); differ {
 		inEffect, chosen := "The safe offsets", map[bool]string{latest: " (chosen)"}
 		if !newer.Since.IsZero() {
-			inEffect += ", as of " + newer.Since.UTC().Format(time.RFC3339)
+			inEffect += ", as of " + timefmt.Time(newer.Since)
 		}
 		skips := "skip none"
 		if slices.ContainsFunc(m.Findings, func(f protection.Finding) bool { return f.Kind.AffectsWork() }) {
@@ -99,8 +100,8 @@ func printStates(w io.Writer, m client.MirrorStatus, latest bool) {
 	}
 	pointLoss, copiedLoss := "", ""
 	if !m.MissingAfter.IsZero() {
-		pointLoss = " Writes after " + status.TimeOfDay(m.MissingAfter) + " may be missing."
-		copiedLoss = " Writes after " + status.TimeOfDay(time.UnixMilli(copiedAt)) + " may be missing."
+		pointLoss = " Writes after " + timefmt.Time(m.MissingAfter) + " may be missing."
+		copiedLoss = " Writes after " + timefmt.Time(time.UnixMilli(copiedAt)) + " may be missing."
 	}
 	outcome := "Exactly-once applications stay exact."
 	if slices.ContainsFunc(m.Findings, func(f protection.Finding) bool { return f.Kind.AffectsWork() || f.Kind == protection.KindNoPoint }) {
@@ -297,10 +298,7 @@ func printLosses(w io.Writer, r *failover.Report) error {
 	}
 	row("TOPIC", "PARTITIONS", "GROUP-OFFSETS-AGE", "ROLLED-BACK", "RECORDS-NOT-COPIED")
 	for _, t := range r.Topics {
-		age, rolledBack, missing := "-", "unknown", fmt.Sprint(t.Missing)
-		if t.OffsetsAgeMillis >= 0 {
-			age = (time.Duration(t.OffsetsAgeMillis) * time.Millisecond).String()
-		}
+		rolledBack, missing := "unknown", fmt.Sprint(t.Missing)
 		if t.RolledBack >= 0 {
 			rolledBack = fmt.Sprint(t.RolledBack)
 		}
@@ -311,9 +309,9 @@ func printLosses(w io.Writer, r *failover.Report) error {
 		case t.MissingAfter.IsZero():
 			missing = "at least " + missing
 		default:
-			missing += " known; writes after " + status.TimeOfDay(t.MissingAfter) + " may be missing"
+			missing += " known; writes after " + timefmt.Time(t.MissingAfter) + " may be missing"
 		}
-		row(t.Name, fmt.Sprint(t.Partitions), age, rolledBack, missing)
+		row(t.Name, fmt.Sprint(t.Partitions), timefmt.Millis(t.OffsetsAgeMillis), rolledBack, missing)
 	}
 	return table.Flush()
 }

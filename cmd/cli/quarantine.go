@@ -11,13 +11,13 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
-	"time"
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -147,7 +147,7 @@ func (o quarantineOptions) list(entries []client.QuarantineEntry, stdout io.Writ
 	for _, e := range entries {
 		nodes := strings.ReplaceAll(strings.Trim(fmt.Sprint(e.Nodes), "[]"), " ", ",")
 		printf(w, "%s\t%s\t%d\t%d-%d\t%d\t%s\t%s\t%s\t%s\n", e.ID, e.Topic, e.Partition, e.StartOffset, e.EndOffset-1, e.Bytes,
-			e.Time.Format(time.RFC3339), e.Reason, cmp.Or(e.Principal, "-"), nodes)
+			timefmt.Time(e.Time), e.Reason, cmp.Or(e.Principal, "-"), nodes)
 	}
 	return w.Flush()
 }

@@ -367,7 +367,7 @@ func TestStatusPromptAndReportShowTheSameTime(t *testing.T) {
 		r := w.b.mustRun("failover --yes")
 		require.Contains(w.t, r.err, "Writes after "+at+" may be missing.")
 		require.Contains(w.t, r.out, "known; writes after "+at)
-		require.Contains(w.t, w.b.mustRun("audit --mirror %s", mirrorName).out, "accepted after "+strings.TrimSuffix(at, "Z"))
+		require.Contains(w.t, w.b.mustRun("audit --mirror %s", mirrorName).out, "accepted after "+at)
 	})
 }
 

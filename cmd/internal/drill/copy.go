@@ -18,6 +18,7 @@ import (
 	"kagami/client/failover"
 	"kagami/internal/config"
 	"kagami/internal/protection"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -84,7 +85,7 @@ func (c *Copy) check(ctx context.Context, topics []string) (map[string]string, e
 		configs[config.MirrorProgressTopics] = own[config.MirrorProgressTopics]
 	}
 	if c.options.Since > 0 {
-		from := time.Now().Add(-c.options.Since).UTC().Format(time.RFC3339)
+		from := timefmt.Time(time.Now().Add(-c.options.Since))
 		configs[config.MirrorStartPosition] = from
 		c.differs("topics that are not compacted lack the records from before " + from)
 	}

@@ -7,11 +7,11 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
-	"time"
 
 	"github.com/dustin/go-humanize"
 
 	"kagami/internal/escape"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -270,7 +270,7 @@ func (r *Report) writeFinished(b *page) {
 	}
 	b.table("PARTITION TARGET-HOLDS", rows, rowsMax)
 	if r.PausedMillis != nil {
-		b.paragraphf("Writes were paused for at most %s.", time.Duration(*r.PausedMillis)*time.Millisecond)
+		b.paragraphf("Writes were paused for at most %s.", timefmt.Millis(*r.PausedMillis))
 	}
 	b.paragraphf("Point producers and consumers at %s. From now on, %s", r.Target, r.mirrorBack())
 }

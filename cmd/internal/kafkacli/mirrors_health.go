@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"kagami/internal/escape"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -19,7 +20,7 @@ func (t *mirrorsTool) printPartitionNotes(rows []partitionRow) {
 		name := fmt.Sprintf("%s-%d in mirror %s", r.Topic, r.Partition, r.mirror)
 		last := "No lag was ever known."
 		if r.SeenLag >= 0 {
-			last = fmt.Sprintf("The last known lag was %d, %s ago.", r.SeenLag, formatAge(r.SeenSourceAge))
+			last = fmt.Sprintf("The last known lag was %d, %s ago.", r.SeenLag, timefmt.Duration(r.SeenSourceAge))
 		}
 		if r.CompactionRisk {
 			warnings = append(warnings, fmt.Sprintf("Warning: %s: %s.", name, messages.CompactionRiskWarning))
