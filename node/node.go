@@ -159,6 +159,9 @@ func (n *Node) Addr(name string) string { return n.broker.Addr(name).String() }
 // Principals returns, in order, the first thousand principals that have authenticated on the named Kafka listener.
 func (n *Node) Principals(listener string) []string { return n.broker.Principals(listener) }
 
+// Traffic returns what clients have produced and fetched since the node started.
+func (n *Node) Traffic() broker.Traffic { return n.broker.Traffic() }
+
 // EnsureMirror creates the mirror unless it exists or was deleted. See [initial.Node.Ensure].
 func (n *Node) EnsureMirror(ctx context.Context, m initial.Mirror) (string, error) {
 	return initial.Node{ID: n.cfg.NodeID, Image: n.store.Image, Submit: n.controller.Submit, Secrets: n.cfg.secrets, Clock: n.clock, Log: n.log}.Ensure(ctx, m)

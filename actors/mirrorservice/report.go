@@ -51,7 +51,11 @@ func (n *Node) Report(name string) *protection.Report {
 	addPendingOffsets(r, topics)
 	n.Points.AddToReport(r, name, n.ProtectionLimits().RPO)
 	if at, result, ok := strings.Cut(m.Configs[config.MirrorLastDrill], " "); ok && !failedOver {
-		r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindDrill, Text: "the last drill " + result + " at " + at})
+		text := "the last drill " + result + " at " + at
+		if result == "unused" {
+			text = "the last drill, at " + at + ", tested nothing, because no application used its copy"
+		}
+		r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindDrill, Text: text})
 	}
 	if n.config.FileFails != nil && n.config.FileFails(name) { // The reason may concern a mirror that the reader must not see.
 		r.Findings = append(r.Findings, protection.Finding{

@@ -45,8 +45,9 @@ func drillCommand() *cobra.Command {
 		Long: `Copy the standby to a temporary node on this machine, fail that node over, and run a command against it.
 The copy has the records, group offsets, consistent point, configs, ACLs and SCRAM users that a failover would leave.
 
-The command finds the copy in $KAGAMI_BOOTSTRAP_SERVER, and its exit code becomes that of the drill. Without a command,
-the drill runs until it is interrupted. It then writes a report, and deletes the copy.`,
+The command finds the copy in $KAGAMI_BOOTSTRAP_SERVER, and its exit code becomes that of the drill. A command that neither
+produces, consumes nor commits does not pass. Without a command, the drill runs until it is interrupted.
+It then writes a report, and deletes the copy.`,
 		Example:     "  kagami drill --topics 'orders.*' -- ./smoke-test.sh\n  kagami drill --listen drill.example.com:9095 --since 1h",
 		Annotations: map[string]string{inconclusiveOnError: ""},
 	}
@@ -104,6 +105,9 @@ func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
 	result, outcome := exercise(cmd, c, args)
 	if err := d.finish(ctx, stderr, c, result, time.Since(began)); err != nil {
 		return err
+	}
+	if c.Report.Result == drill.Unused {
+		return errors.New("the command did not use the copy; it must connect to $KAGAMI_BOOTSTRAP_SERVER and produce, consume or commit offsets")
 	}
 	return outcome
 }
@@ -211,7 +215,7 @@ func (d *drillRun) finish(ctx context.Context, w io.Writer, c *drill.Copy, resul
 		printf(w, "Warning: the report may lack groups: %v\n", err)
 	}
 	printDrill(w, r)
-	d.storeResult(ctx, w, r.Standby.Name, r.Ended, result)
+	d.storeResult(ctx, w, r.Standby.Name, r.Ended, r.Result)
 	text, err := json.MarshalIndent(r, "", "  ")
 	if err := errors.Join(err, os.WriteFile(d.outFile, append(text, '\n'), 0o600)); err != nil {
 		return fmt.Errorf("write the report: %w", err)
@@ -236,7 +240,11 @@ func (d *drillRun) storeResult(ctx context.Context, w io.Writer, mirror string, 
 }
 
 func printDrill(w io.Writer, r *drill.Report) {
-	printf(w, "\nThe drill %s.\n", r.Result)
+	if r.Result == drill.Unused {
+		printf(w, "\nThe drill tested nothing: the command succeeded, but no application used the copy.\n")
+	} else {
+		printf(w, "\nThe drill %s.\n", r.Result)
+	}
 	if r.RecoveryPointMillis < 0 {
 		printf(w, "Recovery point: unknown\n")
 	} else {
@@ -247,6 +255,7 @@ func printDrill(w io.Writer, r *drill.Report) {
 		printf(w, ", and the command had passed after %s", timefmt.Millis(r.RecoveryTimeMillis))
 	}
 	list := func(names []string) string { return escape.OneLine(cmp.Or(strings.Join(names, ", "), "none")) }
+	printf(w, "\nTraffic:        %d record(s) produced, %d byte(s) fetched", r.RecordsProduced, r.BytesFetched)
 	printf(w, "\nGroups:         %s\nUsers:          %s\n", list(r.Groups), list(r.Users))
 	if !r.Protected() {
 		printf(w, "Warning: the standby was %s: %s\n", r.Standby.Status, escape.OneLine(cmp.Or(r.Standby.Reason, "see kagami status")))

@@ -85,6 +85,25 @@ func TestDrillExitsWithItsCommandAndNeedsNoSource(t *testing.T) {
 	b.awaitStatusText("the last drill failed at")
 }
 
+func TestDrillPassesOnlyIfAnApplicationUsesTheCopy(t *testing.T) {
+	t.Parallel()
+	_, b := mirroredSites(t)
+	runDrill := func(command string) (int, string) {
+		code, _, errs := runKagami(t, "drill", "-b", b.address, "--report", filepath.Join(t.TempDir(), "report"), "--",
+			"sh", "-c", command, "sh", "env", childEnv+"=1", os.Args[0])
+		return code, errs
+	}
+	code, errs := runDrill(`"$@" topic list`)
+	require.Equal(t, exitInconclusive, code, errs)
+	require.Contains(t, errs, "The drill tested nothing")
+	b.awaitStatusText("tested nothing, because no application used its copy")
+	for _, command := range []string{`"$@" topic consume t`, `echo x | "$@" topic produce t`} {
+		code, errs = runDrill(command)
+		require.Equal(t, exitOK, code, errs)
+	}
+	b.awaitStatusText("the last drill passed at")
+}
+
 func TestDrillThatCannotFailOverReplacesTheLastResult(t *testing.T) {
 	t.Parallel()
 	_, b := mirroredSites(t)

@@ -242,10 +242,10 @@ func startPosition() check {
 }
 
 func drillResult() check {
-	const text = "a time, a space, and passed, failed or ended"
+	const text = "a time, a space, and passed, unused, failed or ended"
 	return check{text, func(value string) string {
 		at, result, _ := strings.Cut(value, " ")
-		if _, ok := StartTime(at); !ok || result != "passed" && result != "failed" && result != "ended" {
+		if _, ok := StartTime(at); !ok || !slices.Contains([]string{"passed", "unused", "failed", "ended"}, result) {
 			return "must be " + text
 		}
 		return ""

@@ -45,7 +45,8 @@ type Options struct {
 
 // The values of [Report].Result.
 const (
-	Passed = "passed" // the command exited with 0
+	Passed = "passed" // the command exited with 0, and an application used the copy
+	Unused = "unused" // the command exited with 0, but no application produced, fetched or committed anything
 	Failed = "failed"
 	Ended  = "ended" // the drill was interrupted, which is how one without a command ends
 )
@@ -65,6 +66,9 @@ type Report struct {
 	// command took to pass, and is -1 unless it did.
 	FailoverMillis     int64 `json:"failoverMs"`
 	RecoveryTimeMillis int64 `json:"recoveryTimeMs"`
+	// RecordsProduced and BytesFetched count the applications' traffic on the copy.
+	RecordsProduced int64 `json:"recordsProduced"`
+	BytesFetched    int64 `json:"bytesFetched"`
 	// Groups has the groups whose offsets changed on the copy, and Users the principals that logged in.
 	Groups []string `json:"groups"`
 	Users  []string `json:"users"`
@@ -197,13 +201,13 @@ func (c *Copy) Protocol() string { return c.settings.protocol }
 // Failed delivers a fatal error of the temporary node.
 func (c *Copy) Failed() <-chan error { return c.node.Failed() }
 
-// Finish completes the report. elapsed is how long the applications had the copy.
+// Finish completes the report. elapsed is how long the applications had the copy. The result [Passed] becomes
+// [Unused] if they did nothing.
 func (c *Copy) Finish(ctx context.Context, result string, elapsed time.Duration) error {
 	r := &c.Report
 	r.Result, r.Ended, r.RecoveryTimeMillis = result, time.Now().UTC().Truncate(time.Second), -1
-	if result == Passed {
-		r.RecoveryTimeMillis = r.FailoverMillis + elapsed.Milliseconds()
-	}
+	traffic := c.node.Traffic() // the node has been restarted since the drill itself used it
+	r.RecordsProduced, r.BytesFetched = traffic.MessagesIn, traffic.BytesOut
 	r.Groups, r.Users = []string{}, append([]string{}, c.node.Principals(c.settings.listener)...)
 	offsets, err := c.readOffsets(ctx)
 	for _, group := range slices.Sorted(maps.Keys(offsets)) {
@@ -215,6 +219,13 @@ func (c *Copy) Finish(ctx context.Context, result string, elapsed time.Duration)
 		if changed {
 			r.Groups = append(r.Groups, group)
 		}
+	}
+	switch {
+	case result != Passed:
+	case r.RecordsProduced == 0 && r.BytesFetched == 0 && len(r.Groups) == 0:
+		r.Result = Unused
+	default:
+		r.RecoveryTimeMillis = r.FailoverMillis + elapsed.Milliseconds()
 	}
 	return err
 }
