@@ -54,7 +54,7 @@ func TestMirrorStaysProtectedWhileASourceBrokerRestarts(t *testing.T) {
 		"offsets.topic.replication.factor": "2", "offsets.topic.num.partitions": "1", "broker.session.timeout.ms": "9000",
 	}})
 	cl := testkit.Client(t, source.Addr(1))
-	testkit.CreateTopic(t, cl, "t", 4, 2, "min.insync.replicas", "1")
+	testkit.CreateTopic(t, cl, "t", 4, 2, "min.insync.replicas=1")
 	keepWorking(t, source.Bootstrap())
 	b := newSite(t)
 	nodetest.CreateMirror(t, b.mirrors, "m", map[string]*string{"bootstrap.servers": new(source.Bootstrap())})
@@ -93,7 +93,7 @@ func TestMirrorStaysProtectedWhileASourceBrokerRestarts(t *testing.T) {
 		require.NoError(t, source.Restart(t.Context(), 2))
 	}
 	awaitISRs(2)
-	for range 10 { // enough leader epochs for an epoch bump here
+	for range 30 { // enough leader epochs for several epoch bumps here
 		leader, _, err := source.Leader(t.Context(), "t", 0)
 		require.NoError(t, err)
 		require.NoError(t, source.ElectLeader(t.Context(), "t", 0, 3-leader))
@@ -102,7 +102,7 @@ func TestMirrorStaysProtectedWhileASourceBrokerRestarts(t *testing.T) {
 	watcher.Wait()
 	t.Logf("%d of %d looks were not protected", len(alarms), looks)
 	require.Empty(t, alarms)
-	b.requireAudit("EPOCH_FENCING")
+	b.requireAudit("epoch was 11")
 
 	require.NoError(t, source.Kill(2))
 	require.NoError(t, source.Kill(1))

@@ -260,8 +260,10 @@ func (m *move) mayLosePoint(t *team) bool {
 
 // checkPoint requires that the team has failed over to a consistent point, unless something explains why not.
 func (m *move) checkPoint(t *team) {
-	liveGroup, _ := protection.Find(m.report.Warnings, protection.KindLiveGroup)
-	if !m.keepsPoint[t] || slices.Contains(liveGroup.Groups, t.group()) {
+	live := slices.ContainsFunc(m.report.Warnings, func(f protection.Finding) bool {
+		return f.Kind == protection.KindLiveGroup && slices.Contains(f.Groups, t.group())
+	})
+	if !m.keepsPoint[t] || live {
 		return
 	}
 	for _, topic := range t.transactionalTopics() {

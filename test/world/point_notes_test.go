@@ -33,12 +33,13 @@ func commitRapidly(ctx context.Context, producer *kgo.Client, topics ...string) 
 
 func TestRapidVersion1TransactionsAreNamedAsTheCauseOfAMissingPoint(t *testing.T) {
 	script(t, func(w *world) {
-		testkit.CreateTopic(w.t, w.a.cl, "left", 1, 1)
-		testkit.CreateTopic(w.t, w.a.cl, "right", 1, 1)
+		w.addTeam("red", workload{plain: true, interval: time.Second})
+		testkit.CreateTopic(w.t, w.a.cl, "red-left", 1, 1)
+		testkit.CreateTopic(w.t, w.a.cl, "red-right", 1, 1)
 		w.b.impairLink(untilRepaired, memnet.Link{Delay: 100 * time.Millisecond})
 		producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID("app"), kgo.MaxVersions(kversion.V3_6_0()), kgo.ProducerLinger(0))
-		stop := commitRapidly(w.t.Context(), producer, "left", "right")
-		w.b.apply([]string{"left", "right"})
+		stop := commitRapidly(w.t.Context(), producer, "red-left", "red-right")
+		w.protect()
 		w.wait(20 * time.Second)
 		for range 20 {
 			missing, _ := protection.Find(w.b.status(".*").Findings, protection.KindNoPoint)
@@ -49,7 +50,7 @@ func TestRapidVersion1TransactionsAreNamedAsTheCauseOfAMissingPoint(t *testing.T
 		// The advice works, and lasts.
 		stop()
 		w.wait(3 * time.Second)
-		defer commitRapidly(w.t.Context(), producer, "left", "right")()
+		defer commitRapidly(w.t.Context(), producer, "red-left", "red-right")()
 		w.wait(20 * time.Second)
 		m := w.b.status(".*")
 		require.Len(w.t, m.Points, 1, m.Findings)

@@ -479,7 +479,14 @@ func TestFailoverNamesAGroupWhoseFirstOffsetsWait(t *testing.T) {
 		w.protectAndSettle()
 		red.pause(untilRepaired, red.output())
 		red.restart(func() { red.copier = atLeastOnce })
-		w.wait(2 * busyTime)
+		isRisk := func(after time.Duration) bool {
+			w.wait(after)
+			f, found := protection.Find(w.b.status(".*").Findings, protection.KindFirstOffsets)
+			require.True(w.t, found)
+			return f.Risk
+		}
+		require.False(w.t, isRisk(2*busyTime))
+		require.True(w.t, isRisk(time.Minute))
 		m := w.failOverLater(w.b, busyTime)
 		first, _ := protection.Find(m.report.Warnings, protection.KindFirstOffsets)
 		require.Equal(w.t, []string{red.group()}, first.Groups, "%s has offsets here", blue.group())
