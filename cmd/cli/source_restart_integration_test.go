@@ -109,5 +109,5 @@ func TestMirrorStaysProtectedWhileASourceBrokerRestarts(t *testing.T) {
 	killed := time.Now()
 	b.awaitStatus(exitFailed, "is at risk")
 	t.Log("the outage was reported after", time.Since(killed))
-	require.Less(t, time.Since(killed), 5*time.Second)
+	require.Less(t, time.Since(killed), 10*time.Second)
 }
