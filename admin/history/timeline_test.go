@@ -66,10 +66,10 @@ func TestEventsAreFoldedIntoIncidents(t *testing.T) {
 		}, `
 source lost
     error=refused
-failover by User:ops (2 topics, 21 partitions, 3 records truncated, 210ms)
+failover by User:ops (2 topics, 21 partitions, 3 records truncated, 0.3s)
     orders-[0-19], pay-0: STOPPED
-    lost: 24 records known to be missing, and any that the source accepted after 1970-01-01T00:01:10Z (30.2s before the stop)
-    1 partition rolled back to the consistent point of 1970-01-01T00:01:10.000Z
+    lost: 24 records known to be missing, and any that the source accepted after 1970-01-01T00:01:10Z (30.3s before the stop)
+    1 partition rolled back to the consistent point of 1970-01-01T00:01:10Z
     topic pay: the failover rolls back
     pay-0: truncated`},
 		{"a partition that does not stop", func(s *script) {
@@ -78,7 +78,7 @@ failover by User:ops (2 topics, 21 partitions, 3 records truncated, 210ms)
 			s.move("t", 1, messages.StateStopping, "desired stopped (stop)")
 			s.move("t", 1, messages.StateFailed, "error").Error = "disk\nfull"
 		}, `
-failover by User:ops (1 topic, 2 partitions, 10ms)
+failover by User:ops (1 topic, 2 partitions, 0.1s)
     t-1: FAILED
     t-0: STOPPED
     lost: unknown, because 2 of 3 partitions did not report a completed stop; known to be missing: 1 record
@@ -87,7 +87,7 @@ failover by User:ops (1 topic, 2 partitions, 10ms)
 		{"a stop during the first copy, whose request is not readable", func(s *script) {
 			s.stop("t", 0, 5, 0).progress.CoveredAt = 0
 		}, `
-failover by an unknown user (1 topic, 1 partition, 10ms)
+failover by an unknown user (1 topic, 1 partition, 0.1s)
     t-0: STOPPED
     lost: unknown, because the copy of 1 partition was damaged or never known to be complete; known to be missing: 5 records`},
 		{"a later failure is not blamed on the last request", func(s *script) {

@@ -172,7 +172,7 @@ func TestFinishShowsProblemsAndMeasuresThePause(t *testing.T) {
 		r, err := s.command().Finish(t.Context())
 		require.NoError(t, err)
 		require.Contains(t, s.log.String(), "Problem: the controller is unreachable")
-		require.Contains(t, r.String(), "Writes were paused for at most 750ms.")
+		require.Contains(t, r.String(), "Writes were paused for at most 0.8s.")
 	})
 }
 

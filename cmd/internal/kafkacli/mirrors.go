@@ -13,7 +13,6 @@ import (
 
 	"kagami/client"
 	"kagami/internal/escape"
-	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -296,7 +295,7 @@ func (t *mirrorsTool) printOffsetSyncAges(results client.TopicResults) {
 		}
 	}
 	for _, o := range slices.SortedFunc(maps.Keys(topics), func(a, b messages.OffsetSync) int { return cmp.Compare(a.Age, b.Age) }) {
-		age := fmt.Sprintf("they are %s old", timefmt.Duration(o.Age))
+		age := fmt.Sprintf("they are %s old", o.Age)
 		if o.Age < 0 {
 			age = "their age is unknown"
 		}

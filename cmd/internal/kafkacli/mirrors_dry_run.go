@@ -11,7 +11,6 @@ import (
 
 	"kagami/client"
 	"kagami/internal/escape"
-	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -55,10 +54,10 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 		case p.State != messages.StateStopped.String():
 			unknown++
 		}
-		cells = append(cells, []string{p.Topic, formatNumber(p.Partition), p.State, formatNumber(lag), timefmt.Duration(age), txns})
+		cells = append(cells, []string{p.Topic, formatNumber(p.Partition), p.State, formatNumber(lag), formatAge(age), txns})
 	}
 	printTable(t.Out, columns, cells)
-	t.outf("Would lose %d records, based on source offsets that are up to %s old.\n", lost, timefmt.Duration(oldest))
+	t.outf("Would lose %d records, based on source offsets that are up to %s old.\n", lost, formatAge(oldest))
 	if stale > 0 {
 		t.errf("Warning: the lag of %d partition(s) is not current. Records that the source accepted since would be lost too.\n", stale)
 	}
@@ -79,6 +78,14 @@ func lastKnownLag(p client.DescribedPartition) (lag int64, age time.Duration) {
 		return max(0, p.SeenSourceOffset-p.LogEnd), p.SeenSourceAge
 	}
 	return p.Lag, -1
+}
+
+// formatAge rounds d to seconds. It returns "-" if d is negative, which means unknown.
+func formatAge(d time.Duration) string {
+	if d < 0 {
+		return "-"
+	}
+	return d.Round(time.Second).String()
 }
 
 // openTransactions describes each partition's open transactions by comparing its last stable

@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"kagami/internal/escape"
-	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -20,7 +19,7 @@ func (t *mirrorsTool) printPartitionNotes(rows []partitionRow) {
 		name := fmt.Sprintf("%s-%d in mirror %s", r.Topic, r.Partition, r.mirror)
 		last := "No lag was ever known."
 		if r.SeenLag >= 0 {
-			last = fmt.Sprintf("The last known lag was %d, %s ago.", r.SeenLag, timefmt.Duration(r.SeenSourceAge))
+			last = fmt.Sprintf("The last known lag was %d, %s ago.", r.SeenLag, formatAge(r.SeenSourceAge))
 		}
 		if r.CompactionRisk {
 			warnings = append(warnings, fmt.Sprintf("Warning: %s: %s.", name, messages.CompactionRiskWarning))
