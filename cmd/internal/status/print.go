@@ -143,20 +143,6 @@ func loss(e client.Exposure) string {
 	return "an unknown number of records"
 }
 
-// TimeOfDay formats the time after which writes may be missing. It rounds down, so that a loss is never understated.
-func TimeOfDay(t time.Time) string { return t.UTC().Format(time.RFC3339) }
-
-// Seconds formats a duration in milliseconds, which is unknown if it is negative.
-func Seconds(millis int64) string {
-	switch {
-	case millis < 0:
-		return "-"
-	case millis < time.Minute.Milliseconds():
-		return fmt.Sprintf("%.1fs", float64((millis+99)/100)/10) // rounds up, so that a loss is never understated
-	}
-	return (time.Duration((millis+999)/1000) * time.Second).String()
-}
-
 // WithDiskWarnings adds the cluster's disks that have reached a reserve to err, which they may explain.
 // It spends up to a second on that, even if ctx has ended. The nodes report their disks along with a
 // mirror, so it returns err unchanged if the user may describe none.
