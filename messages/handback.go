@@ -1,6 +1,9 @@
 package messages
 
-import "fmt"
+import (
+	"fmt"
+	"strings"
+)
 
 // A handback copies topics from this cluster into an unmodified Apache Kafka cluster, the target,
 // with unchanged offsets. Kagami registers there as a temporary broker, the guest, and leads the
@@ -309,6 +312,11 @@ type HandbackReport struct {
 	// accepted. Only plan and start set them. A start that they prevent leaves Phase empty.
 	Refusals []string `json:"refusals,omitempty"`
 	Risks    []string `json:"risks,omitempty"`
+	// NotChecked names the checks that a refusal kept from running. They may find further refusals.
+	NotChecked []string `json:"notChecked,omitempty"`
+	// Mirrored lists the selected topics that have not failed over, sorted by name. A plan checks them as if
+	// they had, and does not know yet what it would truncate and copy.
+	Mirrored []string `json:"mirrored,omitempty"`
 	// Differences is set in a plan, and while a request to finish waits for decisions.
 	Differences []HandbackDifference `json:"differences,omitempty"`
 	// Node runs the temporary broker, which listens on GuestAddress. Node is NoNode if no node does.
@@ -317,6 +325,19 @@ type HandbackReport struct {
 	// Problem says what a running handback is waiting for, apart from its partitions. It is empty if
 	// nothing is wrong.
 	Problem string `json:"problem,omitempty"`
+}
+
+// RefuseMirrored turns a plan into the result of a start, which requires that all topics have failed over.
+func (r *HandbackReport) RefuseMirrored() {
+	const namesShown = 5
+	if len(r.Mirrored) == 0 {
+		return
+	}
+	names := strings.Join(r.Mirrored[:min(len(r.Mirrored), namesShown)], ", ")
+	if len(r.Mirrored) > namesShown {
+		names += fmt.Sprintf(" and %d more", len(r.Mirrored)-namesShown)
+	}
+	r.Refusals = append(r.Refusals, "these topics are still being mirrored; fail over first, or leave them out with --topics: "+names)
 }
 
 // HandbackProgress is a partition's stored state with its current offsets.

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"maps"
 	"strings"
 
 	"kagami/internal/config"
@@ -26,15 +27,34 @@ func (p *plan) applyDeferredConfigsThatFit(topics []string) {
 // batch, so no node accepts a write without them. Values that are the default anyway are left out, to
 // keep a stop of many topics small.
 func (p *plan) applyDeferredConfigs(t *metadata.Topic) {
+	added := configsAddedByStop(t, p.settings())
+	for _, key := range config.Deferred() {
+		if value, ok := added[key]; ok {
+			p.updateTopicConfig(t.Name, key, value)
+		}
+	}
+}
+
+func configsAddedByStop(t *metadata.Topic, node config.Values) map[string]string {
+	added := map[string]string{}
 	for _, key := range config.Deferred() {
 		value, known := t.Sync.Deferred[key]
 		if _, set := t.Configs[key]; set || !known {
 			continue
 		}
-		if def := config.Topic().Lookup(key); value != *def.Default || value != p.settings().String(def.Synonyms[0].Name) {
-			p.updateTopicConfig(t.Name, key, value)
+		if def := config.Topic().Lookup(key); value != *def.Default || value != node.String(def.Synonyms[0].Name) {
+			added[key] = value
 		}
 	}
+	return added
+}
+
+// ConfigsAfterStop returns a new map with the configs of a mirrored topic and the deferred ones that a stop
+// would add, given a node's settings.
+func ConfigsAfterStop(t *metadata.Topic, node config.Values) map[string]string {
+	configs := configsAddedByStop(t, node)
+	maps.Copy(configs, t.Configs)
+	return configs
 }
 
 // deferConfigs undoes applyDeferredConfigs for an existing topic that starts mirroring, so that the next

@@ -25,6 +25,9 @@ func (p *plan) startHandback(c messages.StartHandback) error {
 		if t == nil || len(t.Partitions) != int(planned.Partitions) {
 			return fmt.Errorf("%w: topic %s has changed since the handback was planned; start it again", messages.ErrInvalidRequest, planned.Name)
 		}
+		if t.IsMirrored() {
+			return fmt.Errorf("%w: topic %s is still being mirrored; fail over first, or leave it out with --topics", messages.ErrInvalidRequest, t.Name)
+		}
 		if err := CheckHandbackTopic(t); err != nil {
 			return err
 		}
@@ -39,12 +42,9 @@ func (p *plan) startHandback(c messages.StartHandback) error {
 	return nil
 }
 
-// CheckHandbackTopic returns an error unless t is a writable topic that a new handback may include.
+// CheckHandbackTopic returns an error unless a new handback may include t once it has failed over.
 func CheckHandbackTopic(t *metadata.Topic) error {
-	switch {
-	case t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused:
-		return fmt.Errorf("%w: topic %s is still being mirrored; fail over first, or leave it out with --topics", messages.ErrInvalidRequest, t.Name)
-	case t.Configs[config.MirrorWriteFence] != "":
+	if t.Configs[config.MirrorWriteFence] != "" {
 		return fmt.Errorf("%w: topic %s has moved to another cluster (%s); leave it out with --topics, or delete its config %s",
 			messages.ErrInvalidRequest, t.Name, t.Configs[config.MirrorWriteFence], config.MirrorWriteFence)
 	}

@@ -43,6 +43,8 @@ type inspectRequest struct {
 	// StopEpoch is the leader epoch in which the last stop made the partition writable, or 0 if it was
 	// never mirrored. inspectAll sets it.
 	StopEpoch int32
+	// Mirrored is set if the topic has not failed over. Only the relation of the logs is then of interest.
+	Mirrored bool
 }
 
 func newInspectRequest(t messages.HandbackTopic, p messages.HandbackPartition, theirs target.Offsets) inspectRequest {
@@ -65,7 +67,7 @@ func (s *Service) inspectAll(ctx context.Context, brokers map[string]string, req
 	stops := map[string]result[messages.Epochs]{}
 	for i, req := range requests {
 		stop, read := stops[req.Topic]
-		if t := s.Store.Image().Topic(req.Topic); !read && t != nil {
+		if t := s.Store.Image().Topic(req.Topic); !read && t != nil && !req.Mirrored {
 			stop.value, stop.err = s.LastMirrorEpochs(ctx, t)
 			stops[req.Topic] = stop
 		}
@@ -80,7 +82,7 @@ func (s *Service) inspectAll(ctx context.Context, brokers map[string]string, req
 
 func inspect(ctx context.Context, r *replica.Replica, cluster *target.Cluster, req inspectRequest) (inspection, error) {
 	state, theirs := r.State(), req.Target
-	if state.ReadOnly {
+	if state.ReadOnly && !req.Mirrored {
 		return inspection{}, errors.New("the partition is not writable on this cluster yet; wait for the failover to complete")
 	}
 	found := inspection{
@@ -89,6 +91,11 @@ func inspect(ctx context.Context, r *replica.Replica, cluster *target.Cluster, r
 	}
 	if theirs.End == 0 {
 		return found, nil
+	}
+	if req.Mirrored {
+		prefix, err := cluster.CommonPrefix(ctx, req.TopicPartition, localLog{r.Log(), r}, theirs.End)
+		found.Related, found.DivergedAt, found.SaveFrom, found.CopyFrom = prefix.Proven, theirs.End, theirs.End, theirs.End
+		return found, err
 	}
 	failovers, err := findFailovers(r.Log(), req.StopEpoch)
 	if err != nil {

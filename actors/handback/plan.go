@@ -12,6 +12,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"kagami/fetch"
 	"kagami/fetch/target"
 	"kagami/internal/config"
@@ -30,7 +33,8 @@ const (
 	usersPerNote = 100
 )
 
-// planner works out what a handback would do. It changes nothing on either cluster.
+// planner works out what a handback would do. It changes nothing on either cluster. It runs every check
+// whose inputs it has, so that the operator learns all refusals at once, and names the others.
 type planner struct {
 	*Service
 	req      messages.HandbackRequest
@@ -46,7 +50,8 @@ type planner struct {
 	policy      targetPolicy
 	hosts       []target.Broker // the live brokers except the guests of other handbacks, ordered by ID
 	groups      bothGroups
-	groupsErr   error // why groups could not be read, which does not end the planning
+	groupsErr   error           // why groups could not be read, which does not end the planning
+	denied      map[string]bool // the topics on which the user lacks a permission
 }
 
 func addFinding(list *[]string, format string, args []any) {
@@ -61,6 +66,24 @@ func addFinding(list *[]string, format string, args []any) {
 func (p *planner) refuse(format string, args ...any) { addFinding(&p.report.Refusals, format, args) }
 func (p *planner) risk(format string, args ...any)   { addFinding(&p.report.Risks, format, args) }
 func (p *planner) note(format string, args ...any)   { addFinding(&p.report.Notes, format, args) }
+
+// skip notes checks that cannot run, because something that they need has been refused.
+func (p *planner) skip(checks, needs string) {
+	p.report.NotChecked = append(p.report.NotChecked, checks+", for lack of "+needs)
+}
+
+// passed turns the error of a check into a refusal, and reports whether there was none. It does not repeat
+// the refusal of the user's permissions on the cluster.
+func (p *planner) passed(check string, err error) bool {
+	switch {
+	case err == nil:
+	case errors.Is(err, kerr.ClusterAuthorizationFailed) && len(p.description.Denied) > 0:
+		p.skip(check, "the permissions on the cluster")
+	default:
+		p.refuse("%s", describe(err))
+	}
+	return err == nil
+}
 
 // plan returns the plan for a request, and the settings to store if it is started. Problems with the
 // target are reported as refusals in the plan.
@@ -85,23 +108,51 @@ func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ mes
 	p.report = messages.HandbackReport{Node: messages.NoNode, Handback: messages.Handback{
 		Mirror: req.Mirror, Target: p.cluster.Address, ThrottleBytes: req.ThrottleBytes, CopyACLs: req.CopyACLs, Decisions: req.Decisions,
 	}}
-	err = p.connect(ctx, topics)
+	p.check(ctx, topics)
 	if p.controller != nil {
-		defer p.controller.Close()
-	}
-	if err == nil {
-		p.planGuest(ctx)
-		err = p.planTopics(ctx, topics)
-	}
-	if err == nil {
-		err = cmp.Or(p.checkTransactions(ctx), p.checkGroups(ctx), p.planACLs(ctx))
-		p.checkUsers(ctx)
-		p.checkDecided()
-	}
-	if err != nil {
-		p.refuse("%s", describe(err))
+		p.controller.Close()
 	}
 	return p.report, p.given, nil
+}
+
+// check runs the checks in the order of their dependencies: this cluster, the target's brokers, its controllers.
+func (p *planner) check(ctx context.Context, selected []*metadata.Topic) {
+	topics := p.checkLocalTopics(selected)
+	if !p.passed("the target", p.describeTarget(ctx)) {
+		p.skip("everything else on the target", "a reachable Kafka cluster in KRaft mode")
+		return
+	}
+	p.checkVersion()
+	p.checkClusterPermissions()
+	p.passed("the permissions on the topics", p.checkTopicPermissions(ctx, topics))
+	connected := false
+	switch {
+	case p.description.MetadataVersion < target.Version37:
+		p.skip("access to the controllers", "metadata.version 3.7")
+	case slices.Contains(p.description.Denied, kmsg.ACLOperationDescribeConfigs):
+		p.skip("access to the controllers", "DESCRIBE_CONFIGS on the cluster")
+	default:
+		connected = p.passed("access to the controllers", p.connect(ctx, topics))
+	}
+	planned := false
+	if connected {
+		p.planGuest(ctx)
+		p.checkLeftLocked(selected)
+		planned = p.passed("the topics", p.planTopics(ctx, topics))
+	} else {
+		p.skip("the guest's listener, the target's topics, their configs and the ACLs", "access to the controllers")
+	}
+	p.passed("open transactions", p.checkTransactions(ctx, topics))
+	if planned {
+		p.passed("the groups", p.checkGroups(ctx))
+	} else {
+		p.skip("the groups", "a comparison of the topics")
+	}
+	if connected {
+		p.passed("the ACLs", p.planACLs(ctx))
+	}
+	p.checkUsers(ctx)
+	p.checkDecided()
 }
 
 // selectTopics returns the local topics that the request selects, sorted by name.
@@ -121,21 +172,76 @@ func (p *planner) selectTopics() (selected []*metadata.Topic, _ error) {
 	return selected, nil
 }
 
-// connect checks the target's version and permissions, and reads its metadata log.
-func (p *planner) connect(ctx context.Context, topics []*metadata.Topic) (err error) {
-	const alternative = "see docs/how-to/failback-with-mirrormaker.md for a way back that changes offsets"
-	p.description, err = p.cluster.Describe(ctx)
-	d := p.description
+// mirrorMakerAdvice is the way out if the target cannot take a guest.
+const mirrorMakerAdvice = "see docs/how-to/failback-with-mirrormaker.md for a way back that changes offsets"
+
+// describeTarget reads the target's version and listeners, and the user's permissions, from a broker.
+func (p *planner) describeTarget(ctx context.Context) error {
+	d, err := p.cluster.Describe(ctx)
 	switch {
 	case errors.Is(err, target.ErrNotKRaft):
-		return fmt.Errorf("%w, so no broker can join it. A cluster in ZooKeeper mode must be migrated first; otherwise %s", err, alternative)
+		return fmt.Errorf("%w, so no broker can join it. A cluster in ZooKeeper mode must be migrated first; otherwise %s", err, mirrorMakerAdvice)
 	case err != nil:
 		return fmt.Errorf("cannot describe the target %s: %w", p.cluster.Address, err)
-	case d.MetadataVersion < target.Version37:
-		return fmt.Errorf("the target's metadata.version is older than 3.7; upgrade it, or %s", alternative)
-	case !d.ClusterAction:
-		return fmt.Errorf("the user lacks CLUSTER_ACTION on the target, which a broker needs; give other credentials with --target-config, or %s", alternative)
 	}
+	p.description, p.report.TargetClusterID = d, d.ClusterID
+	return nil
+}
+
+func (p *planner) checkVersion() {
+	version := p.description.MetadataVersion
+	if version < target.Version37 {
+		p.refuse("the target's metadata.version is older than 3.7; upgrade it, or %s", mirrorMakerAdvice)
+		return
+	}
+	if version < target.Version43 {
+		p.risk("before metadata.version 4.3 the guest cannot be cordoned, so the target may assign it partitions of topics that are created during the handback; create no topics or partitions meanwhile")
+	}
+	if version < target.Version39 || version > target.Version44 {
+		p.risk("handback has been tested with metadata.version 3.9 and 4.4, and the target's is outside that range")
+	}
+}
+
+func (p *planner) checkClusterPermissions() {
+	var names []string
+	for _, op := range p.description.Denied {
+		if op == kmsg.ACLOperationClusterAction && p.description.Unsure {
+			names = append(names, "possibly "+op.String())
+		} else {
+			names = append(names, op.String())
+		}
+	}
+	if len(names) > 0 {
+		p.refuse("the user lacks these permissions on the target's cluster: %s; grant them, give other credentials with --target-config, or %s", strings.Join(names, ", "), mirrorMakerAdvice)
+	}
+}
+
+func (p *planner) checkTopicPermissions(ctx context.Context, topics []*metadata.Topic) error {
+	denied, err := p.cluster.DeniedOnTopics(ctx, localNames(topics))
+	p.denied = map[string]bool{}
+	for _, op := range slices.Sorted(maps.Keys(denied)) {
+		p.refuse("the user lacks %s on these topics of the target: %s", op, shortList(slices.Sorted(slices.Values(denied[op]))))
+		for _, name := range denied[op] {
+			p.denied[name] = true
+		}
+	}
+	return err
+}
+
+func localNames(topics []*metadata.Topic) (names []string) {
+	for _, t := range topics {
+		names = append(names, t.Name)
+	}
+	return names
+}
+
+// isMirrored reports whether a topic has yet to fail over. Its applications then still run on the target,
+// which must not count against the plan.
+func (p *planner) isMirrored(topic string) bool { return p.image.Topic(topic).IsMirrored() }
+
+// connect reads the target's metadata log from its controllers.
+func (p *planner) connect(ctx context.Context, topics []*metadata.Topic) (err error) {
+	d := p.description
 	if len(p.settings.Controllers) > 0 {
 		d.Controllers = p.settings.Controllers
 	}
@@ -145,15 +251,11 @@ func (p *planner) connect(ctx context.Context, topics []*metadata.Topic) (err er
 		}
 		p.given[key], p.settings.Controller["security.protocol"] = d.ControllerProtocol, d.ControllerProtocol
 	}
-	p.report.TargetClusterID, p.report.Controllers, p.report.Guest = d.ClusterID, d.Controllers, d.Guest
+	p.report.Controllers, p.report.Guest = d.Controllers, d.Guest
 	if p.controller, err = target.NewController(d.Controllers, p.settings.Controller); err != nil {
 		return err
 	}
-	var names []string
-	for _, t := range topics {
-		names = append(names, t.Name)
-	}
-	p.view = target.NewMetadata(p.controller, p.Clock, names, -1)
+	p.view = target.NewMetadata(p.controller, p.Clock, localNames(topics), -1)
 	if err := p.view.CatchUp(ctx); err != nil {
 		return fmt.Errorf("cannot read the metadata log from the controllers %s; set %s and other controller.* settings with --target-config: %w",
 			strings.Join(d.Controllers, ","), target.ControllerServers, err)
@@ -189,13 +291,6 @@ func (p *planner) planGuest(ctx context.Context) {
 			p.refuse("the target's brokers cannot reach the guest at %s; set %s to a listener of this cluster that advertises another host", listener.Endpoints[0].Host, target.GuestListener)
 		}
 	}
-	version := p.description.MetadataVersion
-	if version < target.Version43 {
-		p.risk("before metadata.version 4.3 the guest cannot be cordoned, so the target may assign it partitions of topics that are created during the handback; create no topics or partitions meanwhile")
-	}
-	if version < target.Version39 || version > target.Version44 {
-		p.risk("handback has been tested with metadata.version 3.9 and 4.4, and the target's is outside that range")
-	}
 	p.checkClients()
 	if guest.Protocol == "PLAINTEXT" && p.hasAuthorizer() {
 		p.risk("the target's brokers do not authenticate to each other, so anyone who can reach the guest's port can read these topics regardless of this cluster's ACLs")
@@ -213,8 +308,12 @@ func isLoopback(e target.Endpoint) bool {
 // checkTransactions refuses the handback if an open transaction on the target includes one of the
 // topics, even without records there. The handback makes the topics reject all writes, including
 // markers, and Kafka's coordinator does not retry a marker after that error.
-func (p *planner) checkTransactions(ctx context.Context) error {
-	ids, err := p.cluster.Transactions(ctx, topicNames(p.report.Topics), target.Ongoing, target.PrepareAbort, target.PrepareCommit)
+func (p *planner) checkTransactions(ctx context.Context, topics []*metadata.Topic) error {
+	names := slices.DeleteFunc(localNames(topics), p.isMirrored)
+	if len(names) == 0 {
+		return nil
+	}
+	ids, err := p.cluster.Transactions(ctx, names, target.Ongoing, target.PrepareAbort, target.PrepareCommit)
 	if len(ids) > 0 {
 		p.refuse("these transactional IDs have open transactions in the topics on the target; stop their producers and wait until the transactions have ended: %s", shortList(ids))
 	}
@@ -237,6 +336,12 @@ func (p *planner) checkGroups(ctx context.Context) error {
 	}
 	p.report.ShareGroups = p.description.ShareGroups
 	commits, kept := p.groups.merge(p.partitions())
+	// The groups of the topics that are still mirrored are at work on the target, as they should be.
+	onlyMirrored := map[string]bool{}
+	for name, g := range p.groups.theirs {
+		onlyMirrored[name] = !slices.ContainsFunc(g.Offsets, p.hasFailedOver)
+	}
+	kept = slices.DeleteFunc(kept, func(name string) bool { return onlyMirrored[name] })
 	if len(kept) > 0 {
 		p.note("%s", keptOffsetsNote(kept))
 	}
@@ -253,11 +358,14 @@ func (p *planner) checkGroups(ctx context.Context) error {
 			p.refuse("group %s is a share group on only one of the clusters; delete it on one of them", g.Name)
 		}
 	}
+	commits = slices.DeleteFunc(commits, func(g groupOffsets) bool { return !slices.ContainsFunc(g.Offsets, p.hasFailedOver) })
 	if active := activeNames(commits); len(active) > 0 {
 		p.risk("these groups have members on the target, which will see their partitions truncated; finish waits until they have stopped: %s", shortList(active))
 	}
 	return nil
 }
+
+func (p *planner) hasFailedOver(o target.GroupOffset) bool { return !p.isMirrored(o.Topic) }
 
 // planACLs adds the ACLs that only one cluster has to the plan.
 func (p *planner) planACLs(ctx context.Context) error {
@@ -308,7 +416,7 @@ func (p *planner) checkDecided() {
 		names[d.Name] = true
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.req.Decisions)) {
-		if !names[name] && !isPattern(name) {
+		if !names[name] && !isPattern(name) && len(p.report.NotChecked) == 0 {
 			p.note("the decision about %s has no effect, because no difference has that name", name)
 		}
 	}

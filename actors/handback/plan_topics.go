@@ -3,6 +3,7 @@ package handback
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -17,9 +18,33 @@ import (
 	"kagami/persistence/metadata"
 )
 
+// checkLocalTopics returns the selected topics that this cluster could hand back.
+func (p *planner) checkLocalTopics(selected []*metadata.Topic) (suitable []*metadata.Topic) {
+	for _, t := range selected {
+		if err := controller.CheckHandbackTopic(t); err != nil {
+			p.refuse("%s", strings.TrimPrefix(err.Error(), messages.ErrInvalidRequest.Error()+": "))
+			continue
+		}
+		if t.IsMirrored() {
+			p.report.Mirrored = append(p.report.Mirrored, t.Name)
+		}
+		suitable = append(suitable, t)
+	}
+	var leftOut []string
+	for _, t := range p.image.Topics() {
+		if t.Mirror == "" && !messages.IsInternalTopic(t.Name) && !slices.Contains(selected, t) {
+			leftOut = append(leftOut, t.Name)
+		}
+	}
+	if len(leftOut) > 0 {
+		p.note("these topics belong to no mirror and stay on this cluster unless --topics selects them: %s", shortList(leftOut))
+	}
+	return suitable
+}
+
 // planTopics adds the topics and their partitions to the plan.
 func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) error {
-	var existing, leftOut []string
+	var existing, refused []string
 	for _, t := range topics {
 		if _, ok := p.view.Topic(t.Name); ok {
 			existing = append(existing, t.Name)
@@ -30,8 +55,8 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) erro
 		return fmt.Errorf("read the target's topic configs: %w", err)
 	}
 	for _, t := range topics {
-		if err := controller.CheckHandbackTopic(t); err != nil {
-			p.refuse("%s", strings.TrimPrefix(err.Error(), messages.ErrInvalidRequest.Error()+": "))
+		if p.denied[t.Name] {
+			refused = append(refused, t.Name)
 			continue
 		}
 		planned := messages.HandbackTopic{Name: t.Name, Partitions: int32(len(t.Partitions)), Compacted: isCompacted(p.localConfig(t).String(config.CleanupPolicy))}
@@ -41,24 +66,18 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) erro
 			err = p.planExistingTopic(ctx, t, theirs, &planned)
 		}
 		if err != nil {
-			p.refuse("topic %s: %s", t.Name, err)
+			p.refuse("topic %s: %s", t.Name, describe(err))
+			refused = append(refused, t.Name)
 			continue
 		}
 		p.report.Topics = append(p.report.Topics, planned)
 	}
-	for _, t := range p.image.Topics() {
-		if t.Mirror == "" && !messages.IsInternalTopic(t.Name) && !slices.Contains(topics, t) {
-			leftOut = append(leftOut, t.Name)
-		}
+	if len(refused) > 0 {
+		p.report.NotChecked = append(p.report.NotChecked, "the partitions and groups of the refused topics: "+shortList(refused))
 	}
-	if len(leftOut) > 0 {
-		p.note("these topics belong to no mirror and stay on this cluster unless --topics selects them: %s", shortList(leftOut))
-	}
-	p.checkLeftLocked(topics)
 	altered := slices.DeleteFunc(slices.Clone(p.report.Topics), func(t messages.HandbackTopic) bool { return t.TargetID.IsZero() })
-	if err := cmp.Or(p.controller.SetConfigs(ctx, configChanges(altered, finalConfigs), true), p.controller.SetConfigs(ctx, configChanges(altered, interimConfigs), true)); err != nil {
-		return err
-	}
+	p.passed("the changes of topic configs", cmp.Or(
+		p.controller.SetConfigs(ctx, configChanges(altered, finalConfigs), true), p.controller.SetConfigs(ctx, configChanges(altered, interimConfigs), true)))
 	return p.planPartitions(ctx)
 }
 
@@ -92,7 +111,15 @@ func isCompacted(cleanupPolicy string) bool {
 }
 
 func (p *planner) localConfig(t *metadata.Topic) config.Values {
-	return config.TopicValues(t.Configs, p.NodeConfigs())
+	return config.TopicValues(p.overrides(t), p.NodeConfigs())
+}
+
+// overrides returns the configs that t has once it has failed over.
+func (p *planner) overrides(t *metadata.Topic) map[string]string {
+	if !t.IsMirrored() {
+		return t.Configs
+	}
+	return controller.ConfigsAfterStop(t, p.nodeSettings())
 }
 
 // previous returns what the mirror's previous handback stored about a topic of the target, provided
@@ -125,16 +152,17 @@ func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, conf
 		planned.Create, planned.MinISR = previous.Create, max(planned.MinISR, previous.MinISR)
 	}
 	planned.MirrorBack = p.mirrorsBack(t)
-	switch {
-	case effective(config.RemoteStorageEnable) == "true":
-		return fmt.Errorf("it uses tiered storage on the target, whose remote segments cannot be truncated")
-	case theirs.Partitions > planned.Partitions:
-		return fmt.Errorf("it has %d partitions on the target and %d here; add the missing ones here first", theirs.Partitions, planned.Partitions)
-	case theirs.Partitions < planned.Partitions:
-		p.note("topic %s grows from %d to %d partitions on the target, which an abort cannot undo", t.Name, theirs.Partitions, planned.Partitions)
-		return p.controller.CreatePartitions(ctx, t.Name, planned.Partitions, true)
+	var tiered, partitions error
+	if effective(config.RemoteStorageEnable) == "true" {
+		tiered = errors.New("it uses tiered storage on the target, whose remote segments cannot be truncated")
 	}
-	return nil
+	if theirs.Partitions > planned.Partitions {
+		partitions = fmt.Errorf("it has %d partitions on the target and %d here; add the missing ones here first", theirs.Partitions, planned.Partitions)
+	} else if theirs.Partitions < planned.Partitions {
+		p.note("topic %s grows from %d to %d partitions on the target, which an abort cannot undo", t.Name, theirs.Partitions, planned.Partitions)
+		partitions = p.controller.CreatePartitions(ctx, t.Name, planned.Partitions, true)
+	}
+	return errors.Join(tiered, partitions)
 }
 
 // mirrorsBack reports whether the mirror copies t from the target after the handback.
@@ -160,7 +188,7 @@ func (p *planner) planConfigs(t *metadata.Topic, configs fetch.TopicConfigs, pre
 	if _, known := planned.Restore[messages.HandbackWriteLock]; planned.Incomplete && !known {
 		planned.Restore[messages.HandbackWriteLock] = new(p.localConfig(t).String(messages.HandbackWriteLock))
 	}
-	differences := compareConfigs(planned, p.localConfig(t), t.Configs, originalConfigs(configs, planned.Restore, p.policy), p.req.Decisions)
+	differences := compareConfigs(planned, p.localConfig(t), p.overrides(t), originalConfigs(configs, planned.Restore, p.policy), p.req.Decisions)
 	p.report.Differences = append(p.report.Differences, differences...)
 	planned.Interim = interimFor(differences)
 	for _, key := range slices.Concat(slices.Collect(maps.Keys(messages.HandbackLock())), slices.Collect(maps.Keys(planned.Interim))) {
@@ -181,7 +209,7 @@ func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *
 	planned.ReplicationFactor = cmp.Or(p.req.ReplicationFactor, int16(max(p.description.ReplicationFactor, min(usualReplicas, len(p.hosts)))))
 	planned.MinISR, planned.MirrorBack = p.description.MinISR, p.mirrorsBack(t)
 	local := p.localConfig(t)
-	for key, value := range t.Configs {
+	for key, value := range p.overrides(t) {
 		if !config.NeverCopied(key) && !strings.HasPrefix(key, "remote.") {
 			planned.Configs[key] = value
 		}
@@ -252,7 +280,9 @@ func (p *planner) planPartitions(ctx context.Context) error {
 	for i := range p.report.Partitions {
 		part := &p.report.Partitions[i].HandbackPartition
 		part.Purged = purged[part.TopicPartition()]
-		requests = append(requests, newInspectRequest(topics[part.Topic], *part, before[part.TopicPartition()]))
+		request := newInspectRequest(topics[part.Topic], *part, before[part.TopicPartition()])
+		request.Mirrored = p.isMirrored(part.Topic)
+		requests = append(requests, request)
 	}
 	related := map[string]bool{}
 	for i, res := range p.inspectAll(ctx, p.settings.Brokers, requests) {
@@ -264,6 +294,7 @@ func (p *planner) planPartitions(ctx context.Context) error {
 		related[part.Topic] = related[part.Topic] || res.value.Related
 	}
 	p.checkRelated(related)
+	leaders = slices.DeleteFunc(leaders, func(r target.Replica) bool { return p.isMirrored(r.Topic) })
 	if len(leaders) == 0 {
 		return nil
 	}
@@ -311,14 +342,16 @@ func (p *planner) checkRelated(related map[string]bool) {
 	var leftOut []string
 	for _, part := range p.report.Partitions {
 		start := p.image.Topic(part.Topic).StartOffsets().At(part.Partition)
-		if part.CopyFrom <= part.LocalStart && part.TargetStart < min(start, part.LocalStart, part.TargetEnd) {
+		if !p.isMirrored(part.Topic) && part.CopyFrom <= part.LocalStart && part.TargetStart < min(start, part.LocalStart, part.TargetEnd) {
 			leftOut = append(leftOut, part.TopicPartition().String())
 		}
 	}
 	if len(leftOut) > 0 {
 		p.risk("these partitions are replaced as a whole, which moves the records that the start position has left out from the target to the quarantine: %s", shortList(leftOut))
 	}
-	hasTail := func(part messages.HandbackProgress) bool { return part.SaveFrom < part.TargetEnd }
+	hasTail := func(part messages.HandbackProgress) bool {
+		return part.SaveFrom < part.TargetEnd || p.isMirrored(part.Topic)
+	}
 	if p.nodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(p.report.Partitions, hasTail) {
 		p.risk("the quarantine is disabled (%s=0), so the records that only the target has will be lost", config.QuarantineRetentionMs)
 	}

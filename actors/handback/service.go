@@ -282,8 +282,12 @@ func (s *Service) submit(ctx context.Context, who messages.Requester, cmd messag
 
 func (s *Service) planAndStart(ctx context.Context, who messages.Requester, req messages.HandbackRequest) (messages.HandbackReport, error) {
 	report, settings, err := s.plan(ctx, req)
-	if err != nil || req.Action == messages.HandbackPlan || len(report.Refusals) > 0 || len(report.Risks) > 0 && !req.AcceptRisks {
+	if err != nil || req.Action == messages.HandbackPlan {
 		return report, err
+	}
+	report.RefuseMirrored()
+	if len(report.Refusals) > 0 || len(report.Risks) > 0 && !req.AcceptRisks {
+		return report, nil
 	}
 	encoded, err := json.Marshal(settings)
 	if err != nil {

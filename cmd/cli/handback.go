@@ -25,7 +25,8 @@ func handbackCommand() *cobra.Command {
 func handbackPlanCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "plan", Short: "Show what a handback would truncate, copy and change", Args: noArgs,
-		Long:    "Inspect the target and show what a handback would do. Nothing is changed. The exit code is 1 if the handback could not start.",
+		Long: "Inspect the target and show what a handback would do. Nothing is changed. The exit code is 1 if the handback could not start.\n" +
+			"Before a failover, the command tells whether a handback would be possible afterwards.",
 		Example: "  kagami handback plan --target-config target.properties",
 	}
 	request := addHandbackPlanFlags(cmd)

@@ -121,12 +121,15 @@ type Description struct {
 	ControllerProtocol string
 	ReplicationFactor  int // default.replication.factor
 	MinISR             int // the default min.insync.replicas
-	// ClusterAction is true if the user may send the requests of a broker.
-	ClusterAction bool
+	// Denied lists the operations on the cluster that a handback needs and the user lacks. Kafka reveals them only
+	// to a user with DESCRIBE, so for any other it has at least ALTER and CLUSTER_ACTION, and Unsure is set.
+	Denied []kmsg.ACLOperation
+	Unsure bool
 }
 
 // Describe reads the cluster's ID, version and listeners from one broker. It returns [ErrNotKRaft]
-// for a cluster in ZooKeeper mode.
+// for a cluster in ZooKeeper mode. If DESCRIBE_CONFIGS is denied, the result lacks what the broker's
+// configs say, such as the listeners.
 func (c *Cluster) Describe(ctx context.Context) (Description, error) {
 	cluster, err := c.Topics(ctx, []string{})
 	if err != nil {
@@ -136,12 +139,14 @@ func (c *Cluster) Describe(ctx context.Context) (Description, error) {
 		return Description{}, errors.New("the target reports no broker")
 	}
 	id := int32(slices.MinFunc(cluster.Brokers, func(a, b fetch.Broker) int { return cmp.Compare(a.ID, b.ID) }).ID)
+	var d Description
 	configs, err := c.BrokerConfigs(ctx, id)
-	if err != nil {
-		return Description{}, err
+	if err == nil {
+		d, err = parseBrokerConfigs(configs)
 	}
-	d, err := parseBrokerConfigs(configs)
-	if err != nil {
+	if fetch.IsDenied(err) {
+		d.Denied = []kmsg.ACLOperation{kmsg.ACLOperationDescribeConfigs}
+	} else if err != nil {
 		return d, err
 	}
 	versions, err := apiVersions(ctx, c.broker(id))
@@ -162,8 +167,41 @@ func (c *Cluster) Describe(ctx context.Context) (Description, error) {
 	if err != nil {
 		return d, err
 	}
-	d.ClusterID, d.ClusterAction = cluster.ID, resp.ClusterAuthorizedOperations&(1<<kmsg.ACLOperationClusterAction) != 0
+	d.ClusterID, d.Unsure = cluster.ID, resp.ClusterAuthorizedOperations == 0
+	d.Denied = append(d.Denied, missingOperations(resp.ClusterAuthorizedOperations, kmsg.ACLOperationAlter, kmsg.ACLOperationClusterAction)...)
 	return d, codeError("DescribeCluster", resp.ErrorCode, resp.ErrorMessage)
+}
+
+// missingOperations returns the needed operations that a bit field of authorized operations lacks.
+func missingOperations(authorized int32, needed ...kmsg.ACLOperation) []kmsg.ACLOperation {
+	return slices.DeleteFunc(needed, func(op kmsg.ACLOperation) bool { return authorized&(1<<op) != 0 })
+}
+
+// DeniedOnTopics returns, for each operation that a handback needs on an existing topic, the topics on which
+// the user lacks it.
+func (c *Cluster) DeniedOnTopics(ctx context.Context, topics []string) (map[kmsg.ACLOperation][]string, error) {
+	req := kmsg.NewPtrMetadataRequest()
+	req.IncludeTopicAuthorizedOperations, req.Topics = true, []kmsg.MetadataRequestTopic{}
+	for _, name := range topics {
+		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
+	}
+	resp, err := transfer[*kmsg.MetadataResponse](ctx, c.client, req)
+	if err != nil {
+		return nil, err
+	}
+	denied := map[kmsg.ACLOperation][]string{}
+	for _, t := range resp.Topics {
+		authorized := t.AuthorizedOperations
+		if t.ErrorCode == kerr.TopicAuthorizationFailed.Code {
+			authorized = 0
+		} else if t.ErrorCode != 0 {
+			continue
+		}
+		for _, op := range missingOperations(authorized, kmsg.ACLOperationRead, kmsg.ACLOperationAlterConfigs) {
+			denied[op] = append(denied[op], *cmp.Or(t.Topic, new("")))
+		}
+	}
+	return denied, nil
 }
 
 func apiVersions(ctx context.Context, to kmsg.Requestor) (*kmsg.ApiVersionsResponse, error) {

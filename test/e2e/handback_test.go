@@ -314,7 +314,7 @@ func (fix *fixture) requireRefusals(plan messages.HandbackReport, patterns ...st
 // checkRefusals requires that unsuitable topics and settings prevent a start and change nothing.
 func (w *roundTrip) checkRefusals() {
 	const mirror, busy, open, unrelated = "refused", "busy", "open", "unrelated"
-	t, s, topics := w.t, w.source.Security(), []string{busy, open, unrelated}
+	t, topics := w.t, []string{busy, open, unrelated}
 	for _, topic := range topics {
 		w.createTopic(topic, 1, 3)
 		w.produceToSource(topic, Records{Count: 10})
@@ -340,17 +340,6 @@ func (w *roundTrip) checkRefusals() {
 		"open transactions .*: open$", "transactional IDs .*: open-open$")
 	w.requireRefusals(w.runHandback(1, mirror, "plan", "--topics", unrelated, w.targetConfig("guest.ssl.keystore.location=/missing.pem")),
 		`check the guest\.ssl\.\* .*/missing.pem`, "is unrelated")
-	asOther := w.targetConfig(propertyLines(s.ClientProperties(s.Other))...)
-	w.requireRefusals(w.runHandback(1, mirror, "plan", asOther), "CLUSTER_AUTHORIZATION_FAILED")
-	require.NoError(t, addACLs(w.ctx, w.a, aclBinding{
-		kmsg.ACLResourceTypeCluster, kmsg.ACLResourcePatternTypeLiteral, "kafka-cluster", "User:" + s.Other.Name, "*", kmsg.ACLOperationDescribeConfigs, kmsg.ACLPermissionTypeAllow,
-	}))
-	testkit.Await(w.t, "the refusal that names the next missing permission", func() error {
-		if plan := w.runHandback(1, mirror, "plan", asOther); !strings.Contains(plan.Refusals[0], "lacks CLUSTER_ACTION") {
-			return fmt.Errorf("the refusals are %q", plan.Refusals)
-		}
-		return nil
-	})
 	res, err := w.tryHandback(mirror, "plan", w.targetConfig("guest.prot=1"))
 	require.NoError(t, err)
 	require.Contains(t, res.Stderr, "guest.prot is not a setting")

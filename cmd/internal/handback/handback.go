@@ -59,14 +59,19 @@ func (c Command) send(ctx context.Context, action messages.HandbackAction, reque
 	return &Report{HandbackReport: report}, nil
 }
 
-// Plan reports what a handback would do, and fails if the handback could not start.
+// Plan reports what a handback would do, and fails if the handback could not start once the topics have
+// failed over.
 func (c Command) Plan(ctx context.Context, request messages.HandbackRequest) (*Report, error) {
-	c.logf("Inspecting the target...")
-	plan, err := c.send(ctx, messages.HandbackPlan, request)
+	plan, err := c.inspect(ctx, request)
 	if err != nil {
 		return nil, err
 	}
 	return plan, plan.checkPlan(true)
+}
+
+func (c Command) inspect(ctx context.Context, request messages.HandbackRequest) (*Report, error) {
+	c.logf("Inspecting the target...")
+	return c.send(ctx, messages.HandbackPlan, request)
 }
 
 func (r *Report) checkPlan(acceptRisks bool) error {
@@ -142,11 +147,12 @@ func (c Command) awaitCopy(ctx context.Context, r *Report, o StartOptions) (_ *R
 }
 
 func (c Command) startNew(ctx context.Context, request messages.HandbackRequest) (*Report, error) {
-	plan, err := c.Plan(ctx, request)
-	if err == nil {
-		err = plan.checkPlan(request.AcceptRisks)
-	}
+	plan, err := c.inspect(ctx, request)
 	if err != nil {
+		return nil, err
+	}
+	plan.RefuseMirrored()
+	if err := plan.checkPlan(request.AcceptRisks); err != nil {
 		return plan, err
 	}
 	c.logf("%s", plan)

@@ -93,6 +93,8 @@ func TestCommandsSendRequestsUntilTheGoalIsReached(t *testing.T) {
 	}
 	none, down, plan := failure(kerr.ResourceNotFound), response{err: io.EOF}, inPhase("")
 	risky, refused := inPhase("", func(r *response) { r.Risks = []string{"r"} }), inPhase("", func(r *response) { r.Refusals = []string{"r"} })
+	mirrored := inPhase("", func(r *response) { r.Mirrored = []string{"t"} })
+	planOnly := func(c Command, ctx context.Context) (*Report, error) { return c.Plan(ctx, messages.HandbackRequest{}) }
 	preparing, copying, draining := inPhase(messages.HandbackPreparing), inPhase(messages.HandbackCopying), inPhase(messages.HandbackDraining)
 	finished, aborting, aborted := inPhase(messages.HandbackFinished), inPhase(messages.HandbackAborting, withFailedPartition), inPhase(messages.HandbackAborted)
 	previous, failed := inPhase(messages.HandbackAborted, func(r *response) { r.ID = "0" }), inPhase(messages.HandbackCopying, withFailedPartition)
@@ -106,6 +108,8 @@ func TestCommandsSendRequestsUntilTheGoalIsReached(t *testing.T) {
 		"start with risks":      {start(StartOptions{}), []response{none, risky}, "status plan", "--accept-risks"},
 		"start accepting risks": {start(accept), []response{aborted, risky, preparing}, "status plan start", ""},
 		"start refused":         {start(accept), []response{none, refused}, "status plan", "refusals"},
+		"plan before failover":  {planOnly, []response{mirrored}, "plan", ""},
+		"start before failover": {start(accept), []response{none, mirrored}, "status plan", "refusals"},
 		"start refused late":    {start(accept), []response{none, plan, refused}, "status plan start", "refusals"},
 		"start unconfirmed":     {start(accept), []response{none, plan, down}, "status plan start", "may have started"},
 		"start again":           {start(StartOptions{}), []response{copying, copied(300, 300)}, "status", ""},

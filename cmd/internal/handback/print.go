@@ -99,7 +99,25 @@ func (r *Report) String() string {
 	b.list("Notes", r.Notes)
 	b.list("Risks, which start accepts only with --accept-risks", r.Risks)
 	b.list("Refusals, which prevent the handback", r.Refusals)
+	b.list("Not checked until the refusals are resolved", r.NotChecked)
+	if len(r.Mirrored) > 0 && len(r.Refusals) == 0 {
+		r.writeReadiness(&b)
+	}
 	return b.String()
+}
+
+// writeReadiness concludes a plan without refusals whose topics have not all failed over.
+func (r *Report) writeReadiness(b *page) {
+	condition := ""
+	if len(r.Risks) > 0 {
+		condition = ", if you accept the risks"
+	}
+	b.paragraphf("Ready: a handback would be possible after a failover%s.", condition)
+	if len(r.Mirrored) == len(r.Topics) {
+		b.linef("Nothing has failed over, so there is nothing to hand back now. Nothing was changed.")
+		return
+	}
+	b.linef("%d of the topics, such as %s, have not failed over. To hand back the others now, select them with --topics.", len(r.Mirrored), r.Mirrored[0])
 }
 
 // writeDifferences lists every config and ACL that differs, however many there are.
@@ -151,6 +169,9 @@ func (r *Report) writePlan(b *page) {
 	var rows [][]any
 	var truncated, saved, copied int64
 	for _, p := range r.partitionsBy(func(p messages.HandbackProgress) bool { return savedRange(p).size() > 0 }) {
+		if _, mirrored := slices.BinarySearch(r.Mirrored, p.Topic); mirrored {
+			continue // what is truncated and copied depends on the failover
+		}
 		truncate, save, send := offsets{max(p.CopyFrom, p.TargetStart), p.TargetEnd}, savedRange(p), copyRange(p, p.CopyFrom)
 		var quarantined any = save
 		if len(p.EarlierEpochs) > 0 && save.size() > 0 { // the range consists of copies, unless someone has written to the target
@@ -160,7 +181,9 @@ func (r *Report) writePlan(b *page) {
 		rows = append(rows, []any{p.TopicPartition(), truncate, quarantined, send})
 	}
 	b.table("PARTITION TRUNCATED-ON-TARGET QUARANTINED COPIED", rows, rowsMax)
-	b.paragraphf("In total, %d offset(s) are truncated on the target and %d are copied to it.", truncated, copied)
+	if len(rows) > 0 {
+		b.paragraphf("In total, %d offset(s) are truncated on the target and %d are copied to it.", truncated, copied)
+	}
 	if saved > 0 {
 		b.linef("Only the target has %d of the truncated offsets. Kagami first saves those records in its quarantine.", saved)
 	}
