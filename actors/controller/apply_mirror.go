@@ -67,7 +67,33 @@ func (p *plan) createDeclaredMirror(c messages.ApplyMirror, declared map[string]
 	if err := config.CheckApproved(map[string]string{config.MirrorACLBlockedBy: c.Unprivileged}); err != nil {
 		result.Notes = []string{err.Error()}
 	}
+	result.Notes = append(result.Notes, p.describeOverlaps(c, declared)...)
 	return result, nil
+}
+
+// describeOverlaps warns about the mirrors that have the source and some of the topics of a new one, which
+// is what renaming a mirror in the file leads to.
+func (p *plan) describeOverlaps(c messages.ApplyMirror, declared map[string]string) (notes []string) {
+	created := &metadata.Mirror{Name: c.Name, Configs: declared}
+	patterns := messages.EffectiveTopicPatterns(declared)
+	selector, _ := patterns.Compile() // createMirror has checked the patterns
+	for _, other := range p.img.Mirrors() {
+		if !other.SharesSourceWith(created) {
+			continue
+		}
+		hasTopics := slices.ContainsFunc(p.img.TopicsOfMirror(other.Name), func(t *metadata.Topic) bool { return selector.Discovers(t.Name) })
+		hasPatterns := slices.ContainsFunc(messages.ParseList(other.Configs[config.MirrorTopicsInclude]), func(p string) bool { return slices.Contains(patterns.Include, p) })
+		if !hasTopics && !hasPatterns {
+			continue
+		}
+		name := "mirror " + other.Name
+		if c.Unprivileged != "" { // the requester may not be allowed to describe it
+			name = "another mirror"
+		}
+		notes = append(notes, name+" has the same source and some of the same topics. It keeps those that it has, and they fail over only with it. "+
+			"A mirror cannot be renamed; if that was the intention, declare the old name again and delete the new mirror")
+	}
+	return slices.Compact(notes)
 }
 
 func (p *plan) updateDeclaredMirror(m *metadata.Mirror, c messages.ApplyMirror, declared map[string]string) (messages.AppliedMirror, error) {

@@ -158,13 +158,9 @@ func isBehind(m client.MirrorStatus, waived map[string]bool) bool {
 // findUncopied describes the selected source topics that the mirror will not copy until the operator acts.
 func findUncopied(m client.MirrorStatus) (problems []string) {
 	for _, f := range m.Findings {
-		if f.Kind == protection.KindSkipped || f.Kind == protection.KindDenied {
+		if f.Kind == protection.KindSkipped || f.Kind == protection.KindDenied || f.Kind == protection.KindConflict {
 			problems = append(problems, f.String()+"; if it is not needed, leave it out with --topics or kagami retire")
 		}
-	}
-	conflict, _ := protection.Find(m.Findings, protection.KindConflict)
-	for _, topic := range conflict.Topics {
-		problems = append(problems, fmt.Sprintf("topic %s is not mirrored, because a local topic has the same name; leave it out with --topics", topic))
 	}
 	return problems
 }
@@ -189,6 +185,10 @@ func (s *switchover) findUndiscovered(ctx context.Context, m client.MirrorStatus
 		return nil, fmt.Errorf("list the source's topics: %w", err)
 	}
 	mirrored := topicNames(m)
+	for _, f := range slices.Concat(s.others, ofOtherMirrors(m)) {
+		mirrored = append(mirrored, f.Topics...)
+	}
+	slices.Sort(mirrored)
 	for _, topic := range onSource.Names() {
 		if _, ok := slices.BinarySearch(mirrored, topic); !ok && selector.Discovers(topic) && s.patterns.Match(topic) {
 			found = append(found, topic)

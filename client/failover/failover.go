@@ -91,7 +91,11 @@ func begin(ctx context.Context, dst *client.Client, o Options) (*operation, clie
 		return nil, m, err
 	}
 	if unused := client.UnusedPattern([]client.MirrorStatus{m}, patterns); unused != "" || len(m.Topics) == 0 {
-		return nil, m, newError(ErrNoTopics, nil, "mirror %s has no topic that matches %q, so nothing was changed", m.Name, unused)
+		var others []string
+		for _, f := range ofOtherMirrors(m) {
+			others = append(others, f.String())
+		}
+		return nil, m, newError(ErrNoTopics, others, "mirror %s has no topic that matches %q, so nothing was changed%s", m.Name, unused, bulletList(others))
 	}
 	o.Mirror = m.Name
 	if o.Confirm == nil {

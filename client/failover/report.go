@@ -20,6 +20,9 @@ type Report struct {
 	// NotCopied describes the selected source topics and partitions that this cluster lacks altogether,
 	// the records that a start position has left out, and the topics with damaged logs.
 	NotCopied []protection.Finding `json:"notCopied,omitempty"`
+	// OtherMirrors describes the selected topics that were left alone, because they belong to another mirror
+	// of the same source.
+	OtherMirrors []protection.Finding `json:"otherMirrors,omitempty"`
 	// Consistent lists the topics that were rolled back to their consistent point. Inconsistent lists those that
 	// were part of transactions and were not, or not in all partitions, although Options.Latest was not set.
 	Consistent   []string `json:"consistent,omitempty"`
@@ -168,6 +171,12 @@ func (r *Report) addUnknowns(before client.MirrorStatus) {
 			r.NotCopied = append(r.NotCopied, f)
 		}
 	}
+	r.OtherMirrors = ofOtherMirrors(before)
+}
+
+// ofOtherMirrors returns the findings about the selected topics that belong to another mirror of the same source.
+func ofOtherMirrors(m client.MirrorStatus) []protection.Finding {
+	return slices.DeleteFunc(slices.Clone(m.Findings), func(f protection.Finding) bool { return f.Kind != protection.KindOtherMirror })
 }
 
 // addPoints notes which topics have reached the consistent point.

@@ -33,7 +33,7 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 	for _, f := range m.Findings {
 		if f.Kind == protection.KindDeleted {
 			copies = append(copies, f.Topics...)
-		} else if f.Kind.Retirable() && f.Kind != protection.KindStopped {
+		} else if f.Risk && f.Kind.Retirable() && f.Kind != protection.KindStopped {
 			others = append(others, f.Topics...)
 		}
 	}

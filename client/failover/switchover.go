@@ -48,7 +48,8 @@ type switchover struct {
 	allowUnderMinISR bool
 	overtime         func() (end func())
 	src              *kgo.Client
-	configs          map[string]string // the mirror's settings
+	configs          map[string]string    // the mirror's settings
+	others           []protection.Finding // the topics of other mirrors, as of the stop
 	copiesGroup      func(group string) bool
 	clusterID        string   // of the destination
 	canFence         bool     // true if the source is a Kagami cluster, which can be told to reject writes
@@ -112,10 +113,12 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	case err != nil:
 		return nil, fmt.Errorf("%w; the stop may still take effect, so any write fence on the source remains; repeat the command", err)
 	}
+	s.others = ofOtherMirrors(m) // the stop's patterns end these findings
 	if m, err = s.awaitWritable(ctx, m); err != nil {
 		return nil, err
 	}
 	report := s.reviewACLs(ctx, newReport(m, results))
+	report.OtherMirrors = s.others
 	return report, s.finish(ctx, m, idle, o.Reverse, report)
 }
 

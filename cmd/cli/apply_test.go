@@ -80,3 +80,33 @@ func TestDeclaredMirrorThroughRotationFailoverAndRestart(t *testing.T) {
 	require.JSONEq(t, `{"mirror":"m","deleted":true}`, kagami("mirror delete --mirror m --json"))
 	require.Contains(t, kagami("mirror create --source "+b.address), "Created mirror dr\n")
 }
+
+func TestMirrorThatIsRenamedInTheFile(t *testing.T) {
+	t.Parallel()
+	a, b, file := newSite(t), newSite(t), filepath.Join(t.TempDir(), "mirrors.yaml")
+	nodetest.CreateTopic(t, a.cl, "t", 1, 20, nil)
+	apply := func(name, topics string) string {
+		nodetest.WriteFile(t, file, fmt.Sprintf("mirrors:\n  %s:\n    topics: [%s]\n    config:\n      bootstrap.servers: %s\n", name, topics, a.address))
+		return b.kagami(exitOK, "", "apply -f "+file)
+	}
+	require.NotContains(t, apply("old", "t"), "Note")
+	b.kagami(exitOK, "", "status --mirror old --wait 1m")
+	require.Contains(t, apply("new", "t, u, v"), "Note: mirror old has the same source and some of the same topics.")
+	const note = "topic t: copied by mirror old, which has the same source; it fails over only with that mirror, by kagami failover --mirror old"
+	b.awaitStatusText(note)
+	_, status := b.tryKagami("", "status")
+	t.Log(status)
+	b.kagami(exitFailed, "", "failover --mirror new --yes", "nothing was changed", note)
+
+	nodetest.CreateTopic(t, a.cl, "u", 1, 5, nil)
+	awaitDesired(t, b.mirrors, "u", messages.DesiredActive)
+	b.kagami(exitOK, "", "status --wait 1m")
+	require.NotContains(t, b.kagami(exitOK, "", "failover --mirror new --dry-run", "Not part of this mirror: "+note), "Also lost")
+
+	b.kagami(exitOK, "", "failover --mirror old --yes")
+	b.awaitStatusText("topic t: stopped in mirror old")
+	require.NotContains(t, b.kagami(exitOK, "", "failover --mirror new --dry-run", "Not part of this mirror: topic t: stopped in mirror old"), "Also lost")
+	b.kagami(exitOK, "", "mirror start --mirror old --topics t --wait")
+	b.awaitStatusText(note)
+	b.kagami(exitOK, "", "switchover --mirror new --yes", "Not part of this mirror: "+note)
+}

@@ -328,6 +328,9 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 	for _, f := range r.NotCopied {
 		printf(w, "\nAlso lost: %s.\n", escape.OneLine(f.String()))
 	}
+	for _, f := range r.OtherMirrors {
+		printf(w, "\nNot part of this mirror: %s.\n", escape.OneLine(f.String()))
+	}
 	printTopics := func(topics []string, text string) {
 		if len(topics) > 0 {
 			printf(w, "\nNote: %s.\n", protection.Finding{Topics: topics, Text: text})

@@ -8,6 +8,7 @@ import (
 
 	"kagami/fetch"
 	"kagami/internal/protection"
+	"kagami/messages"
 )
 
 type findings map[protection.Kind][]string
@@ -123,4 +124,30 @@ func TestListedTopicThatIsGoneByNowIsNotStarted(t *testing.T) {
 	l, listing := localOf(t, ".*", ""), &Listing{Topics: byName(newSourceTopic("a", idA, 0))}
 	require.Equal(t, []string{"a"}, l.Names(listing))
 	require.Empty(t, l.Plan(Described{Topics: byName(unknownTopic("a")), Listing: listing, Coordinator: true}).Discovered)
+}
+
+func TestTopicOfAnotherMirrorIsReportedWithThatMirror(t *testing.T) {
+	for _, tc := range []struct {
+		mirror   string
+		sourceID messages.TopicID
+		kind     protection.Kind
+		risk     bool
+		text     string
+	}{
+		{"same", idA, protection.KindOtherMirror, false, "kagami failover --mirror same"},
+		{"same.paused", idA, protection.KindOtherMirror, false, "copied by mirror same,"},
+		{"unreached", idA, protection.KindOtherMirror, false, "copied by mirror unreached,"},
+		{"same.stopped", idA, protection.KindOtherMirror, true, "stopped in mirror same,"},
+		{"same", idB, protection.KindConflict, true, "mirror same has the copy of an earlier topic"},
+		{"foreign", idA, protection.KindConflict, true, "mirror foreign has a topic of the same name from another source"},
+		{"foreign.stopped", idB, protection.KindConflict, true, "mirror foreign has a topic of the same name from another source"},
+	} {
+		l := localOf(t, "a", "", imageTopic{name: "a", id: idA, mirror: tc.mirror, epochs: []int32{20}})
+		listing := &Listing{Topics: byName(newSourceTopic("a", tc.sourceID, 0))}
+		found, _ := l.Findings(listing, check(l, listing, nil, false))
+		require.Len(t, found, 1, tc.text)
+		require.Equal(t, []any{tc.kind, tc.risk, []string{"a"}}, []any{found[0].Kind, found[0].Risk, found[0].Topics}, tc.text)
+		require.Contains(t, found[0].Text, tc.text)
+		require.NotContains(t, found[0].GenericText, "mirror "+l.Image.Topic("a").Mirror)
+	}
 }

@@ -71,6 +71,7 @@ type standing int8
 const (
 	startable       standing = iota + 1 // it is selected and does not exist here
 	conflicting                         // a local topic outside the mirror has its name
+	copiedByOther                       // another mirror of the same source copies it
 	replaced                            // it is a new topic with the name of a stopped one
 	skipped                             // the pattern of an earlier stop matches it
 	defaultExcluded                     // only the default exclude pattern matches it
@@ -85,6 +86,8 @@ func (l Local) classify(t fetch.SourceTopic) standing {
 		switch {
 		case local == nil:
 			return startable
+		case local.IsMirrored() && l.isCopyByOther(local, t):
+			return copiedByOther
 		case local.Mirror != l.Mirror:
 			return conflicting // never started automatically, because clients may be using the local topic
 		case !local.IsCopyOf(t.ID):

@@ -36,6 +36,11 @@ func imageOf(t *testing.T, topics ...imageTopic) *metadata.Image {
 	servers := "a:9092"
 	records := []metadata.Record{
 		&wire.ConfigRecord{ResourceType: int8(messages.ResourceClusterMirror), ResourceName: "m", Name: "bootstrap.servers", Value: &servers},
+		metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "mirror.source.cluster.id", new("A")),
+		metadata.ConfigRecord(messages.ResourceClusterMirror, "same", "mirror.source.cluster.id", new("A")),
+		metadata.ConfigRecord(messages.ResourceClusterMirror, "unreached", "bootstrap.servers", new("a2:9092,a:9092")),
+		metadata.ConfigRecord(messages.ResourceClusterMirror, "foreign", "mirror.source.cluster.id", new("X")),
+		metadata.ConfigRecord(messages.ResourceClusterMirror, "foreign", "bootstrap.servers", &servers),
 	}
 	for _, topic := range topics {
 		records = append(records, &wire.TopicRecord{Name: topic.name, TopicID: topic.id, CreatedAt: -1})

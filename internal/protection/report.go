@@ -31,6 +31,7 @@ const (
 	KindStopped           Kind = "stopped"              // mirroring was stopped, and the topic is not retired
 	KindSkipped           Kind = "skipped"              // a source topic is not started, because an earlier stop's pattern matches it
 	KindConflict          Kind = "conflict"             // a different local topic has a source topic's name
+	KindOtherMirror       Kind = "other-mirror"         // a selected topic belongs to another mirror of the same source; a risk if it is stopped there
 	KindDenied            Kind = "denied"               // the source denies all access to a selected topic
 	KindNotStarted        Kind = "not-started"          // a selected source topic could not be created here
 	KindMissingPartitions Kind = "missing-partitions"   // a source topic has partitions that could not be created here
@@ -65,7 +66,7 @@ func (k Kind) AffectsWork() bool {
 
 // Retirable reports whether "kagami retire" resolves findings of this kind.
 func (k Kind) Retirable() bool {
-	return k == KindDeleted || k.NotCopied() && k != KindMissingPartitions
+	return k == KindDeleted || k == KindOtherMirror || k.NotCopied() && k != KindMissingPartitions
 }
 
 // Finding is a risk or a note that the partitions' leaders cannot report, such as a source topic

@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -109,6 +110,16 @@ func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
 	}
 	t.Stop = messages.TopicStop{At: r.AtMs, Retired: r.Retired, Consistent: r.Consistent}
 	return nil
+}
+
+// SharesSourceWith reports whether two mirrors copy from the same cluster. Until both have reached their
+// sources, only a common address tells.
+func (m *Mirror) SharesSourceWith(other *Mirror) bool {
+	if ours, theirs := m.Configs[config.MirrorSourceClusterID], other.Configs[config.MirrorSourceClusterID]; ours != "" && theirs != "" {
+		return ours == theirs
+	}
+	theirs := messages.ParseList(other.Configs[config.BootstrapServers])
+	return slices.ContainsFunc(messages.ParseList(m.Configs[config.BootstrapServers]), func(address string) bool { return slices.Contains(theirs, address) })
 }
 
 // MirrorState is what is stored about a mirror apart from its configs.

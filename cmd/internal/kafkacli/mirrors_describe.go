@@ -57,10 +57,10 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 	}
 	var rows []partitionRow
 	for _, name := range d.Names() {
-		conflict, _ := protection.Find(cmp.Or(d.Mirrors[name].Report, &protection.Report{}).Findings, protection.KindConflict)
-		if conflicts := conflict.Topics; len(conflicts) > 0 {
-			t.errf("Warning: conflict in mirror %s: %d source topic(s) are not mirrored because local topics have the same names: [%s]. "+
-				"Exclude them, or start them by name if the local topics are stale copies.\n", name, len(conflicts), strings.Join(conflicts, ", "))
+		for _, f := range cmp.Or(d.Mirrors[name].Report, &protection.Report{}).Findings {
+			if f.Kind == protection.KindConflict && len(f.Topics) > 0 {
+				t.errf("Warning: conflict in mirror %s: %d source topic(s) [%s] are %s.\n", name, len(f.Topics), strings.Join(f.Topics, ", "), f.Text)
+			}
 		}
 		for _, p := range d.Mirrors[name].Partitions {
 			if !*t.failed || p.State == messages.StateFailed.String() {

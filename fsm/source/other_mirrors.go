@@ -1,0 +1,63 @@
+package source
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"kagami/fetch"
+	"kagami/internal/protection"
+	"kagami/persistence/metadata"
+)
+
+// sharesSource reports whether the named mirror is another mirror of the same source.
+func (l Local) sharesSource(mirror string) bool {
+	other := l.Image.Mirror(mirror)
+	return other != nil && mirror != l.Mirror && other.SharesSourceWith(l.Image.Mirror(l.Mirror))
+}
+
+// isCopyByOther reports whether another mirror has made local as a copy of t. The topic ID alone does not
+// tell, because all clusters of a chain share it.
+func (l Local) isCopyByOther(local *metadata.Topic, t fetch.SourceTopic) bool {
+	return l.sharesSource(local.Mirror) && local.IsCopyOf(t.ID)
+}
+
+// takenNames describes the selected topics of a listing whose names are in use here, with one finding for
+// each owner and reason.
+func (l Local) takenNames(listing *Listing, topics []string) (found []protection.Finding) {
+	byText := map[string]protection.Finding{}
+	for _, name := range topics {
+		f := l.takenName(listing.Topics[name])
+		f.Topics = append(byText[f.Text].Topics, name)
+		byText[f.Text] = f
+	}
+	for _, text := range slices.Sorted(maps.Keys(byText)) {
+		found = append(found, byText[text])
+	}
+	return found
+}
+
+// takenName returns the finding about one such topic, without its name.
+func (l Local) takenName(t fetch.SourceTopic) protection.Finding {
+	local := l.Image.Topic(t.Name)
+	f := protection.Finding{Kind: protection.KindConflict, Risk: true}
+	var format string // takes the name of the other mirror
+	switch {
+	case local.Mirror == "" || local.Mirror == l.Mirror:
+		f.Text = "not mirrored, because a local topic has the same name; if applications use the local topic, exclude it, and if it is a stale copy, start it by name"
+		return f
+	case !l.sharesSource(local.Mirror):
+		format = "not mirrored, because mirror %s has a topic of the same name from another source; exclude it, or mirror this source into another cluster"
+	case !local.IsCopyOf(t.ID):
+		format = "not mirrored, because mirror %s has the copy of an earlier topic of the same name; exclude it, or delete that copy"
+	case local.IsMirrored():
+		f.Kind, f.Risk = protection.KindOtherMirror, false
+		format = "copied by mirror %[1]s, which has the same source; it fails over only with that mirror, by kagami failover --mirror %[1]s"
+	default:
+		f.Kind = protection.KindOtherMirror
+		format = "stopped in mirror %[1]s, which has the same source, so it is writable here and no longer copied; exclude it from this mirror, or copy it again with kagami mirror start --mirror %[1]s"
+	}
+	// The reader may not be allowed to describe the other mirror.
+	f.Text, f.GenericText = fmt.Sprintf(format, local.Mirror), fmt.Sprintf(format, "(hidden)")
+	return f
+}
