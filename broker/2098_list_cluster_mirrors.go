@@ -38,12 +38,18 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 		if !s.allowed(r, OpDescribe, KindClusterMirror, m.Name) {
 			continue
 		}
-		resp.Mirrors = append(resp.Mirrors, wire.ListClusterMirrorsResponseListedMirror{
+		listed := wire.ListClusterMirrorsResponseListedMirror{
 			MirrorName:      m.Name,
 			SourceBootstrap: m.Configs[config.BootstrapServers],
 			SourceClusterID: m.Configs[config.MirrorSourceClusterID],
 			TopicCount:      counts[m.Name],
-		})
+		}
+		if len(m.History) > 0 && s.allowed(r, OpDescribeConfigs, KindClusterMirror, m.Name) {
+			for _, h := range m.History {
+				listed.PatternHistory = append(listed.PatternHistory, wire.ListClusterMirrorsResponsePatternRequest{Pattern: h.Pattern, Stop: h.Stop, WasIncluded: h.WasIncluded})
+			}
+		}
+		resp.Mirrors = append(resp.Mirrors, listed)
 	}
 	return respond(resp)
 }

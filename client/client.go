@@ -199,6 +199,25 @@ func (c *Client) ListClusterMirrors(ctx context.Context) ([]ListedMirror, error)
 	return out, nil
 }
 
+// MirrorPatterns returns the patterns that select a mirror's topics. configs is the result of
+// [Client.MirrorConfigs], which does not tell the patterns of stop requests from other excluded ones.
+func (c *Client) MirrorPatterns(ctx context.Context, mirror string, configs map[string]string) (messages.TopicPatterns, error) {
+	resp, err := c.list(ctx, nil)
+	if err != nil {
+		return messages.TopicPatterns{}, err
+	}
+	var history []messages.PatternRequest
+	for _, m := range resp.Mirrors {
+		if m.MirrorName != mirror {
+			continue
+		}
+		for _, h := range m.PatternHistory {
+			history = append(history, messages.PatternRequest{Pattern: h.Pattern, Stop: h.Stop, WasIncluded: h.WasIncluded})
+		}
+	}
+	return messages.EffectiveTopicPatterns(configs, history), nil
+}
+
 // ListedTopic is what a cluster stores about the mirroring of a topic, apart from its configs.
 type ListedTopic struct {
 	Retired    bool // the topic is stopped and no longer expected to follow the source

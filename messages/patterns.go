@@ -11,7 +11,6 @@ import (
 const (
 	MirrorTopicsIncludeConfig  = "mirror.topics.include"
 	MirrorTopicsExcludeConfig  = "mirror.topics.exclude"
-	MirrorTopicsHistoryConfig  = "mirror.topics.history"
 	MirrorTopicsExcludeDefault = "__.*"
 )
 
@@ -128,32 +127,28 @@ type TopicPatterns struct {
 	Include []string
 	Exclude []string
 	// History lists, oldest first, the patterns of stop requests and of the start requests that
-	// followed them, each after a prefix such as markStart. Topic discovery, the periodic search for
-	// new source topics, skips a topic if the newest entry that matches it comes from a stop request.
-	// An explicit start request can still start that topic.
-	History []string
+	// followed them. Topic discovery, the periodic search for new source topics, skips a topic if the
+	// newest entry that matches it comes from a stop request. An explicit start request can still start
+	// that topic.
+	History []PatternRequest
 }
 
-// The prefixes of the entries of TopicPatterns.History.
-const (
-	markStart        = "+"
-	markStop         = "-"
-	markStopIncluded = "~" // the stop took the pattern from the include list
-)
+// PatternRequest is a pattern that a start or stop request has added to a mirror.
+type PatternRequest struct {
+	Pattern     string
+	Stop        bool
+	WasIncluded bool // the stop took the pattern from the include list
+}
 
-func isStopEntry(entry string) bool { return entry[:1] != markStart }
-
-// EffectiveTopicPatterns reads the include, exclude and history lists from a mirror's configs. If
-// mirror.topics.exclude is unset, the default exclude list applies. If it is set but empty, nothing
-// is excluded.
-func EffectiveTopicPatterns(configs map[string]string) TopicPatterns {
+// EffectiveTopicPatterns combines the include and exclude lists in a mirror's configs with its history,
+// which is nil for a mirror that does not exist yet. If mirror.topics.exclude is unset, the default
+// exclude list applies. If it is set but empty, nothing is excluded.
+func EffectiveTopicPatterns(configs map[string]string, history []PatternRequest) TopicPatterns {
 	exclude, ok := configs[MirrorTopicsExcludeConfig]
 	if !ok {
 		exclude = MirrorTopicsExcludeDefault
 	}
-	return TopicPatterns{
-		Include: ParseList(configs[MirrorTopicsIncludeConfig]), Exclude: ParseList(exclude), History: ParseList(configs[MirrorTopicsHistoryConfig]),
-	}.withPrunedHistory()
+	return TopicPatterns{Include: ParseList(configs[MirrorTopicsIncludeConfig]), Exclude: ParseList(exclude), History: history}.withPrunedHistory()
 }
 
 // Start returns t as updated by a start request. Each pattern in the include argument is added to
@@ -162,7 +157,7 @@ func EffectiveTopicPatterns(configs map[string]string) TopicPatterns {
 func (t TopicPatterns) Start(include, exclude []string) TopicPatterns {
 	out := t.movePatterns(include, true).movePatterns(exclude, false)
 	for _, p := range include {
-		out.History = append(out.History, markStart+p)
+		out.History = append(out.History, PatternRequest{Pattern: p})
 	}
 	return out.withPrunedHistory()
 }
@@ -183,12 +178,9 @@ func (t TopicPatterns) StartSelector(include, exclude []string) (TopicSelector, 
 func (t TopicPatterns) Stop(patterns []string) TopicPatterns {
 	out, configured := t.movePatterns(patterns, false), t.configuredExcludes()
 	for _, p := range patterns {
-		switch {
-		case slices.Contains(configured, p):
-		case slices.Contains(t.Include, p) || slices.Contains(t.History, markStopIncluded+p):
-			out.History = append(out.History, markStopIncluded+p)
-		default:
-			out.History = append(out.History, markStop+p)
+		if !slices.Contains(configured, p) {
+			included := slices.Contains(t.Include, p) || slices.Contains(t.History, PatternRequest{Pattern: p, Stop: true, WasIncluded: true})
+			out.History = append(out.History, PatternRequest{Pattern: p, Stop: true, WasIncluded: included})
 		}
 	}
 	return out.withPrunedHistory()
@@ -205,12 +197,12 @@ func (t TopicPatterns) Retire(patterns []string) TopicPatterns {
 // stopped topics are not affected, because discovery never starts a topic that exists.
 func (t TopicPatterns) Restart(topics []string) TopicPatterns {
 	for _, entry := range t.History {
-		p := entry[1:]
-		if re, err := compilePattern(p); err != nil || !isStopEntry(entry) || !slices.ContainsFunc(topics, re.MatchString) {
+		p := entry.Pattern
+		if re, err := compilePattern(p); err != nil || !entry.Stop || !slices.ContainsFunc(topics, re.MatchString) {
 			continue
 		}
 		t.Exclude = slices.DeleteFunc(slices.Clone(t.Exclude), func(o string) bool { return o == p })
-		if entry[:1] == markStopIncluded && !slices.Contains(t.Include, p) {
+		if entry.WasIncluded && !slices.Contains(t.Include, p) {
 			t.Include = append(slices.Clip(t.Include), p)
 		}
 	}
@@ -233,13 +225,7 @@ func (t TopicPatterns) Declare(declared TopicPatterns, lastExclude []string) (ou
 	}))
 	// A restart of the stopped topics restores the include patterns that are declared now.
 	for _, entry := range t.History {
-		switch p := entry[1:]; {
-		case !isStopEntry(entry):
-		case !slices.Contains(declared.Include, p):
-			entry = markStop + p
-		case !slices.Contains(out.Include, p):
-			entry = markStopIncluded + p
-		}
+		entry.WasIncluded = entry.Stop && slices.Contains(declared.Include, entry.Pattern) && (entry.WasIncluded || !slices.Contains(out.Include, entry.Pattern))
 		out.History = append(out.History, entry)
 	}
 	return out.withPrunedHistory(), kept
@@ -255,8 +241,8 @@ func reorderLike(old, items []string) []string {
 func (t TopicPatterns) Declared() TopicPatterns {
 	out := TopicPatterns{Include: slices.Clone(t.Include), Exclude: t.configuredExcludes()}
 	for _, entry := range t.History {
-		if p, ok := strings.CutPrefix(entry, markStopIncluded); ok && !slices.Contains(out.Include, p) {
-			out.Include = append(out.Include, p)
+		if entry.WasIncluded && !slices.Contains(out.Include, entry.Pattern) {
+			out.Include = append(out.Include, entry.Pattern)
 		}
 	}
 	return out
@@ -265,18 +251,18 @@ func (t TopicPatterns) Declared() TopicPatterns {
 // configuredExcludes returns the exclude patterns other than those added by stop requests.
 func (t TopicPatterns) configuredExcludes() []string {
 	return slices.DeleteFunc(slices.Clone(t.Exclude), func(p string) bool {
-		return slices.Contains(t.History, markStop+p) || slices.Contains(t.History, markStopIncluded+p)
+		return slices.ContainsFunc(t.History, func(entry PatternRequest) bool { return entry.Stop && entry.Pattern == p })
 	})
 }
 
-// withPrunedHistory returns t without the History entries that have no effect: those whose pattern
-// is no longer in Include or Exclude, and start entries that no stop entry precedes.
+// withPrunedHistory returns t without the History entries that have no effect: repeated ones, those whose
+// pattern is no longer in Include or Exclude, and start entries that no stop entry precedes.
 func (t TopicPatterns) withPrunedHistory() TopicPatterns {
 	history := t.History
 	t.History = nil
 	for _, entry := range history {
-		stop := isStopEntry(entry)
-		if stop && slices.Contains(t.Exclude, entry[1:]) || !stop && len(t.History) > 0 && slices.Contains(t.Include, entry[1:]) {
+		effective := entry.Stop && slices.Contains(t.Exclude, entry.Pattern) || !entry.Stop && len(t.History) > 0 && slices.Contains(t.Include, entry.Pattern)
+		if effective && !slices.Contains(t.History, entry) {
 			t.History = append(t.History, entry)
 		}
 	}
@@ -285,7 +271,7 @@ func (t TopicPatterns) withPrunedHistory() TopicPatterns {
 
 func (t TopicPatterns) movePatterns(patterns []string, toInclude bool) TopicPatterns {
 	out := TopicPatterns{Include: slices.Clone(t.Include), Exclude: slices.Clone(t.Exclude)}
-	out.History = slices.DeleteFunc(slices.Clone(t.History), func(entry string) bool { return slices.Contains(patterns, entry[1:]) })
+	out.History = slices.DeleteFunc(slices.Clone(t.History), func(entry PatternRequest) bool { return slices.Contains(patterns, entry.Pattern) })
 	to, from := &out.Exclude, &out.Include
 	if toInclude {
 		to, from = from, to
@@ -311,11 +297,11 @@ func (t TopicPatterns) Compile() (TopicSelector, error) {
 	}
 	s := TopicSelector{Include: include, Exclude: exclude}
 	for _, entry := range slices.Backward(t.History) {
-		re, err := compilePattern(entry[1:])
+		re, err := compilePattern(entry.Pattern)
 		if err != nil {
 			return TopicSelector{}, err
 		}
-		s.history = append(s.history, requestPattern{re: re, stop: isStopEntry(entry), included: entry[:1] == markStopIncluded})
+		s.history = append(s.history, requestPattern{entry, re})
 	}
 	return s, nil
 }
@@ -329,9 +315,8 @@ type TopicSelector struct {
 }
 
 type requestPattern struct {
-	re       *regexp.Regexp
-	stop     bool
-	included bool // the stop took the pattern from the include list
+	PatternRequest
+	re *regexp.Regexp
 }
 
 // Excludes reports whether topic matches both an include and an exclude pattern. It returns false
@@ -349,7 +334,7 @@ func (s TopicSelector) Discovers(topic string) bool {
 	}
 	for _, p := range s.history {
 		if p.re.MatchString(topic) {
-			return !p.stop
+			return !p.Stop
 		}
 	}
 	return true
@@ -358,7 +343,7 @@ func (s TopicSelector) Discovers(topic string) bool {
 // SkipsAfterStop reports whether only the pattern of an earlier stop request keeps the search for new
 // source topics from starting topic.
 func (s TopicSelector) SkipsAfterStop(topic string) bool {
-	included := s.Include.Match(topic) || slices.ContainsFunc(s.history, func(p requestPattern) bool { return p.included && p.re.MatchString(topic) })
+	included := s.Include.Match(topic) || slices.ContainsFunc(s.history, func(p requestPattern) bool { return p.WasIncluded && p.re.MatchString(topic) })
 	return included && !s.Exclude.Match(topic) && !IsInternalTopic(topic) && !s.Discovers(topic)
 }
 

@@ -68,9 +68,9 @@ func TestStartAndStopMovePatternsBetweenLists(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			got := tt.edit(EffectiveTopicPatterns(tt.start))
+			got := tt.edit(EffectiveTopicPatterns(tt.start, nil))
 			if !slices.Equal(got.Include, tt.want.Include) || !slices.Equal(got.Exclude, tt.want.Exclude) {
-				t.Fatalf("got %q", got)
+				t.Fatalf("got %v", got)
 			}
 		})
 	}
@@ -92,7 +92,7 @@ func TestDiscoverySkipsExcludedAndInternalTopics(t *testing.T) {
 }
 
 func TestStartOverridesEarlierStop(t *testing.T) {
-	l := EffectiveTopicPatterns(nil).Start([]string{"orders-.*", "pay"}, []string{"orders-secret"})
+	l := EffectiveTopicPatterns(nil, nil).Start([]string{"orders-.*", "pay"}, []string{"orders-secret"})
 	l = l.Stop([]string{".*", "orders-secret"}).Start([]string{"orders-.*"}, nil).Stop([]string{"orders-us"})
 	s, err := l.Compile()
 	if err != nil {
@@ -118,7 +118,7 @@ func TestRestartUndoesTheStopOfItsTopics(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			l := EffectiveTopicPatterns(nil).Start(ParseList(tt.include), []string{"orders-secret"})
+			l := EffectiveTopicPatterns(nil, nil).Start(ParseList(tt.include), []string{"orders-secret"})
 			s, err := l.Stop(ParseList(tt.stop)).Stop(ParseList(tt.stop)).Restart([]string{"orders"}).Compile()
 			if err != nil {
 				t.Fatal(err)

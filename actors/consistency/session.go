@@ -118,7 +118,7 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 		return roleInterval
 	}
 	s.rounds = s.Mirrors.Rounds(s.mirror)
-	s.selector, _ = messages.EffectiveTopicPatterns(mi.Configs).Compile() // the controller stores only valid patterns
+	s.selector, _ = mi.Patterns().Compile() // the controller stores only valid patterns
 	s.findChained()
 	s.findReplaced()
 	s.findUndecided()

@@ -75,7 +75,7 @@ func (p *plan) createDeclaredMirror(c messages.ApplyMirror, declared map[string]
 // is what renaming a mirror in the file leads to.
 func (p *plan) describeOverlaps(c messages.ApplyMirror, declared map[string]string) (notes []string) {
 	created := &metadata.Mirror{Name: c.Name, Configs: declared}
-	patterns := messages.EffectiveTopicPatterns(declared)
+	patterns := messages.EffectiveTopicPatterns(declared, nil)
 	selector, _ := patterns.Compile() // createMirror has checked the patterns
 	for _, other := range p.img.Mirrors() {
 		if !other.SharesSourceWith(created) {
@@ -111,7 +111,7 @@ func (p *plan) updateDeclaredMirror(m *metadata.Mirror, c messages.ApplyMirror, 
 		merge.keepMovedSource()
 		merge.keepRecords()
 	}
-	patterns := merge.mergePatterns()
+	patterns := merge.mergePatterns(m.Patterns())
 
 	r, updated, err := p.changeConfigs(messages.ResourceChange{Type: messages.ResourceClusterMirror, Name: m.Name, Changes: merge.changes(m.Configs)},
 		messages.AlterConfigs{Unprivileged: c.Unprivileged})
@@ -122,10 +122,8 @@ func (p *plan) updateDeclaredMirror(m *metadata.Mirror, c messages.ApplyMirror, 
 	if id := stored[config.MirrorSourceClusterID]; inUse && id != "" {
 		updated[config.MirrorSourceClusterID] = id
 	}
-	if _, ok := stored[config.MirrorTopicsHistory]; ok {
-		updated[config.MirrorTopicsHistory] = messages.FormatList(patterns.History)
-	}
 	p.addConfigRecords(messages.ResourceClusterMirror, m.Name, r.valuesBeforeChange(), updated)
+	p.storePatternHistory(m, patterns.History)
 	p.storeDeclaration(m.Name, m.State, declared)
 
 	result := messages.AppliedMirror{Changes: diffMirrorConfigs(r.valuesBeforeChange(), updated), Notes: merge.notes}
@@ -144,7 +142,7 @@ func isMirrorSecret(key string) bool { return config.Mirror().Lookup(key).Sensit
 
 // storeDeclaration adds the declaration to the mirror's state, unless that already has it.
 func (p *plan) storeDeclaration(mirror string, state metadata.MirrorState, declared map[string]string) {
-	next := metadata.Declaration{Source: messages.ParseList(declared[config.BootstrapServers]), Exclude: messages.EffectiveTopicPatterns(declared).Exclude}
+	next := metadata.Declaration{Source: messages.ParseList(declared[config.BootstrapServers]), Exclude: messages.EffectiveTopicPatterns(declared, nil).Exclude}
 	if last := state.Declared; last == nil || !slices.Equal(last.Source, next.Source) || !slices.Equal(last.Exclude, next.Exclude) {
 		state.Declared = &next
 		p.addRecords(metadata.MirrorStateRecord(mirror, state))
@@ -221,9 +219,8 @@ func (d *declarationMerge) keepRecords() {
 }
 
 // mergePatterns sets and returns the topic patterns.
-func (d *declarationMerge) mergePatterns() messages.TopicPatterns {
-	stored := messages.EffectiveTopicPatterns(d.stored)
-	merged, kept := stored.Declare(messages.EffectiveTopicPatterns(d.wanted), d.last.Exclude)
+func (d *declarationMerge) mergePatterns(stored messages.TopicPatterns) messages.TopicPatterns {
+	merged, kept := stored.Declare(messages.EffectiveTopicPatterns(d.wanted, nil), d.last.Exclude)
 	d.kept[config.MirrorTopicsInclude] = d.kept[config.MirrorTopicsInclude] || slices.Equal(stored.Include, merged.Include)
 	d.kept[config.MirrorTopicsExclude] = d.kept[config.MirrorTopicsExclude] || slices.Equal(stored.Exclude, merged.Exclude)
 	d.wanted[config.MirrorTopicsInclude], d.wanted[config.MirrorTopicsExclude] = messages.FormatList(merged.Include), messages.FormatList(merged.Exclude)

@@ -35,7 +35,7 @@ func (f *fixture) mustApply(c messages.ApplyMirror) *messages.AppliedMirror {
 
 func (f *fixture) discovers(topic string) bool {
 	f.t.Helper()
-	selector, err := messages.EffectiveTopicPatterns(f.img.Mirror("m").Configs).Compile()
+	selector, err := f.img.Mirror("m").Patterns().Compile()
 	require.NoError(f.t, err)
 	return selector.Discovers(topic)
 }

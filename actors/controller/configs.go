@@ -59,6 +59,11 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 	if c.Type == messages.ResourceTopic && cmd.Internal {
 		p.storeConfigSync(c)
 	}
+	if c.Type == messages.ResourceClusterMirror {
+		// Forget the requests whose patterns this change has removed from the include and exclude lists.
+		m := p.img.Mirror(c.Name)
+		p.storePatternHistory(m, messages.EffectiveTopicPatterns(updated, m.History).History)
+	}
 	return nil
 }
 
@@ -89,11 +94,6 @@ func (p *plan) changeConfigs(c messages.ResourceChange, cmd messages.AlterConfig
 			return r, nil, err
 		}
 		clearSourceIDIfConnectionChanged(r.old, updated)
-		// mirror.topics.history lists the patterns of earlier start and stop requests. Drop the
-		// patterns that this change has removed from the mirror's include and exclude lists.
-		if _, ok := updated[config.MirrorTopicsHistory]; ok {
-			updated[config.MirrorTopicsHistory] = messages.FormatList(messages.EffectiveTopicPatterns(updated).History)
-		}
 	}
 	if c.Type == messages.ResourceTopic && updated[config.MirrorWriteFence] != r.old[config.MirrorWriteFence] {
 		// A handback relies on the fence to keep the two clusters from both accepting writes.

@@ -156,5 +156,5 @@ func (p *plan) mirrorBack(h messages.Handback, lastEpochs map[string]messages.Ep
 		p.setStart(local.ID, start)
 		desired.set(t.Name, messages.DesiredActive)
 	}
-	return p.storePatterns(m, messages.EffectiveTopicPatterns(m.Configs).Restart(names))
+	return p.storePatterns(m, m.Patterns().Restart(names))
 }

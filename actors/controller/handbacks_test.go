@@ -75,7 +75,7 @@ func TestFinishedHandbackMirrorsAgainAndForgetsItsCredentials(t *testing.T) {
 		require.Equal(t, messages.DesiredActive, f.img.Topic("a").Desired)
 		require.Empty(t, f.img.Topic("a").Handback)
 		require.NotContains(t, f.img.Mirror("m").Configs, config.MirrorHandbackConfig)
-		selector, err := messages.EffectiveTopicPatterns(f.img.Mirror("m").Configs).Compile()
+		selector, err := f.img.Mirror("m").Patterns().Compile()
 		require.NoError(t, err)
 		require.True(t, selector.Discovers("new"), "discovery resumes even if a topic stays failed over")
 	}

@@ -120,7 +120,7 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 	if err != nil {
 		return err
 	}
-	patterns := messages.EffectiveTopicPatterns(m.Configs).Start(c.Include, c.Exclude)
+	patterns := m.Patterns().Start(c.Include, c.Exclude)
 	if _, err := messages.CompilePatterns(slices.Concat(c.Include, c.Exclude)); err != nil {
 		return err
 	}
@@ -227,14 +227,13 @@ func (p *plan) updateTopicConfig(topic, key, value string) {
 
 // storePatterns adds the records that change the mirror's topic patterns to updated.
 func (p *plan) storePatterns(m *metadata.Mirror, updated messages.TopicPatterns) error {
-	old := messages.EffectiveTopicPatterns(m.Configs)
+	old := m.Patterns()
 	for _, l := range []struct {
 		key       string
 		old, list []string
 	}{
 		{config.MirrorTopicsInclude, old.Include, updated.Include},
 		{config.MirrorTopicsExclude, old.Exclude, updated.Exclude},
-		{config.MirrorTopicsHistory, old.History, updated.History},
 	} {
 		if slices.Equal(l.old, l.list) {
 			continue
@@ -245,7 +244,14 @@ func (p *plan) storePatterns(m *metadata.Mirror, updated messages.TopicPatterns)
 		}
 		p.setConfig(messages.ResourceClusterMirror, m.Name, l.key, &value)
 	}
+	p.storePatternHistory(m, updated.History)
 	return nil
+}
+
+func (p *plan) storePatternHistory(m *metadata.Mirror, history []messages.PatternRequest) {
+	if !slices.Equal(m.History, history) {
+		p.addRecords(metadata.PatternHistoryRecord(m.Name, history))
+	}
 }
 
 // desiredStates changes the desired state of topics, which is stored in their mirror.name config.
@@ -352,12 +358,12 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 		return err
 	}
 	if c.Retire {
-		if err := p.storePatterns(m, messages.EffectiveTopicPatterns(m.Configs).Retire(c.Patterns)); err != nil {
+		if err := p.storePatterns(m, m.Patterns().Retire(c.Patterns)); err != nil {
 			return err
 		}
 	} else {
 		before := len(p.records)
-		if p.storePatterns(m, messages.EffectiveTopicPatterns(m.Configs).Stop(c.Patterns)) != nil {
+		if p.storePatterns(m, m.Patterns().Stop(c.Patterns)) != nil {
 			// A full pattern list must not prevent a failover. Discovery never restarts a stopped topic, so
 			// the only effect is that new source topics are still mirrored.
 			p.records = p.records[:before]

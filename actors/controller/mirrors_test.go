@@ -84,7 +84,7 @@ func TestCreateMirrorValidatesConfigs(t *testing.T) {
 		{"unknown key", set("bootstrap.servers", "h:1", "nope", "1"), `"nope"`},
 		{"bad value", set("bootstrap.servers", "h:1", "security.protocol", "TLS"), "security.protocol"},
 		{"all faults at once", set("bootstrap.servers", "h", "mirror.topics.include", "("), "mirror.topics.include"},
-		{"read-only key", set("bootstrap.servers", "h:1", "mirror.topics.history", "x"), "mirror.topics.history"},
+		{"read-only key", set("bootstrap.servers", "h:1", "mirror.acl.blocked.by", "x"), "mirror.acl.blocked.by"},
 		{"BKS", set("bootstrap.servers", "h:1", "ssl.truststore.type", "BKS"), "ssl.truststore.type"},
 		{"inline certificates with the default store type", set("bootstrap.servers", "h:1", "security.protocol", "SSL", "ssl.truststore.certificates", "x"), "PEM"},
 		{"SASL without credentials", set("bootstrap.servers", "h:1", "security.protocol", "SASL_SSL"), "sasl.jaas.config"},

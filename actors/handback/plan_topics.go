@@ -170,7 +170,7 @@ func (p *planner) mirrorsBack(t *metadata.Topic) bool {
 	configs := p.image.Mirror(p.req.Mirror).Configs
 	address := p.given[config.BootstrapServers]
 	isSource := configs[config.MirrorSourceClusterID] == p.report.TargetClusterID || address == "" || address == configs[config.BootstrapServers]
-	selector, err := messages.EffectiveTopicPatterns(configs).Compile()
+	selector, err := p.image.Mirror(p.req.Mirror).Patterns().Compile()
 	return err == nil && isSource && (t.Mirror == p.req.Mirror || t.Mirror == "") && !selector.Exclude.Match(t.Name)
 }
 

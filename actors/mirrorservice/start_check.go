@@ -282,7 +282,7 @@ func (n *Node) selectTopics(ctx context.Context, image *metadata.Image, cmd mess
 	if m == nil {
 		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, cmd.Mirror)
 	}
-	selector, err := messages.EffectiveTopicPatterns(m.Configs).StartSelector(cmd.Include, cmd.Exclude)
+	selector, err := m.Patterns().StartSelector(cmd.Include, cmd.Exclude)
 	if err != nil {
 		return nil, err
 	}

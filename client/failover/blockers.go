@@ -176,7 +176,7 @@ func coveredSince(m client.MirrorStatus, idle time.Duration) bool {
 // findUndiscovered returns the source topics that match both the mirror's and the switchover's
 // topic patterns, but that the mirror has not started to copy yet.
 func (s *switchover) findUndiscovered(ctx context.Context, m client.MirrorStatus) (found []string, _ error) {
-	selector, err := messages.EffectiveTopicPatterns(s.configs).Compile()
+	selector, err := s.selection.Compile()
 	if err != nil {
 		return nil, err
 	}

@@ -267,7 +267,7 @@ func discardUnusable(ctx context.Context, src *client.Client, name string) (stri
 // if they would also select one of the local topics that has not moved.
 func (s *switchover) reverseSelection(moved []string, local kadm.TopicDetails) (client.StartOptions, error) {
 	start := client.StartOptions{IncludePatterns: s.Topics, TopicMetadata: map[string]client.TopicMetadata{}}
-	stored := messages.EffectiveTopicPatterns(s.configs)
+	stored := s.selection
 	if slices.Equal(s.Topics, []string{".*"}) && len(stored.Include) > 0 {
 		start.IncludePatterns = stored.Include
 	}

@@ -48,8 +48,9 @@ type switchover struct {
 	allowUnderMinISR bool
 	overtime         func() (end func())
 	src              *kgo.Client
-	configs          map[string]string    // the mirror's settings
-	others           []protection.Finding // the topics of other mirrors, as of the stop
+	configs          map[string]string      // the mirror's settings
+	selection        messages.TopicPatterns // the mirror's patterns before the stop
+	others           []protection.Finding   // the topics of other mirrors, as of the stop
 	copiesGroup      func(group string) bool
 	clusterID        string   // of the destination
 	canFence         bool     // true if the source is a Kagami cluster, which can be told to reject writes
@@ -76,6 +77,9 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 		o.ConnectSource = connectSource
 	}
 	if s.configs, err = dst.MirrorConfigs(ctx, m.Name); err != nil {
+		return nil, err
+	}
+	if s.selection, err = dst.MirrorPatterns(ctx, m.Name, s.configs); err != nil {
 		return nil, err
 	}
 	if s.copiesGroup, err = groupFilter(s.configs); err != nil {

@@ -213,7 +213,11 @@ func (m *mirrorCommands) export() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			file.Mirrors[name] = mirrorfile.Export(configs, secrets)
+			patterns, err := c.MirrorPatterns(cmd.Context(), name, configs)
+			if err != nil {
+				return err
+			}
+			file.Mirrors[name] = mirrorfile.Export(configs, secrets, patterns)
 		}
 		if m.JSON {
 			return printJSON(cmd.OutOrStdout(), file)

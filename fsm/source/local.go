@@ -26,7 +26,7 @@ func NewLocal(image *metadata.Image, mirror string) (Local, error) {
 	if mi == nil {
 		return Local{}, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, mirror)
 	}
-	return newLocal(image, mirror, messages.EffectiveTopicPatterns(mi.Configs))
+	return newLocal(image, mirror, mi.Patterns())
 }
 
 func newLocal(image *metadata.Image, mirror string, patterns messages.TopicPatterns) (Local, error) {

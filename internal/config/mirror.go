@@ -13,7 +13,6 @@ const (
 	BootstrapServers             = "bootstrap.servers"
 	MirrorTopicsInclude          = messages.MirrorTopicsIncludeConfig
 	MirrorTopicsExclude          = messages.MirrorTopicsExcludeConfig
-	MirrorTopicsHistory          = messages.MirrorTopicsHistoryConfig
 	MirrorGroupsInclude          = "mirror.groups.include"
 	MirrorGroupsExclude          = "mirror.groups.exclude"
 	MirrorGroupsSyncInterval     = "mirror.groups.sync.interval.ms"
@@ -109,7 +108,7 @@ func ControlsCleanup(topicConfig string) bool {
 func ReconnectNeeded(key string) bool {
 	switch key {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorACLBlockedBy, MirrorSourceClusterID,
-		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval, MirrorTopicsHistory, MirrorHandbackConfig:
+		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval, MirrorHandbackConfig:
 		return false
 	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorLastDrill, MirrorChecksWaived:
 		return false
@@ -185,8 +184,6 @@ func mirrorFilterDefs() []Def {
 			Doc: "Source topics to mirror, including those created later. A pattern must match the entire topic name."},
 		{Name: MirrorTopicsExclude, Type: TypeList, Default: new(messages.MirrorTopicsExcludeDefault), check: regexList(),
 			Doc: "Source topics not to start. Matching topics that are already mirrored continue until they are stopped. It takes precedence over mirror.topics.include, except that a start overrides patterns added by an earlier stop."},
-		{Name: MirrorTopicsHistory, Type: TypeList, Change: ChangeNever, Internal: true,
-			Doc: "Order in which stop and start requests added their patterns."},
 		{Name: MirrorGroupsInclude, Type: TypeList, Default: new(".*"), check: regexList(),
 			Doc: "Consumer and share groups whose offsets are copied from the source."},
 		{Name: MirrorGroupsExclude, Type: TypeList, Default: new(""), check: regexList(),

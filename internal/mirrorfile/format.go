@@ -24,8 +24,8 @@ type Entry struct {
 
 // Export returns the declaration of a mirror. configs holds the configs that are set, and secrets the
 // keys of those whose values are hidden. Applying the result to the same mirror changes nothing.
-func Export(configs map[string]string, secrets []string) Entry {
-	patterns := messages.EffectiveTopicPatterns(configs).Declared()
+func Export(configs map[string]string, secrets []string, stored messages.TopicPatterns) Entry {
+	patterns := stored.Declared()
 	e := Entry{Topics: append([]string{}, patterns.Include...), Config: map[string]any{}}
 	if !slices.Equal(patterns.Exclude, []string{messages.MirrorTopicsExcludeDefault}) {
 		e.Exclude = new(append([]string{}, patterns.Exclude...))

@@ -167,6 +167,8 @@ type ListClusterMirrorsResponseListedMirror struct {
 	SourceClusterID string `json:"sourceClusterId"`
 	// Number of topics in the mirror, including paused and stopped ones.
 	TopicCount int32 `json:"topicCount"`
+	// The stop and start requests that added patterns, oldest first, if the client may describe the mirror's configs. Tag 2121.
+	PatternHistory []ListClusterMirrorsResponsePatternRequest `json:"patternHistory"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -178,6 +180,7 @@ func (m *ListClusterMirrorsResponseListedMirror) Default() {
 	m.SourceBootstrap = ""
 	m.SourceClusterID = ""
 	m.TopicCount = 0
+	m.PatternHistory = nil
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -188,22 +191,94 @@ func NewListClusterMirrorsResponseListedMirror() ListClusterMirrorsResponseListe
 	return m
 }
 
-func (m *ListClusterMirrorsResponseListedMirror) append(dst []byte, _ int16) []byte {
+func (m *ListClusterMirrorsResponseListedMirror) append(dst []byte, v int16) []byte {
 	dst = appendString(dst, m.MirrorName, true)
 	dst = appendString(dst, m.SourceBootstrap, true)
 	dst = appendString(dst, m.SourceClusterID, true)
 	dst = kbin.AppendInt32(dst, m.TopicCount)
+
+	var t tagWriter
+	if len(m.PatternHistory) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.PatternHistory), true)
+		for i := range m.PatternHistory {
+			t.buf = m.PatternHistory[i].append(t.buf, v)
+		}
+		t.end(2121)
+	}
+	dst = t.append(dst, &m.UnknownTags)
+
+	return dst
+}
+
+func (m *ListClusterMirrorsResponseListedMirror) read(r *reader, v int16) {
+	m.MirrorName = r.string(true)
+	m.SourceBootstrap = r.string(true)
+	m.SourceClusterID = r.string(true)
+	m.TopicCount = r.int32()
+
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2121:
+			if n := t.arrayLen(4, true); n >= 0 {
+				m.PatternHistory = make([]ListClusterMirrorsResponsePatternRequest, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e ListClusterMirrorsResponsePatternRequest
+					e.Default()
+					e.read(t, v)
+					m.PatternHistory = append(m.PatternHistory, e)
+				}
+			}
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
+
+}
+
+// ListClusterMirrorsResponsePatternRequest is part of [ListClusterMirrorsResponse].
+type ListClusterMirrorsResponsePatternRequest struct {
+	// A pattern of the include or exclude list.
+	Pattern string `json:"pattern"`
+	// The request was a stop, and not a start.
+	Stop bool `json:"stop"`
+	// The stop took the pattern from the include list.
+	WasIncluded bool `json:"wasIncluded"`
+
+	// UnknownTags preserves tagged fields that are not in the schema.
+	UnknownTags kmsg.Tags `json:"-"`
+}
+
+// Default sets every field to its default.
+func (m *ListClusterMirrorsResponsePatternRequest) Default() {
+	m.Pattern = ""
+	m.Stop = false
+	m.WasIncluded = false
+	m.UnknownTags = kmsg.Tags{}
+}
+
+// NewListClusterMirrorsResponsePatternRequest returns a struct with all defaults.
+func NewListClusterMirrorsResponsePatternRequest() ListClusterMirrorsResponsePatternRequest {
+	var m ListClusterMirrorsResponsePatternRequest
+	m.Default()
+	return m
+}
+
+func (m *ListClusterMirrorsResponsePatternRequest) append(dst []byte, _ int16) []byte {
+	dst = appendString(dst, m.Pattern, true)
+	dst = kbin.AppendBool(dst, m.Stop)
+	dst = kbin.AppendBool(dst, m.WasIncluded)
 
 	dst = appendUnknownTags(dst, &m.UnknownTags)
 
 	return dst
 }
 
-func (m *ListClusterMirrorsResponseListedMirror) read(r *reader, _ int16) {
-	m.MirrorName = r.string(true)
-	m.SourceBootstrap = r.string(true)
-	m.SourceClusterID = r.string(true)
-	m.TopicCount = r.int32()
+func (m *ListClusterMirrorsResponsePatternRequest) read(r *reader, _ int16) {
+	m.Pattern = r.string(true)
+	m.Stop = r.bool()
+	m.WasIncluded = r.bool()
 
 	r.unknownTags(&m.UnknownTags)
 

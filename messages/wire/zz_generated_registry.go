@@ -129,6 +129,8 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrPartitionChangeRecord()
 	case 3:
 		return NewPtrPartitionRecord()
+	case 215:
+		return NewPtrPatternHistoryRecord()
 	case 15:
 		return NewPtrProducerIdsRecord()
 	case 200:
@@ -233,6 +235,7 @@ func allMessages() map[string]codec {
 		"MirrorStateRecord":                          NewPtrMirrorStateRecord(),
 		"PartitionChangeRecord":                      NewPtrPartitionChangeRecord(),
 		"PartitionRecord":                            NewPtrPartitionRecord(),
+		"PatternHistoryRecord":                       NewPtrPatternHistoryRecord(),
 		"ProducerIdsRecord":                          NewPtrProducerIdsRecord(),
 		"RegisterNodeRecord":                         NewPtrRegisterNodeRecord(),
 		"RemoveAccessControlEntryRecord":             NewPtrRemoveAccessControlEntryRecord(),
@@ -279,6 +282,8 @@ func metadataRecordName(key int16) string {
 		return "PartitionChangeRecord"
 	case 3:
 		return "PartitionRecord"
+	case 215:
+		return "PatternHistoryRecord"
 	case 15:
 		return "ProducerIdsRecord"
 	case 200:

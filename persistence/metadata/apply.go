@@ -85,6 +85,8 @@ func (b *builder) apply(offset int64, r Record) error {
 		return b.setTopicStop(r)
 	case *wire.MirrorStateRecord:
 		return b.setMirrorState(r)
+	case *wire.PatternHistoryRecord:
+		return b.setPatternHistory(r)
 	case *wire.RegisterNodeRecord:
 		b.registerNode(r)
 	case *wire.UnregisterNodeRecord:
@@ -284,7 +286,8 @@ func (b *builder) mutableMirror(name string) *Mirror {
 	if m == nil {
 		m = &Mirror{Name: name}
 		if old := b.old.Mirror(name); old != nil {
-			m.Configs, m.State = maps.Clone(old.Configs), old.State
+			*m = *old
+			m.Configs = maps.Clone(old.Configs)
 		}
 		b.copiedMirrors[name] = m
 	}
@@ -300,7 +303,7 @@ func (b *builder) setMirrorConfig(r *wire.ConfigRecord) {
 	}
 	m.Configs = setOrDelete(m.Configs, r.Name, r.Value)
 	if len(m.Configs) == 0 { // the mirror is deleted, and a later record may create it again
-		m.State = MirrorState{}
+		*m = Mirror{Name: m.Name}
 	}
 }
 

@@ -135,6 +135,7 @@ type Mirror struct {
 	Name    string
 	Configs map[string]string
 	State   MirrorState
+	History []messages.PatternRequest // see [Mirror.Patterns]
 }
 
 // Key returns the partition's key, which changes if the topic is recreated.

@@ -67,6 +67,9 @@ func (i *Image) emitMirrorAndBrokerRecords(add func(Record)) {
 		if m.State != (MirrorState{}) {
 			add(MirrorStateRecord(m.Name, m.State))
 		}
+		if len(m.History) > 0 {
+			add(PatternHistoryRecord(m.Name, m.History))
+		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(i.brokers)) {
 		emitConfigRecords(add, messages.ResourceBroker, name, i.brokers[name])

@@ -157,6 +157,32 @@ func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
 	return nil
 }
 
+// Patterns returns the patterns that select the mirror's topics.
+func (m *Mirror) Patterns() messages.TopicPatterns {
+	return messages.EffectiveTopicPatterns(m.Configs, m.History)
+}
+
+// PatternHistoryRecord returns the record that replaces a mirror's [Mirror.History].
+func PatternHistoryRecord(mirror string, history []messages.PatternRequest) *wire.PatternHistoryRecord {
+	r := &wire.PatternHistoryRecord{MirrorName: mirror}
+	for _, h := range history {
+		r.Requests = append(r.Requests, wire.PatternHistoryRecordRequest{Pattern: h.Pattern, Stop: h.Stop, WasIncluded: h.WasIncluded})
+	}
+	return r
+}
+
+func (b *builder) setPatternHistory(r *wire.PatternHistoryRecord) error {
+	m := b.mutableMirror(r.MirrorName)
+	if len(m.Configs) == 0 {
+		return fmt.Errorf("%w: pattern history of mirror %s, which does not exist", ErrBadRecord, r.MirrorName)
+	}
+	m.History = nil
+	for _, h := range r.Requests {
+		m.History = append(m.History, messages.PatternRequest{Pattern: h.Pattern, Stop: h.Stop, WasIncluded: h.WasIncluded})
+	}
+	return nil
+}
+
 // nilIfEmpty makes an image independent of whether its records were decoded, which yields empty lists.
 func nilIfEmpty[T any](list []T) []T {
 	if len(list) == 0 {

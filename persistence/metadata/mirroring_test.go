@@ -90,3 +90,13 @@ func TestMirrorKeepsItsStateUntilItIsDeleted(t *testing.T) {
 	_, err = image.Apply(20, []Record{MirrorStateRecord("other", state)})
 	require.ErrorIs(t, err, ErrBadRecord)
 }
+
+func TestMirrorKeepsItsPatternHistoryUntilItIsDeleted(t *testing.T) {
+	history := []messages.PatternRequest{{Pattern: "-a", Stop: true, WasIncluded: true}, {Pattern: "b"}, {Pattern: "c", Stop: true}}
+	image := restoreFromSnapshot(t, func(messages.TopicID) []Record { return []Record{PatternHistoryRecord("m", history)} })
+	require.Equal(t, history, image.Mirror("m").History)
+	require.Empty(t, mustApply(t, image, []Record{PatternHistoryRecord("m", nil)}).New.Mirror("m").History)
+	require.Empty(t, mustApply(t, image, []Record{
+		ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", nil), ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", new("h:1")),
+	}).New.Mirror("m").History)
+}

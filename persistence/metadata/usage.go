@@ -29,6 +29,9 @@ func (i *Image) Usage() Usage {
 	}
 	for _, m := range i.mirrors {
 		addConfigs(m.Name, m.Configs)
+		for _, h := range m.History {
+			u.Bytes += len(h.Pattern)
+		}
 		if d := m.State.Declared; d != nil {
 			u.Bytes += textBytes(d.Source) + textBytes(d.Exclude)
 		}

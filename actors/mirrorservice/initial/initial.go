@@ -120,7 +120,7 @@ func (n Node) createMirror(ctx context.Context, m Mirror) (string, error) {
 // mistyped address or password.
 func (n Node) updateMirror(ctx context.Context, m Mirror, stored *metadata.Mirror, unused bool) (string, error) {
 	current, _ := metadata.OpenConfigs(n.Secrets, messages.ResourceClusterMirror, m.Name, stored.Configs) // The node has checked that all secrets can be decrypted.
-	changes := m.differences(current)
+	changes := m.differences(current, len(stored.History) > 0)
 	source, _ := fetch.ParseConfig(map[string]string{config.BootstrapServers: current[config.BootstrapServers]})
 	switch {
 	case unused && current[config.MirrorSourceClusterID] == "":
@@ -138,7 +138,7 @@ func (n Node) updateMirror(ctx context.Context, m Mirror, stored *metadata.Mirro
 	}
 	// Add the new patterns through a config change, because StartMirrorTopics would override the
 	// exclusions left by an earlier stop. Skip patterns that are already included or excluded.
-	patterns := messages.EffectiveTopicPatterns(current)
+	patterns := stored.Patterns()
 	added := slices.DeleteFunc(slices.Clone(m.topics), func(p string) bool {
 		return slices.Contains(patterns.Include, p) || slices.Contains(patterns.Exclude, p)
 	})
@@ -156,13 +156,14 @@ func (n Node) updateMirror(ctx context.Context, m Mirror, stored *metadata.Mirro
 	return result, n.alterConfigs(ctx, messages.ResourceClusterMirror, m.Name, changes)
 }
 
-// differences returns the changes that would give a stored mirror the settings of m.
-func (m Mirror) differences(current map[string]string) (changes []messages.ConfigChange) {
+// differences returns the changes that would give a stored mirror the settings of m. stopped means that
+// stop requests have added patterns to it.
+func (m Mirror) differences(current map[string]string, stopped bool) (changes []messages.ConfigChange) {
 	for _, key := range config.Mirror().Names() {
 		value, given := m.configs[key]
 		old, stored := current[key]
 		switch {
-		case strings.HasPrefix(key, "mirror.") && (!given || key == config.MirrorTopicsExclude && current[config.MirrorTopicsHistory] != ""):
+		case strings.HasPrefix(key, "mirror.") && (!given || key == config.MirrorTopicsExclude && stopped):
 			// Leave this key unchanged. Start and stop requests and the controller write some
 			// mirror.* keys, and the command line must not undo those changes.
 		case given && (!stored || old != value):

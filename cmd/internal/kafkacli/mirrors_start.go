@@ -83,7 +83,11 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	if *t.dryRun {
 		return t.dryRunStart(ctx, include, exclude)
 	}
-	selector, err := messages.EffectiveTopicPatterns(configs).StartSelector(include, exclude)
+	patterns, err := t.client.MirrorPatterns(ctx, *t.mirror, configs)
+	if err != nil {
+		return err
+	}
+	selector, err := patterns.StartSelector(include, exclude)
 	if err != nil {
 		return err
 	}
