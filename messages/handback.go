@@ -357,7 +357,7 @@ type HandbackProgress struct {
 type StartHandback struct {
 	Handback   Handback
 	Partitions []HandbackPartition
-	Config     string // the settings for reaching the target; stored like a password
+	Settings   map[string]string // for reaching the target; stored like passwords
 }
 
 // ChangeHandback updates the running handback with the given ID. All fields but Mirror and ID are

@@ -33,7 +33,7 @@ func (p *plan) startHandback(c messages.StartHandback) error {
 		}
 	}
 	h.Phase = messages.HandbackPreparing
-	p.setConfig(messages.ResourceClusterMirror, h.Mirror, config.MirrorHandbackConfig, &c.Config)
+	p.addRecords(metadata.HandbackSettingsRecord(h.Mirror, c.Settings))
 	p.addRecords(metadata.HandbackRecord(handback.Start, h))
 	for _, part := range c.Partitions {
 		part.State = messages.PartitionPlanned
@@ -127,7 +127,7 @@ func (p *plan) enterHandbackPhase(h messages.Handback, c messages.ChangeHandback
 		}
 	}
 	if h.Phase.Ended() {
-		p.setConfig(messages.ResourceClusterMirror, h.Mirror, config.MirrorHandbackConfig, nil)
+		p.addRecords(metadata.HandbackSettingsRecord(h.Mirror, nil))
 	}
 	if h.Phase == messages.HandbackFinished {
 		return p.mirrorBack(h, c.LastEpochs)

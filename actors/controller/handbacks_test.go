@@ -11,7 +11,7 @@ import (
 )
 
 func startOfHandback(topics ...string) messages.StartHandback {
-	start := messages.StartHandback{Handback: messages.Handback{Mirror: "m", ID: "1"}, Config: "{}"}
+	start := messages.StartHandback{Handback: messages.Handback{Mirror: "m", ID: "1"}, Settings: map[string]string{"guest.port": "1"}}
 	for _, name := range topics {
 		start.Handback.Topics = append(start.Handback.Topics, messages.HandbackTopic{Name: name, Partitions: 1, MirrorBack: name == "a"})
 		start.Partitions = append(start.Partitions, messages.HandbackPartition{Topic: name})
@@ -74,7 +74,7 @@ func TestFinishedHandbackMirrorsAgainAndForgetsItsCredentials(t *testing.T) {
 		f.raise(handback.Prepared, handback.Finish, handback.Fence, handback.Release, handback.Restored)
 		require.Equal(t, messages.DesiredActive, f.img.Topic("a").Desired)
 		require.Empty(t, f.img.Topic("a").Handback)
-		require.NotContains(t, f.img.Mirror("m").Configs, config.MirrorHandbackConfig)
+		require.Empty(t, f.img.Mirror("m").HandbackSettings)
 		selector, err := f.img.Mirror("m").Patterns().Compile()
 		require.NoError(t, err)
 		require.True(t, selector.Discovers("new"), "discovery resumes even if a topic stays failed over")

@@ -3,7 +3,6 @@ package handback
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"sync"
@@ -19,7 +18,6 @@ import (
 	"kagami/fetch/target"
 	"kagami/fsm/handback"
 	"kagami/internal/clock"
-	"kagami/internal/config"
 	"kagami/internal/security/secrets"
 	"kagami/internal/wakeup"
 	"kagami/messages"
@@ -289,11 +287,7 @@ func (s *Service) planAndStart(ctx context.Context, who messages.Requester, req 
 	if len(report.Refusals) > 0 || len(report.Risks) > 0 && !req.AcceptRisks {
 		return report, nil
 	}
-	encoded, err := json.Marshal(settings)
-	if err != nil {
-		return report, err
-	}
-	cmd := messages.StartHandback{Handback: report.Handback, Config: string(encoded)}
+	cmd := messages.StartHandback{Handback: report.Handback, Settings: settings}
 	cmd.Handback.ID, cmd.Handback.Principal, cmd.Handback.Notes = messages.NewTopicID().String(), who.Principal, nil
 	for _, p := range report.Partitions {
 		cmd.Partitions = append(cmd.Partitions, p.HandbackPartition)
@@ -304,24 +298,21 @@ func (s *Service) planAndStart(ctx context.Context, who messages.Requester, req 
 	return s.status(ctx, req.Mirror)
 }
 
-// settings combines the settings that an operator gave with the configs of a mirror.
+// settings combines the settings that an operator gave with the configs of a mirror. If given is nil, it uses
+// those of the running handback.
 func (s *Service) settings(mirror string, given map[string]string) (target.Settings, error) {
-	configs, err := s.mirrorConfigs(mirror)
+	m := s.Store.Image().Mirror(mirror)
+	if m == nil {
+		return target.Settings{}, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, mirror)
+	}
+	configs, err := metadata.OpenConfigs(s.Secrets, messages.ResourceClusterMirror, mirror, m.Configs)
+	if err == nil && given == nil {
+		given, err = metadata.OpenHandbackSettings(s.Secrets, m)
+	}
 	if err != nil {
 		return target.Settings{}, err
 	}
-	if stored := configs[config.MirrorHandbackConfig]; given == nil && json.Unmarshal([]byte(stored), &given) != nil {
-		return target.Settings{}, fmt.Errorf("%w: the stored settings of the handback are unreadable; abort it with --force", messages.ErrInvalidConfig)
-	}
 	return target.ParseSettings(given, configs)
-}
-
-func (s *Service) mirrorConfigs(mirror string) (map[string]string, error) {
-	m := s.Store.Image().Mirror(mirror)
-	if m == nil {
-		return nil, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, mirror)
-	}
-	return metadata.OpenConfigs(s.Secrets, messages.ResourceClusterMirror, mirror, m.Configs)
 }
 
 // status reports on a handback. Only the controller's node knows the progress of a running one.

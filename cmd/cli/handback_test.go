@@ -2,7 +2,6 @@ package cli
 
 import (
 	"errors"
-	"fmt"
 	"strings"
 	"testing"
 
@@ -68,7 +67,7 @@ func TestClientsCanNeitherReadNorChangeAHandbacksSettings(t *testing.T) {
 	mirror := kmsg.ConfigResourceType(messages.ResourceClusterMirror)
 	stored := func() [2]string {
 		image := p.Dst.Store.Image()
-		return [2]string{image.Mirror("m").Configs[config.MirrorHandbackConfig], image.Topic("t").Handback}
+		return [2]string{image.Mirror("m").HandbackSettings["ssl.key.password"], image.Topic("t").Handback}
 	}
 	before := stored()
 	require.NotContains(t, before, "")
@@ -82,21 +81,13 @@ func TestClientsCanNeitherReadNorChangeAHandbacksSettings(t *testing.T) {
 	source := kmsg.AlterConfigsRequestResourceConfig{Name: config.BootstrapServers, Value: new(p.Src.Kafka())}
 	require.NoError(t, replace(mirror, "m", source))
 	require.NoError(t, replace(kmsg.ConfigResourceTypeTopic, "t"))
-	require.Error(t, replace(mirror, "m", source, kmsg.AlterConfigsRequestResourceConfig{Name: config.MirrorHandbackConfig, Value: new("x")}))
-	require.NotZero(t, nodetest.AlterMirror(t, p.DstClient, "m", map[string]*string{config.MirrorHandbackConfig: nil}).ErrorCode)
-	require.Error(t, p.Mirrors.CreateClusterMirror(t.Context(), "other", map[string]*string{source.Name: source.Value, config.MirrorHandbackConfig: new("x")}))
 	require.Equal(t, before, stored())
 
 	log := wire.NewPtrReadMetadataLogRequest()
 	log.MaxBytes = 1 << 20
-	describe := &kmsg.DescribeConfigsRequest{IncludeSynonyms: true, Resources: []kmsg.DescribeConfigsRequestResource{
-		{ResourceType: mirror, ResourceName: "m", ConfigNames: []string{config.MirrorHandbackConfig}},
-	}}
-	for _, req := range []kmsg.Request{log, describe} {
-		resp, err := p.DstClient.SeedBrokers()[0].Request(t.Context(), req)
-		require.NoError(t, err)
-		text := string(resp.AppendTo(nil))
-		require.Contains(t, text, config.MirrorHandbackConfig)
-		require.False(t, strings.Contains(text, password) || strings.Contains(text, before[0]), fmt.Sprintf("%T reveals the settings", resp))
-	}
+	resp, err := p.DstClient.SeedBrokers()[0].Request(t.Context(), log)
+	require.NoError(t, err)
+	text := string(resp.AppendTo(nil))
+	require.Contains(t, text, "ssl.key.password")
+	require.False(t, strings.Contains(text, password) || strings.Contains(text, before[0]), "the metadata log reveals the settings")
 }

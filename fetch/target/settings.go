@@ -61,7 +61,6 @@ func ParseSettings(given, mirror map[string]string) (Settings, error) {
 	}
 	if given[config.BootstrapServers] == "" && len(s.Controllers) == 0 {
 		maps.Copy(s.Brokers, mirror)
-		delete(s.Brokers, config.MirrorHandbackConfig)
 	}
 	overrides := map[string]string{}
 	for _, key := range slices.Sorted(maps.Keys(given)) {

@@ -41,8 +41,6 @@ const (
 	// MirrorACLBlockedBy names the user without ALTER on the cluster who chose the mirror's source
 	// or its ACL rules. No ACLs, quotas, group configs or users are copied while it is set.
 	MirrorACLBlockedBy = "mirror.acl.blocked.by"
-	// MirrorHandbackConfig holds the settings of a running handback, including its credentials.
-	MirrorHandbackConfig = "mirror.handback.config"
 )
 
 // MechanismIAM is the SASL mechanism of Amazon MSK, and LoginModuleIAM the simple name of its JAAS class.
@@ -108,7 +106,7 @@ func ControlsCleanup(topicConfig string) bool {
 func ReconnectNeeded(key string) bool {
 	switch key {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorACLBlockedBy, MirrorSourceClusterID,
-		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval, MirrorHandbackConfig:
+		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval:
 		return false
 	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorLastDrill, MirrorChecksWaived:
 		return false
@@ -210,7 +208,6 @@ func mirrorFilterDefs() []Def {
 			Doc: "Mirrored topics that record how far an application has come, such as the offset topics of Kafka Connect. Their records are copied only after everything that the source's other topics had at that time, so that a failover skips no work."},
 		{Name: MirrorChecksWaived, Type: TypeList, Default: new(""),
 			Doc: "Risks that an operator has accepted, which then count as notes. Each is a name that kagami check prints, optionally followed by a colon and one topic or group. kagami waive changes it."},
-		{Name: MirrorHandbackConfig, Type: TypePassword, Change: ChangeNever, Internal: true, Doc: "Settings of the running handback."},
 		{Name: MirrorSourceClusterID, Type: TypeString,
 			Doc: "ID of the source cluster, recorded on first contact to detect a replaced source. Set it to accept a cluster that was rebuilt at the same address. It is cleared when a connection setting changes."},
 	}

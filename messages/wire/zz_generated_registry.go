@@ -121,6 +121,8 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrControllerClaimRecord()
 	case 12:
 		return NewPtrFeatureLevelRecord()
+	case 216:
+		return NewPtrHandbackSettingsRecord()
 	case 204:
 		return NewPtrHandbackRecord()
 	case 208:
@@ -231,6 +233,7 @@ func allMessages() map[string]codec {
 		"ConfigRecord":                               NewPtrConfigRecord(),
 		"ControllerClaimRecord":                      NewPtrControllerClaimRecord(),
 		"FeatureLevelRecord":                         NewPtrFeatureLevelRecord(),
+		"HandbackSettingsRecord":                     NewPtrHandbackSettingsRecord(),
 		"HandbackRecord":                             NewPtrHandbackRecord(),
 		"MirrorStateRecord":                          NewPtrMirrorStateRecord(),
 		"PartitionChangeRecord":                      NewPtrPartitionChangeRecord(),
@@ -274,6 +277,8 @@ func metadataRecordName(key int16) string {
 		return "ControllerClaimRecord"
 	case 12:
 		return "FeatureLevelRecord"
+	case 216:
+		return "HandbackSettingsRecord"
 	case 204:
 		return "HandbackRecord"
 	case 208:

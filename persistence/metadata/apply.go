@@ -111,6 +111,8 @@ func (b *builder) apply(offset int64, r Record) error {
 		return b.setOwners(r)
 	case *wire.HandbackRecord:
 		return b.setHandback(r)
+	case *wire.HandbackSettingsRecord:
+		return b.setHandbackSettings(r)
 	case *wire.ProducerIdsRecord:
 		b.img.nextProducerID = r.NextProducerID
 	case *wire.ClusterRecord:

@@ -136,6 +136,8 @@ type Mirror struct {
 	Configs map[string]string
 	State   MirrorState
 	History []messages.PatternRequest // see [Mirror.Patterns]
+	// HandbackSettings says how a running handback reaches its target. Every value is a secret; see [OpenHandbackSettings].
+	HandbackSettings map[string]string
 }
 
 // Key returns the partition's key, which changes if the topic is recreated.

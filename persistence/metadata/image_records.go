@@ -70,6 +70,9 @@ func (i *Image) emitMirrorAndBrokerRecords(add func(Record)) {
 		if len(m.History) > 0 {
 			add(PatternHistoryRecord(m.Name, m.History))
 		}
+		if len(m.HandbackSettings) > 0 {
+			add(HandbackSettingsRecord(m.Name, m.HandbackSettings))
+		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(i.brokers)) {
 		emitConfigRecords(add, messages.ResourceBroker, name, i.brokers[name])

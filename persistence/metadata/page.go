@@ -211,7 +211,7 @@ func (s *Store) eachBatch(name string, pos int64, visit func(h batch.Header, con
 	return nil
 }
 
-// redactSecrets redacts secret configs and SCRAM credentials. Other batches are copied unchanged.
+// redactSecrets redacts secret configs, handback settings and SCRAM credentials. Other batches are copied unchanged.
 func redactSecrets(b []byte) ([]byte, error) {
 	var out []byte
 	for len(b) > 0 {
@@ -245,6 +245,12 @@ func redactSecretsInBatch(h batch.Header, content []byte) ([]byte, error) {
 			text := HiddenValue
 			c.Value, changed = &text, true
 			raw[i].Value = appendFrame(nil, c)
+		}
+		if c, ok := rec.(*wire.HandbackSettingsRecord); ok {
+			for n := range c.Settings {
+				c.Settings[n].Value = HiddenValue
+			}
+			raw[i].Value, changed = appendFrame(nil, c), true
 		}
 		if c, ok := rec.(*wire.UserScramCredentialRecord); ok {
 			c.Salt, c.StoredKey, c.ServerKey, changed = nil, nil, nil, true

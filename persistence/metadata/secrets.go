@@ -13,9 +13,9 @@ import (
 	"kagami/messages/wire"
 )
 
-// The log's secrets are password configs and SCRAM keys. The controller encrypts them with [Seal]
-// before it appends. They stay encrypted in images and snapshots, and are decrypted only at the
-// point of use, with [OpenConfigs] or [OpenScram].
+// The log's secrets are password configs, the settings of handbacks and SCRAM keys. The controller
+// encrypts them with [Seal] before it appends. They stay encrypted in images and snapshots, and are
+// decrypted only at the point of use, with [OpenConfigs], [OpenHandbackSettings] or [OpenScram].
 
 // configSet returns the config definitions of a resource type, or nil if its configs are not
 // stored.
@@ -51,6 +51,10 @@ func configBinding(kind messages.ResourceType, resource, name string) secrets.Bi
 	return secrets.Binding{"config", strconv.Itoa(int(kind)), resource, name}
 }
 
+func handbackBinding(mirror, name string) secrets.Binding {
+	return secrets.Binding{"handback", mirror, name}
+}
+
 // scramBinding returns the associated data that ties an encrypted SCRAM key to its user, salt and
 // iteration count.
 func scramBinding(u ScramUser, which string, salt []byte, iterations int32) secrets.Binding {
@@ -79,6 +83,8 @@ func Seal(ring *secrets.Ring, records []Record) ([]Record, error) {
 				sealed, err = ring.Seal(*r.Value, configBinding(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name))
 				c.Value, out[i] = &sealed, &c
 			}
+		case *wire.HandbackSettingsRecord:
+			out[i], err = sealHandbackSettings(ring, *r)
 		case *wire.UserScramCredentialRecord:
 			c := *r
 			u := ScramUser{r.Name, messages.ScramMechanism(r.Mechanism)}
@@ -96,6 +102,16 @@ func Seal(ring *secrets.Ring, records []Record) ([]Record, error) {
 	return out, nil
 }
 
+func sealHandbackSettings(ring *secrets.Ring, r wire.HandbackSettingsRecord) (_ Record, err error) {
+	r.Settings = slices.Clone(r.Settings)
+	for i, s := range r.Settings {
+		if r.Settings[i].Value, err = ring.Seal(s.Value, handbackBinding(r.MirrorName, s.Name)); err != nil {
+			return nil, err
+		}
+	}
+	return &r, nil
+}
+
 // HasSecrets reports whether one of the records sets a secret.
 func HasSecrets(records []Record) bool {
 	return slices.ContainsFunc(records, func(r Record) bool { return len(secretsInRecord(r)) > 0 })
@@ -108,6 +124,12 @@ func secretsInRecord(r Record) []string {
 		if r.Value != nil && isSecretConfig(messages.ResourceType(r.ResourceType), r.Name) {
 			return []string{*r.Value}
 		}
+	case *wire.HandbackSettingsRecord:
+		var values []string
+		for _, s := range r.Settings {
+			values = append(values, s.Value)
+		}
+		return values
 	case *wire.UserScramCredentialRecord:
 		return []string{string(r.StoredKey), string(r.ServerKey)}
 	}
@@ -138,6 +160,19 @@ func OpenConfigs(ring *secrets.Ring, kind messages.ResourceType, resource string
 	return out, errors.Join(errs...)
 }
 
+// OpenHandbackSettings returns a new map with the decrypted settings of a mirror's handback.
+func OpenHandbackSettings(ring *secrets.Ring, m *Mirror) (map[string]string, error) {
+	opened := make(map[string]string, len(m.HandbackSettings))
+	for _, name := range slices.Sorted(maps.Keys(m.HandbackSettings)) {
+		value, err := ring.Open(m.HandbackSettings[name], handbackBinding(m.Name, name))
+		if err != nil {
+			return nil, fmt.Errorf("the handback's setting %s: %w", name, err)
+		}
+		opened[name] = value
+	}
+	return opened, nil
+}
+
 // OpenScram returns a user's credential with its keys decrypted.
 func OpenScram(ring *secrets.Ring, u ScramUser, c messages.ScramCredential) (messages.ScramCredential, error) {
 	stored, err := ring.Open(string(c.StoredKey), scramBinding(u, scramStored, c.Salt, c.Iterations))
@@ -153,7 +188,7 @@ func OpenScram(ring *secrets.Ring, u ScramUser, c messages.ScramCredential) (mes
 }
 
 // secretRecords calls add with every record of the image that can contain a secret: all mirror
-// configs, broker configs and SCRAM credentials.
+// configs, handback settings, broker configs and SCRAM credentials.
 func (i *Image) secretRecords(add func(Record)) {
 	i.emitMirrorAndBrokerRecords(add)
 	for _, u := range i.ScramUsers() {
@@ -190,7 +225,9 @@ func (i *Image) SecretCounts() map[string]int {
 func (i *Image) Undecryptable(ring *secrets.Ring) []error {
 	var out []error
 	for _, m := range i.mirrors {
-		if _, err := OpenConfigs(ring, messages.ResourceClusterMirror, m.Name, m.Configs); err != nil {
+		_, configsErr := OpenConfigs(ring, messages.ResourceClusterMirror, m.Name, m.Configs)
+		_, handbackErr := OpenHandbackSettings(ring, m)
+		if err := errors.Join(configsErr, handbackErr); err != nil {
 			out = append(out, fmt.Errorf("mirror %s: %w", m.Name, err))
 		}
 	}
@@ -240,6 +277,10 @@ func (i *Image) Reseal(ring *secrets.Ring) []Record {
 			value, err := ring.Open(*r.Value, configBinding(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name))
 			if err == nil {
 				take(r, ConfigRecord(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name, &value))
+			}
+		case *wire.HandbackSettingsRecord:
+			if settings, err := OpenHandbackSettings(ring, i.Mirror(r.MirrorName)); err == nil {
+				take(r, HandbackSettingsRecord(r.MirrorName, settings))
 			}
 		case *wire.UserScramCredentialRecord:
 			u := ScramUser{r.Name, messages.ScramMechanism(r.Mechanism)}

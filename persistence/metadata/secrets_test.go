@@ -204,3 +204,26 @@ func TestOnlyMirrorsHaveSecrets(t *testing.T) {
 	}
 	require.True(t, config.Mirror().Lookup("sasl.jaas.config").Sensitive())
 }
+
+func TestHandbackSettingsAreEncryptedAndFollowARotation(t *testing.T) {
+	settings := map[string]string{"sasl.jaas.config": jaasText, "guest.port": ""}
+	img := restoreFromSnapshot(t, func(messages.TopicID) []Record { return []Record{HandbackSettingsRecord("m", settings)} })
+	for _, ring := range []*secrets.Ring{secretstest.Ring(t, 1), secretstest.Ring(t, 2, 1)} {
+		records, err := Seal(ring, img.Reseal(ring))
+		require.NoError(t, err)
+		d := mustApply(t, img, records)
+		img = d.New
+		require.True(t, d.Rekeyed)
+		require.Equal(t, map[string]int{ring.Primary(): 2}, img.SecretCounts())
+		opened, err := OpenHandbackSettings(ring, img.Mirror("m"))
+		require.NoError(t, err)
+		require.Equal(t, settings, opened)
+	}
+	var snapshot bytes.Buffer
+	require.NoError(t, encodeSnapshot(&snapshot, img, 1, 1))
+	require.NotContains(t, snapshot.String(), "hunter")
+	require.Len(t, img.Undecryptable(secretstest.Ring(t, 1)), 1)
+	_, err := OpenHandbackSettings(secretstest.Ring(t, 2), &Mirror{Name: "other", HandbackSettings: img.Mirror("m").HandbackSettings})
+	require.ErrorIs(t, err, secrets.ErrCorrupt)
+	require.Empty(t, mustApply(t, img, []Record{HandbackSettingsRecord("m", nil)}).New.SecretCounts())
+}

@@ -78,7 +78,7 @@ func (p *Pair) StoreStuckHandback(password string) {
 			Guest:  messages.Guest{BrokerID: 1000, Listener: "PLAINTEXT", Protocol: "PLAINTEXT"},
 			Topics: []messages.HandbackTopic{{Name: "t", Partitions: 2}},
 		},
-		Config: fmt.Sprintf(`{"bootstrap.servers":%q,"ssl.key.password":%q}`, target, password),
+		Settings: map[string]string{"bootstrap.servers": target, "ssl.key.password": password},
 	}
 	for i := range int32(2) {
 		cmd.Partitions = append(cmd.Partitions, messages.HandbackPartition{Topic: "t", Partition: i, Replicas: []int32{1, 2}, Epoch: messages.NoEpoch, End: messages.NoOffset})
