@@ -142,7 +142,7 @@ func (r resourceConfigs) describe(req *kmsg.DescribeConfigsRequest, names []stri
 	}
 	for _, name := range r.set.Names() {
 		def := r.set.Lookup(name)
-		if (def.Internal || len(names) > 0) && !wanted[name] {
+		if len(names) > 0 && !wanted[name] {
 			continue
 		}
 		all := r.set.Candidates(name, r.own, r.node)

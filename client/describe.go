@@ -14,7 +14,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -358,7 +357,7 @@ func (d *Description) Names() []string { return slices.Sorted(maps.Keys(d.Mirror
 func (c *Client) MirrorConfigs(ctx context.Context, mirror string) (map[string]string, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	req.Resources = []kmsg.DescribeConfigsRequestResource{{
-		ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: mirror, ConfigNames: config.Mirror().Names(),
+		ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: mirror,
 	}}
 	resp, err := req.RequestWith(ctx, c.kgo)
 	switch {

@@ -19,6 +19,7 @@ func commandDecoders() map[string]func(d *json.Decoder) (Command, error) {
 		"AlterConfigs":         decodeCommand[AlterConfigs],
 		"CreateMirror":         decodeCommand[CreateMirror],
 		"ApplyMirror":          decodeCommand[ApplyMirror],
+		"NoteInitialMirror":    decodeCommand[NoteInitialMirror],
 		"DeleteMirror":         decodeCommand[DeleteMirror],
 		"StartMirrorTopics":    decodeCommand[StartMirrorTopics],
 		"StopMirrorTopics":     decodeCommand[StopMirrorTopics],

@@ -23,6 +23,7 @@ func TestForwardedCommandRoundTrip(t *testing.T) {
 		StopMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t"}}, Patterns: []string{".*"}},
 		PauseMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t"}}},
 		ResumeMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t"}}},
+		NoteInitialMirror{Name: "m"},
 		UpdateMirrorState{Mirror: "m", Outage: &SourceOutage{}, Started: true},
 		UpdateTopicStarts{Topics: []StartUpdate{{Topic: "t", SourceID: TopicID{2}, OffsetsCopied: 7}}},
 		BumpLeaderEpochs{Bumps: []EpochBump{{TopicID: TopicID{4}, Partition: 1, MinLeaderEpoch: -1}}},

@@ -109,6 +109,10 @@ type CreateMirror struct {
 	Unprivileged string // as in [AlterConfigs]
 }
 
+// NoteInitialMirror stores that a node was started with a mirror, so that no node creates it again after it
+// is deleted.
+type NoteInitialMirror struct{ Name string }
+
 // DeleteMirror deletes a cluster mirror. The caller must have checked that all its partitions are
 // STOPPED.
 type DeleteMirror struct {
@@ -268,6 +272,7 @@ func (DeleteTopics) command()        {}
 func (CreatePartitions) command()    {}
 func (AlterConfigs) command()        {}
 func (CreateMirror) command()        {}
+func (NoteInitialMirror) command()   {}
 func (DeleteMirror) command()        {}
 func (StartMirrorTopics) command()   {}
 func (StopMirrorTopics) command()    {}

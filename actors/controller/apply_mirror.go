@@ -31,7 +31,6 @@ func (p *plan) applyMirror(c messages.ApplyMirror) error {
 			return fmt.Errorf("%w: %s: there is no stored value to keep; supply it from a file or a variable", messages.ErrInvalidConfig, key)
 		}
 	}
-	known := messages.ParseList(p.img.BrokerDefaultConfig()[config.InitialMirrors])
 	var result messages.AppliedMirror
 	var err error
 	switch m := p.img.Mirror(c.Name); {
@@ -39,19 +38,25 @@ func (p *plan) applyMirror(c messages.ApplyMirror) error {
 		result, err = p.updateDeclaredMirror(m, c, declared)
 	case c.MustExist:
 		_, err = p.findMirror(c.Name)
-	case c.CreateOnce && slices.Contains(known, c.Name):
+	case c.CreateOnce && p.img.IsInitialMirror(c.Name):
 		result.Notes = []string{"the mirror was deleted, so the node does not create it again; use kagami apply or kagami mirror create"}
 	default:
 		result, err = p.createDeclaredMirror(c, declared)
 	}
-	if c.CreateOnce && !slices.Contains(known, c.Name) {
-		p.setConfig(messages.ResourceBroker, "", config.InitialMirrors, new(messages.FormatList(append(known, c.Name))))
+	if c.CreateOnce {
+		p.noteInitialMirror(c.Name)
 	}
 	if c.DryRun {
 		p.records = nil
 	}
 	p.items = []messages.Item{{Name: c.Name, Applied: &result}}
 	return err
+}
+
+func (p *plan) noteInitialMirror(name string) {
+	if !p.img.IsInitialMirror(name) {
+		p.addRecords(metadata.InitialMirrorRecord(name))
+	}
 }
 
 func (p *plan) createDeclaredMirror(c messages.ApplyMirror, declared map[string]string) (messages.AppliedMirror, error) {

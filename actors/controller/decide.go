@@ -63,6 +63,8 @@ func (p *plan) run(cmd messages.Command) {
 		p.runIfMirroringEnabled(func() error { return p.createMirror(c) })
 	case messages.ApplyMirror:
 		p.runIfMirroringEnabled(func() error { return p.applyMirror(c) })
+	case messages.NoteInitialMirror:
+		p.noteInitialMirror(c.Name)
 	case messages.DeleteMirror:
 		p.runIfMirroringEnabled(func() error { return p.deleteMirror(c) })
 	case messages.StartMirrorTopics:

@@ -104,7 +104,6 @@ func (r *metadataReplay) mirrorEvent(step metadata.Step, e Event) (Event, bool) 
 		e.Kind, e.Detail = KindSourceRegained, "down since "+timefmt.Time(time.UnixMilli(before.State.Outage.Since))
 	}
 	e.Configs = changedConfigs(step.Records, messages.ResourceClusterMirror, r.mirror, config.Mirror())
-	// Internal configs are not shown. A handback stores its settings in one, and has its own events.
 	return e, len(e.Configs) > 0 || e.Kind != KindConfigs && !step.Delta.Handbacks
 }
 
@@ -115,7 +114,7 @@ func changedConfigs(records []metadata.Record, kind messages.ResourceType, name 
 		if !ok || messages.ResourceType(c.ResourceType) != kind || c.ResourceName != name {
 			continue
 		}
-		if def := set.Lookup(c.Name); def != nil && def.Internal || c.Name == messages.MirrorNameConfig || c.Name == config.MirrorConfigsPending {
+		if c.Name == messages.MirrorNameConfig || c.Name == config.MirrorConfigsPending {
 			continue
 		}
 		out[c.Name] = displayValue(set, c.Name, c.Value)

@@ -201,7 +201,6 @@ func brokerMirrorDefs() []Def {
 		{Name: MirrorFailedRetryAttempts, Type: TypeInt, Default: new("10"), check: atLeast(0), Doc: "Number of consecutive failures after which a partition stays FAILED until an operator recovers it. 0 retries forever."},
 		{Name: MirrorThrottledRate, Type: TypeLong, Default: new(maxLong), Change: ChangeDynamicOnly, check: atLeast(0), Doc: "Maximum rate, in bytes per second, at which a node mirrors the replicas listed in mirror.replication.throttled.replicas. Values below 1 MB/s are not recommended."},
 		{Name: MirrorsFile, Type: TypeString, Change: ChangeRestart, Doc: "YAML file that declares mirrors, as for kagami apply. The node applies it at startup, and when it or a file that it refers to changes. Errors are logged and never stop the node."},
-		{Name: InitialMirrors, Type: TypeList, Change: ChangeDynamicOnly, Internal: true, Doc: "Mirrors that a node was started with. A node does not create them again after they are deleted."},
 		{Name: "mirror.admin.listener.name", Type: TypeString, Change: ChangeRestart, Doc: "Must name one of the node's listeners if set, but has no other effect. Nodes apply mirrored offsets, configs and ACLs without using a Kafka listener."},
 		{Name: "sasl.mechanism.mirror.admin.protocol", Type: TypeString, Change: ChangeRestart, Doc: "Ignored. Nodes apply mirrored offsets, configs and ACLs without using a Kafka listener."},
 	}

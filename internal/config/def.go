@@ -96,8 +96,6 @@ type Def struct {
 	// Synonyms are the node configs that supply the value if this config is not set, in order of
 	// precedence.
 	Synonyms []Synonym
-	// Internal hides the key from config listings and from the configuration reference.
-	Internal bool
 
 	check check
 }
@@ -239,7 +237,7 @@ func (s *Set) unknownKeyError(name string) error {
 
 // closest returns the known key that is most similar to name, or "" if none is similar.
 func (s *Set) closest(name string) string {
-	return suggest.Closest(name, slices.DeleteFunc(slices.Clone(s.names), func(key string) bool { return s.defs[key].Internal }))
+	return suggest.Closest(name, s.names)
 }
 
 // Validate checks all configs and reports every error in key order, each wrapping

@@ -49,9 +49,6 @@ const (
 	LoginModuleIAM = "IAMLoginModule"
 )
 
-// InitialMirrors is a cluster-wide node config that lists the mirrors from the nodes' own options and files.
-const InitialMirrors = "kagami.initial.mirrors"
-
 // MirrorsFile is the node config that names a file of mirrors to apply and watch.
 const MirrorsFile = "kagami.mirrors.file"
 

@@ -44,9 +44,7 @@ the cluster's metadata.
 		}
 		b.WriteString("\n")
 		for _, name := range part.set.names {
-			if d := part.set.defs[name]; !d.Internal {
-				d.writeReferenceRow(&b, withNode)
-			}
+			part.set.defs[name].writeReferenceRow(&b, withNode)
 		}
 	}
 	return b.String()

@@ -125,6 +125,8 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrHandbackSettingsRecord()
 	case 204:
 		return NewPtrHandbackRecord()
+	case 217:
+		return NewPtrInitialMirrorRecord()
 	case 208:
 		return NewPtrMirrorStateRecord()
 	case 5:
@@ -235,6 +237,7 @@ func allMessages() map[string]codec {
 		"FeatureLevelRecord":                         NewPtrFeatureLevelRecord(),
 		"HandbackSettingsRecord":                     NewPtrHandbackSettingsRecord(),
 		"HandbackRecord":                             NewPtrHandbackRecord(),
+		"InitialMirrorRecord":                        NewPtrInitialMirrorRecord(),
 		"MirrorStateRecord":                          NewPtrMirrorStateRecord(),
 		"PartitionChangeRecord":                      NewPtrPartitionChangeRecord(),
 		"PartitionRecord":                            NewPtrPartitionRecord(),
@@ -281,6 +284,8 @@ func metadataRecordName(key int16) string {
 		return "HandbackSettingsRecord"
 	case 204:
 		return "HandbackRecord"
+	case 217:
+		return "InitialMirrorRecord"
 	case 208:
 		return "MirrorStateRecord"
 	case 5:

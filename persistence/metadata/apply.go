@@ -87,6 +87,8 @@ func (b *builder) apply(offset int64, r Record) error {
 		return b.setMirrorState(r)
 	case *wire.PatternHistoryRecord:
 		return b.setPatternHistory(r)
+	case *wire.InitialMirrorRecord:
+		b.addInitialMirror(r)
 	case *wire.RegisterNodeRecord:
 		b.registerNode(r)
 	case *wire.UnregisterNodeRecord:

@@ -26,6 +26,8 @@ type Image struct {
 	sorted       []*Topic // all topics, sorted by name
 	mirrors      []*Mirror
 	handbacks    map[string]*Handback // by mirror name
+	// initialMirrors has the sorted names of the mirrors that nodes were started with, including deleted ones.
+	initialMirrors []string
 
 	// brokers holds the dynamic broker configs by decimal node ID. The key "" holds the
 	// cluster-wide defaults.

@@ -42,6 +42,9 @@ func (i *Image) emitRecords(add func(Record)) {
 		t.emitRecords(add)
 	}
 	i.emitMirrorAndBrokerRecords(add)
+	for _, name := range i.initialMirrors {
+		add(InitialMirrorRecord(name))
+	}
 	for _, name := range slices.Sorted(maps.Keys(i.groups)) {
 		emitConfigRecords(add, messages.ResourceGroup, name, i.groups[name])
 	}

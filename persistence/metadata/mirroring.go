@@ -183,6 +183,24 @@ func (b *builder) setPatternHistory(r *wire.PatternHistoryRecord) error {
 	return nil
 }
 
+// IsInitialMirror reports whether a node's options or mirrors file have ever named a mirror. The nodes do not
+// create such a mirror again after it is deleted.
+func (i *Image) IsInitialMirror(name string) bool {
+	_, found := slices.BinarySearch(i.initialMirrors, name)
+	return found
+}
+
+// InitialMirrorRecord returns the record that makes [Image.IsInitialMirror] true for a name.
+func InitialMirrorRecord(mirror string) *wire.InitialMirrorRecord {
+	return &wire.InitialMirrorRecord{MirrorName: mirror}
+}
+
+func (b *builder) addInitialMirror(r *wire.InitialMirrorRecord) {
+	if at, found := slices.BinarySearch(b.img.initialMirrors, r.MirrorName); !found {
+		b.img.initialMirrors = slices.Insert(slices.Clone(b.img.initialMirrors), at, r.MirrorName)
+	}
+}
+
 // nilIfEmpty makes an image independent of whether its records were decoded, which yields empty lists.
 func nilIfEmpty[T any](list []T) []T {
 	if len(list) == 0 {

@@ -100,3 +100,8 @@ func TestMirrorKeepsItsPatternHistoryUntilItIsDeleted(t *testing.T) {
 		ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", nil), ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", new("h:1")),
 	}).New.Mirror("m").History)
 }
+
+func TestSnapshotKeepsInitialMirrorsThatDoNotExist(t *testing.T) {
+	image := restoreFromSnapshot(t, func(messages.TopicID) []Record { return []Record{InitialMirrorRecord("z"), InitialMirrorRecord("a")} })
+	require.Equal(t, []bool{true, false, true}, []bool{image.IsInitialMirror("a"), image.IsInitialMirror("m"), image.IsInitialMirror("z")})
+}

@@ -37,6 +37,7 @@ func (i *Image) Usage() Usage {
 			u.Bytes += textBytes(d.Source) + textBytes(d.Exclude)
 		}
 	}
+	u.Bytes += textBytes(i.initialMirrors)
 	for _, resources := range []map[string]map[string]string{i.brokers, i.groups, i.metrics} {
 		for name, configs := range resources {
 			addConfigs(name, configs)

@@ -86,7 +86,7 @@ func (n Node) Ensure(ctx context.Context, m Mirror) (string, error) {
 
 func (n Node) ensure(ctx context.Context, m Mirror) (result string, err error) {
 	image := n.Image()
-	seen := slices.Contains(messages.ParseList(image.BrokerDefaultConfig()[config.InitialMirrors]), m.Name)
+	seen := image.IsInitialMirror(m.Name)
 	switch stored := image.Mirror(m.Name); {
 	case image.MirrorVersion() == 0:
 		return "is not started, because the feature mirror.version is 0", nil
@@ -100,7 +100,7 @@ func (n Node) ensure(ctx context.Context, m Mirror) (result string, err error) {
 	if err != nil || seen {
 		return result, err
 	}
-	return result, n.alterConfigs(ctx, messages.ResourceBroker, "", []messages.ConfigChange{{Name: config.InitialMirrors, Op: messages.ConfigAppend, Value: &m.Name}})
+	return result, n.Submit(ctx, messages.NodeRequester(n.ID, "mirror-from"), messages.NoteInitialMirror{Name: m.Name}).Failure()
 }
 
 func (n Node) createMirror(ctx context.Context, m Mirror) (string, error) {
@@ -153,7 +153,7 @@ func (n Node) updateMirror(ctx context.Context, m Mirror, stored *metadata.Mirro
 	if len(stopped) > 0 {
 		result += fmt.Sprintf("; %d topic(s) were failed over and stay writable", len(stopped))
 	}
-	return result, n.alterConfigs(ctx, messages.ResourceClusterMirror, m.Name, changes)
+	return result, n.alterConfigs(ctx, m.Name, changes)
 }
 
 // differences returns the changes that would give a stored mirror the settings of m. stopped means that
@@ -175,10 +175,10 @@ func (m Mirror) differences(current map[string]string, stopped bool) (changes []
 	return changes
 }
 
-func (n Node) alterConfigs(ctx context.Context, kind messages.ResourceType, name string, changes []messages.ConfigChange) error {
+func (n Node) alterConfigs(ctx context.Context, name string, changes []messages.ConfigChange) error {
 	if len(changes) == 0 {
 		return nil
 	}
-	out := n.Submit(ctx, messages.NodeRequester(n.ID, "mirror-from"), messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: kind, Name: name, Changes: changes}}})
+	out := n.Submit(ctx, messages.NodeRequester(n.ID, "mirror-from"), messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: name, Changes: changes}}})
 	return out.Failure()
 }
