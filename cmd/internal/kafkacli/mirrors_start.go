@@ -15,7 +15,6 @@ import (
 
 	"kagami/client"
 	"kagami/fetch"
-	"kagami/internal/config"
 	"kagami/messages"
 )
 
@@ -39,7 +38,7 @@ func openSource(ctx context.Context, mirror string, configs map[string]string) (
 // StoredConfigs reads the configs that are set on a mirror from the destination. The cluster does not return
 // passwords, so secretKeys lists the keys whose values are missing.
 func StoredConfigs(ctx context.Context, c *client.Client, mirror string) (configs map[string]string, secretKeys []string, err error) {
-	entries, err := describeResource(ctx, c.Kgo(), messages.ResourceClusterMirror, mirror, false, config.Mirror().Names()...)
+	entries, err := describeResource(ctx, c.Kgo(), messages.ResourceClusterMirror, mirror, false)
 	if isUnknownMirror(err) {
 		return nil, nil, mirrorNotFoundError(mirror)
 	}
@@ -210,7 +209,7 @@ func (t *mirrorsTool) sourceTopics(ctx context.Context, stored map[string]string
 	return topics, nil
 }
 
-// describeResource returns the given configs of one resource, or all non-internal configs if keys
+// describeResource returns the given configs of one resource, or all configs if keys
 // is empty. A Kafka error code is returned as a *wire.Error.
 func describeResource(ctx context.Context, cl kmsg.Requestor, typ messages.ResourceType, name string, synonyms bool, keys ...string) ([]kmsg.DescribeConfigsResponseResourceConfig, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
