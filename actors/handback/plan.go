@@ -12,9 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"kagami/fetch"
 	"kagami/fetch/target"
 	"kagami/internal/config"
@@ -77,7 +74,7 @@ func (p *planner) skip(checks, needs string) {
 func (p *planner) passed(check string, err error) bool {
 	switch {
 	case err == nil:
-	case errors.Is(err, kerr.ClusterAuthorizationFailed) && len(p.description.Denied) > 0:
+	case target.IsClusterDenied(err) && len(p.description.Denied) > 0:
 		p.skip(check, "the permissions on the cluster")
 	default:
 		p.refuse("%s", describe(err))
@@ -129,7 +126,7 @@ func (p *planner) check(ctx context.Context, selected []*metadata.Topic) {
 	switch {
 	case p.description.MetadataVersion < target.Version37:
 		p.skip("access to the controllers", "metadata.version 3.7")
-	case slices.Contains(p.description.Denied, kmsg.ACLOperationDescribeConfigs):
+	case slices.Contains(p.description.Denied, target.OpDescribeConfigs):
 		p.skip("access to the controllers", "DESCRIBE_CONFIGS on the cluster")
 	default:
 		connected = p.passed("access to the controllers", p.connect(ctx, topics))
@@ -205,7 +202,7 @@ func (p *planner) checkVersion() {
 func (p *planner) checkClusterPermissions() {
 	var names []string
 	for _, op := range p.description.Denied {
-		if op == kmsg.ACLOperationClusterAction && p.description.Unsure {
+		if op == target.OpClusterAction && p.description.Unsure {
 			names = append(names, "possibly "+op.String())
 		} else {
 			names = append(names, op.String())

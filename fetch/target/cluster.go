@@ -109,6 +109,18 @@ func (e explainedError) Unwrap() error { return e.code }
 
 func (c *Cluster) broker(id int32) *kgo.Broker { return c.client.Broker(int(id)) }
 
+// Operation is what an ACL allows.
+type Operation = kmsg.ACLOperation
+
+// The operations on the cluster whose absence limits what can be found out about it.
+const (
+	OpClusterAction   = kmsg.ACLOperationClusterAction
+	OpDescribeConfigs = kmsg.ACLOperationDescribeConfigs
+)
+
+// IsClusterDenied reports whether err means that the user lacks a permission on the cluster resource.
+func IsClusterDenied(err error) bool { return errors.Is(err, kerr.ClusterAuthorizationFailed) }
+
 // Description is what a broker reports about its cluster.
 type Description struct {
 	ClusterID       string
@@ -123,7 +135,7 @@ type Description struct {
 	MinISR             int // the default min.insync.replicas
 	// Denied lists the operations on the cluster that a handback needs and the user lacks. Kafka reveals them only
 	// to a user with DESCRIBE, so for any other it has at least ALTER and CLUSTER_ACTION, and Unsure is set.
-	Denied []kmsg.ACLOperation
+	Denied []Operation
 	Unsure bool
 }
 
@@ -145,7 +157,7 @@ func (c *Cluster) Describe(ctx context.Context) (Description, error) {
 		d, err = parseBrokerConfigs(configs)
 	}
 	if fetch.IsDenied(err) {
-		d.Denied = []kmsg.ACLOperation{kmsg.ACLOperationDescribeConfigs}
+		d.Denied = []Operation{OpDescribeConfigs}
 	} else if err != nil {
 		return d, err
 	}
@@ -168,18 +180,18 @@ func (c *Cluster) Describe(ctx context.Context) (Description, error) {
 		return d, err
 	}
 	d.ClusterID, d.Unsure = cluster.ID, resp.ClusterAuthorizedOperations == 0
-	d.Denied = append(d.Denied, missingOperations(resp.ClusterAuthorizedOperations, kmsg.ACLOperationAlter, kmsg.ACLOperationClusterAction)...)
+	d.Denied = append(d.Denied, missingOperations(resp.ClusterAuthorizedOperations, kmsg.ACLOperationAlter, OpClusterAction)...)
 	return d, codeError("DescribeCluster", resp.ErrorCode, resp.ErrorMessage)
 }
 
 // missingOperations returns the needed operations that a bit field of authorized operations lacks.
-func missingOperations(authorized int32, needed ...kmsg.ACLOperation) []kmsg.ACLOperation {
-	return slices.DeleteFunc(needed, func(op kmsg.ACLOperation) bool { return authorized&(1<<op) != 0 })
+func missingOperations(authorized int32, needed ...Operation) []Operation {
+	return slices.DeleteFunc(needed, func(op Operation) bool { return authorized&(1<<op) != 0 })
 }
 
 // DeniedOnTopics returns, for each operation that a handback needs on an existing topic, the topics on which
 // the user lacks it.
-func (c *Cluster) DeniedOnTopics(ctx context.Context, topics []string) (map[kmsg.ACLOperation][]string, error) {
+func (c *Cluster) DeniedOnTopics(ctx context.Context, topics []string) (map[Operation][]string, error) {
 	req := kmsg.NewPtrMetadataRequest()
 	req.IncludeTopicAuthorizedOperations, req.Topics = true, []kmsg.MetadataRequestTopic{}
 	for _, name := range topics {
@@ -189,7 +201,7 @@ func (c *Cluster) DeniedOnTopics(ctx context.Context, topics []string) (map[kmsg
 	if err != nil {
 		return nil, err
 	}
-	denied := map[kmsg.ACLOperation][]string{}
+	denied := map[Operation][]string{}
 	for _, t := range resp.Topics {
 		authorized := t.AuthorizedOperations
 		if t.ErrorCode == kerr.TopicAuthorizationFailed.Code {
