@@ -284,3 +284,17 @@ func TestKgoClientCanSendMirrorRequests(t *testing.T) {
 	require.NotEmpty(t, w.who.RequestID)
 	require.Equal(t, []string{"User:ANONYMOUS", "kgo", "127.0.0.1"}, []string{w.who.Principal, w.who.ClientID, w.who.Host})
 }
+
+func TestPatternHistoryIsListedOnlyWithPermissionToDescribeTheConfigs(t *testing.T) {
+	w := newFakeNode(t)
+	for _, name := range []string{"a", "b"} {
+		w.createMirror(name, map[string]string{"bootstrap.servers": "h:1"})
+		w.apply(metadata.PatternHistoryRecord(name, []messages.PatternRequest{{Pattern: "t", Stop: true}}))
+	}
+	w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
+		return on.Name == "b" && op == OpDescribeConfigs
+	}
+	list := w.dial().call(wire.NewPtrListClusterMirrorsRequest()).(*wire.ListClusterMirrorsResponse)
+	require.Equal(t, []wire.ListClusterMirrorsResponsePatternRequest{{Pattern: "t", Stop: true}}, list.Mirrors[0].PatternHistory)
+	require.Empty(t, list.Mirrors[1].PatternHistory)
+}
