@@ -32,7 +32,7 @@ type requirement struct {
 // requirements is the one list behind "kagami check" and every status. CheckRecords has the kinds that no row names.
 var requirements = []requirement{
 	{check: CheckTopics, passed: "no selected topic is left out", prefix: "topic", kinds: []Kind{
-		KindStopped, KindSkipped, KindConflict, KindDenied, KindNotStarted, KindMissingPartitions, KindDeleted, KindDefaultExclude, KindReversed, "other-mirror",
+		KindStopped, KindSkipped, KindConflict, KindDenied, KindNotStarted, KindMissingPartitions, KindDeleted, KindDefaultExclude, KindReversed, KindOtherMirror,
 	}},
 	{check: CheckRecords, passed: "the source lets the mirror copy the records and configs of the topics"},
 	{check: CheckOffsets, passed: "the source lets the mirror copy the offsets of the selected groups", prefix: "groups-", kinds: []Kind{

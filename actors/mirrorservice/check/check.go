@@ -143,7 +143,7 @@ func (c *checker) selectTopics() (running bool, err error) {
 	if len(include) == 0 {
 		return c.request.Configs == nil, nil
 	}
-	selector, err := messages.EffectiveTopicPatterns(c.configs).StartSelector(include, nil)
+	selector, err := image.Mirror(name).Patterns().StartSelector(include, nil)
 	c.local = source.NewPreview(image, name, selector)
 	return false, err
 }
