@@ -147,6 +147,15 @@ func IsLeaderChange(err error) bool {
 	}, func(target error) bool { return errors.Is(err, target) })
 }
 
+// IsTransient reports whether a request failed for a reason that says nothing about what the source permits or supports,
+// such as the restart of a broker.
+func IsTransient(err error) bool {
+	if code, ok := errors.AsType[*CodeError](err); ok {
+		return kerr.IsRetriable(kerr.ErrorForCode(code.Code))
+	}
+	return IsConnection(err) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrClosed)
+}
+
 // ConnectionError means that a request to the source received no response.
 type ConnectionError struct {
 	Address string // host:port of the broker, or the bootstrap list

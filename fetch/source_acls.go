@@ -35,21 +35,31 @@ func (a SourceACL) ACL() messages.ACL {
 
 // ACLs returns all ACLs of the source, and never a partial list. The error wraps
 // [ErrSecurityDisabled] if the source has no authorizer.
-func (s *Source) ACLs(ctx context.Context) ([]SourceACL, error) { return s.describeACLs(ctx, s.client) }
+func (s *Source) ACLs(ctx context.Context) ([]SourceACL, error) {
+	resp, err := s.Request(ctx, describeAllACLs())
+	if err != nil {
+		return nil, err
+	}
+	return listedACLs(resp)
+}
 
 // ACLsOf is like [Source.ACLs] but queries one broker, whose metadata may be out of date.
 func (s *Source) ACLsOf(ctx context.Context, b Broker) ([]SourceACL, error) {
-	return s.describeACLs(ctx, s.client.Broker(int(b.ID)))
-}
-
-func (s *Source) describeACLs(ctx context.Context, from kmsg.Requestor) ([]SourceACL, error) {
-	req := kmsg.NewPtrDescribeACLsRequest()
-	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeAny, kmsg.ACLResourcePatternTypeAny
-	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
-	kresp, err := from.Request(ctx, req)
+	resp, err := s.client.Broker(int(b.ID)).Request(ctx, describeAllACLs())
 	if err != nil {
 		return nil, s.connectionError("DescribeAcls", err)
 	}
+	return listedACLs(resp)
+}
+
+func describeAllACLs() kmsg.Request {
+	req := kmsg.NewPtrDescribeACLsRequest()
+	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeAny, kmsg.ACLResourcePatternTypeAny
+	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
+	return req
+}
+
+func listedACLs(kresp kmsg.Response) ([]SourceACL, error) {
 	resp, ok := kresp.(*kmsg.DescribeACLsResponse)
 	if !ok {
 		return nil, errors.New("describe acls: unexpected response type")

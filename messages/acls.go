@@ -281,6 +281,28 @@ type FollowACLs struct {
 	// command is rejected if they differ now, so that a sync that races with a stop cannot take access
 	// to the topic away.
 	FailedOver uint64
+	// Deletions, if set, replaces the mirror's record of deletions together with the changes.
+	Deletions *AccessDeletions `json:",omitempty"`
+}
+
+// AccessDeletions is what a mirror stores to notice and report that its source has deleted many users or ACLs.
+type AccessDeletions struct {
+	Recent []AccessDeletion // those that are not part of Mass
+	Mass   MassDeletion     // the latest one; zero if there was none
+}
+
+// AccessDeletion says that a principal has lost its last copied credential or, unless Credential is set, its last
+// copied ACL on topics.
+type AccessDeletion struct {
+	NameHash   int64 // bounds the size of the record, whatever names the source has
+	Credential bool
+	At         int64 // Unix milliseconds
+}
+
+// MassDeletion says when a mirror copied a deletion that was not routine, and what it removed.
+type MassDeletion struct {
+	At          int64 // Unix milliseconds
+	ACLs, Users bool
 }
 
 // ACLReview says why an operator should look at a copied ACL. The zero value means no reason.

@@ -116,6 +116,7 @@ type FollowSettings struct {
 	Changes    []SettingChange
 	Expect     map[string]string
 	FailedOver uint64
+	Deletions  *AccessDeletions `json:",omitempty"`
 }
 
 func (FollowSettings) command() {}

@@ -78,7 +78,7 @@ func TestMirrorPermissionsGiveNeitherSecretsNorKeyFilesNorACLs(t *testing.T) {
 
 		// With credentials of his own, bob may choose the source, but its ACLs are not copied.
 		require.NoError(t, setMirrorConfigs(t, bob, chosen))
-		testkit.Eventually(t, func() bool { return dst.SyncErrors(t, "acl") > 0 })
+		awaitFinding(t, admin, "m", "acl-blocked", true)
 		copied := func() bool {
 			return slices.ContainsFunc(dst.Store.Image().ACLs(), func(a metadata.StoredACL) bool { return a.Name == "locked" })
 		}

@@ -58,26 +58,11 @@ func (p *plan) applyACLSync(c messages.FollowACLs) error {
 			continue
 		}
 		seen[ch.ACL] = true
-		stored, existing := metadata.StoredACL{ACL: ch.ACL}, p.img.ACL(ch.ACL)
-		if existing != nil {
-			stored = *existing
-		}
-		owners, changed := metadata.Follow(stored.Mirrors, existing != nil, c.Mirror, ch.Gone)
-		// A mirror that merely joins the owners does not end a review.
-		if !ch.Gone && len(owners) > 0 && stored.Review != ch.Review && (!changed || ch.Review != 0) {
-			stored.Review, changed = ch.Review, true
-		}
-		switch {
-		case !changed:
-		case len(owners) == 0:
-			p.addRecords(metadata.RemoveACLRecord(stored.ID))
-		case existing == nil:
-			stored.ID = p.env.newID()
-			fallthrough
-		default:
-			p.setACLOwners(&stored, owners)
+		if record := p.img.FollowACL(c.Mirror, ch, p.env.newID); record != nil {
+			p.addRecords(record)
 		}
 	}
+	p.addRecords(p.img.DeletionsRecords(c.Mirror, c.Deletions)...)
 	return nil
 }
 

@@ -73,6 +73,9 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 			return fmt.Errorf("%w: topic %s is %s in mirror %s; stop its topics first", messages.ErrMirrorNotEmpty, t.Name, t.Desired, c.Name)
 		}
 	}
+	if err := p.checkSourcesStaySeparate(c.Name); err != nil {
+		return err
+	}
 	for _, t := range topics {
 		p.setConfig(messages.ResourceTopic, t.Name, config.MirrorName, nil)
 		p.setStart(t.ID, withLastEpochs(t.Start, c.LastEpochs[t.Name]))

@@ -108,7 +108,6 @@ type syncer struct {
 
 // run executes the tasks that follow a refresh in order, and continues after a failure.
 func (s *syncer) run(ctx context.Context, pass *access.Pass) (failed bool) {
-	defer pass.End()
 	var topics []*metadata.Topic
 	for _, t := range []struct {
 		task syncrun.Task
@@ -120,6 +119,7 @@ func (s *syncer) run(ctx context.Context, pass *access.Pass) (failed bool) {
 		{syncrun.Users, pass.SyncUsers},
 		{syncrun.Quotas, pass.SyncQuotas},
 		{syncrun.GroupConfigs, pass.SyncGroupConfigs},
+		{syncrun.BrokerSettings, pass.CheckSettings},
 	} {
 		topics = s.HealthyActiveTopics()
 		if ctx.Err() != nil || !s.Host.Coordinates(s.Mirror) {

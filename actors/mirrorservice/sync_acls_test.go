@@ -81,12 +81,8 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 			}
 		})
 		n = startNode(t, dir, withAuthorizer)
-		testkit.Await(t, "counted", func() error {
-			if n.Mirrors.SyncErrors(syncrun.ACLs) == 0 {
-				return fmt.Errorf("no error is counted")
-			}
-			return nil
-		})
+		testkit.Eventually(t, func() bool { return strings.Contains(fmt.Sprint(n.Mirrors.Findings("m")), "ACLs cannot be copied") })
+		require.Zero(t, n.Mirrors.SyncErrors(syncrun.ACLs), "a denial is a result")
 		require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
 		code.Store(54) // DescribeAcls on the source now fails with SECURITY_DISABLED
 		n.awaitSync()
@@ -178,16 +174,23 @@ func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
 	})
 }
 
-func TestSourceACLsAreNotRequestedWithoutLocalAuthorizer(t *testing.T) {
+func TestSourceACLsAreNotedButNotCopiedWithoutLocalAuthorizer(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		src := stubSource(t, 1, 1)
 		n := startNode(t, t.TempDir())
 		setACLs(src, actortest.ReadACL("t"))
-		src.Edit(29, func(_ *stub.Request, _ kmsg.Response) { t.Error("the source was asked for its ACLs") })
 		n.createMirror(src)
 		n.startTopics(src, "t")
 		n.awaitSync()
 		require.NoError(t, n.hasACLs()())
 		require.Zero(t, n.Mirrors.SyncErrors(syncrun.ACLs))
+		require.Contains(t, fmt.Sprint(n.Mirrors.Findings("m")), "this cluster has no authorizer")
+
+		// A failure that says nothing about the source's ACLs leaves the note in place.
+		src.Edit(29, func(_ *stub.Request, resp kmsg.Response) {
+			resp.(*kmsg.DescribeACLsResponse).ErrorCode, resp.(*kmsg.DescribeACLsResponse).Resources = 41, nil
+		})
+		testkit.Eventually(t, func() bool { return n.Mirrors.SyncErrors(syncrun.ACLs) > 0 })
+		require.Contains(t, fmt.Sprint(n.Mirrors.Findings("m")), "this cluster has no authorizer")
 	})
 }

@@ -39,7 +39,7 @@ func (r *metadataReplay) aclEvents(step metadata.Step, template Event) []Event {
 		}
 	}
 	return slices.Concat(listEvent(template, KindACLsCopied, added), listEvent(template, KindACLsKept, kept),
-		listEvent(template, KindACLsRemoved, removed), listEvent(template, KindACLsReleased, released))
+		listEvents(template, KindACLsRemoved, removed), listEvent(template, KindACLsReleased, released))
 }
 
 // settingEvents is like aclEvents, for quotas, group configs and SCRAM credentials. It shows no values.
@@ -62,7 +62,7 @@ func (r *metadataReplay) settingEvents(step metadata.Step, template Event) []Eve
 			released = append(released, s)
 		}
 	}
-	return slices.Concat(listEvent(template, KindSettingsCopied, copied), listEvent(template, KindSettingsRemoved, removed), listEvent(template, KindSettingsReleased, released))
+	return slices.Concat(listEvent(template, KindSettingsCopied, copied), listEvents(template, KindSettingsRemoved, removed), listEvent(template, KindSettingsReleased, released))
 }
 
 // mirroredACLs returns the ACLs that the mirror manages, sorted.
@@ -95,4 +95,12 @@ func listEvent[T fmt.Stringer](e Event, kind Kind, items []T) []Event {
 	}
 	e.Kind, e.Detail = kind, strings.Join(out, "; ")
 	return []Event{e}
+}
+
+// listEvents returns as many events as it takes to list all items. Nothing else says what a mistaken deletion has removed.
+func listEvents[T fmt.Stringer](e Event, kind Kind, items []T) (out []Event) {
+	for part := range slices.Chunk(items, aclsPerEventMax) {
+		out = append(out, listEvent(e, kind, part)...)
+	}
+	return out
 }

@@ -47,8 +47,8 @@ func (a *Authorizer) indexOf(image *metadata.Image) *index {
 
 // Allowed reports whether the requester may perform op on a resource. Super users always may.
 // Otherwise any matching DENY wins, and access requires a matching ALLOW unless AllowIfNone
-// applies. Copied ACLs neither grant [messages.AdministrativeOperations] nor lock operators out: see
-// docs/reference/security.md.
+// applies. Copied ACLs neither grant [messages.AdministrativeOperations], nor lock operators out, nor reach the
+// users and topics of another source: see docs/reference/security.md.
 func (a *Authorizer) Allowed(requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType, name string) bool {
 	if a.super[requester.Principal] {
 		return true
@@ -57,7 +57,7 @@ func (a *Authorizer) Allowed(requester messages.Requester, op messages.ACLOperat
 		return false
 	}
 	image := a.image()
-	x, q := a.indexOf(image), query{requester, op, resourceType, name, ruleFor(image, op, resourceType, name)}
+	x, q := a.indexOf(image), query{requester, op, resourceType, name, ruleFor(image, op, resourceType, name), scopeFor(image, resourceType, name)}
 	if a.decide(x, q) {
 		return true
 	}
@@ -68,14 +68,14 @@ func (a *Authorizer) Allowed(requester messages.Requester, op messages.ACLOperat
 // AllowedLocally reports whether the requester would be allowed if no ACL had been copied.
 func (a *Authorizer) AllowedLocally(requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType, name string) bool {
 	valid := resourceType > 0 && resourceType <= messages.ACLClusterMirror
-	return a.super[requester.Principal] || valid && a.decide(a.indexOf(a.image()), query{requester, op, resourceType, name, copiesIgnored})
+	return a.super[requester.Principal] || valid && a.decide(a.indexOf(a.image()), query{requester, op, resourceType, name, copiesIgnored, scope{}})
 }
 
 // AllowedThroughCluster reports whether the requester has op on the cluster, as a substitute for op on
 // the topic. A grant that would be withheld on the topic is withheld here too.
 func (a *Authorizer) AllowedThroughCluster(requester messages.Requester, op messages.ACLOperation, topic string) bool {
 	image := a.image()
-	q := query{requester, op, messages.ACLCluster, messages.ACLClusterName, ruleFor(image, op, messages.ACLTopic, topic)}
+	q := query{requester, op, messages.ACLCluster, messages.ACLClusterName, ruleFor(image, op, messages.ACLTopic, topic), scopeFor(image, messages.ACLTopic, topic)}
 	return a.super[requester.Principal] || a.decide(a.indexOf(image), q)
 }
 
@@ -133,7 +133,7 @@ func (a *Authorizer) allowedOnEveryMirror(x *index, q query) bool {
 		if copies == copiesApply && slices.Contains(messages.AdministrativeOperations(messages.ACLCluster), op) {
 			copies = copiesDenyOnly
 		}
-		return a.decide(x, query{q.who, op, messages.ACLCluster, messages.ACLClusterName, copies})
+		return a.decide(x, query{q.who, op, messages.ACLCluster, messages.ACLClusterName, copies, q.scope})
 	}
 	return onCluster(messages.ACLAlter) || q.op != messages.ACLCreate && onCluster(q.op)
 }

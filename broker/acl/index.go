@@ -30,7 +30,8 @@ type entry struct {
 	address   netip.Addr // parsed host; invalid if host is not an IP address
 	op        messages.ACLOperation
 	deny      bool
-	copied    bool // see [metadata.StoredACL.IsCopied]
+	copied    bool     // see [metadata.StoredACL.IsCopied]
+	mirrors   []string // the existing mirrors that copied it
 }
 
 // copyRule says what copied ACLs mean for a decision.
@@ -49,6 +50,34 @@ type query struct {
 	kind   messages.ACLResourceType
 	name   string
 	copies copyRule
+	scope  scope
+}
+
+// scope keeps the sources of several mirrors apart. The zero value restricts nothing.
+type scope struct {
+	image  *metadata.Image
+	source string // of the topic that the query is about, if it has one
+}
+
+// scopeFor returns the scope of a query about a resource.
+func scopeFor(image *metadata.Image, kind messages.ACLResourceType, name string) scope {
+	switch {
+	case len(image.Mirrors()) < 2:
+		return scope{}
+	case kind == messages.ACLTopic:
+		return scope{image, image.SourceOfTopic(name)}
+	default:
+		return scope{image: image}
+	}
+}
+
+// includes reports whether an entry counts for a principal. One and the same source must have the entry and the topic
+// and, for a grant, the principal's imported credentials.
+func (s scope) includes(e *entry, principal string) bool {
+	return s.image == nil || len(e.mirrors) == 0 || slices.ContainsFunc(e.mirrors, func(mirror string) bool {
+		source := s.image.SourceOf(mirror)
+		return (s.source == "" || s.source == source) && (e.deny || !s.image.IsForeignUser(principal, source))
+	})
 }
 
 // anyUser is the wildcard principal.
@@ -60,7 +89,7 @@ func newIndex(acls []metadata.StoredACL) *index {
 		if s.Type <= 0 || int(s.Type) >= len(x.byType) {
 			continue
 		}
-		e := entry{principal: s.Principal, host: s.Host, op: s.Operation, deny: s.Permission == messages.ACLDeny, copied: s.IsCopied()}
+		e := entry{principal: s.Principal, host: s.Host, op: s.Operation, deny: s.Permission == messages.ACLDeny, copied: s.IsCopied(), mirrors: s.Mirrors}
 		x.copies = x.copies || e.copied
 		if a, err := netip.ParseAddr(s.Host); err == nil {
 			e.address = a.Unmap()
@@ -102,7 +131,7 @@ func (v *verdict) add(entries []entry, q *query) {
 		}
 		v.found = true
 		switch {
-		case !e.appliesTo(q.who):
+		case !e.appliesTo(q.who), !q.scope.includes(e, q.who.Principal):
 		case e.deny:
 			v.deny = v.deny || e.op == q.op || e.op == messages.ACLAll
 		case !e.copied || q.copies == copiesApply:
@@ -127,7 +156,7 @@ func (i *index) evaluate(q *query) (v verdict) {
 
 // isAdministrator reports whether the local ACLs explicitly give who ALTER on the cluster.
 func (i *index) isAdministrator(who messages.Requester) bool {
-	v := i.evaluate(&query{who, messages.ACLAlter, messages.ACLCluster, messages.ACLClusterName, copiesIgnored})
+	v := i.evaluate(&query{who, messages.ACLAlter, messages.ACLCluster, messages.ACLClusterName, copiesIgnored, scope{}})
 	return v.allow && !v.deny
 }
 

@@ -164,13 +164,12 @@ func TestUsersQuotasAndGroupConfigsFollowTheSource(t *testing.T) {
 		config.SASLJAAS: new(`org.apache.kafka.common.security.scram.ScramLoginModule required username="mirror" password="mirror-4711";`),
 	}))
 	nodetest.StartTopics(t, b.mirrors, a.node, "m", "t")
-	b.awaitStatusText("is protected", "users cannot be compared", "client quotas are not copied")
+	b.awaitStatusText("is at risk", "the source's ACLs cannot be read", "users cannot be compared", "client quotas are not copied")
 
 	allow(messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe)
 	allow(messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribeConfigs)
 	b.awaitStatus(exitFailed, "could not log in after a failover (app)")
 	b.awaitStatusText("group queue: group configs are not copied")
-	require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "lacks SCRAM users with ACLs on the topics: user app\n")
 	allow(messages.ACLGroup, "*", messages.ACLDescribeConfigs)
 	testkit.Eventually(t, func() bool {
 		image := b.node.Store.Image()
@@ -183,7 +182,7 @@ func TestUsersQuotasAndGroupConfigsFollowTheSource(t *testing.T) {
 	importUsers := map[string]*string{config.MirrorUsersImport: new("true"), config.MirrorUsersExclude: nil}
 	require.Equal(t, kerr.ClusterAuthorizationFailed.Code, nodetest.AlterMirror(t, b.node.DialAs(t, "bob"), "m", importUsers).ErrorCode)
 	require.Zero(t, nodetest.AlterMirror(t, b.cl, "m", importUsers).ErrorCode)
-	b.awaitStatusText("SCRAM credentials are not imported", "CLUSTER_AUTHORIZATION_FAILED", "could not log in after a failover (app)")
+	b.awaitStatusText("SCRAM credentials cannot be imported", "CLUSTER_AUTHORIZATION_FAILED", "could not log in after a failover (app); their import fails")
 	require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "failed users: SCRAM credentials cannot be imported")
 	resp, err := (&wire.ReadMetadataLogRequest{Credentials: true}).RequestWith(t.Context(), a.login("mirror", "mirror-4711"))
 	require.NoError(t, err)

@@ -36,9 +36,9 @@ var requirements = []requirement{
 	}},
 	{check: CheckRecords, passed: "the source lets the mirror copy the records and configs of the topics"},
 	{check: CheckOffsets, passed: "the source lets the mirror copy the offsets of the selected groups", prefix: "groups-", kinds: []Kind{
-		KindProgressHeld, KindNewerOffsets, KindProgressAhead, KindLiveGroup, KindOffsetsPending, KindFirstOffsets, KindBelowStart,
+		KindProgressHeld, KindNewerOffsets, KindProgressAhead, KindLiveGroup, KindOffsetsPending, KindFirstOffsets, KindLeftOut, KindBelowStart,
 	}},
-	{check: CheckTransactions, passed: "no problem is known", prefix: "transactions-", kinds: []Kind{KindPoint, KindNoPoint, KindInexact}},
+	{check: CheckTransactions, passed: "no problem is known", prefix: "transactions-", kinds: []Kind{KindPoint, KindNoPoint, "point-held", KindInexact}},
 	{check: CheckUsers, passed: "no SCRAM user of the topics is missing here", prefix: "users-"},
 	{check: CheckACLs, passed: "no ACL that the applications need is known to be missing here", prefix: "acl-"},
 	{check: CheckSettings, passed: "no quota, group config or broker setting is known to stop an application here", prefix: "settings-"},

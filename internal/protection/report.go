@@ -49,6 +49,7 @@ const (
 	KindChain             Kind = "chain"                // the source mirrors these topics itself
 	KindLeftOut           Kind = "left-out"             // the start position has left out records that the source still has
 	KindBelowStart        Kind = "below-start"          // groups have yet to consume records that the start position has left out
+	KindImportFailed      Kind = "users-import-failed"  // mirror.users.import is set, but the credentials cannot be read
 	KindDrill             Kind = "drill"                // the result of the latest drill
 	KindDefaultExclude    Kind = "default-exclude"      // only the default exclude pattern keeps a topic from being mirrored
 )

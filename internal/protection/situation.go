@@ -17,7 +17,7 @@ import (
 // cases of a level. The values appear in JSON.
 type SituationName string
 
-// The situations that are not named after their level. See docs/how-to/monitor.md.
+// The situations that are not named after their level. See docs/reference/checks.md.
 const (
 	SourceIsDown     SituationName = "source down"
 	SourceRefuses    SituationName = "source refuses us"

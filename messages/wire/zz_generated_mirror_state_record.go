@@ -28,6 +28,16 @@ type MirrorStateRecord struct {
 	DeclaredSource []string `json:"declaredSource"`
 	// The exclude patterns of the last applied declaration.
 	DeclaredExclude []string `json:"declaredExclude"`
+	// The source's cluster ID when mirror.source.cluster.id was last cleared.
+	FormerSource string `json:"formerSource"`
+	// The principals whose access the source has deleted lately.
+	RecentDeletions []MirrorStateRecordDeletion `json:"recentDeletions"`
+	// When the latest mass deletion was copied, in Unix milliseconds; 0 if there was none.
+	MassDeletionAtMs int64 `json:"massDeletionAtMs"`
+	// It deleted ACLs.
+	MassDeletionOfAcls bool `json:"massDeletionOfAcls"`
+	// It deleted users.
+	MassDeletionOfUsers bool `json:"massDeletionOfUsers"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -43,6 +53,11 @@ func (m *MirrorStateRecord) Default() {
 	m.Declared = false
 	m.DeclaredSource = nil
 	m.DeclaredExclude = nil
+	m.FormerSource = ""
+	m.RecentDeletions = nil
+	m.MassDeletionAtMs = 0
+	m.MassDeletionOfAcls = false
+	m.MassDeletionOfUsers = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -60,7 +75,7 @@ func NewPtrMirrorStateRecord() *MirrorStateRecord {
 	return &m
 }
 
-func (m *MirrorStateRecord) append(dst []byte, _ int16) []byte {
+func (m *MirrorStateRecord) append(dst []byte, v int16) []byte {
 	dst = appendString(dst, m.MirrorName, true)
 	dst = kbin.AppendInt64(dst, m.OutageSinceMs)
 	dst = kbin.AppendInt8(dst, m.OutageCause)
@@ -75,13 +90,21 @@ func (m *MirrorStateRecord) append(dst []byte, _ int16) []byte {
 	for i := range m.DeclaredExclude {
 		dst = appendString(dst, m.DeclaredExclude[i], true)
 	}
+	dst = appendString(dst, m.FormerSource, true)
+	dst = appendArrayLen(dst, len(m.RecentDeletions), true)
+	for i := range m.RecentDeletions {
+		dst = m.RecentDeletions[i].append(dst, v)
+	}
+	dst = kbin.AppendInt64(dst, m.MassDeletionAtMs)
+	dst = kbin.AppendBool(dst, m.MassDeletionOfAcls)
+	dst = kbin.AppendBool(dst, m.MassDeletionOfUsers)
 
 	dst = appendUnknownTags(dst, &m.UnknownTags)
 
 	return dst
 }
 
-func (m *MirrorStateRecord) read(r *reader, _ int16) {
+func (m *MirrorStateRecord) read(r *reader, v int16) {
 	m.MirrorName = r.string(true)
 	m.OutageSinceMs = r.int64()
 	m.OutageCause = r.int8()
@@ -104,6 +127,19 @@ func (m *MirrorStateRecord) read(r *reader, _ int16) {
 			m.DeclaredExclude = append(m.DeclaredExclude, e)
 		}
 	}
+	m.FormerSource = r.string(true)
+	if n := r.arrayLen(18, true); n >= 0 {
+		m.RecentDeletions = make([]MirrorStateRecordDeletion, 0, min(n, prealloc))
+		for ; n > 0 && r.err == nil; n-- {
+			var e MirrorStateRecordDeletion
+			e.Default()
+			e.read(r, v)
+			m.RecentDeletions = append(m.RecentDeletions, e)
+		}
+	}
+	m.MassDeletionAtMs = r.int64()
+	m.MassDeletionOfAcls = r.bool()
+	m.MassDeletionOfUsers = r.bool()
 
 	r.unknownTags(&m.UnknownTags)
 
@@ -141,4 +177,51 @@ func (m *MirrorStateRecord) ReadFrom(src []byte) error {
 		m.read(&r, m.Version)
 	}
 	return r.complete("MirrorStateRecord")
+}
+
+// MirrorStateRecordDeletion is part of [MirrorStateRecord].
+type MirrorStateRecordDeletion struct {
+	// The FNV-1a hash of the principal.
+	NameHash int64 `json:"nameHash"`
+	// It lost its last credential, and not its last ACL on topics.
+	Credential bool `json:"credential"`
+	// When the deletion was copied, in Unix milliseconds.
+	AtMs int64 `json:"atMs"`
+
+	// UnknownTags preserves tagged fields that are not in the schema.
+	UnknownTags kmsg.Tags `json:"-"`
+}
+
+// Default sets every field to its default.
+func (m *MirrorStateRecordDeletion) Default() {
+	m.NameHash = 0
+	m.Credential = false
+	m.AtMs = 0
+	m.UnknownTags = kmsg.Tags{}
+}
+
+// NewMirrorStateRecordDeletion returns a struct with all defaults.
+func NewMirrorStateRecordDeletion() MirrorStateRecordDeletion {
+	var m MirrorStateRecordDeletion
+	m.Default()
+	return m
+}
+
+func (m *MirrorStateRecordDeletion) append(dst []byte, _ int16) []byte {
+	dst = kbin.AppendInt64(dst, m.NameHash)
+	dst = kbin.AppendBool(dst, m.Credential)
+	dst = kbin.AppendInt64(dst, m.AtMs)
+
+	dst = appendUnknownTags(dst, &m.UnknownTags)
+
+	return dst
+}
+
+func (m *MirrorStateRecordDeletion) read(r *reader, _ int16) {
+	m.NameHash = r.int64()
+	m.Credential = r.bool()
+	m.AtMs = r.int64()
+
+	r.unknownTags(&m.UnknownTags)
+
 }

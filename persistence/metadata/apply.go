@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -304,6 +305,9 @@ func (b *builder) setMirrorConfig(r *wire.ConfigRecord) {
 	if isSecretConfig(messages.ResourceClusterMirror, r.Name) {
 		old, had := m.Configs[r.Name]
 		b.markSecretChanged(old, had, secretsInRecord(r))
+	}
+	if r.Name == config.MirrorSourceClusterID && r.Value == nil {
+		m.State.FormerSource = cmp.Or(m.Configs[r.Name], m.State.FormerSource)
 	}
 	m.Configs = setOrDelete(m.Configs, r.Name, r.Value)
 	if len(m.Configs) == 0 { // the mirror is deleted, and a later record may create it again

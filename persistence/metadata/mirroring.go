@@ -127,6 +127,9 @@ type MirrorState struct {
 	Outage   messages.SourceOutage
 	Started  bool         // the start position has been used
 	Declared *Declaration // nil until a declaration is applied
+	// FormerSource is the value that mirror.source.cluster.id had when it was last cleared. See [Image.SourceOf].
+	FormerSource string
+	Deletions    *messages.AccessDeletions // nil until the source has deleted a user or an ACL
 }
 
 // Declaration holds the parts of the last applied declaration that the next one needs to tell an edit
@@ -142,7 +145,24 @@ func MirrorStateRecord(mirror string, s MirrorState) *wire.MirrorStateRecord {
 	if s.Declared != nil {
 		r.Declared, r.DeclaredSource, r.DeclaredExclude = true, s.Declared.Source, s.Declared.Exclude
 	}
+	r.FormerSource = s.FormerSource
+	if d := s.Deletions; d != nil {
+		r.MassDeletionAtMs, r.MassDeletionOfAcls, r.MassDeletionOfUsers = d.Mass.At, d.Mass.ACLs, d.Mass.Users
+		for _, recent := range d.Recent {
+			r.RecentDeletions = append(r.RecentDeletions, wire.MirrorStateRecordDeletion{NameHash: recent.NameHash, Credential: recent.Credential, AtMs: recent.At})
+		}
+	}
 	return r
+}
+
+// DeletionsRecords returns the records that replace an existing mirror's [MirrorState.Deletions], or none if d is nil.
+func (i *Image) DeletionsRecords(mirror string, d *messages.AccessDeletions) []Record {
+	if d == nil {
+		return nil
+	}
+	state := i.Mirror(mirror).State
+	state.Deletions = d
+	return []Record{MirrorStateRecord(mirror, state)}
 }
 
 func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
@@ -150,9 +170,17 @@ func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
 	if len(m.Configs) == 0 {
 		return fmt.Errorf("%w: state of mirror %s, which does not exist", ErrBadRecord, r.MirrorName)
 	}
-	m.State = MirrorState{Outage: messages.SourceOutage{Since: r.OutageSinceMs, Cause: messages.OutageCause(r.OutageCause), Error: r.OutageError}, Started: r.Started}
+	outage := messages.SourceOutage{Since: r.OutageSinceMs, Cause: messages.OutageCause(r.OutageCause), Error: r.OutageError}
+	m.State = MirrorState{Outage: outage, Started: r.Started, FormerSource: r.FormerSource}
 	if r.Declared {
 		m.State.Declared = &Declaration{Source: nilIfEmpty(r.DeclaredSource), Exclude: nilIfEmpty(r.DeclaredExclude)}
+	}
+	if r.MassDeletionAtMs != 0 || len(r.RecentDeletions) > 0 {
+		d := &messages.AccessDeletions{Mass: messages.MassDeletion{At: r.MassDeletionAtMs, ACLs: r.MassDeletionOfAcls, Users: r.MassDeletionOfUsers}}
+		for _, recent := range r.RecentDeletions {
+			d.Recent = append(d.Recent, messages.AccessDeletion{NameHash: recent.NameHash, Credential: recent.Credential, At: recent.AtMs})
+		}
+		m.State.Deletions = d
 	}
 	return nil
 }

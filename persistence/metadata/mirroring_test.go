@@ -75,8 +75,9 @@ func TestTopicIsInAHandbackUntilThatEnds(t *testing.T) {
 
 func TestMirrorKeepsItsStateUntilItIsDeleted(t *testing.T) {
 	state := MirrorState{
-		Outage: messages.SourceOutage{Since: 5, Error: "refused"}, Started: true,
-		Declared: &Declaration{Source: []string{"h:1"}, Exclude: []string{"a", "b"}},
+		Outage: messages.SourceOutage{Since: 5, Error: "refused"}, Started: true, FormerSource: "a",
+		Deletions: &messages.AccessDeletions{Recent: []messages.AccessDeletion{{NameHash: -3, Credential: true, At: 4}}, Mass: messages.MassDeletion{At: 2, ACLs: true}},
+		Declared:  &Declaration{Source: []string{"h:1"}, Exclude: []string{"a", "b"}},
 	}
 	setSource := func(value *string) Record {
 		return ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", value)

@@ -32,15 +32,50 @@ func Follow(owners []string, exists bool, mirror string, gone bool) (after []str
 	}
 }
 
+// FollowACL applies [Follow] to an ACL. It returns the record that makes the change, or nil if there is none.
+func (i *Image) FollowACL(mirror string, c messages.ACLChange, newID func() messages.TopicID) Record {
+	stored, existing := StoredACL{ACL: c.ACL}, i.ACL(c.ACL)
+	if existing != nil {
+		stored = *existing
+	}
+	owners, changed := Follow(stored.Mirrors, existing != nil, mirror, c.Gone)
+	// A mirror that merely joins the owners does not end a review.
+	if !c.Gone && len(owners) > 0 && stored.Review != c.Review && (!changed || c.Review != 0) {
+		stored.Review, changed = c.Review, true
+	}
+	switch {
+	case !changed:
+		return nil
+	case len(owners) == 0:
+		return RemoveACLRecord(stored.ID)
+	case existing == nil:
+		stored.ID = newID()
+	}
+	stored.Mirrors = owners
+	return ACLRecord(stored)
+}
+
 // FollowSetting applies [Follow] to a setting. write is true if the mirror also sets or removes the
-// value. If the sources of several owners disagree about the value, the first owner decides.
+// value. If the sources of several owners disagree about the value, the first owner decides. A credential
+// is owned only by sources that have that very credential, because its owners' ACLs apply to whoever logs in with it.
 func (i *Image) FollowSetting(ring *secrets.Ring, mirror string, c messages.SettingChange) (owners []string, changed, write bool) {
 	value, exists := i.Setting(ring, c.Setting)
 	owners, changed = Follow(i.owners[c.Setting], exists, mirror, c.Gone)
 	if c.Gone {
 		return owners, changed, changed && len(owners) == 0
 	}
-	write = len(owners) > 0 && owners[0] == mirror && !(exists && value.Equal(c.Value))
+	differs, isCredential := !exists || !value.Equal(c.Value), c.Setting.Kind == messages.SettingCredential
+	if isCredential && differs && i.isImportedElsewhere(c.Setting.Name, mirror) {
+		if slices.Equal(i.owners[c.Setting], []string{mirror}) {
+			return owners, false, false // without owners, the credential would be the operator's
+		}
+		owners, changed = Follow(i.owners[c.Setting], exists, mirror, true)
+		return owners, changed, false
+	}
+	write = len(owners) > 0 && owners[0] == mirror && differs
+	if isCredential && write {
+		owners = slices.DeleteFunc(slices.Clone(owners), func(m string) bool { return i.SourceOf(m) != i.SourceOf(mirror) })
+	}
 	return owners, changed || write, write
 }
 
@@ -115,9 +150,16 @@ func (i *Image) LocalUsers(mirror string, static map[string]string) map[string]s
 			out[name] = reason
 		}
 	}
+	moved, _ := i.FailedOver()
+	moved = slices.DeleteFunc(moved, func(t string) bool { return i.SourceOfTopic(t) == "" || i.SourceOfTopic(t) == i.SourceOf(mirror) })
 	for _, a := range i.acls {
-		if !slices.Contains(a.Mirrors, mirror) {
-			addPrincipal(a.Principal, "has ACLs here that this mirror did not copy")
+		switch {
+		case len(a.Mirrors) == 0:
+			addPrincipal(a.Principal, "has ACLs here that no mirror manages")
+		case a.Type != messages.ACLTopic || len(a.CoveredIn(moved)) == 0 || i.HasCredential(strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)):
+		case slices.ContainsFunc(a.Mirrors, func(m string) bool { return i.SourceOf(m) != i.SourceOf(mirror) }):
+			// It logs in by other means, and the import would take its access away.
+			addPrincipal(a.Principal, "belongs to an application that has moved here from another source")
 		}
 	}
 	for _, name := range config.PlainUsers(static) {

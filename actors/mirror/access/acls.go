@@ -12,6 +12,7 @@ import (
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -27,32 +28,77 @@ const (
 	syncACLsShown = 20
 )
 
-// SyncACLs copies the source's ACLs. It does nothing unless both clusters have an authorizer.
+// sourceAccess is what the source has said about its ACLs.
+type sourceAccess struct {
+	acls         []messages.ACL
+	noAuthorizer bool
+	unreadable   bool
+	// topics has the mirror's sorted topics at the time of the request. The ACLs of a later one may be missing from acls.
+	topics []string
+}
+
+// SyncACLs reads the source's ACLs, and copies them if this cluster has an authorizer.
 func (s *Pass) SyncACLs(ctx context.Context) error {
 	image := s.Host.Image()
 	mi := image.Mirror(s.Mirror)
-	if mi == nil || !s.authorizes {
+	if mi == nil {
 		return nil
 	}
 	rules, err := config.CompileACLRules(config.MirrorValues(mi.Configs).List(config.MirrorACLInclude))
 	if err != nil {
 		return fmt.Errorf("%s %w", config.MirrorACLInclude, err)
 	}
-	if rules.Empty() {
-		s.reportHeldACLs(nil, nil)
-		return nil
-	}
 	read, err := s.Source.ACLs(ctx)
-	if errors.Is(err, fetch.ErrSecurityDisabled) {
+	if isInconclusive(err, s.state.seen.Load().acls.isListed()) {
+		return err
+	}
+	seen := &sourceAccess{acls: sourceACLs(read), noAuthorizer: errors.Is(err, fetch.ErrSecurityDisabled), topics: mirroredTopics(image, s.Mirror)}
+	seen.unreadable = err != nil && !seen.noAuthorizer
+	defer s.observe(func(o *observation) { o.acls = seen }) // after the copy, so that no ACL seems to be missing meanwhile
+	var notes []protection.Finding
+	switch {
+	case rules.Empty(), seen.noAuthorizer:
+	case !s.authorizes && (len(read) > 0 || fetch.IsDenied(err)):
+		notes = []protection.Finding{{
+			Kind: kindACLNotEnforced, Text: "the source has ACLs, but this cluster has no authorizer, so every client can read the copy",
+			Fix: "Set " + config.AuthorizerClass + " on the nodes. To accept this instead, set the mirror config " + config.MirrorACLInclude + " to an empty value.",
+		}}
+	case !s.authorizes:
+	case seen.unreadable:
+		notes = s.unreadable(kindACLUnreadable, "ACLs cannot be copied", err, messages.ACLDescribe, "Create the applications' ACLs here, and set the mirror config "+config.MirrorACLInclude+" to an empty value.")
+	default:
+		return s.copyACLs(ctx, mi, rules, seen.acls)
+	}
+	s.Findings.Set(syncrun.ACLs.String(), notes...)
+	return nil
+}
+
+// isListed reports whether the source has returned its ACLs. a may be nil.
+func (a *sourceAccess) isListed() bool { return a != nil && !a.noAuthorizer && !a.unreadable }
+
+// isInconclusive reports whether a request must be repeated before its failure means anything. A managed service may
+// refuse a request in any way, so an unknown error is a result, unless the same request has succeeded before.
+func isInconclusive(err error, succeededBefore bool) bool {
+	refused := fetch.IsDenied(err) || errors.Is(err, fetch.ErrUnsupported) || errors.Is(err, fetch.ErrSecurityDisabled)
+	return err != nil && !refused && (succeededBefore || fetch.IsTransient(err))
+}
+
+// mirroredTopics returns the sorted names of a mirror's topics that are not stopped.
+func mirroredTopics(image *metadata.Image, mirror string) (names []string) {
+	for _, t := range image.TopicsOfMirror(mirror) {
+		if t.IsMirrored() {
+			names = append(names, t.Name)
+		}
+	}
+	return names
+}
+
+func (s *Pass) copyACLs(ctx context.Context, mi *metadata.Mirror, rules config.ACLRules, source []messages.ACL) error {
+	image := s.Host.Image() // a stop during the request would make the controller reject the changes
+	plan := planACLs(s.Mirror, rules, image.ACLs(), source)
+	if len(plan.changes) > 0 && !s.isApproved(mi) {
+		s.Findings.Set(syncrun.ACLs.String())
 		return nil
-	}
-	if err != nil {
-		return err
-	}
-	image = s.Host.Image() // a stop during the request would make the controller reject the changes
-	plan := planACLs(s.Mirror, rules, image.ACLs(), sourceACLs(read))
-	if err := checkApproved(mi); err != nil && len(plan.changes) > 0 {
-		return err
 	}
 	for _, n := range plan.notes {
 		if s.IsFirstOccurrence(n) {
@@ -72,20 +118,23 @@ func (s *Pass) SyncACLs(ctx context.Context) error {
 	}
 	unconfirmed := s.confirmRemovals(ctx, &plan)
 	keep, rest, _ = moved.protectACLs(s.Mirror, plan.changes)
-	err = s.CheckSourceReachable(ctx, syncrun.TaskTimeout) // verify that the ACLs came from the expected cluster
+	err := s.CheckSourceReachable(ctx, syncrun.TaskTimeout) // verify that the ACLs came from the expected cluster
 	if err == nil {
-		err = s.submitACLs(ctx, keep, moved.digest)
+		err = s.submitACLs(ctx, messages.FollowACLs{Changes: keep, FailedOver: moved.digest})
 	}
 	if err == nil {
-		err = s.submitACLs(ctx, rest, moved.digest)
+		deletions := s.countDeletions(image, aclHolders(image, s.Mirror, slices.Concat(keep, rest)))
+		err = s.submitACLs(ctx, messages.FollowACLs{Changes: rest, FailedOver: moved.digest, Deletions: deletions})
 	}
 	return errors.Join(moved.inUseErr, unconfirmed, err)
 }
 
-func (s *Pass) submitACLs(ctx context.Context, changes []messages.ACLChange, failedOver uint64) error {
+// submitACLs completes cmd, and submits it in parts.
+func (s *Pass) submitACLs(ctx context.Context, cmd messages.FollowACLs) error {
 	var errs []error
-	for part := range syncrun.Chunks(changes, aclChunkSize, aclWeight) {
-		cmd := messages.FollowACLs{Mirror: s.Mirror, Changes: part, Expect: s.Connection, FailedOver: failedOver}
+	cmd.Mirror, cmd.Expect = s.Mirror, s.Connection
+	for part := range syncrun.Chunks(cmd.Changes, aclChunkSize, aclWeight) {
+		cmd.Changes = part
 		if err := s.Host.Submit(ctx, s.Who, cmd).Failure(); err != nil {
 			errs = append(errs, err)
 			continue

@@ -9,20 +9,41 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors/mirror/syncrun"
+	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
 
-// Kinds of findings about the access of applications.
+// The kinds of risks. docs/reference/commands.md explains them.
 const (
-	findingUsersMissing = "users-missing"
-	findingUsersShared  = "users-shared"
-	findingUnreadable   = "settings-unreadable"
-	findingNotCopied    = "settings-not-copied"
-	findingACLReview    = "acl-review"
-	findingACLWithheld  = "acl-withheld"
+	kindUsersMissing          = "users-missing"
+	kindUsersConflict         = "users-conflict"
+	kindUsersSuper            = "users-super"
+	kindUsersDeleted          = "users-deleted"
+	kindACLDeleted            = "acl-deleted"
+	kindACLBlocked            = "acl-blocked"
+	kindACLMissingTopic       = "acl-missing-topic"
+	kindACLMissingGroup       = "acl-missing-group"
+	kindACLMissingTransaction = "acl-missing-transaction"
+	kindTransactionTimeout    = "settings-transaction-timeout"
+)
+
+// The other kinds of notes.
+const (
+	kindUsersDoubtful      = "users-doubtful"
+	kindUsersShared        = "users-shared"
+	kindUsersUnreadable    = "users-unreadable"
+	kindUsersNotCopied     = "users-not-copied"
+	kindACLReview          = "acl-review"
+	kindACLWithheld        = "acl-withheld"
+	kindACLOtherSource     = "acl-other-source"
+	kindACLUnreadable      = "acl-unreadable"
+	kindACLNotEnforced     = "acl-not-enforced"
+	kindSettingsUnreadable = "settings-unreadable"
+	kindSettingsNotCopied  = "settings-not-copied"
+	kindSettingsStricter   = "settings-stricter"
 )
 
 // detailsHidden stands in for the users and ACLs in the generic text of a finding.
@@ -31,18 +52,58 @@ const detailsHidden = " (the details require DESCRIBE on the cluster)"
 // findingsShown limits the findings of one kind, and the user names in one finding.
 const findingsShown = 50
 
-// Findings returns the findings that depend on the current metadata: missing and shared users,
-// withheld grants, and ACLs that were kept or copied after a stop. Call it on the mirror's coordinator.
-func (s *Sync) Findings(image *metadata.Image, mirror string) (out []protection.Finding) {
-	if users := s.users.Load(); users != nil {
-		needed, doubtful := users.Missing(image, s.static)
-		out = slices.Concat(
-			userFinding(protection.Finding{Kind: findingUsersMissing, Risk: true}, needed,
-				"SCRAM users with ACLs on the topics do not exist here, so they could not log in after a failover", MissingUsersAdvice),
-			userFinding(protection.Finding{Kind: findingUsersMissing}, doubtful,
-				"SCRAM users that may use the topics have no credential for their mechanism here", MissingUsersAdvice))
+// judgement compares an observation of the source with one image of this cluster's metadata.
+type judgement struct {
+	image   *metadata.Image
+	seen    *observation
+	mirror  string
+	source  string        // see [metadata.Image.SourceOf]
+	configs config.Values // of the mirror
+	topics  []string      // the mirror's sorted topics that are not stopped
+	static  map[string]string
+	node    config.Values // the same, with defaults
+
+	findings []protection.Finding
+}
+
+// newJudgement leaves the findings empty. The mirror must exist.
+func newJudgement(image *metadata.Image, mirror string, static map[string]string, seen *observation) *judgement {
+	return &judgement{
+		image: image, seen: seen, mirror: mirror, source: image.SourceOf(mirror), configs: config.MirrorValues(image.Mirror(mirror).Configs),
+		topics: mirroredTopics(image, mirror), static: static, node: config.BrokerValues(nil, static),
 	}
-	out = slices.Concat(out, sharedUsers(image, mirror, s.static), withheldGrants(image, mirror))
+}
+
+// Findings returns the findings that depend on the current metadata, so that a change here takes effect without a
+// pass. Call it on the mirror's coordinator. The names in the findings must not be modified.
+func (s *Sync) Findings(image *metadata.Image, mirror string) []protection.Finding {
+	mi := image.Mirror(mirror)
+	if mi == nil {
+		return nil
+	}
+	j, seen := s.judged.Load(), s.seen.Load()
+	if j == nil || j.image != image || j.seen != seen { // every report asks, and the work grows with the number of ACLs
+		j = newJudgement(image, mirror, s.static, seen)
+		j.findings = slices.Concat(massDeletion(mi), j.blocked(), j.userFindings(), j.refusalFindings(), j.settingFindings(),
+			sharedUsers(image, mirror, s.static), j.withheldGrants(), j.otherSources(), reviewNotes(image, mirror))
+		s.judged.Store(j)
+	}
+	return slices.Clone(j.findings)
+}
+
+// blocked returns the risk that something is not copied for lack of approval.
+func (j *judgement) blocked() []protection.Finding {
+	user := j.configs.String(config.MirrorACLBlockedBy)
+	if user == "" || !j.seen.blocked {
+		return nil
+	}
+	return userFinding(protection.Finding{Kind: kindACLBlocked, Risk: true}, []string{user},
+		"the source's ACLs, users, quotas and group configs are not copied, because a user without ALTER on the cluster configured the mirror",
+		"review its configs, and approve them by setting "+config.MirrorACLInclude+" as a user with that permission")
+}
+
+// reviewNotes returns the notes about ACLs that were kept or copied after a stop.
+func reviewNotes(image *metadata.Image, mirror string) []protection.Finding {
 	reviews := map[messages.ACLReview][]messages.ACL{}
 	for _, a := range image.ACLs() {
 		if a.Review != 0 && slices.Contains(a.Mirrors, mirror) {
@@ -50,38 +111,67 @@ func (s *Sync) Findings(image *metadata.Image, mirror string) (out []protection.
 		}
 	}
 	if len(reviews) == 0 {
-		return out
+		return nil
 	}
 	stopped, _ := image.FailedOver()
-	return slices.Concat(out,
-		aclNotes(reviews[messages.ACLKept], stopped, "is kept for the moved applications, although the source has revoked it; to end this note, create or delete the ACL here"),
-		aclNotes(reviews[messages.ACLGrantedAfterStop], stopped, "was copied from the source after the stop; to end this note, create the ACL here, or delete it on both clusters"))
+	return slices.Concat(
+		aclNotes(reviews[messages.ACLKept], stopped, "is kept, although the source has revoked it, because applications that have moved here may need it; delete it here if they do not, or create it here to keep it for good"),
+		aclNotes(reviews[messages.ACLGrantedAfterStop], stopped, "was granted on the source after the failover, and applies here too; delete it on both clusters if that is not intended, or create it here to confirm it"))
 }
 
 // withheldGrants returns the notes about the principals to which a mirror's ACLs grant less than on the
 // source. See [messages.AdministrativeOperations].
-func withheldGrants(image *metadata.Image, mirror string) []protection.Finding {
-	var mirrored []string
-	for _, t := range image.TopicsOfMirror(mirror) {
-		if t.IsMirrored() {
-			mirrored = append(mirrored, t.Name)
-		}
-	}
+func (j *judgement) withheldGrants() []protection.Finding {
 	onCluster, onTopics := map[string]bool{}, map[string]bool{}
-	for _, a := range image.ACLs() {
+	for _, a := range j.image.ACLs() {
 		switch {
-		case a.Permission != messages.ACLAllow, !slices.Contains(a.Mirrors, mirror):
+		case a.Permission != messages.ACLAllow, !slices.Contains(a.Mirrors, j.mirror):
 		case a.Type == messages.ACLCluster && slices.ContainsFunc(messages.AdministrativeOperations(a.Type), a.Includes):
 			onCluster[a.Principal] = true
-		case a.Type == messages.ACLTopic && slices.ContainsFunc(messages.AdministrativeOperations(a.Type), a.Includes) && len(a.CoveredIn(mirrored)) > 0:
+		case a.Type == messages.ACLTopic && slices.ContainsFunc(messages.AdministrativeOperations(a.Type), a.Includes) && len(a.CoveredIn(j.topics)) > 0:
 			onTopics[a.Principal] = true
 		}
 	}
 	return slices.Concat(
-		userFinding(protection.Finding{Kind: findingACLWithheld, AfterFailover: true}, slices.Sorted(maps.Keys(onCluster)),
+		userFinding(protection.Finding{Kind: kindACLWithheld, AfterFailover: true}, slices.Sorted(maps.Keys(onCluster)),
 			"copied ACLs do not grant ALTER, ALTER_CONFIGS or CLUSTER_ACTION on this cluster", "to grant them, create the ACLs here"),
-		userFinding(protection.Finding{Kind: findingACLWithheld}, slices.Sorted(maps.Keys(onTopics)),
+		userFinding(protection.Finding{Kind: kindACLWithheld}, slices.Sorted(maps.Keys(onTopics)),
 			"copied ACLs do not grant DELETE or ALTER_CONFIGS on mirrored topics", "they apply in full after a failover"))
+}
+
+// otherSources returns the notes about the mirror's grants that extend to what belongs to another source. On topics they
+// are withheld. Groups and transactional IDs have no recorded source, so there they apply.
+func (j *judgement) otherSources() []protection.Finding {
+	if !slices.ContainsFunc(j.image.Mirrors(), func(m *metadata.Mirror) bool { return j.image.SourceOf(m.Name) != j.source }) {
+		return nil
+	}
+	theirs := map[messages.ACLResourceType][]string{}
+	for _, t := range j.image.Topics() {
+		if t.Mirror != "" && j.image.SourceOf(t.Mirror) != j.source {
+			theirs[messages.ACLTopic] = append(theirs[messages.ACLTopic], t.Name)
+		}
+	}
+	for _, a := range j.image.ACLs() { // in the order of their names
+		isOthers := slices.ContainsFunc(a.Mirrors, func(m string) bool { return j.image.SourceOf(m) != j.source })
+		if isOthers && allowsUse(a.ACL) && (a.Type == messages.ACLGroup || a.Type == messages.ACLTransactionalID) {
+			theirs[a.Type] = append(theirs[a.Type], a.Name)
+		}
+	}
+	onTopics, onOthers := map[string]bool{}, map[string]bool{}
+	for _, a := range j.image.ACLs() {
+		switch {
+		case !allowsUse(a.ACL), !slices.Contains(a.Mirrors, j.mirror), len(a.CoveredIn(theirs[a.Type])) == 0:
+		case a.Type == messages.ACLTopic:
+			onTopics[a.Principal] = true
+		case !j.image.IsForeignUser(a.Principal, j.source):
+			onOthers[a.Principal] = true
+		}
+	}
+	note := protection.Finding{Kind: kindACLOtherSource, AfterFailover: true}
+	return slices.Concat(
+		userFinding(note, slices.Collect(maps.Keys(onTopics)), "copied ACLs also match the topics of another source, where they do not apply", "to grant that access, create the ACLs here"),
+		userFinding(note, slices.Collect(maps.Keys(onOthers)), "copied ACLs allow groups or transactional IDs that another source's ACLs allow too, so applications could disturb each other",
+			"give the applications of each source names of their own, and narrow the ACLs to those"))
 }
 
 // sharedUsers returns the findings about imported credentials whose users have since been given
@@ -106,25 +196,29 @@ func sharedUsers(image *metadata.Image, mirror string, static map[string]string)
 		}
 	}
 	return slices.Concat(
-		userFinding(protection.Finding{Kind: findingUsersShared, Risk: true, AfterFailover: true}, super,
-			"super users of this cluster can log in with credentials imported from the source",
+		userFinding(protection.Finding{Kind: kindUsersSuper, Risk: true, AfterFailover: true}, super,
+			"whoever knows their password on the source can log in as super users of this cluster",
 			"set their passwords here, delete their credentials here, or remove them from "+config.SuperUsers),
-		userFinding(protection.Finding{Kind: findingUsersShared, AfterFailover: true}, other,
-			"users with local ACLs or a local login can log in with credentials imported from the source", "to end this note, set their passwords here"))
+		userFinding(protection.Finding{Kind: kindUsersShared, AfterFailover: true}, other,
+			"imported users also have ACLs or a login of this cluster, so changes of their passwords on the source are no longer copied, and the imported ones stay valid", "set their passwords here"))
 }
 
-// userFinding completes f with texts about the users, or returns no finding if there are no users.
+// userFinding completes f with texts about users or transactional IDs, or returns no finding if there are none.
 func userFinding(f protection.Finding, users []string, problem, advice string) []protection.Finding {
 	if len(users) == 0 {
 		return nil
 	}
-	f.Text = fmt.Sprintf("%s (%s); %s", problem, joinSome(users), advice)
+	f.Text = fmt.Sprintf("%s (%s); %s", problem, joinSome(slices.Sorted(slices.Values(users))), advice)
 	f.GenericText = problem + detailsHidden + "; " + advice
 	return []protection.Finding{f}
 }
 
 func joinSome(names []string) string {
-	text := strings.Join(names[:min(len(names), findingsShown)], ", ")
+	var shown []string
+	for _, name := range names[:min(len(names), findingsShown)] {
+		shown = append(shown, fmt.Sprintf("%.200s", name))
+	}
+	text := strings.Join(shown, ", ")
 	if len(names) > findingsShown {
 		text += fmt.Sprintf(" and %d more", len(names)-findingsShown)
 	}
@@ -146,7 +240,7 @@ func aclNotes(acls []messages.ACL, stopped []string, text string) (out []protect
 		}
 		if notes[key] == nil {
 			notes[key] = &protection.Finding{
-				Kind: findingACLReview, Text: "the ACL " + subject + " " + text, GenericText: "an ACL" + detailsHidden + " " + text, AfterFailover: true,
+				Kind: kindACLReview, Text: "the ACL " + subject + " " + text, GenericText: "an ACL" + detailsHidden + " " + text, AfterFailover: true,
 			}
 		}
 		note := notes[key]
@@ -166,8 +260,8 @@ func limitNotes(notes []protection.Finding) []protection.Finding {
 	if len(notes) <= findingsShown {
 		return notes
 	}
-	more := protection.Finding{Kind: notes[0].Kind, AfterFailover: notes[0].AfterFailover}
-	more.Text = fmt.Sprintf("%d more notes of this kind are not shown", len(notes)-findingsShown)
+	more := protection.Finding{Kind: notes[0].Kind, Risk: notes[0].Risk, AfterFailover: notes[0].AfterFailover}
+	more.Text = fmt.Sprintf("%d more findings of this kind are not shown", len(notes)-findingsShown)
 	return append(notes[:findingsShown], more)
 }
 
@@ -177,7 +271,7 @@ func (s *Pass) reportHeldACLs(held []messages.ACL, stopped []string) {
 			s.Log.Warn("not copying a source ACL that would take access from applications that have moved here", zap.Stringer("acl", a))
 		}
 	}
-	notes := aclNotes(held, stopped, "is not copied from the source, because it would take access from the moved applications; if it applies here too, create it here")
+	notes := aclNotes(held, stopped, "is not copied from the source, because it would lock out applications that have moved here; if you want it, create it here")
 	for i := range notes {
 		notes[i].AfterFailover = false // no later sync would update the note
 	}
@@ -187,11 +281,14 @@ func (s *Pass) reportHeldACLs(held []messages.ACL, stopped []string) {
 // settingNotes returns a note for each of the source's settings that this cluster does not follow.
 func settingNotes(skipped map[messages.Setting]error) (out []protection.Finding) {
 	for _, k := range slices.SortedFunc(maps.Keys(skipped), messages.Setting.Compare) {
-		note, subject := protection.Finding{Kind: findingNotCopied}, k.String()
+		note, subject := protection.Finding{Kind: kindSettingsNotCopied}, k.String()
 		if k.Kind == messages.SettingGroupConfig {
 			note.Groups, subject = []string{k.Name}, "config "+k.Key
 		} else {
 			note.GenericText = "a quota or credential does not follow the source" + detailsHidden
+		}
+		if k.Kind == messages.SettingCredential {
+			note.Kind = kindUsersNotCopied
 		}
 		note.Text = fmt.Sprintf("the %.300s does not follow the source: %.500s", subject, skipped[k])
 		out = append(out, note)
@@ -199,7 +296,15 @@ func settingNotes(skipped map[messages.Setting]error) (out []protection.Finding)
 	return limitNotes(out)
 }
 
-// unreadable returns the note about something that the source does not let the mirror read.
-func unreadable(consequence string, err error, advice string) []protection.Finding {
-	return []protection.Finding{{Kind: findingUnreadable, Text: fmt.Sprintf("%s (%.1000s); %s", consequence, err, advice)}}
+// unreadable returns the note about something that the source does not let the mirror read. op is the permission on the
+// source cluster that the request needs, and otherwise is the advice for doing without.
+func (s *Pass) unreadable(kind protection.Kind, consequence string, err error, op messages.ACLOperation, otherwise string) []protection.Finding {
+	if !fetch.IsDenied(err) {
+		return []protection.Finding{{Kind: kind, Text: fmt.Sprintf("%s: %.1000s", consequence, err), Fix: otherwise}}
+	}
+	flag := "Describe"
+	if op == messages.ACLDescribeConfigs {
+		flag = "DescribeConfigs"
+	}
+	return []protection.Finding{{Kind: kind, Text: fmt.Sprintf("%s: %s is missing on the source cluster", consequence, op), Fix: s.Grant(flag, "cluster")}}
 }

@@ -193,6 +193,11 @@ func TestSettingsHaveTheOwnershipRulesOfACLs(t *testing.T) {
 	} {
 		t.Run(tc.setting.String(), func(t *testing.T) {
 			c := mirrortest.NewCluster(t, "m1", "m2")
+			for _, mirror := range []string{"m1", "m2"} { // different sources share only identical credentials
+				c.MustSubmit(messages.AlterConfigs{Resources: []messages.ResourceChange{{
+					Type: messages.ResourceClusterMirror, Name: mirror, Changes: []messages.ConfigChange{{Name: config.MirrorSourceClusterID, Value: new("source")}},
+				}}})
+			}
 			step := func(mirror string, source, want *messages.SettingValue, owners ...string) {
 				t.Helper()
 				read := fetch.Settings{}

@@ -24,14 +24,6 @@ const settingChunkSize = 400
 // settingsShown is the maximum number of settings in a log line.
 const settingsShown = 20
 
-// checkApproved fails while a mirror may not change who can do what on this cluster.
-func checkApproved(mi *metadata.Mirror) error {
-	if err := config.CheckApproved(mi.Configs); err != nil {
-		return fmt.Errorf("%w (%s): %w", messages.ErrPolicyViolation, config.MirrorACLBlockedBy, err)
-	}
-	return nil
-}
-
 // SyncQuotas copies the source's client quotas, unless the operator has disabled that.
 func (s *Pass) SyncQuotas(ctx context.Context) error {
 	mi := s.Host.Image().Mirror(s.Mirror)
@@ -42,14 +34,16 @@ func (s *Pass) SyncQuotas(ctx context.Context) error {
 	quotas, err := s.Source.Quotas(ctx)
 	var notes []protection.Finding
 	switch {
-	case fetch.IsConnection(err):
+	case fetch.IsTransient(err):
 		return err
 	case errors.Is(err, fetch.ErrUnsupported):
 		err = nil
 	case err != nil:
-		notes, err = unreadable("client quotas are not copied", err, "grant DESCRIBE_CONFIGS on the source cluster, or set "+config.MirrorQuotasImport+"=false"), nil
+		notes, err = s.unreadable(kindSettingsUnreadable, "client quotas are not copied", err, messages.ACLDescribeConfigs, "To do without them, set the mirror config "+config.MirrorQuotasImport+"=false."), nil
 	default:
-		notes, err = s.copySettings(ctx, quotas, func(k messages.Setting) bool { return k.Kind == messages.SettingQuota })
+		var skipped map[messages.Setting]error
+		skipped, err = s.copySettings(ctx, quotas, func(k messages.Setting) bool { return k.Kind == messages.SettingQuota })
+		notes = settingNotes(skipped)
 	}
 	s.Findings.Set(syncrun.Quotas.String(), notes...)
 	return err
@@ -75,36 +69,43 @@ func (s *Pass) SyncGroupConfigs(ctx context.Context) error {
 	selected := func(group string) bool { return include.Match(group) && !exclude.Match(group) }
 	slices.Sort(names)
 	configs, unread, err := s.Source.GroupConfigs(ctx, slices.DeleteFunc(slices.Compact(names), func(group string) bool { return !selected(group) }))
-	if err != nil {
+	if fetch.IsTransient(err) {
 		return err
 	}
-	notes, err := s.copySettings(ctx, configs, func(k messages.Setting) bool {
+	if err != nil {
+		s.Findings.Set(syncrun.GroupConfigs.String(), protection.Finding{Kind: kindSettingsUnreadable, Text: fmt.Sprintf("group configs are not copied: %.1000s", err)})
+		return nil
+	}
+	skipped, err := s.copySettings(ctx, configs, func(k messages.Setting) bool {
 		return k.Kind == messages.SettingGroupConfig && selected(k.Name) && !unread[k.Name]
 	})
+	notes := settingNotes(skipped)
 	if len(unread) > 0 {
+		groups := slices.Sorted(maps.Keys(unread))
 		notes = append(notes, protection.Finding{
-			Kind: findingUnreadable, Groups: slices.Sorted(maps.Keys(unread)),
+			Kind: kindSettingsUnreadable, Groups: groups, Fix: s.Grant("DescribeConfigs", "group", groups...),
 			Text: "group configs are not copied, because the source does not return them; grant DESCRIBE_CONFIGS on the source's groups",
 		})
+	}
+	if listErr != nil && !fetch.IsTransient(listErr) {
+		notes = append(notes, protection.Finding{Kind: kindSettingsUnreadable, Text: fmt.Sprintf("the configs of some groups may not be copied, because the source does not list its groups: %.1000s", listErr)})
+		listErr = nil
 	}
 	s.Findings.Set(syncrun.GroupConfigs.String(), notes...)
 	return errors.Join(listErr, err)
 }
 
-// copySettings makes this cluster's settings follow the source's, and returns notes about those that do
-// not. read selects the settings whose absence from source means that the source has deleted them.
-func (s *Pass) copySettings(ctx context.Context, source fetch.Settings, read func(messages.Setting) bool) ([]protection.Finding, error) {
+// copySettings makes this cluster's settings follow the source's, and returns why some do not. read selects the
+// settings whose absence from source means that the source has deleted them.
+func (s *Pass) copySettings(ctx context.Context, source fetch.Settings, read func(messages.Setting) bool) (map[messages.Setting]error, error) {
 	image := s.Host.Image()
 	mi := image.Mirror(s.Mirror)
 	if mi == nil {
 		return nil, nil
 	}
 	changes, skipped := planSettings(image, s.state, s.Mirror, source, read)
-	if len(changes) == 0 {
-		return settingNotes(skipped), nil
-	}
-	if err := checkApproved(mi); err != nil {
-		return nil, err
+	if len(changes) == 0 || !s.isApproved(mi) {
+		return skipped, nil
 	}
 	moved := newMoved(image, s.state.static)
 	var groups []messages.ACL
@@ -125,11 +126,11 @@ func (s *Pass) copySettings(ctx context.Context, source fetch.Settings, read fun
 		}
 		return held
 	})
-	err := s.submitSettings(ctx, changes, moved.digest, skipped)
-	return settingNotes(skipped), err
+	deletions := s.countDeletions(image, credentialHolders(image, s.Mirror, changes))
+	return skipped, s.submitSettings(ctx, messages.FollowSettings{Changes: changes, FailedOver: moved.digest, Deletions: deletions}, skipped)
 }
 
-var errMoved = errors.New("its application may have moved here; if the source's change applies here too, make it here")
+var errMoved = errors.New("it has changed there, but an application that has moved here may depend on it; if you want the change, make it here too")
 
 // planSettings returns the changes that a mirror must make, and why it skips some of the source's settings.
 func planSettings(image *metadata.Image, a *Sync, mirror string, source fetch.Settings, read func(messages.Setting) bool) (changes []messages.SettingChange, skipped map[messages.Setting]error) {
@@ -148,6 +149,8 @@ func planSettings(image *metadata.Image, a *Sync, mirror string, source fetch.Se
 			skipped[k] = err
 		case k.Kind == messages.SettingGroupConfig && config.Group().Lookup(k.Key) == nil:
 			skipped[k] = errors.New("this cluster does not support it")
+		case k.Kind == messages.SettingGroupConfig && config.Group().Check(k.Key, c.Value.Text) != nil:
+			skipped[k] = config.Group().Check(k.Key, c.Value.Text)
 		case k.Kind == messages.SettingCredential && local[k.Name] != "":
 			skipped[k] = fmt.Errorf("the user %s; set the password here, or add the user to %s", local[k.Name], config.MirrorUsersExclude)
 		default:
@@ -162,17 +165,19 @@ func planSettings(image *metadata.Image, a *Sync, mirror string, source fetch.Se
 	return changes, skipped
 }
 
-// submitSettings adds the changes that the controller rejects to skipped.
-func (s *Pass) submitSettings(ctx context.Context, changes []messages.SettingChange, failedOver uint64, skipped map[messages.Setting]error) error {
-	if len(changes) == 0 {
+// submitSettings completes cmd, and submits it in parts. It adds the changes that the controller rejects to skipped.
+func (s *Pass) submitSettings(ctx context.Context, cmd messages.FollowSettings, skipped map[messages.Setting]error) error {
+	if len(cmd.Changes) == 0 {
 		return nil
 	}
 	if err := s.CheckSourceReachable(ctx, syncrun.TaskTimeout); err != nil { // verify that the settings came from the expected cluster
 		return err
 	}
 	var errs []error
-	for part := range slices.Chunk(changes, settingChunkSize) {
-		out := s.Host.Submit(ctx, s.Who, messages.FollowSettings{Mirror: s.Mirror, Changes: part, Expect: s.Connection, FailedOver: failedOver})
+	cmd.Mirror, cmd.Expect = s.Mirror, s.Connection
+	for part := range slices.Chunk(cmd.Changes, settingChunkSize) {
+		cmd.Changes = part
+		out := s.Host.Submit(ctx, s.Who, cmd)
 		errs = append(errs, out.Err)
 		var applied []string
 		for i, item := range out.Items {

@@ -3,16 +3,25 @@
 //
 // A [Sync] holds what is remembered about one mirror, and a [Pass] reads the source once. The caller
 // schedules the passes. No pass takes access from an application that has moved here (moved.go).
+//
+// The package also finds the reasons why an application could not start here. A pass stores what it has seen on the
+// source, and [Sync.Findings] compares that with the current metadata. [Preview] does both without changing anything.
+//
+// A task returns nil once it has a result, even if that is only a finding about what the source denies. After an error,
+// the previous observation stands.
 package access
 
 import (
 	"context"
 	"sync/atomic"
+	"time"
 
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch/target"
+	"kagami/internal/config"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
+	"kagami/persistence/metadata"
 )
 
 // Sync holds what the passes of one mirror share. It is safe for concurrent use.
@@ -20,11 +29,22 @@ type Sync struct {
 	static  map[string]string
 	secrets *secrets.Ring
 	inUse   FindInUse
+	// importTimeout leaves time to compare the users' names after a failed import.
+	importTimeout time.Duration
 
-	// comparing is set while the first comparison of users with a source that uses SASL is under way.
-	comparing, compared atomic.Bool
-	users               atomic.Pointer[SourceUsers]
-	credentials         atomic.Pointer[target.CredentialReader] // nil while a pass uses it
+	seen        atomic.Pointer[observation]
+	judged      atomic.Pointer[judgement]
+	credentials atomic.Pointer[target.CredentialReader] // nil while a pass uses it
+}
+
+// observation is what the passes have found out about the source. It is immutable. A part is nil until its task has a result.
+type observation struct {
+	own        string // the user with which the mirror logs in
+	authorizes bool   // this cluster has an authorizer
+	blocked    bool   // a pass has left something uncopied for lack of approval
+	acls       *sourceAccess
+	users      *sourceUsers
+	settings   *sourceSettings
 }
 
 // FindInUse returns this cluster's groups and transactional IDs that one of the ACLs covers.
@@ -33,11 +53,10 @@ type FindInUse func(ctx context.Context, patterns []messages.ACL) (InUse, error)
 // NewSync returns the state of a mirror that has had no pass. static holds the settings in the node's
 // file. ring is nil if the node has no keys.
 func NewSync(static map[string]string, ring *secrets.Ring, inUse FindInUse) *Sync {
-	return &Sync{static: static, secrets: ring, inUse: inUse}
+	s := &Sync{static: static, secrets: ring, inUse: inUse, importTimeout: syncrun.TaskTimeout / 2}
+	s.seen.Store(&observation{})
+	return s
 }
-
-// ComparingUsers reports whether missing users may be about to put the mirror at risk.
-func (s *Sync) ComparingUsers() bool { return s.comparing.Load() }
 
 // Pass is one sync over one connection to the source.
 type Pass struct {
@@ -46,11 +65,24 @@ type Pass struct {
 	authorizes bool
 }
 
-// Begin starts a pass, which the caller must end. authorizes means that this cluster has an authorizer.
+// Begin starts a pass. authorizes means that this cluster has an authorizer.
 func (s *Sync) Begin(run syncrun.Run, authorizes bool) *Pass {
-	s.comparing.Store(run.Login.Auth.Mechanism != "" && !s.compared.Load())
 	return &Pass{Run: run, state: s, authorizes: authorizes}
 }
 
-// End ends the pass, whether or not all of its tasks have run.
-func (s *Pass) End() { s.state.comparing.Store(false) }
+// observe replaces the observation with a copy that change has updated.
+func (s *Pass) observe(change func(*observation)) {
+	next := *s.state.seen.Load()
+	next.own, next.authorizes = s.Login.Auth.User, s.authorizes
+	change(&next)
+	s.state.seen.Store(&next)
+}
+
+// isApproved reports whether a mirror may change who can do what on this cluster. If not, that becomes a finding.
+func (s *Pass) isApproved(mi *metadata.Mirror) bool {
+	if config.CheckApproved(mi.Configs) == nil {
+		return true
+	}
+	s.observe(func(o *observation) { o.blocked = true })
+	return false
+}

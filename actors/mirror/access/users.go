@@ -18,146 +18,208 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// importTimeout leaves time to compare the users' names after a failed import.
-const importTimeout = syncrun.TaskTimeout / 2
-
-// SourceUsers holds the SCRAM users of a source that may have to log in here after a failover.
-type SourceUsers struct {
-	mechanisms map[string][]messages.ScramMechanism
-	// granted holds the users that the source's ACLs on the mirrored topics name. anyone means that
-	// other users may use the topics too, or that the ACLs are unknown.
-	granted map[string]bool
-	anyone  bool
+// sourceUsers is what the source has said about its SCRAM users.
+type sourceUsers struct {
+	mechanisms   map[string][]messages.ScramMechanism // nil if the source does not list its users
+	importFailed bool
+	skipped      map[string]error // by user, why the import has left out a credential
 }
-
-// UserQuery is the input of [ReadUsers].
-type UserQuery struct {
-	Source  *fetch.Source
-	Listed  fetch.Settings    // the source's credentials, whose values are not used
-	Configs map[string]string // of the mirror
-	Own     string            // the user with which the mirror logs in
-	Topics  []string          // sorted
-}
-
-// ReadUsers finds out which of the listed users need the topics. The mirror's own user and those in
-// mirror.users.exclude do not.
-func ReadUsers(ctx context.Context, q UserQuery) (*SourceUsers, error) {
-	excluded, err := messages.CompilePatterns(config.MirrorValues(q.Configs).List(config.MirrorUsersExclude))
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", config.MirrorUsersExclude, err)
-	}
-	u := &SourceUsers{mechanisms: map[string][]messages.ScramMechanism{}, granted: map[string]bool{}}
-	for k := range q.Listed {
-		if k.Name != q.Own && !excluded.Match(k.Name) {
-			u.mechanisms[k.Name] = append(u.mechanisms[k.Name], k.Mechanism)
-		}
-	}
-	if len(u.mechanisms) == 0 {
-		return u, nil
-	}
-	acls, err := q.Source.ACLs(ctx)
-	if fetch.IsConnection(err) {
-		return nil, err
-	}
-	for _, a := range sourceACLs(acls) {
-		if name, ok := strings.CutPrefix(a.Principal, messages.ACLUserPrefix); ok && a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow && len(a.CoveredIn(q.Topics)) > 0 {
-			u.granted[name] = true
-		}
-	}
-	u.anyone = err != nil || u.granted[messages.ACLWildcard]
-	return u, nil //nolint:nilerr // without the ACLs, any user may need the topics
-}
-
-// Missing returns the sorted users that cannot log in to this cluster as they do on the source. Those in
-// needed have ACLs on the topics and do not exist here. Those in doubtful may not use the topics, or
-// exist here only with another mechanism. static holds the settings in the node's file.
-func (u *SourceUsers) Missing(image *metadata.Image, static map[string]string) (needed, doubtful []string) {
-	plain := config.PlainUsers(static)
-	for name, mechanisms := range u.mechanisms {
-		has := func(m messages.ScramMechanism) bool {
-			_, ok := image.ScramCredential(metadata.ScramUser{Name: name, Mechanism: m})
-			return ok
-		}
-		switch {
-		case slices.ContainsFunc(mechanisms, has):
-		case u.granted[name] && !has(messages.ScramSHA256) && !has(messages.ScramSHA512) && !slices.Contains(plain, name):
-			needed = append(needed, name)
-		case u.granted[name] || u.anyone:
-			doubtful = append(doubtful, name)
-		}
-	}
-	slices.Sort(needed)
-	slices.Sort(doubtful)
-	return needed, doubtful
-}
-
-// MissingUsersAdvice is the way out for the users that [SourceUsers.Missing] returns.
-const MissingUsersAdvice = "create them here, set the mirror config " + config.MirrorUsersImport + "=true to copy their credentials, or list them in " + config.MirrorUsersExclude + " if they are not needed"
 
 // SyncUsers imports the source's SCRAM credentials if the operator has asked for that. It always reads
 // the users' names, which [Sync.Findings] compares with this cluster's.
 func (s *Pass) SyncUsers(ctx context.Context) error {
-	image := s.Host.Image()
-	mi := image.Mirror(s.Mirror)
+	mi := s.Host.Image().Mirror(s.Mirror)
 	if mi == nil || !maps.Equal(actors.ConnectionConfigs(mi.Configs), s.Connection) {
-		return nil // mi must not supply the credentials for controllers that an earlier source has named
+		// mi must not supply the credentials for controllers that an earlier source has named.
+		return fmt.Errorf("%w: the mirror changed during the sync", messages.ErrSettingsChanged)
 	}
-	defer s.state.comparing.Store(false)
-	defer s.state.compared.Store(true)
-	q := UserQuery{Source: s.Source, Configs: mi.Configs, Own: s.Login.Auth.User}
-	for _, t := range image.TopicsOfMirror(s.Mirror) {
-		if t.Desired != messages.DesiredStopped {
-			q.Topics = append(q.Topics, t.Name)
-		}
+	excluded, err := messages.CompilePatterns(config.MirrorValues(mi.Configs).List(config.MirrorUsersExclude))
+	if err != nil {
+		return fmt.Errorf("%s: %w", config.MirrorUsersExclude, err)
 	}
+	seen := &sourceUsers{skipped: map[string]error{}}
 	var notes []protection.Finding
-	var importErr, err error
-	reader := s.state.credentials.Swap(nil)
-	if config.MirrorValues(mi.Configs).Bool(config.MirrorUsersImport) {
-		if reader == nil {
-			reader = &target.CredentialReader{Clock: s.Clock}
+	// Check the approval before connecting, because the source names the hosts that get the controller.* credentials.
+	if config.MirrorValues(mi.Configs).Bool(config.MirrorUsersImport) && s.isApproved(mi) {
+		credentials, err := s.readCredentials(ctx, mi)
+		if err == nil {
+			return s.importUsers(ctx, credentials, excluded)
 		}
-		q.Listed, notes, importErr = s.importUsers(ctx, mi, reader)
-		s.state.credentials.Store(reader)
+		seen.importFailed, notes = true, []protection.Finding{s.importFailure(err)}
 	}
-	if q.Listed == nil {
-		q.Listed, err = s.Source.ScramUsers(ctx)
-	}
+	listed, err := s.Source.ScramUsers(ctx)
+	previous := s.state.seen.Load().users
 	switch {
-	case fetch.IsConnection(err):
-	case errors.Is(err, fetch.ErrUnsupported) && s.Login.Auth.Mechanism == "":
-		err = nil // nothing suggests that this old source has users
-	case err != nil:
-		notes, err = append(notes, unreadable("the source's SCRAM users cannot be compared with this cluster's", err, "grant DESCRIBE on the source cluster, or make sure that the applications can log in here")...), nil
+	case isInconclusive(err, previous != nil && previous.mechanisms != nil):
+		return err
+	case err == nil:
+		seen.mechanisms = mechanismsByUser(listed)
+	case errors.Is(err, fetch.ErrUnsupported) && s.Login.Auth.Mechanism == "": // nothing suggests that this old source has users
 	default:
-		var users *SourceUsers
-		if users, err = ReadUsers(ctx, q); err == nil {
-			s.state.users.Store(users)
-		}
+		notes = append(notes, s.unreadable(kindUsersUnreadable, "the source's SCRAM users cannot be compared with this cluster's", err, messages.ACLDescribe,
+			"Make sure that the applications can log in here.")...)
 	}
+	s.observe(func(o *observation) { o.users = seen })
 	s.Findings.Set(syncrun.Users.String(), notes...)
-	return errors.Join(importErr, err)
+	return nil
 }
 
-// importUsers returns the source's credentials that are not excluded, or nil if they could not be read.
-func (s *Pass) importUsers(ctx context.Context, mi *metadata.Mirror, reader *target.CredentialReader) (fetch.Settings, []protection.Finding, error) {
-	// Check this before connecting, because the source names the hosts that get the controller.* credentials.
-	if err := checkApproved(mi); err != nil {
-		return nil, nil, err
+func mechanismsByUser(credentials fetch.Settings) map[string][]messages.ScramMechanism {
+	out := map[string][]messages.ScramMechanism{}
+	for k := range credentials {
+		out[k.Name] = append(out[k.Name], k.Mechanism)
 	}
-	configs, openErr := metadata.OpenConfigs(s.state.secrets, messages.ResourceClusterMirror, mi.Name, mi.Configs)
-	excluded, err := messages.CompilePatterns(config.MirrorValues(mi.Configs).List(config.MirrorUsersExclude))
-	if err := errors.Join(openErr, err); err != nil {
-		return nil, nil, err
-	}
-	limited, cancel := context.WithTimeoutCause(ctx, importTimeout, messages.ErrTimedOut)
-	defer cancel()
-	all, err := reader.Read(limited, s.Source, configs)
+	return out
+}
+
+func (s *Pass) readCredentials(ctx context.Context, mi *metadata.Mirror) (fetch.Settings, error) {
+	configs, err := metadata.OpenConfigs(s.state.secrets, messages.ResourceClusterMirror, mi.Name, mi.Configs)
 	if err != nil {
-		return nil, unreadable("SCRAM credentials are not imported", err, "see kagami check"), err
+		return nil, err
 	}
+	reader := s.state.credentials.Swap(nil)
+	if reader == nil {
+		reader = &target.CredentialReader{Clock: s.Clock}
+	}
+	defer s.state.credentials.Store(reader)
+	ctx, cancel := context.WithTimeoutCause(ctx, s.state.importTimeout, messages.ErrTimedOut)
+	defer cancel()
+	return reader.Read(ctx, s.Source, configs)
+}
+
+func (s *Pass) importFailure(err error) protection.Finding {
+	note := protection.Finding{
+		Kind: protection.KindImportFailed, Text: fmt.Sprintf("SCRAM credentials cannot be imported: %.1000s", err),
+		Fix: "Check the mirror's controller.* configs. If the source does not allow an import, create the users here and unset " + config.MirrorUsersImport + ".",
+	}
+	if fetch.IsDenied(err) {
+		note.Fix = s.Grant("ClusterAction --operation DescribeConfigs", "cluster")
+	}
+	return note
+}
+
+func (s *Pass) importUsers(ctx context.Context, credentials fetch.Settings, excluded *messages.Patterns) error {
+	seen := &sourceUsers{mechanisms: mechanismsByUser(credentials), skipped: map[string]error{}}
 	selected := func(k messages.Setting) bool { return k.Kind == messages.SettingCredential && !excluded.Match(k.Name) }
-	maps.DeleteFunc(all, func(k messages.Setting, _ messages.SettingValue) bool { return !selected(k) })
-	notes, err := s.copySettings(ctx, all, selected)
-	return all, notes, err
+	maps.DeleteFunc(credentials, func(k messages.Setting, _ messages.SettingValue) bool { return !selected(k) })
+	skipped, err := s.copySettings(ctx, credentials, selected)
+	if err != nil && s.state.seen.Load().users != nil && syncrun.Refusal(err) == "" {
+		return err // new users would seem to be missing until the next pass
+	}
+	for k, reason := range skipped {
+		seen.skipped[k.Name] = reason
+	}
+	s.observe(func(o *observation) { o.users = seen })
+	s.Findings.Set(syncrun.Users.String(), settingNotes(skipped)...)
+	return err
+}
+
+// topicUsers returns the names to which the source grants something on the mirrored topics. anyone means that other
+// users may use the topics too, or that the ACLs are unknown.
+func (j *judgement) topicUsers() (granted map[string]bool, anyone bool) {
+	if !j.seen.acls.isListed() {
+		return nil, true
+	}
+	granted = map[string]bool{}
+	for _, a := range j.seen.acls.acls {
+		name, isUser := strings.CutPrefix(a.Principal, messages.ACLUserPrefix)
+		if isUser && a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow && len(a.CoveredIn(j.topics)) > 0 {
+			granted[name] = true
+		}
+	}
+	return granted, granted[messages.ACLWildcard] || j.seen.settings.mayBeOpen() && len(uncovered(j.topics, messages.ACLTopic, j.seen.acls.acls)) > 0
+}
+
+// userFindings returns the findings about the source's users that cannot log in here as they do there. The mirror's own
+// user and those in mirror.users.exclude are not needed.
+func (j *judgement) userFindings() []protection.Finding {
+	excluded, err := messages.CompilePatterns(j.configs.List(config.MirrorUsersExclude))
+	if err != nil {
+		return nil // the sync fails and reports it
+	}
+	isNeeded := func(name string) bool { return name != j.seen.own && !excluded.Match(name) }
+	granted, anyone := j.topicUsers()
+	withheld, plain := j.foreignUsers(), config.PlainUsers(j.static)
+	conflicts, missing := map[string]bool{}, map[string][]string{} // the latter by advice
+	var doubtful []string
+	for name, onTopics := range withheld {
+		if onTopics && isNeeded(name) {
+			conflicts[name] = true
+		}
+	}
+	for name, mechanisms := range j.seen.users.all() {
+		foreign := j.image.IsForeignUser(messages.ACLUserPrefix+name, j.source)
+		has := func(m messages.ScramMechanism) bool {
+			_, ok := j.image.ScramCredential(metadata.ScramUser{Name: name, Mechanism: m})
+			return ok
+		}
+		switch {
+		case !isNeeded(name), !foreign && slices.ContainsFunc(mechanisms, has):
+		case granted[name] && foreign:
+			conflicts[name] = true
+		case granted[name] && !j.image.HasCredential(name) && !slices.Contains(plain, name):
+			advice := j.missingUserAdvice(name)
+			missing[advice] = append(missing[advice], name)
+		case granted[name] || anyone:
+			doubtful = append(doubtful, name)
+		}
+	}
+	maps.DeleteFunc(withheld, func(name string, _ bool) bool { return conflicts[name] })
+	notNeeded := "If a user is not needed here, add it to the mirror config " + config.MirrorUsersExclude + "."
+	var out []protection.Finding
+	for _, advice := range slices.Sorted(maps.Keys(missing)) {
+		out = append(out, userFinding(protection.Finding{Kind: kindUsersMissing, Risk: true, Fix: "Create a user with: kagami user create NAME. " + notNeeded}, missing[advice],
+			"SCRAM users with ACLs on the topics do not exist here, so they could not log in after a failover", advice)...)
+	}
+	return slices.Concat(limitNotes(out),
+		userFinding(protection.Finding{Kind: kindUsersConflict, Risk: true, AfterFailover: true, Fix: conflictFix + " " + notNeeded}, slices.Collect(maps.Keys(conflicts)),
+			"users of this source have the names of users that were imported from another source, so their passwords and ACLs do not work here", "rename them on one of the sources"),
+		userFinding(protection.Finding{Kind: kindACLOtherSource, AfterFailover: true}, slices.Collect(maps.Keys(withheld)),
+			"copied ACLs do not apply to users of the same name that were imported from another source", "to grant that access, create the ACLs here"),
+		userFinding(protection.Finding{Kind: kindUsersDoubtful, Fix: notNeeded}, doubtful,
+			"SCRAM users that may use the topics have no credential of their own here for the mechanism that they use on the source", "if they are needed, set their passwords here"))
+}
+
+const conflictFix = "If a name is the same application on both sources, set its password here, and the ACLs of both sources apply to it. " +
+	"If it logs in without SCRAM, create its ACLs here instead."
+
+// all returns the users with their mechanisms. u may be nil.
+func (u *sourceUsers) all() map[string][]messages.ScramMechanism {
+	if u == nil {
+		return nil
+	}
+	return u.mechanisms
+}
+
+// foreignUsers returns the imported users of other sources that the mirror's ACLs name, and for each whether one of those
+// ACLs is on the mirror's topics.
+func (j *judgement) foreignUsers() map[string]bool {
+	var topics []string
+	for _, t := range j.image.TopicsOfMirror(j.mirror) {
+		topics = append(topics, t.Name)
+	}
+	out := map[string]bool{}
+	for _, a := range j.image.ACLs() {
+		if a.Permission == messages.ACLAllow && slices.Contains(a.Mirrors, j.mirror) && j.image.IsForeignUser(a.Principal, j.source) {
+			name := strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)
+			out[name] = out[name] || a.Type == messages.ACLTopic && len(a.CoveredIn(topics)) > 0
+		}
+	}
+	return out
+}
+
+// missingUserAdvice says why a user has not been imported, and what to do.
+func (j *judgement) missingUserAdvice(name string) string {
+	switch {
+	case !j.configs.Bool(config.MirrorUsersImport):
+		return "create them here, or set the mirror config " + config.MirrorUsersImport + "=true to copy their credentials"
+	case j.configs.String(config.MirrorACLBlockedBy) != "":
+		return "their import waits for an administrator's approval (see " + kindACLBlocked + ")"
+	case j.seen.users.importFailed:
+		return "their import fails (see " + string(protection.KindImportFailed) + "), so repair it or create them here"
+	case j.seen.users.skipped[name] != nil:
+		return fmt.Sprintf("they are not imported, because %.300s", j.seen.users.skipped[name])
+	default:
+		return "they have not been imported yet, and the next sync tries again"
+	}
 }

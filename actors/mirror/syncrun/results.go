@@ -29,6 +29,7 @@ var checkedTasks = []checkedTask{
 	{ACLs, protection.CheckACLs, "acl-unsynced", true},
 	{Quotas, protection.CheckSettings, "settings-unsynced", false},
 	{GroupConfigs, protection.CheckSettings, "settings-unsynced", false},
+	{BrokerSettings, protection.CheckSettings, "settings-unsynced", false},
 }
 
 // Results remembers how the tasks of a mirror's passes have ended. One pass at a time records them, and anyone may read them.

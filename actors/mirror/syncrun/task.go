@@ -19,7 +19,8 @@ const (
 	Users
 	Quotas
 	GroupConfigs
-	taskCount = iota + 1
+	BrokerSettings // are compared, and not copied
+	taskCount      = iota + 1
 )
 
 // String names the task in logs.
@@ -41,6 +42,8 @@ func (t Task) String() string {
 		return "quotas"
 	case GroupConfigs:
 		return "group configs"
+	case BrokerSettings:
+		return "broker settings"
 	default:
 		return "unknown"
 	}

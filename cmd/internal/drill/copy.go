@@ -96,10 +96,11 @@ func (c *Copy) check(ctx context.Context, topics []string) (map[string]string, e
 	var problems []string
 	for _, f := range findings {
 		switch {
-		case f.Status != messages.CheckFailed, f.Check == "disk" && c.options.Since > 0: // the estimate is for whole topics
-		case f.Check == "users":
+		case f.Kind == string(protection.KindImportFailed):
 			configs[config.MirrorUsersImport] = "false"
 			c.differs("the SCRAM users were not copied, which needs an authorizer on the standby and CLUSTER_ACTION on it")
+		case f.Status != messages.CheckFailed, f.Check == "disk" && c.options.Since > 0: // the estimate is for whole topics
+		case f.Waiver != "" && f.Check != string(protection.CheckRecords): // it concerns the applications, which the drill tests
 		case f.Check == "disk":
 			problems = append(problems, f.Message+". Choose another --dir or fewer --topics, or copy only recent records with --since.")
 		default:

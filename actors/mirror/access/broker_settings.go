@@ -1,0 +1,276 @@
+package access
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"kagami/actors/mirror/syncrun"
+	"kagami/fetch"
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/messages/groups"
+	"kagami/persistence/metadata"
+)
+
+// limit is a broker setting that makes clients fail if it is stricter here than on the source.
+type limit struct {
+	key       string
+	isMinimum bool
+	refused   string // the clients that it would refuse
+}
+
+// limits leaves out the settings whose defaults differ from Kafka's on purpose, and those that topics and groups override.
+var limits = []limit{
+	{key: config.TransactionMaxTimeout, refused: "producers with a longer transaction.timeout.ms, such as Flink's,"},
+	{key: config.GroupMaxSessionTimeout, refused: "consumers with a longer session.timeout.ms"},
+	{key: config.GroupMinSessionTimeout, isMinimum: true, refused: "consumers with a shorter session.timeout.ms"},
+	{key: config.GroupMaxSize, refused: "further members of a classic group"},
+	{key: config.ConsumerMaxSize, refused: "further members of a consumer group"},
+	{key: config.ShareMaxSize, refused: "further members of a share group"},
+	{key: config.OffsetMetadataMaxBytes, refused: "offset commits with more metadata"},
+	{key: "socket.request.max.bytes", refused: "larger requests"},
+}
+
+// openness says whether the source's authorizer allows everyone to use a resource without ACLs.
+type openness int8
+
+const (
+	closed openness = iota + 1
+	open
+	setButHidden // Apache Kafka reveals that allow.everyone.if.no.acl.found is set, but not its value
+	unknown      // the settings are unreadable, or the authorizer is not one of Kafka's
+)
+
+// inspectedMax is the number of groups, and of transactional IDs, that one pass asks the source about. Larger sets take turns.
+const inspectedMax = 1_000
+
+// sourceSettings is what the source has said about its brokers' settings, and the evidence that clients rely on them.
+type sourceSettings struct {
+	readable bool
+	limits   map[string]int64
+	openness openness
+	// The following are collected only if they can lead to a risk.
+	groups   map[string]bool  // whether each selected group consumes a mirrored topic
+	ids      []string         // the sorted transactional IDs
+	timeouts map[string]int64 // of transactional IDs, in milliseconds
+	turn     int              // counts the passes
+}
+
+// mayBeOpen reports whether resources without ACLs may be in use on the source. s may be nil.
+func (s *sourceSettings) mayBeOpen() bool { return s != nil && s.openness != closed }
+
+// CheckSettings reads the settings of the source's brokers that decide which clients they accept. Where this cluster is
+// stricter, it looks for clients that depend on the difference. It must follow [Pass.SyncACLs].
+func (s *Pass) CheckSettings(ctx context.Context) error {
+	image, seen := s.Host.Image(), s.state.seen.Load()
+	if image.Mirror(s.Mirror) == nil {
+		return nil
+	}
+	if seen.acls == nil {
+		return errors.New("the source's ACLs have not been read yet")
+	}
+	var next sourceSettings
+	if seen.settings != nil {
+		next = *seen.settings
+	}
+	keys := []string{config.AuthorizerClass, config.AllowEveryoneIfNoACL}
+	for _, l := range limits {
+		keys = append(keys, l.key)
+	}
+	values, err := s.Source.BrokerSettings(ctx, s.Brokers, keys)
+	if isInconclusive(err, next.readable) {
+		return err
+	}
+	var notes []protection.Finding
+	if err != nil {
+		notes = s.unreadable(kindSettingsUnreadable, "the source's broker settings cannot be compared with this cluster's", err, messages.ACLDescribeConfigs,
+			"Compare "+config.TransactionMaxTimeout+" and "+config.AllowEveryoneIfNoACL+" by hand.")
+	}
+	next.readable, next.limits, next.turn = err == nil, parseLimits(values), next.turn+1
+	if next.openness, err = s.findOpenness(ctx, values, seen.acls); err != nil {
+		return err
+	}
+	j := newJudgement(image, s.Mirror, s.state.static, &observation{own: s.Login.Auth.User, authorizes: s.authorizes, acls: seen.acls, settings: &next})
+	err = errors.Join(s.inspectGroups(ctx, j, &next), s.inspectTransactions(ctx, j, &next))
+	s.observe(func(o *observation) { o.settings = &next })
+	s.Findings.Set(syncrun.BrokerSettings.String(), notes...)
+	return err
+}
+
+func parseLimits(values map[string]*string) map[string]int64 {
+	out := map[string]int64{}
+	for key, text := range values {
+		if text == nil {
+			continue
+		}
+		if n, err := strconv.ParseInt(*text, 10, 64); err == nil {
+			out[key] = n
+		}
+	}
+	return out
+}
+
+// probeTopic is a topic that does not exist. A source that denies its description is not open.
+const probeTopic = "kagami-check-of-access-without-acls"
+
+func (s *Pass) findOpenness(ctx context.Context, values map[string]*string, access *sourceAccess) (openness, error) {
+	value, isSet := values[config.AllowEveryoneIfNoACL]
+	class := values[config.AuthorizerClass]
+	isKafkas := class != nil && (strings.HasPrefix(*class, "org.apache.kafka.") || strings.HasPrefix(*class, "kafka.security."))
+	switch {
+	case access.noAuthorizer, value != nil && strings.EqualFold(*value, "true"):
+		return open, nil
+	case isKafkas && (value != nil || !isSet):
+		return closed, nil
+	}
+	if s.authorizes && access.isListed() && len(uncovered([]string{probeTopic}, messages.ACLTopic, access.acls)) > 0 {
+		described, err := s.Source.Topics(ctx, []string{probeTopic})
+		if err != nil || fetch.IsDenied(described.Topics[probeTopic].Err) {
+			return closed, err
+		}
+	}
+	if isSet && value == nil {
+		return setButHidden, nil
+	}
+	return unknown, nil
+}
+
+// inTurn returns the part of names that a pass asks about.
+func inTurn(names []string, turn int) []string {
+	parts := slices.Collect(slices.Chunk(names, inspectedMax))
+	if len(parts) == 0 {
+		return nil
+	}
+	return parts[turn%len(parts)]
+}
+
+// transientOnly drops the errors that a retry does not overcome. What the source hides is no evidence.
+func transientOnly(err error) error {
+	if fetch.IsTransient(err) {
+		return err
+	}
+	return nil
+}
+
+// inspectGroups finds the groups that consume a mirrored topic and would be refused here.
+func (s *Pass) inspectGroups(ctx context.Context, j *judgement, into *sourceSettings) error {
+	if !j.mayRefuse(messages.ACLGroup) {
+		into.groups = nil
+		return nil
+	}
+	include, exclude, err := syncrun.GroupPatterns(j.image.Mirror(s.Mirror))
+	if err != nil {
+		return err
+	}
+	listed, err := s.Source.Groups(ctx)
+	if err != nil {
+		return transientOnly(err)
+	}
+	var names []string
+	shared := map[string]bool{}
+	for _, g := range listed {
+		if include.Match(g.Name) && !exclude.Match(g.Name) {
+			names, shared[g.Name] = append(names, g.Name), g.Type == groups.TypeShare
+		}
+	}
+	slices.Sort(names)
+	names = j.refused(messages.ACLGroup, names)
+	consumes := map[string]bool{}
+	for _, name := range names {
+		consumes[name] = into.groups[name]
+	}
+	var consumerGroups, shareGroups []string
+	for _, name := range inTurn(names, into.turn) {
+		if shared[name] {
+			shareGroups = append(shareGroups, name)
+		} else {
+			consumerGroups = append(consumerGroups, name)
+		}
+	}
+	var failure error
+	record := func(name string, partitions []messages.TopicPartition, err error) {
+		if err == nil {
+			consumes[name] = slices.ContainsFunc(partitions, func(tp messages.TopicPartition) bool { return isMirroredBy(j.image.Topic(tp.Topic), s.Mirror) })
+		} else if failure == nil {
+			failure = transientOnly(err)
+		}
+	}
+	for name, g := range s.Source.GroupsOffsets(ctx, consumerGroups) {
+		record(name, slices.Collect(maps.Keys(g.Offsets)), g.Err)
+	}
+	for name, g := range s.Source.ShareGroupsOffsets(ctx, shareGroups) {
+		record(name, slices.Collect(maps.Keys(g.Starts)), g.Err)
+	}
+	into.groups = consumes
+	return failure
+}
+
+func isMirroredBy(t *metadata.Topic, mirror string) bool { return t.IsMirrored() && t.Mirror == mirror }
+
+// inspectTransactions lists the source's transactional IDs if one could be refused here, and reads their timeouts if
+// those could be too long.
+func (s *Pass) inspectTransactions(ctx context.Context, j *judgement, into *sourceSettings) error {
+	theirs, known := into.limits[config.TransactionMaxTimeout]
+	mayBeLonger := !known || theirs > j.node.Int64(config.TransactionMaxTimeout)
+	if !mayBeLonger && !j.mayRefuse(messages.ACLTransactionalID) {
+		into.ids, into.timeouts = nil, nil
+		return nil
+	}
+	ids, err := s.Source.TransactionalIDs(ctx)
+	if isInconclusive(err, len(into.ids) > 0) {
+		return err
+	}
+	timeouts := map[string]int64{}
+	if mayBeLonger {
+		read, err := s.Source.TransactionTimeouts(ctx, inTurn(ids, into.turn))
+		if fetch.IsTransient(err) {
+			return err
+		}
+		for _, id := range ids {
+			millis, ok := read[id]
+			if !ok {
+				millis = into.timeouts[id]
+			}
+			timeouts[id] = millis
+		}
+	}
+	into.ids, into.timeouts = ids, timeouts
+	return nil
+}
+
+// settingFindings returns the notes about the settings that are stricter here, and the risk of transactions that are too long.
+func (j *judgement) settingFindings() (out []protection.Finding) {
+	seen := j.seen.settings
+	if seen == nil {
+		return nil
+	}
+	var tooLong []string
+	var longest int64
+	allowed := j.node.Int64(config.TransactionMaxTimeout)
+	for id, millis := range seen.timeouts {
+		if millis > allowed {
+			tooLong, longest = append(tooLong, id), max(longest, millis)
+		}
+	}
+	out = userFinding(protection.Finding{Kind: kindTransactionTimeout, Risk: true}, tooLong,
+		"producers use a longer transaction.timeout.ms on the source than this cluster allows, so they could not start after a failover",
+		fmt.Sprintf("set %s=%d on every node and restart it", config.TransactionMaxTimeout, longest))
+	for _, l := range limits {
+		theirs, known := seen.limits[l.key]
+		ours := j.node.Int64(l.key)
+		if !known || theirs == ours || (theirs < ours) != l.isMinimum || l.key == config.TransactionMaxTimeout && len(tooLong) > 0 {
+			continue
+		}
+		out = append(out, protection.Finding{
+			Kind: kindSettingsStricter, Text: fmt.Sprintf("%s is %d here but %d on the source, so %s would be refused after a failover", l.key, ours, theirs, l.refused),
+			Fix: fmt.Sprintf("Set %s=%d on every node, and restart the nodes one at a time.", l.key, theirs),
+		})
+	}
+	return out
+}
