@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
@@ -57,6 +58,7 @@ func TestDrillNeverWritesTheOperatorsPassword(t *testing.T) {
 	b.createMirrorOf(a)
 	b.mustRunTool("--start --topics t")
 	nodetest.SetSCRAM(t, b.cl, "root", "root-4711")
+	nodetest.CreateACLs(t, b.cl, nodetest.Allow("app", messages.ACLTopic, "t", messages.ACLRead))
 	b.awaitStatus(exitOK, "is protected")
 	login := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "root"), `security.protocol=SASL_PLAINTEXT
 sasl.mechanism=SCRAM-SHA-256

@@ -154,7 +154,7 @@ func TestDrillKeepsTheStandbysAccessRules(t *testing.T) {
 	cluster := func(op kmsg.ACLOperation) kmsg.CreateACLsRequestCreation {
 		return nodetest.Allow("ops", messages.ACLCluster, "kafka-cluster", messages.ACLOperation(op))
 	}
-	nodetest.CreateACLs(t, b.cl, nodetest.Allow("app", messages.ACLTopic, "t", messages.ACLWrite),
+	nodetest.CreateACLs(t, b.cl, nodetest.Allow("app", messages.ACLTopic, "t", messages.ACLWrite), nodetest.Allow("hr", messages.ACLTopic, "payroll", messages.ACLRead),
 		nodetest.Allow("ops", messages.ACLTopic, "t", messages.ACLRead), nodetest.Allow("ops", messages.ACLTopic, "*", messages.ACLDescribeConfigs),
 		nodetest.Allow("ops", messages.ACLTopic, "*", messages.ACLDescribe), nodetest.Allow("ops", messages.ACLClusterMirror, "m", messages.ACLDescribe),
 		cluster(kmsg.ACLOperationDescribe), cluster(kmsg.ACLOperationDescribeConfigs), cluster(kmsg.ACLOperationClusterAction))

@@ -3,7 +3,6 @@
 package cli
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"path/filepath"
@@ -104,12 +103,7 @@ func TestACLSyncNeedsDescribeOnSource(t *testing.T) {
 		return out
 	}
 	own := dstACLs()
-	testkit.Await(t, "the sync error is counted", func() error {
-		if dst.SyncErrors(t, "acl") == 0 {
-			return errors.New("the count is 0")
-		}
-		return nil
-	})
+	(&site{t: t, address: dst.Kafka()}).awaitStatusText("ACLs cannot be copied: DESCRIBE is missing")
 	require.Equal(t, own, dstACLs())
 	nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe))
 	testkit.Await(t, "copied", func() error {

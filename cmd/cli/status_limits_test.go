@@ -57,7 +57,7 @@ func TestStatusReportsBlockedACLsUntilTheFailover(t *testing.T) {
 	b.denyOperation(messages.ACLCluster, "kafka-cluster", kmsg.ACLOperationAlter)
 	b.createMirrorOf(a)
 	b.mustRunTool("--start --topics t")
-	b.awaitStatus(exitFailed, "at risk: the sync of ACLs fails: policy violation ("+config.MirrorACLBlockedBy+")")
+	b.awaitStatus(exitFailed, "are not copied, because a user without ALTER on the cluster configured the mirror")
 	b.mustRunTool("--stop --topics t --wait")
 	b.kagami(exitOK, "", "retire --yes --topics t")
 	b.kagami(exitFailed, "", "status", "is failed over")

@@ -348,11 +348,11 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	missed, missedGroup, others := w.changeACLs(), w.changeGroupOffset(), w.changeAllExcept("ACLs", "group")
 	before, err := listACLs(w.ctx, w.b)
 	require.NoError(t, err)
-	w.awaitSyncError("acl")
+	w.awaitACLsUnreadable()
 	failed, err := w.syncErrorCount("consumer_group_offset")
 	require.NoError(t, err)
 	others()
-	w.awaitSyncError("acl")
+	w.awaitRefreshes()
 	now, err := listACLs(w.ctx, w.b)
 	require.NoError(t, err)
 	require.Equal(t, before, now, "nothing is removed")
@@ -370,7 +370,7 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	had, err := w.b.TopicEnds(w.ctx, permissionsTopic)
 	require.NoError(t, err)
 	w.revoke(cluster) // first, because the mirror would otherwise copy the other revocations
-	w.awaitSyncError("acl")
+	w.awaitACLsUnreadable()
 	w.revoke(read, describe, configs, group, shares)
 	w.awaitError(permissionsTopic, "TOPIC_AUTHORIZATION_FAILED")
 	_, err = w.a.Admin.DeleteTopic(w.ctx, "sr-gone")
@@ -395,4 +395,15 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	require.GreaterOrEqual(t, ends[0].End, int64(10), "the data is kept")
 	w.changeAllExcept()()
 	require.NotContains(t, w.node.Process().Log(), "-4711")
+}
+
+func (w *permissionsFixture) awaitACLsUnreadable() {
+	w.t.Helper()
+	testkit.Await(w.t, "the note about the ACLs", func() error {
+		res, err := Run(w.ctx, "kagami", "status", "-b", w.bootstrap())
+		if err == nil && !strings.Contains(res.Stdout, "ACLs cannot be copied") {
+			err = fmt.Errorf("the status is %s%s", res.Stdout, res.Stderr)
+		}
+		return err
+	})
 }
