@@ -38,6 +38,7 @@ func (s *Server) checkSource(ctx context.Context, r *request, req *wire.CheckMir
 		return nil, err
 	}
 	check := messages.SourceCheck{Mirror: req.MirrorName, Topics: req.IncludePatterns, ConnectionOnly: req.ConnectionOnly}
+	check.MayDescribeCluster = s.allowedCluster(r, OpDescribe)
 	op := OpAlter
 	if len(req.Config) > 0 {
 		op, check.Configs = OpCreate, map[string]string{}

@@ -12,6 +12,8 @@ type SourceCheck struct {
 	Topics []string
 	// ConnectionOnly skips the checks of permissions, topics and disk space.
 	ConnectionOnly bool
+	// MayDescribeCluster lets the findings name users, ACLs and other mirrors. The server sets it.
+	MayDescribeCluster bool
 }
 
 // CheckStatus is the result of one check.

@@ -63,15 +63,16 @@ func (ms *Manager) CheckNow(ctx context.Context, mirror string) error {
 	if h == nil || !ms.config.Host.Coordinates(mirror) {
 		return nil
 	}
-	if login := h.login.Load(); login != nil {
-		login.run(ctx)
-	}
 	if !h.rounds.Await(ctx, ms.config.Clock.Now()) {
 		return ctx.Err()
+	}
+	if login := h.login.Load(); login != nil {
+		login.run(ctx)
 	}
 	if _, err := ms.Client().AwaitRefresh(ctx, mirror); err != nil {
 		return ctx.Err()
 	}
+	h.inspectNow.Store(true)
 	next := h.shared.Results.Begun.Load() + 1
 	ms.Resync(mirror)
 	for h.shared.Results.Ended.Load() < next {

@@ -3,6 +3,7 @@ package mirror
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -35,21 +36,26 @@ func (l *loginTest) run(ctx context.Context) {
 	if l.source.Source.Auth.Protocol == "PLAINTEXT" || view == nil || !l.Host.Coordinates(l.source.Mirror) {
 		return
 	}
-	for _, b := range view.Brokers {
+	const confirmations = 2 // a token endpoint or a broker that is starting may fail once
+	failures := 0
+	for _, b := range slices.Concat(view.Brokers, view.Brokers) {
 		err := l.connect(ctx, b.Address())
+		if fetch.IsLoginFailure(err) {
+			failures++
+		}
 		switch {
 		case ctx.Err() != nil:
+			return
 		case err == nil:
 			l.handle.shared.Findings.Set(string(protection.KindLoginFails))
-		case fetch.IsLoginFailure(err):
+			return
+		case failures == confirmations:
 			l.handle.shared.Findings.Set(string(protection.KindLoginFails), protection.Finding{
 				Kind: protection.KindLoginFails, Risk: true,
 				Text: fmt.Sprintf("new connections to the source fail, so mirroring stops when the present ones close: %.500v", err),
 			})
-		default:
-			continue
+			return
 		}
-		return
 	}
 }
 

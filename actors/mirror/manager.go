@@ -58,14 +58,15 @@ type mirrorHandle struct {
 	view     atomic.Pointer[SourceView]
 	fetchers atomic.Pointer[[]string]
 	// sequence generates ids for connections, fetchers and requests, which stay unique across actor restarts.
-	sequence  atomic.Int64
-	offsets   *groupsync.Sync
-	gate      *groupsync.Gate
-	rounds    *roundState
-	shared    *syncrun.Shared
-	access    *access.Sync
-	inspected atomic.Pointer[inspect.Result]
-	login     atomic.Pointer[loginTest] // nil without a connection
+	sequence   atomic.Int64
+	offsets    *groupsync.Sync
+	gate       *groupsync.Gate
+	rounds     *roundState
+	shared     *syncrun.Shared
+	access     *access.Sync
+	inspectNow atomic.Bool // "kagami check" waits for the next sync
+	inspected  atomic.Pointer[inspect.Result]
+	login      atomic.Pointer[loginTest] // nil without a connection
 }
 
 // Messages to the supervisor.

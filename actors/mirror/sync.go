@@ -59,7 +59,10 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	if m.refreshState == taskDue {
 		m.syncState.request() // the mirror may have gained topics during the refresh, which this sync leaves out
 	}
-	s := syncer{Run: run, host: m.Host, inspected: &m.handle.inspected}
+	s := syncer{Run: run, host: m.Host, inspected: &m.handle.inspected, inspectedAfter: now.Add(-m.Settings().Refresh / 2)}
+	if m.handle.inspectNow.Swap(false) {
+		s.inspectedAfter = now
+	}
 	s.Source = m.conn.syncSource
 	pass := m.handle.access.Begin(s.Run, m.Settings().Authorizes)
 	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.conn.ctx
@@ -104,6 +107,8 @@ type syncer struct {
 	syncrun.Run
 	host      Host
 	inspected *atomic.Pointer[inspect.Result]
+	// inspectedAfter spares the source an inspection in every sync while topics are started one by one.
+	inspectedAfter time.Time
 }
 
 // run executes the tasks that follow a refresh in order, and continues after a failure.
@@ -147,7 +152,11 @@ func (s *syncer) inspect(ctx context.Context) error {
 	if err != nil || local.Image.HasFailedOver(s.Mirror) {
 		return err
 	}
-	result, err := inspect.Source(ctx, s.Run, local, slices.Sorted(maps.Keys(s.Healthy)))
+	previous := s.inspected.Load()
+	if previous.IsRecent(local.Image.Mirror(s.Mirror).Configs, s.inspectedAfter) {
+		return nil
+	}
+	result, err := inspect.Source(ctx, s.Run, local, slices.Sorted(maps.Keys(s.Healthy)), previous)
 	if err == nil && ctx.Err() == nil {
 		s.inspected.Store(result)
 	}

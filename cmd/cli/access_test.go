@@ -183,7 +183,7 @@ func TestUsersQuotasAndGroupConfigsFollowTheSource(t *testing.T) {
 	require.Equal(t, kerr.ClusterAuthorizationFailed.Code, nodetest.AlterMirror(t, b.node.DialAs(t, "bob"), "m", importUsers).ErrorCode)
 	require.Zero(t, nodetest.AlterMirror(t, b.cl, "m", importUsers).ErrorCode)
 	b.awaitStatusText("SCRAM credentials cannot be imported", "CLUSTER_AUTHORIZATION_FAILED", "could not log in after a failover (app); their import fails")
-	require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "failed users: SCRAM credentials cannot be imported")
+	require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "warning users: SCRAM credentials cannot be imported")
 	resp, err := (&wire.ReadMetadataLogRequest{Credentials: true}).RequestWith(t.Context(), a.login("mirror", "mirror-4711"))
 	require.NoError(t, err)
 	require.Empty(t, resp.Batches)

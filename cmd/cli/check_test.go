@@ -75,7 +75,7 @@ func TestCheckNamesEachMissingACL(t *testing.T) {
 		{"failed records: topic t: records cannot be copied, because READ is missing", messages.ACLTopic, "t", messages.ACLRead},
 		{"failed records: topic t: topic configs cannot be copied", messages.ACLTopic, "t", messages.ACLDescribeConfigs},
 		{"failed offsets: the source may hide groups", messages.ACLGroup, "*", messages.ACLDescribe},
-		{"failed permissions: ACLs cannot be copied: DESCRIBE is missing on the cluster", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe},
+		{"warning acls: ACLs cannot be copied: DESCRIBE is missing on the source cluster", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe},
 		{"READ is missing on the source's __transaction_state", messages.ACLTopic, messages.TransactionStateTopic, messages.ACLRead},
 		{"READ is missing on the source's __consumer_offsets", messages.ACLTopic, messages.ConsumerOffsetsTopic, messages.ACLRead},
 		{"warning settings: client quotas are not copied", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribeConfigs},

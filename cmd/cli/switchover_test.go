@@ -149,7 +149,7 @@ func TestProtectedNeedsOffsetSyncAfterEachStart(t *testing.T) {
 		}
 		b.mustRunTool("--start --topics t")
 		b.awaitCopyOf(a)
-		b.awaitStatus(exitFailed, "group offsets have not been copied yet")
+		b.awaitStatus(exitFailed, "group offsets are not known to be current yet")
 		nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorGroupsSyncInterval: nil})
 		b.awaitStatus(exitOK, "is protected")
 	}

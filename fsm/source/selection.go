@@ -55,7 +55,7 @@ func (l Local) findUnmatched(in Described) (found []unmatched) {
 
 func (l Local) findSimilar(u unmatched, existing []string) string {
 	if u.name != "" {
-		return suggest.Closest(u.name, filter(existing, func(name string) bool { return !l.selector.Include.Match(name) }))
+		return suggest.Closest(u.name, filter(existing, l.overlooks))
 	}
 	// A shell's "orders-*" is the most common mistake.
 	asGlob := strings.ReplaceAll(strings.ReplaceAll(u.pattern, ".*", "*"), "*", ".*")
@@ -90,7 +90,7 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 		}
 	}
 	describe := topicNote // the name cannot be a mistake for that of another topic
-	if len(names) > 0 && l.leavesOut(listing) {
+	if len(names) > 0 && slices.ContainsFunc(slices.Collect(maps.Keys(listing.Topics)), l.overlooks) {
 		describe = topicFinding
 	}
 	found = append(found, describe(protection.KindMissing, names, missing+"; correct the name, or create the topic there")...)
@@ -101,7 +101,7 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 		})
 	}
 	_, hasRegistry := listing.Topics[schemasTopic]
-	if hasRegistry && l.Image.Topic(schemasTopic) == nil && !l.selector.Include.Match(schemasTopic) && !l.selector.Exclude.Match(schemasTopic) {
+	if hasRegistry && l.overlooks(schemasTopic) {
 		found = append(found, protection.Finding{
 			Kind: "topic-schemas", Topics: []string{schemasTopic},
 			Text: "not mirrored, although a schema registry keeps its schemas there and applications may need them to read records; include it, or exclude it to end this note",
@@ -110,14 +110,9 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 	return found
 }
 
-// leavesOut reports whether the source has a topic that has no copy, and that no pattern of the mirror mentions.
-func (l Local) leavesOut(listing *Listing) bool {
-	for name, t := range listing.Topics {
-		if !t.Internal && l.Image.Topic(name) == nil && !l.selector.Include.Match(name) && !l.selector.Exclude.Match(name) {
-			return true
-		}
-	}
-	return false
+// overlooks reports whether a source topic has no copy, and no pattern of the mirror mentions it.
+func (l Local) overlooks(name string) bool {
+	return !messages.IsInternalTopic(name) && l.Image.Topic(name) == nil && !l.selector.Include.Match(name) && !l.selector.Exclude.Match(name)
 }
 
 // Preview returns the sorted topics that the mirror would copy once they are started, and the findings that it would

@@ -18,40 +18,41 @@ type Kind string
 
 // The kinds that this package and its callers treat specially.
 const (
-	KindSourceDown        Kind = "source-down"          // no broker of the source responds
-	KindSourceRefuses     Kind = "source-refuses"       // this cluster cannot log in to the source
-	KindSourceReplaced    Kind = "source-replaced"      // another cluster responds at the source's address
-	KindLoginFails        Kind = "login-fails"          // the source still serves the present connections, but refuses new ones
-	KindUnreadable        Kind = "records-denied"       // the source lists a selected topic, but denies READ on it
-	KindMissing           Kind = "topic-missing"        // the include list names a topic that neither cluster has
-	KindUnusedPattern     Kind = "topic-pattern-unused" // an include pattern matches no topic
-	KindReversed          Kind = "reversed"             // the source mirrors the topic from this cluster
-	KindGroupsDenied      Kind = "groups-denied"        // the source denies the offsets of selected groups
-	KindOffsetsAge        Kind = "groups-age"           // only in [View.Results]: the copied offsets are old, or not known to be current
-	KindStopped           Kind = "stopped"              // mirroring was stopped, and the topic is not retired
-	KindSkipped           Kind = "skipped"              // a source topic is not started, because an earlier stop's pattern matches it
-	KindConflict          Kind = "conflict"             // a different local topic has a source topic's name
-	KindOtherMirror       Kind = "other-mirror"         // a selected topic belongs to another mirror of the same source; a risk if it is stopped there
-	KindDenied            Kind = "denied"               // the source denies all access to a selected topic
-	KindNotStarted        Kind = "not-started"          // a selected source topic could not be created here
-	KindMissingPartitions Kind = "missing-partitions"   // a source topic has partitions that could not be created here
-	KindDeleted           Kind = "deleted"              // the source no longer has a mirrored topic
-	KindDamaged           Kind = "damaged"              // a damaged log may keep topics from failing over
-	KindProgressHeld      Kind = "progress-held"        // a partition that lacks records keeps progress from taking effect
-	KindNewerOffsets      Kind = "newer-offsets"        // groups have newer offsets on the source than those in effect
-	KindPoint             Kind = "consistent-point"     // transactional topics have a consistent point; Since is its time
-	KindNoPoint           Kind = "no-consistent-point"  // transactional topics have none
-	KindInexact           Kind = "inexact"              // a rollback does not make some exactly-once applications exact
-	KindProgressAhead     Kind = "progress-ahead"       // progress has taken effect although a failover would lack its results
-	KindLiveGroup         Kind = "live-group"           // groups have members here, so their offsets are not copied
-	KindOffsetsPending    Kind = "offsets-pending"      // group offsets have not been copied since the topics started again
-	KindFirstOffsets      Kind = "first-offsets"        // groups have no offset here yet in partitions in which they have one on the source
-	KindChain             Kind = "chain"                // the source mirrors these topics itself
-	KindLeftOut           Kind = "left-out"             // the start position has left out records that the source still has
-	KindBelowStart        Kind = "below-start"          // groups have yet to consume records that the start position has left out
-	KindImportFailed      Kind = "users-import-failed"  // mirror.users.import is set, but the credentials cannot be read
-	KindDrill             Kind = "drill"                // the result of the latest drill
-	KindDefaultExclude    Kind = "default-exclude"      // only the default exclude pattern keeps a topic from being mirrored
+	KindSourceDown        Kind = "source-down"           // no broker of the source responds
+	KindSourceRefuses     Kind = "source-refuses"        // this cluster cannot log in to the source
+	KindSourceReplaced    Kind = "source-replaced"       // another cluster responds at the source's address
+	KindLoginFails        Kind = "login-fails"           // the source still serves the present connections, but refuses new ones
+	KindUnchecked         Kind = "permissions-unchecked" // the test of the source's permissions keeps failing
+	KindUnreadable        Kind = "records-denied"        // the source lists a selected topic, but denies READ on it
+	KindMissing           Kind = "topic-missing"         // the include list names a topic that neither cluster has
+	KindUnusedPattern     Kind = "topic-pattern-unused"  // an include pattern matches no topic
+	KindReversed          Kind = "reversed"              // the source mirrors the topic from this cluster
+	KindGroupsDenied      Kind = "groups-denied"         // the source denies the offsets of selected groups
+	KindOffsetsAge        Kind = "groups-age"            // only in [View.Results]: the copied offsets are old, or not known to be current
+	KindStopped           Kind = "stopped"               // mirroring was stopped, and the topic is not retired
+	KindSkipped           Kind = "skipped"               // a source topic is not started, because an earlier stop's pattern matches it
+	KindConflict          Kind = "conflict"              // a different local topic has a source topic's name
+	KindOtherMirror       Kind = "other-mirror"          // a selected topic belongs to another mirror of the same source; a risk if it is stopped there
+	KindDenied            Kind = "denied"                // the source denies all access to a selected topic
+	KindNotStarted        Kind = "not-started"           // a selected source topic could not be created here
+	KindMissingPartitions Kind = "missing-partitions"    // a source topic has partitions that could not be created here
+	KindDeleted           Kind = "deleted"               // the source no longer has a mirrored topic
+	KindDamaged           Kind = "damaged"               // a damaged log may keep topics from failing over
+	KindProgressHeld      Kind = "progress-held"         // a partition that lacks records keeps progress from taking effect
+	KindNewerOffsets      Kind = "newer-offsets"         // groups have newer offsets on the source than those in effect
+	KindPoint             Kind = "consistent-point"      // transactional topics have a consistent point; Since is its time
+	KindNoPoint           Kind = "no-consistent-point"   // transactional topics have none
+	KindInexact           Kind = "inexact"               // a rollback does not make some exactly-once applications exact
+	KindProgressAhead     Kind = "progress-ahead"        // progress has taken effect although a failover would lack its results
+	KindLiveGroup         Kind = "live-group"            // groups have members here, so their offsets are not copied
+	KindOffsetsPending    Kind = "offsets-pending"       // group offsets have not been copied since the topics started again
+	KindFirstOffsets      Kind = "first-offsets"         // groups have no offset here yet in partitions in which they have one on the source
+	KindChain             Kind = "chain"                 // the source mirrors these topics itself
+	KindLeftOut           Kind = "left-out"              // the start position has left out records that the source still has
+	KindBelowStart        Kind = "below-start"           // groups have yet to consume records that the start position has left out
+	KindImportFailed      Kind = "users-import-failed"   // mirror.users.import is set, but the credentials cannot be read
+	KindDrill             Kind = "drill"                 // the result of the latest drill
+	KindDefaultExclude    Kind = "default-exclude"       // only the default exclude pattern keeps a topic from being mirrored
 )
 
 // NotCopied reports whether findings of this kind name topics with records that are not being copied.

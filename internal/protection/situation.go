@@ -112,6 +112,16 @@ func (a adviser) step(purpose, command string, args ...string) *Step {
 	return &Step{Purpose: purpose, Command: commandLine(command, slices.Concat(words, []string{"--mirror", a.Mirror}, args)...)}
 }
 
+// onSource returns a step that runs against the source. If this cluster needs a login, the source is assumed to need one too,
+// and ifSecured is added.
+func (a adviser) onSource(purpose, command string, args []string, ifSecured ...string) *Step {
+	words := slices.Concat([]string{"-b", a.Source}, args)
+	if a.conn.CommandConfig != "" {
+		words = slices.Concat(words, []string{"--command-config", "source.properties"}, ifSecured)
+	}
+	return &Step{Purpose: purpose, Command: commandLine(command, words...)}
+}
+
 // selected returns the arguments that limit a command to the topics of the view.
 func (a adviser) selected() []string {
 	if a.Selection == "" {
@@ -126,6 +136,9 @@ func (a adviser) retire() *Step {
 	topics := RetirePatterns(a.Report.Findings)
 	if topics == "" {
 		return nil
+	}
+	if topics == ".*" {
+		topics = cmp.Or(a.Selection, topics)
 	}
 	return a.step("If the topics no longer need protection, retire them", "retire", "--topics", topics)
 }
@@ -157,7 +170,8 @@ func (a adviser) afterStop() (Situation, bool) {
 	case reversed:
 		return Situation{
 			Name: FailingBack, Sentence: "The topics have failed over to this cluster, and the source is copying them back.",
-			Next: &Step{Purpose: "Stop the applications here, and move the topics back", Command: commandLine("switchover", "-b", a.Source, "--reverse")},
+			Next: a.onSource("Stop the applications here, and move the topics back", "switchover", append(a.selected(), "--reverse"),
+				"--source-config", a.conn.CommandConfig, "--reverse-config", a.Mirror+".properties"),
 		}, true
 	case unretired:
 		return Situation{Name: SituationName(FailedOver), Sentence: "The topics accept writes on this cluster, so start the applications here and keep them away from the source if it returns."}, true
@@ -171,10 +185,8 @@ func (a adviser) wayBack(topics []string) *Step {
 	case SourceKafka:
 		return a.step("Plan the handback to Apache Kafka, which changes nothing", "handback plan", topics...)
 	case SourceKagami:
-		return &Step{
-			Purpose: "To fail back, begin with a mirror of this cluster on the source (docs/how-to/failback.md)",
-			Command: commandLine("mirror create", "-b", a.Source, "--mirror", "back", "--source", a.conn.Bootstrap),
-		}
+		return a.onSource("To fail back, begin with a mirror of this cluster on the source (docs/how-to/failback.md)", "mirror create",
+			[]string{"--mirror", "back", "--source", a.conn.Bootstrap}, "--mirror-config", "back.properties")
 	}
 	return nil
 }

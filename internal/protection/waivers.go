@@ -9,9 +9,9 @@ type Waivers []string
 // Has reports whether the risks of a kind are waived for one name. A waiver of the whole kind does not count.
 func (w Waivers) Has(kind Kind, name string) bool { return slices.Contains(w, string(kind)+":"+name) }
 
-// waivable is false for the kinds that mean that records or offsets are not being copied. A waiver would make the window a lie.
+// waivable is false for the kinds that mean that the source cannot be read as selected. A waiver would make the window a lie.
 func (k Kind) waivable() bool {
-	return k != "" && !k.NotCopied() && !k.isCause() && k != KindOffsetsAge && k != KindGroupsDenied && k != KindLoginFails
+	return !k.NotCopied() && !k.isCause() && !slices.Contains([]Kind{"", KindOffsetsAge, KindGroupsDenied, KindLoginFails, KindUnchecked}, k)
 }
 
 // waiversShown is the number of topics or groups up to which a suggested waiver names each.

@@ -16,13 +16,14 @@ import (
 var scramMechanisms = [...]messages.ScramMechanism{messages.ScramSHA256, messages.ScramSHA512}
 
 // SourceOf identifies the source of a mirror, and is equal for the mirrors of one cluster. A change of the connection
-// settings does not affect it until another cluster responds. It is empty if the mirror does not exist.
+// settings does not affect it until another cluster responds. A mirror whose source lacks approval is a source of its own,
+// because any cluster can claim an ID. The result is empty if the mirror does not exist.
 func (i *Image) SourceOf(mirror string) string {
 	m := i.Mirror(mirror)
 	if m == nil {
 		return ""
 	}
-	if id := cmp.Or(m.Configs[config.MirrorSourceClusterID], m.State.FormerSource); id != "" {
+	if id := cmp.Or(m.Configs[config.MirrorSourceClusterID], m.State.FormerSource); id != "" && m.Configs[config.MirrorACLBlockedBy] == "" {
 		return id
 	}
 	return "unknown source of " + mirror

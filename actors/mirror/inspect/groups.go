@@ -42,8 +42,10 @@ func (in *inspector) inspectGroups(ctx context.Context) ([]protection.Finding, e
 		}
 	}
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
-	// Mirroring does not need DescribeGroups, and a listed group whose offsets are denied also fails their sync.
-	denied, _ := in.askAnyBroker(func(b fetch.Broker) ([]string, error) { return in.Source.HiddenGroups(ctx, b, names) })
+	denied, err := in.askAnyBroker(func(b fetch.Broker) ([]string, error) { return in.Source.HiddenGroups(ctx, b, names) })
+	if err := in.optional("DescribeGroups", err); err != nil {
+		return nil, err
+	}
 	if doubtful := deniedPatterns(probes, denied); len(doubtful) > 0 {
 		found = append(found, protection.Finding{
 			Kind: "groups-hidden", Risk: true,

@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
@@ -23,6 +24,8 @@ import (
 
 // Result is what one inspection has found. It is immutable.
 type Result struct {
+	at       time.Time
+	configs  map[string]string // of the mirror
 	login    fetch.Config
 	included []string // the include patterns at that time
 
@@ -30,6 +33,7 @@ type Result struct {
 	hidden                     []string // selected topics that exist, and that the source does not list
 	doubtful                   []string // include patterns under which the source may hide topics
 	others                     []protection.Finding
+	failed                     map[string]bool // the optional requests that got no answer
 }
 
 type inspector struct {
@@ -39,20 +43,29 @@ type inspector struct {
 	// acls is empty if aclErr is set. Whoever may read them also gets complete lists of groups and logs.
 	acls   []fetch.SourceACL
 	aclErr error
+
+	previous, result *Result
 }
 
-// Source inspects the source for a mirror that copies, or would copy, the sorted topics.
-func Source(ctx context.Context, run syncrun.Run, local source.Local, topics []string) (*Result, error) {
-	in := &inspector{Run: run, local: local, topics: topics}
-	r := &Result{login: run.Login, included: local.Included().Items()}
+// Source inspects the source for a mirror that copies, or would copy, the sorted topics. previous is the result that
+// stands after an error, or nil.
+func Source(ctx context.Context, run syncrun.Run, local source.Local, topics []string, previous *Result) (*Result, error) {
+	r := &Result{login: run.Login, configs: local.Image.Mirror(run.Mirror).Configs, at: run.Clock.Now(), included: local.Included().Items(), failed: map[string]bool{}}
+	in := &inspector{Run: run, local: local, topics: topics, previous: previous, result: r}
 	in.acls, in.aclErr = run.Source.ACLs(ctx)
+	if err := in.optional("DescribeAcls", in.aclErr); err != nil {
+		return nil, err
+	}
 	var err error
 	if in.hasAuthorizer() {
 		r.unreadable, err = in.askAnyBroker(func(b fetch.Broker) ([]string, error) { return run.Source.UnreadableTopics(ctx, b, topics) })
 		if err != nil {
 			return nil, err
 		}
-		r.withoutConfigs, _ = run.Source.TopicsWithHiddenConfigs(ctx, topics) // the sync of configs reports other errors
+		r.withoutConfigs, err = run.Source.TopicsWithHiddenConfigs(ctx, topics)
+		if err := in.optional("DescribeConfigs", err); err != nil {
+			return nil, err
+		}
 		if r.hidden, r.doubtful, err = in.findHiddenTopics(ctx); err != nil {
 			return nil, err
 		}
@@ -62,6 +75,24 @@ func Source(ctx context.Context, run syncrun.Run, local source.Local, topics []s
 	}
 	r.others = append(r.others, in.inspectTransactions(ctx)...)
 	return r, nil
+}
+
+// optional returns the error of a request that mirroring does not need, if it is transient and the previous inspection got an
+// answer. A managed service may drop the connection on such a request every time.
+func (in *inspector) optional(request string, err error) error {
+	if !fetch.IsTransient(err) {
+		return nil
+	}
+	if in.previous != nil && !in.previous.failed[request] {
+		return err
+	}
+	in.result.failed[request] = true
+	return nil
+}
+
+// IsRecent reports whether the inspection began after a time, and the mirror's configs have not changed since. r may be nil.
+func (r *Result) IsRecent(configs map[string]string, after time.Time) bool {
+	return r != nil && r.at.After(after) && maps.Equal(r.configs, configs)
 }
 
 // askAnyBroker returns the first answer, because any broker checks permissions.
@@ -136,7 +167,7 @@ func (in *inspector) findHiddenTopics(ctx context.Context) (hidden, doubtful []s
 		return nil, nil, err
 	}
 	logs, err := in.Source.LogSizes(ctx, in.Brokers)
-	if err != nil && in.aclErr == nil && fetch.IsConnection(err) {
+	if err := in.optional("DescribeLogDirs", err); err != nil {
 		return nil, nil, err
 	}
 	if err != nil {

@@ -16,20 +16,22 @@ type checkedTask struct {
 	task  Task
 	check protection.Check
 	kind  protection.Kind // of the finding that the task keeps failing
-	// required means that applications depend on the task's success. Managed clusters may fail the others for good.
+	// awaited means that the task can find risks, so the check has not run until it succeeds or its failure is reported.
+	awaited bool
+	// required makes that failure a risk. Managed clusters may fail the other tasks for good.
 	required bool
 }
 
 var checkedTasks = []checkedTask{
-	{TopicConfigs, protection.CheckRecords, "configs-unsynced", false},
-	{Permissions, protection.CheckRecords, "permissions-unchecked", true},
-	{Permissions, protection.CheckOffsets, "", true},
-	{Permissions, protection.CheckTransactions, "", true},
-	{Users, protection.CheckUsers, "users-unchecked", false},
-	{ACLs, protection.CheckACLs, "acl-unsynced", true},
-	{Quotas, protection.CheckSettings, "settings-unsynced", false},
-	{GroupConfigs, protection.CheckSettings, "settings-unsynced", false},
-	{BrokerSettings, protection.CheckSettings, "settings-unsynced", false},
+	{task: TopicConfigs, check: protection.CheckRecords, kind: "configs-unsynced"},
+	{task: Permissions, check: protection.CheckRecords, kind: protection.KindUnchecked, awaited: true, required: true},
+	{task: Permissions, check: protection.CheckOffsets, awaited: true},
+	{task: Permissions, check: protection.CheckTransactions, awaited: true},
+	{task: Users, check: protection.CheckUsers, kind: "users-unchecked", awaited: true},
+	{task: ACLs, check: protection.CheckACLs, kind: "acl-unsynced", awaited: true, required: true},
+	{task: Quotas, check: protection.CheckSettings, kind: "settings-unsynced"},
+	{task: GroupConfigs, check: protection.CheckSettings, kind: "settings-unsynced"},
+	{task: BrokerSettings, check: protection.CheckSettings, kind: "settings-unsynced", awaited: true},
 }
 
 // Results remembers how the tasks of a mirror's passes have ended. One pass at a time records them, and anyone may read them.
@@ -73,7 +75,7 @@ func (r *Results) Reset() {
 // Pending returns the checks that have not run, possibly with repetitions.
 func (r *Results) Pending() (checks []protection.Check) {
 	for _, t := range checkedTasks {
-		if last := r.byTask[t.task].Load(); last == nil || t.required && !last.succeeded && last.reported == nil {
+		if last := r.byTask[t.task].Load(); last == nil || t.awaited && !last.succeeded && last.reported == nil {
 			checks = append(checks, t.check)
 		}
 	}

@@ -21,13 +21,14 @@ func TestCheckThatKeepsFailingNeverPasses(t *testing.T) {
 	require.Contains(t, r.Pending(), protection.CheckUsers)
 	record(0, broken)
 	require.Contains(t, r.Pending(), protection.CheckACLs)
-	require.NotContains(t, r.Pending(), protection.CheckUsers, "a managed cluster may never list its users")
+	require.Contains(t, r.Pending(), protection.CheckUsers)
 	require.Empty(t, r.Findings())
 
 	record(failingAfter, broken)
 	acls, _ := protection.Find(r.Findings(), "acl-unsynced")
 	users, found := protection.Find(r.Findings(), "users-unchecked")
-	require.True(t, acls.Risk && found && !users.Risk)
+	require.True(t, acls.Risk && found && !users.Risk, "a managed cluster may never list its users")
+	require.Empty(t, r.Pending())
 
 	record(time.Hour, nil)
 	record(time.Hour+time.Minute, broken)

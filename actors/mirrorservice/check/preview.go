@@ -45,7 +45,7 @@ func (c *checker) preview(ctx context.Context) []string {
 		return nil
 	}
 	var notRun []protection.Check
-	inspected, err := inspect.Source(ctx, run, c.local, topics)
+	inspected, err := inspect.Source(ctx, run, c.local, topics, nil)
 	if err != nil {
 		c.incomplete(err)
 		notRun = append(notRun, protection.CheckRecords, protection.CheckOffsets, protection.CheckTransactions)
@@ -56,6 +56,11 @@ func (c *checker) preview(ctx context.Context) []string {
 		notRun = append(notRun, protection.CheckUsers, protection.CheckACLs, protection.CheckSettings)
 	}
 	found = slices.Concat(inspected.Findings(c.local, found), inspected.OtherFindings(c.local), granted)
+	for i, f := range found {
+		if f.GenericText != "" && !c.request.MayDescribeCluster {
+			found[i].Text, found[i].Fix = f.GenericText, ""
+		}
+	}
 	waivers := protection.Waivers(config.MirrorValues(c.configs).List(config.MirrorChecksWaived))
 	for _, row := range protection.Results(waivers.Apply(found), notRun) {
 		if row.Check == string(protection.CheckTopics) && row.Status == messages.CheckOK {
