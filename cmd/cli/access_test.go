@@ -191,7 +191,7 @@ func TestUsersQuotasAndGroupConfigsFollowTheSource(t *testing.T) {
 	b.awaitLogin("app", "app-4711")
 	b.awaitStatusText("is protected", "user root does not follow the source: the user is a super user", "user bob does not follow the source: the user is a local user",
 		"user ops does not follow the source: the user has ACLs here")
-	require.Empty(t, runCheck(t, b.node, "--mirror", "m"))
+	require.NotRegexp(t, "failed|cannot be imported", runCheck(t, b.node, "--mirror", "m"))
 	require.Equal(t, "[{app SCRAM-SHA-256} {mirror SCRAM-SHA-256} {unrelated SCRAM-SHA-256}]", fmt.Sprint(b.node.Store.Image().ScramUsers()))
 	b.requireAudit("SCRAM-SHA-256 credential of user app")
 

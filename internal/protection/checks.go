@@ -24,24 +24,24 @@ const (
 // requirement is a row of the list of checks.
 type requirement struct {
 	check  Check
-	passed string // what holds if the check has no finding
+	holds  string // what holds if the check has no finding
 	prefix string // of further kinds that belong to the check
 	kinds  []Kind
 }
 
 // requirements is the one list behind "kagami check" and every status. CheckRecords has the kinds that no row names.
 var requirements = []requirement{
-	{check: CheckTopics, passed: "no selected topic is left out", prefix: "topic", kinds: []Kind{
+	{check: CheckTopics, holds: "no selected topic is left out", prefix: "topic", kinds: []Kind{
 		KindStopped, KindSkipped, KindConflict, KindDenied, KindNotStarted, KindMissingPartitions, KindDeleted, KindDefaultExclude, KindReversed, KindOtherMirror,
 	}},
-	{check: CheckRecords, passed: "the source lets the mirror copy the records and configs of the topics"},
-	{check: CheckOffsets, passed: "the source lets the mirror copy the offsets of the selected groups", prefix: "groups-", kinds: []Kind{
+	{check: CheckRecords, holds: "the source lets the mirror copy the records and configs of the topics"},
+	{check: CheckOffsets, holds: "the source lets the mirror copy the offsets of the selected groups", prefix: "groups-", kinds: []Kind{
 		KindProgressHeld, KindNewerOffsets, KindProgressAhead, KindLiveGroup, KindOffsetsPending, KindFirstOffsets, KindLeftOut, KindBelowStart,
 	}},
-	{check: CheckTransactions, passed: "no problem is known", prefix: "transactions-", kinds: []Kind{KindPoint, KindNoPoint, "point-held", KindInexact}},
-	{check: CheckUsers, passed: "no SCRAM user of the topics is missing here", prefix: "users-"},
-	{check: CheckACLs, passed: "no ACL that the applications need is known to be missing here", prefix: "acl-"},
-	{check: CheckSettings, passed: "no quota, group config or broker setting is known to stop an application here", prefix: "settings-"},
+	{check: CheckTransactions, holds: "no problem is known", prefix: "transactions-", kinds: []Kind{KindPoint, KindNoPoint, "point-held", KindInexact}},
+	{check: CheckUsers, holds: "no SCRAM user of the topics is missing here", prefix: "users-"},
+	{check: CheckACLs, holds: "no ACL that the applications need is known to be missing here", prefix: "acl-"},
+	{check: CheckSettings, holds: "no quota, group config or broker setting is known to stop an application here", prefix: "settings-"},
 }
 
 // Checks returns all checks in the order in which they are shown.
@@ -75,7 +75,7 @@ func Results(findings []Finding, notRun []Check) (rows []messages.Finding) {
 		if slices.Contains(notRun, r.check) {
 			rows = append(rows, messages.Finding{Check: string(r.check), Status: messages.CheckNotRun, Message: "this check has not run, so it has not passed"})
 		} else if len(rows) == before {
-			rows = append(rows, messages.Finding{Check: string(r.check), Status: messages.CheckOK, Message: r.passed})
+			rows = append(rows, messages.Finding{Check: string(r.check), Status: messages.CheckOK, Message: r.holds})
 		}
 	}
 	return rows

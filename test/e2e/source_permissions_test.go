@@ -397,10 +397,10 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	require.NotContains(t, w.node.Process().Log(), "-4711")
 }
 
-func (w *permissionsFixture) awaitACLsUnreadable() {
-	w.t.Helper()
-	testkit.Await(w.t, "the note about the ACLs", func() error {
-		res, err := Run(w.ctx, "kagami", "status", "-b", w.bootstrap())
+func (pf *permissionsFixture) awaitACLsUnreadable() {
+	pf.t.Helper()
+	testkit.Await(pf.t, "the note about the ACLs", func() error {
+		res, err := Run(pf.ctx, "kagami", "status", "-b", pf.bootstrap())
 		if err == nil && !strings.Contains(res.Stdout, "ACLs cannot be copied") {
 			err = fmt.Errorf("the status is %s%s", res.Stdout, res.Stderr)
 		}
