@@ -45,17 +45,18 @@ func TestConsoleShowsTheNextStepOfEachSituation(t *testing.T) {
 	mirrors, cl, _ := nodetest.Connect(t, dst.Kafka())
 	nodetest.CreateTopic(t, producer, "orders", 3, 30, nil)
 	nodetest.CreateTopic(t, producer, "payments", 1, 12, nil)
+	nodetest.CreateTopic(t, producer, "refunds", 1, 0, nil)
 	commitOffset(t, producer, "billing", "orders")
-	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &address, "mirror.topics.include": new(".*")}))
+	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &address, "mirror.topics.include": new("orders,payments")}))
 	b, here := openBrowser(t, dst.AdminURL()), " -b "+dst.Kafka()+" --mirror m"
 	b.awaitSituation("Protected", "")
 
 	alter := func(configs map[string]*string) {
 		require.Zero(t, nodetest.AlterMirror(t, cl, "m", configs).ErrorCode)
 	}
-	alter(map[string]*string{"mirror.topics.include": new(".*,paymnets")})
+	alter(map[string]*string{"mirror.topics.include": new("orders,payments,refnuds")})
 	b.awaitSituation("At risk", "kagami check"+here)
-	alter(map[string]*string{"mirror.topics.include": new(".*"), "security.protocol": new("SSL"), "ssl.truststore.location": new("/missing")})
+	alter(map[string]*string{"mirror.topics.include": new("orders,payments"), "security.protocol": new("SSL"), "ssl.truststore.location": new("/missing")})
 	b.awaitSituation("Source refuses us", "kagami check"+here)
 	alter(map[string]*string{"security.protocol": nil, "ssl.truststore.location": nil})
 	b.awaitSituation("Protected", "")
