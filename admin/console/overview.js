@@ -56,7 +56,8 @@ export const offsetsAge = ms => (ms >= 0 ? `${fmt.duration(ms)} ago` : fmt.unkno
 // A source that is back needs attention, but the applications are running, so its card is not red.
 export function situationOf({level, situation: {name}}) {
   if (isStale()) return levelOf(level);
-  return {label: name[0].toUpperCase() + name.slice(1), tone: name === 'source is back' ? 'warn' : levelOf(level).tone};
+  const calm = name === 'source is back' ? 'warn' : name === 'handing back' && 'info';
+  return {label: name[0].toUpperCase() + name.slice(1), tone: calm || levelOf(level).tone};
 }
 
 const nextStep = ({next, otherwise}) => next && h('div.padded.next', commands([next, otherwise].map(step => step && [step.purpose, step.command])));

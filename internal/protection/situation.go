@@ -196,12 +196,12 @@ func (a adviser) duringOutage(f Finding) Situation {
 	switch {
 	case f.Kind == KindSourceRefuses:
 		return Situation{
-			Name: SourceRefuses, Sentence: "This cluster has been unable to log in to the source since " + since + ", so nothing is copied although the source may still take writes.",
+			Name: SourceRefuses, Sentence: "This cluster cannot log in to the source, which may still take writes, and has copied nothing since " + since + ".",
 			Next: a.step("Do not fail over, but find out which setting is wrong", "check"),
 		}
 	case f.Kind == KindSourceReplaced:
 		return Situation{
-			Name: SourceIsReplaced, Sentence: "Another cluster has answered at the source's address since " + since + ", so nothing is copied.",
+			Name: SourceIsReplaced, Sentence: "Another cluster answers at the source's address, and nothing has been copied since " + since + ".",
 			Next: a.step("Find out whether the address is wrong or the source was rebuilt", "check"),
 		}
 	case a.Summary.Partitions == 0:
@@ -209,7 +209,7 @@ func (a adviser) duringOutage(f Finding) Situation {
 	}
 	loss := "how much a failover would lose is unknown"
 	if a.Summary.RPO() >= 0 && a.Summary.CompleteAt > 0 {
-		loss = "a failover may lose its writes after " + timefmt.Time(time.UnixMilli(a.Summary.CompleteAt))
+		loss = "a failover may lose its writes after " + strings.Replace(timefmt.Time(time.UnixMilli(a.Summary.CompleteAt)), since, "that time", 1)
 	}
 	return Situation{
 		Name: SourceIsDown, Sentence: "The source has not responded since " + since + ", and " + loss + ".",

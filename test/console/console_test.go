@@ -274,7 +274,7 @@ func TestConsoleShowsHostileTextLiterally(t *testing.T) {
 	result := nodetest.AlterMirror(t, cl, "m", map[string]*string{"security.protocol": new("SSL"), "ssl.truststore.location": new("/" + hostile)})
 	require.Zero(t, result.ErrorCode, "%v", result.ErrorMessage)
 	b.open("Overview")
-	b.awaitText(".verdict", "unable to log in")
+	b.awaitText(".verdict", "cannot log in")
 	b.click("button", "Details")
 	requireLiteral(".mirror.bad", "hostile-overview")
 	b.open("Partitions")

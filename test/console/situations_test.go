@@ -3,15 +3,24 @@
 package console
 
 import (
+	"bytes"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/chromedp/chromedp"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"kagami/internal/protection"
 	"kagami/test/nodetest"
 )
 
@@ -84,4 +93,38 @@ func TestConsoleShowsTheNextStepOfEachSituation(t *testing.T) {
 	nodetest.CreateMirror(t, back, "back", map[string]*string{"bootstrap.servers": new(dst.Kafka())})
 	nodetest.StartTopics(t, back, dst, "back", "orders")
 	b.awaitSituation("Failing back", "kagami switchover -b "+address)
+}
+
+// These situations last only for moments, so the test puts them into the node's response.
+func TestConsoleShowsBriefSituations(t *testing.T) {
+	t.Parallel()
+	p := nodetest.StartPair(t)
+	target, err := url.Parse(p.Dst.AdminURL())
+	require.NoError(t, err)
+	var view atomic.Pointer[protection.View]
+	view.Store(&protection.View{Mirror: "m", Summary: protection.Summary{Risk: "no coordinator"}})
+	proxy := httputil.NewSingleHostReverseProxy(target)
+	proxy.ModifyResponse = func(resp *http.Response) error {
+		if resp.Request.URL.Path != "/api/console/overview" {
+			return nil
+		}
+		defer resp.Body.Close()
+		var overview map[string]any
+		if err := json.NewDecoder(resp.Body).Decode(&overview); err != nil {
+			return err
+		}
+		m, v := overview["mirrors"].([]any)[0].(map[string]any), view.Load()
+		m["level"], _ = v.Summary.Level()
+		m["situation"] = v.Situation(protection.Connection{Bootstrap: p.Dst.Kafka()})
+		body, err := json.Marshal(overview)
+		resp.Body = io.NopCloser(bytes.NewReader(body))
+		resp.Header.Del("Content-Length")
+		return err
+	}
+	server := httptest.NewServer(proxy)
+	t.Cleanup(server.Close)
+	b := openBrowser(t, server.URL)
+	b.awaitSituation("Status unknown", "--watch")
+	view.Store(&protection.View{Mirror: "m", Summary: protection.Summary{Partitions: 2, FailedOver: 2}, Report: &protection.Report{}})
+	b.awaitSituation("Failing over", "kagami mirror describe")
 }
