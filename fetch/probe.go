@@ -105,6 +105,7 @@ func (s *Source) HiddenGroups(ctx context.Context, b Broker, groups []string) ([
 // LogSizes returns the size in bytes of each partition's largest replica on the given brokers.
 func (s *Source) LogSizes(ctx context.Context, brokers []Broker) (map[messages.TopicPartition]int64, error) {
 	sizes := map[messages.TopicPartition]int64{}
+	var refusals []error
 	for _, b := range brokers {
 		resp, err := kmsg.NewPtrDescribeLogDirsRequest().RequestWith(ctx, s.client.Broker(int(b.ID)))
 		if err != nil {
@@ -113,8 +114,12 @@ func (s *Source) LogSizes(ctx context.Context, brokers []Broker) (map[messages.T
 		if resp.ErrorCode == 0 && len(resp.Dirs) == 0 {
 			resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code // Before version 3, a refusal is an empty response.
 		}
-		if err := codeError("DescribeLogDirs", resp.ErrorCode, nil); err != nil {
+		err = codeError("DescribeLogDirs", resp.ErrorCode, nil)
+		if err != nil && !IsDenied(err) {
 			return nil, err
+		}
+		if err != nil {
+			refusals = append(refusals, err)
 		}
 		for _, dir := range resp.Dirs {
 			for _, t := range dir.Topics {
@@ -124,6 +129,9 @@ func (s *Source) LogSizes(ctx context.Context, brokers []Broker) (map[messages.T
 				}
 			}
 		}
+	}
+	if len(refusals) > 0 && len(refusals) == len(brokers) { // the guest broker of a handback has no logs either
+		return nil, refusals[0]
 	}
 	return sizes, nil
 }

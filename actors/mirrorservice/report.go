@@ -48,6 +48,12 @@ func (n *Node) Report(name string) *protection.Report {
 			r.Findings = append(r.Findings, f)
 		}
 	}
+	if outage.Down() && !failedOver && len(topics) > 0 && slices.Contains(r.Pending, protection.CheckTopics) {
+		r.Findings = append(r.Findings, protection.Finding{
+			Kind: protection.KindResultsLost,
+			Text: "the checks have not run since the mirror's coordinator or connection changed, so risks that were reported before, such as missing topics or users, still apply but are not shown",
+		})
+	}
 	addPendingOffsets(r, topics)
 	n.Points.AddToReport(r, name, n.ProtectionLimits().RPO)
 	if at, result, ok := strings.Cut(m.Configs[config.MirrorLastDrill], " "); ok && !failedOver {
@@ -65,8 +71,8 @@ func (n *Node) Report(name string) *protection.Report {
 	for i := range r.Findings {
 		f := &r.Findings[i]
 		f.Topics, f.Groups = slices.Sorted(slices.Values(f.Topics)), slices.Sorted(slices.Values(f.Groups))
-		// After a failover from a lost source, there is nothing left to protect.
-		f.Risk = f.Risk && (reachable || !failedOver)
+		// After a failover from a lost source, there is nothing left to protect. One that refuses the mirror may still take writes.
+		f.Risk = f.Risk && (reachable || !failedOver || f.Kind == protection.KindStopped && outage.Cause == messages.OutageRefused)
 	}
 	waivers := protection.Waivers(config.MirrorValues(m.Configs).List(config.MirrorChecksWaived))
 	r.Findings = append(waivers.Apply(r.Findings), n.findDamage(image, name, topics)...)

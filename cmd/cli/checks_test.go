@@ -38,7 +38,7 @@ func TestMistypedTopicsAreReportedEverywhere(t *testing.T) {
 		b.kagami(exitOK, file("t, paymnets"), "apply -f -", "Note: "+typo)
 		require.Contains(t, b.awaitAgreement(protection.AtRisk, typo), "waive: topic-missing:paymnets")
 
-		const unused = `no source topic matches the regular expression "orders-*" (did you mean "orders-.*"?)`
+		const unused = `no topic that the source lists matches the regular expression "orders-*" (did you mean "orders-.*"?)`
 		b.kagami(exitOK, file("t, payments, 'orders-*'"), "apply -f -", "Note: "+unused)
 		require.Contains(t, b.awaitAgreement(protection.Protected, ""), unused)
 		b.kagami(exitOK, "", "status", "Note: "+unused, "Note: topic _schemas: not mirrored, although a schema registry")
@@ -171,5 +171,10 @@ func TestChangedPasswordIsNotAnOutage(t *testing.T) {
 		status := b.kagami(exitFailed, "", "status", "is at risk: the source refuses us.", "Do not fail over")
 		require.NotContains(t, status, "kagami failover")
 		require.NotContains(t, status, "down")
+		require.Contains(t, status, "risks that were reported before")
+
+		// Both clusters would take writes, so a failover does not make the mirror healthy.
+		b.kagami(exitOK, "", "failover --yes", "both clusters will take writes", "Warning: the checks have not run")
+		b.awaitAgreement(protection.AtRisk, "mirroring is stopped")
 	})
 }

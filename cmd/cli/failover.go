@@ -86,6 +86,9 @@ func printPreview(w io.Writer, m client.MirrorStatus, latest bool) error {
 		printf(w, "  without --latest: %s. Consumers repeat their latest work and %s.%s\n", inEffect, skips, chosen[false])
 		printf(w, "  with --latest:    The newest offsets. Consumers skip that work, even if its results were lost with the source.%s\n\n", chosen[true])
 	}
+	if m.Situation.Name == protection.SourceRefuses {
+		printf(w, "The source refuses this cluster, but seems to be running. Unless you stop its clients, both clusters will take writes.\n")
+	}
 	if m.Lag >= 0 && m.Status != protection.AtRisk {
 		printf(w, "The source responded a moment ago. If it is still up, kagami switchover moves the topics without loss.\n")
 	}

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -189,8 +191,22 @@ func addHandbackFlags(cmd *cobra.Command, timeout time.Duration, run func(contex
 			err = errors.Join(err, printJSON(cmd.OutOrStdout(), report))
 		default:
 			printf(cmd.OutOrStdout(), "%s", report)
+			if err == nil {
+				printHandbackStep(cmd.ErrOrStderr(), report, conn)
+			}
 		}
 		return err
+	}
+}
+
+// printHandbackStep says what to do next, if the handback waits for the operator.
+func printHandbackStep(w io.Writer, r *handback.Report, conn *connection) {
+	failed := slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.State == messages.PartitionFailed })
+	switch {
+	case r.Phase == "" && len(r.Mirrored) == 0:
+		printf(w, "\nReady. To begin, repeat this command with start in place of plan.\n")
+	case r.Phase == messages.HandbackCopying && r.Problem == "" && !failed:
+		printf(w, "\nOnce no partition is behind, stop the consumers here, and move the topics:\n  %s\n", conn.forAdvice().Command("handback finish", r.Mirror))
 	}
 }
 

@@ -89,7 +89,7 @@ func addHandbacks(ctx context.Context, c *client.Client, mirrors []client.Mirror
 
 func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, conn *connection) error {
 	for i := range mirrors {
-		mirrors[i].Advise(protection.Connection{Bootstrap: conn.bootstrap, CommandConfig: conn.commandConfig})
+		mirrors[i].Advise(conn.forAdvice())
 	}
 	if asJSON {
 		return printJSON(w, mirrors)
@@ -200,4 +200,9 @@ func watchStatus(cmd *cobra.Command, asJSON bool, show func(context.Context, io.
 			return result
 		}
 	}
+}
+
+// forAdvice returns the connection for the commands that the output recommends.
+func (c *connection) forAdvice() protection.Connection {
+	return protection.Connection{Bootstrap: c.bootstrap, CommandConfig: c.commandConfig}
 }

@@ -127,7 +127,7 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 	return slices.Concat(
 		topicFinding(protection.KindMissingPartitions, small, "the source has more partitions than the copy: "+cmp.Or(c.outcome.GrowRefused, seeLog)),
 		topicFinding(protection.KindNotStarted, notStarted, "mirroring could not be started: "+cmp.Or(c.outcome.StartRefused, seeLog)),
-		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept, and is read-only until it is retired"),
+		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept read-only until you retire it, or fail it over to restore it"),
 		l.takenNames(listing, slices.Concat(conflicts, listed[replaced], listed[copiedByOther])),
 		topicFinding(protection.KindSkipped, listed[skipped], "not mirrored, because of the pattern of an earlier stop; start it with kagami mirror start"),
 		topicFinding(protection.KindDenied, denied, DeniedText),

@@ -97,7 +97,7 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 	if len(patterns) > 0 {
 		found = append(found, protection.Finding{
 			Kind: protection.KindUnusedPattern,
-			Text: "no source topic matches the regular expression " + strings.Join(patterns[:min(len(patterns), suggestionsMax)], ", or "),
+			Text: "no topic that the source lists matches the regular expression " + strings.Join(patterns[:min(len(patterns), suggestionsMax)], ", or "),
 		})
 	}
 	_, hasRegistry := listing.Topics[schemasTopic]

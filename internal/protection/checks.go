@@ -72,9 +72,11 @@ func Results(findings []Finding, notRun []Check) (rows []messages.Finding) {
 				rows = append(rows, f.result())
 			}
 		}
-		if slices.Contains(notRun, r.check) {
-			rows = append(rows, messages.Finding{Check: string(r.check), Status: messages.CheckNotRun, Message: "this check has not run, so it has not passed"})
-		} else if len(rows) == before {
+		switch {
+		case slices.ContainsFunc(rows[before:], func(row messages.Finding) bool { return row.Status == messages.CheckFailed }):
+		case slices.Contains(notRun, r.check):
+			rows = append(rows, messages.Finding{Check: string(r.check), Status: messages.CheckNotRun, Message: "it runs once the source can be read and a topic is being mirrored"})
+		case len(rows) == before:
 			rows = append(rows, messages.Finding{Check: string(r.check), Status: messages.CheckOK, Message: r.holds})
 		}
 	}
@@ -83,6 +85,9 @@ func Results(findings []Finding, notRun []Check) (rows []messages.Finding) {
 
 func (f Finding) result() messages.Finding {
 	row := messages.Finding{Check: string(f.Kind.Check()), Kind: string(f.Kind), Status: messages.CheckWarning, Message: f.String(), Fix: f.Fix}
+	if f.Kind == KindPoint {
+		row.Status = messages.CheckOK
+	}
 	if f.Risk {
 		row.Status, row.Waiver = messages.CheckFailed, strings.Join(f.Waivers(), " ")
 	}

@@ -104,12 +104,17 @@ type adviser struct {
 	conn Connection
 }
 
-func (a adviser) step(purpose, command string, args ...string) *Step {
-	words := []string{"-b", a.conn.Bootstrap}
-	if a.conn.CommandConfig != "" {
-		words = append(words, "--command-config", a.conn.CommandConfig)
+// Command returns the line that runs a kagami command on a mirror of this cluster.
+func (c Connection) Command(command, mirror string, args ...string) string {
+	words := []string{"-b", c.Bootstrap}
+	if c.CommandConfig != "" {
+		words = append(words, "--command-config", c.CommandConfig)
 	}
-	return &Step{Purpose: purpose, Command: commandLine(command, slices.Concat(words, []string{"--mirror", a.Mirror}, args)...)}
+	return commandLine(command, slices.Concat(words, []string{"--mirror", mirror}, args)...)
+}
+
+func (a adviser) step(purpose, command string, args ...string) *Step {
+	return &Step{Purpose: purpose, Command: a.conn.Command(command, a.Mirror, args...)}
 }
 
 // onSource returns a step that runs against the source. If this cluster needs a login, the source is assumed to need one too,
@@ -163,7 +168,7 @@ func (a adviser) afterStop() (Situation, bool) {
 	case unretired && stopped.Risk:
 		return Situation{
 			Name: SourceIsBack, Sentence: "The topics have failed over to this cluster and the source is running, so keep clients away from it until you have returned them.",
-			Next: a.wayBack(a.selected()),
+			Next: cmp.Or(a.wayBack(a.selected()), a.check()),
 		}, true
 	case a.Summary.Risk != "":
 		return Situation{}, false
@@ -183,7 +188,7 @@ func (a adviser) afterStop() (Situation, bool) {
 func (a adviser) wayBack(topics []string) *Step {
 	switch a.Report.Source {
 	case SourceKafka:
-		return a.step("Plan the handback to Apache Kafka, which changes nothing", "handback plan", topics...)
+		return a.step("Plan the handback to Apache Kafka, which changes nothing; add --target-config if Kafka needs a login", "handback plan", topics...)
 	case SourceKagami:
 		return a.onSource("To fail back, begin with a mirror of this cluster on the source (docs/how-to/failback.md)", "mirror create",
 			[]string{"--mirror", "back", "--source", a.conn.Bootstrap}, "--mirror-config", "back.properties")
@@ -197,7 +202,7 @@ func (a adviser) duringOutage(f Finding) Situation {
 	case f.Kind == KindSourceRefuses:
 		return Situation{
 			Name: SourceRefuses, Sentence: "This cluster cannot log in to the source, which may still take writes, and has copied nothing since " + since + ".",
-			Next: a.step("Do not fail over, but find out which setting is wrong", "check"),
+			Next: a.step("Do not fail over unless the source is lost, but find out which setting is wrong", "check"),
 		}
 	case f.Kind == KindSourceReplaced:
 		return Situation{
@@ -234,6 +239,9 @@ func (a adviser) atRisk(s Situation, lead *Finding) Situation {
 	}
 	if waivers := lead.Waivers(); len(waivers) > 0 {
 		s.Otherwise = a.step("If the applications do not depend on this, waive it", "waive", waivers...)
+	}
+	if lead.Event != "" && s.Otherwise != nil {
+		s.Otherwise.Purpose = "Once it is repaired, or if it was intended, acknowledge it"
 	}
 	topics, named := topicPatterns(lead.Topics)
 	named = named && lead.Hidden == 0

@@ -260,17 +260,21 @@ func (j *judgement) settingFindings() (out []protection.Finding) {
 	}
 	out = userFinding(protection.Finding{Kind: kindTransactionTimeout, Risk: true}, tooLong,
 		"producers use a longer transaction.timeout.ms on the source than this cluster allows, so they could not start after a failover",
-		fmt.Sprintf("set %s=%d on every node and restart it", config.TransactionMaxTimeout, longest))
+		fmt.Sprintf("set %s=%d on every node, and restart them one at a time", config.TransactionMaxTimeout, longest))
 	for _, l := range limits {
 		theirs, known := seen.limits[l.key]
 		ours := j.node.Int64(l.key)
 		if !known || theirs == ours || (theirs < ours) != l.isMinimum || l.key == config.TransactionMaxTimeout && len(tooLong) > 0 {
 			continue
 		}
-		out = append(out, protection.Finding{
+		note := protection.Finding{
 			Kind: kindSettingsStricter, Text: fmt.Sprintf("%s is %d here but %d on the source, so %s would be refused after a failover", l.key, ours, theirs, l.refused),
 			Fix: fmt.Sprintf("Set %s=%d on every node, and restart the nodes one at a time.", l.key, theirs),
-		})
+		}
+		if l.key == config.TransactionMaxTimeout && len(seen.ids) == 0 {
+			note.Text += "; the source shows no transactional ID, and hides those on which the mirror's user lacks DESCRIBE"
+		}
+		out = append(out, note)
 	}
 	return out
 }

@@ -141,7 +141,7 @@ func (c Command) awaitCopy(ctx context.Context, r *Report, o StartOptions) (_ *R
 		return r, r.checkViable()
 	}
 	if r, err = c.await(ctx, r, c.caughtUp()); err == nil && r.Phase == messages.HandbackCopying {
-		c.logf("The target has caught up, and keeps following. To move the applications, run: kagami handback finish\n")
+		c.logf("The target has caught up, and keeps following.\n")
 	}
 	return r, err
 }
