@@ -184,6 +184,7 @@ type UpdateMirrorState struct {
 	Mirror  string
 	Outage  *SourceOutage // the source was lost or regained
 	Started bool          // the start position has been used
+	Risks   *KnownRisks   // replace the stored ones
 }
 
 // UpdateTopicStarts completes the starts of active mirror topics. The outcome has one item per topic.

@@ -103,6 +103,9 @@ func (p *plan) updateMirrorState(c messages.UpdateMirrorState) error {
 	if c.Outage != nil {
 		state.Outage = *c.Outage
 	}
+	if c.Risks != nil {
+		state.Risks = c.Risks
+	}
 	if state != m.State {
 		p.addRecords(metadata.MirrorStateRecord(m.Name, state))
 	}

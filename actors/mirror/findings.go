@@ -24,6 +24,8 @@ type Checked struct {
 	Topics  []protection.Finding // about topics that are not being copied
 	Others  []protection.Finding
 	Pending []protection.Check // may have repetitions
+	// Earlier has the stored risks, while checks are pending that may find them again.
+	Earlier []protection.Finding
 	Source  protection.SourceKind
 }
 
@@ -38,11 +40,19 @@ func (ms *Manager) Checked(image *metadata.Image, mirror string) Checked {
 		topics, _ := local.Findings(nil, nil)
 		return Checked{Topics: topics, Pending: protection.Checks()}
 	}
+	c := h.checked(local)
+	if len(c.Pending) > 0 {
+		c.Earlier = earlierRisks(local, slices.Concat(c.Topics, c.Others))
+	}
+	return c
+}
+
+func (h *mirrorHandle) checked(local source.Local) Checked {
 	view, inspected := h.view.Load(), h.inspected.Load()
 	topics, pending := local.Findings(h.rounds.listing.Load(), view.checked())
 	c := Checked{
 		Topics: inspected.Findings(local, topics), Pending: h.shared.Results.Pending(),
-		Others: slices.Concat(h.shared.Findings.List(), inspected.OtherFindings(local), h.access.Findings(image, mirror), h.shared.Results.Findings()),
+		Others: slices.Concat(h.shared.Findings.List(), inspected.OtherFindings(local), h.access.Findings(local.Image, local.Mirror), h.shared.Results.Findings()),
 	}
 	if pending || !inspected.Covers(local) {
 		c.Pending = append(c.Pending, protection.CheckTopics)

@@ -67,9 +67,10 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	pass := m.handle.access.Begin(s.Run, m.Settings().Authorizes)
 	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.conn.ctx
 	m.syncCycle = cycle
-	number := s.Results.Begun.Add(1)
+	number, handle := s.Results.Begun.Add(1), m.handle
 	m.workers.Go(func() {
 		failed := s.run(ctx, pass)
+		s.storeRisks(ctx, handle)
 		s.Results.Ended.Store(number)
 		root.Send(self, syncDone{cycle: cycle, failed: failed})
 	})

@@ -48,11 +48,10 @@ func (n *Node) Report(name string) *protection.Report {
 			r.Findings = append(r.Findings, f)
 		}
 	}
-	if outage.Down() && !failedOver && len(topics) > 0 && slices.Contains(r.Pending, protection.CheckTopics) {
-		r.Findings = append(r.Findings, protection.Finding{
-			Kind: protection.KindResultsLost,
-			Text: "the checks have not run since the mirror's coordinator or connection changed, so risks that were reported before, such as missing topics or users, still apply but are not shown",
-		})
+	for _, f := range checked.Earlier {
+		if !reachable && (!failedOver || f.Kind.NotCopied()) {
+			r.Findings = append(r.Findings, f)
+		}
 	}
 	addPendingOffsets(r, topics)
 	n.Points.AddToReport(r, name, n.ProtectionLimits().RPO)

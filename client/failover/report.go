@@ -149,7 +149,7 @@ func newPreview(m client.MirrorStatus, latest bool) *Report {
 // addWarnings adds the findings of a status that affect the work of applications, unless the report has them.
 func (r *Report) addWarnings(m client.MirrorStatus) {
 	for _, f := range m.Findings {
-		if (f.Kind.AffectsWork() || f.Kind == protection.KindResultsLost) && !slices.ContainsFunc(r.Warnings, func(known protection.Finding) bool { return known.String() == f.String() }) {
+		if f.Kind.AffectsWork() && !slices.ContainsFunc(r.Warnings, func(known protection.Finding) bool { return known.String() == f.String() }) {
 			r.Warnings = append(r.Warnings, f)
 		}
 	}

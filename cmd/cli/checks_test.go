@@ -171,10 +171,33 @@ func TestChangedPasswordIsNotAnOutage(t *testing.T) {
 		status := b.kagami(exitFailed, "", "status", "is at risk: the source refuses us.", "Do not fail over")
 		require.NotContains(t, status, "kagami failover")
 		require.NotContains(t, status, "down")
-		require.Contains(t, status, "risks that were reported before")
 
 		// Both clusters would take writes, so a failover does not make the mirror healthy.
-		b.kagami(exitOK, "", "failover --yes", "both clusters will take writes", "Warning: the checks have not run")
+		b.kagami(exitOK, "", "failover --yes", "both clusters will take writes")
 		b.awaitAgreement(protection.AtRisk, "mirroring is stopped")
+	})
+}
+
+func TestRisksOutlastTheSourceAndTheCoordinator(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		a, b := newSite(t), newSite(t)
+		for _, topic := range []string{"t", "both", "payments"} {
+			nodetest.CreateTopic(t, a.cl, topic, 1, 1, nil)
+		}
+		nodetest.CreateTopic(t, b.cl, "both", 1, 0, nil)
+		b.kagami(exitOK, "mirrors:\n  m:\n    topics: [t, both, paymnets]\n    config:\n      bootstrap.servers: "+a.address, "apply -f -")
+		time.Sleep(time.Minute)
+		nodetest.Stop(t, a.node)
+		nodetest.Stop(t, b.node)
+		b.start()
+		b.awaitStatusText("the source is down", "if you meant payments, which has no copy, correct the name (as of the last check)")
+		b.kagami(exitOK, "", "failover --dry-run", "Also lost: topic both")
+		b.kagami(exitOK, "", "retire --yes --topics both")
+		require.NotContains(t, b.kagami(exitFailed, "", "status"), "topic both")
+
+		a.start()
+		b.kagami(exitOK, "", "waive topic-missing")
+		b.awaitAgreement(protection.Protected, "")
+		require.NotContains(t, b.kagami(exitOK, "", "status"), "as of the last check")
 	})
 }

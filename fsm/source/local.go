@@ -46,6 +46,9 @@ func NewPreview(image *metadata.Image, mirror string, selector messages.TopicSel
 // Included returns the mirror's include patterns.
 func (l Local) Included() *messages.Patterns { return l.selector.Include }
 
+// Excludes reports whether an operator has excluded or retired a topic. The pattern of a stop does not count.
+func (l Local) Excludes(name string) bool { return l.selector.Exclude.Match(name) }
+
 // Wants reports whether the mirror copies a topic, or selects it.
 func (l Local) Wants(name string) bool {
 	return l.follows(l.Image.Topic(name)) || l.selector.Discovers(name)

@@ -22,7 +22,6 @@ const (
 	KindSourceRefuses     Kind = "source-refuses"        // this cluster cannot log in to the source
 	KindSourceReplaced    Kind = "source-replaced"       // another cluster responds at the source's address
 	KindLoginFails        Kind = "login-fails"           // the source still serves the present connections, but refuses new ones
-	KindResultsLost       Kind = "results-lost"          // the checks cannot run, and their earlier results were in another node's memory
 	KindUnchecked         Kind = "permissions-unchecked" // the test of the source's permissions keeps failing
 	KindUnreadable        Kind = "records-denied"        // the source lists a selected topic, but denies READ on it
 	KindMissing           Kind = "topic-missing"         // the include list names a topic that neither cluster has

@@ -38,6 +38,8 @@ type MirrorStateRecord struct {
 	MassDeletionOfAcls bool `json:"massDeletionOfAcls"`
 	// It deleted users.
 	MassDeletionOfUsers bool `json:"massDeletionOfUsers"`
+	// The risks that the last complete run of the checks has found.
+	Risks []MirrorStateRecordRisk `json:"risks"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -58,6 +60,7 @@ func (m *MirrorStateRecord) Default() {
 	m.MassDeletionAtMs = 0
 	m.MassDeletionOfAcls = false
 	m.MassDeletionOfUsers = false
+	m.Risks = nil
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -98,6 +101,10 @@ func (m *MirrorStateRecord) append(dst []byte, v int16) []byte {
 	dst = kbin.AppendInt64(dst, m.MassDeletionAtMs)
 	dst = kbin.AppendBool(dst, m.MassDeletionOfAcls)
 	dst = kbin.AppendBool(dst, m.MassDeletionOfUsers)
+	dst = appendArrayLen(dst, len(m.Risks), true)
+	for i := range m.Risks {
+		dst = m.Risks[i].append(dst, v)
+	}
 
 	dst = appendUnknownTags(dst, &m.UnknownTags)
 
@@ -140,6 +147,15 @@ func (m *MirrorStateRecord) read(r *reader, v int16) {
 	m.MassDeletionAtMs = r.int64()
 	m.MassDeletionOfAcls = r.bool()
 	m.MassDeletionOfUsers = r.bool()
+	if n := r.arrayLen(6, true); n >= 0 {
+		m.Risks = make([]MirrorStateRecordRisk, 0, min(n, prealloc))
+		for ; n > 0 && r.err == nil; n-- {
+			var e MirrorStateRecordRisk
+			e.Default()
+			e.read(r, v)
+			m.Risks = append(m.Risks, e)
+		}
+	}
 
 	r.unknownTags(&m.UnknownTags)
 
@@ -221,6 +237,83 @@ func (m *MirrorStateRecordDeletion) read(r *reader, _ int16) {
 	m.NameHash = r.int64()
 	m.Credential = r.bool()
 	m.AtMs = r.int64()
+
+	r.unknownTags(&m.UnknownTags)
+
+}
+
+// MirrorStateRecordRisk is part of [MirrorStateRecord].
+type MirrorStateRecordRisk struct {
+	// The kind, as in kagami status.
+	Kind string `json:"kind"`
+	// What is wrong.
+	Text string `json:"text"`
+	// The same without users and ACLs, or empty.
+	GenericText string `json:"genericText"`
+	// The topics concerned.
+	Topics []string `json:"topics"`
+	// The groups concerned.
+	Groups []string `json:"groups"`
+
+	// UnknownTags preserves tagged fields that are not in the schema.
+	UnknownTags kmsg.Tags `json:"-"`
+}
+
+// Default sets every field to its default.
+func (m *MirrorStateRecordRisk) Default() {
+	m.Kind = ""
+	m.Text = ""
+	m.GenericText = ""
+	m.Topics = nil
+	m.Groups = nil
+	m.UnknownTags = kmsg.Tags{}
+}
+
+// NewMirrorStateRecordRisk returns a struct with all defaults.
+func NewMirrorStateRecordRisk() MirrorStateRecordRisk {
+	var m MirrorStateRecordRisk
+	m.Default()
+	return m
+}
+
+func (m *MirrorStateRecordRisk) append(dst []byte, _ int16) []byte {
+	dst = appendString(dst, m.Kind, true)
+	dst = appendString(dst, m.Text, true)
+	dst = appendString(dst, m.GenericText, true)
+	dst = appendArrayLen(dst, len(m.Topics), true)
+	for i := range m.Topics {
+		dst = appendString(dst, m.Topics[i], true)
+	}
+	dst = appendArrayLen(dst, len(m.Groups), true)
+	for i := range m.Groups {
+		dst = appendString(dst, m.Groups[i], true)
+	}
+
+	dst = appendUnknownTags(dst, &m.UnknownTags)
+
+	return dst
+}
+
+func (m *MirrorStateRecordRisk) read(r *reader, _ int16) {
+	m.Kind = r.string(true)
+	m.Text = r.string(true)
+	m.GenericText = r.string(true)
+	if n := r.arrayLen(1, true); n >= 0 {
+		m.Topics = make([]string, 0, min(n, prealloc))
+		for ; n > 0 && r.err == nil; n-- {
+			var e string
+			e = r.string(true)
+			m.Topics = append(m.Topics, e)
+		}
+	}
+	if n := r.arrayLen(1, true); n >= 0 {
+		m.Groups = make([]string, 0, min(n, prealloc))
+		for ; n > 0 && r.err == nil; n-- {
+			var e string
+			e = r.string(true)
+			m.Groups = append(m.Groups, e)
+		}
+	}
 
 	r.unknownTags(&m.UnknownTags)
 

@@ -130,6 +130,7 @@ type MirrorState struct {
 	// FormerSource is the value that mirror.source.cluster.id had when it was last cleared. See [Image.SourceOf].
 	FormerSource string
 	Deletions    *messages.AccessDeletions // nil until the source has deleted a user or an ACL
+	Risks        *messages.KnownRisks      // nil if there are none
 }
 
 // Declaration holds the parts of the last applied declaration that the next one needs to tell an edit
@@ -146,6 +147,9 @@ func MirrorStateRecord(mirror string, s MirrorState) *wire.MirrorStateRecord {
 		r.Declared, r.DeclaredSource, r.DeclaredExclude = true, s.Declared.Source, s.Declared.Exclude
 	}
 	r.FormerSource = s.FormerSource
+	for _, k := range s.Risks.List() {
+		r.Risks = append(r.Risks, wire.MirrorStateRecordRisk{Kind: k.Kind, Text: k.Text, GenericText: k.GenericText, Topics: k.Topics, Groups: k.Groups})
+	}
 	if d := s.Deletions; d != nil {
 		r.MassDeletionAtMs, r.MassDeletionOfAcls, r.MassDeletionOfUsers = d.Mass.At, d.Mass.ACLs, d.Mass.Users
 		for _, recent := range d.Recent {
@@ -174,6 +178,13 @@ func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
 	m.State = MirrorState{Outage: outage, Started: r.Started, FormerSource: r.FormerSource}
 	if r.Declared {
 		m.State.Declared = &Declaration{Source: nilIfEmpty(r.DeclaredSource), Exclude: nilIfEmpty(r.DeclaredExclude)}
+	}
+	if len(r.Risks) > 0 {
+		m.State.Risks = &messages.KnownRisks{}
+	}
+	for _, k := range r.Risks {
+		risk := messages.KnownRisk{Kind: k.Kind, Text: k.Text, GenericText: k.GenericText, Topics: nilIfEmpty(k.Topics), Groups: nilIfEmpty(k.Groups)}
+		m.State.Risks.Items = append(m.State.Risks.Items, risk)
 	}
 	if r.MassDeletionAtMs != 0 || len(r.RecentDeletions) > 0 {
 		d := &messages.AccessDeletions{Mass: messages.MassDeletion{At: r.MassDeletionAtMs, ACLs: r.MassDeletionOfAcls, Users: r.MassDeletionOfUsers}}
