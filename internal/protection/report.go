@@ -40,7 +40,7 @@ const (
 	KindDamaged           Kind = "damaged"               // a damaged log may keep topics from failing over
 	KindProgressHeld      Kind = "progress-held"         // a partition that lacks records keeps progress from taking effect
 	KindNewerOffsets      Kind = "newer-offsets"         // groups have newer offsets on the source than those in effect
-	KindPoint             Kind = "consistent-point"      // transactional topics have a consistent point; Since is its time
+	KindPoint             Kind = "consistent-point"      // transactional topics have a consistent point
 	KindNoPoint           Kind = "no-consistent-point"   // transactional topics have none
 	KindInexact           Kind = "inexact"               // a rollback does not make some exactly-once applications exact
 	KindProgressAhead     Kind = "progress-ahead"        // progress has taken effect although a failover would lack its results

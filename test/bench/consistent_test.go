@@ -219,13 +219,13 @@ func (m *loadedMirror) trail(ctx context.Context) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	point, ok := protection.Find(status[0].Findings, "consistent-point")
-	if !ok {
+	if len(status[0].Points) == 0 {
 		return 0, errors.New("the mirror has no consistent point")
 	}
+	point := slices.MinFunc(status[0].Points, func(a, b protection.Point) int { return a.At.Compare(b.At) })
 	var window time.Duration
 	for _, p := range status[0].Details {
 		window = max(window, p.Protection.RPO)
 	}
-	return max(0, time.Since(point.Since)-window), nil
+	return max(0, time.Since(point.At)-window), nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/test/kafka"
 	"kagami/test/testkit"
@@ -30,12 +31,12 @@ func (fix *fixture) awaitPoint(mirror string, after time.Time, topics ...string)
 			return err
 		}
 		missing := slices.Clone(topics)
-		for _, f := range status[0].Findings {
-			switch {
-			case f.Kind == "no-consistent-point":
-				return errors.New(f.String())
-			case f.Kind == "consistent-point" && f.Since.After(after):
-				missing = slices.DeleteFunc(missing, func(topic string) bool { return slices.Contains(f.Topics, topic) })
+		if f, lacking := protection.Find(status[0].Findings, protection.KindNoPoint); lacking {
+			return errors.New(f.String())
+		}
+		for _, p := range status[0].Points {
+			if p.At.After(after) {
+				missing = slices.DeleteFunc(missing, func(topic string) bool { return slices.Contains(p.Topics, topic) })
 			}
 		}
 		if len(missing) > 0 {

@@ -11,7 +11,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -85,8 +84,8 @@ func (d *demo) awaitConsistentPoint(ctx context.Context, after time.Time) error 
 		if len(status) == 0 {
 			return false, fmt.Sprint("no status: ", err), nil // a node may not know the new mirror yet
 		}
-		point, ok := protection.Find(status[0].Findings, "consistent-point")
-		return ok && point.Since.After(after), fmt.Sprint("the status reports ", status[0].Findings), nil
+		points := status[0].Points
+		return len(points) > 0 && points[0].At.After(after), fmt.Sprint("the status reports ", status[0].Findings), nil
 	})
 }
 
