@@ -39,9 +39,9 @@ func TestCheckFindsMissingACLsOnKafka(t *testing.T) {
 	}{
 		{"topic sr-t: not mirrored, because the source denies access", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribe)},
 		{"topic sr-t: records cannot be copied, because READ is missing", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationRead)},
-		{"topic sr-t: topic configs cannot be copied", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribeConfigs)},
+		{"sr-t: topic configs cannot be copied", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribeConfigs)},
 		{"the source may hide groups", mirrorACL(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribe)},
-		{"group sr-g: offsets cannot be copied", mirrorACL(kmsg.ACLResourceTypeGroup, "*", kmsg.ACLOperationDescribe)},
+		{"sr-g: offsets cannot be copied", mirrorACL(kmsg.ACLResourceTypeGroup, "*", kmsg.ACLOperationDescribe)},
 	} {
 		require.Equal(t, 1, awaitOutput(step.problem).Code)
 		w.grant(step.fix)
