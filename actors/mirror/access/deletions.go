@@ -145,6 +145,6 @@ func massDeletion(mi *metadata.Mirror) []protection.Finding {
 		return nil
 	}
 	f.Text = "the " + what + " of many applications were deleted on the source, and therefore here at " + f.Event + "; restore them if that was a mistake, and then waive this risk"
-	f.Fix = "To list what was deleted, run: kagami audit --mirror " + mi.Name + " --events. Restore it on the source, from where it is copied again. Passwords must be set anew."
+	f.Fix = "To list what was deleted, run: kagami audit --mirror " + mi.Name + " --events. Restore it on the source, from where it is copied again. Passwords must be set again."
 	return []protection.Finding{f}
 }
