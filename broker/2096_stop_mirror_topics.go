@@ -20,7 +20,10 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	for _, t := range req.Topics {
 		topics = append(topics, messages.MirrorTopic{Name: t.TopicName, ID: t.TopicID})
 	}
-	stop := messages.StopMirrorTopics{Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns, Retire: req.Retire, Consistent: req.Consistent, AtMillis: s.clock.Now().UnixMilli()}
+	stop := messages.StopMirrorTopics{
+		Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns, AtMillis: s.clock.Now().UnixMilli(),
+		Retire: req.Retire, Consistent: req.Consistent, OffsetJump: req.OffsetJump,
+	}
 	before := s.image()
 	var offsets map[string]messages.OffsetSync
 	var items []messages.Item

@@ -147,6 +147,7 @@ func partitionDetail(p protection.MirrorPartition) wire.DescribeClusterMirrorsRe
 		d.Consistent, d.Inconsistent = stop.Consistent, stop.Inconsistent
 		d.MirroredEnd, d.CompleteEpoch = p.State.Progress.End, p.State.Progress.CompleteEpoch
 	}
+	d.JumpFrom, d.JumpTo = p.Jump.From, p.Jump.To
 	d.Hold, d.Damaged = string(p.State.Hold), p.Protection.Damaged
 	d.ErrorText, d.RetryAttempt = p.State.Error, p.State.RetryAttempt
 	d.CutRecords, d.CutBytes, d.CutFrom, d.CutTo = p.State.TruncatedRecords, p.State.TruncatedBytes, p.State.TruncatedFrom, p.State.TruncatedTo

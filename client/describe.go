@@ -101,6 +101,7 @@ type DescribedPartition struct {
 	Stale, Stalled bool
 	CompactionRisk bool                 // The source may have compacted away tombstones or markers before they were mirrored.
 	Stop           *messages.StopRecord // Details of the failover; nil unless the partition is STOPPED.
+	Jump           messages.OffsetJump  // The stop's offset jump, or else the one that a failover would make now. Zero if there is none.
 	MirroredEnd    int64                // The offset after the last mirrored record; -1 unless the partition is STOPPED.
 
 	Protection protection.Partition // What would be lost if the source failed now.
@@ -247,6 +248,7 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 		SeenLag: p.SeenLag, Stale: p.Stale, Stalled: p.Stalled, CompactionRisk: p.CompactionRisk, MirroredEnd: p.MirroredEnd,
 		Protection: protection.Partition{Level: protection.Level(p.Protection), Reason: p.ProtectionReason, Lag: p.Lag, RPO: durationOrUnknown(p.RpoMs), Damaged: p.Damaged},
 	}
+	out.Jump = messages.OffsetJump{From: p.JumpFrom, To: p.JumpTo}
 	if p.LocalWritesFrom >= 0 {
 		out.Stop = &messages.StopRecord{Lag: p.StopLag, LagAgeMillis: p.StopLagAgeMs, LocalWritesFrom: p.LocalWritesFrom, Consistent: p.Consistent, Inconsistent: p.Inconsistent}
 		out.Stop.CompleteAt, out.Stop.RolledBack = p.CompleteAtMs, p.RolledBack

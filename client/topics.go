@@ -57,17 +57,26 @@ func (c *Client) StopMirrorTopics(ctx context.Context, mirror string, topics []s
 // point roll back to it, so that exactly-once applications stay exact. The removed records are quarantined.
 // Stop all topics of a point together; [MirrorStatus].Points lists them.
 func (c *Client) StopMirrorTopicsAtConsistentPoint(ctx context.Context, mirror string, topics []string, patterns ...string) (TopicResults, error) {
-	req := wire.NewPtrStopMirrorTopicsRequest()
-	req.Consistent = true
-	return c.stop(ctx, req, mirror, topics, patterns)
+	return c.StopMirrorTopicsWith(ctx, mirror, topics, StopOptions{Patterns: patterns, Consistent: true})
 }
 
-// StopMirrorTopicsAtLatest is like [Client.StopMirrorTopics], but the topics take the newest known
-// group offsets. Consumers then skip the work whose results were not copied.
-func (c *Client) StopMirrorTopicsAtLatest(ctx context.Context, mirror string, topics []string, patterns ...string) (TopicResults, error) {
+// StopOptions configures [Client.StopMirrorTopicsWith]. Without any but Patterns, the stop is that of KIP-1279.
+type StopOptions struct {
+	Patterns   []string // see [Client.StopMirrorTopics]
+	Consistent bool     // see [Client.StopMirrorTopicsAtConsistentPoint]
+	// LatestOffsets gives the topics the newest known group offsets, unless Consistent is set. Consumers then
+	// skip the work whose results were not copied.
+	LatestOffsets bool
+	// OffsetJump makes new records continue beyond the offsets that the source may have used. The mirror
+	// config mirror.offset.jump.topics says which topics are exempt.
+	OffsetJump bool
+}
+
+// StopMirrorTopicsWith is like [Client.StopMirrorTopics], with Kagami's extensions.
+func (c *Client) StopMirrorTopicsWith(ctx context.Context, mirror string, topics []string, opts StopOptions) (TopicResults, error) {
 	req := wire.NewPtrStopMirrorTopicsRequest()
-	req.LatestOffsets = true
-	return c.stop(ctx, req, mirror, topics, patterns)
+	req.Consistent, req.LatestOffsets, req.OffsetJump = opts.Consistent, opts.LatestOffsets, opts.OffsetJump
+	return c.stop(ctx, req, mirror, topics, opts.Patterns)
 }
 
 // RetireMirrorTopics declares that topics are no longer expected to follow the source, so that they do

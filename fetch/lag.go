@@ -37,6 +37,7 @@ type Lag struct {
 	// load, when the lag is never zero.
 	samples  []watermarkSample
 	coverage coverage
+	rate     rateMeter
 }
 
 // watermarkSample is a source high watermark and the Unix time in milliseconds at which it was
@@ -172,6 +173,7 @@ func (l *Lag) observeLocked(e fetchTiming, sourceHW int64) {
 	// appended, has already reported a higher one.
 	if received := e.received.UnixMilli(); received > p.SeenAt || sourceHW >= p.SourceOffset {
 		p.SourceOffset, p.SeenAt = sourceHW, received
+		p.PeakRate = l.rate.observe(p.PeakRate, e, sourceHW)
 	}
 	l.state.Delay = ""
 	if e.throttled {

@@ -12,7 +12,8 @@ import "kagami/messages"
 //	3. Bump the leader epoch above the last mirror epoch.
 //	4. Append an ABORT marker for each open transaction, or a COMMIT marker if the consistent point
 //	   includes it.
-//	5. Append MIRROR_PID_RESET, which expires the source's producer IDs, if the log has any.
+//	5. Append MIRROR_PID_RESET, which expires the source's producer IDs, if the log has any. Append
+//	   the offset jump if the stop asks for one.
 //	6. Store STOPPED.
 
 // onSealed runs once a stop has removed the fetcher and blocked mirrored appends. It continues with

@@ -164,6 +164,8 @@ type StopMirrorTopics struct {
 	Retire bool
 	// Consistent rolls the topics back to the consistent point.
 	Consistent bool `json:",omitempty"`
+	// OffsetJump gives an offset jump to the topics that are not exempt.
+	OffsetJump bool `json:",omitempty"`
 }
 
 // PauseMirrorTopics suspends mirroring of topics. They stay read-only.

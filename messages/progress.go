@@ -15,6 +15,8 @@ type Progress struct {
 	Version int64
 	// SourceOffset is the source's high watermark at SeenAt.
 	SourceOffset, SeenAt int64
+	// PeakRate is the highest recent growth of SourceOffset, in offsets per minute.
+	PeakRate int64
 	// End is the offset after the last mirrored record.
 	End int64
 	// CompleteAt is the latest time at which the copy is known to have been caught up, meaning that
@@ -34,6 +36,8 @@ type Progress struct {
 	// StoppedAt is when the partition was stopped, and LocalWritesFrom is the first offset
 	// available to local producers after that. Both are cleared when mirroring resumes.
 	StoppedAt, LocalWritesFrom int64
+	// Jump is the offset jump of the stop. It is cleared with StoppedAt.
+	Jump OffsetJump
 	// PointAt is the time of the consistent point to which the stop has rolled back. It is -1 if that was
 	// not possible, and is cleared by the next start.
 	PointAt int64

@@ -8,6 +8,8 @@ type TopicStop struct {
 	Retired bool
 	// Consistent means that the topic rolls back to the consistent point, if it has one.
 	Consistent bool
+	// OffsetJump means that each partition gets an [OffsetJump].
+	OffsetJump bool
 }
 
 // SourceOutage describes a source that cannot be read. It is stored until the source is back, so that

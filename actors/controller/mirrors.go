@@ -394,8 +394,10 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]messages.Desired) {
 	stops := map[string]messages.TopicStop{}
 	if c.AtMillis != 0 {
+		jumps := p.img.Mirror(c.Mirror).JumpRules()
 		for topic := range changed {
-			stops[topic] = messages.TopicStop{At: c.AtMillis, Consistent: c.Consistent}
+			t := p.img.Topic(topic)
+			stops[topic] = messages.TopicStop{At: c.AtMillis, Consistent: c.Consistent, OffsetJump: c.OffsetJump && jumps.Applies(topic, len(t.Partitions), t.Configs)}
 		}
 	}
 	for _, requested := range c.Topics {

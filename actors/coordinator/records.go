@@ -236,6 +236,12 @@ func formatProgress(p messages.Progress) string {
 	}
 	text := fmt.Sprintf("version=%d source=%d seen=%d end=%d complete=%d stopped=%d local=%d copying=%d risk=%d covered=%d epoch=%d",
 		p.Version, p.SourceOffset, p.SeenAt, p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom, p.CopyStartedAt, p.CompactionRiskAt, p.CoveredAt, p.CompleteEpoch)
+	if p.PeakRate != 0 {
+		text += fmt.Sprintf(" rate=%d", p.PeakRate)
+	}
+	if p.Jump.Size() != 0 {
+		text += fmt.Sprintf(" jump-from=%d jump-to=%d", p.Jump.From, p.Jump.To)
+	}
 	if p.PointAt != 0 {
 		text += fmt.Sprintf(" point=%d copied=%d undone=%d", p.PointAt, p.CopiedEnd, p.RolledBack)
 	}
@@ -249,5 +255,6 @@ func parseProgress(text string) messages.Progress {
 		CompleteAt: n["complete"], StoppedAt: n["stopped"], LocalWritesFrom: n["local"], PointAt: n["point"],
 		CopyStartedAt: n["copying"], CompactionRiskAt: n["risk"], CoveredAt: n["covered"], CompleteEpoch: int32(n["epoch"]),
 		CopiedEnd: n["copied"], RolledBack: n["undone"],
+		PeakRate: n["rate"], Jump: messages.OffsetJump{From: n["jump-from"], To: n["jump-to"]},
 	}
 }

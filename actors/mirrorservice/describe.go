@@ -14,6 +14,7 @@ import (
 func (n *Node) Describe(_ context.Context, mirror string) ([]protection.MirrorPartition, error) {
 	var out []protection.MirrorPartition
 	limits, image := n.ProtectionLimits(), n.config.Store.Image()
+	jumps := image.Mirror(mirror).JumpRules()
 	n.Partitions.Range(func(h *partition.Handle) bool {
 		if h.Mirror != mirror {
 			return true
@@ -31,6 +32,10 @@ func (n *Node) Describe(_ context.Context, mirror string) ([]protection.MirrorPa
 		if r, err := n.config.Replicas.Get(h.TopicPartition); err == nil {
 			st := r.State()
 			row.LeaderEpoch, row.OpenTransactions, row.LogEnd = st.LeaderEpoch, int32(len(r.Log().OpenTransactions())), st.End
+			row.Jump = row.State.Progress.Jump
+			if t := image.Topic(row.Topic); t != nil && t.Desired != messages.DesiredStopped && jumps.Applies(t.Name, len(t.Partitions), t.Configs) {
+				row.Jump = h.PlanJump(n.config.Clock.Now())
+			}
 			if row.State.State == messages.StateStopped && st.ReadOnly && h.Status().Desired == messages.DesiredStopped {
 				// Report STOPPING until the replica is writable. Otherwise a client could see
 				// STOPPED, produce immediately, and get a read-only error that is not retriable.

@@ -28,7 +28,7 @@ import (
 const (
 	// progressFormat is the header of an encoded ProgressTable. Big-endian progressRow values
 	// follow it, and then a CRC-32 of all preceding bytes.
-	progressFormat = "kagami-progress-5\n"
+	progressFormat = "kagami-progress-6\n"
 	// The progress table is saved every second. A table with more than 1,000 rows is saved less
 	// often, so that at most 1,000 rows are written per second.
 	progressIntervalMin    = time.Second
@@ -146,7 +146,7 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 				// discard the progress from before the stop.
 				*p = messages.Progress{Version: p.Version, End: endOffset, CompactionRiskAt: p.CompactionRiskAt}
 			}
-			p.StoppedAt, p.LocalWritesFrom = 0, 0
+			p.StoppedAt, p.LocalWritesFrom, p.Jump = 0, 0, messages.OffsetJump{}
 		})
 	}
 	return w.lag.Snapshot().Progress
@@ -178,6 +178,7 @@ func (w worker) reconcileProgress(endOffset int64) {
 	}
 	w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) {
 		p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom = endOffset, known.CompleteAt, 0, 0
+		p.Jump = messages.OffsetJump{}
 	})
 }
 

@@ -164,16 +164,12 @@ func isLogBeforeGap(end int64) func(messages.QuarantineEntry) bool {
 }
 
 // restorePlain appends the plain records that a rollback has removed, if any. They follow MIRROR_PID_RESET,
-// because a handback takes everything before that for the end of the source's transactions.
-func (w worker) restorePlain(ctx context.Context, again bool) error {
+// because a handback takes everything before that for the end of the source's transactions. They also follow the offset
+// jump, so that no consumer skips them.
+func (w worker) restorePlain(ctx context.Context) error {
 	r, err := w.rollbackFor(ctx)
 	if r == nil {
 		return err
-	}
-	if again { // an append that has timed out must take effect now or never
-		if _, err := w.replica.SetMode(ctx, messages.ModeSealed); err != nil {
-			return err
-		}
 	}
 	return r.attempt(r.plan.RestorePlain)
 }

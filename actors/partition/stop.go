@@ -57,7 +57,7 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 	if sealed > 0 {
 		in.LastEpoch = w.replica.Log().EpochForOffset(sealed - 1)
 	}
-	if r != nil {
+	if r != nil || w.wantsJump() {
 		return in // MIRROR_PID_RESET is not its last append, so all steps are repeated
 	}
 	if in.ResetEpoch, err = pidResetEpoch(w.replica.Log(), sealed); err != nil {
@@ -180,16 +180,19 @@ func (w worker) appendMarkers(ctx context.Context) error {
 	return nil
 }
 
-// resetProducers expires the source's producer IDs, appends the plain records of a rollback again and flushes
-// the log, with retries. It returns false if ctx ends first.
+// resetProducers expires the source's producer IDs, appends the offset jump, appends the plain records of a
+// rollback again and flushes the log, with retries. It returns false if ctx ends first.
 func (w worker) resetProducers(ctx context.Context) bool {
 	for again := false; ; again = true {
 		var err error
-		if mayHaveProducerState(w.replica.Log()) {
-			err = w.appendControlBatch(ctx, batch.MirrorPIDReset(w.replica.State().LeaderEpoch, w.manager.config.Clock.Now().UnixMilli(), w.manager.config.Source.SourceClusterID(w.mirror)))
+		if again { // an append that has timed out must take effect now or never
+			_, err = w.replica.SetMode(ctx, messages.ModeSealed)
 		}
 		if err == nil {
-			err = w.restorePlain(ctx, again)
+			err = w.appendResetAndJump(ctx)
+		}
+		if err == nil {
+			err = w.restorePlain(ctx)
 		}
 		if err == nil {
 			// Flush before STOPPED is stored. Otherwise a power failure could leave a writable

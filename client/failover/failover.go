@@ -108,7 +108,8 @@ func begin(ctx context.Context, dst *client.Client, o Options) (*operation, clie
 }
 
 // Failover stops mirroring and waits until the topics are writable. Records that have not been copied
-// are lost, and topics with a consistent point roll back to it. Its errors include [ErrNoTopics],
+// are lost, and topics with a consistent point roll back to it. New records
+// follow an offset jump. Its errors include [ErrNoTopics],
 // [ErrSplitsTransactions], [ErrStopPending] and [ErrMovedAway].
 func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, error) {
 	op, m, err := beginFailover(ctx, dst, o)
@@ -120,7 +121,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 			return nil, err
 		}
 	}
-	results, err := op.requestStop(ctx, m, op.dst.StopMirrorTopicsAtConsistentPoint)
+	results, err := op.requestStop(ctx, m, client.StopOptions{Consistent: !o.Latest, OffsetJump: true})
 	if err != nil {
 		return nil, err
 	}
@@ -134,6 +135,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 		return nil, newError(ErrMovedAway, fenced, "mirroring has stopped, but not all topics are writable:%s", bulletList(fenced))
 	}
 	report := op.reviewACLs(ctx, newReport(after, results))
+	report.addJumps(after)
 	report.addUnknowns(m)
 	report.addPoints(after)
 	report.addWarnings(m)
@@ -233,16 +235,13 @@ func (op *operation) readStatus(ctx context.Context) (client.MirrorStatus, error
 }
 
 // requestStop asks the destination to stop mirroring the topics of m. The request includes
-// op.Topics, so that new source topics that match those patterns are not mirrored either. op.Latest
-// overrides stop.
-func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, stop func(context.Context, string, []string, ...string) (client.TopicResults, error)) (client.TopicResults, error) {
-	if op.Latest {
-		stop = op.dst.StopMirrorTopicsAtLatest
-	}
-	results, err := stop(ctx, op.Mirror, topicNames(m), op.Topics...)
+// op.Topics, so that new source topics that match those patterns are not mirrored either.
+func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, stop client.StopOptions) (client.TopicResults, error) {
+	stop.Patterns, stop.LatestOffsets = op.Topics, op.Latest
+	results, err := op.dst.StopMirrorTopicsWith(ctx, op.Mirror, topicNames(m), stop)
 	// The request times out if the controller fails meanwhile. A stop can be repeated.
 	for errors.Is(errors.Join(err, results.Err()), kerr.RequestTimedOut) && op.clock.Sleep(ctx, pollInterval) == nil {
-		results, err = stop(ctx, op.Mirror, topicNames(m), op.Topics...)
+		results, err = op.dst.StopMirrorTopicsWith(ctx, op.Mirror, topicNames(m), stop)
 	}
 	warnings := slices.Concat(m.NodeWarnings, m.DiskWarnings)
 	if err = errors.Join(err, results.Err()); err != nil {

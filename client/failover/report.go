@@ -7,6 +7,7 @@ import (
 
 	"kagami/client"
 	"kagami/internal/protection"
+	"kagami/messages"
 )
 
 // Report describes the topics after they have become writable.
@@ -27,6 +28,9 @@ type Report struct {
 	// were part of transactions and were not, or not in all partitions, although Options.Latest was not set.
 	Consistent   []string `json:"consistent,omitempty"`
 	Inconsistent []string `json:"inconsistent,omitempty"`
+	// WithoutJump lists the topics in which a failover has left a partition without an offset jump, so that
+	// new records can get offsets that the source has used. It is empty after a switchover.
+	WithoutJump []string `json:"withoutOffsetJump,omitempty"`
 	// Denials lists the copied ACLs that keep producers from writing to the topics.
 	Denials []Denial `json:"denials,omitempty"`
 	// ReverseMirror names the mirror that now copies the topics back to the old source, if any.
@@ -52,6 +56,8 @@ type TopicReport struct {
 	// OffsetsAgeMillis is how long before the stop the topic's group offsets were last copied. It
 	// is -1 if that is unknown or an earlier command stopped the topic.
 	OffsetsAgeMillis int64 `json:"groupOffsetsAgeMs"`
+	// Jumps has the offset jump of each partition that has one. Those of a dry run are estimates.
+	Jumps map[int32]messages.OffsetJump `json:"offsetJumps,omitempty"`
 }
 
 // newReport summarizes the STOPPED partitions of m and the response to the stop request.
@@ -120,6 +126,7 @@ func newPreview(m client.MirrorStatus, latest bool) *Report {
 		}
 		r.Topics = append(r.Topics, expected)
 	}
+	r.addJumps(m)
 	r.addUnknowns(m)
 	r.addWarnings(m)
 	if latest {
@@ -144,6 +151,27 @@ func newPreview(m client.MirrorStatus, latest bool) *Report {
 	slices.Sort(r.Consistent)
 	slices.Sort(r.Inconsistent)
 	return r
+}
+
+// addJumps adds the offset jumps of the report's topics.
+func (r *Report) addJumps(m client.MirrorStatus) {
+	jumps := map[string]map[int32]messages.OffsetJump{}
+	for _, p := range m.Details {
+		if p.Jump.Size() <= 0 {
+			continue
+		}
+		if jumps[p.Topic] == nil {
+			jumps[p.Topic] = map[int32]messages.OffsetJump{}
+		}
+		jumps[p.Topic][p.Partition] = p.Jump
+	}
+	for i := range r.Topics {
+		t := &r.Topics[i]
+		t.Jumps = jumps[t.Name]
+		if len(t.Jumps) < t.Partitions {
+			r.WithoutJump = append(r.WithoutJump, t.Name)
+		}
+	}
 }
 
 // addWarnings adds the findings of a status that affect the work of applications, unless the report has them.

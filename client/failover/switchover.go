@@ -107,7 +107,7 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 			return nil, errors.Join(err, s.liftFence(ctx))
 		}
 	}
-	results, err := s.requestStop(ctx, m, s.dst.StopMirrorTopics)
+	results, err := s.requestStop(ctx, m, client.StopOptions{})
 	switch {
 	case isPermanent(err):
 		// The request may have stopped some topics, which must stay fenced on the source. Clear the

@@ -319,6 +319,27 @@ func printLosses(w io.Writer, r *failover.Report) error {
 	return table.Flush()
 }
 
+// describeJumps returns the topics with an offset jump, and a note about the sizes.
+func describeJumps(r *failover.Report) (topics []string, text string) {
+	var sizes []int64
+	for _, t := range r.Topics {
+		if len(t.Jumps) > 0 {
+			topics = append(topics, t.Name)
+		}
+		for _, jump := range t.Jumps {
+			sizes = append(sizes, jump.Size())
+		}
+	}
+	if len(sizes) == 0 {
+		return nil, ""
+	}
+	size := fmt.Sprint(slices.Min(sizes))
+	if slices.Max(sizes) > slices.Min(sizes) {
+		size += fmt.Sprintf(" to %d", slices.Max(sizes))
+	}
+	return topics, "offsets jump by " + size + " in each partition, past those that the source may have used; other tools count that as lag until a consumer has passed it"
+}
+
 func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 	if r.DryRun {
 		printf(w, "Nothing was changed. A failover would make %d topic(s) of mirror %s writable, with this result:\n\n", len(r.Topics), r.Mirror)
@@ -339,6 +360,8 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 			printf(w, "\nNote: %s.\n", protection.Finding{Topics: topics, Text: text})
 		}
 	}
+	printTopics(describeJumps(r))
+	printTopics(r.WithoutJump, "no offset jump, so an application that stores offsets outside Kafka can skip new records if it has read beyond the copy")
 	printTopics(r.Consistent, "at the consistent point; kagami quarantine export prints what the failover rolls back; start Kafka Streams with an empty state.dir")
 	printTopics(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete, and exactly-once applications that use them may repeat work in any topic")
 	for _, f := range r.Warnings {

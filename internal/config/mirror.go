@@ -20,6 +20,7 @@ const (
 	MirrorTopicPropertiesExclude = "mirror.topic.properties.exclude"
 	MirrorLogStartFollow         = "mirror.log.start.follow"
 	MirrorConsistentPoint        = "mirror.consistent.point"
+	MirrorOffsetJumpTopics       = "mirror.offset.jump.topics"
 	MirrorProgressTopics         = "mirror.progress.topics"
 	MirrorChecksWaived           = "mirror.checks.waived"
 
@@ -105,7 +106,7 @@ func ReconnectNeeded(key string) bool {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorACLBlockedBy, MirrorSourceClusterID,
 		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval:
 		return false
-	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorLastDrill, MirrorChecksWaived:
+	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorLastDrill, MirrorChecksWaived, MirrorOffsetJumpTopics:
 		return false
 	}
 	return !ImportsUsers(key)
@@ -198,6 +199,8 @@ func mirrorFilterDefs() []Def {
 			Doc: "Whether to delete records when the source deletes them. If false, only local retention applies, and reductions of the source's retention are not copied."},
 		{Name: MirrorConsistentPoint, Type: TypeBoolean, Default: new("true"),
 			Doc: "Whether to keep a point at which all transactions are complete, for kagami failover to roll back to. While mirrored topics have transactions, this reads everything that the source writes to __transaction_state and __consumer_offsets."},
+		{Name: MirrorOffsetJumpTopics, Type: TypeList, Default: new(""), check: jumpRuleList(),
+			Doc: "Overrides which topics get an offset jump from kagami failover. The first pattern that matches a topic decides: it gets one, or none if the pattern begins with an exclamation mark. Other topics get one unless they are compacted, or have one partition and unlimited retention."},
 		{Name: MirrorStartPosition, Type: TypeString, Default: new(StartEarliest), check: startPosition(),
 			Doc: "Where the copy of a partition begins. It applies only to the partitions of the mirror's first start. Compacted topics, and topics and partitions that are added later, are copied whole."},
 		{Name: MirrorLastDrill, Type: TypeString, check: drillResult(), Doc: "When the latest drill ran, and its result. kagami drill sets it, and kagami status shows it."},

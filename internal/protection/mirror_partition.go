@@ -28,6 +28,8 @@ type MirrorPartition struct {
 	// progress. State.Error has the cause.
 	Stale, Stalled bool
 	CompactionRisk bool // true if the initial copy may have missed tombstones that the source compacted
-	State          messages.PartitionState
-	Protection     Partition
+	// Jump is the offset jump of the stop, or else the one that a failover would make now.
+	Jump       messages.OffsetJump
+	State      messages.PartitionState
+	Protection Partition
 }

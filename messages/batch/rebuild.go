@@ -62,6 +62,9 @@ func Filler(base, last int64, epoch int32, millis int64) []byte {
 	})
 }
 
+// IsFiller reports whether the batch only occupies offsets, like one from [Filler].
+func (h Header) IsFiller() bool { return h.Records == 0 && h.ProducerID < 0 && !h.IsControl() }
+
 // encode serializes the header without recomputing its length or CRC.
 func (h Header) encode() []byte {
 	b, be := make([]byte, HeaderSize), binary.BigEndian

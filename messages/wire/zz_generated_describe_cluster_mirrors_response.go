@@ -425,6 +425,10 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	RolledBack int64 `json:"rolledBack"`
 	// The partition may have transactions, so that a consistent point can widen RpoMs. Tag 2216.
 	Transactional bool `json:"transactional"`
+	// First offset of the stop's offset jump. Before a stop, it describes the jump that a failover would make now. Tag 2230.
+	JumpFrom int64 `json:"jumpFrom"`
+	// Offset after that jump, or 0 if there is none. Tag 2231.
+	JumpTo int64 `json:"jumpTo"`
 	// The initial copy took longer than delete.retention.ms, so tombstones or transaction markers may be missing. Tag 2249.
 	CompactionRisk bool `json:"compactionRisk"`
 
@@ -472,6 +476,8 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.CompleteAtMs = 0
 	m.RolledBack = 0
 	m.Transactional = false
+	m.JumpFrom = 0
+	m.JumpTo = 0
 	m.CompactionRisk = false
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -620,6 +626,14 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendBool(t.buf, m.Transactional)
 		t.end(2216)
 	}
+	if m.JumpFrom != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.JumpFrom)
+		t.end(2230)
+	}
+	if m.JumpTo != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.JumpTo)
+		t.end(2231)
+	}
 	if m.CompactionRisk {
 		t.buf = kbin.AppendBool(t.buf, m.CompactionRisk)
 		t.end(2249)
@@ -735,6 +749,12 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2216:
 			m.Transactional = t.bool()
+			it.done(r)
+		case 2230:
+			m.JumpFrom = t.int64()
+			it.done(r)
+		case 2231:
+			m.JumpTo = t.int64()
 			it.done(r)
 		case 2249:
 			m.CompactionRisk = t.bool()

@@ -28,6 +28,8 @@ type StopMirrorTopicsRequest struct {
 	LatestOffsets bool `json:"latestOffsets"`
 	// Topics that have a consistent point roll back to it. LatestOffsets is then ignored. Tag 2311.
 	Consistent bool `json:"consistent"`
+	// New records continue beyond the offsets that the source may have used, except in the topics that are exempt. Tag 2312.
+	OffsetJump bool `json:"offsetJump"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -41,6 +43,7 @@ func (m *StopMirrorTopicsRequest) Default() {
 	m.Retire = false
 	m.LatestOffsets = false
 	m.Consistent = false
+	m.OffsetJump = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -82,6 +85,10 @@ func (m *StopMirrorTopicsRequest) append(dst []byte, v int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.Consistent)
 		t.end(2311)
 	}
+	if m.OffsetJump {
+		t.buf = kbin.AppendBool(t.buf, m.OffsetJump)
+		t.end(2312)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -118,6 +125,9 @@ func (m *StopMirrorTopicsRequest) read(r *reader, v int16) {
 			it.done(r)
 		case 2311:
 			m.Consistent = t.bool()
+			it.done(r)
+		case 2312:
+			m.OffsetJump = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -22,6 +22,8 @@ type TopicStopRecord struct {
 	Retired bool `json:"retired"`
 	// The topic rolls back to the consistent point.
 	Consistent bool `json:"consistent"`
+	// Each partition gets an offset jump. Tag 0.
+	OffsetJump bool `json:"offsetJump"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -33,6 +35,7 @@ func (m *TopicStopRecord) Default() {
 	m.AtMs = 0
 	m.Retired = false
 	m.Consistent = false
+	m.OffsetJump = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -56,7 +59,12 @@ func (m *TopicStopRecord) append(dst []byte, _ int16) []byte {
 	dst = kbin.AppendBool(dst, m.Retired)
 	dst = kbin.AppendBool(dst, m.Consistent)
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.OffsetJump {
+		t.buf = kbin.AppendBool(t.buf, m.OffsetJump)
+		t.end(0)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -67,7 +75,16 @@ func (m *TopicStopRecord) read(r *reader, _ int16) {
 	m.Retired = r.bool()
 	m.Consistent = r.bool()
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 0:
+			m.OffsetJump = t.bool()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

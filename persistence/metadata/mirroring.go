@@ -100,7 +100,7 @@ func (b *builder) setConfigSync(r *wire.TopicConfigSyncRecord) error {
 
 // TopicStopRecord returns the record that replaces a topic's [Topic.Stop].
 func TopicStopRecord(topic messages.TopicID, s messages.TopicStop) *wire.TopicStopRecord {
-	return &wire.TopicStopRecord{TopicID: topic, AtMs: s.At, Retired: s.Retired, Consistent: s.Consistent}
+	return &wire.TopicStopRecord{TopicID: topic, AtMs: s.At, Retired: s.Retired, Consistent: s.Consistent, OffsetJump: s.OffsetJump}
 }
 
 func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
@@ -108,7 +108,7 @@ func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
 	if err != nil {
 		return fmt.Errorf("topic stop: %w", err)
 	}
-	t.Stop = messages.TopicStop{At: r.AtMs, Retired: r.Retired, Consistent: r.Consistent}
+	t.Stop = messages.TopicStop{At: r.AtMs, Retired: r.Retired, Consistent: r.Consistent, OffsetJump: r.OffsetJump}
 	return nil
 }
 
@@ -199,6 +199,15 @@ func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
 // Patterns returns the patterns that select the mirror's topics.
 func (m *Mirror) Patterns() messages.TopicPatterns {
 	return messages.EffectiveTopicPatterns(m.Configs, m.History)
+}
+
+// JumpRules returns the rules that select the topics with an offset jump. m may be nil.
+func (m *Mirror) JumpRules() config.JumpRules {
+	if m == nil {
+		return nil
+	}
+	rules, _ := config.ParseJumpRules(m.Configs[config.MirrorOffsetJumpTopics]) // it was validated when it was set
+	return rules
 }
 
 // PatternHistoryRecord returns the record that replaces a mirror's [Mirror.History].

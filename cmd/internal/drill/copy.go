@@ -80,9 +80,12 @@ func (c *Copy) copyAndFailOver(ctx context.Context) (err error) {
 func (c *Copy) check(ctx context.Context, topics []string) (map[string]string, error) {
 	configs := maps.Clone(c.options.Connection)
 	configs[config.MirrorTopicsExclude], configs[config.MirrorUsersImport] = "", fmt.Sprint(c.settings.usesSASL())
-	// The default serves if the operator may not read the mirror's configs.
-	if own, _ := c.options.Standby.MirrorConfigs(ctx, c.Report.Standby.Name); own[config.MirrorProgressTopics] != "" {
-		configs[config.MirrorProgressTopics] = own[config.MirrorProgressTopics]
+	// The defaults serve if the operator may not read the mirror's configs.
+	own, _ := c.options.Standby.MirrorConfigs(ctx, c.Report.Standby.Name)
+	for _, key := range []string{config.MirrorProgressTopics, config.MirrorOffsetJumpTopics} {
+		if own[key] != "" {
+			configs[key] = own[key]
+		}
 	}
 	if c.options.Since > 0 {
 		from := timefmt.Time(time.Now().Add(-c.options.Since))
