@@ -186,5 +186,5 @@ func SameBeforeCompaction(a, b batch.Header) bool {
 // wasRewrittenByCleaner reports whether a log cleaner has changed the batch.
 func wasRewrittenByCleaner(h batch.Header) bool {
 	_, hasHorizon := h.DeleteHorizon()
-	return hasHorizon || h.Records <= h.LastOffsetDelta
+	return hasHorizon || h.LacksRecords()
 }

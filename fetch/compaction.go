@@ -86,7 +86,7 @@ func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local 
 func uncompactedPrefix(batches []byte, nextOffset int64) []byte {
 	for n := 0; ; {
 		h, size, _ := peekHeader(batches[n:], frameBytesMax) // Scan has already validated the batches.
-		if size <= 0 || h.BaseOffset > nextOffset || h.Records <= h.LastOffsetDelta {
+		if size <= 0 || h.BaseOffset > nextOffset || h.LacksRecords() {
 			return batches[:n]
 		}
 		n, nextOffset = n+size, h.LastOffset()+1

@@ -30,3 +30,8 @@ func (p Progress) PlanJump(from int64, now time.Time) OffsetJump {
 	to := max(p.SourceOffset, p.End, p.CopiedEnd) + int64(min(max(unseen, jumpMarginMin), jumpMax))
 	return OffsetJump{From: from, To: from + min(max(1, to-from), jumpMax)}
 }
+
+// Distance returns the number of offsets in [from, to) that are not part of the jump.
+func (j OffsetJump) Distance(from, to int64) int64 {
+	return to - from - max(0, min(to, j.To)-max(from, j.From))
+}

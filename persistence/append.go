@@ -201,7 +201,7 @@ func (w *logWriter) planSegmentWrites(hs []batch.Header, total int, cfg Config) 
 			at.seg, at.size = newEmptySegment(w.files.dir, at.next), 0
 			runs = append(runs, segmentWrite{seg: at.seg, created: true, from: pos})
 		}
-		if at.size == 0 {
+		if at.size == 0 || at.firstTS < 0 {
 			at.firstTS = h.MaxTimestamp
 		}
 		at.size, at.next, pos = at.size+int64(h.Size()), h.LastOffset()+1, pos+h.Size()

@@ -171,8 +171,8 @@ func findFailovers(log persistence.Log, stopEpoch int32) (found []failover, _ er
 	return found, nil
 }
 
-// findReset returns the offset of the MIRROR_PID_RESET among the control batches with which a leader
-// epoch begins, or NoOffset.
+// findReset returns the offset of the MIRROR_PID_RESET among the control batches and the offset jump
+// with which a leader epoch begins, or NoOffset.
 func findReset(log persistence.Log, epoch persistence.EpochEntry) (int64, error) {
 	for offset := max(epoch.StartOffset, log.LogStart()); offset < log.End(); {
 		b, err := localLog{Log: log}.ReadBatches(offset, 1)
@@ -180,7 +180,7 @@ func findReset(log persistence.Log, epoch persistence.EpochEntry) (int64, error)
 			return messages.NoOffset, err
 		}
 		h, err := batch.ParseHeader(b)
-		if err != nil || !h.IsControl() || h.LeaderEpoch != epoch.Epoch {
+		if err != nil || !h.IsControl() && !h.IsOffsetJump() || h.LeaderEpoch != epoch.Epoch {
 			break
 		}
 		if control, err := batch.ParseControl(b); err == nil && control.Type == batch.ControlMirrorPIDReset {

@@ -17,37 +17,30 @@ func (w worker) wantsJump() bool {
 	return t != nil && t.Stop.OffsetJump && w.lag.Snapshot().Progress.StoppedAt == 0
 }
 
-// appendResetAndJump appends MIRROR_PID_RESET and the offset jump, as far as they are needed. The jump comes last,
-// because a handback looks for the marker only among the control batches with which a leader epoch begins.
-func (w worker) appendResetAndJump(ctx context.Context) error {
+// appendJumpAndReset appends the offset jump and MIRROR_PID_RESET, as far as they are needed. The marker always
+// follows a jump. Many clients move their position only at a record, and its timestamp keeps retention from
+// deleting the jump together with old records.
+func (w worker) appendJumpAndReset(ctx context.Context) error {
 	state, now := w.replica.State(), w.manager.config.Clock.Now()
-	var jump messages.OffsetJump
-	if w.wantsJump() {
-		var err error
-		if jump, err = findJump(w.replica.Log(), state.ModeOffset); err != nil {
-			return fmt.Errorf("read the end of the log: %w", err)
-		}
-		if jump.Size() > 0 { // from an earlier attempt
-			w.noteJump(jump)
+	reset := batch.MirrorPIDReset(state.LeaderEpoch, now.UnixMilli(), w.manager.config.Source.SourceClusterID(w.mirror))
+	if !w.wantsJump() {
+		if !mayHaveProducerState(w.replica.Log()) {
 			return nil
 		}
+		return w.appendControlBatch(ctx, reset)
 	}
-	var batches []byte
-	from := state.End
-	if mayHaveProducerState(w.replica.Log()) {
-		batches = batch.MirrorPIDReset(state.LeaderEpoch, now.UnixMilli(), w.manager.config.Source.SourceClusterID(w.mirror))
-		from++
+	jump, err := findJump(w.replica.Log(), state.ModeOffset) // from an earlier attempt
+	switch {
+	case err != nil:
+		return fmt.Errorf("read the end of the log: %w", err)
+	case jump.Size() == 0:
+		jump = w.lag.Snapshot().Progress.PlanJump(state.End, now)
+		err = w.appendControlBatch(ctx, append(batch.OffsetJump(jump.From, jump.To-1, state.LeaderEpoch), reset...))
+	case jump.To == state.End:
+		err = w.appendControlBatch(ctx, reset)
 	}
-	if w.wantsJump() {
-		jump = w.lag.Snapshot().Progress.PlanJump(from, now)
-		batches = append(batches, batch.Filler(jump.From, jump.To-1, state.LeaderEpoch, -1)...)
-	}
-	if len(batches) == 0 {
-		return nil
-	}
-	err := w.appendControlBatch(ctx, batches)
-	if err == nil && jump.Size() > 0 {
-		w.noteJump(jump)
+	if err == nil {
+		w.lag.Update(now, func(p *messages.Progress) { p.Jump = jump })
 	}
 	return err
 }
@@ -62,10 +55,6 @@ func (h *Handle) PlanJump(now time.Time) messages.OffsetJump {
 	return p.PlanJump(p.End, now)
 }
 
-func (w worker) noteJump(jump messages.OffsetJump) {
-	w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) { p.Jump = jump })
-}
-
 // findJump returns the offset jump that follows the markers from offset sealed on, if there is one.
 func findJump(log persistence.Log, sealed int64) (messages.OffsetJump, error) {
 	for offset := max(sealed, log.LogStart()); offset < log.End(); {
@@ -77,7 +66,7 @@ func findJump(log persistence.Log, sealed int64) (messages.OffsetJump, error) {
 		switch {
 		case err != nil:
 			return messages.OffsetJump{}, err
-		case h.IsFiller():
+		case h.IsOffsetJump():
 			return messages.OffsetJump{From: h.BaseOffset, To: h.LastOffset() + 1}, nil
 		case !h.IsControl():
 			return messages.OffsetJump{}, nil

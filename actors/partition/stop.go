@@ -58,7 +58,7 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 		in.LastEpoch = w.replica.Log().EpochForOffset(sealed - 1)
 	}
 	if r != nil || w.wantsJump() {
-		return in // MIRROR_PID_RESET is not its last append, so all steps are repeated
+		return in // the last batch does not tell all that was done, so all steps are repeated
 	}
 	if in.ResetEpoch, err = pidResetEpoch(w.replica.Log(), sealed); err != nil {
 		return failureInput(work, "read the end of the log", err)
@@ -180,7 +180,7 @@ func (w worker) appendMarkers(ctx context.Context) error {
 	return nil
 }
 
-// resetProducers expires the source's producer IDs, appends the offset jump, appends the plain records of a
+// resetProducers appends the offset jump, expires the source's producer IDs, appends the plain records of a
 // rollback again and flushes the log, with retries. It returns false if ctx ends first.
 func (w worker) resetProducers(ctx context.Context) bool {
 	for again := false; ; again = true {
@@ -189,7 +189,7 @@ func (w worker) resetProducers(ctx context.Context) bool {
 			_, err = w.replica.SetMode(ctx, messages.ModeSealed)
 		}
 		if err == nil {
-			err = w.appendResetAndJump(ctx)
+			err = w.appendJumpAndReset(ctx)
 		}
 		if err == nil {
 			err = w.restorePlain(ctx)

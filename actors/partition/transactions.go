@@ -72,7 +72,7 @@ func (t *transactionWatch) note(log persistence.Log, batches []byte, now time.Ti
 	t.begin(log, now)
 	next := log.End()
 	for h, _, rest, err := batch.Next(batches); err == nil; h, _, rest, err = batch.Next(rest) {
-		if h.BaseOffset != next || h.Records != h.LastOffsetDelta+1 {
+		if h.BaseOffset != next || h.LacksRecords() {
 			t.skippedAt.Store(now.UnixMilli())
 		}
 		next = h.LastOffset() + 1

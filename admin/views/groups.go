@@ -86,7 +86,7 @@ func (c *Console) localGroups(ctx context.Context, r groupRequest) (out groupPag
 		known := len(g.Positions) > 0
 		for _, p := range g.Positions {
 			end, ok := ends[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
-			row.Lag, row.Resumed, known = row.Lag+max(0, end-p.Offset), row.Resumed || !p.Mirrored && p.CommitMillis >= stoppedAt[p.Topic], known && ok
+			row.Lag, row.Resumed, known = row.Lag+max(0, end.Jump.Distance(p.Offset, end.Offset)), row.Resumed || !p.Mirrored && p.CommitMillis >= stoppedAt[p.Topic], known && ok
 		}
 		if !known {
 			row.Lag = -1
@@ -101,7 +101,7 @@ func (c *Console) localGroups(ctx context.Context, r groupRequest) (out groupPag
 }
 
 // endOffsets asks the leaders for the end offsets of the groups' partitions. It leaves out those that it did not get.
-func (c *Console) endOffsets(ctx context.Context, image *metadata.Image, all []Group) map[messages.TopicPartition]int64 {
+func (c *Console) endOffsets(ctx context.Context, image *metadata.Image, all []Group) map[messages.TopicPartition]logEnd {
 	wanted := map[messages.NodeID]map[string]struct{}{}
 	for _, g := range all {
 		for _, p := range g.Positions {
@@ -118,7 +118,7 @@ func (c *Console) endOffsets(ctx context.Context, image *metadata.Image, all []G
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	out := map[messages.TopicPartition]int64{}
+	out := map[messages.TopicPartition]logEnd{}
 	for leader, topics := range wanted {
 		wg.Go(func() {
 			response, _ := send(ctx, c, endsCall, leader, slices.Collect(maps.Keys(topics))) // an error leaves the lags unknown
@@ -136,18 +136,25 @@ func (c *Console) endOffsets(ctx context.Context, image *metadata.Image, all []G
 }
 
 // topicEnds holds end offsets by topic and partition.
-type topicEnds map[string]map[int32]int64
+type topicEnds map[string]map[int32]logEnd
+
+type logEnd struct {
+	Offset int64
+	Jump   messages.OffsetJump `json:",omitzero"` // of the failover, which does not count as lag
+}
 
 func (c *Console) localEnds(topics []string) topicEnds {
-	out := topicEnds{}
+	out, describe := topicEnds{}, c.cfg.Local.Partitions()
 	tallyRequest{Topics: topics}.each(c.cfg.Metadata.Image(), func(name string, t *metadata.Topic) {
-		out[name] = map[int32]int64{}
+		out[name] = map[int32]logEnd{}
 		for i := range t.Partitions {
 			if t.Partitions[i].Leader != c.cfg.Node {
 				continue
 			}
-			if end, ok := c.cfg.Local.EndOffset(messages.TopicPartition{Topic: name, Partition: int32(i)}); ok {
-				out[name][int32(i)] = end
+			tp := messages.TopicPartition{Topic: name, Partition: int32(i)}
+			if end, ok := c.cfg.Local.EndOffset(tp); ok {
+				p, _ := describe(tp)
+				out[name][int32(i)] = logEnd{end, p.Progress.Jump}
 			}
 		}
 	})

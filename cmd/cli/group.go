@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -90,7 +91,7 @@ func groupLagCommand(conn *connection) *cobra.Command {
 			printf(cmd.ErrOrStderr(), "Note: the cluster has no groups, or this user lacks DESCRIBE on them.\n")
 		}
 		selected := slices.DeleteFunc(listed.Sorted(), func(g kadm.ListedGroup) bool { return len(names) > 0 && !slices.Contains(names, g.Group) })
-		lags, err := readLags(cmd.Context(), kadm.NewClient(cl), selected)
+		lags, err := readLags(cmd.Context(), cl, selected)
 		if *asJSON {
 			return errors.Join(err, printJSON(cmd.OutOrStdout(), lags))
 		}
@@ -108,16 +109,38 @@ func groupLagCommand(conn *connection) *cobra.Command {
 	return cmd
 }
 
+// readJumps returns the offset jumps of the partitions that have failed over. They are unknown to a user who may
+// not describe the mirror, and Apache Kafka does not report any.
+func readJumps(ctx context.Context, cl *kgo.Client) map[messages.TopicPartition]messages.OffsetJump {
+	ctx, cancel := context.WithTimeoutCause(ctx, 5*time.Second, messages.ErrTimedOut)
+	defer cancel()
+	described, err := client.Wrap(cl).DescribeClusterMirrors(ctx, nil, client.DescribeOptions{})
+	if err != nil {
+		return nil
+	}
+	jumps := map[messages.TopicPartition]messages.OffsetJump{}
+	for _, m := range described.Mirrors {
+		for _, p := range m.Partitions {
+			if p.Stop != nil {
+				jumps[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}] = p.Jump
+			}
+		}
+	}
+	return jumps
+}
+
 // readLags returns the lags of the groups whose offsets it could read, and the first error of the others.
-func readLags(ctx context.Context, adm *kadm.Client, listed []kadm.ListedGroup) ([]groupLag, error) {
-	lags := []groupLag{}
+func readLags(ctx context.Context, cl *kgo.Client, listed []kadm.ListedGroup) ([]groupLag, error) {
+	lags, adm := []groupLag{}, kadm.NewClient(cl)
 	fetched, err := client.FetchGroupOffsets(ctx, adm, listed)
 	if err != nil {
 		return lags, err
 	}
 	var ends kadm.ListedOffsets
+	var jumps map[messages.TopicPartition]messages.OffsetJump
 	if topics := fetched.CommittedPartitions().Topics(); len(topics) > 0 {
 		ends, _ = adm.ListEndOffsets(ctx, topics...) // an unavailable partition must not hide the others
+		jumps = readJumps(ctx, cl)
 	}
 	for _, g := range listed {
 		offsets := fetched[g.Group]
@@ -129,7 +152,8 @@ func readLags(ctx context.Context, adm *kadm.Client, listed []kadm.ListedGroup) 
 		for _, o := range offsets.Fetched.Sorted() {
 			p := partitionLag{o.Topic, o.Partition, o.At, messages.NoOffset, -1}
 			if end, ok := ends.Lookup(o.Topic, o.Partition); ok && end.Err == nil {
-				p.End, p.Lag = end.Offset, max(end.Offset-o.At, -1)
+				jump := jumps[messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}]
+				p.End, p.Lag = end.Offset, max(jump.Distance(o.At, end.Offset), -1)
 			}
 			if o.At >= 0 {
 				lag.Partitions = append(lag.Partitions, p)

@@ -18,6 +18,7 @@ const (
 	ruleWindow    rule = "window"
 	ruleRemoval   rule = "removal"
 	ruleWork      rule = "work"
+	rulePosition  rule = "position"
 	ruleIsolation rule = "isolation"
 	rulePoint     rule = "point"
 	ruleCommand   rule = "command"
@@ -216,11 +217,48 @@ func (m *move) checkRecords(t *team) {
 		if len(now.pending) > 0 {
 			s.violate(v, "a transaction is still open in %s", topic)
 		}
+		if reported && !m.planned {
+			m.checkPositions(violation{rule: rulePosition, site: s, team: t, topic: topic, move: m}, now)
+		}
 		if len(gone) > 0 {
 			m.checkRollback(violation{rule: ruleRemoval, site: s, team: t, topic: topic, records: gone, move: m})
 		}
 	}
 }
+
+// checkPositions judges a consumer that has stored the offset after each partition's last record on the source.
+// It must be able to continue there, and all new records must lie ahead of it.
+func (m *move) checkPositions(v violation, now contents) {
+	s := m.to
+	detail, _ := s.topic(v.topic)
+	if slices.Contains(m.report.WithoutJump, v.topic) {
+		return
+	}
+	report, _ := topicReport(m.report, v.topic)
+	stored := map[int32]int64{}
+	for _, r := range s.source.recordsOf(v.topic) {
+		stored[r.partition] = max(stored[r.partition], r.offset+1)
+	}
+	for p, offset := range stored {
+		if _, exists := detail.Partitions[p]; !exists || now.unavailable[p] || offset < now.start[p] {
+			continue
+		}
+		// The copy cannot know of a jump that the source has made while it was not copied.
+		jump := report.Jumps[p]
+		if offset >= jump.From+unseenJump && v.team.moves > 0 {
+			continue
+		}
+		if offset > jump.To {
+			s.violate(v, "a consumer at offset %d of %s-%d skips the records from %d on", offset, v.topic, p, jump.To)
+		}
+		if _, _, err := s.fetch(detail, p, offset, true); err != nil {
+			s.violate(v, "a consumer cannot continue at offset %d of %s-%d: %v", offset, v.topic, p, err)
+		}
+	}
+}
+
+// unseenJump is the least distance at which an offset of the source can follow a jump of its own.
+const unseenJump = 10_000
 
 // checkPreview requires that a failover does what --dry-run has said, if nothing could be copied in between.
 func (m *move) checkPreview(v violation, report failover.TopicReport) {

@@ -98,7 +98,7 @@ func (d *demo) runHandback(ctx context.Context) error {
 	r, err := c.Start(ctx, handback.StartOptions{})
 	if err == nil {
 		for _, p := range r.Partitions {
-			d.logf("   %-10s  A truncated %d record(s) at offset %d, and copied %d from B.", p.TopicPartition(), p.TargetEnd-p.CopyFrom, p.CopyFrom, p.Copied-p.CopyFrom)
+			d.logf("   %-10s  A truncated %d record(s) at offset %d, and copied B's log up to offset %d.", p.TopicPartition(), p.TargetEnd-p.CopyFrom, p.CopyFrom, p.Copied)
 		}
 		r, err = c.Finish(ctx)
 	}
