@@ -60,7 +60,7 @@ func (w *world) addTeamWithUncopiedRecords() *team {
 func TestStoredOffsetsSkipNoNewRecord(t *testing.T) {
 	script(t, func(w *world) {
 		red := w.addTeamWithUncopiedRecords()
-		w.b.mustRun("group reset app --topic %s --to 1000 --execute", red.input())
+		w.b.mustRun("group reset app --topic %s --partition 0 --to 1000 --execute", red.input())
 		require.Regexp(w.t, `topic red-in: offsets jump by (10000 to )?10200 in each`, w.b.mustRun("failover --dry-run").out)
 		m := w.loseAndFailOver(w.b)
 		jump := messages.OffsetJump{From: 1000, To: 11_200}

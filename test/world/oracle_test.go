@@ -238,6 +238,9 @@ func (m *move) checkPositions(v violation, now contents) {
 	stored := map[int32]int64{}
 	for _, r := range s.source.recordsOf(v.topic) {
 		stored[r.partition] = max(stored[r.partition], r.offset+1)
+		if here, ok := now.readable[r.value]; ok && v.team.moves == 0 && here.offset != r.offset && here.offset < report.Jumps[r.partition].To {
+			s.violate(v, "%s was appended again to %s, but not after the offset jump", here, v.topic)
+		}
 	}
 	for p, offset := range stored {
 		if _, exists := detail.Partitions[p]; !exists || now.unavailable[p] || offset < now.start[p] {
