@@ -49,3 +49,7 @@ func (k *KnownRisks) List() []KnownRisk {
 	}
 	return k.Items
 }
+
+// ClockSkewMillisMax is how far the clocks of the source's brokers may be behind this cluster's, where the timestamp of
+// a transaction marker is compared with a local time.
+const ClockSkewMillisMax = 5000

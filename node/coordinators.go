@@ -54,7 +54,7 @@ func (n *Node) startTxns(ctx context.Context) error {
 	}
 	n.txns = txn.NewService(ctx,
 		txn.Config{System: n.system, Node: n.cfg.NodeID, Replica: n.stateReplica, Static: n.cfg.static, Clock: n.clock, Log: n.log},
-		txn.Cluster{Bus: n.bus, Image: n.store.Image, Markers: markers, Submit: n.controller.Submit})
+		txn.Cluster{Bus: n.bus, Image: n.store.Image, Markers: markers, Submit: n.controller.Submit, ConfirmCommit: n.mirroring.Points.ConfirmCommit})
 	n.onClose(func(context.Context) error { return n.txns.Close() })
 	n.followSettings(n.txns.ApplySettings)
 	n.onStop(n.replicas.Subscribe(func(a replica.AppliedImage) { n.txns.Apply(a.Image) }))

@@ -155,6 +155,7 @@ func (m *Manager) Routes() []bus.Route {
 			return m.config.Partitions.ReportTransactions(q), nil
 		}),
 		readDecision.Route(m.decide),
+		readWitnesses.Route(m.config.Partitions.Witnesses),
 		readOffer.Route(func(_ context.Context, mirror string) (offer, error) {
 			if s := m.snapshot(mirror); s != nil {
 				return offer{s.offered, m.config.Clock.Now().UnixMilli()}, nil

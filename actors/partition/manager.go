@@ -66,6 +66,7 @@ type Manager struct {
 	handles      sync.Map // messages.TopicPartition -> *Handle
 	image        atomic.Pointer[metadata.Image]
 	diskSlots    chan struct{}
+	searching    chan struct{} // has an element while [Manager.Witnesses] runs
 	incarnations atomic.Int64
 	workers      sync.WaitGroup
 	cancel       context.CancelFunc
@@ -89,6 +90,7 @@ type Handle struct {
 	lag      *fetch.Lag
 
 	transactions transactionWatch
+	history      *history // guarded by Manager.searching
 }
 
 // Status is a snapshot of a partition actor's state.
@@ -125,6 +127,7 @@ func NewManager(ctx context.Context, config Config) *Manager {
 	}
 	ps := &Manager{
 		config: config, principal: fmt.Sprintf("User:node-%d", config.Node), diskSlots: make(chan struct{}, config.DiskParallel),
+		searching: make(chan struct{}, 1),
 	}
 	ps.image.Store(metadata.EmptyImage())
 	ps.progress.Store(&ProgressTable{})

@@ -2,7 +2,9 @@ package txn
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"math"
 
 	"kagami/cluster/bus"
 	"kagami/messages"
@@ -18,6 +20,8 @@ type Cluster struct {
 	Markers *MarkerWriter
 	// Submit hands a command to the controller.
 	Submit func(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
+	// ConfirmCommit reports whether the stopped mirror topics hold a transaction of their source as committed.
+	ConfirmCommit func(ctx context.Context, end txns.End) (bool, error)
 }
 
 // Service is a node's [Coordinator] and [MarkerWriter], connected to those of the other nodes. It is
@@ -76,6 +80,27 @@ func (s *Service) allocateIDs(ctx context.Context) ([]int64, error) {
 		ids = append(ids, p.next)
 	}
 	return ids, nil
+}
+
+// Handle is like [Coordinator.Handle], but also confirms the repeated commit of a transaction that was committed on a
+// mirror's source. That changes nothing, so the producer must still initialize before its next transaction.
+func (s *Service) Handle(ctx context.Context, req txns.Request) txns.Response {
+	response := s.Coordinator.Handle(ctx, req)
+	end, _ := req.(txns.End)
+	if ended, ok := response.(*txns.Ended); !ok || !end.Commit || !errors.Is(ended.Err, messages.ErrInvalidProducerIDMapping) {
+		return response
+	}
+	confirmed, err := s.cluster.ConfirmCommit(ctx, end)
+	if err != nil {
+		return txns.ErrorResponse(req, err)
+	}
+	if !confirmed {
+		return response
+	}
+	if end.Version.Bumps() && end.Epoch < math.MaxInt16 {
+		end.Epoch++
+	}
+	return &txns.Ended{Producer: end.Producer}
 }
 
 // WriteMarkers appends transaction markers to partitions that this node leads.

@@ -1,0 +1,156 @@
+package consistency
+
+// This file answers a producer of the source that repeats its commit on this cluster after a stop.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/actors/partition"
+	"kagami/cluster/bus"
+	"kagami/fsm/cut"
+	"kagami/messages"
+	"kagami/messages/txns"
+	"kagami/persistence/metadata"
+)
+
+const readWitnesses bus.Method[partition.WitnessRequest, []partition.WitnessReport] = "points.witnesses"
+
+const (
+	// confirmTimeout is below the default request timeouts of clients. Their retry continues the search.
+	confirmTimeout = 10 * time.Second
+	// The search reads firstDepth batches of each partition, and depthFactor times as many for as long as it is undecided.
+	firstDepth  = 256
+	depthFactor = 4
+	// uniqueProducerIDs is where the producer IDs of Kagami clusters begin. Each has its own range, whereas all Apache
+	// Kafka clusters count from 0.
+	uniqueProducerIDs = 1 << 32
+)
+
+// ConfirmCommit reports whether the stopped mirror topics hold the last transaction of a source's producer as committed.
+// After an error, the client should retry.
+func (m *Manager) ConfirmCommit(ctx context.Context, end txns.End) (bool, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, confirmTimeout, messages.ErrTimedOut)
+	defer cancel()
+	image := m.config.Image()
+	sources := stoppedSources(image)
+	if len(sources) == 0 {
+		return false, nil
+	}
+	log := m.config.Log.Named("consistency").With(zap.String("transactional_id", end.TransactionalID()),
+		zap.Int64("producer_id", end.Producer.ID), zap.Int16("producer_epoch", end.Epoch))
+	q := partition.WitnessRequest{Producer: end.Producer, Mirrors: slices.Sorted(maps.Keys(sources)), Depth: firstDepth}
+	for {
+		bySource, err := m.gatherWitnesses(ctx, image, sources, q)
+		if errors.Is(err, messages.ErrCoordinatorLoading) && m.config.Clock.Sleep(ctx, retryDelay) == nil {
+			continue
+		}
+		if err != nil {
+			log.Warn("cannot tell yet whether the copy holds a transaction of the source; its producer gets a retriable error", zap.Error(err))
+			return false, fmt.Errorf("%w: the search of the stopped mirror topics for the transaction has not finished", messages.ErrCoordinatorLoading)
+		}
+		verdict, reason := judgeSources(bySource, end.Producer)
+		switch {
+		case verdict == cut.Confirmed:
+			log.Info("confirmed the repeated commit of a transaction of the source")
+			return true, nil
+		case verdict != cut.Undecided:
+			log.Warn("refused the commit of a transaction that did not begin on this cluster; restore a job from an earlier checkpoint", zap.String("reason", reason))
+			return false, nil
+		}
+		q.Depth *= depthFactor
+	}
+}
+
+// stoppedSources returns, by mirror, the source clusters of which a topic has been stopped.
+func stoppedSources(image *metadata.Image) map[string]string {
+	sources, stopped := map[string]string{}, map[string]bool{}
+	for _, mirror := range image.Mirrors() {
+		source := image.SourceOf(mirror.Name)
+		sources[mirror.Name] = source
+		stopped[source] = stopped[source] || slices.ContainsFunc(image.TopicsOfMirror(mirror.Name), isStopped)
+	}
+	maps.DeleteFunc(sources, func(_, source string) bool { return !stopped[source] })
+	return sources
+}
+
+func isStopped(t *metadata.Topic) bool { return t.Desired == messages.DesiredStopped }
+
+// gatherWitnesses returns the reports of the mirrors' partitions, by source cluster. It fails unless all stopped
+// partitions respond.
+func (m *Manager) gatherWitnesses(ctx context.Context, image *metadata.Image, sources map[string]string, q partition.WitnessRequest) (map[string][]partition.WitnessReport, error) {
+	var topics []*metadata.Topic
+	leaders := map[messages.NodeID]bool{}
+	for _, mirror := range q.Mirrors {
+		for _, t := range image.TopicsOfMirror(mirror) {
+			topics = append(topics, t)
+			for _, p := range t.Partitions {
+				leaders[p.Leader] = true
+			}
+		}
+	}
+	delete(leaders, messages.NoNode)
+	nodes := slices.Sorted(maps.Keys(leaders))
+	responses, errs := make([][]partition.WitnessReport, len(nodes)), make([]error, len(nodes))
+	var calls sync.WaitGroup
+	for i, node := range nodes {
+		calls.Go(func() { responses[i], errs[i] = readWitnesses.Call(ctx, m.config.Bus, node, q) })
+	}
+	calls.Wait()
+	reports := map[messages.TopicPartition]partition.WitnessReport{}
+	for _, r := range slices.Concat(responses...) {
+		reports[r.TopicPartition] = r
+	}
+	bySource := map[string][]partition.WitnessReport{}
+	for _, t := range topics {
+		for index := range int32(len(t.Partitions)) {
+			tp := messages.TopicPartition{Topic: t.Name, Partition: index}
+			r := reports[tp] // a partition that does not respond covers nothing
+			if isStopped(t) && !r.Stopped {
+				return nil, errors.Join(append(errs, fmt.Errorf("partition %s has no leader or has not finished its stop", tp))...)
+			}
+			if t.Stop.Retired && r.Runs == 0 { // it is no longer expected to have the source's records
+				r.Complete = true
+			}
+			bySource[sources[t.Mirror]] = append(bySource[sources[t.Mirror]], r)
+		}
+	}
+	return bySource, nil
+}
+
+// judgeSources returns the verdict and its reason. A request does not say which cluster its producer ID is from, so a
+// commit is confirmed only if no other source can have lost a transaction with that ID.
+func judgeSources(bySource map[string][]partition.WitnessReport, p txns.Producer) (cut.Verdict, string) {
+	verdict, rivals := cut.NotCopied, 0
+	for _, source := range slices.Sorted(maps.Keys(bySource)) {
+		var witnesses []cut.Witness
+		lossy := false
+		for _, r := range bySource[source] {
+			witnesses, lossy = append(witnesses, r.Witness), lossy || r.Transactional && !r.Complete
+		}
+		switch v := cut.Judge(witnesses); {
+		case v == cut.Confirmed:
+			verdict = v
+		case v != cut.NotCopied && v != cut.Undecided:
+			return v, v.String()
+		case v == cut.Undecided && verdict != cut.Confirmed:
+			verdict = v
+			fallthrough
+		default:
+			if lossy && p.ID < uniqueProducerIDs {
+				rivals++
+			}
+		}
+	}
+	if verdict == cut.Confirmed && rivals > 0 {
+		return cut.MaybeLater, "topics of several source clusters have failed over, and the producer ID may belong to any of them"
+	}
+	return verdict, verdict.String()
+}

@@ -1,0 +1,249 @@
+package node_test
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
+
+	"kagami/client"
+	"kagami/client/failover"
+	"kagami/messages"
+	"kagami/test/nodetest"
+	"kagami/test/testkit"
+	"kagami/test/virtual"
+)
+
+// committable is what Flink keeps of a transaction in a checkpoint.
+type committable struct {
+	id    string
+	pid   int64
+	epoch int16
+}
+
+// sourceProducer is a transactional producer on a mirror's source.
+type sourceProducer struct {
+	t       *testing.T
+	cl      *kgo.Client
+	id      string
+	version int
+}
+
+func txnVersion(version int) kgo.Opt {
+	if version == 1 {
+		return kgo.MaxVersions(kversion.V3_9_0())
+	}
+	return kgo.MaxVersions(kversion.Stable())
+}
+
+func newSourceProducer(t *testing.T, source, id string, version int) sourceProducer {
+	t.Helper()
+	cl := testkit.Client(t, source, kgo.TransactionalID(id), kgo.RecordPartitioner(kgo.ManualPartitioner()), txnVersion(version))
+	return sourceProducer{t, cl, id, version}
+}
+
+// write begins a transaction with a record for partition 0 of each topic, and leaves it open.
+func (p sourceProducer) write(topics ...string) committable {
+	p.t.Helper()
+	require.NoError(p.t, p.cl.BeginTransaction())
+	for _, topic := range topics {
+		require.NoError(p.t, p.cl.ProduceSync(p.t.Context(), &kgo.Record{Topic: topic, Key: []byte("k")}).FirstErr())
+	}
+	pid, epoch, err := p.cl.ProducerID(p.t.Context())
+	require.NoError(p.t, err)
+	return committable{p.id, pid, epoch}
+}
+
+func (p sourceProducer) commit(topics ...string) committable {
+	p.t.Helper()
+	c := p.write(topics...)
+	require.NoError(p.t, p.cl.EndTransaction(p.t.Context(), kgo.TryCommit))
+	_, epoch, err := p.cl.ProducerID(p.t.Context())
+	require.NoError(p.t, err)
+	require.EqualValues(p.t, p.version-1, epoch-c.epoch, "only version 2 bumps the epoch")
+	return c
+}
+
+func (p sourceProducer) abort(topics ...string) committable {
+	p.t.Helper()
+	c := p.write(topics...)
+	require.NoError(p.t, p.cl.EndTransaction(p.t.Context(), kgo.TryAbort))
+	return c
+}
+
+// endTxn sends EndTxn until the answer is not retriable.
+func (c committable) endTxn(t *testing.T, cl *kgo.Client, commit bool) (result error) {
+	t.Helper()
+	req := kmsg.NewPtrEndTxnRequest()
+	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = c.id, c.pid, c.epoch, commit
+	testkit.Await(t, "an answer to EndTxn", func() error {
+		resp, err := req.RequestWith(t.Context(), cl)
+		if err != nil {
+			return err
+		}
+		if result = kerr.ErrorForCode(resp.ErrorCode); kerr.IsRetriable(result) {
+			return result
+		}
+		return nil
+	})
+	return result
+}
+
+// requireAnswers repeats commits with both request versions, because a restored Flink job does not use the original one.
+func requireAnswers(t *testing.T, address string, confirmed, refused []committable) {
+	t.Helper()
+	for version := 1; version <= 2; version++ {
+		cl := testkit.Client(t, address, txnVersion(version))
+		for _, c := range confirmed {
+			require.NoError(t, c.endTxn(t, cl, true), "%+v", c)
+			require.ErrorIs(t, c.endTxn(t, cl, false), kerr.InvalidProducerIDMapping, "abort of %+v", c)
+		}
+		for _, c := range refused {
+			require.ErrorIs(t, c.endTxn(t, cl, true), kerr.InvalidProducerIDMapping, "%+v", c)
+		}
+		cl.Close()
+	}
+}
+
+func forTxnVersions(t *testing.T, test func(t *testing.T, version int)) {
+	t.Helper()
+	for version := 1; version <= 2; version++ {
+		t.Run(fmt.Sprint("version ", version), func(t *testing.T) {
+			virtual.Run(t, func(t *testing.T) { test(t, version) })
+		})
+	}
+}
+
+func failOver(t *testing.T, dst *client.Client, latest bool) *failover.Report {
+	t.Helper()
+	report, err := failover.Failover(t.Context(), dst, failover.Options{Topics: []string{".*"}, Latest: latest})
+	require.NoError(t, err)
+	return report
+}
+
+func pauseTopic(t *testing.T, dst *client.Client, topic string) {
+	t.Helper()
+	results, err := dst.PauseMirrorTopics(t.Context(), "m", []string{topic})
+	require.NoError(t, errors.Join(err, results.Err()))
+	time.Sleep(2 * time.Second)
+}
+
+// settle is long enough for the copy and its consistent point to catch up.
+func settle() { time.Sleep(8 * time.Second) }
+
+func TestSourceCommitIsConfirmedAfterSwitchover(t *testing.T) {
+	forTxnVersions(t, func(t *testing.T, version int) {
+		p := nodetest.StartPair(t)
+		producer := func(id string) sourceProducer { return newSourceProducer(t, p.Src.Kafka(), id, version) }
+		savepoint := producer("sink-0-1").commit("t", "c")
+		for range 600 { // more batches than the first search reads
+			nodetest.Produce(t, p.SrcClient, "t", 1)
+		}
+		busy, quitter := producer("busy"), producer("quitter")
+		busy.abort("c")
+		busy.commit("t")
+		quitter.commit("t")
+		time.Sleep(time.Second)
+		confirmed := []committable{savepoint, producer("sink-1-1").commit("c"), busy.commit("t")}
+		refused := []committable{quitter.abort("c"), producer("empty").write(), {"unknown", 7, 0}}
+
+		fenced := producer("fenced")
+		fenced.commit("t")
+		refused = append(refused, fenced.write("c"))
+		newRawTxn(t, p.SrcClient, "fenced")
+		settle()
+		requireAnswers(t, p.Dst.Kafka(), nil, confirmed) // the source still decides
+
+		_, err := failover.Switchover(t.Context(), p.Mirrors, failover.SwitchoverOptions{Options: failover.Options{Topics: []string{".*"}}})
+		require.NoError(t, err)
+		requireAnswers(t, p.Dst.Kafka(), confirmed, refused)
+
+		for _, c := range append(confirmed, refused...) { // as Flink does to abort lingering transactions
+			newRawTxn(t, p.DstClient, c.id)
+		}
+		require.NoError(t, writeTxn(t.Context(), txnClient(t, "busy", time.Minute, p.Dst.Kafka()), "t", 2, "local", true))
+		p.RestartDestination()
+		requireAnswers(t, p.Dst.Kafka(), confirmed, refused)
+	})
+}
+
+// loseTail writes transactions of which a failover keeps only some. Topic "c" lacks the last ones.
+func loseTail(t *testing.T, src string, dst *client.Client, version int) (confirmed, refused []committable) {
+	t.Helper()
+	producer := func(id string) sourceProducer { return newSourceProducer(t, src, id, version) }
+	busy := producer("busy")
+	busy.commit("t", "c")
+	settle()
+	second := busy.commit("t", "c")
+	confirmed = []committable{producer("sink-0-1").commit("t", "c"), producer("sink-1-1").commit("t"), producer("pooled").commit("c")}
+	if version == 2 {
+		confirmed = append(confirmed, second)
+	}
+	open := producer("sink-2-1").write("t")
+	settle()
+	pauseTopic(t, dst, "c")
+	refused = []committable{open, producer("sink-0-2").commit("t", "c"), producer("pooled").commit("c"), busy.commit("c")}
+	time.Sleep(2 * time.Second)
+	return confirmed, refused
+}
+
+func TestSourceCommitIsConfirmedOnlyIfTheFailoverKeptIt(t *testing.T) {
+	for _, latest := range []bool{false, true} {
+		t.Run(fmt.Sprint("latest ", latest), func(t *testing.T) {
+			forTxnVersions(t, func(t *testing.T, version int) {
+				p := nodetest.StartPair(t)
+				confirmed, refused := loseTail(t, p.Src.Kafka(), p.Mirrors, version)
+				nodetest.Stop(t, p.Src)
+				report := failOver(t, p.Mirrors, latest)
+				require.Equal(t, latest, len(report.Consistent) == 0)
+				requireAnswers(t, p.Dst.Kafka(), confirmed, refused)
+				p.RestartDestination()
+				requireAnswers(t, p.Dst.Kafka(), confirmed, refused)
+			})
+		})
+	}
+}
+
+// The response to a commit is lost, and the producer retries on the destination. With version 1 that looks like the
+// first commit of a later transaction, so the source must have confirmed during the failover that there is none.
+func TestRetriedCommitNeedsTheEndOfTheSource(t *testing.T) {
+	for _, sourceLost := range []bool{false, true} {
+		t.Run(fmt.Sprint("source lost ", sourceLost), func(t *testing.T) {
+			forTxnVersions(t, func(t *testing.T, version int) {
+				p := nodetest.StartPair(t)
+				producer := newSourceProducer(t, p.Src.Kafka(), "app", version)
+				producer.commit("t")
+				settle()
+				last := []committable{producer.commit("t")}
+				time.Sleep(time.Second)
+				if sourceLost {
+					nodetest.Stop(t, p.Src)
+				}
+				failOver(t, p.Mirrors, false)
+				if sourceLost && version == 1 {
+					requireAnswers(t, p.Dst.Kafka(), nil, last)
+				} else {
+					requireAnswers(t, p.Dst.Kafka(), last, nil)
+				}
+			})
+		})
+	}
+}
+
+func TestSourceCommitNeedsWriteOnTheTransactionalID(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p := nodetest.StartPair(t, nodetest.EnableACLs, "allow.everyone.if.no.acl.found=true")
+		c := newSourceProducer(t, p.Src.Kafka(), "sink-0-1", 1).commit("t")
+		settle()
+		failOver(t, p.Mirrors, false)
+		require.NoError(t, c.endTxn(t, p.DstClient, true))
+		nodetest.CreateACLs(t, p.DstClient, nodetest.Allow("ANONYMOUS", messages.ACLTransactionalID, c.id, messages.ACLOperation(kmsg.ACLOperationDescribe)))
+		require.ErrorIs(t, c.endTxn(t, p.DstClient, true), kerr.TransactionalIDAuthorizationFailed)
+	})
+}
