@@ -22,10 +22,18 @@ type MemoryHooks[Core, Req any] struct {
 	// Growth returns about how many bytes a request adds to the state. A request for which it returns
 	// 0 or less is served even at the limit.
 	Growth func(*Core, Req) int
+	// Evicts requests an [Evict] event every second while the shards together are near the limit.
+	Evicts bool
 }
 
 // measureDelay is the time between a change of the state and its measurement.
 const measureDelay = time.Second
+
+// evictAbovePercent is the share of the limit from which shards evict, so that requests are not refused meanwhile.
+const evictAbovePercent = 90
+
+// Evict asks a shard to remove some of the state that it can best do without.
+type Evict struct{}
 
 // measure is the timer message that triggers a measurement.
 type measure struct{}
@@ -43,6 +51,7 @@ func (s *Server[Core, Req, Resp, Write]) chargeRequest(c actor.Context, req Req)
 	if limit := m.Limit(); s.set.memoryBytes.Load()+growth > limit {
 		err := fmt.Errorf("%w: this node's %s would take more than %d bytes: remove unused ones or raise %s",
 			messages.ErrPolicyViolation, s.set.config.Kind, limit, config.CoordinatorBytesMax)
+		s.scheduleMeasure(c) // which may evict
 		if !s.set.full.Swap(true) {
 			s.Log.Warn("rejecting requests that need more coordinator memory", zap.Error(err))
 		}
@@ -58,6 +67,16 @@ func (s *Server[Core, Req, Resp, Write]) scheduleMeasure(c actor.Context) {
 	if s.hooks.Memory != nil && s.stopMeasure == nil {
 		s.stopMeasure = s.After(c, measureDelay, measure{})
 	}
+}
+
+// nextEviction returns an [Evict] event if one is due, and otherwise nil.
+func (s *Server[Core, Req, Resp, Write]) nextEviction(c actor.Context) any {
+	m := s.hooks.Memory
+	if m == nil || !m.Evicts || s.CheckAvailable() != nil || s.set.memoryBytes.Load() <= m.Limit()/100*evictAbovePercent {
+		return nil
+	}
+	s.scheduleMeasure(c)
+	return Evict{}
 }
 
 // measure charges the shard the size of its state, which is 0 unless the state is loaded.

@@ -88,7 +88,7 @@ func NewServer[Core, Req, Resp, Write any](env Env, hooks ServerHooks[Core, Req,
 }
 
 // Next processes the actor's current message like [Lifecycle.Next], and also returns [Request],
-// [Stored], [Tick] and [Expire] events. It returns those only while Core is loaded.
+// [Stored], [Tick], [Expire] and [Evict] events. It returns those only while Core is loaded.
 func (s *Server[Core, Req, Resp, Write]) Next(c actor.Context) any {
 	message := s.Lifecycle.Next(c)
 	switch m := message.(type) {
@@ -127,7 +127,7 @@ func (s *Server[Core, Req, Resp, Write]) Next(c actor.Context) any {
 		s.measure()
 	case measure:
 		s.measure()
-		return nil
+		return s.nextEviction(c)
 	}
 	return message
 }

@@ -39,7 +39,7 @@ func (co *Coordinator) newShard(env lifecycle.Env) actor.Actor {
 		Replay: s.replay, Reject: txns.ErrorResponse, Encode: encodeTxnWrites,
 		ExpireInterval: func() time.Duration { return co.settings().check },
 		Memory: &lifecycle.MemoryHooks[txn.Core, txns.Request]{
-			Limit: func() int64 { return co.settings().bytesMax }, Size: (*txn.Core).Bytes, Growth: (*txn.Core).Growth,
+			Limit: func() int64 { return co.settings().bytesMax }, Size: (*txn.Core).Bytes, Growth: (*txn.Core).Growth, Evicts: true,
 		},
 		Unloaded: func() {
 			co.counts.pending.Add(-int64(s.markers.pending))
@@ -68,6 +68,8 @@ func (s *txnShard) Receive(c actor.Context) {
 		s.applyEffects(c, s.Core.Tick(s.NowMillis()))
 	case lifecycle.Expire:
 		s.applyEffects(c, s.Core.Expire(s.NowMillis()))
+	case lifecycle.Evict:
+		s.applyEffects(c, s.Core.Evict(s.NowMillis()))
 	case producerIDs:
 		s.onProducerIDs(c, m)
 	case markersWritten:

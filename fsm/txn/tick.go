@@ -43,11 +43,15 @@ func (c *Core) abortIfTimedOut(now int64, t *txn) {
 // Expire removes the transactional IDs that have been idle for Config.Expiration.
 func (c *Core) Expire(now int64) Effects {
 	for _, id := range slices.Sorted(maps.Keys(c.ids)) {
-		t := c.ids[id]
-		idle := t.Status == txns.Empty || t.Status == txns.CompleteCommit || t.Status == txns.CompleteAbort
-		if t.stored && !t.pending && idle && now-t.UpdatedMillis >= c.config.Expiration {
+		if t := c.ids[id]; t.isIdleFor(now, c.config.Expiration) {
 			c.storeState(t, nil, nil)
 		}
 	}
 	return c.takeEffects()
+}
+
+// isIdleFor reports whether the ID has no transaction, and has not changed for the given time.
+func (t *txn) isIdleFor(now, millis int64) bool {
+	idle := t.Status == txns.Empty || t.Status == txns.CompleteCommit || t.Status == txns.CompleteAbort
+	return t.stored && !t.pending && idle && now-t.UpdatedMillis >= millis
 }
