@@ -199,8 +199,14 @@ func TestSourceCommitIsConfirmedOnlyIfTheFailoverKeptIt(t *testing.T) {
 			forTxnVersions(t, func(t *testing.T, version int) {
 				p := nodetest.StartPair(t)
 				confirmed, refused := loseTail(t, p.Src.Kafka(), p.Mirrors, version)
+				end := time.Now()
 				nodetest.Stop(t, p.Src)
+				preview, _, err := failover.Preview(t.Context(), p.Mirrors, failover.Options{Topics: []string{".*"}, Latest: latest})
+				require.NoError(t, err)
 				report := failOver(t, p.Mirrors, latest)
+				for _, r := range []*failover.Report{preview, report} { // "c" was paused 4 s before the end
+					require.WithinRange(t, r.CheckpointsSafeBefore, end.Add(-12*time.Second), end.Add(-8*time.Second))
+				}
 				require.Equal(t, latest, len(report.Consistent) == 0)
 				requireAnswers(t, p.Dst.Kafka(), confirmed, refused)
 				p.RestartDestination()
@@ -245,5 +251,30 @@ func TestSourceCommitNeedsWriteOnTheTransactionalID(t *testing.T) {
 		require.NoError(t, c.endTxn(t, p.DstClient, true))
 		nodetest.CreateACLs(t, p.DstClient, nodetest.Allow("ANONYMOUS", messages.ACLTransactionalID, c.id, messages.ACLOperation(kmsg.ACLOperationDescribe)))
 		require.ErrorIs(t, c.endTxn(t, p.DstClient, true), kerr.TransactionalIDAuthorizationFailed)
+	})
+}
+
+// Like Flink, a job takes a new transactional ID for each checkpoint. The node has room for about 200.
+func TestJobWithEverNewTransactionalIDsLeavesRoomForOthers(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		n := nodetest.Start(t, t.TempDir(), "kagami.coordinator.max.bytes=100000", "transaction.state.log.num.partitions=4")
+		_, cl, _ := nodetest.Connect(t, n.Kafka())
+		nodetest.CreateTopic(t, cl, "t", 1, 0, nil)
+		quiet := newSourceProducer(t, n.Kafka(), "quiet", 1)
+		quiet.commit("t")
+		var checkpoints []committable
+		for i := range 400 {
+			job := newSourceProducer(t, n.Kafka(), fmt.Sprint("sink-0-", i), 1)
+			checkpoints = append(checkpoints, job.commit("t"))
+			job.cl.Close()
+			time.Sleep(time.Second)
+		}
+		newSourceProducer(t, n.Kafka(), "new", 1).commit("t")
+		quiet.commit("t")
+		old := testkit.Client(t, n.Kafka(), txnVersion(1))
+		for _, c := range checkpoints[320:] {
+			require.NoError(t, c.endTxn(t, old, true))
+		}
+		require.ErrorIs(t, checkpoints[0].endTxn(t, old, true), kerr.InvalidProducerIDMapping)
 	})
 }

@@ -135,18 +135,15 @@ func judgeSources(bySource map[string][]partition.WitnessReport, p txns.Producer
 		for _, r := range bySource[source] {
 			witnesses, lossy = append(witnesses, r.Witness), lossy || r.Transactional && !r.Complete
 		}
-		switch v := cut.Judge(witnesses); {
-		case v == cut.Confirmed:
-			verdict = v
-		case v != cut.NotCopied && v != cut.Undecided:
+		v := cut.Judge(witnesses)
+		if v != cut.Confirmed && v != cut.Undecided && v != cut.NotCopied {
 			return v, v.String()
-		case v == cut.Undecided && verdict != cut.Confirmed:
+		}
+		if v != cut.Confirmed && lossy && p.ID < uniqueProducerIDs {
+			rivals++
+		}
+		if v != cut.NotCopied && verdict != cut.Confirmed {
 			verdict = v
-			fallthrough
-		default:
-			if lossy && p.ID < uniqueProducerIDs {
-				rivals++
-			}
 		}
 	}
 	if verdict == cut.Confirmed && rivals > 0 {

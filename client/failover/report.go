@@ -31,6 +31,9 @@ type Report struct {
 	// WithoutJump lists the topics in which a failover has left a partition without an offset jump, so that
 	// new records can get offsets that the source has used. It is empty after a switchover.
 	WithoutJump []string `json:"withoutOffsetJump,omitempty"`
+	// CheckpointsSafeBefore is a time before which a job's checkpoint, such as Flink's, refers only to output that the
+	// topics have. It is zero if that is unknown, and after a switchover.
+	CheckpointsSafeBefore time.Time `json:"checkpointsSafeBefore,omitzero"`
 	// Denials lists the copied ACLs that keep producers from writing to the topics.
 	Denials []Denial `json:"denials,omitempty"`
 	// ReverseMirror names the mirror that now copies the topics back to the old source, if any.
@@ -183,7 +186,7 @@ func (r *Report) addWarnings(m client.MirrorStatus) {
 	}
 }
 
-// addUnknowns adds the losses that the status before the stop could not bound.
+// addUnknowns adds the losses that the status before the stop could not bound, and what follows for checkpoints.
 func (r *Report) addUnknowns(before client.MirrorStatus) {
 	unbounded := map[string]bool{}
 	for _, t := range before.Topics {
@@ -200,6 +203,19 @@ func (r *Report) addUnknowns(before client.MirrorStatus) {
 		}
 	}
 	r.OtherMirrors = ofOtherMirrors(before)
+	r.CheckpointsSafeBefore = safeCheckpointTime(r.Topics)
+}
+
+// safeCheckpointTime has the margin that the cluster needs to confirm a checkpoint's commits without a consistent point.
+func safeCheckpointTime(topics []TopicReport) time.Time {
+	if len(topics) == 0 {
+		return time.Time{}
+	}
+	earliest := slices.MinFunc(topics, func(a, b TopicReport) int { return a.MissingAfter.Compare(b.MissingAfter) }).MissingAfter
+	if earliest.UnixMilli() <= 0 {
+		return time.Time{}
+	}
+	return earliest.Add(-messages.ClockSkewMillisMax * time.Millisecond)
 }
 
 // ofOtherMirrors returns the findings about the selected topics that belong to another mirror of the same source.

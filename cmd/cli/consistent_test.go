@@ -113,7 +113,8 @@ func TestFailoverRollsBackToTheConsistentPoint(t *testing.T) {
 			if strings.HasPrefix(command, "--") {
 				b.mustRunTool(command + " --wait --topics .*")
 			} else {
-				out := b.kagami(exitOK, "", command, "without --latest: The consistent point", "with --latest:    All copied records")
+				out := b.kagami(exitOK, "", command, "without --latest: The consistent point", "with --latest:    All copied records",
+					"are safe to restore if they completed before 20")
 				require.Equal(t, rollsBack, strings.Contains(out, "topics out, state, t: at the consistent point"), out)
 			}
 			if !rollsBack {

@@ -1,0 +1,42 @@
+//go:build integration
+
+package node_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/client"
+	"kagami/messages"
+	"kagami/test/kafka"
+	"kagami/test/nodetest"
+	"kagami/test/testkit"
+)
+
+func TestKafkaCommitIsConfirmedOnThreeNodes(t *testing.T) {
+	for version := 1; version <= 2; version++ {
+		t.Run(fmt.Sprint("version ", version), func(t *testing.T) {
+			t.Parallel()
+			source, c := kafka.Start(t, kafka.Options{}), nodetest.StartCluster(t)
+			cl := testkit.Client(t, source.Bootstrap())
+			testkit.CreateTopic(t, cl, "t", 3, 1)
+			testkit.CreateTopic(t, cl, "c", 3, 1)
+			dst := client.Wrap(testkit.Client(t, strings.Join(c.Addrs(), ",")))
+			nodetest.CreateMirror(t, dst, "m", map[string]*string{"bootstrap.servers": new(source.Bootstrap())})
+			results, err := dst.StartMirrorTopics(t.Context(), "m", nil, client.StartOptions{IncludePatterns: []string{"t", "c"}})
+			require.NoError(t, errors.Join(err, results.Err()))
+			settle()
+
+			confirmed, refused := loseTail(t, source.Bootstrap(), dst, version)
+			require.NoError(t, source.Kill(source.IDs()[0]))
+			require.Equal(t, []string{"c", "t"}, failOver(t, dst, false).Consistent)
+			requireAnswers(t, strings.Join(c.Addrs(), ","), confirmed, refused)
+			c.Stop(messages.NodeID(version))
+			requireAnswers(t, strings.Join(c.Addrs(), ","), confirmed, refused)
+		})
+	}
+}
