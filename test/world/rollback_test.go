@@ -2,6 +2,7 @@ package world
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -205,7 +206,8 @@ func TestFailoverRestoresOrNamesWhatHasOvertakenThePoint(t *testing.T) {
 		m.failOver(nil)
 		require.Positive(w.t, m.rolledBack())
 		require.True(w.t, m.calledExact(red))
-		ahead, _ := protection.Find(m.report.Warnings, protection.KindProgressAhead)
+		aboutGroups := slices.DeleteFunc(slices.Clone(m.report.Warnings), func(f protection.Finding) bool { return len(f.Groups) == 0 })
+		ahead, _ := protection.Find(aboutGroups, protection.KindProgressAhead)
 		require.Equal(w.t, []string{blue.group()}, ahead.Groups)
 		require.Contains(w.t, w.b.mustRun("failover --yes").out, "Warning: group blue-copier", "a repeated command")
 		start := w.b.read(red.input()).start
