@@ -87,10 +87,11 @@ func isStopped(t *metadata.Topic) bool { return t.Desired == messages.DesiredSto
 // partitions respond.
 func (m *Manager) gatherWitnesses(ctx context.Context, image *metadata.Image, sources map[string]string, q partition.WitnessRequest) (map[string][]partition.WitnessReport, error) {
 	var topics []*metadata.Topic
-	leaders := map[messages.NodeID]bool{}
+	leaders, lastStop := map[messages.NodeID]bool{}, map[string]int64{} // the latter by source
 	for _, mirror := range q.Mirrors {
 		for _, t := range image.TopicsOfMirror(mirror) {
 			topics = append(topics, t)
+			lastStop[sources[mirror]] = max(lastStop[sources[mirror]], t.Stop.At)
 			for _, p := range t.Partitions {
 				leaders[p.Leader] = true
 			}
@@ -116,7 +117,9 @@ func (m *Manager) gatherWitnesses(ctx context.Context, image *metadata.Image, so
 			if isStopped(t) && !r.Stopped {
 				return nil, errors.Join(append(errs, fmt.Errorf("partition %s has no leader or has not finished its stop", tp))...)
 			}
-			if t.Stop.Retired && r.Runs == 0 { // it is no longer expected to have the source's records
+			// A topic that has left earlier is not expected to have the source's records. Retiring the topics of the last
+			// stop does not undo their loss.
+			if t.Stop.Retired && t.Stop.At < lastStop[sources[t.Mirror]] && r.Runs == 0 {
 				r.Complete = true
 			}
 			bySource[sources[t.Mirror]] = append(bySource[sources[t.Mirror]], r)

@@ -44,7 +44,6 @@ type WitnessRequest struct {
 type WitnessReport struct {
 	messages.TopicPartition
 	cut.Witness
-	Transactional bool `json:",omitempty"` // the partition is known to have had transactions
 }
 
 // history is how far a stopped partition has been searched.
@@ -110,8 +109,8 @@ type search struct {
 func (s search) witness(h *Handle, t *metadata.Topic) (WitnessReport, error) {
 	p, log := h.lag.Snapshot().Progress, h.replica.Log()
 	switchedOver := t.Stop.Retired && !t.Stop.Consistent && p.Lag() == 0 && p.CoveredAt >= t.Stop.At-switchoverCoverMillis
-	r := WitnessReport{TopicPartition: h.TopicPartition, Transactional: p.PointAt != 0, Witness: cut.Witness{
-		Stopped: true, AtPoint: p.PointAt > 0, CoveredAt: p.CoveredAt,
+	r := WitnessReport{TopicPartition: h.TopicPartition, Witness: cut.Witness{
+		Stopped: true, Transactional: p.PointAt != 0, AtPoint: p.PointAt > 0, CoveredAt: p.CoveredAt,
 		Complete: t.Stop.At > 0 && (switchedOver || p.PointAt >= t.Stop.At),
 	}}
 	if h.history == nil || h.history.stoppedAt != t.Stop.At {

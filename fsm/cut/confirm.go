@@ -12,6 +12,8 @@ type Witness struct {
 	Stopped bool `json:",omitempty"`
 	// AtPoint means that the stop has rolled back to the consistent point.
 	AtPoint bool `json:",omitempty"`
+	// Transactional means that the partition is known to have had transactions.
+	Transactional bool `json:",omitempty"`
 	// Complete means that the source has confirmed, around the stop, that it had nothing more.
 	Complete bool `json:",omitempty"`
 	// CoveredAt is a time before which the copy has everything that the source wrote.
@@ -58,6 +60,7 @@ func Judge(witnesses []Witness) Verdict {
 	var (
 		found, bumped, unread, several, unfinished bool
 		atomic, complete                           = true, true
+		offPoint, lossy                            bool
 		committedAt, abortedAt                     int64
 		coveredAt                                  = int64(math.MaxInt64)
 	)
@@ -65,6 +68,10 @@ func Judge(witnesses []Witness) Verdict {
 		unread = unread || w.Unread
 		if !w.Complete {
 			coveredAt = min(coveredAt, w.CoveredAt)
+		}
+		if w.Stopped && !w.Complete { // it may have lost all of its part of the transaction, or of a later one
+			lossy = true
+			atomic, complete = atomic && (w.AtPoint || !w.Transactional), complete && !w.Transactional
 		}
 		if w.Runs == 0 {
 			continue
@@ -75,9 +82,11 @@ func Judge(witnesses []Witness) Verdict {
 			abortedAt = max(abortedAt, w.abortedAt())
 		}
 		atomic, complete = atomic && (w.AtPoint || w.Complete), complete && w.Complete
+		offPoint = offPoint || !w.AtPoint
 		several = several || !w.Committed || w.Runs > 1 || !w.FromStart && !w.Unread
 		unfinished = unfinished || !w.FromStart
 	}
+	atomic = atomic && (!offPoint || !lossy) // only the point says which other partitions the transaction has
 	switch {
 	case abortedAt == math.MaxInt64:
 		return Uncommitted
