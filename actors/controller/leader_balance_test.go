@@ -202,3 +202,12 @@ func TestFollowersShareThePartitionsOfAFailedLeader(t *testing.T) {
 		require.InDelta(t, 500, n, 120, "leader and first follower %v", pair)
 	}
 }
+
+func TestManualAssignmentKeepsItsOrder(t *testing.T) {
+	f := newFixture(t, 1, 2, 3)
+	order := []messages.NodeID{3, 1, 2}
+	f.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: order, 1: order, 2: order}}}})
+	f.mustRun(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "t", Count: 5, Assignment: [][]messages.NodeID{order, order}}}})
+	require.Zero(t, f.placeUntilStable(t, messages.PlaceLeaders{Live: []messages.NodeID{1, 2, 3}, Max: 10, Back: 10}))
+	require.Equal(t, map[messages.NodeID]int{3: 5}, f.countPreferredLeaders("t"))
+}

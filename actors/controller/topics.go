@@ -59,7 +59,7 @@ func (p *plan) createTopic(t messages.NewTopic) (messages.Item, error) {
 		return messages.Item{}, err
 	}
 	p.reserveTopicNameAndID(t.Name, t.ID)
-	p.addTopic(t.Name, t.ID, assignment)
+	p.addTopic(t, assignment)
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		v := values[key]
 		p.setConfig(messages.ResourceTopic, t.Name, key, &v)
@@ -119,18 +119,19 @@ func (p *plan) reserveTopicNameAndID(name string, id messages.TopicID) {
 	p.topicsByCollisionKey()[collisionKey(name)] = name
 }
 
-func (p *plan) addTopic(name string, id messages.TopicID, assignment [][]messages.NodeID) {
+func (p *plan) addTopic(t messages.NewTopic, assignment [][]messages.NodeID) {
 	r := wire.NewPtrTopicRecord()
-	r.Name, r.TopicID = name, id
+	r.Name, r.TopicID = t.Name, t.ID
 	p.addRecords(r)
 	for n, replicas := range assignment {
-		p.addPartition(id, int32(n), replicas)
+		p.addPartition(t.ID, int32(n), replicas, len(t.Assignment) > 0)
 	}
 }
 
-// addPartition adds a partition that its first replica leads in epoch 0.
-func (p *plan) addPartition(id messages.TopicID, n int32, replicas []messages.NodeID) {
-	p.addRecords(metadata.PartitionRecord(id, n, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
+// addPartition adds a partition that its first replica leads in epoch 0. If the client has assigned the replicas,
+// they keep their order. A single replica has no order, and may still be joined by others when the cluster grows.
+func (p *plan) addPartition(id messages.TopicID, n int32, replicas []messages.NodeID, assigned bool) {
+	p.addRecords(metadata.PartitionRecord(id, n, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas, Manual: assigned && len(replicas) > 1}))
 }
 
 // assignReplicas returns the replicas of every partition of a new topic.
@@ -325,7 +326,7 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 			return err
 		}
 		for n := first; n < want.Count; n++ {
-			p.addPartition(t.ID, n, p.chooseReplicas(t.Name, t.ID, n, factor))
+			p.addPartition(t.ID, n, p.chooseReplicas(t.Name, t.ID, n, factor), false)
 		}
 		return nil
 	}
@@ -340,7 +341,7 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 		if err := p.checkReplicas(int(n), replicas); err != nil {
 			return err
 		}
-		p.addPartition(t.ID, n, replicas)
+		p.addPartition(t.ID, n, replicas, true)
 	}
 	return nil
 }

@@ -107,8 +107,8 @@ type Partition struct {
 	// lack. Until the controller takes a node off this list, the node keeps its log up to date and
 	// lets other replicas copy from it.
 	Former []messages.NodeID
-	// Manual is true once an operator has reassigned the partition. The controller then changes its
-	// replicas only to replace unregistered nodes.
+	// Manual is true once an operator has assigned or reassigned the partition's replicas. The controller then
+	// changes them only to replace unregistered nodes.
 	Manual bool
 }
 
