@@ -2,10 +2,12 @@ package broker
 
 // DescribeProducers: served version 0 (KIP-664).
 //
-// It returns the producer state of partitions that this node leads.
+// It returns the producer state of partitions that this node leads or follows in sync. kafka-transactions
+// find-hanging --broker-id asks a node about all its replicas.
 
 import (
 	"context"
+	"errors"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -46,6 +48,11 @@ func (s *Server) activeProducers(r *request, t *metadata.Topic, name string, par
 		return nil, messages.ErrUnknownTopicOrPartition
 	}
 	part, err := s.leaderReplica(t, partition, messages.NoEpoch)
+	if errors.Is(err, messages.ErrNotLeader) && !s.fenced() {
+		if follower, ok := s.deps.Partitions.Follower(t.Key(partition)); ok {
+			part, err = follower, nil
+		}
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -141,3 +141,13 @@ func TestTrailingReplicaWaitsForTheOffset(t *testing.T) {
 		require.Equal(t, storedBatch(4, 0, "d"), onlyPartition(t, c.receive(req, correlation)).RecordBatches)
 	}
 }
+
+func TestFollowerDescribesProducers(t *testing.T) {
+	w, _, _ := rackNode(t, 2, "")
+	req := kmsg.NewPtrDescribeProducersRequest()
+	req.Topics = []kmsg.DescribeProducersRequestTopic{{Topic: "t", Partitions: []int32{0}}}
+	got := w.dial().call(req).(*kmsg.DescribeProducersResponse).Topics[0].Partitions[0]
+	require.Zero(t, got.ErrorCode)
+	require.Len(t, got.ActiveProducers, 1)
+	require.EqualValues(t, 2, got.ActiveProducers[0].CurrentTxnStartOffset)
+}
