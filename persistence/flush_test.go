@@ -66,7 +66,7 @@ func TestFlushDiscardsStaleIndexCheckpoint(t *testing.T) {
 			require.NoError(t, l.flusher.flush(at))
 			require.Equal(t, row.kept, l.flusher.set.indexCheckpoint == at.end)
 			require.Equal(t, l.End(), l.RecoveryPoint())
-			start, end, want, producers := l.LogStart(), l.End(), readAll(t, l), producersWithLastBatch(l)
+			start, end, want, producers := l.LogStart(), l.End(), readAll(t, l), l.Producers()
 			require.NoError(t, m.lock.Close()) // simulate a process crash
 
 			m = openTestManager(t, dir, nil)
@@ -75,7 +75,7 @@ func TestFlushDiscardsStaleIndexCheckpoint(t *testing.T) {
 			require.Equal(t, start, again.LogStart())
 			require.Equal(t, end, again.End())
 			require.Equal(t, want, readAll(t, again))
-			require.Equal(t, producers, producersWithLastBatch(again))
+			require.Equal(t, producers, again.Producers())
 		})
 	}
 }
@@ -86,14 +86,4 @@ func appendNext(t *testing.T, l *segmentLog, n int) {
 		_, err := l.Append(idempotentBatch(l.End()), AppendOptions{CheckCRC: true})
 		require.NoError(t, err)
 	}
-}
-
-// producersWithLastBatch reduces each producer to its last batch, which is all that a producer
-// snapshot stores.
-func producersWithLastBatch(l Log) []ProducerEntry {
-	out := l.Producers()
-	for i, p := range out {
-		out[i].Batches = p.Batches[len(p.Batches)-1:]
-	}
-	return out
 }

@@ -120,7 +120,8 @@ type Log interface {
 	// offset.
 	AbortedTxns(from, to int64) ([]AbortedTxn, error)
 
-	// Producers returns a copy of the producer state, ordered by producer ID.
+	// Producers returns a copy of the producer state, ordered by producer ID. It omits the producers that
+	// have not written since MIRROR_PID_RESET, of which only CheckProducer still knows.
 	Producers() []ProducerEntry
 	Producer(id int64) (ProducerEntry, bool)
 	// CheckProducer validates a client's batch with Kafka's rules for idempotent producers. It

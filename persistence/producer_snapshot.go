@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"hash/crc32"
+	"maps"
 	"slices"
 )
 
@@ -14,7 +15,9 @@ import (
 //	entries: producer id int64 | epoch int16 | last sequence int32 | last offset int64 |
 //	  offset delta int32 | timestamp int64 | coordinator epoch int32 | first offset of the open transaction int64
 //
-// It keeps the last batch of each producer only.
+// An entry has room for one batch, and Kafka writes one entry per producer. Kagami writes one for each remembered
+// batch, oldest first, so that it recognizes all retries after a restart. Kafka's tools print them all, and a Kafka
+// broker keeps the last. Retired producers have negative IDs.
 const (
 	snapshotVersion   = 1
 	snapshotHeader    = 10
@@ -23,23 +26,30 @@ const (
 
 func (s *producerState) encode() []byte {
 	be := binary.BigEndian
-	list := s.list()
-	b := make([]byte, snapshotHeader, snapshotHeader+len(list)*snapshotEntrySize)
+	b := make([]byte, snapshotHeader, snapshotHeader+len(s.entries)*snapshotEntrySize)
 	be.PutUint16(b, snapshotVersion)
-	be.PutUint32(b[6:], uint32(len(list)))
-	for _, p := range list {
-		last := p.lastBatch()
-		b = be.AppendUint64(b, uint64(p.ProducerID))
-		b = be.AppendUint16(b, uint16(p.ProducerEpoch))
-		b = be.AppendUint32(b, uint32(last.LastSequence))
-		b = be.AppendUint64(b, uint64(last.LastOffset))
-		b = be.AppendUint32(b, uint32(last.LastOffset-last.FirstOffset))
-		b = be.AppendUint64(b, uint64(p.LastTimestamp))
-		b = be.AppendUint32(b, uint32(p.CoordinatorEpoch))
-		b = be.AppendUint64(b, uint64(p.TxnFirstOffset))
+	for _, id := range slices.Sorted(maps.Keys(s.entries)) {
+		p := s.entries[id]
+		for _, earlier := range p.Batches[:max(0, len(p.Batches)-1)] {
+			b = appendSnapshotEntry(b, p, earlier, earlier.Timestamp)
+		}
+		b = appendSnapshotEntry(b, p, p.lastBatch(), p.LastTimestamp)
 	}
+	be.PutUint32(b[6:], uint32((len(b)-snapshotHeader)/snapshotEntrySize))
 	be.PutUint32(b[2:], crc32.Checksum(b[6:], castagnoli))
 	return b
+}
+
+func appendSnapshotEntry(b []byte, p *ProducerEntry, of ProducerBatch, timestamp int64) []byte {
+	be := binary.BigEndian
+	b = be.AppendUint64(b, uint64(p.ProducerID))
+	b = be.AppendUint16(b, uint16(p.ProducerEpoch))
+	b = be.AppendUint32(b, uint32(of.LastSequence))
+	b = be.AppendUint64(b, uint64(of.LastOffset))
+	b = be.AppendUint32(b, uint32(of.LastOffset-of.FirstOffset))
+	b = be.AppendUint64(b, uint64(timestamp))
+	b = be.AppendUint32(b, uint32(p.CoordinatorEpoch))
+	return be.AppendUint64(b, uint64(p.TxnFirstOffset))
 }
 
 func decodeProducers(name string, b []byte) (producerState, error) {
@@ -67,10 +77,10 @@ func decodeProducers(name string, b []byte) (producerState, error) {
 		p.CoordinatorEpoch = int32(be.Uint32(b[34:]))
 		p.TxnFirstOffset = int64(be.Uint64(b[38:]))
 		if lastOffset >= 0 {
-			p.Batches = []ProducerBatch{{
+			p.remember(ProducerBatch{
 				FirstSequence: sequenceBefore(lastSeq, delta), LastSequence: lastSeq,
 				FirstOffset: lastOffset - int64(delta), LastOffset: lastOffset, Timestamp: p.LastTimestamp,
-			}}
+			})
 		}
 	}
 	s.rebuildOpenTransactions()

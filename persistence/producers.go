@@ -18,6 +18,9 @@ const (
 
 // producerState tracks producers and open transactions, like Kafka's ProducerStateManager. It is
 // guarded by logContents.mu.
+//
+// An idempotent producer from before MIRROR_PID_RESET is retired: its entry is kept under its [batch.RetiredID]
+// until it writes again. Such an entry recognizes retries, but rejects nothing and is not listed.
 type producerState struct {
 	entries map[int64]*ProducerEntry
 	open    []OpenTransaction // ordered by first offset
@@ -27,7 +30,11 @@ type producerState struct {
 // is the complete batch, and is needed only for control batches.
 func (s *producerState) apply(h batch.Header, body []byte) []AbortedTxn {
 	if !h.IsControl() {
-		if h.ProducerID >= 0 {
+		switch {
+		case h.ProducerID >= 0:
+			s.resume(h)
+			s.applyData(h)
+		case h.ProducerID < batch.NoProducer && !h.IsTransactional(): // a rollback has appended it again
 			s.applyData(h)
 		}
 		return nil
@@ -61,14 +68,30 @@ func (s *producerState) getOrCreate(id int64) *ProducerEntry {
 	return p
 }
 
+// resume ends the retirement of a batch's producer. If the batch follows the remembered ones, they are kept,
+// because their responses can be lost again. Otherwise they may be from another producer with the same ID.
+func (s *producerState) resume(h batch.Header) {
+	id := batch.RetiredID(h.ProducerID)
+	p := s.entries[id]
+	if p == nil {
+		return
+	}
+	delete(s.entries, id)
+	if s.entries[h.ProducerID] == nil && isLater(p.lastBatch().LastSequence, h.BaseSequence) {
+		p.ProducerID, s.entries[h.ProducerID] = h.ProducerID, p
+	}
+}
+
+// isLater reports whether the sequence number next comes after last. Sequence numbers wrap around.
+func isLater(last, next int32) bool {
+	distance := (next - last) & math.MaxInt32
+	return distance > 0 && distance <= math.MaxInt32/2
+}
+
 func (s *producerState) applyData(h batch.Header) {
 	p := s.getOrCreate(h.ProducerID)
 	p.setEpoch(h.ProducerEpoch)
-	if len(p.Batches) == producerBatchesMax {
-		copy(p.Batches, p.Batches[1:])
-		p.Batches = p.Batches[:producerBatchesMax-1]
-	}
-	p.Batches = append(p.Batches, ProducerBatch{
+	p.remember(ProducerBatch{
 		FirstSequence: h.BaseSequence, LastSequence: h.LastSequence(),
 		FirstOffset: h.BaseOffset, LastOffset: h.LastOffset(), Timestamp: h.MaxTimestamp,
 	})
@@ -77,6 +100,13 @@ func (s *producerState) applyData(h batch.Header) {
 		p.TxnFirstOffset = h.BaseOffset
 		s.open = append(s.open, OpenTransaction{ProducerID: h.ProducerID, ProducerEpoch: h.ProducerEpoch, FirstOffset: h.BaseOffset})
 	}
+}
+
+func (p *ProducerEntry) remember(b ProducerBatch) {
+	if len(p.Batches) == producerBatchesMax {
+		p.Batches = slices.Delete(p.Batches, 0, 1)
+	}
+	p.Batches = append(p.Batches, b)
 }
 
 func (p *ProducerEntry) setEpoch(epoch int16) {
@@ -112,9 +142,12 @@ func (s *producerState) lastStableOffsetAfter(last int64) int64 {
 }
 
 // applyPIDReset handles MIRROR_PID_RESET, the control record that a failover writes to expire the
-// source's producer IDs, by removing all producers. A failover normally aborts open transactions
-// first. Any transaction that is still open is aborted here, because a later COMMIT or ABORT marker
-// could belong to a new producer with the same ID.
+// source's producer IDs, by retiring the idempotent producers and removing all others. A failover normally aborts
+// open transactions first. Any transaction that is still open is aborted here, because a later COMMIT or ABORT
+// marker could belong to a new producer with the same ID.
+//
+// Producers that an earlier marker has retired are removed too. The cluster that wrote that marker may count its
+// IDs from 0, as Kafka does, and have issued theirs again.
 func (s *producerState) applyPIDReset(h batch.Header) []AbortedTxn {
 	var aborted []AbortedTxn
 	for i, t := range s.open {
@@ -129,7 +162,14 @@ func (s *producerState) applyPIDReset(h batch.Header) []AbortedTxn {
 			ProducerID: t.ProducerID, FirstOffset: t.FirstOffset, LastOffset: h.LastOffset(), LastStableOffset: stable,
 		})
 	}
-	s.entries, s.open = nil, nil
+	retired := map[int64]*ProducerEntry{}
+	for _, p := range s.entries {
+		p.ProducerID = batch.RetiredID(p.ProducerID)
+		if p.ProducerID != batch.NoProducer && p.CoordinatorEpoch < 0 && p.TxnFirstOffset < 0 && len(p.Batches) > 0 {
+			retired[p.ProducerID] = p
+		}
+	}
+	s.entries, s.open = retired, nil
 	return aborted
 }
 
@@ -140,16 +180,17 @@ func (s *producerState) validateBatch(h batch.Header) error {
 	}
 	p := s.entries[h.ProducerID]
 	if p == nil {
-		return nil // Kafka accepts any sequence from an unknown producer
-	}
-	first, last := h.BaseSequence, h.LastSequence()
-	if h.ProducerEpoch == p.ProducerEpoch {
-		for _, b := range p.Batches {
-			if b.FirstSequence == first && b.LastSequence == last {
-				return &DuplicateError{FirstOffset: b.FirstOffset, LastOffset: b.LastOffset, Timestamp: b.Timestamp}
-			}
+		// Kafka accepts any sequence from an unknown producer. So must a retired one, whose latest batches may not
+		// have been copied.
+		if retired := s.entries[batch.RetiredID(h.ProducerID)]; retired != nil && !h.IsTransactional() {
+			return retired.checkDuplicate(h)
 		}
+		return nil
 	}
+	if err := p.checkDuplicate(h); err != nil {
+		return err
+	}
+	first := h.BaseSequence
 	switch {
 	case h.ProducerEpoch < p.ProducerEpoch:
 		return fmt.Errorf("%w: producer %d has epoch %d, current is %d", ErrInvalidProducerEpoch, h.ProducerID, h.ProducerEpoch, p.ProducerEpoch)
@@ -162,6 +203,16 @@ func (s *producerState) validateBatch(h batch.Header) error {
 	}
 	if p.TxnFirstOffset >= 0 && !h.IsTransactional() {
 		return fmt.Errorf("%w: producer %d has a transaction open since offset %d", ErrInvalidTxnState, h.ProducerID, p.TxnFirstOffset)
+	}
+	return nil
+}
+
+// checkDuplicate returns a *DuplicateError if h is the header of a remembered batch.
+func (p *ProducerEntry) checkDuplicate(h batch.Header) error {
+	for _, b := range p.Batches {
+		if h.ProducerEpoch == p.ProducerEpoch && b.FirstSequence == h.BaseSequence && b.LastSequence == h.LastSequence() {
+			return &DuplicateError{FirstOffset: b.FirstOffset, LastOffset: b.LastOffset, Timestamp: b.Timestamp}
+		}
 	}
 	return nil
 }
@@ -185,7 +236,7 @@ func (s *producerState) expire(before int64) {
 
 func (s *producerState) entry(id int64) (ProducerEntry, bool) {
 	p := s.entries[id]
-	if p == nil {
+	if p == nil || id < 0 {
 		return ProducerEntry{}, false
 	}
 	e := *p
@@ -196,8 +247,9 @@ func (s *producerState) entry(id int64) (ProducerEntry, bool) {
 func (s *producerState) list() []ProducerEntry {
 	out := make([]ProducerEntry, 0, len(s.entries))
 	for id := range s.entries {
-		e, _ := s.entry(id)
-		out = append(out, e)
+		if e, ok := s.entry(id); ok {
+			out = append(out, e)
+		}
 	}
 	slices.SortFunc(out, func(a, b ProducerEntry) int { return cmp.Compare(a.ProducerID, b.ProducerID) })
 	return out

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"encoding/binary"
 	"fmt"
 	"math"
 
@@ -30,15 +31,14 @@ func (p *plan) allocateProducerIDs(c messages.AllocateProducerIDs) error {
 	return nil
 }
 
-// producerIDRange is the size of the id range in which a cluster starts to allocate producer ids.
-// Each cluster's first id is a random multiple of this value.
-const producerIDRange = 1 << 32
+// producerIDMin is above the ids of a Kafka cluster, which counts from 0.
+const producerIDMin = 1 << 32
 
-// firstProducerID picks a random multiple of producerIDRange below 2^53. If this cluster started
-// at 0 like Kafka, it would reuse the source's producer ids, and a new producer's first write
-// after a failover could be mistaken for a duplicate.
+// firstProducerID picks a random id from producerIDMin to below 2^53. The source's producers are remembered
+// across a failover, so a new producer with one of their ids could have its first batches mistaken for retries.
+// The 48 random bits also keep the ids of two Kagami clusters apart.
 func (p *plan) firstProducerID() int64 {
 	id := p.env.newID()
-	random20 := int64(id[0])<<12 | int64(id[1])<<4 | int64(id[2])>>4
-	return (1 + random20) * producerIDRange
+	random48 := int64(binary.BigEndian.Uint64(id[:8]) >> 16)
+	return producerIDMin + random48<<4
 }

@@ -223,8 +223,8 @@ func TestOffsetsAreReusedAfterTruncation(t *testing.T) {
 	n.stop()
 }
 
-// After a failover, a local producer can reuse a producer ID from the source cluster.
-func TestProducerResetForgetsSourceProducers(t *testing.T) {
+// After a failover, a producer of the source can retry a batch, and continue after batches that were not copied.
+func TestSourceProducerContinuesAfterReset(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	n.writeMetadata(topicRecords("t", 1, 1)...)
 	ctx := t.Context()
@@ -250,11 +250,14 @@ func TestProducerResetForgetsSourceProducers(t *testing.T) {
 	require.NoError(t, err)
 	_, err = r.SetMode(ctx, messages.ModeWritable)
 	require.NoError(t, err)
-	info, err := r.produce(ctx, produce(0, "new"), anyEpoch)
+	var dup *persistence.DuplicateError
+	_, err = r.produce(ctx, produce(2, "mirrored"), anyEpoch)
+	require.ErrorAs(t, err, &dup)
+	require.Equal(t, int64(2), dup.FirstOffset)
+	info, err := r.produce(ctx, produce(9, "new"), anyEpoch)
 	require.NoError(t, err)
 	require.Equal(t, int64(5), info.FirstOffset)
-	_, err = r.produce(ctx, produce(0, "new"), anyEpoch)
-	var dup *persistence.DuplicateError
+	_, err = r.produce(ctx, produce(9, "new"), anyEpoch)
 	require.ErrorAs(t, err, &dup)
 	require.Equal(t, int64(5), dup.FirstOffset)
 	require.Equal(t, int64(6), r.State().End)

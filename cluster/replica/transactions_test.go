@@ -212,10 +212,6 @@ func TestProducerSequenceChecksMatchModel(t *testing.T) {
 				part, err = n.replicas.Get(messages.TopicPartition{Topic: "t"})
 				require.NoError(t, err)
 				require.NoError(t, part.Claim(t.Context(), part.State().LeaderEpoch+1))
-				// After a restart, the producer snapshot has only each producer's last batch.
-				for _, m := range models {
-					m.batches = m.batches[max(0, len(m.batches)-1):]
-				}
 				history, ends = nil, nil
 				remember()
 			case k < 6 && len(history) > 1: // truncate, as a failback would
@@ -229,13 +225,6 @@ func TestProducerSequenceChecksMatchModel(t *testing.T) {
 				models = map[int64]*producerModel{}
 				for id, e := range history[i] {
 					models[id] = &e
-				}
-				// After a truncation, the log rebuilds its producer state from a snapshot and may
-				// remember fewer batches per producer. Trim the model to match.
-				for id, m := range models {
-					e, ok := part.Log().Producer(id)
-					require.True(t, ok)
-					m.batches = m.batches[max(0, len(m.batches)-len(e.Batches)):]
 				}
 				history, ends = history[:i+1], ends[:i+1]
 			case k < 8:

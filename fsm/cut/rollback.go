@@ -105,8 +105,8 @@ func (p Partition) isProcessed() bool {
 	return from == p.End
 }
 
-// RestorePlain appends the removed batches that were not transactional again, without producer IDs, so that
-// their producers lose nothing.
+// RestorePlain appends the removed batches that were not transactional again, so that their producers lose
+// nothing. Their producer IDs are retired, like those that precede MIRROR_PID_RESET.
 func (r Rollback) RestorePlain() error {
 	_, mirrored, end := r.Log.Bounds()
 	done := 0 // by an earlier attempt
@@ -122,7 +122,7 @@ func (r Rollback) RestorePlain() error {
 	for b, err := range r.Log.RolledBack() {
 		if err == nil && isPlain(b) {
 			if done--; done < 0 {
-				err = out.add(batch.WithoutProducer(b))
+				err = out.add(batch.WithRetiredProducer(b))
 			}
 		}
 		if err != nil {

@@ -155,12 +155,22 @@ func SetProducerID(b []byte, id int64) {
 	be.PutUint32(b[17:], crc32.Checksum(b[21:size], castagnoli))
 }
 
-// WithoutProducer returns a copy of one batch without its producer ID, epoch and sequence numbers.
-func WithoutProducer(b []byte) []byte {
+// RetiredID returns the negative number that stands for a producer ID from before a failover. Kafka and Kagami
+// treat a batch with any negative ID as one without a producer, so it opens no sequence that later batches must
+// continue. Kagami only uses it to recognize a retry. The result is NoProducer if id has no such number.
+func RetiredID(id int64) int64 {
+	if id < 0 || id == math.MaxInt64 {
+		return NoProducer
+	}
+	return NoProducer - 1 - id
+}
+
+// WithRetiredProducer returns a copy of one batch whose producer ID, if it has one, is replaced by its [RetiredID].
+func WithRetiredProducer(b []byte) []byte {
 	b = slices.Clone(b)
-	binary.BigEndian.PutUint16(b[51:], math.MaxUint16)
-	binary.BigEndian.PutUint32(b[53:], math.MaxUint32)
-	SetProducerID(b, NoProducer)
+	if h, err := ParseHeader(b); err == nil && h.ProducerID >= 0 {
+		SetProducerID(b, RetiredID(h.ProducerID))
+	}
 	return b
 }
 

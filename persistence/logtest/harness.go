@@ -191,7 +191,7 @@ func Compare(tb testing.TB, want, got persistence.Log) {
 	require.Equal(tb, want.End(), got.End(), "end")
 	require.Equal(tb, want.LatestEpoch(), got.LatestEpoch(), "latest epoch")
 	requireEqualSlices(tb, "epochs", want.Epochs(), got.Epochs())
-	requireEqualSlices(tb, "producers", lastBatches(want), lastBatches(got))
+	requireEqualSlices(tb, "producers", storedProducers(want), storedProducers(got))
 	requireEqualSlices(tb, "open transactions", want.OpenTransactions(), got.OpenTransactions())
 	wu, wok := want.FirstUnstable()
 	gu, gok := got.FirstUnstable()
@@ -258,14 +258,15 @@ func requireEqualSlices[T any](tb testing.TB, what string, want, got []T) {
 	}
 }
 
-func lastBatches(l persistence.Log) []persistence.ProducerEntry {
+// storedProducers returns the producer state without what a reload may change: if a marker follows a producer's
+// last batch, a snapshot has the marker's timestamp instead of the batch's.
+func storedProducers(l persistence.Log) []persistence.ProducerEntry {
 	out := l.Producers()
-	for i := range out {
-		if n := len(out[i].Batches); n > 0 {
-			out[i].Batches = out[i].Batches[n-1:]
-			// A producer snapshot does not store the batch's timestamp, only the producer's last
-			// timestamp. Use the latter, so that the result is the same before and after a reload.
-			out[i].Batches[0].Timestamp = out[i].LastTimestamp
+	for _, p := range out {
+		for i := range p.Batches {
+			if p.CoordinatorEpoch >= 0 {
+				p.Batches[i].Timestamp = 0
+			}
 		}
 	}
 	return out

@@ -41,6 +41,7 @@ func Run(t *testing.T, newHarness func(t *testing.T) Harness) {
 		{"AbortedTxns", testAbortedTxns},
 		{"Producers", testProducerSequenceValidation},
 		{"PIDReset", testPIDReset},
+		{"RetriesAcrossPIDReset", testRetriesAcrossPIDReset},
 		{"Timestamps", testTimestampLookups},
 		{"LargeBatches", testLargeBatches},
 		{"Names", testTopicNames},

@@ -124,7 +124,7 @@ func testPIDReset(t *testing.T, h Harness) {
 		b.append(Build(Spec{Base: i, Count: 1, Producer: 10, Seq: int32(i)}))
 	}
 	b.append(withOffsetAndEpoch(batch.MirrorPIDReset(7, 1, "src"), 4, 7))
-	first := buildHeader(t, Spec{Count: 1, Producer: 10})
+	first := buildHeader(t, Spec{Count: 1, Producer: 10, Seq: 9})
 	for _, restart := range []func(){func() {}, b.crash, b.reopen} {
 		restart()
 		require.EqualValues(t, 5, b.log.End())
@@ -142,4 +142,60 @@ func testPIDReset(t *testing.T, h Harness) {
 	got, err := b.log.AbortedTxns(0, 6)
 	require.NoError(t, err)
 	require.Equal(t, []persistence.AbortedTxn{{ProducerID: 11, FirstOffset: 4, LastOffset: 5, LastStableOffset: 6}}, got)
+}
+
+// requireRetries checks that the batches of producer 10 with these sequences are duplicates at these offsets,
+// also after restarts.
+func requireRetries(t *testing.T, b *fixture, offsets map[int32]int64) {
+	t.Helper()
+	for _, restart := range []func(){func() {}, b.crash, b.reopen, b.crash} {
+		restart()
+		for sequence, offset := range offsets {
+			var dup *persistence.DuplicateError
+			require.ErrorAs(t, b.log.CheckProducer(buildHeader(t, Spec{Count: 1, Producer: 10, Seq: sequence})), &dup, "sequence %d", sequence)
+			require.Equal(t, offset, dup.FirstOffset, "sequence %d", sequence)
+		}
+	}
+}
+
+func testRetriesAcrossPIDReset(t *testing.T, h Harness) {
+	t.Helper()
+	b := newFixture(t, h, small)
+	write := func(sequence int32) { b.append(Build(Spec{Base: b.log.End(), Count: 1, Producer: 10, Seq: sequence})) }
+	reset := func() { b.append(withOffsetAndEpoch(batch.MirrorPIDReset(0, 1, "src"), b.log.End(), 0)) }
+	check := func(s Spec) error { return b.log.CheckProducer(buildHeader(t, s)) }
+	for sequence := range int32(6) {
+		write(sequence)
+	}
+	requireRetries(t, b, map[int32]int64{1: 1, 2: 2, 3: 3, 4: 4, 5: 5})
+
+	b.append(Build(Spec{Base: 6, Count: 1, Producer: 11, Txn: true}))
+	reset()
+	requireRetries(t, b, map[int32]int64{1: 1, 2: 2, 3: 3, 4: 4, 5: 5})
+	require.NoError(t, check(Spec{Count: 1, Producer: 11}), "a transactional producer is forgotten")
+	require.NoError(t, check(Spec{Count: 1, Producer: 10, Seq: 5, Txn: true}))
+	require.NoError(t, check(Spec{Count: 1, Producer: 10, Seq: 5, ProducerEpoch: 1}))
+	require.NoError(t, check(Spec{Count: 1, Producer: 10, Seq: 0}), "a batch that is not remembered is never rejected")
+
+	b.append(batch.WithRetiredProducer(Build(Spec{Base: 8, Count: 1, Producer: 10, Seq: 6})))
+	requireRetries(t, b, map[int32]int64{5: 5, 6: 8})
+	require.Empty(t, b.log.Producers(), "a repeated stop must find no reason for another marker")
+	require.NoError(t, check(Spec{Count: 1, Producer: 10, Seq: 20}), "the batches before it were not copied")
+
+	write(20)
+	requireRetries(t, b, map[int32]int64{5: 5, 6: 8, 20: 9})
+	require.ErrorIs(t, check(Spec{Count: 1, Producer: 10, Seq: 22}), persistence.ErrOutOfOrderSequence)
+
+	_, err := b.log.Truncate(5)
+	require.NoError(t, err)
+	reset()
+	requireRetries(t, b, map[int32]int64{4: 4})
+	require.NoError(t, check(Spec{Count: 1, Producer: 10, Seq: 5}), "a batch that was removed must be written again")
+
+	write(0) // in a chain, the cluster that wrote the marker has issued the ID again
+	require.NoError(t, check(Spec{Count: 1, Producer: 10, Seq: 1}))
+	reset()
+	requireRetries(t, b, map[int32]int64{0: 6})
+	reset()
+	require.NoError(t, check(Spec{Count: 1, Producer: 10, Seq: 0}), "a producer outlasts only one marker")
 }

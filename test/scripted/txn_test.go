@@ -20,9 +20,8 @@ func idempotentBatch(base, pid int64, seq int32, value string) []byte {
 	return stub.Build(stub.Spec{Base: base, Producer: true, ProducerID: pid, BaseSequence: seq, Records: []stub.Record{{Value: []byte(value)}}})
 }
 
-// After a failover, a write that reuses a mirrored producer id and sequence number is not treated
-// as a duplicate.
-func TestReusedProducerIDWritesAfterFailover(t *testing.T) {
+// After a failover, a producer of the source can retry a batch, and continue after batches that were not copied.
+func TestSourceProducerContinuesAfterFailover(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
 		name string
@@ -53,7 +52,7 @@ func TestReusedProducerIDWritesAfterFailover(t *testing.T) {
 				w.mirrorAndAwait(topic)
 				row.prep(w, topic)
 				testkit.Await(w.t, "the stop", func() error { // Writes are rejected until the partition is STOPPED.
-					p := w.produce(topic, idempotentBatch(0, 0, 0, "new"))
+					p := w.produce(topic, idempotentBatch(0, 0, 9, "new"))
 					if p.ErrorCode == codePolicyViolation {
 						return fmt.Errorf("still read-only")
 					}
@@ -61,6 +60,7 @@ func TestReusedProducerIDWritesAfterFailover(t *testing.T) {
 					require.Equal(t, int64(5), p.BaseOffset)
 					return nil
 				})
+				require.Equal(t, int64(2), w.produce(topic, idempotentBatch(0, 0, 2, "2")).BaseOffset)
 				cl := w.newClient(kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 				r, err := cl.ProduceSync(w.ctx, kgo.StringRecord("fresh")).First()
 				require.NoError(t, err)

@@ -17,6 +17,7 @@
 //	            was called exact repeats none. None reads an aborted record.
 //	position    A consumer that stores its offsets outside Kafka, and has read all that the source had,
 //	            skips no new record after a failover, unless the report names the topic.
+//	duplicate   No record is readable twice, even if its producer has retried it on another site.
 //	isolation   Whatever happens in one team's topics, the rollback of another team with a healthy copy
 //	            removes at most five seconds of its transactions.
 //	point       A team keeps its consistent point for as long as its later commits span less than a minute.

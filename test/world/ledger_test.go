@@ -158,6 +158,9 @@ func (s *site) read(topic string) contents {
 			return err
 		})
 		for _, r := range committed {
+			if first, twice := c.readable[string(r.Value)]; twice {
+				s.violate(violation{rule: ruleDuplicate, site: s, topic: topic}, "%s has %s and %s", topic, first, newRecord(r))
+			}
 			c.readable[string(r.Value)], c.latest[keyInPartition{string(r.Key), p}] = newRecord(r), r.Offset
 		}
 		for _, r := range pending {

@@ -19,6 +19,7 @@ const (
 	ruleRemoval   rule = "removal"
 	ruleWork      rule = "work"
 	rulePosition  rule = "position"
+	ruleDuplicate rule = "duplicate"
 	ruleIsolation rule = "isolation"
 	rulePoint     rule = "point"
 	ruleCommand   rule = "command"
