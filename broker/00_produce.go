@@ -85,8 +85,8 @@ func (s *Server) produceReply(r *request, resp *kmsg.ProduceResponse, targets []
 			failed = fmt.Errorf("topic %.249q partition %d: %w", t.name, t.req.Partition, t.err)
 		}
 		t.resp.ErrorCode, t.resp.ErrorMessage = r.errorCode(t.err), errorText(t.err)
-		if bad, ok := errors.AsType[*recordError](t.err); ok && bad.index >= 0 {
-			t.resp.ErrorRecords = []kmsg.ProduceResponseTopicPartitionErrorRecord{{RelativeOffset: bad.index, ErrorMessage: errorText(bad.err)}}
+		if bad, ok := errors.AsType[*recordError](t.err); ok {
+			t.resp.ErrorRecords = bad.records
 		}
 		addProduceLeaderHint(t.resp, t.topic, hints)
 	}
@@ -211,7 +211,7 @@ func (s *Server) prepareAppend(ctx context.Context, target *produceTarget) (Part
 	if err != nil {
 		return nil, err
 	}
-	rules := s.produceRules(t, req.Version)
+	rules := s.produceRules(t, r)
 	records, err := rules.validateAndRecompress(p.Records, s.decompression, &r.decompressedBytes)
 	if err != nil {
 		if _, ok := errors.AsType[*recordError](err); ok {

@@ -198,7 +198,7 @@ func TestStopNeedsNoneOfTheSharedBudgets(t *testing.T) {
 }
 
 func TestDecompressionIsLimitedPerBatchAndRequest(t *testing.T) {
-	rules := produceRules{version: 9, maxBytes: 1 << 20, recordBytesMax: math.MaxInt32, logAppendTime: true}
+	rules := produceRules{version: 9, maxBytes: 1 << 20, recordBytesMax: math.MaxInt32, logAppendTime: true, invalidRecords: new(atomic.Int64)}
 	plain := oneBatch(string(make([]byte, decompressedBytesSmall)))
 	h, err := batch.ParseHeader(plain)
 	require.NoError(t, err)

@@ -122,6 +122,28 @@ func TestProduceRejectsInvalidBatches(t *testing.T) {
 	}
 }
 
+func TestProduceNamesEveryInvalidRecord(t *testing.T) {
+	w := newFakeNode(t)
+	w.createTopic("t", 1, map[string]string{"cleanup.policy": "compact"})
+	c := w.dial()
+	produce := func(records ...batch.Record) (code int16, named []int32) {
+		got := produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, batch.Append(nil, batch.Plain(), records...)))
+		for _, r := range got.ErrorRecords {
+			named = append(named, r.RelativeOffset)
+		}
+		return got.ErrorCode, named
+	}
+	good, noKey, future := batch.Record{Key: []byte("k")}, batch.Record{}, batch.Record{Key: []byte("k"), Timestamp: 1 << 50}
+	code, named := produce(good, noKey, good, noKey)
+	require.EqualValues(t, 87, code)
+	require.Equal(t, []int32{1, 3}, named)
+	code, named = produce(noKey, future, noKey)
+	require.EqualValues(t, 32, code)
+	require.Equal(t, []int32{0, 1, 2}, named)
+	_, named = produce(make([]batch.Record, 2*invalidRecordsMax)...)
+	require.Len(t, named, invalidRecordsMax)
+}
+
 func TestTopicLimitAllowsLargeBatch(t *testing.T) {
 	w := newFakeNode(t, onDisk)
 	w.createTopic("t", 1, map[string]string{"max.message.bytes": "20000000"})

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/internal/config"
 	"kagami/messages/batch"
@@ -21,12 +22,13 @@ type produceRules struct {
 	now            int64
 	logAppendTime  bool
 	compacted      bool
-	recordBytesMax int          // limit for one decompressed record, in bytes
-	before, after  int64        // how far a timestamp may be from now, in milliseconds
-	compress       *compression // nil keeps the producer's codec
+	recordBytesMax int           // limit for one decompressed record, in bytes
+	before, after  int64         // how far a timestamp may be from now, in milliseconds
+	compress       *compression  // nil keeps the producer's codec
+	invalidRecords *atomic.Int64 // how many the request has had so far
 }
 
-func (s *Server) produceRules(t *metadata.Topic, version int16) produceRules {
+func (s *Server) produceRules(t *metadata.Topic, r *request) produceRules {
 	var to *compression
 	if kind := s.topicConfig(t, config.CompressionType); kind != "producer" {
 		if codec, ok := codecOf(kind); ok {
@@ -38,7 +40,8 @@ func (s *Server) produceRules(t *metadata.Topic, version int16) produceRules {
 	}
 	return produceRules{
 		compress:       to,
-		version:        version,
+		version:        r.body.GetVersion(),
+		invalidRecords: &r.invalidRecords,
 		maxBytes:       s.topicConfigInt(t, config.MaxMessageBytes),
 		recordBytesMax: s.topicConfigInt(t, config.MaxDecompressedBytes),
 		now:            s.clock.Now().UnixMilli(),
@@ -129,19 +132,29 @@ func (p produceRules) checkBatch(b []byte) (batch.Header, error) {
 		return h, kafkaError(kerr.CorruptMessage, err.Error())
 	}
 	if err := p.checkHeader(h); err != nil {
-		return h, &recordError{err: err, index: wholeBatch}
+		return h, &recordError{err: err}
 	}
 	return h, nil
 }
 
 // recordError reports invalid batch contents. As in Kafka, the response then includes the log
-// start offset and the index of the invalid record.
+// start offset and names each invalid record.
 type recordError struct {
-	err   error
-	index int32 // position of the record in the batch, or wholeBatch
+	err     error
+	records []kmsg.ProduceResponseTopicPartitionErrorRecord // empty if the batch is invalid as a whole
 }
 
-const wholeBatch = -1
+// invalidRecordsMax limits the invalid records that a response names, apart from the first of each batch. It is
+// librdkafka's default limit for the records of a batch.
+const invalidRecordsMax = 10_000
+
+// add names an invalid record. As in Kafka, an invalid timestamp decides the error code of the batch.
+func (e *recordError) add(index int32, err error) {
+	if e.err == nil || errorCode(err) == kerr.InvalidTimestamp.Code && errorCode(e.err) != kerr.InvalidTimestamp.Code {
+		e.err = err
+	}
+	e.records = append(e.records, kmsg.ProduceResponseTopicPartitionErrorRecord{RelativeOffset: index, ErrorMessage: errorText(err)})
+}
 
 // Error implements error.
 func (e *recordError) Error() string { return e.err.Error() }
@@ -178,33 +191,50 @@ func (p produceRules) checkHeader(h batch.Header) error {
 // checkRecords validates the records of a batch that decompresses to at most limit bytes, and adds
 // their size to total. The error for a larger batch wraps batch.ErrTooLarge.
 func (p produceRules) checkRecords(b []byte, h batch.Header, limit int, total *atomic.Int64) error {
-	next, size, valid := h.BaseOffset, 0, false
+	index, size, valid := int32(0), 0, false
 	defer func() {
 		if !valid && h.Codec() != batch.CodecNone {
 			size = limit // how much was decompressed before the error is not known
 		}
 		total.Add(int64(size))
 	}()
+	var invalid *recordError
 	for rec, err := range batch.DecompressRecords(b, limit) {
-		bad := func(k *kerr.Error, text string) error {
-			return &recordError{err: kafkaError(k, text), index: int32(next - h.BaseOffset)}
+		if err != nil {
+			return &recordError{err: fmt.Errorf("%w: %w", kafkaError(kerr.CorruptMessage, "invalid record batch"), err)}
 		}
-		switch {
-		case err != nil:
-			return &recordError{err: fmt.Errorf("%w: %w", kafkaError(kerr.CorruptMessage, "invalid record batch"), err), index: wholeBatch}
-		case rec.Offset != next:
-			return bad(kerr.InvalidRecord, fmt.Sprintf("record %d has offset delta %d", next-h.BaseOffset, rec.Offset-h.BaseOffset))
-		case h.Codec() != batch.CodecNone && len(rec.Key)+len(rec.Value) > p.recordBytesMax:
-			return bad(kerr.InvalidRecord, fmt.Sprintf("record %d exceeds max.decompressed.message.bytes (%d)", next-h.BaseOffset, p.recordBytesMax))
-		case p.compacted && rec.Key == nil:
-			return bad(kerr.InvalidRecord, "compacted topic cannot accept a record without key")
-		case !p.logAppendTime && (p.now-rec.Timestamp > p.before || rec.Timestamp-p.now > p.after) && rec.Timestamp != -1:
-			return bad(kerr.InvalidTimestamp, fmt.Sprintf("timestamp %d of record %d is outside the allowed range around %d", rec.Timestamp, next-h.BaseOffset, p.now))
+		if err := p.checkRecord(&rec, h.Codec(), index); err != nil {
+			if invalid == nil {
+				invalid = &recordError{}
+			}
+			invalid.add(index, err)
+			if p.invalidRecords.Add(1) >= invalidRecordsMax {
+				break
+			}
 		}
-		next, size = next+1, size+rec.Size
+		index, size = index+1, size+rec.Size
+	}
+	if invalid != nil {
+		return invalid
 	}
 	valid = true
 	return nil
+}
+
+// checkRecord validates the record at an index of a batch with the base offset 0.
+func (p produceRules) checkRecord(rec *batch.Record, codec batch.Codec, index int32) error {
+	switch {
+	case rec.Offset != int64(index):
+		return kafkaError(kerr.InvalidRecord, fmt.Sprintf("record %d has offset delta %d", index, rec.Offset))
+	case codec != batch.CodecNone && len(rec.Key)+len(rec.Value) > p.recordBytesMax:
+		return kafkaError(kerr.InvalidRecord, fmt.Sprintf("record %d exceeds max.decompressed.message.bytes (%d)", index, p.recordBytesMax))
+	case p.compacted && rec.Key == nil:
+		return kafkaError(kerr.InvalidRecord, "compacted topic cannot accept a record without key")
+	case !p.logAppendTime && (p.now-rec.Timestamp > p.before || rec.Timestamp-p.now > p.after) && rec.Timestamp != -1:
+		return kafkaError(kerr.InvalidTimestamp, fmt.Sprintf("timestamp %d of record %d is outside the allowed range around %d", rec.Timestamp, index, p.now))
+	default:
+		return nil
+	}
 }
 
 // codecOf returns the codec for a compression.type value. ok is false for "producer".

@@ -26,6 +26,7 @@ type request struct {
 	mirrorIDs map[int]messages.TopicID // CreateTopics v8 only; see extractMirrorInfo
 
 	decompressedBytes atomic.Int64 // Produce only; the total of the batches validated so far
+	invalidRecords    atomic.Int64 // Produce only; the invalid records found so far
 	following         []*call      // Produce only; the later requests of its group, whose replies the handler sets
 
 	// throttle is a quota delay that the handler imposes on the client. idleTime is how long the

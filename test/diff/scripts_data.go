@@ -86,11 +86,25 @@ func produceSteps() []step {
 		to("null key on a compacted topic", "compacted", 0, func() []byte {
 			return batch.Append(nil, batch.Plain(), batch.Record{Timestamp: createTime, Value: []byte("x")})
 		}),
+		to("several null keys on a compacted topic", "compacted", 0, func() []byte {
+			records := makeRecords(5, 5)
+			records[1].Key, records[3].Key = nil, nil
+			return batch.Append(nil, batch.Plain(), records...)
+		}),
+		to("a null key and a time in the future", "compacted", 0, func() []byte {
+			records := makeRecords(3, 5)
+			records[0].Key, records[2].Timestamp = nil, createTime+(48*time.Hour).Milliseconds()
+			return batch.Append(nil, batch.Plain(), records...)
+		}),
 		to("time in the future", "t", 0, func() []byte {
 			return batch.Append(nil, batch.Plain(), batch.Record{Timestamp: createTime + (48 * time.Hour).Milliseconds(), Value: []byte("x")})
 		}),
 		to("unknown producer, sequence 5", "t", 0, func() []byte {
 			return batch.Append(nil, batch.Props{ProducerID: 1 << 40, ProducerEpoch: 0, BaseSequence: 5}, makeRecords(1, 5)...)
+		}),
+		// A rollback stores such batches, and a handback copies them. Each version repeats the batch, which is never a duplicate.
+		to("retired producer ID", "compacted", 0, func() []byte {
+			return batch.Append(nil, batch.Props{ProducerID: batch.RetiredID(5), ProducerEpoch: 0, BaseSequence: 5}, makeRecords(1, 5)...)
 		}),
 		{name: "acks 2", minVersion: 3, req: func(s *side, v int16) kmsg.Request {
 			r := produceRequest(s, v, "t", 0, one())
