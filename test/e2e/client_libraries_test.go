@@ -222,6 +222,6 @@ func kcatRole(s map[string]string, role string) *exec.Cmd {
 		return exec.Command("kcat", "-E", "-b", s["bootstrap"], "-q", "-u", "-f", "record "+role+` %p %o %s\n`, "-X", "auto.offset.reset=earliest", "-G", id, s["topic"])
 	}
 	// The lines are long, because kcat reads its input in blocks.
-	const script = `exec kcat -P -E -b "$0" -t "$1" -X enable.idempotence=true < <(while printf '%01024d\n' 0; do sleep 0.5; done)`
+	const script = `exec kcat -P -E -b "$0" -t "$1" -X enable.idempotence=true < <(while printf '%01024d\n' $((i++)); do sleep 0.5; done)`
 	return exec.Command("bash", "-c", script, s["bootstrap"], id)
 }

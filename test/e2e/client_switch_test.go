@@ -3,12 +3,16 @@
 package e2e
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -23,13 +27,15 @@ import (
 const switchHead = switchHeading + `
 <!-- Generated. Run: make client-switch -->
 
-Each client runs against Apache Kafka 4.4 through one bootstrap address. The test kills Kafka, fails over, and points that
-address at Kagami, as a DNS change would. The brokers of the two clusters have different addresses. After an error, the
-application aborts its transaction, if any, and retries with the same client instance.
+Each client runs against Apache Kafka 4.4 through one bootstrap address. The test withholds Kafka's Produce responses until
+their records are copied, kills Kafka, fails over, and points that address at Kagami, as a DNS change would. The brokers of the two clusters
+have different addresses. After an error, the application aborts its transaction, if any, and retries with the same client instance.
 
 - **continues**: Within two minutes, a producer writes or commits new records. A consumer reads and commits new records,
   and neither skips a record nor repeats one below its mirrored offset.
 - **restart**: The client did not recover in that time. Create a new instance.
+- **duplicates**: Records that are in the log twice, because the producer has retried them on Kagami. Only an idempotent
+  producer can avoid them. kcat and sarama run with idempotence, which is not their default. kafkajs and segmentio/kafka-go run without it.
 
 Transactional IDs are not mirrored, so a transactional producer gets INVALID_PRODUCER_ID_MAPPING, which most clients treat
 as fatal. kcat's consumer keeps reading, but does not reconnect to its group coordinator and cannot commit.
@@ -76,7 +82,8 @@ func TestRunningClientsSwitchToKagami(t *testing.T) {
 	source := kafka.Start(t, kafka.Options{Properties: settings("broker.session.timeout.ms=60000")})
 	w := newFixtureFor(t, source, NodeOptions{Properties: settings("offsets.topic.num.partitions=5", "transaction.state.log.num.partitions=5")})
 	w.connect(3 * testTimeout)
-	address, err := proxy.NewFaulty(proxy.AnyPort, source.Bootstrap())
+	broker := newWithholdingProxy(t, source.Bootstrap())
+	address, err := proxy.NewFaulty(proxy.AnyPort, broker.Addr())
 	require.NoError(t, err)
 	t.Cleanup(address.Close)
 	var rows []*switchedClient
@@ -96,7 +103,10 @@ func TestRunningClientsSwitchToKagami(t *testing.T) {
 		}
 	}
 
+	broker.withhold.Store(true)
+	w.runFor(5 * time.Second) // every producer writes twice a second
 	require.NoError(t, source.Kill(1))
+	broker.Close()
 	w.runMirrorsTool("--stop", "--mirror", "m", "--topics", strings.Join(topics, ","))
 	w.awaitState("m", "STOPPED", topics...)
 	ends := map[string]int64{}
@@ -119,7 +129,7 @@ func TestRunningClientsSwitchToKagami(t *testing.T) {
 	page, _ := readClientsPage(t)
 	page += switchHead
 	for _, row := range rows {
-		page += row.finish(t)
+		page += row.finish(w)
 	}
 	require.NoError(t, os.WriteFile(clientsPage, []byte(page), 0o644))
 }
@@ -168,8 +178,8 @@ func (c *switchedClient) checkProgress(w *fixture, role string, produced, consum
 }
 
 // finish stops the client, checks what its consumers have read and returns its table row.
-func (c *switchedClient) finish(t *testing.T) string {
-	t.Helper()
+func (c *switchedClient) finish(w *fixture) string {
+	t := w.t
 	exit := c.process.close()
 	t.Logf("%s %s: %v, exit: %v\n%s", c.topic, c.setting, c.results, exit, strings.Join(slices.Compact(slices.Sorted(strings.Lines(c.process.stderr))), ""))
 	records, _, err := c.process.recordsAfter(0)
@@ -192,9 +202,59 @@ func (c *switchedClient) finish(t *testing.T) string {
 			cells = append(cells, "not offered")
 		case err != nil:
 			cells = append(cells, "restart")
+		case role.name == "producer":
+			cells = append(cells, fmt.Sprint("continues, duplicates: ", c.countDuplicates(w)))
 		default:
 			cells = append(cells, "continues")
 		}
 	}
 	return "| " + strings.Join(cells, " | ") + " |\n"
+}
+
+// countDuplicates returns how many of the producer's records on Kagami repeat an earlier one.
+func (c *switchedClient) countDuplicates(w *fixture) int {
+	ctx, cancel := context.WithTimeout(w.ctx, jobTimeout)
+	defer cancel()
+	res, err := kafka.Kcat(ctx, nil, "-C", "-b", w.node.Bootstrap(), "-t", c.topic+"-producer", "-o", "beginning", "-e", "-q", "-X", "fetch.wait.max.ms=10")
+	require.NoError(w.t, err)
+	values := res.Lines()
+	return len(values) - len(slices.Compact(slices.Sorted(slices.Values(values))))
+}
+
+// withholdingProxy takes the place of a broker, and can withhold its Produce responses.
+type withholdingProxy struct {
+	*proxy.Server
+	withhold atomic.Bool
+	release  func()
+}
+
+func newWithholdingProxy(t *testing.T, broker string) *withholdingProxy {
+	t.Helper()
+	server, err := proxy.Listen(proxy.AnyPort)
+	require.NoError(t, err)
+	open, release := context.WithCancel(t.Context())
+	p := &withholdingProxy{Server: server, release: release}
+	t.Cleanup(p.Close)
+	// Every response that names a broker has its host, followed by its port.
+	host, _, _ := strings.Cut(broker, ":")
+	endpoint := func(address string) []byte {
+		port, err := strconv.ParseUint(address[strings.LastIndex(address, ":")+1:], 10, 16)
+		require.NoError(t, err)
+		return binary.BigEndian.AppendUint32([]byte(host), uint32(port))
+	}
+	direct, proxied := endpoint(broker), endpoint(p.Addr())
+	p.ServeKafka(broker, func(req proxy.RequestHeader, response []byte) []byte {
+		if req.Key == produceKey && p.withhold.Load() {
+			<-open.Done()
+			return nil
+		}
+		return bytes.ReplaceAll(response, direct, proxied)
+	})
+	return p
+}
+
+// Close drops the withheld responses and stops the proxy.
+func (p *withholdingProxy) Close() {
+	p.release()
+	p.Server.Close()
 }

@@ -121,10 +121,11 @@ func segmentioRole(ctx context.Context, j *job, role string) (step, error) {
 	}
 	r := kafka.NewReader(kafka.ReaderConfig{Brokers: j.bootstrap(), GroupID: j.roleID(role), Topic: j.text("topic")})
 	return func([]byte) error {
-		m, err := r.ReadMessage(ctx)
-		if err == nil {
-			j.emit("record", role, m.Partition, m.Offset, url.PathEscape(string(m.Value)))
+		m, err := r.FetchMessage(ctx) // ReadMessage would drop a record whose commit fails
+		if err != nil {
+			return err
 		}
-		return err
+		j.emit("record", role, m.Partition, m.Offset, url.PathEscape(string(m.Value)))
+		return r.CommitMessages(ctx, m)
 	}, nil
 }
