@@ -25,7 +25,7 @@ func TestKafkaCommitIsConfirmedOnThreeNodes(t *testing.T) {
 			cl := testkit.Client(t, source.Bootstrap())
 			testkit.CreateTopic(t, cl, "t", 3, 1)
 			testkit.CreateTopic(t, cl, "c", 3, 1)
-			dst := client.Wrap(testkit.Client(t, strings.Join(c.Addrs(), ",")))
+			dst, _, _ := c.Connect(3)
 			nodetest.CreateMirror(t, dst, "m", map[string]*string{"bootstrap.servers": new(source.Bootstrap())})
 			results, err := dst.StartMirrorTopics(t.Context(), "m", nil, client.StartOptions{IncludePatterns: []string{"t", "c"}})
 			require.NoError(t, errors.Join(err, results.Err()))
