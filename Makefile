@@ -16,7 +16,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults exactly-once client-switch sim world world-days random promise release release-files test-deploy clean
+.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults exactly-once flink-spark client-switch sim world world-days random promise release release-files test-deploy clean
 
 all: build
 
@@ -158,6 +158,10 @@ EXACTLY_ONCE_RUNS := streams=20,streams39=10,lag=5,pipeline=5,connect=5
 exactly-once:
 	KAGAMI_EXACTLY_ONCE_RUNS=$(or $(RUNS),$(EXACTLY_ONCE_RUNS)) KAGAMI_EXACTLY_ONCE_SEED=$(SEED) KAGAMI_EXACTLY_ONCE_LATEST=$(LATEST) \
 	  $(GO) test -vet=off -tags integration -count=1 -timeout 0 -v -run '^TestExactlyOnceAcrossFailover$$' ./test/e2e
+
+## flink-spark: restore Flink jobs and Spark queries on Kagami after a failover and a switchover. RUN=Spark selects tests.
+flink-spark:
+	KAGAMI_FLINK_SPARK=1 $(GO) test -vet=off -tags integration -count=1 -timeout 60m -v -run '^Test$(or $(RUN),(Flink|Spark))' ./test/e2e
 
 ## client-switch: switch running clients from Apache Kafka to Kagami, and write the results to docs/reference/clients.md
 client-switch:

@@ -21,6 +21,8 @@ const (
 	mirrorMaker Version = "mirrormaker"
 	streams     Version = "streams"
 	connect     Version = "connect"
+	flink       Version = "flink"
+	spark       Version = "spark"
 )
 
 // Versions returns the releases that compatibility tests cover, newest first.
