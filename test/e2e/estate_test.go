@@ -100,13 +100,14 @@ func newEstate(t *testing.T, version kafka.Version) *estate {
 	return e
 }
 
-// kagami runs a command against the destination and requires success.
-func (e *estate) kagami(args ...string) {
+// kagami runs a command against the destination, requires success and returns its output.
+func (e *estate) kagami(args ...string) string {
 	e.t.Helper()
 	res, err := Run(e.ctx, "kagami", append(args, "--mirror", "dr", "-b", e.bootstrap())...)
 	require.NoError(e.t, err)
 	require.Zero(e.t, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
 	e.t.Log(res.Stdout)
+	return res.Stdout
 }
 
 func (e *estate) dialAsShop(bootstrap string, opts ...kgo.Opt) *kgo.Client {

@@ -4,8 +4,10 @@ package e2e
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"testing"
 	"time"
@@ -82,13 +84,18 @@ func (f *flinkCopy) finish(job string) (input, output []string) {
 	return valuesOf(f.readAll(flinkInput, kgo.ReadCommitted())), valuesOf(f.readAll(flinkOutput, kgo.ReadCommitted()))
 }
 
-// crash kills the source and Flink, fails over, and starts a new Flink cluster.
-func (f *flinkCopy) crash() {
+// crash kills the source and Flink, fails over, and starts a new Flink cluster. It returns the time before which the
+// failover calls a checkpoint safe.
+func (f *flinkCopy) crash() time.Time {
 	f.t.Helper()
 	require.NoError(f.t, f.source.Kill(1))
 	require.NoError(f.t, f.engine.Kill())
 	f.engine = kafka.Flink(f.t)
-	f.kagami("failover", "--yes")
+	printed := regexp.MustCompile(`safe to restore if they completed before (\S+Z)`).FindStringSubmatch(f.kagami("failover", "--yes"))
+	require.NotNil(f.t, printed, "the failover prints no time for checkpoints")
+	safe, err := time.Parse(time.RFC3339, printed[1])
+	require.NoError(f.t, err)
+	return safe
 }
 
 // Every restore repeats the commits of the savepoint's transactions, which only the source has coordinated.
@@ -124,10 +131,11 @@ func TestFlinkRefusesCheckpointWhoseOutputWasLost(t *testing.T) {
 		open := f.feed("old", onA, "open-")
 		f.awaitEqual(flinkInput, flinkOutput)
 		f.link.Set(proxy.Reset)
+		cut := time.Now()
 		commitLost := f.commit("old", f.a, open)
 		allLost := f.commit("old", f.a, f.feed("old", onA, "lost-"))
 		idle := f.do("checkpoint", "old")
-		f.crash()
+		require.Less(f.t, f.crash(), cut)
 
 		// A checkpoint without output has no commit to repeat, so only its time shows that it is unsafe.
 		require.NoError(f.t, f.restore("idle", idle))
@@ -141,24 +149,43 @@ func TestFlinkRefusesCheckpointWhoseOutputWasLost(t *testing.T) {
 	})
 }
 
-// The source is killed under steady input, and the operator follows docs/how-to/failover.md.
+// This is the advice in docs/how-to/failover.md.
+func TestFlinkStartsFromCheckpointBeforeSafeTime(t *testing.T) {
+	runFlinkCopy(t, func(f *flinkCopy) {
+		safe := f.crashUnderLoad()
+		checkpoints := slices.DeleteFunc(f.retained("old"), func(c retainedCheckpoint) bool { return !c.completed.Before(safe) })
+		require.NotEmpty(f.t, checkpoints)
+		f.requireNoLoss(f.stepBack(checkpoints[:1]))
+	})
+}
+
+// Every checkpoint of this job has output, so the first one that starts is safe, whatever its time.
 func TestFlinkStepsBackToCheckpointThatStarts(t *testing.T) {
 	runFlinkCopy(t, func(f *flinkCopy) {
-		require.NoError(f.t, f.startCopy("old", f.source.Bootstrap(), "interval=500ms"))
-		stopInput := f.streamInput()
-		f.awaitProgress(flinkOutput)
-		testkit.Eventually(f.t, func() bool { return len(f.retained("old")) >= 8 }, "Flink has taken checkpoints")
-		f.awaitPoint("dr", time.Now(), flinkOutput)
-		f.crash()
-		stopInput()
-
-		job := f.stepBack(f.retained("old"))
-		input, output := f.finish(job)
-		distinct := slices.Compact(slices.Sorted(slices.Values(output)))
-		f.t.Logf("%d results are repeated", len(output)-len(distinct))
-		// The output can also have results whose input was lost.
-		f.requireSameResults(flinkOutput, input, slices.DeleteFunc(distinct, func(v string) bool { return !slices.Contains(input, v) }))
+		f.crashUnderLoad()
+		f.requireNoLoss(f.stepBack(f.retained("old")))
 	})
+}
+
+// crashUnderLoad runs the job "old" with steady input and frequent checkpoints, and then calls crash.
+func (f *flinkCopy) crashUnderLoad() time.Time {
+	require.NoError(f.t, f.startCopy("old", f.source.Bootstrap(), "interval=500ms"))
+	defer f.streamInput()()
+	f.awaitProgress(flinkOutput)
+	// The safe time has a margin of some seconds, and a checkpoint with output must precede it.
+	testkit.Eventually(f.t, func() bool { return len(f.retained("old")) >= 24 }, "Flink has taken checkpoints")
+	f.awaitPoint("dr", time.Now(), flinkOutput)
+	f.runFor(rand.N(time.Second))
+	return f.crash()
+}
+
+// requireNoLoss requires a result for all input on the destination. Results may be repeated, or stem from lost input.
+func (f *flinkCopy) requireNoLoss(job string) {
+	input, output := f.finish(job)
+	distinct := slices.Compact(slices.Sorted(slices.Values(output)))
+	f.t.Logf("%d results are repeated", len(output)-len(distinct))
+	missing := slices.DeleteFunc(input, func(v string) bool { return slices.Contains(distinct, v) })
+	require.Empty(f.t, missing, "this input has no result")
 }
 
 // streamInput writes distinct values to the source until stop is called. It ignores errors, because the source dies.
