@@ -131,7 +131,7 @@ func TestRunningClientsSwitchToKagami(t *testing.T) {
 	for _, row := range rows {
 		page += row.finish(w)
 	}
-	require.NoError(t, os.WriteFile(clientsPage, []byte(page), 0o644))
+	require.NoError(t, os.WriteFile(clientsPage, []byte(page+enginesSection), 0o644))
 }
 
 // start creates the client's topics on the source, starts its roles and returns the topics.

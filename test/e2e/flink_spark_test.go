@@ -19,6 +19,24 @@ import (
 	"kagami/test/testkit"
 )
 
+// enginesSection ends docs/reference/clients.md, which make client-switch rewrites.
+const enginesSection = `
+## Flink and Spark
+
+The tests of ` + "`make flink-spark`" + ` move jobs from Apache Kafka to three Kagami nodes, and require these results. They use Flink 2.2.1 with
+Kafka connector 5.0.0, and Spark 3.5.10. The exactly-once job has three sink tasks. It runs on Kafka 4.4 and 3.9, and on 4.4 also with
+the transaction naming strategy POOLING. The [failover runbook](../how-to/failover.md#flink-and-spark) has the steps.
+
+| Job | Restored from | Result |
+| --- | --- | --- |
+| Flink source | A checkpoint beyond the copy, before or after the producers start | Reads each new record once |
+| Spark with ` + "`failOnDataLoss=true`" + `, with and without ` + "`maxOffsetsPerTrigger`" + ` | The same | Reads each new record once |
+| Flink, exactly-once | A savepoint, after a switchover | Starts, and is exact |
+| Flink, exactly-once | The last checkpoint before the time that the failover prints | Starts, and has a result for all input that was copied. Results can be repeated. |
+| Flink, exactly-once | A checkpoint whose output is not in the copy | Fails with ` + "`InvalidPidMappingException`" + `. An earlier one starts. |
+| Flink, exactly-once | A later checkpoint without any output | Starts, although earlier output is missing |
+`
+
 // engineRun is an Apache Kafka source, three Kagami nodes with default timers, and Flink or Spark.
 type engineRun struct {
 	*disaster
