@@ -22,7 +22,7 @@ func TestJudge(t *testing.T) {
 		"first batch not read yet":           {[]Witness{{Trace: later, Stopped: true, AtPoint: true, Unread: true}}, Undecided},
 		"earlier transactions in the epoch":  {[]Witness{atPoint(single), atPoint(later)}, MaybeLater},
 		"the same with nothing lost":         {[]Witness{complete(single), complete(later)}, Confirmed},
-		"a later abort may be unread":        {[]Witness{complete(later), unread}, Undecided},
+		"a later abort may be unread":        {[]Witness{complete(later), {Stopped: true, Complete: true, Unread: true}}, Undecided},
 		"version 2 without its first batch":  {[]Witness{atPoint(Trace{Runs: 1, Committed: true, Bumped: true, EndedAt: 1})}, Confirmed},
 		"open in a running mirror":           {[]Witness{complete(single), {Trace: Trace{Runs: 1}}}, Uncommitted},
 		"fenced, on a slow clock":            {[]Witness{complete(single), complete(Trace{Runs: 1, Bumped: true, EndedAt: 1})}, Uncommitted},
