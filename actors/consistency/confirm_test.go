@@ -11,16 +11,16 @@ import (
 )
 
 func TestCommitIsRefusedIfAnotherSourceMayHaveLostTheSameProducerID(t *testing.T) {
-	holder := partition.WitnessReport{Transactional: true, Witness: cut.Witness{Stopped: true, AtPoint: true, Trace: cut.Trace{Runs: 1, FromStart: true, Committed: true}}}
+	holder := partition.WitnessReport{Witness: cut.Witness{Transactional: true, Stopped: true, AtPoint: true, Trace: cut.Trace{Runs: 1, FromStart: true, Committed: true}}}
 	for name, row := range map[string]struct {
 		other     partition.WitnessReport
 		producer  int64
 		confirmed bool
 	}{
-		"may have lost transactions": {partition.WitnessReport{Transactional: true}, 5, false},
-		"is not read to its start":   {partition.WitnessReport{Transactional: true, Witness: cut.Witness{Unread: true}}, 5, false},
-		"has other producer IDs":     {partition.WitnessReport{Transactional: true}, uniqueProducerIDs, true},
-		"has lost nothing":           {partition.WitnessReport{Transactional: true, Witness: cut.Witness{Complete: true}}, 5, true},
+		"may have lost transactions": {partition.WitnessReport{Witness: cut.Witness{Transactional: true}}, 5, false},
+		"is not read to its start":   {partition.WitnessReport{Witness: cut.Witness{Transactional: true, Unread: true}}, 5, false},
+		"has other producer IDs":     {partition.WitnessReport{Witness: cut.Witness{Transactional: true}}, uniqueProducerIDs, true},
+		"has lost nothing":           {partition.WitnessReport{Witness: cut.Witness{Transactional: true, Complete: true}}, 5, true},
 		"has no transactions":        {partition.WitnessReport{}, 5, true},
 	} {
 		for _, other := range []string{"a", "z"} {
