@@ -139,6 +139,7 @@ func settle() { time.Sleep(8 * time.Second) }
 
 func TestSourceCommitIsConfirmedAfterSwitchover(t *testing.T) {
 	forTxnVersions(t, func(t *testing.T, version int) {
+		t.Helper()
 		p := nodetest.StartPair(t)
 		producer := func(id string) sourceProducer { return newSourceProducer(t, p.Src.Kafka(), id, version) }
 		savepoint := producer("sink-0-1").commit("t", "c")
@@ -197,6 +198,7 @@ func TestSourceCommitIsConfirmedOnlyIfTheFailoverKeptIt(t *testing.T) {
 	for _, latest := range []bool{false, true} {
 		t.Run(fmt.Sprint("latest ", latest), func(t *testing.T) {
 			forTxnVersions(t, func(t *testing.T, version int) {
+				t.Helper()
 				p := nodetest.StartPair(t)
 				confirmed, refused := loseTail(t, p.Src.Kafka(), p.Mirrors, version)
 				end := time.Now()
@@ -222,6 +224,7 @@ func TestRetriedCommitNeedsTheEndOfTheSource(t *testing.T) {
 	for _, sourceLost := range []bool{false, true} {
 		t.Run(fmt.Sprint("source lost ", sourceLost), func(t *testing.T) {
 			forTxnVersions(t, func(t *testing.T, version int) {
+				t.Helper()
 				p := nodetest.StartPair(t)
 				producer := newSourceProducer(t, p.Src.Kafka(), "app", version)
 				producer.commit("t")

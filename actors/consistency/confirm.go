@@ -115,7 +115,7 @@ func (m *Manager) gatherWitnesses(ctx context.Context, image *metadata.Image, so
 			tp := messages.TopicPartition{Topic: t.Name, Partition: index}
 			r := reports[tp] // a partition that does not respond covers nothing
 			if isStopped(t) && !r.Stopped {
-				return nil, errors.Join(append(errs, fmt.Errorf("partition %s has no leader or has not finished its stop", tp))...)
+				return nil, errors.Join(errors.Join(errs...), fmt.Errorf("partition %s has no leader or has not finished its stop", tp))
 			}
 			// A topic that has left earlier is not expected to have the source's records. Retiring the topics of the last
 			// stop does not undo their loss.
