@@ -22,7 +22,7 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	}
 	stop := messages.StopMirrorTopics{
 		Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns, AtMillis: s.clock.Now().UnixMilli(),
-		Retire: req.Retire, Consistent: req.Consistent, OffsetJump: req.OffsetJump,
+		Retire: req.Retire, Consistent: req.Consistent, OffsetJump: req.OffsetJump, Switchover: req.Switchover,
 	}
 	before := s.image()
 	var offsets map[string]messages.OffsetSync

@@ -50,7 +50,7 @@ func (c *Client) StartMirrorTopics(ctx context.Context, mirror string, topics []
 // that were not mirrored by then are not copied. The patterns are moved from mirror.topics.include
 // to mirror.topics.exclude.
 func (c *Client) StopMirrorTopics(ctx context.Context, mirror string, topics []string, patterns ...string) (TopicResults, error) {
-	return c.stop(ctx, wire.NewPtrStopMirrorTopicsRequest(), mirror, topics, patterns)
+	return c.StopMirrorTopicsWith(ctx, mirror, topics, StopOptions{Patterns: patterns})
 }
 
 // StopMirrorTopicsAtConsistentPoint is like [Client.StopMirrorTopics], but topics that have a consistent
@@ -70,13 +70,25 @@ type StopOptions struct {
 	// OffsetJump makes new records continue beyond the offsets that the source may have used. The mirror
 	// config mirror.offset.jump.topics says which topics are exempt.
 	OffsetJump bool
+	// Retire makes the request that of [Client.RetireMirrorTopics].
+	Retire bool
+	// Switchover marks a step of a switchover. With Retire, it declares that the source has nothing that the stopped
+	// topics lack, so that the source's producers can repeat their last commit here.
+	Switchover bool
 }
 
 // StopMirrorTopicsWith is like [Client.StopMirrorTopics], with Kagami's extensions.
 func (c *Client) StopMirrorTopicsWith(ctx context.Context, mirror string, topics []string, opts StopOptions) (TopicResults, error) {
 	req := wire.NewPtrStopMirrorTopicsRequest()
 	req.Consistent, req.LatestOffsets, req.OffsetJump = opts.Consistent, opts.LatestOffsets, opts.OffsetJump
-	return c.stop(ctx, req, mirror, topics, opts.Patterns)
+	req.Retire, req.Switchover = opts.Retire, opts.Switchover
+	req.MirrorName, req.Patterns = mirror, opts.Patterns
+	for _, topic := range topics {
+		d := wire.NewStopMirrorTopicsRequestTopicData()
+		d.TopicName = topic
+		req.Topics = append(req.Topics, d)
+	}
+	return c.changeTopicStates(ctx, topicGoal{mirror, messages.DesiredStopped, nil}, req)
 }
 
 // RetireMirrorTopics declares that topics are no longer expected to follow the source, so that they do
@@ -84,19 +96,7 @@ func (c *Client) StopMirrorTopicsWith(ctx context.Context, mirror string, topics
 // yet stopped. Source topics outside the mirror are retired through patterns, which become part of
 // mirror.topics.exclude.
 func (c *Client) RetireMirrorTopics(ctx context.Context, mirror string, topics []string, patterns ...string) (TopicResults, error) {
-	req := wire.NewPtrStopMirrorTopicsRequest()
-	req.Retire = true
-	return c.stop(ctx, req, mirror, topics, patterns)
-}
-
-func (c *Client) stop(ctx context.Context, req *wire.StopMirrorTopicsRequest, mirror string, topics, patterns []string) (TopicResults, error) {
-	req.MirrorName, req.Patterns = mirror, patterns
-	for _, topic := range topics {
-		d := wire.NewStopMirrorTopicsRequestTopicData()
-		d.TopicName = topic
-		req.Topics = append(req.Topics, d)
-	}
-	return c.changeTopicStates(ctx, topicGoal{mirror, messages.DesiredStopped, nil}, req)
+	return c.StopMirrorTopicsWith(ctx, mirror, topics, StopOptions{Patterns: patterns, Retire: true})
 }
 
 // PauseMirrorTopics suspends fetching for topics, which stay read-only. A topic that is already

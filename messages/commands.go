@@ -166,6 +166,8 @@ type StopMirrorTopics struct {
 	Consistent bool `json:",omitempty"`
 	// OffsetJump gives an offset jump to the topics that are not exempt.
 	OffsetJump bool `json:",omitempty"`
+	// Switchover marks a step of a switchover. With Retire, the source has nothing that the stopped topics lack.
+	Switchover bool `json:",omitempty"`
 }
 
 // PauseMirrorTopics suspends mirroring of topics. They stay read-only.

@@ -10,7 +10,15 @@ type TopicStop struct {
 	Consistent bool
 	// OffsetJump means that each partition gets an [OffsetJump].
 	OffsetJump bool
+	// Switchover means that a switchover has made the stop, and Lossless that one has afterwards found nothing
+	// on the source that the topic lacks.
+	Switchover, Lossless bool
+	// Partitions is how many partitions the topic had, or 0 if that is unknown.
+	Partitions int32
 }
+
+// Covers reports whether the partition was stopped. One that was added later has never been mirrored.
+func (s TopicStop) Covers(partition int32) bool { return s.Partitions == 0 || partition < s.Partitions }
 
 // SourceOutage describes a source that cannot be read. It is stored until the source is back, so that
 // it appears in the audit trail and outlasts a change of the coordinator.
@@ -33,23 +41,10 @@ const (
 // Down reports whether there is an outage. The zero value means that there is none.
 func (o SourceOutage) Down() bool { return o != SourceOutage{} }
 
-// KnownRisks holds the risks that the last complete run of a mirror's checks has found. It is immutable.
-type KnownRisks struct{ Items []KnownRisk }
-
-// KnownRisk has the fields of a protection.Finding that are stored.
-type KnownRisk struct {
-	Kind, Text, GenericText string
-	Topics, Groups          []string // sorted
-}
-
-// List returns nil if k is nil.
-func (k *KnownRisks) List() []KnownRisk {
-	if k == nil {
-		return nil
-	}
-	return k.Items
-}
-
 // ClockSkewMillisMax is how far the clocks of the source's brokers may be behind this cluster's, where the timestamp of
 // a transaction marker is compared with a local time.
 const ClockSkewMillisMax = 5000
+
+// KagamiProducerIDMin is where the producer IDs of Kagami clusters begin. Each starts at a random one above it, whereas
+// all Apache Kafka clusters count from 0.
+const KagamiProducerIDMin = 1 << 32

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -243,6 +244,86 @@ func TestRetriedCommitNeedsTheEndOfTheSource(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A producer's retry can arrive as soon as the topics are writable, which is before the switchover has checked for loss.
+func TestRetriedCommitWaitsForTheEndOfTheSwitchover(t *testing.T) {
+	for _, completes := range []bool{true, false} {
+		t.Run(fmt.Sprint("completes ", completes), func(t *testing.T) {
+			virtual.Run(t, func(t *testing.T) {
+				p := nodetest.StartPair(t)
+				producer := newSourceProducer(t, p.Src.Kafka(), "app", 1)
+				producer.commit("t")
+				last := producer.commit("t")
+				settle()
+				step := func(retire bool) error {
+					results, err := p.Mirrors.StopMirrorTopicsWith(t.Context(), "m", []string{"t", "c"}, client.StopOptions{Switchover: true, Retire: retire})
+					return errors.Join(err, results.Err())
+				}
+				require.NoError(t, step(false))
+				if !completes {
+					require.ErrorIs(t, last.endTxn(t, p.DstClient, true), kerr.InvalidProducerIDMapping)
+					return
+				}
+				retired := make(chan error, 1)
+				time.AfterFunc(15*time.Second, func() { retired <- step(true) })
+				require.NoError(t, last.endTxn(t, p.DstClient, true))
+				require.NoError(t, <-retired)
+			})
+		})
+	}
+}
+
+func TestRetiringTopicsConfirmsNoLostCommit(t *testing.T) {
+	for _, latest := range []bool{false, true} {
+		t.Run(fmt.Sprint("latest ", latest), func(t *testing.T) {
+			virtual.Run(t, func(t *testing.T) {
+				p := nodetest.StartPair(t)
+				confirmed, refused := loseTail(t, p.Src.Kafka(), p.Mirrors, 1)
+				nodetest.Stop(t, p.Src)
+				failOver(t, p.Mirrors, latest)
+				results, err := p.Mirrors.RetireMirrorTopics(t.Context(), "m", []string{"t", "c"})
+				require.NoError(t, errors.Join(err, results.Err()))
+				requireAnswers(t, p.Dst.Kafka(), confirmed, refused)
+			})
+		})
+	}
+}
+
+func TestPartitionAddedAfterFailoverIsAnOrdinaryOne(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p := nodetest.StartPair(t)
+		confirmed, refused := loseTail(t, p.Src.Kafka(), p.Mirrors, 1)
+		nodetest.Stop(t, p.Src)
+		failOver(t, p.Mirrors, true)
+		added, err := kadm.NewClient(p.DstClient).UpdatePartitions(t.Context(), 5, "t")
+		require.NoError(t, errors.Join(err, added.Error()))
+		record := &kgo.Record{Topic: "t", Partition: 4}
+		producer := testkit.Client(t, p.Dst.Kafka(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		require.NoError(t, producer.ProduceSync(t.Context(), record).FirstErr())
+		require.Zero(t, record.Offset)
+		requireAnswers(t, p.Dst.Kafka(), confirmed, refused)
+	})
+}
+
+// The second move loses nothing, but that says nothing about the transactions of the first source.
+func TestCommitFromBeforeTheSourcesOwnFailoverIsRefused(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p := nodetest.StartPair(t)
+		_, lost := loseTail(t, p.Src.Kafka(), p.Mirrors, 1)
+		nodetest.Stop(t, p.Src)
+		failOver(t, p.Mirrors, true)
+		own := newSourceProducer(t, p.Dst.Kafka(), "own", 1).commit("t", "c")
+
+		third := nodetest.Start(t, t.TempDir())
+		mirrors, _, _ := nodetest.Connect(t, third.Kafka())
+		nodetest.CreateMirror(t, mirrors, "m", map[string]*string{"bootstrap.servers": new(p.Dst.Kafka())})
+		nodetest.StartTopics(t, mirrors, p.Dst, "m", "t", "c")
+		settle()
+		_, err := failover.Switchover(t.Context(), mirrors, failover.SwitchoverOptions{Options: failover.Options{Topics: []string{".*"}}})
+		require.NoError(t, err)
+		requireAnswers(t, third.Kafka(), []committable{own}, lost)
+	})
 }
 
 func TestSourceCommitNeedsWriteOnTheTransactionalID(t *testing.T) {

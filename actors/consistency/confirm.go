@@ -26,12 +26,11 @@ const readWitnesses bus.Method[partition.WitnessRequest, []partition.WitnessRepo
 const (
 	// confirmTimeout is below the default request timeouts of clients. Their retry continues the search.
 	confirmTimeout = 10 * time.Second
+	// lossCheckTimeout is for how long after its stop a switchover is expected to report that nothing was lost.
+	lossCheckTimeout = 30 * time.Second
 	// The search reads firstDepth batches of each partition, and depthFactor times as many for as long as it is undecided.
 	firstDepth  = 256
 	depthFactor = 4
-	// uniqueProducerIDs is where the producer IDs of Kagami clusters begin. Each has its own range, whereas all Apache
-	// Kafka clusters count from 0.
-	uniqueProducerIDs = 1 << 32
 )
 
 // ConfirmCommit reports whether the stopped mirror topics hold the last transaction of a source's producer as committed.
@@ -39,15 +38,19 @@ const (
 func (m *Manager) ConfirmCommit(ctx context.Context, end txns.End) (bool, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, confirmTimeout, messages.ErrTimedOut)
 	defer cancel()
-	image := m.config.Image()
-	sources := stoppedSources(image)
-	if len(sources) == 0 {
+	if m.config.Image().HasIssuedProducerID(end.Producer.ID) {
 		return false, nil
 	}
 	log := m.config.Log.Named("consistency").With(zap.String("transactional_id", end.TransactionalID()),
 		zap.Int64("producer_id", end.Producer.ID), zap.Int16("producer_epoch", end.Epoch))
-	q := partition.WitnessRequest{Producer: end.Producer, Mirrors: slices.Sorted(maps.Keys(sources)), Depth: firstDepth}
+	q := partition.WitnessRequest{Producer: end.Producer, Depth: firstDepth}
 	for {
+		image := m.config.Image()
+		sources := stoppedSources(image)
+		if len(sources) == 0 {
+			return false, nil
+		}
+		q.Mirrors = slices.Sorted(maps.Keys(sources))
 		bySource, err := m.gatherWitnesses(ctx, image, sources, q)
 		if errors.Is(err, messages.ErrCoordinatorLoading) && m.config.Clock.Sleep(ctx, retryDelay) == nil {
 			continue
@@ -83,6 +86,11 @@ func stoppedSources(image *metadata.Image) map[string]string {
 
 func isStopped(t *metadata.Topic) bool { return t.Desired == messages.DesiredStopped }
 
+// isSwitchingOver reports whether a switchover is still checking that the stop has lost nothing.
+func (m *Manager) isSwitchingOver(stop messages.TopicStop) bool {
+	return stop.Switchover && !stop.Retired && m.config.Clock.Now().Sub(time.UnixMilli(stop.At)) < lossCheckTimeout
+}
+
 // gatherWitnesses returns the reports of the mirrors' partitions, by source cluster. It fails unless all stopped
 // partitions respond.
 func (m *Manager) gatherWitnesses(ctx context.Context, image *metadata.Image, sources map[string]string, q partition.WitnessRequest) (map[string][]partition.WitnessReport, error) {
@@ -90,6 +98,9 @@ func (m *Manager) gatherWitnesses(ctx context.Context, image *metadata.Image, so
 	leaders, lastStop := map[messages.NodeID]bool{}, map[string]int64{} // the latter by source
 	for _, mirror := range q.Mirrors {
 		for _, t := range image.TopicsOfMirror(mirror) {
+			if m.isSwitchingOver(t.Stop) {
+				return nil, fmt.Errorf("%w: the switchover of topic %s has not finished", messages.ErrCoordinatorLoading, t.Name)
+			}
 			topics = append(topics, t)
 			lastStop[sources[mirror]] = max(lastStop[sources[mirror]], t.Stop.At)
 			for _, p := range t.Partitions {
@@ -112,6 +123,9 @@ func (m *Manager) gatherWitnesses(ctx context.Context, image *metadata.Image, so
 	bySource := map[string][]partition.WitnessReport{}
 	for _, t := range topics {
 		for index := range int32(len(t.Partitions)) {
+			if !t.Stop.Covers(index) {
+				break
+			}
 			tp := messages.TopicPartition{Topic: t.Name, Partition: index}
 			r := reports[tp] // a partition that does not respond covers nothing
 			if isStopped(t) && !r.Stopped {
@@ -142,7 +156,7 @@ func judgeSources(bySource map[string][]partition.WitnessReport, p txns.Producer
 		if v != cut.Confirmed && v != cut.Undecided && v != cut.NotCopied {
 			return v, v.String()
 		}
-		if v != cut.Confirmed && lossy && p.ID < uniqueProducerIDs {
+		if v != cut.Confirmed && lossy && p.ID < messages.KagamiProducerIDMin {
 			rivals++
 		}
 		if v != cut.NotCopied && verdict != cut.Confirmed {

@@ -397,13 +397,17 @@ func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]mes
 		jumps := p.img.Mirror(c.Mirror).JumpRules()
 		for topic := range changed {
 			t := p.img.Topic(topic)
-			stops[topic] = messages.TopicStop{At: c.AtMillis, Consistent: c.Consistent, OffsetJump: c.OffsetJump && jumps.Applies(topic, len(t.Partitions), t.Configs)}
+			stops[topic] = messages.TopicStop{
+				At: c.AtMillis, Consistent: c.Consistent, Switchover: c.Switchover, Partitions: int32(len(t.Partitions)),
+				OffsetJump: c.OffsetJump && jumps.Applies(topic, len(t.Partitions), t.Configs),
+			}
 		}
 	}
 	for _, requested := range c.Topics {
 		if t, err := p.findMirrorTopic(c.Mirror, requested); err == nil && c.Retire {
 			stop := cmp.Or(stops[t.Name], t.Stop)
 			stop.Retired = true
+			stop.Lossless = stop.Lossless || c.Switchover
 			stops[t.Name] = stop
 		}
 	}

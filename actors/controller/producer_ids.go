@@ -31,14 +31,11 @@ func (p *plan) allocateProducerIDs(c messages.AllocateProducerIDs) error {
 	return nil
 }
 
-// producerIDMin is above the ids of a Kafka cluster, which counts from 0.
-const producerIDMin = 1 << 32
-
-// firstProducerID picks a random id from producerIDMin to below 2^53. The source's producers are remembered
+// firstProducerID picks a random id from messages.KagamiProducerIDMin to below 2^53. The source's producers are remembered
 // across a failover, so a new producer with one of their ids could have its first batches mistaken for retries.
 // The 48 random bits also keep the ids of two Kagami clusters apart.
 func (p *plan) firstProducerID() int64 {
 	id := p.env.newID()
 	random48 := int64(binary.BigEndian.Uint64(id[:8]) >> 16)
-	return producerIDMin + random48<<4
+	return messages.KagamiProducerIDMin + random48<<4
 }

@@ -246,12 +246,12 @@ func TestProducerIDsComeFromRandomRange(t *testing.T) {
 	a := w.mustRun(messages.AllocateProducerIDs{Count: 5}).Items[0]
 	b := w.mustRun(messages.AllocateProducerIDs{}).Items[0]
 	first := a.FirstProducerID
-	if first != producerIDMin || a.Count != 5 || b.FirstProducerID != first+5 || b.Count != 1000 || w.img.NextProducerID() != first+1005 {
+	if first != messages.KagamiProducerIDMin || a.Count != 5 || b.FirstProducerID != first+5 || b.Count != 1000 || w.img.NextProducerID() != first+1005 {
 		t.Fatalf("%+v %+v", a, b)
 	}
 	other := newFixture(t)
 	other.env.newID = func() messages.TopicID { return messages.TopicID{255, 255, 255, 255, 255, 255, 255} }
-	if c := other.mustRun(messages.AllocateProducerIDs{Count: 5}).Items[0]; c.FirstProducerID != producerIDMin+1<<52-16 {
+	if c := other.mustRun(messages.AllocateProducerIDs{Count: 5}).Items[0]; c.FirstProducerID != messages.KagamiProducerIDMin+1<<52-16 {
 		t.Fatalf("%+v", c)
 	}
 }

@@ -14,7 +14,7 @@ import (
 // a start, because the log then continues as the previous stop and the clients have left it.
 func (w worker) wantsJump() bool {
 	t := w.manager.image.Load().Topic(w.tp.Topic)
-	return t != nil && t.Stop.OffsetJump && w.lag.Snapshot().Progress.StoppedAt == 0
+	return t != nil && t.Stop.OffsetJump && t.Stop.Covers(w.tp.Partition) && w.lag.Snapshot().Progress.StoppedAt == 0
 }
 
 // appendJumpAndReset appends the offset jump and MIRROR_PID_RESET, as far as they are needed. The marker always

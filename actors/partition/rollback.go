@@ -46,7 +46,7 @@ type rollback struct {
 // mirror's coordinator.
 func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 	t := w.manager.image.Load().Topic(w.tp.Topic)
-	if t == nil {
+	if t == nil || !t.Stop.Covers(w.tp.Partition) {
 		return nil, nil
 	}
 	stop := t.Stop

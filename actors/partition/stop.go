@@ -79,11 +79,7 @@ func pidResetEpoch(log persistence.Log, sealed int64) (int32, error) {
 		return messages.NoEpoch, err
 	}
 	h, err := batch.ParseHeader(b)
-	if err != nil || !h.IsControl() || h.BaseOffset < sealed {
-		return messages.NoEpoch, err
-	}
-	control, err := batch.ParseControl(b)
-	if err != nil || control.Type != batch.ControlMirrorPIDReset {
+	if err != nil || h.BaseOffset < sealed || !isPIDReset(h, b) {
 		return messages.NoEpoch, err
 	}
 	return h.LeaderEpoch, nil

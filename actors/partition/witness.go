@@ -29,8 +29,6 @@ const (
 	// has about stepBatches batches.
 	stepBatches    = 256
 	stepOffsetsMax = 1 << 18
-	// switchoverCoverMillis is how long before its stop a switchover may last have seen a partition confirmed as complete.
-	switchoverCoverMillis = 10_000
 )
 
 // WitnessRequest asks a node what the partitions that it leads hold of a producer's transactions.
@@ -53,6 +51,9 @@ type history struct {
 	from      int64 // the batches from this offset on have been read
 	step      int64 // in offsets
 	batches   int
+	// ended means that the search has reached a copied MIRROR_PID_RESET. What precedes it was written on the source's
+	// own source, and this stop does not know what that failover has lost.
+	ended bool
 }
 
 // Witnesses reports on the partitions that this node leads. It omits those whose stop has not finished. The error wraps
@@ -76,7 +77,7 @@ func (m *Manager) Witnesses(ctx context.Context, q WitnessRequest) (reports []Wi
 	for _, h := range handles {
 		t := image.Topic(h.TopicPartition.Topic)
 		switch {
-		case t == nil:
+		case t == nil || !t.Stop.Covers(h.TopicPartition.Partition):
 		case t.Desired != messages.DesiredStopped:
 			reports = append(reports, h.witnessWhileMirroring(q.Producer))
 		case h.Status().State == messages.StateStopped:
@@ -108,10 +109,9 @@ type search struct {
 
 func (s search) witness(h *Handle, t *metadata.Topic) (WitnessReport, error) {
 	p, log := h.lag.Snapshot().Progress, h.replica.Log()
-	switchedOver := t.Stop.Retired && !t.Stop.Consistent && p.Lag() == 0 && p.CoveredAt >= t.Stop.At-switchoverCoverMillis
 	r := WitnessReport{TopicPartition: h.TopicPartition, Witness: cut.Witness{
 		Stopped: true, Transactional: p.PointAt != 0, AtPoint: p.PointAt > 0, CoveredAt: p.CoveredAt,
-		Complete: t.Stop.At > 0 && (switchedOver || p.PointAt >= t.Stop.At),
+		Complete: t.Stop.Lossless || t.Stop.At > 0 && p.PointAt >= t.Stop.At,
 	}}
 	if h.history == nil || h.history.stoppedAt != t.Stop.At {
 		fresh := &history{stoppedAt: t.Stop.At, from: min(p.End, log.End()), step: stepBatches}
@@ -121,7 +121,7 @@ func (s search) witness(h *Handle, t *metadata.Topic) (WitnessReport, error) {
 		h.history = fresh
 	}
 	for {
-		r.Unread = h.history.from > log.LogStart() && h.history.batches < searchBatchesMax && h.history.Size() < s.sizeMax
+		r.Unread = !h.history.ended && h.history.from > log.LogStart() && h.history.batches < searchBatchesMax && h.history.Size() < s.sizeMax
 		if !r.Unread || h.history.batches >= s.Depth {
 			break
 		}
@@ -160,6 +160,8 @@ func (h *history) readStep(log persistence.Log) error {
 		from, batches = min(from, header.BaseOffset), batches+1
 		if e, ok := cut.EntryOf(header, control); ok {
 			entries = append(entries, e)
+		} else if isPIDReset(header, control) {
+			entries, h.ended = nil, true
 		}
 		return nil
 	})
@@ -176,6 +178,14 @@ func (h *history) readStep(log persistence.Log) error {
 		h.step = max(h.step/2, stepBatches)
 	}
 	return nil
+}
+
+func isPIDReset(h batch.Header, raw []byte) bool {
+	if !h.IsControl() {
+		return false
+	}
+	control, err := batch.ParseControl(raw)
+	return err == nil && control.Type == batch.ControlMirrorPIDReset
 }
 
 // visitRange is like visitHeaders, for all batches of the offsets [from, to).

@@ -107,7 +107,7 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 			return nil, errors.Join(err, s.liftFence(ctx))
 		}
 	}
-	results, err := s.requestStop(ctx, m, client.StopOptions{})
+	results, err := s.requestStop(ctx, m, client.StopOptions{Switchover: true})
 	switch {
 	case isPermanent(err):
 		// The request may have stopped some topics, which must stay fenced on the source. Clear the
@@ -288,9 +288,9 @@ func (s *switchover) finish(ctx context.Context, m client.MirrorStatus, idle sou
 	return nil
 }
 
-// retire records that the topics have moved, so that they no longer count against the mirror's protection.
+// retire records that the topics have moved without loss, so that they no longer count against the mirror's protection.
 func (s *switchover) retire(ctx context.Context, m client.MirrorStatus) error {
-	results, err := s.dst.RetireMirrorTopics(ctx, m.Name, topicNames(m))
+	results, err := s.dst.StopMirrorTopicsWith(ctx, m.Name, topicNames(m), client.StopOptions{Retire: true, Switchover: true})
 	if err = errors.Join(err, results.Err()); err != nil {
 		return fmt.Errorf("the topics are writable, but are not recorded as moved; repeat the command: %w", err)
 	}

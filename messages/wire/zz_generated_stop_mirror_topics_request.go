@@ -30,6 +30,8 @@ type StopMirrorTopicsRequest struct {
 	Consistent bool `json:"consistent"`
 	// New records continue beyond the offsets that the source may have used, except in the topics that are exempt. Tag 2312.
 	OffsetJump bool `json:"offsetJump"`
+	// The request is a step of a switchover. With Retire, the source has nothing that the stopped topics lack. Tag 2313.
+	Switchover bool `json:"switchover"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -44,6 +46,7 @@ func (m *StopMirrorTopicsRequest) Default() {
 	m.LatestOffsets = false
 	m.Consistent = false
 	m.OffsetJump = false
+	m.Switchover = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -89,6 +92,10 @@ func (m *StopMirrorTopicsRequest) append(dst []byte, v int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.OffsetJump)
 		t.end(2312)
 	}
+	if m.Switchover {
+		t.buf = kbin.AppendBool(t.buf, m.Switchover)
+		t.end(2313)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -128,6 +135,9 @@ func (m *StopMirrorTopicsRequest) read(r *reader, v int16) {
 			it.done(r)
 		case 2312:
 			m.OffsetJump = t.bool()
+			it.done(r)
+		case 2313:
+			m.Switchover = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -24,6 +24,12 @@ type TopicStopRecord struct {
 	Consistent bool `json:"consistent"`
 	// Each partition gets an offset jump. Tag 0.
 	OffsetJump bool `json:"offsetJump"`
+	// A switchover has made the stop. Tag 1.
+	Switchover bool `json:"switchover"`
+	// A switchover has found nothing on the source that the stopped topic lacks. Tag 2.
+	Lossless bool `json:"lossless"`
+	// How many partitions the topic had; 0 if unknown. Tag 3.
+	Partitions int32 `json:"partitions"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -36,6 +42,9 @@ func (m *TopicStopRecord) Default() {
 	m.Retired = false
 	m.Consistent = false
 	m.OffsetJump = false
+	m.Switchover = false
+	m.Lossless = false
+	m.Partitions = 0
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -64,6 +73,18 @@ func (m *TopicStopRecord) append(dst []byte, _ int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.OffsetJump)
 		t.end(0)
 	}
+	if m.Switchover {
+		t.buf = kbin.AppendBool(t.buf, m.Switchover)
+		t.end(1)
+	}
+	if m.Lossless {
+		t.buf = kbin.AppendBool(t.buf, m.Lossless)
+		t.end(2)
+	}
+	if m.Partitions != 0 {
+		t.buf = kbin.AppendInt32(t.buf, m.Partitions)
+		t.end(3)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -80,6 +101,15 @@ func (m *TopicStopRecord) read(r *reader, _ int16) {
 		switch it.tag {
 		case 0:
 			m.OffsetJump = t.bool()
+			it.done(r)
+		case 1:
+			m.Switchover = t.bool()
+			it.done(r)
+		case 2:
+			m.Lossless = t.bool()
+			it.done(r)
+		case 3:
+			m.Partitions = t.int32()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -190,6 +190,12 @@ func (i *Image) FeatureLevel(f messages.Feature) int16 {
 // NextProducerID returns the first unallocated producer ID.
 func (i *Image) NextProducerID() int64 { return i.nextProducerID }
 
+// HasIssuedProducerID reports whether id is among the last 2^32 producer IDs that this cluster has allocated, or would be
+// if it had allocated that many. Another cluster's range is that close with a probability of one in a million.
+func (i *Image) HasIssuedProducerID(id int64) bool {
+	return id < i.nextProducerID && id >= max(messages.KagamiProducerIDMin, i.nextProducerID-1<<32)
+}
+
 // Topic returns the topic of that name, or nil if there is none.
 func (i *Image) Topic(name string) *Topic { return i.topics[name] }
 

@@ -100,7 +100,10 @@ func (b *builder) setConfigSync(r *wire.TopicConfigSyncRecord) error {
 
 // TopicStopRecord returns the record that replaces a topic's [Topic.Stop].
 func TopicStopRecord(topic messages.TopicID, s messages.TopicStop) *wire.TopicStopRecord {
-	return &wire.TopicStopRecord{TopicID: topic, AtMs: s.At, Retired: s.Retired, Consistent: s.Consistent, OffsetJump: s.OffsetJump}
+	return &wire.TopicStopRecord{
+		TopicID: topic, AtMs: s.At, Retired: s.Retired, Consistent: s.Consistent, OffsetJump: s.OffsetJump,
+		Switchover: s.Switchover, Lossless: s.Lossless, Partitions: s.Partitions,
+	}
 }
 
 func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
@@ -108,7 +111,10 @@ func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
 	if err != nil {
 		return fmt.Errorf("topic stop: %w", err)
 	}
-	t.Stop = messages.TopicStop{At: r.AtMs, Retired: r.Retired, Consistent: r.Consistent, OffsetJump: r.OffsetJump}
+	t.Stop = messages.TopicStop{
+		At: r.AtMs, Retired: r.Retired, Consistent: r.Consistent, OffsetJump: r.OffsetJump,
+		Switchover: r.Switchover, Lossless: r.Lossless, Partitions: r.Partitions,
+	}
 	return nil
 }
 
