@@ -76,3 +76,27 @@ func (s *Source) TransactionTimeouts(ctx context.Context, ids []string) (map[str
 	}
 	return millis, nil
 }
+
+// DeniesCommit reports whether the source says that the last transaction of a producer ID and epoch is open or aborted.
+// It says nothing once the transactional ID has moved on, or without DESCRIBE on it.
+func (s *Source) DeniesCommit(ctx context.Context, transactionalID string, producerID int64, epoch int16) (bool, error) {
+	req := kmsg.NewPtrDescribeTransactionsRequest()
+	req.TransactionalIDs = []string{transactionalID}
+	resp, err := req.RequestWith(ctx, s)
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(resp.TransactionStates, func(t kmsg.DescribeTransactionsResponseTransactionState) bool {
+		if t.ErrorCode != 0 || t.ProducerID != producerID {
+			return false
+		}
+		switch t.State {
+		case "Ongoing":
+			return t.ProducerEpoch == epoch
+		case "PrepareAbort", "CompleteAbort", "PrepareEpochFence": // an abort can bump the epoch
+			return t.ProducerEpoch == epoch || t.ProducerEpoch-1 == epoch
+		default:
+			return false
+		}
+	}), nil
+}

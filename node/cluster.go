@@ -298,6 +298,7 @@ func (n *Node) mayBeController() bool {
 // single node needs neither.
 func (n *Node) connectBroker(cfg *broker.Config) error {
 	if n.journal == nil {
+		cfg.Live = func(id messages.NodeID) bool { return id == n.cfg.NodeID } // after a rebuild, the lost nodes are still registered
 		return nil
 	}
 	elector := placement.Elector{

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
+	"kagami/client/failover"
 	"kagami/messages"
 	"kagami/test/kafka"
 	"kagami/test/nodetest"
@@ -39,4 +40,30 @@ func TestKafkaCommitIsConfirmedOnThreeNodes(t *testing.T) {
 			requireAnswers(t, strings.Join(c.Addrs(), ","), confirmed, refused)
 		})
 	}
+}
+
+func TestCommitThatIsOpenOnKafkaIsRefusedOnThreeNodes(t *testing.T) {
+	t.Parallel()
+	source, c := kafka.Start(t, kafka.Options{}), nodetest.StartCluster(t)
+	cl := testkit.Client(t, source.Bootstrap())
+	testkit.CreateTopic(t, cl, "t", 1, 1)
+	testkit.CreateTopic(t, cl, "unmirrored", 1, 1)
+	dst, _, _ := c.Connect(3)
+	nodetest.CreateMirror(t, dst, "m", map[string]*string{"bootstrap.servers": new(source.Bootstrap())})
+	results, err := dst.StartMirrorTopics(t.Context(), "m", nil, client.StartOptions{IncludePatterns: []string{"t"}})
+	require.NoError(t, errors.Join(err, results.Err()))
+	var confirmed, refused []committable
+	for i := range 4 { // their coordinators are on different nodes
+		done, open := newSourceProducer(t, source.Bootstrap(), fmt.Sprint("done-", i), 1), newSourceProducer(t, source.Bootstrap(), fmt.Sprint("open-", i), 1)
+		done.commit("t")
+		open.commit("t")
+		confirmed, refused = append(confirmed, done.commit("t")), append(refused, open.write("unmirrored"))
+	}
+	testkit.Await(t, "the topic", func() error {
+		_, _, err := failover.Preview(t.Context(), dst, failover.Options{Topics: []string{"t"}})
+		return err
+	})
+	_, err = failover.Switchover(t.Context(), dst, failover.SwitchoverOptions{Options: failover.Options{Topics: []string{"t"}}})
+	require.NoError(t, err)
+	requireAnswers(t, strings.Join(c.Addrs(), ","), confirmed, refused)
 }

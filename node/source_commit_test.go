@@ -274,6 +274,30 @@ func TestRetriedCommitWaitsForTheEndOfTheSwitchover(t *testing.T) {
 	}
 }
 
+// With version 1, these requests look like a retry of the last transaction in the stopped topics.
+func TestCommitThatTheSourceHasNotMadeIsRefusedAfterSwitchover(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p := nodetest.StartPair(t)
+		nodetest.CreateTopic(t, p.SrcClient, "unmirrored", 1, 0, nil)
+		producer := func(id string) sourceProducer {
+			producer := newSourceProducer(t, p.Src.Kafka(), id, 1)
+			producer.commit("t")
+			producer.commit("t")
+			return producer
+		}
+		confirmed := []committable{producer("done").commit("t")}
+		refused := []committable{producer("open").write("unmirrored"), producer("aborted").abort("unmirrored")}
+		slow := newSourceProducer(t, p.Src.Kafka(), "timed-out", 1)
+		slow.cl = testkit.Client(t, p.Src.Kafka(), kgo.TransactionalID(slow.id), kgo.TransactionTimeout(3*time.Second), kgo.RecordPartitioner(kgo.ManualPartitioner()), txnVersion(1))
+		slow.commit("t")
+		refused = append(refused, slow.write("c"))
+		time.Sleep(20 * time.Second)
+		_, err := failover.Switchover(t.Context(), p.Mirrors, failover.SwitchoverOptions{Options: failover.Options{Topics: []string{"t"}}})
+		require.NoError(t, err)
+		requireAnswers(t, p.Dst.Kafka(), confirmed, refused)
+	})
+}
+
 func TestRetiringTopicsConfirmsNoLostCommit(t *testing.T) {
 	for _, latest := range []bool{false, true} {
 		t.Run(fmt.Sprint("latest ", latest), func(t *testing.T) {
@@ -295,13 +319,16 @@ func TestPartitionAddedAfterFailoverIsAnOrdinaryOne(t *testing.T) {
 		p := nodetest.StartPair(t)
 		confirmed, refused := loseTail(t, p.Src.Kafka(), p.Mirrors, 1)
 		nodetest.Stop(t, p.Src)
-		failOver(t, p.Mirrors, true)
+		before := failOver(t, p.Mirrors, true)
 		added, err := kadm.NewClient(p.DstClient).UpdatePartitions(t.Context(), 5, "t")
 		require.NoError(t, errors.Join(err, added.Error()))
 		record := &kgo.Record{Topic: "t", Partition: 4}
 		producer := testkit.Client(t, p.Dst.Kafka(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		require.NoError(t, producer.ProduceSync(t.Context(), record).FirstErr())
 		require.Zero(t, record.Offset)
+		after := failOver(t, p.Mirrors, true)
+		require.Equal(t, before.CheckpointsSafeBefore, after.CheckpointsSafeBefore)
+		require.Equal(t, before.WithoutJump, after.WithoutJump)
 		requireAnswers(t, p.Dst.Kafka(), confirmed, refused)
 	})
 }

@@ -60,6 +60,9 @@ func (m *Manager) ConfirmCommit(ctx context.Context, end txns.End) (bool, error)
 			return false, fmt.Errorf("%w: the search of the stopped mirror topics for the transaction has not finished", messages.ErrCoordinatorLoading)
 		}
 		verdict, reason := judgeSources(bySource, end.Producer)
+		if verdict == cut.Confirmed && m.isDeniedBySource(ctx, sources, bySource, end) {
+			verdict, reason = cut.Uncommitted, "the source reports it as open or aborted"
+		}
 		switch {
 		case verdict == cut.Confirmed:
 			log.Info("confirmed the repeated commit of a transaction of the source")
@@ -70,6 +73,29 @@ func (m *Manager) ConfirmCommit(ctx context.Context, end txns.End) (bool, error)
 		}
 		q.Depth *= depthFactor
 	}
+}
+
+// isDeniedBySource asks the source from which the producer's records were copied. With transaction version 1, the request
+// can mean a later transaction that has no records in the stopped topics, of which only the source knows.
+func (m *Manager) isDeniedBySource(ctx context.Context, sources map[string]string, bySource map[string][]partition.WitnessReport, end txns.End) bool {
+	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), sourceTimeout, messages.ErrTimedOut)
+	defer cancel()
+	for _, mirror := range slices.Sorted(maps.Keys(sources)) {
+		if !slices.ContainsFunc(bySource[sources[mirror]], func(r partition.WitnessReport) bool { return r.Runs > 0 && !r.Bumped }) {
+			continue
+		}
+		denied, _ := await(ctx, func() (bool, error) { // without a response, the copy decides
+			source, err := m.config.Mirrors.Client().Source(ctx, mirror)
+			if err != nil {
+				return false, err
+			}
+			return source.DeniesCommit(ctx, end.TransactionalID(), end.Producer.ID, end.Epoch)
+		})
+		if denied {
+			return true
+		}
+	}
+	return false
 }
 
 // stoppedSources returns, by mirror, the source clusters of which a topic has been stopped.

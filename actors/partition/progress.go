@@ -130,11 +130,15 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 	now, endOffset := w.manager.config.Clock.Now(), w.replica.State().End
 	switch stopped := w.lag.Snapshot().Progress.StoppedAt != 0; {
 	case state == messages.StateStopped && !stopped:
-		damaged := w.replica.Log().Damaged()
+		t := w.manager.image.Load().Topic(w.tp.Topic)
+		damaged, added := w.replica.Log().Damaged(), t != nil && !t.Stop.Covers(w.tp.Partition)
 		w.lag.Update(now, func(p *messages.Progress) {
 			p.StoppedAt, p.LocalWritesFrom = now.UnixMilli(), endOffset
 			if damaged {
 				p.CoveredAt = 0 // no round bounds the loss
+			}
+			if added { // it lacks nothing
+				p.SeenAt, p.CompleteAt, p.CoveredAt = p.StoppedAt, p.StoppedAt, p.StoppedAt
 			}
 		})
 	case state == messages.StateLogTruncation && w.lag.Snapshot().Progress.PointAt != 0:

@@ -171,7 +171,7 @@ func (r *Report) addJumps(m client.MirrorStatus) {
 	for i := range r.Topics {
 		t := &r.Topics[i]
 		t.Jumps = jumps[t.Name]
-		if len(t.Jumps) < t.Partitions {
+		if len(t.Jumps) == 0 {
 			r.WithoutJump = append(r.WithoutJump, t.Name)
 		}
 	}

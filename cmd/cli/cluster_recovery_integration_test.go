@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/cluster/membership"
@@ -107,6 +108,9 @@ func TestRebuiltClusterGrowsBackAndRefusesOldNodes(t *testing.T) {
 	require.Equal(t, id, img.ClusterID())
 	require.Greater(t, img.NextProducerID(), lost.NextProducerID())
 	require.Greater(t, img.Topic("t").Partitions[0].LeaderEpoch, lost.Topic("t").Partitions[0].LeaderEpoch)
+	brokers, err := kadm.NewClient(testkit.Client(t, addr)).ListBrokers(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, []int32{3}, brokers.NodeIDs(), "clients must not be sent to the lost nodes")
 	produceToBoth(t, addr, source, "efg", "abefg", "abcdefg")
 	nodetest.AlterMirror(t, downstream.cl, "m", map[string]*string{"bootstrap.servers": &addr})
 	downstream.awaitOutput("--describe --failed", "source-diverged")
