@@ -148,11 +148,11 @@ func (n *crashNode) createTopic() (id messages.TopicID, err error) {
 	return id, err
 }
 
-// write produces each value as the first record of an idempotent producer, whose producer id is the
-// value's last byte.
+// write produces each value as the first record of an idempotent producer, whose producer id consists of the
+// value's first and last byte. With the same id, it would be a retry.
 func (n *crashNode) write(values ...string) error {
 	for _, v := range values {
-		if err := n.produce(v, int64(v[len(v)-1]), 0); err != nil {
+		if err := n.produce(v, int64(v[0])<<8|int64(v[len(v)-1]), 0); err != nil {
 			return err
 		}
 	}
