@@ -38,7 +38,7 @@ func TestCheckFindsMissingACLsOnKafka(t *testing.T) {
 		fix     aclBinding
 	}{
 		{"topic sr-t: not mirrored, because the source denies access", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribe)},
-		{"topic sr-t: records cannot be copied, because READ is missing", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationRead)},
+		{"sr-t: records cannot be copied, because READ is missing", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationRead)},
 		{"sr-t: topic configs cannot be copied", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribeConfigs)},
 		{"the source may hide groups", mirrorACL(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribe)},
 		{"sr-g: offsets cannot be copied", mirrorACL(kmsg.ACLResourceTypeGroup, "*", kmsg.ACLOperationDescribe)},

@@ -138,7 +138,24 @@ func (d *demo) endTransfers(ctx context.Context) error {
 			return false, "", err
 		}
 		defer cl.Close()
-		_, _, err = cl.ProducerID(ctx)
+		if _, _, err = cl.ProducerID(ctx); err == nil && d.hasTransfers() {
+			err = d.checkNoOpenTransfer(ctx)
+		}
 		return err == nil, fmt.Sprint(err), nil
 	})
+}
+
+// checkNoOpenTransfer makes the check that a handback's plan would make.
+func (d *demo) checkNoOpenTransfer(ctx context.Context) error {
+	stable, err := d.clientA.admin.ListCommittedOffsets(ctx, accountsTopic)
+	ends, endErr := d.clientA.admin.ListEndOffsets(ctx, accountsTopic)
+	if err = errors.Join(err, endErr, stable.Error(), ends.Error()); err != nil {
+		return err
+	}
+	for partition, end := range ends[accountsTopic] {
+		if at := stable[accountsTopic][partition].Offset; at < end.Offset {
+			return fmt.Errorf("%s-%d has an open transaction from offset %d on", accountsTopic, partition, at)
+		}
+	}
+	return nil
 }
