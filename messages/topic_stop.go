@@ -10,7 +10,7 @@ type TopicStop struct {
 	Consistent bool
 	// OffsetJump means that each partition gets an [OffsetJump].
 	OffsetJump bool
-	// Switchover means that a switchover has made the stop, and Lossless that one has afterwards found nothing
+	// Switchover means that a switchover has made the stop, and Lossless that it has afterwards found nothing
 	// on the source that the topic lacks.
 	Switchover, Lossless bool
 	// Partitions is how many partitions the topic had, or 0 if that is unknown.

@@ -7,6 +7,7 @@ import (
 
 	"kagami/actors/partition"
 	"kagami/fsm/cut"
+	"kagami/messages"
 	"kagami/messages/txns"
 )
 
@@ -19,7 +20,7 @@ func TestCommitIsRefusedIfAnotherSourceMayHaveLostTheSameProducerID(t *testing.T
 	}{
 		"may have lost transactions": {partition.WitnessReport{Witness: cut.Witness{Transactional: true}}, 5, false},
 		"is not read to its start":   {partition.WitnessReport{Witness: cut.Witness{Transactional: true, Unread: true}}, 5, false},
-		"has other producer IDs":     {partition.WitnessReport{Witness: cut.Witness{Transactional: true}}, uniqueProducerIDs, true},
+		"has other producer IDs":     {partition.WitnessReport{Witness: cut.Witness{Transactional: true}}, messages.KagamiProducerIDMin, true},
 		"has lost nothing":           {partition.WitnessReport{Witness: cut.Witness{Transactional: true, Complete: true}}, 5, true},
 		"has no transactions":        {partition.WitnessReport{}, 5, true},
 	} {

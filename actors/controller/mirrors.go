@@ -407,7 +407,7 @@ func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]mes
 		if t, err := p.findMirrorTopic(c.Mirror, requested); err == nil && c.Retire {
 			stop := cmp.Or(stops[t.Name], t.Stop)
 			stop.Retired = true
-			stop.Lossless = stop.Lossless || c.Switchover
+			stop.Lossless = stop.Lossless || c.Switchover && stop.Switchover // a failback can hide what a failover has lost
 			stops[t.Name] = stop
 		}
 	}
