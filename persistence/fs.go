@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 
@@ -94,7 +95,8 @@ func (f osFile) Sync() error {
 
 // OpenFile calls os.OpenFile for reading and writing.
 func (OSFS) OpenFile(name string, create bool) (File, error) {
-	flag := os.O_RDWR
+	// O_NONBLOCK has no effect on a regular file, but saves package os four calls that set and clear it.
+	flag := os.O_RDWR | syscall.O_NONBLOCK
 	if create {
 		flag |= os.O_CREATE
 	}

@@ -152,6 +152,9 @@ func MirrorValues(configs map[string]string) Values { return Values{set: mirrorS
 
 // BrokerValues returns a node's effective configs. Dynamic values override static ones.
 func BrokerValues(dynamic, static map[string]string) Values {
+	if len(dynamic) == 0 { // the usual case needs no copy
+		return Values{set: brokerSet, values: static}
+	}
 	return Values{set: brokerSet, values: BrokerMap(dynamic, static)}
 }
 

@@ -9,17 +9,18 @@ import (
 
 func TestGCPercentShrinksAsHeapGrows(t *testing.T) {
 	for _, row := range []struct {
-		name string
-		live uint64
-		want int
+		name          string
+		live, scanned uint64
+		want          int
 	}{
-		{"unknown heap size", 0, percentMax},
-		{"a few partitions", 12 << 20, 800},
-		{"tiny", 1, percentMax},
-		{"heap equals the headroom", heapHeadroom, percentDefault},
-		{"many partitions", 1 << 30, percentDefault},
+		{"unknown heap size", 0, 0, percentMax},
+		{"a few partitions", 12 << 20, 10 << 20, 800},
+		{"tiny", 1, 1, percentMax},
+		{"heap equals the headroom", heapHeadroom, 10 << 20, percentDefault},
+		{"many batches", 1 << 30, 10 << 20, percentDefault},
+		{"many partitions", 1 << 30, 1 << 30, 300},
 	} {
-		t.Run(row.name, func(t *testing.T) { require.Equal(t, row.want, gcPercentForHeap(row.live)) })
+		t.Run(row.name, func(t *testing.T) { require.Equal(t, row.want, gcPercentForHeap(row.live, row.scanned)) })
 	}
 }
 
@@ -29,17 +30,21 @@ func TestGCTunerRaisesGOGCOnlyWhileBusy(t *testing.T) {
 	var percents []int
 	settled := 0
 	k := &gcTuner{
-		read: func() (uint64, uint64) { return cycles, 12 << 20 },
+		read: func() (uint64, uint64, uint64) { return cycles, 12 << 20, 0 },
 		set:  func(p int) { percents = append(percents, p) }, collect: func() { settled++; cycles++ },
 	}
 	k.tick(now)
-	cycles++ // one garbage collection per tick is not enough for the tuner to raise GOGC
-	k.tick(now)
+	collect := func(after time.Duration) {
+		now, cycles = now.Add(after), cycles+1
+		k.tick(now)
+	}
+	collect(0)
+	collect(heapBusyGap)
 	require.Empty(t, percents)
-	cycles += 3
-	k.tick(now)
+	collect(heapBusyGap - 1)
 	require.Equal(t, []int{800}, percents)
-	require.Equal(t, heapTickBusy, k.interval())
+	require.Equal(t, heapTickBusy, k.interval(now))
+	require.Equal(t, heapTick, k.interval(now.Add(heapBusyGap)))
 	now = now.Add(heapIdleAfter - 1)
 	k.tick(now)
 	require.Equal(t, []int{800}, percents)

@@ -45,7 +45,7 @@ func ReadLimits() Limits {
 }
 
 // MaxCachedFiles returns how many segment and index files may stay open.
-func (l Limits) MaxCachedFiles() int { return min(4096, l.files/4) }
+func (l Limits) MaxCachedFiles() int { return min(1<<16, l.files/4) }
 
 // DiskParallelism returns how many logs may be flushed at once. The same limit applies separately
 // to truncating logs and to closing them to appends during a failover. The limit is derived from
