@@ -24,7 +24,7 @@ type frameWriter struct {
 	tcp           *net.TCPConn // non-nil if sendfile can be used
 	resetDeadline func()       // resets the write deadline
 	buf           []byte
-	copies        *sync.Pool // *[]byte buffers for copying records when sendfile is unavailable
+	copies        *sync.Pool // *[]byte buffers for copying records
 }
 
 func newFrameWriter(nc net.Conn, sendfile bool, copies *sync.Pool, extend func()) *frameWriter {
@@ -55,8 +55,12 @@ func (w *frameWriter) keepBufferIfSmall(buf []byte) {
 	}
 }
 
+// smallChunkBytes is the size up to which a partition's records are copied, so that those of many partitions share one
+// write. Otherwise each would take two, and wake the consumer.
+const smallChunkBytes = 16 << 10
+
 // writeFetch writes a Fetch response, interleaving the encoded fields with record data. On plain
-// TCP, records go from file to socket without being copied.
+// TCP, records go from file to socket without being copied, unless a partition has only a few.
 func (w *frameWriter) writeFetch(f *fetchReply, correlation int32) error {
 	buf, splices := f.encode(beginResponse(w.buf[:0], correlation, f.version >= fetchFlexible))
 	extra := 0
@@ -66,7 +70,9 @@ func (w *frameWriter) writeFetch(f *fetchReply, correlation int32) error {
 	endResponse(buf, extra)
 	w.keepBufferIfSmall(buf)
 	var pending net.Buffers
-	at := 0
+	copies := w.takeCopyBuffer()
+	defer w.copies.Put(copies)
+	at, room := 0, *copies
 	for _, c := range splices {
 		pending = append(pending, buf[at:c.at])
 		at = c.at
@@ -74,10 +80,21 @@ func (w *frameWriter) writeFetch(f *fetchReply, correlation int32) error {
 			pending = append(pending, c.chunk.Bytes)
 			continue
 		}
-		if err := w.flush(&pending); err != nil {
-			return err
+		small := c.chunk.Len <= smallChunkBytes
+		if !small || c.chunk.Len > len(room) {
+			if err := w.flush(&pending); err != nil {
+				return err
+			}
+			room = *copies
 		}
-		if err := w.writeFile(c.chunk); err != nil {
+		var err error
+		if small {
+			err = readChunkPart(c.chunk, room[:c.chunk.Len], c.chunk.Pos)
+			pending, room = append(pending, room[:c.chunk.Len]), room[c.chunk.Len:]
+		} else {
+			err = w.writeFile(c.chunk, *copies)
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -122,25 +139,33 @@ func (w *frameWriter) write(b []byte) error {
 // writeFile sends the range of a segment file that c describes. If the file has been truncated
 // since c was read, the response cannot be completed, so writeFile returns an error that closes the
 // connection.
-func (w *frameWriter) writeFile(c *persistence.Chunk) error {
+func (w *frameWriter) writeFile(c *persistence.Chunk, buf []byte) error {
 	if w.tcp != nil {
 		return w.sendfile(c)
 	}
-	buf, ok := w.copies.Get().(*[]byte)
-	if !ok {
-		fresh := make([]byte, copyBufferSize)
-		buf = &fresh
-	}
-	defer w.copies.Put(buf)
 	for pos, end := c.Pos, c.Pos+int64(c.Len); pos < end; {
-		part := (*buf)[:min(copyBufferSize, end-pos)]
-		if n, err := c.File.ReadAt(part, pos); n < len(part) {
-			return fmt.Errorf("read %s at %d: %w", c.File.Name(), pos, shortReadError(err))
+		part := buf[:min(int64(len(buf)), end-pos)]
+		if err := readChunkPart(c, part, pos); err != nil {
+			return err
 		}
 		if err := w.write(part); err != nil {
 			return err
 		}
 		pos += int64(len(part))
+	}
+	return nil
+}
+
+func (w *frameWriter) takeCopyBuffer() *[]byte {
+	if buf, ok := w.copies.Get().(*[]byte); ok {
+		return buf
+	}
+	return new(make([]byte, copyBufferSize))
+}
+
+func readChunkPart(c *persistence.Chunk, part []byte, pos int64) error {
+	if n, err := c.File.ReadAt(part, pos); n < len(part) {
+		return fmt.Errorf("read %s at %d: %w", c.File.Name(), pos, shortReadError(err))
 	}
 	return nil
 }

@@ -156,33 +156,51 @@ func TestResponsesThatArriveDuringAnAppendShareTheNextOne(t *testing.T) {
 	require.Zero(t, budget.Used())
 }
 
-// stoppedClock counts the timers that are set on it. They never expire.
+// stoppedClock reports the first sleep, which lasts until its context ends.
 type stoppedClock struct {
 	clock.Wall
-	timers atomic.Int32
+	slept atomic.Int64
 }
 
 func (c *stoppedClock) Now() time.Time { return time.Unix(1, 0) }
 
-func (c *stoppedClock) AfterFunc(time.Duration, func()) func() bool {
-	c.timers.Add(1)
-	return func() bool { return true }
+func (c *stoppedClock) Sleep(ctx context.Context, d time.Duration) error {
+	c.slept.CompareAndSwap(0, int64(d))
+	<-ctx.Done()
+	return ctx.Err()
 }
 
-func TestFetchAfterASmallResponseWaitsForItsAppend(t *testing.T) {
-	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(1) })
-	stopped := &stoppedClock{}
-	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Clock = stopped })
-	s := waitingSink{newMemSink(), &appendGate{open: make(chan struct{})}}
-	open := sync.OnceFunc(func() { close(s.gate.open) })
-	defer open()
-	a := assignment(s.memSink, 0)
-	a.Sink = s
-	require.NoError(t, w.Add(t.Context(), a))
-	testkit.Eventually(t, func() bool { return s.gate.count() == 1 && stopped.timers.Load() > 0 })
-	require.Len(t, fetchRequests(c.Seen()), 1)
-	open()
-	awaitFetchAt(t, c, 1)
+func TestOnlyABusyWorkerGathers(t *testing.T) {
+	for name, row := range map[string]struct {
+		batches  int
+		maxBytes int32
+		want     time.Duration
+	}{
+		"quiet":   {batches: 1},
+		"a few":   {batches: 3, want: 20 * time.Millisecond},
+		"busy":    {batches: 500, want: 110 * time.Millisecond},
+		"backlog": {batches: 500, maxBytes: 2000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+				for range row.batches {
+					topic.Partitions[0].Fill(1)
+				}
+			})
+			stopped, s := &stoppedClock{}, newMemSink()
+			w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Clock, cfg.PartitionMaxBytes = stopped, row.maxBytes })
+			require.NoError(t, w.Add(t.Context(), assignment(s, 0)))
+			s.waitEnd(t, int64(row.batches))
+			switch {
+			case row.want > 0:
+				testkit.Eventually(t, func() bool { return stopped.slept.Load() != 0 })
+				require.Equal(t, row.want, time.Duration(stopped.slept.Load()))
+				require.Len(t, fetchRequests(c.Seen()), 1)
+			case row.batches == 1:
+				awaitFetchAt(t, c, 1)
+			}
+		})
+	}
 }
 
 // racingClock advances by a second whenever it is read.

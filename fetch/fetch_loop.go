@@ -25,8 +25,6 @@ const (
 	// partitions are fetched again soon.
 	busyPause = 10 * time.Millisecond
 	busyWait  = 50 * time.Millisecond
-	// gatherPause limits how long one slow append delays the next request for all partitions.
-	gatherPause = 25 * time.Millisecond
 	// forever is a wait without a timeout.
 	forever = time.Duration(math.MaxInt64)
 	// throttlePollInterval is how often an exhausted throttle is checked again.
@@ -94,7 +92,6 @@ func (w *Worker) run(ctx context.Context) {
 		case ctx.Err() != nil:
 		case len(plan.entries) > 0:
 			w.fetch(ctx, plan)
-			w.awaitSmallAppends(ctx)
 		case !plan.retryAt.IsZero():
 			w.waitForWakeup(ctx, plan.retryAt.Sub(w.clock.Now()))
 		case plan.throttled:
@@ -102,22 +99,6 @@ func (w *Worker) run(ctx context.Context) {
 		default:
 			w.waitForWakeup(ctx, forever)
 		}
-	}
-}
-
-// awaitSmallAppends delays the next request until the batches of a small response are appended, for at
-// most gatherPause. An append costs a round of replication almost regardless of its size, so the batches
-// that arrive meanwhile are cheaper to fetch and to append together.
-func (w *Worker) awaitSmallAppends(ctx context.Context) {
-	if w.lastBytes == 0 || w.lastBytes >= mergeBytesMax {
-		return
-	}
-	for until := w.clock.Now().Add(gatherPause); ctx.Err() == nil && w.isAppending(); {
-		left := until.Sub(w.clock.Now())
-		if left <= 0 {
-			return
-		}
-		w.waitForWakeup(ctx, left)
 	}
 }
 
@@ -384,6 +365,7 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 		brokers[b.NodeID] = b
 	}
 	var total int64
+	var gather gathering
 	e := fetchTiming{sent: plan.sent, received: now, throttled: resp.ThrottleMillis > 0}
 	inResponse := make(map[messages.TopicPartition]struct{}, len(resp.Topics))
 	for _, t := range resp.Topics {
@@ -398,11 +380,23 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 				n := w.queueResponse(ctx, m, &t.Partitions[i], brokers, queuedResponse{version: resp.Version, fetchTiming: e})
 				total += n
 				bounded = bounded || n > int64(m.maxBytes/2)
+				gather.add(t.Partitions[i].RecordBatches, m.p.isLagging())
 			}
 		}
 	}
-	// Update the lag of the requested partitions that the response does not list. An incremental
-	// response omits a partition that has not changed, and a throttled one may omit any.
+	w.observeUnlisted(ctx, plan, inResponse, resp.Version, e, incremental)
+	w.lastBytes = total
+	w.stats.recordResponse(total)
+	bounded = bounded || total > limit/2
+	if !bounded && !plan.busy {
+		w.delayNextRequest(plan.sent.Add(gather.interval()))
+	}
+	return resp.ThrottleMillis == 0 && bounded
+}
+
+// observeUnlisted updates the lag of the requested partitions that the response does not list. An incremental
+// response omits a partition that has not changed, and a throttled one may omit any.
+func (w *Worker) observeUnlisted(ctx context.Context, plan fetchPlan, inResponse map[messages.TopicPartition]struct{}, version int16, e fetchTiming, incremental bool) {
 	for i, p := range plan.partitions {
 		switch _, listed := inResponse[plan.entries[i].tp]; {
 		case listed:
@@ -410,15 +404,18 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 			p.lag.setDelay(delaySourceQuota)
 		case incremental:
 			w.recheckLowHighWatermark(ctx, p, plan.entries[i])
-			w.releasePurge(ctx, p, plan.entries[i], resp.Version, e)
+			w.releasePurge(ctx, p, plan.entries[i], version, e)
 			if !p.observeUnchanged(e) {
 				w.session.restart(true)
 			}
 		}
 	}
-	w.lastBytes = total
-	w.stats.recordResponse(total)
-	return resp.ThrottleMillis == 0 && (bounded || total > limit/2)
+}
+
+func (w *Worker) delayNextRequest(until time.Time) {
+	if until.After(w.backoffUntil) {
+		w.backoffUntil = until
+	}
 }
 
 // handleResponseError handles the top-level error code of a Fetch response.
@@ -432,9 +429,7 @@ func (w *Worker) handleResponseError(plan fetchPlan, now time.Time, code int16) 
 	if policy.Action == actionNewSession && w.sessionErrors == 1 {
 		return // Retry immediately with a full request.
 	}
-	if until := now.Add(w.cfg.Backoff); until.After(w.backoffUntil) {
-		w.backoffUntil = until
-	}
+	w.delayNextRequest(now.Add(w.cfg.Backoff))
 	for _, m := range plan.members {
 		m.p.lag.recordError(now, err)
 	}

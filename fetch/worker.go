@@ -13,6 +13,7 @@ import (
 
 	"kagami/internal/clock"
 	"kagami/internal/network"
+	"kagami/internal/parallel"
 	"kagami/messages"
 )
 
@@ -37,7 +38,7 @@ type Worker struct {
 	// order lists the partitions as they appear in a Fetch request. It is rotated, because the first
 	// partitions can fill a response and starve the others.
 	order          []*partition
-	backoffUntil   time.Time // end of a backoff or of the source's throttle time
+	backoffUntil   time.Time // end of a backoff, of gathering or of the source's throttle time
 	failedRequests int       // consecutive requests without a response
 	sessionErrors  int
 	lastBytes      int64
@@ -215,13 +216,6 @@ func (w *Worker) appendBacklog() int {
 	return w.appending + w.waitingBytesLocked()
 }
 
-// isAppending reports whether fetched batches are being appended or wait for that.
-func (w *Worker) isAppending() bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.appending > 0 || len(w.ready) > 0
-}
-
 // appendersSaturated reports whether the fetched data that is waiting for an appender goroutine
 // exceeds both AppendersBytes and the size of two full responses. Fetching more would then only use
 // memory. Only the fetch loop may call it.
@@ -251,6 +245,7 @@ func (w *Worker) appenderLimitLocked() int {
 // partition after another. It exits when no partition is waiting or too many appenders are running,
 // so an idle worker has no appenders.
 func (w *Worker) appendLoop(ctx context.Context) {
+	parallel.GrowStack()
 	for {
 		w.mu.Lock()
 		if len(w.ready) == 0 || w.appenders > w.appenderLimitLocked() {

@@ -165,7 +165,7 @@ func (n *Node) retryPolicy() fsm.RetryPolicy {
 // journalAppenders is how many small appends a fetcher may have in flight in a multi-node cluster.
 // The limit can be high because the replication stream (the journal) batches the appends, and a
 // waiting append uses little CPU.
-const journalAppenders = 128
+const journalAppenders = 1024
 
 // maxConcurrentAppends returns how many appends a fetcher may have in flight. In a single-node
 // cluster it returns 0, which selects the fetcher's default.

@@ -72,6 +72,8 @@ func (s *Shard) Submit(ctx context.Context, p *Proposal, e journal.Entry) (err e
 	s.waiting[p.ticket] = p
 	if journal.RemovesBytes(e.Op) {
 		s.removalQueued.Store(true)
+	} else if e.Op.Kind == journal.OpAppend && e.Op.Class == messages.ClassMirror {
+		s.mirroredQueued.Store(true)
 	}
 	s.mu.Unlock()
 	s.wakePublisher()
@@ -116,11 +118,16 @@ func (s *Shard) wakePublisher() {
 
 // publishLoop publishes this node's queued proposals to the stream, in order.
 func (s *Shard) publishLoop(ctx context.Context) {
+	shared := false // the last message had several entries
 	for wakeup.Receive(ctx, s.publishWake) {
 		for ctx.Err() == nil {
 			s.gatherRemovals(ctx)
+			if shared {
+				s.gatherMirrored(ctx)
+			}
 			s.yieldToProposers()
 			s.mu.Lock()
+			queued, _ := s.proposer.Len()
 			number, payload, ok := s.proposer.Next()
 			author, wait, starved := s.proposer.Author(), s.backoff, s.proposer.Starved()
 			s.sending = number
@@ -129,6 +136,7 @@ func (s *Shard) publishLoop(ctx context.Context) {
 				s.awaitWindow(starved)
 				break
 			}
+			shared = queued > 1
 			if wait > 0 && s.set.clock.Sleep(ctx, wait) != nil {
 				return
 			}
@@ -151,6 +159,25 @@ const (
 func (s *Shard) gatherRemovals(ctx context.Context) {
 	for steps := 0; s.removalQueued.Swap(false) && steps < removalGatherSteps; steps++ {
 		_ = s.set.clock.Sleep(ctx, removalGatherStep) // the caller checks ctx
+	}
+}
+
+// The publisher waits for further mirrored appends in steps of mirroredGatherStep, at most mirroredGatherSteps times.
+const (
+	mirroredGatherStep  = time.Millisecond
+	mirroredGatherSteps = 4
+)
+
+// gatherMirrored waits for as long as mirrored appends are being proposed and fit into one message. Those of one fetch
+// response arrive over a few milliseconds, and a second message would cost a second round of replication.
+func (s *Shard) gatherMirrored(ctx context.Context) {
+	for steps := 0; s.mirroredQueued.Swap(false) && steps < mirroredGatherSteps; steps++ {
+		s.mu.Lock()
+		_, bytes := s.proposer.Len()
+		s.mu.Unlock()
+		if bytes >= journal.GatherBytesMax || s.set.clock.Sleep(ctx, mirroredGatherStep) != nil {
+			return
+		}
 	}
 }
 

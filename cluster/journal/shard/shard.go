@@ -44,6 +44,7 @@ type Shard struct {
 	received       bool                      // a message was delivered since the last heartbeat was sent
 	awaitingWindow atomic.Bool               // set while the node-wide limit on bytes in flight blocks publishing
 	removalQueued  atomic.Bool               // see gatherRemovals
+	mirroredQueued atomic.Bool               // the same for an append of mirrored batches
 	sending        uint64                    // number of the message that is about to be published, or 0
 
 	applied     atomic.Uint64 // sequence of the last message applied
