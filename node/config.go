@@ -61,6 +61,7 @@ type Config struct {
 	retentionInterval time.Duration
 	snapshotBytes     int64         // metadata log bytes between snapshots
 	flushInterval     time.Duration // how often logs are synced to disk, unless a topic syncs every append
+	flushBytesMin     int           // see persistence.Options
 
 	limits process.Limits
 	// DiskSpace returns the total and usable bytes of the file system that holds dir, or -1 if they
@@ -215,7 +216,9 @@ func (c *Config) parseCluster(v config.Values, invalid func(key, reason string))
 		return nil
 	}
 	if _, set := c.static["log.flush.interval.ms"]; !set {
-		c.flushInterval = c.checkpointInterval // the journal has every append since the last checkpoint
+		// The journal has every append since the last checkpoint, which flushes the logs. The background flush only
+		// has to keep the indexes of busy logs from falling behind.
+		c.flushInterval, c.flushBytesMin = c.checkpointInterval, 16<<20
 	}
 	if _, set := c.static[config.DefaultReplicationFactor]; !set {
 		c.static[config.DefaultReplicationFactor] = "3" // so that topics survive the loss of a node, as the journal does

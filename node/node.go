@@ -230,7 +230,7 @@ func (n *Node) openDataDir(ctx context.Context) error {
 	var err error
 	n.manager, err = persistence.Open(ctx, n.cfg.DataDir, persistence.Options{
 		ClusterID: n.clusterID, NodeID: n.cfg.NodeID, Clock: n.clock, Logger: n.log, FlushInterval: n.cfg.flushInterval,
-		OpenFilesMax: n.cfg.limits.MaxCachedFiles(), FlushParallel: n.cfg.limits.DiskParallelism(),
+		OpenFilesMax: n.cfg.limits.MaxCachedFiles(), FlushParallel: n.cfg.limits.DiskParallelism(), FlushBytesMin: n.cfg.flushBytesMin,
 	})
 	if err != nil {
 		return err

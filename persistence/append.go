@@ -32,6 +32,7 @@ type logWriter struct {
 
 	queue         *flushQueue
 	queued        atomic.Bool // set while the log is in the queue
+	unqueuedBytes int         // appended since an append last put the log in the queue; guarded by mu
 	modified      atomic.Bool // set once the log has changed since it was opened, so that Close flushes it
 	flushDeferred bool        // the last background flush failed with a retriable error; only backgroundFlush uses it
 }
@@ -125,7 +126,7 @@ func (w *logWriter) completeAppend(batches []byte, hs []batch.Header, runs []seg
 	if err := w.contents.writeIndexes(w.contents.lockAndGetActiveSegment(), pendingIndexBytes); err != nil {
 		w.files.logger().Warn("cannot write index entries; keeping them in memory", zap.Error(err))
 	}
-	w.markModified()
+	w.markAppended(len(batches))
 	if cfg.FlushAlways {
 		return w.flusher.flushAppended()
 	}

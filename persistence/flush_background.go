@@ -9,6 +9,8 @@ import (
 
 // flushQueue holds the logs that await the next background flush.
 type flushQueue struct {
+	bytesMin int // see Options.FlushBytesMin
+
 	mu      sync.Mutex
 	writers []*logWriter
 }
@@ -35,6 +37,16 @@ func (w *logWriter) markModified() {
 		w.queue.mu.Lock()
 		w.queue.writers = append(w.queue.writers, w)
 		w.queue.mu.Unlock()
+	}
+}
+
+// markAppended is like markModified for an append. The caller holds writer.mu.
+func (w *logWriter) markAppended(bytes int) {
+	w.modified.Store(true)
+	w.unqueuedBytes += bytes
+	if w.unqueuedBytes >= w.queue.bytesMin {
+		w.unqueuedBytes = 0
+		w.markModified()
 	}
 }
 

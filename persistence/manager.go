@@ -38,6 +38,9 @@ type Options struct {
 	// FlushInterval is the period of the background flush. The default is one second, and a
 	// negative value disables it.
 	FlushInterval time.Duration
+	// FlushBytesMin is how many bytes must be appended to a log before that makes the background flush include it.
+	// If it is above 0, the caller flushes the smaller appends.
+	FlushBytesMin int
 	// FlushParallel is how many logs are flushed or closed concurrently. The default of 256 is high
 	// because many concurrent flushes can be served by one syncfs call.
 	FlushParallel int
@@ -97,7 +100,8 @@ func Open(ctx context.Context, dir string, opts Options) (*Manager, error) {
 	m := &Manager{
 		dir: dir, opts: opts, fs: opts.FS,
 		log: opts.Logger.Named("persistence"), entries: make(map[messages.TopicPartition]*entry),
-		sem: make(chan struct{}, 4), // four concurrent removals keep a disk busy
+		flushes: flushQueue{bytesMin: opts.FlushBytesMin},
+		sem:     make(chan struct{}, 4), // four concurrent removals keep a disk busy
 	}
 	if err := m.makeDir(); err != nil {
 		return nil, err

@@ -50,6 +50,24 @@ func readAll(t *testing.T, l Log) []byte {
 	return out
 }
 
+func TestBackgroundFlushLeavesSmallAppendsToTheOwner(t *testing.T) {
+	m, err := Open(t.Context(), t.TempDir(), Options{FlushInterval: -1, FlushBytesMin: 1000})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, m.Close()) }()
+	l, err := m.Create(t.Context(), Info{TopicPartition: testTP, Key: messages.PartitionKey{TopicID: messages.NewTopicID()}}, Config{})
+	require.NoError(t, err)
+	m.flushes.flush(1)
+	appendAndFlush := func(value string) {
+		_, err := l.Append(buildBatch(l.End(), 1, 0, 1000, value), AppendOptions{})
+		require.NoError(t, err)
+		m.flushes.flush(1)
+	}
+	appendAndFlush(string(make([]byte, 500)))
+	require.Zero(t, l.RecoveryPoint())
+	appendAndFlush(string(make([]byte, 500)))
+	require.EqualValues(t, 2, l.RecoveryPoint())
+}
+
 func TestTruncatedLogSurvivesReopen(t *testing.T) {
 	for _, clean := range []bool{true, false} {
 		dir := t.TempDir()

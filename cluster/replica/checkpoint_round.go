@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"sync/atomic"
 
 	"go.uber.org/zap"
@@ -17,7 +18,7 @@ import (
 // checkpointLoop checkpoints the changed replicas every CheckpointInterval.
 func (rep *Replicator) checkpointLoop(ctx context.Context) {
 	for rep.clock.Sleep(ctx, rep.opts.CheckpointInterval) == nil {
-		if err := rep.Checkpoint(); err != nil && ctx.Err() == nil {
+		if err := rep.checkpoint(rep.periodicPace(ctx)); err != nil && ctx.Err() == nil {
 			rep.log.Error("checkpointing replicas failed, so old journal messages cannot be deleted yet; will retry", zap.Error(err))
 		}
 	}
@@ -27,7 +28,9 @@ func (rep *Replicator) checkpointLoop(ctx context.Context) {
 // position in each journal shard, which allows the journal to be trimmed up to there. A shard's
 // position does not advance while one of its replicas still needs to reread older messages. Calls
 // must not overlap.
-func (rep *Replicator) Checkpoint() error {
+func (rep *Replicator) Checkpoint() error { return rep.checkpoint(atOnce) }
+
+func (rep *Replicator) checkpoint(p pace) error {
 	rep.dirtyMu.Lock()
 	// The layout is read last, so that it includes every shard in records.
 	records, layout, dirty := rep.advancedPositionsLocked(), rep.Layout(), make(map[int32][]*replicatedOrderer)
@@ -46,11 +49,16 @@ func (rep *Replicator) Checkpoint() error {
 	rep.dirtyMu.Unlock()
 	var errs []error
 	for id, replicas := range dirty {
-		if keepPosition, err := rep.flushAndCheckpoint(replicas); err != nil || keepPosition {
+		if keepPosition, err := rep.flushAndCheckpoint(replicas, p); err != nil || keepPosition {
 			errs = append(errs, err)
 			delete(records, id)
 		}
 	}
+	rep.heldBack.Store(len(errs) > 0)
+	maps.DeleteFunc(records, func(id int32, at journal.ShardRecord) bool { // the shard may have skipped a gap meanwhile
+		_, stable := rep.Shard(id).Records()
+		return at.Sequence < stable.Sequence
+	})
 	if err := rep.checkpoints.PutPositions(records); err != nil {
 		return errors.Join(append(errs, err)...)
 	}
@@ -114,10 +122,14 @@ func (rep *Replicator) Finish() error {
 // fsync. keepPosition is true if this node's checkpointed journal position must not advance,
 // because a replica may have to reread the journal from there. After an error, all the replicas
 // are marked as changed.
-func (r *routing) flushAndCheckpoint(replicas []*replicatedOrderer) (keepPosition bool, err error) {
+func (r *routing) flushAndCheckpoint(replicas []*replicatedOrderer, p pace) (keepPosition bool, err error) {
 	var holds atomic.Bool
 	errs := make([]error, len(replicas))
-	parallel.For(len(replicas), concurrentFlushesMax, func(i int) {
+	parallel.For(len(replicas), p.parallel, func(i int) {
+		if !p.await() {
+			holds.Store(true)
+			return
+		}
 		if held, err := replicas[i].flushAndCheckpoint(); err != nil {
 			errs[i] = fmt.Errorf("checkpoint %s: %w", replicas[i].local.key, err)
 		} else if held {
@@ -132,10 +144,6 @@ func (r *routing) flushAndCheckpoint(replicas []*replicatedOrderer) (keepPositio
 	}
 	return holds.Load(), err
 }
-
-// concurrentFlushesMax limits the parallel log flushes per shard. It is high because flushes
-// mostly wait for the disk.
-const concurrentFlushesMax = 64
 
 // flushAndCheckpoint flushes the log and writes a checkpoint without an fsync. The flush runs
 // without the lock and is repeated if the replica was truncated or changed status meanwhile.

@@ -11,6 +11,7 @@ import (
 
 	"kagami/cluster/journal"
 	"kagami/persistence"
+	"kagami/test/testkit"
 )
 
 // orderedFS is a file system that checks the order of writes to the checkpoint file. It counts how
@@ -90,4 +91,27 @@ func TestShardRecordIsWrittenAfterCheckpoints(t *testing.T) {
 	defer order.mu.Unlock()
 	require.Greater(t, order.records, 5)
 	require.Zero(t, order.early)
+}
+
+func TestShutdownEndsACheckpointWithoutStoringItsPosition(t *testing.T) {
+	s := &testCluster{t: t, noTimers: true}
+	s.startNodes(1)
+	n := s.nodes[1]
+	s.createTopic("t", 7, 1)
+	n.awaitLeader("t")
+	n.append("t", "a")
+	r := n.get("t")
+	shard := n.journal.ShardOf(r.key)
+	testkit.Eventually(t, func() bool {
+		applied, checkpointed := shard.Records()
+		return applied.Sequence > checkpointed.Sequence
+	})
+	_, before := shard.Records()
+	require.NoError(t, n.journal.checkpoint(pace{parallel: 1, await: func() bool { return false }}))
+	_, after := shard.Records()
+	require.Equal(t, before, after)
+	n.journal.Close()
+	cp, ok := r.order.finalCheckpoint()
+	require.True(t, ok, "closing the replica must write the checkpoint that was left out")
+	require.EqualValues(t, 1, cp.State.LogEnd)
 }

@@ -123,6 +123,12 @@ func (rs *Replicas) awaitPartition(ctx context.Context, key messages.PartitionKe
 // client writes as soon as it returns.
 func (rs *Replicas) Apply(d metadata.Delta) {
 	rs.setLatest(d.New, d.Topics)
+	for name := range d.Topics {
+		old, t := d.Old.Topic(name), d.New.Topic(name)
+		if rs.opts.Replicator != nil && old != nil && t != nil && old.Desired != t.Desired {
+			rs.opts.Replicator.noteRoleChange()
+		}
+	}
 	rs.Reconciler.Apply(d)
 }
 

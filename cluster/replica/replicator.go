@@ -59,6 +59,8 @@ type Replicator struct {
 	throttle    copyThrottle
 
 	stagedBytes, fallbackBytes atomic.Int64
+	roleChangedAt              atomic.Int64 // when a partition last changed its mode or leader, in Unix nanoseconds
+	heldBack                   atomic.Bool  // a replica has kept the last checkpoint from storing a position
 
 	// yielding is the set of partitions whose local log is damaged. This node should give up their
 	// leadership so that it can repair them.

@@ -126,6 +126,9 @@ func (s shardApplier) Apply(ctx context.Context, position int64, e journal.Entry
 	if err != nil {
 		return err
 	}
+	if e.Op.Kind == journal.OpMode || e.Op.Kind == journal.OpClaim {
+		s.noteRoleChange()
+	}
 	var done Applied
 	if !s.has(e.Key) {
 		err = fmt.Errorf("%s has moved to another journal shard: %w", e.Key, messages.ErrNotLeader)
@@ -178,7 +181,7 @@ func (s shardApplier) Split(child int32, record journal.ShardRecord, moved func(
 	if unopened := s.unopenedKeys(moved); len(unopened) > 0 {
 		return nil, fmt.Errorf("%s is not open: %w", unopened[0], errOnlyCopyUnwritable)
 	}
-	pinned, err := s.flushAndCheckpoint(s.routed(moved))
+	pinned, err := s.flushAndCheckpoint(s.routed(moved), atOnce)
 	if pinned {
 		return nil, fmt.Errorf("a replica is not writable: %w", errOnlyCopyUnwritable)
 	}

@@ -75,7 +75,7 @@ func topicLogDefs() []Def {
 		{Name: FlushMessages, Type: TypeLong, Default: new(maxLong), Synonyms: synonyms("log.flush.interval.messages"), check: atLeast(1),
 			Doc: "If 1, every append is synced to disk before it is acknowledged. Other values have no effect."},
 		{Name: FlushMs, Type: TypeLong, Default: new("1000"), Synonyms: synonyms("log.flush.interval.ms"), check: atLeast(0),
-			Doc: "If 0, every append is synced to disk before it is acknowledged. With any other value, the log is synced at the node's log.flush.interval.ms. If that is not set, a cluster of several nodes uses kagami.journal.checkpoint.interval.ms, because its journal holds the writes until then."},
+			Doc: "If 0, every append is synced to disk before it is acknowledged. With any other value, the log is synced at the node's log.flush.interval.ms. If that is not set, a cluster of several nodes syncs it at each checkpoint, because its journal holds the writes until then."},
 		{Name: IndexIntervalBytes, Type: TypeInt, Default: new("4096"), Synonyms: synonyms("log.index.interval.bytes"), check: atLeast(0),
 			Doc: "Amount of log data between two entries of the offset index."},
 		{Name: MaxMessageBytes, Type: TypeInt, Default: new("1048588"), Synonyms: synonyms("message.max.bytes"), check: atLeast(0),

@@ -30,6 +30,17 @@ type TrimView struct {
 	SoleCopies func(ctx context.Context, nodes []messages.NodeID, inShard func(messages.PartitionKey) bool) []messages.PartitionKey
 }
 
+// NeedsTrim reports whether a disk or a stream is so full that a trim may soon pass a node that has not written a
+// checkpoint since the previous one.
+func (set *Set) NeedsTrim() bool {
+	for s := range set.All() {
+		if s.usage.stored() > set.opts.TrimBytes/4*3 {
+			return true
+		}
+	}
+	return set.opts.Trim != nil && set.opts.Trim().BytesMax > 0
+}
+
 func (set *Set) trimLoop(ctx context.Context) {
 	for set.clock.Sleep(ctx, set.opts.TrimInterval) == nil {
 		if v := set.opts.Trim(); v.IsController && !set.halted.Load() {
