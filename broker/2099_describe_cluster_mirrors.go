@@ -13,6 +13,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"sort"
 	"time"
 
 	"kagami/internal/config"
@@ -38,6 +39,7 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 			}
 		}
 	}
+	deadline := s.clock.Now().Add(min(millis(req.AwaitStopsMs), awaitStopsMax))
 	for _, name := range names {
 		m := wire.NewDescribeClusterMirrorsResponseDescribedMirror()
 		m.MirrorName = name
@@ -55,6 +57,7 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 				MayDescribe: func(group string) bool { return s.allowed(r, OpDescribe, KindGroup, group) },
 			}))
 		default:
+			s.awaitStops(ctx, name, deadline)
 			if req.IncludeAuthorizedOperations {
 				m.AuthorizedOperations = s.authorizedOperations(r, KindClusterMirror, name)
 			}
@@ -72,6 +75,21 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 		resp.Mirrors = append(resp.Mirrors, m)
 	}
 	return respond(resp)
+}
+
+const (
+	awaitStopsMax  = 5 * time.Second
+	awaitStopsPoll = 20 * time.Millisecond
+)
+
+// awaitStops waits, at most until deadline, while partitions of the mirror that this node leads are being stopped. A client
+// that polled the status of thousands of partitions instead would slow the stop down.
+func (s *Server) awaitStops(ctx context.Context, mirror string, deadline time.Time) {
+	for s.clock.Now().Before(deadline) && s.deps.Mirrors.IsStopping(mirror) {
+		if s.clock.Sleep(ctx, awaitStopsPoll) != nil {
+			return
+		}
+	}
 }
 
 // encodeReport returns the mirror's report as JSON, or nil unless this node coordinates the mirror. It
@@ -116,13 +134,15 @@ func (s *Server) describeMirror(ctx context.Context, mirror string) ([]wire.Desc
 	if err != nil {
 		return out, err
 	}
-	parts = slices.SortedFunc(slices.Values(parts), func(a, b protection.MirrorPartition) int {
+	slices.SortFunc(parts, func(a, b protection.MirrorPartition) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
-	for _, p := range parts {
+	for i, p := range parts {
 		if len(out) == 0 || out[len(out)-1].TopicName != p.Topic {
 			t := wire.NewDescribeClusterMirrorsResponseTopicPartitions()
 			t.TopicName, t.StartOffsets = p.Topic, s.image().Topic(p.Topic).StartOffsets()
+			n := sort.Search(len(parts)-i, func(j int) bool { return parts[i+j].Topic != p.Topic })
+			t.Partitions = make([]wire.DescribeClusterMirrorsResponsePartitionDetail, 0, n)
 			out = append(out, t)
 		}
 		t := &out[len(out)-1]

@@ -94,6 +94,8 @@ type Mirrors interface {
 	// Describe lists the partitions of a mirror that this node leads, in any order.
 	// It doesn't block on the network.
 	Describe(ctx context.Context, mirror string) ([]protection.MirrorPartition, error)
+	// IsStopping reports whether this node leads a partition of a stopped topic of the mirror that is not writable yet.
+	IsStopping(mirror string) bool
 	// State returns the state of a partition that this node leads, or StateUnknown if it has not
 	// been loaded.
 	State(tp messages.TopicPartition) messages.State

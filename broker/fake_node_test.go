@@ -8,6 +8,7 @@ import (
 	"net"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -31,6 +32,8 @@ import (
 // mirrors.
 type fakeNode struct {
 	findings []protection.Finding // of every mirror; nil if the node coordinates none
+
+	stoppingPolls atomic.Int64 // how many more calls of IsStopping return true
 
 	t    testing.TB
 	disk *persistence.Manager // nil keeps logs in memory
@@ -414,6 +417,8 @@ func (fn *fakeNode) bumpLeaderEpochsLocked(c messages.BumpLeaderEpochs) []messag
 	}
 	return items
 }
+
+func (fn *fakeNode) IsStopping(string) bool { return fn.stoppingPolls.Add(-1) >= 0 }
 
 func (fn *fakeNode) Describe(_ context.Context, mirror string) ([]protection.MirrorPartition, error) {
 	fn.mu.Lock()

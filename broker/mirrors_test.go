@@ -157,6 +157,21 @@ func TestRecoverRejectsTopicsOutsideTheMirror(t *testing.T) {
 	require.Zero(t, c.call(req).(*wire.RecoverMirrorTopicsResponse).Topics[0].ErrorCode)
 }
 
+func TestDescribeWaitsForStopsOnlyAsLongAsAsked(t *testing.T) {
+	w := newFakeNode(t)
+	w.createMirror("m", nil)
+	c, req := w.dial(), wire.NewPtrDescribeClusterMirrorsRequest()
+	stillStopping := func(polls int64, waitMillis int32) bool {
+		w.stoppingPolls.Store(polls)
+		req.AwaitStopsMs = waitMillis
+		require.Len(t, c.call(req).(*wire.DescribeClusterMirrorsResponse).Mirrors, 1)
+		return w.stoppingPolls.Load() > 0
+	}
+	require.True(t, stillStopping(1, 0))
+	require.False(t, stillStopping(3, 5000))
+	require.True(t, stillStopping(1000, 50))
+}
+
 func TestListAndDescribeMirrors(t *testing.T) {
 	w := newFakeNode(t)
 	w.createMirror("m", map[string]string{"bootstrap.servers": "h:1,h:2", "mirror.source.cluster.id": "src"})

@@ -32,6 +32,8 @@ type DescribeOptions struct {
 	// IncludeStarting also lists the partitions of a single-node cluster that have no state yet,
 	// with the state [StateUnavailable]. A cluster of several nodes always lists them.
 	IncludeStarting bool
+	// AwaitStops is how long each node may first wait for its partitions of stopped topics to become writable, up to 5 s.
+	AwaitStops time.Duration
 }
 
 // Description is the result of [Client.DescribeClusterMirrors], merged from all nodes. Mirrors is
@@ -121,6 +123,7 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 	}
 	req := wire.NewPtrDescribeClusterMirrorsRequest()
 	req.MirrorNames, req.IncludeAuthorizedOperations = names, opts.IncludeAuthorizedOperations
+	req.AwaitStopsMs = int32(opts.AwaitStops.Milliseconds())
 	responses := c.describeNodes(ctx, meta.Brokers, req)
 
 	d := &Description{Mirrors: map[string]*DescribedMirror{}}
@@ -212,6 +215,11 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 		if len(m.NodeWarnings) > len(existing.NodeWarnings) {
 			existing.NodeWarnings = m.NodeWarnings
 		}
+		count := 0
+		for _, t := range m.Topics {
+			count += len(t.Partitions)
+		}
+		existing.Partitions = slices.Grow(existing.Partitions, count)
 		for _, t := range m.Topics {
 			for j := range t.Partitions {
 				existing.add(toDescribedPartition(node, t.TopicName, &t.Partitions[j]))

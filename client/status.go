@@ -95,6 +95,11 @@ func (m MirrorStatus) RollsBack() map[string]int64 {
 // failed now. It includes only the topics that match the patterns in topics; see
 // [messages.CompilePatterns]. It fails with [ErrNoMirrors] if there is no mirror.
 func (c *Client) Status(ctx context.Context, name string, topics *messages.Patterns) ([]MirrorStatus, error) {
+	return c.StatusAfterStops(ctx, name, topics, 0)
+}
+
+// StatusAfterStops is like [Client.Status], but first waits as [DescribeOptions].AwaitStops says.
+func (c *Client) StatusAfterStops(ctx context.Context, name string, topics *messages.Patterns, wait time.Duration) ([]MirrorStatus, error) {
 	listed, err := c.ListClusterMirrors(ctx)
 	if err != nil {
 		return nil, err
@@ -111,7 +116,7 @@ func (c *Client) Status(ctx context.Context, name string, topics *messages.Patte
 	case name != "":
 		names = []string{name}
 	}
-	d, err := c.DescribeClusterMirrors(ctx, names, DescribeOptions{IncludeStarting: true})
+	d, err := c.DescribeClusterMirrors(ctx, names, DescribeOptions{IncludeStarting: true, AwaitStops: wait})
 	if err != nil {
 		return nil, err
 	}
@@ -168,6 +173,7 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 	var total protection.Summary
 	var lastKnownLag int64
 	reported := 0
+	m.Details = slices.Grow(m.Details, len(d.Partitions))
 	for rest := d.Partitions; len(rest) > 0; reported++ {
 		n := 1
 		for n < len(rest) && rest[n].Topic == rest[0].Topic {

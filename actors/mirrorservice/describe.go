@@ -3,6 +3,7 @@ package mirrorservice
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"kagami/actors/partition"
 	"kagami/internal/protection"
@@ -12,13 +13,18 @@ import (
 
 // Describe lists the partitions of a mirror that this node leads.
 func (n *Node) Describe(_ context.Context, mirror string) ([]protection.MirrorPartition, error) {
-	var out []protection.MirrorPartition
+	var handles []*partition.Handle
+	n.Partitions.Range(func(h *partition.Handle) bool {
+		if h.Mirror == mirror {
+			handles = append(handles, h)
+		}
+		return true
+	})
+	slices.SortFunc(handles, func(a, b *partition.Handle) int { return a.TopicPartition.Compare(b.TopicPartition) })
+	out := make([]protection.MirrorPartition, 0, len(handles))
 	limits, image := n.ProtectionLimits(), n.config.Store.Image()
 	jumps := image.Mirror(mirror).JumpRules()
-	n.Partitions.Range(func(h *partition.Handle) bool {
-		if h.Mirror != mirror {
-			return true
-		}
+	for _, h := range handles {
 		health := h.Health(n.config.Clock.Now())
 		rating := RatePartition(image.Topic(h.TopicPartition.Topic), health, limits)
 		row := protection.MirrorPartition{
@@ -43,9 +49,26 @@ func (n *Node) Describe(_ context.Context, mirror string) ([]protection.MirrorPa
 			}
 		}
 		out = append(out, row)
-		return true
-	})
+	}
 	return out, nil
+}
+
+// IsStopping reports whether this node leads a partition of a stopped topic of the mirror that is not writable yet.
+func (n *Node) IsStopping(mirror string) bool {
+	for _, t := range n.config.Store.Image().TopicsOfMirror(mirror) {
+		if t.Desired != messages.DesiredStopped {
+			continue
+		}
+		for i, p := range t.Partitions {
+			if p.Leader != n.config.Node {
+				continue
+			}
+			if r, err := n.config.Replicas.Get(messages.TopicPartition{Topic: t.Name, Partition: int32(i)}); err == nil && r.State().ReadOnly {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // RatePartition returns the protection of a partition of t, which is nil if it has just been deleted.

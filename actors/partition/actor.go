@@ -12,6 +12,7 @@ import (
 	"kagami/actors/coordinator"
 	"kagami/fetch"
 	"kagami/fsm"
+	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -382,7 +383,7 @@ func (p *partitionActor) setTimer(c actor.Context, o fsm.SetTimer) {
 }
 
 // allowWritesIfStopped lets clients write to a partition that is STOPPED and should remain so. It
-// runs when the stop has finished and again after every metadata change. The repeat is needed if
+// runs when the stop has finished and again after a metadata change that finds writes blocked. The repeat is needed if
 // the operator starts the topic and at once stops it again: the replica then blocks writes, but the
 // partition stays STOPPED, so no transition would unblock them.
 func (p *partitionActor) allowWritesIfStopped() {
@@ -410,6 +411,7 @@ func (p *partitionActor) startNextJob(c actor.Context) {
 	ctx, p.cancelJob = context.WithCancel(p.ctx)
 	root, self, incarnation, number := c.ActorSystem().Root, c.Self(), p.incarnation, p.jobNumber
 	p.manager.workers.Go(func() {
+		parallel.GrowStack()
 		outputFaultPoint(j.output, "begun")
 		done := jobResult{incarnation: incarnation, number: number, in: j.run(ctx)}
 		outputFaultPoint(j.output, "after")

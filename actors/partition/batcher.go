@@ -33,7 +33,12 @@ const (
 	// coordinator's own timeout for an append to __mirror_state.
 	stateRequestTimeout = 10 * time.Second
 	bumpRequestTimeout  = 15 * time.Second
-	bumpLinger          = 5 * time.Millisecond
+	// Epoch bumps are sent once none has arrived for bumpLinger, or for bumpLingerBusy if many are waiting. They
+	// wait at most bumpLingersMax times.
+	bumpLinger     = 5 * time.Millisecond
+	bumpLingerBusy = 50 * time.Millisecond
+	bumpsBusy      = 100
+	bumpLingersMax = 10
 )
 
 // Messages to the batcher.
@@ -74,7 +79,8 @@ type (
 		errs []error
 		err  error
 	}
-	flushBumps struct{}
+	// flushBumps has the number of bumps that were queued when it was scheduled, and how often they had waited.
+	flushBumps struct{ queued, lingers int }
 	retryBatch struct {
 		mirror string
 		write  bool
@@ -122,9 +128,12 @@ func (bt *batcher) Receive(c actor.Context) {
 		bt.sendQueuedReads(c, m.mirror)
 	case bumpRequest:
 		bt.bumps = append(bt.bumps, m)
-		bt.scheduleBumps(c)
+		bt.scheduleBumps(c, 0)
 	case flushBumps:
 		bt.bumping = false
+		if len(bt.bumps) > m.queued && len(bt.bumps) < batchPartitionsMax && m.lingers < bumpLingersMax {
+			bt.scheduleBumps(c, m.lingers)
+		}
 		bt.sendQueuedBumps(c)
 	case writesDone:
 		bt.onWritesDone(c, m)
@@ -139,7 +148,7 @@ func (bt *batcher) Receive(c actor.Context) {
 			}
 			b.reply <- err
 		}
-		bt.scheduleBumps(c)
+		bt.scheduleBumps(c, 0)
 	case retryBatch:
 		if m.write {
 			bt.queueFor(m.mirror).writing = false
@@ -295,12 +304,16 @@ var errIncompleteBumpResponse = errors.New("the controller's response is missing
 // scheduleBumps delays the queued leader epoch bumps briefly, so that more can join the same
 // request. Every request causes a cluster-wide metadata update, which costs about the same for one
 // partition as for a thousand.
-func (bt *batcher) scheduleBumps(c actor.Context) {
+func (bt *batcher) scheduleBumps(c actor.Context, lingers int) {
 	if bt.bumping || len(bt.bumps) == 0 {
 		return
 	}
 	bt.bumping = true
-	actors.SendAfter(c, bt.clock, bumpLinger, flushBumps{})
+	linger := bumpLinger
+	if len(bt.bumps) >= bumpsBusy {
+		linger = bumpLingerBusy
+	}
+	actors.SendAfter(c, bt.clock, linger, flushBumps{queued: len(bt.bumps), lingers: lingers + 1})
 }
 
 func (bt *batcher) sendQueuedBumps(c actor.Context) {

@@ -10,6 +10,7 @@ import (
 	"kagami/actors"
 	"kagami/fetch"
 	"kagami/messages"
+	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
 
@@ -168,11 +169,12 @@ func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 		if h.Key == want.key {
 			// Give the actor the new metadata before stopping it. If the topic has left the mirror,
 			// the actor must know that, or it would leave the partition rejecting client writes.
-			h.assigned.Store(&want)
+			h.assigned.Store(new(want))
 		}
 		s.stop(c, h)
 	case h != nil:
-		if old := h.assigned.Swap(&want); *old != want || want.desired == messages.DesiredStopped {
+		if *h.assigned.Load() != want || want.desired == messages.DesiredStopped && isBlocked(replica.State()) {
+			h.assigned.Store(new(want))
 			c.Send(h.pid, assignmentChanged{})
 		}
 	case led:
@@ -181,6 +183,10 @@ func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 		}
 	}
 }
+
+// isBlocked reports whether a log that a stop has made writable rejects writes. A start does that, even if the supervisor
+// only sees the stop that follows it.
+func isBlocked(s persistence.ReplicaState) bool { return s.Mode == messages.ModeWritable && s.ReadOnly }
 
 // NeedsActors reports whether a topic's partitions need partition actors, which is true for mirror
 // topics. If mirroring is disabled (mirror.version=0), only stopped mirror topics get actors, so

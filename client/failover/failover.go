@@ -29,6 +29,8 @@ import (
 const (
 	// pollInterval is the pause between two reads of the clusters' state.
 	pollInterval = 250 * time.Millisecond
+	// stopPatience is how long the nodes wait for a stop to finish before they report its progress.
+	stopPatience = 2 * time.Second
 	// countPatience is the longest that a failover waits to learn what its rollback would undo.
 	countPatience = 3 * time.Second
 )
@@ -54,7 +56,7 @@ type Plan struct {
 	FenceSource bool                // the source will be made to reject writes to them
 }
 
-// Event reports progress. Each kind except Notice repeats several times a second while its wait lasts.
+// Event reports progress. Each kind except Notice repeats at least every few seconds while its wait lasts.
 type Event struct {
 	Kind      EventKind
 	Text      string // one line for an operator
@@ -68,7 +70,7 @@ type EventKind int
 const (
 	Notice   EventKind = iota + 1 // a step has completed, a check had to be skipped, or a log is damaged
 	Copying                       // a switchover waits for the mirror to catch up
-	Blocked                       // a switchover waits for something else, such as a client of the source
+	Blocked                       // the operation waits for something else, such as a client of the source or the controller
 	Stopping                      // the stop is requested, but not all partitions are writable yet
 )
 
@@ -237,6 +239,7 @@ func (op *operation) readStatus(ctx context.Context) (client.MirrorStatus, error
 // requestStop asks the destination to stop mirroring the topics of m. The request includes
 // op.Topics, so that new source topics that match those patterns are not mirrored either.
 func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, stop client.StopOptions) (client.TopicResults, error) {
+	op.Progress(Event{Blocked, "Requesting the stop", -1})
 	stop.Patterns, stop.LatestOffsets = op.Topics, op.Latest
 	results, err := op.dst.StopMirrorTopicsWith(ctx, op.Mirror, topicNames(m), stop)
 	// The request times out if the controller fails meanwhile. A stop can be repeated.
@@ -256,24 +259,32 @@ func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, sto
 // awaitWritable polls until all selected partitions are STOPPED, and returns their status. before is
 // the status from before the stop.
 func (op *operation) awaitWritable(ctx context.Context, before client.MirrorStatus) (client.MirrorStatus, error) {
-	var pending, damage []string
+	pending, damage := notWritable(before, before), op.announceDamage(before, nil)
+	if len(pending) > 0 {
+		op.showStopping(len(pending))
+	}
+	pending = slices.Concat(damage, before.NodeWarnings, before.DiskWarnings, pending)
 	for {
-		m, err := op.readStatus(ctx)
+		m, err := onlyMirror(op.dst.StatusAfterStops(ctx, op.Mirror, op.patterns, stopPatience))
 		switch {
-		case err != nil && (ctx.Err() == nil || pending == nil):
+		case err != nil && (ctx.Err() == nil || len(pending) == 0):
 			pending = []string{err.Error()} // a node may be restarting, so keep polling
 		case err == nil:
 			if pending = notWritable(before, m); len(pending) == 0 {
 				return m, nil
 			}
 			damage = op.announceDamage(m, damage)
-			op.Progress(Event{Stopping, "Waiting until the partitions are writable", int64(len(pending))})
+			op.showStopping(len(pending))
 			pending = slices.Concat(damage, m.NodeWarnings, m.DiskWarnings, pending)
 		}
 		if op.clock.Sleep(ctx, pollInterval) != nil {
 			return m, newError(ErrStopPending, pending, "%w; the stop continues on the cluster, so repeat the command to keep waiting. Not yet writable:%s", context.Cause(ctx), bulletList(pending))
 		}
 	}
+}
+
+func (op *operation) showStopping(partitions int) {
+	op.Progress(Event{Stopping, "Waiting until the partitions are writable", int64(partitions)})
 }
 
 // announceDamage describes the damaged logs of m, and sends a notice for each that is not in announced.

@@ -58,7 +58,10 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 
 // readMirror returns the status of the named mirror, or of the only one if name is empty.
 func readMirror(ctx context.Context, dst *client.Client, name string, patterns *messages.Patterns) (client.MirrorStatus, error) {
-	mirrors, err := dst.Status(ctx, name, patterns)
+	return onlyMirror(dst.Status(ctx, name, patterns))
+}
+
+func onlyMirror(mirrors []client.MirrorStatus, err error) (client.MirrorStatus, error) {
 	if err != nil {
 		return client.MirrorStatus{}, err
 	}

@@ -21,6 +21,8 @@ import (
 type Replica interface {
 	// Ready reports whether the replica is in sync and this node is receiving the journal.
 	Ready() bool
+	// Leads reports whether Lead would have nothing to do. It does not block.
+	Leads(epoch int32, writable bool) bool
 	// Lead makes this node the leader at the given epoch unless it is already. If writable is set, it
 	// also opens the partition to client writes. The error wraps messages.ErrFencedLeaderEpoch for a
 	// stale epoch, and messages.ErrNotLeader if the replica is not ready. Calls may be concurrent.
@@ -154,7 +156,8 @@ func (r *Reconciler) claimTopics(ctx context.Context, img *metadata.Image, topic
 			if p.Leader != r.opts.Node {
 				continue
 			}
-			if replica := r.replicas.Replica(t.Key(int32(i))); replica != nil {
+			replica := r.replicas.Replica(t.Key(int32(i)))
+			if replica != nil && !replica.Leads(p.LeaderEpoch, t.Desired == messages.DesiredNone) {
 				todo = append(todo, claim{replica: replica, topic: t, index: int32(i)})
 			}
 		}

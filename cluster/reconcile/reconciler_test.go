@@ -25,6 +25,8 @@ type fixture struct {
 	r   *Reconciler
 	img *metadata.Image
 
+	leads atomic.Bool
+
 	mu      sync.Mutex
 	updated []Partition
 	ready   bool
@@ -49,6 +51,8 @@ func (f *fixture) Ready() bool {
 	defer f.mu.Unlock()
 	return f.ready
 }
+
+func (f *fixture) Leads(int32, bool) bool { return f.leads.Load() }
 
 func (f *fixture) Lead(context.Context, int32, bool) error {
 	f.mu.Lock()
@@ -104,6 +108,20 @@ func TestPartitionsAreComparedWithThePreviousImage(t *testing.T) {
 	f.apply(append([]metadata.Record{remove}, topic("t", 1, 2, 1)...)...)
 	recreated := f.img.Topic("t")
 	require.Equal(t, []Partition{{Topic: recreated, Assigned: true, New: true, CreatedFrom: recreated.CreatedAt}}, f.updated)
+}
+
+// A failover changes a topic's metadata many times, which must not cost a claim for each of its partitions.
+func TestPartitionThatIsLedIsNotClaimedAgain(t *testing.T) {
+	f := newFixture(t)
+	var claims atomic.Int32
+	f.lead = func() error {
+		claims.Add(1)
+		f.leads.Store(true)
+		return nil
+	}
+	f.apply(topic("t", 1, 1)...)
+	f.apply(partition(1, 1, 2))
+	require.EqualValues(t, 1, claims.Load())
 }
 
 func TestClaimIsRetriedIfTheReplicaBecameReadyMeanwhile(t *testing.T) {

@@ -31,6 +31,11 @@ type claimant struct{ *Replica }
 
 func (r claimant) Ready() bool { return r.order.ready() }
 
+func (r claimant) Leads(epoch int32, writable bool) bool {
+	s := r.State()
+	return r.Replica.Leads() && s.LeaderEpoch == epoch && (!writable || s.Mode == messages.ModeWritable)
+}
+
 func (r claimant) Lead(ctx context.Context, epoch int32, writable bool) error {
 	if !r.order.connected() {
 		return fmt.Errorf("the journal is unreachable: %w", messages.ErrNotLeader)
@@ -38,7 +43,7 @@ func (r claimant) Lead(ctx context.Context, epoch int32, writable bool) error {
 	r.claimMu.Lock()
 	defer r.claimMu.Unlock()
 	var err error
-	if !r.Leads() || r.State().LeaderEpoch != epoch {
+	if !r.Leads(epoch, false) {
 		err = r.Claim(ctx, epoch)
 	}
 	if err == nil && writable && r.State().Mode != messages.ModeWritable {

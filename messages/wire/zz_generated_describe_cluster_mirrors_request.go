@@ -22,6 +22,8 @@ type DescribeClusterMirrorsRequest struct {
 	Downstream string `json:"downstream"`
 	// If set, the response has Upstream, with the consistent point, instead of Topics. Tag 2121.
 	IncludePoint bool `json:"includePoint"`
+	// How long the node first waits for its partitions of stopped topics to become writable. It waits at most 5 s. Tag 2122.
+	AwaitStopsMs int32 `json:"awaitStopsMs"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -33,6 +35,7 @@ func (m *DescribeClusterMirrorsRequest) Default() {
 	m.IncludeAuthorizedOperations = false
 	m.Downstream = ""
 	m.IncludePoint = false
+	m.AwaitStopsMs = 0
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -66,6 +69,10 @@ func (m *DescribeClusterMirrorsRequest) append(dst []byte, _ int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.IncludePoint)
 		t.end(2121)
 	}
+	if m.AwaitStopsMs != 0 {
+		t.buf = kbin.AppendInt32(t.buf, m.AwaitStopsMs)
+		t.end(2122)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -90,6 +97,9 @@ func (m *DescribeClusterMirrorsRequest) read(r *reader, _ int16) {
 			it.done(r)
 		case 2121:
 			m.IncludePoint = t.bool()
+			it.done(r)
+		case 2122:
+			m.AwaitStopsMs = t.int32()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -18,8 +18,8 @@ import (
 const (
 	// finalSyncLimit is how long a stop tries to copy group offsets.
 	finalSyncLimit = 1800 * time.Millisecond
-	// failoverPoll is how long kagami failover waits before it looks again whether the topics are writable.
-	failoverPoll = 250 * time.Millisecond
+	// failoverPoll is how long a node waits before it looks again whether the topics are writable.
+	failoverPoll = 20 * time.Millisecond
 	// localTime covers the requests of a command that stay within one site.
 	localTime = 20 * time.Millisecond
 )

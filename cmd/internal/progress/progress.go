@@ -1,14 +1,18 @@
 // Package progress shows what a command is waiting for. On a terminal it draws a bar with the rate
-// and the estimated time left. Elsewhere it prints a line whenever the task changes.
+// and the estimated time left. Elsewhere it prints a line whenever the task changes, and every few
+// seconds how much is left.
 package progress
 
 import (
 	"fmt"
 	"io"
 	"os"
+	"time"
 
 	"github.com/schollz/progressbar/v3"
 	"golang.org/x/term"
+
+	"kagami/internal/clock"
 )
 
 // IsTerminal reports whether w writes to a terminal.
@@ -24,10 +28,15 @@ type Meter struct {
 	task       string
 	bar        *progressbar.ProgressBar
 	done, left int64
+	clock      clock.Clock
+	printedAt  time.Time // of the last line, if w is not a terminal
 }
 
+// lineInterval is the time between two lines about one task.
+const lineInterval = 2 * time.Second
+
 // New returns a Meter that writes to w.
-func New(w io.Writer) *Meter { return &Meter{w: w, terminal: IsTerminal(w)} }
+func New(w io.Writer) *Meter { return &Meter{w: w, terminal: IsTerminal(w), clock: clock.Wall{}} }
 
 // Show reports that left units of a task remain, such as 5000 "records". A decrease since the
 // previous call counts as progress, so the rate is the net rate at which a backlog shrinks. If left
@@ -37,6 +46,7 @@ func (m *Meter) Show(task string, left int64, unit string) {
 		m.Clear()
 		m.task, m.done, m.left = task, 0, left
 		if !m.terminal {
+			m.printedAt = m.clock.Now()
 			_, _ = fmt.Fprintln(m.w, task)
 			return
 		}
@@ -46,7 +56,11 @@ func (m *Meter) Show(task string, left int64, unit string) {
 		}
 		m.bar = progressbar.NewOptions64(left, append(options, progressbar.OptionSetSpinnerChangeInterval(0))...)
 	}
-	if m.bar == nil {
+	if !m.terminal {
+		if now := m.clock.Now(); left >= 0 && left != m.left && now.Sub(m.printedAt) >= lineInterval {
+			m.printedAt, m.left = now, left
+			_, _ = fmt.Fprintf(m.w, "%s: %d %s left\n", task, left, unit)
+		}
 		return
 	}
 	if left > 0 {
