@@ -122,7 +122,7 @@ fuzz:
 ##        PROFILE=DIR saves the nodes' profiles and logs. test/bench/targets_test.go describes all settings.
 bench:
 	$(if $(PROFILE),mkdir -p $(PROFILE))
-	$(foreach v,ROWS KAFKA MB RUNS BACKLOG_MB SECONDS,$(if $($v),KAGAMI_BENCH_$v=$($v))) $(if $(PROFILE),KAGAMI_BENCH_PROFILE=$(abspath $(PROFILE))) \
+	$(foreach v,ROWS KAFKA MB RUNS BACKLOG_MB SECONDS STEADY FAILOVER BASELINE,$(if $($v),KAGAMI_BENCH_$v=$($v))) $(if $(PROFILE),KAGAMI_BENCH_PROFILE=$(abspath $(PROFILE))) \
 	  $(GO) test -vet=off -tags bench -count=1 -timeout 90m -v -run '^TestTargets$$' ./test/bench
 
 ## bench-all: every benchmark, which takes an hour or more

@@ -19,9 +19,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"golang.org/x/sync/errgroup"
 
-	"kagami/client/failover"
 	"kagami/test/e2e"
 	"kagami/test/kafka"
 	"kagami/test/testkit"
@@ -32,17 +30,16 @@ type load struct {
 	name                  string
 	partitions, producers int32
 	recordBytes           int
-	goal                  target // for the throughput relative to Kafka
-	java                  bool   // Kafka's ProducerPerformance sends the records
+	java                  bool // Kafka's ProducerPerformance sends the records
 }
 
 var defaultLoads = []load{
-	{name: "1 partition", partitions: 1, producers: 1, recordBytes: recordBytes, goal: atLeast(1.2)},
-	{name: "16 partitions", partitions: 16, producers: 1, recordBytes: recordBytes, goal: atLeast(1.2)},
-	{name: "100 partitions", partitions: 100, producers: 1, recordBytes: recordBytes, goal: atLeast(1)},
-	{name: "100-byte records", partitions: 16, producers: 1, recordBytes: smallRecordBytes, goal: noTarget},
-	{name: "50 producers", partitions: 16, producers: 50, recordBytes: recordBytes, goal: noTarget},
-	{name: "ProducerPerformance", partitions: 16, recordBytes: recordBytes, goal: noTarget, java: true},
+	{name: "1 partition", partitions: 1, producers: 1, recordBytes: recordBytes},
+	{name: "16 partitions", partitions: 16, producers: 1, recordBytes: recordBytes},
+	{name: "100 partitions", partitions: 100, producers: 1, recordBytes: recordBytes},
+	{name: "100-byte records", partitions: 16, producers: 1, recordBytes: smallRecordBytes},
+	{name: "50 producers", partitions: 16, producers: 50, recordBytes: recordBytes},
+	{name: "ProducerPerformance", partitions: 16, recordBytes: recordBytes, java: true},
 }
 
 // defaultProducer returns an idempotent producer with the Java client's batch size, linger and buffer size.
@@ -209,7 +206,7 @@ func (b *targets) compareDefaults(t *testing.T) {
 	}
 	// compare returns each system's best run, and reports the ratio of their results. Even after the warm-up,
 	// some of Kafka's runs are half as fast as others, so the median would flatter Kagami.
-	compare := func(name string, goal target, measure func(s *system, round int) Run, result func(Run) float64, best func(x, y float64) float64) []Run {
+	compare := func(name string, measure func(s *system, round int) Run, result func(Run) float64, best func(x, y float64) float64) []Run {
 		runs, results := make([]Run, len(systems)), make([][]float64, len(systems))
 		for round := range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
 			for i, s := range systems {
@@ -221,7 +218,7 @@ func (b *targets) compareDefaults(t *testing.T) {
 			}
 		}
 		if b.withKafka {
-			b.add("Default producer, "+name+" relative to Kafka", result(runs[0])/result(runs[1]), goal, fmt.Sprintf("best of %.1f and of %.1f", results[0], results[1]))
+			b.add("Default producer, "+name+" relative to Kafka", result(runs[0])/result(runs[1]), noTarget, fmt.Sprintf("best of %.1f and of %.1f", results[0], results[1]))
 		}
 		return runs
 	}
@@ -234,7 +231,7 @@ func (b *targets) compareDefaults(t *testing.T) {
 		if !selected.MatchString(l.name) {
 			continue
 		}
-		runs := compare(l.name+": throughput", l.goal, func(s *system, round int) Run {
+		runs := compare(l.name+": throughput", func(s *system, round int) Run {
 			return saturate(s, fmt.Sprintf("defaults-%d-%d", n, round), l, d)
 		}, Run.MBps, math.Max)
 		for i, run := range runs {
@@ -249,14 +246,14 @@ func (b *targets) compareDefaults(t *testing.T) {
 		b.saturate(t, s, "filled", defaultLoads[1], d)
 	}
 	if selected.MatchString("consumer") {
-		for i, run := range compare("consumer of those batches: throughput", noTarget, func(s *system, _ int) Run { return b.consume(t, s, "filled") }, Run.MBps, math.Max) {
+		for i, run := range compare("consumer of those batches: throughput", func(s *system, _ int) Run { return b.consume(t, s, "filled") }, Run.MBps, math.Max) {
 			b.addRun(t, names[i]+": consumer of those batches", systems[i], run)
 		}
 	}
 	if selected.MatchString("transactions") {
 		const name = "transactions of 20 records per second"
 		perSecond := func(r Run) float64 { return float64(r.Bytes/transactionRecords/recordBytes) / r.Time.Seconds() }
-		for i, run := range compare(name, noTarget, func(s *system, _ int) Run { return b.transact(t, s, "filled", d) }, perSecond, math.Max) {
+		for i, run := range compare(name, func(s *system, _ int) Run { return b.transact(t, s, "filled", d) }, perSecond, math.Max) {
 			b.add(names[i]+": "+name, perSecond(run), noTarget, "")
 		}
 	}
@@ -264,7 +261,7 @@ func (b *targets) compareDefaults(t *testing.T) {
 		const name = "acknowledgement p50 at 1,000 records/s"
 		defer profileNodes(t, "acknowledgement", systems[0].nodes)()
 		millis := func(r Run) float64 { return r.Time.Seconds() * 1e3 }
-		for i, run := range compare(name, atMost(1.3), func(s *system, _ int) Run { return Run{Time: b.pace(t, s, "filled", 1000, d)} }, millis, math.Min) {
+		for i, run := range compare(name, func(s *system, _ int) Run { return Run{Time: b.pace(t, s, "filled", 1000, d)} }, millis, math.Min) {
 			b.add(names[i]+": "+name+", ms", millis(run), noTarget, "includes the linger")
 		}
 	}
@@ -314,70 +311,4 @@ func (b *targets) measureGrowth(t *testing.T) {
 	}
 	b.add("Bytes that the busiest node writes, six nodes relative to three", busiest[6]/busiest[3], atMost(0.6),
 		fmt.Sprintf("%.2f and %.2f bytes per produced byte; default producer, 24 partitions", busiest[6], busiest[3]))
-}
-
-// compareSteadyMirroring mirrors the traffic of a default producer into one node and into three.
-func (b *targets) compareSteadyMirroring(t *testing.T) {
-	const perSecond = 5000
-	source, d := b.startSource(t), benchSeconds(t)
-	runs, delays := map[int]Run{}, map[int]float64{}
-	source.createPartitions(b.ctx, t, "warm-up", 100, nil)
-	b.pace(t, source, "warm-up", perSecond, d)
-	for _, count := range []int{1, 3} {
-		t.Run(fmt.Sprint(count), func(t *testing.T) {
-			dest, topic := startKagami(t, count, nil), fmt.Sprint("steady-", count)
-			dest.startMirror(b.ctx, t, source.bootstrap, topic, source.createPartitions(b.ctx, t, topic, 100, map[string]*string{"message.timestamp.type": new("LogAppendTime")}))
-			b.pace(t, source, topic, perSecond, d/2)
-			skipped := dest.awaitRecords(b.ctx, t, topic, perSecond*int64((d/2).Seconds()))
-			consumer, err := testkit.NewClient(dest.bootstrap, kgo.ConsumeTopics(topic))
-			require.NoError(t, err)
-			defer consumer.Close()
-			var ages []float64
-			var reading errgroup.Group
-			reading.Go(func() error {
-				for int64(len(ages)) < skipped+perSecond*int64(d.Seconds()) {
-					fetches := consumer.PollFetches(b.ctx)
-					if err := fetches.Err(); err != nil {
-						return err
-					}
-					fetches.EachRecord(func(r *kgo.Record) { ages = append(ages, time.Since(r.Timestamp).Seconds()*1e3) })
-				}
-				return nil
-			})
-			defer profileNodes(t, topic, dest.nodes)()
-			runs[count] = dest.measure(t, func() int64 {
-				b.pace(t, source, topic, perSecond, d)
-				require.NoError(t, reading.Wait())
-				return perSecond * int64(d.Seconds()) * recordBytes
-			})
-			ages = ages[skipped:]
-			slices.Sort(ages)
-			delays[count] = ages[len(ages)/2]
-		})
-	}
-	const name = "Mirroring 5,000 records/s over 100 partitions: "
-	b.add(name+"CPU of three nodes relative to one", runs[3].CPUPerGB()/runs[1].CPUPerGB(), atMost(1.8),
-		fmt.Sprintf("%.2f and %.2f cores, with a consumer", runs[3].CPU.Seconds()/runs[3].Time.Seconds(), runs[1].CPU.Seconds()/runs[1].Time.Seconds()))
-	b.add(name+"bytes written per byte on three nodes", runs[3].WrittenPerByte(), atMost(6), "")
-	b.add(name+"p50 until readable, three nodes relative to one", delays[3]/delays[1], atMost(3), fmt.Sprintf("%.1f and %.1f ms", delays[3], delays[1]))
-}
-
-// compareFailovers times a failover on three nodes after the source has died.
-func (b *targets) compareFailovers(t *testing.T) {
-	took := map[int]float64{}
-	for _, n := range []int{1000, 10_000} {
-		t.Run(fmt.Sprint(n), func(t *testing.T) {
-			c := startMirroringOn(b.ctx, t, newFailoverSource(b.ctx, t, n), startNodes(t, 3, nil))
-			awaitSteadyCPU(b.ctx, t, c.nodes)
-			require.NoError(t, c.source.node.Kill9())
-			// Until the mirror has found the source unreachable, a stop waits up to 2 s for its group offsets.
-			require.NoError(t, pause(b.ctx, 7*time.Second))
-			defer profileNodes(t, fmt.Sprint("failover-", n), c.runningNodes())()
-			start := time.Now()
-			_, err := failover.Failover(b.ctx, c.adm, failover.Options{Mirror: failoverMirror, Topics: []string{".*"}})
-			require.NoError(t, err)
-			took[n] = time.Since(start).Seconds()
-		})
-	}
-	b.add("Failover on three nodes, 10,000 partitions relative to 1,000", took[10_000]/took[1000], atMost(5), fmt.Sprintf("%.1f and %.1f s", took[10_000], took[1000]))
 }

@@ -47,11 +47,14 @@ type targets struct {
 //	                              "small" measures 100-byte records, and "all" selects everything
 //	KAGAMI_BENCH_KAFKA            0 skips Kafka and MirrorMaker 2, and mirrors from a Kagami node (1)
 //	KAGAMI_BENCH_MB               MiB per produce run, per handback and over the simulated link (1024)
-//	KAGAMI_BENCH_RUNS             runs after the warm-up (3)
+//	KAGAMI_BENCH_RUNS             runs after the warm-up (3, and 5 failovers)
 //	KAGAMI_BENCH_BACKLOG_MB       MiB in the backlog (5120)
 //	KAGAMI_BENCH_SECONDS          duration of the latency measurements, and of each run of "defaults" and "consistent" (10)
 //	KAGAMI_BENCH_LOADS            a regular expression that selects among the loads of the row "defaults"
 //	KAGAMI_BENCH_KILL_PARTITIONS  mirrored partitions when a node is killed (1000)
+//	KAGAMI_BENCH_STEADY           partition counts of the row "steady" (100,2000)
+//	KAGAMI_BENCH_FAILOVER         partition counts of the row "failover" (1000,10000)
+//	KAGAMI_BENCH_BASELINE         another kagami binary, which takes turns in the row "failover"
 func TestTargets(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 80*time.Minute)
 	defer cancel()
