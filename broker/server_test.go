@@ -286,16 +286,24 @@ func (l truncatingLog) Read(offset int64, maxBytes int, upTo int64, minOne bool)
 // If a segment shrinks while it is being sent, the frame cannot be completed. Only that connection
 // must close.
 func TestTruncationDuringFetchClosesConnection(t *testing.T) {
-	for _, noSendfile := range []bool{false, true} {
-		w := newFakeNode(t, onDisk, func(_ *fakeNode, c *Config) { c.NoSendfile = noSendfile })
+	for _, row := range []struct {
+		noSendfile bool
+		bytes      int
+		want       error
+	}{
+		{false, smallChunkBytes, io.ErrUnexpectedEOF},
+		{true, smallChunkBytes, io.ErrUnexpectedEOF},
+		{false, 5, io.EOF}, // small reads are copied before the frame begins
+	} {
+		w := newFakeNode(t, onDisk, func(_ *fakeNode, c *Config) { c.NoSendfile = row.noSendfile })
 		w.createTopic("t", 1, nil)
 		p := w.partition("t", 0)
-		p.appendMirrored(t, storedBatch(0, 0, "value"))
+		p.appendMirrored(t, storedBatch(0, 0, string(make([]byte, row.bytes))))
 		p.log = truncatingLog{p.log, filepath.Join(w.disk.Dir(), "t-0", "00000000000000000000.log")}
 		c := w.dial()
 		c.send(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0}))
 		_, err := c.readFrame()
-		require.ErrorIs(t, err, io.ErrUnexpectedEOF)
+		require.ErrorIs(t, err, row.want)
 		require.Zero(t, w.dial().call(sampleRequest(w, keyAPIVersions, 3, 0)).(*kmsg.ApiVersionsResponse).ErrorCode)
 	}
 }
