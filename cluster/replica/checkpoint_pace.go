@@ -28,7 +28,7 @@ type pace struct {
 	await func() bool
 }
 
-// atOnce has enough concurrent flushes that they share syncs of the whole file system.
+// atOnce flushes without pauses, and so many logs at a time that one syncfs call serves several of them.
 var atOnce = pace{parallel: 64, await: func() bool { return true }}
 
 // pacedParallel is low enough that each log is synced by itself. A sync of the file system would also write the last

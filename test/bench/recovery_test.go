@@ -92,7 +92,8 @@ func countRetries(t *testing.T, nodes []*e2e.Node, since time.Time) (count int) 
 			if at.Before(since) {
 				continue
 			}
-			if count++; count == 1 {
+			count++
+			if count == 1 {
 				t.Logf("retried %s after the kill: %s", formatSeconds(at.Sub(since)), match[0])
 			}
 		}
