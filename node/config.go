@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -119,9 +120,15 @@ func NewConfig(values map[string]string) (Config, error) { return parseConfig(va
 // SetSecretsKeys replaces the keys with which the node encrypts the secrets that it stores.
 func (c *Config) SetSecretsKeys(keys *secrets.Ring) { c.secrets = keys }
 
-// ApplyProcessLimits sets the Go runtime's memory limit and lowers the defaults that do not
-// fit the process's limits. Call it before Start if the node is the only one in its process.
-func (c *Config) ApplyProcessLimits(log *zap.Logger) { c.limits.Apply(c.static, log) }
+// ApplyProcessLimits sets the Go runtime's memory limit, lowers the defaults that do not fit the process's
+// limits, and stops the sampling of allocations if nobody can read it. Call it before Start if the node is
+// the only one in its process.
+func (c *Config) ApplyProcessLimits(log *zap.Logger) {
+	c.limits.Apply(c.static, log)
+	if !c.pprof {
+		runtime.MemProfileRate = 0
+	}
+}
 
 // IsNewSingleNode reports whether the node has no peers and has never run.
 func (c *Config) IsNewSingleNode() bool {

@@ -277,7 +277,10 @@ func (w *logWriter) writeToSegment(b []byte, r segmentWrite, sync bool) error {
 		}
 	}
 	w.files.cache.release(r.seg.log, true)
-	return storageError("write", r.seg.log.path(), err)
+	if err != nil {
+		return storageError("write", r.seg.log.path(), err)
+	}
+	return nil
 }
 
 // rollBackWrite rolls back a failed write. If the rollback succeeds, the log stays writable,

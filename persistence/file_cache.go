@@ -61,7 +61,10 @@ func segmentName(base int64, suffix string) string {
 	return zeros[:len(zeros)-len(s)] + s + suffix
 }
 
-func (cf *cachedFile) path() string { return filepath.Join(cf.dir, segmentName(cf.base, cf.suffix)) }
+// path is called for every read, so it avoids the cost of filepath.Join. The directory's path is already clean.
+func (cf *cachedFile) path() string {
+	return cf.dir + string(filepath.Separator) + segmentName(cf.base, cf.suffix)
+}
 
 // acquire returns cf's file, opening it if necessary. The caller must call release.
 func (c *fileCache) acquire(cf *cachedFile, create bool) (File, error) {

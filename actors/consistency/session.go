@@ -19,6 +19,7 @@ import (
 	"kagami/actors/mirror/groupsync"
 	"kagami/fsm/cut"
 	"kagami/fsm/source"
+	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -115,7 +116,7 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	mi := s.image.Mirror(s.mirror)
 	if mi == nil || !s.Coordinator.Coordinates(s.mirror) || !s.loaded && s.load(ctx) != nil {
 		s.resign()
-		return roleInterval
+		return clock.UntilTick(s.Clock, roleInterval)
 	}
 	s.rounds = s.Mirrors.Rounds(s.mirror)
 	s.selector, _ = mi.Patterns().Compile() // the controller stores only valid patterns

@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/membership"
+	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -24,7 +25,7 @@ func (a *controllerActor) rejectPending() {
 
 func (a *controllerActor) scheduleElectionTick() {
 	if o := a.c.opts.Peers; o != nil {
-		a.stopTick = a.c.opts.Clock.AfterFunc(o.Interval, func() { a.c.root.Send(a.self, electionTick{}) })
+		a.stopTick = a.c.opts.Clock.AfterFunc(clock.UntilTick(a.c.opts.Clock, o.Interval), func() { a.c.root.Send(a.self, electionTick{}) })
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
 	"kagami/fsm/source"
+	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -71,7 +72,7 @@ func (o *observer) run(ctx context.Context) {
 				o.results.Reset()
 				o.publish(o.state.Rounds)
 			}
-			_ = o.Clock.Sleep(ctx, coordinatorPoll) // the loop ends if ctx does
+			_ = clock.Tick(ctx, o.Clock, coordinatorPoll) // the loop ends if ctx does
 			continue
 		}
 		began := time.UnixMilli(o.Clock.Now().UnixMilli())

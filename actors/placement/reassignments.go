@@ -8,6 +8,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/health"
+	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -22,7 +23,7 @@ type Reassigner struct {
 // Run advances reassignments until ctx ends.
 func (r Reassigner) Run(ctx context.Context) {
 	var idle *metadata.Image // the last image in which no partition was moving
-	for r.Clock.Sleep(ctx, Interval) == nil {
+	for clock.Tick(ctx, r.Clock, Interval) == nil {
 		if img := r.Image(); img != idle && img.Controller() == r.Members.Self() && !r.advance(ctx, img) {
 			idle = img
 		}

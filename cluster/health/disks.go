@@ -55,7 +55,7 @@ func (d *Disks) SpaceAboveReserve() (size, free int64) {
 
 // Watch calls Update periodically until ctx ends.
 func (d *Disks) Watch(ctx context.Context, members *membership.Membership) {
-	for d.Clock.Sleep(ctx, diskInterval) == nil {
+	for clock.Tick(ctx, d.Clock, diskInterval) == nil {
 		d.Update(members)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"kagami/cluster/journal"
 	"kagami/cluster/membership"
 	"kagami/cluster/replica"
+	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -52,7 +53,7 @@ func isSickness(f membership.Fault) bool {
 // WatchSick fences the unfit nodes until ctx ends. It calls onFenced whenever this node becomes one of them.
 func (m *Monitor) WatchSick(ctx context.Context, log *zap.Logger, onFenced func()) {
 	rests := restTracker{}
-	for m.Clock.Sleep(ctx, fenceInterval) == nil {
+	for clock.Tick(ctx, m.Clock, fenceInterval) == nil {
 		before, unfit := m.fences().fenced, m.Members.Unfit()
 		now := fences{fenced: map[messages.NodeID]fence{}, resting: rests.update(m.Clock.Now(), m.Members.Heartbeats(), unfit)}
 		for id, fault := range unfit {

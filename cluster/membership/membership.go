@@ -300,7 +300,7 @@ func (m *Membership) singleNodeHeartbeat(node messages.NodeID) (Heartbeat, time.
 // run periodically sends a heartbeat and marks nodes as dead whose heartbeats have timed out.
 func (m *Membership) run(ctx context.Context) {
 	last := m.opts.Clock.Now()
-	for m.opts.Clock.Sleep(ctx, m.opts.Interval) == nil {
+	for clock.Tick(ctx, m.opts.Clock, m.opts.Interval) == nil {
 		now := m.opts.Clock.Now()
 		if suspended := elapsed(last, now); suspended >= m.opts.DeadAfter {
 			m.log.Warn("this process was suspended for longer than the heartbeat timeout; peers may consider it dead", zap.Duration("duration", suspended))

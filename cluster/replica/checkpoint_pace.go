@@ -14,7 +14,7 @@ import (
 
 // These are relative to the checkpoint interval.
 const (
-	flushesPerInterval = 100 // unless the flushes would then take longer than pacedIntervalsMax
+	flushesPerInterval = 25 // unless the flushes would then take longer than pacedIntervalsMax
 	pacedIntervalsMax  = 6
 	// A checkpoint stops waiting for anything after delayedIntervalsMax.
 	delayedIntervalsMax = 12

@@ -19,9 +19,9 @@ func TestCheckpointIsPaced(t *testing.T) {
 		rolesChange, urgentAfter  time.Duration
 		firstFlush, lastFlushNear time.Duration
 	}{
-		"few logs":             {flushes: 20, urgentAfter: never, lastFlushNear: time.Second},
+		"few logs":             {flushes: 20, urgentAfter: never, lastFlushNear: 4 * time.Second},
 		"many logs":            {flushes: 10_000, urgentAfter: never, lastFlushNear: 30 * time.Second},
-		"during a failover":    {flushes: 20, rolesChange: 10 * time.Second, urgentAfter: never, firstFlush: 12500 * time.Millisecond, lastFlushNear: 13500 * time.Millisecond},
+		"during a failover":    {flushes: 20, rolesChange: 10 * time.Second, urgentAfter: never, firstFlush: 12500 * time.Millisecond, lastFlushNear: 16500 * time.Millisecond},
 		"endless role changes": {flushes: 20, rolesChange: 2 * time.Minute, urgentAfter: never, firstFlush: time.Minute, lastFlushNear: time.Minute},
 		"journal fills":        {flushes: 10_000, urgentAfter: 4 * time.Second, lastFlushNear: 4 * time.Second},
 		"it fills meanwhile":   {flushes: 20, rolesChange: time.Minute, urgentAfter: 4 * time.Second, firstFlush: 4 * time.Second, lastFlushNear: 5 * time.Second},

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -32,7 +33,7 @@ func (rep *Replicator) RepairDamage(ctx context.Context, logs *persistence.Manag
 	defer workers.Wait()
 	var active sync.Map
 	slots := make(chan struct{}, repairWorkers)
-	for rep.clock.Sleep(ctx, damagePoll) == nil {
+	for clock.Tick(ctx, rep.clock, damagePoll) == nil {
 		for _, tp := range logs.Damaged() {
 			r, data := rep.attachedReplicas()
 			if tp.Topic != messages.ClusterMetadataTopic && data != nil {

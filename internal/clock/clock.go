@@ -38,3 +38,14 @@ func (Wall) Sleep(ctx context.Context, d time.Duration) error {
 		return context.Cause(ctx)
 	}
 }
+
+// UntilTick returns the time until the next multiple of the interval since the Unix epoch, which is in (0, interval].
+// Waking an idle process costs far more than most periodic tasks do, so they use it to wake together.
+func UntilTick(c Clock, interval time.Duration) time.Duration {
+	return interval - time.Duration(c.Now().UnixNano())%interval
+}
+
+// Tick sleeps for [UntilTick]. If ctx ends first, it returns the context's cause.
+func Tick(ctx context.Context, c Clock, interval time.Duration) error {
+	return c.Sleep(ctx, UntilTick(c, interval))
+}

@@ -18,28 +18,34 @@ const (
 	// Mirroring allocates every fetch response but retains little, so with Go's default a node
 	// with few partitions would collect every few responses.
 	heapHeadroom = 96 << 20
-	// The gcTuner reads the garbage collector's statistics every heapTick. The node counts as busy once two
-	// collections are less than heapBusyGap apart, and as idle after heapIdleAfter without one.
-	heapTick      = 250 * time.Millisecond
+	// The node counts as busy once two collections are less than heapBusyGap apart, and as idle after
+	// heapIdleAfter without one.
 	heapBusyGap   = 2 * time.Second
-	heapIdleAfter = 20 * time.Second
-	// heapTickBusy replaces heapTick while collections remain that frequent. GOGC is a percentage of the live heap,
-	// and a few fetch responses can make the live heap several times larger. The tuner must then
-	// lower GOGC quickly, or the heap would grow by much more than heapHeadroom.
-	heapTickBusy = 20 * time.Millisecond
+	heapIdleAfter = time.Minute
+	// The gcTuner reads the garbage collector's statistics every heapTick, and every heapTickRapid while collections
+	// are less than heapRapidGap apart. GOGC is a percentage of the live heap, and a few fetch responses can make
+	// that several times larger. The tuner must then lower GOGC quickly, or the heap would grow by much more than heapHeadroom.
+	heapTick      = 100 * time.Millisecond
+	heapTickRapid = 20 * time.Millisecond
+	heapRapidGap  = 500 * time.Millisecond
+	// goalDecayDivisor gives the share by which a collection may lower a busy node's heap goal. The live heap varies with
+	// JetStream's caches. If the goal followed it, the runtime would keep releasing pages and faulting them in again.
+	goalDecayDivisor = 100
 
 	percentDefault = 100
 	percentMax     = 2000
 )
 
-// gcPercentForHeap returns the GOGC value that lets a live heap of the given size grow by heapHeadroom, or by three times
-// the bytes that a collection has to scan, which decide what it costs. It is never below Go's default.
-func gcPercentForHeap(live, scanned uint64) int {
+// heapGoal returns the size to which a live heap may grow: by heapHeadroom, or by three times the bytes that a
+// collection has to scan, which decide what it costs.
+func heapGoal(live, scanned uint64) uint64 { return live + max(heapHeadroom, 3*min(scanned, live)) }
+
+// gcPercentForGoal returns the GOGC value that lets a live heap grow to goal. It is never below Go's default.
+func gcPercentForGoal(live, goal uint64) int {
 	if live == 0 {
 		return percentMax
 	}
-	headroom := float64(max(heapHeadroom, 3*min(scanned, live)))
-	return int(min(percentMax, max(percentDefault, math.Ceil(headroom*100/float64(live)))))
+	return int(min(percentMax, max(percentDefault, math.Ceil(float64(goal-live)*100/float64(live)))))
 }
 
 // gcTuner raises GOGC while the node is busy. When the node becomes idle, it restores the default
@@ -51,8 +57,8 @@ type gcTuner struct {
 
 	cycles uint64
 	last   time.Time     // when a collection was last observed
-	gap    time.Duration // between the last two collections
-	busy   bool
+	gap    time.Duration // between the last two collections, or since the last one if that is longer
+	goal   uint64        // in bytes, or 0 while the node is idle
 }
 
 // StartGCTuner runs a gcTuner until stop is called. It does nothing if the user has set GOGC.
@@ -64,7 +70,7 @@ func StartGCTuner(ctx context.Context, c clock.Clock) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var done sync.WaitGroup
 	done.Go(func() {
-		for c.Sleep(ctx, k.interval(c.Now())) == nil {
+		for clock.Tick(ctx, c, k.interval()) == nil {
 			k.tick(c.Now())
 		}
 	})
@@ -74,9 +80,9 @@ func StartGCTuner(ctx context.Context, c clock.Clock) (stop func()) {
 	}
 }
 
-func (t *gcTuner) interval(now time.Time) time.Duration {
-	if t.busy && t.gap < heapBusyGap && now.Sub(t.last) < heapBusyGap {
-		return heapTickBusy
+func (t *gcTuner) interval() time.Duration {
+	if t.gap < heapRapidGap {
+		return heapTickRapid
 	}
 	return heapTick
 }
@@ -91,12 +97,13 @@ func (t *gcTuner) tick(now time.Time) {
 	if seen > 1 {
 		t.gap = 0
 	}
-	switch {
-	case seen > 0 && (t.busy || t.gap < heapBusyGap):
-		t.busy = true
-		t.set(gcPercentForHeap(live, scanned))
-	case t.busy && now.Sub(t.last) >= heapIdleAfter:
-		t.busy = false
+	t.gap = max(t.gap, now.Sub(t.last))
+	switch busy := t.goal > 0; {
+	case seen > 0 && (busy || t.gap < heapBusyGap):
+		t.goal = max(heapGoal(live, scanned), t.goal-t.goal/goalDecayDivisor)
+		t.set(gcPercentForGoal(live, t.goal))
+	case busy && now.Sub(t.last) >= heapIdleAfter:
+		t.goal = 0
 		t.set(percentDefault)
 		t.collect()
 		t.cycles, _, _ = t.read()

@@ -20,7 +20,9 @@ func TestGCPercentShrinksAsHeapGrows(t *testing.T) {
 		{"many batches", 1 << 30, 10 << 20, percentDefault},
 		{"many partitions", 1 << 30, 1 << 30, 300},
 	} {
-		t.Run(row.name, func(t *testing.T) { require.Equal(t, row.want, gcPercentForHeap(row.live, row.scanned)) })
+		t.Run(row.name, func(t *testing.T) {
+			require.Equal(t, row.want, gcPercentForGoal(row.live, heapGoal(row.live, row.scanned)))
+		})
 	}
 }
 
@@ -43,8 +45,6 @@ func TestGCTunerRaisesGOGCOnlyWhileBusy(t *testing.T) {
 	require.Empty(t, percents)
 	collect(heapBusyGap - 1)
 	require.Equal(t, []int{800}, percents)
-	require.Equal(t, heapTickBusy, k.interval(now))
-	require.Equal(t, heapTick, k.interval(now.Add(heapBusyGap)))
 	now = now.Add(heapIdleAfter - 1)
 	k.tick(now)
 	require.Equal(t, []int{800}, percents)
@@ -55,4 +55,27 @@ func TestGCTunerRaisesGOGCOnlyWhileBusy(t *testing.T) {
 	now = now.Add(time.Hour)
 	k.tick(now) // the tuner ignores the collection that it forced
 	require.Len(t, percents, 2)
+}
+
+func TestGCTunerKeepsTheGoalWhileTheLiveHeapVaries(t *testing.T) {
+	now, percent := time.Unix(1000, 0), 0
+	var cycles, live uint64
+	k := &gcTuner{read: func() (uint64, uint64, uint64) { return cycles, live, 0 }, set: func(p int) { percent = p }}
+	goalMiB := func(liveMiB uint64) uint64 {
+		now, cycles, live = now.Add(heapTick), cycles+1, liveMiB<<20
+		k.tick(now)
+		return liveMiB * uint64(100+percent) / 100
+	}
+	goalMiB(80)
+	require.EqualValues(t, 176, goalMiB(80))
+	require.EqualValues(t, 174, goalMiB(40))
+	require.EqualValues(t, 192, goalMiB(96))
+	for range 100 {
+		goalMiB(40)
+	}
+	require.EqualValues(t, 136, goalMiB(40))
+
+	require.Equal(t, heapTickRapid, k.interval())
+	k.tick(now.Add(heapRapidGap))
+	require.Equal(t, heapTick, k.interval())
 }

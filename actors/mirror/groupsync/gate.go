@@ -12,6 +12,7 @@ import (
 	"kagami/actors/mirror/syncrun"
 	"kagami/cluster/bus"
 	"kagami/fsm/source"
+	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -184,7 +185,7 @@ func (g *Gate) ProgressTopics() *messages.Patterns {
 
 // Run keeps the horizon up to date until ctx ends.
 func (g *Gate) Run(ctx context.Context) {
-	for g.shared.Clock.Sleep(ctx, horizonTick) == nil {
+	for clock.Tick(ctx, g.shared.Clock, horizonTick) == nil {
 		if !g.update() && g.wanted.Swap(false) {
 			g.askCoordinator(ctx)
 		}

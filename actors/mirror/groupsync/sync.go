@@ -147,7 +147,7 @@ func (o *Sync) Run(ctx context.Context, source *fetch.Source) {
 	tick := make(chan struct{}, 1)
 	for ctx.Err() == nil {
 		mi := o.host.Image().Mirror(o.mirror)
-		wait, due, interval := offsetSyncTick, false, time.Duration(0)
+		wait, due, interval := clock.UntilTick(o.clock, offsetSyncTick), false, time.Duration(0)
 		if mi != nil {
 			interval = time.Duration(config.MirrorValues(mi.Configs).Int64(config.MirrorGroupsSyncInterval)) * time.Millisecond
 			if left := ended.Add(max(interval, pauseMin)).Sub(o.clock.Now()); left <= wait {

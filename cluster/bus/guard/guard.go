@@ -137,14 +137,16 @@ func (g *Guard) Start(ctx context.Context, srv *server.Server) {
 	g.catchingUp.Store(srv != nil)
 	g.work.Go(func() {
 		defer g.save(srv)
-		for g.opts.Clock.Sleep(ctx, saveIntervalMin) == nil {
-			cancel := g.opts.Clock.AfterFunc(saveIntervalMax, g.requestSave)
-			select {
-			case <-g.wake:
-				g.save(srv)
-			case <-ctx.Done():
-			}
+		var savedAt time.Time
+		for ctx.Err() == nil {
+			cancel := g.opts.Clock.AfterFunc(clock.UntilTick(g.opts.Clock, saveIntervalMax), g.requestSave)
+			wakeup.Receive(ctx, g.wake)
 			cancel()
+			if early := savedAt.Add(saveIntervalMin).Sub(g.opts.Clock.Now()); early > 0 {
+				_ = g.opts.Clock.Sleep(ctx, early) // the loop ends if ctx does
+			}
+			g.save(srv)
+			savedAt = g.opts.Clock.Now()
 		}
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/bus"
+	"kagami/internal/clock"
 	"kagami/internal/wakeup"
 )
 
@@ -64,9 +65,24 @@ func (s *Shard) Isolated() bool {
 // A node is isolated after five intervals. With a higher value, one lost heartbeat would isolate it.
 const silentIntervals = 3
 
+// A message with entries that has returned proves as much as a heartbeat, which would cost a round of replication. It
+// replaces the heartbeat if it was sent within the interval divided by recentDivisor. The node thus has almost as long
+// to get through an election as after a heartbeat.
+const recentDivisor = 4
+
+// sentMessage is a message with entries, and when it was first sent in Unix nanoseconds.
+type sentMessage struct {
+	number uint64
+	at     int64
+}
+
 func (s *Shard) heartbeatDue(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	recent := now.UnixNano()-s.heartbeatAt.Load() < int64(s.set.opts.HeartbeatInterval)/recentDivisor
+	if recent && s.latest.number > 0 && len(s.proposer.Unacknowledged()) == 0 { // only a heartbeat finds lost messages
+		return false
+	}
 	out := len(s.heartbeats)
 	return out == 0 || s.received || now.UnixNano()-s.heartbeats[out-1].at >= silentIntervals*int64(s.set.opts.HeartbeatInterval)
 }
@@ -133,8 +149,17 @@ func (s *Shard) receiveHeartbeat(number uint64) {
 	}
 }
 
+// receiveOwnMessage handles the delivery of one of this node's messages with entries.
+func (s *Shard) receiveOwnMessage(number uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if number == s.latest.number {
+		s.heartbeatAt.Store(max(s.heartbeatAt.Load(), s.latest.at))
+	}
+}
+
 func (set *Set) heartbeatLoop(ctx context.Context) {
-	for set.clock.Sleep(ctx, set.opts.HeartbeatInterval) == nil {
+	for clock.Tick(ctx, set.clock, set.opts.HeartbeatInterval) == nil {
 		set.Heartbeat()
 	}
 }

@@ -2,11 +2,13 @@ package shard
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
@@ -193,6 +195,96 @@ func TestHeartbeatAgeCountsFromSendTime(t *testing.T) {
 		sh.receiveHeartbeat(number)
 		require.Equal(t, began.Add(time.Duration(i/2*2)*time.Second).UnixNano(), sh.heartbeatAt.Load(), "return %d", i)
 	}
+}
+
+// resolvingNode accepts every operation.
+type resolvingNode struct{ emptyNode }
+
+func (resolvingNode) Apply(_ context.Context, _ int64, _ journal.Entry, own *Proposal) error {
+	own.Resolve(nil, nil)
+	return nil
+}
+
+// countingStream counts the heartbeats and the other messages.
+type countingStream struct {
+	*journaltest.Stream
+	heartbeats, others atomic.Int32
+}
+
+func (s *countingStream) Publish(id string, payload []byte, done func(uint64, error)) {
+	if id == "" {
+		s.heartbeats.Add(1)
+	} else {
+		s.others.Add(1)
+	}
+	s.Stream.Publish(id, payload, done)
+}
+
+// startCountingShard returns a data shard with the default timers of a node.
+func startCountingShard(t *testing.T) (*Shard, *countingStream) {
+	t.Helper()
+	stream := &countingStream{Stream: journaltest.NewStream()}
+	set, err := Open(t.Context(), emptyNode{}, Options{
+		Node: 1, Incarnation: messages.NewTopicID(), Shards: 1, Logger: zap.NewNop(),
+		HeartbeatInterval: 500 * time.Millisecond, IsolatedAfter: 2500 * time.Millisecond, TrimInterval: time.Hour,
+		OpenStream: func(_ context.Context, shard int32) (journal.OrderedStream, error) {
+			if shard == journal.MetadataShard {
+				return journaltest.NewStream(), nil
+			}
+			return stream, nil
+		},
+	})
+	require.NoError(t, err)
+	t.Cleanup(set.Close)
+	set.Start(0, resolvingNode{})
+	return set.Shard(0), stream
+}
+
+func TestOtherMessagesReplaceHeartbeats(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, stream := startCountingShard(t)
+		synctest.Wait()
+		before := stream.heartbeats.Load()
+		for range 100 {
+			_, err := s.Propose(t.Context(), NewProposal(), journal.Entry{Op: journal.Operation{Kind: journal.OpClaim}})
+			require.NoError(t, err)
+			time.Sleep(103 * time.Millisecond)
+			require.False(t, s.Isolated())
+		}
+		require.Equal(t, before, stream.heartbeats.Load())
+
+		time.Sleep(10 * time.Second)
+		require.False(t, s.Isolated())
+		require.Equal(t, before+20, stream.heartbeats.Load())
+
+		stream.Stall(true)
+		_, err := s.Propose(t.Context(), NewProposal(), journal.Entry{Op: journal.Operation{Kind: journal.OpClaim}})
+		require.ErrorIs(t, err, messages.ErrNotLeader)
+		require.True(t, s.Isolated(), "a message that does not return proves nothing")
+	})
+}
+
+func TestMirroredAppendsOfOneResponseShareMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, stream := startCountingShard(t)
+		respond := func() {
+			var appends sync.WaitGroup
+			for partition := range int32(8) {
+				appends.Go(func() {
+					time.Sleep(time.Duration(partition/4*(partition-3)) * 400 * time.Microsecond)
+					op := journal.Operation{Kind: journal.OpAppend, Class: messages.ClassMirror, Batches: []byte{1}}
+					_, err := s.Propose(t.Context(), NewProposal(), journal.Entry{Key: messages.PartitionKey{Partition: partition}, Op: op})
+					assert.NoError(t, err)
+				})
+			}
+			appends.Wait()
+			time.Sleep(100 * time.Millisecond)
+		}
+		for range 20 {
+			respond()
+		}
+		require.Less(t, stream.others.Load(), int32(60), "without gathering, each response takes at least five messages")
+	})
 }
 
 // emptyNode is a Host and Applier without replicas.

@@ -13,6 +13,7 @@ import (
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/stream"
 	"kagami/cluster/racks"
+	"kagami/internal/clock"
 	"kagami/messages"
 )
 
@@ -103,7 +104,7 @@ func (set *Set) BalanceStreams(ctx context.Context, interval time.Duration, view
 		return
 	}
 	last, placedFor := set.clock.Now(), ""
-	for set.clock.Sleep(ctx, placementPoll) == nil {
+	for clock.Tick(ctx, set.clock, placementPoll) == nil {
 		v, due := view(), set.clock.Now().Sub(last) >= interval
 		if !v.IsController || !due && placedFor == fmt.Sprint(v) {
 			continue

@@ -131,6 +131,9 @@ func (s *Shard) publishLoop(ctx context.Context) {
 			number, payload, ok := s.proposer.Next()
 			author, wait, starved := s.proposer.Author(), s.backoff, s.proposer.Starved()
 			s.sending = number
+			if number > s.latest.number {
+				s.latest = sentMessage{number, s.set.clock.Now().UnixNano()}
+			}
 			s.mu.Unlock()
 			if !ok {
 				s.awaitWindow(starved)

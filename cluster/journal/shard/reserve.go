@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kagami/cluster/journal"
+	"kagami/internal/clock"
 	"kagami/messages"
 )
 
@@ -61,7 +62,7 @@ func (s *Shard) admit(ctx context.Context, op journal.Operation) (release func()
 // measureLoop corrects the estimate of the stream's size, which trims make too high, whenever the
 // estimate is high enough to matter.
 func (s *Shard) measureLoop(ctx context.Context) {
-	for u := &s.usage; s.set.clock.Sleep(ctx, s.set.opts.HeartbeatInterval) == nil; {
+	for u := &s.usage; clock.Tick(ctx, s.set.clock, s.set.opts.HeartbeatInterval) == nil; {
 		if u.measured.Load() && u.stored() < s.set.opts.BytesMax/4 {
 			continue
 		}

@@ -41,6 +41,7 @@ type Shard struct {
 	backoff        time.Duration             // delay before each publish after a lost message
 	lastSeen       map[messages.NodeID]int64 // time of each node's last message, in Unix nanoseconds
 	heartbeats     []pendingHeartbeat        // sent but not yet delivered, oldest first
+	latest         sentMessage               // the newest message with entries
 	received       bool                      // a message was delivered since the last heartbeat was sent
 	awaitingWindow atomic.Bool               // set while the node-wide limit on bytes in flight blocks publishing
 	removalQueued  atomic.Bool               // see gatherRemovals
@@ -51,8 +52,8 @@ type Shard struct {
 	advanced    atomic.Pointer[chan struct{}]
 	startedAt   atomic.Int64 // when the shard was started, in Unix nanoseconds
 	connectedAt atomic.Int64 // when link last became linkUp, in Unix nanoseconds
-	// heartbeatAt is when this node sent the latest heartbeat that it has read back from the
-	// stream, in Unix nanoseconds.
+	// heartbeatAt is when this node sent the latest heartbeat or other message that it has read back
+	// from the stream, in Unix nanoseconds.
 	heartbeatAt atomic.Int64
 	link        atomic.Int32 // whether this node reaches the stream: linkUp, linkIsolated or linkSteppedDown
 	// lapsed is set when Isolated reports that this node is cut off from the stream, which may make
@@ -135,6 +136,8 @@ func (s *Shard) applyMessage(ctx context.Context, sequence uint64, payload []byt
 	} else if m.Author == s.set.author {
 		if len(m.Entries) == 0 {
 			s.receiveHeartbeat(m.Number)
+		} else {
+			s.receiveOwnMessage(m.Number)
 		}
 		own = s.takeProposals(m)
 	}
