@@ -16,7 +16,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults exactly-once flink-spark client-switch sim world world-days random promise release release-files test-deploy clean
+.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise release release-files test-deploy clean
 
 all: build
 
@@ -31,12 +31,12 @@ run: build
 	$(BIN)/kagami server $(if $(FROM),--mirror-from '$(FROM)') $(if $(TOPICS),--topics '$(value TOPICS)')
 
 ## demo: mirror, fail over and fail back between two local clusters. SOURCE=kafka uses Apache Kafka
-##       as the source. NODES=3 mirrors into three nodes and kills one of them. LIVE=1 keeps mirroring
+##       as the source, and with TARGET=kafka as the standby too. NODES=3 mirrors into three nodes and kills one of them. LIVE=1 keeps mirroring
 ##       with traffic and prints the address of the console.
 demo: build
 ifeq ($(SOURCE),kafka)
 	$(GO) run ./test/kafka/with $(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live) \
-		--source-bootstrap={} --source-command={broker}
+		--source-bootstrap={} --source-command={broker} $(if $(filter kafka,$(TARGET)),--target-bootstrap={target})
 else
 	$(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live)
 endif
@@ -149,6 +149,11 @@ damage:
 ## handback-faults: kill Kagami, brokers and controllers during handbacks to Apache Kafka, and abort in every state
 handback-faults:
 	KAGAMI_HANDBACK_FAULTS=1 $(GO) test -vet=off -tags integration -count=1 -parallel 3 -timeout 60m -v -run '^TestHandback(Faults|SurvivesKill)' ./test/e2e
+
+## target-faults: SEEDS random faults of a standing target, from SEED on, each of about two minutes, and a target of Kafka 3.9
+target-faults:
+	KAGAMI_HANDBACK_FAULTS=1 KAGAMI_TARGET_SEEDS=$(or $(SEEDS),30) KAGAMI_TARGET_SEED=$(or $(SEED),1) \
+	  $(GO) test -vet=off -tags integration -count=1 -timeout 180m -v -run '^TestTarget(Seeds|MigrationToKafka39)$$' ./test/e2e
 
 EXACTLY_ONCE_RUNS := streams=20,streams39=10,lag=5,pipeline=5,connect=5
 

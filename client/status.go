@@ -62,6 +62,8 @@ type MirrorStatus struct {
 	// NodeWarnings describes the nodes of this cluster that are sick or down.
 	NodeWarnings []string `json:"nodeWarnings,omitempty"`
 
+	// Target is set if the mirror feeds an Apache Kafka cluster, or has last done so.
+	Target *protection.Target `json:"target,omitempty"`
 	// Handback describes a running handback in one sentence. [Client.Status] leaves it empty.
 	Handback string `json:"handback,omitempty"`
 
@@ -168,7 +170,7 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 	}
 	if report != nil {
 		m.OffsetsAgeMillis, m.Findings = millis(report.OffsetsAge), append(m.Findings, report.Findings...)
-		m.Points = report.Points
+		m.Points, m.Target = report.Points, report.Target
 	}
 	var total protection.Summary
 	var lastKnownLag int64

@@ -78,6 +78,10 @@ type Handback struct {
 	ID        string        `json:"id"`
 	Phase     HandbackPhase `json:"phase"` // empty in a plan
 	Principal string        `json:"principal"`
+	// Standing is set for a mirror's standing target. Its phases are COPYING, and then FINISHED, or ABORTING and ABORTED.
+	Standing bool `json:"standing,omitempty"`
+	// Revision counts the changes of this record.
+	Revision int `json:"revision,omitempty"`
 
 	Target          string   `json:"target"` // bootstrap servers
 	TargetClusterID string   `json:"targetClusterId"`
@@ -90,6 +94,12 @@ type Handback struct {
 	Topics        []HandbackTopic `json:"topics"`      // sorted by name
 	// Decisions holds the operator's decisions about the differences between the clusters.
 	Decisions HandbackDecisions `json:"decisions,omitempty"`
+
+	// A standing target creates topics with ReplicationFactor. CopiedAccess names the ACLs and quotas that it has created,
+	// and so may change. SkippedGroups lists the groups whose final offsets it could not store.
+	ReplicationFactor int16    `json:"replicationFactor,omitempty"`
+	CopiedAccess      []string `json:"copiedAccess,omitempty"`
+	SkippedGroups     []string `json:"skippedGroups,omitempty"`
 
 	// Released is set once the target may accept writes. From then on this cluster rejects writes to
 	// the topics, even after an abort.
@@ -167,6 +177,11 @@ type HandbackTopic struct {
 	// MirrorBack is set if this cluster mirrors the topic from the target afterwards. That requires
 	// the target to be the mirror's source, or to have its address.
 	MirrorBack bool `json:"mirrorBack"`
+
+	// A standing target stores only Name, TargetID and the following. CreatedAt is the metadata offset at which the local
+	// topic was created.
+	CreatedAt int64       `json:"createdAt,omitempty"`
+	Stage     TargetStage `json:"stage,omitempty"`
 }
 
 // HandbackWriteLock is the topic config that [HandbackLock] sets to 0 to reject all writes.
@@ -179,6 +194,11 @@ const HandbackWriteLock = "max.message.bytes"
 func HandbackLock() map[string]string {
 	return map[string]string{HandbackWriteLock: "0", "min.insync.replicas": "1", "unclean.leader.election.enable": "false"}
 }
+
+// RemappedProducerBit is set in copied producer IDs that the target did not issue. Kafka counts IDs up
+// from 0 and never gets this far. Without the bit, a new producer of the target could get an ID that
+// the log already has, and its first batches would be acknowledged as duplicates and dropped.
+const RemappedProducerBit = 1 << 62
 
 // HandbackPartition is the stored state of one partition in a handback.
 type HandbackPartition struct {
@@ -197,6 +217,8 @@ type HandbackPartition struct {
 	// Epoch is the leader epoch in every batch that Kagami serves to the target's brokers. It is
 	// NoEpoch until those brokers may truncate their logs and begin to copy.
 	Epoch int32 `json:"epoch"`
+	// Lineage is set for a standing target, whose batches have several leader epochs. Epoch is the last of them.
+	Lineage []EpochStart `json:"lineage,omitempty"`
 	// Reader is the only node that may serve the part of the log from which compaction may have removed
 	// tombstones. Replicas compact independently, so reading that part from several could copy a record
 	// but miss its tombstone.
@@ -286,6 +308,8 @@ const (
 type HandbackRequest struct {
 	Action HandbackAction `json:"action"`
 	Mirror string         `json:"mirror"`
+	// Standing makes the request one of `kagami target`, whose actions are plan, start, status, throttle and abort.
+	Standing bool `json:"standing,omitempty"`
 
 	// Topics holds regular expressions that select local topics. If it is empty, the mirror's topics
 	// are selected. This field and the next five apply to plan and start.
@@ -370,6 +394,10 @@ type ChangeHandback struct {
 	Decisions     HandbackDecisions // added to the stored ones
 	Unlocked      bool              // sets [Handback.Unlocked]
 	Notes         []string          // added to the stored notes
+	// IfRevision, if set, rejects the change unless the handback still has that [Handback.Revision].
+	IfRevision    *int      `json:",omitempty"`
+	CopiedAccess  *[]string `json:",omitempty"` // replaces the stored names
+	SkippedGroups []string  `json:",omitempty"` // added to the stored groups
 	// Partitions are stored independently of each other. The outcome has one item for each.
 	Partitions []HandbackChange
 	// LastEpochs is [StartMirrorTopics.LastEpochs] for the topics that are mirrored again when

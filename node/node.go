@@ -132,8 +132,8 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"start mirroring", n.startMirroring},
 		{"start group coordinators", n.startGroups},
 		{"start transaction coordinators", n.startTxns},
-		{"start cleaner", n.startCleaner},
 		{"start handbacks", n.startHandbacks},
+		{"start cleaner", n.startCleaner},
 		{"serve queries", n.serveQueries},
 		{"bind listeners", n.listenAndRegister},
 		{"serve clients", n.serveClients},
@@ -503,7 +503,9 @@ func (n *Node) startCleaner(ctx context.Context) error {
 	n.cleaner = cleaner.New(ctx, cleaner.Config{
 		Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
 		CheckSpace: func() error { return n.meter.Measure().CheckScratch() },
-		Pin:        n.mirroring.Points.CompactionLimit,
+		Pin: func(ctx context.Context, tp messages.TopicPartition) int64 {
+			return min(n.mirroring.Points.CompactionLimit(ctx, tp), n.handbacks.CompactionLimit(tp))
+		},
 		Each: func(f func(cleaner.Replica, replica.CompactionSettings) bool) {
 			n.replicas.Compacted(func(r *replica.Replica, s replica.CompactionSettings) bool { return f(r, s) })
 		},

@@ -117,6 +117,7 @@ const (
 	readTransactions bus.Method[partition.TransactionsRequest, []partition.TransactionsReport] = "points.transactions"
 	readDecision     bus.Method[stop, decision]                                                = "points.decision"
 	readOffer        bus.Method[string, offer]                                                 = "points.offer"
+	readEnds         bus.Method[string, cut.Ends]                                              = "points.ends"
 	readPins         bus.Method[string, pins]                                                  = "points.pins"
 )
 
@@ -161,6 +162,12 @@ func (m *Manager) Routes() []bus.Route {
 				return offer{s.offered, m.config.Clock.Now().UnixMilli()}, nil
 			}
 			return offer{}, notCoordinator(mirror)
+		}),
+		readEnds.Route(func(_ context.Context, mirror string) (cut.Ends, error) {
+			if s := m.snapshot(mirror); s != nil {
+				return s.offered.Ends(), nil
+			}
+			return nil, notCoordinator(mirror)
 		}),
 		readPins.Route(func(_ context.Context, mirror string) (pins, error) {
 			if s := m.snapshot(mirror); s != nil {
@@ -263,6 +270,11 @@ func (m *Manager) Decision(ctx context.Context, mirror, topic string, stoppedAt 
 			return nil, false, errors.Join(slept, err)
 		}
 	}
+}
+
+// Ends asks a mirror's coordinator where the point ends. It omits the topics without a point, and those that are stopped.
+func (m *Manager) Ends(ctx context.Context, mirror string) (cut.Ends, error) {
+	return callCoordinator(ctx, m.config, readEnds, mirror, mirror)
 }
 
 // CompactionLimit returns the offset from which a replica of a mirror partition must not be compacted, because a

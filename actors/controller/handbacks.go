@@ -33,6 +33,9 @@ func (p *plan) startHandback(c messages.StartHandback) error {
 		}
 	}
 	h.Phase = messages.HandbackPreparing
+	if h.Standing {
+		h.Phase = messages.HandbackCopying
+	}
 	p.addRecords(metadata.HandbackSettingsRecord(h.Mirror, c.Settings))
 	p.addRecords(metadata.HandbackRecord(handback.Start, h))
 	for _, part := range c.Partitions {
@@ -51,20 +54,44 @@ func CheckHandbackTopic(t *metadata.Topic) error {
 	return checkNotInHandback(t)
 }
 
+// feedingTarget returns a mirror's standing target, or nil if it has none or that is being removed.
+func (p *plan) feedingTarget(mirror string) *metadata.Handback {
+	if h := p.img.Handback(mirror); h != nil && h.Feeds() {
+		return h
+	}
+	return nil
+}
+
+// checkNotMoved returns an error if t, which may be nil, is writable on the mirror's target. The target could not follow it again.
+func (p *plan) checkNotMoved(mirror string, t *metadata.Topic) error {
+	if h := p.feedingTarget(mirror); h != nil && t != nil && h.TargetTopic(t).Stage == messages.TargetReleased {
+		return fmt.Errorf("%w: topic %s has moved to the target of mirror %s; to mirror it again, first delete it there and here", messages.ErrInvalidRequest, t.Name, mirror)
+	}
+	return nil
+}
+
 // checkNotInHandback returns an error if t is being handed back. Deleting, growing or mirroring the
 // topic would then leave the target with a wrong copy.
 func checkNotInHandback(t *metadata.Topic) error {
 	if t.Handback != "" {
-		return fmt.Errorf("%w: topic %s is part of the handback of mirror %s; finish or abort that first", messages.ErrInvalidRequest, t.Name, t.Handback)
+		return fmt.Errorf("%w: topic %s is part of the handback of mirror %s; finish or abort that first, or remove the mirror's target", messages.ErrInvalidRequest, t.Name, t.Handback)
 	}
 	return nil
 }
 
 func (p *plan) checkNoHandback(mirror string) error {
-	if h := p.img.Handback(mirror); h != nil && !h.Phase.Ended() {
-		return fmt.Errorf("%w: mirror %s has a handback in phase %s; finish or abort that first", messages.ErrInvalidRequest, mirror, h.Phase)
+	return CheckNoHandback(p.img.Handback(mirror))
+}
+
+// CheckNoHandback returns an error unless a mirror's latest handback or target h is nil or has ended.
+func CheckNoHandback(h *metadata.Handback) error {
+	switch {
+	case h == nil || h.Phase.Ended():
+		return nil
+	case h.Standing:
+		return fmt.Errorf("%w: mirror %s has the target %s; see kagami target remove", messages.ErrInvalidRequest, h.Mirror, h.Target)
 	}
-	return nil
+	return fmt.Errorf("%w: mirror %s has a handback in phase %s; finish or abort that first", messages.ErrInvalidRequest, h.Mirror, h.Phase)
 }
 
 // changeHandback updates a running handback.
@@ -73,20 +100,31 @@ func (p *plan) changeHandback(c messages.ChangeHandback) error {
 	if stored == nil || stored.ID != c.ID || stored.Phase.Ended() {
 		return fmt.Errorf("%w: mirror %s has no running handback with ID %s", messages.ErrResourceNotFound, c.Mirror, c.ID)
 	}
+	if c.IfRevision != nil && *c.IfRevision != stored.Revision {
+		return fmt.Errorf("%w: the target of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
+	}
 	for _, change := range c.Partitions {
 		var err error
-		if now := stored.Partitions[change.To.TopicPartition()].State; now != change.From {
-			err = fmt.Errorf("%w: the partition is %s, not %s", messages.ErrInvalidRequest, now, change.From)
-		} else {
+		switch now := stored.Partitions[change.To.TopicPartition()]; {
+		case now.State != change.From:
+			err = fmt.Errorf("%w: the partition is %s, not %s", messages.ErrInvalidRequest, now.State, change.From)
+		case len(now.Lineage) > 0 && change.To.Epoch <= now.Epoch:
+			err = fmt.Errorf("%w: the lineage already has epoch %d", messages.ErrFencedLeaderEpoch, now.Epoch)
+		default:
 			p.addRecords(metadata.HandbackPartitionRecord(c.Mirror, change.Event, change.To))
 		}
 		p.addResult(change.To.TopicPartition().String(), err)
 	}
-	if c.Event == "" && c.Topics == nil && c.ThrottleBytes == nil && c.Decisions == nil && !c.Unlocked {
+	if c.Event == "" && c.Topics == nil && c.ThrottleBytes == nil && c.Decisions == nil && c.CopiedAccess == nil && !c.Unlocked {
 		return nil
 	}
 	h := stored.Handback
 	h.Notes, h.Unlocked = slices.Concat(h.Notes, c.Notes), h.Unlocked || c.Unlocked
+	h.Revision++
+	h.SkippedGroups = slices.Compact(slices.Sorted(slices.Values(slices.Concat(h.SkippedGroups, c.SkippedGroups))))
+	if c.CopiedAccess != nil {
+		h.CopiedAccess = *c.CopiedAccess
+	}
 	if c.Topics != nil {
 		h.Topics = c.Topics
 	}
@@ -116,23 +154,38 @@ func (p *plan) changeHandback(c messages.ChangeHandback) error {
 // They are committed together with the phase, so that the two clusters are never both writable, and
 // so that an abort makes the topics writable again even if the target is unreachable.
 func (p *plan) enterHandbackPhase(h messages.Handback, c messages.ChangeHandback) error {
-	fence := "handback to cluster " + h.TargetClusterID
-	aborts := c.Event == handback.Abort || c.Event == handback.Abandon
-	for _, t := range h.Topics {
-		switch {
-		case c.Event == handback.Fence:
-			p.updateTopicConfig(t.Name, config.MirrorWriteFence, fence)
-		case aborts && !h.Released && p.img.Topic(t.Name).Configs[config.MirrorWriteFence] == fence:
-			p.updateTopicConfig(t.Name, config.MirrorWriteFence, "")
+	switch c.Event {
+	case handback.Fence:
+		for _, t := range h.Topics {
+			p.updateTopicConfig(t.Name, config.MirrorWriteFence, h.WriteFence())
 		}
+	case handback.Abort, handback.Abandon:
+		p.liftFences(&metadata.Handback{Handback: h})
 	}
 	if h.Phase.Ended() {
 		p.addRecords(metadata.HandbackSettingsRecord(h.Mirror, nil))
 	}
-	if h.Phase == messages.HandbackFinished {
+	if h.Phase == messages.HandbackFinished && !h.Standing {
 		return p.mirrorBack(h, c.LastEpochs)
 	}
 	return nil
+}
+
+// liftFences makes the topics writable that h has fenced, except those that may accept writes on its target.
+func (p *plan) liftFences(h *metadata.Handback) {
+	if h.Standing {
+		for _, t := range p.img.TopicsOfMirror(h.Mirror) {
+			if h.Moves(t) && h.TargetTopic(t).Stage == messages.TargetFed {
+				p.updateTopicConfig(t.Name, config.MirrorWriteFence, "")
+			}
+		}
+		return
+	}
+	for _, t := range h.Topics {
+		if !h.Released && p.img.Topic(t.Name).Configs[config.MirrorWriteFence] == h.WriteFence() {
+			p.updateTopicConfig(t.Name, config.MirrorWriteFence, "")
+		}
+	}
 }
 
 // mirrorBack starts mirroring the topics of a finished handback from its target.

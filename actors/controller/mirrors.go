@@ -284,8 +284,12 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	s.plan.setConfig(messages.ResourceTopic, topic, config.MirrorName, &value)
 	// A switchover sets mirror.write.fence to make a topic reject produce requests. Remove that
 	// config, because a mirror topic is read-only anyway, and the config would keep the topic
-	// read-only after the next failover.
-	s.plan.updateTopicConfig(topic, config.MirrorWriteFence, "")
+	// read-only after the next failover. If the mirror has a target, a stop makes only that writable.
+	fence := ""
+	if h := s.plan.feedingTarget(s.mirror); h != nil && d == messages.DesiredStopped {
+		fence = h.WriteFence()
+	}
+	s.plan.updateTopicConfig(topic, config.MirrorWriteFence, fence)
 	if t := s.plan.img.Topic(topic); t != nil && d != messages.DesiredStopped && (t.Desired == messages.DesiredStopped || t.Desired == messages.DesiredNone) {
 		s.plan.setStop(t, messages.TopicStop{})
 		s.plan.deferConfigs(t)
@@ -327,7 +331,7 @@ func (p *plan) startTopic(w *desiredStates, requested messages.MirrorTopic, excl
 		return item, fmt.Errorf("%w: topic %s is named twice", messages.ErrInvalidRequest, requested.Name)
 	}
 	t := p.img.Topic(requested.Name)
-	if err := CheckAdoptable(t, requested); err != nil {
+	if err := cmp.Or(CheckAdoptable(t, requested), p.checkNotMoved(w.mirror, t)); err != nil {
 		return item, err
 	}
 	if entry, ok := exclude.MatchedBy(requested.Name); ok {

@@ -28,6 +28,8 @@ const parallelPartitions = 32
 const (
 	statusCall    bus.Method[string, messages.HandbackReport]         = "handback.status"
 	offsetsCall   leaderCall[partitionRequest, localOffsets]          = "handback.offsets"
+	fedLogsCall   leaderCall[partitionRequest, fedLog]                = "handback.logs"
+	targetCall    bus.Method[string, targetStatus]                    = "handback.target"
 	inspectCall   leaderCall[inspectRequest, inspection]              = "handback.inspect"
 	settleCall    leaderCall[settleRequest, settled]                  = "handback.settle"
 	saveTailCall  bus.Method[tailRequest, struct{}]                   = "handback.tail"
@@ -40,7 +42,7 @@ func (s *Service) serveCalls() error {
 		return err
 	}
 	stop, err := s.Bus.Handle(
-		statusCall.Route(s.localStatus), saveTailCall.Route(s.saveTail),
+		statusCall.Route(s.localStatus), saveTailCall.Route(s.saveTail), targetCall.Route(s.localTargetStatus), fedLogsCall.Route(asLeader(s, s.describeLog)),
 		offsetsCall.Route(asLeader(s, readOffsets)), inspectCall.Route(asLeader(s, inspect)), settleCall.Route(asLeader(s, settle)),
 		groupsCall.Route(whenApplied(s, s.localGroups)), abortTxnsCall.Route(whenApplied(s, s.abortTransactions)))
 	if err == nil && s.Peers != nil {

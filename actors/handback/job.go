@@ -20,12 +20,18 @@ import (
 // left to verify.
 const verifiedWithin = 3 * time.Second
 
+// createdAtOnce limits the topics in one request to the target.
+const createdAtOnce = 100
+
 // stepJob does the next piece of work of the handback's phase. A returned error says what the
 // handback is waiting for.
 func (r *run) stepJob(ctx context.Context, startSession func() error) error {
 	h := r.handback()
 	if h.Phase.Ended() {
 		return errPending
+	}
+	if h.Standing {
+		return r.feed.step(ctx, h, startSession)
 	}
 	if h.Unlocked {
 		return r.finish(ctx, h)
@@ -198,7 +204,7 @@ func (r *run) createTopics(ctx context.Context, h *metadata.Handback) error {
 		}
 	}
 	if len(missing) > 0 {
-		errs, err := r.controller.CreateTopics(ctx, missing[:min(len(missing), 100)], false)
+		errs, err := r.controller.CreateTopics(ctx, missing[:min(len(missing), createdAtOnce)], messages.HandbackLock(), false)
 		return cmp.Or(err, cmp.Or(slices.Collect(maps.Values(errs))...), errPending)
 	}
 	if adopted {

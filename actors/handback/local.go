@@ -271,8 +271,12 @@ type readRequest struct {
 	Offset, End int64
 	MaxBytes    int
 	AtLeastOne  bool
-	Reader      messages.NodeID // see [messages.HandbackPartition.Reader]
+	Reader      messages.NodeID // see [messages.HandbackPartition.Reader]; NoNode allows any node
+	// Generation, if set, makes the read fail unless the log has that generation, and so has not been truncated.
+	Generation *int64
 }
+
+var errGenerationChanged = errors.New("the log has changed its leader or was truncated")
 
 // readBytesMax limits one read, so that its result fits into a bus message.
 const readBytesMax = 4 << 20
@@ -297,10 +301,13 @@ func (s *Service) readLocal(req readRequest) (_ []byte, release func(), _ error)
 		return nil, nil, err
 	}
 	end := min(req.End, r.State().End)
+	hasChanged := func() bool { return req.Generation != nil && *req.Generation != r.State().Generation }
 	switch {
+	case hasChanged():
+		return nil, nil, errGenerationChanged
 	case !r.InSync() || req.Offset >= end:
 		return nil, nil, fmt.Errorf("the replica on node %d is behind", s.Node)
-	case req.Reader != s.Node && req.Offset < r.Log().PurgedTo():
+	case req.Reader != s.Node && req.Reader != messages.NoNode && req.Offset < r.Log().PurgedTo():
 		return nil, nil, fmt.Errorf("the compacted part of the log must be read from node %d; if that node is gone, abort the handback and start a new one", req.Reader)
 	}
 	chunk, err := r.Log().Read(req.Offset, min(req.MaxBytes, readBytesMax), end, req.AtLeastOne)
@@ -314,6 +321,9 @@ func (s *Service) readLocal(req readRequest) (_ []byte, release func(), _ error)
 		copy(*buf, chunk.Bytes)
 	} else if _, err := chunk.File.ReadAt(*buf, chunk.Pos); err != nil {
 		return nil, nil, err
+	}
+	if hasChanged() {
+		return nil, nil, errGenerationChanged
 	}
 	return *buf, func() { readBuffers.Put(buf) }, nil
 }
@@ -335,7 +345,7 @@ func (s *Service) readAnywhere(ctx context.Context, req readRequest) (_ []byte, 
 	}
 	payload, _ := json.Marshal(req) // req has only plain fields, so encoding cannot fail
 	for _, node := range slices.Compact([]messages.NodeID{leaderOf(s.Store.Image(), req.TopicPartition), req.Reader}) {
-		if node == s.Node || !s.IsLive(node) {
+		if node == s.Node || node == messages.NoNode || !s.IsLive(node) {
 			continue
 		}
 		batches, err = s.Peers.Request(ctx, node, peer.Handback, payload, nil)

@@ -5,13 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"maps"
 	"net"
 	"slices"
 	"strings"
 	"time"
 
+	"kagami/actors/controller"
 	"kagami/fetch"
 	"kagami/fetch/target"
 	"kagami/internal/config"
@@ -22,8 +22,6 @@ import (
 const (
 	// quietPeriod is how long a plan watches the target for writes.
 	quietPeriod = 3 * time.Second
-	// guestIDBase is the lowest default ID of the temporary broker, far above usual broker IDs.
-	guestIDBase = 1_000_000
 	// findingsMax limits each list of findings in a plan.
 	findingsMax = 50
 	// usersPerNote limits the user names in one finding.
@@ -89,7 +87,13 @@ func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ mes
 	defer cancel()
 	p := &planner{Service: s, req: req, image: s.Store.Image(), given: maps.Collect(maps.All(req.Config))}
 	if h := p.image.Handback(req.Mirror); h != nil && !h.Phase.Ended() {
+		if h.Standing {
+			return p.report, nil, controller.CheckNoHandback(h)
+		}
 		return p.report, nil, fmt.Errorf("%w: mirror %s already has a handback in phase %s; see kagami handback status", messages.ErrInvalidRequest, req.Mirror, h.Phase)
+	}
+	if req.Standing && (p.given[config.BootstrapServers] == "" || len(req.Topics) > 0) {
+		return p.report, nil, fmt.Errorf("%w: a target needs %s in --target-config, and gets all topics of the mirror", messages.ErrInvalidRequest, config.BootstrapServers)
 	}
 	topics, err := p.selectTopics()
 	if err != nil {
@@ -103,7 +107,7 @@ func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ mes
 	}
 	defer p.cluster.Close()
 	p.report = messages.HandbackReport{Node: messages.NoNode, Handback: messages.Handback{
-		Mirror: req.Mirror, Target: p.cluster.Address, ThrottleBytes: req.ThrottleBytes, CopyACLs: req.CopyACLs, Decisions: req.Decisions,
+		Mirror: req.Mirror, Standing: req.Standing, Target: p.cluster.Address, ThrottleBytes: req.ThrottleBytes, CopyACLs: req.CopyACLs, Decisions: req.Decisions,
 	}}
 	p.check(ctx, topics)
 	if p.controller != nil {
@@ -114,7 +118,10 @@ func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ mes
 
 // check runs the checks in the order of their dependencies: this cluster, the target's brokers, its controllers.
 func (p *planner) check(ctx context.Context, selected []*metadata.Topic) {
-	topics := p.checkLocalTopics(selected)
+	topics := slices.DeleteFunc(slices.Clone(selected), func(t *metadata.Topic) bool { return !t.IsMirrored() })
+	if !p.req.Standing {
+		topics = p.checkLocalTopics(selected)
+	}
 	if !p.passed("the target", p.describeTarget(ctx)) {
 		p.skip("everything else on the target", "a reachable Kafka cluster in KRaft mode")
 		return
@@ -130,6 +137,10 @@ func (p *planner) check(ctx context.Context, selected []*metadata.Topic) {
 		p.skip("access to the controllers", "DESCRIBE_CONFIGS on the cluster")
 	default:
 		connected = p.passed("access to the controllers", p.connect(ctx, topics))
+	}
+	if p.req.Standing {
+		p.checkStanding(ctx, topics, connected)
+		return
 	}
 	planned := false
 	if connected {
@@ -192,10 +203,10 @@ func (p *planner) checkVersion() {
 		return
 	}
 	if version < target.Version43 {
-		p.risk("before metadata.version 4.3 the guest cannot be cordoned, so the target may assign it partitions of topics that are created during the handback; create no topics or partitions meanwhile")
+		p.risk("before metadata.version 4.3 the guest cannot be cordoned, so the target may assign it partitions of topics that are created while it is there; create no topics or partitions meanwhile")
 	}
 	if version < target.Version39 || version > target.Version44 {
-		p.risk("handback has been tested with metadata.version 3.9 and 4.4, and the target's is outside that range")
+		p.risk("the guest has been tested with metadata.version 3.9 and 4.4, and the target's is outside that range")
 	}
 }
 
@@ -239,15 +250,10 @@ func (p *planner) isMirrored(topic string) bool { return p.image.Topic(topic).Is
 // connect reads the target's metadata log from its controllers.
 func (p *planner) connect(ctx context.Context, topics []*metadata.Topic) (err error) {
 	d := p.description
-	if len(p.settings.Controllers) > 0 {
-		d.Controllers = p.settings.Controllers
+	if err := p.settings.Complete(p.given, d); err != nil {
+		return err
 	}
-	if key := target.ControllerPrefix + "security.protocol"; p.given[key] == "" {
-		if d.ControllerProtocol == "SASL_PLAINTEXT" && p.settings.Brokers["security.protocol"] != d.ControllerProtocol {
-			return fmt.Errorf("the controller listener would receive the credentials without TLS; set %s=%s with --target-config to allow that", key, d.ControllerProtocol)
-		}
-		p.given[key], p.settings.Controller["security.protocol"] = d.ControllerProtocol, d.ControllerProtocol
-	}
+	d.Controllers = p.settings.Controllers
 	p.report.Controllers, p.report.Guest = d.Controllers, d.Guest
 	if p.controller, err = target.NewController(d.Controllers, p.settings.Controller); err != nil {
 		return err
@@ -275,7 +281,7 @@ func (p *planner) planGuest(ctx context.Context) {
 	// of new topics even while it is fenced.
 	guest.Rack, guest.BrokerID, guest.Forwards = p.hosts[0].Rack, p.settings.BrokerID, true
 	if guest.BrokerID < 0 {
-		guest.BrokerID = guestIDBase + int32(crc32.ChecksumIEEE([]byte(p.image.ClusterID()+p.req.Mirror))%guestIDBase)
+		guest.BrokerID = target.DefaultGuestID(p.image.ClusterID() + p.req.Mirror)
 	}
 	if _, taken := brokers[guest.BrokerID]; taken {
 		p.refuse("broker %d is already registered with the target; unregister it if an earlier handback left it there, or set %s", guest.BrokerID, target.GuestBrokerID)

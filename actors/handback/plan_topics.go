@@ -85,7 +85,7 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) erro
 // new handback overwrites the stored state of the aborted one, including their original configs.
 func (p *planner) checkLeftLocked(selected []*metadata.Topic) {
 	h := p.image.Handback(p.req.Mirror)
-	if h == nil || h.Phase != messages.HandbackAborted || h.Released {
+	if h == nil || h.Phase != messages.HandbackAborted || h.Released || h.Standing {
 		return
 	}
 	var covered, forgotten []string
@@ -126,7 +126,7 @@ func (p *planner) overrides(t *metadata.Topic) map[string]string {
 // that the handback was aborted and had the same target.
 func (p *planner) previous(name string, id messages.TopicID) messages.HandbackTopic {
 	h := p.image.Handback(p.req.Mirror)
-	if h == nil || h.Phase != messages.HandbackAborted || h.Released || h.TargetClusterID != p.report.TargetClusterID {
+	if h == nil || h.Phase != messages.HandbackAborted || h.Released || h.Standing || h.TargetClusterID != p.report.TargetClusterID {
 		return messages.HandbackTopic{}
 	}
 	if t := h.Topic(name); t.TargetID == id || t.TargetID.IsZero() { // the abort may have preceded storing the ID of a new topic
@@ -202,12 +202,17 @@ func (p *planner) planConfigs(t *metadata.Topic, configs fetch.TopicConfigs, pre
 	}
 }
 
-// planNewTopic plans a topic that the handback creates, with the local topic's configs.
-func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *messages.HandbackTopic) error {
+// segmentBytesMin is the lowest segment.bytes since Kafka 4.0.
+const segmentBytesMin = 1 << 20
+
+func (p *planner) replicationFactor() int16 {
 	const usualReplicas = 3
-	planned.Create, planned.Incomplete, planned.Configs, planned.Restore = true, true, map[string]string{}, map[string]*string{}
-	planned.ReplicationFactor = cmp.Or(p.req.ReplicationFactor, int16(max(p.description.ReplicationFactor, min(usualReplicas, len(p.hosts)))))
-	planned.MinISR, planned.MirrorBack = p.description.MinISR, p.mirrorsBack(t)
+	return cmp.Or(p.req.ReplicationFactor, int16(max(p.description.ReplicationFactor, min(usualReplicas, len(p.hosts)))))
+}
+
+// chooseConfigs gives a topic that is created on the target its replication factor and the local topic's configs.
+func (p *planner) chooseConfigs(t *metadata.Topic, planned *messages.HandbackTopic) {
+	planned.Configs, planned.ReplicationFactor, planned.MinISR = map[string]string{}, p.replicationFactor(), p.description.MinISR
 	local := p.localConfig(t)
 	for key, value := range p.overrides(t) {
 		if !config.NeverCopied(key) && !strings.HasPrefix(key, "remote.") {
@@ -226,9 +231,22 @@ func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *
 	if minISR, set := t.Configs[config.MinInsyncReplicas]; set && local.Int(config.MinInsyncReplicas) <= int(planned.ReplicationFactor) {
 		planned.Configs[config.MinInsyncReplicas], planned.MinISR = minISR, local.Int(config.MinInsyncReplicas)
 	}
-	const segmentBytesMin = 1 << 20 // since Kafka 4.0
 	planned.SegmentBytes = max(local.Int(config.SegmentBytes), segmentBytesMin)
 	planned.Configs[config.SegmentBytes] = strconv.Itoa(planned.SegmentBytes)
+}
+
+// unknownConfig returns the topic config that err rejects as unknown, or "". Only this error reveals that the target
+// does not support a config.
+func unknownConfig(err error) string {
+	_, key, _ := strings.Cut(err.Error(), "Unknown topic config name: ")
+	return key
+}
+
+// planNewTopic plans a topic that the handback creates.
+func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *messages.HandbackTopic) error {
+	planned.Create, planned.Incomplete, planned.Restore = true, true, map[string]*string{}
+	planned.MirrorBack = !p.req.Standing && p.mirrorsBack(t)
+	p.chooseConfigs(t, planned)
 	for key := range messages.HandbackLock() {
 		planned.Restore[key] = nil
 		if planned.Configs[key] != "" {
@@ -236,11 +254,11 @@ func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *
 		}
 	}
 	for {
-		errs, err := p.controller.CreateTopics(ctx, []messages.HandbackTopic{*planned}, true)
+		errs, err := p.controller.CreateTopics(ctx, []messages.HandbackTopic{*planned}, messages.HandbackLock(), true)
 		if err = cmp.Or(err, errs[t.Name]); err == nil {
 			return nil
 		}
-		_, unknown, _ := strings.Cut(err.Error(), "Unknown topic config name: ") // only this error reveals an unsupported config
+		unknown := unknownConfig(err)
 		if _, ok := planned.Configs[unknown]; !ok {
 			return err
 		}

@@ -39,6 +39,7 @@ type targetView interface {
 	Topic(name string) (target.Topic, bool)
 	TopicName(messages.TopicID) string
 	Partition(messages.TopicPartition) (target.Partition, bool)
+	Partitions(match func(target.Partition) bool) []target.Partition
 	Strays() []string
 }
 
@@ -58,6 +59,7 @@ type run struct {
 	view       targetView
 	started    time.Time
 	logs       *Logs
+	feed       *feed // set instead of parts for a standing target
 
 	store    batcher[messages.HandbackChange, struct{}]
 	inspect  batcher[inspectRequest, inspection]
@@ -134,8 +136,14 @@ func (s *Service) startRun(ctx context.Context, h *metadata.Handback) *run {
 		readSlots: make(chan struct{}, parallelReads), tailSlots: make(chan struct{}, parallelTails),
 	}
 	r.logs = newLogs(r)
-	for tp := range h.Partitions {
-		r.parts[tp] = &progress{}
+	poll := r.pollLocal
+	if h.Standing {
+		r.feed = newFeed(r)
+		poll = r.feed.poll
+	} else {
+		for tp := range h.Partitions {
+			r.parts[tp] = &progress{}
+		}
 	}
 	ctx, r.cancel = context.WithCancel(ctx)
 	if err := r.connect(ctx); err != nil {
@@ -146,7 +154,7 @@ func (s *Service) startRun(ctx context.Context, h *metadata.Handback) *run {
 	r.log.Info("running the handback on this node", zap.String("phase", string(h.Phase)), zap.String("target", h.Target), zap.Int32("guest_broker_id", h.Guest.BrokerID))
 	r.startBatchers(ctx)
 	r.workers.Go(func() { r.view.Follow(ctx, r.logs.notify) })
-	r.workers.Go(func() { r.pollLocal(ctx) })
+	r.workers.Go(func() { poll(ctx) })
 	r.job = s.System.Root.SpawnPrefix(actors.Props(s.Clock, r.log, func() actor.Actor { return newJobActor(ctx, r) }), "handback")
 	return r
 }
@@ -160,6 +168,9 @@ func (r *run) connect(ctx context.Context) (err error) {
 	}
 	r.cluster, err = target.NewCluster(ctx, r.settings.Brokers, r.log)
 	r.view = target.NewMetadata(r.controller, r.Clock, topicNames(r.stored.Topics), r.guest.BrokerID)
+	if r.stored.Standing {
+		r.view = target.NewClusterMetadata(r.controller, r.Clock, r.stored.TargetClusterID)
+	}
 	return err
 }
 
@@ -172,14 +183,7 @@ func topicNames(topics []messages.HandbackTopic) []string {
 }
 
 func (r *run) startBatchers(ctx context.Context) {
-	r.store = startErrorBatcher(ctx, r, func(ctx context.Context, changes []messages.HandbackChange) []error {
-		out := r.change(ctx, messages.ChangeHandback{Partitions: changes})
-		errs := slices.Repeat([]error{out.Err}, len(changes))
-		for i, item := range out.Items {
-			errs[i] = cmp.Or(out.Err, item.Err)
-		}
-		return errs
-	})
+	r.store = startErrorBatcher(ctx, r, r.storePartitions)
 	r.inspect = startBatcher(ctx, r, func(ctx context.Context, in []inspectRequest) []result[inspection] {
 		return r.inspectAll(ctx, r.settings.Brokers, in)
 	})
@@ -236,6 +240,16 @@ func (r *run) change(ctx context.Context, c messages.ChangeHandback) messages.Ou
 	return r.submit(ctx, messages.NodeRequester(r.Node, "handback"), c)
 }
 
+// storePartitions returns one error per change.
+func (r *run) storePartitions(ctx context.Context, changes []messages.HandbackChange) []error {
+	out := r.change(ctx, messages.ChangeHandback{Partitions: changes})
+	errs := slices.Repeat([]error{out.Err}, len(changes))
+	for i, item := range out.Items {
+		errs[i] = cmp.Or(out.Err, item.Err)
+	}
+	return errs
+}
+
 // checkView returns an error unless the run has read the target's metadata log and is following it.
 func (r *run) checkView() error {
 	if _, err := r.view.Status(); err != nil {
@@ -280,6 +294,9 @@ func (r *run) addProgress(report *messages.HandbackReport) {
 	report.Node, report.Problem = r.Node, text(&r.problem)
 	if r.job == nil {
 		return
+	}
+	if r.feed != nil {
+		report.Problem = r.feed.problem()
 	}
 	if s := r.session.Load(); s != nil {
 		report.GuestAddress, report.Problem = s.address, cmp.Or(report.Problem, text(&s.problem))

@@ -17,9 +17,8 @@ import (
 )
 
 // silenceMax is how long a running broker of the target may go without fetching a partition, for
-// example after a disk failure, before it counts as down. It equals the default of
-// replica.lag.time.max.ms.
-const silenceMax = 30 * time.Second
+// example after a disk failure, before it counts as down.
+const silenceMax = handback.LagMax
 
 // position describes the log of one of the target's brokers, as of its latest Fetch request.
 type position struct {
@@ -63,6 +62,9 @@ func (l *Logs) notify() { close(*l.changed.Swap(new(make(chan struct{})))) }
 // Offsets returns the log start offset, the log end offset and the leader epoch of a partition, as
 // presented to the target's brokers. It fails until copying has begun.
 func (l *Logs) Offsets(tp messages.TopicPartition) (start, end int64, epoch int32, _ error) {
+	if l.r != nil && l.r.feed != nil {
+		return l.r.feed.offsets(tp)
+	}
 	if l.r == nil || l.r.parts[tp] == nil {
 		return 0, 0, 0, messages.ErrNotLeader
 	}
@@ -85,6 +87,9 @@ func (l *Logs) Read(ctx context.Context, f messages.FollowerFetch) (messages.Fol
 		return messages.FollowerRead{}, messages.ErrNotLeader
 	}
 	tp, h := messages.TopicPartition{Topic: r.view.TopicName(f.TopicID), Partition: f.Partition}, r.handback()
+	if r.feed != nil {
+		return r.feed.read(ctx, h, tp, f)
+	}
 	p, part := h.Partitions[tp], r.parts[tp]
 	now, _ := r.view.Partition(tp)
 	if !slices.Contains(p.Replicas, f.Broker) || h.Topic(tp.Topic).TargetID != f.TopicID || now.Leader != r.guest.BrokerID || now.LeaderEpoch != f.LeaderEpoch ||

@@ -16,6 +16,7 @@ import (
 	"kagami/cluster/peer"
 	"kagami/cluster/replica"
 	"kagami/fetch/target"
+	"kagami/fsm/cut"
 	"kagami/fsm/handback"
 	"kagami/internal/clock"
 	"kagami/internal/security/secrets"
@@ -52,6 +53,11 @@ type Config struct {
 	IsLive       func(messages.NodeID) bool
 	// LastMirrorEpochs returns this cluster's last mirror epochs of a stopped topic.
 	LastMirrorEpochs func(context.Context, *metadata.Topic) (messages.Epochs, error)
+	// PointEnds returns where the partitions of a mirror's consistent point end.
+	PointEnds func(ctx context.Context, mirror string) (cut.Ends, error)
+	// CompleteAt returns the Unix time in milliseconds before which a partition that this node leads has all of the
+	// source's records, or 0.
+	CompleteAt func(messages.TopicPartition) int64
 	// NodeConfigs returns this node's static and dynamic settings.
 	NodeConfigs func() map[string]string
 
@@ -106,6 +112,7 @@ type Service struct {
 	// runs holds the handbacks that this node runs, by mirror name. Only supervise replaces the map.
 	runs      atomic.Pointer[map[string]*run]
 	lingering sync.Map // the functions that close the listeners of guests that have left
+	targets   sync.Map // a seenTarget for each mirror with a standing target
 	wake      chan struct{}
 	closers   []func()
 }
@@ -122,6 +129,7 @@ func New(ctx context.Context, c Config) (*Service, error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var supervisor sync.WaitGroup
 	supervisor.Go(func() { s.supervise(ctx) })
+	supervisor.Go(func() { s.watchTargets(ctx) })
 	s.closers = append(s.closers, cancel, supervisor.Wait, s.stopLingering, c.Store.Subscribe(func(d metadata.Delta) {
 		if d.Handbacks || d.Old.Offset() < 0 {
 			s.wakeSupervisor()
@@ -203,8 +211,13 @@ func (s *Service) Handle(ctx context.Context, who messages.Requester, req messag
 		return s.planAndStart(ctx, who, req)
 	}
 	h := image.Handback(req.Mirror)
-	if h == nil {
+	switch {
+	case req.Standing && (h == nil || !h.Standing):
+		return messages.HandbackReport{}, fmt.Errorf("%w: mirror %s has no target", messages.ErrResourceNotFound, req.Mirror)
+	case !req.Standing && (h == nil || h.Standing):
 		return messages.HandbackReport{}, fmt.Errorf("%w: mirror %s has no handback; see kagami handback plan", messages.ErrResourceNotFound, req.Mirror)
+	case h.Standing && (req.Action == messages.HandbackFinish || req.Action == messages.HandbackDecide):
+		return messages.HandbackReport{}, fmt.Errorf("%w: topics move to a target with kagami switchover or kagami failover", messages.ErrInvalidRequest)
 	}
 	change, err := requestedChange(h, req)
 	if err == nil && change != nil {
@@ -289,6 +302,9 @@ func (s *Service) planAndStart(ctx context.Context, who messages.Requester, req 
 	}
 	cmd := messages.StartHandback{Handback: report.Handback, Settings: settings}
 	cmd.Handback.ID, cmd.Handback.Principal, cmd.Handback.Notes = messages.NewTopicID().String(), who.Principal, nil
+	if req.Standing {
+		cmd.Handback.Topics = nil // the feed adds them like any later topic
+	}
 	for _, p := range report.Partitions {
 		cmd.Partitions = append(cmd.Partitions, p.HandbackPartition)
 	}
@@ -360,6 +376,9 @@ func (s *Service) localStatus(ctx context.Context, mirror string) (messages.Hand
 
 func storedReport(h *metadata.Handback) messages.HandbackReport {
 	report := messages.HandbackReport{Handback: h.Handback, Node: messages.NoNode}
+	if h.Standing { // the mirror's status has its progress
+		return report
+	}
 	for _, p := range h.SortedPartitions() {
 		report.Partitions = append(report.Partitions, messages.HandbackProgress{
 			HandbackPartition: p, LocalStart: messages.NoOffset, LocalEnd: messages.NoOffset, Copied: messages.NoOffset,

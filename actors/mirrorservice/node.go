@@ -24,6 +24,7 @@ import (
 	"kagami/fsm/cut"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -75,6 +76,7 @@ type Node struct {
 	states   coordinator.Client
 	cancels  []func()
 	clients  atomic.Pointer[ClientCoordinators]
+	targets  atomic.Pointer[func(*protection.Report, string, time.Duration)]
 }
 
 // NewNode starts the actors and subscribes them to metadata changes. They run until Close, even if

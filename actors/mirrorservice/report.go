@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"kagami/internal/config"
 	"kagami/internal/protection"
@@ -30,7 +31,7 @@ func (n *Node) Report(name string) *protection.Report {
 	topics := image.TopicsOfMirror(name)
 	failedOver, checked := image.HasFailedOver(name), n.Mirrors.Checked(image, name)
 	r := &protection.Report{Pending: checked.Pending, Source: checked.Source, OffsetsAge: n.offsetsAge(name)}
-	if h := image.Handback(name); h != nil && !h.Phase.Ended() {
+	if h := image.Handback(name); h != nil && !h.Phase.Ended() && !h.Standing {
 		r.Handback = h.Phase
 	}
 	rounds := n.Mirrors.Rounds(name)
@@ -73,10 +74,26 @@ func (n *Node) Report(name string) *protection.Report {
 		// After a failover from a lost source, there is nothing left to protect. One that refuses the mirror may still take writes.
 		f.Risk = f.Risk && (reachable || !failedOver || f.Kind == protection.KindStopped && outage.Cause == messages.OutageRefused)
 	}
+	if add := n.targets.Load(); add != nil {
+		(*add)(r, name, n.ProtectionLimits().RPO)
+	}
 	waivers := protection.Waivers(config.MirrorValues(m.Configs).List(config.MirrorChecksWaived))
 	r.Findings = append(waivers.Apply(r.Findings), n.findDamage(image, name, topics)...)
 	r.Pending = slices.DeleteFunc(protection.Checks(), func(c protection.Check) bool { return !slices.Contains(r.Pending, c) })
 	return r
+}
+
+// SetTargetReports supplies the function that adds a mirror's standing target to its report. ageMax is the limit of the window.
+func (n *Node) SetTargetReports(add func(r *protection.Report, mirror string, ageMax time.Duration)) {
+	n.targets.Store(&add)
+}
+
+// CompleteAt returns [protection.Partition].CompleteAt of a partition that this node leads, or 0.
+func (n *Node) CompleteAt(tp messages.TopicPartition) int64 {
+	if h := n.Partitions.Get(tp); h != nil {
+		return h.Health(n.config.Clock.Now()).Protection(protection.Limits{}).CompleteAt
+	}
+	return 0
 }
 
 // findDamage returns a risk for each topic of which this node leads a partition that is offline because

@@ -33,7 +33,7 @@ func (r *metadataReplay) handbackEvents(step metadata.Step, template Event) []Ev
 		var p messages.HandbackPartition
 		if rec.Handback != nil {
 			e.From, e.To, e.Detail = string(before.Phase), string(now.Phase), handbackDetail(before.Handback, now.Handback)
-		} else if rec.Partition != nil && json.Unmarshal([]byte(*rec.Partition), &p) == nil {
+		} else if rec.Partition != nil && !now.Standing && json.Unmarshal([]byte(*rec.Partition), &p) == nil {
 			old := before.Partitions[p.TopicPartition()]
 			e.Topic, e.Partition, e.From, e.To = p.Topic, p.Partition, string(old.State), string(p.State)
 			e.Detail = handbackPartitionDetail(old, p)
@@ -53,6 +53,9 @@ func handbackDetail(before, now messages.Handback) string {
 	if before.ID == "" {
 		details = append(details, fmt.Sprintf("id %s, target %s (cluster %s), guest broker %d", now.ID, now.Target, now.TargetClusterID, now.Guest.BrokerID))
 	}
+	if now.Standing {
+		details = append(details, describeStages(before, now)...)
+	}
 	if now.ThrottleBytes != before.ThrottleBytes {
 		details = append(details, fmt.Sprintf("throttle %d bytes/s", now.ThrottleBytes))
 	}
@@ -62,6 +65,17 @@ func handbackDetail(before, now messages.Handback) string {
 		}
 	}
 	return strings.Join(append(details, now.Notes[min(len(before.Notes), len(now.Notes)):]...), "; ")
+}
+
+// describeStages names the topics of a standing target that have reached another stage.
+func describeStages(before, now messages.Handback) (details []string) {
+	earlier := metadata.Handback{Handback: before}
+	for _, t := range now.Topics {
+		if t.Stage != earlier.Topic(t.Name).Stage && t.Stage != messages.TargetFed {
+			details = append(details, fmt.Sprintf("topic %s is %s on the target", t.Name, t.Stage))
+		}
+	}
+	return details
 }
 
 func handbackPartitionDetail(before, now messages.HandbackPartition) string {

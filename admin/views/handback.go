@@ -38,9 +38,10 @@ type handbackPartitionRow struct {
 	Detail    string                 `json:"detail"`
 }
 
-// handback returns the summary of a stored handback, or nil if stored is nil.
+// handback returns the summary of a stored handback, or nil if stored is nil or a standing target, which the
+// mirror's findings describe.
 func (c *Console) handback(ctx context.Context, stored *metadata.Handback) *handbackRow {
-	if stored == nil {
+	if stored == nil || stored.Standing {
 		return nil
 	}
 	r := c.handbackReport(ctx, stored)

@@ -29,6 +29,8 @@ import (
 const (
 	// pollInterval is the pause between two reads of the clusters' state.
 	pollInterval = 250 * time.Millisecond
+	// targetPollInterval replaces it while a target is about to accept writes.
+	targetPollInterval = 100 * time.Millisecond
 	// stopPatience is how long the nodes wait for a stop to finish before they report its progress.
 	stopPatience = 2 * time.Second
 	// countPatience is the longest that a failover waits to learn what its rollback would undo.
@@ -42,6 +44,8 @@ type Options struct {
 	// Latest keeps all copied records instead of rolling back to the consistent point, and selects the newest
 	// known group offsets instead of those whose results have been copied.
 	Latest bool
+	// ToKagami makes [Failover] remove the mirror's target, so that the topics become writable on this cluster instead.
+	ToKagami bool
 	// Confirm, if not nil, is called before anything is changed. An error cancels the operation and is
 	// returned as it is.
 	Confirm func(Plan) error
@@ -109,7 +113,7 @@ func begin(ctx context.Context, dst *client.Client, o Options) (*operation, clie
 	return &operation{Options: o, dst: dst, patterns: patterns, clock: clock.Wall{}}, m, nil
 }
 
-// Failover stops mirroring and waits until the topics are writable. Records that have not been copied
+// Failover stops mirroring and waits until the topics are writable, on the mirror's target if it has one. Records that have not been copied
 // are lost, and topics with a consistent point roll back to it. New records
 // follow an offset jump. Its errors include [ErrNoTopics],
 // [ErrSplitsTransactions], [ErrStopPending] and [ErrMovedAway].
@@ -118,8 +122,13 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if err != nil {
 		return nil, err
 	}
-	if topics := mirroredTopics(m); len(topics) > 0 {
+	if topics := mirroredTopics(m); len(topics) > 0 || o.ToKagami && m.Target.Fed() {
 		if err := op.Confirm(Plan{Status: m, Topics: topics}); err != nil {
+			return nil, err
+		}
+	}
+	if o.ToKagami {
+		if err := op.removeTarget(ctx, m); err != nil {
 			return nil, err
 		}
 	}
@@ -131,17 +140,20 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if err != nil {
 		return nil, err
 	}
-	// Report topics that stay read-only because a switchover has moved them to another cluster.
-	// This is checked after the stop, so that such a topic cannot delay the failover of the others.
-	if fenced, _ := op.findMovedAway(ctx, m); len(fenced) > 0 {
-		return nil, newError(ErrMovedAway, fenced, "mirroring has stopped, but not all topics are writable:%s", bulletList(fenced))
-	}
 	report := op.reviewACLs(ctx, newReport(after, results))
 	report.addJumps(after)
 	report.addUnknowns(m)
 	report.addPoints(after)
 	report.addWarnings(m)
 	report.addWarnings(after)
+	if err := op.awaitTarget(ctx, m, after, report); err != nil {
+		return nil, err
+	}
+	// Report topics that stay read-only because a switchover has moved them to another cluster.
+	// This is checked after the stop, so that such a topic cannot delay the failover of the others.
+	if fenced, _ := op.findMovedAway(ctx, m); len(fenced) > 0 {
+		return nil, newError(ErrMovedAway, fenced, "mirroring has stopped, but not all topics are writable:%s", bulletList(fenced))
+	}
 	return report, nil
 }
 
@@ -152,7 +164,11 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 	if err != nil {
 		return nil, m, err
 	}
-	return op.reviewACLs(ctx, newPreview(m, o.Latest)), m, nil
+	report := op.reviewACLs(ctx, newPreview(m, o.Latest))
+	if m.Target.Fed() && !o.ToKagami {
+		report.Target = m.Target.Address
+	}
+	return report, m, nil
 }
 
 // beginFailover is like begin. It waits briefly until the cost of the rollback is known, which it is not for a moment
@@ -206,7 +222,14 @@ func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (
 		return nil, fmt.Errorf("destination: %w", err)
 	}
 	for _, topic := range slices.Sorted(maps.Keys(fences)) {
-		found = append(found, fmt.Sprintf("topic %s is fenced here (%s); start mirroring it again, or delete its config %s if that cluster is lost", topic, fences[topic], config.MirrorWriteFence))
+		advice := "start mirroring it again, or delete its config " + config.MirrorWriteFence + " if that cluster is lost"
+		if messages.IsTargetFence(fences[topic]) {
+			advice = "if that cluster is lost, run kagami target remove --force and delete the topic's config " + config.MirrorWriteFence
+		}
+		awaited := isFenceOf(m.Target, fences[topic]) && (m.Target != nil || m.Situation.Name == protection.StatusUnknown) && !op.ToKagami
+		if !awaited {
+			found = append(found, fmt.Sprintf("topic %s is fenced here (%s); %s", topic, fences[topic], advice))
+		}
 	}
 	return found, nil
 }

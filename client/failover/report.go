@@ -36,6 +36,8 @@ type Report struct {
 	CheckpointsSafeBefore time.Time `json:"checkpointsSafeBefore,omitzero"`
 	// Denials lists the copied ACLs that keep producers from writing to the topics.
 	Denials []Denial `json:"denials,omitempty"`
+	// Target has the bootstrap servers of the cluster on which the topics are writable. It is empty for this cluster.
+	Target string `json:"target,omitempty"`
 	// ReverseMirror names the mirror that now copies the topics back to the old source, if any.
 	ReverseMirror string `json:"reverseMirror,omitempty"`
 	// SourceFenced means that the old source cluster now rejects writes to the topics.

@@ -118,11 +118,15 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 		return nil, fmt.Errorf("%w; the stop may still take effect, so any write fence on the source remains; repeat the command", err)
 	}
 	s.others = ofOtherMirrors(m) // the stop's patterns end these findings
+	before := m
 	if m, err = s.awaitWritable(ctx, m); err != nil {
 		return nil, err
 	}
 	report := s.reviewACLs(ctx, newReport(m, results))
 	report.OtherMirrors = s.others
+	if err := s.awaitTarget(ctx, before, m, report); err != nil {
+		return nil, err
+	}
 	return report, s.finish(ctx, m, idle, o.Reverse, report)
 }
 
@@ -151,6 +155,9 @@ func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus, rever
 	}
 	if s.canFence, err = supportsFence(ctx, s.src); err != nil {
 		return err
+	}
+	if reverse && m.Target.Fed() {
+		return fmt.Errorf("--reverse would mirror this cluster, but the topics move to the target %s", m.Target.Address)
 	}
 	if reverse && !s.canFence {
 		return fmt.Errorf("--reverse needs a Kagami source, and %s is not one", m.Source)
@@ -210,11 +217,12 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 		if err == nil {
 			m = now
 			found, waived, err = s.checkISRs(ctx, m)
+			found = append(found, targetBlockers(m)...)
 		}
 		// Block writes on the source only once the copy has nearly caught up, so that producers are
 		// not blocked for long. If the mirror picks up a new topic, a later iteration blocks that
 		// one too.
-		behind := isBehind(m, waived)
+		behind := isBehind(m, waived) || len(targetBlockers(m)) > 0
 		if topics := mirroredTopics(m); err == nil && s.canFence && !behind && !slices.Equal(topics, s.fenced) {
 			s.fenced, watch = topics, activity{}
 			if _, err := s.setFence(ctx, topics); err != nil {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,12 +40,19 @@ exactly-once applications stay exact. If the source is healthy, use kagami switc
 	addTimeoutFlag(cmd, failoverTimeout)
 	latest := cmd.Flags().Bool("latest", false, "keep all copied records and use the newest known group offsets, even if applications then repeat or skip work")
 	dryRun := cmd.Flags().Bool("dry-run", false, "show what the failover would lose, and change nothing")
+	to := cmd.Flags().String("to", "", "kagami: remove the mirror's target, and make the topics writable on this cluster instead")
 	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, o failover.Options, confirm func(string) error) (*failover.Report, error) {
-		o.Latest = *latest
+		if *to != "" && *to != "kagami" {
+			return nil, errors.New("--to accepts only kagami; without it, a mirror that has a target fails over to that")
+		}
+		o.Latest, o.ToKagami = *latest, *to != ""
 		if *dryRun {
 			report, m, err := failover.Preview(ctx, dst, o)
 			if err != nil {
 				return nil, err
+			}
+			if o.ToKagami && m.Target.Fed() {
+				printf(cmd.ErrOrStderr(), "The target would be removed from the whole mirror.\n")
 			}
 			return report, printPreview(cmd.ErrOrStderr(), m, *latest)
 		}
@@ -56,11 +64,22 @@ exactly-once applications stay exact. If the source is healthy, use kagami switc
 			if count := protection.CountRolledBack(p.Status.RollsBack()); count != "0" && !*latest {
 				rollback = ", roll back " + count + " record(s)"
 			}
-			return confirm(fmt.Sprintf("Stop mirroring %d topic(s)%s and make them writable here?", len(p.Topics), rollback))
+			if o.ToKagami && p.Status.Target.Fed() {
+				return confirm(fmt.Sprintf("Remove the target from the whole mirror, stop mirroring%s and make the topics writable here?", rollback))
+			}
+			return confirm(fmt.Sprintf("Stop mirroring %d topic(s)%s and make them writable %s?", len(p.Topics), rollback, destination(p.Status, "on")))
 		}
 		return failover.Failover(ctx, dst, o)
 	})
 	return cmd
+}
+
+// destination says where a stop makes the topics of m writable.
+func destination(m client.MirrorStatus, preposition string) string {
+	if m.Target.Fed() {
+		return preposition + " the target " + escape.OneLine(m.Target.Address)
+	}
+	return "here"
 }
 
 // printPreview shows what a failover would lose, and the two sets of group offsets that it can use if
@@ -160,11 +179,11 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 			return kafkacli.ConnectSource(ctx, configs, source)
 		}
 		o.Confirm = func(p failover.Plan) error {
-			question := "Move %d topic(s) here from %s once their clients have stopped?"
+			question := "Move %[1]d topic(s) %[3]s from %[2]s once their clients have stopped?"
 			if p.FenceSource {
-				question = "Block writes to %d topic(s) on %s and move them here?"
+				question = "Block writes to %d topic(s) on %s and move them %s?"
 			}
-			return confirm(fmt.Sprintf(question, len(p.Topics), p.Status.Source))
+			return confirm(fmt.Sprintf(question, len(p.Topics), p.Status.Source, destination(p.Status, "to")))
 		}
 		return failover.Switchover(ctx, dst, o)
 	})
@@ -179,7 +198,8 @@ func retireCommand() *cobra.Command {
 		Long: `Retire topics that kagami status reports as stopped, deleted on the source or not mirrored, so that they
 no longer put the mirror at risk. No record is removed, and topics that are being copied are left alone.
 
-The copy of a deleted topic becomes writable. A retired copy counts again once it is started. A source topic
+The copy of a deleted topic becomes writable, on the mirror's target if it has one.
+A retired copy counts again once it is started. A source topic
 without a copy is added to mirror.topics.exclude.`,
 		Example: "  kagami retire --mirror dr --topics orders",
 	}
@@ -341,10 +361,14 @@ func describeJumps(r *failover.Report) (topics []string, text string) {
 }
 
 func printReport(w io.Writer, r *failover.Report, conn *connection) error {
+	var onTarget string
+	if r.Target != "" {
+		onTarget = " on the target " + escape.OneLine(r.Target)
+	}
 	if r.DryRun {
-		printf(w, "Nothing was changed. A failover would make %d topic(s) of mirror %s writable, with this result:\n\n", len(r.Topics), r.Mirror)
+		printf(w, "Nothing was changed. A failover would make %d topic(s) of mirror %s writable%s, with this result:\n\n", len(r.Topics), r.Mirror, onTarget)
 	} else {
-		printf(w, "%d topic(s) of mirror %s are writable on this cluster.\n\n", len(r.Topics), r.Mirror)
+		printf(w, "%d topic(s) of mirror %s are writable%s.\n\n", len(r.Topics), r.Mirror, cmp.Or(onTarget, " on this cluster"))
 	}
 	if err := printLosses(w, r); err != nil {
 		return err
@@ -364,13 +388,21 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 	printTopics(r.WithoutJump, "no offset jump, so an application that stores offsets outside Kafka can skip new records if it has read beyond the copy")
 	printTopics(r.Consistent, "at the consistent point; kagami quarantine export prints what the failover rolls back; start Kafka Streams with an empty state.dir")
 	printTopics(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete, and exactly-once applications that use them may repeat work in any topic")
-	if !r.CheckpointsSafeBefore.IsZero() {
+	if r.Target != "" {
+		printf(w, "\nThe target knows none of the source's transactions. For jobs such as Flink's, see docs/how-to/kafka-standby.md#applications.\n")
+	} else if !r.CheckpointsSafeBefore.IsZero() {
 		printf(w, "\nCheckpoints of jobs such as Flink's are safe to restore if they completed before %s.\n", timefmt.Time(r.CheckpointsSafeBefore))
 	}
 	for _, f := range r.Warnings {
 		printf(w, "\nWarning: %s.\n", escape.OneLine(f.String()))
 	}
-	printDenials(w, r.Denials, conn)
+	if r.Target == "" {
+		printDenials(w, r.Denials, conn)
+	} else {
+		for _, d := range r.Denials {
+			printf(w, "\nWarning: if the target has this ACL of the source, it denies writes there too: %s\n", escape.OneLine(d.ACL))
+		}
+	}
 	switch {
 	case r.DryRun:
 	case r.ReverseMirror != "":

@@ -113,18 +113,29 @@ Topics with a partial copy stay locked on the target.`,
 // addHandbackPlanFlags defines the options that plan and start share. The returned function builds
 // their request.
 func addHandbackPlanFlags(cmd *cobra.Command) func() (messages.HandbackRequest, error) {
+	topics := cmd.Flags().String("topics", "", "comma-separated topic names or patterns (default: the mirror's topics)")
+	copyACLs := cmd.Flags().Bool("acls", false, "also copy ACLs to the target")
+	request, decisions := addTargetFlags(cmd), addDecisionFlags(cmd)
+	return func() (messages.HandbackRequest, error) {
+		chosen, err := decisions()
+		if err != nil {
+			return messages.HandbackRequest{}, err
+		}
+		req, err := request()
+		req.Topics, req.CopyACLs, req.Decisions = messages.ParseList(*topics), *copyACLs, chosen
+		return req, err
+	}
+}
+
+// addTargetFlags defines the options that a handback and a standing target share. The returned function builds
+// their request.
+func addTargetFlags(cmd *cobra.Command) func() (messages.HandbackRequest, error) {
 	var req messages.HandbackRequest
 	fs := cmd.Flags()
-	topics := fs.String("topics", "", "comma-separated topic names or patterns (default: the mirror's topics)")
 	file := fs.String("target-config", "", "properties `FILE` with the settings for the target and for Kagami's temporary broker")
 	throttle := fs.String("throttle", "0", "limit the copy to this many `BYTES` per second, e.g. 50MiB; 0 means unlimited")
 	fs.Int16Var(&req.ReplicationFactor, "replication-factor", 0, "replicas of the topics that are created on the target (default: chosen by the plan)")
-	fs.BoolVar(&req.CopyACLs, "acls", false, "also copy ACLs to the target")
-	decisions := addDecisionFlags(cmd)
-	return func() (_ messages.HandbackRequest, err error) {
-		if req.Decisions, err = decisions(); err != nil {
-			return req, err
-		}
+	return func() (messages.HandbackRequest, error) {
 		rate, err := humanize.ParseBytes(*throttle)
 		switch {
 		case err != nil || rate > math.MaxInt64:
@@ -134,7 +145,7 @@ func addHandbackPlanFlags(cmd *cobra.Command) func() (messages.HandbackRequest, 
 		case *file != "":
 			req.Config, err = kafkacli.LoadProperties(*file)
 		}
-		req.Topics, req.ThrottleBytes = messages.ParseList(*topics), int64(rate)
+		req.ThrottleBytes = int64(rate)
 		return req, err
 	}
 }
@@ -203,6 +214,12 @@ func addHandbackFlags(cmd *cobra.Command, timeout time.Duration, run func(contex
 func printHandbackStep(w io.Writer, r *handback.Report, conn *connection) {
 	failed := slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.State == messages.PartitionFailed })
 	switch {
+	case r.Standing && r.Phase == "" && len(r.Risks) > 0:
+		printf(w, "\nTo begin despite the risks, repeat this command with --accept-risks in place of --dry-run.\n")
+	case r.Standing && r.Phase == "":
+		printf(w, "\nReady. To begin, repeat this command without --dry-run.\n")
+	case r.Feeds():
+		printf(w, "\nWait until the target has caught up:\n  %s\n", conn.forAdvice().Command("status", r.Mirror, "--wait", "1h"))
 	case r.Phase == "" && len(r.Mirrored) == 0:
 		printf(w, "\nReady. To begin, repeat this command with start in place of plan.\n")
 	case r.Phase == messages.HandbackCopying && r.Problem == "" && !failed:

@@ -87,6 +87,12 @@ func transfer[Response kmsg.Response](ctx context.Context, to kmsg.Requestor, re
 	return resp, nil
 }
 
+// The errors that a request wraps if the user lacks a permission on a topic or a group.
+var (
+	ErrTopicDenied error = kerr.TopicAuthorizationFailed
+	ErrGroupDenied error = kerr.GroupAuthorizationFailed
+)
+
 // codeError returns nil if code is 0, and otherwise an error that says what the code refers to.
 func codeError(what string, code int16, text *string) error {
 	if code == 0 {
@@ -304,7 +310,7 @@ func describeConfigs(ctx context.Context, node kmsg.Requestor, kind kmsg.ConfigR
 func (c *Cluster) CheckUnlocked(ctx context.Context, broker int32, topics []string) error {
 	configs, err := describeConfigs(ctx, c.broker(broker), kmsg.ConfigResourceTypeTopic, topics)
 	for i := range configs {
-		if configs[i][messages.HandbackWriteLock] == "0" {
+		if messages.IsWriteLock(configs[i][messages.HandbackWriteLock]) {
 			return fmt.Errorf("broker %d has not yet unlocked topic %s", broker, topics[i])
 		}
 	}
@@ -350,10 +356,18 @@ func (c *Cluster) Offsets(ctx context.Context, leaders []Replica) (map[messages.
 
 // LogStart returns the log start offset of a replica, which may be a follower.
 func (c *Cluster) LogStart(ctx context.Context, r Replica) (int64, error) {
-	const debugger = -2 // the only replica ID to which a follower responds
 	starts, err := c.listOffsets(ctx, []Replica{r}, debugger, earliest, 0)
 	return starts[r.TopicPartition], err
 }
+
+// LogEnd returns the log end offset of a replica, which may be a follower.
+func (c *Cluster) LogEnd(ctx context.Context, r Replica) (int64, error) {
+	ends, err := c.listOffsets(ctx, []Replica{r}, debugger, latest, 0)
+	return ends[r.TopicPartition], err
+}
+
+// debugger is the only replica ID of ListOffsets to which a follower responds.
+const debugger = -2
 
 // Special timestamps of ListOffsets.
 const earliest, latest = -2, -1
@@ -393,17 +407,31 @@ var ErrOutOfRange error = kerr.OffsetOutOfRange
 // Read returns committed batches of a replica, which may be a follower (KIP-392), starting with the
 // one that contains offset. The last batch may be incomplete.
 func (c *Cluster) Read(ctx context.Context, r Replica, offset int64, maxBytes int32) ([]byte, error) {
+	p, err := c.fetchOne(ctx, r, offset, maxBytes)
+	return p.RecordBatches, err
+}
+
+// Readable returns the log start offset and the high watermark of a replica, which may be a follower.
+func (c *Cluster) Readable(ctx context.Context, r Replica) (start, end int64, err error) {
+	if start, err = c.LogStart(ctx, r); err != nil {
+		return 0, 0, err
+	}
+	p, err := c.fetchOne(ctx, r, start, 1)
+	return start, p.HighWatermark, err
+}
+
+func (c *Cluster) fetchOne(ctx context.Context, r Replica, offset int64, maxBytes int32) (p kmsg.FetchResponseTopicPartition, _ error) {
 	req := kmsg.NewPtrFetchRequest()
 	req.Topics = []kmsg.FetchRequestTopic{fetchTopic(r, offset, maxBytes)}
 	results, err := c.fetch(ctx, r.Broker, req)
 	if err != nil {
-		return nil, err
+		return p, err
 	}
 	p, ok := results[partitionKey{r.TopicID, r.Partition}]
 	if !ok {
-		return nil, fmt.Errorf("fetch %s: %w", r.TopicPartition, errNotInResponse)
+		return p, fmt.Errorf("fetch %s: %w", r.TopicPartition, errNotInResponse)
 	}
-	return p.RecordBatches, codeError(fmt.Sprintf("Fetch of %s from broker %d", r.TopicPartition, r.Broker), p.ErrorCode, nil)
+	return p, codeError(fmt.Sprintf("Fetch of %s from broker %d", r.TopicPartition, r.Broker), p.ErrorCode, nil)
 }
 
 // LogEnd is a leader replica and the offset at which its log is expected to end.

@@ -136,14 +136,14 @@ func (c *Controller) describe(ctx context.Context) (*kmsg.DescribeClusterRespons
 	return resp, codeError("DescribeCluster, which requires ALTER on the cluster", resp.ErrorCode, resp.ErrorMessage)
 }
 
-// CreateTopics creates topics, with their Configs and the configs that reject writes during a
-// handback. It returns the errors by topic name. With validateOnly it changes nothing.
-func (c *Controller) CreateTopics(ctx context.Context, topics []messages.HandbackTopic, validateOnly bool) (map[string]error, error) {
+// CreateTopics creates topics, with their Configs and those of lock, which reject writes. It returns the
+// errors by topic name. With validateOnly it changes nothing.
+func (c *Controller) CreateTopics(ctx context.Context, topics []messages.HandbackTopic, lock map[string]string, validateOnly bool) (map[string]error, error) {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.ValidateOnly = validateOnly
 	for _, t := range topics {
 		configs := maps.Collect(maps.All(t.Configs))
-		maps.Copy(configs, messages.HandbackLock())
+		maps.Copy(configs, lock)
 		create := kmsg.CreateTopicsRequestTopic{Topic: t.Name, NumPartitions: t.Partitions, ReplicationFactor: t.ReplicationFactor}
 		for key, value := range configs {
 			create.Configs = append(create.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: key, Value: &value})
@@ -165,14 +165,28 @@ func (c *Controller) CreateTopics(ctx context.Context, topics []messages.Handbac
 
 // CreatePartitions raises the partition count of a topic. With validateOnly it changes nothing.
 func (c *Controller) CreatePartitions(ctx context.Context, topic string, count int32, validateOnly bool) error {
+	return c.createPartitions(ctx, kmsg.CreatePartitionsRequestTopic{Topic: topic, Count: count}, validateOnly)
+}
+
+// CreatePartitionsOn raises the partition count of a topic to count. replicas has the assignments of the new partitions,
+// each of which must be as long as that of partition 0.
+func (c *Controller) CreatePartitionsOn(ctx context.Context, topic string, count int32, replicas [][]int32) error {
+	change := kmsg.CreatePartitionsRequestTopic{Topic: topic, Count: count}
+	for _, brokers := range replicas {
+		change.Assignment = append(change.Assignment, kmsg.CreatePartitionsRequestTopicAssignment{Replicas: brokers})
+	}
+	return c.createPartitions(ctx, change, false)
+}
+
+func (c *Controller) createPartitions(ctx context.Context, change kmsg.CreatePartitionsRequestTopic, validateOnly bool) error {
 	req := kmsg.NewPtrCreatePartitionsRequest()
-	req.ValidateOnly, req.Topics = validateOnly, []kmsg.CreatePartitionsRequestTopic{{Topic: topic, Count: count}}
+	req.ValidateOnly, req.Topics = validateOnly, []kmsg.CreatePartitionsRequestTopic{change}
 	resp, err := request[*kmsg.CreatePartitionsResponse](ctx, c, req)
 	if err != nil {
 		return err
 	}
 	for _, t := range resp.Topics {
-		err = cmp.Or(err, codeError("CreatePartitions of "+topic, t.ErrorCode, t.ErrorMessage))
+		err = cmp.Or(err, codeError("CreatePartitions of "+change.Topic, t.ErrorCode, t.ErrorMessage))
 	}
 	return err
 }
@@ -250,6 +264,38 @@ func (c *Controller) DeleteACLs(ctx context.Context, acls []messages.ACL) error 
 	return err
 }
 
+// SetQuotas changes limits of client quotas. A nil value deletes the limit.
+func (c *Controller) SetQuotas(ctx context.Context, limits map[messages.Setting]*float64) error {
+	if len(limits) == 0 {
+		return nil
+	}
+	ops := map[messages.QuotaEntity][]kmsg.AlterClientQuotasRequestEntryOp{}
+	for setting, limit := range limits {
+		op := kmsg.AlterClientQuotasRequestEntryOp{Key: setting.Key, Value: *cmp.Or(limit, new(0.0)), Remove: limit == nil}
+		ops[setting.Entity] = append(ops[setting.Entity], op)
+	}
+	req := kmsg.NewPtrAlterClientQuotasRequest()
+	for entity := range ops {
+		entry := kmsg.AlterClientQuotasRequestEntry{Ops: ops[entity]}
+		for _, kind := range []string{messages.QuotaUser, messages.QuotaClientID, messages.QuotaIP} {
+			if part := entity.Part(kind); part.Set && part.Default {
+				entry.Entity = append(entry.Entity, kmsg.AlterClientQuotasRequestEntryEntity{Type: kind})
+			} else if part.Set {
+				entry.Entity = append(entry.Entity, kmsg.AlterClientQuotasRequestEntryEntity{Type: kind, Name: &part.Name})
+			}
+		}
+		req.Entries = append(req.Entries, entry)
+	}
+	resp, err := request[*kmsg.AlterClientQuotasResponse](ctx, c, req)
+	if err != nil {
+		return err
+	}
+	for _, e := range resp.Entries {
+		err = cmp.Or(err, codeError("AlterClientQuotas", e.ErrorCode, e.ErrorMessage))
+	}
+	return err
+}
+
 // Assignment is the requested list of replicas of a partition. Nil cancels a reassignment.
 type Assignment struct {
 	messages.TopicPartition
@@ -283,11 +329,22 @@ func (c *Controller) Reassign(ctx context.Context, assignments []Assignment) []e
 // ElectPreferred makes the first replica of each partition its leader, and returns one error per
 // partition.
 func (c *Controller) ElectPreferred(ctx context.Context, tps []messages.TopicPartition) []error {
+	return c.elect(ctx, tps, 0)
+}
+
+// ElectUnclean makes the first live replica of each leaderless partition its leader, even if that lacks records. It
+// returns one error per partition.
+func (c *Controller) ElectUnclean(ctx context.Context, tps []messages.TopicPartition) []error {
+	return c.elect(ctx, tps, 1)
+}
+
+func (c *Controller) elect(ctx context.Context, tps []messages.TopicPartition, electionType int8) []error {
 	byTopic := map[string][]int32{}
 	for _, tp := range tps {
 		byTopic[tp.Topic] = append(byTopic[tp.Topic], tp.Partition)
 	}
 	req := kmsg.NewPtrElectLeadersRequest()
+	req.ElectionType = electionType
 	for topic, partitions := range byTopic {
 		req.Topics = append(req.Topics, kmsg.ElectLeadersRequestTopic{Topic: topic, Partitions: partitions})
 	}

@@ -58,6 +58,14 @@ func NewMetadata(c *Controller, clk clock.Clock, topics []string, guest int32) *
 	return &Metadata{controller: c, clock: clk, timeout: metadataTimeout, image: newImage(topics, guest), offset: -1}
 }
 
+// NewClusterMetadata returns a Metadata that keeps all topics with all of their configs. It reads nothing from a
+// cluster with another ID.
+func NewClusterMetadata(c *Controller, clk clock.Clock, clusterID string) *Metadata {
+	m := NewMetadata(c, clk, nil, -1)
+	m.image.all, m.clusterID = true, &clusterID
+	return m
+}
+
 // CatchUp reads the log up to its current end. It tries every controller a few times before it gives
 // up.
 func (m *Metadata) CatchUp(ctx context.Context) error {
@@ -164,6 +172,7 @@ func (m *Metadata) applyCommitted(batches []byte, highWatermark int64, sent time
 // loadSnapshot replaces the image with a snapshot (KIP-630).
 func (m *Metadata) loadSnapshot(ctx context.Context, end int64, epoch int32) error {
 	loaded := newImage(slices.Collect(maps.Keys(m.image.wanted)), m.image.guest)
+	loaded.all = m.image.all
 	if m.image.credentials != nil {
 		loaded = credentialImage()
 	}
@@ -244,6 +253,18 @@ func (m *Metadata) Partition(tp messages.TopicPartition) (_ Partition, ok bool) 
 	defer m.mu.RUnlock()
 	p, ok := m.image.partitions[partitionKey{m.image.topics[tp.Topic].ID, tp.Partition}]
 	return p, ok
+}
+
+// Partitions returns the partitions of the selected topics that match, in no particular order.
+func (m *Metadata) Partitions(match func(Partition) bool) (out []Partition) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	for _, p := range m.image.partitions {
+		if match(p) {
+			out = append(out, p)
+		}
+	}
+	return out
 }
 
 // Strays returns the partitions that are assigned to Kagami's temporary broker although their topics

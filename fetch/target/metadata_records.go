@@ -38,7 +38,7 @@ func (b Broker) Endpoint(listener string) (_ Endpoint, ok bool) {
 type Topic struct {
 	ID         messages.TopicID
 	Partitions int32
-	Configs    map[string]string // the topic's overrides of the keys in [messages.HandbackLock]
+	Configs    map[string]string // the topic's overrides of the keys in [messages.HandbackLock], or all with [NewClusterMetadata]
 }
 
 // Partition is the controller's state of a partition. The caller must not modify its slices.
@@ -65,6 +65,7 @@ func (p Partition) ReplicaOn(broker int32) Replica {
 // including the brokers map, are replaced and never modified.
 type image struct {
 	wanted     map[string]bool
+	all        bool // every topic is wanted, with all of its configs
 	guest      int32
 	brokers    map[int32]Broker
 	names      map[messages.TopicID]string // of all topics
@@ -224,7 +225,7 @@ func (i *image) changeBroker(r *recordReader) {
 func (i *image) addTopic(r *recordReader) {
 	name, id := r.CompactString(), messages.TopicID(r.Uuid())
 	i.names[id] = name
-	if i.wanted[name] {
+	if i.all || i.wanted[name] {
 		i.topics[name] = Topic{ID: id, Configs: i.topics[name].Configs}
 	}
 }
@@ -240,7 +241,7 @@ func (i *image) removeTopic(r *recordReader) {
 func (i *image) setConfig(r *recordReader) {
 	kind, name, key, value := r.Int8(), r.CompactString(), r.CompactString(), r.CompactNullableString()
 	t, ok := i.topics[name]
-	if !ok || messages.ResourceType(kind) != messages.ResourceTopic || messages.HandbackLock()[key] == "" {
+	if !ok || messages.ResourceType(kind) != messages.ResourceTopic || !i.all && messages.HandbackLock()[key] == "" {
 		return
 	}
 	t.Configs = maps.Collect(maps.All(t.Configs))
@@ -294,7 +295,7 @@ func (i *image) changePartition(r *recordReader) {
 func (i *image) store(p Partition) {
 	key := partitionKey{p.TopicID, p.Partition}
 	switch {
-	case i.wanted[p.Topic]:
+	case i.all, i.wanted[p.Topic]:
 		i.partitions[key] = p
 	case slices.Contains(p.Replicas, i.guest):
 		i.strays[key] = true

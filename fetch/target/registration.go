@@ -60,15 +60,32 @@ type Applicant struct {
 	// PreviousEpoch is the broker epoch of the previous incarnation, or -1. It tells the controller
 	// that the broker has lost no records (KIP-966).
 	PreviousEpoch int64
+	// Features are the ranges of feature versions that the broker supports. The controller refuses upgrades beyond them.
+	Features []Feature
+}
+
+// Feature is a range of a feature's versions.
+type Feature struct {
+	Name     string
+	Min, Max int16
+}
+
+// Features returns the ranges that the active controller supports, sorted by name.
+func (c *Controller) Features(ctx context.Context) (features []Feature, _ error) {
+	versions, err := apiVersions(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	for _, f := range versions.SupportedFeatures {
+		features = append(features, Feature{Name: f.Name, Min: f.MinVersion, Max: f.MaxVersion})
+	}
+	slices.SortFunc(features, func(a, b Feature) int { return strings.Compare(a.Name, b.Name) })
+	return features, nil
 }
 
 // Register registers a broker, which starts out fenced. It fails until the session of an earlier
 // incarnation has expired.
 func (c *Controller) Register(ctx context.Context, a Applicant) (Registration, error) {
-	versions, err := apiVersions(ctx, c)
-	if err != nil {
-		return Registration{}, err
-	}
 	req := kmsg.NewPtrBrokerRegistrationRequest()
 	req.BrokerID, req.ClusterID, req.IncarnationID, req.PreviousBrokerEpoch = a.BrokerID, a.ClusterID, a.Incarnation, a.PreviousEpoch
 	req.LogDirs = [][16]byte{a.Directory}
@@ -80,9 +97,8 @@ func (c *Controller) Register(ctx context.Context, a Applicant) (Registration, e
 	if a.Rack != "" {
 		req.Rack = &a.Rack
 	}
-	// Advertise the controller's own feature ranges, so that this broker never blocks an upgrade.
-	for _, f := range versions.SupportedFeatures {
-		req.Features = append(req.Features, kmsg.BrokerRegistrationRequestFeature{Name: f.Name, MinSupportedVersion: f.MinVersion, MaxSupportedVersion: f.MaxVersion})
+	for _, f := range a.Features {
+		req.Features = append(req.Features, kmsg.BrokerRegistrationRequestFeature{Name: f.Name, MinSupportedVersion: f.Min, MaxSupportedVersion: f.Max})
 	}
 	resp, err := request[*kmsg.BrokerRegistrationResponse](ctx, c, req)
 	if err != nil {

@@ -3,6 +3,7 @@ package target
 import (
 	"cmp"
 	"fmt"
+	"hash/crc32"
 	"maps"
 	"slices"
 	"strconv"
@@ -28,6 +29,17 @@ const (
 	// GuestClientListeners lists further listeners of the target that the guest has, as NAME or NAME:PORT.
 	GuestClientListeners = GuestPrefix + "client.listeners"
 )
+
+// The guest's default broker IDs, which are far above usual ones.
+const guestIDMin, guestIDs = 1_000_000, 1_000_000
+
+// DefaultGuestID derives the guest's broker ID from a name.
+func DefaultGuestID(name string) int32 {
+	return guestIDMin + int32(crc32.ChecksumIEEE([]byte(name))%guestIDs)
+}
+
+// IsDefaultGuestID reports whether [DefaultGuestID] can return a broker ID.
+func IsDefaultGuestID(id int32) bool { return guestIDMin <= id && id < guestIDMin+guestIDs }
 
 // Settings are the parsed settings of a handback. They contain secrets and must not be logged.
 type Settings struct {
@@ -75,6 +87,23 @@ func ParseSettings(given, mirror map[string]string) (Settings, error) {
 	s.Controller = maps.Clone(s.Brokers)
 	maps.Copy(s.Controller, overrides)
 	return s, nil
+}
+
+// Complete adds what the operator has not given about the controller listeners from a broker's description. It stores
+// the protocol in given too, for later calls of [ParseSettings].
+func (s *Settings) Complete(given map[string]string, d Description) error {
+	if len(s.Controllers) == 0 {
+		s.Controllers = d.Controllers
+	}
+	const protocol = "security.protocol"
+	if given[ControllerPrefix+protocol] != "" {
+		return nil
+	}
+	if d.ControllerProtocol == "SASL_PLAINTEXT" && s.Brokers[protocol] != d.ControllerProtocol {
+		return fmt.Errorf("the controller listener would receive the credentials without TLS; set %s=%s with --target-config to allow that", ControllerPrefix+protocol, d.ControllerProtocol)
+	}
+	given[ControllerPrefix+protocol], s.Controller[protocol] = d.ControllerProtocol, d.ControllerProtocol
+	return nil
 }
 
 func (s *Settings) setGuest(key, value string) error {

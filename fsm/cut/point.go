@@ -252,3 +252,25 @@ func (p Point) SameState(other Point) bool {
 		return reflect.DeepEqual(a, b)
 	})
 }
+
+// Ends is the part of a [Point] that a standing target needs.
+type Ends map[string]TopicEnds
+
+// TopicEnds has [Topic].At, and [Partition].End of each partition.
+type TopicEnds struct {
+	At         int64
+	Partitions map[int32]int64
+}
+
+// Ends returns where the partitions of p end.
+func (p Point) Ends() Ends {
+	out := Ends{}
+	for name, t := range p {
+		ends := TopicEnds{At: t.At, Partitions: map[int32]int64{}}
+		for index, partition := range t.Partitions {
+			ends.Partitions[index] = partition.End
+		}
+		out[name] = ends
+	}
+	return out
+}

@@ -7,14 +7,10 @@ import (
 	"kagami/messages/batch"
 )
 
-// foreignProducer is a bit that is set in copied producer IDs that the target did not issue. Kafka
-// counts IDs up from 0 and never gets this far. Without the bit, a new producer of the target could
-// get an ID that the log already has, and its first batches would be acknowledged as duplicates and
-// dropped.
-const foreignProducer = 1 << 62
+const foreignProducer = messages.RemappedProducerBit
 
 // Rewrite turns local batches, in place, into those that the target stores for partition p. From
-// p.CopyFrom on, they get the guest's leader epoch. From p.RemapFrom on, they also get a producer ID
+// p.CopyFrom on, they get the guest's leader epoch, or that of p.Lineage. From p.RemapFrom on, they also get a producer ID
 // that the target never issues. No batch is decompressed.
 //
 // It returns a prefix of batches that spans fewer than 2^31 offsets, because a Kafka follower cannot
@@ -36,7 +32,7 @@ func Rewrite(p messages.HandbackPartition, batches []byte) ([]byte, error) {
 			return nil, err
 		}
 		if h.BaseOffset >= p.CopyFrom {
-			batch.SetOffsetAndEpoch(b, h.BaseOffset, p.Epoch)
+			batch.SetOffsetAndEpoch(b, h.BaseOffset, epochAt(p, h.BaseOffset))
 		}
 		if h.BaseOffset >= p.RemapFrom && h.ProducerID >= 0 && h.ProducerID < foreignProducer {
 			batch.SetProducerID(b, h.ProducerID|foreignProducer)

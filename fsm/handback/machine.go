@@ -23,6 +23,8 @@ const (
 	Restored messages.HandbackEvent = "restored"
 	Abort    messages.HandbackEvent = "abort"
 	Abandon  messages.HandbackEvent = "abandon"
+	// Moved finishes a standing target, all of whose topics have moved there.
+	Moved messages.HandbackEvent = "moved"
 )
 
 // Events of a partition, in addition to Prepared, Fence and Abort.
@@ -56,6 +58,7 @@ func jobTransitions() fsm.Events {
 		transition(Fence, messages.HandbackDraining, messages.HandbackVerifying),
 		transition(Release, messages.HandbackReleasing, messages.HandbackDraining),
 		transition(Restored, messages.HandbackFinished, messages.HandbackReleasing),
+		transition(Moved, messages.HandbackFinished, messages.HandbackCopying),
 		transition(Abort, messages.HandbackAborting, running...),
 		transition(Restored, messages.HandbackAborted, messages.HandbackAborting),
 		transition(Abandon, messages.HandbackAborted, append(running, messages.HandbackAborting)...),

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -170,14 +171,14 @@ const stoppedText = "mirroring is stopped; records that the source accepts are n
 	"and otherwise run kagami mirror start"
 
 // stoppedTopics returns a risk for the stopped topics that are still expected to follow the source, one
-// for each stop request. Topics that are retired, in a handback or exempt do not count.
+// for each stop request. Topics that are retired, in a handback, moved to a target or exempt do not count.
 func stoppedTopics(topics []*metadata.Topic, exempt func(topic string) bool) (out []protection.Finding) {
 	byTime := map[int64][]string{}
 	for _, t := range topics {
 		if t.Desired != messages.DesiredStopped {
 			continue
 		}
-		if t.Stop.Retired || t.Handback != "" || exempt(t.Name) {
+		if t.Stop.Retired || t.Handback != "" || messages.IsTargetFence(t.Configs[config.MirrorWriteFence]) || exempt(t.Name) {
 			continue
 		}
 		byTime[t.Stop.At] = append(byTime[t.Stop.At], t.Name)

@@ -85,7 +85,7 @@ func Results(findings []Finding, notRun []Check) (rows []messages.Finding) {
 
 func (f Finding) result() messages.Finding {
 	row := messages.Finding{Check: string(f.Kind.Check()), Kind: string(f.Kind), Status: messages.CheckWarning, Message: f.String(), Fix: f.Fix}
-	if f.Kind == KindPoint {
+	if f.Kind == KindPoint || f.Kind == KindTarget {
 		row.Status = messages.CheckOK
 	}
 	if f.Risk {

@@ -63,7 +63,7 @@ func (k Kind) NotCopied() bool {
 // AffectsWork reports whether findings of this kind mean that applications may skip work after a failover, or repeat
 // it although they are exactly-once.
 func (k Kind) AffectsWork() bool {
-	return slices.Contains([]Kind{KindInexact, KindProgressAhead, KindLiveGroup, KindOffsetsPending, KindFirstOffsets}, k)
+	return slices.Contains([]Kind{KindInexact, KindProgressAhead, KindLiveGroup, KindOffsetsPending, KindFirstOffsets, KindTargetSkipped}, k)
 }
 
 // Retirable reports whether "kagami retire" resolves findings of this kind.
@@ -170,6 +170,8 @@ type Report struct {
 	Source  SourceKind `json:",omitempty"`
 	// Handback is the phase of the running handback, or empty.
 	Handback messages.HandbackPhase `json:",omitempty"`
+	// Target is set if the mirror's latest handback is a standing target.
+	Target *Target `json:",omitempty"`
 	// OffsetsAge is the time since group offsets were last copied, or negative if that is unknown.
 	OffsetsAge time.Duration
 	// Points has the sets of topics that a failover rolls back.
@@ -222,7 +224,7 @@ func (r *Report) Select(match func(topic string) bool) *Report {
 		return nil
 	}
 	out := *r
-	out.Findings = nil
+	out.Findings, out.Target = nil, r.Target.selected(match)
 	out.Points = slices.DeleteFunc(slices.Clone(r.Points), func(p Point) bool { return !slices.ContainsFunc(p.Topics, match) })
 	for _, f := range r.Findings {
 		if len(f.For) > 0 {
@@ -274,6 +276,9 @@ func (s *Summary) AddMirror(r *Report) {
 	if s.FailedOver == s.Partitions {
 		return
 	}
+	for topic := range cmp.Or(r.Target, &Target{}).CompleteAt {
+		s.addTarget(r.Target, topic)
+	}
 	offsets, late := r.offsetsProblem()
 	if late {
 		s.Risk = cmp.Or(s.Risk, offsets)
@@ -316,6 +321,9 @@ func (s *Summary) AddTopic(r *Report, topic string) {
 		return
 	}
 	s.addUnknownPoints(r)
+	if r.Target != nil {
+		s.addTarget(r.Target, topic)
+	}
 	for _, p := range r.Points {
 		if _, found := slices.BinarySearch(p.Topics, topic); found {
 			s.addPoint(p)
@@ -326,7 +334,7 @@ func (s *Summary) AddTopic(r *Report, topic string) {
 		case f.Kind.isOutage() && f.Risk:
 			s.Risk = ""
 			s.addFinding(f, f.Headline())
-		case f.Names(topic) || slices.Contains(f.For, topic):
+		case f.Names(topic), slices.Contains(f.For, topic), f.Kind == KindTargetStalled && len(f.Topics) == 0:
 			if f.Risk && f.Kind.isCause() {
 				s.Risk = ""
 			}

@@ -26,6 +26,7 @@ const (
 	TopicDeleted     SituationName = "topic deleted"
 	FailingOver      SituationName = "failing over"
 	HandingBack      SituationName = "handing back"
+	MovedToTarget    SituationName = "moved to target"
 	FailingBack      SituationName = "failing back"
 	StatusUnknown    SituationName = "status unknown"
 )
@@ -71,6 +72,9 @@ func (v View) Situation(conn Connection) Situation {
 			Name: StatusUnknown, Sentence: "The mirror's coordinator did not respond, which is normal for a few seconds after a node has failed.",
 			Next: a.step("Watch for the status to return", "status", "--watch"),
 		}
+	}
+	if s, ok := a.onTarget(); ok {
+		return s
 	}
 	if s, ok := a.afterStop(); ok {
 		return s

@@ -11,7 +11,7 @@ func (w Waivers) Has(kind Kind, name string) bool { return slices.Contains(w, st
 
 // waivable is false for the kinds that mean that the source cannot be read as selected. A waiver would make the window a lie.
 func (k Kind) waivable() bool {
-	return !k.NotCopied() && !k.isCause() && !slices.Contains([]Kind{"", KindOffsetsAge, KindGroupsDenied, KindLoginFails, KindUnchecked}, k)
+	return !k.NotCopied() && !k.isCause() && !slices.Contains([]Kind{"", KindOffsetsAge, KindGroupsDenied, KindLoginFails, KindUnchecked, KindTargetStalled, KindTargetPromoted, KindTargetPending}, k)
 }
 
 // waiversShown is the number of topics or groups up to which a suggested waiver names each.

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -25,6 +26,20 @@ func (h *Handback) Topic(name string) messages.HandbackTopic {
 		return messages.HandbackTopic{}
 	}
 	return h.Topics[at]
+}
+
+// TargetTopic returns what a standing target has stored about t. It is the zero value if that is nothing, or concerns
+// an earlier topic of the same name.
+func (h *Handback) TargetTopic(t *Topic) messages.HandbackTopic {
+	if stored := h.Topic(t.Name); stored.CreatedAt == t.CreatedAt {
+		return stored
+	}
+	return messages.HandbackTopic{}
+}
+
+// Moves reports whether a stop has fenced t so that h's target gets it.
+func (h *Handback) Moves(t *Topic) bool {
+	return t.Desired == messages.DesiredStopped && t.Configs[config.MirrorWriteFence] == h.WriteFence()
 }
 
 // SortedPartitions returns the partitions, ordered by topic and number.
@@ -109,7 +124,13 @@ func (b *builder) setHandback(r *wire.HandbackRecord) error {
 		if h == nil || h.ID != stored.ID {
 			h = &Handback{Partitions: map[messages.TopicPartition]messages.HandbackPartition{}}
 		}
+		before := Handback{Handback: h.Handback}
 		h.Handback = stored
+		if stored.Standing { // the lineage of a partition ends with its topic on the target
+			maps.DeleteFunc(h.Partitions, func(tp messages.TopicPartition, _ messages.HandbackPartition) bool {
+				return h.Topic(tp.Topic).TargetID != before.Topic(tp.Topic).TargetID
+			})
+		}
 		if err := b.markHandbackTopics(stored); err != nil {
 			return err
 		}
@@ -129,14 +150,15 @@ func (b *builder) setHandback(r *wire.HandbackRecord) error {
 	return nil
 }
 
-// markHandbackTopics derives [Topic.Handback] from h. A handback keeps its topics, and is removed or
-// replaced only after it has ended.
+// markHandbackTopics derives [Topic.Handback] from h. A handback keeps its topics until they have ended, and is removed
+// or replaced only after it has ended.
 func (b *builder) markHandbackTopics(h messages.Handback) error {
-	from, to := "", h.Mirror
-	if h.Phase.Ended() {
-		from, to = to, from
-	}
 	for _, planned := range h.Topics {
+		from, to := "", h.Mirror
+		// The removal of a lost target never ends, and must not suspend retention meanwhile.
+		if h.Phase.Ended() || h.Standing && !h.Feeds() || planned.Stage.Ended() {
+			from, to = to, from
+		}
 		if old := b.img.topics[planned.Name]; old != nil && old.Handback == from {
 			t, err := b.mutableTopic(old.ID, false)
 			if err != nil {

@@ -25,7 +25,7 @@ import (
 
 const (
 	targetPartitions = 16
-	targetRows       = "defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,share,rounds,consistent"
+	targetRows       = "defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,target,share,rounds,consistent"
 	allRows          = targetRows + ",small"
 	backlogTopic     = "backlog"
 )
@@ -43,7 +43,7 @@ type targets struct {
 // MirrorMaker 2 run under the same load, one system at a time. A missed target does not fail the test.
 //
 //	KAGAMI_BENCH_ROWS             what to measure (defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,
-//	                              latency,kill,wan,handback,share,rounds,consistent);
+//	                              latency,kill,wan,handback,target,share,rounds,consistent);
 //	                              "small" measures 100-byte records, and "all" selects everything
 //	KAGAMI_BENCH_KAFKA            0 skips Kafka and MirrorMaker 2, and mirrors from a Kagami node (1)
 //	KAGAMI_BENCH_MB               MiB per produce run, per handback and over the simulated link (1024)
@@ -93,6 +93,9 @@ func TestTargets(t *testing.T) {
 	}
 	if b.withKafka && b.selected("handback") {
 		t.Run("handback", b.compareHandback)
+	}
+	if b.withKafka && b.selected("target") {
+		t.Run("target", b.measureTarget)
 	}
 	if b.withKafka && b.selected("share") {
 		t.Run("share", b.compareShareConsumers)

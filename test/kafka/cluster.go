@@ -25,6 +25,9 @@ const (
 	clientConfig = "client.properties"
 )
 
+// OtherClusterID is an [Options].ClusterID that differs from the default.
+const OtherClusterID = "kagamiTestCluster0001w"
+
 // Options configures a cluster. The zero value selects a single broker of release [Latest].
 type Options struct {
 	Version    Version

@@ -42,6 +42,7 @@ type demo struct {
 type Options struct {
 	SourceBootstrap string        // Kafka source cluster; if empty, the demo starts a Kagami node
 	SourceCommand   string        // shell command that runs the Kafka source; if empty, that source is already running
+	TargetBootstrap string        // Kafka cluster C that the failover makes writable; if empty, that is B
 	Phase           time.Duration // duration of each load phase
 	Rate            int           // records to produce per second
 	Nodes           int           // size of the destination cluster: 1, or at least 3
@@ -75,6 +76,9 @@ func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
 		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.checkTotal, d.compareReplicas, d.restartSource, d.handBack}
 	} else if d.SourceBootstrap != "" {
 		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.compareMirror, d.failover, d.compareReplicas}
+	}
+	if d.TargetBootstrap != "" {
+		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failOverToTarget}
 	}
 	if d.Live {
 		steps = []func(context.Context) error{d.startClusters, d.mirrorUntilInterrupted}
@@ -161,6 +165,9 @@ func (d *demo) mirrorUnderLoad(ctx context.Context) error {
 		return errors.Join(err, load.finish(ctx, false))
 	}
 	defer stopTransfers()
+	if err := d.addTarget(ctx); err != nil {
+		return errors.Join(err, load.finish(ctx, false))
+	}
 	if err := d.watchMirroring(ctx); err != nil {
 		return errors.Join(err, load.finish(ctx, false))
 	}

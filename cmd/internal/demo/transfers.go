@@ -91,17 +91,21 @@ func (d *demo) awaitConsistentPoint(ctx context.Context, after time.Time) error 
 
 // checkTotal verifies that B has both halves of each transfer or neither. The topic must be failed over.
 func (d *demo) checkTotal(ctx context.Context) error {
+	return d.checkTotalOn(ctx, "B", d.clientB, d.destinationAddrs())
+}
+
+func (d *demo) checkTotalOn(ctx context.Context, name string, cluster *clusterClient, bootstrap string) error {
 	if !d.hasTransfers() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, time.Minute, messages.ErrTimedOut)
 	defer cancel()
-	unread, err := d.clientB.sumEndOffsets(ctx, []string{accountsTopic})
+	unread, err := cluster.sumEndOffsets(ctx, []string{accountsTopic})
 	if err != nil {
-		return fmt.Errorf("list end offsets on B: %w", err)
+		return fmt.Errorf("list end offsets on %s: %w", name, err)
 	}
 	// Each partition ends with a marker, so the consumer must see markers to know that it is done.
-	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(d.destinationAddrs(), ",")...), kgo.ConsumeTopics(accountsTopic),
+	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumeTopics(accountsTopic),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
 	if err != nil {
 		return err
@@ -119,13 +123,13 @@ func (d *demo) checkTotal(ctx context.Context) error {
 			}
 		}
 		if err != nil {
-			return fmt.Errorf("read the accounts on B: %w", err)
+			return fmt.Errorf("read the accounts on %s: %w", name, err)
 		}
 	}
 	if total != accounts*openingBalance || changes == 0 {
-		return fmt.Errorf("the accounts on B hold %d after %d debits and credits, but began with %d", total, changes, accounts*openingBalance)
+		return fmt.Errorf("the accounts on %s hold %d after %d debits and credits, but began with %d", name, total, changes, accounts*openingBalance)
 	}
-	d.logf("   B has %d complete transfers and no partial one. The total is unchanged at %d.", changes/2, total)
+	d.logf("   %s has %d complete transfers and no partial one. The total is unchanged at %d.", name, changes/2, total)
 	return nil
 }
 

@@ -27,6 +27,8 @@ type Cluster interface {
 type Command struct {
 	Cluster Cluster
 	Mirror  string
+	// Standing makes the commands those of "kagami target".
+	Standing bool
 	// Confirm is called before anything is changed. An error cancels the command.
 	Confirm func(question string) error
 	Log     io.Writer // receives previews and progress
@@ -51,7 +53,7 @@ type StartOptions struct {
 func (c Command) logf(format string, args ...any) { _, _ = fmt.Fprintf(c.Log, format+"\n", args...) }
 
 func (c Command) send(ctx context.Context, action messages.HandbackAction, request messages.HandbackRequest) (*Report, error) {
-	request.Action, request.Mirror = action, c.Mirror
+	request.Action, request.Mirror, request.Standing = action, c.Mirror, c.Standing
 	report, err := c.Cluster.Handback(ctx, request)
 	if err != nil {
 		return nil, err
@@ -76,6 +78,8 @@ func (c Command) inspect(ctx context.Context, request messages.HandbackRequest) 
 
 func (r *Report) checkPlan(acceptRisks bool) error {
 	switch {
+	case len(r.Refusals) > 0 && r.Standing:
+		return errors.New("the target cannot be added, and nothing was changed; resolve the refusals in the plan")
 	case len(r.Refusals) > 0:
 		return errors.New("the handback cannot start, and nothing was changed; resolve the refusals in the plan")
 	case len(r.Risks) > 0 && !acceptRisks:
@@ -156,7 +160,11 @@ func (c Command) startNew(ctx context.Context, request messages.HandbackRequest)
 		return plan, err
 	}
 	c.logf("%s", plan)
-	if err := c.Confirm(fmt.Sprintf("Lock %d topic(s) on %s and replace their records as shown?", len(plan.Topics), plan.Target)); err != nil {
+	question := "Lock %d topic(s) on %s and replace their records as shown?"
+	if c.Standing {
+		question = "Create %d topic(s) on %s, and feed it from now on?"
+	}
+	if err := c.Confirm(fmt.Sprintf(question, len(plan.Topics), plan.Target)); err != nil {
 		return nil, err
 	}
 	r, err := c.send(ctx, messages.HandbackStart, request)
@@ -238,8 +246,16 @@ func (c Command) Abort(ctx context.Context, force bool) (*Report, error) {
 	if force {
 		question = "End the handback without cleaning up the target? Its partitions may stay offline until you repair them."
 	}
+	if c.Standing {
+		question = fmt.Sprintf("Remove the target %s? Its locked topics stay locked, and a failover makes them writable on Kagami instead.", r.Target)
+	}
+	if c.Standing && r.Phase == messages.HandbackFinished {
+		return r, nil
+	}
 	if !r.Phase.Ended() && (force || !r.aborted()) {
-		c.logf("%s", r)
+		if !c.Standing { // only kagami status knows whether a target is still fed
+			c.logf("%s", r)
+		}
 		if err := c.Confirm(question); err != nil {
 			return nil, err
 		}

@@ -89,6 +89,9 @@ func (b *page) table(header string, rows [][]any, limit int) {
 
 // String describes a plan, or a handback in any phase.
 func (r *Report) String() string {
+	if r.Standing {
+		return r.describeTarget()
+	}
 	var b page
 	if r.Phase == "" {
 		r.writePlan(&b)

@@ -94,6 +94,9 @@ func (r *Report) explainTimeout(cause error, pending messages.HandbackAction, fa
 	if r.Phase == messages.HandbackVerifying {
 		unsent = " Kagami will reject writes as soon as the copy is verified; to prevent that, abort."
 	}
+	if r.Standing {
+		return fmt.Errorf("%w; the removal continues on the cluster. If the target will not return, repeat the command with --force", cause)
+	}
 	return fmt.Errorf("%w; the handback continues on the cluster in phase %s.%s %s Repeat the command to keep waiting", cause, r.Phase, unsent, r.writable())
 }
 

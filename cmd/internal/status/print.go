@@ -26,6 +26,7 @@ var headlines = map[protection.SituationName]string{
 	protection.TopicDeleted:     "a topic was deleted on the source",
 	protection.FailingOver:      "the failover is in progress",
 	protection.HandingBack:      "a handback is in progress",
+	protection.MovedToTarget:    "topics have moved to the target",
 	protection.FailingBack:      "a failback is in progress",
 	protection.StatusUnknown:    "its status is unknown",
 }
@@ -74,7 +75,7 @@ func printLoss(b *strings.Builder, m client.MirrorStatus) {
 	if count := protection.CountRolledBack(m.RollsBack()); count != "0" {
 		fmt.Fprintf(b, "A failover would also roll back %s copied record(s).\n", count)
 	}
-	if m.OffsetsAgeMillis >= 0 {
+	if m.OffsetsAgeMillis >= 0 && !m.Target.Fed() { // a target gets them with the records, so the window covers them
 		fmt.Fprintf(b, "Group offsets were copied %s ago.\n", timefmt.Millis(m.OffsetsAgeMillis))
 	}
 }

@@ -6,6 +6,7 @@
 //
 //	{}        the bootstrap servers
 //	{broker}  a shell command that runs the only broker, which COMMAND must then start itself
+//	{target}  the bootstrap servers of a second cluster, which has one broker
 //
 // It exits with the command's exit code, and requires Java 17 and Maven.
 package main
@@ -57,7 +58,17 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 			fmt.Fprintln(stderr, "stop Kafka:", err)
 		}
 	}()
-	placeholders := strings.NewReplacer("{}", c.Bootstrap(), "{broker}", c.Command(1))
+	values := []string{"{}", c.Bootstrap(), "{broker}", c.Command(1)}
+	if strings.Contains(strings.Join(fs.Args(), " "), "{target}") {
+		target, err := kafka.New(ctx, kafka.Options{Version: kafka.Version(*version), ClusterID: kafka.OtherClusterID})
+		if err != nil {
+			fmt.Fprintln(stderr, "start the second Kafka:", err)
+			return 1
+		}
+		defer target.Close()
+		values = append(values, "{target}", target.Bootstrap())
+	}
+	placeholders := strings.NewReplacer(values...)
 	var full []string
 	for _, a := range fs.Args() {
 		full = append(full, placeholders.Replace(a))

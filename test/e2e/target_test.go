@@ -1,0 +1,376 @@
+//go:build integration
+
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/messages"
+	"kagami/test/kafka"
+	"kagami/test/testkit"
+)
+
+// fedTarget is a mirror m of the fixture's source with a standing target. In onTarget, a is the target.
+type fedTarget struct {
+	*fixture
+	onTarget *fixture
+	settings string // the option --target-config
+}
+
+func startTargetCluster(t *testing.T, version kafka.Version) *kafka.Cluster {
+	t.Helper()
+	return kafka.Start(t, kafka.Options{
+		Version: version, Brokers: 3, ClusterID: kafka.OtherClusterID,
+		Properties: settings("min.insync.replicas=2", "broker.session.timeout.ms=9000", "auto.create.topics.enable=false"),
+	})
+}
+
+// addTarget mirrors all topics whose names begin with prefix, and waits until c has them.
+func (fix *fixture) addTarget(c *kafka.Cluster, prefix string, args ...string) *fedTarget {
+	fix.t.Helper()
+	w := &fedTarget{fixture: fix, onTarget: &fixture{t: fix.t, ctx: fix.ctx, source: c, a: connectSide(fix.t, "C", c.Bootstrap()), b: fix.b}}
+	w.settings = "--target-config=" + fix.writeMirrorConfig("bootstrap.servers="+c.Bootstrap())
+	w.kagami(0, "mirror", "start", "--topics", prefix+".*")
+	w.awaitProtected()
+	w.kagami(0, append([]string{"target", "add", "--yes", w.settings}, args...)...)
+	w.awaitProtected()
+	return w
+}
+
+// kagami runs a command on the mirror, requires an exit code and returns all output.
+func (w *fedTarget) kagami(code int, args ...string) string {
+	w.t.Helper()
+	res, err := Run(w.ctx, "kagami", append(args, "--bootstrap-server", w.bootstrap(), "--mirror", "m")...)
+	require.NoError(w.t, err)
+	require.Equal(w.t, code, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
+	return res.Stdout + res.Stderr
+}
+
+func (w *fedTarget) awaitProtected() {
+	w.t.Helper()
+	w.kagami(0, "status", "--wait", testkit.Timeout.String())
+}
+
+func (w *fedTarget) awaitStatus(text string) {
+	w.t.Helper()
+	testkit.Await(w.t, "the status "+text, func() error {
+		res, err := Run(w.ctx, "kagami", "status", "--bootstrap-server", w.bootstrap())
+		if err == nil && !strings.Contains(res.Stdout, text) {
+			err = errors.New(res.Stdout + res.Stderr)
+		}
+		return err
+	})
+}
+
+// awaitFed waits until the segment files of the given brokers of the target have exactly Kagami's batches.
+func (w *fedTarget) awaitFed(brokers []int, topics ...string) {
+	w.t.Helper()
+	testkit.Await(w.t, "mirrored records", func() error { return AwaitEnds(w.ctx, w.a, w.b, topics...) })
+	for tp, want := range w.snapshotLogs(w.b, topics...) {
+		all := Ends{want.Start, 1 << 62}
+		for _, id := range brokers {
+			testkit.Await(w.t, fmt.Sprintf("%s on broker %d", tp, id), func() error {
+				files, err := readLog(filepath.Join(w.onTarget.source.LogDir(id), tp.String()))
+				originals, copies := rawBatches(want.batches, all), rawBatches(files, all)
+				if err == nil && len(originals) != len(copies) {
+					err = fmt.Errorf("%d of %d batches", len(copies), len(originals))
+				}
+				for i := 0; err == nil && i < len(copies); i++ {
+					err = compareCopy(originals[i], copies[i])
+				}
+				return err
+			})
+		}
+	}
+}
+
+// awaitPartitions waits until every partition of a topic on the target meets a condition.
+func (w *fedTarget) awaitPartitions(topic, what string, holds func(kadm.PartitionDetail) bool) {
+	w.t.Helper()
+	testkit.Await(w.t, what, func() error {
+		ctx, cancel := context.WithTimeout(w.ctx, 5*time.Second)
+		defer cancel()
+		detail, err := w.onTarget.a.Topic(ctx, topic)
+		for _, p := range detail.Partitions {
+			if !holds(p) {
+				return fmt.Errorf("%+v", p)
+			}
+		}
+		return err
+	})
+}
+
+func isHost(id int32) bool { return id >= 1 && id <= 3 }
+
+func (w *fedTarget) awaitHostLeads(topic string) {
+	w.t.Helper()
+	w.awaitPartitions(topic, "a leader among the target's brokers", func(p kadm.PartitionDetail) bool { return isHost(p.Leader) })
+}
+
+func (w *fedTarget) awaitGroupOffset(group, topic string, want int64) {
+	w.t.Helper()
+	testkit.Await(w.t, "the offset of "+group+" on the target", func() error {
+		offsets, err := w.onTarget.a.Admin.FetchOffsets(w.ctx, group)
+		if o, ok := offsets.Lookup(topic, 0); err == nil && (!ok || o.At != want) {
+			err = fmt.Errorf("it is %d", o.At)
+		}
+		return err
+	})
+}
+
+func (w *fedTarget) awaitOverride(topic, key, want string) {
+	w.t.Helper()
+	testkit.Await(w.t, key+" on the target", func() error {
+		overrides, err := topicOverrides(w.ctx, w.onTarget.a, topic)
+		if err == nil && overrides[key] != want {
+			err = fmt.Errorf("the overrides are %v", overrides)
+		}
+		return err
+	})
+}
+
+// write appends one record with acks=all to partition 0 of the target, and returns its offset.
+func (w *fedTarget) write(topic string, opts ...kgo.Opt) (int64, error) {
+	cl := testkit.Client(w.t, w.onTarget.source.Bootstrap(), append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
+	defer cl.Close()
+	r, err := cl.ProduceSync(w.ctx, &kgo.Record{Topic: topic, Key: []byte("k")}).First()
+	return r.Offset, err
+}
+
+// transact runs a transaction of one record on the target, and aborts it if the record is rejected.
+func (w *fedTarget) transact(topic string) error {
+	cl := testkit.Client(w.t, w.onTarget.source.Bootstrap(), kgo.TransactionalID("early-"+topic), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	defer cl.Close()
+	require.NoError(w.t, cl.BeginTransaction())
+	err := cl.ProduceSync(w.ctx, &kgo.Record{Topic: topic, Key: []byte("k"), Value: []byte("of an application")}).FirstErr()
+	return errors.Join(err, cl.EndTransaction(w.ctx, err == nil))
+}
+
+func (w *fedTarget) requireNoTrace(topics ...string) {
+	w.t.Helper()
+	testkit.Await(w.t, "a target without the guest", func() error {
+		lines, err := w.onTarget.targetSettings(topics...)
+		if all := strings.Join(lines, "\n"); err == nil && (!strings.HasSuffix(all, "brokers [1 2 3]") || strings.Contains(all, "gzip") || strings.Contains(all, "min.insync")) {
+			err = errors.New(all)
+		}
+		return err
+	})
+	groups, err := w.onTarget.a.Admin.ListGroups(w.ctx)
+	require.NoError(w.t, err)
+	require.NotContains(w.t, groups.Groups(), "__kagami_target")
+}
+
+func TestTargetMigration(t *testing.T) {
+	t.Parallel()
+	migrateToTarget(t, newClusterFixture(t, ClusterOptions{}), kafka.Latest, "move-")
+}
+
+// The target cannot cordon the guest, so it assigns it replicas of the topics that the feed creates.
+func TestTargetMigrationToKafka39(t *testing.T) {
+	requireHandbackFaults(t)
+	migrateToTarget(t, newFixture(t, NodeOptions{}), kafka.V39, "move39-", "--accept-risks")
+}
+
+func migrateToTarget(t *testing.T, fix *fixture, version kafka.Version, prefix string, args ...string) {
+	t.Helper()
+	events, table, late := prefix+"events", prefix+"table", prefix+"late"
+	fix.createTopic(events, 3, 1, "retention.ms=777000000")
+	fix.createTopic(table, 1, 1, "cleanup.policy=compact", "compression.type=lz4")
+	fix.produceToSource(events, Records{Count: 600})
+	fix.produceToSource(table, Records{Count: 100, Keys: 10})
+	require.NoError(t, fix.beginTransaction(fix.source.Bootstrap(), events).EndTransaction(fix.ctx, kgo.TryCommit))
+	fix.commitOffset(fix.a, prefix+"group", events, 7)
+	fix.createMirror("m")
+	c := startTargetCluster(t, version)
+	w := fix.addTarget(c, prefix, args...)
+	w.awaitFed(c.IDs(), events, table)
+	w.awaitGroupOffset(prefix+"group", events, 7)
+
+	fix.createTopic(late, 6, 1)
+	_, err := fix.a.Admin.UpdatePartitions(fix.ctx, 5, events)
+	require.NoError(t, errors.Join(err, testkit.AwaitTopic(fix.ctx, fix.a.cl, events, 5)))
+	fix.alterTopic(fix.a, events, map[string]*string{"retention.ms": new("888000000")})
+	fix.produceToSource(late, Records{Count: 200})
+	fix.produceToSource(events, Records{Count: 200, From: 600})
+	fix.deleteRecords(events, 0, 5)
+	fix.commitOffset(fix.a, prefix+"group", events, 9)
+	w.awaitOverride(events, "retention.ms", "888000000")
+	w.onTarget.alterTopic(w.onTarget.a, table, map[string]*string{"max.message.bytes": nil})
+	w.awaitOverride(table, "max.message.bytes", "78")
+	fix.awaitLogStart(events, 5)
+	w.awaitFed(c.IDs(), events, table, late)
+
+	require.Contains(t, w.kagami(0, "switchover", "--yes", "--quiet-period", "1s"), "3 topic(s) of mirror m are writable on the target "+c.Bootstrap())
+	logs := fix.snapshotLogs(fix.b, events, table, late)
+	offset, err := w.write(events)
+	require.NoError(t, err)
+	require.GreaterOrEqual(t, offset, fix.endOffset(fix.a, events, 0))
+	w.onTarget.requireHandedBack(logs, events)
+	require.EqualValues(t, 9, fix.committedOffset(w.onTarget.a, prefix+"group", events))
+	w.awaitOverride(table, "compression.type", "lz4")
+	w.awaitPartitions(late, "three replicas", func(p kadm.PartitionDetail) bool { return len(p.Replicas) == 3 })
+	w.requireNoTrace(events, table, late)
+	require.ErrorIs(t, Produce(fix.ctx, fix.bootstrap(), events, Records{Count: 1}), kerr.PolicyViolation)
+	w.awaitStatus("They no longer need this cluster")
+}
+
+func TestTargetFaults(t *testing.T) {
+	t.Parallel()
+	c := startTargetCluster(t, kafka.Latest)
+	// begin feeds c with the topics NAME and NAME-other from one node.
+	begin := func(t *testing.T, fix *fixture, name, source string) *fedTarget {
+		t.Helper()
+		for _, topic := range []string{name, name + "-other"} {
+			fix.createTopic(topic, 1, 1)
+			require.NoError(t, Produce(fix.ctx, source, topic, Records{Count: 200}))
+		}
+		fix.runMirrorsTool("--create", "--mirror", "m", "--mirror-config", fix.writeMirrorConfig("bootstrap.servers="+source))
+		w := fix.addTarget(c, name)
+		t.Cleanup(func() { _, _ = w.onTarget.a.Admin.DeleteTopics(w.ctx, name, name+"-other") })
+		return w
+	}
+	fromKafka := func(t *testing.T, name string) *fedTarget {
+		t.Helper()
+		fix := newFixture(t, NodeOptions{})
+		return begin(t, fix, name, fix.source.Bootstrap())
+	}
+
+	t.Run("early applications and restarts", func(t *testing.T) {
+		const topic = "early"
+		w := fromKafka(t, topic)
+		require.NoError(t, w.node.Kill9())
+		w.awaitHostLeads(topic)
+		for _, codec := range []kgo.CompressionCodec{kgo.NoCompression(), kgo.ZstdCompression(), kgo.SnappyCompression(), kgo.GzipCompression()} {
+			for _, acks := range []kgo.Acks{kgo.NoAck(), kgo.LeaderAck(), kgo.AllISRAcks()} {
+				_, err := w.write(topic, kgo.RequiredAcks(acks), kgo.DisableIdempotentWrite(), kgo.ProducerBatchCompression(codec))
+				if acks != kgo.NoAck() {
+					require.ErrorIs(t, err, kerr.MessageTooLarge)
+				}
+			}
+		}
+		require.ErrorIs(t, w.transact(topic), kerr.MessageTooLarge)
+		testkit.Await(t, "the marker of the early transaction", func() error {
+			if end := w.endOffset(w.onTarget.a, topic, 0); end == 200 {
+				return errors.New("the log has not grown")
+			}
+			return nil
+		})
+		require.Len(t, w.onTarget.snapshotLogs(w.onTarget.a, topic)[messages.TopicPartition{Topic: topic}].records[0], 200)
+
+		require.NoError(t, c.Stop(3)) // it keeps the marker
+		w.produceToSource(topic, Records{Count: 100, From: 200})
+		require.NoError(t, w.node.Start(w.ctx))
+		w.awaitFed([]int{1, 2}, topic)
+		w.awaitPartitions(topic, "an ISR without broker 3", func(p kadm.PartitionDetail) bool { return !slices.Contains(p.ISR, 3) })
+
+		require.Contains(t, w.kagami(0, "failover", "--yes", "--topics", topic), "writable on the target")
+		require.NoError(t, w.transact(topic))
+		require.Greater(t, w.endOffset(w.onTarget.a, topic, 0), int64(10_300), "the offset jump")
+		w.produceToSource(topic+"-other", Records{Count: 50, From: 200})
+		require.NoError(t, c.Restart(w.ctx, 3))
+		w.awaitFed(c.IDs(), topic+"-other")
+		w.kagami(0, "failover", "--yes")
+		w.onTarget.requireHandedBack(w.snapshotLogs(w.b, topic, topic+"-other"), topic)
+		w.requireNoTrace(topic, topic+"-other")
+	})
+
+	t.Run("the source loses records", func(t *testing.T) {
+		const topic = "restored"
+		a, backup := StartNode(t, NodeOptions{}), filepath.Join(t.TempDir(), "data")
+		fix := newFixtureFor(t, nil, NodeOptions{})
+		fix.a = connectSide(t, "A", a.Bootstrap())
+		w := begin(t, fix, topic, a.Bootstrap())
+		require.NoError(t, errors.Join(a.Stop(), os.CopyFS(backup, os.DirFS(a.DataDir())), a.Start(w.ctx)))
+		require.NoError(t, Produce(w.ctx, a.Bootstrap(), topic, Records{Count: 120, From: 200}))
+		w.awaitFed(c.IDs(), topic)
+		other, err := w.onTarget.a.Topic(w.ctx, topic+"-other")
+		require.NoError(t, err)
+
+		require.NoError(t, errors.Join(a.Stop(), os.RemoveAll(a.DataDir()), os.CopyFS(a.DataDir(), os.DirFS(backup)), a.Start(w.ctx)))
+		require.NoError(t, Produce(w.ctx, a.Bootstrap(), topic, Records{Count: 150, From: 1000}))
+		w.awaitState("m", "FAILED", topic)
+		w.runMirrorsTool("--recover", "--force", "--mirror", "m", "--topics", topic)
+		w.awaitEqual(topic)
+		w.awaitFed(c.IDs(), topic)
+		w.awaitProtected()
+		w.awaitPartitions(topic+"-other", "an unchanged leader epoch", func(p kadm.PartitionDetail) bool { return p.LeaderEpoch == other.Partitions[0].LeaderEpoch })
+
+		w.kagami(0, "target", "remove", "--yes")
+		w.awaitPartitions(topic, "the target's own replicas", func(p kadm.PartitionDetail) bool { return isHost(p.Leader) && len(p.Replicas) == 3 })
+		_, err = w.write(topic)
+		require.ErrorIs(t, err, kerr.MessageTooLarge)
+		require.Contains(t, w.kagami(1, "target", "add", "--yes", w.settings), "the target already has these topics")
+	})
+
+	t.Run("promotion", func(t *testing.T) {
+		const topic = "promoted"
+		w := fromKafka(t, topic)
+		w.alterMirror("m", map[string]string{"mirror.consistent.point": "false"})
+		w.beginTransaction(w.source.Bootstrap(), topic)
+		w.commitOffset(w.a, topic, topic, 150)
+		w.awaitFed(c.IDs(), topic)
+		w.awaitGroupOffset(topic, topic, 150)
+		require.NoError(t, w.node.Kill9())
+		res, err := Run(w.ctx, "kagami", "target", "promote", "--yes", w.settings)
+		require.NoError(t, err)
+		require.Zero(t, res.Code, res.Stderr)
+		require.Regexp(t, `promoted-0 +206`, res.Stdout)
+		offset, err := w.write(topic)
+		require.NoError(t, err)
+		require.EqualValues(t, 206, offset)
+		w.requireNoTrace(topic)
+		before := w.onTarget.snapshotLogs(w.onTarget.a, topic)[messages.TopicPartition{Topic: topic}]
+		require.Len(t, before.records[1], 201, "the records for read_committed")
+
+		w.produceToSource(topic, Records{Count: 100, From: 200})
+		w.commitOffset(w.a, topic, topic, 250)
+		require.NoError(t, w.node.Start(w.ctx))
+		w.awaitStatus("unlocked on the target without this cluster")
+		w.kagami(1, "failover", "--yes")
+		w.kagami(0, "target", "remove", "--yes")
+		after := w.onTarget.snapshotLogs(w.onTarget.a, topic)[messages.TopicPartition{Topic: topic}]
+		require.True(t, bytes.Equal(before.batches, after.batches))
+		require.EqualValues(t, 150, w.committedOffset(w.onTarget.a, topic, topic))
+		require.ErrorIs(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 1}), kerr.PolicyViolation)
+		w.requireNoTrace(topic)
+	})
+
+	t.Run("the target is lost", func(t *testing.T) {
+		const topic = "stranded"
+		w := fromKafka(t, topic)
+		signal := func(s syscall.Signal) {
+			for _, id := range c.IDs() {
+				require.NoError(t, c.Process(id).Signal(s))
+			}
+		}
+		signal(syscall.SIGSTOP)
+		t.Cleanup(func() { signal(syscall.SIGCONT) })
+		w.awaitStatus("the target is not being fed")
+		require.Contains(t, w.kagami(1, "failover", "--yes", "--timeout", "5s"), "--to kagami")
+		require.ErrorIs(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 1}), kerr.PolicyViolation)
+		require.Contains(t, w.kagami(0, "failover", "--yes", "--to", "kagami"), "writable on this cluster")
+		require.NoError(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 10}))
+
+		signal(syscall.SIGCONT)
+		w.kagami(0, "target", "remove", "--yes")
+		w.awaitHostLeads(topic)
+		_, err := w.write(topic)
+		require.ErrorIs(t, err, kerr.MessageTooLarge)
+		require.Len(t, w.onTarget.snapshotLogs(w.onTarget.a, topic)[messages.TopicPartition{Topic: topic}].records[0], 200)
+	})
+}
