@@ -70,6 +70,7 @@ type (
 	// partition was FAILED.
 	recoverRequest struct {
 		request fsm.Recover
+		expired func() error // not nil once the sender no longer waits
 		reply   chan<- bool
 	}
 	// resign makes the actor cancel its work and stop once its remaining jobs have finished.
@@ -100,9 +101,11 @@ type partitionActor struct {
 	// is not persisted, so if the leader changes first, the partition fails again and the operator
 	// must repeat the request.
 	grant *removalGrant
-	// recovering holds the replies to recover requests until the retry is stored. An earlier reply would let
+	// recovering holds the recover requests until the retry is stored. An earlier reply would let
 	// the operator's next status show the old failure, as if the recovery had not worked.
-	recovering []chan<- bool
+	recovering []recoverRequest
+	// recoverAgain holds those whose retry the coordinator has rejected, until the state has been read again.
+	recoverAgain []recoverRequest
 
 	readNumber int64  // number of the latest read request to the coordinator
 	fetchWork  uint32 // id of the state machine's latest request to start fetching (fsm.Fetch.Work)
@@ -169,7 +172,7 @@ func (p *partitionActor) Receive(c actor.Context) {
 			p.bumping = false
 		}
 	case recoverRequest:
-		p.recoverIfFailed(c, m.request, m.reply)
+		p.recoverIfFailed(c, m)
 	case resign:
 		p.resigning = true
 		p.handleInput(c, fsm.Resign{})
@@ -180,17 +183,17 @@ func (p *partitionActor) Receive(c actor.Context) {
 
 // recoverIfFailed retries the partition if it is FAILED, and replies whether it did. A request with
 // --force also permits the retry to remove local records.
-func (p *partitionActor) recoverIfFailed(c actor.Context, request fsm.Recover, reply chan<- bool) {
-	if !p.core.View().Loaded || p.core.State() != messages.StateFailed {
-		reply <- false
+func (p *partitionActor) recoverIfFailed(c actor.Context, m recoverRequest) {
+	if !p.core.View().Loaded || p.core.State() != messages.StateFailed || m.expired() != nil {
+		m.reply <- false
 		return
 	}
-	if request.Force {
+	if m.request.Force {
 		p.expireRemovalGrant()
-		p.grant = &removalGrant{principal: request.By.Principal, force: true}
+		p.grant = &removalGrant{principal: m.request.By.Principal, force: true}
 	}
-	p.recovering = append(p.recovering, reply)
-	p.handleInput(c, request)
+	p.recovering = append(p.recovering, m)
+	p.handleInput(c, m.request)
 }
 
 func (p *partitionActor) expireRemovalGrant() {
@@ -246,10 +249,16 @@ func (p *partitionActor) handleInput(c actor.Context, in fsm.Input) {
 	}
 	p.handle.status.Store(&status)
 	if v.State != messages.StateFailed || !v.Writing {
-		for _, reply := range p.recovering {
-			reply <- true
+		for _, m := range p.recovering {
+			m.reply <- true
 		}
 		p.recovering = nil
+	}
+	if v.Loaded {
+		for _, m := range p.recoverAgain {
+			c.Send(c.Self(), m)
+		}
+		p.recoverAgain = nil
 	}
 }
 
@@ -257,6 +266,7 @@ func (p *partitionActor) performOutput(c actor.Context, o fsm.Output) {
 	outputFaultPoint(o, "before")
 	switch o := o.(type) {
 	case fsm.ReadState:
+		p.recoverAgain, p.recovering = append(p.recoverAgain, p.recovering...), nil
 		if o.Again {
 			actors.SendAfter(c, p.manager.config.Clock, partitionReadDelay, retryRead{incarnation: p.incarnation, read: o})
 			return

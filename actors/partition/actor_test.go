@@ -459,6 +459,37 @@ func TestLocalEpochStaysAheadOfIdleSource(t *testing.T) {
 	}, "raised again")
 }
 
+// A new coordinator rejects the first write of a partition whose state was read from its predecessor.
+func TestRecoverSurvivesAChangeOfTheCoordinator(t *testing.T) {
+	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredActive))
+	failFetches := func(err error) {
+		n.fetchers.mu.Lock()
+		defer n.fetchers.mu.Unlock()
+		n.fetchers.err = err
+	}
+	n.awaitFetching()
+	failFetches(actors.ErrLeaderUnknown)
+	n.partitions.Reconnect("m")
+	testkit.Eventually(t, func() bool { s := n.status(); return s.Permanent && !s.Writing }, "permanent")
+	failFetches(nil)
+
+	before, err := n.coordinators.ReadPoint(t.Context(), "m")
+	require.NoError(t, err)
+	states := n.partitions.image.Load().Topic(messages.MirrorStateTopic)
+	for partition := range int32(len(states.Partitions)) {
+		_, err := n.Bump(t.Context(), []messages.EpochBump{{TopicID: states.ID, Partition: partition, MinLeaderEpoch: 100}})
+		require.NoError(t, err)
+	}
+	testkit.Eventually(t, func() bool {
+		now, err := n.coordinators.ReadPoint(t.Context(), "m")
+		return err == nil && now.Ticket != before.Ticket
+	}, "a new coordinator")
+	count, err := n.partitions.Recover(t.Context(), fsm.Recover{}, "m", "t")
+	require.NoError(t, err)
+	require.Equal(t, 1, count)
+	n.awaitState(messages.StateMirroring)
+}
+
 func TestPartitionRecoversFromSourceFailures(t *testing.T) {
 	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredActive))
 	a := n.awaitFetching()

@@ -176,7 +176,7 @@ func (m *Manager) Recover(ctx context.Context, request fsm.Recover, mirror, topi
 	m.Range(func(h *Handle) bool {
 		if h.Mirror == mirror && h.TopicPartition.Topic == topic {
 			reply := make(chan bool, 1)
-			m.config.System.Root.Send(h.pid, recoverRequest{request: request, reply: reply})
+			m.config.System.Root.Send(h.pid, recoverRequest{request: request, expired: ctx.Err, reply: reply})
 			replies = append(replies, reply)
 		}
 		return true
