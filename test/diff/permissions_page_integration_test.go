@@ -37,7 +37,7 @@ Kafka's APIs require the same ACLs in Kagami as in Apache Kafka. Mirrors are a n
 | Read or change a mirror's configs | DESCRIBE_CONFIGS or ALTER_CONFIGS, respectively, on the mirror |
 | List, read or drop quarantined records | DESCRIBE, READ or DELETE, respectively, on the topic |
 | Read the status of a handback | DESCRIBE on the cluster |
-| Plan, start, throttle, finish or abort a handback | ALTER on the cluster |
+| Plan, start, throttle, finish or abort a handback; add or remove a target, also by failing over to Kagami | ALTER on the cluster |
 | Read the metadata log | DESCRIBE and DESCRIBE_CONFIGS on the cluster |
 | Read SCRAM credentials from the metadata log, to [import them](security.md#importing-scram-credentials) | CLUSTER_ACTION on the cluster |
 | ReadMirrorStates, WriteMirrorStates, BumpLeaderEpochs | CLUSTER_ACTION on the cluster |
