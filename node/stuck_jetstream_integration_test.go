@@ -66,12 +66,17 @@ func TestNodeWithDeadlockedJetStreamLosesItsRolesAndGivesUp(t *testing.T) {
 	require.ErrorContains(t, stuck.Queries().Ready(t.Context()), "its JetStream does not respond")
 	require.Equal(t, "journal", other.Sample().Cluster.Sick[fmt.Sprint(id)])
 
+	// Each node counts its own rounds, so the stuck node can reach the verdict a round later than the others.
+	testkit.Eventually(t, func() bool {
+		_, err = stuck.Queries().Query(t.Context(), "nodes", nil)
+		return err != nil
+	})
+	require.ErrorContains(t, err, "query another node")
+
 	// A client that knows only the stuck node is sent to the others.
 	mirrors, viaStuck, adm := c.Connect(id)
 	_, err = mirrors.ListClusterMirrors(t.Context())
 	require.NoError(t, err)
-	_, err = stuck.Queries().Query(t.Context(), "nodes", nil)
-	require.ErrorContains(t, err, "query another node")
 	brokers, err := adm.ListBrokers(t.Context())
 	require.NoError(t, err)
 	require.Len(t, brokers, 2)
