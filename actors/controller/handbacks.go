@@ -54,7 +54,7 @@ func CheckHandbackTopic(t *metadata.Topic) error {
 	return checkNotInHandback(t)
 }
 
-// feedingTarget returns a mirror's standing target, or nil if it has none or that is being removed.
+// feedingTarget returns a mirror's standing target, or nil if it has none or the target is being removed.
 func (p *plan) feedingTarget(mirror string) *metadata.Handback {
 	if h := p.img.Handback(mirror); h != nil && h.Feeds() {
 		return h

@@ -157,7 +157,7 @@ func (part *fedPartition) update(use func(*partitionState)) {
 	use(state)
 }
 
-// snapshot returns a copy of the state, whose leader must not be used.
+// snapshot returns a shallow copy of the partition's state. The caller must not use its leader field, which is shared.
 func (part *fedPartition) snapshot() (copied partitionState) {
 	part.update(func(state *partitionState) { copied = *state })
 	return copied

@@ -112,7 +112,7 @@ func (op *operation) findMoving(ctx context.Context, before, after client.Mirror
 	return moving
 }
 
-// isFenceOf reports whether a write fence is that of a target. If that is nil because it is unknown, any target counts.
+// isFenceOf reports whether a write fence belongs to target. A nil target is unknown, so the fence of any target matches.
 func isFenceOf(target *protection.Target, fence string) bool {
 	return messages.IsTargetFence(fence) && (target == nil || fence == target.Fence)
 }

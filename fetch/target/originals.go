@@ -25,7 +25,7 @@ type Original struct {
 	Configs map[string]string `json:"configs"`
 }
 
-// Offset returns the entry of OriginalsGroup that stores o. It has no offset, so monitors show no lag.
+// Offset returns the commit of [OriginalsGroup] whose metadata stores o. It has no valid offset, so lag monitors ignore it.
 func (o Original) Offset(topic string, id messages.TopicID) GroupOffset {
 	encoded, _ := json.Marshal(o) // it has only plain fields
 	return GroupOffset{TopicPartition: messages.TopicPartition{Topic: topic}, TopicID: id, Offset: messages.NoOffset, Metadata: string(encoded)}
