@@ -180,7 +180,12 @@ func (w *Worker) raiseLogStart(ctx context.Context, p *partition, newStart, sour
 	if newStart <= local.LogStart {
 		return nil
 	}
-	return p.sink.RaiseLogStart(ctx, newStart, messages.Removal{Reason: messages.RemovalSourceDeleted, SourceEnd: sourceEnd})
+	err := p.sink.RaiseLogStart(ctx, newStart, messages.Removal{Reason: messages.RemovalSourceDeleted, SourceEnd: sourceEnd})
+	if errors.Is(err, ErrRetained) {
+		p.purgeWait.CompareAndSwap(nil, &sighting{offset: newStart}) // try again, even if the partition is idle
+		return nil
+	}
+	return err
 }
 
 // handlePartialBatch handles a response that contains only an incomplete batch. Brokers normally

@@ -168,7 +168,7 @@ func (w *Worker) recordsMustWait(p *partition, now time.Time) bool {
 // an unchanged log start again, so an empty response is queued once a purge may be followed.
 func (w *Worker) releasePurge(ctx context.Context, p *partition, requested fetchEntry, version int16, e fetchTiming) {
 	wait := p.purgeWait.Load()
-	if wait == nil || requested.refetchLast || wait.at.After(w.cfg.Progress.PurgeHorizon(p.tp.Topic)) {
+	if wait == nil || w.cfg.Progress == nil || requested.refetchLast || wait.at.After(w.cfg.Progress.PurgeHorizon(p.tp.Topic)) {
 		return
 	}
 	reply := PartitionResponse{HighWatermark: p.reportedHW, LogStart: wait.offset, DivergingEpoch: messages.NoEpoch, DivergingEnd: messages.NoOffset}

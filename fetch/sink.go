@@ -2,6 +2,7 @@ package fetch
 
 import (
 	"context"
+	"errors"
 
 	"kagami/messages"
 )
@@ -47,7 +48,7 @@ type SinkWriter interface {
 	Truncate(ctx context.Context, offset int64, why messages.Removal) (Truncation, error)
 	// RestartAt empties the log and sets its start and end to offset.
 	RestartAt(ctx context.Context, offset int64, why messages.Removal) (Truncation, error)
-	// RaiseLogStart moves the log start up to offset.
+	// RaiseLogStart moves the log start up to offset. It returns [ErrRetained] if it can do so only later.
 	RaiseLogStart(ctx context.Context, offset int64, why messages.Removal) error
 }
 
@@ -91,3 +92,6 @@ type Assignment struct {
 	// Throttled is set if mirror.replication.throttled.replicas lists this replica.
 	Throttled bool
 }
+
+// ErrRetained means that records which the source has deleted are still needed here.
+var ErrRetained = errors.New("the records are retained")

@@ -95,7 +95,7 @@ type Handback struct {
 	// Decisions holds the operator's decisions about the differences between the clusters.
 	Decisions HandbackDecisions `json:"decisions,omitempty"`
 
-	// A standing target creates topics with ReplicationFactor. CopiedAccess names the ACLs and quotas that it has created,
+	// A standing target creates topics with ReplicationFactor. CopiedAccess names the ACLs and settings that it has created,
 	// and so may change. SkippedGroups lists the groups whose final offsets it could not store.
 	ReplicationFactor int16    `json:"replicationFactor,omitempty"`
 	CopiedAccess      []string `json:"copiedAccess,omitempty"`
@@ -341,6 +341,9 @@ type HandbackReport struct {
 	// Mirrored lists the selected topics that have not failed over, sorted by name. A plan checks them as if
 	// they had, and does not know yet what it would truncate and copy.
 	Mirrored []string `json:"mirrored,omitempty"`
+	// NewSettings is set if a plan or a start has other settings than the standing target that the mirror has already. A
+	// start without refusals has then replaced them.
+	NewSettings bool `json:"newSettings,omitempty"`
 	// Differences is set in a plan, and while a request to finish waits for decisions.
 	Differences []HandbackDifference `json:"differences,omitempty"`
 	// Node runs the temporary broker, which listens on GuestAddress. Node is NoNode if no node does.
@@ -395,9 +398,10 @@ type ChangeHandback struct {
 	Unlocked      bool              // sets [Handback.Unlocked]
 	Notes         []string          // added to the stored notes
 	// IfRevision, if set, rejects the change unless the handback still has that [Handback.Revision].
-	IfRevision    *int      `json:",omitempty"`
-	CopiedAccess  *[]string `json:",omitempty"` // replaces the stored names
-	SkippedGroups []string  `json:",omitempty"` // added to the stored groups
+	IfRevision    *int              `json:",omitempty"`
+	CopiedAccess  *[]string         `json:",omitempty"` // replaces the stored names
+	SkippedGroups []string          `json:",omitempty"` // added to the stored groups
+	Connection    *TargetConnection `json:",omitempty"` // replaces the stored one
 	// Partitions are stored independently of each other. The outcome has one item for each.
 	Partitions []HandbackChange
 	// LastEpochs is [StartMirrorTopics.LastEpochs] for the topics that are mirrored again when

@@ -63,3 +63,10 @@ type EpochStart struct {
 	Epoch int32 `json:"epoch"`
 	Start int64 `json:"start"`
 }
+
+// TargetConnection says how a standing target is reached.
+type TargetConnection struct {
+	Target      string            // see [Handback]
+	Controllers []string          // see [Handback]
+	Settings    map[string]string // stored like passwords
+}

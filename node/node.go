@@ -87,6 +87,7 @@ type Node struct {
 	txns        *txn.Service
 	cleaner     *cleaner.Cleaner
 	handbacks   *handback.Service
+	targets     handback.Targets
 	queries     *query.Service
 	broker      *broker.Server
 	admin       *admin.Server
@@ -169,11 +170,14 @@ func (n *Node) EnsureMirror(ctx context.Context, m initial.Mirror) (string, erro
 
 func (n *Node) watchMirrorsFile(ctx context.Context) error {
 	if path := n.cfg.mirrorsFile; path != "" {
-		submit := func(ctx context.Context, cmd messages.Command) messages.Outcome {
-			return n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, messages.MirrorsFileRequest), cmd)
+		w, who := &n.mirrorsFile, messages.NodeRequester(n.cfg.NodeID, messages.MirrorsFileRequest)
+		w.Path, w.IsController, w.Clock, w.Log = path, n.handbacks.IsController, n.clock, n.log.Named("mirrors-file")
+		w.Submit = func(ctx context.Context, cmd messages.Command) messages.Outcome {
+			return n.controller.Submit(ctx, who, cmd)
 		}
-		w := &n.mirrorsFile
-		w.Path, w.Submit, w.Clock, w.Log = path, submit, n.clock, n.log.Named("mirrors-file")
+		w.HandleTarget = func(ctx context.Context, req messages.HandbackRequest) (messages.HandbackReport, error) {
+			return n.handbacks.Handle(ctx, who, req)
+		}
 		n.runInBackground(ctx, w.Run)
 	}
 	return nil
@@ -299,6 +303,9 @@ func (n *Node) startReplicas(ctx context.Context) error {
 	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{
 		Node: n.cfg.NodeID, Logs: n.manager, Checkpoints: n.checkpoints, Replicator: n.journal, Metadata: n.metaReplica, Static: n.cfg.static,
 		RetentionInterval: n.cfg.retentionInterval, Quarantine: n.quarantine, Disks: &n.disks, Clock: n.clock, Logger: n.log,
+		RetainFrom: func(tp messages.TopicPartition) int64 {
+			return n.targets.RetainFrom(n.store.Image(), tp, n.disks.Usages)
+		},
 	})
 	n.onClose(func(context.Context) error { return n.replicas.Close() })
 	if n.journal != nil {
@@ -504,7 +511,7 @@ func (n *Node) startCleaner(ctx context.Context) error {
 		Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
 		CheckSpace: func() error { return n.meter.Measure().CheckScratch() },
 		Pin: func(ctx context.Context, tp messages.TopicPartition) int64 {
-			return min(n.mirroring.Points.CompactionLimit(ctx, tp), n.handbacks.CompactionLimit(tp))
+			return min(n.mirroring.Points.CompactionLimit(ctx, tp), n.targets.Lacks(n.store.Image(), tp))
 		},
 		Each: func(f func(cleaner.Replica, replica.CompactionSettings) bool) {
 			n.replicas.Compacted(func(r *replica.Replica, s replica.CompactionSettings) bool { return f(r, s) })

@@ -115,7 +115,7 @@ func (p *plan) changeHandback(c messages.ChangeHandback) error {
 		}
 		p.addResult(change.To.TopicPartition().String(), err)
 	}
-	if c.Event == "" && c.Topics == nil && c.ThrottleBytes == nil && c.Decisions == nil && c.CopiedAccess == nil && !c.Unlocked {
+	if c.Event == "" && c.Topics == nil && c.ThrottleBytes == nil && c.Decisions == nil && c.CopiedAccess == nil && c.Connection == nil && !c.Unlocked {
 		return nil
 	}
 	h := stored.Handback
@@ -124,6 +124,10 @@ func (p *plan) changeHandback(c messages.ChangeHandback) error {
 	h.SkippedGroups = slices.Compact(slices.Sorted(slices.Values(slices.Concat(h.SkippedGroups, c.SkippedGroups))))
 	if c.CopiedAccess != nil {
 		h.CopiedAccess = *c.CopiedAccess
+	}
+	if c.Connection != nil {
+		h.Target, h.Controllers = c.Connection.Target, c.Connection.Controllers
+		p.addRecords(metadata.HandbackSettingsRecord(h.Mirror, c.Connection.Settings))
 	}
 	if c.Topics != nil {
 		h.Topics = c.Topics

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -20,7 +21,7 @@ import (
 )
 
 const (
-	// accessInterval is how often ACLs and quotas are copied, and usersInterval how often the SCRAM users are compared.
+	// accessInterval is how often ACLs, quotas and group configs are copied, and usersInterval how often the SCRAM users are compared.
 	accessInterval = 5 * time.Second
 	usersInterval  = 15 * time.Second
 )
@@ -42,7 +43,7 @@ func (p *pass) syncAccess(ctx context.Context) error {
 	return nil
 }
 
-// copyAccess gives the target the ACLs and quotas that the mirror has copied. It changes and deletes only those that it
+// copyAccess gives the target the ACLs, quotas and group configs that the mirror has copied. It changes and deletes only those that it
 // has created there.
 func (p *pass) copyAccess(ctx context.Context) {
 	if p.isPromoted() {
@@ -56,7 +57,7 @@ func (p *pass) copyAccess(ctx context.Context) {
 		findings = append(findings, protection.Finding{Kind: protection.KindTargetAccess, Text: "the target has no authorizer, so the source's ACLs do not apply there"})
 	case err != nil:
 		findings = append(findings, protection.Finding{
-			Kind: protection.KindTargetAccess, Risk: true, Text: "ACLs or quotas cannot be copied to the target: " + describe(err), GenericText: "ACLs or quotas cannot be copied to the target",
+			Kind: protection.KindTargetAccess, Risk: true, Text: "ACLs, quotas or group configs cannot be copied to the target: " + describe(err), GenericText: "ACLs, quotas or group configs cannot be copied to the target",
 		})
 	}
 	p.access.copiedAt, p.access.copyFindings = p.Clock.Now(), findings
@@ -75,16 +76,16 @@ func privilegedUsers(s target.Settings) (names []string) {
 	return names
 }
 
-// access holds the ACLs and quotas that a target gets.
+// access holds the ACLs, quotas and group configs that a target gets.
 type access struct {
-	acls   []messages.ACL
-	quotas map[messages.Setting]float64
+	acls     []messages.ACL
+	settings fetch.Settings // quotas and group configs
 	// denials and defaults are left out, because they would apply to the target's brokers or the guest.
 	denials, defaults []string
 }
 
 func selectAccess(image *metadata.Image, mirror string, privileged []string) access {
-	want := access{quotas: map[messages.Setting]float64{}}
+	want := access{settings: fetch.Settings{}}
 	for _, a := range image.ACLs() {
 		user := strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)
 		switch {
@@ -100,11 +101,13 @@ func selectAccess(image *metadata.Image, mirror string, privileged []string) acc
 	slices.SortStableFunc(want.acls, func(a, b messages.ACL) int { return cmp.Compare(a.Permission, b.Permission) })
 	for _, s := range image.SettingsOf(mirror) {
 		switch user := s.Entity.User; {
+		case s.Kind == messages.SettingGroupConfig:
+			want.settings[s] = messages.SettingValue{Text: image.GroupConfigs()[s.Name][s.Key]}
 		case s.Kind != messages.SettingQuota:
 		case user.Default, !user.Set && s.Entity.ClientID.Name == "", user.Set && slices.Contains(privileged, user.Name):
 			want.defaults = append(want.defaults, s.String())
 		default:
-			want.quotas[s] = image.QuotaOf(s.Entity)[s.Key]
+			want.settings[s] = messages.SettingValue{Limit: image.QuotaOf(s.Entity)[s.Key]}
 		}
 	}
 	return want
@@ -122,22 +125,22 @@ func (a access) findings() (out []protection.Finding) {
 	return out
 }
 
-func quotaName(s messages.Setting) string {
+func settingName(s messages.Setting) string {
 	sum := sha256.Sum256([]byte(s.String()))
-	return fmt.Sprintf("quota-%x", sum[:6])
+	return fmt.Sprintf("setting-%x", sum[:6])
 }
 
-// accessChanges turns the target's ACLs and quotas into the wanted ones.
+// accessChanges turns the target's ACLs, quotas and group configs into the wanted ones.
 type accessChanges struct {
 	create, remove []messages.ACL
-	quotas         map[messages.Setting]*float64
+	settings       map[messages.Setting]*messages.SettingValue
 	// owned has the sorted names of what has been created there, is about to be, or is about to be removed.
 	owned []string
 }
 
 // changes returns what the target needs. owned has the sorted names of what was created there earlier.
-func (a access) changes(acls []messages.ACL, quotas fetch.Settings, owned []string) accessChanges {
-	c := accessChanges{quotas: map[messages.Setting]*float64{}}
+func (a access) changes(acls []messages.ACL, settings fetch.Settings, owned []string) accessChanges {
+	c := accessChanges{settings: map[messages.Setting]*messages.SettingValue{}}
 	owns := func(name string) bool {
 		_, found := slices.BinarySearch(owned, name)
 		return found
@@ -160,16 +163,16 @@ func (a access) changes(acls []messages.ACL, quotas fetch.Settings, owned []stri
 			}
 		}
 	}
-	for s, limit := range a.quotas {
-		if now, exists := quotas[s]; !exists || owns(quotaName(s)) && now.Limit != limit {
-			c.quotas[s], c.owned = &limit, append(c.owned, quotaName(s))
+	for s, value := range a.settings {
+		if now, exists := settings[s]; !exists || owns(settingName(s)) && !now.Equal(value) {
+			c.settings[s], c.owned = &value, append(c.owned, settingName(s))
 		}
 	}
-	for s := range quotas {
-		if owns(quotaName(s)) {
-			c.owned = append(c.owned, quotaName(s))
-			if _, isWanted := a.quotas[s]; !isWanted {
-				c.quotas[s] = nil
+	for s := range settings {
+		if owns(settingName(s)) {
+			c.owned = append(c.owned, settingName(s))
+			if _, isWanted := a.settings[s]; !isWanted {
+				c.settings[s] = nil
 			}
 		}
 	}
@@ -179,7 +182,7 @@ func (a access) changes(acls []messages.ACL, quotas fetch.Settings, owned []stri
 }
 
 func (p *pass) applyAccess(ctx context.Context, want access) error {
-	if len(want.acls)+len(want.quotas)+len(p.h.CopiedAccess) == 0 {
+	if len(want.acls)+len(want.settings)+len(p.h.CopiedAccess) == 0 {
 		return nil
 	}
 	acls, aclErr := targetACLs(ctx, p.cluster)
@@ -195,7 +198,9 @@ func (p *pass) applyAccess(ctx context.Context, want access) error {
 	if err != nil {
 		return err
 	}
-	c := want.changes(acls, quotas, p.h.CopiedAccess)
+	settings := p.view.GroupConfigs()
+	maps.Copy(settings, quotas)
+	c := want.changes(acls, settings, p.h.CopiedAccess)
 	if !slices.Equal(c.owned, p.h.CopiedAccess) { // before they exist, so that none is ever taken for the target's own
 		if err := p.store(ctx, messages.ChangeHandback{CopiedAccess: new(append([]string{}, c.owned...))}); err != nil {
 			return err
@@ -213,7 +218,7 @@ func (p *pass) applyAccess(ctx context.Context, want access) error {
 			err = p.controller.DeleteACLs(ctx, part)
 		}
 	}
-	return cmp.Or(err, p.controller.SetQuotas(ctx, c.quotas), aclErr)
+	return cmp.Or(err, p.controller.Set(ctx, c.settings), aclErr)
 }
 
 // compareUsers returns the findings about the SCRAM users that could not log in to the target.

@@ -411,12 +411,16 @@ func (s fedStep) checkPrefix(ctx context.Context) (intact bool, err error) {
 // committed returns the offset below which every broker that can lead a partition has the local records, or false if
 // that is unknown.
 func (p *pass) committed(tp messages.TopicPartition) (offset int64, known bool) {
-	now, exists := p.view.Partition(tp)
-	log, read := p.reading.of[tp]
-	if !exists || !read || len(p.withoutGuest(now.ISR)) == 0 {
+	return p.committedIn(p.reading, tp)
+}
+
+func (f *feed) committedIn(logs *localLogs, tp messages.TopicPartition) (offset int64, known bool) {
+	now, exists := f.view.Partition(tp)
+	log, read := logs.of[tp]
+	if !exists || !read || !slices.ContainsFunc(now.ISR, func(id int32) bool { return id != f.guest.BrokerID }) {
 		return 0, false
 	}
-	p.partition(now).update(func(s *partitionState) {
+	f.partition(now).update(func(s *partitionState) {
 		if s.leads(now.LeaderEpoch) && s.isIntact(log.Generation) {
 			offset, known = s.leader.HighWatermark(), true
 		}

@@ -1,6 +1,7 @@
 package handback
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -85,5 +86,43 @@ func (p *planner) checkStandingAccess(ctx context.Context) {
 	}
 	for part := range slices.Chunk(missing, usersPerNote) {
 		p.note("%s: %s", missingUsersText, strings.Join(part, ", "))
+	}
+}
+
+// replaceSettings handles a plan or a start for a mirror that feeds a target already. Other settings replace the stored
+// ones if they lead to the same cluster and work there. The guest then restarts.
+func (s *Service) replaceSettings(ctx context.Context, who messages.Requester, h *metadata.Handback, req messages.HandbackRequest) (messages.HandbackReport, error) {
+	p := s.newPlanner(req)
+	stored, err := metadata.OpenHandbackSettings(s.Secrets, p.image.Mirror(h.Mirror))
+	if len(p.given) == 0 || err == nil && target.SameSettings(p.given, stored) {
+		return s.status(ctx, h.Mirror)
+	}
+	err = p.run(ctx, func(ctx context.Context) { p.checkSettings(ctx, h) })
+	if err == nil && len(p.report.Refusals) == 0 && req.Action == messages.HandbackStart {
+		connection := &messages.TargetConnection{Target: p.report.Target, Controllers: p.report.Controllers, Settings: p.given}
+		err = s.submit(ctx, who, messages.ChangeHandback{Mirror: h.Mirror, ID: h.ID, Connection: connection}).Err
+	}
+	if err != nil {
+		return messages.HandbackReport{}, err
+	}
+	report := storedReport(cmp.Or(s.Store.Image().Handback(h.Mirror), h))
+	report.NewSettings, report.Refusals = true, p.report.Refusals
+	return report, nil
+}
+
+func (p *planner) checkSettings(ctx context.Context, h *metadata.Handback) {
+	switch {
+	case !p.passed("the target", p.describeTarget(ctx)):
+	case p.report.TargetClusterID != h.TargetClusterID:
+		p.refuse("the settings lead to cluster %s, but the mirror's target is cluster %s; see kagami target remove", p.report.TargetClusterID, h.TargetClusterID)
+	case p.settings.BrokerID >= 0 && p.settings.BrokerID != h.Guest.BrokerID:
+		p.refuse("%s cannot be changed from %d", target.GuestBrokerID, h.Guest.BrokerID)
+	case len(p.description.Denied) > 0:
+		p.checkClusterPermissions()
+	case p.passed("access to the controllers", p.connect(ctx, nil)):
+		p.passed("the permissions on the topics", p.checkTopicPermissions(ctx, p.image.TopicsOfMirror(h.Mirror)))
+		free := p.settings.Listener
+		free.Port, free.Clients = 0, nil // the running guest may have the ports
+		p.tryListener(ctx, h.Guest, free)
 	}
 }

@@ -133,6 +133,8 @@ type fedKey struct {
 type fedPartition struct {
 	hasOwnRecords atomic.Bool
 	readErr       atomic.Pointer[string] // why the last read for a broker failed
+	difference    atomic.Pointer[string] // what the verification has found
+	readBack      readBack
 	// logStart is passed on to the target. Like the group offsets, it advances only with a round.
 	logStart atomic.Int64
 

@@ -13,7 +13,6 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch/target"
-	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -21,8 +20,8 @@ import (
 )
 
 const (
-	// watchInterval is how often every node asks the controller about the standing targets.
-	watchInterval = 500 * time.Millisecond
+	// problemAfter is how long a problem lasts before it is shown. Every change of a leader causes errors for a moment.
+	problemAfter = 5 * time.Second
 	// stalledAfter is how long a problem lasts before it is a risk. It exceeds the target's default session timeout, for
 	// which a guest on another node must wait. Until then, only the window shows the problem.
 	stalledAfter = 15 * time.Second
@@ -37,7 +36,7 @@ type targetStatus struct {
 	RoundAt    time.Time        // when this cluster had what the target has, or zero until a round is complete
 	Problem    string           // why topics do not advance, even if that is not a risk yet
 	Findings   []protection.Finding
-	// Committed has the offsets below which the target has the records of the compacted topics.
+	// Committed has the offsets below which the target is known to have the records, by topic and partition.
 	Committed map[string][]int64
 }
 
@@ -55,20 +54,16 @@ func (p *pass) publish() {
 		status.CompleteAt[t.Name] = math.MaxInt64
 		t.each(func(tp messages.TopicPartition) {
 			status.CompleteAt[t.Name] = min(status.CompleteAt[t.Name], reached.of[tp].CompleteAt)
+			committed, _ := p.committed(tp)
+			status.Committed[t.Name] = append(status.Committed[t.Name], committed)
 		})
-		if isCompacted(t.there.Configs[config.CleanupPolicy]) {
-			t.each(func(tp messages.TopicPartition) {
-				committed, _ := p.committed(tp)
-				status.Committed[t.Name] = append(status.Committed[t.Name], committed)
-			})
-		}
 	}
 	if earlier := p.status.Load(); earlier != nil && !p.sorted { // the target still has what it had
 		status.CompleteAt, status.RoundAt = earlier.CompleteAt, earlier.RoundAt
 	}
 	status.Findings = p.describeProblems(status)
 	if p.h.Feeds() && p.planned != nil {
-		status.Findings = slices.Concat(status.Findings, p.describeISRs(), p.describeGuest(), p.access.copyFindings, p.access.userFindings)
+		status.Findings = slices.Concat(status.Findings, p.describeISRs(), p.describeDifferences(), p.describeGuest(), p.access.copyFindings, p.access.userFindings)
 	}
 	if len(p.topics) > 0 {
 		status.Findings = append(status.Findings, p.groups.skipped.findings()...)
@@ -102,6 +97,9 @@ func (p *pass) describeProblems(status *targetStatus) []protection.Finding {
 	}
 	if len(p.problems) == 0 || p.stalledAt.IsZero() {
 		p.stalledAt = p.Clock.Now()
+	}
+	if p.Clock.Now().Sub(p.stalledAt) < problemAfter {
+		status.Problem = ""
 	}
 	if status.Problem == "" || p.Clock.Now().Sub(p.stalledAt) < stalledAfter {
 		return nil
@@ -161,57 +159,6 @@ func (s *Service) localTargetStatus(_ context.Context, mirror string) (targetSta
 	return *cmp.Or(r.feed.status.Load(), &targetStatus{ID: r.id}), nil
 }
 
-// seenTarget is what a node has last heard about a standing target.
-type seenTarget struct {
-	targetStatus
-	at  time.Time // of the status, or of the first attempt to get one
-	err error     // of the last attempt
-}
-
-// watchTargets keeps s.targets up to date until ctx ends.
-func (s *Service) watchTargets(ctx context.Context) {
-	for clock.Tick(ctx, s.Clock, watchInterval) == nil {
-		image := s.Store.Image()
-		for _, h := range image.Handbacks() {
-			if !h.Standing || h.Phase.Ended() {
-				s.targets.Delete(h.Mirror)
-				continue
-			}
-			seen := s.seenTarget(h)
-			bounded, cancel := context.WithTimeoutCause(ctx, statusTimeout, messages.ErrTimedOut)
-			status, err := callNode(bounded, s, targetCall, image.Controller(), h.Mirror)
-			cancel()
-			seen.err = err
-			if err == nil && status.ID == h.ID {
-				seen.targetStatus, seen.at = status, s.Clock.Now()
-			}
-			s.targets.Store(h.Mirror, seen)
-		}
-	}
-}
-
-func (s *Service) seenTarget(h *metadata.Handback) seenTarget {
-	stored, _ := s.targets.Load(h.Mirror)
-	if seen, ok := stored.(seenTarget); ok && seen.ID == h.ID {
-		return seen
-	}
-	return seenTarget{targetStatus: targetStatus{ID: h.ID}, at: s.Clock.Now()}
-}
-
-// CompactionLimit returns the offset from which a partition must not be compacted, because a standing target may lack
-// the tombstones there. It does not block.
-func (s *Service) CompactionLimit(tp messages.TopicPartition) int64 {
-	image := s.Store.Image()
-	t := image.Topic(tp.Topic)
-	if t == nil || t.Handback == "" {
-		return math.MaxInt64
-	}
-	if committed := s.seenTarget(image.Handback(t.Handback)).Committed[tp.Topic]; int(tp.Partition) < len(committed) {
-		return committed[tp.Partition]
-	}
-	return 0
-}
-
 // AddToReport adds a mirror's standing target, if it has one, to the report of its coordinator. A target that is more
 // than ageMax behind this cluster is a risk. It does not block.
 func (s *Service) AddToReport(r *protection.Report, mirror string, ageMax time.Duration) {
@@ -220,7 +167,7 @@ func (s *Service) AddToReport(r *protection.Report, mirror string, ageMax time.D
 	if h == nil || !h.Standing {
 		return
 	}
-	seen, now := s.seenTarget(h), s.Clock.Now()
+	seen, now := s.Targets.seen(h, s.Clock.Now()), s.Clock.Now()
 	r.Target = &protection.Target{Address: h.Target, Phase: h.Phase, Fence: h.WriteFence(), Now: now.UnixMilli(), CompleteAt: map[string]int64{}}
 	for _, t := range image.TopicsOfMirror(mirror) {
 		if t.IsMirrored() && h.Feeds() {
@@ -248,6 +195,10 @@ func (s *Service) AddToReport(r *protection.Report, mirror string, ageMax time.D
 		}
 		if !seen.RoundAt.IsZero() && now.Sub(seen.RoundAt) > ageMax {
 			r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindTargetStalled, Risk: true, Since: seen.RoundAt, Text: "the target has not caught up with this cluster"})
+		}
+		if _, stalled := protection.Find(r.Findings, protection.KindTargetStalled); stalled && nearReserve(s.Disks()) {
+			text := "a disk is nearly full, so records that the source has deleted are no longer kept for the target; until it has caught up, its groups would skip them after a promotion"
+			r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindTargetStalled, Risk: true, Text: text})
 		}
 	}
 }

@@ -121,14 +121,14 @@ func TestOnlyCopiedACLsAndQuotasAreChanged(t *testing.T) {
 	quota := func(user string) messages.Setting {
 		return messages.QuotaSetting(messages.QuotaEntity{User: messages.QuotaPart{Set: true, Name: user}}, messages.QuotaProduceRate)
 	}
-	want := access{acls: []messages.ACL{acl("new"), acl("both")}, quotas: map[messages.Setting]float64{quota("new"): 1, quota("both"): 1, quota("copied"): 1}}
+	want := access{acls: []messages.ACL{acl("new"), acl("both")}, settings: fetch.Settings{quota("new"): {Limit: 1}, quota("both"): {Limit: 1}, quota("copied"): {Limit: 1}}}
 	quotas := fetch.Settings{quota("both"): {Limit: 2}, quota("copied"): {Limit: 2}, quota("own"): {Limit: 2}, quota("revoked"): {Limit: 2}}
-	owned := slices.Sorted(slices.Values([]string{aclName(acl("revoked")), aclName(acl("gone")), quotaName(quota("copied")), quotaName(quota("revoked"))}))
+	owned := slices.Sorted(slices.Values([]string{aclName(acl("revoked")), aclName(acl("gone")), settingName(quota("copied")), settingName(quota("revoked"))}))
 
 	c := want.changes([]messages.ACL{acl("both"), acl("own"), acl("revoked")}, quotas, owned)
 	require.Equal(t, []messages.ACL{acl("new")}, c.create)
 	require.Equal(t, []messages.ACL{acl("revoked")}, c.remove)
-	require.Equal(t, map[messages.Setting]*float64{quota("new"): new(1.0), quota("copied"): new(1.0), quota("revoked"): nil}, c.quotas)
+	require.Equal(t, map[messages.Setting]*messages.SettingValue{quota("new"): {Limit: 1}, quota("copied"): {Limit: 1}, quota("revoked"): nil}, c.settings)
 	require.NotContains(t, c.owned, aclName(acl("both")), "the target had it before")
 	require.NotContains(t, c.owned, aclName(acl("gone")))
 }

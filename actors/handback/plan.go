@@ -83,37 +83,47 @@ func (p *planner) passed(check string, err error) bool {
 // plan returns the plan for a request, and the settings to store if it is started. Problems with the
 // target are reported as refusals in the plan.
 func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ messages.HandbackReport, settings map[string]string, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, planTimeout, messages.ErrTimedOut)
-	defer cancel()
-	p := &planner{Service: s, req: req, image: s.Store.Image(), given: maps.Collect(maps.All(req.Config))}
+	p := s.newPlanner(req)
 	if h := p.image.Handback(req.Mirror); h != nil && !h.Phase.Ended() {
 		if h.Standing {
 			return p.report, nil, controller.CheckNoHandback(h)
 		}
 		return p.report, nil, fmt.Errorf("%w: mirror %s already has a handback in phase %s; see kagami handback status", messages.ErrInvalidRequest, req.Mirror, h.Phase)
 	}
-	if req.Standing && (p.given[config.BootstrapServers] == "" || len(req.Topics) > 0) {
-		return p.report, nil, fmt.Errorf("%w: a target needs %s in --target-config, and gets all topics of the mirror", messages.ErrInvalidRequest, config.BootstrapServers)
-	}
 	topics, err := p.selectTopics()
-	if err != nil {
-		return p.report, nil, err
+	if err == nil {
+		err = p.run(ctx, func(ctx context.Context) { p.check(ctx, topics) })
 	}
-	if p.settings, err = s.settings(req.Mirror, p.given); err != nil {
-		return p.report, nil, err
+	return p.report, p.given, err
+}
+
+func (s *Service) newPlanner(req messages.HandbackRequest) *planner {
+	return &planner{Service: s, req: req, image: s.Store.Image(), given: maps.Collect(maps.All(req.Config))}
+}
+
+// run calls check with a client of the target's brokers.
+func (p *planner) run(ctx context.Context, check func(context.Context)) (err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, planTimeout, messages.ErrTimedOut)
+	defer cancel()
+	req := p.req
+	if req.Standing && (p.given[config.BootstrapServers] == "" || len(req.Topics) > 0) {
+		return fmt.Errorf("%w: a target needs %s in --target-config, and gets all topics of the mirror", messages.ErrInvalidRequest, config.BootstrapServers)
 	}
-	if p.cluster, err = target.NewCluster(ctx, p.settings.Brokers, s.Log); err != nil {
-		return p.report, nil, err
+	if p.settings, err = p.Service.settings(req.Mirror, p.given); err != nil {
+		return err
+	}
+	if p.cluster, err = target.NewCluster(ctx, p.settings.Brokers, p.Log); err != nil {
+		return err
 	}
 	defer p.cluster.Close()
 	p.report = messages.HandbackReport{Node: messages.NoNode, Handback: messages.Handback{
 		Mirror: req.Mirror, Standing: req.Standing, Target: p.cluster.Address, ThrottleBytes: req.ThrottleBytes, CopyACLs: req.CopyACLs, Decisions: req.Decisions,
 	}}
-	p.check(ctx, topics)
+	check(ctx)
 	if p.controller != nil {
 		p.controller.Close()
 	}
-	return p.report, p.given, nil
+	return nil
 }
 
 // check runs the checks in the order of their dependencies: this cluster, the target's brokers, its controllers.
@@ -174,21 +184,29 @@ func (p *planner) selectTopics() (selected []*metadata.Topic, _ error) {
 			selected = append(selected, t)
 		}
 	}
+	if len(selected) == 0 && p.req.Standing {
+		return nil, fmt.Errorf("%w: mirror %s has no topics yet, so the target cannot be checked; see kagami status", messages.ErrUnknownTopicOrPartition, p.req.Mirror)
+	}
 	if len(selected) == 0 {
 		return nil, fmt.Errorf("%w: no topic is selected; --topics takes regular expressions, and defaults to the topics of mirror %s", messages.ErrInvalidRequest, p.req.Mirror)
 	}
 	return selected, nil
 }
 
-// mirrorMakerAdvice is the way out if the target cannot take a guest.
-const mirrorMakerAdvice = "see docs/how-to/failback-with-mirrormaker.md for a way back that changes offsets"
+// wayOut says what to do if the target cannot take a guest.
+func (p *planner) wayOut() string {
+	if p.req.Standing {
+		return "see docs/how-to/kafka-standby.md#prerequisites"
+	}
+	return "see docs/how-to/failback-with-mirrormaker.md for a way back that changes offsets"
+}
 
 // describeTarget reads the target's version and listeners, and the user's permissions, from a broker.
 func (p *planner) describeTarget(ctx context.Context) error {
 	d, err := p.cluster.Describe(ctx)
 	switch {
 	case errors.Is(err, target.ErrNotKRaft):
-		return fmt.Errorf("%w, so no broker can join it. A cluster in ZooKeeper mode must be migrated first; otherwise %s", err, mirrorMakerAdvice)
+		return fmt.Errorf("%w, so no broker can join it. A cluster in ZooKeeper mode must be migrated first; otherwise %s", err, p.wayOut())
 	case err != nil:
 		return fmt.Errorf("cannot describe the target %s: %w", p.cluster.Address, err)
 	}
@@ -199,7 +217,7 @@ func (p *planner) describeTarget(ctx context.Context) error {
 func (p *planner) checkVersion() {
 	version := p.description.MetadataVersion
 	if version < target.Version37 {
-		p.refuse("the target's metadata.version is older than 3.7; upgrade it, or %s", mirrorMakerAdvice)
+		p.refuse("the target's metadata.version is older than 3.7; upgrade it, or %s", p.wayOut())
 		return
 	}
 	if version < target.Version43 {
@@ -220,7 +238,7 @@ func (p *planner) checkClusterPermissions() {
 		}
 	}
 	if len(names) > 0 {
-		p.refuse("the user lacks these permissions on the target's cluster: %s; grant them, give other credentials with --target-config, or %s", strings.Join(names, ", "), mirrorMakerAdvice)
+		p.refuse("the user lacks these permissions on the target's cluster: %s; grant them, give other credentials with --target-config, or %s", strings.Join(names, ", "), p.wayOut())
 	}
 }
 
@@ -286,17 +304,22 @@ func (p *planner) planGuest(ctx context.Context) {
 	if _, taken := brokers[guest.BrokerID]; taken {
 		p.refuse("broker %d is already registered with the target; unregister it if an earlier handback left it there, or set %s", guest.BrokerID, target.GuestBrokerID)
 	}
-	if listener, err := p.listen(ctx, *guest, p.settings.Listener, p.hosts, newLogs(nil)); err != nil {
-		p.refuse("the guest cannot listen like the target's inter-broker listener %s (%s): %s", guest.Listener, strings.TrimSpace(guest.Protocol+" "+guest.Mechanism), err)
-	} else {
-		listener.Close()
-		if isLoopback(listener.Endpoints[0]) && !slices.ContainsFunc(p.hosts[0].Endpoints, isLoopback) {
-			p.refuse("the target's brokers cannot reach the guest at %s; set %s to a listener of this cluster that advertises another host", listener.Endpoints[0].Host, target.GuestListener)
-		}
-	}
+	p.tryListener(ctx, *guest, p.settings.Listener)
 	p.checkClients()
 	if guest.Protocol == "PLAINTEXT" && p.hasAuthorizer() {
 		p.risk("the target's brokers do not authenticate to each other, so anyone who can reach the guest's port can read these topics regardless of this cluster's ACLs")
+	}
+}
+
+func (p *planner) tryListener(ctx context.Context, guest messages.Guest, settings target.ListenerSettings) {
+	listener, err := p.listen(ctx, guest, settings, p.hosts, newLogs(nil))
+	if err != nil {
+		p.refuse("the guest cannot listen like the target's inter-broker listener %s (%s): %s", guest.Listener, strings.TrimSpace(guest.Protocol+" "+guest.Mechanism), err)
+		return
+	}
+	listener.Close()
+	if isLoopback(listener.Endpoints[0]) && !slices.ContainsFunc(p.hosts[0].Endpoints, isLoopback) {
+		p.refuse("the target's brokers cannot reach the guest at %s; set %s to a listener of this cluster that advertises another host", listener.Endpoints[0].Host, target.GuestListener)
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
+	"kagami/fetch"
 	"kagami/fetch/target"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -41,6 +42,7 @@ type targetView interface {
 	Partition(messages.TopicPartition) (target.Partition, bool)
 	Partitions(match func(target.Partition) bool) []target.Partition
 	Strays() []string
+	GroupConfigs() fetch.Settings
 }
 
 // run holds what the actors, workers and listener of one handback share on the controller's node.
@@ -53,6 +55,7 @@ type run struct {
 	parts      map[messages.TopicPartition]*progress
 	stored     *metadata.Handback // the state at the start of the run
 
+	sealed     map[string]string // the stored form of settings, or an earlier one
 	settings   target.Settings
 	cluster    *target.Cluster
 	controller *target.Controller
@@ -135,7 +138,7 @@ func (s *Service) startRun(ctx context.Context, h *metadata.Handback) *run {
 		log: s.Log.With(zap.String(messages.FieldMirror, h.Mirror)), parts: map[messages.TopicPartition]*progress{},
 		readSlots: make(chan struct{}, parallelReads), tailSlots: make(chan struct{}, parallelTails),
 	}
-	r.logs = newLogs(r)
+	r.logs, r.sealed = newLogs(r), s.sealedSettings(h.Mirror)
 	poll := r.pollLocal
 	if h.Standing {
 		r.feed = newFeed(r)
@@ -155,6 +158,9 @@ func (s *Service) startRun(ctx context.Context, h *metadata.Handback) *run {
 	r.startBatchers(ctx)
 	r.workers.Go(func() { r.view.Follow(ctx, r.logs.notify) })
 	r.workers.Go(func() { poll(ctx) })
+	if h.Standing {
+		r.workers.Go(func() { r.feed.verify(ctx) })
+	}
 	r.job = s.System.Root.SpawnPrefix(actors.Props(s.Clock, r.log, func() actor.Actor { return newJobActor(ctx, r) }), "handback")
 	return r
 }
@@ -163,7 +169,7 @@ func (r *run) connect(ctx context.Context) (err error) {
 	if r.settings, err = r.Service.settings(r.mirror, nil); err != nil {
 		return err
 	}
-	if r.controller, err = target.NewController(r.stored.Controllers, r.settings.Controller); err != nil {
+	if r.controller, err = target.NewController(r.handback().Controllers, r.settings.Controller); err != nil {
 		return err
 	}
 	r.cluster, err = target.NewCluster(ctx, r.settings.Brokers, r.log)

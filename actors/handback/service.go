@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 
 	"kagami/actors"
 	"kagami/cluster/bus"
+	"kagami/cluster/disk"
 	"kagami/cluster/peer"
 	"kagami/cluster/replica"
 	"kagami/fetch/target"
@@ -58,6 +60,10 @@ type Config struct {
 	// CompleteAt returns the Unix time in milliseconds before which a partition that this node leads has all of the
 	// source's records, or 0.
 	CompleteAt func(messages.TopicPartition) int64
+	// Targets is kept up to date by the service.
+	Targets *Targets
+	// Disks returns the latest measurements of all nodes.
+	Disks func() []disk.Usage
 	// NodeConfigs returns this node's static and dynamic settings.
 	NodeConfigs func() map[string]string
 
@@ -112,7 +118,6 @@ type Service struct {
 	// runs holds the handbacks that this node runs, by mirror name. Only supervise replaces the map.
 	runs      atomic.Pointer[map[string]*run]
 	lingering sync.Map // the functions that close the listeners of guests that have left
-	targets   sync.Map // a seenTarget for each mirror with a standing target
 	wake      chan struct{}
 	closers   []func()
 }
@@ -178,7 +183,7 @@ func (s *Service) supervise(ctx context.Context) {
 func (s *Service) reconcileRuns(ctx context.Context, wanted map[string]*metadata.Handback) {
 	runs := map[string]*run{}
 	for mirror, r := range *s.runs.Load() {
-		if h := wanted[mirror]; h != nil && h.ID == r.id {
+		if h := wanted[mirror]; h != nil && h.ID == r.id && (!h.Standing || maps.Equal(r.sealed, s.sealedSettings(mirror))) {
 			runs[mirror] = r
 			r.notePhase(h.Phase)
 		} else {
@@ -191,6 +196,10 @@ func (s *Service) reconcileRuns(ctx context.Context, wanted map[string]*metadata
 		}
 	}
 	s.runs.Store(&runs)
+}
+
+func (s *Service) sealedSettings(mirror string) map[string]string {
+	return cmp.Or(s.Store.Image().Mirror(mirror), &metadata.Mirror{}).HandbackSettings
 }
 
 // Handle carries out an operator's request. Start, finish and abort return once the request is
@@ -207,11 +216,12 @@ func (s *Service) Handle(ctx context.Context, who messages.Requester, req messag
 	if err := checkDecisions(req.Decisions); err != nil {
 		return messages.HandbackReport{}, err
 	}
-	if req.Action == messages.HandbackPlan || req.Action == messages.HandbackStart {
-		return s.planAndStart(ctx, who, req)
-	}
-	h := image.Handback(req.Mirror)
+	h, starts := image.Handback(req.Mirror), req.Action == messages.HandbackPlan || req.Action == messages.HandbackStart
 	switch {
+	case starts && req.Standing && h != nil && h.Feeds():
+		return s.replaceSettings(ctx, who, h, req)
+	case starts:
+		return s.planAndStart(ctx, who, req)
 	case req.Standing && (h == nil || !h.Standing):
 		return messages.HandbackReport{}, fmt.Errorf("%w: mirror %s has no target", messages.ErrResourceNotFound, req.Mirror)
 	case !req.Standing && (h == nil || h.Standing):

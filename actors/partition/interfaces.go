@@ -54,6 +54,7 @@ type replicaCopier interface {
 	// RestartAt empties the log and restarts it at the given offset. It also returns the replica's
 	// new generation, a fencing token that later calls of AppendMirrorAt must pass.
 	RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, int64, error)
+	RetainFrom() int64
 	FollowLogStart(ctx context.Context, offset int64, why messages.Removal) error
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"math"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -108,6 +109,7 @@ func (r *idleReplica) AppendMirrorAt(context.Context, int64, int64, []byte) (per
 func (r *idleReplica) RestartAt(context.Context, int64, messages.Removal) (persistence.Truncation, int64, error) {
 	return persistence.Truncation{}, 0, nil
 }
+func (r *idleReplica) RetainFrom() int64                                             { return math.MaxInt64 }
 func (r *idleReplica) FollowLogStart(context.Context, int64, messages.Removal) error { return nil }
 
 // memoryNode runs partition actors against a coordinator with an in-memory log and counts their

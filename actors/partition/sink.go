@@ -208,7 +208,12 @@ func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64, why messa
 	if action, err := s.decideRemoval(&why, false); action == fsm.KeepRecords || s.neverCopied(offset) {
 		return err
 	}
-	return sinkError(s.replica.FollowLogStart(ctx, offset, why))
+	allowed := min(offset, s.replica.RetainFrom())
+	err := sinkError(s.replica.FollowLogStart(ctx, allowed, why))
+	if err == nil && allowed < offset {
+		return fetch.ErrRetained
+	}
+	return err
 }
 
 // sinkError wraps err in ErrNotLeader if err only means that the fetch worker's view of the log is

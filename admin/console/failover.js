@@ -5,24 +5,26 @@ import {h} from './dom.js';
 import * as fmt from './format.js';
 import {isRunning} from './handback.js';
 import {link, load, state} from './state.js';
+import {movesToTarget} from './target.js';
 import {badge, command, commands, disclosure, facts, loaded, notice, table} from './widgets.js';
 
 const groupsShown = 5;
 
 export function failoverSection(m) {
   const f = m.failover;
+  const here = !movesToTarget(m);
   return h('div.failover',
     h('div.padded',
       h('h3', f.topics < m.topics ? `Failover of ${fmt.number(f.topics)} of ${fmt.count(m.topics, 'topic')}` : 'Failover'),
       facts([
         ['Completed', f.timeMs > 0 ? [`${fmt.time(f.timeMs)} `, h('span.muted', `${fmt.duration(Math.max(0, state.overview.timeMs - f.timeMs))} ago`)] : 'Not confirmed by all partitions'],
         ['Requested by', requesters(m)],
-        ['Written here since then', f.written >= 0 ? fmt.count(f.written, 'record') : 'Unknown'],
+        here && ['Written here since then', f.written >= 0 ? fmt.count(f.written, 'record') : 'Unknown'],
       ]),
       h('dl.facts.lost', h('div', h('dt', 'Lost'), f.lost.map(line => h('dd', fmt.sentence(line))),
         f.rolledBack && h('dd', h('a', {href: link('quarantine')}, 'Show the quarantine'))))),
-    h('div.charts.traffic', chart(m, 'Records written here', 'writes', fmt.perSecond, 10), groups(m)),
-    !isRunning(m.handback) && wayBack(m));
+    here && h('div.charts.traffic', chart(m, 'Records written here', 'writes', fmt.perSecond, 10), groups(m)),
+    here && !isRunning(m.handback) && wayBack(m));
 }
 
 // The node replays its metadata log to find the requests, so they are loaded once for each failover, unless that fails.

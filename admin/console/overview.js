@@ -6,6 +6,7 @@ import {failoverSection} from './failover.js';
 import * as fmt from './format.js';
 import {handbackSection} from './handback.js';
 import {isStale, link, state} from './state.js';
+import {targetSection} from './target.js';
 import {command, commands, disclosure, facts, icon, levelOf, levels, notice} from './widgets.js';
 
 export function overview() {
@@ -39,6 +40,7 @@ function mirrorCard(m) {
     !stale && details(m),
     !stale && m.level === 'catching up' && progress(m),
     !stale && m.failover && failoverSection(m),
+    !stale && m.target && targetSection(m),
     !stale && m.handback && handbackSection(m),
     m.partitions > 0 && history(m),
     !stale && h('div.summary', facts([
@@ -113,6 +115,7 @@ function mirrorCommands(m) {
     m.states.MIRRORING > 0 && ['Pause mirroring', tool('pause')],
     mirroring && ['Switch over from a healthy source, without loss', kagami('switchover')],
     mirroring && ['Fail over after losing the source', kagami('failover')],
+    mirroring && m.target?.fed && ['Fail over to this cluster, if the target is lost too', kagami('failover --to kagami')],
     m.retire && ['Stop reporting topics that are not copied', command('kagami retire', '--mirror', m.name, '--topics', m.retire)],
     m.handback && ['Show the handback', kagami('handback status')],
     ['Print the history', kagami('audit')],

@@ -81,6 +81,7 @@ type Event struct {
 
 	progress *messages.Progress // what Stop was computed from
 	stopping int                // the number of partitions of a KindStop
+	standing bool               // the KindHandback is about a standing target
 	retiring bool               // the KindStop also retires the topic
 }
 

@@ -54,10 +54,14 @@ func (e Event) Summary() string {
 	case KindNote:
 		return e.To + " (unchanged)"
 	case KindHandback:
-		if e.From == "" || e.From == e.To {
-			return "handback " + e.To
+		subject := "handback "
+		if e.standing {
+			subject = "target "
 		}
-		return "handback " + e.From + " -> " + e.To
+		if e.From == "" || e.From == e.To {
+			return subject + e.To
+		}
+		return subject + e.From + " -> " + e.To
 	case KindLeader:
 		if e.From != "" {
 			return "leader " + e.From + " -> " + e.To

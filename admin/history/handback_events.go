@@ -29,7 +29,7 @@ func (r *metadataReplay) handbackEvents(step metadata.Step, template Event) []Ev
 			continue
 		}
 		e := template
-		e.Kind, e.Cause = KindHandback, rec.Event
+		e.Kind, e.Cause, e.standing = KindHandback, rec.Event, now.Standing
 		var p messages.HandbackPartition
 		if rec.Handback != nil {
 			e.From, e.To, e.Detail = string(before.Phase), string(now.Phase), handbackDetail(before.Handback, now.Handback)

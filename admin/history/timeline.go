@@ -222,6 +222,8 @@ func nameOf(e Event) (string, Severity) {
 		return "retirement", Notable
 	case e.Kind == KindStop:
 		return "failover", Notable
+	case e.standing:
+		return "target", Notable
 	case e.Kind == KindHandback, desiredBy[e.Kind] != 0:
 		return string(e.Kind), Notable
 	case e.Kind == KindConfigs && !isUser(e.By):

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -93,4 +94,29 @@ func (c *Console) handbackReport(ctx context.Context, stored *metadata.Handback)
 		report.Partitions = append(report.Partitions, messages.HandbackProgress{HandbackPartition: p, LocalEnd: messages.NoOffset, Copied: messages.NoOffset})
 	}
 	return report
+}
+
+// targetRow summarizes a mirror's standing target. The mirror's findings have its problems.
+type targetRow struct {
+	Address string `json:"address"`
+	Fed     bool   `json:"fed"`
+	// Topics counts the topics that are fed, and CaughtUp those of them whose first copy is complete.
+	Topics   int `json:"topics"`
+	CaughtUp int `json:"caughtUp"`
+	// BehindMillis is the period of the source's writes that the latter may lack.
+	BehindMillis int64 `json:"behindMs"`
+}
+
+// newTargetRow returns nil if t is nil or has been removed.
+func newTargetRow(t *protection.Target) *targetRow {
+	if t == nil || t.Phase == messages.HandbackAborted {
+		return nil
+	}
+	row := &targetRow{Address: t.Address, Fed: t.Fed(), Topics: len(t.CompleteAt)}
+	for _, at := range t.CompleteAt {
+		if at > 0 {
+			row.CaughtUp, row.BehindMillis = row.CaughtUp+1, max(row.BehindMillis, t.Now-at)
+		}
+	}
+	return row
 }

@@ -176,6 +176,7 @@ func (row *mirrorRow) addFindings(r *protection.Report) {
 		row.Findings = append(row.Findings, findingRow{f.Kind, f.Risk, f.String()})
 	}
 	row.Retire, row.SourceKind = protection.RetirePatterns(r.Findings), r.Source
+	row.Target = newTargetRow(r.Target)
 }
 
 // label turns a string into the fmt.Stringer that [protection.Summary.Add] takes as a partition
@@ -239,6 +240,7 @@ type mirrorRow struct {
 
 	Failover *failoverRow `json:"failover,omitempty"`
 	Handback *handbackRow `json:"handback,omitempty"`
+	Target   *targetRow   `json:"target,omitempty"`
 	Chart    []point      `json:"chart,omitempty"`
 }
 

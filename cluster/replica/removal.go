@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"regexp"
 	"slices"
 	"strings"
@@ -27,6 +28,14 @@ func decodeRemoval(s string) messages.Removal {
 	reason, rest, _ := strings.Cut(s, "\x00")
 	principal, detail, _ := strings.Cut(rest, "\x00")
 	return messages.Removal{Reason: messages.RemovalReason(reason), Principal: principal, Detail: detail}
+}
+
+// RetainFrom returns [ReplicasOptions.RetainFrom] for this partition.
+func (r *Replica) RetainFrom() int64 {
+	if r.retainFrom == nil {
+		return math.MaxInt64
+	}
+	return r.retainFrom(r.tp)
 }
 
 // FollowLogStart raises the log start offset to that of the source partition, but not beyond the

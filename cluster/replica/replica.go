@@ -37,8 +37,9 @@ type Replica struct {
 	checkpoints *checkpoint.Store
 	logger      *zap.Logger
 
-	quarantine *nodeQuarantine // nil if removed records are not quarantined
-	disks      *disk.Guard     // nil if disk space is not checked
+	quarantine *nodeQuarantine                     // nil if removed records are not quarantined
+	disks      *disk.Guard                         // nil if disk space is not checked
+	retainFrom func(messages.TopicPartition) int64 // see [ReplicasOptions.RetainFrom]
 
 	// claimMu keeps two calls of Lead from both claiming the same leader epoch. The second claim would
 	// fence the operations in flight.
@@ -83,6 +84,7 @@ type Options struct {
 
 	quarantine *nodeQuarantine
 	disks      *disk.Guard
+	retainFrom func(messages.TopicPartition) int64 // see [ReplicasOptions.RetainFrom]
 
 	replicator   *Replicator // nil in a single-node cluster
 	created      bool        // the partition was created while this process ran
@@ -95,7 +97,7 @@ type Options struct {
 // interrupted. Appends fail until this node has become the leader by calling Claim. In a multi-node
 // cluster, open also returns the replica's orderer, which the caller must route.
 func open(o Options) (r *Replica, replicated *replicatedOrderer, err error) {
-	r = &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine, disks: o.disks}
+	r = &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine, disks: o.disks, retainFrom: o.retainFrom}
 	if o.replicator == nil {
 		r.order, err = openDirect(o)
 	} else if replicated, err = openReplicated(o); err == nil {

@@ -32,6 +32,8 @@ type ReplicasOptions struct {
 	Quarantine *quarantine.Store
 	// Disks keeps records out of the disks' reserves. If nil, they may fill the disks.
 	Disks *disk.Guard
+	// RetainFrom, if set, returns the offset from which records must be kept, whatever their retention. It must not block.
+	RetainFrom func(messages.TopicPartition) int64
 	// Static is the node's static broker configuration, by Kafka config name.
 	Static map[string]string
 	// RetentionInterval is log.retention.check.interval.ms. Default 5 minutes.

@@ -141,7 +141,7 @@ func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPol
 		r.mu.Unlock()
 		return 0, nil
 	}
-	p.HighWatermark = r.order.State().LogEnd
+	p.HighWatermark = min(r.order.State().LogEnd, r.RetainFrom())
 	if keepSource && r.State().ReadOnly {
 		p.HighWatermark = min(p.HighWatermark, r.sourceStart.Load())
 	}

@@ -10,8 +10,10 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kerr"
 
 	"kagami/client"
+	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/mirrorfile"
@@ -38,7 +40,7 @@ and never stops, resumes, truncates or deletes one. Mirrors that the file omits 
 	path := cmd.Flags().StringP("file", "f", "", "YAML `FILE` with the mirrors, or - for standard input (required)")
 	dryRun := cmd.Flags().Bool("dry-run", false, "change nothing, and show what would change")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		mirrors, configs, err := readMirrorsFile(cmd, *path)
+		mirrors, err := readMirrorsFile(cmd, *path)
 		if err != nil {
 			return err
 		}
@@ -48,23 +50,67 @@ and never stops, resumes, truncates or deletes one. Mirrors that the file omits 
 		}
 		defer cl.Close()
 		var errs []error
-		for i, m := range mirrors {
-			result, err := client.Wrap(cl).ApplyClusterMirror(cmd.Context(), m.Name, configs[i], *dryRun)
-			if err == nil {
-				result.Notes = append(result.Notes, selectionNotes(cmd.Context(), client.Wrap(cl), m.Name, configs[i])...)
+		for _, m := range mirrors {
+			applied, err := m.apply(cmd.Context(), client.Wrap(cl), *dryRun)
+			if err != nil {
+				errs = append(errs, fmt.Errorf("mirror %s: %w", m.name, err))
 			}
 			switch {
-			case err != nil:
-				errs = append(errs, fmt.Errorf("mirror %s: %w", m.Name, err))
+			case applied == nil:
 			case *asJSON:
-				errs = append(errs, printJSON(cmd.OutOrStdout(), appliedMirror{m.Name, *dryRun, result}))
+				errs = append(errs, printJSON(cmd.OutOrStdout(), applied))
 			default:
-				appliedMirror{m.Name, *dryRun, result}.print(cmd.OutOrStdout())
+				applied.print(cmd.OutOrStdout())
 			}
 		}
 		return errors.Join(errs...)
 	}
 	return cmd
+}
+
+// declaredMirror is a mirror of the file, with the values that it refers to.
+type declaredMirror struct {
+	name    string
+	configs map[string]*string
+	target  *messages.HandbackRequest // nil if there is none
+}
+
+// apply also returns a result together with an error if only the target has failed.
+func (m declaredMirror) apply(ctx context.Context, c *client.Client, dryRun bool) (*appliedMirror, error) {
+	result, err := c.ApplyClusterMirror(ctx, m.name, m.configs, dryRun)
+	if err != nil {
+		return nil, err
+	}
+	applied := &appliedMirror{Mirror: m.name, DryRun: dryRun, AppliedMirror: result}
+	applied.Notes = append(applied.Notes, selectionNotes(ctx, c, m.name, m.configs)...)
+	switch {
+	case m.target == nil:
+	case dryRun && result.Created:
+		applied.Notes = append(applied.Notes, "the target cannot be checked before the mirror exists")
+	default:
+		applied.Target, err = m.applyTarget(ctx, c, dryRun)
+	}
+	return applied, err
+}
+
+// topicsPatience is how long "kagami apply" waits for a mirror's first topics, without which its target cannot be checked.
+const topicsPatience = 30 * time.Second
+
+func (m declaredMirror) applyTarget(ctx context.Context, c *client.Client, dryRun bool) (mirrorfile.TargetOutcome, error) {
+	handle := func(ctx context.Context, request messages.HandbackRequest) (messages.HandbackReport, error) {
+		report, err := c.Handback(ctx, request)
+		if errors.Is(err, kerr.ResourceNotFound) && request.Action == messages.HandbackStatus {
+			err = messages.ErrResourceNotFound
+		}
+		return report, err
+	}
+	wall := clock.Wall{}
+	for deadline := wall.Now().Add(topicsPatience); ; {
+		outcome, err := mirrorfile.ApplyTarget(ctx, handle, *m.target, dryRun)
+		if !errors.Is(err, kerr.UnknownTopicOrPartition) || dryRun || wall.Now().After(deadline) || wall.Sleep(ctx, time.Second) != nil {
+			return outcome, err
+		}
+	}
 }
 
 // selectionTimeout limits how long a source that does not respond delays "kagami apply".
@@ -98,8 +144,8 @@ func selectionNotes(ctx context.Context, c *client.Client, mirror string, declar
 	return notes
 }
 
-// readMirrorsFile returns the declared mirrors and, in the same order, their configs.
-func readMirrorsFile(cmd *cobra.Command, path string) (mirrors []mirrorfile.Mirror, configs []map[string]*string, err error) {
+func readMirrorsFile(cmd *cobra.Command, path string) (declared []declaredMirror, err error) {
+	var mirrors []mirrorfile.Mirror
 	switch path {
 	case "":
 		err = errors.New("--file must be specified")
@@ -108,22 +154,24 @@ func readMirrorsFile(cmd *cobra.Command, path string) (mirrors []mirrorfile.Mirr
 	default:
 		f, openErr := os.Open(path) // it may be a pipe, as with a shell's process substitution
 		if openErr != nil {
-			return nil, nil, openErr
+			return nil, openErr
 		}
 		defer func() { _ = f.Close() }()
 		mirrors, err = mirrorfile.Read(path, f)
 	}
 	for _, m := range mirrors {
-		resolved, resolveErr := m.Resolve()
-		configs, err = append(configs, resolved), errors.Join(err, resolveErr)
+		configs, configsErr := m.Resolve()
+		target, targetErr := m.ResolveTarget()
+		declared, err = append(declared, declaredMirror{m.Name, configs, target}), errors.Join(err, configsErr, targetErr)
 	}
-	return mirrors, configs, err
+	return declared, err
 }
 
 type appliedMirror struct {
 	Mirror string `json:"mirror"`
 	DryRun bool   `json:"dryRun"`
 	messages.AppliedMirror
+	Target mirrorfile.TargetOutcome `json:"target,omitempty"`
 }
 
 func (a appliedMirror) print(w io.Writer) {
@@ -144,6 +192,14 @@ func (a appliedMirror) print(w io.Writer) {
 		if c.New != nil {
 			printf(w, "+ %s: %s\n", c.Name, escape.OneLine(*c.New))
 		}
+	}
+	switch {
+	case a.Target == mirrorfile.TargetEnded:
+		printf(w, "Note: the target was removed or has taken over, so only kagami target add adds it again.\n")
+	case a.DryRun && (a.Target == mirrorfile.TargetAdded || a.Target == mirrorfile.TargetUpdated):
+		printf(w, "target of mirror %s: would be %s\n", a.Mirror, a.Target)
+	case a.Target != "":
+		printf(w, "target of mirror %s: %s\n", a.Mirror, a.Target)
 	}
 	for _, note := range a.Notes {
 		printf(w, "Note: %s.\n", escape.OneLine(note))

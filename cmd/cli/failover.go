@@ -388,10 +388,11 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 	printTopics(r.WithoutJump, "no offset jump, so an application that stores offsets outside Kafka can skip new records if it has read beyond the copy")
 	printTopics(r.Consistent, "at the consistent point; kagami quarantine export prints what the failover rolls back; start Kafka Streams with an empty state.dir")
 	printTopics(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete, and exactly-once applications that use them may repeat work in any topic")
-	if r.Target != "" {
-		printf(w, "\nThe target knows none of the source's transactions. For jobs such as Flink's, see docs/how-to/kafka-standby.md#applications.\n")
-	} else if !r.CheckpointsSafeBefore.IsZero() {
+	if !r.CheckpointsSafeBefore.IsZero() {
 		printf(w, "\nCheckpoints of jobs such as Flink's are safe to restore if they completed before %s.\n", timefmt.Time(r.CheckpointsSafeBefore))
+	}
+	if r.Target != "" {
+		printf(w, "\nThe target knows none of the source's transactions, so an exactly-once Flink job needs the steps in docs/how-to/kafka-standby.md#applications.\n")
 	}
 	for _, f := range r.Warnings {
 		printf(w, "\nWarning: %s.\n", escape.OneLine(f.String()))

@@ -22,7 +22,7 @@ func targetAddCommand() *cobra.Command {
 		Use: "add", Short: "Start to copy a mirror's topics into Apache Kafka, with the same offsets", Args: noArgs,
 		Long: `Show the plan, ask for confirmation, and start to feed the target. Its topics are locked until kagami switchover
 or kagami failover makes them writable. kagami status shows how far it is behind. If the mirror has its target
-already, --throttle changes the throttle.`,
+already, the command replaces its settings, such as a password, and --throttle changes the throttle.`,
 		Example: "  kagami target add --target-config target.properties --dry-run",
 	}
 	request := addTargetFlags(cmd)

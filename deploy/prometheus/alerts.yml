@@ -55,6 +55,14 @@ groups:
         annotations:
           summary: "The group offsets of mirror {{ $labels.mirror }} are {{ $value | humanizeDuration }} old."
           runbook_url: docs/how-to/alerts.md#kagamigroupoffsetsstale
+      # Unlike KagamiMirrorAtRisk, it also fires while the source is down, when a failover is being considered.
+      - alert: KagamiTargetNotReady
+        expr: max by (job, mirror, kind) (kagami_mirror_findings{kind=~"target-.*", severity="risk"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The applications of mirror {{ $labels.mirror }} could not continue on its target ({{ $labels.kind }}). kagami status says why."
+          runbook_url: docs/how-to/alerts.md#kagamitargetnotready
       - alert: KagamiProgressAheadOfResults
         expr: max by (job, mirror) (kagami_mirror_findings{kind="progress-ahead"}) > 0
         labels: {severity: critical}

@@ -125,6 +125,21 @@ tests:
       - {alertname: KagamiProgressAheadOfResults, eval_time: 12m}
   - interval: 1m
     input_series:
+      - {series: 'kagami_mirror_findings{job="kagami", instance="b1", mirror="dr", kind="target-access", severity="note"}', values: 1x14}
+      - {series: 'kagami_mirror_findings{job="kagami", instance="b1", mirror="dr", kind="target-stalled", severity="risk"}', values: _x5 1x4 stale}
+      - {series: 'kagami_mirror_source_up{job="kagami", instance="b1", mirror="dr"}', values: 0x14}
+    alert_rule_test:
+      - {alertname: KagamiTargetNotReady, eval_time: 4m}
+      - alertname: KagamiTargetNotReady
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kagami, mirror: dr, kind: target-stalled}
+            exp_annotations:
+              summary: The applications of mirror dr could not continue on its target (target-stalled). kagami status says why.
+              runbook_url: docs/how-to/alerts.md#kagamitargetnotready
+      - {alertname: KagamiTargetNotReady, eval_time: 12m}
+  - interval: 1m
+    input_series:
       - {series: 'kagami_quarantine_entries{job="kagami", instance="b1", reason="source-deleted"}', values: 0x59}
       - {series: 'kagami_quarantine_entries{job="kagami", instance="b1", reason="source-diverged"}', values: _x20 1x39}
       - {series: 'kagami_quarantine_entries{job="kagami", instance="b2", reason="source-diverged"}', values: 4x59}

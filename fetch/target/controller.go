@@ -194,13 +194,17 @@ func (c *Controller) createPartitions(ctx context.Context, change kmsg.CreatePar
 // SetConfigs changes topic configs, given by topic and key. A nil value deletes the override. With
 // validateOnly it changes nothing.
 func (c *Controller) SetConfigs(ctx context.Context, configs map[string]map[string]*string, validateOnly bool) error {
+	return c.alterConfigs(ctx, kmsg.ConfigResourceTypeTopic, "topic", configs, validateOnly)
+}
+
+func (c *Controller) alterConfigs(ctx context.Context, kind kmsg.ConfigResourceType, noun string, configs map[string]map[string]*string, validateOnly bool) error {
 	if len(configs) == 0 {
 		return nil
 	}
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	req.ValidateOnly = validateOnly
-	for topic, values := range configs {
-		r := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic}
+	for name, values := range configs {
+		r := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kind, ResourceName: name}
 		for key, value := range values {
 			change := kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Op: kmsg.IncrementalAlterConfigOpSet, Value: value}
 			if value == nil {
@@ -215,7 +219,7 @@ func (c *Controller) SetConfigs(ctx context.Context, configs map[string]map[stri
 		return err
 	}
 	for _, r := range resp.Resources {
-		err = cmp.Or(err, codeError("IncrementalAlterConfigs of topic "+r.ResourceName, r.ErrorCode, r.ErrorMessage))
+		err = cmp.Or(err, codeError("IncrementalAlterConfigs of "+noun+" "+r.ResourceName, r.ErrorCode, r.ErrorMessage))
 	}
 	return err
 }
@@ -264,15 +268,29 @@ func (c *Controller) DeleteACLs(ctx context.Context, acls []messages.ACL) error 
 	return err
 }
 
-// SetQuotas changes limits of client quotas. A nil value deletes the limit.
-func (c *Controller) SetQuotas(ctx context.Context, limits map[messages.Setting]*float64) error {
-	if len(limits) == 0 {
-		return nil
+// Set changes limits of client quotas and configs of groups. A nil value deletes the setting.
+func (c *Controller) Set(ctx context.Context, settings map[messages.Setting]*messages.SettingValue) error {
+	quotas, groups := map[messages.QuotaEntity][]kmsg.AlterClientQuotasRequestEntryOp{}, map[string]map[string]*string{}
+	for s, value := range settings {
+		if s.Kind == messages.SettingQuota {
+			op := kmsg.AlterClientQuotasRequestEntryOp{Key: s.Key, Value: cmp.Or(value, &messages.SettingValue{}).Limit, Remove: value == nil}
+			quotas[s.Entity] = append(quotas[s.Entity], op)
+			continue
+		}
+		if groups[s.Name] == nil {
+			groups[s.Name] = map[string]*string{}
+		}
+		groups[s.Name][s.Key] = nil
+		if value != nil {
+			groups[s.Name][s.Key] = &value.Text
+		}
 	}
-	ops := map[messages.QuotaEntity][]kmsg.AlterClientQuotasRequestEntryOp{}
-	for setting, limit := range limits {
-		op := kmsg.AlterClientQuotasRequestEntryOp{Key: setting.Key, Value: *cmp.Or(limit, new(0.0)), Remove: limit == nil}
-		ops[setting.Entity] = append(ops[setting.Entity], op)
+	return cmp.Or(c.alterQuotas(ctx, quotas), c.alterConfigs(ctx, kmsg.ConfigResourceTypeGroupConfig, "group", groups, false))
+}
+
+func (c *Controller) alterQuotas(ctx context.Context, ops map[messages.QuotaEntity][]kmsg.AlterClientQuotasRequestEntryOp) error {
+	if len(ops) == 0 {
+		return nil
 	}
 	req := kmsg.NewPtrAlterClientQuotasRequest()
 	for entity := range ops {

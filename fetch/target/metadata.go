@@ -14,6 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -238,6 +239,13 @@ func (m *Metadata) Topic(name string) (_ Topic, ok bool) {
 	defer m.mu.RUnlock()
 	t, ok := m.image.topics[name]
 	return t, ok
+}
+
+// GroupConfigs returns the configs of all groups in a new map. It is empty unless m is from [NewClusterMetadata].
+func (m *Metadata) GroupConfigs() fetch.Settings {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return maps.Clone(m.image.groupConfigs)
 }
 
 // TopicName returns the name of a topic, or "" if the ID is unknown.

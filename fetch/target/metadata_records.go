@@ -64,14 +64,15 @@ func (p Partition) ReplicaOn(broker int32) Replica {
 // image is the part of the target's metadata that a handback needs. Values that it has handed out,
 // including the brokers map, are replaced and never modified.
 type image struct {
-	wanted     map[string]bool
-	all        bool // every topic is wanted, with all of its configs
-	guest      int32
-	brokers    map[int32]Broker
-	names      map[messages.TopicID]string // of all topics
-	topics     map[string]Topic            // only the wanted ones
-	partitions map[partitionKey]Partition  // only those of wanted topics
-	strays     map[partitionKey]bool       // partitions of other topics on the temporary broker
+	wanted       map[string]bool
+	all          bool // every topic is wanted, with all of its configs
+	guest        int32
+	brokers      map[int32]Broker
+	names        map[messages.TopicID]string // of all topics
+	topics       map[string]Topic            // only the wanted ones
+	partitions   map[partitionKey]Partition  // only those of wanted topics
+	strays       map[partitionKey]bool       // partitions of other topics on the temporary broker
+	groupConfigs fetch.Settings              // only if all is set
 	// credentials is nil, except in the image of a [CredentialReader], which keeps nothing else.
 	credentials fetch.Settings
 }
@@ -79,7 +80,7 @@ type image struct {
 func newImage(topics []string, guest int32) *image {
 	i := &image{
 		wanted: map[string]bool{}, guest: guest, brokers: map[int32]Broker{}, names: map[messages.TopicID]string{},
-		topics: map[string]Topic{}, partitions: map[partitionKey]Partition{}, strays: map[partitionKey]bool{},
+		topics: map[string]Topic{}, partitions: map[partitionKey]Partition{}, strays: map[partitionKey]bool{}, groupConfigs: fetch.Settings{},
 	}
 	for _, name := range topics {
 		i.wanted[name] = true
@@ -240,6 +241,12 @@ func (i *image) removeTopic(r *recordReader) {
 
 func (i *image) setConfig(r *recordReader) {
 	kind, name, key, value := r.Int8(), r.CompactString(), r.CompactString(), r.CompactNullableString()
+	if messages.ResourceType(kind) == messages.ResourceGroup && i.all {
+		delete(i.groupConfigs, messages.GroupSetting(name, key))
+		if value != nil {
+			i.groupConfigs[messages.GroupSetting(name, key)] = messages.SettingValue{Text: *value}
+		}
+	}
 	t, ok := i.topics[name]
 	if !ok || messages.ResourceType(kind) != messages.ResourceTopic || !i.all && messages.HandbackLock()[key] == "" {
 		return

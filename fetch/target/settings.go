@@ -89,13 +89,23 @@ func ParseSettings(given, mirror map[string]string) (Settings, error) {
 	return s, nil
 }
 
+const protocol = "security.protocol"
+
+// SameSettings reports whether given equals stored, apart from what [Settings.Complete] has added to stored.
+func SameSettings(given, stored map[string]string) bool {
+	if given[ControllerPrefix+protocol] == "" {
+		stored = maps.Clone(stored)
+		delete(stored, ControllerPrefix+protocol)
+	}
+	return maps.Equal(given, stored)
+}
+
 // Complete adds what the operator has not given about the controller listeners from a broker's description. It stores
 // the protocol in given too, for later calls of [ParseSettings].
 func (s *Settings) Complete(given map[string]string, d Description) error {
 	if len(s.Controllers) == 0 {
 		s.Controllers = d.Controllers
 	}
-	const protocol = "security.protocol"
 	if given[ControllerPrefix+protocol] != "" {
 		return nil
 	}

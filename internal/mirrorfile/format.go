@@ -65,6 +65,11 @@ func Schema() map[string]any {
 	}
 	mirror := closedObject(object{
 		keyConfig: closedObject(configs, config.BootstrapServers),
+		keyTarget: closedObject(object{
+			keyConfig:            object{"description": "The properties that kagami target add takes with --target-config.", "allOf": []object{{"$ref": "#/definitions/secret"}}},
+			keyReplicationFactor: object{"type": "integer", "minimum": 1, "description": "Replicas of the topics that are created on the target."},
+			keyAcceptRisks:       object{"type": "boolean", "description": "Add the target although its plan lists risks."},
+		}, keyConfig),
 	}, keyTopics, keyConfig)
 	texts := object{"type": []string{"array", "string"}, "items": object{"type": "string"}}
 	for key, own := range patternKeys {

@@ -41,6 +41,7 @@ var patternKeys = map[string]string{config.MirrorTopicsInclude: keyTopics, confi
 type Mirror struct {
 	Name   string
 	values map[string]value // by config key
+	target *declaredTarget  // nil if there is none
 }
 
 // value is a config's text, or says where to find it.
@@ -183,7 +184,10 @@ func (p *parser) fields(n *yaml.Node, what string, known ...string) map[string]*
 func (p *parser) mirror(name, body *yaml.Node) Mirror {
 	m, before := Mirror{Name: name.Value, values: map[string]value{}}, len(p.errs)
 	p.check(name, messages.CheckMirrorName(m.Name))
-	fields := p.fields(body, "mirror "+m.Name, keyTopics, keyExclude, keyConfig)
+	fields := p.fields(body, "mirror "+m.Name, keyTopics, keyExclude, keyConfig, keyTarget)
+	if fields[keyTarget] != nil {
+		m.target = p.target(m.Name, fields[keyTarget])
+	}
 	for _, key := range slices.Sorted(maps.Keys(patternKeys)) {
 		if n := fields[patternKeys[key]]; n != nil {
 			m.values[key] = p.literal(key, n)
@@ -215,6 +219,17 @@ func (p *parser) value(key string, n *yaml.Node) value {
 		return p.literal(key, n)
 	}
 	// The error quotes nothing from the node, which may be a secret that was pasted here.
+	before := len(p.errs)
+	v = p.reference(n)
+	if v.file == "" && v.env == "" && !v.keep && len(p.errs) == before {
+		p.failf(n, "%s is a secret, so it must be {%s: PATH}, {%s: VARIABLE} or {%s: true}", key, keyFile, keyEnv, keyKeep)
+	}
+	return v
+}
+
+// reference parses a mapping that says where to find a secret. If n is none, the result has only its position.
+func (p *parser) reference(n *yaml.Node) value {
+	v := value{position: p.position(n)}
 	var kind, arg string
 	if n.Kind == yaml.MappingNode && len(n.Content) == 2 && isText(followAlias(n.Content[1])) {
 		kind, arg = n.Content[0].Value, followAlias(n.Content[1]).Value
@@ -232,8 +247,6 @@ func (p *parser) value(key string, n *yaml.Node) value {
 		v.env = arg
 	case kind == keyKeep && arg == "true":
 		v.keep = true
-	default:
-		p.failf(n, "%s is a secret, so it must be {%s: PATH}, {%s: VARIABLE} or {%s: true}", key, keyFile, keyEnv, keyKeep)
 	}
 	return v
 }

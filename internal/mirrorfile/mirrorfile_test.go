@@ -55,6 +55,11 @@ func TestErrorsNameTheirLineAndNoSecret(t *testing.T) {
 		valid + "      ssl.truststore.location: {file: keys}\n---\n": "f:6: write the value of ssl.truststore.location here",
 		valid + "      sasl.jaas.config: {env: NONE}":                "f:6: sasl.jaas.config: the environment variable NONE is not set",
 		valid + "      sasl.jaas.config: {file: nil}":                "f:6: sasl.jaas.config: open nil",
+
+		valid + "    target: {}":                                        "f:6: a target needs config: {file: PATH}",
+		valid + "    target: {config: {sasl.jaas.config: hunter2}}":     "f:6: a target needs config: {file: PATH}",
+		valid + "    target: {config: {file: t}, acceptRisks: 1}":       "f:6: acceptRisks must be true or false",
+		valid + "    target: {config: {file: t}, replicationFactor: 0}": "f:6: replicationFactor must be a positive number",
 	} {
 		mirrors, err := Parse("f", []byte(text))
 		if err == nil {

@@ -2,6 +2,7 @@ package mirrorfile
 
 import (
 	"context"
+	"errors"
 	"reflect"
 	"sync"
 	"time"
@@ -16,6 +17,8 @@ const (
 	// The watcher polls, because Kubernetes updates a mounted file by replacing a link above it.
 	pollInterval = time.Second
 	applyTimeout = 30 * time.Second
+	// targetRetry is the pause after a target could not be applied. Its plan sends many requests to the target.
+	targetRetry = 10 * time.Second
 )
 
 // Watcher applies a file when it starts, and again when the file or a file that it refers to
@@ -25,17 +28,28 @@ type Watcher struct {
 	Path string
 	// Submit hands a command to the controller.
 	Submit func(context.Context, messages.Command) messages.Outcome
-	Clock  clock.Clock
-	Log    *zap.Logger
+	// HandleTarget is called only while IsController returns true, so that the nodes do not race to add a target.
+	HandleTarget TargetHandler
+	IsController func() bool
+	Clock        clock.Clock
+	Log          *zap.Logger
 
-	read     declarations      // at the previous poll
-	applied  declarations      // by this watcher, successfully
-	mu       sync.Mutex        // guards problems against Fails
-	problems map[string]string // at the previous poll, by mirror, or under "" for the whole file
+	read     declarations             // at the previous poll
+	applied  declarations             // by this watcher, successfully
+	targets  map[string]watchedTarget // by mirror
+	mu       sync.Mutex               // guards problems against Fails
+	problems map[string]string        // at the previous poll, by mirror, or under "" for the whole file
 }
 
 // declarations holds the resolved configs of mirrors, by name.
 type declarations map[string]map[string]*string
+
+// watchedTarget is the declaration of a standing target at the previous poll.
+type watchedTarget struct {
+	request *messages.HandbackRequest
+	triedAt time.Time // zero until the first attempt to apply it
+	err     error     // of the last attempt
+}
 
 // Run watches until ctx ends. It logs each problem once, and keeps trying.
 func (w *Watcher) Run(ctx context.Context) {
@@ -77,6 +91,11 @@ func (w *Watcher) poll(ctx context.Context) {
 		}
 		applied[m.Name] = configs
 	}
+	for _, m := range mirrors {
+		if err := w.pollTarget(ctx, m, applied[m.Name] != nil); err != nil && problems[m.Name] == "" {
+			report(m.Name, err)
+		}
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.read, w.applied, w.problems = read, applied, problems
@@ -107,4 +126,33 @@ func (w *Watcher) apply(ctx context.Context, name string, configs map[string]*st
 		log.Warn("the mirror differs from the mirrors file", zap.Strings("reasons", result.Notes))
 	}
 	return nil
+}
+
+// pollTarget applies a mirror's target once it has been read twice. exists says that the mirror itself has been applied.
+func (w *Watcher) pollTarget(ctx context.Context, m Mirror, exists bool) error {
+	request, err := m.ResolveTarget()
+	t := w.targets[m.Name]
+	if w.targets == nil {
+		w.targets = map[string]watchedTarget{}
+	}
+	switch {
+	case !reflect.DeepEqual(request, t.request):
+		w.targets[m.Name] = watchedTarget{request: request}
+		return err
+	case request == nil || !exists || !w.IsController():
+		return err
+	case !t.triedAt.IsZero() && (t.err == nil || w.Clock.Now().Sub(t.triedAt) < targetRetry):
+		return t.err
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, applyTimeout, messages.ErrTimedOut)
+	defer cancel()
+	outcome, err := ApplyTarget(ctx, w.HandleTarget, *request, false)
+	if errors.Is(err, messages.ErrUnknownTopicOrPartition) || errors.Is(err, messages.ErrUnknownMirror) { // it has no topics yet, or was deleted
+		return nil
+	}
+	w.targets[m.Name] = watchedTarget{request: request, triedAt: w.Clock.Now(), err: err}
+	if err == nil {
+		w.Log.Info("applied the target in the mirrors file", zap.String(messages.FieldMirror, m.Name), zap.String("outcome", string(outcome)))
+	}
+	return err
 }

@@ -14,9 +14,10 @@ const (
 	KindTarget         Kind = "target"          // says where a failover moves the topics
 	KindTargetStalled  Kind = "target-stalled"  // topics are not being fed, or the target is behind
 	KindTargetISR      Kind = "target-isr"      // topics would reject acks=all there, or lack replicas
+	KindTargetDiffers  Kind = "target-differs"  // batches that were read back are not the same
 	KindTargetPromoted Kind = "target-promoted" // topics were unlocked there without this cluster
 	KindTargetGroups   Kind = "target-groups"   // the offsets of groups are not copied
-	KindTargetAccess   Kind = "target-access"   // ACLs or quotas are not copied
+	KindTargetAccess   Kind = "target-access"   // ACLs, quotas or group configs are not copied
 	KindTargetUsers    Kind = "target-users"    // SCRAM users are missing there
 	KindTargetGuest    Kind = "target-guest"    // the guest and the target disturb each other
 	KindTargetPending  Kind = "target-pending"  // stopped topics do not accept writes there yet

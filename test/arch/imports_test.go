@@ -75,7 +75,7 @@ var libraryUsers = map[string]string{
 	"github.com/twmb/franz-go/pkg/kfake":      "",
 	"github.com/prometheus":                   "admin",
 	"github.com/spf13":                        "cmd",
-	"github.com/magiconair/properties":        "cmd client node",
+	"github.com/magiconair/properties":        "cmd client node internal/mirrorfile",
 	"github.com/xdg-go/scram":                 "broker/sasl",
 	"github.com/go-jose/go-jose":              "broker/sasl",
 	"golang.org/x/oauth2":                     "fetch/auth",

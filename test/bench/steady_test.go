@@ -25,9 +25,9 @@ const steadyPerSecond = 5000
 type steadyCopy struct {
 	topic        string
 	source, dest *system
-	consumer     *kgo.Client
+	poll         func(context.Context) ([]*kgo.Record, error) // by default, that of a consumer of dest
 
-	cpu, written, p50, p99 []float64 // of each run
+	results []map[string]float64 // of each run, by row
 }
 
 // compareSteadyMirroring lets three nodes and a default MirrorMaker 2 with three brokers take turns in copying the
@@ -35,51 +35,65 @@ type steadyCopy struct {
 func (b *targets) compareSteadyMirroring(t *testing.T) {
 	for _, partitions := range envInts(t, "KAGAMI_BENCH_STEADY", "100,2000") {
 		t.Run(fmt.Sprint(partitions), func(t *testing.T) {
-			// A run is long enough to include the checkpoints of its data.
-			source, d := b.startSource(t), 3*benchSeconds(t)
-			copies := []*steadyCopy{b.startSteadyMirror(t, source, int32(partitions))}
-			b.copySteadily(t, copies[0], d/2)
-			if b.withKafka {
-				copies = append(copies, b.startSteadyMirrorMaker(t, source, int32(partitions)))
-				b.copySteadily(t, copies[1], 3*d) // the JIT compilers need a long time
-			}
-			for range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
-				for _, c := range copies {
-					syscall.Sync()
-					warmMemoryPages(t, int64(d.Seconds())*50<<20)
-					run, delays := b.copySteadily(t, c, d)
-					c.cpu, c.written = append(c.cpu, run.CPUPerGB()), append(c.written, run.WrittenPerByte())
-					c.p50, c.p99 = append(c.p50, delays[len(delays)/2]), append(c.p99, delays[len(delays)*99/100])
-				}
-			}
-			b.reportSteadyMirroring(partitions, copies)
+			source := b.startSource(t)
+			b.takeTurns(t, "Mirroring", partitions, steadyGoals[partitions], b.startSteadyMirror(t, source, int32(partitions)), func() *steadyCopy {
+				return b.startSteadyMirrorMaker(t, source, startKafka(t, 3), int32(partitions))
+			})
 		})
 	}
 }
 
-func (b *targets) reportSteadyMirroring(partitions int, copies []*steadyCopy) {
-	name := fmt.Sprintf("Mirroring 5,000 records/s over %d partitions, ", partitions)
-	for _, row := range []struct {
-		name            string
-		of              func(*steadyCopy) []float64
-		goal, ratioGoal map[int]target // by the number of partitions
-	}{
-		{"CPU s/GB", func(c *steadyCopy) []float64 { return c.cpu }, nil, map[int]target{100: atMost(0.35), 2000: atMost(0.35)}},
-		{"delay p50 in ms", func(c *steadyCopy) []float64 { return c.p50 }, nil, map[int]target{100: atMost(2)}},
-		{"delay p99 in ms", func(c *steadyCopy) []float64 { return c.p99 }, nil, map[int]target{100: atMost(1.5)}},
-		{"bytes written per byte", func(c *steadyCopy) []float64 { return c.written }, map[int]target{2000: atMost(12)}, nil},
-	} {
-		own := row.of(copies[0])
-		b.add(name+row.name+": Kagami", middle(own), goalOf(row.goal, partitions), fmt.Sprintf("median of %.1f", own))
+// steadyGoals has the targets of the rows, by the number of partitions.
+var steadyGoals = map[int]map[string]target{
+	100:  {cpuRow + ratioRow: atMost(0.35), p50Row + ratioRow: atMost(2), p99Row + ratioRow: atMost(1.5)},
+	2000: {cpuRow + ratioRow: atMost(0.35), writtenRow + ownRow: atMost(12)},
+}
+
+const (
+	cpuRow, p50Row, p99Row, writtenRow = "CPU s/GB", "delay p50 in ms", "delay p99 in ms", "bytes written per byte"
+	ownRow, ratioRow                   = ": Kagami", ": relative to MirrorMaker 2"
+)
+
+// takeTurns measures own and the peer in turns, and reports their medians.
+func (b *targets) takeTurns(t *testing.T, activity string, partitions int, goals map[string]target, own *steadyCopy, startPeer func() *steadyCopy) {
+	t.Helper()
+	d := 3 * benchSeconds(t) // long enough to include the checkpoints of a run's data
+	copies := []*steadyCopy{own}
+	b.copySteadily(t, own, d/2)
+	if b.withKafka {
+		copies = append(copies, startPeer())
+		b.copySteadily(t, copies[1], 3*d) // the JIT compilers need a long time
+	}
+	for range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
+		for _, c := range copies {
+			syscall.Sync()
+			warmMemoryPages(t, int64(d.Seconds())*50<<20)
+			run, delays := b.copySteadily(t, c, d)
+			c.results = append(c.results, map[string]float64{
+				cpuRow: run.CPUPerGB(), writtenRow: run.WrittenPerByte(), p50Row: delays[len(delays)/2], p99Row: delays[len(delays)*99/100],
+			})
+		}
+	}
+	name := fmt.Sprintf("%s, 5,000 records/s over %d partitions, ", activity, partitions)
+	for _, row := range []string{cpuRow, p50Row, p99Row, writtenRow} {
+		ours := own.column(row)
+		b.add(name+row+ownRow, middle(ours), goalOf(goals, row+ownRow), fmt.Sprintf("median of %.1f", ours))
 		if b.withKafka {
-			peer := row.of(copies[1])
-			b.add(name+row.name+": relative to MirrorMaker 2", middle(own)/middle(peer), goalOf(row.ratioGoal, partitions), fmt.Sprintf("its runs: %.1f", peer))
+			theirs := copies[1].column(row)
+			b.add(name+row+ratioRow, middle(ours)/middle(theirs), goalOf(goals, row+ratioRow), fmt.Sprintf("its runs: %.1f", theirs))
 		}
 	}
 }
 
-func goalOf(goals map[int]target, partitions int) target {
-	if goal := goals[partitions]; goal != nil {
+func (c *steadyCopy) column(row string) (values []float64) {
+	for _, result := range c.results {
+		values = append(values, result[row])
+	}
+	return values
+}
+
+func goalOf[K comparable](goals map[K]target, key K) target {
+	if goal := goals[key]; goal != nil {
 		return goal
 	}
 	return noTarget
@@ -98,9 +112,9 @@ func (b *targets) startSteadyMirror(t *testing.T, source *system, partitions int
 	return c
 }
 
-func (b *targets) startSteadyMirrorMaker(t *testing.T, source *system, partitions int32) *steadyCopy {
+func (b *targets) startSteadyMirrorMaker(t *testing.T, source, dest *system, partitions int32) *steadyCopy {
 	t.Helper()
-	c := &steadyCopy{topic: "peer", source: source, dest: startKafka(t, 3)}
+	c := &steadyCopy{topic: "peer", source: source, dest: dest}
 	source.createPartitions(b.ctx, t, c.topic, partitions, appendTimes)
 	c.dest.createPartitions(b.ctx, t, c.topic, partitions, nil)
 	c.dest.processes = append(c.dest.processes, kafka.MirrorMaker(t, kafka.MirrorMakerOptions{
@@ -114,11 +128,12 @@ func (b *targets) startSteadyMirrorMaker(t *testing.T, source *system, partition
 // returns their sorted delays in milliseconds.
 func (b *targets) copySteadily(t *testing.T, c *steadyCopy, d time.Duration) (Run, []float64) {
 	t.Helper()
-	if c.consumer == nil {
-		var err error
-		c.consumer, err = testkit.NewClient(c.dest.bootstrap, kgo.ConsumeTopics(c.topic))
-		require.NoError(t, err)
-		t.Cleanup(c.consumer.Close)
+	if c.poll == nil {
+		consumer := testkit.Client(t, c.dest.bootstrap, kgo.ConsumeTopics(c.topic))
+		c.poll = func(ctx context.Context) ([]*kgo.Record, error) {
+			fetches := consumer.PollFetches(ctx)
+			return fetches.Records(), fetches.Err()
+		}
 	}
 	ctx, cancel := context.WithTimeout(b.ctx, d+5*time.Minute)
 	defer cancel()
@@ -126,12 +141,14 @@ func (b *targets) copySteadily(t *testing.T, c *steadyCopy, d time.Duration) (Ru
 	var reading errgroup.Group
 	reading.Go(func() error {
 		for len(delays) < cap(delays) {
-			fetches := c.consumer.PollFetches(ctx)
-			if err := fetches.Err(); err != nil {
+			records, err := c.poll(ctx)
+			if err != nil {
 				return err
 			}
 			now := time.Now()
-			fetches.EachRecord(func(r *kgo.Record) { delays = append(delays, now.Sub(r.Timestamp).Seconds()*1e3) })
+			for _, r := range records {
+				delays = append(delays, now.Sub(r.Timestamp).Seconds()*1e3)
+			}
 		}
 		return nil
 	})

@@ -95,17 +95,23 @@ func startKafka(t *testing.T, count int) *system {
 
 func startBrokers(t *testing.T, count int, secure bool) *system {
 	t.Helper()
+	return startBrokersWith(t, kafka.Options{Brokers: count, Secure: secure})
+}
+
+func startBrokersWith(t *testing.T, opts kafka.Options) *system {
+	t.Helper()
 	t.Setenv(javaOptions, productionJVM+" -Xms1g -Xmx1g")
-	c := kafka.Start(t, kafka.Options{Brokers: count, Secure: secure, Properties: map[string]string{
+	opts.Properties = map[string]string{
 		"num.network.threads": "3", "num.io.threads": "8", "log.cleaner.backoff.ms": "15000", "log.retention.check.interval.ms": "300000",
 		"broker.session.timeout.ms": "9000", "broker.heartbeat.interval.ms": "2000",
-		"share.coordinator.state.topic.num.partitions": "50", "share.coordinator.state.topic.replication.factor": fmt.Sprint(count),
-	}})
+		"share.coordinator.state.topic.num.partitions": "50", "share.coordinator.state.topic.replication.factor": fmt.Sprint(opts.Brokers),
+	}
+	c := kafka.Start(t, opts)
 	var security []kgo.Opt
-	if secure {
+	if opts.Secure {
 		security = c.Security().ClientOptions(c.Security().Broker)
 	}
-	s := connect(t, c.Bootstrap(), count, security...)
+	s := connect(t, c.Bootstrap(), opts.Brokers, security...)
 	for _, id := range c.IDs() {
 		s.processes = append(s.processes, c.Process(id))
 	}

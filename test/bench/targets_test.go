@@ -270,7 +270,7 @@ func (b *targets) compareBacklog(t *testing.T, source *system, from client.Topic
 	}
 	t.Run(fmt.Sprint("mirrormaker-", replicas), func(t *testing.T) {
 		dest := startKafka(t, replicas)
-		reference := b.measureMirrorMaker(t, source, dest)
+		reference := b.measureMirrorMaker(t, source, dest, backlogTopic, b.backlog)
 		b.addRun(t, name+": MirrorMaker 2 and its destination brokers", dest, reference)
 		b.add(name+": throughput relative to MirrorMaker 2", run.MBps()/reference.MBps(), noTarget, "")
 		b.add(name+": CPU per GB relative to MirrorMaker 2", run.CPUPerGB()/reference.CPUPerGB(), noTarget, "")
@@ -279,12 +279,12 @@ func (b *targets) compareBacklog(t *testing.T, source *system, from client.Topic
 
 // measureMirrorMaker measures a MirrorMaker 2 that is tuned for throughput. The first two fifths of
 // the backlog warm up the JVMs, and the next fifth is measured.
-func (b *targets) measureMirrorMaker(t *testing.T, source, dest *system) Run {
+func (b *targets) measureMirrorMaker(t *testing.T, source, dest *system, topic string, bytes int64) Run {
 	t.Helper()
-	dest.createTopic(b.ctx, t, backlogTopic, nil)
-	warmMemoryPages(t, int64(dest.replicas)*b.backlog*3/5)
+	dest.createTopic(b.ctx, t, topic, nil)
+	warmMemoryPages(t, int64(dest.replicas)*bytes*3/5)
 	dest.processes = append(dest.processes, kafka.MirrorMaker(t, kafka.MirrorMakerOptions{
-		Source: source.bootstrap, Destination: dest.bootstrap, Topics: backlogTopic, Tasks: 4, HeapMB: 1024,
+		Source: source.bootstrap, Destination: dest.bootstrap, Topics: topic, Tasks: 4, HeapMB: 1024,
 		Properties: map[string]string{
 			"A.consumer.max.poll.records": "5000", "A.consumer.receive.buffer.bytes": "-1", "A->B.offset.lag.max": "100000",
 			"B.producer.batch.size": "1000000", "B.producer.linger.ms": "50", "B.producer.max.request.size": "8388608",
@@ -293,10 +293,10 @@ func (b *targets) measureMirrorMaker(t *testing.T, source, dest *system) Run {
 			"offset.storage.partitions": "1", "status.storage.partitions": "1",
 		},
 	}))
-	records := b.backlog / recordBytes
-	first := dest.awaitRecords(b.ctx, t, backlogTopic, records*2/5)
+	records := bytes / recordBytes
+	first := dest.awaitRecords(b.ctx, t, topic, records*2/5)
 	return dest.measure(t, func() int64 {
-		return (dest.awaitRecords(b.ctx, t, backlogTopic, min(first+records/5, records)) - first) * recordBytes
+		return (dest.awaitRecords(b.ctx, t, topic, min(first+records/5, records)) - first) * recordBytes
 	})
 }
 

@@ -19,6 +19,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
+	"kagami/messages"
+	"kagami/test/kafka/proxy"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
@@ -203,6 +205,27 @@ func TestConsoleShowsStuckHandback(t *testing.T) {
 	b.checkLayouts("handback")
 	b.open("Audit")
 	b.awaitText(".events", "handback PREPARING")
+}
+
+func TestConsoleShowsUnreachableTarget(t *testing.T) {
+	t.Parallel()
+	const target = "127.0.0.1:1"
+	p := nodetest.StartPair(t)
+	out := p.Dst.Controller.Submit(t.Context(), messages.Requester{}, messages.StartHandback{
+		Handback: messages.Handback{Mirror: "m", ID: "1", Standing: true, Target: target, TargetClusterID: "target", Controllers: []string{target}},
+		Settings: map[string]string{"bootstrap.servers": target},
+	})
+	require.NoError(t, out.Err)
+	b := openBrowser(t, p.Dst.AdminURL())
+	b.awaitText(".target h3", target)
+	b.awaitText(".target .badge.bad", "Not ready")
+	b.awaitText(".target", "0 of 1")
+	b.checkLayouts("target")
+	nodetest.StopTopics(t, p.Mirrors, "t")
+	b.awaitText(".target .badge.warn", "Taking over")
+	b.awaitSituation("Failing over", "kagami failover")
+	b.open("Audit")
+	b.awaitText(".events", "target COPYING")
 }
 
 func TestConsoleWithdrawsStatusWhenNodeStopsResponding(t *testing.T) {

@@ -4,11 +4,14 @@ package e2e
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"maps"
 	"net/http"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -21,6 +24,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"kagami/test/kafka"
+	"kagami/test/kafka/pki"
 	"kagami/test/kafka/proc"
 	"kagami/test/testkit"
 )
@@ -43,67 +47,89 @@ type estate struct {
 	*fixture
 	onA, onB     string // the SASL listeners
 	mirrorConfig string
+	ca           *pki.Authority // nil unless the SASL listeners use TLS
+	caFile       string
 }
 
-func scramProperties(user string) map[string]string {
-	return map[string]string{
+// login returns the client configs of a user.
+func (e *estate) login(user string) map[string]string {
+	configs := map[string]string{
 		"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "SCRAM-SHA-512",
 		"sasl.jaas.config": fmt.Sprintf(`org.apache.kafka.common.security.scram.ScramLoginModule required username="%s" password="%[1]s-secret";`, user),
 	}
+	if e.ca != nil {
+		configs["security.protocol"], configs["ssl.truststore.type"], configs["ssl.truststore.location"] = "SASL_SSL", "PEM", e.caFile
+	}
+	return configs
 }
+
+var estateSecurity = map[string]string{
+	"sasl.enabled.mechanisms": "SCRAM-SHA-512", "super.users": "User:ANONYMOUS",
+	"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+}
+
+const scramListener = "org.apache.kafka.common.security.scram.ScramLoginModule required;"
 
 func newEstate(t *testing.T, version kafka.Version) *estate {
 	t.Helper()
 	ports, err := proc.Ports(4)
 	require.NoError(t, err)
 	listener := func(id int) []string { return []string{"SASL_PLAINTEXT://" + proc.Addr(ports[id])} }
-	secured := map[string]string{
-		"sasl.enabled.mechanisms": "SCRAM-SHA-512", "super.users": "User:ANONYMOUS",
-		"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-	}
-	ofKafka := maps.Clone(secured)
-	ofKafka["listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config"] = "org.apache.kafka.common.security.scram.ScramLoginModule required;"
+	ofKafka := maps.Clone(estateSecurity)
+	ofKafka["listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config"] = scramListener
 	ofKafka["broker.session.timeout.ms"] = "60000" // The JVMs that start next to the broker must not get it fenced.
 	source := kafka.Start(t, kafka.Options{Version: version, Listeners: listener(0), Properties: ofKafka})
-	nodes := StartCluster(t, ClusterOptions{Listeners: listener, Properties: secured, Direct: true, DefaultTimers: true})
+	nodes := StartCluster(t, ClusterOptions{Listeners: listener, Properties: estateSecurity, Direct: true, DefaultTimers: true})
 	e := &estate{fixture: newClusterFixtureFor(t, source, nodes), onA: proc.Addr(ports[0]), onB: proc.Addr(ports[1])}
+	e.populate("mirror.users.import=true")
+	return e
+}
 
-	grant := func(user string, acls *kadm.ACLBuilder) {
-		results, err := e.a.Admin.CreateACLs(e.ctx, acls.Allow("User:"+user).AllowHosts("*"))
-		require.NoError(t, err)
-		for _, r := range results {
-			require.NoError(t, r.Err)
-		}
+func (e *estate) createUser(side *Side, user string) {
+	altered, err := side.Admin.AlterUserSCRAMs(e.ctx, nil, []kadm.UpsertSCRAM{{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: user + "-secret"}})
+	require.NoError(e.t, errors.Join(err, altered.Error()))
+}
+
+func (e *estate) grant(side *Side, user string, acls *kadm.ACLBuilder) {
+	results, err := side.Admin.CreateACLs(e.ctx, acls.Allow("User:"+user).AllowHosts("*"))
+	require.NoError(e.t, err)
+	for _, r := range results {
+		require.NoError(e.t, r.Err)
 	}
+}
+
+func literalACLs() *kadm.ACLBuilder {
+	return kadm.NewACLs().ResourcePatternType(kadm.ACLPatternLiteral)
+}
+
+// populate creates the users, ACLs and topics on the source, and mirrors it with further configs.
+func (e *estate) populate(configs ...string) {
 	for _, user := range []string{"mirror", "connect", "debezium", "shop"} {
-		altered, err := e.a.Admin.AlterUserSCRAMs(e.ctx, nil, []kadm.UpsertSCRAM{{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: user + "-secret"}})
-		require.NoError(t, errors.Join(err, altered.Error()))
-		grant(user, kadm.NewACLs().Topics(user).Groups(user).TransactionalIDs(user).ResourcePatternType(kadm.ACLPatternPrefixed).Operations(kadm.OpAll))
+		e.createUser(e.a, user)
+		e.grant(e.a, user, kadm.NewACLs().Topics(user).Groups(user).TransactionalIDs(user).ResourcePatternType(kadm.ACLPatternPrefixed).Operations(kadm.OpAll))
 	}
-	literal := func() *kadm.ACLBuilder { return kadm.NewACLs().ResourcePatternType(kadm.ACLPatternLiteral) }
-	grant("mirror", literal().Topics("*").Operations(kadm.OpRead, kadm.OpDescribeConfigs))
-	grant("mirror", literal().Groups("*").Operations(kadm.OpDescribe, kadm.OpDescribeConfigs))
-	grant("mirror", literal().Clusters().Operations(kadm.OpDescribe, kadm.OpDescribeConfigs, kadm.OpClusterAction))
-	_, err = e.a.Admin.AlterClientQuotas(e.ctx, []kadm.AlterClientQuotaEntry{{
+	e.grant(e.a, "mirror", literalACLs().Topics("*").Operations(kadm.OpRead, kadm.OpDescribeConfigs))
+	e.grant(e.a, "mirror", literalACLs().Groups("*").Operations(kadm.OpDescribe, kadm.OpDescribeConfigs))
+	e.grant(e.a, "mirror", literalACLs().Clusters().Operations(kadm.OpDescribe, kadm.OpDescribeConfigs, kadm.OpClusterAction))
+	_, err := e.a.Admin.AlterClientQuotas(e.ctx, []kadm.AlterClientQuotaEntry{{
 		Entity: kadm.ClientQuotaEntity{{Type: "user", Name: new("shop")}}, Ops: []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: estateQuota}},
 	}})
-	require.NoError(t, err)
+	require.NoError(e.t, err)
 	// The broker applies metadata in order, so it knows the users and ACLs once it knows these topics.
 	e.createTopic(estateHistory, 1, 1, "retention.ms=-1")
 	for _, topic := range []string{estateRows, estateInput, estateOutput} {
 		e.createTopic(topic, wordPartitions, 1)
 	}
 
-	e.mirrorConfig = e.writeMirrorConfig(append(propertyLines(scramProperties("mirror")), "bootstrap.servers="+e.onA, "mirror.users.import=true")...)
+	e.mirrorConfig = e.writeMirrorConfig(slices.Concat(propertyLines(e.login("mirror")), configs, []string{"bootstrap.servers=" + e.onA})...)
 	e.runMirrorsTool("--create", "--mirror", "dr", "--mirror-config", e.mirrorConfig)
 	e.runMirrorsTool("--start", "--mirror", "dr", "--topics", ".*", "--mirror-config", e.mirrorConfig)
-	return e
 }
 
 // kagami runs a command against the destination, requires success and returns its output.
 func (e *estate) kagami(args ...string) string {
 	e.t.Helper()
-	res, err := Run(e.ctx, "kagami", append(args, "--mirror", "dr", "-b", e.bootstrap())...)
+	res, err := Run(e.ctx, "kagami", append(args, "--mirror", "dr", "-b", e.nodes.Bootstrap())...)
 	require.NoError(e.t, err)
 	require.Zero(e.t, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
 	e.t.Log(res.Stdout)
@@ -111,11 +137,16 @@ func (e *estate) kagami(args ...string) string {
 }
 
 func (e *estate) dialAsShop(bootstrap string, opts ...kgo.Opt) *kgo.Client {
+	if e.ca != nil {
+		roots := x509.NewCertPool()
+		roots.AddCert(e.ca.Cert)
+		opts = append(opts, kgo.DialTLSConfig(&tls.Config{RootCAs: roots}))
+	}
 	return e.dial(bootstrap, append(opts, kgo.SASL(scram.Auth{User: "shop", Pass: "shop-secret"}.AsSha512Mechanism()))...)
 }
 
 func (e *estate) startWordCount(bootstrap, guarantee string) *proc.Process {
-	return kafka.WordCount(e.t, append(propertyLines(scramProperties("shop")), "bootstrap.servers="+bootstrap, "application.id=shop",
+	return kafka.WordCount(e.t, append(propertyLines(e.login("shop")), "bootstrap.servers="+bootstrap, "application.id=shop",
 		"processing.guarantee="+guarantee, "commit.interval.ms=100", "repartition.purge.interval.ms=500", "session.timeout.ms=6000", "heartbeat.interval.ms=1000")...)
 }
 
@@ -229,34 +260,42 @@ func TestEstateMovesToKagami(t *testing.T) {
 	t.Parallel()
 	for _, how := range []string{"switchover", "failover"} {
 		t.Run(how, func(t *testing.T) {
-			e, guarantee := newEstate(t, kafka.Latest), map[string]string{"switchover": "exactly_once_v2", "failover": "at_least_once"}[how]
-			old, url := kafka.ConnectWorker(t, e.onA, scramProperties("connect"))
-			counter := e.startWordCount(e.onA, guarantee)
-			kafka.SchemaHistory(t, e.onA, estateHistory, scramProperties("debezium"), estateSchema...)
-			e.createConnectors(url)
-			stopShop := e.feedWordCount()
-			e.awaitCounts(e.source.Bootstrap(), estateOutput, "word-", 100)
-			audited := e.audit(e.onA)
-			e.awaitSteadyState()
-			e.kagami("status", "--wait", "2m")
-
-			if how == "switchover" {
-				stopShop()
-				require.NoError(t, errors.Join(counter.Kill(), old.Kill()))
-				e.kagami("switchover", "--yes") // with the stored credentials
-			} else {
-				require.NoError(t, errors.Join(e.source.Kill(1), counter.Kill(), old.Kill()))
-				stopShop()
-				e.kagami("failover", "--yes")
-			}
-
-			worker, _ := kafka.ConnectWorker(t, e.onB, scramProperties("connect"))
-			e.startWordCount(e.onB, guarantee)
-			require.Equal(t, estateSchema, kafka.SchemaHistory(t, e.onB, estateHistory, scramProperties("debezium")))
-			e.requireShopContinues(audited, how == "switchover")
-			e.requireConnectContinues(old, worker)
+			guarantee := map[string]string{"switchover": "exactly_once_v2", "failover": "at_least_once"}[how]
+			newEstate(t, kafka.Latest).move(how, guarantee, func() {}, func() {})
 		})
 	}
+}
+
+// move runs the applications on the source, and continues them on the destination after a switchover or failover. It calls
+// prepare while they run on the source, and moved before they start again.
+func (e *estate) move(how, guarantee string, prepare, moved func()) {
+	old, url := kafka.ConnectWorker(e.t, e.onA, e.login("connect"))
+	counter := e.startWordCount(e.onA, guarantee)
+	kafka.SchemaHistory(e.t, e.onA, estateHistory, e.login("debezium"), estateSchema...)
+	e.createConnectors(url)
+	stopShop := e.feedWordCount()
+	e.awaitCounts(e.source.Bootstrap(), estateOutput, "word-", 100)
+	audited := e.audit(e.onA)
+	e.awaitSteadyState()
+	prepare()
+	e.kagami("status", "--wait", "2m")
+
+	if how == "switchover" {
+		stopShop()
+		require.NoError(e.t, errors.Join(counter.Kill(), old.Kill()))
+		e.kagami("switchover", "--yes") // with the stored credentials
+	} else {
+		require.NoError(e.t, errors.Join(e.source.Kill(1), counter.Kill(), old.Kill()))
+		stopShop()
+		e.kagami("failover", "--yes")
+	}
+	moved()
+
+	worker, _ := kafka.ConnectWorker(e.t, e.onB, e.login("connect"))
+	e.startWordCount(e.onB, guarantee)
+	require.Equal(e.t, estateSchema, kafka.SchemaHistory(e.t, e.onB, estateHistory, e.login("debezium")))
+	e.requireShopContinues(audited, guarantee == "exactly_once_v2")
+	e.requireConnectContinues(old, worker)
 }
 
 // awaitSteadyState waits until the destination has some progress of every application. Without that, an

@@ -254,7 +254,8 @@ func (s pipelineStage) result(in *kgo.Record) *kgo.Record {
 
 // run processes records until an error occurs or ctx ends.
 func (s pipelineStage) run(ctx context.Context, bootstrap string) error {
-	session, err := kgo.NewGroupTransactSession(testkit.Options(bootstrap, kgo.WithContext(ctx),
+	// With an instance ID, the next run need not wait until the session of this one has expired.
+	session, err := kgo.NewGroupTransactSession(testkit.Options(bootstrap, kgo.WithContext(ctx), kgo.InstanceID(s.to),
 		kgo.TransactionalID(s.to), kgo.ConsumerGroup(s.to), kgo.ConsumeTopics(s.from),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
 	if err != nil {

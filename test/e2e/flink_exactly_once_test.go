@@ -234,3 +234,39 @@ func (f *flinkCopy) stepBack(checkpoints []retainedCheckpoint) (job string) {
 	f.t.Fatalf("none of %d checkpoints starts", len(checkpoints))
 	return ""
 }
+
+// This is the advice in docs/how-to/kafka-standby.md. The target confirms no commit of the source, so the job gets a new sink.
+func TestFlinkContinuesOnTarget(t *testing.T) {
+	for _, how := range []string{"switchover", "failover"} {
+		t.Run(how, func(t *testing.T) {
+			f := &flinkCopy{newEngineRun(t, kafka.Latest, kafka.Flink), "INCREMENTING"}
+			c := kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: settings("transaction.max.timeout.ms=3600000", patientController)})
+			f.mirror(wordPartitions, flinkInput, flinkOutput)
+			w := f.forTarget("dr", c)
+			w.awaitProtected()
+			w.kagami(0, "target", "add", "--yes", w.settings)
+			w.awaitProtected()
+			checkpoint, onA := "", f.source.Bootstrap()
+			if how == "switchover" {
+				require.NoError(t, f.startCopy("old", onA))
+				f.feed("old", onA, "savepoint-")
+				checkpoint = f.do("savepoint", "old")
+				f.write(onA, flinkInput, "unread-", 30, wordPartitions)
+				f.kagami("switchover", "--yes")
+			} else {
+				safe := f.crashUnderLoad()
+				checkpoint = slices.DeleteFunc(f.retained("old"), func(c retainedCheckpoint) bool { return !c.completed.Before(safe) })[1].path
+			}
+			f.movedTo, f.b = c, w.onTarget.a
+			require.ErrorContains(t, f.restore("unchanged", checkpoint), flinkRefusal)
+			require.NoError(t, f.startCopy("new", f.bootstrap(), "restore="+checkpoint, "sinkUid=new"))
+			if how == "failover" {
+				f.requireNoLoss("new")
+				return
+			}
+			input, output := f.finish("new")
+			require.Len(t, input, 90)
+			f.requireSameResults(flinkOutput, input, output)
+		})
+	}
+}

@@ -56,13 +56,14 @@ func TestMain(m *testing.M) {
 
 // fixture is a Kafka source (a), a Kagami destination (b) and clients for both.
 type fixture struct {
-	t      *testing.T
-	ctx    context.Context
-	source *kafka.Cluster
-	node   *Node
-	nodes  *Cluster       // set instead of node for a multi-node destination
-	adm    *client.Client // client for the destination's mirror admin APIs
-	a, b   *Side
+	t       *testing.T
+	ctx     context.Context
+	source  *kafka.Cluster
+	node    *Node
+	nodes   *Cluster       // set instead of node for a multi-node destination
+	movedTo *kafka.Cluster // the target, once it has replaced Kagami as the destination
+	adm     *client.Client // client for the destination's mirror admin APIs
+	a, b    *Side
 	// committed has the records that startDamageFixture has committed, by topic. Their offsets vary, because
 	// a coordinator that times out writes a marker twice.
 	committed map[string][]*kgo.Record
@@ -121,6 +122,9 @@ func connectSide(t *testing.T, name, bootstrap string, opts ...kgo.Opt) *Side {
 
 // bootstrap returns the destination's bootstrap servers.
 func (fix *fixture) bootstrap() string {
+	if fix.movedTo != nil {
+		return fix.movedTo.Bootstrap()
+	}
 	if fix.nodes != nil {
 		return fix.nodes.Bootstrap()
 	}

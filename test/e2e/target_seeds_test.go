@@ -9,6 +9,8 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -20,17 +22,18 @@ import (
 
 	"kagami/messages"
 	"kagami/test/kafka"
+	"kagami/test/kafka/proxy"
 	"kagami/test/testkit"
 )
 
-// TestTargetSeeds disturbs three nodes, their source and a target of three brokers while producers write. It then fails over
-// or promotes. KAGAMI_TARGET_SEEDS is the number of seeds, and KAGAMI_TARGET_SEED the first.
+// TestTargetSeeds disturbs three nodes, their source and a target of three brokers while applications run. It then kills the
+// source, and fails over or promotes. KAGAMI_TARGET_SEEDS is the number of seeds, and KAGAMI_TARGET_SEED the first.
 func TestTargetSeeds(t *testing.T) {
 	seeds, first := EnvInt(t, "KAGAMI_TARGET_SEEDS", 0), EnvInt(t, "KAGAMI_TARGET_SEED", 1)
 	if seeds == 0 {
 		t.Skip("run make target-faults")
 	}
-	c := startTargetCluster(t, kafka.Latest)
+	c := startProxiedTarget(t)
 	for seed := first; seed < first+seeds; seed++ {
 		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { newTargetSeed(t, c, seed).run() }) {
 			return
@@ -38,57 +41,151 @@ func TestTargetSeeds(t *testing.T) {
 	}
 }
 
-type targetSeed struct {
-	*fedTarget
-	c          *kafka.Cluster
-	sourceNode *Node // Kagami, because its data can be restored from a copy
-	topics     []string
-	random     *rand.Rand
+// proxiedTarget is a Kafka cluster that advertises a proxy for each listener.
+type proxiedTarget struct {
+	*kafka.Cluster
+	links map[int][]*proxy.Faulty // by broker
 }
 
-func newTargetSeed(t *testing.T, c *kafka.Cluster, seed int) *targetSeed {
+func startProxiedTarget(t *testing.T) proxiedTarget {
+	t.Helper()
+	c := proxiedTarget{links: map[int][]*proxy.Faulty{}}
+	var voters []string
+	for id := 1; id <= 3; id++ {
+		for range 2 {
+			link, err := proxy.NewFaulty(proxy.AnyPort, "")
+			require.NoError(t, err)
+			t.Cleanup(link.Close)
+			c.links[id] = append(c.links[id], link)
+		}
+		voters = append(voters, fmt.Sprint(id, "@", c.links[id][1].Addr()))
+	}
+	c.Cluster = kafka.Start(t, kafka.Options{
+		Brokers: 3, ClusterID: kafka.OtherClusterID,
+		Properties: settings("min.insync.replicas=2", "broker.session.timeout.ms=9000", "controller.quorum.voters="+strings.Join(voters, ",")),
+		EditProperties: func(id int, all map[string]string) {
+			var advertised []string
+			for i, listener := range strings.Split(all["listeners"], ",") {
+				name, address, _ := strings.Cut(listener, "://")
+				c.links[id][i].SetTarget(address)
+				advertised = append(advertised, name+"://"+c.links[id][i].Addr())
+			}
+			all["advertised.listeners"] = strings.Join(advertised, ",")
+		},
+	})
+	return c
+}
+
+// setLinks affects the connections to a broker. Those that it makes itself continue.
+func (c proxiedTarget) setLinks(id int, fault proxy.Fault) error {
+	for _, link := range c.links[id] {
+		link.Set(fault)
+	}
+	return nil
+}
+
+type targetSeed struct {
+	*fedTarget
+	c          proxiedTarget
+	sourceNode *Node // Kagami, because its data can be restored from a copy
+	// topics has a plain topic, a transactional one, and the output of a pipeline that reads the latter.
+	topics   []string
+	pipeline pipelineStage
+	random   *rand.Rand
+}
+
+func newTargetSeed(t *testing.T, c proxiedTarget, seed int) *targetSeed {
 	t.Helper()
 	prefix := fmt.Sprintf("seed%d-", seed)
-	s := &targetSeed{c: c, sourceNode: StartNode(t, NodeOptions{}), topics: []string{prefix + "plain", prefix + "txn"}, random: rand.New(rand.NewPCG(uint64(seed), 0))}
+	s := &targetSeed{c: c, sourceNode: StartNode(t, NodeOptions{}), topics: []string{prefix + "plain", prefix + "txn", prefix + "out"}, random: rand.New(rand.NewPCG(uint64(seed), 0))}
+	s.pipeline = pipelineStage{from: s.topics[1], to: s.topics[2]}
 	fix := newClusterFixtureFor(t, nil, StartCluster(t, ClusterOptions{}))
 	fix.a = connectSide(t, "A", s.sourceNode.Bootstrap())
 	for _, topic := range s.topics {
 		fix.createTopic(topic, 3, 1)
 	}
 	fix.runMirrorsTool("--create", "--mirror", "m", "--mirror-config", fix.writeMirrorConfig("bootstrap.servers="+s.sourceNode.Bootstrap()))
-	s.fedTarget = fix.addTarget(c, prefix)
+	s.fedTarget = fix.addTarget(c.Cluster, prefix)
 	t.Cleanup(func() { _, _ = s.onTarget.a.Admin.DeleteTopics(s.ctx, s.topics...) })
 	return s
 }
 
-// startProducers writes to the source until stop is called. One producer commits and aborts transactions.
-func (s *targetSeed) startProducers() (stop func()) {
-	load, err := StartLoad(s.sourceNode.Bootstrap(), LoadOptions{Topics: s.topics[:1], Pause: 20 * time.Millisecond})
-	require.NoError(s.t, err)
-	cl := testkit.Client(s.t, s.sourceNode.Bootstrap(), kgo.TransactionalID("txn"), kgo.DefaultProduceTopic(s.topics[1]), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
-	running, cancel := context.WithCancel(s.ctx)
-	var producing sync.WaitGroup
-	producing.Go(func() {
-		for i := 0; running.Err() == nil; i++ {
-			value := fmt.Sprint(time.Now().UnixNano())
-			err := errors.Join(cl.BeginTransaction(), cl.ProduceSync(s.ctx, kgo.StringRecord(value), kgo.StringRecord(value), kgo.StringRecord(value)).FirstErr())
-			s.runFor(100 * time.Millisecond)
-			if err := errors.Join(err, cl.EndTransaction(s.ctx, i%4 != 0)); err != nil {
-				s.t.Errorf("transaction %d: %v", i, err)
-				return
-			}
-		}
-	})
-	stop = sync.OnceFunc(func() {
-		cancel()
-		producing.Wait()
-		require.NoError(s.t, load.Stop())
-	})
+// supervise runs applications until stop is called, and restarts each after an error.
+func (s *targetSeed) supervise(bootstrap string, applications ...func(context.Context, string) error) (stop func()) {
+	ctx, cancel := context.WithCancel(s.ctx)
+	var running sync.WaitGroup
+	for _, run := range applications {
+		running.Go(func() { _ = testkit.Poll(ctx, func() error { return run(ctx, bootstrap) }) }) // it ends with ctx
+	}
+	stop = func() { cancel(); running.Wait() }
 	s.t.Cleanup(stop)
 	return stop
 }
 
-// disturbKagami and disturbTarget each begin a fault, and return the function that ends it.
+// produceUntilError writes to all partitions of a topic. If it is transactional, it aborts every fourth transaction.
+func produceUntilError(ctx context.Context, bootstrap, topic string, transactional bool) error {
+	opts := []kgo.Opt{kgo.WithContext(ctx), kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.RoundRobinPartitioner())}
+	if transactional {
+		opts = append(opts, kgo.TransactionalID(topic))
+	}
+	cl, err := testkit.NewClient(bootstrap, opts...)
+	if err != nil {
+		return err
+	}
+	closeClient := sync.OnceFunc(cl.Close) // only that fails the records in flight to a dead broker
+	defer closeClient()
+	defer context.AfterFunc(ctx, closeClient)()
+	for i, pace := 0, time.Tick(100*time.Millisecond); err == nil; i++ {
+		if transactional {
+			err = cl.BeginTransaction()
+		}
+		value := fmt.Sprint(time.Now().UnixNano())
+		err = errors.Join(err, cl.ProduceSync(ctx, kgo.StringRecord(value), kgo.StringRecord(value), kgo.StringRecord(value)).FirstErr())
+		<-pace
+		if transactional && err == nil {
+			err = cl.EndTransaction(ctx, i%4 != 0)
+		}
+	}
+	return err
+}
+
+func (s *targetSeed) startApplications() (stop func()) {
+	return s.supervise(s.sourceNode.Bootstrap(), s.pipeline.run,
+		func(ctx context.Context, bootstrap string) error {
+			return produceUntilError(ctx, bootstrap, s.topics[0], false)
+		},
+		func(ctx context.Context, bootstrap string) error {
+			return produceUntilError(ctx, bootstrap, s.topics[1], true)
+		})
+}
+
+// abortOpenTransactions ends what the stopped applications have left open on the source.
+func (s *targetSeed) abortOpenTransactions() {
+	for _, id := range s.topics[1:] {
+		testkit.Await(s.t, "a new epoch of "+id, func() error {
+			cl := testkit.Client(s.t, s.sourceNode.Bootstrap(), kgo.TransactionalID(id))
+			defer cl.Close()
+			_, _, err := cl.ProducerID(s.ctx)
+			return err
+		})
+	}
+}
+
+// disturbSource, disturbKagami and disturbTarget each begin a fault, and return the function that ends it.
+func (s *targetSeed) disturbSource() (heal func() error) {
+	switch s.random.IntN(6) {
+	case 0:
+		s.t.Log("kill the source")
+		require.NoError(s.t, s.sourceNode.Kill9())
+		return func() error { return s.sourceNode.Start(s.ctx) }
+	case 1:
+		s.t.Log("freeze the source")
+		require.NoError(s.t, s.sourceNode.Process().Signal(syscall.SIGSTOP))
+		return func() error { return s.sourceNode.Process().Signal(syscall.SIGCONT) }
+	}
+	return func() error { return nil }
+}
+
 func (s *targetSeed) disturbKagami() (heal func() error) {
 	id := 1 + s.random.IntN(3)
 	if s.random.IntN(3) > 0 {
@@ -130,7 +227,12 @@ func (s *targetSeed) disturbTarget() (heal func() error) {
 		all.Wait()
 		return errors.Join(errs...)
 	}
-	if s.random.IntN(2) == 0 {
+	switch s.random.IntN(3) {
+	case 0:
+		s.t.Logf("isolate the brokers %v", ids)
+		require.NoError(s.t, each(func(id int) error { return s.c.setLinks(id, proxy.BlackHole) }))
+		return func() error { return each(func(id int) error { return s.c.setLinks(id, proxy.Open) }) }
+	case 1:
 		s.t.Logf("freeze the brokers %v", ids)
 		require.NoError(s.t, each(func(id int) error { return s.c.Process(id).Signal(syscall.SIGSTOP) }))
 		return func() error { return each(func(id int) error { return s.c.Process(id).Signal(syscall.SIGCONT) }) }
@@ -157,18 +259,19 @@ func (s *targetSeed) loseRecords() {
 }
 
 func (s *targetSeed) run() {
-	stop := s.startProducers()
+	stop := s.startApplications()
 	for range 2 {
 		healKagami := s.disturbKagami()
 		s.runFor(time.Duration(s.random.IntN(3000)) * time.Millisecond)
-		heals := []func() error{healKagami, s.disturbTarget()}
+		heals := []func() error{healKagami, s.disturbTarget(), s.disturbSource()}
 		s.random.Shuffle(len(heals), func(i, j int) { heals[i], heals[j] = heals[j], heals[i] })
 		for _, heal := range heals {
-			s.runFor(time.Duration(s.random.IntN(8000)) * time.Millisecond)
+			s.runFor(time.Duration(s.random.IntN(5000)) * time.Millisecond)
 			require.NoError(s.t, heal())
 		}
 	}
 	stop()
+	s.abortOpenTransactions()
 	if s.random.IntN(2) == 0 {
 		s.loseRecords()
 	}
@@ -176,9 +279,12 @@ func (s *targetSeed) run() {
 	s.awaitFed(s.c.IDs(), s.topics...)
 
 	before := s.snapshotLogs(s.b, s.topics...)
-	stop = s.startProducers()
-	s.runFor(2 * time.Second)
-	if s.random.IntN(2) == 0 {
+	stop = s.startApplications()
+	s.runFor(time.Duration(2000+s.random.IntN(2000)) * time.Millisecond)
+	require.NoError(s.t, s.sourceNode.Kill9())
+	stop()
+	exact := s.random.IntN(2) == 0
+	if exact {
 		s.t.Log("fail over")
 		s.kagami(0, "failover", "--yes")
 		s.onTarget.requireHandedBack(s.snapshotLogs(s.b, s.topics...))
@@ -187,8 +293,30 @@ func (s *targetSeed) run() {
 		s.t.Log("promote")
 		s.promote(before)
 	}
-	stop()
+	s.requirePipelineContinues(exact)
 	s.requireNoTrace(s.topics...)
+}
+
+// requirePipelineContinues requires a result on the target for all input there, and with exact only one.
+func (s *targetSeed) requirePipelineContinues(exact bool) {
+	onTarget := &fixture{t: s.t, ctx: s.ctx, b: s.onTarget.a}
+	cl := onTarget.dial(s.c.Bootstrap())
+	for partition := range int32(3) {
+		require.NoError(s.t, cl.ProduceSync(s.ctx, &kgo.Record{Topic: s.pipeline.from, Partition: partition, Value: []byte("last")}).FirstErr())
+	}
+	defer s.supervise(s.c.Bootstrap(), s.pipeline.run)()
+	var want, got []string
+	testkit.Eventually(s.t, func() bool {
+		got = slices.DeleteFunc(valuesOf(onTarget.readAll(s.pipeline.to, kgo.ReadCommitted())), func(v string) bool { return v == transactedValue })
+		return len(slices.DeleteFunc(slices.Clone(got), func(v string) bool { return !strings.HasPrefix(v, "last") })) >= 3
+	}, "the pipeline reaches the end of its input")
+	for _, r := range onTarget.readAll(s.pipeline.from, kgo.ReadCommitted()) {
+		want = append(want, string(s.pipeline.result(r).Value))
+	}
+	if exact {
+		(&disaster{estate: &estate{fixture: onTarget}}).requireSameResults(s.pipeline.to, want, got)
+	}
+	require.Subset(s.t, got, want)
 }
 
 // promote freezes all nodes, which continue with their old view of the target once it has accepted records.

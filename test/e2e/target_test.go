@@ -19,15 +19,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
 	"kagami/test/kafka"
 	"kagami/test/testkit"
 )
 
-// fedTarget is a mirror m of the fixture's source with a standing target. In onTarget, a is the target.
+// fedTarget is a mirror of the fixture's source with a standing target. In onTarget, a is the target.
 type fedTarget struct {
 	*fixture
+	mirror   string
 	onTarget *fixture
 	settings string // the option --target-config
 }
@@ -40,11 +42,17 @@ func startTargetCluster(t *testing.T, version kafka.Version) *kafka.Cluster {
 	})
 }
 
-// addTarget mirrors all topics whose names begin with prefix, and waits until c has them.
+// forTarget returns the fixture for feeding c from a mirror.
+func (fix *fixture) forTarget(mirror string, c *kafka.Cluster) *fedTarget {
+	w := &fedTarget{fixture: fix, mirror: mirror, onTarget: &fixture{t: fix.t, ctx: fix.ctx, source: c, a: connectSide(fix.t, "C", c.Bootstrap()), b: fix.b}}
+	w.settings = "--target-config=" + fix.writeMirrorConfig("bootstrap.servers="+c.Bootstrap())
+	return w
+}
+
+// addTarget lets the mirror m copy all topics whose names begin with prefix, and waits until c has them.
 func (fix *fixture) addTarget(c *kafka.Cluster, prefix string, args ...string) *fedTarget {
 	fix.t.Helper()
-	w := &fedTarget{fixture: fix, onTarget: &fixture{t: fix.t, ctx: fix.ctx, source: c, a: connectSide(fix.t, "C", c.Bootstrap()), b: fix.b}}
-	w.settings = "--target-config=" + fix.writeMirrorConfig("bootstrap.servers="+c.Bootstrap())
+	w := fix.forTarget("m", c)
 	w.kagami(0, "mirror", "start", "--topics", prefix+".*")
 	w.awaitProtected()
 	w.kagami(0, append([]string{"target", "add", "--yes", w.settings}, args...)...)
@@ -55,10 +63,22 @@ func (fix *fixture) addTarget(c *kafka.Cluster, prefix string, args ...string) *
 // kagami runs a command on the mirror, requires an exit code and returns all output.
 func (w *fedTarget) kagami(code int, args ...string) string {
 	w.t.Helper()
-	res, err := Run(w.ctx, "kagami", append(args, "--bootstrap-server", w.bootstrap(), "--mirror", "m")...)
+	res, err := Run(w.ctx, "kagami", append(args, "--bootstrap-server", w.bootstrap(), "--mirror", w.mirror)...)
 	require.NoError(w.t, err)
 	require.Equal(w.t, code, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
 	return res.Stdout + res.Stderr
+}
+
+// awaitOutput repeats a command on the mirror until it has an exit code and prints text.
+func (w *fedTarget) awaitOutput(text string, code int, args ...string) {
+	w.t.Helper()
+	testkit.Await(w.t, text, func() error {
+		res, err := Run(w.ctx, "kagami", append(args, "--bootstrap-server", w.bootstrap(), "--mirror", w.mirror)...)
+		if err == nil && (res.Code != code || !strings.Contains(res.Stdout+res.Stderr, text)) {
+			err = errors.New(res.Stdout + res.Stderr)
+		}
+		return err
+	})
 }
 
 func (w *fedTarget) awaitProtected() {
@@ -152,12 +172,14 @@ func (w *fedTarget) write(topic string, opts ...kgo.Opt) (int64, error) {
 	return r.Offset, err
 }
 
+const transactedValue = "of an application"
+
 // transact runs a transaction of one record on the target, and aborts it if the record is rejected.
 func (w *fedTarget) transact(topic string) error {
 	cl := testkit.Client(w.t, w.onTarget.source.Bootstrap(), kgo.TransactionalID("early-"+topic), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	defer cl.Close()
 	require.NoError(w.t, cl.BeginTransaction())
-	err := cl.ProduceSync(w.ctx, &kgo.Record{Topic: topic, Key: []byte("k"), Value: []byte("of an application")}).FirstErr()
+	err := cl.ProduceSync(w.ctx, &kgo.Record{Topic: topic, Key: []byte("k"), Value: []byte(transactedValue)}).FirstErr()
 	return errors.Join(err, cl.EndTransaction(w.ctx, err == nil))
 }
 
@@ -317,6 +339,51 @@ func TestTargetFaults(t *testing.T) {
 		require.Contains(t, w.kagami(1, "target", "add", "--yes", w.settings), "the target already has these topics")
 	})
 
+	t.Run("records are kept until the target has them", func(t *testing.T) {
+		const topic = "purged"
+		w := fromKafka(t, topic)
+		w.kagami(0, "target", "add", "--throttle", "1")
+		for i := range 3 { // the throttle lets the first read pass
+			w.produceToSource(topic, Records{Count: 100, From: 200 + 100*i})
+			w.awaitEqual(topic)
+		}
+		w.deleteRecords(topic, 0, 450)
+		w.awaitLogStart(topic, 200)
+		w.runFor(3 * time.Second)
+		ends, err := w.b.TopicEnds(w.ctx, topic)
+		require.NoError(t, err)
+		require.Less(t, ends[0].Start, int64(450))
+
+		w.kagami(0, "target", "add", "--throttle", "0")
+		w.awaitLogStart(topic, 450) // although the partition is idle
+		w.awaitProtected()
+		w.kagami(0, "target", "remove", "--yes")
+	})
+
+	t.Run("a replica differs", func(t *testing.T) {
+		const topic = "altered"
+		w := fromKafka(t, topic)
+		w.awaitFed(c.IDs(), topic)
+		flip := func() {
+			for _, id := range c.IDs() {
+				file, err := os.OpenFile(filepath.Join(c.LogDir(id), topic+"-0", "00000000000000000000.log"), os.O_RDWR, 0)
+				require.NoError(t, err)
+				b := make([]byte, 1)
+				_, readErr := file.ReadAt(b, headerSize+2)
+				_, writeErr := file.WriteAt([]byte{^b[0]}, headerSize+2)
+				require.NoError(t, errors.Join(readErr, writeErr, file.Close()))
+			}
+		}
+		flip()
+		require.NoError(t, errors.Join(w.node.Stop(), w.node.Start(w.ctx))) // it reads from the log start again
+		w.awaitStatus("its copy on the target differs")
+		flip()
+		w.awaitProtected()
+		w.kagami(0, "target", "remove", "--yes")
+	})
+
+	t.Run("mirrors file", func(t *testing.T) { checkDeclaredTarget(t, c) })
+
 	t.Run("promotion", func(t *testing.T) {
 		const topic = "promoted"
 		w := fromKafka(t, topic)
@@ -373,4 +440,145 @@ func TestTargetFaults(t *testing.T) {
 		require.ErrorIs(t, err, kerr.MessageTooLarge)
 		require.Len(t, w.onTarget.snapshotLogs(w.onTarget.a, topic)[messages.TopicPartition{Topic: topic}].records[0], 200)
 	})
+}
+
+func checkDeclaredTarget(t *testing.T, c *kafka.Cluster) {
+	t.Helper()
+	const topic, taken = "declared", "declared-taken"
+	dir := t.TempDir()
+	file := filepath.Join(dir, "mirrors.yaml")
+	put := func(name, text string) {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+	}
+	w := newFixture(t, NodeOptions{Properties: settings("kagami.mirrors.file=" + file)}).forTarget("m", c)
+	t.Cleanup(func() { _, _ = w.onTarget.a.Admin.DeleteTopics(w.ctx, topic, taken) })
+	w.createTopic(topic, 1, 1)
+	w.produceToSource(topic, Records{Count: 50})
+	w.commitOffset(w.a, topic, topic, 5)
+	w.setGroupConfig(w.a, topic, "consumer.session.timeout.ms", "50000")
+	put("c.properties", "bootstrap.servers="+c.Bootstrap())
+	put("mirrors.yaml", fmt.Sprintf("mirrors: {m: {topics: ['declared.*'], config: {bootstrap.servers: '%s'}, target: {config: {file: c.properties}}}}", w.source.Bootstrap()))
+	w.awaitStatus("writable on the target " + c.Bootstrap())
+	w.awaitFed(c.IDs(), topic)
+	testkit.Await(t, "the config of the group on the target", func() error {
+		req := kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{
+			{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: topic, ConfigNames: []string{"consumer.session.timeout.ms"}},
+		}}
+		resp, err := req.RequestWith(w.ctx, w.onTarget.a.cl.SeedBrokers()[0])
+		if err == nil && *resp.Resources[0].Configs[0].Value != "50000" {
+			err = errors.New(*resp.Resources[0].Configs[0].Value)
+		}
+		return err
+	})
+	apply := func(code int) string {
+		res, err := Run(w.ctx, "kagami", "apply", "-f", file, "-b", w.bootstrap())
+		require.NoError(t, err)
+		require.Equal(t, code, res.Code, res.Stdout+res.Stderr)
+		return res.Stdout + res.Stderr
+	}
+	require.Contains(t, apply(0), "target of mirror m: unchanged")
+	put("c.properties", "bootstrap.servers="+w.source.Bootstrap())
+	require.Contains(t, apply(1), "but the mirror's target is cluster "+kafka.OtherClusterID)
+	put("c.properties", "bootstrap.servers="+c.Addr(2))
+	w.awaitStatus("writable on the target " + c.Addr(2))
+	w.produceToSource(topic, Records{Count: 50, From: 50})
+	w.awaitFed(c.IDs(), topic)
+
+	// A later topic that the target has already is reported, and copied once it has been deleted there.
+	w.onTarget.createTopic(taken, 1, 1)
+	w.createTopic(taken, 1, 1)
+	w.produceToSource(taken, Records{Count: 10})
+	w.awaitStatus("the target has another topic of that name")
+	_, err := w.onTarget.a.Admin.DeleteTopic(w.ctx, taken)
+	require.NoError(t, err)
+	w.awaitFed(c.IDs(), taken)
+
+	w.kagami(0, "target", "remove", "--yes")
+	require.Contains(t, apply(0), "only kagami target add adds it again")
+}
+
+func (fix *fixture) setGroupConfig(side *Side, group, key, value string) {
+	req := kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{
+		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group, Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: key, Value: &value}},
+	}}}
+	resp, err := req.RequestWith(fix.ctx, side.cl.SeedBrokers()[0])
+	require.NoError(fix.t, err)
+	require.NoError(fix.t, kerr.ErrorForCode(resp.Resources[0].ErrorCode))
+}
+
+// Each Kafka cluster gives its first producer the ID 0, so both get the same ID in the second migration.
+func TestTargetMigratesZooKeeperClusterAndThenAgain(t *testing.T) {
+	t.Parallel()
+	const topic = "twice"
+	var want []string
+	// write commits and aborts a transaction in each of several epochs.
+	write := func(w *fixture, epochs int) (producer int64) {
+		for range epochs {
+			cl := w.dial(w.source.Bootstrap(), kgo.TransactionalID("app"))
+			for _, commit := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit} {
+				r := &kgo.Record{Topic: topic, Value: fmt.Append(nil, len(want), commit)}
+				require.NoError(t, errors.Join(cl.BeginTransaction(), cl.ProduceSync(w.ctx, r).FirstErr(), cl.EndTransaction(w.ctx, commit)))
+				producer = r.ProducerID
+			}
+			want = append(want, fmt.Sprint(len(want), true))
+			cl.Close()
+		}
+		return producer
+	}
+	migrate := func(w *fixture, clusterID string) *fixture {
+		c := kafka.Start(t, kafka.Options{ClusterID: clusterID})
+		w.createMirror("m")
+		fed := w.addTarget(c, topic)
+		fed.kagami(0, "switchover", "--yes", "--quiet-period", "1s")
+		fed.onTarget.b = fed.onTarget.a
+		require.Equal(t, want, valuesOf(fed.onTarget.readAll(topic, kgo.ReadCommitted())))
+		require.EqualValues(t, 2, w.committedOffset(fed.onTarget.a, topic, topic))
+		require.NoError(t, errors.Join(w.node.Stop(), w.source.Close()))
+		return newFixtureFor(t, c, NodeOptions{})
+	}
+	w := newFixtureFor(t, kafka.Start(t, kafka.Options{Version: kafka.V28}), NodeOptions{})
+	w.createTopic(topic, 1, 1)
+	first := write(w, 9)
+	w.commitOffset(w.a, topic, topic, 2)
+	w = migrate(w, kafka.OtherClusterID)
+	require.Equal(t, first, write(w, 2))
+	w = migrate(w, "")
+	write(w, 1)
+	w.b = w.a
+	testkit.Eventually(t, func() bool { return slices.Equal(want, valuesOf(w.readAll(topic, kgo.ReadCommitted()))) }, "the committed records are %v", want)
+}
+
+func TestTargetIsUpgradedWhileItIsFed(t *testing.T) {
+	requireHandbackFaults(t)
+	const topic = "upgraded"
+	fix, c := newFixture(t, NodeOptions{}), startTargetCluster(t, kafka.V39)
+	fix.createTopic(topic, 6, 1)
+	fix.createMirror("m")
+	w := fix.addTarget(c, topic, "--accept-risks")
+	load, err := StartLoad(fix.source.Bootstrap(), LoadOptions{Topics: []string{topic}, Pause: 50 * time.Millisecond})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = load.Stop() })
+	kafka.Require(t, kafka.V44)
+	require.NoError(t, c.UseRelease(w.ctx, kafka.V44))
+	for _, id := range c.IDs() {
+		require.NoError(t, c.Stop(id))
+		require.Contains(t, c.Process(id).Log(), "The controller has asked us to exit controlled shutdown")
+		require.NoError(t, c.Restart(w.ctx, id))
+		w.awaitPartitions(topic, "all replicas in sync", func(p kadm.PartitionDetail) bool { return len(p.ISR) == 4 })
+	}
+	testkit.Await(t, "the upgrade of the features", func() error {
+		res, err := c.Tool(w.ctx, "org.apache.kafka.tools.FeatureCommand", "upgrade", "--release-version", "4.4")
+		if err == nil && res.Code != 0 {
+			err = errors.New(res.Stdout + res.Stderr)
+		}
+		return err
+	})
+	w.awaitProtected()
+	w.onTarget.createTopic("unrelated", 12, 3)
+	w.awaitPartitions("unrelated", "no replica on the guest", func(p kadm.PartitionDetail) bool { return isHost(slices.Max(p.Replicas)) })
+	require.NoError(t, load.Stop())
+	w.awaitFed(c.IDs(), topic)
+	w.kagami(0, "failover", "--yes")
+	require.NoError(t, w.transact(topic))
+	w.requireNoTrace(topic)
 }

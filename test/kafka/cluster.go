@@ -344,6 +344,13 @@ func (c *Cluster) Restart(ctx context.Context, id int) error {
 	return c.awaitReady(ctx, []int{id}, 1)
 }
 
+// UseRelease makes brokers start with another release from now on. No other call may run at the same time.
+func (c *Cluster) UseRelease(ctx context.Context, v Version) (err error) {
+	c.opts.Version = v
+	c.classPath, err = ClassPath(ctx, v)
+	return err
+}
+
 // LogTail returns the last lines of each broker's log.
 func (c *Cluster) LogTail(lines int) string {
 	var out strings.Builder

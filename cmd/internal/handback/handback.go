@@ -78,6 +78,8 @@ func (c Command) inspect(ctx context.Context, request messages.HandbackRequest) 
 
 func (r *Report) checkPlan(acceptRisks bool) error {
 	switch {
+	case len(r.Refusals) > 0 && r.NewSettings:
+		return errors.New("the target keeps its settings; resolve the refusals")
 	case len(r.Refusals) > 0 && r.Standing:
 		return errors.New("the target cannot be added, and nothing was changed; resolve the refusals in the plan")
 	case len(r.Refusals) > 0:

@@ -8,15 +8,13 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"kagami/internal/config"
 	"kagami/messages"
 )
 
-// AddTarget shows the plan, asks for confirmation and adds a standing target. If the mirror has one, it changes at most
-// the throttle.
+// AddTarget shows the plan, asks for confirmation and adds a standing target. If the mirror has one, it changes its
+// settings and, with setThrottle, its throttle.
 func (c Command) AddTarget(ctx context.Context, request messages.HandbackRequest, setThrottle bool) (*Report, error) {
 	r, err := c.send(ctx, messages.HandbackStatus, messages.HandbackRequest{})
-	address := request.Config[config.BootstrapServers]
 	switch {
 	case errors.Is(err, kerr.ResourceNotFound), err == nil && r.Phase.Ended():
 		return c.startNew(ctx, request)
@@ -24,12 +22,21 @@ func (c Command) AddTarget(ctx context.Context, request messages.HandbackRequest
 		return nil, err
 	case !r.Feeds():
 		return r, errors.New("the mirror's previous target is still being removed; see kagami target remove")
-	case address != "" && messages.FormatList(messages.ParseList(address)) != r.Target:
-		return r, errors.New("the mirror has another target; see kagami target remove")
-	case setThrottle:
+	}
+	r, err = c.send(ctx, messages.HandbackStart, request)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(r.Refusals) > 0:
+		return r, r.checkPlan(true)
+	case r.NewSettings:
+		c.logf("The target's settings have been replaced. The guest restarts, which pauses the copy for about ten seconds.")
+	case !setThrottle:
+		c.logf("The mirror has this target already, and nothing was changed.")
+	}
+	if setThrottle {
 		return c.send(ctx, messages.HandbackThrottle, messages.HandbackRequest{ThrottleBytes: request.ThrottleBytes})
 	}
-	c.logf("The mirror has this target already, with the settings with which it was added.")
 	return r, nil
 }
 
@@ -50,6 +57,9 @@ func (r *Report) describeTarget() string {
 		b.linef("Topics that have moved there or were promoted stay writable. Any others stay locked until kagami target promote unlocks them.")
 	}
 	r.writeTarget(&b)
+	if r.NewSettings && len(r.Refusals) == 0 {
+		b.linef("The given settings are new, and work.")
+	}
 	if r.Abandoned {
 		b.paragraphf("The target was not cleaned up, so broker %d may still be registered and assigned. kagami target promote removes it.", r.Guest.BrokerID)
 	}

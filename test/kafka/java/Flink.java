@@ -28,7 +28,8 @@ import org.apache.flink.streaming.api.functions.sink.v2.DiscardingSink;
  *
  * <p>The settings of a job are bootstrap, input, state (the directory for its checkpoints, which are all retained) and
  * optionally restore (a checkpoint or savepoint), parallelism, interval (between automatic checkpoints), output (a topic
- * to which the job copies its input exactly once) and naming (a TransactionNamingStrategy).
+ * to which the job copies its input exactly once), naming (a TransactionNamingStrategy) and sinkUid (which discards the
+ * restored state of the sink).
  */
 public final class Flink {
     private record Job(JobID id, String state, CompletableFuture<JobResult> result) {}
@@ -126,11 +127,11 @@ public final class Flink {
                 .setTransactionNamingStrategy(TransactionNamingStrategy.valueOf(settings.getOrDefault("naming", "INCREMENTING")))
                 .setRecordSerializer(KafkaRecordSerializationSchema.<String>builder().setTopic(output)
                     .setKeySerializationSchema(new SimpleStringSchema()).setValueSerializationSchema(new SimpleStringSchema()).build())
-                .build()).uid("output");
+                .build()).uid(settings.getOrDefault("sinkUid", "output"));
         }
         JobGraph graph = env.getStreamGraph().getJobGraph();
         if (settings.containsKey("restore")) {
-            graph.setSavepointRestoreSettings(SavepointRestoreSettings.forPath(settings.get("restore")));
+            graph.setSavepointRestoreSettings(SavepointRestoreSettings.forPath(settings.get("restore"), settings.containsKey("sinkUid")));
         }
         return graph;
     }
