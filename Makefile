@@ -16,7 +16,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise release release-files test-deploy clean
+.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise release release-files image test-image test-deploy clean
 
 all: build
 
@@ -212,9 +212,33 @@ release-files: build
 	set -e; for shell in bash zsh fish; do $(BIN)/kagami completion $$shell > $(BIN)/release/completions/kagami.$$shell; done
 	GO='$(GO)' deploy/packaging/notices.sh > $(BIN)/release/THIRD-PARTY-NOTICES.txt
 
+CONTAINER ?= docker
+IMAGE     ?= kagami:latest
+GOARCH    ?= $(shell $(GO) env GOARCH)
+CA_BUNDLE ?= $(firstword $(wildcard /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt /etc/ssl/cert.pem))
+IMAGE_ROOT = $(BIN)/image/root
+
+## image: the container image IMAGE for GOARCH, without a base image. It trusts the certificates in the file CA_BUNDLE,
+##        by default those of this machine. CONTAINER=podman uses Podman instead of Docker.
+image:
+	$(if $(CA_BUNDLE),,$(error set CA_BUNDLE to a PEM file of CA certificates))
+	rm -rf $(BIN)/image
+	mkdir -p $(BIN)/image/state $(addprefix $(IMAGE_ROOT)/,etc/ssl/certs tmp usr/local/bin usr/share/doc/kagami var/lib)
+	CGO_ENABLED=0 GOOS=linux $(MAKE) build GOARCH=$(GOARCH) BIN=$(IMAGE_ROOT)/usr/local/bin
+	GO='$(GO)' deploy/packaging/notices.sh > $(IMAGE_ROOT)/usr/share/doc/kagami/THIRD-PARTY-NOTICES.txt
+	cat '$(CA_BUNDLE)' > $(IMAGE_ROOT)/etc/ssl/certs/ca-certificates.crt
+	printf 'root:x:0:0::/:/sbin/nologin\nkagami:x:65532:65532::/var/lib/kagami:/sbin/nologin\n' > $(IMAGE_ROOT)/etc/passwd
+	printf 'root:x:0:\nkagami:x:65532:\n' > $(IMAGE_ROOT)/etc/group
+	chmod -R u=rwX,go=rX $(BIN)/image && chmod 1777 $(IMAGE_ROOT)/tmp
+	$(CONTAINER) build --platform linux/$(GOARCH) -f deploy/Dockerfile -t '$(IMAGE)' $(BIN)/image
+
+## test-image: build the image with Podman, and run one node and a cluster from it. It needs podman and runc.
+test-image:
+	$(GO) test -vet=off -tags deploy -count=1 -timeout 30m -v -run '^TestImage' ./test/deploy
+
 ## test-deploy: lint the Helm chart, and run three nodes from its rendered configuration. HELM=helm uses an installed Helm.
 test-deploy:
-	HELM='$(HELM)' $(GO) test -vet=off -tags deploy -count=1 -timeout 60m ./test/deploy
+	HELM='$(HELM)' $(GO) test -vet=off -tags deploy -count=1 -timeout 60m -skip '^TestImage' ./test/deploy
 
 clean:
 	rm -rf $(BIN) dist

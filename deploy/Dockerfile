@@ -1,17 +1,9 @@
-# Build from the repository's root: docker build -f deploy/Dockerfile --build-arg VERSION=v0.1.0 -t kagami .
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
-WORKDIR /src
-COPY go.mod go.sum ./
-RUN go mod download
-COPY . .
-ARG TARGETOS TARGETARCH VERSION=v0.0.0-unknown
-RUN CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH make build BIN=/out/bin VERSION=$VERSION && mkdir /out/state
-RUN deploy/packaging/notices.sh > /out/THIRD-PARTY-NOTICES.txt
-
-FROM gcr.io/distroless/static-debian12:nonroot
-COPY --from=build /out/bin/ /usr/local/bin/
-COPY --from=build /out/THIRD-PARTY-NOTICES.txt /usr/share/doc/kagami/
-COPY --from=build --chown=65532:65532 /out/state /var/lib/kagami
+# Build with `make image`, which prepares the build context: a static binary with its links, CA certificates, a user and notices.
+FROM scratch
+COPY root/ /
+# A new volume takes its owner from this directory.
+COPY --chown=65532:65532 state/ /var/lib/kagami/
+ENV PATH=/usr/local/bin
 USER 65532:65532
 # The default log.dirs is "data" in the working directory.
 WORKDIR /var/lib/kagami

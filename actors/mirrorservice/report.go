@@ -55,9 +55,10 @@ func (n *Node) Report(name string) *protection.Report {
 		}
 	}
 	addPendingOffsets(r, topics)
+	addPendingConfigs(r, topics)
 	n.Points.AddToReport(r, name, n.ProtectionLimits().RPO)
 	if at, result, ok := strings.Cut(m.Configs[config.MirrorLastDrill], " "); ok && !failedOver {
-		text := "the last drill " + result + " at " + at
+		text := protection.DrillPrefix + result + " at " + at
 		if result == "unused" {
 			text = "the last drill, at " + at + ", tested nothing, because no application used its copy"
 		}
@@ -140,6 +141,22 @@ func addPendingOffsets(r *protection.Report, topics []*metadata.Topic) {
 	}
 	for _, t := range topics {
 		if t.Desired != messages.DesiredStopped && t.Start.OffsetsPending != 0 {
+			f.Topics = append(f.Topics, t.Name)
+		}
+	}
+	if len(f.Topics) > 0 {
+		r.Findings = append(r.Findings, f)
+	}
+}
+
+// addPendingConfigs names the topics that are writable here although they never got the source's configs.
+func addPendingConfigs(r *protection.Report, topics []*metadata.Topic) {
+	f := protection.Finding{
+		Kind: protection.KindConfigsPending,
+		Text: "its configs were never copied, so retention and compaction are suspended; to set them, see docs/how-to/failover.md#if-configs-were-never-copied",
+	}
+	for _, t := range topics {
+		if t.Desired == messages.DesiredStopped && t.Configs[config.MirrorConfigsPending] == "true" && t.Configs[config.MirrorWriteFence] == "" {
 			f.Topics = append(f.Topics, t.Name)
 		}
 	}

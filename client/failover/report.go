@@ -179,10 +179,10 @@ func (r *Report) addJumps(m client.MirrorStatus) {
 	}
 }
 
-// addWarnings adds the findings of a status that affect the work of applications, unless the report has them.
+// addWarnings adds the findings of a status that affect the work of applications or need a step after the stop, unless the report has them.
 func (r *Report) addWarnings(m client.MirrorStatus) {
 	for _, f := range m.Findings {
-		if f.Kind.AffectsWork() && !slices.ContainsFunc(r.Warnings, func(known protection.Finding) bool { return known.String() == f.String() }) {
+		if (f.Kind.AffectsWork() || f.Kind == protection.KindConfigsPending) && !slices.ContainsFunc(r.Warnings, func(known protection.Finding) bool { return known.String() == f.String() }) {
 			r.Warnings = append(r.Warnings, f)
 		}
 	}

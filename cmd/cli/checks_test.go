@@ -201,3 +201,23 @@ func TestRisksOutlastTheSourceAndTheCoordinator(t *testing.T) {
 		require.NotContains(t, b.kagami(exitOK, "", "status"), "as of the last check")
 	})
 }
+
+func TestFailoverNamesTopicsWhoseConfigsWereNeverCopied(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		source, b := nodetest.StartWithUsers(t, t.TempDir()), newSite(t)
+		admin := source.DialAs(t, "admin")
+		nodetest.CreateTopic(t, admin, "t", 1, 1, nil)
+		nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLTopic, "t", messages.ACLRead))
+		configs := nodetest.PlainMirrorConfig(source, "alice", "alice-4711")
+		configs[config.MirrorTopicsInclude] = new("t")
+		require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", configs))
+		testkit.Eventually(t, func() bool { return b.node.Store.Image().Topic("t") != nil }, "the copy exists")
+
+		const pending = "topic t: its configs were never copied"
+		b.kagami(exitOK, "", "failover --yes", "Warning: "+pending)
+		b.kagami(exitFailed, "", "status", pending)
+		_, err := kadm.NewClient(b.cl).AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorConfigsPending}}, "t")
+		require.NoError(t, err)
+		require.NotContains(t, b.kagami(exitFailed, "", "status"), pending)
+	})
+}

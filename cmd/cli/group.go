@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
@@ -17,9 +18,34 @@ import (
 )
 
 func groupCommand() *cobra.Command {
-	cmd := parentCommand("group", "List groups, show their lag and reset their offsets")
+	cmd := parentCommand("group", "List and delete groups, show their lag and reset their offsets")
 	conn := addConnectionFlags(cmd)
-	cmd.AddCommand(groupListCommand(conn), groupLagCommand(conn), groupResetCommand(conn))
+	cmd.AddCommand(groupListCommand(conn), groupLagCommand(conn), groupResetCommand(conn), groupDeleteCommand(conn))
+	return cmd
+}
+
+func groupDeleteCommand(conn *connection) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "delete GROUP", Short: "Delete a group that has no members, with its offsets", Example: "  kagami group delete orders-app", Args: oneArg("the group's name"),
+	}
+	asJSON, confirm := addJSONFlag(cmd), addConfirmation(cmd)
+	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, args []string) error {
+		group := args[0]
+		if err := confirm("Delete group " + group + " and its offsets in all topics?"); err != nil {
+			return err
+		}
+		switch _, err := kadm.NewClient(cl).DeleteGroup(cmd.Context(), group); {
+		case errors.Is(err, kerr.GroupIDNotFound):
+			return fmt.Errorf("group %s does not exist; see kagami group list", group)
+		case errors.Is(err, kerr.NonEmptyGroup):
+			return fmt.Errorf("group %s has members; stop them, and wait until kagami group list shows the group as Empty", group)
+		case errors.Is(err, kerr.GroupAuthorizationFailed):
+			return fmt.Errorf("you are not authorized to delete group %s, which needs DELETE on it", group)
+		case err != nil:
+			return fmt.Errorf("delete group %s: %w", group, err)
+		}
+		return printDone(cmd.OutOrStdout(), *asJSON, "Deleted", "group", group)
+	})
 	return cmd
 }
 

@@ -24,7 +24,8 @@ services:
       start_period: 60s
 
   kagami:
-    build: {context: ../.., dockerfile: deploy/Dockerfile}
+    image: kagami:latest # from `make image`
+    pull_policy: never
     command: [server, --mirror-from, "source:19092"]
     depends_on:
       source: {condition: service_healthy}

@@ -70,7 +70,7 @@ const (
 	ChangeNever
 )
 
-// String returns the text for the "Dynamic" column of the configuration reference.
+// String says whether a config with this value is dynamic.
 func (c Change) String() string {
 	switch c {
 	case ChangeAlways:

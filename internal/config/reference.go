@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 )
 
@@ -23,34 +24,51 @@ the cluster's metadata.
 - Values of type password are never displayed.
 `)
 	b.WriteString(environmentReference)
+	restart := func(d *Def) bool { return d.Change == ChangeRestart }
+	dynamic := func(d *Def) bool { return !restart(d) }
+	all := func(*Def) bool { return true }
 	for _, part := range []struct {
 		title, intro string
 		set          *Set
+		selected     func(*Def) bool
 	}{
-		{"Node settings", "Set these in the node's properties file. Dynamic settings can also be changed at run time, for one node or for all (resource type BROKER).", brokerSet},
-		{"Topic settings", "Set these on a topic (resource type TOPIC). An unset value falls back to the node setting in the last column, and then to the default.", topicSet},
-		{"Mirror settings", "Set these when you create a mirror, or change them later (resource type CLUSTER_MIRROR, 64).", mirrorSet},
-		{"Group settings", "Set these on a consumer-protocol group or share group, which need not exist yet (resource type GROUP, 32). An unset value falls back to the node setting in the last column.", groupSet},
+		{"Static node settings", "Set these in the node's properties file. For one listener, prefix a setting that is marked *per listener* with `listener.name.<listener>.`.", brokerSet, restart},
+		{"Dynamic node settings", "These can also be changed at run time, for one node or for all (resource type BROKER).", brokerSet, dynamic},
+		{"Topic settings", "Set these on a topic (resource type TOPIC). An unset value falls back to the *node setting*, which is dynamic unless it is listed above.", topicSet, all},
+		{"Mirror settings", "Set these when you create a mirror, or change them later (resource type CLUSTER_MIRROR, 64).", mirrorSet, all},
+		{"Group settings", "Set these on a consumer-protocol group or share group, which need not exist yet (resource type GROUP, 32). An unset value falls back to the *node setting*.", groupSet, all},
 	} {
-		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n", part.title, part.intro)
-		withNode := part.set == topicSet || part.set == groupSet
-		b.WriteString("| Name | Type | Default | Valid values | Dynamic | Description |")
-		if withNode {
-			b.WriteString(" Node setting |")
-		}
-		b.WriteString("\n| --- | --- | --- | --- | --- | --- |")
-		if withNode {
-			b.WriteString(" --- |")
-		}
-		b.WriteString("\n")
+		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| Name and type | Default | Description |\n| --- | --- | --- |\n", part.title, part.intro)
+		var ignored []string
 		for _, name := range part.set.names {
-			part.set.defs[name].writeReferenceRow(&b, withNode)
+			switch d := part.set.defs[name]; {
+			case !part.selected(d), part.set == brokerSet && d.isTopicDefault():
+			case ignoredPlainly.MatchString(d.Doc):
+				ignored = append(ignored, "`"+name+"`"+d.describeSynonyms(" (%s)"))
+			default:
+				d.writeReferenceRow(&b)
+			}
+		}
+		if len(ignored) > 0 {
+			fmt.Fprintf(&b, "\nThese are accepted for compatibility with Kafka, and ignored: %s.\n", strings.Join(ignored, ", "))
 		}
 	}
 	return b.String()
 }
 
-func (d *Def) writeReferenceRow(b *strings.Builder, withSynonyms bool) {
+// ignoredPlainly matches the description of an ignored config that says nothing about what applies instead.
+var ignoredPlainly = regexp.MustCompile(`^Ignored(, because|\. Accepted|\. It applies only to Java)`)
+
+// isTopicDefault reports whether the row of a topic config says everything about the node setting d.
+func (d *Def) isTopicDefault() bool {
+	name, ok := strings.CutPrefix(d.Doc, "Default for the topic config ")
+	topic := topicSet.defs[strings.TrimSuffix(name, ".")]
+	return ok && topic != nil && d.Change == ChangeAlways && d.Valid() == topic.Valid()
+}
+
+const perListener = " Use the prefix `listener.name.<listener>.` to set it for one listener."
+
+func (d *Def) writeReferenceRow(b *strings.Builder) {
 	def := "none"
 	switch {
 	case d.Default != nil && *d.Default == "":
@@ -58,15 +76,30 @@ func (d *Def) writeReferenceRow(b *strings.Builder, withSynonyms bool) {
 	case d.Default != nil:
 		def = "`" + *d.Default + "`"
 	}
-	fmt.Fprintf(b, "| `%s` | %s | %s | %s | %s | %s |", d.Name, d.Type, escapeTableCell(def), escapeTableCell(d.Valid()), d.Change, escapeTableCell(d.Doc))
-	if withSynonyms {
-		var names []string
-		for _, s := range d.Synonyms {
-			names = append(names, "`"+s.Name+"`")
-		}
-		fmt.Fprintf(b, " %s |", strings.Join(names, ", "))
+	doc, listener := strings.CutSuffix(d.Doc, perListener)
+	kind := []string{d.Type.String()}
+	if valid := d.Valid(); valid != "" {
+		kind = append(kind, valid)
 	}
-	b.WriteString("\n")
+	if d.Change == ChangeDynamicOnly || d.Change == ChangeNever {
+		kind = append(kind, d.Change.String())
+	}
+	if listener {
+		kind = append(kind, "per listener")
+	}
+	fmt.Fprintf(b, "| `%s` (%s) | %s | %s |\n", d.Name, escapeTableCell(strings.Join(kind, "; ")), escapeTableCell(def), escapeTableCell(doc+d.describeSynonyms(" Node setting: %s.")))
+}
+
+// describeSynonyms puts the names of the node settings behind d into format. It returns "" if there are none.
+func (d *Def) describeSynonyms(format string) string {
+	var names []string
+	for _, s := range d.Synonyms {
+		names = append(names, "`"+s.Name+"`")
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return fmt.Sprintf(format, strings.Join(names, ", "))
 }
 
 func escapeTableCell(s string) string { return strings.ReplaceAll(s, "|", "\\|") }

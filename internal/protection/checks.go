@@ -83,9 +83,12 @@ func Results(findings []Finding, notRun []Check) (rows []messages.Finding) {
 	return rows
 }
 
+// DrillPrefix precedes the result in the text of a [KindDrill] finding.
+const DrillPrefix = "the last drill "
+
 func (f Finding) result() messages.Finding {
 	row := messages.Finding{Check: string(f.Kind.Check()), Kind: string(f.Kind), Status: messages.CheckWarning, Message: f.String(), Fix: f.Fix}
-	if f.Kind == KindPoint || f.Kind == KindTarget {
+	if f.Kind == KindPoint || f.Kind == KindTarget || f.Kind == KindDrill && strings.HasPrefix(f.Text, DrillPrefix+"passed") {
 		row.Status = messages.CheckOK
 	}
 	if f.Risk {

@@ -46,6 +46,7 @@ const (
 	KindProgressAhead     Kind = "progress-ahead"        // progress has taken effect although a failover would lack its results
 	KindLiveGroup         Kind = "live-group"            // groups have members here, so their offsets are not copied
 	KindOffsetsPending    Kind = "offsets-pending"       // group offsets have not been copied since the topics started again
+	KindConfigsPending    Kind = "configs-pending"       // topics were stopped before their configs had been copied
 	KindFirstOffsets      Kind = "first-offsets"         // groups have no offset here yet in partitions in which they have one on the source
 	KindChain             Kind = "chain"                 // the source mirrors these topics itself
 	KindLeftOut           Kind = "left-out"              // the start position has left out records that the source still has

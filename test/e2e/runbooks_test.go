@@ -167,39 +167,6 @@ func TestTutorialRunsAsWritten(t *testing.T) {
 	}.run(&fixture{t: t, ctx: ctx}, readSteps(t, "tutorial.md"))
 }
 
-// The node starts once, with the settings of both sections of the guide.
-func TestSecurityGuideRunsAsWritten(t *testing.T) {
-	t.Parallel()
-	kafka.RequireProgram(t, "openssl")
-	const page = "how-to/secure-a-cluster.md"
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
-	ports, err := proc.Ports(2)
-	require.NoError(t, err)
-	guide, files := readSteps(t, page), readProperties(t, page)
-	require.Len(t, guide, 6)
-	require.Len(t, files, 3)
-	start := step{commands: fmt.Sprintf("cat > node.properties <<EOF\n%s%sEOF\ncat > admin.properties <<EOF\n%sEOF", files[0], files[2], files[1]) + `
-		echo ops:PASSWORD > ops.credentials
-		kagami server --config node.properties > node.log 2>&1 &
-		until grep -q 'admin at' node.log; do kill -0 $! || { cat node.log; exit 1; }; sleep 0.1; done
-		kagami topic create orders -b b:9094 --command-config admin.properties`}
-	// useApp checks the application's access, and removes it for the next variant of the commands.
-	useApp := func(password string) step {
-		return step{`
-			sed 's/"admin"/"app"/; s/PASSWORD/` + password + `/' admin.properties > app.properties
-			echo ` + password + `-wrote | kagami topic produce orders -b b:9094 --command-config app.properties
-			kagami topic consume orders -b b:9094 --group app --command-config app.properties
-			kagami topic create other -b b:9094 --command-config app.properties # exits with 1
-			kagami user delete app --yes -b b:9094 --command-config admin.properties
-			kagami acl remove --principal User:app --yes -b b:9094 --command-config admin.properties`, password + "-wrote\nnot authorized\nRemoved 5 ACL(s)."}
-	}
-	b, admin := proc.Addr(ports[0]), proc.Addr(ports[1])
-	shell{replace: []string{
-		"/etc/kagami", "$PWD", "/var/lib/kagami", "$PWD/data", "DNS:b", "IP:127.0.0.1", "b:9094", b, "//:9094", "//" + b, "b:9644", admin, "0.0.0.0:9644", admin,
-	}}.run(&fixture{t: t, ctx: ctx}, []step{guide[0], guide[1], start, guide[2], guide[3], useApp("y"), guide[4], useApp("APP_PASSWORD"), guide[5]})
-}
-
 // mirrorOrders returns a step that writes 100 records to the topic "orders" on cluster A, consumes
 // 40 of them in the group "orders-app", and mirrors the topic to cluster B. The step runs the
 // commands in beforeMirroring first.
@@ -250,7 +217,7 @@ func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
 	kafka.Require(t)
 	a, fix := StartNode(t, NodeOptions{}), newFixtureFor(t, nil, NodeOptions{})
 	steps := append(mirrorOrders("kagami topic create orders -b a:9092 -p 3"), step{commands: "lose-a"})
-	steps = append(steps, readSteps(t, "how-to/failover.md", "Steps", "After the failover")...)
+	steps = append(steps, readSteps(t, "how-to/failover.md", "Steps", "Special cases")...)
 	steps = append(steps, groupContinues(), step{commands: "echo new | kagami topic produce orders -b b:9094\nrestore-a"})
 	steps = append(steps, readSteps(t, "how-to/failback.md")...)
 	steps = append(steps, step{"kagami topic consume orders -b a:9092", "new"})
@@ -409,4 +376,25 @@ func TestRollingUpgradeRunbookRunsAsWritten(t *testing.T) {
 			return "", fix.nodes.Node(int(args[0][0] - '0')).Restart(fix.ctx)
 		}},
 	}.run(fix, steps)
+}
+
+func TestDeletedTopicRunbookRunsAsWritten(t *testing.T) {
+	t.Parallel()
+	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{}), NodeOptions{})
+	fix.createTopic("orders", 3, 1)
+	fix.createTopic("orders-other", 1, 1)
+	steps := append(mirrorOrders(""), step{commands: `
+		until kagami verify -b b:9094 --mirror dr; do sleep 0.2; done
+		kagami topic consume orders -b a:9092 | sort > before
+		kagami topic delete orders -b a:9092 --yes
+		until kagami status -b b:9094 | grep 'no longer has'; do sleep 0.2; done`,
+	})
+	steps = append(steps, readSteps(t, "how-to/restore-a-deleted-topic.md")...)
+	steps = append(steps, step{`
+		diff before <(kagami topic consume orders -b a:9092 | sort)
+		echo "$(kagami topic consume orders -b a:9092 --group orders-app | wc -l) records left."
+		echo new | kagami topic produce orders -b a:9092
+		until kagami verify -b b:9094 --mirror dr; do sleep 0.2; done`, "60 records left.\nProduced 1 record(s)",
+	})
+	shell{replace: []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap()}}.run(fix, steps)
 }

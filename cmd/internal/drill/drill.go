@@ -104,7 +104,7 @@ func Prepare(ctx context.Context, o Options) (_ *Copy, err error) {
 		return nil, err
 	}
 	if c.settings.dir, err = os.MkdirTemp(o.Dir, "kagami-drill-"); err != nil {
-		return nil, fmt.Errorf("create the data directory: %w", err)
+		return nil, fmt.Errorf("create the data directory, which --dir can put elsewhere: %w", err)
 	}
 	c.guard = guardDirectory(ctx, c.settings.dir)
 	if err := c.prepare(ctx); err != nil {

@@ -1,6 +1,6 @@
 # docs/how-to/run-in-containers.md explains how to install this chart.
 
-# Required. An image built from deploy/Dockerfile, as REPOSITORY:TAG.
+# Required. An image built by `make image`, as REPOSITORY:TAG.
 image: ""
 imagePullSecrets: []
 

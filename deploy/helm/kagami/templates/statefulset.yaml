@@ -47,7 +47,7 @@ spec:
             matchLabels: {{ $labels }}
       containers:
         - name: kagami
-          image: {{ required "set image to an image built from deploy/Dockerfile" .Values.image | quote }}
+          image: {{ required "set image to an image built by make image" .Values.image | quote }}
           args: [server, --config, /etc/kagami/config/node.properties]
           envFrom:
             - secretRef:
