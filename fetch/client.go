@@ -2,6 +2,7 @@ package fetch
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -44,6 +45,9 @@ type clientOptions struct {
 
 func (o clientOptions) dial(ctx context.Context, kind, address string) (net.Conn, error) {
 	c, err := o.config.Auth.Dial(ctx, kind, address)
+	if _, unreachable := errors.AsType[*net.OpError](err); err != nil && !unreachable && o.config.SkipUntrusted {
+		err = &net.OpError{Op: "dial", Net: kind, Err: err} // kgo tries another broker only after this type
+	}
 	if err != nil {
 		return nil, err
 	}

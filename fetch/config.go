@@ -20,6 +20,8 @@ type Config struct {
 	Bootstrap []string
 	// Auth holds the TLS and SASL settings.
 	Auth auth.Config
+	// SkipUntrusted sends a request that any broker can serve to another one after a failed TLS handshake.
+	SkipUntrusted bool
 }
 
 // String returns the protocol, addresses and user name, without any secrets.

@@ -56,8 +56,12 @@ func (p *pass) copyAccess(ctx context.Context) {
 	case errors.Is(err, fetch.ErrSecurityDisabled):
 		findings = append(findings, protection.Finding{Kind: protection.KindTargetAccess, Text: "the target has no authorizer, so the source's ACLs do not apply there"})
 	case err != nil:
+		cause := strings.TrimSuffix(describe(err), ".")
+		if errors.Is(err, target.ErrGroupDenied) {
+			cause += "; grant the guest's user ALTER_CONFIGS on that group"
+		}
 		findings = append(findings, protection.Finding{
-			Kind: protection.KindTargetAccess, Risk: true, Text: "ACLs, quotas or group configs cannot be copied to the target: " + describe(err), GenericText: "ACLs, quotas or group configs cannot be copied to the target",
+			Kind: protection.KindTargetAccess, Risk: true, Text: "ACLs, quotas or group configs cannot be copied to the target: " + cause, GenericText: "ACLs, quotas or group configs cannot be copied to the target",
 		})
 	}
 	p.access.copiedAt, p.access.copyFindings = p.Clock.Now(), findings

@@ -30,9 +30,10 @@ type round struct {
 }
 
 type groupState struct {
-	pending *round
-	reached *localLogs // the goal of the last complete round
-	nextAt  time.Time
+	pending  *round
+	reached  *localLogs // the goal of the last complete round
+	nextAt   time.Time
+	raisedAt time.Time // when a round last raised a log start
 
 	committed   map[string]groupOffsets // since committedAt
 	committedAt time.Time
@@ -130,8 +131,9 @@ func (p *pass) hasReached(goal *localLogs, topics []fedTopic) (reached, valid bo
 func (p *pass) completeRound(goal *localLogs, topics []fedTopic) {
 	for _, t := range topics {
 		t.each(func(tp messages.TopicPartition) {
-			if now, exists := p.view.Partition(tp); exists {
-				p.partition(now).logStart.Store(goal.of[tp].Start)
+			now, exists := p.view.Partition(tp)
+			if start := goal.of[tp].Start; exists && p.partition(now).logStart.Swap(start) < start {
+				p.groups.raisedAt = p.Clock.Now()
 			}
 		})
 	}

@@ -309,6 +309,7 @@ func (s fedStep) startServing(cut int64, alone bool) error {
 		s.part.update(func(state *partitionState) {
 			state.leader, state.comparedIn = handback.NewLeader(cut, joinAt, s.Clock.Now()), nil
 		})
+		s.part.servedFrom.Store(cut)
 		s.beganEpochs.Store(true)
 		s.logs.notify()
 	}

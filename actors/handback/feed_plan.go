@@ -90,14 +90,14 @@ func (p *planner) checkStandingAccess(ctx context.Context) {
 }
 
 // replaceSettings handles a plan or a start for a mirror that feeds a target already. Other settings replace the stored
-// ones if they lead to the same cluster and work there. The guest then restarts.
+// ones if they lead to the same cluster and are accepted there. The guest then restarts.
 func (s *Service) replaceSettings(ctx context.Context, who messages.Requester, h *metadata.Handback, req messages.HandbackRequest) (messages.HandbackReport, error) {
 	p := s.newPlanner(req)
 	stored, err := metadata.OpenHandbackSettings(s.Secrets, p.image.Mirror(h.Mirror))
 	if len(p.given) == 0 || err == nil && target.SameSettings(p.given, stored) {
 		return s.status(ctx, h.Mirror)
 	}
-	err = p.run(ctx, func(ctx context.Context) { p.checkSettings(ctx, h) })
+	err = p.run(ctx, func(ctx context.Context) { p.checkSettings(ctx, h, stored) })
 	if err == nil && len(p.report.Refusals) == 0 && req.Action == messages.HandbackStart {
 		connection := &messages.TargetConnection{Target: p.report.Target, Controllers: p.report.Controllers, Settings: p.given}
 		err = s.submit(ctx, who, messages.ChangeHandback{Mirror: h.Mirror, ID: h.ID, Connection: connection}).Err
@@ -110,7 +110,7 @@ func (s *Service) replaceSettings(ctx context.Context, who messages.Requester, h
 	return report, nil
 }
 
-func (p *planner) checkSettings(ctx context.Context, h *metadata.Handback) {
+func (p *planner) checkSettings(ctx context.Context, h *metadata.Handback, stored map[string]string) {
 	switch {
 	case !p.passed("the target", p.describeTarget(ctx)):
 	case p.report.TargetClusterID != h.TargetClusterID:
@@ -122,7 +122,10 @@ func (p *planner) checkSettings(ctx context.Context, h *metadata.Handback) {
 	case p.passed("access to the controllers", p.connect(ctx, nil)):
 		p.passed("the permissions on the topics", p.checkTopicPermissions(ctx, p.image.TopicsOfMirror(h.Mirror)))
 		free := p.settings.Listener
-		free.Port, free.Clients = 0, nil // the running guest may have the ports
+		if p.given[target.GuestPort] == stored[target.GuestPort] { // the running guest has it
+			free.Port = 0
+		}
+		free.Clients = nil
 		p.tryListener(ctx, h.Guest, free)
 	}
 }

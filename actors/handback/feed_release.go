@@ -16,6 +16,13 @@ import (
 // groups. An application that starts on some of its topics keeps its group from getting the offsets of the rest.
 const releasePatience = 20 * time.Second
 
+const (
+	// logStartPatience is how long complete topics wait for the round that passes on their last log start offsets.
+	logStartPatience = 5 * time.Second
+	// hostFetchTime exceeds the default of replica.fetch.wait.max.ms, so every host has had a response by then.
+	hostFetchTime = time.Second
+)
+
 // releaseTopics moves the stopped topics to the target.
 func (p *pass) releaseTopics(ctx context.Context) error {
 	return cmp.Or(p.unlockTopics(ctx), p.beginRelease(ctx))
@@ -46,7 +53,7 @@ func (p *pass) beginRelease(ctx context.Context) error {
 		p.readyAt = p.Clock.Now()
 	}
 	waited := p.Clock.Now().Sub(p.readyAt)
-	if waiting && waited < releasePatience {
+	if waiting && waited < releasePatience || waited < logStartPatience && !p.hostsHaveLogStarts(ready) {
 		return nil
 	}
 	p.copyAccess(ctx) // the status reports what is missing, which must not block a failover
@@ -62,6 +69,18 @@ func (p *pass) beginRelease(ctx context.Context) error {
 	}
 	p.readyAt = time.Time{}
 	return p.setStage(ctx, ready, messages.TargetReleasing, slices.Concat(skipped.active, skipped.denied, skipped.failed))
+}
+
+// hostsHaveLogStarts reports whether the target has deleted what this cluster has. Once the guest has left, it never would.
+func (p *pass) hostsHaveLogStarts(topics []fedTopic) bool {
+	have := p.Clock.Now().Sub(p.groups.raisedAt) >= hostFetchTime
+	for _, t := range topics {
+		t.each(func(tp messages.TopicPartition) {
+			now, _ := p.view.Partition(tp)
+			have = have && p.partition(now).logStart.Load() >= p.reading.of[tp].Start
+		})
+	}
+	return have
 }
 
 // checkComplete returns nil if the target could accept writes to a stopped topic without having lost anything.

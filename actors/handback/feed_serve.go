@@ -135,6 +135,7 @@ type fedPartition struct {
 	readErr       atomic.Pointer[string] // why the last read for a broker failed
 	difference    atomic.Pointer[string] // what the verification has found
 	readBack      readBack
+	servedFrom    atomic.Int64 // where the guest's leader epoch began
 	// logStart is passed on to the target. Like the group offsets, it advances only with a round.
 	logStart atomic.Int64
 

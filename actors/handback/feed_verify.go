@@ -15,6 +15,7 @@ import (
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
+	"kagami/messages/batch"
 	"kagami/persistence/metadata"
 )
 
@@ -54,7 +55,7 @@ func (f *feed) verifyPartition(ctx context.Context, tp messages.TopicPartition) 
 	}
 	slices.Sort(hosts)
 	host := now.ReplicaOn(hosts[part.readBack.turns%len(hosts)])
-	difference, err := f.readBack(ctx, h, host, logs.of[tp], from, end)
+	difference, err := f.readBack(ctx, h, host, logs.of[tp], from, end, from < part.servedFrom.Load())
 	if after, _ := f.view.Partition(tp); after.LeaderEpoch != now.LeaderEpoch {
 		return true
 	}
@@ -71,7 +72,8 @@ func (f *feed) verifyPartition(ctx context.Context, tp messages.TopicPartition) 
 }
 
 // readBack compares a host's batches from an offset on with the local ones. A failed read is an error, and no difference.
-func (f *feed) readBack(ctx context.Context, h *metadata.Handback, host target.Replica, log fedLog, from, end int64) (difference, err error) {
+// Old batches may have been compacted, whatever the topic's present cleanup policy.
+func (f *feed) readBack(ctx context.Context, h *metadata.Handback, host target.Replica, log fedLog, from, end int64, old bool) (difference, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, statusTimeout, messages.ErrTimedOut)
 	defer cancel()
 	theirs, err := f.cluster.Read(ctx, host, from, verifyBytes)
@@ -87,9 +89,15 @@ func (f *feed) readBack(ctx context.Context, h *metadata.Handback, host target.R
 	}
 	defer release()
 	there, _ := f.view.Topic(host.Topic)
-	switch next, err := compareBatches(ours, theirs, isCompacted(there.Configs[config.CleanupPolicy])); {
-	case err != nil:
-		return fmt.Errorf("partition %d on broker %d: %w", host.Partition, host.Broker, err), nil
+	next, difference := compareBatches(ours, theirs, old || isCompacted(there.Configs[config.CleanupPolicy]))
+	for header, b, rest, err := batch.Next(theirs); err == nil && difference == nil; header, b, rest, err = batch.Next(rest) {
+		if batch.CheckCRC(b) != nil {
+			difference = fmt.Errorf("the batch at offset %d is corrupt", header.BaseOffset)
+		}
+	}
+	switch {
+	case difference != nil:
+		return fmt.Errorf("partition %d on broker %d: %w", host.Partition, host.Broker, difference), nil
 	case next <= from: // the host has not heard of the high watermark yet
 		return nil, errPending
 	}

@@ -107,7 +107,7 @@ func (p *planner) run(ctx context.Context, check func(context.Context)) (err err
 	defer cancel()
 	req := p.req
 	if req.Standing && (p.given[config.BootstrapServers] == "" || len(req.Topics) > 0) {
-		return fmt.Errorf("%w: a target needs %s in --target-config, and gets all topics of the mirror", messages.ErrInvalidRequest, config.BootstrapServers)
+		return fmt.Errorf("%w: a target needs %s in its settings, and gets all topics of the mirror", messages.ErrInvalidRequest, config.BootstrapServers)
 	}
 	if p.settings, err = p.Service.settings(req.Mirror, p.given); err != nil {
 		return err

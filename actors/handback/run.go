@@ -172,12 +172,15 @@ func (r *run) connect(ctx context.Context) (err error) {
 	if r.controller, err = target.NewController(r.handback().Controllers, r.settings.Controller); err != nil {
 		return err
 	}
-	r.cluster, err = target.NewCluster(ctx, r.settings.Brokers, r.log)
+	if r.cluster, err = target.NewCluster(ctx, r.settings.Brokers, r.log); err != nil {
+		return err
+	}
+	r.cluster.Guest = r.guest.BrokerID
 	r.view = target.NewMetadata(r.controller, r.Clock, topicNames(r.stored.Topics), r.guest.BrokerID)
 	if r.stored.Standing {
 		r.view = target.NewClusterMetadata(r.controller, r.Clock, r.stored.TargetClusterID)
 	}
-	return err
+	return nil
 }
 
 func topicNames(topics []messages.HandbackTopic) []string {

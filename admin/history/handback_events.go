@@ -24,6 +24,11 @@ func (r *metadataReplay) handbackEvents(step metadata.Step, template Event) []Ev
 	}
 	var out []Event
 	for _, record := range step.Records {
+		if settings, ok := record.(*wire.HandbackSettingsRecord); ok && settings.MirrorName == r.mirror && before.ID == now.ID && now.Feeds() {
+			e := template
+			e.Kind, e.standing, e.From, e.To, e.Detail = KindHandback, true, string(now.Phase), string(now.Phase), "new settings for "+now.Target
+			out = append(out, e)
+		}
 		rec, ok := record.(*wire.HandbackRecord)
 		if !ok || rec.MirrorName != r.mirror {
 			continue

@@ -43,6 +43,8 @@ type Cluster struct {
 	client *kgo.Client
 	// Address lists the bootstrap servers.
 	Address string
+	// Guest is a broker that is not asked for its groups and transactions, or -1. Neither are those with a default guest ID.
+	Guest int32
 }
 
 // NewCluster returns a client with the given Kafka client configs. It does not connect until the
@@ -52,6 +54,7 @@ func NewCluster(ctx context.Context, configs map[string]string, log *zap.Logger)
 	if err != nil {
 		return nil, err
 	}
+	cfg.SkipUntrusted = true // the guest is among the brokers, and may have a certificate from another CA
 	source, err := fetch.NewSource(ctx, fetch.SourceConfig{Source: cfg, Mirror: "handback", Log: log})
 	if err != nil {
 		return nil, err
@@ -60,7 +63,7 @@ func NewCluster(ctx context.Context, configs map[string]string, log *zap.Logger)
 	if err != nil {
 		return nil, errors.Join(err, source.Close())
 	}
-	return &Cluster{Source: source, client: client, Address: strings.Join(cfg.Bootstrap, ",")}, nil
+	return &Cluster{Source: source, client: client, Address: strings.Join(cfg.Bootstrap, ","), Guest: -1}, nil
 }
 
 // Close closes all connections.

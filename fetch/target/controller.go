@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 	"go.uber.org/zap"
 
 	"kagami/fetch"
@@ -78,7 +79,11 @@ func (c *Controller) clientFor(ctx context.Context, req kmsg.Request) (_ *kgo.Cl
 	key := connection{address: c.addresses[c.active], heartbeats: req.Key() == kmsg.BrokerHeartbeat.Int16()}
 	client := c.clients[key]
 	if client == nil {
-		if client, err = fetch.NewClient(ctx, fetch.Config{Bootstrap: []string{key.address}, Auth: c.config.Auth}, clientID, zap.NewNop(), kgo.Dialer(c.dial)); err != nil {
+		// A controller logs an error and closes the connection when kgo refreshes its metadata.
+		versions := kversion.Stable()
+		versions.SetMaxKeyVersion(kmsg.Metadata.Int16(), -1)
+		client, err = fetch.NewClient(ctx, fetch.Config{Bootstrap: []string{key.address}, Auth: c.config.Auth}, clientID, zap.NewNop(), kgo.Dialer(c.dial), kgo.MaxVersions(versions))
+		if err != nil {
 			return nil, "", err
 		}
 		c.clients[key] = client

@@ -3,11 +3,14 @@ package target
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/fetch"
+	"kagami/internal/parallel"
 	"kagami/messages"
 )
 
@@ -102,18 +105,23 @@ const (
 // Transactions returns the sorted IDs of the transactions that are in one of the states and include one
 // of the topics. It omits those that the user may not describe.
 func (c *Cluster) Transactions(ctx context.Context, topics []string, states ...string) (ids []string, _ error) {
-	list := kmsg.NewPtrListTransactionsRequest()
-	list.StateFilters = states
-	listed, err := request[*kmsg.ListTransactionsResponse](ctx, c.client, list)
+	responses, err := onHosts[*kmsg.ListTransactionsResponse](ctx, c, func() kmsg.Request {
+		list := kmsg.NewPtrListTransactionsRequest()
+		list.StateFilters = states
+		return list
+	})
 	if err != nil {
 		return nil, err
 	}
-	if len(listed.TransactionStates) == 0 {
-		return nil, codeError("ListTransactions", listed.ErrorCode, nil)
-	}
 	describe := kmsg.NewPtrDescribeTransactionsRequest()
-	for _, t := range listed.TransactionStates {
-		describe.TransactionalIDs = append(describe.TransactionalIDs, t.TransactionalID)
+	for _, listed := range responses {
+		err = cmp.Or(err, codeError("ListTransactions", listed.ErrorCode, nil))
+		for _, t := range listed.TransactionStates {
+			describe.TransactionalIDs = append(describe.TransactionalIDs, t.TransactionalID)
+		}
+	}
+	if len(describe.TransactionalIDs) == 0 {
+		return nil, err
 	}
 	described, err := request[*kmsg.DescribeTransactionsResponse](ctx, c.client, describe)
 	if err != nil {
@@ -128,4 +136,42 @@ func (c *Cluster) Transactions(ctx context.Context, topics []string, states ...s
 	}
 	slices.Sort(ids)
 	return ids, nil
+}
+
+// Groups returns the groups of the target's own brokers, sorted by name.
+func (c *Cluster) Groups(ctx context.Context) (groups []fetch.SourceGroup, _ error) {
+	responses, err := onHosts[*kmsg.ListGroupsResponse](ctx, c, func() kmsg.Request { return kmsg.NewPtrListGroupsRequest() })
+	if err != nil {
+		return nil, err
+	}
+	for _, listed := range responses {
+		err = cmp.Or(err, codeError("ListGroups", listed.ErrorCode, nil))
+		for _, g := range listed.Groups {
+			groups = append(groups, fetch.SourceGroup{Name: g.Group, Type: g.GroupType, State: g.GroupState, Protocol: g.ProtocolType})
+		}
+	}
+	slices.SortFunc(groups, func(a, b fetch.SourceGroup) int { return cmp.Compare(a.Name, b.Name) })
+	return slices.CompactFunc(groups, func(a, b fetch.SourceGroup) bool { return a.Name == b.Name }), err
+}
+
+// parallelHosts limits the brokers that onHosts asks at once.
+const parallelHosts = 16
+
+// onHosts sends a request to each broker except the guests. This client may be unable to reach them, or not trust them.
+func onHosts[Response kmsg.Response](ctx context.Context, c *Cluster, newRequest func() kmsg.Request) ([]Response, error) {
+	list := kmsg.NewPtrMetadataRequest()
+	list.Topics = []kmsg.MetadataRequestTopic{}
+	listed, err := request[*kmsg.MetadataResponse](ctx, c.client, list)
+	if err != nil {
+		return nil, err
+	}
+	hosts := slices.DeleteFunc(slices.Clone(listed.Brokers), func(b kmsg.MetadataResponseBroker) bool { return b.NodeID == c.Guest || IsDefaultGuestID(b.NodeID) })
+	if len(hosts) == 0 {
+		return nil, errors.New("the target lists none of its own brokers")
+	}
+	responses, errs := make([]Response, len(hosts)), make([]error, len(hosts))
+	parallel.For(len(hosts), parallelHosts, func(i int) {
+		responses[i], errs[i] = request[Response](ctx, c.broker(hosts[i].NodeID), newRequest())
+	})
+	return responses, cmp.Or(errs...)
 }

@@ -28,7 +28,7 @@ type Watcher struct {
 	Path string
 	// Submit hands a command to the controller.
 	Submit func(context.Context, messages.Command) messages.Outcome
-	// HandleTarget is called only while IsController returns true, so that the nodes do not race to add a target.
+	// A target is changed only while IsController returns true, so that the nodes do not race. The others check its plan.
 	HandleTarget TargetHandler
 	IsController func() bool
 	Clock        clock.Clock
@@ -48,6 +48,7 @@ type declarations map[string]map[string]*string
 type watchedTarget struct {
 	request *messages.HandbackRequest
 	triedAt time.Time // zero until the first attempt to apply it
+	dryRun  bool      // the last attempt
 	err     error     // of the last attempt
 }
 
@@ -135,23 +136,24 @@ func (w *Watcher) pollTarget(ctx context.Context, m Mirror, exists bool) error {
 	if w.targets == nil {
 		w.targets = map[string]watchedTarget{}
 	}
+	dryRun := request != nil && !w.IsController()
 	switch {
 	case !reflect.DeepEqual(request, t.request):
 		w.targets[m.Name] = watchedTarget{request: request}
 		return err
-	case request == nil || !exists || !w.IsController():
+	case request == nil || !exists:
 		return err
-	case !t.triedAt.IsZero() && (t.err == nil || w.Clock.Now().Sub(t.triedAt) < targetRetry):
+	case !t.triedAt.IsZero() && (t.err == nil && (dryRun || !t.dryRun) || w.Clock.Now().Sub(t.triedAt) < targetRetry):
 		return t.err
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, applyTimeout, messages.ErrTimedOut)
 	defer cancel()
-	outcome, err := ApplyTarget(ctx, w.HandleTarget, *request, false)
+	outcome, err := ApplyTarget(ctx, w.HandleTarget, *request, dryRun)
 	if errors.Is(err, messages.ErrUnknownTopicOrPartition) || errors.Is(err, messages.ErrUnknownMirror) { // it has no topics yet, or was deleted
 		return nil
 	}
-	w.targets[m.Name] = watchedTarget{request: request, triedAt: w.Clock.Now(), err: err}
-	if err == nil {
+	w.targets[m.Name] = watchedTarget{request: request, triedAt: w.Clock.Now(), dryRun: dryRun, err: err}
+	if err == nil && !dryRun {
 		w.Log.Info("applied the target in the mirrors file", zap.String(messages.FieldMirror, m.Name), zap.String("outcome", string(outcome)))
 	}
 	return err

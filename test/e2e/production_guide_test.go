@@ -70,6 +70,7 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 			"kagami server --config %[1]d.properties --set kagami.admin.listen=%[3]s --set cluster.replication.listen=127.0.0.1:0 > %[1]d.log 2>&1 &\n",
 			id, proc.Addr(ports[id-1]), proc.Addr(ports[2+id]))
 	}
+	prepare += "until [ $(grep -l 'admin at' ?.log | wc -l) = 3 ]; do kill -0 $(jobs -p); sleep 0.1; done\n"
 	steps := append([]step{guide[0], {commands: prepare}}, guide[1:]...)
 	steps = append(steps, step{commands: "cp both.pem " + dir + "/trusted.pem\nlose-a"})
 	steps = append(steps, readSteps(t, "how-to/failover.md", "Steps")...)

@@ -149,14 +149,27 @@ func produceUntilError(ctx context.Context, bootstrap, topic string, transaction
 	return err
 }
 
+// startApplications returns once the pipeline has committed new results in every partition.
 func (s *targetSeed) startApplications() (stop func()) {
-	return s.supervise(s.sourceNode.Bootstrap(), s.pipeline.run,
+	results := func() (counts [3]int) {
+		for _, r := range (&fixture{t: s.t, ctx: s.ctx, b: s.a}).readAll(s.pipeline.to, kgo.ReadCommitted()) {
+			counts[r.Partition]++
+		}
+		return counts
+	}
+	before := results()
+	stop = s.supervise(s.sourceNode.Bootstrap(), s.pipeline.run,
 		func(ctx context.Context, bootstrap string) error {
 			return produceUntilError(ctx, bootstrap, s.topics[0], false)
 		},
 		func(ctx context.Context, bootstrap string) error {
 			return produceUntilError(ctx, bootstrap, s.topics[1], true)
 		})
+	testkit.Eventually(s.t, func() bool {
+		now := results()
+		return now[0] > before[0] && now[1] > before[1] && now[2] > before[2]
+	}, "the pipeline runs")
+	return stop
 }
 
 // abortOpenTransactions ends what the stopped applications have left open on the source.
@@ -280,7 +293,7 @@ func (s *targetSeed) run() {
 
 	before := s.snapshotLogs(s.b, s.topics...)
 	stop = s.startApplications()
-	s.runFor(time.Duration(2000+s.random.IntN(2000)) * time.Millisecond)
+	s.runFor(time.Duration(1000+s.random.IntN(2000)) * time.Millisecond)
 	require.NoError(s.t, s.sourceNode.Kill9())
 	stop()
 	exact := s.random.IntN(2) == 0

@@ -356,8 +356,8 @@ func TestTargetFaults(t *testing.T) {
 
 		w.kagami(0, "target", "add", "--throttle", "0")
 		w.awaitLogStart(topic, 450) // although the partition is idle
-		w.awaitProtected()
-		w.kagami(0, "target", "remove", "--yes")
+		w.kagami(0, "failover", "--yes")
+		w.onTarget.requireHandedBack(w.snapshotLogs(w.b, topic))
 	})
 
 	t.Run("a replica differs", func(t *testing.T) {
@@ -379,6 +379,31 @@ func TestTargetFaults(t *testing.T) {
 		w.awaitStatus("its copy on the target differs")
 		flip()
 		w.awaitProtected()
+		w.kagami(0, "target", "remove", "--yes")
+	})
+
+	t.Run("compaction is no difference once it has been turned off", func(t *testing.T) {
+		const topic = "tidied"
+		fix := newFixture(t, NodeOptions{Properties: settings("log.cleaner.enable=false")})
+		w := begin(t, fix, topic, fix.source.Bootstrap())
+		w.alterTopic(w.a, topic, map[string]*string{"cleanup.policy": new("compact"), "segment.ms": new("100"), "min.cleanable.dirty.ratio": new("0.01")})
+		w.awaitOverride(topic, "cleanup.policy", "compact")
+		from := 0
+		testkit.Eventually(t, func() bool {
+			from += 200 // the timestamps then roll a segment
+			w.produceToSource(topic, Records{Count: 20, Keys: 2, From: from})
+			ours := w.snapshotLogs(w.b, topic)[messages.TopicPartition{Topic: topic}]
+			return !slices.ContainsFunc(c.IDs(), func(id int) bool {
+				files, err := readLog(filepath.Join(c.LogDir(id), topic+"-0"))
+				return err != nil || len(files) > len(ours.batches)/2
+			})
+		}, "the target has compacted")
+		w.alterTopic(w.a, topic, map[string]*string{"cleanup.policy": new("delete")})
+		w.awaitOverride(topic, "cleanup.policy", "delete")
+		require.NoError(t, errors.Join(w.node.Stop(), w.node.Start(w.ctx)))
+		w.awaitProtected()
+		w.runFor(3 * time.Second)
+		w.kagami(0, "status")
 		w.kagami(0, "target", "remove", "--yes")
 	})
 
@@ -483,6 +508,8 @@ func checkDeclaredTarget(t *testing.T, c *kafka.Cluster) {
 	w.awaitStatus("writable on the target " + c.Addr(2))
 	w.produceToSource(topic, Records{Count: 50, From: 50})
 	w.awaitFed(c.IDs(), topic)
+
+	require.Contains(t, w.kagami(0, "audit"), "new settings for "+c.Addr(2))
 
 	// A later topic that the target has already is reported, and copied once it has been deleted there.
 	w.onTarget.createTopic(taken, 1, 1)

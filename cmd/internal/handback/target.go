@@ -30,7 +30,7 @@ func (c Command) AddTarget(ctx context.Context, request messages.HandbackRequest
 	case len(r.Refusals) > 0:
 		return r, r.checkPlan(true)
 	case r.NewSettings:
-		c.logf("The target's settings have been replaced. The guest restarts, which pauses the copy for about ten seconds.")
+		c.logf("The target's settings have been replaced. The guest restarts, which pauses the copy for about ten seconds. Check kagami status in a minute.")
 	case !setThrottle:
 		c.logf("The mirror has this target already, and nothing was changed.")
 	}
@@ -58,7 +58,7 @@ func (r *Report) describeTarget() string {
 	}
 	r.writeTarget(&b)
 	if r.NewSettings && len(r.Refusals) == 0 {
-		b.linef("The given settings are new, and work.")
+		b.linef("The given settings are new. The target accepts their login, but has yet to connect to the guest with them.")
 	}
 	if r.Abandoned {
 		b.paragraphf("The target was not cleaned up, so broker %d may still be registered and assigned. kagami target promote removes it.", r.Guest.BrokerID)
