@@ -220,6 +220,8 @@ func printHandbackStep(w io.Writer, r *handback.Report, conn *connection) {
 		printf(w, "\nReady. To begin, repeat this command without --dry-run.\n")
 	case r.Feeds():
 		printf(w, "\nWait until the target has caught up:\n  %s\n", conn.forAdvice().Command("status", r.Mirror, "--wait", "1h"))
+	case r.Phase == "" && len(r.Mirrored) == 0 && len(r.Risks) > 0:
+		printf(w, "\nReady, if you accept the risks. To begin, repeat this command with start --accept-risks in place of plan.\n")
 	case r.Phase == "" && len(r.Mirrored) == 0:
 		printf(w, "\nReady. To begin, repeat this command with start in place of plan.\n")
 	case r.Phase == messages.HandbackCopying && r.Problem == "" && !failed:

@@ -90,7 +90,7 @@ func (a adviser) onTarget() (Situation, bool) {
 	_, someHere := Find(a.Report.Findings, KindTargetLeftOut)
 	s := Situation{Name: MovedToTarget, Sentence: "Run the applications of " + moved.subject() + " on " + t.Address + ", and keep them away from the source."}
 	if t.Phase == messages.HandbackFinished && !someHere {
-		s.Sentence += " They no longer need this cluster."
+		s.Sentence += " They no longer need Kagami."
 	}
 	return s, found
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -48,7 +49,7 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 	source := startGuideSource(t, dir, onA)
 	files, guide := readProperties(t, page), readSteps(t, page)
 	require.Len(t, files, 4)
-	require.Len(t, guide, 11)
+	require.Len(t, guide, 12)
 
 	prepare := fmt.Sprintf("cp %s/a-ca.pem .\n", dir)
 	for i, name := range []string{"node", "admin", "dr", "handback"} {
@@ -56,8 +57,7 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 	}
 	prepare += fmt.Sprintf(`
 		sed 's/kagami-admin/kafka/; s/ADMIN_/BROKER_/; s/=ca.pem/=a-ca.pem/' admin.properties > a-admin.properties
-		sed 's/kagami-admin/shop/; s/ADMIN_/SHOP_/; s/=ca.pem/=both.pem/' admin.properties > shop.properties
-		cat ca.pem a-ca.pem > both.pem
+		sed 's/kagami-admin/shop/; s/ADMIN_/SHOP_/; s/=ca.pem/=trusted.pem/' admin.properties > shop.properties
 		echo BROKER_PASSWORD | kagami user create kafka -b %[1]s
 		echo SHOP_PASSWORD | kagami user create shop -b %[1]s
 		kagami acl add -b %[1]s --allow-principal User:shop --producer --consumer --topic orders --group shop
@@ -71,8 +71,8 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 			id, proc.Addr(ports[id-1]), proc.Addr(ports[2+id]))
 	}
 	prepare += "until [ $(grep -l 'admin at' ?.log | wc -l) = 3 ]; do kill -0 $(jobs -p); sleep 0.1; done\n"
-	steps := append([]step{guide[0], {commands: prepare}}, guide[1:]...)
-	steps = append(steps, step{commands: "cp both.pem " + dir + "/trusted.pem\nlose-a"})
+	trust := step{commands: "cp trusted.pem " + dir + "\nrestore-a"}
+	steps := slices.Concat([]step{guide[0], trust, {commands: prepare}}, guide[1:], []step{{commands: "lose-a"}})
 	steps = append(steps, readSteps(t, "how-to/failover.md", "Steps")...)
 	steps = append(steps, step{commands: "echo new | kagami topic produce orders --command-config shop.properties\nrestore-a"})
 	for _, s := range readSteps(t, "how-to/hand-back.md", "Hand back") { // The guest lacks the fixture's listener, which is a risk.
@@ -84,6 +84,7 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 		replace: []string{
 			"/etc/kagami", "$PWD", "/var/lib/kagami", "$PWD", "DNS:$host,DNS:b", "IP:127.0.0.1", "a:9092", onA, "b:9094", proc.Addr(ports[0]), "b:9644", proc.Addr(ports[3]),
 			"b1:7094", proc.Addr(ports[6]), "b2:7094", proc.Addr(ports[7]), "b3:7094", proc.Addr(ports[8]), "guest.port=9095", fmt.Sprint("guest.port=", ports[10]), "24h", "3m",
+			"1 topic(s)", "2 topic(s)", "3 partition(s)", "4 partition(s)",
 		},
 		programs: map[string]func([]string) (string, error){
 			"lose-a":    func([]string) (string, error) { return "", source.Kill(1) },

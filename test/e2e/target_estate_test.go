@@ -101,7 +101,7 @@ func TestEstateMovesToTarget(t *testing.T) {
 			e.runFor(time.Until(movedAt.Add(time.Minute)))
 			status, err := Run(e.ctx, "kagami", "status", "-b", e.nodes.Bootstrap())
 			require.NoError(t, err)
-			require.Contains(t, strings.Join(strings.Fields(status.Stdout), " "), "They no longer need this cluster")
+			require.Contains(t, strings.Join(strings.Fields(status.Stdout), " "), "They no longer need Kagami")
 			t.Log(status.Stdout)
 			e.asTarget().requireNoTrace(estateInput, estateOutput, "connect-offsets")
 		})

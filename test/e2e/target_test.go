@@ -248,7 +248,7 @@ func migrateToTarget(t *testing.T, fix *fixture, version kafka.Version, prefix s
 	w.awaitPartitions(late, "three replicas", func(p kadm.PartitionDetail) bool { return len(p.Replicas) == 3 })
 	w.requireNoTrace(events, table, late)
 	require.ErrorIs(t, Produce(fix.ctx, fix.bootstrap(), events, Records{Count: 1}), kerr.PolicyViolation)
-	w.awaitStatus("They no longer need this cluster")
+	w.awaitStatus("They no longer need Kagami")
 }
 
 func TestTargetFaults(t *testing.T) {

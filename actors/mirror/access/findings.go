@@ -134,7 +134,7 @@ func (j *judgement) withheldGrants() []protection.Finding {
 	}
 	return slices.Concat(
 		userFinding(protection.Finding{Kind: kindACLWithheld, AfterFailover: true}, slices.Sorted(maps.Keys(onCluster)),
-			"copied ACLs do not grant ALTER, ALTER_CONFIGS or CLUSTER_ACTION on this cluster", "to grant them, create the ACLs here"),
+			"copied ACLs do not grant ALTER, ALTER_CONFIGS or CLUSTER_ACTION on this cluster", "only if they must administer it, create the ACLs here"),
 		userFinding(protection.Finding{Kind: kindACLWithheld}, slices.Sorted(maps.Keys(onTopics)),
 			"copied ACLs do not grant DELETE or ALTER_CONFIGS on mirrored topics", "they apply in full after a failover"))
 }

@@ -70,7 +70,7 @@ func (r *Report) describeTarget() string {
 		}
 		b.table("TOPIC-TO-CREATE PARTITIONS REPLICAS CONFIGS", rows, rowsMax)
 		b.list("Until a switchover or failover makes the target writable", []string{
-			"The topics reject writes there. They have the configs " + formatConfigs(messages.TargetLock()) + ".",
+			"The topics reject writes there. They are locked with the temporary configs " + formatConfigs(messages.TargetLock()) + ".",
 			fmt.Sprintf("Broker %d leads their partitions. New topics, configs, group offsets, ACLs and quotas follow.", r.Guest.BrokerID),
 		})
 	}
