@@ -150,7 +150,7 @@ damage:
 handback-faults:
 	KAGAMI_HANDBACK_FAULTS=1 $(GO) test -vet=off -tags integration -count=1 -parallel 3 -timeout 60m -v -run '^TestHandback(Faults|SurvivesKill)' ./test/e2e
 
-## target-faults: SEEDS random faults of a standing target, from SEED on, each of about two minutes, a target of Kafka 3.9, and its upgrade
+## target-faults: SEEDS random faults of a standing target, from SEED on, each of about a minute, a target of Kafka 3.9, and its upgrade
 target-faults:
 	KAGAMI_HANDBACK_FAULTS=1 KAGAMI_TARGET_SEEDS=$(or $(SEEDS),30) KAGAMI_TARGET_SEED=$(or $(SEED),1) \
 	  $(GO) test -vet=off -tags integration -count=1 -timeout 180m -v -run '^TestTarget(Seeds|MigrationToKafka39|IsUpgradedWhileItIsFed)$$' ./test/e2e

@@ -183,7 +183,7 @@ func (s *Service) supervise(ctx context.Context) {
 func (s *Service) reconcileRuns(ctx context.Context, wanted map[string]*metadata.Handback) {
 	runs := map[string]*run{}
 	for mirror, r := range *s.runs.Load() {
-		if h := wanted[mirror]; h != nil && h.ID == r.id && (!h.Standing || maps.Equal(r.sealed, s.sealedSettings(mirror))) {
+		if h := wanted[mirror]; h != nil && h.ID == r.id && !r.hasOldSettings() {
 			runs[mirror] = r
 			r.notePhase(h.Phase)
 		} else {
@@ -196,6 +196,12 @@ func (s *Service) reconcileRuns(ctx context.Context, wanted map[string]*metadata
 		}
 	}
 	s.runs.Store(&runs)
+}
+
+// hasOldSettings reports whether a standing target's settings have been replaced. They are deleted when it ends.
+func (r *run) hasOldSettings() bool {
+	stored := r.sealedSettings(r.mirror)
+	return r.feed != nil && len(stored) > 0 && !maps.Equal(r.sealed, stored)
 }
 
 func (s *Service) sealedSettings(mirror string) map[string]string {

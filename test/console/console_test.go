@@ -20,7 +20,6 @@ import (
 
 	"kagami/client"
 	"kagami/messages"
-	"kagami/test/kafka/proxy"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
