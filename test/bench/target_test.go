@@ -81,6 +81,7 @@ func (b *targets) startTarget(t *testing.T, source, standby *system, topic strin
 
 // compareSteadyTarget is like compareSteadyMirroring with 100 partitions. The CPU time of both systems includes the target's brokers.
 func (b *targets) compareSteadyTarget(t *testing.T, source, standby *system) {
+	t.Helper()
 	const topic, partitions = "fed", 100
 	nodes, adm, _ := b.startTarget(t, source, standby, topic, source.createPartitions(b.ctx, t, topic, partitions, appendTimes))
 	nodes.processes = append(nodes.processes, standby.processes...)

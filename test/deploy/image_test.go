@@ -36,6 +36,7 @@ func TestImage(t *testing.T) {
 }
 
 func testSingleContainer(t *testing.T, p podman) {
+	t.Helper()
 	n := p.newNode(t, "single")
 	n.start(t)
 	n.awaitReady(t)
@@ -67,6 +68,7 @@ func testSingleContainer(t *testing.T, p podman) {
 }
 
 func testContainerCluster(t *testing.T, p podman) {
+	t.Helper()
 	source := p.newNode(t, "source")
 	source.start(t)
 	source.awaitReady(t)
@@ -132,6 +134,7 @@ func newPodman(t *testing.T) podman {
 
 // run returns Podman's standard output. It also works in a cleanup function.
 func (p podman) run(t *testing.T, input string, args ...string) (string, error) {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), 2*testkit.Timeout)
 	defer cancel()
 	var stderr strings.Builder
@@ -196,6 +199,7 @@ func (n *imageNode) stop(t *testing.T) {
 }
 
 func (n *imageNode) exec(t *testing.T, input, command string) (string, error) {
+	t.Helper()
 	return n.podman.run(t, input, append([]string{"exec", "--interactive", n.name}, strings.Fields(command)...)...)
 }
 
