@@ -218,7 +218,7 @@ func TestConsoleShowsUnreachableTarget(t *testing.T) {
 	b := openBrowser(t, p.Dst.AdminURL())
 	b.awaitText(".target h3", target)
 	b.awaitText(".target .badge.bad", "Not ready")
-	b.awaitText(".target", "0 of 1")
+	b.awaitText(".target", "0 of 2")
 	b.checkLayouts("target")
 	nodetest.StopTopics(t, p.Mirrors, "t")
 	b.awaitText(".target .badge.warn", "Taking over")
