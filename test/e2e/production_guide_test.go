@@ -51,7 +51,7 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 	require.Len(t, files, 4)
 	require.Len(t, guide, 12)
 
-	prepare := fmt.Sprintf("cp %s/a-ca.pem .\n", dir)
+	var prepare string
 	for i, name := range []string{"node", "admin", "dr", "handback"} {
 		prepare += fmt.Sprintf("cat > %s.properties <<EOF\n%sEOF\n", name, files[i])
 	}
@@ -72,7 +72,7 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 	}
 	prepare += "until [ $(grep -l 'admin at' ?.log | wc -l) = 3 ]; do kill -0 $(jobs -p); sleep 0.1; done\n"
 	trust := step{commands: "cp trusted.pem " + dir + "\nrestore-a"}
-	steps := slices.Concat([]step{guide[0], trust, {commands: prepare}}, guide[1:], []step{{commands: "lose-a"}})
+	steps := slices.Concat([]step{{commands: "cp " + dir + "/a-ca.pem ."}, guide[0], trust, {commands: prepare}}, guide[1:], []step{{commands: "lose-a"}})
 	steps = append(steps, readSteps(t, "how-to/failover.md", "Steps")...)
 	steps = append(steps, step{commands: "echo new | kagami topic produce orders --command-config shop.properties\nrestore-a"})
 	for _, s := range readSteps(t, "how-to/hand-back.md", "Hand back") { // The guest lacks the fixture's listener, which is a risk.

@@ -361,7 +361,7 @@ func TestTargetFaults(t *testing.T) {
 	})
 
 	t.Run("a replica differs", func(t *testing.T) {
-		const topic = "altered"
+		const topic = "tampered"
 		w := fromKafka(t, topic)
 		w.awaitFed(c.IDs(), topic)
 		flip := func() {
