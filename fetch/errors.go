@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/fetch/auth"
 	"kagami/messages"
@@ -166,6 +167,10 @@ type ConnectionError struct {
 // Error includes the broker's advertised address, which helps to diagnose a listener that is
 // unreachable from this node.
 func (e *ConnectionError) Error() string {
+	if _, closed := errors.AsType[*kgo.ErrFirstReadEOF](e.Err); closed { // its own text blames only the settings
+		return fmt.Sprintf("%s to source %s: the connection was closed without a response; "+
+			"either the broker is down behind a proxy, or security.protocol does not match its listener", e.Request, e.Address)
+	}
 	out := fmt.Sprintf("%s to source %s: %v", e.Request, e.Address, e.Err)
 	if advice := auth.Advice(e.Err); advice != "" {
 		out += " (" + advice + ")"

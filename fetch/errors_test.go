@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/fetch"
 	"kagami/fetch/auth"
@@ -30,6 +31,11 @@ func TestConnectionErrorSuggestsConfig(t *testing.T) {
 		require.ErrorContains(t, connErr, err.Error())
 	}
 	require.Empty(t, auth.Advice(errors.New("broken pipe")))
+}
+
+func TestClosedConnectionMayBeAnOutage(t *testing.T) {
+	err := &fetch.ConnectionError{Address: "a:1", Request: "Metadata", Err: fmt.Errorf("read: %w", &kgo.ErrFirstReadEOF{})}
+	require.ErrorContains(t, err, "the broker is down behind a proxy, or security.protocol")
 }
 
 func TestOnlyTransientErrorsAreRetriable(t *testing.T) {

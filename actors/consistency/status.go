@@ -267,6 +267,8 @@ func (s *session) explain(topic string) cause {
 		return cause{text: "it waits until all partitions of these topics have caught up"}
 	case !held:
 		return cause{text: "it is being computed"}
+	case holder.Topic == messages.ConsumerOffsetsTopic:
+		return cause{text: fmt.Sprintf("it waits for records or a transaction marker in the source's %s; if this lasts, end the open transaction there, or check that the partition has a leader", holder)}
 	case messages.IsInternalTopic(holder.Topic):
 		return cause{text: fmt.Sprintf("it waits for records of the source's %s; if this lasts, check that this partition has a leader", holder)}
 	case mirrored:

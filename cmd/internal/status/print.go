@@ -114,8 +114,12 @@ func Print(w io.Writer, m client.MirrorStatus, advise bool) error {
 	if len(m.Topics) > 0 {
 		table := tabwriter.NewWriter(&b, 0, 4, 2, ' ', 0)
 		_, _ = fmt.Fprint(table, "\nTOPIC\tPARTITIONS\tRECORDS-BEHIND\tTIME-BEHIND\tSTATUS\n")
+		unwritable, _ := protection.Find(m.Findings, protection.KindTargetPending)
 		for _, t := range m.Topics {
 			lag, status := "-", t.Status.String()
+			if unwritable.Names(t.Name) {
+				status = "stopped, not writable yet"
+			}
 			if t.Lag >= 0 {
 				lag = fmt.Sprint(t.Lag)
 			}

@@ -198,7 +198,7 @@ var errNoTopics = errors.New("no topics that this user may describe and that mat
 
 func printTable(w io.Writer, rows []compare.Row) error {
 	tw := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
-	_, _ = fmt.Fprintf(tw, "TOPIC\tPARTITION\tSOURCE\tDESTINATION\tCOMPARED\tCOMPACTED\tRESULT\n")
+	_, _ = fmt.Fprintf(tw, "TOPIC\tPARTITION\tSOURCE\tDESTINATION\tBATCHES\tCOMPACTED\tRESULT\n")
 	for _, r := range rows {
 		result := "equal"
 		if !r.Equal() {
