@@ -216,7 +216,8 @@ func TestSickPauseOfAllNodesMovesNoLeader(t *testing.T) {
 }
 
 // surviveSharedFault gives all nodes the same fault. No node may exit, no partition may get another
-// leader, and no other role may move back and forth.
+// leader, and no other role may move back and forth. A stream has lost its quorum, though. Its election can
+// leave the load uneven, which the controller corrects with one move.
 func (s *sickFixture) surviveSharedFault(length time.Duration, begin, end func(id int) error) {
 	roles, err := WatchRoles(s.ctx, s.nodes.Node(1))
 	require.NoError(s.t, err)
@@ -233,7 +234,11 @@ func (s *sickFixture) surviveSharedFault(length time.Duration, begin, end func(i
 	s.t.Logf("the applications continued %.1f s after the fault ended", time.Since(ended).Seconds())
 	s.checkRecovery()
 	for _, moves := range roles.Stop() {
-		if moves.Kind == RolePartition || moves.BackAndForth() {
+		allowed := 0
+		if moves.Kind == RoleStream {
+			allowed = 1
+		}
+		if moves.Kind == RolePartition || moves.Returns() > allowed {
 			s.t.Errorf("%s %s was on the nodes %v", moves.Kind, moves.Name, moves.Holders)
 		}
 	}

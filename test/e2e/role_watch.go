@@ -34,9 +34,9 @@ type RoleMoves struct {
 	Holders []int
 }
 
-// BackAndForth reports whether the role has returned to a node that had lost it.
-func (m RoleMoves) BackAndForth() bool {
-	return len(slices.Compact(slices.Sorted(slices.Values(m.Holders)))) < len(m.Holders)
+// Returns counts how often the role has returned to a node that had lost it.
+func (m RoleMoves) Returns() int {
+	return len(m.Holders) - len(slices.Compact(slices.Sorted(slices.Values(m.Holders))))
 }
 
 const roleSampleInterval = 500 * time.Millisecond

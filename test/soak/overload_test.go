@@ -50,7 +50,7 @@ func (s *soak) reportRoles() (err error) {
 	moves := map[string]int{e2e.RoleController: 0, e2e.RolePartition: 0, e2e.RoleStream: 0}
 	for _, m := range s.roles.Stop() {
 		moves[m.Kind] += len(m.Holders) - 1
-		if m.BackAndForth() {
+		if m.Returns() > 0 {
 			err = errors.Join(err, fmt.Errorf("%s %s moved back and forth between the nodes %v", m.Kind, m.Name, m.Holders))
 		}
 	}
