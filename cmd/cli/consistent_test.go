@@ -130,8 +130,9 @@ func TestFailoverRollsBackToTheConsistentPoint(t *testing.T) {
 			// As after a drill, the rollback is no reason to need --force.
 			a.start()
 			b.mustRunTool("--start --topics out,state,t")
-			b.awaitEnd("out", 10)
 			b.awaitPoint("out", "state")
+			b.awaitEnd("out", nodetest.EndOffset(t, a.adm, "out")) // the restarted coordinator may have repeated the last marker
+			require.Equal(t, 5, b.countRecords("out", ""))
 		})
 	}
 }

@@ -31,7 +31,7 @@ func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
 		"mirror create": "--source a:1", "mirror alter": "--unset k", "mirror start": "--topics t", "mirror pause": "--topics t", "mirror resume": "--topics t", "mirror recover": "--topics t",
 		"topic create": "t", "topic delete": "t", "topic describe": "t", "topic produce": "t", "topic consume": "t",
 		"kafka-cluster-mirrors": "--stop --mirror m --topics t --wait", "kafka-acls": "--list",
-		"group reset": "g --to earliest", "user create": "u", "user update": "u", "user delete": "u", "quota set": "--user u k=1", "quota delete": "--user u",
+		"group reset": "g --to earliest", "group delete": "g --yes", "user create": "u", "user update": "u", "user delete": "u", "quota set": "--user u k=1", "quota delete": "--user u",
 		"acl add": "--cluster --allow-principal User:u", "acl remove": "--cluster",
 		"transaction list": "t", "transaction abort": "t --partition 0 --start-offset 0",
 		"cluster move": "t --partition 0 --cancel", "cluster unregister": "1 --yes", "cluster mirroring": "enable",
