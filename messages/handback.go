@@ -80,6 +80,8 @@ type Handback struct {
 	Principal string        `json:"principal"`
 	// Standing is set for a mirror's standing target. Its phases are COPYING, and then FINISHED, or ABORTING and ABORTED.
 	Standing bool `json:"standing,omitempty"`
+	// AfterTarget is set if the mirror has had a standing target before this handback or target.
+	AfterTarget bool `json:"afterTarget,omitempty"`
 	// Revision counts the changes of this record.
 	Revision int `json:"revision,omitempty"`
 

@@ -91,7 +91,7 @@ func (n *Node) startHandbacks(ctx context.Context) (err error) {
 		Node: n.cfg.NodeID, System: n.system, Bus: n.bus, Peers: n.peers, Store: n.store, Replicas: n.replicas, Secrets: n.cfg.secrets,
 		IsController: func() bool { return n.store.Image().Controller() == n.cfg.NodeID && n.metaReplica.Leads() },
 		Submit:       n.controller.Submit, IsLive: n.members.IsLive, LastMirrorEpochs: n.mirroring.LastMirrorEpochs,
-		PointEnds: n.mirroring.Points.Ends, CompleteAt: n.mirroring.CompleteAt, Targets: &n.targets, Disks: n.disks.Usages,
+		PointEnds: n.mirroring.Points.Ends, CompleteAt: n.mirroring.CompleteAt, Targets: &n.targets,
 		NodeConfigs: func() map[string]string {
 			return config.BrokerMap(n.store.Image().BrokerConfig(n.cfg.NodeID), n.cfg.static)
 		},

@@ -353,7 +353,7 @@ const singleNodeAppendBytesMax = 1 << 20
 func (n *Node) startMirroring(ctx context.Context) error {
 	cfg := mirrorservice.Config{
 		AppendBytesMax: singleNodeAppendBytesMax, DiskParallel: n.cfg.limits.DiskParallelism(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
-		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller, Disks: &n.disks, FileFails: n.mirrorsFile.Fails,
+		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller, Disks: &n.disks, File: &n.mirrorsFile,
 		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.FetchBytes(n.cfg.static)), Random: rand.Float64, Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
 	}
 	if n.journal != nil {
@@ -511,8 +511,9 @@ func (n *Node) startCleaner(ctx context.Context) error {
 		Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
 		CheckSpace: func() error { return n.meter.Measure().CheckScratch() },
 		Pin: func(ctx context.Context, tp messages.TopicPartition) int64 {
-			return min(n.mirroring.Points.CompactionLimit(ctx, tp), n.targets.Lacks(n.store.Image(), tp))
+			return min(n.mirroring.Points.CompactionLimit(ctx, tp), n.targets.RetainFrom(n.store.Image(), tp, n.disks.Usages))
 		},
+		KeepDeletesFrom: func(tp messages.TopicPartition) int64 { return n.targets.Lacks(n.store.Image(), tp) },
 		Each: func(f func(cleaner.Replica, replica.CompactionSettings) bool) {
 			n.replicas.Compacted(func(r *replica.Replica, s replica.CompactionSettings) bool { return f(r, s) })
 		},

@@ -27,8 +27,10 @@ type CompactionPolicy struct {
 	HighWatermark int64
 	// Pin, if set, returns the offset from which a mirror partition may still be rolled back. The replica lowers
 	// HighWatermark to it.
-	Pin      func(context.Context) int64
-	MapBytes int // memory limit of the offset map; default 128 MiB
+	Pin func(context.Context) int64
+	// KeepDeletesFrom, if set, is the offset from which tombstones and markers are kept, however old they are.
+	KeepDeletesFrom *int64
+	MapBytes        int // memory limit of the offset map; default 128 MiB
 	// Pace, if set, throttles compaction. It receives the bytes read or written since the previous
 	// call and may block. An error aborts the compaction.
 	Pace func(ctx context.Context, bytes int) error
@@ -148,7 +150,7 @@ func (c *cleaner) compactOnce(plan compactionPlan) (_ Compaction, more bool, err
 	}
 	pass := compact.NewPass(compact.Options{
 		Rule: p.Rule, NowMillis: p.NowMillis, DeleteRetentionMillis: p.DeleteRetentionMillis,
-		Producers: c.activeProducers(p.NowMillis), MapBytes: p.MapBytes,
+		Producers: c.activeProducers(p.NowMillis), MapBytes: p.MapBytes, KeepDeletesFrom: p.KeepDeletesFrom,
 	})
 	full, err := c.buildOffsetMap(plan, pass)
 	end := plan.bound

@@ -35,8 +35,10 @@ type Config struct {
 	// CheckSpace, if set, returns an error if the disk has no room for more temporary files.
 	CheckSpace func() error
 	// Pin, if set, returns the offset from which a mirror partition must not be compacted.
-	Pin  func(context.Context, messages.TopicPartition) int64
-	Node messages.NodeID
+	Pin func(context.Context, messages.TopicPartition) int64
+	// KeepDeletesFrom, if set, returns a partition's [persistence.CompactionPolicy].KeepDeletesFrom.
+	KeepDeletesFrom func(messages.TopicPartition) int64
+	Node            messages.NodeID
 	// Each calls f for every replica of a compacted topic until f returns false.
 	Each   func(f func(Replica, replica.CompactionSettings) bool)
 	Static map[string]string // settings from the node's config file
@@ -220,6 +222,9 @@ func (c *Cleaner) compactLog(ctx context.Context, d dueLog) {
 	p.NowMillis, p.MapBytes, p.Force, p.Pace = now.UnixMilli(), settings.mapBytes, d.force, c.throttle
 	if c.config.Pin != nil {
 		p.Pin = func(ctx context.Context) int64 { return c.config.Pin(ctx, d.log.TopicPartition()) }
+	}
+	if c.config.KeepDeletesFrom != nil {
+		p.KeepDeletesFrom = new(c.config.KeepDeletesFrom(d.log.TopicPartition()))
 	}
 	done, err := d.log.Compact(ctx, p)
 	state := d.state

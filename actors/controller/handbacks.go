@@ -32,7 +32,7 @@ func (p *plan) startHandback(c messages.StartHandback) error {
 			return err
 		}
 	}
-	h.Phase = messages.HandbackPreparing
+	h.Phase, h.AfterTarget = messages.HandbackPreparing, p.img.HasHadTarget(h.Mirror)
 	if h.Standing {
 		h.Phase = messages.HandbackCopying
 	}

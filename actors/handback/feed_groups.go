@@ -34,6 +34,7 @@ type groupState struct {
 	reached  *localLogs // the goal of the last complete round
 	nextAt   time.Time
 	raisedAt time.Time // when a round last raised a log start
+	outrun   bool      // since the last complete round, a local log start has passed what the target has
 
 	committed   map[string]groupOffsets // since committedAt
 	committedAt time.Time
@@ -137,7 +138,7 @@ func (p *pass) completeRound(goal *localLogs, topics []fedTopic) {
 			}
 		})
 	}
-	p.groups.reached = goal
+	p.groups.reached, p.groups.outrun = goal, false
 }
 
 // lowerTruncated moves the offsets on the target back that a truncation has left beyond the records. A round could take too

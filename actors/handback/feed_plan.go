@@ -125,7 +125,10 @@ func (p *planner) checkSettings(ctx context.Context, h *metadata.Handback, store
 		if p.given[target.GuestPort] == stored[target.GuestPort] { // the running guest has it
 			free.Port = 0
 		}
-		free.Clients = nil
+		free.Clients = slices.Clone(free.Clients)
+		for i := range free.Clients {
+			free.Clients[i].Port = 0
+		}
 		p.tryListener(ctx, h.Guest, free)
 	}
 }

@@ -137,10 +137,14 @@ type fedPartition struct {
 	readBack      readBack
 	servedFrom    atomic.Int64 // where the guest's leader epoch began
 	// logStart is passed on to the target. Like the group offsets, it advances only with a round.
-	logStart atomic.Int64
+	logStart      atomic.Int64
+	lastCommitted committedAt // only the passes use it
 
 	state chan *partitionState // holds the state while nobody uses it; see update
 }
+
+// committedAt is the target's high watermark in a generation of the local log.
+type committedAt struct{ offset, generation int64 }
 
 type partitionState struct {
 	// prefix is the part of the local log that the target has or is getting. It is nil until the logs are compared.

@@ -45,7 +45,7 @@ func (f *feed) problem() string { return cmp.Or(f.status.Load(), &targetStatus{}
 
 // publish stores the status after a pass.
 func (p *pass) publish() {
-	status := &targetStatus{ID: p.id, CompleteAt: map[string]int64{}, Committed: map[string][]int64{}}
+	status := &targetStatus{ID: p.id, CompleteAt: map[string]int64{}, Committed: p.lastCommitted()}
 	reached := cmp.Or(p.groups.reached, &localLogs{})
 	if p.covers(reached) { // the first copy of a topic may take long
 		status.RoundAt = reached.began
@@ -54,8 +54,6 @@ func (p *pass) publish() {
 		status.CompleteAt[t.Name] = math.MaxInt64
 		t.each(func(tp messages.TopicPartition) {
 			status.CompleteAt[t.Name] = min(status.CompleteAt[t.Name], reached.of[tp].CompleteAt)
-			committed, _ := p.committed(tp)
-			status.Committed[t.Name] = append(status.Committed[t.Name], committed)
 		})
 	}
 	if earlier := p.status.Load(); earlier != nil && !p.sorted { // the target still has what it had
@@ -68,7 +66,37 @@ func (p *pass) publish() {
 	if len(p.topics) > 0 {
 		status.Findings = append(status.Findings, p.groups.skipped.findings()...)
 	}
+	if p.groups.outrun && p.Clock.Now().Sub(reached.began) >= stalledAfter {
+		text := "records that the target lacks are no longer kept here, as happens when a disk is nearly full; until it has caught up, its groups could skip them after a promotion"
+		status.Findings = append(status.Findings, protection.Finding{Kind: protection.KindTargetStalled, Risk: true, Text: text})
+	}
 	p.status.Store(status)
+}
+
+// lastCommitted returns [targetStatus].Committed. A target that is down keeps what it had, so that retention goes on below that.
+func (p *pass) lastCommitted() map[string][]int64 {
+	byTopic, reached := map[string][]int64{}, cmp.Or(p.groups.reached, &localLogs{})
+	for _, local := range p.image.TopicsOfMirror(p.mirror) {
+		t, offsets := fedTopic{HandbackTopic: p.h.TargetTopic(local), local: local}, make([]int64, len(local.Partitions))
+		t.each(func(tp messages.TopicPartition) {
+			now, exists := p.view.Partition(tp)
+			log, read := p.reading.of[tp]
+			if !exists || !read || now.TopicID != t.TargetID {
+				return
+			}
+			last := &p.partition(now).lastCommitted
+			if offset, known := p.committed(tp); known {
+				*last = committedAt{offset, log.Generation}
+			}
+			if last.generation == log.Generation { // the local log cannot have been truncated since
+				offsets[tp.Partition] = last.offset
+			}
+			goal, included := reached.of[tp]
+			p.groups.outrun = p.groups.outrun || included && goal.Generation == log.Generation && log.Start > last.offset
+		})
+		byTopic[local.Name] = offsets
+	}
+	return byTopic
 }
 
 func (s skippedGroups) findings() []protection.Finding {
@@ -195,10 +223,6 @@ func (s *Service) AddToReport(r *protection.Report, mirror string, ageMax time.D
 		}
 		if !seen.RoundAt.IsZero() && now.Sub(seen.RoundAt) > ageMax {
 			r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindTargetStalled, Risk: true, Since: seen.RoundAt, Text: "the target has not caught up with this cluster"})
-		}
-		if _, stalled := protection.Find(r.Findings, protection.KindTargetStalled); stalled && nearReserve(s.Disks()) {
-			text := "a disk is nearly full, so records that the source has deleted are no longer kept for the target; until it has caught up, its groups would skip them after a promotion"
-			r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindTargetStalled, Risk: true, Text: text})
 		}
 	}
 }

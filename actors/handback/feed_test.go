@@ -140,3 +140,18 @@ func TestBatchesThatTheLineageHasReplacedAreNotKept(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 2, got.end)
 }
+
+func TestReadBackStaysWithTheBrokerThatDiffers(t *testing.T) {
+	const none = -1
+	r, all := readBack{turns: 1}, []int32{1, 2, 3}
+	choose := func(replicas, inSync []int32, differs bool) int32 {
+		if host, ok := r.chooseHost(replicas, inSync, differs); ok {
+			return host
+		}
+		return none
+	}
+	require.EqualValues(t, 2, choose(all, all, false))
+	require.EqualValues(t, 2, choose(all, []int32{2, 3}, true), "another broker restarts")
+	require.EqualValues(t, none, choose(all, []int32{1, 3}, true), "it restarts itself")
+	require.EqualValues(t, 3, choose([]int32{1, 3, 4}, []int32{1, 3}, true), "its replica was replaced")
+}

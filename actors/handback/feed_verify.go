@@ -23,6 +23,16 @@ import (
 type readBack struct {
 	next  int64 // the offset at which it continues
 	turns int   // selects the host
+	host  int32 // the broker of the last read
+}
+
+// chooseHost returns the broker to read from. After a difference that is the same one as before, for as long as it has a
+// replica, because a match on another broker proves nothing about it. ok is false while that broker is out of sync.
+func (r *readBack) chooseHost(replicas, inSync []int32, differs bool) (host int32, ok bool) {
+	if len(inSync) > 0 && (!differs || !slices.Contains(replicas, r.host)) {
+		r.host = slices.Sorted(slices.Values(inSync))[r.turns%len(inSync)]
+	}
+	return r.host, slices.Contains(inSync, r.host)
 }
 
 // verify visits the partitions in turn until ctx ends. It reads at most verifyBytes per pollInterval, so it reads all new
@@ -38,7 +48,7 @@ func (f *feed) verify(ctx context.Context) {
 }
 
 // verifyPartition compares the first batches that are new since its last visit, and reports whether there were any. After a
-// difference, it keeps reading the same batches from the same host, so that a repair is noticed.
+// difference, it keeps reading the same batches, so that a repair is noticed.
 func (f *feed) verifyPartition(ctx context.Context, tp messages.TopicPartition) bool {
 	h, logs := f.handback(), f.local.Load()
 	now, _ := f.view.Partition(tp)
@@ -46,15 +56,18 @@ func (f *feed) verifyPartition(ctx context.Context, tp messages.TopicPartition) 
 	if !known || f.logs.throttleDelay(h) > 0 {
 		return false
 	}
-	part, hosts := f.partition(now), f.withoutGuest(now.ISR)
+	part := f.partition(now)
 	from := max(min(part.readBack.next, end), logs.of[tp].Start)
-	if from >= end || len(hosts) == 0 {
+	if from >= end {
 		part.readBack.next = from
 		part.difference.Store(nil)
 		return false
 	}
-	slices.Sort(hosts)
-	host := now.ReplicaOn(hosts[part.readBack.turns%len(hosts)])
+	broker, ok := part.readBack.chooseHost(now.Replicas, f.withoutGuest(now.ISR), part.difference.Load() != nil)
+	if !ok {
+		return false
+	}
+	host := now.ReplicaOn(broker)
 	difference, err := f.readBack(ctx, h, host, logs.of[tp], from, end, from < part.servedFrom.Load())
 	if after, _ := f.view.Partition(tp); after.LeaderEpoch != now.LeaderEpoch {
 		return true

@@ -14,7 +14,6 @@ import (
 
 	"kagami/actors"
 	"kagami/cluster/bus"
-	"kagami/cluster/disk"
 	"kagami/cluster/peer"
 	"kagami/cluster/replica"
 	"kagami/fetch/target"
@@ -62,8 +61,6 @@ type Config struct {
 	CompleteAt func(messages.TopicPartition) int64
 	// Targets is kept up to date by the service.
 	Targets *Targets
-	// Disks returns the latest measurements of all nodes.
-	Disks func() []disk.Usage
 	// NodeConfigs returns this node's static and dynamic settings.
 	NodeConfigs func() map[string]string
 

@@ -37,15 +37,15 @@ func (ts *Targets) seen(h *metadata.Handback, now time.Time) seenTarget {
 	return seenTarget{targetStatus: targetStatus{ID: h.ID}, at: now}
 }
 
-// Lacks returns the offset from which a standing target or a handback may lack a partition's records, or math.MaxInt64
-// if there is neither. Compaction must not pass it, because it could remove a tombstone that has not been copied.
+// Lacks returns the offset from which a standing target may lack a partition's records, or math.MaxInt64. Tombstones and
+// transaction markers from there on must be kept, or the target would never apply them.
 func (ts *Targets) Lacks(image *metadata.Image, tp messages.TopicPartition) int64 {
 	t := image.Topic(tp.Topic)
 	if t == nil || t.Handback == "" {
 		return math.MaxInt64
 	}
 	h := image.Handback(t.Handback)
-	if h.Standing && (!h.Feeds() || h.TargetTopic(t).Stage != messages.TargetFed) {
+	if !h.Feeds() || h.TargetTopic(t).Stage != messages.TargetFed {
 		return math.MaxInt64
 	}
 	if committed := ts.seen(h, time.Time{}).Committed[tp.Topic]; int(tp.Partition) < len(committed) {
@@ -58,11 +58,10 @@ func (ts *Targets) Lacks(image *metadata.Image, tp messages.TopicPartition) int6
 // Otherwise the target could get a log start beyond its groups' offsets, and they would skip work after a promotion.
 // Nothing is kept while a disk is nearly full, so that a target that is down cannot stop the mirror.
 func (ts *Targets) RetainFrom(image *metadata.Image, tp messages.TopicPartition, disks func() []disk.Usage) int64 {
-	t := image.Topic(tp.Topic)
-	if t == nil || t.Handback == "" || !image.Handback(t.Handback).Standing || nearReserve(disks()) {
-		return math.MaxInt64
+	if lacks := ts.Lacks(image, tp); lacks < math.MaxInt64 && !nearReserve(disks()) {
+		return lacks
 	}
-	return ts.Lacks(image, tp)
+	return math.MaxInt64
 }
 
 // nearReserve reports whether a disk has at most twice the space at which mirroring stops.

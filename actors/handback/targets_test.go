@@ -37,7 +37,7 @@ func TestRecordsAreKeptForATargetUntilADiskIsNearlyFull(t *testing.T) {
 			disks := func() []disk.Usage { return []disk.Usage{{Size: 10 * reserve, Free: row.free, MirrorReserve: reserve}} }
 
 			require.Equal(t, row.retained, targets.RetainFrom(applied.New, tp, disks))
-			require.Equal(t, row.lacks, targets.Lacks(applied.New, tp), "compaction waits even then")
+			require.Equal(t, row.lacks, targets.Lacks(applied.New, tp), "tombstones are kept even then")
 		})
 	}
 }

@@ -54,8 +54,7 @@ type Config struct {
 	DiskParallel int
 	// Disks, if set, knows which disks have reached a reserve.
 	Disks *disk.Guard
-	// FileFails, if set, reports whether this node cannot apply what its mirrors file declares for a mirror.
-	FileFails func(mirror string) bool
+	File  MirrorsFile // may be nil
 	// ProgressFile is where the node saves how far each mirror partition has been copied, so that
 	// lag can be reported after a restart.
 	ProgressFile string

@@ -64,11 +64,7 @@ func (n *Node) Report(name string) *protection.Report {
 		}
 		r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindDrill, Text: text})
 	}
-	if n.config.FileFails != nil && n.config.FileFails(name) { // The reason may concern a mirror that the reader must not see.
-		r.Findings = append(r.Findings, protection.Finding{
-			Kind: kindMirrorsFile, Text: fmt.Sprintf("node %d cannot apply its mirrors file, so changes to the file are not in effect; its log has the reason", n.config.Node),
-		})
-	}
+	r.Findings = append(r.Findings, n.fileFindings(image, name)...)
 	for i := range r.Findings {
 		f := &r.Findings[i]
 		f.Topics, f.Groups = slices.Sorted(slices.Values(f.Topics)), slices.Sorted(slices.Values(f.Groups))
@@ -82,6 +78,34 @@ func (n *Node) Report(name string) *protection.Report {
 	r.Findings = append(waivers.Apply(r.Findings), n.findDamage(image, name, topics)...)
 	r.Pending = slices.DeleteFunc(protection.Checks(), func(c protection.Check) bool { return !slices.Contains(r.Pending, c) })
 	return r
+}
+
+// MirrorsFile is what this node knows about its mirrors file.
+type MirrorsFile interface {
+	// Fails reports whether the node cannot apply what the file declares for a mirror.
+	Fails(mirror string) bool
+	// DeclaresTarget reports whether the file gives a mirror a standing target.
+	DeclaresTarget(mirror string) bool
+}
+
+// fileFindings gives no reasons, because they may concern a mirror that the reader must not see.
+func (n *Node) fileFindings(image *metadata.Image, name string) (findings []protection.Finding) {
+	file := n.config.File
+	if file == nil {
+		return nil
+	}
+	if file.Fails(name) {
+		findings = append(findings, protection.Finding{
+			Kind: kindMirrorsFile, Text: fmt.Sprintf("node %d cannot apply its mirrors file, so changes to the file are not in effect; its log has the reason", n.config.Node),
+		})
+	}
+	if file.DeclaresTarget(name) && !image.HasHadTarget(name) && !image.HasFailedOver(name) {
+		findings = append(findings, protection.Finding{
+			Kind: protection.KindTargetStalled, Risk: true,
+			Text: fmt.Sprintf("the target in the mirrors file has not been added, so a failover would make the topics writable here; if this lasts, see the log of node %d", image.Controller()),
+		})
+	}
+	return findings
 }
 
 // SetTargetReports supplies the function that adds a mirror's standing target to its report. ageMax is the limit of the window.

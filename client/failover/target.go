@@ -37,9 +37,9 @@ func (op *operation) removeTarget(ctx context.Context, m client.MirrorStatus) er
 	return nil
 }
 
-// targetBlockers returns what keeps a switchover from moving the topics to the mirror's target.
+// targetBlockers returns what keeps a switchover from moving the topics to the mirror's target, which may only be declared so far.
 func targetBlockers(m client.MirrorStatus) (blockers []string) {
-	if !m.Target.Fed() {
+	if m.Target != nil && !m.Target.Fed() {
 		return nil
 	}
 	for _, f := range m.Findings {
@@ -47,7 +47,7 @@ func targetBlockers(m client.MirrorStatus) (blockers []string) {
 			blockers = append(blockers, f.String())
 		}
 	}
-	if slices.Contains(slices.Collect(maps.Values(m.Target.CompleteAt)), 0) {
+	if m.Target != nil && slices.Contains(slices.Collect(maps.Values(m.Target.CompleteAt)), 0) {
 		blockers = append(blockers, "the target is catching up")
 	}
 	return blockers

@@ -106,3 +106,21 @@ func TestWatcherAppliesEachSettledVersionOnce(t *testing.T) {
 	require.Equal(t, []string{"one", "two", "two"}, secrets)
 	require.Equal(t, 3, logs.Len())
 }
+
+func TestTargetIsNotAddedAgainAfterAHandback(t *testing.T) {
+	for afterTarget, want := range map[bool]TargetOutcome{false: TargetAdded, true: TargetEnded} {
+		handle := func(_ context.Context, r messages.HandbackRequest) (report messages.HandbackReport, err error) {
+			switch {
+			case r.Action != messages.HandbackStatus:
+			case r.Standing:
+				err = messages.ErrResourceNotFound
+			default:
+				report.Phase, report.AfterTarget = messages.HandbackFinished, afterTarget
+			}
+			return report, err
+		}
+		got, err := ApplyTarget(t.Context(), handle, messages.HandbackRequest{Mirror: "m", Standing: true}, false)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+	}
+}

@@ -64,7 +64,8 @@ func (m Mirror) ResolveTarget() (*messages.HandbackRequest, error) {
 	return &request, nil
 }
 
-// TargetHandler carries out a request of kagami target. Its error wraps [messages.ErrResourceNotFound] if the mirror has no target.
+// TargetHandler carries out a request of kagami target. Its error wraps [messages.ErrResourceNotFound] if the mirror has no
+// target, or no handback if the request is not Standing.
 type TargetHandler func(context.Context, messages.HandbackRequest) (messages.HandbackReport, error)
 
 // TargetOutcome says what [ApplyTarget] has done.
@@ -82,11 +83,14 @@ const (
 // ApplyTarget gives a mirror its declared target, unless it has had one that has ended. With dryRun, it changes nothing.
 func ApplyTarget(ctx context.Context, handle TargetHandler, request messages.HandbackRequest, dryRun bool) (TargetOutcome, error) {
 	before, err := handle(ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: request.Mirror, Standing: true})
+	if errors.Is(err, messages.ErrResourceNotFound) { // a handback replaces the record of a target
+		before, err = handle(ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: request.Mirror})
+	}
 	switch {
 	case errors.Is(err, messages.ErrResourceNotFound):
 	case err != nil:
 		return "", err
-	case !before.Feeds():
+	case !before.Feeds() && (before.Standing || before.AfterTarget):
 		return TargetEnded, nil
 	}
 	request.Action = messages.HandbackStart

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"reflect"
+	"slices"
 	"sync"
 	"time"
 
@@ -37,7 +38,8 @@ type Watcher struct {
 	read     declarations             // at the previous poll
 	applied  declarations             // by this watcher, successfully
 	targets  map[string]watchedTarget // by mirror
-	mu       sync.Mutex               // guards problems against Fails
+	mu       sync.Mutex               // guards the following against Fails and DeclaresTarget
+	mirrors  []Mirror                 // when the file was last valid
 	problems map[string]string        // at the previous poll, by mirror, or under "" for the whole file
 }
 
@@ -100,6 +102,16 @@ func (w *Watcher) poll(ctx context.Context) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.read, w.applied, w.problems = read, applied, problems
+	if err == nil {
+		w.mirrors = mirrors
+	}
+}
+
+// DeclaresTarget reports whether the file gives a mirror a standing target. It may be called concurrently with Run.
+func (w *Watcher) DeclaresTarget(mirror string) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.ContainsFunc(w.mirrors, func(m Mirror) bool { return m.Name == mirror && m.target != nil })
 }
 
 // Fails reports whether the latest attempt to read the file, or to apply its declaration of a mirror, has failed.

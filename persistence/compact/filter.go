@@ -17,6 +17,8 @@ type Options struct {
 	// DeleteRetentionMillis is delete.retention.ms: how long a tombstone or marker is retained
 	// after the pass that first finds it removable.
 	DeleteRetentionMillis int64
+	// KeepDeletesFrom, if set, is the offset from which they are retained beyond that.
+	KeepDeletesFrom *int64
 	// Producers are the active producers. The last batch of each is retained, even if it becomes
 	// empty, to preserve its sequence number.
 	Producers map[int64]Active
@@ -141,7 +143,7 @@ func (p *Pass) Filter(h batch.Header, b []byte, lastInPass bool) ([]byte, error)
 
 func (p *Pass) filter(h batch.Header, b []byte, lastInPass bool) ([]byte, error) {
 	horizon, hasHorizon := h.DeleteHorizon()
-	horizonPassed := hasHorizon && p.o.NowMillis >= horizon
+	horizonPassed := hasHorizon && p.o.NowMillis >= horizon && (p.o.KeepDeletesFrom == nil || h.LastOffset() < *p.o.KeepDeletesFrom)
 	txnIsEmpty, discard := false, false
 	if h.IsControl() {
 		txnIsEmpty = p.txns.onControl(h, b)

@@ -135,6 +135,17 @@ func TestTombstoneIsKeptUntilDeleteHorizon(t *testing.T) {
 	}
 }
 
+func TestDeletesAreKeptFromAnOffsetOn(t *testing.T) {
+	l := (&testLog{now: 5}).add(batch.Plain(), rec("a", "")).add(batch.Plain(), rec("b", "1")).add(batch.Plain(), rec("b", ""))
+	l.addEncoded(batch.AbortMarker(7, 0, 1, 5)).add(batch.Plain(), rec("end", "1"))
+	for _, now := range []int64{1000, 2000, 3000} {
+		l.runPass(t, Options{NowMillis: now, DeleteRetentionMillis: 100, KeepDeletesFrom: new(int64(1))})
+	}
+	require.Equal(t, "2-2 until 1100 2:b= | 3-3 until 1100 ABORT | 4-4 4:end=1", l.formatBatches(t))
+	l.runPass(t, Options{NowMillis: 3000, DeleteRetentionMillis: 100})
+	require.Equal(t, "4-4 4:end=1", l.formatBatches(t))
+}
+
 // A marker is retained while its transaction has records, and then until its delete horizon.
 func TestMarkerOutlivesRecordsOfItsTransaction(t *testing.T) {
 	l := &testLog{now: 5}

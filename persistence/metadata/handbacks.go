@@ -52,6 +52,12 @@ func (h *Handback) SortedPartitions() []messages.HandbackPartition {
 // Handback returns a mirror's latest handback, which may have ended, or nil if there is none.
 func (i *Image) Handback(mirror string) *Handback { return i.handbacks[mirror] }
 
+// HasHadTarget reports whether a standing target has ever been added to a mirror.
+func (i *Image) HasHadTarget(mirror string) bool {
+	h := i.handbacks[mirror]
+	return h != nil && (h.Standing || h.AfterTarget)
+}
+
 // Handbacks returns the latest handback of each mirror, ordered by mirror name.
 func (i *Image) Handbacks() []*Handback {
 	return slices.SortedFunc(maps.Values(i.handbacks), func(a, b *Handback) int { return cmp.Compare(a.Mirror, b.Mirror) })

@@ -442,29 +442,58 @@ func TestTargetFaults(t *testing.T) {
 		w.requireNoTrace(topic)
 	})
 
+	t.Run("a disk is nearly full while the target is down", func(t *testing.T) {
+		const topic = "outrun"
+		var fs syscall.Statfs_t
+		require.NoError(t, syscall.Statfs(t.TempDir(), &fs))
+		fix := newFixture(t, NodeOptions{Properties: settings(fmt.Sprint("kagami.disk.mirror.reserve.bytes=", fs.Bavail*uint64(fs.Bsize)*7/10))})
+		w := begin(t, fix, topic, fix.source.Bootstrap())
+		thaw := freezeBrokers(t, c)
+		w.produceToSource(topic, Records{Count: 100, From: 200})
+		w.awaitEqual(topic)
+		w.deleteRecords(topic, 0, 250)
+		w.awaitLogStart(topic, 250)
+		w.awaitStatus("records that the target lacks are no longer kept here")
+
+		thaw()
+		w.awaitProtected()
+		w.kagami(0, "failover", "--yes")
+		w.onTarget.requireHandedBack(w.snapshotLogs(w.b, topic))
+	})
+
 	t.Run("the target is lost", func(t *testing.T) {
 		const topic = "stranded"
 		w := fromKafka(t, topic)
-		signal := func(s syscall.Signal) {
-			for _, id := range c.IDs() {
-				require.NoError(t, c.Process(id).Signal(s))
-			}
-		}
-		signal(syscall.SIGSTOP)
-		t.Cleanup(func() { signal(syscall.SIGCONT) })
+		thaw := freezeBrokers(t, c)
 		w.awaitStatus("the target is not being fed")
+		w.deleteRecords(topic, 0, 150)
+		w.awaitLogStart(topic, 150) // the target has those
 		require.Contains(t, w.kagami(1, "failover", "--yes", "--timeout", "5s"), "--to kagami")
 		require.ErrorIs(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 1}), kerr.PolicyViolation)
 		require.Contains(t, w.kagami(0, "failover", "--yes", "--to", "kagami"), "writable on this cluster")
 		require.NoError(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 10}))
 
-		signal(syscall.SIGCONT)
+		thaw()
 		w.kagami(0, "target", "remove", "--yes")
 		w.awaitHostLeads(topic)
 		_, err := w.write(topic)
 		require.ErrorIs(t, err, kerr.MessageTooLarge)
 		require.Len(t, w.onTarget.snapshotLogs(w.onTarget.a, topic)[messages.TopicPartition{Topic: topic}].records[0], 200)
 	})
+}
+
+// freezeBrokers suspends the processes of a cluster until thaw is called or the test ends.
+func freezeBrokers(t *testing.T, c *kafka.Cluster) (thaw func()) {
+	t.Helper()
+	signal := func(s syscall.Signal) {
+		for _, id := range c.IDs() {
+			require.NoError(t, c.Process(id).Signal(s))
+		}
+	}
+	signal(syscall.SIGSTOP)
+	thaw = func() { signal(syscall.SIGCONT) }
+	t.Cleanup(thaw)
+	return thaw
 }
 
 func checkDeclaredTarget(t *testing.T, c *kafka.Cluster) {
@@ -481,8 +510,11 @@ func checkDeclaredTarget(t *testing.T, c *kafka.Cluster) {
 	w.produceToSource(topic, Records{Count: 50})
 	w.commitOffset(w.a, topic, topic, 5)
 	w.setGroupConfig(w.a, topic, "consumer.session.timeout.ms", "50000")
-	put("c.properties", "bootstrap.servers="+c.Bootstrap())
+	put("c.properties", "bootstrap.servers="+w.source.Bootstrap())
 	put("mirrors.yaml", fmt.Sprintf("mirrors: {m: {topics: ['declared.*'], config: {bootstrap.servers: '%s'}, target: {config: {file: c.properties}}}}", w.source.Bootstrap()))
+	w.awaitState("m", "MIRRORING", topic)
+	require.Contains(t, w.kagami(1, "switchover", "--yes", "--quiet-period", "0s", "--timeout", "10s"), "the target in the mirrors file has not been added")
+	put("c.properties", "bootstrap.servers="+c.Bootstrap())
 	w.awaitStatus("writable on the target " + c.Bootstrap())
 	w.awaitFed(c.IDs(), topic)
 	testkit.Await(t, "the config of the group on the target", func() error {
@@ -504,6 +536,8 @@ func checkDeclaredTarget(t *testing.T, c *kafka.Cluster) {
 	require.Contains(t, apply(0), "target of mirror m: unchanged")
 	put("c.properties", "bootstrap.servers="+w.source.Bootstrap())
 	require.Contains(t, apply(1), "but the mirror's target is cluster "+kafka.OtherClusterID)
+	put("c.properties", "guest.client.listeners=MISSPELT:0\nbootstrap.servers="+c.Bootstrap())
+	require.Contains(t, apply(1), "MISSPELT is not one of the other listeners")
 	put("c.properties", "bootstrap.servers="+c.Addr(2))
 	w.awaitStatus("writable on the target " + c.Addr(2))
 	w.produceToSource(topic, Records{Count: 50, From: 50})
