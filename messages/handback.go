@@ -110,6 +110,9 @@ type Handback struct {
 	Unlocked bool `json:"unlocked"`
 	// Abandoned is set if a forced abort ended the handback without cleaning up the target.
 	Abandoned bool `json:"abandoned"`
+	// StuckCoordinators lists the target's brokers that, at the end, needed a restart to complete transactions
+	// whose markers the lock had rejected.
+	StuckCoordinators []int32 `json:"stuckCoordinators,omitempty"`
 	// Notes lists what the operator should know about the result.
 	Notes []string `json:"notes"`
 }
@@ -404,6 +407,8 @@ type ChangeHandback struct {
 	CopiedAccess  *[]string         `json:",omitempty"` // replaces the stored names
 	SkippedGroups []string          `json:",omitempty"` // added to the stored groups
 	Connection    *TargetConnection `json:",omitempty"` // replaces the stored one
+	// StuckCoordinators, if set, replaces the stored brokers.
+	StuckCoordinators []int32 `json:",omitempty"`
 	// Partitions are stored independently of each other. The outcome has one item for each.
 	Partitions []HandbackChange
 	// LastEpochs is [StartMirrorTopics.LastEpochs] for the topics that are mirrored again when

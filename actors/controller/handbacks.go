@@ -122,6 +122,9 @@ func (p *plan) changeHandback(c messages.ChangeHandback) error {
 	h.Notes, h.Unlocked = slices.Concat(h.Notes, c.Notes), h.Unlocked || c.Unlocked
 	h.Revision++
 	h.SkippedGroups = slices.Compact(slices.Sorted(slices.Values(slices.Concat(h.SkippedGroups, c.SkippedGroups))))
+	if c.StuckCoordinators != nil {
+		h.StuckCoordinators = c.StuckCoordinators
+	}
 	if c.CopiedAccess != nil {
 		h.CopiedAccess = *c.CopiedAccess
 	}

@@ -64,7 +64,11 @@ func (r *run) finishAbort(ctx context.Context, h *metadata.Handback) error {
 	if err := r.restoreConfigs(ctx, h, change.Topics); err != nil {
 		return err
 	}
-	change.Notes = r.leftovers(ctx, h)
+	change.Notes = r.leftovers(h)
+	writable := slices.DeleteFunc(slices.Clone(change.Topics), func(t messages.HandbackTopic) bool { return t.LeftLocked })
+	if err := r.completeTransactions(ctx, topicNames(writable), &change); err != nil {
+		return err
+	}
 	if len(unlocked) > 0 {
 		change.Notes = append(change.Notes, "someone has unlocked these topics on the target, so both clusters accept writes and the target's copy may be incomplete: "+shortList(unlocked))
 	}

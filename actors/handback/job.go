@@ -369,7 +369,11 @@ func (r *run) unlock(ctx context.Context, h *metadata.Handback) error {
 	if err := r.restoreConfigs(ctx, h, h.Topics); err != nil {
 		return err
 	}
-	return r.change(ctx, messages.ChangeHandback{Unlocked: true, Notes: r.leftovers(ctx, h)}).Err
+	change := messages.ChangeHandback{Unlocked: true, Notes: r.leftovers(h)}
+	if err := r.completeTransactions(ctx, topicNames(h.Topics), &change); err != nil {
+		return err
+	}
+	return r.change(ctx, change).Err
 }
 
 // finish ends a handback whose target is writable. Unless the handback is being aborted, it changes
@@ -396,15 +400,9 @@ func (r *run) finish(ctx context.Context, h *metadata.Handback) error {
 	return r.advance(ctx, change)
 }
 
-// leftovers returns notes for the operator about what the handback leaves behind on the target: stuck
-// transactions, and partitions that are still assigned to the temporary broker.
-func (r *run) leftovers(ctx context.Context, h *metadata.Handback) (notes []string) {
-	ctx, cancel := context.WithTimeoutCause(ctx, statusTimeout, messages.ErrTimedOut)
-	defer cancel()
-	// The result is only advice, so an error must not hold up the handback.
-	if ids, _ := r.cluster.Transactions(ctx, topicNames(h.Topics), target.PrepareAbort, target.PrepareCommit); len(ids) > 0 {
-		notes = append(notes, "the lock may have rejected the markers of these transactional IDs on the target; if they stay in PrepareAbort or PrepareCommit, restart their coordinators: "+shortList(ids))
-	}
+// leftovers returns notes for the operator about the target's partitions that are still assigned to the
+// temporary broker.
+func (r *run) leftovers(h *metadata.Handback) (notes []string) {
 	var open []string
 	for _, p := range h.SortedPartitions() {
 		if now, _ := r.view.Partition(p.TopicPartition()); slices.Contains(now.Replicas, r.guest.BrokerID) {

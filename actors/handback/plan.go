@@ -333,9 +333,13 @@ func isLoopback(e target.Endpoint) bool {
 
 // checkTransactions refuses the handback if an open transaction on the target includes one of the
 // topics, even without records there. The handback makes the topics reject all writes, including
-// markers, and Kafka's coordinator does not retry a marker after that error.
+// markers, and Kafka's coordinator does not retry a marker after that error. In a topic that an earlier
+// handback has left locked, only the end of this one can complete such a transaction.
 func (p *planner) checkTransactions(ctx context.Context, topics []*metadata.Topic) error {
-	names := slices.DeleteFunc(localNames(topics), p.isMirrored)
+	names := slices.DeleteFunc(localNames(topics), func(name string) bool {
+		there, _ := p.view.Topic(name)
+		return p.isMirrored(name) || there.Configs[messages.HandbackWriteLock] == "0"
+	})
 	if len(names) == 0 {
 		return nil
 	}

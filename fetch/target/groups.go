@@ -113,21 +113,32 @@ func (c *Cluster) Transactions(ctx context.Context, topics []string, states ...s
 	if err != nil {
 		return nil, err
 	}
-	describe := kmsg.NewPtrDescribeTransactionsRequest()
 	for _, listed := range responses {
 		err = cmp.Or(err, codeError("ListTransactions", listed.ErrorCode, nil))
 		for _, t := range listed.TransactionStates {
-			describe.TransactionalIDs = append(describe.TransactionalIDs, t.TransactionalID)
+			ids = append(ids, t.TransactionalID)
 		}
 	}
-	if len(describe.TransactionalIDs) == 0 {
-		return nil, err
+	ids, filterErr := c.FilterTransactions(ctx, ids, topics, states...)
+	return ids, cmp.Or(err, filterErr)
+}
+
+// FilterTransactions is like [Cluster.Transactions], but asks only the coordinators of the candidates. With an error, the
+// result is incomplete.
+func (c *Cluster) FilterTransactions(ctx context.Context, candidates, topics []string, states ...string) (ids []string, _ error) {
+	if len(candidates) == 0 {
+		return nil, nil
 	}
+	describe := kmsg.NewPtrDescribeTransactionsRequest()
+	describe.TransactionalIDs = candidates
 	described, err := request[*kmsg.DescribeTransactionsResponse](ctx, c.client, describe)
 	if err != nil {
 		return nil, err
 	}
 	for _, t := range described.TransactionStates {
+		if t.ErrorCode != kerr.TransactionalIDNotFound.Code {
+			err = cmp.Or(err, codeError("DescribeTransactions", t.ErrorCode, nil))
+		}
 		if slices.Contains(states, t.State) && slices.ContainsFunc(t.Topics, func(in kmsg.DescribeTransactionsResponseTransactionStateTopic) bool {
 			return len(in.Partitions) > 0 && slices.Contains(topics, in.Topic)
 		}) {
@@ -135,7 +146,7 @@ func (c *Cluster) Transactions(ctx context.Context, topics []string, states ...s
 		}
 	}
 	slices.Sort(ids)
-	return ids, nil
+	return ids, err
 }
 
 // Groups returns the groups of the target's own brokers, sorted by name.

@@ -405,3 +405,69 @@ func TestHandbackFaultsOtherClientsSeeTheGuest(t *testing.T) {
 	details.EachPartition(func(p kadm.PartitionDetail) { require.NotContains(t, p.Replicas, w.guest, p.Topic) })
 	w.finish()
 }
+
+func TestHandbackFaultsEarlyTransactions(t *testing.T) {
+	requireHandbackFaults(t)
+	target := startFaultTarget(t)
+	t.Run("before the copy", func(t *testing.T) {
+		w := newFaultyHandback(t, target, nil)
+		w.restart("", "SAVING_TAIL.before")
+		w.begin(0)
+		w.awaitPoint("SAVING_TAIL.before")
+		require.ErrorIs(t, w.transactOnTarget(), kerr.MessageTooLarge)
+		before := w.transactionShard()
+		w.release()
+		require.Empty(t, w.runHandback(0, w.name, "finish").StuckCoordinators)
+		require.NoError(t, w.transactOnTarget())
+		require.Equal(t, before.Replicas, w.transactionShard().Replicas)
+	})
+	t.Run("after an abort", func(t *testing.T) {
+		w := newFaultyHandback(t, target, nil)
+		w.begin(slowCopy)
+		w.awaitPartialCopy()
+		w.requireAborted()
+		require.ErrorIs(t, w.transactOnTarget(), kerr.MessageTooLarge)
+		w.begin(0)
+		w.runHandback(0, w.name, "finish")
+		require.NoError(t, w.transactOnTarget())
+	})
+	t.Run("no other coordinator", func(t *testing.T) {
+		w := newFaultyHandback(t, target, nil)
+		w.restart("", "release.after")
+		w.begin(0)
+		w.finishUntil("release.after")
+		require.ErrorIs(t, w.transactOnTarget(), kerr.MessageTooLarge)
+		shard := w.transactionShard()
+		assigned, err := w.a.Admin.AlterPartitionAssignments(w.ctx, kadm.AlterPartitionAssignmentsReq{shard.Topic: {shard.Partition: {shard.Leader}}})
+		require.NoError(t, errors.Join(err, assigned.Error()))
+		w.release()
+		report := w.runHandback(1, w.name, "finish")
+		require.Equal(t, messages.HandbackFinished, report.Phase)
+		require.Equal(t, []int32{shard.Leader}, report.StuckCoordinators)
+		require.NoError(t, target.Stop(int(shard.Leader)))
+		w.restartHosts(int(shard.Leader))
+		testkit.Await(t, "a transaction", w.transactOnTarget)
+	})
+}
+
+// transactOnTarget runs one transaction of an application whose transactional ID is the topic's name.
+func (w *faultyHandback) transactOnTarget() error {
+	ctx, cancel := context.WithTimeout(w.ctx, 20*time.Second)
+	defer cancel()
+	cl := testkit.Client(w.t, w.source.Bootstrap(), kgo.TransactionalID(w.name), kgo.WithContext(ctx))
+	defer cl.Close()
+	if err := cl.BeginTransaction(); err != nil {
+		return err
+	}
+	err := cl.ProduceSync(ctx, &kgo.Record{Topic: w.name, Key: []byte("k"), Value: []byte("v")}).FirstErr()
+	return errors.Join(err, cl.EndTransaction(ctx, err == nil))
+}
+
+// transactionShard returns the target's partition of __transaction_state for the ID of transactOnTarget.
+func (w *faultyHandback) transactionShard() kadm.PartitionDetail {
+	w.t.Helper()
+	m, err := w.a.Admin.Metadata(w.ctx, messages.TransactionStateTopic)
+	require.NoError(w.t, err)
+	partitions := m.Topics[messages.TransactionStateTopic].Partitions
+	return partitions[messages.CoordinatorShard(w.name, int32(len(partitions)))]
+}

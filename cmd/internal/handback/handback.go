@@ -216,8 +216,10 @@ func (c Command) Finish(ctx context.Context) (*Report, error) {
 			lastWritable = readAt
 		}
 		switch err := r.checkViable(); {
-		case err != nil || r.Phase == messages.HandbackFinished:
+		case err != nil:
 			return nil, err
+		case r.Phase == messages.HandbackFinished:
+			return nil, r.checkTransactions()
 		case slices.ContainsFunc(r.Differences, func(d messages.HandbackDifference) bool { return d.Keep == "" }):
 			return nil, errors.New("the clusters have changed since the plan; repeat the command with --keep-kagami or --keep-target")
 		case r.Phase == messages.HandbackCopying && !slices.ContainsFunc(r.Partitions, isJoining):
@@ -229,6 +231,14 @@ func (c Command) Finish(ctx context.Context) (*Report, error) {
 		r.PausedMillis = new(c.Clock.Now().Sub(lastWritable).Milliseconds())
 	}
 	return r, err
+}
+
+// checkTransactions returns an error if the handback has ended with transactional IDs that cannot be used.
+func (r *Report) checkTransactions() error {
+	if len(r.StuckCoordinators) == 0 {
+		return nil
+	}
+	return fmt.Errorf("the handback is %s, but has left transactions stuck; restart the target's broker(s) %v, unless you have done so since", r.Phase, r.StuckCoordinators)
 }
 
 // isJoining reports whether the target has yet to start copying a partition. That can need an operator's
@@ -268,6 +278,7 @@ func (c Command) Abort(ctx context.Context, force bool) (*Report, error) {
 		case r.Phase == messages.HandbackFinished:
 			return nil, errors.New("the handback has finished and cannot be aborted")
 		case r.Phase == messages.HandbackAborted:
+			return nil, r.checkTransactions()
 		case force || !r.aborted():
 			next = &messages.HandbackRequest{Action: messages.HandbackAbort, Force: force}
 		default:
