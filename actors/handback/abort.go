@@ -65,8 +65,7 @@ func (r *run) finishAbort(ctx context.Context, h *metadata.Handback) error {
 		return err
 	}
 	change.Notes = r.leftovers(h)
-	writable := slices.DeleteFunc(slices.Clone(change.Topics), func(t messages.HandbackTopic) bool { return t.LeftLocked })
-	if err := r.completeTransactions(ctx, topicNames(writable), &change); err != nil {
+	if err := r.completeTransactions(ctx, change.Topics, &change); err != nil {
 		return err
 	}
 	if len(unlocked) > 0 {

@@ -369,11 +369,7 @@ func (r *run) unlock(ctx context.Context, h *metadata.Handback) error {
 	if err := r.restoreConfigs(ctx, h, h.Topics); err != nil {
 		return err
 	}
-	change := messages.ChangeHandback{Unlocked: true, Notes: r.leftovers(h)}
-	if err := r.completeTransactions(ctx, topicNames(h.Topics), &change); err != nil {
-		return err
-	}
-	return r.change(ctx, change).Err
+	return r.change(ctx, messages.ChangeHandback{Unlocked: true, Notes: r.leftovers(h)}).Err
 }
 
 // finish ends a handback whose target is writable. Unless the handback is being aborted, it changes
@@ -381,6 +377,9 @@ func (r *run) unlock(ctx context.Context, h *metadata.Handback) error {
 // they may deny the handback's own user further access.
 func (r *run) finish(ctx context.Context, h *metadata.Handback) error {
 	change := messages.ChangeHandback{Event: handback.Restored, LastEpochs: map[string]messages.Epochs{}}
+	if err := r.completeTransactions(ctx, h.Topics, &change); err != nil {
+		return err
+	}
 	if h.Phase == messages.HandbackAborting {
 		return r.advance(ctx, change)
 	}
@@ -393,10 +392,11 @@ func (r *run) finish(ctx context.Context, h *metadata.Handback) error {
 			}
 		}
 	}
-	var err error
-	if change.Notes, err = r.applyACLs(ctx, h); err != nil {
+	notes, err := r.applyACLs(ctx, h)
+	if err != nil {
 		return fmt.Errorf("the target is writable, but its ACLs are incomplete: %w", err)
 	}
+	change.Notes = append(change.Notes, notes...)
 	return r.advance(ctx, change)
 }
 

@@ -337,14 +337,13 @@ func isLoopback(e target.Endpoint) bool {
 // handback has left locked, only the end of this one can complete such a transaction.
 func (p *planner) checkTransactions(ctx context.Context, topics []*metadata.Topic) error {
 	names := slices.DeleteFunc(localNames(topics), func(name string) bool {
-		there, _ := p.view.Topic(name)
-		return p.isMirrored(name) || there.Configs[messages.HandbackWriteLock] == "0"
+		return p.isMirrored(name) || slices.ContainsFunc(p.report.Topics, func(t messages.HandbackTopic) bool { return t.Name == name && t.Incomplete })
 	})
 	if len(names) == 0 {
 		return nil
 	}
-	ids, err := p.cluster.Transactions(ctx, names, target.Ongoing, target.PrepareAbort, target.PrepareCommit)
-	if len(ids) > 0 {
+	open, err := p.cluster.Transactions(ctx, target.Ongoing, target.PrepareAbort, target.PrepareCommit)
+	if ids := open.In(names); len(ids) > 0 {
 		p.refuse("these transactional IDs have open transactions in the topics on the target; stop their producers and wait until the transactions have ended: %s", shortList(ids))
 	}
 	return err

@@ -102,51 +102,65 @@ const (
 	PrepareCommit = "PrepareCommit"
 )
 
-// Transactions returns the sorted IDs of the transactions that are in one of the states and include one
-// of the topics. It omits those that the user may not describe.
-func (c *Cluster) Transactions(ctx context.Context, topics []string, states ...string) (ids []string, _ error) {
+// Transactions holds, by transactional ID, the topics in which a transaction has not ended.
+type Transactions map[string][]string
+
+// In returns the sorted IDs of the transactions that include one of the topics.
+func (t Transactions) In(topics []string) (ids []string) {
+	for id, included := range t {
+		if slices.ContainsFunc(included, func(topic string) bool { return slices.Contains(topics, topic) }) {
+			ids = append(ids, id)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// Transactions returns the transactions that are in one of the states. It omits those that the user may not
+// describe. With an error, the result is incomplete.
+func (c *Cluster) Transactions(ctx context.Context, states ...string) (Transactions, error) {
 	responses, err := onHosts[*kmsg.ListTransactionsResponse](ctx, c, func() kmsg.Request {
 		list := kmsg.NewPtrListTransactionsRequest()
 		list.StateFilters = states
 		return list
 	})
-	if err != nil {
-		return nil, err
-	}
+	var ids []string
 	for _, listed := range responses {
+		if listed == nil {
+			continue
+		}
 		err = cmp.Or(err, codeError("ListTransactions", listed.ErrorCode, nil))
 		for _, t := range listed.TransactionStates {
 			ids = append(ids, t.TransactionalID)
 		}
 	}
-	ids, filterErr := c.FilterTransactions(ctx, ids, topics, states...)
-	return ids, cmp.Or(err, filterErr)
+	found, describeErr := c.DescribeTransactions(ctx, ids, states...)
+	return found, cmp.Or(err, describeErr)
 }
 
-// FilterTransactions is like [Cluster.Transactions], but asks only the coordinators of the candidates. With an error, the
-// result is incomplete.
-func (c *Cluster) FilterTransactions(ctx context.Context, candidates, topics []string, states ...string) (ids []string, _ error) {
-	if len(candidates) == 0 {
-		return nil, nil
+// DescribeTransactions is like [Cluster.Transactions], but asks only the coordinators of the given IDs.
+func (c *Cluster) DescribeTransactions(ctx context.Context, ids []string, states ...string) (Transactions, error) {
+	found := Transactions{}
+	if len(ids) == 0 {
+		return found, nil
 	}
 	describe := kmsg.NewPtrDescribeTransactionsRequest()
-	describe.TransactionalIDs = candidates
+	describe.TransactionalIDs = ids
 	described, err := request[*kmsg.DescribeTransactionsResponse](ctx, c.client, describe)
 	if err != nil {
-		return nil, err
+		return found, err
 	}
 	for _, t := range described.TransactionStates {
 		if t.ErrorCode != kerr.TransactionalIDNotFound.Code {
 			err = cmp.Or(err, codeError("DescribeTransactions", t.ErrorCode, nil))
 		}
-		if slices.Contains(states, t.State) && slices.ContainsFunc(t.Topics, func(in kmsg.DescribeTransactionsResponseTransactionStateTopic) bool {
-			return len(in.Partitions) > 0 && slices.Contains(topics, in.Topic)
-		}) {
-			ids = append(ids, t.TransactionalID)
+		for _, in := range t.Topics {
+			if slices.Contains(states, t.State) && len(in.Partitions) > 0 {
+				found[t.TransactionalID] = append(found[t.TransactionalID], in.Topic)
+			}
 		}
 	}
-	slices.Sort(ids)
-	return ids, err
+	return found, err
 }
 
 // Groups returns the groups of the target's own brokers, sorted by name.
