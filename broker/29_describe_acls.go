@@ -10,8 +10,10 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
+	"kagami/persistence/metadata"
 )
 
 func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
@@ -31,7 +33,9 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 		return respond(resp)
 	}
 	resp.Resources = []kmsg.DescribeACLsResponseResource{}
-	for _, a := range s.image().ACLs() {
+	image := s.image()
+	followed := followedClusters(image)
+	for _, a := range image.ACLs() {
 		if !filter.Matches(a.ACL) {
 			continue
 		}
@@ -47,10 +51,25 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 			Principal: a.Principal, Host: a.Host, Operation: kmsg.ACLOperation(a.Operation), PermissionType: kmsg.ACLPermissionType(a.Permission),
 		})
 		if a.IsCopied() {
-			last.ACLs[len(last.ACLs)-1].UnknownTags.Set(wire.TagCopiedACL, nil)
+			var follows []byte
+			if len(a.Mirrors) == 1 && a.Review != messages.ACLKept {
+				follows = followed[a.Mirrors[0]]
+			}
+			last.ACLs[len(last.ACLs)-1].UnknownTags.Set(wire.TagCopiedACL, follows)
 		}
 	}
 	return respond(resp)
+}
+
+// followedClusters returns the source's cluster ID for each mirror that syncs ACLs, because it has a topic that is not stopped.
+func followedClusters(image *metadata.Image) map[string][]byte {
+	ids := map[string][]byte{}
+	for _, t := range image.Topics() {
+		if mi := image.Mirror(t.Mirror); mi != nil && t.IsMirrored() && ids[t.Mirror] == nil {
+			ids[t.Mirror] = []byte(mi.Configs[config.MirrorSourceClusterID])
+		}
+	}
+	return ids
 }
 
 func sameResource(r *kmsg.DescribeACLsResponseResource, a messages.ACL) bool {

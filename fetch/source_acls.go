@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
+	"kagami/messages/wire"
 )
 
 // ErrSecurityDisabled means that the source has no authorizer and therefore no ACLs.
@@ -23,6 +24,8 @@ type SourceACL struct {
 	Host         string
 	Operation    int8
 	Permission   int8 // 2 for DENY, 3 for ALLOW
+	// Follows is the ID of the cluster from which a Kagami source keeps copying the ACL, or empty.
+	Follows string
 }
 
 // ACL converts the binding. The result may be invalid.
@@ -77,10 +80,16 @@ func listedACLs(kresp kmsg.Response) ([]SourceACL, error) {
 			pattern = kmsg.ACLResourcePatternTypeLiteral // Kafka before 2.0 has no other type.
 		}
 		for _, a := range r.ACLs {
-			out = append(out, SourceACL{
+			acl := SourceACL{
 				ResourceType: int8(r.ResourceType), ResourceName: r.ResourceName, PatternType: int8(pattern),
 				Principal: a.Principal, Host: a.Host, Operation: int8(a.Operation), Permission: int8(a.PermissionType),
+			}
+			a.UnknownTags.Each(func(tag uint32, value []byte) {
+				if tag == wire.TagCopiedACL {
+					acl.Follows = string(value)
+				}
 			})
+			out = append(out, acl)
 		}
 	}
 	return out, nil

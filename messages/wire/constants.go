@@ -128,8 +128,9 @@ const (
 // RecordTypeConsistentPoint is the type of Kagami's own record in __mirror_state.
 const RecordTypeConsistentPoint int16 = 100
 
-// TagCopiedACL is a tagged field without content in DescribeAcls responses. It marks an ACL that a
-// mirror has copied. Kafka's clients ignore it.
+// TagCopiedACL is a tagged field in DescribeAcls responses. It marks an ACL that a mirror has copied. Its
+// content is the ID of the cluster whose deletion of the ACL would be followed, or empty if there is no
+// single such cluster. Kafka's clients ignore it.
 const TagCopiedACL uint32 = 2000
 
 // Header keys of __mirror_state records. The headers record why a partition changed state and who

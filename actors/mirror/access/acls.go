@@ -67,7 +67,7 @@ func (s *Pass) SyncACLs(ctx context.Context) error {
 	case seen.unreadable:
 		notes = s.unreadable(kindACLUnreadable, "ACLs cannot be copied", err, messages.ACLDescribe, "Create the applications' ACLs here, and set the mirror config "+config.MirrorACLInclude+" to an empty value.")
 	default:
-		return s.copyACLs(ctx, mi, rules, seen.acls)
+		return s.copyACLs(ctx, mi, rules, read)
 	}
 	s.Findings.Set(syncrun.ACLs.String(), notes...)
 	return nil
@@ -93,9 +93,9 @@ func mirroredTopics(image *metadata.Image, mirror string) (names []string) {
 	return names
 }
 
-func (s *Pass) copyACLs(ctx context.Context, mi *metadata.Mirror, rules config.ACLRules, source []messages.ACL) error {
+func (s *Pass) copyACLs(ctx context.Context, mi *metadata.Mirror, rules config.ACLRules, read []fetch.SourceACL) error {
 	image := s.Host.Image() // a stop during the request would make the controller reject the changes
-	plan := planACLs(s.Mirror, rules, image.ACLs(), source)
+	plan := planACLs(s.Mirror, rules, image.ACLs(), withoutEchoes(image, read))
 	if len(plan.changes) > 0 && !s.isApproved(mi) {
 		s.Findings.Set(syncrun.ACLs.String())
 		return nil
@@ -192,6 +192,14 @@ func sourceACLs(read []fetch.SourceACL) []messages.ACL {
 		out[i] = a.ACL()
 	}
 	return out
+}
+
+// withoutEchoes leaves out the source's copies of ACLs that this cluster has deleted. If two clusters mirror each
+// other, each would otherwise restore what the other has yet to remove.
+func withoutEchoes(image *metadata.Image, read []fetch.SourceACL) []messages.ACL {
+	return sourceACLs(slices.DeleteFunc(slices.Clone(read), func(a fetch.SourceACL) bool {
+		return a.Follows != "" && a.Follows == image.ClusterID() && image.ACL(a.ACL()) == nil
+	}))
 }
 
 type aclPlan struct {
