@@ -42,16 +42,19 @@ func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local 
 	if local.LogStart == local.End {
 		// The local log is empty, so it has no record that a missed tombstone or transaction marker
 		// would apply to. Record that a new copy starts now.
-		p.lag.Update(now, func(s *messages.Progress) { s.CopyStartedAt, s.CompactionRiskAt = queued.sent.UnixMilli(), 0 })
+		p.lag.Update(now, func(s *messages.Progress) {
+			s.CopyStartedAt, s.CompactionRiskAt, s.MissedRetentionMillis = queued.sent.UnixMilli(), 0, 0
+		})
 		w.appendBatches(ctx, p, queued, d)
 		return
 	}
 	intact := uncompactedPrefix(d.Scan.Good, local.End)
 	since, initial, err := p.lastCaughtUpAt(now, local, d.Scan.Good)
-	missed := false
+	missed, retentionMillis := false, int64(0)
 	if err == nil && len(intact) < len(d.Scan.Good) {
 		err = w.refreshDeleteRetention(ctx, p)
-		missed = now.UnixMilli()-since > p.deleteRetentionMillis
+		retentionMillis = cmp.Or(p.lag.Snapshot().Progress.MissedRetentionMillis, p.deleteRetentionMillis)
+		missed = now.UnixMilli()-since > retentionMillis
 	}
 	switch {
 	case err != nil:
@@ -75,9 +78,10 @@ func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local 
 		w.appendBatches(ctx, p, queued, d)
 		p.resumeAtLogEnd()
 	case w.confirmTopic(ctx, p):
+		p.lag.Update(now, func(s *messages.Progress) { s.MissedRetentionMillis = max(1, retentionMillis) })
 		w.recopyPartition(ctx, p, max(0, queued.response.LogStart), fmt.Sprintf(
 			"tombstones or transaction markers may be missing: the source compacted records from offset %d on, and the copy was last complete at %s, more than delete.retention.ms=%d ago",
-			local.End, timefmt.Time(time.UnixMilli(since)), p.deleteRetentionMillis))
+			local.End, timefmt.Time(time.UnixMilli(since)), retentionMillis))
 	}
 }
 

@@ -46,7 +46,9 @@ func TestPartitionFailsIfItMayHaveMissedTombstones(t *testing.T) {
 		"late failback":       {source: failedOver(old), heldAt: 6},
 	} {
 		t.Run(name, func(t *testing.T) {
+			var sourceTopic *stub.Topic
 			c := startStubWithTopic(t, 1, func(st *stub.State, topic *stub.Topic) {
+				sourceTopic = topic
 				tc.source.replaceSourceLog(st)
 				topic.Configs["delete.retention.ms"] = "3600000"
 				if tc.forever {
@@ -64,6 +66,8 @@ func TestPartitionFailsIfItMayHaveMissedTombstones(t *testing.T) {
 			if tc.heldAt > 0 {
 				requireHold(t, s, messages.HoldMissedCompaction, "delete.retention.ms=3600000")
 				require.Equal(t, tc.heldAt, s.State().End)
+				// A longer retention comes too late for the tombstones that the source has removed.
+				c.Update(func(*stub.State) { sourceTopic.Configs["delete.retention.ms"] = "-1" })
 				resume()
 				waitEvent[fetch.FirstSuccess](t, s)
 				require.Equal(t, slices.Concat(tc.source...), s.bytes())
@@ -71,6 +75,7 @@ func TestPartitionFailsIfItMayHaveMissedTombstones(t *testing.T) {
 			waitEvent[fetch.FirstSuccess](t, s)
 			got := lag.Snapshot()
 			require.Zero(t, got.Lag)
+			require.Zero(t, got.Progress.MissedRetentionMillis)
 			require.Zero(t, got.Progress.CopyStartedAt, "the initial copy is over")
 			require.Equal(t, tc.warns, got.Progress.CompactionRiskAt > 0)
 		})

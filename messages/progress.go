@@ -33,6 +33,9 @@ type Progress struct {
 	// CompactionRiskAt is when the initial copy was found to have taken longer than the source's
 	// delete.retention.ms. It is cleared only when the partition is copied again from the start.
 	CompactionRiskAt int64
+	// MissedRetentionMillis is the source's delete.retention.ms when the copy was found to have been incomplete
+	// for longer, or 0. A later, higher value brings no tombstone back. It is cleared like CompactionRiskAt.
+	MissedRetentionMillis int64
 	// StoppedAt is when the partition was stopped, and LocalWritesFrom is the first offset
 	// available to local producers after that. Both are cleared when mirroring resumes.
 	StoppedAt, LocalWritesFrom int64

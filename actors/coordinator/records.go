@@ -239,6 +239,9 @@ func formatProgress(p messages.Progress) string {
 	if p.PeakRate != 0 {
 		text += fmt.Sprintf(" rate=%d", p.PeakRate)
 	}
+	if p.MissedRetentionMillis != 0 {
+		text += fmt.Sprintf(" missed=%d", p.MissedRetentionMillis)
+	}
 	if p.Jump.Size() != 0 {
 		text += fmt.Sprintf(" jump-from=%d jump-to=%d", p.Jump.From, p.Jump.To)
 	}
@@ -254,7 +257,7 @@ func parseProgress(text string) messages.Progress {
 		Version: n["version"], SourceOffset: n["source"], SeenAt: n["seen"], End: n["end"],
 		CompleteAt: n["complete"], StoppedAt: n["stopped"], LocalWritesFrom: n["local"], PointAt: n["point"],
 		CopyStartedAt: n["copying"], CompactionRiskAt: n["risk"], CoveredAt: n["covered"], CompleteEpoch: int32(n["epoch"]),
-		CopiedEnd: n["copied"], RolledBack: n["undone"],
+		CopiedEnd: n["copied"], RolledBack: n["undone"], MissedRetentionMillis: n["missed"],
 		PeakRate: n["rate"], Jump: messages.OffsetJump{From: n["jump-from"], To: n["jump-to"]},
 	}
 }
