@@ -62,6 +62,15 @@ func TestNothingIsProtectedWithoutTheCoordinator(t *testing.T) {
 	}
 }
 
+func TestTransactionalTopicIsNotProtectedUntilItsPointIsKnown(t *testing.T) {
+	for transactional, want := range map[bool]Level{false: Protected, true: CatchingUp} {
+		sum := Summary{Partitions: 1, Transactional: transactional}
+		sum.AddTopic(&Report{PointsUnknown: true}, "t")
+		level, _ := sum.Level()
+		require.Equal(t, want, level)
+	}
+}
+
 func TestRetirePatternsAreSafeInAShell(t *testing.T) {
 	require.Equal(t, `a\.b,c`, RetirePatterns([]Finding{{Kind: KindDeleted, Risk: true, Topics: []string{"a.b", "c"}}, {Kind: KindStopped, Topics: []string{"note"}}}))
 	require.Equal(t, ".*", RetirePatterns([]Finding{{Kind: KindSkipped, Risk: true, Topics: []string{"';id'"}}}))

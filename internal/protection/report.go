@@ -212,10 +212,11 @@ func (s *Summary) addPoint(p Point) {
 	}
 }
 
-// addUnknownPoints makes the window unknown if a point that r lacks could widen it.
+// addUnknownPoints makes the window unknown if a point that r lacks could widen it, even beyond its limit.
 func (s *Summary) addUnknownPoints(r *Report) {
 	if s.Transactional && (r == nil || r.PointsUnknown) {
 		s.UnknownRPOs++
+		s.Delay = cmp.Or(s.Delay, "the consistent point has not been read yet")
 	}
 }
 
