@@ -39,6 +39,7 @@ func (v verdict) String() string {
 // checkAgreement requires that kagami check, kagami status, the console, the health endpoint and the metrics say the same.
 // They cannot be read at once, and the nodes work in between, so only a difference that lasts is a violation.
 func (s *site) checkAgreement() {
+	s.checked(ruleAgreement)
 	var difference string
 	for range 3 {
 		if difference = s.findDisagreement(); difference == "" {

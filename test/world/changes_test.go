@@ -3,6 +3,7 @@ package world
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -11,9 +12,12 @@ import (
 
 // This file has the changes that a team makes on its home.
 
-func (t *team) addExtraTopic() {
-	t.restart(func() { t.createTopic(fmt.Sprint(t.prefix(), "extra", t.serial.Add(1))) })
+func (t *team) addExtraTopic() (topic string) {
+	topic = fmt.Sprint(t.prefix(), "extra", t.serial.Add(1))
+	t.extras = append(t.extras, topic)
+	t.restart(func() { t.createTopic(topic) })
 	t.disturb(0, t.name+" has a new topic")
+	return topic
 }
 
 func (t *team) addPartition(topic string) {
@@ -60,6 +64,8 @@ func (t *team) deleteTopic(topic string, recreate bool) {
 		t.home.deleteTopic(topic)
 		if recreate || !isExtra(topic) || t.home.hasMirror {
 			t.createTopic(topic)
+		} else {
+			t.extras = slices.DeleteFunc(t.extras, func(extra string) bool { return extra == topic })
 		}
 	})
 	t.pointAt = time.Time{}
@@ -69,6 +75,7 @@ func (t *team) deleteTopic(topic string, recreate bool) {
 func (s *site) deleteTopic(topic string) {
 	s.mustRun("topic delete --yes %s", topic)
 	s.forget(topic, func(record) bool { return true })
+	s.deletedAt[topic] = time.Now()
 }
 
 // resetOffsets moves the copier's offsets to a position that kagami group reset understands.
@@ -95,17 +102,3 @@ func (t *team) resetOffsetsRandomly() {
 }
 
 func (t *team) changePassword() { t.restart(t.setPassword) }
-
-// grant is an ACL that a team has created.
-type grant struct {
-	principal string
-	site      *site
-	at        time.Time
-}
-
-// grantReader lets a new principal read one of the team's topics.
-func (t *team) grantReader(topic string) {
-	principal := fmt.Sprint("User:reader", t.serial.Add(1))
-	t.home.mustRun("acl add --allow-principal %s --operation Read --topic %s", principal, topic)
-	t.grants = append(t.grants, grant{principal, t.home, time.Now()})
-}

@@ -125,6 +125,9 @@ func (w *world) measure() usage {
 			s.forget(topic, w.hasExpired)
 		}
 	}
+	for _, t := range w.teams {
+		t.log.forgetBefore(time.Now().Add(-w.retention))
+	}
 	w.faults = slices.DeleteFunc(w.faults, func(f *fault) bool { return f.ended })
 	w.trace.clear()
 	runtime.GC()

@@ -1,16 +1,20 @@
 package world
 
 import (
+	"crypto/rand"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 	"kagami/test/memnet"
+	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
 
@@ -21,7 +25,7 @@ type fault struct {
 	needs       *site  // a site that must be up for end to be called, or nil
 	end         func()
 	from, until time.Time // until is when it is due to end, and then when it has ended
-	deletion    bool      // the team has deleted a topic, whose copy remains until the operator acts
+	deletion    bool      // the source has lost a topic or records, whose copy remains until the operator acts
 	ended       bool
 }
 
@@ -102,9 +106,14 @@ func (s *site) shutDownFor(d time.Duration) {
 	s.inject(d, fault{name: s.String() + " is down", end: s.start})
 }
 
+// impairedLink returns the name of the fault that impairLink injects.
+func (s *site) impairedLink() string {
+	return fmt.Sprintf("the link between %s and %s is impaired", min(s.String(), s.source.String()), max(s.String(), s.source.String()))
+}
+
 // impairLink changes the link between a site and its source. It returns nil if that already has a fault.
 func (s *site) impairLink(d time.Duration, link memnet.Link) *fault {
-	name := fmt.Sprintf("the link between %s and %s is impaired", min(s.String(), s.source.String()), max(s.String(), s.source.String()))
+	name := s.impairedLink()
 	if s.isActive(name) {
 		return nil
 	}
@@ -158,7 +167,7 @@ func (t *team) breakDown(d time.Duration, topic string) {
 	t.wait(t.between(0, 5*time.Second))
 	t.kill()
 	t.inject(d, fault{name: "the applications of " + t.name + " are down", team: t, end: func() {
-		if t.running == nil {
+		if !t.isRunning() {
 			t.start()
 		}
 	}})
@@ -177,12 +186,85 @@ func (t *team) denyMirror(d time.Duration, topic, operation string) {
 func (t *team) pauseCopier(d time.Duration) {
 	setPaused := func(paused bool) {
 		t.copierPaused = paused
-		if t.running != nil {
+		if t.isRunning() {
 			t.restart(func() {})
 		}
 	}
 	if !t.copierPaused {
 		setPaused(true)
 		t.inject(d, fault{name: t.group() + " is down", team: t, end: func() { setPaused(false) }})
+	}
+}
+
+// lostCoordinator returns the name of the fault that stallPoints injects.
+func (s *site) lostCoordinator() string {
+	return "a partition of " + messages.TransactionStateTopic + " is unavailable on " + s.String()
+}
+
+// stallPoints keeps the consistent points of the site's mirror from advancing, while its topics are still copied.
+func (s *site) stallPoints(d time.Duration) {
+	source := s.source
+	topics, err := source.adm.ListTopicsWithInternal(kadm.WithAuthorizedOps(s.t.Context()))
+	require.NoError(s.t, err)
+	topic, exists := topics[messages.TransactionStateTopic]
+	acl := fmt.Sprintf("--deny-principal User:mirror-%s --operation Read --topic %s", s.name, topic.Topic)
+	denied := fmt.Sprintf("%s has the ACL %s", source, acl)
+	switch {
+	case !exists || s.isActive(denied) || s.isActive(source.lostCoordinator()):
+	case s.chance(30):
+		source.mustRun("acl add %s", acl)
+		s.inject(d, fault{name: denied, needs: source, end: func() { source.mustRun("acl remove --yes %s", acl) }})
+		for _, t := range s.teams {
+			t.pointAt = time.Time{}
+		}
+	default:
+		id := partitionID{topic.ID, s.rand.Int32N(int32(len(topic.Partitions)))}
+		source.setLeader(id, false)
+		s.inject(d, fault{name: source.lostCoordinator(), needs: source, end: func() { source.setLeader(id, true) }})
+	}
+}
+
+// writePadded appends one record with that much padding to a topic's first partition, and reports whether it was acknowledged.
+func (s *site) writePadded(topic string, padding int) bool {
+	if detail, exists := s.topic(topic); !exists || detail.Partitions[0].Leader < 0 || s.isActive(s.fullDisk()) {
+		return false
+	}
+	cl := testkit.Client(s.t, s.address, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DisableIdempotentWrite())
+	defer cl.Close()
+	r := s.newRecords(s.rand, topic, "w", 1)[0]
+	r.Headers = []kgo.RecordHeader{{Key: "padding", Value: make([]byte, padding)}}
+	rand.Read(r.Headers[0].Value)
+	if cl.ProduceSync(s.t.Context(), r).FirstErr() != nil {
+		return false
+	}
+	s.remember(topic, newRecord(r))
+	return true
+}
+
+// restoreAfter saves the site's files, lets it run for a while, and then restores it from that backup. Nothing but the
+// applications and the mirrors changes anything in between.
+func (s *site) restoreAfter(d time.Duration) {
+	s.logf("the files of %s are saved for %s", s, d)
+	backup, savedAt := s.copyFiles(), time.Now()
+	time.Sleep(d)
+	s.checkRemovals("")
+	residents := slices.DeleteFunc(slices.Clone(s.teams), func(t *team) bool { return t.home != s })
+	for _, t := range residents {
+		t.kill()
+	}
+	s.logf("%s is restored from that backup", s)
+	s.crashWith(backup)
+	for _, topic := range s.knownTopics("") {
+		s.forget(topic, func(r record) bool { return !r.known.Before(savedAt) })
+	}
+	s.start()
+	s.inject(untilRepaired, fault{name: s.String() + " has lost records", deletion: true})
+	for _, t := range s.teams {
+		t.pointAt = time.Time{}
+		t.restored = t.restored || t.home == s || s == s.b && s.c != nil
+	}
+	for _, t := range residents {
+		t.log.beginEra()
+		t.start()
 	}
 }

@@ -1,7 +1,9 @@
 package world
 
 import (
+	"cmp"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -10,29 +12,46 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/test/memnet"
 	"kagami/test/virtual"
 )
 
 const (
-	defaultSeeds   = 6
-	stepsPerSeed   = 12
-	scenarioLength = 75 * time.Minute // no step begins after this much time
+	// seedsPerBlock consecutive seeds share out the steps, so that each is featured by one of them. The default is one block.
+	seedsPerBlock = 8
+	// A scenario goes on after stepsMin steps only to take those that it features.
+	stepsMin, stepsMax = 11, 18
+	scenarioLength     = 75 * time.Minute // no step begins after this much time
 )
 
 // TestGeneratedScenarios runs the scenarios of some seeds. A seed fixes the choices, but not the order in which
 // goroutines run, and a choice can depend on an earlier outcome.
 func TestGeneratedScenarios(t *testing.T) {
 	t.Parallel()
+	reportCoverage(t)
 	first := numberFromEnv(t, "WORLD_SEED", 1)
-	for i := range numberFromEnv(t, "WORLD_SEEDS", defaultSeeds) {
-		t.Run(fmt.Sprint("seed=", first+i), func(t *testing.T) {
+	for i := range numberFromEnv(t, "WORLD_SEEDS", seedsPerBlock) {
+		seed := first + i
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
-				t.Logf("repeat with: make world SEED=%d", first+i)
-				newWorld(t, first+i).generate()
+				t.Logf("repeat with: make world SEED=%d", seed)
+				w := newEmptyWorld(t, seed)
+				defer w.coverage.save(t, seed)
+				w.generate(featuredSteps(seed))
 			})
 		})
 	}
+}
+
+// featuredSteps returns the steps that a seed takes whenever it can.
+func featuredSteps(seed uint64) (featured []step) {
+	all, block, place := steps(), (seed-1)/seedsPerBlock, (seed-1)%seedsPerBlock
+	rand.New(rand.NewPCG(block, 1)).Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	// These two need different sources, so they come first and go to different seeds.
+	slices.SortStableFunc(all, func(a, b step) int { return cmp.Compare(b.source, a.source) })
+	for i := int(place); i < len(all); i += seedsPerBlock {
+		featured = append(featured, all[i])
+	}
+	return featured
 }
 
 func numberFromEnv(t *testing.T, name string, fallback uint64) uint64 {
@@ -45,29 +64,24 @@ func numberFromEnv(t *testing.T, name string, fallback uint64) uint64 {
 	return n
 }
 
-func (w *world) generate() {
-	for _, name := range []string{"red", "blue", "green"}[:2+w.rand.IntN(2)] {
-		w.addTeam(name, w.randomWorkload())
-	}
-	w.protectFromRandomPosition()
-	if w.chance(25) {
-		w.addChain()
-	}
-	w.wait(w.between(5*time.Second, 15*time.Second))
-	if w.chance(70) {
-		w.wait(settleTime)
-	}
+func (w *world) generate(featured []step) {
+	w.setUp(featured[0].source)
 	// Leaving out some kinds of steps lets the others meet more often, and undisturbed.
-	enabled := slices.DeleteFunc(steps(), func(s step) bool { return s.weight < essentialWeight && w.chance(40) })
-	if w.chance(60) { // without these, a team's copy is often healthy when it fails over
-		enabled = append(enabled, siteFaults()...)
-	}
-	for range stepsPerSeed {
-		if time.Since(w.began) < scenarioLength {
-			w.takeRandomStep(enabled)
-			w.checkAccess()
-			w.wait(w.between(0, 3*time.Second))
+	share := 10 + w.rand.IntN(60)
+	enabled := slices.DeleteFunc(steps(), func(s step) bool { return s.weight < essentialWeight && !w.chance(share) })
+	for i := 0; time.Since(w.began) < scenarioLength; i++ {
+		featured = slices.DeleteFunc(featured, func(s step) bool { return w.coverage.Steps[s.name] > 0 })
+		if i == stepsMax || i >= stepsMin && len(featured) == 0 {
+			break
 		}
+		// Most featured steps that do not apply need the team to be mirrored again.
+		taken := len(featured) > 0 && w.chance(60) && (w.takeRandomStep(featured) || w.takeRandomStep(returnSteps()))
+		if !taken {
+			w.takeRandomStep(enabled)
+		}
+		w.wait(w.between(0, 3*time.Second))
+		w.lookEverywhere()
+		w.checkAccess()
 	}
 	if w.c != nil && w.chance(60) {
 		w.loseChain()
@@ -75,11 +89,46 @@ func (w *world) generate() {
 	w.finish()
 }
 
-func (w *world) randomWorkload() workload {
-	load := workload{transactions: w.chance(55), copier: pick(w, noCopier, atLeastOnce, exactlyOnce, exactlyOnce), interval: w.between(700*time.Millisecond, 2*time.Second)}
-	load.plain = !load.transactions || w.chance(40)
-	if load.transactions && w.chance(30) {
-		load.openFor = pick(w, 8*time.Second, 40*time.Second, 3*time.Minute)
+// setUp starts the sites and the teams, and protects them.
+func (w *world) setUp(source sourceKind) {
+	var settings []string
+	if w.chance(90) { // idle partitions cost much of a scenario's time
+		settings = []string{"offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=8", "mirror.state.topic.num.partitions=2"}
+	}
+	settingsOfB := settings
+	if w.chance(25) { // its own retention must not apply to its copies
+		settingsOfB = slices.Concat(settings, []string{"log.retention.ms=5000", "log.roll.ms=10000", "log.retention.check.interval.ms=5000"})
+	}
+	w.addSites(source == kafkaSource || source == anySource && w.chance(15), settings, settingsOfB)
+	w.hasReaders, w.waitsLong = w.chance(80), w.chance(35)
+	w.a.addAdministrator()
+	w.b.addAdministrator()
+	// Every step applies to the first team.
+	first := w.randomWorkload(true, pick(w, resultsInTransactions, exactlyOnce))
+	first.plain = true
+	w.addTeam("red", first)
+	for _, name := range []string{"blue", "green"}[:1+w.rand.IntN(5)/4] {
+		w.addTeam(name, w.randomWorkload(w.chance(40), pick(w, noCopier, atLeastOnce, atLeastOnce, exactlyOnce)))
+	}
+	w.protectFromRandomPosition()
+	if w.chance(20) {
+		w.addChain()
+	}
+	w.wait(w.between(5*time.Second, 15*time.Second))
+	if w.chance(70) {
+		w.wait(settleTime)
+	}
+}
+
+func (w *world) randomWorkload(transactions bool, copier guarantee) workload {
+	load := workload{
+		plain: !transactions || w.chance(40), transactions: transactions, copier: copier, interval: w.between(700*time.Millisecond, 2*time.Second),
+		batches: pick(w, 0, 2, 3, 3), bursts: w.chance(40), version1: w.chance(15),
+	}
+	load.connector = load.plain && w.chance(30)
+	if transactions {
+		load.interleaved = pick(w, 0, 0, 1, 2)
+		load.openFor = pick(w, 0, 0, 0, 0, time.Second, 8*time.Second, 40*time.Second, 3*time.Minute)
 	}
 	return load
 }
@@ -100,211 +149,21 @@ func (w *world) protectFromRandomPosition() {
 }
 
 // randomDuration returns a duration from a moment to an hour. Most lie around the product's timers of seconds, one
-// minute and five minutes.
+// minute and five minutes. Those of minutes are expensive, so only some scenarios have them.
 func (w *world) randomDuration() time.Duration {
-	switch n := w.rand.IntN(200); {
+	n := w.rand.IntN(180)
+	if w.waitsLong {
+		n += 20
+	}
+	switch {
 	case n < 80:
 		return w.between(100*time.Millisecond, 8*time.Second)
-	case n < 150:
+	case n < 160:
 		return w.between(8*time.Second, 50*time.Second)
-	case n < 186:
+	case n < 180:
 		return w.between(55*time.Second, 100*time.Second)
 	case n < 199:
 		return w.between(290*time.Second, 400*time.Second)
 	}
 	return w.between(10*time.Minute, time.Hour)
-}
-
-// step is something that a scenario can do with a team.
-type step struct {
-	weight  int
-	applies func(*team) bool
-	take    func(*team)
-}
-
-// essentialWeight is the least weight of the steps that every scenario may take.
-const essentialWeight = 8
-
-func always(*team) bool { return true }
-
-// siteFaults returns the steps that affect all teams.
-func siteFaults() []step {
-	return []step{
-		{5, always, func(t *team) { t.stopRandomSite() }},
-		{5, always, func(t *team) { pick(t.world, t.sites()...).impairLink(t.randomDuration(), t.randomLink()) }},
-		{1, always, func(t *team) { pick(t.world, t.sites()...).fillDisk(t.randomDuration()) }},
-	}
-}
-
-func steps() []step {
-	canChange := func(t *team) bool { return t.home.isUp() && !t.isActive(t.home.fullDisk()) }
-	hasCopier := func(t *team) bool { return canChange(t) && t.copier != noCopier }
-	canFailOver := func(t *team) bool { return t.standby != nil && t.standby.isUp() && t.standby.hasTopicsOf(t) }
-	hasMoved := func(t *team) bool { return t.former != nil }
-	return []step{
-		{3, canChange, (*team).addExtraTopic},
-		{2, canChange, func(t *team) { t.addPartition(t.randomTopic()) }},
-		{4, canChange, (*team).purgeRandomTopic},
-		{6, canChange, (*team).deleteRandomTopic},
-		{2, hasCopier, (*team).resetOffsetsRandomly},
-		{1, canChange, (*team).changePassword},
-		{1, canChange, func(t *team) { t.grantReader(t.randomTopic()) }},
-
-		{5, canChange, func(t *team) { t.losePartition(t.randomDuration(), t.randomTopic(), 0) }},
-		{1, hasCopier, func(t *team) { t.pauseCopier(t.randomDuration()) }},
-		{2, func(t *team) bool { return canChange(t) && t.standby != nil }, func(t *team) {
-			t.denyMirror(t.randomDuration(), t.randomTopic(), pick(t.world, "Read", "DescribeConfigs"))
-		}},
-		{10, always, func(t *team) { t.wait(t.randomDuration()) }},
-
-		{5, func(t *team) bool { return canFailOver(t) && t.home.isUp() }, func(t *team) { t.pause(t.randomDuration(), t.randomTopic()) }},
-		{6, always, (*team).lookAtRandomSite},
-		{1, func(t *team) bool { return t.b.isUp() }, func(t *team) { t.b.applyAgain() }},
-		{2, always, func(t *team) { t.repairAll() }},
-		{14, canFailOver, (*team).failOverRandomly},
-		{8, func(t *team) bool { return canFailOver(t) && canChange(t) }, (*team).failOverAfterTrouble},
-		{5, func(t *team) bool { return canFailOver(t) && t.home.isUp() }, (*team).switchOverRandomly},
-		{14, hasMoved, func(t *team) { t.reconnect(t.failBack) }},
-		{8, func(t *team) bool { return hasMoved(t) && !t.fenced }, func(t *team) { t.reconnect(t.undoFailover) }},
-	}
-}
-
-// takeRandomStep picks a team, and then a step by weight among those that apply to it.
-func (w *world) takeRandomStep(enabled []step) {
-	t := pick(w, w.teams...)
-	var weighted []step
-	for _, s := range enabled {
-		if s.applies(t) {
-			weighted = append(weighted, slices.Repeat([]step{s}, s.weight)...)
-		}
-	}
-	pick(w, weighted...).take(t)
-}
-
-func (s *site) hasTopicsOf(t *team) bool { return len(s.topics(t.prefix())) > 0 }
-
-func (t *team) randomTopic() string { return pick(t.world, t.home.topics(t.prefix())...).Topic }
-
-func (t *team) purgeRandomTopic() {
-	topic := t.randomTopic()
-	if topic == t.output() || isCompacted(topic) {
-		topic = t.input()
-	}
-	t.purge(topic)
-}
-
-func (t *team) deleteRandomTopic() {
-	topics := slices.DeleteFunc(namesOf(t.home.topics(t.prefix())), func(topic string) bool { return topic == t.input() || topic == t.output() })
-	if len(topics) > 0 {
-		t.deleteTopic(pick(t.world, topics...), t.chance(50))
-	}
-}
-
-func (w *world) stopRandomSite() {
-	switch s := pick(w, w.sites()...); {
-	case !s.isUp():
-	case w.chance(75):
-		s.crashFor(w.randomDuration())
-	default:
-		s.shutDownFor(w.randomDuration())
-	}
-}
-
-func (w *world) randomLink() memnet.Link {
-	return pick(w, memnet.Link{Cut: true}, memnet.Link{Delay: w.between(20*time.Millisecond, 1500*time.Millisecond)}, memnet.Link{BytesPerSecond: 500 + w.rand.IntN(5000)})
-}
-
-func (t *team) lookAtRandomSite() {
-	if s := pick(t.world, t.sites()...); s.isUp() && s.hasMirror {
-		s.look()
-		s.checkAgreement()
-	}
-}
-
-// randomMove returns a move of the team alone, or of all teams that have the same standby.
-func (t *team) randomMove() *move {
-	m := &move{to: t.standby, teams: []*team{t}}
-	if t.chance(60) {
-		m.teams = slices.DeleteFunc(m.to.mirroredTeams(), func(other *team) bool { return !m.to.hasTopicsOf(other) })
-	}
-	return m
-}
-
-func (t *team) failOverRandomly() {
-	m := t.randomMove()
-	m.latest = t.chance(12)
-	m.loseSourceRandomly()
-	var interrupt func()
-	s := m.to
-	if t.chance(12) {
-		interrupt = func() {
-			time.Sleep(pick(t.world, t.between(0, 20*time.Millisecond), t.between(0, 3*time.Second)))
-			t.endFault(s.crashFor(0))
-		}
-	}
-	m.failOver(interrupt)
-}
-
-// failOverAfterTrouble lets one team's trouble last for a while, and then fails over all teams that have its standby.
-func (t *team) failOverAfterTrouble() {
-	s, d := t.standby, pick(t.world, t.between(10*time.Second, 50*time.Second), t.between(65*time.Second, 100*time.Second), t.randomDuration())
-	if t.chance(50) {
-		t.repairAll()
-		t.wait(settleTime + time.Second)
-	}
-	s.look()
-	s.checkAgreement()
-	pick(t.world,
-		func() { t.deleteRandomTopic() },
-		func() { t.breakDown(d+time.Minute, t.randomTopic()) },
-		func() { t.pause(d+time.Minute, t.randomTopic()) },
-	)()
-	t.wait(d)
-	m := &move{to: s, teams: slices.DeleteFunc(s.mirroredTeams(), func(other *team) bool { return !s.hasTopicsOf(other) })}
-	m.loseSourceRandomly()
-	m.failOver(nil)
-}
-
-// loseSourceRandomly may let a disaster precede the move, and then the time that people need to decide.
-func (m *move) loseSourceRandomly() {
-	s := m.to
-	switch n := s.rand.IntN(10); {
-	case n < 5 && s.source.isUp():
-		s.source.checkRemovalsHere("")
-		m.disaster = s.source.crashFor(untilRepaired)
-	case n < 8:
-		m.disaster = s.impairLink(untilRepaired, memnet.Link{Cut: true})
-	}
-	if m.disaster != nil {
-		s.wait(pick(s.world, s.between(0, 3*time.Second), s.randomDuration()))
-		m.disaster.until = time.Now().Add(s.randomDuration())
-	}
-}
-
-func (t *team) switchOverRandomly() {
-	if t.chance(60) {
-		t.repairAll()
-	}
-	t.randomMove().switchOver(t.chance(50))
-}
-
-// reconnect ends the faults that would make a start fail, and then starts the team's topics.
-func (t *team) reconnect(start func()) {
-	t.endFaults(func(f *fault) bool { return f.team == nil || f.team == t })
-	t.wait(t.between(time.Second, 5*time.Second))
-	start()
-}
-
-// loseChain fails over to C, after which neither A nor B is used again.
-func (w *world) loseChain() {
-	if !w.c.isUp() || w.chance(50) {
-		w.repairAll()
-		w.wait(w.between(0, 10*time.Second))
-	}
-	m := &move{to: w.c, teams: slices.DeleteFunc(slices.Clone(w.teams), func(t *team) bool { return !w.c.hasTopicsOf(t) })}
-	if len(m.teams) == len(w.teams) {
-		m.loseSourceRandomly()
-		m.failOver(nil)
-		w.abandon(w.a, w.b)
-	}
 }

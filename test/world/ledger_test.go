@@ -26,6 +26,7 @@ type record struct {
 	key, value    string
 	partition     int32
 	offset        int64
+	epoch         int32 // of the leader, or -1 until a consumer has read it
 	transactional bool
 	written       time.Time // its timestamp
 	known         time.Time // when the site acknowledged its commit, or a consumer first read it there
@@ -36,7 +37,7 @@ func (r record) String() string { return fmt.Sprintf("%s at %d@%d", r.value, r.p
 
 func newRecord(r *kgo.Record) record {
 	return record{
-		key: string(r.Key), value: string(r.Value), partition: r.Partition, offset: r.Offset,
+		key: string(r.Key), value: string(r.Value), partition: r.Partition, offset: r.Offset, epoch: r.LeaderEpoch,
 		transactional: r.Attrs.IsTransactional(), written: r.Timestamp, known: time.Now(),
 	}
 }
@@ -114,13 +115,14 @@ func (l ledger) knownTopics(prefix string) []string {
 
 // contents is what consumers can read from a topic at one moment. The zero value is a missing topic.
 type contents struct {
-	topic       string
-	id          kadm.TopicID
-	readable    map[string]record // by value
-	pending     map[string]bool   // the values from the last stable offset on, whose fate is open
-	unavailable map[int32]bool    // partitions without a leader
-	start       map[int32]int64
-	latest      map[keyInPartition]int64 // the offset of each key's last readable record
+	topic        string
+	id           kadm.TopicID
+	readable     map[string]record // by value
+	pending      map[string]record // by value; those from the last stable offset on, whose fate is open
+	unavailable  map[int32]bool    // partitions without a leader
+	start, end   map[int32]int64
+	latest       map[keyInPartition]int64 // the offset of each key's last readable record
+	hasDoomedKey bool
 }
 
 type keyInPartition struct {
@@ -136,14 +138,15 @@ func (c contents) has(r record) bool {
 	}
 	latest, hasKey := c.latest[keyInPartition{r.key, r.partition}]
 	compacted := isCompacted(c.topic) && hasKey && latest > r.offset
-	return readable || compacted || c.pending[r.value] || c.unavailable[r.partition]
+	_, pending := c.pending[r.value]
+	return readable || compacted || pending || c.unavailable[r.partition]
 }
 
 // read consumes a topic from its start.
 func (s *site) read(topic string) contents {
 	c := contents{
-		topic: topic, readable: map[string]record{}, pending: map[string]bool{}, unavailable: map[int32]bool{},
-		start: map[int32]int64{}, latest: map[keyInPartition]int64{},
+		topic: topic, readable: map[string]record{}, pending: map[string]record{}, unavailable: map[int32]bool{},
+		start: map[int32]int64{}, end: map[int32]int64{}, latest: map[keyInPartition]int64{},
 	}
 	detail, _ := s.topic(topic)
 	c.id = detail.ID
@@ -154,23 +157,31 @@ func (s *site) read(topic string) contents {
 		}
 		var committed, pending []*kgo.Record
 		testkit.Await(s.t, fmt.Sprintf("a read of %s-%d on %s", topic, p, s), func() (err error) {
-			c.start[p], committed, pending, err = s.readPartition(detail, p)
+			committed, pending, err = s.readPartition(&c, detail, p)
 			return err
 		})
+		if len(committed) > 0 {
+			s.checked(ruleDuplicate)
+		}
 		for _, r := range committed {
+			if string(r.Key) == doomedKey {
+				c.hasDoomedKey = r.Value != nil
+				continue
+			}
 			if first, twice := c.readable[string(r.Value)]; twice {
 				s.violate(violation{rule: ruleDuplicate, site: s, topic: topic}, "%s has %s and %s", topic, first, newRecord(r))
 			}
 			c.readable[string(r.Value)], c.latest[keyInPartition{string(r.Key), p}] = newRecord(r), r.Offset
 		}
 		for _, r := range pending {
-			c.pending[string(r.Value)] = true
+			c.pending[string(r.Value)] = newRecord(r)
 		}
 	}
 	return c
 }
 
-func (s *site) readPartition(t kadm.TopicDetail, p int32) (start int64, committed, pending []*kgo.Record, _ error) {
+// readPartition also notes the partition's range in c.
+func (s *site) readPartition(c *contents, t kadm.TopicDetail, p int32) (committed, pending []*kgo.Record, _ error) {
 	// A fetch below the log start does not say where that is.
 	list := kmsg.NewPtrListOffsetsRequest()
 	earliest := kmsg.NewListOffsetsRequestTopicPartition()
@@ -178,17 +189,18 @@ func (s *site) readPartition(t kadm.TopicDetail, p int32) (start int64, committe
 	list.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: t.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{earliest}}}
 	listed, err := list.RequestWith(s.t.Context(), s.cl.SeedBrokers()[0])
 	if err != nil {
-		return 0, nil, nil, err
+		return nil, nil, err
 	}
 	first := listed.Topics[0].Partitions[0]
 	if err := kerr.ErrorForCode(first.ErrorCode); err != nil {
-		return 0, nil, nil, err
+		return nil, nil, err
 	}
 	committed, stable, err := s.fetch(t, p, first.Offset, true)
 	if err == nil {
-		pending, _, err = s.fetch(t, p, stable, false)
+		pending, c.end[p], err = s.fetch(t, p, stable, false)
 	}
-	return first.Offset, committed, pending, err
+	c.start[p] = first.Offset
+	return committed, pending, err
 }
 
 // fetch returns the records from an offset to the end, and the offset after them.
@@ -218,12 +230,14 @@ func (s *site) fetch(t kadm.TopicDetail, p int32, offset int64, onlyCommitted bo
 func (s *site) observe(topic string) (now contents, gone []record) {
 	known := s.recordsOf(topic) // before the read, because applications keep adding
 	now = s.read(topic)
+	var purged []record
 	for _, r := range known {
 		switch {
 		case r.purged || now.has(r):
-		case s.wasPurged(now, r):
+		case s.wasPurged(now, r) && (r.offset < now.start[r.partition] || s.hasExpired(r)):
 			r.purged = true
 			s.remember(topic, r)
+			purged = append(purged, r)
 		default:
 			gone = append(gone, r)
 		}
@@ -234,11 +248,10 @@ func (s *site) observe(topic string) (now contents, gone []record) {
 	}
 	s.forget(topic, func(r record) bool { return isGone[r.value] })
 	for _, r := range now.readable {
-		if strings.HasPrefix(r.value, abortedPrefix) {
-			s.violate(violation{rule: ruleWork, site: s, topic: topic}, "%s has the aborted record %s", topic, r)
-		}
 		s.remember(topic, r)
 	}
+	s.checkCommitted(now)
+	s.checkPurged(topic, purged)
 	return now, gone
 }
 
@@ -251,9 +264,9 @@ func (w *world) hasExpired(r record) bool {
 }
 
 // notExported returns those of the records that kagami quarantine export does not print.
-func (s *site) notExported(topic string, records []record) []record {
+func (s *site) notExported(topic string, records []record, options string) []record {
 	exported := contents{topic: topic, readable: map[string]record{}, latest: map[keyInPartition]int64{}}
-	for line := range strings.Lines(s.runQuietly("", "quarantine export --topic "+topic).out) {
+	for line := range strings.Lines(s.runQuietly("", "quarantine export --topic "+topic+" "+options).out) {
 		var r struct {
 			Key, Value string
 			Partition  int32

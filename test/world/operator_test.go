@@ -25,8 +25,13 @@ import (
 // apply declares the site's mirror with the given topic patterns and further configs.
 func (s *site) apply(patterns []string, configs ...string) {
 	file := "mirrors:\n  " + mirrorName + ":\n    topics: ['" + strings.Join(patterns, "', '") + "']\n    config:\n"
+	values := map[string]string{}
 	for _, config := range append(s.mirrorConfigs(), configs...) {
 		key, value, _ := strings.Cut(config, "=")
+		values[key] = value
+	}
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		value := values[key]
 		if key == "sasl.jaas.config" {
 			value = "{file: " + s.writeFile(value) + "}"
 		} else {
@@ -54,6 +59,9 @@ func (w *world) protect(configs ...string) {
 	w.b.apply([]string{".*"}, configs...)
 	for _, t := range w.teams {
 		t.standby = w.b
+		if w.fromKafka {
+			t.setPasswordOn(w.b)
+		}
 	}
 	w.inject(0, fault{name: "the first copy begins"})
 }
@@ -77,10 +85,13 @@ func (w *world) addChain() {
 	w.c.apply([]string{".*"})
 }
 
+// pauseOf returns the name of the fault that pause injects.
+func (s *site) pauseOf(topic string) string { return fmt.Sprintf("%s is paused on %s", topic, s) }
+
 // pause suspends the mirroring of a topic on the team's standby.
 func (t *team) pause(d time.Duration, topic string) {
 	s := t.standby
-	name := fmt.Sprintf("%s is paused on %s", topic, s)
+	name := s.pauseOf(topic)
 	if t.isActive(name) || !s.run("mirror pause --topics %s", topic).ok() {
 		return
 	}
@@ -105,14 +116,19 @@ func patternsOf(teams []*team) string {
 // prepare records what is known just before a move.
 func (m *move) prepare() {
 	s := m.to
-	s.checkRemovals("")
+	for _, other := range s.sites() {
+		if other != s && other.isUp() {
+			other.checkRemovalsHere("")
+		}
+	}
+	m.before = s.checkRemovalsHere("")
 	m.statusAt = time.Now()
 	m.status = s.status(m.selection())
 	m.began = time.Now()
 	m.healthy, m.keepsPoint = map[*team]bool{}, map[*team]bool{}
 	for _, t := range m.teams {
 		m.healthy[t] = s.wasHealthy(t, m.lostAt(), m.disaster)
-		m.keepsPoint[t] = !m.planned && !m.latest && s == t.standby && !t.pointAt.IsZero() && !m.mayLosePoint(t)
+		m.keepsPoint[t] = !m.planned && !m.latest && !m.plain && !t.version1 && s == t.standby && !t.pointAt.IsZero() && !m.mayLosePoint(t)
 	}
 }
 
@@ -141,7 +157,10 @@ func (m *move) failOver(interrupt func()) {
 	if m.latest {
 		command += " --latest"
 	}
-	if r := s.runQuietly("", command+" --dry-run"); r.ok() {
+	if m.plain {
+		command = fmt.Sprintf("kafka-cluster-mirrors --stop --wait --mirror %s --topics %s", mirrorName, m.selection())
+	}
+	if r := s.runQuietly("", command+" --dry-run"); r.ok() && !m.plain {
 		require.NoError(s.t, json.Unmarshal([]byte(r.out), &m.preview))
 	}
 	done := make(chan result)
@@ -153,11 +172,14 @@ func (m *move) failOver(interrupt func()) {
 	if !r.ok() && interrupt != nil {
 		r = s.run("%s", command)
 	}
+	s.checked(ruleCommand)
 	if !r.ok() {
 		s.violate(violation{rule: ruleCommand, site: s, move: m}, "the failover fails: %s", r)
 		return
 	}
-	require.NoError(s.t, json.Unmarshal([]byte(r.out), &m.report))
+	if !m.plain {
+		require.NoError(s.t, json.Unmarshal([]byte(r.out), &m.report))
+	}
 	m.finish()
 }
 
@@ -173,39 +195,139 @@ func (w *world) loseAndFailOver(to *site) *move {
 func (m *move) switchOver(reverse bool) bool {
 	s, from := m.to, m.to.source
 	m.planned = true
-	clean := true
-	for _, t := range m.teams {
-		clean = t.stop() && clean
-	}
+	mustSucceed, members := m.stopApplications() && !s.hasLatePoint(), m.members()
 	m.prepare()
-	command := "switchover --yes --json --timeout 90s --topics " + m.selection()
+	command := "switchover --yes --json --topics " + m.selection()
 	if reverse {
 		// The operator's own connection reaches the source as a super user.
 		command += " --reverse --source-config " + s.writeFile("bootstrap.servers="+from.address, "security.protocol=PLAINTEXT") + " --reverse-config " + s.writeFile(from.mirrorConfigs()...)
 	}
-	r := s.run("%s", command)
-	if !r.ok() && clean && m.status.Status == protection.Protected && s.wasHealthy(nil, m.began, nil) {
-		s.violate(violation{rule: ruleCommand, site: s, move: m}, "the switchover of a protected mirror fails: %s", r)
+	timeout := 90 * time.Second
+	if !mustSucceed && (m.producersRun || m.copiersRun) {
+		timeout = 20 * time.Second
+	}
+	r := s.run("%s --timeout %s", command, timeout)
+	m.checkRefusal(r, members)
+	if mustSucceed && m.status.Status == protection.Protected && s.wasHealthy(nil, m.began, nil) {
+		s.checked(ruleCommand)
+		if !r.ok() {
+			s.violate(violation{rule: ruleCommand, site: s, move: m}, "the switchover of a protected mirror fails: %s", r)
+		}
 	}
 	if r.out == "" {
 		for _, t := range m.teams {
-			t.start()
+			t.restart(func() {})
 		}
 		return false
 	}
-	if !r.ok() { // the topics are writable, and the command asks to be repeated
+	for _, t := range m.teams {
+		t.consumers.kill()
+	}
+	switch {
+	case r.ok():
+	case (m.producersRun || m.copiersRun) && strings.Contains(r.err, "a client is still using the source"):
+		m.planned = false // its report counts what is lost
+	default: // the topics are writable, and the command asks to be repeated
+		for _, t := range m.teams {
+			t.kill()
+		}
 		s.endFaults(func(f *fault) bool { return !f.deletion })
-		r = s.run("%s", command)
+		r = s.run("%s --timeout 90s", command)
 	}
 	require.NoError(s.t, json.Unmarshal([]byte(r.out), &m.report), "%s", r)
-	if !r.ok() {
-		s.violate(violation{rule: ruleCommand, site: s, move: m}, "the switchover cannot be completed: %s", r)
-	}
-	for _, t := range m.teams {
-		m.checkOffsets(t)
+	if m.planned {
+		if !r.ok() {
+			s.violate(violation{rule: ruleCommand, site: s, move: m}, "the switchover cannot be completed: %s", r)
+		}
+		for _, t := range m.teams {
+			m.checkOffsets(t)
+		}
 	}
 	m.finish()
 	return true
+}
+
+// hasLatePoint reports whether a consistent point holds back the offsets of the whole mirror. One does so without a
+// fault while a transaction from before the mirror's start is open.
+func (s *site) hasLatePoint() bool {
+	return slices.ContainsFunc(s.status(".*").Points, func(p protection.Point) bool { return p.Age > settleTime/2 })
+}
+
+// stopApplications stops those that do not run through a switchover, and reports whether nothing is left that can
+// keep it from succeeding. A fence ends the writes of a producer without transactions.
+func (m *move) stopApplications() (harmless bool) {
+	harmless = !m.copiersRun
+	for _, t := range m.teams {
+		if !m.producersRun && !m.copiersRun {
+			harmless = t.stop() && harmless
+			continue
+		}
+		if m.producersRun {
+			harmless = harmless && !t.transactions && !t.home.isLikeKafka()
+		} else {
+			harmless = t.producers.stop() && harmless
+		}
+		if !m.copiersRun {
+			harmless = t.consumers.stop() && harmless
+		}
+	}
+	return harmless
+}
+
+// members returns the IDs of the members that the teams' groups have on the source.
+func (m *move) members() (ids []string) {
+	for _, t := range m.teams {
+		if !m.copiersRun || !m.to.source.isUp() {
+			break
+		}
+		described, _ := m.to.source.adm.DescribeGroups(t.t.Context(), t.group())
+		for _, member := range described[t.group()].Members {
+			ids = append(ids, member.MemberID)
+		}
+	}
+	return ids
+}
+
+// quietPeriod is how long a switchover requires the source to be idle.
+const quietPeriod = 5 * time.Second
+
+// checkRefusal requires that a switchover which has just ended has changed nothing, if a consumer or a producer was
+// active all the time. members are those from before it.
+func (m *move) checkRefusal(r result, members []string) {
+	s := m.to
+	writes := []time.Time{m.began, time.Now()}
+	for _, t := range m.teams {
+		for _, written := range s.source.recordsOf(t.input()) {
+			if written.known.After(m.began) {
+				writes = append(writes, written.known)
+			}
+		}
+	}
+	slices.SortFunc(writes, time.Time.Compare)
+	producing := len(writes) > 2
+	for i := range writes[1:] {
+		producing = producing && writes[i+1].Sub(writes[i]) < quietPeriod-100*time.Millisecond
+	}
+	consuming := slices.ContainsFunc(m.members(), func(id string) bool { return slices.Contains(members, id) })
+	if !producing && !consuming {
+		return
+	}
+	s.checked(ruleRefusal)
+	if r.out != "" {
+		s.violate(violation{rule: ruleRefusal, site: s, move: m}, "the topics were stopped while the source was in use (producers: %t, consumers: %t): %s", producing, consuming, r)
+	}
+}
+
+// checkLateWrite requires that a repeated switchover counts a record that a source without a fence has accepted since.
+func (m *move) checkLateWrite(t *team) {
+	s := m.to
+	if !s.source.isUp() || !s.source.writePadded(t.input(), 0) {
+		return
+	}
+	s.checked(ruleRefusal)
+	if r := s.run("switchover --yes --timeout 90s --topics %s", m.selection()); r.ok() {
+		s.violate(violation{rule: ruleRefusal, site: s, team: t, move: m}, "a repeated switchover overlooks a record on the source: %s", r)
+	}
 }
 
 // checkOffsets requires that a switchover lets the team's copier continue where it stopped.
@@ -220,16 +342,22 @@ func (m *move) checkOffsets(t *team) {
 func (m *move) finish() {
 	s := m.to
 	for _, t := range m.teams {
+		if m.producersRun {
+			t.leftRunning, t.producers = t.producers, nil
+		}
 		t.kill()
 	}
+	s.endFaults(func(f *fault) bool { return f.name == s.lostCoordinator() })
 	for _, t := range m.teams {
 		m.checkRecords(t)
 		m.checkPoint(t)
+		s.checkGrants(t, m.lostAt(), m.disaster)
 		// A copy that was held may have seen inputs that the team has given up since.
 		s.forget(t.input(), func(r record) bool { return r.purged && !t.home.knows(t.input(), r.value) })
 		t.former, t.home, t.standby, t.fenced = t.home, s, nil, m.report.SourceFenced
 		t.checkWork(m)
-		t.moves++
+		t.moves, t.movedAt, t.switchedOver = t.moves+1, time.Now(), m.planned
+		t.log.beginEra()
 		if m.report.ReverseMirror != "" {
 			t.former.hasMirror = true
 			t.followedBy(t.former)
@@ -237,10 +365,11 @@ func (m *move) finish() {
 	}
 	s.endFaults(func(f *fault) bool { return f.name == s.fullDisk() })
 	s.wait(time.Second / 2)
+	m.removeDenials()
+	m.carryOn()
 	for _, t := range m.teams {
 		m.checkLogin(t)
-		m.checkGrants(t)
-		for _, topic := range t.coreTopics() {
+		for _, topic := range slices.Concat(t.coreTopics(), t.extras) {
 			if _, exists := s.topic(topic); !exists {
 				t.createTopic(topic)
 			}
@@ -252,34 +381,19 @@ func (m *move) finish() {
 // checkLogin requires that the team's user and ACLs have arrived, if they had the time. Otherwise the operator
 // creates them.
 func (m *move) checkLogin(t *team) {
-	err := t.logIn()
+	err := t.logIn(t.home)
 	if err == nil {
 		return
 	}
-	if m.hadTimeToSync(t, t.passwordSet) && !t.userCreator[t.home] {
+	if m.to.hadTimeToSync(t, t.passwordSet, m.lostAt(), m.disaster) && !t.userCreator[t.home] {
 		t.violate(violation{rule: ruleRecovery, site: t.home, team: t, move: m}, "user %s cannot use its topics: %v", t, err)
 	}
 	t.setPassword()
 	t.grantAccess()
 }
 
-func (m *move) checkGrants(t *team) {
-	for _, g := range t.grants {
-		if g.site == m.to.source && m.hadTimeToSync(t, g.at) && !strings.Contains(m.to.mustRun("acl list --principal %s", g.principal).out, g.principal) {
-			t.violate(violation{rule: ruleRecovery, site: m.to, team: t, move: m}, "the ACL of %s was not copied", g.principal)
-		}
-	}
-}
-
-// hadTimeToSync reports whether the team's user or ACL has been on the source for longer than the sync's interval
-// of 30 s, with a healthy mirror. In a chain that also depends on the first step.
-func (m *move) hadTimeToSync(t *team, changed time.Time) bool {
-	since := m.lostAt().Add(-35 * time.Second)
-	return changed.Before(since) && t.wasHealthy(t, since.Add(settleTime), m.disaster) && m.to != t.c
-}
-
-func (t *team) logIn() error {
-	cl := testkit.Client(t.t, t.home.login, kgo.SASL(scram.Auth{User: t.name, Pass: t.password}.AsSha256Mechanism()), kgo.RequestRetries(0))
+func (t *team) logIn(s *site) error {
+	cl := testkit.Client(t.t, s.login, kgo.SASL(scram.Auth{User: t.name, Pass: t.password}.AsSha256Mechanism()), kgo.RequestRetries(0))
 	defer cl.Close()
 	visible, err := kadm.NewClient(cl).ListTopics(t.t.Context())
 	if err == nil && len(visible) == 0 {
@@ -316,12 +430,14 @@ func (t *team) undoFailover() {
 	t.stop()
 	s := t.home
 	t.home = t.former
+	t.log.beginEra()
 	t.follow(s, true)
+	t.movedAt = time.Now()
 	if len(t.home.offsets(t.group(), t.input())) == 0 { // the runbook says that nothing would replace its offsets
 		_, err := s.adm.DeleteGroup(t.t.Context(), t.group())
 		t.logf("%s is deleted on %s: %v", t.group(), s, err)
 	}
-	if t.logIn() != nil {
+	if t.logIn(t.home) != nil {
 		t.setPassword() // it was changed after the failover
 	}
 	t.start()
@@ -349,7 +465,15 @@ func (t *team) follow(s *site, mayNeedForce bool) {
 		}
 	}
 	command := "mirror start --topics " + strings.Join(append(namesOf(theirs), t.pattern()), ",")
-	if r := s.run("%s", command); !r.ok() {
+	written := slices.DeleteFunc(s.recordsOf(t.input()), func(r record) bool { return !mayNeedForce || r.purged || !r.written.After(t.movedAt) })
+	r := s.run("%s", command)
+	if len(written) > 0 {
+		t.checked(ruleAccident)
+		if !strings.Contains(r.err, t.input()) || r.ok() {
+			t.violate(violation{rule: ruleAccident, site: s, team: t}, "a start without --force gives up %s that clients have written here", describe(written))
+		}
+	}
+	if !r.ok() {
 		for _, refused := range refusedTopic.FindAllStringSubmatch(r.err, -1) {
 			if topic := refused[1]; !mayNeedForce && !t.emptyAtMove[topic] {
 				t.violate(violation{rule: ruleCommand, site: s, team: t, topic: topic}, "the failback of %s needs --force: %s", topic, r)
@@ -373,7 +497,8 @@ func (s *site) repair() {
 	var m client.MirrorStatus
 	for began, pause := time.Now(), 2*time.Second; time.Since(began) < repairTimeout; pause = min(2*pause, 30*time.Second) {
 		m = s.look()
-		if m.Status == protection.Protected || m.Status == protection.FailedOver && len(s.mirroredTeams()) == 0 {
+		s.checked(ruleRecovery)
+		if m.Status == protection.Protected && m.MissingAfter.After(began) || m.Status == protection.FailedOver && len(s.mirroredTeams()) == 0 {
 			return
 		}
 		s.followAdvice()
@@ -390,6 +515,9 @@ func (s *site) followAdvice() {
 	if patterns := protection.RetirePatterns(s.lastStatus.Findings); patterns != "" {
 		s.retire(patterns)
 		return
+	}
+	if f, found := protection.Find(s.lastStatus.Findings, "acl-deleted"); found && f.Risk {
+		s.mustRun("waive %s:%s", f.Kind, f.Event)
 	}
 	if !strings.Contains(advice, "kagami mirror describe --failed") {
 		return
@@ -445,6 +573,9 @@ func (w *world) repairAll() {
 			s.repair()
 		}
 	}
+	for _, t := range w.teams {
+		t.restored = false
+	}
 	w.inject(0, fault{name: "the mirrors were repaired"})
 }
 
@@ -452,7 +583,7 @@ func (w *world) repairAll() {
 func (w *world) finish() {
 	w.repairAll()
 	for _, t := range w.teams {
-		t.awaitProgress()
+		t.awaitProgress(ruleRecovery)
 	}
 	for _, t := range w.teams {
 		t.stop()
@@ -466,7 +597,7 @@ func (w *world) finish() {
 }
 
 // awaitProgress waits until the team's applications have written to all of their topics since it was called.
-func (t *team) awaitProgress() {
+func (t *team) awaitProgress(promise rule) {
 	began := time.Now()
 	isIdle := func(topic string) bool {
 		return !slices.ContainsFunc(t.home.recordsOf(topic), func(r record) bool { return !r.written.Before(began) })
@@ -479,5 +610,5 @@ func (t *team) awaitProgress() {
 		}
 		t.wait(time.Second - time.Millisecond)
 	}
-	t.violate(violation{rule: ruleRecovery, site: t.home, team: t}, "team %s does not write to %v", t, idle)
+	t.violate(violation{rule: promise, site: t.home, team: t}, "team %s does not write to %v", t, idle)
 }

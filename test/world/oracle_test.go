@@ -15,17 +15,41 @@ import (
 type rule string
 
 const (
-	ruleWindow    rule = "window"
-	ruleRemoval   rule = "removal"
-	ruleWork      rule = "work"
-	rulePosition  rule = "position"
-	ruleDuplicate rule = "duplicate"
-	ruleIsolation rule = "isolation"
-	rulePoint     rule = "point"
-	ruleCommand   rule = "command"
-	ruleRecovery  rule = "recovery"
-	ruleAgreement rule = "agreement"
+	ruleWindow       rule = "window"
+	ruleLimit        rule = "limit"
+	ruleRemoval      rule = "removal"
+	ruleRollback     rule = "rollback"
+	ruleCommit       rule = "commit"
+	ruleAtomicity    rule = "atomicity"
+	ruleProgress     rule = "progress"
+	rulePurge        rule = "purge"
+	ruleUndoneWork   rule = "undone-work"
+	ruleWork         rule = "work"
+	ruleOffsets      rule = "offsets"
+	rulePosition     rule = "position"
+	ruleDuplicate    rule = "duplicate"
+	ruleRetry        rule = "retry"
+	ruleConfirmation rule = "confirmation"
+	ruleIsolation    rule = "isolation"
+	rulePoint        rule = "point"
+	ruleCommand      rule = "command"
+	ruleRefusal      rule = "refusal"
+	ruleAccess       rule = "access"
+	ruleKeptAccess   rule = "kept-access"
+	ruleReadOnly     rule = "read-only"
+	ruleAccident     rule = "accident"
+	ruleConnector    rule = "connector"
+	ruleRecovery     rule = "recovery"
+	ruleAgreement    rule = "agreement"
 )
+
+func rules() []rule {
+	return []rule{
+		ruleWindow, ruleLimit, ruleRemoval, ruleRollback, ruleCommit, ruleAtomicity, ruleProgress, rulePurge, ruleUndoneWork, ruleConnector, ruleWork,
+		ruleOffsets, rulePosition, ruleDuplicate, ruleRetry, ruleConfirmation, ruleIsolation, rulePoint, ruleCommand, ruleRefusal,
+		ruleAccess, ruleKeptAccess, ruleReadOnly, ruleAccident, ruleRecovery, ruleAgreement,
+	}
+}
 
 // violation is a broken rule, with the facts by which a known failure is recognized.
 type violation struct {
@@ -72,9 +96,12 @@ func (w *world) checkRemovals(prefix string) {
 	}
 }
 
-func (s *site) checkRemovalsHere(prefix string) {
+// checkRemovalsHere returns the contents of the topics by name.
+func (s *site) checkRemovalsHere(prefix string) map[string]contents {
+	topics := map[string]contents{}
 	for _, topic := range s.topicsOf(prefix) {
-		_, gone := s.observe(topic)
+		now, gone := s.observe(topic)
+		topics[topic] = now
 		v := violation{rule: ruleRemoval, site: s, team: s.teamOf(topic), topic: topic, records: gone}
 		switch {
 		case len(gone) == 0:
@@ -83,15 +110,33 @@ func (s *site) checkRemovalsHere(prefix string) {
 		default:
 			s.checkExport(v)
 		}
+		if s.hasReaders && topic == v.team.input() && len(now.end) > 0 {
+			s.checkReader(now)
+		}
 	}
+	return topics
 }
 
 // checkExport requires that the records of v can be exported.
 func (s *site) checkExport(v violation) {
 	s.logf("(%s on %s no longer has %s)", v.topic, s, describe(v.records))
-	v.records = s.notExported(v.topic, v.records)
+	s.checked(ruleRemoval)
+	v.records = s.notExported(v.topic, v.records, "")
 	if len(v.records) > 0 {
 		s.violate(v, "kagami quarantine export lacks %s that left %s", describe(v.records), v.topic)
+	}
+}
+
+// checkPurged requires that a copy keeps the records of a purge that it has followed, unless its disk has been full. A
+// purge can separate records from their transaction's marker.
+func (s *site) checkPurged(topic string, purged []record) {
+	t := s.teamOf(topic)
+	if len(purged) == 0 || s == t.home || s.retention > 0 || slices.ContainsFunc(s.faults, func(f *fault) bool { return f.name == s.fullDisk() }) {
+		return
+	}
+	s.checked(ruleRemoval)
+	if lost := s.notExported(topic, purged, "--uncommitted"); len(lost) > 0 {
+		s.violate(violation{rule: ruleRemoval, site: s, team: t, topic: topic}, "kagami quarantine export lacks %s that a purge has removed from %s", describe(lost), topic)
 	}
 }
 
@@ -117,6 +162,7 @@ func windowOf(m client.MirrorStatus, topic string) time.Duration {
 // checkWindow requires that the site has the records that its source had committed by the given time, except
 // for as many as the command has counted.
 func (s *site) checkWindow(v violation, now contents, committedBy time.Time, counted int64, statedBy string) {
+	s.checked(v.rule)
 	for _, r := range s.source.recordsOf(v.topic) {
 		selected := !s.retired[v.topic] && (r.written.After(s.selectedFrom) || isCompacted(v.topic))
 		if selected && !r.purged && r.known.Before(committedBy) && !now.has(r) && !s.wasPurged(now, r) {
@@ -127,25 +173,6 @@ func (s *site) checkWindow(v violation, now contents, committedBy time.Time, cou
 		s.violate(v, "%s covers %s until %.3f and counts %d, but it lacks %s, the first of which %s had at %.3f", statedBy, v.topic,
 			committedBy.Sub(s.began).Seconds(), counted, describe(v.records), s.source, v.records[0].known.Sub(s.began).Seconds())
 	}
-}
-
-// look runs kagami status, and checks the window that it states.
-func (s *site) look() client.MirrorStatus {
-	s.checkRemovals("")
-	asked := time.Now()
-	m := s.status(".*")
-	for _, t := range s.mirroredTeams() {
-		for _, topic := range s.source.knownTopics(t.prefix()) {
-			if window := windowOf(m, topic); window >= 0 {
-				s.checkWindow(violation{rule: ruleWindow, site: s, team: t, topic: topic}, s.read(topic), asked.Add(-window), 0, "the status")
-			}
-		}
-	}
-	if m.Status == protection.Protected {
-		s.checkRemovalsHere("")
-		clear(s.truncatable)
-	}
-	return m
 }
 
 // checkAccess requires that only a team's home accepts its writes, and its former home unless that is fenced.
@@ -162,23 +189,28 @@ func (w *world) checkAccess() {
 			want := s == t.home || s == t.former && !t.fenced
 			for _, p := range topic.Partitions {
 				if p.Leader >= 0 && !s.retired[topic.Topic] && s.acceptsWrites(topic, p.Partition) != want {
-					w.violate(violation{rule: ruleCommand, site: s, team: t, topic: topic.Topic}, "%s-%d should have writable=%t", topic.Topic, p.Partition, want)
+					w.violate(violation{rule: ruleReadOnly, site: s, team: t, topic: topic.Topic}, "%s-%d should have writable=%t", topic.Topic, p.Partition, want)
 				}
 			}
 		}
 	}
 }
 
-// move is a failover or a switchover.
+// move is a failover, a stop or a switchover.
 type move struct {
 	to       *site
 	teams    []*team
 	planned  bool   // it is a switchover
 	latest   bool   // it has --latest
+	plain    bool   // it is a plain --stop, which has no report
 	disaster *fault // the loss of the source, or nil
+	// These applications keep running during a switchover. The producers also run through any move, and are then
+	// turned to the new home.
+	producersRun, copiersRun bool
 
 	status          client.MirrorStatus // from just before
 	statusAt, began time.Time
+	before          map[string]contents // of the topics on the new home
 	healthy         map[*team]bool
 	keepsPoint      map[*team]bool  // nothing has happened that may cost the team its consistent point
 	preview, report failover.Report // of --dry-run just before, and of the move
@@ -197,9 +229,11 @@ func topicReport(r failover.Report, topic string) (failover.TopicReport, bool) {
 func (m *move) checkRecords(t *team) {
 	s := m.to
 	t.emptyAtMove = map[string]bool{}
+	topics := map[string]contents{}
 	for _, topic := range slices.Compact(slices.Sorted(slices.Values(append(s.topicsOf(t.prefix()), s.source.knownTopics(t.prefix())...)))) {
 		now, gone := s.observe(topic)
-		t.emptyAtMove[topic] = len(now.readable) == 0
+		topics[topic], t.emptyAtMove[topic] = now, len(now.readable) == 0
+		m.checkCommitsPrecedeDisaster(t, now)
 		v := violation{rule: ruleWindow, site: s, team: t, topic: topic, move: m}
 		report, reported := topicReport(m.report, topic)
 		if window := windowOf(m.status, topic); window >= 0 {
@@ -209,11 +243,11 @@ func (m *move) checkRecords(t *team) {
 			s.checkWindow(v, now, report.MissingAfter, report.Missing, "the failover's report")
 		}
 		if reported {
-			m.checkPreview(violation{rule: ruleRemoval, site: s, team: t, topic: topic, move: m}, report)
+			m.checkPreview(violation{rule: ruleRollback, site: s, team: t, topic: topic, move: m}, report)
 		}
 		v.rule = ruleCommand
 		if m.planned {
-			s.checkWindow(v, now, time.Now(), 0, "the switchover")
+			s.checkWindow(v, now, m.completeAt(), 0, "the switchover")
 		}
 		if len(now.pending) > 0 {
 			s.violate(v, "a transaction is still open in %s", topic)
@@ -221,10 +255,18 @@ func (m *move) checkRecords(t *team) {
 		if reported && !m.planned {
 			m.checkPositions(violation{rule: rulePosition, site: s, team: t, topic: topic, move: m}, now)
 		}
-		if len(gone) > 0 {
-			m.checkRollback(violation{rule: ruleRemoval, site: s, team: t, topic: topic, records: gone, move: m})
-		}
+		m.checkRollback(violation{rule: ruleRollback, site: s, team: t, topic: topic, records: gone, move: m})
 	}
+	m.checkAtomicity(t, topics)
+	m.checkRepeatedCommits(t, topics)
+}
+
+// completeAt returns the time up to which a switchover has all records. Only a fence stops later ones.
+func (m *move) completeAt() time.Time {
+	if m.producersRun && !m.report.SourceFenced {
+		return m.began
+	}
+	return time.Now()
 }
 
 // checkPositions judges a consumer that has stored the offset after each partition's last record on the source.
@@ -239,6 +281,9 @@ func (m *move) checkPositions(v violation, now contents) {
 	stored := map[int32]int64{}
 	for _, r := range s.source.recordsOf(v.topic) {
 		stored[r.partition] = max(stored[r.partition], r.offset+1)
+		if p, exists := detail.Partitions[r.partition]; exists && v.team.moves == 0 && s == s.b && p.LeaderEpoch <= r.epoch {
+			s.violate(v, "%s-%d has the leader epoch %d, so a consumer that has read %s in the epoch %d notices no loss", v.topic, r.partition, p.LeaderEpoch, r, r.epoch)
+		}
 		if here, ok := now.readable[r.value]; ok && v.team.moves == 0 && here.offset != r.offset && here.offset < report.Jumps[r.partition].To {
 			s.violate(v, "%s was appended again to %s, but not after the offset jump", here, v.topic)
 		}
@@ -252,6 +297,7 @@ func (m *move) checkPositions(v violation, now contents) {
 		if offset >= jump.From+unseenJump && v.team.moves > 0 {
 			continue
 		}
+		s.checked(rulePosition)
 		if offset > jump.To {
 			s.violate(v, "a consumer at offset %d of %s-%d skips the records from %d on", offset, v.topic, p, jump.To)
 		}
@@ -264,11 +310,16 @@ func (m *move) checkPositions(v violation, now contents) {
 // unseenJump is the least distance at which an offset of the source can follow a jump of its own.
 const unseenJump = 10_000
 
+// isCalm reports whether nothing can have been copied since the move was prepared.
+func (m *move) isCalm() bool {
+	const calm = 5 * time.Second
+	return m.disaster != nil && m.began.Sub(m.disaster.from) >= calm && !m.disaster.ended && !m.to.startedAt.After(m.began)
+}
+
 // checkPreview requires that a failover does what --dry-run has said, if nothing could be copied in between.
 func (m *move) checkPreview(v violation, report failover.TopicReport) {
-	const calm = 5 * time.Second
 	preview, ok := topicReport(m.preview, v.topic)
-	if !ok || m.disaster == nil || m.began.Sub(m.disaster.from) < calm || m.disaster.ended || m.to.startedAt.After(m.began) {
+	if !ok || !m.isCalm() {
 		return
 	}
 	if preview.RolledBack >= 0 && preview.RolledBack != report.RolledBack {
@@ -308,6 +359,7 @@ func (m *move) checkPoint(t *team) {
 	if !m.keepsPoint[t] || live {
 		return
 	}
+	t.checked(rulePoint)
 	for _, topic := range t.transactionalTopics() {
 		if !slices.Contains(m.report.Consistent, topic) {
 			t.violate(violation{rule: rulePoint, site: m.to, team: t, topic: topic, move: m}, "%s had a point at %.3f, but is not at one", topic, t.pointAt.Sub(t.began).Seconds())
@@ -321,11 +373,24 @@ const rollbackMax = 5 * time.Second
 // checkRollback judges the records of v, which the move has removed.
 func (m *move) checkRollback(v violation) {
 	s := m.to
-	s.checkExport(v)
+	if len(v.records) > 0 {
+		s.checkExport(v)
+	}
 	if s.truncatable[v.topic] {
 		return
 	}
-	if report, _ := topicReport(m.report, v.topic); report.RolledBack < int64(len(v.records)) {
+	report, _ := topicReport(m.report, v.topic)
+	if hidden := len(m.before[v.topic].pending); m.isCalm() && !isCompacted(v.topic) && report.RolledBack > int64(len(v.records)+hidden) {
+		s.violate(v, "the report counts %d for %s, which has lost %d readable records and had %d others", report.RolledBack, v.topic, len(v.records), hidden)
+	}
+	if len(v.records) == 0 {
+		return
+	}
+	s.checked(ruleRollback)
+	if plain := slices.DeleteFunc(slices.Clone(v.records), func(r record) bool { return r.transactional }); len(plain) > 0 {
+		s.violate(v, "%s has lost %s without a transaction", v.topic, describe(plain))
+	}
+	if report.RolledBack < int64(len(v.records)) {
 		s.violate(v, "the report counts %d for %s, which has lost %s", report.RolledBack, v.topic, describe(v.records))
 	}
 	var commits []time.Time
@@ -337,6 +402,7 @@ func (m *move) checkRollback(v violation) {
 	if len(commits) == 0 || !m.healthy[v.team] || s == s.c {
 		return
 	}
+	s.checked(ruleIsolation)
 	if span := slices.MaxFunc(commits, time.Time.Compare).Sub(slices.MinFunc(commits, time.Time.Compare)); span > rollbackMax {
 		v.rule = ruleIsolation
 		s.violate(v, "the copy of %s was healthy, but has lost %s of transactions: %s", v.topic, span, describe(v.records))
@@ -349,10 +415,7 @@ func (m *move) warnedOfSkips(t *team) bool {
 	if m.to == t.c { // its status refers to that of B
 		findings = slices.Concat(findings, t.b.lastStatus.Findings)
 	}
-	return m.latest || slices.ContainsFunc(findings, func(f protection.Finding) bool {
-		namesGroup := slices.Contains(f.Groups, t.group()) && f.Kind != protection.KindNewerOffsets // which promises the opposite
-		return namesGroup || (f.Names(t.input()) || f.Names(t.output())) && strings.Contains(f.Text, "skip")
-	})
+	return m.latest || t.namesSkips(findings)
 }
 
 // calledExact reports whether the operator was told that the team's copier repeats nothing.
@@ -361,7 +424,7 @@ func (m *move) calledExact(t *team) bool {
 	inexact := slices.ContainsFunc(m.report.Inconsistent, isOwn) || slices.ContainsFunc(m.report.Warnings, func(f protection.Finding) bool {
 		return f.Kind != protection.KindProgressAhead && slices.ContainsFunc(slices.Concat(f.Topics, f.Groups), isOwn) // which is about skips
 	})
-	return t.copier == exactlyOnce && (m.planned || !inexact && slices.Contains(m.report.Consistent, t.output()))
+	return t.copier == exactlyOnce && !t.restored && (m.planned || !inexact && slices.Contains(m.report.Consistent, t.output()))
 }
 
 // checkWork finds the inputs that the team's copier has skipped or repeated on its home, or will once it starts.
@@ -389,6 +452,12 @@ func (t *team) checkWork(m *move) {
 			repeated, t.mayRepeat[r.value] = append(repeated, r), true
 		}
 	}
+	for input := range results {
+		if m != nil && !m.calledExact(t) && !t.home.knows(t.input(), input) { // its producer may still send it again
+			t.mayRepeat[input] = true
+		}
+	}
+	t.checked(ruleWork)
 	t.logf("(%s has the offsets %v, skips %d inputs and repeats %d)", t.group(), offsets, len(skipped), len(repeated))
 	v := violation{rule: ruleWork, site: t.home, team: t, topic: t.input(), move: m}
 	if len(skipped) > 0 && (m == nil || !m.warnedOfSkips(t)) {

@@ -45,13 +45,6 @@ func (w *world) failOverLater(to *site, after time.Duration) *move {
 	return m
 }
 
-// keepBusy lets time pass without a quiet time.
-func (w *world) keepBusy(d time.Duration) {
-	for end := time.Now().Add(d); time.Now().Before(end); {
-		w.wait(busyTime)
-	}
-}
-
 // addIdleTeamWithPausedAudit returns a team that has a consistent point, and whose audit topic is no longer copied.
 func (w *world) addIdleTeamWithPausedAudit() *team {
 	red := w.addTeam("red", writesTransactions)
@@ -345,6 +338,7 @@ func TestWindowIncludesTheStoredPointRightAfterARestart(t *testing.T) {
 		red := w.addTeam("red", writesTransactions)
 		w.protectAndSettle()
 		red.pause(untilRepaired, red.audit())
+		red.awaitProgress(ruleRecovery) // the point stands still from the next transaction on
 		w.wait(2 * busyTime)
 		m := &move{to: w.b, teams: w.teams, disaster: w.a.crashFor(untilRepaired)}
 		w.endFault(w.b.crashFor(0))

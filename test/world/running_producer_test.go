@@ -3,9 +3,7 @@ package world
 import (
 	"context"
 	"fmt"
-	"net"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,7 +12,6 @@ import (
 
 	"kagami/test/memnet"
 	"kagami/test/testkit"
-	"kagami/test/virtual"
 )
 
 // runningProducer is an idempotent producer that is never restarted. It reaches every broker through one address,
@@ -23,56 +20,24 @@ type runningProducer struct {
 	*world
 	topic string
 	cl    *kgo.Client
-	site  atomic.Pointer[site]
-	deaf  atomic.Bool // responses are lost
+	route *route
 
 	mu      sync.Mutex
-	conns   []net.Conn
 	results []produced
 }
 
-// produced is the result of a record, and the site that gave it.
+// produced is the result of a record.
 type produced struct {
 	record
-	site *site
-	err  error
+	err error
 }
 
 // addRunningProducer returns a producer for partition 0 of a topic, which has already written there.
 func (s *site) addRunningProducer(topic string) *runningProducer {
-	p := &runningProducer{world: s.world, topic: topic}
-	p.site.Store(s)
-	p.cl = testkit.Client(s.t, s.address, kgo.Dialer(p.dial), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	p := &runningProducer{world: s.world, topic: topic, route: newRoute("producer", s)}
+	p.cl = testkit.Client(s.t, s.address, kgo.Dialer(p.route.dialer(func(s *site) string { return s.address })), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	p.write(2)
 	return p
-}
-
-func (p *runningProducer) dial(ctx context.Context, network, _ string) (net.Conn, error) {
-	c, err := virtual.Network().Host("producer").Dial(ctx, network, p.site.Load().address)
-	if err != nil {
-		return nil, err
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.conns = append(p.conns, c)
-	return lossyConn{c, &p.deaf}, nil
-}
-
-type lossyConn struct {
-	net.Conn
-	deaf *atomic.Bool
-}
-
-func (c lossyConn) Read(b []byte) (int, error) {
-	for {
-		n, err := c.Conn.Read(b)
-		if !c.deaf.Load() {
-			return n, err
-		}
-		if err != nil {
-			return 0, err
-		}
-	}
 }
 
 // write sends records in separate batches, without waiting for their responses.
@@ -81,7 +46,7 @@ func (p *runningProducer) write(count int) {
 		p.cl.Produce(p.t.Context(), &kgo.Record{Topic: p.topic, Value: fmt.Append(nil, "running", p.serial.Add(1))}, func(r *kgo.Record, err error) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			p.results = append(p.results, produced{newRecord(r), p.site.Load(), err})
+			p.results = append(p.results, produced{newRecord(r), err})
 		})
 		p.wait(200 * time.Millisecond)
 	}
@@ -89,7 +54,7 @@ func (p *runningProducer) write(count int) {
 
 // writeUnanswered sends records whose responses are lost, and gives the mirror time to copy them.
 func (p *runningProducer) writeUnanswered(count int) {
-	p.deaf.Store(true)
+	p.route.deaf.Store(true)
 	p.write(count)
 	p.wait(2 * time.Second)
 }
@@ -99,14 +64,9 @@ func (p *runningProducer) writeUnanswered(count int) {
 func (p *runningProducer) turnTo(s *site) {
 	p.logf("the producer's address is turned to %s", s)
 	p.mu.Lock()
-	for _, c := range p.conns {
-		_ = c.Close()
-	}
-	p.conns, p.results = nil, nil
-	p.site.Store(s)
+	p.results = nil
 	p.mu.Unlock()
-	p.wait(time.Millisecond) // for the reads of the closed connections to end
-	p.deaf.Store(false)
+	p.route.turnTo(s)
 	p.write(2)
 	ctx, cancel := context.WithTimeout(p.t.Context(), time.Minute)
 	defer cancel()

@@ -34,6 +34,7 @@ import (
 type site struct {
 	*world
 	name           string
+	number         int    // the first digit of its ports
 	address, login string // of the plain and the SASL listener
 	admin          string // the admin server's address
 	dir            string
@@ -49,8 +50,10 @@ type site struct {
 	source     *site // the site that its mirror copies
 	lastStatus client.MirrorStatus
 	hasMirror  bool
-	declared   string          // the mirrors file that was last applied
-	retired    map[string]bool // topics that the operator no longer expects to follow the source
+	declared   string             // the mirrors file that was last applied
+	retired    map[string]bool    // topics that the operator no longer expects to follow the source
+	completeAt time.Time          // the latest time up to which a status has shown all topics to be copied
+	readers    map[string]*reader // by topic
 
 	ledger
 }
@@ -58,16 +61,17 @@ type site struct {
 // mirrorName is the name of each site's mirror.
 const mirrorName = "m"
 
-// mirrorUsers has a user for the mirror of each site.
-const mirrorUsers = `org.apache.kafka.common.security.plain.PlainLoginModule required user_mirror-a="secret" user_mirror-b="secret" user_mirror-c="secret";`
-
 func (w *world) newSite(name string, number int, settings []string) *site {
-	s := &site{world: w, name: name, dir: filepath.Join(w.dir, name), retired: map[string]bool{}, ledger: newLedger()}
+	return w.newSiteIn(filepath.Join(w.dir, name), name, number, settings)
+}
+
+func (w *world) newSiteIn(dir, name string, number int, settings []string) *site {
+	s := &site{world: w, name: name, number: number, dir: dir, retired: map[string]bool{}, readers: map[string]*reader{}, completeAt: time.Now(), ledger: newLedger()}
 	s.address, s.login = fmt.Sprintf("%s:%d092", name, number), fmt.Sprintf("%s:%d093", name, number)
 	s.admin = fmt.Sprintf("127.0.0.1:%d644", number)
 	s.settings = append([]string{
 		"log.dirs=" + s.dir, "listeners=PLAINTEXT://" + s.address + ",SASL_PLAINTEXT://" + s.login, "kagami.admin.listen=" + s.admin,
-		"sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256", "listener.name.sasl_plaintext.plain.sasl.jaas.config=" + mirrorUsers,
+		"sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256", "listener.name.sasl_plaintext.plain.sasl.jaas.config=" + plainUsers(),
 		nodetest.EnableACLs, "super.users=User:ANONYMOUS",
 	}, settings...)
 	s.start()
@@ -79,6 +83,8 @@ func (s *site) String() string { return strings.ToUpper(s.name) }
 
 func (s *site) isUp() bool { return s.node != nil }
 
+func (s *site) isLikeKafka() bool { return s.fromKafka && s.name == "a" }
+
 func (s *site) start() {
 	s.logf("%s starts", s)
 	cfg, err := node.LoadConfig("", s.settings)
@@ -89,7 +95,12 @@ func (s *site) start() {
 	log := zap.New(zapcore.NewCore(encoder, zapcore.AddSync(siteLog{s}), zap.InfoLevel), zap.WrapCore(func(core zapcore.Core) zapcore.Core {
 		return zapcore.NewSamplerWithOptions(core, time.Minute, 12, 0)
 	}))
-	s.node, err = node.Start(network.With(s.t.Context(), s.host), cfg, log, zap.NewAtomicLevel())
+	var host network.Network = s.host
+	if s.isLikeKafka() {
+		_, port, _ := strings.Cut(s.login, ":")
+		host = likeKafka{host, port}
+	}
+	s.node, err = node.Start(network.With(s.t.Context(), host), cfg, log, zap.NewAtomicLevel())
 	require.NoError(s.t, err, "start %s", s)
 	s.cl, err = testkit.NewClient(s.address, client.MaxVersions())
 	require.NoError(s.t, err)
@@ -123,9 +134,19 @@ func (s *site) close() {
 // crash is like kill -9: the node's connections end, and its files stay as they are at this moment.
 func (s *site) crash() {
 	s.logf("%s crashes", s)
+	s.crashWith(s.copyFiles())
+}
+
+// copyFiles returns a directory with the node's files as they are at this moment.
+func (s *site) copyFiles() (files string) {
 	synctest.Wait() // nothing else runs until this goroutine waits again
-	files := s.dir + ".crashed"
+	files = s.dir + ".copy"
 	require.NoError(s.t, os.CopyFS(files, os.DirFS(s.dir)))
+	return files
+}
+
+// crashWith kills the node, and replaces its files with a copy.
+func (s *site) crashWith(files string) {
 	s.host.Crash()
 	s.close()
 	require.NoError(s.t, os.RemoveAll(s.dir))
@@ -190,9 +211,9 @@ func (s *site) status(patterns string) (m client.MirrorStatus) {
 // mirrorConfigs returns the settings with which the site connects to its source.
 func (s *site) mirrorConfigs() []string {
 	return []string{
-		"bootstrap.servers=" + s.source.login, "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", "mirror.users.import=true",
-		"mirror.acl.include=*;*;*;ALLOW", // two sites that mirror each other would restore the DENY of a fault for good
-		`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="mirror-` + s.name + `" password="secret";`,
+		"bootstrap.servers=" + s.source.login, "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", jaasOf("mirror-" + s.name),
+		fmt.Sprint("mirror.users.import=", !s.source.isLikeKafka()), "mirror.groups.exclude=.*" + readerSuffix,
+		"mirror.acl.include=*;*;*;ALLOW,*;*;*;DENY;User:[^m].*", // a fault's DENY for a mirror must end with it
 	}
 }
 

@@ -17,18 +17,24 @@ import (
 
 // world is the state of one scenario. Only the test's goroutine uses it, except where noted.
 type world struct {
-	t       *testing.T
-	rand    *rand.Rand
-	began   time.Time
-	dir     string
-	a, b, c *site // c is nil unless the scenario has a chain
-	teams   []*team
-	faults  []*fault // in order of their start, including those that have ended
+	t         *testing.T
+	rand      *rand.Rand
+	began     time.Time
+	dir       string
+	a, b, c   *site // c is nil unless the scenario has a chain
+	fromKafka bool  // see addSites
+	teams     []*team
+	faults    []*fault // in order of their start, including those that have ended
 
 	// selectedFrom is when the first record was committed that B's start position does not leave out.
 	selectedFrom time.Time
 	retention    time.Duration // of all topics; 0 if no record gets that old
 	purgedBelow  map[partitionID]int64
+	deletedAt    map[string]time.Time // when a topic of each name was last deleted on any site
+	hasReaders   bool                 // each site has a [reader] for each team's input
+	waitsLong    bool                 // faults and waits can last for minutes
+	guests       int                  // how many have been given access
+	coverage     coverage
 	// sawKnown has the names of the known failures that have occurred.
 	sawKnown map[string]bool
 
@@ -44,7 +50,17 @@ const scenarioTimeout = 4 * time.Hour
 // newWorld starts the sites A and B, without topics or mirrors. The settings override their defaults.
 func newWorld(t *testing.T, seed uint64, settings ...string) *world {
 	t.Helper()
-	w := &world{t: t, rand: rand.New(rand.NewPCG(seed, 0)), began: time.Now(), dir: t.TempDir(), purgedBelow: map[partitionID]int64{}, sawKnown: map[string]bool{}}
+	w := newEmptyWorld(t, seed)
+	w.addSites(false, settings, settings)
+	return w
+}
+
+func newEmptyWorld(t *testing.T, seed uint64) *world {
+	t.Helper()
+	w := &world{
+		t: t, rand: rand.New(rand.NewPCG(seed, 0)), began: time.Now(), dir: t.TempDir(), coverage: newCoverage(),
+		purgedBelow: map[partitionID]int64{}, deletedAt: map[string]time.Time{}, sawKnown: map[string]bool{},
+	}
 	w.quiet.Store(&quiet{})
 	w.watchdog = time.AfterFunc(scenarioTimeout, func() {
 		w.trace.print(t, w.began)
@@ -52,9 +68,14 @@ func newWorld(t *testing.T, seed uint64, settings ...string) *world {
 		panic("the scenario hangs")
 	})
 	t.Cleanup(w.close)
-	w.a, w.b = w.newSite("a", 1, settings), w.newSite("b", 2, settings)
-	w.a.source, w.b.source = w.b, w.a
 	return w
+}
+
+// addSites starts A and B. If fromKafka is set, A looks like Apache Kafka to B's mirror, and never has a mirror itself.
+func (w *world) addSites(fromKafka bool, settingsOfA, settingsOfB []string) {
+	w.fromKafka = fromKafka
+	w.a, w.b = w.newSite("a", 1, settingsOfA), w.newSite("b", 2, settingsOfB)
+	w.a.source, w.b.source = w.b, w.a
 }
 
 func (w *world) sites() []*site {
@@ -67,6 +88,7 @@ func (w *world) close() {
 	}
 	for _, team := range w.teams {
 		team.kill()
+		team.leftRunning.kill()
 	}
 	for _, s := range w.sites() {
 		s.close()
@@ -110,6 +132,13 @@ func (w *world) wait(d time.Duration) {
 	w.quiet.Store(&quiet{time.Now().Add(busyTime), end.Add(-busyTime)})
 	for w.endDueFaults(); time.Now().Before(end); w.endDueFaults() {
 		time.Sleep(min(time.Until(end), time.Second/2))
+	}
+}
+
+// keepBusy lets time pass without a quiet time.
+func (w *world) keepBusy(d time.Duration) {
+	for end := time.Now().Add(d); time.Now().Before(end); {
+		w.wait(busyTime)
 	}
 }
 
