@@ -25,11 +25,18 @@ func newRoute(name string, to *site) *route {
 	return r
 }
 
+// failedDialTime is how long it takes that a connection is refused. With transaction version 1, franz-go dials again without a pause.
+const failedDialTime = 200 * time.Millisecond
+
 // dialer returns a function that connects to a listener of the current site, whatever address it is given.
 func (r *route) dialer(listener func(*site) string) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, network, _ string) (net.Conn, error) {
 		c, err := r.host.Load().Dial(ctx, network, listener(r.site.Load()))
 		if err != nil {
+			select {
+			case <-time.After(failedDialTime):
+			case <-ctx.Done():
+			}
 			return nil, err
 		}
 		return lossyConn{c, &r.deaf}, nil
