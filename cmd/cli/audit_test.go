@@ -21,6 +21,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 // auditRow holds the partition fields that audit --at --json, DescribeClusterMirrors and
@@ -178,48 +179,49 @@ func changeTopics(t *testing.T, f func(context.Context, string, []string) (clien
 // "kagami audit" replays the stored state records. The result must equal the node's live partition
 // states at every step of a mirror's life, and after a restart.
 func TestAuditMatchesLiveState(t *testing.T) {
-	t.Parallel()
-	p := nodetest.StartPair(t)
-	adm := p.Mirrors
-	requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
-	changeTopics(t, adm.PauseMirrorTopics, "t")
-	requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "PAUSED", "PAUSED")
-	paused := time.Now().UnixMilli()
-	testkit.Eventually(t, func() bool { return time.Now().UnixMilli() != paused }) // so that the resume gets a later timestamp
-	changeTopics(t, adm.ResumeMirrorTopics, "t")
-	requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
-	addr := p.Src.Kafka()
-	nodetest.Stop(t, p.Src)
-	// Start a different cluster at the source's address, which makes the mirror's partitions fail.
-	other := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://"+addr)
-	requireAuditMatchesLiveState(t, p, adm, "FAILED", "FAILED", "FAILED")
-	nodetest.Stop(t, other)
-	nodetest.StopTopics(t, adm, "t")
-	requireAuditMatchesLiveState(t, p, adm, "FAILED", "STOPPED", "STOPPED")
-	requireSameAuditFromFilesAndCluster(t, p)
+	virtual.Run(t, func(t *testing.T) {
+		p := nodetest.StartPair(t)
+		adm := p.Mirrors
+		requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
+		changeTopics(t, adm.PauseMirrorTopics, "t")
+		requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "PAUSED", "PAUSED")
+		paused := time.Now().UnixMilli()
+		testkit.Eventually(t, func() bool { return time.Now().UnixMilli() != paused }) // so that the resume gets a later timestamp
+		changeTopics(t, adm.ResumeMirrorTopics, "t")
+		requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
+		addr := p.Src.Kafka()
+		nodetest.Stop(t, p.Src)
+		// Start a different cluster at the source's address, which makes the mirror's partitions fail.
+		other := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://"+addr)
+		requireAuditMatchesLiveState(t, p, adm, "FAILED", "FAILED", "FAILED")
+		nodetest.Stop(t, other)
+		nodetest.StopTopics(t, adm, "t")
+		requireAuditMatchesLiveState(t, p, adm, "FAILED", "STOPPED", "STOPPED")
+		requireSameAuditFromFilesAndCluster(t, p)
 
-	dir := p.Dst.Config.DataDir
-	nodetest.Stop(t, p.Dst)
-	code, out, errs := runKagami(t, "audit", "--mirror", "m", "--data", dir, "--events")
-	require.Equal(t, exitOK, code, errs)
-	require.Empty(t, errs, "the history is complete")
-	for _, want := range []string{
-		"mirror m                  created                           bootstrap.servers=127.0.0.1:",
-		"start requested", "pause requested", "resume requested", "stop requested", "topic created, id ", "partitions: 2",
-		"UNKNOWN -> LOG_TRUNCATION", "LOG_TRUNCATION -> MIRRORING", "MIRRORING -> PAUSING", "PAUSING -> PAUSED", "PAUSED -> MIRRORING",
-		"MIRRORING -> FAILED", "attempt=1", "FAILED -> STOPPING", "last mirror epoch", "STOPPING -> STOPPED",
-		`cause="desired stopped (stop-after-failure)"`, "for=User:ANONYMOUS",
-	} {
-		require.Contains(t, out, want)
-	}
-	code, out, errs = runKagami(t, "audit", "--mirror", "m", "--data", dir, "--at", fmt.Sprint(paused))
-	require.Equal(t, exitOK, code, errs)
-	require.Equal(t, 2, strings.Count(out, "PAUSED"), out)
-	require.Equal(t, 1, strings.Count(out, "MIRRORING"), out)
+		dir := p.Dst.Config.DataDir
+		nodetest.Stop(t, p.Dst)
+		code, out, errs := runKagami(t, "audit", "--mirror", "m", "--data", dir, "--events")
+		require.Equal(t, exitOK, code, errs)
+		require.Empty(t, errs, "the history is complete")
+		for _, want := range []string{
+			"mirror m                  created                           bootstrap.servers=127.0.0.1:",
+			"start requested", "pause requested", "resume requested", "stop requested", "topic created, id ", "partitions: 2",
+			"UNKNOWN -> LOG_TRUNCATION", "LOG_TRUNCATION -> MIRRORING", "MIRRORING -> PAUSING", "PAUSING -> PAUSED", "PAUSED -> MIRRORING",
+			"MIRRORING -> FAILED", "attempt=1", "FAILED -> STOPPING", "last mirror epoch", "STOPPING -> STOPPED",
+			`cause="desired stopped (stop-after-failure)"`, "for=User:ANONYMOUS",
+		} {
+			require.Contains(t, out, want)
+		}
+		code, out, errs = runKagami(t, "audit", "--mirror", "m", "--data", dir, "--at", fmt.Sprint(paused))
+		require.Equal(t, exitOK, code, errs)
+		require.Equal(t, 2, strings.Count(out, "PAUSED"), out)
+		require.Equal(t, 1, strings.Count(out, "MIRRORING"), out)
 
-	p.Dst = nodetest.Start(t, dir)
-	adm, _, _ = nodetest.Connect(t, p.Dst.Kafka())
-	requireAuditMatchesLiveState(t, p, adm, "FAILED", "STOPPED", "STOPPED")
+		p.Dst = nodetest.Start(t, dir)
+		adm, _, _ = nodetest.Connect(t, p.Dst.Kafka())
+		requireAuditMatchesLiveState(t, p, adm, "FAILED", "STOPPED", "STOPPED")
+	})
 }
 
 func TestAuditRejectsInvalidArguments(t *testing.T) {
@@ -256,18 +258,19 @@ func TestAuditRejectsInvalidArguments(t *testing.T) {
 }
 
 func TestAuditShowsNoSecrets(t *testing.T) {
-	t.Parallel()
-	n := nodetest.Start(t, t.TempDir())
-	adm, _, _ := nodetest.Connect(t, n.Kafka())
-	bootstrap, jaas := "127.0.0.1:1", `org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="s3cret";`
-	require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap, "sasl.jaas.config": &jaas}))
-	for _, more := range [][]string{nil, {"--json"}, {"--events"}, {"--events", "--json"}} {
-		var out, errs bytes.Buffer
-		require.Equal(t, exitOK, run(t.Context(), append([]string{"audit", "--mirror", "m", "--data", n.Config.DataDir}, more...), &out, &errs), errs.String())
-		require.Contains(t, out.String(), "127.0.0.1:1")
-		require.Contains(t, out.String(), "(hidden)")
-		require.NotContains(t, out.String()+errs.String(), "s3cret")
-	}
+	virtual.Run(t, func(t *testing.T) {
+		n := nodetest.Start(t, t.TempDir())
+		adm, _, _ := nodetest.Connect(t, n.Kafka())
+		bootstrap, jaas := "127.0.0.1:1", `org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="s3cret";`
+		require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap, "sasl.jaas.config": &jaas}))
+		for _, more := range [][]string{nil, {"--json"}, {"--events"}, {"--events", "--json"}} {
+			var out, errs bytes.Buffer
+			require.Equal(t, exitOK, run(t.Context(), append([]string{"audit", "--mirror", "m", "--data", n.Config.DataDir}, more...), &out, &errs), errs.String())
+			require.Contains(t, out.String(), "127.0.0.1:1")
+			require.Contains(t, out.String(), "(hidden)")
+			require.NotContains(t, out.String()+errs.String(), "s3cret")
+		}
+	})
 }
 
 // lineWriter sends each write to a channel.
@@ -316,106 +319,110 @@ func TestAuditFollowPrintsNewTransitions(t *testing.T) {
 }
 
 func TestAuditShowsTruncations(t *testing.T) {
-	t.Parallel()
-	p := nodetest.StartPair(t)
-	nodetest.StopTopics(t, p.Mirrors, "t")
-	requireAuditMatchesLiveState(t, p, p.Mirrors, "MIRRORING", "STOPPED", "STOPPED")
-	nodetest.Produce(t, p.SrcClient, "t", 7) // these records are not mirrored, so the failback must truncate them
+	virtual.Run(t, func(t *testing.T) {
+		p := nodetest.StartPair(t)
+		nodetest.StopTopics(t, p.Mirrors, "t")
+		requireAuditMatchesLiveState(t, p, p.Mirrors, "MIRRORING", "STOPPED", "STOPPED")
+		nodetest.Produce(t, p.SrcClient, "t", 7) // these records are not mirrored, so the failback must truncate them
 
-	back, _, _ := nodetest.Connect(t, p.Src.Kafka())
-	q := &nodetest.Pair{T: t, Src: p.Dst, Dst: p.Src}
-	bootstrap := p.Dst.Kafka()
-	require.NoError(t, back.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
-	res, err := back.StartMirrorTopics(t.Context(), "m", []string{"t"}, client.StartOptions{})
-	require.NoError(t, errors.Join(err, res.Err()))
-	requireAuditMatchesLiveState(t, q, back, "MIRRORING", "MIRRORING")
-	// Poll, because the truncation may come after the partition reaches MIRRORING: logs that
-	// diverge within one leader epoch are truncated only after the first fetch.
-	testkit.Await(t, "the truncation is recorded", func() error {
-		rows, err := auditRows(t, "--data", p.Src.Config.DataDir)
-		if slices.ContainsFunc(rows, func(r auditRow) bool { return r.CutRecords == 7 }) {
-			return nil
-		}
-		return errors.Join(err, errors.New("no truncation of 7 records"))
+		back, _, _ := nodetest.Connect(t, p.Src.Kafka())
+		q := &nodetest.Pair{T: t, Src: p.Dst, Dst: p.Src}
+		bootstrap := p.Dst.Kafka()
+		require.NoError(t, back.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
+		res, err := back.StartMirrorTopics(t.Context(), "m", []string{"t"}, client.StartOptions{})
+		require.NoError(t, errors.Join(err, res.Err()))
+		requireAuditMatchesLiveState(t, q, back, "MIRRORING", "MIRRORING")
+		// Poll, because the truncation may come after the partition reaches MIRRORING: logs that
+		// diverge within one leader epoch are truncated only after the first fetch.
+		testkit.Await(t, "the truncation is recorded", func() error {
+			rows, err := auditRows(t, "--data", p.Src.Config.DataDir)
+			if slices.ContainsFunc(rows, func(r auditRow) bool { return r.CutRecords == 7 }) {
+				return nil
+			}
+			return errors.Join(err, errors.New("no truncation of 7 records"))
+		})
+		requireAuditMatchesLiveState(t, q, back, "MIRRORING", "MIRRORING")
+		_, out, _ := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka())
+		require.Regexp(t, `start by User:ANONYMOUS \(1 topic, 2 partitions, 7 records truncated|truncation \(1 topic, 1 partition, 7 records truncated`, out)
+		_, out, _ = runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka(), "--events")
+		require.Contains(t, out, `truncated="7 records, `)
 	})
-	requireAuditMatchesLiveState(t, q, back, "MIRRORING", "MIRRORING")
-	_, out, _ := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka())
-	require.Regexp(t, `start by User:ANONYMOUS \(1 topic, 2 partitions, 7 records truncated|truncation \(1 topic, 1 partition, 7 records truncated`, out)
-	_, out, _ = runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka(), "--events")
-	require.Contains(t, out, `truncated="7 records, `)
 }
 
 func TestAuditFollowsAcrossRestart(t *testing.T) {
-	t.Parallel()
-	p := nodetest.StartPair(t)
-	addr, dir := p.Dst.Kafka(), p.Dst.Config.DataDir
-	ctx, interrupt := context.WithCancel(t.Context())
-	defer interrupt()
-	lines, notes, ended := make(lineWriter, 1000), make(lineWriter, 1000), make(chan int, 1)
-	go func() {
-		ended <- run(ctx, []string{"audit", "--mirror", "m", "--follow", "--bootstrap-server", addr}, lines, notes)
-	}()
-	lines.awaitLine(t, "LOG_TRUNCATION -> MIRRORING")
-	// audit --follow reconnects after an outage only once it has printed the existing history.
-	// Pause and resume a topic and wait until both are printed, which proves that the history has
-	// been printed. Only then stop the node.
-	changeTopics(t, p.Mirrors.PauseMirrorTopics, "c")
-	lines.awaitLine(t, "PAUSING -> PAUSED")
-	changeTopics(t, p.Mirrors.ResumeMirrorTopics, "c")
-	lines.awaitLine(t, "resume requested")
-	requireAuditMatchesLiveState(t, p, p.Mirrors, "MIRRORING", "MIRRORING", "MIRRORING")
-	nodetest.Stop(t, p.Dst)
-	notes.awaitLine(t, "waiting for the cluster")
-	p.Dst = nodetest.Start(t, dir, "listeners=PLAINTEXT://"+addr)
-	adm, _, _ := nodetest.Connect(t, addr)
-	changeTopics(t, adm.PauseMirrorTopics, "c")
-	lines.awaitLine(t, "PAUSING -> PAUSED")
-	interrupt()
-	require.Equal(t, exitOK, <-ended)
+	virtual.Run(t, func(t *testing.T) {
+		p := nodetest.StartPair(t)
+		addr, dir := p.Dst.Kafka(), p.Dst.Config.DataDir
+		ctx, interrupt := context.WithCancel(t.Context())
+		defer interrupt()
+		lines, notes, ended := make(lineWriter, 1000), make(lineWriter, 1000), make(chan int, 1)
+		go func() {
+			ended <- run(ctx, []string{"audit", "--mirror", "m", "--follow", "--bootstrap-server", addr}, lines, notes)
+		}()
+		lines.awaitLine(t, "LOG_TRUNCATION -> MIRRORING")
+		// audit --follow reconnects after an outage only once it has printed the existing history.
+		// Pause and resume a topic and wait until both are printed, which proves that the history has
+		// been printed. Only then stop the node.
+		changeTopics(t, p.Mirrors.PauseMirrorTopics, "c")
+		lines.awaitLine(t, "PAUSING -> PAUSED")
+		changeTopics(t, p.Mirrors.ResumeMirrorTopics, "c")
+		lines.awaitLine(t, "resume requested")
+		requireAuditMatchesLiveState(t, p, p.Mirrors, "MIRRORING", "MIRRORING", "MIRRORING")
+		nodetest.Stop(t, p.Dst)
+		notes.awaitLine(t, "waiting for the cluster")
+		p.Dst = nodetest.Start(t, dir, "listeners=PLAINTEXT://"+addr)
+		adm, _, _ := nodetest.Connect(t, addr)
+		changeTopics(t, adm.PauseMirrorTopics, "c")
+		lines.awaitLine(t, "PAUSING -> PAUSED")
+		interrupt()
+		require.Equal(t, exitOK, <-ended)
+	})
 }
 
 func TestAuditShowsLagAndOffsetAtFailover(t *testing.T) {
-	t.Parallel()
-	p := nodetest.StartPair(t)
-	failOver(t, p.Mirrors)
-	end := endOffsets(t, p.DstClient)["t-0"]
-	nodetest.Produce(t, p.DstClient, "t", 3)
-	for want, args := range map[string][]string{
-		`t-0 +STOPPING -> STOPPED .*last known lag 0 .*local writes begin at offset ` + end + `"`:                           {"--events"},
-		`failover by User:ANONYMOUS .*\n.*t-\[0-1\]: STOPPED\n +lost: .*known to be missing`:                                nil,
-		`"incident":"failover".*"by":{"principal":"User:ANONYMOUS".*"loss":{"partitions":\d,"stoppedAtMs":\d+,"records":0,`: {"--json"},
-		`"to":"STOPPED".*"stop":{"lag":0,"lagAgeMs":\d+,"localWritesFrom":` + end + `}`:                                     {"--events", "--json"},
-		`"state":"STOPPED".*"localWritesFrom":` + end + `}`:                                                                 {"--json", "--at", fmt.Sprint(time.Now().UnixMilli())},
-	} {
-		code, out, errs := runKagami(t, append([]string{"audit", "--mirror", "m", "--bootstrap-server", p.Dst.Kafka()}, args...)...)
-		require.Equal(t, exitOK, code, errs)
-		require.Regexp(t, want, out)
-	}
+	virtual.Run(t, func(t *testing.T) {
+		p := nodetest.StartPair(t)
+		failOver(t, p.Mirrors)
+		end := endOffsets(t, p.DstClient)["t-0"]
+		nodetest.Produce(t, p.DstClient, "t", 3)
+		for want, args := range map[string][]string{
+			`t-0 +STOPPING -> STOPPED .*last known lag 0 .*local writes begin at offset ` + end + `"`:                           {"--events"},
+			`failover by User:ANONYMOUS .*\n.*t-\[0-1\]: STOPPED\n +lost: .*known to be missing`:                                nil,
+			`"incident":"failover".*"by":{"principal":"User:ANONYMOUS".*"loss":{"partitions":\d,"stoppedAtMs":\d+,"records":0,`: {"--json"},
+			`"to":"STOPPED".*"stop":{"lag":0,"lagAgeMs":\d+,"localWritesFrom":` + end + `}`:                                     {"--events", "--json"},
+			`"state":"STOPPED".*"localWritesFrom":` + end + `}`:                                                                 {"--json", "--at", fmt.Sprint(time.Now().UnixMilli())},
+		} {
+			code, out, errs := runKagami(t, append([]string{"audit", "--mirror", "m", "--bootstrap-server", p.Dst.Kafka()}, args...)...)
+			require.Equal(t, exitOK, code, errs)
+			require.Regexp(t, want, out)
+		}
+	})
 }
 
 func TestAuditNamesMissingPermission(t *testing.T) {
-	t.Parallel()
-	n := nodetest.StartWithUsers(t, t.TempDir())
-	admin := n.DialAs(t, "admin")
-	adm := client.Wrap(admin)
-	require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new("127.0.0.1:1")}))
-	credentials := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "app.properties"), `security.protocol=SASL_PLAINTEXT
+	virtual.Run(t, func(t *testing.T) {
+		n := nodetest.StartWithUsers(t, t.TempDir())
+		admin := n.DialAs(t, "admin")
+		adm := client.Wrap(admin)
+		require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new("127.0.0.1:1")}))
+		credentials := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "app.properties"), `security.protocol=SASL_PLAINTEXT
 sasl.mechanism=PLAIN
 sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="bob" password="bob-4711";
 `)
-	requireOutput := func(code int, text string) {
-		t.Helper()
-		testkit.Await(t, "audit prints "+text, func() error {
-			got, _, errs := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", n.Addr("SASL_PLAINTEXT"), "--command-config", credentials)
-			if got != code || !strings.Contains(errs, text) {
-				return fmt.Errorf("exit code %d: %s", got, errs)
-			}
-			return nil
-		})
-	}
-	requireOutput(exitFailed, "READ on the topic __mirror_state is needed")
-	nodetest.CreateACLs(t, admin, nodetest.Allow("bob", messages.ACLTopic, messages.MirrorStateTopic, messages.ACLDescribe))
-	requireOutput(exitFailed, "READ on the topic __mirror_state is needed")
-	nodetest.CreateACLs(t, admin, nodetest.Allow("bob", messages.ACLTopic, messages.MirrorStateTopic, messages.ACLRead), nodetest.Allow("bob", messages.ACLClusterMirror, "m", messages.ACLDescribe))
-	requireOutput(exitOK, "")
+		requireOutput := func(code int, text string) {
+			t.Helper()
+			testkit.Await(t, "audit prints "+text, func() error {
+				got, _, errs := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", n.Addr("SASL_PLAINTEXT"), "--command-config", credentials)
+				if got != code || !strings.Contains(errs, text) {
+					return fmt.Errorf("exit code %d: %s", got, errs)
+				}
+				return nil
+			})
+		}
+		requireOutput(exitFailed, "READ on the topic __mirror_state is needed")
+		nodetest.CreateACLs(t, admin, nodetest.Allow("bob", messages.ACLTopic, messages.MirrorStateTopic, messages.ACLDescribe))
+		requireOutput(exitFailed, "READ on the topic __mirror_state is needed")
+		nodetest.CreateACLs(t, admin, nodetest.Allow("bob", messages.ACLTopic, messages.MirrorStateTopic, messages.ACLRead), nodetest.Allow("bob", messages.ACLClusterMirror, "m", messages.ACLDescribe))
+		requireOutput(exitOK, "")
+	})
 }

@@ -26,6 +26,7 @@ import (
 	"kagami/persistence/faultfs"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 // runClusterCommand runs kagami cluster, requires an exit code and returns the output with single
@@ -245,83 +246,86 @@ func TestRebuildComparesWhatOneCopyCannotVerify(t *testing.T) {
 }
 
 func TestDamagedQuarantineEntryIsReportedAlsoAfterARebuild(t *testing.T) {
-	t.Parallel()
-	s := newSite(t)
-	nodetest.CreateTopic(t, s.cl, "t", 1, 0, nil)
-	nodetest.Stop(t, s.node)
-	entry, from := filepath.Join("quarantine", "0123"), s.dir
-	require.NoError(t, os.MkdirAll(filepath.Join(from, entry), 0o700))
-	nodetest.WriteFile(t, filepath.Join(from, entry, "0.log"), "records")
-	s.dir = t.TempDir()
-	runClusterCommand(t, exitOK, "rebuild", "--from", from, "--execute", "--to", s.dir)
-	s.start()
-	for _, args := range []string{"list", "list --json", "drop --topic t", "drop --id 0123", "export --topic t"} {
-		var out bytes.Buffer
-		require.Equal(t, exitFailed, run(t.Context(), strings.Fields("quarantine "+args+" --bootstrap-server "+s.address), &out, &out), args)
-		require.Regexp(t, `node \d .* quarantine/0123`, out.String(), args)
-	}
-	require.NoError(t, os.RemoveAll(filepath.Join(s.dir, entry)))
-	_, err := s.runKagami("quarantine", "list")
-	require.NoError(t, err)
+	virtual.Run(t, func(t *testing.T) {
+		s := newSite(t)
+		nodetest.CreateTopic(t, s.cl, "t", 1, 0, nil)
+		nodetest.Stop(t, s.node)
+		entry, from := filepath.Join("quarantine", "0123"), s.dir
+		require.NoError(t, os.MkdirAll(filepath.Join(from, entry), 0o700))
+		nodetest.WriteFile(t, filepath.Join(from, entry, "0.log"), "records")
+		s.dir = t.TempDir()
+		runClusterCommand(t, exitOK, "rebuild", "--from", from, "--execute", "--to", s.dir)
+		s.start()
+		for _, args := range []string{"list", "list --json", "drop --topic t", "drop --id 0123", "export --topic t"} {
+			var out bytes.Buffer
+			require.Equal(t, exitFailed, run(t.Context(), strings.Fields("quarantine "+args+" --bootstrap-server "+s.address), &out, &out), args)
+			require.Regexp(t, `node \d .* quarantine/0123`, out.String(), args)
+		}
+		require.NoError(t, os.RemoveAll(filepath.Join(s.dir, entry)))
+		_, err := s.runKagami("quarantine", "list")
+		require.NoError(t, err)
+	})
 }
 
 // The topic's log has lost its newest records, but the group and transaction coordinators still
 // refer to them. The rebuilt node must lower the group offset and rewrite the lost markers.
 func TestRebuildReconcilesCoordinatorsAndCanBeRepeated(t *testing.T) {
-	t.Parallel()
-	s := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: []string{"transaction.state.log.num.partitions=1", "metadata.log.max.record.bytes.between.snapshots=1"}}
-	s.start()
-	nodetest.CreateTopic(t, s.cl, "t", 1, 0, nil)
-	begin := func(key string) *kgo.Client {
-		cl := testkit.Client(t, s.address, kgo.TransactionalID(key))
-		require.NoError(t, cl.BeginTransaction())
-		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Key: []byte(key)}).FirstErr())
-		return cl
-	}
-	aborted, committed, open := begin("a"), begin("c"), begin("o")
-	segment := filepath.Join(s.dir, "t-0", fmt.Sprintf("%020d.log", 0))
-	before, err := os.Stat(segment)
-	require.NoError(t, errors.Join(err, aborted.EndTransaction(t.Context(), kgo.TryAbort), committed.EndTransaction(t.Context(), kgo.TryCommit)))
-	s.produce(10)
-	commitGroupOffset(t, s.adm, "t", 15)
-	require.Contains(t, runClusterCommand(t, exitFailed, "rebuild", "--from", s.dir), "stop all nodes")
-	nodetest.Stop(t, s.node)
-	require.NoError(t, os.Truncate(segment, before.Size()))
+	virtual.Run(t, func(t *testing.T) {
+		s := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: []string{"transaction.state.log.num.partitions=1", "metadata.log.max.record.bytes.between.snapshots=1"}}
+		s.start()
+		nodetest.CreateTopic(t, s.cl, "t", 1, 0, nil)
+		begin := func(key string) *kgo.Client {
+			cl := testkit.Client(t, s.address, kgo.TransactionalID(key))
+			require.NoError(t, cl.BeginTransaction())
+			require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Key: []byte(key)}).FirstErr())
+			return cl
+		}
+		aborted, committed, open := begin("a"), begin("c"), begin("o")
+		segment := filepath.Join(s.dir, "t-0", fmt.Sprintf("%020d.log", 0))
+		before, err := os.Stat(segment)
+		require.NoError(t, errors.Join(err, aborted.EndTransaction(t.Context(), kgo.TryAbort), committed.EndTransaction(t.Context(), kgo.TryCommit)))
+		s.produce(10)
+		commitGroupOffset(t, s.adm, "t", 15)
+		require.Contains(t, runClusterCommand(t, exitFailed, "rebuild", "--from", s.dir), "stop all nodes")
+		nodetest.Stop(t, s.node)
+		require.NoError(t, os.Truncate(segment, before.Size()))
 
-	from, files, to := s.dir, filesIn(t, s.dir), filepath.Join(t.TempDir(), "new")
-	require.Contains(t, runClusterCommand(t, exitOK, "rebuild", "--from", from, "--to", to), "MISSING offsets 3 to 14")
-	require.NoDirExists(t, to)
-	execute := []string{"rebuild", "--from", from, "--execute", "--to", to}
-	runClusterCommand(t, exitOK, execute...)
-	require.Contains(t, runClusterCommand(t, exitFailed, execute...), "not empty")
-	require.NoError(t, os.Rename(filepath.Join(to, "rebuild-pending.txt"), filepath.Join(to, "rebuild-copying.txt")))
-	_, err = nodetest.TryStart(t, to)
-	require.ErrorContains(t, err, "incomplete")
-	runClusterCommand(t, exitOK, execute...)
-	require.Equal(t, files, filesIn(t, from))
+		from, files, to := s.dir, filesIn(t, s.dir), filepath.Join(t.TempDir(), "new")
+		require.Contains(t, runClusterCommand(t, exitOK, "rebuild", "--from", from, "--to", to), "MISSING offsets 3 to 14")
+		require.NoDirExists(t, to)
+		execute := []string{"rebuild", "--from", from, "--execute", "--to", to}
+		runClusterCommand(t, exitOK, execute...)
+		require.Contains(t, runClusterCommand(t, exitFailed, execute...), "not empty")
+		require.NoError(t, os.Rename(filepath.Join(to, "rebuild-pending.txt"), filepath.Join(to, "rebuild-copying.txt")))
+		_, err = nodetest.TryStart(t, to)
+		require.ErrorContains(t, err, "incomplete")
+		runClusterCommand(t, exitOK, execute...)
+		require.Equal(t, files, filesIn(t, from))
 
-	s.dir = to
-	s.start()
-	require.EqualValues(t, 5, groupOffset(t, s.adm, "t"), "three records and two new markers")
-	require.NoError(t, open.EndTransaction(t.Context(), kgo.TryCommit))
-	require.Equal(t, "co", committedKeys(t, s.address, "t", "o"))
-	require.FileExists(t, filepath.Join(to, "rebuild-report.txt"))
+		s.dir = to
+		s.start()
+		require.EqualValues(t, 5, groupOffset(t, s.adm, "t"), "three records and two new markers")
+		require.NoError(t, open.EndTransaction(t.Context(), kgo.TryCommit))
+		require.Equal(t, "co", committedKeys(t, s.address, "t", "o"))
+		require.FileExists(t, filepath.Join(to, "rebuild-report.txt"))
+	})
 }
 
 // The first 16 bytes of a batch are not covered by its CRC, so the rebuild must detect damage to
 // those fields with separate checks.
 func TestRebuildDetectsAFlippedBitAnywhereInASegment(t *testing.T) {
-	t.Parallel()
-	s := newSite(t)
-	nodetest.CreateTopic(t, s.cl, "t", 1, 3, nil)
-	nodetest.Stop(t, s.node)
-	segment := filepath.Join(s.dir, "t-0", fmt.Sprintf("%020d.log", 0))
-	b := filesIn(t, s.dir)[segment]
-	require.NotEmpty(t, b)
-	for i := range b {
-		b[i] ^= 1
-		nodetest.WriteFile(t, segment, string(b))
-		require.Contains(t, runClusterCommand(t, exitOK, "rebuild", "--from", s.dir), fmt.Sprintf("MISSING offsets %d to 2", 3*i/len(b)), "byte %d", i)
-		b[i] ^= 1
-	}
+	virtual.Run(t, func(t *testing.T) {
+		s := newSite(t)
+		nodetest.CreateTopic(t, s.cl, "t", 1, 3, nil)
+		nodetest.Stop(t, s.node)
+		segment := filepath.Join(s.dir, "t-0", fmt.Sprintf("%020d.log", 0))
+		b := filesIn(t, s.dir)[segment]
+		require.NotEmpty(t, b)
+		for i := range b {
+			b[i] ^= 1
+			nodetest.WriteFile(t, segment, string(b))
+			require.Contains(t, runClusterCommand(t, exitOK, "rebuild", "--from", s.dir), fmt.Sprintf("MISSING offsets %d to 2", 3*i/len(b)), "byte %d", i)
+			b[i] ^= 1
+		}
+	})
 }

@@ -16,6 +16,7 @@ import (
 	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 // processor is an exactly-once application. For each record of "t" it writes one to "out" and one to "state".
@@ -97,62 +98,65 @@ func TestFailoverRollsBackToTheConsistentPoint(t *testing.T) {
 	t.Parallel()
 	for command, rollsBack := range map[string]bool{"failover --yes": true, "failover --yes --latest": false, "--stop": false, "--stop --consistent": true} {
 		t.Run(command, func(t *testing.T) {
-			t.Parallel()
-			a, b := mirroredSites(t)
-			p := startProcessor(t, a, b, nil)
-			b.pauseAndWait("state")
-			p.process(3)
-			b.awaitEnd("out", 10)
-			p.session.Close()
-			nodetest.Stop(t, a.node)
-			nodetest.Stop(t, b.node)
-			b.start()
-			b.awaitStatus(exitFailed, "topics out, state, t: a failover rolls back to the consistent point of 20")
-			b.kagami(exitFailed, "", "failover --yes --topics out,t", "share transactions", "\n  state")
+			virtual.Run(t, func(t *testing.T) {
+				a, b := mirroredSites(t)
+				p := startProcessor(t, a, b, nil)
+				b.pauseAndWait("state")
+				p.process(3)
+				b.awaitEnd("out", 10)
+				p.session.Close()
+				nodetest.Stop(t, a.node)
+				nodetest.Stop(t, b.node)
+				b.start()
+				b.awaitStatus(exitFailed, "topics out, state, t: a failover rolls back to the consistent point of 20")
+				b.kagami(exitFailed, "", "failover --yes --topics out,t", "share transactions", "\n  state")
 
-			if strings.HasPrefix(command, "--") {
-				b.mustRunTool(command + " --wait --topics .*")
-			} else {
-				out := b.kagami(exitOK, "", command, "without --latest: The consistent point", "with --latest:    All copied records",
-					"are safe to restore if they completed before 20")
-				require.Equal(t, rollsBack, strings.Contains(out, "topics out, state, t: at the consistent point"), out)
-			}
-			if !rollsBack {
+				if strings.HasPrefix(command, "--") {
+					b.mustRunTool(command + " --wait --topics .*")
+				} else {
+					out := b.kagami(exitOK, "", command, "without --latest: The consistent point", "with --latest:    All copied records",
+						"are safe to restore if they completed before 20")
+					require.Equal(t, rollsBack, strings.Contains(out, "topics out, state, t: at the consistent point"), out)
+				}
+				if !rollsBack {
+					require.Equal(t, 5, b.countRecords("out", ""))
+					return
+				}
+				require.Equal(t, [3]int{2, 2, 18}, b.processed())
+				b.requireAudit("topics out, state, t: the failover rolls back to the point of")
+				b.kagami(exitOK, "", "audit --mirror m", "partitions rolled back to the consistent point of", "\n    topics out, state, t: the failover rolls back")
+				require.Contains(t, adminPage(t, b.node, "/api/console/overview"), "partitions rolled back to the consistent point of")
+				b.kagami(exitOK, "", "quarantine list", "rollback")
+
+				// As after a drill, the rollback is no reason to need --force.
+				a.start()
+				b.mustRunTool("--start --topics out,state,t")
+				b.awaitPoint("out", "state")
+				b.awaitEnd("out", nodetest.EndOffset(t, a.adm, "out")) // the restarted coordinator may have repeated the last marker
 				require.Equal(t, 5, b.countRecords("out", ""))
-				return
-			}
-			require.Equal(t, [3]int{2, 2, 18}, b.processed())
-			b.requireAudit("topics out, state, t: the failover rolls back to the point of")
-			b.kagami(exitOK, "", "audit --mirror m", "partitions rolled back to the consistent point of", "\n    topics out, state, t: the failover rolls back")
-			require.Contains(t, adminPage(t, b.node, "/api/console/overview"), "partitions rolled back to the consistent point of")
-			b.kagami(exitOK, "", "quarantine list", "rollback")
-
-			// As after a drill, the rollback is no reason to need --force.
-			a.start()
-			b.mustRunTool("--start --topics out,state,t")
-			b.awaitPoint("out", "state")
-			b.awaitEnd("out", nodetest.EndOffset(t, a.adm, "out")) // the restarted coordinator may have repeated the last marker
-			require.Equal(t, 5, b.countRecords("out", ""))
+			})
 		})
 	}
 }
 
 func TestGroupWithMembersHereSpoilsTheWholeSet(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	startProcessor(t, a, b, nil)
-	member := testkit.Client(t, b.address, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableAutoCommit())
-	require.NoError(t, member.PollFetches(t.Context()).Err())
-	b.awaitStatus(exitFailed, "is at risk: group g: there are members on this cluster and on the source")
-	b.kagami(exitOK, "", "failover --yes", "group g: there are members on this cluster", "topics out, state, t: NOT at a consistent point")
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		startProcessor(t, a, b, nil)
+		member := testkit.Client(t, b.address, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableAutoCommit())
+		require.NoError(t, member.PollFetches(t.Context()).Err())
+		b.awaitStatus(exitFailed, "is at risk: group g: there are members on this cluster and on the source")
+		b.kagami(exitOK, "", "failover --yes", "group g: there are members on this cluster", "topics out, state, t: NOT at a consistent point")
+	})
 }
 
 // The source purges input that has not been copied, so the copy of "t" restarts at a gap. The point cannot pass
 // the gap, because "state" lacks the results.
 func TestRollbackRestoresTheInputBeforeAGap(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	failOverBeforeAGap(a, b, func() {})
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		failOverBeforeAGap(a, b, func() {})
+	})
 }
 
 func failOverBeforeAGap(a, b *site, beforeFailover func()) {
@@ -175,57 +179,60 @@ func failOverBeforeAGap(a, b *site, beforeFailover func()) {
 
 // Compaction must not replace the value at the point with one that is rolled back.
 func TestCompactionStaysBelowTheConsistentPoint(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	nodetest.Stop(t, b.node)
-	b.options = []string{"log.cleaner.backoff.ms=20"}
-	b.start()
-	p := startProcessor(t, a, b, map[string]*string{"cleanup.policy": new("compact"), "segment.ms": new("1"), "min.cleanable.dirty.ratio": new("0"), "min.compaction.lag.ms": new("0")})
-	b.pauseAndWait("out")
-	p.process(3)
-	b.awaitEnd("state", 10)
-	testkit.Await(t, "the compaction of the first value", func() error {
-		if out := b.kagami(exitOK, "", "topic consume state"); strings.Count(out, "\n") > 4 {
-			return errors.New(out)
-		}
-		return nil
-	})
-	b.awaitStatus(exitFailed, "topic out: partition 0 holds back the consistent point")
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		nodetest.Stop(t, b.node)
+		b.options = []string{"log.cleaner.backoff.ms=20"}
+		b.start()
+		p := startProcessor(t, a, b, map[string]*string{"cleanup.policy": new("compact"), "segment.ms": new("1"), "min.cleanable.dirty.ratio": new("0"), "min.compaction.lag.ms": new("0")})
+		b.pauseAndWait("out")
+		p.process(3)
+		b.awaitEnd("state", 10)
+		testkit.Await(t, "the compaction of the first value", func() error {
+			if out := b.kagami(exitOK, "", "topic consume state"); strings.Count(out, "\n") > 4 {
+				return errors.New(out)
+			}
+			return nil
+		})
+		b.awaitStatus(exitFailed, "topic out: partition 0 holds back the consistent point")
 
-	b.kagami(exitOK, "", "failover --yes")
-	require.Equal(t, [3]int{2, 1, 18}, b.processed())
+		b.kagami(exitOK, "", "failover --yes")
+		require.Equal(t, [3]int{2, 1, 18}, b.processed())
+	})
 }
 
 func TestStatusAndCheckNameTheMissingACLOfTheConsistentPoint(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	a.denyOperation(messages.ACLResourceType(kmsg.ACLResourceTypeTopic), messages.TransactionStateTopic, kmsg.ACLOperationRead)
-	producer := testkit.Client(t, a.address, kgo.TransactionalID("app"))
-	require.NoError(t, producer.BeginTransaction())
-	require.NoError(t, producer.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr())
-	require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryCommit))
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		a.denyOperation(messages.ACLResourceType(kmsg.ACLResourceTypeTopic), messages.TransactionStateTopic, kmsg.ACLOperationRead)
+		producer := testkit.Client(t, a.address, kgo.TransactionalID("app"))
+		require.NoError(t, producer.BeginTransaction())
+		require.NoError(t, producer.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr())
+		require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryCommit))
 
-	b.awaitStatus(exitOK, "topic t: no consistent point, so a failover keeps all copied records and exactly-once applications may repeat work; READ is missing on the source's __transaction_state")
-	_, out := b.tryKagami("", "check --mirror m")
-	require.Contains(t, out, "--operation Read --topic '__transaction_state'")
-	b.kagami(exitOK, "", "failover --yes", "no consistent point", "topic t: NOT at a consistent point")
-	require.Equal(t, 21, b.countRecords("t", ""))
+		b.awaitStatus(exitOK, "topic t: no consistent point, so a failover keeps all copied records and exactly-once applications may repeat work; READ is missing on the source's __transaction_state")
+		_, out := b.tryKagami("", "check --mirror m")
+		require.Contains(t, out, "--operation Read --topic '__transaction_state'")
+		b.kagami(exitOK, "", "failover --yes", "no consistent point", "topic t: NOT at a consistent point")
+		require.Equal(t, 21, b.countRecords("t", ""))
+	})
 }
 
 // The records of a progress topic are copied late on purpose, so their transactions always trail the group offsets.
 func TestTransactionsWithAProgressTopicGetAConsistentPoint(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	nodetest.CreateTopic(t, a.cl, "connect-offsets", 1, 0, nil)
-	b.mustRunTool("--start --topics connect-offsets")
-	connector := testkit.Client(t, a.address, kgo.TransactionalID("connector"))
-	testkit.Eventually(t, func() bool {
-		require.NoError(t, connector.BeginTransaction())
-		require.NoError(t, connector.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}, &kgo.Record{Topic: "connect-offsets"}).FirstErr())
-		require.NoError(t, connector.EndTransaction(t.Context(), kgo.TryCommit))
-		_, out := b.tryKagami("", "status")
-		return strings.Contains(out, "topics connect-offsets, t: a failover rolls back to the consistent point")
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		nodetest.CreateTopic(t, a.cl, "connect-offsets", 1, 0, nil)
+		b.mustRunTool("--start --topics connect-offsets")
+		connector := testkit.Client(t, a.address, kgo.TransactionalID("connector"))
+		testkit.Eventually(t, func() bool {
+			require.NoError(t, connector.BeginTransaction())
+			require.NoError(t, connector.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}, &kgo.Record{Topic: "connect-offsets"}).FirstErr())
+			require.NoError(t, connector.EndTransaction(t.Context(), kgo.TryCommit))
+			_, out := b.tryKagami("", "status")
+			return strings.Contains(out, "topics connect-offsets, t: a failover rolls back to the consistent point")
+		})
+		b.kagami(exitOK, "", "failover --yes")
+		require.Equal(t, b.countRecords("t", "")-20, b.countRecords("connect-offsets", ""))
 	})
-	b.kagami(exitOK, "", "failover --yes")
-	require.Equal(t, b.countRecords("t", "")-20, b.countRecords("connect-offsets", ""))
 }

@@ -16,6 +16,7 @@ import (
 	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 // truncation describes the records that a start removes from a partition, as predicted by
@@ -99,61 +100,62 @@ func TestDryRunPredictsTruncation(t *testing.T) {
 	t.Parallel()
 	for _, epochReused := range []bool{false, true} {
 		t.Run(fmt.Sprintf("epoch_reused=%t", epochReused), func(t *testing.T) {
-			t.Parallel()
-			p := nodetest.StartPair(t)
-			failOver(t, p.Mirrors)
-			nodetest.Produce(t, p.SrcClient, "t", 7) // these records are not mirrored, but belong to a leader epoch that both clusters have
-			if epochReused {
-				d, err := p.Mirrors.DescribeClusterMirrors(t.Context(), []string{"m"}, client.DescribeOptions{})
-				require.NoError(t, err)
-				matchLeaderEpochs(t, p.Src, d.Mirrors["m"].Partitions)
-				nodetest.Produce(t, p.SrcClient, "t", 5)
-			}
-			nodetest.Produce(t, p.DstClient, "t", 3)
+			virtual.Run(t, func(t *testing.T) {
+				p := nodetest.StartPair(t)
+				failOver(t, p.Mirrors)
+				nodetest.Produce(t, p.SrcClient, "t", 7) // these records are not mirrored, but belong to a leader epoch that both clusters have
+				if epochReused {
+					d, err := p.Mirrors.DescribeClusterMirrors(t.Context(), []string{"m"}, client.DescribeOptions{})
+					require.NoError(t, err)
+					matchLeaderEpochs(t, p.Src, d.Mirrors["m"].Partitions)
+					nodetest.Produce(t, p.SrcClient, "t", 5)
+				}
+				nodetest.Produce(t, p.DstClient, "t", 3)
 
-			back, _, _ := nodetest.Connect(t, p.Src.Kafka())
-			bootstrap := p.Dst.Kafka()
-			require.NoError(t, back.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
-			testkit.Await(t, "the source's id is learned", func() error {
-				if m := p.Src.Store.Image().Mirror("m"); m == nil || m.Configs["mirror.source.cluster.id"] == "" {
-					return errors.New("not yet")
+				back, _, _ := nodetest.Connect(t, p.Src.Kafka())
+				bootstrap := p.Dst.Kafka()
+				require.NoError(t, back.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
+				testkit.Await(t, "the source's id is learned", func() error {
+					if m := p.Src.Store.Image().Mirror("m"); m == nil || m.Configs["mirror.source.cluster.id"] == "" {
+						return errors.New("not yet")
+					}
+					return nil
+				})
+				changes := func() string {
+					ends, err := kadm.NewClient(p.SrcClient).ListEndOffsets(t.Context(), messages.MirrorStateTopic, "t")
+					require.NoError(t, err)
+					all := []string{fmt.Sprint(p.Src.Store.Image().Offset())}
+					for _, o := range ends.Offsets().Sorted() {
+						all = append(all, fmt.Sprintf("%s-%d ends at %d", o.Topic, o.Partition, o.At))
+					}
+					return strings.Join(all, "\n")
 				}
-				return nil
-			})
-			changes := func() string {
-				ends, err := kadm.NewClient(p.SrcClient).ListEndOffsets(t.Context(), messages.MirrorStateTopic, "t")
-				require.NoError(t, err)
-				all := []string{fmt.Sprint(p.Src.Store.Image().Offset())}
-				for _, o := range ends.Offsets().Sorted() {
-					all = append(all, fmt.Sprintf("%s-%d ends at %d", o.Topic, o.Partition, o.At))
+				before := changes()
+				planned := dryRun(t, p.Src)
+				require.Equal(t, planned, dryRun(t, p.Src))
+				require.Equal(t, before, changes(), "the dry run has written something")
+				want := int64(7)
+				if epochReused {
+					want += 5
 				}
-				return strings.Join(all, "\n")
-			}
-			before := changes()
-			planned := dryRun(t, p.Src)
-			require.Equal(t, planned, dryRun(t, p.Src))
-			require.Equal(t, before, changes(), "the dry run has written something")
-			want := int64(7)
-			if epochReused {
-				want += 5
-			}
-			require.Equal(t, want, planned["t-0"].records+planned["t-1"].records)
+				require.Equal(t, want, planned["t-0"].records+planned["t-1"].records)
 
-			code, out, errs := runMirrorsTool(t, p.Src, "--start", "--topics", "t")
-			require.Equal(t, exitOK, code, out+errs)
-			var got map[string]truncation
-			testkit.Await(t, "the copy is complete", func() (err error) {
-				if got, err = describedTruncations(t, p.Src); err == nil && fmt.Sprint(endOffsets(t, p.SrcClient)) != fmt.Sprint(endOffsets(t, p.DstClient)) {
-					err = errors.New("the logs differ")
+				code, out, errs := runMirrorsTool(t, p.Src, "--start", "--topics", "t")
+				require.Equal(t, exitOK, code, out+errs)
+				var got map[string]truncation
+				testkit.Await(t, "the copy is complete", func() (err error) {
+					if got, err = describedTruncations(t, p.Src); err == nil && fmt.Sprint(endOffsets(t, p.SrcClient)) != fmt.Sprint(endOffsets(t, p.DstClient)) {
+						err = errors.New("the logs differ")
+					}
+					return err
+				})
+				for tp, plan := range planned {
+					if plan.records == 0 {
+						plan = truncation{} // --describe omits the truncation fields if no records were removed
+					}
+					require.Equal(t, plan, got[tp], tp)
 				}
-				return err
 			})
-			for tp, plan := range planned {
-				if plan.records == 0 {
-					plan = truncation{} // --describe omits the truncation fields if no records were removed
-				}
-				require.Equal(t, plan, got[tp], tp)
-			}
 		})
 	}
 }
@@ -184,18 +186,19 @@ func matchLeaderEpochs(t *testing.T, n *nodetest.Node, like []client.DescribedPa
 // While the source is down, a dry run of --start reports why the outcome is unknown, and a dry run
 // of --stop reports the age of its lag figures.
 func TestDryRunReportsUncertaintyWhileSourceIsDown(t *testing.T) {
-	t.Parallel()
-	p := nodetest.StartPair(t)
-	failOver(t, p.Mirrors)
-	nodetest.Stop(t, p.Src)
-	code, out, errs := runMirrorsTool(t, p.Dst, "--start", "--topics", "t", "--dry-run")
-	require.Equal(t, exitFailed, code)
-	require.Equal(t, 1, strings.Count(out, "unknown: "), out)
-	require.Contains(t, out, "the log is empty", "partition 1 has nothing to lose")
-	require.Contains(t, out, p.Src.Kafka(), "why")
-	require.Contains(t, errs, "could not be determined for 1 partition(s)")
-	code, out, errs = runMirrorsTool(t, p.Dst, "--stop", "--topics", "c", "--dry-run")
-	require.Equal(t, exitOK, code, errs)
-	require.Contains(t, out, "Would lose 0 records, based on source offsets that are up to ")
-	require.Regexp(t, `(?m)^c +0 +MIRRORING +0 +\d+m?s +0 *$`, out)
+	virtual.Run(t, func(t *testing.T) {
+		p := nodetest.StartPair(t)
+		failOver(t, p.Mirrors)
+		nodetest.Stop(t, p.Src)
+		code, out, errs := runMirrorsTool(t, p.Dst, "--start", "--topics", "t", "--dry-run")
+		require.Equal(t, exitFailed, code)
+		require.Equal(t, 1, strings.Count(out, "unknown: "), out)
+		require.Contains(t, out, "the log is empty", "partition 1 has nothing to lose")
+		require.Contains(t, out, p.Src.Kafka(), "why")
+		require.Contains(t, errs, "could not be determined for 1 partition(s)")
+		code, out, errs = runMirrorsTool(t, p.Dst, "--stop", "--topics", "c", "--dry-run")
+		require.Equal(t, exitOK, code, errs)
+		require.Contains(t, out, "Would lose 0 records, based on source offsets that are up to ")
+		require.Regexp(t, `(?m)^c +0 +MIRRORING +0 +\d+m?s +0 *$`, out)
+	})
 }

@@ -14,6 +14,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 func TestHandbackRejectsInvalidOptions(t *testing.T) {
@@ -31,63 +32,65 @@ func TestHandbackRejectsInvalidOptions(t *testing.T) {
 }
 
 func TestStuckHandbackIsReportedAndCanBeAbandoned(t *testing.T) {
-	t.Parallel()
-	p := nodetest.StartPair(t, nodetest.EnableACLs, "allow.everyone.if.no.acl.found=true")
-	kagami := func(wantCode int, line string) string {
-		t.Helper()
-		code, out, errs := runKagami(t, append(strings.Fields(line), "-b", p.Dst.Kafka())...)
-		require.Equal(t, wantCode, code, out+errs)
-		return out + errs
-	}
-	require.Contains(t, kagami(exitFailed, "handback status"), "has no handback")
-	p.StoreStuckHandback("secret")
-	testkit.Await(t, "the status shows a problem", func() error {
-		if code, out, _ := runKagami(t, "handback", "status", "-b", p.Dst.Kafka()); code != exitFailed || !strings.Contains(out, "PREPARING, but has a problem") {
-			return errors.New(out)
+	virtual.Run(t, func(t *testing.T) {
+		p := nodetest.StartPair(t, nodetest.EnableACLs, "allow.everyone.if.no.acl.found=true")
+		kagami := func(wantCode int, line string) string {
+			t.Helper()
+			code, out, errs := runKagami(t, append(strings.Fields(line), "-b", p.Dst.Kafka())...)
+			require.Equal(t, wantCode, code, out+errs)
+			return out + errs
 		}
-		return nil
-	})
-	require.Contains(t, kagami(exitOK, "status --topics c --wait 1m"), "The handback of mirror m is PREPARING")
-	require.Contains(t, kagami(exitOK, "handback start --throttle 2MiB --json"), `"throttleBytes":2097152`)
-	require.Contains(t, kagami(exitFailed, "handback finish --yes --timeout 1s"), "timed out after 1s")
-	require.Contains(t, kagami(exitOK, "handback abort --force --yes"), "Broker 1000 may still be registered")
-	require.Regexp(t, `handback PREPARING -> ABORTED +cause=abandon by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m --events"))
-	require.Regexp(t, `handback by User:ops .*(\n .*)*handback PREPARING -> ABORTED cause=abandon by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m"))
+		require.Contains(t, kagami(exitFailed, "handback status"), "has no handback")
+		p.StoreStuckHandback("secret")
+		testkit.Await(t, "the status shows a problem", func() error {
+			if code, out, _ := runKagami(t, "handback", "status", "-b", p.Dst.Kafka()); code != exitFailed || !strings.Contains(out, "PREPARING, but has a problem") {
+				return errors.New(out)
+			}
+			return nil
+		})
+		require.Contains(t, kagami(exitOK, "status --topics c --wait 1m"), "The handback of mirror m is PREPARING")
+		require.Contains(t, kagami(exitOK, "handback start --throttle 2MiB --json"), `"throttleBytes":2097152`)
+		require.Contains(t, kagami(exitFailed, "handback finish --yes --timeout 1s"), "timed out after 1s")
+		require.Contains(t, kagami(exitOK, "handback abort --force --yes"), "Broker 1000 may still be registered")
+		require.Regexp(t, `handback PREPARING -> ABORTED +cause=abandon by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m --events"))
+		require.Regexp(t, `handback by User:ops .*(\n .*)*handback PREPARING -> ABORTED cause=abandon by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m"))
 
-	(&site{t: t, cl: p.DstClient}).denyOperation(messages.ACLCluster, messages.ACLClusterName, kmsg.ACLOperationDescribe)
-	require.Contains(t, kagami(exitFailed, "handback status"), "needs DESCRIBE on the cluster")
-	kagami(exitOK, "status --topics c --wait 1m")
+		(&site{t: t, cl: p.DstClient}).denyOperation(messages.ACLCluster, messages.ACLClusterName, kmsg.ACLOperationDescribe)
+		require.Contains(t, kagami(exitFailed, "handback status"), "needs DESCRIBE on the cluster")
+		kagami(exitOK, "status --topics c --wait 1m")
+	})
 }
 
 func TestClientsCanNeitherReadNorChangeAHandbacksSettings(t *testing.T) {
-	t.Parallel()
-	const password = "secret-4711"
-	p := nodetest.StartPair(t)
-	p.StoreStuckHandback(password)
-	mirror := kmsg.ConfigResourceType(messages.ResourceClusterMirror)
-	stored := func() [2]string {
-		image := p.Dst.Store.Image()
-		return [2]string{image.Mirror("m").HandbackSettings["ssl.key.password"], image.Topic("t").Handback}
-	}
-	before := stored()
-	require.NotContains(t, before, "")
+	virtual.Run(t, func(t *testing.T) {
+		const password = "secret-4711"
+		p := nodetest.StartPair(t)
+		p.StoreStuckHandback(password)
+		mirror := kmsg.ConfigResourceType(messages.ResourceClusterMirror)
+		stored := func() [2]string {
+			image := p.Dst.Store.Image()
+			return [2]string{image.Mirror("m").HandbackSettings["ssl.key.password"], image.Topic("t").Handback}
+		}
+		before := stored()
+		require.NotContains(t, before, "")
 
-	replace := func(kind kmsg.ConfigResourceType, name string, configs ...kmsg.AlterConfigsRequestResourceConfig) error {
-		req := &kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{ResourceType: kind, ResourceName: name, Configs: configs}}}
-		resp, err := req.RequestWith(t.Context(), p.DstClient.SeedBrokers()[0])
+		replace := func(kind kmsg.ConfigResourceType, name string, configs ...kmsg.AlterConfigsRequestResourceConfig) error {
+			req := &kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{ResourceType: kind, ResourceName: name, Configs: configs}}}
+			resp, err := req.RequestWith(t.Context(), p.DstClient.SeedBrokers()[0])
+			require.NoError(t, err)
+			return kerr.ErrorForCode(resp.Resources[0].ErrorCode)
+		}
+		source := kmsg.AlterConfigsRequestResourceConfig{Name: config.BootstrapServers, Value: new(p.Src.Kafka())}
+		require.NoError(t, replace(mirror, "m", source))
+		require.NoError(t, replace(kmsg.ConfigResourceTypeTopic, "t"))
+		require.Equal(t, before, stored())
+
+		log := wire.NewPtrReadMetadataLogRequest()
+		log.MaxBytes = 1 << 20
+		resp, err := p.DstClient.SeedBrokers()[0].Request(t.Context(), log)
 		require.NoError(t, err)
-		return kerr.ErrorForCode(resp.Resources[0].ErrorCode)
-	}
-	source := kmsg.AlterConfigsRequestResourceConfig{Name: config.BootstrapServers, Value: new(p.Src.Kafka())}
-	require.NoError(t, replace(mirror, "m", source))
-	require.NoError(t, replace(kmsg.ConfigResourceTypeTopic, "t"))
-	require.Equal(t, before, stored())
-
-	log := wire.NewPtrReadMetadataLogRequest()
-	log.MaxBytes = 1 << 20
-	resp, err := p.DstClient.SeedBrokers()[0].Request(t.Context(), log)
-	require.NoError(t, err)
-	text := string(resp.AppendTo(nil))
-	require.Contains(t, text, "ssl.key.password")
-	require.False(t, strings.Contains(text, password) || strings.Contains(text, before[0]), "the metadata log reveals the settings")
+		text := string(resp.AppendTo(nil))
+		require.Contains(t, text, "ssl.key.password")
+		require.False(t, strings.Contains(text, password) || strings.Contains(text, before[0]), "the metadata log reveals the settings")
+	})
 }

@@ -12,6 +12,7 @@ import (
 
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 // countRecords consumes a topic to its end. options may name a group.
@@ -32,31 +33,32 @@ func TestFailoverSkipsNoWorkUnlessTheLatestOffsetsAreChosen(t *testing.T) {
 	t.Parallel()
 	for option, wantResults := range map[string]int{"": 20, "--latest": 13} {
 		t.Run("failover"+option, func(t *testing.T) {
-			t.Parallel()
-			a, b := mirroredSites(t)
-			nodetest.CreateTopic(t, a.cl, "out", 1, 5, nil)
-			a.kagami(exitOK, "", "topic consume t --group g --count 5")
-			b.mustRunTool("--start --topics out")
-			b.awaitStatus(exitOK, "is protected")
-			testkit.Eventually(t, func() bool {
-				offsets, _ := b.adm.FetchOffsets(t.Context(), "g")
-				return offsets["t"][0].At == 5
-			})
-			b.pauseAndWait("out")
-			nodetest.Produce(t, a.cl, "out", 7)
-			commitGroupOffset(t, a.adm, "t", 12)
-			b.awaitStatus(exitFailed, "topic out: partition 0 is behind the source")
-			b.awaitStatus(exitFailed, "group g: will repeat its latest work")
-			testkit.Await(t, "a round that has seen all 7 results", func() error {
-				if _, out := b.tryKagami("", "status --json"); !strings.Contains(out, `"lastKnownLag":7`) {
-					return errors.New(out)
-				}
-				return nil
-			})
-			nodetest.Stop(t, a.node)
+			virtual.Run(t, func(t *testing.T) {
+				a, b := mirroredSites(t)
+				nodetest.CreateTopic(t, a.cl, "out", 1, 5, nil)
+				a.kagami(exitOK, "", "topic consume t --group g --count 5")
+				b.mustRunTool("--start --topics out")
+				b.awaitStatus(exitOK, "is protected")
+				testkit.Eventually(t, func() bool {
+					offsets, _ := b.adm.FetchOffsets(t.Context(), "g")
+					return offsets["t"][0].At == 5
+				})
+				b.pauseAndWait("out")
+				nodetest.Produce(t, a.cl, "out", 7)
+				commitGroupOffset(t, a.adm, "t", 12)
+				b.awaitStatus(exitFailed, "topic out: partition 0 is behind the source")
+				b.awaitStatus(exitFailed, "group g: will repeat its latest work")
+				testkit.Await(t, "a round that has seen all 7 results", func() error {
+					if _, out := b.tryKagami("", "status --json"); !strings.Contains(out, `"lastKnownLag":7`) {
+						return errors.New(out)
+					}
+					return nil
+				})
+				nodetest.Stop(t, a.node)
 
-			b.kagami(exitOK, "", "failover --yes "+option, "without --latest:", "with --latest:", " 7 known; writes after")
-			require.Equal(t, wantResults, b.countRecords("out", "")+b.countRecords("t", "--group g"))
+				b.kagami(exitOK, "", "failover --yes "+option, "without --latest:", "with --latest:", " 7 known; writes after")
+				require.Equal(t, wantResults, b.countRecords("out", "")+b.countRecords("t", "--group g"))
+			})
 		})
 	}
 }
@@ -107,14 +109,15 @@ func TestProgressTopicsAndPurgesWaitForResultsOnEveryNode(t *testing.T) {
 }
 
 func TestSwitchoverEndsWithExactProgress(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	nodetest.CreateTopic(t, a.cl, "connect-offsets", 1, 1, nil)
-	b.mustRunTool("--start --topics connect-offsets")
-	b.awaitStatus(exitOK, "is protected")
-	a.produce(5)
-	nodetest.Produce(t, a.cl, "connect-offsets", 2)
-	a.kagami(exitOK, "", "topic consume t --group g --count 24")
-	b.kagami(exitOK, "", switchover)
-	require.Equal(t, []int{3, 1}, []int{b.countRecords("connect-offsets", ""), b.countRecords("t", "--group g")})
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		nodetest.CreateTopic(t, a.cl, "connect-offsets", 1, 1, nil)
+		b.mustRunTool("--start --topics connect-offsets")
+		b.awaitStatus(exitOK, "is protected")
+		a.produce(5)
+		nodetest.Produce(t, a.cl, "connect-offsets", 2)
+		a.kagami(exitOK, "", "topic consume t --group g --count 24")
+		b.kagami(exitOK, "", switchover)
+		require.Equal(t, []int{3, 1}, []int{b.countRecords("connect-offsets", ""), b.countRecords("t", "--group g")})
+	})
 }

@@ -13,37 +13,40 @@ import (
 	"kagami/persistence"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 func TestDataDirectoryInUseIsRejected(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	n := nodetest.Start(t, dir)
-	_, err := nodetest.TryStart(t, dir)
-	require.ErrorIs(t, err, persistence.ErrLocked)
-	require.ErrorContains(t, err, dir)
-	var out, errs testkit.Output
-	args := []string{"server"}
-	for _, o := range nodetest.Settings(dir) {
-		args = append(args, "--set", o)
-	}
-	require.Equal(t, exitFailed, run(t.Context(), args, &out, &errs))
-	require.Contains(t, errs.String(), "in use by another process")
-	_, cl, _ := nodetest.Connect(t, n.Kafka())
-	nodetest.CreateTopic(t, cl, "t", 1, 1, nil) // the first node still works
+	virtual.Run(t, func(t *testing.T) {
+		dir := t.TempDir()
+		n := nodetest.Start(t, dir)
+		_, err := nodetest.TryStart(t, dir)
+		require.ErrorIs(t, err, persistence.ErrLocked)
+		require.ErrorContains(t, err, dir)
+		var out, errs testkit.Output
+		args := []string{"server"}
+		for _, o := range nodetest.Settings(dir) {
+			args = append(args, "--set", o)
+		}
+		require.Equal(t, exitFailed, run(t.Context(), args, &out, &errs))
+		require.Contains(t, errs.String(), "in use by another process")
+		_, cl, _ := nodetest.Connect(t, n.Kafka())
+		nodetest.CreateTopic(t, cl, "t", 1, 1, nil) // the first node still works
+	})
 }
 
 func TestStopDuringStartupIsNotAFailure(t *testing.T) {
-	t.Parallel()
-	args := []string{"server"}
-	for _, o := range nodetest.Settings(t.TempDir()) {
-		args = append(args, "--set", o)
-	}
-	ctx, stop := context.WithCancel(t.Context())
-	stop()
-	var out testkit.Output
-	require.Equal(t, exitOK, run(ctx, args, &out, &out), out.String())
-	require.Contains(t, out.String(), "stopped before it finished starting")
+	virtual.Run(t, func(t *testing.T) {
+		args := []string{"server"}
+		for _, o := range nodetest.Settings(t.TempDir()) {
+			args = append(args, "--set", o)
+		}
+		ctx, stop := context.WithCancel(t.Context())
+		stop()
+		var out testkit.Output
+		require.Equal(t, exitOK, run(ctx, args, &out, &out), out.String())
+		require.Contains(t, out.String(), "stopped before it finished starting")
+	})
 }
 
 func TestAcknowledgedRecordsSurviveKill(t *testing.T) {

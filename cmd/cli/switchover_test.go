@@ -20,6 +20,7 @@ import (
 	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 // tryKagami runs a kagami command line against the site. It returns standard output and standard
@@ -100,143 +101,152 @@ func (s *site) switchoverUntil(text string, f func(interrupt func()), options ..
 const switchover = "switchover --yes --quiet-period 300ms"
 
 func TestStatusSaysWhatWouldBeLost(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	a.kagami(exitInconclusive, "", "status", "has no mirror")
-	b.awaitStatus(exitOK, "is protected.\nIf the source failed now, you would lose 0 known record(s)")
-	var mirrors []client.MirrorStatus
-	require.NoError(t, json.Unmarshal([]byte(b.kagami(exitOK, "", "status --json")), &mirrors))
-	require.Equal(t, []any{protection.Protected, int64(0), 2}, []any{mirrors[0].Topics[0].Status, mirrors[0].Lag, mirrors[0].Partitions})
-	b.kagami(exitOK, "", "verify --mirror m --json", `"topic":"t","partition":0,"sourceStart":0,"sourceEnd":20`)
-	b.kagami(exitFailed, "", "status --topics t,other", `no mirrored topic matches "other"`)
-	b.kagami(exitFailed, "", "status --topics other", "no topic is mirrored")
-	b.kagami(exitInconclusive, "", "status --mirror x", "the mirrors are: m")
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		a.kagami(exitInconclusive, "", "status", "has no mirror")
+		b.awaitStatus(exitOK, "is protected.\nIf the source failed now, you would lose 0 known record(s)")
+		var mirrors []client.MirrorStatus
+		require.NoError(t, json.Unmarshal([]byte(b.kagami(exitOK, "", "status --json")), &mirrors))
+		require.Equal(t, []any{protection.Protected, int64(0), 2}, []any{mirrors[0].Topics[0].Status, mirrors[0].Lag, mirrors[0].Partitions})
+		b.kagami(exitOK, "", "verify --mirror m --json", `"topic":"t","partition":0,"sourceStart":0,"sourceEnd":20`)
+		b.kagami(exitFailed, "", "status --topics t,other", `no mirrored topic matches "other"`)
+		b.kagami(exitFailed, "", "status --topics other", "no topic is mirrored")
+		b.kagami(exitInconclusive, "", "status --mirror x", "the mirrors are: m")
 
-	b.mustRunTool("--pause --topics t")
-	b.awaitStatus(exitFailed, "at risk: t-0: mirroring is paused")
-	b.mustRunTool("--resume --topics t")
-	b.awaitStatus(exitOK, "is protected")
-	nodetest.Stop(t, a.node)
-	b.awaitStatus(exitFailed, "is at risk")
+		b.mustRunTool("--pause --topics t")
+		b.awaitStatus(exitFailed, "at risk: t-0: mirroring is paused")
+		b.mustRunTool("--resume --topics t")
+		b.awaitStatus(exitOK, "is protected")
+		nodetest.Stop(t, a.node)
+		b.awaitStatus(exitFailed, "is at risk")
+	})
 }
 
 // A mirror must not be reported as protected before its group offsets are correct. The first offset
 // sync usually runs while the copy is still empty, and so clamps the copied offsets to 0.
 func TestProtectedIncludesGroupOffsets(t *testing.T) {
-	t.Parallel()
-	a, b := newSite(t), newSite(t)
-	nodetest.CreateTopic(t, a.cl, "t", 1, 20, nil)
-	a.kagami(exitOK, "", "topic consume t --group g --count 19")
-	b.createMirrorOf(a)
-	b.mustRunTool("--start --topics t")
-	b.awaitStatus(exitOK, "is protected")
-	nodetest.Stop(t, a.node)
-	b.kagami(exitOK, "", "failover --yes")
-	require.Equal(t, 1, strings.Count(b.kagami(exitOK, "", "topic consume t --group g"), "\n"))
+	virtual.Run(t, func(t *testing.T) {
+		a, b := newSite(t), newSite(t)
+		nodetest.CreateTopic(t, a.cl, "t", 1, 20, nil)
+		a.kagami(exitOK, "", "topic consume t --group g --count 19")
+		b.createMirrorOf(a)
+		b.mustRunTool("--start --topics t")
+		b.awaitStatus(exitOK, "is protected")
+		nodetest.Stop(t, a.node)
+		b.kagami(exitOK, "", "failover --yes")
+		require.Equal(t, 1, strings.Count(b.kagami(exitOK, "", "topic consume t --group g"), "\n"))
+	})
 }
 
 // A sync that preceded a failover says nothing about the offsets after the topic is mirrored again.
 func TestProtectedNeedsOffsetSyncAfterEachStart(t *testing.T) {
-	t.Parallel()
-	for _, deleted := range []bool{false, true} {
-		a, b := mirroredSites(t)
-		b.awaitStatus(exitOK, "is protected")
-		nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorGroupsSyncInterval: new("3600000")})
-		b.kagami(exitOK, "", "failover --yes")
-		if deleted {
-			_, err := b.adm.DeleteTopic(t.Context(), "t")
-			require.NoError(t, err)
+	virtual.Run(t, func(t *testing.T) {
+		for _, deleted := range []bool{false, true} {
+			a, b := mirroredSites(t)
+			b.awaitStatus(exitOK, "is protected")
+			nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorGroupsSyncInterval: new("3600000")})
+			b.kagami(exitOK, "", "failover --yes")
+			if deleted {
+				_, err := b.adm.DeleteTopic(t.Context(), "t")
+				require.NoError(t, err)
+			}
+			b.mustRunTool("--start --topics t")
+			b.awaitCopyOf(a)
+			b.awaitStatus(exitFailed, "group offsets are not known to be current yet")
+			nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorGroupsSyncInterval: nil})
+			b.awaitStatus(exitOK, "is protected")
 		}
-		b.mustRunTool("--start --topics t")
-		b.awaitCopyOf(a)
-		b.awaitStatus(exitFailed, "group offsets are not known to be current yet")
-		nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorGroupsSyncInterval: nil})
-		b.awaitStatus(exitOK, "is protected")
-	}
+	})
 }
 
 func TestFailoverAsksAndNeedsNoSource(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	b.awaitStatus(exitOK, "is protected")
-	nodetest.Stop(t, a.node)
-	b.kagami(exitFailed, "", switchover, "use kagami failover")
-	b.kagami(exitFailed, "", "failover", "you would lose", "nothing was changed")
-	b.kagami(exitFailed, "no\n", "failover", "nothing was changed")
-	b.kagami(exitFailed, "", "failover --yes --topics t,typo", `no topic that matches "typo"`)
-	b.requireReadOnly()
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		b.awaitStatus(exitOK, "is protected")
+		nodetest.Stop(t, a.node)
+		b.kagami(exitFailed, "", switchover, "use kagami failover")
+		b.kagami(exitFailed, "", "failover", "you would lose", "nothing was changed")
+		b.kagami(exitFailed, "no\n", "failover", "nothing was changed")
+		b.kagami(exitFailed, "", "failover --yes --topics t,typo", `no topic that matches "typo"`)
+		b.requireReadOnly()
 
-	b.kagami(exitOK, "y\n", "failover", "1 topic(s) of mirror m are writable", "0 known; writes after")
-	b.produce(1)
-	b.kagami(exitOK, "", "failover --json", `"topic":"t","partitions":2,"missing":0,"final":false`)
-	b.awaitStatus(exitFailed, "is failed over")
+		b.kagami(exitOK, "y\n", "failover", "1 topic(s) of mirror m are writable", "0 known; writes after")
+		b.produce(1)
+		b.kagami(exitOK, "", "failover --json", `"topic":"t","partitions":2,"missing":0,"final":false`)
+		b.awaitStatus(exitFailed, "is failed over")
+	})
 }
 
 func TestSwitchoverMovesTopicsBackAndForth(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	for range 3 {
-		a.kagami(exitOK, "", "topic consume t --group g")
-		a.produce(5)
-		b.kagami(exitOK, "", switchover+" --reverse", "Fenced writes", "as mirror m")
-		a.requireReadOnly()
-		require.Equal(t, 5, strings.Count(b.kagami(exitOK, "", "topic consume t --group g"), "\n"), "the group continues where it stopped")
-		b.produce(2)
-		a.awaitCopyOf(b)
-		b.kagami(exitOK, "", switchover+" --reverse", "as mirror m") // repeating it changes nothing
-		a.awaitStatus(exitOK, "is protected")
-		a, b = b, a
-	}
-	require.Equal(t, "[]\n", a.kagami(exitOK, "", "quarantine list --json"))
-	require.Equal(t, "[]\n", b.kagami(exitOK, "", "quarantine list --json"))
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		for range 3 {
+			a.kagami(exitOK, "", "topic consume t --group g")
+			a.produce(5)
+			b.kagami(exitOK, "", switchover+" --reverse", "Fenced writes", "as mirror m")
+			a.requireReadOnly()
+			require.Equal(t, 5, strings.Count(b.kagami(exitOK, "", "topic consume t --group g"), "\n"), "the group continues where it stopped")
+			b.produce(2)
+			a.awaitCopyOf(b)
+			b.kagami(exitOK, "", switchover+" --reverse", "as mirror m") // repeating it changes nothing
+			a.awaitStatus(exitOK, "is protected")
+			a, b = b, a
+		}
+		require.Equal(t, "[]\n", a.kagami(exitOK, "", "quarantine list --json"))
+		require.Equal(t, "[]\n", b.kagami(exitOK, "", "quarantine list --json"))
+	})
 }
 
 func TestReverseMirrorTakesCorrectedSettingsAndOnlyTheMovedTopics(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t.*")})
-	b.kagami(exitOK, "", "topic create the-private-one")
-	settings := nodetest.WriteFile(t, t.TempDir()+"/reverse", "bootstrap.servers=127.0.0.1:1")
-	b.kagami(exitFailed, "", switchover+" --reverse --reverse-config "+settings, "the reverse mirror was not started")
-	nodetest.WriteFile(t, settings, "bootstrap.servers="+b.address)
-	b.kagami(exitOK, "", switchover+" --reverse --reverse-config "+settings, "unrelated topic the-private-one")
-	a.awaitStatus(exitOK, "is protected")
-	require.Empty(t, a.node.Store.Image().Mirror("m").Configs[config.MirrorTopicsInclude])
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t.*")})
+		b.kagami(exitOK, "", "topic create the-private-one")
+		settings := nodetest.WriteFile(t, t.TempDir()+"/reverse", "bootstrap.servers=127.0.0.1:1")
+		b.kagami(exitFailed, "", switchover+" --reverse --reverse-config "+settings, "the reverse mirror was not started")
+		nodetest.WriteFile(t, settings, "bootstrap.servers="+b.address)
+		b.kagami(exitOK, "", switchover+" --reverse --reverse-config "+settings, "unrelated topic the-private-one")
+		a.awaitStatus(exitOK, "is protected")
+		require.Empty(t, a.node.Store.Image().Mirror("m").Configs[config.MirrorTopicsInclude])
+	})
 }
 
 func TestStatusIsAtRiskWhileDiscoverySkipsASelectedTopic(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	// The source still mirrors the topic from this cluster, so starting it here would form a loop.
-	nodetest.CreateTopic(t, b.cl, "loop", 1, 1, nil)
-	a.createMirrorOf(b)
-	a.mustRunTool("--start --topics loop --wait")
-	b.kagami(exitOK, "", "topic delete loop --yes")
-	nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t,loop")})
-	b.awaitStatus(exitFailed, "topic loop: mirroring could not be started")
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		// The source still mirrors the topic from this cluster, so starting it here would form a loop.
+		nodetest.CreateTopic(t, b.cl, "loop", 1, 1, nil)
+		a.createMirrorOf(b)
+		a.mustRunTool("--start --topics loop --wait")
+		b.kagami(exitOK, "", "topic delete loop --yes")
+		nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t,loop")})
+		b.awaitStatus(exitFailed, "topic loop: mirroring could not be started")
+	})
 }
 
 func TestCheckOfAnExistingMirrorNeedsDescribe(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	b.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationDescribe)
-	b.kagami(exitFailed, "", "check --mirror m --source "+a.address, "DESCRIBE")
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		b.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationDescribe)
+		b.kagami(exitFailed, "", "check --mirror m --source "+a.address, "DESCRIBE")
+	})
 }
 
 func TestSwitchoverKeepsTheOldSourceFenced(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	second := newSite(t)
-	second.createMirrorOf(a)
-	second.mustRunTool("--start --topics t")
-	b.kagami(exitOK, "", switchover, "The old source rejects writes")
-	a.kagami(exitFailed, "x\n", "topic produce t", "it is fenced (switchover to cluster")
-	b.produce(1)
-	second.kagami(exitFailed, "", switchover, "already fenced on the source (switchover to cluster "+b.node.ClusterID())
-	a.requireReadOnly()
-	second.kagami(exitOK, "", "failover --yes")
-	// The write succeeds, because the source's mirror.write.fence config was not copied here.
-	second.produce(1)
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		second := newSite(t)
+		second.createMirrorOf(a)
+		second.mustRunTool("--start --topics t")
+		b.kagami(exitOK, "", switchover, "The old source rejects writes")
+		a.kagami(exitFailed, "x\n", "topic produce t", "it is fenced (switchover to cluster")
+		b.produce(1)
+		second.kagami(exitFailed, "", switchover, "already fenced on the source (switchover to cluster "+b.node.ClusterID())
+		a.requireReadOnly()
+		second.kagami(exitOK, "", "failover --yes")
+		// The write succeeds, because the source's mirror.write.fence config was not copied here.
+		second.produce(1)
+	})
 }
 
 func TestSwitchoverWaitsForClientsAndLiftsItsFence(t *testing.T) {
@@ -271,205 +281,218 @@ func TestSwitchoverWaitsForClientsAndLiftsItsFence(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			a, b := mirroredSites(t)
-			b.awaitStatus(exitOK, "is protected")
-			stop := tc.start(t, a, b)
-			code, out := b.switchoverUntil(tc.want, func(interrupt func()) { a.requireReadOnly(); interrupt() })
-			require.Equal(t, exitFailed, code)
-			require.Regexp(t, "(?s)Lifted the write fence.*the mirror keeps running.*"+tc.want, out)
-			b.kagami(exitFailed, "", switchover+" --timeout 1s", "timed out after 1s")
-			a.awaitWritable()
-			b.requireReadOnly()
+			virtual.Run(t, func(t *testing.T) {
+				a, b := mirroredSites(t)
+				b.awaitStatus(exitOK, "is protected")
+				stop := tc.start(t, a, b)
+				code, out := b.switchoverUntil(tc.want, func(interrupt func()) { a.requireReadOnly(); interrupt() })
+				require.Equal(t, exitFailed, code)
+				require.Regexp(t, "(?s)Lifted the write fence.*the mirror keeps running.*"+tc.want, out)
+				b.kagami(exitFailed, "", switchover+" --timeout 1s", "timed out after 1s")
+				a.awaitWritable()
+				b.requireReadOnly()
 
-			code, out = b.switchoverUntil(tc.want, func(func()) { stop() })
-			require.Equal(t, exitOK, code, out)
-			b.produce(1)
+				code, out = b.switchoverUntil(tc.want, func(func()) { stop() })
+				require.Equal(t, exitOK, code, out)
+				b.produce(1)
+			})
 		})
 	}
 }
 
 func TestSwitchoverReportsLateWritesAndCommits(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	code, out := b.switchoverUntil("The source is idle", func(func()) {
-		b.mustRunTool("--pause --topics t")
-		b.awaitOutput("--describe", "PAUSED")
-		b.mustRunTool("--stop --topics t --wait")
-		_, err := a.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence}}, "t")
-		require.NoError(t, err)
-		a.produce(3)
-		a.kagami(exitOK, "", "topic consume t --group g")
-	}, "--reverse")
-	require.Equal(t, exitFailed, code)
-	require.Contains(t, out, "topic t lacks 3 record(s)")
-	require.Contains(t, out, "group g committed offsets on the source too late")
-	// No reverse mirror may have been created, because it would truncate the late writes.
-	a.kagami(exitInconclusive, "", "status", "has no mirror")
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		code, out := b.switchoverUntil("The source is idle", func(func()) {
+			b.mustRunTool("--pause --topics t")
+			b.awaitOutput("--describe", "PAUSED")
+			b.mustRunTool("--stop --topics t --wait")
+			_, err := a.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence}}, "t")
+			require.NoError(t, err)
+			a.produce(3)
+			a.kagami(exitOK, "", "topic consume t --group g")
+		}, "--reverse")
+		require.Equal(t, exitFailed, code)
+		require.Contains(t, out, "topic t lacks 3 record(s)")
+		require.Contains(t, out, "group g committed offsets on the source too late")
+		// No reverse mirror may have been created, because it would truncate the late writes.
+		a.kagami(exitInconclusive, "", "status", "has no mirror")
 
-	nodetest.Stop(t, b.node)
-	b.start()
-	b.kagami(exitFailed, "", switchover, "topic t lacks 3 record(s)")
-	b.mustRunTool("--start --topics t")
-	b.kagami(exitOK, "", switchover)
-	require.Equal(t, 23, strings.Count(b.kagami(exitOK, "", "topic consume t"), "\n"))
+		nodetest.Stop(t, b.node)
+		b.start()
+		b.kagami(exitFailed, "", switchover, "topic t lacks 3 record(s)")
+		b.mustRunTool("--start --topics t")
+		b.kagami(exitOK, "", switchover)
+		require.Equal(t, 23, strings.Count(b.kagami(exitOK, "", "topic consume t"), "\n"))
+	})
 }
 
 func TestSwitchoverIncludesTopicsAndPartitionsNotYetDiscovered(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	b.mustRunTool("--start --topics new.*")
-	b.awaitStatus(exitOK, "is protected")
-	a.kagami(exitOK, "", "topic create new")
-	a.kagami(exitOK, "x\n", "topic produce new")
-	_, err := a.adm.CreatePartitions(t.Context(), 1, "t")
-	require.NoError(t, err)
-	nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorGroupsExclude: new("none")}) // triggers a metadata refresh
-	b.kagami(exitOK, "", switchover+" --json", `"topic":"new","partitions":1,"missing":0,"final":true`, `"topic":"t","partitions":3`)
-	b.kagami(exitOK, "", "topic consume new", "0 0 x")
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		b.mustRunTool("--start --topics new.*")
+		b.awaitStatus(exitOK, "is protected")
+		a.kagami(exitOK, "", "topic create new")
+		a.kagami(exitOK, "x\n", "topic produce new")
+		_, err := a.adm.CreatePartitions(t.Context(), 1, "t")
+		require.NoError(t, err)
+		nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorGroupsExclude: new("none")}) // triggers a metadata refresh
+		b.kagami(exitOK, "", switchover+" --json", `"topic":"new","partitions":1,"missing":0,"final":true`, `"topic":"t","partitions":3`)
+		b.kagami(exitOK, "", "topic consume new", "0 0 x")
+	})
 }
 
 func TestSwitchoverChangesNothingIfItCannotSucceed(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	other := nodetest.WriteFile(t, t.TempDir()+"/source", "bootstrap.servers="+b.address)
-	b.kagami(exitFailed, "", switchover+" --source-config "+other, "but mirror m copies cluster "+a.node.ClusterID())
-	b.kagami(exitFailed, "n\n", "switchover", "nothing was changed")
-	b.mustRunTool("--pause --topics t")
-	b.awaitStatus(exitFailed, "paused")
-	b.awaitOutput("--describe", "PAUSED")
-	b.kagami(exitFailed, "", switchover, "is PAUSED; resume")
-	b.mustRunTool("--resume --topics t")
-	b.awaitStatus(exitOK, "is protected")
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		other := nodetest.WriteFile(t, t.TempDir()+"/source", "bootstrap.servers="+b.address)
+		b.kagami(exitFailed, "", switchover+" --source-config "+other, "but mirror m copies cluster "+a.node.ClusterID())
+		b.kagami(exitFailed, "n\n", "switchover", "nothing was changed")
+		b.mustRunTool("--pause --topics t")
+		b.awaitStatus(exitFailed, "paused")
+		b.awaitOutput("--describe", "PAUSED")
+		b.kagami(exitFailed, "", switchover, "is PAUSED; resume")
+		b.mustRunTool("--resume --topics t")
+		b.awaitStatus(exitOK, "is protected")
 
-	b.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationAlter)
-	b.kagami(exitFailed, "", switchover, "Lifted the write fence")
-	a.awaitWritable()
-	a.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationAlterConfigs)
-	b.kagami(exitFailed, "", switchover, "ALTER_CONFIGS on topic t")
-	b.requireReadOnly()
+		b.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationAlter)
+		b.kagami(exitFailed, "", switchover, "Lifted the write fence")
+		a.awaitWritable()
+		a.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationAlterConfigs)
+		b.kagami(exitFailed, "", switchover, "ALTER_CONFIGS on topic t")
+		b.requireReadOnly()
+	})
 }
 
 func TestTopicCommands(t *testing.T) {
-	t.Parallel()
-	s := newSite(t)
-	s.kagami(exitOK, "", "topic create orders -c retention.ms=5000000", "Created topic orders.")
-	s.kagami(exitFailed, "", "topic create orders", "exists")
-	s.kagami(exitFailed, "x\n", "topic produce order", "topic order does not exist")
-	s.kagami(exitOK, "k:a\nb\nc", "topic produce orders --key-separator :", "Produced 3 record(s)")
-	require.Equal(t, "0 0 a\n0 1 b\n", s.kagami(exitOK, "", "topic consume orders -g g -n 2"))
-	require.Equal(t, "0 2 c\n", s.kagami(exitOK, "", "topic consume orders -g g"))
-	require.Empty(t, s.kagami(exitOK, "", "topic consume orders -g g"))
-	s.kagami(exitOK, "", "topic consume orders -n 1 --json", `"key":"k"`)
-	s.kagami(exitOK, "", "topic describe orders --json", `"configs":{"retention.ms":"5000000"}`, `"endOffset":3`)
-	require.Regexp(t, `orders +1 +1 +-`, s.kagami(exitOK, "", "topic list"))
-	s.kagami(exitFailed, "", "topic delete orders", "nothing was changed")
-	s.kagami(exitOK, "yes\n", "topic delete orders", "Deleted topic orders.")
-	require.Equal(t, "[]\n", s.kagami(exitOK, "", "topic list --json"))
-	s.kagami(exitOK, "", "topic create t")
-	s.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationWrite)
-	s.kagami(exitFailed, "x\n", "topic produce t", "needs WRITE on topic t")
+	virtual.Run(t, func(t *testing.T) {
+		s := newSite(t)
+		s.kagami(exitOK, "", "topic create orders -c retention.ms=5000000", "Created topic orders.")
+		s.kagami(exitFailed, "", "topic create orders", "exists")
+		s.kagami(exitFailed, "x\n", "topic produce order", "topic order does not exist")
+		s.kagami(exitOK, "k:a\nb\nc", "topic produce orders --key-separator :", "Produced 3 record(s)")
+		require.Equal(t, "0 0 a\n0 1 b\n", s.kagami(exitOK, "", "topic consume orders -g g -n 2"))
+		require.Equal(t, "0 2 c\n", s.kagami(exitOK, "", "topic consume orders -g g"))
+		require.Empty(t, s.kagami(exitOK, "", "topic consume orders -g g"))
+		s.kagami(exitOK, "", "topic consume orders -n 1 --json", `"key":"k"`)
+		s.kagami(exitOK, "", "topic describe orders --json", `"configs":{"retention.ms":"5000000"}`, `"endOffset":3`)
+		require.Regexp(t, `orders +1 +1 +-`, s.kagami(exitOK, "", "topic list"))
+		s.kagami(exitFailed, "", "topic delete orders", "nothing was changed")
+		s.kagami(exitOK, "yes\n", "topic delete orders", "Deleted topic orders.")
+		require.Equal(t, "[]\n", s.kagami(exitOK, "", "topic list --json"))
+		s.kagami(exitOK, "", "topic create t")
+		s.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationWrite)
+		s.kagami(exitFailed, "x\n", "topic produce t", "needs WRITE on topic t")
+	})
 }
 
 func TestRepeatedSwitchoverStillReportsLateCommits(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	a.kagami(exitOK, "", "topic consume t --group g -n 5")
-	b.kagami(exitOK, "", switchover)
-	b.kagami(exitOK, "", "topic consume t --group g -n 5")
-	// The group's offset is now higher on the destination than on the source, which is no loss.
-	b.kagami(exitOK, "", switchover)
-	a.kagami(exitOK, "", "topic consume t --group g")
-	b.kagami(exitFailed, "", switchover, "group g committed offsets on the source too late")
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		a.kagami(exitOK, "", "topic consume t --group g -n 5")
+		b.kagami(exitOK, "", switchover)
+		b.kagami(exitOK, "", "topic consume t --group g -n 5")
+		// The group's offset is now higher on the destination than on the source, which is no loss.
+		b.kagami(exitOK, "", switchover)
+		a.kagami(exitOK, "", "topic consume t --group g")
+		b.kagami(exitFailed, "", switchover, "group g committed offsets on the source too late")
+	})
 }
 
 func TestSwitchoverReportsTopicsCreatedTooLate(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	b.mustRunTool("--start --topics new.*")
-	code, out := b.switchoverUntil("The source is idle", func(func()) {
-		b.mustRunTool("--stop --topics .* --wait")
-		nodetest.CreateTopic(t, a.cl, "new", 1, 1, nil)
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		b.mustRunTool("--start --topics new.*")
+		code, out := b.switchoverUntil("The source is idle", func(func()) {
+			b.mustRunTool("--stop --topics .* --wait")
+			nodetest.CreateTopic(t, a.cl, "new", 1, 1, nil)
+		})
+		require.Equal(t, exitFailed, code, out)
+		require.Contains(t, out, "topic new was created on the source too late")
 	})
-	require.Equal(t, exitFailed, code, out)
-	require.Contains(t, out, "topic new was created on the source too late")
 }
 
 func TestSwitchoverWaitsForShareGroupOffsets(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	// Create a consumer group "g" on the destination. It prevents the source's share group "g" from
-	// being copied.
-	testkit.Await(t, "the group has committed", func() error {
-		return b.adm.CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "t", At: 1}}.Offsets())
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		// Create a consumer group "g" on the destination. It prevents the source's share group "g" from
+		// being copied.
+		testkit.Await(t, "the group has committed", func() error {
+			return b.adm.CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "t", At: 1}}.Offsets())
+		})
+		testkit.Await(t, "the share group has a start offset", func() error {
+			altered, err := a.adm.AlterShareGroupOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "t", At: 7}}.Offsets())
+			return errors.Join(err, altered.Error())
+		})
+		code, out := b.switchoverUntil("the offsets of group g have not been copied", func(func()) {
+			deleted, err := b.adm.DeleteGroup(t.Context(), "g")
+			require.NoError(t, errors.Join(err, deleted.Err))
+		})
+		require.Equal(t, exitOK, code, out)
+		described, err := b.adm.DescribeShareGroupOffsets(t.Context(), "g")
+		require.NoError(t, err)
+		require.EqualValues(t, 7, described["g"].Offsets["t"][0].StartOffset)
 	})
-	testkit.Await(t, "the share group has a start offset", func() error {
-		altered, err := a.adm.AlterShareGroupOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "t", At: 7}}.Offsets())
-		return errors.Join(err, altered.Error())
-	})
-	code, out := b.switchoverUntil("the offsets of group g have not been copied", func(func()) {
-		deleted, err := b.adm.DeleteGroup(t.Context(), "g")
-		require.NoError(t, errors.Join(err, deleted.Err))
-	})
-	require.Equal(t, exitOK, code, out)
-	described, err := b.adm.DescribeShareGroupOffsets(t.Context(), "g")
-	require.NoError(t, err)
-	require.EqualValues(t, 7, described["g"].Offsets["t"][0].StartOffset)
 }
 
 func TestSwitchoverAfterFailoverAsksBeforeItFences(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	b.kagami(exitOK, "", "failover --yes")
-	b.kagami(exitFailed, "n\n", "switchover", "Block writes to 1 topic(s)", "nothing was changed")
-	// Simulate a write that reaches the source just before writes are blocked: remove the write
-	// fence again and produce one record.
-	code, out := b.switchoverUntil("Fenced writes", func(func()) {
-		_, err := a.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence}}, "t")
-		require.NoError(t, err)
-		a.awaitWritable()
-	}, "--reverse")
-	require.Equal(t, exitFailed, code, out)
-	require.Contains(t, out, "topic t lacks 1 record(s)")
-	a.kagami(exitInconclusive, "", "status", "has no mirror")
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		b.kagami(exitOK, "", "failover --yes")
+		b.kagami(exitFailed, "n\n", "switchover", "Block writes to 1 topic(s)", "nothing was changed")
+		// Simulate a write that reaches the source just before writes are blocked: remove the write
+		// fence again and produce one record.
+		code, out := b.switchoverUntil("Fenced writes", func(func()) {
+			_, err := a.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence}}, "t")
+			require.NoError(t, err)
+			a.awaitWritable()
+		}, "--reverse")
+		require.Equal(t, exitFailed, code, out)
+		require.Contains(t, out, "topic t lacks 1 record(s)")
+		a.kagami(exitInconclusive, "", "status", "has no mirror")
+	})
 }
 
 func TestTopicsThatMovedAwayAreNotReportedWritable(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	b.kagami(exitOK, "", switchover+" --reverse")
-	a.kagami(exitOK, "", switchover)
-	want := "topic t is fenced here (switchover to cluster " + a.node.ClusterID()
-	b.kagami(exitFailed, "", switchover, want, "nothing was changed")
-	b.kagami(exitFailed, "", "failover --yes", want)
-	b.requireReadOnly()
-	a.produce(1)
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		b.kagami(exitOK, "", switchover+" --reverse")
+		a.kagami(exitOK, "", switchover)
+		want := "topic t is fenced here (switchover to cluster " + a.node.ClusterID()
+		b.kagami(exitFailed, "", switchover, want, "nothing was changed")
+		b.kagami(exitFailed, "", "failover --yes", want)
+		b.requireReadOnly()
+		a.produce(1)
+	})
 }
 
 func TestSwitchoverLiftsItsFenceIfTheDestinationFails(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	code, out := b.switchoverUntil("Fenced writes", func(interrupt func()) { nodetest.Stop(t, b.node); interrupt() })
-	require.Equal(t, exitFailed, code)
-	require.Contains(t, out, "Lifted the write fence")
-	a.awaitWritable()
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		code, out := b.switchoverUntil("Fenced writes", func(interrupt func()) { nodetest.Stop(t, b.node); interrupt() })
+		require.Equal(t, exitFailed, code)
+		require.Contains(t, out, "Lifted the write fence")
+		a.awaitWritable()
+	})
 }
 
 func TestSwitchoverWarnsAboutHiddenGroups(t *testing.T) {
-	t.Parallel()
-	a, b := mirroredSites(t)
-	a.denyOperation(messages.ACLGroup, "*", kmsg.ACLOperationDescribe)
-	b.kagami(exitFailed, "n\n", "switchover", "does not grant DESCRIBE on all groups")
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		a.denyOperation(messages.ACLGroup, "*", kmsg.ACLOperationDescribe)
+		b.kagami(exitFailed, "n\n", "switchover", "does not grant DESCRIBE on all groups")
+	})
 }
 
 // A switchover must handle a topic that is empty but whose log starts above offset 0, as is common
 // for Kafka Streams repartition topics.
 func TestSwitchoverMovesTopicsWhoseRecordsWereAllDeleted(t *testing.T) {
-	t.Parallel()
-	a, b := newSite(t), newSite(t)
-	nodetest.CreateTopic(t, a.cl, "t", 2, 20, nil)
-	a.deleteRecordsBelow(20)
-	b.createMirrorOf(a)
-	b.mustRunTool("--start --topics t")
-	b.kagami(exitOK, "", switchover+" --timeout 30s")
+	virtual.Run(t, func(t *testing.T) {
+		a, b := newSite(t), newSite(t)
+		nodetest.CreateTopic(t, a.cl, "t", 2, 20, nil)
+		a.deleteRecordsBelow(20)
+		b.createMirrorOf(a)
+		b.mustRunTool("--start --topics t")
+		b.kagami(exitOK, "", switchover+" --timeout 30s")
+	})
 }

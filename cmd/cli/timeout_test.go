@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"net"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -9,19 +8,22 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
 
+	"kagami/internal/network"
 	"kagami/test/nodetest"
+	"kagami/test/virtual"
 )
 
-// silentServer returns the address of a port whose connections the kernel accepts and nothing answers.
+// silentServer returns the address of a port that accepts connections and never answers.
 func silentServer(t *testing.T) string {
 	t.Helper()
-	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	l, err := network.Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, l.Close()) })
 	return l.Addr().String()
 }
 
-// The commands are taken from the command tree, so that a new one is tested too.
+// The commands are taken from the command tree, so that a new one is tested too. The test runs on the wall
+// clock, because a drill handles signals, which virtual time does not allow.
 func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
 	t.Parallel()
 	required := map[string]string{
@@ -77,9 +79,10 @@ func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
 }
 
 func TestFailoverSkipsASilentBootstrapServer(t *testing.T) {
-	t.Parallel()
-	_, b := mirroredSites(t)
-	// The timeout is shorter than that of one request.
-	code, out, errs := runKagami(t, "failover", "--yes", "--timeout", "29s", "--bootstrap-server", silentServer(t)+","+b.address)
-	require.Equal(t, exitOK, code, out+errs)
+	virtual.Run(t, func(t *testing.T) {
+		_, b := mirroredSites(t)
+		// The timeout is shorter than that of one request.
+		code, out, errs := runKagami(t, "failover", "--yes", "--timeout", "29s", "--bootstrap-server", silentServer(t)+","+b.address)
+		require.Equal(t, exitOK, code, out+errs)
+	})
 }
