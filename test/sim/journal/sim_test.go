@@ -53,20 +53,25 @@ func TestReplicasConvergeUnderRandomFaults(t *testing.T) { runSeeds(t, 80) }
 
 func runSeeds(t *testing.T, count uint64) {
 	t.Helper()
+	var first uint64
 	if s := os.Getenv("KAGAMI_SIM_SEED"); s != "" {
-		seed, err := strconv.ParseUint(s, 10, 64)
+		var err error
+		first, err = strconv.ParseUint(s, 10, 64)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if w := runSeed(seed, faults{}, simSteps, true); w.violation != "" {
+		count = 1
+	}
+	count = seedCount(t, count)
+	if count == 1 {
+		if w := runSeed(first, faults{}, simSteps, true); w.violation != "" {
 			t.Fatal(formatViolation(w))
 		}
 		return
 	}
-	count = seedCount(t, count)
 	var sum counters
 	taken, failures := make(map[string]int), 0
-	for seed := range count {
+	for seed := first; seed < first+count; seed++ {
 		w := runSeed(seed, faults{}, simSteps, false)
 		if w.violation != "" {
 			t.Errorf("KAGAMI_SIM_SEED=%d go test -run TestReplicasConvergeUnderRandomFaults$ ./test/sim/journal\n%s", seed, w.violation)
