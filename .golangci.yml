@@ -1,7 +1,7 @@
 version: "2"
 run:
-  timeout: 15m
-  build-tags: [integration, bench, soak, deploy]
+  # With synctests, the linter uses the packages that make test has compiled.
+  build-tags: [integration, bench, soak, deploy, synctests]
 linters:
   default: none
   enable:

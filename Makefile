@@ -16,7 +16,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise release release-files image test-image test-deploy clean
+.PHONY: all build run demo test test-race compile-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise release release-files image test-image test-deploy clean
 
 all: build
 
@@ -50,16 +50,26 @@ test:
 	$(gotest) -tags synctests -p 3 -parallel 4 $(TESTFLAGS) ./...
 
 # The code and the tests of these packages share no memory between goroutines, so the race detector would only slow them down.
-SEQUENTIAL := kagami/fsm% kagami/test/sim% kagami/test/arch kagami/test/damage kagami/messages/%/gen
-# Neither do these tests of ./persistence, which repeat one sequence with a crash or a lost file at each point.
-ENUMERATIONS := TestLogRecoversFromCrashAtEveryFileOperation|TestCompactedLogSurvivesLossOfOneMetadataFile
+SEQUENTIAL := kagami/fsm% kagami/test/sim% kagami/test/arch kagami/test/damage kagami/messages/%/gen \
+  kagami/internal/security/keystore
+# Neither do these tests, which repeat one sequence with a fault at each point, or give one goroutine a very large input.
+SEQUENTIAL_TESTS := TestLogRecoversFromCrashAtEveryFileOperation TestCompactedLogSurvivesLossOfOneMetadataFile \
+  TestHostileRequestsAllocateInProportionToTheirCost TestLargeStopRollsBackAllTopicsOrNone TestACLCommandsFitTheBus \
+  TestKeysOfApacheKafkaAreNoNearMisses TestForgedLengthsCannotForceLargeAllocations
 
 # This test of ./test/world only adds idle time to its neighbors.
 IDLE := TestPointOutlivesAnHourWithoutAPartition
 
+RACE_PACKAGES = $(filter-out $(SEQUENTIAL),$(shell $(GO) list ./...))
+
 ## test-race: the same tests under the race detector, except those of sequential code, and with one seed of test/world
 test-race:
-	@export WORLD_SEEDS=1; $(gotest) -tags synctests -race -parallel 4 -timeout 20m -skip '^($(ENUMERATIONS)|$(IDLE))$$' $(TESTFLAGS) $(filter-out $(SEQUENTIAL),$(shell $(GO) list ./...))
+	@export WORLD_SEEDS=1 GORACE=atexit_sleep_ms=0; $(gotest) -tags synctests -race -p 3 -parallel 4 -timeout 20m \
+	  -skip '^$(call any_of,$(SEQUENTIAL_TESTS) $(IDLE))$$' $(TESTFLAGS) $(RACE_PACKAGES)
+
+## compile-race: only compile what test-race needs, at the lowest priority
+compile-race:
+	@nice -n 19 $(GO) list -tags synctests -race -test -export $(RACE_PACKAGES) >/dev/null
 
 # tests_in returns the names of the tests in the files $1.
 tests_in = $(filter-out TestMain,$(shell grep -hoE '^func (Test|Fuzz)[A-Za-z0-9_]+' $1 /dev/null | cut -c6-))
@@ -70,11 +80,11 @@ INTEGRATION_FILES = $(shell grep -rl --include='*_test.go' '^//go:build integrat
 INTEGRATION_TESTS = $(call tests_in,$(INTEGRATION_FILES))
 GATE              = $(shell sed 's/\#.*//' test/gate.txt)
 GATE_FILES        = $(shell grep -l '^//go:build integration' $(addsuffix *_test.go,$(filter ./%,$(GATE))) /dev/null)
-GATE_TESTS        = $(filter-out ./%,$(GATE)) $(call tests_in,$(GATE_FILES))
-GATE_UNKNOWN      = $(filter-out $(INTEGRATION_TESTS) $(dir $(INTEGRATION_FILES)),$(GATE))
+GATE_TESTS        = $(filter-out ./% -% $(patsubst -%,%,$(filter -%,$(GATE))),$(GATE) $(call tests_in,$(GATE_FILES)))
+GATE_UNKNOWN      = $(filter-out $(INTEGRATION_TESTS) $(dir $(INTEGRATION_FILES)),$(GATE:-%=%))
 
 # integration runs the integration tests named $1. On the wall clock, a node that waits for a CPU misses its heartbeats.
-# So the server is compiled first, and -p 1 lets no compiler and no other package run beside a package's tests.
+# So the server is compiled first, and -p 1 lets no other package be compiled or run beside a package's tests.
 define integration
 $(if $(GATE_UNKNOWN),$(error test/gate.txt lists what is neither an integration test nor a directory of them: $(GATE_UNKNOWN)))
 $(GO) build -ldflags '-s -w' -o /dev/null ./cmd/kagami
@@ -105,8 +115,9 @@ format:
 vet:
 	$(GO) vet -tags integration,bench,soak,deploy ./...
 
+# The lowest priority lets the linter run beside tests on the wall clock.
 lint:
-	$(GO) run $(LINT) run
+	GOGC=400 GOMEMLIMIT=5GiB nice -n 19 $(GO) run $(LINT) run
 
 ## generate: wire codecs, protobuf code and the configuration reference
 generate:
