@@ -16,7 +16,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race compile-race test-gate test-rest test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise release release-files image test-image test-deploy clean
+.PHONY: all build run demo test test-race compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy clean
 
 all: build
 
@@ -106,6 +106,16 @@ test-integration:
 	$(MAKE) test-gate
 	$(MAKE) test-rest
 
+EXTRA_TESTS := TestClusterSurvivesNetworkIsolation TestProduceRecoversFromFullDisk TestClusterSurvivesFullDiskOnOneNode \
+  TestJavaGroupSurvivesCoordinatorLoss TestJavaClassicGroupSurvivesMemberChanges TestCredentialsRotateUnderLoad \
+  TestRevokedSourcePermissionInterruptsOnlyItsSync TestNothingIsCopiedFromWrongKafkaCluster TestRollingRestartEnablesEncryption
+
+## test-extra: the integration tests that a variable enables or extends, and that have no target of their own. It needs root and ip.
+test-extra:
+	KAGAMI_CLUSTER_NAMESPACES=1 KAGAMI_DISK_FULL=1 KAGAMI_GROUPS_LONG=1 KAGAMI_SECURITY_LIVE=1 KAGAMI_SOURCE_PERMISSIONS=1 \
+	  KAGAMI_OTHER_CLUSTER=1 KAGAMI_SECRETS_LONG=1 \
+	  $(GO) test -vet=off -tags integration -count=1 -p 1 -parallel $(CLUSTERS) -timeout 90m -v -run '^$(call any_of,$(EXTRA_TESTS))$$' ./node ./test/e2e
+
 ## check: formatting, lint and the race detector
 check: format lint test-race
 
@@ -146,7 +156,7 @@ bench-all:
 ##       devices. FAULTS=cpu replaces the faults with CPU overload, under which no role may move back and forth.
 soak:
 	KAGAMI_SOAK_FAULTS=$(FAULTS) KAGAMI_SOAK_DURATION=$(DURATION) KAGAMI_SOAK_SEED=$(SEED) KAGAMI_SOAK_RATE=$(RATE) \
-	  $(GO) test -vet=off -tags soak -count=1 -timeout 0 -v -run '^TestSoak$$' ./test/soak
+	  $(GO) test -vet=off -tags soak -count=1 -timeout 0 -v ./test/soak
 
 ## sick-nodes: nodes whose disk fails, hangs, is frozen or is filled, and cut links. It needs root and loop devices.
 sick-nodes:
@@ -179,7 +189,7 @@ exactly-once:
 flink-spark:
 	KAGAMI_FLINK_SPARK=1 $(GO) test -vet=off -tags integration -count=1 -timeout 60m -v -run '^Test$(or $(RUN),(Flink|Spark))' ./test/e2e
 
-## client-switch: switch running clients from Apache Kafka to Kagami, and write the results to docs/reference/clients.md
+## client-switch: switch running clients from Apache Kafka to Kagami, and compare the results with docs/reference/clients.md
 client-switch:
 	KAGAMI_CLIENT_SWITCH=1 $(GO) test -vet=off -tags integration -count=1 -timeout 20m -v -run '^TestRunningClientsSwitchToKagami$$' ./test/e2e
 
@@ -210,6 +220,13 @@ random:
 promise:
 	KAGAMI_PROMISE_SEED=$(SEED) KAGAMI_PROMISE_SEEDS=$(or $(SEEDS),$(if $(SEED),1,20)) \
 	  $(GO) test -vet=off -tags integration -count=1 -timeout 0 -v -run '^TestWindowIsAPromiseAboutTheSource$$' ./cmd/cli
+
+## chaos: random faults of real processes, and of the replicas of a partition. SEED and SEEDS work as for promise.
+chaos: CHAOS_SEEDS = $(or $(SEEDS),$(if $(SEED),1,20))
+chaos:
+	KAGAMI_CHAOS_SEED=$(SEED) KAGAMI_CHAOS_SEEDS=$(CHAOS_SEEDS) KAGAMI_TORTURE_FIRST=$(SEED) KAGAMI_TORTURE_SEEDS=$(CHAOS_SEEDS) \
+	  $(GO) test -vet=off -tags integration -count=1 -p 1 -timeout 0 -v \
+	  -run '^(TestInvariantsHoldUnderRandomFaults|TestReplicasSurviveRandomFaults)$$' ./test/chaos ./cluster/replica
 
 ## release: archives, deb and rpm packages and checksums in dist/. A commit without a version tag gets a snapshot version.
 release:

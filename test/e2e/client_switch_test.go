@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,7 +26,7 @@ import (
 )
 
 const switchHead = switchHeading + `
-<!-- Generated. Run: make client-switch -->
+<!-- Generated. Run: KAGAMI_CLIENTS_WRITE=1 make client-switch -->
 
 Each client runs against Apache Kafka 4.4 through one bootstrap address. The test withholds Kafka's Produce responses until
 their records are copied, kills Kafka, fails over, and points that address at Kagami, as a DNS change would. The brokers of the two clusters
@@ -126,12 +127,26 @@ func TestRunningClientsSwitchToKagami(t *testing.T) {
 			}
 		}
 	}
-	page, _ := readClientsPage(t)
-	page += switchHead
+	table := switchHead
 	for _, row := range rows {
-		page += row.finish(w)
+		table += row.finish(w)
 	}
-	require.NoError(t, os.WriteFile(clientsPage, []byte(page+enginesSection), 0o644))
+	checkSwitchSection(t, table+enginesSection)
+}
+
+// checkSwitchSection compares the end of the client reference with section. If KAGAMI_CLIENTS_WRITE
+// is set, it rewrites the page instead.
+func checkSwitchSection(t *testing.T, section string) {
+	t.Helper()
+	features, published := readClientsPage(t)
+	if os.Getenv("KAGAMI_CLIENTS_WRITE") != "" {
+		require.NoError(t, os.WriteFile(clientsPage, []byte(features+section), 0o644))
+		return
+	}
+	// The version of kcat depends on the machine, and the number of duplicates, if there are any, on timing.
+	varying := regexp.MustCompile(`(\| kcat \|)[^|]+|(duplicates: )[1-9]\d*`)
+	require.Equal(t, varying.ReplaceAllString(published, "$1$2"), varying.ReplaceAllString(section, "$1$2"),
+		"%s: write it with KAGAMI_CLIENTS_WRITE=1", clientsPage)
 }
 
 // start creates the client's topics on the source, starts its roles and returns the topics.

@@ -19,7 +19,7 @@ import (
 	"kagami/test/testkit"
 )
 
-// enginesSection ends docs/reference/clients.md, which make client-switch rewrites.
+// enginesSection ends docs/reference/clients.md, which make client-switch checks.
 const enginesSection = `
 ## Flink and Spark
 

@@ -31,7 +31,7 @@ import (
 func TestTargetSeeds(t *testing.T) {
 	seeds, first := EnvInt(t, "KAGAMI_TARGET_SEEDS", 0), EnvInt(t, "KAGAMI_TARGET_SEED", 1)
 	if seeds == 0 {
-		t.Skip("run make target-faults")
+		t.Skip("set KAGAMI_TARGET_SEEDS, or run make target-faults")
 	}
 	c := startProxiedTarget(t)
 	for seed := first; seed < first+seeds; seed++ {
