@@ -74,7 +74,14 @@ func (m *mirrorActor) requester() messages.Requester {
 	return messages.Requester{Principal: fmt.Sprintf("User:node-%d", m.Node), ClientID: "mirror-" + m.name, RequestID: fmt.Sprintf("refresh-%d", m.Clock.Now().UnixMilli())}
 }
 
-func (m *mirrorActor) scheduleRefresh(c actor.Context) { m.refreshAfter(c, m.Settings().Refresh) }
+// scheduleRefresh sets the timer of the periodic refresh. The sync follows a refresh, so one on demand must not postpone it.
+func (m *mirrorActor) scheduleRefresh(c actor.Context) {
+	wait := m.Settings().Refresh
+	if untilSync := m.syncBegun.Add(wait).Sub(m.Clock.Now()); untilSync > 0 {
+		wait = min(wait, max(untilSync, refreshPause))
+	}
+	m.refreshAfter(c, wait)
+}
 
 func (m *mirrorActor) refreshAfter(c actor.Context, d time.Duration) {
 	m.timerEpoch++
