@@ -7,6 +7,7 @@ package broker
 
 import (
 	"context"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -34,7 +35,7 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 	}
 	resp.Resources = []kmsg.DescribeACLsResponseResource{}
 	image := s.image()
-	followed := followedClusters(image)
+	sources := aclSources(image)
 	for _, a := range image.ACLs() {
 		if !filter.Matches(a.ACL) {
 			continue
@@ -51,25 +52,40 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 			Principal: a.Principal, Host: a.Host, Operation: kmsg.ACLOperation(a.Operation), PermissionType: kmsg.ACLPermissionType(a.Permission),
 		})
 		if a.IsCopied() {
-			var follows []byte
-			if len(a.Mirrors) == 1 && a.Review != messages.ACLKept {
-				follows = followed[a.Mirrors[0]]
-			}
-			last.ACLs[len(last.ACLs)-1].UnknownTags.Set(wire.TagCopiedACL, follows)
+			last.ACLs[len(last.ACLs)-1].UnknownTags.Set(wire.TagCopiedACL, followedCluster(a, sources))
 		}
 	}
 	return respond(resp)
 }
 
-// followedClusters returns the source's cluster ID for each mirror that syncs ACLs, because it has a topic that is not stopped.
-func followedClusters(image *metadata.Image) map[string][]byte {
-	ids := map[string][]byte{}
-	for _, t := range image.Topics() {
-		if mi := image.Mirror(t.Mirror); mi != nil && t.IsMirrored() && ids[t.Mirror] == nil {
-			ids[t.Mirror] = []byte(mi.Configs[config.MirrorSourceClusterID])
+// aclSource is the cluster whose ACLs a mirror follows, and the rules that select them.
+type aclSource struct {
+	clusterID []byte
+	rules     config.ACLRules
+}
+
+// aclSources returns the sources of the mirrors that sync ACLs, by mirror. That needs an active topic and an approved source.
+func aclSources(image *metadata.Image) map[string]aclSource {
+	sources := map[string]aclSource{}
+	for _, mi := range image.Mirrors() {
+		active := slices.ContainsFunc(image.TopicsOfMirror(mi.Name), func(t *metadata.Topic) bool { return t.Desired == messages.DesiredActive })
+		rules, err := config.CompileACLRules(config.MirrorValues(mi.Configs).List(config.MirrorACLInclude))
+		if active && err == nil && config.CheckApproved(mi.Configs) == nil {
+			sources[mi.Name] = aclSource{[]byte(mi.Configs[config.MirrorSourceClusterID]), rules}
 		}
 	}
-	return ids
+	return sources
+}
+
+// followedCluster returns the content of [wire.TagCopiedACL] for a copied ACL.
+func followedCluster(a metadata.StoredACL, sources map[string]aclSource) []byte {
+	if len(a.Mirrors) != 1 || a.Review == messages.ACLKept {
+		return nil
+	}
+	if source, syncs := sources[a.Mirrors[0]]; syncs && source.rules.Match(a.ACL) {
+		return source.clusterID
+	}
+	return nil
 }
 
 func sameResource(r *kmsg.DescribeACLsResponseResource, a messages.ACL) bool {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -69,6 +70,7 @@ func (s *Pass) SyncACLs(ctx context.Context) error {
 	default:
 		return s.copyACLs(ctx, mi, rules, read)
 	}
+	s.reportEchoes(nil)
 	s.Findings.Set(syncrun.ACLs.String(), notes...)
 	return nil
 }
@@ -95,7 +97,9 @@ func mirroredTopics(image *metadata.Image, mirror string) (names []string) {
 
 func (s *Pass) copyACLs(ctx context.Context, mi *metadata.Mirror, rules config.ACLRules, read []fetch.SourceACL) error {
 	image := s.Host.Image() // a stop during the request would make the controller reject the changes
-	plan := planACLs(s.Mirror, rules, image.ACLs(), withoutEchoes(image, read))
+	source, echoes := splitEchoes(image, read)
+	s.reportEchoes(slices.DeleteFunc(echoes, func(a messages.ACL) bool { return !rules.Match(a) }))
+	plan := planACLs(s.Mirror, rules, image.ACLs(), source)
 	if len(plan.changes) > 0 && !s.isApproved(mi) {
 		s.Findings.Set(syncrun.ACLs.String())
 		return nil
@@ -194,12 +198,37 @@ func sourceACLs(read []fetch.SourceACL) []messages.ACL {
 	return out
 }
 
-// withoutEchoes leaves out the source's copies of ACLs that this cluster has deleted. If two clusters mirror each
-// other, each would otherwise restore what the other has yet to remove.
-func withoutEchoes(image *metadata.Image, read []fetch.SourceACL) []messages.ACL {
-	return sourceACLs(slices.DeleteFunc(slices.Clone(read), func(a fetch.SourceACL) bool {
-		return a.Follows != "" && a.Follows == image.ClusterID() && image.ACL(a.ACL()) == nil
-	}))
+// splitEchoes separates the source's copies of ACLs that this cluster has deleted from its other ACLs. If two clusters
+// mirror each other, each would otherwise restore what the other has yet to remove.
+func splitEchoes(image *metadata.Image, read []fetch.SourceACL) (others, echoes []messages.ACL) {
+	for _, a := range read {
+		if a.Follows != "" && a.Follows == image.ClusterID() && image.ACL(a.ACL()) == nil {
+			echoes = append(echoes, a.ACL())
+		} else {
+			others = append(others, a.ACL())
+		}
+	}
+	return others, echoes
+}
+
+// echoPatience is how long the source may take to follow the deletion of an ACL here.
+const echoPatience = 2 * time.Minute
+
+// reportEchoes reports the echoes that outlast echoPatience. The source's mirror then does not work, so it has not
+// decided whether the applications that have moved there need them.
+func (s *Pass) reportEchoes(echoes []messages.ACL) {
+	now, before, since := s.Clock.Now(), s.state.seen.Load().echoedSince, map[messages.ACL]time.Time{}
+	var risks []protection.Finding
+	for _, a := range echoes {
+		since[a] = cmp.Or(before[a], now)
+		if len(risks) == 0 && now.Sub(since[a]) >= echoPatience {
+			const text = " was deleted here, but the source's mirror of this cluster has not followed, so it is not copied back; " +
+				"repair that mirror, or create the ACL here if applications need it"
+			risks = append(risks, protection.Finding{Kind: kindACLUnsynced, Risk: true, Text: "the ACL " + a.String() + text, GenericText: "an ACL" + detailsHidden + text})
+		}
+	}
+	s.observe(func(o *observation) { o.echoedSince = since })
+	s.Findings.Set("echoes", risks...)
 }
 
 type aclPlan struct {

@@ -23,6 +23,7 @@ const (
 	kindUsersSuper            = "users-super"
 	kindUsersDeleted          = "users-deleted"
 	kindACLDeleted            = "acl-deleted"
+	kindACLUnsynced           = "acl-unsynced"
 	kindACLBlocked            = "acl-blocked"
 	kindACLMissingTopic       = "acl-missing-topic"
 	kindACLMissingGroup       = "acl-missing-group"

@@ -45,6 +45,8 @@ type observation struct {
 	acls       *sourceAccess
 	users      *sourceUsers
 	settings   *sourceSettings
+	// echoedSince has the time at which each of the source's copies of an ACL that was deleted here was first seen.
+	echoedSince map[messages.ACL]time.Time
 }
 
 // FindInUse returns this cluster's groups and transactional IDs that one of the ACLs covers.
