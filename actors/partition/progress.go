@@ -148,7 +148,7 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 			if endOffset >= p.LocalWritesFrom {
 				// This is a failback. Clients have been writing to this log since the stop, so
 				// discard the progress from before the stop.
-				*p = messages.Progress{Version: p.Version, End: endOffset, CompactionRiskAt: p.CompactionRiskAt}
+				*p = messages.Progress{Version: p.Version, End: endOffset, CompactionRiskAt: p.CompactionRiskAt, MissedRetentionMillis: p.MissedRetentionMillis}
 			}
 			p.StoppedAt, p.LocalWritesFrom, p.Jump = 0, 0, messages.OffsetJump{}
 		})
