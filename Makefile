@@ -64,7 +64,7 @@ RACE_PACKAGES = $(filter-out $(SEQUENTIAL),$(shell $(GO) list ./...))
 
 ## test-race: the same tests under the race detector, except those of sequential code, and with one seed of test/world
 test-race:
-	@export WORLD_SEEDS=1 GORACE=atexit_sleep_ms=0; $(gotest) -tags synctests -race -p 3 -parallel 4 -timeout 20m \
+	@export WORLD_SEED=2 WORLD_SEEDS=1 GORACE=atexit_sleep_ms=0; $(gotest) -tags synctests -race -p 3 -parallel 4 -timeout 20m \
 	  -skip '^$(call any_of,$(SEQUENTIAL_TESTS) $(IDLE))$$' $(TESTFLAGS) $(RACE_PACKAGES)
 
 ## compile-race: only compile what test-race needs, at the lowest priority
@@ -199,10 +199,11 @@ sim:
 	KAGAMI_SIM_SEED=$(SEED) KAGAMI_SIM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,1000)) $(GO) test -count=1 -timeout 0 ./test/sim/... ./fsm/cut
 
 ## world: generated scenarios for the whole product on virtual time: one seed (SEED=7), the first N (SEEDS=50), N from
-##        one on (both), or the first 500, which take about 15 minutes on two cores
+##        one on (both), or the first 500, which take about 25 minutes on two cores. It ends with how often each step
+##        ran and each rule had something to check, which go test prints only for the package in its directory.
 world:
 	WORLD_SEED=$(SEED) WORLD_SEEDS=$(or $(SEEDS),$(if $(SEED),1,500)) \
-	  $(GO) test -vet=off -tags synctests -count=1 -timeout 0 $(if $(SEED),-v) -run '^TestGeneratedScenarios$$' ./test/world
+	  $(GO) -C test/world test -vet=off -tags synctests -count=1 -timeout 0 $(if $(SEED),$(if $(SEEDS),,-v)) -run '^TestGeneratedScenarios$$'
 
 ## world-days: three virtual days of light traffic and faults, over which memory, goroutines and disk use must be level
 world-days:

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -45,16 +46,17 @@ func (s *site) as(user string) *site {
 
 // grant is a guest's access to a team's input, as the team has set it on its home.
 type grant struct {
-	guest   string
-	allowed bool
-	site    *site
-	moves   int // of the team at that time
-	at      time.Time
+	guest    string
+	allowed  bool
+	site     *site
+	moves    int // of the team at that time
+	at       time.Time
+	copiedTo *site // where its present state has been seen, or nil
 }
 
 func (t *team) changeGrant(g *grant, command, effect string) {
 	t.home.mustRun("acl %s --%s-principal User:%s --operation Read --topic %s", command, effect, g.guest, t.input())
-	g.allowed, g.at = command == "add" && effect == "allow", time.Now()
+	g.allowed, g.at, g.copiedTo = command == "add" && effect == "allow", time.Now(), nil
 }
 
 // grantGuest lets a new user read the team's input.
@@ -110,10 +112,28 @@ func (s *site) checkGrants(t *team, until time.Time, disaster *fault) {
 			if !where.isUp() {
 				continue
 			}
-			s.checked(ruleAccess)
-			if allowed, ok := where.mayRead(g.guest, t.input()); ok && allowed != g.allowed {
-				s.violate(violation{rule: ruleAccess, site: where, team: t}, "%s should have READ=%t on %s since %.3f", g.guest, g.allowed, t.input(), g.at.Sub(s.began).Seconds())
-			}
+			where.checkGrant(t, g, ruleAccess)
+		}
+		g.copiedTo = s
+	}
+}
+
+func (s *site) checkGrant(t *team, g *grant, promise rule) {
+	allowed, ok := s.mayRead(g.guest, t.input())
+	if !ok {
+		return
+	}
+	s.checked(promise)
+	if allowed != g.allowed {
+		s.violate(violation{rule: promise, site: s, team: t}, "%s should have READ=%t on %s since %.3f", g.guest, g.allowed, t.input(), g.at.Sub(s.began).Seconds())
+	}
+}
+
+// checkMovedGrants requires that the guests still have the access that was copied before the team's last move.
+func (t *team) checkMovedGrants() {
+	for _, g := range t.grants {
+		if g.copiedTo == t.home && g.moves == t.moves-1 && t.home.isUp() {
+			t.home.checkGrant(t, g, ruleKeptAccess)
 		}
 	}
 }
@@ -138,20 +158,22 @@ func (t *team) retireOnFormerHome() {
 		change, undo = "remove --yes "+t.ownACLs(), "add "+t.ownACLs()
 	}
 	former.mustRun("acl %s", change)
+	changesPassword := t.userCreator[former] && t.chance(50)
+	if changesPassword {
+		former.runWithInput("retired", "user update "+t.name)
+	}
 	t.wait(syncTime)
 	if t.home.hadTimeToSync(t, began.Add(-time.Second), time.Now(), nil) && len(t.home.mirroredTeams()) > 0 {
 		t.checked(ruleKeptAccess)
+		t.checkMovedGrants()
 		t.restart(func() {})
 		t.awaitProgress(ruleKeptAccess)
 	}
-	// The runbook says to make a prefixed grant local if the applications create topics.
-	for _, c := range []struct {
-		site    *site
-		command string
-	}{{former, undo}, {t.home, "add " + t.ownACLs()}} {
-		t.inject(0, fault{name: fmt.Sprintf("%s awaits acl %s", c.site, c.command), team: t, needs: c.site, end: func() { c.site.mustRun("acl %s", c.command) }})
+	former.mustRun("acl %s", undo)
+	if changesPassword {
+		t.setPasswordOn(former)
 	}
-	t.endDueFaults()
+	t.grantAccess() // the runbook says to make a prefixed grant local if the applications create topics
 }
 
 // removeDenials follows a move's advice about the copied ACLs that deny writes.
@@ -187,24 +209,18 @@ func (t *team) tamperWithCopy() {
 		"mirror pause --mirror m --topics %s", "kafka-cluster-mirrors --stop --mirror m --topics %s",
 	} {
 		r := admin.runQuietly("", fmt.Sprintf(command, topic)+" --command-config "+login)
-		attempts["the source's administrator runs "+fmt.Sprintf(command, topic)] = r.refusal()
+		attempts["the source's administrator runs "+fmt.Sprintf(command, topic)] = errors.New(r.String())
 	}
 	for _, attempt := range slices.Sorted(maps.Keys(attempts)) {
 		t.checked(ruleReadOnly)
 		t.logf("(%s on %s: %.200v)", attempt, s, attempts[attempt])
-		if attempts[attempt] == nil {
-			t.violate(violation{rule: ruleReadOnly, site: s, team: t, topic: topic}, "%s is a copy, but %s", topic, attempt)
+		if !refusal.MatchString(fmt.Sprint(attempts[attempt])) {
+			t.violate(violation{rule: ruleReadOnly, site: s, team: t, topic: topic}, "%s is a copy, but is not refused if %s: %v", topic, attempt, attempts[attempt])
 		}
 	}
 }
 
-// refusal returns an error if a command has been understood and has failed.
-func (r result) refusal() error {
-	if r.code != 1 {
-		return nil
-	}
-	return errors.New(r.String())
-}
+var refusal = regexp.MustCompile(`(?i)POLICY_VIOLATION|authorization.failed`)
 
 func jaasOf(user string) string {
 	return `sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="` + user + `" password="secret";`

@@ -254,7 +254,7 @@ func (d *deployment) inTransaction(cl *kgo.Client, commit bool, write func(*tran
 	return d.endTransaction(txn, commit, func() (bool, error) { return commit, cl.EndTransaction(d.alive, kgo.TransactionEndTry(commit)) })
 }
 
-func (d *deployment) produceTransactions(random *rand.Rand, id string) error {
+func (d *deployment) produceTransactions(random *rand.Rand, id string, withAudit bool) error {
 	return d.withClient(random, []kgo.Opt{kgo.TransactionalID(id), kgo.TransactionTimeout(d.openFor + time.Minute)}, func(cl *kgo.Client) error {
 		return d.inTransaction(cl, random.IntN(10) > 0, func(txn *transaction) error {
 			if err := d.produceInBatches(random, cl, txn, d.newRecords(random, d.input(), "t", 1+random.IntN(4))); err != nil {
@@ -262,6 +262,10 @@ func (d *deployment) produceTransactions(random *rand.Rand, id string) error {
 			}
 			if random.IntN(8) == 0 {
 				d.sleep(d.openFor)
+			}
+			if !withAudit {
+				d.sleep(time.Duration(random.Int64N(int64(2 * d.interval))))
+				return nil
 			}
 			return d.produceInBatches(random, cl, txn, d.newRecords(random, d.audit(), "t", 1+random.IntN(d.batches+1)))
 		})

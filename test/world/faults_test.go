@@ -26,6 +26,7 @@ type fault struct {
 	end         func()
 	from, until time.Time // until is when it is due to end, and then when it has ended
 	deletion    bool      // the source has lost a topic or records, whose copy remains until the operator acts
+	cut         bool      // nothing passes the link
 	ended       bool
 }
 
@@ -119,11 +120,15 @@ func (s *site) impairLink(d time.Duration, link memnet.Link) *fault {
 	}
 	s.logf("the link becomes %+v", link)
 	virtual.Network().SetLink(s.name, s.source.name, link)
-	return s.inject(d, fault{name: name, end: func() { virtual.Network().SetLink(s.name, s.source.name, memnet.Link{}) }})
+	return s.inject(d, fault{name: name, cut: link.Cut, end: func() { virtual.Network().SetLink(s.name, s.source.name, memnet.Link{}) }})
 }
 
 // fullDisk returns the name of the fault that fillDisk injects.
 func (s *site) fullDisk() string { return "the disk of " + s.String() + " is full" }
+
+func (s *site) hadFullDisk(since time.Time) bool {
+	return slices.ContainsFunc(s.faults, func(f *fault) bool { return f.name == s.fullDisk() && (!f.ended || f.until.After(since)) })
+}
 
 func (s *site) fillDisk(d time.Duration) {
 	if !s.isActive(s.fullDisk()) {

@@ -127,7 +127,7 @@ func (w *world) randomWorkload(transactions bool, copier guarantee) workload {
 	}
 	load.connector = load.plain && w.chance(30)
 	if transactions {
-		load.interleaved = pick(w, 0, 0, 1, 2)
+		load.interleaved = pick(w, 0, 1, 1, 2)
 		load.openFor = pick(w, 0, 0, 0, 0, time.Second, 8*time.Second, 40*time.Second, 3*time.Minute)
 	}
 	return load

@@ -225,8 +225,9 @@ func (m *move) switchOver(reverse bool) bool {
 	}
 	switch {
 	case r.ok():
-	case (m.producersRun || m.copiersRun) && strings.Contains(r.err, "a client is still using the source"):
-		m.planned = false // its report counts what is lost
+	case m.producersRun && from.isLikeKafka() && strings.Contains(r.err, "written to the source too late"),
+		m.copiersRun && strings.Contains(r.err, "committed offsets on the source too late"):
+		m.planned, m.plain = false, true // its report counts what is lost, as if it were a stop
 	default: // the topics are writable, and the command asks to be repeated
 		for _, t := range m.teams {
 			t.kill()
@@ -309,6 +310,9 @@ func (m *move) checkRefusal(r result, members []string) {
 		producing = producing && writes[i+1].Sub(writes[i]) < quietPeriod-100*time.Millisecond
 	}
 	consuming := slices.ContainsFunc(m.members(), func(id string) bool { return slices.Contains(members, id) })
+	if took := time.Since(m.began); r.out != "" && took < quietPeriod {
+		s.violate(violation{rule: ruleRefusal, site: s, move: m}, "the source counts as idle after %s: %s", took, r)
+	}
 	if !producing && !consuming {
 		return
 	}
@@ -318,15 +322,23 @@ func (m *move) checkRefusal(r result, members []string) {
 	}
 }
 
-// checkLateWrite requires that a repeated switchover counts a record that a source without a fence has accepted since.
-func (m *move) checkLateWrite(t *team) {
-	s := m.to
-	if !s.source.isUp() || !s.source.writePadded(t.input(), 0) {
+// checkLateClient requires that a repeated switchover notices a record or a commit that a source without a fence has
+// accepted since.
+func (m *move) checkLateClient(t *team) {
+	s, late := m.to, "lacks 1 record(s)"
+	switch group := fmt.Sprint(t.prefix(), "late", t.serial.Add(1)); {
+	case !s.source.isUp() || !s.wasHealthy(nil, time.Now().Add(settleTime), nil):
+		return
+	case t.chance(50):
+		require.NoError(t.t, s.source.adm.CommitAllOffsets(t.t.Context(), group, kadm.OffsetsList{{Topic: t.input(), At: 1, LeaderEpoch: -1}}.Offsets()))
+		defer s.source.mustRun("group delete --yes %s", group)
+		late = group
+	case !s.source.writePadded(t.input(), 0):
 		return
 	}
 	s.checked(ruleRefusal)
-	if r := s.run("switchover --yes --timeout 90s --topics %s", m.selection()); r.ok() {
-		s.violate(violation{rule: ruleRefusal, site: s, team: t, move: m}, "a repeated switchover overlooks a record on the source: %s", r)
+	if r := s.run("switchover --yes --timeout 90s --topics %s", m.selection()); r.ok() || !m.producersRun && !strings.Contains(r.err, late) {
+		s.violate(violation{rule: ruleRefusal, site: s, team: t, move: m}, "a repeated switchover does not report %q: %s", late, r)
 	}
 }
 
@@ -369,6 +381,7 @@ func (m *move) finish() {
 	m.carryOn()
 	for _, t := range m.teams {
 		m.checkLogin(t)
+		t.checkMovedGrants()
 		for _, topic := range slices.Concat(t.coreTopics(), t.extras) {
 			if _, exists := s.topic(topic); !exists {
 				t.createTopic(topic)

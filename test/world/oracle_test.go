@@ -6,6 +6,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+
 	"kagami/client"
 	"kagami/client/failover"
 	"kagami/internal/protection"
@@ -131,7 +134,7 @@ func (s *site) checkExport(v violation) {
 // purge can separate records from their transaction's marker.
 func (s *site) checkPurged(topic string, purged []record) {
 	t := s.teamOf(topic)
-	if len(purged) == 0 || s == t.home || s.retention > 0 || slices.ContainsFunc(s.faults, func(f *fault) bool { return f.name == s.fullDisk() }) {
+	if len(purged) == 0 || s == t.home || s.retention > 0 || s.hadFullDisk(purged[0].known) {
 		return
 	}
 	s.checked(ruleRemoval)
@@ -252,8 +255,11 @@ func (m *move) checkRecords(t *team) {
 		if len(now.pending) > 0 {
 			s.violate(v, "a transaction is still open in %s", topic)
 		}
-		if reported && !m.planned {
+		if reported && !m.planned && !m.plain {
 			m.checkPositions(violation{rule: rulePosition, site: s, team: t, topic: topic, move: m}, now)
+		}
+		if len(now.readable) > 0 && !s.retired[topic] {
+			m.checkCleanStart(violation{rule: rulePosition, site: s, team: t, topic: topic, move: m}, now)
 		}
 		m.checkRollback(violation{rule: ruleRollback, site: s, team: t, topic: topic, records: gone, move: m})
 	}
@@ -281,9 +287,6 @@ func (m *move) checkPositions(v violation, now contents) {
 	stored := map[int32]int64{}
 	for _, r := range s.source.recordsOf(v.topic) {
 		stored[r.partition] = max(stored[r.partition], r.offset+1)
-		if p, exists := detail.Partitions[r.partition]; exists && v.team.moves == 0 && s == s.b && p.LeaderEpoch <= r.epoch {
-			s.violate(v, "%s-%d has the leader epoch %d, so a consumer that has read %s in the epoch %d notices no loss", v.topic, r.partition, p.LeaderEpoch, r, r.epoch)
-		}
 		if here, ok := now.readable[r.value]; ok && v.team.moves == 0 && here.offset != r.offset && here.offset < report.Jumps[r.partition].To {
 			s.violate(v, "%s was appended again to %s, but not after the offset jump", here, v.topic)
 		}
@@ -304,6 +307,27 @@ func (m *move) checkPositions(v violation, now contents) {
 		if _, _, err := s.fetch(detail, p, offset, true); err != nil {
 			s.violate(v, "a consumer cannot continue at offset %d of %s-%d: %v", offset, v.topic, p, err)
 		}
+	}
+}
+
+// unseenElections is half of the leader epochs that a stop skips. The rest allows for the source's real elections.
+const unseenElections = 500
+
+// checkCleanStart requires that clients of the source cannot mistake the new home's log for that of the source. Its leader
+// epochs leave room for elections that the mirror has not seen, and it has none of the source's producers.
+func (m *move) checkCleanStart(v violation, now contents) {
+	s := m.to
+	detail, _ := s.topic(v.topic)
+	for _, r := range now.readable {
+		if epoch := detail.Partitions[r.partition].LeaderEpoch; epoch < r.epoch+unseenElections && m.before[v.topic].readable[r.value].offset == r.offset && r.offset > 0 {
+			s.violate(v, "%s-%d has the leader epoch %d after %s of the epoch %d", v.topic, r.partition, epoch, r, r.epoch)
+		}
+	}
+	described, err := s.adm.DescribeProducers(s.t.Context(), kadm.TopicDetails{v.topic: detail}.TopicsSet())
+	require.NoError(s.t, err)
+	if producers := described.SortedProducers(); len(producers) > 0 {
+		v.rule = ruleCommand
+		s.violate(v, "%s still has the source's producer %d", v.topic, producers[0].ProducerID)
 	}
 }
 
@@ -348,7 +372,7 @@ func (m *move) mayLosePoint(t *team) bool {
 			return true
 		}
 	}
-	return slices.ContainsFunc(t.faults, func(f *fault) bool { return f.name == m.to.fullDisk() && (!f.ended || f.until.After(t.pointAt)) })
+	return m.to.hadFullDisk(t.pointAt)
 }
 
 // checkPoint requires that the team has failed over to a consistent point, unless something explains why not.

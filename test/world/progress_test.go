@@ -114,7 +114,7 @@ func (l sighting) checkLimits() {
 	if at := l.asked.Add(-longest); at.After(s.completeAt) {
 		s.completeAt = at
 	}
-	if f, found := protection.Find(l.status.Findings, protection.KindProgressAhead); found && f.Risk && !f.Since.IsZero() && f.Since.Before(s.overdueFrom()) && f.Since.After(s.completeAt) {
+	if f, found := protection.Find(l.status.Findings, protection.KindProgressAhead); found && f.Risk && !f.Since.IsZero() && f.Since.Before(s.overdueFrom().Add(s.outageBefore(f.Since))) && f.Since.After(s.completeAt) {
 		s.violate(v, "the copy was complete at %.3f, but progress no longer waits: %s", s.completeAt.Sub(s.began).Seconds(), f)
 	}
 }
@@ -165,6 +165,18 @@ func (l sighting) checkConnector(t *team) {
 
 // overdueFrom returns the earliest time at which the site's progress may stop waiting.
 func (s *site) overdueFrom() time.Time { return s.completeAt.Add(holdLimit - settleTime) }
+
+// outageBefore returns for how long the site has certainly known its source to be cut off, between its last complete copy
+// and a later time.
+func (s *site) outageBefore(at time.Time) (total time.Duration) {
+	const detection = time.Minute
+	for _, f := range s.faults {
+		if f.cut && f.name == s.impairedLink() && f.ended && f.from.After(s.completeAt) && f.until.Before(at) {
+			total += max(0, f.until.Sub(f.from)-detection)
+		}
+	}
+	return total
+}
 
 // namesSkips reports whether findings tell the operator that the team's copier may skip work.
 func (t *team) namesSkips(findings []protection.Finding) bool {

@@ -99,6 +99,7 @@ func aimedSteps() []step {
 		{name: "stall a copier's results", weight: 5, applies: both(isBusy, hasCopier), take: (*team).stallResults},
 		{name: "stall the consistent point", weight: 4, applies: both(isBusy, hasPoint), take: (*team).stallPoint},
 		{name: "tear transactions and fail over", weight: 6, applies: both(isBusy, hasTransactions), take: (*team).tearTransactions},
+		{name: "purge past the copy and fail over", weight: 2, applies: both(isBusy, hasCopier), take: (*team).purgePastCopy},
 		{name: "write faster than the link", weight: 2, applies: isBusy, take: (*team).outrunLink},
 		{name: "fail over after trouble", weight: essentialWeight, applies: isMirrored, take: (*team).failOverAfterTrouble},
 		{name: "stop during transactions", weight: 3, applies: both(isBusy, hasTransactions), take: (*team).stopDuringTransactions},
@@ -245,8 +246,8 @@ func (t *team) exposeProgress(d time.Duration) {
 	t.purge(t.input())
 	t.wait(t.between(4*time.Second, 6*time.Second))
 	t.lookEverywhere()
-	if t.chance(40) && canFailOver(t) {
-		m := t.complete(&move{plain: t.chance(25)})
+	if t.chance(65) && canFailOver(t) {
+		m := t.complete(&move{plain: t.chance(35)})
 		m.loseSourceRandomly()
 		m.failOver(nil)
 	}
@@ -263,11 +264,15 @@ func (t *team) repairMostly() {
 func (t *team) stallResults() {
 	t.repairMostly()
 	stalled := t.output()
-	if t.connector && t.chance(40) {
+	if t.connector && t.chance(50) {
 		stalled = t.input()
 	}
 	before := t.sometimesHoldLimit()
 	t.stall(before+17*time.Second+t.randomDuration(), stalled)
+	if before > 0 && t.chance(30) { // which does not count towards the limit
+		t.wait(5 * time.Second)
+		t.standby.impairLink(before-10*time.Second, memnet.Link{Cut: true})
+	}
 	t.exposeProgress(before)
 }
 
@@ -279,6 +284,20 @@ func (t *team) stallPoint() {
 	if t.chance(40) {
 		t.wait(windowLimit - 8*time.Second)
 	}
+}
+
+// purgePastCopy lets the copy of the input fall behind its purge. The source is lost just before or after the copy has
+// restarted at the gap.
+func (t *team) purgePastCopy() {
+	t.repairMostly()
+	d := t.between(4*time.Second, 10*time.Second)
+	t.pause(d, t.input())
+	t.wait(d - time.Second)
+	t.purge(t.input())
+	t.wait(t.between(0, 2500*time.Millisecond))
+	m := t.complete(&move{latest: t.chance(30)})
+	m.loseSource(t.chance(50))
+	m.failOver(nil)
 }
 
 // tearTransactions loses the source while the copy has only a part of the latest transactions.
@@ -411,7 +430,7 @@ func (t *team) switchOverRandomly(m *move) {
 	t.complete(m)
 	fromKafka := t.home.isLikeKafka()
 	if m.switchOver(!fromKafka && t.chance(50)) && fromKafka && m.planned {
-		m.checkLateWrite(t)
+		m.checkLateClient(t)
 	}
 }
 

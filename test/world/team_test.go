@@ -28,7 +28,7 @@ type workload struct {
 	connector    bool          // like a source connector, that producer then writes its position to a progress topic
 	transactions bool          // a transactional producer writes the input and the audit topic
 	openFor      time.Duration // how long some of its transactions stay open
-	interleaved  int           // further transactional producers, which write the same partitions
+	interleaved  int           // further transactional producers, of which the first writes only the input
 	batches      int           // the most further batches that a transaction writes to each topic
 	version1     bool          // transactions use version 1 of the protocol
 	copier       guarantee
@@ -172,7 +172,7 @@ func (t *team) start() {
 	}
 	for i := 0; t.transactions && i <= t.interleaved; i++ {
 		id := fmt.Sprint(t.prefix(), "producer", i)
-		p.supervise(id, func(random *rand.Rand) error { return p.produceTransactions(random, id) })
+		p.supervise(id, func(random *rand.Rand) error { return p.produceTransactions(random, id, i != 1) })
 	}
 	switch {
 	case t.copierPaused || t.copier == noCopier:
