@@ -330,14 +330,14 @@ func (t *team) outrunLink() {
 
 // stopDuringTransactions makes the topics writable without a rollback, at a moment when the copy has an open transaction.
 func (t *team) stopDuringTransactions() {
+	t.repairMostly()
 	for range 100 {
 		if len(t.standby.read(t.input()).pending) > 0 {
 			break
 		}
 		t.wait(t.between(10*time.Millisecond, 200*time.Millisecond))
 	}
-	m := t.complete(&move{plain: t.chance(75)})
-	m.latest = !m.plain
+	m := t.complete(&move{plain: true})
 	m.loseSource(t.chance(50))
 	m.failOver(nil)
 }
