@@ -50,6 +50,9 @@ func TestHandbackCopiesTheOffsetJump(t *testing.T) {
 	require.Len(t, logs[messages.TopicPartition{Topic: topic}].records[1], copied+written)
 	require.NoError(t, fix.a.checkNoOpenTransaction(fix.ctx, topic))
 
+	// B mirrors the handed-back records again.
+	fix.awaitState("m", "MIRRORING", topic)
+	require.NoError(t, AwaitConverged(fix.ctx, fix.a, fix.b, topic))
 	for _, side := range []*Side{fix.a, fix.b} {
 		found, err := side.Admin.ListOffsetsAfterMilli(fix.ctx, failedOver.UnixMilli(), topic)
 		require.NoError(t, errors.Join(err, found.Error()))
@@ -65,6 +68,4 @@ func TestHandbackCopiesTheOffsetJump(t *testing.T) {
 		require.NoError(t, fix.ctx.Err(), "the share group has received %d records", len(delivered))
 	}
 	require.True(t, delivered[firstNew] && delivered[firstNew+written-1])
-	fix.awaitState("m", "MIRRORING", topic)
-	require.NoError(t, AwaitConverged(fix.ctx, fix.a, fix.b, topic))
 }
