@@ -326,7 +326,8 @@ func (m *move) checkRefusal(r result, members []string) {
 // accepted since.
 func (m *move) checkLateClient(t *team) {
 	s, late := m.to, "lacks 1 record(s)"
-	switch group := fmt.Sprint(t.prefix(), "late", t.serial.Add(1)); {
+	group := fmt.Sprint(t.prefix(), "late", t.serial.Add(1))
+	switch {
 	case !s.source.isUp() || !s.wasHealthy(nil, time.Now().Add(settleTime), nil):
 		return
 	case t.chance(50):
