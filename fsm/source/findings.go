@@ -114,6 +114,10 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 	notStarted := filter(slices.Sorted(maps.Keys(c.notStarted)), func(name string) bool {
 		return listing != nil && (l.classify(listing.Topics[name]) == startable || l.isUnlisted(listing, name))
 	})
+	// A change on this cluster, such as the deletion of a conflicting topic, can select a topic with old records.
+	awaited := filter(listed[startable], func(name string) bool {
+		return !listing.New[name] && !c.notStarted[name] && !slices.Contains(c.denied, name)
+	})
 	conflicts := filter(listed[conflicting], func(name string) bool {
 		reversed, asked := c.outcome.Reversed[name]
 		return asked && !reversed || !l.mayBeOwnCopy(listing.Topics[name])
@@ -128,6 +132,7 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 	return slices.Concat(
 		topicFinding(protection.KindMissingPartitions, small, "the source has more partitions than the copy: "+cmp.Or(c.outcome.GrowRefused, seeLog)),
 		topicFinding(protection.KindNotStarted, notStarted, "mirroring could not be started: "+cmp.Or(c.outcome.StartRefused, seeLog)),
+		topicNote(protection.KindNotStarted, awaited, "mirroring has not started yet"),
 		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept read-only until you retire it, or fail it over to restore it"),
 		l.takenNames(listing, slices.Concat(conflicts, listed[replaced], listed[copiedByOther])),
 		topicFinding(protection.KindSkipped, listed[skipped], "not mirrored, because of the pattern of an earlier stop; start it with kagami mirror start"),
@@ -136,7 +141,7 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 		stoppedTopics(l.topics(), func(topic string) bool { return c.outcome.Reversed[topic] || l.selector.Exclude.Match(topic) }),
 		topicNote(protection.KindReversed, reversed, "the source mirrors it from this cluster"),
 		l.describeSelection(listing, c.unmatched),
-	), pending
+	), pending || len(awaited) > 0
 }
 
 // filter returns a new slice with the names to keep.

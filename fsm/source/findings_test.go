@@ -62,8 +62,8 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 		{name: "not started", listed: same, want: only(protection.KindNotStarted), then: topic("m")},
 		{name: "denied", listed: byName(), byName: denied, want: only(protection.KindDenied), exclude: "a"},
 		{name: "deleted", local: topic("m"), listed: byName(), want: only(protection.KindDeleted)},
-		{name: "too small", local: topic("m"), listed: byName(newSourceTopic("a", idA, 0, 0)), want: only(protection.KindMissingPartitions)},
-		{name: "conflict, then deleted here", local: topic(""), listed: other, want: only(protection.KindConflict)},
+		{name: "too small", local: topic("m"), listed: byName(newSourceTopic("a", idA, 0, 0)), want: only(protection.KindMissingPartitions), exclude: "a"},
+		{name: "conflict", local: topic(""), listed: other, want: only(protection.KindConflict), then: topic(""), exclude: "a"},
 		{name: "conflict with the same id, then started", local: topic(""), listed: same, want: only(protection.KindConflict), then: topic("m")},
 		{name: "the source's copy of our topic", local: topic(""), listed: same, reversed: true, want: findings{}, then: topic("")},
 		{name: "stopped and mirrored back", local: topic("m.stopped"), listed: same, reversed: true, want: only(protection.KindReversed), then: topic("m")},
@@ -81,6 +81,28 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 			got, _ = findingsOf(localOf(t, "a", tc.exclude, tc.then...), listing, checks)
 			require.Empty(t, got)
 		})
+	}
+}
+
+func TestOldTopicThatBecomesSelectedIsReportedUntilItIsStarted(t *testing.T) {
+	before := map[string]Local{
+		"conflict": localOf(t, ".*", "", imageTopic{name: "old", id: idB, epochs: []int32{0}}),
+		"excluded": localOf(t, ".*", "old"),
+		"stopped":  localOf(t, ".*", "", imageTopic{name: "old", id: idA, mirror: "m.stopped", epochs: []int32{0}}),
+	}
+	old, added := newSourceTopic("old", idA, 0), newSourceTopic("new", messages.TopicID{9}, 0)
+	for name, l := range before {
+		var s State
+		s.Observe(l, roundAt(1), listed(byName()), nil)
+		checks := check(l, s.Listing, nil, false)
+		s.Observe(l, roundAt(2), listed(byName(old, added)), checks)
+		after := localOf(t, ".*", "")
+		for second := range int64(2) {
+			got, pending := findingsOf(after, s.Listing, checks)
+			require.Equal(t, []string{"old"}, got[protection.KindNotStarted], "%s: the window accounts only for the new topic", name)
+			require.True(t, pending, name)
+			s.Observe(after, roundAt(3+second), listed(byName(old, added)), checks)
+		}
 	}
 }
 

@@ -66,6 +66,24 @@ type Listing struct {
 	ClusterID string
 	At        time.Time
 	Topics    map[string]fetch.SourceTopic
+	// New has the topics that the mirror has selected ever since they appeared on the source, and that it has not
+	// created yet. The window accounts for their records.
+	New map[string]bool
+}
+
+// newTopics returns [Listing.New] for the list that follows previous, which may be nil.
+func (l Local) newTopics(previous *Listing, topics map[string]fetch.SourceTopic) map[string]bool {
+	if previous == nil {
+		return nil
+	}
+	found := map[string]bool{}
+	for name := range topics {
+		_, listed := previous.Topics[name]
+		if (!listed || previous.New[name]) && l.Lacks(name) {
+			found[name] = true
+		}
+	}
+	return found
 }
 
 // standing says why a source topic is not being copied. The zero value means that it is, or need not be.

@@ -101,7 +101,7 @@ func (s *State) Observe(l Local, r Round, o Observation, checks *Checks) (read [
 	case !l.discovers:
 		s.Listing = nil
 	case o.Listed:
-		s.Listing = &Listing{ClusterID: o.ID, At: r.Began, Topics: o.Topics}
+		s.Listing = &Listing{ClusterID: o.ID, At: r.Began, Topics: o.Topics, New: l.newTopics(s.Listing, o.Topics)}
 	}
 	if o.Listed && !l.includes { // the other topics are only reported, so they must not stretch the interval
 		topics = maps.Clone(topics)

@@ -383,11 +383,10 @@ func (k Kind) isCause() bool {
 }
 
 func (s *Summary) addFinding(f Finding, reason string) {
-	if !f.Risk {
-		return
+	if f.Risk {
+		s.Risk = cmp.Or(s.Risk, reason)
 	}
-	s.Risk = cmp.Or(s.Risk, reason)
-	if f.Kind.NotCopied() || f.Kind.isOutage() {
+	if f.Kind.NotCopied() || f.Risk && f.Kind.isOutage() {
 		s.UnknownLags++
 	}
 	if f.Kind.NotCopied() {
