@@ -44,7 +44,7 @@ type offsetStore struct {
 	epoch      int32 // of the coordinator, from before it read any of these offsets
 	held       heldOffsets
 	shortfalls map[string]shortfall // by group; only those that have one
-	live       map[string]bool      // the groups that had members here when they were last stored
+	live       map[string][]string  // the groups that had members here when they were last stored, with their topics
 	onBoth     map[string]bool      // those of them that also had members on the source at the last sync
 	belowStart map[string]bool      // the groups that need records which the start position has left out
 	// unplaced has the groups with a waiting offset in a partition in which they have none here, and since when. placed
@@ -55,7 +55,7 @@ type offsetStore struct {
 
 func newOffsetStore(epoch int32) *offsetStore {
 	return &offsetStore{
-		epoch: epoch, shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}, live: map[string]bool{},
+		epoch: epoch, shortfalls: map[string]shortfall{}, belowStart: map[string]bool{}, live: map[string][]string{},
 		unplaced: map[string]time.Time{}, placed: map[string]int{},
 	}
 }
@@ -252,8 +252,8 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 				if !stored {
 					short = findShortfall(offsets, nil)
 				}
-				if short.live {
-					st.live[name] = true
+				if len(short.live) > 0 {
+					st.live[name] = short.live
 				}
 				if len(short.skipped)+len(short.behind) > 0 {
 					st.shortfalls[name] = short

@@ -121,7 +121,7 @@ func (s *syncer) readGroups(ctx context.Context, names []string) (map[string]com
 type shortfall struct {
 	skipped []string // topics whose offsets could not be stored
 	behind  []string // topics whose offsets were lowered to the end of a log that is still catching up
-	live    bool     // the group has members here, so its offsets were left alone
+	live    []string // topics whose offsets were left alone, because the group has members here
 }
 
 // findShortfall compares a group's offsets with the local logs.
@@ -168,7 +168,11 @@ func (s *syncer) storeGroups(ctx context.Context, source map[string]committedOff
 		out := map[string]shortfall{}
 		for _, name := range names {
 			short := findShortfall(source[name], ranges)
-			short.live = local[name] != nil && local[name].live
+			if local[name] != nil && local[name].live {
+				for tp := range source[name] {
+					short.live = append(short.live, tp.Topic)
+				}
+			}
 			out[name] = short
 		}
 		return out

@@ -91,7 +91,7 @@ func (s *groupSchedule) list(selected []fetch.SourceGroup, total int, complete b
 }
 
 // withMembers returns those of the groups that have members on the source.
-func (s *groupSchedule) withMembers(names map[string]bool) map[string]bool {
+func (s *groupSchedule) withMembers(names map[string][]string) map[string]bool {
 	found := map[string]bool{}
 	for name := range names {
 		if g := s.byName[name]; g != nil && g.members {

@@ -125,6 +125,8 @@ type topicSync struct {
 	// current is set if this is also the mirror's last successful sync, and no partition was still
 	// catching up during the sync.
 	current bool
+	// everyGroup is set unless a group kept its own offsets, because it has members here.
+	everyGroup bool
 }
 
 // lastSync returns the last sync of t. It returns false if there is none, or if t has since been
@@ -233,9 +235,8 @@ func (o *Sync) syncOnce(ctx context.Context, source *fetch.Source, r *offsetRead
 	}
 	o.withStore(ctx, func(st *offsetStore) {
 		maps.DeleteFunc(st.shortfalls, func(name string, _ shortfall) bool { return r.schedule.byName[name] == nil })
-		unlisted := func(name string, _ bool) bool { return r.schedule.byName[name] == nil }
-		maps.DeleteFunc(st.belowStart, unlisted)
-		maps.DeleteFunc(st.live, unlisted)
+		maps.DeleteFunc(st.belowStart, func(name string, _ bool) bool { return r.schedule.byName[name] == nil })
+		maps.DeleteFunc(st.live, func(name string, _ []string) bool { return r.schedule.byName[name] == nil })
 		maps.DeleteFunc(st.unplaced, func(name string, _ time.Time) bool { return r.schedule.byName[name] == nil })
 		maps.DeleteFunc(st.placed, func(name string, _ int) bool { return r.schedule.byName[name] == nil })
 		for name := range st.shortfalls {
@@ -286,7 +287,7 @@ func (o *Sync) clearPending(ctx context.Context, s *syncer) {
 	var changes []messages.StartUpdate
 	for _, t := range o.host.Image().TopicsOfMirror(o.mirror) {
 		start := t.Start.OffsetsPending
-		if last, ok := f.lastSync(t); ok && start != 0 && last.topic.Start.OffsetsPending == start {
+		if last, ok := f.lastSync(t); ok && last.everyGroup && start != 0 && last.topic.Start.OffsetsPending == start {
 			changes = append(changes, messages.StartUpdate{Topic: t.Name, OffsetsCopied: start})
 		}
 	}
@@ -316,13 +317,19 @@ func (o *Sync) recordSync(mirror time.Time, sync *wholeSync, st *offsetStore) {
 			behind[topic] = true
 		}
 	}
+	live := map[string]bool{}
+	for _, topics := range st.live {
+		for _, topic := range topics {
+			live[topic] = true
+		}
+	}
 	previous, next := o.freshness.Load(), &offsetFreshness{mirror: mirror, topics: map[string]topicSync{}}
 	for _, t := range o.host.Image().TopicsOfMirror(o.mirror) {
 		last, ok := previous.lastSync(t)
 		if synced := sync.topics[t.Name]; synced != nil && !skipped[t.Name] && (!ok || !last.began.After(sync.began)) {
-			next.topics[t.Name] = topicSync{topic: synced, began: sync.began, current: !behind[t.Name]}
+			next.topics[t.Name] = topicSync{topic: synced, began: sync.began, current: !behind[t.Name], everyGroup: !live[t.Name]}
 		} else if ok {
-			next.topics[t.Name] = topicSync{topic: last.topic, began: last.began}
+			next.topics[t.Name] = topicSync{topic: last.topic, began: last.began, everyGroup: last.everyGroup}
 		}
 	}
 	o.freshness.Store(next)
