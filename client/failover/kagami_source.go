@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -24,12 +25,13 @@ import (
 	"kagami/messages/wire"
 )
 
-// liftTimeout limits the attempt to remove the source's write fence when a switchover gives up.
-// That attempt is made even if the user has interrupted the command.
-const liftTimeout = 10 * time.Second
-
-// fenceTimeout limits the request that sets the fence, which an interrupt does not cancel either.
-const fenceTimeout = 30 * time.Second
+const (
+	// fenceTimeout limits the attempt to set the source's write fence, or to remove it when a switchover gives up.
+	// An interrupt cancels neither.
+	fenceTimeout = 30 * time.Second
+	// lookupTimeout is the part of it for which a destination that does not respond can prolong the fence.
+	lookupTimeout = 3 * time.Second
+)
 
 // supportsFence reports whether a cluster is Kagami, which is the case if it serves Kagami's own
 // PlanMirrorStart request.
@@ -52,18 +54,28 @@ func (s *switchover) fenceValue() string { return "switchover to cluster " + s.c
 
 // readFences returns the value of the mirror.write.fence config for each topic that has it set.
 func readFences(ctx context.Context, cl *kgo.Client, topics []string) (map[string]string, error) {
-	described, err := kadm.NewClient(cl).DescribeTopicConfigs(ctx, topics...)
+	if len(topics) == 0 {
+		return map[string]string{}, nil
+	}
+	req := kmsg.NewPtrDescribeConfigsRequest()
+	for _, topic := range topics {
+		// All configs of a topic are several kilobytes, which take too long on a thin link.
+		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, ConfigNames: []string{config.MirrorWriteFence},
+		})
+	}
+	described, err := req.RequestWith(ctx, cl)
 	if err != nil {
 		return nil, fmt.Errorf("DESCRIBE_CONFIGS on the topics: %w", err)
 	}
 	fences := map[string]string{}
-	for _, topic := range described {
-		if topic.Err != nil {
-			return nil, fmt.Errorf("DESCRIBE_CONFIGS on topic %s: %w", topic.Name, topic.Err)
+	for _, topic := range described.Resources {
+		if err := kerr.ErrorForCode(topic.ErrorCode); err != nil {
+			return nil, fmt.Errorf("DESCRIBE_CONFIGS on topic %s: %w", topic.ResourceName, err)
 		}
 		for _, c := range topic.Configs {
-			if c.Key == config.MirrorWriteFence && c.MaybeValue() != "" {
-				fences[topic.Name] = c.MaybeValue()
+			if c.Name == config.MirrorWriteFence && c.Value != nil && *c.Value != "" {
+				fences[topic.ResourceName] = *c.Value
 			}
 		}
 	}
@@ -115,9 +127,9 @@ func (s *switchover) liftFence(ctx context.Context) error {
 		return nil
 	}
 	defer s.overtime()()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), liftTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), fenceTimeout)
 	defer cancel()
-	lookupCtx, cancelLookup := context.WithTimeout(ctx, liftTimeout/3)
+	lookupCtx, cancelLookup := context.WithTimeout(ctx, lookupTimeout)
 	defer cancelLookup()
 	members, lookupErr := s.dst.MirrorTopics(lookupCtx)
 	var topics []string
@@ -236,6 +248,18 @@ func (s *switchover) startReverse(ctx context.Context, m client.MirrorStatus, se
 	start, err := s.reverseSelection(topicNames(m), here.Topics)
 	if err != nil {
 		return "", err
+	}
+	// A topic that has moved is mirrored back even if it was once retired there. A start lifts the entries that it repeats.
+	configs, err := src.MirrorConfigs(ctx, name)
+	if err != nil {
+		return "", fmt.Errorf("read the settings of mirror %s on the source: %w", name, err)
+	}
+	namesMoved := func(entry string) bool { return slices.Contains(topics, strings.ReplaceAll(entry, `\.`, ".")) }
+	start.ExcludePatterns = slices.DeleteFunc(start.ExcludePatterns, namesMoved)
+	for _, entry := range messages.ParseList(configs[messages.MirrorTopicsExcludeConfig]) {
+		if namesMoved(entry) {
+			start.IncludePatterns = append(slices.Clip(start.IncludePatterns), entry)
+		}
 	}
 	for _, t := range here.Topics {
 		start.TopicMetadata[t.Topic] = client.TopicMetadata{ID: messages.TopicID(t.ID), Partitions: int32(len(t.Partitions))}

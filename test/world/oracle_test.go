@@ -235,7 +235,8 @@ func (m *move) checkRecords(t *team) {
 	topics := map[string]contents{}
 	for _, topic := range slices.Compact(slices.Sorted(slices.Values(append(s.topicsOf(t.prefix()), s.source.knownTopics(t.prefix())...)))) {
 		now, gone := s.observe(topic)
-		topics[topic], t.emptyAtMove[topic] = now, len(now.readable) == 0
+		topics[topic] = now
+		t.emptyAtMove[topic] = len(now.readable) == 0 || strings.HasSuffix(topic, "-connect-offsets") && windowOf(m.status, topic) < 0
 		m.checkCommitsPrecedeDisaster(t, now)
 		v := violation{rule: ruleWindow, site: s, team: t, topic: topic, move: m}
 		report, reported := topicReport(m.report, topic)

@@ -76,10 +76,10 @@ func TestSwitchoverRefusesSkippedTopic(t *testing.T) {
 	})
 }
 
-// joinOnB gives the team's group a member on B, which commits the given offsets and nothing else.
-func (t *team) joinOnB(offsets map[int32]int64) (leave func()) {
+// joinOn gives the team's group a member on s, which commits the given offsets and nothing else.
+func (t *team) joinOn(s *site, offsets map[int32]int64) (leave func()) {
 	assigned := make(chan struct{}, 1)
-	cl := testkit.Client(t.t, t.b.address, kgo.ConsumerGroup(t.group()), kgo.ConsumeTopics(t.input()), kgo.DisableAutoCommit(),
+	cl := testkit.Client(t.t, s.address, kgo.ConsumerGroup(t.group()), kgo.ConsumeTopics(t.input()), kgo.DisableAutoCommit(),
 		kgo.OnPartitionsAssigned(func(context.Context, *kgo.Client, map[string][]int32) { wakeup.Send(assigned) }))
 	<-assigned
 	for partition, offset := range offsets {
@@ -93,7 +93,7 @@ func TestSwitchoverWaitsForStaleOffsetBelowTheLogStart(t *testing.T) {
 		w := newWorld(t, 1)
 		red := w.addTeam("red", workload{plain: true, copier: atLeastOnce, interval: time.Second})
 		w.protectAndSettle()
-		leave := red.joinOnB(nil)
+		leave := red.joinOn(w.b, nil)
 		w.wait(busyTime)
 		red.stop()
 		red.purge(red.input())
@@ -113,9 +113,37 @@ func TestSwitchoverWaitsForOffsetThatOnlyTheDestinationHas(t *testing.T) {
 		added, err := w.a.adm.UpdatePartitions(t.Context(), 3, red.input())
 		require.NoError(t, cmp.Or(err, added.Error()))
 		w.wait(busyTime)
-		leave := red.joinOnB(map[int32]int64{2: 1})
+		leave := red.joinOn(w.b, map[int32]int64{2: 1})
 		red.requireNoSwitchover("the offsets of group red-copier have not been copied")
 		leave()
 		require.True(t, (&move{to: w.b, teams: w.teams}).switchOver(false))
+	})
+}
+
+func TestSwitchoverMirrorsBackATopicThatWasOnceRetired(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		w := newWorld(t, 1)
+		red := w.addTeam("red", workload{plain: true, interval: time.Second})
+		w.protectAndSettle()
+		w.a.createMirror()
+		w.a.mustRun("kafka-configs --alter --entity-type cluster-mirrors --entity-name %s --add-config mirror.topics.exclude=%s", mirrorName, red.input())
+		require.True(t, (&move{to: w.b, teams: w.teams}).switchOver(true))
+		w.finish()
+	})
+}
+
+func TestFailoverWarnsOfOffsetsThatAMemberKeptSinceTheFailback(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		w := newWorld(t, 1)
+		red := w.addTeam("red", workload{plain: true, copier: atLeastOnce, interval: time.Second})
+		w.protectAndSettle()
+		require.True(t, (&move{to: w.b, teams: w.teams}).switchOver(false))
+		leave := red.joinOn(w.a, nil)
+		red.failBack()
+		w.wait(busyTime)
+		w.a.mustRun("mirror pause --topics %s", red.input())
+		w.wait(busyTime)
+		leave()
+		require.Contains(t, w.a.mustRun("failover --yes --json").out, "offsets-pending")
 	})
 }

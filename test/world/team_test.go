@@ -48,8 +48,8 @@ type team struct {
 	movedAt      time.Time
 	switchedOver bool // its last move lost nothing
 	fenced       bool // a switchover has made former read-only
-	// emptyAtMove says for each topic of the last move whether nothing had been copied. Nothing marks such a
-	// topic as a failback.
+	// emptyAtMove says for each topic of the last move whether its mirror may have copied nothing, as it does at first
+	// for a progress topic. Nothing marks such a topic as a failback.
 	emptyAtMove map[string]bool
 	moves       int // number of its failovers and switchovers
 	log         *transactionLog
