@@ -119,7 +119,7 @@ func (l Local) overlooks(name string) bool {
 // then have. in needs a listing, and reversed holds the result for the names of [Local.MayBeReversed].
 func (l Local) Preview(in Described, plan Plan, reversed map[string]bool) (topics []string, found []protection.Finding) {
 	c := l.Check(in, plan, Outcome{Reversed: reversed}, l.Image, nil)
-	c.notStarted, c.tooSmall = nil, nil
+	c.tooSmall = nil
 	topics = slices.Clone(plan.Healthy)
 	for _, t := range plan.Discovered {
 		topics = append(topics, t.Name)
@@ -140,7 +140,8 @@ func (l Local) Preview(in Described, plan Plan, reversed map[string]bool) (topic
 		if f.Kind == protection.KindConflict {
 			f.Topics = filter(f.Topics, func(name string) bool { return !slices.Contains(copies, name) })
 		}
-		if f.Kind != protection.KindStopped && f.Kind != protection.KindReversed && (f.Kind != protection.KindConflict || len(f.Topics) > 0) {
+		endsWithStart := slices.Contains([]protection.Kind{protection.KindStopped, protection.KindReversed, protection.KindNotStarted}, f.Kind)
+		if !endsWithStart && (f.Kind != protection.KindConflict || len(f.Topics) > 0) {
 			found = append(found, f)
 		}
 	}
