@@ -34,6 +34,9 @@ func (s *Server) createMirror(ctx context.Context, r *request, req *wire.CreateC
 	for _, c := range req.Config {
 		cmd.Configs = append(cmd.Configs, messages.ConfigChange{Name: c.Name, Op: messages.ConfigSet, Value: c.Value})
 	}
+	if err := s.checkMirrorConfigs(r, cmd.Name, cmd.Configs); err != nil {
+		return err
+	}
 	out := s.submitToController(ctx, r, 0, cmd)
 	return firstError(out)
 }

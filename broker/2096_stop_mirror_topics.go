@@ -20,6 +20,9 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	for _, t := range req.Topics {
 		topics = append(topics, messages.MirrorTopic{Name: t.TopicName, ID: t.TopicID})
 	}
+	if req.Quarantine {
+		return s.quarantineTopics(ctx, r, req.MirrorName, topics)
+	}
 	stop := messages.StopMirrorTopics{
 		Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns, AtMillis: s.clock.Now().UnixMilli(),
 		Retire: req.Retire, Consistent: req.Consistent, OffsetJump: req.OffsetJump, Switchover: req.Switchover,
@@ -47,6 +50,27 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 			}
 		}
 		resp.Topics = append(resp.Topics, result)
+	}
+	return respond(resp)
+}
+
+// quarantineTopics serves the extension with which kagami retire --quarantine removes topics.
+func (s *Server) quarantineTopics(ctx context.Context, r *request, mirror string, topics []messages.MirrorTopic) reply {
+	var items []messages.Item
+	var err error
+	for _, t := range topics {
+		if !s.allowed(r, OpDelete, KindTopic, t.Name) {
+			err = r.denied(OpDelete, KindTopic, t.Name)
+		}
+	}
+	if err == nil {
+		cmd := messages.QuarantineTopics{Mirror: mirror, Topics: topics, AtMillis: s.clock.Now().UnixMilli(), Principal: r.requester.Principal}
+		items, err = s.submitMirrorTopicChange(ctx, r, mirror, topics, cmd)
+	}
+	a, resp := newTopicsResponse(r, mirror, topics, items, err), wire.NewPtrStopMirrorTopicsResponse()
+	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName = a.code, a.message, a.mirror
+	for _, t := range a.topics {
+		resp.Topics = append(resp.Topics, wire.StopMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: t.ErrorCode})
 	}
 	return respond(resp)
 }

@@ -56,7 +56,8 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 
 func listedTopic(t *metadata.Topic) wire.ListClusterMirrorsResponseListedTopic {
 	out := wire.ListClusterMirrorsResponseListedTopic{
-		TopicName: t.Name, Retired: t.Stop.Retired, InHandback: t.Handback != "", SourceTopicID: t.SourceID(), StartOffsets: t.Start.Offsets,
+		TopicName: t.Name, Retired: t.Stop.Retired, Lossless: t.Stop.Lossless, InHandback: t.Handback != "",
+		SourceTopicID: t.SourceID(), StartOffsets: t.Start.Offsets,
 	}
 	for _, name := range slices.Sorted(maps.Keys(t.Sync.Deferred)) {
 		out.DeferredConfigs = append(out.DeferredConfigs, wire.ListClusterMirrorsResponseDeferredConfig{Name: name, Value: t.Sync.Deferred[name]})

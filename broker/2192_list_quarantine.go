@@ -53,7 +53,7 @@ func (s *Server) checkQuarantineAccess(r *request, op Operation, topic string) e
 	switch {
 	case !s.allowed(r, op, KindTopic, topic):
 		return r.denied(op, KindTopic, topic)
-	case s.image().Topic(topic) == nil:
+	case s.image().Topic(topic) == nil && !s.image().HasQuarantined(topic):
 		return messages.ErrUnknownTopicOrPartition
 	default:
 		return nil

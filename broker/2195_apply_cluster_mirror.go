@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -46,6 +47,9 @@ func (s *Server) applyMirror(ctx context.Context, r *request, req *wire.ApplyClu
 			return nil, fmt.Errorf("%w: config %q is named twice", messages.ErrInvalidConfig, c.Name)
 		}
 		cmd.Configs[c.Name] = c.Value
+	}
+	if err := s.checkEphemeralPermission(r, cmd.Name, cmd.Configs[config.MirrorTopicsEphemeral]); err != nil {
+		return nil, err
 	}
 	out := s.submitToController(ctx, r, 0, cmd)
 	if errors.Is(out.Err, messages.ErrUnknownMirror) {

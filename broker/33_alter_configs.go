@@ -126,6 +126,7 @@ func (s *Server) checkAlterConfigs(r *request, c messages.ResourceChange) error 
 		if s.image().Mirror(c.Name) == nil {
 			return fmt.Errorf("%w: %q", messages.ErrUnknownMirror, c.Name)
 		}
+		return s.checkMirrorConfigs(r, c.Name, c.Changes)
 	case messages.ResourceGroup:
 		if !s.allowed(r, OpAlterConfigs, KindGroup, c.Name) {
 			return r.denied(OpAlterConfigs, KindGroup, c.Name)

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -78,6 +80,56 @@ func (s *Server) checkForcePermission(r *request, force bool, topics []messages.
 	for _, t := range topics {
 		if force && !s.allowed(r, OpDelete, KindTopic, t.Name) {
 			return fmt.Errorf("%w to use --force", r.denied(OpDelete, KindTopic, t.Name))
+		}
+	}
+	return nil
+}
+
+// checkEphemeralPermission requires DELETE on every present and future topic that a change adds to
+// mirror.topics.ephemeral, because the mirror deletes such topics by itself. value is nil if the change sets none.
+func (s *Server) checkEphemeralPermission(r *request, mirror string, value *string) error {
+	if value == nil {
+		return nil
+	}
+	image, added := s.image(), messages.ParseList(*value)
+	if m := image.Mirror(mirror); m != nil {
+		stored := messages.ParseList(m.Configs[config.MirrorTopicsEphemeral])
+		added = slices.DeleteFunc(added, func(pattern string) bool { return slices.Contains(stored, pattern) })
+	}
+	patterns, err := messages.CompilePatterns(added)
+	if err != nil {
+		return fmt.Errorf("%s: %w", config.MirrorTopicsEphemeral, err)
+	}
+	var names []string
+	for _, pattern := range added {
+		// No topic name contains "...*", so only a prefixed or wildcard ACL covers it.
+		prefix, complete := regexp.MustCompile(pattern).LiteralPrefix() // compiled successfully above
+		if !complete {
+			prefix += "...*"
+		}
+		names = append(names, prefix)
+	}
+	for _, t := range image.Topics() {
+		if patterns.Match(t.Name) && !messages.IsInternalTopic(t.Name) {
+			names = append(names, t.Name)
+		}
+	}
+	mayDeleteAll := s.deps.Authorizer.AllowedLocally(r.requester, OpDelete, KindCluster, ClusterResourceName)
+	for _, name := range names {
+		if !mayDeleteAll && !s.deps.Authorizer.AllowedLocally(r.requester, OpDelete, KindTopic, name) { // copied ACLs never grant it on a copy
+			return fmt.Errorf("%w to set %s", r.denied(OpDelete, KindTopic, name), config.MirrorTopicsEphemeral)
+		}
+	}
+	return nil
+}
+
+// checkMirrorConfigs checks the permissions that changes of a mirror's configs need on other resources.
+func (s *Server) checkMirrorConfigs(r *request, mirror string, changes []messages.ConfigChange) error {
+	for _, c := range changes {
+		if c.Name == config.MirrorTopicsEphemeral && (c.Op == messages.ConfigSet || c.Op == messages.ConfigAppend) {
+			if err := s.checkEphemeralPermission(r, mirror, c.Value); err != nil {
+				return err
+			}
 		}
 	}
 	return nil

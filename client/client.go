@@ -221,6 +221,7 @@ func (c *Client) MirrorPatterns(ctx context.Context, mirror string, configs map[
 // ListedTopic is what a cluster stores about the mirroring of a topic, apart from its configs.
 type ListedTopic struct {
 	Retired    bool // the topic is stopped and no longer expected to follow the source
+	Lossless   bool // a switchover has retired it, and found nothing missing
 	InHandback bool // a running handback includes the topic
 	// SourceID is the topic's ID on the source. It is zero if the source has not reported one yet.
 	SourceID     messages.TopicID
@@ -238,7 +239,7 @@ func (c *Client) ListMirrorTopics(ctx context.Context, topics []string) (map[str
 			return nil, err
 		}
 		for _, t := range resp.Topics {
-			out[t.TopicName] = ListedTopic{Retired: t.Retired, InHandback: t.InHandback, SourceID: t.SourceTopicID, StartOffsets: t.StartOffsets}
+			out[t.TopicName] = ListedTopic{Retired: t.Retired, Lossless: t.Lossless, InHandback: t.InHandback, SourceID: t.SourceTopicID, StartOffsets: t.StartOffsets}
 		}
 	}
 	return out, nil

@@ -69,12 +69,36 @@ type MirrorStatus struct {
 
 	SourceClusterID string               `json:"sourceClusterId"`
 	Details         []DescribedPartition `json:"-"` // sorted by topic and partition
+	// Suspended has the partitions of the other topics that are paused or held.
+	Suspended []DescribedPartition `json:"-"`
 
 	view protection.View
 }
 
 // Advise sets m.Situation, with commands that use conn. [Client.Status] uses the client's seed brokers and no config file.
 func (m *MirrorStatus) Advise(conn protection.Connection) { m.Situation = m.view.Situation(conn) }
+
+// IsSuspended reports whether the partition is paused or held, so that waiting does not make it catch up.
+func (p DescribedPartition) IsSuspended() bool {
+	return p.State == messages.StatePaused.String() || p.Hold != ""
+}
+
+// Uncounted returns the sorted topics of m that have been stopped and no longer count against the mirror's protection,
+// for example because they are retired. It returns none while the mirror's coordinator does not respond.
+func (m MirrorStatus) Uncounted() (names []string) {
+	counted := map[string]bool{}
+	for _, f := range m.Findings {
+		for _, topic := range f.Topics {
+			counted[topic] = counted[topic] || f.Kind == protection.KindStopped || f.Kind == protection.KindTargetPending
+		}
+	}
+	for _, t := range m.Topics {
+		if t.Status == protection.FailedOver && !counted[t.Name] && m.view.Report != nil {
+			names = append(names, t.Name)
+		}
+	}
+	return names
+}
 
 // RollsBack counts, by selected topic, the committed records that a failover would make unreadable. It omits the topics
 // with none, and is -1 for a topic whose count is not known.
@@ -195,6 +219,8 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 			sum.AddTopic(report, partitions[0].Topic)
 			m.Topics, m.Details = append(m.Topics, TopicStatus{partitions[0].Topic, exposure(sum, lag)}), append(m.Details, partitions...)
 			lastKnownLag += lag
+		} else {
+			m.Suspended = append(m.Suspended, slices.DeleteFunc(slices.Clone(partitions), func(p DescribedPartition) bool { return !p.IsSuspended() })...)
 		}
 		rest = rest[n:]
 	}

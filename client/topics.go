@@ -99,6 +99,18 @@ func (c *Client) RetireMirrorTopics(ctx context.Context, mirror string, topics [
 	return c.StopMirrorTopicsWith(ctx, mirror, topics, StopOptions{Patterns: patterns, Retire: true})
 }
 
+// QuarantineMirrorTopics deletes topics of a mirror, after moving their records to the quarantine. The mirror then
+// copies source topics with those names from the beginning. If the mirror's target is fed one of the topics, it is
+// deleted there first, which may end after the call. The call needs DELETE on the topics.
+func (c *Client) QuarantineMirrorTopics(ctx context.Context, mirror string, topics []string) (TopicResults, error) {
+	req := wire.NewPtrStopMirrorTopicsRequest()
+	req.MirrorName, req.Quarantine = mirror, true
+	for _, topic := range topics {
+		req.Topics = append(req.Topics, wire.StopMirrorTopicsRequestTopicData{TopicName: topic})
+	}
+	return c.changeTopicStates(ctx, topicGoal{mirror: mirror}, req)
+}
+
 // PauseMirrorTopics suspends fetching for topics, which stay read-only. A topic that is already
 // paused fails with [messages.ErrAlreadyPaused].
 func (c *Client) PauseMirrorTopics(ctx context.Context, mirror string, topics []string) (TopicResults, error) {

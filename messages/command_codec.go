@@ -23,6 +23,7 @@ func commandDecoders() map[string]func(d *json.Decoder) (Command, error) {
 		"DeleteMirror":         decodeCommand[DeleteMirror],
 		"StartMirrorTopics":    decodeCommand[StartMirrorTopics],
 		"StopMirrorTopics":     decodeCommand[StopMirrorTopics],
+		"QuarantineTopics":     decodeCommand[QuarantineTopics],
 		"PauseMirrorTopics":    decodeCommand[PauseMirrorTopics],
 		"ResumeMirrorTopics":   decodeCommand[ResumeMirrorTopics],
 		"UpdateMirrorState":    decodeCommand[UpdateMirrorState],

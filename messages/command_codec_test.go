@@ -21,6 +21,7 @@ func TestForwardedCommandRoundTrip(t *testing.T) {
 		DeleteMirror{Name: "m"},
 		StartMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t", ID: TopicID{3}, NumPartitions: 5}}, Include: []string{"a.*"}, Exclude: []string{"b"}},
 		StopMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t"}}, Patterns: []string{".*"}},
+		QuarantineTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t"}}, AtMillis: 1, Principal: "User:u"},
 		PauseMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t"}}},
 		ResumeMirrorTopics{Mirror: "m", Topics: []MirrorTopic{{Name: "t"}}},
 		NoteInitialMirror{Name: "m"},

@@ -170,6 +170,17 @@ type StopMirrorTopics struct {
 	Switchover bool `json:",omitempty"`
 }
 
+// QuarantineTopics removes topics of a mirror, whose records each replica first saves in its quarantine. A topic
+// that the mirror's target has is removed only once it has been deleted there.
+type QuarantineTopics struct {
+	Mirror   string
+	Topics   []MirrorTopic
+	AtMillis int64 // time of the request
+	// Principal is the user who requests it. It is empty if the source has deleted ephemeral topics, and only
+	// those that are being mirrored are then removed.
+	Principal string
+}
+
 // PauseMirrorTopics suspends mirroring of topics. They stay read-only.
 type PauseMirrorTopics struct {
 	Mirror string
@@ -281,6 +292,7 @@ func (NoteInitialMirror) command()   {}
 func (DeleteMirror) command()        {}
 func (StartMirrorTopics) command()   {}
 func (StopMirrorTopics) command()    {}
+func (QuarantineTopics) command()    {}
 func (PauseMirrorTopics) command()   {}
 func (ResumeMirrorTopics) command()  {}
 func (UpdateMirrorState) command()   {}

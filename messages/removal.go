@@ -39,6 +39,10 @@ const (
 	RemovalHandback RemovalReason = "handback"
 	// RemovalRollback removes the records beyond the consistent point at a failover.
 	RemovalRollback RemovalReason = "rollback"
+	// RemovalTopicDeleted removes the copy of an ephemeral topic that the source has deleted.
+	RemovalTopicDeleted RemovalReason = "topic-deleted"
+	// RemovalTopicRetired removes the copy of a deleted or recreated topic at an operator's request.
+	RemovalTopicRetired RemovalReason = "topic-retired"
 	// RemovalTargetTail labels the records that a handback removed from its target. They never were
 	// in a local log.
 	RemovalTargetTail RemovalReason = "target-tail"
@@ -121,7 +125,7 @@ func (h Hold) Resolution(mirror, topic string) string {
 	case HoldTopicMissing:
 		next = "Mirroring resumes when the source lists the topic again"
 	case HoldTopicMismatch:
-		next = "To mirror the source's topic instead, fail over and delete the local topic and run kagami mirror start " + target
+		next = "To move the copy to the quarantine and mirror the source's topic instead, run kagami retire --quarantine " + target
 	case HoldMirrorLoop:
 		next = "Mirroring resumes when the topic is stopped on the source"
 	case HoldSourceChanged:

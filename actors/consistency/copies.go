@@ -136,9 +136,9 @@ func (s *session) noteAwaited(positions map[messages.TopicPartition]int64) {
 	}
 }
 
-// isDeleted reports whether the source no longer has a mirrored topic.
+// isDeleted reports whether the source no longer has a topic, or has replaced a mirrored one.
 func (s *session) isDeleted(topic string) bool {
-	return s.rounds != nil && fetch.IsUnknownTopic(s.rounds.Topics[topic].Err)
+	return s.rounds != nil && (s.rounds.Gone[topic] || fetch.IsUnknownTopic(s.rounds.Topics[topic].Err))
 }
 
 // isOverrun reports whether a computed entry is old because the tracker cannot keep up with a log. The tracker then does

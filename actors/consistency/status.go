@@ -23,9 +23,6 @@ import (
 // heldAfter is how far the point trails the source's rounds before the status says what holds it back.
 const heldAfter = 5 * time.Second
 
-// kindPointHeld is the note that names the partition for which a consistent point waits.
-const kindPointHeld protection.Kind = "point-held"
-
 // snapshot is the outcome of a step. It is immutable.
 type snapshot struct {
 	sets     []set
@@ -243,7 +240,7 @@ func (c cause) describePartition(topics []string) []protection.Finding {
 		return nil
 	}
 	return []protection.Finding{{
-		Kind: kindPointHeld, Topics: []string{c.partition.Topic}, For: topics,
+		Kind: protection.KindPointHeld, Topics: []string{c.partition.Topic}, For: topics,
 		Text: fmt.Sprintf("partition %d holds back the consistent point; resume or recover it, let it catch up, or end its open transaction on the source", c.partition.Partition),
 	}}
 }

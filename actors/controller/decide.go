@@ -71,6 +71,8 @@ func (p *plan) run(cmd messages.Command) {
 		p.runIfMirroringEnabled(func() error { return p.startTopics(c) })
 	case messages.StopMirrorTopics:
 		p.runIfMirroringEnabled(func() error { return p.stopTopics(c) })
+	case messages.QuarantineTopics:
+		p.runIfMirroringEnabled(func() error { return p.quarantineTopics(c) })
 	case messages.PauseMirrorTopics:
 		p.runIfMirroringEnabled(func() error { return p.pauseTopics(c) })
 	case messages.ResumeMirrorTopics:

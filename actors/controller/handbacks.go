@@ -154,6 +154,9 @@ func (p *plan) changeHandback(c messages.ChangeHandback) error {
 		}
 	}
 	p.addRecords(metadata.HandbackRecord(c.Event, h))
+	if h.Standing && c.Topics != nil {
+		p.removeAfterTarget(&metadata.Handback{Handback: h})
+	}
 	return nil
 }
 

@@ -280,6 +280,7 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 		s.changed = make(map[string]messages.Desired)
 	}
 	s.changed[topic] = d
+	s.plan.cancelQuarantine(topic)
 	value := messages.FormatMirrorName(s.mirror, d)
 	s.plan.setConfig(messages.ResourceTopic, topic, config.MirrorName, &value)
 	// A switchover sets mirror.write.fence to make a topic reject produce requests. Remove that

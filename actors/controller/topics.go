@@ -256,9 +256,7 @@ func (p *plan) deleteTopics(c messages.DeleteTopics) {
 		default:
 			removed[t.ID] = true
 			item.Name, item.TopicID = t.Name, t.ID
-			r := wire.NewPtrRemoveTopicRecord()
-			r.TopicID = t.ID
-			p.addRecords(r)
+			p.removeTopic(t)
 		}
 		p.items = append(p.items, item)
 	}

@@ -53,6 +53,7 @@ type feed struct {
 	stalledAt   time.Time // since when every pass has had a problem
 	groups      groupState
 	access      accessState
+	createdAt   time.Time // when the last request to create topics ended
 	readyAt     time.Time // since when a stopped topic has been complete on the target, or zero
 }
 
@@ -161,6 +162,7 @@ func (p *pass) work(ctx context.Context, startSession func() error) error {
 			return err
 		}
 	}
+	p.task(ctx, p.deleteTopics)
 	p.task(ctx, p.leadPartitions)
 	p.task(ctx, p.syncConfigs)
 	if p.h.Feeds() && p.guestIsLive() {
@@ -203,7 +205,7 @@ var errTopicExists = errors.New("the target has another topic of that name; dele
 
 // nextTopic returns what must be stored about a topic of the mirror, or the zero value.
 func (p *pass) nextTopic(local *metadata.Topic) messages.HandbackTopic {
-	t := p.h.TargetTopic(local)
+	t, isCurrent := p.h.TargetTopic(local), p.view.CurrentAt(p.createdAt)
 	there, exists := p.view.Topic(local.Name)
 	isOurs, wanted := exists && there.ID == t.TargetID, p.h.Feeds() && (local.IsMirrored() || p.h.Moves(local))
 	switch {
@@ -217,6 +219,11 @@ func (p *pass) nextTopic(local *metadata.Topic) messages.HandbackTopic {
 		p.note(t.Name, errors.New("it was deleted on the target during the handover"))
 	case t.Name != "" && t.TargetID.IsZero() && exists && hasWriteLock(there): // an earlier pass has created it
 		t.TargetID = there.ID
+	case p.isQuarantined(local) && p.isPromoted():
+	case p.isQuarantined(local):
+		if isCurrent { // the target really lacks it, so the controller may remove it here
+			t = messages.HandbackTopic{}
+		}
 	case !wanted:
 	case exists:
 		p.blocked = append(p.blocked, local.Name)
@@ -231,6 +238,34 @@ func (p *pass) nextTopic(local *metadata.Topic) messages.HandbackTopic {
 		}
 	}
 	return t
+}
+
+// isQuarantined reports whether a topic waits for its deletion on the target, after which it is removed here.
+func (p *pass) isQuarantined(local *metadata.Topic) bool {
+	_, noted := p.image.Quarantined(local.Key(0))
+	return noted && local.IsMirrored() && p.h.Feeds()
+}
+
+// deleteTopics deletes the quarantined topics on the target, unless applications may have begun to use it.
+func (p *pass) deleteTopics(ctx context.Context) error {
+	var ids []messages.TopicID
+	for _, t := range p.fedTopics() {
+		t.there, _ = p.view.Topic(t.Name)
+		if p.isQuarantined(t.local) && hasWriteLock(t.there) && !p.wasPromoted(t) && len(ids) < createdAtOnce {
+			ids = append(ids, t.TargetID)
+		}
+	}
+	if len(ids) == 0 || !p.guestIsLive() || p.isPromoted() {
+		return nil
+	}
+	errs, err := p.controller.DeleteTopics(ctx, ids)
+	for _, t := range p.topics {
+		if errors.Is(errs[t.TargetID], target.ErrTopicDenied) {
+			errs[t.TargetID] = errors.New("the source has deleted it, but the guest's user may not; grant it DELETE on the topic there, or delete the topic there")
+		}
+		p.note(t.Name, errs[t.TargetID])
+	}
+	return err
 }
 
 func hasWriteLock(t target.Topic) bool {
@@ -311,6 +346,7 @@ func (p *pass) createTopics(ctx context.Context) error {
 	}
 	if len(missing) > 0 {
 		errs, err := p.controller.CreateTopics(ctx, missing, messages.TargetLock(), false)
+		p.createdAt = p.Clock.Now()
 		if err != nil {
 			return err
 		}

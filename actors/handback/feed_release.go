@@ -185,7 +185,11 @@ func (p *pass) end(ctx context.Context) error {
 	if !p.h.Feeds() {
 		return p.store(ctx, change)
 	}
-	for _, t := range p.image.TopicsOfMirror(p.mirror) {
+	topics := p.image.TopicsOfMirror(p.mirror)
+	if !slices.ContainsFunc(topics, p.h.Moves) { // the source has deleted all topics, and may create others
+		return nil
+	}
+	for _, t := range topics {
 		if t.IsMirrored() || p.h.Moves(t) && p.h.TargetTopic(t).Stage != messages.TargetReleased {
 			return nil
 		}

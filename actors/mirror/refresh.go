@@ -50,7 +50,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	if err != nil {
 		return refreshResult{err: err}
 	}
-	cluster, _, err := r.source.Survey(ctx, local.Names(r.listing))
+	cluster, confirmed, err := r.source.Survey(ctx, local.Names(r.listing))
 	if err != nil {
 		if r.previous == nil || r.previous.LeftOut == nil { // A failover must report this even if the source was never seen.
 			r.findLeftOut(ctx, image, &SourceView{})
@@ -60,7 +60,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	if wrongCluster, err := r.checkClusterID(ctx, image.Mirror(r.mirror), cluster.ID, image.ClusterID()); wrongCluster != nil || err != nil {
 		return refreshResult{wrongCluster: wrongCluster, err: err}
 	}
-	in := source.Described{ClusterID: cluster.ID, Topics: cluster.Topics, Coordinator: r.host.Coordinates(r.mirror)}
+	in := source.Described{ClusterID: cluster.ID, Topics: cluster.Topics, Confirmed: confirmed, Coordinator: r.host.Coordinates(r.mirror)}
 	if in.Coordinator && r.listing != nil && r.listing.ClusterID == cluster.ID {
 		in.Listing = r.listing
 	}
@@ -197,6 +197,10 @@ func (r refresher) executePlan(ctx context.Context, plan source.Plan) (outcome s
 	for part := range syncrun.Chunks(plan.Identified, configChunkSize, nil) {
 		r.log.Info("storing the ids of source topics", zap.Int("count", len(part)), topicsField(part, func(u messages.StartUpdate) string { return u.Topic }))
 		r.submit(ctx, "store source topic ids", messages.UpdateTopicStarts{Topics: part})
+	}
+	for part := range syncrun.Chunks(plan.Removed, cycleTopicsMax, nil) {
+		r.log.Info("moving ephemeral topics that the source has deleted to the quarantine", zap.Int("count", len(part)), topicsField(part, topicName))
+		r.submit(ctx, "remove ephemeral topics", messages.QuarantineTopics{Mirror: r.mirror, Topics: part, AtMillis: r.clock.Now().UnixMilli()})
 	}
 	for part := range syncrun.Chunks(plan.Grow, cycleTopicsMax, func(t messages.PartitionCount) int { return int(t.Count) }) {
 		r.log.Info("adding partitions to mirror topics to match the source", zap.Int("topic_count", len(part)), topicsField(part, func(t messages.PartitionCount) string { return t.Topic }))

@@ -14,6 +14,7 @@ import (
 
 	"kagami/client"
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/groups"
@@ -158,11 +159,62 @@ func isBehind(m client.MirrorStatus, waived map[string]bool) bool {
 // findUncopied describes the selected source topics that the mirror will not copy until the operator acts.
 func findUncopied(m client.MirrorStatus) (problems []string) {
 	for _, f := range m.Findings {
-		if f.Kind == protection.KindSkipped || f.Kind == protection.KindDenied || f.Kind == protection.KindConflict {
+		if slices.Contains([]protection.Kind{protection.KindSkipped, protection.KindDenied, protection.KindConflict, protection.KindRecreated, protection.KindDeleted}, f.Kind) {
 			problems = append(problems, f.String()+"; if it is not needed, leave it out with --topics or kagami retire")
 		}
 	}
 	return problems
+}
+
+const suspendedAdvice = "; resume or recover it with kagami mirror"
+
+// findSuspended describes the paused and held partitions of m, except those that [findUncopied] explains.
+func findSuspended(m client.MirrorStatus) []string {
+	problems := findPaused(m)
+	for _, p := range m.Details {
+		explained := slices.ContainsFunc(m.Findings, func(f protection.Finding) bool {
+			return slices.Contains([]protection.Kind{protection.KindDeleted, protection.KindRecreated, protection.KindNotStarted}, f.Kind) && f.Names(p.Topic)
+		})
+		if p.Hold != "" && !explained {
+			problems = append(problems, describeState(p)+suspendedAdvice)
+		}
+	}
+	return problems
+}
+
+func findPaused(m client.MirrorStatus) (problems []string) {
+	for _, p := range m.Details {
+		if p.State == messages.StatePaused.String() {
+			problems = append(problems, describeState(p)+suspendedAdvice)
+		}
+	}
+	return problems
+}
+
+// findHolder describes a paused or held partition outside the selection, if it keeps group offsets or progress topics
+// of m from being copied. That would last for five minutes.
+func (s *switchover) findHolder(ctx context.Context, m client.MirrorStatus) ([]string, error) {
+	held, _ := protection.Find(m.Findings, protection.KindProgressHeld)
+	i := slices.IndexFunc(m.Suspended, func(p client.DescribedPartition) bool { return held.Names(p.Topic) })
+	if i < 0 {
+		return nil, nil
+	}
+	source, err := s.readSource(ctx, mirroredTopics(m))
+	if err != nil {
+		return nil, err
+	}
+	c, err := s.compareGroups(ctx, source)
+	if err != nil {
+		return nil, err
+	}
+	progress, err := messages.CompilePatterns(messages.ParseList(s.configs[config.MirrorProgressTopics]))
+	waits := len(c.groupsWhere(c.differs)) > 0 || slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
+		return progress.Match(p.Topic) && p.LogEnd < source.ends[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
+	})
+	if !waits {
+		return nil, err
+	}
+	return []string{describeState(m.Suspended[i]) + "; it is not selected, but the group offsets and progress topics of the whole mirror wait for it" + suspendedAdvice}, nil
 }
 
 // coveredSince reports whether the window of every mirrored partition of m is at most idle. The
@@ -184,7 +236,7 @@ func (s *switchover) findUndiscovered(ctx context.Context, m client.MirrorStatus
 	if err != nil {
 		return nil, fmt.Errorf("list the source's topics: %w", err)
 	}
-	mirrored := topicNames(m)
+	mirrored := slices.AppendSeq(topicNames(m), maps.Keys(s.leftAlone))
 	for _, f := range slices.Concat(s.others, ofOtherMirrors(m)) {
 		mirrored = append(mirrored, f.Topics...)
 	}

@@ -84,9 +84,23 @@ type operation struct {
 	dst      *client.Client
 	patterns *messages.Patterns
 	clock    clock.Clock
+	// selected is the first status, with all selected topics. leftAlone has those that later ones omit.
+	selected  client.MirrorStatus
+	leftAlone map[string]bool
 }
 
-// begin resolves the mirror's name and reads its status. It fails if no topic is selected.
+// leaveAlone takes topics out of the operation, and returns m without them.
+func (op *operation) leaveAlone(m client.MirrorStatus, topics ...string) client.MirrorStatus {
+	for _, topic := range topics {
+		op.leftAlone[topic] = true
+	}
+	m.Topics = slices.DeleteFunc(slices.Clone(m.Topics), func(t client.TopicStatus) bool { return op.leftAlone[t.Name] })
+	m.Details = slices.DeleteFunc(slices.Clone(m.Details), func(p client.DescribedPartition) bool { return op.leftAlone[p.Topic] })
+	return m
+}
+
+// begin resolves the mirror's name and reads its status. It fails if no topic is selected. The operation leaves
+// the topics alone that no longer count, unless there are no others, as when a command is repeated.
 func begin(ctx context.Context, dst *client.Client, o Options) (*operation, client.MirrorStatus, error) {
 	patterns, err := messages.CompilePatterns(o.Topics)
 	if err != nil {
@@ -110,7 +124,11 @@ func begin(ctx context.Context, dst *client.Client, o Options) (*operation, clie
 	if o.Progress == nil {
 		o.Progress = func(Event) {}
 	}
-	return &operation{Options: o, dst: dst, patterns: patterns, clock: clock.Wall{}}, m, nil
+	op := &operation{Options: o, dst: dst, patterns: patterns, clock: clock.Wall{}, selected: m, leftAlone: map[string]bool{}}
+	if uncounted := m.Uncounted(); len(uncounted) < len(m.Topics) {
+		m = op.leaveAlone(m, uncounted...)
+	}
+	return op, m, nil
 }
 
 // Failover stops mirroring and waits until the topics are writable, on the mirror's target if it has one. Records that have not been copied
@@ -151,7 +169,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	}
 	// Report topics that stay read-only because a switchover has moved them to another cluster.
 	// This is checked after the stop, so that such a topic cannot delay the failover of the others.
-	if fenced, _ := op.findMovedAway(ctx, m); len(fenced) > 0 {
+	if fenced, _ := op.findMovedAway(ctx, op.selected); len(fenced) > 0 {
 		return nil, newError(ErrMovedAway, fenced, "mirroring has stopped, but not all topics are writable:%s", bulletList(fenced))
 	}
 	return report, nil
@@ -185,7 +203,7 @@ func beginFailover(ctx context.Context, dst *client.Client, o Options) (*operati
 			m = now
 		}
 	}
-	if missing := UnselectedPeers(m); len(missing) > 0 {
+	if missing := slices.DeleteFunc(UnselectedPeers(m), func(topic string) bool { return op.leftAlone[topic] }); len(missing) > 0 {
 		return nil, m, newError(ErrSplitsTransactions, missing, "nothing was changed, because the selected topics share transactions with others. "+
 			"Add these to --topics, or pass --latest, after which exactly-once applications may repeat work:%s", bulletList(missing))
 	}
@@ -208,12 +226,7 @@ func UnselectedPeers(m client.MirrorStatus) (missing []string) {
 // findMovedAway describes the topics of m that have failed over, but reject writes because a later
 // switchover moved them to another cluster.
 func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (found []string, _ error) {
-	var stopped []string
-	for _, t := range m.Topics {
-		if t.Status == protection.FailedOver {
-			stopped = append(stopped, t.Name)
-		}
-	}
+	stopped := stoppedTopics(m)
 	if len(stopped) == 0 {
 		return nil, nil
 	}
@@ -244,6 +257,16 @@ func mirroredTopics(m client.MirrorStatus) (names []string) {
 	return names
 }
 
+// stoppedTopics returns the other topics of m.
+func stoppedTopics(m client.MirrorStatus) (names []string) {
+	for _, t := range m.Topics {
+		if t.Status == protection.FailedOver {
+			names = append(names, t.Name)
+		}
+	}
+	return names
+}
+
 func topicNames(m client.MirrorStatus) (names []string) {
 	for _, t := range m.Topics {
 		names = append(names, t.Name)
@@ -256,7 +279,8 @@ func (op *operation) logf(format string, args ...any) {
 }
 
 func (op *operation) readStatus(ctx context.Context) (client.MirrorStatus, error) {
-	return readMirror(ctx, op.dst, op.Mirror, op.patterns)
+	m, err := readMirror(ctx, op.dst, op.Mirror, op.patterns)
+	return op.leaveAlone(m), err
 }
 
 // requestStop asks the destination to stop mirroring the topics of m. The request includes
@@ -269,6 +293,13 @@ func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, sto
 	for errors.Is(errors.Join(err, results.Err()), kerr.RequestTimedOut) && op.clock.Sleep(ctx, pollInterval) == nil {
 		results, err = op.dst.StopMirrorTopicsWith(ctx, op.Mirror, topicNames(m), stop)
 	}
+	results = slices.DeleteFunc(results, func(r client.TopicResult) bool {
+		removed := errors.Is(r.Err, kerr.UnknownTopicOrPartition) // an ephemeral topic can go at any moment
+		if removed {
+			op.leftAlone[r.Topic] = true
+		}
+		return removed
+	})
 	warnings := slices.Concat(m.NodeWarnings, m.DiskWarnings)
 	if err = errors.Join(err, results.Err()); err != nil {
 		err = fmt.Errorf("stop mirroring: %w%s", err, bulletList(warnings))
@@ -282,6 +313,7 @@ func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, sto
 // awaitWritable polls until all selected partitions are STOPPED, and returns their status. before is
 // the status from before the stop.
 func (op *operation) awaitWritable(ctx context.Context, before client.MirrorStatus) (client.MirrorStatus, error) {
+	before = op.leaveAlone(before)
 	pending, damage := notWritable(before, before), op.announceDamage(before, nil)
 	if len(pending) > 0 {
 		op.showStopping(len(pending))
@@ -289,6 +321,7 @@ func (op *operation) awaitWritable(ctx context.Context, before client.MirrorStat
 	pending = slices.Concat(damage, before.NodeWarnings, before.DiskWarnings, pending)
 	for {
 		m, err := onlyMirror(op.dst.StatusAfterStops(ctx, op.Mirror, op.patterns, stopPatience))
+		m = op.leaveAlone(m)
 		switch {
 		case err != nil && (ctx.Err() == nil || len(pending) == 0):
 			pending = []string{err.Error()} // a node may be restarting, so keep polling

@@ -111,13 +111,17 @@ func (c groupComparison) hasOwnOffset(group string) bool {
 // run cannot read its offsets, because it may use the topics.
 func (s *switchover) describeSkips(m client.MirrorStatus, c groupComparison) (problems []string) {
 	below, _ := protection.Find(m.Findings, protection.KindBelowStart)
+	// A group that is below the source's log start too has no position to lose, unless the status calls it a risk.
+	skipping := c.groupsWhere(func(group string, tp messages.TopicPartition) bool {
+		return c.wouldSkip(group, tp) && (c.source.committed[group][tp] >= c.sourceStarts[tp] || slices.Contains(below.Groups, group))
+	})
 	below.Groups = slices.DeleteFunc(slices.Clone(below.Groups), func(group string) bool {
 		return !s.copiesGroup(group) || slices.ContainsFunc(c.source.groups, func(g kadm.ListedGroup) bool { return g.Group == group })
 	})
 	if len(c.source.topics) > 0 && len(below.Groups)+below.Hidden > 0 {
 		problems = append(problems, below.String())
 	}
-	for _, group := range c.groupsWhere(c.wouldSkip) {
+	for _, group := range skipping {
 		problems = append(problems, fmt.Sprintf("group %s would skip records that only the source has; let it consume them there, or add it to %s", group, config.MirrorGroupsExclude))
 	}
 	return problems
@@ -147,8 +151,8 @@ func (s *switchover) findGroupBlockers(ctx context.Context, m client.MirrorStatu
 		return nil, err
 	}
 	blockers, differing := s.describeSkips(m, c), c.groupsWhere(c.differs)
-	if _, held := protection.Find(m.Findings, protection.KindNewerOffsets); held && len(differing) > 0 {
-		blockers = append(blockers, "another topic of the mirror holds group offsets back; kagami status names it")
+	if i := slices.IndexFunc(m.Findings, func(f protection.Finding) bool { return f.Kind.HoldsMirror() }); i >= 0 && len(differing) > 0 {
+		return append(blockers, "group offsets have not been copied because of "+m.Findings[i].String()), nil
 	}
 	// The mirror removes the offsets that only a client of this cluster has committed, unless the group has members.
 	for _, f := range m.Findings {

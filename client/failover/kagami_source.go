@@ -217,7 +217,7 @@ func (s *switchover) startReverse(ctx context.Context, m client.MirrorStatus, se
 	if err != nil {
 		return "", err
 	}
-	topics := slices.DeleteFunc(topicNames(m), func(topic string) bool { return reversed[topic] })
+	topics := slices.DeleteFunc(append(topicNames(m), s.earlier...), func(topic string) bool { return reversed[topic] })
 	if len(topics) == 0 {
 		return name, nil
 	}
@@ -301,7 +301,7 @@ func (s *switchover) reverseSelection(moved []string, local kadm.TopicDetails) (
 	}
 	start.ExcludePatterns = selector.Exclude.Items()
 	for _, topic := range local.Names() {
-		if selector.Discovers(topic) && !slices.Contains(moved, topic) {
+		if selector.Discovers(topic) && !slices.Contains(moved, topic) && !s.leftAlone[topic] {
 			s.logf("The reverse mirror will not discover new topics, because its patterns would also select the unrelated topic %s.", topic)
 			start.IncludePatterns, start.ExcludePatterns = nil, nil
 			break

@@ -31,9 +31,10 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 		}
 	}
 	for _, f := range m.Findings {
-		if f.Kind == protection.KindDeleted {
+		if f.Kind == protection.KindDeleted || f.Kind == protection.KindRecreated {
 			copies = append(copies, f.Topics...)
-		} else if f.Risk && f.Kind.Retirable() && f.Kind != protection.KindStopped {
+		}
+		if f.Risk && f.Kind.Retirable() && f.Kind != protection.KindStopped && f.Kind != protection.KindDeleted {
 			others = append(others, f.Topics...)
 		}
 	}
@@ -49,11 +50,55 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 	for _, topic := range others {
 		excludes = append(excludes, regexp.QuoteMeta(topic))
 	}
-	results, err := dst.RetireMirrorTopics(ctx, m.Name, copies, excludes...)
+	results, err := dst.RetireMirrorTopics(ctx, m.Name, slices.Compact(slices.Sorted(slices.Values(copies))), excludes...)
 	if err = errors.Join(err, results.Err()); err != nil {
 		return nil, fmt.Errorf("retire topics: %w", err)
 	}
 	return all, nil
+}
+
+// Quarantine moves the copies of the topics that match o.Topics, and that the source has deleted or recreated, to the
+// quarantine and deletes them. The mirror then copies the source's new topics with those names. Quarantine returns the
+// names, and fails with [ErrNoTopics] if there is none. It refuses a stopped copy to which clients have written. Of the
+// options, it uses Mirror, Topics and Confirm.
+func Quarantine(ctx context.Context, dst *client.Client, o Options) ([]string, error) {
+	patterns, err := messages.CompilePatterns(o.Topics)
+	if err != nil {
+		return nil, err
+	}
+	m, err := readMirror(ctx, dst, o.Mirror, patterns)
+	if err != nil {
+		return nil, err
+	}
+	var topics []string
+	for _, f := range m.Findings {
+		if f.Kind == protection.KindDeleted || f.Kind == protection.KindRecreated {
+			topics = append(topics, f.Topics...)
+		}
+	}
+	for _, p := range m.Details {
+		if p.Hold == messages.HoldTopicMismatch {
+			topics = append(topics, p.Topic)
+		}
+	}
+	if topics = slices.Compact(slices.Sorted(slices.Values(topics))); len(topics) == 0 {
+		return nil, newError(ErrNoTopics, nil, "the status reports no topic of mirror %s that matches %q as deleted or recreated on the source, so nothing was changed", m.Name, messages.FormatList(o.Topics))
+	}
+	for _, p := range m.Details {
+		if p.Stop != nil && p.LogEnd > p.Stop.LocalWritesFrom && slices.Contains(topics, p.Topic) {
+			return nil, fmt.Errorf("nothing was changed, because clients have written to topic %s here since it was stopped; leave it out with --topics, or delete it with kagami topic delete", p.Topic)
+		}
+	}
+	if o.Confirm != nil {
+		if err := o.Confirm(Plan{Status: m, Topics: topics}); err != nil {
+			return nil, err
+		}
+	}
+	results, err := dst.QuarantineMirrorTopics(ctx, m.Name, topics)
+	if err = errors.Join(err, results.Err()); err != nil {
+		return nil, fmt.Errorf("move topics to the quarantine: %w", err)
+	}
+	return topics, nil
 }
 
 // readMirror returns the status of the named mirror, or of the only one if name is empty.

@@ -51,6 +51,7 @@ type switchover struct {
 	configs          map[string]string      // the mirror's settings
 	selection        messages.TopicPatterns // the mirror's patterns before the stop
 	others           []protection.Finding   // the topics of other mirrors, as of the stop
+	earlier          []string               // the topics that an earlier switchover has moved, and that the source still has
 	copiesGroup      func(group string) bool
 	clusterID        string   // of the destination
 	canFence         bool     // true if the source is a Kagami cluster, which can be told to reject writes
@@ -89,7 +90,13 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 		return nil, err
 	}
 	defer s.src.Close()
-	if err := s.preflight(ctx, m, o.Reverse != nil); err != nil {
+	if err := s.identifyClusters(ctx, m, o.Reverse != nil); err != nil {
+		return nil, err
+	}
+	if m, err = s.leaveOutFinished(ctx, m); err != nil {
+		return nil, err
+	}
+	if err := s.preflight(ctx, m); err != nil {
 		return nil, err
 	}
 	plan := Plan{Status: m, Topics: mirroredTopics(m), FenceSource: s.canFence}
@@ -138,9 +145,8 @@ func connectSource(ctx context.Context, mirror string, configs map[string]string
 	return fetch.NewClient(ctx, cfg, "kagami-admin", zap.NewNop())
 }
 
-// preflight identifies both clusters. It returns an error for problems that waiting cannot solve,
-// such as a paused partition.
-func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus, reverse bool) error {
+// identifyClusters finds out which cluster the source is, and whether it can be fenced and reversed.
+func (s *switchover) identifyClusters(ctx context.Context, m client.MirrorStatus, reverse bool) error {
 	here, err := kadm.NewClient(s.dst.Kgo()).BrokerMetadata(ctx)
 	if err != nil {
 		return fmt.Errorf("read cluster metadata: %w", err)
@@ -162,6 +168,49 @@ func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus, rever
 	if reverse && !s.canFence {
 		return fmt.Errorf("--reverse needs a Kagami source, and %s is not one", m.Source)
 	}
+	return nil
+}
+
+// leaveOutFinished takes the stopped topics out of the switchover about which the source has nothing to say: those that it
+// has deleted, and those whose loss an operator has accepted by retiring them.
+func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus) (client.MirrorStatus, error) {
+	stopped := stoppedTopics(s.selected)
+	if len(stopped) == 0 {
+		return m, nil
+	}
+	here, err := s.dst.ListMirrorTopics(ctx, stopped)
+	if err != nil {
+		return m, err
+	}
+	there, err := kadm.NewClient(s.src).ListTopics(ctx)
+	if err != nil {
+		return m, fmt.Errorf("list the source's topics: %w", err)
+	}
+	var gone, accepted []string
+	for _, topic := range stopped {
+		local, id := here[topic], messages.TopicID(there[topic].ID)
+		switch {
+		case !there.Has(topic) || !id.IsZero() && !local.SourceID.IsZero() && id != local.SourceID:
+			gone = append(gone, topic)
+		case local.Lossless && s.leftAlone[topic]:
+			s.earlier = append(s.earlier, topic)
+		case local.Retired && !local.Lossless:
+			accepted = append(accepted, topic)
+		}
+	}
+	m = s.leaveAlone(m, gone...)
+	if rest := slices.DeleteFunc(topicNames(m), func(topic string) bool { return slices.Contains(accepted, topic) }); len(rest) > 0 {
+		m = s.leaveAlone(m, accepted...)
+	}
+	if len(s.leftAlone) > 0 {
+		note := protection.Finding{Topics: slices.Sorted(maps.Keys(s.leftAlone)), Text: "moved, retired or deleted on the source earlier, and left alone"}
+		s.logf("Note: %s.", escape.OneLine(note.String()))
+	}
+	return m, nil
+}
+
+// preflight returns an error for problems that waiting cannot solve, such as a paused partition.
+func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus) error {
 	problems, err := s.findMovedAway(ctx, m)
 	if err != nil {
 		return err
@@ -170,12 +219,11 @@ func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus, rever
 	if err != nil {
 		return err
 	}
-	problems = slices.Concat(problems, findUncopied(m), skipping)
-	for _, p := range m.Details {
-		if p.State == messages.StatePaused.String() || p.Hold != "" {
-			problems = append(problems, describeState(p)+"; resume or recover it with kagami mirror")
-		}
+	holding, err := s.findHolder(ctx, m)
+	if err != nil {
+		return err
 	}
+	problems = slices.Concat(problems, findUncopied(m), skipping, findSuspended(m), holding)
 	// If some topics have already failed over, refuse to continue if they lack any of the source's
 	// records. Skip this check if all topics have failed over, because the finish method then
 	// reports the missing records.
@@ -218,6 +266,10 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 			m = now
 			found, waived, err = s.checkISRs(ctx, m)
 			found = append(found, targetBlockers(m)...)
+			holding, _ := s.findHolder(ctx, m) // findBlockers reports the errors of the same requests
+			if stuck := append(findPaused(m), holding...); len(stuck) > 0 {
+				return m, idle, newError(ErrWouldLose, stuck, "cannot switch over without loss, so the mirror keeps running:%s", bulletList(stuck))
+			}
 		}
 		// Block writes on the source only once the copy has nearly caught up, so that producers are
 		// not blocked for long. If the mirror picks up a new topic, a later iteration blocks that

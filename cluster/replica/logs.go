@@ -12,6 +12,7 @@ import (
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/persistence/quarantine"
 )
 
 // LogStore manages the logs in a data directory. *persistence.Manager implements it. Calls for
@@ -34,7 +35,9 @@ type logDirectory struct {
 	checkpoints   *checkpoint.Store
 	replicated    bool
 	log           *zap.Logger
-	straysChecked bool // set once deleteStrayLogs has run
+	quarantine    *nodeQuarantine // nil if removed records are not quarantined
+	image         *metadata.Image // the one that is being applied
+	straysChecked bool            // set once deleteStrayLogs has run
 
 	mu    sync.Mutex
 	found map[messages.TopicPartition]persistence.Info // logs found at startup that are not yet opened or deleted
@@ -53,6 +56,42 @@ func (d *logDirectory) forget(tp messages.TopicPartition) {
 	delete(d.found, tp)
 }
 
+// deleteTopicLog deletes the log of a deleted topic, after saving its records if the metadata asks for that. log is nil
+// unless it is open. If the records cannot be saved, the log remains as a leftover, and the next start of the node or
+// the next topic of that name tries again.
+func (d *logDirectory) deleteTopicLog(ctx context.Context, info persistence.Info, log persistence.Log) error {
+	err := d.quarantineLog(ctx, info, log)
+	if persistence.IsDamage(err) {
+		d.log.Error("the log of a deleted topic is damaged, so this node does not quarantine it", zap.Stringer("log", info.TopicPartition), zap.Error(err))
+	} else if err != nil && !errors.Is(err, persistence.ErrNotFound) {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.found[info.TopicPartition] = info
+		return err
+	}
+	defer d.forget(info.TopicPartition)
+	return d.Delete(ctx, info.TopicPartition)
+}
+
+// quarantineLog saves a whole log if its topic is quarantined, and then closes it.
+func (d *logDirectory) quarantineLog(ctx context.Context, info persistence.Info, log persistence.Log) (err error) {
+	q, quarantined := d.image.Quarantined(info.Key)
+	if !quarantined || d.quarantine == nil {
+		return nil
+	}
+	if log == nil {
+		if log, err = d.Open(ctx, info.TopicPartition, persistence.Config{Replicated: d.replicated}); err != nil {
+			return err
+		}
+	}
+	why := messages.Removal{Reason: messages.RemovalTopicDeleted, Detail: "the source deleted the topic, which is ephemeral"}
+	if q.Principal != "" {
+		why = messages.Removal{Reason: messages.RemovalTopicRetired, Principal: q.Principal, Detail: "the topic was retired and removed"}
+	}
+	err = d.quarantine.Keep(log, quarantine.Request{Info: info, From: log.LogStart(), To: log.End(), Removal: why, Scope: "topic"})
+	return errors.Join(err, log.Close())
+}
+
 // deleteStrayLogs runs once and deletes the logs of topics that were deleted while this node was
 // down. It keeps the logs of topics created after the image's offset. Those topics are missing from
 // the image only because the image is out of date.
@@ -68,7 +107,8 @@ func (d *logDirectory) deleteStrayLogs(ctx context.Context, img *metadata.Image)
 			continue
 		}
 		disk[tp] = info
-		if t := img.Topic(tp.Topic); t != nil && int(tp.Partition) < len(t.Partitions) {
+		_, quarantined := img.Quarantined(info.Key)
+		if t := img.Topic(tp.Topic); t != nil && int(tp.Partition) < len(t.Partitions) && (!quarantined || t.CreatedAt == info.Key.CreatedAt) {
 			continue
 		}
 		if info.Key.CreatedAt > img.Offset() {
@@ -76,7 +116,7 @@ func (d *logDirectory) deleteStrayLogs(ctx context.Context, img *metadata.Image)
 			continue
 		}
 		d.log.Info("deleting the log of a deleted topic", zap.Stringer("log", tp), zap.Stringer("replica", info.Key))
-		if err := d.Delete(ctx, tp); err != nil {
+		if err := d.deleteTopicLog(ctx, info, nil); err != nil {
 			d.log.Error("deleting the log of a deleted topic failed", zap.Stringer("log", tp), zap.Error(err))
 			continue
 		}
@@ -104,7 +144,7 @@ func (d *logDirectory) deleteStaleLog(ctx context.Context, want persistence.Info
 	}
 	if d.belongsToOtherTopic(have.Key, want.Key) {
 		d.log.Warn("deleting the log of an earlier topic with the same name", zap.Stringer("log", tp), zap.Stringer("deleted_replica", have.Key), zap.Stringer("current_replica", want.Key))
-		if err := d.Delete(ctx, tp); err != nil {
+		if err := d.deleteTopicLog(ctx, have, nil); err != nil {
 			return fmt.Errorf("delete stale log: %w", err)
 		}
 	}

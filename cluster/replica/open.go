@@ -65,6 +65,7 @@ func (o *opener) Start(ctx context.Context) {
 }
 
 func (o *opener) Prune(ctx context.Context, img *metadata.Image, topics map[string]struct{}) {
+	o.logs.image = img
 	o.logs.deleteStrayLogs(ctx, img)
 	var gone []func()
 	for _, t := range o.topics.removeDeleted(img, topics) {
@@ -212,16 +213,17 @@ func (o *opener) open(ctx context.Context, k *openTask) (*Replica, *replicatedOr
 // open.
 func (o *opener) removeDeleted(ctx context.Context, info persistence.Info, r *Replica) {
 	tp := info.TopicPartition
+	var log persistence.Log
 	if r != nil {
 		r.rejectChanges()
+		log = r.log
 	}
 	replicaFaultPoint(tp, "delete", "before")
-	err := o.logs.Delete(ctx, tp)
+	err := o.logs.deleteTopicLog(ctx, info, log)
 	replicaFaultPoint(tp, "delete", "deleted")
 	if errors.Is(err, persistence.ErrNotFound) {
 		err = nil
 	}
-	o.logs.forget(tp)
 	if rep := o.opts.Replicator; rep != nil {
 		rep.unpin(info.Key)
 	}

@@ -236,7 +236,8 @@ func (q *nodeQuarantine) observe(img *metadata.Image, topics map[string]struct{}
 	}
 	err := q.DropDeletedTopics(func(key messages.PartitionKey) bool {
 		t := img.TopicByID(key.TopicID)
-		return key.CreatedAt <= img.Offset() && (t == nil || t.CreatedAt != key.CreatedAt)
+		_, outlivesTopic := img.Quarantined(key)
+		return !outlivesTopic && key.CreatedAt <= img.Offset() && (t == nil || t.CreatedAt != key.CreatedAt)
 	})
 	if err != nil {
 		q.log.Warn("cannot remove the quarantined records of a deleted topic; they stay on disk for now", zap.Error(err))

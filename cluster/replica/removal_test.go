@@ -2,6 +2,7 @@ package replica
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -21,6 +22,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
+	"kagami/persistence/metadata"
 	"kagami/persistence/quarantine"
 	"kagami/test/testkit"
 )
@@ -308,4 +310,61 @@ func TestPostponedCompactionIsDueAgain(t *testing.T) {
 	require.EqualValues(t, 2000, nextDue(), "the high watermark trails the log")
 	r.published.Store(published)
 	require.Zero(t, nextDue())
+}
+
+func TestLogOfAQuarantinedTopicOutlivesIt(t *testing.T) {
+	for _, tc := range []struct {
+		name            string
+		down, recreated bool
+	}{{name: "running"}, {name: "running and recreated", recreated: true}, {name: "down", down: true}, {name: "down and recreated", down: true, recreated: true}} {
+		t.Run(tc.name, func(t *testing.T) {
+			dir, img := t.TempDir(), metadata.EmptyImage()
+			change := func(records ...metadata.Record) {
+				d, err := img.Apply(img.Offset()+1, records)
+				require.NoError(t, err)
+				img = d.New
+			}
+			// withNode starts the replicas of a node on the current image, calls f, applies its changes and stops them.
+			withNode := func(f func(*Replicas)) *quarantine.Store {
+				logs, err := persistence.Open(t.Context(), dir, persistence.Options{NodeID: 1, FS: persistence.OSFS{}, FlushInterval: -1})
+				require.NoError(t, err)
+				checkpoints, err := checkpoint.Open(persistence.OSFS{}, dir, zap.NewNop())
+				require.NoError(t, err)
+				q := openQuarantine(t, persistence.OSFS{}, dir)
+				rs := NewReplicas(t.Context(), ReplicasOptions{Node: 1, Logs: logs, Checkpoints: checkpoints, Quarantine: q, Logger: zap.NewNop(), RetentionInterval: time.Hour})
+				for _, step := range []func(*Replicas){f, func(*Replicas) {}} {
+					rs.Apply(metadata.Delta{Old: metadata.EmptyImage(), New: img, Topics: map[string]struct{}{"t": {}}})
+					require.NoError(t, rs.WaitApplied(t.Context(), img.Offset()))
+					step(rs)
+				}
+				require.NoError(t, errors.Join(rs.Close(), checkpoints.Close(), logs.Close()))
+				return q
+			}
+			remove := func() {
+				topic := img.Topic("t")
+				change(metadata.QuarantinedTopic{Name: "t", ID: topic.ID, CreatedAt: topic.CreatedAt, AtMillis: 1}.Record(), removeTopic(topic.ID))
+				if tc.recreated {
+					change(topicRecords("t", 2, 1)...)
+				}
+			}
+			change(&wire.ClusterRecord{ClusterID: "lBq12jYZRp-9wF3M9MPopg"})
+			change(topicRecords("t", 1, 1)...)
+			withNode(func(rs *Replicas) {
+				r, err := rs.Get(messages.TopicPartition{Topic: "t"})
+				require.NoError(t, err)
+				_, err = r.produce(t.Context(), records(0, 5, 0), anyEpoch)
+				require.NoError(t, err)
+				if !tc.down {
+					remove()
+				}
+			})
+			if tc.down {
+				remove()
+			}
+			q := withNode(func(*Replicas) {})
+			require.Len(t, q.List(), 1)
+			require.Equal(t, messages.RemovalTopicDeleted, q.List()[0].Reason)
+			require.Len(t, quarantinedBatches(t, q), len(records(0, 5, 0)))
+		})
+	}
 }

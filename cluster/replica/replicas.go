@@ -14,6 +14,7 @@ import (
 	"kagami/cluster/reconcile"
 	"kagami/internal/clock"
 	"kagami/messages"
+	"kagami/persistence"
 	"kagami/persistence/metadata"
 	"kagami/persistence/quarantine"
 )
@@ -94,7 +95,8 @@ func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 		rs.running.Go(func() { rs.sweepQuarantine(ctx) })
 	}
 	open := &opener{opts: o, log: rs.log, topics: &rs.topicTable, quarantine: rs.quarantine, logs: &logDirectory{
-		LogStore: o.Logs, checkpoints: o.Checkpoints, replicated: o.Replicator != nil, log: rs.log,
+		LogStore: o.Logs, checkpoints: o.Checkpoints, replicated: o.Replicator != nil, log: rs.log, quarantine: rs.quarantine,
+		found: map[messages.TopicPartition]persistence.Info{},
 	}}
 	claims := partitionsParallel
 	if o.Replicator != nil {

@@ -21,6 +21,7 @@ import (
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/progress"
 	"kagami/cmd/internal/status"
+	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
@@ -192,6 +193,8 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 
 const retireQuestion = "the status, the health check and the alerts will no longer report writes to the source that are not copied. Retire?"
 
+const quarantineQuestion = "the copy will be deleted here and on the mirror's target, and its records will stay in the quarantine until they expire. Retire?"
+
 func retireCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "retire", Short: "Declare that topics no longer need to follow the source", Args: noArgs,
@@ -200,17 +203,18 @@ no longer put the mirror at risk. No record is removed, and topics that are bein
 
 The copy of a deleted topic becomes writable, on the mirror's target if it has one.
 A retired copy counts again once it is started. A source topic
-without a copy is added to mirror.topics.exclude.`,
+without a copy is added to mirror.topics.exclude.
+
+With --quarantine, the copies of topics that the source has deleted or recreated are moved to the
+quarantine and deleted instead. A new source topic with such a name is then mirrored.`,
 		Example: "  kagami retire --mirror dr --topics orders",
 	}
 	var o failover.Options
 	conn, fs := addConnectionFlags(cmd), cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	topics := fs.String("topics", "", "comma-separated topic names or patterns (required)")
+	quarantine := fs.Bool("quarantine", false, "move the copies of deleted or recreated topics to the quarantine, and mirror new topics with their names")
 	confirm := addConfirmation(cmd)
-	o.Confirm = func(p failover.Plan) error {
-		return confirm(escape.OneLine(protection.Finding{Topics: p.Topics, Text: retireQuestion}.String()))
-	}
 	addTimeoutFlag(cmd, time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.Topics = messages.ParseList(*topics); len(o.Topics) == 0 {
@@ -221,11 +225,22 @@ without a copy is added to mirror.topics.exclude.`,
 			return err
 		}
 		defer cl.Close()
-		retired, err := failover.Retire(cmd.Context(), client.Wrap(cl), o)
-		if err == nil {
-			printf(cmd.OutOrStdout(), "Retired %d topic(s): %s\n", len(retired), escape.OneLine(strings.Join(retired, ", ")))
+		retire, question := failover.Retire, retireQuestion
+		if *quarantine {
+			retire, question = failover.Quarantine, quarantineQuestion
 		}
-		return err
+		o.Confirm = func(p failover.Plan) error {
+			return confirm(escape.OneLine(protection.Finding{Topics: p.Topics, Text: question}.String()))
+		}
+		retired, err := retire(cmd.Context(), client.Wrap(cl), o)
+		if err != nil {
+			return err
+		}
+		printf(cmd.OutOrStdout(), "Retired %d topic(s): %s\n", len(retired), escape.OneLine(strings.Join(retired, ", ")))
+		if *quarantine {
+			printf(cmd.OutOrStdout(), "Their records expire from the quarantine after %s. To save them, see kagami quarantine export.\n", config.QuarantineRetentionMs)
+		}
+		return nil
 	}
 	return cmd
 }
@@ -395,7 +410,9 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 		printf(w, "\nThe target knows none of the source's transactions, so an exactly-once Flink job needs the steps in docs/how-to/kafka-standby.md#applications.\n")
 	}
 	for _, f := range r.Warnings {
-		printf(w, "\nWarning: %s.\n", escape.OneLine(f.String()))
+		if !f.Kind.NotCopied() {
+			printf(w, "\nWarning: %s.\n", escape.OneLine(f.String()))
+		}
 	}
 	if r.Target == "" {
 		printDenials(w, r.Denials, conn)

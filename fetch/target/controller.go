@@ -168,6 +168,26 @@ func (c *Controller) CreateTopics(ctx context.Context, topics []messages.Handbac
 	return errs, nil
 }
 
+// DeleteTopics deletes topics by ID, so that a new topic with the same name is safe. It returns one error for each,
+// which is nil if the topic is gone.
+func (c *Controller) DeleteTopics(ctx context.Context, ids []messages.TopicID) (map[messages.TopicID]error, error) {
+	req := kmsg.NewPtrDeleteTopicsRequest()
+	for _, id := range ids {
+		req.Topics = append(req.Topics, kmsg.DeleteTopicsRequestTopic{TopicID: id})
+	}
+	resp, err := request[*kmsg.DeleteTopicsResponse](ctx, c, req)
+	if err != nil {
+		return nil, err
+	}
+	errs := map[messages.TopicID]error{}
+	for _, t := range resp.Topics {
+		if t.ErrorCode != kerr.UnknownTopicID.Code {
+			errs[t.TopicID] = codeError("DeleteTopics", t.ErrorCode, t.ErrorMessage)
+		}
+	}
+	return errs, nil
+}
+
 // CreatePartitions raises the partition count of a topic. With validateOnly it changes nothing.
 func (c *Controller) CreatePartitions(ctx context.Context, topic string, count int32, validateOnly bool) error {
 	return c.createPartitions(ctx, kmsg.CreatePartitionsRequestTopic{Topic: topic, Count: count}, validateOnly)

@@ -18,6 +18,7 @@ type Checks struct {
 	clusterID string
 	listed    bool     // the plan had a listing
 	deleted   []string // confirmed by a list of all topics
+	recreated map[string]fetch.SourceTopic
 	denied    []string
 	unmatched []unmatched
 	// notStarted has the listed topics that the plan did not create, and tooSmall the partition counts
@@ -55,9 +56,12 @@ func (l Local) MayBeReversed(in Described, plan Plan) (names []string) {
 // is the metadata now. previous may be nil.
 func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.Image, previous *Checks) *Checks {
 	c := &Checks{clusterID: in.ClusterID, listed: in.Listing != nil, unmatched: l.findUnmatched(in), notStarted: map[string]bool{}, outcome: outcome}
+	c.recreated = map[string]fetch.SourceTopic{}
 	for _, f := range plan.Faults {
 		if f.Hold == messages.HoldTopicMissing {
 			c.deleted = append(c.deleted, f.Topic)
+		} else if l.isRecreated(in.Topics[f.Topic]) {
+			c.recreated[f.Topic] = in.Topics[f.Topic]
 		}
 	}
 	if previous != nil && in.All == nil && l.LacksTopic(in) {
@@ -118,11 +122,15 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 	awaited := filter(listed[startable], func(name string) bool {
 		return !listing.New[name] && !c.notStarted[name] && !slices.Contains(c.denied, name)
 	})
+	replaced, removing := l.findRecreated(listed[recreated], c)
+	awaited = append(awaited, removing...)
 	conflicts := filter(listed[conflicting], func(name string) bool {
 		reversed, asked := c.outcome.Reversed[name]
 		return asked && !reversed || !l.mayBeOwnCopy(listing.Topics[name])
 	})
-	deleted := filter(c.deleted, func(name string) bool { return l.follows(l.Image.Topic(name)) })
+	deleted := filter(c.deleted, func(name string) bool {
+		return l.follows(l.Image.Topic(name)) && !slices.Contains(listed[recreated], name)
+	})
 	denied := filter(c.denied, func(name string) bool { return listing != nil && l.Lacks(name) })
 	const seeLog = "see the log of the mirror's coordinator"
 	reversed := filter(slices.Sorted(maps.Keys(c.outcome.Reversed)), func(name string) bool {
@@ -134,7 +142,8 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 		topicFinding(protection.KindNotStarted, notStarted, "mirroring could not be started: "+cmp.Or(c.outcome.StartRefused, seeLog)),
 		topicNote(protection.KindNotStarted, awaited, "mirroring has not started yet"),
 		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept read-only until you retire it, or fail it over to restore it"),
-		l.takenNames(listing, slices.Concat(conflicts, listed[replaced], listed[copiedByOther])),
+		l.describeRecreated(replaced),
+		l.takenNames(listing, slices.Concat(conflicts, listed[copiedByOther])),
 		topicFinding(protection.KindSkipped, listed[skipped], "not mirrored, because of the pattern of an earlier stop; start it with kagami mirror start"),
 		topicFinding(protection.KindDenied, denied, DeniedText),
 		topicNote(protection.KindDefaultExclude, listed[defaultExcluded], "not mirrored, because "+messages.DefaultExcludeAdvice),
@@ -142,6 +151,40 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 		topicNote(protection.KindReversed, reversed, "the source mirrors it from this cluster"),
 		l.describeSelection(listing, c.unmatched),
 	), pending || len(awaited) > 0
+}
+
+// describeRecreated has one risk for the read-only copies, and one for the stopped ones, which may be in use.
+func (l Local) describeRecreated(names []string) []protection.Finding {
+	const (
+		problem = "deleted and created again on the source; the new topic is not mirrored, so groups that write to it may skip work after a failover; "
+		remedy  = "kagami retire --quarantine keeps the old records in the quarantine and mirrors the new topic"
+	)
+	mirrored := filter(names, func(name string) bool { return l.Image.Topic(name).IsMirrored() })
+	stopped := filter(names, func(name string) bool { return !l.Image.Topic(name).IsMirrored() })
+	return slices.Concat(
+		topicFinding(protection.KindRecreated, mirrored, problem+remedy),
+		topicFinding(protection.KindRecreated, stopped, problem+"the old topic is stopped here, and if no application uses it, "+remedy))
+}
+
+// findRecreated splits the recreated topics of a listing and of the last plan into those that need an operator,
+// and those whose copies the next plan removes.
+func (l Local) findRecreated(listed []string, c *Checks) (kept, removing []string) {
+	for name, t := range c.recreated {
+		if l.isRecreated(t) {
+			kept = append(kept, name)
+		}
+	}
+	for _, name := range listed {
+		switch {
+		case slices.Contains(kept, name):
+		case l.isEphemeral(l.Image.Topic(name)):
+			removing = append(removing, name)
+		default:
+			kept = append(kept, name)
+		}
+	}
+	slices.Sort(kept)
+	return kept, removing
 }
 
 // filter returns a new slice with the names to keep.

@@ -62,6 +62,7 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 		{name: "not started", listed: same, want: only(protection.KindNotStarted), then: topic("m")},
 		{name: "denied", listed: byName(), byName: denied, want: only(protection.KindDenied), exclude: "a"},
 		{name: "deleted", local: topic("m"), listed: byName(), want: only(protection.KindDeleted)},
+		{name: "recreated", local: topic("m"), listed: other, want: only(protection.KindRecreated), then: []imageTopic{{name: "a", id: idB, mirror: "m", epochs: []int32{20}}}},
 		{name: "too small", local: topic("m"), listed: byName(newSourceTopic("a", idA, 0, 0)), want: only(protection.KindMissingPartitions), exclude: "a"},
 		{name: "conflict", local: topic(""), listed: other, want: only(protection.KindConflict), then: topic(""), exclude: "a"},
 		{name: "conflict with the same id, then started", local: topic(""), listed: same, want: only(protection.KindConflict), then: topic("m")},
@@ -69,7 +70,7 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 		{name: "stopped and mirrored back", local: topic("m.stopped"), listed: same, reversed: true, want: only(protection.KindReversed), then: topic("m")},
 		{
 			name: "stopped and recreated", local: topic("m.stopped"), listed: other, then: topic("m.stopped"), exclude: "a",
-			want: findings{protection.KindConflict: {"a"}, protection.KindStopped: {"a"}},
+			want: findings{protection.KindRecreated: {"a"}, protection.KindStopped: {"a"}},
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -15,6 +16,8 @@ type Local struct {
 	Mirror   string
 	Image    *metadata.Image
 	selector messages.TopicSelector
+	// ephemeral is mirror.topics.ephemeral. It is nil in a preview.
+	ephemeral *messages.Patterns
 	// includes means that the mirror has include patterns. discovers is also set if a stop has removed them,
 	// because the topics that the mirror then skips must be reported.
 	includes, discovers bool
@@ -26,7 +29,11 @@ func NewLocal(image *metadata.Image, mirror string) (Local, error) {
 	if mi == nil {
 		return Local{}, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, mirror)
 	}
-	return newLocal(image, mirror, mi.Patterns())
+	l, err := newLocal(image, mirror, mi.Patterns())
+	if err == nil {
+		l.ephemeral, err = messages.CompilePatterns(config.MirrorValues(mi.Configs).List(config.MirrorTopicsEphemeral))
+	}
+	return l, err
 }
 
 func newLocal(image *metadata.Image, mirror string, patterns messages.TopicPatterns) (Local, error) {
@@ -61,6 +68,29 @@ func (l Local) follows(t *metadata.Topic) bool {
 	return t != nil && t.Mirror == l.Mirror && t.Desired != messages.DesiredStopped
 }
 
+// isEphemeral reports whether the copy t is removed once the source has deleted its topic. A cluster that has replaced
+// the source never had the earlier topics, so its word on them proves nothing.
+func (l Local) isEphemeral(t *metadata.Topic) bool {
+	if t.Desired != messages.DesiredActive || !l.ephemeral.Match(t.Name) {
+		return false
+	}
+	return t.CreatedAt >= l.Image.Mirror(l.Mirror).State.SourceSince && !l.Image.Handback(l.Mirror).HasPromoted(t)
+}
+
+// isRecreated reports whether t is a new topic with the name of one of the mirror's, and still expected to be mirrored.
+func (l Local) isRecreated(t fetch.SourceTopic) bool {
+	local := l.Image.Topic(t.Name)
+	if local == nil || local.Mirror != l.Mirror || t.Err != nil || local.IsCopyOf(t.ID) {
+		return false
+	}
+	if l.follows(local) {
+		return true
+	}
+	// A handback creates the topic on the source anew, and leaves a fence here.
+	returned := local.Handback != "" || local.Configs[config.MirrorWriteFence] != ""
+	return l.selector.Discovers(t.Name) || !returned && !local.Stop.Retired && !l.Excludes(t.Name)
+}
+
 // Listing is the newest list of all of the source's topics. It is immutable.
 type Listing struct {
 	ClusterID string
@@ -93,7 +123,7 @@ const (
 	startable       standing = iota + 1 // it is selected and does not exist here
 	conflicting                         // a local topic outside the mirror has its name
 	copiedByOther                       // another mirror of the same source copies it
-	replaced                            // it is a new topic with the name of a stopped one
+	recreated                           // see [Local.isRecreated]
 	skipped                             // the pattern of an earlier stop matches it
 	defaultExcluded                     // only the default exclude pattern matches it
 )
@@ -102,7 +132,10 @@ const (
 func (l Local) classify(t fetch.SourceTopic) standing {
 	local := l.Image.Topic(t.Name)
 	switch {
-	case t.Internal || t.Err != nil || len(t.Partitions) == 0 || l.follows(local):
+	case t.Internal || t.Err != nil || len(t.Partitions) == 0:
+	case l.isRecreated(t):
+		return recreated
+	case l.follows(local):
 	case l.selector.Discovers(t.Name):
 		switch {
 		case local == nil:
@@ -111,8 +144,6 @@ func (l Local) classify(t fetch.SourceTopic) standing {
 			return copiedByOther
 		case local.Mirror != l.Mirror:
 			return conflicting // never started automatically, because clients may be using the local topic
-		case !local.IsCopyOf(t.ID):
-			return replaced
 		}
 	case local != nil:
 	case l.selector.SkipsAfterStop(t.Name):

@@ -51,6 +51,8 @@ type Described struct {
 	// All is a list of all source topics that was read after Topics, to confirm a deletion. If it is nil,
 	// no topic counts as deleted.
 	All map[string]fetch.SourceTopic
+	// Confirmed means that two brokers have described Topics, or the only one. No copy is removed otherwise.
+	Confirmed bool
 	// Listing is the argument of Names, or nil if it is from another cluster. Without it no topic is started.
 	Listing     *Listing
 	Coordinator bool // this node coordinates the mirror
@@ -59,6 +61,19 @@ type Described struct {
 // LacksTopic reports whether the source did not know one of the mirror's topics, so that a plan needs d.All.
 func (l Local) LacksTopic(d Described) bool {
 	return slices.ContainsFunc(l.topics(), func(t *metadata.Topic) bool { return fetch.IsUnknownTopic(d.Topics[t.Name].Err) })
+}
+
+// isDeleted reports whether the source has no topic of a name. A broker with stale metadata also reports a topic as
+// unknown, so the list of all source topics must lack it too.
+func (d Described) isDeleted(name string) bool {
+	_, listed := d.All[name]
+	return fetch.IsUnknownTopic(d.Topics[name].Err) && d.All != nil && !listed
+}
+
+// isGone reports whether the source has deleted the original of t, whether or not it has used the name again.
+func (d Described) isGone(t *metadata.Topic) bool {
+	src, requested := d.Topics[t.Name]
+	return d.isDeleted(t.Name) || requested && src.Err == nil && !t.IsCopyOf(src.ID)
 }
 
 // Fault is a problem with a source topic, such as its deletion, that suspends the mirroring of its partitions.
@@ -74,6 +89,8 @@ type Plan struct {
 	Discovered []messages.MirrorTopic
 	Identified []messages.StartUpdate // stores the ids that source topics report for the first time
 	Faults     []Fault
+	// Removed has the ephemeral topics that the source has deleted or recreated, which are no faults.
+	Removed []messages.MirrorTopic
 	// Healthy lists the topics that still exist on the source, with the same topic id and at least
 	// as many partitions as the local topic.
 	Healthy   []string
@@ -85,8 +102,12 @@ type Plan struct {
 // The mirror's coordinator also plans topic discovery, partition expansion and epoch bumps.
 func (l Local) Plan(in Described) (plan Plan) {
 	for _, t := range l.topics() {
-		if t.Desired == messages.DesiredActive {
+		switch {
+		case t.Desired != messages.DesiredActive:
+		case !in.isGone(t) || !in.Confirmed || in.ClusterID == "" || !l.isEphemeral(t):
 			plan.addActive(in, t)
+		case in.Coordinator:
+			plan.Removed = append(plan.Removed, messages.MirrorTopic{Name: t.Name, ID: t.ID})
 		}
 	}
 	if !in.Coordinator || in.Listing == nil {
@@ -105,12 +126,8 @@ func (l Local) Plan(in Described) (plan Plan) {
 func (plan *Plan) addActive(in Described, t *metadata.Topic) {
 	src, requested := in.Topics[t.Name]
 	switch {
-	case fetch.IsUnknownTopic(src.Err):
-		// A broker with stale metadata also reports a topic as unknown, so the topic counts as
-		// deleted only if the list of all source topics lacks it too.
-		if _, listed := in.All[t.Name]; in.All != nil && !listed {
-			plan.Faults = append(plan.Faults, Fault{Topic: t.Name, Hold: messages.HoldTopicMissing, Text: "the source no longer lists topic " + t.Name})
-		}
+	case in.isDeleted(t.Name):
+		plan.Faults = append(plan.Faults, Fault{Topic: t.Name, Hold: messages.HoldTopicMissing, Text: "the source no longer lists topic " + t.Name})
 		return
 	case !requested || src.Err != nil:
 		return

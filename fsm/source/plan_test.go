@@ -170,3 +170,47 @@ func TestEpochBumpTargetRejectsOverflow(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyAConfirmedDeletionRemovesAnEphemeralCopy(t *testing.T) {
+	setSource := func(id *string) metadata.Record {
+		return metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "mirror.source.cluster.id", id)
+	}
+	promoted := messages.Handback{Mirror: "m", ID: "1", Standing: true, Topics: []messages.HandbackTopic{{Name: "a", Stage: messages.TargetPromoted}}}
+	for _, tc := range []struct {
+		name, mirror string
+		change       func(*Described)
+		records      []metadata.Record
+		want         bool
+	}{
+		{name: "deleted", mirror: "m", want: true},
+		{name: "recreated", mirror: "m", change: func(d *Described) { d.Topics = byName(newSourceTopic("a", idB, 0)) }, want: true},
+		{name: "the same source at a new address", mirror: "m", records: []metadata.Record{setSource(nil), setSource(new("A"))}, want: true},
+		{name: "still there", mirror: "m", change: func(d *Described) { d.Topics = byName(newSourceTopic("a", idA, 0)) }},
+		{name: "still listed", mirror: "m", change: func(d *Described) { d.All = byName(newSourceTopic("a", idA, 0)) }},
+		{name: "one broker", mirror: "m", change: func(d *Described) { d.Confirmed = false }},
+		{name: "no cluster ID", mirror: "m", change: func(d *Described) { d.ClusterID = "" }},
+		{name: "a rebuilt source", mirror: "m", records: []metadata.Record{setSource(new("B"))}},
+		{name: "another source at a new address", mirror: "m", records: []metadata.Record{setSource(nil), setSource(new("B"))}},
+		{name: "paused", mirror: "m.paused"},
+		{name: "stopped", mirror: "m.stopped"},
+		{name: "promoted", mirror: "m"},
+	} {
+		image := imageOf(t, imageTopic{name: "a", id: idA, mirror: tc.mirror, epochs: []int32{20}})
+		records := append(tc.records, metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "mirror.topics.ephemeral", new("a.*")))
+		if tc.name == "promoted" {
+			promoted.Topics[0].CreatedAt = image.Topic("a").CreatedAt
+			records = append(records, metadata.HandbackRecord("", promoted))
+		}
+		delta, err := image.Apply(image.Offset()+1, records)
+		require.NoError(t, err)
+		l, err := NewLocal(delta.New, "m")
+		require.NoError(t, err)
+		in := Described{ClusterID: "A", Topics: byName(unknownTopic("a")), All: byName(), Confirmed: true, Coordinator: true}
+		if tc.change != nil {
+			tc.change(&in)
+		}
+		plan := l.Plan(in)
+		require.Equal(t, tc.want, len(plan.Removed) > 0, tc.name)
+		require.False(t, tc.want && len(plan.Faults) > 0, tc.name)
+	}
+}

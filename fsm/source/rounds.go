@@ -26,6 +26,9 @@ type Rounds struct {
 	// patterns, and otherwise the mirror's topics. A mirrored topic that the list lacks has the error that
 	// the source returns for its name, if any. Topics is kept while the source is unreachable.
 	Topics map[string]fetch.SourceTopic
+	// Gone has the mirror's topics that the source has deleted, whether or not it has used their names again. A topic that
+	// is merely not listed may be hidden from the mirror's user. Like Topics, Gone is kept while the source is unreachable.
+	Gone map[string]bool
 	// Partitions has the partitions of the mirror's active and paused topics, and the selected
 	// partitions that have appeared on the source and do not exist here yet.
 	Partitions map[messages.TopicPartition]Coverage

@@ -75,7 +75,7 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 	var names, patterns []string
 	for _, u := range all {
 		switch {
-		case !slices.Contains(l.selector.Include.Items(), u.pattern), u.name != "" && !l.isUnlisted(listing, u.name):
+		case !slices.Contains(l.selector.Include.Items(), u.pattern), u.name != "" && (!l.isUnlisted(listing, u.name) || l.mayBeAbsent(u.name)):
 		case u.name == "" && u.similar != "":
 			patterns = append(patterns, fmt.Sprintf("%.100q (did you mean %.100q?)", u.pattern, u.similar))
 		case u.name == "":
@@ -108,6 +108,11 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 		})
 	}
 	return found
+}
+
+// mayBeAbsent reports whether the operator has accepted that the source deletes a topic.
+func (l Local) mayBeAbsent(name string) bool {
+	return l.ephemeral.Match(name) || l.Image.HasQuarantined(name)
 }
 
 // overlooks reports whether a source topic has no copy, and no pattern of the mirror mentions it.

@@ -111,7 +111,9 @@ func (s *State) Observe(l Local, r Round, o Observation, checks *Checks) (read [
 		})
 	}
 	// The partitions need the leaders of a source that is back, and a deletion must be confirmed.
-	act = s.Err != nil || s.hasLostTopic(topics) || l.isPending(s.Listing, checks)
+	gone := l.findGone(topics)
+	act = s.Err != nil || s.hasLostTopic(l, gone, o.Confirmed) || l.isPending(s.Listing, checks)
+	s.Gone = gone
 	s.findAppeared(topics, o.Listed && l.includes)
 	s.since = cmp.Or(s.since, r.Began)
 	s.Newest, s.Topics, s.Unconfirmed, s.Err, s.UnreachableSince = r.Began, topics, !o.Confirmed, nil, time.Time{}
@@ -141,10 +143,23 @@ func (s *State) Interval(r Round, delay time.Duration) time.Duration {
 	return min(max(min(intervalMin, r.Refresh), cost, IntervalPerDelay*delay), intervalMax)
 }
 
-// hasLostTopic reports whether the source no longer knows a mirrored topic that it had in the previous round.
-func (s *State) hasLostTopic(topics map[string]fetch.SourceTopic) bool {
-	for name, t := range topics {
-		if t.Err != nil && fetch.IsUnknownTopic(t.Err) && len(s.Topics[name].Partitions) > 0 {
+// findGone returns [Rounds.Gone].
+func (l Local) findGone(topics map[string]fetch.SourceTopic) map[string]bool {
+	gone := map[string]bool{}
+	for _, local := range l.topics() {
+		if t, ok := topics[local.Name]; ok && (fetch.IsUnknownTopic(t.Err) || t.Err == nil && !local.IsCopyOf(t.ID)) {
+			gone[local.Name] = true
+		}
+	}
+	return gone
+}
+
+// hasLostTopic reports whether the source has deleted a mirrored topic since the previous round, or an ephemeral
+// one whose removal has not been requested.
+func (s *State) hasLostTopic(l Local, gone map[string]bool, confirmed bool) bool {
+	for name := range gone {
+		t := l.Image.Topic(name)
+		if _, requested := l.Image.Quarantined(t.Key(0)); !s.Gone[name] || confirmed && !requested && l.isEphemeral(t) {
 			return true
 		}
 	}

@@ -13,6 +13,7 @@ const (
 	BootstrapServers             = "bootstrap.servers"
 	MirrorTopicsInclude          = messages.MirrorTopicsIncludeConfig
 	MirrorTopicsExclude          = messages.MirrorTopicsExcludeConfig
+	MirrorTopicsEphemeral        = "mirror.topics.ephemeral"
 	MirrorGroupsInclude          = "mirror.groups.include"
 	MirrorGroupsExclude          = "mirror.groups.exclude"
 	MirrorGroupsSyncInterval     = "mirror.groups.sync.interval.ms"
@@ -106,7 +107,7 @@ func ReconnectNeeded(key string) bool {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorACLBlockedBy, MirrorSourceClusterID,
 		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval:
 		return false
-	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorLastDrill, MirrorChecksWaived, MirrorOffsetJumpTopics:
+	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorLastDrill, MirrorChecksWaived, MirrorOffsetJumpTopics, MirrorTopicsEphemeral:
 		return false
 	}
 	return !ImportsUsers(key)
@@ -180,6 +181,8 @@ func mirrorFilterDefs() []Def {
 			Doc: "Source topics to mirror, including those created later. A pattern must match the entire topic name."},
 		{Name: MirrorTopicsExclude, Type: TypeList, Default: new(messages.MirrorTopicsExcludeDefault), check: regexList(),
 			Doc: "Source topics not to start. Matching topics that are already mirrored continue until they are stopped. It takes precedence over mirror.topics.include, except that a start overrides patterns added by an earlier stop."},
+		{Name: MirrorTopicsEphemeral, Type: TypeList, Default: new(""), check: regexList(),
+			Doc: "Topics whose deletion on the source is routine. The copy of such a topic is then moved to the quarantine and deleted, also on the target, and a new topic of that name is mirrored. Adding a pattern needs DELETE on all topics that it can match."},
 		{Name: MirrorGroupsInclude, Type: TypeList, Default: new(".*"), check: regexList(),
 			Doc: "Consumer and share groups whose offsets are copied from the source."},
 		{Name: MirrorGroupsExclude, Type: TypeList, Default: new(""), check: regexList(),

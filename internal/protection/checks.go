@@ -32,13 +32,13 @@ type requirement struct {
 // requirements is the one list behind "kagami check" and every status. CheckRecords has the kinds that no row names.
 var requirements = []requirement{
 	{check: CheckTopics, holds: "no selected topic is left out", prefix: "topic", kinds: []Kind{
-		KindStopped, KindSkipped, KindConflict, KindDenied, KindNotStarted, KindMissingPartitions, KindDeleted, KindDefaultExclude, KindReversed, KindOtherMirror,
+		KindStopped, KindSkipped, KindConflict, KindDenied, KindNotStarted, KindMissingPartitions, KindDeleted, KindRecreated, KindDefaultExclude, KindReversed, KindOtherMirror,
 	}},
 	{check: CheckRecords, holds: "the source lets the mirror copy the records and configs of the topics"},
 	{check: CheckOffsets, holds: "the source lets the mirror copy the offsets of the selected groups", prefix: "groups-", kinds: []Kind{
 		KindProgressHeld, KindNewerOffsets, KindProgressAhead, KindLiveGroup, KindOffsetsPending, KindFirstOffsets, KindLeftOut, KindBelowStart,
 	}},
-	{check: CheckTransactions, holds: "no problem is known", prefix: "transactions-", kinds: []Kind{KindPoint, KindNoPoint, "point-held", KindInexact}},
+	{check: CheckTransactions, holds: "no problem is known", prefix: "transactions-", kinds: []Kind{KindPoint, KindNoPoint, KindPointHeld, KindInexact}},
 	{check: CheckUsers, holds: "no SCRAM user of the topics is missing here", prefix: "users-"},
 	{check: CheckACLs, holds: "no ACL that the applications need is known to be missing here", prefix: "acl-"},
 	{check: CheckSettings, holds: "no quota, group config or broker setting is known to stop an application here", prefix: "settings-"},

@@ -36,6 +36,7 @@ const (
 	KindDenied            Kind = "denied"                // the source denies all access to a selected topic
 	KindNotStarted        Kind = "not-started"           // a selected source topic could not be created here
 	KindMissingPartitions Kind = "missing-partitions"    // a source topic has partitions that could not be created here
+	KindRecreated         Kind = "recreated"             // the source has a new topic with the name of a mirrored one
 	KindDeleted           Kind = "deleted"               // the source no longer has a mirrored topic
 	KindDamaged           Kind = "damaged"               // a damaged log may keep topics from failing over
 	KindProgressHeld      Kind = "progress-held"         // a partition that lacks records keeps progress from taking effect
@@ -45,6 +46,7 @@ const (
 	KindInexact           Kind = "inexact"               // a rollback does not make some exactly-once applications exact
 	KindProgressAhead     Kind = "progress-ahead"        // progress has taken effect although a failover would lack its results
 	KindLiveGroup         Kind = "live-group"            // groups have members here, so their offsets are not copied
+	KindPointHeld         Kind = "point-held"            // a partition holds back a consistent point
 	KindOffsetsPending    Kind = "offsets-pending"       // group offsets have not been copied since the topics started again
 	KindConfigsPending    Kind = "configs-pending"       // topics were stopped before their configs had been copied
 	KindFirstOffsets      Kind = "first-offsets"         // groups have no offset here yet in partitions in which they have one on the source
@@ -58,14 +60,17 @@ const (
 
 // NotCopied reports whether findings of this kind name topics with records that are not being copied.
 func (k Kind) NotCopied() bool {
-	return slices.Contains([]Kind{KindStopped, KindSkipped, KindConflict, KindDenied, KindNotStarted, KindMissingPartitions}, k)
+	return slices.Contains([]Kind{KindStopped, KindSkipped, KindConflict, KindDenied, KindNotStarted, KindMissingPartitions, KindRecreated}, k)
 }
 
 // AffectsWork reports whether findings of this kind mean that applications may skip work after a failover, or repeat
 // it although they are exactly-once.
 func (k Kind) AffectsWork() bool {
-	return slices.Contains([]Kind{KindInexact, KindProgressAhead, KindLiveGroup, KindOffsetsPending, KindFirstOffsets, KindTargetSkipped}, k)
+	return slices.Contains([]Kind{KindInexact, KindProgressAhead, KindLiveGroup, KindOffsetsPending, KindFirstOffsets, KindTargetSkipped, KindRecreated}, k)
 }
+
+// HoldsMirror reports whether findings of this kind name a topic that holds back the group offsets of all topics.
+func (k Kind) HoldsMirror() bool { return k == KindProgressHeld || k == KindPointHeld }
 
 // Retirable reports whether "kagami retire" resolves findings of this kind.
 func (k Kind) Retirable() bool {
@@ -235,6 +240,10 @@ func (r *Report) Select(match func(topic string) bool) *Report {
 			}
 			continue
 		}
+		if f.Kind.HoldsMirror() {
+			out.Findings = append(out.Findings, f)
+			continue
+		}
 		named := len(f.Topics) > 0 || f.Hidden > 0 && len(f.Groups) == 0
 		if named {
 			f.Topics, f.Hidden = slices.DeleteFunc(slices.Clone(f.Topics), func(topic string) bool { return !match(topic) }), 0
@@ -379,7 +388,7 @@ func (k Kind) isOutage() bool {
 
 // isCause reports whether findings of this kind explain the partitions' errors, and so replace them.
 func (k Kind) isCause() bool {
-	return k.isOutage() || k == KindDeleted || k == KindDamaged || k == KindUnreadable
+	return k.isOutage() || k == KindDeleted || k == KindRecreated || k == KindDamaged || k == KindUnreadable
 }
 
 func (s *Summary) addFinding(f Finding, reason string) {

@@ -24,6 +24,7 @@ const (
 	SourceIsReplaced SituationName = "source replaced"
 	SourceIsBack     SituationName = "source is back"
 	TopicDeleted     SituationName = "topic deleted"
+	TopicRecreated   SituationName = "topic recreated"
 	FailingOver      SituationName = "failing over"
 	HandingBack      SituationName = "handing back"
 	MovedToTarget    SituationName = "moved to target"
@@ -255,6 +256,12 @@ func (a adviser) atRisk(s Situation, lead *Finding) Situation {
 	case lead.Kind == KindDeleted && named:
 		s.Name, s.Sentence = TopicDeleted, "The source no longer has "+lead.subject()+", and the copy here is kept read-only."
 		s.Next = a.step("If that was a mistake, restore it: fail it over, and then return it as the status says", "failover", "--topics", topics)
+	case lead.Kind == KindRecreated:
+		s.Name, s.Sentence = TopicRecreated, "The source has deleted "+lead.subject()+" and used the name again. The new records are not mirrored, so groups that write them may skip work after a failover."
+		if !named {
+			topics = cmp.Or(a.Selection, ".*") // the command leaves other topics alone
+		}
+		s.Next = a.step("Unless applications use the old copy, mirror the new topic instead; kagami quarantine export then prints the old records", "retire", "--quarantine", "--topics", topics)
 	case lead.Kind == KindSkipped && named:
 		s.Next = a.step("Mirror the topics", "mirror start", "--topics", topics)
 	case lead.Kind == KindStopped && named:

@@ -93,7 +93,7 @@ func (m *ListClusterMirrorsResponse) read(r *reader, v int16) {
 		t := &it.value
 		switch it.tag {
 		case 2120:
-			if n := t.arrayLen(22, true); n >= 0 {
+			if n := t.arrayLen(23, true); n >= 0 {
 				m.Topics = make([]ListClusterMirrorsResponseListedTopic, 0, min(n, prealloc))
 				for ; n > 0 && t.err == nil; n-- {
 					var e ListClusterMirrorsResponseListedTopic
@@ -290,6 +290,8 @@ type ListClusterMirrorsResponseListedTopic struct {
 	TopicName string `json:"topicName"`
 	// The topic is stopped and no longer expected to follow the source.
 	Retired bool `json:"retired"`
+	// A switchover has retired the topic, and found nothing missing.
+	Lossless bool `json:"lossless"`
 	// A running handback includes the topic.
 	InHandback bool `json:"inHandback"`
 	// The topic's ID on the source; zero if the source has not reported one yet.
@@ -307,6 +309,7 @@ type ListClusterMirrorsResponseListedTopic struct {
 func (m *ListClusterMirrorsResponseListedTopic) Default() {
 	m.TopicName = ""
 	m.Retired = false
+	m.Lossless = false
 	m.InHandback = false
 	m.SourceTopicID = messages.TopicID{}
 	m.StartOffsets = nil
@@ -324,6 +327,7 @@ func NewListClusterMirrorsResponseListedTopic() ListClusterMirrorsResponseListed
 func (m *ListClusterMirrorsResponseListedTopic) append(dst []byte, v int16) []byte {
 	dst = appendString(dst, m.TopicName, true)
 	dst = kbin.AppendBool(dst, m.Retired)
+	dst = kbin.AppendBool(dst, m.Lossless)
 	dst = kbin.AppendBool(dst, m.InHandback)
 	dst = append(dst, m.SourceTopicID[:]...)
 	dst = appendArrayLen(dst, len(m.StartOffsets), true)
@@ -343,6 +347,7 @@ func (m *ListClusterMirrorsResponseListedTopic) append(dst []byte, v int16) []by
 func (m *ListClusterMirrorsResponseListedTopic) read(r *reader, v int16) {
 	m.TopicName = r.string(true)
 	m.Retired = r.bool()
+	m.Lossless = r.bool()
 	m.InHandback = r.bool()
 	m.SourceTopicID = r.uuid()
 	if n := r.arrayLen(8, true); n >= 0 {

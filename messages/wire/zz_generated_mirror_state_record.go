@@ -30,6 +30,8 @@ type MirrorStateRecord struct {
 	DeclaredExclude []string `json:"declaredExclude"`
 	// The source's cluster ID when mirror.source.cluster.id was last cleared.
 	FormerSource string `json:"formerSource"`
+	// Topics that were created before this metadata offset may be copies of another cluster's.
+	SourceSince int64 `json:"sourceSince"`
 	// The principals whose access the source has deleted lately.
 	RecentDeletions []MirrorStateRecordDeletion `json:"recentDeletions"`
 	// When the latest mass deletion was copied, in Unix milliseconds; 0 if there was none.
@@ -56,6 +58,7 @@ func (m *MirrorStateRecord) Default() {
 	m.DeclaredSource = nil
 	m.DeclaredExclude = nil
 	m.FormerSource = ""
+	m.SourceSince = 0
 	m.RecentDeletions = nil
 	m.MassDeletionAtMs = 0
 	m.MassDeletionOfAcls = false
@@ -94,6 +97,7 @@ func (m *MirrorStateRecord) append(dst []byte, v int16) []byte {
 		dst = appendString(dst, m.DeclaredExclude[i], true)
 	}
 	dst = appendString(dst, m.FormerSource, true)
+	dst = kbin.AppendInt64(dst, m.SourceSince)
 	dst = appendArrayLen(dst, len(m.RecentDeletions), true)
 	for i := range m.RecentDeletions {
 		dst = m.RecentDeletions[i].append(dst, v)
@@ -135,6 +139,7 @@ func (m *MirrorStateRecord) read(r *reader, v int16) {
 		}
 	}
 	m.FormerSource = r.string(true)
+	m.SourceSince = r.int64()
 	if n := r.arrayLen(18, true); n >= 0 {
 		m.RecentDeletions = make([]MirrorStateRecordDeletion, 0, min(n, prealloc))
 		for ; n > 0 && r.err == nil; n-- {

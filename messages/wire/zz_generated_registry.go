@@ -137,6 +137,8 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrPatternHistoryRecord()
 	case 15:
 		return NewPtrProducerIdsRecord()
+	case 218:
+		return NewPtrQuarantinedTopicRecord()
 	case 200:
 		return NewPtrRegisterNodeRecord()
 	case 19:
@@ -243,6 +245,7 @@ func allMessages() map[string]codec {
 		"PartitionRecord":                            NewPtrPartitionRecord(),
 		"PatternHistoryRecord":                       NewPtrPatternHistoryRecord(),
 		"ProducerIdsRecord":                          NewPtrProducerIdsRecord(),
+		"QuarantinedTopicRecord":                     NewPtrQuarantinedTopicRecord(),
 		"RegisterNodeRecord":                         NewPtrRegisterNodeRecord(),
 		"RemoveAccessControlEntryRecord":             NewPtrRemoveAccessControlEntryRecord(),
 		"RemoveTopicRecord":                          NewPtrRemoveTopicRecord(),
@@ -296,6 +299,8 @@ func metadataRecordName(key int16) string {
 		return "PatternHistoryRecord"
 	case 15:
 		return "ProducerIdsRecord"
+	case 218:
+		return "QuarantinedTopicRecord"
 	case 200:
 		return "RegisterNodeRecord"
 	case 19:

@@ -32,6 +32,8 @@ type StopMirrorTopicsRequest struct {
 	OffsetJump bool `json:"offsetJump"`
 	// The request is a step of a switchover. With Retire, the source has nothing that the stopped topics lack. Tag 2313.
 	Switchover bool `json:"switchover"`
+	// The named topics are removed instead of stopped, and their records go to the quarantine. The other options are ignored. Tag 2314.
+	Quarantine bool `json:"quarantine"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -47,6 +49,7 @@ func (m *StopMirrorTopicsRequest) Default() {
 	m.Consistent = false
 	m.OffsetJump = false
 	m.Switchover = false
+	m.Quarantine = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -96,6 +99,10 @@ func (m *StopMirrorTopicsRequest) append(dst []byte, v int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.Switchover)
 		t.end(2313)
 	}
+	if m.Quarantine {
+		t.buf = kbin.AppendBool(t.buf, m.Quarantine)
+		t.end(2314)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -138,6 +145,9 @@ func (m *StopMirrorTopicsRequest) read(r *reader, v int16) {
 			it.done(r)
 		case 2313:
 			m.Switchover = t.bool()
+			it.done(r)
+		case 2314:
+			m.Quarantine = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

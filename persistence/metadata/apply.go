@@ -46,6 +46,8 @@ type builder struct {
 	copiedOwners    bool
 	copiedMetrics   copiedConfigs
 
+	copiedQuarantined bool
+
 	// The sorted lists of ACLs and quotas are rebuilt once, by finish. Until then, these maps hold the
 	// changed elements, with nil for a removed one.
 	acls     map[messages.ACL]*StoredACL
@@ -88,6 +90,8 @@ func (b *builder) apply(offset int64, r Record) error {
 		return b.setMirrorState(r)
 	case *wire.PatternHistoryRecord:
 		return b.setPatternHistory(r)
+	case *wire.QuarantinedTopicRecord:
+		b.setQuarantined(r)
 	case *wire.InitialMirrorRecord:
 		b.addInitialMirror(r)
 	case *wire.RegisterNodeRecord:
@@ -306,12 +310,24 @@ func (b *builder) setMirrorConfig(r *wire.ConfigRecord) {
 		old, had := m.Configs[r.Name]
 		b.markSecretChanged(old, had, secretsInRecord(r))
 	}
-	if r.Name == config.MirrorSourceClusterID && r.Value == nil {
-		m.State.FormerSource = cmp.Or(m.Configs[r.Name], m.State.FormerSource)
+	if r.Name == config.MirrorSourceClusterID {
+		b.noteSource(m, r.Value)
 	}
 	m.Configs = setOrDelete(m.Configs, r.Name, r.Value)
 	if len(m.Configs) == 0 { // the mirror is deleted, and a later record may create it again
 		*m = Mirror{Name: m.Name}
+	}
+}
+
+// noteSource updates m before the ID of its source is set to id, or cleared if that is nil.
+func (b *builder) noteSource(m *Mirror, id *string) {
+	switch former := cmp.Or(m.Configs[config.MirrorSourceClusterID], m.State.FormerSource); {
+	case id == nil:
+		m.State.FormerSource = former
+	case former != "" && former != *id:
+		for _, t := range b.img.topics {
+			m.State.SourceSince = max(m.State.SourceSince, t.CreatedAt+1)
+		}
 	}
 }
 

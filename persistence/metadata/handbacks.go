@@ -37,6 +37,11 @@ func (h *Handback) TargetTopic(t *Topic) messages.HandbackTopic {
 	return messages.HandbackTopic{}
 }
 
+// HasPromoted reports whether a standing target has made t writable without this cluster. h may be nil.
+func (h *Handback) HasPromoted(t *Topic) bool {
+	return h != nil && h.Standing && h.TargetTopic(t).Stage == messages.TargetPromoted
+}
+
 // Moves reports whether a stop has fenced t so that h's target gets it.
 func (h *Handback) Moves(t *Topic) bool {
 	return t.Desired == messages.DesiredStopped && t.Configs[config.MirrorWriteFence] == h.WriteFence()

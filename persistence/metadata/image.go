@@ -28,6 +28,7 @@ type Image struct {
 	handbacks    map[string]*Handback // by mirror name
 	// initialMirrors has the sorted names of the mirrors that nodes were started with, including deleted ones.
 	initialMirrors []string
+	quarantined    []QuarantinedTopic // in order of the topics' creation
 
 	// brokers holds the dynamic broker configs by decimal node ID. The key "" holds the
 	// cluster-wide defaults.

@@ -42,6 +42,9 @@ func (i *Image) emitRecords(add func(Record)) {
 		t.emitRecords(add)
 	}
 	i.emitMirrorAndBrokerRecords(add)
+	for _, q := range i.quarantined {
+		add(q.Record())
+	}
 	for _, name := range i.initialMirrors {
 		add(InitialMirrorRecord(name))
 	}

@@ -135,8 +135,10 @@ type MirrorState struct {
 	Declared *Declaration // nil until a declaration is applied
 	// FormerSource is the value that mirror.source.cluster.id had when it was last cleared. See [Image.SourceOf].
 	FormerSource string
-	Deletions    *messages.AccessDeletions // nil until the source has deleted a user or an ACL
-	Risks        *messages.KnownRisks      // nil if there are none
+	// SourceSince is a metadata offset. Topics that were created before it may be copies from another cluster than the source.
+	SourceSince int64
+	Deletions   *messages.AccessDeletions // nil until the source has deleted a user or an ACL
+	Risks       *messages.KnownRisks      // nil if there are none
 }
 
 // Declaration holds the parts of the last applied declaration that the next one needs to tell an edit
@@ -152,7 +154,7 @@ func MirrorStateRecord(mirror string, s MirrorState) *wire.MirrorStateRecord {
 	if s.Declared != nil {
 		r.Declared, r.DeclaredSource, r.DeclaredExclude = true, s.Declared.Source, s.Declared.Exclude
 	}
-	r.FormerSource = s.FormerSource
+	r.FormerSource, r.SourceSince = s.FormerSource, s.SourceSince
 	for _, k := range s.Risks.List() {
 		r.Risks = append(r.Risks, wire.MirrorStateRecordRisk{Kind: k.Kind, Text: k.Text, GenericText: k.GenericText, Topics: k.Topics, Groups: k.Groups})
 	}
@@ -181,7 +183,7 @@ func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
 		return fmt.Errorf("%w: state of mirror %s, which does not exist", ErrBadRecord, r.MirrorName)
 	}
 	outage := messages.SourceOutage{Since: r.OutageSinceMs, Cause: messages.OutageCause(r.OutageCause), Error: r.OutageError}
-	m.State = MirrorState{Outage: outage, Started: r.Started, FormerSource: r.FormerSource}
+	m.State = MirrorState{Outage: outage, Started: r.Started, FormerSource: r.FormerSource, SourceSince: r.SourceSince}
 	if r.Declared {
 		m.State.Declared = &Declaration{Source: nilIfEmpty(r.DeclaredSource), Exclude: nilIfEmpty(r.DeclaredExclude)}
 	}

@@ -106,3 +106,11 @@ func TestSnapshotKeepsInitialMirrorsThatDoNotExist(t *testing.T) {
 	image := restoreFromSnapshot(t, func(messages.TopicID) []Record { return []Record{InitialMirrorRecord("z"), InitialMirrorRecord("a")} })
 	require.Equal(t, []bool{true, false, true}, []bool{image.IsInitialMirror("a"), image.IsInitialMirror("m"), image.IsInitialMirror("z")})
 }
+
+func TestSnapshotKeepsTheNotesAboutQuarantinedTopics(t *testing.T) {
+	kept, forgotten := QuarantinedTopic{Name: "a", ID: messages.TopicID{7}, CreatedAt: 9, AtMillis: 1, Principal: "User:u"}, QuarantinedTopic{Name: "b", CreatedAt: 3, AtMillis: 2}
+	image := restoreFromSnapshot(t, func(messages.TopicID) []Record {
+		return []Record{kept.Record(), forgotten.Record(), forgotten.RemovalRecord()}
+	})
+	require.Equal(t, []QuarantinedTopic{kept}, image.QuarantinedTopics())
+}

@@ -27,7 +27,7 @@ const rollbackRetentionMin = time.Hour
 
 // evictable lists the removal reasons whose entries are evicted when disk space is low, in order of
 // eviction.
-var evictable = []messages.RemovalReason{messages.RemovalSourceDeleted, messages.RemovalSourceGap, messages.RemovalReplicaRepair}
+var evictable = []messages.RemovalReason{messages.RemovalTopicDeleted, messages.RemovalSourceDeleted, messages.RemovalSourceGap, messages.RemovalReplicaRepair}
 
 // Drop durably deletes the quarantine entry with the given id, if it belongs to topic. It does
 // nothing if there is no such entry. principal names the requester in the log message.

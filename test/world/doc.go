@@ -21,8 +21,8 @@
 //	undone-work   The same holds for both if the results are newer than the consistent point.
 //	connector     The same holds for the records of a progress topic.
 //	offsets       No group offset lies beyond the log end, or beyond records that replaced those it stood for.
-//	removal       A readable record disappears only through a purge, compaction, a failover, a failback or
-//	              --force. Except for compaction, a copy keeps it for kagami quarantine export.
+//	removal       A readable record disappears only through a purge, compaction, a failover, a failback, --force
+//	              or the removal of its topic. Except for compaction, a copy keeps it for kagami quarantine export.
 //	commit        A readable transactional record was committed on the source.
 //	duplicate     No record is readable twice, even if its producer has retried it on another site.
 //	access        A grant, its revocation and a DENY apply to the copy after one sync, and stay on the source.
@@ -52,9 +52,10 @@
 // The rest are:
 //
 //	command       A command that exits with 0 has done what it says. A failover, a failback and a switchover
-//	              of a protected mirror succeed.
+//	              of a protected mirror succeed, also after topics have been deleted, recreated or retired.
 //	accident      The mirror adopts no local topic, follows no other cluster, closes no loop, keeps no deleted
-//	              key, and gives up no local write without --force.
+//	              key, and gives up no local write without --force. It reports a recreated topic, and follows the
+//	              deletion of an ephemeral one.
 //	recovery      When the faults end, the mirror becomes protected or names what the operator must do, and
 //	              the applications run.
 //	agreement     kagami check, kagami status, the console, the health endpoint and the metrics have the same

@@ -526,6 +526,13 @@ var recoverAdvice = regexp.MustCompile(`run kagami (mirror recover --force)`)
 // followAdvice retires the topics that the last status allows, or else does what kagami status recommends.
 func (s *site) followAdvice() {
 	advice := s.runQuietly("", "status").String()
+	for _, f := range s.lastStatus.Findings {
+		recreated := slices.DeleteFunc(slices.Clone(f.Topics), func(topic string) bool { return !slices.Contains(s.mirroredTeams(), s.teamOf(topic)) })
+		if f.Kind == protection.KindRecreated && len(recreated) > 0 {
+			s.replaceTopics(recreated...)
+			return
+		}
+	}
 	if patterns := protection.RetirePatterns(s.lastStatus.Findings); patterns != "" {
 		s.retire(patterns)
 		return
@@ -543,8 +550,8 @@ func (s *site) followAdvice() {
 		case recoverAdvice.MatchString(row.Resolution):
 			s.truncatable[row.Topic] = true
 			s.run("mirror recover --force --topics %s", row.Topic)
-		case strings.Contains(row.Resolution, "delete the local topic"):
-			s.replaceTopic(row.Topic)
+		case strings.Contains(row.Resolution, "kagami retire --quarantine"):
+			s.replaceTopics(row.Topic)
 		}
 	}
 }
@@ -556,14 +563,21 @@ func (s *site) retire(patterns string) {
 	}
 }
 
-// replaceTopic mirrors a topic that the source has recreated.
-func (s *site) replaceTopic(topic string) {
-	if r := s.run("failover --yes --topics %s", topic); !r.ok() {
-		require.Contains(s.t, r.err, "pass --latest")
-		s.mustRun("failover --yes --latest --topics %s", topic)
+// replaceTopics mirrors topics that the source has recreated. The old records must stay available.
+func (s *site) replaceTopics(topics ...string) {
+	s.checkRemovalsHere("")
+	s.mustRun("retire --yes --quarantine --topics %s", strings.Join(topics, ","))
+	for _, topic := range topics {
+		s.checkQuarantined(topic)
 	}
-	s.deleteTopic(topic)
-	s.run("mirror start --topics %s", topic)
+}
+
+// checkQuarantined requires that the quarantine has the records of a copy that has just been removed.
+func (s *site) checkQuarantined(topic string) {
+	s.deletedAt[topic], s.truncatable[topic] = time.Now(), true
+	delete(s.retired, topic)
+	s.checkRemovalsHere(topic)
+	s.forget(topic, func(r record) bool { return r.purged })
 }
 
 // abandon gives up sites for good.

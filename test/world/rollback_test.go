@@ -376,7 +376,7 @@ func TestPointRecoversFromAReplacedTopic(t *testing.T) {
 		w.protectAndSettle()
 		red.deleteTopic(red.audit(), true)
 		w.wait(3 * time.Second)
-		w.b.replaceTopic(red.audit())
+		w.b.replaceTopics(red.audit())
 		w.repairAll()
 		w.keepBusy(settleTime + time.Second)
 		m := w.loseAndFailOver(w.b)

@@ -22,7 +22,7 @@ func TestStartPositionIsUsedOnlyOnce(t *testing.T) {
 		require.Empty(t, w.b.read(red.input()).readable)
 		require.NotContains(t, w.b.mustRun("topic describe %s", red.input()).out, "mirror.configs.pending")
 
-		w.b.replaceTopic(red.input()) // leaves the mirror without topics for a moment
+		w.b.deleteTopic(red.input()) // leaves the mirror without topics for a moment
 		w.wait(5 * time.Second)
 		require.Len(t, w.b.read(red.input()).readable, len(w.a.read(red.input()).readable))
 	})

@@ -104,6 +104,7 @@ func aimedSteps() []step {
 		{name: "fail over after trouble", weight: essentialWeight, applies: isMirrored, take: (*team).failOverAfterTrouble},
 		{name: "stop during transactions", weight: 3, applies: both(isBusy, hasTransactions), take: (*team).stopDuringTransactions},
 		{name: "fail over with unanswered requests", weight: 4, applies: isBusy, take: (*team).failOverUnanswered},
+		{name: "let a topic go and move", weight: 6, applies: func(t *team) bool { return isMirrored(t) && t.plain }, take: (*team).letTopicGoAndMove},
 		{name: "switch over with running producers", weight: 4, applies: isBusy, source: kafkaSource, take: func(t *team) {
 			t.switchOverRandomly(&move{producersRun: true})
 		}},

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch"
 	"kagami/fsm/source"
 	"kagami/messages"
 )
@@ -66,8 +65,7 @@ func (h *horizon) advance(r *source.Rounds, ordinary func(topic string) bool) {
 	counted := make(map[messages.TopicPartition]time.Time, len(h.counted))
 	for tp, c := range r.Partitions {
 		// Nothing more can be copied from a topic that the source has deleted, so waiting is of no use.
-		// A topic that is merely not listed may be hidden from the mirror's user.
-		if deleted := !r.Unconfirmed && fetch.IsUnknownTopic(r.Topics[tp.Topic].Err); deleted || c.FirstCopy || !ordinary(tp.Topic) {
+		if !r.Unconfirmed && r.Gone[tp.Topic] || c.FirstCopy || !ordinary(tp.Topic) {
 			continue
 		}
 		counted[tp] = cmp.Or(h.counted[tp], r.Newest)

@@ -43,7 +43,7 @@ func TestHorizonIsTheOldestCoveredRoundOfTheOrdinaryPartitions(t *testing.T) {
 		"source is down": {change: func(r *source.Rounds) { r.Err = errors.New("down") }},
 		"first copy":     {change: func(r *source.Rounds) { r.Partitions[slow] = source.Coverage{FirstCopy: true} }, want: second(9)},
 		"not listed":     {change: func(r *source.Rounds) { delete(r.Topics, "slow") }, want: second(4)},
-		"deleted":        {change: func(r *source.Rounds) { r.Topics["slow"] = fetch.SourceTopic{Err: &fetch.CodeError{Code: 3}} }, want: second(9)},
+		"deleted":        {change: func(r *source.Rounds) { r.Gone = map[string]bool{"slow": true} }, want: second(9)},
 		"progress topic": {change: func(*source.Rounds) {}, excepted: "slow", want: second(9)},
 	} {
 		r, h := roundAt(10, map[string]int{"fast": 9, "slow": 4}), horizon{}

@@ -1,0 +1,111 @@
+package controller
+
+import (
+	"fmt"
+	"regexp"
+	"time"
+
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
+)
+
+// quarantineNoteMargin is how much longer than its records the note about a removed topic is kept. A node that was
+// down at the removal has quarantined them later.
+const quarantineNoteMargin = 24 * time.Hour
+
+// quarantineTopics removes the copies of topics that the source has deleted or recreated.
+func (p *plan) quarantineTopics(c messages.QuarantineTopics) error {
+	m, err := p.findMirror(c.Mirror)
+	if err != nil {
+		return err
+	}
+	retention := p.settings().Int64(config.QuarantineRetentionMs)
+	if c.Principal != "" && retention == 0 {
+		return fmt.Errorf("%w: %s is 0, so the records would be lost; raise it, or delete the topic", messages.ErrInvalidRequest, config.QuarantineRetentionMs)
+	}
+	for _, q := range p.img.QuarantinedTopics() {
+		if c.AtMillis-q.AtMillis-quarantineNoteMargin.Milliseconds() > retention && !p.exists(q) {
+			p.addRecords(q.RemovalRecord())
+		}
+	}
+	var names []string
+	seen := map[string]bool{}
+	for _, requested := range c.Topics {
+		t, err := p.findMirrorTopic(c.Mirror, requested)
+		if err == nil && !seen[t.Name] {
+			err = p.quarantineTopic(t, c)
+		}
+		if err == nil {
+			names, seen[t.Name] = append(names, t.Name), true
+		}
+		p.addResult(requested.Name, err)
+	}
+	if c.Principal == "" {
+		return nil
+	}
+	return p.selectAgain(m, names)
+}
+
+func (p *plan) exists(q metadata.QuarantinedTopic) bool {
+	t := p.img.TopicByID(q.ID)
+	return t != nil && t.CreatedAt == q.CreatedAt
+}
+
+func (p *plan) quarantineTopic(t *metadata.Topic, c messages.QuarantineTopics) error {
+	if c.Principal == "" && (t.Desired != messages.DesiredActive || p.img.Handback(t.Mirror).HasPromoted(t)) {
+		return fmt.Errorf("%w: topic %s is no longer being mirrored", messages.ErrInvalidMirrorStates, t.Name)
+	}
+	if !t.IsMirrored() && t.Handback != "" {
+		return checkNotInHandback(t)
+	}
+	if _, noted := p.img.Quarantined(t.Key(0)); !noted {
+		p.addRecords(metadata.QuarantinedTopic{Name: t.Name, ID: t.ID, CreatedAt: t.CreatedAt, AtMillis: c.AtMillis, Principal: c.Principal}.Record())
+	}
+	if t.Handback == "" { // otherwise removeAfterTarget follows
+		p.removeTopic(t)
+	}
+	return nil
+}
+
+// selectAgain makes the mirror discover new source topics with the given names, unless they are excluded.
+func (p *plan) selectAgain(m *metadata.Mirror, names []string) error {
+	patterns := m.Patterns().Restart(names)
+	selector, err := patterns.Compile()
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		if !selector.Discovers(name) && !selector.Exclude.Match(name) {
+			patterns = patterns.Start([]string{regexp.QuoteMeta(name)}, nil)
+		}
+	}
+	return p.storePatterns(m, patterns)
+}
+
+// removeAfterTarget removes the topics that have waited for their deletion on a standing target. next is the target
+// after a change of its topics.
+func (p *plan) removeAfterTarget(next *metadata.Handback) {
+	for _, t := range p.img.TopicsOfMirror(next.Mirror) {
+		_, noted := p.img.Quarantined(t.Key(0))
+		if noted && t.IsMirrored() && !p.img.Handback(t.Mirror).HasPromoted(t) && next.TargetTopic(t).Name == "" {
+			p.removeTopic(t)
+		}
+	}
+}
+
+// cancelQuarantine keeps a topic that waits for its removal, because an operator has stopped or paused it.
+func (p *plan) cancelQuarantine(topic string) {
+	if t := p.img.Topic(topic); t != nil {
+		if q, noted := p.img.Quarantined(t.Key(0)); noted {
+			p.addRecords(q.RemovalRecord())
+		}
+	}
+}
+
+func (p *plan) removeTopic(t *metadata.Topic) {
+	r := wire.NewPtrRemoveTopicRecord()
+	r.TopicID = t.ID
+	p.addRecords(r)
+}

@@ -1,0 +1,118 @@
+//go:build integration
+
+package e2e
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"kagami/test/kafka"
+	"kagami/test/testkit"
+)
+
+func (w *fedTarget) deleteOnSource(topic string) {
+	w.t.Helper()
+	_, err := w.a.Admin.DeleteTopic(w.ctx, topic)
+	require.NoError(w.t, err)
+	w.awaitTopic(w.a, topic, func(d kadm.TopicDetail) bool { return d.Topic == "" })
+}
+
+// awaitTopic waits until a topic meets a condition. It is the zero value if the cluster lacks it.
+func (w *fedTarget) awaitTopic(side *Side, topic string, holds func(kadm.TopicDetail) bool) (found kadm.TopicDetail) {
+	w.t.Helper()
+	testkit.Await(w.t, "the topic "+topic, func() error {
+		all, err := side.Admin.ListTopics(kadm.WithAuthorizedOps(w.ctx)) // the option bypasses the client's cache
+		found = all[topic]
+		if err == nil && !holds(found) {
+			err = errors.New("it has not changed")
+		}
+		return err
+	})
+	return found
+}
+
+func (w *fedTarget) countQuarantined(topic string) int {
+	w.t.Helper()
+	res, err := Run(w.ctx, "kagami", "quarantine", "export", "--topic", topic, "--bootstrap-server", w.bootstrap())
+	require.NoError(w.t, err)
+	require.Zero(w.t, res.Code, res.Stderr)
+	return strings.Count(res.Stdout, "\n")
+}
+
+func TestTargetFollowsTopicsThatComeAndGo(t *testing.T) {
+	t.Parallel()
+	const kept, ephemeral, recreated, retired, early = "life-kept", "life-ci", "life-recreated", "life-retired", "life-early"
+	fix := newClusterFixture(t, ClusterOptions{})
+	for _, topic := range []string{kept, ephemeral, recreated, retired, early} {
+		fix.createTopic(topic, 2, 1)
+		fix.produceToSource(topic, Records{Count: 50})
+	}
+	fix.createMirror("m")
+	fix.alterMirror("m", map[string]string{"mirror.topics.ephemeral": ephemeral})
+	c := startTargetCluster(t, kafka.Latest)
+	w := fix.addTarget(c, "life-")
+	isGone := func(d kadm.TopicDetail) bool { return d.Topic == "" }
+
+	w.deleteOnSource(ephemeral)
+	w.awaitTopic(w.onTarget.a, ephemeral, isGone)
+	w.awaitTopic(w.b, ephemeral, isGone)
+	w.awaitProtected()
+	require.Equal(t, 50, w.countQuarantined(ephemeral))
+	fix.createTopic(ephemeral, 1, 1)
+	fix.produceToSource(ephemeral, Records{Count: 7})
+
+	old := w.awaitTopic(w.b, recreated, func(kadm.TopicDetail) bool { return true })
+	w.deleteOnSource(recreated)
+	fix.createTopic(recreated, 1, 1)
+	fix.produceToSource(recreated, Records{Count: 9})
+	w.awaitStatus("retire -b")
+	w.awaitStatus("--quarantine --topics " + recreated)
+	fix.commitOffset(fix.a, "life-group", kept, 11)
+	w.awaitGroupOffset("life-group", kept, 11)
+	w.kagami(0, "retire", "--yes", "--quarantine", "--topics", recreated)
+	w.awaitTopic(w.b, recreated, func(d kadm.TopicDetail) bool { return d.Topic != "" && d.ID != old.ID })
+	w.awaitProtected()
+	w.awaitFed(c.IDs(), ephemeral, recreated)
+	require.Equal(t, 50, w.countQuarantined(recreated))
+
+	w.kagami(0, "switchover", "--yes", "--quiet-period", "1s", "--topics", early)
+	w.deleteOnSource(early)
+	w.deleteOnSource(retired)
+	w.awaitStatus("The source no longer has")
+	w.kagami(0, "retire", "--yes", "--topics", retired)
+	w.awaitProtected()
+	require.Contains(t, w.kagami(0, "switchover", "--yes", "--quiet-period", "1s"), "3 topic(s) of mirror m are writable on the target")
+	for _, topic := range []string{kept, ephemeral, recreated, early} {
+		_, err := w.write(topic)
+		require.NoError(t, err, topic)
+	}
+	w.awaitStatus("They no longer need Kagami")
+}
+
+// The operator cleans up the source after a promotion of which Kagami learns only when it is back.
+func TestTargetKeepsAPromotedEphemeralTopic(t *testing.T) {
+	t.Parallel()
+	const topic = "promoted-ci"
+	fix := newFixture(t, NodeOptions{})
+	fix.createTopic(topic, 1, 1)
+	fix.produceToSource(topic, Records{Count: 50})
+	fix.createMirror("m")
+	fix.alterMirror("m", map[string]string{"mirror.topics.ephemeral": topic})
+	c := startTargetCluster(t, kafka.Latest)
+	w := fix.addTarget(c, topic)
+	require.NoError(t, w.node.Kill9())
+	res, err := Run(w.ctx, "kagami", "target", "promote", "--yes", w.settings)
+	require.NoError(t, err)
+	require.Zero(t, res.Code, res.Stderr)
+	w.deleteOnSource(topic)
+	require.NoError(t, w.node.Start(w.ctx))
+	w.awaitStatus("it was unlocked on the target")
+	w.awaitStatus("deleted on the source")
+	require.EqualValues(t, 50, w.endOffset(w.b, topic, 0))
+	_, err = w.write(topic)
+	require.NoError(t, err)
+}
