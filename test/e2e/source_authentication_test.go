@@ -190,7 +190,7 @@ func (s *securedKafka) createMirrorUser(ctx context.Context, t *testing.T) {
 // alterMirror changes the configs of a running mirror.
 func (fix *fixture) alterMirror(mirror string, configs map[string]string) {
 	fix.t.Helper()
-	cl := testkit.Client(fix.t, fix.node.Bootstrap(), client.MaxVersions())
+	cl := testkit.Client(fix.t, fix.bootstrap(), client.MaxVersions())
 	defer cl.Close()
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
