@@ -16,7 +16,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy clean
+.PHONY: all build run demo test test-race test-race-gate compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy clean
 
 all: build
 
@@ -64,12 +64,26 @@ RACE_PACKAGES = $(filter-out $(SEQUENTIAL),$(shell $(GO) list ./...))
 
 ## test-race: the same tests under the race detector, except those of sequential code, and with one seed of test/world
 test-race:
-	@export WORLD_SEED=2 WORLD_SEEDS=1 GORACE=atexit_sleep_ms=0; $(gotest) -tags synctests -race -p 3 -parallel 4 -timeout 20m \
-	  -skip '^$(call any_of,$(SEQUENTIAL_TESTS) $(IDLE))$$' $(TESTFLAGS) $(RACE_PACKAGES)
+	$(call race,$(RACE_PACKAGES))
 
-## compile-race: only compile what test-race needs, at the lowest priority
+define race
+@export WORLD_SEED=2 WORLD_SEEDS=1 GORACE=atexit_sleep_ms=0; $(gotest) -tags synctests -race -p 3 -parallel 4 -timeout 20m \
+  -skip '^$(call any_of,$(SEQUENTIAL_TESTS) $(IDLE) $2)$$' $(TESTFLAGS) $1
+endef
+
+# These take half of the time of test-race. The generated scenario and the tests of ./node run the same concurrent code.
+GATE_RACE_PACKAGES = $(filter-out kagami/cmd/cli,$(RACE_PACKAGES))
+SLOW_RACE_TESTS = $(filter-out TestGeneratedScenarios,$(call tests_in,$(wildcard test/world/*_test.go))) TestLogConformanceInMemory \
+  TestCompactionSurvivesCrashAtSampledFileOperations TestCorruptAuxiliaryFilesAreRebuilt TestRenewKeepsBatchesAfterAnyDiskError \
+  TestDamagedManifestNeverPassesForAnEarlierOne
+
+## test-race-gate: the half of test-race that the landing gate runs
+test-race-gate:
+	$(call race,$(GATE_RACE_PACKAGES),$(SLOW_RACE_TESTS))
+
+## compile-race: only compile what test-race-gate needs, at the lowest priority
 compile-race:
-	@nice -n 19 $(GO) list -tags synctests -race -test -export $(RACE_PACKAGES) >/dev/null
+	@nice -n 19 $(GO) list -tags synctests -race -test -export $(GATE_RACE_PACKAGES) >/dev/null
 
 # tests_in returns the names of the tests in the files $1.
 tests_in = $(filter-out TestMain,$(shell grep -hoE '^func (Test|Fuzz)[A-Za-z0-9_]+' $1 /dev/null | cut -c6-))
