@@ -141,6 +141,7 @@ func (s *Server) describeMirror(ctx context.Context, mirror string) ([]wire.Desc
 		if len(out) == 0 || out[len(out)-1].TopicName != p.Topic {
 			t := wire.NewDescribeClusterMirrorsResponseTopicPartitions()
 			t.TopicName, t.StartOffsets = p.Topic, s.image().Topic(p.Topic).StartOffsets()
+			t.Abandoned = s.image().Topic(p.Topic).IsAbandoned()
 			n := sort.Search(len(parts)-i, func(j int) bool { return parts[i+j].Topic != p.Topic })
 			t.Partitions = make([]wire.DescribeClusterMirrorsResponsePartitionDetail, 0, n)
 			out = append(out, t)

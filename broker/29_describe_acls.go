@@ -3,15 +3,13 @@ package broker
 // DescribeAcls: served versions 1-3. Requires DESCRIBE on the cluster.
 //
 // ACLs on mirrors have resource type 8 (KIP-1279), which Kafka's tools display as UNKNOWN. From
-// version 2, copied ACLs have the tag [wire.TagCopiedACL].
+// version 2, copied ACLs have the tag [wire.TagCopied].
 
 import (
 	"context"
-	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -35,7 +33,7 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 	}
 	resp.Resources = []kmsg.DescribeACLsResponseResource{}
 	image := s.image()
-	sources := aclSources(image)
+	routes := metadata.NewRoutes(image)
 	for _, a := range image.ACLs() {
 		if !filter.Matches(a.ACL) {
 			continue
@@ -52,40 +50,10 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 			Principal: a.Principal, Host: a.Host, Operation: kmsg.ACLOperation(a.Operation), PermissionType: kmsg.ACLPermissionType(a.Permission),
 		})
 		if a.IsCopied() {
-			last.ACLs[len(last.ACLs)-1].UnknownTags.Set(wire.TagCopiedACL, followedCluster(a, sources))
+			last.ACLs[len(last.ACLs)-1].UnknownTags.Set(wire.TagCopied, []byte(routes.OfACL(a)))
 		}
 	}
 	return respond(resp)
-}
-
-// aclSource is the cluster whose ACLs a mirror follows, and the rules that select them.
-type aclSource struct {
-	clusterID []byte
-	rules     config.ACLRules
-}
-
-// aclSources returns the sources of the mirrors that sync ACLs, by mirror. That needs an active topic and an approved source.
-func aclSources(image *metadata.Image) map[string]aclSource {
-	sources := map[string]aclSource{}
-	for _, mi := range image.Mirrors() {
-		active := slices.ContainsFunc(image.TopicsOfMirror(mi.Name), func(t *metadata.Topic) bool { return t.Desired == messages.DesiredActive })
-		rules, err := config.CompileACLRules(config.MirrorValues(mi.Configs).List(config.MirrorACLInclude))
-		if active && err == nil && config.CheckApproved(mi.Configs) == nil {
-			sources[mi.Name] = aclSource{[]byte(mi.Configs[config.MirrorSourceClusterID]), rules}
-		}
-	}
-	return sources
-}
-
-// followedCluster returns the content of [wire.TagCopiedACL] for a copied ACL.
-func followedCluster(a metadata.StoredACL, sources map[string]aclSource) []byte {
-	if len(a.Mirrors) != 1 || a.Review == messages.ACLKept {
-		return nil
-	}
-	if source, syncs := sources[a.Mirrors[0]]; syncs && source.rules.Match(a.ACL) {
-		return source.clusterID
-	}
-	return nil
 }
 
 func sameResource(r *kmsg.DescribeACLsResponseResource, a messages.ACL) bool {

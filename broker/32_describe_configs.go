@@ -6,7 +6,8 @@ package broker
 //
 // In addition to Kafka's resource types, type 64 describes a cluster mirror (KIP-1279). Mirror
 // configs report source 0 (unknown), because Kafka defines no source for them. Topics show
-// mirror.name as read-only. Passwords are returned as null.
+// mirror.name as read-only. Passwords are returned as null. In version 4, the copied configs of a
+// group have the tag [wire.TagCopied].
 
 import (
 	"cmp"
@@ -15,11 +16,14 @@ import (
 	"math"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
 )
 
 func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
@@ -30,7 +34,8 @@ func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
 		kind kmsg.ConfigResourceType
 		name string
 	}
-	seen := repeats[resource]{}
+	seen, img := repeats[resource]{}, s.image()
+	routes := sync.OnceValue(func() metadata.Routes { return metadata.NewRoutes(img) })
 	for i := range req.Resources {
 		res := &req.Resources[i]
 		if seen.exceeded(resource{res.ResourceType, res.ResourceName}) {
@@ -38,15 +43,26 @@ func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
 		}
 		rr := kmsg.NewDescribeConfigsResponseResource()
 		rr.ResourceType, rr.ResourceName = res.ResourceType, res.ResourceName
-		d, err := s.lookUpResourceConfigs(r, res)
+		d, err := s.lookUpResourceConfigs(r, img, res)
 		if err != nil {
 			rr.ErrorCode, rr.ErrorMessage = r.errorCode(err), errorText(err)
 		} else {
 			rr.Configs, rr.ErrorMessage = d.describe(req, res.ConfigNames), new(string) // Kafka sends an empty message on success
 		}
+		if messages.ResourceType(res.ResourceType) == messages.ResourceGroup {
+			tagCopiedConfigs(img, routes, &rr)
+		}
 		resp.Resources = append(resp.Resources, rr)
 	}
 	return respond(resp)
+}
+
+func tagCopiedConfigs(img *metadata.Image, routes func() metadata.Routes, group *kmsg.DescribeConfigsResponseResource) {
+	for i, c := range group.Configs {
+		if setting := messages.GroupSetting(group.ResourceName, c.Name); len(img.Owners(setting).Mirrors) > 0 {
+			group.Configs[i].UnknownTags.Set(wire.TagCopied, []byte(routes().OfSetting(setting)))
+		}
+	}
 }
 
 // resourceConfigs holds the config definitions and values of one resource.
@@ -57,8 +73,7 @@ type resourceConfigs struct {
 	noBrokerDefaults bool // this resource type inherits no defaults from broker configs
 }
 
-func (s *Server) lookUpResourceConfigs(r *request, res *kmsg.DescribeConfigsRequestResource) (resourceConfigs, error) {
-	img := s.image()
+func (s *Server) lookUpResourceConfigs(r *request, img *metadata.Image, res *kmsg.DescribeConfigsRequestResource) (resourceConfigs, error) {
 	switch messages.ResourceType(res.ResourceType) {
 	case messages.ResourceTopic:
 		if !s.allowed(r, OpDescribeConfigs, KindTopic, res.ResourceName) {

@@ -2,7 +2,8 @@ package broker
 
 // DescribeClientQuotas: served versions 0-1 (KIP-546).
 //
-// Unless Strict is set, a matching entity may have components that the filter does not mention.
+// Unless Strict is set, a matching entity may have components that the filter does not mention. In version 1,
+// copied values have the tag [wire.TagCopied].
 
 import (
 	"context"
@@ -13,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
 )
 
 func (s *Server) handleDescribeClientQuotas(_ context.Context, r *request) reply {
@@ -28,7 +31,9 @@ func (s *Server) handleDescribeClientQuotas(_ context.Context, r *request) reply
 		return respond(resp)
 	}
 	resp.Entries = []kmsg.DescribeClientQuotasResponseEntry{}
-	for _, q := range s.image().Quotas() {
+	image := s.image()
+	routes := metadata.NewRoutes(image)
+	for _, q := range image.Quotas() {
 		if !quotaMatches(req, q.Entity) {
 			continue
 		}
@@ -44,7 +49,11 @@ func (s *Server) handleDescribeClientQuotas(_ context.Context, r *request) reply
 			}
 		}
 		for _, key := range slices.Sorted(maps.Keys(q.Limits)) {
-			e.Values = append(e.Values, kmsg.DescribeClientQuotasResponseEntryValue{Key: key, Value: q.Limits[key]})
+			value := kmsg.DescribeClientQuotasResponseEntryValue{Key: key, Value: q.Limits[key]}
+			if setting := messages.QuotaSetting(q.Entity, key); len(image.Owners(setting).Mirrors) > 0 {
+				value.UnknownTags.Set(wire.TagCopied, []byte(routes.OfSetting(setting)))
+			}
+			e.Values = append(e.Values, value)
 		}
 		resp.Entries = append(resp.Entries, e)
 	}

@@ -24,8 +24,8 @@ type SourceACL struct {
 	Host         string
 	Operation    int8
 	Permission   int8 // 2 for DENY, 3 for ALLOW
-	// Follows is the ID of the cluster from which a Kagami source keeps copying the ACL, or empty.
-	Follows string
+	// Via has the clusters from which a Kagami source keeps copying the ACL.
+	Via messages.Route
 }
 
 // ACL converts the binding. The result may be invalid.
@@ -80,17 +80,21 @@ func listedACLs(kresp kmsg.Response) ([]SourceACL, error) {
 			pattern = kmsg.ACLResourcePatternTypeLiteral // Kafka before 2.0 has no other type.
 		}
 		for _, a := range r.ACLs {
-			acl := SourceACL{
+			out = append(out, SourceACL{
 				ResourceType: int8(r.ResourceType), ResourceName: r.ResourceName, PatternType: int8(pattern),
-				Principal: a.Principal, Host: a.Host, Operation: int8(a.Operation), Permission: int8(a.PermissionType),
-			}
-			a.UnknownTags.Each(func(tag uint32, value []byte) {
-				if tag == wire.TagCopiedACL {
-					acl.Follows = string(value)
-				}
+				Principal: a.Principal, Host: a.Host, Operation: int8(a.Operation), Permission: int8(a.PermissionType), Via: routeOf(a.UnknownTags),
 			})
-			out = append(out, acl)
 		}
 	}
 	return out, nil
+}
+
+// routeOf returns the content of [wire.TagCopied].
+func routeOf(tags kmsg.Tags) (route messages.Route) {
+	tags.Each(func(tag uint32, value []byte) {
+		if tag == wire.TagCopied {
+			route = messages.NewRoute(string(value))
+		}
+	})
+	return route
 }

@@ -48,6 +48,25 @@ func (s *Source) traceChains(ctx context.Context, m Mirrors, downstream []string
 	}
 }
 
+// Leftovers returns the source's topics that are only copies of deleted ones, provided that the cluster with the given ID
+// lacks them. Discovering such a topic would undo its deletion. A retired copy counts until it takes writes.
+func (m Mirrors) Leftovers(clusterID string) map[string]bool {
+	found := map[string]bool{}
+	for _, sm := range m.Mirrors {
+		for tp, p := range sm.Partitions {
+			fromLeftover := false
+			if sm.Upstream != nil {
+				_, fromLeftover = slices.BinarySearch(sm.Upstream.Leftovers, tp.Topic)
+			}
+			follows := p.State != messages.StateStopped.String() && (sm.SourceClusterID == clusterID || fromLeftover)
+			if follows || sm.Orphaned[tp.Topic] && !sm.Written[tp.Topic] {
+				found[tp.Topic] = true
+			}
+		}
+	}
+	return found
+}
+
 // UpstreamPoints returns the consistent points of the mirrors on the source, by mirror.
 func (s *Source) UpstreamPoints(ctx context.Context) (map[string]messages.Upstream, error) {
 	return s.upstreams(ctx, wire.DescribeClusterMirrorsRequest{MirrorNames: []string{}, IncludePoint: true})

@@ -25,7 +25,12 @@ type Mirrors struct {
 	// Unlisted holds the topics that may belong to a mirror but have partitions that no broker
 	// reported. That happens during a leader change, or if ACLs hide the mirror.
 	Unlisted map[string]UnlistedTopic
+	// listed has all of the source's topics. It is nil if the source does not support cluster mirroring.
+	listed map[string]bool
 }
+
+// Lacks reports whether the source is known not to have a topic.
+func (m Mirrors) Lacks(topic string) bool { return m.listed != nil && !m.listed[topic] }
 
 // UnlistedTopic holds a source topic's parsed mirror.name config, or the error from reading it.
 type UnlistedTopic struct {
@@ -39,6 +44,9 @@ type SourceMirror struct {
 	SourceClusterID string // the cluster that this mirror reads from; empty if not reported
 	Partitions      map[messages.TopicPartition]MirroredPartition
 	StartOffsets    map[string]messages.StartOffsets // by topic
+	// Orphaned has the topics that are held or were retired because their original is deleted, and Written those that have
+	// taken writes since their stop.
+	Orphaned, Written map[string]bool
 	// Upstream says where the topics come from. It is nil if the mirror reads from a downstream cluster, or may do so.
 	Upstream *messages.Upstream
 }
@@ -149,7 +157,15 @@ func (s *Source) AllMirrors(ctx context.Context, downstream ...string) (Mirrors,
 	if err != nil || !m.Supported && !m.Disabled {
 		return m, err
 	}
-	if m.Unlisted, err = s.findUnlistedTopics(ctx, m); err != nil {
+	c, err := s.requestMetadata(ctx, nil)
+	if err != nil {
+		return Mirrors{}, err
+	}
+	m.listed = make(map[string]bool, len(c.Topics))
+	for name := range c.Topics {
+		m.listed[name] = true
+	}
+	if m.Unlisted, err = s.findUnlistedTopics(ctx, m, c); err != nil {
 		return Mirrors{}, err
 	}
 	s.traceChains(ctx, m, downstream)
@@ -161,17 +177,13 @@ const unlistedChunk = 2000
 
 // findUnlistedTopics returns the source topics whose config mirror.name names a mirror, although m
 // lacks some of their partitions. That happens during a leader change, or if ACLs hide the mirror.
-// Call it after m has been read, so that a topic that joined a mirror in between is not missed.
-func (s *Source) findUnlistedTopics(ctx context.Context, m Mirrors) (map[string]UnlistedTopic, error) {
+// Read c after m, so that a topic that joined a mirror in between is not missed.
+func (s *Source) findUnlistedTopics(ctx context.Context, m Mirrors, c Cluster) (map[string]UnlistedTopic, error) {
 	listed := make(map[messages.TopicPartition]struct{})
 	for _, sm := range m.Mirrors {
 		for tp := range sm.Partitions {
 			listed[tp] = struct{}{}
 		}
-	}
-	c, err := s.requestMetadata(ctx, nil)
-	if err != nil {
-		return nil, err
 	}
 	missing := make(map[string]bool)
 	for name, t := range c.Topics {
@@ -283,6 +295,7 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 	sm, ok := into[m.MirrorName]
 	if !ok {
 		sm = SourceMirror{SourceClusterID: m.SourceClusterID, Partitions: make(map[messages.TopicPartition]MirroredPartition), StartOffsets: map[string]messages.StartOffsets{}}
+		sm.Orphaned, sm.Written = map[string]bool{}, map[string]bool{}
 		into[m.MirrorName] = sm
 	}
 	for _, t := range m.Topics {
@@ -290,6 +303,12 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 			sm.StartOffsets[t.TopicName] = t.StartOffsets
 		}
 		for _, p := range t.Partitions {
+			if t.Abandoned || p.Hold == string(messages.HoldTopicMissing) {
+				sm.Orphaned[t.TopicName] = true
+			}
+			if p.LocalWritesFrom >= 0 && p.LogEnd > p.LocalWritesFrom {
+				sm.Written[t.TopicName] = true
+			}
 			tp := messages.TopicPartition{Topic: t.TopicName, Partition: p.PartitionIndex}
 			if previous, ok := sm.Partitions[tp]; ok && previous.LastMirrorEpoch > p.LastMirrorEpoch {
 				continue

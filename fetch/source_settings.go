@@ -53,7 +53,7 @@ func (s *Source) Quotas(ctx context.Context) (Settings, error) {
 	for _, e := range resp.Entries {
 		if entity, ok := quotaEntity(e.Entity); ok {
 			for _, v := range e.Values {
-				out[messages.QuotaSetting(entity, v.Key)] = messages.SettingValue{Limit: v.Value}
+				out[messages.QuotaSetting(entity, v.Key)] = messages.SettingValue{Limit: v.Value, Via: routeOf(v.UnknownTags)}
 			}
 		}
 	}
@@ -124,7 +124,7 @@ func (s *Source) GroupConfigs(ctx context.Context, names []string) (_ Settings, 
 			delete(unread, r.ResourceName)
 			for _, c := range r.Configs {
 				if c.Source == kmsg.ConfigSourceGroupConfig && c.Value != nil {
-					out[messages.GroupSetting(r.ResourceName, c.Name)] = messages.SettingValue{Text: *c.Value}
+					out[messages.GroupSetting(r.ResourceName, c.Name)] = messages.SettingValue{Text: *c.Value, Via: routeOf(c.UnknownTags)}
 				}
 			}
 		}

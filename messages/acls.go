@@ -320,6 +320,7 @@ type ACLChange struct {
 	ACL
 	Gone   bool
 	Review ACLReview
+	Via    Route // as the source reports it
 }
 
 func (CreateACLs) command() {}

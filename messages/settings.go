@@ -66,6 +66,8 @@ type SettingValue struct {
 	Limit      float64         `json:",omitzero"`
 	Text       string          `json:",omitzero"`
 	Credential ScramCredential `json:",omitzero"`
+	// Via is the route that a source reports with the value. Equal ignores it.
+	Via Route `json:",omitzero"`
 }
 
 // Equal reports whether two values are the same.
@@ -80,6 +82,7 @@ type SettingChange struct {
 	Setting Setting
 	Value   SettingValue
 	Gone    bool
+	Kept    bool `json:",omitzero"` // with Gone: the setting stays, because an application that has moved here may need it
 }
 
 // settingTextMax is the maximum length of each name, value and salt in a SettingChange, in bytes.

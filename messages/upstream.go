@@ -20,6 +20,8 @@ type Upstream struct {
 	// Loops has the topics that come from a downstream cluster, and Chains those that come from another. A topic
 	// is in neither if a cluster on the way did not answer. Both are sorted.
 	Loops, Chains []string
+	// Leftovers has the sorted topics that are copies of deleted ones, if the first downstream cluster lacks them.
+	Leftovers []string `json:",omitempty"`
 	// Point is a cut.Point, and Now is the Unix time in milliseconds by the clock of its times.
 	Point json.RawMessage `json:",omitempty"`
 	Now   int64           `json:",omitempty"`

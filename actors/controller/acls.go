@@ -137,7 +137,7 @@ func (p *plan) alterScram(c messages.AlterScram) {
 		}
 	}
 	for _, u := range others {
-		if s := messages.CredentialSetting(u.Name, u.Mechanism); !applied[u] && len(p.img.Owners(s)) > 0 {
+		if s := messages.CredentialSetting(u.Name, u.Mechanism); !applied[u] && len(p.img.Owners(s).Mirrors) > 0 {
 			p.addRecords(metadata.RemoveScramRecord(u))
 			p.takeOver(s)
 		}

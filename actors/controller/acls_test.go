@@ -125,7 +125,7 @@ func TestLocalPasswordRemovesTheImportedCredentialOfTheOtherMechanism(t *testing
 	}
 	for user, owners := range map[string][]string{"both": {"m"}, "imported": {"m"}, "local": nil} {
 		w.mustRun(messages.AlterScram{Changes: []messages.ScramChange{set(user, messages.ScramSHA512)}})
-		w.apply([]metadata.Record{metadata.OwnersRecord(messages.CredentialSetting(user, messages.ScramSHA512), owners)})
+		w.apply([]metadata.Record{metadata.OwnersRecord(messages.CredentialSetting(user, messages.ScramSHA512), metadata.Ownership{Mirrors: owners})})
 	}
 	w.mustRun(messages.AlterScram{Changes: []messages.ScramChange{
 		set("both", messages.ScramSHA256), set("both", messages.ScramSHA512), set("imported", messages.ScramSHA256), set("local", messages.ScramSHA256),

@@ -70,14 +70,14 @@ func checkImport(c messages.ScramCredential, reason string) error {
 }
 
 func (p *plan) followSetting(mirror string, ch messages.SettingChange) error {
-	owners, changed, write := p.img.FollowSetting(p.env.secrets, mirror, ch)
+	record, write := p.img.FollowSetting(p.env.secrets, mirror, ch)
 	if write {
 		if err := p.writeSetting(ch); err != nil {
 			return err
 		}
 	}
-	if changed { // also for a new value, which the audit thus attributes to the mirror
-		p.addRecords(metadata.OwnersRecord(ch.Setting, owners))
+	if record != nil { // also for a new value, which the audit thus attributes to the mirror
+		p.addRecords(record)
 	}
 	return nil
 }
@@ -109,8 +109,8 @@ func (p *plan) writeSetting(ch messages.SettingChange) error {
 
 // takeOver ends the mirrors' ownership of a setting that an operator sets or deletes.
 func (p *plan) takeOver(s messages.Setting) {
-	if len(p.img.Owners(s)) > 0 {
-		p.addRecords(metadata.OwnersRecord(s, nil))
+	if len(p.img.Owners(s).Mirrors) > 0 {
+		p.addRecords(metadata.OwnersRecord(s, metadata.Ownership{}))
 	}
 }
 
@@ -132,7 +132,8 @@ func (p *plan) releaseCopies(mirror string) {
 		}
 	}
 	for _, s := range p.img.SettingsOf(mirror) {
-		owners, _ := metadata.Follow(p.img.Owners(s), true, mirror, true)
+		owners := p.img.Owners(s)
+		owners.Mirrors, _ = metadata.Follow(owners.Mirrors, true, mirror, true)
 		p.addRecords(metadata.OwnersRecord(s, owners))
 	}
 }

@@ -212,10 +212,7 @@ func (r refresher) executePlan(ctx context.Context, plan source.Plan) (outcome s
 		actors.FaultPoint("mirror", "bump", "after")
 		r.logFailure("raise leader epochs", errors.Join(append(errs, err)...))
 	}
-	startable, loops := r.withoutLoops(ctx, plan.Discovered)
-	if loops {
-		outcome.StartRefused = source.LoopText
-	}
+	startable := r.withoutLoops(ctx, plan.Discovered, &outcome)
 	for part := range syncrun.Chunks(startable, cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
 		r.log.Info("starting to mirror topics discovered on the source", zap.Int("count", len(part)), topicsField(part, topicName))
 		outcome.StartRefused = cmp.Or(r.submit(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true}), outcome.StartRefused)
@@ -235,23 +232,32 @@ func topicsField[T any](items []T, name func(T) string) zap.Field {
 }
 
 // withoutLoops drops the topics that the source mirrors from this cluster, since mirroring them here
-// would form a loop, and reports whether there are any.
-func (r refresher) withoutLoops(ctx context.Context, topics []messages.MirrorTopic) (out []messages.MirrorTopic, loops bool) {
+// would form a loop, and its copies of deleted topics. It notes both in outcome.
+func (r refresher) withoutLoops(ctx context.Context, topics []messages.MirrorTopic, outcome *source.Outcome) (out []messages.MirrorTopic) {
 	if len(topics) == 0 {
-		return nil, false
+		return nil
 	}
 	mirrors, err := r.source.AllMirrors(ctx, r.host.Image().ClusterID())
 	if err != nil {
 		r.log.Warn("cannot check for mirror loops, skipping topic discovery", zap.Error(err))
-		return nil, false
+		return nil
 	}
+	outcome.Leftovers = mirrors.Leftovers(r.host.Image().ClusterID())
 	for _, t := range topics {
+		if mirrors.Lacks(t.Name) { // it may have been a leftover until a moment ago
+			outcome.Leftovers[t.Name] = true
+		}
+		if outcome.Leftovers[t.Name] {
+			continue
+		}
 		if err := mirrors.CheckLoop(t.Name); err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
 			r.log.Warn("skipping a discovered topic that failed the mirror loop check", zap.String(messages.FieldTopic, t.Name), zap.Error(err))
-			loops = loops || errors.Is(err, fetch.ErrMirrorLoop)
+			if errors.Is(err, fetch.ErrMirrorLoop) {
+				outcome.StartRefused = source.LoopText
+			}
 			continue
 		}
 		out = append(out, t)
 	}
-	return out, loops
+	return out
 }

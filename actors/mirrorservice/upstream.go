@@ -30,11 +30,17 @@ func (n *Node) Upstream(ctx context.Context, q messages.UpstreamQuery) (u messag
 	if err != nil {
 		return u
 	}
-	mirrors, err := source.AllMirrors(ctx, append(strings.Fields(q.Downstream), image.ClusterID())...)
+	downstream := append(strings.Fields(q.Downstream), image.ClusterID())
+	mirrors, err := source.AllMirrors(ctx, downstream...)
 	if err != nil {
 		return u
 	}
+	leftovers := mirrors.Leftovers(downstream[0])
 	for _, t := range image.TopicsOfMirror(q.Mirror) {
+		// The source may have just deleted a topic that is not held here yet.
+		if leftovers[t.Name] || mirrors.Lacks(t.Name) {
+			u.Leftovers = append(u.Leftovers, t.Name)
+		}
 		switch err := mirrors.CheckLoop(t.Name); {
 		case err == nil:
 			u.Chains = append(u.Chains, t.Name)
@@ -44,5 +50,6 @@ func (n *Node) Upstream(ctx context.Context, q messages.UpstreamQuery) (u messag
 	}
 	slices.Sort(u.Chains)
 	slices.Sort(u.Loops)
+	slices.Sort(u.Leftovers)
 	return u
 }

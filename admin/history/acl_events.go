@@ -52,9 +52,10 @@ func (r *metadataReplay) settingEvents(step metadata.Step, template Event) []Eve
 		}
 		s, _ := metadata.OwnedSetting(rec) // the replay has decoded it before
 		before := step.Delta.Old.Owners(s)
-		had, has := slices.Contains(before, r.mirror), slices.Contains(rec.Mirrors, r.mirror)
+		had, has := slices.Contains(before.Mirrors, r.mirror), slices.Contains(rec.Mirrors, r.mirror)
+		newValue := slices.Equal(before.Mirrors, rec.Mirrors) && string(before.Via) == rec.Via && !rec.Kept
 		switch _, exists := step.Delta.New.Setting(nil, s); {
-		case has && (!had || rec.Mirrors[0] == r.mirror && slices.Equal(before, rec.Mirrors)):
+		case has && (!had || rec.Mirrors[0] == r.mirror && newValue):
 			copied = append(copied, s)
 		case had && !exists:
 			removed = append(removed, s)

@@ -236,7 +236,10 @@ func (s *switchover) findUndiscovered(ctx context.Context, m client.MirrorStatus
 	if err != nil {
 		return nil, fmt.Errorf("list the source's topics: %w", err)
 	}
-	mirrored := slices.AppendSeq(topicNames(m), maps.Keys(s.leftAlone))
+	if f, found := protection.Find(m.Findings, protection.KindLeftover); found { // the stop's patterns end it
+		s.leftovers = f.Topics
+	}
+	mirrored := slices.AppendSeq(slices.Concat(topicNames(m), s.leftovers), maps.Keys(s.leftAlone))
 	for _, f := range slices.Concat(s.others, ofOtherMirrors(m)) {
 		mirrored = append(mirrored, f.Topics...)
 	}

@@ -54,7 +54,7 @@ func (op *operation) reviewACLs(ctx context.Context, r *Report) *Report {
 				Principal: e.Principal, Host: e.Host, Operation: messages.ACLOperation(e.Operation), Permission: messages.ACLPermission(e.PermissionType),
 			}
 			copied := false
-			e.UnknownTags.Each(func(tag uint32, _ []byte) { copied = copied || tag == wire.TagCopiedACL })
+			e.UnknownTags.Each(func(tag uint32, _ []byte) { copied = copied || tag == wire.TagCopied })
 			// A producer cannot find a topic's leaders without DESCRIBE.
 			blocks := a.Permission == messages.ACLDeny && (a.Includes(messages.ACLWrite) || a.Includes(messages.ACLDescribe))
 			if copied && blocks && len(a.CoveredIn(topics)) > 0 {

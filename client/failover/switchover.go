@@ -52,6 +52,7 @@ type switchover struct {
 	selection        messages.TopicPatterns // the mirror's patterns before the stop
 	others           []protection.Finding   // the topics of other mirrors, as of the stop
 	earlier          []string               // the topics that an earlier switchover has moved, and that the source still has
+	leftovers        []string               // the source's copies of deleted topics
 	copiesGroup      func(group string) bool
 	clusterID        string   // of the destination
 	canFence         bool     // true if the source is a Kagami cluster, which can be told to reject writes

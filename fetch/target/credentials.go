@@ -73,11 +73,20 @@ func readKagamiCredentials(ctx context.Context, source *fetch.Source) (fetch.Set
 	if len(resp.Batches) == 0 {
 		return loaded.credentials, nil
 	}
-	h, first, _, err := batch.Next(resp.Batches)
-	if err == nil {
-		err = loaded.applyBatch(h, first)
+	_, first, _, err := batch.Next(resp.Batches)
+	if err != nil {
+		return nil, err
 	}
-	return loaded.credentials, err
+	for r, err := range batch.Records(first) {
+		if err == nil {
+			loaded.via = messages.NewRoute(string(r.Key))
+			err = loaded.apply(r.Value)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("read the source's credentials: %w", err)
+		}
+	}
+	return loaded.credentials, nil
 }
 
 // sourceController returns a client with the mirror's configs, overridden by those with the prefix
@@ -144,7 +153,7 @@ func (i *image) applyCredential(kind uint32, r *recordReader) error {
 	case len(i.credentials) >= credentialsMax:
 		return fmt.Errorf("the source has more than %d SCRAM credentials", credentialsMax)
 	default:
-		i.credentials[user] = messages.SettingValue{Credential: c}
+		i.credentials[user] = messages.SettingValue{Credential: c, Via: i.via}
 	}
 	return nil
 }

@@ -75,6 +75,7 @@ type image struct {
 	groupConfigs fetch.Settings              // only if all is set
 	// credentials is nil, except in the image of a [CredentialReader], which keeps nothing else.
 	credentials fetch.Settings
+	via         messages.Route // of the credential that is being applied
 }
 
 func newImage(topics []string, guest int32) *image {

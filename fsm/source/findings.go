@@ -34,6 +34,8 @@ type Outcome struct {
 	StartRefused, GrowRefused string
 	// Reversed says for each topic of [Local.MayBeReversed] whether the source mirrors it from this cluster.
 	Reversed map[string]bool
+	// Leftovers is the result of [fetch.Mirrors.Leftovers], or nil if the source was not asked or did not answer.
+	Leftovers map[string]bool
 }
 
 // MayBeReversed returns the topics that are no risk if the source mirrors them from this cluster, as it
@@ -78,6 +80,9 @@ func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.I
 			c.denied = append(c.denied, name)
 		}
 	}
+	if previous != nil && outcome.Leftovers == nil && len(plan.Discovered) > 0 {
+		c.outcome.Leftovers = previous.outcome.Leftovers
+	}
 	for _, want := range plan.Grow {
 		if t := after.Topic(want.Topic); t != nil && t.Desired == messages.DesiredActive && len(t.Partitions) < int(want.Count) {
 			c.tooSmall = append(c.tooSmall, want)
@@ -118,6 +123,8 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 	notStarted := filter(slices.Sorted(maps.Keys(c.notStarted)), func(name string) bool {
 		return listing != nil && (l.classify(listing.Topics[name]) == startable || l.isUnlisted(listing, name))
 	})
+	leftovers := filter(notStarted, func(name string) bool { return c.outcome.Leftovers[name] })
+	notStarted = filter(notStarted, func(name string) bool { return !c.outcome.Leftovers[name] })
 	// A change on this cluster, such as the deletion of a conflicting topic, can select a topic with old records.
 	awaited := filter(listed[startable], func(name string) bool {
 		return !listing.New[name] && !c.notStarted[name] && !slices.Contains(c.denied, name)
@@ -140,6 +147,7 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 	return slices.Concat(
 		topicFinding(protection.KindMissingPartitions, small, "the source has more partitions than the copy: "+cmp.Or(c.outcome.GrowRefused, seeLog)),
 		topicFinding(protection.KindNotStarted, notStarted, "mirroring could not be started: "+cmp.Or(c.outcome.StartRefused, seeLog)),
+		topicNote(protection.KindLeftover, leftovers, leftoverText),
 		topicNote(protection.KindNotStarted, awaited, "mirroring has not started yet"),
 		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept read-only until you retire it, or fail it over to restore it"),
 		l.describeRecreated(replaced),
@@ -214,6 +222,8 @@ func topicNote(kind protection.Kind, topics []string, text string) []protection.
 	}
 	return []protection.Finding{{Kind: kind, Topics: topics, Text: text}}
 }
+
+const leftoverText = "not mirrored, because the source only has the copy of a deleted topic; delete it there, or see docs/how-to/restore-a-deleted-topic.md"
 
 const stoppedText = "mirroring is stopped; records that the source accepts are not copied; if applications have moved here, return the topic or retire it, " +
 	"and otherwise run kagami mirror start"

@@ -26,6 +26,7 @@ const (
 	KindUnreadable        Kind = "records-denied"        // the source lists a selected topic, but denies READ on it
 	KindMissing           Kind = "topic-missing"         // the include list names a topic that neither cluster has
 	KindUnusedPattern     Kind = "topic-pattern-unused"  // an include pattern matches no topic
+	KindLeftover          Kind = "topic-leftover"        // the source only has the copy of a deleted topic, which is not discovered
 	KindReversed          Kind = "reversed"              // the source mirrors the topic from this cluster
 	KindGroupsDenied      Kind = "groups-denied"         // the source denies the offsets of selected groups
 	KindOffsetsAge        Kind = "groups-age"            // only in [View.Results]: the copied offsets are old, or not known to be current

@@ -128,10 +128,10 @@ const (
 // RecordTypeConsistentPoint is the type of Kagami's own record in __mirror_state.
 const RecordTypeConsistentPoint int16 = 100
 
-// TagCopiedACL is a tagged field in DescribeAcls responses. It marks an ACL that a mirror has copied. Its
-// content is the ID of the cluster whose deletion of the ACL would be followed, or empty if there is no
-// single such cluster. Kafka's clients ignore it.
-const TagCopiedACL uint32 = 2000
+// TagCopied is a tagged field that marks what a mirror has copied: an ACL in a DescribeAcls response, a value in a
+// DescribeClientQuotas response, and a group's config in a DescribeConfigs response. Its content has the IDs of the clusters
+// whose deletion of the item would be followed, separated by spaces, and may be empty. Kafka's clients ignore it.
+const TagCopied uint32 = 2000
 
 // Header keys of __mirror_state records. The headers record why a partition changed state and who
 // requested it, for auditing.

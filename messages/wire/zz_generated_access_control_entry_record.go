@@ -9,7 +9,7 @@ import (
 	"kagami/messages"
 )
 
-// AccessControlEntryRecord creates an ACL, or updates the Mirrors and Review of the ACL with the same ID.
+// AccessControlEntryRecord creates an ACL, or updates the Mirrors, Review and Via of the ACL with the same ID.
 type AccessControlEntryRecord struct {
 	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
@@ -34,6 +34,8 @@ type AccessControlEntryRecord struct {
 	Mirrors []string `json:"mirrors"`
 	// 1 if the ACL is kept although the source lacks it, 2 if it was copied after a stop. Tag 0.
 	Review int8 `json:"review"`
+	// IDs of the clusters from which the sources have copied the ACL, separated by spaces. Tag 1.
+	Via string `json:"via"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -51,6 +53,7 @@ func (m *AccessControlEntryRecord) Default() {
 	m.PermissionType = 0
 	m.Mirrors = nil
 	m.Review = 0
+	m.Via = ""
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -87,6 +90,10 @@ func (m *AccessControlEntryRecord) append(dst []byte, _ int16) []byte {
 		t.buf = kbin.AppendInt8(t.buf, m.Review)
 		t.end(0)
 	}
+	if m.Via != "" {
+		t.buf = appendString(t.buf, m.Via, true)
+		t.end(1)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -115,6 +122,9 @@ func (m *AccessControlEntryRecord) read(r *reader, _ int16) {
 		switch it.tag {
 		case 0:
 			m.Review = t.int8()
+			it.done(r)
+		case 1:
+			m.Via = t.string(true)
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

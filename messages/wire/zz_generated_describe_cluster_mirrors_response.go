@@ -273,6 +273,8 @@ type DescribeClusterMirrorsResponseTopicPartitions struct {
 	TopicName string `json:"topicName"`
 	// For each partition, the offset below which a start position has left out records. Tag 2324.
 	StartOffsets []int64 `json:"startOffsets"`
+	// The topic was retired without a failover or switchover, as the copy of a deleted topic is. Tag 2340.
+	Abandoned bool `json:"abandoned"`
 	// Partitions that the responding node leads.
 	Partitions []DescribeClusterMirrorsResponsePartitionDetail `json:"partitions"`
 
@@ -284,6 +286,7 @@ type DescribeClusterMirrorsResponseTopicPartitions struct {
 func (m *DescribeClusterMirrorsResponseTopicPartitions) Default() {
 	m.TopicName = ""
 	m.StartOffsets = nil
+	m.Abandoned = false
 	m.Partitions = nil
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -309,6 +312,10 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) append(dst []byte, v int
 			t.buf = kbin.AppendInt64(t.buf, m.StartOffsets[i])
 		}
 		t.end(2324)
+	}
+	if m.Abandoned {
+		t.buf = kbin.AppendBool(t.buf, m.Abandoned)
+		t.end(2340)
 	}
 	dst = t.append(dst, &m.UnknownTags)
 
@@ -339,6 +346,9 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) read(r *reader, v int16)
 					m.StartOffsets = append(m.StartOffsets, e)
 				}
 			}
+			it.done(r)
+		case 2340:
+			m.Abandoned = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -3,6 +3,7 @@
 package wire
 
 import (
+	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -15,6 +16,10 @@ type SettingOwnersRecord struct {
 	Setting string `json:"setting"`
 	// The mirrors; empty if the setting was removed or now belongs to the operator.
 	Mirrors []string `json:"mirrors"`
+	// IDs of the clusters from which the sources have copied the setting, separated by spaces. Tag 0.
+	Via string `json:"via"`
+	// The setting is kept although the source lacks it. Tag 1.
+	Kept bool `json:"kept"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -24,6 +29,8 @@ type SettingOwnersRecord struct {
 func (m *SettingOwnersRecord) Default() {
 	m.Setting = ""
 	m.Mirrors = nil
+	m.Via = ""
+	m.Kept = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -48,7 +55,16 @@ func (m *SettingOwnersRecord) append(dst []byte, _ int16) []byte {
 		dst = appendString(dst, m.Mirrors[i], true)
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.Via != "" {
+		t.buf = appendString(t.buf, m.Via, true)
+		t.end(0)
+	}
+	if m.Kept {
+		t.buf = kbin.AppendBool(t.buf, m.Kept)
+		t.end(1)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -64,7 +80,19 @@ func (m *SettingOwnersRecord) read(r *reader, _ int16) {
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 0:
+			m.Via = t.string(true)
+			it.done(r)
+		case 1:
+			m.Kept = t.bool()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

@@ -38,7 +38,7 @@ type Image struct {
 	quotas  []Quota                      // sorted by entity
 	acls    []StoredACL                  // sorted by ACL.Compare
 	scram   map[ScramUser]messages.ScramCredential
-	owners  map[messages.Setting][]string // the mirrors that copied each setting; see Follow
+	owners  map[messages.Setting]Ownership // of the settings that mirrors have copied
 }
 
 // Topic holds the metadata of one topic.

@@ -106,6 +106,11 @@ func TopicStopRecord(topic messages.TopicID, s messages.TopicStop) *wire.TopicSt
 	}
 }
 
+// IsAbandoned reports whether a topic was retired without a failover or switchover, as the copy of a deleted topic is. t may be nil.
+func (t *Topic) IsAbandoned() bool {
+	return t != nil && t.Desired == messages.DesiredStopped && t.Stop.Retired && !t.Stop.Switchover && !t.Stop.OffsetJump
+}
+
 func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
 	t, err := b.mutableTopic(r.TopicID, false)
 	if err != nil {

@@ -39,12 +39,14 @@ func (i *Image) FollowACL(mirror string, c messages.ACLChange, newID func() mess
 		stored = *existing
 	}
 	owners, changed := Follow(stored.Mirrors, existing != nil, mirror, c.Gone)
+	before := Ownership{Mirrors: stored.Mirrors, Via: stored.Via}
+	owners, stored.Via = followRoute(i, before, owners, mirror, c.Gone, c.Via)
 	// A mirror that merely joins the owners does not end a review.
 	if !c.Gone && len(owners) > 0 && stored.Review != c.Review && (!changed || c.Review != 0) {
 		stored.Review, changed = c.Review, true
 	}
 	switch {
-	case !changed:
+	case !changed && stored.Via == before.Via:
 		return nil
 	case len(owners) == 0:
 		return RemoveACLRecord(stored.ID)
@@ -55,28 +57,49 @@ func (i *Image) FollowACL(mirror string, c messages.ACLChange, newID func() mess
 	return ACLRecord(stored)
 }
 
-// FollowSetting applies [Follow] to a setting. write is true if the mirror also sets or removes the
-// value. If the sources of several owners disagree about the value, the first owner decides. A credential
-// is owned only by sources that have that very credential, because its owners' ACLs apply to whoever logs in with it.
-func (i *Image) FollowSetting(ring *secrets.Ring, mirror string, c messages.SettingChange) (owners []string, changed, write bool) {
-	value, exists := i.Setting(ring, c.Setting)
-	owners, changed = Follow(i.owners[c.Setting], exists, mirror, c.Gone)
-	if c.Gone {
-		return owners, changed, changed && len(owners) == 0
+// FollowSetting applies [Follow] to a setting. It returns the record that stores the new [Ownership], or nil if nothing
+// changes. write is true if the mirror also sets or removes the value.
+func (i *Image) FollowSetting(ring *secrets.Ring, mirror string, c messages.SettingChange) (record Record, write bool) {
+	before := i.owners[c.Setting]
+	after := before
+	switch {
+	case c.Kept:
+		after.Kept = before.Kept || slices.Contains(before.Mirrors, mirror)
+	case c.Gone:
+		after.Mirrors, _ = Follow(before.Mirrors, true, mirror, true)
+		after.Mirrors, after.Via = followRoute(i, before, after.Mirrors, mirror, true, "")
+		write = len(before.Mirrors) > 0 && len(after.Mirrors) == 0
+	default:
+		after.Mirrors, write = followValue(i, ring, mirror, c)
+		after.Mirrors, after.Via = followRoute(i, before, after.Mirrors, mirror, false, c.Value.Via)
+		after.Kept = before.Kept && !slices.Contains(after.Mirrors, mirror)
 	}
+	if !write && slices.Equal(before.Mirrors, after.Mirrors) && before.Via == after.Via && before.Kept == after.Kept {
+		return nil, false
+	}
+	return OwnersRecord(c.Setting, after), write
+}
+
+// followValue returns the owners of a setting that a mirror's source has, and whether the mirror sets the value. If the
+// sources of several owners disagree about it, the first owner decides. A credential is owned only by sources that have
+// that very credential, because its owners' ACLs apply to whoever logs in with it.
+func followValue(i *Image, ring *secrets.Ring, mirror string, c messages.SettingChange) (owners []string, write bool) {
+	value, exists := i.Setting(ring, c.Setting)
+	before := i.Owners(c.Setting).Mirrors
 	differs, isCredential := !exists || !value.Equal(c.Value), c.Setting.Kind == messages.SettingCredential
 	if isCredential && differs && i.isImportedElsewhere(c.Setting.Name, mirror) {
-		if slices.Equal(i.owners[c.Setting], []string{mirror}) {
-			return owners, false, false // without owners, the credential would be the operator's
+		if slices.Equal(before, []string{mirror}) {
+			return before, false // without owners, the credential would be the operator's
 		}
-		owners, changed = Follow(i.owners[c.Setting], exists, mirror, true)
-		return owners, changed, false
+		owners, _ = Follow(before, exists, mirror, true)
+		return owners, false
 	}
+	owners, _ = Follow(before, exists, mirror, false)
 	write = len(owners) > 0 && owners[0] == mirror && differs
 	if isCredential && write {
 		owners = slices.DeleteFunc(slices.Clone(owners), func(m string) bool { return i.SourceOf(m) != i.SourceOf(mirror) })
 	}
-	return owners, changed || write, write
+	return owners, write
 }
 
 // Setting returns the value of a setting. A credential is decrypted, and empty if that fails.
@@ -95,13 +118,20 @@ func (i *Image) Setting(ring *secrets.Ring, s messages.Setting) (v messages.Sett
 	return v, exists
 }
 
-// Owners returns the mirrors that copied a setting.
-func (i *Image) Owners(s messages.Setting) []string { return i.owners[s] }
+// Ownership says where a copied setting comes from. It is zero for an operator's.
+type Ownership struct {
+	Mirrors []string       // see [Follow]
+	Via     messages.Route // by which their sources have got it
+	Kept    bool           // it stays although a source has deleted it
+}
+
+// Owners returns the ownership of a setting.
+func (i *Image) Owners(s messages.Setting) Ownership { return i.owners[s] }
 
 // SettingsOf returns the settings that a mirror owns, sorted.
 func (i *Image) SettingsOf(mirror string) (out []messages.Setting) {
 	for s, owners := range i.owners {
-		if slices.Contains(owners, mirror) {
+		if slices.Contains(owners.Mirrors, mirror) {
 			out = append(out, s)
 		}
 	}
@@ -110,10 +140,10 @@ func (i *Image) SettingsOf(mirror string) (out []messages.Setting) {
 }
 
 // OwnersRecord returns the record that stores the owners of a setting.
-func OwnersRecord(s messages.Setting, mirrors []string) *wire.SettingOwnersRecord {
+func OwnersRecord(s messages.Setting, o Ownership) *wire.SettingOwnersRecord {
 	text, _ := json.Marshal(s) // a Setting has only strings, booleans and integers
 	r := wire.NewPtrSettingOwnersRecord()
-	r.Setting, r.Mirrors = string(text), mirrors
+	r.Setting, r.Mirrors, r.Via, r.Kept = string(text), o.Mirrors, string(o.Via), o.Kept
 	return r
 }
 
@@ -133,7 +163,7 @@ func (b *builder) setOwners(r *wire.SettingOwnersRecord) error {
 	if !b.copiedOwners {
 		b.img.owners, b.copiedOwners = maps.Collect(maps.All(b.img.owners)), true
 	}
-	b.img.owners[s] = r.Mirrors
+	b.img.owners[s] = Ownership{Mirrors: r.Mirrors, Via: messages.Route(r.Via), Kept: r.Kept}
 	if len(r.Mirrors) == 0 {
 		delete(b.img.owners, s)
 	}
@@ -166,7 +196,7 @@ func (i *Image) LocalUsers(mirror string, static map[string]string) map[string]s
 		out[name] = "is a local user"
 	}
 	for u := range i.scram {
-		if len(i.owners[messages.CredentialSetting(u.Name, u.Mechanism)]) == 0 {
+		if len(i.owners[messages.CredentialSetting(u.Name, u.Mechanism)].Mirrors) == 0 {
 			out[u.Name] = "is a local user"
 		}
 	}
@@ -176,16 +206,18 @@ func (i *Image) LocalUsers(mirror string, static map[string]string) map[string]s
 	return out
 }
 
-// ExportCredentials returns all SCRAM credentials, decrypted, as one batch of metadata records. It
-// returns no bytes if there are none.
+// ExportCredentials returns all SCRAM credentials, decrypted, as one batch of metadata records. The key of each
+// record is the result of [Routes.OfSetting]. It returns no bytes if there are none.
 func (i *Image) ExportCredentials(ring *secrets.Ring) ([]byte, error) {
 	var records []batch.Record
+	routes := NewRoutes(i)
 	for _, u := range i.ScramUsers() {
 		c, err := OpenScram(ring, u, i.scram[u])
 		if err != nil {
 			return nil, err
 		}
-		records = append(records, batch.Record{Value: appendFrame(nil, ScramRecord(u, c))})
+		route := routes.OfSetting(messages.CredentialSetting(u.Name, u.Mechanism))
+		records = append(records, batch.Record{Key: []byte(route), Value: appendFrame(nil, ScramRecord(u, c))})
 	}
 	if len(records) == 0 {
 		return []byte{}, nil

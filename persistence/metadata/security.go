@@ -17,6 +17,7 @@ type StoredACL struct {
 	// Mirrors lists the existing mirrors that copied the ACL. It is empty if an operator created it.
 	Mirrors []string
 	Review  messages.ACLReview // zero for an operator's ACL
+	Via     messages.Route     // see [Ownership]
 }
 
 // IsCopied reports whether the ACL came from a source, and no operator has created it here since.
@@ -59,7 +60,7 @@ func ACLRecord(s StoredACL) *wire.AccessControlEntryRecord {
 	r := wire.NewPtrAccessControlEntryRecord()
 	r.ID, r.ResourceType, r.ResourceName, r.PatternType = s.ID, int8(s.Type), s.Name, int8(s.Pattern)
 	r.Principal, r.Host, r.Operation, r.PermissionType = s.Principal, s.Host, int8(s.Operation), int8(s.Permission)
-	r.Mirrors, r.Review = s.Mirrors, int8(s.Review)
+	r.Mirrors, r.Review, r.Via = s.Mirrors, int8(s.Review), string(s.Via)
 	return r
 }
 
@@ -102,7 +103,7 @@ func (b *builder) changeACL(a messages.ACL, to *StoredACL) {
 }
 
 func (b *builder) setACL(r *wire.AccessControlEntryRecord) error {
-	s := StoredACL{ID: r.ID, Mirrors: r.Mirrors, Review: messages.ACLReview(r.Review), ACL: messages.ACL{
+	s := StoredACL{ID: r.ID, Mirrors: r.Mirrors, Review: messages.ACLReview(r.Review), Via: messages.Route(r.Via), ACL: messages.ACL{
 		Type: messages.ACLResourceType(r.ResourceType), Pattern: messages.ACLPattern(r.PatternType), Name: r.ResourceName,
 		Principal: r.Principal, Host: r.Host, Operation: messages.ACLOperation(r.Operation), Permission: messages.ACLPermission(r.PermissionType),
 	}}

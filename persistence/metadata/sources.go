@@ -47,7 +47,7 @@ func (i *Image) HasSource(mirrors []string, source string) bool {
 func (i *Image) IsForeignUser(principal, source string) bool {
 	name, ok := strings.CutPrefix(principal, messages.ACLUserPrefix)
 	return ok && slices.ContainsFunc(scramMechanisms[:], func(m messages.ScramMechanism) bool {
-		owners := i.owners[messages.CredentialSetting(name, m)]
+		owners := i.owners[messages.CredentialSetting(name, m)].Mirrors
 		return len(owners) > 0 && !i.HasSource(owners, source)
 	})
 }
@@ -62,7 +62,7 @@ func (i *Image) UsersSeparatedBy(mirror string) []string {
 			continue
 		}
 		importedAlone := slices.ContainsFunc(scramMechanisms[:], func(m messages.ScramMechanism) bool {
-			return slices.Equal(i.owners[messages.CredentialSetting(strings.TrimPrefix(a.Principal, messages.ACLUserPrefix), m)], alone)
+			return slices.Equal(i.owners[messages.CredentialSetting(strings.TrimPrefix(a.Principal, messages.ACLUserPrefix), m)].Mirrors, alone)
 		})
 		if importedAlone || slices.Equal(a.Mirrors, alone) {
 			found[a.Principal] = true
@@ -74,7 +74,7 @@ func (i *Image) UsersSeparatedBy(mirror string) []string {
 // isImportedElsewhere reports whether another source decides about one of a user's credentials.
 func (i *Image) isImportedElsewhere(user, mirror string) bool {
 	return slices.ContainsFunc(scramMechanisms[:], func(m messages.ScramMechanism) bool {
-		owners := i.owners[messages.CredentialSetting(user, m)]
+		owners := i.owners[messages.CredentialSetting(user, m)].Mirrors
 		return len(owners) > 0 && i.SourceOf(owners[0]) != i.SourceOf(mirror)
 	})
 }

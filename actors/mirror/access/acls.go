@@ -100,6 +100,7 @@ func (s *Pass) copyACLs(ctx context.Context, mi *metadata.Mirror, rules config.A
 	source, echoes := splitEchoes(image, read)
 	s.reportEchoes(slices.DeleteFunc(echoes, func(a messages.ACL) bool { return !rules.Match(a) }))
 	plan := planACLs(s.Mirror, rules, image.ACLs(), source)
+	plan.addRoutes(image, s.Mirror, rules, read)
 	if len(plan.changes) > 0 && !s.isApproved(mi) {
 		s.Findings.Set(syncrun.ACLs.String())
 		return nil
@@ -173,7 +174,7 @@ func (s *Pass) confirmRemovals(ctx context.Context, plan *aclPlan) error {
 var errRemovalUnconfirmed = errors.New("ACLs are not removed until all source brokers confirm their deletion")
 
 func aclWeight(c messages.ACLChange) int {
-	return (len(c.Name) + len(c.Principal) + len(c.Host)) / syncACLUnit
+	return (len(c.Name) + len(c.Principal) + len(c.Host) + len(c.Via)) / syncACLUnit
 }
 
 // aclsField returns a log field with the first few added or removed ACLs.
@@ -198,11 +199,10 @@ func sourceACLs(read []fetch.SourceACL) []messages.ACL {
 	return out
 }
 
-// splitEchoes separates the source's copies of ACLs that this cluster has deleted from its other ACLs. If two clusters
-// mirror each other, each would otherwise restore what the other has yet to remove.
+// splitEchoes separates the source's copies of ACLs that this cluster has deleted from its other ACLs. See [messages.Route].
 func splitEchoes(image *metadata.Image, read []fetch.SourceACL) (others, echoes []messages.ACL) {
 	for _, a := range read {
-		if a.Follows != "" && a.Follows == image.ClusterID() && image.ACL(a.ACL()) == nil {
+		if a.Via.Has(image.ClusterID()) && image.ACL(a.ACL()) == nil {
 			echoes = append(echoes, a.ACL())
 		} else {
 			others = append(others, a.ACL())
@@ -275,6 +275,27 @@ func planACLs(mirror string, rules config.ACLRules, local []metadata.StoredACL, 
 		return cmp.Or(cmp.Compare(grantsAccess(a), grantsAccess(b)), a.Compare(b.ACL))
 	})
 	return plan
+}
+
+// addRoutes gives the changes the routes that the source reports, and adds one for each copied ACL whose route has changed.
+func (p *aclPlan) addRoutes(image *metadata.Image, mirror string, rules config.ACLRules, read []fetch.SourceACL) {
+	planned := map[messages.ACL]int{}
+	for i, c := range p.changes {
+		planned[c.ACL] = i
+	}
+	for _, a := range read {
+		if i, found := planned[a.ACL()]; found {
+			p.changes[i].Via = a.Via
+			continue
+		}
+		stored := image.ACL(a.ACL())
+		if stored == nil || stored.Via == a.Via || !slices.Contains(stored.Mirrors, mirror) || !rules.Match(stored.ACL) {
+			continue
+		}
+		if c := (messages.ACLChange{ACL: stored.ACL, Review: stored.Review, Via: a.Via}); image.FollowACL(mirror, c, nil) != nil {
+			p.changes = append(p.changes, c)
+		}
+	}
 }
 
 // grantsAccess is a sort key: 1 for a change that widens access and 0 for one that restricts it.

@@ -212,7 +212,7 @@ func TestSettingsHaveTheOwnershipRulesOfACLs(t *testing.T) {
 				got, exists := c.Image().Setting(nil, tc.setting)
 				require.Equal(t, want != nil, exists)
 				require.True(t, want == nil || got.Equal(*want))
-				require.Equal(t, owners, c.Image().Owners(tc.setting))
+				require.Equal(t, owners, c.Image().Owners(tc.setting).Mirrors)
 			}
 			first, second := &tc.first, &tc.second
 			step("m1", second, second, "m1")

@@ -101,11 +101,11 @@ func (h *previewHost) Submit(_ context.Context, _ messages.Requester, cmd messag
 }
 
 func (h *previewHost) credentialRecords(mirror string, c messages.SettingChange) []metadata.Record {
-	owners, changed, write := h.image.FollowSetting(h.ring, mirror, c)
-	if c.Setting.Kind != messages.SettingCredential || !changed {
+	record, write := h.image.FollowSetting(h.ring, mirror, c)
+	if c.Setting.Kind != messages.SettingCredential || record == nil {
 		return nil
 	}
-	user, records := metadata.ScramUser{Name: c.Setting.Name, Mechanism: c.Setting.Mechanism}, []metadata.Record{metadata.OwnersRecord(c.Setting, owners)}
+	user, records := metadata.ScramUser{Name: c.Setting.Name, Mechanism: c.Setting.Mechanism}, []metadata.Record{record}
 	switch {
 	case !write:
 		return records

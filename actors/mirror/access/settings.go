@@ -118,19 +118,26 @@ func (s *Pass) copySettings(ctx context.Context, source fetch.Settings, read fun
 	if moved.inUseErr != nil {
 		return nil, moved.inUseErr
 	}
+	var kept []messages.SettingChange
 	changes = slices.DeleteFunc(changes, func(c messages.SettingChange) bool {
 		value, exists := image.Setting(s.state.secrets, c.Setting)
 		held := moved.controls(c.Setting, exists) && (c.Gone || !exists || !value.Equal(c.Value))
 		if held {
 			skipped[c.Setting] = errMoved
 		}
+		// A failback must bring the credential back. The applications can start without a quota or a group config.
+		if held && c.Gone && c.Setting.Kind == messages.SettingCredential && !image.Owners(c.Setting).Kept {
+			kept = append(kept, messages.SettingChange{Setting: c.Setting, Gone: true, Kept: true})
+		}
 		return held
 	})
 	deletions := s.countDeletions(image, credentialHolders(image, s.Mirror, changes))
-	return skipped, s.submitSettings(ctx, messages.FollowSettings{Changes: changes, FailedOver: moved.digest, Deletions: deletions}, skipped)
+	return skipped, s.submitSettings(ctx, messages.FollowSettings{Changes: append(changes, kept...), FailedOver: moved.digest, Deletions: deletions}, skipped)
 }
 
 var errMoved = errors.New("it has changed there, but an application that has moved here may depend on it; if you want the change, make it here too")
+
+var errEcho = errors.New("it was deleted here, and the source only has a copy from this cluster; if it is needed, create it here")
 
 // planSettings returns the changes that a mirror must make, and why it skips some of the source's settings.
 func planSettings(image *metadata.Image, a *Sync, mirror string, source fetch.Settings, read func(messages.Setting) bool) (changes []messages.SettingChange, skipped map[messages.Setting]error) {
@@ -138,15 +145,18 @@ func planSettings(image *metadata.Image, a *Sync, mirror string, source fetch.Se
 	var local map[string]string
 	for _, k := range slices.SortedFunc(maps.Keys(source), messages.Setting.Compare) {
 		c := messages.SettingChange{Setting: k, Value: source[k]}
-		if _, changed, _ := image.FollowSetting(a.secrets, mirror, c); !changed {
+		if record, _ := image.FollowSetting(a.secrets, mirror, c); record == nil {
 			continue
 		}
+		_, exists := image.Setting(a.secrets, k)
 		if k.Kind == messages.SettingCredential && local == nil {
 			local = image.LocalUsers(mirror, a.static)
 		}
 		switch err := c.Check(); {
 		case err != nil:
 			skipped[k] = err
+		case !exists && c.Value.Via.Has(image.ClusterID()):
+			skipped[k] = errEcho
 		case k.Kind == messages.SettingGroupConfig && config.Group().Lookup(k.Key) == nil:
 			skipped[k] = errors.New("this cluster does not support it")
 		case k.Kind == messages.SettingGroupConfig && config.Group().Check(k.Key, c.Value.Text) != nil:

@@ -106,7 +106,7 @@ func DescribeACLs(ctx context.Context, cl *kgo.Client, f messages.ACLFilter) (ac
 				Type: messages.ACLResourceType(res.ResourceType), Name: res.ResourceName, Pattern: messages.ACLPattern(res.ResourcePatternType),
 				Principal: e.Principal, Host: e.Host, Operation: messages.ACLOperation(e.Operation), Permission: messages.ACLPermission(e.PermissionType),
 			}}
-			e.UnknownTags.Each(func(tag uint32, _ []byte) { a.Copied = a.Copied || tag == wire.TagCopiedACL })
+			e.UnknownTags.Each(func(tag uint32, _ []byte) { a.Copied = a.Copied || tag == wire.TagCopied })
 			acls = append(acls, a)
 		}
 	}
