@@ -114,7 +114,7 @@ func (p *Partition) onWorkResult(in Input, env Env) {
 	case Failed:
 		p.fireEvent(EventError, env, eventDetails{cause: in.Cause, hold: in.Hold, text: in.Text})
 	case Healthy:
-		if p.State() == messages.StateMirroring && p.stored.RetryAttempt != 0 {
+		if p.State() == messages.StateMirroring && (p.stored.RetryAttempt != 0 || p.stored.Forced.Hold != "") {
 			w := NewWrite(p.mirror, p.tp)
 			w.State, w.Cause = messages.StateMirroring, "healthy"
 			p.sendWrite(pendingWrite{kind: writeHealth}, w)
@@ -148,7 +148,7 @@ func (p *Partition) onNotification(in Input, env Env) {
 		p.fireEvent(EventRetry, env, eventDetails{})
 	case Recover:
 		if failed {
-			d := eventDetails{by: in.By}
+			d := eventDetails{by: in.By, force: in.Force}
 			if in.Force {
 				d.auditName = "recover --force"
 			}
@@ -177,7 +177,7 @@ func (p *Partition) onNotification(in Input, env Env) {
 // a FAILED partition that failed because the source cluster had changed, or because of a source outage.
 // After an outage, the partition does not wait for its retry timer, which can have minutes left.
 //
-// The cause of a failure is not stored, so it is unknown after a restart. If the first refresh
+// Other causes of a failure are not stored, so they are unknown after a restart. If the first refresh
 // after the restart fails, the cause is assumed to be a source outage.
 func (p *Partition) onRefreshed(ok bool, env Env) {
 	outageEnded := ok && (p.refreshFailed && p.stored.Hold == "" || p.retry == retryExhausted)
@@ -277,6 +277,6 @@ func (p *Partition) sendDiagnostics() {
 		return
 	}
 	w := NewWrite(p.mirror, p.tp)
-	w.Cause = "cut or gap"
+	w.Cause, w.Forced = "cut or gap", p.stored.Forced
 	p.sendWrite(pendingWrite{kind: writeDiagnostics}, w)
 }

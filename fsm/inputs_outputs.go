@@ -118,7 +118,7 @@ type (
 	// Recover carries an operator's RecoverMirrorTopics request.
 	Recover struct {
 		By    messages.Requester
-		Force bool // The request had --force. The state machine only records that in the audit trail.
+		Force bool // The request had --force, which permits removing the records that the present hold protects.
 	}
 	// PolicyChanged reports that the retry policy changed.
 	PolicyChanged struct{}

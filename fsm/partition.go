@@ -91,7 +91,7 @@ type writeKind int8
 const (
 	writeState           writeKind = iota + 1 // Stores the target state of a transition.
 	writeReset                                // Resets the retry attempts before a recovery.
-	writeHealth                               // Clears the failure history after a successful fetch.
+	writeHealth                               // Clears the failure history and a forced recovery after a successful fetch.
 	writeLastMirrorEpoch                      // Stores the last mirror epoch during a stop.
 	writeDiagnostics                          // Records a log truncation or a range of skipped source offsets.
 )
@@ -103,6 +103,7 @@ type pendingWrite struct {
 	change          Change
 	cause           Cause
 	hold            messages.Hold
+	forced          messages.ForcedRecovery
 	lastMirrorEpoch int32
 }
 
@@ -260,12 +261,16 @@ func (p *Partition) onLoaded(in Loaded, env Env) {
 		p.cause = CauseHeld
 	case in.State.State != messages.StateFailed:
 		p.cause = 0
+	case in.State.Unreachable:
+		// The outage may have ended before this leader saw a refresh fail.
+		p.cause, p.refreshFailed = CauseConnection, true
 	case p.cause != CauseConnection:
-		// The stored state does not say why the partition failed. A cause of CauseConnection is
-		// kept, so that the partition still recovers when the source is reachable again.
 		p.cause = CauseUnknown
 	}
 	p.pursueDesiredState(ReasonRead, env)
+	if hold := p.stored.Hold; hold != "" && hold == p.stored.Forced.Hold && p.pending == nil {
+		p.fireEvent(EventRetry, env, eventDetails{}) // A forced recovery was interrupted between its two writes.
+	}
 	if p.unreported && p.pending == nil {
 		p.sendDiagnostics()
 	}
@@ -330,6 +335,7 @@ type eventDetails struct {
 	auditName string // Replaces the event's name in the audit trail.
 	text      string
 	by        messages.Requester
+	force     bool // The event is a recovery with --force.
 }
 
 // fireEvent proposes an event to the state machine. If the event is accepted, fireEvent emits the
@@ -355,7 +361,8 @@ func (p *Partition) fireEvent(on Event, env Env, d eventDetails) {
 	}
 	pw := pendingWrite{kind: writeState, change: change, cause: d.cause, hold: d.hold}
 	w := NewWrite(p.mirror, p.tp)
-	w.State, w.Hold = change.To, d.hold
+	w.State, w.Hold, w.Unreachable = change.To, d.hold, d.cause == CauseConnection
+	w.Forced = p.forcedAfter(change.To, d)
 	if change.Transition.Persist == PersistReset {
 		pw.kind, w.State = writeReset, messages.StateUnknown
 	}
@@ -369,11 +376,23 @@ func (p *Partition) fireEvent(on Event, env Env, d eventDetails) {
 	p.sendWrite(pw, w)
 }
 
+// forcedAfter returns the forced recovery that remains after a transition. It outlasts ordinary failures, which a
+// leader change can cause, but never a new hold, which the operator has not seen.
+func (p *Partition) forcedAfter(to messages.State, d eventDetails) messages.ForcedRecovery {
+	switch {
+	case d.force && p.stored.Hold.YieldsToForce():
+		return messages.ForcedRecovery{Hold: p.stored.Hold, Principal: d.by.Principal}
+	case d.hold == "" && (to == sFailed || to == sTruncation || to == sFencing || to == sMirroring):
+		return p.stored.Forced
+	}
+	return messages.ForcedRecovery{}
+}
+
 // sendWrite adds the next sequence number, the leader epoch, the truncation totals and the skipped
 // offsets to w, and emits w as a write to the coordinator. pw is kept until the response arrives.
 func (p *Partition) sendWrite(pw pendingWrite, w Write) {
 	p.writeNumber++
-	pw.number, pw.epoch = p.writeNumber, p.epoch
+	pw.number, pw.epoch, pw.forced = p.writeNumber, p.epoch, w.Forced
 	w.LeaderEpoch, w.Number, w.Ticket, w.Created = p.epoch, p.writeNumber, p.ticket, p.created
 	text := w.Diagnostics.Error
 	w.Diagnostics = Diagnostics{
@@ -396,7 +415,7 @@ func (p *Partition) onWritten(in Written, env Env) {
 	}
 	pw := *p.pending
 	p.pending = nil
-	p.stored.Previous, p.stored.RetryAttempt = in.Previous, in.Attempt
+	p.stored.Previous, p.stored.RetryAttempt, p.stored.Forced = in.Previous, in.Attempt, pw.forced
 	p.stored.LeaderEpoch, p.stored.WriteNumber = p.epoch, in.Number
 	switch pw.kind {
 	case writeState:
@@ -419,6 +438,7 @@ func (p *Partition) completeTransition(pw pendingWrite, env Env) {
 	change := pw.change
 	p.machine.Commit(change)
 	p.stored.State, p.stored.Hold = change.To, pw.hold
+	p.stored.Unreachable = pw.cause == CauseConnection
 	p.emit(Moved(change))
 	if change.From == messages.StateFailed && change.To != messages.StateFailed {
 		p.cause, p.retry = 0, retryNone

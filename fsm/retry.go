@@ -85,11 +85,11 @@ func (c Convergence) Done() bool {
 	}
 }
 
-// Cause classifies the failure that led to FAILED. It is not persisted.
+// Cause classifies the failure that led to FAILED. Only CauseConnection and holds are persisted.
 type Cause int8
 
-// The failure causes. CauseUnknown means that the FAILED state was read from the coordinator, which
-// does not store the cause.
+// The failure causes. CauseUnknown means that the FAILED state was read from the coordinator,
+// without a cause.
 const (
 	CauseUnknown  Cause = iota + 1
 	CauseInternal       // A general error, retried according to the RetryPolicy.

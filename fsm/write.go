@@ -14,6 +14,10 @@ type Write struct {
 	// Hold is the reason why a FAILED partition must not be retried on a timer, or empty if it may be
 	// retried. Hold is ignored unless State is StateFailed.
 	Hold messages.Hold
+	// Unreachable says that the partition could not reach its source. It too is ignored unless State is StateFailed.
+	Unreachable bool
+	// Forced replaces the stored permission to remove records, in every write.
+	Forced messages.ForcedRecovery
 
 	// LeaderEpoch is the writer's leader epoch. The coordinator rejects the write if it knows of a
 	// newer leader. NoEpoch disables that check and the checks on Number.

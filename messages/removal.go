@@ -107,6 +107,11 @@ func (h Hold) NeedsOperator() bool {
 	return h == HoldSourceDiverged || h == HoldMissedCompaction || h == HoldLocalRecords || h == HoldSourceInvalid
 }
 
+// YieldsToForce reports whether a recover request with --force resolves h, by removing records.
+func (h Hold) YieldsToForce() bool {
+	return h == HoldSourceDiverged || h == HoldMissedCompaction || h == HoldLocalRecords
+}
+
 // Resolution returns instructions for an operator to get the partition out of FAILED. It returns
 // "" for the zero Hold.
 func (h Hold) Resolution(mirror, topic string) string {

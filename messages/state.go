@@ -126,6 +126,13 @@ func FormatMirrorName(mirror string, desired Desired) string {
 	}
 }
 
+// ForcedRecovery is an operator's permission to remove the records that one hold has protected. It lasts until the
+// partition has fetched successfully, or is held again, paused or stopped. The zero value permits nothing.
+type ForcedRecovery struct {
+	Hold      Hold
+	Principal string
+}
+
 // PartitionState is the coordinator's record of a mirror partition: KIP-1279's state and last
 // mirror epoch, plus Kagami's diagnostics.
 type PartitionState struct {
@@ -134,6 +141,9 @@ type PartitionState struct {
 	RetryAttempt    int16 // consecutive failures, starting at 1
 	LastMirrorEpoch int32 // leader epoch of the last batch copied from the source, used at failback; NoEpoch if none
 	Hold            Hold  // why a FAILED partition is not retried automatically; otherwise empty
+	// Unreachable means that a FAILED partition could not reach its source, so that it recovers when that returns.
+	Unreachable bool
+	Forced      ForcedRecovery
 
 	Error            string // text of the last failure, empty if none
 	TruncatedRecords int64  // total records removed by truncation under this mirror

@@ -189,7 +189,8 @@ func encodeWriteRequest(mirror string, writes []fsm.Write) []byte {
 		p.LeaderEpoch, p.WriteNumber, p.Ticket = w.LeaderEpoch, w.Number, w.Ticket
 		p.Progress = formatProgress(w.Progress)
 		p.Cause, p.Principal, p.RequestID = w.Cause, w.Principal, w.RequestID
-		p.Hold = string(w.Hold)
+		p.Hold, p.Unreachable = string(w.Hold), w.Unreachable
+		p.ForcedHold, p.ForcedBy = string(w.Forced.Hold), w.Forced.Principal
 		n := w.Diagnostics
 		p.ErrorText, p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = n.Error, n.TruncatedRecords, n.TruncatedBytes, n.TruncatedFrom, n.TruncatedTo
 		p.GapFrom, p.GapTo, p.GapAtMs = n.GapFrom, n.GapTo, n.GapAtMillis

@@ -23,6 +23,7 @@ func decodeWrites(req *wire.WriteMirrorStatesRequest, lookup mirrorstate.TopicLo
 		for _, p := range t.Partitions {
 			w := fsm.NewWrite(req.MirrorName, messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex})
 			w.State, w.LastMirrorEpoch, w.Hold = messages.State(p.State), p.LastMirrorEpoch, messages.Hold(p.Hold)
+			w.Unreachable, w.Forced = p.Unreachable, messages.ForcedRecovery{Hold: messages.Hold(p.ForcedHold), Principal: p.ForcedBy}
 			w.LeaderEpoch, w.Number, w.Ticket, w.Created = p.LeaderEpoch, p.WriteNumber, p.Ticket, created
 			w.Cause, w.Principal, w.RequestID = p.Cause, p.Principal, p.RequestID
 			w.Diagnostics = fsm.Diagnostics{
@@ -91,7 +92,8 @@ func encodeReadResponse(req *wire.ReadMirrorStatesRequest, read func(tp messages
 
 func fillState(p *wire.ReadMirrorStatesResponsePartitionStateData, s messages.PartitionState) {
 	p.LastMirrorEpoch, p.State, p.PreviousState, p.RetryAttempt = s.LastMirrorEpoch, int8(s.State), int8(s.Previous), s.RetryAttempt
-	p.Hold = string(s.Hold)
+	p.Hold, p.Unreachable = string(s.Hold), s.Unreachable
+	p.ForcedHold, p.ForcedBy = string(s.Forced.Hold), s.Forced.Principal
 	p.ErrorText, p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = s.Error, s.TruncatedRecords, s.TruncatedBytes, s.TruncatedFrom, s.TruncatedTo
 	p.GapFrom, p.GapTo, p.GapAtMs = s.GapFrom, s.GapTo, s.GapAtMillis
 	p.LeaderEpoch, p.WriteNumber = s.LeaderEpoch, s.WriteNumber
@@ -105,6 +107,7 @@ func partitionStateOf(p wire.ReadMirrorStatesResponsePartitionStateData) message
 		State: messages.State(p.State), Previous: messages.State(p.PreviousState), RetryAttempt: p.RetryAttempt, LastMirrorEpoch: p.LastMirrorEpoch,
 		Hold: messages.Hold(p.Hold), Error: p.ErrorText, TruncatedRecords: p.CutRecords, TruncatedBytes: p.CutBytes, TruncatedFrom: p.CutFrom, TruncatedTo: p.CutTo,
 		GapFrom: p.GapFrom, GapTo: p.GapTo, GapAtMillis: p.GapAtMs, LeaderEpoch: p.LeaderEpoch, WriteNumber: p.WriteNumber,
+		Unreachable: p.Unreachable, Forced: messages.ForcedRecovery{Hold: messages.Hold(p.ForcedHold), Principal: p.ForcedBy},
 	}
 	s.Progress = parseProgress(p.Progress)
 	if !s.State.Storable() {

@@ -23,6 +23,10 @@ const (
 	headerHold     = "hold"          // why automatic retries are suspended; see messages.Hold
 	headerCreated  = "topic-created" // offset in the metadata log at which the topic was created
 	headerProgress = "progress"      // how far the partition has been mirrored, and when; see formatProgress
+
+	headerUnreachable = "unreachable" // "true" if the FAILED partition could not reach its source
+	headerForcedHold  = "forced-hold" // see messages.ForcedRecovery
+	headerForcedBy    = "forced-by"
 )
 
 // encodeStateRecord encodes a record as an uncompressed single-record batch.
@@ -100,6 +104,13 @@ func stateHeaders(r mirrorstate.Record) []batch.RecordHeader {
 	if s.Hold != "" {
 		add(headerHold, string(s.Hold))
 	}
+	if s.Unreachable {
+		add(headerUnreachable, "true")
+	}
+	if s.Forced.Hold != "" {
+		add(headerForcedHold, string(s.Forced.Hold))
+		add(headerForcedBy, s.Forced.Principal)
+	}
 	if s.Error != "" {
 		add(wire.HeaderError, s.Error)
 	}
@@ -168,6 +179,8 @@ func decodeState(rec batch.Record, out *mirrorstate.Record) error {
 	s := messages.UnknownPartitionState()
 	s.State, s.Previous, s.RetryAttempt = messages.State(v.State), messages.State(v.PreviousState), v.RetryAttempt
 	s.Error, s.Hold = headerValue(rec, wire.HeaderError), messages.Hold(headerValue(rec, headerHold))
+	s.Unreachable = headerValue(rec, headerUnreachable) == "true"
+	s.Forced = messages.ForcedRecovery{Hold: messages.Hold(headerValue(rec, headerForcedHold)), Principal: headerValue(rec, headerForcedBy)}
 	if n := parseNumbers(headerValue(rec, wire.HeaderTruncation)); n != nil {
 		s.TruncatedRecords, s.TruncatedBytes, s.TruncatedFrom, s.TruncatedTo = n["records"], n["bytes"], n["from"], n["to"]
 	}

@@ -67,7 +67,7 @@ type (
 	}
 	proactiveBumpDone struct{ incarnation int64 }
 	// recoverRequest retries a FAILED partition. The buffered reply channel receives whether the
-	// partition was FAILED.
+	// partition was FAILED. It is closed instead if the leader changes before the retry is stored.
 	recoverRequest struct {
 		request fsm.Recover
 		expired func() error // not nil once the sender no longer waits
@@ -96,11 +96,10 @@ type partitionActor struct {
 	running   *job
 	cancelJob context.CancelFunc
 
-	// grant permits the removal of local records after an operator's recover request with --force.
-	// The permission lasts until the first successful fetch or the next failure, pause or stop. It
-	// is not persisted, so if the leader changes first, the partition fails again and the operator
-	// must repeat the request.
-	grant *removalGrant
+	// forced is the stored forced recovery, and grant passes it to the jobs. The grant expires with the first
+	// successful fetch, before that is stored.
+	forced messages.ForcedRecovery
+	grant  *removalGrant
 	// recovering holds the recover requests until the retry is stored. An earlier reply would let
 	// the operator's next status show the old failure, as if the recovery had not worked.
 	recovering []recoverRequest
@@ -188,12 +187,21 @@ func (p *partitionActor) recoverIfFailed(c actor.Context, m recoverRequest) {
 		m.reply <- false
 		return
 	}
-	if m.request.Force {
-		p.expireRemovalGrant()
-		p.grant = &removalGrant{principal: m.request.By.Principal, force: true}
-	}
 	p.recovering = append(p.recovering, m)
 	p.handleInput(c, m.request)
+}
+
+// followForcedRecovery replaces the grant if the stored forced recovery has changed.
+func (p *partitionActor) followForcedRecovery() {
+	forced := p.core.View().Forced
+	if forced == p.forced {
+		return
+	}
+	p.forced = forced
+	p.expireRemovalGrant()
+	if forced.Hold != "" {
+		p.grant = &removalGrant{principal: forced.Principal, hold: forced.Hold}
+	}
 }
 
 func (p *partitionActor) expireRemovalGrant() {
@@ -227,15 +235,14 @@ func (p *partitionActor) close() {
 // handleInput passes an input to the state machine, performs its outputs and publishes the new status.
 func (p *partitionActor) handleInput(c actor.Context, in fsm.Input) {
 	env := fsm.Env{Policy: p.manager.config.Policy(), Random: p.manager.config.Random()}
-	for _, o := range p.core.Step(in, env) {
+	outputs := p.core.Step(in, env)
+	p.followForcedRecovery()
+	for _, o := range outputs {
 		p.performOutput(c, o)
 	}
 	v := p.core.View()
 	if v.State != p.state || p.since.IsZero() {
 		p.state, p.since = v.State, p.manager.config.Clock.Now()
-		if v.State != messages.StateLogTruncation && v.State != messages.StateMirroring && v.State != messages.StateEpochFencing {
-			p.expireRemovalGrant()
-		}
 	}
 	if v.Loaded && v.Hold != "" && !v.Writing && p.worker.replica.State().Mode != messages.ModeSealed {
 		p.enqueueJob(c, job{run: p.worker.sealHeldLog})
@@ -248,6 +255,17 @@ func (p *partitionActor) handleInput(c actor.Context, in fsm.Input) {
 		status.DesiredSince = p.manager.config.Clock.Now()
 	}
 	p.handle.status.Store(&status)
+	p.answerRecoveries(c, v)
+}
+
+// answerRecoveries replies to the recover requests whose outcome is known, and repeats those that were rejected.
+func (p *partitionActor) answerRecoveries(c actor.Context, v fsm.View) {
+	if v.LeaderEpoch == messages.NoEpoch {
+		for _, m := range append(p.recovering, p.recoverAgain...) {
+			close(m.reply)
+		}
+		p.recovering, p.recoverAgain = nil, nil
+	}
 	if v.State != messages.StateFailed || !v.Writing {
 		for _, m := range p.recovering {
 			m.reply <- true

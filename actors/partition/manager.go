@@ -183,7 +183,10 @@ func (m *Manager) Recover(ctx context.Context, request fsm.Recover, mirror, topi
 	})
 	for _, reply := range replies {
 		select {
-		case ok := <-reply:
+		case ok, answered := <-reply:
+			if !answered {
+				return recovered, fmt.Errorf("recover topic %s: %w: the leader of a partition has changed meanwhile, so repeat the request", topic, messages.ErrNotLeader)
+			}
 			if ok {
 				recovered++
 			}

@@ -39,8 +39,16 @@ var _ fetch.Sink = (*replicaSink)(nil)
 // removed from the log.
 type removalGrant struct {
 	principal string
-	force     bool
+	hold      messages.Hold // the one hold that the request overrides, or empty
 	expired   atomic.Bool
+}
+
+// startGrant returns the grant of a start. With --force, it may remove the records that only this cluster has.
+func startGrant(principal string, force bool) *removalGrant {
+	if force {
+		return &removalGrant{principal: principal, hold: messages.HoldLocalRecords}
+	}
+	return &removalGrant{principal: principal}
 }
 
 func (w worker) newSink(grant *removalGrant) *replicaSink {
@@ -52,9 +60,6 @@ func (w worker) newSink(grant *removalGrant) *replicaSink {
 // fail and wait for an operator.
 func (s *replicaSink) decideRemoval(why *messages.Removal, compacted bool) (fsm.RemovalAction, error) {
 	facts, image := fsm.RemovalFacts{Compacted: compacted}, s.manager.image.Load()
-	if s.grant != nil && !s.grant.expired.Load() {
-		why.Principal, facts.Force = s.grant.principal, s.grant.force
-	}
 	if t := image.Topic(s.tp.Topic); t != nil {
 		facts.FollowUnclean = config.TopicValues(t.Configs, nil).Bool(config.MirrorSupportUncleanElection)
 	}
@@ -62,6 +67,10 @@ func (s *replicaSink) decideRemoval(why *messages.Removal, compacted bool) (fsm.
 		facts.FollowLogStart = config.MirrorValues(m.Configs).Bool(config.MirrorLogStartFollow)
 	}
 	action, hold := fsm.DecideRemoval(why.Reason, facts)
+	if s.grant != nil && !s.grant.expired.Load() {
+		why.Principal, facts.Force = s.grant.principal, hold != "" && hold == s.grant.hold
+		action, hold = fsm.DecideRemoval(why.Reason, facts)
+	}
 	if hold != "" {
 		return action, &messages.HoldError{Hold: hold, Detail: why.Detail}
 	}

@@ -25,8 +25,9 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 		return nil // the topic was deleted and the actor is stopping
 	}
 	if grant == nil {
-		grant = &removalGrant{principal: t.Start.Principal, force: t.Start.Forced}
+		grant = startGrant(t.Start.Principal, t.Start.Forced)
 	}
+	force := grant.hold == messages.HoldLocalRecords
 	mirrors, err := source.SourceMirrors(ctx, w.mirror)
 	if err == nil {
 		err = mirrors.CheckLoop(t.Name)
@@ -39,7 +40,7 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	if err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
 		return failureInput(work, "describe the source's mirrors", err)
 	}
-	facts := StartFacts{Force: grant.force, Unknown: LoopCheckFailure(err, grant.force), KeepBelow: t.StartOffsets()}
+	facts := StartFacts{Force: force, Unknown: LoopCheckFailure(err, force), KeepBelow: t.StartOffsets()}
 	facts.Own = t.Start.LastEpochs
 	facts.Source = mirrors.LastMirrorEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
 	facts.Reached = mirrors.ReachedEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
@@ -55,7 +56,7 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	if err != nil {
 		return failureInput(work, "compare the log with the source", err)
 	}
-	if start := facts.KeepBelow.At(w.tp.Partition); start > 0 && w.replica.State().End == 0 && !grant.force {
+	if start := facts.KeepBelow.At(w.tp.Partition); start > 0 && w.replica.State().End == 0 && !force {
 		why := messages.Removal{Reason: messages.RemovalSourceGap, Detail: "the start position leaves out older records"}
 		if _, err := w.newSink(nil).RestartAt(ctx, start, why); err != nil {
 			return failureInput(work, "move to the start position", err)

@@ -207,7 +207,7 @@ func (m *Manager) PlanStart(ctx context.Context, mirror string, facts StartFacts
 	if err != nil {
 		return err
 	}
-	offset, why, refusal := w.newSink(&removalGrant{force: facts.Force}).decideTruncation(plan.offset, plan.why)
+	offset, why, refusal := w.newSink(startGrant("", facts.Force)).decideTruncation(plan.offset, plan.why)
 	if offset != plan.offset {
 		if plan.logTail, err = scanTail(replica, offset, facts.Own.At(tp.Partition)); err != nil {
 			return err

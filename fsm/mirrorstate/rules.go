@@ -33,6 +33,7 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 		return cur, false, false, nil
 	}
 	next = applyDiagnostics(cur, w.Diagnostics)
+	next.Forced = w.Forced
 	// Changed diagnostics (truncated or skipped offsets) normally produce a state record. In
 	// STOPPING they do not, and the leader sends them again with its next write. There are two
 	// reasons. First, applying a second STOPPING record would remove the stored last mirror epoch.
@@ -52,7 +53,7 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 		// An unchanged state needs a record only for new diagnostics, or to clear the failure
 		// history after a successful fetch.
 		changed = newDiagnostics
-		if w.State == messages.StateMirroring && cur.RetryAttempt != 0 {
+		if w.State == messages.StateMirroring && (cur.RetryAttempt != 0 || cur.Forced != next.Forced) {
 			next.Previous, next.RetryAttempt, next.Error = messages.StateUnknown, 0, ""
 			changed = true
 		}
@@ -62,7 +63,7 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 		}
 		next, dropLastMirrorEpoch = enterState(next, cur, w.State)
 		if w.State == messages.StateFailed {
-			next.Hold = w.Hold
+			next.Hold, next.Unreachable = w.Hold, w.Unreachable
 		}
 		changed = true
 	}
@@ -125,7 +126,7 @@ func checkTransition(cur messages.PartitionState, to messages.State) error {
 // enterState returns next with its state set to the given target, and with the previous state and
 // retry count updated accordingly. It also reports whether the last mirror epoch must be removed.
 func enterState(next, cur messages.PartitionState, to messages.State) (messages.PartitionState, bool) {
-	next.State, next.Hold = to, ""
+	next.State, next.Hold, next.Unreachable = to, "", false
 	switch to {
 	case messages.StateFailed:
 		switch {

@@ -223,6 +223,12 @@ type WriteMirrorStatesRequestPartitionStateData struct {
 	ErrorText string `json:"errorText"`
 	// Why a FAILED partition is not retried; empty if it is not held. Tag 2120.
 	Hold string `json:"hold"`
+	// The FAILED partition could not reach its source. Tag 2121.
+	Unreachable bool `json:"unreachable"`
+	// The hold for which a forced recovery is under way; empty if there is none. Tag 2122.
+	ForcedHold string `json:"forcedHold"`
+	// The principal that has requested that recovery. Tag 2123.
+	ForcedBy string `json:"forcedBy"`
 	// Total records removed by truncation under this mirror. Tag 2003.
 	CutRecords int64 `json:"cutRecords"`
 	// Total bytes removed by truncation under this mirror. Tag 2004.
@@ -261,6 +267,9 @@ func (m *WriteMirrorStatesRequestPartitionStateData) Default() {
 	m.WriteNumber = 0
 	m.ErrorText = ""
 	m.Hold = ""
+	m.Unreachable = false
+	m.ForcedHold = ""
+	m.ForcedBy = ""
 	m.CutRecords = 0
 	m.CutBytes = 0
 	m.CutFrom = -1
@@ -349,6 +358,18 @@ func (m *WriteMirrorStatesRequestPartitionStateData) append(dst []byte, _ int16)
 		t.buf = appendString(t.buf, m.Hold, true)
 		t.end(2120)
 	}
+	if m.Unreachable {
+		t.buf = kbin.AppendBool(t.buf, m.Unreachable)
+		t.end(2121)
+	}
+	if m.ForcedHold != "" {
+		t.buf = appendString(t.buf, m.ForcedHold, true)
+		t.end(2122)
+	}
+	if m.ForcedBy != "" {
+		t.buf = appendString(t.buf, m.ForcedBy, true)
+		t.end(2123)
+	}
 	if m.Progress != "" {
 		t.buf = appendString(t.buf, m.Progress, true)
 		t.end(2200)
@@ -410,6 +431,15 @@ func (m *WriteMirrorStatesRequestPartitionStateData) read(r *reader, _ int16) {
 			it.done(r)
 		case 2120:
 			m.Hold = t.string(true)
+			it.done(r)
+		case 2121:
+			m.Unreachable = t.bool()
+			it.done(r)
+		case 2122:
+			m.ForcedHold = t.string(true)
+			it.done(r)
+		case 2123:
+			m.ForcedBy = t.string(true)
 			it.done(r)
 		case 2200:
 			m.Progress = t.string(true)

@@ -266,7 +266,7 @@ func (s *targetSeed) loseRecords() {
 	require.NoError(s.t, errors.Join(a.Stop(), os.RemoveAll(a.DataDir()), os.CopyFS(a.DataDir(), os.DirFS(backup)), a.Start(s.ctx)))
 	require.NoError(s.t, Produce(s.ctx, a.Bootstrap(), topic, Records{Count: 150 * (1 + s.random.IntN(3)), From: 1000}))
 	s.awaitState("m", "FAILED", topic)
-	// A node that has just returned takes its leaderships back, and a forced recover must then be repeated.
+	// A node that has just returned takes its leaderships back, and a request that arrives during that move must be repeated.
 	testkit.Await(s.t, "a copy that follows the source", func() error {
 		res, err := Run(s.ctx, "kagami", "mirror", "recover", "--force", "--topics", topic, "-b", s.bootstrap())
 		ctx, cancel := context.WithTimeout(s.ctx, 5*time.Second)
