@@ -18,6 +18,10 @@ import (
 type Config struct {
 	// Bootstrap lists host:port addresses. IPv6 hosts are in brackets.
 	Bootstrap []string
+	// Learned lists the addresses of other brokers that the source has advertised, and ClusterID is the ID that they
+	// must report. Only [Config.Reachable], [Config.Diagnose] and [Seeds] use them.
+	Learned   []string
+	ClusterID string
 	// Auth holds the TLS and SASL settings.
 	Auth auth.Config
 	// SkipUntrusted sends a request that any broker can serve to another one after a failed TLS handshake.
@@ -45,7 +49,16 @@ func ParseConfig(configs map[string]string) (Config, error) {
 	if err := errors.Join(bootstrapErr, authErr); err != nil {
 		return Config{}, err
 	}
-	return Config{Bootstrap: bootstrap, Auth: security}, nil
+	return Config{Bootstrap: bootstrap, Auth: security}.WithLearned(configs), nil
+}
+
+// WithLearned returns c with the learned brokers in a mirror's configs. It has none without the source's cluster ID.
+func (c Config) WithLearned(configs map[string]string) Config {
+	c.Learned, c.ClusterID = nil, configs[config.MirrorSourceClusterID]
+	if c.ClusterID != "" {
+		c.Learned, _ = parseBootstrap(configs[config.MirrorSourceBrokers]) // the list may be empty
+	}
+	return c
 }
 
 // parseBootstrap parses a comma-separated list of host:port addresses and removes duplicates. IPv6

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -131,9 +130,10 @@ func IsConnection(err error) bool {
 	return isConn
 }
 
-// IsLoginFailure reports whether err is a failure of TLS or authentication, which does not mean that the source is down.
+// IsLoginFailure reports whether err is a failure of TLS, of authentication or of the service that issues the
+// credentials. It does not mean that the source is down.
 func IsLoginFailure(err error) bool {
-	return auth.IsFailure(err) || auth.Advice(err) != "" || errors.Is(err, messages.ErrInvalidConfig)
+	return auth.IsFailure(err) || auth.IsIssuerFailure(err) || auth.Advice(err) != "" || isAny(err, messages.ErrInvalidConfig, errWrongProtocol)
 }
 
 // IsLeaderChange reports whether a fetch can get err while a broker restarts or a leader moves, on either cluster. A
@@ -142,10 +142,8 @@ func IsLeaderChange(err error) bool {
 	if op, ok := errors.AsType[*net.OpError](err); ok && IsConnection(err) {
 		return op.Op == "dial" || op.Op == "read" || op.Op == "write" // the others are TLS alerts
 	}
-	return slices.ContainsFunc([]error{
-		io.EOF, io.ErrUnexpectedEOF, kerr.NotLeaderForPartition, kerr.LeaderNotAvailable, kerr.ReplicaNotAvailable,
-		kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch, messages.ErrNotLeader, messages.ErrFencedLeaderEpoch,
-	}, func(target error) bool { return errors.Is(err, target) })
+	return isAny(err, io.EOF, io.ErrUnexpectedEOF, kerr.NotLeaderForPartition, kerr.LeaderNotAvailable, kerr.ReplicaNotAvailable,
+		kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch, messages.ErrNotLeader, messages.ErrFencedLeaderEpoch)
 }
 
 // IsTransient reports whether a request failed for a reason that says nothing about what the source permits or supports,
@@ -167,11 +165,7 @@ type ConnectionError struct {
 // Error includes the broker's advertised address, which helps to diagnose a listener that is
 // unreachable from this node.
 func (e *ConnectionError) Error() string {
-	if _, closed := errors.AsType[*kgo.ErrFirstReadEOF](e.Err); closed { // its own text blames only the settings
-		return fmt.Sprintf("%s to source %s: the connection was closed without a response; "+
-			"either the broker is down behind a proxy, or security.protocol does not match its listener", e.Request, e.Address)
-	}
-	out := fmt.Sprintf("%s to source %s: %v", e.Request, e.Address, e.Err)
+	out := fmt.Sprintf("%s to source %s: %v", e.Request, e.Address, ExplainClosed(e.Err))
 	if advice := auth.Advice(e.Err); advice != "" {
 		out += " (" + advice + ")"
 	}
@@ -180,6 +174,15 @@ func (e *ConnectionError) Error() string {
 
 // Unwrap returns the underlying error.
 func (e *ConnectionError) Unwrap() error { return e.Err }
+
+// ExplainClosed replaces kgo's error about a connection that was closed at once, whose text blames only the
+// settings. It returns other errors unchanged.
+func ExplainClosed(err error) error {
+	if _, closed := errors.AsType[*kgo.ErrFirstReadEOF](err); closed {
+		return errClosedAtOnce
+	}
+	return err
+}
 
 var errNotInResponse = errors.New("the source's response lacks the requested item")
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/internal/config"
@@ -21,12 +22,14 @@ const probeChunk = 2000
 
 // Probe sends one Metadata request to the first bootstrap address. It neither retries nor tries
 // another broker. The result has no topics.
-func (s *Source) Probe(ctx context.Context) (Cluster, error) {
+func (s *Source) Probe(ctx context.Context) (Cluster, error) { return probeSeed(ctx, s.client) }
+
+func probeSeed(ctx context.Context, client *kgo.Client) (Cluster, error) {
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = []kmsg.MetadataRequestTopic{}
-	resp, err := req.RequestWith(ctx, s.client.SeedBrokers()[0])
+	resp, err := req.RequestWith(ctx, client.SeedBrokers()[0])
 	if err != nil {
-		return Cluster{}, err
+		return Cluster{}, ExplainClosed(err)
 	}
 	return clusterFromMetadata(resp)
 }

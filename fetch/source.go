@@ -32,6 +32,7 @@ type SourceConfig struct {
 	// the next byte from a broker.
 	RequestTimeout time.Duration
 	Log            *zap.Logger
+	Seeds          *Seeds // if set, it replaces the bootstrap servers while they do not respond
 }
 
 // Source reads metadata from a mirror's source cluster. It does not cache results and is safe for
@@ -72,6 +73,9 @@ func NewSource(ctx context.Context, cfg SourceConfig) (*Source, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open connection to source %s: %w", cfg.Source, err)
 	}
+	if cfg.Seeds != nil {
+		cfg.Seeds.add(client)
+	}
 	return &Source{cfg: cfg, client: client, received: received}, nil
 }
 
@@ -80,6 +84,9 @@ func NewSource(ctx context.Context, cfg SourceConfig) (*Source, error) {
 func (s *Source) WithTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	return s.received.WithTimeout(ctx, timeout, messages.ErrTimedOut)
 }
+
+// ReceivedBytes returns how many bytes have arrived from the source.
+func (s *Source) ReceivedBytes() int64 { return s.received.Bytes() }
 
 // Close cancels requests in flight and closes all connections. It is idempotent.
 func (s *Source) Close() error {

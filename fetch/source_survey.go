@@ -27,8 +27,12 @@ var errBrokersDisagree = errors.New("the source's brokers report different ids f
 // the higher epoch. confirmed is false if the source has several brokers and only one answered.
 func (s *Source) Survey(ctx context.Context, names []string) (c Cluster, confirmed bool, err error) {
 	var answers []Cluster
-	if known := s.surveyed.Load(); known != nil {
+	known := s.surveyed.Load()
+	if known != nil {
 		answers = s.askInTurn(ctx, *known, names)
+	}
+	if known == nil || len(answers) == 0 && len(known.Brokers) >= surveyAnswers {
+		s.cfg.Seeds.Update(ctx)
 	}
 	if len(answers) == 0 {
 		s.surveyed.Store(nil) // the brokers may have new addresses, so start again from the bootstrap servers

@@ -33,9 +33,10 @@ type OutageCause int8
 
 // The causes of an outage.
 const (
-	OutageDown     OutageCause = iota // no broker responds
-	OutageRefused                     // TLS or authentication fails, or the mirror's settings are unusable
-	OutageReplaced                    // another cluster responds
+	OutageDown       OutageCause = iota // no broker responds
+	OutageRefused                       // TLS or authentication fails, or the mirror's settings are unusable
+	OutageReplaced                      // another cluster responds
+	OutageUnreadable                    // any other failure
 )
 
 // Down reports whether there is an outage. The zero value means that there is none.

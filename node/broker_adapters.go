@@ -79,7 +79,7 @@ func (p brokerPlanner) OpenSource(ctx context.Context, m *metadata.Mirror) (brok
 	if err != nil {
 		return nil, err
 	}
-	return fetch.NewSource(ctx, fetch.SourceConfig{Source: conn, Mirror: m.Name, Node: p.node.cfg.NodeID, Role: "relay", Log: zap.NewNop()})
+	return fetch.NewSource(ctx, fetch.SourceConfig{Source: conn.Reachable(ctx), Mirror: m.Name, Node: p.node.cfg.NodeID, Role: "relay", Log: zap.NewNop()})
 }
 
 func (n *Node) brokerDeps() broker.Deps {

@@ -93,7 +93,7 @@ func (p *plan) changeConfigs(c messages.ResourceChange, cmd messages.AlterConfig
 		if err := r.restrictMirrorChange(cmd.Unprivileged, updated); err != nil {
 			return r, nil, err
 		}
-		clearSourceIDIfConnectionChanged(r.old, updated)
+		forgetSourceIfChanged(r.old, updated)
 	}
 	if c.Type == messages.ResourceTopic && updated[config.MirrorWriteFence] != r.old[config.MirrorWriteFence] {
 		// A handback relies on the fence to keep the two clusters from both accepting writes.
@@ -234,7 +234,8 @@ func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, er
 			return nil, fmt.Errorf("%w: config %q is named twice", messages.ErrInvalidRequest, ch.Name)
 		}
 		seen[ch.Name] = true
-		if err := r.checkSettable(ch); err != nil {
+		learned := cmd.Internal && r.change.Type == messages.ResourceClusterMirror && ch.Name == config.MirrorSourceBrokers
+		if err := r.checkSettable(ch); err != nil && !learned {
 			if errs = append(errs, err); len(errs) >= configErrorsMax {
 				break
 			}
@@ -339,11 +340,12 @@ func checkMirrorConnection(values map[string]string) error {
 	return err
 }
 
-// clearSourceIDIfConnectionChanged clears the stored source cluster id when a connection setting
+// forgetSourceIfChanged clears the stored cluster id and brokers of the source when a connection setting
 // changes, because the operator may be pointing the mirror at another cluster. An id that is set by the
 // same change is kept.
-func clearSourceIDIfConnectionChanged(old, updated map[string]string) {
+func forgetSourceIfChanged(old, updated map[string]string) {
 	if old[config.MirrorSourceClusterID] != updated[config.MirrorSourceClusterID] {
+		delete(updated, config.MirrorSourceBrokers)
 		return
 	}
 	for _, key := range config.Mirror().Names() {
@@ -351,6 +353,7 @@ func clearSourceIDIfConnectionChanged(old, updated map[string]string) {
 		current, has := updated[key]
 		if config.ConnectionSetting(key) && (had != has || before != current) {
 			delete(updated, config.MirrorSourceClusterID)
+			delete(updated, config.MirrorSourceBrokers)
 			return
 		}
 	}

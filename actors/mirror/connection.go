@@ -81,15 +81,19 @@ func (m *mirrorActor) connect(c actor.Context) {
 	if err == nil {
 		conn.config, conn.err = fetch.ParseConfig(opened)
 	}
-	config := fetch.SourceConfig{Source: conn.config, Mirror: m.name, Node: m.Node, RequestTimeout: m.Settings().RequestTimeout, Log: m.baseLog}
+	current := m.currentConfig()
+	seeds := fetch.NewSeeds(current)
+	h.seeds.Store(seeds)
+	config := fetch.SourceConfig{Source: conn.config, Mirror: m.name, Node: m.Node, RequestTimeout: m.Settings().RequestTimeout, Log: m.baseLog, Seeds: seeds}
 	conn.source = conn.open(m.ctx, config)
 	conn.syncSource = conn.open(m.ctx, config)
 	groupSource := conn.open(m.ctx, config)
 	config.Role, config.Log = "rounds", zap.NewNop() // the client would log an outage once per round
 	roundSource := conn.open(m.ctx, config)
+	h.clients.Store(new(conn.clients))
 	root, self := c.ActorSystem().Root, c.Self()
 	rounds := &observer{
-		Config: m.Config, roundState: h.rounds, mirror: m.name, source: roundSource, connErr: conn.err, view: &h.view, results: &h.shared.Results,
+		Config: m.Config, roundState: h.rounds, mirror: m.name, source: roundSource, config: current, connErr: conn.err, view: &h.view, results: &h.shared.Results,
 		refresh: func() { root.Send(self, mirrorRefreshNow{reason: "round"}) },
 	}
 	// Start the group offset sync even if connecting failed, so that it still reports how stale
@@ -101,6 +105,8 @@ func (m *mirrorActor) connect(c actor.Context) {
 		m.log.Error("cannot create a source client from the mirror's configs; the next metadata refresh will retry", zap.Error(conn.err))
 		return
 	}
+	node := m.Config
+	m.workers.Go(func() { watchSeeds(ctx, node, seeds) })
 	login := &loginTest{Config: m.Config, handle: h, source: config}
 	h.login.Store(login)
 	m.workers.Go(func() { login.repeat(ctx) })

@@ -54,6 +54,7 @@ func (h *mirrorHandle) checked(local source.Local) Checked {
 		Topics: inspected.Findings(local, topics), Pending: h.shared.Results.Pending(),
 		Others: slices.Concat(h.shared.Findings.List(), inspected.OtherFindings(local), h.access.Findings(local.Image, local.Mirror), h.shared.Results.Findings()),
 	}
+	c.Others = append(c.Others, findDeadBootstrap(h.seeds.Load())...)
 	if pending || !inspected.Covers(local) {
 		c.Pending = append(c.Pending, protection.CheckTopics)
 	}

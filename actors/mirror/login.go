@@ -64,6 +64,7 @@ func (l *loginTest) connect(ctx context.Context, address string) error {
 	defer cancel()
 	config := l.source
 	config.Source.Bootstrap, config.Role, config.Log = []string{address}, "login", zap.NewNop()
+	config.Seeds = nil
 	client, err := fetch.NewSource(ctx, config)
 	if err != nil {
 		return err

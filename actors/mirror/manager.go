@@ -15,6 +15,7 @@ import (
 	"kagami/actors/mirror/inspect"
 	"kagami/actors/mirror/syncrun"
 	"kagami/cluster/bus"
+	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
@@ -66,7 +67,9 @@ type mirrorHandle struct {
 	access     *access.Sync
 	inspectNow atomic.Bool // "kagami check" waits for the next sync
 	inspected  atomic.Pointer[inspect.Result]
-	login      atomic.Pointer[loginTest] // nil without a connection
+	login      atomic.Pointer[loginTest]       // nil without a connection
+	clients    atomic.Pointer[[]*fetch.Source] // those of the latest connection
+	seeds      atomic.Pointer[fetch.Seeds]
 }
 
 // Messages to the supervisor.

@@ -24,6 +24,8 @@ import (
 const (
 	// roundTimeout is how long a round waits for more metadata before it calls the source unreachable.
 	roundTimeout = 15 * time.Second
+	// diagnosisDelay is how long a round waits for metadata before it begins to look for the reason.
+	diagnosisDelay = 4 * time.Second
 	// leaderPatience is how much longer than for the metadata a round waits for a leader of either
 	// cluster, so that one that hangs barely delays the other partitions.
 	leaderPatience = 2 * time.Second
@@ -47,6 +49,7 @@ type observer struct {
 	*roundState
 	mirror  string
 	source  *fetch.Source // nil if connErr is set
+	config  func() fetch.Config
 	connErr error
 	view    *atomic.Pointer[SourceView]
 	results *syncrun.Results
@@ -139,20 +142,48 @@ func (o *observer) survey(ctx context.Context, image *metadata.Image, names []st
 	if o.connErr != nil {
 		return source.Observation{}, fmt.Errorf("%w: %w", errUnusableSettings, o.connErr)
 	}
-	ctx, cancel := o.source.WithTimeout(ctx, roundTimeout)
-	defer cancel()
 	configs, asked := image.Mirror(o.mirror).Configs, o.Clock.Now()
-	c, confirmed, err := o.source.Survey(ctx, names)
-	switch {
-	case err == nil:
+	c, confirmed, err := o.surveyOrDiagnose(ctx, names)
+	if err == nil {
 		err = checkSourceIdentity(o.mirror, configs[config.MirrorSourceClusterID], c.ID, image.ClusterID())
-	case ctx.Err() != nil && !fetch.IsLoginFailure(err):
-		err = fmt.Errorf("%s did not respond within %s: %w", configs[config.BootstrapServers], roundTimeout, messages.ErrTimedOut)
 	}
 	if err == nil && names == nil {
 		o.explainUnlisted(ctx, image, c, leaderPatience+source.IntervalPerDelay*o.Clock.Now().Sub(asked))
 	}
 	return source.Observation{Cluster: c, Listed: names == nil, Confirmed: confirmed}, err
+}
+
+// surveyOrDiagnose surveys the source. Its error passes [fetch.IsSilence] only if no known address responds. The
+// diagnosis runs beside a slow survey, so that it does not delay the news of an outage.
+func (o *observer) surveyOrDiagnose(ctx context.Context, names []string) (fetch.Cluster, bool, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	diagnosis := make(chan error, 1)
+	diagnose := func() { diagnosis <- o.config().Diagnose(ctx) }
+	stopTimer := o.Clock.AfterFunc(diagnosisDelay, diagnose)
+	defer stopTimer()
+	limited, stop := o.source.WithTimeout(ctx, roundTimeout)
+	defer stop()
+	c, confirmed, err := o.source.Survey(limited, names)
+	if err == nil || fetch.IsLoginFailure(err) {
+		return c, confirmed, err
+	}
+	if stopTimer() {
+		diagnose()
+	}
+	if cause := <-diagnosis; cause != nil {
+		return c, false, cause
+	}
+	if limited.Err() == nil { // the source may just have returned
+		c, confirmed, err = o.source.Survey(limited, names)
+	}
+	switch {
+	case err == nil, fetch.IsLoginFailure(err):
+		return c, confirmed, err
+	case limited.Err() != nil:
+		return c, false, fmt.Errorf("a broker responds, but the source's topics were not read within %s", roundTimeout)
+	}
+	return c, false, fmt.Errorf("a broker responds, but the source's topics cannot be read: %s", err.Error())
 }
 
 // explainUnlisted adds the source's errors for the mirrored topics that are missing from its whole list

@@ -36,6 +36,7 @@ type refresher struct {
 	host       Host
 	clock      interface{ Now() time.Time }
 	connection map[string]string // connection configs with which the source client was created
+	config     fetch.Config      // the same, parsed
 	who        messages.Requester
 	loops      []string // topics that the source may itself be mirroring, which would form a loop
 	findings   *syncrun.Findings
@@ -76,6 +77,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	if in.Coordinator {
 		after := r.host.Image()
 		r.closeStartPosition(ctx, image)
+		r.storeBrokers(ctx, view)
 		view.LeftOut = r.findLeftOut(ctx, after, view)
 		view.kind = r.findKind(ctx, view.Brokers)
 		outcome.Reversed = r.findReversed(ctx, local.MayBeReversed(in, plan))

@@ -63,7 +63,7 @@ func (m *mirrorActor) refresh(c actor.Context, reason string) {
 
 func (m *mirrorActor) newRefresher(reason string) refresher {
 	return refresher{
-		mirror: m.name, source: m.conn.source, host: m.Host, clock: m.Clock, connection: m.conn.configs,
+		mirror: m.name, source: m.conn.source, host: m.Host, clock: m.Clock, connection: m.conn.configs, config: m.conn.config,
 		log: m.log.With(zap.String("refresh", reason)), loops: m.loopSuspects(), findings: &m.handle.shared.Findings, previous: m.handle.view.Load(),
 		listing: m.handle.rounds.listing.Load(),
 		who:     m.requester(),

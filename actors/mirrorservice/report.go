@@ -65,11 +65,12 @@ func (n *Node) Report(name string) *protection.Report {
 		r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindDrill, Text: text})
 	}
 	r.Findings = append(r.Findings, n.fileFindings(image, name)...)
+	mayTakeWrites := outage.Cause == messages.OutageRefused || outage.Cause == messages.OutageUnreadable
 	for i := range r.Findings {
 		f := &r.Findings[i]
 		f.Topics, f.Groups = slices.Sorted(slices.Values(f.Topics)), slices.Sorted(slices.Values(f.Groups))
-		// After a failover from a lost source, there is nothing left to protect. One that refuses the mirror may still take writes.
-		f.Risk = f.Risk && (reachable || !failedOver || f.Kind == protection.KindStopped && outage.Cause == messages.OutageRefused)
+		// After a failover from a lost source, there is nothing left to protect.
+		f.Risk = f.Risk && (reachable || !failedOver || f.Kind == protection.KindStopped && mayTakeWrites)
 	}
 	if add := n.targets.Load(); add != nil {
 		(*add)(r, name, n.ProtectionLimits().RPO)

@@ -143,7 +143,26 @@ func connectSource(ctx context.Context, mirror string, configs map[string]string
 	if err != nil {
 		return nil, fmt.Errorf("settings of mirror %s: %w (the cluster does not reveal passwords: set ConnectSource)", mirror, err)
 	}
-	return fetch.NewClient(ctx, cfg, "kagami-admin", zap.NewNop())
+	return fetch.NewClient(ctx, cfg.Reachable(ctx), "kagami-admin", zap.NewNop())
+}
+
+// explainUnreachable recommends a failover only if the cluster gets no response from the source either. The
+// command's own error proves nothing, because it may have other credentials and another route.
+func (s *switchover) explainUnreachable(ctx context.Context, m client.MirrorStatus, err error) error {
+	const noticeTime = 5 * time.Second // for the cluster to notice an outage that has just begun
+	for until := s.clock.Now().Add(noticeTime); s.clock.Now().Before(until); {
+		if now, err := s.readStatus(ctx); err == nil {
+			m = now
+		}
+		if _, noticed := protection.FindOutage(m.Findings); noticed || s.clock.Sleep(ctx, pollInterval) != nil {
+			break
+		}
+	}
+	advice := "the source may still take writes, and kagami status says whether the cluster reaches it"
+	if _, down := protection.Find(m.Findings, protection.KindSourceDown); down {
+		advice = "if the source is lost, use kagami failover"
+	}
+	return fmt.Errorf("reach the source %s: %w; %s", m.Source, fetch.ExplainClosed(err), advice)
 }
 
 // identifyClusters finds out which cluster the source is, and whether it can be fenced and reversed.
@@ -155,7 +174,7 @@ func (s *switchover) identifyClusters(ctx context.Context, m client.MirrorStatus
 	s.clusterID = here.Cluster
 	there, err := kadm.NewClient(s.src).BrokerMetadata(ctx)
 	if err != nil {
-		return fmt.Errorf("reach the source %s: %w; if the source is lost, use kagami failover", m.Source, err)
+		return s.explainUnreachable(ctx, m, err)
 	}
 	if m.SourceClusterID != "" && there.Cluster != m.SourceClusterID {
 		return fmt.Errorf("the source address leads to cluster %s, but mirror %s copies cluster %s", there.Cluster, m.Name, m.SourceClusterID)

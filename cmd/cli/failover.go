@@ -109,6 +109,9 @@ func printPreview(w io.Writer, m client.MirrorStatus, latest bool) error {
 	if m.Situation.Name == protection.SourceRefuses {
 		printf(w, "The source refuses this cluster, but seems to be running. Unless you stop its clients, both clusters will take writes.\n")
 	}
+	if m.Situation.Name == protection.SourceUnreadable {
+		printf(w, "This cluster cannot read the source, but it may be running. Unless you stop its clients, both clusters will take writes.\n")
+	}
 	if m.Lag >= 0 && m.Status != protection.AtRisk {
 		printf(w, "The source responded a moment ago. If it is still up, kagami switchover moves the topics without loss.\n")
 	}

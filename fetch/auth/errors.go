@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"net"
 	"strings"
 
 	"github.com/jcmturner/gokrb5/v8/krberror"
@@ -26,6 +27,9 @@ func IsFailure(err error) bool {
 	if _, ok := errors.AsType[tls.AlertError](err); ok {
 		return true
 	}
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" { // how crypto/tls reports the peer's alert
+		return true
+	}
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
 		return true
 	}
@@ -43,6 +47,13 @@ func IsFailure(err error) bool {
 	}
 	_, ok := errors.AsType[*StoreError](err)
 	return ok
+}
+
+// IsIssuerFailure reports whether a token endpoint or a KDC did not issue credentials, for whatever reason.
+func IsIssuerFailure(err error) bool {
+	_, token := errors.AsType[*TokenError](err)
+	_, ticket := errors.AsType[krberror.Krberror](err)
+	return token || ticket
 }
 
 // Advice suggests which config to check after a TLS or SASL error. It returns an empty string if

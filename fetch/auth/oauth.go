@@ -184,6 +184,18 @@ func (t *tokenSource) currentToken(ctx context.Context) (oauth.Auth, error) {
 	return oauth.Auth{Token: t.cached.AccessToken, Extensions: t.extensions}, nil
 }
 
+// CheckToken returns a [*TokenError] if a login needs a token, and none can be had before ctx ends.
+func (c Config) CheckToken(ctx context.Context) error {
+	if c.tokens == nil {
+		return nil
+	}
+	_, err := c.tokens.currentToken(ctx)
+	if err != nil && ctx.Err() != nil {
+		return &TokenError{Endpoint: c.tokens.credentials.TokenURL, Reason: "no response"}
+	}
+	return err
+}
+
 // Name implements sasl.Mechanism.
 func (t *tokenSource) Name() string { return "OAUTHBEARER" }
 

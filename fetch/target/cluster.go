@@ -47,13 +47,14 @@ type Cluster struct {
 	Guest int32
 }
 
-// NewCluster returns a client with the given Kafka client configs. It does not connect until the
-// first request. The caller must close it.
+// NewCluster returns a client with the given Kafka client configs. Unless they have learned brokers, it does not
+// connect until the first request. The caller must close it.
 func NewCluster(ctx context.Context, configs map[string]string, log *zap.Logger) (*Cluster, error) {
 	cfg, err := fetch.ParseConfig(configs)
 	if err != nil {
 		return nil, err
 	}
+	cfg = cfg.Reachable(ctx)
 	cfg.SkipUntrusted = true // the guest is among the brokers, and may have a certificate from another CA
 	source, err := fetch.NewSource(ctx, fetch.SourceConfig{Source: cfg, Mirror: "handback", Log: log})
 	if err != nil {

@@ -34,3 +34,22 @@ func TestInvalidGuestSettingsAreNamed(t *testing.T) {
 		require.ErrorContains(t, err, key)
 	}
 }
+
+func TestOnlyTheMirrorNamesLearnedBrokers(t *testing.T) {
+	const key = "mirror.source.brokers"
+	mirror := map[string]string{"bootstrap.servers": "source:9092", key: "learned:9092"}
+	for _, row := range []struct {
+		given, mirror map[string]string
+		want          string
+	}{
+		{nil, mirror, "learned:9092"},
+		{map[string]string{ControllerServers: "source:9093"}, mirror, "learned:9092"},
+		{map[string]string{key: "thief:1"}, mirror, "learned:9092"},
+		{map[string]string{key: "thief:1"}, map[string]string{"bootstrap.servers": "source:9092"}, ""},
+		{map[string]string{"bootstrap.servers": "elsewhere:9092"}, mirror, ""},
+	} {
+		s, err := ParseSettings(row.given, row.mirror)
+		require.NoError(t, err)
+		require.Equal(t, row.want, s.Brokers[key], "%v", row.given)
+	}
+}

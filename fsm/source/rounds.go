@@ -72,14 +72,17 @@ func (r *Rounds) Outage(stored messages.SourceOutage) messages.SourceOutage {
 	return stored
 }
 
+// causeOf calls the source down only on evidence, because that situation recommends a failover.
 func causeOf(err error) messages.OutageCause {
 	switch {
-	case errors.Is(err, fetch.ErrWrongCluster), errors.Is(err, fetch.ErrMirrorLoop):
+	case errors.Is(err, fetch.ErrWrongCluster), errors.Is(err, fetch.ErrOtherCluster), errors.Is(err, fetch.ErrMirrorLoop):
 		return messages.OutageReplaced
 	case fetch.IsLoginFailure(err):
 		return messages.OutageRefused
+	case fetch.IsSilence(err):
+		return messages.OutageDown
 	}
-	return messages.OutageDown
+	return messages.OutageUnreadable
 }
 
 // OutageToStore returns what must replace the stored outage, because the source was lost or regained, or the cause has changed.

@@ -40,6 +40,9 @@ const (
 	// mirror can reject a different cluster at the same address. The controller clears it when a
 	// connection setting changes.
 	MirrorSourceClusterID = "mirror.source.cluster.id"
+	// MirrorSourceBrokers records the addresses of the source's brokers that are not bootstrap servers. The controller
+	// clears it when a connection setting or the source's cluster ID changes.
+	MirrorSourceBrokers = "mirror.source.brokers"
 	// MirrorACLBlockedBy names the user without ALTER on the cluster who chose the mirror's source
 	// or its ACL rules. No ACLs, quotas, group configs or users are copied while it is set.
 	MirrorACLBlockedBy = "mirror.acl.blocked.by"
@@ -107,7 +110,8 @@ func ReconnectNeeded(key string) bool {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorACLBlockedBy, MirrorSourceClusterID,
 		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval:
 		return false
-	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorLastDrill, MirrorChecksWaived, MirrorOffsetJumpTopics, MirrorTopicsEphemeral:
+	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorLastDrill, MirrorChecksWaived, MirrorOffsetJumpTopics, MirrorTopicsEphemeral,
+		MirrorSourceBrokers:
 		return false
 	}
 	return !ImportsUsers(key)
@@ -211,6 +215,8 @@ func mirrorFilterDefs() []Def {
 			Doc: "Mirrored topics that record how far an application has come, such as the offset topics of Kafka Connect. Their records are copied only after everything that the source's other topics had at that time, so that a failover skips no work."},
 		{Name: MirrorChecksWaived, Type: TypeList, Default: new(""),
 			Doc: "Risks that an operator has accepted, which then count as notes. Each is a name that kagami check prints, optionally followed by a colon and one topic or group. kagami waive changes it."},
+		{Name: MirrorSourceBrokers, Type: TypeList, Change: ChangeNever,
+			Doc: "The source's other brokers, which the mirror has learned. They are used only while no address in bootstrap.servers responds. It is cleared when a connection setting or mirror.source.cluster.id changes."},
 		{Name: MirrorSourceClusterID, Type: TypeString,
 			Doc: "ID of the source cluster, recorded on first contact to detect a replaced source. Set it to accept a cluster that was rebuilt at the same address. It is cleared when a connection setting changes."},
 	}

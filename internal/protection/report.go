@@ -21,6 +21,7 @@ const (
 	KindSourceDown        Kind = "source-down"           // no broker of the source responds
 	KindSourceRefuses     Kind = "source-refuses"        // this cluster cannot log in to the source
 	KindSourceReplaced    Kind = "source-replaced"       // another cluster responds at the source's address
+	KindSourceUnreadable  Kind = "source-unreadable"     // the source cannot be read, but is not known to be down
 	KindLoginFails        Kind = "login-fails"           // the source still serves the present connections, but refuses new ones
 	KindUnchecked         Kind = "permissions-unchecked" // the test of the source's permissions keeps failing
 	KindUnreadable        Kind = "records-denied"        // the source lists a selected topic, but denies READ on it
@@ -363,6 +364,8 @@ func OutageFinding(o messages.SourceOutage) Finding {
 		f.Kind, f.Text = KindSourceRefuses, "this cluster cannot log in to the source"
 	case messages.OutageReplaced:
 		f.Kind, f.Text = KindSourceReplaced, "another cluster answers at the source's address"
+	case messages.OutageUnreadable:
+		f.Kind, f.Text = KindSourceUnreadable, "this cluster cannot read the source"
 	case messages.OutageDown:
 	}
 	f.Text += ": " + o.Error
@@ -384,7 +387,7 @@ func (f Finding) Headline() string {
 }
 
 func (k Kind) isOutage() bool {
-	return k == KindSourceDown || k == KindSourceRefuses || k == KindSourceReplaced
+	return k == KindSourceDown || k == KindSourceRefuses || k == KindSourceReplaced || k == KindSourceUnreadable
 }
 
 // isCause reports whether findings of this kind explain the partitions' errors, and so replace them.

@@ -22,6 +22,7 @@ const (
 	SourceIsDown     SituationName = "source down"
 	SourceRefuses    SituationName = "source refuses us"
 	SourceIsReplaced SituationName = "source replaced"
+	SourceUnreadable SituationName = "source unreadable"
 	SourceIsBack     SituationName = "source is back"
 	TopicDeleted     SituationName = "topic deleted"
 	TopicRecreated   SituationName = "topic recreated"
@@ -213,6 +214,11 @@ func (a adviser) duringOutage(f Finding) Situation {
 		return Situation{
 			Name: SourceIsReplaced, Sentence: "Another cluster answers at the source's address, and nothing has been copied since " + since + ".",
 			Next: a.step("Find out whether the address is wrong or the source was rebuilt", "check"),
+		}
+	case f.Kind != KindSourceDown:
+		return Situation{
+			Name: SourceUnreadable, Sentence: "This cluster cannot read the source, which may still take writes, and has copied nothing since " + since + ".",
+			Next: a.step("Do not fail over unless the source is lost, but find out what is wrong", "check"),
 		}
 	case a.Summary.Partitions == 0:
 		return Situation{Name: SourceIsDown, Sentence: "The source does not respond, and no topic has been copied from it.", Next: a.step("Test the address and the network", "check")}

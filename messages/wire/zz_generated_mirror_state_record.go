@@ -16,7 +16,7 @@ type MirrorStateRecord struct {
 	MirrorName string `json:"mirrorName"`
 	// Since when the source is down, in Unix milliseconds; 0 if it is not.
 	OutageSinceMs int64 `json:"outageSinceMs"`
-	// 0 if no broker responds, 1 if the login fails, and 2 if another cluster responds.
+	// 0 if no broker responds, 1 if the login fails, 2 if another cluster responds, and 3 for any other failure.
 	OutageCause int8 `json:"outageCause"`
 	// Why the source is considered down; empty if it is not.
 	OutageError string `json:"outageError"`

@@ -36,6 +36,13 @@ type probe struct {
 func (c *checker) checkConnections(ctx context.Context) {
 	seeds := c.probeAll(ctx, c.conn.Bootstrap, "Check "+config.BootstrapServers+", that the source is running, and that DNS and firewalls let the node reach it.")
 	first := slices.IndexFunc(seeds, func(p probe) bool { return p.err == nil })
+	if first < 0 {
+		if address := c.conn.Reachable(ctx).Bootstrap[0]; address != c.conn.Bootstrap[0] {
+			if learned := c.probe(ctx, address); learned.err == nil {
+				first, seeds = len(seeds), append(seeds, learned)
+			}
+		}
+	}
 	for i, p := range seeds {
 		report := c.warn
 		if first < 0 {

@@ -15,6 +15,7 @@ import (
 	"kagami/client"
 	"kagami/cmd/internal/deadline"
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages/wire"
 )
 
@@ -39,6 +40,9 @@ func ConnectSource(ctx context.Context, configs map[string]string, o SourceOptio
 			return nil, err
 		}
 		configs = maps.Clone(configs)
+		if address, given := overrides[config.BootstrapServers]; given && address != configs[config.BootstrapServers] {
+			delete(configs, config.MirrorSourceBrokers) // they may be those of another listener
+		}
 		maps.Copy(configs, overrides)
 		return connectDirectly(ctx, o.Mirror, configs)
 	}
@@ -70,6 +74,7 @@ func connectDirectly(ctx context.Context, mirror string, configs map[string]stri
 	if err != nil {
 		return nil, fmt.Errorf("settings of mirror %s: %w", mirror, err)
 	}
+	cfg = cfg.Reachable(ctx)
 	return fetch.NewClient(ctx, cfg, toolClientID, zap.NewNop(), deadline.ClientOptions(ctx, cfg.Bootstrap, cfg.Auth.Dial)...)
 }
 

@@ -32,7 +32,7 @@ func openSource(ctx context.Context, mirror string, configs map[string]string) (
 	if err != nil {
 		return nil, err
 	}
-	return fetch.NewSource(ctx, fetch.SourceConfig{Source: cfg, Mirror: mirror, Node: messages.NoNode, RequestTimeout: sourceTimeout, Log: zap.NewNop()})
+	return fetch.NewSource(ctx, fetch.SourceConfig{Source: cfg.Reachable(ctx), Mirror: mirror, Node: messages.NoNode, RequestTimeout: sourceTimeout, Log: zap.NewNop()})
 }
 
 // StoredConfigs reads the configs that are set on a mirror from the destination. The cluster does not return

@@ -22,6 +22,7 @@ var headlines = map[protection.SituationName]string{
 	protection.SourceIsDown:     "the source is down",
 	protection.SourceRefuses:    "the source refuses us",
 	protection.SourceIsReplaced: "the source has been replaced",
+	protection.SourceUnreadable: "the source cannot be read",
 	protection.SourceIsBack:     "the source is back",
 	protection.TopicDeleted:     "a topic was deleted on the source",
 	protection.FailingOver:      "the failover is in progress",
