@@ -13,9 +13,50 @@ import (
 	"kagami/persistence/metadata"
 )
 
+const (
+	// FinalSyncPatience is how long the sync before a stop waits for a source that sends nothing, and for all of its
+	// work if the source is near.
+	FinalSyncPatience = 1800 * time.Millisecond
+	// That sync takes up to 13 round trips. It gets finalSyncRoundTrips, but no more than finalSyncMax, which is well
+	// within the 30 s that clients wait for a response.
+	finalSyncRoundTrips, finalSyncMax = 20, 15 * time.Second
+	// silencePoll is how often it looks whether anything has arrived.
+	silencePoll = FinalSyncPatience / 36
+)
+
+// FinalSyncLimit returns how long [Manager.SyncOffsets] should get before a stop, given the distance to the mirror's
+// source. It fails with [messages.ErrNotLeader] unless this node coordinates the mirror.
+func (ms *Manager) FinalSyncLimit(mirror string) (time.Duration, error) {
+	h, err := ms.findCoordinated(mirror)
+	if err != nil {
+		return 0, err
+	}
+	return min(max(FinalSyncPatience, finalSyncRoundTrips*h.offsets.RoundTrip()), finalSyncMax), nil
+}
+
+// awaitUnlessSilent returns when ctx ends, or the source has sent nothing for FinalSyncPatience.
+func (ms *Manager) awaitUnlessSilent(ctx context.Context, h *mirrorHandle) {
+	clock := ms.config.Clock
+	received, heard := h.receivedBytes(), clock.Now()
+	for clock.Now().Sub(heard) < FinalSyncPatience && clock.Sleep(ctx, silencePoll) == nil {
+		if now := h.receivedBytes(); now != received {
+			received, heard = now, clock.Now()
+		}
+	}
+}
+
+func (h *mirrorHandle) receivedBytes() (sum int64) {
+	if clients := h.clients.Load(); clients != nil {
+		for _, client := range *clients {
+			sum += client.ReceivedBytes()
+		}
+	}
+	return sum
+}
+
 // SyncOffsets syncs a mirror's group offsets immediately and returns, for each topic, how long ago
-// its offsets were last synced. If ctx ends first, the result reflects earlier syncs. SyncOffsets
-// fails with [messages.ErrNotLeader] unless this node coordinates the mirror.
+// its offsets were last synced. If ctx ends first or the source falls silent, the result reflects earlier syncs.
+// SyncOffsets fails with [messages.ErrNotLeader] unless this node coordinates the mirror.
 //
 // It does not wait for partitions that hold the offsets back. The topics in newer take those
 // offsets regardless, even if the source is down.
@@ -37,7 +78,8 @@ func (ms *Manager) SyncOffsets(ctx context.Context, mirror string, newer message
 			s.syncPendingConfigs(syncing)
 		})
 	})
-	<-syncing.Done()
+	ms.awaitUnlessSilent(syncing, h)
+	cancel()
 	if ctx.Err() == nil {
 		h.offsets.TakeNewer(ctx, newer)
 	}

@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
+	"kagami/actors/mirror"
 	"kagami/actors/partition"
 	"kagami/cluster/bus"
 	"kagami/internal/protection"
@@ -100,23 +101,19 @@ func isPastLogTruncation(s partition.Status) bool {
 	return state == messages.StateMirroring || state == messages.StateEpochFencing
 }
 
-// FinalOffsetSync makes one last attempt, limited to two seconds, to copy a mirror's group offsets.
+// FinalOffsetSync makes one last attempt to copy a mirror's group offsets. It takes at most two seconds, unless
+// the source is far away and keeps responding.
 // Call it before submitting a stop, while no partition is writable and the group coordinators still
 // accept copied offsets. The result says how recently each topic's offsets were synced, and omits
 // topics for which that is unknown.
 func (n *Node) FinalOffsetSync(ctx context.Context, mirror string, newer messages.NewerOffsets) map[string]messages.OffsetSync {
-	ctx, cancel := context.WithTimeoutCause(ctx, finalSyncTimeout, messages.ErrTimedOut)
-	defer cancel()
+	began := n.config.Clock.Now()
+	limit, err := callCoordinator(ctx, n, mirror, finalSyncTimeout, syncLimit, mirror)
 	var res *pb.SyncedOffsets
-	err := actors.RetryUntilReady(ctx, n.config.Clock, func() (err error) {
-		t := n.config.Store.Image().Topic(messages.MirrorStateTopic)
-		if t == nil {
-			return messages.ErrCoordinatorNotAvailable
-		}
-		leader := t.Partitions[messages.CoordinatorShard(mirror, int32(len(t.Partitions)))].Leader
-		res, err = syncOffsets.Call(ctx, n.config.Bus, leader, &pb.SyncOffsets{Mirror: mirror, LatestTopics: newer.Latest, CopiedTopics: newer.Copied})
-		return err
-	})
+	if err == nil {
+		left := limit + finalSyncMargin - n.config.Clock.Now().Sub(began)
+		res, err = callCoordinator(ctx, n, mirror, left, syncOffsets, &pb.SyncOffsets{Mirror: mirror, LatestTopics: newer.Latest, CopiedTopics: newer.Copied})
+	}
 	if err != nil {
 		n.config.Log.Warn("final sync of group offsets failed; the failover continues with the offsets synced earlier", zap.String(messages.FieldMirror, mirror), zap.Error(err))
 	}
@@ -127,10 +124,35 @@ func (n *Node) FinalOffsetSync(ctx context.Context, mirror string, newer message
 	return out
 }
 
+// callCoordinator calls a method on a mirror's coordinator, and follows that if it moves.
+func callCoordinator[Request, Response any](ctx context.Context, n *Node, mirror string, timeout time.Duration, method bus.Method[Request, Response], request Request) (response Response, _ error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
+	defer cancel()
+	err := actors.RetryUntilReady(ctx, n.config.Clock, func() (err error) {
+		image := n.config.Store.Image()
+		if image.Topic(messages.MirrorStateTopic) == nil {
+			return messages.ErrCoordinatorNotAvailable
+		}
+		response, err = method.Call(ctx, n.config.Bus, actors.MirrorCoordinator(image, mirror).Leader, request)
+		return err
+	})
+	return response, err
+}
+
+// syncOffsets is the coordinator's part of [Node.FinalOffsetSync].
+func (n *Node) syncOffsets(ctx context.Context, q *pb.SyncOffsets) (*pb.SyncedOffsets, error) {
+	if deadline, limited := ctx.Deadline(); limited {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadlineCause(ctx, deadline.Add(-finalSyncMargin), messages.ErrTimedOut)
+		defer cancel()
+	}
+	return n.Mirrors.SyncOffsets(ctx, q.GetMirror(), messages.NewerOffsets{Latest: q.GetLatestTopics(), Copied: q.GetCopiedTopics()})
+}
+
 const (
-	// finalSyncTimeout is the longest that a stop waits for group offsets. The mirror's coordinator
-	// gives up finalSyncMargin earlier, so that it can still report when the offsets were last
-	// synced.
-	finalSyncTimeout = 2 * time.Second
+	// finalSyncTimeout is the longest that a stop waits for a mirror's coordinator to state its limit. The
+	// coordinator gives up finalSyncMargin before the stop does, so that it can still report when the offsets
+	// were last synced.
+	finalSyncTimeout = mirror.FinalSyncPatience + finalSyncMargin
 	finalSyncMargin  = 200 * time.Millisecond
 )

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"kagami/actors"
 	"kagami/actors/mirror"
@@ -22,6 +23,7 @@ const (
 	coverRound    bus.Method[mirror.CoverRequest, mirror.CoverResponse]    = "mirrors.cover"
 	readProgress  bus.Method[*pb.Empty, *pb.Progress]                      = "mirrors.progress"
 	syncOffsets   bus.Method[*pb.SyncOffsets, *pb.SyncedOffsets]           = "mirrors.sync-offsets"
+	syncLimit     bus.Method[string, time.Duration]                        = "mirrors.sync-limit"
 )
 
 // Routes serves the requests of all nodes to this node's mirrors and partitions. Requests about
@@ -38,11 +40,8 @@ func (n *Node) Routes() []bus.Route {
 			table, err := n.Partitions.CurrentProgress().Encode()
 			return &pb.Progress{Table: table}, err
 		}),
-		syncOffsets.Route(func(ctx context.Context, q *pb.SyncOffsets) (*pb.SyncedOffsets, error) {
-			ctx, cancel := context.WithTimeoutCause(ctx, finalSyncTimeout-finalSyncMargin, messages.ErrTimedOut)
-			defer cancel()
-			return n.Mirrors.SyncOffsets(ctx, q.GetMirror(), messages.NewerOffsets{Latest: q.GetLatestTopics(), Copied: q.GetCopiedTopics()})
-		}),
+		syncLimit.Route(func(_ context.Context, name string) (time.Duration, error) { return n.Mirrors.FinalSyncLimit(name) }),
+		syncOffsets.Route(n.syncOffsets),
 	)
 }
 

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// finalSyncLimit is how long a stop tries to copy group offsets.
-	finalSyncLimit = 1800 * time.Millisecond
+	// finalSyncLimit is how long a stop waits for a silent source, and finalSyncMax for one that responds.
+	finalSyncLimit, finalSyncMax = 1800 * time.Millisecond, 15 * time.Second
 	// failoverPoll is how long a node waits before it looks again whether the topics are writable.
 	failoverPoll = 20 * time.Millisecond
 	// localTime covers the requests of a command that stay within one site.
@@ -73,7 +73,8 @@ func (w *world) stopOrders() (copied bool, asOf time.Time) {
 // The final sync takes eight round trips, and up to five more if it has to wait for a periodic sync and a round.
 func TestStopSaysWhetherItCopiedOffsetsOverASlowLink(t *testing.T) {
 	for roundTrip, wantCopied := range map[time.Duration]bool{
-		20 * time.Millisecond: true, 100 * time.Millisecond: true, 400 * time.Millisecond: false, 2 * time.Second: false,
+		20 * time.Millisecond: true, 100 * time.Millisecond: true, 250 * time.Millisecond: true, 400 * time.Millisecond: true, time.Second: true,
+		3 * time.Second: false,
 	} {
 		t.Run(fmt.Sprint(roundTrip), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
@@ -89,7 +90,7 @@ func TestStopSaysWhetherItCopiedOffsetsOverASlowLink(t *testing.T) {
 					require.Less(t, time.Since(began), 13*roundTrip+localTime)
 					require.Equal(t, commits.last(), w.b.committedOrders().At)
 				} else {
-					require.InDelta(t, finalSyncLimit, time.Since(began), float64(localTime))
+					require.Less(t, time.Since(began), finalSyncMax+localTime)
 				}
 				w.requireOffsetAsOf(commits, asOf)
 
@@ -104,15 +105,16 @@ func TestStopSaysWhetherItCopiedOffsetsOverASlowLink(t *testing.T) {
 
 func TestFailoverPrintsTheAgeOfOffsets(t *testing.T) {
 	cut := func(w *world) { w.b.impairLink(untilRepaired, memnet.Link{Cut: true}) }
+	cutImpaired := func(w *world) { virtual.Network().SetLink(w.b.name, w.a.name, memnet.Link{Cut: true}) }
 	for name, c := range map[string]struct {
 		roundTrip time.Duration
 		disaster  func(*world)
 		wantTime  time.Duration // of the final sync
 	}{
-		"the source is far away":       {300 * time.Millisecond, func(*world) {}, finalSyncLimit},
-		"the source has just crashed":  {0, func(w *world) { w.a.crash() }, 0},
-		"the source has just vanished": {0, cut, finalSyncLimit},
-		"the source vanished earlier":  {0, func(w *world) { cut(w); time.Sleep(30 * time.Second) }, 500 * time.Millisecond},
+		"a distant source has just vanished": {300 * time.Millisecond, cutImpaired, finalSyncLimit},
+		"the source has just crashed":        {0, func(w *world) { w.a.crash() }, 0},
+		"the source has just vanished":       {0, cut, finalSyncLimit},
+		"the source vanished earlier":        {0, func(w *world) { cut(w); time.Sleep(30 * time.Second) }, 500 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {

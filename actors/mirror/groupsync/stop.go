@@ -39,12 +39,15 @@ func (o *Sync) takeUntil(ctx context.Context, names []string, until time.Time) {
 	})
 }
 
+// RoundTrip returns how long the source took for the first request of the latest sync that it answered, or 0.
+func (o *Sync) RoundTrip() time.Duration { return time.Duration(o.roundTrip.Load()) }
+
 // SyncBeforeStop triggers an immediate sync, calls meanwhile, and waits until the sync finishes or ctx ends.
 // It does nothing if there is no source metadata yet, if the source refuses connections, or if it was
 // unreachable during the last sync and still is.
 func (o *Sync) SyncBeforeStop(ctx context.Context, meanwhile func(syncrun.Run)) {
 	s := o.template.Load()
-	if s == nil || s.Source.Refuses(ctx, s.Brokers) || o.unreachable.Load() && s.CheckSourceReachable(ctx, finalReachabilityTimeout) != nil {
+	if s == nil || s.Source.Refuses(ctx, s.Brokers) || o.unreachable.Load() && s.CheckSourceReachable(ctx, finalReachabilityTimeout+o.RoundTrip()) != nil {
 		return
 	}
 	done := make(chan struct{})

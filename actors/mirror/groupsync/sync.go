@@ -23,14 +23,15 @@ import (
 const (
 	// Each offset sync begins with a small request that checks whether the source is reachable. If
 	// the latest check failed, the final sync before a failover repeats the check with
-	// finalReachabilityTimeout, so that a dead source barely delays the failover.
+	// finalReachabilityTimeout plus a round trip, so that a dead source barely delays the failover.
 	reachabilityTimeout      = 5 * time.Second
 	finalReachabilityTimeout = 300 * time.Millisecond
 	// offsetSyncTick is how often the offset sync checks whether offsets may take effect, its configured
 	// interval has changed, or this node has become the mirror's coordinator.
 	offsetSyncTick = 250 * time.Millisecond
 	// finalRoundTimeout limits the wait for the round that follows the sync before a stop.
-	finalRoundTimeout = time.Second
+	// It grows by finalRoundTrips, for the round that is running, the next one and a fetch.
+	finalRoundTimeout, finalRoundTrips = time.Second, 5
 	// startChunkSize is the maximum number of topics per command.
 	startChunkSize = 500
 	// The offset sync pauses between runs for long enough to keep its reads from the source below
@@ -55,7 +56,8 @@ type Sync struct {
 	// Sending a channel on requests starts an offset sync immediately. That channel is closed when
 	// the sync ends.
 	requests    chan chan struct{}
-	unreachable atomic.Bool // set if the source did not respond during the latest offset sync
+	unreachable atomic.Bool  // set if the source did not respond during the latest offset sync
+	roundTrip   atomic.Int64 // how long the source last took to respond to that check, in nanoseconds
 	// freshness records when offsets were last synced. It is nil while this node does not
 	// coordinate the mirror.
 	freshness atomic.Pointer[offsetFreshness]
@@ -180,7 +182,7 @@ func (o *Sync) Run(ctx context.Context, source *fetch.Source) {
 		}
 		o.release(ctx)
 		if len(waiting) > 0 && len(*o.gate.heldGroups.Load()) > 0 && !o.unreachable.Load() {
-			limited, cancel := context.WithTimeoutCause(ctx, finalRoundTimeout, messages.ErrTimedOut)
+			limited, cancel := context.WithTimeoutCause(ctx, finalRoundTimeout+finalRoundTrips*o.RoundTrip(), messages.ErrTimedOut)
 			o.gate.catchUp(limited)
 			cancel()
 			o.release(ctx)
@@ -233,6 +235,7 @@ func (o *Sync) syncOnce(ctx context.Context, source *fetch.Source, r *offsetRead
 	if !reachable {
 		return 0, true
 	}
+	o.roundTrip.Store(int64(o.clock.Now().Sub(began)))
 	o.withStore(ctx, func(st *offsetStore) {
 		maps.DeleteFunc(st.shortfalls, func(name string, _ shortfall) bool { return r.schedule.byName[name] == nil })
 		maps.DeleteFunc(st.belowStart, func(name string, _ bool) bool { return r.schedule.byName[name] == nil })
