@@ -140,7 +140,7 @@ func (s *Store) loadEntry(id string) error {
 	// The oldest segments may have been deleted to free disk space just before a crash, without an
 	// update of the list in m. Drop them from the list.
 	for len(m.Segments) > 0 {
-		if _, err := s.opts.FS.Stat(s.segmentPath(id, m.Segments[0])); !errors.Is(err, fs.ErrNotExist) || !slices.Contains(evictable, m.Reason) {
+		if _, err := s.opts.FS.Stat(s.segmentPath(id, m.Segments[0])); !errors.Is(err, fs.ErrNotExist) || !Evictable(m.Reason) {
 			s.putEntry(m.withTotals())
 			return nil
 		}

@@ -29,6 +29,9 @@ const rollbackRetentionMin = time.Hour
 // eviction.
 var evictable = []messages.RemovalReason{messages.RemovalTopicDeleted, messages.RemovalSourceDeleted, messages.RemovalSourceGap, messages.RemovalReplicaRepair}
 
+// Evictable reports whether entries with the given reason may be deleted before they expire.
+func Evictable(reason messages.RemovalReason) bool { return slices.Contains(evictable, reason) }
+
 // Drop durably deletes the quarantine entry with the given id, if it belongs to topic. It does
 // nothing if there is no such entry. principal names the requester in the log message.
 func (s *Store) Drop(topic, id, principal string) error {

@@ -57,6 +57,9 @@ func Run(ctx context.Context, cl *kgo.Client, o Options) error {
 	if r.queued, err = s.plan(o.Drain); err != nil {
 		return err
 	}
+	if err := s.checkQuarantine(ctx, cl, o.Drain); err != nil {
+		return err
+	}
 	if o.DryRun {
 		for _, m := range r.queued {
 			r.report("%s: %v -> %v", m.TopicPartition, m.from, m.replicas)
@@ -79,9 +82,16 @@ func Run(ctx context.Context, cl *kgo.Client, o Options) error {
 	}
 	if o.Drain == messages.NoNode {
 		r.report("The cluster is balanced.")
-	} else {
-		r.report("Node %d is drained. You can stop and unregister it.", o.Drain)
+		return nil
 	}
+	// Meanwhile the node may have gained entries, or another drain may have cordoned the other copies.
+	if s, err = describe(ctx, cl, o.Drain); err != nil {
+		return err
+	}
+	if err := s.checkQuarantine(ctx, cl, o.Drain); err != nil {
+		return err
+	}
+	r.report("Node %d is drained. You can stop and unregister it.", o.Drain)
 	return nil
 }
 
