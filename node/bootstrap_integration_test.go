@@ -19,9 +19,11 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/bus"
+	"kagami/cluster/bus/guard"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/stream"
 	"kagami/cluster/membership"
+	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/node"
 	"kagami/persistence"
@@ -39,11 +41,20 @@ func bootstrapAndCrash(c *nodetest.Cluster, id messages.NodeID) membership.Boots
 	require.NoError(c.T, os.MkdirAll(s.DataDir, 0o750))
 	meta, _, err := persistence.ReadMeta(persistence.OSFS{}, s.DataDir)
 	require.NoError(c.T, err)
-	srv, err := bus.OpenServer(c.T.Context(), bus.ServerOptions{Node: id, Cluster: s.ClusterOptions(), Logger: zap.NewNop()})
+	g, err := guard.Open(guard.Options{Dir: s.ClusterOptions().StoreDir, Clock: clock.Wall{}, Logger: zap.NewNop()})
+	require.NoError(c.T, err)
+	defer g.Close()
+	options := bus.ServerOptions{Node: id, Cluster: s.ClusterOptions(), Guard: g, Logger: zap.NewNop()}
+	witness, err := membership.Identity{}.Admit(c.T.Context(), options, "")
+	require.NoError(c.T, err)
+	srv, err := bus.OpenServer(c.T.Context(), options)
 	require.NoError(c.T, err)
 	defer srv.Close()
 	streams, err := stream.Connect(c.T.Context(), srv, stream.ClientOptions{BytesMax: s.ClusterOptions().JournalBytesMax, Logger: zap.NewNop()})
 	require.NoError(c.T, err)
+	stop, err := witness.Serve(c.T.Context(), streams.Conn(), func(error) {})
+	require.NoError(c.T, err)
+	defer stop()
 	formed, err := membership.Bootstrap(c.T.Context(), membership.BootstrapOptions{Streams: streams, Stored: meta.ClusterID, Logger: zap.NewNop()})
 	require.NoError(c.T, err)
 	require.NoError(c.T, streams.Close())
@@ -110,7 +121,7 @@ func TestClusterWaitsForBootstrapNodeWithData(t *testing.T) {
 	c.AwaitEqualReplicas("t", 3, 1, 3)
 }
 
-// When a cluster grows from two nodes to three, the journal gets a third replica.
+// Two nodes can replace a disk, although neither is a quorum. When they grow to three, the journal gets a third replica.
 func TestJournalGainsReplicaOnNewNode(t *testing.T) {
 	t.Parallel()
 	c := nodetest.NewCluster(t, []messages.NodeID{1, 2})
@@ -119,6 +130,12 @@ func TestJournalGainsReplicaOnNewNode(t *testing.T) {
 	testkit.CreateTopic(t, cl, "t", 2, 2)
 	nodetest.Produce(t, cl, "t", 10)
 	id := c.Nodes[1].ClusterID()
+	c.AwaitEqualReplicas("t", 2, 1, 2)
+	c.Stop(2)
+	require.NoError(t, os.RemoveAll(c.DataDir(2)))
+	c.Start(2)
+	awaitAllReady(c)
+	c.AwaitEqualReplicas("t", 2, 1, 2)
 	c.Stop(1)
 	c.Stop(2)
 	c.Peers[3] = nodetest.FreeAddr(t)

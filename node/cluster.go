@@ -53,17 +53,40 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	server := bus.ServerOptions{
-		Node: n.cfg.NodeID, Cluster: n.cfg.cluster, Guard: n.guard, OnNodeIDTaken: n.fail, Clock: n.clock, Logger: n.log,
-	}
 	// Check the data directory before JetStream writes any files there. openDataDir does the same, but
 	// runs too late for that.
 	if err := persistence.CheckDataDir(persistence.OSFS{}, n.cfg.DataDir, n.cfg.NodeID); err != nil {
 		return err
 	}
-	embedded := n.cfg.cluster.External == nil
-	if expectedID != "" && embedded {
-		if err := identity.CheckMayJoin(ctx, server, expectedID); err != nil {
+	if err := n.openStreams(ctx, identity, expectedID); err != nil {
+		return err
+	}
+	formed, err := membership.Bootstrap(ctx, membership.BootstrapOptions{
+		Streams: n.streams, Stored: meta.ClusterID, Configured: expectedID, Replicas: n.journalReplicas(),
+		HadJournal: n.guard.LastDelivered(membership.MetadataJournal).Sequence > 0,
+		OnWait:     func(reason string) { n.log.Info("waiting for the cluster to form", zap.String("reason", reason)) }, Clock: n.clock, Logger: n.log,
+	})
+	if err != nil {
+		return err
+	}
+	n.clusterID, n.formed = formed.ClusterID, formed
+	if err := n.serve(membership.ServeProbes(n.streams, n.log, n.clusterID, n.isUnregistered)); err != nil {
+		return err
+	}
+	if !n.natsServer.Embedded() {
+		return nil
+	}
+	return membership.WriteJournalClusterID(persistence.OSFS{}, n.cfg.cluster.StoreDir, n.clusterID)
+}
+
+// openStreams connects to JetStream. An embedded server starts only once the node is admitted to the journal.
+func (n *Node) openStreams(ctx context.Context, identity membership.Identity, expectedID string) (err error) {
+	server := bus.ServerOptions{
+		Node: n.cfg.NodeID, Cluster: n.cfg.cluster, Guard: n.guard, OnNodeIDTaken: n.fail, Clock: n.clock, Logger: n.log,
+	}
+	var witness *membership.Witness
+	if n.cfg.cluster.External == nil {
+		if witness, err = identity.Admit(ctx, server, expectedID); err != nil {
 			return err
 		}
 	}
@@ -78,22 +101,13 @@ func (n *Node) joinCluster(ctx context.Context) error {
 		return err
 	}
 	n.onClose(func(context.Context) error { return n.streams.Close() })
-	formed, err := membership.Bootstrap(ctx, membership.BootstrapOptions{
-		Streams: n.streams, Stored: meta.ClusterID, Configured: expectedID, Replicas: n.journalReplicas(),
-		HadJournal: n.guard.LastDelivered(membership.MetadataJournal).Sequence > 0,
-		OnWait:     func(reason string) { n.log.Info("waiting for the cluster to form", zap.String("reason", reason)) }, Clock: n.clock, Logger: n.log,
-	})
-	if err != nil {
-		return err
-	}
-	n.clusterID, n.formed = formed.ClusterID, formed
-	if err := n.serve(membership.ServeProbes(n.streams, n.log, n.clusterID, n.isUnregistered)); err != nil {
-		return err
-	}
-	if !embedded {
+	if witness == nil {
 		return nil
 	}
-	return membership.WriteJournalClusterID(persistence.OSFS{}, n.cfg.cluster.StoreDir, n.clusterID)
+	return n.serve(witness.Serve(ctx, n.streams.Conn(), func(err error) {
+		n.abortStart(err)
+		n.fail(err)
+	}))
 }
 
 // openGuard opens n.guard, which records in a file how far this node has read the replication

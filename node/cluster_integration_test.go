@@ -410,7 +410,7 @@ func TestRolledBackJournalBlocksStartup(t *testing.T) {
 	testkit.Await(t, "all nodes log the journal mismatch", func() error {
 		logged := map[any]bool{}
 		for _, e := range c.Logs.All() {
-			if strings.Contains(e.Message, "journal shard was rewound") && strings.Contains(e.Message, "restored from a backup, undo that") {
+			if strings.Contains(e.Message, "this node has lost its journal") && strings.Contains(e.Message, "restored from a backup, undo that") {
 				logged[e.ContextMap()["test_node"]] = true
 			}
 		}

@@ -99,6 +99,8 @@ type Node struct {
 
 	// failed receives the first fatal error of a component.
 	failed chan error
+	// abortStart cancels the context of the startup steps.
+	abortStart context.CancelCauseFunc
 	// closers stop the started components. Close runs them in reverse order.
 	closers []func(ctx context.Context) error
 }
@@ -107,7 +109,6 @@ type Node struct {
 // blocks until a majority of the nodes is up. logLevel is exposed to operators, who can change it
 // at run time. On error, Start stops whatever it has started.
 func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLevel) (*Node, error) {
-	n := &Node{cfg: s, log: log, level: logLevel, clock: clock.Wall{}, failed: make(chan error, 1)}
 	for _, key := range s.unknown {
 		hint := zap.Skip()
 		if closest := config.ClosestNodeSetting(key); closest != "" {
@@ -115,6 +116,18 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		}
 		log.Warn("ignoring an unknown config key", zap.String("key", key), hint)
 	}
+	n, err := start(ctx, s, log, logLevel)
+	if errors.Is(err, membership.ErrRestored) {
+		log.Warn("starting again, to wait for admission to the journal", zap.Error(err))
+		return start(ctx, s, log, logLevel)
+	}
+	return n, err
+}
+
+func start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLevel) (*Node, error) {
+	n := &Node{cfg: s, log: log, level: logLevel, clock: clock.Wall{}, failed: make(chan error, 1)}
+	ctx, n.abortStart = context.WithCancelCause(ctx)
+	n.onStop(func() { n.abortStart(nil) })
 	n.onStop(process.StartGCTuner(ctx, n.clock))
 	for _, step := range []struct {
 		name string
@@ -142,7 +155,11 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"watch the mirrors file", n.watchMirrorsFile},
 		{"announce readiness", n.announceReady},
 	} {
-		if err := step.run(ctx); err != nil {
+		err := step.run(ctx)
+		if cause := context.Cause(ctx); errors.Is(cause, membership.ErrRestored) {
+			err = cause
+		}
+		if err != nil {
 			closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), CloseTimeout)
 			defer cancel()
 			return nil, errors.Join(fmt.Errorf("%s: %w", step.name, err), n.Close(closing))

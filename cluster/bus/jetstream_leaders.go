@@ -14,7 +14,7 @@ import (
 // A Raft leader goes on sending heartbeats while its stream is stuck, and may be unable to step down.
 // nats-server has no API with which a follower replaces such a leader. RaftNode.Campaign only shortens the
 // election timeout, which the next heartbeat restores. CampaignImmediately also counts the votes of servers
-// with empty logs, which package guard relies on being ignored. So a follower lets its timeout expire.
+// with empty logs, which have yet to catch up. So a follower lets its timeout expire.
 
 //go:linkname natsRaftNode github.com/nats-io/nats-server/v2/server.(*Server).lookupRaftNode
 func natsRaftNode(s *server.Server, group string) server.RaftNode
@@ -31,7 +31,7 @@ func (s *Server) ReplaceLeaders(unfit []messages.NodeID) {
 	}
 	isUnfit := map[string]bool{}
 	for _, id := range unfit {
-		isUnfit[peerID(ServerName(id))] = true
+		isUnfit[PeerID(id)] = true
 	}
 	for name, group := range s.raftGroups() {
 		fit := group.Size

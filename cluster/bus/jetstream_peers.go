@@ -77,6 +77,9 @@ const systemAPITimeout = 3 * time.Second
 // codeNotMember is JetStream's error code for a server that is not a member of its cluster.
 const codeNotMember jetstream.ErrorCode = 10044
 
+// PeerID returns the ID by which JetStream's Raft groups know a node's server.
+func PeerID(node messages.NodeID) string { return peerID(ServerName(node)) }
+
 // peerID computes the Raft peer ID that JetStream derives from a server name.
 func peerID(name string) string {
 	const digits = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
@@ -106,7 +109,7 @@ func (s *Server) JournalServers(candidates []messages.NodeID) ([]messages.NodeID
 	for _, p := range info.Meta.Replicas {
 		ids = append(ids, p.Peer)
 	}
-	return slices.DeleteFunc(slices.Clone(candidates), func(id messages.NodeID) bool { return !slices.Contains(ids, peerID(ServerName(id))) }), nil
+	return slices.DeleteFunc(slices.Clone(candidates), func(id messages.NodeID) bool { return !slices.Contains(ids, PeerID(id)) }), nil
 }
 
 // RemoveServer permanently removes a dead node's server from all streams and from JetStream's meta
@@ -117,7 +120,7 @@ func (s *Server) RemoveServer(ctx context.Context, node messages.NodeID) error {
 	if s.nats == nil {
 		return nil
 	}
-	err := s.callSystemAPI(ctx, server.JSApiRemoveServer, map[string]string{"peer_id": peerID(ServerName(node))})
+	err := s.callSystemAPI(ctx, server.JSApiRemoveServer, map[string]string{"peer_id": PeerID(node)})
 	if refusal, ok := errors.AsType[*jetstream.APIError](err); err == nil || ok && refusal.ErrorCode == codeNotMember {
 		return nil
 	}

@@ -57,8 +57,8 @@ type ServerOptions struct {
 	Node messages.NodeID
 	// Cluster is nil for a single-node cluster.
 	Cluster *ClusterOptions
-	// Guard, if set, verifies JetStream's files before the server starts and then records what
-	// JetStream has stored. The caller closes the Guard after closing the server.
+	// Guard, if set, records what JetStream has stored. The caller has it repair JetStream's files
+	// before opening the server, and closes it after closing the server.
 	Guard *guard.Guard
 	// MessageBytesMax limits a message's payload. The default of 20 MiB fits a 16 MiB record.
 	MessageBytesMax int
@@ -114,20 +114,15 @@ func openServer(ctx context.Context, o ServerOptions) (*Server, error) {
 		}
 		setRejoinDelay()
 	}
-	if o.Guard != nil {
-		if err := o.Guard.Repair(peerID(options.ServerName), len(options.Routes)+1); err != nil {
-			return nil, err
-		}
-	}
-	s, err := startServer(ctx, o, options)
+	s, err := newServer(o, options)
 	if err != nil {
 		return nil, err
 	}
 	s.system = key
-	return s, nil
+	return s.start(ctx)
 }
 
-func startServer(ctx context.Context, o ServerOptions, options *server.Options) (*Server, error) {
+func newServer(o ServerOptions, options *server.Options) (*Server, error) {
 	if o.Cluster != nil {
 		if err := SetElectionTimeout(o.Cluster.ElectionTimeout); err != nil {
 			return nil, fmt.Errorf("check options of cluster: %w", err)
@@ -137,10 +132,15 @@ func startServer(ctx context.Context, o ServerOptions, options *server.Options) 
 	if err != nil {
 		return nil, fmt.Errorf("create embedded NATS server: %w", err)
 	}
-	s := &Server{opts: o, nats: srv}
+	return &Server{opts: o, nats: srv}, nil
+}
+
+// start starts the embedded server, and returns s once it is ready.
+func (s *Server) start(ctx context.Context) (*Server, error) {
+	o := s.opts
 	logger := natsLogger{log: o.Logger.Named("nats"), onNodeIDTaken: o.OnNodeIDTaken, node: o.Node, fatal: make(chan string, 1), writeFailed: &s.writeFailed}
-	srv.SetLoggerV2(logger, false, false, false)
-	srv.Start()
+	s.nats.SetLoggerV2(logger, false, false, false)
+	s.nats.Start()
 	if err := s.waitReady(ctx, logger.fatal); err != nil {
 		s.Close()
 		return nil, fmt.Errorf("start embedded NATS server: %w", err)
@@ -163,7 +163,7 @@ func natsOptions(o ServerOptions) (*server.Options, error) {
 		ServerName: ServerName(o.Node),
 		DontListen: true,
 		NoSigs:     true,
-		NoLog:      true, // startServer installs our logger
+		NoLog:      true, // start installs our logger
 		MaxPayload: int32(payload),
 		MaxPending: max(int64(payload)*8, natsPendingMin),
 	}
@@ -300,18 +300,24 @@ func (s *Server) Close() {
 	s.nats.WaitForShutdown()
 }
 
-// OpenProbeServer starts a temporary server that connects to the peers without running
-// JetStream. A node uses it to check the peers' cluster ID before it joins their elections.
+// OpenProbeServer starts a temporary server on the node's address that connects to the peers without
+// running JetStream. A node uses it to find out whether it may join their elections. Close it before
+// calling OpenServer.
 func OpenProbeServer(ctx context.Context, o ServerOptions) (*Server, error) {
 	o = o.withDefaults()
 	options, err := natsOptions(o)
 	if err != nil {
 		return nil, err
 	}
-	options.ServerName = "kagami-probe-" + messages.NewTopicID().String()
-	options.JetStream, options.Tags = false, nil
-	options.Cluster.Host, options.Cluster.Port, options.Cluster.NoAdvertise, options.Cluster.Advertise = "127.0.0.1", server.RANDOM_PORT, true, ""
-	return startServer(ctx, o, options)
+	options.ServerName += "-probe-" + messages.NewTopicID().String()
+	s, err := newServer(o, options)
+	if err != nil {
+		return nil, err
+	}
+	// JetStream is turned off only now, so that the server still announces it. A starting peer that sees
+	// servers without JetStream shrinks its meta group to the others, and a minority could then elect a leader.
+	options.JetStream = false
+	return s.start(ctx)
 }
 
 // Peers returns the sorted IDs of the other configured nodes of a clustered server.

@@ -7,7 +7,10 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/nats-io/nats.go"
+
 	"kagami/cluster/bus"
+	"kagami/internal/clock"
 )
 
 // Identity holds the cluster IDs that a starting node of a multi-node cluster finds. An ID is empty if
@@ -49,11 +52,13 @@ func (i Identity) Expected(ownJournal bool) (string, error) {
 // old data.
 var ErrUnregistered = errors.New("this node was unregistered from the cluster and its data directory is stale: move the directory aside to rejoin as a new node")
 
-// CheckMayJoin checks with the peers that this node may join, before its JetStream server contacts
+// checkMayJoin checks with the peers that this node may join, before its JetStream server contacts
 // theirs. A node that was removed with UnregisterBroker and returns with its old directory is
 // rejected, because its JetStream server would vote in Raft elections again.
-func (i Identity) CheckMayJoin(ctx context.Context, server bus.ServerOptions, expectedID string) error {
-	err := Probe(ctx, server, cmp.Or(i.Data, i.Journal), expectedID)
+func (i Identity) checkMayJoin(ctx context.Context, probe *bus.Server, conn *nats.Conn, clk clock.Clock, expectedID string) error {
+	err := checkPeerClusterID(ctx, probe, conn, clk, nodeStatus{
+		Version: statusVersion, Node: probe.Node(), Process: conn.ConnectedServerName(), Stored: cmp.Or(i.Data, i.Journal), Configured: expectedID,
+	})
 	if !errors.Is(err, ErrNodeRemoved) {
 		return err
 	}

@@ -58,26 +58,9 @@ func WriteJournalClusterID(fsys persistence.FS, dir, id string) error {
 	return nil
 }
 
-// Probe checks that the peers have this node's cluster ID, before the node starts JetStream. It
-// returns ErrForeignCluster on a mismatch and ErrNodeRemoved if this node was removed. It succeeds
+// checkPeerClusterID checks that the peers have this node's cluster ID, before the node starts JetStream.
+// It returns ErrForeignCluster on a mismatch and ErrNodeRemoved if this node was removed. It succeeds
 // if no peer responds, since this node may be the first to start.
-func Probe(ctx context.Context, o bus.ServerOptions, stored, configured string) error {
-	if o.Clock == nil {
-		o.Clock = clock.Wall{}
-	}
-	s, err := bus.OpenProbeServer(ctx, o)
-	if err != nil {
-		return fmt.Errorf("probe the cluster id of peers: %w", err)
-	}
-	defer s.Close()
-	conn, err := s.Connect("probe", zap.NewNop())
-	if err != nil {
-		return fmt.Errorf("probe the cluster id of peers: %w", err)
-	}
-	defer conn.Close()
-	return checkPeerClusterID(ctx, s, conn, o.Clock, nodeStatus{Version: statusVersion, Node: s.Node(), Process: conn.ConnectedServerName(), Stored: stored, Configured: configured})
-}
-
 func checkPeerClusterID(ctx context.Context, s *bus.Server, conn *nats.Conn, clk clock.Clock, self nodeStatus) error {
 	payload, err := json.Marshal(self)
 	if err != nil {

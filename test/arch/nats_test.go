@@ -39,10 +39,11 @@ var natsInternals = map[string]string{
 	"readStoreMeta in cluster/bus/guard/files.go": "fileStore.writeStreamMeta jetStream.createRaftGroup",
 	"forEachBlock and parseRecord in cluster/bus/guard/files.go": "msgHdrSize checksumSize hbit ebit tbit fileStore.hashKeyForBlock " +
 		"msgBlock.writeMsgRecordLocked msgBlock.msgFromBufEx",
-	"readSnapshot in cluster/bus/guard/files.go, and verifyLog in repair.go":                                                   "raft.encodeSnapshot raft.loadLastSnapshot stream.stateSnapshotLocked",
-	"purgedBelow in cluster/bus/guard/files.go":                                                                                "appendEntry.encode appendEntryBaseLen idLen EntryNormal purgeStreamOp streamPurge encodeStreamPurge",
-	"the vote and peer files that cluster/bus/guard/repair.go writes":                                                          "raft.readTermVote raft.writeTermVote encodePeerState decodePeerState",
-	"the package comment of cluster/bus/guard: the vote of a server with an empty log must count only in a unanimous election": "raft.runAsCandidate raft.processVoteRequest",
+	"readSnapshot in cluster/bus/guard/files.go, and verifyLog in repair.go":                                                                         "raft.encodeSnapshot raft.loadLastSnapshot stream.stateSnapshotLocked",
+	"purgedBelow in cluster/bus/guard/files.go":                                                                                                      "appendEntry.encode appendEntryBaseLen idLen EntryNormal purgeStreamOp streamPurge encodeStreamPurge",
+	"the vote and peer files that cluster/bus/guard/repair.go writes":                                                                                "raft.readTermVote raft.writeTermVote encodePeerState decodePeerState",
+	"cluster/membership/admission_rules.go: a quorum must be a majority, and a server with an empty log must complete an election in a group of two": "raft.runAsCandidate raft.processVoteRequest raft.recalcQuorum",
+	"OpenProbeServer in cluster/bus/server.go: its peers must count it as a JetStream server":                                                        "Server.trackedJetStreamServers",
 }
 
 // Kagami reads nats-server's files and sets its private variables, and no API promises that either stays

@@ -170,14 +170,14 @@ func TestCorruptRaftLogDoesNotElectOutdatedNode(t *testing.T) {
 // The journal loses the last 100 records, because its Raft log is damaged on nodes 1 and 2, the
 // only nodes that had them. Node 3, which never had those records, must report the loss instead of
 // serving its shorter log. Node 1, whose partition log still has them, must not truncate it.
-func TestRewoundJournalHaltsOutdatedNode(t *testing.T) {
+func TestTwoDamagedJournalsHaltOutdatedNode(t *testing.T) {
 	t.Parallel()
 	w := crashWithOutdatedNode(t, false)
 	for _, id := range []int{1, 2} {
 		w.damageJournal(id, streamLogs+"msgs/*.blk", flipRecord150)
 	}
 	w.launchFor(0, 1, 2, 3)
-	testkit.Eventually(t, func() bool { return w.hasLogged(3, "writes that the journal has lost") })
+	testkit.Eventually(t, func() bool { return w.hasLogged(3, peerAwaitsAdmission) })
 	w.launchFor(3 * time.Second)
 	require.False(t, w.hasLogged(1, "log truncated"), "the only complete copies must stay untouched")
 }

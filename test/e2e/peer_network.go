@@ -37,8 +37,8 @@ func linkBetween(a, b int) peerLink { return peerLink{min(a, b), max(a, b)} }
 // connectID extracts the id of the connecting NATS server from its first message.
 var connectID = regexp.MustCompile(`^CONNECT .*"name":"(\w+)"`)
 
-// serverName extracts the node id from a NATS handshake.
-var serverName = regexp.MustCompile(`"server_name":"kagami-(\d+)"`)
+// serverName extracts the node id from the handshake of its NATS server or its probe server.
+var serverName = regexp.MustCompile(`"server_name":"kagami-(\d+)["-]`)
 
 // replicationMagic is the string that a node sends, followed by its id, when it connects to a
 // peer's replication port.

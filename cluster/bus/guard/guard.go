@@ -2,9 +2,9 @@
 // damaged.
 //
 // JetStream silently truncates a damaged Raft log and then votes as if the rest had never existed,
-// which can elect a leader that lacks committed entries. An empty log is safe, because the vote of
-// a server with an empty log counts only in a unanimous election. [Guard.Repair] therefore replaces
-// a damaged log with an empty one before JetStream starts.
+// which can elect a leader that lacks committed entries. [Guard.Repair] therefore replaces a damaged
+// log with an empty one before JetStream starts, and marks the server's [State] as lost. Package
+// membership then keeps the server out of the journal until the others have a quorum without it.
 //
 // A log that has lost its end looks just like one whose last write was interrupted. To tell them
 // apart, a [Guard] records each log's commit index in a progress file outside JetStream's
@@ -31,6 +31,7 @@ import (
 
 	"kagami/internal/clock"
 	"kagami/internal/wakeup"
+	"kagami/messages"
 )
 
 // FileSuffix is appended to the path of JetStream's directory to name the progress file.
@@ -61,10 +62,11 @@ type groupProgress struct {
 
 // progress is the content of the progress file, which is one line: a CRC in hexadecimal, then JSON.
 type progress struct {
-	Boot      string                   `json:"boot"` // the operating system's boot ID, which reveals a reboot
-	Unsynced  bool                     `json:"unsynced"`
-	Groups    map[string]groupProgress `json:"groups"`
-	Delivered map[string]Position      `json:"delivered"`
+	Boot      string                       `json:"boot"` // the operating system's boot ID, which reveals a reboot
+	Unsynced  bool                         `json:"unsynced"`
+	Groups    map[string]groupProgress     `json:"groups"`
+	Delivered map[string]Position          `json:"delivered"`
+	Peers     map[messages.NodeID]Sighting `json:"peers"`
 }
 
 // Options configures a Guard. Dir, Clock and Logger are required.
@@ -76,8 +78,7 @@ type Options struct {
 }
 
 // Guard detects damage to JetStream's files by comparing them with a progress file, in which it
-// records what this server has stored. Delivered, LastDelivered and CatchingUp are safe for
-// concurrent use.
+// records what this server has stored. After Repair, it is safe for concurrent use.
 type Guard struct {
 	opts Options
 	file *os.File
@@ -94,6 +95,7 @@ type Guard struct {
 
 	mu       sync.Mutex
 	progress progress
+	state    State // without the fields that State takes from progress
 }
 
 // Open locks and reads the progress file, which records what JetStream has stored on this node. If
@@ -110,7 +112,7 @@ func Open(o Options) (*Guard, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("read journal progress: %w", err), file.Close())
 	}
-	p := progress{Unsynced: o.Unsynced, Groups: map[string]groupProgress{}, Delivered: map[string]Position{}}
+	p := progress{Unsynced: o.Unsynced, Groups: map[string]groupProgress{}, Delivered: map[string]Position{}, Peers: map[messages.NodeID]Sighting{}}
 	line, _, _ := bytes.Cut(content, []byte("\n")) // the rest of the file may be left over from an older, longer line
 	_, body, _ := bytes.Cut(line, []byte(" "))
 	if len(content) > 0 && (!bytes.HasPrefix(content, encodeLine(body)) || json.Unmarshal(body, &p) != nil) {
@@ -121,6 +123,7 @@ func Open(o Options) (*Guard, error) {
 	if g.mayHaveLostWrites = p.Unsynced && (p.Boot == "" || p.Boot != string(boot)); g.mayHaveLostWrites {
 		clear(p.Groups)
 		clear(p.Delivered)
+		clear(p.Peers)
 	}
 	p.Boot, p.Unsynced = string(boot), o.Unsynced
 	g.progress = p
@@ -215,11 +218,10 @@ func (g *Guard) save(srv *server.Server) {
 	g.saved, g.failing = body, err != nil
 }
 
-// observeGroups reads the state of the server's Raft groups into g.catchingUp and
-// g.progress.Groups. It needs no lock, because no other goroutine uses g.progress.Groups after
-// Start.
+// observeGroups reads the state of the server's Raft groups into g.catchingUp, g.state and
+// g.progress.Groups. The last needs no lock, because no other goroutine uses it after Start.
 func (g *Guard) observeGroups(srv *server.Server) {
-	running, catchingUp := map[string]bool{}, false
+	running, logs, catchingUp := map[string]bool{}, map[string]Log{}, false
 	for _, account := range []string{server.DEFAULT_SYSTEM_ACCOUNT, server.DEFAULT_GLOBAL_ACCOUNT} {
 		for name, now := range (*srv.Raftz(&server.RaftzOptions{AccountFilter: account}))[account] {
 			p := g.progress.Groups[name]
@@ -229,8 +231,12 @@ func (g *Guard) observeGroups(srv *server.Server) {
 			p.Size, p.Term, p.Vote, p.Commit = now.Size, now.Term, now.Vote, max(p.Commit, min(now.Committed, now.PIndex))
 			g.progress.Groups[name], running[name] = p, true
 			catchingUp = catchingUp || !now.EverHadLeader || now.CatchingUp || now.Paused
+			if p.Stream != "" || name == metaGroup {
+				logs[name] = describeLog(p.Stream, now)
+			}
 		}
 	}
+	g.recordLogs(logs)
 	g.catchingUp.Store(catchingUp || !running[metaGroup])
 	for name := range g.progress.Groups {
 		if running[metaGroup] && !running[name] && missing(g.groupDir(name)) {

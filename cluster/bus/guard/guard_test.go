@@ -120,7 +120,9 @@ func TestRepairTellsDamageFromInterruptedWrites(t *testing.T) {
 				damage(t, filepath.Join(dir, "j-progress"), remove)
 			}
 			core, logs := observer.New(zap.InfoLevel)
-			require.NoError(t, open(t, filepath.Join(dir, "j"), zap.New(core)).Repair("12345678", 2))
+			g := open(t, filepath.Join(dir, "j"), zap.New(core))
+			require.NoError(t, g.Repair("12345678", 2))
+			require.Equal(t, row.want == reset, g.State().Lost)
 			if row.want == "" {
 				require.Empty(t, logs.All())
 				return
@@ -129,6 +131,10 @@ func TestRepairTellsDamageFromInterruptedWrites(t *testing.T) {
 			require.Contains(t, logs.All()[0].Message, row.want)
 			left, _ := filepath.Glob(filepath.Join(dir, group, "msgs"))
 			require.Equal(t, row.want == reset, len(left) == 0)
+			g.Close()
+			g = open(t, filepath.Join(dir, "j"), zap.NewNop())
+			require.NoError(t, g.Repair("12345678", 2))
+			require.Equal(t, row.want == reset, g.State().Lost, "after a restart")
 		})
 	}
 }

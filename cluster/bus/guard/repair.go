@@ -42,6 +42,7 @@ func (g *Guard) Repair(self string, servers int) error {
 	for _, p := range g.progress.Groups {
 		groupsOfStream[p.Stream]++
 	}
+	ends := map[string]uint64{}
 	for name, p := range g.progress.Groups {
 		if groupsOfStream[p.Stream] > 1 {
 			// Several Raft groups name this stream, and it is unknown which one is current.
@@ -49,22 +50,28 @@ func (g *Guard) Repair(self string, servers int) error {
 			p.Stream = ""
 		}
 		p.Size = cmp.Or(p.Size, servers)
-		if err := g.repairGroup(g.groupDir(name), p, self); err != nil {
+		end, err := g.repairGroup(g.groupDir(name), p, self)
+		if err != nil {
 			return fmt.Errorf("verify Raft group %s of the journal: %w", name, err)
 		}
+		if !missing(g.groupDir(name)) {
+			ends[name] = end
+		}
 	}
+	g.recordFound(ends)
 	return nil
 }
 
-func (g *Guard) repairGroup(dir string, p groupProgress, self string) error {
+// repairGroup returns the index at which the group's log ends after the repair.
+func (g *Guard) repairGroup(dir string, p groupProgress, self string) (end uint64, err error) {
 	if files, _ := os.ReadDir(dir); len(files) == 1 && files[0].Name() == voteFile && p.Stream != "" {
 		// Only the vote file exists. An earlier repair has reset this Raft group and JetStream has
 		// not run it since, so there is nothing to verify.
-		return nil
+		return 0, nil
 	}
 	vote, err := os.ReadFile(filepath.Join(dir, voteFile))
 	if ignoreMissing(err) != nil {
-		return err
+		return 0, err
 	}
 	var term uint64
 	if len(vote) >= 8 {
@@ -74,11 +81,11 @@ func (g *Guard) repairGroup(dir string, p groupProgress, self string) error {
 	// for this server in a new term, so the server can neither vote twice in an earlier term nor
 	// follow a deposed leader.
 	newVote := append(le.AppendUint64(nil, max(term, p.Term)+1), self...)
-	needed, err := g.verifyLog(dir, p.Commit)
+	end, needed, err := g.verifyLog(dir, p.Commit)
 	if errors.Is(err, errDamaged) {
 		g.opts.Logger.Error("journal Raft log is damaged and will be copied from the other nodes; start all of them, and see docs/how-to/recover-a-cluster.md if one is lost",
 			zap.String("directory", dir), zap.String("stream", p.Stream), zap.Error(err))
-		return g.resetGroup(dir, p, self, newVote)
+		return 0, g.resetGroup(dir, p, self, newVote)
 	}
 	if err == nil && !missing(dir) && (term < p.Term || term == p.Term && p.Vote != "" && string(vote) != p.Vote) {
 		g.opts.Logger.Warn("the journal's Raft term and vote file is damaged or outdated; continuing in a new Raft term", zap.String("directory", dir))
@@ -87,17 +94,17 @@ func (g *Guard) repairGroup(dir string, p groupProgress, self string) error {
 	if err == nil && p.Stream != "" {
 		err = g.repairStream(g.streamDir(p.Stream), needed)
 	}
-	return errors.Join(err, removeDamagedMeta(dir))
+	return end, errors.Join(err, removeDamagedMeta(dir))
 }
 
-// verifyLog checks a Raft group's snapshot and log, and returns the range of messages that the
-// group's stream must contain. It returns errDamaged if an entry up to commit is missing, or if a
-// later entry is damaged in a way that an interrupted write cannot explain.
-func (g *Guard) verifyLog(dir string, commit uint64) (messageRange, error) {
-	needed := messageRange{first: 1}
+// verifyLog checks a Raft group's snapshot and log, and returns the last index and the range of
+// messages that the group's stream must contain. It returns errDamaged if an entry up to commit is
+// missing, or if a later entry is damaged in a way that an interrupted write cannot explain.
+func (g *Guard) verifyLog(dir string, commit uint64) (last uint64, needed messageRange, err error) {
+	needed = messageRange{first: 1}
 	snapshot, state, err := readSnapshot(dir)
 	if err != nil {
-		return needed, err
+		return 0, needed, err
 	}
 	if s, err := server.DecodeStreamState(state); err == nil {
 		needed = messageRange{max(s.FirstSeq, 1), s.LastSeq}
@@ -106,7 +113,7 @@ func (g *Guard) verifyLog(dir string, commit uint64) (messageRange, error) {
 		// the binary one.
 		needed = messageRange{max(s.FirstSeq, 1), s.LastSeq}
 	}
-	last := snapshot
+	last = snapshot
 	err = forEachBlock(dir, func(b block) error {
 		for _, r := range b.records {
 			switch {
@@ -125,12 +132,15 @@ func (g *Guard) verifyLog(dir string, commit uint64) (messageRange, error) {
 	if err == nil && last < commit {
 		err = fmt.Errorf("%w: it ends at entry %d, but entry %d was committed", errDamaged, last, commit)
 	}
-	return needed, err
+	return last, needed, err
 }
 
 // resetGroup moves a damaged Raft group's files aside, so that this server rejoins the group with
 // an empty log. If the reset is interrupted, the next start still finds the group damaged.
 func (g *Guard) resetGroup(dir string, p groupProgress, self string, vote []byte) error {
+	if err := g.MarkLost(); err != nil {
+		return err
+	}
 	if p.Stream != "" {
 		if err := g.moveAside(g.streamDir(p.Stream)); err != nil {
 			return err

@@ -139,6 +139,12 @@ func (set *Set) balanceOnce(ctx context.Context, v PeersView, evenLoad bool) (pl
 		return false, err
 	}
 	if len(gone) > 0 {
+		// Without a leader, JetStream would continue with the stream's remaining members, whatever they lack.
+		for _, s := range set.States(ctx) {
+			if s.Err != nil || len(messages.NodesExcept(s.Following, gone)) <= s.Replicas/2 {
+				return false, errors.Join(fmt.Errorf("keep node %d in the journal until shard %s has a quorum without it", gone[0], s.Name), s.Err)
+			}
+		}
 		set.log.Info("removing the JetStream server of a removed node", zap.Int32("removed_node", int32(gone[0])))
 		return false, server.RemoveServer(ctx, gone[0])
 	}

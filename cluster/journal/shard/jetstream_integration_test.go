@@ -4,6 +4,7 @@ package shard
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -71,6 +72,45 @@ func TestStreamsRebalanceWhenNodesChange(t *testing.T) {
 	v.Removed = []messages.NodeID{4}
 	copies, leads = settle(1, 2, 3, 5)
 	t.Log(copies, leads)
+}
+
+// JetStream would let the last holder of a stream continue alone once the other two are removed.
+func TestRemovedNodesStayInAStreamWithoutQuorum(t *testing.T) {
+	c := bustest.StartCluster(t, 5, nil)
+	var holders []messages.NodeID
+	testkit.Await(t, "five servers", func() (err error) {
+		for _, s := range c.Servers {
+			if members, _ := s.JournalServers([]messages.NodeID{1, 2, 3, 4, 5}); len(members) != 5 {
+				err = fmt.Errorf("node %d knows %v", s.Node(), members)
+			}
+		}
+		return err
+	})
+	st, err := connectStreams(t, c.Servers[1]).Open(bustest.Context(t), journal.ShardName(journal.MetadataShard), 3)
+	require.NoError(t, err)
+	testkit.Eventually(t, func() bool {
+		state, _ := st.State(bustest.Context(t))
+		holders = state.Current
+		return len(holders) == 3
+	})
+	s := connectStreams(t, c.Servers[holders[0]])
+	st, err = s.Lookup(bustest.Context(t), st.Name())
+	require.NoError(t, err)
+	set := &Set{opts: Options{Streams: s}, log: zap.NewNop(), clock: clock.Wall{}}
+	set.add(&Shard{id: journal.MetadataShard, stream: offsetStream{inner: st}})
+	v := PeersView{IsController: true, Removed: holders[1:]}
+	for _, id := range v.Removed {
+		c.Stop(id)
+	}
+	testkit.Await(t, "the refusal", func() error {
+		if _, err := set.balanceOnce(bustest.Context(t), v, false); !strings.Contains(fmt.Sprint(err), "has a quorum") {
+			return fmt.Errorf("the result is %v", err) //nolint:errorlint // err can be nil
+		}
+		return nil
+	})
+	members, err := s.Server().JournalServers(v.Removed)
+	require.NoError(t, err)
+	require.Equal(t, v.Removed, members)
 }
 
 func connectStreams(tb testing.TB, srv *bus.Server) *stream.Client {

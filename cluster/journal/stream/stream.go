@@ -157,9 +157,12 @@ const (
 	followPrefix  = "kagami.follow."
 )
 
+// JetStreamName returns the name by which JetStream knows the named stream.
+func JetStreamName(name string) string { return streamPrefix + bus.SubjectToken(name) }
+
 func (c *Client) stream(name string) *Stream {
 	token := bus.SubjectToken(name)
-	return &Stream{streams: c, name: name, stream: streamPrefix + token, subject: journalPrefix + token, follow: followPrefix + token}
+	return &Stream{streams: c, name: name, stream: JetStreamName(name), subject: journalPrefix + token, follow: followPrefix + token}
 }
 
 // Open returns the named stream and creates it if necessary. It retries until ctx is cancelled,
