@@ -60,12 +60,16 @@ type LagSnapshot struct {
 	AdvancedAt time.Time // when the local log last grew or was found to be caught up
 	LastError  *LagError // the most recent fetch error; nil after a successful response
 	Delay      string    // a reason for slow progress that is not an error, such as throttling; may be empty
+	// SourceStart is the source's log start offset in the latest response, or NoOffset if that is unknown.
+	SourceStart int64
 	// ISRShortfall is nil unless the latest round found the source's ISR below min.insync.replicas.
 	ISRShortfall *ISRShortfall
 }
 
 // NewLag returns a Lag whose value is not yet known.
-func NewLag() *Lag { return &Lag{processedHW: messages.NoOffset} }
+func NewLag() *Lag {
+	return &Lag{processedHW: messages.NoOffset, state: LagSnapshot{SourceStart: messages.NoOffset}}
+}
 
 // Snapshot returns the current values.
 func (l *Lag) Snapshot() LagSnapshot {
@@ -132,11 +136,12 @@ type fetchTiming struct {
 	epoch          int32 // the partition's source leader epoch when the response arrived
 }
 
-// observeReceived records a response's high watermark before the response is processed, so that
+// observeReceived records a response's offsets before the response is processed, so that
 // the lag is visible even if the append hangs.
-func (l *Lag) observeReceived(e fetchTiming, sourceHW int64) {
+func (l *Lag) observeReceived(e fetchTiming, sourceStart, sourceHW int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.state.SourceStart = sourceStart
 	l.state.Progress.SourceOffset, l.state.Progress.SeenAt = sourceHW, e.received.UnixMilli()
 	l.nextVersionLocked(e.received)
 }

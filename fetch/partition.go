@@ -302,7 +302,7 @@ func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wa
 		}
 	}
 	if queued.response.isData() && queued.response.HighWatermark > queued.offset {
-		p.lag.observeReceived(queued.fetchTiming, queued.response.HighWatermark)
+		p.lag.observeReceived(queued.fetchTiming, queued.response.LogStart, queued.response.HighWatermark)
 	}
 	queued.next, queued.epoch = p.next, p.sourceLeaderEpoch
 	queued.mergeable = p.state == stateFetching && !queued.refetchLast && isMergeable(queued.response.Batches, epochBefore)

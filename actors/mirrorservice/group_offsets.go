@@ -81,8 +81,12 @@ func (n *Node) partitionRanges(_ context.Context, q *pb.PartitionRangesQuery) (*
 			behind := health.Protection(limits).Level != protection.Protected
 			log := r.Log()
 			start, endOffset := log.LogStart(), log.End()
+			var onlyOnSource int64
+			if sourceStart := h.SourceStart(); sourceStart >= 0 {
+				onlyOnSource = max(0, start-sourceStart)
+			}
 			out.Ranges = append(out.Ranges, &pb.PartitionRange{
-				Topic: name, Partition: int32(i), LogStart: start, LogEnd: endOffset, Behind: behind,
+				Topic: name, Partition: int32(i), LogStart: start, LogEnd: endOffset, Behind: behind, OnlyOnSource: onlyOnSource,
 				StartEpoch: log.EpochForOffset(start), EndEpoch: log.EpochForOffset(endOffset),
 			})
 		}

@@ -99,6 +99,9 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 	return p
 }
 
+// SourceStart returns the last known log start offset of the source, or NoOffset.
+func (h *Handle) SourceStart() int64 { return h.lag.Snapshot().SourceStart }
+
 // Health assesses the partition at the given time.
 func (h *Handle) Health(now time.Time) Health {
 	health := assessHealth(h.Status(), h.lag.Snapshot(), h.replica.State().End, now)

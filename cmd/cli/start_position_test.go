@@ -49,7 +49,7 @@ func TestStartPositionLeavesOutOldRecords(t *testing.T) {
 				if position.include == "" {
 					b.mustRunTool("--start --topics .*")
 				}
-				b.awaitStatus(exitFailed, "group g: an offset lies below the start position")
+				b.awaitStatus(exitFailed, "group g: an offset lies below the start of the copy")
 				a.produce(2)
 				a.commit("g", "t", 24)
 				nodetest.CreateTopic(t, a.cl, "later", 1, 4, nil)

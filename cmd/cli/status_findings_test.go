@@ -48,7 +48,7 @@ func (s *site) awaitEverywhere(level protection.Level, reason string) (status st
 // retireAsAdvised runs the command that the output of kagami status names.
 func (s *site) retireAsAdvised(status string) {
 	s.t.Helper()
-	advice := regexp.MustCompile(`kagami (retire .*)\n`).FindStringSubmatch(status)
+	advice := regexp.MustCompile(`kagami (retire -b .*)\n`).FindStringSubmatch(status)
 	require.NotNil(s.t, advice, status)
 	s.kagami(exitOK, "", strings.ReplaceAll(advice[1], "'", "")+" --yes", "Retired")
 }
@@ -146,7 +146,7 @@ func TestStatusNamesEachTopicThatIsNotCopied(t *testing.T) {
 		require.Equal(t, 3, strings.Count(b.kagami(exitOK, "", "topic consume orders --group g"), "\n"), "the copy is kept")
 
 		nodetest.CreateTopic(t, a.cl, "orders", 1, 0, nil)
-		b.retireAsAdvised(b.awaitEverywhere(protection.AtRisk, "topic orders: not mirrored, because a local topic has the same name"))
+		b.retireAsAdvised(b.awaitEverywhere(protection.AtRisk, "topic orders: deleted and created again on the source"))
 		b.awaitEverywhere(protection.Protected, "")
 
 		nodetest.CreateACLs(t, a.cl, nodetest.Allow("bob", messages.ACLTopic, "secret", messages.ACLRead))

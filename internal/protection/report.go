@@ -54,7 +54,7 @@ const (
 	KindFirstOffsets      Kind = "first-offsets"         // groups have no offset here yet in partitions in which they have one on the source
 	KindChain             Kind = "chain"                 // the source mirrors these topics itself
 	KindLeftOut           Kind = "left-out"              // the start position has left out records that the source still has
-	KindBelowStart        Kind = "below-start"           // groups have yet to consume records that the start position has left out
+	KindBelowStart        Kind = "below-start"           // groups have yet to consume records below the start of the copy
 	KindImportFailed      Kind = "users-import-failed"   // mirror.users.import is set, but the credentials cannot be read
 	KindDrill             Kind = "drill"                 // the result of the latest drill
 	KindDefaultExclude    Kind = "default-exclude"       // only the default exclude pattern keeps a topic from being mirrored
@@ -68,7 +68,7 @@ func (k Kind) NotCopied() bool {
 // AffectsWork reports whether findings of this kind mean that applications may skip work after a failover, or repeat
 // it although they are exactly-once.
 func (k Kind) AffectsWork() bool {
-	return slices.Contains([]Kind{KindInexact, KindProgressAhead, KindLiveGroup, KindOffsetsPending, KindFirstOffsets, KindTargetSkipped, KindRecreated}, k)
+	return slices.Contains([]Kind{KindInexact, KindProgressAhead, KindLiveGroup, KindOffsetsPending, KindFirstOffsets, KindTargetSkipped, KindBelowStart, KindRecreated}, k)
 }
 
 // HoldsMirror reports whether findings of this kind name a topic that holds back the group offsets of all topics.

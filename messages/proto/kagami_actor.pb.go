@@ -1140,7 +1140,9 @@ type PartitionRange struct {
 	StartEpoch int32                  `protobuf:"varint,5,opt,name=start_epoch,json=startEpoch" json:"start_epoch,omitempty"`
 	EndEpoch   int32                  `protobuf:"varint,6,opt,name=end_epoch,json=endEpoch" json:"end_epoch,omitempty"`
 	// Set unless the partition is close enough to its source to count as protected.
-	Behind        bool `protobuf:"varint,7,opt,name=behind" json:"behind,omitempty"`
+	Behind bool `protobuf:"varint,7,opt,name=behind" json:"behind,omitempty"`
+	// The number of offsets just below log_start that the source is known to have.
+	OnlyOnSource  int64 `protobuf:"varint,8,opt,name=only_on_source,json=onlyOnSource" json:"only_on_source,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1222,6 +1224,13 @@ func (x *PartitionRange) GetBehind() bool {
 		return x.Behind
 	}
 	return false
+}
+
+func (x *PartitionRange) GetOnlyOnSource() int64 {
+	if x != nil {
+		return x.OnlyOnSource
+	}
+	return 0
 }
 
 // GroupOffsetsQuery requests committed offsets. It is sent to the groups' coordinator.
@@ -3351,7 +3360,7 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\x06mirror\x18\x01 \x01(\tR\x06mirror\x12\x16\n" +
 	"\x06topics\x18\x02 \x03(\tR\x06topics\"J\n" +
 	"\x0fPartitionRanges\x127\n" +
-	"\x06ranges\x18\x01 \x03(\v2\x1f.kagami.actor.v1.PartitionRangeR\x06ranges\"\xd0\x01\n" +
+	"\x06ranges\x18\x01 \x03(\v2\x1f.kagami.actor.v1.PartitionRangeR\x06ranges\"\xf6\x01\n" +
 	"\x0ePartitionRange\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x1b\n" +
@@ -3360,7 +3369,8 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\vstart_epoch\x18\x05 \x01(\x05R\n" +
 	"startEpoch\x12\x1b\n" +
 	"\tend_epoch\x18\x06 \x01(\x05R\bendEpoch\x12\x16\n" +
-	"\x06behind\x18\a \x01(\bR\x06behind\"C\n" +
+	"\x06behind\x18\a \x01(\bR\x06behind\x12$\n" +
+	"\x0eonly_on_source\x18\b \x01(\x03R\fonlyOnSource\"C\n" +
 	"\x11GroupOffsetsQuery\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\tR\x06groups\x12\x16\n" +
 	"\x06topics\x18\x02 \x03(\tR\x06topics\"I\n" +

@@ -24,7 +24,7 @@ func (i *Image) QuarantinedTopics() []QuarantinedTopic { return i.quarantined }
 
 // Quarantined returns the note about the topic of a partition, if there is one.
 func (i *Image) Quarantined(key messages.PartitionKey) (QuarantinedTopic, bool) {
-	if at, found := i.findQuarantined(key.TopicID, key.CreatedAt); found {
+	if at, found := findQuarantined(i.quarantined, key.TopicID, key.CreatedAt); found {
 		return i.quarantined[at], true
 	}
 	return QuarantinedTopic{}, false
@@ -35,8 +35,8 @@ func (i *Image) HasQuarantined(name string) bool {
 	return slices.ContainsFunc(i.quarantined, func(q QuarantinedTopic) bool { return q.Name == name })
 }
 
-func (i *Image) findQuarantined(id messages.TopicID, createdAt int64) (at int, found bool) {
-	return slices.BinarySearchFunc(i.quarantined, createdAt, func(q QuarantinedTopic, createdAt int64) int {
+func findQuarantined(notes []QuarantinedTopic, id messages.TopicID, createdAt int64) (at int, found bool) {
+	return slices.BinarySearchFunc(notes, createdAt, func(q QuarantinedTopic, createdAt int64) int {
 		return cmp.Or(cmp.Compare(q.CreatedAt, createdAt), slices.Compare(q.ID[:], id[:]))
 	})
 }
@@ -55,7 +55,7 @@ func (b *builder) setQuarantined(r *wire.QuarantinedTopicRecord) {
 	if !b.copiedQuarantined {
 		b.img.quarantined, b.copiedQuarantined = slices.Clone(b.img.quarantined), true
 	}
-	at, found := b.img.findQuarantined(r.TopicID, r.CreatedAt)
+	at, found := findQuarantined(b.img.quarantined, r.TopicID, r.CreatedAt)
 	if found {
 		b.img.quarantined = nilIfEmpty(slices.Delete(b.img.quarantined, at, at+1))
 	}

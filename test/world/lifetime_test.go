@@ -1,7 +1,9 @@
 package world
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -223,4 +225,28 @@ func TestSwitchoverAcceptsAGroupBelowTheLogStartOfTheSource(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestFailbackIsAtRiskWhileAGroupNeedsWhatWasPurgedHere(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		w := newWorld(t, 1)
+		red := w.addTeam("red", workload{plain: true, interval: time.Second / 2})
+		w.protectAndSettle()
+		require.True(t, (&move{to: w.b, teams: w.teams}).switchOver(false))
+		red.stop()
+		var purged kadm.Offsets
+		purged.AddOffset(red.input(), 0, 5, -1)
+		_, err := w.a.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: "mirror.write.fence"}}, red.input())
+		require.NoError(t, err)
+		deleted, err := w.a.adm.DeleteRecords(t.Context(), purged)
+		require.NoError(t, cmp.Or(err, deleted.Error()))
+		w.a.createMirror()
+		w.a.mustRun("mirror start --topics %s", red.input())
+		for offset, want := range map[int64]protection.Level{2: protection.AtRisk, 5: protection.Protected} {
+			require.NoError(t, w.b.adm.CommitAllOffsets(t.Context(), "slow", kadm.OffsetsList{{Topic: red.input(), At: offset, LeaderEpoch: -1}}.Offsets()))
+			w.wait(10 * time.Second)
+			require.Equal(t, want, w.a.status(".*").Status)
+			require.Equal(t, want == protection.AtRisk, strings.Contains(w.a.mustRun("failover --dry-run --json").out, "below-start"))
+		}
+	})
 }

@@ -326,7 +326,9 @@ func (m *move) checkCleanStart(v violation, now contents) {
 	}
 	described, err := s.adm.DescribeProducers(s.t.Context(), kadm.TopicDetails{v.topic: detail}.TopicsSet())
 	require.NoError(s.t, err)
-	if producers := described.SortedProducers(); len(producers) > 0 {
+	// The site's own coordinator may have ended a transaction from before the topic was mirrored, with only a marker.
+	producers := slices.DeleteFunc(described.SortedProducers(), func(p kadm.DescribedProducer) bool { return p.LastSequence < 0 })
+	if len(producers) > 0 {
 		v.rule = ruleCommand
 		s.violate(v, "%s still has the source's producer %d", v.topic, producers[0].ProducerID)
 	}

@@ -46,7 +46,7 @@ type offsetStore struct {
 	shortfalls map[string]shortfall // by group; only those that have one
 	live       map[string][]string  // the groups that had members here when they were last stored, with their topics
 	onBoth     map[string]bool      // those of them that also had members on the source at the last sync
-	belowStart map[string]bool      // the groups that need records which the start position has left out
+	belowStart map[string]bool      // the groups that need records which only the source has
 	// unplaced has the groups with a waiting offset in a partition in which they have none here, and since when. placed
 	// has the others that have been checked, with their number of offsets at the time.
 	unplaced map[string]time.Time
@@ -242,7 +242,6 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 			}
 		}
 	}
-	s.noteGroupsBelowStart(st.belowStart)
 	ok := true
 	for share, task := range map[bool]syncrun.Task{false: syncrun.Groups, true: syncrun.ShareGroups} {
 		ok = s.Do(ctx, task, func(ctx context.Context) error {
@@ -251,6 +250,9 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 				short, stored := results[name]
 				if !stored {
 					short = findShortfall(offsets, nil)
+				}
+				if short.belowStart {
+					st.belowStart[name] = true
 				}
 				if len(short.live) > 0 {
 					st.live[name] = short.live
@@ -265,6 +267,7 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 			return nil
 		}) && ok
 	}
+	s.noteGroupsBelowStart(st.belowStart)
 	s.noteLiveGroups(st)
 	return ok
 }
@@ -288,12 +291,12 @@ func (s *syncer) needsLeftOut(offsets committedOffsets) bool {
 	return false
 }
 
-// noteGroupsBelowStart replaces the risk about the groups that need records which were left out.
+// noteGroupsBelowStart replaces the risk about the groups that need records which only the source has.
 func (s *syncer) noteGroupsBelowStart(groups map[string]bool) {
 	const kind = protection.KindBelowStart
 	var risk []protection.Finding
 	if len(groups) > 0 {
-		risk = []protection.Finding{{Kind: kind, Risk: true, Groups: slices.Sorted(maps.Keys(groups)), Text: "an offset lies below the start position, so a failover would skip records; " +
+		risk = []protection.Finding{{Kind: kind, Risk: true, Groups: slices.Sorted(maps.Keys(groups)), Text: "an offset lies below the start of the copy, so a failover would skip records that only the source has; " +
 			"wait until the group has consumed them, or add it to " + config.MirrorGroupsExclude}}
 	}
 	s.Findings.Set(string(kind), risk...)

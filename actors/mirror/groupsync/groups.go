@@ -122,6 +122,9 @@ type shortfall struct {
 	skipped []string // topics whose offsets could not be stored
 	behind  []string // topics whose offsets were lowered to the end of a log that is still catching up
 	live    []string // topics whose offsets were left alone, because the group has members here
+	// belowStart means that the group has yet to consume records that only the source has, as after a failback of a
+	// topic that was purged here.
+	belowStart bool
 }
 
 // findShortfall compares a group's offsets with the local logs.
@@ -132,6 +135,8 @@ func findShortfall(offsets committedOffsets, ranges map[messages.TopicPartition]
 			out.skipped = append(out.skipped, tp.Topic)
 		case ok && r.behind && c.Offset > r.end && !slices.Contains(out.behind, tp.Topic):
 			out.behind = append(out.behind, tp.Topic)
+		case ok && c.Offset < r.start && c.Offset >= r.start-r.onlyOnSource:
+			out.belowStart = true
 		}
 	}
 	return out
@@ -220,7 +225,10 @@ func (s *syncer) queryLogRanges(ctx context.Context, topics []string, errs *grou
 		errs.add(err)
 		for _, r := range res.GetRanges() {
 			tp := messages.TopicPartition{Topic: r.GetTopic(), Partition: r.GetPartition()}
-			out[tp] = logRange{start: r.GetLogStart(), end: r.GetLogEnd(), startEpoch: r.GetStartEpoch(), endEpoch: r.GetEndEpoch(), behind: r.GetBehind()}
+			out[tp] = logRange{
+				start: r.GetLogStart(), end: r.GetLogEnd(), startEpoch: r.GetStartEpoch(), endEpoch: r.GetEndEpoch(),
+				onlyOnSource: r.GetOnlyOnSource(), behind: r.GetBehind(),
+			}
 		}
 	}
 	return out

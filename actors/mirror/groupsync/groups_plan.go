@@ -14,7 +14,8 @@ import (
 type logRange struct {
 	start, end           int64
 	startEpoch, endEpoch int32
-	behind               bool // the log is still catching up with the source
+	onlyOnSource         int64 // the number of offsets just below start that the source still has
+	behind               bool  // the log is still catching up with the source
 }
 
 // clamp limits a source offset to the range of the local log. An offset outside the range is
