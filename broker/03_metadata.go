@@ -21,13 +21,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
 
 const metadataByID = 12 // first version that can look up topics by ID
-
-const configAutoCreate = "auto.create.topics.enable"
 
 func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.MetadataRequest)
@@ -233,7 +232,7 @@ func nodeIDs(ids []messages.NodeID) []int32 {
 // the ACLs allow it. It returns true if the controller processed a creation command, even if some
 // topics in it failed. The client sees a failed creation as an unknown topic.
 func (s *Server) autoCreateTopics(ctx context.Context, r *request, img *metadata.Image, req *kmsg.MetadataRequest) bool {
-	if s.brokerConfig(configAutoCreate) != "true" || s.fenced() {
+	if s.brokerConfig(config.AutoCreateTopics) != "true" || s.fenced() {
 		return false
 	}
 	var cmd messages.CreateTopics
@@ -248,7 +247,7 @@ func (s *Server) autoCreateTopics(ctx context.Context, r *request, img *metadata
 		seen[*t.Topic] = true
 		cmd.Topics = append(cmd.Topics, messages.NewTopic{Name: *t.Topic, Partitions: -1, ReplicationFactor: -1})
 	}
-	if len(cmd.Topics) == 0 {
+	if cmd.Topics = withoutSelected(img, cmd.Topics); len(cmd.Topics) == 0 {
 		return false
 	}
 	out := s.submitToController(ctx, r, 0, cmd)
@@ -258,4 +257,17 @@ func (s *Server) autoCreateTopics(ctx context.Context, r *request, img *metadata
 		}
 	}
 	return out.Err == nil
+}
+
+// withoutSelected drops the topics that a mirror would copy if its source had them, because a local topic would take
+// their names. A mirror whose topics have all failed over does not count: its applications run here.
+func withoutSelected(img *metadata.Image, topics []messages.NewTopic) []messages.NewTopic {
+	for _, m := range img.Mirrors() {
+		if len(topics) == 0 || img.HasFailedOver(m.Name) {
+			continue
+		}
+		selector, err := m.Patterns().Compile()
+		topics = slices.DeleteFunc(topics, func(t messages.NewTopic) bool { return err != nil || selector.Discovers(t.Name) })
+	}
+	return topics
 }

@@ -105,7 +105,7 @@ func (s *Server) encodeReport(r *request, mirror string) []byte {
 	report.Findings = nil
 	for _, f := range all {
 		if f.GenericText != "" && !s.allowedCluster(r, OpDescribe) {
-			f.Text = f.GenericText
+			f.Text, f.TransactionalIDs = f.GenericText, nil
 		}
 		if f.Fix != "" && !s.allowed(r, OpAlter, KindClusterMirror, mirror) {
 			f.Fix = ""

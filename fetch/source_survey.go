@@ -163,6 +163,15 @@ func (s *Source) LogStarts(ctx context.Context, topics []SourceTopic) map[string
 	return s.listOffsets(ctx, topics, timestampEarliest, 0)
 }
 
+// timestampEarliestLocal asks for the first offset that is not only in tiered storage (KIP-405).
+const timestampEarliestLocal = -4
+
+// LocalStarts is like [Source.LogStarts], but reads the first offsets on the brokers' own disks. A broker without tiered
+// storage returns its log start or no offset.
+func (s *Source) LocalStarts(ctx context.Context, topics []SourceTopic) map[string][]int64 {
+	return s.listOffsets(ctx, topics, timestampEarliestLocal, 0)
+}
+
 // OffsetsAt is like [Source.EndOffsets], but reads the offset of the first record whose timestamp is not before at.
 // That is messages.SourceOffsetMax if there is no such record.
 func (s *Source) OffsetsAt(ctx context.Context, topics []SourceTopic, at time.Time) map[string][]int64 {

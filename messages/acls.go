@@ -260,6 +260,19 @@ func (a ACL) CoveredIn(sorted []string) []string {
 // Includes reports whether the ACL names op or all operations. Implied operations do not count.
 func (a ACL) Includes(op ACLOperation) bool { return a.Operation == op || a.Operation == ACLAll }
 
+// LocksEveryoneOut reports whether the ACL keeps all users from reading or writing its topics, or from using any group or
+// any transactional ID.
+func (a ACL) LocksEveryoneOut() bool {
+	if a.Permission != ACLDeny || a.Principal != ACLUserPrefix+ACLWildcard || a.Host != ACLWildcard {
+		return false
+	}
+	all := a.Pattern == ACLLiteral && a.Name == ACLWildcard
+	reads := a.Includes(ACLRead) && (a.Type == ACLTopic || a.Type == ACLGroup && all)
+	writes := a.Includes(ACLWrite) && (a.Type == ACLTopic || a.Type == ACLTransactionalID && all)
+	describes := a.Includes(ACLDescribe) && (a.Type == ACLTopic || all && (a.Type == ACLGroup || a.Type == ACLTransactionalID))
+	return reads || writes || describes
+}
+
 // CreateACLs creates ACLs on behalf of an operator. An existing ACL is not an error. The outcome
 // has one item per ACL.
 type CreateACLs struct{ Entries []ACL }

@@ -200,6 +200,8 @@ type UpdateMirrorState struct {
 	Outage  *SourceOutage // the source was lost or regained
 	Started bool          // the start position has been used
 	Risks   *KnownRisks   // replace the stored ones
+	// SourceAutoCreates is the source's auto.create.topics.enable.
+	SourceAutoCreates *bool `json:",omitempty"`
 }
 
 // UpdateTopicStarts completes the starts of active mirror topics. The outcome has one item per topic.

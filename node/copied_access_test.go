@@ -123,7 +123,9 @@ func TestCopiedDenialBlocksNeitherFailoverNorSwitchover(t *testing.T) {
 			nodetest.Allow("alice", messages.ACLClusterMirror, "m", messages.ACLDescribeConfigs), nodetest.Allow("alice", messages.ACLTopic, "*", messages.ACLDescribe))
 		time.Sleep(accessSyncTime)
 		alice, bob := p.dst.DialAs(t, "alice"), p.dst.DialAs(t, "bob")
-		require.Equal(t, protection.Protected, p.status(bob).Status)
+		status := p.status(bob)
+		require.Equal(t, protection.AtRisk, status.Status)
+		require.Contains(t, status.Reason, "an ACL denies everyone")
 		require.ErrorContains(t, p.failOver(bob, "t"), `needs ALTER_CONFIGS on topic "t"`, "a local DENY applies")
 		require.NoError(t, p.failOver(alice, "t"))
 

@@ -289,7 +289,7 @@ func (s *session) explainUncomputed(topic string) string {
 	case s.isDeleted(topic):
 		return "the source no longer has the topic"
 	case s.chained[topic] && s.inherited.offeredSince[topic] == 0:
-		return "in a chain it comes from the source's mirror, which has none for these topics; run kagami status on the source"
+		return "in a chain it comes from the source's mirror, which has none for these topics; see the status on the source"
 	case s.chained[topic]:
 		return "in a chain it comes from the source's mirror, and waits for that point or for this copy"
 	case s.tracking == nil || s.tracking.Earliest == math.MaxInt64 || s.result.Point[topic].Partitions != nil && s.computed[topic].Partitions == nil && !s.result.Unmatched[topic]:

@@ -106,6 +106,9 @@ func (p *plan) updateMirrorState(c messages.UpdateMirrorState) error {
 	if c.Risks != nil {
 		state.Risks = c.Risks
 	}
+	if c.SourceAutoCreates != nil {
+		state.SourceAutoCreates = *c.SourceAutoCreates
+	}
 	if state != m.State {
 		p.addRecords(metadata.MirrorStateRecord(m.Name, state))
 	}

@@ -30,6 +30,7 @@ type accessState struct {
 	copiedAt, usersAt time.Time
 	copyFindings      []protection.Finding
 	userFindings      []protection.Finding
+	settingFindings   []protection.Finding
 	sourceUsers       fetch.Settings // nil until the source has listed them
 }
 
@@ -39,8 +40,30 @@ func (p *pass) syncAccess(ctx context.Context) error {
 	}
 	if p.Clock.Now().Sub(p.access.usersAt) >= usersInterval && !p.image.HasFailedOver(p.mirror) {
 		p.access.usersAt, p.access.userFindings = p.Clock.Now(), p.compareUsers(ctx)
+		p.compareSettings(ctx)
 	}
 	return nil
+}
+
+// compareSettings notes if the source creates missing topics and the target does not. Without an answer, the last result stands.
+func (p *pass) compareSettings(ctx context.Context) {
+	if !p.image.Mirror(p.mirror).State.SourceAutoCreates {
+		p.access.settingFindings = nil
+		return
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, statusTimeout, messages.ErrTimedOut)
+	defer cancel()
+	switch d, err := p.cluster.Describe(ctx); {
+	case err != nil:
+	case d.AutoCreates:
+		p.access.settingFindings = nil
+	default:
+		p.access.settingFindings = []protection.Finding{{
+			Kind: protection.KindTargetAutoCreate,
+			Text: config.AutoCreateTopics + " is true on the source, but false on the target, so an application's first write to a missing topic, such as a dead-letter topic, would fail",
+			Fix:  "Create such topics on the source in advance, or enable it on the target's brokers.",
+		}}
+	}
 }
 
 // copyAccess gives the target the ACLs, quotas and group configs that the mirror has copied. It changes and deletes only those that it
@@ -95,6 +118,7 @@ func selectAccess(image *metadata.Image, mirror string, privileged []string) acc
 		switch {
 		case !slices.Contains(a.Mirrors, mirror):
 		case !slices.Contains([]messages.ACLResourceType{messages.ACLTopic, messages.ACLGroup, messages.ACLTransactionalID}, a.Type):
+		case a.LocksEveryoneOut(): // the mirror reports it as a risk that blocks no switchover, because it may fence the source
 		case a.Permission == messages.ACLDeny && (user == messages.ACLWildcard || slices.Contains(privileged, user)):
 			want.denials = append(want.denials, a.String())
 		default:

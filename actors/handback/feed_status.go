@@ -61,7 +61,7 @@ func (p *pass) publish() {
 	}
 	status.Findings = p.describeProblems(status)
 	if p.h.Feeds() && p.planned != nil {
-		status.Findings = slices.Concat(status.Findings, p.describeISRs(), p.describeDifferences(), p.describeGuest(), p.access.copyFindings, p.access.userFindings)
+		status.Findings = slices.Concat(status.Findings, p.describeISRs(), p.describeDifferences(), p.describeGuest(), p.access.copyFindings, p.access.userFindings, p.access.settingFindings)
 	}
 	if len(p.topics) > 0 {
 		status.Findings = append(status.Findings, p.groups.skipped.findings()...)

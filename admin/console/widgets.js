@@ -41,8 +41,7 @@ export const empty = (title, ...text) => h('div.empty', h('h3', title), h('p', t
 
 // command returns a command line that connects to this cluster.
 export function command(program, ...args) {
-  const {bootstrap, secured} = state.overview;
-  const words = ['-b', bootstrap, ...(secured ? ['--command-config', 'client.properties'] : []), ...args];
+  const words = ['-b', state.overview.bootstrap, ...args];
   return `${program} ${words.map(fmt.shellWord).join(' ')}`;
 }
 
@@ -64,7 +63,8 @@ async function copy(event, line) {
 // commands renders [purpose, command line] pairs, each with a button that copies the command.
 export const commands = pairs => h('div.commands', pairs.filter(Boolean).map(([purpose, line]) => h('div.command',
   h('span', purpose),
-  h('div', h('code', line.split(/(\s)/).map((part, i) => (i % 2 ? part : h('span', part)))), h('button', {onclick: e => copy(e, line), 'aria-label': `Copy the command: ${purpose}`}, copied === line ? 'Copied' : 'Copy')))));
+  h('div', h('code', line.split(/(\s)/).map((part, i) => (i % 2 ? part : h('span', part)))), h('button', {onclick: e => copy(e, line), 'aria-label': `Copy the command: ${purpose}`}, copied === line ? 'Copied' : 'Copy')))),
+  state.overview.secured && h('p.muted', 'This cluster needs TLS or SASL, so set KAGAMI_COMMAND_CONFIG to your client properties file, or add --command-config FILE.'));
 
 export const disclosure = (key, label, name) => h('button.disclosure',
   {onclick: () => toggle(key), 'aria-expanded': state.expanded.has(key) ? 'true' : 'false', 'aria-label': name}, icon('chevron'), label);

@@ -168,6 +168,14 @@ type findingRow struct {
 	Text string          `json:"text"`
 }
 
+// completeCommands gives the commands in the row's messages the connection and the mirror.
+func (row *mirrorRow) completeCommands(conn protection.Connection) {
+	row.Reason, row.Situation.Sentence = conn.Complete(row.Reason, row.Name), conn.Complete(row.Situation.Sentence, row.Name)
+	for i, f := range row.Findings {
+		row.Findings[i].Text = conn.Complete(f.Text, row.Name)
+	}
+}
+
 func (row *mirrorRow) addFindings(r *protection.Report) {
 	if r == nil {
 		return
@@ -267,7 +275,7 @@ func (c *Console) overview(ctx context.Context, chartRange string) (overview, er
 	image := c.cfg.Metadata.Image()
 	o := overview{ClusterID: image.ClusterID(), Node: c.cfg.Node, Version: c.cfg.Version}
 	conn := c.connection(image)
-	o.Bootstrap, o.Secured = conn.Bootstrap, conn.CommandConfig != ""
+	o.Bootstrap, o.Secured = conn.Bootstrap, conn.Secured
 	if err := c.cfg.Ready(ctx); err != nil {
 		o.NotReady = err.Error()
 	}
@@ -297,10 +305,7 @@ func (c *Console) connection(image *metadata.Image) (conn protection.Connection)
 		return conn
 	}
 	e := n.Endpoints[0]
-	conn.Bootstrap = net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))
-	if e.Protocol != "PLAINTEXT" {
-		conn.CommandConfig = "client.properties"
-	}
+	conn.Bootstrap, conn.Secured = net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port))), e.Protocol != "PLAINTEXT"
 	return conn
 }
 
@@ -324,6 +329,7 @@ func (c *Console) sampleMirrors(ctx context.Context, image *metadata.Image) ([]m
 			},
 		})
 		rows[len(rows)-1].addFindings(t.Report)
+		rows[len(rows)-1].completeCommands(c.connection(image))
 	}
 	if ctx.Err() == nil { // otherwise the values are unknown only because the caller has left
 		c.charts.record(now, rows, c.SampleInterval())

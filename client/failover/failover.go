@@ -167,6 +167,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if err := op.awaitTarget(ctx, m, after, report); err != nil {
 		return nil, err
 	}
+	report.addNotes(m, after)
 	// Report topics that stay read-only because a switchover has moved them to another cluster.
 	// This is checked after the stop, so that such a topic cannot delay the failover of the others.
 	if fenced, _ := op.findMovedAway(ctx, op.selected); len(fenced) > 0 {
@@ -186,6 +187,7 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 	if m.Target.Fed() && !o.ToKagami {
 		report.Target = m.Target.Address
 	}
+	report.addNotes(m, m)
 	return report, m, nil
 }
 

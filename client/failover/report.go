@@ -18,6 +18,8 @@ type Report struct {
 	Topics []TopicReport `json:"topics"`
 	// Warnings names the groups and topics whose applications may skip work, or repeat it although they are exactly-once.
 	Warnings []protection.Finding `json:"warnings,omitempty"`
+	// Notes has what may keep applications from working on the cluster where they start, besides Denials.
+	Notes []protection.Finding `json:"notes,omitempty"`
 	// NotCopied describes the selected source topics and partitions that this cluster lacks altogether,
 	// the records that a start position has left out, and the topics with damaged logs.
 	NotCopied []protection.Finding `json:"notCopied,omitempty"`
@@ -184,6 +186,22 @@ func (r *Report) addWarnings(m client.MirrorStatus) {
 	for _, f := range m.Findings {
 		if (f.Kind.AffectsWork() || f.Kind == protection.KindConfigsPending) && !slices.ContainsFunc(r.Warnings, func(known protection.Finding) bool { return known.String() == f.String() }) {
 			r.Warnings = append(r.Warnings, f)
+		}
+	}
+}
+
+// addNotes sets r.Notes from the statuses before and after the stop. It needs r.Target and r.Denials.
+func (r *Report) addNotes(before, after client.MirrorStatus) {
+	autoCreate := protection.KindAutoCreate
+	if r.Target != "" {
+		autoCreate = protection.KindTargetAutoCreate
+	}
+	if f, found := protection.Find(slices.Concat(after.Findings, before.Findings), autoCreate); found {
+		r.Notes = append(r.Notes, f)
+	}
+	for _, f := range before.Findings {
+		if f.Kind == protection.KindACLDenied && (len(f.Topics) == 0 || len(r.Denials) == 0) {
+			r.Notes = append(r.Notes, f)
 		}
 	}
 }

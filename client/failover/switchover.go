@@ -135,6 +135,7 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	if err := s.awaitTarget(ctx, before, m, report); err != nil {
 		return nil, err
 	}
+	report.addNotes(before, m)
 	return report, s.finish(ctx, m, idle, o.Reverse, report)
 }
 

@@ -94,7 +94,7 @@ func TestMirrorThatIsRenamedInTheFile(t *testing.T) {
 		require.NotContains(t, apply("old", "t"), "Note")
 		b.kagami(exitOK, "", "status --mirror old --wait 1m")
 		require.Contains(t, apply("new", "t, u, v"), "Note: mirror old has the same source and some of the same topics.")
-		const note = "topic t: copied by mirror old, which has the same source; it fails over only with that mirror, by kagami failover --mirror old"
+		note := "topic t: copied by mirror old, which has the same source; it fails over only with that mirror, by kagami failover -b " + b.address + " --mirror old"
 		b.awaitStatusText(note)
 		_, status := b.tryKagami("", "status")
 		t.Log(status)

@@ -9,18 +9,23 @@ import (
 
 func auditCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "audit --mirror NAME", Short: "Show the history of a mirror and who requested each change", Args: noArgs,
-		Example: "  kagami audit --mirror dr\n  kagami audit --mirror dr --events --json\n  kagami audit --mirror dr --at 2026-03-01T12:00:00Z",
+		Use: "audit", Short: "Show the history of a mirror and who requested each change", Args: noArgs,
+		Example: "  kagami audit\n  kagami audit --mirror dr --events --json\n  kagami audit --mirror dr --at 2026-03-01T12:00:00Z",
 	}
 	o := audit.Options{Clock: clock.Wall{}}
 	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
-	fs.StringVar(&o.Mirror, "mirror", "", "mirror to audit (required)")
+	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required with --data, or unless the cluster has exactly one")
 	fs.StringVar(&o.Data, "data", "", "read this data directory (a node's log.dirs) instead of a cluster; safe while the node runs")
 	fs.StringVar(&o.At, "at", "", "print the state at this time instead of the history (RFC 3339 or Unix milliseconds)")
 	fs.BoolVar(&o.Events, "events", false, "print every event instead of folding them into incidents")
 	fs.BoolVar(&o.Follow, "follow", false, "keep printing new events until interrupted; implies --events")
 	addTimeoutFlag(cmd, noTimeout)
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
+		if o.Data == "" {
+			if o.Mirror, err = conn.chooseMirror(cmd.Context(), o.Mirror); err != nil {
+				return err
+			}
+		}
 		o.Out, o.Err, o.JSON = cmd.OutOrStdout(), cmd.ErrOrStderr(), *asJSON
 		if o.Data == "" || fs.Changed("bootstrap-server") { // --data overrides the environment
 			o.Bootstrap = conn.bootstrap

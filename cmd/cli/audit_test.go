@@ -233,7 +233,7 @@ func TestAuditRejectsInvalidArguments(t *testing.T) {
 		args []string
 		want string
 	}{
-		{"no mirror", nil, "--mirror must be specified"},
+		{"no mirror", []string{"--data", dir}, "--mirror must be specified"},
 		{"unknown mirror", []string{"--mirror", "x", "--bootstrap-server", p.Dst.Kafka()}, "no history found for x (known mirrors: m)"},
 		{"unknown mirror in files", []string{"--mirror", "x", "--data", dir}, "no history found for x (known mirrors: m)"},
 		{"both --data and --bootstrap-server", []string{"--mirror", "m", "--data", dir, "--bootstrap-server", p.Dst.Kafka()}, "exactly one of"},

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -17,6 +18,8 @@ import (
 	"kagami/messages"
 )
 
+const defaultMirrorName = "dr"
+
 // mirrorOptions holds the options that describe a mirror and its source.
 type mirrorOptions struct{ name, source, configFile, topics string }
 
@@ -25,7 +28,7 @@ type mirrorOptions struct{ name, source, configFile, topics string }
 func addMirrorOptions(cmd *cobra.Command, sourceFlag, sourceUsage string) *mirrorOptions {
 	o, fs := &mirrorOptions{}, cmd.Flags()
 	fs.StringVar(&o.source, sourceFlag, "", sourceUsage)
-	fs.StringVar(&o.name, "mirror", "dr", "`NAME` of the mirror")
+	fs.StringVar(&o.name, "mirror", defaultMirrorName, "`NAME` of the mirror")
 	fs.StringVar(&o.configFile, "mirror-config", "", "properties `FILE` with the mirror's settings, such as TLS and SASL for the source")
 	fs.StringVar(&o.topics, "topics", "", "comma-separated topic names or `PATTERNS` (default: all topics)")
 	return o
@@ -62,10 +65,11 @@ With --source, --mirror-config or --topics, the results are those that such a mi
 and nothing is changed. The exit code is 1 if a check fails or could not run.`,
 		Example: `  kagami check --source kafka:9092 --topics 'orders.*'
   kagami check --mirror-config dr.properties
-  kagami check --mirror dr`,
+  kagami check`,
 	}
 	conn, asJSON := addConnectionFlags(cmd), addJSONFlag(cmd)
 	o := addMirrorOptions(cmd, "source", "`HOST:PORT` of a source to test")
+	cmd.Flag("mirror").Usage, cmd.Flag("mirror").DefValue, o.name = "`NAME` of the mirror; required if the cluster has several and no source is given", "", ""
 	fromEnvironment(cmd, "mirror")
 	addTimeoutFlag(cmd, 2*time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -78,11 +82,17 @@ and nothing is changed. The exit code is 1 if a check fails or could not run.`,
 			return err
 		}
 		defer cl.Close()
+		if o.name, err = mirrorToCheck(cmd.Context(), client.Wrap(cl), o.name, configs); err != nil {
+			return err
+		}
 		findings, err := client.Wrap(cl).CheckMirrorSource(cmd.Context(), messages.SourceCheck{Mirror: o.name, Configs: configs, Topics: messages.ParseList(o.topics)})
 		if errors.Is(err, messages.ErrUnknownMirror) {
 			return fmt.Errorf("%w; name an existing mirror with --mirror, or a source with --source or --mirror-config", err)
 		} else if err != nil {
 			return err
+		}
+		for i, f := range findings {
+			findings[i].Message, findings[i].Fix = completeCommands(cmd, f.Message), completeCommands(cmd, f.Fix)
 		}
 		passed := !slices.ContainsFunc(findings, func(f client.Finding) bool {
 			return f.Status == messages.CheckFailed || f.Status == messages.CheckNotRun
@@ -98,6 +108,23 @@ and nothing is changed. The exit code is 1 if a check fails or could not run.`,
 		return err
 	}
 	return cmd
+}
+
+// mirrorToCheck returns the name under which a check runs. Settings of a source are tested as those of its only mirror, if it has one.
+func mirrorToCheck(ctx context.Context, c *client.Client, name string, configs map[string]string) (string, error) {
+	if name != "" || configs == nil {
+		name, err := chooseMirror(ctx, c, name)
+		if errors.Is(err, client.ErrNoMirrors) {
+			err = fmt.Errorf("%w; or name a source with --source or --mirror-config", err)
+		}
+		return name, err
+	}
+	listed, _ := c.ListClusterMirrors(ctx) // the check reports why a cluster cannot be used
+	listed = slices.DeleteFunc(listed, func(m client.ListedMirror) bool { return m.SourceBootstrap != configs[config.BootstrapServers] })
+	if len(listed) == 1 {
+		return listed[0].Name, nil
+	}
+	return defaultMirrorName, nil
 }
 
 // printFindings prints the results of the source check. A finding that only some nodes reported is

@@ -202,7 +202,8 @@ func TestAuthorizationErrorsNameTheMissingACL(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		n := nodetest.StartWithUsers(t, t.TempDir())
 		for want, args := range map[string]string{
-			`User:ANONYMOUS needs ALTER on mirror "dr"`:           "check",
+			`User:ANONYMOUS needs ALTER on mirror "dr"`:           "check --mirror dr",
+			`no mirror that this user may describe`:               "check",
 			`User:ANONYMOUS needs CREATE on mirror "dr"`:          "check --source localhost:1",
 			`DESCRIBE on mirror "m"`:                              "kafka-cluster-mirrors --describe --mirror m",
 			`User:ANONYMOUS needs DESCRIBE_CONFIGS on mirror "m"`: "kafka-cluster-mirrors --start --mirror m --topics t",

@@ -55,10 +55,10 @@ exactly-once applications stay exact. If the source is healthy, use kagami switc
 			if o.ToKagami && m.Target.Fed() {
 				printf(cmd.ErrOrStderr(), "The target would be removed from the whole mirror.\n")
 			}
-			return report, printPreview(cmd.ErrOrStderr(), m, *latest)
+			return report, printPreview(cmd, m, *latest)
 		}
 		o.Confirm = func(p failover.Plan) error {
-			if err := printPreview(cmd.ErrOrStderr(), p.Status, *latest); err != nil {
+			if err := printPreview(cmd, p.Status, *latest); err != nil {
 				return err
 			}
 			rollback := ""
@@ -85,11 +85,13 @@ func destination(m client.MirrorStatus, preposition string) string {
 
 // printPreview shows what a failover would lose, and the two sets of group offsets that it can use if
 // they differ.
-func printPreview(w io.Writer, m client.MirrorStatus, latest bool) error {
-	if err := status.Print(w, m, false); err != nil {
+func printPreview(cmd *cobra.Command, m client.MirrorStatus, latest bool) error {
+	var page strings.Builder
+	if err := status.Print(&page, m, false); err != nil {
 		return err
 	}
-	printf(w, "\n")
+	w := cmd.ErrOrStderr()
+	printf(w, "%s\n", completeCommands(cmd, page.String()))
 	if len(m.Points) > 0 {
 		printStates(w, m, latest)
 	}
@@ -272,13 +274,16 @@ func addFailoverFlags(cmd *cobra.Command, run func(_ context.Context, _ *client.
 		}
 		report, err := run(cmd.Context(), client.Wrap(cl), o, confirm)
 		meter.Clear()
-		switch {
-		case report == nil:
+		if report == nil {
 			return err
-		case *asJSON:
+		}
+		for i, f := range report.Notes {
+			report.Notes[i].Fix = conn.forAdvice().Complete(f.Fix, report.Mirror)
+		}
+		if *asJSON {
 			return errors.Join(err, printJSON(cmd.OutOrStdout(), report))
 		}
-		return errors.Join(err, printReport(cmd.OutOrStdout(), report, conn))
+		return errors.Join(err, conn.printAdvised(cmd.OutOrStdout(), report.Mirror, func(w io.Writer) error { return printReport(w, report, conn) }))
 	}
 }
 
@@ -416,6 +421,9 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 		if !f.Kind.NotCopied() {
 			printf(w, "\nWarning: %s.\n", escape.OneLine(f.String()))
 		}
+	}
+	for _, f := range r.Notes {
+		printf(w, "\nNote: %s\n", escape.OneLine(strings.TrimSpace(f.String()+". "+f.Fix)))
 	}
 	if r.Target == "" {
 		printDenials(w, r.Denials, conn)

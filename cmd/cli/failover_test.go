@@ -199,7 +199,7 @@ func TestMirrorKeepsRecordsThatSourceLostUntilForced(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b := mirroredSites(t)
 		a.losePartition()
-		b.awaitOutput("--describe --failed", "kagami mirror recover --force --mirror m --topics t")
+		b.awaitOutput("--describe --failed", "kagami mirror recover -b "+b.address+" --force --mirror m --topics t")
 		b.awaitStatus(exitFailed, "kagami mirror describe --failed")
 		nodetest.Stop(t, b.node)
 		b.start()

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/client"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/internal/suggest"
 )
@@ -122,6 +123,41 @@ func addConnectionFlags(cmd *cobra.Command) *connection {
 // open returns a client, which the caller must close.
 func (c *connection) open(ctx context.Context, options ...kgo.Opt) (*kgo.Client, error) {
 	return kafkacli.Connect(ctx, c.bootstrap, c.commandConfig, options...)
+}
+
+// chooseMirror is [chooseMirror] for a command that has no client yet.
+func (c *connection) chooseMirror(ctx context.Context, name string) (string, error) {
+	if name != "" {
+		return name, nil
+	}
+	cl, err := c.open(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer cl.Close()
+	return chooseMirror(ctx, client.Wrap(cl), name)
+}
+
+// completeCommands gives the commands that a message recommends the connection and the mirror of cmd, if it has any.
+func completeCommands(cmd *cobra.Command, message string) string {
+	value := func(flag string) string {
+		if f := cmd.Flag(flag); f != nil {
+			return f.Value.String()
+		}
+		return ""
+	}
+	if value("bootstrap-server") == "" {
+		return message
+	}
+	return (&connection{value("bootstrap-server"), value("command-config")}).forAdvice().Complete(message, value("mirror"))
+}
+
+// printAdvised writes what render does, with complete commands for a mirror.
+func (c *connection) printAdvised(w io.Writer, mirror string, render func(io.Writer) error) error {
+	var page strings.Builder
+	err := render(&page)
+	printf(w, "%s", c.forAdvice().Complete(page.String(), mirror))
+	return err
 }
 
 // bootstrapHint returns advice to append to err if err is a failure to connect to the port in

@@ -190,10 +190,8 @@ func addHandbackFlags(cmd *cobra.Command, timeout time.Duration, run func(contex
 		defer cl.Close()
 		cluster := client.Wrap(cl)
 		c.Cluster, c.Log = cluster, cmd.ErrOrStderr()
-		if c.Mirror == "" {
-			if c.Mirror, err = onlyMirror(cmd.Context(), cluster); err != nil {
-				return err
-			}
+		if c.Mirror, err = chooseMirror(cmd.Context(), cluster, c.Mirror); err != nil {
+			return err
 		}
 		report, err := run(cmd.Context(), c)
 		switch {
@@ -201,7 +199,7 @@ func addHandbackFlags(cmd *cobra.Command, timeout time.Duration, run func(contex
 		case *asJSON:
 			err = errors.Join(err, printJSON(cmd.OutOrStdout(), report))
 		default:
-			printf(cmd.OutOrStdout(), "%s", report)
+			printf(cmd.OutOrStdout(), "%s", conn.forAdvice().Complete(report.String(), c.Mirror))
 			if err == nil {
 				printHandbackStep(cmd.ErrOrStderr(), report, conn)
 			}
@@ -229,8 +227,11 @@ func printHandbackStep(w io.Writer, r *handback.Report, conn *connection) {
 	}
 }
 
-// onlyMirror returns the name of the cluster's mirror, and fails unless there is exactly one.
-func onlyMirror(ctx context.Context, c *client.Client) (string, error) {
+// chooseMirror returns name, unless it is empty. It then returns the name of the cluster's mirror, and fails unless there is exactly one.
+func chooseMirror(ctx context.Context, c *client.Client, name string) (string, error) {
+	if name != "" {
+		return name, nil
+	}
 	switch mirrors, err := c.ListClusterMirrors(ctx); {
 	case err != nil:
 		return "", err

@@ -82,7 +82,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	if code, ok := errors.AsType[exitError](err); ok {
 		return int(code)
 	}
-	printf(stderr, "%s: %v%s\n", cmd.CommandPath(), err, bootstrapHint(cmd, err))
+	printf(stderr, "%s: %s%s\n", cmd.CommandPath(), completeCommands(cmd, err.Error()), bootstrapHint(cmd, err))
 	if _, ok := cmd.Annotations[inconclusiveOnError]; ok {
 		return exitInconclusive
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"strings"
 	"time"
@@ -45,9 +44,7 @@ func mirrorCommand() *cobra.Command {
 		cmd.Flags().BoolVar(&m.Force, "force", false, "follow the source even if local records must be moved to quarantine")
 	}
 
-	remove := m.action("delete", "Delete a mirror whose topics have all failed over; the topics remain", "--mirror dr")
-	remove.Flags().StringVar(&m.Mirror, "mirror", "", "`NAME` of the mirror (required)")
-	remove.PreRunE = func(*cobra.Command, []string) error { return requireMirrorOption(m.Mirror, "--mirror") }
+	remove := m.actionOnOne("delete", "Delete a mirror whose topics have all failed over; the topics remain", "--mirror dr")
 
 	parent.AddCommand(list, describe, m.create(), m.alter(), m.export(), start, recoverTopics, remove,
 		m.topicAction("pause", "Suspend mirroring; the topics stay read-only"), m.topicAction("resume", "Continue to mirror paused topics"))
@@ -87,20 +84,29 @@ func mirrorStreams(cmd *cobra.Command) kafkacli.Streams {
 
 // action returns a subcommand that runs the action of kafka-cluster-mirrors with the same name.
 func (m *mirrorCommands) action(name, short, exampleOptions string) *cobra.Command {
-	return m.command(name, short, exampleOptions, func(cmd *cobra.Command, c *client.Client) error {
-		return kafkacli.RunMirrorAction(cmd.Context(), c, name, m.MirrorOptions, mirrorStreams(cmd))
+	return m.command(name, short, exampleOptions, func(cmd *cobra.Command, c *client.Client) error { return m.runAction(cmd, c, name) })
+}
+
+func (m *mirrorCommands) runAction(cmd *cobra.Command, c *client.Client, name string) error {
+	m.Connection = m.conn.forAdvice()
+	return kafkacli.RunMirrorAction(cmd.Context(), c, name, m.MirrorOptions, mirrorStreams(cmd))
+}
+
+// actionOnOne is like action, for an action on one mirror.
+func (m *mirrorCommands) actionOnOne(name, short, exampleOptions string) *cobra.Command {
+	cmd := m.command(name, short, exampleOptions, func(cmd *cobra.Command, c *client.Client) error {
+		if err := m.chooseMirror(cmd.Context(), c); err != nil {
+			return err
+		}
+		return m.runAction(cmd, c, name)
 	})
+	m.addNameFlag(cmd, "required if the cluster has several")
+	return cmd
 }
 
 // topicAction is like action, for an action on some topics of one mirror.
 func (m *mirrorCommands) topicAction(name, short string) *cobra.Command {
-	cmd := m.command(name, short, "--topics 'orders.*'", func(cmd *cobra.Command, c *client.Client) error {
-		if err := m.chooseMirror(cmd.Context(), c); err != nil {
-			return err
-		}
-		return kafkacli.RunMirrorAction(cmd.Context(), c, name, m.MirrorOptions, mirrorStreams(cmd))
-	})
-	m.addNameFlag(cmd, "required if the cluster has several")
+	cmd := m.actionOnOne(name, short, "--topics 'orders.*'")
 	cmd.Flags().StringVar(&m.Topics, "topics", "", "comma-separated topic names or `PATTERNS` (required)")
 	cmd.PreRunE = func(*cobra.Command, []string) error { return requireMirrorOption(m.Topics, "--topics") }
 	return cmd
@@ -119,16 +125,9 @@ func (m *mirrorCommands) mirrorNames(ctx context.Context, c *client.Client) (nam
 }
 
 // chooseMirror selects the cluster's only mirror, unless --mirror names one.
-func (m *mirrorCommands) chooseMirror(ctx context.Context, c *client.Client) error {
-	switch names, err := m.mirrorNames(ctx, c); {
-	case len(names) == 0:
-		return cmp.Or(err, client.ErrNoMirrors)
-	case len(names) > 1:
-		return fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror", len(names), names[0])
-	default:
-		m.Mirror = names[0]
-		return nil
-	}
+func (m *mirrorCommands) chooseMirror(ctx context.Context, c *client.Client) (err error) {
+	m.Mirror, err = chooseMirror(ctx, c, m.Mirror)
+	return err
 }
 
 // printDone reports a change of the mirror, such as "created".
@@ -151,10 +150,10 @@ func (m *mirrorCommands) create() *cobra.Command {
 		if err := c.CreateClusterMirror(cmd.Context(), m.Mirror, kafkacli.ConfigPointers(configs)); err != nil {
 			return err
 		}
-		defer kafkacli.WarnIfSourceUnusable(cmd.Context(), c, m.Mirror, configs, cmd.ErrOrStderr())
+		defer kafkacli.WarnIfSourceUnusable(cmd.Context(), c, m.conn.forAdvice(), m.Mirror, configs, cmd.ErrOrStderr())
 		return m.printDone(cmd, "created")
 	})
-	cmd.Flags().StringVar(&o.name, "mirror", "dr", "`NAME` of the mirror")
+	cmd.Flags().StringVar(&o.name, "mirror", defaultMirrorName, "`NAME` of the mirror")
 	cmd.Flags().StringVar(&o.source, "source", "", "`HOST:PORT` of the source")
 	cmd.Flags().StringVar(&o.configFile, "mirror-config", "", "properties `FILE` with the mirror's settings, such as TLS and SASL for the source")
 	fromEnvironment(cmd, "mirror")

@@ -89,7 +89,11 @@ func addHandbacks(ctx context.Context, c *client.Client, mirrors []client.Mirror
 
 func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, conn *connection) error {
 	for i := range mirrors {
-		mirrors[i].Advise(conn.forAdvice())
+		m := &mirrors[i]
+		m.Advise(conn.forAdvice())
+		for j, f := range m.Findings {
+			m.Findings[j].Fix = conn.forAdvice().Complete(f.Fix, m.Name)
+		}
 	}
 	if asJSON {
 		return printJSON(w, mirrors)
@@ -98,7 +102,7 @@ func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, conn *
 		if i > 0 {
 			printf(w, "\n")
 		}
-		if err := status.Print(w, m, true); err != nil {
+		if err := conn.printAdvised(w, m.Name, func(w io.Writer) error { return status.Print(w, m, true) }); err != nil {
 			return err
 		}
 	}

@@ -220,6 +220,10 @@ func TestStatusIsAtRiskWhileDiscoverySkipsASelectedTopic(t *testing.T) {
 		a.mustRunTool("--start --topics loop --wait")
 		b.kagami(exitOK, "", "topic delete loop --yes")
 		nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t,loop")})
+		b.awaitStatus(exitOK, "topic loop: not mirrored, because the source only has the copy of a deleted topic")
+
+		// A mirror that the source hides may copy from a third cluster.
+		a.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationDescribe)
 		b.awaitStatus(exitFailed, "topic loop: mirroring could not be started")
 	})
 }

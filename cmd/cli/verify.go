@@ -12,29 +12,29 @@ import (
 
 func verifyCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "verify --mirror NAME", Short: "Compare a mirror's topics with their source", Args: noArgs,
+		Use: "verify", Short: "Compare a mirror's topics with their source", Args: noArgs,
 		Long: `Compare a mirror's topics with their source, without changing either side.
 The exit code is 0 if they match, 1 if they differ, and 2 if they could not be compared.`,
-		Example:     "  kagami verify --mirror dr\n  kagami verify --mirror dr --topics orders --deep",
+		Example:     "  kagami verify\n  kagami verify --mirror dr --topics orders --deep",
 		Annotations: map[string]string{inconclusiveOnError: ""},
 	}
 	var o verify.Options
 	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
-	fs.StringVar(&o.Mirror, "mirror", "", "mirror to verify (required)")
+	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	fs.StringVar(&o.SourceConfig, "source-config", "", "properties `FILE` with which to connect to the source directly, instead of with the cluster's credentials")
 	fs.StringVar(&o.Topics, "topics", ".*", "comma-separated topic names or patterns")
 	fs.BoolVar(&o.Deep, "deep", false, "compare every byte, not only headers and checksums")
 	addTimeoutFlag(cmd, time.Hour)
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		if o.Mirror == "" {
-			return errors.New("--mirror must be specified")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
+		if o.Mirror, err = conn.chooseMirror(cmd.Context(), o.Mirror); err != nil {
+			return err
 		}
 		o.Bootstrap, o.CommandConfig, o.JSON = conn.bootstrap, conn.commandConfig, *asJSON
 		o.Notes = cmd.ErrOrStderr()
 		if progress.IsTerminal(cmd.ErrOrStderr()) {
 			o.Meter = progress.New(cmd.ErrOrStderr())
 		}
-		err := verify.Run(cmd.Context(), o, cmd.OutOrStdout())
+		err = verify.Run(cmd.Context(), o, cmd.OutOrStdout())
 		if errors.Is(err, verify.ErrDifferent) {
 			return exitError(exitFailed)
 		}

@@ -141,8 +141,9 @@ type Description struct {
 	// Controllers lists the controller listeners, and ControllerProtocol is their security protocol.
 	Controllers        []string
 	ControllerProtocol string
-	ReplicationFactor  int // default.replication.factor
-	MinISR             int // the default min.insync.replicas
+	ReplicationFactor  int  // default.replication.factor
+	MinISR             int  // the default min.insync.replicas
+	AutoCreates        bool // auto.create.topics.enable
 	// Denied lists the operations on the cluster that a handback needs and the user lacks. Kafka reveals them only
 	// to a user with DESCRIBE, so for any other it has at least ALTER and CLUSTER_ACTION, and Unsure is set.
 	Denied []Operation
@@ -259,6 +260,7 @@ func parseBrokerConfigs(configs map[string]string) (d Description, _ error) {
 	}
 	d.ReplicationFactor, _ = strconv.Atoi(configs["default.replication.factor"]) // 0 if the broker does not report it
 	d.MinISR, _ = strconv.Atoi(configs["min.insync.replicas"])
+	d.AutoCreates = strings.EqualFold(configs["auto.create.topics.enable"], "true")
 	return d, nil
 }
 

@@ -165,7 +165,7 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 func (l Local) describeRecreated(names []string) []protection.Finding {
 	const (
 		problem = "deleted and created again on the source; the new topic is not mirrored, so groups that write to it may skip work after a failover; "
-		remedy  = "kagami retire --quarantine keeps the old records in the quarantine and mirrors the new topic"
+		remedy  = "kagami retire --quarantine --topics TOPICS keeps the old records in the quarantine and mirrors the new topic"
 	)
 	mirrored := filter(names, func(name string) bool { return l.Image.Topic(name).IsMirrored() })
 	stopped := filter(names, func(name string) bool { return !l.Image.Topic(name).IsMirrored() })
@@ -226,7 +226,7 @@ func topicNote(kind protection.Kind, topics []string, text string) []protection.
 const leftoverText = "not mirrored, because the source only has the copy of a deleted topic; delete it there, or see docs/how-to/restore-a-deleted-topic.md"
 
 const stoppedText = "mirroring is stopped; records that the source accepts are not copied; if applications have moved here, return the topic or retire it, " +
-	"and otherwise run kagami mirror start"
+	"and otherwise run kagami mirror start --topics TOPICS"
 
 // stoppedTopics returns a risk for the stopped topics that are still expected to follow the source, one
 // for each stop request. Topics that are retired, in a handback, moved to a target or exempt do not count.

@@ -55,7 +55,7 @@ func (l Local) takenName(t fetch.SourceTopic) protection.Finding {
 		format = "copied by mirror %[1]s, which has the same source; it fails over only with that mirror, by kagami failover --mirror %[1]s"
 	default:
 		f.Kind = protection.KindOtherMirror
-		format = "stopped in mirror %[1]s, which has the same source, so it is writable here and no longer copied; exclude it from this mirror, or copy it again with kagami mirror start --mirror %[1]s"
+		format = "stopped in mirror %[1]s, which has the same source, so it is writable here and no longer copied; exclude it from this mirror, or copy it again with kagami mirror start --mirror %[1]s --topics TOPICS"
 	}
 	// The reader may not be allowed to describe the other mirror.
 	f.Text, f.GenericText = fmt.Sprintf(format, local.Mirror), fmt.Sprintf(format, "(hidden)")

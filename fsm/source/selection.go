@@ -151,7 +151,7 @@ func (l Local) Preview(in Described, plan Plan, reversed map[string]bool) (topic
 		}
 	}
 	found = slices.Concat(found,
-		topicNote("topic-writable", copies, "this cluster has a writable copy, as after a failover; to see what mirroring it would remove, run kagami mirror start --dry-run"),
+		topicNote("topic-writable", copies, "this cluster has a writable copy, as after a failover; to see what mirroring it would remove, run kagami mirror start --dry-run --topics TOPICS"),
 		topicNote(protection.KindReversed, loops, "the source mirrors it from this cluster, so it cannot be mirrored here"))
 	return slices.Sorted(slices.Values(append(topics, copies...))), found
 }

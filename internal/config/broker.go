@@ -20,6 +20,7 @@ const (
 	QueuedResponseBytes = "kagami.queued.max.answer.bytes"
 	PartitionsMax       = "kagami.max.partitions"
 	CoordinatorBytesMax = "kagami.coordinator.max.bytes"
+	AutoCreateTopics    = "auto.create.topics.enable"
 
 	QuotaWindowNum  = "quota.window.num"
 	QuotaWindowSize = "quota.window.size.seconds"
@@ -137,8 +138,8 @@ func brokerNetDefs() []Def {
 		{Name: QuotaWindowSize, Type: TypeInt, Default: new("1"), Change: ChangeRestart, check: atLeast(1), Doc: "Length of one client quota window."},
 		{Name: "fetch.max.bytes", Type: TypeInt, Default: new("57671680"), Change: ChangeRestart, check: atLeast(1024), Doc: "Maximum size of a Fetch response. The first batch is returned even if it is larger."},
 		{Name: "max.incremental.fetch.session.cache.slots", Type: TypeInt, Default: new("1000"), Change: ChangeRestart, check: atLeast(0), Doc: "Maximum number of incremental fetch sessions that this node keeps."},
-		{Name: "auto.create.topics.enable", Type: TypeBoolean, Default: new("false"), Change: ChangeRestart,
-			Doc: "Whether to create a missing topic when an authorized client requests it. Unlike in Kafka, this is off by default, because an accidentally created topic blocks mirroring of the source topic with the same name."},
+		{Name: AutoCreateTopics, Type: TypeBoolean, Default: new("false"),
+			Doc: "Whether to create a missing topic when an authorized client requests it. A name that a mirror selects is not created, unless all of that mirror's topics are stopped. Unlike in Kafka, this is off by default, because a topic that is created by accident blocks a later mirror of that name."},
 		{Name: "producer.id.expiration.ms", Type: TypeInt, Default: new("86400000"), Change: ChangeRestart, check: atLeast(1), Doc: "Time after which a partition discards the state of an idle producer."},
 	}
 }

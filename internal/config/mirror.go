@@ -214,7 +214,7 @@ func mirrorFilterDefs() []Def {
 		{Name: MirrorProgressTopics, Type: TypeList, Default: new(`(?i).*connect.*offsets?([-_.].*)?,mm2-offsets[.].*,mirrormaker2-cluster-offsets`), check: regexList(),
 			Doc: "Mirrored topics that record how far an application has come, such as the offset topics of Kafka Connect. Their records are copied only after everything that the source's other topics had at that time, so that a failover skips no work."},
 		{Name: MirrorChecksWaived, Type: TypeList, Default: new(""),
-			Doc: "Risks that an operator has accepted, which then count as notes. Each is a name that kagami check prints, optionally followed by a colon and one topic or group. kagami waive changes it."},
+			Doc: "Risks that an operator has accepted, which then count as notes. Each is a name that kagami check prints, optionally followed by a colon and a topic, group or transactional ID, or a prefix of those and *. kagami waive changes it."},
 		{Name: MirrorSourceBrokers, Type: TypeList, Change: ChangeNever,
 			Doc: "The source's other brokers, which the mirror has learned. They are used only while no address in bootstrap.servers responds. It is cleared when a connection setting or mirror.source.cluster.id changes."},
 		{Name: MirrorSourceClusterID, Type: TypeString,

@@ -56,6 +56,8 @@ const (
 	KindLeftOut           Kind = "left-out"              // the start position has left out records that the source still has
 	KindBelowStart        Kind = "below-start"           // groups have yet to consume records below the start of the copy
 	KindImportFailed      Kind = "users-import-failed"   // mirror.users.import is set, but the credentials cannot be read
+	KindACLDenied         Kind = "acl-denied"            // an ACL locks all applications out
+	KindAutoCreate        Kind = "settings-auto-create"  // the source creates missing topics, and this cluster does not
 	KindDrill             Kind = "drill"                 // the result of the latest drill
 	KindDefaultExclude    Kind = "default-exclude"       // only the default exclude pattern keeps a topic from being mirrored
 )
@@ -90,6 +92,8 @@ type Finding struct {
 	Groups []string `json:"groups,omitempty"`
 	// For has the mirror's topics whose applications are concerned, if the finding names something else.
 	For []string `json:"for,omitempty"`
+	// TransactionalIDs has the IDs that Text names, so that a waiver can name them. It is hidden whenever Text is.
+	TransactionalIDs []string `json:"transactionalIds,omitempty"`
 	// Hidden counts the names that were left out, because the reader may not describe them.
 	Hidden int       `json:"hidden,omitempty"`
 	Since  time.Time `json:"since,omitzero"` // zero if unknown

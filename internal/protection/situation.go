@@ -48,12 +48,6 @@ type Step struct {
 	Command string `json:"command"` // for a POSIX shell
 }
 
-// Connection says how the operator's commands reach this cluster.
-type Connection struct {
-	Bootstrap     string
-	CommandConfig string // the file with the client's TLS and SASL settings, or empty
-}
-
 // View is all that is known about one mirror, or about some of its topics.
 type View struct {
 	Mirror  string
@@ -110,15 +104,6 @@ type adviser struct {
 	conn Connection
 }
 
-// Command returns the line that runs a kagami command on a mirror of this cluster.
-func (c Connection) Command(command, mirror string, args ...string) string {
-	words := []string{"-b", c.Bootstrap}
-	if c.CommandConfig != "" {
-		words = append(words, "--command-config", c.CommandConfig)
-	}
-	return commandLine(command, slices.Concat(words, []string{"--mirror", mirror}, args)...)
-}
-
 func (a adviser) step(purpose, command string, args ...string) *Step {
 	return &Step{Purpose: purpose, Command: a.conn.Command(command, a.Mirror, args...)}
 }
@@ -127,8 +112,9 @@ func (a adviser) step(purpose, command string, args ...string) *Step {
 // and ifSecured is added.
 func (a adviser) onSource(purpose, command string, args []string, ifSecured ...string) *Step {
 	words := slices.Concat([]string{"-b", a.Source}, args)
-	if a.conn.CommandConfig != "" {
-		words = slices.Concat(words, []string{"--command-config", "source.properties"}, ifSecured)
+	if a.conn.isSecured() {
+		words = slices.Concat(words, []string{"--command-config", "SOURCE.properties"}, ifSecured)
+		purpose += "; replace the files in capitals with yours, which have the TLS and SASL settings"
 	}
 	return &Step{Purpose: purpose, Command: commandLine(command, words...)}
 }
@@ -182,7 +168,7 @@ func (a adviser) afterStop() (Situation, bool) {
 		return Situation{
 			Name: FailingBack, Sentence: "The topics have failed over to this cluster, and the source is copying them back.",
 			Next: a.onSource("Stop the applications here, and move the topics back", "switchover", append(a.selected(), "--reverse"),
-				"--source-config", a.conn.CommandConfig, "--reverse-config", a.Mirror+".properties"),
+				"--source-config", cmp.Or(a.conn.CommandConfig, "HERE.properties"), "--reverse-config", "MIRROR.properties"),
 		}, true
 	case unretired:
 		return Situation{Name: SituationName(FailedOver), Sentence: "The topics accept writes on this cluster, so start the applications here and keep them away from the source if it returns."}, true
@@ -197,7 +183,7 @@ func (a adviser) wayBack(topics []string) *Step {
 		return a.step("Plan the handback to Apache Kafka, which changes nothing; add --target-config if Kafka needs a login", "handback plan", topics...)
 	case SourceKagami:
 		return a.onSource("To fail back, begin with a mirror of this cluster on the source (docs/how-to/failback.md)", "mirror create",
-			[]string{"--mirror", "back", "--source", a.conn.Bootstrap}, "--mirror-config", "back.properties")
+			[]string{"--mirror", "back", "--source", a.conn.Bootstrap}, "--mirror-config", "HERE.properties")
 	}
 	return nil
 }

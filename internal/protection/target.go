@@ -11,19 +11,20 @@ import (
 
 // The kinds of findings about a mirror's standing target.
 const (
-	KindTarget         Kind = "target"          // says where a failover moves the topics
-	KindTargetStalled  Kind = "target-stalled"  // topics are not being fed, or the target is behind
-	KindTargetISR      Kind = "target-isr"      // topics would reject acks=all there, or lack replicas
-	KindTargetDiffers  Kind = "target-differs"  // batches that were read back are not the same
-	KindTargetPromoted Kind = "target-promoted" // topics were unlocked there without this cluster
-	KindTargetGroups   Kind = "target-groups"   // the offsets of groups are not copied
-	KindTargetAccess   Kind = "target-access"   // ACLs, quotas or group configs are not copied
-	KindTargetUsers    Kind = "target-users"    // SCRAM users are missing there
-	KindTargetGuest    Kind = "target-guest"    // the guest and the target disturb each other
-	KindTargetPending  Kind = "target-pending"  // stopped topics do not accept writes there yet
-	KindTargetMoved    Kind = "target-moved"    // stopped topics accept writes there
-	KindTargetLeftOut  Kind = "target-left-out" // topics had been stopped before it was added
-	KindTargetSkipped  Kind = "target-skipped"  // groups did not get their final offsets there
+	KindTarget           Kind = "target"             // says where a failover moves the topics
+	KindTargetStalled    Kind = "target-stalled"     // topics are not being fed, or the target is behind
+	KindTargetISR        Kind = "target-isr"         // topics would reject acks=all there, or lack replicas
+	KindTargetDiffers    Kind = "target-differs"     // batches that were read back are not the same
+	KindTargetPromoted   Kind = "target-promoted"    // topics were unlocked there without this cluster
+	KindTargetGroups     Kind = "target-groups"      // the offsets of groups are not copied
+	KindTargetAccess     Kind = "target-access"      // ACLs, quotas or group configs are not copied
+	KindTargetUsers      Kind = "target-users"       // SCRAM users are missing there
+	KindTargetAutoCreate Kind = "target-auto-create" // the source creates missing topics, and the target does not
+	KindTargetGuest      Kind = "target-guest"       // the guest and the target disturb each other
+	KindTargetPending    Kind = "target-pending"     // stopped topics do not accept writes there yet
+	KindTargetMoved      Kind = "target-moved"       // stopped topics accept writes there
+	KindTargetLeftOut    Kind = "target-left-out"    // topics had been stopped before it was added
+	KindTargetSkipped    Kind = "target-skipped"     // groups did not get their final offsets there
 )
 
 // OfTarget reports whether findings of this kind are about a standing target.

@@ -1,13 +1,25 @@
 package protection
 
-import "slices"
+import (
+	"slices"
+	"strings"
+)
 
 // Waivers holds the risks that an operator has accepted, as in the mirror config mirror.checks.waived. An entry is a
-// [Kind], or a kind, a colon and the name of a topic, a group or a [Finding.Event].
+// [Kind], or a kind, a colon and the name of a topic, a group, a transactional ID or a [Finding.Event]. Except for an event,
+// a name that ends with * is a prefix.
 type Waivers []string
 
 // Has reports whether the risks of a kind are waived for one name. A waiver of the whole kind does not count.
 func (w Waivers) Has(kind Kind, name string) bool { return slices.Contains(w, string(kind)+":"+name) }
+
+// Covers is like [Waivers.Has], but also accepts a prefix of the name.
+func (w Waivers) Covers(kind Kind, name string) bool {
+	return w.Has(kind, name) || slices.ContainsFunc(w, func(entry string) bool {
+		prefix, isPrefix := strings.CutSuffix(entry, "*")
+		return isPrefix && strings.HasPrefix(prefix, string(kind)+":") && strings.HasPrefix(string(kind)+":"+name, prefix)
+	})
+}
 
 // waivable is false for the kinds that mean that the source cannot be read as selected. A waiver would make the window a lie.
 func (k Kind) waivable() bool {
@@ -19,7 +31,7 @@ const waiversShown = 5
 
 // Waivers returns the entries that would waive the finding, or none if that is not possible.
 func (f Finding) Waivers() (entries []string) {
-	names := slices.Concat(f.Topics, f.Groups)
+	names := slices.Concat(f.Topics, f.Groups, f.TransactionalIDs)
 	switch {
 	case !f.Risk || !f.Kind.waivable():
 		return nil
@@ -35,19 +47,20 @@ func (f Finding) Waivers() (entries []string) {
 }
 
 // Apply turns the waived risks into notes. It splits a finding of which only some topics or groups are waived.
+// Whoever reports transactional IDs must do that for them, because they are part of the text.
 func (w Waivers) Apply(findings []Finding) (out []Finding) {
 	for _, f := range findings {
 		if !f.Risk || !f.Kind.waivable() {
 			out = append(out, f)
 			continue
 		}
-		isWaived := func(name string) bool { return w.Has(f.Kind, name) }
+		isWaived := func(name string) bool { return w.Covers(f.Kind, name) }
 		isOpen := func(name string) bool { return !isWaived(name) }
 		note := f
 		note.Risk, note.Waived = false, true
-		names := slices.Concat(f.Topics, f.Groups)
+		names := slices.Concat(f.Topics, f.Groups, f.TransactionalIDs)
 		switch {
-		case f.Event != "" && isOpen(f.Event):
+		case f.Event != "" && !w.Has(f.Kind, f.Event):
 			out = append(out, f)
 		case f.Event != "", slices.Contains(w, string(f.Kind)), len(names) > 0 && !slices.ContainsFunc(names, isOpen):
 			out = append(out, note)

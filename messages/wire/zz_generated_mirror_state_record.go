@@ -42,6 +42,8 @@ type MirrorStateRecord struct {
 	MassDeletionOfUsers bool `json:"massDeletionOfUsers"`
 	// The risks that the last complete run of the checks has found.
 	Risks []MirrorStateRecordRisk `json:"risks"`
+	// The source has auto.create.topics.enable=true. Tag 0.
+	SourceAutoCreates bool `json:"sourceAutoCreates"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -64,6 +66,7 @@ func (m *MirrorStateRecord) Default() {
 	m.MassDeletionOfAcls = false
 	m.MassDeletionOfUsers = false
 	m.Risks = nil
+	m.SourceAutoCreates = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -110,7 +113,12 @@ func (m *MirrorStateRecord) append(dst []byte, v int16) []byte {
 		dst = m.Risks[i].append(dst, v)
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.SourceAutoCreates {
+		t.buf = kbin.AppendBool(t.buf, m.SourceAutoCreates)
+		t.end(0)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -162,7 +170,16 @@ func (m *MirrorStateRecord) read(r *reader, v int16) {
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 0:
+			m.SourceAutoCreates = t.bool()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

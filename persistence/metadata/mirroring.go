@@ -142,8 +142,10 @@ type MirrorState struct {
 	FormerSource string
 	// SourceSince is a metadata offset. Topics that were created before it may be copies from another cluster than the source.
 	SourceSince int64
-	Deletions   *messages.AccessDeletions // nil until the source has deleted a user or an ACL
-	Risks       *messages.KnownRisks      // nil if there are none
+	// SourceAutoCreates is the source's auto.create.topics.enable, which a failover must know without the source.
+	SourceAutoCreates bool
+	Deletions         *messages.AccessDeletions // nil until the source has deleted a user or an ACL
+	Risks             *messages.KnownRisks      // nil if there are none
 }
 
 // Declaration holds the parts of the last applied declaration that the next one needs to tell an edit
@@ -159,7 +161,7 @@ func MirrorStateRecord(mirror string, s MirrorState) *wire.MirrorStateRecord {
 	if s.Declared != nil {
 		r.Declared, r.DeclaredSource, r.DeclaredExclude = true, s.Declared.Source, s.Declared.Exclude
 	}
-	r.FormerSource, r.SourceSince = s.FormerSource, s.SourceSince
+	r.FormerSource, r.SourceSince, r.SourceAutoCreates = s.FormerSource, s.SourceSince, s.SourceAutoCreates
 	for _, k := range s.Risks.List() {
 		r.Risks = append(r.Risks, wire.MirrorStateRecordRisk{Kind: k.Kind, Text: k.Text, GenericText: k.GenericText, Topics: k.Topics, Groups: k.Groups})
 	}
@@ -188,7 +190,7 @@ func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
 		return fmt.Errorf("%w: state of mirror %s, which does not exist", ErrBadRecord, r.MirrorName)
 	}
 	outage := messages.SourceOutage{Since: r.OutageSinceMs, Cause: messages.OutageCause(r.OutageCause), Error: r.OutageError}
-	m.State = MirrorState{Outage: outage, Started: r.Started, FormerSource: r.FormerSource, SourceSince: r.SourceSince}
+	m.State = MirrorState{Outage: outage, Started: r.Started, FormerSource: r.FormerSource, SourceSince: r.SourceSince, SourceAutoCreates: r.SourceAutoCreates}
 	if r.Declared {
 		m.State.Declared = &Declaration{Source: nilIfEmpty(r.DeclaredSource), Exclude: nilIfEmpty(r.DeclaredExclude)}
 	}

@@ -521,7 +521,7 @@ func (s *site) repair() {
 	s.violate(violation{rule: ruleRecovery, site: s}, "the mirror is still %s after %s without faults: %s", m.Status, repairTimeout, m.Reason)
 }
 
-var recoverAdvice = regexp.MustCompile(`run kagami (mirror recover --force)`)
+var recoverAdvice = regexp.MustCompile(`run kagami mirror recover -b \S+ --force`)
 
 // followAdvice retires the topics that the last status allows, or else does what kagami status recommends.
 func (s *site) followAdvice() {

@@ -55,6 +55,8 @@ type sourceSettings struct {
 	readable bool
 	limits   map[string]int64
 	openness openness
+	// superUser means that the source's ACLs do not bind the mirror. It is found out only if the openness is in doubt.
+	superUser bool
 	// The following are collected only if they can lead to a risk.
 	groups   map[string]bool  // whether each selected group consumes a mirrored topic
 	ids      []string         // the sorted transactional IDs
@@ -79,7 +81,7 @@ func (s *Pass) CheckSettings(ctx context.Context) error {
 	if seen.settings != nil {
 		next = *seen.settings
 	}
-	keys := []string{config.AuthorizerClass, config.AllowEveryoneIfNoACL}
+	keys := []string{config.AuthorizerClass, config.AllowEveryoneIfNoACL, config.AutoCreateTopics}
 	for _, l := range limits {
 		keys = append(keys, l.key)
 	}
@@ -90,14 +92,17 @@ func (s *Pass) CheckSettings(ctx context.Context) error {
 	var notes []protection.Finding
 	if err != nil {
 		notes = s.unreadable(kindSettingsUnreadable, "the source's broker settings cannot be compared with this cluster's", err, messages.ACLDescribeConfigs,
-			"Compare "+config.TransactionMaxTimeout+" and "+config.AllowEveryoneIfNoACL+" by hand.")
+			"Compare "+config.TransactionMaxTimeout+", "+config.AutoCreateTopics+" and "+config.AllowEveryoneIfNoACL+" by hand.")
 	}
 	next.readable, next.limits, next.turn = err == nil, parseLimits(values), next.turn+1
 	if next.openness, err = s.findOpenness(ctx, values, seen.acls); err != nil {
 		return err
 	}
+	if next.superUser, err = s.isSuperUser(ctx, next.openness, seen.acls); err != nil {
+		return err
+	}
 	j := newJudgement(image, s.Mirror, s.state.static, &observation{own: s.Login.Auth.User, authorizes: s.authorizes, acls: seen.acls, settings: &next})
-	err = errors.Join(s.inspectGroups(ctx, j, &next), s.inspectTransactions(ctx, j, &next))
+	err = errors.Join(s.inspectGroups(ctx, j, &next), s.inspectTransactions(ctx, j, &next), s.storeAutoCreation(ctx, image.Mirror(s.Mirror), values[config.AutoCreateTopics]))
 	s.observe(func(o *observation) { o.settings = &next })
 	s.Findings.Set(syncrun.BrokerSettings.String(), notes...)
 	return err
@@ -139,6 +144,97 @@ func (s *Pass) findOpenness(ctx context.Context, values map[string]*string, acce
 		return setButHidden, nil
 	}
 	return unknown, nil
+}
+
+// isSuperUser reports whether the source lets the mirror describe topics that its ACLs reserve for others.
+func (s *Pass) isSuperUser(ctx context.Context, o openness, access *sourceAccess) (bool, error) {
+	if o == open || o == closed || !s.authorizes {
+		return false, nil
+	}
+	names := topicsOfOthers(access.acls, s.Login.Auth.User)
+	if len(names) == 0 {
+		return false, nil
+	}
+	described, err := s.Source.Topics(ctx, names)
+	return !slices.ContainsFunc(names, func(name string) bool { return fetch.IsDenied(described.Topics[name].Err) }), err
+}
+
+// guardedTopicsMax limits the names that topicsOfOthers compares with all ACLs.
+const guardedTopicsMax = 50
+
+// topicsOfOthers returns names of topics that have ACLs, of which at least one is not granted to a user. If own is
+// empty, that holds for every user. The result is empty if there are no such names.
+func topicsOfOthers(acls []messages.ACL, own string) (names []string) {
+	var candidates []string // the principals that are granted all names so far
+	if own != "" {
+		candidates = []string{messages.ACLUserPrefix + own}
+	}
+	tried := map[string]bool{}
+	for _, a := range acls {
+		name := a.Name
+		if name == messages.ACLWildcard {
+			name = probeTopic
+		}
+		if a.Type != messages.ACLTopic || tried[name] || len(tried) == guardedTopicsMax || messages.CheckTopicName(name) != nil {
+			continue
+		}
+		tried[name] = true
+		granted := grantees(acls, name)
+		if granted[anyUser] {
+			continue
+		}
+		if candidates == nil {
+			candidates = slices.Collect(maps.Keys(granted))
+		}
+		names = append(names, name)
+		candidates = slices.DeleteFunc(candidates, func(principal string) bool { return !granted[principal] })
+		if len(candidates) == 0 {
+			return names
+		}
+	}
+	return nil
+}
+
+// grantees returns the principals that are allowed anything on a topic.
+func grantees(acls []messages.ACL, topic string) map[string]bool {
+	found := map[string]bool{}
+	for _, a := range acls {
+		if a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow && a.Covers(topic) {
+			found[a.Principal] = true
+		}
+	}
+	return found
+}
+
+// storeAutoCreation stores the source's auto.create.topics.enable, unless that is unknown.
+func (s *Pass) storeAutoCreation(ctx context.Context, mi *metadata.Mirror, value *string) error {
+	if value == nil {
+		return nil
+	}
+	enabled := strings.EqualFold(*value, "true")
+	if enabled == mi.State.SourceAutoCreates {
+		return nil
+	}
+	return s.Host.Submit(ctx, s.Who, messages.UpdateMirrorState{Mirror: s.Mirror, SourceAutoCreates: &enabled}).Failure()
+}
+
+// autoCreation returns a note if the source creates missing topics and this cluster does not.
+func (j *judgement) autoCreation() []protection.Finding {
+	isOff := func(n messages.Node) bool {
+		dynamic := map[string]string{}
+		maps.Copy(dynamic, j.image.BrokerDefaultConfig())
+		maps.Copy(dynamic, j.image.BrokerOwnConfig(n.ID))
+		return !config.BrokerValues(dynamic, j.static).Bool(config.AutoCreateTopics)
+	}
+	if !j.image.Mirror(j.mirror).State.SourceAutoCreates || j.feedsTarget() || !slices.ContainsFunc(j.image.Nodes(), isOff) {
+		return nil
+	}
+	return []protection.Finding{{
+		Kind: protection.KindAutoCreate, AfterFailover: true,
+		Text: config.AutoCreateTopics + " is true on the source, but false here, so an application's first write to a missing topic, such as a dead-letter topic, would fail",
+		Fix: "Create such topics in advance, or run: kagami kafka-configs --alter --entity-type brokers --entity-default --add-config " + config.AutoCreateTopics + "=true. " +
+			"That needs no restart, and creates no name that a mirror still selects.",
+	}}
 }
 
 // inTurn returns the part of names that a pass asks about.
@@ -258,7 +354,7 @@ func (j *judgement) settingFindings() (out []protection.Finding) {
 			tooLong, longest = append(tooLong, id), max(longest, millis)
 		}
 	}
-	out = userFinding(protection.Finding{Kind: kindTransactionTimeout, Risk: true}, tooLong,
+	out = j.transactionalIDRisk(protection.Finding{Kind: kindTransactionTimeout}, tooLong,
 		"producers use a longer transaction.timeout.ms on the source than this cluster allows, so they could not start after a failover",
 		fmt.Sprintf("set %s=%d on every node, and restart them one at a time", config.TransactionMaxTimeout, longest))
 	for _, l := range limits {

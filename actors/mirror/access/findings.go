@@ -85,7 +85,7 @@ func (s *Sync) Findings(image *metadata.Image, mirror string) []protection.Findi
 	j, seen := s.judged.Load(), s.seen.Load()
 	if j == nil || j.image != image || j.seen != seen { // every report asks, and the work grows with the number of ACLs
 		j = newJudgement(image, mirror, s.static, seen)
-		j.findings = slices.Concat(massDeletion(mi), j.blocked(), j.userFindings(), j.refusalFindings(), j.settingFindings(),
+		j.findings = slices.Concat(massDeletion(mi), j.blocked(), j.userFindings(), j.refusalFindings(), j.lockouts(), j.settingFindings(), j.autoCreation(),
 			sharedUsers(image, mirror, s.static), j.withheldGrants(), j.otherSources(), reviewNotes(image, mirror))
 		s.judged.Store(j)
 	}
@@ -121,12 +121,12 @@ func reviewNotes(image *metadata.Image, mirror string) []protection.Finding {
 }
 
 // withheldGrants returns the notes about the principals to which a mirror's ACLs grant less than on the
-// source. See [messages.AdministrativeOperations].
+// source. See [messages.AdministrativeOperations]. It leaves out the users that are not needed here.
 func (j *judgement) withheldGrants() []protection.Finding {
-	onCluster, onTopics := map[string]bool{}, map[string]bool{}
+	onCluster, onTopics, isNeeded := map[string]bool{}, map[string]bool{}, j.neededUsers()
 	for _, a := range j.image.ACLs() {
 		switch {
-		case a.Permission != messages.ACLAllow, !slices.Contains(a.Mirrors, j.mirror):
+		case a.Permission != messages.ACLAllow, !slices.Contains(a.Mirrors, j.mirror), !isNeeded(strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)):
 		case a.Type == messages.ACLCluster && slices.ContainsFunc(messages.AdministrativeOperations(a.Type), a.Includes):
 			onCluster[a.Principal] = true
 		case a.Type == messages.ACLTopic && slices.ContainsFunc(messages.AdministrativeOperations(a.Type), a.Includes) && len(a.CoveredIn(j.topics)) > 0:
@@ -134,9 +134,9 @@ func (j *judgement) withheldGrants() []protection.Finding {
 		}
 	}
 	return slices.Concat(
-		userFinding(protection.Finding{Kind: kindACLWithheld, AfterFailover: true}, slices.Sorted(maps.Keys(onCluster)),
+		userFinding(protection.Finding{Kind: kindACLWithheld, AfterFailover: true, Fix: notNeededFix}, slices.Sorted(maps.Keys(onCluster)),
 			"copied ACLs do not grant ALTER, ALTER_CONFIGS or CLUSTER_ACTION on this cluster", "only if they must administer it, create the ACLs here"),
-		userFinding(protection.Finding{Kind: kindACLWithheld}, slices.Sorted(maps.Keys(onTopics)),
+		userFinding(protection.Finding{Kind: kindACLWithheld, Fix: notNeededFix}, slices.Sorted(maps.Keys(onTopics)),
 			"copied ACLs do not grant DELETE or ALTER_CONFIGS on mirrored topics", "they apply in full after a failover"))
 }
 
@@ -212,6 +212,29 @@ func userFinding(f protection.Finding, users []string, problem, advice string) [
 	f.Text = fmt.Sprintf("%s (%s); %s", problem, joinSome(slices.Sorted(slices.Values(users))), advice)
 	f.GenericText = problem + detailsHidden + "; " + advice
 	return []protection.Finding{f}
+}
+
+// transactionalIDRisk is like userFinding. The IDs that are waived get a note of their own.
+func (j *judgement) transactionalIDRisk(f protection.Finding, ids []string, problem, advice string) []protection.Finding {
+	risk, note := f, f
+	risk.Risk, note.Waived = true, true
+	waivers := protection.Waivers(j.configs.List(config.MirrorChecksWaived))
+	var waived []string
+	for _, id := range slices.Sorted(slices.Values(ids)) {
+		if waivers.Covers(f.Kind, id) {
+			waived = append(waived, id)
+		} else {
+			risk.TransactionalIDs = append(risk.TransactionalIDs, id)
+		}
+	}
+	risk.Fix = strings.TrimSpace(f.Fix + " A waiver can name one transactional ID, or a prefix as in " + string(f.Kind) + ":PREFIX*.")
+	return slices.Concat(userFinding(risk, risk.TransactionalIDs, problem, advice), userFinding(note, waived, problem, advice))
+}
+
+// feedsTarget reports whether the applications would start on the mirror's target instead of here.
+func (j *judgement) feedsTarget() bool {
+	h := j.image.Handback(j.mirror)
+	return h != nil && (h.Feeds() || h.Standing && h.Phase == messages.HandbackFinished && j.image.HasFailedOver(j.mirror))
 }
 
 func joinSome(names []string) string {

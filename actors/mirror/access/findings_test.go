@@ -36,3 +36,21 @@ func TestImportedUsersThatBecomeLocalAreReportedWithoutLeakingNames(t *testing.T
 		require.NotRegexp(t, "alice|bob", f.GenericText)
 	}
 }
+
+func TestOnlyTheTopicsOfOthersRevealASuperUser(t *testing.T) {
+	for name, tc := range map[string]struct {
+		acls, own string
+		want      []string
+	}{
+		"no ACLs":               {own: "mirror"},
+		"another user's":        {acls: "allow app read topic a+", own: "mirror", want: []string{"a"}},
+		"another user's all":    {acls: "allow app read topic *", own: "mirror", want: []string{probeTopic}},
+		"only a denial":         {acls: "deny app read topic a", own: "mirror", want: []string{"a"}},
+		"granted to the mirror": {acls: "allow app read topic a, allow mirror read topic *", own: "mirror"},
+		"granted to everyone":   {acls: "allow * read topic a", own: "mirror"},
+		"may be the mirror's":   {acls: "allow app read topic a, allow app read topic b"},
+		"cannot both be":        {acls: "allow app read topic a, allow other read topic b", want: []string{"a", "b"}},
+	} {
+		require.Equal(t, tc.want, topicsOfOthers(parseACLs(t, tc.acls), tc.own), name)
+	}
+}

@@ -35,16 +35,20 @@ func TestPreviewComparesTheSettingsOfApacheKafka(t *testing.T) {
 		authorizes bool
 		want       []string
 	}{
-		"defaults": {},
-		"open":     {withAuthorizer("true"), true, []string{"acl-missing-group", "acl-missing-topic", "acl-missing-transaction", "settings-transaction-timeout"}},
-		"closed":   {withAuthorizer("false"), true, []string{"settings-stricter"}},
+		"defaults":   {},
+		"open":       {withAuthorizer("true"), true, []string{"acl-missing-group", "acl-missing-topic", "acl-missing-transaction", "settings-transaction-timeout"}},
+		"closed":     {withAuthorizer("false"), true, []string{"settings-stricter"}},
+		"super user": {withAuthorizer("false"), true, []string{"settings-stricter", "settings-transaction-timeout"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := kafka.Start(t, kafka.Options{Secure: tc.authorizes, Properties: tc.properties})
 			configs := map[string]string{}
 			if tc.authorizes {
 				configs = c.Security().ClientProperties(c.Security().Other)
-				use(t, c, name == "closed")
+				use(t, c, name != "open")
+			}
+			if name == "super user" {
+				configs = c.Security().ClientProperties(c.Security().Broker)
 			}
 			configs[config.BootstrapServers] = c.Bootstrap()
 			login, err := fetch.ParseConfig(configs)
@@ -86,7 +90,7 @@ func use(t *testing.T, c *kafka.Cluster, grantDescribe bool) {
 		return err
 	})
 	if grantDescribe {
-		grants := kadm.NewACLs().Allow("User:"+c.Security().Other.Name).Clusters().ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpDescribe, kadm.OpDescribeConfigs)
+		grants := kadm.NewACLs().Allow("User:"+c.Security().Other.Name).Clusters().Topics("guarded").ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpDescribe, kadm.OpDescribeConfigs)
 		_, err := kadm.NewClient(cl).CreateACLs(t.Context(), grants)
 		require.NoError(t, err)
 	}

@@ -94,6 +94,10 @@ func (h *previewHost) Submit(_ context.Context, _ messages.Requester, cmd messag
 		for _, change := range c.Changes {
 			records = append(records, h.credentialRecords(c.Mirror, change)...)
 		}
+	case messages.UpdateMirrorState:
+		state := h.image.Mirror(c.Mirror).State
+		state.SourceAutoCreates = *c.SourceAutoCreates
+		records = append(records, metadata.MirrorStateRecord(c.Mirror, state))
 	default:
 		return messages.Outcome{Err: fmt.Errorf("%w: %T in a preview", messages.ErrInvalidRequest, cmd)}
 	}

@@ -51,11 +51,12 @@ func (j *judgement) leftOut(kind messages.ACLResourceType) (out []messages.ACL) 
 
 // isOpenOnSource reports whether applications may be using resources that have no ACLs on the source, as far as it
 // lists any. If its settings do not tell, a mirrored topic without ACLs does, because the mirror reads it.
+// What a super user can read says nothing.
 func (j *judgement) isOpenOnSource() bool {
 	switch {
 	case !j.seen.acls.isListed():
 		return true
-	case !j.seen.settings.mayBeOpen():
+	case !j.seen.settings.mayBeOpen(), j.seen.settings.superUser:
 		return false
 	default:
 		return j.seen.settings.openness != unknown || len(uncovered(j.seen.acls.topics, messages.ACLTopic, j.seen.acls.acls)) > 0
@@ -146,7 +147,7 @@ func (j *judgement) refusalFindings() (out []protection.Finding) {
 		})
 	}
 	if names := j.refused(messages.ACLTransactionalID, settings.ids); len(names) > 0 {
-		out = append(out, userFinding(protection.Finding{Kind: kindACLMissingTransaction, Risk: true, Fix: j.localGrant("--operation Write --transactional-id ID")}, names,
+		out = append(out, j.transactionalIDRisk(protection.Finding{Kind: kindACLMissingTransaction, Fix: j.localGrant("--operation Write --transactional-id ID")}, names,
 			"producers would be refused after a failover, because no ACL here allows their transactional IDs", j.refusalCause(messages.ACLTransactionalID, names[0])+", so "+advice)...)
 	}
 	if len(out) > 0 || j.node.Bool(config.AllowEveryoneIfNoACL) {
@@ -165,6 +166,34 @@ func (j *judgement) refusalFindings() (out []protection.Finding) {
 	}
 	note.Text += "; make sure that every application has ACLs here, because one without them would be refused after a failover"
 	return []protection.Finding{note}
+}
+
+// lockouts returns the risks that an ACL denies something to all applications. Operators fence the source in that way,
+// so they block no switchover. A target does not get such an ACL, which is a risk if it is more than a fence.
+func (j *judgement) lockouts() []protection.Finding {
+	onTarget := j.feedsTarget()
+	if !j.seen.authorizes && !onTarget {
+		return nil
+	}
+	var topics, onTopics, onOthers []string
+	for _, a := range j.image.ACLs() {
+		applies := j.image.HasSource(a.Mirrors, j.source) || len(a.Mirrors) == 0 && !onTarget
+		switch {
+		case !a.LocksEveryoneOut(), !applies:
+		case a.Type != messages.ACLTopic:
+			onOthers = append(onOthers, a.String())
+		case len(a.CoveredIn(j.topics)) > 0:
+			topics, onTopics = append(topics, a.CoveredIn(j.topics)...), append(onTopics, a.String())
+		}
+	}
+	consequence, advice := ", so applications would be refused here", "if it fences the source for a move, remove it here after that move, and otherwise where it was created"
+	if onTarget {
+		consequence, advice = ", and it is not copied to the target", "unless it only fences the source for a move, create it there, and then waive this"
+	}
+	risk := protection.Finding{Kind: protection.KindACLDenied, Risk: true}
+	found := userFinding(risk, onOthers, "an ACL denies everyone the use of all groups or transactional IDs"+consequence, advice)
+	risk.Topics = slices.Compact(slices.Sorted(slices.Values(topics)))
+	return append(userFinding(risk, onTopics, "an ACL denies everyone reading or writing"+consequence, advice), found...)
 }
 
 // localGrant returns the advice to create an ACL on this cluster.

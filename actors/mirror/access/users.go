@@ -130,14 +130,17 @@ func (j *judgement) topicUsers() (granted map[string]bool, anyone bool) {
 	return granted, granted[messages.ACLWildcard] || j.seen.settings.mayBeOpen() && len(uncovered(j.topics, messages.ACLTopic, j.seen.acls.acls)) > 0
 }
 
-// userFindings returns the findings about the source's users that cannot log in here as they do there. The mirror's own
-// user and those in mirror.users.exclude are not needed.
+const notNeededFix = "If a user is not needed here, add it to the mirror config " + config.MirrorUsersExclude + "."
+
+// neededUsers returns a test that rejects the mirror's own user and those in mirror.users.exclude.
+func (j *judgement) neededUsers() func(name string) bool {
+	excluded, _ := messages.CompilePatterns(j.configs.List(config.MirrorUsersExclude)) // the sync reports an error, and nil matches nothing
+	return func(name string) bool { return name != j.seen.own && !excluded.Match(name) }
+}
+
+// userFindings returns the findings about the source's needed users that cannot log in here as they do there.
 func (j *judgement) userFindings() []protection.Finding {
-	excluded, err := messages.CompilePatterns(j.configs.List(config.MirrorUsersExclude))
-	if err != nil {
-		return nil // the sync fails and reports it
-	}
-	isNeeded := func(name string) bool { return name != j.seen.own && !excluded.Match(name) }
+	isNeeded := j.neededUsers()
 	granted, anyone := j.topicUsers()
 	withheld, plain := j.foreignUsers(), config.PlainUsers(j.static)
 	conflicts, missing := map[string]bool{}, map[string][]string{} // the latter by advice
@@ -165,18 +168,17 @@ func (j *judgement) userFindings() []protection.Finding {
 		}
 	}
 	maps.DeleteFunc(withheld, func(name string, _ bool) bool { return conflicts[name] })
-	notNeeded := "If a user is not needed here, add it to the mirror config " + config.MirrorUsersExclude + "."
 	var out []protection.Finding
 	for _, advice := range slices.Sorted(maps.Keys(missing)) {
-		out = append(out, userFinding(protection.Finding{Kind: kindUsersMissing, Risk: true, Fix: "Create a user with: kagami user create NAME. " + notNeeded}, missing[advice],
+		out = append(out, userFinding(protection.Finding{Kind: kindUsersMissing, Risk: true, Fix: "Create a user with: kagami user create NAME. " + notNeededFix}, missing[advice],
 			"SCRAM users with ACLs on the topics do not exist here, so they could not log in after a failover", advice)...)
 	}
 	return slices.Concat(limitNotes(out),
-		userFinding(protection.Finding{Kind: kindUsersConflict, Risk: true, AfterFailover: true, Fix: conflictFix + " " + notNeeded}, slices.Collect(maps.Keys(conflicts)),
+		userFinding(protection.Finding{Kind: kindUsersConflict, Risk: true, AfterFailover: true, Fix: conflictFix + " " + notNeededFix}, slices.Collect(maps.Keys(conflicts)),
 			"users of this source have the names of users that were imported from another source, so their passwords and ACLs do not work here", "rename them on one of the sources"),
 		userFinding(protection.Finding{Kind: kindACLOtherSource, AfterFailover: true}, slices.Collect(maps.Keys(withheld)),
 			"copied ACLs do not apply to users of the same name that were imported from another source", "to grant that access, create the ACLs here"),
-		userFinding(protection.Finding{Kind: kindUsersDoubtful, Fix: notNeeded}, doubtful,
+		userFinding(protection.Finding{Kind: kindUsersDoubtful, Fix: notNeededFix}, doubtful,
 			"SCRAM users that may use the topics have no credential of their own here for the mechanism that they use on the source", "if they are needed, set their passwords here"))
 }
 

@@ -102,7 +102,7 @@ func (st *offsetStore) describeUnplaced(now time.Time) []protection.Finding {
 	return []protection.Finding{{
 		Kind: protection.KindFirstOffsets, Risk: now.Sub(oldest) > firstOffsetsPatience, Groups: names[:min(len(names), heldGroupsShown)],
 		Text: "may skip work after a failover, because it has no offset here yet in some partitions and would start as auto.offset.reset says; " +
-			"let the mirror catch up, or run kagami group reset after the failover and before you start its consumers",
+			"let the mirror catch up, or use kagami group reset after the failover and before you start its consumers",
 	}}
 }
 

@@ -32,17 +32,30 @@ func (c *checker) checkDisk(ctx context.Context, wanted func(topic string) bool)
 		c.warn("disk", fmt.Sprintf("%s are free, but the size of the source's topics is unknown: %v", free, err), "Compare the free space with the size of the source's topics.")
 		return
 	}
-	c.compareWithFreeSpace(c.bytesToCopy(wanted, sizes))
+	tiers, err := c.addTieredSizes(ctx, wanted, sizes)
+	if err != nil {
+		c.warn("disk", fmt.Sprintf("%s are free, but whether the source's topics use tiered storage is unknown: %v", free, err), "Compare the free space with the size of the source's topics.")
+		return
+	}
+	c.compareWithFreeSpace(c.bytesToCopy(wanted, sizes), tiers)
 }
 
-func (c *checker) compareWithFreeSpace(needed int64) {
+func (c *checker) compareWithFreeSpace(needed int64, tiers tieredTopics) {
 	message := fmt.Sprintf("about %s remain to be copied, and %s are free", humanize.IBytes(uint64(needed)), humanize.IBytes(uint64(c.node.FreeBytes)))
+	if len(tiers.estimated) > 0 {
+		message += "; the part of " + list("topic", tiers.estimated) + " in tiered storage is estimated from the offsets"
+	}
+	if len(tiers.unknown) > 0 {
+		message += "; that leaves out the part of " + list("topic", tiers.unknown) + " in tiered storage, whose size is unknown"
+	}
 	const fix = "Add disk space or nodes, mirror fewer topics, or shorten their retention on the source."
 	switch {
 	case needed > c.node.FreeBytes:
 		c.fail("disk", message, fix)
 	case float64(needed) > diskUseWarning*float64(c.node.FreeBytes):
 		c.warn("disk", message, fix)
+	case len(tiers.unknown) > 0:
+		c.warn("disk", message, "Compare the free space with the size of the source's tiered storage.")
 	default:
 		c.ok("disk", message)
 	}

@@ -35,6 +35,7 @@ type Row struct {
 	DestStart   int64  `json:"destinationStart"`
 	DestEnd     int64  `json:"destinationEnd"`
 	Batches     int64  `json:"compared"`   // number of equal batches, or of equal records in a compacted topic
+	Unit        string `json:"unit"`       // of Batches: "batches" or "records"; empty if the topics could not be compared
 	Compacted   int64  `json:"compacted"`  // records that compaction has removed on only one side
 	Difference  string `json:"difference"` // describes the first difference; empty if there is none
 }
@@ -153,7 +154,7 @@ func awaitCatchUp(ctx context.Context, source, dest *Side, topics []Topic, patie
 // comparePartition compares the offsets that both clusters have, and the log start offsets.
 func comparePartition(ctx context.Context, source, dest *Side, t Topic, p int32, opts Options) (Row, error) {
 	topic := t.Name
-	row := Row{Topic: topic, Partition: p}
+	row := Row{Topic: topic, Partition: p, Unit: "batches"}
 	// Read the destination's offsets before the source's. In the opposite order, both clusters
 	// could delete old records between the two reads, and those records would appear to be missing
 	// only on the destination.
@@ -179,6 +180,7 @@ func comparePartition(ctx context.Context, source, dest *Side, t Topic, p int32,
 	a := &reader{side: source, topic: topic, partition: p, offset: from, end: to}
 	b := &reader{side: dest, topic: topic, partition: p, offset: from, end: to}
 	if opts.Compacted != nil && opts.Compacted(topic) {
+		row.Unit = "records"
 		err = compareRecords(ctx, a, b, &row)
 	} else {
 		err = compareBatches(ctx, a, b, &row, opts.Deep)

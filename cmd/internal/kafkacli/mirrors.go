@@ -13,6 +13,7 @@ import (
 
 	"kagami/client"
 	"kagami/internal/escape"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -162,7 +163,7 @@ func (t *mirrorsTool) create(ctx context.Context) error {
 		return err
 	}
 	t.outf("Created mirror %s\n", *t.mirror)
-	WarnIfSourceUnusable(ctx, t.client, *t.mirror, props, t.Err)
+	WarnIfSourceUnusable(ctx, t.client, t.connection(), *t.mirror, props, t.Err)
 	return nil
 }
 
@@ -182,7 +183,7 @@ const createCheckTimeout = 12 * time.Second
 // WarnIfSourceUnusable asks the nodes to connect to the new mirror's source, and prints a warning
 // for each problem. The request includes the configs, because testing supplied configs needs only
 // CREATE on the mirror, whereas testing the stored ones needs ALTER.
-func WarnIfSourceUnusable(ctx context.Context, c *client.Client, mirror string, configs map[string]string, w io.Writer) {
+func WarnIfSourceUnusable(ctx context.Context, c *client.Client, conn protection.Connection, mirror string, configs map[string]string, w io.Writer) {
 	ctx, cancel := context.WithTimeout(ctx, createCheckTimeout)
 	defer cancel()
 	findings, err := c.CheckMirrorSource(ctx, messages.SourceCheck{Mirror: mirror, Configs: configs, ConnectionOnly: true})
@@ -192,10 +193,10 @@ func WarnIfSourceUnusable(ctx context.Context, c *client.Client, mirror string, 
 	}
 	findings = slices.DeleteFunc(findings, func(f client.Finding) bool { return f.Status == messages.CheckOK || f.Check == "nodes" })
 	for _, f := range findings {
-		printf(w, "Warning: %s. %s\n", escape.OneLine(strings.TrimSuffix(f.Message, ".")), f.Fix)
+		printf(w, "Warning: %s. %s\n", escape.OneLine(strings.TrimSuffix(f.Message, ".")), conn.Complete(f.Fix, mirror))
 	}
 	if len(findings) > 0 {
-		printf(w, "Correct the mirror's settings with kagami mirror alter, and test them with: kagami check --mirror %s\n", mirror)
+		printf(w, "Correct the mirror's settings with kagami mirror alter, and test them with: %s\n", conn.Command("check", mirror))
 	}
 }
 
@@ -322,7 +323,7 @@ func (t *mirrorsTool) recover(ctx context.Context) error {
 	} else if topics, m, err := t.mirrorTopics(ctx); err == nil && slices.ContainsFunc(m.Partitions, func(p client.DescribedPartition) bool {
 		return p.Hold != "" && slices.Contains(topics, p.Topic)
 	}) {
-		t.errf("Warning: held partitions are held again a moment later unless the cause is gone; confirm the recovery with kagami status --wait 1m.\n")
+		t.errf("Warning: held partitions are held again a moment later unless the cause is gone; confirm the recovery with %s.\n", t.connection().Command("status", *t.mirror, "--wait", "1m"))
 	}
 	return t.applyToTopics(ctx, send, "Recovered mirroring for %d topic(s) in mirror %s: [%s]\n")
 }

@@ -107,7 +107,7 @@ func (t *mirrorsTool) describeTable(rows []partitionRow) {
 	for _, r := range rows {
 		values := []string{
 			r.mirror, r.Topic, formatNumber(r.Partition), formatNumber(r.SourceOffset),
-			formatNumber(r.DestinationOffset), formatNumber(r.Lag), r.State, formatNumber(r.RetryAttempt), escape.OneLine(r.failureText()),
+			formatNumber(r.DestinationOffset), formatNumber(r.Lag), r.State, formatNumber(r.RetryAttempt), escape.OneLine(t.connection().Complete(r.failureText(), r.mirror)),
 		}
 		cells = append(cells, values)
 	}
@@ -133,7 +133,7 @@ func (t *mirrorsTool) describeJSON(rows []partitionRow) error {
 			Mirror: r.mirror, Topic: r.Topic, Partition: r.Partition, SourceOffset: r.SourceOffset,
 			DestinationOffset: r.DestinationOffset, Lag: r.Lag, State: r.State, LastMirrorEpoch: r.LastMirrorEpoch,
 		}
-		p.Hold, p.Resolution = r.Hold, r.Hold.Resolution(r.mirror, r.Topic)
+		p.Hold, p.Resolution = r.Hold, t.connection().Complete(r.Hold.Resolution(r.mirror, r.Topic), r.mirror)
 		if *t.failed {
 			p.Retry, p.Error = &r.RetryAttempt, &r.ErrorText
 		}

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"kagami/client"
+	"kagami/internal/protection"
 )
 
 // MirrorOptions holds the options of [RunMirrorAction]. Each has the meaning of kafka-cluster-mirrors'
@@ -15,6 +16,7 @@ import (
 type MirrorOptions struct {
 	Mirror, Topics, Exclude           string
 	JSON, Failed, DryRun, Wait, Force bool
+	Connection                        protection.Connection // for the commands that the output recommends
 }
 
 // RunMirrorAction runs an action of kafka-cluster-mirrors other than create and stop, such as "pause",
@@ -22,6 +24,7 @@ type MirrorOptions struct {
 func RunMirrorAction(ctx context.Context, c *client.Client, name string, o MirrorOptions, s Streams) error {
 	t := newMirrorsTool(s)
 	t.client, t.source, t.repeatable = c, nil, true
+	t.bootstrap, t.commandConfig = &o.Connection.Bootstrap, &o.Connection.CommandConfig
 	t.mirror, t.topics, t.exclude = &o.Mirror, &o.Topics, &o.Exclude
 	t.asJSON, t.failed, t.dryRun, t.waits, t.force = &o.JSON, &o.Failed, &o.DryRun, &o.Wait, &o.Force
 	actions := mirrorActions()
@@ -30,6 +33,11 @@ func RunMirrorAction(ctx context.Context, c *client.Client, name string, o Mirro
 		return fmt.Errorf("could not %s all topics", name)
 	}
 	return err
+}
+
+// connection returns the connection for the commands that the output recommends.
+func (t *mirrorsTool) connection() protection.Connection {
+	return protection.Connection{Bootstrap: *t.bootstrap, CommandConfig: *t.commandConfig}
 }
 
 // printJSON writes v to standard output as one line.

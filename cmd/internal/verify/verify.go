@@ -3,6 +3,7 @@
 package verify
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -198,7 +199,7 @@ var errNoTopics = errors.New("no topics that this user may describe and that mat
 
 func printTable(w io.Writer, rows []compare.Row) error {
 	tw := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
-	_, _ = fmt.Fprintf(tw, "TOPIC\tPARTITION\tSOURCE\tDESTINATION\tBATCHES\tCOMPACTED\tRESULT\n")
+	_, _ = fmt.Fprintf(tw, "TOPIC\tPARTITION\tSOURCE\tDESTINATION\tCOMPARED\tUNIT\tCOMPACTED\tRESULT\n")
 	for _, r := range rows {
 		result := "equal"
 		if !r.Equal() {
@@ -208,7 +209,7 @@ func printTable(w io.Writer, rows []compare.Row) error {
 		if r.Partition >= 0 {
 			part = fmt.Sprint(r.Partition)
 		}
-		_, _ = fmt.Fprintf(tw, "%s\t%s\t%d-%d\t%d-%d\t%d\t%d\t%s\n", r.Topic, part, r.SourceStart, r.SourceEnd, r.DestStart, r.DestEnd, r.Batches, r.Compacted, result)
+		_, _ = fmt.Fprintf(tw, "%s\t%s\t%d-%d\t%d-%d\t%d\t%s\t%d\t%s\n", r.Topic, part, r.SourceStart, r.SourceEnd, r.DestStart, r.DestEnd, r.Batches, cmp.Or(r.Unit, "-"), r.Compacted, result)
 	}
 	return tw.Flush()
 }

@@ -1,0 +1,73 @@
+package protection
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// Connection says how the operator's commands reach this cluster.
+type Connection struct {
+	Bootstrap     string
+	CommandConfig string // the file with the client's TLS and SASL settings, or empty
+	// Secured means that clients need such settings, although their file is not known.
+	Secured bool
+}
+
+func (c Connection) isSecured() bool { return c.Secured || c.CommandConfig != "" }
+
+func (c Connection) options() []string {
+	if c.CommandConfig == "" {
+		return []string{"-b", c.Bootstrap}
+	}
+	return []string{"-b", c.Bootstrap, "--command-config", c.CommandConfig}
+}
+
+// Command returns the line that runs a kagami command on a mirror of this cluster.
+func (c Connection) Command(command, mirror string, args ...string) string {
+	return commandLine(command, slices.Concat(c.options(), []string{"--mirror", mirror}, args)...)
+}
+
+// The commands that connect to a cluster and that messages recommend, as regular expressions.
+const (
+	mirrorCommands = `check|status|failover|switchover|retire|waive|verify|audit|drill|target (?:add|remove)|` +
+		`handback (?:plan|start|status|finish|abort)|mirror (?:alter|describe|start|pause|resume|recover|delete)`
+	otherCommands = `kafka-configs|(?:acl|user|quota|group|topic|quarantine) [a-z]+`
+)
+
+var (
+	mentionedCommand = regexp.MustCompile(`\bkagami (?:(` + mirrorCommands + `)|(` + otherCommands + `))\b`)
+	firstArgument    = regexp.MustCompile(`^ (-|[A-Z]{2})`)
+	imperative       = regexp.MustCompile(`\b[Rr]un:? $`)
+)
+
+// Complete adds the connection and, unless it is empty, the mirror to the commands in a message, so that they work as
+// printed. The nodes that write the messages do not know how their reader connects. A command without arguments is only
+// a name and stays as it is, unless the message says to run it.
+func (c Connection) Complete(message, mirror string) string {
+	var b strings.Builder
+	for {
+		at := mentionedCommand.FindStringSubmatchIndex(message)
+		if at == nil {
+			return b.String() + message
+		}
+		before, command, rest := message[:at[0]], message[at[0]:at[1]], message[at[1]:]
+		arguments, _, _ := strings.Cut(rest, "\n")
+		if next := mentionedCommand.FindStringIndex(arguments); next != nil {
+			arguments = arguments[:next[0]]
+		}
+		connected := strings.Contains(arguments, " -b ") || strings.Contains(arguments, " --bootstrap-server ")
+		if !connected && (firstArgument.MatchString(rest) || imperative.MatchString(before)) {
+			options := c.options()
+			if strings.HasSuffix(command, "kafka-configs") { // Kafka's tools have no short options
+				options[0] = "--bootstrap-server"
+			}
+			if takesMirror := at[2] >= 0; takesMirror && mirror != "" && !strings.Contains(arguments, " --mirror ") {
+				options = append(options, "--mirror", mirror)
+			}
+			command = commandLine(strings.TrimPrefix(command, "kagami "), options...)
+		}
+		b.WriteString(before + command)
+		message = rest
+	}
+}
