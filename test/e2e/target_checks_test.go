@@ -22,7 +22,7 @@ func TestTargetIsCheckedInsteadOfKagami(t *testing.T) {
 	fix.createTopic(topic, 1, 1)
 	fix.produceToSource(topic, Records{Count: 5})
 	fix.createMirror("m")
-	w := fix.addTarget(kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID}), "checked-")
+	w := fix.addTarget(kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID}), "checked-", "--accept-risks")
 	require.Contains(t, w.kagami(0, "check"), note)
 
 	everyone := func() *kadm.ACLBuilder {
