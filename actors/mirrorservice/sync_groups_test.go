@@ -359,12 +359,7 @@ func TestFinalOffsetSyncReportsWhichTopicsWereSynced(t *testing.T) {
 
 		src.Update(func(s *stub.State) { s.Topics["recreated"].ID = messages.TopicID{10} })
 		commitOnSource(src, "g", at, 17)
-		require.False(t, sync(), "the results may be in the recreated topic")
-		require.EqualValues(t, 11, n.committedPosition("g", at).Offset)
-		testkit.Eventually(t, func() bool {
-			got = n.FinalOffsetSync(t.Context(), "m", messages.NewerOffsets{Latest: []string{"t", "recreated"}})
-			return got["t"].Final
-		})
+		require.True(t, sync(), "the old copy of a recreated topic holds nothing back")
 		require.EqualValues(t, 17, n.committedPosition("g", at).Offset)
 		for _, topic := range []string{"paused", "recreated"} {
 			require.Contains(t, got, topic)
