@@ -102,10 +102,10 @@ func (s *Server) checkEphemeralPermission(r *request, mirror string, value *stri
 	}
 	var names []string
 	for _, pattern := range added {
-		// No topic name contains "...*", so only a prefixed or wildcard ACL covers it.
+		// No topic has a name with spaces, so only a prefixed or wildcard ACL covers it.
 		prefix, complete := regexp.MustCompile(pattern).LiteralPrefix() // compiled successfully above
 		if !complete {
-			prefix += "...*"
+			prefix += " and any suffix"
 		}
 		names = append(names, prefix)
 	}

@@ -146,6 +146,7 @@ func (c *Client) StatusAfterStops(ctx context.Context, name string, topics *mess
 	if err != nil {
 		return nil, err
 	}
+	c.recountTopics(ctx, listed, d.Mirrors)
 	var out []MirrorStatus
 	for _, l := range listed {
 		if m := d.Mirrors[l.Name]; m != nil && m.Err != nil {
@@ -168,6 +169,27 @@ func (c *Client) StatusAfterStops(ctx context.Context, name string, topics *mess
 		m.Advise(protection.Connection{Bootstrap: messages.FormatList(seeds)})
 	}
 	return out, nil
+}
+
+// recountTopics lowers the topic counts of the mirrors that have lost topics between the list and their description.
+func (c *Client) recountTopics(ctx context.Context, listed []ListedMirror, described map[string]*DescribedMirror) {
+	for i, l := range listed {
+		d := described[l.Name]
+		if d == nil {
+			continue
+		}
+		reported := map[string]bool{}
+		for _, p := range d.Partitions {
+			reported[p.Topic] = true
+		}
+		if len(reported) >= int(l.TopicCount) {
+			continue
+		}
+		again, _ := c.ListClusterMirrors(ctx) // without an answer, the topics count as unreported
+		if at := slices.IndexFunc(again, func(m ListedMirror) bool { return m.Name == l.Name }); at >= 0 {
+			listed[i].TopicCount = min(l.TopicCount, again[at].TopicCount)
+		}
+	}
 }
 
 // UnusedPattern returns one of the patterns that matches no topic of the mirrors, or "" if each

@@ -97,7 +97,7 @@ func (w *Worker) checkTopic(ctx context.Context, p *partition, strict bool) bool
 	case id.IsZero() || id == p.id:
 		return true
 	}
-	w.failPartition(p, fmt.Errorf("%w: topic %s has id %s on the source and %s locally; delete the local topic to mirror the new one", ErrTopicRecreated, p.tp.Topic, id, p.id))
+	w.failPartition(p, fmt.Errorf("%w: topic %s has id %s on the source and %s locally", ErrTopicRecreated, p.tp.Topic, id, p.id))
 	return false
 }
 

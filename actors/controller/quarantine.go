@@ -57,6 +57,9 @@ func (p *plan) quarantineTopic(t *metadata.Topic, c messages.QuarantineTopics) e
 	if c.Principal == "" && (t.Desired != messages.DesiredActive || p.img.Handback(t.Mirror).HasPromoted(t)) {
 		return fmt.Errorf("%w: topic %s is no longer being mirrored", messages.ErrInvalidMirrorStates, t.Name)
 	}
+	if !t.IsMirrored() && !t.Stop.Retired {
+		return fmt.Errorf("%w: topic %s has failed over, so applications may use it here", messages.ErrInvalidMirrorStates, t.Name)
+	}
 	if !t.IsMirrored() && t.Handback != "" {
 		return checkNotInHandback(t)
 	}
@@ -69,15 +72,15 @@ func (p *plan) quarantineTopic(t *metadata.Topic, c messages.QuarantineTopics) e
 	return nil
 }
 
-// selectAgain makes the mirror discover new source topics with the given names, unless they are excluded.
+// selectAgain makes the mirror discover new source topics with the given names, unless they are excluded or stopped.
 func (p *plan) selectAgain(m *metadata.Mirror, names []string) error {
-	patterns := m.Patterns().Restart(names)
+	patterns := m.Patterns()
 	selector, err := patterns.Compile()
 	if err != nil {
 		return err
 	}
 	for _, name := range names {
-		if !selector.Discovers(name) && !selector.Exclude.Match(name) {
+		if p.img.Topic(name).IsMirrored() && !selector.Discovers(name) && !selector.Exclude.Match(name) {
 			patterns = patterns.Start([]string{regexp.QuoteMeta(name)}, nil)
 		}
 	}

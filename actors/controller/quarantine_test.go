@@ -47,13 +47,13 @@ func TestQuarantinedTopicIsRemovedOnlyAfterTheTargetHasDeletedIt(t *testing.T) {
 func TestQuarantineSelectsTheNameAgainAndForgetsExpiredTopics(t *testing.T) {
 	f := newFixture(t)
 	f.createMirror("m")
-	f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "a.1", "b")})
-	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"a.*"}})
+	f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "a.1", "b", "c")})
+	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"c"}})
+	require.ErrorContains(t, f.run(quarantineOf("User:u", "c")).Failure(), "has failed over")
 	f.mustRun(quarantineOf("User:u", "a.1"))
 	require.Nil(t, f.img.Topic("a.1"))
 	require.True(t, f.img.HasQuarantined("a.1"))
 	require.True(t, slices.Contains(f.img.Mirror("m").Patterns().Include, `a\.1`))
-	require.NotContains(t, f.img.Mirror("m").Patterns().Exclude, "a.*")
 
 	later := quarantineOf("", "b")
 	later.AtMillis = (9 * 24 * time.Hour).Milliseconds()

@@ -261,7 +261,7 @@ func (p *pass) deleteTopics(ctx context.Context) error {
 	errs, err := p.controller.DeleteTopics(ctx, ids)
 	for _, t := range p.topics {
 		if errors.Is(errs[t.TargetID], target.ErrTopicDenied) {
-			errs[t.TargetID] = errors.New("the source has deleted it, but the guest's user may not; grant it DELETE on the topic there, or delete the topic there")
+			errs[t.TargetID] = errors.New("its copy is to be removed, but the guest's user may not delete it on the target; grant it DELETE on the topic there, or delete the topic there")
 		}
 		p.note(t.Name, errs[t.TargetID])
 	}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"kagami/fetch"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
@@ -139,6 +141,8 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 	switch {
 	case h.fetchFailed:
 		h.Cause, h.leaderChange = lag.LastError.Err.Error(), fetch.IsLeaderChange(lag.LastError.Err)
+		// The coordinator reports a deleted topic, unless it is ephemeral.
+		h.leaderChange = h.leaderChange || errors.Is(lag.LastError.Err, kerr.UnknownTopicID) || fetch.IsUnknownTopic(lag.LastError.Err)
 		h.diskLow = errors.Is(lag.LastError.Err, messages.ErrLowDiskSpace)
 	case h.Stale:
 		h.Cause = cmp.Or(lag.Delay, "the source has not responded")

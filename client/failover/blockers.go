@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -32,6 +33,17 @@ type sourceState struct {
 	committed    map[string]offsets // by group; only mirrored groups that have offsets in the topics
 	active       []string           // mirrored groups that have members and consume any of the topics
 	inTxn        []string           // mirrored groups whose offsets are part of an open transaction
+}
+
+// without returns the state that would have been read without some topics.
+func (s sourceState) without(topics map[string]bool) sourceState {
+	s.topics = slices.DeleteFunc(slices.Clone(s.topics), func(topic string) bool { return topics[topic] })
+	s.committed = maps.Clone(s.committed)
+	for group, committed := range s.committed {
+		s.committed[group] = maps.Clone(committed)
+		maps.DeleteFunc(s.committed[group], func(tp messages.TopicPartition, _ int64) bool { return topics[tp.Topic] })
+	}
+	return s
 }
 
 // groupsChangedSince returns the groups whose committed offsets differ from those in before.
@@ -160,7 +172,7 @@ func isBehind(m client.MirrorStatus, waived map[string]bool) bool {
 func findUncopied(m client.MirrorStatus) (problems []string) {
 	for _, f := range m.Findings {
 		if slices.Contains([]protection.Kind{protection.KindSkipped, protection.KindDenied, protection.KindConflict, protection.KindRecreated, protection.KindDeleted}, f.Kind) {
-			problems = append(problems, f.String()+"; if it is not needed, leave it out with --topics or kagami retire")
+			problems = append(problems, strings.TrimSuffix(f.String()+"; if it is not needed, leave it out with --topics or kagami retire. "+f.Fix, ". "))
 		}
 	}
 	return problems

@@ -7,7 +7,10 @@ import (
 	"regexp"
 	"slices"
 
+	"github.com/twmb/franz-go/pkg/kadm"
+
 	"kagami/client"
+	"kagami/internal/clock"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -58,8 +61,8 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 }
 
 // Quarantine moves the copies of the topics that match o.Topics, and that the source has deleted or recreated, to the
-// quarantine and deletes them. The mirror then copies the source's new topics with those names. Quarantine returns the
-// names, and fails with [ErrNoTopics] if there is none. It refuses a stopped copy to which clients have written. Of the
+// quarantine and deletes them. The mirror then copies the source's new topics with those names. Quarantine waits for the
+// deletion, returns the names, and fails with [ErrNoTopics] if there is none. It refuses a stopped copy to which clients have written. Of the
 // options, it uses Mirror, Topics and Confirm.
 func Quarantine(ctx context.Context, dst *client.Client, o Options) ([]string, error) {
 	patterns, err := messages.CompilePatterns(o.Topics)
@@ -94,11 +97,24 @@ func Quarantine(ctx context.Context, dst *client.Client, o Options) ([]string, e
 			return nil, err
 		}
 	}
+	adm, uncached := kadm.NewClient(dst.Kgo()), kadm.WithAuthorizedOps(ctx)
+	old, err := adm.ListTopics(uncached, topics...)
+	if err != nil {
+		return nil, fmt.Errorf("describe the topics: %w", err)
+	}
 	results, err := dst.QuarantineMirrorTopics(ctx, m.Name, topics)
 	if err = errors.Join(err, results.Err()); err != nil {
 		return nil, fmt.Errorf("move topics to the quarantine: %w", err)
 	}
-	return topics, nil
+	for {
+		now, err := adm.ListTopics(uncached, topics...)
+		if err == nil && !slices.ContainsFunc(topics, func(topic string) bool { return now.Has(topic) && now[topic].ID == old[topic].ID }) {
+			return topics, nil
+		}
+		if (clock.Wall{}).Sleep(ctx, pollInterval) != nil {
+			return nil, fmt.Errorf("%w; the topics are removed once they have been deleted on the mirror's target, and kagami status says what delays that", context.Cause(ctx))
+		}
+	}
 }
 
 // readMirror returns the status of the named mirror, or of the only one if name is empty.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"go.uber.org/zap"
 
@@ -52,6 +53,7 @@ type switchover struct {
 	selection        messages.TopicPatterns // the mirror's patterns before the stop
 	others           []protection.Finding   // the topics of other mirrors, as of the stop
 	earlier          []string               // the topics that an earlier switchover has moved, and that the source still has
+	deleted          []string               // the stopped topics that still count, although the source has deleted them
 	leftovers        []string               // the source's copies of deleted topics
 	copiesGroup      func(group string) bool
 	clusterID        string   // of the destination
@@ -136,7 +138,7 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 		return nil, err
 	}
 	report.addNotes(before, m)
-	return report, s.finish(ctx, m, idle, o.Reverse, report)
+	return report, s.finishWhatIsLeft(ctx, m, idle, o.Reverse, report)
 }
 
 func connectSource(ctx context.Context, mirror string, configs map[string]string) (*kgo.Client, error) {
@@ -195,7 +197,8 @@ func (s *switchover) identifyClusters(ctx context.Context, m client.MirrorStatus
 // leaveOutFinished takes the stopped topics out of the switchover about which the source has nothing to say: those that it
 // has deleted, and those whose loss an operator has accepted by retiring them.
 func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus) (client.MirrorStatus, error) {
-	stopped := stoppedTopics(s.selected)
+	stopped := slices.Compact(slices.Sorted(slices.Values(append(stoppedTopics(s.selected), stoppedTopics(m)...))))
+	s.earlier = nil
 	if len(stopped) == 0 {
 		return m, nil
 	}
@@ -203,7 +206,7 @@ func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus
 	if err != nil {
 		return m, err
 	}
-	there, err := kadm.NewClient(s.src).ListTopics(ctx)
+	there, err := kadm.NewClient(s.src).ListTopics(kadm.WithAuthorizedOps(ctx)) // the option bypasses the client's cache
 	if err != nil {
 		return m, fmt.Errorf("list the source's topics: %w", err)
 	}
@@ -213,6 +216,9 @@ func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus
 		switch {
 		case !there.Has(topic) || !id.IsZero() && !local.SourceID.IsZero() && id != local.SourceID:
 			gone = append(gone, topic)
+			if !local.Retired && !s.leftAlone[topic] && s.isDeleted(ctx, topic) {
+				s.deleted = append(s.deleted, topic)
+			}
 		case local.Lossless && s.leftAlone[topic]:
 			s.earlier = append(s.earlier, topic)
 		case local.Retired && !local.Lossless:
@@ -228,6 +234,12 @@ func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus
 		s.logf("Note: %s.", escape.OneLine(note.String()))
 	}
 	return m, nil
+}
+
+// isDeleted tells a topic that the source lacks from one that it hides.
+func (s *switchover) isDeleted(ctx context.Context, topic string) bool {
+	described, err := kadm.NewClient(s.src).ListTopics(kadm.WithAuthorizedOps(ctx), topic)
+	return err == nil && errors.Is(described[topic].Err, kerr.UnknownTopicOrPartition)
 }
 
 // preflight returns an error for problems that waiting cannot solve, such as a paused partition.
@@ -338,6 +350,21 @@ func (s *switchover) showWait(m client.MirrorStatus, blockers []string) {
 	}
 }
 
+// finishWhatIsLeft calls finish, and again without the topics that the source has deleted meanwhile.
+func (s *switchover) finishWhatIsLeft(ctx context.Context, m client.MirrorStatus, idle sourceState, reverse map[string]string, report *Report) error {
+	for {
+		err := s.finish(ctx, m, idle.without(s.leftAlone), reverse, report)
+		if !errors.Is(err, kerr.UnknownTopicOrPartition) {
+			return err
+		}
+		left, listErr := s.leaveOutFinished(ctx, m)
+		if listErr != nil || len(left.Topics) == len(m.Topics) {
+			return err
+		}
+		m = left
+	}
+}
+
 // finish checks that the source did not change around the stop, and then starts the reverse mirror.
 // idle is the source's state before the stop, and is empty if an earlier run stopped the topics.
 func (s *switchover) finish(ctx context.Context, m client.MirrorStatus, idle sourceState, reverse map[string]string, report *Report) error {
@@ -371,7 +398,7 @@ func (s *switchover) finish(ctx context.Context, m client.MirrorStatus, idle sou
 
 // retire records that the topics have moved without loss, so that they no longer count against the mirror's protection.
 func (s *switchover) retire(ctx context.Context, m client.MirrorStatus) error {
-	results, err := s.dst.StopMirrorTopicsWith(ctx, m.Name, topicNames(m), client.StopOptions{Retire: true, Switchover: true})
+	results, err := s.dst.StopMirrorTopicsWith(ctx, m.Name, append(topicNames(m), s.deleted...), client.StopOptions{Retire: true, Switchover: true})
 	if err = errors.Join(err, results.Err()); err != nil {
 		return fmt.Errorf("the topics are writable, but are not recorded as moved; repeat the command: %w", err)
 	}

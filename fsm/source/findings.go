@@ -8,6 +8,7 @@ import (
 
 	"kagami/fetch"
 	"kagami/internal/config"
+	"kagami/internal/escape"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -129,7 +130,7 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 	awaited := filter(listed[startable], func(name string) bool {
 		return !listing.New[name] && !c.notStarted[name] && !slices.Contains(c.denied, name)
 	})
-	replaced, removing := l.findRecreated(listed[recreated], c)
+	replaced, removing := l.findRecreated(listing, listed[recreated], c)
 	awaited = append(awaited, removing...)
 	conflicts := filter(listed[conflicting], func(name string) bool {
 		reversed, asked := c.outcome.Reversed[name]
@@ -149,8 +150,8 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 		topicFinding(protection.KindNotStarted, notStarted, "mirroring could not be started: "+cmp.Or(c.outcome.StartRefused, seeLog)),
 		topicNote(protection.KindLeftover, leftovers, leftoverText),
 		topicNote(protection.KindNotStarted, awaited, "mirroring has not started yet"),
-		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept read-only until you retire it, or fail it over to restore it"),
 		l.describeRecreated(replaced),
+		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept read-only until you retire it, or fail it over to restore it"),
 		l.takenNames(listing, slices.Concat(conflicts, listed[copiedByOther])),
 		topicFinding(protection.KindSkipped, listed[skipped], "not mirrored, because of the pattern of an earlier stop; start it with kagami mirror start"),
 		topicFinding(protection.KindDenied, denied, DeniedText),
@@ -161,31 +162,39 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 	), pending || len(awaited) > 0
 }
 
-// describeRecreated has one risk for the read-only copies, and one for the stopped ones, which may be in use.
+// removalPatience is how long the removal of a recreated topic may wait for the mirror's target before that is a risk.
+const removalPatience = 5 * time.Second
+
+// describeRecreated has one risk for the topics that need an operator, and one for those that wait for the target. The
+// commands are not part of the text, which a failover's report repeats when they no longer apply.
 func (l Local) describeRecreated(names []string) []protection.Finding {
-	const (
-		problem = "deleted and created again on the source; the new topic is not mirrored, so groups that write to it may skip work after a failover; "
-		remedy  = "kagami retire --quarantine --topics TOPICS keeps the old records in the quarantine and mirrors the new topic"
-	)
-	mirrored := filter(names, func(name string) bool { return l.Image.Topic(name).IsMirrored() })
-	stopped := filter(names, func(name string) bool { return !l.Image.Topic(name).IsMirrored() })
-	return slices.Concat(
-		topicFinding(protection.KindRecreated, mirrored, problem+remedy),
-		topicFinding(protection.KindRecreated, stopped, problem+"the old topic is stopped here, and if no application uses it, "+remedy))
+	const problem = "deleted and created again on the source; the new topic is not mirrored, so groups that write to it may skip work after a failover"
+	isWaiting := func(name string) bool {
+		_, requested := l.Image.Quarantined(l.Image.Topic(name).Key(0))
+		return requested
+	}
+	found := topicFinding(protection.KindRecreated, slices.DeleteFunc(slices.Clone(names), isWaiting), problem)
+	for i := range found {
+		found[i].Fix = "To keep the old records in the quarantine and mirror the new topic, run kagami retire --quarantine --topics " +
+			escape.Shell(protection.RetirePatterns(found))
+	}
+	return append(found, topicFinding(protection.KindRecreated, filter(names, isWaiting), problem+"; the old copy is removed once it has been deleted on the target")...)
 }
 
-// findRecreated splits the recreated topics of a listing and of the last plan into those that need an operator,
-// and those whose copies the next plan removes.
-func (l Local) findRecreated(listed []string, c *Checks) (kept, removing []string) {
+// findRecreated splits the recreated topics of a listing and of the last plan into those that are a risk, and those
+// whose copies are about to be removed. listing is nil only if listed is empty.
+func (l Local) findRecreated(listing *Listing, listed []string, c *Checks) (kept, removing []string) {
 	for name, t := range c.recreated {
 		if l.isRecreated(t) {
 			kept = append(kept, name)
 		}
 	}
 	for _, name := range listed {
-		switch {
+		local := l.Image.Topic(name)
+		q, requested := l.Image.Quarantined(local.Key(0))
+		switch overdue := requested && listing.At.Sub(time.UnixMilli(q.AtMillis)) > removalPatience; {
 		case slices.Contains(kept, name):
-		case l.isEphemeral(l.Image.Topic(name)):
+		case l.isEphemeral(local) && !overdue:
 			removing = append(removing, name)
 		default:
 			kept = append(kept, name)

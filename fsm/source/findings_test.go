@@ -2,6 +2,7 @@ package source
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -9,6 +10,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/protection"
 	"kagami/messages"
+	"kagami/persistence/metadata"
 )
 
 type findings map[protection.Kind][]string
@@ -70,7 +72,7 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 		{name: "stopped and mirrored back", local: topic("m.stopped"), listed: same, reversed: true, want: only(protection.KindReversed), then: topic("m")},
 		{
 			name: "stopped and recreated", local: topic("m.stopped"), listed: other, then: topic("m.stopped"), exclude: "a",
-			want: findings{protection.KindRecreated: {"a"}, protection.KindStopped: {"a"}},
+			want: findings{protection.KindConflict: {"a"}, protection.KindStopped: {"a"}},
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -172,5 +174,21 @@ func TestTopicOfAnotherMirrorIsReportedWithThatMirror(t *testing.T) {
 		require.Equal(t, []any{tc.kind, tc.risk, []string{"a"}}, []any{found[0].Kind, found[0].Risk, found[0].Topics}, tc.text)
 		require.Contains(t, found[0].Text, tc.text)
 		require.NotContains(t, found[0].GenericText, "mirror "+l.Image.Topic("a").Mirror)
+	}
+}
+
+func TestRecreatedEphemeralTopicIsARiskIfItsRemovalWaits(t *testing.T) {
+	image := imageOf(t, imageTopic{name: "a", id: idA, mirror: "m", epochs: []int32{20}})
+	delta, err := image.Apply(image.Offset()+1, []metadata.Record{
+		metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "mirror.topics.include", new("a")),
+		metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "mirror.topics.ephemeral", new("a")),
+		metadata.QuarantinedTopic{Name: "a", ID: idA, CreatedAt: image.Topic("a").CreatedAt, AtMillis: 10_000}.Record(),
+	})
+	require.NoError(t, err)
+	l, err := NewLocal(delta.New, "m")
+	require.NoError(t, err)
+	for second, want := range map[int64]protection.Kind{11: protection.KindNotStarted, 20: protection.KindRecreated} {
+		got, _ := findingsOf(l, &Listing{At: time.Unix(second, 0), Topics: byName(newSourceTopic("a", idB, 0))}, &Checks{listed: true})
+		require.Equal(t, findings{want: {"a"}}, got)
 	}
 }

@@ -78,17 +78,13 @@ func (l Local) isEphemeral(t *metadata.Topic) bool {
 }
 
 // isRecreated reports whether t is a new topic with the name of one of the mirror's, and still expected to be mirrored.
+// A topic that has failed over is not, because applications use it here.
 func (l Local) isRecreated(t fetch.SourceTopic) bool {
 	local := l.Image.Topic(t.Name)
 	if local == nil || local.Mirror != l.Mirror || t.Err != nil || local.IsCopyOf(t.ID) {
 		return false
 	}
-	if l.follows(local) {
-		return true
-	}
-	// A handback creates the topic on the source anew, and leaves a fence here.
-	returned := local.Handback != "" || local.Configs[config.MirrorWriteFence] != ""
-	return l.selector.Discovers(t.Name) || !returned && !local.Stop.Retired && !l.Excludes(t.Name)
+	return l.follows(local) || local.Stop.Retired && l.selector.Discovers(t.Name)
 }
 
 // Listing is the newest list of all of the source's topics. It is immutable.
@@ -142,7 +138,7 @@ func (l Local) classify(t fetch.SourceTopic) standing {
 			return startable
 		case local.IsMirrored() && l.isCopyByOther(local, t):
 			return copiedByOther
-		case local.Mirror != l.Mirror:
+		case local.Mirror != l.Mirror, !local.IsCopyOf(t.ID):
 			return conflicting // never started automatically, because clients may be using the local topic
 		}
 	case local != nil:

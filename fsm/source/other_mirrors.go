@@ -43,7 +43,7 @@ func (l Local) takenName(t fetch.SourceTopic) protection.Finding {
 	f := protection.Finding{Kind: protection.KindConflict, Risk: true}
 	var format string // takes the name of the other mirror
 	switch {
-	case local.Mirror == "":
+	case local.Mirror == "" || local.Mirror == l.Mirror:
 		f.Text = "not mirrored, because a local topic has the same name; if applications use the local topic, exclude it, and if it is a stale copy, start it by name"
 		return f
 	case !l.sharesSource(local.Mirror):

@@ -121,7 +121,7 @@ func TestRecreatedSourceTopicIsNotCopied(t *testing.T) {
 				w.awaitRefreshes(3)
 				w.awaitFailed(topic, 0, oldID.String(), newID.String())
 				require.Equal(t, int64(10), w.endOffset(topic, 0))
-				require.Equal(t, int64(-1), w.committedOffset(other, 0), "the results of that work may be in the new topic")
+				require.Equal(t, int64(2), w.committedOffset(other, 0), "the old copy holds nothing back")
 				require.Equal(t, int64(6), w.committedOffset(topic, 0))
 				list, err := w.newAdminClient().ListTopics(w.ctx, topic)
 				require.NoError(t, err)

@@ -29,8 +29,8 @@ const (
 	aheadEpoch int32 = 40 // a source leader epoch above the destination's, which forces the destination to bump its epoch
 	// connectionsMax is the most connections that a mirror may have to one source broker. The
 	// mirror has five clients (metadata, rounds, config and ACL sync, offset sync, fetcher), and each may
-	// have a second connection while it reconnects.
-	connectionsMax = 10
+	// have a second connection while it reconnects. The diagnosis of a failed round has one more.
+	connectionsMax = 11
 )
 
 // stopCase is one failover test: a partition in a particular state, whose source suffers a

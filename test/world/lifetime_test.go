@@ -128,7 +128,7 @@ func TestRecreatedTopicHoldsNothingBackAndKeepsItsRecords(t *testing.T) {
 		require.Equal(t, red.a.offsets(red.group(), red.input()), b.offsets(red.group(), red.input()))
 		require.Contains(t, b.mustRun("failover --dry-run").out, "may skip work")
 		require.Contains(t, b.status(".*").Situation.Next.Command, "--quarantine --topics "+topic)
-		red.requireNoSwitchover("nothing was changed", "kagami retire --quarantine")
+		red.requireNoSwitchover("nothing was changed", "--quarantine --topics")
 
 		b.replaceTopics(topic)
 		b.crashFor(time.Second)
@@ -136,6 +136,35 @@ func TestRecreatedTopicHoldsNothingBackAndKeepsItsRecords(t *testing.T) {
 		require.Contains(t, b.mustRun("quarantine list --topic %s", topic).out, "topic-retired")
 		require.Equal(t, protection.Protected, b.look().Status)
 		require.Equal(t, red.a.read(topic).end, b.read(topic).end)
+	})
+}
+
+func TestFailedOverCopyOfARecreatedTopicIsNotQuarantined(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		red, topic := withExtraTopic(t)
+		red.recreate(topic)
+		red.stop()
+		report := red.b.mustRun("failover --yes").out
+		require.Contains(t, report, "may skip work")
+		require.NotContains(t, report, "--quarantine")
+		require.False(t, red.b.run("retire --yes --quarantine --topics %s", topic).ok())
+	})
+}
+
+func TestSwitchoverOutlastsATopicThatIsDeletedAtTheStop(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		red, topic := withExtraTopic(t)
+		red.stop()
+		done := make(chan result)
+		go func() { done <- red.b.run("switchover --yes --timeout 30s") }()
+		for red.b.status(".*").Topics[0].Status != protection.FailedOver {
+			time.Sleep(100 * time.Millisecond)
+		}
+		red.a.deleteTopic(topic)
+		r := <-done
+		require.True(t, r.ok(), "%s", r)
+		require.Contains(t, r.err, "left alone")
+		require.Equal(t, protection.FailedOver, red.b.status(".*").Status)
 	})
 }
 
