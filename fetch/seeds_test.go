@@ -60,6 +60,7 @@ type peer func(t *testing.T) string
 
 func stubPeer(o stub.Options, prepare func(*stub.Cluster)) peer {
 	return func(t *testing.T) string {
+		t.Helper()
 		c, err := stub.Start(o)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, c.Close()) })
@@ -71,6 +72,7 @@ func stubPeer(o stub.Options, prepare func(*stub.Cluster)) peer {
 // closingPeer sends text on each connection and closes it.
 func closingPeer(text string) peer {
 	return func(t *testing.T) string {
+		t.Helper()
 		l, err := network.Listen(t.Context(), "tcp", "127.0.0.1:0")
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = l.Close() })
@@ -86,6 +88,7 @@ func closingPeer(text string) peer {
 }
 
 func untrustedPeer(t *testing.T) string {
+	t.Helper()
 	pem := pki.NewAuthority(t).IssueSubject(t, pkix.Name{CommonName: "stranger"}, time.Now().Add(time.Hour)).PEM(t)
 	pair, err := tls.X509KeyPair(pem, pem)
 	require.NoError(t, err)

@@ -18,6 +18,7 @@ import (
 
 // sourceLedByLastBroker returns a source of three brokers, of which the bootstrap server leads nothing.
 func sourceLedByLastBroker(t *testing.T) *stub.Cluster {
+	t.Helper()
 	src := stubSource(t, 3, 1)
 	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Leader = 2 })
 	return src

@@ -23,6 +23,7 @@ import (
 
 // sourceWithAnyLogin returns a source with topic "t" that accepts every SASL login.
 func sourceWithAnyLogin(t *testing.T) *stub.Cluster {
+	t.Helper()
 	src, err := stub.Start(stub.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, src.Close()) })
@@ -111,6 +112,7 @@ func TestUnreadableSourceGetsNoAdviceToFailOver(t *testing.T) {
 
 // serveConnections runs handle for each connection to address and then closes it, until stop is called or the test ends.
 func serveConnections(t *testing.T, address string, handle func(net.Conn)) (stop func()) {
+	t.Helper()
 	l, err := network.Listen(t.Context(), "tcp", address)
 	require.NoError(t, err)
 	ctx, stop := context.WithCancel(t.Context())
@@ -133,6 +135,7 @@ func serveConnections(t *testing.T, address string, handle func(net.Conn)) (stop
 
 // forwardTo makes a new address lead to target, until stop is called.
 func forwardTo(t *testing.T, target string) (address string, stop func()) {
+	t.Helper()
 	address = nodetest.FreeAddr(t)
 	return address, serveConnections(t, address, func(near net.Conn) {
 		far, err := network.Dial(t.Context(), "tcp", target)

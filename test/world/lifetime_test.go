@@ -83,6 +83,7 @@ func (t *team) deleteRoutinely(topic string, recreate bool) {
 
 // withExtraTopic returns a protected team, and a topic with records that its applications can do without.
 func withExtraTopic(t *testing.T) (red *team, topic string) {
+	t.Helper()
 	w := newWorld(t, 1)
 	red = w.addTeam("red", workload{plain: true, copier: atLeastOnce, interval: time.Second})
 	topic = red.addExtraTopic()

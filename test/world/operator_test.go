@@ -550,7 +550,7 @@ func (s *site) followAdvice() {
 		case recoverAdvice.MatchString(row.Resolution):
 			s.truncatable[row.Topic] = true
 			s.run("mirror recover --force --topics %s", row.Topic)
-		case strings.Contains(row.Resolution, "kagami retire --quarantine"):
+		case strings.Contains(row.Resolution, "--quarantine"):
 			s.replaceTopics(row.Topic)
 		}
 	}
