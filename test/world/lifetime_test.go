@@ -108,7 +108,6 @@ func TestSwitchoverMovesWhatIsLeft(t *testing.T) {
 				red.stop()
 				red.wait(3 * time.Second)
 				require.Equal(t, protection.Protected, red.b.status(".*").Status)
-				require.NotContains(t, red.b.mustRun("failover --dry-run --json").out, topic)
 				for range 2 {
 					r := red.b.mustRun("switchover --yes --timeout 30s --json")
 					require.Contains(t, r.out, red.input())
@@ -117,6 +116,18 @@ func TestSwitchoverMovesWhatIsLeft(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestFailoverReportLeavesOutRetiredTopics(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		red, topic := withExtraTopic(t)
+		red.deleteAndRetire(topic)
+		red.wait(time.Minute)
+		m := red.loseAndFailOver(red.b)
+		_, reported := topicReport(m.report, topic)
+		require.False(t, reported)
+		require.Less(t, time.Since(m.report.CheckpointsSafeBefore), time.Minute, "the retired topic's stop does not count")
+	})
 }
 
 func TestRecreatedTopicHoldsNothingBackAndKeepsItsRecords(t *testing.T) {
