@@ -71,7 +71,8 @@ func (s *session) publish() {
 			}
 			out.offered[name] = t
 		}
-		out.sets, out.findings = append(out.sets, one), append(out.findings, s.describeAhead(one)...)
+		out.sets = append(out.sets, one)
+		out.findings = slices.Concat(out.findings, s.describeAhead(one), describeOutgrown(one, s.stored, s.result.Sets))
 	}
 	s.warnings = slices.DeleteFunc(s.warnings, func(f protection.Finding) bool {
 		return !slices.ContainsFunc(f.For, func(name string) bool { return s.stored[name].StoppedAt != 0 })
@@ -166,6 +167,24 @@ func (s *session) describeAhead(one set) []protection.Finding {
 		Text: "may skip work after a failover if it writes its results in transactions but commits offsets outside them, because its offsets have passed " +
 			"a consistent point that has stood still for five minutes; fix what holds the point back, or fail over with --latest",
 	}}
+}
+
+// describeOutgrown warns of a set that transactions have connected, since its point, with a topic that has none. Such an
+// input is not restored by the rollback, so it may have lost the records whose results are undone. sets is [cut.Result].Sets.
+func describeOutgrown(one set, stored cut.Point, sets map[string]string) []protection.Finding {
+	if len(one.rollsBack) == 0 {
+		return nil
+	}
+	for name, now := range sets {
+		if _, has := stored[name]; !has && now == sets[one.topics[0]] {
+			return []protection.Finding{{
+				Kind: protection.KindInexact, Topics: slices.Clone(one.topics), For: one.topics,
+				Text: "exactly-once applications may repeat or skip work after a failover, because they also use a topic that has no consistent point yet; " +
+					"wait until it has one, or fail over with --latest",
+			}}
+		}
+	}
+	return nil
 }
 
 // describeInexact says what the applications of each set would lack after a rollback.

@@ -10,7 +10,7 @@ import (
 
 func (c *computation) result() Result {
 	out := Result{
-		Point: Point{}, Holders: map[string]messages.TopicPartition{}, Unknown: map[string]int64{}, Unmatched: map[string]bool{},
+		Point: Point{}, Sets: map[string]string{}, Holders: map[string]messages.TopicPartition{}, Unknown: map[string]int64{}, Unmatched: map[string]bool{},
 		Stable: map[messages.TopicPartition]int64{}, Ambiguous: c.ambiguous, Contradicted: c.contradicted,
 	}
 	c.connectTopics()
@@ -39,7 +39,7 @@ func (c *computation) result() Result {
 			continue
 		}
 		set, p := l.topic.root(), l.partition()
-		out.Stable[tp] = p.Stable
+		out.Stable[tp], out.Sets[tp.Topic] = p.Stable, set.name
 		if unmatched[set] {
 			out.Unmatched[tp.Topic] = true
 		}

@@ -321,6 +321,8 @@ type Result struct {
 	Point Point
 	// Waiting has the other topics that are part of transactions.
 	Waiting []string
+	// Sets has the name of the set of each topic in Point or Waiting.
+	Sets map[string]string
 	// Holders has, for each set or waiting topic that is held back, the log whose records are missing.
 	Holders map[string]messages.TopicPartition
 	// Unmatched has the topics whose set excludes a transaction that cannot be told from its neighbors. Its exclusion
