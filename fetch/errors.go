@@ -146,6 +146,11 @@ func IsLeaderChange(err error) bool {
 		kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch, messages.ErrNotLeader, messages.ErrFencedLeaderEpoch)
 }
 
+// IsUnknownToLeader reports whether a fetch failed because the broker does not know the topic, by name or by ID.
+func IsUnknownToLeader(err error) bool {
+	return isAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID)
+}
+
 // IsTransient reports whether a request failed for a reason that says nothing about what the source permits or supports,
 // such as the restart of a broker.
 func IsTransient(err error) bool {

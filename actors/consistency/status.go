@@ -71,8 +71,10 @@ func (s *session) publish() {
 			}
 			out.offered[name] = t
 		}
-		out.sets = append(out.sets, one)
-		out.findings = slices.Concat(out.findings, s.describeAhead(one), describeOutgrown(one, s.stored, s.result.Sets))
+		out.sets, out.findings = append(out.sets, one), append(out.findings, s.describeAhead(one)...)
+		if s.rounds != nil && s.rounds.Newest.Sub(one.at) > heldAfter { // an input keeps its records unless it falls behind
+			out.findings = append(out.findings, describeOutgrown(one, s.stored, s.result.Sets)...)
+		}
 	}
 	s.warnings = slices.DeleteFunc(s.warnings, func(f protection.Finding) bool {
 		return !slices.ContainsFunc(f.For, func(name string) bool { return s.stored[name].StoppedAt != 0 })

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
-
 	"kagami/fetch"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
@@ -142,7 +140,7 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 	case h.fetchFailed:
 		h.Cause, h.leaderChange = lag.LastError.Err.Error(), fetch.IsLeaderChange(lag.LastError.Err)
 		// The coordinator reports a deleted topic, unless it is ephemeral.
-		h.leaderChange = h.leaderChange || errors.Is(lag.LastError.Err, kerr.UnknownTopicID) || fetch.IsUnknownTopic(lag.LastError.Err)
+		h.leaderChange = h.leaderChange || fetch.IsUnknownToLeader(lag.LastError.Err)
 		h.diskLow = errors.Is(lag.LastError.Err, messages.ErrLowDiskSpace)
 	case h.Stale:
 		h.Cause = cmp.Or(lag.Delay, "the source has not responded")
