@@ -67,6 +67,9 @@ func (r refresher) storeBrokers(ctx context.Context, view *SourceView) {
 	if mi == nil || view.ClusterID == "" || len(view.Brokers) == 0 {
 		return
 	}
+	if id := mi.Configs[config.MirrorSourceClusterID]; id != "" && id != view.ClusterID {
+		return // an operator has named another source during the refresh
+	}
 	stored, live := r.config.WithLearned(mi.Configs).Learned, r.config.Learn(view.Brokers)
 	isNew := func(address string) bool { return !slices.Contains(stored, address) }
 	if !slices.ContainsFunc(live, isNew) {
