@@ -247,7 +247,8 @@ func (s *Server) autoCreateTopics(ctx context.Context, r *request, img *metadata
 		seen[*t.Topic] = true
 		cmd.Topics = append(cmd.Topics, messages.NewTopic{Name: *t.Topic, Partitions: -1, ReplicationFactor: -1})
 	}
-	if cmd.Topics = withoutSelected(img, cmd.Topics); len(cmd.Topics) == 0 {
+	cmd.Topics = withoutSelected(img, cmd.Topics)
+	if len(cmd.Topics) == 0 {
 		return false
 	}
 	out := s.submitToController(ctx, r, 0, cmd)

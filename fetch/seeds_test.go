@@ -89,7 +89,7 @@ func closingPeer(text string) peer {
 
 func untrustedPeer(t *testing.T) string {
 	t.Helper()
-	pem := pki.NewAuthority(t).IssueSubject(t, pkix.Name{CommonName: "stranger"}, time.Now().Add(time.Hour)).PEM(t)
+	pem := pki.NewAuthority(t).IssueSubject(t, pkix.Name{CommonName: "untrusted"}, time.Now().Add(time.Hour)).PEM(t)
 	pair, err := tls.X509KeyPair(pem, pem)
 	require.NoError(t, err)
 	return stubPeer(stub.Options{ClusterID: "source", TLS: &tls.Config{Certificates: []tls.Certificate{pair}}}, func(*stub.Cluster) {})(t)
@@ -100,7 +100,7 @@ func TestLearnedBrokersReplaceOnlySilentBootstrapServers(t *testing.T) {
 	metadata := func(reply stub.Reply) peer {
 		return source(func(c *stub.Cluster) { c.Intercept(3, func(*stub.Request) stub.Reply { return reply }) })
 	}
-	live, stranger := source(func(*stub.Cluster) {}), stubPeer(stub.Options{ClusterID: "other"}, func(*stub.Cluster) {})
+	live, otherCluster := source(func(*stub.Cluster) {}), stubPeer(stub.Options{ClusterID: "other"}, func(*stub.Cluster) {})
 	refusing := source(func(c *stub.Cluster) { c.Broker(0).Down() })
 	mute := source(func(c *stub.Cluster) { c.Broker(0).BlackHole(true) })
 	for name, row := range map[string]struct {
@@ -112,14 +112,14 @@ func TestLearnedBrokersReplaceOnlySilentBootstrapServers(t *testing.T) {
 		want       string // in the diagnosis, or empty for none
 	}{
 		"the bootstrap server responds": {bootstrap: live, learned: []peer{live}},
-		"it leads to another cluster":   {bootstrap: stranger, learned: []peer{live}},
-		"it refuses":                    {bootstrap: refusing, learned: []peer{refusing, mute, stranger, live}, substitute: true},
+		"it leads to another cluster":   {bootstrap: otherCluster, learned: []peer{live}},
+		"it refuses":                    {bootstrap: refusing, learned: []peer{refusing, mute, otherCluster, live}, substitute: true},
 		"it is mute":                    {bootstrap: mute, learned: []peer{live}, substitute: true},
 		"its proxy closes":              {bootstrap: closingPeer(""), learned: []peer{live}, substitute: true},
 		"all are silent":                {bootstrap: refusing, learned: []peer{mute, closingPeer("")}, silent: true, want: "none of the 2 other"},
 		"only a proxy is left":          {bootstrap: closingPeer(""), silent: true, want: "down behind a proxy"},
 		"only a proxy is left, TLS":     {protocol: "SSL", bootstrap: closingPeer(""), silent: true, want: "down behind a proxy"},
-		"only a stranger is left":       {bootstrap: refusing, learned: []peer{refusing, stranger}, want: "belongs to another cluster"},
+		"only another cluster is left":  {bootstrap: refusing, learned: []peer{refusing, otherCluster}, want: "belongs to another cluster"},
 		"a learned one is not trusted":  {protocol: "SSL", bootstrap: refusing, learned: []peer{untrustedPeer}, want: "ssl.truststore"},
 		"a web server responds":         {bootstrap: closingPeer("HTTP/1.1 503\r\n\r\n"), learned: []peer{live}, want: "other than a Kafka listener"},
 		"the listener has TLS":          {bootstrap: untrustedPeer, want: "does not match the listener"},

@@ -19,11 +19,7 @@ import (
 // returns their names. It affects only topics that are stopped, deleted on the source or not mirrored,
 // and fails with [ErrNoTopics] if there is none. Of the options, it uses Mirror, Topics and Confirm.
 func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error) {
-	patterns, err := messages.CompilePatterns(o.Topics)
-	if err != nil {
-		return nil, err
-	}
-	m, err := readMirror(ctx, dst, o.Mirror, patterns)
+	m, err := readSelected(ctx, dst, o)
 	if err != nil {
 		return nil, err
 	}
@@ -65,11 +61,7 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 // deletion, returns the names, and fails with [ErrNoTopics] if there is none. It refuses a stopped copy to which clients have written. Of the
 // options, it uses Mirror, Topics and Confirm.
 func Quarantine(ctx context.Context, dst *client.Client, o Options) ([]string, error) {
-	patterns, err := messages.CompilePatterns(o.Topics)
-	if err != nil {
-		return nil, err
-	}
-	m, err := readMirror(ctx, dst, o.Mirror, patterns)
+	m, err := readSelected(ctx, dst, o)
 	if err != nil {
 		return nil, err
 	}
@@ -115,6 +107,15 @@ func Quarantine(ctx context.Context, dst *client.Client, o Options) ([]string, e
 			return nil, fmt.Errorf("%w; the topics are removed once they have been deleted on the mirror's target, and kagami status says what delays that", context.Cause(ctx))
 		}
 	}
+}
+
+// readSelected returns the status of the topics that o selects.
+func readSelected(ctx context.Context, dst *client.Client, o Options) (client.MirrorStatus, error) {
+	patterns, err := messages.CompilePatterns(o.Topics)
+	if err != nil {
+		return client.MirrorStatus{}, err
+	}
+	return readMirror(ctx, dst, o.Mirror, patterns)
 }
 
 // readMirror returns the status of the named mirror, or of the only one if name is empty.
