@@ -136,12 +136,18 @@ type fetchTiming struct {
 	epoch          int32 // the partition's source leader epoch when the response arrived
 }
 
-// observeReceived records a response's offsets before the response is processed, so that
-// the lag is visible even if the append hangs.
-func (l *Lag) observeReceived(e fetchTiming, sourceStart, sourceHW int64) {
+// observeStart records the source's log start offset, which a response without records has too.
+func (l *Lag) observeStart(sourceStart int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.state.SourceStart = sourceStart
+}
+
+// observeReceived records a response's high watermark before the response is processed, so that
+// the lag is visible even if the append hangs.
+func (l *Lag) observeReceived(e fetchTiming, sourceHW int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	l.state.Progress.SourceOffset, l.state.Progress.SeenAt = sourceHW, e.received.UnixMilli()
 	l.nextVersionLocked(e.received)
 }

@@ -284,6 +284,9 @@ func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wa
 	}
 	queued.comparison = p.comparisonsRequested
 	epochBefore := p.lastEpoch
+	if queued.response.isData() {
+		p.lag.observeStart(queued.response.LogStart)
+	}
 	switch {
 	case !queued.response.isData():
 		p.state = stateSuspended
@@ -302,7 +305,7 @@ func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wa
 		}
 	}
 	if queued.response.isData() && queued.response.HighWatermark > queued.offset {
-		p.lag.observeReceived(queued.fetchTiming, queued.response.LogStart, queued.response.HighWatermark)
+		p.lag.observeReceived(queued.fetchTiming, queued.response.HighWatermark)
 	}
 	queued.next, queued.epoch = p.next, p.sourceLeaderEpoch
 	queued.mergeable = p.state == stateFetching && !queued.refetchLast && isMergeable(queued.response.Batches, epochBefore)

@@ -81,7 +81,7 @@ func (n *Node) partitionRanges(_ context.Context, q *pb.PartitionRangesQuery) (*
 			behind := health.Protection(limits).Level != protection.Protected
 			log := r.Log()
 			start, endOffset := log.LogStart(), log.End()
-			var onlyOnSource int64
+			onlyOnSource := int64(-1)
 			if sourceStart := h.SourceStart(); sourceStart >= 0 {
 				onlyOnSource = max(0, start-sourceStart)
 			}

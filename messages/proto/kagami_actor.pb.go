@@ -1141,7 +1141,7 @@ type PartitionRange struct {
 	EndEpoch   int32                  `protobuf:"varint,6,opt,name=end_epoch,json=endEpoch" json:"end_epoch,omitempty"`
 	// Set unless the partition is close enough to its source to count as protected.
 	Behind bool `protobuf:"varint,7,opt,name=behind" json:"behind,omitempty"`
-	// The number of offsets just below log_start that the source is known to have.
+	// The number of offsets just below log_start that the source has, or -1 until it has responded.
 	OnlyOnSource  int64 `protobuf:"varint,8,opt,name=only_on_source,json=onlyOnSource" json:"only_on_source,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -283,7 +283,9 @@ func TestFailbackIsAtRiskWhileAGroupNeedsWhatWasPurgedHere(t *testing.T) {
 		require.NoError(t, cmp.Or(err, deleted.Error()))
 		w.a.createMirror()
 		w.a.mustRun("mirror start --topics %s", red.input())
-		for offset, want := range map[int64]protection.Level{2: protection.AtRisk, 5: protection.Protected} {
+		// The first offset is read before a fetch has told where the source's log starts.
+		for _, offset := range []int64{2, 5, 2} {
+			want := map[int64]protection.Level{2: protection.AtRisk, 5: protection.Protected}[offset]
 			require.NoError(t, w.b.adm.CommitAllOffsets(t.Context(), "slow", kadm.OffsetsList{{Topic: red.input(), At: offset, LeaderEpoch: -1}}.Offsets()))
 			w.wait(10 * time.Second)
 			require.Equal(t, want, w.a.status(".*").Status)

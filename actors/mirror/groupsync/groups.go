@@ -120,7 +120,7 @@ func (s *syncer) readGroups(ctx context.Context, names []string) (map[string]com
 // they are.
 type shortfall struct {
 	skipped []string // topics whose offsets could not be stored
-	behind  []string // topics whose offsets were lowered to the end of a log that is still catching up
+	behind  []string // topics whose offsets were lowered to the end of a log that is still catching up, or raised to a start that the source has not confirmed
 	live    []string // topics whose offsets were left alone, because the group has members here
 	// belowStart means that the group has yet to consume records that only the source has, as after a failback of a
 	// topic that was purged here.
@@ -130,10 +130,12 @@ type shortfall struct {
 // findShortfall compares a group's offsets with the local logs.
 func findShortfall(offsets committedOffsets, ranges map[messages.TopicPartition]logRange) (out shortfall) {
 	for tp, c := range offsets {
-		switch r, ok := ranges[tp]; {
+		r, ok := ranges[tp]
+		unsettled := r.behind && c.Offset > r.end || r.onlyOnSource < 0 && c.Offset < r.start
+		switch {
 		case !ok && !slices.Contains(out.skipped, tp.Topic):
 			out.skipped = append(out.skipped, tp.Topic)
-		case ok && r.behind && c.Offset > r.end && !slices.Contains(out.behind, tp.Topic):
+		case ok && unsettled && !slices.Contains(out.behind, tp.Topic):
 			out.behind = append(out.behind, tp.Topic)
 		case ok && c.Offset < r.start && c.Offset >= r.start-r.onlyOnSource:
 			out.belowStart = true

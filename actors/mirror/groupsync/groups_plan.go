@@ -14,7 +14,7 @@ import (
 type logRange struct {
 	start, end           int64
 	startEpoch, endEpoch int32
-	onlyOnSource         int64 // the number of offsets just below start that the source still has
+	onlyOnSource         int64 // the number of offsets just below start that the source still has; -1 until the source has responded
 	behind               bool  // the log is still catching up with the source
 }
 
