@@ -110,7 +110,7 @@ endef
 test-gate:
 	$(call integration,$(GATE_TESTS))
 
-## test-rest: all other tests in files with the build tag "integration". They also need Chromium, npm and Prometheus.
+## test-rest: all other tests in files with the build tag "integration". They also need Chromium, npm, pip and Prometheus.
 test-rest:
 	$(GO) build -tags faultpoints -ldflags '-s -w' -o /dev/null ./cmd/kagami
 	$(call integration,$(filter-out $(GATE_TESTS),$(INTEGRATION_TESTS)))

@@ -2,6 +2,7 @@ package actors
 
 import (
 	"kagami/cluster/bus"
+	"kagami/messages/groups"
 	pb "kagami/messages/proto"
 )
 
@@ -17,9 +18,16 @@ const (
 	GroupOffsets    bus.Method[*pb.GroupOffsetsQuery, *pb.GroupOffsetsList]   = "groups.offsets"
 	FollowGroups    bus.Method[*pb.FollowGroups, *pb.FollowedGroups]          = "groups.follow"
 	ClampGroups     bus.Method[*pb.ClampOffsets, *pb.Empty]                   = "groups.clamp"
+	SkipMarkers     bus.Method[SkipMarkersRequest, *pb.Empty]                 = "groups.skip-markers"
 	FollowShares    bus.Method[*pb.FollowGroups, *pb.FollowedGroups]          = "shares.follow"
 	ClampShares     bus.Method[*pb.ClampOffsets, *pb.Empty]                   = "shares.clamp"
 )
 
 // ListLimit is the maximum number of actors or groups in a query response.
 const ListLimit = 10_000
+
+// SkipMarkersRequest addresses the partitions of __consumer_offsets in Shards, which the node must lead.
+type SkipMarkersRequest struct {
+	groups.SkipMarkers
+	Shards []int32
+}

@@ -165,7 +165,7 @@ func partitionDetail(p protection.MirrorPartition) wire.DescribeClusterMirrorsRe
 	if stop := p.State.StopRecord(); stop != nil {
 		d.CompleteAtMs, d.RolledBack = stop.CompleteAt, stop.RolledBack
 		d.StopLag, d.StopLagAgeMs, d.LocalWritesFrom = stop.Lag, stop.LagAgeMillis, stop.LocalWritesFrom
-		d.Consistent, d.Inconsistent = stop.Consistent, stop.Inconsistent
+		d.Consistent, d.Inconsistent, d.GroupsUnmoved = stop.Consistent, stop.Inconsistent, stop.GroupsUnmoved
 		d.MirroredEnd, d.CompleteEpoch = p.State.Progress.End, p.State.Progress.CompleteEpoch
 	}
 	d.JumpFrom, d.JumpTo = p.Jump.From, p.Jump.To

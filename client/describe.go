@@ -259,7 +259,7 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 	out.Jump = messages.OffsetJump{From: p.JumpFrom, To: p.JumpTo}
 	if p.LocalWritesFrom >= 0 {
 		out.Stop = &messages.StopRecord{Lag: p.StopLag, LagAgeMillis: p.StopLagAgeMs, LocalWritesFrom: p.LocalWritesFrom, Consistent: p.Consistent, Inconsistent: p.Inconsistent}
-		out.Stop.CompleteAt, out.Stop.RolledBack = p.CompleteAtMs, p.RolledBack
+		out.Stop.CompleteAt, out.Stop.RolledBack, out.Stop.GroupsUnmoved = p.CompleteAtMs, p.RolledBack, p.GroupsUnmoved
 	} else {
 		out.Protection.CompleteAt, out.Protection.Transactional = p.CompleteAtMs, p.Transactional
 	}

@@ -68,7 +68,8 @@ type StopOptions struct {
 	// skip the work whose results were not copied.
 	LatestOffsets bool
 	// OffsetJump makes new records continue beyond the offsets that the source may have used. The mirror
-	// config mirror.offset.jump.topics says which topics are exempt.
+	// config mirror.offset.jump.topics says which topics are exempt. In all topics, consumer groups that have no record
+	// left to read are moved past the stop's markers.
 	OffsetJump bool
 	// Retire makes the request that of [Client.RetireMirrorTopics].
 	Retire bool

@@ -85,12 +85,12 @@ func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local 
 	}
 }
 
-// uncompactedPrefix returns the leading batches that have a record at every offset, starting at
-// nextOffset.
+// uncompactedPrefix returns the leading batches that have a record at every offset outside an offset
+// jump, starting at nextOffset.
 func uncompactedPrefix(batches []byte, nextOffset int64) []byte {
 	for n := 0; ; {
 		h, size, _ := peekHeader(batches[n:], frameBytesMax) // Scan has already validated the batches.
-		if size <= 0 || h.BaseOffset > nextOffset || h.LacksRecords() {
+		if size <= 0 || h.BaseOffset-h.Hole() > nextOffset || h.LacksRecords() {
 			return batches[:n]
 		}
 		n, nextOffset = n+size, h.LastOffset()+1
@@ -105,12 +105,11 @@ func (p *partition) lastCaughtUpAt(now time.Time, local LocalState, fetched []by
 	if since = max(s.CompleteAt, s.CopyStartedAt); since > 0 {
 		return since, s.CopyStartedAt > 0, nil
 	}
-	// No time is recorded, as at the start of a failback. The two logs were last equal at the
-	// failover, when the current source stopped mirroring and wrote control batches. So if the first
-	// fetched batch is such a control batch, use its timestamp. Otherwise estimate the time from the
-	// last local batch.
+	// No time is recorded, as in a failback from a source that has not said when it stopped mirroring. The
+	// two logs were last equal at that stop. So if the first fetched batch is from the stop, use its
+	// timestamp. Otherwise estimate the time from the last local batch.
 	h, _, _ := peekHeader(fetched, frameBytesMax)
-	if !h.IsControl() || (h.IsTransactional() && h.BaseOffset > local.End) {
+	if fromStop := h.BeginsJump() || h.IsControl() && (!h.IsTransactional() || h.BaseOffset <= local.End); !fromStop {
 		last, err := p.sink.ReadBatches(local.End-1, 1)
 		if err != nil {
 			return 0, false, fmt.Errorf("read the last batch of %s: %w", p.tp, err)

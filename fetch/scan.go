@@ -36,6 +36,9 @@ type Scanned struct {
 // a consistent header. Offsets must increase, starting at fetchOffset, but may have gaps caused by
 // compaction. A declared length above batchBytesMax counts as corruption, because such a batch
 // could never be fetched completely.
+//
+// The scan ends before an offset jump that is not first. The response may lack the jump's marker, and the next one
+// then begins with both batches.
 func Scan(tp messages.TopicPartition, b []byte, fetchOffset int64, batchBytesMax int) Scanned {
 	s := emptyScan(fetchOffset)
 	pos := 0
@@ -50,6 +53,9 @@ func Scan(tp messages.TopicPartition, b []byte, fetchOffset int64, batchBytesMax
 			if n == 0 {
 				s.Partial = -1
 			}
+			break
+		}
+		if s.Batches > 0 && h.BeginsJump() {
 			break
 		}
 		if s.Batches == 0 || h.LeaderEpoch < s.MinEpoch {
@@ -138,7 +144,7 @@ func nextFetchPosition(b []byte, fetchOffset int64, batchBytesMax int) (next int
 		if err != nil || (n > 0 && h.BaseOffset < next) {
 			return next, epoch, false
 		}
-		if n <= 0 {
+		if n <= 0 || next > fetchOffset && h.BeginsJump() { // as in Scan
 			break
 		}
 		next, epoch = h.LastOffset()+1, h.LeaderEpoch

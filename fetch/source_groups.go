@@ -38,6 +38,31 @@ func (s *Source) Groups(ctx context.Context) ([]SourceGroup, error) {
 	return groups, nil
 }
 
+// GroupMember is a member of a classic consumer group.
+type GroupMember struct {
+	Group, ClientID string
+	Topics          []string // in which it has partitions
+}
+
+// GroupMembers returns the members of the given groups. It omits the groups that it cannot describe.
+func (s *Source) GroupMembers(ctx context.Context, groups []string) (members []GroupMember) {
+	for chunk := range slices.Chunk(groups, probeChunk) {
+		described, _ := kadm.NewClient(s.client).DescribeGroups(ctx, chunk...)
+		for _, g := range described {
+			for _, m := range g.Members {
+				member := GroupMember{Group: g.Group, ClientID: m.ClientID}
+				if assigned, ok := m.Assigned.AsConsumer(); ok {
+					for _, t := range assigned.Topics {
+						member.Topics = append(member.Topics, t.Topic)
+					}
+				}
+				members = append(members, member)
+			}
+		}
+	}
+	return members
+}
+
 // IsUnknownGroup reports whether err says that a group does not exist on the source.
 func IsUnknownGroup(err error) bool { return errors.Is(err, kerr.GroupIDNotFound) }
 

@@ -56,6 +56,8 @@ type MirroredPartition struct {
 	State           string // state name, such as "STOPPED"
 	LastMirrorEpoch int32  // leader epoch of the last batch mirrored before a stop, or NoEpoch
 	CompleteEpoch   int32  // see [messages.Progress]
+	// StoppedAt is the Unix time in milliseconds of the stop, or 0. MirroredEnd is the offset after the last batch mirrored before it.
+	StoppedAt, MirroredEnd int64
 }
 
 // LastMirrorEpochs returns, for each partition of a topic, the leader epoch of the last batch that
@@ -79,17 +81,24 @@ func (m Mirrors) ReachedEpochs(mirror, ownID, topic string, partitions int) mess
 
 func (m Mirrors) stoppedEpochs(mirror, ownID, topic string, partitions int, epochOf func(MirroredPartition) int32) messages.Epochs {
 	epochs := slices.Repeat(messages.Epochs{messages.NoEpoch}, partitions)
-	for name, sm := range m.Mirrors {
-		if sm.SourceClusterID != ownID && (sm.SourceClusterID != "" || name != mirror) {
-			continue
-		}
-		for i := range epochs {
-			if p := sm.Partitions[messages.TopicPartition{Topic: topic, Partition: int32(i)}]; p.State == messages.StateStopped.String() {
-				epochs[i] = epochOf(p)
-			}
+	for i := range epochs {
+		if p := m.Stopped(mirror, ownID, messages.TopicPartition{Topic: topic, Partition: int32(i)}); p.State != "" {
+			epochs[i] = epochOf(p)
 		}
 	}
 	return epochs
+}
+
+// Stopped returns the source's STOPPED copy of a partition of this cluster, or the zero value. The other arguments are
+// those of [Mirrors.LastMirrorEpochs].
+func (m Mirrors) Stopped(mirror, ownID string, tp messages.TopicPartition) MirroredPartition {
+	for name, sm := range m.Mirrors {
+		fromHere := sm.SourceClusterID == ownID || sm.SourceClusterID == "" && name == mirror
+		if p := sm.Partitions[tp]; fromHere && p.State == messages.StateStopped.String() {
+			return p
+		}
+	}
+	return MirroredPartition{}
 }
 
 // StartOffsets returns what a start position has left out of the source's copy of this cluster's topic.
@@ -313,7 +322,11 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 			if previous, ok := sm.Partitions[tp]; ok && previous.LastMirrorEpoch > p.LastMirrorEpoch {
 				continue
 			}
-			sm.Partitions[tp] = MirroredPartition{State: p.State, LastMirrorEpoch: epochOrNone(p.LastMirrorEpoch), CompleteEpoch: p.CompleteEpoch}
+			mirrored := MirroredPartition{State: p.State, LastMirrorEpoch: epochOrNone(p.LastMirrorEpoch), CompleteEpoch: p.CompleteEpoch}
+			if p.StopLagAgeMs >= 0 && p.MirroredEnd >= 0 {
+				mirrored.StoppedAt, mirrored.MirroredEnd = p.CompleteAtMs+p.StopLagAgeMs, p.MirroredEnd
+			}
+			sm.Partitions[tp] = mirrored
 		}
 	}
 }

@@ -12,8 +12,9 @@ import "kagami/messages"
 //	3. Bump the leader epoch above the last mirror epoch.
 //	4. Append an ABORT marker for each open transaction, or a COMMIT marker if the consistent point
 //	   includes it.
-//	5. Append the offset jump if the stop asks for one. After that, or if the log has producer IDs,
-//	   append MIRROR_PID_RESET, which expires them.
+//	5. Append the offset jump if the stop asks for one, which ends with MIRROR_PID_RESET. Otherwise
+//	   append that marker alone if the log has producer IDs to expire. In a failover, move the
+//	   caught-up groups past it.
 //	6. Store STOPPED.
 
 // onSealed runs once a stop has removed the fetcher and blocked mirrored appends. It continues with

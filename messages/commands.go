@@ -164,7 +164,7 @@ type StopMirrorTopics struct {
 	Retire bool
 	// Consistent rolls the topics back to the consistent point.
 	Consistent bool `json:",omitempty"`
-	// OffsetJump gives an offset jump to the topics that are not exempt.
+	// OffsetJump gives an offset jump to the topics that are not exempt, and moves the caught-up groups of all topics.
 	OffsetJump bool `json:",omitempty"`
 	// Switchover marks a step of a switchover. With Retire, the source has nothing that the stopped topics lack.
 	Switchover bool `json:",omitempty"`

@@ -5,13 +5,15 @@ import "time"
 const (
 	// jumpMarginMin is the least number of offsets that the source is assumed to have used unseen.
 	jumpMarginMin = 10_000
-	// jumpMax keeps a jump well within the 32-bit offsets of a batch and of a segment's index.
+	// jumpMin has room for the jump's two batches and a hole.
+	jumpMin = 3
+	// jumpMax keeps a jump well within the 32-bit offsets of a segment's index.
 	jumpMax = 1<<30 - 1
 )
 
 // OffsetJump is the range of offsets [From, To) that a failover leaves unused, because the source may have
 // given them to records that were not copied. An application that has stored such an offset outside Kafka would
-// otherwise skip new records. The log has one empty batch for it. The zero value means no jump.
+// otherwise skip new records. The range begins with an empty batch and ends with MIRROR_PID_RESET. The zero value means no jump.
 type OffsetJump struct {
 	From int64 `json:"from"`
 	To   int64 `json:"to"`
@@ -28,7 +30,7 @@ func (p Progress) PlanJump(from int64, now time.Time) OffsetJump {
 		unseen = 2 * float64(p.PeakRate) * now.Sub(time.UnixMilli(p.SeenAt)).Minutes()
 	}
 	to := max(p.SourceOffset, p.End, p.CopiedEnd) + int64(min(max(unseen, jumpMarginMin), jumpMax))
-	return OffsetJump{From: from, To: from + min(max(1, to-from), jumpMax)}
+	return OffsetJump{From: from, To: from + min(max(jumpMin, to-from), jumpMax)}
 }
 
 // Distance returns the number of offsets in [from, to) that are not part of the jump.

@@ -41,6 +41,8 @@ type Progress struct {
 	StoppedAt, LocalWritesFrom int64
 	// Jump is the offset jump of the stop. It is cleared with StoppedAt.
 	Jump OffsetJump
+	// GroupsUnmoved means that the stop could not move all caught-up groups past its marker. It is cleared with StoppedAt.
+	GroupsUnmoved bool
 	// PointAt is the time of the consistent point to which the stop has rolled back. It is -1 if that was
 	// not possible, and is cleared by the next start.
 	PointAt int64
@@ -51,6 +53,11 @@ type Progress struct {
 
 // CompactionRiskWarning explains Progress.CompactionRiskAt to operators.
 const CompactionRiskWarning = "the initial copy took longer than the source's delete.retention.ms, so tombstones or transaction markers may be missing; check with kagami verify"
+
+// ClearStop removes what describes the stop, except for its rollback.
+func (p *Progress) ClearStop() {
+	p.StoppedAt, p.LocalWritesFrom, p.Jump, p.GroupsUnmoved = 0, 0, OffsetJump{}, false
+}
 
 // Lag returns the last known lag in offsets, or -1 if the source never responded. A rollback does not add to it.
 func (p Progress) Lag() int64 {
@@ -77,6 +84,8 @@ type StopRecord struct {
 	Consistent bool `json:"consistent,omitempty"`
 	// Inconsistent means that it has transactions, and that the stop has asked for the point but not reached it.
 	Inconsistent bool `json:"inconsistent,omitempty"`
+	// GroupsUnmoved is [Progress.GroupsUnmoved].
+	GroupsUnmoved bool `json:"groupsUnmoved,omitempty"`
 }
 
 // StopRecord returns the failover details of a STOPPED partition. It returns nil in any other
@@ -88,7 +97,7 @@ func (s PartitionState) StopRecord() *StopRecord {
 	}
 	r := &StopRecord{
 		Lag: p.Lag(), LagAgeMillis: -1, LocalWritesFrom: p.LocalWritesFrom,
-		RolledBack: p.RolledBack, Consistent: p.PointAt > 0, Inconsistent: p.PointAt < 0,
+		RolledBack: p.RolledBack, Consistent: p.PointAt > 0, Inconsistent: p.PointAt < 0, GroupsUnmoved: p.GroupsUnmoved,
 	}
 	if p.SeenAt != 0 {
 		r.CompleteAt = cmp.Or(p.CoveredAt, p.SeenAt)

@@ -8,6 +8,8 @@ type TopicStop struct {
 	Retired bool
 	// Consistent means that the topic rolls back to the consistent point, if it has one.
 	Consistent bool
+	// Failover means that kagami failover has made the stop, which moves the caught-up groups past its markers.
+	Failover bool
 	// OffsetJump means that each partition gets an [OffsetJump].
 	OffsetJump bool
 	// Switchover means that a switchover has made the stop, and Lossless that it has afterwards found nothing

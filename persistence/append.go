@@ -197,8 +197,12 @@ func (w *logWriter) planSegmentWrites(hs []batch.Header, total int, cfg Config) 
 	full = full || int64(total) <= limit && at.size+int64(total) > limit
 	runs, pos := []segmentWrite{{seg: at.seg, pos: at.size}}, 0
 	for i, h := range hs {
-		roll := i == 0 && full || at.size+int64(h.Size()) > limit || at.firstTS >= 0 && h.MaxTimestamp-at.firstTS > cfg.SegmentMillis
-		if roll && at.size > 0 || h.LastOffset()-at.seg.base > math.MaxInt32 {
+		size, last := int64(h.Size()), h.LastOffset()
+		if h.BeginsJump() && i+1 < len(hs) { // the marker must fit into the same segment
+			size, last = size+int64(hs[i+1].Size()), hs[i+1].LastOffset()
+		}
+		roll := i == 0 && full || at.size+size > limit || at.firstTS >= 0 && h.MaxTimestamp-at.firstTS > cfg.SegmentMillis
+		if roll && at.size > 0 || last-at.seg.base > math.MaxInt32 && at.seg.base < at.next {
 			at.seg, at.size = newEmptySegment(w.files.dir, at.next), 0
 			runs = append(runs, segmentWrite{seg: at.seg, created: true, from: pos})
 		}

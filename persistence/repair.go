@@ -90,7 +90,7 @@ func (p *patch) repair(s *segment, source BatchSource) (err error) {
 	gapsVerified := !p.v.dense() && p.reader.verifyHeaders(p.v) == nil
 	for p.at.pos < p.v.size {
 		err := p.files.scanFile(p.v.log, p.at.pos, p.v.size, true, func(h batch.Header, _ int64, _ *scanner) error {
-			if !gapsVerified && (!p.v.dense() || h.BaseOffset != p.at.next || !p.v.hasExpectedEpoch(h)) {
+			if !gapsVerified && (!p.v.dense() || firstCovered(h, p.v.base) != p.at.next || !p.v.hasExpectedEpoch(h)) {
 				return ErrCorrupt
 			}
 			p.advance(h)
@@ -110,7 +110,7 @@ func (p *patch) repair(s *segment, source BatchSource) (err error) {
 }
 
 func (p *patch) advance(h batch.Header) {
-	p.digest.addBatch(h)
+	p.digest.addBatch(h, p.v.base)
 	p.at = boundary{pos: p.at.pos + int64(h.Size()), next: h.LastOffset() + 1}
 }
 

@@ -185,7 +185,7 @@ func (s *offlineScan) expectedEpochs(want segmentRecord) (epochs epochCache) {
 	var have digest
 	_ = s.readFile(s.log.layout.fileName(want.base), func(_ *scanner, h batch.Header, pos int64) error { // ignore the error: the caller reads the file again and reports it
 		if pos < want.size {
-			have.addBatch(h)
+			have.addBatch(h, want.base)
 		}
 		return nil
 	})

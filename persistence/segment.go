@@ -69,7 +69,7 @@ func (s *segment) indexes() [3]*indexFile { return [3]*indexFile{s.off, s.time, 
 // trackBatch updates the size, timestamps and indexes for a batch at the segment's end, like Kafka's
 // LogSegment.append.
 func (s *segment) trackBatch(h batch.Header, interval int) {
-	if s.size == 0 || s.firstTS < 0 { // an offset jump has no timestamp, and must not keep the segment from rolling
+	if s.size == 0 || s.firstTS < 0 { // a batch without a timestamp must not keep the segment from rolling
 		s.firstTS = h.MaxTimestamp
 	}
 	s.trackTimestamp(h)
@@ -81,7 +81,7 @@ func (s *segment) trackBatch(h batch.Header, interval int) {
 	s.size += int64(h.Size())
 	s.sinceIndex += h.Size()
 	s.next = h.LastOffset() + 1
-	s.digest.addBatch(h)
+	s.digest.addBatch(h, s.base)
 }
 
 func (s *segment) trackTimestamp(h batch.Header) {

@@ -12,7 +12,7 @@ type digest struct {
 	// known is false while the other fields are unset: no digest was stored on disk, and the batch
 	// headers have not been scanned yet.
 	known   bool
-	offsets int64 // number of offsets that the batches span, excluding gaps between them
+	offsets int64 // number of offsets that the batches account for (see firstCovered), excluding gaps between them
 	headers int64 // sum of the hashes of the batch headers
 	aborted int64 // sum of the hashes of the transaction index entries
 }
@@ -28,8 +28,14 @@ func hashFields(fields ...int64) int64 {
 	return int64(h)
 }
 
-func (d *digest) addBatch(h batch.Header) {
-	d.offsets += int64(h.LastOffsetDelta) + 1
+// firstCovered returns the first offset that a batch accounts for in the segment with the given base offset. That
+// includes the hole of an offset jump, so that a failover does not weaken the checks of its segment.
+func firstCovered(h batch.Header, segmentBase int64) int64 {
+	return h.BaseOffset - min(h.Hole(), max(0, h.BaseOffset-segmentBase))
+}
+
+func (d *digest) addBatch(h batch.Header, segmentBase int64) {
+	d.offsets += h.LastOffset() + 1 - firstCovered(h, segmentBase)
 	d.headers += hashFields(h.BaseOffset, int64(h.Length), int64(h.LeaderEpoch), int64(h.CRC), int64(h.Attributes), int64(h.LastOffsetDelta),
 		h.MaxTimestamp, h.ProducerID, int64(h.ProducerEpoch), int64(h.BaseSequence))
 }

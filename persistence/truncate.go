@@ -203,7 +203,7 @@ func (t *truncation) remainder() (segmentRecord, error) {
 	txns, _ := v.readAbortedTxns()
 	removed := digest{aborted: hashAborted(slices.DeleteFunc(txns, func(a AbortedTxn) bool { return a.LastOffset < r.next })...)}
 	err = t.contents.scan(v.seg, r.size, v.size, false, func(h batch.Header, _ int64, _ *scanner) error {
-		removed.addBatch(h)
+		removed.addBatch(h, v.base)
 		return nil
 	})
 	r.digest = v.digest.minus(removed)

@@ -35,7 +35,8 @@ func (v segView) corrupt(pos, offset int64, reason string) error {
 // checkOffsets verifies that the offsets of batch h lie within the segment and follow those of the
 // previous batch, which ends at the given boundary.
 func (v segView) checkOffsets(h batch.Header, at boundary) error {
-	if h.BaseOffset < at.next || h.LastOffset() >= v.next || h.LastOffset() < 0 || v.dense() && h.BaseOffset != at.next {
+	gap := h.BaseOffset != at.next && firstCovered(h, v.base) != at.next
+	if h.BaseOffset < at.next || h.LastOffset() >= v.next || h.LastOffset() < 0 || v.dense() && gap {
 		return v.corrupt(at.pos, at.next, fmt.Sprintf("the batch has the wrong offsets, %d to %d", h.BaseOffset, h.LastOffset()))
 	}
 	return nil
@@ -88,7 +89,7 @@ func (r *logReader) verifySegment(v segView, pace func(bytes int) error) error {
 		if err := v.checkOffsets(h, boundary{pos: pos, next: next}); err != nil {
 			return err
 		}
-		found.addBatch(h)
+		found.addBatch(h, v.base)
 		next = h.LastOffset() + 1
 		if pace != nil {
 			return pace(h.Size())

@@ -407,7 +407,7 @@ func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]mes
 			t := p.img.Topic(topic)
 			stops[topic] = messages.TopicStop{
 				At: c.AtMillis, Consistent: c.Consistent, Switchover: c.Switchover, Partitions: int32(len(t.Partitions)),
-				OffsetJump: c.OffsetJump && jumps.Applies(topic, len(t.Partitions), t.Configs),
+				Failover: c.OffsetJump, OffsetJump: c.OffsetJump && jumps.Applies(topic, len(t.Partitions), t.Configs),
 			}
 		}
 	}

@@ -258,6 +258,9 @@ func formatProgress(p messages.Progress) string {
 	if p.Jump.Size() != 0 {
 		text += fmt.Sprintf(" jump-from=%d jump-to=%d", p.Jump.From, p.Jump.To)
 	}
+	if p.GroupsUnmoved {
+		text += " unmoved=1"
+	}
 	if p.PointAt != 0 {
 		text += fmt.Sprintf(" point=%d copied=%d undone=%d", p.PointAt, p.CopiedEnd, p.RolledBack)
 	}
@@ -271,6 +274,6 @@ func parseProgress(text string) messages.Progress {
 		CompleteAt: n["complete"], StoppedAt: n["stopped"], LocalWritesFrom: n["local"], PointAt: n["point"],
 		CopyStartedAt: n["copying"], CompactionRiskAt: n["risk"], CoveredAt: n["covered"], CompleteEpoch: int32(n["epoch"]),
 		CopiedEnd: n["copied"], RolledBack: n["undone"], MissedRetentionMillis: n["missed"],
-		PeakRate: n["rate"], Jump: messages.OffsetJump{From: n["jump-from"], To: n["jump-to"]},
+		PeakRate: n["rate"], Jump: messages.OffsetJump{From: n["jump-from"], To: n["jump-to"]}, GroupsUnmoved: n["unmoved"] != 0,
 	}
 }

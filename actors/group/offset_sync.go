@@ -90,8 +90,16 @@ func commitOutcome(response groups.Response) (conflict bool, err error) {
 }
 
 func (co *Coordinator) clampOffsets(ctx context.Context, q *pb.ClampOffsets) (*pb.Empty, error) {
-	return &pb.Empty{}, co.shards.Each(ctx, q.GetShards(), func(ctx context.Context, ref *lifecycle.Ref) error {
-		_, err := commitOutcome(co.callShard(ctx, nil, ref, groups.Clamp{Topic: q.GetTopic(), Partition: q.GetPartition(), End: q.GetEnd()}))
+	return &pb.Empty{}, co.commitInShards(ctx, q.GetShards(), groups.Clamp{Topic: q.GetTopic(), Partition: q.GetPartition(), End: q.GetEnd()})
+}
+
+func (co *Coordinator) skipMarkers(ctx context.Context, q actors.SkipMarkersRequest) (*pb.Empty, error) {
+	return &pb.Empty{}, co.commitInShards(ctx, q.Shards, q.SkipMarkers)
+}
+
+func (co *Coordinator) commitInShards(ctx context.Context, shards []int32, req groups.Request) error {
+	return co.shards.Each(ctx, shards, func(ctx context.Context, ref *lifecycle.Ref) error {
+		_, err := commitOutcome(co.callShard(ctx, nil, ref, req))
 		return err
 	})
 }

@@ -15,7 +15,7 @@ import (
 func (co *Coordinator) Routes() []bus.Route {
 	return []bus.Route{
 		actors.ListGroups.Route(co.groupList), actors.GroupOffsets.Route(co.committedOffsets),
-		actors.FollowGroups.Route(co.commitMirroredOffsets), actors.ClampGroups.Route(co.clampOffsets),
+		actors.FollowGroups.Route(co.commitMirroredOffsets), actors.ClampGroups.Route(co.clampOffsets), actors.SkipMarkers.Route(co.skipMarkers),
 	}
 }
 

@@ -1,6 +1,11 @@
 package handback
 
-import "context"
+import (
+	"cmp"
+	"context"
+
+	"kagami/internal/parallel"
+)
 
 // batchMax limits the partitions in one request.
 const batchMax = 2000
@@ -13,28 +18,13 @@ type result[T any] struct {
 
 // batcher combines the concurrent calls of partition actors into one request. A controller takes
 // about as long to commit a change to a thousand partitions as to one.
-type batcher[In, Out any] chan batchItem[In, Out]
-
-type batchItem[In, Out any] struct {
-	in    In
-	reply chan result[Out]
-}
+type batcher[In, Out any] parallel.Batcher[In, result[Out]]
 
 // startBatcher starts a batcher that runs until ctx ends. send must return one result per item.
 func startBatcher[In, Out any](ctx context.Context, r *run, send func(context.Context, []In) []result[Out]) batcher[In, Out] {
-	b := make(batcher[In, Out])
-	r.workers.Go(func() {
-		for items := b.collect(ctx); items != nil; items = b.collect(ctx) {
-			in := make([]In, len(items))
-			for i, item := range items {
-				in[i] = item.in
-			}
-			for i, out := range send(ctx, in) {
-				items[i].reply <- out
-			}
-		}
-	})
-	return b
+	b := make(parallel.Batcher[In, result[Out]])
+	r.workers.Go(func() { b.Run(ctx, batchMax, send) })
+	return batcher[In, Out](b)
 }
 
 // startErrorBatcher is like startBatcher, for requests whose results are only errors.
@@ -48,37 +38,10 @@ func startErrorBatcher[In any](ctx context.Context, r *run, send func(context.Co
 	})
 }
 
-// collect waits for one item and returns it with all others that are waiting. It returns nil once
-// ctx has ended.
-func (b batcher[In, Out]) collect(ctx context.Context) (items []batchItem[In, Out]) {
-	select {
-	case first := <-b:
-		items = append(items, first)
-	case <-ctx.Done():
-		return nil
-	}
-	for len(items) < batchMax {
-		select {
-		case next := <-b:
-			items = append(items, next)
-		default:
-			return items
-		}
-	}
-	return items
-}
-
-// call adds an item to the next request. Once the item is accepted, call waits for the result even
-// if ctx ends, so that a cancelled step leaves no request in flight.
-func (b batcher[In, Out]) call(ctx context.Context, in In) (out Out, _ error) {
-	item := batchItem[In, Out]{in: in, reply: make(chan result[Out], 1)}
-	select {
-	case b <- item:
-		r := <-item.reply
-		return r.value, r.err
-	case <-ctx.Done():
-		return out, context.Cause(ctx)
-	}
+// call is like [parallel.Batcher.Call], but also returns the item's error.
+func (b batcher[In, Out]) call(ctx context.Context, in In) (Out, error) {
+	r, err := parallel.Batcher[In, result[Out]](b).Call(ctx, in)
+	return r.value, cmp.Or(err, r.err)
 }
 
 // do is like call, but returns only the error.

@@ -180,7 +180,7 @@ func findReset(log persistence.Log, epoch persistence.EpochEntry) (int64, error)
 			return messages.NoOffset, err
 		}
 		h, err := batch.ParseHeader(b)
-		if err != nil || !h.IsControl() && !h.IsOffsetJump() || h.LeaderEpoch != epoch.Epoch {
+		if err != nil || !h.IsControl() && !h.BeginsJump() || h.LeaderEpoch != epoch.Epoch {
 			break
 		}
 		if control, err := batch.ParseControl(b); err == nil && control.Type == batch.ControlMirrorPIDReset {
@@ -322,10 +322,29 @@ func (s *Service) readLocal(req readRequest) (_ []byte, release func(), _ error)
 	} else if _, err := chunk.File.ReadAt(*buf, chunk.Pos); err != nil {
 		return nil, nil, err
 	}
+	if *buf, err = completeJump(r.Log(), *buf); err != nil {
+		return nil, nil, err
+	}
 	if hasChanged() {
 		return nil, nil, errGenerationChanged
 	}
 	return *buf, func() { readBuffers.Put(buf) }, nil
+}
+
+// completeJump adds the marker if a read has only the empty batch of an offset jump, whatever the limits of the read.
+func completeJump(log persistence.Log, batches []byte) ([]byte, error) {
+	h, _ := batch.ParseHeader(batches)
+	if !h.BeginsJump() || len(batches) > h.Size() {
+		return batches, nil
+	}
+	if h.BaseOffset+1 == log.End() {
+		return nil, errors.New("the marker of an offset jump has not been mirrored yet")
+	}
+	next, err := localLog{Log: log}.ReadBatches(h.BaseOffset+1, 1)
+	if marker, _ := batch.ParseHeader(next); marker.IsControl() {
+		batches = append(batches, next...)
+	}
+	return batches, err
 }
 
 func (s *Service) serveRead(_ context.Context, header, _ []byte) ([]byte, error) {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -12,8 +14,10 @@ import (
 	"kagami/actors/mirror"
 	"kagami/actors/partition"
 	"kagami/cluster/bus"
+	"kagami/internal/parallel"
 	"kagami/internal/protection"
 	"kagami/messages"
+	"kagami/messages/groups"
 	pb "kagami/messages/proto"
 )
 
@@ -28,6 +32,21 @@ func (n *Node) ClampOffsets(ctx context.Context, tp messages.TopicPartition, end
 	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout, messages.ErrTimedOut)
 	defer cancel()
 	clamp := func(stateTopic string, method bus.Method[*pb.ClampOffsets, *pb.Empty]) error {
+		return n.onShards(ctx, stateTopic, func(node messages.NodeID, shards []int32) error {
+			_, err := method.Call(ctx, n.config.Bus, node, &pb.ClampOffsets{Topic: tp.Topic, Partition: tp.Partition, End: endOffset, Shards: shards})
+			return err
+		})
+	}
+	if err := errors.Join(clamp(messages.ConsumerOffsetsTopic, actors.ClampGroups), clamp(messages.ShareGroupStateTopic, actors.ClampShares)); err != nil {
+		return fmt.Errorf("clamp offsets: %w", err)
+	}
+	return nil
+}
+
+// onShards calls f concurrently for the leaders of a coordinator's topic, each with its partitions. It repeats that until
+// all calls succeed or ctx ends, because a coordinator may be moving or loading.
+func (n *Node) onShards(ctx context.Context, stateTopic string, f func(node messages.NodeID, shards []int32) error) error {
+	for {
 		t := n.config.Store.Image().Topic(stateTopic)
 		if t == nil {
 			return nil
@@ -36,20 +55,51 @@ func (n *Node) ClampOffsets(ctx context.Context, tp messages.TopicPartition, end
 		for i, p := range t.Partitions {
 			shards[p.Leader] = append(shards[p.Leader], int32(i))
 		}
-		for node, led := range shards {
-			q := &pb.ClampOffsets{Topic: tp.Topic, Partition: tp.Partition, End: endOffset, Shards: led}
-			if _, err := method.Call(ctx, n.config.Bus, node, q); err != nil {
-				return fmt.Errorf("clamp offsets in %s on node %d: %w", stateTopic, node, err)
+		nodes, errs := slices.Collect(maps.Keys(shards)), make([]error, len(shards))
+		parallel.For(len(nodes), len(nodes), func(i int) {
+			if err := f(nodes[i], shards[nodes[i]]); err != nil {
+				errs[i] = fmt.Errorf("%s on node %d: %w", stateTopic, nodes[i], err)
 			}
-		}
-		return nil
-	}
-	for { // retry until the timeout, because a group coordinator may be moving or loading
-		err := errors.Join(clamp(messages.ConsumerOffsetsTopic, actors.ClampGroups), clamp(messages.ShareGroupStateTopic, actors.ClampShares))
-		if err == nil || n.config.Clock.Sleep(ctx, actors.NotReadyDelay) != nil {
+		})
+		if err := errors.Join(errs...); err == nil || n.config.Clock.Sleep(ctx, actors.NotReadyDelay) != nil {
 			return err
 		}
 	}
+}
+
+const (
+	// skipTimeout limits both the wait for an earlier request to skip markers and the request itself. A failover
+	// thus waits at most twice as long for a group coordinator.
+	skipTimeout = 3 * time.Second
+	// skipRangesMax limits the partitions in one request.
+	skipRangesMax = 2000
+)
+
+// startSkipping returns [partition.Config.SkipMarkers], and a function that ends it. The partitions of a stop share
+// requests, because each request visits all groups.
+func (n *Node) startSkipping(ctx context.Context) (skip func(context.Context, groups.MarkerRange) error, stop func()) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	batcher, done := make(parallel.Batcher[groups.MarkerRange, error]), make(chan struct{})
+	go func() {
+		defer close(done)
+		batcher.Run(ctx, skipRangesMax, n.skipMarkers)
+	}()
+	skip = func(ctx context.Context, r groups.MarkerRange) error {
+		ctx, cancel := context.WithTimeoutCause(ctx, skipTimeout, messages.ErrTimedOut)
+		defer cancel()
+		return errors.Join(batcher.Call(ctx, r))
+	}
+	return skip, func() { cancel(); <-done }
+}
+
+func (n *Node) skipMarkers(ctx context.Context, ranges []groups.MarkerRange) []error {
+	ctx, cancel := context.WithTimeoutCause(ctx, skipTimeout, messages.ErrTimedOut)
+	defer cancel()
+	err := n.onShards(ctx, messages.ConsumerOffsetsTopic, func(node messages.NodeID, shards []int32) error {
+		_, err := actors.SkipMarkers.Call(ctx, n.config.Bus, node, actors.SkipMarkersRequest{SkipMarkers: groups.SkipMarkers{Ranges: ranges}, Shards: shards})
+		return err
+	})
+	return slices.Repeat([]error{err}, len(ranges))
 }
 
 // partitionRanges returns the log start and end offsets of the requested partitions that this node

@@ -101,8 +101,9 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 		Static: cfg.Static, InUse: n.inUse,
 	}, listener)
 	link := n.Mirrors.Client()
+	skipMarkers, stopSkipping := n.startSkipping(ctx)
 	n.Partitions = partition.NewManager(ctx, partition.Config{
-		System: cfg.System, Node: cfg.Node, Source: link, Fetchers: link, States: n.states, Bumper: host{n},
+		System: cfg.System, Node: cfg.Node, Source: link, Fetchers: link, States: n.states, Bumper: host{n}, SkipMarkers: skipMarkers,
 		Decision: func(ctx context.Context, mirror, topic string, stoppedAt int64) (cut.Point, bool, error) {
 			return n.Points.Decision(ctx, mirror, topic, stoppedAt)
 		},
@@ -121,6 +122,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 		DiskFull: cfg.lacksRoomForRollback, Clock: cfg.Clock, Log: cfg.Log,
 	})
 	n.cancels = append(n.cancels,
+		stopSkipping,
 		n.trackProgress(ctx),
 		cfg.Replicas.Subscribe(func(a replica.AppliedImage) {
 			n.Coordinators.Apply(a.Image, a.Topics)

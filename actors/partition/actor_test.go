@@ -23,6 +23,7 @@ import (
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/messages/groups"
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/logtest"
@@ -117,7 +118,8 @@ type node struct {
 	bus          *bus.Bus
 	coordinators *coordinator.Coordinator
 	partitions   *Manager
-	attempts     atomic.Int32 // how often a FAILED partition is retried; 0 means unlimited
+	skipped      atomic.Pointer[groups.MarkerRange] // the last request to move groups, which always fails
+	attempts     atomic.Int32                       // how often a FAILED partition is retried; 0 means unlimited
 	mu           sync.Mutex
 	image        *metadata.Image
 	wrapped      sync.Map                        // *replica.Replica -> *toggledReplica
@@ -166,6 +168,10 @@ func newNodeOn(t *testing.T, fsys persistence.FS, dir string, image *metadata.Im
 			return fsm.RetryPolicy{Initial: time.Millisecond, Max: 20 * time.Millisecond, MaxAttempts: n.attempts.Load()}
 		},
 		Random: func() float64 { return 0.5 },
+		SkipMarkers: func(_ context.Context, r groups.MarkerRange) error {
+			n.skipped.Store(&r)
+			return messages.ErrCoordinatorNotAvailable
+		},
 		Convergence: func(_ messages.TopicPartition, waited time.Duration) fsm.Convergence {
 			v := n.converge.Load()
 			if v == nil {

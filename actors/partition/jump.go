@@ -1,48 +1,76 @@
 package partition
 
+// This file has the end of a stop: the offset jump, MIRROR_PID_RESET, and the move of the groups past them.
+
 import (
 	"context"
 	"fmt"
 	"time"
 
+	"go.uber.org/zap"
+
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/messages/groups"
 	"kagami/persistence"
 )
+
+// trailingBatchesMax limits the search for the last data record before a stop. Groups before that many markers are not moved.
+const trailingBatchesMax = 1000
+
+// currentStop returns the description of the stop, or the zero value if the partition was added after it.
+func (w worker) currentStop() messages.TopicStop {
+	if t := w.manager.image.Load().Topic(w.tp.Topic); t != nil && t.Stop.Covers(w.tp.Partition) {
+		return t.Stop
+	}
+	return messages.TopicStop{}
+}
 
 // wantsJump reports whether the stop gives the partition an offset jump. It does not if it has only interrupted
 // a start, because the log then continues as the previous stop and the clients have left it.
 func (w worker) wantsJump() bool {
-	t := w.manager.image.Load().Topic(w.tp.Topic)
-	return t != nil && t.Stop.OffsetJump && t.Stop.Covers(w.tp.Partition) && w.lag.Snapshot().Progress.StoppedAt == 0
+	return w.currentStop().OffsetJump && w.lag.Snapshot().Progress.StoppedAt == 0
 }
 
-// appendJumpAndReset appends the offset jump and MIRROR_PID_RESET, as far as they are needed. The marker always
-// follows a jump. Many clients move their position only at a record, and its timestamp keeps retention from
-// deleting the jump together with old records.
+// keepsProducers reports whether the source's producers can continue without MIRROR_PID_RESET, on which some consumers fail.
+// After a switchover the log has all of their batches, so their sequence numbers are still right.
+func (w worker) keepsProducers() bool {
+	if !w.currentStop().Switchover || w.lag.Snapshot().Progress.Lag() != 0 {
+		return false
+	}
+	w.transactions.begin(w.replica.Log(), w.manager.config.Clock.Now())
+	return !w.transactions.any() && !hasTransactionalProducers(w.replica.Log())
+}
+
+// appendJumpAndReset appends the offset jump and MIRROR_PID_RESET, as far as they are needed and an earlier attempt has not.
 func (w worker) appendJumpAndReset(ctx context.Context) error {
+	log, sourceID := w.replica.Log(), w.manager.config.Source.SourceClusterID(w.mirror)
+	// The empty batch of a jump lacks its marker after a torn write, or if the source was lost between the two.
+	if last, _ := headerAt(log, log.End()-1); last.BeginsJump() {
+		if err := w.appendControlBatch(ctx, batch.MirrorPIDReset(last.LeaderEpoch, last.MaxTimestamp, sourceID)); err != nil {
+			return err
+		}
+	}
 	state, now := w.replica.State(), w.manager.config.Clock.Now()
-	reset := batch.MirrorPIDReset(state.LeaderEpoch, now.UnixMilli(), w.manager.config.Source.SourceClusterID(w.mirror))
 	if !w.wantsJump() {
-		if !mayHaveProducerState(w.replica.Log()) {
+		if w.keepsProducers() || !mayHaveProducerState(log) {
 			return nil
 		}
-		return w.appendControlBatch(ctx, reset)
+		return w.appendControlBatch(ctx, batch.MirrorPIDReset(state.LeaderEpoch, now.UnixMilli(), sourceID))
 	}
-	jump, err := findJump(w.replica.Log(), state.ModeOffset) // from an earlier attempt
-	switch {
-	case err != nil:
+	marker, err := findMarker(log, state.ModeOffset)
+	if err != nil {
 		return fmt.Errorf("read the end of the log: %w", err)
-	case jump.Size() == 0:
+	}
+	jump := messages.OffsetJump{From: marker.BaseOffset - marker.Hole() - 1, To: marker.BaseOffset + 1}
+	if marker.Hole() == 0 {
 		jump = w.lag.Snapshot().Progress.PlanJump(state.End, now)
-		err = w.appendControlBatch(ctx, append(batch.OffsetJump(jump.From, jump.To-1, state.LeaderEpoch), reset...))
-	case jump.To == state.End:
-		err = w.appendControlBatch(ctx, reset)
+		if err := w.appendControlBatch(ctx, batch.OffsetJump(jump.From, jump.To, state.LeaderEpoch, now.UnixMilli(), sourceID)); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		w.lag.Update(now, func(p *messages.Progress) { p.Jump = jump })
-	}
-	return err
+	w.lag.Update(now, func(p *messages.Progress) { p.Jump = jump })
+	return nil
 }
 
 // PlanJump estimates the offset jump of a failover at the given time.
@@ -55,23 +83,62 @@ func (h *Handle) PlanJump(now time.Time) messages.OffsetJump {
 	return p.PlanJump(p.End, now)
 }
 
-// findJump returns the offset jump that follows the markers from offset sealed on, if there is one.
-func findJump(log persistence.Log, sealed int64) (messages.OffsetJump, error) {
+// moveGroups moves the groups that have no record left to read past a failover's MIRROR_PID_RESET. They would otherwise show
+// the jump as lag, and some clients would deliver the marker as a record. A failure is only recorded.
+func (w worker) moveGroups(ctx context.Context) {
+	stop, log, sealed := w.currentStop(), w.replica.Log(), w.replica.State().ModeOffset
+	if !stop.Failover || w.manager.config.SkipMarkers == nil {
+		return
+	}
+	marker, err := findMarker(log, sealed)
+	if err == nil && marker.IsControl() {
+		err = w.manager.config.SkipMarkers(ctx, groups.MarkerRange{
+			TopicPartition: w.tp, From: endOfData(log, sealed), To: marker.BaseOffset + 1, LeaderEpoch: marker.LeaderEpoch, StoppedAt: stop.At,
+		})
+	}
+	if err != nil && ctx.Err() == nil {
+		w.manager.config.Log.Warn("cannot move the caught-up groups past the markers of the failover; they lose no record",
+			zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition), zap.Error(err))
+	}
+	w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) { p.GroupsUnmoved = err != nil })
+}
+
+// findMarker returns the last MIRROR_PID_RESET among the batches without data that begin at offset sealed, or the zero value.
+func findMarker(log persistence.Log, sealed int64) (marker batch.Header, _ error) {
 	for offset := max(sealed, log.LogStart()); offset < log.End(); {
-		b, err := persistence.ReadBatches(log, offset, 1, log.End())
-		if err != nil || len(b) == 0 {
-			return messages.OffsetJump{}, err
+		h, err := headerAt(log, offset)
+		if err != nil || !h.IsControl() && !h.BeginsJump() {
+			return marker, err
 		}
-		h, err := batch.ParseHeader(b)
-		switch {
-		case err != nil:
-			return messages.OffsetJump{}, err
-		case h.IsOffsetJump():
-			return messages.OffsetJump{From: h.BaseOffset, To: h.LastOffset() + 1}, nil
-		case !h.IsControl():
-			return messages.OffsetJump{}, nil
+		if h.IsControl() && !h.IsTransactional() {
+			marker = h
 		}
 		offset = h.LastOffset() + 1
 	}
-	return messages.OffsetJump{}, nil
+	return marker, nil
+}
+
+// endOfData returns an offset from which the log has no data record, not even an aborted one, up to end. It is the lowest such
+// offset, unless the search meets a gap, an error or its limit.
+func endOfData(log persistence.Log, end int64) int64 {
+	for range trailingBatchesMax {
+		h, err := headerAt(log, end-1)
+		if err != nil || h.BaseOffset >= end || h.Records > 0 && !h.IsControl() {
+			break
+		}
+		end = h.BaseOffset - h.Hole()
+	}
+	return max(end, log.LogStart())
+}
+
+// headerAt returns the header of the first batch that ends at or after an offset. It fails outside the log.
+func headerAt(log persistence.Log, offset int64) (found batch.Header, _ error) {
+	next, err := visitHeaders(log, offset, log.End(), 1, func(h batch.Header, _ []byte) error {
+		found = h
+		return nil
+	})
+	if err == nil && next <= offset {
+		err = persistence.ErrOffsetOutOfRange
+	}
+	return found, err
 }

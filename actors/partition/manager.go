@@ -18,6 +18,7 @@ import (
 	"kagami/fsm/cut"
 	"kagami/internal/clock"
 	"kagami/messages"
+	"kagami/messages/groups"
 	"kagami/persistence/metadata"
 )
 
@@ -29,6 +30,9 @@ type Config struct {
 	// ClampOffsets lowers all committed group offsets on a partition to at most endOffset. If it
 	// is nil, truncations leave group offsets unchanged.
 	ClampOffsets func(ctx context.Context, tp messages.TopicPartition, endOffset int64) error
+	// SkipMarkers moves the groups whose offsets lie in a range to its end, and returns within seconds. If it is nil, a failover
+	// leaves group offsets unchanged.
+	SkipMarkers func(context.Context, groups.MarkerRange) error
 
 	System *actor.ActorSystem
 	Node   messages.NodeID

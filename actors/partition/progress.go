@@ -20,6 +20,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/fetch"
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
@@ -28,7 +29,7 @@ import (
 const (
 	// progressFormat is the header of an encoded ProgressTable. Big-endian progressRow values
 	// follow it, and then a CRC-32 of all preceding bytes.
-	progressFormat = "kagami-progress-6\n"
+	progressFormat = "kagami-progress-7\n"
 	// The progress table is saved every second. A table with more than 1,000 rows is saved less
 	// often, so that at most 1,000 rows are written per second.
 	progressIntervalMin    = time.Second
@@ -148,9 +149,13 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 			if endOffset >= p.LocalWritesFrom {
 				// This is a failback. Clients have been writing to this log since the stop, so
 				// discard the progress from before the stop.
+				before := *p
 				*p = messages.Progress{Version: p.Version, End: endOffset, CompactionRiskAt: p.CompactionRiskAt, MissedRetentionMillis: p.MissedRetentionMillis}
+				if before.CompleteAt > before.StoppedAt { // see noteFailback
+					p.CompleteAt = before.CompleteAt
+				}
 			}
-			p.StoppedAt, p.LocalWritesFrom, p.Jump = 0, 0, messages.OffsetJump{}
+			p.ClearStop()
 		})
 	}
 	return w.lag.Snapshot().Progress
@@ -181,9 +186,18 @@ func (w worker) reconcileProgress(endOffset int64) {
 		known.CompleteAt = min(known.CompleteAt, max(0, newest.Timestamp))
 	}
 	w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) {
-		p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom = endOffset, known.CompleteAt, 0, 0
-		p.Jump = messages.OffsetJump{}
+		p.End, p.CompleteAt = endOffset, known.CompleteAt
+		p.ClearStop()
 	})
+}
+
+// noteFailback records that the log was complete when the source stopped mirroring it, if it has all that the source had
+// mirrored. The fetcher needs that time to tell whether it can have missed tombstones, and a stop without a marker leaves none in the log.
+func (w worker) noteFailback(there fetch.MirroredPartition) {
+	now := w.manager.config.Clock.Now()
+	if there.StoppedAt > 0 && w.replica.State().End >= there.MirroredEnd {
+		w.lag.Update(now, func(p *messages.Progress) { p.CompleteAt = min(there.StoppedAt, now.UnixMilli()) })
+	}
 }
 
 // LoadProgress reads the table that SaveProgress wrote. It logs and ignores a damaged file.

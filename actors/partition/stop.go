@@ -28,6 +28,7 @@ func (w worker) runStopStep(ctx context.Context, o fsm.RunStep) fsm.Input {
 		if !w.resetProducers(ctx) {
 			return nil
 		}
+		w.moveGroups(ctx)
 		return fsm.StepDone{Work: o.Work, Step: o.Step}
 	default:
 		return nil
@@ -57,7 +58,7 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 	if sealed > 0 {
 		in.LastEpoch = w.replica.Log().EpochForOffset(sealed - 1)
 	}
-	if r != nil || w.wantsJump() {
+	if r != nil || w.currentStop().Failover {
 		return in // the last batch does not tell all that was done, so all steps are repeated
 	}
 	if in.ResetEpoch, err = pidResetEpoch(w.replica.Log(), sealed); err != nil {
@@ -218,10 +219,6 @@ func mayHaveProducerState(log persistence.Log) bool {
 	if log.End() <= log.LogStart() {
 		return false
 	}
-	b, err := persistence.ReadBatches(log, log.End()-1, 1, log.End())
-	if err != nil || len(b) == 0 {
-		return err != nil // an unreadable batch must not block the failover
-	}
-	h, err := batch.ParseHeader(b)
-	return err != nil || h.ProducerID >= 0
+	h, err := headerAt(log, log.End()-1)
+	return err != nil || h.ProducerID >= 0 // an unreadable batch must not block the failover
 }

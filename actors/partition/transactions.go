@@ -52,10 +52,14 @@ func (t *transactionWatch) begin(log persistence.Log, now time.Time) {
 		if t.from = log.End(); t.from > 0 {
 			t.skippedAt.Store(now.UnixMilli())
 		}
-		t.had = t.from > 0 && slices.ContainsFunc(log.Producers(), func(p persistence.ProducerEntry) bool {
-			return p.CoordinatorEpoch >= 0 || p.TxnFirstOffset != messages.NoOffset
-		})
+		t.had = t.from > 0 && hasTransactionalProducers(log)
 		t.began.Store(true)
+	})
+}
+
+func hasTransactionalProducers(log persistence.Log) bool {
+	return slices.ContainsFunc(log.Producers(), func(p persistence.ProducerEntry) bool {
+		return p.CoordinatorEpoch >= 0 || p.TxnFirstOffset != messages.NoOffset
 	})
 }
 
@@ -72,7 +76,7 @@ func (t *transactionWatch) note(log persistence.Log, batches []byte, now time.Ti
 	t.begin(log, now)
 	next := log.End()
 	for h, _, rest, err := batch.Next(batches); err == nil; h, _, rest, err = batch.Next(rest) {
-		if h.BaseOffset != next || h.LacksRecords() {
+		if !h.Follows(next) || h.LacksRecords() {
 			t.skippedAt.Store(now.UnixMilli())
 		}
 		next = h.LastOffset() + 1

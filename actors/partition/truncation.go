@@ -63,16 +63,18 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 		}
 		return fsm.Truncated{Work: work}
 	}
-	if w.replica.State().End <= plan.offset {
-		return fsm.Truncated{Work: work}
-	}
 	var truncation fetch.Truncation
-	err = w.withDiskSlot(ctx, func() error {
-		truncation, err = w.newSink(grant).Truncate(ctx, plan.offset, plan.why)
-		return err
-	})
+	if w.replica.State().End > plan.offset {
+		err = w.withDiskSlot(ctx, func() error {
+			truncation, err = w.newSink(grant).Truncate(ctx, plan.offset, plan.why)
+			return err
+		})
+	}
 	if err != nil {
 		return failureInput(work, "truncate", err)
+	}
+	if facts.IsFailback(w.tp.Partition) {
+		w.noteFailback(mirrors.Stopped(w.mirror, image.ClusterID(), w.tp))
 	}
 	return fsm.Truncated{Work: work, Truncation: fsm.Truncation(truncation)}
 }

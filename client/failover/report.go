@@ -33,6 +33,9 @@ type Report struct {
 	// WithoutJump lists the topics in which a failover has left a partition without an offset jump, so that
 	// new records can get offsets that the source has used. It is empty after a switchover.
 	WithoutJump []string `json:"withoutOffsetJump,omitempty"`
+	// GroupsUnmoved lists the topics in which a failover could not move all caught-up groups past its markers, because
+	// a group coordinator did not respond. Those groups lose no record.
+	GroupsUnmoved []string `json:"groupsUnmoved,omitempty"`
 	// CheckpointsSafeBefore is a time before which a job's checkpoint, such as Flink's, refers only to output that the
 	// topics have. It is zero if that is unknown, and after a switchover.
 	CheckpointsSafeBefore time.Time `json:"checkpointsSafeBefore,omitzero"`
@@ -81,6 +84,9 @@ func newReport(m client.MirrorStatus, results client.TopicResults) *Report {
 		if p.Protection.Damaged && !damage.Names(p.Topic) {
 			damage.Topics = append(damage.Topics, p.Topic)
 		}
+		if p.Stop != nil && p.Stop.GroupsUnmoved {
+			r.GroupsUnmoved = append(r.GroupsUnmoved, p.Topic)
+		}
 		if len(r.Topics) == 0 || r.Topics[len(r.Topics)-1].Name != p.Topic {
 			t := TopicReport{Name: p.Topic, OffsetsAgeMillis: -1}
 			if age, ok := offsetsAge[p.Topic]; ok {
@@ -91,6 +97,7 @@ func newReport(m client.MirrorStatus, results client.TopicResults) *Report {
 		t := &r.Topics[len(r.Topics)-1]
 		t.addPartition(p)
 	}
+	r.GroupsUnmoved = slices.Compact(r.GroupsUnmoved)
 	if len(damage.Topics) > 0 {
 		r.NotCopied = append(r.NotCopied, damage)
 	}

@@ -423,6 +423,10 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 			late = append(late, fmt.Sprintf("topic %s lacks %d record(s) that were written to the source too late", t.Name, t.Missing))
 		}
 	}
+	var producers string
+	if len(late) > 0 {
+		producers = ". Otherwise restart the producers of those topics, because some, such as librdkafka's, fail for good if the log lacks one of their batches"
+	}
 	undiscovered, topicsErr := s.findUndiscovered(ctx, m)
 	for _, topic := range undiscovered {
 		late = append(late, fmt.Sprintf("topic %s was created on the source too late, and has not been copied", topic))
@@ -433,7 +437,7 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 	}
 	if len(late) > 0 {
 		return newError(ErrSourceInUse, late, "the topics are writable, but a client is still using the source:%s\n"+
-			"Stop that client. To copy its writes, start the topics again before anything is written here, and repeat the switchover", bulletList(late))
+			"Stop that client. To copy its writes, start the topics again before anything is written here, and repeat the switchover%s", bulletList(late), producers)
 	}
 	if err := cmp.Or(topicsErr, groupsErr); err != nil {
 		return fmt.Errorf("the topics are writable, but the check for late topics and offset commits failed; repeat the command: %w", err)

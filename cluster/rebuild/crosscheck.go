@@ -18,7 +18,7 @@ const epochLagMax = 100
 type jump struct {
 	batch.Header
 	previousEpoch int32
-	gap           bool // the batch starts above the previous batch's end
+	gap           bool // the batch starts above the previous batch's end, and not after the hole of an offset jump
 	wildEpoch     bool // the leader epoch exceeds all known epochs by more than epochLagMax
 }
 
@@ -31,7 +31,7 @@ func (c *logCopy) noteJump(h batch.Header) {
 		delete(c.jumps, c.lastFrom)
 	}
 	c.lastFrom = c.end
-	j := jump{Header: h, previousEpoch: c.last.LeaderEpoch, gap: h.BaseOffset > c.end}
+	j := jump{Header: h, previousEpoch: c.last.LeaderEpoch, gap: h.BaseOffset > c.end && h.BaseOffset-h.Hole() != c.end}
 	j.wildEpoch = int64(h.LeaderEpoch) > int64(max(c.knownEpoch, j.previousEpoch))+epochLagMax
 	if h.LastOffset() >= c.log.Flushed && (j.gap || c.bytes == 0 || h.LeaderEpoch != j.previousEpoch) {
 		c.jumps[c.end] = j

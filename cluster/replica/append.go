@@ -71,6 +71,7 @@ func (r *Replica) assignOffsets(s journal.State, class messages.Class, batches [
 		if err := check(h, b); err != nil {
 			return err
 		}
+		op.End += h.Hole()
 		batch.SetOffsetAndEpoch(b, op.End, s.Epoch)
 		op.End += int64(h.LastOffsetDelta) + 1
 		return nil

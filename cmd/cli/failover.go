@@ -380,7 +380,7 @@ func describeJumps(r *failover.Report) (topics []string, text string) {
 	if slices.Max(sizes) > slices.Min(sizes) {
 		size += fmt.Sprintf(" to %d", slices.Max(sizes))
 	}
-	return topics, "offsets jump by " + size + " in each partition, past those that the source may have used; other tools count that as lag until a consumer has passed it"
+	return topics, "offsets jump by " + size + " in each partition, past those that the source may have used; caught-up groups are moved past the jump, and for the rest other tools count it as lag"
 }
 
 func printReport(w io.Writer, r *failover.Report, conn *connection) error {
@@ -409,6 +409,8 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 	}
 	printTopics(describeJumps(r))
 	printTopics(r.WithoutJump, "no offset jump, so an application that stores offsets outside Kafka can skip new records if it has read beyond the copy")
+	printTopics(r.GroupsUnmoved, "some caught-up groups may not have been moved past the failover's marker, because a group coordinator did not respond; "+
+		"they lose no record, but show lag until they read on, and kafka-go and older versions of kafka-python return the marker as a record")
 	printTopics(r.Consistent, "at the consistent point; kagami quarantine export prints what the failover rolls back; start Kafka Streams with an empty state.dir")
 	printTopics(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete, and exactly-once applications that use them may repeat work in any topic")
 	if !r.CheckpointsSafeBefore.IsZero() {

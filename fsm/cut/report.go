@@ -64,7 +64,7 @@ func NewScanner(from int64) *Scanner {
 // Add adds the next batch. raw is needed only for a control batch, and commits only for a batch of
 // __consumer_offsets. The error wraps batch.ErrCorrupt if a marker is malformed.
 func (s *Scanner) Add(h batch.Header, raw []byte, commits []Commit) error {
-	s.holes = s.holes || h.BaseOffset != s.report.End || h.LacksRecords()
+	s.holes = s.holes || !h.Follows(s.report.End) || h.LacksRecords()
 	s.report.End = h.LastOffset() + 1
 	if !h.IsTransactional() || h.Records == 0 {
 		s.report.Commits = append(s.report.Commits, commits...)

@@ -274,7 +274,9 @@ func (c *Core) Handle(now int64, ticket Ticket, uniqueID string, req groups.Requ
 	case groups.LookupOffsets:
 		c.reply(ticket, c.lookupOffsets(r))
 	case groups.Clamp:
-		c.clampOffsets(now, ticket, r)
+		c.clampOffsets(ticket, r)
+	case groups.SkipMarkers:
+		c.skipMarkers(ticket, r)
 	case groups.Follow:
 		c.afterWrites(r.Group, func() { c.syncOffsets(now, ticket, r) })
 	case groups.Delete:

@@ -1,6 +1,7 @@
 package group
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -107,13 +108,13 @@ func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset
 }
 
 // clampOffsets lowers every committed offset that lies beyond the end of a truncated partition to
-// that end.
+// that end. It keeps the time of the commit, by which a failover tells whether the group's application has run since the stop.
 //
 // An open transaction may also have a pending offset beyond the end. That offset cannot be lowered
 // and committed, because the transaction may still abort. Instead, clampOffsets writes the group's
 // committed offset again, or a tombstone if there is none. The newer record cancels the pending
 // offset.
-func (c *Core) clampOffsets(now int64, t Ticket, r groups.Clamp) {
+func (c *Core) clampOffsets(t Ticket, r groups.Clamp) {
 	at := offsetKey{r.Topic, r.Partition}
 	committed, above := map[string]*groups.Offset{}, map[string]struct{}{}
 	note := func(id string, o *groups.Offset, pending bool) {
@@ -151,10 +152,63 @@ func (c *Core) clampOffsets(now int64, t Ticket, r groups.Clamp) {
 	for _, id := range sortedKeys(above) {
 		o := committed[id]
 		if o != nil && o.Offset > r.End {
-			o = &groups.Offset{Offset: r.End, LeaderEpoch: messages.NoEpoch, CommitMillis: now, ExpireMillis: -1, Mirrored: o.Mirrored}
+			o = &groups.Offset{Offset: r.End, LeaderEpoch: messages.NoEpoch, CommitMillis: o.CommitMillis, ExpireMillis: -1, Mirrored: o.Mirrored}
 		}
 		w.records = append(w.records, groups.Record{Group: id, Kind: groups.KindOffset, Topic: r.Topic, Partition: r.Partition, Offset: o, Tombstone: o == nil})
 		w.groups = append(w.groups, c.getOrCreate(id))
 	}
 	c.emitWrite(w)
+}
+
+// skipMarkers commits the end of a range for each group whose offset lies in it. The rest of the commit stays as it is,
+// including its time, because the group's application has not run.
+func (c *Core) skipMarkers(t Ticket, r groups.SkipMarkers) {
+	ranges := make(map[offsetKey]groups.MarkerRange, len(r.Ranges))
+	for _, m := range r.Ranges {
+		ranges[offsetKey{m.Topic, m.Partition}] = m
+	}
+	var movable []string
+	for id, g := range c.groups {
+		if len(g.movesWithin(ranges)) > 0 {
+			movable = append(movable, id)
+		}
+	}
+	slices.Sort(movable)
+	left := len(movable) + 1
+	done := func(int64) {
+		if left--; left == 0 {
+			c.reply(t, &groups.Committed{})
+		}
+	}
+	for _, id := range movable {
+		g := c.groups[id]
+		c.afterWrites(id, func() {
+			if records := g.movesWithin(ranges); len(records) > 0 {
+				c.emitWrite(write{records: records, groups: []*group{g}, then: done})
+			} else {
+				done(0)
+			}
+		})
+	}
+	done(0)
+}
+
+// movesWithin returns the records with which skipMarkers moves the group, in order.
+func (g *group) movesWithin(ranges map[offsetKey]groups.MarkerRange) (records []groups.Record) {
+	if !g.isEmpty() {
+		return nil
+	}
+	for at, o := range g.offsets {
+		m, found := ranges[at]
+		if !found || o.Offset < m.From || o.Offset >= m.To || !o.Mirrored && o.CommitMillis >= m.StoppedAt || g.hasPendingTxnOffset(at) {
+			continue
+		}
+		moved := o
+		moved.Offset, moved.LeaderEpoch = m.To, m.LeaderEpoch
+		records = append(records, groups.Record{Group: g.id, Kind: groups.KindOffset, Topic: at.topic, Partition: at.partition, Offset: &moved})
+	}
+	slices.SortFunc(records, func(a, b groups.Record) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	return records
 }

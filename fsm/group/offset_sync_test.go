@@ -218,6 +218,57 @@ func TestTruncationLowersCommittedOffsets(t *testing.T) {
 	}
 }
 
+func TestFailoverMovesOnlyIdleGroupsThatAreCaughtUp(t *testing.T) {
+	synced := func(offset int64) func(*txnFixture) {
+		return func(w *txnFixture) { w.send(offsetSyncRequest("t", messages.NoOffset, offset)) }
+	}
+	for _, row := range []struct {
+		name          string
+		before, since func(*txnFixture) // the stop
+		want          int64
+	}{
+		{"caught up", synced(10), nil, 500},
+		{"before a transaction marker", synced(8), nil, 500},
+		{"behind", synced(7), nil, 7},
+		{"beyond the marker", synced(501), nil, 501},
+		{"synced late", nil, synced(10), 500},
+		{"committed here before", func(w *txnFixture) { w.send(commitRequest(nonMember, "t", 10)) }, nil, 500},
+		{"lowered by a rollback", func(w *txnFixture) { w.send(commitRequest(nonMember, "t", 15)) }, func(w *txnFixture) { w.send(groups.Clamp{Topic: "t", End: 10}) }, 500},
+		{"committed here since", nil, func(w *txnFixture) { w.send(commitRequest(nonMember, "t", 10)) }, 10},
+		{"commit in flight", synced(10), func(w *txnFixture) { w.fixture.send(commitRequest(nonMember, "t", 3)) }, 3},
+		{"open transaction", synced(10), func(w *txnFixture) { w.commitTxn(1, 9) }, 9},
+		{"member", synced(10), func(w *txnFixture) { w.send(joinRequest("", "instance", "range")) }, 10},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			w := newTxnFixture(t)
+			if row.before != nil {
+				row.before(w)
+			}
+			w.now++
+			if row.since != nil {
+				row.since(w)
+			}
+			skip := groups.SkipMarkers{Ranges: []groups.MarkerRange{
+				{TopicPartition: messages.TopicPartition{Topic: "t"}, From: 8, To: 500, StoppedAt: w.now},
+				{TopicPartition: messages.TopicPartition{Topic: "t", Partition: 1}, To: 900, StoppedAt: w.now},
+			}}
+			require.NoError(t, responseTo[*groups.Committed](w.fixture, w.send(skip)).Err)
+			require.NoError(t, w.endTxn(1, true))
+			w.core = w.replayedCore()
+			got, _ := w.committedOffset()
+			require.Equal(t, row.want, got)
+		})
+	}
+}
+
+func TestMovedGroupKeepsItsMetadataAndGetsTheEpochOfTheMarker(t *testing.T) {
+	w := newFixture(t)
+	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", messages.NoOffset, 10)))
+	w.send(groups.SkipMarkers{Ranges: []groups.MarkerRange{{TopicPartition: messages.TopicPartition{Topic: "t"}, From: 10, To: 500, LeaderEpoch: 1004}}})
+	looked := responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"t": {}}}))
+	require.Equal(t, []groups.Position{{Topic: "t", Offset: 500, LeaderEpoch: 1004, Metadata: "m", Mirrored: true, CommitMillis: w.now}}, looked.Positions)
+}
+
 // After a failover, the source's members keep sending requests with their member epochs.
 func TestSourceMembersRejoinMirroredGroup(t *testing.T) {
 	w := newConsumerFixture(t, 2)

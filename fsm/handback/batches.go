@@ -14,7 +14,8 @@ const foreignProducer = messages.RemappedProducerBit
 // that the target never issues. No batch is decompressed.
 //
 // It returns a prefix of batches that spans fewer than 2^31 offsets, because a Kafka follower cannot
-// append more at once. The error wraps batch.ErrCorrupt.
+// append more at once. The prefix ends before an offset jump that is not first, so that the follower appends the
+// jump's batches together and cannot roll a segment between them. The error wraps batch.ErrCorrupt.
 func Rewrite(p messages.HandbackPartition, batches []byte) ([]byte, error) {
 	first := messages.NoOffset
 	for rest := batches; len(rest) > 0; {
@@ -24,7 +25,7 @@ func Rewrite(p messages.HandbackPartition, batches []byte) ([]byte, error) {
 			return nil, err
 		case first == messages.NoOffset:
 			first = h.BaseOffset
-		case h.LastOffset()-first >= math.MaxInt32:
+		case h.LastOffset()-first >= math.MaxInt32 || h.BeginsJump():
 			return batches[:len(batches)-len(rest)], nil
 		}
 		// A new CRC would hide corruption, and a follower would refetch a corrupt batch forever.

@@ -99,6 +99,16 @@ func TestRewriteChangesOnlyEpochsAndForeignProducerIDs(t *testing.T) {
 	require.Equal(t, slices.Concat(testBatch(9, 3, 5), testBatch(10, 7, 5), testBatch(11, 7, 1<<62+5), testBatch(12, 7, -1), testBatch(13, 7, 1<<62+5)), got)
 }
 
+func TestRewriteBeginsAResponseWithAnOffsetJump(t *testing.T) {
+	jump := batch.OffsetJump(6, 500, 0, 1, "source")
+	got, err := Rewrite(messages.HandbackPartition{}, slices.Concat(testBatch(5, 0, -1), jump[:batch.HeaderSize]))
+	require.NoError(t, err)
+	require.Equal(t, testBatch(5, 0, -1), got)
+	got, err = Rewrite(messages.HandbackPartition{}, slices.Concat(jump, testBatch(500, 0, -1)))
+	require.NoError(t, err)
+	require.Equal(t, slices.Concat(jump, testBatch(500, 0, -1)), got)
+}
+
 func TestRewriteRejectsDamagedBatches(t *testing.T) {
 	for _, producer := range []int64{5, -1} {
 		damaged := testBatch(0, 1, producer)

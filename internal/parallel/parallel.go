@@ -1,4 +1,4 @@
-// Package parallel runs a function for many items with limited concurrency.
+// Package parallel runs a function for many items with limited concurrency, or once for many concurrent callers.
 package parallel
 
 import (

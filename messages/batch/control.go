@@ -75,10 +75,15 @@ func endMarker(kind ControlType, producerID int64, producerEpoch int16, coordina
 //	version int16 = 0 | source cluster ID compact string | tagged fields
 func MirrorPIDReset(leaderEpoch int32, millis int64, sourceClusterID string) []byte {
 	props := Plain()
-	props.Attributes, props.LeaderEpoch = AttrControl, leaderEpoch
+	props.LeaderEpoch = leaderEpoch
+	return appendPIDReset(nil, props, millis, sourceClusterID)
+}
+
+func appendPIDReset(dst []byte, props Props, millis int64, sourceClusterID string) []byte {
+	props.Attributes = AttrControl
 	value := binary.AppendUvarint([]byte{0, 0}, uint64(len(sourceClusterID)+1))
 	value = append(append(value, sourceClusterID...), 0)
-	return Append(nil, props, Record{Timestamp: millis, Key: controlKey(ControlMirrorPIDReset), Value: value})
+	return Append(dst, props, Record{Timestamp: millis, Key: controlKey(ControlMirrorPIDReset), Value: value})
 }
 
 func controlKey(kind ControlType) []byte {

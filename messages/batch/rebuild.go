@@ -62,21 +62,8 @@ func Filler(base, last int64, epoch int32, millis int64) []byte {
 	})
 }
 
-// OffsetJump returns the empty batch without a timestamp for the offsets [base, last] that a failover leaves
-// unused. Its timestamp type, which has no other effect, tells it from a batch whose records were removed.
-func OffsetJump(base, last int64, epoch int32) []byte {
-	b := Filler(base, last, epoch, -1)
-	SetLogAppendTime(b, -1)
-	return b
-}
-
-// IsOffsetJump reports whether the batch is from [OffsetJump].
-func (h Header) IsOffsetJump() bool {
-	return h.Records == 0 && h.Attributes == AttrLogAppendTime && h.MaxTimestamp < 0 && h.ProducerID < 0
-}
-
 // LacksRecords reports whether records were removed from the batch, usually by compaction.
-func (h Header) LacksRecords() bool { return h.Records <= h.LastOffsetDelta && !h.IsOffsetJump() }
+func (h Header) LacksRecords() bool { return h.Records <= h.LastOffsetDelta && !h.BeginsJump() }
 
 // encode serializes the header without recomputing its length or CRC.
 func (h Header) encode() []byte {

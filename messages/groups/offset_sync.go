@@ -1,5 +1,7 @@
 package groups
 
+import "kagami/messages"
+
 // LookupOffsets reads a group's committed offsets for the given topics, without member validation.
 // The response is *LookupOffsetsResponse.
 type LookupOffsets struct {
@@ -58,3 +60,19 @@ type Clamp struct {
 // GroupID returns "", because the request addresses a partition of __consumer_offsets rather than
 // one group.
 func (Clamp) GroupID() string { return "" }
+
+// SkipMarkers moves the groups that have no record left to read past the markers of a failover. It applies to all groups in one
+// partition of __consumer_offsets, except those that have members. The response is *Committed.
+type SkipMarkers struct{ Ranges []MarkerRange }
+
+// MarkerRange is the offsets [From, To) of a partition, which have no data record and end with the MIRROR_PID_RESET of a stop.
+type MarkerRange struct {
+	messages.TopicPartition
+	From, To    int64
+	LeaderEpoch int32 // of the marker
+	// StoppedAt is the Unix time in milliseconds of the stop. An offset that a client has committed since then stays.
+	StoppedAt int64
+}
+
+// GroupID returns "", like that of [Clamp].
+func (SkipMarkers) GroupID() string { return "" }

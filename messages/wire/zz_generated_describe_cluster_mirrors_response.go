@@ -439,6 +439,8 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	JumpFrom int64 `json:"jumpFrom"`
 	// Offset after that jump, or 0 if there is none. Tag 2231.
 	JumpTo int64 `json:"jumpTo"`
+	// The stop could not move all caught-up groups past its marker. Tag 2232.
+	GroupsUnmoved bool `json:"groupsUnmoved"`
 	// The initial copy took longer than delete.retention.ms, so tombstones or transaction markers may be missing. Tag 2249.
 	CompactionRisk bool `json:"compactionRisk"`
 
@@ -488,6 +490,7 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.Transactional = false
 	m.JumpFrom = 0
 	m.JumpTo = 0
+	m.GroupsUnmoved = false
 	m.CompactionRisk = false
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -644,6 +647,10 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendInt64(t.buf, m.JumpTo)
 		t.end(2231)
 	}
+	if m.GroupsUnmoved {
+		t.buf = kbin.AppendBool(t.buf, m.GroupsUnmoved)
+		t.end(2232)
+	}
 	if m.CompactionRisk {
 		t.buf = kbin.AppendBool(t.buf, m.CompactionRisk)
 		t.end(2249)
@@ -765,6 +772,9 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2231:
 			m.JumpTo = t.int64()
+			it.done(r)
+		case 2232:
+			m.GroupsUnmoved = t.bool()
 			it.done(r)
 		case 2249:
 			m.CompactionRisk = t.bool()

@@ -30,6 +30,8 @@ type TopicStopRecord struct {
 	Lossless bool `json:"lossless"`
 	// How many partitions the topic had; 0 if unknown. Tag 3.
 	Partitions int32 `json:"partitions"`
+	// The command kagami failover has made the stop. Tag 4.
+	Failover bool `json:"failover"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -45,6 +47,7 @@ func (m *TopicStopRecord) Default() {
 	m.Switchover = false
 	m.Lossless = false
 	m.Partitions = 0
+	m.Failover = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -85,6 +88,10 @@ func (m *TopicStopRecord) append(dst []byte, _ int16) []byte {
 		t.buf = kbin.AppendInt32(t.buf, m.Partitions)
 		t.end(3)
 	}
+	if m.Failover {
+		t.buf = kbin.AppendBool(t.buf, m.Failover)
+		t.end(4)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -110,6 +117,9 @@ func (m *TopicStopRecord) read(r *reader, _ int16) {
 			it.done(r)
 		case 3:
 			m.Partitions = t.int32()
+			it.done(r)
+		case 4:
+			m.Failover = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

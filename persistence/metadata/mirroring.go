@@ -102,13 +102,13 @@ func (b *builder) setConfigSync(r *wire.TopicConfigSyncRecord) error {
 func TopicStopRecord(topic messages.TopicID, s messages.TopicStop) *wire.TopicStopRecord {
 	return &wire.TopicStopRecord{
 		TopicID: topic, AtMs: s.At, Retired: s.Retired, Consistent: s.Consistent, OffsetJump: s.OffsetJump,
-		Switchover: s.Switchover, Lossless: s.Lossless, Partitions: s.Partitions,
+		Failover: s.Failover, Switchover: s.Switchover, Lossless: s.Lossless, Partitions: s.Partitions,
 	}
 }
 
 // IsAbandoned reports whether a topic was retired without a failover or switchover, as the copy of a deleted topic is. t may be nil.
 func (t *Topic) IsAbandoned() bool {
-	return t != nil && t.Desired == messages.DesiredStopped && t.Stop.Retired && !t.Stop.Switchover && !t.Stop.OffsetJump
+	return t != nil && t.Desired == messages.DesiredStopped && t.Stop.Retired && !t.Stop.Switchover && !t.Stop.Failover
 }
 
 func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
@@ -118,7 +118,7 @@ func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
 	}
 	t.Stop = messages.TopicStop{
 		At: r.AtMs, Retired: r.Retired, Consistent: r.Consistent, OffsetJump: r.OffsetJump,
-		Switchover: r.Switchover, Lossless: r.Lossless, Partitions: r.Partitions,
+		Failover: r.Failover, Switchover: r.Switchover, Lossless: r.Lossless, Partitions: r.Partitions,
 	}
 	return nil
 }

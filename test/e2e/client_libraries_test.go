@@ -98,6 +98,24 @@ func nodeClients(t *testing.T, dir string) []matrixClient {
 	}}
 }
 
+// pythonClients installs versions of kafka-python below dir. They can only run group members.
+func pythonClients(t *testing.T, dir string, versions ...string) (clients []matrixClient) {
+	t.Helper()
+	kafka.RequireProgram(t, "python3")
+	kafka.RequireProgram(t, "pip3")
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	for _, version := range versions {
+		installed := filepath.Join(dir, version)
+		runIn(ctx, t, dir, "pip3", "install", "--quiet", "--no-deps", "--target", installed, "kafka-python=="+version, "six==1.17.0")
+		clients = append(clients, matrixClient{name: "kafka-python", version: version, members: func(t *testing.T, args ...string) *membership {
+			t.Helper()
+			return startMemberProcess(t, append([]string{"env", "PYTHONPATH=" + installed, "python3", filepath.Join(clientDir(t, "python"), "main.py"), "members"}, args...)...)
+		}})
+	}
+	return clients
+}
+
 // javaClients returns the Java clients of Kafka 4.4 and 3.9.
 func javaClients(t *testing.T, _ string) []matrixClient {
 	t.Helper()

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -40,7 +41,7 @@ Each feature is tested as follows:
 
 TestClientsReadEveryLogShape checks that each client reads the same records from Kagami as from Kafka, in logs with compaction
 gaps, empty batches, aborted transactions, failover markers, and a log start inside a batch. segmentio/kafka-go does not filter out
-aborted records or control records on either cluster, so it also returns the MIRROR_PID_RESET of a failover.
+aborted records or control records on either cluster.
 
 `
 
@@ -112,16 +113,40 @@ func parseClients(page string) []clientRow {
 	return rows
 }
 
-// switchHeading starts the section that TestRunningClientsSwitchToKagami generates.
-const switchHeading = "\n## Switching running clients\n"
+// The headings of the sections that TestClientsCrossTheOffsetJump and TestRunningClientsSwitchToKagami generate, in order.
+const (
+	jumpHeading   = "\n## Crossing the offset jump\n"
+	switchHeading = "\n## Switching running clients\n"
+)
 
-// readClientsPage returns the page before switchHeading, and the rest.
-func readClientsPage(t *testing.T) (features, switched string) {
+// clientsPageMu keeps parallel tests from writing their sections at once.
+var clientsPageMu sync.Mutex
+
+// readClientsPage returns the page before jumpHeading, before switchHeading, and the rest.
+func readClientsPage(t *testing.T) (sections [3]string) {
 	t.Helper()
 	b, err := os.ReadFile(clientsPage)
 	require.NoError(t, err)
-	features, _, _ = strings.Cut(string(b), switchHeading)
-	return features, string(b[len(features):])
+	before, _, _ := strings.Cut(string(b), switchHeading)
+	features, _, _ := strings.Cut(before, jumpHeading)
+	return [3]string{features, before[len(features):], string(b[len(before):])}
+}
+
+// checkClientsSection compares a result of readClientsPage with text. If KAGAMI_CLIENTS_WRITE is set, it rewrites that section instead.
+func checkClientsSection(t *testing.T, index int, text string) {
+	t.Helper()
+	clientsPageMu.Lock()
+	defer clientsPageMu.Unlock()
+	sections := readClientsPage(t)
+	if os.Getenv("KAGAMI_CLIENTS_WRITE") != "" {
+		sections[index] = text
+		require.NoError(t, os.WriteFile(clientsPage, []byte(strings.Join(sections[:], "")), 0o644))
+		return
+	}
+	// The version of kcat depends on the machine, and the number of duplicates, if there are any, on timing.
+	varying := regexp.MustCompile(`(\| kcat \|)[^|]+|(duplicates: )[1-9]\d*`)
+	require.Equal(t, varying.ReplaceAllString(sections[index], "$1$2"), varying.ReplaceAllString(text, "$1$2"),
+		"%s: write it with KAGAMI_CLIENTS_WRITE=1", clientsPage)
 }
 
 // hasUnpinnedVersion reports whether a client's version depends on the machine instead of being pinned.
@@ -174,9 +199,7 @@ func (r *clientReport) checkPage(t *testing.T, complete bool) {
 		for _, row := range seen {
 			fmt.Fprintln(&out, row)
 		}
-		_, switched := readClientsPage(t)
-		out.WriteString(switched)
-		require.NoError(t, os.WriteFile(clientsPage, []byte(out.String()), 0o644))
+		checkClientsSection(t, 0, out.String())
 		return
 	}
 	b, err := os.ReadFile(clientsPage)

@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -131,22 +130,7 @@ func TestRunningClientsSwitchToKagami(t *testing.T) {
 	for _, row := range rows {
 		table += row.finish(w)
 	}
-	checkSwitchSection(t, table+enginesSection)
-}
-
-// checkSwitchSection compares the end of the client reference with section. If KAGAMI_CLIENTS_WRITE
-// is set, it rewrites the page instead.
-func checkSwitchSection(t *testing.T, section string) {
-	t.Helper()
-	features, published := readClientsPage(t)
-	if os.Getenv("KAGAMI_CLIENTS_WRITE") != "" {
-		require.NoError(t, os.WriteFile(clientsPage, []byte(features+section), 0o644))
-		return
-	}
-	// The version of kcat depends on the machine, and the number of duplicates, if there are any, on timing.
-	varying := regexp.MustCompile(`(\| kcat \|)[^|]+|(duplicates: )[1-9]\d*`)
-	require.Equal(t, varying.ReplaceAllString(published, "$1$2"), varying.ReplaceAllString(section, "$1$2"),
-		"%s: write it with KAGAMI_CLIENTS_WRITE=1", clientsPage)
+	checkClientsSection(t, 2, table+enginesSection)
 }
 
 // start creates the client's topics on the source, starts its roles and returns the topics.

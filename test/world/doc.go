@@ -42,6 +42,8 @@
 //	              was called exact repeats none.
 //	position      A consumer that stores its position outside Kafka, and has read all that the source had,
 //	              skips no new record, unless the report names the topic.
+//	moved-group   No group is moved past a record, readable or not. An idle one that has none left before the offset
+//	              jump is moved past that, unless the report names the topic.
 //	retry         What the new home acknowledges to a producer that has kept running is at that offset.
 //	confirmation  A repeated commit is confirmed only if all of the transaction is readable, and always if the
 //	              move proves that.

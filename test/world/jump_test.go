@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -60,7 +61,7 @@ func (w *world) addTeamWithUncopiedRecords() *team {
 func TestStoredOffsetsSkipNoNewRecord(t *testing.T) {
 	script(t, func(w *world) {
 		red := w.addTeamWithUncopiedRecords()
-		w.b.mustRun("group reset app --topic %s --partition 0 --to 1000 --execute", red.input())
+		w.b.mustRun("group reset app --topic %s --partition 0 --to 999 --execute", red.input())
 		require.Regexp(w.t, `topic red-in: offsets jump by (10000 to )?10200 in each`, w.b.mustRun("failover --dry-run").out)
 		m := w.loseAndFailOver(w.b)
 		jump := messages.OffsetJump{From: 1000, To: 11_200}
@@ -75,10 +76,98 @@ func TestStoredOffsetsSkipNoNewRecord(t *testing.T) {
 		for _, stored := range []int64{1000, 1200, jump.To} {
 			records := w.b.resume(red.input(), stored)
 			require.Len(w.t, records, 500)
-			require.Equal(w.t, jump.To+1, records[0].Offset, "only MIRROR_PID_RESET follows the jump")
+			require.Equal(w.t, jump.To, records[0].Offset)
 		}
-		require.Regexp(w.t, `red-in +0 +1000 +11701 +501\n`, w.b.mustRun("group lag app").out)
+		require.Regexp(w.t, `red-in +0 +999 +11700 +501\n`, w.b.mustRun("group lag app").out)
 		require.Equal(w.t, 1500, strings.Count(w.b.runQuietly("", "topic consume "+red.input()).out, "\n"))
+	})
+}
+
+// commit commits an offset of partition 0, with the group's name as its metadata.
+func (s *site) commit(group, topic string, offset int64) {
+	offsets := kadm.OffsetsList{{Topic: topic, At: offset, LeaderEpoch: -1, Metadata: group}}.Offsets()
+	require.NoError(s.t, s.adm.CommitAllOffsets(s.t.Context(), group, offsets))
+}
+
+func TestFailoverMovesCaughtUpGroupsAndItsUndoingMovesThemBack(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", workload{})
+		topic := red.input()
+		w.a.write(topic, "copied", 100)
+		w.a.commit("red-caught-up", topic, 100)
+		w.a.commit("red-behind", topic, 99)
+		w.protectAndSettle()
+		w.b.commit("red-local"+readerSuffix, topic, 100)
+		w.wait(time.Second)
+
+		w.b.mustRun("failover --yes")
+		w.b.crash()
+		w.b.start()
+		detail, _ := w.b.topic(topic)
+		for group, want := range map[string]int64{"red-caught-up": 10_100, "red-behind": 99, "red-local" + readerSuffix: 10_100} {
+			require.Equal(w.t, want, w.b.offsets(group, topic)[0], group)
+		}
+		fetched, err := w.b.adm.FetchOffsets(w.t.Context(), "red-caught-up")
+		require.NoError(w.t, err)
+		require.Equal(w.t, "red-caught-up", fetched[topic][0].Metadata)
+		require.Greater(w.t, fetched[topic][0].LeaderEpoch, int32(1000))
+		require.LessOrEqual(w.t, fetched[topic][0].LeaderEpoch, detail.Partitions[0].LeaderEpoch)
+
+		w.a.write(topic, "late", 10)
+		w.b.mustRun("mirror start --topics %s", topic)
+		w.wait(settleTime)
+		for _, group := range []string{"red-caught-up", "red-local" + readerSuffix} {
+			require.EqualValues(w.t, 100, w.b.offsets(group, topic)[0], group)
+		}
+	})
+}
+
+func TestCheckNamesTheGroupsThatWouldGetTheMarker(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", workload{})
+		w.a.mustRun("topic create red-table --config cleanup.policy=compact")
+		const kafkaGo = "app@host (github.com/segmentio/kafka-go)"
+		for group, member := range map[string][2]string{
+			"red-go": {kafkaGo, red.input()}, "red-old": {"kafka-python-2.0.2", red.input()}, "red-older": {"kafka-python-1.4.7", red.input()},
+			"red-new": {"kafka-python-2.2.15", red.input()}, "red-exempt": {kafkaGo, "red-table"}, "red-x" + readerSuffix: {kafkaGo, red.input()},
+		} {
+			cl := testkit.Client(w.t, w.a.address, kgo.ConsumerGroup(group), kgo.ClientID(member[0]), kgo.ConsumeTopics(member[1]))
+			defer cl.Close()
+		}
+		w.protectAndSettle()
+		out := w.b.mustRun("check").out
+		require.Contains(w.t, out, "group red-go: the client IDs show kafka-go,")
+		require.Contains(w.t, out, "2 groups (red-old, red-older): the client IDs show kafka-python before 2.0.6,")
+		require.Contains(w.t, out, "add !red-in to the mirror config mirror.offset.jump.topics")
+
+		w.b.mustRun("kafka-configs --alter --entity-type cluster-mirrors --entity-name %s --add-config mirror.offset.jump.topics=!red-in", mirrorName)
+		require.NotContains(w.t, w.b.mustRun("check").out, "client IDs")
+	})
+}
+
+// The switchover leaves no marker whose timestamp would tell the failback that it cannot have missed a tombstone.
+func TestFailbackAfterASwitchoverCopiesOnlyTheDifference(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", workload{})
+		const topic = "red-changelog"
+		w.a.mustRun("topic create %s --partitions 1 --config cleanup.policy=compact --config delete.retention.ms=180000 --config segment.ms=1000 --config min.cleanable.dirty.ratio=0", topic)
+		producer := testkit.Client(w.t, w.a.address)
+		require.NoError(w.t, producer.ProduceSync(w.t.Context(), &kgo.Record{Topic: topic, Key: []byte("old"), Value: []byte("copied")}).FirstErr())
+		producer.Close()
+		w.protect()
+		w.wait(4 * time.Minute)
+		require.True(w.t, (&move{to: w.b, teams: w.teams}).switchOver(false))
+		require.EqualValues(w.t, 1, w.b.read(topic).end[0], "the log has no marker")
+
+		for i := range 3 {
+			w.b.write(topic, fmt.Sprint("new", i), 1)
+			w.wait(20 * time.Second)
+		}
+		require.Len(w.t, w.b.resume(topic, 1), 2, "the first new record is compacted")
+		red.failBack()
+		w.wait(settleTime)
+		w.a.mustRun("verify --mirror " + mirrorName)
+		require.Empty(w.t, w.a.runQuietly("", "quarantine export --topic "+topic).out)
 	})
 }
 

@@ -122,6 +122,7 @@ func (m *move) prepare() {
 		}
 	}
 	m.before = s.checkRemovalsHere("")
+	m.placeGroups()
 	m.statusAt = time.Now()
 	m.status = s.status(m.selection())
 	m.began = time.Now()
@@ -194,7 +195,7 @@ func (w *world) loseAndFailOver(to *site) *move {
 // switchOver moves the teams without loss. It reports whether they have moved.
 func (m *move) switchOver(reverse bool) bool {
 	s, from := m.to, m.to.source
-	m.planned = true
+	m.planned, m.switchover = true, true
 	mustSucceed, members := m.stopApplications() && !s.hasLatePoint(), m.members()
 	m.prepare()
 	command := "switchover --yes --json --topics " + m.selection()

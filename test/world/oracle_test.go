@@ -30,6 +30,7 @@ const (
 	ruleWork         rule = "work"
 	ruleOffsets      rule = "offsets"
 	rulePosition     rule = "position"
+	ruleMovedGroup   rule = "moved-group"
 	ruleDuplicate    rule = "duplicate"
 	ruleRetry        rule = "retry"
 	ruleConfirmation rule = "confirmation"
@@ -49,7 +50,7 @@ const (
 func rules() []rule {
 	return []rule{
 		ruleWindow, ruleLimit, ruleRemoval, ruleRollback, ruleCommit, ruleAtomicity, ruleProgress, rulePurge, ruleUndoneWork, ruleConnector, ruleWork,
-		ruleOffsets, rulePosition, ruleDuplicate, ruleRetry, ruleConfirmation, ruleIsolation, rulePoint, ruleCommand, ruleRefusal,
+		ruleOffsets, rulePosition, ruleMovedGroup, ruleDuplicate, ruleRetry, ruleConfirmation, ruleIsolation, rulePoint, ruleCommand, ruleRefusal,
 		ruleAccess, ruleKeptAccess, ruleReadOnly, ruleAccident, ruleRecovery, ruleAgreement,
 	}
 }
@@ -201,19 +202,22 @@ func (w *world) checkAccess() {
 
 // move is a failover, a stop or a switchover.
 type move struct {
-	to       *site
-	teams    []*team
-	planned  bool   // it is a switchover
-	latest   bool   // it has --latest
-	plain    bool   // it is a plain --stop, which has no report
-	disaster *fault // the loss of the source, or nil
+	to      *site
+	teams   []*team
+	planned bool // it is a switchover
+	latest  bool // it has --latest
+	// switchover remains set if late writes have turned a switchover into a stop.
+	switchover bool
+	plain      bool   // it is a plain --stop, which has no report
+	disaster   *fault // the loss of the source, or nil
 	// These applications keep running during a switchover. The producers also run through any move, and are then
 	// turned to the new home.
 	producersRun, copiersRun bool
 
 	status          client.MirrorStatus // from just before
 	statusAt, began time.Time
-	before          map[string]contents // of the topics on the new home
+	before          map[string]contents           // of the topics on the new home
+	placed          map[placement]map[int32]int64 // the offsets of idle groups on the new home, by partition
 	healthy         map[*team]bool
 	keepsPoint      map[*team]bool  // nothing has happened that may cost the team its consistent point
 	preview, report failover.Report // of --dry-run just before, and of the move
@@ -259,6 +263,7 @@ func (m *move) checkRecords(t *team) {
 		if reported && !m.planned && !m.plain {
 			m.checkPositions(violation{rule: rulePosition, site: s, team: t, topic: topic, move: m}, now)
 		}
+		m.checkMovedGroups(violation{rule: ruleMovedGroup, site: s, team: t, topic: topic, move: m}, now)
 		if len(now.readable) > 0 && !s.retired[topic] {
 			m.checkCleanStart(violation{rule: rulePosition, site: s, team: t, topic: topic, move: m}, now)
 		}
@@ -315,7 +320,8 @@ func (m *move) checkPositions(v violation, now contents) {
 const unseenElections = 500
 
 // checkCleanStart requires that clients of the source cannot mistake the new home's log for that of the source. Its leader
-// epochs leave room for elections that the mirror has not seen, and it has none of the source's producers.
+// epochs leave room for elections that the mirror has not seen, and it has none of the source's producers, except the
+// idempotent ones after a switchover.
 func (m *move) checkCleanStart(v violation, now contents) {
 	s := m.to
 	detail, _ := s.topic(v.topic)
@@ -327,7 +333,9 @@ func (m *move) checkCleanStart(v violation, now contents) {
 	described, err := s.adm.DescribeProducers(s.t.Context(), kadm.TopicDetails{v.topic: detail}.TopicsSet())
 	require.NoError(s.t, err)
 	// The site's own coordinator may have ended a transaction from before the topic was mirrored, with only a marker.
-	producers := slices.DeleteFunc(described.SortedProducers(), func(p kadm.DescribedProducer) bool { return p.LastSequence < 0 })
+	producers := slices.DeleteFunc(described.SortedProducers(), func(p kadm.DescribedProducer) bool {
+		return p.LastSequence < 0 || m.switchover && p.CoordinatorEpoch < 0 && p.CurrentTxnStartOffset < 0
+	})
 	if len(producers) > 0 {
 		v.rule = ruleCommand
 		s.violate(v, "%s still has the source's producer %d", v.topic, producers[0].ProducerID)

@@ -1,6 +1,7 @@
 package world
 
 import (
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/client/failover"
 	"kagami/internal/protection"
 	"kagami/test/memnet"
 	"kagami/test/nodetest"
@@ -408,11 +410,16 @@ func TestOffsetsWaitForTheirResultsAfterAnUndo(t *testing.T) {
 		red := w.addTeam("red", workload{plain: true, copier: atLeastOnce, interval: time.Second})
 		w.addTeam("blue", workload{plain: true, interval: time.Second}) // keeps the offset sync running
 		w.protectAndSettle()
-		w.b.mustRun("failover --yes --topics %s", red.pattern())
+		var report failover.Report
+		require.NoError(w.t, json.Unmarshal([]byte(w.b.mustRun("failover --yes --json --topics %s", red.pattern()).out), &report))
 		w.wait(busyTime)
 		red.stop()
 		w.wait(busyTime)
 		before := w.b.offsets(red.group(), red.input())
+		input, _ := topicReport(report, red.input())
+		for p, jump := range input.Jumps {
+			before[p] = min(before[p], jump.From) // the start moves a caught-up group back
+		}
 		require.NotEqual(w.t, w.a.offsets(red.group(), red.input()), before)
 
 		w.b.mustRun("mirror start --topics %s", red.pattern())
