@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -103,6 +104,24 @@ func (s *Source) HiddenGroups(ctx context.Context, b Broker, groups []string) ([
 		}
 	}
 	return denied, nil
+}
+
+// TopicsWithoutProducers returns those of the topics that are known to have no idempotent or transactional producer.
+// It needs READ on them, and Kafka 2.8.
+func (s *Source) TopicsWithoutProducers(ctx context.Context, topics []string) map[string]bool {
+	all := kadm.TopicsSet{}
+	for _, topic := range topics {
+		all.Add(topic)
+	}
+	described, err := kadm.NewClient(s.client).DescribeProducers(ctx, all)
+	plain := map[string]bool{}
+	for name, t := range described {
+		plain[name] = err == nil
+		for _, p := range t.Partitions {
+			plain[name] = plain[name] && p.Err == nil && len(p.ActiveProducers) == 0
+		}
+	}
+	return plain
 }
 
 // LogSizes returns the size in bytes of each partition's largest replica on the given brokers.

@@ -28,6 +28,7 @@ A result holds in all of those eight cases.
 
 - **continues**: The application gets each remaining record and each new one once, in order.
 - **gets the marker**: It also gets the failover's MIRROR_PID_RESET as a record, once in each partition. The key is the four bytes 0, 0, 0, 7.
+  The same happens to a group that has no offset in a partition and starts at its beginning.
 
 | Client | Version | Caught-up group | Group that is behind |
 | --- | --- | --- | --- |

@@ -138,10 +138,15 @@ func TestCheckNamesTheGroupsThatWouldGetTheMarker(t *testing.T) {
 		out := w.b.mustRun("check").out
 		require.Contains(w.t, out, "group red-go: the client IDs show kafka-go,")
 		require.Contains(w.t, out, "2 groups (red-old, red-older): the client IDs show kafka-python before 2.0.6,")
-		require.Contains(w.t, out, "add !red-in to the mirror config mirror.offset.jump.topics")
+		require.Contains(w.t, out, "add entries such as !red-in to the mirror config mirror.offset.jump.topics")
 
 		w.b.mustRun("kafka-configs --alter --entity-type cluster-mirrors --entity-name %s --add-config mirror.offset.jump.topics=!red-in", mirrorName)
 		require.NotContains(w.t, w.b.mustRun("check").out, "client IDs")
+
+		require.NoError(w.t, w.a.cl.ProduceSync(w.t.Context(), &kgo.Record{Topic: "red-table", Key: []byte("k"), Value: []byte("idempotent")}).FirstErr())
+		out = w.b.mustRun("check").out
+		require.Contains(w.t, out, "group red-exempt: the client IDs show kafka-go,")
+		require.NotContains(w.t, out, "mirror.offset.jump.topics", "an exemption does not remove this marker")
 	})
 }
 
