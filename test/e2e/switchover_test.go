@@ -171,7 +171,7 @@ func TestSwitchoverKeepsKafkaStreamsCountsExact(t *testing.T) {
 	require.Contains(t, switchover.Log(), "4 topic(s) of mirror m are writable")
 	committed, err := w.b.Admin.FetchOffsets(w.ctx, app)
 	require.NoError(t, err)
-	require.Less(t, committed[input][0].At, w.pidResetOffset(input, 0), "some input must be unprocessed")
+	require.Less(t, committed[input][0].At, w.endOffset(w.b, input, 0), "some input must be unprocessed")
 
 	startApp(w.bootstrap())
 	cl := w.dial(w.bootstrap())
