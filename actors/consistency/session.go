@@ -132,6 +132,7 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	if s.tracking != nil {
 		s.computed = s.result.Usable(s.tracking.Warmup, s.stored)
 		s.computed.DeleteSets(s.computed.Sets(s.isOverrun))
+		s.computed.DeleteSets(s.computed.Sets(s.isFirstPointOfLostSource))
 	}
 	if off == nil {
 		maps.Copy(s.computed, s.inherit(reading, !stopping))
@@ -147,6 +148,13 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	s.publish()
 	cost := max(time.Duration(s.countCopies())*stepCostPartition, time.Duration(s.size/storedBytesPerMilli)*time.Millisecond)
 	return max(roleInterval, min(max(stepIntervalMin, cost), stepIntervalMax)-s.Clock.Now().Sub(began))
+}
+
+// isFirstPointOfLostSource reports whether a topic would get its first point in a step that the source has not answered. An operator
+// may be deciding on a status which says that the failover keeps all copied records, so that must remain true.
+func (s *session) isFirstPointOfLostSource(name string, _ cut.Topic) bool {
+	_, stored := s.stored[name]
+	return !stored && (s.tracking.unanswered || !s.isReachable())
 }
 
 func (s *session) whyOff(mi *metadata.Mirror) error {

@@ -429,6 +429,21 @@ func TestOffsetsWaitForTheirResultsAfterAnUndo(t *testing.T) {
 	})
 }
 
+// The first points wait for the paused topic, and their patience ends after the source is lost.
+func TestNoFirstPointAppearsOnceTheSourceIsLost(t *testing.T) {
+	script(t, func(w *world) {
+		blue := w.addTeam("blue", workload{plain: true, interval: time.Second})
+		w.protectAndSettle()
+		blue.pause(untilRepaired, blue.input())
+		w.addTeam("red", writesTransactions)
+		w.wait(8 * time.Second)
+		w.b.impairLink(untilRepaired, memnet.Link{Cut: true})
+		require.Empty(w.t, w.b.status(".*").Points)
+		w.wait(busyTime)
+		require.Empty(w.t, w.b.status(".*").Points)
+	})
+}
+
 // The warning reaches an operator who may not see the group, although the mirror itself may not see it either.
 func TestDeniedGroupIsNotCalledExact(t *testing.T) {
 	script(t, func(w *world) {
