@@ -133,6 +133,9 @@ func endOfData(log persistence.Log, end int64) int64 {
 
 // headerAt returns the header of the first batch that ends at or after an offset. It fails outside the log.
 func headerAt(log persistence.Log, offset int64) (found batch.Header, _ error) {
+	if offset < log.LogStart() {
+		return found, persistence.ErrOffsetOutOfRange
+	}
 	next, err := visitHeaders(log, offset, log.End(), 1, func(h batch.Header, _ []byte) error {
 		found = h
 		return nil
