@@ -153,7 +153,8 @@ type comparison struct {
 
 // compareBatches compares local and source batches that cover the same offsets, up to the first
 // difference. It ignores local batches that start at or above limit. A batch that only one log has
-// is not a difference, because compaction may have removed it from the other.
+// is not a difference, because compaction may have removed it from the other, unless the other has the
+// hole of an offset jump there.
 func compareBatches(ours, theirs []byte, limit int64) comparison {
 	c := comparison{equalEnd: messages.NoOffset, differsAt: messages.NoOffset}
 	for {
@@ -162,12 +163,12 @@ func compareBatches(ours, theirs []byte, limit int64) comparison {
 		switch {
 		case errA != nil || errB != nil || sizeA <= 0 || sizeB <= 0 || a.BaseOffset >= limit:
 			return c
-		case b.LastOffset() < a.BaseOffset:
+		case b.LastOffset() < a.BaseOffset-a.Hole():
 			theirs = theirs[sizeB:]
 			continue
 		case a == b:
 			c.equalEnd = a.LastOffset() + 1
-		case a.LastOffset() >= b.BaseOffset && !SameBeforeCompaction(a, b):
+		case a.LastOffset() >= b.BaseOffset-b.Hole() && !SameBeforeCompaction(a, b):
 			c.differsAt = a.BaseOffset
 			return c
 		}

@@ -33,3 +33,23 @@ func TestOnlyTheHoleOfAnOffsetJumpIsNoCompaction(t *testing.T) {
 	require.Empty(t, uncompactedPrefix(jump, 9))
 	require.Empty(t, uncompactedPrefix(marker, 9))
 }
+
+// A topic that is deleted and mirrored again repeats its leader epochs, so two jumps can differ in their offsets alone.
+func TestBatchInTheHoleOfTheOtherLogIsADifference(t *testing.T) {
+	marker := func(from, to int64) []byte { return batch.OffsetJump(from, to, 1000, 1, "source")[batch.HeaderSize:] }
+	record := func(offset int64) []byte { return batch.Emptied(batch.Header{BaseOffset: offset, Magic: 2}) }
+	for name, tc := range map[string]struct {
+		ours, theirs []byte
+		differs      bool
+	}{
+		"ours is in their hole":   {record(50), marker(10, 500), true},
+		"theirs is in our hole":   {marker(10, 500), record(50), true},
+		"ours is before the hole": {record(10), marker(10, 500), false},
+		"theirs is before ours":   {marker(10, 500), record(10), false},
+		"both have the same jump": {marker(10, 500), marker(10, 500), false},
+		"the jumps end elsewhere": {marker(10, 400), marker(20, 500), true},
+		"a gap is not a hole":     {record(50), record(500), false},
+	} {
+		require.Equal(t, tc.differs, compareBatches(tc.ours, tc.theirs, 1000).differsAt >= 0, name)
+	}
+}
