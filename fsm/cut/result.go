@@ -15,13 +15,15 @@ func (c *computation) result() Result {
 	}
 	c.connectTopics()
 	setAt, waiting := map[*topic]int64{}, c.findExcessiveSets()
+	knownFrom := map[*topic]int64{} // a transaction in one log's unknown history may have written to any other of its set
 	for _, tp := range slices.SortedFunc(maps.Keys(c.logs), messages.TopicPartition.Compare) {
 		l := c.logs[tp]
 		if l.topic == nil {
 			continue
 		}
 		set := l.topic.root()
-		waiting[set] = waiting[set] || !l.joined || l.unsure || l.at < max(l.joinedAt, l.waitFor)
+		waiting[set] = waiting[set] || !l.joined || l.unsure
+		knownFrom[set] = max(knownFrom[set], l.joinedAt, l.waitFor)
 		at, known := setAt[set]
 		if !known || l.at < at {
 			setAt[set] = l.at
@@ -43,7 +45,7 @@ func (c *computation) result() Result {
 		if unmatched[set] {
 			out.Unmatched[tp.Topic] = true
 		}
-		if waiting[set] {
+		if waiting[set] || setAt[set] < knownFrom[set] {
 			out.Waiting = append(out.Waiting, tp.Topic)
 			if holder, ok := out.Holders[set.name]; ok {
 				out.Holders[tp.Topic] = holder
