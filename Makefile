@@ -32,13 +32,13 @@ run: build
 
 ## demo: mirror, fail over and fail back between two local clusters. SOURCE=kafka uses Apache Kafka
 ##       as the source, and with TARGET=kafka as the standby too. NODES=3 mirrors into three nodes and kills one of them. LIVE=1 keeps mirroring
-##       with traffic and prints the address of the console.
+##       with traffic and prints the address of the console. REWIND=1 goes back to before a mistake on the source.
 demo: build
 ifeq ($(SOURCE),kafka)
-	$(GO) run ./test/kafka/with $(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live) \
+	$(GO) run ./test/kafka/with $(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live) $(if $(REWIND),--rewind) \
 		--source-bootstrap={} --source-command={broker} $(if $(filter kafka,$(TARGET)),--target-bootstrap={target})
 else
-	$(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live)
+	$(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live) $(if $(REWIND),--rewind)
 endif
 
 # gotest runs go test, and then lists the slow tests. The results of the last run of each target remain in $(BIN).
@@ -106,7 +106,7 @@ $(GO) build -ldflags '-s -w' -o /dev/null ./cmd/kagami
   $(sort $(dir $(shell grep -lE '^func $(call any_of,$1)\b' $(INTEGRATION_FILES))))
 endef
 
-## test-gate: the integration tests in test/gate.txt. They need a JDK 17, Maven, kcat and curl.
+## test-gate: the integration tests in test/gate.txt. They need a JDK 17, Maven, kcat, curl and OpenSSL.
 test-gate:
 	$(call integration,$(GATE_TESTS))
 
@@ -181,11 +181,13 @@ sick-nodes:
 damage:
 	KAGAMI_DAMAGE_ALL=1 $(GO) test -vet=off -tags integration -count=1 -p 1 -parallel 4 -timeout 0 -run '^TestDamage' ./test/damage ./test/e2e
 
-## handback-faults: kill Kagami, brokers and controllers during handbacks to Apache Kafka, and abort in every state
+## handback-faults: kill Kagami, brokers and controllers during handbacks to Apache Kafka, abort in every state, and run SEEDS random faults from SEED on
 handback-faults:
-	KAGAMI_HANDBACK_FAULTS=1 $(GO) test -vet=off -tags integration -count=1 -parallel 3 -timeout 60m -v -run '^TestHandback(Faults|SurvivesKill)' ./test/e2e
+	KAGAMI_HANDBACK_FAULTS=1 KAGAMI_HANDBACK_SEEDS=$(or $(SEEDS),30) KAGAMI_HANDBACK_SEED=$(or $(SEED),1) \
+	  $(GO) test -vet=off -tags integration -count=1 -parallel 3 -timeout 120m -v -run '^TestHandback(Faults|SurvivesKill)' ./test/e2e
 
-## target-faults: SEEDS random faults of a standing target, from SEED on, each of about a minute, a target of Kafka 3.9, and its upgrade
+## target-faults: SEEDS runs with random faults, from SEED on, each of about a minute: odd ones of a standing target, and even
+##                ones in the steps of a reversal. Also a target of Kafka 3.9, and its upgrade.
 target-faults:
 	KAGAMI_HANDBACK_FAULTS=1 KAGAMI_TARGET_SEEDS=$(or $(SEEDS),30) KAGAMI_TARGET_SEED=$(or $(SEED),1) \
 	  $(GO) test -vet=off -tags integration -count=1 -timeout 180m -v -run '^TestTarget(Seeds|MigrationToKafka39|IsUpgradedWhileItIsFed)$$' ./test/e2e

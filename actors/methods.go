@@ -16,6 +16,7 @@ const (
 	Horizon         bus.Method[*pb.HorizonQuery, *pb.Horizon]                 = "mirrors.horizon"
 	ListGroups      bus.Method[*pb.GroupListQuery, *pb.GroupList]             = "groups.list"
 	GroupOffsets    bus.Method[*pb.GroupOffsetsQuery, *pb.GroupOffsetsList]   = "groups.offsets"
+	AllOffsets      bus.Method[[]int32, []groups.Offsets]                     = "groups.all-offsets"
 	FollowGroups    bus.Method[*pb.FollowGroups, *pb.FollowedGroups]          = "groups.follow"
 	ClampGroups     bus.Method[*pb.ClampOffsets, *pb.Empty]                   = "groups.clamp"
 	SkipMarkers     bus.Method[SkipMarkersRequest, *pb.Empty]                 = "groups.skip-markers"

@@ -21,6 +21,7 @@ import (
 // Only partitions that the node leads are included, so values can be summed across nodes.
 type Sample struct {
 	OffsetSyncAges map[string]time.Duration // time since group offsets were last synced, for each mirror that this node coordinates
+	RewindReaches  map[string]time.Duration // how far back each mirror with a rewind window can be rewound, for those that this node coordinates
 
 	States        map[messages.State]int // partitions by state
 	RefreshErrors int64                  // failed refreshes of source metadata
@@ -124,6 +125,15 @@ func mirrorMetrics() []metric {
 			values: func(s *Sample, add func(float64, ...string)) {
 				for mirror, age := range s.OffsetSyncAges {
 					add(age.Seconds(), mirror)
+				}
+			},
+		},
+		{
+			name: "kagami_mirror_rewind_reach_seconds", kind: prometheus.GaugeValue, labels: []string{"mirror"},
+			help: "How far back kagami failover --at can return all topics that have a restore point in the rewind window. Only the coordinator of a mirror with a window reports it.",
+			values: func(s *Sample, add func(float64, ...string)) {
+				for mirror, reach := range s.RewindReaches {
+					add(reach.Seconds(), mirror)
 				}
 			},
 		},

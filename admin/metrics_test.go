@@ -30,7 +30,7 @@ func TestMetricsOutputMatchesGoldenFile(t *testing.T) {
 			States:        map[messages.State]int{messages.StateMirroring: 2, messages.StateFailed: 1},
 			RefreshErrors: 4, ConfigErrors: 5, GroupErrors: 6, ShareErrors: 7, ACLErrors: 8, Fetchers: 1, DeadFetchers: 1, Version: "v1.2.3",
 			Relayed:        map[messages.NodeID]bool{2: false, 3: true},
-			OffsetSyncAges: map[string]time.Duration{"m": 1500 * time.Millisecond},
+			OffsetSyncAges: map[string]time.Duration{"m": 1500 * time.Millisecond}, RewindReaches: map[string]time.Duration{"m": time.Hour},
 			Workers: []fetch.WorkerSample{
 				{ClientID: "broker-1-fetcher-0-mirror-m", Mirror: "m", Host: "a.example", Port: "9092", Requests: 50, Bytes: 111, Rate: 2.5},
 				{ClientID: "broker-1-fetcher-0-mirror-m", Mirror: "m", Host: "b.example", Port: "9092", Requests: 3, Rate: 0.5},

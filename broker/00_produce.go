@@ -285,8 +285,10 @@ func (s *Server) checkProduce(r *request, req *kmsg.ProduceRequest, t *metadata.
 		return kafkaError(kerr.UnsupportedForMessageFormat, "Produce version 3 or later with record batch magic 2 is required")
 	case messages.IsInternalTopic(t.Name):
 		return kafkaError(kerr.InvalidTopicException, "clients may not write to internal topic "+t.Name)
-	case t.Configs[config.MirrorWriteFence] != "":
-		return fmt.Errorf("%w: topic %s is fenced (%s); delete its config %s to allow writes",
+	case !t.Move.IsZero():
+		return fmt.Errorf("%w: topic %s has moved to the target cluster %s; write to it there", messages.ErrReadOnlyTopic, t.Name, t.Move.ClusterID)
+	case t.IsFenced():
+		return fmt.Errorf("%w: topic %s is fenced (%s); deleting its config %s allows writes, but this cluster lacks what was written elsewhere meanwhile",
 			messages.ErrReadOnlyTopic, t.Name, t.Configs[config.MirrorWriteFence], config.MirrorWriteFence)
 	default:
 		return nil

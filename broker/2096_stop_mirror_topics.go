@@ -31,7 +31,11 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	var offsets map[string]messages.OffsetSync
 	var items []messages.Item
 	err := s.checkStop(r, req, topics)
-	if err == nil {
+	switch {
+	case err != nil:
+	case req.RewindToMs != 0:
+		stop.Rewind, err = s.prepareRewind(ctx, r, req)
+	default:
 		offsets = s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName, newerOffsets(req, before))
 		err = s.checkStop(r, req, topics) // the mirror may have gained topics during the sync
 	}

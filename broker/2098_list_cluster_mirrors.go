@@ -56,11 +56,13 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 
 func listedTopic(t *metadata.Topic) wire.ListClusterMirrorsResponseListedTopic {
 	out := wire.ListClusterMirrorsResponseListedTopic{
-		TopicName: t.Name, Retired: t.Stop.Retired, Lossless: t.Stop.Lossless, InHandback: t.Handback != "",
+		TopicName: t.Name, Retired: t.Stop.Retired, Lossless: t.Stop.Lossless, InHandback: t.Handback != "" || t.Fed, MovedTo: t.Move.ClusterID,
 		SourceTopicID: t.SourceID(), StartOffsets: t.Start.Offsets,
 	}
 	for _, name := range slices.Sorted(maps.Keys(t.Sync.Deferred)) {
-		out.DeferredConfigs = append(out.DeferredConfigs, wire.ListClusterMirrorsResponseDeferredConfig{Name: name, Value: t.Sync.Deferred[name]})
+		if slices.Contains(config.Deferred(), name) {
+			out.DeferredConfigs = append(out.DeferredConfigs, wire.ListClusterMirrorsResponseDeferredConfig{Name: name, Value: t.Sync.Deferred[name]})
+		}
 	}
 	return out
 }

@@ -141,7 +141,7 @@ func (s *Server) describeMirror(ctx context.Context, mirror string) ([]wire.Desc
 		if len(out) == 0 || out[len(out)-1].TopicName != p.Topic {
 			t := wire.NewDescribeClusterMirrorsResponseTopicPartitions()
 			t.TopicName, t.StartOffsets = p.Topic, s.image().Topic(p.Topic).StartOffsets()
-			t.Abandoned = s.image().Topic(p.Topic).IsAbandoned()
+			t.Abandoned, t.Rewound = s.image().Topic(p.Topic).IsAbandoned(), s.image().Topic(p.Topic).IsRewound()
 			n := sort.Search(len(parts)-i, func(j int) bool { return parts[i+j].Topic != p.Topic })
 			t.Partitions = make([]wire.DescribeClusterMirrorsResponsePartitionDetail, 0, n)
 			out = append(out, t)
@@ -161,6 +161,7 @@ func partitionDetail(p protection.MirrorPartition) wire.DescribeClusterMirrorsRe
 	d.LogEnd, d.SeenSourceOffset, d.SeenSourceAgeMs = p.LogEnd, p.SeenSourceOffset, millisOrUnknown(p.SeenSourceAge)
 	d.Protection, d.ProtectionReason, d.RpoMs = string(p.Protection.Level), p.Protection.Reason, millisOrUnknown(p.Protection.RPO)
 	d.SeenLag, d.Stale, d.Stalled, d.CompactionRisk = p.SeenLag, p.Stale, p.Stalled, p.CompactionRisk
+	d.TargetLag, d.TargetDelayMs = p.Protection.TargetLag, p.Protection.TargetDelay.Milliseconds()
 	d.CompleteAtMs, d.Transactional = p.Protection.CompleteAt, p.Protection.Transactional
 	if stop := p.State.StopRecord(); stop != nil {
 		d.CompleteAtMs, d.RolledBack = stop.CompleteAt, stop.RolledBack

@@ -2,8 +2,8 @@ package broker
 
 // Handback: served version 0, specific to Kagami.
 //
-// It carries the requests of `kagami handback` as JSON. Reading the status requires DESCRIBE on the
-// cluster. Every other action requires ALTER on the cluster, because a handback sends any topic's
+// It carries the requests of `kagami handback` and `kagami target` as JSON. Reading the status requires
+// DESCRIBE on the cluster. Every other action requires ALTER on the cluster, because both send any topic's
 // records to an address that the client chooses.
 
 import (
@@ -29,39 +29,53 @@ func (s *Server) handleHandback(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
-func (s *Server) handback(ctx context.Context, r *request) (none messages.HandbackReport, _ error) {
-	req, err := decodeHandbackRequest(r.body.(*wire.HandbackRequest).Request)
-	op := OpAlter
-	if req.Action == messages.HandbackStatus {
-		op = OpDescribe
-	}
-	switch {
-	case !s.allowedCluster(r, op):
-		return none, r.deniedCluster(op)
-	case err != nil:
-		return none, fmt.Errorf("%w: decode handback request: %w", messages.ErrInvalidRequest, err)
-	}
-	// A running handback must remain controllable after mirroring has been disabled.
-	if req.Action == messages.HandbackPlan || req.Action == messages.HandbackStart {
-		if err := s.checkMirroringEnabled(); err != nil {
-			return none, err
+func (s *Server) handback(ctx context.Context, r *request) (report any, _ error) {
+	body := r.body.(*wire.HandbackRequest)
+	if body.Target {
+		var req messages.TargetRequest
+		err := decodeStrictly(body.Request, handbackRequestBytesMax, &req)
+		if err := s.checkHandback(r, req.Action == messages.TargetStatus, req.Action == messages.TargetPlan || req.Action == messages.TargetAdd, err); err != nil {
+			return nil, err
 		}
+		return s.deps.Targets.Handle(ctx, r.requester, req)
+	}
+	var req messages.HandbackRequest
+	err := decodeStrictly(body.Request, handbackRequestBytesMax, &req)
+	if err := s.checkHandback(r, req.Action == messages.HandbackStatus, req.Action == messages.HandbackPlan || req.Action == messages.HandbackStart, err); err != nil {
+		return nil, err
 	}
 	return s.deps.Handbacks.Handle(ctx, r.requester, req)
 }
 
-// decodeHandbackRequest rejects unknown fields, so that a node never ignores a newer client's option.
-func decodeHandbackRequest(payload []byte) (req messages.HandbackRequest, _ error) {
-	if len(payload) > handbackRequestBytesMax {
-		return req, fmt.Errorf("the request has %d bytes, but the limit is %d", len(payload), handbackRequestBytesMax)
+// checkHandback returns an error unless a request may be carried out. invalid is the error of decoding it.
+func (s *Server) checkHandback(r *request, onlyReads, starts bool, invalid error) error {
+	op := OpAlter
+	if onlyReads {
+		op = OpDescribe
+	}
+	switch {
+	case !s.allowedCluster(r, op):
+		return r.deniedCluster(op)
+	case invalid != nil:
+		return fmt.Errorf("%w: decode handback request: %w", messages.ErrInvalidRequest, invalid)
+	case starts: // a running one must remain controllable after mirroring has been disabled
+		return s.checkMirroringEnabled()
+	}
+	return nil
+}
+
+// decodeStrictly rejects unknown fields, so that a node never ignores a newer client's option.
+func decodeStrictly(payload []byte, bytesMax int, req any) error {
+	if len(payload) > bytesMax {
+		return fmt.Errorf("the request has %d bytes, but the limit is %d", len(payload), bytesMax)
 	}
 	dec := json.NewDecoder(bytes.NewReader(payload))
 	dec.DisallowUnknownFields()
-	if err := dec.Decode(&req); err != nil {
-		return req, err
+	if err := dec.Decode(req); err != nil {
+		return err
 	}
 	if rest := bytes.TrimSpace(payload[dec.InputOffset():]); len(rest) > 0 {
-		return req, fmt.Errorf("%d bytes follow the JSON object", len(rest))
+		return fmt.Errorf("%d bytes follow the JSON object", len(rest))
 	}
-	return req, nil
+	return nil
 }

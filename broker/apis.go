@@ -156,6 +156,7 @@ func adminAndMirrorAPIs() []api {
 		mirrorAPI(wire.KeyApplyClusterMirror, (*Server).handleApplyClusterMirror),
 		mirrorAPI(wire.KeyCheckMirrorSource, (*Server).handleCheckMirrorSource),
 		mirrorAPI(wire.KeyHandback, (*Server).handleHandback),
+		mirrorAPI(wire.KeyPlanRewind, (*Server).handlePlanRewind),
 		mirrorAPI(wire.KeyRelayToSource, (*Server).handleRelayToSource),
 	}
 }

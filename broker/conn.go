@@ -353,6 +353,11 @@ func (c *conn) serveRequest(ctx context.Context, f frame) error {
 	if err != nil {
 		return err
 	}
+	if c.s.guest != nil && altersConfigs(f.key) && !c.isAboutGuest(r.body) {
+		if ok, err := c.forward(ctx, f); ok {
+			return err
+		}
+	}
 	release, err := f.budgets.acquireResponseSlot(ctx, f.key)
 	if err != nil {
 		return fmt.Errorf("%s: %w", a.name, err)

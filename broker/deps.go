@@ -28,6 +28,8 @@ type Deps struct {
 	Mirrors      Mirrors
 	Planner      Planner
 	Handbacks    Handbacks
+	Targets      Targets
+	Rewinds      Rewinds
 	History      History
 	Quarantine   Quarantine
 	Bus          Bus
@@ -138,6 +140,18 @@ type Source interface {
 	// must not connect to any other address. The caller checks the ACLs.
 	Relay(ctx context.Context, address string, req kmsg.Request) (kmsg.Response, error)
 	Close() error
+}
+
+// Targets feeds the mirrors' targets.
+type Targets interface {
+	// Handle carries out an operator's request, which has been authorized.
+	Handle(ctx context.Context, who messages.Requester, req messages.TargetRequest) (messages.TargetReport, error)
+}
+
+// Rewinds has the mirrors' restore points.
+type Rewinds interface {
+	// Plan responds to an operator's request, on any node, and changes nothing. The caller checks the ACLs.
+	Plan(ctx context.Context, req messages.RewindRequest) (messages.RewindPlan, error)
 }
 
 // Handbacks runs handbacks into Apache Kafka.

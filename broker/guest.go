@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strconv"
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -33,8 +34,10 @@ type GuestLogs interface {
 	// Read serves one partition of a follower's fetch. If it fails with an error other than
 	// persistence.ErrOffsetOutOfRange, the server tries again until the request's wait time ends.
 	Read(ctx context.Context, f messages.FollowerFetch) (messages.FollowerRead, error)
-	// Offsets returns a partition's log start offset, log end offset and leader epoch.
-	Offsets(tp messages.TopicPartition) (start, end int64, epoch int32, err error)
+	// Offsets fails unless the guest serves the partition.
+	Offsets(tp messages.TopicPartition) (messages.GuestOffsets, error)
+	// BrokerID returns the guest's ID in the cluster.
+	BrokerID() int32
 	// Changed returns a channel that is closed when Read may give a different result.
 	Changed() <-chan struct{}
 	// Rejected reports why a connection, possibly a broker's, was not allowed to read.
@@ -95,6 +98,8 @@ func guestHandler(a api) func(*Server, context.Context, *request) reply {
 		return (*Server).handleGuestFetch
 	case kmsg.ListOffsets.Int16():
 		return (*Server).handleGuestListOffsets
+	case kmsg.IncrementalAlterConfigs.Int16(), kmsg.AlterConfigs.Int16():
+		return (*Server).handleGuestAlterConfigs
 	case kmsg.WriteTxnMarkers.Int16():
 		return (*Server).handleGuestTxnMarkers
 	case keySASLHandshake, keySASLAuthenticate:
@@ -267,7 +272,7 @@ func (s *Server) handleGuestTxnMarkers(_ context.Context, r *request) reply {
 			topic := kmsg.WriteTxnMarkersResponseMarkerTopic{Topic: t.Topic}
 			for _, p := range t.Partitions {
 				result := kmsg.WriteTxnMarkersResponseMarkerTopicPartition{Partition: p}
-				if _, _, _, err := s.guest.logs.Offsets(messages.TopicPartition{Topic: t.Topic, Partition: p}); err != nil {
+				if _, err := s.guest.logs.Offsets(messages.TopicPartition{Topic: t.Topic, Partition: p}); err != nil {
 					result.ErrorCode = kerr.NotLeaderForPartition.Code
 				}
 				topic.Partitions = append(topic.Partitions, result)
@@ -279,16 +284,76 @@ func (s *Server) handleGuestTxnMarkers(_ context.Context, r *request) reply {
 	return respond(resp)
 }
 
-func (s *Server) handleGuestListOffsets(_ context.Context, r *request) reply {
-	denied := s.checkBroker(r, r.body.(*kmsg.ListOffsetsRequest).ReplicaID)
+// handleGuestListOffsets serves the target's brokers, and also its clients, whose tools show no group if one partition
+// has no end offset. The guest cannot search by time.
+func (s *Server) handleGuestListOffsets(ctx context.Context, r *request) reply {
+	req := r.body.(*kmsg.ListOffsetsRequest)
+	denied, isClient := func(string) error { return s.checkBroker(r, req.ReplicaID) }, req.ReplicaID < 0
+	if isClient {
+		denied = r.conn.askHostAboutTopics(ctx, req.Topics)
+	}
 	return serveListOffsets(r, func(topic string, p *kmsg.ListOffsetsRequestTopicPartition) (persistence.TimestampOffset, error) {
-		if denied != nil {
-			return noOffset, denied
+		if err := denied(topic); err != nil {
+			return noOffset, err
 		}
-		offset, end, epoch, err := s.guest.logs.Offsets(messages.TopicPartition{Topic: topic, Partition: p.Partition})
-		if p.Timestamp == offsetLatest {
-			offset = end
+		offsets, err := s.guest.logs.Offsets(messages.TopicPartition{Topic: topic, Partition: p.Partition})
+		found := persistence.TimestampOffset{Offset: offsets.Start, Timestamp: -1, Epoch: offsets.LeaderEpoch}
+		switch {
+		case p.Timestamp == offsetLatest && isClient:
+			found.Offset = offsets.HighWatermark
+		case p.Timestamp == offsetLatest:
+			found.Offset = offsets.End
+		case isClient && p.Timestamp != offsetEarliest && err == nil:
+			return noOffset, nil
 		}
-		return persistence.TimestampOffset{Offset: offset, Timestamp: -1, Epoch: epoch}, err
+		return found, err
 	})
+}
+
+// handleGuestAlterConfigs accepts changes of the guest's own broker configs, and ignores them. Tools make them on every broker,
+// for example to remove a throttle.
+func (*Server) handleGuestAlterConfigs(ctx context.Context, r *request) reply {
+	if !r.conn.isAboutGuest(r.body) {
+		return reply{drop: errOtherBroker}
+	}
+	code, ok := r.conn.askHostAboutConfigs(ctx)
+	if !ok { // nothing changes, so a client that the host cannot check gains nothing
+		code = 0
+	}
+	resp := r.body.ResponseKind()
+	switch req := r.body.(type) {
+	case *kmsg.IncrementalAlterConfigsRequest:
+		out := resp.(*kmsg.IncrementalAlterConfigsResponse)
+		for _, res := range req.Resources {
+			out.Resources = append(out.Resources, kmsg.IncrementalAlterConfigsResponseResource{ErrorCode: code, ResourceType: res.ResourceType, ResourceName: res.ResourceName})
+		}
+	case *kmsg.AlterConfigsRequest:
+		out := resp.(*kmsg.AlterConfigsResponse)
+		for _, res := range req.Resources {
+			out.Resources = append(out.Resources, kmsg.AlterConfigsResponseResource{ErrorCode: code, ResourceType: res.ResourceType, ResourceName: res.ResourceName})
+		}
+	}
+	return respond(resp)
+}
+
+// isAboutGuest reports whether a request changes the configs of the guest, and of nothing else.
+func (c *conn) isAboutGuest(body kmsg.Request) bool {
+	var names []string
+	add := func(kind kmsg.ConfigResourceType, name string) {
+		if kind != kmsg.ConfigResourceTypeBroker && kind != kmsg.ConfigResourceTypeBrokerLogger {
+			name = ""
+		}
+		names = append(names, name)
+	}
+	switch req := body.(type) {
+	case *kmsg.IncrementalAlterConfigsRequest:
+		for _, res := range req.Resources {
+			add(res.ResourceType, res.ResourceName)
+		}
+	case *kmsg.AlterConfigsRequest:
+		for _, res := range req.Resources {
+			add(res.ResourceType, res.ResourceName)
+		}
+	}
+	return slices.Equal(slices.Compact(names), []string{strconv.Itoa(int(c.s.guest.logs.BrokerID()))})
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/broker/sasl"
+	"kagami/messages"
 )
 
 const (
@@ -55,10 +56,14 @@ func (h *hostConn) close() {
 func guestDecodes(key int16) bool {
 	switch kmsg.Key(key) { //nolint:exhaustive // all other requests are forwarded
 	case kmsg.Produce, kmsg.Fetch, kmsg.ListOffsets, kmsg.WriteTxnMarkers, kmsg.ApiVersions, kmsg.SASLHandshake, kmsg.SASLAuthenticate,
-		kmsg.ListGroups, kmsg.ListTransactions, kmsg.DescribeLogDirs, kmsg.DescribeConfigs:
+		kmsg.ListGroups, kmsg.ListTransactions, kmsg.DescribeLogDirs, kmsg.DescribeConfigs, kmsg.AlterConfigs, kmsg.IncrementalAlterConfigs:
 		return true
 	}
 	return false
+}
+
+func altersConfigs(key int16) bool {
+	return key == kmsg.AlterConfigs.Int16() || key == kmsg.IncrementalAlterConfigs.Int16()
 }
 
 // forward sends a request to the host, and copies the response to the client without decoding either.
@@ -89,6 +94,58 @@ func (c *conn) forward(ctx context.Context, f frame) (ok bool, _ error) {
 		return true, fmt.Errorf("%w: %w", errOtherBroker, err)
 	}
 	return true, nil
+}
+
+// askHostAboutTopics returns a function that fails for each of the topics that the client may not describe. The host
+// authorizes the same kind of request before it finds that it is not the leader.
+func (c *conn) askHostAboutTopics(ctx context.Context, topics []kmsg.ListOffsetsRequestTopic) func(topic string) error {
+	const version = 4 // Kafka 4 still has it, and its header has no tagged fields
+	req, resp := &kmsg.ListOffsetsRequest{Version: version, ReplicaID: -1}, &kmsg.ListOffsetsResponse{Version: version}
+	for _, t := range topics {
+		req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: t.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1, Timestamp: offsetLatest}}})
+	}
+	results := map[string]error{}
+	if c.askHost(ctx, req, resp) {
+		for _, t := range resp.Topics {
+			results[t.Topic] = nil
+			if slices.ContainsFunc(t.Partitions, func(p kmsg.ListOffsetsResponseTopicPartition) bool {
+				return p.ErrorCode == kerr.TopicAuthorizationFailed.Code
+			}) {
+				results[t.Topic] = messages.ErrTopicNotAuthorized
+			}
+		}
+	}
+	return func(topic string) error {
+		if err, answered := results[topic]; answered {
+			return err
+		}
+		return messages.ErrNotLeader
+	}
+}
+
+// askHostAboutConfigs returns the error code with which the host refuses to let the client change broker configs, or 0.
+func (c *conn) askHostAboutConfigs(ctx context.Context) (code int16, ok bool) {
+	req := &kmsg.IncrementalAlterConfigsRequest{ValidateOnly: true, Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeBroker}}}
+	resp := &kmsg.IncrementalAlterConfigsResponse{}
+	if !c.askHost(ctx, req, resp) || len(resp.Resources) != 1 {
+		return 0, false
+	}
+	if code = resp.Resources[0].ErrorCode; code != kerr.ClusterAuthorizationFailed.Code {
+		code = 0
+	}
+	return code, true
+}
+
+// askHost sends a request as the client, and reports whether it has a response. See [Server.callHost].
+func (c *conn) askHost(ctx context.Context, req kmsg.Request, resp kmsg.Response) bool {
+	if !c.connectToHost(ctx) {
+		return false
+	}
+	if c.s.callHost(c.toHost, req, resp) != nil {
+		c.toHost.close()
+		return false
+	}
+	return true
 }
 
 // connectToHost reports whether the client has a connection to the host, and opens one if it can.

@@ -31,9 +31,11 @@ func (fakeGuestLogs) Read(_ context.Context, f messages.FollowerFetch) (messages
 	return messages.FollowerRead{HighWatermark: 20, Batches: []byte("batches")}, nil
 }
 
-func (fakeGuestLogs) Offsets(messages.TopicPartition) (int64, int64, int32, error) {
-	return 0, 20, 7, nil
+func (fakeGuestLogs) Offsets(messages.TopicPartition) (messages.GuestOffsets, error) {
+	return messages.GuestOffsets{End: 20, HighWatermark: 15, LeaderEpoch: 7}, nil
 }
+
+func (fakeGuestLogs) BrokerID() int32 { return 100 }
 
 func (fakeGuestLogs) Rejected(error) {}
 
@@ -99,6 +101,16 @@ func TestGuestRespondsToOrDisconnectsEveryRequest(t *testing.T) {
 		"ListGroups", "ListTransactions", "DescribeLogDirs", "DescribeConfigs",
 		"CreateTopics", "DeleteTopics", "CreatePartitions", "AlterPartitionReassignments", "ListPartitionReassignments", "AlterUserScramCredentials",
 	}, responded)
+}
+
+func TestGuestAcceptsOnlyChangesOfItsOwnConfigs(t *testing.T) {
+	address := startGuest(t, anonymous)
+	for broker, accepted := range map[string]bool{"100": true, "1": false, "": false} {
+		c := dialRaw(t, address)
+		c.send(&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: broker}}})
+		_, err := c.readFrame()
+		require.Equal(t, accepted, err == nil, broker)
+	}
 }
 
 func TestGuestResetsTheConnectionForAnAPIThatOnlyKafkaHas(t *testing.T) {

@@ -50,7 +50,7 @@ func largeResponseKeys() []int16 {
 	return []int16{
 		keyMetadata, 9, 15, 16, 29, 31, 32, 35, 43, 46, 48, 50, 60, 61, 65, 66, 69, 74, 75, 77, 90,
 		wire.KeyListClusterMirrors, wire.KeyDescribeClusterMirrors, wire.KeyReadMetadataLog, wire.KeyPlanMirrorStart,
-		wire.KeyListQuarantine, wire.KeyReadQuarantine, wire.KeyCheckMirrorSource, wire.KeyRelayToSource,
+		wire.KeyListQuarantine, wire.KeyReadQuarantine, wire.KeyCheckMirrorSource, wire.KeyPlanRewind, wire.KeyRelayToSource,
 	}
 }
 

@@ -137,6 +137,8 @@ func sampleMirrorRequest(key int16) kmsg.Request {
 		req.MirrorName = "m"
 	case *wire.RelayToSourceRequest:
 		req.MirrorName, req.RequestKey, req.Request = "m", keyAPIVersions, []byte{0, 0}
+	case *wire.PlanRewindRequest:
+		req.MirrorName, req.Request = "m", []byte(`{"action":"offsets","group":"g"}`)
 	case *wire.HandbackRequest:
 		req.Request = []byte(`{"action":"plan","mirror":"m"}`)
 	case *wire.PlanMirrorStartRequest:

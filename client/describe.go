@@ -254,7 +254,10 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 		GapFrom: p.GapFrom, GapTo: p.GapTo, OpenTransactions: p.OpenTransactions,
 		LogEnd: p.LogEnd, SeenSourceOffset: p.SeenSourceOffset, SeenSourceAge: durationOrUnknown(p.SeenSourceAgeMs),
 		SeenLag: p.SeenLag, Stale: p.Stale, Stalled: p.Stalled, CompactionRisk: p.CompactionRisk, MirroredEnd: p.MirroredEnd,
-		Protection: protection.Partition{Level: protection.Level(p.Protection), Reason: p.ProtectionReason, Lag: p.Lag, RPO: durationOrUnknown(p.RpoMs), Damaged: p.Damaged},
+		Protection: protection.Partition{
+			Level: protection.Level(p.Protection), Reason: p.ProtectionReason, Lag: protection.AddLags(p.Lag, p.TargetLag), RPO: durationOrUnknown(p.RpoMs),
+			TargetLag: p.TargetLag, TargetDelay: time.Duration(p.TargetDelayMs) * time.Millisecond, Damaged: p.Damaged,
+		},
 	}
 	out.Jump = messages.OffsetJump{From: p.JumpFrom, To: p.JumpTo}
 	if p.LocalWritesFrom >= 0 {

@@ -25,13 +25,25 @@ func (planningRequest) SetTimeout(int32) {}
 // DESCRIBE on the cluster, and every other action requires ALTER. If an action needs a handback
 // and the mirror has none, the error matches kerr.ResourceNotFound.
 func (c *Client) Handback(ctx context.Context, request messages.HandbackRequest) (report messages.HandbackReport, _ error) {
-	payload, err := json.Marshal(request)
-	if err != nil {
-		return report, fmt.Errorf("encode handback request: %w", err)
+	plans := request.Action == messages.HandbackPlan || request.Action == messages.HandbackStart
+	err := c.sendJSON(ctx, &wire.HandbackRequest{}, plans, request, &report)
+	return report, err
+}
+
+// Target plans, controls or describes a mirror's target, with the permissions of [Client.Handback]. If an action needs a
+// target and the mirror has none, the error matches kerr.ResourceNotFound.
+func (c *Client) Target(ctx context.Context, request messages.TargetRequest) (report messages.TargetReport, _ error) {
+	plans := request.Action == messages.TargetPlan || request.Action == messages.TargetAdd
+	err := c.sendJSON(ctx, &wire.HandbackRequest{Target: true}, plans, request, &report)
+	return report, err
+}
+
+func (c *Client) sendJSON(ctx context.Context, plain *wire.HandbackRequest, plans bool, request, report any) (err error) {
+	if plain.Request, err = json.Marshal(request); err != nil {
+		return fmt.Errorf("encode the request: %w", err)
 	}
-	plain := &wire.HandbackRequest{Request: payload}
 	var req kmsg.Request = plain
-	if request.Action == messages.HandbackPlan || request.Action == messages.HandbackStart {
+	if plans {
 		req = planningRequest{plain}
 	}
 	raw, err := c.request(ctx, req, func(r kmsg.Response) (int16, *string) {
@@ -39,10 +51,10 @@ func (c *Client) Handback(ctx context.Context, request messages.HandbackRequest)
 		return resp.ErrorCode, resp.ErrorMessage
 	})
 	if err != nil {
-		return report, err
+		return err
 	}
-	if err := json.Unmarshal(raw.(*wire.HandbackResponse).Report, &report); err != nil {
-		return report, fmt.Errorf("decode handback report: %w", err)
+	if err := json.Unmarshal(raw.(*wire.HandbackResponse).Report, report); err != nil {
+		return fmt.Errorf("decode the report: %w", err)
 	}
-	return report, nil
+	return nil
 }

@@ -218,6 +218,7 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 		m.OffsetsAgeMillis, m.Findings = millis(report.OffsetsAge), append(m.Findings, report.Findings...)
 		m.Points, m.Target = report.Points, report.Target
 	}
+	m.Findings = append(m.Findings, findReplaced(d.Partitions, topics)...)
 	var total protection.Summary
 	var lastKnownLag int64
 	reported := 0
@@ -255,6 +256,20 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 	m.Exposure = exposure(total, lastKnownLag)
 	m.view.Summary, m.view.Report = total, report
 	return m
+}
+
+// findReplaced returns a finding, because an outage of the source would hide the partitions' own reasons.
+func findReplaced(partitions []DescribedPartition, topics *messages.Patterns) []protection.Finding {
+	f := protection.Finding{Kind: protection.KindReplaced, Risk: true, Text: protection.ReplacedLog}
+	for _, p := range partitions {
+		if p.Protection.Reason == protection.ReplacedLog && topics.Match(p.Topic) && !f.Names(p.Topic) {
+			f.Topics = append(f.Topics, p.Topic)
+		}
+	}
+	if len(f.Topics) == 0 {
+		return nil
+	}
+	return []protection.Finding{f}
 }
 
 func exposure(s protection.Summary, lastKnownLag int64) Exposure {

@@ -175,7 +175,22 @@ func (w *Worker) resolveDivergence(ctx context.Context, p *partition, local Loca
 		w.failPartition(p, err)
 		return
 	}
+	if local.LogStart == local.End && local.LatestEpoch >= 0 {
+		w.forgetEpoch(ctx, p, local.End)
+		return
+	}
 	w.retryLater(ctx, p, err)
+}
+
+// forgetEpoch restarts an empty log where the source's begins. Such a log can still have the leader epoch of an earlier stop,
+// and Kafka rejects a fetch after an epoch that is above all of its own.
+func (w *Worker) forgetEpoch(ctx context.Context, p *partition, end int64) {
+	why := messages.Removal{Reason: messages.RemovalSourceGap, Detail: "the source does not know the leader epoch of the empty log"}
+	if _, err := p.sink.RestartAt(ctx, end, why); err != nil {
+		w.handleSinkError(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, end, err))
+		return
+	}
+	p.resumeAtLogEnd()
 }
 
 // truncate removes the local records that diverge from the source. The partition fails instead if

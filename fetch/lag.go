@@ -107,6 +107,31 @@ func (l *Lag) Update(now time.Time, change func(*messages.Progress)) {
 	l.nextVersionLocked(now)
 }
 
+// DueStart returns [messages.Progress].DueStart, but no more than the source's log start if that is known.
+func (l *Lag) DueStart() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.state.SourceStart >= 0 {
+		return min(l.state.Progress.DueStart, l.state.SourceStart)
+	}
+	return l.state.Progress.DueStart
+}
+
+// GapEnd returns the end of [messages.Progress].Gap.
+func (l *Lag) GapEnd() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.state.Progress.Gap.To
+}
+
+// SetDueStart sets [messages.Progress].DueStart. Unlike Update, it keeps what is known about the rounds.
+func (l *Lag) SetDueStart(now time.Time, offset int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.state.Progress.DueStart = offset
+	l.nextVersionLocked(now)
+}
+
 // nextVersionLocked advances the progress version to at least the current Unix time in
 // milliseconds. Using the clock makes a new leader's versions exceed the previous leader's, even if
 // the new leader does not know the previous leader's last version.

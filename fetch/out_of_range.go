@@ -58,7 +58,7 @@ func (w *Worker) skipDeletedOffsets(ctx context.Context, p *partition, v View, s
 	if fresh {
 		w.log.Info("mirroring starts at the source's log start offset", p.logField(), zap.Int64(messages.FieldOffset, start))
 	} else {
-		w.log.Warn("source deleted records before they were mirrored; emptied the local log and resumed at the source's log start offset", p.logField(), zap.Int64("first_missed_offset", v.FetchOffset), zap.Int64("source_log_start", start))
+		w.log.Warn("source deleted records before they were mirrored; resumed at the source's log start offset", p.logField(), zap.Int64("first_missed_offset", v.FetchOffset), zap.Int64("source_log_start", start))
 	}
 	p.notify(GapSkipped{From: v.FetchOffset, To: start, Fresh: fresh, Truncation: truncation})
 	p.resumeAtLogEnd()

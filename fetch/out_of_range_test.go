@@ -45,6 +45,19 @@ func TestGapIsSkippedWhenRetentionOvertakesMirror(t *testing.T) {
 	require.Equal(t, sourceBytes(c, 0), s.bytes())
 }
 
+// After a failover to a target, retention can empty both logs. The local one then still has the leader epoch of its stop.
+func TestEmptyLogForgetsAnEpochThatTheSourceDoesNotKnow(t *testing.T) {
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+		topic.Partitions[0].Fill(30)
+		topic.Partitions[0].Trim(20)
+	})
+	s := newMemSink()
+	s.start, s.end, s.expiredEpoch = 20, 20, 1000
+	startMirroring(t, c, s, nil)
+	s.waitEnd(t, 30)
+	require.Equal(t, sourceBytes(c, 0), s.bytes())
+}
+
 func TestNewMirrorStartsAtSourceLogStart(t *testing.T) {
 	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 		topic.Partitions[0].Fill(30)

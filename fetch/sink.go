@@ -46,7 +46,7 @@ type SinkWriter interface {
 	AppendMirror(ctx context.Context, expectedEnd int64, batches []byte) (Appended, error)
 	// Truncate removes the batch that contains offset and all later batches.
 	Truncate(ctx context.Context, offset int64, why messages.Removal) (Truncation, error)
-	// RestartAt empties the log and sets its start and end to offset.
+	// RestartAt empties the log and sets its start and end to offset. At a gap, it may keep the records below offset.
 	RestartAt(ctx context.Context, offset int64, why messages.Removal) (Truncation, error)
 	// RaiseLogStart moves the log start up to offset. It returns [ErrRetained] if it can do so only later.
 	RaiseLogStart(ctx context.Context, offset int64, why messages.Removal) error

@@ -17,6 +17,8 @@ import (
 // memSink is an in-memory Sink. Like a real log, it checks CRCs and offsets and derives leader
 // epochs from its batches.
 type memSink struct {
+	expiredEpoch int32 // if positive, the epoch of the last batch that the empty log has had
+
 	mu          sync.Mutex
 	changed     chan struct{} // closed and replaced on every change
 	start       int64
@@ -55,6 +57,8 @@ func (s *memSink) stateLocked() fetch.LocalState {
 	l := fetch.LocalState{LogStart: s.start, HighWatermark: s.end, End: s.end, LeaderEpoch: s.leaderEpoch, LatestEpoch: messages.NoEpoch}
 	if n := len(s.batches); n > 0 {
 		l.LatestEpoch = s.batches[n-1].h.LeaderEpoch
+	} else if s.expiredEpoch > 0 {
+		l.LatestEpoch = s.expiredEpoch
 	}
 	return l
 }
@@ -174,7 +178,7 @@ func (s *memSink) RestartAt(_ context.Context, offset int64, why messages.Remova
 		return fetch.Truncation{}, &messages.HoldError{Hold: messages.Hold(why.Reason), Detail: why.Detail}
 	}
 	truncation := fetch.Truncation{From: offset, To: s.end}
-	s.batches, s.start, s.end = nil, offset, offset
+	s.batches, s.start, s.end, s.expiredEpoch = nil, offset, offset, 0
 	s.signalChangeLocked()
 	return truncation, nil
 }

@@ -47,7 +47,8 @@ type GroupMember struct {
 // GroupMembers returns the members of the given groups. It omits the groups that it cannot describe.
 func (s *Source) GroupMembers(ctx context.Context, groups []string) (members []GroupMember) {
 	for chunk := range slices.Chunk(groups, probeChunk) {
-		described, _ := kadm.NewClient(s.client).DescribeGroups(ctx, chunk...)
+		described, err := kadm.NewClient(s.client).DescribeGroups(ctx, chunk...)
+		s.forgetLostCoordinators(ctx, err)
 		for _, g := range described {
 			for _, m := range g.Members {
 				member := GroupMember{Group: g.Group, ClientID: m.ClientID}
@@ -102,8 +103,10 @@ type GroupOffsets struct {
 func (s *Source) GroupsOffsets(ctx context.Context, groups []string) map[string]GroupOffsets {
 	fetched := kadm.NewClient(s.client).FetchManyOffsets(ctx, groups...)
 	out := make(map[string]GroupOffsets, len(groups))
+	var errs []error
 	for _, name := range groups {
 		f, ok := fetched[name]
+		errs = append(errs, f.Err)
 		switch {
 		case !ok:
 			out[name] = GroupOffsets{Err: s.connectionError("OffsetFetch of group "+name, errNotInResponse)}
@@ -113,7 +116,20 @@ func (s *Source) GroupsOffsets(ctx context.Context, groups []string) map[string]
 			out[name] = GroupOffsets{Offsets: committedOffsets(f.Fetched)}
 		}
 	}
+	s.forgetLostCoordinators(ctx, errs...)
 	return out
+}
+
+// forgetLostCoordinators refreshes the list of brokers if a request to a coordinator got no response. The client
+// keeps dialing a group's coordinator until that broker responds or is missing from the metadata.
+func (s *Source) forgetLostCoordinators(ctx context.Context, errs ...error) {
+	unanswered := func(err error) bool {
+		_, answered := errors.AsType[*kerr.Error](err)
+		return err != nil && !answered
+	}
+	if slices.ContainsFunc(errs, unanswered) {
+		_, _ = s.Brokers(ctx) // if this fails too, the next request tries again
+	}
 }
 
 func committedOffsets(fetched kadm.OffsetResponses) map[messages.TopicPartition]CommittedOffset {
@@ -150,6 +166,7 @@ func (s *Source) ShareGroupsOffsets(ctx context.Context, groups []string) map[st
 		return out // kadm treats an empty list as all groups.
 	}
 	described, err := kadm.NewClient(s.client).DescribeShareGroupOffsets(ctx, groups...)
+	s.forgetLostCoordinators(ctx, err)
 	byName := map[string]kadm.DescribedShareGroupOffsets{}
 	for _, g := range described {
 		byName[g.Group] = g

@@ -1,9 +1,11 @@
 package fetch_test
 
 import (
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/fetch"
 	"kagami/messages"
@@ -52,4 +54,39 @@ func TestSourceListsGroupsAndCommittedOffsets(t *testing.T) {
 			require.Len(t, groups, 2, "the other broker's groups are still returned")
 		})
 	}
+}
+
+func TestSourceFindsTheNextCoordinatorAfterOneIsLost(t *testing.T) {
+	t.Parallel()
+	c := startStub(t, 2)
+	c.Update(func(st *stub.State) {
+		st.NewTopic("t", messages.TopicID{}, 1)
+		st.Groups["g"] = &stub.Group{Type: "classic", State: "Empty", Offsets: map[messages.TopicPartition]stub.GroupOffset{tp("t", 0): {Offset: 5}}}
+	})
+	var brokers atomic.Pointer[[]kmsg.MetadataResponseBroker]
+	var lost atomic.Bool
+	c.Edit(kmsg.Metadata.Int16(), func(_ *stub.Request, resp kmsg.Response) {
+		metadata := resp.(*kmsg.MetadataResponse)
+		if lost.Load() {
+			metadata.Brokers = metadata.Brokers[:1]
+		}
+		brokers.Store(&metadata.Brokers)
+	})
+	c.Edit(kmsg.FindCoordinator.Int16(), func(_ *stub.Request, resp kmsg.Response) {
+		live := *brokers.Load()
+		last := live[len(live)-1]
+		found := &resp.(*kmsg.FindCoordinatorResponse).Coordinators[0]
+		found.NodeID, found.Host, found.Port = last.NodeID, last.Host, last.Port
+	})
+	s := newSource(t, c.Address())
+	_, err := s.Brokers(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, s.GroupsOffsets(t.Context(), []string{"g"})["g"].Err)
+
+	c.Broker(1).Down()
+	lost.Store(true)
+	s.GroupsOffsets(t.Context(), []string{"g"}) // may still go to the lost broker
+	found := s.GroupsOffsets(t.Context(), []string{"g"})["g"]
+	require.NoError(t, found.Err)
+	require.Equal(t, int64(5), found.Offsets[tp("t", 0)].Offset)
 }

@@ -58,6 +58,8 @@ type MirroredPartition struct {
 	CompleteEpoch   int32  // see [messages.Progress]
 	// StoppedAt is the Unix time in milliseconds of the stop, or 0. MirroredEnd is the offset after the last batch mirrored before it.
 	StoppedAt, MirroredEnd int64
+	// Rewound means that it was stopped by a rewind, and may have records that this cluster has deleted.
+	Rewound bool
 }
 
 // LastMirrorEpochs returns, for each partition of a topic, the leader epoch of the last batch that
@@ -99,6 +101,12 @@ func (m Mirrors) Stopped(mirror, ownID string, tp messages.TopicPartition) Mirro
 		}
 	}
 	return MirroredPartition{}
+}
+
+// IsRewound reports whether a rewind has stopped the source's copy of this cluster's topic. The arguments are those of
+// [Mirrors.LastMirrorEpochs].
+func (m Mirrors) IsRewound(mirror, ownID, topic string) bool {
+	return m.Stopped(mirror, ownID, messages.TopicPartition{Topic: topic}).Rewound
 }
 
 // StartOffsets returns what a start position has left out of the source's copy of this cluster's topic.
@@ -322,7 +330,7 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 			if previous, ok := sm.Partitions[tp]; ok && previous.LastMirrorEpoch > p.LastMirrorEpoch {
 				continue
 			}
-			mirrored := MirroredPartition{State: p.State, LastMirrorEpoch: epochOrNone(p.LastMirrorEpoch), CompleteEpoch: p.CompleteEpoch}
+			mirrored := MirroredPartition{State: p.State, LastMirrorEpoch: epochOrNone(p.LastMirrorEpoch), CompleteEpoch: p.CompleteEpoch, Rewound: t.Rewound}
 			if p.StopLagAgeMs >= 0 && p.MirroredEnd >= 0 {
 				mirrored.StoppedAt, mirrored.MirroredEnd = p.CompleteAtMs+p.StopLagAgeMs, p.MirroredEnd
 			}

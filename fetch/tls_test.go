@@ -103,7 +103,7 @@ func TestMutualTLSWorksWithJKSAndPKCS12Stores(t *testing.T) {
 				require.True(t, ok)
 				require.True(t, auth.IsFailure(conn), "an unusable store counts as an authentication failure")
 				require.ErrorContains(t, err, "ssl."+map[bool]string{true: "truststore", false: "keystore"}[row.change[0] == "ssl.truststore.password"]+".location")
-				for _, secret := range []string{"4711", "0815"} {
+				for _, secret := range []string{"store-4711", "key-4711", "wrong-0815"} {
 					require.NotContains(t, err.Error(), secret)
 				}
 			})

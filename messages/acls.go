@@ -257,6 +257,11 @@ func (a ACL) CoveredIn(sorted []string) []string {
 	return rest[:sort.Search(len(rest), func(i int) bool { return !a.Covers(rest[i]) })]
 }
 
+// AllowsUse reports whether the ACL allows reading or writing.
+func (a ACL) AllowsUse() bool {
+	return a.Permission == ACLAllow && (a.Includes(ACLRead) || a.Includes(ACLWrite))
+}
+
 // Includes reports whether the ACL names op or all operations. Implied operations do not count.
 func (a ACL) Includes(op ACLOperation) bool { return a.Operation == op || a.Operation == ACLAll }
 

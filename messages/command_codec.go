@@ -45,6 +45,10 @@ func commandDecoders() map[string]func(d *json.Decoder) (Command, error) {
 		"AlterScram":           decodeCommand[AlterScram],
 		"StartHandback":        decodeCommand[StartHandback],
 		"ChangeHandback":       decodeCommand[ChangeHandback],
+		"StartTarget":          decodeCommand[StartTarget],
+		"ChangeTarget":         decodeCommand[ChangeTarget],
+		"ReverseMirror":        decodeCommand[ReverseMirror],
+		"ReclaimTopics":        decodeCommand[ReclaimTopics],
 	}
 }
 

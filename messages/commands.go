@@ -168,6 +168,8 @@ type StopMirrorTopics struct {
 	OffsetJump bool `json:",omitempty"`
 	// Switchover marks a step of a switchover. With Retire, the source has nothing that the stopped topics lack.
 	Switchover bool `json:",omitempty"`
+	// Rewind is nil unless the topics return to a restore point.
+	Rewind *Rewind `json:",omitempty"`
 }
 
 // QuarantineTopics removes topics of a mirror, whose records each replica first saves in its quarantine. A topic

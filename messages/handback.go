@@ -17,8 +17,7 @@ type HandbackPhase string
 
 // The phases of a handback, in the order of a successful run.
 const (
-	// HandbackPreparing creates the target's missing topics, makes all selected topics reject writes
-	// there, and adds Kagami's temporary broker to their replicas.
+	// HandbackPreparing creates the target's missing topics, and makes all selected topics reject writes there.
 	HandbackPreparing HandbackPhase = "PREPARING"
 	// HandbackCopying keeps the target up to date while applications write to this cluster.
 	HandbackCopying HandbackPhase = "COPYING"
@@ -27,7 +26,7 @@ const (
 	// HandbackDraining rejects writes on both clusters while the last records and the group offsets
 	// are copied.
 	HandbackDraining HandbackPhase = "DRAINING"
-	// HandbackReleasing restores the target's settings, which makes its topics writable.
+	// HandbackReleasing returns the partitions to the target's brokers, and makes its topics writable.
 	HandbackReleasing HandbackPhase = "RELEASING"
 	HandbackFinished  HandbackPhase = "FINISHED"
 	// HandbackAborting returns the partitions to the target's brokers without completing the copy.
@@ -38,37 +37,22 @@ const (
 // Ended reports whether no work is left in this phase.
 func (p HandbackPhase) Ended() bool { return p == HandbackFinished || p == HandbackAborted }
 
-// HandbackState is the state of one partition in a handback. It names the work in progress.
+// HandbackState is the state of one partition in a handback. It is not stored. docs/design/target.md lists all states.
 type HandbackState string
 
-// The states of a partition, in the order of a successful run.
+// The states that matter outside the feed.
 const (
-	// PartitionPlanned waits until the phase PREPARING has ended.
-	PartitionPlanned HandbackState = "PLANNED"
-	// PartitionSavingTail copies the records that only the target has into the quarantine.
-	PartitionSavingTail HandbackState = "SAVING_TAIL"
-	// PartitionJoining makes Kagami's temporary broker the leader and the only member of the ISR.
-	PartitionJoining HandbackState = "JOINING"
-	// PartitionCopying lets the target's brokers truncate their logs and fetch from Kagami.
-	PartitionCopying HandbackState = "COPYING"
-	// PartitionDraining waits until the target's brokers have reached the final log end offset, and
-	// compares their records with Kagami's.
-	PartitionDraining HandbackState = "DRAINING"
-	// PartitionHandingOver restores the assignment and adds the target's brokers to the ISR.
-	PartitionHandingOver HandbackState = "HANDING_OVER"
-	PartitionHandedOver  HandbackState = "HANDED_OVER"
+	// PartitionServing is led by the guest, from which the target's brokers copy it.
+	PartitionServing HandbackState = "SERVING"
+	// PartitionWaiting is also the state of a partition whose progress is unknown.
+	PartitionWaiting HandbackState = "WAITING"
+	// PartitionLeft has been returned to the target's brokers.
+	PartitionLeft HandbackState = "LEFT"
 	// PartitionFailed cannot continue. The handback must be aborted.
 	PartitionFailed HandbackState = "FAILED"
-	// PartitionAborting returns the partition to the target's brokers with the records that they have.
-	PartitionAborting HandbackState = "ABORTING"
-	PartitionAborted  HandbackState = "ABORTED"
 )
 
-// Ended reports whether the partition has been returned to the target's brokers.
-func (s HandbackState) Ended() bool { return s == PartitionHandedOver || s == PartitionAborted }
-
-// HandbackEvent names a transition of a handback or of one of its partitions. Package fsm/handback
-// defines the events.
+// HandbackEvent names a transition of a handback. Package fsm/handback defines the events.
 type HandbackEvent string
 
 // Handback is the stored state of a mirror's latest handback, without its partitions. It contains
@@ -78,12 +62,6 @@ type Handback struct {
 	ID        string        `json:"id"`
 	Phase     HandbackPhase `json:"phase"` // empty in a plan
 	Principal string        `json:"principal"`
-	// Standing is set for a mirror's standing target. Its phases are COPYING, and then FINISHED, or ABORTING and ABORTED.
-	Standing bool `json:"standing,omitempty"`
-	// AfterTarget is set if the mirror has had a standing target before this handback or target.
-	AfterTarget bool `json:"afterTarget,omitempty"`
-	// Revision counts the changes of this record.
-	Revision int `json:"revision,omitempty"`
 
 	Target          string   `json:"target"` // bootstrap servers
 	TargetClusterID string   `json:"targetClusterId"`
@@ -97,12 +75,6 @@ type Handback struct {
 	// Decisions holds the operator's decisions about the differences between the clusters.
 	Decisions HandbackDecisions `json:"decisions,omitempty"`
 
-	// A standing target creates topics with ReplicationFactor. CopiedAccess names the ACLs and settings that it has created,
-	// and so may change. SkippedGroups lists the groups whose final offsets it could not store.
-	ReplicationFactor int16    `json:"replicationFactor,omitempty"`
-	CopiedAccess      []string `json:"copiedAccess,omitempty"`
-	SkippedGroups     []string `json:"skippedGroups,omitempty"`
-
 	// Released is set once the target may accept writes. From then on this cluster rejects writes to
 	// the topics, even after an abort.
 	Released bool `json:"released"`
@@ -110,12 +82,12 @@ type Handback struct {
 	Unlocked bool `json:"unlocked"`
 	// Abandoned is set if a forced abort ended the handback without cleaning up the target.
 	Abandoned bool `json:"abandoned"`
-	// StuckCoordinators lists the target's brokers that, at the end, needed a restart to complete transactions
-	// whose markers the lock had rejected.
-	StuckCoordinators []int32 `json:"stuckCoordinators,omitempty"`
 	// Notes lists what the operator should know about the result.
 	Notes []string `json:"notes"`
 }
+
+// WriteFence returns the value of mirror.write.fence with which the topics that h moves reject writes on this cluster.
+func (h Handback) WriteFence() string { return "handback to cluster " + h.TargetClusterID }
 
 // Guest describes the temporary broker that Kagami registers with the target.
 type Guest struct {
@@ -173,99 +145,47 @@ type HandbackTopic struct {
 	// holds the configs that it has until then, so that it keeps the records that Adopt would keep.
 	Adopt   map[string]string `json:"adopt,omitempty"`
 	Interim map[string]string `json:"interim,omitempty"`
-	// Restore holds the original values of the configs in [HandbackLock] and Interim. A nil value means
+	// Restore holds the original values of the configs in [TargetLock] and Interim. A nil value means
 	// that the topic had no override.
-	Restore      map[string]*string `json:"restore"`
-	MinISR       int                `json:"minIsr"`       // the effective min.insync.replicas before the handback
-	SegmentBytes int                `json:"segmentBytes"` // the effective segment.bytes
-	Compacted    bool               `json:"compacted"`    // on either cluster
+	Restore   map[string]*string `json:"restore"`
+	MinISR    int                `json:"minIsr"`    // the effective min.insync.replicas before the handback
+	Compacted bool               `json:"compacted"` // on either cluster
+	// Rewound means that a rewind has stopped the topic, so that the target gets all of its records and its configs.
+	Rewound bool `json:"rewound,omitempty"`
+	// MirroredEpochs has the last leader epoch of each partition's mirrored records. Later ones were written on this cluster.
+	MirroredEpochs Epochs `json:"mirroredEpochs,omitempty"`
 	// MirrorBack is set if this cluster mirrors the topic from the target afterwards. That requires
 	// the target to be the mirror's source, or to have its address.
 	MirrorBack bool `json:"mirrorBack"`
-
-	// A standing target stores only Name, TargetID and the following. CreatedAt is the metadata offset at which the local
-	// topic was created.
-	CreatedAt int64       `json:"createdAt,omitempty"`
-	Stage     TargetStage `json:"stage,omitempty"`
 }
 
-// HandbackWriteLock is the topic config that [HandbackLock] sets to 0 to reject all writes.
-// Replication ignores it.
-const HandbackWriteLock = "max.message.bytes"
-
-// HandbackLock returns the configs that a target's topic has during a handback. Besides rejecting
-// writes, they keep the target's controller from electing a broker that has only part of the records,
-// either uncleanly or as an eligible leader replica (KIP-966).
-func HandbackLock() map[string]string {
-	return map[string]string{HandbackWriteLock: "0", "min.insync.replicas": "1", "unclean.leader.election.enable": "false"}
+// Planned returns the request that creates t.
+func (t HandbackTopic) Planned() PlannedTopic {
+	return PlannedTopic{Name: t.Name, Partitions: t.Partitions, ReplicationFactor: t.ReplicationFactor, Configs: t.Configs}
 }
-
-// RemappedProducerBit is set in copied producer IDs that the target did not issue. Kafka counts IDs up
-// from 0 and never gets this far. Without the bit, a new producer of the target could get an ID that
-// the log already has, and its first batches would be acknowledged as duplicates and dropped.
-const RemappedProducerBit = 1 << 62
 
 // HandbackPartition is the stored state of one partition in a handback.
 type HandbackPartition struct {
-	Topic     string        `json:"topic"`
-	Partition int32         `json:"partition"`
-	State     HandbackState `json:"state"`    // empty in a plan
-	Replicas  []int32       `json:"replicas"` // the original assignment; nil until the target has the partition
-	Divergence
+	// TargetPartition has the plan's [Divergence] until it gets a lineage. Only [ChangeHandback].Lineages changes it.
+	TargetPartition
+	Replicas []int32 `json:"replicas"` // the original assignment; nil until the target has the partition
 	// Partial is set if an earlier handback had left the target with part of a copy.
 	Partial bool `json:"partial,omitempty"`
-	// Purged is set if the target has deleted records that a group has yet to consume on this cluster.
-	Purged bool `json:"purged,omitempty"`
-	// EarlierEpochs lists the values of Epoch in the aborted handbacks that preceded this one.
-	EarlierEpochs []int32 `json:"earlierEpochs,omitempty"`
-
-	// Epoch is the leader epoch in every batch that Kagami serves to the target's brokers. It is
-	// NoEpoch until those brokers may truncate their logs and begin to copy.
-	Epoch int32 `json:"epoch"`
-	// Lineage is set for a standing target, whose batches have several leader epochs. Epoch is the last of them.
-	Lineage []EpochStart `json:"lineage,omitempty"`
-	// Reader is the only node that may serve the part of the log from which compaction may have removed
-	// tombstones. Replicas compact independently, so reading that part from several could copy a record
-	// but miss its tombstone.
-	Reader NodeID `json:"reader"`
 	// VerifiedTo is the offset below which the copy had been compared with the local log when this
 	// cluster began to reject writes. After a restart, the comparison continues there.
 	VerifiedTo int64 `json:"verifiedTo,omitempty"`
-	// End is the log end offset of the target after the handback. It is NoOffset until this cluster
-	// rejects writes or an abort has ended.
-	End   int64  `json:"end"`
-	Error string `json:"error,omitempty"` // why the partition failed
-	// An abort sets Missing if the target does not have the topic. It sets Unverified if the target's
-	// records from CopyFrom on may not be this cluster's, for example after an unclean election.
+	// End is the log end offset of the target after the handback. It is NoOffset until the phase
+	// RELEASING, or until an abort has ended.
+	End int64 `json:"end"`
+	// An abort sets Missing if the target does not have the topic, and Unchanged if its brokers had not begun to copy. It sets
+	// Unverified if the target's records from CopyFrom on may not be this cluster's.
 	Missing    bool `json:"missing,omitempty"`
+	Unchanged  bool `json:"unchanged,omitempty"`
 	Unverified bool `json:"unverified,omitempty"`
 }
 
-// Divergence says how a partition's log on the target differs from the local one.
-type Divergence struct {
-	TargetStart int64 `json:"targetStart"` // the target's log start offset before the handback
-	TargetEnd   int64 `json:"targetEnd"`   // the target's log end offset before the handback
-	// DivergedAt is the first offset that did not refer to the same record on both clusters. The target
-	// may no longer have the records around it.
-	DivergedAt int64 `json:"divergedAt"`
-	// SaveFrom is the start of the target's records that this cluster may lack. Those from there to
-	// TargetEnd that it does lack are quarantined.
-	SaveFrom int64 `json:"saveFrom"`
-	// CopyFrom is the offset to which the target is truncated and from which it receives the local
-	// records. It is 0 if the whole log is copied.
-	CopyFrom int64 `json:"copyFrom"`
-	// RemapFrom is the first offset whose producer ID the target did not issue. From there on, the
-	// copied batches get producer IDs in a range that Kafka never allocates.
-	RemapFrom int64 `json:"remapFrom"`
-}
-
-// TopicPartition returns the topic name and partition number.
-func (p HandbackPartition) TopicPartition() TopicPartition {
-	return TopicPartition{Topic: p.Topic, Partition: p.Partition}
-}
-
 // Touched reports whether the target's brokers may have truncated the partition or copied records.
-func (p HandbackPartition) Touched() bool { return p.Epoch != NoEpoch }
+func (p HandbackPartition) Touched() bool { return len(p.Lineage) > 0 && !p.Unchanged }
 
 // Holds describes the records that the target has after the handback has ended.
 func (p HandbackPartition) Holds() string {
@@ -282,7 +202,7 @@ func (p HandbackPartition) Holds() string {
 		return "no records"
 	case !p.Touched():
 		return "its original records, unchanged"
-	case p.End == NoOffset, !p.State.Ended(): // until then, End is only the goal
+	case p.End == NoOffset:
 		return fmt.Sprintf("its own records or an unknown part of the copy from offset %d", p.CopyFrom)
 	case p.CopyFrom == 0:
 		return fmt.Sprintf("%s below offset %d", copied, p.End)
@@ -313,8 +233,6 @@ const (
 type HandbackRequest struct {
 	Action HandbackAction `json:"action"`
 	Mirror string         `json:"mirror"`
-	// Standing makes the request one of `kagami target`, whose actions are plan, start, status, throttle and abort.
-	Standing bool `json:"standing,omitempty"`
 
 	// Topics holds regular expressions that select local topics. If it is empty, the mirror's topics
 	// are selected. This field and the next five apply to plan and start.
@@ -346,9 +264,6 @@ type HandbackReport struct {
 	// Mirrored lists the selected topics that have not failed over, sorted by name. A plan checks them as if
 	// they had, and does not know yet what it would truncate and copy.
 	Mirrored []string `json:"mirrored,omitempty"`
-	// NewSettings is set if a plan or a start has other settings than the standing target that the mirror has already. A
-	// start without refusals has then replaced them.
-	NewSettings bool `json:"newSettings,omitempty"`
 	// Differences is set in a plan, and while a request to finish waits for decisions.
 	Differences []HandbackDifference `json:"differences,omitempty"`
 	// Node runs the temporary broker, which listens on GuestAddress. Node is NoNode if no node does.
@@ -375,13 +290,15 @@ func (r *HandbackReport) RefuseMirrored() {
 // HandbackProgress is a partition's stored state with its current offsets.
 type HandbackProgress struct {
 	HandbackPartition
-	LocalStart int64 `json:"localStart"` // this cluster's log start offset, or NoOffset if unknown
-	LocalEnd   int64 `json:"localEnd"`   // this cluster's log end offset, or NoOffset if unknown
-	// Copied is the lowest log end offset among the target's brokers that are copying the partition. It
+	State      HandbackState `json:"state"`      // empty in a plan
+	LocalStart int64         `json:"localStart"` // this cluster's log start offset, or NoOffset if unknown
+	LocalEnd   int64         `json:"localEnd"`   // this cluster's log end offset, or NoOffset if unknown
+	// Copied is the offset below which every broker that can lead the partition has this cluster's records. It
 	// is NoOffset if that is unknown, or if one of them has not yet truncated its log.
 	Copied int64 `json:"copied"`
-	// Waiting says what the partition is waiting for, or is empty.
+	// Waiting says what the partition is waiting for, and Error why it has failed. Both may be empty.
 	Waiting string `json:"waiting,omitempty"`
+	Error   string `json:"error,omitempty"`
 }
 
 // StartHandback stores a new handback in phase PREPARING. It replaces the mirror's previous
@@ -402,25 +319,13 @@ type ChangeHandback struct {
 	Decisions     HandbackDecisions // added to the stored ones
 	Unlocked      bool              // sets [Handback.Unlocked]
 	Notes         []string          // added to the stored notes
-	// IfRevision, if set, rejects the change unless the handback still has that [Handback.Revision].
-	IfRevision    *int              `json:",omitempty"`
-	CopiedAccess  *[]string         `json:",omitempty"` // replaces the stored names
-	SkippedGroups []string          `json:",omitempty"` // added to the stored groups
-	Connection    *TargetConnection `json:",omitempty"` // replaces the stored one
-	// StuckCoordinators, if set, replaces the stored brokers.
-	StuckCoordinators []int32 `json:",omitempty"`
-	// Partitions are stored independently of each other. The outcome has one item for each.
-	Partitions []HandbackChange
+	// Partitions replace the stored ones, except for their [TargetPartition].
+	Partitions []HandbackPartition
+	// Lineages is like [ChangeTarget].Partitions.
+	Lineages []TargetPartition
 	// LastEpochs is [StartMirrorTopics.LastEpochs] for the topics that are mirrored again when
 	// Event finishes the handback.
 	LastEpochs map[string]Epochs
-}
-
-// HandbackChange replaces a partition's stored state with To, provided that its state is still From.
-type HandbackChange struct {
-	From  HandbackState
-	Event HandbackEvent
-	To    HandbackPartition
 }
 
 func (StartHandback) command()  {}
@@ -451,4 +356,11 @@ type FollowerRead struct {
 	Batches        []byte
 	// Release, if not nil, must be called once Batches is no longer needed.
 	Release func()
+}
+
+// GuestOffsets describes a partition that the guest leads.
+type GuestOffsets struct {
+	// End is how far the target's brokers may fetch, and HighWatermark how far they have the records.
+	Start, End, HighWatermark int64
+	LeaderEpoch               int32
 }

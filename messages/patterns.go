@@ -360,3 +360,14 @@ func (s TopicSelector) ExcludesOnlyByDefault(topic string) bool {
 	}
 	return true
 }
+
+// ShortList joins the first few names.
+func ShortList(names []string) string { return ListAtMost(names, 5) }
+
+// ListAtMost joins the first names, and counts the others.
+func ListAtMost(names []string, shown int) string {
+	if len(names) > shown {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
+	}
+	return strings.Join(names, ", ")
+}

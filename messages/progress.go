@@ -49,6 +49,10 @@ type Progress struct {
 	// CopiedEnd is what End was before the rollback, if that has removed anything. RolledBack counts the committed
 	// records that it has made unreadable, and is -1 if that is unknown. The next start clears both.
 	CopiedEnd, RolledBack int64
+	// DueStart is the log start that the copy would have if the rewind window did not keep older records, or 0. The stop clears it.
+	DueStart int64
+	// Gap has the last offsets that the source deleted before they were copied, if the log has kept the records before them.
+	Gap OffsetJump
 }
 
 // CompactionRiskWarning explains Progress.CompactionRiskAt to operators.

@@ -37,13 +37,16 @@ const (
 	// RemovalHandback removes the records that a finished handback has copied to the source. They are
 	// mirrored again, with the leader epoch and producer IDs that they have there.
 	RemovalHandback RemovalReason = "handback"
+	// RemovalReversal removes a log whose records the target has, once that has become the source. They are mirrored again, with
+	// the leader epochs and producer IDs that they have there.
+	RemovalReversal RemovalReason = "reversal"
 	// RemovalRollback removes the records beyond the consistent point at a failover.
 	RemovalRollback RemovalReason = "rollback"
 	// RemovalTopicDeleted removes the copy of an ephemeral topic that the source has deleted.
 	RemovalTopicDeleted RemovalReason = "topic-deleted"
 	// RemovalTopicRetired removes the copy of a deleted or recreated topic at an operator's request.
 	RemovalTopicRetired RemovalReason = "topic-retired"
-	// RemovalTargetTail labels the records that a handback removed from its target. They never were
+	// RemovalTargetTail labels the records that a handback or an adoption removed from a target. They never were
 	// in a local log.
 	RemovalTargetTail RemovalReason = "target-tail"
 )

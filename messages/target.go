@@ -1,12 +1,31 @@
 package messages
 
-// A mirror's standing target is an Apache Kafka cluster that is fed while the topics are still mirrored, and
-// that a stop makes writable instead of this cluster. It is stored as a [Handback] with Standing set. See
-// docs/design/target.md.
+// A mirror's target is an Apache Kafka cluster that is fed while the topics are still mirrored, and that a stop makes
+// writable instead of this cluster. See docs/design/target.md.
+//
+// The types in this file are stored in the metadata log and sent to clients as JSON.
 
-import "strings"
+import (
+	"cmp"
+	"encoding/binary"
+)
 
-// TargetStage says how far a topic of a standing target has moved there.
+// TargetPhase is the state of a whole target.
+type TargetPhase string
+
+// The phases of a target. It is fed until all topics have moved, or until an operator removes it.
+const (
+	TargetFeeding  TargetPhase = "FEEDING"
+	TargetFinished TargetPhase = "FINISHED"
+	// TargetRemoving returns the partitions to the target's brokers, and deletes the access that no application there needs.
+	TargetRemoving TargetPhase = "REMOVING"
+	TargetRemoved  TargetPhase = "REMOVED"
+)
+
+// Ended reports whether no work is left in this phase.
+func (p TargetPhase) Ended() bool { return p == TargetFinished || p == TargetRemoved }
+
+// TargetStage says how far a topic has moved to the target.
 type TargetStage string
 
 // The stages of a topic.
@@ -24,38 +43,138 @@ const (
 // Ended reports whether the topic belongs to the target's own brokers.
 func (s TargetStage) Ended() bool { return s == TargetReleased || s == TargetPromoted }
 
-// markerBytes is the size of a batch with a transaction marker.
-const markerBytes = "78"
+// Target is the stored state of a mirror's latest target, without its partitions and copies. It contains no secrets.
+type Target struct {
+	Mirror    string      `json:"mirror"`
+	ID        string      `json:"id"`
+	Phase     TargetPhase `json:"phase"` // empty in a plan
+	Principal string      `json:"principal"`
+	// Revision counts the changes of this record.
+	Revision int `json:"revision,omitempty"`
 
-// TargetLock returns the configs that a topic of a standing target has until it is released. They reject every
-// batch of a producer, whatever its acks, but not the transaction markers that an early application causes.
-//
-// A batch of data that is no larger than a marker exceeds the limit once the broker has compressed it. Kafka does not
-// compress markers. The other configs are those of [HandbackLock].
-func TargetLock() map[string]string {
-	lock := HandbackLock()
-	lock[HandbackWriteLock], lock["compression.type"] = markerBytes, "gzip"
-	return lock
+	Address     string   `json:"target"` // bootstrap servers
+	ClusterID   string   `json:"targetClusterId"`
+	Controllers []string `json:"controllers"` // host:port of the target's controller listeners
+	Guest       Guest    `json:"guest"`
+
+	ThrottleBytes     int64 `json:"throttleBytes"` // per second, for all brokers together; 0 means unlimited
+	ReplicationFactor int16 `json:"replicationFactor"`
+	ShareGroups       bool  `json:"shareGroups"` // the target supports share groups
+	// Dedicated means that the target has no other users, so ACLs and quotas are copied as the source has them.
+	Dedicated bool `json:"dedicated"`
+	// OwnUsers lists the SCRAM users that the target had when it was added, in order.
+	OwnUsers []string `json:"ownUsers,omitempty"`
+
+	Topics []TargetTopic `json:"topics"` // sorted by name
+	// Adopted has the topics that the target had when it was added, sorted by name.
+	Adopted []AdoptedTopic `json:"adopted,omitempty"`
+	// SkippedGroups lists the groups whose final offsets could not be stored on the target, in order.
+	SkippedGroups []string `json:"skippedGroups,omitempty"`
+	// Abandoned is set if a forced removal has ended the target without cleaning it up.
+	Abandoned bool `json:"abandoned"`
+	// Notes lists what the operator should know about a plan or the result.
+	Notes []string `json:"notes"`
 }
 
-// IsWriteLock reports whether a value of [HandbackWriteLock] is that of [HandbackLock] or [TargetLock].
-func IsWriteLock(value string) bool { return value == "0" || value == markerBytes }
+// Feeds reports whether the target is neither being removed nor has ended.
+func (t Target) Feeds() bool { return t.Phase == TargetFeeding }
 
-const targetFencePrefix = "moved to the target cluster "
+// Move returns the mark of the topics that a stop moves to t.
+func (t Target) Move() TopicMove { return TopicMove{TargetID: t.ID, ClusterID: t.ClusterID} }
 
-// WriteFence returns the value of mirror.write.fence with which the topics that h moves reject writes on this cluster.
-func (h Handback) WriteFence() string {
-	if h.Standing {
-		return targetFencePrefix + h.TargetClusterID + " in handover " + h.ID
+// TopicMove marks a stopped topic that is read-only on this cluster, because its applications run on a target or are about
+// to. It outlives that target's record.
+type TopicMove struct{ TargetID, ClusterID string }
+
+// IsZero reports whether the topic has not moved.
+func (m TopicMove) IsZero() bool { return m == TopicMove{} }
+
+// TargetTopic is what must be remembered about a topic of the target.
+type TargetTopic struct {
+	Name string `json:"name"`
+	// CreatedAt is the metadata offset at which the local topic was created.
+	CreatedAt int64       `json:"createdAt"`
+	TargetID  TopicID     `json:"targetId"` // zero until the target has the topic
+	Stage     TargetStage `json:"stage,omitempty"`
+}
+
+// TargetPartition is what must be remembered about a partition of the target.
+type TargetPartition struct {
+	Topic     string       `json:"topic"`
+	Partition int32        `json:"partition"`
+	Lineage   []EpochStart `json:"lineage"`
+	// TakenIn is the guest's first leader epoch. Earlier entries of the lineage are those of an adopted log.
+	TakenIn int32 `json:"takenIn,omitempty"`
+	// Reader is the only node that may serve the part of the log from which compaction may have removed
+	// tombstones. Replicas compact independently, so reading that part from several could copy a record
+	// but miss its tombstone.
+	Reader NodeID `json:"reader"`
+	// ProducerMask is what the function [ProducerMask] returned when the lineage began.
+	ProducerMask int64 `json:"producerMask"`
+	// KeepBelow is the end of the older records that only an adopted partition has, or 0. The target keeps them until the
+	// source's log start passes it.
+	KeepBelow int64 `json:"keepBelow,omitempty"`
+	// Divergence is zero unless the partition is adopted.
+	Divergence
+	// EarlierEpochs lists the leader epochs in which aborted handbacks have copied records to it.
+	EarlierEpochs []int32 `json:"earlierEpochs,omitempty"`
+}
+
+// Divergence says how the log that a partition had on the target differs from the local one.
+type Divergence struct {
+	TargetStart int64 `json:"targetStart"` // its log start offset
+	TargetEnd   int64 `json:"targetEnd"`   // its high watermark
+	// DivergedAt is the first offset that may not refer to the same record on both clusters. The target
+	// may no longer have the records around it.
+	DivergedAt int64 `json:"divergedAt"`
+	// SaveFrom is the start of the target's records that this cluster may lack. Those from there to
+	// TargetEnd that it does lack are quarantined.
+	SaveFrom int64 `json:"saveFrom"`
+	// CopyFrom is the offset to which the target is truncated and from which it receives the local
+	// records. It is 0 if the whole log is copied.
+	CopyFrom int64 `json:"copyFrom"`
+}
+
+// GuestEpochs returns the leader epochs of the lineage in which the guest has led.
+func (p TargetPartition) GuestEpochs() (epochs []int32) {
+	for _, e := range p.Lineage {
+		if e.Epoch >= p.TakenIn {
+			epochs = append(epochs, e.Epoch)
+		}
 	}
-	return "handback to cluster " + h.TargetClusterID
+	return epochs
 }
 
-// IsTargetFence reports whether a value of mirror.write.fence is the [Handback.WriteFence] of a standing target.
-func IsTargetFence(value string) bool { return strings.HasPrefix(value, targetFencePrefix) }
+// ProducerMaskBits has the bits in which a producer ID can differ between a topic and its copy. Kafka counts IDs up from 0, and
+// does not reach them.
+const ProducerMaskBits int64 = 0x7fffffff_00000000
 
-// Feeds reports whether h is a standing target that is not being removed.
-func (h Handback) Feeds() bool { return h.Standing && h.Phase == HandbackCopying }
+// ProducerMask returns what is XORed into the producer IDs of the batches that are copied between two topics, in either direction.
+// An ID thus has its original value only in the topic for which it was issued. Anywhere else, a new producer could get the same ID,
+// and its first batches would be acknowledged as duplicates and dropped. from is zero for a source without topic IDs.
+func ProducerMask(from, to TopicID) int64 {
+	fold := func(id TopicID) int64 {
+		return int64(binary.BigEndian.Uint64(id[:8])^binary.BigEndian.Uint64(id[8:])) & ProducerMaskBits
+	}
+	if from == to { // one of them is on Kagami, whose own producer IDs are out of Kafka's reach
+		return 0
+	}
+	const highestBit = 1 << 62
+	return cmp.Or(fold(from)^fold(to), highestBit)
+}
+
+// TopicPartition returns the topic name and partition number.
+func (p TargetPartition) TopicPartition() TopicPartition {
+	return TopicPartition{Topic: p.Topic, Partition: p.Partition}
+}
+
+// Epoch returns the last leader epoch of the lineage, or NoEpoch.
+func (p TargetPartition) Epoch() int32 {
+	if len(p.Lineage) == 0 {
+		return NoEpoch
+	}
+	return p.Lineage[len(p.Lineage)-1].Epoch
+}
 
 // EpochStart is an entry of a partition's lineage: the batches from offset Start on have the leader epoch Epoch on the
 // target, up to the Start of the next entry.
@@ -64,9 +183,216 @@ type EpochStart struct {
 	Start int64 `json:"start"`
 }
 
-// TargetConnection says how a standing target is reached.
+// TargetCopy identifies an ACL, a quota or a group config that this cluster has put on the target. One field is set.
+type TargetCopy struct {
+	ACL     ACL     `json:",omitzero"`
+	Setting Setting `json:",omitzero"`
+}
+
+// IsACL reports whether c is an ACL.
+func (c TargetCopy) IsACL() bool { return c.ACL != ACL{} }
+
+// String describes the copy in one line.
+func (c TargetCopy) String() string {
+	if c.IsACL() {
+		return c.ACL.String()
+	}
+	return c.Setting.String()
+}
+
+// Compare defines a total order on copies.
+func (c TargetCopy) Compare(o TargetCopy) int {
+	return cmp.Or(c.Setting.Compare(o.Setting), c.ACL.Compare(o.ACL))
+}
+
+// CopyState says who controls a [TargetCopy]. It is empty for one that is forgotten.
+type CopyState string
+
+// The states of a copy.
+const (
+	// CopyChanging is being created or deleted, so the target may or may not have it.
+	CopyChanging CopyState = "CHANGING"
+	// CopyPresent has been seen on the target. If it is missing later, someone has deleted it there.
+	CopyPresent CopyState = "PRESENT"
+	// CopyAdopted was on the target before, and equal to the source's. It follows the source, but a removal leaves it there.
+	CopyAdopted CopyState = "ADOPTED"
+	// CopyKept serves applications that run on the target, and is never changed again.
+	CopyKept CopyState = "KEPT"
+)
+
+// CopyChange gives a copy a state.
+type CopyChange struct {
+	TargetCopy
+	State CopyState `json:",omitempty"`
+}
+
+// OriginalsGroup is the group in whose offset metadata a target has what unlocking each topic requires. Unlike a
+// topic of its own, that needs no further permissions and is deleted with the topic. It expires after
+// offsets.retention.minutes, unless it is stored again.
+const OriginalsGroup = "__kagami_target"
+
+// The topic configs with which [TargetLock] rejects writes.
+const (
+	LockSize        = "max.message.bytes"
+	LockCompression = "compression.type"
+)
+
+// markerBytes is the size of a batch with a transaction marker.
+const markerBytes = "78"
+
+// TargetLock returns the configs that a topic of a target or a handback has until it is released. They reject every
+// batch of a producer, whatever its acks, but neither replication nor the transaction markers that an early application causes.
+//
+// A batch of data that is no larger than a marker exceeds the limit once the broker has compressed it. Kafka does not
+// compress markers. The other configs keep the target's controller from electing a broker outside the ISR, either uncleanly
+// or as an eligible leader replica (KIP-966).
+func TargetLock() map[string]string {
+	return map[string]string{LockSize: markerBytes, LockCompression: "gzip", "min.insync.replicas": "1", "unclean.leader.election.enable": "false"}
+}
+
+// IsWriteLock reports whether a value of [LockSize] is that of [TargetLock], or 0, with which an operator stops all writes.
+func IsWriteLock(value string) bool { return value == "0" || value == markerBytes }
+
+// TargetAction selects what a [TargetRequest] does.
+type TargetAction string
+
+// The actions of `kagami target`. Each returns as soon as the request is stored.
+const (
+	TargetPlan   TargetAction = "plan"
+	TargetAdd    TargetAction = "add" // also replaces the settings of a target that is being fed
+	TargetStatus TargetAction = "status"
+	TargetRemove TargetAction = "remove"
+	// TargetThrottle changes the throttle.
+	TargetThrottle TargetAction = "throttle"
+	// TargetReclaim makes topics that have moved writable on this cluster, without what the target has accepted since.
+	TargetReclaim TargetAction = "reclaim"
+)
+
+// TargetRequest is an operator's request. Config contains secrets and must not be logged.
+type TargetRequest struct {
+	Action TargetAction `json:"action"`
+	Mirror string       `json:"mirror"`
+
+	// Config holds the settings for reaching the target and for the guest's listener, which docs/how-to/hand-back.md
+	// lists. This field and the next four apply to plan and add.
+	Config            map[string]string `json:"config,omitempty"`
+	ThrottleBytes     int64             `json:"throttleBytes,omitempty"`     // per second; 0 means unlimited
+	ReplicationFactor int16             `json:"replicationFactor,omitempty"` // 0 chooses one
+	// Dedicated sets [Target].Dedicated. If it is nil, a new target is shared, and an existing one stays as it is.
+	Dedicated   *bool `json:"dedicated,omitempty"`
+	AcceptRisks bool  `json:"acceptRisks,omitempty"` // add the target although the plan lists risks
+
+	// Adopt names the target's topics that an addition may lock and truncate. They come from a plan that the operator has confirmed.
+	Adopt          []string `json:"adopt,omitempty"`
+	AcceptDataLoss bool     `json:"acceptDataLoss,omitempty"` // add the target although the plan lists losses
+	// Reverse makes a plan or an addition first turn the present target into the source. Config may then be empty, if the mirror has
+	// kept the settings of its source from an earlier reversal.
+	Reverse *ReverseOptions `json:"reverse,omitempty"`
+
+	// Force makes a removal end at once, without cleaning up the target.
+	Force bool `json:"force,omitempty"`
+	// Topics names the topics to reclaim.
+	Topics []string `json:"topics,omitempty"`
+}
+
+// TargetReport is the response to every [TargetRequest].
+type TargetReport struct {
+	Target
+	// Planned has the topics that a plan would create.
+	Planned []PlannedTopic `json:"planned,omitempty"`
+	// Adoptions has the topics that a plan would adopt, and Losses says which records that removes without a handover to justify it.
+	Adoptions []PlannedAdoption `json:"adoptions,omitempty"`
+	Losses    []string          `json:"losses,omitempty"`
+	// Reversal is set in the response to a request with Reverse, and if the given settings are those of a reversed mirror's source.
+	Reversal *ReversalReport `json:"reversal,omitempty"`
+	// Refusals, Risks and NotChecked are like those of a [HandbackReport].
+	Refusals   []string `json:"refusals,omitempty"`
+	Risks      []string `json:"risks,omitempty"`
+	NotChecked []string `json:"notChecked,omitempty"`
+	// NewSettings is set if a plan or an addition has other settings than the target that the mirror has already. An
+	// addition without refusals has then replaced them.
+	NewSettings bool `json:"newSettings,omitempty"`
+
+	// Partitions is set while a node runs the guest. It is sorted by topic and partition.
+	Partitions []TargetProgress `json:"partitions,omitempty"`
+	// Node runs the guest, which listens on GuestAddress. Node is NoNode if no node does.
+	Node         NodeID `json:"node"`
+	GuestAddress string `json:"guestAddress,omitempty"`
+	// Problem says why topics do not advance. It is empty if nothing is wrong.
+	Problem string `json:"problem,omitempty"`
+	// Leftovers describes the copied ACLs, quotas and group configs that a removal has not deleted from the target yet.
+	Leftovers []string `json:"leftovers,omitempty"`
+}
+
+// PlannedTopic is a topic to create on another cluster.
+type PlannedTopic struct {
+	Name              string            `json:"name"`
+	Partitions        int32             `json:"partitions"`
+	ReplicationFactor int16             `json:"replicationFactor"`
+	Configs           map[string]string `json:"configs,omitempty"`
+}
+
+// TargetProgress is the current state of a partition on the target.
+type TargetProgress struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	// State is one of those in docs/design/target.md, such as SERVING.
+	State string `json:"state"`
+	// LocalEnd is this cluster's log end offset. Copied is the offset below which every broker that can lead has the
+	// records. Each is NoOffset if it is unknown.
+	LocalEnd int64 `json:"localEnd"`
+	Copied   int64 `json:"copied"`
+	// Limit is how far the target follows at present. It is below LocalEnd if the consistent point is.
+	Limit int64 `json:"limit"`
+	// CompleteAt is the Unix time in milliseconds before which the target has everything that the source committed, or 0.
+	CompleteAt int64 `json:"completeAtMs"`
+	// InSync lists the target's own brokers in the ISR, of which a handover needs MinISR.
+	InSync []int32 `json:"inSync"`
+	MinISR int     `json:"minIsr"`
+	// Problem says why the partition does not advance or how its copy differs, or is empty.
+	Problem string `json:"problem,omitempty"`
+}
+
+// StartTarget stores a new target in phase FEEDING. It replaces the mirror's previous target, which must have ended.
+type StartTarget struct {
+	Target   Target
+	Settings map[string]string // for reaching the target; stored like passwords
+	Copies   []CopyChange      `json:",omitempty"` // those that are adopted
+}
+
+// ChangeTarget updates the running target with the given ID. All fields but Mirror and ID are optional.
+type ChangeTarget struct {
+	Mirror, ID string
+	// IfRevision, if set, rejects the change unless the target still has that [Target].Revision.
+	IfRevision *int `json:",omitempty"`
+
+	Phase         TargetPhase `json:",omitempty"`
+	Abandon       bool        `json:",omitempty"` // with TargetRemoved, sets [Target].Abandoned
+	Topics        []TargetTopic
+	SkippedGroups []string          `json:",omitempty"` // added to the stored groups
+	Notes         []string          `json:",omitempty"` // added to the stored notes
+	ThrottleBytes *int64            `json:",omitempty"`
+	Dedicated     *bool             `json:",omitempty"`
+	Connection    *TargetConnection `json:",omitempty"`
+
+	// Partitions are stored independently of each other, and only with a later epoch. The outcome has one item for each.
+	Partitions []TargetPartition `json:",omitempty"`
+	Copies     []CopyChange      `json:",omitempty"`
+}
+
+// TargetConnection says how a target is reached.
 type TargetConnection struct {
-	Target      string            // see [Handback]
-	Controllers []string          // see [Handback]
+	Address     string            // see [Target]
+	Controllers []string          // see [Target]
 	Settings    map[string]string // stored like passwords
 }
+
+// ReclaimTopics removes the [TopicMove] of a mirror's topics, which makes them writable. It fails while a target is being fed.
+type ReclaimTopics struct {
+	Mirror string
+	Topics []string
+}
+
+func (StartTarget) command()   {}
+func (ChangeTarget) command()  {}
+func (ReclaimTopics) command() {}

@@ -17,6 +17,10 @@ type TopicStop struct {
 	Switchover, Lossless bool
 	// Partitions is how many partitions the topic had, or 0 if that is unknown.
 	Partitions int32
+	// RewindTo is the time of the restore point to which the topic returns, or 0. With Kept, it keeps its later records, and only
+	// its groups, configs and log start return. AcceptsLoss lets it become writable although a log cannot reach the point.
+	RewindTo          int64
+	Kept, AcceptsLoss bool
 }
 
 // Covers reports whether the partition was stopped. One that was added later has never been mirrored.

@@ -61,8 +61,8 @@ func (p brokerPlanner) CheckSource(ctx context.Context, request messages.SourceC
 		Static: cfg.static, Clock: p.node.clock, FreeBytes: -1, LogBytes: map[messages.TopicPartition]int64{},
 	}
 	self.CheckNow = p.Mirrors.CheckNow
-	if size, free := p.node.meter.SpaceAboveReserve(); size > 0 {
-		self.FreeBytes = max(free, 0)
+	if u := p.node.meter.Measure(); u.Size > 0 {
+		self.FreeBytes = max(u.Free-u.MirrorReserve, 0)
 	}
 	for _, l := range dir.Logs {
 		self.LogBytes[l.TopicPartition] = l.Bytes
@@ -86,7 +86,7 @@ func (n *Node) brokerDeps() broker.Deps {
 	return broker.Deps{
 		Partitions: brokerPartitions{n.replicas}, Images: brokerImages{n.store, n.replicas}, Controller: n.controller, Mirrors: n.mirroring, Planner: brokerPlanner{n.mirroring, n},
 		History: n.store, Secrets: n.cfg.secrets, Bus: n.mirroring.States(), Groups: n.groups, Shares: n.shares, Transactions: n.txns,
-		Authorizer: n.authorizer(), Quarantine: resolvedQuarantine{n.quarantine, n.replicas}, Handbacks: n.handbacks,
+		Authorizer: n.authorizer(), Quarantine: resolvedQuarantine{n.quarantine, n.replicas}, Handbacks: n.handbacks, Targets: n.feeds, Rewinds: n.mirroring.Rewinds,
 	}
 }
 

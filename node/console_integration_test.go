@@ -26,7 +26,8 @@ func TestConsoleShowsTheWholeClusterFromAnyNode(t *testing.T) {
 	offsets.AddOffset("t", 0, 20, -1)
 	testkit.Await(t, "an offset commit", func() error { return source.CommitAllOffsets(t.Context(), "billing", offsets) })
 	awaitConsole(t, c.Nodes[1], "partitions", `"endOffset":20`)
-	_, err := source.DeleteRecords(t.Context(), offsets)
+	// A purge of more than half of the topic would put the mirror at risk.
+	_, err := source.DeleteRecords(t.Context(), kadm.OffsetsList{{Topic: "t", At: 5}}.Offsets())
 	require.NoError(t, err)
 	for _, n := range c.Nodes {
 		awaitConsole(t, n, "overview", `"level":"protected".*"states":{"MIRRORING":6},"offsetsAgeMs":\d`)

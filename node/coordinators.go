@@ -5,15 +5,17 @@ import (
 	"path/filepath"
 
 	"kagami/actors/group"
+	"kagami/actors/guest"
 	"kagami/actors/handback"
 	"kagami/actors/lifecycle"
 	"kagami/actors/mirrorservice"
 	"kagami/actors/share"
+	"kagami/actors/target"
 	"kagami/actors/txn"
 	"kagami/admin/query"
 	"kagami/broker/listener"
 	"kagami/cluster/replica"
-	"kagami/fetch/target"
+	kafka "kagami/fetch/target"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -81,26 +83,40 @@ func (n *Node) stateReplica(tp messages.TopicPartition) (lifecycle.Replica, erro
 	return r, nil
 }
 
-func (n *Node) startHandbacks(ctx context.Context) (err error) {
+// startGuests starts what handbacks and targets share, and then both.
+func (n *Node) startGuests(ctx context.Context) (err error) {
 	host := listener.Host{Node: n.cfg.NodeID, Listeners: n.cfg.listeners, Advertised: n.cfg.Advertised, Security: n.listenerSecurity()}
-	listen := func(ctx context.Context, guest messages.Guest, settings target.ListenerSettings, logs *handback.Logs) (handback.Listener, error) {
-		l, err := host.ListenAsGuest(ctx, guest, settings, logs)
-		return handback.Listener(l), err
-	}
-	n.handbacks, err = handback.New(ctx, handback.Config{
-		Node: n.cfg.NodeID, System: n.system, Bus: n.bus, Peers: n.peers, Store: n.store, Replicas: n.replicas, Secrets: n.cfg.secrets,
+	n.guests, err = guest.New(guest.Config{
+		Node: n.cfg.NodeID, Bus: n.bus, Peers: n.peers, Store: n.store, Replicas: n.replicas, Secrets: n.cfg.secrets,
 		IsController: func() bool { return n.store.Image().Controller() == n.cfg.NodeID && n.metaReplica.Leads() },
-		Submit:       n.controller.Submit, IsLive: n.members.IsLive, LastMirrorEpochs: n.mirroring.LastMirrorEpochs,
-		PointEnds: n.mirroring.Points.Ends, CompleteAt: n.mirroring.CompleteAt, Targets: &n.targets,
+		Submit:       n.controller.Submit, IsLive: n.members.IsLive,
 		NodeConfigs: func() map[string]string {
 			return config.BrokerMap(n.store.Image().BrokerConfig(n.cfg.NodeID), n.cfg.static)
 		},
+		Listen: func(ctx context.Context, identity messages.Guest, settings kafka.ListenerSettings, b *guest.Broker) (guest.Listener, error) {
+			l, err := host.ListenAsGuest(ctx, identity, settings, b)
+			return guest.Listener(l), err
+		},
 		Quarantine: n.quarantine, TempDir: filepath.Join(n.cfg.DataDir, "handback.tmp"),
-		Groups: n.groups, Shares: n.shares, Transactions: n.txns, Listen: listen, Clock: n.clock, Log: n.log,
+		Groups: n.groups, Shares: n.shares, Clock: n.clock, Log: n.log,
 	})
+	if err != nil {
+		return err
+	}
+	n.onStop(n.guests.Close)
+	n.handbacks, err = handback.New(ctx, n.guests, handback.Config{
+		System: n.system, LastMirrorEpochs: n.mirroring.LastMirrorEpochs, Transactions: n.txns,
+	})
+	if err != nil {
+		return err
+	}
+	n.onStop(n.handbacks.Close)
+	n.feeds, err = target.New(ctx, target.Config{Guests: n.guests, System: n.system, Targets: &n.targets, Mirrors: target.Mirrors{
+		PointEnds: n.mirroring.Points.Ends, CompleteAt: n.mirroring.CompleteAt, Report: n.mirroring.Report, Resync: n.mirroring.Mirrors.Resync,
+		LogStart: n.mirroring.Partitions.TargetStart,
+	}})
 	if err == nil {
-		n.onStop(n.handbacks.Close)
-		n.mirroring.SetTargetReports(n.handbacks.AddToReport)
+		n.onStop(n.feeds.Close)
 	}
 	return err
 }

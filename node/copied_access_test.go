@@ -151,3 +151,25 @@ func TestCopiedGrantsDoNotCloseAnOpenMirror(t *testing.T) {
 		require.NoError(t, p.failOver(p.dst.DialAs(t, "alice"), ".*"))
 	})
 }
+
+func TestSwitchoverTakesTheLatestRevocations(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		open := []string{nodetest.EnableACLs, "super.users=User:ANONYMOUS", "mirror.metadata.refresh.interval.ms=3600000"}
+		src, dst := nodetest.Start(t, t.TempDir(), open...), nodetest.Start(t, t.TempDir(), open...)
+		_, admin, _ := nodetest.Connect(t, src.Kafka())
+		mirrors, _, _ := nodetest.Connect(t, dst.Kafka())
+		leak := nodetest.Allow("leak", messages.ACLTopic, "t", messages.ACLRead)
+		nodetest.CreateTopic(t, admin, "t", 1, 1, nil)
+		nodetest.CreateACLs(t, admin, leak, nodetest.Allow("app", messages.ACLTopic, "t", messages.ACLRead))
+		nodetest.CreateMirror(t, mirrors, "m", map[string]*string{config.BootstrapServers: new(src.Kafka()), config.MirrorTopicsInclude: new("t")})
+		time.Sleep(time.Minute)
+		require.Len(t, dst.Store.Image().ACLs(), 2)
+
+		nodetest.DeleteACLs(t, admin, leak)
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+		defer cancel()
+		_, err := failover.Switchover(ctx, mirrors, failover.SwitchoverOptions{Options: failover.Options{Topics: []string{"t"}}})
+		require.NoError(t, err)
+		require.Len(t, dst.Store.Image().ACLs(), 1)
+	})
+}

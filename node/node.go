@@ -16,11 +16,14 @@ import (
 	"kagami/actors/cleaner"
 	"kagami/actors/controller"
 	"kagami/actors/group"
+	"kagami/actors/guest"
 	"kagami/actors/handback"
 	"kagami/actors/mirrorservice"
 	"kagami/actors/mirrorservice/initial"
 	"kagami/actors/placement"
+	"kagami/actors/rewind"
 	"kagami/actors/share"
+	"kagami/actors/target"
 	"kagami/actors/txn"
 	"kagami/admin"
 	"kagami/admin/query"
@@ -81,13 +84,16 @@ type Node struct {
 	system      *actors.System
 	controller  *controller.Controller
 	mirroring   *mirrorservice.Node
+	rewinds     atomic.Pointer[rewind.Manager] // for the replicas, which start before mirroring does
 	mirrorsFile mirrorfile.Watcher
 	groups      *group.Coordinator
 	shares      *share.Coordinator
 	txns        *txn.Service
 	cleaner     *cleaner.Cleaner
 	handbacks   *handback.Service
-	targets     handback.Targets
+	guests      *guest.Service
+	feeds       *target.Service
+	targets     target.Targets
 	queries     *query.Service
 	broker      *broker.Server
 	admin       *admin.Server
@@ -146,7 +152,7 @@ func start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"start mirroring", n.startMirroring},
 		{"start group coordinators", n.startGroups},
 		{"start transaction coordinators", n.startTxns},
-		{"start handbacks", n.startHandbacks},
+		{"start handbacks and targets", n.startGuests},
 		{"start cleaner", n.startCleaner},
 		{"serve queries", n.serveQueries},
 		{"bind listeners", n.listenAndRegister},
@@ -188,12 +194,12 @@ func (n *Node) EnsureMirror(ctx context.Context, m initial.Mirror) (string, erro
 func (n *Node) watchMirrorsFile(ctx context.Context) error {
 	if path := n.cfg.mirrorsFile; path != "" {
 		w, who := &n.mirrorsFile, messages.NodeRequester(n.cfg.NodeID, messages.MirrorsFileRequest)
-		w.Path, w.IsController, w.Clock, w.Log = path, n.handbacks.IsController, n.clock, n.log.Named("mirrors-file")
+		w.Path, w.IsController, w.Clock, w.Log = path, n.guests.IsController, n.clock, n.log.Named("mirrors-file")
 		w.Submit = func(ctx context.Context, cmd messages.Command) messages.Outcome {
 			return n.controller.Submit(ctx, who, cmd)
 		}
-		w.HandleTarget = func(ctx context.Context, req messages.HandbackRequest) (messages.HandbackReport, error) {
-			return n.handbacks.Handle(ctx, who, req)
+		w.HandleTarget = func(ctx context.Context, req messages.TargetRequest) (messages.TargetReport, error) {
+			return n.feeds.Handle(ctx, who, req)
 		}
 		n.runInBackground(ctx, w.Run)
 	}
@@ -264,7 +270,7 @@ func (n *Node) openDataDir(ctx context.Context) error {
 	n.onClose(func(context.Context) error { return n.checkpoints.Close() })
 	n.quarantine, err = quarantine.Open(quarantine.Options{
 		FS: n.manager.FS(), DataDir: n.cfg.DataDir, Clock: n.clock, Logger: n.log.Named("quarantine"),
-		Disk: n.meter.SpaceAboveReserve, // entries are evicted before they can stop mirroring
+		Shortage: func() (needed, wanted int64) { return n.meter.Measure().Shortage() },
 	})
 	return err
 }
@@ -323,6 +329,7 @@ func (n *Node) startReplicas(ctx context.Context) error {
 		RetainFrom: func(tp messages.TopicPartition) int64 {
 			return n.targets.RetainFrom(n.store.Image(), tp, n.disks.Usages)
 		},
+		WindowFrom: func(tp messages.TopicPartition) int64 { return n.rewinds.Load().Hold(n.store.Image(), tp).Start },
 	})
 	n.onClose(func(context.Context) error { return n.replicas.Close() })
 	if n.journal != nil {
@@ -370,15 +377,21 @@ const singleNodeAppendBytesMax = 1 << 20
 func (n *Node) startMirroring(ctx context.Context) error {
 	cfg := mirrorservice.Config{
 		AppendBytesMax: singleNodeAppendBytesMax, DiskParallel: n.cfg.limits.DiskParallelism(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
-		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller, Disks: &n.disks, File: &n.mirrorsFile,
+		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller, Disks: &n.disks, File: &n.mirrorsFile, Targets: &n.targets,
 		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.FetchBytes(n.cfg.static)), Random: rand.Float64, Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
 	}
 	if n.journal != nil {
 		cfg.AppendBytesMax, cfg.Report = n.streams.AppendBytesMax(), n.health.Report
 	}
 	n.mirroring = mirrorservice.NewNode(ctx, cfg)
+	n.rewinds.Store(n.mirroring.Rewinds)
 	n.onClose(func(context.Context) error { return n.mirroring.Close() })
 	return n.serve(n.bus.Handle(n.mirroring.Routes()...))
+}
+
+// ImportRestorePoint lets a mirror that this node coordinates be rewound to a restore point of its source, as a drill needs.
+func (n *Node) ImportRestorePoint(ctx context.Context, mirror string, p messages.RestorePoint) error {
+	return n.mirroring.Rewinds.Import(ctx, mirror, p)
 }
 
 // listenAndRegister opens the Kafka listeners and registers the node and its endpoints with the
@@ -528,7 +541,9 @@ func (n *Node) startCleaner(ctx context.Context) error {
 		Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
 		CheckSpace: func() error { return n.meter.Measure().CheckScratch() },
 		Pin: func(ctx context.Context, tp messages.TopicPartition) int64 {
-			return min(n.mirroring.Points.CompactionLimit(ctx, tp), n.targets.RetainFrom(n.store.Image(), tp, n.disks.Usages))
+			limit := n.mirroring.Points.CompactionLimit(ctx, tp)
+			image := n.store.Image()
+			return min(limit, n.targets.RetainFrom(image, tp, n.disks.Usages), n.mirroring.Rewinds.Hold(image, tp).Stable)
 		},
 		KeepDeletesFrom: func(tp messages.TopicPartition) int64 { return n.targets.Lacks(n.store.Image(), tp) },
 		Each: func(f func(cleaner.Replica, replica.CompactionSettings) bool) {

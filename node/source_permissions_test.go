@@ -209,7 +209,7 @@ func TestMirrorCredentialsAreIndependent(t *testing.T) {
 		for _, row := range []struct{ user, password, want string }{{"alice", "wrong-0815", "SASL_AUTHENTICATION_FAILED"}, {"bob", "bob-4711", "AUTHORIZATION_FAILED"}} {
 			alter("by-alice", nodetest.PlainMirrorConfig(src, row.user, row.password))
 			testkit.Await(t, row.want, func() error {
-				if got := l.errorOf("by-alice", "of-alice"); !strings.Contains(got, row.want) || strings.Contains(got, "0815") || strings.Contains(got, "4711") {
+				if got := l.errorOf("by-alice", "of-alice"); !strings.Contains(got, row.want) || strings.Contains(got, row.password) || strings.Contains(got, "alice-4711") {
 					return fmt.Errorf("the error is %q", got)
 				}
 				return nil

@@ -16,8 +16,12 @@ type ReplicaState struct {
 	LogStart      int64
 	HighWatermark int64
 	End           int64
-	ReadOnly      bool // client writes are rejected because the mirror partition is not STOPPED
+	Lineage       int64 // changes whenever the end of the log is removed or replaced
+	ReadOnly      bool  // client writes are rejected because the mirror partition is not STOPPED
 }
+
+// Cut is a truncation to an offset, with [ReplicaState].Lineage before and after it.
+type Cut struct{ Before, After, Offset int64 }
 
 // ClientAppend is an append of a producer's batches, with its options and its result.
 type ClientAppend struct {

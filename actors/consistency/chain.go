@@ -151,7 +151,7 @@ func (s *session) usablePart(u messages.Upstream, askedAt int64) cut.Point {
 		age := min(max(0, u.Now-t.At), askedAt-1)
 		point[name] = cut.Topic{
 			Set: t.Set, At: askedAt - age, AskedAt: askedAt, Overtaken: t.Overtaken, Unsynced: t.Unsynced,
-			Observed: t.Observed, Groups: slices.Compact(t.Groups), Denied: slices.Compact(t.Denied), Unmirrored: t.Unmirrored, Partitions: t.Partitions,
+			Observed: t.Observed, Groups: slices.Compact(t.Groups), Denied: slices.Compact(t.Denied), Unmirrored: t.Unmirrored, Inputs: t.Inputs, Partitions: t.Partitions,
 		}
 	}
 	point.DeleteSets(point.Sets(func(name string, t cut.Topic) bool {
@@ -188,7 +188,7 @@ func (m *Manager) Export(ctx context.Context, q messages.UpstreamQuery) (_ []byt
 		if slices.ContainsFunc(t.AllGroups(), isHidden) {
 			t.Denied = []string{hiddenName}
 		}
-		t.Groups = slices.DeleteFunc(slices.Clone(t.Groups), isHidden)
+		t.Groups, t.Inputs = slices.DeleteFunc(slices.Clone(t.Groups), isHidden), slices.DeleteFunc(slices.Clone(t.Inputs), func(input string) bool { return !q.MayRead(input) })
 		if incomplete[t.Set] {
 			t.Unmirrored = []string{hiddenName}
 		}

@@ -215,7 +215,7 @@ func (s *session) planRequests() (requests map[messages.NodeID]*partition.Transa
 				position.Offset, position.Epoch = offset, s.tracking.epochs[tp]
 			}
 			if entry, ok := s.stored[t.Name].Partitions[tp.Partition]; ok {
-				position.Point = &cut.Partition{End: entry.End, Stable: entry.Stable, Commit: entry.Commit}
+				position.Point = &cut.Partition{End: entry.End, Stable: entry.Stable, Start: entry.Start, Commit: entry.Commit}
 			}
 			if tracked || position.Point != nil {
 				requests[p.Leader].Positions = append(requests[p.Leader].Positions, position)

@@ -31,7 +31,7 @@ func (s *session) decide(ctx context.Context, stops map[int64]bool) {
 			decided[t.Name] = s.decided[t.Name]
 		} else if stops[at] {
 			decided[t.Name] = outcome{At: at}
-			if entry, ok := s.stored[t.Name]; ok {
+			if entry, ok := s.stored[t.Name]; ok && t.Stop.RewindTo == 0 { // the groups of a kept topic return to a restore point instead
 				stopped[t.Name] = entry
 				addOffsets(groups, t.Name, entry, &removals)
 			}

@@ -272,6 +272,14 @@ func (m *Manager) Decision(ctx context.Context, mirror, topic string, stoppedAt 
 	}
 }
 
+// Current returns the point of a mirror that this node coordinates, without the stopped topics. It is nil until that has been read.
+func (m *Manager) Current(mirror string) cut.Point {
+	if s := m.snapshot(mirror); s != nil {
+		return s.offered
+	}
+	return nil
+}
+
 // Ends asks a mirror's coordinator where the point ends. It omits the topics without a point, and those that are stopped.
 func (m *Manager) Ends(ctx context.Context, mirror string) (cut.Ends, error) {
 	return callCoordinator(ctx, m.config, readEnds, mirror, mirror)

@@ -11,7 +11,6 @@ import (
 	"sync"
 	"time"
 
-	"kagami/actors/mirror/groupsync"
 	"kagami/fetch"
 	"kagami/fsm/cut"
 	"kagami/internal/config"
@@ -191,7 +190,7 @@ func describeOutgrown(one set, stored cut.Point, sets map[string]string) []prote
 
 // describeInexact says what the applications of each set would lack after a rollback.
 func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
-	isSelected := sync.OnceValue(func() func(string) bool { return groupsync.SelectedGroups(s.image.Mirror(s.mirror)) })
+	isSelected := sync.OnceValue(func() func(string) bool { return s.image.Mirror(s.mirror).SelectedGroups() })
 	for _, topics := range topicsBySet(p) {
 		var groups, unmirrored []string
 		for _, name := range topics {

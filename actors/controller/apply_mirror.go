@@ -103,7 +103,7 @@ func (p *plan) describeOverlaps(c messages.ApplyMirror, declared map[string]stri
 
 func (p *plan) updateDeclaredMirror(m *metadata.Mirror, c messages.ApplyMirror, declared map[string]string) (messages.AppliedMirror, error) {
 	stored, _ := metadata.OpenConfigs(p.env.secrets, messages.ResourceClusterMirror, m.Name, m.Configs) // changeConfigs deals with undecryptable secrets
-	merge := declarationMerge{stored: stored, wanted: maps.Clone(declared), kept: map[string]bool{}}
+	merge := declarationMerge{reversed: metadata.WasReversed(p.img.TopicsOfMirror(m.Name)), stored: stored, wanted: maps.Clone(declared), kept: map[string]bool{}}
 	merge.last = cmp.Or(m.State.Declared, &metadata.Declaration{Exclude: []string{messages.MirrorTopicsExcludeDefault}})
 	for key, value := range c.Configs {
 		merge.kept[key] = value == nil
@@ -179,11 +179,12 @@ func diffMirrorConfigs(old, updated map[string]string) (diffs []messages.ConfigD
 
 // declarationMerge combines a declaration with what operators have done to an existing mirror.
 type declarationMerge struct {
-	stored map[string]string // the mirror's configs, with secrets decrypted
-	last   *metadata.Declaration
-	wanted map[string]string // the configs to set; all others are deleted, unless they are kept
-	kept   map[string]bool
-	notes  []string
+	stored   map[string]string // the mirror's configs, with secrets decrypted
+	last     *metadata.Declaration
+	wanted   map[string]string // the configs to set; all others are deleted, unless they are kept
+	kept     map[string]bool
+	notes    []string
+	reversed bool // the mirror has exchanged its source and its target
 }
 
 func (d *declarationMerge) notef(format string, args ...any) {
@@ -203,6 +204,10 @@ func (d *declarationMerge) keepMovedSource() {
 			d.kept[key] = true
 		}
 	}
+	if d.reversed {
+		d.notef("the connection settings are kept until the next kagami reverse, because the mirror copies %s at present", messages.FormatList(stored))
+		return
+	}
 	d.notef("the connection settings are kept, because an operator has changed %s to %s; declare that address, or change it back with kagami mirror alter",
 		config.BootstrapServers, messages.FormatList(stored))
 }
@@ -214,6 +219,10 @@ func (d *declarationMerge) keepRecords() {
 	if !config.MirrorValues(d.stored).Bool(config.MirrorLogStartFollow) && config.MirrorValues(d.wanted).Bool(config.MirrorLogStartFollow) {
 		d.kept[config.MirrorLogStartFollow] = true
 		d.notef(note, config.MirrorLogStartFollow)
+	}
+	if _, declared := d.wanted[config.MirrorRewind]; !declared && config.MirrorValues(d.stored).Int64(config.MirrorRewind) > 0 {
+		d.kept[config.MirrorRewind] = true
+		d.notef("%s is kept, because the default could delete records; declare 0 to turn the rewind window off", config.MirrorRewind)
 	}
 	if slices.ContainsFunc(config.MirrorValues(d.stored).List(config.MirrorTopicPropertiesExclude), func(key string) bool {
 		return config.ControlsCleanup(key) && !config.CopyExcluded(d.wanted, key)

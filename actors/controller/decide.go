@@ -111,12 +111,28 @@ func (p *plan) run(cmd messages.Command) {
 		p.runIfMirroringEnabled(func() error { return p.applySettingSync(c) })
 	case messages.AlterScram:
 		p.alterScram(c)
+	case messages.ResealSecrets:
+		p.addRecords(p.img.Reseal(p.env.secrets)...)
+	default:
+		p.runGuestCommand(cmd)
+	}
+}
+
+// runGuestCommand is the part of [plan.run] for handbacks and targets.
+func (p *plan) runGuestCommand(cmd messages.Command) {
+	switch c := cmd.(type) {
 	case messages.StartHandback:
 		p.runIfMirroringEnabled(func() error { return p.startHandback(c) })
 	case messages.ChangeHandback:
 		p.fail(p.changeHandback(c))
-	case messages.ResealSecrets:
-		p.addRecords(p.img.Reseal(p.env.secrets)...)
+	case messages.StartTarget:
+		p.runIfMirroringEnabled(func() error { return p.startTarget(c) })
+	case messages.ChangeTarget:
+		p.fail(p.changeTarget(c))
+	case messages.ReverseMirror:
+		p.runIfMirroringEnabled(func() error { return p.reverseMirror(c) })
+	case messages.ReclaimTopics:
+		p.fail(p.reclaimTopics(c))
 	default:
 		p.fail(invariant.Violated("controller got command %T", cmd))
 	}

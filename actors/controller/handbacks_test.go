@@ -14,7 +14,7 @@ func startOfHandback(topics ...string) messages.StartHandback {
 	start := messages.StartHandback{Handback: messages.Handback{Mirror: "m", ID: "1"}, Settings: map[string]string{"guest.port": "1"}}
 	for _, name := range topics {
 		start.Handback.Topics = append(start.Handback.Topics, messages.HandbackTopic{Name: name, Partitions: 1, MirrorBack: name == "a"})
-		start.Partitions = append(start.Partitions, messages.HandbackPartition{Topic: name})
+		start.Partitions = append(start.Partitions, messages.HandbackPartition{TargetPartition: messages.TargetPartition{Topic: name}})
 	}
 	return start
 }
@@ -96,57 +96,19 @@ func TestTopicsOfARunningHandbackCannotBeChanged(t *testing.T) {
 	require.Nil(t, f.img.Handback("m"))
 }
 
-func TestStalePartitionChangeOfAHandbackIsRejected(t *testing.T) {
+func TestHandbackKeepsTheLatestLineage(t *testing.T) {
 	f := failedOver(t)
 	f.mustRun(startOfHandback("a", "b"))
 	before := f.img
-	requireItemErrors(t, f.run(messages.ChangeHandback{Mirror: "m", ID: "1", Partitions: []messages.HandbackChange{
-		{From: messages.PartitionPlanned, To: messages.HandbackPartition{Topic: "a", State: messages.PartitionSavingTail}},
-		{From: messages.PartitionJoining, To: messages.HandbackPartition{Topic: "b", State: messages.PartitionCopying}},
-	}}), nil, messages.ErrInvalidRequest)
-	stored := f.img.Handback("m").SortedPartitions()
-	require.Equal(t, []any{messages.PartitionSavingTail, messages.PartitionPlanned}, []any{stored[0].State, stored[1].State})
-	require.Equal(t, messages.PartitionPlanned, before.Handback("m").SortedPartitions()[0].State, "an earlier image must not change")
-	require.ErrorIs(t, f.run(messages.ChangeHandback{Mirror: "m", ID: "earlier", Event: handback.Abort}).Err, messages.ErrResourceNotFound)
-}
-
-// withTarget returns a fixture whose mirror m feeds the topics a and b to a standing target.
-func withTarget(t *testing.T) *fixture {
-	t.Helper()
-	f := newFixture(t)
-	f.createMirror("m")
-	f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "a", "b"), Include: []string{".*"}})
-	f.mustRun(messages.StartHandback{Handback: messages.Handback{Mirror: "m", ID: "1", Standing: true}})
-	f.mustRun(f.stageOfA(messages.TargetFed))
-	return f
-}
-
-// stageOfA returns the command that stores the topics of a standing target.
-func (f *fixture) stageOfA(stage messages.TargetStage) messages.ChangeHandback {
-	return messages.ChangeHandback{Mirror: "m", ID: "1", IfRevision: new(f.img.Handback("m").Revision), Topics: []messages.HandbackTopic{
-		{Name: "a", CreatedAt: f.img.Topic("a").CreatedAt, Stage: stage}, {Name: "b", CreatedAt: f.img.Topic("b").CreatedAt},
-	}}
-}
-
-func TestStandingTargetNeverLeavesBothClustersWritable(t *testing.T) {
-	fenced := func(f *fixture, topic string) bool { return f.img.Topic(topic).Configs[config.MirrorWriteFence] != "" }
-	for _, stage := range []messages.TargetStage{messages.TargetFed, messages.TargetReleasing, messages.TargetReleased, messages.TargetPromoted} {
-		f := withTarget(t)
-		f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
-		require.True(t, fenced(f, "a") && fenced(f, "b"))
-		f.mustRun(f.stageOfA(stage))
-		late := f.stageOfA(messages.TargetReleasing)
-		f.raise(handback.Abort)
-		require.Equal(t, stage != messages.TargetFed, fenced(f, "a"), stage)
-		require.False(t, fenced(f, "b"))
-		require.Empty(t, f.img.Topic("b").Handback, "retention must run while a lost target is being removed")
-		require.ErrorIs(t, f.run(late).Err, messages.ErrInvalidRequest, "the release was decided before the abort")
+	inEpoch := func(topic string, epoch int32) messages.TargetPartition {
+		return messages.TargetPartition{Topic: topic, Lineage: []messages.EpochStart{{Epoch: epoch}}}
 	}
-}
-
-func TestTopicThatHasMovedToTheTargetIsNotMirroredAgain(t *testing.T) {
-	f := withTarget(t)
-	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"a"}})
-	f.mustRun(f.stageOfA(messages.TargetReleased))
-	require.ErrorContains(t, f.run(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a", ID: f.img.Topic("a").ID}}}).Failure(), "has moved to the target")
+	f.mustRun(messages.ChangeHandback{Mirror: "m", ID: "1", Lineages: []messages.TargetPartition{inEpoch("b", 5)}})
+	requireItemErrors(t, f.run(messages.ChangeHandback{Mirror: "m", ID: "1", Lineages: []messages.TargetPartition{inEpoch("a", 5), inEpoch("b", 4)}}), nil, messages.ErrFencedLeaderEpoch)
+	outdated := before.Handback("m").SortedPartitions()[0]
+	outdated.VerifiedTo = 7
+	f.mustRun(messages.ChangeHandback{Mirror: "m", ID: "1", Partitions: []messages.HandbackPartition{outdated}})
+	require.Equal(t, []messages.HandbackPartition{{TargetPartition: inEpoch("a", 5), VerifiedTo: 7}, {TargetPartition: inEpoch("b", 5)}}, f.img.Handback("m").SortedPartitions())
+	require.False(t, before.Handback("m").SortedPartitions()[0].Touched(), "an earlier image must not change")
+	require.ErrorIs(t, f.run(messages.ChangeHandback{Mirror: "m", ID: "earlier", Event: handback.Abort}).Err, messages.ErrResourceNotFound)
 }

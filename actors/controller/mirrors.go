@@ -64,7 +64,7 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 	if err != nil {
 		return err
 	}
-	if err := p.checkNoHandback(c.Name); err != nil {
+	if err := CheckNoGuest(p.img, c.Name); err != nil {
 		return err
 	}
 	topics := p.img.TopicsOfMirror(c.Name)
@@ -85,6 +85,9 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 	p.releaseCopies(c.Name)
 	if p.img.Handback(c.Name) != nil {
 		p.addRecords(metadata.RemoveHandbackRecord(c.Name))
+	}
+	if p.img.Target(c.Name) != nil {
+		p.addRecords(metadata.RemoveTargetRecord(c.Name))
 	}
 	for _, key := range slices.Sorted(maps.Keys(m.Configs)) {
 		p.setConfig(messages.ResourceClusterMirror, c.Name, key, nil)
@@ -170,6 +173,9 @@ func (p *plan) storeStart(id messages.TopicID, requested messages.MirrorTopic, c
 		start.Principal, start.OffsetsPending = c.Principal, p.img.Offset()
 	}
 	start.Forced, start.AfterHandback = c.Force, false
+	if start.Reversal != nil {
+		start.Reversal = &messages.TopicReversal{ID: start.Reversal.ID, Restarted: true}
+	}
 	if requested.ID.IsZero() && (t == nil || t.Mirror == "" && len(t.Start.LastEpochs) == 0) {
 		// The local ID is not the source's, which may have none until it is upgraded. A metadata refresh
 		// stores the first one that the source reports.
@@ -288,13 +294,19 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	s.plan.setConfig(messages.ResourceTopic, topic, config.MirrorName, &value)
 	// A switchover sets mirror.write.fence to make a topic reject produce requests. Remove that
 	// config, because a mirror topic is read-only anyway, and the config would keep the topic
-	// read-only after the next failover. If the mirror has a target, a stop makes only that writable.
-	fence := ""
-	if h := s.plan.feedingTarget(s.mirror); h != nil && d == messages.DesiredStopped {
-		fence = h.WriteFence()
+	// read-only after the next failover.
+	s.plan.updateTopicConfig(topic, config.MirrorWriteFence, "")
+	t := s.plan.img.Topic(topic)
+	var move messages.TopicMove
+	target := s.plan.img.Target(s.mirror)
+	promoted := t != nil && target.Topic(t).Stage == messages.TargetPromoted // it stays writable there after the target's removal
+	if d == messages.DesiredStopped && (target.Feeds() || promoted) {
+		move = target.Move() // the stop makes only the target writable
 	}
-	s.plan.updateTopicConfig(topic, config.MirrorWriteFence, fence)
-	if t := s.plan.img.Topic(topic); t != nil && d != messages.DesiredStopped && (t.Desired == messages.DesiredStopped || t.Desired == messages.DesiredNone) {
+	if t != nil && t.Move != move {
+		s.plan.addRecords(metadata.TopicMoveRecord(t.ID, move))
+	}
+	if t != nil && d != messages.DesiredStopped && (t.Desired == messages.DesiredStopped || t.Desired == messages.DesiredNone) {
 		s.plan.setStop(t, messages.TopicStop{})
 		s.plan.deferConfigs(t)
 	}
@@ -335,7 +347,7 @@ func (p *plan) startTopic(w *desiredStates, requested messages.MirrorTopic, excl
 		return item, fmt.Errorf("%w: topic %s is named twice", messages.ErrInvalidRequest, requested.Name)
 	}
 	t := p.img.Topic(requested.Name)
-	if err := cmp.Or(CheckAdoptable(t, requested), p.checkNotMoved(w.mirror, t)); err != nil {
+	if err := cmp.Or(CheckAdoptable(t, requested), checkNotMoved(p.img.Target(w.mirror), t)); err != nil {
 		return item, err
 	}
 	if entry, ok := exclude.MatchedBy(requested.Name); ok {
@@ -392,6 +404,9 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 		p.addResult(requested.Name, err)
 	}
 	desired.stopMatching(stopped)
+	if c.Rewind != nil {
+		return p.rewindTopics(c, desired.changed)
+	}
 	p.describeStops(c, desired.changed)
 	p.applyDeferredConfigsThatFit(slices.Sorted(maps.Keys(desired.changed)))
 	return nil
@@ -404,11 +419,7 @@ func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]mes
 	if c.AtMillis != 0 {
 		jumps := p.img.Mirror(c.Mirror).JumpRules()
 		for topic := range changed {
-			t := p.img.Topic(topic)
-			stops[topic] = messages.TopicStop{
-				At: c.AtMillis, Consistent: c.Consistent, Switchover: c.Switchover, Partitions: int32(len(t.Partitions)),
-				Failover: c.OffsetJump, OffsetJump: c.OffsetJump && jumps.Applies(topic, len(t.Partitions), t.Configs),
-			}
+			stops[topic] = describeStop(c, jumps, p.img.Topic(topic))
 		}
 	}
 	for _, requested := range c.Topics {
@@ -425,6 +436,13 @@ func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]mes
 	}
 	if !c.Retire && (len(p.records) > CommandRecordsMax || recordBytes(p.records) > commandBytesMax) {
 		p.records = p.records[:before]
+	}
+}
+
+func describeStop(c messages.StopMirrorTopics, jumps config.JumpRules, t *metadata.Topic) messages.TopicStop {
+	return messages.TopicStop{
+		At: c.AtMillis, Consistent: c.Consistent, Switchover: c.Switchover, Partitions: int32(len(t.Partitions)),
+		Failover: c.OffsetJump, OffsetJump: c.OffsetJump && jumps.Applies(t.Name, len(t.Partitions), t.Configs),
 	}
 }
 

@@ -54,19 +54,19 @@ func (p *plan) exists(q metadata.QuarantinedTopic) bool {
 }
 
 func (p *plan) quarantineTopic(t *metadata.Topic, c messages.QuarantineTopics) error {
-	if c.Principal == "" && (t.Desired != messages.DesiredActive || p.img.Handback(t.Mirror).HasPromoted(t)) {
+	if c.Principal == "" && (t.Desired != messages.DesiredActive || p.img.Target(t.Mirror).Topic(t).Stage == messages.TargetPromoted) {
 		return fmt.Errorf("%w: topic %s is no longer being mirrored", messages.ErrInvalidMirrorStates, t.Name)
 	}
 	if !t.IsMirrored() && !t.Stop.Retired {
 		return fmt.Errorf("%w: topic %s has failed over, so applications may use it here", messages.ErrInvalidMirrorStates, t.Name)
 	}
-	if !t.IsMirrored() && t.Handback != "" {
+	if t.Handback != "" || t.Fed && !t.IsMirrored() {
 		return checkNotInHandback(t)
 	}
 	if _, noted := p.img.Quarantined(t.Key(0)); !noted {
 		p.addRecords(metadata.QuarantinedTopic{Name: t.Name, ID: t.ID, CreatedAt: t.CreatedAt, AtMillis: c.AtMillis, Principal: c.Principal}.Record())
 	}
-	if t.Handback == "" { // otherwise removeAfterTarget follows
+	if !t.Fed { // otherwise removeAfterTarget follows
 		p.removeTopic(t)
 	}
 	return nil
@@ -87,12 +87,12 @@ func (p *plan) selectAgain(m *metadata.Mirror, names []string) error {
 	return p.storePatterns(m, patterns)
 }
 
-// removeAfterTarget removes the topics that have waited for their deletion on a standing target. next is the target
+// removeAfterTarget removes the topics that have waited for their deletion on the target. next is the target
 // after a change of its topics.
-func (p *plan) removeAfterTarget(next *metadata.Handback) {
+func (p *plan) removeAfterTarget(next *metadata.Target) {
 	for _, t := range p.img.TopicsOfMirror(next.Mirror) {
 		_, noted := p.img.Quarantined(t.Key(0))
-		if noted && t.IsMirrored() && !p.img.Handback(t.Mirror).HasPromoted(t) && next.TargetTopic(t).Name == "" {
+		if noted && t.IsMirrored() && p.img.Target(t.Mirror).Topic(t).Stage != messages.TargetPromoted && next.Topic(t).Name == "" {
 			p.removeTopic(t)
 		}
 	}

@@ -308,7 +308,7 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 	case want.Count > partitionsMax:
 		return fmt.Errorf("%w: %d, at most %d", messages.ErrInvalidPartitions, want.Count, partitionsMax)
 	}
-	if err := checkNotInHandback(t); err != nil && !mirror { // a standing target follows the source's partitions
+	if err := checkNotInHandback(t); err != nil && !mirror { // a target follows the source's partitions
 		return err
 	}
 	first := int32(len(t.Partitions))

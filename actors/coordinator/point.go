@@ -19,36 +19,63 @@ type StoredPoint struct {
 	Ticket int64
 }
 
-// pointRequest reads a mirror's point, or replaces it if write is set.
+// HistoryRecord is one record of a mirror's history of restore points, in an encoding that the coordinator does not interpret.
+type HistoryRecord struct {
+	At    int64  // its key
+	Value []byte // nil deletes it
+}
+
+// pointRequest reads a mirror's point and history, or stores records about them if it has any.
 type pointRequest struct {
-	mirror, cause string
-	write         *StoredPoint
+	mirror  string
+	ticket  int64
+	records []mirrorstate.Record
 }
 
 type pointResponse struct {
 	StoredPoint
-	err error
+	history map[int64][]byte
+	err     error
 }
 
 // ReadPoint returns the stored point of a mirror that this node coordinates.
 func (cs *Coordinator) ReadPoint(ctx context.Context, mirror string) (StoredPoint, error) {
-	return cs.callPoint(ctx, pointRequest{mirror: mirror})
+	response, err := cs.callPoint(ctx, pointRequest{mirror: mirror})
+	return response.StoredPoint, err
 }
 
 // WritePoint durably replaces the point. A cause makes the record part of the audit trail. After an error the
 // write may still take effect, so the caller must read the point again.
 func (cs *Coordinator) WritePoint(ctx context.Context, mirror string, p StoredPoint, cause string) error {
-	_, err := cs.callPoint(ctx, pointRequest{mirror: mirror, cause: cause, write: &p})
+	record := mirrorstate.Record{Kind: mirrorstate.RecordPoint, Mirror: mirror, Point: p.Value, Created: messages.NoOffset, Cause: cause}
+	_, err := cs.callPoint(ctx, pointRequest{mirror: mirror, ticket: p.Ticket, records: []mirrorstate.Record{record}})
 	return err
 }
 
-func (cs *Coordinator) callPoint(ctx context.Context, request pointRequest) (StoredPoint, error) {
+// ReadHistory returns the history of a mirror that this node coordinates, by key, and a ticket as in [StoredPoint].
+func (cs *Coordinator) ReadHistory(ctx context.Context, mirror string) (_ map[int64][]byte, ticket int64, _ error) {
+	response, err := cs.callPoint(ctx, pointRequest{mirror: mirror})
+	return response.history, response.Ticket, err
+}
+
+// WriteHistory durably stores records in order. After an error any of the first ones may take effect, so the caller must read the
+// history again.
+func (cs *Coordinator) WriteHistory(ctx context.Context, mirror string, ticket int64, records []HistoryRecord) error {
+	q := pointRequest{mirror: mirror, ticket: ticket}
+	for _, r := range records {
+		q.records = append(q.records, mirrorstate.Record{Kind: mirrorstate.RecordHistory, Mirror: mirror, At: r.At, Point: r.Value, Created: messages.NoOffset})
+	}
+	_, err := cs.callPoint(ctx, q)
+	return err
+}
+
+func (cs *Coordinator) callPoint(ctx context.Context, request pointRequest) (pointResponse, error) {
 	shard, err := cs.shards.ForKey(request.mirror)
 	if err != nil {
-		return StoredPoint{}, err
+		return pointResponse{}, err
 	}
 	response, err := lifecycle.Call[pointResponse](ctx, shard, request, nil)
-	return response.StoredPoint, errors.Join(err, response.err)
+	return response, errors.Join(err, response.err)
 }
 
 type pointCall = lifecycle.Pending[pointRequest, pointResponse]
@@ -60,12 +87,11 @@ func (s *shardActor) servePoint(c actor.Context) {
 	switch q, err := call.Request, s.CheckAvailable(); {
 	case err != nil:
 		call.Reply <- pointResponse{err: err}
-	case q.write == nil:
-		call.Reply <- pointResponse{StoredPoint: StoredPoint{Value: s.Core.Point(q.mirror), Ticket: s.Core.Ticket()}}
-	case q.write.Ticket != s.Core.Ticket() || s.Image().Mirror(q.mirror) == nil:
+	case len(q.records) == 0:
+		call.Reply <- pointResponse{StoredPoint: StoredPoint{Value: s.Core.Point(q.mirror), Ticket: s.Core.Ticket()}, history: s.Core.History(q.mirror)}
+	case q.ticket != s.Core.Ticket() || s.Image().Mirror(q.mirror) == nil:
 		call.Reply <- pointResponse{err: fmt.Errorf("%w: the coordinator changed since the point was read", messages.ErrNotCoordinator)}
 	default:
-		record := mirrorstate.Record{Kind: mirrorstate.RecordPoint, Mirror: q.mirror, Point: q.write.Value, Created: messages.NoOffset, Cause: q.cause}
-		s.storeWriteGroup(c, writeGroup{plan: mirrorstate.Plan{Records: []mirrorstate.Record{record}}, point: call.Reply})
+		s.storeWriteGroup(c, writeGroup{plan: mirrorstate.Plan{Records: q.records}, point: call.Reply})
 	}
 }

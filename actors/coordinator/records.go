@@ -58,6 +58,12 @@ func encodeStateRecord(r mirrorstate.Record, millis int64) ([]byte, error) {
 			value = (&wire.ConsistentPointValue{Point: r.Point}).AppendTo(nil)
 		}
 		return batch.Single(millis, key.AppendTo(nil), value, headers...), nil
+	case mirrorstate.RecordHistory:
+		key, value := wire.RestorePointKey{MirrorName: r.Mirror, AtMs: r.At}, []byte(nil)
+		if r.Point != nil {
+			value = (&wire.RestorePointValue{Point: r.Point}).AppendTo(nil)
+		}
+		return batch.Single(millis, key.AppendTo(nil), value), nil
 	default:
 		return nil, fmt.Errorf("encode %s record of mirror %s: %w", r.Kind, r.Mirror, messages.ErrInvalidRequest)
 	}
@@ -154,6 +160,13 @@ func DecodeStateRecord(rec batch.Record) (mirrorstate.Record, error) {
 			err = value.ReadFrom(rec.Value)
 		}
 		out.Kind, out.Mirror, out.Point = mirrorstate.RecordPoint, key.MirrorName, slices.Clone(value.Point)
+	case wire.RecordTypeRestorePoint:
+		var key wire.RestorePointKey
+		var value wire.RestorePointValue
+		if err = key.ReadFrom(rec.Key); err == nil && rec.Value != nil {
+			err = value.ReadFrom(rec.Value)
+		}
+		out.Kind, out.Mirror, out.At, out.Point = mirrorstate.RecordHistory, key.MirrorName, key.AtMs, slices.Clone(value.Point)
 	default:
 		return out, fmt.Errorf("%w: %d", errUnknownRecord, kind)
 	}
@@ -261,6 +274,12 @@ func formatProgress(p messages.Progress) string {
 	if p.GroupsUnmoved {
 		text += " unmoved=1"
 	}
+	if p.DueStart != 0 {
+		text += fmt.Sprintf(" due-start=%d", p.DueStart)
+	}
+	if p.Gap.Size() != 0 {
+		text += fmt.Sprintf(" gap-from=%d gap-to=%d", p.Gap.From, p.Gap.To)
+	}
 	if p.PointAt != 0 {
 		text += fmt.Sprintf(" point=%d copied=%d undone=%d", p.PointAt, p.CopiedEnd, p.RolledBack)
 	}
@@ -275,5 +294,6 @@ func parseProgress(text string) messages.Progress {
 		CopyStartedAt: n["copying"], CompactionRiskAt: n["risk"], CoveredAt: n["covered"], CompleteEpoch: int32(n["epoch"]),
 		CopiedEnd: n["copied"], RolledBack: n["undone"], MissedRetentionMillis: n["missed"],
 		PeakRate: n["rate"], Jump: messages.OffsetJump{From: n["jump-from"], To: n["jump-to"]}, GroupsUnmoved: n["unmoved"] != 0,
+		DueStart: n["due-start"], Gap: messages.OffsetJump{From: n["gap-from"], To: n["gap-to"]},
 	}
 }

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"kagami/actors"
 	"kagami/actors/lifecycle"
+	"kagami/fsm/group"
 	"kagami/messages"
 	"kagami/messages/groups"
 	pb "kagami/messages/proto"
@@ -34,6 +36,16 @@ func (co *Coordinator) committedOffsets(ctx context.Context, q *pb.GroupOffsetsQ
 		}
 	})
 	return out, nil
+}
+
+// allOffsets returns the offsets of all groups in the given partitions of __consumer_offsets. It fails unless this node serves exactly those.
+func (co *Coordinator) allOffsets(ctx context.Context, shards []int32) ([]groups.Offsets, error) {
+	byShard, err := lifecycle.List(ctx, co.shards, func(core *group.Core) [][]groups.Offsets { return [][]groups.Offsets{core.AllOffsets()} })
+	running := co.shards.Running()
+	if err == nil && (len(byShard) != len(shards) || slices.ContainsFunc(shards, func(shard int32) bool { return running[shard] == nil })) {
+		return nil, messages.ErrCoordinatorLoading
+	}
+	return slices.Concat(byShard...), err
 }
 
 // commitMirroredOffsets commits offsets that a mirror has copied from its source.

@@ -14,7 +14,7 @@ import (
 // Routes serves the requests of all nodes about the groups that this node coordinates.
 func (co *Coordinator) Routes() []bus.Route {
 	return []bus.Route{
-		actors.ListGroups.Route(co.groupList), actors.GroupOffsets.Route(co.committedOffsets),
+		actors.ListGroups.Route(co.groupList), actors.GroupOffsets.Route(co.committedOffsets), actors.AllOffsets.Route(co.allOffsets),
 		actors.FollowGroups.Route(co.commitMirroredOffsets), actors.ClampGroups.Route(co.clampOffsets), actors.SkipMarkers.Route(co.skipMarkers),
 	}
 }

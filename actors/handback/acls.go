@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 
+	"kagami/actors/guest"
 	"kagami/fetch"
 	"kagami/fetch/target"
 	"kagami/internal/config"
@@ -21,14 +22,6 @@ func aclName(a messages.ACL) string {
 	return fmt.Sprintf("acl-%x", sum[:6])
 }
 
-func targetACLs(ctx context.Context, cluster *target.Cluster) (acls []messages.ACL, _ error) {
-	read, err := cluster.ACLs(ctx)
-	for _, a := range read {
-		acls = append(acls, a.ACL())
-	}
-	return acls, err
-}
-
 // aclComparison is the input of a comparison of the two clusters' ACLs.
 type aclComparison struct {
 	messages.Handback
@@ -36,7 +29,7 @@ type aclComparison struct {
 	theirs []messages.ACL
 	// mirrored reports whether the mirror copies an ACL from the target.
 	mirrored         func(messages.ACL) bool
-	mayAllowEveryone bool // see [targetPolicy]
+	mayAllowEveryone bool // see [guest.Policy]
 }
 
 // aclChanges holds the ACLs that only one cluster has, and the resulting changes to the target.
@@ -45,7 +38,7 @@ type aclChanges struct {
 	create, delete []messages.ACL
 }
 
-func (s *Service) compareACLs(h messages.Handback, theirs []messages.ACL, policy targetPolicy) aclChanges {
+func (s *Service) compareACLs(h messages.Handback, theirs []messages.ACL, policy guest.Policy) aclChanges {
 	image := s.Store.Image()
 	var configs map[string]string
 	if mirror := image.Mirror(h.Mirror); mirror != nil {
@@ -54,7 +47,7 @@ func (s *Service) compareACLs(h messages.Handback, theirs []messages.ACL, policy
 	isSource := configs[config.MirrorSourceClusterID] == h.TargetClusterID || slices.ContainsFunc(h.Topics, func(t messages.HandbackTopic) bool { return t.MirrorBack })
 	rules, err := config.CompileACLRules(config.MirrorValues(configs).List(config.MirrorACLInclude))
 	return aclComparison{
-		Handback: h, ours: image.ACLs(), theirs: theirs, mayAllowEveryone: policy.mayAllowEveryone,
+		Handback: h, ours: image.ACLs(), theirs: theirs, mayAllowEveryone: policy.MayAllowEveryone,
 		mirrored: func(a messages.ACL) bool { return isSource && (err != nil || rules.Match(a)) },
 	}.compare()
 }
@@ -176,11 +169,11 @@ func (s resourceSet) covers(a messages.ACL) bool {
 // applyACLs changes the target's ACLs as the operator has decided, and returns notes for the operator.
 // Writes are no longer paused, so it leaves out a new difference instead of waiting for a decision.
 func (r *run) applyACLs(ctx context.Context, h *metadata.Handback) (notes []string, _ error) {
-	if !r.hasAuthorizer() || !h.CopyACLs && len(h.Decisions) == 0 {
+	if !r.HasAuthorizer() || !h.CopyACLs && len(h.Decisions) == 0 {
 		return nil, nil
 	}
 	const denied = "the target's ACLs may be incomplete, because it no longer lets the handback's user change them"
-	theirs, err := targetACLs(ctx, r.cluster)
+	theirs, err := guest.ReadACLs(ctx, r.feed.Cluster)
 	switch {
 	case errors.Is(err, fetch.ErrSecurityDisabled):
 		return nil, nil
@@ -189,20 +182,20 @@ func (r *run) applyACLs(ctx context.Context, h *metadata.Handback) (notes []stri
 	case err != nil:
 		return nil, err
 	}
-	policy, _ := readPolicy(ctx, r.cluster, r.controller, r.hosts()) // settings that cannot be read count as the unsafe case
+	policy, _ := r.readPolicy(ctx) // settings that cannot be read count as the unsafe case
 	changes := r.compareACLs(h.Handback, theirs, policy)
 	if open := undecided(changes.differences); len(open) > 0 {
 		notes = append(notes, fmt.Sprintf("%d ACL(s) changed while the handback finished, and the target's side was kept, for example of: %s", len(open), open[0].ACL))
 	}
 	// Create before deleting. Otherwise a resource could briefly be without ACLs, and so open to everyone.
 	for chunk := range slices.Chunk(changes.create, batchMax) {
-		if err = r.controller.CreateACLs(ctx, chunk); err != nil {
+		if err = r.feed.Controller.CreateACLs(ctx, chunk); err != nil {
 			break
 		}
 	}
 	for chunk := range slices.Chunk(changes.delete, batchMax) {
 		if err == nil {
-			err = r.controller.DeleteACLs(ctx, chunk)
+			err = r.feed.Controller.DeleteACLs(ctx, chunk)
 		}
 	}
 	if errors.Is(err, target.ErrDenied) {

@@ -1,66 +1,35 @@
 package handback
 
 import (
+	"cmp"
 	"maps"
 	"math"
 	"slices"
 	"strconv"
 	"strings"
 
+	"kagami/actors/guest"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
 )
 
-// The harm that the target's value of a config does, compared with this cluster's.
-const (
-	deletesRecords = "the target deletes records that Kagami keeps"
-	rejectsWrites  = "the target rejects writes that Kagami accepts"
-	tooLate        = "the target may have deleted copied records already; to keep Kagami's value, abort the handback and start a new one"
-)
-
-// configHarm returns the harm of the target's value of a config, or "" if it does none.
-func configHarm(key string, local config.Values, theirs string) string {
-	limit := func(value string) int64 {
-		if n, err := strconv.ParseInt(strings.TrimSpace(value), 10, 64); err != nil || n >= 0 {
-			return n // 0 for a value that cannot be read
-		}
-		return math.MaxInt64
-	}
-	ours := local.String(key)
-	var harmful bool
-	harm := deletesRecords
-	switch key {
-	case config.RetentionMs, config.RetentionBytes, config.DeleteRetentionMs, config.MinCompactionLagMs:
-		harmful = limit(theirs) < limit(ours)
-	case config.CleanupPolicy:
-		harmful = slices.ContainsFunc(messages.ParseList(theirs), func(policy string) bool { return !slices.Contains(messages.ParseList(ours), policy) })
-	case config.MaxMessageBytes, config.MaxDecompressedBytes, config.MessageTimestampBefore, config.MessageTimestampAfter:
-		harm, harmful = rejectsWrites, limit(theirs) < limit(ours)
-	case config.SegmentBytes: // a batch must fit into a segment
-		harm, harmful = rejectsWrites, limit(theirs) < min(limit(ours), local.Int64(config.MaxMessageBytes))
-	case config.MessageTimestampType: // retention and the timestamp limits would apply to the producers' timestamps
-		harm, harmful = "the target may reject or delete records because of their producers' timestamps", ours == "LogAppendTime" && theirs != ours
-	}
-	if !harmful {
-		return ""
-	}
-	return harm
-}
+// tooLate replaces the harm of a config under which the target has been free to delete copied records.
+const tooLate = "the target may have deleted copied records already; to keep Kagami's value, abort the handback and start a new one"
 
 // originalConfigs returns the configs that a topic of the target has without the handback's changes.
 // restore is [messages.HandbackTopic.Restore].
-func originalConfigs(now fetch.TopicConfigs, restore map[string]*string, policy targetPolicy) fetch.TopicConfigs {
+func originalConfigs(now fetch.TopicConfigs, restore map[string]*string, policy guest.Policy) fetch.TopicConfigs {
 	out := fetch.TopicConfigs{Overrides: maps.Collect(maps.All(now.Overrides)), Defaults: maps.Collect(maps.All(now.Defaults))}
-	for key := range messages.HandbackLock() {
-		out.Defaults[key] = policy.defaults.String(key)
+	for key := range messages.TargetLock() {
+		out.Defaults[key] = policy.Defaults.String(key)
 	}
 	for key, value := range restore {
 		delete(out.Overrides, key)
 		if value != nil {
 			out.Overrides[key] = *value
 		} else if _, known := out.Defaults[key]; !known {
-			out.Defaults[key] = policy.defaults.String(key)
+			out.Defaults[key] = policy.Defaults.String(key)
 		}
 	}
 	return out
@@ -83,8 +52,17 @@ func compareConfigs(t *messages.HandbackTopic, local config.Values, overrides ma
 		case key == config.FlushMs && !set && overrides[key] == "": // the defaults always differ
 			continue
 		}
-		d := messages.HandbackDifference{Name: t.Name + "/" + key, Kagami: local.String(key), Target: value, Harm: configHarm(key, local, value)}
-		if d.Keep = dec.decide(d, messages.KeepTarget, ""); d.Keep == messages.KeepKagami {
+		d := messages.HandbackDifference{Name: t.Name + "/" + key, Kagami: local.String(key), Target: value, Harm: guest.ConfigHarm(key, local, value)}
+		// The target's own value may be the mistake that a rewind has undone.
+		usual := messages.KeepTarget
+		if t.Rewound && !config.NeverCopied(key) && (set || overrides[key] != "") {
+			usual = messages.KeepKagami
+		}
+		d.Keep = dec.decide(d, usual, "")
+		if usual == messages.KeepKagami {
+			d.Keep = cmp.Or(d.Keep, usual)
+		}
+		if d.Keep == messages.KeepKagami {
 			if t.Adopt == nil {
 				t.Adopt = map[string]string{}
 			}
@@ -137,7 +115,7 @@ func interimFor(differences []messages.HandbackDifference) map[string]string {
 func withoutLateDecisions(t messages.HandbackTopic, differences []messages.HandbackDifference) []messages.HandbackDifference {
 	for i, d := range differences {
 		_, key, _ := strings.Cut(d.Name, "/")
-		if protected := t.Adopt[key] == d.Kagami && len(t.Interim) > 0; d.Harm != deletesRecords || protected {
+		if protected := t.Adopt[key] == d.Kagami && len(t.Interim) > 0; d.Harm != guest.DeletesRecords || protected {
 			continue
 		}
 		differences[i].Harm = tooLate

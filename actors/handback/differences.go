@@ -13,8 +13,8 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/actors/guest"
 	"kagami/fetch"
-	"kagami/fetch/target"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -86,46 +86,17 @@ func requireDecisions(open []messages.HandbackDifference) error {
 	for _, d := range open {
 		names = append(names, d.Name)
 	}
-	return fmt.Errorf("these differences between the clusters need a decision with --keep-kagami NAME or --keep-target NAME: %s", shortList(names))
-}
-
-// targetPolicy holds the settings of the target's nodes that give its configs and ACLs their meaning.
-type targetPolicy struct {
-	defaults config.Values // of topic configs
-	// mayAllowEveryone is set unless every node is known to deny access to a resource without ACLs.
-	mayAllowEveryone bool
-}
-
-func readPolicy(ctx context.Context, cluster *target.Cluster, controller *target.Controller, hosts []target.Broker) (policy targetPolicy, _ error) {
-	configs, err := controller.Configs(ctx)
-	policy.mayAllowEveryone = err != nil || mayAllowEveryone(configs)
-	err = errors.New("the target has no running broker")
-	for _, host := range hosts {
-		configs, failed := cluster.BrokerConfigs(ctx, host.BrokerID)
-		policy.mayAllowEveryone = policy.mayAllowEveryone || failed != nil || mayAllowEveryone(configs)
-		if err != nil {
-			policy.defaults, err = config.TopicValues(nil, configs), failed
-		}
-	}
-	policy.mayAllowEveryone = policy.mayAllowEveryone || err != nil
-	return policy, err
-}
-
-// mayAllowEveryone interprets the configs of a node. Kafka reveals whether
-// allow.everyone.if.no.acl.found is set, but not its value. The default of another authorizer is unknown.
-func mayAllowEveryone(configs map[string]string) bool {
-	value, set := configs["allow.everyone.if.no.acl.found"]
-	return set && !strings.EqualFold(value, "false") || configs[config.AuthorizerClass] != "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+	return fmt.Errorf("these differences between the clusters need a decision with --keep-kagami NAME or --keep-target NAME: %s", messages.ShortList(names))
 }
 
 // compareAgain returns the handback's topics with the configs that they must now adopt. It fails while
 // a difference that has arisen since the plan needs a decision.
 func (r *run) compareAgain(ctx context.Context, h *metadata.Handback) ([]messages.HandbackTopic, error) {
-	policy, err := readPolicy(ctx, r.cluster, r.controller, r.hosts())
+	policy, err := r.readPolicy(ctx)
 	if err != nil {
 		return nil, err
 	}
-	configs, err := r.cluster.TopicConfigs(ctx, topicNames(h.Topics))
+	configs, err := r.feed.Cluster.TopicConfigs(ctx, topicNames(h.Topics))
 	if err != nil {
 		return nil, err
 	}
@@ -140,15 +111,17 @@ func (r *run) compareAgain(ctx context.Context, h *metadata.Handback) ([]message
 		differences := compareConfigs(&topics[i], config.TopicValues(local.Configs, r.NodeConfigs()), local.Configs, theirs, h.Decisions)
 		open = append(open, undecided(withoutLateDecisions(t, differences))...)
 	}
-	if r.hasAuthorizer() {
-		theirs, err := targetACLs(ctx, r.cluster)
+	if r.HasAuthorizer() {
+		theirs, err := guest.ReadACLs(ctx, r.feed.Cluster)
 		if err == nil {
 			open = append(open, undecided(r.compareACLs(h.Handback, theirs, policy).differences)...)
 		} else if !errors.Is(err, fetch.ErrSecurityDisabled) {
 			return nil, err
 		}
 	}
-	r.undecided.Store(&comparison{decisions: h.Decisions, open: open})
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.undecided = &comparison{decisions: h.Decisions, open: open}
 	return topics, requireDecisions(open)
 }
 

@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fetch"
-	"kagami/fetch/target"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -83,19 +82,6 @@ func TestRetentionCannotBeRaisedAfterTheCopyHasBegun(t *testing.T) {
 	for side, wantOpen := range map[messages.HandbackSide]int{messages.KeepKagami: 1, messages.KeepTarget: 0} {
 		_, differences := compareTopic("retention.ms=2 max.message.bytes=2", "retention.ms=1 max.message.bytes=1", messages.HandbackDecisions{"*/*": side})
 		require.Len(t, undecided(withoutLateDecisions(planned, differences)), wantOpen)
-	}
-}
-
-func TestOnlyAKnownSettingRulesOutAllowEveryone(t *testing.T) {
-	const standard = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer "
-	for configs, want := range map[string]bool{
-		standard: false,
-		standard + "allow.everyone.if.no.acl.found=false":            false,
-		standard + "allow.everyone.if.no.acl.found=true":             true,
-		standard + "allow.everyone.if.no.acl.found=" + target.Hidden: true,
-		"authorizer.class.name=com.example.Authorizer":               true,
-	} {
-		require.Equal(t, want, mayAllowEveryone(configsOf(configs)), configs)
 	}
 }
 

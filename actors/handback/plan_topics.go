@@ -11,9 +11,13 @@ import (
 	"strings"
 
 	"kagami/actors/controller"
+	"kagami/actors/guest"
+	feeds "kagami/actors/target"
 	"kagami/fetch"
 	"kagami/fetch/target"
+	feed "kagami/fsm/target"
 	"kagami/internal/config"
+	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -22,7 +26,7 @@ import (
 func (p *planner) checkLocalTopics(selected []*metadata.Topic) (suitable []*metadata.Topic) {
 	for _, t := range selected {
 		if err := controller.CheckHandbackTopic(t); err != nil {
-			p.refuse("%s", strings.TrimPrefix(err.Error(), messages.ErrInvalidRequest.Error()+": "))
+			p.Refuse("%s", strings.TrimPrefix(err.Error(), messages.ErrInvalidRequest.Error()+": "))
 			continue
 		}
 		if t.IsMirrored() {
@@ -37,7 +41,7 @@ func (p *planner) checkLocalTopics(selected []*metadata.Topic) (suitable []*meta
 		}
 	}
 	if len(leftOut) > 0 {
-		p.note("these topics belong to no mirror and stay on this cluster unless --topics selects them: %s", shortList(leftOut))
+		p.Note("these topics belong to no mirror and stay on this cluster unless --topics selects them: %s", messages.ShortList(leftOut))
 	}
 	return suitable
 }
@@ -46,38 +50,41 @@ func (p *planner) checkLocalTopics(selected []*metadata.Topic) (suitable []*meta
 func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) error {
 	var existing, refused []string
 	for _, t := range topics {
-		if _, ok := p.view.Topic(t.Name); ok {
+		if _, ok := p.View.Topic(t.Name); ok {
 			existing = append(existing, t.Name)
 		}
 	}
-	configs, err := p.cluster.TopicConfigs(ctx, existing)
+	configs, err := p.Cluster.TopicConfigs(ctx, existing)
 	if err != nil {
 		return fmt.Errorf("read the target's topic configs: %w", err)
 	}
 	for _, t := range topics {
-		if p.denied[t.Name] {
+		if p.Denied[t.Name] {
 			refused = append(refused, t.Name)
 			continue
 		}
-		planned := messages.HandbackTopic{Name: t.Name, Partitions: int32(len(t.Partitions)), Compacted: isCompacted(p.localConfig(t).String(config.CleanupPolicy))}
+		planned := messages.HandbackTopic{Name: t.Name, Partitions: int32(len(t.Partitions)), Rewound: t.IsRewound(), Compacted: guest.IsCompacted(p.TopicValues(t).String(config.CleanupPolicy))}
 		if theirs, ok := configs[t.Name]; !ok {
 			err = p.planNewTopic(ctx, t, &planned)
 		} else if err = theirs.Err; err == nil {
 			err = p.planExistingTopic(ctx, t, theirs, &planned)
 		}
+		if err == nil && !t.IsMirrored() {
+			planned.MirroredEpochs, err = p.service.LastMirrorEpochs(ctx, t)
+		}
 		if err != nil {
-			p.refuse("topic %s: %s", t.Name, describe(err))
+			p.Refuse("topic %s: %s", t.Name, target.Explain(err))
 			refused = append(refused, t.Name)
 			continue
 		}
 		p.report.Topics = append(p.report.Topics, planned)
 	}
 	if len(refused) > 0 {
-		p.report.NotChecked = append(p.report.NotChecked, "the partitions and groups of the refused topics: "+shortList(refused))
+		p.NotChecked = append(p.NotChecked, "the partitions and groups of the refused topics: "+messages.ShortList(refused))
 	}
 	altered := slices.DeleteFunc(slices.Clone(p.report.Topics), func(t messages.HandbackTopic) bool { return t.TargetID.IsZero() })
-	p.passed("the changes of topic configs", cmp.Or(
-		p.controller.SetConfigs(ctx, configChanges(altered, finalConfigs), true), p.controller.SetConfigs(ctx, configChanges(altered, interimConfigs), true)))
+	p.Passed("the changes of topic configs", cmp.Or(
+		p.Controller.SetConfigs(ctx, configChanges(altered, finalConfigs), true), p.Controller.SetConfigs(ctx, configChanges(altered, interimConfigs), true)))
 	return p.planPartitions(ctx)
 }
 
@@ -85,7 +92,7 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) erro
 // new handback overwrites the stored state of the aborted one, including their original configs.
 func (p *planner) checkLeftLocked(selected []*metadata.Topic) {
 	h := p.image.Handback(p.req.Mirror)
-	if h == nil || h.Phase != messages.HandbackAborted || h.Released || h.Standing {
+	if h == nil || h.Phase != messages.HandbackAborted || h.Released {
 		return
 	}
 	var covered, forgotten []string
@@ -99,34 +106,18 @@ func (p *planner) checkLeftLocked(selected []*metadata.Topic) {
 		}
 	}
 	if len(covered) > 0 {
-		p.note("the records that the aborted handback copied to these topics are copied again, and are not quarantined: %s", shortList(covered))
+		p.Note("the records that the aborted handback copied to these topics are copied again; do not restore them if the quarantine has some: %s", messages.ShortList(covered))
 	}
 	if len(forgotten) > 0 {
-		p.risk("the aborted handback may have left these topics locked on %s, and this one does not include them; first save their original configs from kagami handback status: %s", h.Target, shortList(forgotten))
+		p.Risk("the aborted handback may have left these topics locked on %s, and this one does not include them; first save their original configs from kagami handback status: %s", h.Target, messages.ShortList(forgotten))
 	}
-}
-
-func isCompacted(cleanupPolicy string) bool {
-	return slices.Contains(messages.ParseList(cleanupPolicy), "compact")
-}
-
-func (p *planner) localConfig(t *metadata.Topic) config.Values {
-	return config.TopicValues(p.overrides(t), p.NodeConfigs())
-}
-
-// overrides returns the configs that t has once it has failed over.
-func (p *planner) overrides(t *metadata.Topic) map[string]string {
-	if !t.IsMirrored() {
-		return t.Configs
-	}
-	return controller.ConfigsAfterStop(t, p.nodeSettings())
 }
 
 // previous returns what the mirror's previous handback stored about a topic of the target, provided
 // that the handback was aborted and had the same target.
 func (p *planner) previous(name string, id messages.TopicID) messages.HandbackTopic {
 	h := p.image.Handback(p.req.Mirror)
-	if h == nil || h.Phase != messages.HandbackAborted || h.Released || h.Standing || h.TargetClusterID != p.report.TargetClusterID {
+	if h == nil || h.Phase != messages.HandbackAborted || h.Released || h.TargetClusterID != p.report.TargetClusterID {
 		return messages.HandbackTopic{}
 	}
 	if t := h.Topic(name); t.TargetID == id || t.TargetID.IsZero() { // the abort may have preceded storing the ID of a new topic
@@ -137,16 +128,14 @@ func (p *planner) previous(name string, id messages.TopicID) messages.HandbackTo
 
 // planExistingTopic plans a topic that the target has. It returns an error if that topic is unsuitable.
 func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, configs fetch.TopicConfigs, planned *messages.HandbackTopic) error {
-	theirs, _ := p.view.Topic(t.Name)
+	theirs, _ := p.View.Topic(t.Name)
 	// Unlike a broker's response, the metadata log cannot be out of date.
-	maps.DeleteFunc(configs.Overrides, func(key, _ string) bool { return messages.HandbackLock()[key] != "" })
-	maps.Copy(configs.Overrides, theirs.Configs)
+	configs.Overrides = maps.Collect(maps.All(theirs.Configs))
 	effective := func(key string) string { return cmp.Or(configs.Overrides[key], configs.Defaults[key]) }
-	planned.TargetID, planned.Compacted = theirs.ID, planned.Compacted || isCompacted(effective(config.CleanupPolicy))
+	planned.TargetID, planned.Compacted = theirs.ID, planned.Compacted || guest.IsCompacted(effective(config.CleanupPolicy))
 	planned.MinISR, _ = strconv.Atoi(effective(config.MinInsyncReplicas))
-	planned.SegmentBytes, _ = strconv.Atoi(effective(config.SegmentBytes))
 	previous := p.previous(t.Name, theirs.ID)
-	planned.Incomplete = theirs.Configs[messages.HandbackWriteLock] == "0"
+	planned.Incomplete = messages.IsWriteLock(theirs.Configs[messages.LockSize])
 	p.planConfigs(t, configs, previous, planned)
 	if planned.Incomplete {
 		planned.Create, planned.MinISR = previous.Create, max(planned.MinISR, previous.MinISR)
@@ -159,8 +148,8 @@ func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, conf
 	if theirs.Partitions > planned.Partitions {
 		partitions = fmt.Errorf("it has %d partitions on the target and %d here; add the missing ones here first", theirs.Partitions, planned.Partitions)
 	} else if theirs.Partitions < planned.Partitions {
-		p.note("topic %s grows from %d to %d partitions on the target, which an abort cannot undo", t.Name, theirs.Partitions, planned.Partitions)
-		partitions = p.controller.CreatePartitions(ctx, t.Name, planned.Partitions, true)
+		p.Note("topic %s grows from %d to %d partitions on the target, which an abort cannot undo", t.Name, theirs.Partitions, planned.Partitions)
+		partitions = p.Controller.CreatePartitions(ctx, t.Name, planned.Partitions, true)
 	}
 	return errors.Join(tiered, partitions)
 }
@@ -168,7 +157,7 @@ func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, conf
 // mirrorsBack reports whether the mirror copies t from the target after the handback.
 func (p *planner) mirrorsBack(t *metadata.Topic) bool {
 	configs := p.image.Mirror(p.req.Mirror).Configs
-	address := p.given[config.BootstrapServers]
+	address := p.Given[config.BootstrapServers]
 	isSource := configs[config.MirrorSourceClusterID] == p.report.TargetClusterID || address == "" || address == configs[config.BootstrapServers]
 	selector, err := p.image.Mirror(p.req.Mirror).Patterns().Compile()
 	return err == nil && isSource && (t.Mirror == p.req.Mirror || t.Mirror == "") && !selector.Exclude.Match(t.Name)
@@ -178,20 +167,25 @@ func (p *planner) mirrorsBack(t *metadata.Topic) bool {
 func (p *planner) planConfigs(t *metadata.Topic, configs fetch.TopicConfigs, previous messages.HandbackTopic, planned *messages.HandbackTopic) {
 	// Find the original values of the configs that an aborted handback has left behind.
 	planned.Restore = map[string]*string{}
-	left := messages.HandbackLock()
+	left := messages.TargetLock()
 	maps.Copy(left, previous.Interim)
 	for key, original := range previous.Restore {
 		if (planned.Incomplete || previous.Interim[key] != "") && configs.Overrides[key] == left[key] {
 			planned.Restore[key] = original
 		}
 	}
-	if _, known := planned.Restore[messages.HandbackWriteLock]; planned.Incomplete && !known {
-		planned.Restore[messages.HandbackWriteLock] = new(p.localConfig(t).String(messages.HandbackWriteLock))
+	for key, value := range messages.TargetLock() {
+		if _, known := planned.Restore[key]; planned.Incomplete && !known && configs.Overrides[key] == value {
+			planned.Restore[key] = nil
+		}
 	}
-	differences := compareConfigs(planned, p.localConfig(t), p.overrides(t), originalConfigs(configs, planned.Restore, p.policy), p.req.Decisions)
+	if original := planned.Restore[messages.LockSize]; planned.Incomplete && original == nil && previous.Name == "" {
+		planned.Restore[messages.LockSize] = new(p.TopicValues(t).String(messages.LockSize))
+	}
+	differences := compareConfigs(planned, p.TopicValues(t), p.Overrides(t), originalConfigs(configs, planned.Restore, p.Policy), p.req.Decisions)
 	p.report.Differences = append(p.report.Differences, differences...)
 	planned.Interim = interimFor(differences)
-	for _, key := range slices.Concat(slices.Collect(maps.Keys(messages.HandbackLock())), slices.Collect(maps.Keys(planned.Interim))) {
+	for _, key := range slices.Concat(slices.Collect(maps.Keys(messages.TargetLock())), slices.Collect(maps.Keys(planned.Interim))) {
 		if _, known := planned.Restore[key]; known {
 			continue
 		}
@@ -202,85 +196,32 @@ func (p *planner) planConfigs(t *metadata.Topic, configs fetch.TopicConfigs, pre
 	}
 }
 
-// segmentBytesMin is the lowest segment.bytes since Kafka 4.0.
-const segmentBytesMin = 1 << 20
-
-func (p *planner) replicationFactor() int16 {
-	const usualReplicas = 3
-	return cmp.Or(p.req.ReplicationFactor, int16(max(p.description.ReplicationFactor, min(usualReplicas, len(p.hosts)))))
-}
-
-// chooseConfigs gives a topic that is created on the target its replication factor and the local topic's configs.
-func (p *planner) chooseConfigs(t *metadata.Topic, planned *messages.HandbackTopic) {
-	planned.Configs, planned.ReplicationFactor, planned.MinISR = map[string]string{}, p.replicationFactor(), p.description.MinISR
-	local := p.localConfig(t)
-	for key, value := range p.overrides(t) {
-		if !config.NeverCopied(key) && !strings.HasPrefix(key, "remote.") {
-			planned.Configs[key] = value
-		}
-	}
-	// The target's defaults could delete or reject records that this cluster's defaults allow.
-	for _, key := range []string{config.CleanupPolicy, config.RetentionMs, config.RetentionBytes, config.MaxMessageBytes, config.SegmentBytes} {
-		planned.Configs[key] = local.String(key)
-	}
-	for _, key := range config.Topic().Names() {
-		if configHarm(key, local, p.policy.defaults.String(key)) != "" {
-			planned.Configs[key] = local.String(key)
-		}
-	}
-	if minISR, set := t.Configs[config.MinInsyncReplicas]; set && local.Int(config.MinInsyncReplicas) <= int(planned.ReplicationFactor) {
-		planned.Configs[config.MinInsyncReplicas], planned.MinISR = minISR, local.Int(config.MinInsyncReplicas)
-	}
-	planned.SegmentBytes = max(local.Int(config.SegmentBytes), segmentBytesMin)
-	planned.Configs[config.SegmentBytes] = strconv.Itoa(planned.SegmentBytes)
-}
-
-// unknownConfig returns the topic config that err rejects as unknown, or "". Only this error reveals that the target
-// does not support a config.
-func unknownConfig(err error) string {
-	_, key, _ := strings.Cut(err.Error(), "Unknown topic config name: ")
-	return key
-}
-
 // planNewTopic plans a topic that the handback creates.
 func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *messages.HandbackTopic) error {
-	planned.Create, planned.Incomplete, planned.Restore = true, true, map[string]*string{}
-	planned.MirrorBack = !p.req.Standing && p.mirrorsBack(t)
-	p.chooseConfigs(t, planned)
-	for key := range messages.HandbackLock() {
+	created, minISR := p.PlanTopic(t, p.ReplicationFactor(p.req.ReplicationFactor), p.Policy.Defaults)
+	planned.Create, planned.Incomplete, planned.Restore, planned.MirrorBack = true, true, map[string]*string{}, p.mirrorsBack(t)
+	planned.Configs, planned.ReplicationFactor, planned.MinISR = created.Configs, created.ReplicationFactor, minISR
+	for key := range messages.TargetLock() {
 		planned.Restore[key] = nil
 		if planned.Configs[key] != "" {
 			planned.Restore[key] = new(planned.Configs[key])
 		}
 	}
-	for {
-		errs, err := p.controller.CreateTopics(ctx, []messages.HandbackTopic{*planned}, messages.HandbackLock(), true)
-		if err = cmp.Or(err, errs[t.Name]); err == nil {
-			return nil
-		}
-		unknown := unknownConfig(err)
-		if _, ok := planned.Configs[unknown]; !ok {
-			return err
-		}
-		delete(planned.Configs, unknown)
-		p.note("topic %s is created without %s, which the target does not support", t.Name, unknown)
-	}
+	return p.TryTopic(ctx, created)
 }
 
 // planPartitions compares each partition with the target's and checks that the target's is idle.
 func (p *planner) planPartitions(ctx context.Context) error {
 	quietUntil := p.Clock.Now().Add(quietPeriod)
 	var leaders []target.Replica
-	topics := map[string]messages.HandbackTopic{}
 	for _, t := range p.report.Topics {
-		topics[t.Name] = t
 		for n := range t.Partitions {
-			part := messages.HandbackPartition{Topic: t.Name, Partition: n, Epoch: messages.NoEpoch, Reader: messages.NoNode, End: messages.NoOffset}
-			if now, exists := p.view.Partition(part.TopicPartition()); exists {
+			part := messages.HandbackPartition{TargetPartition: messages.TargetPartition{Topic: t.Name, Partition: n, Reader: messages.NoNode}, End: messages.NoOffset}
+			if now, exists := p.View.Partition(part.TopicPartition()); exists {
 				part.Partial = t.Incomplete
 				p.continueAborted(t, &part)
 				if now.Leader < 0 || len(now.ISR) < len(now.Replicas) || len(now.Adding)+len(now.Removing) > 0 {
-					p.refuse("%s is not healthy on the target: its replicas are %v and its ISR is %v; all replicas must be in sync, with no reassignment in progress", now.TopicPartition, now.Replicas, now.ISR)
+					p.Refuse("%s is not healthy on the target: its replicas are %v and its ISR is %v; all replicas must be in sync, with no reassignment in progress", now.TopicPartition, now.Replicas, now.ISR)
 					continue
 				}
 				part.Replicas, leaders = now.Replicas, append(leaders, now.LeaderReplica())
@@ -288,30 +229,12 @@ func (p *planner) planPartitions(ctx context.Context) error {
 			p.report.Partitions = append(p.report.Partitions, messages.HandbackProgress{HandbackPartition: part, Copied: messages.NoOffset})
 		}
 	}
-	before, err := p.cluster.Offsets(ctx, leaders)
+	before, err := p.Cluster.Offsets(ctx, leaders)
 	if err != nil {
 		return err
 	}
-	p.groups, p.groupsErr = p.readGroups(ctx, p.cluster, p.report.Topics, p.partitions())
-	purged := p.groups.findPurged(before)
-	var requests []inspectRequest
-	for i := range p.report.Partitions {
-		part := &p.report.Partitions[i].HandbackPartition
-		part.Purged = purged[part.TopicPartition()]
-		request := newInspectRequest(topics[part.Topic], *part, before[part.TopicPartition()])
-		request.Mirrored = p.isMirrored(part.Topic)
-		requests = append(requests, request)
-	}
-	related := map[string]bool{}
-	for i, res := range p.inspectAll(ctx, p.settings.Brokers, requests) {
-		part := &p.report.Partitions[i]
-		if res.err != nil {
-			p.refuse("%s cannot be compared with the target: %s", part.TopicPartition(), res.err)
-		}
-		part.Divergence, part.LocalStart, part.LocalEnd = res.value.Divergence, res.value.Start, res.value.End
-		related[part.Topic] = related[part.Topic] || res.value.Related
-	}
-	p.checkRelated(related)
+	p.groups, p.groupsErr = p.service.readGroups(ctx, p.Cluster, p.report.Mirror, p.report.Topics, p.partitions())
+	p.checkRelated(p.compareAll(ctx))
 	leaders = slices.DeleteFunc(leaders, func(r target.Replica) bool { return p.isMirrored(r.Topic) })
 	if len(leaders) == 0 {
 		return nil
@@ -319,22 +242,80 @@ func (p *planner) planPartitions(ctx context.Context) error {
 	if err := p.Clock.Sleep(ctx, quietUntil.Sub(p.Clock.Now())); err != nil {
 		return err
 	}
-	after, err := p.cluster.Offsets(ctx, leaders)
+	after, err := p.Cluster.Offsets(ctx, leaders)
 	if err == nil {
 		p.checkIdle(before, after)
 	}
 	return err
 }
 
-// continueAborted carries over what the aborted handbacks that changed a partition knew about it.
+// compareAll sets the partitions' offsets on both clusters, and returns the topics in which it has found an identical batch.
+func (p *planner) compareAll(ctx context.Context) map[string]bool {
+	const parallelComparisons = 32
+	parts, h := p.report.Partitions, metadata.Handback{Handback: p.report.Handback}
+	tps := make([]messages.TopicPartition, len(parts))
+	for i, part := range parts {
+		tps[i] = part.TopicPartition()
+	}
+	logs, found := feeds.ReadLogs(ctx, p.Service, tps), make([]feed.Divergence, len(parts))
+	parallel.For(len(parts), parallelComparisons, func(i int) {
+		if logs[i].Err == nil {
+			found[i], logs[i].Err = p.compare(ctx, h.Topic(tps[i].Topic), &parts[i], logs[i].Value)
+		}
+	})
+	related, behind := map[string]bool{}, map[string]bool{}
+	for i, tp := range tps {
+		if logs[i].Err != nil {
+			p.Refuse("%s cannot be compared with the target: %s", tp, logs[i].Err)
+		}
+		related[tp.Topic] = related[tp.Topic] || found[i].Related
+		if found[i].Behind {
+			behind[tp.Topic] = true
+		}
+	}
+	if len(behind) > 0 {
+		p.Risk("%s: %s", feed.BehindRisk, messages.ShortList(slices.Sorted(maps.Keys(behind))))
+	}
+	return related
+}
+
+// compare sets the offsets of one partition. Of a mirrored topic, only the result's Related is of interest.
+func (p *planner) compare(ctx context.Context, t messages.HandbackTopic, part *messages.HandbackProgress, log feed.LocalLog) (none feed.Divergence, _ error) {
+	part.LocalStart, part.LocalEnd = log.Start, log.End
+	now, exists := p.View.Partition(part.TopicPartition())
+	diverge := func(adopted messages.AdoptedTopic) (*feed.Adoption, error) {
+		a := feed.NewAdoption(localTopic(p.image, t), adopted, now.LeaderReplica(), feed.Log{LocalLog: log}, p.Clock.Now())
+		return a, feeds.Diverge(ctx, p.Service, p.Cluster, a, p.groups.local)
+	}
+	switch {
+	case !log.Writable && !p.isMirrored(t.Name):
+		return none, errors.New("the partition is not writable on this cluster yet; wait for the failover to complete")
+	case !exists:
+		return none, nil
+	case !p.isMirrored(t.Name):
+		a, err := diverge(adoptedTopic(t))
+		part.Divergence = a.Summary()
+		if err != nil || a.Related || t.TargetID == p.image.Topic(t.Name).SourceID() {
+			return a.Divergence, err
+		}
+	}
+	// Without the limit of the failover, the copies of an aborted handback show the relation too.
+	a, err := diverge(messages.AdoptedTopic{Compacted: t.Compacted})
+	if p.isMirrored(t.Name) {
+		part.Divergence = messages.Divergence{TargetStart: a.Start, TargetEnd: a.End, DivergedAt: a.End, SaveFrom: a.End, CopyFrom: a.End}
+	}
+	return a.Divergence, err
+}
+
+// continueAborted carries over the leader epochs in which aborted handbacks have copied records to a partition.
 func (p *planner) continueAborted(t messages.HandbackTopic, part *messages.HandbackPartition) {
 	if p.previous(t.Name, t.TargetID).Name == "" {
 		return
 	}
-	earlier, ok := p.image.Handback(p.req.Mirror).Partitions[part.TopicPartition()]
-	part.DivergedAt, part.EarlierEpochs = earlier.DivergedAt, slices.Clone(earlier.EarlierEpochs)
-	if ok && earlier.Touched() {
-		part.EarlierEpochs = append(part.EarlierEpochs, earlier.Epoch)
+	earlier := p.image.Handback(p.req.Mirror).Partitions[part.TopicPartition()]
+	part.EarlierEpochs = earlier.EarlierEpochs
+	if earlier.Touched() {
+		part.EarlierEpochs = slices.Concat(earlier.EarlierEpochs, earlier.GuestEpochs())
 	}
 }
 
@@ -345,17 +326,17 @@ func (p *planner) checkRelated(related map[string]bool) {
 	var unmirrored []string
 	for _, t := range p.report.Topics {
 		if local := p.image.Topic(t.Name); t.TargetID != local.ID && t.TargetID != local.SourceID() && !t.Create && !related[t.Name] {
-			p.refuse("topic %s on the target is unrelated to the one here: it has another ID and no batch in common; delete it there, or leave it out with --topics", t.Name)
+			p.Refuse("topic %s on the target is unrelated to the one here: it has another ID and no batch in common; delete it there, or leave it out with --topics", t.Name)
 		}
 		if !t.MirrorBack {
 			unmirrored = append(unmirrored, t.Name)
 		}
 	}
 	if len(unmirrored) > 0 {
-		p.note("these topics will not be mirrored from the target afterwards and stay here read-only; a mirror of the target reports them as conflicts until you delete them here: %s", shortList(unmirrored))
+		p.Note("these topics will not be mirrored from the target afterwards and stay here read-only; a mirror of the target reports them as conflicts until you delete them here: %s", messages.ShortList(unmirrored))
 	}
 	if known := p.image.Mirror(p.req.Mirror).Configs[config.MirrorSourceClusterID]; len(unmirrored) < len(p.report.Topics) && known != "" && known != p.report.TargetClusterID {
-		p.note("the target is not the cluster that the mirror was created for, so mirroring from it will be held. %s", messages.AcceptSourceAdvice(p.req.Mirror, p.report.TargetClusterID))
+		p.Note("the target is not the cluster that the mirror was created for, so mirroring from it will be held. %s", messages.AcceptSourceAdvice(p.req.Mirror, p.report.TargetClusterID))
 	}
 	var leftOut []string
 	for _, part := range p.report.Partitions {
@@ -365,13 +346,13 @@ func (p *planner) checkRelated(related map[string]bool) {
 		}
 	}
 	if len(leftOut) > 0 {
-		p.risk("these partitions are replaced as a whole, which moves the records that the start position has left out from the target to the quarantine: %s", shortList(leftOut))
+		p.Risk("these partitions are replaced as a whole, which moves the records that the start position has left out from the target to the quarantine: %s", messages.ShortList(leftOut))
 	}
 	hasTail := func(part messages.HandbackProgress) bool {
 		return part.SaveFrom < part.TargetEnd || p.isMirrored(part.Topic)
 	}
-	if p.nodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(p.report.Partitions, hasTail) {
-		p.risk("the quarantine is disabled (%s=0), so the records that only the target has will be lost", config.QuarantineRetentionMs)
+	if p.NodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(p.report.Partitions, hasTail) {
+		p.Risk("the quarantine is disabled (%s=0), so the records that only the target has will be lost", config.QuarantineRetentionMs)
 	}
 }
 
@@ -386,9 +367,9 @@ func (p *planner) checkIdle(before, after map[messages.TopicPartition]target.Off
 		}
 	}
 	if len(written) > 0 {
-		p.refuse("producers are writing to these topics on the target; stop them first: %s", shortList(slices.Sorted(maps.Keys(written))))
+		p.Refuse("producers are writing to these topics on the target; stop them first: %s", messages.ShortList(slices.Sorted(maps.Keys(written))))
 	}
 	if len(open) > 0 {
-		p.refuse("these topics have open transactions on the target; wait until they time out, or end them with kafka-transactions.sh: %s", shortList(slices.Sorted(maps.Keys(open))))
+		p.Refuse("these topics have open transactions on the target; wait until they time out, or end them with kafka-transactions.sh: %s", messages.ShortList(slices.Sorted(maps.Keys(open))))
 	}
 }

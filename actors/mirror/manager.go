@@ -29,13 +29,14 @@ type Config struct {
 	Host   Host
 	Bus    *bus.Bus
 	// Cover passes a round to a node of this cluster, which may be this one.
-	Cover    func(context.Context, messages.NodeID, CoverRequest) (CoverResponse, error)
-	Settings func() Settings
-	Static   map[string]string // the settings in the node's file
-	InUse    access.FindInUse
-	Secrets  *secrets.Ring // decrypts mirror configs; nil if the node has no keys
-	Clock    clock.Clock
-	Log      *zap.Logger
+	Cover      func(context.Context, messages.NodeID, CoverRequest) (CoverResponse, error)
+	Settings   func() Settings
+	Static     map[string]string // the settings in the node's file
+	InUse      access.FindInUse
+	FindTarget access.FindTarget // may be nil
+	Secrets    *secrets.Ring     // decrypts mirror configs; nil if the node has no keys
+	Clock      clock.Clock
+	Log        *zap.Logger
 }
 
 // Manager runs one actor for each mirror in the metadata image. It is safe for concurrent use.

@@ -115,6 +115,7 @@ func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
 	h.gate = groupsync.NewGate(h.shared, config.Bus, h.rounds)
 	h.offsets = groupsync.NewSync(h.gate)
 	h.access = access.NewSync(config.Static, config.Secrets, config.InUse)
+	h.access.FindTarget = config.FindTarget
 	baseLog := config.Log.Named("mirror")
 	log := baseLog.With(zap.String(messages.FieldMirror, name))
 	h.pid = c.SpawnPrefix(actors.Props(config.Clock, log, func() actor.Actor {

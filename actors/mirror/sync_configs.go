@@ -238,8 +238,8 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 // 3.6 it applies only in a direction that has no limit of its own (KIP-937).
 const timestampDifference = "message.timestamp.difference.max.ms"
 
-// planDeferred returns the source's effective values of the configs in [config.Deferred], or nil if
-// they are already stored for the stop.
+// planDeferred returns the source's effective values of the configs in [config.Deferred] and of min.insync.replicas, which
+// only a target gets. It returns nil if they are already stored for the stop.
 func (p *configsPlan) planDeferred(t *metadata.Topic, read fetch.TopicConfigs) map[string]string {
 	source := maps.Collect(maps.All(read.Defaults))
 	maps.Copy(source, read.Overrides)
@@ -253,7 +253,7 @@ func (p *configsPlan) planDeferred(t *metadata.Topic, read fetch.TopicConfigs) m
 		}
 	}
 	deferred := maps.Collect(maps.All(t.Sync.Deferred))
-	for _, key := range config.Deferred() {
+	for _, key := range append(config.Deferred(), config.MinInsyncReplicas) {
 		value, known := source[key]
 		if !known {
 			continue

@@ -38,7 +38,7 @@ func TestConfigPlanCopiesOnlyEligibleConfigs(t *testing.T) {
 		{name: "equal", local: map[string]string{"retention.ms": "2"}, source: fetch.TopicConfigs{Overrides: map[string]string{"retention.ms": "2"}}},
 		{name: "excluded by default", local: map[string]string{"min.insync.replicas": "1"}, source: fetch.TopicConfigs{Overrides: map[string]string{
 			"min.insync.replicas": "3", "message.timestamp.type": "LogAppendTime", "message.timestamp.after.max.ms": "1", "unclean.leader.election.enable": "true"}},
-			deferred: timestamps("LogAppendTime", unlimited, "1")},
+			deferred: m{"message.timestamp.type": "LogAppendTime", "message.timestamp.before.max.ms": unlimited, "message.timestamp.after.max.ms": "1", "min.insync.replicas": "3"}},
 		{name: "timestamp limits of Kafka 2", source: fetch.TopicConfigs{Defaults: m{"message.timestamp.type": "CreateTime", timestampDifference: "5000"}},
 			deferred: timestamps("CreateTime", "5000", "5000")},
 		{name: "timestamp limits of Kafka 3", source: fetch.TopicConfigs{Overrides: m{"message.timestamp.after.max.ms": "70"},
@@ -56,7 +56,7 @@ func TestConfigPlanCopiesOnlyEligibleConfigs(t *testing.T) {
 			want:   []string{"message.timestamp.type=LogAppendTime"}, deferred: timestamps("LogAppendTime", unlimited, unlimited)},
 		{name: "nothing that blocks writes", mirror: m{config.MirrorTopicPropertiesExclude: ""}, local: m{"min.insync.replicas": "3"}, copied: []string{"min.insync.replicas"},
 			source: fetch.TopicConfigs{Overrides: m{"min.insync.replicas": "3", "message.timestamp.before.max.ms": "0", "max.message.bytes": "1", "segment.bytes": "14"}},
-			want:   []string{"-min.insync.replicas"}, notes: []string{"max.message.bytes", "segment.bytes", "before.max.ms"}},
+			want:   []string{"-min.insync.replicas"}, deferred: m{"min.insync.replicas": "3"}, notes: []string{"max.message.bytes", "segment.bytes", "before.max.ms"}},
 		{name: "broker defaults", local: m{pending: "true"}, source: fetch.TopicConfigs{Defaults: m{"retention.ms": "-1", "retention.bytes": "-2", "max.message.bytes": "9000000", "flush.ms": "5"}},
 			want: []string{"max.message.bytes=9000000", "retention.bytes=-1", "retention.ms=-1", "-" + pending}},
 		{name: "pending while the policy is unsupported", local: m{pending: "true"}, source: fetch.TopicConfigs{Defaults: m{"cleanup.policy": "archive"}}, notes: []string{"cleanup.policy"}},

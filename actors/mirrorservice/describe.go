@@ -26,10 +26,10 @@ func (n *Node) Describe(_ context.Context, mirror string) ([]protection.MirrorPa
 	jumps := image.Mirror(mirror).JumpRules()
 	for _, h := range handles {
 		health := h.Health(n.config.Clock.Now())
-		rating := RatePartition(image.Topic(h.TopicPartition.Topic), health, limits)
+		rating := n.RatePartition(image, h.TopicPartition, health, limits)
 		row := protection.MirrorPartition{
 			Topic: h.TopicPartition.Topic, Partition: h.TopicPartition.Partition,
-			SourceOffset: health.SourceOffset, DestinationOffset: health.End, Lag: rating.Lag, Stale: health.Stale, Stalled: health.Stalled,
+			SourceOffset: health.SourceOffset, DestinationOffset: health.End, Lag: health.Protection(limits).Lag, Stale: health.Stale, Stalled: health.Stalled,
 			LeaderEpoch: messages.NoEpoch, OpenTransactions: -1, State: h.Status().PartitionState,
 			LogEnd: messages.NoOffset, SeenSourceOffset: health.SeenOffset, SeenSourceAge: health.SeenAge, SeenLag: health.SeenLag,
 			CompactionRisk: health.CompactionRisk, Protection: rating,
@@ -71,12 +71,21 @@ func (n *Node) IsStopping(mirror string) bool {
 	return false
 }
 
-// RatePartition returns the protection of a partition of t, which is nil if it has just been deleted.
-func RatePartition(t *metadata.Topic, health partition.Health, limits protection.Limits) protection.Partition {
-	p := health.Protection(limits)
-	if t != nil && t.Desired == messages.DesiredActive && p.Level == protection.FailedOver {
+// RatePartition returns the protection of a partition on the cluster where its applications would start.
+func (n *Node) RatePartition(image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits) protection.Partition {
+	p, t, now := health.Protection(limits), image.Topic(tp.Topic), n.config.Clock.Now()
+	if t == nil { // it has just been deleted
+		return p
+	}
+	if t.Desired == messages.DesiredActive && p.Level == protection.FailedOver {
 		// The topic has been started again, and the partition's actor has not been notified yet.
 		p.Level, p.Reason = protection.CatchingUp, "mirroring is starting"
+	}
+	if h := n.Partitions.Get(tp); h != nil && t.IsMirrored() && h.LacksReplacedRecords(t.Start) {
+		p.Level, p.Reason = protection.AtRisk, protection.ReplacedLog
+	}
+	if c, onTarget := n.config.Targets.Copy(image, t, tp.Partition, now, limits.RPO); onTarget {
+		return p.Through(c, health.End, now, limits)
 	}
 	return p
 }

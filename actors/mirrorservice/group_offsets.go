@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"go.uber.org/zap"
@@ -14,6 +15,7 @@ import (
 	"kagami/actors/mirror"
 	"kagami/actors/partition"
 	"kagami/cluster/bus"
+	"kagami/fsm/rewind"
 	"kagami/internal/parallel"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -41,6 +43,22 @@ func (n *Node) ClampOffsets(ctx context.Context, tp messages.TopicPartition, end
 		return fmt.Errorf("clamp offsets: %w", err)
 	}
 	return nil
+}
+
+// readGroups returns all consumer groups of this cluster that have offsets.
+func (n *Node) readGroups(ctx context.Context) (map[string]rewind.Group, error) {
+	var mu sync.Mutex
+	all := map[string]rewind.Group{}
+	err := n.onShards(ctx, messages.ConsumerOffsetsTopic, func(node messages.NodeID, shards []int32) error {
+		found, err := actors.AllOffsets.Call(ctx, n.config.Bus, node, shards)
+		mu.Lock()
+		defer mu.Unlock()
+		for _, g := range found {
+			all[g.Group] = rewind.Group{Offsets: g.Offsets, Live: g.Live}
+		}
+		return err
+	})
+	return all, err
 }
 
 // onShards calls f concurrently for the leaders of a coordinator's topic, each with its partitions. It repeats that until

@@ -29,7 +29,7 @@ const (
 // Routes serves the requests of all nodes to this node's mirrors and partitions. Requests about
 // partitions are served from published snapshots, so they do not wait for a busy actor.
 func (n *Node) Routes() []bus.Route {
-	return append(n.Points.Routes(),
+	return append(slices.Concat(n.Points.Routes(), n.Rewinds.Routes()),
 		planStart.Route(n.planLocalPartitions), recoverMirror.Route(n.recoverLocalPartitions), namesInUse.Route(n.localInUse), coverRound.Route(n.cover),
 		actors.ListActors.Route(n.listActors), actors.ListPartitions.Route(n.listPartitions), actors.ListMirrors.Route(n.listMirrors),
 		actors.PartitionRanges.Route(n.partitionRanges),

@@ -1,6 +1,7 @@
 package mirrorservice
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -15,6 +16,8 @@ import (
 	"kagami/actors/lifecycle"
 	"kagami/actors/mirror"
 	"kagami/actors/partition"
+	"kagami/actors/rewind"
+	"kagami/actors/target"
 	"kagami/cluster/bus"
 	"kagami/cluster/disk"
 	"kagami/cluster/health"
@@ -24,7 +27,6 @@ import (
 	"kagami/fsm/cut"
 	"kagami/internal/clock"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -53,8 +55,9 @@ type Config struct {
 	// selects the default (see [partition.Config.DiskParallel]).
 	DiskParallel int
 	// Disks, if set, knows which disks have reached a reserve.
-	Disks *disk.Guard
-	File  MirrorsFile // may be nil
+	Disks   *disk.Guard
+	File    MirrorsFile     // may be nil
+	Targets *target.Targets // nil means that nothing has been heard about any target
 	// ProgressFile is where the node saves how far each mirror partition has been copied, so that
 	// lag can be reported after a restart.
 	ProgressFile string
@@ -68,6 +71,7 @@ type Node struct {
 	Mirrors      *mirror.Manager
 	Partitions   *partition.Manager
 	Points       *consistency.Manager
+	Rewinds      *rewind.Manager
 
 	config   Config
 	throttle *fetch.Meter
@@ -75,12 +79,12 @@ type Node struct {
 	states   coordinator.Client
 	cancels  []func()
 	clients  atomic.Pointer[ClientCoordinators]
-	targets  atomic.Pointer[func(*protection.Report, string, time.Duration)]
 }
 
 // NewNode starts the actors and subscribes them to metadata changes. They run until Close, even if
 // ctx is canceled. Close the node before the dependencies in cfg. The caller must serve [Node.Routes].
 func NewNode(ctx context.Context, cfg Config) *Node {
+	cfg.Targets = cmp.Or(cfg.Targets, &target.Targets{})
 	n := &Node{config: cfg}
 	n.fetches = fetch.NewStats(cfg.Clock)
 	n.throttle = fetch.NewMeter(cfg.Clock, n.settings().Int64(config.MirrorThrottledRate))
@@ -95,15 +99,15 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 			return r, nil
 		},
 	})
-	listener := &lateListener{}
+	listener, rewinds := &lateListener{}, &lateRewinds{}
 	n.Mirrors = mirror.NewManager(ctx, mirror.Config{
 		System: cfg.System, Node: cfg.Node, Host: host{n}, Bus: cfg.Bus, Cover: n.coverOn, Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
-		Static: cfg.Static, InUse: n.inUse,
+		Static: cfg.Static, InUse: n.inUse, FindTarget: n.config.Targets.Standby,
 	}, listener)
 	link := n.Mirrors.Client()
 	skipMarkers, stopSkipping := n.startSkipping(ctx)
 	n.Partitions = partition.NewManager(ctx, partition.Config{
-		System: cfg.System, Node: cfg.Node, Source: link, Fetchers: link, States: n.states, Bumper: host{n}, SkipMarkers: skipMarkers,
+		System: cfg.System, Node: cfg.Node, Source: link, Fetchers: link, States: n.states, Bumper: host{n}, SkipMarkers: skipMarkers, Rewinds: rewinds,
 		Decision: func(ctx context.Context, mirror, topic string, stoppedAt int64) (cut.Point, bool, error) {
 			return n.Points.Decision(ctx, mirror, topic, stoppedAt)
 		},
@@ -121,6 +125,11 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 		System: cfg.System, Bus: cfg.Bus, Image: cfg.Store.Image, Coordinator: n.Coordinators, Mirrors: n.Mirrors, Partitions: n.Partitions,
 		DiskFull: cfg.lacksRoomForRollback, Clock: cfg.Clock, Log: cfg.Log,
 	})
+	n.Rewinds = rewind.NewManager(ctx, rewind.Config{
+		Bus: cfg.Bus, Image: cfg.Store.Image, Coordinator: n.Coordinators, Mirrors: n.Mirrors, Partitions: n.Partitions, Points: n.Points,
+		Groups: n.readGroups, Disks: cfg.diskUsages, Clock: cfg.Clock, Log: cfg.Log,
+	})
+	rewinds.Manager = n.Rewinds
 	n.cancels = append(n.cancels,
 		stopSkipping,
 		n.trackProgress(ctx),
@@ -128,6 +137,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 			n.Coordinators.Apply(a.Image, a.Topics)
 			n.Mirrors.Apply(a.Image, a.Topics)
 			n.Points.Apply(a.Image)
+			n.Rewinds.Apply()
 			n.Partitions.Apply(a.Image, a.Topics)
 		}),
 		cfg.Store.Subscribe(func(d metadata.Delta) {
@@ -145,6 +155,9 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 // exist yet when the mirror manager is created. NewNode sets the embedded field before any metadata
 // is applied, and therefore before any mirror actor can use it.
 type lateListener struct{ *partition.Manager }
+
+// lateRewinds does the same for the partition manager's calls to the rewind manager.
+type lateRewinds struct{ *rewind.Manager }
 
 // States returns a client for the mirror coordinators on all nodes.
 func (n *Node) States() coordinator.Client { return n.states }
@@ -210,6 +223,7 @@ func (n *Node) Close() error {
 		cancel()
 	}
 	n.cancels = nil
+	n.Rewinds.Close()
 	return errors.Join(n.Points.Close(), n.Mirrors.Close(), n.Partitions.Close(), n.Coordinators.Close())
 }
 
@@ -270,6 +284,13 @@ func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, wai
 
 // refreshPauseMin is the lower bound of the metadata refresh interval.
 const refreshPauseMin = time.Second
+
+func (c Config) diskUsages() []disk.Usage {
+	if c.Disks == nil {
+		return nil
+	}
+	return c.Disks.Usages()
+}
 
 // lacksRoomForRollback reports whether full disks leave one of a mirror's partitions without a majority of
 // replicas that can store records. A rollback appends some records again.

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"kagami/internal/config"
 	"kagami/internal/protection"
@@ -31,7 +30,7 @@ func (n *Node) Report(name string) *protection.Report {
 	topics := image.TopicsOfMirror(name)
 	failedOver, checked := image.HasFailedOver(name), n.Mirrors.Checked(image, name)
 	r := &protection.Report{Pending: checked.Pending, Source: checked.Source, OffsetsAge: n.offsetsAge(name)}
-	if h := image.Handback(name); h != nil && !h.Phase.Ended() && !h.Standing {
+	if h := image.Handback(name); h != nil && !h.Phase.Ended() {
 		r.Handback = h.Phase
 	}
 	rounds := n.Mirrors.Rounds(name)
@@ -57,6 +56,7 @@ func (n *Node) Report(name string) *protection.Report {
 	addPendingOffsets(r, topics)
 	addPendingConfigs(r, topics)
 	n.Points.AddToReport(r, name, n.ProtectionLimits().RPO)
+	n.Rewinds.AddToReport(r, name)
 	if at, result, ok := strings.Cut(m.Configs[config.MirrorLastDrill], " "); ok && !failedOver {
 		text := protection.DrillPrefix + result + " at " + at
 		if result == "unused" {
@@ -72,9 +72,7 @@ func (n *Node) Report(name string) *protection.Report {
 		// After a failover from a lost source, there is nothing left to protect.
 		f.Risk = f.Risk && (reachable || !failedOver || f.Kind == protection.KindStopped && mayTakeWrites)
 	}
-	if add := n.targets.Load(); add != nil {
-		(*add)(r, name, n.ProtectionLimits().RPO)
-	}
+	n.config.Targets.AddToReport(r, image, name, n.config.Clock.Now(), n.ProtectionLimits().RPO)
 	waivers := protection.Waivers(config.MirrorValues(m.Configs).List(config.MirrorChecksWaived))
 	r.Findings = append(waivers.Apply(r.Findings), n.findDamage(image, name, topics)...)
 	r.Pending = slices.DeleteFunc(protection.Checks(), func(c protection.Check) bool { return !slices.Contains(r.Pending, c) })
@@ -85,7 +83,7 @@ func (n *Node) Report(name string) *protection.Report {
 type MirrorsFile interface {
 	// Fails reports whether the node cannot apply what the file declares for a mirror.
 	Fails(mirror string) bool
-	// DeclaresTarget reports whether the file gives a mirror a standing target.
+	// DeclaresTarget reports whether the file gives a mirror a target.
 	DeclaresTarget(mirror string) bool
 }
 
@@ -100,7 +98,7 @@ func (n *Node) fileFindings(image *metadata.Image, name string) (findings []prot
 			Kind: kindMirrorsFile, Text: fmt.Sprintf("node %d cannot apply its mirrors file, so changes to the file are not in effect; its log has the reason", n.config.Node),
 		})
 	}
-	if file.DeclaresTarget(name) && !image.HasHadTarget(name) && !image.HasFailedOver(name) {
+	if file.DeclaresTarget(name) && image.Target(name) == nil && !image.HasFailedOver(name) && !metadata.WasReversed(image.TopicsOfMirror(name)) {
 		findings = append(findings, protection.Finding{
 			Kind: protection.KindTargetStalled, Risk: true,
 			Text: fmt.Sprintf("the target in the mirrors file has not been added, so a failover would make the topics writable here; if this lasts, see the log of node %d", image.Controller()),
@@ -109,14 +107,10 @@ func (n *Node) fileFindings(image *metadata.Image, name string) (findings []prot
 	return findings
 }
 
-// SetTargetReports supplies the function that adds a mirror's standing target to its report. ageMax is the limit of the window.
-func (n *Node) SetTargetReports(add func(r *protection.Report, mirror string, ageMax time.Duration)) {
-	n.targets.Store(&add)
-}
-
-// CompleteAt returns [protection.Partition].CompleteAt of a partition that this node leads, or 0.
+// CompleteAt returns [protection.Partition].CompleteAt of a partition that this node leads, or 0. It is also 0 until a start
+// has truncated the log, which may have come from another source.
 func (n *Node) CompleteAt(tp messages.TopicPartition) int64 {
-	if h := n.Partitions.Get(tp); h != nil {
+	if h := n.Partitions.Get(tp); h != nil && h.IsAligned() {
 		return h.Health(n.config.Clock.Now()).Protection(protection.Limits{}).CompleteAt
 	}
 	return 0
@@ -181,7 +175,7 @@ func addPendingConfigs(r *protection.Report, topics []*metadata.Topic) {
 		Text: "its configs were never copied, so retention and compaction are suspended; to set them, see docs/how-to/failover.md#if-configs-were-never-copied",
 	}
 	for _, t := range topics {
-		if t.Desired == messages.DesiredStopped && t.Configs[config.MirrorConfigsPending] == "true" && t.Configs[config.MirrorWriteFence] == "" {
+		if t.Desired == messages.DesiredStopped && t.Configs[config.MirrorConfigsPending] == "true" && !t.IsFenced() {
 			f.Topics = append(f.Topics, t.Name)
 		}
 	}

@@ -151,7 +151,7 @@ func TestTopicsHandedBackToARebuiltSourceAreMirroredOnceItIsAccepted(t *testing.
 		restartSource(src, func(s *stub.State) { s.ClusterID = "rebuilt"; s.NewTopic("t", newID, 1).Partitions[0].Fill(21) })
 		n.submit(messages.StartHandback{
 			Handback:   messages.Handback{Mirror: "m", ID: "1", Topics: []messages.HandbackTopic{{Name: "t", Partitions: 1, TargetID: newID, MirrorBack: true}}},
-			Partitions: []messages.HandbackPartition{{Topic: "t"}},
+			Partitions: []messages.HandbackPartition{{TargetPartition: messages.TargetPartition{Topic: "t"}}},
 		})
 		for _, event := range []messages.HandbackEvent{handback.Prepared, handback.Finish, handback.Fence, handback.Release, handback.Restored} {
 			n.submit(messages.ChangeHandback{Mirror: "m", ID: "1", Event: event})

@@ -131,7 +131,7 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 			facts.Own, facts.Source = check.LastEpochs, mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
 			facts.Reached = mirrors.ReachedEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
 			check.StartOffsets = higherOffsets(t.StartOffsets(), mirrors.StartOffsets(image.ClusterID(), t.Name), len(t.Partitions))
-			facts.KeepBelow = check.StartOffsets
+			facts.KeepBelow, facts.Rewound = check.StartOffsets, mirrors.IsRewound(cmd.Mirror, image.ClusterID(), t.Name)
 			request.Topics[t.Name] = facts
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"kagami/fetch"
@@ -97,6 +98,16 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 		p.Level = protection.Protected
 	}
 	return p
+}
+
+// IsAligned reports whether the partition is being mirrored, and is past LOG_TRUNCATION.
+func (h *Handle) IsAligned() bool {
+	s := h.Status()
+	state := s.State
+	if state == messages.StateFailed {
+		state = s.Previous
+	}
+	return slices.Contains([]messages.State{messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing, messages.StatePaused}, state)
 }
 
 // SourceStart returns the last known log start offset of the source, or NoOffset.

@@ -3,6 +3,7 @@ package partition
 import (
 	"context"
 	"iter"
+	"time"
 
 	"kagami/actors"
 	"kagami/fetch"
@@ -16,6 +17,7 @@ type Replica interface {
 	replicaReader
 	replicaChanger
 	replicaCopier
+	replicaHistory
 }
 
 type replicaReader interface {
@@ -56,6 +58,14 @@ type replicaCopier interface {
 	RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, int64, error)
 	RetainFrom() int64
 	FollowLogStart(ctx context.Context, offset int64, why messages.Removal) error
+}
+
+type replicaHistory interface {
+	WindowFrom() int64
+	Expired() int64
+	Cuts() []persistence.Cut
+	FirstUnexpired(offset, sourceEnd int64) (first int64, before time.Time)
+	QuarantinedRemovals(since time.Time) (offsets int64, expireAt time.Time)
 }
 
 // Source gives partitions access to the source cluster. The implementation combines concurrent

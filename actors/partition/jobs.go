@@ -36,6 +36,7 @@ type worker struct {
 	lag      *fetch.Lag
 
 	transactions *transactionWatch
+	rewinds      *rewindWatch
 }
 
 // jobFor returns the background job that performs a state machine output.
@@ -81,6 +82,7 @@ func (p *partitionActor) fetchJob(c actor.Context, work uint32, leader *fetch.Le
 	return job{mustFinish: true, run: func(ctx context.Context) fsm.Input {
 		err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeMirroring); return err })
 		if err == nil {
+			w.refill(ctx)
 			w.reconcileProgress(w.replica.State().End)
 			err = w.manager.config.Fetchers.Fetch(ctx, w.mirror, a, leader)
 		}

@@ -43,8 +43,10 @@ type Config struct {
 	// Decision returns the consistent point for a topic's stop at the given time, or an error once ctx ends.
 	// partial means that applications will not be exact despite the rollback.
 	Decision func(ctx context.Context, mirror, topic string, stoppedAt int64) (_ cut.Point, partial bool, _ error)
-	States   coordinator.Client
-	Bumper   EpochBumper
+	// Rewinds is needed only if a stop is a rewind.
+	Rewinds Rewinds
+	States  coordinator.Client
+	Bumper  EpochBumper
 	// Policy returns the current retry policy. Call [Manager.PolicyChanged] when it changes.
 	Policy func() fsm.RetryPolicy
 	// Random returns a value in [0, 1). It must be safe for concurrent use.
@@ -76,6 +78,7 @@ type Manager struct {
 	cancel       context.CancelFunc
 	closed       atomic.Bool
 	progress     atomic.Pointer[ProgressTable]
+	removed      sync.Map // topic -> mirror; see [Manager.TakeRemoved]
 }
 
 // Handle exposes the status of a partition actor to other goroutines.
@@ -94,6 +97,7 @@ type Handle struct {
 	lag      *fetch.Lag
 
 	transactions transactionWatch
+	rewinds      rewindWatch
 	history      *history // guarded by Manager.searching
 }
 

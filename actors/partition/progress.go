@@ -29,7 +29,7 @@ import (
 const (
 	// progressFormat is the header of an encoded ProgressTable. Big-endian progressRow values
 	// follow it, and then a CRC-32 of all preceding bytes.
-	progressFormat = "kagami-progress-7\n"
+	progressFormat = "kagami-progress-8\n"
 	// The progress table is saved every second. A table with more than 1,000 rows is saved less
 	// often, so that at most 1,000 rows are written per second.
 	progressIntervalMin    = time.Second
@@ -131,17 +131,22 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 	now, endOffset := w.manager.config.Clock.Now(), w.replica.State().End
 	switch stopped := w.lag.Snapshot().Progress.StoppedAt != 0; {
 	case state == messages.StateStopped && !stopped:
-		t := w.manager.image.Load().Topic(w.tp.Topic)
+		image := w.manager.image.Load()
+		t := image.Topic(w.tp.Topic)
+		// The applications of a promoted topic continue with what the target had.
+		promoted := t != nil && !t.Move.IsZero() && image.Target(t.Mirror).Topic(t).Stage == messages.TargetPromoted
 		damaged, added := w.replica.Log().Damaged(), t != nil && !t.Stop.Covers(w.tp.Partition)
 		w.lag.Update(now, func(p *messages.Progress) {
-			p.StoppedAt, p.LocalWritesFrom = now.UnixMilli(), endOffset
-			if damaged {
+			p.StoppedAt, p.LocalWritesFrom, p.DueStart = now.UnixMilli(), endOffset, 0
+			if damaged || promoted {
 				p.CoveredAt = 0 // no round bounds the loss
 			}
 			if added { // it lacks nothing
 				p.SeenAt, p.CompleteAt, p.CoveredAt = p.StoppedAt, p.StoppedAt, p.StoppedAt
 			}
 		})
+	case state == messages.StateLogTruncation && w.topicStart().ByReversal(): // nothing is known about the new source yet
+		w.lag.Update(now, func(p *messages.Progress) { *p = messages.Progress{Version: p.Version} })
 	case state == messages.StateLogTruncation && w.lag.Snapshot().Progress.PointAt != 0:
 		w.lag.Update(now, func(p *messages.Progress) { p.PointAt, p.CopiedEnd, p.RolledBack = 0, 0, 0 })
 	case state == messages.StateMirroring && stopped:

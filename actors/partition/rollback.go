@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 
 	"kagami/fsm"
 	"kagami/fsm/cut"
+	"kagami/fsm/rewind"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -40,6 +42,9 @@ type rollback struct {
 	partial    bool  // applications will not be exact
 	why        messages.Removal
 	truncation fsm.Truncation
+	// rewound is nil unless it is a rewind. With strict, it fails rather than missing its point.
+	rewound *messages.RestorePartition
+	strict  bool
 }
 
 // rollbackFor returns the partition's rollback, or nil if its stop has none. It waits for the decision of the
@@ -50,6 +55,9 @@ func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 		return nil, nil
 	}
 	stop := t.Stop
+	if stop.RewindTo != 0 && !stop.Kept {
+		return w.rewindFor(ctx, stop)
+	}
 	if !stop.Consistent {
 		if stop.At == 0 { // the stop was too large to record whether it asked for a rollback
 			w.noteMissedPoint()
@@ -65,11 +73,14 @@ func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 		return nil, err
 	}
 	r := &rollback{worker: w, ctx: ctx, at: point[t.Name].At, partial: partial}
-	r.plan = cut.Rollback{Partition: entry, Log: r}
-	// The detail identifies the stop's quarantine entries after a crash, so it has the time of the stop in milliseconds.
-	stoppedAt := time.UnixMilli(stop.At).UTC().Format("2006-01-02T15:04:05.000Z")
-	r.why = messages.Removal{Reason: messages.RemovalRollback, Detail: fmt.Sprintf("the failover at %s rolled back to the consistent point of %s", stoppedAt, timefmt.Time(time.UnixMilli(r.at)))}
+	r.plan = cut.Rollback{Partition: entry, Overrun: w.lag.DueStart() > entry.End, Log: r}
+	r.why = messages.Removal{Reason: messages.RemovalRollback, Detail: fmt.Sprintf("the failover at %s rolled back to the consistent point of %s", stopTime(stop), timefmt.Time(time.UnixMilli(r.at)))}
 	return r, nil
+}
+
+// stopTime has milliseconds, because it identifies the stop's quarantine entries after a crash.
+func stopTime(stop messages.TopicStop) string {
+	return time.UnixMilli(stop.At).UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
 // noteMissedPoint makes the failover report a partition that has had transactions but is not rolled back.
@@ -100,6 +111,8 @@ func (r *rollback) attempt(step func() error) (err error) {
 			if r.manager.config.Clock.Sleep(r.ctx, jobRetryDelay) != nil {
 				return err
 			}
+		case r.strict:
+			return rewindError(err)
 		default:
 			r.manager.config.Log.Error("cannot finish the rollback to the consistent point; exactly-once applications may repeat work, and removed records are in the quarantine",
 				zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition), zap.Error(err))
@@ -116,8 +129,16 @@ func (r *rollback) truncate() error {
 		r.notePoint(-1)
 	}
 	_, _, before := r.Bounds()
+	undone := int64(-1)
 	err := r.attempt(func() error {
-		err := r.plan.Truncate()
+		var missed error
+		if r.rewound != nil {
+			undone, missed = r.checkRewind()
+		}
+		if missed != nil && r.strict {
+			return missed
+		}
+		err := cmp.Or(r.plan.Truncate(), missed)
 		if start, mirrored, _ := r.Bounds(); err == nil && (start > r.plan.End || mirrored < r.plan.End) {
 			err = errUnreachable
 		}
@@ -127,7 +148,9 @@ func (r *rollback) truncate() error {
 	if end < min(before, r.plan.End) { // the log from before a gap was restored only in part
 		r.clampOffsets(end)
 	}
-	undone := r.countUndone()
+	if undone < 0 {
+		undone = r.countUndone()
+	}
 	r.lag.Update(r.manager.config.Clock.Now(), func(p *messages.Progress) {
 		p.End, p.CoveredAt = min(p.End, mirrored), min(p.CoveredAt, r.at)
 		if entry, _ := r.replica.Quarantined(0, r.isOwnEntry); entry.ID != "" {
@@ -141,15 +164,19 @@ func (r *rollback) truncate() error {
 // quarantine, so that a repeated stop gets the same result and an export has them all.
 func (r *rollback) countUndone() int64 {
 	_, batches := r.replica.Quarantined(0, r.isOwnEntry)
-	tail := cut.NewTail(0)
+	// A rollback keeps every record without a transaction.
+	tally := rewind.NewTally(messages.RestorePartition{End: r.plan.End, Until: math.MaxInt64, Commit: r.plan.Commit})
+	if r.rewound != nil {
+		tally = rewind.NewTally(*r.rewound)
+	}
 	for b, err := range batches {
 		if err != nil {
 			return -1
 		}
 		h, _ := batch.ParseHeader(b)
-		tail.Add(h, b)
+		tally.Add(h, b)
 	}
-	return tail.Undo(r.plan.Partition).Records
+	return tally.Records
 }
 
 func (r *rollback) isOwnEntry(e messages.QuarantineEntry) bool {
@@ -210,17 +237,7 @@ func (r *rollback) Truncate(offset int64) error {
 	if action, _ := fsm.DecideRemoval(r.why.Reason, fsm.RemovalFacts{Compacted: compacted}); action != fsm.RemoveRecords {
 		return errCompacted
 	}
-	// The quarantine copies at most the reopened transactions and the rest of the segment. It links the other segments.
-	var copied int64
-	state := r.replica.State()
-	err := r.replica.Log().WithExtents(max(r.plan.Stable, state.LogStart), state.End, func(extents []persistence.Extent) error {
-		for _, e := range extents {
-			if e.From <= offset {
-				copied += e.Size
-			}
-		}
-		return nil
-	})
+	copied, err := bytesCopiedBy(r.replica, r.plan.Stable, offset)
 	if err = cmp.Or(err, r.replica.ReserveDisk(r.ctx, copied, false)); err != nil {
 		return err
 	}

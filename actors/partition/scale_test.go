@@ -112,6 +112,12 @@ func (r *idleReplica) RestartAt(context.Context, int64, messages.Removal) (persi
 func (r *idleReplica) RetainFrom() int64                                             { return math.MaxInt64 }
 func (r *idleReplica) FollowLogStart(context.Context, int64, messages.Removal) error { return nil }
 
+func (r *idleReplica) WindowFrom() int64                                 { return math.MaxInt64 }
+func (r *idleReplica) Expired() int64                                    { return 0 }
+func (r *idleReplica) Cuts() []persistence.Cut                           { return nil }
+func (r *idleReplica) FirstUnexpired(offset, _ int64) (int64, time.Time) { return offset, time.Time{} }
+func (r *idleReplica) QuarantinedRemovals(time.Time) (int64, time.Time)  { return 0, time.Time{} }
+
 // memoryNode runs partition actors against a coordinator with an in-memory log and counts their
 // requests.
 type memoryNode struct {

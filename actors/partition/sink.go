@@ -55,17 +55,24 @@ func (w worker) newSink(grant *removalGrant) *replicaSink {
 	return &replicaSink{worker: w, grant: grant}
 }
 
-// decideRemoval decides whether records may be removed from the log, and sets why.Principal if an
-// operator requested the removal. It returns a *messages.HoldError if the partition must instead
-// fail and wait for an operator.
-func (s *replicaSink) decideRemoval(why *messages.Removal, compacted bool) (fsm.RemovalAction, error) {
-	facts, image := fsm.RemovalFacts{Compacted: compacted}, s.manager.image.Load()
+// facts returns the settings that concern removals.
+func (s *replicaSink) facts() (facts fsm.RemovalFacts) {
+	image := s.manager.image.Load()
 	if t := image.Topic(s.tp.Topic); t != nil {
 		facts.FollowUnclean = config.TopicValues(t.Configs, nil).Bool(config.MirrorSupportUncleanElection)
 	}
 	if m := image.Mirror(s.mirror); m != nil {
 		facts.FollowLogStart = config.MirrorValues(m.Configs).Bool(config.MirrorLogStartFollow)
 	}
+	return facts
+}
+
+// decideRemoval decides whether records may be removed from the log, and sets why.Principal if an
+// operator requested the removal. It returns a *messages.HoldError if the partition must instead
+// fail and wait for an operator.
+func (s *replicaSink) decideRemoval(why *messages.Removal, compacted bool) (fsm.RemovalAction, error) {
+	facts := s.facts()
+	facts.Compacted = compacted
 	action, hold := fsm.DecideRemoval(why.Reason, facts)
 	if s.grant != nil && !s.grant.expired.Load() {
 		why.Principal, facts.Force = s.grant.principal, hold != "" && hold == s.grant.hold
@@ -94,10 +101,14 @@ func (s *replicaSink) decideTruncation(offset int64, why messages.Removal) (int6
 func (s *replicaSink) State() fetch.LocalState {
 	st := s.replica.State()
 	s.generation.Store(st.Generation)
-	return fetch.LocalState{
-		LogStart: st.LogStart, HighWatermark: st.HighWatermark, End: st.End,
+	local := fetch.LocalState{
+		LogStart: dueStart(s.replica, s.lag, st), HighWatermark: st.HighWatermark, End: st.End,
 		LeaderEpoch: st.LeaderEpoch, LatestEpoch: s.replica.Log().LatestEpoch(),
 	}
+	if s.lag != nil && st.End > st.LogStart && s.lag.GapEnd() == st.End { // the source has none of the batches, not even the last
+		local.LogStart, local.LatestEpoch = st.End, messages.NoEpoch
+	}
+	return local
 }
 
 // EpochEndOffset implements [fetch.LocalLog].
@@ -118,7 +129,9 @@ func (s *replicaSink) ReadBatches(offset int64, maxBytes int) ([]byte, error) {
 
 // AppendMirror implements [fetch.SinkWriter].
 func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte) (fetch.Appended, error) {
-	s.transactions.note(s.replica.Log(), batches, s.manager.config.Clock.Now())
+	now := s.manager.config.Clock.Now()
+	s.transactions.note(s.replica.Log(), batches, now)
+	s.rewinds.appendedAt.Store(now.UnixMilli())
 	info, err := s.replica.AppendMirrorAt(ctx, s.generation.Load(), at, batches)
 	if err != nil {
 		return fetch.Appended{}, sinkError(err)
@@ -152,6 +165,7 @@ func (s *replicaSink) clampAndRemove(ctx context.Context, endOffset int64, remov
 		}
 	}
 	truncation, err := remove()
+	s.noteTruncation()
 	if shortens && err == nil {
 		if err := s.clampGroupOffsets(ctx, endOffset); err != nil {
 			s.manager.config.Log.Warn("cannot lower group offsets after a truncation; groups that committed during it may skip records",
@@ -182,12 +196,29 @@ func (s *replicaSink) clampGroupOffsets(ctx context.Context, endOffset int64) er
 }
 
 // RestartAt implements [fetch.SinkWriter].
-func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.Removal) (fetch.Truncation, error) {
+func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.Removal) (_ fetch.Truncation, err error) {
 	if state := s.replica.State(); why.Reason == messages.RemovalSourceGap && state.LogStart < state.End && s.neverCopied(offset) {
 		why = messages.Removal{Reason: messages.RemovalLocalRecords, Detail: why.Detail + ", because its start position has left out the records that this cluster has"}
 	}
 	if action, err := s.decideRemoval(&why, false); action == fsm.KeepRecords {
 		return fetch.Truncation{}, err
+	}
+	if why.Reason == messages.RemovalSourceGap {
+		if end := s.replica.State().End; offset < end {
+			defer s.rewinds.firstStart.Store(end)
+		}
+		if s.facts().FollowLogStart || s.manager.image.Load().Target(s.mirror).Feeds() { // a target cannot keep what precedes a gap
+			early := s.findEarly(offset, offset)
+			defer func() {
+				if err == nil {
+					s.noteEarly(early)
+				}
+			}()
+		}
+		if skipped, err := s.skipGap(ctx, offset); skipped || err != nil {
+			s.transactions.skippedAt.Store(s.manager.config.Clock.Now().UnixMilli())
+			return fetch.Truncation{From: offset, To: offset}, sinkError(err)
+		}
 	}
 	return s.clampAndRemove(ctx, offset, func() (persistence.Truncation, error) {
 		truncation, generation, err := s.replica.RestartAt(ctx, offset, why)
@@ -218,7 +249,7 @@ func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64, why messa
 		return err
 	}
 	allowed := min(offset, s.replica.RetainFrom())
-	err := sinkError(s.replica.FollowLogStart(ctx, allowed, why))
+	err := sinkError(s.followLogStart(ctx, allowed, why))
 	if err == nil && allowed < offset {
 		return fetch.ErrRetained
 	}

@@ -11,6 +11,7 @@ import (
 
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/replica"
+	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence"
@@ -36,7 +37,7 @@ func newMirroringSink(t *testing.T) (*replicaSink, *replica.Replica) {
 
 	shared := &Manager{config: Config{Clock: clock.Wall{}}}
 	shared.image.Store(freshImage(t, messages.DesiredActive))
-	s := worker{manager: shared, replica: r, tp: tp0, transactions: &transactionWatch{}}.newSink(nil)
+	s := worker{manager: shared, replica: r, tp: tp0, lag: fetch.NewLag(), transactions: &transactionWatch{}, rewinds: &rewindWatch{}}.newSink(nil)
 	s.State()
 	return s, r
 }

@@ -20,6 +20,9 @@ func (w worker) runStopStep(ctx context.Context, o fsm.RunStep) fsm.Input {
 	case fsm.StepBump:
 		return w.bumpEpochForStop(ctx, o)
 	case fsm.StepAbort:
+		if err := w.awaitSet(ctx); err != nil {
+			return failureInput(o.Work, "wait for the other partitions of the rewind", err)
+		}
 		if err := w.endTransactions(ctx); err != nil {
 			return failureInput(o.Work, "abort open transactions", err)
 		}
@@ -46,17 +49,25 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 	}
 	w.reconcileProgress(sealed)
 	in := fsm.Sealed{Work: work, LastEpoch: messages.NoEpoch, ResetEpoch: messages.NoEpoch}
+	start := max(dueStart(w.replica, w.lag, w.replica.State()), w.lag.DueStart()) // an earlier attempt may have truncated the log below it
 	r, err := w.rollbackFor(ctx)
 	if r != nil {
 		err = r.truncate()
 		_, sealed, _ = r.Bounds()
 		in.Truncation = r.truncation
 	}
+	if err == nil {
+		start, err = w.startAfterStop(ctx, r, start)
+	}
 	if err != nil {
-		return failureInput(work, "roll back to the consistent point", err)
+		return failureInput(work, "roll back", err)
 	}
 	if sealed > 0 {
 		in.LastEpoch = w.replica.Log().EpochForOffset(sealed - 1)
+	}
+	w.leaveWindow(ctx, min(start, sealed))
+	if w.lag.GapEnd() > sealed {
+		w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) { p.Gap = messages.OffsetJump{} })
 	}
 	if r != nil || w.currentStop().Failover {
 		return in // the last batch does not tell all that was done, so all steps are repeated
@@ -160,21 +171,23 @@ func (w worker) appendMarkers(ctx context.Context) error {
 	for open := range slices.Chunk(log.OpenTransactions(), abortMarkersMax) {
 		var markers []byte
 		for _, txn := range open {
-			coordinatorEpoch := int32(0)
-			if e, ok := log.Producer(txn.ProducerID); ok {
-				coordinatorEpoch = max(0, e.CoordinatorEpoch)
-			}
 			marker := batch.AbortMarker
 			if r.commits(txn) {
 				marker = batch.CommitMarker
 			}
-			markers = append(markers, marker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpoch, w.manager.config.Clock.Now().UnixMilli())...)
+			markers = append(markers, marker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpochOf(log, txn), w.manager.config.Clock.Now().UnixMilli())...)
 		}
 		if err := w.appendControlBatch(ctx, markers); err != nil {
 			return fmt.Errorf("producer %d: %w", open[0].ProducerID, err)
 		}
 	}
 	return nil
+}
+
+// coordinatorEpochOf returns the coordinator epoch for the marker of an open transaction.
+func coordinatorEpochOf(log persistence.Log, txn persistence.OpenTransaction) int32 {
+	e, _ := log.Producer(txn.ProducerID)
+	return max(0, e.CoordinatorEpoch)
 }
 
 // resetProducers appends the offset jump, expires the source's producer IDs, appends the plain records of a

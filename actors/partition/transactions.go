@@ -63,13 +63,13 @@ func hasTransactionalProducers(log persistence.Log) bool {
 	})
 }
 
-// mayHaveAny is like any, but can be called before the watch has begun.
+// mayHaveAny is like any, but is true before the watch has begun.
 func (t *transactionWatch) mayHaveAny() bool { return !t.began.Load() || t.any() }
 
 // isPlainFrom reports whether the log is known to have no transactional batch from an offset on.
 func (t *transactionWatch) isPlainFrom(offset int64) bool { return offset >= max(t.from, t.end.Load()) }
 
-func (t *transactionWatch) any() bool { return t.had || t.first.Load() != nil }
+func (t *transactionWatch) any() bool { return t.began.Load() && t.had || t.first.Load() != nil }
 
 // note must be called before the batches are appended to the log.
 func (t *transactionWatch) note(log persistence.Log, batches []byte, now time.Time) {
@@ -166,9 +166,12 @@ type watchedTail struct {
 // describeCopy measures what a rollback to the point, if any, would undo. If it runs out of time, the next call continues.
 func (h *Handle) describeCopy(point *cut.Partition, isLate func() bool) cut.Copy {
 	state, tail := h.replica.State(), h.transactions.tail.Swap(nil)
-	c := cut.Copy{Start: state.LogStart, End: state.End}
+	c := cut.Copy{Start: dueStart(h.replica, h.lag, state), End: state.End}
 	if point == nil {
 		return c
+	}
+	if c.Start > point.End { // a rollback keeps what the window has kept from before a gap
+		c.Start = max(state.LogStart, point.Start)
 	}
 	if c.Start > point.End {
 		if entry, _ := h.replica.Quarantined(0, isLogBeforeGap(point.End)); entry.ID != "" {
@@ -212,7 +215,7 @@ var (
 func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (TransactionsReport, error) {
 	log, state := h.replica.Log(), h.replica.State()
 	switch {
-	case p.Offset < state.LogStart, p.Offset > state.End,
+	case p.Offset < max(state.LogStart, h.lag.GapEnd()), p.Offset > state.End,
 		p.Offset > state.LogStart && p.Epoch != messages.NoEpoch && p.Epoch != log.EpochForOffset(p.Offset-1):
 		return TransactionsReport{}, errDiscontinuous
 	case h.transactions.isPlainFrom(p.Offset):

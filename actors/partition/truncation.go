@@ -40,10 +40,14 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	if err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
 		return failureInput(work, "describe the source's mirrors", err)
 	}
+	if t.Start.ByReversal() {
+		return w.replaceLog(ctx, work, *t.Start.Reversal, grant)
+	}
 	facts := StartFacts{Force: force, Unknown: LoopCheckFailure(err, force), KeepBelow: t.StartOffsets()}
 	facts.Own = t.Start.LastEpochs
 	facts.Source = mirrors.LastMirrorEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
 	facts.Reached = mirrors.ReachedEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
+	facts.Rewound = mirrors.IsRewound(w.mirror, image.ClusterID(), t.Name)
 	if h := image.Handback(w.mirror); h != nil && t.Start.AfterHandback {
 		if p, ok := h.Partitions[w.tp]; ok && h.Phase == messages.HandbackFinished {
 			facts.HandedBackFrom = &p.CopyFrom

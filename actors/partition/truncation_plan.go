@@ -28,6 +28,8 @@ type StartFacts struct {
 	// HandedBackFrom is set if a handback has just copied the partition to the source, starting at
 	// this offset. The source has those records with another leader epoch and other producer IDs.
 	HandedBackFrom *int64 `json:",omitempty"`
+	// Rewound means that the source has rewound its copy, and so may have records that this log has deleted.
+	Rewound bool `json:",omitempty"`
 	// KeepBelow is where the logs begin to be comparable, if a start position has left records out of either.
 	KeepBelow messages.StartOffsets `json:",omitempty"`
 }
@@ -69,6 +71,9 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	if facts.HandedBackFrom != nil {
 		limit = min(limit, *facts.HandedBackFrom)
 	}
+	if w.mayPrecedeReversal() {
+		limit = log.LogStart()
+	}
 	prefix, err := w.manager.config.Source.CommonPrefix(ctx, w.mirror, w.tp, w.newSink(nil), limit)
 	if err != nil {
 		return truncationPlan{}, err
@@ -80,7 +85,7 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 		// mirrored.
 		plan.offset = min(plan.offset, epochEndOffset(log, max(lastMirrorEpoch, own)))
 	}
-	if plan.offset <= log.LogStart() {
+	if plan.offset <= log.LogStart() || failback && facts.Rewound && prefix.SourceStart < log.LogStart() {
 		// The truncation removes every local record, so plan.offset is where fetching restarts.
 		// Restart no later than the source's log start offset. Otherwise the copy would lack source
 		// records that local retention has already deleted.
@@ -203,6 +208,9 @@ func (m *Manager) PlanStart(ctx context.Context, mirror string, facts StartFacts
 	}
 	row.LogEnd, row.LastMirrorEpoch = replica.State().End, facts.Source.At(tp.Partition)
 	w := worker{manager: m, replica: replica, tp: tp, mirror: mirror}
+	if h := m.Get(tp); h != nil {
+		w.lag = h.lag
+	}
 	plan, err := w.planTruncation(ctx, facts)
 	if err != nil {
 		return err

@@ -1,8 +1,7 @@
-// The part of a mirror's card that shows its standing target, an Apache Kafka cluster that a failover makes writable.
+// The part of a mirror's card that shows its target, an Apache Kafka cluster that a failover makes writable.
 
 import {h} from './dom.js';
-import * as fmt from './format.js';
-import {badge, facts} from './widgets.js';
+import {badge} from './widgets.js';
 
 const has = (m, kind) => m.findings.some(f => f.kind === kind);
 
@@ -11,21 +10,16 @@ export const movesToTarget = m => has(m, 'target-moved') || has(m, 'target-pendi
 
 function condition(m) {
   const t = m.target;
+  if (has(m, 'target-split')) return {label: 'Both writable', tone: 'bad'};
   if (has(m, 'target-promoted')) return {label: 'Promoted', tone: 'bad'};
   if (has(m, 'target-pending')) return {label: 'Taking over', tone: 'warn'};
-  if (t.topics === 0 && has(m, 'target-moved')) return {label: 'Writable', tone: 'info'};
+  if (!t.fed && has(m, 'target-moved')) return {label: 'Writable', tone: 'info'};
   if (!t.fed) return {label: 'Being removed', tone: 'warn'};
   if (m.findings.some(f => f.risk && f.kind.startsWith('target-'))) return {label: 'Not ready', tone: 'bad'};
-  return t.caughtUp < t.topics ? {label: 'Catching up', tone: 'info'} : {label: 'Following', tone: 'good'};
+  return {label: 'Following', tone: 'good'};
 }
 
+// targetSection has no figures, because those of the mirror describe the target.
 export function targetSection(m) {
-  const t = m.target;
-  return h('div.handback.target',
-    h('div.padded',
-      h('h3', 'Target ', h('code', t.address), ' ', badge(condition(m))),
-      t.topics > 0 && facts([
-        ['Topics caught up', `${fmt.number(t.caughtUp)} of ${fmt.number(t.topics)}`],
-        ['Behind the source', t.caughtUp === t.topics ? fmt.duration(t.behindMs) : fmt.unknown],
-      ])));
+  return h('div.handback.target', h('div.padded', h('h3', 'Target ', h('code', m.target.address), ' ', badge(condition(m)))));
 }

@@ -43,6 +43,8 @@ const (
 	KindSettingsRemoved  Kind = "settings-gone"   // copied settings were removed
 	KindSettingsReleased Kind = "settings-left"   // copied settings remain, but this mirror no longer manages them
 	KindHandback         Kind = "handback"        // a handback or one of its partitions changed
+	// KindTarget is a change of the mirror's target. From and To are its phases.
+	KindTarget Kind = "target"
 )
 
 // These are the values of Event.Log.
@@ -81,7 +83,6 @@ type Event struct {
 
 	progress *messages.Progress // what Stop was computed from
 	stopping int                // the number of partitions of a KindStop
-	standing bool               // the KindHandback is about a standing target
 	retiring bool               // the KindStop also retires the topic
 }
 

@@ -53,11 +53,8 @@ func (e Event) Summary() string {
 		return e.From + " -> " + e.To
 	case KindNote:
 		return e.To + " (unchanged)"
-	case KindHandback:
-		subject := "handback "
-		if e.standing {
-			subject = "target "
-		}
+	case KindHandback, KindTarget:
+		subject := string(e.Kind) + " "
 		if e.From == "" || e.From == e.To {
 			return subject + e.To
 		}

@@ -195,7 +195,7 @@ func withoutPartition(text string, tp messages.TopicPartition) string {
 // describe returns the line for an event about a topic or the mirror. It leaves out what the title says.
 func (f *folding) describe(e Event) string {
 	var words []string
-	if name, _ := nameOf(e); name != f.Name && e.Kind != KindPoint || e.Kind == KindHandback {
+	if name, _ := nameOf(e); name != f.Name && e.Kind != KindPoint || e.Kind == KindHandback || e.Kind == KindTarget {
 		words = append(words, e.Summary())
 	}
 	if e.Kind == KindStart {

@@ -76,6 +76,7 @@ func (r *metadataReplay) apply(b []byte) ([]Event, error) {
 	out = append(out, r.aclEvents(step, template)...)
 	out = append(out, r.settingEvents(step, template)...)
 	out = append(out, r.handbackEvents(step, template)...)
+	out = append(out, r.targetEvents(step, template)...)
 	for _, name := range slices.Sorted(maps.Keys(step.Delta.Topics)) {
 		out = append(out, r.topicEvents(step, name, template)...)
 	}
@@ -153,6 +154,8 @@ func (r *metadataReplay) topicEvents(step metadata.Step, name string, template E
 		}
 		if kind == KindStart && now.Start.AfterHandback {
 			e.Detail = "after a handback"
+		} else if kind == KindStart && now.Start.ByReversal() {
+			e.Detail = "after a reversal"
 		} else if kind == KindStart && now.Start.Forced {
 			e.Detail = strings.TrimSpace("--force " + e.Detail)
 		}

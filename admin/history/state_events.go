@@ -59,6 +59,7 @@ func (s *stateReplay) apply(b []byte) ([]Event, error) {
 			out = append(out, s.applyStateRecord(r, template))
 		case mirrorstate.RecordEpochs:
 			out = append(out, s.applyEpochsRecord(r, template)...)
+		case mirrorstate.RecordHistory:
 		case mirrorstate.RecordPoint:
 			template.Kind, template.Detail, template.Cause = KindPoint, r.Cause, ""
 			if r.Cause != "" {

@@ -99,7 +99,7 @@ func (t *timeline) addBatch() {
 	var shared *folding
 	for _, e := range events {
 		switch {
-		case e.Kind == KindHandback:
+		case e.Kind == KindHandback, e.Kind == KindTarget:
 			t.put(t.incidentFor(e), e, false)
 		case e.Kind == KindLeader && lead.Kind == KindLeader:
 			t.addPartitionEvent(e)
@@ -185,7 +185,7 @@ func (t *timeline) incidentFor(e Event) *folding {
 	}
 	switch {
 	case f == nil, e.Kind == KindSourceLost, e.Kind == KindSourceRegained:
-	case e.Kind == KindHandback:
+	case e.Kind == KindHandback, e.Kind == KindTarget:
 		if begins := e.Partition < 0 && e.From == ""; !begins || f.Millis == e.Millis {
 			return f
 		}
@@ -222,9 +222,7 @@ func nameOf(e Event) (string, Severity) {
 		return "retirement", Notable
 	case e.Kind == KindStop:
 		return "failover", Notable
-	case e.standing:
-		return "target", Notable
-	case e.Kind == KindHandback, desiredBy[e.Kind] != 0:
+	case e.Kind == KindHandback, e.Kind == KindTarget, desiredBy[e.Kind] != 0:
 		return string(e.Kind), Notable
 	case e.Kind == KindConfigs && !isUser(e.By):
 		return "mirror configs", Routine

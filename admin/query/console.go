@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"kagami/actors/mirrorservice"
 	"kagami/admin/views"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -32,7 +31,7 @@ func (l consoleLocal) Partitions() func(messages.TopicPartition) (views.Partitio
 		}
 		status, health, log := h.Status(), h.Health(now), r.State()
 		p := views.Partition{
-			Protection: mirrorservice.RatePartition(image.Topic(tp.Topic), health, limits), Bytes: h.Lag().Snapshot().Bytes,
+			Protection: l.cfg.Mirroring.RatePartition(image, tp, health, limits), Bytes: h.Lag().Snapshot().Bytes,
 			State: status.State.String(), SinceMillis: max(0, status.Since.UnixMilli()), Error: health.Cause, NeedsForce: status.Hold.NeedsOperator(),
 			Attempt: status.RetryAttempt, NextRetryMillis: max(0, status.NextRetry.UnixMilli()), LeaderEpoch: log.LeaderEpoch,
 			StartOffset: log.LogStart, EndOffset: log.End, SourceOffset: health.SourceOffset, LastKnownLag: health.SeenLag,

@@ -69,7 +69,7 @@ func (sp *Sampler) Sample(ctx context.Context) admin.Sample {
 		ConfigErrors: sp.Mirroring.Mirrors.SyncErrors(syncrun.TopicConfigs), GroupErrors: sp.Mirroring.Mirrors.SyncErrors(syncrun.Groups),
 		ShareErrors: sp.Mirroring.Mirrors.SyncErrors(syncrun.ShareGroups), ACLErrors: sp.Mirroring.Mirrors.SyncErrors(syncrun.ACLs),
 	}
-	s.OffsetSyncAges = sp.Mirroring.Mirrors.OffsetSyncAges()
+	s.OffsetSyncAges, s.RewindReaches = sp.Mirroring.Mirrors.OffsetSyncAges(), sp.Mirroring.Rewinds.Reaches()
 	s.Cluster = sp.sampleCluster()
 	sp.sampleTraffic(&s)
 	sp.sampleTxns(ctx, &s)

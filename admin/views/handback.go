@@ -39,10 +39,9 @@ type handbackPartitionRow struct {
 	Detail    string                 `json:"detail"`
 }
 
-// handback returns the summary of a stored handback, or nil if stored is nil or a standing target, which the
-// mirror's findings describe.
+// handback returns the summary of a stored handback, or nil if stored is nil.
 func (c *Console) handback(ctx context.Context, stored *metadata.Handback) *handbackRow {
-	if stored == nil || stored.Standing {
+	if stored == nil {
 		return nil
 	}
 	r := c.handbackReport(ctx, stored)
@@ -80,7 +79,7 @@ func (c *Console) handback(ctx context.Context, stored *metadata.Handback) *hand
 // handbackReport returns the progress of a running handback. If the handback has ended or its
 // progress is unavailable, the report has only the stored state.
 func (c *Console) handbackReport(ctx context.Context, stored *metadata.Handback) messages.HandbackReport {
-	report := messages.HandbackReport{Handback: stored.Handback}
+	report := stored.Report()
 	if !stored.Phase.Ended() {
 		ctx, cancel := context.WithTimeoutCause(ctx, handbackTimeout, messages.ErrTimedOut)
 		defer cancel()
@@ -90,33 +89,19 @@ func (c *Console) handbackReport(ctx context.Context, stored *metadata.Handback)
 		}
 		report.Problem = "the progress is unknown: " + err.Error()
 	}
-	for _, p := range stored.SortedPartitions() {
-		report.Partitions = append(report.Partitions, messages.HandbackProgress{HandbackPartition: p, LocalEnd: messages.NoOffset, Copied: messages.NoOffset})
-	}
 	return report
 }
 
-// targetRow summarizes a mirror's standing target. The mirror's findings have its problems.
+// targetRow names a mirror's target. The mirror's figures and findings describe it.
 type targetRow struct {
 	Address string `json:"address"`
 	Fed     bool   `json:"fed"`
-	// Topics counts the topics that are fed, and CaughtUp those of them whose first copy is complete.
-	Topics   int `json:"topics"`
-	CaughtUp int `json:"caughtUp"`
-	// BehindMillis is the period of the source's writes that the latter may lack.
-	BehindMillis int64 `json:"behindMs"`
 }
 
 // newTargetRow returns nil if t is nil or has been removed.
 func newTargetRow(t *protection.Target) *targetRow {
-	if t == nil || t.Phase == messages.HandbackAborted {
+	if t == nil || t.Phase == messages.TargetRemoved {
 		return nil
 	}
-	row := &targetRow{Address: t.Address, Fed: t.Fed(), Topics: len(t.CompleteAt)}
-	for _, at := range t.CompleteAt {
-		if at > 0 {
-			row.CaughtUp, row.BehindMillis = row.CaughtUp+1, max(row.BehindMillis, t.Now-at)
-		}
-	}
-	return row
+	return &targetRow{Address: t.Address, Fed: t.Fed()}
 }

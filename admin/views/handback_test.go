@@ -26,23 +26,21 @@ func TestOverviewShowsHandbackWithFailedPartitionsFirst(t *testing.T) {
 	report := messages.HandbackReport{Handback: messages.Handback{Mirror: "m", ID: "1", Phase: messages.HandbackCopying}}
 	records := []metadata.Record{metadata.HandbackRecord("", report.Handback)}
 	for i := range int32(60) {
-		p := messages.HandbackPartition{Topic: "t", Partition: i, State: messages.PartitionCopying, Divergence: messages.Divergence{CopyFrom: 10}}
-		if i == 59 {
-			p.State, p.Error = messages.PartitionFailed, "broken"
-		}
+		p := messages.HandbackPartition{TargetPartition: messages.TargetPartition{Topic: "t", Partition: i, Divergence: messages.Divergence{CopyFrom: 10}}}
 		records = append(records, metadata.HandbackPartitionRecord("m", "", p))
-		report.Partitions = append(report.Partitions, messages.HandbackProgress{HandbackPartition: p, LocalEnd: 20, Copied: 17})
+		report.Partitions = append(report.Partitions, messages.HandbackProgress{HandbackPartition: p, State: messages.PartitionServing, LocalEnd: 20, Copied: 17})
 	}
 	report.Partitions[55].Waiting = "broker 2"
+	report.Partitions[59].State, report.Partitions[59].Error = messages.PartitionFailed, "broken"
 	delta, err := image.Apply(100, records)
 	require.NoError(t, err)
 	nodes[1].image = delta.New
 	got := query[overview](t, c, "overview", "").Mirrors[0].Handback
-	require.Equal(t, []any{"the progress is unknown: no response", int64(-1), "broken"}, []any{got.Problem, got.Left, got.Rows[0].Detail})
+	require.Equal(t, []any{"the progress is unknown: no response", int64(-1), messages.PartitionWaiting}, []any{got.Problem, got.Left, got.Rows[0].State})
 
 	nodes[1].handback = report
 	got = query[overview](t, c, "overview", "").Mirrors[0].Handback
-	require.Equal(t, []any{"", int64(600), int64(180), 59}, []any{got.Problem, got.Total, got.Left, got.States[messages.PartitionCopying]})
+	require.Equal(t, []any{"", int64(600), int64(180), 59}, []any{got.Problem, got.Total, got.Left, got.States[messages.PartitionServing]})
 	require.Len(t, got.Rows, pageSize)
 	require.Equal(t, []string{"broken", "broker 2", ""}, []string{got.Rows[0].Detail, got.Rows[1].Detail, got.Rows[2].Detail})
 }

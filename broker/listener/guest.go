@@ -18,6 +18,7 @@ import (
 	"kagami/broker/sasl"
 	"kagami/fetch/target"
 	"kagami/internal/config"
+	"kagami/internal/security/jaas"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -53,6 +54,9 @@ func (h Host) ListenAsGuest(ctx context.Context, guest messages.Guest, settings 
 	}
 	security := h.Security
 	security.Static, security.Log = guestConfigs(h.Static, guest, settings), h.Log.Named("guest")
+	if err := security.admitBrokers(guest.Mechanism, settings.Security[config.SASLJAAS]); err != nil {
+		return Guest{}, fmt.Errorf("%s%s: %w", target.GuestPrefix, config.SASLJAAS, err)
+	}
 	if err := security.configure(&l); err != nil {
 		return Guest{}, fmt.Errorf("check the %sssl.* and %[1]ssasl.* settings: %w", target.GuestPrefix, err)
 	}
@@ -118,12 +122,62 @@ func checkGuestCanAuthenticate(security Security, guest messages.Guest, principa
 	if guest.Protocol == broker.ProtocolSSL && trust.File == "" && trust.Chain == "" {
 		return fmt.Errorf("set %sssl.truststore.* to the CA of the brokers' certificates", target.GuestPrefix)
 	}
-	mechanism, isScram := map[string]messages.ScramMechanism{sasl.ScramSHA256: messages.ScramSHA256, sasl.ScramSHA512: messages.ScramSHA512}[guest.Mechanism]
+	mechanism, isScram := scramMechanism(guest.Mechanism)
 	for _, principal := range principals {
 		user := metadata.ScramUser{Name: strings.TrimPrefix(principal, "User:"), Mechanism: mechanism}
-		if _, exists := security.Image().ScramCredential(user); isScram && !exists {
-			return fmt.Errorf("create the %s user %s on this cluster, with the password that the brokers use", guest.Mechanism, user.Name)
+		_, exists := security.Image().ScramCredential(user)
+		if security.brokers != nil {
+			_, exists = security.brokers.Credential(user.Name)
 		}
+		if isScram && !exists {
+			return fmt.Errorf("set %s%s to the %s login with which the brokers connect as %s", target.GuestPrefix, config.SASLJAAS, guest.Mechanism, user.Name)
+		}
+	}
+	return nil
+}
+
+// brokerLogins has the SCRAM credentials of a target's brokers, by user name.
+type brokerLogins map[string]messages.ScramCredential
+
+func (l brokerLogins) Credential(user string) (messages.ScramCredential, bool) {
+	c, ok := l[user]
+	return c, ok
+}
+
+func (l brokerLogins) Credentials() (all []messages.ScramCredential) {
+	for _, user := range slices.Sorted(maps.Keys(l)) {
+		all = append(all, l[user])
+	}
+	return all
+}
+
+// admitBrokers takes the passwords of a SCRAM listener from a JAAS entry, which has username and password as on a broker, or
+// options of the form user_NAME. Two clusters can thus use the same name. Without any, this cluster's users apply.
+func (ls *Security) admitBrokers(mechanismName, text string) error {
+	mechanism, isScram := scramMechanism(mechanismName)
+	if !isScram || text == "" {
+		return nil
+	}
+	entry, err := jaas.Parse(text)
+	if err != nil {
+		return err
+	}
+	logins := brokerLogins{}
+	for key, value := range entry.Options {
+		user, isUser := strings.CutPrefix(key, "user_")
+		if key == "username" {
+			user, value, isUser = value, entry.Options["password"], true
+		}
+		if !isUser {
+			continue
+		}
+		if value == "" {
+			return fmt.Errorf("user %s has no password", user)
+		}
+		if logins[user], err = sasl.NewCredential(mechanism, user, value, messages.ScramIterationsMin); err != nil {
+			return err
+		}
+		ls.brokers = logins
 	}
 	return nil
 }

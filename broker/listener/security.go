@@ -30,6 +30,8 @@ type Security struct {
 	// Secrets decrypts SCRAM credentials. If it is nil, only unencrypted credentials can be read.
 	Secrets *secrets.Ring
 	Log     *zap.Logger
+
+	brokers sasl.ScramUsers // if set, it replaces this cluster's users on a guest's listener
 }
 
 // Configure returns a copy of listeners with TLS and SASL configured. The error names every
@@ -121,15 +123,22 @@ func (ls Security) newMechanism(name string, v config.Values) (sasl.Mechanism, e
 			return nil, fmt.Errorf("%s: %w", config.SASLJAAS, err)
 		}
 		return sasl.NewPlain(users), nil
-	case sasl.ScramSHA256:
-		return sasl.NewScram(messages.ScramSHA256, &scramUsers{image: ls.Image, mechanism: messages.ScramSHA256, secrets: ls.Secrets, log: ls.Log})
-	case sasl.ScramSHA512:
-		return sasl.NewScram(messages.ScramSHA512, &scramUsers{image: ls.Image, mechanism: messages.ScramSHA512, secrets: ls.Secrets, log: ls.Log})
+	case sasl.ScramSHA256, sasl.ScramSHA512:
+		mechanism, _ := scramMechanism(name)
+		if ls.brokers != nil {
+			return sasl.NewScram(mechanism, ls.brokers)
+		}
+		return sasl.NewScram(mechanism, &scramUsers{image: ls.Image, mechanism: mechanism, secrets: ls.Secrets, log: ls.Log})
 	case sasl.OAuthBearer:
 		return ls.newOAuthMechanism(v)
 	default:
 		return nil, fmt.Errorf("unsupported mechanism: use one of %s", strings.Join(config.Mechanisms(), ", "))
 	}
+}
+
+func scramMechanism(name string) (_ messages.ScramMechanism, isScram bool) {
+	mechanism, isScram := map[string]messages.ScramMechanism{sasl.ScramSHA256: messages.ScramSHA256, sasl.ScramSHA512: messages.ScramSHA512}[name]
+	return mechanism, isScram
 }
 
 // scramUsers looks up the SCRAM credentials of one mechanism in the metadata image.

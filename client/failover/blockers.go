@@ -233,7 +233,7 @@ func (s *switchover) findHolder(ctx context.Context, m client.MirrorStatus) ([]s
 // switchover's own reads may come from a broker with stale metadata, but the mirror's rounds ask several.
 func coveredSince(m client.MirrorStatus, idle time.Duration) bool {
 	return !slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
-		return p.State == messages.StateMirroring.String() && (p.Protection.RPO < 0 || p.Protection.RPO > idle)
+		return p.State == messages.StateMirroring.String() && (p.Protection.RPO < 0 || p.Protection.RPO-p.Protection.TargetDelay > idle)
 	})
 }
 

@@ -13,6 +13,8 @@ import (
 var (
 	// ErrNoTopics means that a pattern selects no topic. Nothing was changed.
 	ErrNoTopics = errors.New("no topic is selected")
+	// ErrCannotRewind means that the time of a rewind is not available for some topics. Nothing was changed.
+	ErrCannotRewind = errors.New("the topics cannot be rewound")
 	// ErrSplitsTransactions means that the selection has only some of the topics of a consistent point. Its
 	// reasons are the missing topics. Nothing was changed.
 	ErrSplitsTransactions = errors.New("the topics share transactions with others")

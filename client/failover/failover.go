@@ -46,6 +46,13 @@ type Options struct {
 	Latest bool
 	// ToKagami makes [Failover] remove the mirror's target, so that the topics become writable on this cluster instead.
 	ToKagami bool
+	// AcceptDataLoss lets ToKagami include topics that accept writes on the target. This cluster lacks those writes. With At, it
+	// instead lets a rewind continue although a log cannot reach the restore point.
+	AcceptDataLoss bool
+	// At, if not nil, makes [Failover] rewind the topics to a restore point. Keep has names or patterns of those that keep their
+	// later records.
+	At   *messages.RewindTime
+	Keep []string
 	// Confirm, if not nil, is called before anything is changed. An error cancels the operation and is
 	// returned as it is.
 	Confirm func(Plan) error
@@ -55,9 +62,10 @@ type Options struct {
 
 // Plan is what an operation is about to do.
 type Plan struct {
-	Status      client.MirrorStatus // of the selected topics, with the expected loss
-	Topics      []string            // the topics that will be moved
-	FenceSource bool                // the source will be made to reject writes to them
+	Status      client.MirrorStatus  // of the selected topics, with the expected loss
+	Topics      []string             // the topics that will be moved
+	FenceSource bool                 // the source will be made to reject writes to them
+	Rewind      *messages.RewindPlan // nil unless the operation is a rewind
 }
 
 // Event reports progress. Each kind except Notice repeats at least every few seconds while its wait lasts.
@@ -94,8 +102,17 @@ func (op *operation) leaveAlone(m client.MirrorStatus, topics ...string) client.
 	for _, topic := range topics {
 		op.leftAlone[topic] = true
 	}
-	m.Topics = slices.DeleteFunc(slices.Clone(m.Topics), func(t client.TopicStatus) bool { return op.leftAlone[t.Name] })
-	m.Details = slices.DeleteFunc(slices.Clone(m.Details), func(p client.DescribedPartition) bool { return op.leftAlone[p.Topic] })
+	return without(m, slices.Sorted(maps.Keys(op.leftAlone)))
+}
+
+// without returns m without the topics, which must be sorted.
+func without(m client.MirrorStatus, topics []string) client.MirrorStatus {
+	isNamed := func(topic string) bool {
+		_, found := slices.BinarySearch(topics, topic)
+		return found
+	}
+	m.Topics = slices.DeleteFunc(slices.Clone(m.Topics), func(t client.TopicStatus) bool { return isNamed(t.Name) })
+	m.Details = slices.DeleteFunc(slices.Clone(m.Details), func(p client.DescribedPartition) bool { return isNamed(p.Topic) })
 	return m
 }
 
@@ -134,23 +151,20 @@ func begin(ctx context.Context, dst *client.Client, o Options) (*operation, clie
 // Failover stops mirroring and waits until the topics are writable, on the mirror's target if it has one. Records that have not been copied
 // are lost, and topics with a consistent point roll back to it. New records
 // follow an offset jump. Its errors include [ErrNoTopics],
-// [ErrSplitsTransactions], [ErrStopPending] and [ErrMovedAway].
+// [ErrSplitsTransactions], [ErrCannotRewind], [ErrStopPending] and [ErrMovedAway]. With the last, it also reports the topics that are writable, if any.
 func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, error) {
 	op, m, err := beginFailover(ctx, dst, o)
 	if err != nil {
 		return nil, err
 	}
-	if topics := mirroredTopics(m); len(topics) > 0 || o.ToKagami && m.Target.Fed() {
-		if err := op.Confirm(Plan{Status: m, Topics: topics}); err != nil {
-			return nil, err
-		}
+	if m.Target.Fed() && len(m.Target.Adopting) > 0 && !o.ToKagami { // unlike other obstacles, this one would never pass
+		return nil, newError(ErrStopPending, m.Target.Adopting, "nothing was changed, because %s. To make the topics writable here instead, add --to kagami", m.Target.Obstacle())
 	}
-	if o.ToKagami {
-		if err := op.removeTarget(ctx, m); err != nil {
-			return nil, err
-		}
+	rewind, err := op.planRewind(ctx, m)
+	if err != nil {
+		return nil, err
 	}
-	results, err := op.requestStop(ctx, m, client.StopOptions{Consistent: !o.Latest, OffsetJump: true})
+	results, err := op.confirmAndStop(ctx, m, rewind)
 	if err != nil {
 		return nil, err
 	}
@@ -158,36 +172,88 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if err != nil {
 		return nil, err
 	}
-	report := op.reviewACLs(ctx, newReport(after, results))
-	report.addJumps(after)
+	// This is checked after the stop, so that a topic which has moved to another cluster cannot delay the failover of the others.
+	away, _ := op.findMovedAway(ctx, op.selected)
+	after = op.leaveAlone(after, slices.Collect(maps.Keys(away))...)
+	promoted := op.findPromoted(after)
+	own := without(after, promoted)
+	report := op.reviewACLs(ctx, newReport(own, results))
+	report.Promoted = promoted
+	report.addJumps(own)
 	report.addUnknowns(m)
-	report.addPoints(after)
+	report.addPoints(own)
 	report.addWarnings(m)
+	report.addRewind(rewind)
 	report.addWarnings(after)
 	if err := op.awaitTarget(ctx, m, after, report); err != nil {
 		return nil, err
 	}
 	report.addNotes(m, after)
-	// Report topics that stay read-only because a switchover has moved them to another cluster.
-	// This is checked after the stop, so that such a topic cannot delay the failover of the others.
-	if fenced, _ := op.findMovedAway(ctx, op.selected); len(fenced) > 0 {
-		return nil, newError(ErrMovedAway, fenced, "mirroring has stopped, but not all topics are writable:%s", bulletList(fenced))
+	if len(away) == 0 {
+		return report, nil
 	}
-	return report, nil
+	reasons := slices.Sorted(maps.Values(away))
+	err = newError(ErrMovedAway, reasons, "mirroring has stopped, but not all topics are writable:%s", bulletList(reasons))
+	if len(after.Topics) == 0 {
+		return nil, err
+	}
+	return report, err
+}
+
+// confirmAndStop makes the changes of a failover. rewind may be nil.
+func (op *operation) confirmAndStop(ctx context.Context, m client.MirrorStatus, rewind *messages.RewindPlan) (client.TopicResults, error) {
+	if topics := mirroredTopics(m); len(topics) > 0 || op.AcceptDataLoss || op.ToKagami && m.Target.Fed() {
+		if err := op.Confirm(Plan{Status: m, Topics: topics, Rewind: rewind}); err != nil {
+			return nil, err
+		}
+	}
+	if op.ToKagami {
+		if err := op.removeTarget(ctx, m); err != nil {
+			return nil, err
+		}
+	}
+	if rewind != nil {
+		return op.requestRewind(ctx, m, rewind)
+	}
+	results, err := op.requestStop(ctx, m, client.StopOptions{Consistent: !op.Latest, OffsetJump: true})
+	if err == nil && op.ToKagami && op.AcceptDataLoss {
+		err = op.reclaim(ctx)
+	}
+	return results, err
 }
 
 // Preview returns the report that [Failover] would give now, and the status behind it. It changes nothing and does
-// not call Options.Confirm. While the source accepts writes, the figures keep changing.
+// not call Options.Confirm. While the source accepts writes, the figures keep changing. It fails with [ErrStopPending] if the
+// mirror's target could not take over.
 func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, client.MirrorStatus, error) {
 	op, m, err := beginFailover(ctx, dst, o)
 	if err != nil {
 		return nil, m, err
 	}
-	report := op.reviewACLs(ctx, newPreview(m, o.Latest))
-	if m.Target.Fed() && !o.ToKagami {
+	if o.ToKagami {
+		if _, err := op.checkToKagami(ctx, m); err != nil {
+			return nil, m, err
+		}
+	}
+	rewind, err := op.planRewind(ctx, m)
+	if err != nil {
+		return nil, m, err
+	}
+	promoted := op.findPromoted(m)
+	report := op.reviewACLs(ctx, newPreview(without(m, promoted), o.Latest))
+	report.addRewind(rewind)
+	report.Promoted = promoted
+	switch {
+	case m.Target.Fed() && !o.ToKagami:
 		report.Target = m.Target.Address
+	case len(promoted) > 0:
+		report.Target, report.Here = m.Target.Address, mirroredTopics(without(m, promoted))
 	}
 	report.addNotes(m, m)
+	if m.Target.IsStuck() && !o.ToKagami {
+		return nil, m, newError(ErrStopPending, m.Target.Stuck, "a failover would not finish, because %s. Repair the target first, select other topics with --topics, "+
+			"or run kagami failover --to kagami to make the topics writable here. These would wait:%s", m.Target.Obstacle(), bulletList(m.Target.Stuck))
+	}
 	return report, m, nil
 }
 
@@ -226,24 +292,25 @@ func UnselectedPeers(m client.MirrorStatus) (missing []string) {
 }
 
 // findMovedAway describes the topics of m that have failed over, but reject writes because a later
-// switchover moved them to another cluster.
-func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (found []string, _ error) {
-	stopped := stoppedTopics(m)
+// switchover moved them to another cluster. The keys are their names.
+func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (map[string]string, error) {
+	found, stopped := map[string]string{}, stoppedTopics(m)
 	if len(stopped) == 0 {
-		return nil, nil
+		return found, nil
 	}
 	fences, err := readFences(ctx, op.dst.Kgo(), stopped)
 	if err != nil {
 		return nil, fmt.Errorf("destination: %w", err)
 	}
-	for _, topic := range slices.Sorted(maps.Keys(fences)) {
-		advice := "start mirroring it again, or delete its config " + config.MirrorWriteFence + " if that cluster is lost"
-		if messages.IsTargetFence(fences[topic]) {
-			advice = "if that cluster is lost, run kagami target remove --force and delete the topic's config " + config.MirrorWriteFence
-		}
-		awaited := isFenceOf(m.Target, fences[topic]) && (m.Target != nil || m.Situation.Name == protection.StatusUnknown) && !op.ToKagami
-		if !awaited {
-			found = append(found, fmt.Sprintf("topic %s is fenced here (%s); %s", topic, fences[topic], advice))
+	moves := op.findMoves(ctx, stopped)
+	for _, topic := range stopped {
+		awaited := isMoveTo(m.Target, moves[topic]) && (m.Target != nil || m.Situation.Name == protection.StatusUnknown) && !op.ToKagami
+		switch {
+		case fences[topic] != "":
+			found[topic] = fmt.Sprintf("topic %s is fenced here (%s); start mirroring it again. Only if that cluster is lost, delete its config %s, "+
+				"and do without the records that it has accepted since", topic, fences[topic], config.MirrorWriteFence)
+		case moves[topic] != "" && !awaited:
+			found[topic] = fmt.Sprintf("topic %s has moved to the target cluster %s. %s", topic, moves[topic], reclaimAdvice)
 		}
 	}
 	return found, nil
@@ -321,6 +388,7 @@ func (op *operation) awaitWritable(ctx context.Context, before client.MirrorStat
 		op.showStopping(len(pending))
 	}
 	pending = slices.Concat(damage, before.NodeWarnings, before.DiskWarnings, pending)
+	var failedSince time.Time
 	for {
 		m, err := onlyMirror(op.dst.StatusAfterStops(ctx, op.Mirror, op.patterns, stopPatience))
 		m = op.leaveAlone(m)
@@ -330,6 +398,9 @@ func (op *operation) awaitWritable(ctx context.Context, before client.MirrorStat
 		case err == nil:
 			if pending = notWritable(before, m); len(pending) == 0 {
 				return m, nil
+			}
+			if err := op.checkRewinding(m, &failedSince); err != nil {
+				return m, err
 			}
 			damage = op.announceDamage(m, damage)
 			op.showStopping(len(pending))

@@ -16,6 +16,8 @@ type Report struct {
 	// DryRun means that nothing was changed, and the report is what [Preview] expects.
 	DryRun bool          `json:"dryRun,omitempty"`
 	Topics []TopicReport `json:"topics"`
+	// Rewind is the plan of a rewind, and nil for any other operation.
+	Rewind *messages.RewindPlan `json:"rewind,omitempty"`
 	// Warnings names the groups and topics whose applications may skip work, or repeat it although they are exactly-once.
 	Warnings []protection.Finding `json:"warnings,omitempty"`
 	// Notes has what may keep applications from working on the cluster where they start, besides Denials.
@@ -43,6 +45,11 @@ type Report struct {
 	Denials []Denial `json:"denials,omitempty"`
 	// Target has the bootstrap servers of the cluster on which the topics are writable. It is empty for this cluster.
 	Target string `json:"target,omitempty"`
+	// Here lists the topics that are writable on this cluster although Target is set.
+	Here []string `json:"writableHere,omitempty"`
+	// Promoted lists the selected topics that were unlocked on the target without this cluster. The other fields leave them out,
+	// because this cluster's copy says nothing about them.
+	Promoted []string `json:"promoted,omitempty"`
 	// ReverseMirror names the mirror that now copies the topics back to the old source, if any.
 	ReverseMirror string `json:"reverseMirror,omitempty"`
 	// SourceFenced means that the old source cluster now rejects writes to the topics.
@@ -197,13 +204,9 @@ func (r *Report) addWarnings(m client.MirrorStatus) {
 	}
 }
 
-// addNotes sets r.Notes from the statuses before and after the stop. It needs r.Target and r.Denials.
+// addNotes sets r.Notes from the statuses before and after the stop. It needs r.Denials.
 func (r *Report) addNotes(before, after client.MirrorStatus) {
-	autoCreate := protection.KindAutoCreate
-	if r.Target != "" {
-		autoCreate = protection.KindTargetAutoCreate
-	}
-	if f, found := protection.Find(slices.Concat(after.Findings, before.Findings), autoCreate); found {
+	if f, found := protection.Find(slices.Concat(after.Findings, before.Findings), protection.KindAutoCreate); found {
 		r.Notes = append(r.Notes, f)
 	}
 	for _, f := range before.Findings {

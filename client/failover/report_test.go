@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -15,4 +16,16 @@ func TestReportNamesTheTopicsWhoseGroupsWereNotMoved(t *testing.T) {
 		{Topic: "a", Stop: moved}, {Topic: "b", Stop: unmoved}, {Topic: "b", Partition: 1, Stop: moved}, {Topic: "b", Partition: 2, Stop: unmoved},
 	}}, nil)
 	require.Equal(t, []string{"b"}, r.GroupsUnmoved)
+}
+
+func TestReportLeavesOutPromotedTopics(t *testing.T) {
+	m := client.MirrorStatus{
+		Topics:  []client.TopicStatus{{Name: "a"}, {Name: "b"}},
+		Details: []client.DescribedPartition{{Topic: "a"}, {Topic: "b"}},
+	}
+	m.Target = &protection.Target{Promoted: []string{"b", "unselected"}}
+	promoted := (&operation{}).findPromoted(m)
+	require.Equal(t, []string{"b"}, promoted)
+	require.Len(t, newReport(without(m, promoted), nil).Topics, 1)
+	require.Empty(t, (&operation{Options: Options{ToKagami: true}}).findPromoted(m))
 }

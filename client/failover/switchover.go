@@ -141,6 +141,24 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	return report, s.finishWhatIsLeft(ctx, m, idle, o.Reverse, report)
 }
 
+// startSync makes the mirror copy the source's configs, ACLs, quotas and users now, because the stop ends that, and the last
+// regular sync may be half a minute old. The returned function waits for it, but not for long.
+func (s *switchover) startSync(ctx context.Context) (await func()) {
+	const patience = 10 * time.Second
+	bounded, cancel := context.WithTimeoutCause(ctx, patience, messages.ErrTimedOut)
+	done := make(chan error, 1)
+	go func() {
+		defer cancel()
+		_, err := s.dst.CheckMirrorSource(bounded, messages.SourceCheck{Mirror: s.Mirror})
+		done <- err
+	}()
+	return func() {
+		if err := <-done; err != nil && ctx.Err() == nil {
+			s.logf("The latest changes of the source's configs, ACLs and quotas may not have been copied: %s", escape.OneLine(err.Error()))
+		}
+	}
+}
+
 func connectSource(ctx context.Context, mirror string, configs map[string]string) (*kgo.Client, error) {
 	cfg, err := fetch.ParseConfig(configs)
 	if err != nil {
@@ -244,7 +262,8 @@ func (s *switchover) isDeleted(ctx context.Context, topic string) bool {
 
 // preflight returns an error for problems that waiting cannot solve, such as a paused partition.
 func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus) error {
-	problems, err := s.findMovedAway(ctx, m)
+	away, err := s.findMovedAway(ctx, m)
+	problems := slices.Sorted(maps.Values(away))
 	if err != nil {
 		return err
 	}
@@ -288,6 +307,7 @@ func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus) error
 // drain waits until the source is idle and the destination has all of its records and group
 // offsets. If the source is a Kagami cluster, drain also makes it reject writes to the topics.
 func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sourceState, _ error) {
+	defer s.startSync(ctx)()
 	var blockers []string
 	var watch activity
 	for {

@@ -16,25 +16,68 @@ import (
 	"kagami/messages"
 )
 
-// removeTarget makes sure that a stop makes the topics writable on this cluster. It does not wait for the target.
-func (op *operation) removeTarget(ctx context.Context, m client.MirrorStatus) error {
-	if f, promoted := protection.Find(m.Findings, protection.KindTargetPromoted); promoted && m.Target.Fed() {
-		return newError(ErrMovedAway, f.Topics, "nothing was changed, because the target accepts writes to these topics; "+
-			"to make them writable here too, first run kagami target remove:%s", bulletList(f.Topics))
+// checkToKagami fails with [ErrMovedAway] if the target accepts writes to the topics, unless their loss has been accepted. It returns
+// the zero value if the mirror has had no target.
+func (op *operation) checkToKagami(ctx context.Context, m client.MirrorStatus) (none messages.TargetReport, _ error) {
+	report, err := op.dst.Target(ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: op.Mirror})
+	if errors.Is(err, kerr.ResourceNotFound) {
+		return none, nil
+	} else if err != nil {
+		return none, fmt.Errorf("remove the target: %w", err)
 	}
-	request := messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: op.Mirror, Standing: true}
-	report, err := op.dst.Handback(ctx, request)
-	if err == nil && report.Feeds() {
-		request.Action = messages.HandbackAbort
-		_, err = op.dst.Handback(ctx, request)
-		if err == nil {
-			op.logf("The target %s is being removed. Its topics stay locked.", escape.OneLine(report.Target))
+	moved, names := op.findMoves(ctx, topicNames(op.selected)), topicNames(op.selected)
+	promoted, hasPromoted := protection.Find(m.Findings, protection.KindTargetPromoted)
+	var taken []string // the topics that may accept writes there
+	for _, t := range report.Topics {
+		if _, selected := slices.BinarySearch(names, t.Name); selected && t.Stage != messages.TargetFed && (moved[t.Name] != "" || promoted.Names(t.Name)) {
+			taken = append(taken, t.Name)
 		}
 	}
-	if err != nil && !errors.Is(err, kerr.ResourceNotFound) {
+	if len(taken) > 0 && (!op.AcceptDataLoss || op.At != nil) && (len(taken) == len(names) || hasPromoted) {
+		return none, newError(ErrMovedAway, taken, "nothing was changed, because the target accepts writes to these topics. %s:%s", reclaimAdvice, bulletList(taken))
+	}
+	return report, nil
+}
+
+// removeTarget makes sure that a stop makes the topics writable on this cluster. It does not wait for the target.
+func (op *operation) removeTarget(ctx context.Context, m client.MirrorStatus) error {
+	report, err := op.checkToKagami(ctx, m)
+	if err != nil || !report.Feeds() {
+		return err
+	}
+	if _, err = op.dst.Target(ctx, messages.TargetRequest{Action: messages.TargetRemove, Mirror: op.Mirror}); err != nil {
 		return fmt.Errorf("remove the target: %w", err)
 	}
+	op.logf("The target %s is being removed. Its topics stay locked, and kagami target status lists what remains there.", escape.OneLine(report.Address))
 	return nil
+}
+
+// reclaim makes the topics writable here that a stop has left to the target.
+func (op *operation) reclaim(ctx context.Context) error {
+	moved := op.findMoves(ctx, topicNames(op.selected))
+	if len(moved) == 0 {
+		return nil
+	}
+	_, err := op.dst.Target(ctx, messages.TargetRequest{Action: messages.TargetReclaim, Mirror: op.Mirror, Topics: slices.Sorted(maps.Keys(moved))})
+	return err
+}
+
+const reclaimAdvice = "Only if that cluster is lost, kagami failover --to kagami --accept-data-loss makes a topic writable here, without any record that the target has accepted"
+
+// findMoves returns the cluster ID of the target for each of the topics that a stop has moved to one. It returns nil if that is
+// unknown, and omits the topics on which the user lacks DESCRIBE_CONFIGS, which a failover does not need.
+func (op *operation) findMoves(ctx context.Context, topics []string) map[string]string {
+	listed, err := op.dst.ListMirrorTopics(ctx, topics)
+	if err != nil {
+		return nil
+	}
+	moves := map[string]string{}
+	for name, t := range listed {
+		if t.MovedTo != "" {
+			moves[name] = t.MovedTo
+		}
+	}
+	return moves
 }
 
 // targetBlockers returns what keeps a switchover from moving the topics to the mirror's target, which may only be declared so far.
@@ -46,9 +89,6 @@ func targetBlockers(m client.MirrorStatus) (blockers []string) {
 		if f.Risk && f.Kind.OfTarget() && f.Kind != protection.KindTargetPending {
 			blockers = append(blockers, f.String())
 		}
-	}
-	if m.Target != nil && slices.Contains(slices.Collect(maps.Values(m.Target.CompleteAt)), 0) {
-		blockers = append(blockers, "the target is catching up")
 	}
 	return blockers
 }
@@ -72,10 +112,8 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 			waiting = []string{"the mirror's coordinator does not respond"}
 		case !slices.ContainsFunc(moving, func(topic string) bool { return !moved.Names(topic) }):
 			report.Target = m.Target.Address
+			report.Here = slices.DeleteFunc(topicNames(m), func(topic string) bool { return slices.Contains(moving, topic) })
 			report.addWarnings(m)
-			if leftOut, found := protection.Find(m.Findings, protection.KindTargetLeftOut); found {
-				report.Warnings = append(report.Warnings, leftOut)
-			}
 			op.awaitGuestGone(ctx, m)
 			return nil
 		case m.Target.Phase.Ended():
@@ -94,27 +132,33 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 	}
 }
 
-// findMoving returns the topics of after whose stop has fenced them in favor of the mirror's target.
-func (op *operation) findMoving(ctx context.Context, before, after client.MirrorStatus) (moving []string) {
+// findPromoted returns [Report].Promoted.
+func (op *operation) findPromoted(m client.MirrorStatus) []string {
+	if m.Target == nil || op.ToKagami {
+		return nil
+	}
+	return slices.DeleteFunc(topicNames(m), func(topic string) bool { return !slices.Contains(m.Target.Promoted, topic) })
+}
+
+// findMoving returns the topics of after that their stop moves to the mirror's target.
+func (op *operation) findMoving(ctx context.Context, before, after client.MirrorStatus) []string {
 	target := cmp.Or(after.Target, before.Target)
 	if op.ToKagami || target == nil && after.Situation.Name != protection.StatusUnknown {
 		return nil
 	}
-	fences, err := readFences(ctx, op.dst.Kgo(), topicNames(after))
-	for _, topic := range topicNames(after) {
-		switch {
-		case err == nil && isFenceOf(target, fences[topic]):
-			moving = append(moving, topic)
-		case err != nil && (before.Target.Fed() || after.Target.Fed()): // a failover needs no DESCRIBE_CONFIGS
-			moving = append(moving, topic)
+	listed, _ := op.dst.ListMirrorTopics(ctx, topicNames(after))
+	return slices.DeleteFunc(topicNames(after), func(topic string) bool {
+		t, known := listed[topic]
+		if !known { // a failover needs no DESCRIBE_CONFIGS
+			return !before.Target.Fed() && !after.Target.Fed()
 		}
-	}
-	return moving
+		return !isMoveTo(target, t.MovedTo)
+	})
 }
 
-// isFenceOf reports whether a write fence belongs to target. A nil target is unknown, so the fence of any target matches.
-func isFenceOf(target *protection.Target, fence string) bool {
-	return messages.IsTargetFence(fence) && (target == nil || fence == target.Fence)
+// isMoveTo reports whether a topic has moved to target, given [client.ListedTopic].MovedTo. A nil target is unknown, so any matches.
+func isMoveTo(target *protection.Target, cluster string) bool {
+	return cluster != "" && (target == nil || cluster == target.ClusterID)
 }
 
 // awaitGuestGone gives the guest a moment to leave a target that has all topics, so that this cluster can be switched off.

@@ -114,3 +114,17 @@ func TestWriteBeyondTheShareWaitsForMeasurements(t *testing.T) {
 		require.NoError(t, <-done)
 	})
 }
+
+func TestQuarantineYieldsBeforeAnythingElseOnDisksOfAllSizes(t *testing.T) {
+	for size := int64(gib); size <= 1<<46; size *= 4 {
+		for free := int64(0); free < size; free += size / 1000 {
+			u := Usage{Size: size, Free: free}.WithReserves(-1, -1)
+			soon := u
+			soon.Free -= size / 200
+			tight, warning := u.Shortage()
+			require.True(t, tight > 0 || !soon.IsTight(), "%+v", u)
+			require.True(t, warning > 0 || soon.Free > size/100*warningPercent, "%+v", u)
+			require.True(t, u.IsTight() || !soon.Reached(MirrorReserve), "%+v", u)
+		}
+	}
+}

@@ -55,6 +55,24 @@ func (u Usage) WithReserves(produce, mirror int64) Usage {
 // Reached reports whether the free space has fallen to the reserve.
 func (u Usage) Reached(r Reserve) bool { return u.Size > 0 && u.headroom(r) <= 0 }
 
+// warningPercent is the share of free space below which the alert rules and the console warn.
+const warningPercent = 15
+
+// IsTight reports whether mirroring is about to stop. The records that are kept for a target or for the rewind window must then go.
+func (u Usage) IsTight() bool { return u.Size > 0 && u.Free <= u.tight() }
+
+func (u Usage) tight() int64 { return u.MirrorReserve + min(u.MirrorReserve, u.Size/10) }
+
+// Shortage returns how many bytes must be freed for the disk to be well clear of [Usage.IsTight], and of the warning about low space.
+// Both are 0 or less if it is.
+func (u Usage) Shortage() (tight, warning int64) {
+	if u.Size <= 0 {
+		return 0, 0
+	}
+	margin := u.Size / 100
+	return u.tight() + margin - u.Free, u.Size/100*warningPercent + margin - u.Free
+}
+
 func (u Usage) headroom(r Reserve) int64 { return u.Free - u.reserve(r) }
 
 func (u Usage) reserve(r Reserve) int64 {

@@ -19,7 +19,7 @@ import (
 const diskInterval = 100 * time.Millisecond
 
 // Disks keeps a Guard up to date with this node's disk and with the heartbeats of the other nodes.
-// All fields are required. Only Measure and SpaceAboveReserve are safe for concurrent use.
+// All fields are required. Only Measure is safe for concurrent use.
 type Disks struct {
 	Guard *disk.Guard
 	Node  messages.NodeID
@@ -44,13 +44,6 @@ func (d *Disks) Measure() disk.Usage {
 	size, free := d.Space(d.Dir)
 	u := disk.Usage{Node: d.Node, Dir: d.Dir, Size: max(size, 0), Free: max(free, 0)}
 	return u.WithReserves(v.Int64(config.DiskProduceReserve), v.Int64(config.DiskMirrorReserve))
-}
-
-// SpaceAboveReserve returns the size of the disk and the bytes that mirroring may still use, which
-// are negative below the reserve. The size is 0 if it is unknown.
-func (d *Disks) SpaceAboveReserve() (size, free int64) {
-	u := d.Measure()
-	return u.Size, u.Free - u.MirrorReserve
 }
 
 // Watch calls Update periodically until ctx ends.

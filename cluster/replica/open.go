@@ -199,7 +199,7 @@ func (o *opener) open(ctx context.Context, k *openTask) (*Replica, *replicatedOr
 	replicaFaultPoint(info.TopicPartition, "open", "after")
 	r, order, err := open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: o.opts.Node, Log: log, Checkpoints: o.opts.Checkpoints,
-		Admit: k.Topic.Desired == messages.DesiredNone, Logger: o.log, quarantine: o.quarantine, disks: o.opts.Disks, retainFrom: o.opts.RetainFrom,
+		Admit: k.Topic.Desired == messages.DesiredNone, Logger: o.log, quarantine: o.quarantine, disks: o.opts.Disks, retainFrom: o.opts.RetainFrom, windowFrom: o.opts.WindowFrom,
 		replicator: o.opts.Replicator, created: k.created, added: k.Added, shardStarted: o.shardsStarted,
 		startsEmpty: k.New && o.opts.Replicator != nil && o.opts.Replicator.startsEmpty(info.Key, k.CreatedFrom),
 	})

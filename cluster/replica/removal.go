@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -36,6 +37,40 @@ func (r *Replica) RetainFrom() int64 {
 		return math.MaxInt64
 	}
 	return r.retainFrom(r.tp)
+}
+
+// WindowFrom returns [ReplicasOptions.WindowFrom] for this partition.
+func (r *Replica) WindowFrom() int64 {
+	if r.windowFrom == nil || r.State().Mode == messages.ModeWritable {
+		return math.MaxInt64
+	}
+	return r.windowFrom(r.tp)
+}
+
+// causeWithin is how soon a source acts on a shorter retention. Later removals show that the setting was meant.
+const causeWithin = time.Hour
+
+// FirstUnexpired returns the first offset below offset that the topic's retention would have kept, or offset. That includes
+// settings that have just been shortened. before is when that happened, and otherwise the present. Routine purges count as expired.
+func (r *Replica) FirstUnexpired(offset, sourceEnd int64) (first int64, before time.Time) {
+	if r.quarantine == nil || purgedRoutinely(r.tp.Topic) {
+		return offset, before
+	}
+	now := r.quarantine.clock.Now()
+	policies, before := r.quarantine.PoliciesSince(r.tp.Topic, now.Add(-causeWithin))
+	end := r.State().End
+	if first = r.quarantine.firstRetainedOffset(r.log, min(offset, end), sourceEnd, policies); first == end && r.log.LogStart() < end {
+		first = offset // the records that were not copied may have expired too
+	}
+	return first, cmp.Or(before, now)
+}
+
+// QuarantinedRemovals counts the offsets in the quarantine entries that the source's removals have added to since a time.
+func (r *Replica) QuarantinedRemovals(since time.Time) (offsets int64, expireAt time.Time) {
+	if r.quarantine == nil {
+		return 0, expireAt
+	}
+	return r.quarantine.Removals(r.key, since)
 }
 
 // FollowLogStart raises the log start offset to that of the source partition, but not beyond the

@@ -32,11 +32,11 @@ var (
 	sourceDeleted = messages.Removal{Reason: messages.RemovalSourceDeleted}
 )
 
-func unknownDisk() (total, free int64) { return -1, -1 }
+func noShortage() (needed, wanted int64) { return 0, 0 }
 
 func openQuarantine(t *testing.T, fs persistence.FS, dir string) *quarantine.Store {
 	t.Helper()
-	q, err := quarantine.Open(quarantine.Options{FS: fs, DataDir: dir, Clock: clock.Wall{}, Logger: zap.NewNop(), Disk: unknownDisk})
+	q, err := quarantine.Open(quarantine.Options{FS: fs, DataDir: dir, Clock: clock.Wall{}, Logger: zap.NewNop(), Shortage: noShortage})
 	require.NoError(t, err)
 	return q
 }

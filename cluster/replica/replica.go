@@ -40,6 +40,7 @@ type Replica struct {
 	quarantine *nodeQuarantine                     // nil if removed records are not quarantined
 	disks      *disk.Guard                         // nil if disk space is not checked
 	retainFrom func(messages.TopicPartition) int64 // see [ReplicasOptions.RetainFrom]
+	windowFrom func(messages.TopicPartition) int64 // see [ReplicasOptions.WindowFrom]
 
 	// claimMu keeps two calls of Lead from both claiming the same leader epoch. The second claim would
 	// fence the operations in flight.
@@ -60,6 +61,8 @@ type Replica struct {
 	// retained is the log end offset at the last retention check, or when the replica was opened. A
 	// log that has not grown since is checked less often.
 	retained atomic.Int64
+	expired  atomic.Int64                      // see [Replica.Expired]
+	cuts     atomic.Pointer[[]persistence.Cut] // see [Replica.Cuts]
 	// sourceStart is the last known log start offset of the source partition, or 0 if unknown. It
 	// is reset by every leadership claim, truncation and mode change.
 	sourceStart atomic.Int64
@@ -85,6 +88,7 @@ type Options struct {
 	quarantine *nodeQuarantine
 	disks      *disk.Guard
 	retainFrom func(messages.TopicPartition) int64 // see [ReplicasOptions.RetainFrom]
+	windowFrom func(messages.TopicPartition) int64 // see [ReplicasOptions.WindowFrom]
 
 	replicator   *Replicator // nil in a single-node cluster
 	created      bool        // the partition was created while this process ran
@@ -97,7 +101,7 @@ type Options struct {
 // interrupted. Appends fail until this node has become the leader by calling Claim. In a multi-node
 // cluster, open also returns the replica's orderer, which the caller must route.
 func open(o Options) (r *Replica, replicated *replicatedOrderer, err error) {
-	r = &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine, disks: o.disks, retainFrom: o.retainFrom}
+	r = &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine, disks: o.disks, retainFrom: o.retainFrom, windowFrom: o.windowFrom}
 	if o.replicator == nil {
 		r.order, err = openDirect(o)
 	} else if replicated, err = openReplicated(o); err == nil {
@@ -143,9 +147,10 @@ func (r *Replica) publishState() {
 	r.pubMu.Lock()
 	defer r.pubMu.Unlock()
 	s := r.order.State()
-	now := &persistence.ReplicaState{LeaderEpoch: s.Epoch, Generation: s.Generation, Mode: s.Mode, ModeOffset: s.ModeOffset, LogStart: s.LogStart, End: s.LogEnd, HighWatermark: s.LogEnd}
+	now := &persistence.ReplicaState{LeaderEpoch: s.Epoch, Generation: s.Generation, Mode: s.Mode, ModeOffset: s.ModeOffset, LogStart: s.LogStart, End: s.LogEnd, HighWatermark: s.LogEnd, Lineage: s.TruncatedAt}
 	if old := r.published.Load(); old != nil && old.Generation != s.Generation {
 		r.sourceStart.Store(0)
+		r.expired.Store(0)
 	}
 	r.published.Store(now)
 	r.setLeadingLocked(r.isLeader(s))

@@ -35,6 +35,8 @@ type ReplicasOptions struct {
 	Disks *disk.Guard
 	// RetainFrom, if set, returns the offset from which records must be kept, whatever their retention. It must not block.
 	RetainFrom func(messages.TopicPartition) int64
+	// WindowFrom is the same for the records that the rewind window needs. It does not apply to a writable log.
+	WindowFrom func(messages.TopicPartition) int64
 	// Static is the node's static broker configuration, by Kafka config name.
 	Static map[string]string
 	// RetentionInterval is log.retention.check.interval.ms. Default 5 minutes.

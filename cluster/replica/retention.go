@@ -122,6 +122,9 @@ func (r *Replica) ExpiredBelow(sourceStart, sourceEnd int64) int64 {
 	return r.quarantine.firstRetainedOffset(r.log, min(sourceStart, r.State().End), sourceEnd, []quarantine.Policy{current})
 }
 
+// Expired returns the offset below which retention would have removed the records if the rewind window did not keep them, or 0.
+func (r *Replica) Expired() int64 { return r.expired.Load() }
+
 // ApplyRetention deletes the segments that have expired under policy p and returns their number. It
 // sets p.HighWatermark itself. It does nothing on a follower, or while cleanup is suspended, as it
 // is while mirroring starts or stops.
@@ -144,6 +147,12 @@ func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPol
 	p.HighWatermark = min(r.order.State().LogEnd, r.RetainFrom())
 	if keepSource && r.State().ReadOnly {
 		p.HighWatermark = min(p.HighWatermark, r.sourceStart.Load())
+	}
+	if held := r.WindowFrom(); held < p.HighWatermark {
+		if start, err := r.log.PlanRetention(ctx, p); err == nil {
+			r.expired.Store(max(r.expired.Load(), start))
+		}
+		p.HighWatermark = held
 	}
 	n, err := r.expireLocked(ctx, p)
 	r.order.withLog(func(d *applier, _ bool) { d.adoptLogBounds() })

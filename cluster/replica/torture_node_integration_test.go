@@ -306,7 +306,7 @@ func (run *tortureRun) open(ctx context.Context, n *tortureNode, log *zap.Logger
 	if err != nil {
 		return err
 	}
-	kept, err := quarantine.Open(quarantine.Options{FS: n.fs, DataDir: "/data", Clock: n.clock(), Logger: log, Disk: unknownDisk})
+	kept, err := quarantine.Open(quarantine.Options{FS: n.fs, DataDir: "/data", Clock: n.clock(), Logger: log, Shortage: noShortage})
 	if err != nil {
 		return err
 	}

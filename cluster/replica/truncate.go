@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"hash/fnv"
+	"slices"
 	"sync/atomic"
 
 	"go.uber.org/zap"
@@ -159,12 +160,27 @@ func (r *Replica) truncateLocked(ctx context.Context, kind journal.OpKind, offse
 	done, err := r.proposeLocked(ctx, journal.Operation{Kind: kind, Generation: s.Generation, Base: s.LogEnd, Offset: offset, Reason: encodeRemoval(why)})
 	r.order.withLog(func(d *applier, _ bool) { r.hasTruncations.Store(d.truncations.To > 0) })
 	r.truncatedSinceOpen.Store(true)
+	if err == nil && done.State.TruncatedAt != s.TruncatedAt {
+		cuts := r.Cuts()
+		r.cuts.Store(new(append(slices.Clone(cuts[max(0, len(cuts)-cutsMax+1):]), persistence.Cut{Before: s.TruncatedAt, After: done.State.TruncatedAt, Offset: offset})))
+	}
 	if c := done.Truncation; err == nil && (c.Records > 0 || c.Bytes > 0 || c.From != c.To) {
 		r.logger.Info("truncated or reset the partition log", zap.Stringer("op", kind), zap.Stringer("reason", why),
 			zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition),
 			zap.Int64("old_end", c.To), zap.Int64("new_end", c.From), zap.Int64("removed_records", c.Records), zap.Int64("removed_bytes", c.Bytes))
 	}
 	return done, err
+}
+
+// cutsMax is how many truncations a replica remembers.
+const cutsMax = 16
+
+// Cuts returns the latest truncations that this replica has made as the leader, oldest first. The result must not be modified.
+func (r *Replica) Cuts() []persistence.Cut {
+	if cuts := r.cuts.Load(); cuts != nil {
+		return *cuts
+	}
+	return nil
 }
 
 // batchBoundary returns the offset at which the log would end after a truncation to the given

@@ -3,7 +3,6 @@ package replica
 import (
 	"sync/atomic"
 
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -50,6 +49,6 @@ func (g *writeGate) force(closed bool) (changed bool) {
 func (g *writeGate) follow(key messages.PartitionKey, t *metadata.Topic) (changed bool) {
 	gone := t == nil || t.Key(key.Partition) != key
 	changed = g.force(gone || t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused)
-	g.fenced.Store(!gone && t.Configs[config.MirrorWriteFence] != "")
+	g.fenced.Store(!gone && t.IsFenced())
 	return !gone && t.Desired == messages.DesiredNone && g.admit(true) || changed
 }

@@ -11,13 +11,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/cmd/internal/kafkacli"
+	"kagami/internal/roles"
 	"kagami/messages"
 )
 
 func aclCommand() *cobra.Command {
 	cmd := parentCommand("acl", "List, add and remove ACLs")
 	conn := addConnectionFlags(cmd)
-	cmd.AddCommand(aclListCommand(conn), aclAddCommand(conn), aclRemoveCommand(conn))
+	cmd.AddCommand(aclListCommand(conn), aclAddCommand(conn), aclGrantCommand(conn), aclRemoveCommand(conn))
 	return cmd
 }
 
@@ -76,15 +77,49 @@ func aclAddCommand(conn *connection) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if err := kafkacli.CreateACLs(cmd.Context(), cl, acls); err != nil {
-			return err
-		}
-		added := make([]kafkacli.StoredACL, len(acls))
-		for i, a := range acls {
-			added[i].ACL = a
-		}
-		return printACLs(cmd.OutOrStdout(), *asJSON, fmt.Sprintf("Added %d ACL(s).\n\n", len(added)), added)
+		return addACLs(cmd, cl, acls, *asJSON)
 	})
+	return cmd
+}
+
+func addACLs(cmd *cobra.Command, cl *kgo.Client, acls []messages.ACL, asJSON bool) error {
+	if err := kafkacli.CreateACLs(cmd.Context(), cl, acls); err != nil {
+		return err
+	}
+	return printACLs(cmd.OutOrStdout(), asJSON, fmt.Sprintf("Added %d ACL(s).\n\n", len(acls)), asStored(acls))
+}
+
+func asStored(acls []messages.ACL) []kafkacli.StoredACL {
+	stored := make([]kafkacli.StoredACL, len(acls))
+	for i, a := range acls {
+		stored[i].ACL = a
+	}
+	return stored
+}
+
+func aclGrantCommand(conn *connection) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "grant ROLE PRINCIPAL", Short: "Add the ACLs of the role mirror, guest or oncall", Args: cobra.ExactArgs(2),
+		Long: `mirror reads the source. guest joins a Kafka cluster for a target or a handback, and has a broker's privileges there.
+oncall runs the runbooks on Kagami, and is an administrator there.`,
+		Example: `  kagami acl grant mirror User:mirror -b a:9092
+  kagami acl grant guest User:guest --dry-run`,
+	}
+	asJSON, dryRun := addJSONFlag(cmd), cmd.Flags().Bool("dry-run", false, "print the ACLs, and connect to no cluster")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		role, known := map[string]roles.Role{"mirror": roles.Mirror(), "guest": roles.Guest(), "oncall": roles.OnCall()}[args[0]]
+		switch {
+		case !known:
+			return fmt.Errorf("the role must be mirror, guest or oncall, not %q", args[0])
+		case !strings.HasPrefix(args[1], messages.ACLUserPrefix):
+			return fmt.Errorf("the principal must have the form User:NAME, not %q", args[1])
+		case *dryRun:
+			return printACLs(cmd.OutOrStdout(), *asJSON, "", asStored(role.ACLs(args[1])))
+		}
+		return conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, _ []string) error {
+			return addACLs(cmd, cl, role.ACLs(args[1]), *asJSON)
+		})(cmd, args)
+	}
 	return cmd
 }
 

@@ -72,7 +72,7 @@ and never stops, resumes, truncates or deletes one. Mirrors that the file omits 
 type declaredMirror struct {
 	name    string
 	configs map[string]*string
-	target  *messages.HandbackRequest // nil if there is none
+	target  *messages.TargetRequest // nil if there is none
 }
 
 // apply also returns a result together with an error if only the target has failed.
@@ -97,9 +97,9 @@ func (m declaredMirror) apply(ctx context.Context, c *client.Client, dryRun bool
 const topicsPatience = 30 * time.Second
 
 func (m declaredMirror) applyTarget(ctx context.Context, c *client.Client, dryRun bool) (mirrorfile.TargetOutcome, error) {
-	handle := func(ctx context.Context, request messages.HandbackRequest) (messages.HandbackReport, error) {
-		report, err := c.Handback(ctx, request)
-		if errors.Is(err, kerr.ResourceNotFound) && request.Action == messages.HandbackStatus {
+	handle := func(ctx context.Context, request messages.TargetRequest) (messages.TargetReport, error) {
+		report, err := c.Target(ctx, request)
+		if errors.Is(err, kerr.ResourceNotFound) && request.Action == messages.TargetStatus {
 			err = messages.ErrResourceNotFound
 		}
 		return report, err
@@ -196,6 +196,8 @@ func (a appliedMirror) print(w io.Writer) {
 	switch {
 	case a.Target == mirrorfile.TargetEnded:
 		printf(w, "Note: the target was removed or has taken over, so only kagami target add adds it again.\n")
+	case a.Target == mirrorfile.TargetReversed:
+		printf(w, "Note: the mirror is reversed, so the declared target is its source, and stays so until the next kagami reverse.\n")
 	case a.DryRun && (a.Target == mirrorfile.TargetAdded || a.Target == mirrorfile.TargetUpdated):
 		printf(w, "target of mirror %s: would be %s\n", a.Mirror, a.Target)
 	case a.Target != "":

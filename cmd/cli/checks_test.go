@@ -1,15 +1,20 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
+	"regexp"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/internal/config"
 	"kagami/internal/protection"
+	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
@@ -101,6 +106,51 @@ func TestTopicsAndGroupsThatTheSourceHidesAreRisks(t *testing.T) {
 			nodetest.Allow("alice", messages.ACLGroup, "billing", messages.ACLDescribe))
 		b.awaitAgreement(protection.Protected, "")
 		b.kagami(exitOK, "", "status", "orders.us", "READ is missing on the source's __")
+	})
+}
+
+func TestCheckAsksForExactlyTheACLsOfTheMirrorRole(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		source, b := nodetest.StartWithUsers(t, t.TempDir()), newSite(t)
+		admin := source.DialAs(t, "admin")
+		nodetest.CreateTopic(t, admin, "orders", 1, 1, nil)
+		var offsets kadm.Offsets
+		offsets.AddOffset("orders", 0, 0, -1)
+		testkit.Await(t, "a commit", func() error { return kadm.NewClient(admin).CommitAllOffsets(t.Context(), "billing", offsets) })
+		configure := kmsg.NewPtrIncrementalAlterConfigsRequest()
+		configure.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{
+			ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "billing",
+			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "share.auto.offset.reset", Value: new("earliest")}},
+		}}
+		configured, err := configure.RequestWith(t.Context(), admin.SeedBrokers()[0])
+		require.NoError(t, err)
+		require.Zero(t, configured.Resources[0].ErrorCode)
+		role := roles.Mirror().ACLs("User:alice")
+		for _, acl := range role {
+			nodetest.CreateACLs(t, admin, nodetest.Allow("alice", acl.Type, acl.Name, acl.Operation))
+		}
+		configs := nodetest.PlainMirrorConfig(source, "alice", "alice-4711")
+		configs[config.MirrorTopicsInclude], configs[config.MirrorACLInclude] = new("orders"), new("")
+		require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", configs))
+		awaitCheck := func(pattern string, matches bool) {
+			testkit.Await(t, pattern, func() error {
+				if _, out := b.tryKagami("", "check --mirror m"); regexp.MustCompile(pattern).MatchString(out) != matches {
+					return errors.New(out)
+				}
+				return nil
+			})
+		}
+		for _, acl := range role {
+			if acl.Type == messages.ACLTransactionalID { // a source omits such IDs without an error
+				continue
+			}
+			b.awaitAgreement(protection.Protected, "")
+			awaitCheck("On the source, run", false)
+			grant := nodetest.Allow("alice", acl.Type, acl.Name, acl.Operation)
+			nodetest.DeleteACLs(t, admin, grant)
+			awaitCheck(fmt.Sprintf(`(?i)User:alice .*--operation %s .*--%s\b`, strings.ReplaceAll(acl.Operation.String(), "_", ""), acl.Type), true)
+			nodetest.CreateACLs(t, admin, grant)
+		}
 	})
 }
 

@@ -35,8 +35,8 @@ const drillGrace = 10 * time.Second
 // drillRun is one invocation of kagami drill.
 type drillRun struct {
 	drill.Options
-	conn                        *connection
-	topics, nodeConfig, outFile string
+	conn                              *connection
+	topics, keep, nodeConfig, outFile string
 }
 
 func drillCommand() *cobra.Command {
@@ -48,13 +48,15 @@ The copy has the records, group offsets, consistent point, configs, ACLs and SCR
 The command finds the copy in $KAGAMI_BOOTSTRAP_SERVER, and its exit code becomes that of the drill. A command that neither
 produces, consumes nor commits does not pass. Without a command, the drill runs until it is interrupted.
 It then writes a report, and deletes the copy.`,
-		Example:     "  kagami drill --topics 'orders.*' -- ./smoke-test.sh\n  kagami drill --listen drill.example.com:9095 --since 1h",
+		Example:     "  kagami drill --topics 'orders.*' -- ./smoke-test.sh\n  kagami drill --listen drill.example.com:9095 --since 1h\n  kagami drill --at 14:05",
 		Annotations: map[string]string{inconclusiveOnError: ""},
 	}
 	d, fs := &drillRun{conn: addConnectionFlags(cmd)}, cmd.Flags()
 	fs.StringVar(&d.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	fs.StringVar(&d.topics, "topics", ".*", "comma-separated topic names or patterns")
 	fs.DurationVar(&d.Since, "since", 0, "leave out older records, except in compacted topics (default: copy all)")
+	fs.String("at", "", "rewind the copy to "+timeUsage+", as kagami failover --at would")
+	fs.StringVar(&d.keep, "keep", "", "with --at, comma-separated names or patterns of input topics that keep their later records")
 	fs.StringVar(&d.Listen, "listen", "127.0.0.1:0", "`[NAME://]HOST:PORT` for the applications; NAME defaults to the protocol in --command-config")
 	fs.StringVar(&d.nodeConfig, "config", "", "node properties `FILE` with the TLS and SASL settings of that listener")
 	fs.StringVar(&d.Dir, "dir", "", "`DIRECTORY` for the copy (default: the system's temporary directory)")
@@ -97,6 +99,9 @@ func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
 			err = fmt.Errorf("delete the copy: %w", closeErr)
 		}
 	}()
+	if plan := c.Report.Failover.Rewind; plan != nil {
+		_ = printRewindPlan(stderr, plan) // like the other messages, it must not end the drill
+	}
 	printf(stderr, "%d topic(s) are writable on the copy at %s (%s).\n", len(c.Report.Failover.Topics), c.Address(), c.Protocol())
 	for _, text := range c.Report.Differences {
 		printf(stderr, "Note: %s.\n", text)
@@ -122,6 +127,16 @@ func (d *drillRun) parse(cmd *cobra.Command, args []string) (err error) {
 		}
 	}
 	d.Topics, d.Connection = messages.ParseList(d.topics), map[string]string{}
+	if d.At, err = parseRewindTime(cmd.Flag("at"), time.Now()); err != nil {
+		return err
+	}
+	d.Keep = messages.ParseList(d.keep)
+	if d.At == nil && len(d.Keep) > 0 {
+		return errors.New("--keep needs --at")
+	}
+	if d.At != nil && d.Since != 0 {
+		return errors.New("--at and --since exclude each other")
+	}
 	if d.Since < 0 {
 		return errors.New("--since must not be negative")
 	}
@@ -224,9 +239,13 @@ func (d *drillRun) finish(ctx context.Context, w io.Writer, c *drill.Copy, resul
 	return nil
 }
 
-// storeResult sets what the status of the mirror says about its last drill, even if ctx has ended.
+// storeResult sets what the status of the mirror says about its last drill, even if ctx has ended. A look at an earlier time
+// says nothing about a failover now.
 func (d *drillRun) storeResult(ctx context.Context, w io.Writer, mirror string, at time.Time, result string) {
 	deadline.Pause(ctx) // for good: only the cleanup follows
+	if d.At != nil {
+		return
+	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drillGrace)
 	defer cancel()
 	cl, err := d.conn.open(ctx) // an interrupt has closed the first client

@@ -35,44 +35,76 @@ func failoverCommand() *cobra.Command {
 		Use: "failover", Short: "Make mirror topics writable now, even if the source is lost", Args: noArgs,
 		Long: `Show the expected loss, ask for confirmation, stop mirroring and wait until the topics are writable.
 Records that have not been copied are lost. Topics with transactions roll back to their consistent point, so that
-exactly-once applications stay exact. If the source is healthy, use kagami switchover instead.`,
-		Example: "  kagami failover --dry-run\n  kagami failover --mirror dr --topics 'orders.*' --yes",
+exactly-once applications stay exact. If the source is healthy, use kagami switchover instead.
+
+With --at, the topics, their configs and their consumer groups return to an earlier time, with the same offsets. That needs
+the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
+		Example: "  kagami failover --dry-run\n  kagami failover --mirror dr --topics 'orders.*' --yes\n  kagami failover --at 14:05 --keep orders --dry-run",
 	}
 	addTimeoutFlag(cmd, failoverTimeout)
 	latest := cmd.Flags().Bool("latest", false, "keep all copied records and use the newest known group offsets, even if applications then repeat or skip work")
 	dryRun := cmd.Flags().Bool("dry-run", false, "show what the failover would lose, and change nothing")
 	to := cmd.Flags().String("to", "", "kagami: remove the mirror's target, and make the topics writable on this cluster instead")
+	acceptLoss := cmd.Flags().Bool("accept-data-loss", false, "with --to kagami, include topics that have moved to a lost target, without the records that it has accepted; "+
+		"with --at, continue although a log cannot reach that time")
+	at := cmd.Flags().String("at", "", "rewind to "+timeUsage)
+	keep := cmd.Flags().String("keep", "", "with --at, comma-separated names or patterns of input topics that keep their later records, while their groups return")
 	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, o failover.Options, confirm func(string) error) (*failover.Report, error) {
+		if *acceptLoss && *to == "" && *at == "" {
+			return nil, errors.New("--accept-data-loss needs --to kagami or --at")
+		}
+		var err error
+		if o.At, err = parseRewindTime(cmd.Flag("at"), time.Now()); err != nil {
+			return nil, err
+		}
 		if *to != "" && *to != "kagami" {
 			return nil, errors.New("--to accepts only kagami; without it, a mirror that has a target fails over to that")
 		}
-		o.Latest, o.ToKagami = *latest, *to != ""
+		o.Latest, o.ToKagami, o.AcceptDataLoss, o.Keep = *latest, *to != "", *acceptLoss, messages.ParseList(*keep)
 		if *dryRun {
 			report, m, err := failover.Preview(ctx, dst, o)
 			if err != nil {
 				return nil, err
+			}
+			if report.Rewind != nil {
+				return report, printRewindPreview(cmd.ErrOrStderr(), m, report.Rewind)
 			}
 			if o.ToKagami && m.Target.Fed() {
 				printf(cmd.ErrOrStderr(), "The target would be removed from the whole mirror.\n")
 			}
 			return report, printPreview(cmd, m, *latest)
 		}
-		o.Confirm = func(p failover.Plan) error {
-			if err := printPreview(cmd, p.Status, *latest); err != nil {
-				return err
-			}
-			rollback := ""
-			if count := protection.CountRolledBack(p.Status.RollsBack()); count != "0" && !*latest {
-				rollback = ", roll back " + count + " record(s)"
-			}
-			if o.ToKagami && p.Status.Target.Fed() {
-				return confirm(fmt.Sprintf("Remove the target from the whole mirror, stop mirroring%s and make the topics writable here?", rollback))
-			}
-			return confirm(fmt.Sprintf("Stop mirroring %d topic(s)%s and make them writable %s?", len(p.Topics), rollback, destination(p.Status, "on")))
-		}
+		o.Confirm = func(p failover.Plan) error { return confirmFailover(cmd, o, p, confirm) }
 		return failover.Failover(ctx, dst, o)
 	})
 	return cmd
+}
+
+// confirmFailover shows what a failover or a rewind would do, and asks whether to do it.
+func confirmFailover(cmd *cobra.Command, o failover.Options, p failover.Plan, confirm func(string) error) error {
+	if p.Rewind != nil {
+		if err := printRewindPreview(cmd.ErrOrStderr(), p.Status, p.Rewind); err != nil {
+			return err
+		}
+		if p.Rewind.Began {
+			return confirm("Make the topics writable, although some logs may not be at that point?")
+		}
+		return confirm(fmt.Sprintf("Stop mirroring %d topic(s), move %d record(s) to the quarantine and make the topics writable here?", len(p.Topics), countRemoved(p.Rewind)))
+	}
+	if err := printPreview(cmd, p.Status, o.Latest); err != nil {
+		return err
+	}
+	rollback := ""
+	if count := protection.CountRolledBack(p.Status.RollsBack()); count != "0" && !o.Latest {
+		rollback = ", roll back " + count + " record(s)"
+	}
+	if o.AcceptDataLoss {
+		return confirm("Remove the target, and make the topics writable here without any record that the target has accepted?")
+	}
+	if o.ToKagami && p.Status.Target.Fed() {
+		return confirm(fmt.Sprintf("Remove the target from the whole mirror, stop mirroring%s and make the topics writable here?", rollback))
+	}
+	return confirm(fmt.Sprintf("Stop mirroring %d topic(s)%s and make them writable %s?", len(p.Topics), rollback, destination(p.Status, "on")))
 }
 
 // destination says where a stop makes the topics of m writable.
@@ -107,6 +139,10 @@ func printPreview(cmd *cobra.Command, m client.MirrorStatus, latest bool) error 
 		printf(w, "Consumers can continue from two sets of group offsets:\n")
 		printf(w, "  without --latest: %s. Consumers repeat their latest work and %s.%s\n", inEffect, skips, chosen[false])
 		printf(w, "  with --latest:    The newest offsets. Consumers skip that work, even if its results were lost with the source.%s\n\n", chosen[true])
+	}
+	printWindowEnd(w, m)
+	if m.Target.IsStuck() {
+		printf(w, "Warning: %s.\n", escape.OneLine(m.Target.Obstacle()))
 	}
 	if m.Situation.Name == protection.SourceRefuses {
 		printf(w, "The source refuses this cluster, but seems to be running. Unless you stop its clients, both clusters will take writes.\n")
@@ -334,7 +370,10 @@ func printDenials(w io.Writer, denials []failover.Denial, conn *connection) {
 
 // printLosses prints the table of a report. It has the column ROLLED-BACK only if a rollback applies.
 func printLosses(w io.Writer, r *failover.Report) error {
-	rollsBack := len(r.Consistent) > 0 || slices.ContainsFunc(r.Topics, func(t failover.TopicReport) bool { return t.RolledBack != 0 })
+	if len(r.Topics) == 0 && len(r.Promoted) > 0 {
+		return nil
+	}
+	rollsBack := len(r.Consistent) > 0 || r.Rewind != nil || slices.ContainsFunc(r.Topics, func(t failover.TopicReport) bool { return t.RolledBack != 0 })
 	table := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
 	row := func(topic, partitions, age, rolledBack, missing string) {
 		if rollsBack {
@@ -383,16 +422,31 @@ func describeJumps(r *failover.Report) (topics []string, text string) {
 	return topics, "offsets jump by " + size + " in each partition, past those that the source may have used; caught-up groups are moved past the jump, and for the rest other tools count it as lag"
 }
 
-func printReport(w io.Writer, r *failover.Report, conn *connection) error {
+// printDestinations says where the topics are writable.
+func printDestinations(w io.Writer, r *failover.Report) {
 	var onTarget string
 	if r.Target != "" {
 		onTarget = " on the target " + escape.OneLine(r.Target)
 	}
+	count := len(r.Topics) + len(r.Promoted) - len(r.Here)
 	if r.DryRun {
-		printf(w, "Nothing was changed. A failover would make %d topic(s) of mirror %s writable%s, with this result:\n\n", len(r.Topics), r.Mirror, onTarget)
+		printf(w, "Nothing was changed. A failover would make %d topic(s) of mirror %s writable%s, with this result:\n\n", count, r.Mirror, onTarget)
 	} else {
-		printf(w, "%d topic(s) of mirror %s are writable%s.\n\n", len(r.Topics), r.Mirror, cmp.Or(onTarget, " on this cluster"))
+		printf(w, "%d topic(s) of mirror %s are writable%s.\n\n", count, r.Mirror, cmp.Or(onTarget, " on this cluster"))
 	}
+	if len(r.Here) > 0 {
+		printf(w, "Warning: the applications of these topics must run on THIS cluster, because the target does not get them: %s.\n\n", escape.OneLine(strings.Join(r.Here, ", ")))
+	}
+	if len(r.Promoted) > 0 {
+		printf(w, "Note: %s.\n\n", protection.Finding{
+			Topics: r.Promoted, Text: "it was promoted, so it has no offset jump on the target, and is complete there only until the time that kagami target promote printed; " +
+				"this cluster's copy may have later records, which kagami reverse moves to the quarantine",
+		})
+	}
+}
+
+func printReport(w io.Writer, r *failover.Report, conn *connection) error {
+	printDestinations(w, r)
 	if err := printLosses(w, r); err != nil {
 		return err
 	}
@@ -413,11 +467,9 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 		"they lose no record, but show lag until they read on, and kafka-go and older versions of kafka-python return the marker as a record")
 	printTopics(r.Consistent, "at the consistent point; kagami quarantine export prints what the failover rolls back; start Kafka Streams with an empty state.dir")
 	printTopics(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete, and exactly-once applications that use them may repeat work in any topic")
-	if !r.CheckpointsSafeBefore.IsZero() {
-		printf(w, "\nCheckpoints of jobs such as Flink's are safe to restore if they completed before %s.\n", timefmt.Time(r.CheckpointsSafeBefore))
-	}
-	if r.Target != "" {
-		printf(w, "\nThe target knows none of the source's transactions, so an exactly-once Flink job needs the steps in docs/how-to/kafka-standby.md#applications.\n")
+	printCheckpoints(w, r)
+	if r.Rewind != nil {
+		printRewindSteps(w, r)
 	}
 	for _, f := range r.Warnings {
 		if !f.Kind.NotCopied() {
@@ -436,6 +488,8 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 	}
 	switch {
 	case r.DryRun:
+	case r.Target != "":
+		printTargetSteps(w, r)
 	case r.ReverseMirror != "":
 		printf(w, "\nThe old source now copies these topics from this cluster, as mirror %s.\n", r.ReverseMirror)
 	case r.SourceFenced:
@@ -444,4 +498,23 @@ func printReport(w io.Writer, r *failover.Report, conn *connection) error {
 		printf(w, "\nKeep clients away from the old source. Records that it accepts from now on are not copied.\n")
 	}
 	return nil
+}
+
+func printCheckpoints(w io.Writer, r *failover.Report) {
+	switch at := r.CheckpointsSafeBefore; {
+	case at.IsZero(), len(r.Promoted) > 0: // the promotion's time is earlier
+	case r.Target == "":
+		printf(w, "\nCheckpoints of jobs such as Flink's are safe to restore if they completed before %s.\n", timefmt.Time(at))
+	default:
+		printf(w, "\nRestore jobs such as Flink's from the second newest checkpoint before %s, as in docs/reference/target.md#flink.\n", timefmt.Time(at))
+	}
+}
+
+// printTargetSteps says what to do once the target accepts writes.
+func printTargetSteps(w io.Writer, r *failover.Report) {
+	address := escape.OneLine(r.Target)
+	printf(w, "\nNext steps:\n  1. Keep clients away from the old source. Records that it accepts from now on are not copied.\n")
+	printf(w, "  2. Start the applications with bootstrap.servers=%s; see docs/how-to/kafka-standby.md#applications.\n", address)
+	printf(w, "  3. Watch them catch up with kagami group lag -b %s.\n", address)
+	printf(w, "  4. You have no standby for these topics. To get one, run kagami reverse; see docs/how-to/kafka-standby.md#after-a-failover.\n")
 }

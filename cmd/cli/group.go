@@ -118,6 +118,7 @@ func groupLagCommand(conn *connection) *cobra.Command {
 		}
 		selected := slices.DeleteFunc(listed.Sorted(), func(g kadm.ListedGroup) bool { return len(names) > 0 && !slices.Contains(names, g.Group) })
 		lags, err := readLags(cmd.Context(), cl, selected)
+		warnOfMovedTopics(cmd, cl, lags)
 		if *asJSON {
 			return errors.Join(err, printJSON(cmd.OutOrStdout(), lags))
 		}
@@ -133,6 +134,24 @@ func groupLagCommand(conn *connection) *cobra.Command {
 		return errors.Join(err, printRows(cmd.OutOrStdout(), "GROUP STATE TOPIC PARTITION OFFSET END-OFFSET LAG", table))
 	})
 	return cmd
+}
+
+// warnOfMovedTopics names the topics whose groups run on a target, so that their offsets no longer change here.
+func warnOfMovedTopics(cmd *cobra.Command, cl *kgo.Client, lags []groupLag) {
+	var topics []string
+	for _, g := range lags {
+		for _, p := range g.Partitions {
+			topics = append(topics, p.Topic)
+		}
+	}
+	topics = slices.Compact(slices.Sorted(slices.Values(topics)))
+	ctx, cancel := context.WithTimeoutCause(cmd.Context(), 5*time.Second, messages.ErrTimedOut)
+	defer cancel()
+	listed, _ := client.Wrap(cl).ListMirrorTopics(ctx, topics) // Apache Kafka has no such request
+	if moved := slices.DeleteFunc(topics, func(name string) bool { return listed[name].MovedTo == "" }); len(moved) > 0 {
+		printf(cmd.ErrOrStderr(), "Warning: these topics have moved to a target, so their offsets here are those of the handover. "+
+			"Repeat the command with the target's address, which kagami status shows: %s\n", messages.ShortList(moved))
+	}
 }
 
 // readJumps returns the offset jumps of the partitions that have failed over. They are unknown to a user who may

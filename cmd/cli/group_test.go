@@ -56,7 +56,7 @@ func TestGroupCommandsShowLagAndResetOnlyIdleGroups(t *testing.T) {
 			return nil
 		})
 		s.kagami(exitFailed, "", "group reset g --to latest", "group g has members")
-		require.ErrorContains(t, groupReset{group: "g"}.commit(t.Context(), s.cl, []offsetChange{{Topic: "t"}}), "group g has members")
+		require.ErrorContains(t, (&groupReset{group: "g"}).commit(t.Context(), s.cl, []offsetChange{{Topic: "t"}}), "group g has members")
 		require.JSONEq(t, `[{"group":"g","state":"Stable","partitions":[{"topic":"t","partition":0,"offset":12,"endOffset":20,"lag":8}]}]`, s.words("group lag --json"))
 
 		s.kagami(exitFailed, "", "group delete g --yes", "group g has members")

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"slices"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"kagami/cmd/internal/handback"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/internal/clock"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -127,7 +127,7 @@ func addHandbackPlanFlags(cmd *cobra.Command) func() (messages.HandbackRequest, 
 	}
 }
 
-// addTargetFlags defines the options that a handback and a standing target share. The returned function builds
+// addTargetFlags defines the options that a handback and a target share. The returned function builds
 // their request.
 func addTargetFlags(cmd *cobra.Command) func() (messages.HandbackRequest, error) {
 	var req messages.HandbackRequest
@@ -175,6 +175,17 @@ func addDecisionFlags(cmd *cobra.Command) func() (messages.HandbackDecisions, er
 // addHandbackFlags defines the options that all subcommands share, and makes cmd call run. timeout
 // is the default of --timeout, or 0 for a subcommand that changes nothing and does not wait.
 func addHandbackFlags(cmd *cobra.Command, timeout time.Duration, run func(context.Context, handback.Command) (*handback.Report, error)) {
+	addGuestFlags(cmd, timeout, func(ctx context.Context, _ *client.Client, c handback.Command, out guestOutput) error {
+		report, err := run(ctx, c)
+		if report == nil {
+			return err
+		}
+		return out.print(report, handbackStep(report, out.advice), err)
+	})
+}
+
+// addGuestFlags does the work of addHandbackFlags that a target's subcommands share.
+func addGuestFlags(cmd *cobra.Command, timeout time.Duration, run func(context.Context, *client.Client, handback.Command, guestOutput) error) {
 	c := handback.Command{Clock: clock.Wall{}}
 	conn, asJSON := addConnectionFlags(cmd), addJSONFlag(cmd)
 	cmd.Flags().StringVar(&c.Mirror, "mirror", "", "the mirror; required if the cluster has several")
@@ -193,38 +204,42 @@ func addHandbackFlags(cmd *cobra.Command, timeout time.Duration, run func(contex
 		if c.Mirror, err = chooseMirror(cmd.Context(), cluster, c.Mirror); err != nil {
 			return err
 		}
-		report, err := run(cmd.Context(), c)
-		switch {
-		case report == nil:
-		case *asJSON:
-			err = errors.Join(err, printJSON(cmd.OutOrStdout(), report))
-		default:
-			printf(cmd.OutOrStdout(), "%s", conn.forAdvice().Complete(report.String(), c.Mirror))
-			if err == nil {
-				printHandbackStep(cmd.ErrOrStderr(), report, conn)
-			}
-		}
-		return err
+		return run(cmd.Context(), cluster, c, guestOutput{cmd: cmd, advice: conn.forAdvice(), mirror: c.Mirror, asJSON: *asJSON})
 	}
 }
 
-// printHandbackStep says what to do next, if the handback waits for the operator.
-func printHandbackStep(w io.Writer, r *handback.Report, conn *connection) {
+// guestOutput prints the report of a handback or a target.
+type guestOutput struct {
+	cmd    *cobra.Command
+	advice protection.Connection
+	mirror string
+	asJSON bool
+}
+
+// print also prints the next step, if there is one and the command has not failed with err. It returns the command's error.
+func (o guestOutput) print(report fmt.Stringer, step string, err error) error {
+	if o.asJSON {
+		return errors.Join(err, printJSON(o.cmd.OutOrStdout(), report))
+	}
+	printf(o.cmd.OutOrStdout(), "%s", o.advice.Complete(report.String(), o.mirror))
+	if err == nil && step != "" {
+		printf(o.cmd.ErrOrStderr(), "\n%s\n", step)
+	}
+	return err
+}
+
+// handbackStep says what to do next, if the handback waits for the operator.
+func handbackStep(r *handback.Report, advice protection.Connection) string {
 	failed := slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.State == messages.PartitionFailed })
 	switch {
-	case r.Standing && r.Phase == "" && len(r.Risks) > 0:
-		printf(w, "\nTo begin despite the risks, repeat this command with --accept-risks in place of --dry-run.\n")
-	case r.Standing && r.Phase == "":
-		printf(w, "\nReady. To begin, repeat this command without --dry-run.\n")
-	case r.Feeds():
-		printf(w, "\nWait until the target has caught up:\n  %s\n", conn.forAdvice().Command("status", r.Mirror, "--wait", "1h"))
 	case r.Phase == "" && len(r.Mirrored) == 0 && len(r.Risks) > 0:
-		printf(w, "\nReady, if you accept the risks. To begin, repeat this command with start --accept-risks in place of plan.\n")
+		return "Ready, if you accept the risks. To begin, repeat this command with start --accept-risks in place of plan."
 	case r.Phase == "" && len(r.Mirrored) == 0:
-		printf(w, "\nReady. To begin, repeat this command with start in place of plan.\n")
+		return "Ready. To begin, repeat this command with start in place of plan."
 	case r.Phase == messages.HandbackCopying && r.Problem == "" && !failed:
-		printf(w, "\nOnce no partition is behind, stop the consumers here, and move the topics:\n  %s\n", conn.forAdvice().Command("handback finish", r.Mirror))
+		return "Once no partition is behind, stop the consumers here, and move the topics:\n  " + advice.Command("handback finish", r.Mirror)
 	}
+	return ""
 }
 
 // chooseMirror returns name, unless it is empty. It then returns the name of the cluster's mirror, and fails unless there is exactly one.

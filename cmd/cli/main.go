@@ -107,7 +107,7 @@ func rootCommand() *cobra.Command {
 		}
 	}
 	addGroup("Run", serverCommand(), demoCommand())
-	addGroup("Mirror", checkCommand(), statusCommand(), failoverCommand(), switchoverCommand(), drillCommand(), retireCommand(), waiveCommand(), targetCommand(), handbackCommand(), verifyCommand(), auditCommand(), quarantineCommand())
+	addGroup("Mirror", checkCommand(), statusCommand(), failoverCommand(), switchoverCommand(), reverseCommand(), drillCommand(), retireCommand(), waiveCommand(), targetCommand(), handbackCommand(), verifyCommand(), auditCommand(), quarantineCommand())
 	addGroup("Configure", applyCommand(), mirrorCommand())
 	addGroup("Cluster", topicCommand(), groupCommand(), userCommand(), aclCommand(), quotaCommand(), transactionCommand(), queryCommand(), clusterCommand(), secretsCommand())
 	addGroup("Kafka tools (also installed under their own names)", kafkaToolCommands()...)

@@ -1,91 +1,182 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"kagami/actors/target/promote"
+	"kagami/client"
 	"kagami/cmd/internal/handback"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/internal/clock"
+	"kagami/messages"
 )
 
 func targetCommand() *cobra.Command {
 	return parentCommand("target", "Feed an unmodified Apache Kafka, which a failover makes writable instead of Kagami",
-		targetAddCommand(), targetRemoveCommand(), targetPromoteCommand())
+		targetAddCommand(), targetStatusCommand(), targetRemoveCommand(), targetPromoteCommand())
 }
 
 func targetAddCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add", Short: "Start to copy a mirror's topics into Apache Kafka, with the same offsets", Args: noArgs,
 		Long: `Show the plan, ask for confirmation, and start to feed the target. Its topics are locked until kagami switchover
-or kagami failover makes them writable. kagami status shows how far it is behind. If the mirror has its target
-already, the command replaces its settings, such as a password, and --throttle changes the throttle.`,
+or kagami failover makes them writable. Topics that it has from an earlier copy are adopted, and get only the difference.
+kagami status shows how far it is behind. If the mirror has its target already, the command replaces its settings, such
+as a password, and --throttle and --dedicated change those options.`,
 		Example: "  kagami target add --target-config target.properties --dry-run",
 	}
-	request := addTargetFlags(cmd)
-	acceptRisks := cmd.Flags().Bool("accept-risks", false, "start although the plan lists risks")
-	dryRun := cmd.Flags().Bool("dry-run", false, "show the plan, and change nothing")
-	addHandbackFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.Command) (*handback.Report, error) {
+	request, dryRun := addFeedFlags(cmd)
+	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
 		req, err := request()
-		if err != nil {
+		switch {
+		case err != nil:
 			return nil, err
-		}
-		req.AcceptRisks, c.Standing = *acceptRisks, true
-		if *dryRun {
+		case *dryRun:
 			return c.Plan(ctx, req)
 		}
-		return c.AddTarget(ctx, req, cmd.Flags().Changed("throttle"))
+		return c.Add(ctx, req, cmd.Flags().Changed("throttle"))
+	})
+	return cmd
+}
+
+// addFeedFlags defines the options of a new target. The returned function combines them.
+func addFeedFlags(cmd *cobra.Command) (_ func() (messages.TargetRequest, error), dryRun *bool) {
+	var req messages.TargetRequest
+	shared := addTargetFlags(cmd)
+	dedicated := cmd.Flags().Bool("dedicated", false, "the target has no other users, so copy wildcard and prefixed ACLs and all quotas whole")
+	cmd.Flags().BoolVar(&req.AcceptRisks, "accept-risks", false, "start although the plan lists risks")
+	cmd.Flags().BoolVar(&req.AcceptDataLoss, "accept-data-loss", false, "start although the plan lists records that are removed from the target")
+	return func() (messages.TargetRequest, error) {
+		given, err := shared()
+		req.Config, req.ThrottleBytes, req.ReplicationFactor = given.Config, given.ThrottleBytes, given.ReplicationFactor
+		if cmd.Flags().Changed("dedicated") {
+			req.Dedicated = dedicated
+		}
+		return req, err
+	}, cmd.Flags().Bool("dry-run", false, "show the plan, and change nothing")
+}
+
+func reverseCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "reverse", Short: "After a move to the target, mirror from there and feed the former source", Args: noArgs,
+		Long: `Show the plan, ask for confirmation, and exchange the mirror's source and target. The former source keeps what the two
+have in common, its other records move to the quarantine, and it gets only the difference. The command returns once
+that is stored, and can be repeated. The mirror keeps the settings of both clusters for the next reversal. Before
+the topics have moved, --dry-run checks whether a reversal would be possible.`,
+		Example: "  kagami reverse --target-config a.properties --dry-run",
+	}
+	var options messages.ReverseOptions
+	request, dryRun := addFeedFlags(cmd)
+	file := cmd.Flags().String("source-config", "", "properties `FILE` with the mirror's connection to its new source (default: the one that it had before, or the guest's)")
+	cmd.Flags().StringSliceVar(&options.Exclude, "exclude", nil, "do not mirror the new source's topics that match these `PATTERNS`")
+	cmd.Flags().BoolVar(&options.NoTarget, "no-target", false, "only mirror, with Kagami as the standby, e.g. while the former source is down")
+	cmd.MarkFlagsMutuallyExclusive("no-target", "target-config")
+	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
+		req, err := request()
+		if err == nil && *file != "" {
+			options.SourceConfig, err = kafkacli.LoadProperties(*file)
+		}
+		req.Reverse = &options
+		switch {
+		case err != nil:
+			return nil, err
+		case *dryRun:
+			return c.Plan(ctx, req)
+		}
+		return c.Reverse(ctx, req)
+	})
+	return cmd
+}
+
+func targetStatusCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "status", Short: "Show what the target has of each partition", Args: noArgs,
+		Long:    "Show the mirror's latest target, and the state, offsets and in-sync replicas of each partition. The exit code is 1 if it has a problem.",
+		Example: "  kagami target status",
+	}
+	addTargetCommandFlags(cmd, 0, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
+		return c.Status(ctx)
 	})
 	return cmd
 }
 
 func targetRemoveCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "remove", Short: "Stop feeding the target, and leave its topics readable and locked", Args: noArgs,
-		Long:    "Return the partitions to the target's brokers and unregister the guest. A failover then makes the topics writable on Kagami.",
+		Use: "remove", Short: "Stop feeding the target, and leave its topics locked", Args: noArgs,
+		Long: `Return the partitions to the target's brokers, delete the copied ACLs and quotas that serve only locked topics, and
+unregister the guest. A failover then makes the topics writable on Kagami.`,
 		Example: "  kagami target remove",
 	}
 	force := cmd.Flags().Bool("force", false, "end at once without cleaning up the target, e.g. because the target is lost")
-	addHandbackFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.Command) (*handback.Report, error) {
-		c.Standing = true
-		return c.Abort(ctx, *force)
+	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
+		return c.Remove(ctx, *force)
 	})
 	return cmd
+}
+
+// addTargetCommandFlags is like addHandbackFlags.
+func addTargetCommandFlags(cmd *cobra.Command, timeout time.Duration, run func(context.Context, handback.TargetCommand) (*handback.TargetReport, error)) {
+	addGuestFlags(cmd, timeout, func(ctx context.Context, cluster *client.Client, c handback.Command, out guestOutput) error {
+		r, err := run(ctx, handback.TargetCommand{Cluster: cluster, Mirror: c.Mirror, Confirm: c.Confirm, Log: c.Log, Clock: c.Clock})
+		if r == nil {
+			return err
+		}
+		var step string
+		switch reversal := cmp.Or(r.Reversal, &messages.ReversalReport{}); {
+		case reversal.Rehearsal:
+			step = "A reversal would be possible. Run it once a switchover or failover has moved the topics."
+		case reversal.Done && r.Address == "":
+			step = "Once the former source is back, make it the target:\n  " + out.advice.Command("reverse", c.Mirror, "--target-config", "FILE")
+		case r.Phase == "" && len(r.Losses) > 0:
+			step = "To begin despite the losses, repeat this command with --accept-data-loss in place of --dry-run."
+		case r.Phase == "" && len(r.Risks) > 0:
+			step = "To begin despite the risks, repeat this command with --accept-risks in place of --dry-run."
+		case r.Phase == "":
+			step = "Ready. To begin, repeat this command without --dry-run."
+		case r.Feeds() && timeout > 0:
+			step = "Wait until the target has caught up:\n  " + out.advice.Command("status", c.Mirror, "--wait", "1h")
+		}
+		return out.print(r, step, err)
+	})
 }
 
 func targetPromoteCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "promote", Short: "Make the target writable when both the source and Kagami are lost", Args: noArgs,
-		Long: `Unregister the guest, abort the open transactions and unlock the target's topics. The command connects only to the
-target, and can be repeated. If Kagami is running, use kagami failover instead, which loses less.`,
+		Long: `Unregister the guest, abort the open transactions and unlock the topics that have had a complete round. The command
+connects only to the target, and can be repeated until all are unlocked. Its exit code is 1 if a topic stays locked, or
+if it finds no locked topic. Save its output. If Kagami is running, use kagami failover instead, which loses less.`,
 		Example: "  kagami target promote --target-config target.properties",
 	}
-	p := handback.Promotion{Clock: clock.Wall{}, Confirm: addConfirmation(cmd)}
+	o := promote.Options{Clock: clock.Wall{}, Confirm: addConfirmation(cmd)}
 	file := cmd.Flags().String("target-config", "", "properties `FILE` with the settings for the target (required)")
-	cmd.Flags().BoolVar(&p.AcceptDataLoss, "accept-data-loss", false, "elect the longest log of each partition that has no replica in sync")
+	cmd.Flags().BoolVar(&o.AcceptDataLoss, "accept-data-loss", false, "also unlock the topics without a complete round, and elect the longest log of each partition that has no replica in sync")
+	cmd.Flags().Int32Var(&o.Guest, "guest", -1, "the broker `ID` of the lost guest, if the target is fed by several mirrors (default: the only one that is down)")
 	asJSON := addJSONFlag(cmd)
 	addTimeoutFlag(cmd, 5*time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if *file == "" {
 			return errors.New("name the target's settings with --target-config")
 		}
-		p.Log = cmd.ErrOrStderr()
-		p.Settings, err = kafkacli.LoadProperties(*file)
+		o.Log = cmd.ErrOrStderr()
+		o.Settings, err = kafkacli.LoadProperties(*file)
 		if err != nil {
 			return err
 		}
-		result, err := p.Run(cmd.Context())
+		result, err := promote.Run(cmd.Context(), o)
 		switch {
-		case err != nil:
-			return err
+		case result == nil:
 		case *asJSON:
-			return printJSON(cmd.OutOrStdout(), result)
+			err = errors.Join(err, printJSON(cmd.OutOrStdout(), result))
+		default:
+			printf(cmd.OutOrStdout(), "%s", handback.DescribePromotion(result))
 		}
-		printf(cmd.OutOrStdout(), "%s", result)
-		return nil
+		return err
 	}
 	return cmd
 }

@@ -34,7 +34,7 @@ func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
 		"topic create": "t", "topic delete": "t", "topic describe": "t", "topic produce": "t", "topic consume": "t",
 		"kafka-cluster-mirrors": "--stop --mirror m --topics t --wait", "kafka-acls": "--list",
 		"group reset": "g --to earliest", "group delete": "g --yes", "user create": "u", "user update": "u", "user delete": "u", "quota set": "--user u k=1", "quota delete": "--user u",
-		"acl add": "--cluster --allow-principal User:u", "acl remove": "--cluster",
+		"acl add": "--cluster --allow-principal User:u", "acl remove": "--cluster", "acl grant": "mirror User:u",
 		"transaction list": "t", "transaction abort": "t --partition 0 --start-offset 0",
 		"cluster move": "t --partition 0 --cancel", "cluster unregister": "1 --yes", "cluster mirroring": "enable",
 		"kafka-configs": "--describe --entity-type topics --entity-name t", "kafka-dump-log": "--mirror-state-decoder",

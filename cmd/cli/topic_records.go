@@ -67,7 +67,10 @@ func explainReadOnly(ctx context.Context, cl *kgo.Client, topic string) string {
 	case err != nil:
 		return "it is being mirrored, or a switchover has moved it to another cluster"
 	case fence != "":
-		return fmt.Sprintf("it is fenced (%s); to write here again, delete its config %s with kafka-configs", fence, config.MirrorWriteFence)
+		return fmt.Sprintf("it is fenced (%s); deleting its config %s allows writes, but this cluster lacks what was written elsewhere meanwhile", fence, config.MirrorWriteFence)
+	}
+	if listed, _ := client.Wrap(cl).ListMirrorTopics(ctx, []string{topic}); listed[topic].MovedTo != "" {
+		return "it has moved to the target cluster " + listed[topic].MovedTo
 	}
 	return "it is being mirrored until a failover or switchover"
 }

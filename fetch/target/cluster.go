@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/internal/roles"
 	"kagami/messages"
 )
 
@@ -85,6 +86,9 @@ func request[Response kmsg.Response](ctx context.Context, to kmsg.Requestor, req
 func transfer[Response kmsg.Response](ctx context.Context, to kmsg.Requestor, req kmsg.Request) (Response, error) {
 	raw, err := to.Request(ctx, req)
 	resp, _ := raw.(Response)
+	if errors.Is(err, context.Canceled) { // a timeout that progress extends cancels with a cause
+		err = cmp.Or(context.Cause(ctx), err)
+	}
 	if err != nil {
 		return resp, fmt.Errorf("%s: %w", kmsg.NameForKey(req.Key()), err)
 	}
@@ -97,6 +101,9 @@ var (
 	ErrGroupDenied error = kerr.GroupAuthorizationFailed
 )
 
+// IsRetriable reports whether Kafka has responded with an error that normally passes by itself.
+func IsRetriable(err error) bool { return kerr.IsRetriable(err) }
+
 // codeError returns nil if code is 0, and otherwise an error that says what the code refers to.
 func codeError(what string, code int16, text *string) error {
 	if code == 0 {
@@ -106,6 +113,12 @@ func codeError(what string, code int16, text *string) error {
 		return fmt.Errorf("%s: %w", what, explainedError{kerr.TypedErrorForCode(code), *text})
 	}
 	return fmt.Errorf("%s: %w", what, kerr.ErrorForCode(code))
+}
+
+// Explain returns an error's text for the operator. It replaces "source" with "target", because the
+// errors of package fetch call every remote cluster the source. An error that really means it says "the mirror's source".
+func Explain(err error) string {
+	return strings.NewReplacer("the source", "the target", " source broker", " broker", " to source ", " to ", "\n", "; ").Replace(err.Error())
 }
 
 // explainedError is an error code with the server's message in place of the generic description.
@@ -141,9 +154,8 @@ type Description struct {
 	// Controllers lists the controller listeners, and ControllerProtocol is their security protocol.
 	Controllers        []string
 	ControllerProtocol string
-	ReplicationFactor  int  // default.replication.factor
-	MinISR             int  // the default min.insync.replicas
-	AutoCreates        bool // auto.create.topics.enable
+	ReplicationFactor  int // default.replication.factor
+	MinISR             int // the default min.insync.replicas
 	// Denied lists the operations on the cluster that a handback needs and the user lacks. Kafka reveals them only
 	// to a user with DESCRIBE, so for any other it has at least ALTER and CLUSTER_ACTION, and Unsure is set.
 	Denied []Operation
@@ -191,13 +203,18 @@ func (c *Cluster) Describe(ctx context.Context) (Description, error) {
 		return d, err
 	}
 	d.ClusterID, d.Unsure = cluster.ID, resp.ClusterAuthorizedOperations == 0
-	d.Denied = append(d.Denied, missingOperations(resp.ClusterAuthorizedOperations, kmsg.ACLOperationAlter, OpClusterAction)...)
+	d.Denied = append(d.Denied, missingOperations(resp.ClusterAuthorizedOperations, messages.ACLCluster)...)
 	return d, codeError("DescribeCluster", resp.ErrorCode, resp.ErrorMessage)
 }
 
-// missingOperations returns the needed operations that a bit field of authorized operations lacks.
-func missingOperations(authorized int32, needed ...Operation) []Operation {
-	return slices.DeleteFunc(needed, func(op Operation) bool { return authorized&(1<<op) != 0 })
+// missingOperations returns the operations that the guest requires on a type of resource, and that a bit field of authorized ones lacks.
+func missingOperations(authorized int32, kind messages.ACLResourceType) (missing []Operation) {
+	for _, op := range roles.Guest().Required(kind) {
+		if authorized&(1<<op) == 0 {
+			missing = append(missing, Operation(op))
+		}
+	}
+	return missing
 }
 
 // DeniedOnTopics returns, for each operation that a handback needs on an existing topic, the topics on which
@@ -220,7 +237,7 @@ func (c *Cluster) DeniedOnTopics(ctx context.Context, topics []string) (map[Oper
 		} else if t.ErrorCode != 0 {
 			continue
 		}
-		for _, op := range missingOperations(authorized, kmsg.ACLOperationRead, kmsg.ACLOperationAlterConfigs) {
+		for _, op := range missingOperations(authorized, messages.ACLTopic) {
 			denied[op] = append(denied[op], *cmp.Or(t.Topic, new("")))
 		}
 	}
@@ -260,7 +277,6 @@ func parseBrokerConfigs(configs map[string]string) (d Description, _ error) {
 	}
 	d.ReplicationFactor, _ = strconv.Atoi(configs["default.replication.factor"]) // 0 if the broker does not report it
 	d.MinISR, _ = strconv.Atoi(configs["min.insync.replicas"])
-	d.AutoCreates = strings.EqualFold(configs["auto.create.topics.enable"], "true")
 	return d, nil
 }
 
@@ -312,14 +328,30 @@ func describeConfigs(ctx context.Context, node kmsg.Requestor, kind kmsg.ConfigR
 	return out, nil
 }
 
-// CheckUnlocked returns an error while a broker still rejects writes to one of the topics.
-func (c *Cluster) CheckUnlocked(ctx context.Context, broker int32, topics []string) error {
+// checkUnlocked returns an error while a broker still rejects writes to one of the topics.
+func (c *Cluster) checkUnlocked(ctx context.Context, broker int32, topics []string) error {
 	configs, err := describeConfigs(ctx, c.broker(broker), kmsg.ConfigResourceTypeTopic, topics)
 	for i := range configs {
-		if messages.IsWriteLock(configs[i][messages.HandbackWriteLock]) {
+		if messages.IsWriteLock(configs[i][messages.LockSize]) {
 			return fmt.Errorf("broker %d has not yet unlocked topic %s", broker, topics[i])
 		}
 	}
+	return err
+}
+
+// CheckWritable returns an error until the leaders accept writes to their topics.
+func (c *Cluster) CheckWritable(ctx context.Context, leaders []Replica) error {
+	// A new leader does not report its end offset until its high watermark has caught up.
+	_, err := c.Offsets(ctx, leaders)
+	byBroker(leaders, func(broker int32, indexes []int) {
+		var topics []string
+		for _, i := range indexes {
+			topics = append(topics, leaders[i].Topic)
+		}
+		if err == nil {
+			err = c.checkUnlocked(ctx, broker, slices.Compact(slices.Sorted(slices.Values(topics))))
+		}
+	})
 	return err
 }
 
@@ -362,8 +394,13 @@ func (c *Cluster) Offsets(ctx context.Context, leaders []Replica) (map[messages.
 
 // LogStart returns the log start offset of a replica, which may be a follower.
 func (c *Cluster) LogStart(ctx context.Context, r Replica) (int64, error) {
-	starts, err := c.listOffsets(ctx, []Replica{r}, debugger, earliest, 0)
+	starts, err := c.LogStarts(ctx, []Replica{r})
 	return starts[r.TopicPartition], err
+}
+
+// LogStarts is like LogStart, for one replica each of several partitions.
+func (c *Cluster) LogStarts(ctx context.Context, replicas []Replica) (map[messages.TopicPartition]int64, error) {
+	return c.listOffsets(ctx, replicas, debugger, earliest, 0)
 }
 
 // LogEnd returns the log end offset of a replica, which may be a follower.
@@ -422,7 +459,10 @@ func (c *Cluster) Readable(ctx context.Context, r Replica) (start, end int64, er
 	if start, err = c.LogStart(ctx, r); err != nil {
 		return 0, 0, err
 	}
-	p, err := c.fetchOne(ctx, r, start, 1)
+	if end, err = c.LogEnd(ctx, r); err != nil {
+		return 0, 0, err
+	}
+	p, err := c.fetchOne(ctx, r, end, 1) // at any earlier offset, the response would have a whole batch
 	return start, p.HighWatermark, err
 }
 

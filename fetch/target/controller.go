@@ -143,7 +143,7 @@ func (c *Controller) describe(ctx context.Context) (*kmsg.DescribeClusterRespons
 
 // CreateTopics creates topics, with their Configs and those of lock, which reject writes. It returns the
 // errors by topic name. With validateOnly it changes nothing.
-func (c *Controller) CreateTopics(ctx context.Context, topics []messages.HandbackTopic, lock map[string]string, validateOnly bool) (map[string]error, error) {
+func (c *Controller) CreateTopics(ctx context.Context, topics []messages.PlannedTopic, lock map[string]string, validateOnly bool) (map[string]error, error) {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.ValidateOnly = validateOnly
 	for _, t := range topics {
@@ -166,6 +166,13 @@ func (c *Controller) CreateTopics(ctx context.Context, topics []messages.Handbac
 		}
 	}
 	return errs, nil
+}
+
+// UnknownConfig returns the topic config that err, which may be nil, rejects as unknown, or "". Only this error reveals that
+// the target does not support a config.
+func UnknownConfig(err error) string {
+	_, key, _ := strings.Cut(fmt.Sprint(err), "Unknown topic config name: ")
+	return key
 }
 
 // DeleteTopics deletes topics by ID, so that a new topic with the same name is safe. It returns one error for each,

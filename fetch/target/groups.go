@@ -23,6 +23,14 @@ type GroupOffset struct {
 	Metadata string
 }
 
+// Group holds a group's offsets in some topics.
+type Group struct {
+	Name    string
+	Share   bool
+	Active  bool // the group has members
+	Offsets []GroupOffset
+}
+
 // Commit stores the offsets of a consumer group that has no members. It stores no leader epoch,
 // because a Java consumer whose committed epoch is above the partition's receives no records.
 // Kafka stores NoOffset like any other value, and clients then treat the partition as having no offset.
@@ -134,12 +142,11 @@ func (c *Cluster) Transactions(ctx context.Context, states ...string) (Transacti
 			ids = append(ids, t.TransactionalID)
 		}
 	}
-	found, describeErr := c.DescribeTransactions(ctx, ids, states...)
+	found, describeErr := c.describeTransactions(ctx, ids, states)
 	return found, cmp.Or(err, describeErr)
 }
 
-// DescribeTransactions is like [Cluster.Transactions], but asks only the coordinators of the given IDs.
-func (c *Cluster) DescribeTransactions(ctx context.Context, ids []string, states ...string) (Transactions, error) {
+func (c *Cluster) describeTransactions(ctx context.Context, ids, states []string) (Transactions, error) {
 	found := Transactions{}
 	if len(ids) == 0 {
 		return found, nil
@@ -178,6 +185,35 @@ func (c *Cluster) Groups(ctx context.Context) (groups []fetch.SourceGroup, _ err
 	slices.SortFunc(groups, func(a, b fetch.SourceGroup) int { return cmp.Compare(a.Name, b.Name) })
 	return slices.CompactFunc(groups, func(a, b fetch.SourceGroup) bool { return a.Name == b.Name }), err
 }
+
+// OffsetsOf returns the offsets that the groups have on the target, by name. It leaves out the groups that cannot be read.
+func (c *Cluster) OffsetsOf(ctx context.Context, groups []Group) map[string][]GroupOffset {
+	names, out := map[bool][]string{}, map[string][]GroupOffset{}
+	for _, g := range groups {
+		names[g.Share] = append(names[g.Share], g.Name)
+	}
+	for chunk := range slices.Chunk(names[false], groupsAtOnce) {
+		for name, found := range c.GroupsOffsets(ctx, chunk) {
+			if found.Err == nil || fetch.IsUnknownGroup(found.Err) {
+				out[name] = nil
+			}
+			for tp, o := range found.Offsets {
+				out[name] = append(out[name], GroupOffset{TopicPartition: tp, Offset: o.Offset, Metadata: o.Metadata})
+			}
+		}
+	}
+	for chunk := range slices.Chunk(names[true], groupsAtOnce) {
+		for name, found := range c.ShareGroupsOffsets(ctx, chunk) {
+			for tp, start := range found.Starts {
+				out[name] = append(out[name], GroupOffset{TopicPartition: tp, Offset: start})
+			}
+		}
+	}
+	return out
+}
+
+// groupsAtOnce limits the groups in one request.
+const groupsAtOnce = 500
 
 // parallelHosts limits the brokers that onHosts asks at once.
 const parallelHosts = 16

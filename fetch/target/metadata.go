@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"net"
-	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -33,7 +32,7 @@ const (
 )
 
 // Metadata follows the target's metadata log as an observer (KIP-595), and keeps the brokers and
-// the state of selected topics. Only the log has the partition epochs that ISR changes require.
+// the state of the topics. Only the log has the partition epochs that ISR changes require.
 //
 // One goroutine at a time may call CatchUp or Follow. The other methods are safe for concurrent use.
 type Metadata struct {
@@ -53,17 +52,13 @@ type Metadata struct {
 	err     error     // why the last fetch failed
 }
 
-// NewMetadata returns a Metadata that keeps the partitions and configs of the named topics. guest is
-// the ID of Kagami's temporary broker. [Metadata.Strays] lists its partitions of other topics.
-func NewMetadata(c *Controller, clk clock.Clock, topics []string, guest int32) *Metadata {
-	return &Metadata{controller: c, clock: clk, timeout: metadataTimeout, image: newImage(topics, guest), offset: -1}
-}
-
 // NewClusterMetadata returns a Metadata that keeps all topics with all of their configs. It reads nothing from a
-// cluster with another ID.
+// cluster with another ID, unless clusterID is empty.
 func NewClusterMetadata(c *Controller, clk clock.Clock, clusterID string) *Metadata {
-	m := NewMetadata(c, clk, nil, -1)
-	m.image.all, m.clusterID = true, &clusterID
+	m := &Metadata{controller: c, clock: clk, timeout: metadataTimeout, image: newImage(), offset: -1}
+	if clusterID != "" {
+		m.clusterID = &clusterID
+	}
 	return m
 }
 
@@ -172,8 +167,7 @@ func (m *Metadata) applyCommitted(batches []byte, highWatermark int64, sent time
 
 // loadSnapshot replaces the image with a snapshot (KIP-630).
 func (m *Metadata) loadSnapshot(ctx context.Context, end int64, epoch int32) error {
-	loaded := newImage(slices.Collect(maps.Keys(m.image.wanted)), m.image.guest)
-	loaded.all = m.image.all
+	loaded := newImage()
 	if m.image.credentials != nil {
 		loaded = credentialImage()
 	}
@@ -233,7 +227,7 @@ func (m *Metadata) Brokers() map[int32]Broker {
 	return m.image.brokers
 }
 
-// Topic returns a selected topic. ok is false if it does not exist.
+// Topic returns a topic. ok is false if it does not exist.
 func (m *Metadata) Topic(name string) (_ Topic, ok bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -241,21 +235,33 @@ func (m *Metadata) Topic(name string) (_ Topic, ok bool) {
 	return t, ok
 }
 
-// GroupConfigs returns the configs of all groups in a new map. It is empty unless m is from [NewClusterMetadata].
-func (m *Metadata) GroupConfigs() fetch.Settings {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	return maps.Clone(m.image.groupConfigs)
+// Snapshot is the target's metadata at one offset. It must not be modified.
+type Snapshot struct {
+	Brokers      map[int32]Broker
+	Topics       map[string]Topic
+	Names        map[messages.TopicID]string
+	Partitions   map[messages.TopicPartition]Partition
+	GroupConfigs fetch.Settings
 }
 
-// TopicName returns the name of a topic, or "" if the ID is unknown.
-func (m *Metadata) TopicName(id messages.TopicID) string {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	return m.image.names[id]
+// Snapshot returns what m keeps, and a time before which it includes all committed changes. It returns the same pointer until
+// something changes.
+func (m *Metadata) Snapshot() (_ *Snapshot, current time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if i := m.image; i.snapshot == nil {
+		i.snapshot = &Snapshot{
+			Brokers: i.brokers, Topics: maps.Clone(i.topics), Names: maps.Clone(i.names), GroupConfigs: maps.Clone(i.groupConfigs),
+			Partitions: make(map[messages.TopicPartition]Partition, len(i.partitions)),
+		}
+		for _, p := range i.partitions {
+			i.snapshot.Partitions[p.TopicPartition] = p
+		}
+	}
+	return m.image.snapshot, m.current
 }
 
-// Partition returns a partition of a selected topic. ok is false if it does not exist.
+// Partition returns a partition. ok is false if it does not exist.
 func (m *Metadata) Partition(tp messages.TopicPartition) (_ Partition, ok bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -263,7 +269,7 @@ func (m *Metadata) Partition(tp messages.TopicPartition) (_ Partition, ok bool) 
 	return p, ok
 }
 
-// Partitions returns the partitions of the selected topics that match, in no particular order.
+// Partitions returns the partitions that match, in no particular order.
 func (m *Metadata) Partitions(match func(Partition) bool) (out []Partition) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -272,18 +278,5 @@ func (m *Metadata) Partitions(match func(Partition) bool) (out []Partition) {
 			out = append(out, p)
 		}
 	}
-	return out
-}
-
-// Strays returns the partitions that are assigned to Kagami's temporary broker although their topics
-// are not part of the handback, sorted by name.
-func (m *Metadata) Strays() []string {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	var out []string
-	for key := range m.image.strays {
-		out = append(out, messages.TopicPartition{Topic: m.image.names[key.topic], Partition: key.partition}.String())
-	}
-	slices.Sort(out)
 	return out
 }

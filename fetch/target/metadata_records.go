@@ -3,7 +3,6 @@ package target
 import (
 	"fmt"
 	"maps"
-	"slices"
 
 	"github.com/twmb/franz-go/pkg/kbin"
 
@@ -19,10 +18,14 @@ type Broker struct {
 	Endpoints    []Endpoint
 	Fenced       bool
 	ShuttingDown bool
+	Guest        bool // it is the guest of this or another Kagami cluster
 }
 
 // Live reports whether the broker may join an ISR.
 func (b Broker) Live() bool { return b.Endpoints != nil && !b.Fenced && !b.ShuttingDown }
+
+// IsLiveAs is like Live, but also requires a registration.
+func (b Broker) IsLiveAs(r Registration) bool { return b.Live() && b.Registration == r }
 
 // Endpoint returns one of the broker's listeners.
 func (b Broker) Endpoint(listener string) (_ Endpoint, ok bool) {
@@ -38,7 +41,7 @@ func (b Broker) Endpoint(listener string) (_ Endpoint, ok bool) {
 type Topic struct {
 	ID         messages.TopicID
 	Partitions int32
-	Configs    map[string]string // the topic's overrides of the keys in [messages.HandbackLock], or all with [NewClusterMetadata]
+	Configs    map[string]string // the topic's overrides
 }
 
 // Partition is the controller's state of a partition. The caller must not modify its slices.
@@ -61,32 +64,24 @@ func (p Partition) ReplicaOn(broker int32) Replica {
 	return Replica{TopicPartition: p.TopicPartition, TopicID: p.TopicID, Broker: broker}
 }
 
-// image is the part of the target's metadata that a handback needs. Values that it has handed out,
+// image is the part of the target's metadata that a guest needs. Values that it has handed out,
 // including the brokers map, are replaced and never modified.
 type image struct {
-	wanted       map[string]bool
-	all          bool // every topic is wanted, with all of its configs
-	guest        int32
 	brokers      map[int32]Broker
-	names        map[messages.TopicID]string // of all topics
-	topics       map[string]Topic            // only the wanted ones
-	partitions   map[partitionKey]Partition  // only those of wanted topics
-	strays       map[partitionKey]bool       // partitions of other topics on the temporary broker
-	groupConfigs fetch.Settings              // only if all is set
+	names        map[messages.TopicID]string
+	topics       map[string]Topic
+	partitions   map[partitionKey]Partition
+	groupConfigs fetch.Settings
+	snapshot     *Snapshot // nil until it is needed after a change
 	// credentials is nil, except in the image of a [CredentialReader], which keeps nothing else.
 	credentials fetch.Settings
 	via         messages.Route // of the credential that is being applied
 }
 
-func newImage(topics []string, guest int32) *image {
-	i := &image{
-		wanted: map[string]bool{}, guest: guest, brokers: map[int32]Broker{}, names: map[messages.TopicID]string{},
-		topics: map[string]Topic{}, partitions: map[partitionKey]Partition{}, strays: map[partitionKey]bool{}, groupConfigs: fetch.Settings{},
+func newImage() *image {
+	return &image{
+		brokers: map[int32]Broker{}, names: map[messages.TopicID]string{}, topics: map[string]Topic{}, partitions: map[partitionKey]Partition{}, groupConfigs: fetch.Settings{},
 	}
-	for _, name := range topics {
-		i.wanted[name] = true
-	}
-	return i
 }
 
 func (i *image) applyBatch(h batch.Header, b []byte) error {
@@ -169,6 +164,7 @@ func (i *image) apply(value []byte) error {
 		return fmt.Errorf("%w: record type %d has version %d, which is newer than this build of Kagami", messages.ErrUnsupportedVersion, kind, r.version)
 	}
 	read(r)
+	i.snapshot = nil
 	if !r.Ok() {
 		return fmt.Errorf("%w: record type %d version %d is incomplete", batch.ErrCorrupt, kind, r.version)
 	}
@@ -187,7 +183,8 @@ func (i *image) registerBroker(r *recordReader) {
 	if r.version >= 2 {
 		r.Bool() // IsMigratingZkBroker
 	}
-	r.Uuid() // IncarnationId
+	incarnation := r.Uuid()
+	b.Guest = string(incarnation[:len(guestMark)]) == guestMark
 	b.Epoch = r.Int64()
 	for range max(0, r.CompactArrayLen()) {
 		e := Endpoint{Listener: r.CompactString(), Host: r.CompactString(), Port: int(r.Uint16())}
@@ -227,9 +224,7 @@ func (i *image) changeBroker(r *recordReader) {
 func (i *image) addTopic(r *recordReader) {
 	name, id := r.CompactString(), messages.TopicID(r.Uuid())
 	i.names[id] = name
-	if i.all || i.wanted[name] {
-		i.topics[name] = Topic{ID: id, Configs: i.topics[name].Configs}
-	}
+	i.topics[name] = Topic{ID: id, Configs: i.topics[name].Configs}
 }
 
 func (i *image) removeTopic(r *recordReader) {
@@ -237,19 +232,18 @@ func (i *image) removeTopic(r *recordReader) {
 	delete(i.topics, i.names[id])
 	delete(i.names, id)
 	maps.DeleteFunc(i.partitions, func(key partitionKey, _ Partition) bool { return key.topic == id })
-	maps.DeleteFunc(i.strays, func(key partitionKey, _ bool) bool { return key.topic == id })
 }
 
 func (i *image) setConfig(r *recordReader) {
 	kind, name, key, value := r.Int8(), r.CompactString(), r.CompactString(), r.CompactNullableString()
-	if messages.ResourceType(kind) == messages.ResourceGroup && i.all {
+	if messages.ResourceType(kind) == messages.ResourceGroup {
 		delete(i.groupConfigs, messages.GroupSetting(name, key))
 		if value != nil {
 			i.groupConfigs[messages.GroupSetting(name, key)] = messages.SettingValue{Text: *value}
 		}
 	}
 	t, ok := i.topics[name]
-	if !ok || messages.ResourceType(kind) != messages.ResourceTopic || !i.all && messages.HandbackLock()[key] == "" {
+	if !ok || messages.ResourceType(kind) != messages.ResourceTopic {
 		return
 	}
 	t.Configs = maps.Collect(maps.All(t.Configs))
@@ -300,17 +294,7 @@ func (i *image) changePartition(r *recordReader) {
 	i.store(p)
 }
 
-func (i *image) store(p Partition) {
-	key := partitionKey{p.TopicID, p.Partition}
-	switch {
-	case i.all, i.wanted[p.Topic]:
-		i.partitions[key] = p
-	case slices.Contains(p.Replicas, i.guest):
-		i.strays[key] = true
-	case p.Replicas != nil:
-		delete(i.strays, key)
-	}
-}
+func (i *image) store(p Partition) { i.partitions[partitionKey{p.TopicID, p.Partition}] = p }
 
 // clearEligible applies a ClearElrRecord, which names one topic or, with an empty name, all.
 func (i *image) clearEligible(r *recordReader) {

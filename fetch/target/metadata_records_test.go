@@ -12,7 +12,7 @@ import (
 // The tests with Apache Kafka cover the other records. They cannot make it write a ClearElrRecord at
 // the right moment.
 func TestClearingEligibleLeadersRaisesThePartitionEpoch(t *testing.T) {
-	i := newImage([]string{"t"}, 9)
+	i := newImage()
 	i.store(Partition{TopicPartition: messages.TopicPartition{Topic: "t", Partition: 0}, PartitionEpoch: 5, Eligible: []int32{1}})
 	i.store(Partition{TopicPartition: messages.TopicPartition{Topic: "t", Partition: 1}, PartitionEpoch: 5})
 	for topic, want := range []int32{5, 6} {
@@ -22,7 +22,7 @@ func TestClearingEligibleLeadersRaisesThePartitionEpoch(t *testing.T) {
 }
 
 func TestNewerRecordVersionIsRefused(t *testing.T) {
-	require.ErrorIs(t, newImage(nil, 9).apply([]byte{1, 5, 3}), messages.ErrUnsupportedVersion)
+	require.ErrorIs(t, newImage().apply([]byte{1, 5, 3}), messages.ErrUnsupportedVersion)
 }
 
 // FuzzMetadataRecord checks that no record makes the image panic.
@@ -31,5 +31,5 @@ func FuzzMetadataRecord(f *testing.F) {
 		f.Add(append([]byte{1, kind, 0}, make([]byte, 40)...))
 		f.Add([]byte{1, kind, 0, 0xff, 0xff, 0xff, 0xff, 0x0f})
 	}
-	f.Fuzz(func(_ *testing.T, record []byte) { _ = newImage([]string{""}, 0).apply(record) })
+	f.Fuzz(func(_ *testing.T, record []byte) { _ = newImage().apply(record) })
 }

@@ -13,29 +13,29 @@ import (
 	"kagami/messages"
 )
 
-// OriginalsGroup is the group in whose offset metadata a standing target has each topic's [Original]. Unlike a
-// topic of its own, that needs no further permissions and is deleted with the topic. It expires after
-// offsets.retention.minutes, unless it is stored again.
-const OriginalsGroup = "__kagami_target"
-
-// Original is what unlocking a topic of a standing target requires if Kagami is lost.
+// Original is what unlocking a topic of a target requires if Kagami is lost.
 type Original struct {
-	Guest int32 `json:"guest"`
+	// Guest and Mirror identify the feed, of which a cluster can have several.
+	Guest  int32  `json:"guest"`
+	Mirror string `json:"mirror"`
 	// Configs has the values that the lock has replaced. It lacks the keys for which the default applies.
 	Configs map[string]string `json:"configs"`
+	// CompleteAt is the Unix time in milliseconds before which the topic has everything that the source committed, together
+	// with the groups' offsets. It is 0 until the first complete round.
+	CompleteAt int64 `json:"completeAtMs"`
 }
 
-// Offset returns the commit of [OriginalsGroup] whose metadata stores o. It has no valid offset, so lag monitors ignore it.
+// Offset returns the commit of [messages.OriginalsGroup] whose metadata stores o. It has no valid offset, so lag monitors ignore it.
 func (o Original) Offset(topic string, id messages.TopicID) GroupOffset {
 	encoded, _ := json.Marshal(o) // it has only plain fields
 	return GroupOffset{TopicPartition: messages.TopicPartition{Topic: topic}, TopicID: id, Offset: messages.NoOffset, Metadata: string(encoded)}
 }
 
-// Originals returns the contents of [OriginalsGroup], by topic.
+// Originals returns the contents of [messages.OriginalsGroup], by topic.
 func (c *Cluster) Originals(ctx context.Context) (map[string]Original, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, requestTimeout, messages.ErrTimedOut)
 	defer cancel()
-	found, err := kadm.NewClient(c.client).FetchOffsets(ctx, OriginalsGroup)
+	found, err := kadm.NewClient(c.client).FetchOffsets(ctx, messages.OriginalsGroup)
 	if fetch.IsUnknownGroup(err) {
 		err = nil
 	}
@@ -49,10 +49,20 @@ func (c *Cluster) Originals(ctx context.Context) (map[string]Original, error) {
 	return originals, cmp.Or(err, found.Error())
 }
 
-// DeleteOriginals removes [OriginalsGroup], which requires DELETE on it.
-func (c *Cluster) DeleteOriginals(ctx context.Context) error {
+// DeleteOriginals removes [messages.OriginalsGroup], which requires DELETE on it. It keeps the group if one of its topics is locked in
+// view, because another feed or a later promotion needs it.
+func (c *Cluster) DeleteOriginals(ctx context.Context, view *Snapshot) error {
+	originals, err := c.Originals(ctx)
+	if err != nil {
+		return err
+	}
+	for name := range originals {
+		if messages.IsWriteLock(view.Topics[name].Configs[messages.LockSize]) {
+			return nil
+		}
+	}
 	req := kmsg.NewPtrDeleteGroupsRequest()
-	req.Groups = []string{OriginalsGroup}
+	req.Groups = []string{messages.OriginalsGroup}
 	resp, err := request[*kmsg.DeleteGroupsResponse](ctx, c.client, req)
 	if err != nil {
 		return err
@@ -63,9 +73,9 @@ func (c *Cluster) DeleteOriginals(ctx context.Context) error {
 	return err
 }
 
-// AbortTransactions writes an ABORT marker for each copied transaction that is open in a partition. It returns
-// their number. leader must be the partition's leader.
-func (c *Cluster) AbortTransactions(ctx context.Context, leader Replica) (int, error) {
+// AbortTransactions writes an ABORT marker for each transaction that is open in a partition, and returns their number. leader must
+// be the partition's leader. Unless that is locked, the producer IDs that the target issues are spared, because they may be in use.
+func (c *Cluster) AbortTransactions(ctx context.Context, leader Replica, locked bool) (int, error) {
 	describe := kmsg.NewPtrDescribeProducersRequest()
 	describe.Topics = []kmsg.DescribeProducersRequestTopic{{Topic: leader.Topic, Partitions: []int32{leader.Partition}}}
 	described, err := request[*kmsg.DescribeProducersResponse](ctx, c.broker(leader.Broker), describe)
@@ -77,7 +87,7 @@ func (c *Cluster) AbortTransactions(ctx context.Context, leader Replica) (int, e
 	}
 	p, abort := described.Topics[0].Partitions[0], kmsg.NewPtrWriteTxnMarkersRequest()
 	for _, producer := range p.ActiveProducers {
-		if producer.CurrentTxnStartOffset >= 0 && producer.ProducerID >= messages.RemappedProducerBit {
+		if producer.CurrentTxnStartOffset >= 0 && (locked || producer.ProducerID&messages.ProducerMaskBits != 0) {
 			abort.Markers = append(abort.Markers, kmsg.WriteTxnMarkersRequestMarker{
 				ProducerID: producer.ProducerID, ProducerEpoch: int16(producer.ProducerEpoch), CoordinatorEpoch: max(0, producer.CoordinatorEpoch),
 				Topics: []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: leader.Topic, Partitions: []int32{leader.Partition}}},

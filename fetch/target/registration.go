@@ -53,7 +53,7 @@ type Applicant struct {
 	messages.Guest
 	ClusterID   string
 	Endpoints   []Endpoint
-	Incarnation messages.TopicID // random for each process
+	Incarnation messages.TopicID // see [NewGuestIncarnation]
 	// Directory is the ID of the broker's only log directory. It must stay the same across restarts,
 	// or the controller considers the broker's replicas offline.
 	Directory messages.TopicID
@@ -62,6 +62,16 @@ type Applicant struct {
 	PreviousEpoch int64
 	// Features are the ranges of feature versions that the broker supports. The controller refuses upgrades beyond them.
 	Features []Feature
+}
+
+// guestMark begins the incarnation ID of every guest, which the target's metadata log records.
+const guestMark = "KAGAMI"
+
+// NewGuestIncarnation returns a random incarnation ID by which any Kagami cluster recognizes the broker as a guest.
+func NewGuestIncarnation() messages.TopicID {
+	id := messages.NewTopicID()
+	copy(id[:], guestMark)
+	return id
 }
 
 // Feature is a range of a feature's versions.

@@ -30,6 +30,38 @@ const (
 	GuestClientListeners = GuestPrefix + "client.listeners"
 )
 
+// A reversed mirror keeps the settings for the other direction among those of its target, under these prefixes.
+const (
+	keptPrefix = "reverse."
+	// KeptSource marks the mirror's connection settings for the cluster that was its source.
+	KeptSource = keptPrefix + "source."
+	// KeptTarget marks the settings with which its source was fed.
+	KeptTarget = keptPrefix + "target."
+)
+
+// Kept returns the stored settings that have a prefix, without that prefix.
+func Kept(stored map[string]string, prefix string) map[string]string {
+	settings := map[string]string{}
+	for key, value := range stored {
+		if name, ok := strings.CutPrefix(key, prefix); ok {
+			settings[name] = value
+		}
+	}
+	return settings
+}
+
+// WithKept returns the settings to store for a target, with those to keep under [KeptSource] and [KeptTarget] in place of earlier ones.
+func WithKept(given, source, target map[string]string) map[string]string {
+	stored := maps.Collect(maps.All(given))
+	maps.DeleteFunc(stored, func(key, _ string) bool { return strings.HasPrefix(key, keptPrefix) })
+	for prefix, settings := range map[string]map[string]string{KeptSource: source, KeptTarget: target} {
+		for key, value := range settings {
+			stored[prefix+key] = value
+		}
+	}
+	return stored
+}
+
 // The guest's default broker IDs, which are far above usual ones.
 const guestIDMin, guestIDs = 1_000_000, 1_000_000
 
@@ -75,7 +107,7 @@ func ParseSettings(given, mirror map[string]string) (Settings, error) {
 		maps.Copy(s.Brokers, mirror)
 	}
 	overrides := map[string]string{}
-	for _, key := range slices.Sorted(maps.Keys(given)) {
+	for _, key := range slices.Sorted(maps.Keys(WithKept(given, nil, nil))) {
 		if name, ok := strings.CutPrefix(key, ControllerPrefix); ok {
 			overrides[name] = given[key]
 		} else if !strings.HasPrefix(key, GuestPrefix) {
@@ -96,10 +128,10 @@ func ParseSettings(given, mirror map[string]string) (Settings, error) {
 
 const protocol = "security.protocol"
 
-// SameSettings reports whether given equals stored, apart from what [Settings.Complete] has added to stored.
+// SameSettings reports whether given equals stored, apart from what [Settings.Complete] and [WithKept] have added to stored.
 func SameSettings(given, stored map[string]string) bool {
+	stored = WithKept(stored, nil, nil)
 	if given[ControllerPrefix+protocol] == "" {
-		stored = maps.Clone(stored)
 		delete(stored, ControllerPrefix+protocol)
 	}
 	return maps.Equal(given, stored)

@@ -48,7 +48,7 @@ func TestMetadataFetchTimesOutOnlyIfTheControllerIsSilent(t *testing.T) {
 		c, err := NewController([]string{startSlowTarget(t)}, map[string]string{})
 		require.NoError(t, err)
 		defer c.Close()
-		m := NewMetadata(c, clock.Wall{}, nil, 1000)
+		m := NewClusterMetadata(c, clock.Wall{}, "")
 		_, err = m.poll(t.Context(), 0)
 		require.NoError(t, err)
 

@@ -20,6 +20,7 @@ type applications struct {
 	resumed    bool
 	groups     map[string]*baseline
 	unmirrored lastUse
+	inputs     map[string]bool // see [Topic].Inputs
 }
 
 // baseline is what a group had committed in a topic when the tracker first saw it there. The logs show only the
@@ -69,6 +70,26 @@ func (t *Tracker) noteTransaction(used *topic, producer int64) {
 	}
 }
 
+func (a *applications) addInput(name string) {
+	if a.inputs == nil {
+		a.inputs = map[string]bool{}
+	}
+	a.inputs[name] = true
+}
+
+// noteInputs records which topics a run of __consumer_offsets has consumed for those that its transaction has written.
+func (c *computation) noteInputs(r *run) {
+	for input := range c.touched(r) {
+		for i := 0; input != r.log && i < len(r.owners); i++ {
+			for _, s := range r.owners[i].streams {
+				if s.log.topic != nil {
+					s.log.topic.addInput(input.topic.name)
+				}
+			}
+		}
+	}
+}
+
 func (t *Tracker) addGroup(input *topic, group string) {
 	t.groups[group] = true
 	if input.groups == nil {
@@ -95,6 +116,9 @@ func (t *Tracker) Resume(stored Point, now int64) {
 		sets[entry.Set] = sets[entry.Set].connect(l.topic)
 		for _, group := range entry.AllGroups() {
 			t.addGroup(l.topic, group)
+		}
+		for _, input := range entry.Inputs {
+			l.topic.addInput(input)
 		}
 		for _, other := range entry.Unmirrored {
 			l.topic.unmirrored = l.topic.unmirrored.add(other, now)
@@ -177,7 +201,7 @@ func (c *computation) applyBaseline(t *topic, group string, b *baseline) {
 // describeApplications completes a topic's entry, which has its offsets already.
 func (c *computation) describeApplications(name string, entry Topic) Topic {
 	t := c.topics[name]
-	entry.Observed = t.observed
+	entry.Observed, entry.Inputs = t.observed, slices.Sorted(maps.Keys(t.inputs))
 	for _, group := range entry.AllGroups() {
 		switch b := t.groups[group]; {
 		case b == nil:

@@ -35,6 +35,8 @@ type Topic struct {
 	Denied []string `json:",omitempty"`
 	// Unmirrored lists some of the topics outside the mirror that the topic's transactional producers use, in order.
 	Unmirrored []string `json:",omitempty"`
+	// Inputs lists the topics in which the transactions that wrote this one have committed offsets, in order.
+	Inputs     []string `json:",omitempty"`
 	Partitions map[int32]Partition
 }
 
@@ -253,7 +255,7 @@ func (p Point) SameState(other Point) bool {
 	})
 }
 
-// Ends is the part of a [Point] that a standing target needs.
+// Ends is the part of a [Point] that a target needs.
 type Ends map[string]TopicEnds
 
 // TopicEnds has [Topic].At, and [Partition].End of each partition.

@@ -111,6 +111,7 @@ func (c *computation) connectTopics() {
 		}
 	}
 	for _, r := range c.runs {
+		c.noteInputs(r)
 		set := join(nil, r.cause)
 		for l := range c.touched(r) {
 			set = join(set, l)

@@ -41,19 +41,29 @@ const appendBytesMax = 256 << 10
 // transactions as [Rollback.Commits] says.
 type Rollback struct {
 	Partition
-	Log Log
+	// Until is set in a rewind. Nothing from this offset on is kept, whether it is transactional or not.
+	Until *int64
+	// Overrun means that the source's log start has passed End, and that the log has kept the records before that gap.
+	Overrun bool
+	Log     Log
 }
 
 // Truncate removes the first COMMIT marker that is not part of the point, and everything after it. If the
 // log has restarted at a gap since the point, it puts the earlier log back instead.
 func (r Rollback) Truncate() error {
 	start, mirrored, end := r.Log.Bounds()
-	if (start > r.End || mirrored < r.End) && end == mirrored {
+	limit := mirrored
+	switch {
+	case r.Until != nil:
+		limit = min(mirrored, *r.Until)
+	case r.Overrun && start <= r.End:
+		limit = min(mirrored, r.End)
+	case (start > r.End || mirrored < r.End) && end == mirrored:
 		if restored, err := r.undoGap(); restored || err != nil {
 			return err
 		}
 	}
-	for b, err := range r.Log.Read(max(start, r.End), mirrored) {
+	for b, err := range r.Log.Read(max(start, r.End), limit) {
 		if err != nil {
 			return err
 		}
@@ -61,6 +71,9 @@ func (r Rollback) Truncate() error {
 		if control, err := batch.ParseControl(b); err == nil && control.Type == batch.ControlCommit {
 			return r.Log.Truncate(h.BaseOffset)
 		}
+	}
+	if limit < mirrored {
+		return r.Log.Truncate(limit)
 	}
 	return nil
 }
@@ -120,6 +133,9 @@ func (r Rollback) RestorePlain() error {
 	}
 	out := collector{flush: r.Log.Append}
 	for b, err := range r.Log.RolledBack() {
+		if h, _ := batch.ParseHeader(b); r.Until != nil && h.BaseOffset >= *r.Until && err == nil {
+			break
+		}
 		if err == nil && isPlain(b) {
 			if done--; done < 0 {
 				err = out.add(batch.WithRetiredProducer(b))

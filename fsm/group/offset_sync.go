@@ -31,6 +31,22 @@ func (c *Core) lookupOffsets(r groups.LookupOffsets) *groups.LookupOffsetsRespon
 	return out
 }
 
+// AllOffsets returns the consumer groups that have committed offsets or members, in no particular order.
+func (c *Core) AllOffsets() (out []groups.Offsets) {
+	for id, g := range c.groups {
+		offsets := map[string][]messages.PartitionOffset{}
+		for _, at := range g.offsetKeys() {
+			if o, committed := g.offsets[at]; committed && o.Offset >= 0 {
+				offsets[at.topic] = append(offsets[at.topic], messages.PartitionOffset{Partition: at.partition, Offset: o.Offset, Metadata: o.Metadata})
+			}
+		}
+		if len(offsets) > 0 || !g.isEmpty() {
+			out = append(out, groups.Offsets{Group: id, Live: !g.isEmpty(), Offsets: offsets})
+		}
+	}
+	return out
+}
+
 // refreshDivisor sets how often offset sync rewrites an unchanged offset to keep it from expiring:
 // once per Config.Retention/refreshDivisor.
 const refreshDivisor = 4

@@ -139,6 +139,9 @@ func (s *Shard) PlanDeleteMirror(mirror, cause string) Plan {
 	if s.Point(mirror) != nil {
 		plan.Records = append(plan.Records, Record{Kind: RecordPoint, Mirror: mirror, Created: messages.NoOffset})
 	}
+	for _, at := range slices.Sorted(maps.Keys(s.mirrors[mirror].history)) {
+		plan.Records = append(plan.Records, Record{Kind: RecordHistory, Mirror: mirror, At: at, Created: messages.NoOffset})
+	}
 	return plan
 }
 

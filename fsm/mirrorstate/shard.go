@@ -25,6 +25,7 @@ const (
 	RecordStatesTombstone                       // Deletes a mirror's partition states.
 	RecordEpochsTombstone                       // Deletes a mirror's last mirror epochs.
 	RecordPoint                                 // The consistent point of an entire mirror, or its tombstone. A Kagami extension.
+	RecordHistory                               // One record of a mirror's history of restore points, or its tombstone. A Kagami extension.
 )
 
 // String returns a short lowercase name.
@@ -40,6 +41,8 @@ func (k RecordKind) String() string {
 		return "epochs tombstone"
 	case RecordPoint:
 		return "point"
+	case RecordHistory:
+		return "restore point"
 	default:
 		return fmt.Sprintf("RecordKind(%d)", int8(k))
 	}
@@ -57,7 +60,8 @@ type Record struct {
 
 	Epochs map[messages.TopicPartition]int32 // The last mirror epochs in a RecordEpochs record. Must not be modified.
 
-	Point []byte // The encoded value of a RecordPoint record, or nil for its tombstone.
+	Point []byte // The encoded value of a RecordPoint or RecordHistory record, or nil for its tombstone.
+	At    int64  // The key of a RecordHistory record within its mirror.
 
 	Cause, Principal, RequestID string
 }
@@ -84,9 +88,10 @@ type entry struct {
 }
 
 type mirrorStates struct {
-	states map[messages.TopicPartition]entry
-	epochs map[messages.TopicPartition]int32 // The last mirror epochs. Records share this map, so copy it before changing it.
-	point  []byte
+	states  map[messages.TopicPartition]entry
+	epochs  map[messages.TopicPartition]int32 // The last mirror epochs. Records share this map, so copy it before changing it.
+	point   []byte
+	history map[int64][]byte
 }
 
 // Shard is the in-memory state of one __mirror_state partition, built by applying its records in
@@ -186,7 +191,7 @@ func (s *Shard) checkFence(k partitionKey, w fsm.Write) error {
 func (s *Shard) getOrCreateMirror(name string) *mirrorStates {
 	m := s.mirrors[name]
 	if m == nil {
-		m = &mirrorStates{states: map[messages.TopicPartition]entry{}}
+		m = &mirrorStates{states: map[messages.TopicPartition]entry{}, history: map[int64][]byte{}}
 		s.mirrors[name] = m
 	}
 	return m
@@ -203,6 +208,13 @@ func (s *Shard) Apply(r Record) error {
 		s.removeMirrorIfEmpty(r.Mirror)
 	case RecordPoint:
 		s.getOrCreateMirror(r.Mirror).point = r.Point
+		s.removeMirrorIfEmpty(r.Mirror)
+	case RecordHistory:
+		history := s.getOrCreateMirror(r.Mirror).history
+		history[r.At] = r.Point
+		if r.Point == nil {
+			delete(history, r.At)
+		}
 		s.removeMirrorIfEmpty(r.Mirror)
 	case RecordStatesTombstone:
 		if m := s.mirrors[r.Mirror]; m != nil {
@@ -221,7 +233,7 @@ func (s *Shard) Apply(r Record) error {
 }
 
 func (s *Shard) removeMirrorIfEmpty(mirror string) {
-	if m := s.mirrors[mirror]; m != nil && len(m.states) == 0 && len(m.epochs) == 0 && m.point == nil {
+	if m := s.mirrors[mirror]; m != nil && len(m.states) == 0 && len(m.epochs) == 0 && m.point == nil && len(m.history) == 0 {
 		delete(s.mirrors, mirror)
 	}
 }
@@ -282,6 +294,14 @@ func topicWasRecreated(a, b int64) bool {
 func (s *Shard) Point(mirror string) []byte {
 	if m := s.mirrors[mirror]; m != nil {
 		return m.point
+	}
+	return nil
+}
+
+// History returns a new map with the records of a mirror's history of restore points, whose values must not be modified.
+func (s *Shard) History(mirror string) map[int64][]byte {
+	if m := s.mirrors[mirror]; m != nil {
+		return maps.Clone(m.history)
 	}
 	return nil
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"kagami/fetch"
-	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -237,21 +236,31 @@ const leftoverText = "not mirrored, because the source only has the copy of a de
 const stoppedText = "mirroring is stopped; records that the source accepts are not copied; if applications have moved here, return the topic or retire it, " +
 	"and otherwise run kagami mirror start --topics TOPICS"
 
+const movedText = "it has moved to the target and has no standby; reverse the mirror or retire the topic, as in docs/how-to/kafka-standby.md#after-a-failover"
+
 // stoppedTopics returns a risk for the stopped topics that are still expected to follow the source, one
-// for each stop request. Topics that are retired, in a handback, moved to a target or exempt do not count.
-func stoppedTopics(topics []*metadata.Topic, exempt func(topic string) bool) (out []protection.Finding) {
-	byTime := map[int64][]string{}
+// for each stop request. Topics that are retired, in a handback or exempt do not count.
+func stoppedTopics(topics []*metadata.Topic, exempt func(topic string) bool) []protection.Finding {
+	moved, here := map[int64][]string{}, map[int64][]string{}
 	for _, t := range topics {
 		if t.Desired != messages.DesiredStopped {
 			continue
 		}
-		if t.Stop.Retired || t.Handback != "" || messages.IsTargetFence(t.Configs[config.MirrorWriteFence]) || exempt(t.Name) {
+		if t.Stop.Retired || t.Handback != "" || exempt(t.Name) {
 			continue
+		}
+		byTime := here
+		if !t.Move.IsZero() {
+			byTime = moved
 		}
 		byTime[t.Stop.At] = append(byTime[t.Stop.At], t.Name)
 	}
+	return slices.Concat(stopFindings(here, stoppedText), stopFindings(moved, movedText))
+}
+
+func stopFindings(byTime map[int64][]string, text string) (out []protection.Finding) {
 	for _, at := range slices.Sorted(maps.Keys(byTime)) {
-		f := protection.Finding{Kind: protection.KindStopped, Risk: true, Topics: byTime[at], Text: stoppedText}
+		f := protection.Finding{Kind: protection.KindStopped, Risk: true, Topics: byTime[at], Text: text}
 		if at != 0 {
 			f.Since = time.UnixMilli(at)
 		}

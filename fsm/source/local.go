@@ -74,7 +74,7 @@ func (l Local) isEphemeral(t *metadata.Topic) bool {
 	if t.Desired != messages.DesiredActive || !l.ephemeral.Match(t.Name) {
 		return false
 	}
-	return t.CreatedAt >= l.Image.Mirror(l.Mirror).State.SourceSince && !l.Image.Handback(l.Mirror).HasPromoted(t)
+	return t.CreatedAt >= l.Image.Mirror(l.Mirror).State.SourceSince && l.Image.Target(l.Mirror).Topic(t).Stage != messages.TargetPromoted
 }
 
 // isRecreated reports whether t is a new topic with the name of one of the mirror's, and still expected to be mirrored.

@@ -175,7 +175,7 @@ func TestOnlyAConfirmedDeletionRemovesAnEphemeralCopy(t *testing.T) {
 	setSource := func(id *string) metadata.Record {
 		return metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "mirror.source.cluster.id", id)
 	}
-	promoted := messages.Handback{Mirror: "m", ID: "1", Standing: true, Topics: []messages.HandbackTopic{{Name: "a", Stage: messages.TargetPromoted}}}
+	promoted := messages.Target{Mirror: "m", ID: "1", Topics: []messages.TargetTopic{{Name: "a", Stage: messages.TargetPromoted}}}
 	for _, tc := range []struct {
 		name, mirror string
 		change       func(*Described)
@@ -199,7 +199,7 @@ func TestOnlyAConfirmedDeletionRemovesAnEphemeralCopy(t *testing.T) {
 		records := append(tc.records, metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "mirror.topics.ephemeral", new("a.*")))
 		if tc.name == "promoted" {
 			promoted.Topics[0].CreatedAt = image.Topic("a").CreatedAt
-			records = append(records, metadata.HandbackRecord("", promoted))
+			records = append(records, metadata.TargetRecord(promoted))
 		}
 		delta, err := image.Apply(image.Offset()+1, records)
 		require.NoError(t, err)

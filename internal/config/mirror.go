@@ -23,6 +23,8 @@ const (
 	MirrorConsistentPoint        = "mirror.consistent.point"
 	MirrorOffsetJumpTopics       = "mirror.offset.jump.topics"
 	MirrorProgressTopics         = "mirror.progress.topics"
+	MirrorRewind                 = "mirror.rewind.ms"
+	MirrorRewindExclude          = "mirror.rewind.exclude"
 	MirrorChecksWaived           = "mirror.checks.waived"
 
 	// MirrorStartPosition is StartEarliest, StartLatest or a time. It has no effect after the mirror's first start.
@@ -53,6 +55,9 @@ const (
 	MechanismIAM   = "AWS_MSK_IAM"
 	LoginModuleIAM = "IAMLoginModule"
 )
+
+// rewindMillisMax is a year.
+const rewindMillisMax = 366 * 24 * 60 * 60 * 1000
 
 // MirrorsFile is the node config that names a file of mirrors to apply and watch.
 const MirrorsFile = "kagami.mirrors.file"
@@ -111,7 +116,7 @@ func ReconnectNeeded(key string) bool {
 		MirrorLogStartFollow, MirrorConsistentPoint, MirrorProgressTopics, MirrorGroupsSyncInterval:
 		return false
 	case MirrorQuotasImport, MirrorUsersExclude, MirrorStartPosition, MirrorLastDrill, MirrorChecksWaived, MirrorOffsetJumpTopics, MirrorTopicsEphemeral,
-		MirrorSourceBrokers:
+		MirrorSourceBrokers, MirrorRewind, MirrorRewindExclude:
 		return false
 	}
 	return !ImportsUsers(key)
@@ -121,6 +126,12 @@ func ReconnectNeeded(key string) bool {
 // Changing one clears mirror.source.cluster.id.
 func ConnectionSetting(key string) bool {
 	return ReconnectNeeded(key) && key != MirrorTopicPropertiesExclude
+}
+
+// ReachesSource reports whether a mirror config says where the source is, or how to log in there.
+func ReachesSource(key string) bool {
+	group, _, _ := strings.Cut(key, ".")
+	return mirrorSet.Lookup(key) != nil && slices.Contains([]string{"bootstrap", "security", "sasl", "ssl", "controller"}, group)
 }
 
 var mirrorSet = newSet("cluster mirror", nil, mirrorConnectionDefs(), mirrorTLSDefs(), mirrorFilterDefs(), mirrorAccessDefs())
@@ -204,6 +215,10 @@ func mirrorFilterDefs() []Def {
 			Doc: "Topic configs that are not copied from the source. Regardless of this list, min.insync.replicas and mirror.* configs are never copied, and a stop sets the source's message.timestamp.* values unless you have set them on the mirror topic."},
 		{Name: MirrorLogStartFollow, Type: TypeBoolean, Default: new("true"),
 			Doc: "Whether to delete records when the source deletes them. If false, only local retention applies, and reductions of the source's retention are not copied."},
+		{Name: MirrorRewind, Type: TypeLong, Default: new("0"), check: between(0, rewindMillisMax),
+			Doc: "How far back kagami failover --at can return the topics. The copy keeps every record that this needs, whatever the source deletes or compacts, so it takes more disk space and its log start trails the source's. 0 turns the window off."},
+		{Name: MirrorRewindExclude, Type: TypeList, Default: new(""),
+			Doc: "Names of topics to which the rewind window does not apply. Adding one gives up its window, for example to erase records."},
 		{Name: MirrorConsistentPoint, Type: TypeBoolean, Default: new("true"),
 			Doc: "Whether to keep a point at which all transactions are complete, for kagami failover to roll back to. While mirrored topics have transactions, this reads everything that the source writes to __transaction_state and __consumer_offsets."},
 		{Name: MirrorOffsetJumpTopics, Type: TypeList, Default: new(""), check: jumpRuleList(),

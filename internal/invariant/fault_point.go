@@ -57,7 +57,7 @@ func newPointTable(point, list string) *pointTable {
 //
 //	KAGAMI_FAULT_POINT=name[:n]   kills the process
 //	KAGAMI_FAULT_LIST=file        appends "name:n" to the file on every visit
-//	KAGAMI_FAULT_HOLD=a,b:2=fifo  blocks until a writer opens and closes the named pipe
+//	KAGAMI_FAULT_HOLD=a,b:2=fifo  blocks until a writer opens and closes the named pipe, in whose path * stands for the name
 func Reached(name string) {
 	t := points()
 	n := t.recordVisit(name)
@@ -65,13 +65,13 @@ func Reached(name string) {
 		killProcess()
 	}
 	if t.fifo != "" && (slices.Contains(t.hold, name) || slices.Contains(t.hold, name+":"+strconv.Itoa(n))) {
-		t.waitForPipeClose()
+		waitForPipeClose(strings.ReplaceAll(t.fifo, "*", name))
 	}
 }
 
 // waitForPipeClose blocks until a writer closes the pipe. It returns at once if the pipe does not exist.
-func (t *pointTable) waitForPipeClose() {
-	f, err := os.Open(t.fifo)
+func waitForPipeClose(path string) {
+	f, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return
 	}

@@ -43,12 +43,12 @@ func TestFaultPointKillsOnlyOnConfiguredVisit(t *testing.T) {
 func TestFaultPointBlocksUntilPipeIsClosed(t *testing.T) {
 	table := newPointTable("", "")
 	table.fifo = filepath.Join(t.TempDir(), "fifo")
-	table.waitForPipeClose()
+	waitForPipeClose(table.fifo)
 	if err := syscall.Mkfifo(table.fifo, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	passed := make(chan struct{})
-	go func() { table.waitForPipeClose(); close(passed) }()
+	go func() { waitForPipeClose(table.fifo); close(passed) }()
 	w, err := os.OpenFile(table.fifo, os.O_WRONLY, 0) // blocks until the goroutine has opened the pipe for reading
 	if err != nil {
 		t.Fatal(err)

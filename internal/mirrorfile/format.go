@@ -69,6 +69,7 @@ func Schema() map[string]any {
 			keyConfig:            object{"description": "The properties that kagami target add takes with --target-config.", "allOf": []object{{"$ref": "#/definitions/secret"}}},
 			keyReplicationFactor: object{"type": "integer", "minimum": 1, "description": "Replicas of the topics that are created on the target."},
 			keyAcceptRisks:       object{"type": "boolean", "description": "Add the target although its plan lists risks."},
+			keyDedicated:         object{"type": "boolean", "description": "The target has no other users, so ACLs and quotas are copied whole."},
 		}, keyConfig),
 	}, keyTopics, keyConfig)
 	texts := object{"type": []string{"array", "string"}, "items": object{"type": "string"}}

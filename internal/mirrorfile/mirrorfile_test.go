@@ -107,19 +107,18 @@ func TestWatcherAppliesEachSettledVersionOnce(t *testing.T) {
 	require.Equal(t, 3, logs.Len())
 }
 
-func TestTargetIsNotAddedAgainAfterAHandback(t *testing.T) {
-	for afterTarget, want := range map[bool]TargetOutcome{false: TargetAdded, true: TargetEnded} {
-		handle := func(_ context.Context, r messages.HandbackRequest) (report messages.HandbackReport, err error) {
-			switch {
-			case r.Action != messages.HandbackStatus:
-			case r.Standing:
+func TestTargetIsNotAddedAgainOnceItHasEnded(t *testing.T) {
+	for phase, want := range map[messages.TargetPhase]TargetOutcome{
+		"": TargetAdded, messages.TargetFeeding: TargetUnchanged, messages.TargetRemoving: TargetEnded, messages.TargetFinished: TargetEnded,
+	} {
+		handle := func(_ context.Context, r messages.TargetRequest) (report messages.TargetReport, err error) {
+			report.Phase = phase
+			if r.Action == messages.TargetStatus && phase == "" {
 				err = messages.ErrResourceNotFound
-			default:
-				report.Phase, report.AfterTarget = messages.HandbackFinished, afterTarget
 			}
 			return report, err
 		}
-		got, err := ApplyTarget(t.Context(), handle, messages.HandbackRequest{Mirror: "m", Standing: true}, false)
+		got, err := ApplyTarget(t.Context(), handle, messages.TargetRequest{Mirror: "m"}, false)
 		require.NoError(t, err)
 		require.Equal(t, want, got)
 	}

@@ -13,22 +13,23 @@ import (
 	"kagami/messages"
 )
 
-// The keys of a mirror's standing target, besides keyConfig.
+// The keys of a mirror's target, besides keyConfig.
 const (
 	keyTarget            = "target"
 	keyReplicationFactor = "replicationFactor"
+	keyDedicated         = "dedicated"
 	keyAcceptRisks       = "acceptRisks"
 )
 
-// declaredTarget is the declaration of a standing target.
+// declaredTarget is the declaration of a target.
 type declaredTarget struct {
 	settings value // a properties file
-	request  messages.HandbackRequest
+	request  messages.TargetRequest
 }
 
 func (p *parser) target(mirror string, n *yaml.Node) *declaredTarget {
-	t, before := &declaredTarget{request: messages.HandbackRequest{Mirror: mirror, Standing: true}}, len(p.errs)
-	fields := p.fields(n, "the target of mirror "+mirror, keyConfig, keyReplicationFactor, keyAcceptRisks)
+	t, before := &declaredTarget{request: messages.TargetRequest{Mirror: mirror}}, len(p.errs)
+	fields := p.fields(n, "the target of mirror "+mirror, keyConfig, keyReplicationFactor, keyDedicated, keyAcceptRisks)
 	if settings := fields[keyConfig]; settings != nil {
 		t.settings = p.reference(settings)
 	}
@@ -38,15 +39,18 @@ func (p *parser) target(mirror string, n *yaml.Node) *declaredTarget {
 	if n := fields[keyReplicationFactor]; n != nil && (n.Decode(&t.request.ReplicationFactor) != nil || t.request.ReplicationFactor < 1) {
 		p.failf(n, "%s must be a positive number", keyReplicationFactor)
 	}
+	if n := fields[keyDedicated]; n != nil && n.Decode(&t.request.Dedicated) != nil {
+		p.failf(n, "%s must be true or false", keyDedicated)
+	}
 	if n := fields[keyAcceptRisks]; n != nil && n.Decode(&t.request.AcceptRisks) != nil {
 		p.failf(n, "%s must be true or false", keyAcceptRisks)
 	}
 	return t
 }
 
-// ResolveTarget reads the settings of the mirror's standing target, and returns the request for [ApplyTarget]. It returns
+// ResolveTarget reads the settings of the mirror's target, and returns the request for [ApplyTarget]. It returns
 // nil if the mirror declares no target.
-func (m Mirror) ResolveTarget() (*messages.HandbackRequest, error) {
+func (m Mirror) ResolveTarget() (*messages.TargetRequest, error) {
 	if m.target == nil {
 		return nil, nil //nolint:nilnil // a target is optional
 	}
@@ -65,8 +69,8 @@ func (m Mirror) ResolveTarget() (*messages.HandbackRequest, error) {
 }
 
 // TargetHandler carries out a request of kagami target. Its error wraps [messages.ErrResourceNotFound] if the mirror has no
-// target, or no handback if the request is not Standing.
-type TargetHandler func(context.Context, messages.HandbackRequest) (messages.HandbackReport, error)
+// target.
+type TargetHandler func(context.Context, messages.TargetRequest) (messages.TargetReport, error)
 
 // TargetOutcome says what [ApplyTarget] has done.
 type TargetOutcome string
@@ -78,29 +82,30 @@ const (
 	TargetUnchanged TargetOutcome = "unchanged"
 	// TargetEnded was removed or has taken over. Adding it again could undo an operator's decision during a disaster.
 	TargetEnded TargetOutcome = "ended"
+	// TargetReversed is the mirror's source at present. The declaration applies again after the next reversal.
+	TargetReversed TargetOutcome = "reversed"
 )
 
 // ApplyTarget gives a mirror its declared target, unless it has had one that has ended. With dryRun, it changes nothing.
-func ApplyTarget(ctx context.Context, handle TargetHandler, request messages.HandbackRequest, dryRun bool) (TargetOutcome, error) {
-	before, err := handle(ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: request.Mirror, Standing: true})
-	if errors.Is(err, messages.ErrResourceNotFound) { // a handback replaces the record of a target
-		before, err = handle(ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: request.Mirror})
-	}
+func ApplyTarget(ctx context.Context, handle TargetHandler, request messages.TargetRequest, dryRun bool) (TargetOutcome, error) {
+	before, err := handle(ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: request.Mirror})
 	switch {
 	case errors.Is(err, messages.ErrResourceNotFound):
 	case err != nil:
 		return "", err
-	case !before.Feeds() && (before.Standing || before.AfterTarget):
+	case !before.Feeds():
 		return TargetEnded, nil
 	}
-	request.Action = messages.HandbackStart
+	request.Action = messages.TargetAdd
 	if dryRun {
-		request.Action = messages.HandbackPlan
+		request.Action = messages.TargetPlan
 	}
 	report, err := handle(ctx, request)
 	switch {
 	case err != nil:
 		return "", err
+	case report.Reversal != nil:
+		return TargetReversed, nil
 	case len(report.Refusals) > 0:
 		return "", fmt.Errorf("the target is refused: %s", strings.Join(slices.Concat(report.Refusals, report.Risks), "; "))
 	case len(report.Risks) > 0 && !request.AcceptRisks:

@@ -46,9 +46,9 @@ type Watcher struct {
 // declarations holds the resolved configs of mirrors, by name.
 type declarations map[string]map[string]*string
 
-// watchedTarget is the declaration of a standing target at the previous poll.
+// watchedTarget is the declaration of a target at the previous poll.
 type watchedTarget struct {
-	request *messages.HandbackRequest
+	request *messages.TargetRequest
 	triedAt time.Time // zero until the first attempt to apply it
 	dryRun  bool      // the last attempt
 	err     error     // of the last attempt
@@ -107,7 +107,7 @@ func (w *Watcher) poll(ctx context.Context) {
 	}
 }
 
-// DeclaresTarget reports whether the file gives a mirror a standing target. It may be called concurrently with Run.
+// DeclaresTarget reports whether the file gives a mirror a target. It may be called concurrently with Run.
 func (w *Watcher) DeclaresTarget(mirror string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -88,7 +88,7 @@ const DrillPrefix = "the last drill "
 
 func (f Finding) result() messages.Finding {
 	row := messages.Finding{Check: string(f.Kind.Check()), Kind: string(f.Kind), Status: messages.CheckWarning, Message: f.String(), Fix: f.Fix}
-	if f.Kind == KindPoint || f.Kind == KindTarget || f.Kind == KindDrill && strings.HasPrefix(f.Text, DrillPrefix+"passed") {
+	if f.Kind == KindPoint || f.Kind == KindRewind || f.Kind == KindTarget || f.Kind == KindDrill && strings.HasPrefix(f.Text, DrillPrefix+"passed") {
 		row.Status = messages.CheckOK
 	}
 	if f.Risk {

@@ -2,7 +2,6 @@ package protection
 
 import (
 	"regexp"
-	"slices"
 	"strings"
 )
 
@@ -25,12 +24,15 @@ func (c Connection) options() []string {
 
 // Command returns the line that runs a kagami command on a mirror of this cluster.
 func (c Connection) Command(command, mirror string, args ...string) string {
-	return commandLine(command, slices.Concat(c.options(), []string{"--mirror", mirror}, args)...)
+	if mirror != "" {
+		args = append([]string{"--mirror", mirror}, args...)
+	}
+	return commandLine(command, append(c.options(), args...)...)
 }
 
 // The commands that connect to a cluster and that messages recommend, as regular expressions.
 const (
-	mirrorCommands = `check|status|failover|switchover|retire|waive|verify|audit|drill|target (?:add|remove)|` +
+	mirrorCommands = `check|status|failover|switchover|retire|waive|verify|audit|drill|target (?:add|status|remove)|` +
 		`handback (?:plan|start|status|finish|abort)|mirror (?:alter|describe|start|pause|resume|recover|delete)`
 	otherCommands = `kafka-configs|(?:acl|user|quota|group|topic|quarantine) [a-z]+`
 )

@@ -49,6 +49,9 @@ type Partition struct {
 	RPO    time.Duration // time since the copy was last caught up; negative if it never was
 	// CompleteAt is the Unix time in milliseconds from which RPO counts, or 0.
 	CompleteAt int64
+	// TargetLag and TargetDelay are the parts of Lag and RPO by which the mirror's target trails this cluster. TargetLag is -1 if unknown.
+	TargetLag   int64         `json:",omitempty"`
+	TargetDelay time.Duration `json:",omitempty"`
 	// Transactional means that the partition may have transactions, and so a consistent point.
 	Transactional bool
 	// Damaged means that some records cannot be read. Unlike Reason, it is reported beside other problems and after a failover.

@@ -40,6 +40,7 @@ const (
 	KindMissingPartitions Kind = "missing-partitions"    // a source topic has partitions that could not be created here
 	KindRecreated         Kind = "recreated"             // the source has a new topic with the name of a mirrored one
 	KindDeleted           Kind = "deleted"               // the source no longer has a mirrored topic
+	KindReplaced          Kind = "replaced"              // a reversal or a handback has moved records to the quarantine, and the log lacks them so far
 	KindDamaged           Kind = "damaged"               // a damaged log may keep topics from failing over
 	KindProgressHeld      Kind = "progress-held"         // a partition that lacks records keeps progress from taking effect
 	KindNewerOffsets      Kind = "newer-offsets"         // groups have newer offsets on the source than those in effect
@@ -58,13 +59,16 @@ const (
 	KindImportFailed      Kind = "users-import-failed"   // mirror.users.import is set, but the credentials cannot be read
 	KindACLDenied         Kind = "acl-denied"            // an ACL locks all applications out
 	KindAutoCreate        Kind = "settings-auto-create"  // the source creates missing topics, and this cluster does not
+	KindEarlyRemoval      Kind = "early-removal"         // the source has removed most of a topic before it had expired
+	KindRewind            Kind = "rewind"                // how far back the rewind window reaches
+	KindRewindShort       Kind = "rewind-short"          // it reaches less far than it should
 	KindDrill             Kind = "drill"                 // the result of the latest drill
 	KindDefaultExclude    Kind = "default-exclude"       // only the default exclude pattern keeps a topic from being mirrored
 )
 
 // NotCopied reports whether findings of this kind name topics with records that are not being copied.
 func (k Kind) NotCopied() bool {
-	return slices.Contains([]Kind{KindStopped, KindSkipped, KindConflict, KindDenied, KindNotStarted, KindMissingPartitions, KindRecreated}, k)
+	return slices.Contains([]Kind{KindStopped, KindSkipped, KindConflict, KindDenied, KindNotStarted, KindMissingPartitions, KindRecreated, KindReplaced}, k)
 }
 
 // AffectsWork reports whether findings of this kind mean that applications may skip work after a failover, or repeat
@@ -105,6 +109,8 @@ type Finding struct {
 	Fix string `json:"fix,omitempty"`
 	// Event tells one occurrence from the next, if the finding reports something that has happened. A waiver must name it.
 	Event string `json:"event,omitempty"`
+	// RewindTo is the restore point that the finding is about, or zero.
+	RewindTo time.Time `json:"rewindTo,omitzero"`
 	// Waived marks a note that would be a risk without one of the mirror's [Waivers].
 	Waived bool `json:"waived,omitempty"`
 	// GenericText is set if Text names users or ACLs. It replaces Text for a client that may not describe
@@ -182,7 +188,7 @@ type Report struct {
 	Source  SourceKind `json:",omitempty"`
 	// Handback is the phase of the running handback, or empty.
 	Handback messages.HandbackPhase `json:",omitempty"`
-	// Target is set if the mirror's latest handback is a standing target.
+	// Target is set if the mirror has had a target.
 	Target *Target `json:",omitempty"`
 	// OffsetsAge is the time since group offsets were last copied, or negative if that is unknown.
 	OffsetsAge time.Duration
@@ -293,9 +299,6 @@ func (s *Summary) AddMirror(r *Report) {
 	if s.FailedOver == s.Partitions {
 		return
 	}
-	for topic := range cmp.Or(r.Target, &Target{}).CompleteAt {
-		s.addTarget(r.Target, topic)
-	}
 	offsets, late := r.offsetsProblem()
 	if late {
 		s.Risk = cmp.Or(s.Risk, offsets)
@@ -338,9 +341,6 @@ func (s *Summary) AddTopic(r *Report, topic string) {
 		return
 	}
 	s.addUnknownPoints(r)
-	if r.Target != nil {
-		s.addTarget(r.Target, topic)
-	}
 	for _, p := range r.Points {
 		if _, found := slices.BinarySearch(p.Topics, topic); found {
 			s.addPoint(p)
@@ -396,7 +396,7 @@ func (k Kind) isOutage() bool {
 
 // isCause reports whether findings of this kind explain the partitions' errors, and so replace them.
 func (k Kind) isCause() bool {
-	return k.isOutage() || k == KindDeleted || k == KindRecreated || k == KindDamaged || k == KindUnreadable
+	return k.isOutage() || k == KindDeleted || k == KindRecreated || k == KindDamaged || k == KindUnreadable || k == KindTargetStalled || k == KindTargetPromoted
 }
 
 func (s *Summary) addFinding(f Finding, reason string) {

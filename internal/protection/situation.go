@@ -29,6 +29,7 @@ const (
 	FailingOver      SituationName = "failing over"
 	HandingBack      SituationName = "handing back"
 	MovedToTarget    SituationName = "moved to target"
+	BothWritable     SituationName = "both writable"
 	FailingBack      SituationName = "failing back"
 	StatusUnknown    SituationName = "status unknown"
 )
@@ -213,10 +214,19 @@ func (a adviser) duringOutage(f Finding) Situation {
 	if a.Summary.RPO() >= 0 && a.Summary.CompleteAt > 0 {
 		loss = "a failover may lose its writes after " + strings.Replace(timefmt.Time(time.UnixMilli(a.Summary.CompleteAt)), since, "that time", 1)
 	}
-	return Situation{
+	s := Situation{
 		Name: SourceIsDown, Sentence: "The source has not responded since " + since + ", and " + loss + ".",
 		Next: a.step("If the source is lost, fail over", "failover", a.selected()...),
 	}
+	if t := a.Report.Target; t.IsStuck() {
+		s.Sentence += " " + sentence(t.Obstacle())
+		s.Next.Purpose, s.Otherwise = "If the source is lost, repair the target, and then fail over to it", a.toKagami()
+		if len(t.Adopting) > 0 {
+			s.Next = a.step("If the source is lost, and the applications are to continue on the target with its earlier records", "target remove")
+			s.Otherwise.Purpose = "To continue here instead, remove the target and make the topics writable"
+		}
+	}
+	return s
 }
 
 // atRisk adds the steps to s. lead is the finding that its sentence states, or nil.
@@ -254,8 +264,18 @@ func (a adviser) atRisk(s Situation, lead *Finding) Situation {
 			topics = cmp.Or(a.Selection, ".*") // the command leaves other topics alone
 		}
 		s.Next = a.step("Unless applications use the old copy, mirror the new topic instead; kagami quarantine export then prints the old records", "retire", "--quarantine", "--topics", topics)
+	case lead.Kind == KindEarlyRemoval && !lead.RewindTo.IsZero():
+		args := []string{"--at", timefmt.Time(lead.RewindTo), "--dry-run"}
+		if a.Report.Target.Fed() {
+			args = append(args, "--to", "kagami")
+		}
+		s.Next = a.step("If that was a mistake, see what a rewind would do, and follow docs/how-to/rewind.md", "failover", append(args, a.selected()...)...)
+	case lead.Kind == KindEarlyRemoval:
+		s.Next = &Step{Purpose: "If that was a mistake, find the records, and follow docs/how-to/restore-from-quarantine.md", Command: a.conn.Command("quarantine list", "")}
 	case lead.Kind == KindSkipped && named:
 		s.Next = a.step("Mirror the topics", "mirror start", "--topics", topics)
+	case lead.Kind == KindStopped && named && a.hasMoved(lead.Topics[0]):
+		s.Next = a.step("If the topics need no standby, or have another one, retire them", "retire", "--topics", topics)
 	case lead.Kind == KindStopped && named:
 		s.Next = cmp.Or(a.wayBack([]string{"--topics", topics}), s.Next)
 	}

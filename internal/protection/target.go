@@ -2,47 +2,67 @@ package protection
 
 import (
 	"cmp"
-	"maps"
+	"slices"
 	"strings"
 	"time"
 
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
-// The kinds of findings about a mirror's standing target.
+// The kinds of findings about a mirror's target.
 const (
-	KindTarget           Kind = "target"             // says where a failover moves the topics
-	KindTargetStalled    Kind = "target-stalled"     // topics are not being fed, or the target is behind
-	KindTargetISR        Kind = "target-isr"         // topics would reject acks=all there, or lack replicas
-	KindTargetDiffers    Kind = "target-differs"     // batches that were read back are not the same
-	KindTargetPromoted   Kind = "target-promoted"    // topics were unlocked there without this cluster
-	KindTargetGroups     Kind = "target-groups"      // the offsets of groups are not copied
-	KindTargetAccess     Kind = "target-access"      // ACLs, quotas or group configs are not copied
-	KindTargetUsers      Kind = "target-users"       // SCRAM users are missing there
-	KindTargetAutoCreate Kind = "target-auto-create" // the source creates missing topics, and the target does not
-	KindTargetGuest      Kind = "target-guest"       // the guest and the target disturb each other
-	KindTargetPending    Kind = "target-pending"     // stopped topics do not accept writes there yet
-	KindTargetMoved      Kind = "target-moved"       // stopped topics accept writes there
-	KindTargetLeftOut    Kind = "target-left-out"    // topics had been stopped before it was added
-	KindTargetSkipped    Kind = "target-skipped"     // groups did not get their final offsets there
+	KindTarget         Kind = "target"          // says where a failover moves the topics
+	KindTargetStalled  Kind = "target-stalled"  // topics are not being fed, or the target is behind
+	KindTargetISR      Kind = "target-isr"      // topics would reject acks=all there, or lack replicas
+	KindTargetDiffers  Kind = "target-differs"  // batches that were read back are not the same
+	KindTargetPromoted Kind = "target-promoted" // topics were unlocked there without this cluster
+	KindTargetSplit    Kind = "target-split"    // promoted topics accept writes on this cluster too
+	KindTargetGroups   Kind = "target-groups"   // the offsets of groups are not copied
+	KindTargetAccess   Kind = "target-access"   // ACLs, quotas or group configs are not copied
+	KindTargetUsers    Kind = "target-users"    // SCRAM users are missing there
+	KindTargetGuest    Kind = "target-guest"    // the guest and the target disturb each other
+	KindTargetPending  Kind = "target-pending"  // stopped topics do not accept writes there yet
+	KindTargetMoved    Kind = "target-moved"    // stopped topics accept writes there
+	KindTargetLeftOut  Kind = "target-left-out" // stopped topics are writable on this cluster instead
+	KindTargetSkipped  Kind = "target-skipped"  // groups did not get their final offsets there
 )
 
-// OfTarget reports whether findings of this kind are about a standing target.
+// ReplacedLog is the reason of a partition with [KindReplaced], and the text of that finding.
+const ReplacedLog = "its log is being replaced after a reversal or a handback, so this cluster lacks records that it had; the " +
+	"quarantine entries with the reason reversal or handback have them, unless they were evicted, and after a reversal so does the former source; kagami quarantine export --id prints them"
+
+// OfTarget reports whether findings of this kind are about a target.
 func (k Kind) OfTarget() bool { return strings.HasPrefix(string(k), string(KindTarget)) }
 
 // Target describes the Apache Kafka cluster that a mirror feeds, or has fed.
 type Target struct {
-	Address string                 `json:"address"` // its bootstrap servers
-	Phase   messages.HandbackPhase `json:"phase"`
-	Fence   string                 `json:"writeFence"` // the mirror.write.fence of the topics that move there
-	// CompleteAt has, for each topic that is fed, the Unix time in milliseconds before which the target has everything that the
-	// source committed. That is 0 until it has caught up. Now is the time of the report.
-	CompleteAt map[string]int64 `json:"completeAtMs,omitempty"`
-	Now        int64            `json:"nowMs"`
+	Address   string               `json:"address"` // its bootstrap servers
+	ClusterID string               `json:"clusterId"`
+	Phase     messages.TargetPhase `json:"phase"`
+	// Stuck lists the topics whose handover could not finish at present, in order. Problem may say why.
+	Stuck   []string `json:"stuckTopics,omitempty"`
+	Problem string   `json:"problem,omitempty"`
+	// Adopting lists those of them that still have their earlier records there. A stop would keep them from ever getting this cluster's.
+	Adopting []string `json:"adoptingTopics,omitempty"`
+	// Promoted lists the topics that were unlocked there without this cluster, in order. This cluster's copy says nothing about them.
+	Promoted []string `json:"promotedTopics,omitempty"`
 }
 
 // Fed reports whether a stop would move topics to t, which may be nil.
-func (t *Target) Fed() bool { return t != nil && t.Phase == messages.HandbackCopying }
+func (t *Target) Fed() bool { return t != nil && t.Phase == messages.TargetFeeding }
+
+// IsStuck reports whether a failover to t, which may be nil, could not finish at present.
+func (t *Target) IsStuck() bool { return t.Fed() && len(t.Stuck) > 0 }
+
+// Obstacle says why a target is stuck, in a clause.
+func (t *Target) Obstacle() string {
+	if len(t.Adopting) > 0 {
+		return "the target " + t.Address + " cannot take over " + messages.ShortList(t.Adopting) + " before this cluster has had a complete copy from the source. " +
+			"It still has its earlier records; to continue there with those, run kagami target remove, and then kagami target promote --accept-data-loss"
+	}
+	return "the target " + t.Address + " cannot take over " + messages.ShortList(t.Stuck) + ": " + cmp.Or(t.Problem, "it has too few in-sync replicas; if its brokers stay down, set a lower min.insync.replicas on Kagami's copy of the topic")
+}
 
 // selected returns t, which may be nil, with only the matching topics.
 func (t *Target) selected(match func(topic string) bool) *Target {
@@ -50,21 +70,70 @@ func (t *Target) selected(match func(topic string) bool) *Target {
 		return nil
 	}
 	out := *t
-	out.CompleteAt = maps.Clone(t.CompleteAt)
-	maps.DeleteFunc(out.CompleteAt, func(topic string, _ int64) bool { return !match(topic) })
+	out.Stuck = slices.DeleteFunc(slices.Clone(t.Stuck), func(topic string) bool { return !match(topic) })
+	out.Adopting = slices.DeleteFunc(slices.Clone(t.Adopting), func(topic string) bool { return !match(topic) })
+	out.Promoted = slices.DeleteFunc(slices.Clone(t.Promoted), func(topic string) bool { return !match(topic) })
 	return &out
 }
 
-// addTarget widens the window to what a target has of a topic, because this cluster may be lost together with the source.
-func (s *Summary) addTarget(t *Target, topic string) {
-	switch at, fed := t.CompleteAt[topic]; {
-	case !fed:
-	case at == 0:
-		s.UnknownRPOs++
-		s.Delay = cmp.Or(s.Delay, "the target is catching up")
-	default:
-		s.KnownRPO, s.CompleteAt = max(s.KnownRPO, time.Duration(t.Now-at)*time.Millisecond), Earliest(s.CompleteAt, at)
+// Standby is what the checks need to know about a target, on which the applications would start. It must not be modified.
+type Standby struct {
+	Configs    map[string]string // of a broker, as far as this cluster has the same ones
+	Authorizes bool
+	// MayAllowEveryone means that it sets allow.everyone.if.no.acl.found, whose value Kafka hides, or has another authorizer.
+	MayAllowEveryone bool
+	// Guarded has the resource patterns of its ACLs, and Granted those on which an application may read or write.
+	Guarded, Granted []messages.ACL
+	// Privileged has the users of its brokers and of the guest, whose ACLs are not copied to it.
+	Privileged []string
+}
+
+// Copy is what a target has of a partition.
+type Copy struct {
+	End int64 // it is known to have the records below this offset
+	// CompleteAt is the Unix time in milliseconds before which it has everything that the source committed, or 0.
+	CompleteAt int64
+	Risk       string // why it does not advance, or empty
+}
+
+// Through returns the protection of a partition that reaches its standby through this cluster, whose log ends at end. Only
+// the target's copy counts, because this cluster may be lost together with the source.
+func (p Partition) Through(c Copy, end int64, now time.Time, limits Limits) Partition {
+	if p.Level == FailedOver {
+		return p
 	}
+	worsen := func(level Level, reason string) {
+		if p.Level == Protected || p.Level == CatchingUp && level == AtRisk {
+			p.Level, p.Reason = level, reason
+		}
+	}
+	p.TargetLag = max(0, end-c.End)
+	if p.TargetLag > 0 && c.End == 0 && c.CompleteAt == 0 { // a new controller has not heard from the target yet
+		p.TargetLag = -1
+	}
+	p.Lag = AddLags(p.Lag, p.TargetLag)
+	if c.Risk != "" {
+		worsen(AtRisk, c.Risk)
+	}
+	if c.CompleteAt == 0 || p.RPO < 0 {
+		worsen(CatchingUp, "the target is catching up")
+		p.RPO, p.CompleteAt = -1, 0
+		return p
+	}
+	p.TargetDelay = max(0, now.Sub(time.UnixMilli(c.CompleteAt))-p.RPO)
+	p.RPO, p.CompleteAt = p.RPO+p.TargetDelay, Earliest(p.CompleteAt, c.CompleteAt)
+	if p.RPO > limits.RPO {
+		worsen(CatchingUp, "the target is "+timefmt.Duration(p.RPO)+" behind")
+	}
+	return p
+}
+
+// AddLags returns the sum of two counts of records, or -1 if one is unknown.
+func AddLags(a, b int64) int64 {
+	if a < 0 || b < 0 {
+		return -1
+	}
+	return a + b
 }
 
 // onTarget returns the situation of a mirror whose stopped topics move to its target, or have moved there.
@@ -73,14 +142,27 @@ func (a adviser) onTarget() (Situation, bool) {
 	if t == nil {
 		return Situation{}, false
 	}
+	if f, split := Find(a.Report.Findings, KindTargetSplit); split {
+		topics, named := topicPatterns(f.Topics)
+		if !named {
+			topics = cmp.Or(a.Selection, ".*")
+		}
+		return Situation{
+			Name: BothWritable, Sentence: "This cluster and the target " + t.Address + " both accept writes to " + f.subject() + ", and neither gets those of the other. Move all applications to one of them now.",
+			Next: a.step("Once they run on one cluster, and you have copied what only the other has, acknowledge this", "retire", "--topics", topics),
+		}, true
+	}
 	if f, promoted := Find(a.Report.Findings, KindTargetPromoted); promoted {
-		return Situation{Name: SituationName(AtRisk), Sentence: sentence(f.String()), Next: a.step("If the applications run on the target, stop feeding it", "target remove")}, true
+		s := Situation{Name: SituationName(AtRisk), Sentence: sentence(f.String()), Next: a.step("If the applications run on the target, stop feeding it", "target remove")}
+		if t.Phase.Ended() {
+			s.Next = a.step("If the applications run on the target, stop mirroring", "failover", a.selected()...)
+		}
+		return s, true
 	}
 	if f, pending := Find(a.Report.Findings, KindTargetPending); pending {
 		s := Situation{Name: FailingOver, Sentence: sentence(f.String())}
 		if t.Fed() {
-			s.Next = a.step("Wait until the target accepts writes", "failover", a.selected()...)
-			s.Otherwise = a.step("If the target is lost, remove it and make the topics writable here", "failover --to kagami", a.selected()...)
+			s.Next, s.Otherwise = a.step("Wait until the target accepts writes", "failover", a.selected()...), a.toKagami()
 		}
 		return s, true
 	}
@@ -88,10 +170,29 @@ func (a adviser) onTarget() (Situation, bool) {
 		return Situation{}, false
 	}
 	moved, found := Find(a.Report.Findings, KindTargetMoved)
-	_, someHere := Find(a.Report.Findings, KindTargetLeftOut)
+	here, someHere := Find(a.Report.Findings, KindTargetLeftOut)
 	s := Situation{Name: MovedToTarget, Sentence: "Run the applications of " + moved.subject() + " on " + t.Address + ", and keep them away from the source."}
-	if t.Phase == messages.HandbackFinished && !someHere {
+	if someHere {
+		s.Sentence += " Those of " + here.subject() + " run on this cluster."
+	}
+	switch _, unretired := Find(a.Report.Findings, KindStopped); {
+	case unretired:
+		s.Sentence += " You have no standby: nothing copies what they write there. See docs/how-to/kafka-standby.md#after-a-failover."
+		s.Next = a.step("To mirror from there, with the former source as the standby, or with --no-target while that is down", "reverse", "--target-config", "FILE")
+		s.Otherwise = a.step("If the topics need no standby, or have another one, retire them", "retire", "--topics", cmp.Or(a.Selection, ".*"))
+	case t.Phase == messages.TargetFinished && !someHere:
 		s.Sentence += " They no longer need Kagami."
+		s.Otherwise = a.step("To keep the former source as their standby, with --target-config the first time", "reverse")
 	}
 	return s, found
+}
+
+// hasMoved reports whether a topic accepts writes on the target, so that no way back leads from this cluster's copy.
+func (a adviser) hasMoved(topic string) bool {
+	moved, _ := Find(a.Report.Findings, KindTargetMoved)
+	return moved.Names(topic)
+}
+
+func (a adviser) toKagami() *Step {
+	return a.step("If the target is lost, remove it and make the topics writable here", "failover --to kagami", a.selected()...)
 }

@@ -23,7 +23,7 @@ func (w Waivers) Covers(kind Kind, name string) bool {
 
 // waivable is false for the kinds that mean that the source cannot be read as selected. A waiver would make the window a lie.
 func (k Kind) waivable() bool {
-	return !k.NotCopied() && !k.isCause() && !slices.Contains([]Kind{"", KindOffsetsAge, KindGroupsDenied, KindLoginFails, KindUnchecked, KindTargetStalled, KindTargetPromoted, KindTargetPending}, k)
+	return !k.NotCopied() && !k.isCause() && !slices.Contains([]Kind{"", KindOffsetsAge, KindGroupsDenied, KindLoginFails, KindUnchecked, KindTargetPending, KindTargetSplit}, k)
 }
 
 // waiversShown is the number of topics or groups up to which a suggested waiver names each.
@@ -60,9 +60,11 @@ func (w Waivers) Apply(findings []Finding) (out []Finding) {
 		note.Risk, note.Waived = false, true
 		names := slices.Concat(f.Topics, f.Groups, f.TransactionalIDs)
 		switch {
-		case f.Event != "" && !w.Has(f.Kind, f.Event):
+		case f.Event != "" && w.Has(f.Kind, f.Event):
+			out = append(out, note)
+		case f.Event != "" && f.Kind != KindEarlyRemoval: // an application may purge its topic all the time
 			out = append(out, f)
-		case f.Event != "", slices.Contains(w, string(f.Kind)), len(names) > 0 && !slices.ContainsFunc(names, isOpen):
+		case slices.Contains(w, string(f.Kind)), len(names) > 0 && !slices.ContainsFunc(names, isOpen):
 			out = append(out, note)
 		case slices.ContainsFunc(names, isWaived):
 			note.Topics, note.Groups = slices.DeleteFunc(slices.Clone(f.Topics), isOpen), slices.DeleteFunc(slices.Clone(f.Groups), isOpen)

@@ -23,6 +23,14 @@ func OffsetJump(from, to int64, leaderEpoch int32, millis int64, sourceClusterID
 	return appendPIDReset(empty, marker, millis, sourceClusterID)
 }
 
+// GapEnd returns a MIRROR_PID_RESET that leaves the offsets [from, to) without a record, of which there must be between 1 and 2^31.
+// Like the marker of a jump, it is the last of them and has the size of the hole before it.
+func GapEnd(from, to int64, leaderEpoch int32, millis int64) []byte {
+	marker := Plain()
+	marker.BaseOffset, marker.LeaderEpoch, marker.BaseSequence = to-1, leaderEpoch, int32(to-from-1)
+	return appendPIDReset(nil, marker, millis, "")
+}
+
 // BeginsJump reports whether h is the empty batch of an offset jump.
 func (h Header) BeginsJump() bool {
 	return h.BaseSequence == jumpSequence && h.Records == 0 && h.LastOffsetDelta == 0 && h.ProducerID == NoProducer

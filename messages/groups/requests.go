@@ -5,7 +5,10 @@
 // encoding in messages/wire.
 package groups
 
-import "kagami/messages/txns"
+import (
+	"kagami/messages"
+	"kagami/messages/txns"
+)
 
 // Request is a request to a group coordinator.
 type Request interface {
@@ -223,6 +226,13 @@ type Listed struct {
 	Members      int
 	Offsets      int   // partitions with a committed offset
 	Epoch        int32 // generation of a classic group, or group epoch of any other
+}
+
+// Offsets has all committed offsets of a consumer group, by topic and in the order of the partitions.
+type Offsets struct {
+	Group   string
+	Live    bool // it has members
+	Offsets map[string][]messages.PartitionOffset
 }
 
 // TypeClassic is the type of groups that use JoinGroup and SyncGroup.

@@ -26,6 +26,7 @@ const (
 	KeyApplyClusterMirror int16 = 2195
 	KeyCheckMirrorSource  int16 = 2196
 	KeyHandback           int16 = 2197
+	KeyPlanRewind         int16 = 2198
 	KeyRelayToSource      int16 = 2199
 )
 
@@ -36,7 +37,7 @@ func Keys() []int16 {
 		KeyDescribeClusterMirrors, KeyReadMirrorStates, KeyWriteMirrorStates, KeyPauseMirrorTopics,
 		KeyResumeMirrorTopics, KeyDeleteClusterMirror, KeyBumpLeaderEpochs, KeyRecoverMirrorTopics,
 		KeyReadMetadataLog, KeyPlanMirrorStart, KeyListQuarantine, KeyReadQuarantine, KeyDropQuarantine,
-		KeyApplyClusterMirror, KeyCheckMirrorSource, KeyHandback, KeyRelayToSource,
+		KeyApplyClusterMirror, KeyCheckMirrorSource, KeyHandback, KeyPlanRewind, KeyRelayToSource,
 	}
 }
 
@@ -83,6 +84,8 @@ func KeyName(key int16) string {
 		return "CheckMirrorSource"
 	case KeyHandback:
 		return "Handback"
+	case KeyPlanRewind:
+		return "PlanRewind"
 	case KeyRelayToSource:
 		return "RelayToSource"
 	default:
@@ -125,8 +128,11 @@ const (
 	RecordTypePartitionState     int16 = 2
 )
 
-// RecordTypeConsistentPoint is the type of Kagami's own record in __mirror_state.
-const RecordTypeConsistentPoint int16 = 100
+// The types of Kagami's own records in __mirror_state.
+const (
+	RecordTypeConsistentPoint int16 = 100
+	RecordTypeRestorePoint    int16 = 101
+)
 
 // TagCopied is a tagged field that marks what a mirror has copied: an ACL in a DescribeAcls response, a value in a
 // DescribeClientQuotas response, and a group's config in a DescribeConfigs response. Its content has the IDs of the clusters

@@ -378,7 +378,7 @@ func (m maxVersions) SetMaxKeyVersion(k, v int16) { m[k] = v }
 func TestEveryAPIKeyIsRegisteredAndUnusedByKafka(t *testing.T) {
 	table := maxVersions{}
 	RaiseMaxVersions(table)
-	require.Len(t, table, 21)
+	require.Len(t, table, 22)
 	for _, key := range Keys() {
 		req, resp := RequestForKey(key), ResponseForKey(key)
 		require.NotEmpty(t, KeyName(key))

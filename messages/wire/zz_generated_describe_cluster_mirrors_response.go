@@ -273,6 +273,8 @@ type DescribeClusterMirrorsResponseTopicPartitions struct {
 	TopicName string `json:"topicName"`
 	// For each partition, the offset below which a start position has left out records. Tag 2324.
 	StartOffsets []int64 `json:"startOffsets"`
+	// The topic was stopped by a rewind, so it may have records that its former source has deleted. Tag 2341.
+	Rewound bool `json:"rewound"`
 	// The topic was retired without a failover or switchover, as the copy of a deleted topic is. Tag 2340.
 	Abandoned bool `json:"abandoned"`
 	// Partitions that the responding node leads.
@@ -286,6 +288,7 @@ type DescribeClusterMirrorsResponseTopicPartitions struct {
 func (m *DescribeClusterMirrorsResponseTopicPartitions) Default() {
 	m.TopicName = ""
 	m.StartOffsets = nil
+	m.Rewound = false
 	m.Abandoned = false
 	m.Partitions = nil
 	m.UnknownTags = kmsg.Tags{}
@@ -316,6 +319,10 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) append(dst []byte, v int
 	if m.Abandoned {
 		t.buf = kbin.AppendBool(t.buf, m.Abandoned)
 		t.end(2340)
+	}
+	if m.Rewound {
+		t.buf = kbin.AppendBool(t.buf, m.Rewound)
+		t.end(2341)
 	}
 	dst = t.append(dst, &m.UnknownTags)
 
@@ -349,6 +356,9 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) read(r *reader, v int16)
 			it.done(r)
 		case 2340:
 			m.Abandoned = t.bool()
+			it.done(r)
+		case 2341:
+			m.Rewound = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)
@@ -441,6 +451,10 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	JumpTo int64 `json:"jumpTo"`
 	// The stop could not move all caught-up groups past its marker. Tag 2232.
 	GroupsUnmoved bool `json:"groupsUnmoved"`
+	// Copied records that the mirror's target lacks, or -1 if unknown. Tag 2233.
+	TargetLag int64 `json:"targetLag"`
+	// The part of RpoMs by which the mirror's target trails this cluster. Tag 2234.
+	TargetDelayMs int64 `json:"targetDelayMs"`
 	// The initial copy took longer than delete.retention.ms, so tombstones or transaction markers may be missing. Tag 2249.
 	CompactionRisk bool `json:"compactionRisk"`
 
@@ -491,6 +505,8 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.JumpFrom = 0
 	m.JumpTo = 0
 	m.GroupsUnmoved = false
+	m.TargetLag = 0
+	m.TargetDelayMs = 0
 	m.CompactionRisk = false
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -651,6 +667,14 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendBool(t.buf, m.GroupsUnmoved)
 		t.end(2232)
 	}
+	if m.TargetLag != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.TargetLag)
+		t.end(2233)
+	}
+	if m.TargetDelayMs != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.TargetDelayMs)
+		t.end(2234)
+	}
 	if m.CompactionRisk {
 		t.buf = kbin.AppendBool(t.buf, m.CompactionRisk)
 		t.end(2249)
@@ -775,6 +799,12 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2232:
 			m.GroupsUnmoved = t.bool()
+			it.done(r)
+		case 2233:
+			m.TargetLag = t.int64()
+			it.done(r)
+		case 2234:
+			m.TargetDelayMs = t.int64()
 			it.done(r)
 		case 2249:
 			m.CompactionRisk = t.bool()

@@ -5,16 +5,19 @@ package wire
 import (
 	"context"
 
+	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// HandbackRequest plans, controls or describes a handback into Apache Kafka. It is a Kagami extension.
+// HandbackRequest plans, controls or describes a handback into Apache Kafka, or a mirror's target. It is a Kagami extension.
 type HandbackRequest struct {
 	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The request as JSON. It may contain secrets.
 	Request []byte `json:"request"`
+	// Whether the request is about the mirror's target instead of its handback.
+	Target bool `json:"target"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -23,6 +26,7 @@ type HandbackRequest struct {
 // Default sets every field to its default.
 func (m *HandbackRequest) Default() {
 	m.Request = nil
+	m.Target = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -42,6 +46,7 @@ func NewPtrHandbackRequest() *HandbackRequest {
 
 func (m *HandbackRequest) append(dst []byte, _ int16) []byte {
 	dst = appendBytes(dst, m.Request, true)
+	dst = kbin.AppendBool(dst, m.Target)
 
 	dst = appendUnknownTags(dst, &m.UnknownTags)
 
@@ -50,6 +55,7 @@ func (m *HandbackRequest) append(dst []byte, _ int16) []byte {
 
 func (m *HandbackRequest) read(r *reader, _ int16) {
 	m.Request = r.bytes(true)
+	m.Target = r.bool()
 
 	r.unknownTags(&m.UnknownTags)
 

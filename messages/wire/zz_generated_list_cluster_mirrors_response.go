@@ -93,7 +93,7 @@ func (m *ListClusterMirrorsResponse) read(r *reader, v int16) {
 		t := &it.value
 		switch it.tag {
 		case 2120:
-			if n := t.arrayLen(23, true); n >= 0 {
+			if n := t.arrayLen(24, true); n >= 0 {
 				m.Topics = make([]ListClusterMirrorsResponseListedTopic, 0, min(n, prealloc))
 				for ; n > 0 && t.err == nil; n-- {
 					var e ListClusterMirrorsResponseListedTopic
@@ -292,8 +292,10 @@ type ListClusterMirrorsResponseListedTopic struct {
 	Retired bool `json:"retired"`
 	// A switchover has retired the topic, and found nothing missing.
 	Lossless bool `json:"lossless"`
-	// A running handback includes the topic.
+	// A running handback or a target includes the topic.
 	InHandback bool `json:"inHandback"`
+	// The cluster ID of the target to which a stop has moved the topic, or empty.
+	MovedTo string `json:"movedTo"`
 	// The topic's ID on the source; zero if the source has not reported one yet.
 	SourceTopicID messages.TopicID `json:"sourceTopicId"`
 	// For each partition, the offset below which a start position has left out records.
@@ -311,6 +313,7 @@ func (m *ListClusterMirrorsResponseListedTopic) Default() {
 	m.Retired = false
 	m.Lossless = false
 	m.InHandback = false
+	m.MovedTo = ""
 	m.SourceTopicID = messages.TopicID{}
 	m.StartOffsets = nil
 	m.DeferredConfigs = nil
@@ -329,6 +332,7 @@ func (m *ListClusterMirrorsResponseListedTopic) append(dst []byte, v int16) []by
 	dst = kbin.AppendBool(dst, m.Retired)
 	dst = kbin.AppendBool(dst, m.Lossless)
 	dst = kbin.AppendBool(dst, m.InHandback)
+	dst = appendString(dst, m.MovedTo, true)
 	dst = append(dst, m.SourceTopicID[:]...)
 	dst = appendArrayLen(dst, len(m.StartOffsets), true)
 	for i := range m.StartOffsets {
@@ -349,6 +353,7 @@ func (m *ListClusterMirrorsResponseListedTopic) read(r *reader, v int16) {
 	m.Retired = r.bool()
 	m.Lossless = r.bool()
 	m.InHandback = r.bool()
+	m.MovedTo = r.string(true)
 	m.SourceTopicID = r.uuid()
 	if n := r.arrayLen(8, true); n >= 0 {
 		m.StartOffsets = make([]int64, 0, min(n, prealloc))

@@ -49,6 +49,8 @@ func RequestForKey(key int16) kmsg.Request {
 		return NewPtrCheckMirrorSourceRequest()
 	case 2197:
 		return NewPtrHandbackRequest()
+	case 2198:
+		return NewPtrPlanRewindRequest()
 	case 2199:
 		return NewPtrRelayToSourceRequest()
 	default:
@@ -99,6 +101,8 @@ func ResponseForKey(key int16) kmsg.Response {
 		return NewPtrCheckMirrorSourceResponse()
 	case 2197:
 		return NewPtrHandbackResponse()
+	case 2198:
+		return NewPtrPlanRewindResponse()
 	case 2199:
 		return NewPtrRelayToSourceResponse()
 	default:
@@ -149,8 +153,12 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrRemoveUserScramCredentialRecord()
 	case 206:
 		return NewPtrSettingOwnersRecord()
+	case 219:
+		return NewPtrTargetRecord()
 	case 210:
 		return NewPtrTopicConfigSyncRecord()
+	case 220:
+		return NewPtrTopicMoveRecord()
 	case 209:
 		return NewPtrTopicStartRecord()
 	case 207:
@@ -209,6 +217,8 @@ func allMessages() map[string]codec {
 		"CheckMirrorSourceResponse":                  NewPtrCheckMirrorSourceResponse(),
 		"HandbackRequest":                            NewPtrHandbackRequest(),
 		"HandbackResponse":                           NewPtrHandbackResponse(),
+		"PlanRewindRequest":                          NewPtrPlanRewindRequest(),
+		"PlanRewindResponse":                         NewPtrPlanRewindResponse(),
 		"RelayToSourceRequest":                       NewPtrRelayToSourceRequest(),
 		"RelayToSourceResponse":                      NewPtrRelayToSourceResponse(),
 		"ShareGroupMemberMetadataKey":                NewPtrShareGroupMemberMetadataKey(),
@@ -251,7 +261,9 @@ func allMessages() map[string]codec {
 		"RemoveTopicRecord":                          NewPtrRemoveTopicRecord(),
 		"RemoveUserScramCredentialRecord":            NewPtrRemoveUserScramCredentialRecord(),
 		"SettingOwnersRecord":                        NewPtrSettingOwnersRecord(),
+		"TargetRecord":                               NewPtrTargetRecord(),
 		"TopicConfigSyncRecord":                      NewPtrTopicConfigSyncRecord(),
+		"TopicMoveRecord":                            NewPtrTopicMoveRecord(),
 		"TopicStartRecord":                           NewPtrTopicStartRecord(),
 		"TopicStopRecord":                            NewPtrTopicStopRecord(),
 		"TopicRecord":                                NewPtrTopicRecord(),
@@ -261,6 +273,8 @@ func allMessages() map[string]codec {
 		"LastMirrorEpochsValue":                      NewPtrLastMirrorEpochsValue(),
 		"ConsistentPointKey":                         NewPtrConsistentPointKey(),
 		"ConsistentPointValue":                       NewPtrConsistentPointValue(),
+		"RestorePointKey":                            NewPtrRestorePointKey(),
+		"RestorePointValue":                          NewPtrRestorePointValue(),
 		"MirrorPartitionStateKey":                    NewPtrMirrorPartitionStateKey(),
 		"MirrorPartitionStateValue":                  NewPtrMirrorPartitionStateValue(),
 		"ShareSnapshotKey":                           NewPtrShareSnapshotKey(),
@@ -311,8 +325,12 @@ func metadataRecordName(key int16) string {
 		return "RemoveUserScramCredentialRecord"
 	case 206:
 		return "SettingOwnersRecord"
+	case 219:
+		return "TargetRecord"
 	case 210:
 		return "TopicConfigSyncRecord"
+	case 220:
+		return "TopicMoveRecord"
 	case 209:
 		return "TopicStartRecord"
 	case 207:

@@ -34,6 +34,12 @@ type StopMirrorTopicsRequest struct {
 	Switchover bool `json:"switchover"`
 	// The named topics are removed instead of stopped, and their records go to the quarantine. The other options are ignored. Tag 2314.
 	Quarantine bool `json:"quarantine"`
+	// The exact time of the restore point to which the named topics return, or 0. Consistent and LatestOffsets are then ignored. Tag 2315.
+	RewindToMs int64 `json:"rewindToMs"`
+	// The named topics that keep their later records in a rewind. Tag 2316.
+	KeepTopics []string `json:"keepTopics"`
+	// A rewind continues although a log cannot reach the restore point. Tag 2317.
+	AcceptLoss bool `json:"acceptLoss"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -50,6 +56,9 @@ func (m *StopMirrorTopicsRequest) Default() {
 	m.OffsetJump = false
 	m.Switchover = false
 	m.Quarantine = false
+	m.RewindToMs = 0
+	m.KeepTopics = nil
+	m.AcceptLoss = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -103,6 +112,21 @@ func (m *StopMirrorTopicsRequest) append(dst []byte, v int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.Quarantine)
 		t.end(2314)
 	}
+	if m.RewindToMs != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.RewindToMs)
+		t.end(2315)
+	}
+	if len(m.KeepTopics) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.KeepTopics), true)
+		for i := range m.KeepTopics {
+			t.buf = appendString(t.buf, m.KeepTopics[i], true)
+		}
+		t.end(2316)
+	}
+	if m.AcceptLoss {
+		t.buf = kbin.AppendBool(t.buf, m.AcceptLoss)
+		t.end(2317)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -148,6 +172,22 @@ func (m *StopMirrorTopicsRequest) read(r *reader, v int16) {
 			it.done(r)
 		case 2314:
 			m.Quarantine = t.bool()
+			it.done(r)
+		case 2315:
+			m.RewindToMs = t.int64()
+			it.done(r)
+		case 2316:
+			if n := t.arrayLen(1, true); n >= 0 {
+				m.KeepTopics = make([]string, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e string
+					e = t.string(true)
+					m.KeepTopics = append(m.KeepTopics, e)
+				}
+			}
+			it.done(r)
+		case 2317:
+			m.AcceptLoss = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

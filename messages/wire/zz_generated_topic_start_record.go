@@ -32,6 +32,8 @@ type TopicStartRecord struct {
 	LastEpochs []int32 `json:"lastEpochs"`
 	// For each partition, the offset below which a start position has left out records.
 	StartOffsets []int64 `json:"startOffsets"`
+	// If a reversal made the latest start, a JSON object that describes it. Tag 0.
+	Reversal string `json:"reversal"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -48,6 +50,7 @@ func (m *TopicStartRecord) Default() {
 	m.SourceTopicID = messages.TopicID{}
 	m.LastEpochs = nil
 	m.StartOffsets = nil
+	m.Reversal = ""
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -82,7 +85,12 @@ func (m *TopicStartRecord) append(dst []byte, _ int16) []byte {
 		dst = kbin.AppendInt64(dst, m.StartOffsets[i])
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.Reversal != "" {
+		t.buf = appendString(t.buf, m.Reversal, true)
+		t.end(0)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -112,7 +120,16 @@ func (m *TopicStartRecord) read(r *reader, _ int16) {
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 0:
+			m.Reversal = t.string(true)
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

@@ -32,6 +32,12 @@ type TopicStopRecord struct {
 	Partitions int32 `json:"partitions"`
 	// The command kagami failover has made the stop. Tag 4.
 	Failover bool `json:"failover"`
+	// The time of the restore point to which the topic returns, or 0. Tag 5.
+	RewindToMs int64 `json:"rewindToMs"`
+	// The topic keeps its later records in that rewind. Tag 6.
+	Kept bool `json:"kept"`
+	// The topic becomes writable even if a log cannot reach that point. Tag 7.
+	AcceptsLoss bool `json:"acceptsLoss"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -48,6 +54,9 @@ func (m *TopicStopRecord) Default() {
 	m.Lossless = false
 	m.Partitions = 0
 	m.Failover = false
+	m.RewindToMs = 0
+	m.Kept = false
+	m.AcceptsLoss = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -92,6 +101,18 @@ func (m *TopicStopRecord) append(dst []byte, _ int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.Failover)
 		t.end(4)
 	}
+	if m.RewindToMs != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.RewindToMs)
+		t.end(5)
+	}
+	if m.Kept {
+		t.buf = kbin.AppendBool(t.buf, m.Kept)
+		t.end(6)
+	}
+	if m.AcceptsLoss {
+		t.buf = kbin.AppendBool(t.buf, m.AcceptsLoss)
+		t.end(7)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -120,6 +141,15 @@ func (m *TopicStopRecord) read(r *reader, _ int16) {
 			it.done(r)
 		case 4:
 			m.Failover = t.bool()
+			it.done(r)
+		case 5:
+			m.RewindToMs = t.int64()
+			it.done(r)
+		case 6:
+			m.Kept = t.bool()
+			it.done(r)
+		case 7:
+			m.AcceptsLoss = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -32,8 +32,8 @@ func ByKey() Rule {
 	return Rule{Identity: func(r batch.Record) (id, parent []byte) { return r.Key, nil }}
 }
 
-// The key types of partition states and consistent points in __mirror_state.
-const mirrorPartitionState, mirrorConsistentPoint = 2, 100
+// The key types of partition states, consistent points and restore points in __mirror_state.
+const mirrorPartitionState, mirrorConsistentPoint, mirrorRestorePoint = 2, 100, 101
 
 // MirrorState returns the compaction rule for __mirror_state. In KIP-1279, the key of a partition
 // state record is only the mirror name. So that different partitions do not supersede each other,
@@ -44,10 +44,14 @@ func MirrorState(auditMillis int64) Rule {
 	return Rule{Identity: mirrorIdentity, KeepUnidentified: true, SupersededMillis: auditMillis, Transient: isRoutinePoint, FromStart: true}
 }
 
-// isRoutinePoint reports whether r only advances a consistent point. Only a point with a cause, which is a
-// header, belongs to the audit trail.
+// isRoutinePoint reports whether r is a restore point, or only advances a consistent point. Only a consistent point with a cause,
+// which is a header, belongs to the audit trail.
 func isRoutinePoint(r batch.Record) bool {
-	return len(r.Key) >= 2 && binary.BigEndian.Uint16(r.Key) == mirrorConsistentPoint && len(r.Headers) == 0 && r.Value != nil
+	if len(r.Key) < 2 || r.Value == nil {
+		return false
+	}
+	kind := binary.BigEndian.Uint16(r.Key)
+	return kind == mirrorRestorePoint || kind == mirrorConsistentPoint && len(r.Headers) == 0
 }
 
 func mirrorIdentity(r batch.Record) (id, parent []byte) {

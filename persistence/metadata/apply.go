@@ -99,10 +99,7 @@ func (b *builder) apply(offset int64, r Record) error {
 	case *wire.UnregisterNodeRecord:
 		b.unregisterNode(messages.NodeID(r.NodeID))
 	case *wire.FeatureLevelRecord:
-		b.img.features = maps.Clone(b.img.features)
-		if b.img.features == nil {
-			b.img.features = make(map[string]int16)
-		}
+		b.img.features = maps.Collect(maps.All(b.img.features))
 		b.img.features[r.Name] = r.FeatureLevel
 	case *wire.ClientQuotaRecord:
 		return b.setQuota(r)
@@ -118,6 +115,10 @@ func (b *builder) apply(offset int64, r Record) error {
 		return b.setOwners(r)
 	case *wire.HandbackRecord:
 		return b.setHandback(r)
+	case *wire.TargetRecord:
+		return b.setTarget(r)
+	case *wire.TopicMoveRecord:
+		return b.setTopicMove(r)
 	case *wire.HandbackSettingsRecord:
 		return b.setHandbackSettings(r)
 	case *wire.ProducerIdsRecord:

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -28,25 +27,6 @@ func (h *Handback) Topic(name string) messages.HandbackTopic {
 	return h.Topics[at]
 }
 
-// TargetTopic returns what a standing target has stored about t. It is the zero value if that is nothing, or concerns
-// an earlier topic of the same name.
-func (h *Handback) TargetTopic(t *Topic) messages.HandbackTopic {
-	if stored := h.Topic(t.Name); stored.CreatedAt == t.CreatedAt {
-		return stored
-	}
-	return messages.HandbackTopic{}
-}
-
-// HasPromoted reports whether a standing target has made t writable without this cluster. h may be nil.
-func (h *Handback) HasPromoted(t *Topic) bool {
-	return h != nil && h.Standing && h.TargetTopic(t).Stage == messages.TargetPromoted
-}
-
-// Moves reports whether a stop has fenced t so that h's target gets it.
-func (h *Handback) Moves(t *Topic) bool {
-	return t.Desired == messages.DesiredStopped && t.Configs[config.MirrorWriteFence] == h.WriteFence()
-}
-
 // SortedPartitions returns the partitions, ordered by topic and number.
 func (h *Handback) SortedPartitions() []messages.HandbackPartition {
 	return slices.SortedFunc(maps.Values(h.Partitions), func(a, b messages.HandbackPartition) int {
@@ -54,14 +34,23 @@ func (h *Handback) SortedPartitions() []messages.HandbackPartition {
 	})
 }
 
+// Report returns a report without the progress that only a running handback knows.
+func (h *Handback) Report() messages.HandbackReport {
+	report := messages.HandbackReport{Handback: h.Handback, Node: messages.NoNode}
+	state := messages.PartitionWaiting
+	if h.Phase.Ended() && !h.Abandoned {
+		state = messages.PartitionLeft
+	}
+	for _, p := range h.SortedPartitions() {
+		report.Partitions = append(report.Partitions, messages.HandbackProgress{
+			HandbackPartition: p, State: state, LocalStart: messages.NoOffset, LocalEnd: messages.NoOffset, Copied: messages.NoOffset,
+		})
+	}
+	return report
+}
+
 // Handback returns a mirror's latest handback, which may have ended, or nil if there is none.
 func (i *Image) Handback(mirror string) *Handback { return i.handbacks[mirror] }
-
-// HasHadTarget reports whether a standing target has ever been added to a mirror.
-func (i *Image) HasHadTarget(mirror string) bool {
-	h := i.handbacks[mirror]
-	return h != nil && (h.Standing || h.AfterTarget)
-}
 
 // Handbacks returns the latest handback of each mirror, ordered by mirror name.
 func (i *Image) Handbacks() []*Handback {
@@ -135,13 +124,7 @@ func (b *builder) setHandback(r *wire.HandbackRecord) error {
 		if h == nil || h.ID != stored.ID {
 			h = &Handback{Partitions: map[messages.TopicPartition]messages.HandbackPartition{}}
 		}
-		before := Handback{Handback: h.Handback}
 		h.Handback = stored
-		if stored.Standing { // the lineage of a partition ends with its topic on the target
-			maps.DeleteFunc(h.Partitions, func(tp messages.TopicPartition, _ messages.HandbackPartition) bool {
-				return h.Topic(tp.Topic).TargetID != before.Topic(tp.Topic).TargetID
-			})
-		}
 		if err := b.markHandbackTopics(stored); err != nil {
 			return err
 		}
@@ -166,8 +149,7 @@ func (b *builder) setHandback(r *wire.HandbackRecord) error {
 func (b *builder) markHandbackTopics(h messages.Handback) error {
 	for _, planned := range h.Topics {
 		from, to := "", h.Mirror
-		// The removal of a lost target never ends, and must not suspend retention meanwhile.
-		if h.Phase.Ended() || h.Standing && !h.Feeds() || planned.Stage.Ended() {
+		if h.Phase.Ended() {
 			from, to = to, from
 		}
 		if old := b.img.topics[planned.Name]; old != nil && old.Handback == from {

@@ -9,9 +9,9 @@ import (
 )
 
 func TestSnapshotKeepsOnlyTheLatestHandback(t *testing.T) {
-	kept := messages.HandbackPartition{Topic: "b", State: messages.PartitionCopying, Epoch: 7}
+	kept := messages.HandbackPartition{TargetPartition: messages.TargetPartition{Topic: "b"}, End: 7}
 	applied, err := EmptyImage().Apply(0, []Record{
-		HandbackRecord("start", messages.Handback{Mirror: "m", ID: "1"}), HandbackPartitionRecord("m", "start", messages.HandbackPartition{Topic: "a"}),
+		HandbackRecord("start", messages.Handback{Mirror: "m", ID: "1"}), HandbackPartitionRecord("m", "start", messages.HandbackPartition{TargetPartition: messages.TargetPartition{Topic: "a"}}),
 		HandbackRecord("start", messages.Handback{Mirror: "m", ID: "2"}), HandbackPartitionRecord("m", "joined", kept),
 		HandbackRecord("finish", messages.Handback{Mirror: "m", ID: "2", Phase: messages.HandbackVerifying}),
 	})

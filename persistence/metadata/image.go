@@ -26,6 +26,7 @@ type Image struct {
 	sorted       []*Topic // all topics, sorted by name
 	mirrors      []*Mirror
 	handbacks    map[string]*Handback // by mirror name
+	targets      map[string]*Target   // by mirror name
 	// initialMirrors has the sorted names of the mirrors that nodes were started with, including deleted ones.
 	initialMirrors []string
 	quarantined    []QuarantinedTopic // in order of the topics' creation
@@ -60,6 +61,9 @@ type Topic struct {
 	Stop  messages.TopicStop // zero unless the topic is stopped
 	// Handback names the mirror whose running handback includes the topic. It is derived from that handback.
 	Handback string
+	// Fed is set while the mirror's target follows the topic. It is derived from that target.
+	Fed  bool
+	Move messages.TopicMove // zero unless the topic is stopped
 }
 
 // IsCopyOf reports whether the source topic with the given ID can be the original of t. See
@@ -139,7 +143,7 @@ type Mirror struct {
 	Configs map[string]string
 	State   MirrorState
 	History []messages.PatternRequest // see [Mirror.Patterns]
-	// HandbackSettings says how a running handback reaches its target. Every value is a secret; see [OpenHandbackSettings].
+	// HandbackSettings says how a running handback or target reaches its cluster. Every value is a secret; see [OpenHandbackSettings].
 	HandbackSettings map[string]string
 }
 
@@ -338,6 +342,8 @@ type Delta struct {
 	ACLs bool
 	// Handbacks is true if a handback or one of its partitions changed.
 	Handbacks bool
+	// Targets is true if anything that is stored about a target changed.
+	Targets bool
 	// Secrets is true if a secret, such as a password, was set or removed. Rekeyed is true if a
 	// secret is now encrypted with a different key. The store then deletes the files that contain the
 	// secret's older copies.

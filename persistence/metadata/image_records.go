@@ -65,6 +65,9 @@ func (i *Image) emitRecords(add func(Record)) {
 		add(OwnersRecord(s, i.owners[s]))
 	}
 	i.emitHandbackRecords(add)
+	for _, mirror := range slices.Sorted(maps.Keys(i.targets)) {
+		emitTargetRecords(add, i.targets[mirror])
+	}
 }
 
 func (i *Image) emitMirrorAndBrokerRecords(add func(Record)) {
@@ -101,6 +104,9 @@ func (t *Topic) emitRecords(add func(Record)) {
 	}
 	if t.Stop != (messages.TopicStop{}) {
 		add(TopicStopRecord(t.ID, t.Stop))
+	}
+	if !t.Move.IsZero() {
+		add(TopicMoveRecord(t.ID, t.Move))
 	}
 }
 

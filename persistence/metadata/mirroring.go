@@ -1,10 +1,12 @@
 package metadata
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
 	"reflect"
 	"slices"
+	"time"
 
 	"kagami/internal/config"
 	"kagami/messages"
@@ -31,7 +33,12 @@ type TopicStart struct {
 	// Offsets is stored by the copy that has left out records, and by its source in a failback, in order
 	// to keep them.
 	Offsets messages.StartOffsets
+	// Reversal is nil unless a reversal has given the topic its present source.
+	Reversal *messages.TopicReversal
 }
+
+// ByReversal reports whether a reversal made the latest start.
+func (s TopicStart) ByReversal() bool { return s.Reversal != nil && !s.Reversal.Restarted }
 
 // IsZero reports whether nothing is stored.
 func (s TopicStart) IsZero() bool { return reflect.ValueOf(s).IsZero() }
@@ -44,6 +51,9 @@ func TopicStartRecord(topic messages.TopicID, s TopicStart) *wire.TopicStartReco
 	}
 	if s.SourceID != nil {
 		r.HasSourceTopicID, r.SourceTopicID = true, *s.SourceID
+	}
+	if s.Reversal != nil {
+		r.Reversal = *encodeJSON(s.Reversal)
 	}
 	return r
 }
@@ -60,6 +70,12 @@ func (b *builder) setTopicStart(r *wire.TopicStartRecord) error {
 	if r.HasSourceTopicID {
 		t.Start.SourceID = new(r.SourceTopicID)
 	}
+	if r.Reversal == "" {
+		return nil
+	}
+	if err := json.Unmarshal([]byte(r.Reversal), &t.Start.Reversal); err != nil {
+		return fmt.Errorf("%w: reversal of topic %s: %w", ErrBadRecord, t.Name, err)
+	}
 	return nil
 }
 
@@ -67,7 +83,8 @@ func (b *builder) setTopicStart(r *wire.TopicStartRecord) error {
 type ConfigSync struct {
 	// Copied has the sorted names of the configs that were copied, to distinguish them from local overrides.
 	Copied []string
-	// Deferred has the values that the configs in config.Deferred get when the topic is stopped. They are
+	// Deferred has the source's min.insync.replicas, which only a target gets, and the values that the configs in
+	// config.Deferred get when the topic is stopped. They are
 	// stored in advance, because the source may be down at the stop.
 	Deferred map[string]string
 }
@@ -103,6 +120,7 @@ func TopicStopRecord(topic messages.TopicID, s messages.TopicStop) *wire.TopicSt
 	return &wire.TopicStopRecord{
 		TopicID: topic, AtMs: s.At, Retired: s.Retired, Consistent: s.Consistent, OffsetJump: s.OffsetJump,
 		Failover: s.Failover, Switchover: s.Switchover, Lossless: s.Lossless, Partitions: s.Partitions,
+		RewindToMs: s.RewindTo, Kept: s.Kept, AcceptsLoss: s.AcceptsLoss,
 	}
 }
 
@@ -110,6 +128,9 @@ func TopicStopRecord(topic messages.TopicID, s messages.TopicStop) *wire.TopicSt
 func (t *Topic) IsAbandoned() bool {
 	return t != nil && t.Desired == messages.DesiredStopped && t.Stop.Retired && !t.Stop.Switchover && !t.Stop.Failover
 }
+
+// IsRewound reports whether a rewind has stopped a topic, which may therefore have records that its source has deleted. t may be nil.
+func (t *Topic) IsRewound() bool { return t != nil && t.Stop.RewindTo != 0 }
 
 func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
 	t, err := b.mutableTopic(r.TopicID, false)
@@ -119,6 +140,7 @@ func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
 	t.Stop = messages.TopicStop{
 		At: r.AtMs, Retired: r.Retired, Consistent: r.Consistent, OffsetJump: r.OffsetJump,
 		Failover: r.Failover, Switchover: r.Switchover, Lossless: r.Lossless, Partitions: r.Partitions,
+		RewindTo: r.RewindToMs, Kept: r.Kept, AcceptsLoss: r.AcceptsLoss,
 	}
 	return nil
 }
@@ -214,6 +236,40 @@ func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
 // Patterns returns the patterns that select the mirror's topics.
 func (m *Mirror) Patterns() messages.TopicPatterns {
 	return messages.EffectiveTopicPatterns(m.Configs, m.History)
+}
+
+// GroupPatterns returns the patterns that select the groups of the mirror. m may be nil.
+func (m *Mirror) GroupPatterns() (include, exclude *messages.Patterns, err error) {
+	if m == nil {
+		return nil, nil, messages.ErrUnknownMirror
+	}
+	v := config.MirrorValues(m.Configs)
+	if include, err = messages.CompilePatterns(v.List(config.MirrorGroupsInclude)); err != nil {
+		return nil, nil, fmt.Errorf("%s: %w", config.MirrorGroupsInclude, err)
+	}
+	if exclude, err = messages.CompilePatterns(v.List(config.MirrorGroupsExclude)); err != nil {
+		return nil, nil, fmt.Errorf("%s: %w", config.MirrorGroupsExclude, err)
+	}
+	return include, exclude, nil
+}
+
+// SelectedGroups returns a function that reports whether the mirror copies the offsets of a group. m may be nil.
+func (m *Mirror) SelectedGroups() func(group string) bool {
+	include, exclude, err := m.GroupPatterns()
+	return func(group string) bool { return err == nil && include.Match(group) && !exclude.Match(group) }
+}
+
+// Window returns the length of the mirror's rewind window. m may be nil.
+func (m *Mirror) Window() time.Duration {
+	if m == nil || m.Configs[config.MirrorRewind] == "" {
+		return 0
+	}
+	return time.Duration(config.MirrorValues(m.Configs).Int64(config.MirrorRewind)) * time.Millisecond
+}
+
+// Holds reports whether the mirror's rewind window applies to a topic. m may be nil.
+func (m *Mirror) Holds(topic string) bool {
+	return m.Window() > 0 && !slices.Contains(messages.ParseList(m.Configs[config.MirrorRewindExclude]), topic)
 }
 
 // JumpRules returns the rules that select the topics with an offset jump. m may be nil.

@@ -1,6 +1,7 @@
 package quarantine
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -144,6 +145,20 @@ func (s *Store) Policies(topic string) (current Policy, replaced []Policy) {
 		}
 	}
 	return h.Current, replaced
+}
+
+// PoliciesSince returns a topic's current settings, and those that kept more and were replaced since a time. replacedAt is when
+// the first of those was, or zero.
+func (s *Store) PoliciesSince(topic string, since time.Time) (policies []Policy, replacedAt time.Time) {
+	current, _ := s.Policies(topic)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, r := range s.policies[topic].Replaced {
+		if r.At.After(since) && r.keepsMoreThan(current) {
+			policies, replacedAt = append(policies, r.Policy), cmp.Or(replacedAt, r.At)
+		}
+	}
+	return append(policies, current), replacedAt
 }
 
 // SavePolicies writes the observed settings to disk if they have changed.

@@ -31,10 +31,11 @@ const (
 type Options struct {
 	FS      persistence.FS
 	DataDir string
-	// Disk returns the size and the free space of the disk in bytes, -1 if unknown.
-	Disk   func() (total, free int64)
-	Clock  clock.Clock
-	Logger *zap.Logger
+	// Shortage returns how many bytes the disk lacks. Evictable entries go to make up for needed, and for wanted only if they
+	// can make up for all of it.
+	Shortage func() (needed, wanted int64)
+	Clock    clock.Clock
+	Logger   *zap.Logger
 }
 
 // Limits defines how long and how much data a Store keeps.
@@ -223,6 +224,19 @@ func (s *Store) isDamaged(id string) bool {
 	}
 	_, err := s.opts.FS.ReadDir(filepath.Join(s.dir, id))
 	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// Removals counts the offsets in a partition's entries to which the source's removals have added since a time. expireAt is when the
+// first of those entries expires.
+func (s *Store) Removals(key messages.PartitionKey, since time.Time) (offsets int64, expireAt time.Time) {
+	const longest = 100 * 365 * 24 * time.Hour
+	retention := time.Duration(min(s.limits.Load().RetentionMillis, longest.Milliseconds())) * time.Millisecond
+	for _, m := range s.entriesOf(key, func(m manifest) bool {
+		return !m.Time.Before(since) && (m.Reason == messages.RemovalSourceDeleted || m.Reason == messages.RemovalSourceGap)
+	}) {
+		offsets, expireAt = offsets+m.EndOffset-m.StartOffset, cmp.Or(expireAt, m.Time.Add(retention))
+	}
+	return offsets, expireAt
 }
 
 // Stats returns the number and size of the quarantine entries, grouped by why their records were

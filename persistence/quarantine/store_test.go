@@ -27,11 +27,12 @@ var info = persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"},
 type fixture struct {
 	clock.Wall
 	*Store
-	t    *testing.T
-	fs   *faultfs.FS
-	log  persistence.Log
-	now  time.Time
-	free int64
+	t   *testing.T
+	fs  *faultfs.FS
+	log persistence.Log
+	now time.Time
+	// needed and wanted are the disk's shortage.
+	needed, wanted int64
 }
 
 func (f *fixture) Now() time.Time { return f.now }
@@ -40,7 +41,7 @@ func (f *fixture) Now() time.Time { return f.now }
 // records and is a minute newer than the previous one.
 func newFixture(t *testing.T, batches int) *fixture {
 	t.Helper()
-	g := &fixture{t: t, fs: faultfs.New(), now: time.UnixMilli(100 * hourMillis), free: 1 << 40}
+	g := &fixture{t: t, fs: faultfs.New(), now: time.UnixMilli(100 * hourMillis)}
 	m, err := persistence.Open(t.Context(), "/data", persistence.Options{FS: g.fs, FlushInterval: -1})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, m.Close()) })
@@ -57,7 +58,7 @@ func newFixture(t *testing.T, batches int) *fixture {
 
 func (f *fixture) reopen() {
 	var err error
-	f.Store, err = Open(Options{FS: f.fs, DataDir: "/data", Clock: f, Logger: zap.NewNop(), Disk: func() (int64, int64) { return 1 << 40, f.free }})
+	f.Store, err = Open(Options{FS: f.fs, DataDir: "/data", Clock: f, Logger: zap.NewNop(), Shortage: func() (int64, int64) { return f.needed, f.wanted }})
 	require.NoError(f.t, err)
 	f.SetLimits(Limits{RetentionMillis: hourMillis, DeletedBytesMax: -1})
 }
@@ -161,11 +162,15 @@ func TestEvictionSparesTruncatedTails(t *testing.T) {
 	_, err := g.Read("t", deleted, Cursor{Offset: 10}, true)
 	require.ErrorIs(t, err, messages.ErrResourceNotFound, "an export in progress must not skip records")
 
-	g.free = lowDiskBytes - 1
+	g.wanted = 1 << 40
+	require.NoError(t, g.Sweep())
+	require.Equal(t, offsetRange(20, 30), g.committedOffsets(deleted), "no eviction would end the warning")
+
+	g.wanted = 1
 	require.NoError(t, g.Sweep())
 	require.Empty(t, g.committedOffsets(deleted))
 	require.Equal(t, offsetRange(0, 40), g.committedOffsets(gap))
-	g.free = 0
+	g.needed = 1 << 40
 	require.NoError(t, g.Sweep())
 	require.Len(t, g.List(), 1)
 	require.Equal(t, offsetRange(30, 40), g.committedOffsets(tail))

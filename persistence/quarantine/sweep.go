@@ -15,19 +15,13 @@ import (
 	"kagami/persistence"
 )
 
-// Disk space counts as low when the free space is below both of these thresholds.
-const (
-	lowDiskPercent = 5
-	lowDiskBytes   = 4 << 30
-)
-
 // rollbackRetentionMin is how long the records of a rollback are kept whatever the limits, because the stop
 // appends some of them again.
 const rollbackRetentionMin = time.Hour
 
 // evictable lists the removal reasons whose entries are evicted when disk space is low, in order of
 // eviction.
-var evictable = []messages.RemovalReason{messages.RemovalTopicDeleted, messages.RemovalSourceDeleted, messages.RemovalSourceGap, messages.RemovalReplicaRepair}
+var evictable = []messages.RemovalReason{messages.RemovalReversal, messages.RemovalTopicDeleted, messages.RemovalSourceDeleted, messages.RemovalSourceGap, messages.RemovalReplicaRepair}
 
 // Evictable reports whether entries with the given reason may be deleted before they expire.
 func Evictable(reason messages.RemovalReason) bool { return slices.Contains(evictable, reason) }
@@ -62,11 +56,17 @@ func (s *Store) Sweep() error {
 		excess := s.Stats()[messages.RemovalSourceDeleted].Bytes - limit
 		err = errors.Join(err, s.evict("kagami.quarantine.max.bytes exceeded", excess, messages.RemovalSourceDeleted))
 	}
-	if total, free := s.opts.Disk(); total > 0 {
-		missing := min(total/100*lowDiskPercent, lowDiskBytes) - free
-		err = errors.Join(err, s.evict("low disk space", missing, evictable...))
+	needed, wanted := s.opts.Shortage()
+	var available int64
+	for reason, stats := range s.Stats() {
+		if Evictable(reason) {
+			available += stats.Bytes
+		}
 	}
-	return err
+	if wanted <= available {
+		needed = max(needed, wanted)
+	}
+	return errors.Join(err, s.evict("low disk space", needed, evictable...))
 }
 
 func (s *Store) deleteWhere(cause string, match func(manifest) bool) (err error) {

@@ -8,7 +8,7 @@ import (
 )
 
 // foundation lists the packages that any package may import.
-const foundation = "messages internal/clock internal/config internal/escape internal/invariant internal/network internal/parallel internal/protection internal/security internal/suggest internal/timefmt internal/wakeup"
+const foundation = "messages internal/clock internal/config internal/escape internal/invariant internal/network internal/parallel internal/protection internal/roles internal/security internal/suggest internal/timefmt internal/wakeup"
 
 // mayImport lists what each package may import besides its parent packages and those in the
 // foundation constant. A path includes its subpackages. A package without an entry uses the entry
@@ -18,7 +18,9 @@ var mayImport = map[string]string{
 	"internal":    "",
 	"fsm":         "",
 	"fsm/catchup": "cluster/journal",
+	"fsm/rewind":  "fsm/cut",
 	"fsm/source":  "fetch persistence/metadata",
+	"fsm/target":  "fetch fsm persistence/metadata",
 	"admin":       "actors/cleaner actors/txn broker fetch persistence",
 	"client":      "",
 	"fetch":       "fetch/auth",
@@ -45,8 +47,11 @@ var mayImport = map[string]string{
 	"actors/mirror":        "actors/fetcher actors/mirror cluster/bus fetch fsm persistence/metadata",
 	"actors/partition":     "actors/coordinator cluster/health cluster/replica fetch fsm persistence",
 	"actors/consistency":   "actors/coordinator actors/mirror actors/partition cluster/bus fetch fsm persistence/metadata",
+	"actors/rewind":        "actors/consistency actors/coordinator actors/mirror actors/partition cluster/bus cluster/disk fsm persistence/metadata",
 	"actors/placement":     "actors/controller cluster persistence/metadata",
-	"actors/handback":      "actors/controller cluster fetch fsm persistence",
+	"actors/guest":         "actors/controller cluster fetch persistence",
+	"actors/target":        "actors/controller actors/guest cluster fetch fsm persistence",
+	"actors/handback":      "actors/controller actors/guest actors/target cluster fetch fsm persistence",
 	"actors/mirrorservice": "actors cluster fetch fsm persistence",
 
 	"actors/mirror/access":    "actors/mirror/syncrun fetch persistence/metadata",
@@ -59,7 +64,7 @@ var mayImport = map[string]string{
 	"admin/views":   "admin/history cluster/bus persistence/metadata",
 	"admin/history": "actors/coordinator fsm persistence",
 	"node":          "actors admin broker cluster fetch internal/mirrorfile internal/process persistence",
-	"cmd":           "actors/mirrorservice/initial admin/history client cluster/racks cluster/rebuild cmd/cli cmd/internal fetch internal node persistence",
+	"cmd":           "actors/mirrorservice/initial actors/target/promote admin/history client cluster/racks cluster/rebuild cmd/cli cmd/internal fetch internal node persistence",
 }
 
 // libraryUsers lists the only packages that may import each third-party library.

@@ -125,30 +125,52 @@ func generated(name string, b []byte) bool {
 	return strings.HasPrefix(name, "zz_") || strings.HasSuffix(name, ".pb.go") || strings.Contains(string(b[:min(len(b), 400)]), "Code generated ")
 }
 
-// Packages under actors and fsm must not use a mutex. They need none, because an actor accesses its
-// state only in Receive and state machines are single-threaded.
-func TestNoMutexInActors(t *testing.T) {
+// State machines are single-threaded, and an actor accesses its state only in Receive, so neither has a mutex. Workers that
+// share state outside an actor use a plain one.
+func TestNoMutexInActorsOrStateMachines(t *testing.T) {
 	for _, p := range packages(t) {
 		if !within(p.path(), "actors fsm") || isTestSupport(p.path()) {
 			continue
 		}
+		isActor, hasMutex := map[string]bool{}, map[string]bool{}
 		for _, f := range p.GoFiles {
 			file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(p.Dir, f), nil, 0)
 			if err != nil {
 				t.Fatal(err)
 			}
-			ast.Inspect(file, func(n ast.Node) bool {
-				sel, ok := n.(*ast.SelectorExpr)
-				if !ok {
-					return true
+			for _, decl := range file.Decls {
+				if within(p.path(), "fsm") && usesMutex(decl) {
+					t.Errorf("%s/%s uses a mutex", p.ImportPath, f)
 				}
-				if id, ok := sel.X.(*ast.Ident); ok && id.Name == "sync" && strings.Contains(sel.Sel.Name, "Mutex") {
-					t.Errorf("%s/%s uses sync.%s", p.ImportPath, f, sel.Sel.Name)
+			}
+			ast.Inspect(file, func(n ast.Node) bool {
+				switch n := n.(type) {
+				case *ast.TypeSpec:
+					hasMutex[n.Name.Name] = usesMutex(n)
+				case *ast.FuncDecl:
+					if n.Recv != nil && n.Name.Name == "Receive" {
+						isActor[strings.TrimPrefix(types.ExprString(n.Recv.List[0].Type), "*")] = true
+					}
 				}
 				return true
 			})
 		}
+		for name := range isActor {
+			if hasMutex[name] {
+				t.Errorf("the actor %s.%s has a mutex", p.ImportPath, name)
+			}
+		}
 	}
+}
+
+func usesMutex(node ast.Node) (found bool) {
+	ast.Inspect(node, func(n ast.Node) bool {
+		if sel, ok := n.(*ast.SelectorExpr); ok && types.ExprString(sel.X) == "sync" && strings.Contains(sel.Sel.Name, "Mutex") {
+			found = true
+		}
+		return !found
+	})
+	return found
 }
 
 func TestAPIHandlersDocumentTheirVersions(t *testing.T) {

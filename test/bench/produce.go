@@ -105,9 +105,9 @@ const recordBytes = 1024
 // ProduceBulk writes the given number of bytes as random 1 KiB records with acks=all, spread evenly
 // over the partitions. The values are slices of one buffer, so that the producer leaves most of the
 // CPU to the servers. The producer's linger and buffer size match the Java producer's defaults.
-func ProduceBulk(ctx context.Context, bootstrap, topic string, bytes int64) error {
-	cl, err := smallProducer(bootstrap, topic, kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(32<<20/recordBytes),
-		kgo.MetadataMinAge(50*time.Millisecond))
+func ProduceBulk(ctx context.Context, bootstrap, topic string, bytes int64, opts ...kgo.Opt) error {
+	opts = append(opts, kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(32<<20/recordBytes), kgo.MetadataMinAge(50*time.Millisecond))
+	cl, err := smallProducer(bootstrap, topic, opts...)
 	if err != nil {
 		return err
 	}

@@ -37,7 +37,7 @@ func (b *targets) compareSteadyMirroring(t *testing.T) {
 		t.Run(fmt.Sprint(partitions), func(t *testing.T) {
 			source := b.startSource(t)
 			b.takeTurns(t, "Mirroring", partitions, steadyGoals[partitions], b.startSteadyMirror(t, source, int32(partitions)), func() *steadyCopy {
-				return b.startSteadyMirrorMaker(t, source, startKafka(t, 3), int32(partitions))
+				return b.startSteadyMirrorMaker(t, source, startKafka(t, 3), "peer", int32(partitions))
 			})
 		})
 	}
@@ -112,9 +112,9 @@ func (b *targets) startSteadyMirror(t *testing.T, source *system, partitions int
 	return c
 }
 
-func (b *targets) startSteadyMirrorMaker(t *testing.T, source, dest *system, partitions int32) *steadyCopy {
+func (b *targets) startSteadyMirrorMaker(t *testing.T, source, dest *system, topic string, partitions int32) *steadyCopy {
 	t.Helper()
-	c := &steadyCopy{topic: "peer", source: source, dest: dest}
+	c := &steadyCopy{topic: topic, source: source, dest: dest}
 	source.createPartitions(b.ctx, t, c.topic, partitions, appendTimes)
 	c.dest.createPartitions(b.ctx, t, c.topic, partitions, nil)
 	c.dest.processes = append(c.dest.processes, kafka.MirrorMaker(t, kafka.MirrorMakerOptions{

@@ -200,7 +200,7 @@ func TestConsoleShowsStuckHandback(t *testing.T) {
 	b.awaitText(".handback .badge.bad", "PREPARING")
 	b.awaitSituation("Handing back", "kagami handback status")
 	b.click(".handback button", "Partitions")
-	b.awaitText(".handback tbody", "PLANNED")
+	b.awaitText(".handback tbody", "WAITING")
 	b.checkLayouts("handback")
 	b.open("Audit")
 	b.awaitText(".events", "handback PREPARING")
@@ -210,21 +210,20 @@ func TestConsoleShowsUnreachableTarget(t *testing.T) {
 	t.Parallel()
 	const target = "127.0.0.1:1"
 	p := nodetest.StartPair(t)
-	out := p.Dst.Controller.Submit(t.Context(), messages.Requester{}, messages.StartHandback{
-		Handback: messages.Handback{Mirror: "m", ID: "1", Standing: true, Target: target, TargetClusterID: "target", Controllers: []string{target}},
+	out := p.Dst.Controller.Submit(t.Context(), messages.Requester{}, messages.StartTarget{
+		Target:   messages.Target{Mirror: "m", ID: "1", Address: target, ClusterID: "target", Controllers: []string{target}},
 		Settings: map[string]string{"bootstrap.servers": target},
 	})
 	require.NoError(t, out.Err)
 	b := openBrowser(t, p.Dst.AdminURL())
 	b.awaitText(".target h3", target)
 	b.awaitText(".target .badge.bad", "Not ready")
-	b.awaitText(".target", "0 of 2")
 	b.checkLayouts("target")
 	nodetest.StopTopics(t, p.Mirrors, "t")
 	b.awaitText(".target .badge.warn", "Taking over")
 	b.awaitSituation("Failing over", "kagami failover")
 	b.open("Audit")
-	b.awaitText(".events", "target COPYING")
+	b.awaitText(".events", "target FEEDING")
 }
 
 func TestConsoleWithdrawsStatusWhenNodeStopsResponding(t *testing.T) {

@@ -124,6 +124,7 @@ func mirrorRequests() []kmsg.Request {
 		&wire.DropQuarantineRequest{Topic: "t"},
 		&wire.ApplyClusterMirrorRequest{MirrorName: m},
 		&wire.CheckMirrorSourceRequest{MirrorName: m},
+		&wire.PlanRewindRequest{MirrorName: "m", Request: []byte(`{"action":"offsets","group":"g"}`)},
 		&wire.HandbackRequest{Request: []byte(`{"action":"status","mirror":"m"}`)},
 		&wire.RelayToSourceRequest{MirrorName: m},
 	}

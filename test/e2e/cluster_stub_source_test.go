@@ -376,7 +376,7 @@ func (n *Node) StateHistory(dirName, topic string) (map[int32][]string, error) {
 			if err != nil {
 				return err
 			}
-			if r.Value == nil || kind == wire.RecordTypeLastMirrorEpochs {
+			if r.Value == nil || kind != wire.RecordTypePartitionState {
 				continue
 			}
 			v := wire.NewPtrMirrorPartitionStateValue()

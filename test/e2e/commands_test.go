@@ -67,6 +67,12 @@ func TestDemoBinarySucceeds(t *testing.T) {
 		require.Contains(t, res.Stdout, "The files of all 21 replicas on B hold the same batches")
 		require.Contains(t, res.Stdout, "6. Every batch on A equals the one on B")
 	})
+	t.Run("rewind", func(t *testing.T) {
+		res, err := Run(ctx, "kagami", "demo", "--rewind")
+		require.NoError(t, err)
+		require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
+		require.Contains(t, res.Stdout, "moved 200 later records to the quarantine")
+	})
 	t.Run("kafka", func(t *testing.T) {
 		kafka.Require(t)
 		res, err := Run(ctx, "kagami", "demo", "--phase", "2s", "--source-bootstrap", kafka.Start(t, kafka.Options{}).Bootstrap())

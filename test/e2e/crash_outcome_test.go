@@ -147,6 +147,9 @@ func readMirrorStates(data string) (list []string, live int, err error) {
 				return list, 0, err
 			}
 			keys[string(r.Key)] = r.Value != nil
+			if kind, _ := wire.MirrorStateType(r.Key); kind == wire.RecordTypeRestorePoint { // these depend on the time
+				continue
+			}
 			text, err := stateText(r)
 			if err != nil {
 				return list, 0, err

@@ -152,12 +152,15 @@ func (e *estate) startWordCount(bootstrap, guarantee string) *proc.Process {
 
 // startShop writes words to the source until stop is called. It ignores errors, because the source may die.
 func (e *estate) startShop() (stop func()) {
-	cl := e.dialAsShop(e.onA)
+	return e.startShopWith(e.dialAsShop(e.onA), 50*time.Millisecond)
+}
+
+func (e *estate) startShopWith(cl *kgo.Client, interval time.Duration) (stop func()) {
 	var running sync.WaitGroup
 	ctx, cancel := context.WithCancel(e.ctx)
 	running.Go(func() {
 		producer := &wordProducer{fix: e.fixture, topic: estateInput, counts: map[string]int64{}}
-		for pace := time.Tick(50 * time.Millisecond); ctx.Err() == nil; <-pace {
+		for pace := time.Tick(interval); ctx.Err() == nil; <-pace {
 			_ = producer.produce(cl, "word-")
 		}
 	})
@@ -224,15 +227,15 @@ func (e *estate) values(topic string) map[string]int64 {
 }
 
 // requireConnectContinues requires that a new worker on the destination finds both connectors, and that
-// neither skips a row.
-func (e *estate) requireConnectContinues(old, worker *proc.Process) {
-	last := len(printedRows(old, "sink stores")) + 100
+// neither skips a row. earlier has the rows that the sinks of the workers before it have stored.
+func (e *estate) requireConnectContinues(earlier []int, worker *proc.Process) {
+	last := slices.Max(earlier) + 100
 	testkit.AwaitWithin(e.t, testTimeout, "the sink to store every row", func() error {
 		if len(printedRows(worker, "source resumes at")) == 0 {
 			return errors.New("the source connector has not started")
 		}
 		stored := map[int]bool{}
-		for _, row := range append(printedRows(old, "sink stores"), printedRows(worker, "sink stores")...) {
+		for _, row := range slices.Concat(earlier, printedRows(worker, "sink stores")) {
 			stored[row] = true
 		}
 		for row := range last {
@@ -244,7 +247,6 @@ func (e *estate) requireConnectContinues(old, worker *proc.Process) {
 	})
 	require.Positive(e.t, printedRows(worker, "source resumes at")[0], "the source connector lost its offset")
 	require.NotContains(e.t, printedRows(worker, "sink stores"), 0, "the sink connector lost its offsets")
-	require.NoError(e.t, worker.Kill())
 	// values needs every partition to end with a data record, not with the failover's marker.
 	producer := &wordProducer{fix: e.fixture, topic: estateRows, counts: map[string]int64{}}
 	require.NoError(e.t, producer.produce(e.dial(e.bootstrap()), "last-"))
@@ -295,7 +297,7 @@ func (e *estate) move(how, guarantee string, prepare, moved func()) {
 	e.startWordCount(e.onB, guarantee)
 	require.Equal(e.t, estateSchema, kafka.SchemaHistory(e.t, e.onB, estateHistory, e.login("debezium")))
 	e.requireShopContinues(audited, guarantee == "exactly_once_v2")
-	e.requireConnectContinues(old, worker)
+	e.requireConnectContinues(printedRows(old, "sink stores"), worker)
 }
 
 // awaitSteadyState waits until the destination has some progress of every application. Without that, an

@@ -235,7 +235,7 @@ func (f *flinkCopy) stepBack(checkpoints []retainedCheckpoint) (job string) {
 	return ""
 }
 
-// This is the advice in docs/how-to/kafka-standby.md. The target confirms no commit of the source, so the job gets a new sink.
+// This is the advice in docs/reference/target.md. The target confirms no commit of the source, so the job gets a new sink.
 func TestFlinkContinuesOnTarget(t *testing.T) {
 	for _, how := range []string{"switchover", "failover"} {
 		t.Run(how, func(t *testing.T) {

@@ -100,7 +100,6 @@ type faultyHandback struct {
 	visits  string   // file that lists the fault points that the node has reached
 	fifo    string   // fault points that are held wait for this pipe
 	restore []string // the settings that the existing topic must have afterwards
-	failed  bool     // the test has elected a host with a partial copy
 	// original holds the target's logs before the handback, and want those of Kagami.
 	original, want map[messages.TopicPartition]logSnapshot
 	divergence     map[int32]Ends
@@ -324,27 +323,32 @@ func (w *faultyHandback) checkCopy(tp messages.TopicPartition, log []byte, end i
 	return nil
 }
 
-// awaitGuestFenced waits until the target has fenced the dead guest. It requires that no host then
-// leads with a partial copy, and returns the number of partitions without a leader.
-func (w *faultyHandback) awaitGuestFenced() (offline int) {
+// awaitGuestFenced waits until the target has fenced the dead guest. It requires that each host which then leads has its original
+// records or a beginning of Kagami's, and that it rejects writes unless the handback has unlocked it.
+func (w *faultyHandback) awaitGuestFenced(locked bool) {
 	w.t.Helper()
-	testkit.Await(w.t, "no leader with a partial copy", func() error {
+	testkit.Await(w.t, "the hosts to lead", func() error {
 		meta, err := w.a.Admin.Metadata(w.ctx, w.topics...)
 		if err != nil || slices.Contains(meta.Brokers.NodeIDs(), w.guest) {
 			return errors.Join(err, errors.New("the guest is not fenced"))
 		}
-		offline = 0
-		for tp, want := range w.want {
+		for tp := range w.want {
 			p, exists := meta.Topics[tp.Topic].Partitions[tp.Partition]
-			if !exists || p.Leader < 0 {
-				offline++
-			} else if log := w.hostLog(p.Leader, tp); !bytes.Equal(log, w.original[tp].batches) {
-				err = errors.Join(err, w.checkCopy(tp, log, want.End))
+			if !exists || p.Leader < 0 || p.Leader == w.guest {
+				return fmt.Errorf("no host leads %s", tp)
+			}
+			log := w.hostLog(p.Leader, tp)
+			if batches, _ := splitBatches(log); len(batches) > 0 && !bytes.Equal(log, w.original[tp].batches) {
+				err = errors.Join(err, w.checkCopy(tp, log, batches[len(batches)-1].Last+1))
 			}
 		}
 		return err
 	})
-	return offline
+	for _, topic := range w.topics {
+		if locked {
+			require.ErrorIs(w.t, Produce(w.ctx, w.source.Bootstrap(), topic, Records{Count: 1}), kerr.MessageTooLarge, topic)
+		}
+	}
 }
 
 // requireAborted waits for the end of an abort, and checks its report against the hosts' files and
@@ -374,7 +378,8 @@ func (w *faultyHandback) requireAborted() messages.HandbackReport {
 	}
 	want := slices.Clone(w.restore)
 	if locked[w.name] {
-		want[slices.Index(want, w.name+" max.message.bytes=500000")] = w.name + " max.message.bytes=0"
+		want[slices.Index(want, w.name+" max.message.bytes=500000")] = w.name + " max.message.bytes=78"
+		want = slices.Sorted(slices.Values(append(want, w.name+" compression.type=gzip")))
 	}
 	w.awaitSettings(want)
 	for _, topic := range w.topics {
@@ -388,8 +393,7 @@ func (w *faultyHandback) requireAborted() messages.HandbackReport {
 	return report
 }
 
-// cleanUpByHand follows steps 1 to 3 of "Clean up without Kagami" in docs/how-to/hand-back.md. All
-// partitions of the report must be offline.
+// cleanUpByHand follows steps 1 and 2 of "Clean up without Kagami" in docs/how-to/hand-back.md.
 func (w *faultyHandback) cleanUpByHand(report messages.HandbackReport) {
 	w.t.Helper()
 	run := func(class string, args ...string) {
@@ -401,7 +405,6 @@ func (w *faultyHandback) cleanUpByHand(report messages.HandbackReport) {
 	run(kafka.ClusterTool, "unregister", "--id", fmt.Sprint(w.guest))
 	var original []map[string]any
 	for _, p := range report.Partitions {
-		run(kafka.LeaderElection, "--election-type", "unclean", "--topic", p.Topic, "--partition", fmt.Sprint(p.Partition))
 		original = append(original, map[string]any{"topic": p.Topic, "partition": p.Partition, "replicas": p.Replicas})
 	}
 	assignment, err := json.Marshal(map[string]any{"version": 1, "partitions": original})
@@ -412,10 +415,10 @@ func (w *faultyHandback) cleanUpByHand(report messages.HandbackReport) {
 	}
 }
 
-// unlockByHand follows step 4 of the same procedure for the topic that the target already had.
+// unlockByHand follows step 3 of the same procedure for the topic that the target already had.
 func (w *faultyHandback) unlockByHand() {
 	w.t.Helper()
 	_, err := JavaTool(w.ctx, kafka.Configs, "--bootstrap-server", w.source.Bootstrap(), "--alter", "--topic", w.name,
-		"--delete-config", "max.message.bytes,min.insync.replicas,unclean.leader.election.enable")
+		"--delete-config", "max.message.bytes,compression.type,min.insync.replicas,unclean.leader.election.enable")
 	require.NoError(w.t, err)
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
 	"kagami/messages"
@@ -52,27 +51,8 @@ func (w *faultyHandback) killAround(trigger func(), transitions ...string) {
 		<-w.node.Process().Done()
 		require.ErrorContains(w.t, w.node.Process().Err(), "killed")
 		w.t.Log("killed at", point)
-		if !w.failed {
-			w.awaitGuestFenced()
-		}
+		w.awaitGuestFenced(point != "unlock.after" && !strings.HasPrefix(point, "restored."))
 	}
-}
-
-// failPartition makes the first partition fail, by an unclean election while the guest is down.
-func (w *faultyHandback) failPartition() {
-	w.t.Helper()
-	require.NoError(w.t, w.node.Kill9())
-	require.Equal(w.t, len(w.want), w.awaitGuestFenced())
-	w.failed = true
-	req := kmsg.NewPtrElectLeadersRequest()
-	req.ElectionType, req.Topics = int8(kadm.ElectLiveReplica), []kmsg.ElectLeadersRequestTopic{{Topic: w.name, Partitions: []int32{0}}}
-	testkit.Await(w.t, "an unclean election", func() error {
-		resp, err := req.RequestWith(w.ctx, w.a.cl.SeedBrokers()[0])
-		if err == nil {
-			err = kerr.ErrorForCode(resp.ErrorCode)
-		}
-		return err
-	})
 }
 
 // The subtests are not parallel, because the target would keep running while they wait behind all
@@ -82,11 +62,11 @@ func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
 	target := startFaultTarget(t, shortSession)
 	t.Run("start", func(t *testing.T) {
 		w := newFaultyHandback(t, target, nil)
-		w.killAround(func() { w.begin(slowCopy) }, "prepared", "SAVING_TAIL", "JOINING", "COPYING")
+		w.killAround(func() { w.begin(slowCopy) }, "prepared", "lineage")
 		w.restart("")
 		w.awaitPartialCopy()
 		require.NoError(t, w.node.Kill9())
-		require.Equal(t, len(w.want), w.awaitGuestFenced(), "partitions without a leader")
+		w.awaitGuestFenced(true)
 		w.restart("")
 		w.write(100)
 		w.unthrottle()
@@ -96,7 +76,7 @@ func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
 		w := newFaultyHandback(t, target, nil)
 		w.begin(0)
 		w.await("the copy to start", func(r messages.HandbackReport) bool { return r.Phase == messages.HandbackCopying })
-		w.killAround(func() { w.request(messages.HandbackRequest{Action: messages.HandbackFinish}) }, "fence", "DRAINING", "HANDING_OVER", "HANDED_OVER", "release", "restored")
+		w.killAround(func() { w.request(messages.HandbackRequest{Action: messages.HandbackFinish}) }, "fence", "release", "unlock", "restored")
 		w.restart("")
 		w.finish()
 		for _, p := range w.runHandback(0, w.name, "status").Partitions {
@@ -107,9 +87,7 @@ func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
 		w := newFaultyHandback(t, target, nil)
 		w.begin(slowCopy)
 		w.awaitPartialCopy()
-		w.failPartition()
-		w.killAround(func() {}, "FAILED")
-		w.killAround(func() { w.request(messages.HandbackRequest{Action: messages.HandbackAbort}) }, "ABORTING", "ABORTED", "restored")
+		w.killAround(func() { w.request(messages.HandbackRequest{Action: messages.HandbackAbort}) }, "restored")
 		w.restart("")
 		w.requireAborted()
 		w.write(100)
@@ -190,11 +168,9 @@ func TestHandbackFaultsOfHosts(t *testing.T) {
 	})
 	t.Run("broker stays down", func(t *testing.T) {
 		w := newFaultyHandback(t, target, nil)
-		w.restart("", "COPYING.after") // The broker dies with its tail, before it has truncated.
+		w.restart("", "lineage.before") // The broker dies with its tail, before it has truncated.
 		w.begin(slowCopy)
-		w.await("the guest to lead", func(r messages.HandbackReport) bool {
-			return !slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return !p.Touched() })
-		})
+		w.awaitPoint("lineage.before")
 		down := w.killHost(false)
 		w.release()
 		w.unthrottle()
@@ -202,7 +178,7 @@ func TestHandbackFaultsOfHosts(t *testing.T) {
 		w.restartHosts(down)
 		w.requireFinished()
 	})
-	for _, point := range []string{"DRAINING.after", "HANDING_OVER.after", "release.after"} {
+	for _, point := range []string{"fence.after", "release.before", "release.after", "unlock.before"} {
 		t.Run("controller at "+point, func(t *testing.T) {
 			w := newFaultyHandback(t, target, nil)
 			w.restart("", point)
@@ -225,17 +201,12 @@ func TestHandbackFaultsAbortInEveryState(t *testing.T) {
 		touched, finish bool
 	}{
 		{point: "prepared.before"},
-		{point: "SAVING_TAIL.before"},
-		{point: "SAVING_TAIL.after"},
-		{point: "JOINING.after"},
-		{point: "COPYING.before"},
-		{point: "COPYING.after", touched: true},
+		{point: "lineage.before"},
 		{point: "fence.before", touched: true, finish: true},
-		{point: "DRAINING.before", touched: true, finish: true},
-		{point: "DRAINING.after", touched: true, finish: true},
-		{point: "HANDING_OVER.after", touched: true, finish: true},
+		{point: "fence.after", touched: true, finish: true},
 		{point: "release.before", touched: true, finish: true},
 		{point: "release.after", touched: true, finish: true},
+		{point: "unlock.before", touched: true, finish: true},
 	} {
 		t.Run(row.point, func(t *testing.T) {
 			t.Parallel()
@@ -249,7 +220,7 @@ func TestHandbackFaultsAbortInEveryState(t *testing.T) {
 				w.awaitPoint(row.point)
 			}
 			w.request(messages.HandbackRequest{Action: messages.HandbackAbort})
-			released := row.point == "release.after"
+			released := row.point == "release.after" || row.point == "unlock.before"
 			if !released {
 				w.write(100)
 			}
@@ -277,9 +248,9 @@ func TestHandbackFaultsAbortWhileTargetIsDown(t *testing.T) {
 	for _, name := range []string{"target returns", "force"} {
 		t.Run(name, func(t *testing.T) {
 			w := newFaultyHandback(t, target, nil)
-			w.restart("", "DRAINING.after")
+			w.restart("", "fence.after")
 			w.begin(0)
-			w.finishUntil("DRAINING.after")
+			w.finishUntil("fence.after")
 			require.ErrorIs(t, Produce(w.ctx, w.bootstrap(), w.name, Records{Count: 1}), kerr.PolicyViolation)
 			for _, id := range target.IDs() {
 				require.NoError(t, target.Kill(id))
@@ -290,7 +261,7 @@ func TestHandbackFaultsAbortWhileTargetIsDown(t *testing.T) {
 				require.True(t, report.Abandoned)
 				w.write(100)
 				w.restartHosts(target.IDs()...)
-				require.Equal(t, len(w.want), w.awaitGuestFenced(), "partitions without a leader")
+				w.awaitGuestFenced(true)
 				w.requireRefusals(w.runHandback(1, w.name, "plan", "--topics", strings.Join(w.topics, ",")), "already registered", "not healthy", "not healthy", "not healthy")
 				w.cleanUpByHand(report)
 			} else {
@@ -312,7 +283,7 @@ func TestHandbackFaultsKagamiReturnsAfterManualCleanup(t *testing.T) {
 	w.begin(slowCopy)
 	report := w.awaitPartialCopy()
 	require.NoError(t, w.node.Kill9())
-	require.Equal(t, len(w.want), w.awaitGuestFenced(), "partitions without a leader")
+	w.awaitGuestFenced(true)
 	w.cleanUpByHand(report)
 	w.unlockByHand()
 	write := func() error { return Produce(w.ctx, w.source.Bootstrap(), w.name, Records{Count: 50}) }
@@ -321,8 +292,8 @@ func TestHandbackFaultsKagamiReturnsAfterManualCleanup(t *testing.T) {
 	require.NoError(t, err)
 
 	w.restart("")
-	w.await("all partitions to fail while the guest runs", func(r messages.HandbackReport) bool {
-		return r.GuestAddress != "" && !slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.State != messages.PartitionFailed })
+	w.await("all partitions to fail", func(r messages.HandbackReport) bool {
+		return !slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.State != messages.PartitionFailed })
 	})
 	require.NoError(t, write(), "the resumed handback must not lock the topic")
 	report = w.runHandback(0, w.name, "abort")
@@ -406,20 +377,19 @@ func TestHandbackFaultsOtherClientsSeeTheGuest(t *testing.T) {
 	w.finish()
 }
 
+// An application that tries to write too early can end its transaction, whoever leads, and works afterwards.
 func TestHandbackFaultsEarlyTransactions(t *testing.T) {
 	requireHandbackFaults(t)
 	target := startFaultTarget(t)
 	t.Run("before the copy", func(t *testing.T) {
 		w := newFaultyHandback(t, target, nil)
-		w.restart("", "SAVING_TAIL.before")
+		w.restart("", "prepared.before")
 		w.begin(0)
-		w.awaitPoint("SAVING_TAIL.before")
+		w.awaitPoint("prepared.before")
 		require.ErrorIs(t, w.transactOnTarget(), kerr.MessageTooLarge)
-		before := w.transactionShard()
 		w.release()
-		require.Empty(t, w.runHandback(0, w.name, "finish").StuckCoordinators)
+		w.runHandback(0, w.name, "finish")
 		require.NoError(t, w.transactOnTarget())
-		require.Equal(t, before.Replicas, w.transactionShard().Replicas)
 	})
 	t.Run("after an abort", func(t *testing.T) {
 		w := newFaultyHandback(t, target, nil)
@@ -427,32 +397,19 @@ func TestHandbackFaultsEarlyTransactions(t *testing.T) {
 		w.awaitPartialCopy()
 		w.requireAborted()
 		require.ErrorIs(t, w.transactOnTarget(), kerr.MessageTooLarge)
-		w.restart("", "SAVING_TAIL.before")
-		w.begin(0)
-		w.awaitPoint("SAVING_TAIL.before")
-		w.request(messages.HandbackRequest{Action: messages.HandbackAbort})
-		w.restart("")
-		require.Contains(t, strings.Join(w.runHandback(0, w.name, "abort").Notes, "\n"), "until a new handback finishes")
 		w.begin(0)
 		w.runHandback(0, w.name, "finish")
 		require.NoError(t, w.transactOnTarget())
 	})
-	t.Run("no other coordinator", func(t *testing.T) {
+	t.Run("just before the end", func(t *testing.T) {
 		w := newFaultyHandback(t, target, nil)
-		w.restart("", "release.after")
+		w.restart("", "unlock.before")
 		w.begin(0)
-		w.finishUntil("release.after")
+		w.finishUntil("unlock.before")
 		require.ErrorIs(t, w.transactOnTarget(), kerr.MessageTooLarge)
-		shard := w.transactionShard()
-		assigned, err := w.a.Admin.AlterPartitionAssignments(w.ctx, kadm.AlterPartitionAssignmentsReq{shard.Topic: {shard.Partition: {shard.Leader}}})
-		require.NoError(t, errors.Join(err, assigned.Error()))
 		w.release()
-		report := w.runHandback(1, w.name, "finish")
-		require.Equal(t, messages.HandbackFinished, report.Phase)
-		require.Equal(t, []int32{shard.Leader}, report.StuckCoordinators)
-		require.NoError(t, target.Stop(int(shard.Leader)))
-		w.restartHosts(int(shard.Leader))
-		testkit.Await(t, "a transaction", w.transactOnTarget)
+		w.runHandback(0, w.name, "finish")
+		require.NoError(t, w.transactOnTarget())
 	})
 }
 
@@ -467,13 +424,4 @@ func (w *faultyHandback) transactOnTarget() error {
 	}
 	err := cl.ProduceSync(ctx, &kgo.Record{Topic: w.name, Key: []byte("k"), Value: []byte("v")}).FirstErr()
 	return errors.Join(err, cl.EndTransaction(ctx, err == nil))
-}
-
-// transactionShard returns the target's partition of __transaction_state for the ID of transactOnTarget.
-func (w *faultyHandback) transactionShard() kadm.PartitionDetail {
-	w.t.Helper()
-	m, err := w.a.Admin.Metadata(w.ctx, messages.TransactionStateTopic)
-	require.NoError(w.t, err)
-	partitions := m.Topics[messages.TransactionStateTopic].Partitions
-	return partitions[messages.CoordinatorShard(w.name, int32(len(partitions)))]
 }

@@ -142,10 +142,7 @@ func rawBatches(log []byte, within Ends) (out [][]byte) {
 	return out
 }
 
-const (
-	posCRC           = 17
-	remappedProducer = 1 << 62
-)
+const posCRC = 17
 
 func producerOf(batch []byte) int64 { return int64(binary.BigEndian.Uint64(batch[posProducerID:])) }
 
@@ -154,7 +151,7 @@ func producerOf(batch []byte) int64 { return int64(binary.BigEndian.Uint64(batch
 func compareCopy(original, copied []byte) error {
 	want := bytes.Clone(original)
 	copy(want[posEpoch:posEpoch+4], copied[posEpoch:])
-	if id := producerOf(original) | remappedProducer; id == producerOf(copied) {
+	if id := producerOf(copied); id >= 0 && (id^producerOf(original))&^messages.ProducerMaskBits == 0 {
 		binary.BigEndian.PutUint64(want[posProducerID:], uint64(id))
 		binary.BigEndian.PutUint32(want[posCRC:], crc32.Checksum(want[posAttributes:], crc32.MakeTable(crc32.Castagnoli)))
 	}

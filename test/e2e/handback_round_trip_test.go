@@ -170,9 +170,9 @@ func (w *roundTrip) writeToKagami() {
 		require.NoError(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 200}))
 	}
 	w.producer = w.newProducerID()
-	for _, topic := range []string{w.high, w.created} {
-		w.produceFirstBatch(w.b, topic, w.producer)
-	}
+	w.produceFirstBatch(w.b, w.created, w.producer)
+	// A topic that Kafka has keeps its producer IDs. Kagami issues none that Kafka could.
+	w.produceFirstBatch(w.b, w.high, w.newProducerIDOf(w.b))
 }
 
 // startHandback starts a throttled handback while a producer writes to Kagami.
@@ -184,7 +184,7 @@ func (w *roundTrip) startHandback(args ...string) messages.HandbackReport {
 	report := w.runHandback(0, w.mirror, "start", append(args, w.targetConfig(), "--throttle", "300KiB", "--topics", strings.Join(w.all(), ","))...)
 	require.EqualValues(w.t, 300<<10, report.ThrottleBytes)
 	limit, _ := w.topicConfig(w.a, w.plain, "max.message.bytes")
-	require.Equal(w.t, "0", limit, "Kafka's topic must be locked")
+	require.Equal(w.t, "78", limit, "Kafka's topic must be locked")
 	// Clients of other topics must keep working. Each sends its first requests to random brokers, which
 	// include the guest.
 	for range 10 {
@@ -349,10 +349,15 @@ func (fix *fixture) beginTransaction(bootstrap, topic string, opts ...kgo.Opt) *
 }
 
 // newProducerID returns a producer ID that the source has just issued.
-func (fix *fixture) newProducerID() (id int64) {
+func (fix *fixture) newProducerID() int64 {
+	fix.t.Helper()
+	return fix.newProducerIDOf(fix.a)
+}
+
+func (fix *fixture) newProducerIDOf(side *Side) (id int64) {
 	fix.t.Helper()
 	testkit.Await(fix.t, "a producer ID", func() error {
-		resp, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(fix.ctx, fix.a.cl)
+		resp, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(fix.ctx, side.cl)
 		if err != nil {
 			return err
 		}

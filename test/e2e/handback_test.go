@@ -252,13 +252,38 @@ func TestHandbackAuthenticatesBrokers(t *testing.T) {
 			w.failOver("m", topic)
 			require.NoError(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 100, From: 1000}))
 			logs, s := w.snapshotLogs(w.b, topic), w.source.Security()
-			w.runHandback(0, "m", "start", "--target-config", w.writeMirrorConfig("guest.principals="+principal, "guest.client.listeners=SASL_SSL",
-				"guest.ssl.keystore.type=PEM", "guest.ssl.keystore.location="+s.KeyStoreFile, "guest.ssl.truststore.type=PEM", "guest.ssl.truststore.location="+s.CAFile))
+			trusting := func(principal string) string {
+				return "--target-config=" + w.writeMirrorConfig("guest.principals="+principal, "guest.client.listeners=SASL_SSL",
+					"guest.ssl.keystore.type=PEM", "guest.ssl.keystore.location="+s.KeyStoreFile, "guest.ssl.truststore.type=PEM", "guest.ssl.truststore.location="+s.CAFile)
+			}
+			if protocol == "SSL" {
+				w.checkRejectedBrokersKeepTheirTopic(topic, trusting("User:other"))
+			} else { // the plan can tell that no broker could log in
+				w.requireRefusals(w.runHandback(1, "m", "start", trusting("User:other")), "login with which the brokers connect as other")
+			}
+			w.runHandback(0, "m", "start", trusting(principal))
 			w.checkGuestForwardsAsTheClient()
 			w.runHandback(0, "m", "finish")
 			w.requireHandedBack(logs)
 		})
 	}
+}
+
+// checkRejectedBrokersKeepTheirTopic starts a handback whose guest serves none of the brokers, and aborts it.
+func (fix *fixture) checkRejectedBrokersKeepTheirTopic(topic, settings string) {
+	fix.produceToSource(topic, Records{Count: 10, From: 100})
+	awaitRestored, logs := fix.rememberTargetSettings(topic), fix.snapshotLogs(fix.a, topic)
+	fix.runHandback(0, "m", "start", "--no-wait", settings)
+	testkit.Await(fix.t, "the reason in the status", func() error {
+		report, err := fix.adm.Handback(fix.ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: "m"})
+		if err == nil && !strings.Contains(report.Partitions[0].Waiting, "guest.principals") {
+			err = fmt.Errorf("%+v", report.Partitions)
+		}
+		return err
+	})
+	require.Equal(fix.t, "its original records, unchanged", fix.runHandback(0, "m", "abort").Partitions[0].Holds())
+	awaitRestored()
+	require.Equal(fix.t, logs, fix.snapshotLogs(fix.a, topic))
 }
 
 // checkGuestForwardsAsTheClient requires that a request to the guest has the permissions of its sender.

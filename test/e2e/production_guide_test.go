@@ -49,7 +49,7 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 	source := startGuideSource(t, dir, onA)
 	files, guide := readProperties(t, page), readSteps(t, page)
 	require.Len(t, files, 4)
-	require.Len(t, guide, 12)
+	require.Len(t, guide, 11)
 
 	var prepare string
 	for i, name := range []string{"node", "admin", "dr", "handback"} {

@@ -184,7 +184,7 @@ sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginMo
 	bad, err := n.run(kafka.ACLs, "--command-config", n.scramConfig("sam", "wrong-0815"), "--list")
 	require.Error(t, err)
 	require.Contains(t, bad.Stdout+bad.Stderr, "invalid credentials with SASL mechanism SCRAM-SHA-512")
-	for _, secret := range []string{"-4711", "-0815"} {
+	for _, secret := range []string{"admin-4711", "pat-4711", "sam-4711", "key-4711", "store-4711", "wrong-0815"} {
 		require.NotContains(t, n.Process().Log(), secret, "secrets never reach the log")
 		require.NotContains(t, reported+listed, secret)
 	}

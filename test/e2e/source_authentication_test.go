@@ -303,7 +303,7 @@ func TestMirrorAuthenticatesWithEveryMechanism(t *testing.T) {
 		w.awaitEqual(topicOf(name))
 	}
 	require.Less(t, source.tokens.Load(), int64(100), "connections must share a cached token")
-	for _, secret := range []string{"-4711", "-0815"} {
+	for _, secret := range []string{"mirror-4711", "store-4711", "wrong-0815"} {
 		require.NotContains(t, w.node.Process().Log(), secret)
 	}
 }

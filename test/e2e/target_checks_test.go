@@ -5,9 +5,11 @@ package e2e
 import (
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
 )
@@ -22,7 +24,15 @@ func TestTargetIsCheckedInsteadOfKagami(t *testing.T) {
 	fix.createTopic(topic, 1, 1)
 	fix.produceToSource(topic, Records{Count: 5})
 	fix.createMirror("m")
-	w := fix.addTarget(kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID}), "checked-", "--accept-risks")
+	c := open()
+	c["auto.create.topics.enable"], c["super.users"] = "false", "User:ANONYMOUS"
+	w := fix.forTarget("m", kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: c}))
+	w.kagami(0, "mirror", "start", "--topics", topic)
+	w.awaitProtected()
+	w.kagami(0, "target", "add", "--yes", "--accept-risks", w.settings)
+	w.awaitOutput("which Kafka does not reveal", 1, "check")
+	w.kagami(0, "waive", "acl-missing-topic")
+	w.awaitProtected()
 	require.Contains(t, w.kagami(0, "check"), note)
 
 	everyone := func() *kadm.ACLBuilder {
@@ -32,8 +42,71 @@ func TestTargetIsCheckedInsteadOfKagami(t *testing.T) {
 		results, err := fix.a.Admin.CreateACLs(w.ctx, acl)
 		require.NoError(t, errors.Join(err, results[0].Err))
 	}
-	w.awaitOutput("an ACL denies everyone reading or writing, and it is not copied to the target", 1, "status")
+	w.awaitOutput("an ACL denies everyone reading or writing, so applications would be refused on the target", 1, "status")
 	require.Contains(t, w.kagami(0, "switchover", "--yes", "--quiet-period", "1s"), note)
 	_, err := w.write(topic)
 	require.NoError(t, err)
+}
+
+func TestTargetThatWouldRefuseTheApplicationsIsARisk(t *testing.T) {
+	t.Parallel()
+	const topic = "refused-orders"
+	strict := settings("authorizer.class.name="+standardAuthorizer, "super.users=User:ANONYMOUS")
+	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{Properties: strict}), NodeOptions{})
+	fix.createTopic(topic, 1, 1)
+	results, err := fix.a.Admin.CreateACLs(fix.ctx, literalACLs().Topics(topic).Allow("User:shop").Operations(kadm.OpAll))
+	require.NoError(t, errors.Join(err, results[0].Err))
+	producer := fix.dial(fix.source.Bootstrap(), kgo.TransactionalID("shop"), kgo.TransactionTimeout(10*time.Minute))
+	require.NoError(t, errors.Join(producer.BeginTransaction(), producer.ProduceSync(fix.ctx, &kgo.Record{Topic: topic}).FirstErr(), producer.EndTransaction(fix.ctx, kgo.TryCommit)))
+	fix.createMirror("m")
+	strict["transaction.max.timeout.ms"] = "60000"
+	w := fix.forTarget("m", kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: strict}))
+	w.kagami(0, "mirror", "start", "--topics", topic)
+	w.awaitEqual(topic)
+	require.Contains(t, w.kagami(1, "target", "add", "--yes", w.settings), "this cluster has none and so copies no ACLs")
+	w.kagami(0, "target", "add", "--yes", "--accept-risks", w.settings)
+	w.awaitOutput("no ACL on the target allows reading or writing", 1, "check")
+	w.awaitOutput("than the target allows", 1, "check")
+}
+
+func TestTargetGetsMinInSyncReplicasAndProgressAfterRecords(t *testing.T) {
+	t.Parallel()
+	const rows, strict, late, progress = "cdc-rows", "cdc-strict", "cdc-late", "cdc-connect-offsets"
+	fix := newFixture(t, NodeOptions{})
+	fix.createTopic(rows, 1, 1, "min.insync.replicas=2")
+	fix.createTopic(strict, 1, 1, "min.insync.replicas=3")
+	fix.createTopic(progress, 1, 1)
+	fix.produceToSource(progress, Records{Count: 1})
+	fix.createMirror("m")
+	w := fix.forTarget("m", kafka.Start(t, kafka.Options{Brokers: 3, ClusterID: kafka.OtherClusterID, Properties: settings("min.insync.replicas=1")}))
+	w.kagami(0, "mirror", "start", "--topics", "cdc-.*")
+	w.awaitProtected()
+	require.Contains(t, w.kagami(0, "target", "add", "--yes", w.settings), strict+" (1 instead of 3)")
+	w.awaitProtected()
+
+	// The target cannot get the records of a topic whose name it uses itself.
+	w.onTarget.createTopic(late, 1, 3)
+	fix.createTopic(late, 1, 1)
+	w.awaitStatus("another topic of that name")
+	fix.produceToSource(late, Records{Count: 100})
+	fix.produceToSource(progress, Records{Count: 1, From: 1})
+	w.awaitEqual(progress)
+	fix.produceToSource(rows, Records{Count: 100})
+	w.awaitFed([]int{1, 2, 3}, rows)
+	w.runFor(3 * time.Second)
+	require.EqualValues(t, 1, w.endOffset(w.onTarget.a, progress, 0))
+	require.Contains(t, w.kagami(1, "failover", "--dry-run"), late)
+
+	w.kagami(0, "mirror", "alter", "--set", "mirror.topics.exclude="+late)
+	_, err := w.b.Admin.DeleteTopic(w.ctx, late)
+	require.NoError(t, err)
+	w.awaitFed([]int{1, 2, 3}, progress)
+	w.awaitProtected()
+	_, err = w.write(late)
+	require.NoError(t, err)
+
+	require.NoError(t, w.node.Kill9())
+	w.promote(0)
+	w.awaitOverride(rows, "min.insync.replicas", "2")
+	w.awaitOverride(strict, "min.insync.replicas", "")
 }

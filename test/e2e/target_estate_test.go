@@ -3,8 +3,10 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -17,12 +19,13 @@ import (
 	"kagami/test/kafka"
 	"kagami/test/kafka/pki"
 	"kagami/test/kafka/proc"
+	"kagami/test/testkit"
 )
 
 const brokerLogin = `org.apache.kafka.common.security.plain.PlainLoginModule required username="broker" password="broker-secret" user_broker="broker-secret";`
 
-// estateWithTarget is an estate whose Kafka clusters both use TLS. The target has three brokers, which use SASL_SSL among
-// themselves too. Its applications share that listener.
+// estateWithTarget is an estate whose Kafka clusters both use TLS. The target has three brokers. Each cluster uses SASL_SSL
+// internally too, and its applications share that listener.
 type estateWithTarget struct {
 	*estate
 	c       *kafka.Cluster
@@ -30,7 +33,15 @@ type estateWithTarget struct {
 	keyFile string
 }
 
-func newEstateWithTarget(t *testing.T) *estateWithTarget {
+func newEstateWithTarget(t *testing.T, versionOfA kafka.Version) *estateWithTarget {
+	t.Helper()
+	e, startTarget := newSecuredEstate(t, versionOfA, ClusterOptions{})
+	startTarget()
+	return e
+}
+
+// newSecuredEstate returns an estate whose target does not run until startTarget is called.
+func newSecuredEstate(t *testing.T, versionOfA kafka.Version, nodes ClusterOptions) (_ *estateWithTarget, startTarget func()) {
 	t.Helper()
 	ports, err := proc.Ports(4)
 	require.NoError(t, err)
@@ -45,37 +56,47 @@ func newEstateWithTarget(t *testing.T) *estateWithTarget {
 		"ssl.truststore.type=PEM", "ssl.truststore.location="+e.caFile,
 		"broker.session.timeout.ms=60000", "controller.quorum.fetch.timeout.ms=30000", "controller.quorum.request.timeout.ms=10000", // for a busy machine
 	))
-	source := kafka.Start(t, kafka.Options{Listeners: []string{"SASL_SSL://" + e.onA}, Properties: secured})
-	e.c = kafka.Start(t, kafka.Options{Brokers: 3, ClusterID: kafka.OtherClusterID, Properties: secured, EditProperties: func(id int, all map[string]string) {
-		all["listeners"] += ",SASL_SSL://" + proc.Addr(ports[id])
-		maps.Copy(all, settings(
-			"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,CONTROLLER:SASL_SSL", "inter.broker.listener.name=SASL_SSL",
-			"sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512", "sasl.mechanism.inter.broker.protocol=PLAIN", "sasl.mechanism.controller.protocol=PLAIN",
-			"listener.name.sasl_ssl.plain.sasl.jaas.config="+brokerLogin, "listener.name.controller.plain.sasl.jaas.config="+brokerLogin,
-			"listener.name.controller.scram-sha-512.sasl.jaas.config="+scramListener,
-			"super.users=User:ANONYMOUS;User:broker", "min.insync.replicas=2", "default.replication.factor=3",
-		))
-	}})
-	e.fixture = newClusterFixtureFor(t, source, StartCluster(t, ClusterOptions{Properties: estateSecurity, Direct: true, DefaultTimers: true}))
-	e.onC = connectSide(t, "C", e.c.Bootstrap())
+	listenOn := func(ports []int) func(int, map[string]string) {
+		return func(id int, all map[string]string) {
+			all["listeners"] += ",SASL_SSL://" + proc.Addr(ports[id-1])
+			maps.Copy(all, settings(
+				"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,CONTROLLER:SASL_SSL", "inter.broker.listener.name=SASL_SSL",
+				"sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512", "sasl.mechanism.inter.broker.protocol=PLAIN", "sasl.mechanism.controller.protocol=PLAIN",
+				"listener.name.sasl_ssl.plain.sasl.jaas.config="+brokerLogin, "listener.name.controller.plain.sasl.jaas.config="+brokerLogin,
+				"listener.name.controller.scram-sha-512.sasl.jaas.config="+scramListener, "super.users=User:ANONYMOUS;User:broker",
+			))
+		}
+	}
+	source := kafka.Start(t, kafka.Options{Version: versionOfA, Properties: secured, EditProperties: listenOn(ports[:1])})
+	nodes.Properties, nodes.Direct, nodes.DefaultTimers = estateSecurity, true, true
+	e.fixture = newClusterFixtureFor(t, source, StartCluster(t, nodes))
 	e.populate()
-	return e
+	return e, func() {
+		e.c = kafka.Start(t, kafka.Options{Brokers: 3, ClusterID: kafka.OtherClusterID, Properties: secured, EditProperties: func(id int, all map[string]string) {
+			listenOn(ports[1:])(id, all)
+			maps.Copy(all, settings("min.insync.replicas=2", "default.replication.factor=3"))
+		}})
+		e.onC = connectSide(t, "C", e.c.Bootstrap())
+	}
 }
 
-// addTarget gives the guest only the documented ACLs, and creates the applications' users once the status has named them.
-func (e *estateWithTarget) addTarget() {
-	e.createUser(e.onC, "guest")
-	e.grant(e.onC, "guest", literalACLs().Clusters().Operations(kadm.OpClusterAction, kadm.OpAlter, kadm.OpAlterConfigs, kadm.OpDescribeConfigs))
-	e.grant(e.onC, "guest", literalACLs().Topics("*").Operations(kadm.OpCreate, kadm.OpRead, kadm.OpAlter, kadm.OpAlterConfigs))
-	e.grant(e.onC, "guest", literalACLs().Groups("*").Operations(kadm.OpRead, kadm.OpAlterConfigs))
-	e.grant(e.onC, "guest", literalACLs().Groups("__kagami_target").Operations(kadm.OpDelete))
-	file := e.writeMirrorConfig(slices.Concat(propertyLines(e.login("guest")), []string{
-		"bootstrap.servers=" + e.onB, "guest.principals=User:broker", "guest.sasl.jaas.config=" + brokerLogin,
+// admitGuest gives the guest only the documented ACLs on a cluster, and returns its settings file.
+func (e *estateWithTarget) admitGuest(cluster *kafka.Cluster, side *Side, address string) string {
+	e.createUser(side, "guest")
+	res, err := Run(e.ctx, "kagami", "acl", "grant", "guest", "User:guest", "-b", cluster.Bootstrap())
+	require.NoError(e.t, err)
+	require.Zero(e.t, res.Code, res.Stderr)
+	return e.writeMirrorConfig(slices.Concat(propertyLines(e.login("guest")), []string{
+		"bootstrap.servers=" + address, "guest.principals=User:broker", "guest.sasl.jaas.config=" + brokerLogin,
 		"guest.ssl.keystore.type=PEM", "guest.ssl.keystore.location=" + e.keyFile,
 	})...)
-	w := e.asTarget()
+}
+
+// addTarget creates the applications' users once the status has named them.
+func (e *estateWithTarget) addTarget(args ...string) {
+	w, file := e.asTarget(), e.admitGuest(e.c, e.onC, e.onB)
 	w.awaitOutput("Plan for the target", 0, "target", "add", "--dry-run", "--target-config", file) // the brokers learn of the ACLs
-	e.kagami("target", "add", "--yes", "--accept-risks", "--target-config", file)
+	e.kagami(append([]string{"target", "add", "--yes", "--accept-risks", "--target-config", file}, args...)...)
 	w.awaitStatus("create them there: connect, debezium, shop")
 	for _, user := range []string{"connect", "debezium", "shop"} {
 		e.createUser(e.onC, user)
@@ -90,9 +111,9 @@ func (e *estateWithTarget) asTarget() *fedTarget {
 func TestEstateMovesToTarget(t *testing.T) {
 	for _, how := range []string{"switchover", "failover"} {
 		t.Run(how, func(t *testing.T) {
-			e := newEstateWithTarget(t)
+			e := newEstateWithTarget(t, kafka.Latest)
 			var movedAt time.Time
-			e.move(how, "exactly_once_v2", e.addTarget, func() {
+			e.move(how, "exactly_once_v2", func() { e.addTarget("--dedicated") }, func() {
 				movedAt, e.movedTo, e.b = time.Now(), e.c, e.onC
 			})
 			quotas, err := e.onC.Admin.DescribeClientQuotas(e.ctx, false, nil)
@@ -101,9 +122,94 @@ func TestEstateMovesToTarget(t *testing.T) {
 			e.runFor(time.Until(movedAt.Add(time.Minute)))
 			status, err := Run(e.ctx, "kagami", "status", "-b", e.nodes.Bootstrap())
 			require.NoError(t, err)
-			require.Contains(t, strings.Join(strings.Fields(status.Stdout), " "), "They no longer need Kagami")
+			want := map[string]string{"switchover": "They no longer need Kagami", "failover": "You have no standby"}[how]
+			require.Contains(t, strings.Join(strings.Fields(status.Stdout), " "), want)
 			t.Log(status.Stdout)
 			e.asTarget().requireNoTrace(estateInput, estateOutput, "connect-offsets")
 		})
 	}
 }
+
+// aclsOf returns the target's ACLs of a user, in order.
+func (e *estateWithTarget) aclsOf(user string) []string { return e.aclsOn(e.onC, user) }
+
+func (e *estateWithTarget) aclsOn(side *Side, user string) (acls []string) {
+	results, err := side.Admin.DescribeACLs(e.ctx, kadm.NewACLs().AnyResource().ResourcePatternType(kadm.ACLPatternAny).Allow().AllowHosts().Deny().DenyHosts().Operations(kadm.OpAny))
+	require.NoError(e.t, err)
+	for _, r := range results {
+		for _, acl := range r.Described {
+			if acl.Principal == "User:"+user {
+				acls = append(acls, fmt.Sprint(acl.Permission, " ", acl.Pattern, " ", acl.Name))
+			}
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(acls)))
+}
+
+// tool runs one of Kafka's tools against the target as the tenant, and returns its output.
+func (e *estateWithTarget) tool(class string, args ...string) string {
+	e.t.Helper()
+	res, err := kafka.Tool(e.ctx, class, append(args, "--bootstrap-server", e.onB, "--command-config", e.writeMirrorConfig(propertyLines(e.login("hr"))...))...)
+	require.NoError(e.t, err)
+	require.Zero(e.t, res.Code, res.Stdout+res.Stderr)
+	return res.Stdout + res.Stderr
+}
+
+func TestSharedTargetKeepsItsTenant(t *testing.T) {
+	e := newEstateWithTarget(t, kafka.Latest)
+	w := e.asTarget()
+	e.createUser(e.onC, "hr")
+	e.grant(e.onC, "hr", kadm.NewACLs().Topics("payroll").ResourcePatternType(kadm.ACLPatternPrefixed).Operations(kadm.OpAll))
+	e.grant(e.onC, "hr", literalACLs().Topics("*").Groups("*").Operations(kadm.OpDescribe))
+	e.grant(e.onC, "hr", literalACLs().Clusters().Operations(kadm.OpDescribe, kadm.OpAlter, kadm.OpAlterConfigs))
+	w.onTarget.createTopic("payroll", 1, 3)
+	e.commitOffset(e.onC, "payroll-run", "payroll", 0)
+	tenant := e.aclsOf("hr")
+	e.grant(e.a, "etl", literalACLs().Topics("*").Operations(kadm.OpAll))
+	denied, err := e.a.Admin.CreateACLs(e.ctx, literalACLs().Topics("payroll").Deny("User:hr").Operations(kadm.OpAll))
+	require.NoError(t, errors.Join(err, denied[0].Err))
+	e.commitOffset(e.a, "shop-app", estateInput, 0)
+	e.addTarget()
+	w.awaitGroupOffset("shop-app", estateInput, 0)
+
+	// The guest is uncordoned for each new topic of the source.
+	var own []string
+	for i := range 60 {
+		if i%3 == 0 {
+			e.createTopic(fmt.Sprint("shop-", i), 1, 1)
+		}
+		own = append(own, fmt.Sprint("payroll-", i))
+		_, err := e.onC.Admin.CreateTopic(e.ctx, 2, 3, nil, own[i])
+		require.NoError(t, err)
+	}
+	w.awaitPartitions("shop-57", "the guest as the leader", func(p kadm.PartitionDetail) bool { return !isHost(p.Leader) })
+	for _, topic := range own {
+		w.awaitPartitions(topic, "three hosts in sync", func(p kadm.PartitionDetail) bool {
+			return slices.Equal(slices.Sorted(slices.Values(p.ISR)), []int32{1, 2, 3}) && len(p.Replicas) == 3
+		})
+	}
+	testkit.Eventually(t, func() bool { return slices.Contains(e.aclsOf("etl"), "ALLOW LITERAL shop-57") }, "the ACL for a new topic")
+	require.Contains(t, w.kagami(1, "target", "add", "--yes", "--dedicated"), "would also apply to its own topics and their users: payroll")
+	require.NotContains(t, e.aclsOf("etl"), "ALLOW LITERAL *")
+	require.Equal(t, tenant, e.aclsOf("hr"))
+
+	require.Regexp(t, `(?s)payroll-run +payroll +0 +0 +0.*shop-app +`+estateInput+` +0 +0 +0`, e.tool(groupsTool, "--describe", "--all-groups"))
+	moves := filepath.Join(t.TempDir(), "moves.json")
+	require.NoError(t, os.WriteFile(moves, []byte(`{"version":1,"partitions":[{"topic":"payroll","partition":0,"replicas":[3,2,1]}]}`), 0o600))
+	e.tool(reassignTool, "--execute", "--reassignment-json-file", moves, "--throttle", "1000000")
+	require.Contains(t, e.tool(reassignTool, "--verify", "--reassignment-json-file", moves), "Clearing topic-level throttles")
+
+	e.kagami("failover", "--yes", "--topics", "shop-0,shop-3")
+	_, err = e.onC.Admin.DeleteACLs(e.ctx, literalACLs().Topics("shop-3").Allow("User:etl").AllowHosts().Operations(kadm.OpAny))
+	require.NoError(t, err)
+	e.createTopic("shop-last", 1, 1)
+	testkit.Eventually(t, func() bool { return slices.Contains(e.aclsOf("etl"), "ALLOW LITERAL shop-last") }, "another sync")
+	e.kagami("target", "remove", "--yes")
+	testkit.Eventually(t, func() bool { return slices.Equal(e.aclsOf("etl"), []string{"ALLOW LITERAL shop-0"}) }, "only the ACL of the moved topic")
+	require.Equal(t, tenant, e.aclsOf("hr"))
+}
+
+const (
+	groupsTool   = "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand"
+	reassignTool = "org.apache.kafka.tools.reassign.ReassignPartitionsCommand"
+)

@@ -26,16 +26,24 @@ import (
 	"kagami/test/testkit"
 )
 
-// TestTargetSeeds disturbs three nodes, their source and a target of three brokers while applications run. It then kills the
-// source, and fails over or promotes. KAGAMI_TARGET_SEEDS is the number of seeds, and KAGAMI_TARGET_SEED the first.
+// TestTargetSeeds disturbs three nodes, their source and their target while applications run. An odd seed does so while the target is
+// fed, then kills the source, and fails over or promotes. An even one is a [reversalSeed].
+// KAGAMI_TARGET_SEEDS is the number of seeds, and KAGAMI_TARGET_SEED the first.
 func TestTargetSeeds(t *testing.T) {
 	seeds, first := EnvInt(t, "KAGAMI_TARGET_SEEDS", 0), EnvInt(t, "KAGAMI_TARGET_SEED", 1)
 	if seeds == 0 {
 		t.Skip("set KAGAMI_TARGET_SEEDS, or run make target-faults")
 	}
-	c := startProxiedTarget(t)
+	large, small := startProxiedTarget(t, 3, kafka.OtherClusterID), startProxiedTarget(t, 1, "")
 	for seed := first; seed < first+seeds; seed++ {
-		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { newTargetSeed(t, c, seed).run() }) {
+		passed := t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			if seed%2 == 0 {
+				newReversalSeed(t, large, small, seed).run()
+			} else {
+				newTargetSeed(t, large, seed).run()
+			}
+		})
+		if !passed {
 			return
 		}
 	}
@@ -47,11 +55,11 @@ type proxiedTarget struct {
 	links map[int][]*proxy.Faulty // by broker
 }
 
-func startProxiedTarget(t *testing.T) proxiedTarget {
+func startProxiedTarget(t *testing.T, brokers int, clusterID string) proxiedTarget {
 	t.Helper()
 	c := proxiedTarget{links: map[int][]*proxy.Faulty{}}
 	var voters []string
-	for id := 1; id <= 3; id++ {
+	for id := 1; id <= brokers; id++ {
 		for range 2 {
 			link, err := proxy.NewFaulty(proxy.AnyPort, "")
 			require.NoError(t, err)
@@ -61,8 +69,8 @@ func startProxiedTarget(t *testing.T) proxiedTarget {
 		voters = append(voters, fmt.Sprint(id, "@", c.links[id][1].Addr()))
 	}
 	c.Cluster = kafka.Start(t, kafka.Options{
-		Brokers: 3, ClusterID: kafka.OtherClusterID,
-		Properties: settings("min.insync.replicas=2", "broker.session.timeout.ms=9000", "controller.quorum.voters="+strings.Join(voters, ",")),
+		Brokers: brokers, ClusterID: clusterID,
+		Properties: settings(fmt.Sprint("min.insync.replicas=", min(brokers, 2)), "broker.session.timeout.ms=9000", "controller.quorum.voters="+strings.Join(voters, ",")),
 		EditProperties: func(id int, all map[string]string) {
 			var advertised []string
 			for i, listener := range strings.Split(all["listeners"], ",") {
@@ -87,18 +95,28 @@ func (c proxiedTarget) setLinks(id int, fault proxy.Fault) error {
 type targetSeed struct {
 	*fedTarget
 	c          proxiedTarget
-	sourceNode *Node // Kagami, because its data can be restored from a copy
+	sourceNode *Node // Kagami, because its data can be restored from a copy; nil in a reversalSeed
+	sourceAddr string
+	acked      *acknowledgments // of the source
 	// topics has a plain topic, a transactional one, and the output of a pipeline that reads the latter.
 	topics   []string
 	pipeline pipelineStage
 	random   *rand.Rand
 }
 
+// prepareSeed returns a seed without clusters, and the prefix of its topics.
+func prepareSeed(seed int) (_ *targetSeed, prefix string) {
+	prefix = fmt.Sprintf("seed%d-", seed)
+	s := &targetSeed{topics: []string{prefix + "plain", prefix + "txn", prefix + "out"}, acked: &acknowledgments{}, random: rand.New(rand.NewPCG(uint64(seed), 0))}
+	s.pipeline = pipelineStage{from: s.topics[1], to: s.topics[2]}
+	return s, prefix
+}
+
 func newTargetSeed(t *testing.T, c proxiedTarget, seed int) *targetSeed {
 	t.Helper()
-	prefix := fmt.Sprintf("seed%d-", seed)
-	s := &targetSeed{c: c, sourceNode: StartNode(t, NodeOptions{}), topics: []string{prefix + "plain", prefix + "txn", prefix + "out"}, random: rand.New(rand.NewPCG(uint64(seed), 0))}
-	s.pipeline = pipelineStage{from: s.topics[1], to: s.topics[2]}
+	s, prefix := prepareSeed(seed)
+	s.c, s.sourceNode = c, StartNode(t, NodeOptions{})
+	s.sourceAddr = s.sourceNode.Bootstrap()
 	fix := newClusterFixtureFor(t, nil, StartCluster(t, ClusterOptions{}))
 	fix.a = connectSide(t, "A", s.sourceNode.Bootstrap())
 	for _, topic := range s.topics {
@@ -106,8 +124,17 @@ func newTargetSeed(t *testing.T, c proxiedTarget, seed int) *targetSeed {
 	}
 	fix.runMirrorsTool("--create", "--mirror", "m", "--mirror-config", fix.writeMirrorConfig("bootstrap.servers="+s.sourceNode.Bootstrap()))
 	s.fedTarget = fix.addTarget(c.Cluster, prefix)
-	t.Cleanup(func() { _, _ = s.onTarget.a.Admin.DeleteTopics(s.ctx, s.topics...) })
+	t.Cleanup(func() { s.deleteTopics(s.onTarget.a) })
 	return s
+}
+
+func (s *targetSeed) deleteTopics(sides ...*Side) {
+	for _, id := range s.nodes.Running() { // a running feed would create the topics again
+		_ = s.nodes.Node(id).Kill9()
+	}
+	for _, side := range sides {
+		_, _ = side.Admin.DeleteTopics(s.ctx, s.topics...)
+	}
 }
 
 // supervise runs applications until stop is called, and restarts each after an error.
@@ -123,8 +150,8 @@ func (s *targetSeed) supervise(bootstrap string, applications ...func(context.Co
 }
 
 // produceUntilError writes to all partitions of a topic. If it is transactional, it aborts every fourth transaction.
-func produceUntilError(ctx context.Context, bootstrap, topic string, transactional bool) error {
-	opts := []kgo.Opt{kgo.WithContext(ctx), kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.RoundRobinPartitioner())}
+func (s *targetSeed) produceUntilError(ctx context.Context, bootstrap, topic string, transactional bool) error {
+	opts := []kgo.Opt{kgo.WithContext(ctx), kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.WithHooks(s.acked)}
 	if transactional {
 		opts = append(opts, kgo.TransactionalID(topic))
 	}
@@ -149,6 +176,17 @@ func produceUntilError(ctx context.Context, bootstrap, topic string, transaction
 	return err
 }
 
+func (s *targetSeed) producers() []func(context.Context, string) error {
+	return []func(context.Context, string) error{
+		func(ctx context.Context, bootstrap string) error {
+			return s.produceUntilError(ctx, bootstrap, s.topics[0], false)
+		},
+		func(ctx context.Context, bootstrap string) error {
+			return s.produceUntilError(ctx, bootstrap, s.topics[1], true)
+		},
+	}
+}
+
 // startApplications returns once the pipeline has committed new results in every partition.
 func (s *targetSeed) startApplications() (stop func()) {
 	results := func() (counts [3]int) {
@@ -158,13 +196,7 @@ func (s *targetSeed) startApplications() (stop func()) {
 		return counts
 	}
 	before := results()
-	stop = s.supervise(s.sourceNode.Bootstrap(), s.pipeline.run,
-		func(ctx context.Context, bootstrap string) error {
-			return produceUntilError(ctx, bootstrap, s.topics[0], false)
-		},
-		func(ctx context.Context, bootstrap string) error {
-			return produceUntilError(ctx, bootstrap, s.topics[1], true)
-		})
+	stop = s.supervise(s.sourceAddr, append(s.producers(), s.pipeline.run)...)
 	testkit.Eventually(s.t, func() bool {
 		now := results()
 		return now[0] > before[0] && now[1] > before[1] && now[2] > before[2]
@@ -176,7 +208,7 @@ func (s *targetSeed) startApplications() (stop func()) {
 func (s *targetSeed) abortOpenTransactions() {
 	for _, id := range s.topics[1:] {
 		testkit.Await(s.t, "a new epoch of "+id, func() error {
-			cl := testkit.Client(s.t, s.sourceNode.Bootstrap(), kgo.TransactionalID(id))
+			cl := testkit.Client(s.t, s.sourceAddr, kgo.TransactionalID(id))
 			defer cl.Close()
 			_, _, err := cl.ProducerID(s.ctx)
 			return err
@@ -184,7 +216,7 @@ func (s *targetSeed) abortOpenTransactions() {
 	}
 }
 
-// disturbSource, disturbKagami and disturbTarget each begin a fault, and return the function that ends it.
+// disturbSource, disturbKagami, disturbNode and disturbKafka each begin a fault, and return the function that ends it.
 func (s *targetSeed) disturbSource() (heal func() error) {
 	switch s.random.IntN(6) {
 	case 0:
@@ -204,32 +236,44 @@ func (s *targetSeed) disturbKagami() (heal func() error) {
 	if s.random.IntN(3) > 0 {
 		id = s.nodeWithRole("controller", "m", s.topics[0])
 	}
-	switch s.random.IntN(4) {
-	case 0:
-		s.t.Logf("kill node %d", id)
-		require.NoError(s.t, s.nodes.Node(id).Kill9())
-		return func() error { return s.nodes.Start(s.ctx, id) }
-	case 1:
-		s.t.Logf("freeze node %d", id)
-		require.NoError(s.t, s.nodes.Pause(id))
-		return func() error { return s.nodes.Continue(id) }
-	case 2:
-		s.t.Logf("isolate node %d", id)
-		require.NoError(s.t, s.nodes.Isolate(id))
-		return func() error { return s.nodes.Reconnect(id) }
+	if s.random.IntN(4) > 0 {
+		return s.disturbNode(id)
 	}
 	s.t.Log("unregister the guest")
-	report, err := s.adm.Handback(s.ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: "m", Standing: true})
+	report, err := s.adm.Target(s.ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: "m"})
 	require.NoError(s.t, err)
 	_, err = (&kmsg.UnregisterBrokerRequest{BrokerID: report.Guest.BrokerID}).RequestWith(s.ctx, s.onTarget.a.cl)
 	require.NoError(s.t, err)
 	return func() error { return nil }
 }
 
-func (s *targetSeed) disturbTarget() (heal func() error) {
-	ids := []int{1 + s.random.IntN(3)}
+func (s *targetSeed) disturbNode(id int) (heal func() error) {
+	switch s.random.IntN(3) {
+	case 0:
+		s.t.Logf("freeze node %d", id)
+		require.NoError(s.t, s.nodes.Pause(id))
+		return func() error { return s.nodes.Continue(id) }
+	case 1:
+		s.t.Logf("isolate node %d", id)
+		require.NoError(s.t, s.nodes.Isolate(id))
+		return func() error { return s.nodes.Reconnect(id) }
+	}
+	return s.killNodes(id)
+}
+
+func (s *targetSeed) killNodes(ids ...int) (heal func() error) {
+	s.t.Logf("kill the nodes %v", ids)
+	for _, id := range ids {
+		require.NoError(s.t, s.nodes.Node(id).Kill9())
+	}
+	return func() error { return s.nodes.Start(s.ctx, ids...) }
+}
+
+// disturbKafka affects one or all brokers of c, each of which is a controller too.
+func (s *targetSeed) disturbKafka(c proxiedTarget) (heal func() error) {
+	ids := []int{1 + s.random.IntN(len(c.IDs()))}
 	if s.random.IntN(4) == 0 {
-		ids = s.c.IDs()
+		ids = c.IDs()
 	}
 	each := func(do func(id int) error) error {
 		errs := make([]error, len(ids))
@@ -243,16 +287,16 @@ func (s *targetSeed) disturbTarget() (heal func() error) {
 	switch s.random.IntN(3) {
 	case 0:
 		s.t.Logf("isolate the brokers %v", ids)
-		require.NoError(s.t, each(func(id int) error { return s.c.setLinks(id, proxy.BlackHole) }))
-		return func() error { return each(func(id int) error { return s.c.setLinks(id, proxy.Open) }) }
+		require.NoError(s.t, each(func(id int) error { return c.setLinks(id, proxy.BlackHole) }))
+		return func() error { return each(func(id int) error { return c.setLinks(id, proxy.Open) }) }
 	case 1:
 		s.t.Logf("freeze the brokers %v", ids)
-		require.NoError(s.t, each(func(id int) error { return s.c.Process(id).Signal(syscall.SIGSTOP) }))
-		return func() error { return each(func(id int) error { return s.c.Process(id).Signal(syscall.SIGCONT) }) }
+		require.NoError(s.t, each(func(id int) error { return c.Process(id).Signal(syscall.SIGSTOP) }))
+		return func() error { return each(func(id int) error { return c.Process(id).Signal(syscall.SIGCONT) }) }
 	}
 	s.t.Logf("kill the brokers %v", ids)
-	require.NoError(s.t, each(s.c.Kill))
-	return func() error { return each(func(id int) error { return s.c.Restart(s.ctx, id) }) }
+	require.NoError(s.t, each(c.Kill))
+	return func() error { return each(func(id int) error { return c.Restart(s.ctx, id) }) }
 }
 
 // loseRecords restores the source from a copy, after the target has got later records. A broker of the target misses that.
@@ -285,7 +329,7 @@ func (s *targetSeed) run() {
 	for range 2 {
 		healKagami := s.disturbKagami()
 		s.runFor(time.Duration(s.random.IntN(3000)) * time.Millisecond)
-		heals := []func() error{healKagami, s.disturbTarget(), s.disturbSource()}
+		heals := []func() error{healKagami, s.disturbKafka(s.c), s.disturbSource()}
 		s.random.Shuffle(len(heals), func(i, j int) { heals[i], heals[j] = heals[j], heals[i] })
 		for _, heal := range heals {
 			s.runFor(time.Duration(s.random.IntN(5000)) * time.Millisecond)

@@ -26,7 +26,7 @@ import (
 	"kagami/test/testkit"
 )
 
-// fedTarget is a mirror of the fixture's source with a standing target. In onTarget, a is the target.
+// fedTarget is a mirror of the fixture's source with a target. In onTarget, a is the target.
 type fedTarget struct {
 	*fixture
 	mirror   string
@@ -79,6 +79,16 @@ func (w *fedTarget) awaitOutput(text string, code int, args ...string) {
 		}
 		return err
 	})
+}
+
+// promote runs kagami target promote with a bootstrap server that is down, requires an exit code and returns all output.
+func (w *fedTarget) promote(code int, args ...string) string {
+	w.t.Helper()
+	settings := w.writeMirrorConfig("bootstrap.servers=127.0.0.1:1," + w.onTarget.source.Bootstrap())
+	res, err := Run(w.ctx, "kagami", append([]string{"target", "promote", "--yes", "--target-config", settings}, args...)...)
+	require.NoError(w.t, err)
+	require.Equal(w.t, code, res.Code, res.Stdout+res.Stderr)
+	return res.Stdout + res.Stderr
 }
 
 func (w *fedTarget) awaitProtected() {
@@ -187,7 +197,7 @@ func (w *fedTarget) requireNoTrace(topics ...string) {
 	w.t.Helper()
 	testkit.Await(w.t, "a target without the guest", func() error {
 		lines, err := w.onTarget.targetSettings(topics...)
-		if all := strings.Join(lines, "\n"); err == nil && (!strings.HasSuffix(all, "brokers [1 2 3]") || strings.Contains(all, "gzip") || strings.Contains(all, "min.insync")) {
+		if all := strings.Join(lines, "\n"); err == nil && (!strings.HasSuffix(all, fmt.Sprint("brokers ", w.onTarget.source.IDs())) || strings.Contains(all, "gzip") || strings.Contains(all, "min.insync")) {
 			err = errors.New(all)
 		}
 		return err
@@ -306,7 +316,14 @@ func TestTargetFaults(t *testing.T) {
 		w.produceToSource(topic+"-other", Records{Count: 50, From: 200})
 		require.NoError(t, c.Restart(w.ctx, 3))
 		w.awaitFed(c.IDs(), topic+"-other")
+		w.commitOffset(w.a, topic, topic+"-other", 7)
+		w.awaitGroupOffset(topic, topic+"-other", 7)
 		w.kagami(0, "failover", "--yes")
+		w.awaitStatus("You have no standby")
+		lag, err := Run(w.ctx, "kagami", "group", "lag", "--bootstrap-server", w.bootstrap())
+		require.NoError(t, err)
+		require.Contains(t, lag.Stderr, "have moved to a target")
+		require.Contains(t, w.kagami(1, "handback", "plan", "--target-config", w.writeMirrorConfig("bootstrap.servers="+w.source.Bootstrap())), "moved to")
 		w.onTarget.requireHandedBack(w.snapshotLogs(w.b, topic, topic+"-other"), topic)
 		w.requireNoTrace(topic, topic+"-other")
 	})
@@ -336,7 +353,12 @@ func TestTargetFaults(t *testing.T) {
 		w.awaitPartitions(topic, "the target's own replicas", func(p kadm.PartitionDetail) bool { return isHost(p.Leader) && len(p.Replicas) == 3 })
 		_, err = w.write(topic)
 		require.ErrorIs(t, err, kerr.MessageTooLarge)
-		require.Contains(t, w.kagami(1, "target", "add", "--yes", w.settings), "the target already has these topics")
+
+		require.NoError(t, Produce(w.ctx, a.Bootstrap(), topic, Records{Count: 10, From: 2000}))
+		require.Regexp(t, topic+` +350 +0 `, w.kagami(0, "target", "add", "--yes", w.settings), "the adoption keeps everything")
+		w.awaitFed(c.IDs(), topic)
+		w.awaitProtected()
+		w.kagami(0, "target", "remove", "--yes")
 	})
 
 	t.Run("records are kept until the target has them", func(t *testing.T) {
@@ -353,6 +375,9 @@ func TestTargetFaults(t *testing.T) {
 		ends, err := w.b.TopicEnds(w.ctx, topic)
 		require.NoError(t, err)
 		require.Less(t, ends[0].Start, int64(450))
+		status, err := Run(w.ctx, "kagami", "status", "--bootstrap-server", w.bootstrap())
+		require.NoError(t, err)
+		require.Regexp(t, topic+` +1 +[1-3]00 `, status.Stdout, "the records that the target lacks")
 
 		w.kagami(0, "target", "add", "--throttle", "0")
 		w.awaitLogStart(topic, 450) // although the partition is idle
@@ -418,10 +443,7 @@ func TestTargetFaults(t *testing.T) {
 		w.awaitFed(c.IDs(), topic)
 		w.awaitGroupOffset(topic, topic, 150)
 		require.NoError(t, w.node.Kill9())
-		res, err := Run(w.ctx, "kagami", "target", "promote", "--yes", w.settings)
-		require.NoError(t, err)
-		require.Zero(t, res.Code, res.Stderr)
-		require.Regexp(t, `promoted-0 +206`, res.Stdout)
+		require.Regexp(t, `promoted-0 +206`, w.promote(0))
 		offset, err := w.write(topic)
 		require.NoError(t, err)
 		require.EqualValues(t, 206, offset)
@@ -433,13 +455,61 @@ func TestTargetFaults(t *testing.T) {
 		w.commitOffset(w.a, topic, topic, 250)
 		require.NoError(t, w.node.Start(w.ctx))
 		w.awaitStatus("unlocked on the target without this cluster")
-		w.kagami(1, "failover", "--yes")
+		w.kagami(1, "failover", "--yes", "--topics", topic)
 		w.kagami(0, "target", "remove", "--yes")
+		w.awaitStatus("a failover leaves it read-only here")
+		require.Contains(t, w.kagami(1, "failover", "--to", "kagami", "--dry-run"), "--accept-data-loss")
+		report := w.kagami(0, "failover", "--yes")
+		require.Regexp(t, "(?s)writable on the target.*it was promoted", report)
+		require.NotContains(t, report, "offsets jump")
+		require.NotContains(t, w.kagami(0, "audit"), "lost: 0 records")
+		require.ErrorIs(t, Produce(w.ctx, w.bootstrap(), topic+"-other", Records{Count: 1}), kerr.PolicyViolation)
 		after := w.onTarget.snapshotLogs(w.onTarget.a, topic)[messages.TopicPartition{Topic: topic}]
 		require.True(t, bytes.Equal(before.batches, after.batches))
 		require.EqualValues(t, 150, w.committedOffset(w.onTarget.a, topic, topic))
 		require.ErrorIs(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 1}), kerr.PolicyViolation)
 		w.requireNoTrace(topic)
+		w.kagami(0, "failover", "--yes", "--to", "kagami", "--accept-data-loss")
+		require.NoError(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 1}))
+	})
+
+	t.Run("promotion of one feed during a first copy", func(t *testing.T) {
+		const topic, late = "halfway", "halfway-late"
+		w, other := fromKafka(t, topic), fromKafka(t, "neighbor")
+		w.kagami(0, "target", "add", "--throttle", "1")
+		for i := range 3 { // the throttle lets the first read pass
+			w.produceToSource(topic, Records{Count: 100, From: 200 + 100*i})
+			w.awaitEqual(topic)
+		}
+		w.createTopic(late, 1, 1)
+		t.Cleanup(func() { _, _ = w.onTarget.a.Admin.DeleteTopic(w.ctx, late) })
+		w.awaitPartitions(late, "the guest as the leader", func(p kadm.PartitionDetail) bool { return !isHost(p.Leader) })
+		require.NoError(t, w.node.Kill9())
+
+		require.Regexp(t, "(?s)The last complete round has.*stay locked.*"+late, w.promote(1))
+		_, err := w.write(topic)
+		require.NoError(t, err)
+		_, err = w.write(late)
+		require.ErrorIs(t, err, kerr.MessageTooLarge)
+		require.Contains(t, w.promote(0, "--accept-data-loss"), late)
+		other.produceToSource("neighbor", Records{Count: 10, From: 200})
+		other.awaitFed(c.IDs(), "neighbor")
+		require.NoError(t, other.node.Kill9())
+		require.Contains(t, w.promote(1), "choose it with --guest", "a repeated command leaves the other feed alone")
+		require.NoError(t, other.node.Start(w.ctx))
+		other.kagami(0, "target", "remove", "--yes")
+	})
+
+	t.Run("both clusters become writable", func(t *testing.T) {
+		const topic = "split"
+		w := fromKafka(t, topic)
+		thaw := freezeBrokers(t, c)
+		w.kagami(0, "failover", "--yes", "--to", "kagami")
+		require.NoError(t, w.node.Kill9())
+		thaw()
+		w.promote(0)
+		require.NoError(t, w.node.Start(w.ctx))
+		w.awaitStatus("both accept writes")
 	})
 
 	t.Run("a disk is nearly full while the target is down", func(t *testing.T) {
@@ -448,6 +518,7 @@ func TestTargetFaults(t *testing.T) {
 		require.NoError(t, syscall.Statfs(t.TempDir(), &fs))
 		fix := newFixture(t, NodeOptions{Properties: settings(fmt.Sprint("kagami.disk.mirror.reserve.bytes=", fs.Bavail*uint64(fs.Bsize)*7/10))})
 		w := begin(t, fix, topic, fix.source.Bootstrap())
+		w.kagami(0, "mirror", "alter", "--set", "mirror.checks.waived=early-removal:"+topic)
 		thaw := freezeBrokers(t, c)
 		w.produceToSource(topic, Records{Count: 100, From: 200})
 		w.awaitEqual(topic)
@@ -466,6 +537,9 @@ func TestTargetFaults(t *testing.T) {
 		w := fromKafka(t, topic)
 		thaw := freezeBrokers(t, c)
 		w.awaitStatus("the target is not being fed")
+		require.Contains(t, w.kagami(1, "failover", "--dry-run"), "--to kagami")
+		require.Contains(t, w.kagami(1, "verify"), "DIFFERENT: on the target")
+		require.Contains(t, w.kagami(1, "target", "status"), topic+"-0")
 		w.deleteRecords(topic, 0, 150)
 		w.awaitLogStart(topic, 150) // the target has those
 		require.Contains(t, w.kagami(1, "failover", "--yes", "--timeout", "5s"), "--to kagami")

@@ -81,7 +81,7 @@ func (p *Pair) StoreStuckHandback(password string) {
 		Settings: map[string]string{"bootstrap.servers": target, "ssl.key.password": password},
 	}
 	for i := range int32(2) {
-		cmd.Partitions = append(cmd.Partitions, messages.HandbackPartition{Topic: "t", Partition: i, Replicas: []int32{1, 2}, Epoch: messages.NoEpoch, End: messages.NoOffset})
+		cmd.Partitions = append(cmd.Partitions, messages.HandbackPartition{TargetPartition: messages.TargetPartition{Topic: "t", Partition: i}, Replicas: []int32{1, 2}, End: messages.NoOffset})
 	}
 	out := p.Dst.Controller.Submit(p.T.Context(), messages.Requester{Principal: "User:ops"}, cmd)
 	require.NoError(p.T, out.Err)

@@ -39,9 +39,13 @@ func (fix *fixture) stateRecords() (times map[int64]time.Time, superseded map[in
 		require.NoError(fix.t, err)
 		for r, err := range batch.Records(raw) {
 			require.NoError(fix.t, err)
+			kind, err := wire.MirrorStateType(r.Key)
+			if err == nil && kind == wire.RecordTypeRestorePoint { // it is not part of the audit trail
+				continue
+			}
 			times[r.Offset] = time.UnixMilli(r.Timestamp)
 			about := string(r.Key)
-			if kind, err := wire.MirrorStateType(r.Key); err == nil && kind != wire.RecordTypeLastMirrorEpochs && r.Value != nil {
+			if err == nil && kind == wire.RecordTypePartitionState && r.Value != nil {
 				v := wire.NewPtrMirrorPartitionStateValue()
 				require.NoError(fix.t, v.ReadFrom(r.Value))
 				about += fmt.Sprint(" ", v.TopicName, v.Partition)

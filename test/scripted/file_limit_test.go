@@ -90,7 +90,7 @@ func (fix *fixture) storedStates(topic string, partition int32) []storedState {
 			require.NoError(fix.t, err)
 			kind, err := wire.MirrorStateType(r.Key)
 			require.NoError(fix.t, err)
-			if kind == wire.RecordTypeLastMirrorEpochs || r.Value == nil {
+			if kind != wire.RecordTypePartitionState || r.Value == nil {
 				continue
 			}
 			v := wire.NewPtrMirrorPartitionStateValue()

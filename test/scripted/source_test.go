@@ -63,10 +63,11 @@ func TestCorruptSourceBatchFailsOnePartition(t *testing.T) {
 			w.awaitPartition(topic, p, func(d client.DescribedPartition) bool { return d.State == "MIRRORING" && d.RetryAttempt == 0 })
 			require.NoError(t, w.compareWithSource(topic, p))
 		}
-		stateRecords := w.endOffset(messages.MirrorStateTopic, 0)
-		require.Positive(t, stateRecords)
+		before, _ := w.stateRecords()
+		require.NotEmpty(t, before)
 		w.awaitRefreshes(2)
-		require.Equal(t, stateRecords, w.endOffset(messages.MirrorStateTopic, 0), "retries have stopped")
+		after, _ := w.stateRecords()
+		require.Equal(t, before, after, "retries have stopped")
 		var memory runtime.MemStats
 		runtime.ReadMemStats(&memory)
 		require.Less(t, memory.Sys, uint64(512<<20), "the most memory that the process has needed")

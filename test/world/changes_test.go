@@ -41,12 +41,27 @@ func (t *team) purge(topic string) {
 	if topic == t.input() && t.copier != noCopier {
 		below = t.home.offsets(t.group(), topic)
 	}
+	t.purgeBelow(now, below)
+}
+
+// purge is a request to delete the records of a partition below an offset.
+type purge struct {
+	partitionID
+	below int64
+	at    time.Time
+}
+
+func (w *world) notePurge(id partitionID, below int64) {
+	w.purgedBelow[id], w.purges = max(w.purgedBelow[id], below), append(w.purges, purge{id, below, time.Now()})
+}
+
+func (t *team) purgeBelow(now contents, below map[int32]int64) {
+	topic := now.topic
 	var offsets kadm.Offsets
 	for p, offset := range below {
-		id := (partitionID{now.id, p})
 		if !now.unavailable[p] && offset > now.start[p] {
 			offsets.AddOffset(topic, p, offset, -1)
-			t.purgedBelow[id] = max(t.purgedBelow[id], offset)
+			t.notePurge(partitionID{now.id, p}, offset)
 		}
 	}
 	t.logf("%s is purged on %s below %v", topic, t.home, below)

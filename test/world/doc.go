@@ -51,6 +51,13 @@
 //	              one notices a late write.
 //	kept-access   What the former home revokes or denies afterwards does not stop the applications.
 //
+// A rewind is a failover, and its rules replace that for the rollback:
+//
+//	rewind        Nothing that was written after the printed time is readable in a rewound topic, and everything from
+//	              before the point's printed window is, unless it had been purged by then. The configs return. The
+//	              report counts what is removed, as its --dry-run did, and a refusal changes nothing. A point that was
+//	              available before a mistake on the source still is afterwards.
+//
 // The rest are:
 //
 //	command       A command that exits with 0 has done what it says. A failover, a failback and a switchover

@@ -65,6 +65,9 @@ func numberFromEnv(t *testing.T, name string, fallback uint64) uint64 {
 }
 
 func (w *world) generate(featured []step) {
+	if w.chance(30) || slices.ContainsFunc(featured, func(s step) bool { return s.rewinds }) {
+		w.window = pick(w, 5*time.Minute, day)
+	}
 	w.setUp(featured[0].source)
 	// Leaving out some kinds of steps lets the others meet more often, and undisturbed.
 	share := 10 + w.rand.IntN(60)
@@ -98,6 +101,9 @@ func (w *world) setUp(source sourceKind) {
 	settingsOfB := settings
 	if w.chance(25) { // its own retention must not apply to its copies
 		settingsOfB = slices.Concat(settings, []string{"log.retention.ms=5000", "log.roll.ms=10000", "log.retention.check.interval.ms=5000"})
+	}
+	if w.window > 0 { // so that a mistake takes effect soon
+		settings = slices.Concat(settings, actsSoon)
 	}
 	w.addSites(source == kafkaSource || source == anySource && w.chance(15), settings, settingsOfB)
 	w.hasReaders, w.waitsLong = w.chance(80), w.chance(35)

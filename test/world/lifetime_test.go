@@ -260,6 +260,7 @@ func TestSwitchoverAcceptsAGroupBelowTheLogStartOfTheSource(t *testing.T) {
 				red.purge(red.input())
 				w.wait(settleTime)
 				red.stop()
+				w.b.run("waive early-removal") // it is no risk if the copy does not follow
 				require.Equal(t, protection.Protected, w.b.status(".*").Status)
 				require.False(t, slices.Contains([]int64{0, 1}, w.a.read(red.input()).start[0]))
 				w.b.mustRun("switchover --yes --timeout 20s")

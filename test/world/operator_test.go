@@ -129,7 +129,7 @@ func (m *move) prepare() {
 	m.healthy, m.keepsPoint = map[*team]bool{}, map[*team]bool{}
 	for _, t := range m.teams {
 		m.healthy[t] = s.wasHealthy(t, m.lostAt(), m.disaster)
-		m.keepsPoint[t] = !m.planned && !m.latest && !m.plain && !t.version1 && s == t.standby && !t.pointAt.IsZero() && !m.mayLosePoint(t)
+		m.keepsPoint[t] = !m.planned && !m.latest && !m.plain && m.rewind == nil && !t.version1 && s == t.standby && !t.pointAt.IsZero() && !m.mayLosePoint(t)
 	}
 }
 
@@ -158,6 +158,9 @@ func (m *move) failOver(interrupt func()) {
 	if m.latest {
 		command += " --latest"
 	}
+	if m.rewind != nil {
+		command += m.rewind.options()
+	}
 	if m.plain {
 		command = fmt.Sprintf("kafka-cluster-mirrors --stop --wait --mirror %s --topics %s", mirrorName, m.selection())
 	}
@@ -172,6 +175,9 @@ func (m *move) failOver(interrupt func()) {
 	r := <-done
 	if !r.ok() && interrupt != nil {
 		r = s.run("%s", command)
+	}
+	if m.rewind != nil && m.checkRefusedRewind(r) {
+		return
 	}
 	s.checked(ruleCommand)
 	if !r.ok() {
@@ -371,6 +377,7 @@ func (m *move) finish() {
 		t.former, t.home, t.standby, t.fenced = t.home, s, nil, m.report.SourceFenced
 		t.checkWork(m)
 		t.moves, t.movedAt, t.switchedOver = t.moves+1, time.Now(), m.planned
+		t.leftMistake = m.rewind != nil && m.rewind.mistaken == t
 		t.log.beginEra()
 		if m.report.ReverseMirror != "" {
 			t.former.hasMirror = true
@@ -538,8 +545,14 @@ func (s *site) followAdvice() {
 		s.retire(patterns)
 		return
 	}
-	if f, found := protection.Find(s.lastStatus.Findings, "acl-deleted"); found && f.Risk {
-		s.mustRun("waive %s:%s", f.Kind, f.Event)
+	for _, f := range s.lastStatus.Findings {
+		switch {
+		case !f.Risk:
+		case f.Kind == protection.KindEarlyRemoval:
+			s.mustRun("waive %s:%s", f.Kind, pick(s.world, f.Event, f.Topics[0]))
+		case f.Kind == "acl-deleted" || f.Kind == protection.KindRewindShort:
+			s.mustRun("waive %s:%s", f.Kind, f.Event)
+		}
 	}
 	if !strings.Contains(advice, "kagami mirror describe --failed") {
 		return

@@ -22,6 +22,7 @@ const (
 	ruleLimit        rule = "limit"
 	ruleRemoval      rule = "removal"
 	ruleRollback     rule = "rollback"
+	ruleRewind       rule = "rewind"
 	ruleCommit       rule = "commit"
 	ruleAtomicity    rule = "atomicity"
 	ruleProgress     rule = "progress"
@@ -49,7 +50,7 @@ const (
 
 func rules() []rule {
 	return []rule{
-		ruleWindow, ruleLimit, ruleRemoval, ruleRollback, ruleCommit, ruleAtomicity, ruleProgress, rulePurge, ruleUndoneWork, ruleConnector, ruleWork,
+		ruleWindow, ruleLimit, ruleRemoval, ruleRollback, ruleRewind, ruleCommit, ruleAtomicity, ruleProgress, rulePurge, ruleUndoneWork, ruleConnector, ruleWork,
 		ruleOffsets, rulePosition, ruleMovedGroup, ruleDuplicate, ruleRetry, ruleConfirmation, ruleIsolation, rulePoint, ruleCommand, ruleRefusal,
 		ruleAccess, ruleKeptAccess, ruleReadOnly, ruleAccident, ruleRecovery, ruleAgreement,
 	}
@@ -135,7 +136,7 @@ func (s *site) checkExport(v violation) {
 // purge can separate records from their transaction's marker.
 func (s *site) checkPurged(topic string, purged []record) {
 	t := s.teamOf(topic)
-	if len(purged) == 0 || s == t.home || s.retention > 0 || s.hadFullDisk(purged[0].known) {
+	if len(purged) == 0 || s == t.home || s == t.former || s.retention > 0 || s.hadFullDisk(purged[0].known) {
 		return
 	}
 	s.checked(ruleRemoval)
@@ -208,8 +209,9 @@ type move struct {
 	latest  bool // it has --latest
 	// switchover remains set if late writes have turned a switchover into a stop.
 	switchover bool
-	plain      bool   // it is a plain --stop, which has no report
-	disaster   *fault // the loss of the source, or nil
+	plain      bool    // it is a plain --stop, which has no report
+	disaster   *fault  // the loss of the source, or nil
+	rewind     *rewind // nil unless it has --at
 	// These applications keep running during a switchover. The producers also run through any move, and are then
 	// turned to the new home.
 	producersRun, copiersRun bool
@@ -244,7 +246,9 @@ func (m *move) checkRecords(t *team) {
 		m.checkCommitsPrecedeDisaster(t, now)
 		v := violation{rule: ruleWindow, site: s, team: t, topic: topic, move: m}
 		report, reported := topicReport(m.report, topic)
-		if window := windowOf(m.status, topic); window >= 0 {
+		if m.rewinds(topic) {
+			m.checkRewound(violation{rule: ruleRewind, site: s, team: t, topic: topic, move: m}, now)
+		} else if window := windowOf(m.status, topic); window >= 0 {
 			s.checkWindow(v, now, m.statusAt.Add(-window), 0, "the status before the move")
 		}
 		if !report.MissingAfter.IsZero() {
@@ -422,7 +426,7 @@ func (m *move) checkRollback(v violation) {
 		return
 	}
 	s.checked(ruleRollback)
-	if plain := slices.DeleteFunc(slices.Clone(v.records), func(r record) bool { return r.transactional }); len(plain) > 0 {
+	if plain := slices.DeleteFunc(slices.Clone(v.records), func(r record) bool { return r.transactional }); len(plain) > 0 && !m.rewinds(v.topic) {
 		s.violate(v, "%s has lost %s without a transaction", v.topic, describe(plain))
 	}
 	if report.RolledBack < int64(len(v.records)) {
@@ -434,7 +438,7 @@ func (m *move) checkRollback(v violation) {
 			commits = append(commits, r.known)
 		}
 	}
-	if len(commits) == 0 || !m.healthy[v.team] || s == s.c {
+	if len(commits) == 0 || !m.healthy[v.team] || s == s.c || m.rewind != nil {
 		return
 	}
 	s.checked(ruleIsolation)
@@ -447,6 +451,9 @@ func (m *move) checkRollback(v violation) {
 // warnedOfSkips reports whether the operator was told that the team's copier may skip work.
 func (m *move) warnedOfSkips(t *team) bool {
 	findings := m.status.Findings
+	if m.rewind != nil {
+		return m.rewind.warnsOf(t)
+	}
 	if m.to == t.c { // its status refers to that of B
 		findings = slices.Concat(findings, t.b.lastStatus.Findings)
 	}

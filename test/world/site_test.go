@@ -213,6 +213,7 @@ func (s *site) mirrorConfigs() []string {
 	return []string{
 		"bootstrap.servers=" + s.source.login, "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", jaasOf("mirror-" + s.name),
 		fmt.Sprint("mirror.users.import=", !s.source.isLikeKafka()), "mirror.groups.exclude=.*" + readerSuffix,
+		fmt.Sprint("mirror.rewind.ms=", s.window.Milliseconds()),
 		"mirror.acl.include=*;*;*;ALLOW,*;*;*;DENY;User:[^m].*", // a fault's DENY for a mirror must end with it
 	}
 }

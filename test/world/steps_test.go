@@ -14,6 +14,7 @@ type step struct {
 	applies func(*team) bool
 	take    func(*team)
 	source  sourceKind // that A has if a seed features the step
+	rewinds bool       // a seed that features it has a rewind window
 }
 
 // sourceKind says whether A looks like Apache Kafka to B's mirror.
@@ -47,7 +48,7 @@ func isBusy(t *team) bool {
 func both(a, b func(*team) bool) func(*team) bool { return func(t *team) bool { return a(t) && b(t) } }
 
 func steps() []step {
-	return slices.Concat(changeSteps(), faultSteps(), aimedSteps(), operatorSteps(), returnSteps())
+	return slices.Concat(changeSteps(), faultSteps(), aimedSteps(), operatorSteps(), rewindSteps(), returnSteps())
 }
 
 // changeSteps returns what teams do on their homes.
@@ -134,7 +135,7 @@ func operatorSteps() []step {
 func returnSteps() []step {
 	return []step{
 		{name: "fail back", weight: 24, applies: func(t *team) bool { return hasMoved(t) && !t.former.isLikeKafka() }, source: kagamiSource, take: func(t *team) { t.reconnect(t.failBack) }},
-		{name: "undo a failover", weight: 14, applies: func(t *team) bool { return hasMoved(t) && !t.fenced }, take: func(t *team) { t.reconnect(t.undoFailover) }},
+		{name: "undo a failover", weight: 14, applies: func(t *team) bool { return hasMoved(t) && !t.fenced && !t.leftMistake }, take: func(t *team) { t.reconnect(t.undoFailover) }},
 	}
 }
 
@@ -363,15 +364,18 @@ func (t *team) failOverRandomly() {
 	m.latest = t.chance(12)
 	m.plain = !m.latest && t.chance(15)
 	m.loseSourceRandomly()
-	var interrupt func()
-	s := m.to
-	if t.chance(12) {
-		interrupt = func() {
-			time.Sleep(pick(t.world, t.between(0, 20*time.Millisecond), t.between(0, 3*time.Second)))
-			t.endFault(s.crashFor(0))
-		}
+	m.failOver(m.to.sometimesCrash(12))
+}
+
+// sometimesCrash returns nil, or a function that crashes and restarts the site after a moment.
+func (s *site) sometimesCrash(percent int) func() {
+	if !s.chance(percent) {
+		return nil
 	}
-	m.failOver(interrupt)
+	return func() {
+		time.Sleep(pick(s.world, s.between(0, 20*time.Millisecond), s.between(0, 3*time.Second)))
+		s.endFault(s.crashFor(0))
+	}
 }
 
 // failOverAfterTrouble lets one team's trouble last for a while, and then fails over all teams that have its standby.

@@ -47,6 +47,7 @@ type team struct {
 	former       *site // its previous home, if that does not mirror the current one yet
 	movedAt      time.Time
 	switchedOver bool // its last move lost nothing
+	leftMistake  bool // former has suffered a mistake, which its last move has rewound
 	fenced       bool // a switchover has made former read-only
 	// emptyAtMove says for each topic of the last move whether its mirror may have copied nothing, as it does at first
 	// for a progress topic. Nothing marks such a topic as a failback.

@@ -29,7 +29,9 @@ type world struct {
 	// selectedFrom is when the first record was committed that B's start position does not leave out.
 	selectedFrom time.Time
 	retention    time.Duration // of all topics; 0 if no record gets that old
+	window       time.Duration // mirror.rewind.ms of all mirrors
 	purgedBelow  map[partitionID]int64
+	purges       []purge
 	deletedAt    map[string]time.Time // when a topic of each name was last deleted on any site
 	hasReaders   bool                 // each site has a [reader] for each team's input
 	waitsLong    bool                 // faults and waits can last for minutes

@@ -14,6 +14,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/internal/protection"
+	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -66,7 +67,7 @@ func (s *Pass) SyncACLs(ctx context.Context) error {
 		}}
 	case !s.authorizes:
 	case seen.unreadable:
-		notes = s.unreadable(kindACLUnreadable, "ACLs cannot be copied", err, messages.ACLDescribe, "Create the applications' ACLs here, and set the mirror config "+config.MirrorACLInclude+" to an empty value.")
+		notes = s.unreadable(kindACLUnreadable, "ACLs cannot be copied", err, roles.Inventory, "Create the applications' ACLs here, and set the mirror config "+config.MirrorACLInclude+" to an empty value.")
 	default:
 		return s.copyACLs(ctx, mi, rules, read)
 	}

@@ -13,6 +13,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/internal/protection"
+	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/persistence/metadata"
@@ -91,7 +92,7 @@ func (s *Pass) CheckSettings(ctx context.Context) error {
 	}
 	var notes []protection.Finding
 	if err != nil {
-		notes = s.unreadable(kindSettingsUnreadable, "the source's broker settings cannot be compared with this cluster's", err, messages.ACLDescribeConfigs,
+		notes = s.unreadable(kindSettingsUnreadable, "the source's broker settings cannot be compared with this cluster's", err, roles.Settings,
 			"Compare "+config.TransactionMaxTimeout+", "+config.AutoCreateTopics+" and "+config.AllowEveryoneIfNoACL+" by hand.")
 	}
 	next.readable, next.limits, next.turn = err == nil, parseLimits(values), next.turn+1
@@ -101,7 +102,7 @@ func (s *Pass) CheckSettings(ctx context.Context) error {
 	if next.superUser, err = s.isSuperUser(ctx, next.openness, seen.acls); err != nil {
 		return err
 	}
-	j := newJudgement(image, s.Mirror, s.state.static, &observation{own: s.Login.Auth.User, authorizes: s.authorizes, acls: seen.acls, settings: &next})
+	j := s.state.newJudgement(image, s.Mirror, &observation{own: s.Login.Auth.User, authorizes: s.authorizes, acls: seen.acls, settings: &next})
 	err = errors.Join(s.inspectGroups(ctx, j, &next), s.inspectTransactions(ctx, j, &next), s.storeAutoCreation(ctx, image.Mirror(s.Mirror), values[config.AutoCreateTopics]))
 	s.observe(func(o *observation) { o.settings = &next })
 	s.Findings.Set(syncrun.BrokerSettings.String(), notes...)
@@ -218,7 +219,7 @@ func (s *Pass) storeAutoCreation(ctx context.Context, mi *metadata.Mirror, value
 	return s.Host.Submit(ctx, s.Who, messages.UpdateMirrorState{Mirror: s.Mirror, SourceAutoCreates: &enabled}).Failure()
 }
 
-// autoCreation returns a note if the source creates missing topics and this cluster does not.
+// autoCreation returns a note if the source creates missing topics and the standby does not.
 func (j *judgement) autoCreation() []protection.Finding {
 	isOff := func(n messages.Node) bool {
 		dynamic := map[string]string{}
@@ -226,14 +227,18 @@ func (j *judgement) autoCreation() []protection.Finding {
 		maps.Copy(dynamic, j.image.BrokerOwnConfig(n.ID))
 		return !config.BrokerValues(dynamic, j.static).Bool(config.AutoCreateTopics)
 	}
-	if !j.image.Mirror(j.mirror).State.SourceAutoCreates || j.feedsTarget() || !slices.ContainsFunc(j.image.Nodes(), isOff) {
+	off, fix := slices.ContainsFunc(j.image.Nodes(), isOff), "Create such topics in advance, or run: kagami kafka-configs --alter --entity-type brokers --entity-default --add-config "+config.AutoCreateTopics+"=true. "+
+		"That needs no restart, and creates no name that a mirror still selects."
+	if j.standby.target != nil {
+		off, fix = !j.node.Bool(config.AutoCreateTopics), "Create such topics on the source in advance, or enable it on the target's brokers."
+	}
+	if !j.image.Mirror(j.mirror).State.SourceAutoCreates || !j.standby.known || !off {
 		return nil
 	}
 	return []protection.Finding{{
 		Kind: protection.KindAutoCreate, AfterFailover: true,
-		Text: config.AutoCreateTopics + " is true on the source, but false here, so an application's first write to a missing topic, such as a dead-letter topic, would fail",
-		Fix: "Create such topics in advance, or run: kagami kafka-configs --alter --entity-type brokers --entity-default --add-config " + config.AutoCreateTopics + "=true. " +
-			"That needs no restart, and creates no name that a mirror still selects.",
+		Text: config.AutoCreateTopics + " is true on the source, but false " + j.standby.where + ", so an application's first write to a missing topic, such as a dead-letter topic, would fail",
+		Fix:  fix,
 	}}
 }
 
@@ -260,7 +265,7 @@ func (s *Pass) inspectGroups(ctx context.Context, j *judgement, into *sourceSett
 		into.groups = nil
 		return nil
 	}
-	include, exclude, err := syncrun.GroupPatterns(j.image.Mirror(s.Mirror))
+	include, exclude, err := j.image.Mirror(s.Mirror).GroupPatterns()
 	if err != nil {
 		return err
 	}
@@ -340,10 +345,10 @@ func (s *Pass) inspectTransactions(ctx context.Context, j *judgement, into *sour
 	return nil
 }
 
-// settingFindings returns the notes about the settings that are stricter here, and the risk of transactions that are too long.
+// settingFindings returns the notes about the settings that are stricter on the standby, and the risk of transactions that are too long.
 func (j *judgement) settingFindings() (out []protection.Finding) {
 	seen := j.seen.settings
-	if seen == nil {
+	if seen == nil || !j.standby.known {
 		return nil
 	}
 	var tooLong []string
@@ -355,8 +360,8 @@ func (j *judgement) settingFindings() (out []protection.Finding) {
 		}
 	}
 	out = j.transactionalIDRisk(protection.Finding{Kind: kindTransactionTimeout}, tooLong,
-		"producers use a longer transaction.timeout.ms on the source than this cluster allows, so they could not start after a failover",
-		fmt.Sprintf("set %s=%d on every node, and restart them one at a time", config.TransactionMaxTimeout, longest))
+		"producers use a longer transaction.timeout.ms on the source than "+j.standby.name+" allows, so they could not start after a failover",
+		fmt.Sprintf("set %s=%d on every %s, and restart them one at a time", config.TransactionMaxTimeout, longest, j.standby.nodes))
 	for _, l := range limits {
 		theirs, known := seen.limits[l.key]
 		ours := j.node.Int64(l.key)
@@ -364,11 +369,11 @@ func (j *judgement) settingFindings() (out []protection.Finding) {
 			continue
 		}
 		note := protection.Finding{
-			Kind: kindSettingsStricter, Text: fmt.Sprintf("%s is %d here but %d on the source, so %s would be refused after a failover", l.key, ours, theirs, l.refused),
-			Fix: fmt.Sprintf("Set %s=%d on every node, and restart the nodes one at a time.", l.key, theirs),
+			Kind: kindSettingsStricter, Text: fmt.Sprintf("%s is %d %s but %d on the source, so %s would be refused after a failover", l.key, ours, j.standby.where, theirs, l.refused),
+			Fix: fmt.Sprintf("Set %s=%d on every %s, and restart them one at a time.", l.key, theirs, j.standby.nodes),
 		}
 		if l.key == config.TransactionMaxTimeout && len(seen.ids) == 0 {
-			note.Text += "; the source shows no transactional ID, and hides those on which the mirror's user lacks DESCRIBE"
+			note.Text += "; the source shows no transactional ID, and hides those on which the mirror's user lacks " + roles.Transactions.String()
 		}
 		out = append(out, note)
 	}

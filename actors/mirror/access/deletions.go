@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"kagami/fetch/auth"
+	"kagami/fetch/target"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
@@ -91,6 +93,11 @@ func (s *Pass) countDeletions(image *metadata.Image, h holders) *messages.Access
 	own := nameHash(messages.ACLUserPrefix + s.Login.Auth.User)
 	delete(h.before, own)
 	delete(h.after, own)
+	// After a reversal, the mirror's user on the former source goes too.
+	stored, _ := metadata.OpenHandbackSettings(s.state.secrets, mi) // without the key, that user counts
+	if former, err := auth.Parse(target.Kept(stored, target.KeptSource)); err == nil && former.User != "" {
+		delete(h.before, nameHash(messages.ACLUserPrefix+former.User))
+	}
 	return addDeletions(mi, h, s.Clock.Now())
 }
 

@@ -12,6 +12,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/internal/protection"
+	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -62,16 +63,18 @@ type judgement struct {
 	configs config.Values // of the mirror
 	topics  []string      // the mirror's sorted topics that are not stopped
 	static  map[string]string
-	node    config.Values // the same, with defaults
+	standby standby
+	node    config.Values // the settings of the standby, with defaults
 
 	findings []protection.Finding
 }
 
 // newJudgement leaves the findings empty. The mirror must exist.
-func newJudgement(image *metadata.Image, mirror string, static map[string]string, seen *observation) *judgement {
+func (s *Sync) newJudgement(image *metadata.Image, mirror string, seen *observation) *judgement {
+	standby := s.findStandby(image, mirror)
 	return &judgement{
 		image: image, seen: seen, mirror: mirror, source: image.SourceOf(mirror), configs: config.MirrorValues(image.Mirror(mirror).Configs),
-		topics: mirroredTopics(image, mirror), static: static, node: config.BrokerValues(nil, static),
+		topics: mirroredTopics(image, mirror), static: s.static, standby: standby, node: standby.settings(s.static),
 	}
 }
 
@@ -83,8 +86,8 @@ func (s *Sync) Findings(image *metadata.Image, mirror string) []protection.Findi
 		return nil
 	}
 	j, seen := s.judged.Load(), s.seen.Load()
-	if j == nil || j.image != image || j.seen != seen { // every report asks, and the work grows with the number of ACLs
-		j = newJudgement(image, mirror, s.static, seen)
+	if j == nil || j.image != image || j.seen != seen || j.standby != s.findStandby(image, mirror) { // every report asks, and the work grows with the number of ACLs
+		j = s.newJudgement(image, mirror, seen)
 		j.findings = slices.Concat(massDeletion(mi), j.blocked(), j.userFindings(), j.refusalFindings(), j.lockouts(), j.settingFindings(), j.autoCreation(),
 			sharedUsers(image, mirror, s.static), j.withheldGrants(), j.otherSources(), reviewNotes(image, mirror))
 		s.judged.Store(j)
@@ -133,11 +136,14 @@ func (j *judgement) withheldGrants() []protection.Finding {
 			onTopics[a.Principal] = true
 		}
 	}
+	onTopicsText, onTopicsAdvice := "copied ACLs do not grant DELETE or ALTER_CONFIGS on mirrored topics", "they apply in full after a failover"
+	if j.standby.target != nil { // it must have them for a promotion
+		onTopicsText, onTopicsAdvice = "copied ACLs allow deleting or unlocking mirrored topics on the target", "keep the tools of these users away from it until a failover"
+	}
 	return slices.Concat(
 		userFinding(protection.Finding{Kind: kindACLWithheld, AfterFailover: true, Fix: notNeededFix}, slices.Sorted(maps.Keys(onCluster)),
-			"copied ACLs do not grant ALTER, ALTER_CONFIGS or CLUSTER_ACTION on this cluster", "only if they must administer it, create the ACLs here"),
-		userFinding(protection.Finding{Kind: kindACLWithheld, Fix: notNeededFix}, slices.Sorted(maps.Keys(onTopics)),
-			"copied ACLs do not grant DELETE or ALTER_CONFIGS on mirrored topics", "they apply in full after a failover"))
+			"copied ACLs do not grant ALTER, ALTER_CONFIGS or CLUSTER_ACTION on "+j.standby.name, "only if they must administer it, create the ACLs "+j.standby.where),
+		userFinding(protection.Finding{Kind: kindACLWithheld, Fix: notNeededFix}, slices.Sorted(maps.Keys(onTopics)), onTopicsText, onTopicsAdvice))
 }
 
 // otherSources returns the notes about the mirror's grants that extend to what belongs to another source. On topics they
@@ -154,14 +160,14 @@ func (j *judgement) otherSources() []protection.Finding {
 	}
 	for _, a := range j.image.ACLs() { // in the order of their names
 		isOthers := slices.ContainsFunc(a.Mirrors, func(m string) bool { return j.image.SourceOf(m) != j.source })
-		if isOthers && allowsUse(a.ACL) && (a.Type == messages.ACLGroup || a.Type == messages.ACLTransactionalID) {
+		if isOthers && a.ACL.AllowsUse() && (a.Type == messages.ACLGroup || a.Type == messages.ACLTransactionalID) {
 			theirs[a.Type] = append(theirs[a.Type], a.Name)
 		}
 	}
 	onTopics, onOthers := map[string]bool{}, map[string]bool{}
 	for _, a := range j.image.ACLs() {
 		switch {
-		case !allowsUse(a.ACL), !slices.Contains(a.Mirrors, j.mirror), len(a.CoveredIn(theirs[a.Type])) == 0:
+		case !a.ACL.AllowsUse(), !slices.Contains(a.Mirrors, j.mirror), len(a.CoveredIn(theirs[a.Type])) == 0:
 		case a.Type == messages.ACLTopic:
 			onTopics[a.Principal] = true
 		case !j.image.IsForeignUser(a.Principal, j.source):
@@ -229,12 +235,6 @@ func (j *judgement) transactionalIDRisk(f protection.Finding, ids []string, prob
 	}
 	risk.Fix = strings.TrimSpace(f.Fix + " A waiver can name one transactional ID, or a prefix as in " + string(f.Kind) + ":PREFIX*.")
 	return slices.Concat(userFinding(risk, risk.TransactionalIDs, problem, advice), userFinding(note, waived, problem, advice))
-}
-
-// feedsTarget reports whether the applications would start on the mirror's target instead of here.
-func (j *judgement) feedsTarget() bool {
-	h := j.image.Handback(j.mirror)
-	return h != nil && (h.Feeds() || h.Standing && h.Phase == messages.HandbackFinished && j.image.HasFailedOver(j.mirror))
 }
 
 func joinSome(names []string) string {
@@ -320,15 +320,11 @@ func settingNotes(skipped map[messages.Setting]error) (out []protection.Finding)
 	return limitNotes(out)
 }
 
-// unreadable returns the note about something that the source does not let the mirror read. op is the permission on the
+// unreadable returns the note about something that the source does not let the mirror read. grant is the permission on the
 // source cluster that the request needs, and otherwise is the advice for doing without.
-func (s *Pass) unreadable(kind protection.Kind, consequence string, err error, op messages.ACLOperation, otherwise string) []protection.Finding {
+func (s *Pass) unreadable(kind protection.Kind, consequence string, err error, grant roles.Grant, otherwise string) []protection.Finding {
 	if !fetch.IsDenied(err) {
 		return []protection.Finding{{Kind: kind, Text: fmt.Sprintf("%s: %.1000s", consequence, err), Fix: otherwise}}
 	}
-	flag := "Describe"
-	if op == messages.ACLDescribeConfigs {
-		flag = "DescribeConfigs"
-	}
-	return []protection.Finding{{Kind: kind, Text: fmt.Sprintf("%s: %s is missing on the source cluster", consequence, op), Fix: s.Grant(flag, "cluster")}}
+	return []protection.Finding{{Kind: kind, Text: fmt.Sprintf("%s: %s is missing on the source cluster", consequence, grant), Fix: s.Grant(grant)}}
 }

@@ -9,7 +9,10 @@ import (
 
 	"kagami/actors/mirror/mirrortest"
 	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/internal/roles"
 	"kagami/messages"
+	"kagami/persistence/metadata"
 )
 
 func TestImportedUsersThatBecomeLocalAreReportedWithoutLeakingNames(t *testing.T) {
@@ -35,6 +38,19 @@ func TestImportedUsersThatBecomeLocalAreReportedWithoutLeakingNames(t *testing.T
 		require.NotEmpty(t, f.GenericText, f.Text)
 		require.NotRegexp(t, "alice|bob", f.GenericText)
 	}
+}
+
+func TestGuestsUserRaisesNoNoteAboutItsACLs(t *testing.T) {
+	c := mirrortest.NewCluster(t, "m")
+	for _, acl := range slices.Concat(roles.Guest().ACLs("User:guest"), roles.Guest().ACLs("User:ops")) {
+		c.MustSubmit(messages.FollowACLs{Mirror: "m", Changes: []messages.ACLChange{{ACL: acl}}})
+	}
+	s := &Sync{FindTarget: func(*metadata.Image, string) (*protection.Standby, bool) {
+		return &protection.Standby{Privileged: []string{"guest"}}, true
+	}}
+	found := s.newJudgement(c.Image(), "m", &observation{own: "mirror"}).withheldGrants()
+	require.Len(t, found, 1)
+	require.Contains(t, found[0].Text, "(User:ops)")
 }
 
 func TestOnlyTheTopicsOfOthersRevealASuperUser(t *testing.T) {

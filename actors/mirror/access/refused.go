@@ -31,18 +31,14 @@ func covered(sorted []string, kind messages.ACLResourceType, acls []messages.ACL
 	return found
 }
 
-func allowsUse(a messages.ACL) bool {
-	return a.Permission == messages.ACLAllow && (a.Includes(messages.ACLRead) || a.Includes(messages.ACLWrite))
-}
-
-// leftOut returns the source's grants to applications that mirror.acl.include does not select.
+// leftOut returns the source's grants to applications that the mirror does not copy.
 func (j *judgement) leftOut(kind messages.ACLResourceType) (out []messages.ACL) {
 	rules, err := config.CompileACLRules(j.configs.List(config.MirrorACLInclude))
 	if err != nil {
 		return nil // the sync fails and reports it
 	}
 	for _, a := range j.seen.acls.acls {
-		if a.Type == kind && allowsUse(a) && a.Principal != messages.ACLUserPrefix+j.seen.own && !rules.Match(a) {
+		if a.Type == kind && a.AllowsUse() && a.Principal != messages.ACLUserPrefix+j.seen.own && (!rules.Match(a) || !j.seen.authorizes) {
 			out = append(out, a)
 		}
 	}
@@ -65,37 +61,25 @@ func (j *judgement) isOpenOnSource() bool {
 
 // mayRefuse reports whether [judgement.refused] can return anything for a type of resource.
 func (j *judgement) mayRefuse(kind messages.ACLResourceType) bool {
-	if !j.seen.authorizes || j.seen.acls == nil {
+	if !j.authorizes() || j.seen.acls == nil {
 		return false
 	}
 	coversAll := func(a messages.ACL) bool {
 		return a.Type == kind && a.Pattern == messages.ACLLiteral && a.Name == messages.ACLWildcard
 	}
-	grants, all := j.localACLs()
+	grants, all := j.standbyACLs()
 	if slices.ContainsFunc(grants, coversAll) || len(all) == 0 && j.node.Bool(config.AllowEveryoneIfNoACL) {
 		return false
 	}
 	return len(j.leftOut(kind)) > 0 || j.isOpenOnSource() && !slices.ContainsFunc(j.seen.acls.acls, coversAll)
 }
 
-// localACLs returns all of this cluster's ACLs, and the grants among them that can serve the source's applications.
-func (j *judgement) localACLs() (grants, all []messages.ACL) {
-	for _, a := range j.image.ACLs() {
-		all = append(all, a.ACL)
-		applies := len(a.Mirrors) == 0 || j.image.HasSource(a.Mirrors, j.source) && a.Principal != messages.ACLUserPrefix+j.seen.own
-		if applies && allowsUse(a.ACL) {
-			grants = append(grants, a.ACL)
-		}
-	}
-	return grants, all
-}
-
-// refused returns the sorted names that applications can use on the source, and that only super users could use here.
+// refused returns the sorted names that applications can use on the source, and that only super users could use on the standby.
 func (j *judgement) refused(kind messages.ACLResourceType, sorted []string) []string {
 	if len(sorted) == 0 || !j.mayRefuse(kind) {
 		return nil
 	}
-	grants, all := j.localACLs()
+	grants, all := j.standbyACLs()
 	granted, guarded := covered(sorted, kind, grants), covered(sorted, kind, all)
 	grantedThere, guardedThere := covered(sorted, kind, j.leftOut(kind)), covered(sorted, kind, j.seen.acls.acls)
 	openHere, openThere := j.node.Bool(config.AllowEveryoneIfNoACL), j.isOpenOnSource()
@@ -105,13 +89,15 @@ func (j *judgement) refused(kind messages.ACLResourceType, sorted []string) []st
 	})
 }
 
-// refusalCause says why a resource has no grant here.
+// refusalCause says why a resource has no grant on the standby.
 func (j *judgement) refusalCause(kind messages.ACLResourceType, name string) string {
 	switch {
 	case j.seen.acls.noAuthorizer:
 		return "the source has no authorizer"
 	case j.seen.acls.unreadable:
 		return "the source's ACLs cannot be read"
+	case !j.seen.authorizes:
+		return "this cluster copies no ACLs, because it has no authorizer"
 	case slices.ContainsFunc(j.leftOut(kind), func(a messages.ACL) bool { return a.Covers(name) }):
 		return "the mirror config " + config.MirrorACLInclude + " leaves out the source's ACLs"
 	case j.seen.settings.openness == open:
@@ -124,7 +110,7 @@ func (j *judgement) refusalCause(kind messages.ACLResourceType, name string) str
 // refusalFindings returns a risk for each type of resource that applications would be refused. Without any, a source
 // that is more open than this cluster gets a note.
 func (j *judgement) refusalFindings() (out []protection.Finding) {
-	if !j.seen.authorizes || j.seen.acls == nil {
+	if !j.authorizes() || j.seen.acls == nil {
 		return nil
 	}
 	var settings sourceSettings
@@ -133,51 +119,54 @@ func (j *judgement) refusalFindings() (out []protection.Finding) {
 	}
 	topics := slices.DeleteFunc(slices.Clone(j.seen.acls.topics), func(name string) bool { return !isMirroredBy(j.image.Topic(name), j.mirror) })
 	groups := slices.DeleteFunc(slices.Sorted(maps.Keys(settings.groups)), func(name string) bool { return !settings.groups[name] })
-	const advice = "create ACLs for them here"
+	where := j.standby.where
+	advice, mayBeOpen := "create ACLs for them "+where, j.standby.target != nil && j.standby.target.MayAllowEveryone
+	if mayBeOpen {
+		advice += ", or waive this if " + config.AllowEveryoneIfNoACL + " is true there, which Kafka does not reveal"
+	}
 	if names := j.refused(messages.ACLTopic, topics); len(names) > 0 {
 		out = append(out, protection.Finding{
 			Kind: kindACLMissingTopic, Risk: true, Topics: names, Fix: j.localGrant("--operation Read --operation Write --topic TOPIC"),
-			Text: "applications would be refused after a failover, because no ACL here allows reading or writing, and " + j.refusalCause(messages.ACLTopic, names[0]) + "; " + advice,
+			Text: "applications would be refused after a failover, because no ACL " + where + " allows reading or writing, and " + j.refusalCause(messages.ACLTopic, names[0]) + "; " + advice,
 		})
 	}
 	if names := j.refused(messages.ACLGroup, groups); len(names) > 0 {
 		out = append(out, protection.Finding{
 			Kind: kindACLMissingGroup, Risk: true, Groups: names, Fix: j.localGrant("--operation Read --group GROUP"),
-			Text: "consumers would be refused after a failover, because no ACL here allows joining or committing, and " + j.refusalCause(messages.ACLGroup, names[0]) + "; " + advice,
+			Text: "consumers would be refused after a failover, because no ACL " + where + " allows joining or committing, and " + j.refusalCause(messages.ACLGroup, names[0]) + "; " + advice,
 		})
 	}
 	if names := j.refused(messages.ACLTransactionalID, settings.ids); len(names) > 0 {
 		out = append(out, j.transactionalIDRisk(protection.Finding{Kind: kindACLMissingTransaction, Fix: j.localGrant("--operation Write --transactional-id ID")}, names,
-			"producers would be refused after a failover, because no ACL here allows their transactional IDs", j.refusalCause(messages.ACLTransactionalID, names[0])+", so "+advice)...)
+			"producers would be refused after a failover, because no ACL "+where+" allows their transactional IDs", j.refusalCause(messages.ACLTransactionalID, names[0])+", so "+advice)...)
 	}
-	if len(out) > 0 || j.node.Bool(config.AllowEveryoneIfNoACL) {
+	if len(out) > 0 || mayBeOpen || j.node.Bool(config.AllowEveryoneIfNoACL) {
 		return out
 	}
 	note := protection.Finding{Kind: kindSettingsStricter}
 	switch {
 	case j.seen.acls.noAuthorizer:
-		note.Text = "the source has no authorizer, but this cluster has one"
+		note.Text = "the source has no authorizer, but " + j.standby.name + " has one"
 	case settings.openness == open:
-		note.Text = config.AllowEveryoneIfNoACL + " is true on the source, but false here"
+		note.Text = config.AllowEveryoneIfNoACL + " is true on the source, but false " + where
 	case settings.openness == setButHidden:
-		note.Text = config.AllowEveryoneIfNoACL + " is false here, and the source sets it but hides the value"
+		note.Text = config.AllowEveryoneIfNoACL + " is false " + where + ", and the source sets it but hides the value"
 	default:
 		return nil
 	}
-	note.Text += "; make sure that every application has ACLs here, because one without them would be refused after a failover"
+	note.Text += "; make sure that every application has ACLs " + where + ", because one without them would be refused after a failover"
 	return []protection.Finding{note}
 }
 
 // lockouts returns the risks that an ACL denies something to all applications. Operators fence the source in that way,
-// so they block no switchover. A target does not get such an ACL, which is a risk if it is more than a fence.
+// so they block no switchover.
 func (j *judgement) lockouts() []protection.Finding {
-	onTarget := j.feedsTarget()
-	if !j.seen.authorizes && !onTarget {
+	if !j.authorizes() {
 		return nil
 	}
 	var topics, onTopics, onOthers []string
 	for _, a := range j.image.ACLs() {
-		applies := j.image.HasSource(a.Mirrors, j.source) || len(a.Mirrors) == 0 && !onTarget
+		applies := j.image.HasSource(a.Mirrors, j.source) || len(a.Mirrors) == 0 && j.standby.target == nil
 		switch {
 		case !a.LocksEveryoneOut(), !applies:
 		case a.Type != messages.ACLTopic:
@@ -186,20 +175,18 @@ func (j *judgement) lockouts() []protection.Finding {
 			topics, onTopics = append(topics, a.CoveredIn(j.topics)...), append(onTopics, a.String())
 		}
 	}
-	consequence, advice := ", so applications would be refused here", "if it fences the source for a move, remove it here after that move, and otherwise where it was created"
-	if onTarget {
-		consequence, advice = ", and it is not copied to the target", "unless it only fences the source for a move, create it there, and then waive this"
-	}
+	consequence := ", so applications would be refused " + j.standby.where
+	advice := "if it fences the source for a move, remove it " + j.standby.where + " after that move, and otherwise where it was created"
 	risk := protection.Finding{Kind: protection.KindACLDenied, Risk: true}
 	found := userFinding(risk, onOthers, "an ACL denies everyone the use of all groups or transactional IDs"+consequence, advice)
 	risk.Topics = slices.Compact(slices.Sorted(slices.Values(topics)))
 	return append(userFinding(risk, onTopics, "an ACL denies everyone reading or writing"+consequence, advice), found...)
 }
 
-// localGrant returns the advice to create an ACL on this cluster.
+// localGrant returns the advice to create an ACL on the standby.
 func (j *judgement) localGrant(flags string) string {
-	fix := "For each application, run on this cluster: kagami acl add --allow-principal User:NAME " + flags + ". If only super users need the access, waive the risk."
-	if j.configs.Bool(config.MirrorUsersImport) {
+	fix := "For each application, " + j.standby.aclCommand + " --allow-principal User:NAME " + flags + ". If only super users need the access, waive the risk."
+	if j.configs.Bool(config.MirrorUsersImport) && j.standby.target == nil {
 		fix += " The password of a user with ACLs created here no longer follows the source."
 	}
 	return fix

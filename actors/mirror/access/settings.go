@@ -13,6 +13,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/internal/protection"
+	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -39,7 +40,7 @@ func (s *Pass) SyncQuotas(ctx context.Context) error {
 	case errors.Is(err, fetch.ErrUnsupported):
 		err = nil
 	case err != nil:
-		notes, err = s.unreadable(kindSettingsUnreadable, "client quotas are not copied", err, messages.ACLDescribeConfigs, "To do without them, set the mirror config "+config.MirrorQuotasImport+"=false."), nil
+		notes, err = s.unreadable(kindSettingsUnreadable, "client quotas are not copied", err, roles.Settings, "To do without them, set the mirror config "+config.MirrorQuotasImport+"=false."), nil
 	default:
 		var skipped map[messages.Setting]error
 		skipped, err = s.copySettings(ctx, quotas, func(k messages.Setting) bool { return k.Kind == messages.SettingQuota })
@@ -56,7 +57,7 @@ func (s *Pass) SyncGroupConfigs(ctx context.Context) error {
 	if mi == nil {
 		return nil
 	}
-	include, exclude, err := syncrun.GroupPatterns(mi)
+	include, exclude, err := mi.GroupPatterns()
 	if err != nil {
 		return err
 	}
@@ -83,8 +84,8 @@ func (s *Pass) SyncGroupConfigs(ctx context.Context) error {
 	if len(unread) > 0 {
 		groups := slices.Sorted(maps.Keys(unread))
 		notes = append(notes, protection.Finding{
-			Kind: kindSettingsUnreadable, Groups: groups, Fix: s.Grant("DescribeConfigs", "group", groups...),
-			Text: "group configs are not copied, because the source does not return them; grant DESCRIBE_CONFIGS on the source's groups",
+			Kind: kindSettingsUnreadable, Groups: groups, Fix: s.Grant(roles.GroupConfigs, groups...),
+			Text: "group configs are not copied, because the source does not return them; grant " + roles.GroupConfigs.String() + " on the source's groups",
 		})
 	}
 	if listErr != nil && !fetch.IsTransient(listErr) {

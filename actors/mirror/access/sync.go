@@ -26,6 +26,9 @@ import (
 
 // Sync holds what the passes of one mirror share. It is safe for concurrent use.
 type Sync struct {
+	// FindTarget may be set before the first use. Without it, no mirror has a target.
+	FindTarget FindTarget
+
 	static  map[string]string
 	secrets *secrets.Ring
 	inUse   FindInUse

@@ -14,6 +14,7 @@ import (
 	"kagami/fetch/target"
 	"kagami/internal/config"
 	"kagami/internal/protection"
+	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -56,7 +57,7 @@ func (s *Pass) SyncUsers(ctx context.Context) error {
 		seen.mechanisms = mechanismsByUser(listed)
 	case errors.Is(err, fetch.ErrUnsupported) && s.Login.Auth.Mechanism == "": // nothing suggests that this old source has users
 	default:
-		notes = append(notes, s.unreadable(kindUsersUnreadable, "the source's SCRAM users cannot be compared with this cluster's", err, messages.ACLDescribe,
+		notes = append(notes, s.unreadable(kindUsersUnreadable, "the source's SCRAM users cannot be compared with this cluster's", err, roles.Inventory,
 			"Make sure that the applications can log in here.")...)
 	}
 	s.observe(func(o *observation) { o.users = seen })
@@ -93,7 +94,7 @@ func (s *Pass) importFailure(err error) protection.Finding {
 		Fix: "Check the mirror's controller.* configs. If the source does not allow an import, create the users here and unset " + config.MirrorUsersImport + ".",
 	}
 	if fetch.IsDenied(err) {
-		note.Fix = s.Grant("ClusterAction --operation DescribeConfigs", "cluster")
+		note.Fix = s.Grant(roles.Credentials)
 	}
 	return note
 }
@@ -132,10 +133,15 @@ func (j *judgement) topicUsers() (granted map[string]bool, anyone bool) {
 
 const notNeededFix = "If a user is not needed here, add it to the mirror config " + config.MirrorUsersExclude + "."
 
-// neededUsers returns a test that rejects the mirror's own user and those in mirror.users.exclude.
+// neededUsers returns a test that rejects the mirror's own user, those of a target's brokers and guest, and those in
+// mirror.users.exclude.
 func (j *judgement) neededUsers() func(name string) bool {
 	excluded, _ := messages.CompilePatterns(j.configs.List(config.MirrorUsersExclude)) // the sync reports an error, and nil matches nothing
-	return func(name string) bool { return name != j.seen.own && !excluded.Match(name) }
+	own := []string{j.seen.own}
+	if j.standby.target != nil {
+		own = append(own, j.standby.target.Privileged...)
+	}
+	return func(name string) bool { return !slices.Contains(own, name) && !excluded.Match(name) }
 }
 
 // userFindings returns the findings about the source's needed users that cannot log in here as they do there.

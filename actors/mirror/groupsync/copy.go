@@ -224,7 +224,7 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 	s := new(*template)
 	s.epoch = st.epoch
 	image, active := s.Host.Image(), s.activeTopicSet()
-	include, exclude, patternErr := syncrun.GroupPatterns(image.Mirror(s.Mirror))
+	include, exclude, patternErr := image.Mirror(s.Mirror).GroupPatterns()
 	byKind := map[bool]map[string]committedOffsets{false: {}, true: {}}
 	for name, g := range read {
 		maps.DeleteFunc(g.offsets, func(tp messages.TopicPartition, _ fetch.CommittedOffset) bool {

@@ -62,15 +62,9 @@ func (e *groupErrors) join() error {
 	return fmt.Errorf("%d failures, such as: %w", e.count, errors.Join(e.shown...))
 }
 
-// SelectedGroups returns a function that reports whether a mirror copies the offsets of a group.
-func SelectedGroups(mi *metadata.Mirror) func(group string) bool {
-	include, exclude, err := syncrun.GroupPatterns(mi)
-	return func(group string) bool { return err == nil && include.Match(group) && !exclude.Match(group) }
-}
-
 // listGroups updates the schedule with the source's groups.
 func (s *syncer) listGroups(ctx context.Context, schedule *groupSchedule) error {
-	include, exclude, err := syncrun.GroupPatterns(s.Host.Image().Mirror(s.Mirror))
+	include, exclude, err := s.Host.Image().Mirror(s.Mirror).GroupPatterns()
 	if err != nil {
 		return err
 	}

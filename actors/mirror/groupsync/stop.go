@@ -66,7 +66,7 @@ func (o *Sync) SyncBeforeStop(ctx context.Context, meanwhile func(syncrun.Run)) 
 // skips the groups that the mirror does not select, and returns those that are in use here or have failed. Only the
 // latter cause an error. It modifies its argument.
 func CommitFinal(ctx context.Context, run syncrun.Run, b *bus.Bus, commits []*pb.GroupOffsets) (missed []string, _ error) {
-	isSelected := SelectedGroups(run.Host.Image().Mirror(run.Mirror))
+	isSelected := run.Host.Image().Mirror(run.Mirror).SelectedGroups()
 	commits = slices.DeleteFunc(commits, func(g *pb.GroupOffsets) bool { return !isSelected(g.GetGroup()) })
 	var errs groupErrors
 	s := syncer{Run: run, bus: b, epoch: coordinatorEpoch(run.Shared)}

@@ -6,16 +6,16 @@ import (
 	"slices"
 	"strings"
 
-	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/internal/protection"
+	"kagami/internal/roles"
 	"kagami/messages"
 )
 
 // inspectGroups finds the selected groups whose offsets the source denies or may hide, and those that could not start here.
 func (in *inspector) inspectGroups(ctx context.Context) ([]protection.Finding, error) {
-	include, exclude, err := syncrun.GroupPatterns(in.local.Image.Mirror(in.Mirror))
+	include, exclude, err := in.local.Image.Mirror(in.Mirror).GroupPatterns()
 	if err != nil || len(include.Items()) == 0 {
 		return nil, err
 	}
@@ -51,14 +51,14 @@ func (in *inspector) inspectGroups(ctx context.Context) ([]protection.Finding, e
 			Kind: "groups-hidden", Risk: true,
 			Text: fmt.Sprintf("the source may hide groups, whose consumers would have no offsets here, because the mirror's user may not describe every name that %.200q matches; grant more, or narrow %s",
 				messages.FormatList(doubtful), config.MirrorGroupsInclude),
-			Fix: in.Grant("Describe", "group", "*"),
+			Fix: in.Grant(roles.Offsets),
 		})
 	}
 	denied = slices.DeleteFunc(denied, func(name string) bool { return strings.Contains(name, madeUp) })
 	if len(denied) > 0 {
 		found = append(found, protection.Finding{
-			Kind: protection.KindGroupsDenied, Risk: true, Groups: denied, Fix: in.Grant("Describe", "group", denied...),
-			Text: "offsets cannot be copied, because DESCRIBE is missing on the source; grant it, or add the group to " + config.MirrorGroupsExclude,
+			Kind: protection.KindGroupsDenied, Risk: true, Groups: denied, Fix: in.Grant(roles.Offsets, denied...),
+			Text: "offsets cannot be copied, " + missing(roles.Offsets) + "; grant it, or add the group to " + config.MirrorGroupsExclude,
 		})
 	}
 	return found, ctx.Err()

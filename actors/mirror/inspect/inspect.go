@@ -19,6 +19,7 @@ import (
 	"kagami/fsm/source"
 	"kagami/internal/config"
 	"kagami/internal/protection"
+	"kagami/internal/roles"
 	"kagami/messages"
 )
 
@@ -220,7 +221,7 @@ func (in *inspector) inspectTransactions(ctx context.Context) []protection.Findi
 	}
 	return []protection.Finding{{
 		Kind: "transactions-unreadable", Text: "exactly-once applications, if there are any, may repeat work after a failover, because " + denied.Error(),
-		Fix: in.Grant("Read", "topic", denied.Topics...),
+		Fix: in.Grant(roles.Records, denied.Topics...),
 	}}
 }
 
@@ -239,18 +240,18 @@ func (r *Result) Findings(local source.Local, known []protection.Finding) []prot
 		return known
 	}
 	found := slices.Clone(known)
-	add := func(f protection.Finding, topics []string, concerns func(string) bool, operation string) {
+	add := func(f protection.Finding, topics []string, concerns func(string) bool, grant roles.Grant) {
 		f.Topics = slices.DeleteFunc(slices.Sorted(slices.Values(topics)), func(name string) bool { return !concerns(name) })
 		if len(f.Topics) > 0 {
-			f.Risk, f.Fix = true, syncrun.Grant(r.login, operation, "topic", f.Topics...)
+			f.Risk, f.Fix = true, syncrun.Grant(r.login, grant, f.Topics...)
 			found = append(found, f)
 		}
 	}
 	denied, _ := protection.Find(found, protection.KindDenied)
 	found = slices.DeleteFunc(found, func(f protection.Finding) bool { return f.Kind == protection.KindDenied })
-	add(protection.Finding{Kind: protection.KindDenied, Text: source.DeniedText}, slices.Concat(denied.Topics, r.hidden), local.Lacks, readAndDescribeConfigs)
-	add(protection.Finding{Kind: protection.KindUnreadable, Text: "records cannot be copied, because READ is missing on the source"}, r.unreadable, local.Wants, "Read")
-	add(protection.Finding{Kind: "configs-denied", Text: "topic configs cannot be copied, because DESCRIBE_CONFIGS is missing on the source"}, r.withoutConfigs, local.Wants, "DescribeConfigs")
+	add(protection.Finding{Kind: protection.KindDenied, Text: source.DeniedText}, slices.Concat(denied.Topics, r.hidden), local.Lacks, roles.Topics)
+	add(protection.Finding{Kind: protection.KindUnreadable, Text: "records cannot be copied, " + missing(roles.Records)}, r.unreadable, local.Wants, roles.Records)
+	add(protection.Finding{Kind: "configs-denied", Text: "topic configs cannot be copied, " + missing(roles.TopicConfigs)}, r.withoutConfigs, local.Wants, roles.TopicConfigs)
 	return found
 }
 
@@ -267,8 +268,10 @@ func (r *Result) OtherFindings(local source.Local) []protection.Finding {
 		Kind: "topics-hidden", Risk: true,
 		Text: fmt.Sprintf("the source may hide selected topics, because the mirror's user may not describe every name that %.200q matches; grant more, or narrow the pattern",
 			messages.FormatList(doubtful)),
-		Fix: syncrun.Grant(r.login, readAndDescribeConfigs, "topic", "*") + ". With DESCRIBE on the cluster instead, the mirror finds out which topics are hidden.",
+		Fix: syncrun.Grant(r.login, roles.Topics) + ". With " + roles.Inventory.String() + " on the cluster instead, the mirror finds out which topics are hidden.",
 	})
 }
 
-const readAndDescribeConfigs = "Read --operation DescribeConfigs"
+func missing(grant roles.Grant) string {
+	return fmt.Sprintf("because %s is missing on the source", grant)
+}

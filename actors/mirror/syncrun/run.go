@@ -16,7 +16,6 @@ import (
 
 	"kagami/fetch"
 	"kagami/internal/clock"
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -123,19 +122,4 @@ func (r *Run) CheckSourceReachable(ctx context.Context, timeout time.Duration) e
 	defer cancel()
 	_, err := r.FindReplacedTopics(ctx, []string{})
 	return err
-}
-
-// GroupPatterns returns the patterns that select the groups of a mirror. mi may be nil.
-func GroupPatterns(mi *metadata.Mirror) (include, exclude *messages.Patterns, err error) {
-	if mi == nil {
-		return nil, nil, messages.ErrUnknownMirror
-	}
-	v := config.MirrorValues(mi.Configs)
-	if include, err = messages.CompilePatterns(v.List(config.MirrorGroupsInclude)); err != nil {
-		return nil, nil, fmt.Errorf("%s: %w", config.MirrorGroupsInclude, err)
-	}
-	if exclude, err = messages.CompilePatterns(v.List(config.MirrorGroupsExclude)); err != nil {
-		return nil, nil, fmt.Errorf("%s: %w", config.MirrorGroupsExclude, err)
-	}
-	return include, exclude, nil
 }

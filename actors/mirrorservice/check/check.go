@@ -124,6 +124,7 @@ func Run(ctx context.Context, node Node, request messages.SourceCheck) ([]messag
 		}
 	}
 	c.checkDisk(ctx, wanted)
+	c.checkWindow(ctx, wanted)
 	c.checkClients(ctx, wanted)
 	return c.findings, nil
 }

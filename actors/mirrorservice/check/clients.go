@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"kagami/actors/mirror/groupsync"
 	"kagami/internal/config"
 )
 
@@ -25,7 +24,7 @@ var markerLibraries = []struct {
 // checkClients notes the groups that can get the MIRROR_PID_RESET of a failover as a record. It recognizes only running
 // members with default client IDs, so it reports nothing if it finds none.
 func (c *checker) checkClients(ctx context.Context, wanted func(topic string) bool) {
-	isSelected := groupsync.SelectedGroups(c.local.Image.Mirror(c.request.Mirror))
+	isSelected := c.local.Image.Mirror(c.request.Mirror).SelectedGroups()
 	listed, _ := c.source.Groups(ctx) // the check of the offsets reports groups that cannot be read
 	var names []string
 	for _, g := range listed {

@@ -11,6 +11,7 @@ import (
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
 	"kagami/internal/config"
+	"kagami/internal/roles"
 	"kagami/messages"
 )
 
@@ -26,7 +27,7 @@ func (c *checker) checkDisk(ctx context.Context, wanted func(topic string) bool)
 	free := humanize.IBytes(uint64(c.node.FreeBytes))
 	sizes, err := c.source.LogSizes(ctx, c.brokers)
 	if fetch.IsDenied(err) {
-		c.warn("disk", free+" are free, but the source does not disclose the size of its topics", syncrun.Grant(c.conn, "Describe", "cluster"))
+		c.warn("disk", free+" are free, but the source does not disclose the size of its topics", syncrun.Grant(c.conn, roles.Inventory))
 		return
 	} else if err != nil {
 		c.warn("disk", fmt.Sprintf("%s are free, but the size of the source's topics is unknown: %v", free, err), "Compare the free space with the size of the source's topics.")
@@ -64,7 +65,7 @@ func (c *checker) compareWithFreeSpace(needed int64, tiers tieredTopics) {
 // bytesToCopy estimates how much the selected topics will add to this node's disk. It assumes that
 // new partitions are spread evenly over the nodes.
 func (c *checker) bytesToCopy(wanted func(topic string) bool, sizes map[messages.TopicPartition]int64) int64 {
-	share := min(1, float64(c.node.Settings.Int(config.DefaultReplicationFactor))/float64(max(1, len(c.node.Image.Nodes()))))
+	share := c.replicaShare()
 	var total float64
 	for tp, size := range sizes {
 		if !wanted(tp.Topic) {
@@ -78,4 +79,9 @@ func (c *checker) bytesToCopy(wanted func(topic string) bool, sizes map[messages
 		}
 	}
 	return int64(min(math.Ceil(total), math.MaxInt64/2))
+}
+
+// replicaShare returns the fraction of new partitions that have a replica on this node.
+func (c *checker) replicaShare() float64 {
+	return min(1, float64(c.node.Settings.Int(config.DefaultReplicationFactor))/float64(max(1, len(c.node.Image.Nodes()))))
 }

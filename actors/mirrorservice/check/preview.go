@@ -16,6 +16,7 @@ import (
 	"kagami/fsm/source"
 	"kagami/internal/config"
 	"kagami/internal/protection"
+	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -94,7 +95,7 @@ func (c *checker) previewTopics(ctx context.Context) (topics []string, found []p
 	if len(topics) == 0 {
 		found = append(found, protection.Finding{
 			Kind: protection.KindNotStarted, Risk: true, Text: fmt.Sprintf("no topic would be mirrored with %q", messages.FormatList(c.local.Included().Items())),
-			Fix: "A pattern must match the whole name. A source with ACLs also hides topics from this user. In that case: " + syncrun.Grant(c.conn, "Read --operation DescribeConfigs", "topic", "*"),
+			Fix: "A pattern must match the whole name. A source with ACLs also hides topics from this user. In that case: " + syncrun.Grant(c.conn, roles.Topics),
 		})
 	}
 	return topics, append(found, c.describeLoops(mirrors, topics)...), nil
@@ -116,7 +117,7 @@ func (c *checker) describeLoops(mirrors fetch.Mirrors, topics []string) (found [
 	if len(unknown) > 0 {
 		found = append(found, protection.Finding{
 			Kind: "topic-loop-unknown", Topics: unknown, Text: "the source does not disclose whether it mirrors it, so a failback needs --force",
-			Fix: "The source needs mirror.version=1, and the mirror needs DESCRIBE_CONFIGS on the topics and DESCRIBE on the source's mirrors. " + syncrun.Grant(c.conn, "Describe", "cluster-mirror", "*"),
+			Fix: "The source needs mirror.version=1, and the mirror needs " + roles.TopicConfigs.String() + " on the topics and " + roles.SourceMirrors.String() + " on the source's mirrors. " + syncrun.Grant(c.conn, roles.SourceMirrors),
 		})
 	}
 	return found

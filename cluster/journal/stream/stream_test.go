@@ -283,9 +283,10 @@ func TestSlowReaderRefetchesDroppedMessages(t *testing.T) {
 	require.Equal(t, 128<<10, s.opts.FollowBytesMax)
 	st, err := s.Open(bustest.Context(t), "slow", 3)
 	require.NoError(t, err)
+	// Until the subscription has reached the stream's leader, only the periodic check finds a new message, and that is off here.
+	publishWithRetry(t, st, "m1")
 	slow := startReader(t, st, 1, true)
 	slow.proceed <- struct{}{}
-	publishWithRetry(t, st, "m1")
 	slow.wait(t, 1) // the reader is now subscribed
 
 	var texts []string

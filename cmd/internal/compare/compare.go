@@ -2,6 +2,7 @@ package compare
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -173,9 +174,9 @@ func comparePartition(ctx context.Context, source, dest *Side, t Topic, p int32,
 	if err != nil {
 		return row, err
 	}
+	var older string // it must not hide a difference in the shared range
 	if found && first.BaseOffset < below.end {
-		row.Difference = fmt.Sprintf("offsets %d to %d are on the source only", max(first.BaseOffset, sb.start), below.end-1)
-		return row, nil
+		older = fmt.Sprintf("offsets %d to %d are on the source only", max(first.BaseOffset, sb.start), below.end-1)
 	}
 	a := &reader{side: source, topic: topic, partition: p, offset: from, end: to}
 	b := &reader{side: dest, topic: topic, partition: p, offset: from, end: to}
@@ -185,6 +186,7 @@ func comparePartition(ctx context.Context, source, dest *Side, t Topic, p int32,
 	} else {
 		err = compareBatches(ctx, a, b, &row, opts.Deep)
 	}
+	row.Difference = cmp.Or(row.Difference, older)
 	return row, err
 }
 

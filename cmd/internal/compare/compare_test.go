@@ -101,7 +101,7 @@ func TestRunReportsFirstDifferenceBetweenClusters(t *testing.T) {
 			source: withBatches(tombstone(0, "a"), recordBatch(1, "b", "2")), dest: withBatches(recordBatch(1, "b", "2"))},
 		{name: "latest value is missing", compacted: true, batches: 1,
 			source: withBatches(recordBatch(0, "a", "1"), recordBatch(1, "b", "2")), dest: withBatches(recordBatch(1, "b", "2")), want: "record at offset 0 is the committed value of its key on the source only"},
-		{name: "head is missing on the destination", source: withBatches(three...), dest: withLogStart(2, three...), want: "offsets 0 to 1 are on the source only"},
+		{name: "head is missing on the destination", batches: 1, source: withBatches(three...), dest: withLogStart(2, three...), want: "offsets 0 to 1 are on the source only"},
 		{name: "destination is empty at the same end", source: withBatches(three...), dest: withLogStart(3, three...), want: "offsets 0 to 2 are on the source only"},
 		{name: "source has no record below the destination's start", source: withBatches(three[2]), dest: withLogStart(2, three...), batches: 1},
 		{name: "tombstone is missing", compacted: true, batches: 2, want: "offset 0 is the committed value of its key on the destination only",

@@ -48,17 +48,18 @@ type Options struct {
 	Nodes           int           // size of the destination cluster: 1, or at least 3
 	Keep            bool          // do not delete the nodes' data and log files when the demo ends
 	Live            bool          // keep mirroring under load until ctx ends, instead of failing over
+	Rewind          bool          // make mistakes on the source and rewind them, instead of losing the source
 }
 
 // Run runs the demo. Unless Live is set, it returns nil only if the copy equals its source byte for
-// byte.
+// byte, or with Rewind what the source had before the mistakes.
 func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
 	dir, err := os.MkdirTemp("", "kagami-demo-")
 	if err != nil {
 		return fmt.Errorf("create the demo directory: %w", err)
 	}
 	d := &demo{out: stdout, dir: dir, topics: loadTopics, Options: o}
-	if !o.Live && (o.SourceBootstrap == "" || o.SourceCommand != "") { // the demo kills the source
+	if !o.Live && !o.Rewind && (o.SourceBootstrap == "" || o.SourceCommand != "") { // the demo kills the source
 		d.topics = slices.Concat(loadTopics, []string{accountsTopic})
 	}
 	defer func() {
@@ -79,6 +80,12 @@ func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
 	}
 	if d.TargetBootstrap != "" {
 		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failOverToTarget}
+		if d.SourceCommand != "" {
+			steps = append(steps, d.restartSource, d.returnFromTarget)
+		}
+	}
+	if d.Rewind {
+		steps = []func(context.Context) error{d.startClusters, d.mirrorWithWindow, d.makeMistakes, d.rewind}
 	}
 	if d.Live {
 		steps = []func(context.Context) error{d.startClusters, d.mirrorUntilInterrupted}

@@ -6,6 +6,8 @@ import (
 	"io"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"kagami/client/failover"
 	"kagami/cmd/internal/handback"
 	"kagami/internal/clock"
@@ -14,21 +16,30 @@ import (
 	"kagami/messages"
 )
 
+func (d *demo) targetCommand() handback.TargetCommand {
+	return handback.TargetCommand{Cluster: d.clientB.mirrors, Mirror: mirrorName, Confirm: func(string) error { return nil }, Log: io.Discard, Clock: clock.Wall{}}
+}
+
 // addTarget does what `kagami target add` does, if the demo has a target, and waits until that has caught up.
 func (d *demo) addTarget(ctx context.Context) error {
 	if d.TargetBootstrap == "" {
 		return nil
 	}
-	c := handback.Command{
-		Cluster: d.clientB.mirrors, Mirror: mirrorName, Standing: true, Confirm: func(string) error { return nil }, Log: io.Discard, Clock: clock.Wall{},
-	}
-	request := messages.HandbackRequest{Config: map[string]string{config.BootstrapServers: d.TargetBootstrap}}
-	if plan, err := c.AddTarget(ctx, request, false); err != nil {
+	request := messages.TargetRequest{Config: map[string]string{config.BootstrapServers: d.TargetBootstrap}}
+	if plan, err := d.targetCommand().Add(ctx, request, false); err != nil {
 		if plan != nil {
 			d.logf("%s", plan)
 		}
 		return fmt.Errorf("add the target: %w", err)
 	}
+	if err := d.awaitTarget(ctx); err != nil {
+		return err
+	}
+	d.logf("   kagami target add: B feeds the Apache Kafka cluster C at %s, which has caught up.", d.TargetBootstrap)
+	return nil
+}
+
+func (d *demo) awaitTarget(ctx context.Context) error {
 	topics, err := messages.CompilePatterns(d.topics)
 	if err != nil {
 		return err
@@ -42,11 +53,10 @@ func (d *demo) addTarget(ctx context.Context) error {
 	}); err != nil {
 		return fmt.Errorf("wait for the target: %w", err)
 	}
-	d.logf("   kagami target add: B feeds the Apache Kafka cluster C at %s, which has caught up.", d.TargetBootstrap)
 	return nil
 }
 
-// failOverToTarget makes C writable, switches B off, and then uses C.
+// failOverToTarget makes C writable, and then uses it.
 func (d *demo) failOverToTarget(ctx context.Context) error {
 	began := time.Now()
 	ctx, cancel := context.WithTimeoutCause(ctx, 2*time.Minute, messages.ErrTimedOut)
@@ -59,10 +69,6 @@ func (d *demo) failOverToTarget(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("list end offsets on B: %w", err)
 	}
-	for _, n := range d.b {
-		n.kill()
-	}
-	d.logf("5. Switched B off.")
 	c, err := connect(d.TargetBootstrap)
 	if err != nil {
 		return err
@@ -81,6 +87,60 @@ func (d *demo) failOverToTarget(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("first write on C: %w", err)
 	}
-	d.logf("   C has the end offsets that B had, and accepted a write at offset %d.", offset)
+	d.logf("   C has the end offsets that B has, and accepted a write at offset %d.", offset)
 	return nil
+}
+
+// returnFromTarget makes A the standby, moves the topics back there, and restores the first arrangement.
+func (d *demo) returnFromTarget(ctx context.Context) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, handbackTimeout, messages.ErrTimedOut)
+	defer cancel()
+	late, err := produceOne(ctx, d.sourceAddr(), groupTopic, lateWrite)
+	if err != nil {
+		return fmt.Errorf("write to A after its restart: %w", err)
+	}
+	d.logf("   A producer that missed the failover wrote to A at offset %d of %s-0. C does not have that record.", late, groupTopic)
+	d.logf("6. kagami reverse: B mirrors C, and feeds A.")
+	if err := d.reverse(ctx, "A", map[string]string{config.BootstrapServers: d.sourceAddr()}); err != nil {
+		return err
+	}
+	if err := d.checkQuarantined(ctx, late); err != nil {
+		return fmt.Errorf("read the quarantine on B: %w", err)
+	}
+	switchover := failover.SwitchoverOptions{Options: failover.Options{Mirror: mirrorName, Topics: d.topics}, Quiet: time.Second}
+	switchover.ConnectSource = func(context.Context, string, map[string]string) (*kgo.Client, error) {
+		return kgo.NewClient(kgo.SeedBrokers(messages.ParseList(d.TargetBootstrap)...))
+	}
+	if _, err := failover.Switchover(ctx, d.clientB.mirrors, switchover); err != nil {
+		return fmt.Errorf("switch over: %w", err)
+	}
+	d.logf("7. kagami switchover: A is writable again.")
+	if err := d.checkTotalOn(ctx, "A", d.clientA, d.sourceAddr()); err != nil {
+		return err
+	}
+	offset, err := produceOne(ctx, d.sourceAddr(), groupTopic, "first write after the return")
+	if err != nil {
+		return fmt.Errorf("first write on A: %w", err)
+	}
+	d.logf("8. A accepted a write at offset %d. kagami reverse: B mirrors A, and feeds C, as at the beginning.", offset)
+	return d.reverse(ctx, "C", nil)
+}
+
+// reverse does what `kagami reverse` does, and waits until the new target has caught up. settings is nil if the mirror has kept them.
+func (d *demo) reverse(ctx context.Context, name string, settings map[string]string) error {
+	c, request := d.targetCommand(), messages.TargetRequest{Config: settings, Reverse: &messages.ReverseOptions{}}
+	plan, err := c.Plan(ctx, request)
+	if err == nil {
+		for _, a := range plan.Adoptions {
+			d.logf("   %-10s  %s keeps %d offset(s), loses %d to the quarantine, and gets %d.", a.Name, name, a.Kept, a.Quarantined, a.ToSend)
+		}
+		plan, err = c.Reverse(ctx, request)
+	}
+	if err != nil {
+		if plan != nil {
+			d.logf("%s", plan)
+		}
+		return fmt.Errorf("reverse the mirror: %w", err)
+	}
+	return d.awaitTarget(ctx)
 }

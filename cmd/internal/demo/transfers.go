@@ -10,7 +10,10 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"go.uber.org/zap"
 
+	"kagami/fetch/target"
+	"kagami/internal/config"
 	"kagami/messages"
 )
 
@@ -133,9 +136,13 @@ func (d *demo) checkTotalOn(ctx context.Context, name string, cluster *clusterCl
 	return nil
 }
 
+// markerPatience is how long the coordinator on A gets to end a transaction.
+const markerPatience = 20 * time.Second
+
 // endTransfers ends the transaction that the kill has left open on A, which would otherwise take until
 // its timeout.
 func (d *demo) endTransfers(ctx context.Context) error {
+	hangsAt := time.Now().Add(markerPatience)
 	return waitFor(ctx, time.Minute, func() (bool, string, error) {
 		cl, err := d.newTransferClient()
 		if err != nil {
@@ -144,9 +151,28 @@ func (d *demo) endTransfers(ctx context.Context) error {
 		defer cl.Close()
 		if _, _, err = cl.ProducerID(ctx); err == nil && d.hasTransfers() {
 			err = d.checkNoOpenTransfer(ctx)
+			if err != nil && time.Now().After(hangsAt) {
+				err = errors.Join(err, d.abortHangingTransfers(ctx))
+			}
 		}
 		return err == nil, fmt.Sprint(err), nil
 	})
+}
+
+// abortHangingTransfers ends a transaction that A's coordinator has lost track of in the crash.
+func (d *demo) abortHangingTransfers(ctx context.Context) error {
+	cluster, err := target.NewCluster(ctx, map[string]string{config.BootstrapServers: d.sourceAddr()}, zap.NewNop())
+	if err != nil {
+		return err
+	}
+	defer cluster.Close()
+	described, err := cluster.Topics(ctx, []string{accountsTopic})
+	for n, p := range described.Topics[accountsTopic].Partitions {
+		leader := target.Replica{TopicPartition: messages.TopicPartition{Topic: accountsTopic, Partition: int32(n)}, Broker: int32(p.Leader.ID)}
+		_, failed := cluster.AbortTransactions(ctx, leader, true)
+		err = errors.Join(err, failed)
+	}
+	return err
 }
 
 // checkNoOpenTransfer makes the check that a handback's plan would make.

@@ -15,7 +15,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
-	"kagami/client/failover"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
@@ -68,7 +67,7 @@ func (c *Copy) copyAndFailOver(ctx context.Context) (err error) {
 		return err
 	}
 	began := time.Now()
-	if c.Report.Failover, err = failover.Failover(ctx, c.admin, failover.Options{Topics: allTopics}); err != nil {
+	if c.Report.Failover, err = c.failOver(ctx); err != nil {
 		return fmt.Errorf("fail over the copy: %w", err)
 	}
 	c.Report.FailoverMillis = time.Since(began).Milliseconds()
@@ -86,6 +85,9 @@ func (c *Copy) check(ctx context.Context, topics []string) (map[string]string, e
 		if own[key] != "" {
 			configs[key] = own[key]
 		}
+	}
+	if c.point != nil { // the copy keeps what the standby deletes meanwhile
+		configs[config.MirrorRewind] = fmt.Sprint(time.Hour.Milliseconds())
 	}
 	if c.options.Since > 0 {
 		from := timefmt.Time(time.Now().Add(-c.options.Since))
@@ -147,11 +149,17 @@ func (c *Copy) startMirror(ctx context.Context, configs map[string]string, topic
 // awaitCopy waits until the copy has everything that a failover of the standby would leave.
 func (c *Copy) awaitCopy(ctx context.Context, topics int, users bool) error {
 	all, _ := messages.CompilePatterns(allTopics)
-	progressed, copied := time.Now(), int64(0)
+	progressed, renewed, copied := time.Now(), time.Now(), int64(0)
 	for tick := time.Tick(pollInterval); ; {
 		mirrors, err := c.admin.Status(ctx, mirrorName, all)
 		if err != nil {
 			return err
+		}
+		if time.Since(renewed) > renewInterval {
+			renewed = time.Now()
+			if err := c.readPoint(ctx); err != nil {
+				return err
+			}
 		}
 		m, ends := mirrors[0], int64(0)
 		if len(m.DiskWarnings) > 0 {

@@ -19,6 +19,7 @@ import (
 	"kagami/client"
 	"kagami/client/failover"
 	"kagami/cmd/internal/deadline"
+	"kagami/internal/config"
 	"kagami/internal/network"
 	"kagami/internal/protection"
 	"kagami/internal/security/secrets"
@@ -34,7 +35,10 @@ type Options struct {
 	Mirror     string        // the standby's mirror; may be empty if it has only one
 	Topics     []string      // names or patterns; required
 	Since      time.Duration // if positive, older records of topics that are not compacted are left out
-	Listen     string        // [NAME://]HOST:PORT for applications; port 0 selects a free one
+	// At and Keep are as in [failover.Options].
+	At     *messages.RewindTime
+	Keep   []string
+	Listen string // [NAME://]HOST:PORT for applications; port 0 selects a free one
 	// Security has node settings, of which those for TLS and SASL on the listener are used.
 	Security map[string]string
 	Dir      string // parent of the data directory; empty for the system's temporary directory
@@ -87,6 +91,7 @@ type Copy struct {
 	guard    *Guard // of the data directory
 	node     *node.Node
 	admin    *client.Client
+	point    *messages.RestorePoint          // of the standby; nil unless the copy is rewound
 	offsets  map[string]kadm.OffsetResponses // by group, when the applications got access
 }
 
@@ -98,6 +103,9 @@ func Prepare(ctx context.Context, o Options) (_ *Copy, err error) {
 		return nil, err
 	}
 	if err := c.checkSelection(); err != nil {
+		return nil, err
+	}
+	if err := c.readPoint(ctx); err != nil {
 		return nil, err
 	}
 	if c.settings, err = newSettings(ctx, o, rand.Text()); err != nil {
@@ -114,7 +122,9 @@ func Prepare(ctx context.Context, o Options) (_ *Copy, err error) {
 }
 
 func (c *Copy) prepare(ctx context.Context) error {
-	private, privateErr := node.NewConfig(c.settings.private())
+	copying := c.settings.private()
+	copying[config.CleanerEnable] = "false" // the copy has no window of its own
+	private, privateErr := node.NewConfig(copying)
 	public, err := node.NewConfig(c.settings.public())
 	if err != nil || privateErr != nil {
 		return fmt.Errorf("check --listen, and pass the listener's TLS and SASL settings with --config: %w", errors.Join(err, privateErr))
@@ -170,8 +180,8 @@ func (c *Copy) checkSelection() error {
 	return nil
 }
 
-func (c *Copy) start(ctx context.Context, config node.Config) (err error) {
-	if c.node, err = node.Start(ctx, config, c.options.Log, zap.NewAtomicLevel()); err != nil {
+func (c *Copy) start(ctx context.Context, cfg node.Config) (err error) {
+	if c.node, err = node.Start(ctx, cfg, c.options.Log, zap.NewAtomicLevel()); err != nil {
 		return fmt.Errorf("start the temporary node: %w", err)
 	}
 	c.admin, err = client.New(kgo.SeedBrokers(c.node.Addr(privateListener)), kgo.Dialer(network.From(ctx).Dial), kgo.SASL(plain.Auth{User: privateUser, Pass: c.settings.password}.AsMechanism()))

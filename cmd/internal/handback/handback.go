@@ -1,4 +1,4 @@
-// Package handback implements "kagami handback". The handback itself runs on the cluster. This
+// Package handback implements "kagami handback" and "kagami target". Their work is done on the cluster. This
 // package sends the operator's requests, waits for their effect and describes the result. It keeps
 // no state, so an interrupted command can be repeated.
 package handback
@@ -27,8 +27,6 @@ type Cluster interface {
 type Command struct {
 	Cluster Cluster
 	Mirror  string
-	// Standing makes the commands those of "kagami target".
-	Standing bool
 	// Confirm is called before anything is changed. An error cancels the command.
 	Confirm func(question string) error
 	Log     io.Writer // receives previews and progress
@@ -53,7 +51,7 @@ type StartOptions struct {
 func (c Command) logf(format string, args ...any) { _, _ = fmt.Fprintf(c.Log, format+"\n", args...) }
 
 func (c Command) send(ctx context.Context, action messages.HandbackAction, request messages.HandbackRequest) (*Report, error) {
-	request.Action, request.Mirror, request.Standing = action, c.Mirror, c.Standing
+	request.Action, request.Mirror = action, c.Mirror
 	report, err := c.Cluster.Handback(ctx, request)
 	if err != nil {
 		return nil, err
@@ -78,10 +76,6 @@ func (c Command) inspect(ctx context.Context, request messages.HandbackRequest) 
 
 func (r *Report) checkPlan(acceptRisks bool) error {
 	switch {
-	case len(r.Refusals) > 0 && r.NewSettings:
-		return errors.New("the target keeps its settings; resolve the refusals")
-	case len(r.Refusals) > 0 && r.Standing:
-		return errors.New("the target cannot be added, and nothing was changed; resolve the refusals in the plan")
 	case len(r.Refusals) > 0:
 		return errors.New("the handback cannot start, and nothing was changed; resolve the refusals in the plan")
 	case len(r.Risks) > 0 && !acceptRisks:
@@ -162,11 +156,7 @@ func (c Command) startNew(ctx context.Context, request messages.HandbackRequest)
 		return plan, err
 	}
 	c.logf("%s", plan)
-	question := "Lock %d topic(s) on %s and replace their records as shown?"
-	if c.Standing {
-		question = "Create %d topic(s) on %s, and feed it from now on?"
-	}
-	if err := c.Confirm(fmt.Sprintf(question, len(plan.Topics), plan.Target)); err != nil {
+	if err := c.Confirm(fmt.Sprintf("Lock %d topic(s) on %s and replace their records as shown?", len(plan.Topics), plan.Target)); err != nil {
 		return nil, err
 	}
 	r, err := c.send(ctx, messages.HandbackStart, request)
@@ -219,7 +209,7 @@ func (c Command) Finish(ctx context.Context) (*Report, error) {
 		case err != nil:
 			return nil, err
 		case r.Phase == messages.HandbackFinished:
-			return nil, r.checkTransactions()
+			return nil, nil //nolint:nilnil // nil ends the wait
 		case slices.ContainsFunc(r.Differences, func(d messages.HandbackDifference) bool { return d.Keep == "" }):
 			return nil, errors.New("the clusters have changed since the plan; repeat the command with --keep-kagami or --keep-target")
 		case r.Phase == messages.HandbackCopying && !slices.ContainsFunc(r.Partitions, isJoining):
@@ -233,18 +223,10 @@ func (c Command) Finish(ctx context.Context) (*Report, error) {
 	return r, err
 }
 
-// checkTransactions returns an error if the handback has ended with transactional IDs that cannot be used.
-func (r *Report) checkTransactions() error {
-	if len(r.StuckCoordinators) == 0 {
-		return nil
-	}
-	return fmt.Errorf("the handback is %s, but has left transactions stuck; restart the target's broker(s) %v, unless you have done so since", r.Phase, r.StuckCoordinators)
-}
-
 // isJoining reports whether the target has yet to start copying a partition. That can need an operator's
 // help. A request to finish would stay pending meanwhile, and then pause writes at an unexpected time.
 func isJoining(p messages.HandbackProgress) bool {
-	return p.State == messages.PartitionPlanned || p.State == messages.PartitionSavingTail || p.State == messages.PartitionJoining
+	return p.Copied == messages.NoOffset
 }
 
 // Abort asks for confirmation, aborts the handback and waits until it has ended. With force, the
@@ -256,18 +238,10 @@ func (c Command) Abort(ctx context.Context, force bool) (*Report, error) {
 	}
 	question := "Abort the handback? Topics with a partial copy stay locked on the target."
 	if force {
-		question = "End the handback without cleaning up the target? Its partitions may stay offline until you repair them."
-	}
-	if c.Standing {
-		question = fmt.Sprintf("Remove the target %s? Its locked topics stay locked, and a failover makes them writable on Kagami instead.", r.Target)
-	}
-	if c.Standing && r.Phase == messages.HandbackFinished {
-		return r, nil
+		question = "End the handback without cleaning up the target? Its topics stay locked until you repair them."
 	}
 	if !r.Phase.Ended() && (force || !r.aborted()) {
-		if !c.Standing { // only kagami status knows whether a target is still fed
-			c.logf("%s", r)
-		}
+		c.logf("%s", r)
 		if err := c.Confirm(question); err != nil {
 			return nil, err
 		}
@@ -278,7 +252,7 @@ func (c Command) Abort(ctx context.Context, force bool) (*Report, error) {
 		case r.Phase == messages.HandbackFinished:
 			return nil, errors.New("the handback has finished and cannot be aborted")
 		case r.Phase == messages.HandbackAborted:
-			return nil, r.checkTransactions()
+			return nil, nil //nolint:nilnil // nil ends the wait
 		case force || !r.aborted():
 			next = &messages.HandbackRequest{Action: messages.HandbackAbort, Force: force}
 		default:

@@ -64,9 +64,10 @@ func inPhase(phase messages.HandbackPhase, changes ...func(*response)) response 
 		Released: phase == messages.HandbackReleasing || phase == messages.HandbackFinished,
 	}
 	r.Node = messages.NoNode
-	r.Partitions = []messages.HandbackProgress{{LocalEnd: 300, Copied: 100, HandbackPartition: messages.HandbackPartition{
-		Topic: "t", State: messages.PartitionCopying, Replicas: []int32{2, 1}, Epoch: 7, End: 150,
-		Divergence: messages.Divergence{TargetEnd: 120, SaveFrom: 100, CopyFrom: 100},
+	r.Partitions = []messages.HandbackProgress{{State: messages.PartitionServing, LocalEnd: 300, Copied: 100, HandbackPartition: messages.HandbackPartition{
+		Replicas: []int32{2, 1}, End: messages.NoOffset, TargetPartition: messages.TargetPartition{
+			Topic: "t", Lineage: []messages.EpochStart{{Epoch: 7, Start: 100}}, Divergence: messages.Divergence{TargetEnd: 120, SaveFrom: 100, CopyFrom: 100},
+		},
 	}}}
 	for _, change := range changes {
 		change(&r)
@@ -181,16 +182,16 @@ func TestFinishShowsProblemsAndMeasuresThePause(t *testing.T) {
 }
 
 func TestReportsDescribeTheTarget(t *testing.T) {
-	untouched := func(r *response) { r.Partitions[0].Epoch = messages.NoEpoch }
+	untouched := func(r *response) { r.Partitions[0].Lineage = nil }
 	aborted := func(r *response) {
-		r.Partitions[0].State, r.Topics[0].LeftLocked = messages.PartitionAborted, true
+		r.Partitions[0].End, r.Topics[0].LeftLocked = 150, true
 	}
 	abandoned := func(r *response) { r.Abandoned = true }
 	manyPartitions := func(r *response) {
 		r.Partitions = slices.Repeat(r.Partitions, 30)
 		r.Partitions[29].Partition, r.Partitions[29].State, r.Partitions[29].Error = 29, messages.PartitionFailed, "bad\x1b[0m"
 	}
-	const restore = "t max.message.bytes=(unset), min.insync.replicas=2, unclean.leader.election.enable=(unset)"
+	const restore = "t compression.type=(unset), max.message.bytes=(unset), min.insync.replicas=2, unclean.leader.election.enable=(unset)"
 	for i, tc := range []struct {
 		response
 		want   []string
@@ -201,11 +202,11 @@ func TestReportsDescribeTheTarget(t *testing.T) {
 		{inPhase(messages.HandbackCopying, manyPartitions), []string{"1 partition(s) have failed", "DETAIL t-29 FAILED 100 200 bad [0m", "and 10 more"}, "\x1b"},
 		{inPhase(messages.HandbackAborted, aborted), []string{"writable on Kagami", "t-0 its original records below offset 100, then Kagami's records below offset 150", "remain locked", "may otherwise skip work", restore}, "clean-up"},
 		{inPhase(messages.HandbackAborted, manyPartitions), []string{"t-29 its own records"}, "more;"},
+		{inPhase(messages.HandbackAborted, func(r *response) { r.Partitions[0].Unchanged = true }), []string{"unchanged"}, "locked"},
 		{inPhase(messages.HandbackAborted, untouched), []string{"unchanged"}, "locked"},
 		{inPhase(messages.HandbackAborted, aborted, func(r *response) { r.Partitions[0].Unverified = true }), []string{"then records that may differ"}, "Kagami's records"},
 		{inPhase(messages.HandbackAborted, untouched, func(r *response) { r.Partitions[0].Missing = true }), []string{"t-0 nothing"}, "unchanged"},
-		// The final offset is stored before the target has reached it.
-		{inPhase(messages.HandbackAborted, abandoned, func(r *response) { r.Partitions[0].State = messages.PartitionDraining }), []string{"unknown part"}, "150"},
+		{inPhase(messages.HandbackAborted, abandoned), []string{"unknown part"}, "150"},
 		{inPhase(messages.HandbackReleasing, func(r *response) { r.Unlocked = true }), []string{"writable on the target"}, "paused"},
 		{inPhase(messages.HandbackAborted, func(r *response) { r.Released = true }), []string{"writable on the target"}, "locked"},
 		{inPhase(messages.HandbackAborted, untouched, abandoned), []string{"Broker 1000", "#clean-up-without-kagami", "t-0 [2,1]", restore}, "have their original"},

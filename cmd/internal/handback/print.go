@@ -89,9 +89,6 @@ func (b *page) table(header string, rows [][]any, limit int) {
 
 // String describes a plan, or a handback in any phase.
 func (r *Report) String() string {
-	if r.Standing {
-		return r.describeTarget()
-	}
 	var b page
 	if r.Phase == "" {
 		r.writePlan(&b)
@@ -142,19 +139,26 @@ func (r *Report) writeTarget(b *page) {
 	if r.TargetClusterID != "" {
 		b.linef("Target:   %s (cluster %s)", r.Target, r.TargetClusterID)
 	}
-	if r.Phase.Ended() || r.Guest.Listener == "" {
+	if !r.Phase.Ended() {
+		b.guest(r.Guest, r.GuestAddress, r.Node, r.ThrottleBytes)
+	}
+}
+
+// guest describes a guest, unless its plan has not got that far.
+func (b *page) guest(g messages.Guest, address string, node messages.NodeID, throttle int64) {
+	if g.Listener == "" {
 		return
 	}
-	guest := fmt.Sprintf("broker %d on listener %s (%s)", r.Guest.BrokerID, r.Guest.Listener, strings.TrimSpace(r.Guest.Protocol+" "+r.Guest.Mechanism))
-	if r.GuestAddress != "" {
-		guest += " at " + r.GuestAddress
+	guest := fmt.Sprintf("broker %d on listener %s (%s)", g.BrokerID, g.Listener, strings.TrimSpace(g.Protocol+" "+g.Mechanism))
+	if address != "" {
+		guest += " at " + address
 	}
-	if r.Node != messages.NoNode {
-		guest += fmt.Sprintf(", run by node %d", r.Node)
+	if node != messages.NoNode {
+		guest += fmt.Sprintf(", run by node %d", node)
 	}
 	b.linef("Guest:    %s", guest)
-	if r.ThrottleBytes > 0 {
-		b.linef("Throttle: %s/s", humanize.IBytes(uint64(r.ThrottleBytes)))
+	if throttle > 0 {
+		b.linef("Throttle: %s/s", humanize.IBytes(uint64(throttle)))
 	} else {
 		b.linef("Throttle: none")
 	}
@@ -203,7 +207,7 @@ func (r *Report) writePlan(b *page) {
 	}
 	b.table("TOPIC-TO-CREATE PARTITIONS REPLICAS CONFIGS", created, rowsMax)
 	b.list("Until the handback ends", []string{
-		"The target's topics reject writes. They have the configs " + formatConfigs(messages.HandbackLock()) + ".",
+		"The target's topics reject writes. They have the configs " + formatConfigs(messages.TargetLock()) + ".",
 		fmt.Sprintf("Broker %d is added to their assignments and leads their partitions.", r.Guest.BrokerID),
 		"Retention and compaction of these topics pause on Kagami, so their disk usage grows.",
 	})
@@ -322,12 +326,12 @@ func (r *Report) writeAborted(b *page) {
 	}
 	switch {
 	case r.Abandoned:
-		b.paragraphf("The target was not cleaned up. Broker %d may still be registered and assigned, and topics may be locked or offline.", r.Guest.BrokerID)
+		b.paragraphf("The target was not cleaned up. Broker %d may still be registered and assigned, and topics may be locked.", r.Guest.BrokerID)
 		b.linef("Follow docs/how-to/hand-back.md#clean-up-without-kagami with the values below.")
 		b.table("PARTITION ORIGINAL-REPLICAS", assignments, len(assignments))
 		b.table("TOPIC ORIGINAL-CONFIGS", configs, len(configs))
 	case len(configs) > 0:
-		b.paragraphf("These topics remain locked on the target (%s=0), because their copy may be incomplete.", messages.HandbackWriteLock)
+		b.paragraphf("These topics remain locked on the target by %s and %s, because their copy may be incomplete.", messages.LockSize, messages.LockCompression)
 		b.linef("A new handback completes them. Restore their configs yourself only if you accept what they hold.")
 		b.linef("In that case first reset the target's groups, which may otherwise skip work whose results were truncated.")
 		b.table("LOCKED-TOPIC ORIGINAL-CONFIGS", configs, len(configs))
@@ -366,7 +370,7 @@ func formatConfigs(configs map[string]string) string {
 // originalConfigs formats the original values of the topic configs that a handback overrides on the
 // target.
 func originalConfigs(t messages.HandbackTopic) string {
-	configs := messages.HandbackLock()
+	configs := messages.TargetLock()
 	maps.Copy(configs, t.Interim)
 	for key := range configs {
 		configs[key] = *cmp.Or(t.Restore[key], new("(unset)"))

@@ -5,78 +5,364 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"kagami/actors/target/promote"
+	"kagami/internal/clock"
+	"kagami/internal/escape"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
-// AddTarget shows the plan, asks for confirmation and adds a standing target. If the mirror has one, it changes its
+// TargetCluster is the Kagami cluster that feeds a target. *client.Client implements it.
+type TargetCluster interface {
+	Target(ctx context.Context, request messages.TargetRequest) (messages.TargetReport, error)
+}
+
+// TargetCommand holds what the subcommands of "kagami target" share. Its methods return the report to print, if there is
+// one, even together with an error.
+type TargetCommand struct {
+	Cluster TargetCluster
+	Mirror  string
+	// Confirm is called before anything is changed. An error cancels the command.
+	Confirm func(question string) error
+	Log     io.Writer // receives previews and progress
+	Clock   clock.Clock
+}
+
+// TargetReport is the result of a subcommand.
+type TargetReport struct {
+	messages.TargetReport
+	listsPartitions bool
+}
+
+func (c TargetCommand) logf(format string, args ...any) {
+	_, _ = fmt.Fprintf(c.Log, format+"\n", args...)
+}
+
+func (c TargetCommand) send(ctx context.Context, action messages.TargetAction, request messages.TargetRequest) (*TargetReport, error) {
+	request.Action, request.Mirror = action, c.Mirror
+	report, err := c.Cluster.Target(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	return &TargetReport{TargetReport: report}, nil
+}
+
+// Plan reports what adding a target would do, and fails if that is refused.
+func (c TargetCommand) Plan(ctx context.Context, request messages.TargetRequest) (*TargetReport, error) {
+	c.logf("Inspecting the target...")
+	plan, err := c.send(ctx, messages.TargetPlan, request)
+	if err != nil {
+		return nil, err
+	}
+	return plan, plan.check(messages.TargetRequest{AcceptRisks: true, AcceptDataLoss: true, Reverse: request.Reverse})
+}
+
+func (r *TargetReport) check(request messages.TargetRequest) error {
+	switch {
+	case r.Reversal != nil && request.Reverse == nil:
+		return errors.New("the settings lead to the mirror's source, because it has been reversed; give those of the other cluster")
+	case len(r.Refusals) > 0 && r.Reversal != nil && !r.Reversal.Done:
+		return errors.New("the mirror cannot be reversed, and nothing was changed; resolve the refusals in the plan")
+	case len(r.Refusals) > 0 && r.NewSettings:
+		return errors.New("the target keeps its settings; resolve the refusals")
+	case len(r.Refusals) > 0:
+		return errors.New("the target cannot be added, and nothing was changed; resolve the refusals in the plan")
+	case len(r.Risks) > 0 && !request.AcceptRisks:
+		return errors.New("the plan lists risks, so nothing was changed; to start anyway, add --accept-risks")
+	case len(r.Losses) > 0 && !request.AcceptDataLoss:
+		return errors.New("the plan removes records from the target, so nothing was changed; to start anyway, add --accept-data-loss")
+	}
+	return nil
+}
+
+// Add shows the plan, asks for confirmation and adds a target. If the mirror has one, it changes its
 // settings and, with setThrottle, its throttle.
-func (c Command) AddTarget(ctx context.Context, request messages.HandbackRequest, setThrottle bool) (*Report, error) {
-	r, err := c.send(ctx, messages.HandbackStatus, messages.HandbackRequest{})
+func (c TargetCommand) Add(ctx context.Context, request messages.TargetRequest, setThrottle bool) (*TargetReport, error) {
+	r, err := c.send(ctx, messages.TargetStatus, messages.TargetRequest{})
 	switch {
 	case errors.Is(err, kerr.ResourceNotFound), err == nil && r.Phase.Ended():
-		return c.startNew(ctx, request)
+		return c.addNew(ctx, request)
 	case err != nil:
 		return nil, err
 	case !r.Feeds():
 		return r, errors.New("the mirror's previous target is still being removed; see kagami target remove")
 	}
-	r, err = c.send(ctx, messages.HandbackStart, request)
+	if d := request.Dedicated; d != nil && *d && !r.Dedicated {
+		if err := c.Confirm(fmt.Sprintf("Copy the source's ACLs and quotas whole, so that they apply to all topics and users of %s?", escape.OneLine(r.Address))); err != nil {
+			return nil, err
+		}
+	}
+	r, err = c.send(ctx, messages.TargetAdd, request)
 	switch {
 	case err != nil:
 		return nil, err
-	case len(r.Refusals) > 0:
-		return r, r.checkPlan(true)
+	case r.check(request) != nil:
+		return r, r.check(request)
 	case r.NewSettings:
-		c.logf("The target's settings have been replaced. The guest restarts, which pauses the copy for about ten seconds. Check kagami status in a minute.")
+		c.logf("The target's settings have been replaced. New settings for its connection pause the copy for about ten seconds. Check kagami status in a minute.")
 	case !setThrottle:
 		c.logf("The mirror has this target already, and nothing was changed.")
 	}
 	if setThrottle {
-		return c.send(ctx, messages.HandbackThrottle, messages.HandbackRequest{ThrottleBytes: request.ThrottleBytes})
+		return c.send(ctx, messages.TargetThrottle, messages.TargetRequest{ThrottleBytes: request.ThrottleBytes})
 	}
 	return r, nil
 }
 
-// describeTarget describes a standing target or its plan.
-func (r *Report) describeTarget() string {
-	var b page
-	switch {
-	case r.Phase == "":
-		b.linef("Plan for the target of mirror %s.", r.Mirror)
-	case r.Feeds():
-		b.linef("Mirror %s feeds its target.", r.Mirror)
-	case r.Phase == messages.HandbackAborting:
-		b.linef("The target of mirror %s is being removed.", r.Mirror)
-	case r.Phase == messages.HandbackFinished:
-		b.linef("The topics of mirror %s have moved to its target, and the guest has left.", r.Mirror)
-	default:
-		b.linef("The target of mirror %s has been removed.", r.Mirror)
-		b.linef("Topics that have moved there or were promoted stay writable. Any others stay locked until kagami target promote unlocks them.")
+// Reverse shows the plan, asks for confirmation, and exchanges the mirror's source and target. request.Reverse must be set.
+func (c TargetCommand) Reverse(ctx context.Context, request messages.TargetRequest) (*TargetReport, error) {
+	return c.addNew(ctx, request)
+}
+
+func (c TargetCommand) addNew(ctx context.Context, request messages.TargetRequest) (*TargetReport, error) {
+	plan, err := c.Plan(ctx, request)
+	if plan != nil && plan.changesNothing(request) { // the request tells a repetition from a mistake
+		plan, err = c.send(ctx, messages.TargetAdd, request)
+		if err == nil {
+			err = plan.check(request)
+		}
+		return plan, err
 	}
-	r.writeTarget(&b)
-	if r.NewSettings && len(r.Refusals) == 0 {
+	if err == nil {
+		err = plan.check(request)
+	}
+	if err != nil {
+		return plan, err
+	}
+	c.logf("%s", plan)
+	if err := c.Confirm(plan.question()); err != nil {
+		return nil, err
+	}
+	for _, a := range plan.Adoptions {
+		request.Adopt = append(request.Adopt, a.Name)
+	}
+	r, err := c.send(ctx, messages.TargetAdd, request)
+	switch {
+	case err != nil && isTransient(err):
+		return nil, fmt.Errorf("%w; the change may have been made, so repeat the command", err)
+	case err == nil && r.check(request) != nil:
+		return r, errors.Join(errors.New("the clusters have changed since the first plan"), r.check(request))
+	}
+	return r, err
+}
+
+// changesNothing reports whether a plan shows that the mirror has been reversed already, or that its topics have yet to move.
+func (r *TargetReport) changesNothing(request messages.TargetRequest) bool {
+	return request.Reverse != nil && r.Reversal != nil && (r.Reversal.Rehearsal || r.Reversal.Done && (r.Feeds() || request.Reverse.NoTarget))
+}
+
+func (r *TargetReport) question() string {
+	var quarantined int64
+	for _, a := range r.Adoptions {
+		quarantined += a.Quarantined
+	}
+	switch {
+	case r.Address == "":
+		return fmt.Sprintf("Mirror %s from now on, with Kagami as the standby?", r.Reversal.Source)
+	case len(r.Adoptions) > 0:
+		return fmt.Sprintf("Lock %d topic(s) on %s, move up to %d record(s) from there to the quarantine, and feed it from now on?", len(r.Adoptions), r.Address, quarantined)
+	}
+	return fmt.Sprintf("Create %d topic(s) on %s, and feed it from now on?", len(r.Planned), r.Address)
+}
+
+// Status reports the mirror's latest target with each of its partitions. It returns an error if that has a problem.
+func (c TargetCommand) Status(ctx context.Context) (*TargetReport, error) {
+	r, err := c.send(ctx, messages.TargetStatus, messages.TargetRequest{})
+	if err != nil {
+		return nil, err
+	}
+	r.listsPartitions = true
+	if r.Problem != "" {
+		return r, errors.New("the target has a problem")
+	}
+	return r, nil
+}
+
+// Remove asks for confirmation, removes the target and waits until that has ended. With force, it ends at once and the target
+// is not cleaned up.
+func (c TargetCommand) Remove(ctx context.Context, force bool) (*TargetReport, error) {
+	r, err := c.send(ctx, messages.TargetStatus, messages.TargetRequest{})
+	if err == nil && (r.Feeds() || force && !r.Phase.Ended()) {
+		err = c.Confirm(fmt.Sprintf("Remove the target %s? Its locked topics stay locked and lose their copied ACLs, and a failover makes them writable on Kagami instead.", r.Address))
+	}
+	if err != nil {
+		return nil, err
+	}
+	for shown := ""; !r.Phase.Ended(); {
+		switch latest, err := c.send(ctx, messages.TargetRemove, messages.TargetRequest{Force: force}); {
+		case err == nil && latest.ID == r.ID:
+			r = latest
+		case err != nil && ctx.Err() == nil && !isTransient(err) && !errors.Is(err, kerr.ResourceNotFound):
+			return nil, err
+		}
+		if r.Problem != shown && r.Problem != "" {
+			shown = r.Problem
+			c.logf("  Problem: %s", escape.OneLine(shown))
+		}
+		if !r.Phase.Ended() && c.Clock.Sleep(ctx, pollInterval) != nil {
+			return r, fmt.Errorf("%w; the removal continues on the cluster. If the target will not return, repeat the command with --force", context.Cause(ctx))
+		}
+	}
+	return r, nil
+}
+
+// String describes a target or its plan.
+func (r *TargetReport) String() string {
+	var b page
+	if r.Reversal != nil && r.Mirror != "" {
+		r.writeReversal(&b)
+	} else {
+		r.writePhase(&b)
+	}
+	if r.ClusterID != "" {
+		b.linef("Target:   %s (cluster %s), %s", r.Address, r.ClusterID, map[bool]string{true: "dedicated to this mirror", false: "shared with other users"}[r.Dedicated])
+	}
+	if !r.Phase.Ended() && r.ClusterID != "" {
+		b.guest(r.Guest, r.GuestAddress, r.Node, r.ThrottleBytes)
+	}
+	if r.Problem != "" {
+		b.linef("Problem:  %s", r.Problem)
+	}
+	if r.NewSettings && len(r.Refusals)+len(r.Risks) == 0 {
 		b.linef("The given settings are new. The target accepts their login, but has yet to connect to the guest with them.")
 	}
 	if r.Abandoned {
-		b.paragraphf("The target was not cleaned up, so broker %d may still be registered and assigned. kagami target promote removes it.", r.Guest.BrokerID)
+		b.paragraphf("The target was not cleaned up, so broker %d may still be registered and assigned. Unregister it with kafka-cluster.sh, and delete the locked topics.", r.Guest.BrokerID)
 	}
-	if r.Phase == "" && len(r.Topics) > 0 {
-		var rows [][]any
-		for _, t := range r.Topics {
-			rows = append(rows, []any{t.Name, t.Partitions, t.ReplicationFactor, cmp.Or(formatConfigs(t.Configs), "-")})
-		}
-		b.table("TOPIC-TO-CREATE PARTITIONS REPLICAS CONFIGS", rows, rowsMax)
-		b.list("Until a switchover or failover makes the target writable", []string{
-			"The topics reject writes there. They are locked with the temporary configs " + formatConfigs(messages.TargetLock()) + ".",
-			fmt.Sprintf("Broker %d leads their partitions. New topics, configs, group offsets, ACLs and quotas follow.", r.Guest.BrokerID),
-		})
+	r.writeAdoptions(&b)
+	r.writePlanned(&b)
+	if r.listsPartitions {
+		r.writePartitions(&b)
 	}
+	b.list("These copies of the source's ACLs, quotas and group configs may still be on the target", r.Leftovers)
 	b.list("Notes", r.Notes)
 	b.list("Risks, which need --accept-risks", r.Risks)
+	b.list("Losses, which need --accept-data-loss", r.Losses)
 	b.list("Refusals", r.Refusals)
 	b.list("Not checked until the refusals are resolved", r.NotChecked)
+	return b.String()
+}
+
+func (r *TargetReport) writePhase(b *page) {
+	switch r.Phase {
+	case messages.TargetFeeding:
+		b.linef("Mirror %s feeds its target.", r.Mirror)
+	case messages.TargetRemoving:
+		b.linef("The target of mirror %s is being removed.", r.Mirror)
+	case messages.TargetFinished:
+		b.linef("The topics of mirror %s have moved to its target, and the guest has left.", r.Mirror)
+	case messages.TargetRemoved:
+		b.linef("The target of mirror %s has been removed.", r.Mirror)
+		b.linef("Topics that have moved there or were promoted stay writable. Any others stay locked until kagami target promote unlocks them.")
+	default:
+		b.linef("Plan for the target of mirror %s.", r.Mirror)
+	}
+}
+
+func (r *TargetReport) writeReversal(b *page) {
+	source := r.Reversal.Source
+	switch {
+	case r.Reversal.Rehearsal:
+		b.linef("The topics of mirror %s have not moved to %s yet. This plan checks whether it could be reversed afterwards.", r.Mirror, source)
+	case r.Reversal.Done && r.Feeds():
+		b.linef("Mirror %s copies %s and feeds %s.", r.Mirror, source, r.Address)
+	case r.Reversal.Done && r.Address == "":
+		b.linef("Mirror %s copies %s, and has no target. A failover makes the topics writable on Kagami.", r.Mirror, source)
+	case r.Address == "":
+		b.linef("Mirror %s will copy %s.", r.Mirror, source)
+	default:
+		b.linef("Mirror %s will copy %s and feed %s.", r.Mirror, source, r.Address)
+	}
+	if selected := r.Reversal.Selected; len(selected) > 0 {
+		b.linef("Its patterns also select these topics there, with their ACLs, unless you add --exclude: %s", messages.ListAtMost(selected, rowsMax))
+	}
+	if !r.Reversal.Done && !r.Reversal.Rehearsal && len(r.Refusals) == 0 {
+		b.linef("There is no standby until Kagami has rewritten its copy, for which it needs as much disk space again. With less, it copies from the source.")
+	}
+}
+
+func (r *TargetReport) writeAdoptions(b *page) {
+	var rows [][]any
+	for _, a := range r.Adoptions {
+		kept, quarantined := fmt.Sprint(a.Kept), fmt.Sprint(a.Quarantined)
+		if a.Replaced != "" && a.Kept == 0 {
+			kept = "nothing: " + a.Replaced
+		}
+		if a.NewestAt > 0 {
+			quarantined += " (newest " + formatMillis(a.NewestAt) + ")"
+		}
+		rows = append(rows, []any{a.Name, kept, quarantined, a.ToSend})
+	}
+	b.table("TOPIC-TO-ADOPT OFFSETS-KEPT QUARANTINED TO-SEND", rows, rowsMax)
+}
+
+func (r *TargetReport) writePlanned(b *page) {
+	if len(r.Planned) == 0 {
+		return
+	}
+	var rows [][]any
+	for _, t := range r.Planned {
+		rows = append(rows, []any{t.Name, t.Partitions, t.ReplicationFactor, cmp.Or(formatConfigs(t.Configs), "-")})
+	}
+	b.table("TOPIC-TO-CREATE PARTITIONS REPLICAS CONFIGS", rows, rowsMax)
+	b.list("Until a switchover or failover makes the target writable", []string{
+		"The topics reject writes there. They are locked with the temporary configs " + formatConfigs(messages.TargetLock()) + ".",
+		fmt.Sprintf("Broker %d leads their partitions. New topics, configs, group offsets, ACLs and quotas follow.", r.Guest.BrokerID),
+	})
+}
+
+func (r *TargetReport) writePartitions(b *page) {
+	offset := func(n int64) any {
+		if n < 0 {
+			return "-"
+		}
+		return n
+	}
+	var rows [][]any
+	for _, p := range r.Partitions {
+		inSync := "-"
+		if p.MinISR > 0 {
+			inSync = fmt.Sprintf("%d (needs %d)", len(p.InSync), p.MinISR)
+		}
+		tp := messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}
+		rows = append(rows, []any{tp, p.State, offset(p.LocalEnd), offset(p.Copied), inSync, formatMillis(p.CompleteAt), p.Problem})
+	}
+	b.table("PARTITION STATE KAGAMI-END TARGET-END IN-SYNC COMPLETE-UNTIL PROBLEM", rows, len(rows))
+}
+
+func formatMillis(at int64) string {
+	if at == 0 {
+		return "-"
+	}
+	return timefmt.Time(time.UnixMilli(at))
+}
+
+// DescribePromotion returns the text that "kagami target promote" prints, with all end offsets.
+func DescribePromotion(r *promote.Result) string {
+	var b page
+	b.linef("%d topic(s) are writable on the target %s.", len(r.Ends), r.Target)
+	var rows [][]any
+	for _, topic := range slices.Sorted(maps.Keys(r.Ends)) {
+		for partition, end := range r.Ends[topic] {
+			rows = append(rows, []any{messages.TopicPartition{Topic: topic, Partition: int32(partition)}, end, formatMillis(r.CompleteAt[topic])})
+		}
+	}
+	b.table("PARTITION END-OFFSET COMPLETE-UNTIL", rows, len(rows))
+	if at := slices.Min(slices.Collect(maps.Values(r.CompleteAt))); at > 0 {
+		b.paragraphf("The last complete round has the source's writes until %s. Later ones may be missing.", formatMillis(at))
+	}
+	b.paragraphf("Consumer groups may repeat work. Transactions can be incomplete; %d open one(s) were aborted, counting each partition.", r.AbortedTransactions)
+	b.linef("New records continue at these offsets. An application that stores offsets outside Kafka skips records if it has read beyond them.")
+	b.list("These topics have not had a complete round, so they may lack any records and group offsets", r.Incomplete)
+	b.list("These partitions may lack records that their groups have passed, so check the groups' offsets", r.Unclean)
+	b.list("These topics now have the target's defaults for the configs of the lock, so review them", r.WithoutOriginals)
+	b.list("These topics stay locked, because they have not had a complete round", r.Locked)
 	return b.String()
 }

@@ -94,9 +94,6 @@ func (r *Report) explainTimeout(cause error, pending messages.HandbackAction, fa
 	if r.Phase == messages.HandbackVerifying {
 		unsent = " Kagami will reject writes as soon as the copy is verified; to prevent that, abort."
 	}
-	if r.Standing {
-		return fmt.Errorf("%w; the removal continues on the cluster. If the target will not return, repeat the command with --force", cause)
-	}
 	return fmt.Errorf("%w; the handback continues on the cluster in phase %s.%s %s Repeat the command to keep waiting", cause, r.Phase, unsent, r.writable())
 }
 
@@ -144,7 +141,7 @@ func (c Command) caughtUp() step {
 			if !known && p.LocalEnd != messages.NoOffset {
 				goal, known, goals[p.TopicPartition()] = p.LocalEnd, true, p.LocalEnd
 			}
-			reached = reached && known && p.State == messages.PartitionCopying && p.Copied >= goal
+			reached = reached && known && p.State == messages.PartitionServing && p.Copied >= goal
 		}
 		if reached && readAt.Sub(roundStart) <= caughtUpWithin {
 			return nil, nil //nolint:nilnil // nil ends the wait

@@ -160,6 +160,8 @@ func decodeMirrorState(r batch.Record) (mirrorStateRecord, error) {
 		key, value = &wire.MirrorPartitionStateKey{}, &wire.MirrorPartitionStateValue{}
 	case wire.RecordTypeConsistentPoint:
 		key, value = &wire.ConsistentPointKey{}, &wire.ConsistentPointValue{}
+	case wire.RecordTypeRestorePoint:
+		key, value = &wire.RestorePointKey{}, &wire.RestorePointValue{}
 	default:
 		return out, fmt.Errorf("%w: %d", wire.ErrUnknownType, typ)
 	}

@@ -28,6 +28,7 @@ var headlines = map[protection.SituationName]string{
 	protection.FailingOver:      "the failover is in progress",
 	protection.HandingBack:      "a handback is in progress",
 	protection.MovedToTarget:    "topics have moved to the target",
+	protection.BothWritable:     "this cluster and the target both accept writes",
 	protection.FailingBack:      "a failback is in progress",
 	protection.StatusUnknown:    "its status is unknown",
 }
@@ -46,7 +47,7 @@ func printSituation(b *strings.Builder, m client.MirrorStatus, advise bool) (sta
 	default:
 		b.WriteString(".\n") // the loss follows
 	}
-	if advise && m.Situation.Next != nil {
+	if advise && (m.Situation.Next != nil || m.Situation.Otherwise != nil) {
 		printStep(b, m.Situation.Next)
 		printStep(b, m.Situation.Otherwise)
 		b.WriteString("\n")

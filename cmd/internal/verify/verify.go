@@ -39,7 +39,7 @@ type Options struct {
 	Deep          bool            // compare every byte instead of headers and checksums
 	JSON          bool            // print the rows as a JSON array instead of a table
 	Meter         *progress.Meter // if not nil, shows the progress
-	Notes         io.Writer       // receives the names of the retired topics that are skipped
+	Notes         io.Writer       // receives what has not been compared, such as retired topics
 }
 
 // Run compares a mirror's topics with their source and prints a row per partition.
@@ -83,7 +83,11 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 		opts.Progress = func(left int64) { o.Meter.Show("Comparing", left, "partitions") }
 		defer o.Meter.Clear()
 	}
-	return compare.Run(ctx, &compare.Side{Name: "source", Client: src}, &compare.Side{Name: "destination", Client: dst}, topics, opts)
+	rows, err := compare.Run(ctx, &compare.Side{Name: "source", Client: src}, &compare.Side{Name: "destination", Client: dst}, topics, opts)
+	if err != nil {
+		return rows, err
+	}
+	return rows, followToTarget(ctx, client.Wrap(dst), o, topics, rows)
 }
 
 // mirrorTopics returns the mirror's topics that match patterns, and the set of compacted topics.

@@ -23,7 +23,7 @@ type RequestHeader struct {
 func (s *Server) ServeKafka(target string, edit func(req RequestHeader, response []byte) []byte) {
 	s.Serve(func(client net.Conn) {
 		var inFlight sync.Map // request headers by correlation ID
-		s.Forward(client, target, copyFrames(func(request []byte) []byte {
+		s.Forward(client, target, CopyFrames(func(request []byte) []byte {
 			r := kbin.Reader{Src: request}
 			header := RequestHeader{Key: r.Int16(), Version: r.Int16()}
 			correlationID := r.Int32()
@@ -32,7 +32,7 @@ func (s *Server) ServeKafka(target string, edit func(req RequestHeader, response
 			}
 			inFlight.Store(correlationID, header)
 			return request
-		}), copyFrames(func(response []byte) []byte {
+		}), CopyFrames(func(response []byte) []byte {
 			r := kbin.Reader{Src: response}
 			if header, ok := inFlight.LoadAndDelete(r.Int32()); ok {
 				return edit(header.(RequestHeader), response)
@@ -42,8 +42,8 @@ func (s *Server) ServeKafka(target string, edit func(req RequestHeader, response
 	})
 }
 
-// copyFrames returns a function that forwards size-prefixed frames through edit.
-func copyFrames(edit func(frame []byte) []byte) func(dst, src net.Conn) {
+// CopyFrames returns a function that forwards size-prefixed frames through edit, for [Server.Forward].
+func CopyFrames(edit func(frame []byte) []byte) func(dst, src net.Conn) {
 	return func(dst, src net.Conn) {
 		defer dst.Close()
 		defer src.Close()

@@ -1,0 +1,65 @@
+package controller
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// rewindTopics completes a stop that is a rewind. The configs of the restore point are part of the stop's metadata batch, so no
+// node cleans a topic under the mistaken ones. Unlike a failover, a rewind that does not fit into one batch is refused.
+func (p *plan) rewindTopics(c messages.StopMirrorTopics, changed map[string]messages.Desired) error {
+	if len(changed) > 0 && p.img.Target(c.Mirror).Feeds() {
+		return fmt.Errorf("%w: the mirror's target has the later records already; remove it, or add --to kagami", messages.ErrInvalidRequest)
+	}
+	jumps := p.img.Mirror(c.Mirror).JumpRules()
+	for _, name := range slices.Sorted(maps.Keys(changed)) {
+		t := p.img.Topic(name)
+		planned, ok := c.Rewind.Topics[name]
+		if !ok {
+			return fmt.Errorf("%w: topic %s has joined the mirror since the rewind was planned; repeat the command", messages.ErrInvalidRequest, name)
+		}
+		restored := p.restoreConfigs(t, planned)
+		p.applyDeferredConfigs(restored)
+		stop := describeStop(c, jumps, restored)
+		stop.RewindTo, stop.Kept, stop.Consistent, stop.AcceptsLoss = c.Rewind.At, planned.Kept, planned.Kept, c.Rewind.AcceptsLoss
+		p.setStop(t, stop)
+	}
+	for _, requested := range c.Topics {
+		t, err := p.findMirrorTopic(c.Mirror, requested)
+		switch {
+		case err != nil || t.IsMirrored():
+		case t.Stop.RewindTo != c.Rewind.At:
+			return fmt.Errorf("%w: topic %s has been stopped since the rewind was planned", messages.ErrInvalidRequest, t.Name)
+		case c.Rewind.AcceptsLoss:
+			stop := t.Stop
+			stop.AcceptsLoss = true
+			p.setStop(t, stop)
+		}
+	}
+	return nil
+}
+
+// restoreConfigs returns a copy of t with the configs that it has set.
+func (p *plan) restoreConfigs(t *metadata.Topic, planned messages.RewindTopic) *metadata.Topic {
+	restored := *t
+	restored.Configs, restored.Sync.Copied = maps.Clone(t.Configs), slices.Clone(t.Sync.Copied)
+	for _, key := range slices.Sorted(maps.Keys(planned.Configs)) {
+		value := planned.Configs[key]
+		p.updateTopicConfig(t.Name, key, value)
+		delete(restored.Configs, key)
+		restored.Sync.Copied = slices.DeleteFunc(restored.Sync.Copied, func(copied string) bool { return copied == key })
+		if value != "" {
+			restored.Configs[key], restored.Sync.Copied = value, append(restored.Sync.Copied, key)
+		}
+	}
+	slices.Sort(restored.Sync.Copied)
+	if planned.Deferred != nil {
+		restored.Sync.Deferred = planned.Deferred
+	}
+	p.setConfigSync(t, restored.Sync)
+	return &restored
+}

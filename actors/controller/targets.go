@@ -1,0 +1,203 @@
+package controller
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// startTarget stores a new target.
+func (p *plan) startTarget(c messages.StartTarget) error {
+	t := c.Target
+	if _, err := p.findMirror(t.Mirror); err != nil {
+		return err
+	}
+	if err := CheckNoGuest(p.img, t.Mirror); err != nil {
+		return err
+	}
+	for _, local := range p.img.TopicsOfMirror(t.Mirror) { // a handover justifies only one adoption
+		if start := local.Start; start.ByReversal() {
+			start.Reversal = &messages.TopicReversal{ID: start.Reversal.ID, Fed: start.Reversal.Fed}
+			p.setStart(local.ID, start)
+		}
+	}
+	p.addRecords(newTargetRecords(c)...)
+	return nil
+}
+
+func newTargetRecords(c messages.StartTarget) []metadata.Record {
+	t := c.Target
+	t.Phase = messages.TargetFeeding
+	records := []metadata.Record{metadata.HandbackSettingsRecord(t.Mirror, c.Settings), metadata.TargetRecord(t)}
+	for _, change := range c.Copies {
+		records = append(records, metadata.TargetCopyRecord(t.Mirror, change))
+	}
+	return records
+}
+
+// reverseMirror exchanges a mirror's source and target in one batch.
+func (p *plan) reverseMirror(c messages.ReverseMirror) error {
+	m, err := p.findMirror(c.Mirror)
+	if err != nil {
+		return err
+	}
+	former := p.img.Target(c.Mirror)
+	if former == nil || former.ID != c.TargetID {
+		return fmt.Errorf("%w: the target of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
+	}
+	if err := cmp.Or(CheckNoGuest(p.img, c.Mirror), p.replaceSource(m, c.Source, former.ClusterID)); err != nil {
+		return err
+	}
+	names, desired := slices.Sorted(maps.Keys(c.SourceIDs)), desiredStates{plan: p, mirror: c.Mirror}
+	for _, name := range names {
+		t := p.img.Topic(name)
+		if t == nil || t.Mirror != c.Mirror || !former.HasHandedOver(t) {
+			return fmt.Errorf("%w: topic %s has not moved to the target", messages.ErrInvalidRequest, name)
+		}
+		start := former.StartAfterReversal(t, c.SourceIDs[name])
+		start.Principal, start.OffsetsPending = c.Principal, p.img.Offset()
+		if c.Next.Target.ID != "" {
+			start.Reversal.HandedOverBy = messages.TopicID{}
+		}
+		p.setStart(t.ID, start)
+		p.updateTopicConfig(name, config.MirrorConfigsPending, "true")
+		desired.set(name, messages.DesiredActive)
+	}
+	if c.Next.Target.ID != "" {
+		p.addRecords(newTargetRecords(c.Next)...)
+	} else {
+		p.addRecords(metadata.HandbackSettingsRecord(c.Mirror, c.Next.Settings), metadata.RemoveTargetRecord(c.Mirror))
+	}
+	exclude := slices.Clone(c.Exclude)
+	for _, t := range p.img.TopicsOfMirror(c.Mirror) { // a topic of that name on the new source is not theirs
+		if _, isReversed := c.SourceIDs[t.Name]; !isReversed {
+			exclude = append(exclude, regexp.QuoteMeta(t.Name))
+		}
+	}
+	return p.storePatterns(m, m.Patterns().Restart(names).Retire(exclude))
+}
+
+// replaceSource gives a mirror the connection settings of another cluster, and makes it expect that cluster's ID.
+func (p *plan) replaceSource(m *metadata.Mirror, settings map[string]string, clusterID string) error {
+	change := messages.ResourceChange{Type: messages.ResourceClusterMirror, Name: m.Name}
+	for _, key := range config.Mirror().Names() {
+		value, given := settings[key]
+		switch _, stored := m.Configs[key]; {
+		case !config.ReachesSource(key):
+		case given:
+			change.Changes = append(change.Changes, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: &value})
+		case stored:
+			change.Changes = append(change.Changes, messages.ConfigChange{Name: key, Op: messages.ConfigDelete})
+		}
+	}
+	r, updated, err := p.changeConfigs(change, messages.AlterConfigs{})
+	if err != nil {
+		return err
+	}
+	updated[config.MirrorSourceClusterID] = clusterID
+	p.addConfigRecords(change.Type, m.Name, r.valuesBeforeChange(), updated)
+	return nil
+}
+
+// changeTarget updates a running target.
+func (p *plan) changeTarget(c messages.ChangeTarget) error {
+	stored := p.img.Target(c.Mirror)
+	switch {
+	case stored == nil || stored.ID != c.ID || stored.Phase.Ended():
+		return fmt.Errorf("%w: mirror %s has no running target with ID %s", messages.ErrResourceNotFound, c.Mirror, c.ID)
+	case c.IfRevision != nil && *c.IfRevision != stored.Revision, c.Phase == messages.TargetFinished && !stored.Feeds():
+		return fmt.Errorf("%w: the target of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
+	}
+	for _, part := range c.Partitions {
+		err := checkLaterLineage(stored.Partitions[part.TopicPartition()], part)
+		if err == nil {
+			p.addRecords(metadata.TargetPartitionRecord(c.Mirror, part))
+		}
+		p.addResult(part.TopicPartition().String(), err)
+	}
+	for _, change := range c.Copies {
+		p.addRecords(metadata.TargetCopyRecord(c.Mirror, change))
+	}
+	if c.Phase == "" && c.Topics == nil && c.ThrottleBytes == nil && c.Dedicated == nil && c.Connection == nil {
+		return nil
+	}
+	next := &metadata.Target{Target: changedTarget(stored.Target, c)}
+	hasTakenOver := slices.ContainsFunc(next.Topics, func(t messages.TargetTopic) bool { return t.Stage.Ended() })
+	switch {
+	case next.Phase.Ended() && (hasTakenOver || metadata.WasReversed(p.img.TopicsOfMirror(c.Mirror))): // a reversal needs them
+	case next.Phase.Ended():
+		p.addRecords(metadata.HandbackSettingsRecord(c.Mirror, nil))
+	case c.Connection != nil:
+		p.addRecords(metadata.HandbackSettingsRecord(c.Mirror, c.Connection.Settings))
+	}
+	p.addRecords(metadata.TargetRecord(next.Target))
+	// A removal makes the topics writable here even if the target is unreachable, unless they may accept writes there.
+	for _, t := range p.img.TopicsOfMirror(c.Mirror) {
+		if !next.Feeds() && next.Moves(t) && next.Topic(t).Stage == messages.TargetFed {
+			p.addRecords(metadata.TopicMoveRecord(t.ID, messages.TopicMove{}))
+		}
+	}
+	if c.Topics != nil {
+		p.removeAfterTarget(next)
+	}
+	return nil
+}
+
+// checkLaterLineage rejects the lineage of a guest that another one has replaced.
+func checkLaterLineage(stored, next messages.TargetPartition) error {
+	if next.Epoch() <= stored.Epoch() {
+		return fmt.Errorf("%w: the lineage already has epoch %d", messages.ErrFencedLeaderEpoch, stored.Epoch())
+	}
+	return nil
+}
+
+func changedTarget(t messages.Target, c messages.ChangeTarget) messages.Target {
+	t.Revision++
+	t.Notes = slices.Concat(t.Notes, c.Notes)
+	t.SkippedGroups = slices.Compact(slices.Sorted(slices.Values(slices.Concat(t.SkippedGroups, c.SkippedGroups))))
+	if c.Phase != "" {
+		t.Phase, t.Abandoned = c.Phase, c.Abandon
+	}
+	if c.Topics != nil {
+		t.Topics = c.Topics
+	}
+	if c.ThrottleBytes != nil {
+		t.ThrottleBytes = *c.ThrottleBytes
+	}
+	if c.Dedicated != nil {
+		t.Dedicated = *c.Dedicated
+	}
+	if c.Connection != nil {
+		t.Address, t.Controllers = c.Connection.Address, c.Connection.Controllers
+	}
+	return t
+}
+
+// reclaimTopics makes topics writable that have moved to a target.
+func (p *plan) reclaimTopics(c messages.ReclaimTopics) error {
+	if t := p.img.Target(c.Mirror); t.Feeds() {
+		return fmt.Errorf("%w: mirror %s still feeds the target %s; remove that first", messages.ErrInvalidRequest, c.Mirror, t.Address)
+	}
+	for _, name := range c.Topics {
+		t, err := p.findMirrorTopic(c.Mirror, messages.MirrorTopic{Name: name})
+		if err != nil {
+			return err
+		}
+		p.addRecords(metadata.TopicMoveRecord(t.ID, messages.TopicMove{}))
+	}
+	return nil
+}
+
+// checkNotMoved returns an error if t, which may be nil, is writable on the mirror's target. The target could not follow it again.
+func checkNotMoved(target *metadata.Target, t *metadata.Topic) error {
+	if target.Feeds() && t != nil && target.Topic(t).Stage == messages.TargetReleased {
+		return fmt.Errorf("%w: topic %s has moved to the target of mirror %s; to mirror it again, first delete it there and here", messages.ErrInvalidRequest, t.Name, target.Mirror)
+	}
+	return nil
+}

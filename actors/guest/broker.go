@@ -1,0 +1,261 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/fetch/target"
+	"kagami/messages"
+)
+
+const (
+	heartbeatInterval = 250 * time.Millisecond
+	// heartbeatTimeout must be well below the target's broker.session.timeout.ms, 9 s by default.
+	heartbeatTimeout = 2 * time.Second
+	// ViewAgeMax is how far the guest may lag behind the target's metadata log before it
+	// asks to be fenced. An unfenced broker that lags delays the controlled shutdown of all others.
+	ViewAgeMax = 10 * time.Second
+	// featuresInterval is how often the guest looks for an upgrade of the target's controller.
+	featuresInterval = 10 * time.Second
+	// removalsKept is the number of lost registrations whose times a broker keeps.
+	removalsKept = 3
+)
+
+// View is the target's metadata. [target.Metadata] implements it.
+type View interface {
+	Status() (offset int64, _ error)
+	CurrentAt(time.Time) bool
+	Brokers() map[int32]target.Broker
+}
+
+// Partitions is what a guest serves. It must be safe for concurrent use.
+type Partitions interface {
+	// Read serves one partition of a Fetch request from one of the target's brokers.
+	Read(context.Context, messages.FollowerFetch) (messages.FollowerRead, error)
+	// Offsets fails with [messages.ErrNotLeader] unless the guest serves the partition.
+	Offsets(messages.TopicPartition) (messages.GuestOffsets, error)
+}
+
+// BrokerConfig describes one guest. All fields but MayRegister are required.
+type BrokerConfig struct {
+	Identity  messages.Guest
+	ClusterID string // of the target
+	// Directory is the ID of the guest's log directory as text. It must be the same on every node.
+	Directory  string
+	Connection Connection
+	View       View
+	Partitions Partitions
+	// MayRegister, if set, is asked before each registration.
+	MayRegister func() bool
+	Log         *zap.Logger
+}
+
+// State is what a [Broker] knows about itself.
+type State struct {
+	Running bool
+	Address string // of its inter-broker listener
+	// Registration has the epoch -1, which the target rejects, while the guest is not registered.
+	Registration target.Registration
+	// OfflineAt is when it was last fenced or unregistered. The target's brokers cannot have fetched from it before then.
+	OfflineAt time.Time
+	// RemovedAt has the times at which someone last removed the registration, oldest first. It must not be modified.
+	RemovedAt []time.Time
+	Problem   error // of the last heartbeat
+	Rejection error // why the listener last rejected a connection
+}
+
+// Broker is a guest. It starts out stopped. It is safe for concurrent use, except that Start and Stop must not overlap.
+type Broker struct {
+	service *Service
+	config  BrokerConfig
+	stop    func(leaving bool) // nil unless it runs; only Start and Stop use it
+
+	// heartbeats keeps the heartbeats in order, so that an earlier one cannot uncordon the guest again.
+	heartbeats sync.Mutex
+
+	mu         sync.Mutex
+	state      State
+	directory  messages.TopicID
+	unfenced   bool
+	uncordoned bool
+	changed    chan struct{}
+}
+
+// NewBroker returns a guest that is not running.
+func (s *Service) NewBroker(c BrokerConfig) *Broker {
+	b := &Broker{service: s, config: c, changed: make(chan struct{})}
+	b.state = b.stopped()
+	return b
+}
+
+func (b *Broker) stopped() State {
+	return State{Registration: target.Registration{BrokerID: b.config.Identity.BrokerID, Epoch: -1}}
+}
+
+// State returns the current state.
+func (b *Broker) State() State {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.state
+}
+
+func (b *Broker) update(change func(*State)) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	change(&b.state)
+}
+
+// SetUnfenced says whether the guest asks to be unfenced, so that it can join ISRs. It is also cordoned then.
+func (b *Broker) SetUnfenced(unfenced bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.unfenced = unfenced
+}
+
+// Start opens the listener and begins to register the guest, unless it is running. It runs until Stop, even if ctx ends.
+func (b *Broker) Start(ctx context.Context) error {
+	if b.stop != nil {
+		return nil
+	}
+	a := target.Applicant{Guest: b.config.Identity, ClusterID: b.config.ClusterID, Incarnation: target.NewGuestIncarnation()}
+	if err := a.Directory.UnmarshalText([]byte(b.config.Directory)); err != nil {
+		return err
+	}
+	listener, err := b.service.listen(ctx, b.config.Identity, b.config.Connection.Settings.Listener, Hosts(b.config.View.Brokers()), b)
+	if err != nil {
+		return fmt.Errorf("open the guest's listener: %w", err)
+	}
+	a.Endpoints = listener.Endpoints
+	b.mu.Lock()
+	b.directory, b.state.Running, b.state.Address, b.state.OfflineAt = a.Directory, true, listener.Endpoints[0].Address(), b.service.Clock.Now()
+	b.mu.Unlock()
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var session sync.WaitGroup
+	session.Go(func() { b.keepAlive(ctx, a) })
+	b.stop = func(leaving bool) {
+		cancel()
+		session.Wait()
+		if leaving {
+			b.service.linger(&listener)
+		} else {
+			listener.Close()
+		}
+	}
+	return nil
+}
+
+// Stop asks the target to fence the guest, if it is running, and closes its listener. leaving means that no partition needs
+// the guest any more. The listener then stays open for a moment, for the clients that have just been told to use it.
+func (b *Broker) Stop(leaving bool) {
+	if b.stop == nil {
+		return
+	}
+	b.stop(leaving)
+	b.stop = nil
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.state, b.unfenced = b.stopped(), false
+}
+
+// keepAlive registers the guest and sends heartbeats until ctx ends.
+func (b *Broker) keepAlive(ctx context.Context, a target.Applicant) {
+	clk := b.service.Clock
+	for featuresAt := clk.Now(); ctx.Err() == nil; _ = clk.Sleep(ctx, heartbeatInterval) {
+		var registerErr error
+		due := b.State().Registration.Epoch < 0 || clk.Now().Sub(featuresAt) >= featuresInterval
+		if due && (b.config.MayRegister == nil || b.config.MayRegister()) {
+			featuresAt, registerErr = clk.Now(), b.register(ctx, &a)
+		}
+		err := b.heartbeat(ctx, false)
+		b.update(func(s *State) {
+			s.Problem = cmp.Or(registerErr, err)
+			if errors.Is(err, target.ErrNotRegistered) {
+				s.Registration.Epoch = -1
+				s.RemovedAt = slices.Concat(s.RemovedAt[max(0, len(s.RemovedAt)+1-removalsKept):], []time.Time{clk.Now()})
+			}
+		})
+	}
+	// Without this request, the session timeout has the same effect later.
+	_ = b.heartbeat(context.WithoutCancel(ctx), true)
+}
+
+// register registers the guest, unless it is registered with the feature versions that the controller supports. By
+// advertising those, it never blocks an upgrade for long. a.Features has those that it last advertised.
+func (b *Broker) register(ctx context.Context, a *target.Applicant) (err error) {
+	// Wait for the response even if ctx ends. An abandoned request could arrive after the guest has been
+	// unregistered, and register it again.
+	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), heartbeatTimeout, messages.ErrTimedOut)
+	defer cancel()
+	next, controller := *a, b.config.Connection.Controller
+	if next.Features, err = controller.Features(ctx); err != nil {
+		return fmt.Errorf("register the guest: %w", err)
+	}
+	if b.State().Registration.Epoch >= 0 && slices.Equal(next.Features, a.Features) {
+		return nil
+	}
+	next.PreviousEpoch = -1
+	if previous, ok := b.config.View.Brokers()[a.BrokerID]; ok {
+		// Report a clean restart. The guest serves this cluster's replicated logs, so it loses no records.
+		next.PreviousEpoch = previous.Epoch
+	}
+	registration, err := controller.Register(ctx, next)
+	if err != nil {
+		return fmt.Errorf("register the guest, which can take until its previous session has expired: %w", err)
+	}
+	*a = next
+	b.update(func(s *State) { s.Registration = registration })
+	b.config.Log.Info("registered the guest broker with the target", zap.Int32("guest_broker_id", a.BrokerID), zap.String("address", a.Endpoints[0].Address()))
+	return nil
+}
+
+// WhileUncordoned calls assign while the target can assign replicas to the guest, which must be live. The target could
+// choose the guest for any new topic meanwhile, so assign must be brief.
+func (b *Broker) WhileUncordoned(ctx context.Context, assign func()) error {
+	announce := func(ctx context.Context, uncordoned bool) error {
+		b.mu.Lock()
+		b.uncordoned = uncordoned
+		b.mu.Unlock()
+		return b.heartbeat(ctx, false)
+	}
+	err := announce(ctx, true)
+	if err == nil {
+		assign()
+	}
+	return cmp.Or(err, announce(context.WithoutCancel(ctx), false))
+}
+
+// heartbeat sends one heartbeat if the guest is registered. With last, it asks to be fenced.
+func (b *Broker) heartbeat(ctx context.Context, last bool) error {
+	b.heartbeats.Lock()
+	defer b.heartbeats.Unlock()
+	h := b.nextHeartbeat(last)
+	if h.Epoch < 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, heartbeatTimeout, messages.ErrTimedOut)
+	defer cancel()
+	return b.config.Connection.Controller.Heartbeat(ctx, h)
+}
+
+func (b *Broker) nextHeartbeat(last bool) target.Heartbeat {
+	view, now := b.config.View, b.service.Clock.Now()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	h := target.Heartbeat{Registration: b.state.Registration, Fenced: last || !b.unfenced || !view.CurrentAt(now.Add(-ViewAgeMax))}
+	h.MetadataOffset, _ = view.Status()
+	if b.unfenced && !b.uncordoned {
+		// The heartbeat that unfences the guest also cordons it (KIP-1066), so the target's controller places no new topic on it.
+		h.Cordon = b.directory
+	}
+	if h.Fenced || !view.Brokers()[h.BrokerID].IsLiveAs(h.Registration) {
+		b.state.OfflineAt = now
+	}
+	return h
+}

@@ -1,0 +1,149 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"kagami/actors/controller"
+	"kagami/fetch/target"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// This file has what the target's configs mean for the copied topics.
+
+// SegmentBytesMin is the lowest segment.bytes since Kafka 4.0.
+const SegmentBytesMin = 1 << 20
+
+// The harm that the target's value of a config does, compared with this cluster's.
+const (
+	DeletesRecords = "the target deletes records that Kagami keeps"
+	RejectsWrites  = "the target rejects writes that Kagami accepts"
+)
+
+// Policy holds the settings of the target's nodes that give its configs and ACLs their meaning.
+type Policy struct {
+	Defaults config.Values // of topic configs
+	// Configs has the effective configs of one broker. It must not be modified.
+	Configs map[string]string
+	// MayAllowEveryone is set unless every node is known to deny access to a resource without ACLs.
+	MayAllowEveryone bool
+}
+
+// ReadPolicy asks the controller and the hosts. It fails unless a host responds.
+func ReadPolicy(ctx context.Context, cluster *target.Cluster, controller *target.Controller, hosts []target.Broker) (policy Policy, _ error) {
+	configs, err := controller.Configs(ctx)
+	policy.MayAllowEveryone = err != nil || mayAllowEveryone(configs)
+	err = errors.New("the target has no running broker")
+	for _, host := range hosts {
+		configs, failed := cluster.BrokerConfigs(ctx, host.BrokerID)
+		policy.MayAllowEveryone = policy.MayAllowEveryone || failed != nil || mayAllowEveryone(configs)
+		if err != nil {
+			policy.Defaults, policy.Configs, err = config.TopicValues(nil, configs), configs, failed
+		}
+	}
+	policy.MayAllowEveryone = policy.MayAllowEveryone || err != nil
+	return policy, err
+}
+
+// mayAllowEveryone interprets the configs of a node. Kafka reveals whether
+// allow.everyone.if.no.acl.found is set, but not its value. The default of another authorizer is unknown.
+func mayAllowEveryone(configs map[string]string) bool {
+	value, set := configs["allow.everyone.if.no.acl.found"]
+	return set && !strings.EqualFold(value, "false") || configs[config.AuthorizerClass] != "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+}
+
+// ReadACLs returns all ACLs of the target.
+func ReadACLs(ctx context.Context, cluster *target.Cluster) (acls []messages.ACL, _ error) {
+	read, err := cluster.ACLs(ctx)
+	for _, a := range read {
+		acls = append(acls, a.ACL())
+	}
+	return acls, err
+}
+
+// IsCompacted interprets a value of cleanup.policy.
+func IsCompacted(cleanupPolicy string) bool {
+	return slices.Contains(messages.ParseList(cleanupPolicy), "compact")
+}
+
+// ConfigHarm returns the harm of the target's value of a config, or "" if it does none.
+func ConfigHarm(key string, local config.Values, theirs string) string {
+	limit := func(value string) int64 {
+		if n, err := strconv.ParseInt(strings.TrimSpace(value), 10, 64); err != nil || n >= 0 {
+			return n // 0 for a value that cannot be read
+		}
+		return math.MaxInt64
+	}
+	ours := local.String(key)
+	var harmful bool
+	harm := DeletesRecords
+	switch key {
+	case config.RetentionMs, config.RetentionBytes, config.DeleteRetentionMs, config.MinCompactionLagMs:
+		harmful = limit(theirs) < limit(ours)
+	case config.CleanupPolicy:
+		harmful = slices.ContainsFunc(messages.ParseList(theirs), func(policy string) bool { return !slices.Contains(messages.ParseList(ours), policy) })
+	case config.MaxMessageBytes, config.MaxDecompressedBytes, config.MessageTimestampBefore, config.MessageTimestampAfter:
+		harm, harmful = RejectsWrites, limit(theirs) < limit(ours)
+	case config.SegmentBytes: // a batch must fit into a segment
+		harm, harmful = RejectsWrites, limit(theirs) < min(limit(ours), local.Int64(config.MaxMessageBytes))
+	case config.MessageTimestampType: // retention and the timestamp limits would apply to the producers' timestamps
+		harm, harmful = "the target may reject or delete records because of their producers' timestamps", ours == "LogAppendTime" && theirs != ours
+	}
+	if !harmful {
+		return ""
+	}
+	return harm
+}
+
+// Overrides returns the configs that a local topic has once it has failed over.
+func (s *Service) Overrides(t *metadata.Topic) map[string]string {
+	if !t.IsMirrored() {
+		return t.Configs
+	}
+	return controller.ConfigsAfterStop(t, s.NodeSettings())
+}
+
+// TopicValues returns the effective configs that a local topic has once it has failed over.
+func (s *Service) TopicValues(t *metadata.Topic) config.Values {
+	return config.TopicValues(s.Overrides(t), s.NodeConfigs())
+}
+
+// SourceMinISR returns the min.insync.replicas that a topic has on the source, or 0 if that is unknown.
+func SourceMinISR(t *metadata.Topic) int {
+	n, _ := strconv.Atoi(t.Sync.Deferred[config.MinInsyncReplicas])
+	return n
+}
+
+// PlanTopic returns the copy of a local topic for a cluster with the given defaults, and its min.insync.replicas there.
+func (s *Service) PlanTopic(t *metadata.Topic, replicas int16, defaults config.Values) (_ messages.PlannedTopic, minISR int) {
+	configs, local := map[string]string{}, s.TopicValues(t)
+	for key, value := range s.Overrides(t) {
+		if !config.NeverCopied(key) && !strings.HasPrefix(key, "remote.") {
+			configs[key] = value
+		}
+	}
+	// The target's defaults could delete or reject records that this cluster's defaults allow.
+	for _, key := range []string{config.CleanupPolicy, config.RetentionMs, config.RetentionBytes, config.MaxMessageBytes} {
+		configs[key] = local.String(key)
+	}
+	for _, key := range config.Topic().Names() {
+		if ConfigHarm(key, local, defaults.String(key)) != "" {
+			configs[key] = local.String(key)
+		}
+	}
+	configs[config.SegmentBytes] = strconv.Itoa(max(local.Int(config.SegmentBytes), SegmentBytesMin))
+	minISR = defaults.Int(config.MinInsyncReplicas)
+	switch here, onSource := local.Int(config.MinInsyncReplicas), SourceMinISR(t); {
+	case t.Configs[config.MinInsyncReplicas] != "" && here <= int(replicas):
+		configs[config.MinInsyncReplicas], minISR = strconv.Itoa(here), here
+	case onSource > minISR && onSource < int(replicas): // writes must survive the loss of a broker
+		configs[config.MinInsyncReplicas], minISR = strconv.Itoa(onSource), onSource
+	}
+	return messages.PlannedTopic{Name: t.Name, Partitions: int32(len(t.Partitions)), ReplicationFactor: replicas, Configs: configs}, minISR
+}

@@ -1,0 +1,190 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/cluster/bus"
+	"kagami/cluster/peer"
+	"kagami/cluster/replica"
+	"kagami/fetch/target"
+	"kagami/internal/clock"
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
+	"kagami/messages"
+	"kagami/messages/groups"
+	"kagami/persistence/metadata"
+	"kagami/persistence/quarantine"
+)
+
+const (
+	// PlanTimeout limits a plan, and a request about many partitions.
+	PlanTimeout = 2 * time.Minute
+	// CallTimeout limits a request to this cluster's controller or to another node.
+	CallTimeout = 15 * time.Second
+	// StatusTimeout limits a request whose result is soon out of date.
+	StatusTimeout = 3 * time.Second
+	// PollInterval is how often the local partitions' offsets are read. The target's brokers can fetch
+	// a new record only after the next such read.
+	PollInterval = 100 * time.Millisecond
+)
+
+// Config holds a Service's interfaces to the rest of the node. All fields but Secrets and Peers are required.
+type Config struct {
+	Node     messages.NodeID
+	Bus      *bus.Bus
+	Peers    *peer.Transport // nil in a single-node cluster
+	Store    Store
+	Replicas *replica.Replicas
+	Secrets  *secrets.Ring
+	// IsController reports whether this node is the controller and can reach a majority.
+	IsController func() bool
+	Submit       func(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
+	IsLive       func(messages.NodeID) bool
+	// NodeConfigs returns this node's static and dynamic settings.
+	NodeConfigs func() map[string]string
+
+	Quarantine *quarantine.Store
+	// TempDir holds records fetched from the target until they are quarantined. It must be on the
+	// quarantine's file system. The service deletes its contents at startup.
+	TempDir string
+
+	Groups Groups
+	Shares Shares
+	// Listen starts the Kafka server from which the target's brokers fetch.
+	Listen func(context.Context, messages.Guest, target.ListenerSettings, *Broker) (Listener, error)
+
+	Clock clock.Clock
+	Log   *zap.Logger
+}
+
+// Store is this node's copy of the metadata log.
+type Store interface {
+	Image() *metadata.Image
+	Subscribe(func(metadata.Delta)) (cancel func())
+	WaitFor(ctx context.Context, offset int64) error
+}
+
+// Groups is this node's group coordinator.
+type Groups interface {
+	List(context.Context) ([]groups.Listed, error)
+	Handle(ctx context.Context, abandoned <-chan struct{}, req groups.Request) groups.Response
+}
+
+// Shares is this node's share coordinator.
+type Shares interface {
+	DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error)
+}
+
+// Service is what the guests of all nodes need from this one. It is safe for concurrent use.
+type Service struct {
+	Config
+	lingering sync.Map // the functions that close the listeners of guests that have left
+	closers   []func()
+}
+
+// New starts a service, which runs until Close.
+func New(c Config) (*Service, error) {
+	if err := os.RemoveAll(c.TempDir); err != nil {
+		return nil, err
+	}
+	s := &Service{Config: c}
+	stop, err := s.Bus.Handle(groupsCall.Route(WhenApplied(s, s.localGroups)), saveTailCall.Route(s.saveTail))
+	if err == nil && s.Peers != nil {
+		s.closers = append(s.closers, stop)
+		stop, err = s.Peers.Serve(peer.Handback, s.serveRead)
+	}
+	if err != nil {
+		s.Close()
+		return nil, err
+	}
+	s.closers = append(s.closers, stop, s.stopLingering)
+	return s, nil
+}
+
+// Close stops the service. Its brokers must have been stopped.
+func (s *Service) Close() {
+	for _, stop := range s.closers {
+		stop()
+	}
+	s.closers = nil
+}
+
+// Apply sends a command to the controller and waits until this node has applied it.
+func (s *Service) Apply(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
+	ctx, cancel := context.WithTimeoutCause(ctx, CallTimeout, messages.ErrTimedOut)
+	defer cancel()
+	out := s.Submit(ctx, who, cmd)
+	if out.Err == nil && out.Offset > 0 {
+		out.Err = s.Store.WaitFor(ctx, out.Offset)
+	}
+	return out
+}
+
+// NodeSettings returns this node's settings with their defaults.
+func (s *Service) NodeSettings() config.Values { return config.BrokerValues(s.NodeConfigs(), nil) }
+
+// HasAuthorizer reports whether this cluster enforces ACLs.
+func (s *Service) HasAuthorizer() bool { return s.NodeSettings().String(config.AuthorizerClass) != "" }
+
+// OpenSettings combines the settings that an operator gave with the configs of a mirror. If given is nil, it uses
+// the stored ones.
+func (s *Service) OpenSettings(mirror string, given map[string]string) (target.Settings, error) {
+	m := s.Store.Image().Mirror(mirror)
+	if m == nil {
+		return target.Settings{}, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, mirror)
+	}
+	configs, err := metadata.OpenConfigs(s.Secrets, messages.ResourceClusterMirror, mirror, m.Configs)
+	if err == nil && given == nil {
+		given, err = metadata.OpenHandbackSettings(s.Secrets, m)
+	}
+	if err != nil {
+		return target.Settings{}, err
+	}
+	return target.ParseSettings(given, configs)
+}
+
+// Connection has the clients of a target. It contains secrets and must not be logged.
+type Connection struct {
+	Settings   target.Settings
+	Cluster    *target.Cluster
+	Controller *target.Controller
+}
+
+// Connect returns clients with a mirror's stored settings. The caller must close the result unless there is an error.
+func (s *Service) Connect(ctx context.Context, mirror string, controllers []string, guest int32) (c Connection, err error) {
+	if c.Settings, err = s.OpenSettings(mirror, nil); err != nil {
+		return c, err
+	}
+	if c.Controller, err = target.NewController(controllers, c.Settings.Controller); err != nil {
+		return c, err
+	}
+	if c.Cluster, err = target.NewCluster(ctx, c.Settings.Brokers, s.Log.With(zap.String(messages.FieldMirror, mirror))); err != nil {
+		return c, err
+	}
+	c.Cluster.Guest = guest
+	return c, nil
+}
+
+// Close closes all connections. No request may be in progress.
+func (c Connection) Close() {
+	c.Cluster.Close()
+	if c.Controller != nil {
+		c.Controller.Close()
+	}
+}
+
+// Hosts returns the running brokers that are not guests, ordered by ID.
+func Hosts(brokers map[int32]target.Broker) []target.Broker {
+	hosts := slices.DeleteFunc(slices.Collect(maps.Values(brokers)), func(b target.Broker) bool { return !b.Live() || b.Guest })
+	slices.SortFunc(hosts, func(a, b target.Broker) int { return cmp.Compare(a.BrokerID, b.BrokerID) })
+	return hosts
+}

@@ -1,0 +1,242 @@
+package guest
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"kagami/cluster/bus"
+	"kagami/fetch/target"
+	"kagami/internal/invariant"
+	"kagami/internal/parallel"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence"
+	"kagami/persistence/quarantine"
+)
+
+const (
+	tailFetchBytes = 4 << 20
+	// tailTimeout limits quarantining the records that only the target has. It is long, because they
+	// can be a partition's whole log.
+	tailTimeout = 24 * time.Hour
+)
+
+const saveTailCall bus.Method[Tail, struct{}] = "guest.tail"
+
+// Tail names the part of a target's partition that may have records which this cluster lacks.
+type Tail struct {
+	Client   map[string]string // the client configs for the target
+	Host     target.Replica
+	From, To int64
+	// LocalStart and LocalEnd are the offsets of the local log.
+	LocalStart, LocalEnd int64
+	// CompactedEpochs lists the leader epochs in which the target has received copies of local batches
+	// that compaction may have removed or rewritten since.
+	CompactedEpochs []int32
+	// ID is that of the mirror's handback or target, whose end cancels the work.
+	Mirror, ID string
+	// Principal and Detail describe the quarantine entry.
+	Principal, Detail string
+}
+
+// SaveTail makes every live node with a replica of the partition quarantine the records
+// that only the target has. It fails unless a majority of the replicas are live.
+func (s *Service) SaveTail(ctx context.Context, req Tail) error {
+	t := s.Store.Image().Topic(req.Host.Topic)
+	if t == nil {
+		return messages.ErrUnknownTopicOrPartition
+	}
+	replicas := t.Partitions[req.Host.Partition].Replicas
+	var nodes []messages.NodeID
+	for _, node := range replicas {
+		if node == s.Node || s.IsLive(node) {
+			nodes = append(nodes, node)
+		}
+	}
+	if 2*len(nodes) <= len(replicas) {
+		return fmt.Errorf("only nodes %v of %v are available to quarantine the target's records", nodes, replicas)
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, tailTimeout, messages.ErrTimedOut)
+	defer cancel()
+	errs := make([]error, len(nodes))
+	parallel.For(len(nodes), len(nodes), func(i int) { _, errs[i] = CallNode(ctx, s, saveTailCall, nodes[i], req) })
+	if err := cmp.Or(errs...); err != nil {
+		return fmt.Errorf("quarantine the target's records: %w", err)
+	}
+	return nil
+}
+
+// saveTail fetches the records that only the target has into a temporary log, and quarantines that
+// log's segments.
+func (s *Service) saveTail(ctx context.Context, req Tail) (_ struct{}, err error) {
+	tp := req.Host.TopicPartition
+	t := s.Store.Image().Topic(tp.Topic)
+	if t == nil {
+		return struct{}{}, messages.ErrUnknownTopicOrPartition
+	}
+	if err := os.MkdirAll(s.TempDir, 0o750); err != nil {
+		return struct{}{}, err
+	}
+	dir, err := os.MkdirTemp(s.TempDir, "")
+	if err != nil {
+		return struct{}{}, err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	logs, err := persistence.Open(ctx, dir, persistence.Options{Clock: s.Clock, FlushInterval: -1})
+	if err != nil {
+		return struct{}{}, err
+	}
+	defer func() { err = errors.Join(err, logs.Close()) }()
+	info := persistence.Info{TopicPartition: tp, Key: t.Key(tp.Partition)}
+	log, err := logs.Create(ctx, info, persistence.Config{})
+	if err != nil {
+		return struct{}{}, err
+	}
+	digest, err := s.fetchTail(ctx, req, log)
+	if err != nil || log.End() == log.LogStart() {
+		return struct{}{}, err
+	}
+	invariant.Reached("guest.keepTail.before")
+	// The scope determines the entry's ID. An attempt that is interrupted and repeated can find the same
+	// records, and must not quarantine them twice.
+	scope := fmt.Sprint("tail ", max(req.From, log.LogStart()), " ", log.End(), " ", digest)
+	return struct{}{}, s.Quarantine.Keep(log, quarantine.Request{
+		Info: info, From: req.From, To: req.To, Scope: scope, Renew: true,
+		Removal: messages.Removal{Reason: messages.RemovalTargetTail, Principal: req.Principal, Detail: req.Detail},
+	})
+}
+
+// fetchTail appends the target's batches that this cluster lacks to log, and returns a hash of their
+// headers.
+func (s *Service) fetchTail(ctx context.Context, req Tail, log persistence.Log) (digest uint64, _ error) {
+	cluster, err := target.NewCluster(ctx, req.Client, s.Log)
+	if err != nil {
+		return 0, err
+	}
+	defer cluster.Close()
+	tp := req.Host.TopicPartition
+	filter := tailFilter{start: req.LocalStart, end: req.LocalEnd, compactedEpochs: req.CompactedEpochs, open: map[int64]bool{}, read: func(offset int64) ([]byte, error) {
+		// The filter keeps the buffer, so it is not released.
+		batches, _, err := s.Read(ctx, ReadRequest{TopicPartition: tp, Offset: offset, End: req.LocalEnd, MaxBytes: tailFetchBytes, AtLeastOne: true, Reader: s.ReaderOf(tp)})
+		return batches, err
+	}}
+	for offset := req.From; offset < req.To; {
+		if s.isCancelled(req) {
+			return 0, errors.New("the handback was aborted, or the target removed")
+		}
+		fetched, err := cluster.Read(ctx, req.Host, offset, tailFetchBytes)
+		if err != nil {
+			return 0, err
+		}
+		missing, next, err := filter.missing(fetched)
+		if err != nil {
+			return 0, err
+		}
+		if next <= offset {
+			return 0, fmt.Errorf("the target returned no batch at offset %d", offset)
+		}
+		offset = next
+		first, err := batch.ParseHeader(missing)
+		if err != nil { // this cluster has all of the batches
+			continue
+		}
+		for _, b, rest, err := batch.Next(missing); err == nil; _, b, rest, err = batch.Next(rest) {
+			digest ^= batch.Digest(b)
+		}
+		if log.End() == log.LogStart() {
+			if _, err := log.RestartAt(first.BaseOffset); err != nil {
+				return 0, err
+			}
+		}
+		if _, err := log.Append(missing, persistence.AppendOptions{CheckCRC: true}); err != nil {
+			return 0, err
+		}
+	}
+	return digest, nil
+}
+
+func (s *Service) isCancelled(req Tail) bool {
+	image := s.Store.Image()
+	if h := image.Handback(req.Mirror); h != nil && h.ID == req.ID {
+		return h.Phase == messages.HandbackAborting || h.Phase.Ended()
+	}
+	t := image.Target(req.Mirror)
+	return t != nil && t.ID == req.ID && !t.Feeds()
+}
+
+// tailFilter finds the target's batches that the local log lacks. The target has others beyond the
+// divergence point if an aborted handback has copied them, and restoring those would duplicate records.
+type tailFilter struct {
+	start, end      int64                              // of the local log
+	compactedEpochs []int32                            // see [Tail.CompactedEpochs]
+	read            func(offset int64) ([]byte, error) // returns local batches
+	local           []byte                             // the rest of the last read
+	open            map[int64]bool                     // producers whose open transaction has a missing batch
+}
+
+// missing returns those of the target's next batches that must be quarantined, and the offset after the
+// last complete batch.
+func (f *tailFilter) missing(theirs []byte) (missing []byte, next int64, _ error) {
+	for h, b, rest, end := batch.Next(theirs); end == nil; h, b, rest, end = batch.Next(rest) {
+		has, err := f.has(h, b)
+		if err != nil {
+			return nil, 0, fmt.Errorf("read offset %d on this cluster: %w", h.BaseOffset, err)
+		}
+		// Keep the marker of a transaction with missing batches, or they would count as uncommitted.
+		if !has || h.IsControl() && f.open[h.ProducerID] {
+			missing = append(missing, b...)
+			delete(f.open, h.ProducerID)
+			if h.IsTransactional() && !h.IsControl() {
+				f.open[h.ProducerID] = true
+			}
+		}
+		next = h.LastOffset() + 1
+	}
+	return missing, next, nil
+}
+
+// has reports whether the local log has a batch of the target, or has replaced it by compaction.
+func (f *tailFilter) has(theirs batch.Header, b []byte) (bool, error) {
+	if theirs.BaseOffset < f.start || theirs.BaseOffset >= f.end {
+		return false, nil
+	}
+	ours, local, rest, end := batch.Next(f.local)
+	for ; end == nil && ours.LastOffset() < theirs.BaseOffset; ours, local, rest, end = batch.Next(rest) {
+		f.local = rest
+	}
+	if end != nil {
+		var err error
+		if f.local, err = f.read(theirs.BaseOffset); err != nil {
+			return false, err
+		}
+		ours, local, _, end = batch.Next(f.local)
+	}
+	switch {
+	case end != nil:
+		return false, nil //nolint:nilerr // the local log has no further batch
+	case slices.Contains(f.compactedEpochs, theirs.LeaderEpoch) && (ours.BaseOffset > theirs.LastOffset() || sameOrigin(ours, theirs) && wasCleaned(ours, theirs)):
+		return true, nil
+	}
+	return sameOrigin(ours, theirs) && ours.Attributes == theirs.Attributes && ours.BaseTimestamp == theirs.BaseTimestamp &&
+		bytes.Equal(local[batch.HeaderSize:], b[batch.HeaderSize:]), nil
+}
+
+// wasCleaned reports whether a log cleaner has rewritten one of two versions of a batch.
+func wasCleaned(a, b batch.Header) bool {
+	_, horizonA := a.DeleteHorizon()
+	_, horizonB := b.DeleteHorizon()
+	return a.Records != b.Records || horizonA || horizonB
+}
+
+// sameOrigin reports whether a batch of the target has the offsets, producer and sequence of a local
+// one, whose producer ID may have been rewritten.
+func sameOrigin(local, target batch.Header) bool {
+	return local.BaseOffset == target.BaseOffset && local.LastOffsetDelta == target.LastOffsetDelta &&
+		(local.ProducerID^target.ProducerID)&^messages.ProducerMaskBits == 0 && local.ProducerEpoch == target.ProducerEpoch && local.BaseSequence == target.BaseSequence
+}

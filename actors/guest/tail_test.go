@@ -1,0 +1,53 @@
+package guest
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+func TestTailHasOnlyBatchesThatThisClusterLacks(t *testing.T) {
+	const hostEpoch, localEpoch, copyEpoch, producer = 1, 2, 3, 5
+	place := func(b []byte, offset int64, epoch int32) []byte {
+		batch.SetOffsetAndEpoch(b, offset, epoch)
+		return b
+	}
+	record := func(offset int64, epoch int32, value string) []byte {
+		return place(batch.Append(nil, batch.Props{ProducerID: producer, Attributes: batch.AttrTransactional}, batch.Record{Value: []byte(value)}), offset, epoch)
+	}
+	copied := func(b []byte) []byte {
+		h, _ := batch.ParseHeader(b)
+		b = place(slices.Clone(b), h.BaseOffset, copyEpoch)
+		batch.SetProducerID(b, producer^messages.ProducerMask(messages.TopicID{1}, messages.TopicID{2}))
+		return b
+	}
+	// Retention has removed offset 9 here, and compaction offset 12.
+	local := map[int64][]byte{10: record(10, localEpoch, "a"), 11: place(batch.CommitMarker(producer, 0, 0, 0), 11, localEpoch), 13: record(13, localEpoch, "b")}
+	expired, compacted := copied(record(9, localEpoch, "old")), copied(record(12, localEpoch, "old"))
+	for _, tc := range []struct {
+		name         string
+		theirs, want [][]byte
+		epochs       []int32
+	}{
+		{"copies", [][]byte{copied(local[10]), copied(local[11]), copied(local[13])}, nil, nil},
+		{"own records after a copy", [][]byte{copied(local[10]), record(13, hostEpoch, "x"), record(14, hostEpoch, "y")}, [][]byte{record(13, hostEpoch, "x"), record(14, hostEpoch, "y")}, nil},
+		{"expired copy keeps its marker", [][]byte{expired, copied(local[10]), copied(local[11]), copied(local[13])}, [][]byte{expired, copied(local[11])}, nil},
+		{"copy that compaction has replaced", [][]byte{compacted, copied(local[13])}, nil, []int32{copyEpoch}},
+		{"own record in a gap", [][]byte{record(12, hostEpoch, "x")}, [][]byte{record(12, hostEpoch, "x")}, []int32{copyEpoch}},
+		{"copy of a record that was lost here", [][]byte{record(13, copyEpoch, "x")}, [][]byte{record(13, copyEpoch, "x")}, []int32{copyEpoch}},
+	} {
+		filter := tailFilter{start: 10, end: 14, compactedEpochs: tc.epochs, open: map[int64]bool{}, read: func(offset int64) ([]byte, error) {
+			for local[offset] == nil {
+				offset++
+			}
+			return local[offset], nil
+		}}
+		missing, _, err := filter.missing(slices.Concat(tc.theirs...))
+		require.NoError(t, err)
+		require.Equal(t, string(slices.Concat(tc.want...)), string(missing), tc.name)
+	}
+}

@@ -1,0 +1,221 @@
+package partition
+
+// After a reversal, the source has the log's records with other leader epochs and producer IDs, because it got them as a target. The log
+// therefore moves to the quarantine, and is refilled from there with the source's bytes. See docs/design/reversal.md.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"go.uber.org/zap"
+
+	"kagami/fetch"
+	"kagami/fsm"
+	feed "kagami/fsm/target"
+	"kagami/internal/config"
+	"kagami/internal/invariant"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence/metadata"
+)
+
+// refillBytes is the size of one append of a refill.
+const refillBytes = 1 << 20
+
+// fedLog presents the local log as the new source has stored it.
+type fedLog struct {
+	fetch.LocalLog
+	fed messages.TargetPartition
+}
+
+func (l fedLog) EpochForOffset(offset int64) int32 { return feed.EpochAt(l.fed.Lineage, offset) }
+
+func (l fedLog) EpochEndOffset(epoch int32) (found int32, end int64, ok bool) {
+	end = l.State().End
+	for _, e := range l.fed.Lineage {
+		if e.Epoch > epoch {
+			return found, min(end, e.Start), ok
+		}
+		found, ok = e.Epoch, true
+	}
+	return found, end, ok
+}
+
+func (l fedLog) ReadBatches(offset int64, maxBytes int) ([]byte, error) {
+	batches, err := l.LocalLog.ReadBatches(offset, maxBytes)
+	if err == nil {
+		batches, _, err = feed.Rewrite(l.fed, batches)
+	}
+	return batches, err
+}
+
+// fedPartition returns how the source got the partition's batches. The lineage is empty if it got none.
+func (w worker) fedPartition(r messages.TopicReversal) messages.TargetPartition {
+	if int(w.tp.Partition) >= len(r.Fed) {
+		return messages.TargetPartition{}
+	}
+	return r.Fed[w.tp.Partition]
+}
+
+// reversalDetail labels the quarantine entry with a replaced log. Only one that is known to be the source's can be used for a refill.
+func reversalDetail(r messages.TopicReversal, refills bool) string {
+	if refills {
+		return fmt.Sprintf("the former target %s has these records, and the log is refilled from here", r.ID)
+	}
+	return fmt.Sprintf("the former target %s has these records, and they are copied from there", r.ID)
+}
+
+// replaceLog performs LOG_TRUNCATION after a reversal. It can be repeated, because it appends nothing.
+func (w worker) replaceLog(ctx context.Context, work uint32, r messages.TopicReversal, grant *removalGrant) fsm.Input {
+	source, sink, state := w.manager.config.Source, w.newSink(grant), w.replica.State()
+	if _, err := source.SourceEpoch(ctx, w.mirror, w.tp); err != nil { // it also checks the topic ID
+		return failureInput(work, "find the topic on the source", err)
+	}
+	fed, limit := w.fedPartition(r), state.End
+	if len(fed.Lineage) == 0 {
+		limit = state.LogStart
+	}
+	shared, err := source.CommonPrefix(ctx, w.mirror, w.tp, fedLog{LocalLog: sink, fed: fed}, limit)
+	if err != nil {
+		return failureInput(work, "compare the log with the source", err)
+	}
+	// A refill must not leave out records that the source has, or bring back those that its cleaner has removed.
+	refills, restartAt := shared.Proven && state.LogStart <= shared.SourceStart && !w.isCompacted(), min(state.LogStart, shared.SourceStart)
+	invariant.Reached("partition.replaceLog.before")
+	var lost fetch.Truncation
+	err = w.withDiskSlot(ctx, func() (err error) {
+		if from := max(shared.End, state.LogStart); from < state.End { // as after a promotion
+			detail := fmt.Sprintf("the source lacks the records from offset %d, because it took over before it had got them", from)
+			lost, err = sink.Truncate(ctx, from, messages.Removal{Reason: messages.RemovalFailback, Detail: detail})
+		}
+		if err == nil && w.replica.State().End > restartAt {
+			_, err = sink.Truncate(ctx, restartAt, messages.Removal{Reason: messages.RemovalReversal, Detail: reversalDetail(r, refills)})
+		}
+		return err
+	})
+	if err != nil {
+		return failureInput(work, "truncate", err)
+	}
+	return fsm.Truncated{Work: work, Truncation: fsm.Truncation(lost)}
+}
+
+// topicStart returns the zero value if the topic has been deleted.
+func (w worker) topicStart() metadata.TopicStart {
+	if t := w.manager.image.Load().Topic(w.tp.Topic); t != nil {
+		return t.Start
+	}
+	return metadata.TopicStart{}
+}
+
+// mayPrecedeReversal reports whether the log has had no complete copy since a reversal. A stop may then have kept the former
+// source's bytes, of which some can look like the present source's.
+func (w worker) mayPrecedeReversal() bool {
+	return w.lag != nil && w.topicStart().Reversal != nil && w.lag.Snapshot().Progress.CoveredAt == 0
+}
+
+// LacksReplacedRecords reports whether a reversal or a handback has moved records to the quarantine that the log has yet to get back.
+func (h *Handle) LacksReplacedRecords(start metadata.TopicStart) bool {
+	if !start.ByReversal() && !start.AfterHandback || h.lag.Snapshot().Progress.CoveredAt != 0 {
+		return false
+	}
+	entry, _ := h.replica.Quarantined(0, func(e messages.QuarantineEntry) bool {
+		if start.AfterHandback {
+			return e.Reason == messages.RemovalHandback
+		}
+		return e.Reason == messages.RemovalReversal && strings.Contains(e.Detail, start.Reversal.ID)
+	})
+	mayBeEvicted := entry.ID == "" && !start.AfterHandback && h.IsAligned()
+	return entry.EndOffset > h.replica.State().End || mayBeEvicted
+}
+
+func (w worker) isCompacted() bool {
+	t := w.manager.image.Load().Topic(w.tp.Topic)
+	return t == nil || slices.Contains(config.TopicValues(t.Configs, nil).List(config.CleanupPolicy), "compact")
+}
+
+// refill appends the rest of the log that a reversal has replaced. After any trouble it leaves that to the fetcher, which also
+// compares the last batch with the source's.
+func (w worker) refill(ctx context.Context) {
+	start := w.topicStart()
+	if !start.ByReversal() || w.lag.Snapshot().Progress.CompleteAt != 0 {
+		return
+	}
+	sink, detail := w.newSink(nil), reversalDetail(*start.Reversal, true)
+	end := sink.State().End
+	entry, batches := w.replica.Quarantined(end, func(e messages.QuarantineEntry) bool {
+		return e.Reason == messages.RemovalReversal && e.Detail == detail
+	})
+	if entry.StartOffset > end { // its first segments have been evicted
+		return
+	}
+	r := refiller{worker: w, sink: sink, fed: w.fedPartition(*start.Reversal), end: end}
+	var err error
+	for b, readErr := range batches {
+		if err = readErr; err == nil {
+			err = r.add(ctx, b)
+		}
+		if err != nil {
+			break
+		}
+	}
+	if err == nil {
+		err = r.flush(ctx)
+	}
+	fields := []zap.Field{zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition), zap.Int64("from", end), zap.Int64("to", r.end)}
+	if err != nil {
+		w.manager.config.Log.Warn("stopped refilling the log from the quarantine; the rest comes from the source", append(fields, zap.Error(err))...)
+	} else if r.end > end {
+		w.manager.config.Log.Info("refilled the log from the quarantine", fields...)
+	}
+}
+
+// refiller collects batches into appends.
+type refiller struct {
+	worker
+	sink    *replicaSink
+	fed     messages.TargetPartition
+	end     int64 // of the log
+	next    int64 // after the last pending batch, or 0
+	pending []byte
+}
+
+func (r *refiller) add(ctx context.Context, b []byte) error {
+	h, err := batch.ParseHeader(b)
+	if err != nil {
+		return err
+	}
+	// Eviction can remove segments during the refill.
+	if next := max(r.end, r.next); h.BaseOffset-h.Hole() > next || h.BaseOffset < next && r.replica.State().LogStart < next {
+		return fmt.Errorf("the batch at offset %d does not follow offset %d", h.BaseOffset, next)
+	}
+	if h.BeginsJump() || len(r.pending) >= refillBytes && h.Hole() == 0 { // the batches of an offset jump are appended together
+		err = r.flush(ctx)
+	}
+	r.pending, r.next = append(r.pending, b...), h.LastOffset()+1
+	return err
+}
+
+func (r *refiller) flush(ctx context.Context) error {
+	for rest := r.pending; len(rest) > 0; {
+		batches, last, err := feed.Rewrite(r.fed, rest)
+		switch t := r.manager.image.Load().Topic(r.tp.Topic); {
+		case err != nil:
+			return err
+		case t == nil || t.Desired != messages.DesiredActive:
+			return errors.New("the topic is no longer active")
+		case last.LeaderEpoch > r.replica.State().LeaderEpoch:
+			return errors.New("the local leader epoch must be raised first")
+		}
+		appended, err := r.sink.AppendMirror(ctx, r.end, batches)
+		if err != nil {
+			return err
+		}
+		r.end, rest = appended.End, rest[len(batches):]
+		invariant.Reached("partition.refill.after")
+	}
+	r.pending = nil // the replica may keep the buffer
+	return nil
+}

@@ -1,0 +1,167 @@
+package target
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"kagami/actors/guest"
+	"kagami/fetch"
+	"kagami/fetch/auth"
+	kafka "kagami/fetch/target"
+	feed "kagami/fsm/target"
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/messages/groups"
+	"kagami/persistence/metadata"
+)
+
+// accessReader reads [feed.AccessViews], for a plan or for a running target.
+type accessReader struct {
+	node   *guest.Service
+	conn   guest.Connection
+	view   *kafka.Snapshot
+	target *metadata.Target
+	// source, if set, replaces what the mirror has copied.
+	source *feed.Grants
+}
+
+// read leaves out Transactional. topics has those of the mirror, in order.
+func (r accessReader) read(ctx context.Context, topics []string) (v feed.AccessViews, err error) {
+	v.Source, v.Privileged = copiedGrants(r.node.Store.Image(), r.target.Mirror), privilegedUsers(r.conn.Settings)
+	v.Mirrors, v.Guests = r.ownUsers()
+	if r.source != nil {
+		v.Source = *r.source
+	}
+	v.There.ACLs, err = guest.ReadACLs(ctx, r.conn.Cluster)
+	if v.NoAuthorizer = errors.Is(err, fetch.ErrSecurityDisabled); err != nil && !v.NoAuthorizer {
+		return v, err
+	}
+	if len(v.Source.ACLs)+len(v.Source.Settings)+len(r.target.Copies) == 0 {
+		return v, nil
+	}
+	quotas, err := r.conn.Cluster.Quotas(ctx)
+	if err != nil {
+		return v, err
+	}
+	v.There.Settings = fetch.Settings{}
+	maps.Copy(v.There.Settings, quotas)
+	maps.Copy(v.There.Settings, r.view.GroupConfigs)
+	if v.Groups, err = r.node.ReadGroups(ctx, topics); err == nil && !r.target.Dedicated {
+		v.OwnGroups, err = r.ownGroups(ctx, v, topics)
+	}
+	return v, err
+}
+
+// ownUsers returns the fields of [feed.AccessViews] with those names.
+func (r accessReader) ownUsers() (mirrors, guests []string) {
+	m := r.node.Store.Image().Mirror(r.target.Mirror)
+	if m == nil {
+		return nil, nil
+	}
+	configs, _ := metadata.OpenConfigs(r.node.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs) // the connection has needed both
+	stored, _ := metadata.OpenHandbackSettings(r.node.Secrets, m)
+	return loginNames(configs, kafka.Kept(stored, kafka.KeptSource)), loginNames(r.conn.Settings.Brokers, stored, kafka.Kept(stored, kafka.KeptTarget))
+}
+
+// ownGroups returns the target's groups that a grant of the source covers, although they use none of the mirror's topics.
+func (r accessReader) ownGroups(ctx context.Context, v feed.AccessViews, topics []string) (own []string, _ error) {
+	grants := slices.DeleteFunc(slices.Clone(v.Source.ACLs), func(a messages.ACL) bool {
+		return a.Type != messages.ACLGroup || a.Permission != messages.ACLAllow || a.Name == messages.ACLWildcard
+	})
+	if len(grants) == 0 {
+		return nil, nil
+	}
+	listed, err := r.conn.Cluster.Groups(ctx)
+	fed := map[string]bool{}
+	for _, g := range v.Groups {
+		fed[g.Name] = true
+	}
+	var others []kafka.Group
+	for _, g := range listed {
+		if !fed[g.Name] && slices.ContainsFunc(grants, func(a messages.ACL) bool { return a.Covers(g.Name) }) {
+			others = append(others, kafka.Group{Name: g.Name, Share: g.Type == groups.TypeShare})
+		}
+	}
+	offsets := r.conn.Cluster.OffsetsOf(ctx, others)
+	for _, g := range others {
+		if found, read := offsets[g.Name]; !read || slices.ContainsFunc(found, func(o kafka.GroupOffset) bool { return !slices.Contains(topics, o.Topic) }) {
+			own = append(own, g.Name)
+		}
+	}
+	return own, err
+}
+
+// copiedGrants returns what a mirror has copied from its source, and the source still has.
+func copiedGrants(image *metadata.Image, mirror string) feed.Grants {
+	g := feed.Grants{Settings: fetch.Settings{}}
+	for _, a := range image.ACLs() {
+		if slices.Contains(a.Mirrors, mirror) && a.Review != messages.ACLKept {
+			g.ACLs = append(g.ACLs, a.ACL)
+		}
+	}
+	for _, s := range image.SettingsOf(mirror) {
+		switch s.Kind { //nolint:exhaustive // Kafka cannot import credentials
+		case messages.SettingGroupConfig:
+			g.Settings[s] = messages.SettingValue{Text: image.GroupConfigs()[s.Name][s.Key]}
+		case messages.SettingQuota:
+			g.Settings[s] = messages.SettingValue{Limit: image.QuotaOf(s.Entity)[s.Key]}
+		}
+	}
+	return g
+}
+
+// privilegedUsers returns the names under which the target's brokers and the guest log in there, as far as they are known.
+func privilegedUsers(s kafka.Settings) (names []string) {
+	for _, principal := range s.Listener.Principals {
+		names = append(names, strings.TrimPrefix(principal, messages.ACLUserPrefix))
+	}
+	return append(names, loginNames(s.Brokers, s.Controller)...)
+}
+
+func loginNames(clients ...map[string]string) (names []string) {
+	for _, configs := range clients {
+		if login, err := auth.Parse(configs); err == nil && login.User != "" {
+			names = append(names, login.User)
+		}
+	}
+	return names
+}
+
+// summarizeACLs returns the part of a [protection.Standby] that describes the target's ACLs.
+func summarizeACLs(v feed.AccessViews) *protection.Standby {
+	granted, guarded := map[messages.ACL]bool{}, map[messages.ACL]bool{}
+	for _, a := range v.There.ACLs {
+		pattern := messages.ACL{Type: a.Type, Pattern: a.Pattern, Name: a.Name}
+		guarded[pattern] = true
+		if a.AllowsUse() && !slices.Contains(v.Privileged, strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)) {
+			granted[pattern] = true
+		}
+	}
+	return &protection.Standby{
+		Privileged: v.Privileged,
+		Authorizes: !v.NoAuthorizer, Granted: slices.SortedFunc(maps.Keys(granted), messages.ACL.Compare), Guarded: slices.SortedFunc(maps.Keys(guarded), messages.ACL.Compare),
+	}
+}
+
+// updateStandby keeps the previous pointer unless something has changed.
+func (o *observations) updateStandby() {
+	if o.acls == nil || o.policy == nil {
+		return
+	}
+	next := *o.acls
+	next.Configs, next.MayAllowEveryone = map[string]string{}, o.policy.MayAllowEveryone
+	for key, value := range o.policy.Configs {
+		if config.Broker().Lookup(key) != nil && value != kafka.Hidden {
+			next.Configs[key] = value
+		}
+	}
+	if o.standby == nil || !reflect.DeepEqual(*o.standby, next) {
+		o.standby = &next
+		o.standbyVersion++
+	}
+}

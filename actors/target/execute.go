@@ -1,0 +1,313 @@
+package target
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"kagami/actors/guest"
+	"kagami/fetch"
+	kafka "kagami/fetch/target"
+	feed "kagami/fsm/target"
+	"kagami/internal/invariant"
+	"kagami/internal/parallel"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+const (
+	// requestItemsMax limits the partitions or ACLs in one request.
+	requestItemsMax = 2000
+	// parallelCommits limits the groups whose offsets are committed at once.
+	parallelCommits = 32
+)
+
+// execute carries out an action and fills in its results.
+func (r *run) execute(ctx context.Context, action feed.Action) {
+	switch a := action.(type) { // these limit each of their steps
+	case *feed.Adopt:
+		a.Err = r.adopt(ctx, a)
+	case *feed.Verify:
+		a.Err = r.verify(ctx, a)
+	default:
+		r.executeBriefly(ctx, action)
+	}
+}
+
+func (r *run) executeBriefly(ctx context.Context, action feed.Action) {
+	ctx, cancel := context.WithTimeoutCause(ctx, actionTimeout, messages.ErrTimedOut)
+	defer cancel()
+	var err error
+	switch a := action.(type) {
+	case *feed.Store:
+		err = r.job.Store(ctx, a.Change).Err
+	case *feed.StoreLineages:
+		r.storeLineages(ctx, a)
+	case *feed.StartGuest:
+		err = r.broker.Start(ctx)
+	case *feed.StopGuest:
+		r.broker.Stop(true)
+		if a.Registered {
+			err = r.conn.Controller.Unregister(ctx, r.first.Guest.BrokerID)
+		}
+	case *feed.Place:
+		err = r.place(ctx, a)
+	case *feed.Steer:
+		r.steer(ctx, a)
+	case *feed.Follow:
+		for ends := range slices.Chunk(a.Ends, requestItemsMax) {
+			a.Errs = append(a.Errs, r.conn.Cluster.Follow(ctx, r.broker.State().Registration, ends)...)
+		}
+	case *feed.Compare:
+		r.compare(ctx, a)
+	case *feed.CheckPrefix:
+		a.Intact, err = a.StillHas(localReader(ctx, r.node, a.Comparison), a.Prefix)
+	case *feed.DeleteTopics:
+		err = r.deleteTopics(ctx, a)
+	case *feed.SetConfigs:
+		err = cmp.Or(r.conn.Controller.SetConfigs(ctx, a.Locks, false), r.conn.Controller.SetConfigs(ctx, a.Others, false))
+	case *feed.Unlock:
+		err = r.unlock(ctx, a)
+	case *feed.ReadGroups:
+		err = r.readGroups(ctx, a)
+	case *feed.SurveyGroups:
+		err = r.surveyGroups(ctx, a)
+	case *feed.Commit:
+		r.commit(ctx, a)
+	case *feed.ReadOriginals:
+		a.Originals, err = r.conn.Cluster.Originals(ctx)
+	case *feed.StoreOriginals:
+		err = r.storeOriginals(ctx, a)
+	case *feed.DeleteOriginals:
+		view, _ := r.view.Snapshot()
+		err = r.conn.Cluster.DeleteOriginals(ctx, view)
+	case *feed.ReadAccess:
+		err = r.readAccess(ctx, a)
+	case *feed.ChangeAccess:
+		err = r.changeAccess(ctx, a)
+	default:
+		err = fmt.Errorf("unknown action %T", action)
+	}
+	action.Result().Err = err
+}
+
+func (r *run) storeLineages(ctx context.Context, a *feed.StoreLineages) {
+	var partitions []messages.TargetPartition
+	for _, p := range a.Partitions {
+		// The reader may change only if the rest of the copy cannot miss a tombstone.
+		local, err := r.node.Replicas.Get(p.TopicPartition())
+		if p.From == messages.NoOffset || err == nil && local.InSync() && local.Log().PurgedTo() <= p.From {
+			p.Reader = r.node.ReaderOf(p.TopicPartition())
+		}
+		partitions = append(partitions, p.TargetPartition)
+	}
+	inRequests(&a.Outcome, partitions, func(p messages.TargetPartition) string { return p.Topic }, func(part []messages.TargetPartition) []error {
+		out := r.job.Store(ctx, messages.ChangeTarget{Partitions: part})
+		errs := slices.Repeat([]error{out.Err}, len(part))
+		for i, item := range out.Items {
+			errs[i] = cmp.Or(out.Err, item.Err)
+		}
+		return errs
+	})
+}
+
+// inRequests sends items in as many requests as they need, and records their errors.
+func inRequests[T any](o *feed.Outcome, items []T, topicOf func(T) string, send func([]T) []error) {
+	for part := range slices.Chunk(items, requestItemsMax) {
+		for i, err := range send(part) {
+			o.Fail(topicOf(part[i]), err)
+		}
+	}
+}
+
+func (r *run) reassign(ctx context.Context, o *feed.Outcome, assignments []kafka.Assignment) {
+	inRequests(o, assignments, func(a kafka.Assignment) string { return a.Topic }, func(part []kafka.Assignment) []error { return r.conn.Controller.Reassign(ctx, part) })
+}
+
+func (r *run) place(ctx context.Context, a *feed.Place) (err error) {
+	if len(a.Create) > 0 {
+		a.ByTopic, err = r.conn.Controller.CreateTopics(ctx, a.Create, messages.TargetLock(), false)
+	}
+	if err != nil || len(a.Grow)+len(a.Join) == 0 {
+		return err
+	}
+	return r.broker.WhileUncordoned(ctx, func() {
+		for _, g := range a.Grow {
+			a.Fail(g.Topic, r.conn.Controller.CreatePartitionsOn(ctx, g.Topic, g.Count, g.Replicas))
+		}
+		r.reassign(ctx, &a.Outcome, a.Join)
+	})
+}
+
+func (r *run) steer(ctx context.Context, a *feed.Steer) {
+	r.reassign(ctx, &a.Outcome, a.Reassign)
+	inRequests(&a.Outcome, a.Elect, func(tp messages.TopicPartition) string { return tp.Topic }, func(part []messages.TopicPartition) []error {
+		return r.conn.Controller.ElectPreferred(ctx, part)
+	})
+	inRequests(&a.Outcome, a.ISR, func(c kafka.ISRChange) string { return c.Current.Topic }, func(part []kafka.ISRChange) []error {
+		return r.conn.Controller.AlterISR(ctx, r.broker.State().Registration, part)
+	})
+}
+
+// localReader reads single batches, which can come from any node.
+func localReader(ctx context.Context, node *guest.Service, c feed.Comparison) feed.LocalReader {
+	return func(offset int64) ([]byte, error) {
+		read, err := readCopy(ctx, node, c.Stored, guest.ReadRequest{Offset: offset, End: c.Log.End, MaxBytes: 1, AtLeastOne: true, Reader: messages.NoNode, Generation: &c.Log.Generation})
+		if err != nil {
+			return nil, err
+		}
+		defer read.release()
+		return slices.Clone(read.batches[:min(len(read.batches), batch.HeaderSize)]), nil
+	}
+}
+
+func openHostLog(ctx context.Context, cluster *kafka.Cluster, host kafka.Replica) (log feed.HostLog, err error) {
+	log.Read = func(offset int64, maxBytes int32) ([]byte, error) { return cluster.Read(ctx, host, offset, maxBytes) }
+	log.Start, log.End, err = cluster.Readable(ctx, host)
+	return log, err
+}
+
+func (r *run) compare(ctx context.Context, a *feed.Compare) {
+	a.Found = make([]feed.Compared, len(a.Hosts))
+	parallel.For(len(a.Hosts), len(a.Hosts), func(i int) {
+		host, err := openHostLog(ctx, r.conn.Cluster, a.Hosts[i])
+		a.Found[i].Err = err
+		if err == nil {
+			a.Found[i] = a.With(localReader(ctx, r.node, a.Comparison), host)
+		}
+	})
+}
+
+func (r *run) verify(ctx context.Context, a *feed.Verify) error {
+	if r.throttle.Delay(r.stored().ThrottleBytes, r.node.Clock.Now()) > 0 {
+		return nil
+	}
+	timeout := guest.StatusTimeout
+	if a.Patient {
+		timeout = guest.PlanTimeout
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
+	defer cancel()
+	theirs, err := r.conn.Cluster.Read(ctx, a.Host, a.From, feed.VerifyBytes)
+	if errors.Is(err, kafka.ErrOutOfRange) { // the target has its own retention
+		a.Next, err = r.conn.Cluster.LogStart(ctx, a.Host)
+		return err
+	}
+	if err != nil {
+		return err
+	}
+	r.throttle.Charge(len(theirs), r.node.Clock.Now())
+	ours, err := readCopy(ctx, r.node, a.Stored, guest.ReadRequest{Offset: a.From, End: a.End, MaxBytes: feed.VerifyBytes, AtLeastOne: true, Reader: messages.NoNode, Generation: &a.Log.Generation})
+	if err != nil {
+		return err
+	}
+	defer ours.release()
+	a.Check(ours.batches, theirs)
+	return nil
+}
+
+func (r *run) deleteTopics(ctx context.Context, a *feed.DeleteTopics) error {
+	errs, err := r.conn.Controller.DeleteTopics(ctx, slices.Collect(maps.Values(a.IDs)))
+	for name, id := range a.IDs {
+		a.Fail(name, errs[id])
+	}
+	return err
+}
+
+func (r *run) unlock(ctx context.Context, a *feed.Unlock) error {
+	invariant.Reached("target.unlock.before")
+	if err := r.conn.Controller.SetConfigs(ctx, a.Changes, false); err != nil {
+		return err
+	}
+	err := r.conn.Cluster.CheckWritable(ctx, a.Leaders)
+	a.Confirmed = err == nil
+	return err
+}
+
+func (r *run) readGroups(ctx context.Context, a *feed.ReadGroups) (err error) {
+	if t := r.node.Store.Image().Topic(messages.MirrorStateTopic); a.AskSynced && t != nil {
+		coordinator := t.Partitions[messages.CoordinatorShard(r.first.Mirror, int32(len(t.Partitions)))].Leader
+		a.Synced, _ = guest.CallNode(ctx, r.node, syncedCall, coordinator, r.first.Mirror) // the next round asks again
+	}
+	a.Groups, err = r.node.ReadGroups(ctx, a.Topics)
+	return err
+}
+
+// hasSyncedOffsets reports whether this node coordinates a mirror, and every group has offsets here that has them on the source.
+func (s *Service) hasSyncedOffsets(_ context.Context, mirror string) (bool, error) {
+	report := s.config.Mirrors.Report(mirror)
+	if report == nil {
+		return false, nil
+	}
+	_, lacking := protection.Find(report.Findings, protection.KindFirstOffsets)
+	return report.OffsetsAge >= 0 && !lacking, nil
+}
+
+func (r *run) surveyGroups(ctx context.Context, a *feed.SurveyGroups) error {
+	listed, err := r.conn.Cluster.Groups(ctx)
+	if err != nil {
+		return err
+	}
+	a.Active = map[string]bool{}
+	for _, g := range listed {
+		a.Active[g.Name] = hasMembers(g)
+	}
+	a.Offsets = r.conn.Cluster.OffsetsOf(ctx, a.ReadBack)
+	return nil
+}
+
+func hasMembers(g fetch.SourceGroup) bool { return g.State != "Empty" && g.State != "Dead" }
+
+func (r *run) commit(ctx context.Context, a *feed.Commit) {
+	a.Errs = make([]error, len(a.Groups))
+	parallel.For(len(a.Groups), parallelCommits, func(i int) {
+		switch g := a.Groups[i]; {
+		case !r.view.CurrentAt(r.node.Clock.Now().Add(-feed.ViewAgeMax)): // the earlier commits were slow
+			a.Errs[i] = messages.ErrTimedOut
+		case g.Share:
+			a.Errs[i] = r.conn.Cluster.SetShareOffsets(ctx, g.Name, g.Offsets)
+		default:
+			a.Errs[i] = r.conn.Cluster.Commit(ctx, g.Name, g.Offsets)
+		}
+	})
+}
+
+func (r *run) storeOriginals(ctx context.Context, a *feed.StoreOriginals) error {
+	var offsets []kafka.GroupOffset
+	for name, original := range a.Originals {
+		offsets = append(offsets, original.Offset(name, a.IDs[name]))
+	}
+	return r.conn.Cluster.Commit(ctx, messages.OriginalsGroup, offsets)
+}
+
+func (r *run) readAccess(ctx context.Context, a *feed.ReadAccess) (err error) {
+	view, _ := r.view.Snapshot()
+	reader := accessReader{node: r.node, conn: r.conn, view: view, target: r.stored()}
+	if a.AccessViews, err = reader.read(ctx, a.Topics); err != nil {
+		return err
+	}
+	acls := summarizeACLs(a.AccessViews)
+	r.observe(func(o *observations) {
+		a.Transactional, o.acls = o.transactional, acls
+		o.updateStandby()
+	})
+	return nil
+}
+
+func (r *run) changeAccess(ctx context.Context, a *feed.ChangeAccess) (err error) {
+	for part := range slices.Chunk(a.Create, requestItemsMax) {
+		if err == nil {
+			err = r.conn.Controller.CreateACLs(ctx, part)
+		}
+	}
+	for part := range slices.Chunk(a.Delete, requestItemsMax) {
+		if err == nil { // a resource without ACLs may be open to everyone
+			err = r.conn.Controller.DeleteACLs(ctx, part)
+		}
+	}
+	return cmp.Or(err, r.conn.Controller.Set(ctx, a.Settings))
+}

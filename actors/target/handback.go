@@ -1,0 +1,52 @@
+package target
+
+import (
+	"context"
+
+	"go.uber.org/zap"
+
+	"kagami/actors"
+	"kagami/actors/guest"
+	kafka "kagami/fetch/target"
+	feed "kagami/fsm/target"
+)
+
+// HandbackFeed takes, serves, verifies and leaves the partitions of a handback. It is safe for concurrent use.
+type HandbackFeed struct {
+	// Connection and View can be used until Stop.
+	guest.Connection
+	View *kafka.Metadata
+	run  *run
+}
+
+// StartHandbackFeed fails if the handback's settings are unusable.
+func StartHandbackFeed(ctx context.Context, node *guest.Service, system *actors.System, job Job, log *zap.Logger) (*HandbackFeed, error) {
+	r := &run{node: node, job: job, log: log, first: job.Stored(node.Store.Image()), feed: feed.NewHandback()}
+	r.start(ctx, system)
+	if r.broken != nil {
+		return nil, r.broken
+	}
+	return &HandbackFeed{Connection: r.conn, View: r.view, run: r}, nil
+}
+
+// Stop waits for the feed's workers, and stops the guest.
+func (f *HandbackFeed) Stop() { f.run.stop() }
+
+// GuestAddress returns "" unless the guest is running.
+func (f *HandbackFeed) GuestAddress() string { return f.run.broker.State().Address }
+
+// Status returns the result of the last decision.
+func (f *HandbackFeed) Status() feed.Status {
+	f.run.mu.Lock()
+	defer f.run.mu.Unlock()
+	return f.run.status
+}
+
+// Diverge sets a.Divergence for a plan. groups has this cluster's offsets.
+func Diverge(ctx context.Context, node *guest.Service, cluster *kafka.Cluster, a *feed.Adoption, groups []kafka.Group) error {
+	host, err := openHostLog(ctx, cluster, a.Host)
+	if err != nil {
+		return err
+	}
+	return a.Diverge(localReader(ctx, node, a.Comparison), host, groups)
+}

@@ -1,0 +1,173 @@
+package target
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/actors/guest"
+	feed "kagami/fsm/target"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// surveyInterval is how often the target's settings and users are read.
+const surveyInterval = 15 * time.Second
+
+// mirrorJob is the [Job] of a mirror's target.
+type mirrorJob struct {
+	run     *run
+	mirrors Mirrors
+
+	// topics has the local topics that were planned with policy.
+	topics map[*metadata.Topic]feed.LocalTopic
+	policy *guest.Policy
+	// progress is the compiled mirror.progress.topics of mirror.
+	progress *messages.Patterns
+	mirror   *metadata.Mirror
+}
+
+func (s *Service) startRun(ctx context.Context, t *metadata.Target, sealed map[string]string) *run {
+	r := &run{node: s.node, log: s.node.Log.Named("target").With(zap.String(messages.FieldMirror, t.Mirror)), first: t, sealed: sealed, feed: feed.New()}
+	r.job = &mirrorJob{run: r, mirrors: s.config.Mirrors}
+	r.start(ctx, s.config.System, r.survey)
+	return r
+}
+
+// Stored implements [Job].
+func (j *mirrorJob) Stored(image *metadata.Image) *metadata.Target {
+	first := j.run.first
+	if t := image.Target(first.Mirror); t != nil && t.ID == first.ID {
+		return t
+	}
+	ended := *first
+	ended.Phase = messages.TargetRemoved
+	return &ended
+}
+
+// Store implements [Job].
+func (j *mirrorJob) Store(ctx context.Context, c messages.ChangeTarget) messages.Outcome {
+	r, before := j.run, j.run.stored()
+	c.Mirror, c.ID = r.first.Mirror, r.first.ID
+	out := r.node.Apply(ctx, messages.NodeRequester(r.node.Node, "target"), c)
+	for _, t := range c.Topics {
+		if out.Err == nil && t.Stage == messages.TargetPromoted && before.Named(t.Name).Stage != t.Stage {
+			r.log.Error("a topic was unlocked on the target while the guest did not lead it, and is no longer fed", zap.String(messages.FieldTopic, t.Name))
+		}
+	}
+	return out
+}
+
+// Topics implements [Job].
+func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
+	stored, seen := j.Stored(image), j.run.observations()
+	topics := image.TopicsOfMirror(stored.Mirror)
+	if j.topics == nil || seen.policy != j.policy || len(j.topics) > 2*len(topics) {
+		j.topics, j.policy = map[*metadata.Topic]feed.LocalTopic{}, seen.policy
+	}
+	out := make([]feed.LocalTopic, len(topics))
+	for i, t := range topics {
+		local, known := j.topics[t]
+		if !known {
+			local = localTopic(t)
+			local.Moves = stored.Moves(t)
+			if j.policy != nil {
+				local.PlannedTopic, local.MinISR = j.run.node.PlanTopic(t, stored.ReplicationFactor, j.policy.Defaults)
+			}
+			j.topics[t] = local
+		}
+		_, local.Quarantined = image.Quarantined(t.Key(0))
+		out[i] = local
+	}
+	if j.policy == nil {
+		return out, errors.Join(errors.New("the target's defaults have not been read yet"), seen.policyErr)
+	}
+	return out, nil
+}
+
+// localTopic leaves out what depends on the target.
+func localTopic(t *metadata.Topic) feed.LocalTopic {
+	return feed.LocalTopic{
+		PlannedTopic: messages.PlannedTopic{Name: t.Name}, CreatedAt: t.CreatedAt, SourceID: t.SourceID(), StartOffsets: t.StartOffsets(), Mirrored: t.IsMirrored(),
+		ConfigsPending: t.Configs[config.MirrorConfigsPending] != "", OffsetsPending: t.Start.OffsetsPending != 0,
+	}
+}
+
+// ReadLogs implements [Job].
+func (j *mirrorJob) ReadLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs {
+	node, name := j.run.node, j.run.first.Mirror
+	now := &feed.Logs{Began: node.Clock.Now(), Of: make(map[messages.TopicPartition]feed.Log, len(earlier.Of))}
+	limiter := feed.Limiter{Earlier: earlier}
+	if limiter.Point, limiter.PointErr = j.mirrors.PointEnds(ctx, name); limiter.PointErr == nil {
+		transactional := slices.Collect(maps.Keys(limiter.Point))
+		j.run.observe(func(o *observations) { o.transactional = transactional })
+	}
+	var partitions []messages.TopicPartition
+	image := node.Store.Image()
+	for _, t := range image.TopicsOfMirror(name) {
+		stored := j.Stored(image).Topic(t)
+		for n := int32(0); int(n) < len(t.Partitions) && stored.Name != "" && !stored.Stage.Ended(); n++ {
+			partitions = append(partitions, messages.TopicPartition{Topic: t.Name, Partition: n})
+		}
+	}
+	results := ReadLogs(ctx, node, partitions)
+	image = node.Store.Image()
+	limiter.Stored = j.Stored(image)
+	if m := image.Mirror(name); m != nil && m != j.mirror {
+		j.mirror = m
+		j.progress, _ = messages.CompilePatterns(config.MirrorValues(m.Configs).List(config.MirrorProgressTopics)) // the controller has validated them
+	}
+	progress := map[string]bool{}
+	for i, res := range results {
+		tp := partitions[i]
+		log, known := earlier.Of[tp]
+		switch t := image.Topic(tp.Topic); {
+		case t == nil || j.progress == nil:
+		case res.Err == nil:
+			if _, matched := progress[t.Name]; !matched {
+				progress[t.Name] = j.progress.Match(t.Name)
+			}
+			log = limiter.Limit(t, tp.Partition, res.Value)
+			log.Progress = progress[t.Name]
+			now.Of[tp] = log
+		case known:
+			log.Err = res.Err
+			now.Of[tp] = log
+		}
+	}
+	return now
+}
+
+// survey keeps the target's settings and the comparison of the users up to date until ctx ends.
+func (r *run) survey(ctx context.Context) {
+	var users userCheck
+	var nodeConfigs map[string]string
+	for delay := decideDelay; r.node.Clock.Sleep(ctx, delay) == nil; {
+		if !r.view.CurrentAt(r.started) {
+			continue
+		}
+		bounded, cancel := context.WithTimeoutCause(ctx, actionTimeout, messages.ErrTimedOut)
+		policy, err := guest.ReadPolicy(bounded, r.conn.Cluster, r.conn.Controller, guest.Hosts(r.view.Brokers()))
+		findings := r.observations().users
+		if err == nil && !r.node.Store.Image().HasFailedOver(r.first.Mirror) {
+			findings = users.findings(bounded, r.node, r.conn.Cluster, r.first.Mirror)
+		}
+		cancel()
+		current := r.node.NodeConfigs()
+		r.observe(func(o *observations) {
+			o.policyErr, o.users = err, findings
+			if err == nil && (o.policy == nil || !maps.Equal(o.policy.Configs, policy.Configs) || !maps.Equal(current, nodeConfigs)) {
+				o.policy, nodeConfigs = &policy, current
+				o.updateStandby()
+			}
+		})
+		if delay = surveyInterval; err != nil {
+			delay = time.Second
+		}
+	}
+}

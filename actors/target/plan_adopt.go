@@ -1,0 +1,337 @@
+package target
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"kagami/actors/guest"
+	kafka "kagami/fetch/target"
+	feed "kagami/fsm/target"
+	"kagami/internal/config"
+	"kagami/internal/parallel"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence/metadata"
+)
+
+// quietPeriod is how long a plan watches the target's topics for writes.
+const quietPeriod = 3 * time.Second
+
+// candidate is a topic that both clusters have.
+type candidate struct {
+	feed.LocalTopic
+	adopted messages.AdoptedTopic
+	own     map[string]string // its overrides on the target, without a lock
+	leaders []kafka.Replica
+	// wasFed means that the mirror's previous target left it locked, so it has no records of its own.
+	wasFed bool
+	// One for each leader.
+	found    []*feed.Adoption
+	newestAt []int64
+	unused   []int64 // the size of an offset jump that follows what is kept
+}
+
+// planAdoptions works out what the target keeps of the topics that it has.
+func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) error {
+	if len(topics) == 0 {
+		return nil
+	}
+	originals, err := p.readOriginals(ctx, topics)
+	if err != nil && !errors.Is(err, kafka.ErrGroupDenied) { // the check of the groups reports that
+		return fmt.Errorf("read what an earlier feed has stored on the target: %w", err)
+	}
+	var candidates []*candidate
+	var leaders []kafka.Replica
+	for _, t := range topics {
+		c := p.newCandidate(t, originals[t.Name])
+		if err := p.checkSuitable(c); err != nil {
+			p.Refuse("topic %s cannot be adopted, because %s", t.Name, err)
+			continue
+		}
+		candidates, leaders = append(candidates, c), append(leaders, c.leaders...)
+		p.report.Adopted = append(p.report.Adopted, c.adopted)
+		p.report.Topics = append(p.report.Topics, messages.TargetTopic{Name: t.Name, CreatedAt: t.CreatedAt, TargetID: c.adopted.TargetID})
+	}
+	if p.isRehearsal() {
+		return nil
+	}
+	quietUntil := p.Clock.Now().Add(quietPeriod)
+	before, err := p.Cluster.Offsets(ctx, leaders)
+	if err == nil {
+		err = cmp.Or(p.compareAll(ctx, candidates), p.Clock.Sleep(ctx, quietUntil.Sub(p.Clock.Now())))
+	}
+	if err != nil {
+		return err
+	}
+	after, err := p.Cluster.Offsets(ctx, leaders)
+	if err != nil {
+		return err
+	}
+	var behind []string
+	for _, c := range candidates {
+		if slices.ContainsFunc(c.found, func(a *feed.Adoption) bool { return a.Behind }) {
+			behind = append(behind, c.Name)
+		}
+		p.judge(c, slices.ContainsFunc(c.leaders, func(r kafka.Replica) bool { return after[r.TopicPartition].End != before[r.TopicPartition].End }))
+	}
+	if len(behind) > 0 {
+		p.Risk("%s: %s", feed.BehindRisk, messages.ShortList(behind))
+	}
+	if p.NodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(p.report.Adoptions, func(a messages.PlannedAdoption) bool { return a.Quarantined > 0 }) {
+		p.lose("the quarantine is disabled (%s=0), so the records that only the target has will be lost", config.QuarantineRetentionMs)
+	}
+	return nil
+}
+
+// readOriginals asks only if one of the topics is locked, because the first request about a group creates a topic on the target.
+func (p *planner) readOriginals(ctx context.Context, topics []*metadata.Topic) (originals map[string]kafka.Original, err error) {
+	isLocked := func(t *metadata.Topic) bool {
+		there, _ := p.View.Topic(t.Name)
+		return messages.IsWriteLock(there.Configs[messages.LockSize])
+	}
+	if slices.ContainsFunc(topics, isLocked) {
+		err = p.withCoordinator(ctx, func() (err error) {
+			originals, err = p.Cluster.Originals(ctx)
+			return err
+		})
+	}
+	return originals, err
+}
+
+// withCoordinator repeats a request about a group for a while, because a target that has just started may still be loading its groups.
+func (p *planner) withCoordinator(ctx context.Context, request func() error) error {
+	const patience = 30 * time.Second
+	for deadline := p.Clock.Now().Add(patience); ; {
+		err := request()
+		if !kafka.IsRetriable(err) || p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, time.Second) != nil {
+			return err
+		}
+	}
+}
+
+// newCandidate takes what an earlier feed has stored about the topic on the target, or the zero value.
+func (p *planner) newCandidate(t *metadata.Topic, original kafka.Original) *candidate {
+	there, _ := p.View.Topic(t.Name)
+	c := &candidate{LocalTopic: localTopic(t), own: maps.Collect(maps.All(there.Configs))}
+	c.PlannedTopic, c.MinISR = p.PlanTopic(t, p.report.ReplicationFactor, p.Policy.Defaults)
+	c.adopted = messages.AdoptedTopic{
+		Name: t.Name, TargetID: there.ID, Partitions: there.Partitions, Kept: map[string]string{}, Replaced: map[string]string{}, WasLocked: messages.IsWriteLock(c.own[messages.LockSize]),
+	}
+	lock := messages.TargetLock()
+	if c.adopted.WasLocked {
+		maps.DeleteFunc(c.own, func(key, value string) bool { return value == lock[key] || key == messages.LockSize })
+		maps.Copy(c.own, original.Configs)
+	}
+	for key, value := range c.own {
+		isThrottle := strings.HasSuffix(key, ".replication.throttled.replicas")
+		if !isThrottle && (config.CopyExcluded(p.image.Mirror(t.Mirror).Configs, key) || config.Topic().Lookup(key) == nil) {
+			c.adopted.Kept[key] = value
+		}
+		if lock[key] != "" {
+			c.adopted.Replaced[key] = value
+		}
+	}
+	c.adopted.Compacted = guest.IsCompacted(cmp.Or(c.own[config.CleanupPolicy], p.Policy.Defaults.String(config.CleanupPolicy)))
+	if r := t.Start.Reversal; r != nil && r.HandedOverBy == there.ID {
+		c.adopted.HandedOver, c.adopted.FedEpochs = true, r.FedEpochs()
+	}
+	former := p.image.Target(t.Mirror).Topic(t)
+	c.wasFed = c.adopted.WasLocked && original.CompleteAt > 0 && former.TargetID == there.ID && former.Stage == messages.TargetFed
+	for n := range there.Partitions {
+		now, _ := p.View.Partition(messages.TopicPartition{Topic: t.Name, Partition: n})
+		c.leaders = append(c.leaders, now.LeaderReplica())
+	}
+	return c
+}
+
+// checkSuitable returns a clause that says why a topic cannot be adopted, whatever its records.
+func (p *planner) checkSuitable(c *candidate) error {
+	switch {
+	case p.req.Action == messages.TargetAdd && !slices.Contains(p.req.Adopt, c.Name):
+		return errors.New("that needs a plan that an operator has confirmed; run kagami target add")
+	case p.Denied[c.Name]:
+		return errors.New("the user lacks permissions on it")
+	case len(c.leaders) > int(c.Partitions):
+		return fmt.Errorf("it has %d partitions on the target and %d on the source; add the missing ones on the source", len(c.leaders), c.Partitions)
+	case c.own[config.RemoteStorageEnable] == "true":
+		return errors.New("it uses tiered storage on the target, whose remote segments cannot be truncated; delete it there to have it copied whole")
+	}
+	brokers := p.View.Brokers()
+	for _, leader := range c.leaders {
+		now, _ := p.View.Partition(leader.TopicPartition)
+		hosts := slices.DeleteFunc(slices.Clone(now.Replicas), func(id int32) bool { return id == p.Guest.BrokerID || slices.Contains(now.Removing, id) })
+		switch at := slices.IndexFunc(hosts, func(id int32) bool { return brokers[id].Guest || kafka.IsDefaultGuestID(id) }); {
+		case at >= 0:
+			return fmt.Errorf("it is fed by the guest %d of another mirror; remove that target, or promote it if its Kagami is lost", hosts[at])
+		case now.Leader < 0:
+			return fmt.Errorf("its partition %d has no leader on the target; start one of the brokers %v", leader.Partition, hosts)
+		}
+	}
+	return nil
+}
+
+// compareAll sets the results of the candidates.
+func (p *planner) compareAll(ctx context.Context, candidates []*candidate) error {
+	var names []string
+	var requests []messages.TopicPartition
+	var owners []*candidate
+	for _, c := range candidates {
+		names, c.found = append(names, c.Name), make([]*feed.Adoption, len(c.leaders))
+		c.newestAt, c.unused = make([]int64, len(c.leaders)), make([]int64, len(c.leaders))
+		for _, leader := range c.leaders {
+			requests, owners = append(requests, leader.TopicPartition), append(owners, c)
+		}
+	}
+	groups, err := p.ReadGroups(ctx, names)
+	if err != nil {
+		return err
+	}
+	logs, errs := ReadLogs(ctx, p.Service, requests), make([]error, len(requests))
+	parallel.For(len(requests), parallelAdoptions, func(i int) {
+		err := logs[i].Err
+		if err == nil || p.reversal != nil { // the new source may have partitions that this cluster lacks
+			err = despitePurges(func() error { return p.compare(ctx, owners[i], requests[i].Partition, logs[i].Value, groups) })
+		}
+		if err != nil {
+			errs[i] = fmt.Errorf("%s cannot be compared with the target: %w", requests[i], err)
+		}
+	})
+	return cmp.Or(errs...)
+}
+
+// despitePurges repeats a comparison during which a Kafka cluster has deleted records, as it does all the time for Kafka Streams.
+func despitePurges(compare func() error) (err error) {
+	const attemptsMax = 10
+	for range attemptsMax {
+		if err = compare(); !errors.Is(err, kafka.ErrOutOfRange) {
+			break
+		}
+	}
+	return err
+}
+
+// compare uses the new source's log in a reversal, and otherwise the local one.
+func (p *planner) compare(ctx context.Context, c *candidate, partition int32, local feed.LocalLog, groups []kafka.Group) error {
+	a := feed.NewAdoption(c.LocalTopic, c.adopted, c.leaders[partition], feed.Log{LocalLog: local}, p.Clock.Now())
+	c.found[partition] = a
+	host, err := openHostLog(ctx, p.Cluster, a.Host)
+	read := localReader(ctx, p.Service, a.Comparison)
+	switch {
+	case err != nil:
+	case p.reversal != nil:
+		read, err = p.reversal.openLog(ctx, a)
+	case local.CompleteAt == 0 && host.Start < host.End:
+		err = errors.New("this cluster has no complete copy of it yet; wait for that with kagami status --wait 1h")
+	}
+	if err == nil {
+		err = a.Diverge(read, host, groups)
+	}
+	if err == nil && a.Log.Start <= a.At && a.At+1 < a.Log.End {
+		next, _ := read(a.At + 1) // it only improves a figure
+		marker, _ := batch.ParseHeader(next)
+		c.unused[partition] = marker.Hole()
+	}
+	if err != nil || a.At == a.End {
+		return err
+	}
+	last, err := host.Read(a.End-1, 1)
+	h, _ := batch.ParseHeader(last)
+	c.newestAt[partition] = max(0, h.MaxTimestamp)
+	return err
+}
+
+func (p *planner) lose(format string, args ...any) {
+	if len(p.report.Losses) < guest.FindingsMax {
+		p.report.Losses = append(p.report.Losses, fmt.Sprintf(format, args...))
+	}
+}
+
+// judge adds a compared topic to the plan.
+func (p *planner) judge(c *candidate, isWritten bool) {
+	sum := messages.PlannedAdoption{Name: c.Name, NewestAt: slices.Max(append(c.newestAt, 0))}
+	var related, hasRecords bool
+	var older, replacedOlder int64 // what only the target has, because the source's log starts later
+	for i, a := range c.found {
+		related, hasRecords = related || a.Related, hasRecords || a.Start < a.End
+		sum.Quarantined += a.End - a.At
+		sum.Replaced = cmp.Or(sum.Replaced, a.Replaced)
+		if a.Related && a.Replaced == "" {
+			sum.Kept, sum.ToSend, older = sum.Kept+a.At-a.Start, sum.ToSend+a.Log.End-a.At-c.unused[i], older+max(0, a.OlderEnd()-a.Start)
+		} else {
+			sum.ToSend, replacedOlder = sum.ToSend+a.Log.End-a.Log.Start-c.unused[i], replacedOlder+max(0, a.OlderEnd()-a.Start)
+		}
+	}
+	switch {
+	case c.adopted.HandedOver && isWritten:
+		p.Note("producers still write to %s on the target; they are locked out, and their records are quarantined too", c.Name)
+	case c.adopted.HandedOver, c.wasFed:
+	case hasRecords && !related:
+		p.Refuse("topic %s on the target has no batch in common with the source's; %s", c.Name, feed.NameConflictAdvice)
+		return
+	case isWritten:
+		p.Refuse("producers are writing to %s on the target; stop them first, unless the applications are meant to run there", c.Name)
+	case sum.Quarantined > 0:
+		p.lose("up to %d record(s) of %s are only on the target, and move to the quarantine", sum.Quarantined, c.Name)
+	}
+	if replacedOlder > 0 {
+		p.lose("up to %d record(s) of %s are older than the source's, and move from the target to the quarantine, because %s", replacedOlder, c.Name, sum.Replaced)
+	}
+	if key := p.compareConfigs(c); key != "" && older > 0 {
+		p.lose("up to %d record(s) of %s are older than the source's, and the source's %s may delete them", older, c.Name, key)
+	}
+	p.report.Adoptions = append(p.report.Adoptions, sum)
+}
+
+// compareConfigs notes the configs that change on the target. It returns one with which the target deletes more, or "".
+func (p *planner) compareConfigs(c *candidate) (deleting string) {
+	before, after := config.TopicValues(c.own, p.Policy.Configs), config.TopicValues(c.finalConfigs(), p.Policy.Configs)
+	var changes []string
+	for _, key := range config.Topic().Names() {
+		if before.String(key) == after.String(key) || strings.HasSuffix(key, ".replication.throttled.replicas") {
+			continue
+		}
+		changes = append(changes, fmt.Sprintf("%s from %s to %s", key, before.String(key), after.String(key)))
+		if guest.ConfigHarm(key, before, after.String(key)) == guest.DeletesRecords {
+			deleting = key
+		}
+	}
+	if len(changes) > 0 {
+		p.Note("topic %s gets the source's configs, which changes %s", c.Name, strings.Join(changes, ", "))
+	}
+	return deleting
+}
+
+func (c *candidate) finalConfigs() map[string]string {
+	configs := maps.Clone(c.Configs)
+	maps.Copy(configs, c.adopted.Kept)
+	return configs
+}
+
+// lockAdopted marks the adopted topics as incomplete on the target, and then locks them. The feed could not do that itself, because
+// it takes an unlocked topic for a promoted one.
+func (p *planner) lockAdopted(ctx context.Context) error {
+	for topics := range slices.Chunk(p.report.Adopted, requestItemsMax) {
+		var originals []kafka.GroupOffset
+		locks := feed.ConfigChanges{}
+		for _, t := range topics {
+			originals = append(originals, kafka.Original{Guest: p.Guest.BrokerID, Mirror: p.req.Mirror, Configs: t.Replaced}.Offset(t.Name, t.TargetID))
+			locks[t.Name] = map[string]*string{}
+			for key, value := range messages.TargetLock() {
+				locks[t.Name][key] = &value
+			}
+		}
+		if err := p.withCoordinator(ctx, func() error { return p.Cluster.Commit(ctx, messages.OriginalsGroup, originals) }); err != nil {
+			return fmt.Errorf("store the topics' own configs on the target: %w", err)
+		}
+		if err := p.Controller.SetConfigs(ctx, locks, false); err != nil {
+			return fmt.Errorf("lock the target's topics: %w", err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,330 @@
+package target
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"kagami/actors/guest"
+	"kagami/fetch"
+	kafka "kagami/fetch/target"
+	feed "kagami/fsm/target"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence/metadata"
+)
+
+// reversal works out what turning a mirror's target into its source would do.
+type reversal struct {
+	messages.ReversalReport
+	node   *guest.Service
+	mirror *metadata.Mirror
+	former *metadata.Target
+	cmd    messages.ReverseMirror
+	// keptSource and keptTarget are the settings for the next reversal.
+	keptSource, keptTarget map[string]string
+
+	source   *kafka.Cluster
+	onSource map[string]fetch.SourceTopic
+	topics   []*metadata.Topic // as they are after the reversal
+	grants   feed.Grants       // of the new source
+	refusals []string
+}
+
+// isGivenUp reports whether an operator has retired a topic. A switchover does so too, but only to say that nothing is at risk.
+func isGivenUp(t *metadata.Topic) bool { return t.Stop.Retired && !t.Stop.Switchover }
+
+// isReversed reports whether a mirror copies topics from its former target, and none has moved to its present one.
+func isReversed(image *metadata.Image, mirror string) bool {
+	topics, target := image.TopicsOfMirror(mirror), image.Target(mirror)
+	return slices.ContainsFunc(topics, func(t *metadata.Topic) bool { return t.Start.Reversal != nil && t.IsMirrored() }) &&
+		(target == nil || !slices.ContainsFunc(topics, func(t *metadata.Topic) bool {
+			return target.Moves(t) && !isGivenUp(t) || target.Topic(t).Stage == messages.TargetPromoted
+		}))
+}
+
+// isReversedSource reports whether the settings of a request lead to a cluster that a reversal has made the source. A
+// mirrors file still declares that as the target.
+func isReversedSource(image *metadata.Image, req messages.TargetRequest) bool {
+	named := &metadata.Mirror{Configs: map[string]string{config.BootstrapServers: req.Config[config.BootstrapServers]}}
+	return metadata.WasReversed(image.TopicsOfMirror(req.Mirror)) && image.Mirror(req.Mirror).SharesSourceWith(named)
+}
+
+// reverse plans a reversal, and stores it if the request and the plan allow that.
+func (s *Service) reverse(ctx context.Context, who messages.Requester, req messages.TargetRequest) (none messages.TargetReport, _ error) {
+	image := s.node.Store.Image()
+	m, former := image.Mirror(req.Mirror), image.Target(req.Mirror)
+	stored, err := metadata.OpenHandbackSettings(s.node.Secrets, m)
+	if err != nil {
+		return none, err
+	}
+	isDone, kept := isReversed(image, req.Mirror) && (!former.Feeds() || req.Action == messages.TargetAdd), kafka.Kept(stored, kafka.KeptTarget)
+	if isDone {
+		kept = kafka.WithKept(stored, nil, nil)
+	}
+	if len(req.Config) == 0 {
+		req.Config = kept
+	}
+	switch {
+	case isDone:
+		return s.finishReversal(ctx, who, req, m)
+	case former == nil:
+		return none, fmt.Errorf("%w: mirror %s has no target, so there is nothing to reverse; to fail back from this cluster, see docs/README.md#which-command", messages.ErrResourceNotFound, req.Mirror)
+	}
+	r, err := s.newReversal(ctx, req, stored)
+	if err != nil {
+		return none, err
+	}
+	defer r.source.Close()
+	r.cmd.Principal = who.Principal
+	r.check(ctx, req.Action == messages.TargetAdd)
+	if req.Reverse.NoTarget || len(req.Config) == 0 || len(r.topics) == 0 {
+		return r.withoutTarget(ctx, who, req)
+	}
+	p, err := s.newPlanner(ctx, req)
+	if err != nil {
+		return none, err
+	}
+	defer p.Close()
+	p.reversal, p.Refusals = r, r.refusals
+	p.run(ctx, p.check)
+	p.report.Reversal = &r.ReversalReport
+	if !mayProceed(req, p.report) {
+		return p.report, nil
+	}
+	if err := p.start(ctx, who, r.command); err != nil {
+		return none, err
+	}
+	return s.finishReversal(ctx, who, req, s.node.Store.Image().Mirror(req.Mirror))
+}
+
+// finishReversal handles a mirror that has its new source. It adds the target if an earlier request has left that out.
+func (s *Service) finishReversal(ctx context.Context, who messages.Requester, req messages.TargetRequest, m *metadata.Mirror) (report messages.TargetReport, err error) {
+	switch t := s.node.Store.Image().Target(req.Mirror); {
+	case m == nil:
+		err = fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
+	case t.Feeds():
+		report = s.report(ctx, req.Mirror)
+	case req.Reverse.NoTarget:
+		report.Mirror = req.Mirror
+	case len(req.Config) == 0:
+		err = fmt.Errorf("%w: mirror %s has been reversed without a target; give the settings for one with --target-config", messages.ErrInvalidRequest, req.Mirror)
+	default:
+		report, err = s.add(ctx, who, req)
+	}
+	if err == nil {
+		report.Reversal = &messages.ReversalReport{Source: m.Configs[config.BootstrapServers], Done: true}
+	}
+	return report, err
+}
+
+// newReversal chooses the settings for the new source. The caller must close r.source unless there is an error.
+func (s *Service) newReversal(ctx context.Context, req messages.TargetRequest, stored map[string]string) (*reversal, error) {
+	image := s.node.Store.Image()
+	r := &reversal{node: s.node, mirror: image.Mirror(req.Mirror), former: image.Target(req.Mirror), keptTarget: kafka.WithKept(stored, nil, nil)}
+	if _, err := messages.CompilePatterns(req.Reverse.Exclude); err != nil {
+		return nil, err
+	}
+	configs, err := metadata.OpenConfigs(s.node.Secrets, messages.ResourceClusterMirror, req.Mirror, r.mirror.Configs)
+	if err != nil {
+		return nil, err
+	}
+	r.keptSource = connectionOf(configs)
+	r.cmd = messages.ReverseMirror{Mirror: req.Mirror, TargetID: r.former.ID, Exclude: req.Reverse.Exclude, SourceIDs: map[string]messages.TopicID{}}
+	earlier := &metadata.Mirror{Configs: kafka.Kept(stored, kafka.KeptSource)}
+	switch {
+	case len(req.Reverse.SourceConfig) > 0:
+		r.cmd.Source = connectionOf(req.Reverse.SourceConfig)
+	case earlier.SharesSourceWith(&metadata.Mirror{Configs: map[string]string{config.BootstrapServers: r.former.Address}}):
+		r.cmd.Source = earlier.Configs
+	default:
+		r.cmd.Source = connectionOf(r.keptTarget)
+	}
+	if r.Source = r.cmd.Source[config.BootstrapServers]; r.Source == "" {
+		return nil, fmt.Errorf("%w: give the mirror's settings for %s with --source-config, including %s", messages.ErrInvalidRequest, r.former.Address, config.BootstrapServers)
+	}
+	r.source, err = kafka.NewCluster(ctx, r.cmd.Source, s.node.Log)
+	return r, err
+}
+
+func connectionOf(settings map[string]string) map[string]string {
+	connection := maps.Collect(maps.All(settings))
+	maps.DeleteFunc(connection, func(key, _ string) bool { return !config.ReachesSource(key) })
+	return connection
+}
+
+func (r *reversal) refuse(format string, args ...any) {
+	if len(r.refusals) < guest.FindingsMax {
+		r.refusals = append(r.refusals, fmt.Sprintf(format, args...))
+	}
+}
+
+// check finds the topics, and reads what the new source has of them.
+func (r *reversal) check(ctx context.Context, proceeds bool) {
+	ctx, cancel := context.WithTimeoutCause(ctx, guest.PlanTimeout, messages.ErrTimedOut)
+	defer cancel()
+	topics := r.checkLocal(ctx, proceeds)
+	if err := r.readSource(ctx, topics); err != nil {
+		r.topics = nil
+		r.refuse("the new source %s cannot be read; repair it, or give other settings with --source-config: %s", r.Source, err)
+	}
+}
+
+// checkLocal returns the topics to reverse.
+func (r *reversal) checkLocal(ctx context.Context, proceeds bool) (topics []*metadata.Topic) {
+	selector, _ := r.mirror.Patterns().Retire(r.cmd.Exclude).Compile() // the controller and newReversal have checked them
+	var promoted, remaining []string
+	var requests []messages.TopicPartition
+	for _, t := range r.node.Store.Image().TopicsOfMirror(r.mirror.Name) {
+		switch {
+		case isGivenUp(t), t.Stop.Retired && !r.former.Moves(t), !t.IsMirrored() && selector.Exclude.Match(t.Name):
+			continue
+		case r.former.HasHandedOver(t):
+			for n := range int32(len(t.Partitions)) {
+				requests = append(requests, messages.TopicPartition{Topic: t.Name, Partition: n})
+			}
+		case r.former.Topic(t).Stage == messages.TargetPromoted && t.IsMirrored():
+			promoted = append(promoted, t.Name)
+		default:
+			remaining = append(remaining, t.Name)
+		}
+		topics = append(topics, t)
+	}
+	r.Rehearsal = !proceeds && r.former.Feeds() && len(requests)+len(promoted) == 0
+	switch {
+	case r.Rehearsal:
+	case len(topics) == 0:
+		r.refuse("all topics of the mirror are retired or excluded")
+	case len(promoted) > 0:
+		r.refuse("these topics were promoted, but are still mirrored: %s; run kagami target remove, and then kagami failover", messages.ShortList(promoted))
+	case len(remaining) > 0:
+		r.refuse("these topics do not accept writes on the target: %s; move them with kagami switchover or kagami failover, or retire them", messages.ShortList(remaining))
+	case !r.former.Phase.Ended():
+		r.refuse("the guest has not left %s yet; repeat the command in a moment, or see kagami target status", r.former.Address)
+	}
+	isPromoted := func(t *metadata.Topic) bool { return r.former.Topic(t).Stage == messages.TargetPromoted }
+	if r.node.NodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(topics, isPromoted) {
+		r.refuse("%s is 0, so the records that only this cluster has of the promoted topics would be lost; raise it", config.QuarantineRetentionMs)
+	}
+	for i, res := range ReadLogs(ctx, r.node, requests) {
+		if res.Err != nil || !res.Value.Writable { // the partition would miss the stop, and keep its log
+			r.refuse("%s has not finished its stop on this cluster; see kagami status", requests[i])
+		}
+	}
+	return topics
+}
+
+func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) error {
+	cluster, err := r.source.Topics(ctx, nil)
+	if err != nil {
+		return err
+	}
+	if cluster.ID != r.former.ClusterID {
+		return fmt.Errorf("it has the cluster ID %s, and the target had %s", cluster.ID, r.former.ClusterID)
+	}
+	configs, err := r.source.TopicConfigs(ctx, guest.Names(topics))
+	if err != nil {
+		return err
+	}
+	r.onSource = cluster.Topics
+	for _, t := range topics {
+		switch there, exists := cluster.Topics[t.Name]; {
+		case !exists || there.Err != nil || configs[t.Name].Err != nil:
+			r.refuse("%s lacks topic %s, or the mirror's user there may not describe it and its configs; grant that, or leave it out with --exclude", r.Source, t.Name)
+		case len(there.Partitions) < len(t.Partitions):
+			r.refuse("topic %s has fewer partitions on %s than here; add them there, or leave it out with --exclude", t.Name, r.Source)
+		default:
+			r.topics, r.cmd.SourceIDs[t.Name] = append(r.topics, r.reversed(t, there, configs[t.Name])), there.ID
+		}
+	}
+	selector, err := r.mirror.Patterns().Restart(guest.Names(topics)).Retire(r.cmd.Exclude).Compile()
+	if err != nil {
+		return err
+	}
+	image := r.node.Store.Image()
+	r.Selected = slices.DeleteFunc(slices.Sorted(maps.Keys(cluster.Topics)), func(name string) bool { return !selector.Discovers(name) || image.Topic(name) != nil })
+	return r.readGrants(ctx)
+}
+
+// reversed returns a topic as the mirror will have it.
+func (r *reversal) reversed(local *metadata.Topic, there fetch.SourceTopic, configs fetch.TopicConfigs) *metadata.Topic {
+	t := *local
+	t.Start, t.Partitions = r.former.StartAfterReversal(local, there.ID), make([]metadata.Partition, len(there.Partitions))
+	if !r.Rehearsal { // the topic is still locked there
+		t.Configs = maps.Collect(maps.All(configs.Overrides))
+		maps.DeleteFunc(t.Configs, func(key, _ string) bool {
+			return config.CopyExcluded(r.mirror.Configs, key) || config.Topic().Lookup(key) == nil
+		})
+	}
+	return &t
+}
+
+func (r *reversal) readGrants(ctx context.Context) (err error) {
+	r.grants = copiedGrants(r.node.Store.Image(), r.mirror.Name) // group configs cannot be listed
+	maps.DeleteFunc(r.grants.Settings, func(s messages.Setting, _ messages.SettingValue) bool { return s.Kind == messages.SettingQuota })
+	if !r.node.HasAuthorizer() {
+		return nil
+	}
+	if r.grants.ACLs, err = guest.ReadACLs(ctx, r.source); err != nil && !errors.Is(err, fetch.ErrSecurityDisabled) {
+		return err
+	}
+	quotas, err := r.source.Quotas(ctx)
+	maps.Copy(r.grants.Settings, quotas)
+	if fetch.IsDenied(err) { // the mirror does not get them either
+		return nil
+	}
+	return err
+}
+
+// openLog makes a compare with the new source's log.
+func (r *reversal) openLog(ctx context.Context, a *feed.Adoption) (feed.LocalReader, error) {
+	there := r.onSource[a.Host.Topic]
+	leader := kafka.Replica{TopicPartition: a.Host.TopicPartition, TopicID: there.ID, Broker: int32(there.Partitions[a.Host.Partition].Leader.ID)}
+	log, err := openHostLog(ctx, r.source, leader)
+	a.Log.Start, a.Log.End = log.Start, log.End
+	return func(offset int64) ([]byte, error) {
+		read, err := log.Read(offset, 1)
+		_, first, _, invalid := batch.Next(read)
+		if err = cmp.Or(err, invalid); err == nil {
+			first, _, err = feed.Rewrite(a.Stored, first)
+		}
+		return first, err
+	}, err
+}
+
+func (r *reversal) command(next messages.StartTarget) messages.Command {
+	next.Settings = kafka.WithKept(next.Settings, r.keptSource, r.keptTarget)
+	r.cmd.Next = next
+	return r.cmd
+}
+
+// withoutTarget handles a reversal that leaves this cluster as the standby, or whose target cannot be checked.
+func (r *reversal) withoutTarget(ctx context.Context, who messages.Requester, req messages.TargetRequest) (messages.TargetReport, error) {
+	if !req.Reverse.NoTarget && len(req.Config) == 0 {
+		r.refuse("give the settings for feeding %s with --target-config, or add --no-target while it is down", r.mirror.Configs[config.BootstrapServers])
+	}
+	report := messages.TargetReport{Target: messages.Target{Mirror: req.Mirror}, Node: messages.NoNode, Reversal: &r.ReversalReport, Refusals: r.refusals}
+	if !mayProceed(req, report) {
+		return report, nil
+	}
+	err := r.node.Apply(ctx, who, r.command(messages.StartTarget{Settings: req.Config})).Err
+	r.Done = err == nil
+	return report, err
+}
+
+func (p *planner) isRehearsal() bool { return p.reversal != nil && p.reversal.Rehearsal }
+
+// checkSelected refuses the new source's topics that would be mirrored, but whose names are taken on the new target.
+func (p *planner) checkSelected() {
+	taken := slices.DeleteFunc(slices.Clone(p.reversal.Selected), func(name string) bool {
+		_, exists := p.View.Topic(name)
+		return !exists
+	})
+	if len(taken) > 0 {
+		p.Refuse("the mirror would also select these topics, whose names are taken on the target: %s; leave them out with --exclude", messages.ShortList(taken))
+	}
+}

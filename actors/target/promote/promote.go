@@ -1,0 +1,277 @@
+// Package promote makes a mirror's target writable without Kagami. It connects only to the target, and keeps no state, so a
+// promotion can be repeated.
+package promote
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/fetch/target"
+	"kagami/internal/clock"
+	"kagami/internal/config"
+	"kagami/internal/escape"
+	"kagami/messages"
+)
+
+const pollInterval = 250 * time.Millisecond
+
+var errWaiting = errors.New("waiting for the target's controller")
+
+// Options configures [Run]. All fields but AcceptDataLoss are required.
+type Options struct {
+	Settings map[string]string // as for kagami target add
+	// Guest selects one of several feeds by its guest's broker ID. If it is negative, Settings or the target decide.
+	Guest int32
+	// AcceptDataLoss also unlocks the topics that have not had a complete round, and elects the longest log of a partition
+	// that has none of the target's brokers in its ISR.
+	AcceptDataLoss bool
+	Confirm        func(question string) error // called before anything is changed
+	Log            io.Writer
+	Clock          clock.Clock
+}
+
+// Result is what a promotion has done. Its lists are sorted.
+type Result struct {
+	Target string `json:"target"`
+	// Ends has the end offset of each partition, by topic.
+	Ends                map[string][]int64 `json:"endOffsets"`
+	AbortedTransactions int                `json:"abortedTransactions"` // counted once for each partition
+	// CompleteAt has the Unix time in milliseconds before which each topic has everything that the source committed, or 0.
+	CompleteAt map[string]int64 `json:"completeAtMs"`
+	// Of the topics that have not had a complete round, Incomplete lists those that were unlocked, and Locked the others.
+	Incomplete []string `json:"incompleteTopics,omitempty"`
+	Locked     []string `json:"lockedTopics,omitempty"`
+	// Unclean lists the partitions whose leader may lack records.
+	Unclean []string `json:"uncleanPartitions,omitempty"`
+	// WithoutOriginals lists the topics that got the target's defaults in place of the lock, because their own values had expired.
+	WithoutOriginals []string `json:"topicsWithoutOriginalConfigs,omitempty"`
+}
+
+// promotion is one call of [Run].
+type promotion struct {
+	Options
+	began      time.Time
+	cluster    *target.Cluster
+	controller *target.Controller
+	view       *target.Metadata
+	originals  map[string]target.Original
+	topics     map[string]bool // those that are unlocked
+	result     Result
+}
+
+// Run promotes the target. It waits until ctx ends for brokers that it needs. If some topics stay locked, it returns both a
+// result and an error.
+func Run(ctx context.Context, o Options) (*Result, error) {
+	if o.Settings[config.BootstrapServers] == "" {
+		return nil, fmt.Errorf("--target-config lacks %s", config.BootstrapServers)
+	}
+	settings, err := target.ParseSettings(o.Settings, nil)
+	if err != nil {
+		return nil, err
+	}
+	p := &promotion{Options: o, began: o.Clock.Now(), topics: map[string]bool{}, result: Result{CompleteAt: map[string]int64{}}}
+	if p.Guest < 0 {
+		p.Guest = settings.BrokerID
+	}
+	p.cluster, err = target.NewCluster(ctx, settings.Brokers, zap.NewNop())
+	if err != nil {
+		return nil, err
+	}
+	defer func() { p.cluster.Close() }()
+	var described target.Description
+	err = p.retry(ctx, func() (err error) {
+		described, err = p.cluster.Describe(ctx)
+		return err
+	})
+	if err == nil {
+		err = settings.Complete(maps.Clone(o.Settings), described)
+	}
+	if err == nil {
+		p.controller, err = target.NewController(settings.Controllers, settings.Controller)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("connect to the target %s: %w", p.cluster.Address, err)
+	}
+	defer p.controller.Close()
+	p.view, p.result.Target = target.NewClusterMetadata(p.controller, o.Clock, described.ClusterID), p.cluster.Address
+	if err := p.plan(ctx, settings); err != nil {
+		return nil, err
+	}
+	if err := p.converge(ctx); err != nil {
+		return nil, err
+	}
+	return &p.result, p.lockedError()
+}
+
+func (p *promotion) hosts(brokers []int32) []int32 {
+	return slices.DeleteFunc(slices.Clone(brokers), func(id int32) bool { return id == p.Guest })
+}
+
+func (p *promotion) lacksCompleteReplica(part target.Partition) bool {
+	return len(p.hosts(slices.Concat(part.ISR, part.Eligible))) == 0
+}
+
+func (p *promotion) partitions() []target.Partition {
+	partitions := p.view.Partitions(func(part target.Partition) bool { return p.topics[part.Topic] })
+	slices.SortFunc(partitions, func(a, b target.Partition) int { return a.Compare(b.TopicPartition) })
+	return partitions
+}
+
+// converge repeats step until it succeeds.
+func (p *promotion) converge(ctx context.Context) error {
+	for shown := errWaiting.Error(); ; {
+		err := p.view.CatchUp(ctx)
+		if err == nil && p.view.Brokers()[p.Guest].Live() {
+			return fmt.Errorf("broker %d has returned, so Kagami is running; see kagami status for what it does with the topics", p.Guest)
+		}
+		if err == nil {
+			err = p.step(ctx)
+		}
+		if err == nil {
+			return nil
+		}
+		if !errors.Is(err, errWaiting) && err.Error() != shown {
+			shown = err.Error()
+			_, _ = fmt.Fprintf(p.Log, "Retrying: %s\n", escape.OneLine(shown))
+		}
+		if p.Clock.Sleep(ctx, pollInterval) != nil {
+			return fmt.Errorf("%w; the topics may not be writable yet, so repeat the command: %w", context.Cause(ctx), err)
+		}
+	}
+}
+
+// step makes the next change, and returns nil if the topics accept writes. They are unlocked last, so that no
+// producer writes before the open transactions have ended.
+func (p *promotion) step(ctx context.Context) error {
+	if _, registered := p.view.Brokers()[p.Guest]; registered {
+		return cmp.Or(p.controller.Unregister(ctx, p.Guest), errWaiting)
+	}
+	partitions := p.partitions()
+	if err := p.restoreLeaders(ctx, partitions); err != nil {
+		return err
+	}
+	var leaders []target.Replica
+	for _, part := range partitions {
+		leaders = append(leaders, part.LeaderReplica())
+	}
+	if err := p.abortTransactions(ctx, leaders); err != nil {
+		return err
+	}
+	offsets, err := p.cluster.Offsets(ctx, leaders)
+	if err != nil {
+		return err
+	}
+	if err := p.unlock(ctx, leaders); err != nil {
+		return err
+	}
+	p.result.Ends = map[string][]int64{}
+	for _, part := range partitions {
+		p.result.Ends[part.Topic] = append(p.result.Ends[part.Topic], offsets[part.TopicPartition].End)
+	}
+	if p.view.CatchUp(ctx) == nil {
+		view, _ := p.view.Snapshot()
+		_ = p.cluster.DeleteOriginals(ctx, view) // the group expires otherwise
+	}
+	return nil
+}
+
+// restoreLeaders removes the guest from the assignments, and returns nil once every partition has a leader.
+func (p *promotion) restoreLeaders(ctx context.Context, partitions []target.Partition) (err error) {
+	var assignments []target.Assignment
+	var leaderless []messages.TopicPartition
+	for _, part := range partitions {
+		hosts := slices.DeleteFunc(p.hosts(part.Replicas), func(id int32) bool { return slices.Contains(part.Removing, id) })
+		unclean := part.Leader < 0 && p.AcceptDataLoss && p.lacksCompleteReplica(part)
+		if unclean {
+			var readErr error
+			hosts, readErr = p.longestFirst(ctx, part, hosts)
+			if readErr != nil {
+				return readErr
+			}
+		}
+		switch intended := slices.DeleteFunc(slices.Clone(part.Replicas), func(id int32) bool { return slices.Contains(part.Removing, id) }); {
+		case len(part.Adding) > len(p.hosts(part.Adding)):
+			assignments = append(assignments, target.Assignment{TopicPartition: part.TopicPartition}) // cancels the guest's addition
+		case !slices.Equal(intended, hosts):
+			assignments = append(assignments, target.Assignment{TopicPartition: part.TopicPartition, Replicas: hosts})
+		case unclean:
+			leaderless = append(leaderless, part.TopicPartition)
+			if !slices.Contains(p.result.Unclean, part.TopicPartition.String()) {
+				p.result.Unclean = append(p.result.Unclean, part.TopicPartition.String())
+			}
+		case part.Leader < 0:
+			err = fmt.Errorf("%s has no leader; start one of the brokers %v", part.TopicPartition, hosts)
+		}
+	}
+	switch {
+	case len(assignments) > 0:
+		return cmp.Or(cmp.Or(p.controller.Reassign(ctx, assignments)...), errWaiting)
+	case len(leaderless) > 0:
+		return cmp.Or(cmp.Or(p.controller.ElectUnclean(ctx, leaderless)...), errWaiting)
+	}
+	return err
+}
+
+// longestFirst sorts a partition's brokers by the ends of their logs. Those that are down come last.
+func (p *promotion) longestFirst(ctx context.Context, part target.Partition, hosts []int32) (_ []int32, err error) {
+	ends := map[int32]int64{}
+	for _, id := range hosts {
+		ends[id] = messages.NoOffset
+		if p.view.Brokers()[id].Live() && err == nil {
+			ends[id], err = p.cluster.LogEnd(ctx, part.ReplicaOn(id))
+		}
+	}
+	slices.SortStableFunc(hosts, func(a, b int32) int { return cmp.Compare(ends[b], ends[a]) })
+	return hosts, err
+}
+
+// abortTransactions returns nil if no transaction of the source is open. No coordinator of the target would ever end one.
+func (p *promotion) abortTransactions(ctx context.Context, leaders []target.Replica) (waiting error) {
+	for _, leader := range leaders {
+		t, _ := p.view.Topic(leader.Topic)
+		aborted, err := p.cluster.AbortTransactions(ctx, leader, messages.IsWriteLock(t.Configs[messages.LockSize]))
+		if err != nil {
+			return err
+		}
+		p.result.AbortedTransactions += aborted
+		if aborted > 0 {
+			waiting = errWaiting
+		}
+	}
+	return waiting
+}
+
+func (p *promotion) unlock(ctx context.Context, leaders []target.Replica) error {
+	changes := map[string]map[string]*string{}
+	for _, name := range slices.Sorted(maps.Keys(p.topics)) {
+		if t, _ := p.view.Topic(name); !messages.IsWriteLock(t.Configs[messages.LockSize]) {
+			continue
+		}
+		original, stored := p.originals[name]
+		if !stored && !slices.Contains(p.result.WithoutOriginals, name) {
+			p.result.WithoutOriginals = append(p.result.WithoutOriginals, name)
+		}
+		changes[name] = map[string]*string{}
+		for key := range messages.TargetLock() {
+			changes[name][key] = nil
+			if value, set := original.Configs[key]; set {
+				changes[name][key] = &value
+			}
+		}
+	}
+	if err := p.controller.SetConfigs(ctx, changes, false); err != nil {
+		return err
+	}
+	if err := p.cluster.CheckWritable(ctx, leaders); err != nil {
+		return fmt.Errorf("%w: %w", errWaiting, err)
+	}
+	return nil
+}

@@ -1,0 +1,280 @@
+package target
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"kagami/actors/guest"
+	"kagami/cluster/disk"
+	feed "kagami/fsm/target"
+	"kagami/internal/clock"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// watchInterval is how often every node asks the controller about the targets.
+const watchInterval = 500 * time.Millisecond
+
+// news is what the node that runs a target knows about it.
+type news struct {
+	ID string
+	feed.Status
+	// Standby changes whenever the result of standbyCall does. It is zero while there is none.
+	Standby standbyVersion
+}
+
+type standbyVersion struct {
+	RunStarted int64
+	Number     int
+}
+
+func (s *Service) localNews(_ context.Context, mirror string) (news, error) {
+	r, err := s.runOf(mirror)
+	if err != nil {
+		return news{}, err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	n := news{ID: r.first.ID, Status: r.status}
+	n.Findings = slices.Concat(n.Findings, r.seen.users)
+	if r.seen.standby != nil {
+		n.Standby = standbyVersion{r.started.UnixNano(), r.seen.standbyVersion}
+	}
+	return n, nil
+}
+
+func (s *Service) localStandby(_ context.Context, mirror string) (*protection.Standby, error) {
+	r, err := s.runOf(mirror)
+	if err != nil {
+		return nil, err
+	}
+	return r.observations().standby, nil
+}
+
+// Targets holds what a node has last heard about the targets. The zero value has heard nothing. Its methods are
+// safe for concurrent use, and do not block.
+type Targets struct {
+	byMirror sync.Map // of *heard
+}
+
+// heard is never modified.
+type heard struct {
+	news
+	standby *protection.Standby // nil until it is known
+	at      time.Time           // of the news, or of the first attempt to get some
+	err     error               // of the last attempt
+}
+
+// heardOf returns what is known about t. If that is nothing, its time is now.
+func (ts *Targets) heardOf(t *metadata.Target, now time.Time) *heard {
+	stored, _ := ts.byMirror.Load(t.Mirror)
+	if h, ok := stored.(*heard); ok && h.ID == t.ID {
+		return h
+	}
+	return &heard{news: news{ID: t.ID}, at: now}
+}
+
+// watch keeps the node's [Targets] up to date until ctx ends.
+func (s *Service) watch(ctx context.Context) {
+	for clock.Tick(ctx, s.node.Clock, watchInterval) == nil {
+		image := s.node.Store.Image()
+		for mirror := range s.config.Targets.byMirror.Range {
+			if t := image.Target(mirror.(string)); t == nil || t.Phase.Ended() {
+				s.config.Targets.byMirror.Delete(mirror)
+			}
+		}
+		for _, t := range running(image) {
+			s.config.Targets.byMirror.Store(t.Mirror, s.ask(ctx, image.Controller(), t))
+		}
+	}
+}
+
+func (s *Service) ask(ctx context.Context, controller messages.NodeID, t *metadata.Target) *heard {
+	ctx, cancel := context.WithTimeoutCause(ctx, guest.StatusTimeout, messages.ErrTimedOut)
+	defer cancel()
+	h := *s.config.Targets.heardOf(t, s.node.Clock.Now())
+	n, err := guest.CallNode(ctx, s.node, newsCall, controller, t.Mirror)
+	if err == nil && n.Standby != h.Standby && n.Standby != (standbyVersion{}) {
+		var standby *protection.Standby
+		if standby, err = guest.CallNode(ctx, s.node, standbyCall, controller, t.Mirror); err == nil {
+			if h.standby == nil {
+				defer s.config.Mirrors.Resync(t.Mirror) // what the source must be asked depends on the standby
+			}
+			h.standby = standby
+		}
+	}
+	if h.err = err; err == nil && n.ID == t.ID {
+		h.news, h.at = n, s.node.Clock.Now()
+	}
+	return &h
+}
+
+// Standby describes a mirror's target if its applications would start there, or have. standby is nil until that is known.
+func (ts *Targets) Standby(image *metadata.Image, mirror string) (standby *protection.Standby, onTarget bool) {
+	t := image.Target(mirror)
+	if !t.Feeds() {
+		return nil, t != nil && t.Phase == messages.TargetFinished && image.HasFailedOver(mirror)
+	}
+	return ts.heardOf(t, time.Time{}).standby, true
+}
+
+// Lacks returns the offset from which a target may lack a partition's records, or math.MaxInt64. Tombstones and
+// transaction markers from there on must be kept, or the target would never apply them.
+func (ts *Targets) Lacks(image *metadata.Image, tp messages.TopicPartition) int64 {
+	t := image.Topic(tp.Topic)
+	if t == nil || !t.Fed || !image.Target(t.Mirror).Feeds() || image.Target(t.Mirror).Topic(t).Stage != messages.TargetFed {
+		return math.MaxInt64
+	}
+	return ts.heardOf(image.Target(t.Mirror), time.Time{}).committed(tp)
+}
+
+func (h *heard) committed(tp messages.TopicPartition) int64 {
+	if committed := h.Topics[tp.Topic].Committed; int(tp.Partition) < len(committed) {
+		return committed[tp.Partition]
+	}
+	return 0
+}
+
+// RetainFrom returns the offset from which a partition's records are kept for a target, or math.MaxInt64.
+// Otherwise the target could get a log start beyond its groups' offsets, and they would skip work after a promotion.
+// Nothing is kept while a disk is nearly full, so that a target that is down cannot stop the mirror.
+func (ts *Targets) RetainFrom(image *metadata.Image, tp messages.TopicPartition, disks func() []disk.Usage) int64 {
+	if lacks := ts.Lacks(image, tp); lacks < math.MaxInt64 && !slices.ContainsFunc(disks(), disk.Usage.IsTight) {
+		return lacks
+	}
+	return math.MaxInt64
+}
+
+// Copy returns what the mirror's target has of a partition of t, or false if its applications would start on this cluster.
+// ageMax is the limit of the window.
+func (ts *Targets) Copy(image *metadata.Image, t *metadata.Topic, partition int32, now time.Time, ageMax time.Duration) (protection.Copy, bool) {
+	target := image.Target(t.Mirror)
+	if !target.Feeds() || !t.IsMirrored() {
+		return protection.Copy{}, false
+	}
+	h := ts.heardOf(target, now)
+	c := protection.Copy{End: h.committed(messages.TopicPartition{Topic: t.Name, Partition: partition})}
+	if h.standby != nil { // until then, the checks have not seen the target
+		c.CompleteAt = h.Topics[t.Name].CompleteAt
+	}
+	if target.Topic(t).Stage == messages.TargetPromoted {
+		c.Risk = "it was unlocked on the target without this cluster, and is no longer fed"
+	}
+	for _, f := range h.findings(now, ageMax) {
+		if f.Kind == protection.KindTargetStalled && (len(f.Topics) == 0 || f.Names(t.Name)) {
+			c.Risk = cmp.Or(c.Risk, f.Headline())
+		}
+	}
+	return c, true
+}
+
+// findings returns those of the feed, and those that follow from their age. The caller must not modify them.
+func (h *heard) findings(now time.Time, ageMax time.Duration) []protection.Finding {
+	stalled := protection.Finding{Kind: protection.KindTargetStalled, Risk: true}
+	switch {
+	case h.err != nil && now.Sub(h.at) >= feed.StalledAfter:
+		stalled.Since, stalled.Text = h.at, "the target is not being fed: "+h.err.Error()
+		return []protection.Finding{stalled}
+	case !h.RoundAt.IsZero() && now.Sub(h.RoundAt) > ageMax:
+		stalled.Since, stalled.Text = h.RoundAt, "the target has not caught up with this cluster"
+		return append(slices.Clip(h.Findings), stalled)
+	}
+	return h.Findings
+}
+
+// AddToReport adds a mirror's target, if it has one, to the report of its coordinator. A target that is more
+// than ageMax behind this cluster is a risk.
+func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirror string, now time.Time, ageMax time.Duration) {
+	t := image.Target(mirror)
+	if t == nil {
+		return
+	}
+	h := ts.heardOf(t, now)
+	r.Target = &protection.Target{Address: t.Address, ClusterID: t.ClusterID, Phase: t.Phase, Problem: h.Problem, Stuck: h.Stuck}
+	if h.err != nil && now.Sub(h.at) >= feed.StalledAfter {
+		r.Target.Problem, r.Target.Stuck = h.err.Error(), guest.Names(image.TopicsOfMirror(mirror))
+	}
+	for _, local := range image.TopicsOfMirror(mirror) {
+		if t.Topic(local).Stage == messages.TargetPromoted {
+			r.Target.Promoted = append(r.Target.Promoted, local.Name)
+		}
+		if t.IsAdopting(local) {
+			r.Target.Adopting = append(r.Target.Adopting, local.Name)
+		}
+	}
+	r.Target.Stuck = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.Target.Stuck, r.Target.Adopting))))
+	r.Findings = append(r.Findings, describeStages(image, t, r.Target.Problem)...)
+	switch {
+	case t.Phase == messages.TargetRemoving:
+		text := "the target is being removed; if it will not return, end that with kagami target remove --force"
+		r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindTarget, Text: text})
+	case t.Feeds() && !image.HasFailedOver(mirror):
+		// The applications log in to the target instead.
+		r.Findings = slices.DeleteFunc(r.Findings, func(f protection.Finding) bool { return f.Kind.Check() == protection.CheckUsers })
+		if _, promoted := protection.Find(r.Findings, protection.KindTargetPromoted); !promoted {
+			r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindTarget, Text: "a failover or switchover makes the topics writable on the target " + t.Address})
+		}
+		if !h.Checked {
+			r.Pending = append(r.Pending, protection.CheckRecords)
+		}
+		for _, f := range h.findings(now, ageMax) {
+			f.Topics, f.Groups = slices.Clone(f.Topics), slices.Sorted(slices.Values(f.Groups))
+			r.Findings = append(r.Findings, f)
+		}
+	}
+}
+
+// describeStages returns the findings about the topics that have left the feed, or are leaving it.
+func describeStages(image *metadata.Image, t *metadata.Target, problem string) []protection.Finding {
+	pending := protection.Finding{Kind: protection.KindTargetPending, Risk: true, Text: "stopped here, and not writable on the target " + t.Address + " yet"}
+	if problem != "" {
+		pending.Text += ": " + problem
+	}
+	if t.Phase.Ended() {
+		pending.Text = "the target was removed during the handover, so it may be writable on neither cluster; unlock it there with kagami target promote"
+	}
+	moved := protection.Finding{Kind: protection.KindTargetMoved, Text: "writable on the target " + t.Address + ", and read-only here"}
+	promoted := protection.Finding{
+		Kind: protection.KindTargetPromoted, Risk: true,
+		Text: "it was unlocked on the target without this cluster, and is no longer fed; if the applications run there, remove the target, and otherwise delete all promoted topics there to have them copied again",
+	}
+	if t.Phase.Ended() {
+		promoted.Text = "it was unlocked on the target without this cluster, so a failover leaves it read-only here"
+	}
+	split := protection.Finding{Kind: protection.KindTargetSplit, Risk: true, Text: "both this cluster and the target " + t.Address + " accept writes, and neither gets those of the other"}
+	leftOut := protection.Finding{Kind: protection.KindTargetLeftOut, Text: "writable on this cluster, and not on the target, because it was stopped while that was not being fed"}
+	for _, local := range image.TopicsOfMirror(t.Mirror) {
+		var f *protection.Finding
+		switch stage := t.Topic(local).Stage; {
+		case t.Moves(local) && (stage == messages.TargetReleased || stage == messages.TargetPromoted && t.Phase.Ended()):
+			f = &moved
+		case stage == messages.TargetPromoted && !local.IsMirrored() && !local.IsFenced() && !local.Stop.Retired:
+			f = &split
+		case stage == messages.TargetPromoted && (!t.Phase.Ended() || local.IsMirrored()):
+			f = &promoted
+		case t.Moves(local):
+			f = &pending
+		case !local.IsMirrored() && stage == messages.TargetFed && !local.IsFenced():
+			f = &leftOut
+		default:
+			continue
+		}
+		f.Topics = append(f.Topics, local.Name)
+	}
+	if !t.Feeds() && len(moved.Topics) == 0 { // the target no longer matters
+		leftOut.Topics = nil
+	}
+	findings := slices.DeleteFunc([]protection.Finding{split, promoted, pending, moved, leftOut}, func(f protection.Finding) bool { return len(f.Topics) == 0 })
+	if len(t.SkippedGroups) > 0 && len(moved.Topics) > 0 {
+		findings = append(findings, protection.Finding{
+			Kind: protection.KindTargetSkipped, Groups: slices.Clone(t.SkippedGroups), For: slices.Clone(moved.Topics),
+			Text: "it did not get its final offsets on the target, where it had members or refused them, so it may repeat or skip work",
+		})
+	}
+	return findings
+}

@@ -1,0 +1,67 @@
+package target
+
+import (
+	"math"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/cluster/disk"
+	feed "kagami/fsm/target"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
+)
+
+func TestRecordsAreKeptForATargetUntilADiskIsNearlyFull(t *testing.T) {
+	const nothing, reserve = math.MaxInt64, 100
+	tp, id := messages.TopicPartition{Topic: "t"}, messages.NewTopicID()
+	for name, row := range map[string]struct {
+		phase           messages.TargetPhase
+		heardOf         string // the ID of the target whose status this node has
+		free            int64
+		retained, lacks int64
+	}{
+		"slow":                       {messages.TargetFeeding, "1", 3 * reserve, 7, 7},
+		"only an earlier one's news": {messages.TargetFeeding, "0", 3 * reserve, 0, 0},
+		"nearly full":                {messages.TargetFeeding, "1", 2 * reserve, nothing, 7},
+		"being removed":              {messages.TargetRemoving, "1", 3 * reserve, nothing, nothing},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := messages.Target{Mirror: "m", ID: "1", Phase: row.phase, Topics: []messages.TargetTopic{{Name: "t"}}}
+			applied, err := metadata.EmptyImage().Apply(0, []metadata.Record{
+				&wire.TopicRecord{Name: "t", TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}),
+				metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, new("m")), metadata.TargetRecord(h),
+			})
+			require.NoError(t, err)
+			var targets Targets
+			targets.byMirror.Store("m", &heard{news: news{ID: row.heardOf, Status: feed.Status{Topics: map[string]feed.TopicStatus{"t": {Committed: []int64{7}}}}}})
+			disks := func() []disk.Usage { return []disk.Usage{{Size: 10 * reserve, Free: row.free, MirrorReserve: reserve}} }
+
+			require.Equal(t, row.retained, targets.RetainFrom(applied.New, tp, disks))
+			require.Equal(t, row.lacks, targets.Lacks(applied.New, tp), "tombstones are kept even then")
+		})
+	}
+}
+
+func TestTargetCannotTakeOverATopicThatItIsAdopting(t *testing.T) {
+	id := messages.NewTopicID()
+	target := messages.Target{
+		Mirror: "m", ID: "1", Phase: messages.TargetFeeding, Topics: []messages.TargetTopic{{Name: "t", TargetID: id}}, Adopted: []messages.AdoptedTopic{{Name: "t", TargetID: id, Partitions: 1}},
+	}
+	records := []metadata.Record{
+		&wire.TopicRecord{Name: "t", TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}),
+		metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, new("m")), metadata.TargetRecord(target),
+		metadata.TargetPartitionRecord("m", messages.TargetPartition{Topic: "t", Lineage: []messages.EpochStart{{Epoch: 1}}}),
+	}
+	for n, stuck := range map[int]bool{len(records) - 1: true, len(records): false} {
+		applied, err := metadata.EmptyImage().Apply(0, records[:n])
+		require.NoError(t, err)
+		var r protection.Report
+		new(Targets).AddToReport(&r, applied.New, "m", time.Now(), time.Minute)
+		require.Equal(t, stuck, r.Target.IsStuck() && strings.Contains(r.Target.Obstacle(), "promote --accept-data-loss"))
+	}
+}

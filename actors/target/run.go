@@ -1,0 +1,257 @@
+package target
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/asynkron/protoactor-go/actor"
+	"go.uber.org/zap"
+
+	"kagami/actors"
+	"kagami/actors/guest"
+	"kagami/cluster/replica"
+	kafka "kagami/fetch/target"
+	feed "kagami/fsm/target"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+const (
+	// decideDelay is how soon a decision follows the end of an action.
+	decideDelay = 20 * time.Millisecond
+	// pollPerPartition lengthens the pause between two readings of many local logs, and between two decisions about them.
+	pollPerPartition = 100 * time.Microsecond
+	// actionTimeout limits each action, so that a broker that hangs is tried again.
+	actionTimeout = 10 * time.Second
+)
+
+// Job is the target or the handback for which a feed runs.
+type Job interface {
+	// Stored returns the job's state in an image. If a newer job has replaced it, the result has ended. It is called concurrently.
+	Stored(*metadata.Image) *metadata.Target
+	// Topics returns [feed.Input].Topics. With an error, which says what is not known yet, only their names are used.
+	Topics(*metadata.Image) ([]feed.LocalTopic, error)
+	// ReadLogs returns the reading that follows an earlier one.
+	ReadLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs
+	// Store changes the stored state, and waits until this node has applied that.
+	Store(context.Context, messages.ChangeTarget) messages.Outcome
+}
+
+// run holds what the actor, the workers and the guest's connections of one feed share on the controller's node.
+type run struct {
+	node    *guest.Service
+	job     Job
+	log     *zap.Logger
+	first   *metadata.Target  // as it was at the start of the run
+	sealed  map[string]string // the stored form of the settings
+	broken  error             // why the settings are unusable; only the fields above are set then
+	started time.Time
+
+	conn     guest.Connection
+	view     *kafka.Metadata
+	broker   *guest.Broker
+	throttle guest.Throttle
+	workers  sync.WaitGroup
+	stop     func()
+
+	mu     sync.Mutex
+	feed   *feed.Feed
+	status feed.Status
+	seen   observations
+}
+
+// observations is what the workers have found out besides the two views. Its values are replaced and never modified.
+type observations struct {
+	policy         *guest.Policy // nil until it has been read
+	policyErr      error
+	partitions     int
+	transactional  []string
+	users          []protection.Finding
+	acls           *protection.Standby // only its ACLs; nil until they have been read
+	standby        *protection.Standby
+	standbyVersion int // counts the changes of standby
+}
+
+// start connects to the target and runs the feed until r.stop is called. It sets r.broken instead if the settings are unusable.
+func (r *run) start(ctx context.Context, system *actors.System, workers ...func(context.Context)) {
+	t := r.first
+	r.started, r.stop = r.node.Clock.Now(), func() {}
+	if r.conn, r.broken = r.node.Connect(ctx, t.Mirror, t.Controllers, t.Guest.BrokerID); r.broken != nil {
+		r.log.Error("cannot feed the target", zap.Error(r.broken))
+		return
+	}
+	r.log.Info("running the guest on this node", zap.String("target", t.Address), zap.Int32("guest_broker_id", t.Guest.BrokerID))
+	r.view = kafka.NewClusterMetadata(r.conn.Controller, r.node.Clock, t.ClusterID)
+	r.broker = r.node.NewBroker(guest.BrokerConfig{
+		Identity: t.Guest, ClusterID: t.ClusterID, Directory: t.ID, Connection: r.conn, View: r.view, Partitions: r, MayRegister: r.mayRegister, Log: r.log,
+	})
+	ctx, cancel := context.WithCancel(ctx)
+	r.workers.Go(func() { r.view.Follow(ctx, func() {}) })
+	for _, work := range append(workers, r.pollLogs) {
+		r.workers.Go(func() { work(ctx) })
+	}
+	execute := func(action feed.Action) { r.execute(ctx, action) }
+	pid := system.Root.SpawnPrefix(actors.Props(r.node.Clock, r.log, func() actor.Actor { return &feedActor{run: r, execute: execute} }), "feed")
+	r.stop = func() {
+		cancel()
+		_ = system.Root.StopFuture(pid).Wait() // the actor never blocks
+		r.workers.Wait()
+		r.broker.Stop(false)
+		r.conn.Close()
+	}
+}
+
+func (r *run) mayRegister() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.feed.MayRegister(r.node.Clock.Now())
+}
+
+func (r *run) stored() *metadata.Target { return r.job.Stored(r.node.Store.Image()) }
+
+func (r *run) observations() observations {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.seen
+}
+
+func (r *run) observe(change func(*observations)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	change(&r.seen)
+}
+
+func pollInterval(partitions int) time.Duration {
+	return max(guest.PollInterval, time.Duration(partitions)*pollPerPartition)
+}
+
+// Messages that the actor receives.
+type (
+	// decisionDue is a timer message. An outdated one has another time than the actor's dueAt.
+	decisionDue struct{ at time.Time }
+	actionDone  struct{ action feed.Action }
+)
+
+// feedActor makes the decisions of one feed, and starts their actions.
+type feedActor struct {
+	run     *run
+	execute func(feed.Action)
+	dueAt   time.Time
+}
+
+// Receive implements actor.Actor.
+func (a *feedActor) Receive(c actor.Context) {
+	switch m := c.Message().(type) {
+	case *actor.Started:
+		a.decide(c)
+	case decisionDue:
+		if m.at.Equal(a.dueAt) {
+			a.decide(c)
+		}
+	case actionDone:
+		a.run.mu.Lock()
+		a.run.feed.Done(m.action, a.run.node.Clock.Now())
+		a.run.mu.Unlock()
+		a.schedule(c, decideDelay)
+	}
+}
+
+// schedule makes the next decision due after at most delay.
+func (a *feedActor) schedule(c actor.Context, delay time.Duration) {
+	if at := a.run.node.Clock.Now().Add(delay); a.dueAt.IsZero() || at.Before(a.dueAt) {
+		a.dueAt = at
+		actors.SendAfter(c, a.run.node.Clock, delay, decisionDue{at})
+	}
+}
+
+func (a *feedActor) decide(c actor.Context) {
+	r := a.run
+	a.dueAt = time.Time{}
+	a.schedule(c, pollInterval(r.observations().partitions))
+	d, before := r.decide(r.input())
+	r.broker.SetUnfenced(d.Unfenced)
+	if d.Serves {
+		r.broker.Notify()
+	}
+	if f, stalled := protection.Find(d.Status.Findings, protection.KindTargetStalled); stalled && !slices.ContainsFunc(before.Findings, func(old protection.Finding) bool { return old.Kind == f.Kind }) {
+		r.log.Warn("the target is not being fed", zap.Stringer("reason", f))
+	}
+	root, self := c.ActorSystem().Root, c.Self()
+	for _, action := range d.Actions {
+		r.workers.Go(func() {
+			a.execute(action)
+			root.Send(self, actionDone{action})
+		})
+	}
+}
+
+// decide also returns the previous status.
+func (r *run) decide(in feed.Input) (d feed.Decision, before feed.Status) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	d, before = r.feed.Decide(in), r.status
+	r.status = d.Status
+	return d, before
+}
+
+func (r *run) input() feed.Input {
+	image, state := r.node.Store.Image(), r.broker.State()
+	in := feed.Input{Now: r.node.Clock.Now(), Stored: r.job.Stored(image), Guest: feed.Guest{
+		Running: state.Running, Address: state.Address, Registration: state.Registration, RemovedAt: state.RemovedAt, Problem: state.Problem, Rejection: state.Rejection,
+	}}
+	in.Topics, in.Unready = r.job.Topics(image)
+	in.View, in.ViewAt = r.view.Snapshot()
+	switch _, err := r.view.Status(); {
+	case err != nil && in.Now.Sub(in.ViewAt) > feed.ViewAgeMax:
+		in.Unready = fmt.Errorf("cannot reach the target's active controller: %w", err)
+	case in.ViewAt.Before(r.started):
+		in.Unready = errors.New("still reading the target's metadata log")
+	}
+	return in
+}
+
+func (s *Service) describeLog(_ context.Context, r *replica.Replica, _ *kafka.Cluster, req guest.PartitionRequest) (feed.LocalLog, error) {
+	completeAt := s.config.Mirrors.CompleteAt(req.TopicPartition) // before the log end, which therefore covers it
+	state := r.State()
+	return feed.LocalLog{Start: s.config.Mirrors.LogStart(req.TopicPartition, state), End: state.End, Generation: state.Generation, Writable: !state.ReadOnly, CompleteAt: completeAt}, nil
+}
+
+// ReadLogs asks the leaders of partitions on this cluster, and returns the results in order.
+func ReadLogs(ctx context.Context, node *guest.Service, partitions []messages.TopicPartition) []guest.Result[feed.LocalLog] {
+	requests := make([]guest.PartitionRequest, len(partitions))
+	for i, tp := range partitions {
+		requests[i].TopicPartition = tp
+	}
+	results := guest.OnLeaders(ctx, node, logsCall, nil, requests)
+	for i, res := range results {
+		if res.Err != nil {
+			results[i].Err = fmt.Errorf("the partition is unavailable on this cluster: %w", res.Err)
+		}
+	}
+	return results
+}
+
+// pollLogs gives the feed the local logs until ctx ends.
+func (r *run) pollLogs(ctx context.Context) {
+	for logs := (&feed.Logs{}); ctx.Err() == nil; {
+		bounded, cancel := context.WithTimeoutCause(ctx, guest.StatusTimeout, messages.ErrTimedOut)
+		before := logs
+		logs = r.job.ReadLogs(bounded, before)
+		cancel()
+		r.mu.Lock()
+		r.feed.SetLogs(logs)
+		r.seen.partitions = len(logs.Of)
+		r.mu.Unlock()
+		// A throttled fetch waits for nothing else.
+		if r.stored().ThrottleBytes > 0 || !maps.EqualFunc(before.Of, logs.Of, func(a, b feed.Log) bool { return a.Limit == b.Limit }) {
+			r.broker.Notify()
+		}
+		_ = r.node.Clock.Sleep(ctx, pollInterval(len(logs.Of))) // the loop condition checks ctx
+	}
+}

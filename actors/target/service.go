@@ -1,0 +1,263 @@
+package target
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"sync"
+	"time"
+
+	"kagami/actors"
+	"kagami/actors/guest"
+	"kagami/cluster/bus"
+	"kagami/fsm/cut"
+	feed "kagami/fsm/target"
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/internal/wakeup"
+	"kagami/messages"
+	"kagami/persistence"
+	"kagami/persistence/metadata"
+)
+
+// superviseInterval is how often a node with an unfinished target checks whether it is the controller.
+const superviseInterval = 200 * time.Millisecond
+
+// The requests that nodes send each other for a target.
+const (
+	logsCall      guest.LeaderCall[guest.PartitionRequest, feed.LocalLog] = "target.logs"
+	syncedCall    bus.Method[string, bool]                                = "target.synced"
+	newsCall      bus.Method[string, news]                                = "target.news"
+	standbyCall   bus.Method[string, *protection.Standby]                 = "target.standby"
+	reportCall    bus.Method[string, messages.TargetReport]               = "target.report"
+	ownTopicsCall bus.Method[string, []string]                            = "target.own-topics"
+)
+
+// Config holds what a Service needs from the node. All fields are required.
+type Config struct {
+	Guests  *guest.Service
+	System  *actors.System
+	Mirrors Mirrors
+	// Targets is kept up to date by the service.
+	Targets *Targets
+}
+
+// Mirrors is what this node knows about the copying from the sources.
+type Mirrors struct {
+	// PointEnds returns where the partitions of a mirror's consistent point end.
+	PointEnds func(ctx context.Context, mirror string) (cut.Ends, error)
+	// CompleteAt returns the Unix time in milliseconds before which a partition that this node leads has all of the
+	// source's records, or 0.
+	CompleteAt func(messages.TopicPartition) int64
+	// LogStart returns the offset from which a target gets a log that this node leads.
+	LogStart func(messages.TopicPartition, persistence.ReplicaState) int64
+	// Report returns nil unless this node coordinates the mirror.
+	Report func(mirror string) *protection.Report
+	// Resync makes a mirror's coordinator check the source again soon.
+	Resync func(mirror string)
+}
+
+// Service handles the requests about targets, and runs them. It is safe for concurrent use.
+type Service struct {
+	config  Config
+	node    *guest.Service
+	wake    chan struct{}
+	closers []func()
+
+	mu   sync.Mutex
+	runs map[string]*run // by mirror; only supervise replaces the map
+}
+
+// New starts a service, which runs until Close even if ctx is cancelled.
+func New(ctx context.Context, c Config) (*Service, error) {
+	s := &Service{config: c, node: c.Guests, wake: make(chan struct{}, 1)}
+	stop, err := s.node.Bus.Handle(logsCall.Route(guest.AsLeader(s.node, s.describeLog)), syncedCall.Route(s.hasSyncedOffsets),
+		newsCall.Route(s.localNews), standbyCall.Route(s.localStandby), reportCall.Route(s.localReport), ownTopicsCall.Route(s.localOwnTopics))
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var workers sync.WaitGroup
+	workers.Go(func() { s.supervise(ctx) })
+	workers.Go(func() { s.watch(ctx) })
+	s.closers = []func(){stop, cancel, workers.Wait, s.node.Store.Subscribe(func(d metadata.Delta) {
+		if d.Targets || d.Old.Offset() < 0 {
+			wakeup.Send(s.wake)
+		}
+	})}
+	wakeup.Send(s.wake)
+	return s, nil
+}
+
+// Close stops the targets on this node. They continue on the next controller.
+func (s *Service) Close() {
+	for _, stop := range s.closers {
+		stop()
+	}
+	s.closers = nil
+}
+
+// running returns the targets that have not ended.
+func running(image *metadata.Image) (targets []*metadata.Target) {
+	for _, m := range image.Mirrors() {
+		if t := image.Target(m.Name); t != nil && !t.Phase.Ended() {
+			targets = append(targets, t)
+		}
+	}
+	return targets
+}
+
+// supervise runs the unfinished targets while this node is the controller.
+func (s *Service) supervise(ctx context.Context) {
+	stopTimer := func() bool { return false }
+	for ctx.Err() == nil {
+		select {
+		case <-s.wake:
+		case <-ctx.Done():
+		}
+		stopTimer()
+		image := s.node.Store.Image()
+		wanted := running(image)
+		if len(wanted) > 0 && ctx.Err() == nil {
+			stopTimer = s.node.Clock.AfterFunc(superviseInterval, func() { wakeup.Send(s.wake) })
+		}
+		if ctx.Err() != nil || !s.node.IsController() {
+			wanted = nil
+		}
+		s.reconcile(ctx, image, wanted)
+	}
+	s.reconcile(ctx, nil, nil)
+}
+
+// reconcile also restarts the runs whose settings have been replaced.
+func (s *Service) reconcile(ctx context.Context, image *metadata.Image, wanted []*metadata.Target) {
+	runs := map[string]*run{}
+	for _, t := range wanted {
+		if r := s.runs[t.Mirror]; r != nil && r.first.ID == t.ID && maps.Equal(r.sealed, image.Mirror(t.Mirror).HandbackSettings) {
+			runs[t.Mirror] = r
+		}
+	}
+	for mirror, r := range s.runs {
+		if runs[mirror] == nil {
+			r.stop()
+		}
+	}
+	for _, t := range wanted {
+		if runs[t.Mirror] == nil {
+			runs[t.Mirror] = s.startRun(ctx, t, image.Mirror(t.Mirror).HandbackSettings)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.runs = runs
+}
+
+// runOf returns the run of a mirror's current target on this node.
+func (s *Service) runOf(mirror string) (*run, error) {
+	s.mu.Lock()
+	r := s.runs[mirror]
+	s.mu.Unlock()
+	switch t := s.node.Store.Image().Target(mirror); {
+	case r == nil || t == nil || r.first.ID != t.ID:
+		return nil, fmt.Errorf("node %d does not run the guest yet", s.node.Node)
+	case r.broken != nil:
+		return nil, fmt.Errorf("node %d cannot run the guest: %w", s.node.Node, r.broken)
+	}
+	return r, nil
+}
+
+// Handle carries out an operator's request. It returns once that is stored, and the work continues in the background. Errors
+// wrap messages.ErrUnknownMirror, ErrResourceNotFound if the mirror has no target, ErrInvalidRequest or ErrInvalidConfig.
+func (s *Service) Handle(ctx context.Context, who messages.Requester, req messages.TargetRequest) (none messages.TargetReport, _ error) {
+	image := s.node.Store.Image()
+	t, plans := image.Target(req.Mirror), req.Action == messages.TargetPlan || req.Action == messages.TargetAdd
+	switch {
+	case image.Mirror(req.Mirror) == nil:
+		return none, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
+	case req.ThrottleBytes < 0 || req.ReplicationFactor < 0:
+		return none, fmt.Errorf("%w: the throttle and the replication factor must not be negative", messages.ErrInvalidRequest)
+	case plans && req.Reverse != nil:
+		return s.reverse(ctx, who, req)
+	case plans && isReversedSource(image, req):
+		return messages.TargetReport{Reversal: &messages.ReversalReport{Source: req.Config[config.BootstrapServers], Done: true}}, nil
+	case plans && t.Feeds():
+		return s.replaceSettings(ctx, who, t, req)
+	case plans:
+		return s.add(ctx, who, req)
+	case t == nil:
+		return none, fmt.Errorf("%w: mirror %s has no target", messages.ErrResourceNotFound, req.Mirror)
+	}
+	cmd, err := commandFor(t, req)
+	if cmd != nil {
+		err = s.node.Apply(ctx, who, cmd).Err
+	}
+	if err != nil {
+		return none, err
+	}
+	return s.report(ctx, req.Mirror), nil
+}
+
+// commandFor returns the command that carries out a request, or nil if nothing has to change.
+func commandFor(t *metadata.Target, req messages.TargetRequest) (messages.Command, error) {
+	change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID}
+	switch remove := req.Action == messages.TargetRemove; {
+	case req.Action == messages.TargetReclaim:
+		return messages.ReclaimTopics{Mirror: t.Mirror, Topics: req.Topics}, nil
+	case req.Action == messages.TargetThrottle:
+		change.ThrottleBytes = &req.ThrottleBytes
+	case remove && req.Force && !t.Phase.Ended():
+		change.Phase, change.Abandon = messages.TargetRemoved, true
+	case remove && t.Feeds():
+		change.Phase = messages.TargetRemoving
+	case remove, req.Action == messages.TargetStatus:
+		return nil, nil //nolint:nilnil // nothing has to change
+	default:
+		return nil, fmt.Errorf("%w: unknown target action %q", messages.ErrInvalidRequest, req.Action)
+	}
+	return change, nil
+}
+
+// report describes a mirror's target. Only the controller's node knows the progress of a running one.
+func (s *Service) report(ctx context.Context, mirror string) messages.TargetReport {
+	const leftoversShown = 1000
+	image := s.node.Store.Image()
+	t := cmp.Or(image.Target(mirror), &metadata.Target{})
+	report := messages.TargetReport{Node: messages.NoNode}
+	if !t.Phase.Ended() {
+		bounded, cancel := context.WithTimeoutCause(ctx, guest.StatusTimeout, messages.ErrTimedOut)
+		defer cancel()
+		if live, err := guest.CallNode(bounded, s.node, reportCall, image.Controller(), mirror); err == nil {
+			report = live
+		} else {
+			report.Problem = err.Error()
+		}
+	}
+	report.Target = t.Target
+	if t.Phase == messages.TargetRemoving || t.Abandoned {
+		for _, item := range feed.Leftovers(t) {
+			report.Leftovers = append(report.Leftovers, item.String())
+		}
+		if more := len(report.Leftovers) - leftoversShown; more > 0 {
+			report.Leftovers = append(report.Leftovers[:leftoversShown], fmt.Sprintf("%d more", more))
+		}
+	}
+	return report
+}
+
+// localReport returns the part of a report that exists only in memory.
+func (s *Service) localReport(ctx context.Context, mirror string) (messages.TargetReport, error) {
+	r, err := s.runOf(mirror)
+	// The supervisor starts a new target shortly after it is stored.
+	for deadline := s.node.Clock.Now().Add(time.Second); err != nil && s.node.Clock.Now().Before(deadline) && s.node.Clock.Sleep(ctx, decideDelay) == nil; {
+		r, err = s.runOf(mirror)
+	}
+	if err != nil {
+		return messages.TargetReport{}, err
+	}
+	report := messages.TargetReport{Node: s.node.Node, GuestAddress: r.broker.State().Address}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	report.Problem, report.Partitions = r.status.Problem, r.feed.Progress(r.first.Guest.BrokerID)
+	return report, nil
+}

@@ -1,0 +1,103 @@
+package target
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"kagami/actors/guest"
+	"kagami/fetch"
+	kafka "kagami/fetch/target"
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// usersPerNote limits the user names in one finding.
+const usersPerNote = 100
+
+const missingUsersText = "the target lacks SCRAM users of the source, whose credentials Kafka cannot import; create them there"
+
+// userCheck finds the SCRAM users that could not log in to the target.
+type userCheck struct {
+	onSource fetch.Settings // nil until the source has listed them
+}
+
+func (c *userCheck) findings(ctx context.Context, node *guest.Service, cluster *kafka.Cluster, mirror string) []protection.Finding {
+	missing, err := c.findMissing(ctx, node, cluster, mirror)
+	if err != nil {
+		return []protection.Finding{{Kind: protection.KindTargetUsers, Risk: true, Text: "the SCRAM users of the source and the target cannot be compared: " + err.Error()}}
+	}
+	if len(missing) == 0 {
+		return nil
+	}
+	return []protection.Finding{{
+		Kind: protection.KindTargetUsers, Risk: true, Text: missingUsersText + ": " + messages.ListAtMost(missing, usersPerNote), GenericText: missingUsersText,
+		Fix: "Create them with kafka-configs.sh. If a user is not needed there, add it to the mirror config " + config.MirrorUsersExclude + ".",
+	}}
+}
+
+// findNeeded returns the mechanisms of the source's SCRAM users, except for the mirror's own user and the excluded ones.
+// If the mirror has copied ACLs, only those count that they grant something.
+func (c *userCheck) findNeeded(ctx context.Context, node *guest.Service, mirror string) (map[string][]messages.ScramMechanism, error) {
+	image := node.Store.Image()
+	settings, err := node.OpenSettings(mirror, map[string]string{}) // those of the source
+	if err != nil {
+		return nil, err
+	}
+	source, err := kafka.NewCluster(ctx, settings.Brokers, node.Log)
+	if err != nil {
+		return nil, err
+	}
+	defer source.Close()
+	if m := image.Mirror(mirror); m != nil && !m.State.Outage.Down() {
+		ctx, cancel := context.WithTimeoutCause(ctx, guest.StatusTimeout, messages.ErrTimedOut)
+		defer cancel()
+		switch listed, err := source.ScramUsers(ctx); {
+		case err == nil:
+			c.onSource = listed
+		case c.onSource == nil && !errors.Is(err, fetch.ErrUnsupported):
+			return nil, err
+		}
+	}
+	excluded, err := messages.CompilePatterns(config.MirrorValues(settings.Brokers).List(config.MirrorUsersExclude))
+	if err != nil {
+		return nil, err
+	}
+	granted := map[string]bool{}
+	for _, a := range copiedGrants(image, mirror).ACLs {
+		if a.Permission == messages.ACLAllow && a.Type == messages.ACLTopic {
+			granted[strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)] = true
+		}
+	}
+	needed, own := map[string][]messages.ScramMechanism{}, privilegedUsers(settings)
+	for u := range c.onSource {
+		if !slices.Contains(own, u.Name) && !excluded.Match(u.Name) && (len(granted) == 0 || granted[u.Name] || granted[messages.ACLWildcard]) {
+			needed[u.Name] = append(needed[u.Name], u.Mechanism)
+		}
+	}
+	return needed, nil
+}
+
+// findMissing returns the sorted names of the needed users that have none of their mechanisms on the target.
+func (c *userCheck) findMissing(ctx context.Context, node *guest.Service, cluster *kafka.Cluster, mirror string) (missing []string, _ error) {
+	needed, err := c.findNeeded(ctx, node, mirror)
+	if err != nil || len(needed) == 0 {
+		return nil, err
+	}
+	theirs, err := cluster.ScramUsers(ctx)
+	if err != nil {
+		return nil, errors.New(kafka.Explain(err))
+	}
+	for name, mechanisms := range needed {
+		if !slices.ContainsFunc(mechanisms, func(m messages.ScramMechanism) bool {
+			_, has := theirs[messages.CredentialSetting(name, m)]
+			return has
+		}) {
+			missing = append(missing, name)
+		}
+	}
+	slices.Sort(missing)
+	return missing, nil
+}

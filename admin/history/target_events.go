@@ -1,0 +1,60 @@
+package history
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
+)
+
+// targetEvents returns the change that one metadata batch makes to the mirror's target, if any. template supplies the event's
+// time, offset and requester.
+func (r *metadataReplay) targetEvents(step metadata.Step, template Event) []Event {
+	before, now := step.Delta.Old.Target(r.mirror), step.Delta.New.Target(r.mirror)
+	if now == nil || now == before {
+		return nil
+	}
+	var details []string
+	if before == nil || before.ID != now.ID {
+		before = &metadata.Target{}
+		details = append(details, fmt.Sprintf("id %s, target %s (cluster %s), guest broker %d", now.ID, now.Address, now.ClusterID, now.Guest.BrokerID))
+		details = append(details, describeAdoption(now.Adopted)...)
+	} else if now.Feeds() && slices.ContainsFunc(step.Records, func(record metadata.Record) bool {
+		settings, ok := record.(*wire.HandbackSettingsRecord)
+		return ok && settings.MirrorName == r.mirror
+	}) {
+		details = append(details, "new settings for "+now.Address)
+	}
+	for _, t := range now.Topics {
+		if t.Stage != before.Named(t.Name).Stage && t.Stage != messages.TargetFed {
+			details = append(details, fmt.Sprintf("topic %s is %s on the target", t.Name, t.Stage))
+		}
+	}
+	if now.ThrottleBytes != before.ThrottleBytes {
+		details = append(details, fmt.Sprintf("throttle %d bytes/s", now.ThrottleBytes))
+	}
+	if now.Dedicated != before.Dedicated {
+		details = append(details, fmt.Sprintf("dedicated %t", now.Dedicated))
+	}
+	e := template
+	e.Kind, e.From, e.To = KindTarget, string(before.Phase), string(now.Phase)
+	e.Detail = strings.Join(append(details, now.Notes[min(len(before.Notes), len(now.Notes)):]...), "; ")
+	if e.From == e.To && e.Detail == "" {
+		return nil
+	}
+	return []Event{e}
+}
+
+func describeAdoption(topics []messages.AdoptedTopic) []string {
+	var names []string
+	for _, t := range topics {
+		names = append(names, t.Name)
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return []string{"adopts and locks " + messages.ShortList(names)}
+}

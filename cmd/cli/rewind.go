@@ -1,0 +1,142 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"kagami/client"
+	"kagami/client/failover"
+	"kagami/internal/escape"
+	"kagami/internal/protection"
+	"kagami/internal/timefmt"
+	"kagami/messages"
+)
+
+const timeUsage = "a `TIME` such as 14:05, 20m (ago) or 2026-03-01T14:05:00Z"
+
+// parseRewindTime returns nil if the flag was not given. An empty one is an error, because a failover without it ends the window.
+// A time of day is its latest occurrence in the time zone of now.
+func parseRewindTime(flag *pflag.Flag, now time.Time) (*messages.RewindTime, error) {
+	if !flag.Changed {
+		return nil, nil //nolint:nilnil // the flag is optional
+	}
+	text := flag.Value.String()
+	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
+		return &messages.RewindTime{AgoMillis: ago.Milliseconds()}, nil
+	}
+	if at, err := time.Parse(time.RFC3339, text); err == nil && at.UnixMilli() > 0 {
+		return &messages.RewindTime{At: at.UnixMilli()}, nil
+	}
+	for _, layout := range []string{time.TimeOnly, "15:04"} {
+		if clock, err := time.Parse(layout, text); err == nil {
+			at := time.Date(now.Year(), now.Month(), now.Day(), clock.Hour(), clock.Minute(), clock.Second(), 0, now.Location())
+			if at.After(now) {
+				at = at.AddDate(0, 0, -1)
+			}
+			return &messages.RewindTime{At: at.UnixMilli()}, nil
+		}
+	}
+	return nil, errors.New("--" + flag.Name + " must be a time of day such as 14:05, a duration such as 20m, or a time such as 2026-03-01T14:05:00Z")
+}
+
+func formatMillis(millis int64) string { return timefmt.Time(time.UnixMilli(millis)) }
+
+func countRemoved(plan *messages.RewindPlan) (removed int64) {
+	for _, t := range plan.Topics {
+		removed += t.Removed
+	}
+	return removed
+}
+
+// printRewindPlan shows what a rewind does to the topics and the groups.
+func printRewindPlan(w io.Writer, plan *messages.RewindPlan) error {
+	if plan.Began {
+		printf(w, "An earlier command has stopped the topics for the restore point of %s.\n\n", formatMillis(plan.At))
+		return nil
+	}
+	printf(w, "The restore point is that of %s. It has nothing that was written later.\n\n", formatMillis(plan.At))
+	table := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
+	printf(table, "TOPIC\tRECORDS-REMOVED\tOFFSETS-RESTORED\tRESULT\n")
+	for _, t := range plan.Topics {
+		result := "complete until " + formatMillis(t.CompleteAt)
+		if t.Kept {
+			result = "keeps its later records"
+		} else if t.New {
+			result = "empty, because the source has created it since"
+		}
+		for _, key := range slices.Sorted(maps.Keys(t.Configs)) {
+			if t.Configs[key] == "" {
+				result += "; " + key + " is removed"
+			} else {
+				result += "; " + key + " returns to " + t.Configs[key]
+			}
+		}
+		printf(table, "%s\t%d\t%d\t%s\n", t.Name, t.Removed, t.Restored, escape.OneLine(result))
+	}
+	if len(plan.Groups) > 0 {
+		printf(table, "\nGROUP\tOFFSETS-MOVED\tREMARK\n")
+	}
+	for _, g := range plan.Groups {
+		remark := "-"
+		if g.ReadsOthers {
+			remark = "it also reads topics that are not rewound, and keeps its offsets there"
+		}
+		printf(table, "%s\t%d\t%s\n", escape.OneLine(g.Name), g.Moved, remark)
+	}
+	printf(table, "\n")
+	err := table.Flush()
+	for _, line := range failover.DescribeNotes(plan.Warnings) {
+		printf(w, "Warning: %s.\n", escape.OneLine(line))
+	}
+	return err
+}
+
+// printRewindPreview precedes the question whether to rewind.
+func printRewindPreview(w io.Writer, m client.MirrorStatus, plan *messages.RewindPlan) error {
+	err := printRewindPlan(w, plan)
+	var written []string
+	for _, t := range plan.Topics {
+		if t.Written && len(t.Producers) > 0 {
+			written = append(written, fmt.Sprintf("%s (producer IDs %s)", t.Name, strings.Trim(fmt.Sprint(t.Producers), "[]")))
+		} else if t.Written {
+			written = append(written, t.Name)
+		}
+	}
+	if len(written) > 0 {
+		printf(w, "Warning: producers still write to these topics on the source. Stop or move them first, or a handback quarantines their records unprocessed: %s.\n", messages.ShortList(written))
+	}
+	if m.Target.Fed() {
+		printf(w, "The target %s has the later records, and is removed from the whole mirror.\n", escape.OneLine(m.Target.Address))
+	}
+	return err
+}
+
+// printWindowEnd warns before an ordinary failover that it gives up the way back to before an early removal.
+func printWindowEnd(w io.Writer, m client.MirrorStatus) {
+	options := "--at "
+	if m.Target.Fed() {
+		options = "--to kagami --at "
+	}
+	for _, f := range m.Findings {
+		if f.Kind == protection.KindEarlyRemoval && f.Risk && !f.RewindTo.IsZero() {
+			printf(w, "Warning: %s.\n", protection.Finding{
+				Topics: f.Topics, Text: "this failover ends the rewind window, and does not bring back the records that the source has removed; to get them back, add " + options + timefmt.Time(f.RewindTo),
+			})
+		}
+	}
+}
+
+// printRewindSteps says what the applications of rewound topics need.
+func printRewindSteps(w io.Writer, r *failover.Report) {
+	printf(w, "\nThe restore point is that of %s. kagami quarantine export prints the records that a rewind has removed.\n", formatMillis(r.Rewind.At))
+	printf(w, "Before the applications start, delete the state that they keep outside Kafka: Kafka Streams' state.dir, caches, and checkpoints from after that time.\n")
+	printf(w, "What they have done outside Kafka stays, and they will do it again. ACLs, users and quotas do not return.\n")
+}

@@ -1,0 +1,147 @@
+package rewind
+
+import (
+	"maps"
+	"slices"
+	"time"
+)
+
+// Holds says, by topic, which records the window needs. It must not be modified.
+type Holds map[string]TopicHolds
+
+// TopicHolds has the holds of a topic's partitions. One that it lacks needs all of its records.
+type TopicHolds struct {
+	Created    int64 // as in [Entry]
+	Partitions []Hold
+	version    int64 // the time of the record that they come from
+}
+
+// Hold has the offsets at which the removal of a partition's records stops.
+type Hold struct {
+	Start  int64 `json:",omitempty"` // for retention and purges
+	Stable int64 `json:",omitempty"` // for compaction
+	Empty  bool  `json:",omitempty"` // the oldest point has no record of the partition
+}
+
+// Of returns the hold of a partition.
+func (hs Holds) Of(topic string, created int64, partition int32) Hold {
+	if t := hs[topic]; t.Created == created && int(partition) < len(t.Partitions) {
+		return t.Partitions[partition]
+	}
+	return Hold{}
+}
+
+// Space says how urgently the disks need the space that the window takes.
+type Space int
+
+// The values of [Space].
+const (
+	SpaceEnough Space = iota + 1
+	SpaceTight        // mirroring will stop soon
+	SpaceNone         // mirroring has stopped
+)
+
+// shrinkShare is the part of its points that the window gives up in one step while space is tight.
+const shrinkShare = 4
+
+// Advance moves the start of the window, and reports whether the notes have changed. The points in use stay part of it,
+// unless space is short.
+func (h *History) Advance(now int64, window time.Duration, inUse []int64, space Space) bool {
+	before := h.Notes
+	full := h.Find(now - window.Milliseconds())
+	if window > 0 {
+		h.HeldFrom = max(h.HeldFrom, slices.Min(append(slices.Clone(inUse), full)))
+	}
+	if window == 0 || h.HeldFrom <= full {
+		h.ShrunkAt = 0
+	}
+	if reach := h.Reach(); window > 0 && space != SpaceEnough && reach.Oldest != 0 && reach.Oldest < h.Newest() {
+		first, _ := slices.BinarySearch(h.times, reach.Oldest)
+		h.HeldFrom = h.times[first+max(1, (len(h.times)-first)/shrinkShare)]
+		if space == SpaceNone {
+			h.HeldFrom = h.Newest()
+		}
+		if h.ShrunkAt == 0 {
+			h.ShrunkAt = now
+		}
+	}
+	return h.HeldFrom != before.HeldFrom || h.ShrunkAt != before.ShrunkAt
+}
+
+// reachOf returns the time of the oldest point to which a topic can be rewound, or 0.
+func (h *History) reachOf(e Entry) int64 {
+	if e.HeldFrom == 0 {
+		return 0
+	}
+	return h.firstFrom(max(h.HeldFrom, e.HeldFrom))
+}
+
+// Holds returns what the window needs, and whether that has changed since the last call. The notes and the points must have
+// been stored, because what the holds release is gone for good.
+func (h *History) Holds() (_ Holds, changed bool, _ error) {
+	next, wanted := Holds{}, map[string]int64{}
+	for name, e := range h.latest {
+		switch version := lastUntil(h.versions[name], h.reachOf(e)); {
+		case e.Ended:
+		case version == 0 || version == lastUntil(h.versions[name], h.Newest()): // later points need no more than the newest
+			next[name] = holdsOf(e, e.Taken)
+		case h.holds[name].version == version:
+			next[name] = h.holds[name]
+		default:
+			wanted[name] = version
+		}
+	}
+	entries, err := h.read(wanted)
+	if err != nil {
+		return nil, false, err
+	}
+	for name, e := range entries {
+		next[name] = holdsOf(e, wanted[name])
+	}
+	changed = h.holds == nil || !maps.EqualFunc(next, h.holds, func(a, b TopicHolds) bool { return a.Created == b.Created && slices.Equal(a.Partitions, b.Partitions) })
+	h.holds = next
+	return next, changed, nil
+}
+
+func holdsOf(e Entry, version int64) TopicHolds {
+	t := TopicHolds{Created: e.Created, version: version}
+	for _, p := range e.Partitions {
+		t.Partitions = append(t.Partitions, Hold{Start: p.Start, Stable: p.Stable, Empty: p.Start == p.Until})
+	}
+	return t
+}
+
+// Reach says how far back a mirror can be rewound.
+type Reach struct {
+	// Oldest is the time of the oldest point to which any topic can be rewound, or 0.
+	Oldest int64
+	// Shorter has the topics that reach less far, by the time of their oldest point. That is 0 for those without one.
+	Shorter map[int64][]string
+}
+
+// Reach returns the reach as of the newest point.
+func (h *History) Reach() Reach {
+	r := Reach{Shorter: map[int64][]string{}}
+	for _, e := range h.latest {
+		if from := h.reachOf(e); from != 0 && (r.Oldest == 0 || from < r.Oldest) {
+			r.Oldest = from
+		}
+	}
+	for name, e := range h.latest {
+		from := h.reachOf(e)
+		isNew := e.Backfilled == 0 && e.ValidFrom == 0 && from != 0 && from == h.versions[name][0] // it was empty before
+		if !e.Ended && from != r.Oldest && !isNew {
+			r.Shorter[from] = append(r.Shorter[from], name)
+		}
+	}
+	return r
+}
+
+// Awaits reports whether a topic has no point in the window yet.
+func (h *History) Awaits(topic string) bool { return h.latest[topic].HeldFrom == 0 }
+
+// Covers reports whether a topic can be rewound to a time.
+func (h *History) Covers(topic string, at int64) bool {
+	from := h.reachOf(h.latest[topic])
+	return from != 0 && from <= at
+}

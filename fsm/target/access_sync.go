@@ -1,0 +1,117 @@
+package target
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	kafka "kagami/fetch/target"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+const (
+	// accessInterval is how often ACLs, quotas and group configs are compared.
+	accessInterval = 5 * time.Second
+	// copiesAtOnce limits the copies that one command stores.
+	copiesAtOnce = 2000
+)
+
+// accessSync reads the access of both clusters, stores which copies are about to change, and then changes them. Because of
+// that order, no copy is ever taken for something of the target's own.
+type accessSync struct {
+	views    *AccessViews // nil between two syncs
+	beganAt  time.Time    // of the current or last sync
+	syncedAt time.Time    // when the last sync began that has ended
+	nextAt   time.Time
+	scope    string // what the last sync was about; another one is due if that changes
+	err      error
+	findings []protection.Finding
+}
+
+// syncedSince reports whether a sync has begun since t and ended, even with an error. If not, one is due at once.
+func (s *accessSync) syncedSince(t time.Time) bool {
+	if s.beganAt.Before(t) {
+		s.nextAt = time.Time{}
+	}
+	return !s.syncedAt.Before(t)
+}
+
+// Leftovers returns the copies that the removal of a target has yet to delete, in order.
+func Leftovers(t *metadata.Target) []messages.TargetCopy {
+	copies := slices.DeleteFunc(slices.Collect(maps.Keys(t.Copies)), func(c messages.TargetCopy) bool {
+		return t.Copies[c] == messages.CopyKept || t.Copies[c] == messages.CopyAdopted
+	})
+	slices.SortFunc(copies, messages.TargetCopy.Compare)
+	return copies
+}
+
+func (p *pass) syncAccess() {
+	s := &p.access
+	if !p.isIdle(laneAccess) {
+		return
+	}
+	// Just after a reversal, this cluster may still have the access of the former source.
+	adopts := slices.ContainsFunc(p.topics, p.isBeingAdopted)
+	a := Access{
+		Target: p.Stored.Target, Copies: p.Stored.Copies, Adds: p.live && !p.promoted && !adopts && p.Stored.Feeds(),
+		Fed: namesOf(p.topicsThat(topic.isFollowed)), Moved: namesOf(p.topicsThat(func(t topic) bool { return t.stored.Stage != messages.TargetFed })),
+	}
+	if s.views != nil {
+		a.AccessViews = *s.views
+		p.changeAccess(a.Plan())
+		return
+	}
+	scope := fmt.Sprint(len(a.Fed), len(a.Moved), a.Adds, a.Phase, a.Dedicated)
+	if p.Now.Before(s.nextAt) && scope == s.scope {
+		return
+	}
+	s.beganAt, s.nextAt, s.scope = p.Now, p.Now.Add(accessInterval), scope
+	read := &ReadAccess{Topics: namesOf(slices.Values(p.topics))}
+	p.start(laneAccess, read, func(time.Time) {
+		s.views = &read.AccessViews
+		if read.Err != nil {
+			s.end(read.Err, nil)
+		}
+	})
+}
+
+func (p *pass) changeAccess(plan AccessPlan) {
+	s := &p.access
+	switch {
+	case len(plan.States) > 0:
+		a := &Store{Change: messages.ChangeTarget{Copies: plan.States[:min(len(plan.States), copiesAtOnce)]}}
+		p.start(laneAccess, a, func(time.Time) {
+			if a.Err != nil {
+				s.end(a.Err, plan.Findings)
+			}
+		})
+	case len(plan.Create)+len(plan.Delete)+len(plan.Settings) > 0:
+		a := &ChangeAccess{Create: plan.Create, Delete: plan.Delete, Settings: plan.Settings}
+		p.start(laneAccess, a, func(now time.Time) {
+			s.end(a.Err, plan.Findings)
+			if a.Err == nil { // soon, so that a later deletion there is told from a failed creation
+				s.nextAt = now.Add(accessInterval / 10)
+			}
+		})
+	default:
+		s.end(nil, plan.Findings)
+	}
+}
+
+func (s *accessSync) end(err error, findings []protection.Finding) {
+	s.views, s.syncedAt, s.err, s.findings = nil, s.beganAt, err, findings
+	if err == nil {
+		return
+	}
+	const text = "ACLs, quotas or group configs cannot be copied to the target"
+	cause := strings.TrimSuffix(kafka.Explain(err), ".")
+	if errors.Is(err, kafka.ErrGroupDenied) {
+		cause += "; grant the guest's user ALTER_CONFIGS on that group"
+	}
+	s.findings = append(s.findings, protection.Finding{Kind: protection.KindTargetAccess, Risk: true, Text: text + ": " + cause, GenericText: text})
+}

@@ -1,0 +1,227 @@
+package target
+
+import (
+	"time"
+
+	kafka "kagami/fetch/target"
+	"kagami/messages"
+)
+
+// Action is something that a feed wants done. It is a pointer to one of the types in this file, whose fields after the blank
+// line are its results. Its requests may fail, and may still take effect after they have.
+type Action interface{ Result() *Outcome }
+
+// Outcome is the result that every [Action] has.
+type Outcome struct {
+	Err     error            // of the whole action
+	ByTopic map[string]error // of its parts
+
+	lane lane
+	done func(now time.Time)
+}
+
+// Result implements [Action].
+func (o *Outcome) Result() *Outcome { return o }
+
+// Fail records the first error of a topic. err may be nil.
+func (o *Outcome) Fail(topic string, err error) {
+	if err == nil || o.ByTopic[topic] != nil {
+		return
+	}
+	if o.ByTopic == nil {
+		o.ByTopic = map[string]error{}
+	}
+	o.ByTopic[topic] = err
+}
+
+// Store changes the stored state, and waits until this node has applied that. Mirror and ID are not set.
+type Store struct {
+	Change messages.ChangeTarget
+
+	Outcome
+}
+
+// StoreLineages stores the partitions with which the guest begins a leader epoch.
+type StoreLineages struct {
+	Partitions []Lineage
+
+	Outcome
+}
+
+// Lineage is one partition of [StoreLineages].
+type Lineage struct {
+	messages.TargetPartition
+	// From is the offset at which the copy continues. If it is NoOffset, the copy starts again, and any node can become its Reader.
+	From int64
+}
+
+// StartGuest opens the guest's listener and lets it register.
+type StartGuest struct{ Outcome }
+
+// StopGuest stops the guest, and unregisters it if Registered is set.
+type StopGuest struct {
+	Registered bool
+
+	Outcome
+}
+
+// Place creates locked topics. It then makes the other changes, for which the guest must be uncordoned.
+type Place struct {
+	Create []messages.PlannedTopic
+	Grow   []Growth
+	Join   []kafka.Assignment
+
+	Outcome
+}
+
+// Growth raises the partition count of a topic. Replicas has the assignments of the new partitions.
+type Growth struct {
+	Topic    string
+	Count    int32
+	Replicas [][]int32
+}
+
+// Steer changes assignments without adding the guest, elects preferred leaders, and changes ISRs as their leader.
+type Steer struct {
+	Reassign []kafka.Assignment
+	Elect    []messages.TopicPartition
+	ISR      []kafka.ISRChange
+
+	Outcome
+}
+
+// Follow fetches from hosts that lead, so that they add the guest to their ISRs.
+type Follow struct {
+	Ends []kafka.LogEnd
+
+	Errs []error // one for each end
+	Outcome
+}
+
+// Compare calls [Comparison.With] for each of the hosts.
+type Compare struct {
+	Comparison
+	Hosts []kafka.Replica
+
+	Found []Compared // one for each host
+	Outcome
+}
+
+// Adopt calls [Adoption.With] for each partition, and quarantines the records from [Divergence].SaveFrom on that this cluster lacks. It
+// then commits the result of [Adopt.Lowered], unless KeepsOffsets is set. It may take hours.
+type Adopt struct {
+	Partitions   []*Adoption
+	KeepsOffsets bool
+
+	Outcome
+}
+
+// CheckPrefix calls [Comparison.StillHas].
+type CheckPrefix struct {
+	Comparison
+	Prefix Prefix
+
+	Intact bool
+	Outcome
+}
+
+// Verify reads a host's batches from the offset From on, and passes them to [Verify.Check] with the local ones below End.
+type Verify struct {
+	Comparison
+	Host      kafka.Replica
+	From, End int64
+	// Patient means that a handback waits for the result, however slow the link is.
+	Patient bool
+
+	Next       int64 // the offset after the last batch that was compared, or the host's log start if that is above From
+	Difference error // nil if they are the same
+	Outcome
+}
+
+// DeleteTopics deletes topics on the target.
+type DeleteTopics struct {
+	IDs map[string]messages.TopicID
+
+	Outcome
+}
+
+// ConfigChanges holds new values by topic and key. A nil value deletes an override.
+type ConfigChanges = map[string]map[string]*string
+
+// SetConfigs first sets the locks of topics again, and then changes their other configs.
+type SetConfigs struct {
+	Locks, Others ConfigChanges
+
+	Outcome
+}
+
+// Unlock changes configs, and then asks the leaders whether they accept writes to the topics.
+type Unlock struct {
+	Changes ConfigChanges
+	Topics  []string
+	Leaders []kafka.Replica
+
+	Confirmed bool
+	Outcome
+}
+
+// ReadGroups reads this cluster's offsets in the topics, which are sorted. With AskSynced, it first finds out whether the mirror
+// has copied the source's offsets yet.
+type ReadGroups struct {
+	Topics    []string
+	AskSynced bool
+
+	Groups []kafka.Group
+	Synced bool
+	Outcome
+}
+
+// SurveyGroups lists the target's groups, and reads the offsets of those in ReadBack.
+type SurveyGroups struct {
+	ReadBack []kafka.Group
+
+	Active  map[string]bool                // the groups with members
+	Offsets map[string][]kafka.GroupOffset // lacks the groups that cannot be read
+	Outcome
+}
+
+// Commit stores group offsets on the target.
+type Commit struct {
+	Groups []kafka.Group
+
+	Errs []error // one for each group
+	Outcome
+}
+
+// ReadOriginals reads [messages.OriginalsGroup].
+type ReadOriginals struct {
+	Originals map[string]kafka.Original // by topic
+	Outcome
+}
+
+// StoreOriginals stores the values of topics in [messages.OriginalsGroup].
+type StoreOriginals struct {
+	Originals map[string]kafka.Original
+	IDs       map[string]messages.TopicID
+
+	Outcome
+}
+
+// DeleteOriginals deletes [messages.OriginalsGroup], unless one of its topics is still locked.
+type DeleteOriginals struct{ Outcome }
+
+// ReadAccess reads the ACLs, quotas and group configs of both clusters. Topics has all of the mirror's topics, in order.
+type ReadAccess struct {
+	Topics []string
+
+	AccessViews
+	Outcome
+}
+
+// ChangeAccess creates ACLs, deletes ACLs and changes settings on the target. It keeps the order, and ends at the first error.
+type ChangeAccess struct {
+	Create, Delete []messages.ACL
+	Settings       map[messages.Setting]*messages.SettingValue // nil deletes one
+
+	Outcome
+}

@@ -1,0 +1,282 @@
+package target
+
+import (
+	"errors"
+	"maps"
+	"time"
+
+	kafka "kagami/fetch/target"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+const (
+	// ViewAgeMax is how old the target's metadata may be when the feed changes something there. Unlocking the
+	// topics without this cluster takes longer, because the guest's session must expire first.
+	ViewAgeMax = 2 * time.Second
+	// An action of the same lane follows after repeatDelay, in which the views normally show its effect, or after retryDelay.
+	repeatDelay, retryDelay = 20 * time.Millisecond, 100 * time.Millisecond
+)
+
+// Input is what a feed knows at one moment, apart from the local logs; see [Feed.SetLogs]. It must not be modified later.
+type Input struct {
+	Now    time.Time
+	Stored *metadata.Target
+	Topics []LocalTopic // the mirror's topics, sorted by name
+	// View includes all changes that the target committed before ViewAt.
+	View   *kafka.Snapshot
+	ViewAt time.Time
+	Guest  Guest
+	// Unready, if set, says why the target cannot be observed. The feed then changes nothing, and uses only the names of Topics.
+	Unready error
+}
+
+// LocalTopic is a topic of the mirror.
+type LocalTopic struct {
+	// PlannedTopic has the configs that the topic gets on the target once it is released, and MinISR its min.insync.replicas then.
+	messages.PlannedTopic
+	MinISR       int
+	CreatedAt    int64 // see [metadata.Topic]
+	SourceID     messages.TopicID
+	StartOffsets messages.StartOffsets
+	Mirrored     bool // no stop has been requested
+	Moves        bool // a stop has made it read-only so that the target gets it
+	// Quarantined means that it is removed here as soon as the target has deleted it.
+	Quarantined bool
+	// ConfigsPending and OffsetsPending mean that those have yet to be copied from the source.
+	ConfigsPending, OffsetsPending bool
+}
+
+// Guest is the state of the guest in this process.
+type Guest struct {
+	Running      bool
+	Address      string
+	Registration kafka.Registration
+	RemovedAt    []time.Time // when someone last removed the registration, oldest first
+	Problem      error       // of the last heartbeat
+	Rejection    error       // why the listener last rejected a connection
+}
+
+// String names the guest for a message about brokers that do not reach it.
+func (g Guest) String() string {
+	if g.Rejection != nil {
+		return "the guest at " + g.Address + ", which last rejected a connection because " + g.Rejection.Error()
+	}
+	return "the guest at " + g.Address
+}
+
+// Decision is the result of [Feed.Decide].
+type Decision struct {
+	// Actions may run at the same time as each other, and as those of earlier decisions.
+	Actions []Action
+	// Unfenced says whether the guest asks to be unfenced.
+	Unfenced bool
+	// Serves means that a waiting Fetch request may get another response now.
+	Serves bool
+	Status Status
+}
+
+// Feed holds what is known about one target in memory. It is not safe for concurrent use.
+type Feed struct {
+	handback   bool // see [NewHandback]
+	logs       *Logs
+	view       *kafka.Snapshot   // of the last decision
+	assigned   []kafka.Partition // the partitions in view that have the guest among their replicas
+	partitions map[partitionKey]*partition
+	lanes      [laneCount]laneState
+
+	beganAt       time.Time // of the first decision
+	blind         bool      // the last decision had no fresh view
+	guestWantedAt time.Time
+	unfenced      bool
+	serves        bool                      // more than at the last decision
+	unsupported   map[string]bool           // topic configs that the target does not know
+	createdAt     time.Time                 // when the last request to create topics ended
+	readyAt       time.Time                 // since when a stopped topic has been complete on the target, or zero
+	unlocked      map[messages.TopicID]bool // the topics whose leaders have confirmed that they accept writes
+	strayedAt     time.Time                 // since when the guest has had strays
+	stalledAt     time.Time                 // since when every decision has had a problem or has waited
+
+	rounds    rounds
+	originals originals
+	access    accessSync
+	verifier  verifier
+	topics    []topic // of the last decision on a fresh view
+}
+
+// New returns a feed that knows nothing yet.
+func New() *Feed {
+	return &Feed{
+		logs: &Logs{}, partitions: map[partitionKey]*partition{}, unsupported: map[string]bool{}, unlocked: map[messages.TopicID]bool{},
+		rounds: rounds{onTarget: map[string]kafka.Group{}, cuts: map[messages.TopicPartition]int64{}},
+	}
+}
+
+// MayRegister reports whether a recent decision has needed the guest. The target may have been promoted otherwise.
+func (f *Feed) MayRegister(now time.Time) bool { return now.Sub(f.guestWantedAt) < ViewAgeMax }
+
+// pass is one call of [Feed.Decide].
+type pass struct {
+	*Feed
+	Input
+	guestID    int32
+	registered bool // some incarnation of the guest is registered
+	live       bool // this one is, and it is unfenced
+	// promoted means that the target still has a topic that was promoted. It may then be in production, so nothing is added to it.
+	promoted bool
+
+	actions  []Action
+	problems map[string]error // by topic, or under "" for the whole target
+	left     bool             // see [Status]
+	waiting  bool             // for something that normally happens by itself
+}
+
+// Decide compares the two clusters and returns the next changes.
+func (f *Feed) Decide(in Input) Decision {
+	p := &pass{Feed: f, Input: in, guestID: in.Stored.Guest.BrokerID, problems: map[string]error{}}
+	if in.Unready == nil && in.Now.Sub(in.ViewAt) > ViewAgeMax {
+		p.Unready = errors.New("the target's metadata is out of date here")
+	}
+	f.blind = p.Unready != nil
+	switch {
+	case f.blind || in.Stored.Phase.Ended():
+		p.note("", p.Unready)
+	case f.handback:
+		p.decideHandback()
+	default:
+		p.decide()
+	}
+	for i := range f.lanes {
+		f.lanes[i].endPass()
+	}
+	defer func() { f.serves = false }()
+	return Decision{Actions: p.actions, Unfenced: f.unfenced, Serves: f.serves, Status: p.describe()}
+}
+
+func (p *pass) decide() {
+	p.observeView()
+	p.sortTopics()
+	p.storeTopics()
+	p.syncOriginals()
+	p.startGuest()
+	r := &requests{}
+	p.stepPartitions(r)
+	p.giveBackStrays(r)
+	p.placeTopics(r)
+	p.send(r)
+	p.deleteTopics()
+	p.syncConfigs()
+	p.unlockTopics()
+	p.beginRelease()
+	p.stepRound()
+	p.syncAccess()
+	p.verify()
+	p.end()
+}
+
+func (p *pass) observeView() {
+	guest, registered := p.View.Brokers[p.guestID]
+	p.registered, p.live = registered, guest.IsLiveAs(p.Guest.Registration)
+	if p.view == p.View {
+		return
+	}
+	p.view, p.assigned = p.View, assignedTo(p.guestID, p.View)
+	maps.DeleteFunc(p.partitions, func(key partitionKey, _ *partition) bool { return p.View.Names[key.topic] == "" })
+}
+
+// startGuest runs the guest while it is needed. The first request about a group creates the target's __consumer_offsets,
+// which must not be placed on the guest.
+func (p *pass) startGuest() {
+	needed := p.needsGuest() && (p.registered || p.originals.known != nil || !p.Stored.Feeds() || p.handback)
+	if !needed && !(p.registered && p.count(TopicAwaited) > 0) {
+		return
+	}
+	p.guestWantedAt = p.Now
+	if !p.Guest.Running && p.isFree(laneGuest) {
+		p.start(laneGuest, &StartGuest{}, nil)
+	}
+}
+
+// note records why a topic, or with "" the whole target, does not advance. The first reason is kept.
+func (p *pass) note(topic string, err error) {
+	if err != nil && p.problems[topic] == nil {
+		p.problems[topic] = err
+	}
+}
+
+// lane is a kind of action of which at most one runs at a time.
+type lane int
+
+const (
+	laneStore lane = iota
+	laneLineages
+	laneGuest
+	lanePlace
+	laneSteer
+	laneFollow
+	laneAdopt
+	laneDelete
+	laneConfigs
+	laneUnlock
+	laneGroups
+	laneOriginals
+	laneAccess
+	laneVerify
+	laneCount
+	// laneNone has the comparisons and a handback's verification, which are limited for each partition instead.
+	laneNone
+)
+
+type laneState struct {
+	busy      bool
+	notBefore time.Time
+	last      Outcome // of the last action, for as long as every decision wants another one
+	wanted    bool    // by the current decision
+}
+
+func (l *laneState) endPass() {
+	if !l.wanted && !l.busy {
+		l.last = Outcome{}
+	}
+	l.wanted = false
+}
+
+// isFree reports whether an action of the lane may start now. The errors of its last one count as problems, because that
+// has not had its effect.
+func (p *pass) isFree(l lane) bool {
+	state := &p.lanes[l]
+	state.wanted = true
+	p.note("", state.last.Err)
+	for topic, err := range state.last.ByTopic {
+		p.note(topic, err)
+	}
+	return p.isIdle(l)
+}
+
+// isIdle is like isFree, for a lane whose user deals with the errors.
+func (p *pass) isIdle(l lane) bool { return !p.lanes[l].busy && !p.Now.Before(p.lanes[l].notBefore) }
+
+// start adds an action. done, which may be nil, takes its results.
+func (p *pass) start(l lane, a Action, done func(now time.Time)) {
+	a.Result().lane, a.Result().done = l, done
+	if l != laneNone {
+		p.lanes[l].busy = true
+	}
+	p.actions = append(p.actions, a)
+}
+
+// Done takes the results of an action. It must be called once for each, even after an error.
+func (f *Feed) Done(a Action, now time.Time) {
+	o := a.Result()
+	if o.done != nil {
+		o.done(now)
+	}
+	if o.lane == laneNone {
+		return
+	}
+	delay := repeatDelay
+	if o.Err != nil || len(o.ByTopic) > 0 {
+		delay = retryDelay
+	}
+	f.lanes[o.lane] = laneState{notBefore: now.Add(delay), last: Outcome{Err: o.Err, ByTopic: o.ByTopic}}
+}

@@ -1,0 +1,318 @@
+package target
+
+// This file models Kafka's controller and followers, as far as a feed depends on them. Each batch has one record.
+
+import (
+	"errors"
+	"maps"
+	"slices"
+
+	kafka "kagami/fetch/target"
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+const (
+	guestID     = 100
+	modelMinISR = 2
+)
+
+var (
+	hostIDs     = []int32{1, 2, 3}
+	errRejected = errors.New("rejected")
+)
+
+type record struct {
+	value string
+	epoch int32
+}
+
+func (r record) encode(offset int64) []byte {
+	b := batch.Single(0, nil, []byte(r.value))
+	batch.SetOffsetAndEpoch(b, offset, r.epoch)
+	return b
+}
+
+type replicaLog struct {
+	records       []record
+	highWatermark int64
+	// ledIn is the epoch in which the broker has led without appending, or 0. Kafka reports it as the log's latest epoch.
+	ledIn int32
+}
+
+func (l *replicaLog) end() int64 { return int64(len(l.records)) }
+
+func (l *replicaLog) values() (values []string) {
+	for _, r := range l.records {
+		values = append(values, r.value)
+	}
+	return values
+}
+
+func (l *replicaLog) committed() HostLog {
+	return HostLog{End: l.highWatermark, Read: func(offset int64, _ int32) ([]byte, error) { return l.records[offset].encode(offset), nil }}
+}
+
+func (l *replicaLog) lastEpoch() int32 {
+	switch {
+	case l.ledIn > 0:
+		return l.ledIn
+	case len(l.records) == 0:
+		return messages.NoEpoch
+	}
+	return l.records[len(l.records)-1].epoch
+}
+
+func (l *replicaLog) truncate(end int64) {
+	l.records, l.highWatermark, l.ledIn = l.records[:end:end], min(l.highWatermark, end), 0
+}
+
+// truncateTo reacts to a diverging epoch (KIP-595).
+func (l *replicaLog) truncateTo(epoch int32, leaderEnd int64) {
+	end := l.end()
+	for end > 0 && l.records[end-1].epoch > epoch {
+		end--
+	}
+	if end == 0 || l.records[end-1].epoch == epoch {
+		end = min(end, leaderEnd)
+	}
+	l.truncate(end)
+}
+
+// follow copies another host's log. Like Kafka, it takes records with the same offset and epoch to be the same.
+func (l *replicaLog) follow(leader *replicaLog) {
+	end := min(l.end(), leader.end())
+	for end > 0 && l.records[end-1].epoch != leader.records[end-1].epoch {
+		end--
+	}
+	l.truncate(end)
+	l.records, l.highWatermark = append(l.records, leader.records[end:]...), leader.highWatermark
+}
+
+type kafkaModel struct {
+	brokers    map[int32]kafka.Broker
+	topics     map[string]kafka.Topic
+	partitions map[messages.TopicPartition]kafka.Partition
+	logs       map[kafka.Replica]*replicaLog
+	offsets    map[messages.TopicPartition]int64 // of the only group
+	originals  map[string]kafka.Original
+	acls       map[messages.ACL]bool
+	counter    int64 // for broker epochs and topic IDs
+}
+
+func newKafkaModel() *kafkaModel {
+	k := &kafkaModel{
+		brokers: map[int32]kafka.Broker{}, topics: map[string]kafka.Topic{}, partitions: map[messages.TopicPartition]kafka.Partition{},
+		logs: map[kafka.Replica]*replicaLog{}, offsets: map[messages.TopicPartition]int64{}, originals: map[string]kafka.Original{}, acls: map[messages.ACL]bool{},
+	}
+	for _, id := range hostIDs {
+		k.register(id)
+		k.setFenced(id, false)
+	}
+	return k
+}
+
+func (k *kafkaModel) snapshot() *kafka.Snapshot {
+	s := &kafka.Snapshot{Brokers: maps.Clone(k.brokers), Topics: maps.Clone(k.topics), Partitions: maps.Clone(k.partitions), Names: map[messages.TopicID]string{}}
+	for name, t := range k.topics {
+		s.Names[t.ID] = name
+	}
+	return s
+}
+
+func (k *kafkaModel) sortedPartitions() []kafka.Partition {
+	return slices.SortedFunc(maps.Values(k.partitions), func(a, b kafka.Partition) int { return a.Compare(b.TopicPartition) })
+}
+
+func (k *kafkaModel) log(r kafka.Replica) *replicaLog {
+	if k.logs[r] == nil {
+		k.logs[r] = &replicaLog{}
+	}
+	return k.logs[r]
+}
+
+// inSync returns the logs of the hosts that could be elected.
+func (k *kafkaModel) inSync(tp messages.TopicPartition) (logs []*replicaLog) {
+	for _, id := range without(k.partitions[tp].ISR, guestID) {
+		logs = append(logs, k.log(k.partitions[tp].ReplicaOn(id)))
+	}
+	return logs
+}
+
+func (k *kafkaModel) register(id int32) kafka.Registration {
+	k.counter++
+	k.brokers[id] = kafka.Broker{Registration: kafka.Registration{BrokerID: id, Epoch: k.counter}, Endpoints: []kafka.Endpoint{{}}, Fenced: true, Guest: id == guestID}
+	return k.brokers[id].Registration
+}
+
+func (k *kafkaModel) setFenced(id int32, fenced bool) {
+	b, registered := k.brokers[id]
+	if !registered || b.Fenced == fenced {
+		return
+	}
+	b.Fenced = fenced
+	k.brokers[id] = b
+	for _, p := range k.sortedPartitions() {
+		if fenced && len(p.ISR) > 1 {
+			p.ISR = without(p.ISR, id)
+		}
+		k.update(p)
+	}
+}
+
+// update completes a partition's reassignment if it can, elects a leader if it needs one, and stores it.
+func (k *kafkaModel) update(p kafka.Partition) {
+	old, wanted := k.partitions[p.TopicPartition], intended(p)
+	isr := slices.DeleteFunc(slices.Clone(p.ISR), func(id int32) bool { return !slices.Contains(wanted, id) })
+	added := !slices.ContainsFunc(p.Adding, func(id int32) bool { return !slices.Contains(isr, id) })
+	if added && len(isr) > 0 && (len(p.Removing) <= len(p.Adding) || len(isr) == len(wanted)) {
+		p.Replicas, p.ISR, p.Adding, p.Removing = wanted, isr, nil, nil
+	}
+	canLead := func(id int32) bool { return slices.Contains(p.ISR, id) && k.brokers[id].Live() }
+	if !canLead(p.Leader) {
+		p.Leader = -1
+		if at := slices.IndexFunc(p.Replicas, canLead); at >= 0 {
+			p.Leader = p.Replicas[at]
+		}
+	}
+	if p.Leader == old.Leader && slices.Equal(p.ISR, old.ISR) && slices.Equal(p.Replicas, old.Replicas) && slices.Equal(p.Removing, old.Removing) {
+		return
+	}
+	p.PartitionEpoch++
+	if p.Leader != old.Leader || len(p.Replicas) < len(old.Replicas) {
+		p.LeaderEpoch++
+		k.log(p.LeaderReplica()).ledIn = p.LeaderEpoch
+	}
+	k.partitions[p.TopicPartition] = p
+}
+
+func (k *kafkaModel) createTopic(name string, configs map[string]string, assignments ...[]int32) error {
+	if _, exists := k.topics[name]; exists {
+		return errRejected
+	}
+	k.counter++
+	k.topics[name] = kafka.Topic{ID: messages.TopicID{0: 1, 14: byte(k.counter >> 8), 15: byte(k.counter)}, Configs: configs}
+	k.addPartitions(name, assignments)
+	return nil
+}
+
+func (k *kafkaModel) addPartitions(name string, assignments [][]int32) {
+	t := k.topics[name]
+	for _, replicas := range assignments {
+		p := kafka.Partition{TopicPartition: messages.TopicPartition{Topic: name, Partition: t.Partitions}, TopicID: t.ID, Replicas: replicas}
+		p.ISR = slices.DeleteFunc(slices.Clone(replicas), func(id int32) bool { return !k.brokers[id].Live() })
+		p.Leader = p.ISR[0]
+		k.partitions[p.TopicPartition] = p
+		t.Partitions++
+	}
+	k.topics[name] = t
+}
+
+func (k *kafkaModel) deleteTopic(name string) {
+	delete(k.topics, name)
+	delete(k.originals, name)
+	maps.DeleteFunc(k.partitions, func(tp messages.TopicPartition, _ kafka.Partition) bool { return tp.Topic == name })
+	maps.DeleteFunc(k.offsets, func(tp messages.TopicPartition, _ int64) bool { return tp.Topic == name })
+}
+
+func (k *kafkaModel) setConfigs(changes ConfigChanges) {
+	for name, values := range changes {
+		t, exists := k.topics[name]
+		if !exists {
+			continue
+		}
+		t.Configs = maps.Clone(t.Configs)
+		for key, value := range values {
+			delete(t.Configs, key)
+			if value != nil {
+				t.Configs[key] = *value
+			}
+		}
+		k.topics[name] = t
+	}
+}
+
+func (k *kafkaModel) unlock(name string) {
+	changes := map[string]*string{}
+	for key := range targetLock {
+		changes[key] = nil
+	}
+	k.setConfigs(ConfigChanges{name: changes})
+}
+
+func (k *kafkaModel) reassign(a kafka.Assignment) error {
+	p, exists := k.partitions[a.TopicPartition]
+	notIn := func(ids, others []int32) []int32 {
+		return slices.DeleteFunc(slices.Clone(ids), func(id int32) bool { return slices.Contains(others, id) })
+	}
+	switch {
+	case !exists || a.Replicas == nil && len(notIn(p.ISR, p.Adding)) == 0:
+		return errRejected
+	case a.Replicas == nil:
+		p.Replicas, p.ISR, p.Adding, p.Removing = notIn(p.Replicas, p.Adding), notIn(p.ISR, p.Adding), nil, nil
+	default:
+		p.Adding, p.Removing = notIn(a.Replicas, p.Replicas), notIn(p.Replicas, a.Replicas)
+		p.Replicas = slices.Concat(a.Replicas, p.Removing)
+	}
+	k.update(p)
+	return nil
+}
+
+func (k *kafkaModel) electPreferred(tp messages.TopicPartition) error {
+	p, exists := k.partitions[tp]
+	if !exists || !slices.Contains(p.ISR, p.Replicas[0]) || !k.brokers[p.Replicas[0]].Live() {
+		return errRejected
+	}
+	p.Leader = p.Replicas[0]
+	k.update(p)
+	return nil
+}
+
+func (k *kafkaModel) alterISR(leader kafka.Registration, c kafka.ISRChange) error {
+	p := k.partitions[c.Current.TopicPartition]
+	if p.TopicID != c.Current.TopicID || p.PartitionEpoch != c.Current.PartitionEpoch || p.Leader != leader.BrokerID {
+		return errRejected
+	}
+	p.ISR = nil
+	for _, member := range slices.Concat([]kafka.Registration{leader}, c.Followers) {
+		if !k.brokers[member.BrokerID].IsLiveAs(member) {
+			return errRejected
+		}
+		p.ISR = append(p.ISR, member.BrokerID)
+	}
+	k.update(p)
+	return nil
+}
+
+// join adds a follower that has caught up with a host to the ISR.
+func (k *kafkaModel) join(tp messages.TopicPartition, follower int32) {
+	if p := k.partitions[tp]; slices.Contains(p.Replicas, follower) && !slices.Contains(p.ISR, follower) && k.brokers[follower].Live() {
+		p.ISR = slices.Concat(p.ISR, []int32{follower})
+		k.update(p)
+	}
+}
+
+// advance raises the high watermark of a host that leads.
+func (k *kafkaModel) advance(tp messages.TopicPartition) {
+	leader := k.log(k.partitions[tp].LeaderReplica())
+	end := leader.end()
+	for _, l := range k.inSync(tp) {
+		end = min(end, l.end())
+	}
+	leader.highWatermark = max(leader.highWatermark, end)
+}
+
+// produce writes with acks=all, and returns the offset if that is acknowledged.
+func (k *kafkaModel) produce(tp messages.TopicPartition, value string) (offset int64, acknowledged bool) {
+	p, exists := k.partitions[tp]
+	if !exists || hasWriteLock(k.topics[tp.Topic]) || p.Leader < 0 || len(p.ISR) < modelMinISR || slices.Contains(p.ISR, guestID) {
+		return 0, false
+	}
+	leader := k.log(p.LeaderReplica())
+	leader.records, leader.ledIn = append(leader.records, record{value, p.LeaderEpoch}), 0
+	leader.highWatermark = leader.end()
+	for _, l := range k.inSync(tp) {
+		l.follow(leader)
+	}
+	return leader.end() - 1, true
+}

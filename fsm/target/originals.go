@@ -1,0 +1,111 @@
+package target
+
+import (
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	kafka "kagami/fetch/target"
+	"kagami/messages"
+)
+
+const (
+	// originalsInterval is how often [messages.OriginalsGroup] is read back.
+	originalsInterval = 30 * time.Second
+	// Each timesInterval, up to timesAtOnce topics get the time of their last complete round. The others keep an earlier one.
+	timesInterval, timesAtOnce = time.Second, 100
+	// originalsAtOnce limits the topics in one commit.
+	originalsAtOnce = 2000
+)
+
+// originals keeps on the target what kagami target promote needs.
+type originals struct {
+	known           map[messages.TopicID]original // nil until the group has been read
+	readAt, timesAt time.Time
+	deleted         bool
+}
+
+type original struct {
+	kafka.Original
+	storedAt time.Time // by this feed, or zero
+}
+
+// completeAt returns the time before which the target has all that the source committed to a topic, or 0.
+func (f *Feed) completeAt(t topic) int64 {
+	at := int64(math.MaxInt64)
+	for tp := range t.partitions {
+		part := f.partitions[partitionKey{t.there.ID, tp.Partition}]
+		if part == nil || part.round == nil || !t.isOurs() {
+			return 0
+		}
+		at = min(at, part.round.CompleteAt)
+	}
+	return at
+}
+
+func (p *pass) syncOriginals() {
+	o := &p.originals
+	topics := slices.Collect(p.topicsThat(topic.isManaged))
+	if !p.Stored.Feeds() || len(topics) == 0 || p.registered && !p.live && o.known != nil {
+		return
+	}
+	if o.known == nil || p.Now.Sub(o.readAt) >= originalsInterval {
+		p.readOriginals(topics)
+		return
+	}
+	a := &StoreOriginals{Originals: map[string]kafka.Original{}, IDs: map[string]messages.TopicID{}}
+	slices.SortStableFunc(topics, func(a, b topic) int { return o.known[a.there.ID].storedAt.Compare(o.known[b.there.ID].storedAt) })
+	for _, t := range topics {
+		stored, next := o.known[t.there.ID], p.original(t)
+		differs := stored.Guest != next.Guest || !maps.Equal(stored.Configs, next.Configs) || stored.CompleteAt == 0 && next.CompleteAt > 0
+		isOld := p.Now.Sub(stored.storedAt) >= recommitInterval
+		isLater := next.CompleteAt > stored.CompleteAt && p.Now.Sub(o.timesAt) >= timesInterval
+		if (differs || isOld) && len(a.IDs) < originalsAtOnce || isLater && len(a.IDs) < timesAtOnce {
+			a.Originals[t.Name], a.IDs[t.Name] = next, t.there.ID
+		}
+	}
+	if len(a.IDs) == 0 || !p.isFree(laneOriginals) {
+		return
+	}
+	p.start(laneOriginals, a, func(now time.Time) {
+		if a.Err != nil {
+			return
+		}
+		o.timesAt = now
+		for name, id := range a.IDs {
+			o.known[id] = original{a.Originals[name], now}
+		}
+	})
+}
+
+// original returns what the target must have stored about a topic.
+func (p *pass) original(t topic) kafka.Original {
+	o := kafka.Original{Guest: p.guestID, Mirror: p.Stored.Mirror, Configs: map[string]string{}}
+	o.CompleteAt = max(p.originals.known[t.there.ID].CompleteAt, p.completeAt(t))
+	for key, value := range p.configs(t) {
+		if isLockKey(key) {
+			o.Configs[key] = value
+		}
+	}
+	return o
+}
+
+func (p *pass) readOriginals(topics []topic) {
+	if !p.isFree(laneOriginals) {
+		return
+	}
+	o, a, guest := &p.originals, &ReadOriginals{}, p.guestID
+	p.start(laneOriginals, a, func(now time.Time) {
+		if a.Err != nil {
+			return
+		}
+		known := map[messages.TopicID]original{}
+		for _, t := range topics {
+			if read := a.Originals[t.Name]; read.Guest == guest {
+				known[t.there.ID] = original{read, o.known[t.there.ID].storedAt}
+			}
+		}
+		o.known, o.readAt = known, now
+	})
+}

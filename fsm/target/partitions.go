@@ -1,0 +1,450 @@
+package target
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	kafka "kagami/fetch/target"
+	"kagami/messages"
+)
+
+// comparisonsMax limits the partitions whose logs are compared at once.
+const comparisonsMax = 16
+
+// PartitionState names the work in progress on a partition of the target.
+type PartitionState string
+
+// The states of a partition. The guest takes it in the first seven. To begin a new leader epoch after a local truncation, it
+// resigns and takes the partition again.
+const (
+	PartitionJoining   PartitionState = "JOINING"   // the guest becomes the first replica
+	PartitionComparing PartitionState = "COMPARING" // the hosts' logs are compared with the local one
+	PartitionAdopting  PartitionState = "ADOPTING"  // instead of that, the records that only the target has are quarantined
+	PartitionFollowing PartitionState = "FOLLOWING" // the guest follows the leader into the ISR
+	PartitionElecting  PartitionState = "ELECTING"
+	PartitionOpening   PartitionState = "OPENING" // its leader epoch is stored in the lineage
+	PartitionServing   PartitionState = "SERVING"
+	PartitionResigning PartitionState = "RESIGNING"
+	PartitionLeaving   PartitionState = "LEAVING"
+	PartitionLeft      PartitionState = "LEFT"
+	PartitionWaiting   PartitionState = "WAITING" // for the guest, a leader or the local log
+)
+
+type partitionKey struct {
+	topic     messages.TopicID // on the target
+	partition int32
+}
+
+// partition is what a feed knows about a partition of the target.
+type partition struct {
+	state   PartitionState
+	problem error
+
+	// prefix is the part of the local log that the target has or is getting. It is nil until the logs are compared.
+	prefix *Prefix
+	// comparedIn is the leader epoch in which prefix was found, while it waits to begin the guest's next one, or NoEpoch.
+	comparedIn    int32
+	hostEnd       int64 // the high watermark of the broker with which prefix was found
+	comparing     bool
+	compareErr    error
+	compareAt     time.Time // not before then
+	hasOwnRecords bool
+	// adopted has what was found together with prefix, until the lineage of an adopted partition has been stored.
+	adopted *Adoption
+
+	leader      *Leader // nil unless the guest has stored leaderEpoch in the lineage
+	leaderEpoch int32   // the guest's last leader epoch, or the one that is being stored
+	servedFrom  int64   // where that epoch began
+	isr         ISR     // as of isrView
+	isrView     *kafka.Snapshot
+	readErr     error // why the last read for a broker failed
+
+	committed mark // the target's high watermark, as it was last known
+	// The following advance only with a round.
+	round      *Log // what the last complete one has reached, or nil
+	released   mark // how far a progress topic is served
+	logStart   int64
+	lostBelow  int64 // a host has deleted the records below it, which it should have kept
+	readBack   readBack
+	difference error // what the verification has found
+}
+
+// mark is an offset in a generation of the local log.
+type mark struct{ offset, generation int64 }
+
+func (f *Feed) partition(now kafka.Partition) *partition {
+	key := partitionKey{now.TopicID, now.Partition}
+	if f.partitions[key] == nil {
+		f.partitions[key] = &partition{state: PartitionWaiting, comparedIn: messages.NoEpoch, leaderEpoch: messages.NoEpoch}
+	}
+	return f.partitions[key]
+}
+
+// leads reports whether the guest serves the partition in its current leader epoch.
+func (part *partition) leads(now kafka.Partition) bool {
+	return part.leader != nil && part.leaderEpoch == now.LeaderEpoch
+}
+
+// isIntact reports whether a local log is known to begin with the prefix.
+func (part *partition) isIntact(log Log) bool {
+	return part.prefix != nil && part.prefix.generation == log.Generation
+}
+
+// forget makes the logs be compared again.
+func (part *partition) forget() { part.prefix, part.comparedIn = nil, messages.NoEpoch }
+
+func without(brokers []int32, id int32) []int32 {
+	return slices.DeleteFunc(slices.Clone(brokers), func(other int32) bool { return other == id })
+}
+
+// isrOf returns the controller's state of a partition that the guest leads.
+func (part *partition) isrOf(now kafka.Partition, view *kafka.Snapshot) ISR {
+	if part.isrView != view {
+		part.isr, part.isrView = ISR{PartitionEpoch: now.PartitionEpoch, Members: without(now.ISR, now.Leader), Live: map[int32]int64{}}, view
+		for _, id := range without(now.Replicas, now.Leader) {
+			if b := view.Brokers[id]; b.Live() {
+				part.isr.Live[id] = b.Epoch
+			}
+		}
+	}
+	return part.isr
+}
+
+// requests collects what the partitions ask of the target in one decision.
+type requests struct {
+	place    Place
+	steer    Steer
+	follow   Follow
+	adopt    Adopt
+	lineages StoreLineages
+	// fence is set if the guest can only give up a leadership by being fenced for a moment, which affects all partitions.
+	fence       bool
+	comparisons int // that are running
+}
+
+func (p *pass) send(r *requests) {
+	p.unfenced = !r.fence
+	p.place(&r.place)
+	p.adopt(&r.adopt)
+	if len(r.steer.Reassign)+len(r.steer.Elect)+len(r.steer.ISR) > 0 && p.isFree(laneSteer) {
+		p.start(laneSteer, &r.steer, nil)
+	}
+	if len(r.lineages.Partitions) > 0 && p.isFree(laneLineages) {
+		p.start(laneLineages, &r.lineages, nil)
+	}
+	if f, a := p.Feed, &r.follow; len(a.Ends) > 0 && p.isFree(laneFollow) {
+		p.start(laneFollow, a, func(time.Time) {
+			for i, err := range a.Errs {
+				a.Fail(a.Ends[i].Topic, err)
+				if part := f.partitions[partitionKey{a.Ends[i].TopicID, a.Ends[i].Partition}]; part != nil && errors.Is(err, kafka.ErrLogEndMoved) {
+					part.forget()
+				}
+			}
+		})
+	}
+}
+
+// needsGuest reports whether a partition is fed, or only the guest can lead it.
+func (p *pass) needsGuest() bool {
+	for t := range p.topicsThat(topic.isManaged) {
+		for tp := range t.partitions {
+			if t.isFollowed() || p.dependsOnGuest(p.View.Partitions[tp]) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (p *pass) dependsOnGuest(now kafka.Partition) bool {
+	return slices.Contains(now.Replicas, p.guestID) && len(without(slices.Concat(now.ISR, now.Eligible, now.LastKnown), p.guestID)) == 0
+}
+
+// stepPartitions takes the next step for every partition to which the guest is assigned, or should be.
+func (p *pass) stepPartitions(r *requests) {
+	for _, part := range p.partitions {
+		if part.comparing {
+			r.comparisons++
+		}
+	}
+	for _, t := range p.topics {
+		for tp := range t.partitions {
+			now, exists := p.View.Partitions[tp]
+			switch {
+			case !exists || !t.isOurs():
+			case t.isManaged():
+				s := step{pass: p, requests: r, topic: t, now: now, part: p.partition(now)}
+				s.part.state, s.part.problem = s.run()
+				p.waiting = p.waiting || s.part.state != PartitionServing && s.part.state != PartitionLeft
+				if s.part.problem != nil {
+					p.note(t.Name, fmt.Errorf("partition %d: %w", tp.Partition, s.part.problem))
+				}
+			case t.state == TopicPromoted && !p.dependsOnGuest(now):
+				step{pass: p, requests: r, now: now}.leave() // the end of the target reports what remains
+			}
+		}
+	}
+}
+
+// step is the work on one partition in a decision.
+type step struct {
+	*pass
+	*requests
+	topic topic
+	now   kafka.Partition
+	part  *partition
+}
+
+// run returns the partition's state, and a problem unless it advances by itself.
+func (s step) run() (PartitionState, error) {
+	log, known := s.logs.Of[s.now.TopicPartition]
+	switch {
+	case !s.topic.isFollowed() && !s.dependsOnGuest(s.now):
+		return s.leave(), nil
+	case !s.live:
+		return PartitionWaiting, s.Guest.Problem
+	case s.now.Leader < 0:
+		return PartitionWaiting, errors.New("it has no leader on the target")
+	case !known:
+		return PartitionWaiting, errors.New("it is unavailable on this cluster")
+	case s.part.leads(s.now):
+		return s.lead(log)
+	case s.now.Leader == s.guestID:
+		return s.open(log)
+	case slices.Index(s.now.Replicas, s.guestID) == 0 && !slices.Contains(s.now.Removing, s.guestID):
+		return s.takeOver(log)
+	case len(without(slices.Concat(s.now.Adding, s.now.Removing), s.guestID)) > 0:
+		return PartitionWaiting, errors.New("a reassignment on the target has not finished")
+	}
+	hosts := without(s.now.Replicas, s.guestID)
+	if len(s.stored().Lineage) == 0 && s.topic.adopted == nil { // a target that cannot cordon the guest may have chosen it instead of a host
+		hosts = s.addHosts(hosts, int(s.Stored.ReplicationFactor), s.now.Partition)
+	}
+	s.requests.place.Join = append(s.requests.place.Join, kafka.Assignment{TopicPartition: s.now.TopicPartition, Replicas: slices.Concat([]int32{s.guestID}, hosts)})
+	return PartitionJoining, nil
+}
+
+func (s step) stored() messages.TargetPartition {
+	stored := s.Stored.Partitions[s.now.TopicPartition]
+	stored.Topic, stored.Partition = s.now.Topic, s.now.Partition
+	if len(stored.Lineage) == 0 {
+		stored.ProducerMask = messages.ProducerMask(s.topic.SourceID, s.now.TopicID)
+	}
+	return stored
+}
+
+// leave takes the guest out of the partition's replicas and ISR. Another broker must be in the ISR.
+func (s step) leave() PartitionState {
+	a := kafka.Assignment{TopicPartition: s.now.TopicPartition}
+	switch {
+	case slices.Contains(s.now.Adding, s.guestID): // the addition is cancelled, or the controller would wait for the guest to catch up
+		s.steer.Reassign = append(s.steer.Reassign, a)
+	case slices.Contains(intended(s.now), s.guestID):
+		a.Replicas = without(intended(s.now), s.guestID)
+		s.steer.Reassign = append(s.steer.Reassign, a)
+	case slices.Contains(s.now.ISR, s.guestID): // Kafka completes the reassignment only once all other replicas are in sync
+		s.fence = true
+	default:
+		return PartitionLeft
+	}
+	return PartitionLeaving
+}
+
+// intended returns the replicas that a partition has once its reassignment is complete.
+func intended(now kafka.Partition) []int32 {
+	return slices.DeleteFunc(slices.Clone(now.Replicas), func(id int32) bool { return slices.Contains(now.Removing, id) })
+}
+
+func (s step) isAlone() bool { return len(without(s.now.ISR, s.guestID)) == 0 }
+
+// resign ends the guest's leader epoch.
+func (s step) resign() (PartitionState, error) {
+	if s.isAlone() {
+		s.fence = true
+	} else {
+		s.leave()
+	}
+	return PartitionResigning, nil
+}
+
+// takeOver makes the guest the leader in place of one of the target's own brokers.
+func (s step) takeOver(log Log) (PartitionState, error) {
+	switch {
+	case s.part.comparedIn != s.now.LeaderEpoch:
+		return s.compare(log, []int32{s.now.Leader})
+	case slices.Contains(s.now.ISR, s.guestID):
+		s.steer.Elect = append(s.steer.Elect, s.now.TopicPartition)
+		return PartitionElecting, nil
+	}
+	s.follow.Ends = append(s.follow.Ends, kafka.LogEnd{Replica: s.now.LeaderReplica(), Offset: s.part.hostEnd})
+	return PartitionFollowing, nil
+}
+
+// mayCompare reports whether a comparison of the partition may start now, and counts it.
+func (s step) mayCompare() bool {
+	if s.part.comparing || s.Now.Before(s.part.compareAt) || s.comparisons >= comparisonsMax {
+		return false
+	}
+	s.part.comparing = true
+	s.comparisons++
+	return true
+}
+
+func (part *partition) endComparison(err error, now time.Time) {
+	part.comparing, part.compareErr = false, err
+	if err != nil {
+		part.compareAt = now.Add(retryDelay)
+	}
+}
+
+// compare finds the longest prefix that one of the hosts keeps. It leaves out those that keep failing.
+func (s step) compare(log Log, hosts []int32) (PartitionState, error) {
+	if len(hosts) == 0 {
+		return PartitionWaiting, errors.New("none of its brokers on the target is running")
+	}
+	if s.topic.adopted != nil && len(s.stored().Lineage) == 0 {
+		return s.askToAdopt(log, hosts[0])
+	}
+	if !s.mayCompare() {
+		return PartitionComparing, s.part.compareErr
+	}
+	a, part, epoch, patient := &Compare{Comparison: s.comparison(s.topic, s.stored(), log)}, s.part, s.now.LeaderEpoch, s.Now.Sub(s.stalledAt) < LagMax
+	for _, id := range hosts {
+		a.Hosts = append(a.Hosts, s.now.ReplicaOn(id))
+	}
+	s.start(laneNone, a, func(now time.Time) {
+		err := a.Err
+		for _, found := range a.Found {
+			err, part.hasOwnRecords = cmp.Or(err, found.Err), part.hasOwnRecords || errors.Is(found.Err, errOwnRecords)
+		}
+		found := slices.DeleteFunc(a.Found, func(c Compared) bool { return c.Err != nil })
+		if len(found) > 0 && !part.hasOwnRecords && (err == nil || !patient) {
+			longest := slices.MaxFunc(found, func(a, b Compared) int { return cmp.Compare(a.Prefix.end, b.Prefix.end) })
+			part.prefix, part.hostEnd, part.lostBelow, err = &longest.Prefix, longest.End, longest.LostBelow, nil
+			part.comparedIn, part.leader, part.leaderEpoch = epoch, nil, messages.NoEpoch
+		}
+		part.endComparison(err, now)
+	})
+	return PartitionComparing, part.compareErr
+}
+
+// open stores the guest's new leader epoch in the lineage, and then starts to serve.
+func (s step) open(log Log) (PartitionState, error) {
+	part, stored, epoch := s.part, s.stored(), s.now.LeaderEpoch
+	// Another leader in between could have made the comparison wrong.
+	compared, isStored := part.comparedIn != messages.NoEpoch && part.comparedIn >= epoch-1, stored.Epoch() >= epoch
+	switch {
+	case compared && isStored && part.leaderEpoch == epoch:
+		s.startServing(log)
+		return PartitionOpening, nil
+	case isStored, !compared && !s.isAlone():
+		return s.resign()
+	case !compared:
+		return s.compare(log, slices.Sorted(maps.Keys(part.isrOf(s.now, s.View).Live)))
+	case part.prefix.refills && !s.isAlone(): // no broker may be elected while it lacks committed records
+		s.steer.ISR = append(s.steer.ISR, kafka.ISRChange{Current: s.now})
+		return PartitionOpening, nil
+	}
+	part.leader, part.leaderEpoch = nil, epoch
+	next := Lineage{TargetPartition: stored, From: part.prefix.end}
+	if len(stored.Lineage) == 0 || next.From <= log.Start {
+		next.From = messages.NoOffset
+	}
+	if len(stored.Lineage) == 0 && part.adopted != nil {
+		next.Lineage, next.KeepBelow, next.Divergence = part.adopted.Epochs, part.adopted.KeepBelow, part.adopted.Summary()
+	}
+	if len(stored.Lineage) == 0 {
+		next.TakenIn = epoch
+	}
+	next.Lineage = ExtendLineage(next.Lineage, epoch, part.prefix.end, log.Start)
+	s.lineages.Partitions = append(s.lineages.Partitions, next)
+	return PartitionOpening, nil
+}
+
+// startServing begins the epoch where the prefix ends. If the guest is alone in the ISR, the previous high watermark is
+// unknown, so a broker joins only once it has everything that may have been served.
+func (s step) startServing(log Log) {
+	cut, joinAt := s.part.prefix.end, s.part.prefix.end
+	if s.isAlone() {
+		if log.Frozen && s.Stored.Feeds() {
+			return
+		}
+		joinAt = log.Limit
+		s.part.released = mark{log.Limit, log.Generation} // no round could complete before a broker has joined
+	}
+	s.part.leader, s.part.comparedIn, s.part.servedFrom = NewLeader(cut, joinAt, s.Now), messages.NoEpoch, cut
+	s.part.readBack.next = min(s.part.readBack.next, cut)
+	s.serves = true
+	s.rounds.noteCut(s.now.TopicPartition, cut)
+}
+
+// lead checks that the local log still begins with what the target has got, and maintains the ISR.
+func (s step) lead(log Log) (PartitionState, error) {
+	switch {
+	case s.part.prefix == nil:
+		return s.resign()
+	case !s.part.isIntact(log):
+		return s.checkPrefix(log)
+	}
+	isr := s.part.isrOf(s.now, s.View)
+	members, changed := s.part.leader.NextISR(isr, log.End, s.Now)
+	switch {
+	case changed:
+		change := kafka.ISRChange{Current: s.now}
+		for _, id := range members {
+			change.Followers = append(change.Followers, kafka.Registration{BrokerID: id, Epoch: isr.Live[id]})
+		}
+		s.steer.ISR, s.waiting = append(s.steer.ISR, change), true
+	case s.part.leader.Silent(s.Now):
+		return PartitionServing, fmt.Errorf("the target does not fetch from %s; see docs/how-to/hand-back.md#troubleshooting", s.Guest)
+	}
+	return PartitionServing, cmp.Or(s.part.readErr, log.Err)
+}
+
+// checkPrefix finds out whether a new generation of the local log has been truncated. Nothing is served meanwhile.
+func (s step) checkPrefix(log Log) (PartitionState, error) {
+	if f, part, served := s.Feed, s.part, s.part.prefix; s.mayCompare() {
+		a := &CheckPrefix{Comparison: s.comparison(s.topic, s.stored(), log), Prefix: *served}
+		s.start(laneNone, a, func(now time.Time) {
+			part.endComparison(a.Err, now)
+			switch {
+			case a.Err != nil || part.prefix != served:
+			case a.Intact:
+				part.prefix, f.serves = &Prefix{end: served.end, last: served.last, generation: log.Generation}, true
+			default:
+				part.forget()
+				part.logStart = 0
+			}
+		})
+	}
+	return PartitionComparing, s.part.compareErr
+}
+
+// committed returns the offset below which every broker that can lead a partition has the local records, or false if
+// that is unknown.
+func (p *pass) committed(tp messages.TopicPartition) (offset int64, known bool) {
+	now, exists := p.View.Partitions[tp]
+	log, read := p.logs.Of[tp]
+	if !exists || !read {
+		return 0, false
+	}
+	part := p.partition(now)
+	if !part.leads(now) || !part.isIntact(log) || len(part.isrOf(now, p.View).Members) == 0 {
+		return 0, false
+	}
+	return part.leader.HighWatermark(), true
+}
+
+// copied is like committed, but also requires that none of those brokers has other records after them.
+func (p *pass) copied(tp messages.TopicPartition) (offset int64, known bool) {
+	offset, known = p.committed(tp)
+	if !known {
+		return 0, false
+	}
+	part := p.partition(p.View.Partitions[tp])
+	return offset, part.leader.HasHeardAll(part.isr)
+}

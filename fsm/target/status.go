@@ -1,0 +1,236 @@
+package target
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	kafka "kagami/fetch/target"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+const (
+	// problemAfter is how long a problem lasts before it is shown. Every change of a leader causes errors for a moment.
+	problemAfter = 5 * time.Second
+	// StalledAfter is how long a problem lasts before it is a risk. It exceeds the target's default session timeout, for
+	// which a guest on another node must wait. Until then, only the window shows the problem.
+	StalledAfter = 15 * time.Second
+	// removalsMax lost registrations within removalsWindow are a risk.
+	removalsMax, removalsWindow = 3, time.Hour
+	differencesShown            = 50
+)
+
+// Status is what a decision has found out about the target. It must not be modified.
+type Status struct {
+	Topics map[string]TopicStatus // lacks those that the target does not have
+	// RoundAt is when this cluster had what the target has, or zero until a round has included every partition.
+	RoundAt time.Time
+	Problem string // why topics do not advance, even if that is not a risk yet
+	// Checked is false until the feed has run long enough for Findings to have what an earlier controller had found.
+	Checked bool
+	// Stuck lists the topics whose handover could not finish at present, in order.
+	Stuck    []string
+	Findings []protection.Finding
+	// Copies describes the partitions of a handback, and is nil while the target cannot be observed. Left means that
+	// the guest has left them, and is unregistered.
+	Copies map[messages.TopicPartition]Copy `json:"-"`
+	Left   bool                             `json:"-"`
+}
+
+// TopicStatus is what the target has of a topic.
+type TopicStatus struct {
+	// CompleteAt is the Unix time in milliseconds before which it has everything that the source committed, or 0.
+	CompleteAt int64
+	// Committed has the offsets below which it is known to have the records, by partition.
+	Committed []int64
+}
+
+func (p *pass) describe() Status {
+	if p.handback {
+		return p.describeHandback()
+	}
+	s := Status{Topics: map[string]TopicStatus{}, RoundAt: p.rounds.completeAt}
+	if p.beganAt.IsZero() {
+		p.beganAt = p.Now
+	}
+	s.Checked = !p.access.syncedAt.IsZero() && (!s.RoundAt.IsZero() || p.Now.Sub(p.beganAt) > StalledAfter+problemAfter)
+	for _, t := range p.topics {
+		if t.isManaged() {
+			s.Topics[t.Name] = TopicStatus{CompleteAt: p.completeAt(t), Committed: p.lastCommitted(t)}
+		}
+		if (t.isFollowed() || t.state == TopicAwaited) && s.Topics[t.Name].CompleteAt == 0 { // the first copy of a topic may take long
+			s.RoundAt = time.Time{}
+		}
+	}
+	s.Problem, s.Findings = p.describeProblems()
+	if !p.Stored.Feeds() {
+		return s
+	}
+	var short protection.Finding
+	if p.Unready == nil {
+		s.Findings = slices.Concat(s.Findings, p.describeISRs(), p.describeGuest())
+		short, _ = protection.Find(s.Findings, protection.KindTargetISR)
+	}
+	for _, t := range p.Topics {
+		if short.Names(t.Name) || s.Problem != "" && cmp.Or(p.problems[""], p.problems[t.Name]) != nil {
+			s.Stuck = append(s.Stuck, t.Name)
+		}
+	}
+	s.Findings = slices.Concat(s.Findings, p.describeDifferences(), p.access.findings)
+	if len(s.Topics) > 0 {
+		s.Findings = append(s.Findings, p.rounds.skipped.findings()...)
+	}
+	if p.rounds.outrun && p.Now.Sub(p.rounds.completeAt) >= StalledAfter {
+		text := "records that the target lacks are no longer kept here, as happens when a disk is nearly full; until it has caught up, its groups could skip them after a promotion"
+		s.Findings = append(s.Findings, protection.Finding{Kind: protection.KindTargetStalled, Risk: true, Text: text})
+	}
+	return s
+}
+
+// lastCommitted returns [TopicStatus].Committed. A target that is down keeps what it had, so that retention goes on below that.
+func (p *pass) lastCommitted(t topic) []int64 {
+	offsets := make([]int64, t.Partitions)
+	for tp := range t.partitions {
+		part := p.partitions[partitionKey{t.there.ID, tp.Partition}]
+		log, read := p.logs.Of[tp]
+		if part == nil || !read {
+			continue
+		}
+		if offset, known := p.committed(tp); known && p.View.Partitions[tp].TopicID == t.there.ID {
+			part.committed = mark{offset, log.Generation}
+		}
+		if part.committed.generation == log.Generation { // the local log cannot have been truncated since
+			offsets[tp.Partition] = part.committed.offset
+		}
+		p.rounds.outrun = p.rounds.outrun || part.round != nil && part.round.Generation == log.Generation && log.Start > part.committed.offset
+	}
+	return offsets
+}
+
+// Progress describes each partition of the mirror as of the last decision, in order.
+func (f *Feed) Progress(guest int32) (out []messages.TargetProgress) {
+	for _, t := range f.topics {
+		for tp := range t.partitions {
+			row := messages.TargetProgress{Topic: t.Name, Partition: tp.Partition, State: string(t.state), LocalEnd: messages.NoOffset, Copied: messages.NoOffset, Limit: messages.NoOffset}
+			if log, read := f.logs.Of[tp]; read {
+				row.LocalEnd, row.Limit = log.End, log.Limit
+			}
+			if now, exists := f.view.Partitions[tp]; exists && t.isOurs() {
+				row.InSync, row.MinISR = slices.Sorted(slices.Values(without(now.ISR, guest))), max(1, min(t.MinISR, len(without(now.Replicas, guest))))
+			}
+			if part := f.partitions[partitionKey{t.there.ID, tp.Partition}]; part != nil && t.isManaged() {
+				part.addProgress(&row)
+			}
+			if f.blind && t.isManaged() {
+				row.State, row.InSync, row.MinISR = string(PartitionWaiting), nil, 0
+			}
+			out = append(out, row)
+		}
+	}
+	return out
+}
+
+func (part *partition) addProgress(row *messages.TargetProgress) {
+	row.State = string(part.state)
+	if part.leader != nil || part.committed.offset > 0 {
+		row.Copied = part.committed.offset
+	}
+	if part.round != nil {
+		row.CompleteAt = part.round.CompleteAt
+	}
+	if problem := cmp.Or(part.difference, part.problem); problem != nil {
+		row.Problem = kafka.Explain(problem)
+	}
+}
+
+func (s skippedGroups) findings() []protection.Finding {
+	return slices.DeleteFunc([]protection.Finding{
+		{Kind: protection.KindTargetGroups, Risk: true, Groups: s.active, Text: "it has members on the target, so its offsets are not copied there; stop them"},
+		{Kind: protection.KindTargetGroups, Risk: true, Groups: s.denied, Text: "its offsets are not copied to the target; grant the guest's user READ on the group there"},
+	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })
+}
+
+// describeProblems returns [Status].Problem, and a risk if the problems have lasted.
+func (p *pass) describeProblems() (problem string, _ []protection.Finding) {
+	if len(p.problems) == 0 && !p.waiting || p.stalledAt.IsZero() {
+		p.stalledAt = p.Now
+	}
+	topics := slices.Sorted(maps.Keys(p.problems))
+	if len(topics) == 0 || p.Now.Sub(p.stalledAt) < problemAfter {
+		return "", nil
+	}
+	problem = kafka.Explain(p.problems[topics[0]])
+	if errors.Is(p.problems[topics[0]], kafka.ErrTopicDenied) {
+		problem = "the guest's user lacks permissions there; grant it CREATE, READ, ALTER and ALTER_CONFIGS on the topic"
+	}
+	if p.Now.Sub(p.stalledAt) < StalledAfter {
+		return problem, nil
+	}
+	f := protection.Finding{Kind: protection.KindTargetStalled, Risk: true, Since: p.stalledAt, Text: "the target is not being fed: " + problem}
+	if topics[0] != "" {
+		f.Topics = topics
+	}
+	if len(f.Topics) > 0 && p.count(TopicAwaited)+p.count(TopicBlocked) > 0 { // any group may have written to the missing topics
+		f.Text, f.For = f.Text+"; until then, the target gets no group offsets for any topic", namesOf(p.topicsThat(topic.isFollowed))
+	}
+	return problem, []protection.Finding{f}
+}
+
+func (p *pass) describeISRs() []protection.Finding {
+	short := namesOf(p.topicsThat(func(t topic) bool {
+		for tp := range t.partitions {
+			if now, exists := p.View.Partitions[tp]; exists && t.isFollowed() && len(without(now.ISR, p.guestID)) < p.minISR(t, now) {
+				return true
+			}
+		}
+		return false
+	}))
+	if len(short) == 0 {
+		return nil
+	}
+	return []protection.Finding{{
+		Kind: protection.KindTargetISR, Risk: true, Topics: short, Text: "it has fewer in-sync replicas on the target than min.insync.replicas, so a failover would wait for the target's brokers",
+	}}
+}
+
+func (p *pass) describeGuest() (findings []protection.Finding) {
+	strays := p.strays()
+	if len(strays) == 0 || p.strayedAt.IsZero() {
+		p.strayedAt = p.Now
+	}
+	if p.Now.Sub(p.strayedAt) >= StalledAfter {
+		findings = append(findings, protection.Finding{
+			Kind: protection.KindTargetGuest, Risk: true, Text: describeStrays(strays, p.guestID), GenericText: "partitions of other topics on the target have the guest among their replicas",
+		})
+	}
+	if times := p.Guest.RemovedAt; len(times) >= removalsMax && p.Now.Sub(times[len(times)-removalsMax]) < removalsWindow {
+		findings = append(findings, protection.Finding{
+			Kind: protection.KindTargetGuest, Risk: true,
+			Text: "something keeps unregistering the guest from the target, as Strimzi does with brokers that it does not know; each time pauses the copy, so pause its reconciliation",
+		})
+	}
+	return findings
+}
+
+func (p *pass) describeDifferences() (findings []protection.Finding) {
+	for t := range p.topicsThat(topic.isFollowed) {
+		var text string
+		for tp := range t.partitions {
+			switch part := p.partitions[partitionKey{t.there.ID, tp.Partition}]; {
+			case part == nil || text != "":
+			case part.difference != nil:
+				text = "its copy on the target differs (" + part.difference.Error() + "); replace that replica, or delete the topic there to have it copied again"
+			case part.lostBelow > p.logs.Of[tp].Start:
+				text = fmt.Sprintf("someone has deleted the records of partition %d below offset %d on the target; delete the topic there to have it copied again", tp.Partition, part.lostBelow)
+			}
+		}
+		if text != "" && len(findings) < differencesShown {
+			findings = append(findings, protection.Finding{Kind: protection.KindTargetDiffers, Risk: true, Topics: []string{t.Name}, Text: text})
+		}
+	}
+	return findings
+}

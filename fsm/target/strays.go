@@ -1,0 +1,95 @@
+package target
+
+// The target can choose the guest for any new partition while the guest is uncordoned, and always before metadata.version 4.3.
+// The guest serves no such stray, so writes to it hang until it has been given back.
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	kafka "kagami/fetch/target"
+	"kagami/messages"
+)
+
+func assignedTo(broker int32, view *kafka.Snapshot) (partitions []kafka.Partition) {
+	for _, now := range view.Partitions {
+		if slices.Contains(now.Replicas, broker) {
+			partitions = append(partitions, now)
+		}
+	}
+	slices.SortFunc(partitions, func(a, b kafka.Partition) int { return a.Compare(b.TopicPartition) })
+	return partitions
+}
+
+// strays returns the partitions of other topics that have the guest among their replicas, in order.
+func (p *pass) strays() (strays []kafka.Partition) {
+	for _, now := range p.assigned {
+		stored := p.Stored.Named(now.Topic)
+		isNew := stored.Name != "" && stored.TargetID.IsZero() && hasWriteLock(p.View.Topics[now.Topic])
+		if stored.TargetID != now.TopicID && !isNew {
+			strays = append(strays, now)
+		}
+	}
+	return strays
+}
+
+// giveBackStrays replaces the guest with a host in each stray.
+func (p *pass) giveBackStrays(r *requests) {
+	for _, now := range p.strays() {
+		switch wanted := intended(now); {
+		case slices.Contains(wanted, p.guestID):
+			hosts := without(wanted, p.guestID)
+			if !hasWriteLock(p.View.Topics[now.Topic]) { // in a fed topic, the guest is an extra replica
+				hosts = p.addHosts(hosts, len(wanted), now.Partition)
+			}
+			if len(hosts) > 0 {
+				r.steer.Reassign = append(r.steer.Reassign, kafka.Assignment{TopicPartition: now.TopicPartition, Replicas: hosts})
+			}
+		case now.Leader != p.guestID || !p.live: // its leader completes the reassignment
+		case now.LeaderEpoch == 0: // only the guest has led it, so it is empty, and every host is in sync
+			change := kafka.ISRChange{Current: now}
+			for _, id := range wanted {
+				if b := p.View.Brokers[id]; b.Live() {
+					change.Followers = append(change.Followers, b.Registration)
+				}
+			}
+			if len(change.Followers) > len(without(now.ISR, p.guestID)) {
+				r.steer.ISR = append(r.steer.ISR, change)
+			} else {
+				r.fence = r.fence || len(change.Followers) > 0
+			}
+		case len(without(now.ISR, p.guestID)) > 0: // the new host must copy from one that has the records
+			r.fence = true
+		}
+	}
+}
+
+// addHosts adds running brokers to replicas until they are count, or none is left. It prefers the racks that they lack, and
+// spreads the partitions of a topic.
+func (p *pass) addHosts(replicas []int32, count int, partition int32) []int32 {
+	ids := slices.DeleteFunc(slices.Sorted(maps.Keys(p.View.Brokers)), func(id int32) bool {
+		b := p.View.Brokers[id]
+		return !b.Live() || b.Guest || id == p.guestID || slices.Contains(replicas, id)
+	})
+	for len(replicas) < count && len(ids) > 0 {
+		candidates := slices.DeleteFunc(slices.Clone(ids), func(id int32) bool {
+			return slices.ContainsFunc(replicas, func(other int32) bool { return p.View.Brokers[other].Rack == p.View.Brokers[id].Rack })
+		})
+		if len(candidates) == 0 {
+			candidates = ids
+		}
+		chosen := candidates[int(partition)%len(candidates)]
+		replicas, ids = append(replicas, chosen), without(ids, chosen)
+	}
+	return replicas
+}
+
+func describeStrays(strays []kafka.Partition, guest int32) string {
+	var names []string
+	for _, now := range strays {
+		names = append(names, now.TopicPartition.String())
+	}
+	return fmt.Sprintf("partitions of other topics on the target still have the guest, broker %d, among their replicas, and writes to them can hang; "+
+		"start their other brokers, or recreate the topics: %s", guest, messages.ShortList(names))
+}

@@ -1,0 +1,344 @@
+package target
+
+import (
+	"errors"
+	"iter"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	kafka "kagami/fetch/target"
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+// topicsAtOnce limits the topics that one request creates or deletes.
+const topicsAtOnce = 100
+
+// TopicState says what the feed does with a topic of the mirror. It follows from the two clusters and the stored stage.
+type TopicState string
+
+// The states of a topic. A topic that moves goes through the first five in order.
+const (
+	TopicAwaited   TopicState = "AWAITED"   // it is about to be created on the target
+	TopicFed       TopicState = "FED"       // it is locked there, and follows this cluster
+	TopicDraining  TopicState = "DRAINING"  // it has been stopped, and the target gets the rest
+	TopicReleasing TopicState = "RELEASING" // the guest leaves it, and its lock is removed
+	TopicReleased  TopicState = "RELEASED"
+	TopicPromoted  TopicState = "PROMOTED" // it was unlocked without this cluster
+	TopicBlocked   TopicState = "BLOCKED"  // the target has another topic of that name
+	TopicLeaving   TopicState = "LEAVING"  // the target is being removed, and keeps it locked
+	TopicAbsent    TopicState = "ABSENT"   // the target neither has it nor gets it
+)
+
+// topic is a topic of the mirror with what the target has of it.
+type topic struct {
+	LocalTopic
+	state  TopicState
+	stored messages.TargetTopic // as it must be stored, or the zero value
+	there  kafka.Topic
+	// adopted is nil unless the target had the topic before it was added.
+	adopted *messages.AdoptedTopic
+}
+
+// isFollowed reports whether the target must have what this cluster has.
+func (t topic) isFollowed() bool { return t.state == TopicFed || t.state == TopicDraining }
+
+// isManaged reports whether the target has the topic, and the guest has yet to hand it over.
+func (t topic) isManaged() bool {
+	return t.isFollowed() || t.state == TopicReleasing || t.state == TopicLeaving
+}
+
+func (t topic) partitions(yield func(messages.TopicPartition) bool) {
+	for n := range t.Partitions {
+		if !yield(messages.TopicPartition{Topic: t.Name, Partition: n}) {
+			return
+		}
+	}
+}
+
+// topicsThat yields the matching topics in order.
+func (f *Feed) topicsThat(match func(topic) bool) iter.Seq[topic] {
+	return func(yield func(topic) bool) {
+		for _, t := range f.topics {
+			if match(t) && !yield(t) {
+				return
+			}
+		}
+	}
+}
+
+func namesOf(topics iter.Seq[topic]) (names []string) {
+	for t := range topics {
+		names = append(names, t.Name)
+	}
+	return names
+}
+
+func (f *Feed) count(state TopicState) (n int) {
+	for range f.topicsThat(func(t topic) bool { return t.state == state }) {
+		n++
+	}
+	return n
+}
+
+// sortTopics finds the state of each topic.
+func (p *pass) sortTopics() {
+	p.topics = make([]topic, len(p.Topics))
+	for i, local := range p.Topics {
+		t := topic{LocalTopic: local, there: p.View.Topics[local.Name]}
+		if stored := p.Stored.Named(local.Name); stored.CreatedAt == local.CreatedAt {
+			t.stored = stored
+		}
+		t.adopted = p.Stored.Adoption(t.Name, t.there.ID)
+		if own, err := strconv.Atoi(t.kept()[config.MinInsyncReplicas]); err == nil {
+			t.MinISR = own
+		}
+		if t.isOurs() && t.stored.Stage == messages.TargetFed && !p.isReturned(t) && p.wasPromoted(t) {
+			t.stored.Stage = messages.TargetPromoted
+		}
+		p.topics[i], p.promoted = t, p.promoted || t.isOurs() && t.stored.Stage == messages.TargetPromoted
+	}
+	for i := range p.topics {
+		p.topics[i].state = p.classify(&p.topics[i])
+	}
+}
+
+func (t topic) isOurs() bool { return !t.there.ID.IsZero() && t.there.ID == t.stored.TargetID }
+
+func (t topic) isLocked() bool { return hasWriteLock(t.there) }
+
+func hasWriteLock(t kafka.Topic) bool {
+	return messages.IsWriteLock(t.Configs[messages.LockSize])
+}
+
+// wasPromoted reports whether the target's own brokers may have accepted records. A lock that is removed while the guest
+// leads is merely set again.
+func (p *pass) wasPromoted(t topic) bool {
+	for n := range t.there.Partitions {
+		now := p.View.Partitions[messages.TopicPartition{Topic: t.Name, Partition: n}]
+		if part := p.partition(now); part.hasOwnRecords || !t.isLocked() && !(p.live && part.leads(now)) {
+			return true
+		}
+	}
+	return false
+}
+
+// NameConflictAdvice says what to do about a topic whose name is taken on the target.
+const NameConflictAdvice = "while the mirror's source is available, you can leave the topic unprotected: add it to mirror.topics.exclude and delete its copy on Kagami. " +
+	"If that source is lost, keep the copy: fail over the other topics with --topics, and then this one with --to kagami. " +
+	"Delete the target's topic only if nobody needs its records"
+
+// classify returns the state of a topic, and updates what must be stored about it.
+func (p *pass) classify(t *topic) TopicState {
+	exists, wanted := !t.there.ID.IsZero(), p.Stored.Feeds() && (t.Mirrored || t.Moves)
+	switch stage := t.stored.Stage; {
+	case stage == messages.TargetReleased:
+		return TopicReleased
+	case stage == messages.TargetPromoted && (t.isOurs() || !wanted || p.promoted):
+		return TopicPromoted
+	case t.isOurs():
+		return p.classifyPresent(*t)
+	case stage == messages.TargetReleasing:
+		p.note(t.Name, errors.New("it was deleted on the target during the handover"))
+	case t.stored.Name != "" && t.stored.TargetID.IsZero() && exists && t.isLocked(): // an earlier decision has created it
+		t.stored.TargetID = t.there.ID
+		return TopicAwaited
+	case p.isQuarantined(*t):
+		if !p.promoted && !p.lanes[lanePlace].busy && !p.ViewAt.Before(p.createdAt) { // the target really lacks it
+			t.stored = messages.TargetTopic{}
+		}
+	case !wanted:
+	case exists:
+		p.note(t.Name, errors.New("the target has another topic of that name; "+NameConflictAdvice))
+		return TopicBlocked
+	case p.promoted:
+		p.note(t.Name, errors.New("no topic is created on a target that has been promoted"))
+	default:
+		if !t.Mirrored || !t.ConfigsPending { // with the default configs, the target could delete records that the source keeps
+			t.stored = messages.TargetTopic{Name: t.Name, CreatedAt: t.CreatedAt}
+		}
+		return TopicAwaited
+	}
+	return TopicAbsent
+}
+
+func (p *pass) classifyPresent(t topic) TopicState {
+	switch {
+	case t.stored.Stage == messages.TargetReleasing:
+		return TopicReleasing
+	case !p.Stored.Feeds():
+		return TopicLeaving
+	case t.Moves:
+		return TopicDraining
+	}
+	return TopicFed
+}
+
+func (p *pass) isQuarantined(t topic) bool { return t.Quarantined && t.Mirrored && p.Stored.Feeds() }
+
+// storedTopics returns the topics as they must be stored, and gives those in names a stage.
+func (p *pass) storedTopics(names []string, stage messages.TargetStage) []messages.TargetTopic {
+	stored := []messages.TargetTopic{}
+	for t := range p.topicsThat(func(t topic) bool { return t.stored.Name != "" }) {
+		if _, selected := slices.BinarySearch(names, t.Name); selected {
+			t.stored.Stage = stage
+		}
+		stored = append(stored, t.stored)
+	}
+	return stored
+}
+
+func (p *pass) storeTopics() {
+	if next := p.storedTopics(nil, ""); !slices.Equal(next, p.Stored.Topics) {
+		p.store(messages.ChangeTarget{Topics: next})
+	}
+}
+
+// store makes a change that depends on the stored state, unless another is under way.
+func (p *pass) store(c messages.ChangeTarget) {
+	p.waiting = true
+	if p.isFree(laneStore) {
+		c.IfRevision = new(p.Stored.Revision)
+		p.start(laneStore, &Store{Change: c}, nil)
+	}
+}
+
+// configs returns those that a topic has on the target once it is released. The caller must not modify them.
+func (f *Feed) configs(t topic) map[string]string {
+	if len(f.unsupported)+len(t.kept()) == 0 {
+		return t.Configs
+	}
+	configs := maps.Clone(t.Configs)
+	maps.Copy(configs, t.kept())
+	maps.DeleteFunc(configs, func(key, _ string) bool { return f.unsupported[key] })
+	return configs
+}
+
+// dropUnsupported returns err unless it names a topic config that the target does not know, which is left out from now on.
+func (f *Feed) dropUnsupported(err error) error {
+	if key := kafka.UnknownConfig(err); key != "" && !f.unsupported[key] {
+		f.unsupported[key] = true
+		return nil
+	}
+	return err
+}
+
+// placeTopics creates the stored topics that the target lacks, and the partitions that their topics have gained.
+func (p *pass) placeTopics(r *requests) {
+	for _, t := range p.topics {
+		switch {
+		case t.state == TopicAwaited:
+			isStored := t.stored.Name != "" && t.stored == p.Stored.Named(t.Name)
+			// A live guest is cordoned, so it gets no replicas by chance.
+			if isStored && t.there.ID.IsZero() && (!p.registered || p.live) && len(r.place.Create) < topicsAtOnce {
+				t.Configs = p.configs(t)
+				r.place.Create = append(r.place.Create, t.PlannedTopic)
+			}
+		case !t.isFollowed() || t.there.Partitions == t.Partitions:
+		case t.there.Partitions > t.Partitions:
+			p.note(t.Name, errors.New("it has more partitions on the target; delete it there, and it is copied again"))
+		case p.live:
+			r.place.Grow, p.waiting = append(r.place.Grow, p.growth(t)), true
+		}
+	}
+}
+
+// growth gives each new partition the replicas of an earlier one. Kafka would otherwise count the guest among the
+// replicas that it chooses from its own brokers.
+func (p *pass) growth(t topic) Growth {
+	g, first := Growth{Topic: t.Name, Count: t.Partitions}, p.View.Partitions[messages.TopicPartition{Topic: t.Name}]
+	for n := t.there.Partitions; n < t.Partitions; n++ {
+		model := p.View.Partitions[messages.TopicPartition{Topic: t.Name, Partition: n % max(1, t.there.Partitions)}]
+		if len(model.Replicas) != len(first.Replicas) {
+			model = first
+		}
+		replicas := without(model.Replicas, p.guestID)
+		if len(replicas) < len(model.Replicas) {
+			replicas = append(replicas, p.guestID)
+		}
+		g.Replicas = append(g.Replicas, replicas)
+	}
+	return g
+}
+
+func (p *pass) place(a *Place) {
+	if len(a.Create)+len(a.Grow)+len(a.Join) == 0 || !p.isFree(lanePlace) {
+		return
+	}
+	f := p.Feed
+	p.start(lanePlace, a, func(now time.Time) {
+		if len(a.Create) > 0 {
+			f.createdAt = now
+		}
+		maps.DeleteFunc(a.ByTopic, func(_ string, err error) bool { return f.dropUnsupported(err) == nil })
+	})
+}
+
+// deleteTopics deletes the quarantined topics on the target, unless applications may have begun to use it.
+func (p *pass) deleteTopics() {
+	a := &DeleteTopics{IDs: map[string]messages.TopicID{}}
+	for t := range p.topicsThat(topic.isFollowed) {
+		if p.isQuarantined(t) && t.isLocked() && len(a.IDs) < topicsAtOnce {
+			a.IDs[t.Name] = t.there.ID
+		}
+	}
+	if len(a.IDs) == 0 || !p.live || p.promoted || !p.isFree(laneDelete) {
+		return
+	}
+	p.start(laneDelete, a, func(time.Time) {
+		for name, err := range a.ByTopic {
+			if errors.Is(err, kafka.ErrTopicDenied) {
+				a.ByTopic[name] = errors.New("its copy is to be removed, but the guest's user may not delete it on the target; grant it DELETE on the topic there, or delete the topic there")
+			}
+		}
+	})
+}
+
+// syncConfigs gives the topics their local configs, and sets their lock again if someone has changed it.
+func (p *pass) syncConfigs() {
+	a := &SetConfigs{Locks: ConfigChanges{}, Others: ConfigChanges{}}
+	for t := range p.topicsThat(topic.isManaged) {
+		if t.state == TopicReleasing || p.isReturned(t) { // see unlockTopics
+			continue
+		}
+		if changes := differingConfigs(targetLock, t.there, isLockKey); len(changes) > 0 && p.live {
+			a.Locks[t.Name] = changes
+			p.note(t.Name, errors.New("something keeps removing its lock on the target; stop the tools that manage the topic there"))
+		}
+		// A shorter retention must not delete records before they are quarantined.
+		if changes := differingConfigs(p.configs(t), t.there, isFollowedKey); len(changes) > 0 && t.isFollowed() && !p.isBeingAdopted(t) && !p.handback {
+			a.Others[t.Name] = changes
+		}
+	}
+	if f := p.Feed; len(a.Locks)+len(a.Others) > 0 && p.isFree(laneConfigs) {
+		p.start(laneConfigs, a, func(time.Time) { a.Err = f.dropUnsupported(a.Err) })
+	}
+}
+
+var targetLock = messages.TargetLock()
+
+func isLockKey(key string) bool { return targetLock[key] != "" }
+
+// isFollowedKey leaves out the throttles of the target's own reassignments.
+func isFollowedKey(key string) bool {
+	return !isLockKey(key) && !strings.HasSuffix(key, ".replication.throttled.replicas")
+}
+
+// differingConfigs returns the changes that give the selected keys of a topic the wanted values.
+func differingConfigs(want map[string]string, t kafka.Topic, selected func(key string) bool) map[string]*string {
+	changes := map[string]*string{}
+	for key, value := range want {
+		if now, set := t.Configs[key]; selected(key) && (!set || now != value) {
+			changes[key] = new(value)
+		}
+	}
+	for key := range t.Configs {
+		if _, wanted := want[key]; selected(key) && !wanted {
+			changes[key] = nil
+		}
+	}
+	return changes
+}

@@ -1,0 +1,97 @@
+package messages
+
+// A reversal turns a mirror's target into its source, and lets the mirror adopt the former source's topics as its new target.
+// See docs/design/reversal.md.
+
+// AdoptedTopic is what must be remembered about a topic that the target had before it was fed.
+type AdoptedTopic struct {
+	Name       string  `json:"name"`
+	TargetID   TopicID `json:"targetId"`
+	Partitions int32   `json:"partitions"` // that it had
+	// Kept has its own values of the configs that the mirror does not copy, and Replaced those of the keys in [TargetLock].
+	Kept     map[string]string `json:"kept,omitempty"`
+	Replaced map[string]string `json:"replaced,omitempty"`
+	// Compacted is set if its own cleanup.policy included compaction.
+	Compacted bool `json:"compacted,omitempty"`
+	// HandedOver means that its applications have moved to the source. FedEpochs then has the last leader epoch in which each
+	// partition of the source got its records, so that later epochs have only the source's own.
+	HandedOver bool   `json:"handedOver,omitempty"`
+	FedEpochs  Epochs `json:"fedEpochs,omitempty"`
+	// HandedBack means that a handback adopts it. FedEpochs then has [HandbackTopic].MirroredEpochs.
+	HandedBack bool `json:"handedBack,omitempty"`
+	// Rewound means that a rewind has restored records that it may have deleted, and that it must get again.
+	Rewound bool `json:"rewound,omitempty"`
+	// WasLocked means that it rejected writes before.
+	WasLocked bool `json:"wasLocked,omitempty"`
+}
+
+// PlannedAdoption says what adopting a topic does, summed over its partitions. The counts are of offsets, so they include
+// transaction markers and gaps.
+type PlannedAdoption struct {
+	Name string `json:"name"`
+	// Kept counts what stays on the target. Replaced says why some partitions keep nothing, or is empty.
+	Kept     int64  `json:"kept"`
+	Replaced string `json:"replaced,omitempty"`
+	// Quarantined counts what only the target has, and NewestAt is the Unix time in milliseconds of the newest such record, or 0.
+	Quarantined int64 `json:"quarantined"`
+	NewestAt    int64 `json:"newestAtMs,omitempty"`
+	ToSend      int64 `json:"toSend"`
+}
+
+// ReverseOptions has the options of kagami reverse. SourceConfig contains secrets and must not be logged.
+type ReverseOptions struct {
+	// SourceConfig has the mirror's connection settings for its new source. If it is empty, the mirror uses those that it had for that
+	// cluster before, or else the guest's.
+	SourceConfig map[string]string `json:"sourceConfig,omitempty"`
+	// Exclude has further patterns for mirror.topics.exclude.
+	Exclude []string `json:"exclude,omitempty"`
+	// NoTarget leaves this cluster as the standby.
+	NoTarget bool `json:"noTarget,omitempty"`
+}
+
+// ReversalReport describes a reversal or its plan.
+type ReversalReport struct {
+	Source string `json:"source"` // the bootstrap servers of the new source
+	Done   bool   `json:"done"`
+	// Rehearsal means that the topics have yet to move, so the plan only says whether a reversal would be possible afterwards.
+	Rehearsal bool `json:"rehearsal,omitempty"`
+	// Selected lists the topics of the new source that the mirror's patterns select too, in order.
+	Selected []string `json:"selected,omitempty"`
+}
+
+// TopicReversal is what must be remembered about a topic that is mirrored from its former target.
+type TopicReversal struct {
+	// ID is that of the former target, and tells one reversal of the topic from another.
+	ID string `json:"id"`
+	// Fed says how each partition of the new source got its batches from the log that the reversal replaces. It is empty if the topic
+	// has been recreated there since.
+	Fed []TargetPartition `json:"fed,omitempty"`
+	// HandedOverBy is the topic's ID on the former source. It is zero once a target has been added.
+	HandedOverBy TopicID `json:"handedOverBy"`
+	// Restarted means that the topic has been stopped and started again since. The other fields are then empty, except for ID.
+	Restarted bool `json:"restarted,omitempty"`
+}
+
+// FedEpochs returns [AdoptedTopic].FedEpochs.
+func (r TopicReversal) FedEpochs() (epochs Epochs) {
+	for _, p := range r.Fed {
+		epochs = append(epochs, p.Epoch())
+	}
+	return epochs
+}
+
+// ReverseMirror makes a mirror copy the topics that have moved to its target from there.
+type ReverseMirror struct {
+	Mirror    string
+	TargetID  string // see [Target].ID; the target must have ended
+	Principal string
+	// Source has the mirror's new connection settings, which may contain secrets.
+	Source map[string]string
+	// SourceIDs has the topics' IDs on the new source, by name. The mirror's other topics stay stopped.
+	SourceIDs map[string]TopicID
+	Exclude   []string // see [ReverseOptions]
+	// Next has the settings to store, and the new target unless that has no ID.
+	Next StartTarget
+}
+
+func (ReverseMirror) command() {}

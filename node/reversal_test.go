@@ -1,0 +1,157 @@
+package node_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"kagami/client"
+	"kagami/client/failover"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/test/nodetest"
+	"kagami/test/testkit"
+	"kagami/test/virtual"
+)
+
+// startWithLetters starts a node whose topic t has a batch for each letter. Two nodes get the same bytes for the same letter.
+func startWithLetters(t *testing.T, letters string, configs map[string]*string) *nodetest.Node {
+	t.Helper()
+	n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://"+nodetest.FreeAddr(t))
+	cl := nodetest.Dial(t, n.Kafka(), kgo.DisableIdempotentWrite())
+	nodetest.CreateTopic(t, cl, "t", 1, 0, configs)
+	for _, letter := range []byte(letters) {
+		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Key: []byte{letter}, Timestamp: time.Now().Truncate(time.Hour)}).FirstErr())
+	}
+	return n
+}
+
+// reverseTo stores what a target that has taken over topic t leaves behind, and makes it the source.
+func reverseTo(t *testing.T, b, target *nodetest.Node, jump bool, meanwhile func()) {
+	t.Helper()
+	there := target.Store.Image().Topic("t")
+	submit := func(cmd messages.Command) {
+		require.NoError(t, b.Controller.Submit(t.Context(), messages.Requester{}, cmd).Failure())
+	}
+	submit(messages.StartTarget{Target: messages.Target{Mirror: "m", ID: "1", ClusterID: target.Store.Image().ClusterID()}})
+	submit(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"t"}, AtMillis: time.Now().UnixMilli(), OffsetJump: jump})
+	released := messages.TargetTopic{Name: "t", CreatedAt: b.Store.Image().Topic("t").CreatedAt, TargetID: there.ID, Stage: messages.TargetReleased}
+	submit(messages.ChangeTarget{Mirror: "m", ID: "1", Topics: []messages.TargetTopic{released}})
+	submit(messages.ChangeTarget{Mirror: "m", ID: "1", Partitions: []messages.TargetPartition{{Topic: "t", Lineage: []messages.EpochStart{{Epoch: there.Partitions[0].LeaderEpoch}}}}})
+	submit(messages.ChangeTarget{Mirror: "m", ID: "1", Phase: messages.TargetRemoved})
+	time.Sleep(10 * time.Second) // for the stop, on virtual time
+	address := target.Kafka()
+	meanwhile()
+	submit(messages.ReverseMirror{Mirror: "m", TargetID: "1", Source: map[string]string{"bootstrap.servers": address}, SourceIDs: map[string]messages.TopicID{"t": there.ID}})
+}
+
+func TestReversalReplacesTheLogAndKeepsWhatOnlyItHas(t *testing.T) {
+	compacted := map[string]*string{"cleanup.policy": new("compact")}
+	for name, row := range map[string]struct {
+		onTarget           string
+		configs            map[string]*string
+		refilled, keptFrom int64
+	}{
+		"moved":         {onTarget: "abcdXY", refilled: 4, keptFrom: 4},
+		"compacted":     {onTarget: "abcdXY", configs: compacted, keptFrom: 4},
+		"promoted":      {onTarget: "abXYZ", refilled: 2, keptFrom: 2},
+		"other records": {onTarget: "VWXYZ"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, func(t *testing.T) {
+				core, logs := observer.New(zap.InfoLevel)
+				source, target, b := startWithLetters(t, "abcd", row.configs), startWithLetters(t, row.onTarget, row.configs), nodetest.StartWithLogger(t, zap.New(core), t.TempDir())
+				mirrors, cl, _ := nodetest.Connect(t, b.Kafka())
+				awaitEnd := func(end int) {
+					testkit.Eventually(t, func() bool { return nodetest.EndOffset(t, kadm.NewClient(cl), "t") == int64(end) }, fmt.Sprint(end, " records"))
+				}
+				nodetest.CreateMirror(t, mirrors, "m", map[string]*string{"bootstrap.servers": new(source.Kafka())})
+				nodetest.StartTopics(t, mirrors, source, "m", "t")
+				awaitEnd(4)
+				time.Sleep(time.Minute) // for the configs
+				reverseTo(t, b, target, false, func() {})
+				awaitEnd(len(row.onTarget))
+
+				var keys string
+				for consumer := nodetest.Dial(t, b.Kafka(), kgo.ConsumeTopics("t")); len(keys) < len(row.onTarget); {
+					consumer.PollFetches(t.Context()).EachRecord(func(r *kgo.Record) { keys += string(r.Key) })
+				}
+				require.Equal(t, row.onTarget, keys)
+				refilled, keptFrom := int64(0), int64(4)
+				for _, e := range logs.FilterMessage("refilled the log from the quarantine").All() {
+					refilled, _ = e.ContextMap()["to"].(int64)
+				}
+				listed, err := mirrors.ListQuarantine(t.Context(), "t")
+				require.NoError(t, err)
+				for _, e := range listed.Entries {
+					if e.Reason != messages.RemovalReversal {
+						keptFrom = min(keptFrom, e.StartOffset)
+					}
+				}
+				require.Equal(t, [2]int64{row.refilled, row.keptFrom}, [2]int64{refilled, keptFrom})
+			})
+		})
+	}
+}
+
+// mirrorLetters returns a node that has mirrored the letters, and its client.
+func mirrorLetters(t *testing.T, letters string, configs map[string]*string) (*nodetest.Node, *client.Client, *kadm.Client) {
+	t.Helper()
+	source, b := startWithLetters(t, letters, configs), nodetest.Start(t, t.TempDir())
+	mirrors, _, adm := nodetest.Connect(t, b.Kafka())
+	nodetest.CreateMirror(t, mirrors, "m", map[string]*string{"bootstrap.servers": new(source.Kafka())})
+	nodetest.StartTopics(t, mirrors, source, "m", "t")
+	time.Sleep(time.Minute)
+	return b, mirrors, adm
+}
+
+func TestFailoverBeforeTheLogIsReplacedJumpsAgainAndTrustsNothing(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		b, mirrors, adm := mirrorLetters(t, "abcd", nil)
+		target := startWithLetters(t, "abcdXY", nil)
+		address := target.Kafka()
+		reverseTo(t, b, target, true, func() { nodetest.Stop(t, target) })
+		time.Sleep(time.Minute)
+		before := nodetest.EndOffset(t, adm, "t")
+		report, err := failover.Failover(t.Context(), mirrors, failover.Options{Topics: []string{"t"}})
+		require.NoError(t, err)
+		require.Equal(t, nodetest.EndOffset(t, adm, "t") > before, len(report.Topics[0].Jumps) > 0, "the report has only the jump that this failover has made")
+
+		target = nodetest.Start(t, target.Config.DataDir, "listeners=PLAINTEXT://"+address)
+		there := target.Store.Image().Topic("t")
+		start := client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{"t": {ID: there.ID, Partitions: 1}}}
+		testkit.Await(t, "the refusal of a start", func() error {
+			results, err := mirrors.StartMirrorTopics(t.Context(), "m", []string{"t"}, start)
+			require.Error(t, errors.Join(err, results.Err()))
+			if text := errors.Join(err, results.Err()).Error(); !strings.Contains(text, "4 record(s)") {
+				return errors.New(text)
+			}
+			return nil
+		})
+	})
+}
+
+func TestFailoverNamesATopicWhoseRecordsAreInTheQuarantine(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		compacted := map[string]*string{"cleanup.policy": new("compact")}
+		b, mirrors, adm := mirrorLetters(t, "abcd", compacted)
+		reverseTo(t, b, startWithLetters(t, "abcdXY", compacted), false, func() {
+			b.Disk.Fill()
+			time.Sleep(time.Minute)
+		})
+		time.Sleep(time.Minute)
+		require.Zero(t, nodetest.EndOffset(t, adm, "t"))
+		report, _, err := failover.Preview(t.Context(), mirrors, failover.Options{Topics: []string{"t"}})
+		require.NoError(t, err)
+		_, named := protection.Find(report.NotCopied, protection.KindReplaced)
+		require.True(t, named)
+	})
+}

@@ -1,0 +1,217 @@
+package metadata
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/messages/wire"
+)
+
+// Target is a mirror's latest target with its partitions and copies.
+type Target struct {
+	messages.Target
+	Partitions map[messages.TopicPartition]messages.TargetPartition
+	Copies     map[messages.TargetCopy]messages.CopyState
+}
+
+// Target returns a mirror's latest target, which may have ended, or nil if it has never had one.
+func (i *Image) Target(mirror string) *Target { return i.targets[mirror] }
+
+// WasReversed reports whether a reversal has given one of a mirror's topics its present source.
+func WasReversed(topics []*Topic) bool {
+	return slices.ContainsFunc(topics, func(t *Topic) bool { return t.Start.Reversal != nil })
+}
+
+// Feeds reports whether t, which may be nil, is neither being removed nor has ended.
+func (t *Target) Feeds() bool { return t != nil && t.Target.Feeds() }
+
+// Named returns what is stored about the topic with a name, or the zero value.
+func (t *Target) Named(name string) messages.TargetTopic {
+	at, found := slices.BinarySearchFunc(t.Topics, name, func(t messages.TargetTopic, name string) int { return cmp.Compare(t.Name, name) })
+	if !found {
+		return messages.TargetTopic{}
+	}
+	return t.Topics[at]
+}
+
+// Topic returns what is stored about a local topic. It is the zero value if t is nil, or has only an earlier topic of the
+// same name.
+func (t *Target) Topic(local *Topic) messages.TargetTopic {
+	if t == nil || t.Named(local.Name).CreatedAt != local.CreatedAt {
+		return messages.TargetTopic{}
+	}
+	return t.Named(local.Name)
+}
+
+// Adoption returns what is stored about a topic of the target if it was adopted, and otherwise nil.
+func (t *Target) Adoption(name string, id messages.TopicID) *messages.AdoptedTopic {
+	at, found := slices.BinarySearchFunc(t.Adopted, name, func(t messages.AdoptedTopic, name string) int { return cmp.Compare(t.Name, name) })
+	if !found || t.Adopted[at].TargetID != id {
+		return nil
+	}
+	return &t.Adopted[at]
+}
+
+// IsAdopting reports whether a topic is being adopted, and the guest has yet to lead one of the partitions that the target had.
+func (t *Target) IsAdopting(local *Topic) bool {
+	adopted := t.Adoption(local.Name, t.Topic(local).TargetID)
+	if adopted == nil || !t.Feeds() || t.Topic(local).Stage != messages.TargetFed {
+		return false
+	}
+	for n := range adopted.Partitions {
+		if len(t.Partitions[messages.TopicPartition{Topic: local.Name, Partition: n}].Lineage) == 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// HasHandedOver reports whether a topic accepts writes on the target, and is read-only here for that reason.
+func (t *Target) HasHandedOver(local *Topic) bool {
+	return t.Moves(local) && t.Topic(local).Stage.Ended()
+}
+
+// StartAfterReversal returns what is stored about a topic that t has handed over, once it is mirrored from there. id is its
+// present ID on the target.
+func (t *Target) StartAfterReversal(local *Topic, id messages.TopicID) TopicStart {
+	start := TopicStart{SourceID: &id, Offsets: local.Start.Offsets, Reversal: &messages.TopicReversal{ID: t.ID}}
+	if id != t.Topic(local).TargetID {
+		return start
+	}
+	start.Reversal.HandedOverBy = local.SourceID()
+	for n := range int32(len(local.Partitions)) {
+		start.Reversal.Fed = append(start.Reversal.Fed, t.Partitions[messages.TopicPartition{Topic: local.Name, Partition: n}])
+	}
+	return start
+}
+
+// Moves reports whether a stop has made a topic read-only so that t gets it.
+func (t *Target) Moves(local *Topic) bool { return local.Move.TargetID == t.ID }
+
+// IsFenced reports whether a topic rejects writes even if it is not being mirrored.
+func (t *Topic) IsFenced() bool { return !t.Move.IsZero() || t.Configs[config.MirrorWriteFence] != "" }
+
+// TargetRecord returns the record that stores t.
+func TargetRecord(t messages.Target) *wire.TargetRecord {
+	return &wire.TargetRecord{MirrorName: t.Mirror, Target: encodeJSON(t)}
+}
+
+// TargetPartitionRecord returns the record that stores p.
+func TargetPartitionRecord(mirror string, p messages.TargetPartition) *wire.TargetRecord {
+	return &wire.TargetRecord{MirrorName: mirror, Partition: encodeJSON(p)}
+}
+
+// TargetCopyRecord returns the record that stores c.
+func TargetCopyRecord(mirror string, c messages.CopyChange) *wire.TargetRecord {
+	return &wire.TargetRecord{MirrorName: mirror, Copy: encodeJSON(c)}
+}
+
+// RemoveTargetRecord returns the record that removes a mirror's target, which must have ended.
+func RemoveTargetRecord(mirror string) *wire.TargetRecord {
+	return &wire.TargetRecord{MirrorName: mirror}
+}
+
+// TopicMoveRecord returns the record that sets [Topic].Move.
+func TopicMoveRecord(topic messages.TopicID, m messages.TopicMove) *wire.TopicMoveRecord {
+	return &wire.TopicMoveRecord{TopicID: topic, TargetID: m.TargetID, ClusterID: m.ClusterID}
+}
+
+func (b *builder) setTopicMove(r *wire.TopicMoveRecord) error {
+	t, err := b.mutableTopic(r.TopicID, false)
+	if err != nil {
+		return fmt.Errorf("topic move: %w", err)
+	}
+	t.Move = messages.TopicMove{TargetID: r.TargetID, ClusterID: r.ClusterID}
+	return nil
+}
+
+func (b *builder) setTarget(r *wire.TargetRecord) error {
+	if !b.delta.Targets {
+		b.img.targets, b.delta.Targets = maps.Collect(maps.All(b.img.targets)), true
+	}
+	t := b.img.targets[r.MirrorName]
+	switch {
+	case r.Target == nil && r.Partition == nil && r.Copy == nil:
+		delete(b.img.targets, r.MirrorName)
+		return nil
+	case t == nil && r.Target == nil:
+		return fmt.Errorf("%w: part of a target of mirror %s, which has none", ErrBadRecord, r.MirrorName)
+	case t == nil:
+		t = &Target{}
+	case t == b.old.targets[r.MirrorName]:
+		t = &Target{Target: t.Target, Partitions: maps.Clone(t.Partitions), Copies: maps.Clone(t.Copies)}
+	}
+	if err := t.apply(r); err != nil {
+		return fmt.Errorf("%w: target of mirror %s: %w", ErrBadRecord, r.MirrorName, err)
+	}
+	b.img.targets[r.MirrorName] = t
+	if r.Target == nil {
+		return nil
+	}
+	return b.markFedTopics(t)
+}
+
+func (t *Target) apply(r *wire.TargetRecord) error {
+	switch {
+	case r.Partition != nil:
+		var p messages.TargetPartition
+		if err := json.Unmarshal([]byte(*r.Partition), &p); err != nil {
+			return err
+		}
+		t.Partitions[p.TopicPartition()] = p
+	case r.Copy != nil:
+		var c messages.CopyChange
+		if err := json.Unmarshal([]byte(*r.Copy), &c); err != nil {
+			return err
+		}
+		t.Copies[c.TargetCopy] = c.State
+		if c.State == "" {
+			delete(t.Copies, c.TargetCopy)
+		}
+	default:
+		before := Target{Target: t.Target}
+		t.Target = messages.Target{}
+		if err := json.Unmarshal([]byte(*r.Target), &t.Target); err != nil {
+			return err
+		}
+		if t.Partitions == nil || t.ID != before.ID {
+			t.Partitions, t.Copies = map[messages.TopicPartition]messages.TargetPartition{}, map[messages.TargetCopy]messages.CopyState{}
+		}
+		// The lineage of a partition ends with its topic on the target.
+		maps.DeleteFunc(t.Partitions, func(tp messages.TopicPartition, _ messages.TargetPartition) bool {
+			return t.Named(tp.Topic).TargetID != before.Named(tp.Topic).TargetID
+		})
+	}
+	return nil
+}
+
+// markFedTopics derives [Topic].Fed from t. The removal of a lost target never ends, and must not suspend retention meanwhile.
+func (b *builder) markFedTopics(t *Target) error {
+	for _, stored := range t.Topics {
+		local, fed := b.img.topics[stored.Name], t.Feeds() && !stored.Stage.Ended()
+		if local == nil || local.CreatedAt != stored.CreatedAt || local.Fed == fed {
+			continue
+		}
+		local, err := b.mutableTopic(local.ID, false)
+		if err != nil {
+			return err
+		}
+		local.Fed = fed
+	}
+	return nil
+}
+
+func emitTargetRecords(add func(Record), t *Target) {
+	add(TargetRecord(t.Target))
+	for _, tp := range slices.SortedFunc(maps.Keys(t.Partitions), messages.TopicPartition.Compare) {
+		add(TargetPartitionRecord(t.Mirror, t.Partitions[tp]))
+	}
+	for _, c := range slices.SortedFunc(maps.Keys(t.Copies), messages.TargetCopy.Compare) {
+		add(TargetCopyRecord(t.Mirror, messages.CopyChange{TargetCopy: c, State: t.Copies[c]}))
+	}
+}

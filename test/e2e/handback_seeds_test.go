@@ -1,0 +1,90 @@
+//go:build integration
+
+package e2e
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
+)
+
+// handbackSteps lists the fault points of a handback in order. partialCopy stands for a partial copy.
+var handbackSteps = []string{
+	"prepared.before", "lineage.before", "lineage.after", partialCopy, "fence.before", "fence.after", "release.before", "release.after", "unlock.before", "unlock.after",
+}
+
+const partialCopy = "copy"
+
+// TestHandbackFaultsSeeds holds each handback at one of its steps, which the seeds take in turn, and then causes two random faults.
+// KAGAMI_HANDBACK_SEEDS is the number of seeds, and KAGAMI_HANDBACK_SEED the first.
+func TestHandbackFaultsSeeds(t *testing.T) {
+	requireHandbackFaults(t)
+	seeds, first := EnvInt(t, "KAGAMI_HANDBACK_SEEDS", len(handbackSteps)), EnvInt(t, "KAGAMI_HANDBACK_SEED", 1)
+	target := startFaultTarget(t, shortSession)
+	for seed := first; seed < first+seeds; seed++ {
+		passed := t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			newFaultyHandback(t, target, nil).disturb(handbackSteps[seed%len(handbackSteps)], rand.New(rand.NewPCG(uint64(seed), 0)))
+		})
+		if !passed {
+			return
+		}
+	}
+}
+
+// holdAt starts a handback, and returns once it has reached a step.
+func (w *faultyHandback) holdAt(step string) {
+	w.restart("", step)
+	switch at := slices.Index(handbackSteps, step) - slices.Index(handbackSteps, partialCopy); {
+	case at < 0:
+		w.begin(0)
+		w.awaitPoint(step)
+	case at == 0:
+		w.begin(slowCopy)
+		w.awaitPartialCopy()
+	default:
+		w.begin(0)
+		w.finishUntil(step)
+	}
+}
+
+func (w *faultyHandback) disturb(step string, random *rand.Rand) {
+	w.holdAt(step)
+	mayAbort := slices.Index(handbackSteps, step) < slices.Index(handbackSteps, "release.after")
+	faults := []string{"kill Kagami", []string{"kill a broker", "kill the controller"}[random.IntN(2)], map[bool]string{true: "abort", false: "nothing"}[mayAbort]}
+	random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
+	faults = faults[:2]
+	w.t.Log("at", step, "the faults are", faults)
+	var down []int
+	for _, fault := range faults {
+		switch fault {
+		case "kill Kagami":
+			w.restart("", step)
+		case "kill a broker", "kill the controller":
+			down = append(down, w.killHost(fault == "kill the controller"))
+		case "abort":
+			w.request(messages.HandbackRequest{Action: messages.HandbackAbort})
+			w.write(100)
+		}
+	}
+	if slices.Contains(faults, "abort") {
+		w.restart("") // A release would let the transition happen.
+		require.Equal(w.t, messages.HandbackAborted, w.runHandback(0, w.name, "abort").Phase)
+		w.restartHosts(down...)
+		down = nil
+		w.requireAborted()
+		w.begin(0)
+	} else {
+		w.release()
+	}
+	if step == partialCopy {
+		w.unthrottle()
+	}
+	w.runHandback(0, w.name, "finish")
+	w.restartHosts(down...)
+	w.requireFinished()
+}
