@@ -16,7 +16,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-race-gate compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy clean
+.PHONY: all build run demo test test-race test-race-gate compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy test-kubernetes clean
 
 all: build
 
@@ -137,7 +137,7 @@ format:
 	@out=$$(gofmt -l $$(git ls-files '*.go')); if [ -n "$$out" ]; then echo "not formatted:"; echo "$$out"; exit 1; fi
 
 vet:
-	$(GO) vet -tags integration,bench,soak,deploy ./...
+	$(GO) vet -tags integration,bench,soak,deploy,kubernetes ./...
 
 # The lowest priority lets the linter run beside tests on the wall clock.
 lint:
@@ -284,6 +284,18 @@ test-image:
 ## test-deploy: lint the Helm chart, and run three nodes from its rendered configuration. HELM=helm uses an installed Helm.
 test-deploy:
 	HELM='$(HELM)' $(GO) test -vet=off -tags deploy -count=1 -timeout 60m -skip '^TestImage' ./test/deploy
+
+KUBERNETES_TEST = $(GO) test -vet=off -tags integration,kubernetes -count=1 -timeout 90m -v -run '^TestKubernetes' ./test/e2e
+
+## test-kubernetes: the Kubernetes guide on a temporary cluster, which needs root, cgroup v1, Debian and micromamba. With EXISTING=1 it
+##                  uses a new namespace in the cluster of KUBECONFIG instead, which must be able to pull IMAGE and KAFKA_IMAGE (apache/kafka).
+test-kubernetes:
+ifeq ($(EXISTING),1)
+	KAGAMI_KUBE_RUN= KAGAMI_KUBE_IMAGE='$(IMAGE)' KAGAMI_KUBE_KAFKA_IMAGE='$(KAFKA_IMAGE)' $(KUBERNETES_TEST)
+else
+	$(MAKE) image CONTAINER=true
+	test/kubernetes/kube-with $(KUBERNETES_TEST)
+endif
 
 clean:
 	rm -rf $(BIN) dist

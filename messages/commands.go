@@ -261,7 +261,7 @@ type PlaceLeaders struct {
 	// Full lists live nodes whose disk has no room for records. They give up the leadership of each
 	// partition that a majority of its replicas can continue without them.
 	Full []NodeID
-	// Unfit lists live nodes that cannot work. They lead a partition only if no other replica can.
+	// Unfit lists live nodes that cannot work, or that clients may not find yet. They lead a partition only if no other replica can.
 	Unfit []NodeID
 	// Alone is the metadata offset up to which the cluster had a single node. Topics created before
 	// that offset were limited to one replica, so the controller adds replicas to them now.

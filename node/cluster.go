@@ -182,6 +182,7 @@ func (n *Node) openPeers(ctx context.Context) error {
 func (n *Node) openJournal(ctx context.Context) error {
 	checker := &health.Checker{Dir: n.cfg.DataDir, Interval: membership.CheckInterval(0), Clock: n.clock}
 	n.health = &health.Monitor{Members: n.members, Checker: checker, Disks: &n.disks, Bus: n.bus, Image: n.currentImage, Static: n.cfg.static, Clock: n.clock}
+	n.health.DNSStaleUntil = n.began.Add(n.cfg.dnsCache)
 	if n.cfg.cluster == nil {
 		n.runInBackground(ctx, checker.Run)
 		return nil

@@ -58,6 +58,7 @@ type Config struct {
 	clusterID          string              // value of cluster.id; empty if the operator did not set it
 	natsReplicas       int                 // replication factor of the journal on an external NATS cluster
 	checkpointInterval time.Duration
+	dnsCache           time.Duration // see kagami.dns.cache.ms
 
 	retentionInterval time.Duration
 	snapshotBytes     int64         // metadata log bytes between snapshots
@@ -231,13 +232,14 @@ func (c *Config) parseCluster(v config.Values, invalid func(key, reason string))
 		c.static[config.DefaultReplicationFactor] = "3" // so that topics survive the loss of a node, as the journal does
 	}
 	ms := func(key string) time.Duration { return time.Duration(v.Int64(key)) * time.Millisecond }
+	c.dnsCache = ms(config.DNSCacheMs)
 	o := bus.ClusterOptions{
 		Listen: v.String(config.ClusterListen), Advertise: v.String(config.ClusterAdvertised),
 		Peers: make(map[messages.NodeID]string), StoreDir: filepath.Join(c.DataDir, journalDir), SyncInterval: ms(config.JournalSyncMs),
 		ReplicationListen: v.String(config.ReplicationListen), ReplicationAdvertise: v.String(config.ReplicationAdvertised),
 		AllowClear: v.Bool(config.ClusterAllowClear),
 		TLSCert:    v.String(config.ClusterTLSCertificate), TLSKey: v.String(config.ClusterTLSKey), TLSCA: v.String(config.ClusterTLSCA),
-		User: v.String(config.ClusterUser), Password: v.String(config.ClusterPassword),
+		User: v.String(config.ClusterUser), Password: v.String(config.ClusterPassword), AlternatePassword: v.String(config.ClusterOtherPassword),
 		HeartbeatInterval: ms(config.ClusterHeartbeatMs), DeadAfter: ms(config.ClusterNodeTimeoutMs), JournalBytesMax: v.Int64(config.JournalBytes),
 		ElectionTimeout: ms(config.JournalElectionMs),
 	}

@@ -61,6 +61,7 @@ type Node struct {
 	log       *zap.Logger
 	level     zap.AtomicLevel
 	clock     clock.Clock
+	began     time.Time
 	clusterID string
 	formed    membership.BootstrapResult // which node formed the cluster, and whether it had data; zero in a single-node cluster
 
@@ -122,6 +123,9 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		}
 		log.Warn("ignoring an unknown config key", zap.String("key", key), hint)
 	}
+	if err := finishRebuild(ctx, s, log, logLevel); err != nil {
+		return nil, fmt.Errorf("finish the rebuild: %w", err)
+	}
 	n, err := start(ctx, s, log, logLevel)
 	if errors.Is(err, membership.ErrRestored) {
 		log.Warn("starting again, to wait for admission to the journal", zap.Error(err))
@@ -130,8 +134,24 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 	return n, err
 }
 
+// finishRebuild starts and stops a newly rebuilt node without its peers, because only a single node can run [rebuild.FirstStart].
+func finishRebuild(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLevel) error {
+	pending, err := rebuild.Pending(s.DataDir)
+	if !pending || s.cluster == nil {
+		return err
+	}
+	log.Info("starting alone to finish the rebuild, before forming a cluster")
+	s.cluster = nil
+	n, err := start(ctx, s, log, logLevel)
+	if err != nil {
+		return err
+	}
+	return n.Close(ctx)
+}
+
 func start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLevel) (*Node, error) {
 	n := &Node{cfg: s, log: log, level: logLevel, clock: clock.Wall{}, failed: make(chan error, 1)}
+	n.began = n.clock.Now()
 	ctx, n.abortStart = context.WithCancelCause(ctx)
 	n.onStop(func() { n.abortStart(nil) })
 	n.onStop(process.StartGCTuner(ctx, n.clock))
@@ -139,7 +159,6 @@ func start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		name string
 		run  func(context.Context) error
 	}{
-		{"check rebuild", func(context.Context) error { return rebuild.CheckStart(s.DataDir, s.cluster == nil) }},
 		{"join cluster", n.joinCluster},
 		{"open data directory", n.openDataDir},
 		{"open bus", n.openBus},

@@ -17,6 +17,7 @@ import (
 
 	"kagami/actors/placement"
 	"kagami/messages"
+	"kagami/persistence/metadata"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 )
@@ -75,6 +76,54 @@ func TestRollingRestartHandsOverLeadership(t *testing.T) {
 	for _, v := range acked {
 		require.Equal(t, 1, count[v], v)
 	}
+}
+
+func TestClientsAreSentToANodeWithStaleDNSOnlyIfNoOtherCanLead(t *testing.T) {
+	t.Parallel()
+	c := nodetest.StartCluster(t)
+	_, cl, adm := c.Connect(1)
+	testkit.CreateTopic(t, cl, "t", 3, 3)
+	restarted := messages.NodeID(2)
+	if c.Nodes[1].Store.Image().Controller() == restarted {
+		restarted = 3
+	}
+	requireLeaders := func(topic string, brokers int) {
+		t.Helper()
+		testkit.Await(t, "the leaders of "+topic, func() error {
+			m, err := adm.Metadata(t.Context(), topic)
+			if err == nil && (len(m.Brokers) != brokers || len(m.Topics[topic].Partitions) == 0) {
+				err = fmt.Errorf("the brokers are %v", m.Brokers.NodeIDs())
+			}
+			for _, p := range m.Topics[topic].Partitions {
+				if len(p.ISR) != len(p.Replicas) || p.Leader < 0 || p.Leader == int32(restarted) && len(p.Replicas) > 1 {
+					err = fmt.Errorf("%+v", p)
+				}
+			}
+			return err
+		})
+	}
+	c.Stop(restarted)
+	require.NoError(t, c.TryStart(restarted, "kagami.dns.cache.ms=3600000"))
+	testkit.Await(t, "a node that waits only for DNS", func() error {
+		if err := c.Nodes[restarted].Queries().Ready(t.Context()); err == nil || !strings.Contains(err.Error(), "earlier address") {
+			return fmt.Errorf("the readiness check returns: %w", err)
+		}
+		return nil
+	})
+	requireLeaders("t", 2)
+	_, err := adm.CreateTopic(t.Context(), 3, 3, nil, "new")
+	require.NoError(t, err)
+	requireLeaders("new", 2)
+	_, err = adm.CreateTopic(t.Context(), 3, 1, nil, "unreplicated")
+	require.NoError(t, err)
+	requireLeaders("unreplicated", 3)
+
+	c.Stop(restarted)
+	require.NoError(t, c.TryStart(restarted, "kagami.dns.cache.ms=3000"))
+	testkit.Await(t, "a ready node", func() error { return c.Nodes[restarted].Queries().Ready(t.Context()) })
+	testkit.Eventually(t, func() bool {
+		return !slices.ContainsFunc(c.Nodes[1].Store.Image().Topic("t").Partitions, func(p metadata.Partition) bool { return p.Leader != p.Replicas[0] })
+	}, "the preferred leaders")
 }
 
 // steadyProducer continuously produces to every partition, one record at a time.

@@ -66,7 +66,7 @@ func (l *Leaders) Reconcile(img *metadata.Image) messages.Command {
 	if len(low) >= len(cmd.Live) {
 		low = cmd.Full
 	}
-	cmd.Unfit = messages.NodesExcept(cmd.Live, l.Members.Fit())
+	cmd.Unfit = messages.NodesExcept(cmd.Live, messages.NodesExcept(l.Members.Fit(), health.StaleDNS(l.Members.Heartbeats())))
 	for _, id := range slices.Concat(l.assignments.staleNodes(img, heartbeats), low, cmd.Unfit, l.Resting()) {
 		if !slices.Contains(cmd.Lagging, id) {
 			cmd.Lagging = append(cmd.Lagging, id)

@@ -43,6 +43,8 @@ type ClusterOptions struct {
 	// User and Password must match on all nodes. They may be empty only with TLS or on
 	// loopback addresses.
 	User, Password string
+	// AlternatePassword, if set, is accepted from other nodes too. It is never sent.
+	AlternatePassword string
 	// AllowClear permits plaintext connections on addresses other than loopback.
 	AllowClear bool
 	// HeartbeatInterval is the time between membership heartbeats. Default 250 ms.
@@ -144,7 +146,10 @@ func (o ClusterOptions) checkSecurity(bad func(string, ...any), addresses []stri
 	if (o.User == "") != (o.Password == "") {
 		bad("user and password for connections between nodes must be set together")
 	}
-	if strings.HasPrefix(o.Password, "$2") {
+	if o.AlternatePassword != "" && o.Password == "" {
+		bad("cluster.alternate.password needs cluster.user and cluster.password")
+	}
+	if strings.HasPrefix(o.Password, "$2") || strings.HasPrefix(o.AlternatePassword, "$2") {
 		bad("the inter-node secret looks like a bcrypt hash; it must be plaintext because it is sent to peers")
 	}
 	i := slices.IndexFunc(addresses, func(a string) bool { return !isLoopback(a) })

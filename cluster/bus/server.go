@@ -3,6 +3,7 @@ package bus
 import (
 	"cmp"
 	"context"
+	"crypto/subtle"
 	"errors"
 	"fmt"
 	"net"
@@ -188,6 +189,9 @@ func natsOptions(o ServerOptions) (*server.Options, error) {
 		Username: c.User, Password: c.Password, TLSConfig: tlsConfig, TLSTimeout: 5, AuthTimeout: 5,
 		PingInterval: max(c.DeadAfter, routePingMin), MaxPingsOut: routePingsOut,
 	}
+	if c.AlternatePassword != "" {
+		options.CustomRouterAuthentication = routeLogin{c.User, [2]string{c.Password, c.AlternatePassword}}
+	}
 	if port == 0 {
 		options.Cluster.Port = server.RANDOM_PORT
 	}
@@ -198,6 +202,21 @@ func natsOptions(o ServerOptions) (*server.Options, error) {
 	options.JetStreamMaxStore, options.JetStreamMaxMemory = natsStoreMax, natsMemoryMax
 	options.SyncInterval, options.SyncAlways = c.SyncInterval, c.SyncInterval == 0
 	return options, nil
+}
+
+// routeLogin admits the routes of a user with either of two passwords. The NATS server itself knows only one.
+type routeLogin struct {
+	user      string
+	passwords [2]string
+}
+
+// Check implements server.Authentication.
+func (l routeLogin) Check(c server.ClientAuthentication) bool {
+	given, matches := c.GetOpts(), 0
+	for _, password := range l.passwords {
+		matches += subtle.ConstantTimeCompare([]byte(given.Password), []byte(password))
+	}
+	return given.Username == l.user && matches > 0
 }
 
 func parseHostPort(address string) (host string, port int, err error) {

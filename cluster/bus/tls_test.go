@@ -92,6 +92,22 @@ func TestServerLogsWhyPeerWasRejected(t *testing.T) {
 	}
 }
 
+// Each step of a change of the password leaves two settings in the cluster, and those must work in both directions.
+func TestAlternatePasswordIsAcceptedAndNoOther(t *testing.T) {
+	core, logs := observer.New(zap.DebugLevel)
+	passwords := map[messages.NodeID][2]string{1: {"old", "new"}, 2: {"new", "old"}, 3: {"other", "another"}}
+	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
+		o.Logger = zap.New(core).With(zap.Int32("at", int32(o.Node)))
+		o.Cluster.User, o.Cluster.Password, o.Cluster.AlternatePassword = "between", passwords[o.Node][0], passwords[o.Node][1]
+	})
+	testkit.Eventually(t, func() bool { return len(c.Servers[1].Connected()) > 0 }, "nodes 1 and 2 to connect")
+	testkit.Eventually(t, func() bool {
+		return logs.FilterMessage("connection between nodes refused").FilterField(zap.Int32("at", 3)).Len() > 0
+	}, "node 3 to be refused")
+	require.Equal(t, []messages.NodeID{2}, c.Servers[1].Connected())
+	require.Empty(t, c.Servers[3].Connected())
+}
+
 // A replaced certificate is used at the next handshake. While only the certificate file has been
 // replaced and not yet the key, the previous certificate stays in use.
 func TestServerCertificateReloaded(t *testing.T) {

@@ -11,6 +11,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -20,6 +22,7 @@ import (
 	"kagami/cluster/membership"
 	"kagami/cluster/replica"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -38,6 +41,8 @@ type Monitor struct {
 	Image   func() *metadata.Image
 	Static  map[string]string // settings from the node's config file
 	Clock   clock.Clock
+	// DNSStaleUntil is when no cache has an earlier address for this node's host name any more.
+	DNSStaleUntil time.Time
 
 	caughtUp  atomic.Bool // this node has caught up with the journal since its start
 	lag       replicaLag
@@ -48,8 +53,24 @@ type Monitor struct {
 func (m *Monitor) Heartbeat() membership.Heartbeat {
 	return membership.Heartbeat{
 		Shards: m.Journal.Shards(), Rewound: m.Journal.Rewound(), CatchingUp: !m.caughtUp.Load() || m.Copying(), Disk: m.Disks.Local(), Extension: m.Journal.Behind(),
-		Checks: m.Checker.Result(),
+		Checks: m.Checker.Result(), StaleDNS: m.hasStaleDNS(),
 	}
+}
+
+func (m *Monitor) hasStaleDNS() bool { return m.Clock.Now().Before(m.DNSStaleUntil) }
+
+// StaleDNS returns the live nodes that clients should avoid, because they may resolve their names to earlier addresses.
+// Such nodes have to serve as usual if they are the majority, as when the whole cluster has just started.
+func StaleDNS(live map[messages.NodeID]membership.Heartbeat) (stale []messages.NodeID) {
+	for _, id := range slices.Sorted(maps.Keys(live)) {
+		if live[id].StaleDNS {
+			stale = append(stale, id)
+		}
+	}
+	if 2*len(stale) > len(live) {
+		return nil
+	}
+	return stale
 }
 
 // catchUpPoll is how often a starting node checks whether it has caught up with the journal.
@@ -57,14 +78,18 @@ const catchUpPoll = 50 * time.Millisecond
 
 // Ready implements the readiness check. An orchestrator stops or replaces the next node once this
 // one is ready, so the check passes only if this node has complete copies of the journal and of its
-// partitions, and is not sick. A node that is not ready still serves clients. The health of mirrors is ignored,
-// and other nodes matter only if the journal stops without them.
+// partitions, is not sick, and can be found by clients. A node that is not ready still serves them. The health of
+// mirrors is ignored, and other nodes matter only if the journal stops without them.
 func (m *Monitor) Ready(ctx context.Context) error {
 	if err := m.UpToDate(ctx); err != nil || m.Journal == nil {
 		return err
 	}
 	img := m.Image()
-	return checkReplicasComplete(img, replica.ExpandBehind(replica.DecodeBehind(m.Journal.Behind()), img.PartitionKeys))
+	err := checkReplicasComplete(img, replica.ExpandBehind(replica.DecodeBehind(m.Journal.Behind()), img.PartitionKeys))
+	if err == nil && m.hasStaleDNS() {
+		return errors.New("DNS may still have this node's earlier address, for up to " + config.DNSCacheMs + " after its start")
+	}
+	return err
 }
 
 // UpToDate returns an error if this node's view of the cluster may be outdated.
@@ -125,9 +150,14 @@ func (m *Monitor) WatchCatchUp(ctx context.Context) {
 // them anyway, so that its clients can find the rest of the cluster.
 //
 // A fenced node is listed only if it keeps a partition, and never by itself, because its metadata may be outdated.
+// A node with [StaleDNS] is listed only if it has a role, because a client that tries its earlier address waits for a timeout.
 func (m *Monitor) Advertised(id messages.NodeID) bool {
-	if f, fenced := m.fences().fenced[id]; fenced {
+	fences := m.fences()
+	if f, fenced := fences.fenced[id]; fenced {
 		return len(f.keeps) > 0 && id != m.Members.Self()
+	}
+	if slices.Contains(fences.unlisted, id) {
+		return false
 	}
 	return m.Members.Running(id) || m.Journal.Isolated(journal.MetadataShard) || m.inMinority()
 }

@@ -34,8 +34,9 @@ type fence struct {
 
 // fences is what WatchSick publishes. It is never changed.
 type fences struct {
-	fenced  map[messages.NodeID]fence
-	resting []messages.NodeID
+	fenced   map[messages.NodeID]fence
+	resting  []messages.NodeID
+	unlisted []messages.NodeID // the nodes with stale DNS that have no role
 }
 
 func (m *Monitor) fences() fences {
@@ -54,8 +55,9 @@ func isSickness(f membership.Fault) bool {
 func (m *Monitor) WatchSick(ctx context.Context, log *zap.Logger, onFenced func()) {
 	rests := restTracker{}
 	for clock.Tick(ctx, m.Clock, fenceInterval) == nil {
-		before, unfit := m.fences().fenced, m.Members.Unfit()
-		now := fences{fenced: map[messages.NodeID]fence{}, resting: rests.update(m.Clock.Now(), m.Members.Heartbeats(), unfit)}
+		before, unfit, live := m.fences().fenced, m.Members.Unfit(), m.Members.Heartbeats()
+		now := fences{fenced: map[messages.NodeID]fence{}, resting: rests.update(m.Clock.Now(), live, unfit)}
+		now.unlisted = slices.DeleteFunc(StaleDNS(live), func(id messages.NodeID) bool { return RankRoles(m.Image(), id) > 0 })
 		for id, fault := range unfit {
 			if isSickness(fault) {
 				now.fenced[id] = fence{fault, m.lastReplicas(id, unfit)}

@@ -25,6 +25,7 @@ type Heartbeat struct {
 	Starting    bool       // the node does not serve clients yet and should not be made a leader
 	Rewound     bool       // the journal has lost messages that the node has applied
 	CatchingUp  bool       // the node is still copying the journal, or applying what it missed before its start
+	StaleDNS    bool       // clients may still resolve the node's host name to an earlier address
 	final       bool       // the last heartbeat before the process exits
 
 	Checks      Checks
@@ -52,6 +53,7 @@ const (
 	flagChecks        = 32
 	flagYields        = 64
 	flagDisk          = 128
+	flagStaleDNS      = 256
 	shardsMax         = 1 << 12
 	extensionBytesMax = 64 << 10
 )
@@ -60,7 +62,7 @@ var errInvalidHeartbeat = errors.New("invalid heartbeat")
 
 func (h *Heartbeat) encode() []byte {
 	out := make([]byte, 0, 64+8*len(h.Shards)+len(h.Extension))
-	var flags byte
+	var flags uint64
 	if h.final {
 		flags |= flagFinal
 	}
@@ -76,6 +78,9 @@ func (h *Heartbeat) encode() []byte {
 	if h.Starting {
 		flags |= flagStarting
 	}
+	if h.StaleDNS {
+		flags |= flagStaleDNS
+	}
 	if h.Yields {
 		flags |= flagYields
 	}
@@ -85,7 +90,7 @@ func (h *Heartbeat) encode() []byte {
 	if h.Checks != (Checks{}) || len(h.Hears)+len(h.Unreachable) > 0 {
 		flags |= flagChecks
 	}
-	out = append(out, heartbeatVersion, flags)
+	out = binary.AppendUvarint(append(out, heartbeatVersion), flags)
 	out = binary.AppendVarint(out, int64(h.Node))
 	out = append(out, h.Incarnation[:]...)
 	out = binary.AppendUvarint(out, h.Number)
@@ -149,10 +154,12 @@ func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 	if in[0] != heartbeatVersion {
 		return nil, fmt.Errorf("%w: version %d, but this build supports %d: update this node", errInvalidHeartbeat, in[0], heartbeatVersion)
 	}
-	r := heartbeatReader{rest: in[2:]}
+	r := heartbeatReader{rest: in[1:]}
+	flags := r.readUvarint()
 	b := &Heartbeat{
-		final: in[1]&flagFinal != 0, Leaving: in[1]&flagLeaving != 0, Starting: in[1]&flagStarting != 0,
-		Rewound: in[1]&flagRewound != 0, CatchingUp: in[1]&flagCatchingUp != 0, Yields: in[1]&flagYields != 0,
+		final: flags&flagFinal != 0, Leaving: flags&flagLeaving != 0, Starting: flags&flagStarting != 0,
+		Rewound: flags&flagRewound != 0, CatchingUp: flags&flagCatchingUp != 0, Yields: flags&flagYields != 0,
+		StaleDNS: flags&flagStaleDNS != 0,
 	}
 	b.Node = messages.NodeID(r.readVarint())
 	copy(b.Incarnation[:], r.bytes(uint64(len(b.Incarnation))))
@@ -174,11 +181,11 @@ func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 	if n > 0 {
 		b.Extension = r.bytes(n)
 	}
-	if in[1]&flagDisk != 0 {
+	if flags&flagDisk != 0 {
 		b.Disk = disk.Usage{Size: r.readVarint(), Free: r.readVarint(), ProduceReserve: r.readVarint(), MirrorReserve: r.readVarint()}
 		b.Disk.Dir = string(r.bytes(r.readUvarint()))
 	}
-	if in[1]&flagChecks != 0 {
+	if flags&flagChecks != 0 {
 		b.readChecks(&r)
 	}
 	if r.short || len(r.rest) > 0 {

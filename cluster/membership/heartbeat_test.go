@@ -32,6 +32,7 @@ func TestHeartbeatEncodingIsStable(t *testing.T) {
 
 	b.Disk = disk.Usage{Dir: "/data", Size: 1 << 40, Free: 3, ProduceReserve: 4, MirrorReserve: 5}
 	b.Checks = Checks{Passed: [stages]uint64{6, 7}, Fault: Fault{CauseDisk, "its disk hangs"}, FailingFor: time.Second}
+	b.StaleDNS = true
 	b.Hears, b.Unreachable, b.Yields = []messages.NodeID{1, 2}, []messages.NodeID{4}, true
 	got, err = decodeHeartbeat(b.encode())
 	require.NoError(t, err)

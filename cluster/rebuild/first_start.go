@@ -42,16 +42,6 @@ type FirstStart struct {
 	Log          *zap.Logger
 }
 
-// CheckStart returns an error if "kagami cluster rebuild" was interrupted while writing the data
-// directory, or if a newly rebuilt directory is not started as a single node.
-func CheckStart(dir string, singleNode bool) error {
-	pending, err := Pending(dir)
-	if pending && !singleNode {
-		return fmt.Errorf("%s was rebuilt and must first start as a single node: remove cluster.peers or nats.url for one start", dir)
-	}
-	return err
-}
-
 // Finish must run before a rebuilt node serves its first client. The logs that "kagami cluster
 // rebuild" recovered may end at different points in time, so the coordinators' state can disagree
 // with the partitions. Finish therefore ends open transactions that no coordinator would

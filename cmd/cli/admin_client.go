@@ -12,8 +12,9 @@ import (
 	"os"
 	"strings"
 
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 
+	"kagami/internal/config"
 	"kagami/internal/network"
 	"kagami/internal/security/keystore"
 )
@@ -29,13 +30,26 @@ type adminOptions struct {
 	keyPassword string // file with the key's password
 }
 
-func (o *adminOptions) registerFlags(fs *pflag.FlagSet, address, meaning string) {
-	fs.StringVar(&o.address, "admin", address, meaning+"; use https://host:port for TLS")
-	fs.StringVar(&o.credentials, "credentials", "", "file containing user:password for the admin server")
+func (o *adminOptions) registerFlags(cmd *cobra.Command, meaning string) {
+	fs := cmd.Flags()
+	fs.StringVar(&o.address, "admin", "localhost:9644", meaning+"; use https://host:port for TLS")
+	fs.StringVar(&o.credentials, "credentials", "", "file containing user:password for the admin server (default without --admin: $KAGAMI_ADMIN_USER and $KAGAMI_ADMIN_PASSWORD)")
 	fs.StringVar(&o.ca, "ca", "", "PEM file with the admin server's CA (default: system CAs); implies https")
 	fs.StringVar(&o.certificate, "certificate", "", "PEM file with the client certificate and, unless --key is set, its key; implies https")
 	fs.StringVar(&o.key, "key", "", "PEM file with the client certificate's private key")
 	fs.StringVar(&o.keyPassword, "key-password", "", "file containing the password of an encrypted private key")
+	fromEnvironment(cmd, "admin")
+	fromVariable(cmd.Flag("ca"), "KAGAMI_ADMIN_CA")
+}
+
+// connect returns the client for a command. The password in a node's environment is sent only to the address that belongs to that environment.
+func (o *adminOptions) connect(cmd *cobra.Command) (*adminClient, error) {
+	c, err := newAdminClient(*o)
+	user := os.Getenv(config.Variable(config.AdminUser))
+	if err == nil && c.credentials == nil && user != "" && !cmd.Flag("admin").Changed {
+		c.credentials = url.UserPassword(user, strings.TrimSpace(os.Getenv(config.Variable(config.AdminPassword))))
+	}
+	return c, err
 }
 
 // adminClient is an HTTP client for one node's admin server.

@@ -54,7 +54,7 @@ func rebuildCommand() *cobra.Command {
 		if err := plan.Write(cmd.Context(), *to, by, time.Now()); err != nil {
 			return err
 		}
-		printf(stdout, "Rebuilt. Start one node with node.id=%d and log.dirs=%s, without cluster.peers or nats.url. Then add empty nodes.\n", plan.Node, *to)
+		printf(stdout, "Rebuilt. Start a node with node.id=%d and log.dirs=%s, and the other nodes with empty directories.\n", plan.Node, *to)
 		return nil
 	}
 	return cmd

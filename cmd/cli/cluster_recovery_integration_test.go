@@ -102,7 +102,6 @@ func TestRebuiltClusterGrowsBackAndRefusesOldNodes(t *testing.T) {
 
 	c.Dir = t.TempDir()
 	runClusterCommand(t, exitOK, "rebuild", "--from", crashed, "--to", c.DataDir(3), "--execute")
-	require.ErrorContains(t, c.TryStart(3), "must first start as a single node")
 	require.NoError(t, c.TryStart(3, "cluster.peers="))
 	img, addr := c.Nodes[3].Store.Image(), c.Nodes[3].Kafka()
 	require.Equal(t, id, img.ClusterID())
@@ -124,6 +123,19 @@ func TestRebuiltClusterGrowsBackAndRefusesOldNodes(t *testing.T) {
 	require.EqualValues(t, 1, groupOffset(t, adm, "t"))
 	c.Stop(1)
 	require.ErrorIs(t, c.TryStart(1, fmt.Sprint("log.dirs=", stale)), membership.ErrForeignCluster)
+}
+
+func TestRebuiltNodeStartsTogetherWithEmptyNodes(t *testing.T) {
+	t.Parallel()
+	c, source := startMirroringCluster(t)
+	survivor := c.DataDir(3)
+	stopTogether(c, 1, 2, 3)
+	c.Dir = t.TempDir()
+	runClusterCommand(t, exitOK, "rebuild", "--from", survivor, "--to", c.DataDir(3), "--execute")
+	c.Start(1, 2, 3)
+	require.FileExists(t, filepath.Join(c.DataDir(3), "rebuild-report.txt"))
+	produceToBoth(t, c.Nodes[1].Kafka(), source, "cd", "abcd", "abcd")
+	awaitEqualCopies(c)
 }
 
 // Node 3 is down while two records are written. Then node 1 stops and node 2 loses its logs, so no

@@ -19,11 +19,10 @@ func waitCommand() *cobra.Command {
 		Example: "  systemctl restart kagami && kagami cluster wait",
 	}
 	var at adminOptions
-	at.registerFlags(cmd.Flags(), "localhost:9644", "admin address of the node that was restarted last")
-	fromEnvironment(cmd, "admin")
+	at.registerFlags(cmd, "admin address of the node that was restarted last")
 	addTimeoutFlag(cmd, 30*time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		c, err := newAdminClient(at)
+		c, err := at.connect(cmd)
 		if err != nil {
 			return err
 		}

@@ -91,10 +91,13 @@ const environmentAnnotation = "environment"
 // example, the variable of --bootstrap-server is KAGAMI_BOOTSTRAP_SERVER.
 func fromEnvironment(cmd *cobra.Command, flags ...string) {
 	for _, name := range flags {
-		f, variable := cmd.Flag(name), "KAGAMI_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
-		f.Annotations = map[string][]string{environmentAnnotation: {variable}}
-		f.Usage += " [$" + variable + "]"
+		fromVariable(cmd.Flag(name), "KAGAMI_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_")))
 	}
+}
+
+func fromVariable(f *pflag.Flag, variable string) {
+	f.Annotations = map[string][]string{environmentAnnotation: {variable}}
+	f.Usage += " [$" + variable + "]"
 }
 
 func applyEnvironment(cmd *cobra.Command, _ []string) (err error) {

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/cobra/doc"
 
+	"kagami/cmd/internal/drill"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/node"
 )
@@ -50,7 +51,7 @@ var kafkaTools = map[string]struct {
 
 // Main runs the command line of this process, and exits.
 func Main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	ctx, stop := signal.NotifyContext(drill.EnableGuards(context.Background()), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal terminates the process immediately
 	args := os.Args[1:]
 	if name := strings.TrimSuffix(filepath.Base(os.Args[0]), ".sh"); kafkaTools[name].run != nil {

@@ -33,8 +33,7 @@ func queryCommand() *cobra.Command {
 	}
 	var at adminOptions
 	asJSON, fs := addJSONFlag(cmd), cmd.Flags()
-	at.registerFlags(fs, "localhost:9644", "admin address of any node (the journal query shows that node's view)")
-	fromEnvironment(cmd, "admin")
+	at.registerFlags(cmd, "admin address of any node (the journal query shows that node's view)")
 	filters := map[string]*string{
 		"mirror": fs.String("mirror", "", "show only this mirror"),
 		"topic":  fs.String("topic", "", "show only this topic"),
@@ -53,7 +52,7 @@ func queryCommand() *cobra.Command {
 			}
 		}
 		ctx := cmd.Context()
-		c, err := newAdminClient(at)
+		c, err := at.connect(cmd)
 		if err != nil {
 			return err
 		}

@@ -2,6 +2,8 @@ package cli
 
 import (
 	"encoding/json"
+	"net/http"
+	"net/http/httptest"
 	"errors"
 	"strings"
 	"testing"
@@ -62,4 +64,19 @@ func TestQueryPrintsAndFiltersClusterState(t *testing.T) {
 	var rows []map[string]any
 	require.NoError(t, json.Unmarshal([]byte(out), &rows))
 	require.Len(t, rows, 3)
+}
+
+func TestPasswordOfANodesEnvironmentGoesOnlyToItsOwnAddress(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		user, password, _ := r.BasicAuth()
+		http.Error(w, "login="+user+":"+password+".", http.StatusTeapot)
+	}))
+	defer server.Close()
+	t.Setenv("KAGAMI_ADMIN", server.URL)
+	t.Setenv("KAGAMI_ADMIN_USER", "ops")
+	t.Setenv("KAGAMI_ADMIN_PASSWORD", "right-4711")
+	_, _, errs := runKagami(t, "query", "nodes")
+	require.Contains(t, errs, "login=ops:right-4711.")
+	_, _, errs = runKagami(t, "query", "nodes", "--admin", server.URL)
+	require.Contains(t, errs, "login=:.")
 }

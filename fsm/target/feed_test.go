@@ -263,3 +263,33 @@ func TestHandoverCopiesTheLastACLs(t *testing.T) {
 	s.await("writable", func() bool { return s.produce(input) })
 	require.Len(t, s.kafka.acls, 1)
 }
+
+func TestRepeatedUnregistrationIsOnlyANote(t *testing.T) {
+	s := fed(t)
+	for range removalsMax {
+		s.unregisterGuest()
+		for range 2 * time.Minute / (5 * tick) {
+			s.work()
+			s.run(5 * tick)
+			require.False(t, slices.ContainsFunc(s.decision.Status.Findings, func(f protection.Finding) bool { return f.Risk }), s.decision.Status.Findings)
+			require.WithinDuration(t, s.now, s.decision.Status.RoundAt, 5*time.Second)
+		}
+	}
+	_, noted := protection.Find(s.decision.Status.Findings, protection.KindTargetGuest)
+	require.True(t, noted)
+}
+
+func TestHandoverSurvivesAnUnregistrationAtAnyMoment(t *testing.T) {
+	for after, finished := time.Duration(0), false; !finished; after += tick {
+		s := fed(t)
+		s.workFor(3)
+		s.stop(input.Topic)
+		s.stop(progress.Topic)
+		s.run(after)
+		finished = s.stored.Phase == messages.TargetFinished
+		s.unregisterGuest()
+		s.await("finished", func() bool { return s.stored.Phase == messages.TargetFinished })
+		require.NotContains(t, s.kafka.brokers, int32(guestID), after)
+		s.await("writable", func() bool { return s.produce(input) })
+	}
+}

@@ -238,6 +238,13 @@ func (s *simulation) promote() bool {
 	return true
 }
 
+// unregisterGuest does what Strimzi's operator does to a broker that it does not know.
+func (s *simulation) unregisterGuest() {
+	s.kafka.setFenced(guestID, true)
+	delete(s.kafka.brokers, guestID)
+	s.guest.RemovedAt = append(s.guest.RemovedAt, s.now)
+}
+
 func (s *simulation) produce(tp messages.TopicPartition) bool {
 	value := s.newValue()
 	offset, acknowledged := s.kafka.produce(tp, value)
@@ -787,6 +794,7 @@ func (s *simulation) faults() []func() {
 		func() { s.truncate(anyPartition(), s.rand.IntN(8)) },
 		func() { s.failureRate = s.rand.Float64() / 3 },
 		func() { s.promote() },
+		s.unregisterGuest,
 		func() {
 			if s.kafka.brokers[guestID].Live() && s.kafka.brokers[1].Live() {
 				_ = s.kafka.createTopic(tenant.Topic, nil, [][]int32{{guestID, 1, 2}, {1, guestID, 2}}[s.rand.IntN(2)])

@@ -19,7 +19,7 @@ const (
 	// StalledAfter is how long a problem lasts before it is a risk. It exceeds the target's default session timeout, for
 	// which a guest on another node must wait. Until then, only the window shows the problem.
 	StalledAfter = 15 * time.Second
-	// removalsMax lost registrations within removalsWindow are a risk.
+	// removalsMax lost registrations within removalsWindow get a note. Each pauses the copy for a moment, which the window shows.
 	removalsMax, removalsWindow = 3, time.Hour
 	differencesShown            = 50
 )
@@ -209,8 +209,8 @@ func (p *pass) describeGuest() (findings []protection.Finding) {
 	}
 	if times := p.Guest.RemovedAt; len(times) >= removalsMax && p.Now.Sub(times[len(times)-removalsMax]) < removalsWindow {
 		findings = append(findings, protection.Finding{
-			Kind: protection.KindTargetGuest, Risk: true,
-			Text: "something keeps unregistering the guest from the target, as Strimzi does with brokers that it does not know; each time pauses the copy, so pause its reconciliation",
+			Kind: protection.KindTargetGuest,
+			Text: "something keeps unregistering the guest from the target, as Strimzi does with brokers that it does not know; the guest registers again each time, and the window includes the pause",
 		})
 	}
 	return findings

@@ -58,6 +58,8 @@ const (
 	ClusterID             = "cluster.id"
 	ClusterUser           = "cluster.user"
 	ClusterPassword       = "cluster.password"
+	ClusterOtherPassword  = "cluster.alternate.password"
+	DNSCacheMs            = "kagami.dns.cache.ms"
 	ClusterTLSCertificate = "cluster.tls.certificate.file"
 	ClusterTLSKey         = "cluster.tls.key.file"
 	ClusterTLSCA          = "cluster.tls.ca.file"
@@ -228,6 +230,7 @@ func brokerClusterDefs() []Def {
 		{Name: ClusterID, Type: TypeString, Change: ChangeRestart, Doc: "ID of the cluster that this node must belong to. If unset, it comes from the data directory or from the cluster being joined, and a new cluster generates one."},
 		{Name: ClusterUser, Type: TypeString, Change: ChangeRestart, Doc: "User name for authentication between nodes. It must be the same on all nodes."},
 		{Name: ClusterPassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password for cluster.user."},
+		{Name: ClusterOtherPassword, Type: TypePassword, Change: ChangeRestart, Doc: "Second password that this node accepts from other nodes, so that cluster.password can be changed without an outage. The node never sends it."},
 		{Name: ClusterTLSCertificate, Type: TypeString, Change: ChangeRestart, Doc: "PEM file with this node's certificate for mutual TLS between nodes. Requires cluster.tls.key.file and cluster.tls.ca.file."},
 		{Name: ClusterTLSKey, Type: TypeString, Change: ChangeRestart, Doc: "PEM file with the private key for cluster.tls.certificate.file."},
 		{Name: ClusterTLSCA, Type: TypeString, Change: ChangeRestart, Doc: "PEM file with the CA certificates used to verify other nodes."},
@@ -243,6 +246,7 @@ func brokerClusterDefs() []Def {
 		{Name: NATSReplicas, Type: TypeInt, Default: new("3"), Change: ChangeRestart, check: between(1, 5), Doc: "Number of replicas (1, 3 or 5) of each journal stream on the external NATS cluster. It does not affect existing streams."},
 		{Name: ClusterHeartbeatMs, Type: TypeLong, Default: new("250"), Change: ChangeRestart, check: atLeast(10), Doc: "Interval between the heartbeats that a node sends to its peers."},
 		{Name: ClusterNodeTimeoutMs, Type: TypeLong, Default: new("2500"), Change: ChangeRestart, check: atLeast(100), Doc: "Time without a heartbeat after which a node is considered dead. A node that loses contact with the journal for this long stops leading its partitions."},
+		{Name: DNSCacheMs, Type: TypeLong, Default: new("0"), Change: ChangeRestart, check: between(0, 3600000), Doc: "How long after this node's start its host name can still resolve to an earlier address. Set it if the address changes with a restart, as a pod's does. Until then the node is not ready, and clients are sent to it only for partitions that no other node can lead."},
 		{Name: JournalSyncMs, Type: TypeLong, Default: new("0"), Change: ChangeRestart, check: atLeast(0), Doc: "Interval at which the journal, the replicated log that orders all writes, is synced to disk. 0 syncs every write before it is acknowledged. Any other value also skips the fsync of large appends in the segments. A power failure on a majority of the nodes then loses the latest acknowledged writes. With a long interval, it can also leave the journal unusable, so that the cluster has to be rebuilt from its data directories."},
 		{Name: JournalBytes, Type: TypeLong, Default: new("8589934592"), Change: ChangeRestart, check: atLeast(1 << 20), Doc: "Maximum size of one journal shard. At three quarters of it, small appends of producers and mirrors are retried until the shard is trimmed."},
 		{Name: JournalCheckpointMs, Type: TypeLong, Default: new("5000"), Change: ChangeRestart, check: atLeast(10), Doc: "Pause between checkpoints of a node's replicas. A checkpoint of many replicas takes up to six times as long. The journal retains all writes since the last checkpoint."},

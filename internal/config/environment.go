@@ -17,7 +17,7 @@ const variablePrefix = "KAGAMI_"
 // otherVariable matches the KAGAMI_ variables that are not node settings: the secrets key, the
 // options of commands, and those that Kubernetes defines for a Service whose name begins with
 // "kagami".
-var otherVariable = regexp.MustCompile(`^KAGAMI_(SECRETS_KEY|BOOTSTRAP_SERVER|COMMAND_CONFIG|ADMIN|TOPICS|MIRROR|MIRROR_FROM|MIRROR_CONFIG)$` +
+var otherVariable = regexp.MustCompile(`^KAGAMI_(SECRETS_KEY|BOOTSTRAP_SERVER|COMMAND_CONFIG|ADMIN|ADMIN_CA|TOPICS|MIRROR|MIRROR_FROM|MIRROR_CONFIG)$` +
 	`|_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)$`)
 
 // Variable returns the name of the environment variable that sets a node config.

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -18,16 +19,31 @@ import (
 var update = flag.Bool("update", false, "rewrite the published schema")
 
 func TestPublishedSchemaIsUpToDate(t *testing.T) {
-	const path = "../../deploy/mirrors.schema.json"
-	want, err := json.MarshalIndent(Schema(), "", "  ")
+	const chartSchema, definitionsKey = "../../deploy/helm/kagami/values.schema.json", "\n  \"definitions\": "
+	schema, err := json.MarshalIndent(Schema(), "", "  ")
 	require.NoError(t, err)
-	want = append(want, '\n')
+	requireGenerated(t, "../../deploy/mirrors.schema.json", string(schema)+"\n")
+
+	// The schema of the chart's values ends with the same definitions, and one for the key mirrors.
+	var parts struct{ Definitions, Properties map[string]any }
+	require.NoError(t, json.Unmarshal(schema, &parts))
+	parts.Definitions["mirrors"] = parts.Properties["mirrors"]
+	definitions, err := json.MarshalIndent(parts.Definitions, "  ", "  ")
+	require.NoError(t, err)
+	chart, err := os.ReadFile(chartSchema)
+	require.NoError(t, err)
+	handWritten, _, _ := strings.Cut(string(chart), definitionsKey)
+	requireGenerated(t, chartSchema, handWritten+definitionsKey+string(definitions)+"\n}\n")
+}
+
+func requireGenerated(t *testing.T, path, want string) {
+	t.Helper()
 	if *update {
-		require.NoError(t, os.WriteFile(path, want, 0o600))
+		require.NoError(t, os.WriteFile(path, []byte(want), 0o600))
 	}
 	got, err := os.ReadFile(path)
 	require.NoError(t, err)
-	require.Equal(t, string(want), string(got), "run make generate")
+	require.Equal(t, want, string(got), "run make generate")
 }
 
 func TestErrorsNameTheirLineAndNoSecret(t *testing.T) {

@@ -29,6 +29,7 @@ var kitExceptions = []struct{ where, violation, reason string }{
 	{"test/bench", pollLoop, "the pauses bound the error and the cost of a measurement"},
 	{"test/kafka/proxy/faulty.go:copyWithFaults", pollLoop, "the pauses slow a connection down"},
 	{"actors/controller/controller_election_test.go:wait", pollLoop, "a fake store that the code under test calls, in simulated time"},
+	{"test/e2e/kubernetes_test.go:watchStatus", pollLoop, "samples the status until it is stopped, and waits for no condition"},
 	{"test/world", pollLoop, "its waits pass virtual time, during which faults end and an operator acts"},
 	{"test/chaos/fixture_test.go:poll", pollHelper, "writes to the fault trace, and gives each attempt a deadline"},
 	{"test/e2e/crash_node_test.go:retry", pollHelper, "accepts errors that show that an attempt before a crash took effect"},

@@ -4,6 +4,8 @@ package deploy
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -56,6 +58,25 @@ func (r *release) requireOnlyAdminHasAccess(t *testing.T, address string, option
 	require.Error(t, err)
 }
 
+// requireCertificateForOperators checks that the listener without passwords admits neither an anonymous client nor one with the
+// certificate of the other listeners.
+func (r *release) requireCertificateForOperators(t *testing.T, p *pod) {
+	t.Helper()
+	serverPEM := []byte(r.objects["Secret/server"].Data["tls-combined.pem"])
+	other, err := tls.X509KeyPair(serverPEM, serverPEM)
+	require.NoError(t, err)
+	for _, certificate := range []*tls.Certificate{{}, &other} {
+		config := &tls.Config{RootCAs: x509.NewCertPool(), GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate, nil }}
+		config.RootCAs.AppendCertsFromPEM([]byte(r.objects["Secret/cluster"].Data["ca.crt"]))
+		conn, err := tls.Dial("tcp", r.addresses[p.host+":9093"], config)
+		require.NoError(t, err) // with TLS 1.3, the server's verdict arrives later
+		require.NoError(t, conn.SetDeadline(time.Now().Add(testkit.Timeout)))
+		_, err = conn.Read([]byte{0})
+		require.ErrorContains(t, err, "remote error: tls:")
+		_ = conn.Close()
+	}
+}
+
 func TestChartRestrictsTheNetworkUnlessDisabled(t *testing.T) {
 	sources := func(values ...string) map[int]string {
 		byPort := map[int]string{}
@@ -69,8 +90,10 @@ func TestChartRestrictsTheNetworkUnlessDisabled(t *testing.T) {
 		return byPort
 	}
 	const nodes, namespace = "[map[podSelector:map[matchLabels:map[app.kubernetes.io/instance:dr app.kubernetes.io/name:kagami]]]]", "[map[podSelector:map[]]]"
-	require.Equal(t, map[int]string{7094: nodes, 7095: nodes, 9094: namespace, 9644: namespace}, sources())
-	require.NotContains(t, sources("--set-json=networkPolicy.monitoring=[]"), 9644)
+	release := nodes + strings.Replace(nodes, "name:kagami", "name:kagami-job", 1)
+	require.Equal(t, map[int]string{7094: nodes, 7095: nodes, 9093: release, 9094: namespace, 9095: namespace, 9644: release + namespace}, sources("--set=guestPorts={9095}"))
+	require.Equal(t, release, sources("--set-json=networkPolicy.monitoring=[]")[9644])
+	require.NotContains(t, sources("--set-json=networkPolicy.guest=[]"), 9095)
 
 	open := render(t, withTLS, "--set=networkPolicy.enabled=false,auth.enabled=false")
 	require.NotContains(t, open.objects, "NetworkPolicy/dr-kagami")
@@ -78,7 +101,7 @@ func TestChartRestrictsTheNetworkUnlessDisabled(t *testing.T) {
 	require.NotRegexp(t, "SASL|authorizer", open.objects["ConfigMap/dr-kagami"].Data["node.properties"])
 }
 
-func TestChartKeepsTheGeneratedPasswordOnUpgrade(t *testing.T) {
+func TestChartKeepsGeneratedSecretsOnUpgrade(t *testing.T) {
 	password := func(values ...string) string {
 		return render(t, append(values, withTLS)...).objects[generatedSecret].Data["password"]
 	}
@@ -86,14 +109,51 @@ func TestChartKeepsTheGeneratedPasswordOnUpgrade(t *testing.T) {
 	require.NotEqual(t, password(), password())
 	require.Empty(t, password("--set=auth.secretName=mine"))
 
-	// This is as much of an API server as Helm needs to look up the Secret of an installed release.
-	responses := map[string]string{
-		"/version": `{"major": "1", "minor": "34", "gitVersion": "v1.34.0"}`,
-		"/api":     `{"kind": "APIVersions", "versions": ["v1"]}`,
-		"/api/v1/namespaces/ns/secrets/dr-kagami-superuser": `{"apiVersion": "v1", "kind": "Secret", "data": {"password": "a2VwdA=="}}`,
+	const kept = `{"apiVersion": "v1", "kind": "Secret", "data": {"password": "a2VwdA=="}}`
+	installed := upgradeOf(t, map[string]string{"/api/v1/namespaces/ns/secrets/dr-kagami-superuser": kept, "/api/v1/namespaces/ns/secrets/dr-kagami-cluster-tls": kept})
+	require.Equal(t, "kept", password(installed...))
+	require.Equal(t, "kept", render(t, append(installed, withTLS, "--set=tls.clusterSecretName=")...).objects["Secret/dr-kagami-cluster-tls"].Data["password"])
+}
+
+func TestChartNeverStopsTwoPodsWhenItScales(t *testing.T) {
+	checksum := func(replicas string) string {
+		return render(t, withTLS, "--set=external.enabled=true,replicas="+replicas).set.Metadata.Annotations["checksum/pod"]
 	}
+	require.Equal(t, checksum("3"), checksum("5"), "scaling must not restart the pods")
+	for name, tc := range map[string]struct{ values, replace, with, refusal string }{
+		"one less":                    {values: "replicas=4"},
+		"more, with an update":        {values: "replicas=7,image=other"},
+		"two less":                    {values: "replicas=3", refusal: "one at a time"},
+		"one less, with an update":    {values: "replicas=4,image=other", refusal: "an upgrade of its own"},
+		"another is still stopping":   {values: "replicas=4", replace: `"status": {"replicas": 5`, with: `"status": {"replicas": 6`, refusal: "one at a time"},
+		"during an update":            {values: "replicas=4", replace: `"updateRevision": "1"`, with: `"updateRevision": "2"`, refusal: "in progress"},
+		"a pod that stays is unready": {values: "replicas=4", replace: `"True"`, with: `"False"`, refusal: "is not ready"},
+		"a larger volume":             {values: "replicas=5,storage.size=1Ti", refusal: "Grow the volumes"},
+	} {
+		change := func(text string) string { return strings.Replace(text, tc.replace, tc.with, 1) }
+		objects := map[string]string{"/apis/apps/v1/namespaces/ns/statefulsets/dr-kagami": change(fmt.Sprintf(`{"apiVersion": "apps/v1", "kind": "StatefulSet",
+			"metadata": {"annotations": {"checksum/pod": %q}}, "status": {"replicas": 5, "currentRevision": "1", "updateRevision": "1"},
+			"spec": {"replicas": 5, "volumeClaimTemplates": [{"spec": {"resources": {"requests": {"storage": "100Gi"}}}}]}}`, checksum("5")))}
+		for id := range 4 {
+			objects[fmt.Sprint("/api/v1/namespaces/ns/pods/dr-kagami-", id)] = change(`{"apiVersion": "v1", "kind": "Pod", "status": {"conditions": [{"type": "Ready", "status": "True"}]}}`)
+		}
+		_, err := helm(t, append([]string{"template", "dr", chart, "--namespace=ns", withTLS, "--set=external.enabled=true," + tc.values}, upgradeOf(t, objects)...)...)
+		if tc.refusal == "" {
+			require.NoError(t, err, name)
+		} else {
+			require.ErrorContains(t, err, tc.refusal, name)
+		}
+	}
+}
+
+// upgradeOf starts as much of an API server as Helm needs to look up the objects of an installed release, which are given as JSON
+// by path. It returns the options with which "helm template" uses it.
+func upgradeOf(t *testing.T, responses map[string]string) []string {
+	t.Helper()
+	responses["/version"] = `{"major": "1", "minor": "34", "gitVersion": "v1.34.0"}`
+	responses["/api"] = `{"kind": "APIVersions", "versions": ["v1"]}`
 	var groups []string
-	for group, kinds := range map[string]string{"": "Secret ConfigMap Service", "apps": "StatefulSet", "policy": "PodDisruptionBudget", "networking.k8s.io": "NetworkPolicy"} {
+	for group, kinds := range map[string]string{"": "Secret ConfigMap Service Pod", "apps": "StatefulSet", "policy": "PodDisruptionBudget", "networking.k8s.io": "NetworkPolicy"} {
 		at, version := "/api/v1", path.Join(group, "v1")
 		if group != "" {
 			at = "/apis/" + version
@@ -115,8 +175,8 @@ func TestChartKeepsTheGeneratedPasswordOnUpgrade(t *testing.T) {
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = fmt.Fprint(w, body)
 	}))
-	defer api.Close()
+	t.Cleanup(api.Close)
 	kubeconfig := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "config"),
 		fmt.Sprintf(`{"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c"}}], "clusters": [{"name": "c", "cluster": {"server": %q}}]}`, api.URL))
-	require.Equal(t, "kept", password("--is-upgrade", "--dry-run=server", "--disable-openapi-validation", "--kubeconfig="+kubeconfig))
+	return []string{"--is-upgrade", "--dry-run=server", "--disable-openapi-validation", "--kubeconfig=" + kubeconfig}
 }

@@ -42,7 +42,7 @@ import (
 const (
 	chart      = "../../deploy/helm/kagami"
 	withTLS    = "--set=image=kagami:test,secretName=passwords,tls.serverSecretName=server,tls.clusterSecretName=cluster"
-	withoutTLS = "--set=image=kagami:test,secretName=passwords,tls.enabled=false"
+	withoutTLS = "--set=image=kagami:test,secretName=passwords,tls.enabled=false,tls.clusterSecretName=cluster"
 )
 
 func TestMain(m *testing.M) {
@@ -75,8 +75,9 @@ func TestChartPassesLintAndRejectsBadValues(t *testing.T) {
 		require.NoError(t, err)
 	}
 	for value, want := range map[string]string{
-		"image=": "set image", "secretName=": "KAGAMI_CLUSTER_PASSWORD", "tls.clusterSecretName=": "tls.enabled=false",
-		"replicas=2": "replicas", "replica=5": "replica",
+		"image=": "set image", "secretName=": "KAGAMI_CLUSTER_PASSWORD", "tls.serverSecretName=": "tls.enabled=false",
+		"replicas=2": "replicas", "replica=5": "replica", "drill.schedule=@daily": "set drill.command", "guestPorts={9094}": "guestPorts",
+		"mirrors.dr.topics=t,mirrors.dr.config.bootstrap\\.servers=a:1,mirrors.dr.target.config=inline": "target",
 	} {
 		_, err := helm(t, "template", chart, withTLS, "--set="+value)
 		require.ErrorContains(t, err, want)
@@ -89,7 +90,7 @@ func TestChartPassesLintAndRejectsBadValues(t *testing.T) {
 func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 	for name, values := range map[string]string{"tls": withTLS, "plaintext": withoutTLS} {
 		t.Run(name, func(t *testing.T) {
-			r := render(t, values, `--set-json=config={"log.retention.ms": 604800000}`, "--set=mirrorSecrets={source}",
+			r := render(t, values, `--set-json=config={"log.retention.ms": 604800000, "kagami.dns.cache.ms": 0}`, "--set=mirrorSecrets={source}",
 				`--set-json=mirrors={"dr": {"topics": [], "config": {"bootstrap.servers": {"file": "/etc/kagami/secrets/source/address"}, "mirror.groups.sync.interval.ms": 60000000}}}`)
 			r.objects["Secret/source"] = object{Data: map[string]string{"address": "127.0.0.1:1"}}
 			pods := r.createPods(t)
@@ -118,6 +119,7 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 				options = append(options, kgo.DialTLSConfig(r.clientTLS))
 			}
 			r.requireOnlyAdminHasAccess(t, r.addresses[pods[0].host+":9094"], options)
+			r.requireCertificateForOperators(t, pods[0])
 			cl := testkit.Client(t, r.addresses[pods[0].host+":9094"], append(options, r.asAdmin(), kagami.MaxVersions())...)
 			created, err := kadm.NewClient(cl).CreateTopic(ctx, 1, -1, nil, "t")
 			require.NoError(t, err)
@@ -145,6 +147,8 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 			for read := 0; read < len(pods); read += cl.PollFetches(ctx).NumRecords() {
 				require.NoError(t, ctx.Err())
 			}
+			require.Contains(t, pods[1].exec(t, "topic", "list"), "\nt ")
+			require.Contains(t, pods[1].exec(t, "cluster", "wait"), "All 3 node(s)")
 			for _, p := range pods {
 				require.NotContains(t, p.process.Log(), "unknown config key")
 				require.ErrorContains(t, p.probe(probe{HTTPGet: httpGet{"/metrics", "admin", r.container.ReadinessProbe.HTTPGet.Scheme}}), "401")
@@ -156,7 +160,10 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 // object has the fields of Kubernetes objects that the test needs.
 type object struct {
 	Kind     string
-	Metadata struct{ Name string }
+	Metadata struct {
+		Name        string
+		Annotations map[string]string
+	}
 	Data     map[string]string
 	Spec     struct {
 		Ingress                  []ingressRule
@@ -250,8 +257,7 @@ func render(t *testing.T, values ...string) *release {
 	r.container = r.set.Spec.Template.Spec.Containers[0]
 	serverCA, clusterCA, expiry := pki.NewAuthority(t), pki.NewAuthority(t), time.Now().Add(time.Hour)
 	r.clientTLS.RootCAs.AddCert(serverCA.Cert)
-	key, certificate, _ := strings.Cut(string(clusterCA.Issue(t, "node", expiry).PEM(t)), "-----BEGIN CERTIFICATE")
-	r.objects["Secret/cluster"] = object{Data: map[string]string{"tls.key": key, "tls.crt": "-----BEGIN CERTIFICATE" + certificate, "ca.crt": string(clusterCA.CA())}}
+	r.objects["Secret/cluster"] = object{Data: map[string]string{"tls-combined.pem": string(clusterCA.Issue(t, "node", expiry).PEM(t)), "ca.crt": string(clusterCA.CA())}}
 	r.objects["Secret/server"] = object{Data: map[string]string{"tls-combined.pem": string(serverCA.Issue(t, "server", expiry).PEM(t))}}
 	r.objects["Secret/passwords"] = object{Data: map[string]string{"KAGAMI_CLUSTER_PASSWORD": "one", "KAGAMI_ADMIN_PASSWORD": "two"}}
 	return r
@@ -263,6 +269,7 @@ type pod struct {
 	*release
 	name, host, root string
 	index            int
+	env              []string
 	process          *proc.Process
 }
 
@@ -348,13 +355,25 @@ func (p *pod) start(t *testing.T) {
 	require.NoError(t, err)
 	process, err := proc.Start(proc.Spec{Name: p.name, Path: program, Args: args, Env: env, Log: filepath.Join(p.root, "log")})
 	require.NoError(t, err)
-	p.process = process
+	p.process, p.env = process, env
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("--- %s:\n%s", p.name, process.Tail(20))
 		}
 		require.NoError(t, process.Kill())
 	})
+}
+
+// exec runs a command with the pod's environment, as kubectl exec does.
+func (p *pod) exec(t *testing.T, args ...string) string {
+	t.Helper()
+	program, err := e2e.Program("kagami")
+	require.NoError(t, err)
+	cmd := exec.CommandContext(t.Context(), program, args...)
+	cmd.Env = p.env
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, string(out))
+	return string(out)
 }
 
 func (p *pod) awaitReady(t *testing.T) {

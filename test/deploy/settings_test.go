@@ -36,3 +36,12 @@ func TestComposeSettingsAreValid(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, c.Advertised, 2)
 }
+
+// A chart cannot include a file from outside its directory.
+func TestChartHasTheCurrentAlerts(t *testing.T) {
+	want, err := os.ReadFile("../../deploy/prometheus/alerts.yml")
+	require.NoError(t, err)
+	got, err := os.ReadFile("../../deploy/helm/kagami/alerts.yml")
+	require.NoError(t, err)
+	require.Equal(t, string(want), string(got), "run make generate")
+}

@@ -114,22 +114,28 @@ func (s shell) run(fix *fixture, steps []step) {
 	failure := cmd.Wait()
 	// Kill the process group, to end the servers that the steps started in the background.
 	_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
-	normalize := func(text string) string {
-		return strings.Join(strings.Fields(volatile.ReplaceAllString(text, "_")), " ")
-	}
 	for i, st := range steps {
 		output, err := os.ReadFile(fmt.Sprintf("%s/%d.out", dir, i))
 		require.NoError(t, err, "the previous step failed: %v", failure)
 		t.Logf("$ %s\n%s", strings.TrimSpace(st.commands), output)
-		rest, found := strings.NewReplacer(s.alternatives...).Replace(normalize(string(output))), true
-		for line := range strings.Lines(actual.Replace(st.output)) {
-			if line = normalize(line); line != "..." {
-				_, rest, found = strings.Cut(rest, line)
-				require.True(t, found, "the output lacks %q", line)
-			}
-		}
+		s.requireOutput(t, st, string(output))
 	}
 	require.NoError(t, failure)
+}
+
+// requireOutput requires that output has the documented lines of a step, in order.
+func (s shell) requireOutput(t *testing.T, st step, output string) {
+	t.Helper()
+	normalize := func(text string) string {
+		return strings.Join(strings.Fields(volatile.ReplaceAllString(text, "_")), " ")
+	}
+	rest, found := strings.NewReplacer(s.alternatives...).Replace(normalize(output)), true
+	for line := range strings.Lines(strings.NewReplacer(s.replace...).Replace(st.output)) {
+		if line = normalize(line); line != "..." {
+			_, rest, found = strings.Cut(rest, line)
+			require.True(t, found, "the output lacks %q", line)
+		}
+	}
 }
 
 // defineFunctions returns a bash script that defines one function for each entry of s.programs. The

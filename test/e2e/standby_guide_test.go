@@ -17,10 +17,8 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// startStandbyGuideCluster starts a Kafka cluster as the standby guide assumes it, with the certificates in dir. Its listeners
-// INTERNAL and CLIENT have the two ports. The test prepares it as an anonymous super user, on another listener.
-func startStandbyGuideCluster(t *testing.T, dir, clusterID, brokerPassword string, ports []int) *kafka.Cluster {
-	t.Helper()
+// standbyGuideBrokerSettings returns the security settings of a broker as the standby guide assumes it, with the certificates in dir.
+func standbyGuideBrokerSettings(dir, brokerPassword string) map[string]string {
 	properties := maps.Clone(estateSecurity)
 	maps.Copy(properties, settings(
 		patientController, "broker.session.timeout.ms=9000", "super.users=User:ANONYMOUS;User:kafka;User:broker;User:admin",
@@ -33,8 +31,15 @@ func startStandbyGuideCluster(t *testing.T, dir, clusterID, brokerPassword strin
 		"ssl.keystore.type=PEM", "ssl.keystore.location="+filepath.Join(dir, "broker.pem"),
 		"ssl.truststore.type=PEM", "ssl.truststore.location="+filepath.Join(dir, "kafka-ca.pem"),
 	))
+	return properties
+}
+
+// startStandbyGuideCluster starts such a broker. Its listeners INTERNAL and CLIENT have the two ports. The test prepares it as an
+// anonymous super user, on another listener.
+func startStandbyGuideCluster(t *testing.T, dir, clusterID, brokerPassword string, ports []int) *kafka.Cluster {
+	t.Helper()
 	listeners := []string{"INTERNAL://" + proc.Addr(ports[0]), "CLIENT://" + proc.Addr(ports[1])}
-	return kafka.Start(t, kafka.Options{ClusterID: clusterID, Listeners: listeners, Properties: properties})
+	return kafka.Start(t, kafka.Options{ClusterID: clusterID, Listeners: listeners, Properties: standbyGuideBrokerSettings(dir, brokerPassword)})
 }
 
 // prepareStandbyGuide returns a step that writes the guide's files and those that it assumes. It gives A an application, whose

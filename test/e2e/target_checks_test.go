@@ -4,14 +4,18 @@ package e2e
 
 import (
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/messages"
 	"kagami/test/kafka"
+	"kagami/test/testkit"
 )
 
 func TestTargetIsCheckedInsteadOfKagami(t *testing.T) {
@@ -109,4 +113,62 @@ func TestTargetGetsMinInSyncReplicasAndProgressAfterRecords(t *testing.T) {
 	w.promote(0)
 	w.awaitOverride(rows, "min.insync.replicas", "2")
 	w.awaitOverride(strict, "min.insync.replicas", "")
+}
+
+// Strimzi's operator unregisters unknown brokers at every reconciliation. Here that also happens in the handover, three times.
+func TestTargetThatKeepsUnregisteringTheGuestIsProtectedAndTakesOver(t *testing.T) {
+	t.Parallel()
+	const topic = "unregistered-orders"
+	fix := newClusterFixture(t, ClusterOptions{})
+	fix.createTopic(topic, 3, 1)
+	fix.createMirror("m")
+	w := fix.addTarget(startTargetCluster(t, kafka.Latest), "unregistered-")
+	report, err := w.adm.Target(w.ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: "m"})
+	require.NoError(t, err)
+	// unregister removes the guest as soon as it is live, unless done is closed first.
+	unregister := func(done <-chan struct{}) (removed bool) {
+		testkit.Await(t, "a live guest", func() error {
+			select {
+			case <-done:
+				return nil
+			default:
+			}
+			brokers, err := w.onTarget.a.Admin.ListBrokers(w.ctx)
+			if err != nil || !slices.Contains(brokers.NodeIDs(), report.Guest.BrokerID) {
+				return errors.Join(err, errors.New("the target does not list it"))
+			}
+			resp, err := (&kmsg.UnregisterBrokerRequest{BrokerID: report.Guest.BrokerID}).RequestWith(w.ctx, w.onTarget.a.cl)
+			removed = err == nil && resp.ErrorCode == 0
+			return err
+		})
+		return removed
+	}
+	for range 3 {
+		testkit.Eventually(t, func() bool { return unregister(nil) })
+		fix.produceToSource(topic, Records{Count: 100})
+		w.awaitFed([]int{1, 2, 3}, topic)
+	}
+	require.Contains(t, w.kagami(0, "status"), "keeps unregistering the guest")
+
+	fix.produceToSource(topic, Records{Count: 100})
+	w.awaitEqual(topic)
+	done := make(chan struct{})
+	var failover kafka.Result
+	go func() {
+		defer close(done)
+		failover, err = Run(w.ctx, "kagami", "failover", "--yes", "--bootstrap-server", w.bootstrap())
+	}()
+	testkit.Eventually(t, func() bool { return w.endOffset(w.b, topic, 0) > 400 }, "the offset jump, with which the handover begins")
+	interruptions := 0
+	for interruptions < 3 && unregister(done) {
+		interruptions++
+	}
+	<-done
+	require.NoError(t, err)
+	require.Zero(t, failover.Code, failover.Stdout+failover.Stderr)
+	require.Positive(t, interruptions)
+	w.awaitFed([]int{1, 2, 3}, topic)
+	w.requireNoTrace(topic)
+	_, err = w.write(topic)
+	require.NoError(t, err)
 }

@@ -1,6 +1,8 @@
 package kafkacli
 
 import (
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -54,5 +56,20 @@ basic.auth.user.info=KEY:hidden
 	}
 	for _, key := range config.Mirror().Names() {
 		require.NotRegexp(t, inapplicableKey, key)
+	}
+}
+
+func TestSettingsFromAPipeCanBeLoadedTwice(t *testing.T) {
+	for _, value := range []string{"first", "second"} {
+		r, w, err := os.Pipe()
+		require.NoError(t, err)
+		_, err = w.WriteString("client.id=" + value)
+		require.NoError(t, errors.Join(err, w.Close()))
+		for range 2 {
+			loaded, err := LoadProperties(fmt.Sprint("/dev/fd/", r.Fd()))
+			require.NoError(t, err)
+			require.Equal(t, map[string]string{"client.id": value}, loaded)
+		}
+		require.NoError(t, r.Close())
 	}
 }

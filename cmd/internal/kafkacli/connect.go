@@ -4,9 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io/fs"
 	"maps"
 	"net"
+	"os"
 	"strings"
+	"sync"
 
 	"github.com/magiconair/properties"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -20,14 +23,50 @@ import (
 // toolClientID is the default client.id of the tools.
 const toolClientID = "kagami-admin"
 
-// LoadProperties reads a Java properties file. Like Java, it does not expand ${x}.
+// LoadProperties reads a Java properties file, which may be a pipe. Like Java, it does not expand ${x}.
 func LoadProperties(file string) (map[string]string, error) {
+	text, err := readAgain(file)
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", file, err)
+	}
 	l := properties.Loader{Encoding: properties.ISO_8859_1, DisableExpansion: true}
-	p, err := l.LoadFile(file)
+	p, err := l.LoadBytes(text)
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", file, err)
 	}
 	return p.Map(), nil
+}
+
+// pipes has what this process has read from pipes. A command can load its settings once for each of its clients, but a
+// pipe delivers them only once.
+var pipes struct {
+	sync.Mutex
+	read []readPipe
+}
+
+type readPipe struct {
+	file fs.FileInfo
+	text []byte
+}
+
+// readAgain is [os.ReadFile], except that it returns the same text each time for a pipe.
+func readAgain(file string) ([]byte, error) {
+	info, err := os.Stat(file)
+	if err != nil || info.Mode().IsRegular() {
+		return os.ReadFile(file)
+	}
+	pipes.Lock()
+	defer pipes.Unlock()
+	for _, p := range pipes.read {
+		if os.SameFile(p.file, info) {
+			return p.text, nil
+		}
+	}
+	text, err := os.ReadFile(file)
+	if err == nil {
+		pipes.read = append(pipes.read, readPipe{info, text})
+	}
+	return text, err
 }
 
 // parseBootstrapServers splits a bootstrap list. An address without a host, such as :9094, means localhost.

@@ -7,7 +7,7 @@ metadata:
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{ include "kagami.labels" . }}
+  selector: {{ include "kagami.selector" . }}
   ports:
     - {name: kafka, port: 9094}
     - {name: cluster, port: 7094}
@@ -23,7 +23,36 @@ metadata:
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{ include "kagami.labels" . }}
+  selector: {{ include "kagami.selector" . }}
   ports:
     - {name: kafka, port: 9094}
     - {name: admin, port: 9644}
+{{- if .Values.external.enabled }}
+{{- range $id := until (int .Values.replicas) }}
+{{- $pod := printf "%s-%d" (include "kagami.name" $) $id }}
+{{- $annotations := deepCopy $.Values.external.annotations }}
+{{- with $.Values.external.domain }}
+{{- $annotations = merge $annotations (dict "external-dns.alpha.kubernetes.io/hostname" (printf "%s.%s" $pod .)) }}
+{{- end }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $pod }}
+  labels: {{ include "kagami.labels" $ }}
+  annotations: {{ toJson $annotations }}
+spec:
+  type: {{ $.Values.external.type }}
+  {{- if eq $.Values.external.type "LoadBalancer" }}
+  # This keeps the client's address, which the NetworkPolicy and ACLs for hosts need.
+  externalTrafficPolicy: Local
+  {{- end }}
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: {{ $pod }}}
+  ports:
+    - {name: kafka, port: 9099}
+    {{- range $.Values.guestPorts }}
+    - {name: guest-{{ . }}, port: {{ . }}}
+    {{- end }}
+{{- end }}
+{{- end }}
