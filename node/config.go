@@ -70,6 +70,9 @@ type Config struct {
 	// are unknown. LoadConfig sets a function that asks the operating system. It is called often and
 	// concurrently.
 	DiskSpace func(dir string) (total, usable int64)
+	// Clock is the source of time. LoadConfig sets the system's. The monotonic readings of another must be the
+	// system's too, because they become the deadlines of sockets.
+	Clock clock.Clock
 
 	secrets *secrets.Ring // encryption keys; if nil, secrets are stored unencrypted
 
@@ -131,6 +134,9 @@ func (c *Config) ApplyProcessLimits(log *zap.Logger) {
 	}
 }
 
+// AddressChanges reports whether the node gets another address with each start.
+func (c *Config) AddressChanges() bool { return c.dnsCache > 0 }
+
 // IsNewSingleNode reports whether the node has no peers and has never run.
 func (c *Config) IsNewSingleNode() bool {
 	_, exists, err := persistence.ReadMeta(persistence.OSFS{}, c.DataDir)
@@ -156,7 +162,7 @@ func parseConfig(static map[string]string) (Config, error) {
 	}
 	v := config.BrokerValues(nil, static)
 	s := Config{
-		static: static, unknown: unknown, limits: process.ReadLimits(), DiskSpace: process.DiskSpace,
+		static: static, unknown: unknown, limits: process.ReadLimits(), DiskSpace: process.DiskSpace, Clock: clock.Wall{},
 		NodeID:            messages.NodeID(v.Int64(config.NodeIDConfig)),
 		rack:              v.String("broker.rack"),
 		mirrorsFile:       v.String(config.MirrorsFile),

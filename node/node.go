@@ -150,7 +150,7 @@ func finishRebuild(ctx context.Context, s Config, log *zap.Logger, logLevel zap.
 }
 
 func start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLevel) (*Node, error) {
-	n := &Node{cfg: s, log: log, level: logLevel, clock: clock.Wall{}, failed: make(chan error, 1)}
+	n := &Node{cfg: s, log: log, level: logLevel, clock: s.Clock, failed: make(chan error, 1)}
 	n.began = n.clock.Now()
 	ctx, n.abortStart = context.WithCancelCause(ctx)
 	n.onStop(func() { n.abortStart(nil) })

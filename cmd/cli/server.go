@@ -87,6 +87,10 @@ func initialMirror(cmd *cobra.Command, o *mirrorOptions) (*initial.Mirror, error
 // finishing, and the next start recovers as after a crash.
 const exitTimeout = 25 * time.Second
 
+// addressLinger is how long the process outlives a node whose address disappears with it, as a pod's does. A client that
+// returns to its former coordinator meanwhile is refused, and looks for the new one at once. Later it would wait for a timeout.
+const addressLinger = 10 * time.Second
+
 // runServer runs a node until ctx is canceled or the node fails.
 func runServer(ctx context.Context, s node.Config, mirror startupMirror, stdout, stderr io.Writer) error {
 	return runWithExitTimeout(ctx, clock.Wall{}, func(ctx context.Context, stopping context.CancelCauseFunc) error {
@@ -149,6 +153,9 @@ func runNode(ctx context.Context, stopping context.CancelCauseFunc, s node.Confi
 		return fmt.Errorf("stop: %w", err)
 	}
 	log.Info("node has stopped")
+	if s.AddressChanges() {
+		_ = clock.Wall{}.Sleep(context.WithoutCancel(ctx), addressLinger) // only a context can make it fail
+	}
 	return nil
 }
 

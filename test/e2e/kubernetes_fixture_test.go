@@ -131,7 +131,7 @@ func (k *kubernetes) follow(heading string) {
 func (k *kubernetes) deleteNamespace() {
 	ctx := context.WithoutCancel(k.t.Context())
 	if k.t.Failed() {
-		output, _ := k.try(ctx, `kubectl -n standby get pods,pvc,jobs; kubectl -n standby logs -l app.kubernetes.io/instance=kagami --prefix --all-containers --tail=40`)
+		output, _ := k.try(ctx, `kubectl -n standby get pods,pvc,jobs; kubectl -n standby logs -l app.kubernetes.io/instance=kagami --prefix --all-containers --tail=200 | grep -v '"info"' | tail -40`)
 		k.t.Log(output)
 	}
 	if !k.own {

@@ -31,12 +31,12 @@ func TestKubernetesGuideRunsAsWritten(t *testing.T) {
 		name string
 		run  func()
 	}{
+		{"growing the volumes", func() { k.restartsNoPod(func() { k.follow("Grow the volumes") }) }},
 		{"password change", func() { k.follow("Change the cluster password") }},
 		{"rolling update", func() { k.follow("Update") }},
 		{"evictions", k.evictEachPod},
 		{"lost volume", func() { k.follow("Replace a lost volume") }},
 		{"scaling", k.scale},
-		{"growing the volumes", func() { k.restartsNoPod(func() { k.follow("Grow the volumes") }) }},
 		{"drill", func() { k.follow("Run drills") }},
 	} {
 		began := time.Now()
