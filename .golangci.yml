@@ -1,7 +1,7 @@
 version: "2"
 run:
   # With synctests, the linter uses the packages that make test has compiled.
-  build-tags: [integration, bench, soak, deploy, kubernetes, synctests]
+  build-tags: [integration, bench, soak, deploy, kubernetes, upgrade, synctests]
 linters:
   default: none
   enable:

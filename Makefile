@@ -16,7 +16,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-race-gate compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy test-kubernetes clean
+.PHONY: all build run demo test test-race test-race-gate compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy test-kubernetes test-upgrade clean
 
 all: build
 
@@ -137,7 +137,7 @@ format:
 	@out=$$(gofmt -l $$(git ls-files '*.go')); if [ -n "$$out" ]; then echo "not formatted:"; echo "$$out"; exit 1; fi
 
 vet:
-	$(GO) vet -tags integration,bench,soak,deploy,kubernetes ./...
+	$(GO) vet -tags integration,bench,soak,deploy,kubernetes,upgrade ./...
 
 # The lowest priority lets the linter run beside tests on the wall clock.
 lint:
@@ -284,6 +284,17 @@ test-image:
 ## test-deploy: lint the Helm chart, and run three nodes from its rendered configuration. HELM=helm uses an installed Helm.
 test-deploy:
 	HELM='$(HELM)' $(GO) test -vet=off -tags deploy -count=1 -timeout 60m -skip '^TestImage' ./test/deploy
+
+# UPGRADE_FROM is the last release before this commit or, until there is one, the commit that fixed the first format.
+UPGRADE_FROM = $(or $(FROM),$(shell git describe --tags --match 'v[0-9]*' --abbrev=0 HEAD^ 2>/dev/null),$(lastword $(shell git log --format=%H -- test/upgrade/testdata)))
+
+## test-upgrade: three loaded nodes are upgraded one by one from the commit FROM, go back, and fail over as a mixed cluster.
+##               FROM is the previous release by default. It needs a clone with that commit, a JDK 17 and Maven.
+test-upgrade:
+	rm -rf $(BIN)/earlier && mkdir -p $(BIN)/earlier/source
+	git archive -o $(BIN)/earlier/source.tar '$(UPGRADE_FROM)' && tar -C $(BIN)/earlier/source -xf $(BIN)/earlier/source.tar
+	$(GO) build -C $(BIN)/earlier/source -o ../kagami ./cmd/kagami && rm -r $(BIN)/earlier/source*
+	KAGAMI_EARLIER_PROGRAM=$(abspath $(BIN))/earlier/kagami $(GO) test -vet=off -tags integration,upgrade -count=1 -timeout 30m -v -run '^TestUpgrade' ./test/e2e
 
 KUBERNETES_TEST = $(GO) test -vet=off -tags integration,kubernetes -count=1 -timeout 90m -v -run '^TestKubernetes' ./test/e2e
 

@@ -116,9 +116,9 @@ func readInfo(fsys FS, dir string, tp messages.TopicPartition) (Info, error) {
 	return info, nil
 }
 
-// FormatVersion is the only data directory format that this build reads and writes. Raise it when an
-// earlier build would misread the directory or the reverse, and update CHANGELOG.md.
-const FormatVersion = 4
+// FormatVersion is the data directory format that this build reads and writes. It is that of the first release, and
+// every later build must read or convert it. CONTRIBUTING.md has the rules for changing a format.
+const FormatVersion = 5
 
 // Meta is the content of meta.properties, which identifies the owner of a data directory.
 type Meta struct {
@@ -149,7 +149,7 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 					ErrNewerFormat, filepath.Join(dir, metaFile), m.Version, FormatVersion)
 			}
 			if m.Version < FormatVersion {
-				return m, true, fmt.Errorf("%w: %s has version %d, and this build supports only %d: run the build that last used the directory, or start a new cluster with empty directories and mirror the topics into it",
+				return m, true, fmt.Errorf("%w: %s has version %d, which is from before the first release, and this build supports only %d: run the build that last used the directory, or start a new cluster with empty directories and mirror the topics into it",
 					ErrOlderFormat, filepath.Join(dir, metaFile), m.Version, FormatVersion)
 			}
 		case "cluster.id":

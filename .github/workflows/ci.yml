@@ -59,6 +59,8 @@ jobs:
         part: ${{ fromJSON(needs.parts.outputs.names) }}
     steps:
       - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # test-upgrade builds an earlier commit
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"

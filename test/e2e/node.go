@@ -169,6 +169,9 @@ func (n *Node) Start(ctx context.Context) error {
 // SetEnv replaces the additional KEY=VALUE environment variables for future starts.
 func (n *Node) SetEnv(env ...string) { n.env = env }
 
+// SetProgram replaces the server binary for future starts.
+func (n *Node) SetProgram(path string) { n.program = path }
+
 // Ready waits until the node is alive and serves Kafka clients.
 func (n *Node) Ready(ctx context.Context) error {
 	err := testkit.Poll(ctx, func() error {

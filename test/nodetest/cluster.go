@@ -20,6 +20,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"kagami/client"
+	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/test/testkit"
 )
@@ -33,6 +34,7 @@ type Cluster struct {
 	PerNode func(id messages.NodeID) []string // optional settings for a single node
 	Logs    *observer.ObservedLogs
 	Logger  *zap.Logger
+	Clock   clock.Clock // of the nodes that start from now on
 
 	mu    sync.Mutex
 	Nodes map[messages.NodeID]*Node
@@ -43,7 +45,7 @@ type Cluster struct {
 // Set KAGAMI_TEST_LOG to print all of them.
 func NewCluster(t *testing.T, ids []messages.NodeID, options ...string) *Cluster {
 	t.Helper()
-	c := &Cluster{T: t, Dir: t.TempDir(), Peers: map[messages.NodeID]string{}, Shared: options, Nodes: map[messages.NodeID]*Node{}, disks: map[messages.NodeID]*Disk{}}
+	c := &Cluster{T: t, Dir: t.TempDir(), Peers: map[messages.NodeID]string{}, Shared: options, Clock: clock.Wall{}, Nodes: map[messages.NodeID]*Node{}, disks: map[messages.NodeID]*Disk{}}
 	level := zapcore.InfoLevel
 	var core zapcore.Core
 	core, c.Logs = observer.New(level)
@@ -137,7 +139,7 @@ func (c *Cluster) TryStart(id messages.NodeID, overrides ...string) error {
 
 // TryStartContext is like TryStart, but gives up when ctx is done.
 func (c *Cluster) TryStartContext(ctx context.Context, id messages.NodeID, overrides ...string) error {
-	n, err := launch(ctx, c.Settings(id, overrides...), c.Disk(id), c.Logger.With(zap.Int32("test_node", int32(id))))
+	n, err := launch(ctx, c.Settings(id, overrides...), c.Disk(id), c.Clock, c.Logger.With(zap.Int32("test_node", int32(id))))
 	if err != nil {
 		return err
 	}

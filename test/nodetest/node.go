@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
+	"kagami/internal/clock"
 	"kagami/internal/ports"
 	"kagami/node"
 	"kagami/test/testkit"
@@ -56,7 +57,7 @@ func Start(t *testing.T, dir string, overrides ...string) *Node {
 // StartWithLogger is like Start, for tests that inspect the log.
 func StartWithLogger(t *testing.T, log *zap.Logger, dir string, overrides ...string) *Node {
 	t.Helper()
-	n, err := launch(t.Context(), Settings(dir, overrides...), new(Disk), log)
+	n, err := launch(t.Context(), Settings(dir, overrides...), new(Disk), clock.Wall{}, log)
 	require.NoError(t, err)
 	t.Cleanup(func() { Stop(t, n) })
 	return n
@@ -66,15 +67,15 @@ func StartWithLogger(t *testing.T, log *zap.Logger, dir string, overrides ...str
 // must stop the node.
 func TryStart(t *testing.T, dir string, overrides ...string) (*Node, error) {
 	t.Helper()
-	return launch(t.Context(), Settings(dir, overrides...), new(Disk), zap.NewNop())
+	return launch(t.Context(), Settings(dir, overrides...), new(Disk), clock.Wall{}, zap.NewNop())
 }
 
-func launch(ctx context.Context, settings []string, disk *Disk, log *zap.Logger) (*Node, error) {
+func launch(ctx context.Context, settings []string, disk *Disk, clk clock.Clock, log *zap.Logger) (*Node, error) {
 	cfg, err := node.LoadConfig("", settings)
 	if err != nil {
 		return nil, err
 	}
-	cfg.DiskSpace = disk.Space
+	cfg.DiskSpace, cfg.Clock = disk.Space, clk
 	n, err := node.Start(ctx, cfg, log, zap.NewAtomicLevel())
 	if err != nil {
 		return nil, err

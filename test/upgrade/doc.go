@@ -1,0 +1,21 @@
+// Package upgrade checks that this build opens the data directories of every released format. testdata has an archive of one
+// node and one of three for each format version. An archive is never changed or created again: if its test fails, then users could
+// not upgrade either. TestCreateDataDirectories in test/e2e has written them, and says what they contain.
+package upgrade
+
+import "time"
+
+// FactsFile is the name of the file in an archive that has its [Facts] as JSON. The data directories are n1, n2 and so on.
+const FactsFile = "facts.json"
+
+// Facts has what differs between the archives.
+type Facts struct {
+	Nodes      int
+	StoppedAt  time.Time // when the nodes had stopped
+	RewindTo   time.Time // when the topic orders had 100 records, of which the group shop had read 40
+	ClusterID  string
+	SecretsKey string
+	GuestID    int32 // of the target of the mirror fed
+	// WrittenAt is the offset of the record that was written to the topic moved after its failover.
+	WrittenAt int64
+}
