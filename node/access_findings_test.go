@@ -331,14 +331,6 @@ func TestMassDeletionIsReportedUntilItIsAcknowledged(t *testing.T) {
 	})
 }
 
-// readOnlyHost has no Submit that could be called.
-type readOnlyHost struct {
-	syncrun.Host
-	image *metadata.Image
-}
-
-func (h readOnlyHost) Image() *metadata.Image { return h.image }
-
 func TestPreviewHasTheFindingsOfTheLaterMirror(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b, dst := startSecured(t), startSecured(t, config.AllowEveryoneIfNoACL+"=true", config.TransactionMaxTimeout+"=3600000"), startSecured(t)
@@ -363,8 +355,8 @@ func TestPreviewHasTheFindingsOfTheLaterMirror(t *testing.T) {
 		source, err := fetch.NewSource(t.Context(), fetch.SourceConfig{Source: login, Mirror: "mb", Node: 1, Log: zap.NewNop()})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, source.Close()) }()
-		run := syncrun.Run{Shared: &syncrun.Shared{Mirror: "mb", Host: readOnlyHost{image: planned.New}, Clock: clock.Wall{}}, Source: source, Login: login}
-		previewed, err := access.Preview(t.Context(), run, nil, nil, true, []string{"b", "c", "d", "t"})
+		run := syncrun.Run{Shared: &syncrun.Shared{Mirror: "mb", Clock: clock.Wall{}}, Source: source, Login: login}
+		previewed, err := access.Preview(t.Context(), run, access.PreviewOptions{Image: planned.New, Authorizes: true, Topics: []string{"b", "c", "d", "t"}})
 		require.NoError(t, err)
 		require.ElementsMatch(t, []string{
 			"users-missing", "users-conflict", "acl-missing-topic", "acl-missing-group", "acl-missing-transaction", "settings-transaction-timeout",

@@ -56,9 +56,10 @@ func TestPreviewComparesTheSettingsOfApacheKafka(t *testing.T) {
 			source, err := fetch.NewSource(t.Context(), fetch.SourceConfig{Source: login, Mirror: "m", Node: 1, Log: zap.NewNop()})
 			require.NoError(t, err)
 			defer func() { require.NoError(t, source.Close()) }()
-			run := syncrun.Run{Shared: &syncrun.Shared{Mirror: "m", Host: host{mirrortest.NewCluster(t, "m")}, Clock: clock.Wall{}}, Source: source, Login: login}
+			run := syncrun.Run{Shared: &syncrun.Shared{Mirror: "m", Clock: clock.Wall{}}, Source: source, Login: login}
+			options := access.PreviewOptions{Image: mirrortest.NewCluster(t, "m").Image(), Authorizes: tc.authorizes, Topics: []string{"t"}}
 			testkit.Await(t, "the findings", func() error {
-				findings, err := access.Preview(t.Context(), run, nil, nil, tc.authorizes, []string{"t"})
+				findings, err := access.Preview(t.Context(), run, options)
 				var kinds []string
 				for _, f := range findings {
 					kinds = append(kinds, string(f.Kind))
@@ -72,10 +73,6 @@ func TestPreviewComparesTheSettingsOfApacheKafka(t *testing.T) {
 		})
 	}
 }
-
-type host struct{ *mirrortest.Cluster }
-
-func (host) Coordinates(string) bool { return true }
 
 // use creates a topic, a group and a transactional ID with a long timeout, none of which has ACLs.
 func use(t *testing.T, c *kafka.Cluster, grantDescribe bool) {

@@ -25,13 +25,22 @@ const (
 	previewImportTimeout = 8 * time.Second
 )
 
-// Preview returns the findings that a mirror would have after a sync of the sorted topics, and changes nothing. It runs a
-// pass against a private copy of the metadata, which must contain the mirror. Of run it needs Mirror, Host, Clock, Source
-// and Login. If some task fails, it returns the other tasks' findings along with the error.
-func Preview(ctx context.Context, run syncrun.Run, static map[string]string, ring *secrets.Ring, authorizes bool, topics []string) ([]protection.Finding, error) {
+// PreviewOptions describes the cluster and the topics of a [Preview].
+type PreviewOptions struct {
+	Image      *metadata.Image // must contain the mirror
+	Static     map[string]string
+	Secrets    *secrets.Ring
+	Authorizes bool     // this cluster has an authorizer
+	Topics     []string // sorted
+}
+
+// Preview returns the findings that a mirror would have after a sync of the topics, and changes nothing. It runs a pass
+// against a private copy of the metadata. Of run it needs Mirror, Clock, Source and Login. If some task fails, it returns
+// the other tasks' findings along with the error.
+func Preview(ctx context.Context, run syncrun.Run, options PreviewOptions) ([]protection.Finding, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, previewTimeout, messages.ErrTimedOut)
 	defer cancel()
-	host := &previewHost{image: run.Host.Image(), ring: ring}
+	host := &previewHost{image: options.Image, ring: options.Secrets}
 	mi := host.image.Mirror(run.Mirror)
 	if mi == nil {
 		return nil, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, run.Mirror)
@@ -40,14 +49,14 @@ func Preview(ctx context.Context, run syncrun.Run, static map[string]string, rin
 	if err != nil {
 		return nil, err
 	}
-	if err := host.start(run.Mirror, cluster.ID, topics); err != nil {
+	if err := host.start(run.Mirror, cluster.ID, options.Topics); err != nil {
 		return nil, err
 	}
 	run.Shared = &syncrun.Shared{Mirror: run.Mirror, Node: run.Node, Host: host, Clock: run.Clock}
 	run.Connection, run.ClusterID, run.Brokers, run.Log = actors.ConnectionConfigs(mi.Configs), cluster.ID, cluster.Brokers, zap.NewNop()
-	state := NewSync(static, ring, func(context.Context, []messages.ACL) (InUse, error) { return InUse{}, nil })
+	state := NewSync(options.Static, options.Secrets, func(context.Context, []messages.ACL) (InUse, error) { return InUse{}, nil })
 	state.importTimeout = previewImportTimeout
-	pass := state.Begin(run, authorizes)
+	pass := state.Begin(run, options.Authorizes)
 	err = errors.Join(pass.SyncACLs(ctx), pass.SyncUsers(ctx), pass.SyncQuotas(ctx), pass.SyncGroupConfigs(ctx), pass.CheckSettings(ctx))
 	return slices.Concat(run.Findings.List(), state.Findings(host.image, run.Mirror)), err
 }

@@ -18,24 +18,13 @@ import (
 	"kagami/internal/protection"
 	"kagami/internal/roles"
 	"kagami/messages"
-	"kagami/persistence/metadata"
 )
-
-// previewHost gives the checks a mirror that may not exist, and lets them change nothing.
-type previewHost struct{ image *metadata.Image }
-
-func (h previewHost) Image() *metadata.Image { return h.image }
-
-func (previewHost) Coordinates(string) bool { return true }
-
-func (previewHost) Submit(context.Context, messages.Requester, messages.Command) messages.Outcome {
-	return messages.Outcome{Err: errors.New("a check changes nothing")}
-}
 
 // preview runs the list of checks with the code of a mirror's coordinator, and returns the topics that would be copied.
 func (c *checker) preview(ctx context.Context) []string {
+	// The run has no Host, because the mirror may not exist and a check must change nothing.
 	run := syncrun.Run{
-		Shared: &syncrun.Shared{Mirror: c.request.Mirror, Node: c.node.ID, Host: previewHost{c.local.Image}, Clock: c.node.Clock, Counts: &syncrun.Counts{}},
+		Shared: &syncrun.Shared{Mirror: c.request.Mirror, Node: c.node.ID, Clock: c.node.Clock, Counts: &syncrun.Counts{}},
 		Source: c.source, Connection: actors.ConnectionConfigs(c.local.Image.Mirror(c.request.Mirror).Configs), Login: c.conn, ClusterID: c.clusterID,
 		Brokers: c.brokers, Log: zap.NewNop(),
 	}
@@ -51,7 +40,9 @@ func (c *checker) preview(ctx context.Context) []string {
 		c.incomplete(err)
 		notRun = append(notRun, protection.CheckRecords, protection.CheckOffsets, protection.CheckTransactions)
 	}
-	granted, err := access.Preview(ctx, run, c.node.Static, c.node.Secrets, c.node.Settings.String(config.AuthorizerClass) != "", topics)
+	granted, err := access.Preview(ctx, run, access.PreviewOptions{
+		Image: c.local.Image, Static: c.node.Static, Secrets: c.node.Secrets, Authorizes: c.node.Settings.String(config.AuthorizerClass) != "", Topics: topics,
+	})
 	if err != nil {
 		c.incomplete(err)
 		notRun = append(notRun, protection.CheckUsers, protection.CheckACLs, protection.CheckSettings)
