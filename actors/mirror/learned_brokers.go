@@ -19,8 +19,6 @@ import (
 )
 
 const (
-	// kindBootstrapDead is the note that a learned broker has taken the place of the bootstrap servers.
-	kindBootstrapDead protection.Kind = "bootstrap-dead"
 	// brokerAbsenceMax is how long a broker that the source no longer lists is remembered, unless a new one
 	// appears. The source lists only live brokers, so a restart must not remove one.
 	brokerAbsenceMax = time.Hour
@@ -54,7 +52,7 @@ func findDeadBootstrap(seeds *fetch.Seeds) []protection.Finding {
 		return nil
 	}
 	return []protection.Finding{{
-		Kind: kindBootstrapDead,
+		Kind: protection.KindBootstrapDead,
 		Text: fmt.Sprintf("no address in %s responds, so the mirror uses the brokers that it has learned, such as %s; "+
 			"set it to live brokers with kagami mirror alter, because changing a security setting makes the mirror forget them (%.300v)",
 			config.BootstrapServers, broker, silence),

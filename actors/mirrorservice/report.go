@@ -13,12 +13,6 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// kindUnconfirmed is the note that explains why rounds are not being covered.
-const kindUnconfirmed protection.Kind = "single-broker"
-
-// kindMirrorsFile is the note that the coordinator's node cannot apply its mirrors file.
-const kindMirrorsFile protection.Kind = "mirrors-file"
-
 // Report returns what this node knows about the protection of a mirror as a whole, or nil unless it
 // coordinates the mirror. It does not block. The caller may modify the result.
 func (n *Node) Report(name string) *protection.Report {
@@ -40,7 +34,7 @@ func (n *Node) Report(name string) *protection.Report {
 	}
 	reachable := rounds != nil && !outage.Down()
 	if reachable && rounds.Unconfirmed && !failedOver {
-		r.Findings = append(r.Findings, protection.Finding{Kind: kindUnconfirmed, Text: "only one broker of the source responds and its metadata may be stale, so the window grows; check that this cluster can reach the other brokers"})
+		r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindSingleBroker, Text: "only one broker of the source responds and its metadata may be stale, so the window grows; check that this cluster can reach the other brokers"})
 	}
 	r.Findings = append(r.Findings, checked.Topics...)
 	for _, f := range checked.Others {
@@ -95,7 +89,7 @@ func (n *Node) fileFindings(image *metadata.Image, name string) (findings []prot
 	}
 	if file.Fails(name) {
 		findings = append(findings, protection.Finding{
-			Kind: kindMirrorsFile, Text: fmt.Sprintf("node %d cannot apply its mirrors file, so changes to the file are not in effect; its log has the reason", n.config.Node),
+			Kind: protection.KindMirrorsFile, Text: fmt.Sprintf("node %d cannot apply its mirrors file, so changes to the file are not in effect; its log has the reason", n.config.Node),
 		})
 	}
 	if file.DeclaresTarget(name) && image.Target(name) == nil && !image.HasFailedOver(name) && !metadata.WasReversed(image.TopicsOfMirror(name)) {

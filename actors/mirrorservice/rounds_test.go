@@ -99,7 +99,7 @@ func TestMirrorLeavesBrokerThatLostItsController(t *testing.T) {
 		})
 		elected := time.Now()
 		require.True(t, n.awaitNextRound().Unconfirmed)
-		require.True(t, slices.ContainsFunc(n.Report("m").Findings, func(f protection.Finding) bool { return f.Kind == kindUnconfirmed }))
+		require.True(t, slices.ContainsFunc(n.Report("m").Findings, func(f protection.Finding) bool { return f.Kind == protection.KindSingleBroker }))
 		n.awaitNextRound()
 		require.False(t, n.coveredAt().After(elected), "the former leader alone must not advance the window")
 

@@ -220,7 +220,7 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 			r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindTarget, Text: "a failover or switchover makes the topics writable on the target " + t.Address})
 		}
 		if !h.Checked {
-			r.Pending = append(r.Pending, protection.CheckRecords)
+			r.Pending = append(r.Pending, protection.CheckRecords, protection.CheckOffsets, protection.CheckUsers, protection.CheckACLs)
 		}
 		for _, f := range h.findings(now, ageMax) {
 			f.Topics, f.Groups = slices.Clone(f.Topics), slices.Sorted(slices.Values(f.Groups))

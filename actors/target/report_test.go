@@ -65,3 +65,33 @@ func TestTargetCannotTakeOverATopicThatItIsAdopting(t *testing.T) {
 		require.Equal(t, stuck, r.Target.IsStuck() && strings.Contains(r.Target.Obstacle(), "promote --accept-data-loss"))
 	}
 }
+
+func TestCheckOfUsersDescribesTheTarget(t *testing.T) {
+	target := messages.Target{Mirror: "m", ID: "1", Phase: messages.TargetFeeding}
+	applied, err := metadata.EmptyImage().Apply(0, []metadata.Record{metadata.TargetRecord(target)})
+	require.NoError(t, err)
+	missing := []protection.Finding{{Kind: protection.KindTargetUsers, Risk: true}}
+	for name, row := range map[string]struct {
+		status feed.Status
+		want   messages.CheckStatus
+	}{
+		"not examined yet":  {feed.Status{}, messages.CheckNotRun},
+		"has all users":     {feed.Status{Checked: true}, messages.CheckOK},
+		"users are missing": {feed.Status{Checked: true, Findings: missing}, messages.CheckFailed},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var targets Targets
+			targets.byMirror.Store("m", &heard{news: news{ID: target.ID, Status: row.status}})
+			r := protection.Report{Findings: []protection.Finding{{Kind: protection.KindUsersMissing, Risk: true}}}
+			targets.AddToReport(&r, applied.New, "m", time.Now(), time.Minute)
+
+			var got []messages.CheckStatus
+			for _, result := range protection.Results(r.Findings, r.Pending) {
+				if result.Check == string(protection.CheckUsers) {
+					got = append(got, result.Status)
+				}
+			}
+			require.Equal(t, []messages.CheckStatus{row.want}, got)
+		})
+	}
+}

@@ -8,6 +8,7 @@ import (
 
 	"kagami/client"
 	"kagami/internal/protection"
+	"kagami/messages"
 )
 
 func TestSlowReadDoesNotCountAsQuiet(t *testing.T) {
@@ -26,4 +27,16 @@ func TestISRWaiverDoesNotExcuseDamage(t *testing.T) {
 		p.Topic, p.Protection = "t", protection.Partition{Level: protection.AtRisk, Damaged: damaged}
 		require.Equal(t, damaged, isBehind(client.MirrorStatus{Details: []client.DescribedPartition{p}}, map[string]bool{"t": true}))
 	}
+}
+
+func TestRiskOfANewerNodeBlocksASwitchoverToATarget(t *testing.T) {
+	t.Parallel()
+	m := client.MirrorStatus{Findings: []protection.Finding{
+		{Kind: "kind-of-the-future", Risk: true, Text: "unknown risk"},
+		{Kind: "kind-of-the-future", Text: "unknown note"},
+		{Kind: protection.KindTargetUsers, Risk: true, Text: "risk of the target"},
+		{Kind: protection.KindGroupsStreams, Risk: true, Text: "another risk"},
+	}}
+	m.Target = &protection.Target{Phase: messages.TargetFeeding}
+	require.Equal(t, []string{"unknown risk", "risk of the target"}, targetBlockers(m))
 }

@@ -86,7 +86,9 @@ func targetBlockers(m client.MirrorStatus) (blockers []string) {
 		return nil
 	}
 	for _, f := range m.Findings {
-		if f.Risk && f.Kind.OfTarget() && f.Kind != protection.KindTargetPending {
+		// A kind that only a newer node knows may be about the target.
+		concernsTarget := f.Kind.OfTarget() || m.Target != nil && f.Kind.Check() == protection.CheckOther
+		if f.Risk && concernsTarget && f.Kind != protection.KindTargetPending {
 			blockers = append(blockers, f.String())
 		}
 	}

@@ -147,16 +147,16 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 	return slices.Concat(
 		topicFinding(protection.KindMissingPartitions, small, "the source has more partitions than the copy: "+cmp.Or(c.outcome.GrowRefused, seeLog)),
 		topicFinding(protection.KindNotStarted, notStarted, "mirroring could not be started: "+cmp.Or(c.outcome.StartRefused, seeLog)),
-		topicNote(protection.KindLeftover, leftovers, leftoverText),
+		topicFinding(protection.KindLeftover, leftovers, leftoverText),
 		topicNote(protection.KindNotStarted, awaited, "mirroring has not started yet"),
 		l.describeRecreated(replaced),
 		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept read-only until you retire it, or fail it over to restore it"),
 		l.takenNames(listing, slices.Concat(conflicts, listed[copiedByOther])),
 		topicFinding(protection.KindSkipped, listed[skipped], "not mirrored, because of the pattern of an earlier stop; start it with kagami mirror start"),
 		topicFinding(protection.KindDenied, denied, DeniedText),
-		topicNote(protection.KindDefaultExclude, listed[defaultExcluded], "not mirrored, because "+messages.DefaultExcludeAdvice),
+		topicFinding(protection.KindDefaultExclude, listed[defaultExcluded], "not mirrored, because "+messages.DefaultExcludeAdvice),
 		stoppedTopics(l.topics(), func(topic string) bool { return c.outcome.Reversed[topic] || l.selector.Exclude.Match(topic) }),
-		topicNote(protection.KindReversed, reversed, "the source mirrors it from this cluster"),
+		topicFinding(protection.KindReversed, reversed, "the source mirrors it from this cluster"),
 		l.describeSelection(listing, c.unmatched),
 	), pending || len(awaited) > 0
 }
@@ -214,21 +214,21 @@ const (
 	LoopText   = "the source mirrors it from this cluster, directly or through others; stop that, or exclude it here"
 )
 
-// topicFinding returns a risk about the topics, or none if there are no topics.
+// topicFinding returns a finding about the topics, or none if there are no topics. It is a risk unless the kind is always a note.
 func topicFinding(kind protection.Kind, topics []string, text string) []protection.Finding {
-	found := topicNote(kind, topics, text)
-	for i := range found {
-		found[i].Risk = true
-	}
-	return found
-}
-
-// topicNote returns a note about the topics, or none if there are no topics.
-func topicNote(kind protection.Kind, topics []string, text string) []protection.Finding {
 	if len(topics) == 0 {
 		return nil
 	}
-	return []protection.Finding{{Kind: kind, Topics: topics, Text: text}}
+	return []protection.Finding{{Kind: kind, Risk: kind.CanBeRisk(), Topics: topics, Text: text}}
+}
+
+// topicNote is like topicFinding, but returns a note of a kind that is a risk in other cases.
+func topicNote(kind protection.Kind, topics []string, text string) []protection.Finding {
+	found := topicFinding(kind, topics, text)
+	for i := range found {
+		found[i].Risk = false
+	}
+	return found
 }
 
 const leftoverText = "not mirrored, because the source only has the copy of a deleted topic; delete it there, or see docs/how-to/restore-a-deleted-topic.md"

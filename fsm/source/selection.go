@@ -103,7 +103,7 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 	_, hasRegistry := listing.Topics[schemasTopic]
 	if hasRegistry && l.overlooks(schemasTopic) {
 		found = append(found, protection.Finding{
-			Kind: "topic-schemas", Topics: []string{schemasTopic},
+			Kind: protection.KindSchemas, Topics: []string{schemasTopic},
 			Text: "not mirrored, although a schema registry keeps its schemas there and applications may need them to read records; include it, or exclude it to end this note",
 		})
 	}
@@ -151,7 +151,7 @@ func (l Local) Preview(in Described, plan Plan, reversed map[string]bool) (topic
 		}
 	}
 	found = slices.Concat(found,
-		topicNote("topic-writable", copies, "this cluster has a writable copy, as after a failover; to see what mirroring it would remove, run kagami mirror start --dry-run --topics TOPICS"),
-		topicNote(protection.KindReversed, loops, "the source mirrors it from this cluster, so it cannot be mirrored here"))
+		topicFinding(protection.KindWritable, copies, "this cluster has a writable copy, as after a failover; to see what mirroring it would remove, run kagami mirror start --dry-run --topics TOPICS"),
+		topicFinding(protection.KindReversed, loops, "the source mirrors it from this cluster, so it cannot be mirrored here"))
 	return slices.Sorted(slices.Values(append(topics, copies...))), found
 }

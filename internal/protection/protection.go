@@ -3,7 +3,8 @@
 // The leader of each mirror partition assigns it a [Level]. A [Summary] combines the partitions of
 // a topic or a mirror with the [Report] of the mirror's coordinator, which accounts for what the source
 // has beyond those partitions. "kagami status", the console, the health endpoint and the metrics all
-// take their values from a Summary, and a [View] adds what to do next. checks.go has the list of checks.
+// take their values from a Summary, and a [View] adds what to do next. checks.go has the list of checks, and
+// kind_table.go declares every kind of [Finding].
 package protection
 
 import (

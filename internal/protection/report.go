@@ -12,79 +12,6 @@ import (
 	"kagami/messages"
 )
 
-// Kind classifies a [Finding]. Its values appear in JSON and as a metric label. Packages may define
-// further kinds.
-type Kind string
-
-// The kinds that this package and its callers treat specially.
-const (
-	KindSourceDown        Kind = "source-down"           // no broker of the source responds
-	KindSourceRefuses     Kind = "source-refuses"        // this cluster cannot log in to the source
-	KindSourceReplaced    Kind = "source-replaced"       // another cluster responds at the source's address
-	KindSourceUnreadable  Kind = "source-unreadable"     // the source cannot be read, but is not known to be down
-	KindLoginFails        Kind = "login-fails"           // the source still serves the present connections, but refuses new ones
-	KindUnchecked         Kind = "permissions-unchecked" // the test of the source's permissions keeps failing
-	KindUnreadable        Kind = "records-denied"        // the source lists a selected topic, but denies READ on it
-	KindMissing           Kind = "topic-missing"         // the include list names a topic that neither cluster has
-	KindUnusedPattern     Kind = "topic-pattern-unused"  // an include pattern matches no topic
-	KindLeftover          Kind = "topic-leftover"        // the source only has the copy of a deleted topic, which is not discovered
-	KindReversed          Kind = "reversed"              // the source mirrors the topic from this cluster
-	KindGroupsDenied      Kind = "groups-denied"         // the source denies the offsets of selected groups
-	KindOffsetsAge        Kind = "groups-age"            // only in [View.Results]: the copied offsets are old, or not known to be current
-	KindStopped           Kind = "stopped"               // mirroring was stopped, and the topic is not retired
-	KindSkipped           Kind = "skipped"               // a source topic is not started, because an earlier stop's pattern matches it
-	KindConflict          Kind = "conflict"              // a different local topic has a source topic's name
-	KindOtherMirror       Kind = "other-mirror"          // a selected topic belongs to another mirror of the same source; a risk if it is stopped there
-	KindDenied            Kind = "denied"                // the source denies all access to a selected topic
-	KindNotStarted        Kind = "not-started"           // a selected source topic could not be created here
-	KindMissingPartitions Kind = "missing-partitions"    // a source topic has partitions that could not be created here
-	KindRecreated         Kind = "recreated"             // the source has a new topic with the name of a mirrored one
-	KindDeleted           Kind = "deleted"               // the source no longer has a mirrored topic
-	KindReplaced          Kind = "replaced"              // a reversal or a handback has moved records to the quarantine, and the log lacks them so far
-	KindDamaged           Kind = "damaged"               // a damaged log may keep topics from failing over
-	KindProgressHeld      Kind = "progress-held"         // a partition that lacks records keeps progress from taking effect
-	KindNewerOffsets      Kind = "newer-offsets"         // groups have newer offsets on the source than those in effect
-	KindPoint             Kind = "consistent-point"      // transactional topics have a consistent point
-	KindNoPoint           Kind = "no-consistent-point"   // transactional topics have none
-	KindInexact           Kind = "inexact"               // a rollback does not make some exactly-once applications exact
-	KindProgressAhead     Kind = "progress-ahead"        // progress has taken effect although a failover would lack its results
-	KindLiveGroup         Kind = "live-group"            // groups have members here, so their offsets are not copied
-	KindPointHeld         Kind = "point-held"            // a partition holds back a consistent point
-	KindOffsetsPending    Kind = "offsets-pending"       // group offsets have not been copied since the topics started again
-	KindConfigsPending    Kind = "configs-pending"       // topics were stopped before their configs had been copied
-	KindFirstOffsets      Kind = "first-offsets"         // groups have no offset here yet in partitions in which they have one on the source
-	KindChain             Kind = "chain"                 // the source mirrors these topics itself
-	KindLeftOut           Kind = "left-out"              // the start position has left out records that the source still has
-	KindBelowStart        Kind = "below-start"           // groups have yet to consume records below the start of the copy
-	KindImportFailed      Kind = "users-import-failed"   // mirror.users.import is set, but the credentials cannot be read
-	KindACLDenied         Kind = "acl-denied"            // an ACL locks all applications out
-	KindAutoCreate        Kind = "settings-auto-create"  // the source creates missing topics, and this cluster does not
-	KindEarlyRemoval      Kind = "early-removal"         // the source has removed most of a topic before it had expired
-	KindRewind            Kind = "rewind"                // how far back the rewind window reaches
-	KindRewindShort       Kind = "rewind-short"          // it reaches less far than it should
-	KindDrill             Kind = "drill"                 // the result of the latest drill
-	KindDefaultExclude    Kind = "default-exclude"       // only the default exclude pattern keeps a topic from being mirrored
-)
-
-// NotCopied reports whether findings of this kind name topics with records that are not being copied.
-func (k Kind) NotCopied() bool {
-	return slices.Contains([]Kind{KindStopped, KindSkipped, KindConflict, KindDenied, KindNotStarted, KindMissingPartitions, KindRecreated, KindReplaced}, k)
-}
-
-// AffectsWork reports whether findings of this kind mean that applications may skip work after a failover, or repeat
-// it although they are exactly-once.
-func (k Kind) AffectsWork() bool {
-	return slices.Contains([]Kind{KindInexact, KindProgressAhead, KindLiveGroup, KindOffsetsPending, KindFirstOffsets, KindTargetSkipped, KindBelowStart, KindRecreated}, k)
-}
-
-// HoldsMirror reports whether findings of this kind name a topic that holds back the group offsets of all topics.
-func (k Kind) HoldsMirror() bool { return k == KindProgressHeld || k == KindPointHeld }
-
-// Retirable reports whether "kagami retire" resolves findings of this kind.
-func (k Kind) Retirable() bool {
-	return k == KindDeleted || k == KindOtherMirror || k.NotCopied() && k != KindMissingPartitions
-}
-
 // Finding is a risk or a note that the partitions' leaders cannot report, such as a source topic
 // that is not mirrored.
 type Finding struct {
@@ -286,7 +213,7 @@ func (s *Summary) AddMirror(r *Report) {
 		return
 	}
 	for _, f := range slices.Backward(r.Findings) {
-		if f.Risk && f.Kind.isCause() {
+		if f.Risk && f.Kind.has(cause) {
 			s.Risk = f.String()
 		}
 	}
@@ -348,11 +275,11 @@ func (s *Summary) AddTopic(r *Report, topic string) {
 	}
 	for _, f := range slices.Backward(r.Findings) {
 		switch {
-		case f.Kind.isOutage() && f.Risk:
+		case f.Kind.has(outage) && f.Risk:
 			s.Risk = ""
 			s.addFinding(f, f.Headline())
 		case f.Names(topic), slices.Contains(f.For, topic), f.Kind == KindTargetStalled && len(f.Topics) == 0:
-			if f.Risk && f.Kind.isCause() {
+			if f.Risk && f.Kind.has(cause) {
 				s.Risk = ""
 			}
 			s.addFinding(f, f.Clause())
@@ -378,7 +305,7 @@ func OutageFinding(o messages.SourceOutage) Finding {
 
 // FindOutage returns the finding of [OutageFinding], if there is one.
 func FindOutage(findings []Finding) (Finding, bool) {
-	if i := slices.IndexFunc(findings, func(f Finding) bool { return f.Kind.isOutage() }); i >= 0 {
+	if i := slices.IndexFunc(findings, func(f Finding) bool { return f.Kind.has(outage) }); i >= 0 {
 		return findings[i], true
 	}
 	return Finding{}, false
@@ -390,20 +317,11 @@ func (f Finding) Headline() string {
 	return headline
 }
 
-func (k Kind) isOutage() bool {
-	return k == KindSourceDown || k == KindSourceRefuses || k == KindSourceReplaced || k == KindSourceUnreadable
-}
-
-// isCause reports whether findings of this kind explain the partitions' errors, and so replace them.
-func (k Kind) isCause() bool {
-	return k.isOutage() || k == KindDeleted || k == KindRecreated || k == KindDamaged || k == KindUnreadable || k == KindTargetStalled || k == KindTargetPromoted
-}
-
 func (s *Summary) addFinding(f Finding, reason string) {
 	if f.Risk {
 		s.Risk = cmp.Or(s.Risk, reason)
 	}
-	if f.Kind.NotCopied() || f.Risk && f.Kind.isOutage() {
+	if f.Kind.NotCopied() || f.Risk && f.Kind.has(outage) {
 		s.UnknownLags++
 	}
 	if f.Kind.NotCopied() {

@@ -3,37 +3,15 @@ package protection
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
-// The kinds of findings about a mirror's target.
-const (
-	KindTarget         Kind = "target"          // says where a failover moves the topics
-	KindTargetStalled  Kind = "target-stalled"  // topics are not being fed, or the target is behind
-	KindTargetISR      Kind = "target-isr"      // topics would reject acks=all there, or lack replicas
-	KindTargetDiffers  Kind = "target-differs"  // batches that were read back are not the same
-	KindTargetPromoted Kind = "target-promoted" // topics were unlocked there without this cluster
-	KindTargetSplit    Kind = "target-split"    // promoted topics accept writes on this cluster too
-	KindTargetGroups   Kind = "target-groups"   // the offsets of groups are not copied
-	KindTargetAccess   Kind = "target-access"   // ACLs, quotas or group configs are not copied
-	KindTargetUsers    Kind = "target-users"    // SCRAM users are missing there
-	KindTargetGuest    Kind = "target-guest"    // the guest and the target disturb each other
-	KindTargetPending  Kind = "target-pending"  // stopped topics do not accept writes there yet
-	KindTargetMoved    Kind = "target-moved"    // stopped topics accept writes there
-	KindTargetLeftOut  Kind = "target-left-out" // stopped topics are writable on this cluster instead
-	KindTargetSkipped  Kind = "target-skipped"  // groups did not get their final offsets there
-)
-
 // ReplacedLog is the reason of a partition with [KindReplaced], and the text of that finding.
 const ReplacedLog = "its log is being replaced after a reversal or a handback, so this cluster lacks records that it had; the " +
 	"quarantine entries with the reason reversal or handback have them, unless they were evicted, and after a reversal so does the former source; kagami quarantine export --id prints them"
-
-// OfTarget reports whether findings of this kind are about a target.
-func (k Kind) OfTarget() bool { return strings.HasPrefix(string(k), string(KindTarget)) }
 
 // Target describes the Apache Kafka cluster that a mirror feeds, or has fed.
 type Target struct {

@@ -21,11 +21,6 @@ func (w Waivers) Covers(kind Kind, name string) bool {
 	})
 }
 
-// waivable is false for the kinds that mean that the source cannot be read as selected. A waiver would make the window a lie.
-func (k Kind) waivable() bool {
-	return !k.NotCopied() && !k.isCause() && !slices.Contains([]Kind{"", KindOffsetsAge, KindGroupsDenied, KindLoginFails, KindUnchecked, KindTargetPending, KindTargetSplit}, k)
-}
-
 // waiversShown is the number of topics or groups up to which a suggested waiver names each.
 const waiversShown = 5
 
@@ -33,7 +28,7 @@ const waiversShown = 5
 func (f Finding) Waivers() (entries []string) {
 	names := slices.Concat(f.Topics, f.Groups, f.TransactionalIDs)
 	switch {
-	case !f.Risk || !f.Kind.waivable():
+	case !f.Risk || !f.Kind.info().waivable:
 		return nil
 	case f.Event != "":
 		names = []string{f.Event}
@@ -50,26 +45,26 @@ func (f Finding) Waivers() (entries []string) {
 // Whoever reports transactional IDs must do that for them, because they are part of the text.
 func (w Waivers) Apply(findings []Finding) (out []Finding) {
 	for _, f := range findings {
-		if !f.Risk || !f.Kind.waivable() {
+		if !f.Risk || !f.Kind.info().waivable {
 			out = append(out, f)
 			continue
 		}
 		isWaived := func(name string) bool { return w.Covers(f.Kind, name) }
 		isOpen := func(name string) bool { return !isWaived(name) }
-		note := f
-		note.Risk, note.Waived = false, true
+		waived := f
+		waived.Risk, waived.Waived = false, true
 		names := slices.Concat(f.Topics, f.Groups, f.TransactionalIDs)
 		switch {
 		case f.Event != "" && w.Has(f.Kind, f.Event):
-			out = append(out, note)
+			out = append(out, waived)
 		case f.Event != "" && f.Kind != KindEarlyRemoval: // an application may purge its topic all the time
 			out = append(out, f)
 		case slices.Contains(w, string(f.Kind)), len(names) > 0 && !slices.ContainsFunc(names, isOpen):
-			out = append(out, note)
+			out = append(out, waived)
 		case slices.ContainsFunc(names, isWaived):
-			note.Topics, note.Groups = slices.DeleteFunc(slices.Clone(f.Topics), isOpen), slices.DeleteFunc(slices.Clone(f.Groups), isOpen)
+			waived.Topics, waived.Groups = slices.DeleteFunc(slices.Clone(f.Topics), isOpen), slices.DeleteFunc(slices.Clone(f.Groups), isOpen)
 			f.Topics, f.Groups = slices.DeleteFunc(slices.Clone(f.Topics), isWaived), slices.DeleteFunc(slices.Clone(f.Groups), isWaived)
-			out = append(out, f, note)
+			out = append(out, f, waived)
 		default:
 			out = append(out, f)
 		}

@@ -62,12 +62,12 @@ func (s *Pass) SyncACLs(ctx context.Context) error {
 	case rules.Empty(), seen.noAuthorizer:
 	case !s.authorizes && (len(read) > 0 || fetch.IsDenied(err)):
 		notes = []protection.Finding{{
-			Kind: kindACLNotEnforced, Text: "the source has ACLs, but this cluster has no authorizer, so every client can read the copy",
+			Kind: protection.KindACLNotEnforced, Text: "the source has ACLs, but this cluster has no authorizer, so every client can read the copy",
 			Fix: "Set " + config.AuthorizerClass + " on the nodes. To accept this instead, set the mirror config " + config.MirrorACLInclude + " to an empty value.",
 		}}
 	case !s.authorizes:
 	case seen.unreadable:
-		notes = s.unreadable(kindACLUnreadable, "ACLs cannot be copied", err, roles.Inventory, "Create the applications' ACLs here, and set the mirror config "+config.MirrorACLInclude+" to an empty value.")
+		notes = s.unreadable(protection.KindACLUnreadable, "ACLs cannot be copied", err, roles.Inventory, "Create the applications' ACLs here, and set the mirror config "+config.MirrorACLInclude+" to an empty value.")
 	default:
 		return s.copyACLs(ctx, mi, rules, read)
 	}
@@ -225,7 +225,7 @@ func (s *Pass) reportEchoes(echoes []messages.ACL) {
 		if len(risks) == 0 && now.Sub(since[a]) >= echoPatience {
 			const text = " was deleted here, but the source's mirror of this cluster has not followed, so it is not copied back; " +
 				"repair that mirror, or create the ACL here if applications need it"
-			risks = append(risks, protection.Finding{Kind: kindACLUnsynced, Risk: true, Text: "the ACL " + a.String() + text, GenericText: "an ACL" + detailsHidden + text})
+			risks = append(risks, protection.Finding{Kind: protection.KindACLUnsynced, Risk: true, Text: "the ACL " + a.String() + text, GenericText: "an ACL" + detailsHidden + text})
 		}
 	}
 	s.observe(func(o *observation) { o.echoedSince = since })

@@ -92,7 +92,7 @@ func (s *Pass) CheckSettings(ctx context.Context) error {
 	}
 	var notes []protection.Finding
 	if err != nil {
-		notes = s.unreadable(kindSettingsUnreadable, "the source's broker settings cannot be compared with this cluster's", err, roles.Settings,
+		notes = s.unreadable(protection.KindSettingsUnreadable, "the source's broker settings cannot be compared with this cluster's", err, roles.Settings,
 			"Compare "+config.TransactionMaxTimeout+", "+config.AutoCreateTopics+" and "+config.AllowEveryoneIfNoACL+" by hand.")
 	}
 	next.readable, next.limits, next.turn = err == nil, parseLimits(values), next.turn+1
@@ -359,7 +359,7 @@ func (j *judgement) settingFindings() (out []protection.Finding) {
 			tooLong, longest = append(tooLong, id), max(longest, millis)
 		}
 	}
-	out = j.transactionalIDRisk(protection.Finding{Kind: kindTransactionTimeout}, tooLong,
+	out = j.transactionalIDRisk(protection.Finding{Kind: protection.KindTransactionTimeout, Risk: true}, tooLong,
 		"producers use a longer transaction.timeout.ms on the source than "+j.standby.name+" allows, so they could not start after a failover",
 		fmt.Sprintf("set %s=%d on every %s, and restart them one at a time", config.TransactionMaxTimeout, longest, j.standby.nodes))
 	for _, l := range limits {
@@ -369,7 +369,7 @@ func (j *judgement) settingFindings() (out []protection.Finding) {
 			continue
 		}
 		note := protection.Finding{
-			Kind: kindSettingsStricter, Text: fmt.Sprintf("%s is %d %s but %d on the source, so %s would be refused after a failover", l.key, ours, j.standby.where, theirs, l.refused),
+			Kind: protection.KindSettingsStricter, Text: fmt.Sprintf("%s is %d %s but %d on the source, so %s would be refused after a failover", l.key, ours, j.standby.where, theirs, l.refused),
 			Fix: fmt.Sprintf("Set %s=%d on every %s, and restart them one at a time.", l.key, theirs, j.standby.nodes),
 		}
 		if l.key == config.TransactionMaxTimeout && len(seen.ids) == 0 {

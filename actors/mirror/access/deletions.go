@@ -141,12 +141,12 @@ func massDeletion(mi *metadata.Mirror) []protection.Finding {
 		return nil
 	}
 	mass := mi.State.Deletions.Mass
-	f := protection.Finding{Kind: kindACLDeleted, Risk: true, AfterFailover: true, Event: timefmt.Time(time.UnixMilli(mass.At))}
+	f := protection.Finding{Kind: protection.KindACLDeleted, Risk: true, AfterFailover: true, Event: timefmt.Time(time.UnixMilli(mass.At))}
 	what := "users and ACLs"
 	if !mass.Users {
 		what = "ACLs"
 	} else if !mass.ACLs {
-		f.Kind, what = kindUsersDeleted, "users"
+		f.Kind, what = protection.KindUsersDeleted, "users"
 	}
 	if protection.Waivers(config.MirrorValues(mi.Configs).List(config.MirrorChecksWaived)).Has(f.Kind, f.Event) {
 		return nil

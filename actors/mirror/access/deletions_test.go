@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/persistence/metadata"
 )
 
@@ -49,7 +50,7 @@ func TestOnlyMassDeletionsAreReported(t *testing.T) {
 }
 
 func TestWaiverCoversOnlyOneMassDeletion(t *testing.T) {
-	mi, now := &metadata.Mirror{Configs: map[string]string{config.MirrorChecksWaived: kindACLDeleted}}, time.Unix(1e9, 0)
+	mi, now := &metadata.Mirror{Configs: map[string]string{config.MirrorChecksWaived: string(protection.KindACLDeleted)}}, time.Unix(1e9, 0)
 	shrink(mi, 10, 4, now)
 	require.Len(t, massDeletion(mi), 1, "a waiver must name the event")
 	mi.Configs[config.MirrorChecksWaived] += ":" + massDeletion(mi)[0].Event

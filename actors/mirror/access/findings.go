@@ -17,37 +17,6 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// The kinds of risks. docs/reference/commands.md explains them.
-const (
-	kindUsersMissing          = "users-missing"
-	kindUsersConflict         = "users-conflict"
-	kindUsersSuper            = "users-super"
-	kindUsersDeleted          = "users-deleted"
-	kindACLDeleted            = "acl-deleted"
-	kindACLUnsynced           = "acl-unsynced"
-	kindACLBlocked            = "acl-blocked"
-	kindACLMissingTopic       = "acl-missing-topic"
-	kindACLMissingGroup       = "acl-missing-group"
-	kindACLMissingTransaction = "acl-missing-transaction"
-	kindTransactionTimeout    = "settings-transaction-timeout"
-)
-
-// The other kinds of notes.
-const (
-	kindUsersDoubtful      = "users-doubtful"
-	kindUsersShared        = "users-shared"
-	kindUsersUnreadable    = "users-unreadable"
-	kindUsersNotCopied     = "users-not-copied"
-	kindACLReview          = "acl-review"
-	kindACLWithheld        = "acl-withheld"
-	kindACLOtherSource     = "acl-other-source"
-	kindACLUnreadable      = "acl-unreadable"
-	kindACLNotEnforced     = "acl-not-enforced"
-	kindSettingsUnreadable = "settings-unreadable"
-	kindSettingsNotCopied  = "settings-not-copied"
-	kindSettingsStricter   = "settings-stricter"
-)
-
 // detailsHidden stands in for the users and ACLs in the generic text of a finding.
 const detailsHidden = " (the details require DESCRIBE on the cluster)"
 
@@ -101,7 +70,7 @@ func (j *judgement) blocked() []protection.Finding {
 	if user == "" || !j.seen.blocked {
 		return nil
 	}
-	return userFinding(protection.Finding{Kind: kindACLBlocked, Risk: true}, []string{user},
+	return userFinding(protection.Finding{Kind: protection.KindACLBlocked, Risk: true}, []string{user},
 		"the source's ACLs, users, quotas and group configs are not copied, because a user without ALTER on the cluster configured the mirror",
 		"review its configs, and approve them by setting "+config.MirrorACLInclude+" as a user with that permission")
 }
@@ -141,9 +110,9 @@ func (j *judgement) withheldGrants() []protection.Finding {
 		onTopicsText, onTopicsAdvice = "copied ACLs allow deleting or unlocking mirrored topics on the target", "keep the tools of these users away from it until a failover"
 	}
 	return slices.Concat(
-		userFinding(protection.Finding{Kind: kindACLWithheld, AfterFailover: true, Fix: notNeededFix}, slices.Sorted(maps.Keys(onCluster)),
+		userFinding(protection.Finding{Kind: protection.KindACLWithheld, AfterFailover: true, Fix: notNeededFix}, slices.Sorted(maps.Keys(onCluster)),
 			"copied ACLs do not grant ALTER, ALTER_CONFIGS or CLUSTER_ACTION on "+j.standby.name, "only if they must administer it, create the ACLs "+j.standby.where),
-		userFinding(protection.Finding{Kind: kindACLWithheld, Fix: notNeededFix}, slices.Sorted(maps.Keys(onTopics)), onTopicsText, onTopicsAdvice))
+		userFinding(protection.Finding{Kind: protection.KindACLWithheld, Fix: notNeededFix}, slices.Sorted(maps.Keys(onTopics)), onTopicsText, onTopicsAdvice))
 }
 
 // otherSources returns the notes about the mirror's grants that extend to what belongs to another source. On topics they
@@ -174,7 +143,7 @@ func (j *judgement) otherSources() []protection.Finding {
 			onOthers[a.Principal] = true
 		}
 	}
-	note := protection.Finding{Kind: kindACLOtherSource, AfterFailover: true}
+	note := protection.Finding{Kind: protection.KindACLOtherSource, AfterFailover: true}
 	return slices.Concat(
 		userFinding(note, slices.Collect(maps.Keys(onTopics)), "copied ACLs also match the topics of another source, where they do not apply", "to grant that access, create the ACLs here"),
 		userFinding(note, slices.Collect(maps.Keys(onOthers)), "copied ACLs allow groups or transactional IDs that another source's ACLs allow too, so applications could disturb each other",
@@ -203,10 +172,10 @@ func sharedUsers(image *metadata.Image, mirror string, static map[string]string)
 		}
 	}
 	return slices.Concat(
-		userFinding(protection.Finding{Kind: kindUsersSuper, Risk: true, AfterFailover: true}, super,
+		userFinding(protection.Finding{Kind: protection.KindUsersSuper, Risk: true, AfterFailover: true}, super,
 			"whoever knows their password on the source can log in as super users of this cluster",
 			"set their passwords here, delete their credentials here, or remove them from "+config.SuperUsers),
-		userFinding(protection.Finding{Kind: kindUsersShared, AfterFailover: true}, other,
+		userFinding(protection.Finding{Kind: protection.KindUsersShared, AfterFailover: true}, other,
 			"imported users also have ACLs or a login of this cluster, so changes of their passwords on the source are no longer copied, and the imported ones stay valid", "set their passwords here"))
 }
 
@@ -220,10 +189,10 @@ func userFinding(f protection.Finding, users []string, problem, advice string) [
 	return []protection.Finding{f}
 }
 
-// transactionalIDRisk is like userFinding. The IDs that are waived get a note of their own.
+// transactionalIDRisk is like userFinding for the risk f. The IDs that are waived get a note of their own.
 func (j *judgement) transactionalIDRisk(f protection.Finding, ids []string, problem, advice string) []protection.Finding {
 	risk, note := f, f
-	risk.Risk, note.Waived = true, true
+	note.Risk, note.Waived = false, true
 	waivers := protection.Waivers(j.configs.List(config.MirrorChecksWaived))
 	var waived []string
 	for _, id := range slices.Sorted(slices.Values(ids)) {
@@ -264,7 +233,7 @@ func aclNotes(acls []messages.ACL, stopped []string, text string) (out []protect
 		}
 		if notes[key] == nil {
 			notes[key] = &protection.Finding{
-				Kind: kindACLReview, Text: "the ACL " + subject + " " + text, GenericText: "an ACL" + detailsHidden + " " + text, AfterFailover: true,
+				Kind: protection.KindACLReview, Text: "the ACL " + subject + " " + text, GenericText: "an ACL" + detailsHidden + " " + text, AfterFailover: true,
 			}
 		}
 		note := notes[key]
@@ -305,14 +274,14 @@ func (s *Pass) reportHeldACLs(held []messages.ACL, stopped []string) {
 // settingNotes returns a note for each of the source's settings that this cluster does not follow.
 func settingNotes(skipped map[messages.Setting]error) (out []protection.Finding) {
 	for _, k := range slices.SortedFunc(maps.Keys(skipped), messages.Setting.Compare) {
-		note, subject := protection.Finding{Kind: kindSettingsNotCopied}, k.String()
+		note, subject := protection.Finding{Kind: protection.KindSettingsNotCopied}, k.String()
 		if k.Kind == messages.SettingGroupConfig {
 			note.Groups, subject = []string{k.Name}, "config "+k.Key
 		} else {
 			note.GenericText = "a quota or credential does not follow the source" + detailsHidden
 		}
 		if k.Kind == messages.SettingCredential {
-			note.Kind = kindUsersNotCopied
+			note.Kind = protection.KindUsersNotCopied
 		}
 		note.Text = fmt.Sprintf("the %.300s does not follow the source: %.500s", subject, skipped[k])
 		out = append(out, note)
@@ -324,7 +293,7 @@ func settingNotes(skipped map[messages.Setting]error) (out []protection.Finding)
 // source cluster that the request needs, and otherwise is the advice for doing without.
 func (s *Pass) unreadable(kind protection.Kind, consequence string, err error, grant roles.Grant, otherwise string) []protection.Finding {
 	if !fetch.IsDenied(err) {
-		return []protection.Finding{{Kind: kind, Text: fmt.Sprintf("%s: %.1000s", consequence, err), Fix: otherwise}}
+		return []protection.Finding{{Kind: kind, Risk: kind.CanBeRisk(), Text: fmt.Sprintf("%s: %.1000s", consequence, err), Fix: otherwise}}
 	}
-	return []protection.Finding{{Kind: kind, Text: fmt.Sprintf("%s: %s is missing on the source cluster", consequence, grant), Fix: s.Grant(grant)}}
+	return []protection.Finding{{Kind: kind, Risk: kind.CanBeRisk(), Text: fmt.Sprintf("%s: %s is missing on the source cluster", consequence, grant), Fix: s.Grant(grant)}}
 }

@@ -126,24 +126,24 @@ func (j *judgement) refusalFindings() (out []protection.Finding) {
 	}
 	if names := j.refused(messages.ACLTopic, topics); len(names) > 0 {
 		out = append(out, protection.Finding{
-			Kind: kindACLMissingTopic, Risk: true, Topics: names, Fix: j.localGrant("--operation Read --operation Write --topic TOPIC"),
+			Kind: protection.KindACLMissingTopic, Risk: true, Topics: names, Fix: j.localGrant("--operation Read --operation Write --topic TOPIC"),
 			Text: "applications would be refused after a failover, because no ACL " + where + " allows reading or writing, and " + j.refusalCause(messages.ACLTopic, names[0]) + "; " + advice,
 		})
 	}
 	if names := j.refused(messages.ACLGroup, groups); len(names) > 0 {
 		out = append(out, protection.Finding{
-			Kind: kindACLMissingGroup, Risk: true, Groups: names, Fix: j.localGrant("--operation Read --group GROUP"),
+			Kind: protection.KindACLMissingGroup, Risk: true, Groups: names, Fix: j.localGrant("--operation Read --group GROUP"),
 			Text: "consumers would be refused after a failover, because no ACL " + where + " allows joining or committing, and " + j.refusalCause(messages.ACLGroup, names[0]) + "; " + advice,
 		})
 	}
 	if names := j.refused(messages.ACLTransactionalID, settings.ids); len(names) > 0 {
-		out = append(out, j.transactionalIDRisk(protection.Finding{Kind: kindACLMissingTransaction, Fix: j.localGrant("--operation Write --transactional-id ID")}, names,
+		out = append(out, j.transactionalIDRisk(protection.Finding{Kind: protection.KindACLMissingTransaction, Risk: true, Fix: j.localGrant("--operation Write --transactional-id ID")}, names,
 			"producers would be refused after a failover, because no ACL "+where+" allows their transactional IDs", j.refusalCause(messages.ACLTransactionalID, names[0])+", so "+advice)...)
 	}
 	if len(out) > 0 || mayBeOpen || j.node.Bool(config.AllowEveryoneIfNoACL) {
 		return out
 	}
-	note := protection.Finding{Kind: kindSettingsStricter}
+	note := protection.Finding{Kind: protection.KindSettingsStricter}
 	switch {
 	case j.seen.acls.noAuthorizer:
 		note.Text = "the source has no authorizer, but " + j.standby.name + " has one"

@@ -40,7 +40,7 @@ func (s *Pass) SyncQuotas(ctx context.Context) error {
 	case errors.Is(err, fetch.ErrUnsupported):
 		err = nil
 	case err != nil:
-		notes, err = s.unreadable(kindSettingsUnreadable, "client quotas are not copied", err, roles.Settings, "To do without them, set the mirror config "+config.MirrorQuotasImport+"=false."), nil
+		notes, err = s.unreadable(protection.KindSettingsUnreadable, "client quotas are not copied", err, roles.Settings, "To do without them, set the mirror config "+config.MirrorQuotasImport+"=false."), nil
 	default:
 		var skipped map[messages.Setting]error
 		skipped, err = s.copySettings(ctx, quotas, func(k messages.Setting) bool { return k.Kind == messages.SettingQuota })
@@ -74,7 +74,7 @@ func (s *Pass) SyncGroupConfigs(ctx context.Context) error {
 		return err
 	}
 	if err != nil {
-		s.Findings.Set(syncrun.GroupConfigs.String(), protection.Finding{Kind: kindSettingsUnreadable, Text: fmt.Sprintf("group configs are not copied: %.1000s", err)})
+		s.Findings.Set(syncrun.GroupConfigs.String(), protection.Finding{Kind: protection.KindSettingsUnreadable, Text: fmt.Sprintf("group configs are not copied: %.1000s", err)})
 		return nil
 	}
 	skipped, err := s.copySettings(ctx, configs, func(k messages.Setting) bool {
@@ -84,12 +84,12 @@ func (s *Pass) SyncGroupConfigs(ctx context.Context) error {
 	if len(unread) > 0 {
 		groups := slices.Sorted(maps.Keys(unread))
 		notes = append(notes, protection.Finding{
-			Kind: kindSettingsUnreadable, Groups: groups, Fix: s.Grant(roles.GroupConfigs, groups...),
+			Kind: protection.KindSettingsUnreadable, Groups: groups, Fix: s.Grant(roles.GroupConfigs, groups...),
 			Text: "group configs are not copied, because the source does not return them; grant " + roles.GroupConfigs.String() + " on the source's groups",
 		})
 	}
 	if listErr != nil && !fetch.IsTransient(listErr) {
-		notes = append(notes, protection.Finding{Kind: kindSettingsUnreadable, Text: fmt.Sprintf("the configs of some groups may not be copied, because the source does not list its groups: %.1000s", listErr)})
+		notes = append(notes, protection.Finding{Kind: protection.KindSettingsUnreadable, Text: fmt.Sprintf("the configs of some groups may not be copied, because the source does not list its groups: %.1000s", listErr)})
 		listErr = nil
 	}
 	s.Findings.Set(syncrun.GroupConfigs.String(), notes...)

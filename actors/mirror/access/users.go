@@ -57,7 +57,7 @@ func (s *Pass) SyncUsers(ctx context.Context) error {
 		seen.mechanisms = mechanismsByUser(listed)
 	case errors.Is(err, fetch.ErrUnsupported) && s.Login.Auth.Mechanism == "": // nothing suggests that this old source has users
 	default:
-		notes = append(notes, s.unreadable(kindUsersUnreadable, "the source's SCRAM users cannot be compared with this cluster's", err, roles.Inventory,
+		notes = append(notes, s.unreadable(protection.KindUsersUnreadable, "the source's SCRAM users cannot be compared with this cluster's", err, roles.Inventory,
 			"Make sure that the applications can log in here.")...)
 	}
 	s.observe(func(o *observation) { o.users = seen })
@@ -176,15 +176,15 @@ func (j *judgement) userFindings() []protection.Finding {
 	maps.DeleteFunc(withheld, func(name string, _ bool) bool { return conflicts[name] })
 	var out []protection.Finding
 	for _, advice := range slices.Sorted(maps.Keys(missing)) {
-		out = append(out, userFinding(protection.Finding{Kind: kindUsersMissing, Risk: true, Fix: "Create a user with: kagami user create NAME. " + notNeededFix}, missing[advice],
+		out = append(out, userFinding(protection.Finding{Kind: protection.KindUsersMissing, Risk: true, Fix: "Create a user with: kagami user create NAME. " + notNeededFix}, missing[advice],
 			"SCRAM users with ACLs on the topics do not exist here, so they could not log in after a failover", advice)...)
 	}
 	return slices.Concat(limitNotes(out),
-		userFinding(protection.Finding{Kind: kindUsersConflict, Risk: true, AfterFailover: true, Fix: conflictFix + " " + notNeededFix}, slices.Collect(maps.Keys(conflicts)),
+		userFinding(protection.Finding{Kind: protection.KindUsersConflict, Risk: true, AfterFailover: true, Fix: conflictFix + " " + notNeededFix}, slices.Collect(maps.Keys(conflicts)),
 			"users of this source have the names of users that were imported from another source, so their passwords and ACLs do not work here", "rename them on one of the sources"),
-		userFinding(protection.Finding{Kind: kindACLOtherSource, AfterFailover: true}, slices.Collect(maps.Keys(withheld)),
+		userFinding(protection.Finding{Kind: protection.KindACLOtherSource, AfterFailover: true}, slices.Collect(maps.Keys(withheld)),
 			"copied ACLs do not apply to users of the same name that were imported from another source", "to grant that access, create the ACLs here"),
-		userFinding(protection.Finding{Kind: kindUsersDoubtful, Fix: notNeededFix}, doubtful,
+		userFinding(protection.Finding{Kind: protection.KindUsersDoubtful, Fix: notNeededFix}, doubtful,
 			"SCRAM users that may use the topics have no credential of their own here for the mechanism that they use on the source", "if they are needed, set their passwords here"))
 }
 
@@ -222,7 +222,7 @@ func (j *judgement) missingUserAdvice(name string) string {
 	case !j.configs.Bool(config.MirrorUsersImport):
 		return "create them here, or set the mirror config " + config.MirrorUsersImport + "=true to copy their credentials"
 	case j.configs.String(config.MirrorACLBlockedBy) != "":
-		return "their import waits for an administrator's approval (see " + kindACLBlocked + ")"
+		return "their import waits for an administrator's approval (see " + string(protection.KindACLBlocked) + ")"
 	case j.seen.users.importFailed:
 		return "their import fails (see " + string(protection.KindImportFailed) + "), so repair it or create them here"
 	case j.seen.users.skipped[name] != nil:

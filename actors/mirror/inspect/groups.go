@@ -48,7 +48,7 @@ func (in *inspector) inspectGroups(ctx context.Context) ([]protection.Finding, e
 	}
 	if doubtful := deniedPatterns(probes, denied); len(doubtful) > 0 {
 		found = append(found, protection.Finding{
-			Kind: "groups-hidden", Risk: true,
+			Kind: protection.KindGroupsHidden, Risk: true,
 			Text: fmt.Sprintf("the source may hide groups, whose consumers would have no offsets here, because the mirror's user may not describe every name that %.200q matches; grant more, or narrow %s",
 				messages.FormatList(doubtful), config.MirrorGroupsInclude),
 			Fix: in.Grant(roles.Offsets),
@@ -86,7 +86,7 @@ func (in *inspector) describeStreamsGroups(ctx context.Context, groups []fetch.S
 	for _, risk := range []bool{true, false} {
 		if len(byRisk[risk]) > 0 {
 			found = append(found, protection.Finding{
-				Kind: "groups-streams", Risk: risk, Groups: slices.Sorted(slices.Values(byRisk[risk])),
+				Kind: protection.KindGroupsStreams, Risk: risk, Groups: slices.Sorted(slices.Values(byRisk[risk])),
 				Text: "Kagami does not support group.protocol=streams; after a failover, restart these Kafka Streams applications with group.protocol=classic",
 			})
 		}

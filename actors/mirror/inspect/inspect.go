@@ -220,7 +220,7 @@ func (in *inspector) inspectTransactions(ctx context.Context) []protection.Findi
 		return nil
 	}
 	return []protection.Finding{{
-		Kind: "transactions-unreadable", Text: "exactly-once applications, if there are any, may repeat work after a failover, because " + denied.Error(),
+		Kind: protection.KindTransactionsUnreadable, Text: "exactly-once applications, if there are any, may repeat work after a failover, because " + denied.Error(),
 		Fix: in.Grant(roles.Records, denied.Topics...),
 	}}
 }
@@ -243,15 +243,15 @@ func (r *Result) Findings(local source.Local, known []protection.Finding) []prot
 	add := func(f protection.Finding, topics []string, concerns func(string) bool, grant roles.Grant) {
 		f.Topics = slices.DeleteFunc(slices.Sorted(slices.Values(topics)), func(name string) bool { return !concerns(name) })
 		if len(f.Topics) > 0 {
-			f.Risk, f.Fix = true, syncrun.Grant(r.login, grant, f.Topics...)
+			f.Fix = syncrun.Grant(r.login, grant, f.Topics...)
 			found = append(found, f)
 		}
 	}
 	denied, _ := protection.Find(found, protection.KindDenied)
 	found = slices.DeleteFunc(found, func(f protection.Finding) bool { return f.Kind == protection.KindDenied })
-	add(protection.Finding{Kind: protection.KindDenied, Text: source.DeniedText}, slices.Concat(denied.Topics, r.hidden), local.Lacks, roles.Topics)
-	add(protection.Finding{Kind: protection.KindUnreadable, Text: "records cannot be copied, " + missing(roles.Records)}, r.unreadable, local.Wants, roles.Records)
-	add(protection.Finding{Kind: "configs-denied", Text: "topic configs cannot be copied, " + missing(roles.TopicConfigs)}, r.withoutConfigs, local.Wants, roles.TopicConfigs)
+	add(protection.Finding{Kind: protection.KindDenied, Risk: true, Text: source.DeniedText}, slices.Concat(denied.Topics, r.hidden), local.Lacks, roles.Topics)
+	add(protection.Finding{Kind: protection.KindUnreadable, Risk: true, Text: "records cannot be copied, " + missing(roles.Records)}, r.unreadable, local.Wants, roles.Records)
+	add(protection.Finding{Kind: protection.KindConfigsDenied, Risk: true, Text: "topic configs cannot be copied, " + missing(roles.TopicConfigs)}, r.withoutConfigs, local.Wants, roles.TopicConfigs)
 	return found
 }
 
@@ -265,7 +265,7 @@ func (r *Result) OtherFindings(local source.Local) []protection.Finding {
 		return r.others
 	}
 	return append(slices.Clip(r.others), protection.Finding{
-		Kind: "topics-hidden", Risk: true,
+		Kind: protection.KindTopicsHidden, Risk: true,
 		Text: fmt.Sprintf("the source may hide selected topics, because the mirror's user may not describe every name that %.200q matches; grant more, or narrow the pattern",
 			messages.FormatList(doubtful)),
 		Fix: syncrun.Grant(r.login, roles.Topics) + ". With " + roles.Inventory.String() + " on the cluster instead, the mirror finds out which topics are hidden.",

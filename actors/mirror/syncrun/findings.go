@@ -55,7 +55,7 @@ func Refusal(err error) string {
 func (r *Run) RecordRefusal(task Task, err error) error {
 	key := "refusal of " + task.String()
 	if text := Refusal(err); text != "" {
-		r.Findings.Set(key, protection.Finding{Kind: "sync-refused", Risk: true, Text: fmt.Sprintf("the sync of %s fails: %s", task, text)})
+		r.Findings.Set(key, protection.Finding{Kind: protection.KindSyncRefused, Risk: true, Text: fmt.Sprintf("the sync of %s fails: %s", task, text)})
 	} else if err == nil {
 		r.Findings.Set(key)
 	}

@@ -15,23 +15,21 @@ const failingAfter = 2 * time.Minute
 type checkedTask struct {
 	task  Task
 	check protection.Check
-	kind  protection.Kind // of the finding that the task keeps failing
+	kind  protection.Kind // of the finding that the task keeps failing; a note if managed clusters may fail it for good
 	// awaited means that the task can find risks, so the check has not run until it succeeds or its failure is reported.
 	awaited bool
-	// required makes that failure a risk. Managed clusters may fail the other tasks for good.
-	required bool
 }
 
 var checkedTasks = []checkedTask{
-	{task: TopicConfigs, check: protection.CheckRecords, kind: "configs-unsynced"},
-	{task: Permissions, check: protection.CheckRecords, kind: protection.KindUnchecked, awaited: true, required: true},
+	{task: TopicConfigs, check: protection.CheckRecords, kind: protection.KindConfigsUnsynced},
+	{task: Permissions, check: protection.CheckRecords, kind: protection.KindUnchecked, awaited: true},
 	{task: Permissions, check: protection.CheckOffsets, awaited: true},
 	{task: Permissions, check: protection.CheckTransactions, awaited: true},
-	{task: Users, check: protection.CheckUsers, kind: "users-unchecked", awaited: true},
-	{task: ACLs, check: protection.CheckACLs, kind: "acl-unsynced", awaited: true, required: true},
-	{task: Quotas, check: protection.CheckSettings, kind: "settings-unsynced"},
-	{task: GroupConfigs, check: protection.CheckSettings, kind: "settings-unsynced"},
-	{task: BrokerSettings, check: protection.CheckSettings, kind: "settings-unsynced", awaited: true},
+	{task: Users, check: protection.CheckUsers, kind: protection.KindUsersUnchecked, awaited: true},
+	{task: ACLs, check: protection.CheckACLs, kind: protection.KindACLUnsynced, awaited: true},
+	{task: Quotas, check: protection.CheckSettings, kind: protection.KindSettingsUnsynced},
+	{task: GroupConfigs, check: protection.CheckSettings, kind: protection.KindSettingsUnsynced},
+	{task: BrokerSettings, check: protection.CheckSettings, kind: protection.KindSettingsUnsynced, awaited: true},
 }
 
 // Results remembers how the tasks of a mirror's passes have ended. One pass at a time records them, and anyone may read them.
@@ -91,7 +89,7 @@ func (r *Results) Findings() (found []protection.Finding) {
 		}
 		problem := fmt.Sprintf("reading or copying the source's %s keeps failing", t.task)
 		found = append(found, protection.Finding{
-			Kind: t.kind, Risk: t.required, Since: last.failingSince,
+			Kind: t.kind, Risk: t.kind.CanBeRisk(), Since: last.failingSince,
 			Text: fmt.Sprintf("%s: %.500v", problem, last.reported), GenericText: problem + "; the node's log has the reason",
 		})
 	}
