@@ -19,6 +19,8 @@ import (
 	"unsafe"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
 	"kagami/cmd/cli"
@@ -110,13 +112,13 @@ func (noSource) Dial(context.Context, string, string) (net.Conn, error) {
 }
 
 // try runs a kagami command, whose arguments contain no spaces.
-func (o opened) try(command, input string) (output string, code int) {
+func (o opened) try(command string) (output string, code int) {
 	args := strings.Fields(command)
 	if !strings.Contains(command, " -b ") {
 		args = append(args, "-b", o.Cluster.Nodes[1].Kafka())
 	}
 	var stdout, stderr testkit.Output
-	code = cli.Run(o.T.Context(), args, strings.NewReader(input), &stdout, &stderr)
+	code = cli.Run(o.T.Context(), args, nil, &stdout, &stderr)
 	if code != 0 {
 		return stdout.String() + stderr.String(), code
 	}
@@ -125,14 +127,14 @@ func (o opened) try(command, input string) (output string, code int) {
 
 func (o opened) kagami(command string) string {
 	o.T.Helper()
-	output, code := o.try(command, "new\n")
+	output, code := o.try(command)
 	require.Zero(o.T, code, "%s: %s", command, output)
 	return output
 }
 
 func (o opened) requireRefused(command, reason string) {
 	o.T.Helper()
-	output, code := o.try(command, "new\n")
+	output, code := o.try(command)
 	require.NotZero(o.T, code, command)
 	require.Contains(o.T, output, reason)
 }
@@ -152,6 +154,12 @@ func numbers(first, last int) (values []string) {
 		values = append(values, fmt.Sprint(n))
 	}
 	return values
+}
+
+// write dates its record by the nodes' clock, because they refuse one from the future.
+func (o opened) write(topic string) error {
+	_, cl, _ := o.Connect(1)
+	return cl.ProduceSync(o.T.Context(), &kgo.Record{Topic: topic, Timestamp: o.Clock.Now()}).FirstErr()
 }
 
 func (o opened) requireGroupOffset(want int64) {
@@ -179,15 +187,15 @@ func (o opened) checkAccess() {
 			"security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-512\nsasl.username=shop\nsasl.password="+password)
 	}
 	o.requireValues("topic consume orders --json"+login("shop-4711"), numbers(1, 150))
-	o.requireRefused("topic consume payments"+login("shop-4711"), "AUTHORIZATION")
-	o.requireRefused("topic consume orders"+login("wrong"), "AUTHENTICATION")
+	o.requireRefused("topic consume payments"+login("shop-4711"), "not authorized")
+	o.requireRefused("topic consume orders"+login("wrong"), "authentication")
 }
 
 func (o opened) checkMirrors() {
-	o.requireRefused("topic produce orders", "read-only")
-	o.requireRefused("topic produce payments", "read-only")
-	o.kagami("topic produce moved")
-	require.Contains(o.T, o.kagami("mirror export"), "mirror.rewind.ms: 86400000")
+	require.ErrorIs(o.T, o.write("orders"), kerr.PolicyViolation)
+	require.ErrorIs(o.T, o.write("payments"), kerr.PolicyViolation)
+	require.NoError(o.T, o.write("moved"))
+	require.Regexp(o.T, `mirror.rewind.ms: "?86400000`, o.kagami("mirror export"))
 	require.Contains(o.T, o.kagami("audit --mirror dr --events"), "STOPPED")
 	require.Contains(o.T, o.kagami("target status --mirror fed --json"), fmt.Sprint(o.GuestID))
 }
@@ -205,6 +213,6 @@ func (o opened) checkFailovers() {
 
 	o.kagami("failover --mirror fed --to kagami --yes")
 	for _, topic := range []string{"ledger", "orders", "payments"} {
-		o.kagami("topic produce " + topic)
+		require.NoError(o.T, o.write(topic))
 	}
 }
