@@ -44,12 +44,25 @@ func (c Config) GoString() string { return "fetch.Config{" + c.String() + "}" }
 // It reports all problems together. Each one wraps messages.ErrInvalidConfig and names the key
 // without revealing a secret. Files such as key stores are not opened until a connection is made.
 func ParseConfig(configs map[string]string) (Config, error) {
+	if err := checkNoProviderReferences(configs); err != nil { // the errors below could quote one
+		return Config{}, err
+	}
 	bootstrap, bootstrapErr := parseBootstrap(configs[config.BootstrapServers])
 	security, authErr := auth.Parse(configs)
 	if err := errors.Join(bootstrapErr, authErr); err != nil {
 		return Config{}, err
 	}
 	return Config{Bootstrap: bootstrap, Auth: security}.WithLearned(configs), nil
+}
+
+func checkNoProviderReferences(configs map[string]string) error {
+	var errs []error
+	for _, key := range config.Mirror().Names() {
+		if config.ReachesSource(key) {
+			errs = append(errs, config.CheckNoProviderReference(key, configs[key]))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // WithLearned returns c with the learned brokers in a mirror's configs. It has none without the source's cluster ID.

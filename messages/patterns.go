@@ -76,13 +76,29 @@ func compilePattern(item string) (*regexp.Regexp, error) {
 	// Compile the pattern on its own first. An invalid pattern such as "a)(b" would be accepted
 	// once it is wrapped in the parentheses below.
 	if _, err := regexp.Compile(item); err != nil {
-		return nil, fmt.Errorf("%w: pattern %q: %w", ErrInvalidRegex, item, err)
+		return nil, fmt.Errorf("%w: pattern %q: %w%s", ErrInvalidRegex, item, err, javaAdvice(item))
 	}
 	re, err := regexp.Compile(`\A(?s:` + item + `)\z`)
 	if err != nil {
 		return nil, fmt.Errorf("%w: pattern %q: %w", ErrInvalidRegex, item, err)
 	}
 	return re, nil
+}
+
+var (
+	lookaround   = regexp.MustCompile(`\(\?<?[!=]`)
+	backtracking = regexp.MustCompile(`[*+?}]\+|\(\?>|\\[1-9]`)
+)
+
+// javaAdvice returns the end of the error for an invalid pattern that Java would accept, or "".
+func javaAdvice(item string) string {
+	switch {
+	case lookaround.MatchString(item):
+		return "; RE2 has no lookahead or lookbehind, so select more and leave out the rest with --exclude or the matching exclude setting"
+	case backtracking.MatchString(item):
+		return "; RE2 has no possessive quantifiers, atomic groups or backreferences, so use plain quantifiers and groups"
+	}
+	return ""
 }
 
 // Match reports whether some pattern matches the whole name.

@@ -143,7 +143,7 @@ func addTargetFlags(cmd *cobra.Command) func() (messages.HandbackRequest, error)
 		case req.ReplicationFactor < 0:
 			return req, errors.New("--replication-factor must be positive")
 		case *file != "":
-			req.Config, err = kafkacli.LoadProperties(*file)
+			req.Config, err = kafkacli.LoadConnection(*file)
 		}
 		req.ThrottleBytes = int64(rate)
 		return req, err

@@ -79,7 +79,7 @@ the topics have moved, --dry-run checks whether a reversal would be possible.`,
 	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
 		req, err := request()
 		if err == nil && *file != "" {
-			options.SourceConfig, err = kafkacli.LoadProperties(*file)
+			options.SourceConfig, err = kafkacli.LoadConnection(*file)
 		}
 		req.Reverse = &options
 		switch {
@@ -164,7 +164,7 @@ if it finds no locked topic. Save its output. If Kagami is running, use kagami f
 			return errors.New("name the target's settings with --target-config")
 		}
 		o.Log = cmd.ErrOrStderr()
-		o.Settings, err = kafkacli.LoadProperties(*file)
+		o.Settings, err = kafkacli.LoadConnection(*file)
 		if err != nil {
 			return err
 		}

@@ -108,6 +108,9 @@ func ParseSettings(given, mirror map[string]string) (Settings, error) {
 	}
 	overrides := map[string]string{}
 	for _, key := range slices.Sorted(maps.Keys(WithKept(given, nil, nil))) {
+		if err := checkGiven(key, given[key]); err != nil {
+			return Settings{}, err
+		}
 		if name, ok := strings.CutPrefix(key, ControllerPrefix); ok {
 			overrides[name] = given[key]
 		} else if !strings.HasPrefix(key, GuestPrefix) {
@@ -124,6 +127,15 @@ func ParseSettings(given, mirror map[string]string) (Settings, error) {
 	s.Controller = maps.Clone(s.Brokers)
 	maps.Copy(s.Controller, overrides)
 	return s, nil
+}
+
+// checkGiven rejects what comes from a configuration of MirrorMaker 2. If an address with an alias were ignored like
+// other unknown keys, the mirror's source would take its place.
+func checkGiven(key, value string) error {
+	if strings.HasPrefix(key, GuestPrefix) || config.ReachesSource(strings.TrimPrefix(key, ControllerPrefix)) {
+		return config.CheckNoProviderReference(key, value)
+	}
+	return config.CheckNotMirrorMaker(key)
 }
 
 const protocol = "security.protocol"

@@ -53,3 +53,17 @@ func TestOnlyTheMirrorNamesLearnedBrokers(t *testing.T) {
 		require.Equal(t, row.want, s.Brokers[key], "%v", row.given)
 	}
 }
+
+func TestSettingsOfMirrorMakerAreRejected(t *testing.T) {
+	const reference = `M required password="${file:/hunter2:key}";`
+	for key, want := range map[string]string{
+		"B.bootstrap.servers": "without a prefix", "target.cluster.bootstrap.servers": "without a prefix", "replication.factor": "--replication-factor",
+		"sasl.jaas.config": "config provider", "guest.sasl.jaas.config": "config provider", "controller.ssl.key.password": "config provider",
+	} {
+		_, err := ParseSettings(map[string]string{key: reference}, map[string]string{"bootstrap.servers": "a:9092"})
+		require.ErrorContains(t, err, want, key)
+		require.NotContains(t, err.Error(), "hunter2")
+	}
+	_, err := ParseSettings(map[string]string{"auto.offset.reset": "latest", "schema.registry.ssl.key.password": reference}, nil)
+	require.NoError(t, err, "other settings in a client's file are ignored")
+}

@@ -224,10 +224,16 @@ func (s *Set) Check(name, value string) error {
 	if d == nil {
 		return s.unknownKeyError(name)
 	}
+	if s.kind == mirrorKind {
+		return cmp.Or(CheckNoProviderReference(name, value), d.Check(value))
+	}
 	return d.Check(value)
 }
 
 func (s *Set) unknownKeyError(name string) error {
+	if err := CheckNotMirrorMaker(name); err != nil && s.kind == mirrorKind {
+		return err
+	}
 	err := fmt.Errorf("%w: unknown %s config %q", messages.ErrInvalidConfig, s.kind, name)
 	if closest := s.closest(name); closest != "" {
 		return fmt.Errorf("%w; did you mean %s?", err, closest)

@@ -134,7 +134,9 @@ func ReachesSource(key string) bool {
 	return mirrorSet.Lookup(key) != nil && slices.Contains([]string{"bootstrap", "security", "sasl", "ssl", "controller"}, group)
 }
 
-var mirrorSet = newSet("cluster mirror", nil, mirrorConnectionDefs(), mirrorTLSDefs(), mirrorFilterDefs(), mirrorAccessDefs())
+const mirrorKind = "cluster mirror"
+
+var mirrorSet = newSet(mirrorKind, nil, mirrorConnectionDefs(), mirrorTLSDefs(), mirrorFilterDefs(), mirrorAccessDefs())
 
 // Mirror returns the set of cluster mirror configs.
 func Mirror() *Set { return mirrorSet }

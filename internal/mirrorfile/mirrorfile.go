@@ -13,6 +13,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -36,6 +37,9 @@ const (
 
 // patternKeys maps the configs that have their own key in the file to that key.
 var patternKeys = map[string]string{config.MirrorTopicsInclude: keyTopics, config.MirrorTopicsExclude: keyExclude}
+
+// mirrorMakerFile matches a line that an mm2.properties or a Strimzi resource has, and a mirrors file cannot have.
+var mirrorMakerFile = regexp.MustCompile(`(?m)^(clusters *=|kind: *["']?KafkaMirrorMaker2)`)
 
 // Mirror is the declaration of one mirror.
 type Mirror struct {
@@ -74,6 +78,9 @@ func Read(path string, r io.Reader) ([]Mirror, error) {
 // paths in the file start at its directory. The error has a line "PATH:LINE: problem" for each of the
 // first problems.
 func Parse(path string, text []byte) ([]Mirror, error) {
+	if mirrorMakerFile.Match(text) {
+		return nil, fmt.Errorf("%s configures MirrorMaker 2; %s", path, config.ConvertAdvice)
+	}
 	var root, next yaml.Node
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	switch err := decoder.Decode(&root); {
@@ -172,6 +179,8 @@ func (p *parser) fields(n *yaml.Node, what string, known ...string) map[string]*
 		switch closest := suggest.Closest(key.Value, known); {
 		case slices.Contains(known, key.Value):
 			found[key.Value] = value
+		case config.MirrorMakerAdvice(key.Value) != "":
+			p.check(key, config.CheckNotMirrorMaker(key.Value))
 		case closest != "":
 			p.failf(key, "unknown key %q in %s; did you mean %s?", key.Value, what, closest)
 		default:
@@ -269,7 +278,7 @@ func (p *parser) literal(key string, n *yaml.Node) value {
 		p.failf(n, "%s needs a value of type %s", key, def.Type)
 		return v
 	}
-	p.check(n, def.Check(v.text))
+	p.check(n, config.Mirror().Check(key, v.text))
 	return v
 }
 

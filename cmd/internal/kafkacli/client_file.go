@@ -2,6 +2,7 @@ package kafkacli
 
 import (
 	"cmp"
+	"fmt"
 	"io"
 	"maps"
 	"regexp"
@@ -37,10 +38,22 @@ func LoadMirrorConfig(file string, w io.Writer) (map[string]string, error) {
 	return props, nil
 }
 
-// loadClientProperties reads a properties file with connection settings. It converts librdkafka's
+// LoadConnection reads a properties file with the connection settings for one cluster.
+func LoadConnection(file string) (map[string]string, error) {
+	props, err := LoadProperties(file)
+	if err != nil {
+		return nil, err
+	}
+	if err := config.CheckNoAliases(props); err != nil {
+		return nil, fmt.Errorf("%s: %w", file, err)
+	}
+	return props, nil
+}
+
+// loadClientProperties is like [LoadConnection], but also converts librdkafka's
 // keys for a user name and password, which Confluent Cloud hands out to all but Java users.
 func loadClientProperties(file string) (map[string]string, error) {
-	props, err := LoadProperties(file)
+	props, err := LoadConnection(file)
 	user, password := props["sasl.username"], props["sasl.password"]
 	if err != nil || user == "" || password == "" || props[config.SASLJAAS] != "" {
 		return props, err
