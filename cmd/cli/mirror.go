@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
+	"os"
 	"strings"
 	"time"
 
@@ -12,6 +14,7 @@ import (
 
 	"kagami/client"
 	"kagami/cmd/internal/kafkacli"
+	"kagami/cmd/internal/mirrormaker"
 	"kagami/internal/mirrorfile"
 	"kagami/messages"
 )
@@ -46,7 +49,7 @@ func mirrorCommand() *cobra.Command {
 
 	remove := m.actionOnOne("delete", "Delete a mirror whose topics have all failed over; the topics remain", "--mirror dr")
 
-	parent.AddCommand(list, describe, m.create(), m.alter(), m.export(), start, recoverTopics, remove,
+	parent.AddCommand(list, describe, m.create(), m.alter(), m.export(), convertCommand(), start, recoverTopics, remove,
 		m.topicAction("pause", "Suspend mirroring; the topics stay read-only"), m.topicAction("resume", "Continue to mirror paused topics"))
 	return parent
 }
@@ -224,5 +227,38 @@ func (m *mirrorCommands) export() *cobra.Command {
 		return mirrorfile.Format(cmd.OutOrStdout(), file)
 	})
 	m.addNameFlag(cmd, "default: all mirrors")
+	return cmd
+}
+
+func convertCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "convert FILE", Short: "Print a configuration of MirrorMaker 2 as a file for kagami apply, without secrets",
+		Long: `Print a configuration of MirrorMaker 2 as a file for kagami apply, without secrets.
+FILE is an mm2.properties, a YAML file with Strimzi's KafkaMirrorMaker2 resources, or - for standard input.
+Comments in the output name each setting that has no equivalent. The command connects to no cluster.`,
+		Example: "  kagami mirror convert mm2.properties > mirrors.yaml\n  kubectl get kafkamirrormaker2 -o yaml | kagami mirror convert -",
+		Args:    oneArg("the file to convert, or - for standard input"),
+	}
+	destination := cmd.Flags().String("to", "", "convert the flows into the cluster with this `ALIAS` (required if there are several destinations)")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if cmd.Flag("json").Changed {
+			return errors.New("--json is not supported, because JSON cannot hold the comments")
+		}
+		name, in := "stdin", cmd.InOrStdin()
+		if args[0] != "-" {
+			f, err := os.Open(args[0])
+			if err != nil {
+				return err
+			}
+			defer func() { _ = f.Close() }()
+			name, in = args[0], f
+		}
+		text, err := mirrormaker.Convert(in, *destination)
+		if err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+		_, err = fmt.Fprint(cmd.OutOrStdout(), text)
+		return err
+	}
 	return cmd
 }

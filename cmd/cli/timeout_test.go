@@ -49,6 +49,7 @@ func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
 		line := name + " " + required[name] + " --timeout 6s"
 		switch {
 		case cmd.HasSubCommands():
+		case name == "mirror convert": // it inherits the connection options, but never connects
 		case cmd.Flag("admin") != nil:
 			lines = append(lines, line+" --admin")
 		case cmd.Flag("bootstrap-server") != nil, kafkaTools[name].run != nil:

@@ -65,6 +65,8 @@ var mayImport = map[string]string{
 	"admin/history": "actors/coordinator fsm persistence",
 	"node":          "actors admin broker cluster fetch internal/mirrorfile internal/process persistence",
 	"cmd":           "actors/mirrorservice/initial actors/target/promote admin/history client cluster/racks cluster/rebuild cmd/cli cmd/internal fetch internal node persistence",
+
+	"cmd/internal/mirrormaker": "internal/mirrorfile",
 }
 
 // libraryUsers lists the only packages that may import each third-party library.
