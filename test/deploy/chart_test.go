@@ -91,8 +91,9 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 	for name, values := range map[string]string{"tls": withTLS, "plaintext": withoutTLS} {
 		t.Run(name, func(t *testing.T) {
 			r := render(t, values, `--set-json=config={"log.retention.ms": 604800000, "kagami.dns.cache.ms": 0}`, "--set=mirrorSecrets={source}",
-				`--set-json=mirrors={"dr": {"topics": [], "config": {"bootstrap.servers": {"file": "/etc/kagami/secrets/source/address"}, "mirror.groups.sync.interval.ms": 60000000}}}`)
-			r.objects["Secret/source"] = object{Data: map[string]string{"address": "127.0.0.1:1"}}
+				`--set-json=mirrors={"dr": {"topics": [], "config": {"bootstrap.servers": "127.0.0.1:1", "mirror.groups.sync.interval.ms": 60000000,
+					"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.jaas.config": {"file": "/etc/kagami/secrets/source/login"}}}}`)
+			r.objects["Secret/source"] = object{Data: map[string]string{"login": `org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="p";`}}
 			pods := r.createPods(t)
 			require.Len(t, pods, 3)
 
@@ -125,18 +126,19 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 			require.NoError(t, err)
 			require.EqualValues(t, 3, created.ReplicationFactor)
 			require.NoError(t, testkit.AwaitTopic(ctx, cl, "t", 1))
-			awaitSource := func() {
+			awaitSource := func(address string) {
 				testkit.Eventually(t, func() bool {
 					listed, _ := wire.NewPtrListClusterMirrorsRequest().RequestWith(ctx, cl)
-					return listed != nil && len(listed.Mirrors) == 1 && listed.Mirrors[0].SourceBootstrap == r.objects["Secret/source"].Data["address"]
+					return listed != nil && len(listed.Mirrors) == 1 && listed.Mirrors[0].SourceBootstrap == address
 				})
 			}
-			awaitSource()
-			r.objects["Secret/source"].Data["address"] = "127.0.0.1:2"
+			awaitSource("127.0.0.1:1")
+			files := r.objects["ConfigMap/dr-kagami"].Data
+			files["mirrors.yaml"] = strings.Replace(files["mirrors.yaml"], "127.0.0.1:1", "127.0.0.1:2", 1)
 			for _, p := range pods {
-				nodetest.WriteFile(t, filepath.Join(p.root, "etc/kagami/secrets/source/address"), "127.0.0.1:2")
+				p.mount(t, p.localAddresses(t))
 			}
-			awaitSource()
+			awaitSource("127.0.0.1:2")
 			for _, p := range slices.Backward(pods) {
 				require.NoError(t, p.process.Stop(time.Duration(r.set.Spec.Template.Spec.TerminationGracePeriodSeconds)*time.Second))
 				require.NoError(t, p.process.Err())
@@ -342,15 +344,20 @@ func (p *pod) mount(t *testing.T, translateAddresses func(string) string) (args,
 	return args, env
 }
 
-func (p *pod) start(t *testing.T) {
-	t.Helper()
-	args, env := p.mount(t, func(s string) string {
+// localAddresses returns a function that replaces the addresses of the pods in a text with their loopback addresses.
+func (p *pod) localAddresses(t *testing.T) func(string) string {
+	return func(s string) string {
 		return regexp.MustCompile(`[\w.-]+:\d{4}\b`).ReplaceAllStringFunc(s, func(address string) string {
 			local := p.addresses[strings.Replace(address, "0.0.0.0", p.host, 1)]
 			require.NotEmpty(t, local, "%s is not a port of any pod", address)
 			return local
 		})
-	})
+	}
+}
+
+func (p *pod) start(t *testing.T) {
+	t.Helper()
+	args, env := p.mount(t, p.localAddresses(t))
 	program, err := e2e.Program("kagami")
 	require.NoError(t, err)
 	process, err := proc.Start(proc.Spec{Name: p.name, Path: program, Args: args, Env: env, Log: filepath.Join(p.root, "log")})
