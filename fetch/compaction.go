@@ -33,53 +33,53 @@ const (
 // appendUnlessCompacted appends a response, unless the source may have compacted away tombstones
 // or transaction markers that the mirror never received. In that case it tries to empty the local
 // log, so that the partition is copied again.
-func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local LocalState, queued queuedResponse, d Decision) {
+func (pr *processor) appendUnlessCompacted(ctx context.Context, p *partition, local LocalState, queued queuedResponse, d Decision) {
 	if d.Scan.Batches == 0 {
-		w.appendBatches(ctx, p, queued, d)
+		pr.appendBatches(ctx, p, queued, d)
 		return
 	}
-	now := w.clock.Now()
+	now := pr.clock.Now()
 	if local.LogStart == local.End {
 		// The local log is empty, so it has no record that a missed tombstone or transaction marker
 		// would apply to. Record that a new copy starts now.
 		p.lag.Update(now, func(s *messages.Progress) {
 			s.CopyStartedAt, s.CompactionRiskAt, s.MissedRetentionMillis = queued.sent.UnixMilli(), 0, 0
 		})
-		w.appendBatches(ctx, p, queued, d)
+		pr.appendBatches(ctx, p, queued, d)
 		return
 	}
 	intact := uncompactedPrefix(d.Scan.Good, local.End)
 	since, initial, err := p.lastCaughtUpAt(now, local, d.Scan.Good)
 	missed, retentionMillis := false, int64(0)
 	if err == nil && len(intact) < len(d.Scan.Good) {
-		err = w.refreshDeleteRetention(ctx, p)
+		err = pr.refreshDeleteRetention(ctx, p)
 		retentionMillis = cmp.Or(p.lag.Snapshot().Progress.MissedRetentionMillis, p.deleteRetentionMillis)
 		missed = now.UnixMilli()-since > retentionMillis
 	}
 	switch {
 	case err != nil:
-		w.retryLater(ctx, p, err)
+		pr.retryLater(ctx, p, err)
 	case !missed:
-		w.appendBatches(ctx, p, queued, d)
+		pr.appendBatches(ctx, p, queued, d)
 	case initial:
 		// Tombstones may have been missed while the partition is being copied for the first time. Only
 		// warn, because starting over would take just as long and run the same risk.
 		if p.lag.Snapshot().Progress.CompactionRiskAt == 0 {
 			p.lag.Update(now, func(s *messages.Progress) { s.CompactionRiskAt = now.UnixMilli() })
-			w.log.Warn(messages.CompactionRiskWarning, p.logField(), zap.Int64("delete_retention_ms", p.deleteRetentionMillis))
+			pr.log.Warn(messages.CompactionRiskWarning, p.logField(), zap.Int64("delete_retention_ms", p.deleteRetentionMillis))
 		}
-		w.appendBatches(ctx, p, queued, d)
+		pr.appendBatches(ctx, p, queued, d)
 	case len(intact) > 0:
 		// The local log must be emptied, but the response starts with batches that were not compacted.
 		// Append only those now, and empty the log when the next response arrives. The order matters if
 		// an operator must approve emptying the log with --force: the approval expires at the first
 		// successful append, so no append may come between it and the emptying.
 		d.Scan, d.Fail = Scan(p.tp, intact, local.End, frameBytesMax), nil
-		w.appendBatches(ctx, p, queued, d)
+		pr.appendBatches(ctx, p, queued, d)
 		p.resumeAtLogEnd()
-	case w.confirmTopic(ctx, p):
+	case pr.confirmTopic(ctx, p):
 		p.lag.Update(now, func(s *messages.Progress) { s.MissedRetentionMillis = max(1, retentionMillis) })
-		w.recopyPartition(ctx, p, max(0, queued.response.LogStart), fmt.Sprintf(
+		pr.recopyPartition(ctx, p, max(0, queued.response.LogStart), fmt.Sprintf(
 			"tombstones or transaction markers may be missing: the source compacted records from offset %d on, and the copy was last complete at %s, more than delete.retention.ms=%d ago",
 			local.End, timefmt.Time(time.UnixMilli(since)), retentionMillis))
 	}
@@ -124,13 +124,13 @@ func (p *partition) lastCaughtUpAt(now time.Time, local LocalState, fetched []by
 // refreshDeleteRetention reads the topic's delete.retention.ms from the source, unless the value
 // cached in p is still fresh. The local topic's value cannot be used, because it is out of date
 // after a pause and may be excluded from config sync.
-func (w *Worker) refreshDeleteRetention(ctx context.Context, p *partition) error {
-	if w.clock.Now().Before(p.deleteRetentionExpiry) {
+func (pr *processor) refreshDeleteRetention(ctx context.Context, p *partition) error {
+	if pr.clock.Now().Before(p.deleteRetentionExpiry) {
 		return nil
 	}
 	ctx, cancel := p.cancelOnRemoval(ctx)
 	defer cancel()
-	all, err := describeTopicConfigs(ctx, w.client.SeedBrokers()[0], w.cfg.Address, []string{p.tp.Topic}, []string{deleteRetentionKey})
+	all, err := describeTopicConfigs(ctx, pr.conn.broker(), pr.conn.address, []string{p.tp.Topic}, []string{deleteRetentionKey})
 	if err != nil {
 		return err
 	}
@@ -144,16 +144,16 @@ func (w *Worker) refreshDeleteRetention(ctx context.Context, p *partition) error
 	} else if millis < 0 {
 		millis = math.MaxInt64 // Redpanda keeps tombstones forever
 	}
-	p.deleteRetentionMillis, p.deleteRetentionExpiry = millis, w.clock.Now().Add(deleteRetentionTTL)
+	p.deleteRetentionMillis, p.deleteRetentionExpiry = millis, pr.clock.Now().Add(deleteRetentionTTL)
 	return nil
 }
 
-func (w *Worker) recopyPartition(ctx context.Context, p *partition, sourceStart int64, detail string) {
+func (pr *processor) recopyPartition(ctx context.Context, p *partition, sourceStart int64, detail string) {
 	truncation, err := p.sink.RestartAt(ctx, sourceStart, messages.Removal{Reason: messages.RemovalMissedCompaction, Detail: detail})
 	if err != nil {
-		w.handleSinkError(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, sourceStart, err))
+		pr.handleSinkError(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, sourceStart, err))
 		return
 	}
-	p.lag.Update(w.clock.Now(), func(s *messages.Progress) { s.End, s.CompleteAt = sourceStart, 0 })
-	w.reportTruncation(p, truncation, detail)
+	p.lag.Update(pr.clock.Now(), func(s *messages.Progress) { s.End, s.CompleteAt = sourceStart, 0 })
+	pr.reportTruncation(p, truncation, detail)
 }

@@ -38,61 +38,47 @@ func (p *partition) needsComparisonLocked() bool {
 	return p.comparisonsDone != p.comparisonsRequested && !p.empty
 }
 
-// requireComparisonAfterReconnect makes every partition compare its last batch with the source if
-// kgo has opened a new connection, because the broker may have restarted and lost data. The
-// comparison is skipped if the latest Fetch response was incremental: the broker then kept its
-// fetch session, so it did not restart.
-func (w *Worker) requireComparisonAfterReconnect(incremental bool) {
-	dials := w.latency.dials.Load()
-	if dials != w.seenDials && !incremental {
-		for _, p := range w.order {
-			p.requireComparison()
-		}
-	}
-	w.seenDials = dials
-}
-
 // recheckLowHighWatermark handles a partition that an incremental Fetch response omitted while its
 // last batch was waiting to be compared with the source. If the last known source high watermark is
 // below the local log end, the source may have lost records, but it will not report the unchanged
 // high watermark again. The method therefore queues an empty response with that high watermark,
 // which triggers the comparison.
-func (w *Worker) recheckLowHighWatermark(ctx context.Context, p *partition, requested fetchEntry) {
+func (l *fetchLoop) recheckLowHighWatermark(ctx context.Context, p *partition, requested fetchEntry) {
 	end := requested.position.offset + 1
 	if !requested.refetchLast || p.reportedHW >= end {
 		return
 	}
 	reply := PartitionResponse{HighWatermark: p.reportedHW, DivergingEpoch: messages.NoEpoch, DivergingEnd: messages.NoOffset}
 	if _, wake := p.enqueue(queuedResponse{offset: end, refetchLast: true, response: reply}, frameBytesMax); wake {
-		w.scheduleAppender(ctx, p)
+		l.appenders.schedule(ctx, p)
 	}
 }
 
 // verifyLastBatch compares the first batch of a response with the last local batch. If it finds no
 // divergence, it returns the response's batches without the repeated one. If ok is false, it has
 // already dealt with the response, for example by truncating the log, and the caller must stop.
-func (w *Worker) verifyLastBatch(ctx context.Context, p *partition, local LocalState, queued queuedResponse) (rest []byte, ok bool) {
+func (pr *processor) verifyLastBatch(ctx context.Context, p *partition, local LocalState, queued queuedResponse) (rest []byte, ok bool) {
 	first, size, err := peekHeader(queued.response.Batches, frameBytesMax)
 	switch {
 	case err != nil:
-		w.failPartition(p, &CorruptError{TopicPartition: p.tp, Offset: local.End - 1, Reason: err.Error()})
+		pr.failPartition(p, &CorruptError{TopicPartition: p.tp, Offset: local.End - 1, Reason: err.Error()})
 		return nil, false
 	case size <= 0:
-		w.handleMissingLastBatch(ctx, p, local, queued, -size)
+		pr.handleMissingLastBatch(ctx, p, local, queued, -size)
 		return nil, false
 	}
 	if local.LogStart < local.End {
 		last, err := p.sink.ReadBatches(local.End-1, 1)
 		if err != nil {
-			w.retryLater(ctx, p, fmt.Errorf("read the last batch of %s: %w", p.tp, err))
+			pr.retryLater(ctx, p, fmt.Errorf("read the last batch of %s: %w", p.tp, err))
 			return nil, false
 		}
 		c := compareBatches(last, queued.response.Batches, local.End)
 		if c.differsAt >= 0 {
-			w.resolveDivergence(ctx, p, local, c.differsAt, "it has other records at the end of the copy")
+			pr.resolveDivergence(ctx, p, local, c.differsAt, "it has other records at the end of the copy")
 			return nil, false
 		}
-		if c.equalEnd < 0 && !w.epochsAgree(ctx, p, local) {
+		if c.equalEnd < 0 && !pr.epochsAgree(ctx, p, local) {
 			return nil, false
 		}
 	}
@@ -107,17 +93,17 @@ func (w *Worker) verifyLastBatch(ctx context.Context, p *partition, local LocalS
 // handleMissingLastBatch handles a response that should have repeated the last local batch but
 // contains no complete batch. partial is the declared size of an incomplete batch in the response,
 // or zero.
-func (w *Worker) handleMissingLastBatch(ctx context.Context, p *partition, local LocalState, queued queuedResponse, partial int) {
+func (pr *processor) handleMissingLastBatch(ctx context.Context, p *partition, local LocalState, queued queuedResponse, partial int) {
 	switch {
 	case queued.response.HighWatermark < local.End:
 		// Either a new source leader's high watermark has not caught up yet, or the source lost
 		// exactly the last record. Leader epochs distinguish the two cases.
-		if w.epochsAgree(ctx, p, local) {
-			w.retryLater(ctx, p, fmt.Errorf("compare %s at offset %d: %w", p.tp, local.End-1, errNotReadable))
+		if pr.epochsAgree(ctx, p, local) {
+			pr.retryLater(ctx, p, fmt.Errorf("compare %s at offset %d: %w", p.tp, local.End-1, errNotReadable))
 		}
 	case len(queued.response.Batches) > 0:
 		queued.offset--
-		w.handlePartialBatch(p, queued, Scanned{Partial: partial})
+		pr.handlePartialBatch(p, queued, Scanned{Partial: partial})
 	default:
 		// The response has no batch to compare with the last local batch: other partitions filled the
 		// response, or the source compacted that batch away. Only update the lag.
@@ -128,15 +114,15 @@ func (w *Worker) handleMissingLastBatch(ctx context.Context, p *partition, local
 // epochsAgree reports whether leader epochs show no divergence between the local log and the
 // source's. It is used when there is no batch to compare, and also returns true if epochs are
 // unavailable. If it returns false, the partition has been truncated, has failed or is backing off.
-func (w *Worker) epochsAgree(ctx context.Context, p *partition, local LocalState) bool {
+func (pr *processor) epochsAgree(ctx context.Context, p *partition, local LocalState) bool {
 	requestCtx, cancel := p.cancelOnRemoval(ctx)
 	defer cancel()
-	end, err := prefixEndByEpochs(requestCtx, w.sourceLog(p), p.sink, local.LogStart, local.End)
+	end, err := prefixEndByEpochs(requestCtx, pr.conn.sourceLog(p), p.sink, local.LogStart, local.End)
 	switch {
 	case err != nil && !errors.Is(err, ErrUnsupported):
-		w.retryLater(ctx, p, err)
+		pr.retryLater(ctx, p, err)
 	case end < local.End:
-		w.resolveDivergence(ctx, p, local, end, "its leader epochs end earlier")
+		pr.resolveDivergence(ctx, p, local, end, "its leader epochs end earlier")
 	default:
 		return true
 	}
@@ -146,18 +132,18 @@ func (w *Worker) epochsAgree(ctx context.Context, p *partition, local LocalState
 // resolveDivergence finds the offset, at most limit, up to which both logs have the same records,
 // and truncates the local log to it. symptom tells the operator how the divergence was noticed. The
 // topic id is checked first, because a recreated topic also looks like a diverged log.
-func (w *Worker) resolveDivergence(ctx context.Context, p *partition, local LocalState, limit int64, symptom string) {
+func (pr *processor) resolveDivergence(ctx context.Context, p *partition, local LocalState, limit int64, symptom string) {
 	// Block appends until the logs have been compared again. Otherwise, if the truncation below
 	// fails, new records would be appended after the diverged ones and hide the divergence.
 	p.requireComparison()
-	if !w.confirmTopic(ctx, p) {
+	if !pr.confirmTopic(ctx, p) {
 		return
 	}
 	requestCtx, cancel := p.cancelOnRemoval(ctx)
 	defer cancel()
-	prefix, err := commonPrefix(requestCtx, w.sourceLog(p), p.sink, limit)
+	prefix, err := commonPrefix(requestCtx, pr.conn.sourceLog(p), p.sink, limit)
 	if err != nil {
-		w.retryLater(ctx, p, err)
+		pr.retryLater(ctx, p, err)
 		return
 	}
 	if prefix.End <= local.LogStart && local.LatestEpoch >= 0 {
@@ -166,28 +152,28 @@ func (w *Worker) resolveDivergence(ctx context.Context, p *partition, local Loca
 		prefix.End = min(prefix.End, prefix.SourceStart)
 	}
 	if prefix.End < local.End {
-		w.truncate(ctx, p, prefix.End, fmt.Sprintf("the source's log diverges from the copy at offset %d (%s); the copy ends at %d, the source at %d",
+		pr.truncate(ctx, p, prefix.End, fmt.Sprintf("the source's log diverges from the copy at offset %d (%s); the copy ends at %d, the source at %d",
 			prefix.End, symptom, local.End, prefix.SourceEnd))
 		return
 	}
 	err = fmt.Errorf("%w: %s at %d, source has %d to %d", ErrSourceRange, p.tp, local.End, prefix.SourceStart, prefix.SourceEnd)
 	if p.rangeTries++; p.rangeTries >= rangeTriesMax {
-		w.failPartition(p, err)
+		pr.failPartition(p, err)
 		return
 	}
 	if local.LogStart == local.End && local.LatestEpoch >= 0 {
-		w.forgetEpoch(ctx, p, local.End)
+		pr.forgetEpoch(ctx, p, local.End)
 		return
 	}
-	w.retryLater(ctx, p, err)
+	pr.retryLater(ctx, p, err)
 }
 
 // forgetEpoch restarts an empty log where the source's begins. Such a log can still have the leader epoch of an earlier stop,
 // and Kafka rejects a fetch after an epoch that is above all of its own.
-func (w *Worker) forgetEpoch(ctx context.Context, p *partition, end int64) {
+func (pr *processor) forgetEpoch(ctx context.Context, p *partition, end int64) {
 	why := messages.Removal{Reason: messages.RemovalSourceGap, Detail: "the source does not know the leader epoch of the empty log"}
 	if _, err := p.sink.RestartAt(ctx, end, why); err != nil {
-		w.handleSinkError(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, end, err))
+		pr.handleSinkError(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, end, err))
 		return
 	}
 	p.resumeAtLogEnd()
@@ -195,11 +181,11 @@ func (w *Worker) forgetEpoch(ctx context.Context, p *partition, end int64) {
 
 // truncate removes the local records that diverge from the source. The partition fails instead if
 // the removal needs an operator's approval.
-func (w *Worker) truncate(ctx context.Context, p *partition, offset int64, detail string) {
+func (pr *processor) truncate(ctx context.Context, p *partition, offset int64, detail string) {
 	truncation, err := p.sink.Truncate(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDiverged, Detail: detail})
 	if err != nil {
-		w.handleSinkError(ctx, p, fmt.Errorf("truncate %s to %d: %w", p.tp, offset, err))
+		pr.handleSinkError(ctx, p, fmt.Errorf("truncate %s to %d: %w", p.tp, offset, err))
 		return
 	}
-	w.reportTruncation(p, truncation, detail)
+	pr.reportTruncation(p, truncation, detail)
 }

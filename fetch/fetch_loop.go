@@ -3,8 +3,8 @@ package fetch
 import (
 	"context"
 	"errors"
-	"math"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"kagami/fetch/auth"
+	"kagami/internal/clock"
 	"kagami/internal/network"
 	"kagami/messages"
 )
@@ -25,8 +26,6 @@ const (
 	// partitions are fetched again soon.
 	busyPause = 10 * time.Millisecond
 	busyWait  = 50 * time.Millisecond
-	// forever is a wait without a timeout.
-	forever = time.Duration(math.MaxInt64)
 	// throttlePollInterval is how often an exhausted throttle is checked again.
 	throttlePollInterval = 200 * time.Millisecond
 	// reserveMin is the minimum number of bytes that a request reserves for its response in the
@@ -34,185 +33,72 @@ const (
 	reserveMin = 64 << 10
 )
 
-// fetchPlan lists the partitions of one Fetch request. If the list has not changed since the
-// previous request, the plan reuses the previous plan's maps and slices. Reallocating them for
-// every request would dominate garbage collection on a node with many idle partitions.
-type fetchPlan struct {
-	entries    []fetchEntry
-	byID       bool // true if every topic has an id, so the request need not use names
-	members    map[messages.TopicPartition]plannedPartition
-	names      map[messages.TopicID]string
-	partitions []*partition // partitions[i] belongs to entries[i]
-	serial     uint64       // incremented when entries differ from those of the previous request
-	// busy is set if a partition was left out of the request because its earlier responses are still
-	// waiting to be appended.
-	busy      bool
-	retryAt   time.Time // earliest end of a partition's backoff, or zero
-	throttled bool
-	sent      time.Time
-	pipelined bool // the request uses no fetch session and may overlap another one
-}
+// fetchLoop sends a worker's Fetch requests, decides when and how much to fetch, and queues the responses for the
+// appenders. Only the goroutine that calls run accesses its fields.
+type fetchLoop struct {
+	cfg       WorkerConfig
+	log       *zap.Logger
+	clock     clock.Clock
+	conn      *connection
+	planner   *planner
+	appenders *appenderPool
+	wake      wakeup
+	stats     *workerStats
 
-type plannedPartition struct {
-	p           *partition
-	offset      int64
-	maxBytes    int32
-	refetchLast bool
+	session       session
+	sessionErrors int // consecutive responses with a top-level error code
+	window        window
+	pace          network.Pace
+	backoffUntil  time.Time      // end of a backoff, of a gathering pause or of the source's throttle time
+	lastBytes     int64          // size of the batches in the last response
+	pipelined     sync.WaitGroup // the goroutines that send overlapping requests
 }
 
 // run plans and sends Fetch requests until ctx ends.
-func (w *Worker) run(ctx context.Context) {
+func (l *fetchLoop) run(ctx context.Context) {
+	defer l.pipelined.Wait()
 	for ctx.Err() == nil {
-		now := w.clock.Now()
-		if now.Before(w.backoffUntil) {
-			if w.clock.Sleep(ctx, w.backoffUntil.Sub(now)) != nil {
+		now := l.clock.Now()
+		if now.Before(l.backoffUntil) {
+			if l.clock.Sleep(ctx, l.backoffUntil.Sub(now)) != nil {
 				return
 			}
 			continue
 		}
-		select {
-		case <-w.wake:
-			// Discard a pending wakeup. This iteration sees the latest state anyway, and the stale wakeup
-			// would end the next wait early.
-		default:
-		}
-		if w.appendersSaturated() {
-			w.waitForWakeup(ctx, forever)
+		// Discard a pending wakeup. This iteration sees the latest state anyway, and the stale wakeup
+		// would end the next wait early.
+		l.wake.discard()
+		if l.appendersSaturated() {
+			l.wake.wait(ctx, l.clock, forever)
 			continue
 		}
-		if w.fetchPipelined(ctx) {
+		if l.fetchPipelined(ctx) {
 			continue
 		}
-		plan := w.planFetch(now)
+		plan := l.planner.planFetch(now, &l.session, &l.window)
 		if plan.busy {
-			w.waitForWakeup(ctx, busyPause)
-			plan = w.planFetch(w.clock.Now())
+			l.wake.wait(ctx, l.clock, busyPause)
+			plan = l.planner.planFetch(l.clock.Now(), &l.session, &l.window)
 		}
 		switch {
 		case ctx.Err() != nil:
 		case len(plan.entries) > 0:
-			w.fetch(ctx, plan)
+			l.fetch(ctx, plan)
 		case !plan.retryAt.IsZero():
-			w.waitForWakeup(ctx, plan.retryAt.Sub(w.clock.Now()))
+			l.wake.wait(ctx, l.clock, plan.retryAt.Sub(l.clock.Now()))
 		case plan.throttled:
-			w.waitForWakeup(ctx, throttlePollInterval)
+			l.wake.wait(ctx, l.clock, throttlePollInterval)
 		default:
-			w.waitForWakeup(ctx, forever)
+			l.wake.wait(ctx, l.clock, forever)
 		}
 	}
 }
 
-// waitForWakeup waits until d has passed, wakeLoop is called or ctx ends.
-func (w *Worker) waitForWakeup(ctx context.Context, d time.Duration) {
-	var expired chan struct{}
-	if d != forever {
-		expired = make(chan struct{})
-		stop := w.clock.AfterFunc(d, func() { close(expired) })
-		defer stop()
-	}
-	select {
-	case <-w.wake:
-	case <-expired:
-	case <-ctx.Done():
-	}
-}
-
-// planFetch selects the partitions for the next request.
-func (w *Worker) planFetch(now time.Time) fetchPlan {
-	orderChanged := w.refreshOrder()
-	plan := fetchPlan{entries: w.spareEntries[:0], partitions: w.sparePartitions[:0]}
-	quotaExceeded, remaining, throttled := false, Unlimited, 0
-	if w.cfg.Throttle != nil {
-		quotaExceeded, remaining = w.cfg.Throttle.Exceeded(), w.cfg.Throttle.Remaining()
-	}
-	for _, p := range w.order {
-		if p.inFlight {
-			continue
-		}
-		if w.recordsMustWait(p, now) {
-			plan.throttled = true // poll the horizon like an exhausted throttle
-			continue
-		}
-		entry, ready, until := p.nextFetchEntry(now, w.cfg.Credit, quotaExceeded, &w.window)
-		switch ready {
-		case fetchable:
-			if entry.throttled {
-				// Request only as many throttled partitions as the remaining quota allows at
-				// PartitionMaxBytes each, but at least one. Otherwise a single response could use up many
-				// seconds' worth of a low quota.
-				if throttled > 0 && remaining < int64(w.cfg.PartitionMaxBytes) {
-					plan.throttled = true
-					p.lag.setDelay(delayThrottle)
-					continue
-				}
-				throttled++
-				remaining -= int64(w.cfg.PartitionMaxBytes)
-			}
-			plan.entries, plan.partitions = append(plan.entries, entry), append(plan.partitions, p)
-		case skipBusy:
-			plan.busy = true
-		case skipBackoff:
-			if plan.retryAt.IsZero() || until.Before(plan.retryAt) {
-				plan.retryAt = until
-			}
-		case skipThrottled:
-			p.lag.setDelay(delayThrottle)
-			plan.throttled = true
-		case skipRemoved:
-		}
-	}
-	return w.completePlan(w.withoutServedTopics(plan), orderChanged)
-}
-
-// completePlan adds a serial number and lookup maps to the partitions selected for a Fetch request.
-// It reuses the previous request's number and maps if nothing has changed, as with idle partitions.
-func (w *Worker) completePlan(plan fetchPlan, orderChanged bool) fetchPlan {
-	last := &w.lastPlan
-	if !orderChanged && len(plan.entries) > 0 && slices.Equal(plan.entries, last.entries) {
-		w.spareEntries, w.sparePartitions = plan.entries, plan.partitions
-		plan.entries, plan.partitions, plan.members, plan.names, plan.byID, plan.serial = last.entries, last.partitions, last.members, last.names, last.byID, last.serial
-		return plan
-	}
-	plan.serial, plan.byID = last.serial+1, true
-	plan.members, plan.names = make(map[messages.TopicPartition]plannedPartition, len(plan.entries)), make(map[messages.TopicID]string)
-	for i, p := range plan.partitions {
-		plan.members[p.tp] = plannedPartition{p: p, offset: plan.entries[i].position.offset, maxBytes: plan.entries[i].position.maxBytes, refetchLast: plan.entries[i].refetchLast}
-		plan.byID = plan.byID && !p.id.IsZero()
-		plan.names[p.id] = p.tp.Topic
-	}
-	w.spareEntries, w.sparePartitions = last.entries, last.partitions // Reuse the previous request's slices for the next one.
-	w.lastPlan = plan
-	return plan
-}
-
-// refreshOrder updates w.order, the order in which partitions are requested, after partitions were
-// added to or removed from the worker. It reports whether there was such a change.
-func (w *Worker) refreshOrder() (changed bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if !w.changed {
-		return false
-	}
-	w.changed = false
-	for _, tp := range w.removedPartitions {
-		w.session.markRemoved(tp)
-	}
-	w.removedPartitions = nil
-	kept := w.order[:0]
-	seen := make(map[*partition]bool, len(w.partitions))
-	for _, p := range w.order {
-		if w.partitions[p.tp] == p && !p.isRemoved() {
-			kept = append(kept, p)
-			seen[p] = true
-		}
-	}
-	for _, p := range w.partitions {
-		if !seen[p] && !p.isRemoved() {
-			kept = append(kept, p)
-		}
-	}
-	w.order = kept
-	return true
+// appendersSaturated reports whether the fetched data that is waiting for an appender goroutine
+// exceeds both AppendersBytes and the size of two full responses. Fetching more would then only use
+// memory.
+func (l *fetchLoop) appendersSaturated() bool {
+	return l.appenders.waitingBytes() > max(AppendersBytes, 2*int(l.window.size(l.cfg.MaxBytes)))
 }
 
 // cappedFetch limits the version of a Fetch request. kgo would negotiate the highest version, but
@@ -249,77 +135,66 @@ type fetchCall struct {
 }
 
 // fetch sends one request in the fetch session and handles its response.
-func (w *Worker) fetch(ctx context.Context, plan fetchPlan) {
-	call := w.newFetchCall(plan)
-	if w.cfg.Budget.Reserve(ctx, call.reserved) != nil {
+func (l *fetchLoop) fetch(ctx context.Context, plan fetchPlan) {
+	call := l.newFetchCall(plan)
+	if l.cfg.Budget.Reserve(ctx, call.reserved) != nil {
 		return
 	}
-	call.release = w.holdReservation(call.reserved)
+	call.release = l.holdReservation(call.reserved)
 	defer call.release()
-	w.session.fillRequest(call.req, plan.entries, plan.byID, plan.serial)
-	w.roundTrip(ctx, call)
+	l.session.fillRequest(call.req, plan.entries, plan.byID, plan.serial)
+	l.conn.roundTrip(ctx, call)
 	if call.err == nil {
-		call.err = w.verifyClusterID(ctx)
+		call.err = l.conn.verifyClusterID(ctx)
 	}
-	w.finishFetch(ctx, call)
+	l.finishFetch(ctx, call)
 }
 
 // newFetchCall prepares a request, except for its partitions and its fetch session.
-func (w *Worker) newFetchCall(plan fetchPlan) *fetchCall {
-	limit := w.pace.Limit(w.window.size(w.cfg.MaxBytes))
+func (l *fetchLoop) newFetchCall(plan fetchPlan) *fetchCall {
+	limit := l.pace.Limit(l.window.size(l.cfg.MaxBytes))
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID = -1
-	req.MaxWaitMillis = int32(min(w.cfg.MaxWait, longPollMax).Milliseconds())
+	req.MaxWaitMillis = int32(min(l.cfg.MaxWait, longPollMax).Milliseconds())
 	if plan.busy || plan.pipelined {
 		req.MaxWaitMillis = min(req.MaxWaitMillis, int32(busyWait.Milliseconds()))
 	}
-	req.MinBytes = w.cfg.MinBytes
+	req.MinBytes = l.cfg.MinBytes
 	req.MaxBytes = limit
 	for _, entry := range plan.entries {
 		// A broker returns the first batch whole. One that has not done so is given room for it.
-		req.MaxBytes = max(req.MaxBytes, w.pace.Limit(entry.position.maxBytes), entry.partialBytes)
+		req.MaxBytes = max(req.MaxBytes, l.pace.Limit(entry.position.maxBytes), entry.partialBytes)
 	}
-	return &fetchCall{plan: plan, req: req, limit: limit, reserved: max(reserveMin, min(w.lastBytes, int64(limit)))}
-}
-
-// roundTrip sends the request and stores the result in call. It is safe to call from a goroutine
-// other than the fetch loop's.
-func (w *Worker) roundTrip(ctx context.Context, call *fetchCall) {
-	call.plan.sent = w.clock.Now()
-	receivedBefore := w.received.Bytes()
-	call.resp, call.err = w.client.SeedBrokers()[0].Request(ctx, capFetchVersion(call.req, call.plan.byID))
-	call.wait, call.elapsed = w.latency.last(), w.clock.Now().Sub(call.plan.sent)
-	call.transfer, call.received = call.elapsed-call.wait, w.received.Bytes()-receivedBefore
+	return &fetchCall{plan: plan, req: req, limit: limit, reserved: max(reserveMin, min(l.lastBytes, int64(limit)))}
 }
 
 // finishFetch handles the result of a request and adapts the size of the next one.
-func (w *Worker) finishFetch(ctx context.Context, call *fetchCall) {
+func (l *fetchLoop) finishFetch(ctx context.Context, call *fetchCall) {
 	resp, ok := call.resp.(*kmsg.FetchResponse)
 	if call.err == nil && ok {
-		backlog := w.appendBacklog()
-		bounded := w.handleResponse(ctx, call.plan, resp, int64(call.limit))
-		w.rotateFetchOrder(resp, call.plan, call.transfer >= slowResponse)
-		w.pace.Observe(call.received, call.transfer)
-		w.window.adjust(windowSample{bounded: bounded, wait: call.wait, elapsed: call.elapsed, bytes: w.lastBytes, backlog: int64(backlog)})
+		backlog := l.appenders.backlog()
+		bounded := l.handleResponse(ctx, call.plan, resp, int64(call.limit))
+		l.planner.rotateFetchOrder(resp, call.plan, &l.session, call.transfer >= slowResponse)
+		l.pace.Observe(call.received, call.transfer)
+		l.window.adjust(windowSample{bounded: bounded, wait: call.wait, elapsed: call.elapsed, bytes: l.lastBytes, backlog: int64(backlog)})
 	} else if ctx.Err() == nil {
 		if isOversized(call.err) {
-			w.failOversizedPartitions(ctx, call.plan)
+			l.failOversizedPartitions(ctx, call.plan)
 		}
-		w.handleConnectionError(call.plan, &ConnectionError{Address: w.cfg.Address, Request: "Fetch", Err: call.err})
+		l.handleConnectionError(call.plan, &ConnectionError{Address: l.cfg.Address, Request: "Fetch", Err: call.err})
 	}
 }
 
 // handleConnectionError backs off after a request that received no response. The partitions stay
 // on the worker and remain in MIRRORING.
-func (w *Worker) handleConnectionError(plan fetchPlan, err *ConnectionError) {
-	now := w.clock.Now()
+func (l *fetchLoop) handleConnectionError(plan fetchPlan, err *ConnectionError) {
+	now := l.clock.Now()
 	// Send a full fetch request next instead of an incremental one, because it is unknown whether the
 	// source advanced the fetch session's epoch.
-	w.session.restart(true)
-	w.failedRequests++
-	w.window.scale, w.pace = 1, network.Pace{} // The next connection may take another path.
-	w.outage.Store(true)
-	w.backoffUntil = now.Add(w.cfg.Backoff)
+	l.session.restart(true)
+	first := l.conn.recordFailure()
+	l.window.scale, l.pace = 1, network.Pace{} // The next connection may take another path.
+	l.backoffUntil = now.Add(l.cfg.Backoff)
 	for _, m := range plan.members {
 		m.p.lag.recordError(now, err)
 		m.p.topicVerified.Store(false)
@@ -327,38 +202,36 @@ func (w *Worker) handleConnectionError(plan fetchPlan, err *ConnectionError) {
 	}
 	level := zapcore.WarnLevel
 	switch {
-	case w.failedRequests > 1:
+	case !first:
 		level = zapcore.DebugLevel // Only the first failure of an outage is a warning.
 	case auth.IsFailure(err), errors.Is(err, ErrOtherCluster):
 		level = zapcore.ErrorLevel
 	}
-	w.log.Log(level, "fetch from source broker failed; retrying after a backoff", zap.Error(err), zap.Duration("backoff", w.cfg.Backoff))
+	l.log.Log(level, "fetch from source broker failed; retrying after a backoff", zap.Error(err), zap.Duration("backoff", l.cfg.Backoff))
 }
 
 // handleResponse distributes a response to its partitions. limit is the requested maximum response
 // size. bounded reports whether larger limits would probably have returned more data.
-func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.FetchResponse, limit int64) (bounded bool) {
-	now := w.clock.Now()
-	if w.failedRequests > 0 {
-		w.log.Info("source broker is reachable again", zap.Int("failed_requests", w.failedRequests))
-		w.failedRequests = 0
-		w.outage.Store(false)
-	}
+func (l *fetchLoop) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.FetchResponse, limit int64) (bounded bool) {
+	now := l.clock.Now()
+	l.conn.recordResponse()
 	if resp.ThrottleMillis > 0 {
-		w.backoffUntil = now.Add(min(time.Duration(resp.ThrottleMillis)*time.Millisecond, throttleMax))
+		l.backoffUntil = now.Add(min(time.Duration(resp.ThrottleMillis)*time.Millisecond, throttleMax))
 	}
 	if resp.ErrorCode != 0 {
-		w.handleResponseError(plan, now, resp.ErrorCode)
+		l.handleResponseError(plan, now, resp.ErrorCode)
 		return false
 	}
-	incremental := w.session.epoch != 0
-	if !plan.pipelined && !w.session.handleResponse(resp.Version, resp.SessionID) {
-		w.log.Debug("discarded a fetch response with an unexpected session id; starting a new fetch session", zap.Int32("session_id", resp.SessionID))
+	incremental := l.session.epoch != 0
+	if !plan.pipelined && !l.session.handleResponse(resp.Version, resp.SessionID) {
+		l.log.Debug("discarded a fetch response with an unexpected session id; starting a new fetch session", zap.Int32("session_id", resp.SessionID))
 		return false
 	}
-	w.sessionErrors = 0
-	if !plan.pipelined {
-		w.requireComparisonAfterReconnect(incremental)
+	l.sessionErrors = 0
+	if !plan.pipelined && l.conn.takeReconnect() && !incremental {
+		// The broker may have restarted and lost data. An incremental response rules that out, because a restart
+		// ends the fetch session.
+		l.planner.requireComparisons()
 	}
 	brokers := make(map[int32]kmsg.FetchResponseBroker, len(resp.Brokers))
 	for _, b := range resp.Brokers {
@@ -377,66 +250,66 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 			tp := messages.TopicPartition{Topic: name, Partition: t.Partitions[i].Partition}
 			if m, ok := plan.members[tp]; ok {
 				inResponse[tp] = struct{}{}
-				n := w.queueResponse(ctx, m, &t.Partitions[i], brokers, queuedResponse{version: resp.Version, fetchTiming: e})
+				n := l.queueResponse(ctx, m, &t.Partitions[i], brokers, queuedResponse{version: resp.Version, fetchTiming: e})
 				total += n
 				bounded = bounded || n > int64(m.maxBytes/2)
 				gather.add(t.Partitions[i].RecordBatches, m.p.isLagging())
 			}
 		}
 	}
-	w.observeUnlisted(ctx, plan, inResponse, resp.Version, e, incremental)
-	w.lastBytes = total
-	w.stats.recordResponse(total)
+	l.observeUnlisted(ctx, plan, inResponse, resp.Version, e, incremental)
+	l.lastBytes = total
+	l.stats.recordResponse(total)
 	bounded = bounded || total > limit/2
 	if !bounded && !plan.busy {
-		w.delayNextRequest(plan.sent.Add(gather.interval()))
+		l.delayNextRequest(plan.sent.Add(gather.interval()))
 	}
 	return resp.ThrottleMillis == 0 && bounded
 }
 
 // observeUnlisted updates the lag of the requested partitions that the response does not list. An incremental
 // response omits a partition that has not changed, and a throttled one may omit any.
-func (w *Worker) observeUnlisted(ctx context.Context, plan fetchPlan, inResponse map[messages.TopicPartition]struct{}, version int16, e fetchTiming, incremental bool) {
+func (l *fetchLoop) observeUnlisted(ctx context.Context, plan fetchPlan, inResponse map[messages.TopicPartition]struct{}, version int16, e fetchTiming, incremental bool) {
 	for i, p := range plan.partitions {
 		switch _, listed := inResponse[plan.entries[i].tp]; {
 		case listed:
 		case e.throttled:
 			p.lag.setDelay(delaySourceQuota)
 		case incremental:
-			w.recheckLowHighWatermark(ctx, p, plan.entries[i])
-			w.releasePurge(ctx, p, plan.entries[i], version, e)
+			l.recheckLowHighWatermark(ctx, p, plan.entries[i])
+			l.releasePurge(ctx, p, plan.entries[i], version, e)
 			if !p.observeUnchanged(e) {
-				w.session.restart(true)
+				l.session.restart(true)
 			}
 		}
 	}
 }
 
-func (w *Worker) delayNextRequest(until time.Time) {
-	if until.After(w.backoffUntil) {
-		w.backoffUntil = until
+func (l *fetchLoop) delayNextRequest(until time.Time) {
+	if until.After(l.backoffUntil) {
+		l.backoffUntil = until
 	}
 }
 
 // handleResponseError handles the top-level error code of a Fetch response.
-func (w *Worker) handleResponseError(plan fetchPlan, now time.Time, code int16) {
+func (l *fetchLoop) handleResponseError(plan fetchPlan, now time.Time, code int16) {
 	policy := policyFor(code)
 	err := codeError("Fetch", code, nil)
-	w.log.Log(policy.Level, "source broker rejected a fetch request; the request will be retried", zap.Int16("error_code", code), zap.String("error_name", policy.Name), zap.String("action", policy.Action.String()))
+	l.log.Log(policy.Level, "source broker rejected a fetch request; the request will be retried", zap.Int16("error_code", code), zap.String("error_name", policy.Name), zap.String("action", policy.Action.String()))
 	const sessionIDNotFound = 70
-	w.session.restart(code != sessionIDNotFound)
-	w.sessionErrors++
-	if policy.Action == actionNewSession && w.sessionErrors == 1 {
+	l.session.restart(code != sessionIDNotFound)
+	l.sessionErrors++
+	if policy.Action == actionNewSession && l.sessionErrors == 1 {
 		return // Retry immediately with a full request.
 	}
-	w.delayNextRequest(now.Add(w.cfg.Backoff))
+	l.delayNextRequest(now.Add(l.cfg.Backoff))
 	for _, m := range plan.members {
 		m.p.lag.recordError(now, err)
 	}
 }
 
 // queueResponse queues one partition's response and returns the size of its batches in bytes.
-func (w *Worker) queueResponse(ctx context.Context, m plannedPartition, kp *kmsg.FetchResponseTopicPartition, brokers map[int32]kmsg.FetchResponseBroker, queued queuedResponse) int64 {
+func (l *fetchLoop) queueResponse(ctx context.Context, m plannedPartition, kp *kmsg.FetchResponseTopicPartition, brokers map[int32]kmsg.FetchResponseBroker, queued queuedResponse) int64 {
 	if err := checkFetchedPartition(kp); err != nil {
 		kp, queued.fail = &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.UnknownServerError.Code}, err
 	}
@@ -457,8 +330,8 @@ func (w *Worker) queueResponse(ctx context.Context, m plannedPartition, kp *kmsg
 	if n > 0 { // Do not store an empty slice, which would keep the entire response buffer in memory.
 		reply.Batches = slices.Clip(kp.RecordBatches)
 	}
-	if w.cfg.Throttle != nil && n > 0 && m.p.isThrottled() {
-		w.cfg.Throttle.Record(int(n))
+	if l.cfg.Throttle != nil && n > 0 && m.p.isThrottled() {
+		l.cfg.Throttle.Record(int(n))
 	}
 	queued.offset, queued.response, m.p.reportedHW = m.offset, reply, reply.HighWatermark
 	if queued.refetchLast = m.refetchLast; queued.refetchLast {
@@ -468,47 +341,9 @@ func (w *Worker) queueResponse(ctx context.Context, m plannedPartition, kp *kmsg
 	if !taken {
 		return n
 	}
-	w.cfg.Budget.Take(n)
+	l.cfg.Budget.Take(n)
 	if wake {
-		w.scheduleAppender(ctx, m.p)
+		l.appenders.schedule(ctx, m.p)
 	}
 	return n
-}
-
-// rotateFetchOrder moves the partitions that received data to the end of the request order, so that
-// they cannot fill every response and starve the others. Within a fetch session the source rotates
-// the partitions itself, so this is needed only after a slow response, whose topics may leave the session.
-func (w *Worker) rotateFetchOrder(resp *kmsg.FetchResponse, plan fetchPlan, slow bool) {
-	w.servedTopics = nil
-	if w.session.epoch != 0 && !slow || len(w.order) < 2 {
-		return
-	}
-	served := make(map[*partition]bool)
-	for _, t := range resp.Topics {
-		name := t.Topic
-		if resp.Version > fetchVersionByName {
-			name = plan.names[t.TopicID]
-		}
-		for _, p := range t.Partitions {
-			if len(p.RecordBatches) > 0 {
-				served[plan.members[messages.TopicPartition{Topic: name, Partition: p.Partition}].p] = true
-			}
-		}
-	}
-	unserved := make([]*partition, 0, len(w.order))
-	var full []*partition
-	for _, p := range w.order {
-		if served[p] {
-			full = append(full, p)
-		} else {
-			unserved = append(unserved, p)
-		}
-	}
-	w.order = append(unserved, full...)
-	if slow {
-		w.servedTopics = make(map[string]bool)
-		for _, p := range full {
-			w.servedTopics[p.tp.Topic] = true
-		}
-	}
 }

@@ -19,15 +19,15 @@ func isOversized(err error) bool {
 // and fails them, so that the others can continue. It bisects the plan with trial fetches. A
 // broker returns an oversized batch only for the first partition that has data, so a half that
 // returns ordinary data must be searched too.
-func (w *Worker) failOversizedPartitions(ctx context.Context, r fetchPlan) {
-	if _, err := w.fetchOneBatch(ctx, nil, r.byID); err != nil {
+func (l *fetchLoop) failOversizedPartitions(ctx context.Context, r fetchPlan) {
+	if _, err := l.conn.fetchOneBatch(ctx, nil, r.byID); err != nil {
 		// Even a fetch without partitions fails, so no batch is to blame and no partition is failed.
 		// The address may not belong to a Kafka broker.
 		return
 	}
 	var search func(entries []fetchEntry)
 	search = func(entries []fetchEntry) {
-		hasData, err := w.fetchOneBatch(ctx, entries, r.byID)
+		hasData, err := l.conn.fetchOneBatch(ctx, entries, r.byID)
 		switch {
 		case len(entries) > 1 && (hasData || isOversized(err)):
 			search(entries[:len(entries)/2])
@@ -35,24 +35,8 @@ func (w *Worker) failOversizedPartitions(ctx context.Context, r fetchPlan) {
 		case isOversized(err):
 			m := r.members[entries[0].tp]
 			fail := fmt.Errorf("the batch of %s at offset %d exceeds the limit of %d bytes; stop the topic, or delete the batch on the source", m.p.tp, m.offset, frameBytesMax)
-			w.queueResponse(ctx, m, &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.MessageTooLarge.Code}, nil, queuedResponse{fail: fail})
+			l.queueResponse(ctx, m, &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.MessageTooLarge.Code}, nil, queuedResponse{fail: fail})
 		}
 	}
 	search(r.entries)
-}
-
-// fetchOneBatch fetches at most one batch, outside the fetch session.
-func (w *Worker) fetchOneBatch(ctx context.Context, entries []fetchEntry, byID bool) (hasData bool, err error) {
-	req := kmsg.NewPtrFetchRequest()
-	new(session).fillRequest(req, entries, byID, 0)
-	req.ReplicaID, req.MaxBytes, req.SessionEpoch = -1, 1, -1
-	kresp, err := w.client.SeedBrokers()[0].Request(ctx, capFetchVersion(req, byID))
-	if resp, ok := kresp.(*kmsg.FetchResponse); ok && err == nil {
-		for _, t := range resp.Topics {
-			for _, p := range t.Partitions {
-				hasData = hasData || len(p.RecordBatches) > 0
-			}
-		}
-	}
-	return hasData, err
 }

@@ -20,15 +20,15 @@ const pipelineDepth = 2
 
 // fetchPipelined sends overlapping requests for as long as the link has high latency and several
 // partitions lag. It reports whether it sent any. No request is in flight when it returns.
-func (w *Worker) fetchPipelined(ctx context.Context) (sent bool) {
-	if w.window.scale == 1 {
+func (l *fetchLoop) fetchPipelined(ctx context.Context) (sent bool) {
+	if l.window.scale == 1 {
 		return false
 	}
 	done := make(chan *fetchCall, pipelineDepth)
 	var first *fetchCall
 	for inFlight := 0; ; inFlight-- {
 		for ; inFlight < pipelineDepth && ctx.Err() == nil; inFlight++ {
-			call := w.nextPipelinedCall()
+			call := l.nextPipelinedCall()
 			if call == nil {
 				break
 			}
@@ -36,8 +36,8 @@ func (w *Worker) fetchPipelined(ctx context.Context) (sent bool) {
 			if inFlight == 0 {
 				first = call
 			}
-			w.done.Go(func() {
-				w.roundTrip(ctx, call)
+			l.pipelined.Go(func() {
+				l.conn.roundTrip(ctx, call)
 				done <- call
 			})
 		}
@@ -50,32 +50,32 @@ func (w *Worker) fetchPipelined(ctx context.Context) (sent bool) {
 			// other, so its long wait is expected. Report a wait of zero for it.
 			call.wait, first = 0, nil
 		}
-		w.finishPipelinedCall(ctx, call)
+		l.finishPipelinedCall(ctx, call)
 	}
 }
 
 // nextPipelinedCall prepares a request that may overlap another one. It marks the request's
 // partitions as in flight and reserves memory for the response. It returns nil if no such request
 // should be sent now.
-func (w *Worker) nextPipelinedCall() *fetchCall {
-	now := w.clock.Now()
-	if w.window.scale == 1 || now.Before(w.backoffUntil) || !w.connectionVerified() || w.appendersSaturated() {
+func (l *fetchLoop) nextPipelinedCall() *fetchCall {
+	now := l.clock.Now()
+	if l.window.scale == 1 || now.Before(l.backoffUntil) || !l.conn.verified() || l.appendersSaturated() {
 		return nil
 	}
-	plan, ok := w.pipelineShare(w.planFetch(now))
+	plan, ok := l.planner.pipelineShare(l.planner.planFetch(now, &l.session, &l.window))
 	if !ok {
 		return nil
 	}
-	call := w.newFetchCall(plan)
+	call := l.newFetchCall(plan)
 	// Give up instead of waiting if the memory budget is exhausted. The request that is already in
 	// flight has reserved memory that only this goroutine releases, so waiting could deadlock.
-	if !w.cfg.Budget.tryReserve(call.reserved) {
+	if !l.cfg.Budget.tryReserve(call.reserved) {
 		return nil
 	}
-	call.release = w.holdReservation(call.reserved)
+	call.release = l.holdReservation(call.reserved)
 	new(session).fillRequest(call.req, plan.entries, plan.byID, 0)
-	call.req.SessionID, call.req.SessionEpoch = w.session.id, -1 // Session epoch -1 closes the fetch session, if there is one.
-	w.session.restart(false)
+	call.req.SessionID, call.req.SessionEpoch = l.session.id, -1 // Session epoch -1 closes the fetch session, if there is one.
+	l.session.restart(false)
 	for _, p := range plan.partitions {
 		p.inFlight = true
 	}
@@ -86,14 +86,14 @@ func (w *Worker) nextPipelinedCall() *fetchCall {
 // the worker's lagging partitions, plus those that do not lag. ok is false if too few partitions
 // lag. It is also false if any partition is throttled, because the throttle accounts for only one
 // request at a time.
-func (w *Worker) pipelineShare(all fetchPlan) (plan fetchPlan, ok bool) {
+func (pl *planner) pipelineShare(all fetchPlan) (plan fetchPlan, ok bool) {
 	lagging := 0
-	for _, p := range w.order {
+	for _, p := range pl.order {
 		if p.isLagging() {
 			lagging++
 		}
 	}
-	if lagging < pipelineDepth || slices.ContainsFunc(w.order, (*partition).isThrottled) {
+	if lagging < pipelineDepth || slices.ContainsFunc(pl.order, (*partition).isThrottled) {
 		return plan, false
 	}
 	plan = fetchPlan{pipelined: true, byID: all.byID, names: all.names, members: make(map[messages.TopicPartition]plannedPartition)}
@@ -115,19 +115,12 @@ func (w *Worker) pipelineShare(all fetchPlan) (plan fetchPlan, ok bool) {
 // available for the next request and releases its memory. After a reconnect it discards the
 // response, because the broker on the new connection has not been verified. The next request is
 // then sent alone, and the worker checks the cluster id and compares the logs.
-func (w *Worker) finishPipelinedCall(ctx context.Context, call *fetchCall) {
-	if call.err != nil || w.connectionVerified() {
-		w.finishFetch(ctx, call)
+func (l *fetchLoop) finishPipelinedCall(ctx context.Context, call *fetchCall) {
+	if call.err != nil || l.conn.verified() {
+		l.finishFetch(ctx, call)
 	}
 	for _, p := range call.plan.partitions {
 		p.inFlight = false
 	}
 	call.release()
-}
-
-// connectionVerified reports whether the last request succeeded and no new connection has been
-// opened since the worker last checked the broker for a restart or a different cluster id.
-func (w *Worker) connectionVerified() bool {
-	dials := w.latency.dials.Load()
-	return w.failedRequests == 0 && dials == w.seenDials && (w.cfg.ClusterID == "" || dials == w.checkedDials)
 }

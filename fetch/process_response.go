@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/batch"
 )
@@ -21,16 +22,29 @@ const partialResponsesMax = 3
 // The topic may have been recreated in the meantime.
 const idCheckEvery = 4
 
+// processor applies the responses of a worker's partitions to their local logs. All appender goroutines share it, so
+// its fields never change. What it remembers between responses is stored in each partition.
+type processor struct {
+	log            *zap.Logger
+	clock          clock.Clock
+	conn           *connection   // for the requests that verify a topic or locate a divergence
+	partitions     *partitionSet // from which it evicts a partition that cannot continue
+	gate           ProgressGate  // may be nil
+	sourceBroker   messages.NodeID
+	backoff        time.Duration
+	appendBytesMax int
+}
+
 // processResponse carries out the [Decision] for one response. It runs on an appender goroutine,
 // and never concurrently for the same partition.
-func (w *Worker) processResponse(ctx context.Context, p *partition, queued queuedResponse) {
+func (pr *processor) processResponse(ctx context.Context, p *partition, queued queuedResponse) {
 	if queued.fail != nil {
-		w.failPartition(p, queued.fail)
+		pr.failPartition(p, queued.fail)
 		return
 	}
 	local := p.sink.State()
 	if queued.refetchLast && queued.response.isData() && queued.offset == local.End {
-		rest, ok := w.verifyLastBatch(ctx, p, local, queued)
+		rest, ok := pr.verifyLastBatch(ctx, p, local, queued)
 		if !ok {
 			return
 		}
@@ -43,7 +57,7 @@ func (w *Worker) processResponse(ctx context.Context, p *partition, queued queue
 		defer p.resumeAtLogEnd()
 	}
 	view := View{
-		TopicPartition: p.tp, FetchOffset: queued.offset, SourceEpoch: p.sourceEpoch(), SourceBroker: w.cfg.SourceBroker,
+		TopicPartition: p.tp, FetchOffset: queued.offset, SourceEpoch: p.sourceEpoch(), SourceBroker: pr.sourceBroker,
 		Local: local, BatchBytesMax: frameBytesMax,
 	}
 	d := Decide(view, queued.response, p.sink.EpochEndOffset)
@@ -51,9 +65,9 @@ func (w *Worker) processResponse(ctx context.Context, p *partition, queued queue
 	case VerdictDrop:
 		p.resumeAtLogEnd()
 	case VerdictCode:
-		w.handleErrorCode(ctx, p, view, queued)
+		pr.handleErrorCode(ctx, p, view, queued)
 	case VerdictNewEpoch:
-		w.log.Info("source leader was re-elected with a higher epoch", p.logField(), zap.Int32("source_leader_epoch", queued.response.Leader.Epoch))
+		pr.log.Info("source leader was re-elected with a higher epoch", p.logField(), zap.Int32("source_leader_epoch", queued.response.Leader.Epoch))
 		p.setSourceEpoch(queued.response.Leader.Epoch)
 		p.requireComparison()
 		p.resumeAtLogEnd()
@@ -61,28 +75,28 @@ func (w *Worker) processResponse(ctx context.Context, p *partition, queued queue
 			p.notify(NearEpoch{BatchEpoch: messages.NoEpoch, SourceEpoch: queued.response.Leader.Epoch, LeaderEpoch: local.LeaderEpoch})
 		}
 	case VerdictMoved:
-		w.evictPartition(p, SourceLeaderMoved{Leader: queued.response.Leader})
+		pr.partitions.evict(p, SourceLeaderMoved{Leader: queued.response.Leader})
 	case VerdictLeaderUnknown:
-		w.evictPartition(p, LeaderUnknown{Err: codeError("Fetch of "+p.tp.String(), queued.response.Code, nil)})
+		pr.partitions.evict(p, LeaderUnknown{Err: codeError("Fetch of "+p.tp.String(), queued.response.Code, nil)})
 	case VerdictTruncate:
-		w.resolveDivergence(ctx, p, local, d.Offset, d.Reason)
+		pr.resolveDivergence(ctx, p, local, d.Offset, d.Reason)
 	case VerdictAboveLocalEpoch:
-		w.evictPartition(p, BatchEpochAboveLocal{BatchEpoch: d.Scan.MaxEpoch, LeaderEpoch: local.LeaderEpoch})
+		pr.partitions.evict(p, BatchEpochAboveLocal{BatchEpoch: d.Scan.MaxEpoch, LeaderEpoch: local.LeaderEpoch})
 	case VerdictAboveSourceEpoch:
-		w.evictPartition(p, BatchEpochAboveSource{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: view.SourceEpoch})
+		pr.partitions.evict(p, BatchEpochAboveSource{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: view.SourceEpoch})
 	case VerdictAppend:
-		w.appendAllowed(ctx, p, local, queued, d)
+		pr.appendAllowed(ctx, p, local, queued, d)
 	}
 }
 
 // appendBatches writes the valid batches to the local log, advances the log start and updates the
 // lag.
-func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedResponse, d Decision) {
+func (pr *processor) appendBatches(ctx context.Context, p *partition, queued queuedResponse, d Decision) {
 	changesLog := d.Scan.Batches > 0 || d.Restart >= 0 || d.LogStart > p.sink.State().LogStart
 	// A response without topic ids may belong to a recreated topic, so confirm the topic id before
 	// changing the log. A reconnect clears topicVerified. The flag is set before the confirmation
 	// rather than after it, so that a reconnect in between forces another confirmation.
-	if changesLog && queued.version <= fetchVersionByName && !p.topicVerified.Swap(true) && !w.confirmTopic(ctx, p) {
+	if changesLog && queued.version <= fetchVersionByName && !p.topicVerified.Swap(true) && !pr.confirmTopic(ctx, p) {
 		p.topicVerified.Store(false)
 		return
 	}
@@ -91,7 +105,7 @@ func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedR
 		at = d.Restart
 		why := messages.Removal{Reason: messages.RemovalSourceGap, Detail: fmt.Sprintf("log start %d lies within a batch", queued.offset)}
 		if _, err := p.sink.RestartAt(ctx, at, why); err != nil {
-			w.handleSinkError(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, at, err))
+			pr.handleSinkError(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, at, err))
 			return
 		}
 	}
@@ -101,29 +115,29 @@ func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedR
 			return // Stop here, so that Worker.Remove waits for one append rather than the entire response.
 		}
 		var head []byte
-		head, rest = batch.Split(rest, w.cfg.AppendBytesMax)
+		head, rest = batch.Split(rest, pr.appendBytesMax)
 		got, err := p.sink.AppendMirror(ctx, at, head)
 		if errors.Is(err, messages.ErrLowDiskSpace) {
-			w.awaitDiskSpace(ctx, p, queued, d, err)
+			pr.awaitDiskSpace(ctx, p, queued, d, err)
 			return
 		}
 		if err != nil {
 			if end := p.sink.State().End; end != at {
 				// Another writer moved the log end, so this response is stale.
-				w.log.Debug("discarded fetched batches because the local log end offset changed; fetching from the new end", p.logField(), zap.Int64(messages.FieldOffset, end), zap.Error(err))
+				pr.log.Debug("discarded fetched batches because the local log end offset changed; fetching from the new end", p.logField(), zap.Int64(messages.FieldOffset, end), zap.Error(err))
 				p.resumeAtLogEnd()
 				return
 			}
-			w.handleSinkError(ctx, p, fmt.Errorf("append %s at %d: %w", p.tp, at, err))
+			pr.handleSinkError(ctx, p, fmt.Errorf("append %s at %d: %w", p.tp, at, err))
 			return
 		}
 		end = got.End
-		p.lag.recordAppend(w.clock.Now(), len(head))
+		p.lag.recordAppend(pr.clock.Now(), len(head))
 		p.partialResponses, p.rangeTries = 0, 0
 		p.setMaxSize(p.baseBytes)
 	}
-	if err := w.raiseLogStart(ctx, p, d.LogStart, queued.response.HighWatermark); err != nil {
-		w.handleSinkError(ctx, p, fmt.Errorf("raise log start of %s to %d: %w", p.tp, d.LogStart, err))
+	if err := pr.raiseLogStart(ctx, p, d.LogStart, queued.response.HighWatermark); err != nil {
+		pr.handleSinkError(ctx, p, fmt.Errorf("raise log start of %s to %d: %w", p.tp, d.LogStart, err))
 		return
 	}
 	if d.Restart >= 0 {
@@ -138,7 +152,7 @@ func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedR
 		p.notify(NearEpoch{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: messages.NoEpoch, LeaderEpoch: p.sink.State().LeaderEpoch})
 	}
 	if d.Fail != nil {
-		w.failPartition(p, d.Fail)
+		pr.failPartition(p, d.Fail)
 		return
 	}
 	if !p.succeeded && (d.Scan.Batches > 0 || queued.response.HighWatermark <= end) {
@@ -146,7 +160,7 @@ func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedR
 		p.notify(FirstSuccess{})
 	}
 	if d.Scan.Batches == 0 && d.Scan.Partial != 0 {
-		w.handlePartialBatch(p, queued, d.Scan)
+		pr.handlePartialBatch(p, queued, d.Scan)
 	}
 }
 
@@ -157,13 +171,13 @@ const diskBackoffMax = 8 * time.Second
 // awaitDiskSpace drops batches for which there is no disk space, and fetches them again later. The
 // partition does not fail, so it resumes by itself however long the shortage lasts. It still follows
 // the source's log start, which frees space.
-func (w *Worker) awaitDiskSpace(ctx context.Context, p *partition, queued queuedResponse, d Decision, cause error) {
-	if err := w.raiseLogStart(ctx, p, d.LogStart, queued.response.HighWatermark); err != nil {
-		w.handleSinkError(ctx, p, fmt.Errorf("raise log start of %s to %d: %w", p.tp, d.LogStart, err))
+func (pr *processor) awaitDiskSpace(ctx context.Context, p *partition, queued queuedResponse, d Decision, cause error) {
+	if err := pr.raiseLogStart(ctx, p, d.LogStart, queued.response.HighWatermark); err != nil {
+		pr.handleSinkError(ctx, p, fmt.Errorf("raise log start of %s to %d: %w", p.tp, d.LogStart, err))
 		return
 	}
 	p.errorCount++
-	now := w.clock.Now()
+	now := pr.clock.Now()
 	p.lag.recordError(now, cause)
 	p.backoff(now.Add(min(time.Duration(p.errorCount)*time.Second, diskBackoffMax)))
 	p.resumeAtLogEnd()
@@ -171,7 +185,7 @@ func (w *Worker) awaitDiskSpace(ctx context.Context, p *partition, queued queued
 
 // raiseLogStart advances the local log start offset towards the source's, but not beyond the local
 // high watermark. Later responses advance it the rest of the way.
-func (w *Worker) raiseLogStart(ctx context.Context, p *partition, newStart, sourceEnd int64) error {
+func (pr *processor) raiseLogStart(ctx context.Context, p *partition, newStart, sourceEnd int64) error {
 	if newStart < 0 {
 		return nil
 	}
@@ -191,16 +205,16 @@ func (w *Worker) raiseLogStart(ctx context.Context, p *partition, newStart, sour
 // handlePartialBatch handles a response that contains only an incomplete batch. Brokers normally
 // return the first batch in full, so either this broker needs a larger fetch size or the batch's
 // length field is corrupt.
-func (w *Worker) handlePartialBatch(p *partition, queued queuedResponse, s Scanned) {
-	until := w.clock.Now().Add(w.cfg.Backoff)
+func (pr *processor) handlePartialBatch(p *partition, queued queuedResponse, s Scanned) {
+	until := pr.clock.Now().Add(pr.backoff)
 	if queued.response.HighWatermark > queued.offset {
 		p.partialResponses++
 		if s.Partial > 0 && p.raiseMaxSize(int32(s.Partial)) {
-			until = w.clock.Now() // Retry immediately with the larger size.
+			until = pr.clock.Now() // Retry immediately with the larger size.
 		}
 	}
 	if p.partialResponses >= partialResponsesMax {
-		w.failPartition(p, &CorruptError{
+		pr.failPartition(p, &CorruptError{
 			TopicPartition: p.tp, Offset: queued.offset,
 			Reason: fmt.Sprintf("batch declares %d bytes, but the source sent only %d in %d consecutive responses", s.Partial, len(queued.response.Batches), p.partialResponses),
 		})
@@ -213,31 +227,31 @@ func (w *Worker) handlePartialBatch(p *partition, queued queuedResponse, s Scann
 // handleSinkError handles an error from the local log. If the local leader has changed or the log
 // no longer accepts mirrored batches, it drops the fetched data and backs off, because the
 // partition is about to be removed from this worker anyway. Other errors fail the partition.
-func (w *Worker) handleSinkError(ctx context.Context, p *partition, err error) {
+func (pr *processor) handleSinkError(ctx context.Context, p *partition, err error) {
 	switch {
 	case ctx.Err() != nil:
 		return
 	case errors.Is(err, messages.ErrNotLeader), errors.Is(err, messages.ErrFencedLeaderEpoch), errors.Is(err, messages.ErrReadOnlyTopic):
-		w.log.Debug("local log rejected fetched batches after a leader or mode change; retrying after a backoff", p.logField(), zap.Error(err))
-		p.lag.recordError(w.clock.Now(), err)
-		p.backoff(w.clock.Now().Add(w.cfg.Backoff))
+		pr.log.Debug("local log rejected fetched batches after a leader or mode change; retrying after a backoff", p.logField(), zap.Error(err))
+		p.lag.recordError(pr.clock.Now(), err)
+		p.backoff(pr.clock.Now().Add(pr.backoff))
 		p.resumeAtLogEnd()
 	default:
-		w.failPartition(p, err)
+		pr.failPartition(p, err)
 	}
 }
 
 // failPartition removes the partition from the worker and reports err in a Failed event.
-func (w *Worker) failPartition(p *partition, err error) {
-	w.log.Error("partition failed during fetching and was removed from its fetcher", p.logField(), zap.Error(err))
-	w.evictPartition(p, Failed{Err: err})
-	p.lag.recordError(w.clock.Now(), err)
+func (pr *processor) failPartition(p *partition, err error) {
+	pr.log.Error("partition failed during fetching and was removed from its fetcher", p.logField(), zap.Error(err))
+	pr.partitions.evict(p, Failed{Err: err})
+	p.lag.recordError(pr.clock.Now(), err)
 }
 
 // reportTruncation logs a truncation, sends a Truncated event and resumes fetching at the new log
 // end.
-func (w *Worker) reportTruncation(p *partition, truncation Truncation, reason string) {
-	w.log.Warn("removed records from the local log to match the source", p.logField(), zap.String("reason", reason), zap.Int64("old_end", truncation.To), zap.Int64("first_removed_offset", truncation.From), zap.Int64("removed_records", truncation.Records))
+func (pr *processor) reportTruncation(p *partition, truncation Truncation, reason string) {
+	pr.log.Warn("removed records from the local log to match the source", p.logField(), zap.String("reason", reason), zap.Int64("old_end", truncation.To), zap.Int64("first_removed_offset", truncation.From), zap.Int64("removed_records", truncation.Records))
 	p.held = heldProgress{} // the source may write other records at the offsets that it reported
 	p.purgeWait.Store(nil)
 	p.notify(Truncated{Truncation: truncation, Reason: reason})
@@ -245,10 +259,10 @@ func (w *Worker) reportTruncation(p *partition, truncation Truncation, reason st
 }
 
 // handleErrorCode applies the errorPolicy for a partition's error code.
-func (w *Worker) handleErrorCode(ctx context.Context, p *partition, v View, queued queuedResponse) {
+func (pr *processor) handleErrorCode(ctx context.Context, p *partition, v View, queued queuedResponse) {
 	policy := policyFor(queued.response.Code)
 	err := codeError("Fetch of "+p.tp.String(), queued.response.Code, nil)
-	now := w.clock.Now()
+	now := pr.clock.Now()
 	p.lag.recordError(now, err)
 	p.errorCount++
 	if policy.Action != actionOutOfRange {
@@ -260,18 +274,18 @@ func (w *Worker) handleErrorCode(ctx context.Context, p *partition, v View, queu
 	if p.errorCount > 1 && level > zapcore.DebugLevel {
 		level = zapcore.DebugLevel // Repeated errors would flood the log.
 	}
-	w.log.Log(level, "source broker returned a fetch error for a partition", p.logField(), zap.String("error_name", policy.Name), zap.Int16("error_code", queued.response.Code), zap.Int64(messages.FieldOffset, queued.offset))
+	pr.log.Log(level, "source broker returned a fetch error for a partition", p.logField(), zap.String("error_name", policy.Name), zap.Int16("error_code", queued.response.Code), zap.Int64(messages.FieldOffset, queued.offset))
 	if policy.Action == actionRefresh {
 		p.topicVerified.Store(false)
 	}
 	if policy.CheckID {
-		if (p.errorCount-1)%idCheckEvery == 0 && !w.checkNotRecreated(ctx, p) {
+		if (p.errorCount-1)%idCheckEvery == 0 && !pr.checkNotRecreated(ctx, p) {
 			return
 		}
 	}
 	switch policy.Action {
 	case actionOutOfRange:
-		w.handleOutOfRange(ctx, p, v, queued)
+		pr.handleOutOfRange(ctx, p, v, queued)
 		return
 	case actionRefresh:
 		if !p.refreshSent {
@@ -280,22 +294,22 @@ func (w *Worker) handleErrorCode(ctx context.Context, p *partition, v View, queu
 		}
 	case actionBackoff, actionLeader, actionNewSession:
 	}
-	p.backoff(w.clock.Now().Add(w.cfg.Backoff))
+	p.backoff(pr.clock.Now().Add(pr.backoff))
 	p.resumeAtLogEnd()
 }
 
 // retryLater records a transient error and fetches the partition again after a backoff. It fails the
 // partition instead if the error calls for a hold.
-func (w *Worker) retryLater(ctx context.Context, p *partition, err error) {
+func (pr *processor) retryLater(ctx context.Context, p *partition, err error) {
 	if ctx.Err() != nil {
 		return
 	}
 	if isHold(err) {
-		w.failPartition(p, err)
+		pr.failPartition(p, err)
 		return
 	}
-	now := w.clock.Now()
+	now := pr.clock.Now()
 	p.lag.recordError(now, err)
-	p.backoff(now.Add(w.cfg.Backoff))
+	p.backoff(now.Add(pr.backoff))
 	p.resumeAtLogEnd()
 }

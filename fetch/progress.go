@@ -81,25 +81,25 @@ type heldProgress struct {
 type recordsWait struct{ seenAt, refetchAt time.Time }
 
 // appendAllowed carries out as much of a VerdictAppend as the horizon allows.
-func (w *Worker) appendAllowed(ctx context.Context, p *partition, local LocalState, queued queuedResponse, d Decision) {
+func (pr *processor) appendAllowed(ctx context.Context, p *partition, local LocalState, queued queuedResponse, d Decision) {
 	held := false
-	if w.cfg.Progress != nil {
-		held = w.holdRecords(p, queued, &d)
+	if pr.gate != nil {
+		held = pr.holdRecords(p, queued, &d)
 		if d.Restart < 0 {
-			d.LogStart = w.holdPurge(p, local, queued, d.LogStart)
+			d.LogStart = pr.holdPurge(p, local, queued, d.LogStart)
 		}
 	}
-	w.appendUnlessCompacted(ctx, p, local, queued, d)
+	pr.appendUnlessCompacted(ctx, p, local, queued, d)
 	if held {
-		p.lag.recordAppend(w.clock.Now(), 0) // the partition waits for others, so it is not stalled
+		p.lag.recordAppend(pr.clock.Now(), 0) // the partition waits for others, so it is not stalled
 		p.resumeAtLogEnd()
 	}
 }
 
 // holdRecords removes from d the batches of a progress topic that must wait, and reports whether
 // there were any. They are fetched again later.
-func (w *Worker) holdRecords(p *partition, queued queuedResponse, d *Decision) bool {
-	if patterns := w.cfg.Progress.ProgressTopics(); patterns != p.held.patterns {
+func (pr *processor) holdRecords(p *partition, queued queuedResponse, d *Decision) bool {
+	if patterns := pr.gate.ProgressTopics(); patterns != p.held.patterns {
 		p.held.patterns, p.held.isProgress = patterns, patterns.Match(p.tp.Topic)
 	}
 	if !p.held.isProgress || d.Scan.Batches == 0 {
@@ -107,12 +107,12 @@ func (w *Worker) holdRecords(p *partition, queued queuedResponse, d *Decision) b
 	}
 	end := &p.held.end
 	next, _, _ := nextFetchPosition(d.Scan.Good, queued.offset, frameBytesMax)
-	end.advance(sighting{queued.received, max(next, queued.response.HighWatermark)}, w.cfg.Progress.RecordHorizon())
+	end.advance(sighting{queued.received, max(next, queued.response.HighWatermark)}, pr.gate.RecordHorizon())
 	allowed := batchesBelow(d.Scan.Good, end.allowed)
 	if len(allowed) == len(d.Scan.Good) || len(end.waiting) == 0 {
 		return false
 	}
-	p.recordsWait.Store(&recordsWait{seenAt: end.waiting[0].at, refetchAt: w.clock.Now().Add(heldRefetch)})
+	p.recordsWait.Store(&recordsWait{seenAt: end.waiting[0].at, refetchAt: pr.clock.Now().Add(heldRefetch)})
 	d.Scan, d.Fail, d.Near = Scan(p.tp, allowed, queued.offset, frameBytesMax), nil, false
 	if len(allowed) == 0 && d.Restart >= 0 {
 		d.Restart, d.LogStart = messages.NoOffset, messages.NoOffset
@@ -133,7 +133,7 @@ func batchesBelow(batches []byte, end int64) []byte {
 
 // holdPurge returns how far the local log start may follow the source's, which is sourceStart or
 // NoOffset. What the topic's retention explains does not wait.
-func (w *Worker) holdPurge(p *partition, local LocalState, queued queuedResponse, sourceStart int64) int64 {
+func (pr *processor) holdPurge(p *partition, local LocalState, queued queuedResponse, sourceStart int64) int64 {
 	if sourceStart <= local.LogStart {
 		p.purgeWait.Store(nil)
 		return sourceStart
@@ -142,7 +142,7 @@ func (w *Worker) holdPurge(p *partition, local LocalState, queued queuedResponse
 	if start.isNew(sourceStart) {
 		start.allowed = max(start.allowed, p.sink.ExpiredBelow(sourceStart, queued.response.HighWatermark))
 	}
-	start.advance(sighting{queued.received, sourceStart}, w.cfg.Progress.PurgeHorizon(p.tp.Topic))
+	start.advance(sighting{queued.received, sourceStart}, pr.gate.PurgeHorizon(p.tp.Topic))
 	if len(start.waiting) == 0 {
 		p.purgeWait.Store(nil)
 	} else {
@@ -152,12 +152,12 @@ func (w *Worker) holdPurge(p *partition, local LocalState, queued queuedResponse
 }
 
 // recordsMustWait reports whether fetching p now would only bring records that are still held.
-func (w *Worker) recordsMustWait(p *partition, now time.Time) bool {
+func (pl *planner) recordsMustWait(p *partition, now time.Time) bool {
 	wait := p.recordsWait.Load()
 	if wait == nil {
 		return false
 	}
-	if now.Before(wait.refetchAt) && wait.seenAt.After(w.cfg.Progress.RecordHorizon()) {
+	if now.Before(wait.refetchAt) && wait.seenAt.After(pl.gate.RecordHorizon()) {
 		return true
 	}
 	p.recordsWait.CompareAndSwap(wait, nil)
@@ -166,13 +166,13 @@ func (w *Worker) recordsMustWait(p *partition, now time.Time) bool {
 
 // releasePurge handles a partition that an incremental response omitted. The source does not report
 // an unchanged log start again, so an empty response is queued once a purge may be followed.
-func (w *Worker) releasePurge(ctx context.Context, p *partition, requested fetchEntry, version int16, e fetchTiming) {
+func (l *fetchLoop) releasePurge(ctx context.Context, p *partition, requested fetchEntry, version int16, e fetchTiming) {
 	wait := p.purgeWait.Load()
-	if wait == nil || w.cfg.Progress == nil || requested.refetchLast || wait.at.After(w.cfg.Progress.PurgeHorizon(p.tp.Topic)) {
+	if wait == nil || l.cfg.Progress == nil || requested.refetchLast || wait.at.After(l.cfg.Progress.PurgeHorizon(p.tp.Topic)) {
 		return
 	}
 	reply := PartitionResponse{HighWatermark: p.reportedHW, LogStart: wait.offset, DivergingEpoch: messages.NoEpoch, DivergingEnd: messages.NoOffset}
 	if _, wake := p.enqueue(queuedResponse{offset: requested.position.offset, response: reply, version: version, fetchTiming: e}, frameBytesMax); wake {
-		w.scheduleAppender(ctx, p)
+		l.appenders.schedule(ctx, p)
 	}
 }

@@ -138,10 +138,6 @@ func (l sourceLog) readBatches(ctx context.Context, offset int64, maxBytes int) 
 	return nil, fmt.Errorf("compare %s at offset %d: %w", l.tp, offset, errNotReadable)
 }
 
-func (w *Worker) sourceLog(p *partition) sourceLog {
-	return sourceLog{leader: w.client.SeedBrokers()[0], address: w.cfg.Address, tp: p.tp, epoch: p.sourceEpoch()}
-}
-
 func listOffsetsRequest(tp messages.TopicPartition, timestamp int64, epoch int32) *kmsg.ListOffsetsRequest {
 	kp := kmsg.NewListOffsetsRequestTopicPartition()
 	kp.Partition, kp.Timestamp, kp.CurrentLeaderEpoch, kp.MaxNumOffsets = tp.Partition, timestamp, epoch, 1

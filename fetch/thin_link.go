@@ -22,9 +22,9 @@ const (
 
 // holdReservation returns an idempotent function that releases n reserved bytes. They are also released
 // after reserveTimeMax.
-func (w *Worker) holdReservation(n int64) (release func()) {
-	once := sync.OnceFunc(func() { w.cfg.Budget.Release(n) })
-	stop := w.clock.AfterFunc(reserveTimeMax, once)
+func (l *fetchLoop) holdReservation(n int64) (release func()) {
+	once := sync.OnceFunc(func() { l.cfg.Budget.Release(n) })
+	stop := l.clock.AfterFunc(reserveTimeMax, once)
 	return func() {
 		stop()
 		once()
@@ -34,14 +34,14 @@ func (w *Worker) holdReservation(n int64) (release func()) {
 // withoutServedTopics removes the lagging partitions of the topics that had records in the last response, if that was
 // slow and another topic lags. The source rotates only partitions, so a topic would otherwise wait one slow response for each
 // partition of a backlog. A partition that returns to the fetch session joins the end of its order.
-func (w *Worker) withoutServedTopics(plan fetchPlan) fetchPlan {
-	if len(w.servedTopics) == 0 {
+func (pl *planner) withoutServedTopics(plan fetchPlan) fetchPlan {
+	if len(pl.servedTopics) == 0 {
 		return plan
 	}
 	others, lagging := plan, false
 	others.entries, others.partitions = nil, nil
 	for i, p := range plan.partitions {
-		if !w.servedTopics[p.tp.Topic] || !p.isLagging() {
+		if !pl.servedTopics[p.tp.Topic] || !p.isLagging() {
 			others.entries, others.partitions = append(others.entries, plan.entries[i]), append(others.partitions, p)
 			lagging = lagging || p.isLagging()
 		}

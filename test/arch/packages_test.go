@@ -96,9 +96,9 @@ func TestHandWrittenFilesHaveAtMost800Lines(t *testing.T) {
 
 // A type with many methods shares its state among too many concerns. The methods of an embedded type
 // count only for that type, because they cannot reach the outer one's state.
-func TestStorageAndReplicaTypesDeclareAtMost70Methods(t *testing.T) {
+func TestStorageReplicaAndFetchTypesDeclareAtMost70Methods(t *testing.T) {
 	for _, p := range packages(t) {
-		if !within(p.path(), "persistence cluster/replica") {
+		if !within(p.path(), "persistence cluster/replica fetch") {
 			continue
 		}
 		methods := map[string]int{}

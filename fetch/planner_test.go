@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/internal/clock"
 	"kagami/messages"
 )
 
@@ -18,21 +17,31 @@ type idleSink struct{ Sink }
 
 func (idleSink) State() LocalState { return LocalState{End: 1, HighWatermark: 1} }
 
-func idleWorker(partitions int) *Worker {
-	w := &Worker{partitions: map[messages.TopicPartition]*partition{}, window: window{scale: 1}, clock: clock.Wall{}}
-	w.cfg.Credit, w.cfg.PartitionMaxBytes = 2<<20, 1<<20
-	for i := range partitions {
-		tp := messages.TopicPartition{Topic: fmt.Sprint("topic-", i/100), Partition: int32(i % 100)}
-		w.partitions[tp] = newPartition(Assignment{TopicPartition: tp, TopicID: messages.TopicID{byte(i / 100), 1}, Sink: idleSink{}}, 1<<20)
-	}
-	w.changed = true
-	return w
+// idlePlanner plans the requests of one fetch session for partitions that receive no records.
+type idlePlanner struct {
+	*planner
+	session session
+	window  window
+	now     time.Time
 }
 
-// idleRound builds one request and simulates an empty response to it.
-func (w *Worker) idleRound() *kmsg.FetchRequest {
+func newIdlePlanner(tb testing.TB, partitions int) *idlePlanner {
+	tb.Helper()
+	set := newPartitionSet(NewBudget(1), newWakeup())
+	for i := range partitions {
+		tp := messages.TopicPartition{Topic: fmt.Sprint("topic-", i/100), Partition: int32(i % 100)}
+		require.NoError(tb, set.add(newPartition(Assignment{TopicPartition: tp, TopicID: messages.TopicID{byte(i / 100), 1}, Sink: idleSink{}}, 1<<20)))
+	}
+	cfg := WorkerConfig{Credit: 2 << 20, PartitionMaxBytes: 1 << 20}
+	return &idlePlanner{planner: newPlanner(cfg, set), window: window{scale: 1}, now: time.Unix(1, 0)}
+}
+
+func (w *idlePlanner) plan() fetchPlan { return w.planFetch(w.now, &w.session, &w.window) }
+
+// idleFetch builds one request and simulates an empty response to it.
+func (w *idlePlanner) idleFetch() *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
-	r := w.planFetch(w.clock.Now())
+	r := w.plan()
 	w.session.fillRequest(req, r.entries, r.byID, r.serial)
 	w.session.handleResponse(req.GetVersion()+17, 7)
 	return req
@@ -52,54 +61,53 @@ func TestReusedFetchPlanDoesNotHidePartitionChanges(t *testing.T) {
 		return n
 	}
 	const partitions = 250
-	w := idleWorker(partitions)
-	require.Equal(t, partitions, named(w.idleRound()), "a full request")
+	w := newIdlePlanner(t, partitions)
+	require.Equal(t, partitions, named(w.idleFetch()), "a full request")
 	for range 3 {
-		req := w.idleRound()
+		req := w.idleFetch()
 		require.Zero(t, named(req)+forgotten(req))
 		require.EqualValues(t, 7, req.SessionID)
 	}
 	require.Len(t, w.lastPlan.members, partitions)
 
 	tp := messages.TopicPartition{Topic: "topic-1", Partition: 3}
-	p := w.partitions[tp]
-	p.backoff(w.clock.Now().Add(time.Hour))
-	require.Equal(t, 1, forgotten(w.idleRound()))
+	p := w.partitions.get(tp)
+	p.backoff(w.now.Add(time.Hour))
+	require.Equal(t, 1, forgotten(w.idleFetch()))
 	// Plan a request that includes the partition, but do not send it. The fetch session must be
 	// unaffected, so the next request neither adds nor removes a partition.
 	p.backoff(time.Time{})
-	w.planFetch(w.clock.Now())
-	p.backoff(w.clock.Now().Add(time.Hour))
-	require.Zero(t, forgotten(w.idleRound())+named(w.idleRound()))
+	w.plan()
+	p.backoff(w.now.Add(time.Hour))
+	require.Zero(t, forgotten(w.idleFetch())+named(w.idleFetch()))
 	p.backoff(time.Time{})
-	require.Equal(t, 1, named(w.idleRound()), "the partition returns after its backoff")
-	require.Zero(t, named(w.idleRound()))
+	require.Equal(t, 1, named(w.idleFetch()), "the partition returns after its backoff")
+	require.Zero(t, named(w.idleFetch()))
 
 	p.mu.Lock()
 	p.next, p.comparisonsDone = 5, p.comparisonsRequested
 	p.mu.Unlock()
-	req := w.idleRound()
+	req := w.idleFetch()
 	require.Equal(t, 1, named(req))
 	require.EqualValues(t, 5, req.Topics[0].Partitions[0].FetchOffset)
 	require.EqualValues(t, 5, w.lastPlan.members[tp].offset)
 
 	// A partition that is added again starts a new session, even at the same offset.
-	w.mu.Lock()
 	again := newPartition(Assignment{TopicPartition: tp, TopicID: p.id, Sink: idleSink{}}, 1<<20)
 	again.next, again.comparisonsDone = 5, again.comparisonsRequested
-	w.partitions[tp], w.changed, w.removedPartitions = again, true, []messages.TopicPartition{tp}
-	w.mu.Unlock()
-	require.Equal(t, partitions, named(w.idleRound()))
+	require.NoError(t, w.partitions.remove(t.Context(), tp))
+	require.NoError(t, w.partitions.add(again))
+	require.Equal(t, partitions, named(w.idleFetch()))
 	require.Same(t, again, w.lastPlan.members[tp].p)
 }
 
-// BenchmarkIdleRound measures the cost of one request for 10,000 idle partitions.
-func BenchmarkIdleRound(b *testing.B) {
-	w := idleWorker(10_000)
-	w.idleRound()
+// BenchmarkIdleFetch measures the cost of one request for 10,000 idle partitions.
+func BenchmarkIdleFetch(b *testing.B) {
+	w := newIdlePlanner(b, 10_000)
+	w.idleFetch()
 	b.ReportAllocs()
 	for b.Loop() {
-		w.idleRound()
+		w.idleFetch()
 	}
 }
 
@@ -107,14 +115,13 @@ func BenchmarkIdleRound(b *testing.B) {
 // partitions must release their memory.
 func TestIdleFetchRequestsAllocateLittle(t *testing.T) {
 	const partitions = 2000
-	w := &Worker{cfg: WorkerConfig{Credit: 1 << 20, PartitionMaxBytes: 1 << 20}}
+	w := newIdlePlanner(t, 0)
 	for n := range int32(partitions) {
 		a := Assignment{TopicPartition: messages.TopicPartition{Topic: "t", Partition: n}, TopicID: messages.TopicID{1}, Sink: idleSink{}}
-		w.order = append(w.order, newPartition(a, w.cfg.PartitionMaxBytes))
+		w.order = append(w.order, newPartition(a, w.partitionMaxBytes))
 	}
-	now := time.Unix(1, 0)
 	nextRequest := func() *kmsg.FetchRequest {
-		r, req := w.planFetch(now), kmsg.NewPtrFetchRequest()
+		r, req := w.plan(), kmsg.NewPtrFetchRequest()
 		require.Len(t, r.entries, len(w.order))
 		require.Len(t, r.members, len(w.order))
 		w.session.fillRequest(req, r.entries, r.byID, r.serial)
@@ -123,14 +130,14 @@ func TestIdleFetchRequestsAllocateLittle(t *testing.T) {
 	require.Len(t, nextRequest().Topics[0].Partitions, partitions)
 	w.session.handleResponse(13, 7)
 	require.Empty(t, nextRequest().Topics, "nothing has changed")
-	const rounds, roundBytes = 20, 64 << 10
+	const requests, requestBytes = 20, 64 << 10
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	for range rounds {
+	for range requests {
 		nextRequest()
 	}
 	runtime.ReadMemStats(&after)
-	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(rounds*roundBytes))
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(requests*requestBytes))
 
 	w.order = w.order[:10]
 	req := nextRequest()
