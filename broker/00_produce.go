@@ -287,7 +287,7 @@ func (s *Server) checkProduce(r *request, req *kmsg.ProduceRequest, t *metadata.
 		return kafkaError(kerr.InvalidTopicException, "clients may not write to internal topic "+t.Name)
 	case !t.Move.IsZero():
 		return fmt.Errorf("%w: topic %s has moved to the target cluster %s; write to it there", messages.ErrReadOnlyTopic, t.Name, t.Move.ClusterID)
-	case t.IsFenced():
+	case t.IsWriteFenced():
 		return fmt.Errorf("%w: topic %s is fenced (%s); deleting its config %s allows writes, but this cluster lacks what was written elsewhere meanwhile",
 			messages.ErrReadOnlyTopic, t.Name, t.Configs[config.MirrorWriteFence], config.MirrorWriteFence)
 	default:

@@ -232,7 +232,7 @@ func nodeIDs(ids []messages.NodeID) []int32 {
 // the ACLs allow it. It returns true if the controller processed a creation command, even if some
 // topics in it failed. The client sees a failed creation as an unknown topic.
 func (s *Server) autoCreateTopics(ctx context.Context, r *request, img *metadata.Image, req *kmsg.MetadataRequest) bool {
-	if s.brokerConfig(config.AutoCreateTopics) != "true" || s.fenced() {
+	if s.brokerConfig(config.AutoCreateTopics) != "true" || s.nodeFenced() {
 		return false
 	}
 	var cmd messages.CreateTopics

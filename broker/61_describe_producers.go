@@ -48,7 +48,7 @@ func (s *Server) activeProducers(r *request, t *metadata.Topic, name string, par
 		return nil, messages.ErrUnknownTopicOrPartition
 	}
 	part, err := s.leaderReplica(t, partition, messages.NoEpoch)
-	if errors.Is(err, messages.ErrNotLeader) && !s.fenced() {
+	if errors.Is(err, messages.ErrNotLeader) && !s.nodeFenced() {
 		if follower, ok := s.deps.Partitions.Follower(t.Key(partition)); ok {
 			part, err = follower, nil
 		}

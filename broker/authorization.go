@@ -20,7 +20,7 @@ func (s *Server) allowed(r *request, op Operation, kind ResourceKind, name strin
 	return ok
 }
 
-// isPartOfStop reports whether r needs op to stop topics, or to fence them on the source in a
+// isPartOfStop reports whether r needs op to stop topics, or to set their write fence on the source in a
 // switchover. No copied ACL may prevent that.
 func isPartOfStop(r *request, op Operation) bool {
 	return r.api.key == wire.KeyStopMirrorTopics || r.api.key == wire.KeyRelayToSource && op == OpAlterConfigs

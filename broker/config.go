@@ -58,8 +58,8 @@ type Config struct {
 	// no in-sync replica. It returns a description of the lost records.
 	ElectUnclean func(ctx context.Context, by messages.Requester, key messages.PartitionKey, dryRun bool) (string, error)
 
-	// Fence is nil in a single-node cluster.
-	Fence Fence
+	// NodeFence is nil in a single-node cluster.
+	NodeFence NodeFence
 
 	// LogLevel, if set, is exposed to clients as the root broker logger.
 	LogLevel *zap.AtomicLevel

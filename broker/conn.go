@@ -135,7 +135,7 @@ func (c *conn) run(ctx context.Context) {
 // or exit.
 func (c *conn) logClose(err error) {
 	switch {
-	case err == nil, errors.Is(err, io.EOF) && !errors.Is(err, errFrameTruncated), errors.Is(err, net.ErrClosed), errors.Is(err, ErrServerClosed), errors.Is(err, errOtherBroker), errors.Is(err, errFenced):
+	case err == nil, errors.Is(err, io.EOF) && !errors.Is(err, errFrameTruncated), errors.Is(err, net.ErrClosed), errors.Is(err, ErrServerClosed), errors.Is(err, errOtherBroker), errors.Is(err, errNodeFenced):
 		c.log.Debug("connection closed")
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		c.log.Debug("closed client connection after a read or write timeout", zap.Error(err))
@@ -502,8 +502,8 @@ func (c *conn) handle(ctx context.Context, r *request) (rep reply) {
 	if c.log.Core().Enabled(zap.DebugLevel) {
 		c.log.Debug("handling request", zap.String("api", r.api.name), zap.Int16("version", r.version), zap.String("client_id", r.requester.ClientID))
 	}
-	if c.s.fenced() {
-		return c.s.handleFenced(ctx, r)
+	if c.s.nodeFenced() {
+		return c.s.handleOnFencedNode(ctx, r)
 	}
 	return r.api.handle(c.s, ctx, r)
 }

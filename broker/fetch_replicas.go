@@ -86,7 +86,7 @@ func (f *pendingFetch) readFollower(topic *metadata.Topic, t *fetchTarget, limit
 	key := topic.Key(t.key.partition)
 	p, _ := topic.Partition(t.key.partition)
 	part, ok := f.s.deps.Partitions.Follower(key)
-	if !ok || p.Leader == f.s.cfg.NodeID || f.s.fenced() {
+	if !ok || p.Leader == f.s.cfg.NodeID || f.s.nodeFenced() {
 		return messages.ErrNotLeader
 	}
 	state := part.State()

@@ -8,7 +8,7 @@ import (
 )
 
 // Producers send several requests without waiting for the responses, five with Java's defaults. An append
-// costs a round of replication almost regardless of its size, so a connection handles the Produce requests
+// costs a replication round trip almost regardless of its size, so a connection handles the Produce requests
 // that have arrived together as one group. A partition's batches then share one append.
 
 const (

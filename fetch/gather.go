@@ -1,6 +1,6 @@
 package fetch
 
-// An append costs a round of replication almost regardless of its size. So a busy worker pauses between requests,
+// An append costs a replication round trip almost regardless of its size. So a busy worker pauses between requests,
 // and lets the source gather batches that are then fetched and appended together.
 
 import "time"

@@ -89,10 +89,10 @@ func TestClusterIDIsVerifiedOncePerConnection(t *testing.T) {
 	a.TopicID = topicID
 	require.NoError(t, w.Add(t.Context(), a))
 	sink.waitEnd(t, 10)
-	for round := 1; round <= 3; round++ {
+	for iteration := 1; iteration <= 3; iteration++ {
 		before := len(c.Seen(keyFetch))
 		require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= before+30 }))
-		require.Len(t, c.Seen(keyMetadata), round)
+		require.Len(t, c.Seen(keyMetadata), iteration)
 		c.Broker(0).Down()
 		require.NoError(t, c.Broker(0).Up())
 	}

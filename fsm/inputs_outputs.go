@@ -52,9 +52,9 @@ type (
 	// such as NOT_COORDINATOR or a timeout, are not reported: the caller retries those writes
 	// itself.
 	WriteRefused struct {
-		Number int64
-		Fenced bool // The write was rejected because the partition has a newer leader epoch.
-		Text   string
+		Number      int64
+		FencedEpoch bool // The write was rejected because the partition has a newer leader epoch.
+		Text        string
 	}
 
 	// Truncated reports that the log was truncated to the end of the last mirror epoch.
@@ -262,8 +262,8 @@ type (
 	Refused struct{ Err error }
 	// Permanent reports that the retry attempts are exhausted.
 	Permanent struct{ Attempt int16 }
-	// Fenced reports that the coordinator rejected a write.
-	Fenced struct{ Text string }
+	// WriteRejected reports that the coordinator rejected a write.
+	WriteRejected struct{ Text string }
 	// Mismatch reports that the last mirror epoch stored at the coordinator differs from the one
 	// that a stop computed from the log.
 	Mismatch struct{ Stored, Computed int32 }
@@ -286,5 +286,5 @@ func (RefreshSource) output()  {}
 func (Moved) output()          {}
 func (Refused) output()        {}
 func (Permanent) output()      {}
-func (Fenced) output()         {}
+func (WriteRejected) output()  {}
 func (Mismatch) output()       {}

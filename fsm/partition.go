@@ -297,8 +297,8 @@ func (p *Partition) onWriteRefused(in WriteRefused) {
 		p.staleInputs++
 		return
 	}
-	p.emit(Fenced{Text: in.Text})
-	if in.Fenced && p.pending.epoch >= p.epoch {
+	p.emit(WriteRejected{Text: in.Text})
+	if in.FencedEpoch && p.pending.epoch >= p.epoch {
 		// A newer leader exists. Stop now instead of waiting for the metadata update.
 		p.resign()
 		return

@@ -76,7 +76,7 @@ func (f *fixture) handleOutput(o fsm.Output) {
 	case fsm.Align, fsm.AwaitReplicas, fsm.Fetch, fsm.Unfetch, fsm.RaiseEpoch, fsm.RunStep, fsm.OpenPartition:
 		f.last = o
 		f.outputs = append(f.outputs, outputName(o))
-	case fsm.ClosePartition, fsm.Cancel, fsm.RefreshSource, fsm.Refused, fsm.Permanent, fsm.Fenced, fsm.Mismatch:
+	case fsm.ClosePartition, fsm.Cancel, fsm.RefreshSource, fsm.Refused, fsm.Permanent, fsm.WriteRejected, fsm.Mismatch:
 		f.outputs = append(f.outputs, outputName(o))
 	}
 }
@@ -720,8 +720,8 @@ func TestFencedLeaderStops(t *testing.T) {
 	r.storeAsOtherLeader(messages.StateFailed, 90)
 	r.deferWrites = true
 	r.failCurrentWork(fsm.CauseInternal)
-	r.sendInput(fsm.WriteRefused{Number: r.deferred[0].Write.Number, Fenced: true})
-	require.Equal(t, []string{"Cancel", "Fenced", "Cancel", "ClosePartition", "Unfetch"}, r.outputs)
+	r.sendInput(fsm.WriteRefused{Number: r.deferred[0].Write.Number, FencedEpoch: true})
+	require.Equal(t, []string{"Cancel", "WriteRejected", "Cancel", "ClosePartition", "Unfetch"}, r.outputs)
 	require.Equal(t, messages.StateUnknown, r.part.State())
 }
 

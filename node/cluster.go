@@ -320,7 +320,7 @@ func (n *Node) connectBroker(cfg *broker.Config) error {
 		Members: n.members, Local: n.journal, Bus: n.bus, Store: n.store, Controller: n.controller, ClampOffsets: n.mirroring.ClampOffsets, Log: n.log,
 	}
 	cfg.Live, cfg.InSync, cfg.OutOfSync, cfg.ElectUnclean = n.health.Advertised, n.health.InSync, n.health.OutOfSync, elector.Elect
-	cfg.Fence = n.health
+	cfg.NodeFence = n.health
 	if n.holdsJournal() {
 		cfg.JournalUse = n.upkeep.Use
 	}

@@ -66,7 +66,7 @@ func TestNodeWithDeadlockedJetStreamLosesItsRolesAndGivesUp(t *testing.T) {
 	require.ErrorContains(t, stuck.Queries().Ready(t.Context()), "its JetStream does not respond")
 	require.Equal(t, "journal", other.Sample().Cluster.Sick[fmt.Sprint(id)])
 
-	// Each node counts its own rounds, so the stuck node can reach the verdict a round later than the others.
+	// Each node counts its own periods, so the stuck node can reach the verdict a period later than the others.
 	testkit.Eventually(t, func() bool {
 		_, err = stuck.Queries().Query(t.Context(), "nodes", nil)
 		return err != nil

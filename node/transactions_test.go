@@ -102,7 +102,7 @@ func TestTxnOutputIsExactlyOnceAcrossRestarts(t *testing.T) {
 		nodetest.CreateTopic(t, cl, "in", 1, 100, nil)
 		nodetest.CreateTopic(t, cl, "out", 1, 0, nil)
 		var want []string
-		for round := range 3 {
+		for iteration := range 3 {
 			s, err := kgo.NewGroupTransactSession(testkit.Options(n.Kafka(), kgo.TransactionalID("eos"), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
 				kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxBytes(100))...)
 			require.NoError(t, err)
@@ -117,7 +117,7 @@ func TestTxnOutputIsExactlyOnceAcrossRestarts(t *testing.T) {
 					s.Produce(ctx, &kgo.Record{Topic: "out", Value: fmt.Appendf(nil, "%d", r.Offset)}, written.Promise())
 				}
 				require.NoError(t, written.Err())
-				commit := (tried+round)%3 != 1
+				commit := (tried+iteration)%3 != 1
 				ok, err := s.End(ctx, kgo.TransactionEndTry(commit))
 				require.NoError(t, err)
 				require.Equal(t, commit, ok)

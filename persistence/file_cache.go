@@ -38,15 +38,15 @@ type cachedFile struct {
 	f     File
 	refs  int
 	dirty bool // set if the file was written since it was opened or last synced
-	// syncRound is 0 unless the file was closed with unsynced writes. It is then the number of the
+	// syncfsNumber is 0 unless the file was closed with unsynced writes. It is then the number of the
 	// syncfs call that will make them durable.
-	syncRound uint64
-	dropped   bool  // set when the log no longer needs the file, so that the last release closes it
-	syncErr   error // error from syncing or closing on eviction; returned by every later acquire
-	readers   int   // number of Log.Read results (Chunks) that still refer to the file
-	readEnd   int64 // the highest byte position that those Read results refer to
-	prev      *cachedFile
-	nextIdle  *cachedFile
+	syncfsNumber uint64
+	dropped      bool  // set when the log no longer needs the file, so that the last release closes it
+	syncErr      error // error from syncing or closing on eviction; returned by every later acquire
+	readers      int   // number of Log.Read results (Chunks) that still refer to the file
+	readEnd      int64 // the highest byte position that those Read results refer to
+	prev         *cachedFile
+	nextIdle     *cachedFile
 }
 
 func newFileCache(fsys FS, limit int, group *groupSync) *fileCache {
@@ -188,11 +188,11 @@ func (c *fileCache) closeInBackground(files []File) {
 // syncAcquired makes a file durable that the caller has acquired.
 func (c *fileCache) syncAcquired(cf *cachedFile, f File) error {
 	c.mu.Lock()
-	late := cf.syncRound
-	cf.dirty, cf.syncRound = false, 0
+	late := cf.syncfsNumber
+	cf.dirty, cf.syncfsNumber = false, 0
 	c.mu.Unlock()
 	if late > 0 {
-		if now, err := c.group.waitForRound(late); now || err != nil {
+		if now, err := c.group.waitForSyncfs(late); now || err != nil {
 			return err
 		}
 	}
@@ -228,7 +228,7 @@ func (c *fileCache) evictExcessLocked() (out []victim) {
 		if cf.dirty {
 			v.wrote, v.sync, cf.dirty = true, true, false
 			if number, ok := c.group.canDeferSync(cf.path()); ok {
-				v.sync, cf.syncRound = false, number
+				v.sync, cf.syncfsNumber = false, number
 			}
 		}
 		out = append(out, v)

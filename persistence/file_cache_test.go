@@ -69,7 +69,7 @@ func TestEvictedDirtyFileBecomesDurable(t *testing.T) {
 			for _, cf := range files[:2] { // the cache holds one file, so the first two were evicted
 				require.ErrorIs(t, (&logFiles{cache: cache}).syncCached(cf), c.all)
 			}
-			require.Equal(t, c.evicted == 0, group != nil && group.startedRound > 0)
+			require.Equal(t, c.evicted == 0, group != nil && group.lastStarted > 0)
 			if c.all != nil { // after a failed syncfs, eviction falls back to fsync
 				before := fsys.syncs
 				f, err := cache.acquire(files[0], false)
@@ -94,7 +94,7 @@ func TestFilesThatWaitForASyncStayWithinTheLimit(t *testing.T) {
 		group := &groupSync{syncfs: func(*os.File) error { <-disk; return nil }, sameFS: func(string) bool { return true }}
 		cache := newFileCache(OSFS{}, limit, group)
 		for base := range int64(3 * limit) {
-			cf := &cachedFile{dir: dir, base: base, suffix: logSuffix, syncRound: 1}
+			cf := &cachedFile{dir: dir, base: base, suffix: logSuffix, syncfsNumber: 1}
 			go func() { assert.NoError(t, (&logFiles{cache: cache}).syncCached(cf)) }()
 		}
 		synctest.Wait()

@@ -31,12 +31,12 @@ type groupSync struct {
 	syncfs func(*os.File) error
 	sameFS func(name string) bool // reports whether a file is on the same file system as root
 
-	mu             sync.Mutex
-	directSyncs    int           // fsync calls in flight
-	startedRound   uint64        // number of syncfs calls started so far
-	succeededRound uint64        // sequence number of the last syncfs call that succeeded
-	running        chan struct{} // closed when the syncfs call in flight returns; nil if there is none
-	failure        error         // error of the syncfs that failed; only fsync is used from then on
+	mu            sync.Mutex
+	directSyncs   int           // fsync calls in flight
+	lastStarted   uint64        // number of syncfs calls started so far
+	lastSucceeded uint64        // sequence number of the last syncfs call that succeeded
+	running       chan struct{} // closed when the syncfs call in flight returns; nil if there is none
+	failure       error         // error of the syncfs that failed; only fsync is used from then on
 }
 
 // newGroupFS returns nil if syncfs does not report errors on this system or dir cannot be opened.
@@ -112,26 +112,26 @@ func (g *groupSync) sync(name string, fsync func() error) error {
 }
 
 // canDeferSync reports whether a file with unsynced writes may be closed without fsync. If so, the
-// caller can make the file durable later by passing the returned round to waitForRound. g may be
+// caller can make the file durable later by passing the returned number to waitForSyncfs. g may be
 // nil.
-func (g *groupSync) canDeferSync(name string) (round uint64, ok bool) {
+func (g *groupSync) canDeferSync(name string) (number uint64, ok bool) {
 	if g == nil {
 		return 0, false
 	}
 	g.mu.Lock()
-	next, broken := g.startedRound+1, g.failure != nil
+	next, broken := g.lastStarted+1, g.failure != nil
 	g.mu.Unlock()
 	return next, !broken && g.sameFS(name)
 }
 
-// waitForRound waits until the syncfs call with the given number, or a later one, has succeeded.
-// coversLatestWrites is true if that syncfs started after waitForRound was called, and so has also
+// waitForSyncfs waits until the syncfs call with the given number, or a later one, has succeeded.
+// coversLatestWrites is true if that syncfs started after waitForSyncfs was called, and so has also
 // synced all writes made up to now. An error may stem from any file on the file system.
-func (g *groupSync) waitForRound(round uint64) (coversLatestWrites bool, err error) {
+func (g *groupSync) waitForSyncfs(number uint64) (coversLatestWrites bool, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {
-	case g.succeededRound >= round:
+	case g.lastSucceeded >= number:
 		return false, nil
 	case g.waitLocked():
 		return true, nil
@@ -143,7 +143,7 @@ func (g *groupSync) waitForRound(round uint64) (coversLatestWrites bool, err err
 // waitLocked waits for a syncfs that starts after waitLocked was called, and reports whether that
 // syncfs succeeded. The first waiter calls syncfs on behalf of all others.
 func (g *groupSync) waitLocked() bool {
-	for round := g.startedRound + 1; g.succeededRound < round; {
+	for number := g.lastStarted + 1; g.lastSucceeded < number; {
 		switch running := g.running; {
 		case g.failure != nil:
 			return false
@@ -153,13 +153,13 @@ func (g *groupSync) waitLocked() bool {
 			g.mu.Lock()
 		default:
 			g.running = make(chan struct{})
-			g.startedRound++
+			g.lastStarted++
 			g.mu.Unlock()
 			err := g.syncfs(g.root)
 			g.mu.Lock()
 			g.failure = err
 			if err == nil {
-				g.succeededRound = g.startedRound
+				g.lastSucceeded = g.lastStarted
 			}
 			close(g.running)
 			g.running = nil

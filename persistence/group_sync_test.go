@@ -58,7 +58,7 @@ func TestConcurrentSyncsShareOneSyncfs(t *testing.T) {
 		b.releaseSyncfs <- nil
 		synctest.Wait()
 		require.EqualValues(t, 101, b.done.Load())
-		require.EqualValues(t, 2, b.g.startedRound)
+		require.EqualValues(t, 2, b.g.lastStarted)
 		close(b.releaseFsync)
 		b.all.Wait()
 		b.sync(3)

@@ -8,7 +8,7 @@ import (
 // ReplicaState is a snapshot of a replica as its leader sees it.
 type ReplicaState struct {
 	LeaderEpoch int32 // leader epoch in this cluster, not the source's
-	// Generation is a fencing token. It changes with the leader, the Mode or a truncation, and
+	// Generation changes with the leader, the Mode or a truncation, and
 	// appends that carry an earlier value are rejected.
 	Generation    int64
 	Mode          messages.Mode

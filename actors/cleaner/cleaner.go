@@ -83,10 +83,9 @@ type cleanerSettings struct {
 	rate     float64 // limit on compaction I/O, in bytes per second
 }
 
-// logState is what the cleaner remembers about a log between rounds. A round is one pass over all
-// logs.
+// logState is what the cleaner remembers about a log between its passes over all logs.
 type logState struct {
-	round      uint64 // latest pass over the logs that saw this log; used to detect deleted logs
+	pass       uint64 // latest pass over the logs that saw this log; used to detect deleted logs
 	checked    bool
 	end        int64
 	settings   replica.CompactionSettings
@@ -133,7 +132,7 @@ func (c *Cleaner) Close() {
 func (c *Cleaner) wakeUp() { wakeup.Send(c.wake) }
 
 func (c *Cleaner) run(ctx context.Context) {
-	for round := uint64(1); ; round++ {
+	for pass := uint64(1); ; pass++ {
 		stop := c.config.Clock.AfterFunc(c.current.Load().backoff, c.wakeUp)
 		select {
 		case <-ctx.Done():
@@ -143,7 +142,7 @@ func (c *Cleaner) run(ctx context.Context) {
 			stop()
 		}
 		if c.current.Load().enabled {
-			c.compactDueLogs(ctx, round)
+			c.compactDueLogs(ctx, pass)
 		}
 	}
 }
@@ -157,8 +156,8 @@ type dueLog struct {
 
 // compactDueLogs compacts the logs that are new, have grown, have changed configs or have reached a
 // deadline, starting with the log that has grown most. It then updates the cleaner's gauges.
-func (c *Cleaner) compactDueLogs(ctx context.Context, round uint64) {
-	due := c.selectDueLogs(round)
+func (c *Cleaner) compactDueLogs(ctx context.Context, pass uint64) {
+	due := c.selectDueLogs(pass)
 	slices.SortStableFunc(due, func(a, b dueLog) int { return cmp.Compare(b.grown, a.grown) })
 	for _, d := range due {
 		if ctx.Err() != nil {
@@ -183,7 +182,7 @@ func (c *Cleaner) updateCounts(f func(n *Counts)) {
 	c.counts.Store(&next)
 }
 
-func (c *Cleaner) selectDueLogs(round uint64) (due []dueLog) {
+func (c *Cleaner) selectDueLogs(pass uint64) (due []dueLog) {
 	now, firstChecks := c.config.Clock.Now().UnixMilli(), 0
 	c.config.Each(func(l Replica, s replica.CompactionSettings) bool {
 		state := c.logs[l.Key()]
@@ -191,7 +190,7 @@ func (c *Cleaner) selectDueLogs(round uint64) (due []dueLog) {
 			state = &logState{settings: s}
 			c.logs[l.Key()] = state
 		}
-		state.round = round
+		state.pass = pass
 		end, byTime := l.Log().End(), state.dueMillis > 0 && now >= state.dueMillis
 		changed := state.settings != s
 		state.settings = s
@@ -208,7 +207,7 @@ func (c *Cleaner) selectDueLogs(round uint64) (due []dueLog) {
 		return true
 	})
 	for key, state := range c.logs {
-		if state.round != round {
+		if state.pass != pass {
 			delete(c.logs, key) // the topic was deleted or is no longer compacted
 		}
 	}
@@ -240,7 +239,7 @@ func (c *Cleaner) compactLog(ctx context.Context, d dueLog) {
 			c.updateCounts(func(n *Counts) { n.Cleaned++ })
 		}
 	case ctx.Err() != nil, errors.Is(err, cluster.ErrClosed), errors.Is(err, persistence.ErrClosed), errors.Is(err, messages.ErrNotLeader):
-		state.checked = false // the replica is closed or still catching up; retry in the next round
+		state.checked = false // the replica is closed or still catching up; retry in the next pass
 	default:
 		state.dueMillis = now.Add(min(cleanRetry<<min(state.failures, 10), cleanRetryMax)).UnixMilli()
 		state.failures++

@@ -125,24 +125,24 @@ func TestCleanerChecksOnlyChangedOrDueLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := newFakeLog(t, 1), newFakeLog(t, 2)
 		w := newTestCleaner(t, nil, a, b)
-		round := func() { time.Sleep(15 * time.Second); synctest.Wait() }
+		awaitPass := func() { time.Sleep(15 * time.Second); synctest.Wait() }
 		counts := func() []int { return []int{len(a.calls()), len(b.calls())} }
 		synctest.Wait()
 		require.Equal(t, []int{1, 1}, counts())
-		round()
+		awaitPass()
 		require.Equal(t, []int{1, 1}, counts())
 		a.grow(t)
-		round()
+		awaitPass()
 		require.Equal(t, []int{2, 1}, counts())
 		w.mu.Lock()
 		w.settings.MinDirtyRatio = 0.1
 		w.mu.Unlock()
-		round()
+		awaitPass()
 		require.Equal(t, []int{3, 2}, counts())
 		require.InDelta(t, 0.1, a.calls()[2].MinDirtyRatio, 0)
 		b.grow(t)
 		b.setResult(persistence.Compaction{NextDue: time.Now().Add(time.Hour).UnixMilli()}, nil)
-		round()
+		awaitPass()
 		require.Equal(t, []int{3, 3}, counts())
 		b.setResult(persistence.Compaction{}, nil)
 		time.Sleep(59 * time.Minute)
@@ -154,7 +154,7 @@ func TestCleanerChecksOnlyChangedOrDueLogs(t *testing.T) {
 		w.mu.Lock()
 		w.logs = w.logs[1:]
 		w.mu.Unlock()
-		round()
+		awaitPass()
 		require.Len(t, w.Cleaner.logs, 1, "the state of a deleted log must be dropped")
 	})
 }
@@ -208,7 +208,7 @@ func TestCleanerIsThrottled(t *testing.T) {
 }
 
 // The cleaner loads at most 100 new logs per pass, and none if log.cleaner.enable is false.
-func TestCleanerLimitsLogsLoadedPerRound(t *testing.T) {
+func TestCleanerLimitsLogsLoadedPerPass(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var logs []*fakeLog
 		for i := range 250 {

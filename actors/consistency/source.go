@@ -22,8 +22,8 @@ import (
 const (
 	// sourceTimeout limits how long one step waits for the source. A later step uses the records that arrive after it.
 	sourceTimeout = 2 * time.Second
-	// While markers match several decisions, a step takes up to burstRounds rounds within burstDuration.
-	burstRounds   = 40
+	// While markers match several decisions, a step takes up to burstSweeps sweeps within burstDuration.
+	burstSweeps   = 40
 	burstDuration = 250 * time.Millisecond
 	// One batch of an internal topic may have batchBytesMax when it is decompressed, and a step reads at most
 	// stepRecordsMax records. A large record counts as several.
@@ -128,7 +128,7 @@ func (s *session) open(ctx context.Context) {
 	s.notePartitions()
 }
 
-// readSource takes a round and reads the internal topics up to it. It returns an error only if the tracker
+// readSource takes a sweep and reads the internal topics up to it. It returns an error only if the tracker
 // cannot continue.
 func (s *session) readSource(ctx context.Context) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, sourceTimeout, messages.ErrTimedOut)
@@ -152,10 +152,10 @@ func (s *session) readSource(ctx context.Context) error {
 	}
 	s.readOffsets(ctx, c)
 	until := s.Clock.Now().Add(burstDuration)
-	for i := 0; len(s.result.Ambiguous) > 0 && i < burstRounds && s.Clock.Now().Before(until); i++ {
-		s.takeRound(ctx, c, s.result.Ambiguous)
+	for i := 0; len(s.result.Ambiguous) > 0 && i < burstSweeps && s.Clock.Now().Before(until); i++ {
+		s.takeSweep(ctx, c, s.result.Ambiguous)
 	}
-	ends := s.takeRound(ctx, c, slices.Collect(maps.Keys(t.Positions())))
+	ends := s.takeSweep(ctx, c, slices.Collect(maps.Keys(t.Positions())))
 	for budget := stepRecordsMax; budget > 0 && ctx.Err() == nil; {
 		behind := t.Positions()
 		maps.DeleteFunc(behind, func(tp messages.TopicPartition, offset int64) bool {
@@ -202,8 +202,8 @@ func (s *session) readOffsets(ctx context.Context, c connection) {
 	s.tracking.AddOffsets(read)
 }
 
-// takeRound reads the end offsets of the internal topics and the given partitions, and adds them to the tracker.
-func (s *session) takeRound(ctx context.Context, c connection, partitions []messages.TopicPartition) map[messages.TopicPartition]int64 {
+// takeSweep reads the end offsets of the internal topics and the given partitions, and adds them to the tracker.
+func (s *session) takeSweep(ctx context.Context, c connection, partitions []messages.TopicPartition) map[messages.TopicPartition]int64 {
 	selected := map[string]fetch.SourceTopic{}
 	for _, tp := range partitions {
 		known, t := s.rounds.Topics[tp.Topic], selected[tp.Topic]
@@ -219,7 +219,7 @@ func (s *session) takeRound(ctx context.Context, c connection, partitions []mess
 		t.Partitions[tp.Partition], selected[tp.Topic] = known.Partitions[tp.Partition], t
 	}
 	ends := map[messages.TopicPartition]int64{}
-	if s.Clock.Sleep(ctx, time.Millisecond) != nil { // rounds need distinct times
+	if s.Clock.Sleep(ctx, time.Millisecond) != nil { // sweeps need distinct times
 		return ends
 	}
 	// A leader that hangs must leave time to read the internal topics, or it would stop the sets of all other leaders too.
@@ -233,7 +233,7 @@ func (s *session) takeRound(ctx context.Context, c connection, partitions []mess
 			}
 		}
 	}
-	s.tracking.AddRound(at, ends)
+	s.tracking.AddSweep(at, ends)
 	return ends
 }
 

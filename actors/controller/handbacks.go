@@ -131,12 +131,12 @@ func (p *plan) changeHandback(c messages.ChangeHandback) error {
 // so that an abort makes the topics writable again even if the target is unreachable.
 func (p *plan) enterHandbackPhase(h messages.Handback, c messages.ChangeHandback) error {
 	switch c.Event {
-	case handback.Fence:
+	case handback.FenceWrites:
 		for _, t := range h.Topics {
 			p.updateTopicConfig(t.Name, config.MirrorWriteFence, h.WriteFence())
 		}
 	case handback.Abort, handback.Abandon:
-		p.liftFences(h)
+		p.liftWriteFences(h)
 	}
 	if h.Phase.Ended() {
 		p.addRecords(metadata.HandbackSettingsRecord(h.Mirror, nil))
@@ -147,8 +147,8 @@ func (p *plan) enterHandbackPhase(h messages.Handback, c messages.ChangeHandback
 	return nil
 }
 
-// liftFences makes the topics writable that h has fenced, except those that may accept writes on its target.
-func (p *plan) liftFences(h messages.Handback) {
+// liftWriteFences makes the topics writable on which h has set the write fence, except those that may accept writes on its target.
+func (p *plan) liftWriteFences(h messages.Handback) {
 	for _, t := range h.Topics {
 		if !h.Released && p.img.Topic(t.Name).Configs[config.MirrorWriteFence] == h.WriteFence() {
 			p.updateTopicConfig(t.Name, config.MirrorWriteFence, "")

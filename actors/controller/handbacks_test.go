@@ -38,7 +38,7 @@ func (f *fixture) raise(events ...messages.HandbackEvent) {
 }
 
 func TestHandbackNeverLeavesBothClustersWritable(t *testing.T) {
-	toFence := []messages.HandbackEvent{handback.Prepared, handback.Finish, handback.Fence}
+	toFence := []messages.HandbackEvent{handback.Prepared, handback.Finish, handback.FenceWrites}
 	for _, tc := range []struct {
 		name       string
 		after      []messages.HandbackEvent
@@ -71,7 +71,7 @@ func TestFinishedHandbackMirrorsAgainAndForgetsItsCredentials(t *testing.T) {
 			f.mustRun(messages.DeleteTopics{Names: []string{"b"}})
 		}
 		f.mustRun(startOfHandback("a"))
-		f.raise(handback.Prepared, handback.Finish, handback.Fence, handback.Release, handback.Restored)
+		f.raise(handback.Prepared, handback.Finish, handback.FenceWrites, handback.Release, handback.Restored)
 		require.Equal(t, messages.DesiredActive, f.img.Topic("a").Desired)
 		require.Empty(t, f.img.Topic("a").Handback)
 		require.Empty(t, f.img.Mirror("m").HandbackSettings)

@@ -46,7 +46,7 @@ func TestOnlyAStopEndsMirroring(t *testing.T) {
 func TestWriteFenceIsOnlyRemovedByName(t *testing.T) {
 	f := failedOver(t)
 	f.mustRun(startOfHandback("b"))
-	f.raise(handback.Prepared, handback.Finish, handback.Fence)
+	f.raise(handback.Prepared, handback.Finish, handback.FenceWrites)
 	unfence := alter(messages.ResourceTopic, "b", deletion(config.MirrorWriteFence))
 	requireItemErrors(t, f.run(unfence), messages.ErrInvalidRequest)
 

@@ -28,7 +28,7 @@ func (f *fixture) stageOfA(stage messages.TargetStage) messages.ChangeTarget {
 }
 
 func TestTargetNeverLeavesBothClustersWritable(t *testing.T) {
-	fenced := func(f *fixture, topic string) bool { return f.img.Topic(topic).IsFenced() }
+	fenced := func(f *fixture, topic string) bool { return f.img.Topic(topic).IsWriteFenced() }
 	for _, stage := range []messages.TargetStage{messages.TargetFed, messages.TargetReleasing, messages.TargetReleased, messages.TargetPromoted} {
 		f := withTarget(t)
 		f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
@@ -48,8 +48,8 @@ func TestPromotedTopicStaysReadOnlyAfterTheTargetIsRemoved(t *testing.T) {
 	f.mustRun(f.stageOfA(messages.TargetPromoted))
 	f.mustRun(messages.ChangeTarget{Mirror: "m", ID: "1", Phase: messages.TargetRemoved})
 	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
-	require.True(t, f.img.Topic("a").IsFenced())
-	require.False(t, f.img.Topic("b").IsFenced())
+	require.True(t, f.img.Topic("a").IsWriteFenced())
+	require.False(t, f.img.Topic("b").IsWriteFenced())
 }
 
 func TestTopicThatHasMovedToTheTargetIsNotMirroredAgain(t *testing.T) {
@@ -66,9 +66,9 @@ func TestMovedTopicIsReclaimedOnlyAfterTheTargetIsRemoved(t *testing.T) {
 	reclaim := messages.ReclaimTopics{Mirror: "m", Topics: []string{"a"}}
 	require.ErrorContains(t, f.run(reclaim).Err, "still feeds")
 	f.mustRun(messages.ChangeTarget{Mirror: "m", ID: "1", Phase: messages.TargetRemoved})
-	require.True(t, f.img.Topic("a").IsFenced())
+	require.True(t, f.img.Topic("a").IsWriteFenced())
 	f.mustRun(reclaim)
-	require.False(t, f.img.Topic("a").IsFenced())
+	require.False(t, f.img.Topic("a").IsWriteFenced())
 }
 
 func TestLineageIsStoredOnlyWithALaterEpoch(t *testing.T) {

@@ -210,7 +210,7 @@ func inputForWriteResult(number int64, a wire.WriteMirrorStatesResponsePartition
 	case kafkaNone:
 		return fsm.Written{Number: number, Previous: messages.State(a.PreviousState), Attempt: a.RetryAttempt}
 	case kafkaFencedLeaderEpoch:
-		return fsm.WriteRefused{Number: number, Fenced: true, Text: a.ErrorMessage}
+		return fsm.WriteRefused{Number: number, FencedEpoch: true, Text: a.ErrorMessage}
 	case wire.CodeInvalidClusterMirrorStates, kafkaInvalidRequest:
 		return fsm.WriteRefused{Number: number, Text: a.ErrorMessage}
 	default: // the write can be retried after a coordinator move or load, a timeout or a storage error

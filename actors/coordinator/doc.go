@@ -3,5 +3,5 @@
 //
 // [Coordinator] runs an actor for each partition of that topic that this node leads; start with
 // shard.go. Partition leaders reach it through a [Client] with [ReadStates] and [WriteStates]. The
-// rules that accept or fence a write are in fsm/mirrorstate.
+// rules that accept or reject a write are in fsm/mirrorstate.
 package coordinator

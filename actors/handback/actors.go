@@ -15,8 +15,8 @@ import (
 // A step that has to wait is repeated after a delay that doubles from delayMin. While writes are
 // fenced, the delay stays short.
 const (
-	delayMin, delayMax = 20 * time.Millisecond, time.Second
-	delayMaxFenced     = 50 * time.Millisecond
+	delayMin, delayMax  = 20 * time.Millisecond, time.Second
+	delayMaxWriteFenced = 50 * time.Millisecond
 )
 
 // errPending means that a step is waiting for something that normally happens by itself. It is not
@@ -114,7 +114,7 @@ func (a *jobActor) scheduleStep(c actor.Context, err error) {
 	}
 	limit := delayMax
 	if phase := a.handback().Phase; phase == messages.HandbackDraining || phase == messages.HandbackReleasing {
-		limit = delayMaxFenced
+		limit = delayMaxWriteFenced
 	}
 	a.delay = min(max(2*a.delay, delayMin), limit)
 	if err.Error() != a.lastError {

@@ -42,7 +42,7 @@ func (r *run) stepJob(ctx context.Context) error {
 	case h.Phase == messages.HandbackPreparing:
 		return r.prepare(ctx, h)
 	case h.Phase == messages.HandbackVerifying:
-		return r.fence(ctx, h)
+		return r.fenceWrites(ctx, h)
 	case h.Phase == messages.HandbackDraining:
 		return r.release(ctx, h)
 	case !r.feed.Status().Left:
@@ -173,13 +173,13 @@ func (r *run) createTopics(ctx context.Context, h *metadata.Handback) error {
 	return nil
 }
 
-// fence makes this cluster reject writes to the topics, once the target has nearly caught up.
-func (r *run) fence(ctx context.Context, h *metadata.Handback) error {
+// fenceWrites makes this cluster reject writes to the topics, once the target has nearly caught up.
+func (r *run) fenceWrites(ctx context.Context, h *metadata.Handback) error {
 	// Check that the group offsets can be copied now, while applications can still write.
 	if _, _, err := r.planGroups(ctx, h, h.Partitions); err != nil {
 		return err
 	}
-	change, copies := messages.ChangeHandback{Event: handback.Fence}, r.feed.Status().Copies
+	change, copies := messages.ChangeHandback{Event: handback.FenceWrites}, r.feed.Status().Copies
 	for tp, p := range h.Partitions {
 		if !copies[tp].IsSafe || !copies[tp].IsClose {
 			return errPending
@@ -198,7 +198,7 @@ func (r *run) fence(ctx context.Context, h *metadata.Handback) error {
 // not even an abort makes the topics writable on this cluster again.
 func (r *run) release(ctx context.Context, h *metadata.Handback) error {
 	var err error
-	if r.ends == nil { // only once, because the feed checks the logs again whenever their fence is confirmed
+	if r.ends == nil { // only once, because the feed checks the logs again whenever their write fence is confirmed
 		r.ends, err = r.endTransactions(ctx)
 	}
 	if err != nil || !r.isComplete() {
@@ -237,7 +237,7 @@ func (r *run) endTransactions(ctx context.Context) (map[messages.TopicPartition]
 		case r.Clock.Now().After(deadline):
 			_, err = guest.OnCoordinators(ctx, r.Service.Service, abortTxnsCall, messages.TransactionStateTopic, open)
 		}
-		if err = cmp.Or(err, r.Clock.Sleep(ctx, delayMaxFenced)); err != nil {
+		if err = cmp.Or(err, r.Clock.Sleep(ctx, delayMaxWriteFenced)); err != nil {
 			return nil, err
 		}
 	}

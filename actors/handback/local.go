@@ -31,7 +31,7 @@ type settled struct {
 }
 
 func settle(ctx context.Context, r *replica.Replica, _ *target.Cluster, req settleRequest) (settled, error) {
-	if err := r.ConfirmFence(ctx); err != nil {
+	if err := r.ConfirmWriteFence(ctx); err != nil {
 		return settled{}, err
 	}
 	// Read the transactions before the log end. If none is open, the end then includes their markers.

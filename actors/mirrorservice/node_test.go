@@ -247,14 +247,14 @@ func TestMirroringContinuesAfterSourceLeaderChange(t *testing.T) {
 				n := startNode(t, t.TempDir())
 				n.createMirror(src)
 				n.startTopics(src, "t")
-				for round := range 4 {
+				for iteration := range 4 {
 					src.Update(func(s *stub.State) {
 						for _, p := range s.Topics["t"].Partitions {
 							p.Leader, p.Epoch, p.NoHint = 1-p.Leader, p.Epoch+1, noHint
 							p.Fill(4)
 						}
 					})
-					testkit.Await(t, fmt.Sprintf("round %d", round), func() error { return n.matchesSource(src, "t") })
+					testkit.Await(t, fmt.Sprintf("iteration %d", iteration), func() error { return n.matchesSource(src, "t") })
 				}
 				if !noHint {
 					n.requireNoPartitionFailed()

@@ -169,7 +169,7 @@ func addPendingConfigs(r *protection.Report, topics []*metadata.Topic) {
 		Text: "its configs were never copied, so retention and compaction are suspended; to set them, see docs/how-to/failover.md#if-configs-were-never-copied",
 	}
 	for _, t := range topics {
-		if t.Desired == messages.DesiredStopped && t.Configs[config.MirrorConfigsPending] == "true" && !t.IsFenced() {
+		if t.Desired == messages.DesiredStopped && t.Configs[config.MirrorConfigsPending] == "true" && !t.IsWriteFenced() {
 			f.Topics = append(f.Topics, t.Name)
 		}
 	}

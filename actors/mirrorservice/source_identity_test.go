@@ -153,7 +153,7 @@ func TestTopicsHandedBackToARebuiltSourceAreMirroredOnceItIsAccepted(t *testing.
 			Handback:   messages.Handback{Mirror: "m", ID: "1", Topics: []messages.HandbackTopic{{Name: "t", Partitions: 1, TargetID: newID, MirrorBack: true}}},
 			Partitions: []messages.HandbackPartition{{TargetPartition: messages.TargetPartition{Topic: "t"}}},
 		})
-		for _, event := range []messages.HandbackEvent{handback.Prepared, handback.Finish, handback.Fence, handback.Release, handback.Restored} {
+		for _, event := range []messages.HandbackEvent{handback.Prepared, handback.Finish, handback.FenceWrites, handback.Release, handback.Restored} {
 			n.submit(messages.ChangeHandback{Mirror: "m", ID: "1", Event: event})
 		}
 		n.awaitHold(messages.HoldSourceChanged, tp)

@@ -315,7 +315,7 @@ func (p *partitionActor) performOutput(c actor.Context, o fsm.Output) {
 		p.cancelJobs()
 	case fsm.RefreshSource:
 		p.manager.config.Source.Refresh(p.worker.mirror, "a partition needs its source leader")
-	case fsm.Moved, fsm.Refused, fsm.Permanent, fsm.Fenced, fsm.Mismatch:
+	case fsm.Moved, fsm.Refused, fsm.Permanent, fsm.WriteRejected, fsm.Mismatch:
 		p.logOutput(o)
 	default:
 		j := p.jobFor(c, o)
@@ -345,7 +345,7 @@ func (p *partitionActor) logOutput(o fsm.Output) {
 	case fsm.Permanent:
 		p.log.Error("partition has exhausted its retries: recover it, or stop and start it", zap.Int16(messages.FieldAttempt, o.Attempt),
 			zap.String("error", p.core.View().Error))
-	case fsm.Fenced:
+	case fsm.WriteRejected:
 		p.log.Warn("the mirror coordinator rejected a partition state write; this node will reload the state if it is still the leader", zap.String("error", o.Text))
 	case fsm.Mismatch:
 		p.log.Error("the last mirror epoch in __mirror_state differs from the epoch of the last mirrored batch; keeping the stored epoch", zap.Int32("stored_epoch", o.Stored), zap.Int32("log_epoch", o.Computed))

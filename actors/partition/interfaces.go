@@ -54,7 +54,7 @@ type replicaCopier interface {
 	ExpiredBelow(sourceStart, sourceEnd int64) int64
 	AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error)
 	// RestartAt empties the log and restarts it at the given offset. It also returns the replica's
-	// new generation, a fencing token that later calls of AppendMirrorAt must pass.
+	// new generation, which later calls of AppendMirrorAt must pass.
 	RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, int64, error)
 	RetainFrom() int64
 	FollowLogStart(ctx context.Context, offset int64, why messages.Removal) error

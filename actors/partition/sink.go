@@ -25,8 +25,8 @@ type replicaSink struct {
 	// grant describes the operator's start or recover request that is being executed, which may
 	// permit the removal of records. It is nil if there is no such request.
 	grant *removalGrant
-	// generation is the replica's fencing token as of the last State call. The replica changes its
-	// token when the log is truncated, is closed to appends or gets a new leader. Every append
+	// generation is the replica's generation as of the last State call. The replica changes its
+	// generation when the log is truncated, is closed to appends or gets a new leader. Every append
 	// carries this field, so that batches fetched before such a change are rejected. RestartAt
 	// updates the field, because the fetcher itself requested that change and must be able to go on
 	// appending.

@@ -231,7 +231,7 @@ func (r *run) unlock(ctx context.Context, a *feed.Unlock) error {
 func (r *run) readGroups(ctx context.Context, a *feed.ReadGroups) (err error) {
 	if t := r.node.Store.Image().Topic(messages.MirrorStateTopic); a.AskSynced && t != nil {
 		coordinator := t.Partitions[messages.CoordinatorShard(r.first.Mirror, int32(len(t.Partitions)))].Leader
-		a.Synced, _ = guest.CallNode(ctx, r.node, syncedCall, coordinator, r.first.Mirror) // the next round asks again
+		a.Synced, _ = guest.CallNode(ctx, r.node, syncedCall, coordinator, r.first.Mirror) // the next sync cycle asks again
 	}
 	a.Groups, err = r.node.ReadGroups(ctx, a.Topics)
 	return err

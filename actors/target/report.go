@@ -180,8 +180,8 @@ func (h *heard) findings(now time.Time, ageMax time.Duration) []protection.Findi
 	case h.err != nil && now.Sub(h.at) >= feed.StalledAfter:
 		stalled.Since, stalled.Text = h.at, "the target is not being fed: "+h.err.Error()
 		return []protection.Finding{stalled}
-	case !h.RoundAt.IsZero() && now.Sub(h.RoundAt) > ageMax:
-		stalled.Since, stalled.Text = h.RoundAt, "the target has not caught up with this cluster"
+	case !h.CycleAt.IsZero() && now.Sub(h.CycleAt) > ageMax:
+		stalled.Since, stalled.Text = h.CycleAt, "the target has not caught up with this cluster"
 		return append(slices.Clip(h.Findings), stalled)
 	}
 	return h.Findings
@@ -253,13 +253,13 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 		switch stage := t.Topic(local).Stage; {
 		case t.Moves(local) && (stage == messages.TargetReleased || stage == messages.TargetPromoted && t.Phase.Ended()):
 			f = &moved
-		case stage == messages.TargetPromoted && !local.IsMirrored() && !local.IsFenced() && !local.Stop.Retired:
+		case stage == messages.TargetPromoted && !local.IsMirrored() && !local.IsWriteFenced() && !local.Stop.Retired:
 			f = &split
 		case stage == messages.TargetPromoted && (!t.Phase.Ended() || local.IsMirrored()):
 			f = &promoted
 		case t.Moves(local):
 			f = &pending
-		case !local.IsMirrored() && stage == messages.TargetFed && !local.IsFenced():
+		case !local.IsMirrored() && stage == messages.TargetFed && !local.IsWriteFenced():
 			f = &leftOut
 		default:
 			continue

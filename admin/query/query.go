@@ -87,7 +87,7 @@ func (q *Service) Query(ctx context.Context, what string, args url.Values) (any,
 	if view, ok := strings.CutPrefix(what, "console/"); ok {
 		return q.Console.Query(ctx, view, args)
 	}
-	if fault := q.cfg.Members.Unfit()[q.cfg.Members.Self()]; q.cfg.Fenced() && fault.Cause != membership.CauseNetwork {
+	if fault := q.cfg.Members.Unfit()[q.cfg.Members.Self()]; q.cfg.NodeFenced() && fault.Cause != membership.CauseNetwork {
 		return nil, fmt.Errorf("this node is sick, so its view of the cluster may be outdated; query another node: %s", fault.Text)
 	}
 	switch what {

@@ -84,7 +84,7 @@ func (sp *Sampler) Sample(ctx context.Context) admin.Sample {
 	for _, m := range sp.Store.Image().Mirrors() {
 		s.Fetchers += len(sp.Mirroring.Mirrors.Fetchers(m.Name))
 	}
-	if !sp.Health.Fenced() {
+	if !sp.Health.NodeFenced() {
 		s.Health = sp.sampleHealth(ctx)
 	}
 	sp.Mirroring.Partitions.Range(func(h *partition.Handle) bool {
@@ -131,7 +131,7 @@ func (sp *Sampler) sampleCluster() admin.ClusterSample {
 	down := func(id messages.NodeID) bool {
 		return !sp.Members.Running(id) || unfit[id].Cause == membership.CauseDisk
 	}
-	if sp.Health.Fenced() {
+	if sp.Health.NodeFenced() {
 		return s // its metadata may be outdated, and the other nodes report the partitions
 	}
 	for _, t := range image.Topics() {

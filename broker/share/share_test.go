@@ -268,8 +268,8 @@ func TestEveryRecordIsAcceptedExactlyOnce(t *testing.T) {
 			f.append(1 + random.IntN(30))
 		}
 		accepted := map[int64]bool{}
-		for round := 0; f.stored.Start < f.log.End(); round++ {
-			require.Less(t, round, 5000, "seed %d makes no progress", seed)
+		for iteration := 0; f.stored.Start < f.log.End(); iteration++ {
+			require.Less(t, iteration, 5000, "seed %d makes no progress", seed)
 			member := string(rune('a' + random.IntN(3)))
 			for _, got := range f.acquire(member, 1+random.Int64N(50), random.IntN(2) == 0) {
 				for offset := got.First; offset <= got.Last; offset++ {

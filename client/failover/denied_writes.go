@@ -19,7 +19,7 @@ import (
 const aclTimeout = 5 * time.Second
 
 // Denial is an ACL that was copied from the source and rejects writes to one of the topics. Operators
-// create such ACLs to fence the source.
+// create such ACLs to stop writes on the source.
 type Denial struct {
 	ACL string `json:"acl"`
 	// RemoveArgs are the options of "kagami acl remove" that select the ACL, without those for the connection,

@@ -298,7 +298,7 @@ func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (
 	if len(stopped) == 0 {
 		return found, nil
 	}
-	fences, err := readFences(ctx, op.dst.Kgo(), stopped)
+	fences, err := readWriteFences(ctx, op.dst.Kgo(), stopped)
 	if err != nil {
 		return nil, fmt.Errorf("destination: %w", err)
 	}

@@ -26,16 +26,16 @@ import (
 )
 
 const (
-	// fenceTimeout limits the attempt to set the source's write fence, or to remove it when a switchover gives up.
+	// writeFenceTimeout limits the attempt to set the source's write fence, or to remove it when a switchover gives up.
 	// An interrupt cancels neither.
-	fenceTimeout = 30 * time.Second
-	// lookupTimeout is the part of it for which a destination that does not respond can prolong the fence.
+	writeFenceTimeout = 30 * time.Second
+	// lookupTimeout is the part of it for which a destination that does not respond can prolong the write fence.
 	lookupTimeout = 3 * time.Second
 )
 
-// supportsFence reports whether a cluster is Kagami, which is the case if it serves Kagami's own
+// supportsWriteFence reports whether a cluster is Kagami, which is the case if it serves Kagami's own
 // PlanMirrorStart request.
-func supportsFence(ctx context.Context, cl *kgo.Client) (bool, error) {
+func supportsWriteFence(ctx context.Context, cl *kgo.Client) (bool, error) {
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName, req.ClientSoftwareVersion = "kagami", "1"
 	versions, err := req.RequestWith(ctx, cl)
@@ -47,13 +47,13 @@ func supportsFence(ctx context.Context, cl *kgo.Client) (bool, error) {
 	}), nil
 }
 
-// fenceValue returns the value that this switchover gives to the source's mirror.write.fence topic
-// config. The value names the destination cluster, so that a repeated run recognizes its own fence
+// writeFenceValue returns the value that this switchover gives to the source's mirror.write.fence topic
+// config. The value names the destination cluster, so that a repeated run recognizes its own write fence
 // and two destinations cannot both take over a topic.
-func (s *switchover) fenceValue() string { return "switchover to cluster " + s.clusterID }
+func (s *switchover) writeFenceValue() string { return "switchover to cluster " + s.clusterID }
 
-// readFences returns the value of the mirror.write.fence config for each topic that has it set.
-func readFences(ctx context.Context, cl *kgo.Client, topics []string) (map[string]string, error) {
+// readWriteFences returns the value of the mirror.write.fence config for each topic that has it set.
+func readWriteFences(ctx context.Context, cl *kgo.Client, topics []string) (map[string]string, error) {
 	if len(topics) == 0 {
 		return map[string]string{}, nil
 	}
@@ -82,35 +82,35 @@ func readFences(ctx context.Context, cl *kgo.Client, topics []string) (map[strin
 	return fences, nil
 }
 
-// setFence makes the source reject writes to the topics. It skips topics that the source mirrors
-// from this cluster, which are read-only there already. It returns the number of new fences.
-func (s *switchover) setFence(ctx context.Context, topics []string) (added int, _ error) {
-	// Before fencing the source, check that we may describe the topics' configs on the destination.
-	// If the switchover gives up, liftFence unfences only the topics whose mirror.name config there
-	// shows that they are still mirrored. A topic whose configs we may not describe would stay fenced.
-	if _, err := readFences(ctx, s.dst.Kgo(), topics); err != nil {
+// setWriteFence makes the source reject writes to the topics. It skips topics that the source mirrors
+// from this cluster, which are read-only there already. It returns the number of new write fences.
+func (s *switchover) setWriteFence(ctx context.Context, topics []string) (added int, _ error) {
+	// Before setting the write fence, check that we may describe the topics' configs on the destination.
+	// If the switchover gives up, liftWriteFence unfences only the topics whose mirror.name config there
+	// shows that they are still mirrored. A topic whose configs we may not describe would keep its write fence.
+	if _, err := readWriteFences(ctx, s.dst.Kgo(), topics); err != nil {
 		return 0, fmt.Errorf("destination: %w", err)
 	}
 	reversed, _, err := s.readReversed(ctx)
 	if err != nil {
 		return 0, err
 	}
-	fences, err := readFences(ctx, s.src, topics)
+	fences, err := readWriteFences(ctx, s.src, topics)
 	if err != nil {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for topic, value := range fences {
-		if value != s.fenceValue() {
+		if value != s.writeFenceValue() {
 			return 0, fmt.Errorf("topic %s is already fenced on the source (%s); if that is obsolete, delete its config %s", topic, value, config.MirrorWriteFence)
 		}
 	}
 	topics = slices.DeleteFunc(slices.Clone(topics), func(topic string) bool { return reversed[topic] || fences[topic] != "" })
 	// Wait for the response even after a timeout or an interrupt. An abandoned request could set the
-	// fence after liftFence has looked for it.
+	// fence after liftWriteFence has looked for it.
 	defer s.overtime()()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), fenceTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), writeFenceTimeout)
 	defer cancel()
-	if err := s.alterFence(ctx, topics, kadm.AlterConfig{Op: kadm.SetConfig, Name: config.MirrorWriteFence, Value: new(s.fenceValue())}); err != nil {
+	if err := s.alterWriteFence(ctx, topics, kadm.AlterConfig{Op: kadm.SetConfig, Name: config.MirrorWriteFence, Value: new(s.writeFenceValue())}); err != nil {
 		return 0, fmt.Errorf("fence writes on the source: %w", err)
 	}
 	if len(topics) > 0 {
@@ -119,15 +119,15 @@ func (s *switchover) setFence(ctx context.Context, topics []string) (added int, 
 	return len(topics), nil
 }
 
-// liftFence makes the source accept writes again for the selected topics that are still mirrored.
-// It removes only fences that a switchover to this destination has set, in this run or an earlier
-// one. A topic that is already writable on the destination stays fenced on the source.
-func (s *switchover) liftFence(ctx context.Context) error {
-	if !s.canFence {
+// liftWriteFence makes the source accept writes again for the selected topics that are still mirrored.
+// It removes only write fences that a switchover to this destination has set, in this run or an earlier
+// one. A topic that is already writable on the destination keeps its write fence on the source.
+func (s *switchover) liftWriteFence(ctx context.Context) error {
+	if !s.canWriteFence {
 		return nil
 	}
 	defer s.overtime()()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), fenceTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), writeFenceTimeout)
 	defer cancel()
 	lookupCtx, cancelLookup := context.WithTimeout(ctx, lookupTimeout)
 	defer cancelLookup()
@@ -137,7 +137,7 @@ func (s *switchover) liftFence(ctx context.Context) error {
 		// The destination is unreachable, so only the source can accept writes. Unfence the topics
 		// that this run fenced. That is safe, because this run has not stopped mirroring any of
 		// them.
-		topics, members = slices.Clone(s.fenced), nil
+		topics, members = slices.Clone(s.writeFenced), nil
 	}
 	for topic, m := range members {
 		if m.Mirror == s.Mirror && m.Desired != messages.DesiredStopped && s.patterns.Match(topic) {
@@ -147,15 +147,15 @@ func (s *switchover) liftFence(ctx context.Context) error {
 	var fences map[string]string
 	var err error
 	if len(topics) > 0 {
-		fences, err = readFences(ctx, s.src, topics)
+		fences, err = readWriteFences(ctx, s.src, topics)
 	}
-	topics = slices.DeleteFunc(topics, func(topic string) bool { return fences[topic] != s.fenceValue() })
+	topics = slices.DeleteFunc(topics, func(topic string) bool { return fences[topic] != s.writeFenceValue() })
 	// Without a list of the topics that this run fenced, only the destination can tell which topics
 	// to unfence. A failed lookup there is then an error.
-	if s.fenced == nil {
+	if s.writeFenced == nil {
 		err = cmp.Or(err, lookupErr)
 	}
-	if err = cmp.Or(err, s.alterFence(ctx, topics, kadm.AlterConfig{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence})); err != nil {
+	if err = cmp.Or(err, s.alterWriteFence(ctx, topics, kadm.AlterConfig{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence})); err != nil {
 		return fmt.Errorf("the source may still be fenced; delete the topic config %s there: %w", config.MirrorWriteFence, err)
 	}
 	if len(topics) > 0 {
@@ -164,7 +164,7 @@ func (s *switchover) liftFence(ctx context.Context) error {
 	return nil
 }
 
-func (s *switchover) alterFence(ctx context.Context, topics []string, change kadm.AlterConfig) error {
+func (s *switchover) alterWriteFence(ctx context.Context, topics []string, change kadm.AlterConfig) error {
 	if len(topics) == 0 {
 		return nil
 	}
@@ -180,7 +180,7 @@ func (s *switchover) alterFence(ctx context.Context, topics []string, change kad
 // readReversed returns the topics that the source mirrors from this cluster. mirror is the name of
 // the source's mirror of this cluster, or empty if the source has none.
 func (s *switchover) readReversed(ctx context.Context) (topics map[string]bool, mirror string, _ error) {
-	if !s.canFence {
+	if !s.canWriteFence {
 		return nil, "", nil
 	}
 	src := client.Wrap(s.src)

@@ -29,7 +29,7 @@ type SwitchoverOptions struct {
 	ConnectSource func(ctx context.Context, mirror string, configs map[string]string) (*kgo.Client, error)
 	// Overtime, if not nil, is called before the write fence is set or lifted, and its result afterwards.
 	// Those requests continue for up to 30 s after the context has ended, and the process should not exit
-	// meanwhile: a fence that stays is an outage.
+	// meanwhile: a write fence that stays is an outage.
 	Overtime func() (end func())
 	// Quiet is how long the source's end offsets and group offsets must stay unchanged before its
 	// clients count as stopped. The command uses 5 s.
@@ -57,13 +57,13 @@ type switchover struct {
 	leftovers        []string               // the source's copies of deleted topics
 	copiesGroup      func(group string) bool
 	clusterID        string   // of the destination
-	canFence         bool     // true if the source is a Kagami cluster, which can be told to reject writes
-	fenced           []string // topics for which this run has tried to block writes on the source before the stop
+	canWriteFence    bool     // true if the source is a Kagami cluster, which can be told to reject writes
+	writeFenced      []string // topics for which this run has tried to block writes on the source before the stop
 }
 
 // Switchover moves topics to the destination without loss. It fences writes on a Kagami source,
 // waits until the source is idle and the copy is complete, and then stops mirroring. If it gives up
-// before the stop, it lifts the fence and the mirror keeps running.
+// before the stop, it lifts the write fence and the mirror keeps running.
 //
 // Switchover returns both a report and an error if the topics are writable but a later step failed,
 // such as the check that the source accepted no late write. Its errors include [ErrNoTopics],
@@ -102,8 +102,8 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	if err := s.preflight(ctx, m); err != nil {
 		return nil, err
 	}
-	plan := Plan{Status: m, Topics: mirroredTopics(m), FenceSource: s.canFence}
-	if s.canFence { // the source is fenced even for topics that have already failed over
+	plan := Plan{Status: m, Topics: mirroredTopics(m), FenceSource: s.canWriteFence}
+	if s.canWriteFence { // the source gets the write fence even for topics that have already failed over
 		plan.Topics = topicNames(m)
 	}
 	if len(plan.Topics) > 0 {
@@ -114,16 +114,16 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	var idle sourceState
 	if len(mirroredTopics(m)) > 0 {
 		if m, idle, err = s.drain(ctx); err != nil {
-			return nil, errors.Join(err, s.liftFence(ctx))
+			return nil, errors.Join(err, s.liftWriteFence(ctx))
 		}
 	}
 	results, err := s.requestStop(ctx, m, client.StopOptions{Switchover: true})
 	switch {
 	case isPermanent(err):
-		// The request may have stopped some topics, which must stay fenced on the source. Clear the
-		// list, so that liftFence relies only on what the destination reports.
-		s.fenced = nil
-		return nil, errors.Join(err, s.liftFence(ctx))
+		// The request may have stopped some topics, which must keep their write fence on the source. Clear the
+		// list, so that liftWriteFence relies only on what the destination reports.
+		s.writeFenced = nil
+		return nil, errors.Join(err, s.liftWriteFence(ctx))
 	case err != nil:
 		return nil, fmt.Errorf("%w; the stop may still take effect, so any write fence on the source remains; repeat the command", err)
 	}
@@ -186,7 +186,7 @@ func (s *switchover) explainUnreachable(ctx context.Context, m client.MirrorStat
 	return fmt.Errorf("reach the source %s: %w; %s", m.Source, fetch.ExplainClosed(err), advice)
 }
 
-// identifyClusters finds out which cluster the source is, and whether it can be fenced and reversed.
+// identifyClusters finds out which cluster the source is, and whether it supports a write fence and a reversal.
 func (s *switchover) identifyClusters(ctx context.Context, m client.MirrorStatus, reverse bool) error {
 	here, err := kadm.NewClient(s.dst.Kgo()).BrokerMetadata(ctx)
 	if err != nil {
@@ -200,13 +200,13 @@ func (s *switchover) identifyClusters(ctx context.Context, m client.MirrorStatus
 	if m.SourceClusterID != "" && there.Cluster != m.SourceClusterID {
 		return fmt.Errorf("the source address leads to cluster %s, but mirror %s copies cluster %s", there.Cluster, m.Name, m.SourceClusterID)
 	}
-	if s.canFence, err = supportsFence(ctx, s.src); err != nil {
+	if s.canWriteFence, err = supportsWriteFence(ctx, s.src); err != nil {
 		return err
 	}
 	if reverse && m.Target.Fed() {
 		return fmt.Errorf("--reverse would mirror this cluster, but the topics move to the target %s", m.Target.Address)
 	}
-	if reverse && !s.canFence {
+	if reverse && !s.canWriteFence {
 		return fmt.Errorf("--reverse needs a Kagami source, and %s is not one", m.Source)
 	}
 	return nil
@@ -328,9 +328,9 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 		// not blocked for long. If the mirror picks up a new topic, a later iteration blocks that
 		// one too.
 		behind := isBehind(m, waived) || len(targetBlockers(m)) > 0
-		if topics := mirroredTopics(m); err == nil && s.canFence && !behind && !slices.Equal(topics, s.fenced) {
-			s.fenced, watch = topics, activity{}
-			if _, err := s.setFence(ctx, topics); err != nil {
+		if topics := mirroredTopics(m); err == nil && s.canWriteFence && !behind && !slices.Equal(topics, s.writeFenced) {
+			s.writeFenced, watch = topics, activity{}
+			if _, err := s.setWriteFence(ctx, topics); err != nil {
 				return m, idle, errors.Join(context.Cause(ctx), err)
 			}
 		}
@@ -391,13 +391,13 @@ func (s *switchover) finish(ctx context.Context, m client.MirrorStatus, idle sou
 	if err := s.checkNothingLost(ctx, m, idle, report); err != nil {
 		return err
 	}
-	if !s.canFence {
+	if !s.canWriteFence {
 		return s.retire(ctx, m)
 	}
 	// Block writes on the source, in case an earlier failover stopped the topics without doing so.
 	// This follows the check above, so that a source that is still in use stays writable. If a
 	// fence is added, check again for writes that arrived just before it.
-	added, err := s.setFence(ctx, topicNames(m))
+	added, err := s.setWriteFence(ctx, topicNames(m))
 	if err != nil {
 		return fmt.Errorf("the topics are writable, but the source is not fenced; repeat the command: %w", err)
 	}

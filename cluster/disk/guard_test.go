@@ -74,15 +74,15 @@ func TestWritesNeedRoomOnTheLeaderAndAMajority(t *testing.T) {
 }
 
 // Three leaders write as fast as they are admitted, and each measurement misses the writes of the
-// round before it.
+// iteration before it.
 func TestFastWritersReachTheReserveWithoutExhaustingIt(t *testing.T) {
 	t.Parallel()
 	var guards [3]Guard
 	free, measured := int64(39*mib), int64(39*mib)
-	for round := range uint64(20) {
+	for iteration := range uint64(20) {
 		before := free
 		for i := range guards {
-			guards[i].Update(sample(1, round, measured), sample(2, round, measured), sample(3, round, measured))
+			guards[i].Update(sample(1, iteration, measured), sample(2, iteration, measured), sample(3, iteration, measured))
 			for range 100 {
 				if _, _, err := guards[i].try(Write{Bytes: mib, Reserve: ProduceReserve, Followers: []messages.NodeID{2, 3}, Quorum: 2}); err == nil {
 					free -= mib

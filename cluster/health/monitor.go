@@ -28,7 +28,7 @@ import (
 )
 
 // Monitor is one node's view of the cluster's health. All fields are required, and it is safe for
-// concurrent use. In a single-node cluster, Journal is nil and only Ready, UpToDate, Sick, Fenced and
+// concurrent use. In a single-node cluster, Journal is nil and only Ready, UpToDate, Sick, NodeFenced and
 // Warnings may be called.
 type Monitor struct {
 	Members *membership.Membership
@@ -46,7 +46,7 @@ type Monitor struct {
 
 	caughtUp  atomic.Bool // this node has caught up with the journal since its start
 	lag       replicaLag
-	published atomic.Pointer[fences]
+	published atomic.Pointer[nodeFences]
 }
 
 // Heartbeat returns the state of this node's journal and disk for its next heartbeat.

@@ -26,24 +26,24 @@ import (
 // fenceInterval is how often a node acts on the verdicts of package membership.
 const fenceInterval = 100 * time.Millisecond
 
-// fence describes a fenced node.
-type fence struct {
+// fencedNode describes a node that is fenced.
+type fencedNode struct {
 	membership.Fault
 	keeps map[messages.TopicPartition]bool // the partitions of which it leads the last complete replica
 }
 
-// fences is what WatchSick publishes. It is never changed.
-type fences struct {
-	fenced   map[messages.NodeID]fence
+// nodeFences is what WatchSick publishes. It is never changed.
+type nodeFences struct {
+	fenced   map[messages.NodeID]fencedNode
 	resting  []messages.NodeID
 	unlisted []messages.NodeID // the nodes with stale DNS that have no role
 }
 
-func (m *Monitor) fences() fences {
+func (m *Monitor) fences() nodeFences {
 	if f := m.published.Load(); f != nil {
 		return *f
 	}
-	return fences{}
+	return nodeFences{}
 }
 
 // isSickness reports whether a fault is that of a node that has started and is still running.
@@ -56,11 +56,11 @@ func (m *Monitor) WatchSick(ctx context.Context, log *zap.Logger, onFenced func(
 	rests := restTracker{}
 	for clock.Tick(ctx, m.Clock, fenceInterval) == nil {
 		before, unfit, live := m.fences().fenced, m.Members.Unfit(), m.Members.Heartbeats()
-		now := fences{fenced: map[messages.NodeID]fence{}, resting: rests.update(m.Clock.Now(), live, unfit)}
+		now := nodeFences{fenced: map[messages.NodeID]fencedNode{}, resting: rests.update(m.Clock.Now(), live, unfit)}
 		now.unlisted = slices.DeleteFunc(StaleDNS(live), func(id messages.NodeID) bool { return RankRoles(m.Image(), id) > 0 })
 		for id, fault := range unfit {
 			if isSickness(fault) {
-				now.fenced[id] = fence{fault, m.lastReplicas(id, unfit)}
+				now.fenced[id] = fencedNode{fault, m.lastReplicas(id, unfit)}
 			}
 		}
 		m.published.Store(&now)
@@ -73,11 +73,11 @@ func (m *Monitor) WatchSick(ctx context.Context, log *zap.Logger, onFenced func(
 				onFenced()
 			}
 		}
-		logFences(log, before, now.fenced) // last, because the log may be on a disk that hangs
+		logFencedNodes(log, before, now.fenced) // last, because the log may be on a disk that hangs
 	}
 }
 
-func logFences(log *zap.Logger, before, now map[messages.NodeID]fence) {
+func logFencedNodes(log *zap.Logger, before, now map[messages.NodeID]fencedNode) {
 	for id, f := range now {
 		if _, was := before[id]; !was {
 			log.Error("a node is sick and loses its roles", zap.Int32("sick_node", int32(id)), zap.String("reason", f.Text))
@@ -106,8 +106,8 @@ func (m *Monitor) lastReplicas(leader messages.NodeID, unfit map[messages.NodeID
 	return last
 }
 
-// Fenced reports whether this node is fenced.
-func (m *Monitor) Fenced() bool {
+// NodeFenced reports whether this node is fenced.
+func (m *Monitor) NodeFenced() bool {
 	_, fenced := m.fences().fenced[m.Members.Self()]
 	return fenced
 }
@@ -140,7 +140,7 @@ func (m *Monitor) Sick() map[messages.NodeID]membership.Fault {
 	}
 	checks[m.Members.Self()] = m.Checker.Result()
 	for id, c := range checks {
-		if c.FailingFor >= membership.StalledRounds*m.Checker.Interval && isSickness(c.Fault) {
+		if c.FailingFor >= membership.StalledPeriods*m.Checker.Interval && isSickness(c.Fault) {
 			sick[id] = c.Fault
 		}
 	}

@@ -9,7 +9,7 @@
 // Partitions are hashed to shards (see [Layout]), and each shard is one [OrderedStream] of [Message] values. A
 // position identifies an operation within its stream.
 //
-// A generation is a fencing token. Every claim, truncation and mode change starts a new one, and
+// Every claim, truncation and mode change starts a new generation of the partition, and
 // operations proposed under an older one are refused.
 //
 // A [ShardRecord] is the position up to which a node has checkpointed a shard. Each stream is

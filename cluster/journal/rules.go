@@ -12,7 +12,7 @@ type OpKind int8
 // These are the operation kinds. A Claim makes a node the partition's leader. A Baseline announces
 // a log that already exists when a single-node cluster grows. A Commit is an Append whose batches
 // were sent directly to the replicas instead of through the journal. All kinds except Append,
-// Commit and RaiseLogStart change State.Generation, which fences operations that were proposed
+// Commit and RaiseLogStart change State.Generation, which invalidates operations that were proposed
 // earlier.
 const (
 	OpClaim OpKind = iota + 1
@@ -66,8 +66,8 @@ func (k OpKind) String() string {
 // A Commit uses the fields of an Append, with Size and Digest in place of Batches.
 type Operation struct {
 	Kind OpKind
-	// Generation is the partition's fencing token as the proposing node last saw it. The operation
-	// is refused if the token has changed since. Claim ignores it.
+	// Generation is the partition's State.Generation as the proposing node last saw it. The operation
+	// is refused if that value has changed since. Claim ignores it.
 	Generation int64
 
 	Class   messages.Class // for Append: whether a client, a mirror or the broker wrote the batches
@@ -93,7 +93,7 @@ type Operation struct {
 // all replicas agree on it.
 type State struct {
 	Sequence int64 // journal position of the last operation, accepted or not; 0 if there was none
-	// Generation is the fencing token: the position of the last accepted leader change, truncation,
+	// Generation invalidates earlier operations. It is the position of the last accepted leader change, truncation,
 	// mode change or Baseline.
 	Generation int64
 	Mode       messages.Mode

@@ -130,7 +130,7 @@ func (m *model) check() error {
 }
 
 // Decide never accepts an append that was proposed against a log with different contents. To prove
-// that the model can detect such appends, the test also runs it with the fencing check on
+// that the model can detect such appends, the test also runs it with the generation check on
 // Operation.Generation disabled, and expects to find some.
 func TestDecideNeverAcceptsStaleAppend(t *testing.T) {
 	const seeds, steps = 2000, 400

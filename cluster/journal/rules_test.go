@@ -10,7 +10,7 @@ import (
 )
 
 // Most cases start from a partition with offsets 100 to 199, which node 1 leads at epoch 5. Its
-// journal position (Sequence) is 20 and its fencing token (Generation) is 10.
+// journal position (Sequence) is 20 and its generation is 10.
 func TestDecideAcceptsOrRefusesEachOperationKind(t *testing.T) {
 	base := State{
 		Sequence: 20, Generation: 10, Mode: messages.ModeWritable, Epoch: 5, Node: 1,

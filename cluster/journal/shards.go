@@ -67,7 +67,7 @@ func SplitBase(shard int32) uint64 { return uint64(bits.Len32(uint32(shard))) * 
 
 // ShardsFor returns the number of data shards that spreads the journal over the given number of
 // nodes: about one for every three nodes, rounded up to a power of two so that they are equally large.
-// Fewer than six nodes get one shard, because every shard makes the rounds of replication smaller.
+// Fewer than six nodes get one shard, because with more shards each replication round trip carries less.
 func ShardsFor(nodes int) int32 { return 1 << bits.Len(uint(min(max(nodes/3, 1), ShardsMax)-1)) }
 
 // ShardKey returns the reserved partition key that stands for a whole shard. The checkpoint file

@@ -14,9 +14,9 @@ import (
 // cannot, or if it is chosen as the end of a broken link that must yield.
 //
 // Every node repeats a check of its disk and its journal, and counts the passes in its heartbeats. The time
-// without a pass is not measured with a clock, but in rounds. A round ends only once at least half of the fit
-// nodes have passed. Rounds therefore stand still during a pause or a fault that the nodes share, and slow
-// down under overload, so that none of these makes a node unfit.
+// without a pass is not measured with a clock, but in check periods. A period ends only once at least half of
+// the fit nodes have passed. The count of periods therefore stands still during a pause or a fault that the nodes
+// share, and slows down under overload, so that none of these makes a node unfit.
 //
 // Each node reaches the verdicts by itself from the heartbeats, so they need neither a controller nor a
 // journal, and the unfit node need not agree.
@@ -54,17 +54,17 @@ type Checks struct {
 	FailingFor time.Duration  // how long the checks have found a fault other than CauseStarting; sent in milliseconds
 }
 
-// StalledRounds is the number of complete rounds without a pass after which a node is unfit.
-const StalledRounds = 5
+// StalledPeriods is the number of complete check periods without a pass after which a node is unfit.
+const StalledPeriods = 5
 
-// CheckInterval returns the time between a node's checks, which is also the shortest round, for the time
+// CheckInterval returns the time between a node's checks, which is also the shortest check period, for the time
 // after which a silent node is dead.
 func CheckInterval(deadAfter time.Duration) time.Duration {
-	return max(2*deadAfter/StalledRounds, time.Second)
+	return max(2*deadAfter/StalledPeriods, time.Second)
 }
 
-// round is the current round of one stage.
-type round struct {
+// period is the current check period of one stage.
+type period struct {
 	number int64
 	began  time.Time
 }
@@ -75,15 +75,15 @@ func (t *livenessTable) notePasses(n *nodeLiveness, b *Heartbeat) {
 	previous := &n.heartbeat
 	for stage, passed := range b.Checks.Passed {
 		if passed > 0 && passed != previous.Checks.Passed[stage] || previous.Number == 0 || previous.Starting && !b.Starting {
-			n.passedIn[stage] = t.rounds[stage].number
+			n.passedIn[stage] = t.periods[stage].number
 		}
 	}
 }
 
-// endRounds starts the next round of each stage that enough nodes have passed.
-func (t *livenessTable) endRounds(now time.Time) {
-	for stage := range t.rounds {
-		r, fit, passed := &t.rounds[stage], 0, 0
+// endPeriods starts the next check period of each stage that enough nodes have passed.
+func (t *livenessTable) endPeriods(now time.Time) {
+	for stage := range t.periods {
+		r, fit, passed := &t.periods[stage], 0, 0
 		for id, n := range t.nodes {
 			if _, unfit := t.unfit[id]; unfit || !n.live {
 				continue
@@ -100,8 +100,8 @@ func (t *livenessTable) endRounds(now time.Time) {
 }
 
 func (t *livenessTable) stalled(n *nodeLiveness) bool {
-	for stage, r := range t.rounds {
-		if r.number-n.passedIn[stage] > StalledRounds {
+	for stage, r := range t.periods {
+		if r.number-n.passedIn[stage] > StalledPeriods {
 			return true
 		}
 	}
@@ -185,7 +185,7 @@ func (t *livenessTable) judge() {
 func (t *livenessTable) excuseJournalStage(unfit map[messages.NodeID]Fault) {
 	for id, n := range t.nodes {
 		if _, is := unfit[id]; !is {
-			n.passedIn[StageJournal] = max(n.passedIn[StageJournal], t.rounds[StageJournal].number-1)
+			n.passedIn[StageJournal] = max(n.passedIn[StageJournal], t.periods[StageJournal].number-1)
 		}
 	}
 }

@@ -15,10 +15,10 @@ type livenessTable struct {
 	nodes       map[messages.NodeID]*nodeLiveness
 
 	// The following fields are explained in fitness.go.
-	rounds [stages]round
-	roles  func(messages.NodeID) int // see Options.Roles
-	unfit  map[messages.NodeID]Fault // replaced, but never changed
-	yields bool                      // this node has chosen itself as the end of a broken link that yields
+	periods [stages]period
+	roles   func(messages.NodeID) int // see Options.Roles
+	unfit   map[messages.NodeID]Fault // replaced, but never changed
+	yields  bool                      // this node has chosen itself as the end of a broken link that yields
 }
 
 // nodeLiveness is the entry of one node. The local node has an entry too.
@@ -34,7 +34,7 @@ type nodeLiveness struct {
 	duplicates  int
 	duplicateAt time.Time
 
-	passedIn    [stages]int64 // the latest round in which the node passed each stage of its check
+	passedIn    [stages]int64 // the latest check period in which the node passed each stage of its check
 	brokenSince time.Time     // since when only other nodes have heard the node, or zero
 }
 
@@ -124,7 +124,7 @@ func (t *livenessTable) sweep(now time.Time) (changed bool) {
 		}
 	}
 	t.noteBrokenLinks(now)
-	t.endRounds(now)
+	t.endPeriods(now)
 	t.judge()
 	return changed
 }

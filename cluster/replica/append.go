@@ -82,10 +82,10 @@ func (r *Replica) assignOffsets(s journal.State, class messages.Class, batches [
 	return op, nil
 }
 
-// ConfirmFence returns nil once producers can add no more records to the log. That requires this node
+// ConfirmWriteFence returns nil once producers can add no more records to the log. That requires this node
 // to be the leader and the topic to have the config mirror.write.fence. It waits for the append in
 // progress and invalidates earlier appends that timed out but may still be in the journal.
-func (r *Replica) ConfirmFence(ctx context.Context) error {
+func (r *Replica) ConfirmWriteFence(ctx context.Context) error {
 	defer r.notifyWatchers()
 	r.lock()
 	defer r.mu.Unlock()
@@ -93,7 +93,7 @@ func (r *Replica) ConfirmFence(ctx context.Context) error {
 	if err := r.checkLeader(s); err != nil {
 		return err
 	}
-	if !r.gate.fenced.Load() {
+	if !r.gate.writeFenced.Load() {
 		return fmt.Errorf("%s is not fenced: %w", r.tp, messages.ErrInvalidRequest)
 	}
 	_, err := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: s.Epoch, Node: r.node})

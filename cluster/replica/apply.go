@@ -19,7 +19,7 @@ import (
 //
 // Leadership claims and mode changes are checkpointed durably before they take effect. The
 // exception is an operation that repeats the current leader, epoch and mode, and so changes only
-// the fencing token. The token need not survive a restart, because the proposals that it fences do
+// the generation. That need not survive a restart, because the proposals that it invalidates do
 // not either. Restarting a node with many idle partitions therefore writes nothing.
 type applier struct {
 	log               persistence.Log

@@ -85,8 +85,8 @@ func (o *replicatedOrderer) apply(position int64, op journal.Operation, awaited 
 	o.mu.Lock()
 	done, err := o.applyLocked(position, op)
 	if !awaited && done.State.Generation == position {
-		// Another operation has changed the partition's fencing token, so the journal will refuse
-		// this node's proposals in flight. Fail them now. A claim does not depend on the token.
+		// Another operation has changed the partition's generation, so the journal will refuse
+		// this node's proposals in flight. Fail them now. A claim does not depend on the generation.
 		o.proposals.fail(errGenerationEnded, journal.OpClaim)
 	}
 	o.mu.Unlock()

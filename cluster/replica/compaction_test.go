@@ -293,11 +293,11 @@ func TestRepairCopiesCompactedLog(t *testing.T) {
 	s.awaitEnds(1, "t")
 	s.nodes[2].stop()
 	s.nodes[1].put("t", "key 3", "")
-	for round := range int64(3) {
+	for iteration := range int64(3) {
 		for i := range 40 {
 			s.nodes[1].put("t", fmt.Sprint("other ", i%5), fmt.Sprint(i))
 		}
-		s.nodes[1].compact("t", 1<<40+1000*round)
+		s.nodes[1].compact("t", 1<<40+1000*iteration)
 	}
 	want, records := s.nodes[1].latestValues("t")
 	require.NotContains(t, want, "key 3")

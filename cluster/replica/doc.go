@@ -15,7 +15,7 @@
 //	shard.go             the interface to the journal, in both directions
 //	apply_replicated.go  handles delivered operations
 //	apply.go             changes the log
-//	checkpoint_round.go  makes applied operations durable, so the journal can be trimmed
+//	checkpoint_pass.go   makes applied operations durable, so the journal can be trimmed
 //	catch_up.go          opens a replica, and performs the effects of the table in fsm/catchup
 //	repair.go            retries until a replica is back in sync, using replay.go and copy.go
 //	unclean_election.go  continues with an incomplete replica if an operator requests it

@@ -72,7 +72,7 @@ func (r *Replica) Readable() bool {
 // between. Callbacks registered with Watch are called when it changes. The method does not block.
 func (l *leadership) LeadershipVersion() uint64 { return l.changes.Load() }
 
-// Claim makes this node the leader at the given epoch and fences all operations that were proposed
+// Claim makes this node the leader at the given epoch and invalidates all operations that were proposed
 // earlier. Claiming the current epoch again needs no disk write. Claim returns
 // messages.ErrFencedLeaderEpoch for a lower epoch, and messages.ErrNotLeader if the node resigns
 // during the call.

@@ -117,7 +117,7 @@ func (r *Replica) buildClientAppend(s journal.State, a *persistence.ClientAppend
 	if err := r.checkWritable(s, a.LeaderEpoch); err != nil {
 		return journal.Operation{}, err
 	}
-	if r.gate.fenced.Load() {
+	if r.gate.writeFenced.Load() {
 		return journal.Operation{}, fmt.Errorf("append to %s, which is fenced: %w", r.tp, messages.ErrReadOnlyTopic)
 	}
 	return r.assignOffsets(s, messages.ClassClient, a.Batches, func(h batch.Header, b []byte) error {

@@ -23,7 +23,7 @@ import (
 // replica has no goroutine and uses less than 1.5 KB besides its log.
 //
 // Changes fail with messages.ErrNotLeader if this node is not the leader, or if a leader change,
-// truncation or mode change has fenced them. They fail with messages.ErrFencedLeaderEpoch for a
+// truncation or mode change has invalidated them. They fail with messages.ErrFencedLeaderEpoch for a
 // stale epoch, and with messages.ErrReadOnlyTopic if the partition does not currently accept this
 // kind of write. Disk errors wrap persistence.ErrStorage or messages.ErrStorage. Mirrored and
 // produced records that would use a disk's reserve fail with messages.ErrLowDiskSpace.
@@ -43,7 +43,7 @@ type Replica struct {
 	windowFrom func(messages.TopicPartition) int64 // see [ReplicasOptions.WindowFrom]
 
 	// claimMu keeps two calls of Lead from both claiming the same leader epoch. The second claim would
-	// fence the operations in flight.
+	// invalidate the operations in flight.
 	claimMu sync.Mutex
 
 	producing produceQueue
@@ -178,8 +178,8 @@ func (r *Replica) submitLocked(ctx context.Context, op journal.Operation) (submi
 		return submitted{}, fmt.Errorf("%s on %s: replica is closed: %w", op.Kind, r.tp, messages.ErrNotLeader)
 	}
 	if op.Kind != journal.OpClaim && r.replicated {
-		// The journal accepts any operation that carries the current fencing token (Generation).
-		// Followers know that token too, so check here that this node is the leader.
+		// The journal accepts any operation that carries the current generation.
+		// Followers know that generation too, so check here that this node is the leader.
 		if s := r.order.State(); s.Generation == op.Generation {
 			if err := r.checkLeader(s); err != nil {
 				return submitted{}, fmt.Errorf("%s: %w", op.Kind, err)
@@ -202,15 +202,15 @@ func (r *Replica) await(ctx context.Context, result submitted) (Applied, error) 
 	return done, nil
 }
 
-// proposeAndNotify proposes op with the partition's current fencing token and notifies the
+// proposeAndNotify proposes op with the partition's current generation and notifies the
 // watchers.
 func (r *Replica) proposeAndNotify(ctx context.Context, op journal.Operation) (Applied, error) {
 	r.lock()
 	op.Generation = r.order.State().Generation
 	done, err := r.proposeLocked(ctx, op)
 	if now := r.order.State().Generation; errors.Is(err, messages.ErrNotLeader) && now != op.Generation && r.hasRetriedLocked() {
-		// An earlier, failed truncation was completed just before op and changed the fencing token,
-		// so op was refused. Retry with the new token.
+		// An earlier, failed truncation was completed just before op and changed the generation,
+		// so op was refused. Retry with the new generation.
 		op.Generation = now
 		done, err = r.proposeLocked(ctx, op)
 	}

@@ -230,7 +230,7 @@ func TestReplicaEpochsNeverGoBack(t *testing.T) {
 
 // An append from a fetcher that started before a truncation is rejected, even if the log has since
 // grown back to that fetcher's offset.
-func TestReplicaFencesStaleFetchers(t *testing.T) {
+func TestReplicaRejectsStaleFetchers(t *testing.T) {
 	g := newReplicaFixture(t)
 	g.setMode(messages.ModeMirroring)
 	_, err := g.r.AppendMirror(t.Context(), 0, records(0, 10, 1))

@@ -363,10 +363,10 @@ func TestWriteGateClosesWithMetadata(t *testing.T) {
 func TestWriteFenceRejectsRecordsAlsoAfterARestart(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
-	require.ErrorIs(t, w.get("a", 0).ConfirmFence(t.Context()), messages.ErrInvalidRequest)
+	require.ErrorIs(t, w.get("a", 0).ConfirmWriteFence(t.Context()), messages.ErrInvalidRequest)
 	w.apply(topicConfig("a", "mirror.write.fence", "handback"))
 	for range 2 {
-		require.NoError(t, w.get("a", 0).ConfirmFence(t.Context()))
+		require.NoError(t, w.get("a", 0).ConfirmWriteFence(t.Context()))
 		_, err := w.get("a", 0).produce(t.Context(), records(0, 1, 0), anyEpoch)
 		require.ErrorIs(t, err, messages.ErrReadOnlyTopic)
 		w.stop()
@@ -437,13 +437,13 @@ func TestPeriodicRetentionRespectsCleanupPolicy(t *testing.T) {
 		require.Zero(t, w.get("kept", 0).State().LogStart)
 		require.Zero(t, w.get("handback", 0).State().LogStart)
 
-		// Logs without new appends are checked for retention only once every idleRounds intervals.
+		// Logs without new appends are checked for retention only once every idlePasses intervals.
 		// Verify that such a log still expires within that time after a restart.
 		_, err := w.get("old", 0).produce(t.Context(), records(0, 3, 0), anyEpoch)
 		require.NoError(t, err)
 		w.stop()
 		w.start()
-		time.Sleep(time.Hour/10 + idleRounds*time.Hour + time.Second)
+		time.Sleep(time.Hour/10 + idlePasses*time.Hour + time.Second)
 		synctest.Wait()
 		require.Equal(t, int64(6), w.get("old", 0).State().LogStart)
 		w.stop()
@@ -585,7 +585,7 @@ func BenchmarkReplicaAppend(b *testing.B) {
 func TestMetadataLogRestoresTopicsAfterRestart(t *testing.T) {
 	store, dataDir := newFakeStore(), t.TempDir()
 	var offset int64
-	for round := range 2 {
+	for iteration := range 2 {
 		checkpoints, err := checkpoint.Open(persistence.OSFS{}, dataDir, zap.NewNop())
 		require.NoError(t, err)
 		r, err := OpenMetadataReplica(t.Context(), 1, store, checkpoints, zap.NewNop())
@@ -593,19 +593,19 @@ func TestMetadataLogRestoresTopicsAfterRestart(t *testing.T) {
 		require.True(t, store.config(r.TopicPartition()).FlushAlways)
 		_, err = r.AppendInternal(t.Context(), records(0, 1, 0))
 		require.ErrorIs(t, err, messages.ErrNotLeader, "appends must fail before the controller's claim")
-		require.NoError(t, r.Claim(t.Context(), int32(round)))
+		require.NoError(t, r.Claim(t.Context(), int32(iteration)))
 		ms, err := metadata.Open(t.Context(), metadata.Options{Journal: r, Source: r, Dir: t.TempDir(), Now: func() int64 { return 1 }, Logger: zap.NewNop()})
 		require.NoError(t, err)
 		rs := NewReplicas(t.Context(), ReplicasOptions{Node: 1, Logs: store, Checkpoints: checkpoints, Logger: zap.NewNop()})
 		cancel := ms.Subscribe(rs.Apply)
-		if round == 0 {
+		if iteration == 0 {
 			offset, err = ms.Append(t.Context(), topicRecords("a", 1, 2), messages.Requester{})
 			require.NoError(t, err)
 		}
 		require.NoError(t, rs.WaitApplied(t.Context(), offset))
 		got, err := rs.Leading(messages.TopicPartition{Topic: "a", Partition: 1}, messages.TopicID{})
 		require.NoError(t, err)
-		require.Equal(t, int64(3*round), got.State().End)
+		require.Equal(t, int64(3*iteration), got.State().End)
 		_, err = got.produce(t.Context(), records(0, 3, 0), anyEpoch)
 		require.NoError(t, err)
 		cancel()

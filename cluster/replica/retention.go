@@ -15,22 +15,22 @@ import (
 	"kagami/persistence/quarantine"
 )
 
-// idleRounds is the number of retention intervals over which the checks of idle logs are spread. A
+// idlePasses is the number of retention intervals over which the checks of idle logs are spread. A
 // check loads the log's files and indexes, so checking all logs soon after startup would be
 // expensive. With the default interval, records expire at most an hour late.
-const idleRounds = 12
+const idlePasses = 12
 
 // retentionLoop periodically applies retention and expires producers until ctx is cancelled. The
-// first round runs after a tenth of the interval, which by default is Kafka's initial delay of 30
-// s. A node that restarts often therefore still deletes expired records. The first round has the
+// first pass runs after a tenth of the interval, which by default is Kafka's initial delay of 30
+// s. A node that restarts often therefore still deletes expired records. The first pass has the
 // number -1, so it checks no idle logs.
 func (rs *Replicas) retentionLoop(ctx context.Context) {
 	wait := rs.opts.RetentionInterval / 10
-	for round := -1; rs.opts.Clock.Sleep(ctx, wait) == nil; round++ {
+	for pass := -1; rs.opts.Clock.Sleep(ctx, wait) == nil; pass++ {
 		wait = rs.opts.RetentionInterval
 		rs.expireProducers(ctx)
 		rs.applyRetentionWhere(ctx, func(r *Replica) bool {
-			return r.retained.Load() != r.State().End || (int(r.key.TopicID[0])+int(r.key.Partition))%idleRounds == round%idleRounds
+			return r.retained.Load() != r.State().End || (int(r.key.TopicID[0])+int(r.key.Partition))%idlePasses == pass%idlePasses
 		})
 	}
 }
@@ -108,7 +108,7 @@ func (rs *Replicas) applyTopicRetention(ctx context.Context, r *Replica, t *topi
 // remove the records below that offset.
 func (r *Replica) SetSourceLogStart(offset int64) {
 	if r.sourceStart.Swap(offset) != offset {
-		r.retained.Store(messages.NoOffset) // makes the next retention round check this log
+		r.retained.Store(messages.NoOffset) // makes the next retention pass check this log
 	}
 }
 

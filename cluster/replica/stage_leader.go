@@ -42,7 +42,7 @@ type stager interface {
 // stageHistory is what a leader remembers about its earlier attempts to send batches directly to
 // its followers.
 type stageHistory struct {
-	generation, base int64                         // fencing token and base offset of the latest attempt
+	generation, base int64                         // of the latest attempt
 	skipUntil        map[messages.NodeID]time.Time // followers that have timed out, and when to try them again
 }
 
@@ -50,7 +50,7 @@ type stageHistory struct {
 // directly to the replicas, and the journal carries only a Commit that refers to them. If too few
 // replicas store them, the batches are sent through the journal instead.
 //
-// A retry at the same offset and generation (fencing token) also goes through the journal. The
+// A retry at the same offset and generation also goes through the journal. The
 // first attempt's Commit can still be delivered after a timeout, so its batches must not be
 // overwritten.
 //
@@ -68,7 +68,7 @@ func (o *replicatedOrderer) stage(ctx context.Context, op journal.Operation, c c
 		}
 		// This is a retry of an append whose first attempt may still commit. Sending it through the
 		// journal would store too few copies, or a copy on a full disk. Instead, claim leadership
-		// again, which changes the fencing token and so invalidates the first attempt. The error makes
+		// again, which changes the generation and so invalidates the first attempt. The error makes
 		// the caller retry.
 		s := o.project(0)
 		_, err := o.submit(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: s.Epoch, Node: rep.opts.Node}).wait(ctx)

@@ -139,7 +139,7 @@ func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Remov
 }
 
 // RestartAt removes all records and continues with an empty log at offset, for example when the
-// source's retention has overtaken the mirror. It returns the new fencing token to pass to
+// source's retention has overtaken the mirror. It returns the new generation to pass to
 // AppendMirrorAt. Otherwise it behaves like Truncate.
 func (r *Replica) RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, int64, error) {
 	r.lock()

@@ -11,9 +11,9 @@ import (
 // setters report whether that may have changed. It is safe for concurrent use.
 type writeGate struct {
 	bits atomic.Uint32
-	// fenced is set while the topic has the config mirror.write.fence. The replica then rejects
+	// writeFenced is set while the topic has the config mirror.write.fence. The replica then rejects
 	// producers' records but still accepts transaction markers.
-	fenced atomic.Bool
+	writeFenced atomic.Bool
 }
 
 // These are the bits of writeGate.bits. Client writes are accepted only if gateAdmit alone is set.
@@ -49,6 +49,6 @@ func (g *writeGate) force(closed bool) (changed bool) {
 func (g *writeGate) follow(key messages.PartitionKey, t *metadata.Topic) (changed bool) {
 	gone := t == nil || t.Key(key.Partition) != key
 	changed = g.force(gone || t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused)
-	g.fenced.Store(!gone && t.IsFenced())
+	g.writeFenced.Store(!gone && t.IsWriteFenced())
 	return !gone && t.Desired == messages.DesiredNone && g.admit(true) || changed
 }

@@ -113,12 +113,12 @@ func TestFailbackOfIdleTopicNeedsNoForce(t *testing.T) {
 		standby.createMirrorOf(active)
 		active.createMirrorOf(standby)
 		standby.mustRunTool("--start --topics t")
-		for round := range 4 {
+		for iteration := range 4 {
 			standby.awaitCopyOf(active)
 			standby.mustRunTool("--stop --topics t --wait")
 			active.produce(3)
 			active, standby = standby, active
-			require.Contains(t, standby.mustRunTool("--start --topics t"), "truncating 3 local record(s)", "round %d", round)
+			require.Contains(t, standby.mustRunTool("--start --topics t"), "truncating 3 local record(s)", "iteration %d", iteration)
 		}
 		standby.awaitCopyOf(active)
 		ends, err := active.adm.ListEndOffsets(t.Context(), "t")
@@ -137,7 +137,7 @@ func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {
 	standby.createMirrorOf(active)
 	active.createMirrorOf(standby)
 	standby.mustRunTool("--start --topics .*")
-	for round := range 4 {
+	for iteration := range 4 {
 		standby.awaitCopyOf(active)
 		require.Contains(t, active.runTool(exitFailed, "--start --topics t --force"), "mirror loop")
 		standby.mustRunTool("--stop --topics .* --wait")
@@ -148,8 +148,8 @@ func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {
 		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Partition: 1}).FirstErr())
 		active, standby = standby, active
 		active.produce(5)
-		require.Contains(t, active.runTool(exitFailed, "--start --topics t"), "would remove 5 record(s)", "round %d", round)
-		require.Contains(t, standby.mustRunTool("--start --topics .*"), "truncating 4 local record(s)", "round %d", round)
+		require.Contains(t, active.runTool(exitFailed, "--start --topics t"), "would remove 5 record(s)", "iteration %d", iteration)
+		require.Contains(t, standby.mustRunTool("--start --topics .*"), "truncating 4 local record(s)", "iteration %d", iteration)
 	}
 	standby.awaitCopyOf(active)
 

@@ -53,10 +53,10 @@ func TestAcknowledgedRecordsSurviveKill(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	want := int64(0)
-	for round := range 3 {
+	for iteration := range 3 {
 		c := startChild(t, dir)
 		_, cl, adm := nodetest.Connect(t, c.kafka)
-		if round == 0 {
+		if iteration == 0 {
 			nodetest.CreateTopic(t, cl, "t", 1, 0, nil)
 		}
 		require.Equal(t, want, nodetest.EndOffset(t, adm, "t"))
@@ -103,7 +103,7 @@ func TestCrashBumpsLeaderEpochs(t *testing.T) {
 	nodetest.CreateTopic(t, cl, "t", 1, 3, nil)
 	cl.Close()
 	want := epoch(c)
-	for round, crash := range []bool{true, false, true, true, false} {
+	for iteration, crash := range []bool{true, false, true, true, false} {
 		sig := syscall.SIGTERM
 		if crash {
 			sig, want = syscall.SIGKILL, want+1
@@ -111,6 +111,6 @@ func TestCrashBumpsLeaderEpochs(t *testing.T) {
 		require.NoError(t, c.cmd.Process.Signal(sig))
 		c.exited <- <-c.exited
 		c = startChild(t, dir)
-		require.Equal(t, want, epoch(c), "round %d", round)
+		require.Equal(t, want, epoch(c), "iteration %d", iteration)
 	}
 }

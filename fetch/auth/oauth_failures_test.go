@@ -92,18 +92,18 @@ func TestHangingTokenEndpointCostsOneTimeout(t *testing.T) {
 		// token stays in use.
 		time.Sleep(9 * time.Minute)
 		h.setHanging(true)
-		for round := range 3 {
+		for iteration := range 3 {
 			began = time.Now()
 			errs, got = all()
 			require.Empty(t, errs)
 			require.Equal(t, map[string]int{"token-2": 20}, got)
 			require.Equal(t, tokenTimeout, time.Since(began), "only one session requests a token")
-			require.Equal(t, 3+round, h.requests)
+			require.Equal(t, 3+iteration, h.requests)
 			began = time.Now()
 			errs, _ = all()
 			require.Empty(t, errs)
 			require.LessOrEqual(t, time.Since(began), tokenTimeout)
-			require.Equal(t, 3+round, h.requests, "the refresh is not retried immediately")
+			require.Equal(t, 3+iteration, h.requests, "the refresh is not retried immediately")
 			time.Sleep(tokenRetryInterval)
 		}
 		time.Sleep(time.Minute)

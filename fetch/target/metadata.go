@@ -65,7 +65,7 @@ func NewClusterMetadata(c *Controller, clk clock.Clock, clusterID string) *Metad
 // CatchUp reads the log up to its current end. It tries every controller a few times before it gives
 // up.
 func (m *Metadata) CatchUp(ctx context.Context) error {
-	const rounds = 3
+	const attemptsEach = 3
 	var errs []error
 	for began := m.clock.Now(); !m.CurrentAt(began); {
 		hint, err := m.poll(ctx, 0)
@@ -73,7 +73,7 @@ func (m *Metadata) CatchUp(ctx context.Context) error {
 			continue
 		}
 		errs = append(errs, err)
-		if n := m.controller.tryNext(hint); len(errs) >= rounds*n || m.clock.Sleep(ctx, retryWait) != nil {
+		if n := m.controller.tryNext(hint); len(errs) >= attemptsEach*n || m.clock.Sleep(ctx, retryWait) != nil {
 			return errors.Join(errs[max(0, len(errs)-n):]...)
 		}
 	}

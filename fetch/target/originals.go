@@ -21,7 +21,7 @@ type Original struct {
 	// Configs has the values that the lock has replaced. It lacks the keys for which the default applies.
 	Configs map[string]string `json:"configs"`
 	// CompleteAt is the Unix time in milliseconds before which the topic has everything that the source committed, together
-	// with the groups' offsets. It is 0 until the first complete round.
+	// with the groups' offsets. It is 0 until the first complete sync cycle.
 	CompleteAt int64 `json:"completeAtMs"`
 }
 

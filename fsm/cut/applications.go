@@ -27,7 +27,7 @@ type applications struct {
 // partitions in which it has committed since.
 type baseline struct {
 	state   baselineState
-	round   int64 // the latest round when it was read
+	sweep   int64 // the latest sweep when it was read
 	offsets map[int32]Offset
 }
 
@@ -40,21 +40,21 @@ const (
 	baselineDenied
 )
 
-// lastUse has topics, each with the latest round in which a transaction used it.
+// lastUse has topics, each with the latest sweep in which a transaction used it.
 type lastUse map[string]int64
 
-func (u lastUse) add(name string, round int64) lastUse {
+func (u lastUse) add(name string, sweep int64) lastUse {
 	if u == nil {
 		u = lastUse{}
 	}
 	if last, known := u[name]; known || len(u) < unmirroredMax {
-		u[name] = max(last, round)
+		u[name] = max(last, sweep)
 	}
 	return u
 }
 
 func (u lastUse) expire(newest int64) {
-	maps.DeleteFunc(u, func(_ string, round int64) bool { return newest-round > producerIdleMillis })
+	maps.DeleteFunc(u, func(_ string, sweep int64) bool { return newest-sweep > producerIdleMillis })
 }
 
 func (t *Tracker) noteUnmirrored(producer int64, name string) {
@@ -65,8 +65,8 @@ func (t *Tracker) noteUnmirrored(producer int64, name string) {
 func (t *Tracker) noteTransaction(used *topic, producer int64) {
 	used.observed = true
 	used.unmirrored.expire(t.newest)
-	for name, round := range t.unmirrored[producer] {
-		used.unmirrored = used.unmirrored.add(name, round)
+	for name, sweep := range t.unmirrored[producer] {
+		used.unmirrored = used.unmirrored.add(name, sweep)
 	}
 }
 
@@ -141,9 +141,9 @@ func (t *Tracker) AddOffsets(groups map[string]map[messages.TopicPartition]Offse
 			switch offsets, read := groups[group]; {
 			case !read || !b.isMissing():
 			case offsets == nil:
-				b.state, b.round = baselineDenied, t.newest
+				b.state, b.sweep = baselineDenied, t.newest
 			default:
-				b.state, b.round = baselineAhead, t.newest
+				b.state, b.sweep = baselineAhead, t.newest
 			}
 		}
 	}
@@ -169,10 +169,10 @@ func (c *computation) applyBaselines(setAt map[*topic]int64) (unread []string, u
 		set := t.root()
 		observed[set] = observed[set] || t.observed
 		for group, b := range t.groups {
-			if b.state == baselineAhead && b.round < setAt[set] {
+			if b.state == baselineAhead && b.sweep < setAt[set] {
 				c.applyBaseline(t, group, b)
 			}
-			if b.state == baselineUnread || b.state == baselineDenied && c.newest-b.round > deniedRetryMillis {
+			if b.state == baselineUnread || b.state == baselineDenied && c.newest-b.sweep > deniedRetryMillis {
 				unread = append(unread, group)
 			}
 			unknown[set] = unknown[set] || b.state == baselineUnread || b.state == baselineAhead

@@ -3,7 +3,7 @@
 // the algorithm.
 //
 // A [Tracker] takes the source's transaction records and offset commits, reports about the copies and
-// rounds of end offsets, and returns the latest [Point]. [Point.Next] decides whether that replaces the
+// sweeps of end offsets, and returns the latest [Point]. [Point.Next] decides whether that replaces the
 // stored one. At a failover, a [Rollback] returns each partition to the stored point.
 //
 // The package has no I/O, clock or goroutines, and reads no data record. Times are Unix milliseconds of the

@@ -119,7 +119,7 @@ func (c *computation) touched(r *run) func(func(*log) bool) {
 	}
 }
 
-// date advances the time of each mirrored partition to the last round before which the cut has all of its
+// date advances the time of each mirrored partition to the last sweep before which the cut has all of its
 // records, and every transaction that wrote to it or committed an offset on it.
 func (c *computation) date() {
 	internalAt, limits := c.readAt, map[*log]int64{}

@@ -91,7 +91,7 @@ func play(t *testing.T, s script) {
 				ends[s.partition()] = s.offset()
 			}
 			now += 1 << s.next(20)
-			tracker.AddRound(now, ends)
+			tracker.AddSweep(now, ends)
 		case n == 24:
 			dropped[s.partition()] = true
 		default:

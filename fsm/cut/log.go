@@ -7,7 +7,7 @@ import (
 	"kagami/messages"
 )
 
-// never is later than every round and higher than every offset.
+// never is later than every sweep and higher than every offset.
 const never = math.MaxInt64
 
 // log is what a tracker knows about a mirrored partition, or about a partition of one of the source's two
@@ -21,12 +21,12 @@ type log struct {
 	samples []sample
 	streams map[int64]*stream // by producer ID
 
-	// The log's history before it joined is unknown. joinedAt is after every round until then, and
-	// unknownBelow is the log's end in the first round since. Both are 0 if it has no such history.
+	// The log's history before it joined is unknown. joinedAt is after every sweep until then, and
+	// unknownBelow is the log's end in the first sweep since. Both are 0 if it has no such history.
 	joinedAt, unknownBelow int64
 	// forgotten means that the tracker has dropped decisions whose markers the log may still get.
 	forgotten bool
-	// since is after every round until the log first joined. The cut must pass waitFor, which is after every round
+	// since is after every sweep until the log first joined. The cut must pass waitFor, which is after every sweep
 	// until the tracker last gave up a transaction that touches the log.
 	since, waitFor int64
 	// cleanAt is [Report.CleanAt]. It says nothing about the transactions that commit offsets on the log.
@@ -44,7 +44,7 @@ type log struct {
 	unsure bool  // a transaction from the unknown history is open or excluded
 }
 
-// sample says that the rounds from first to last found the same end offset on the source.
+// sample says that the sweeps from first to last found the same end offset on the source.
 type sample struct{ first, last, end int64 }
 
 func (l *log) addSample(at, end int64) {
@@ -66,7 +66,7 @@ func (l *log) searchSample(offset int64) int {
 	return sort.Search(len(l.samples), func(i int) bool { return l.samples[i].end > offset })
 }
 
-// firstWith returns the first round that is known to contain an offset, or never.
+// firstWith returns the first sweep that is known to contain an offset, or never.
 func (l *log) firstWith(offset int64) int64 {
 	if i := l.searchSample(offset); i < len(l.samples) {
 		return l.samples[i].first
@@ -74,7 +74,7 @@ func (l *log) firstWith(offset int64) int64 {
 	return never
 }
 
-// lastWithout returns the last round that is known not to contain an offset, or 0.
+// lastWithout returns the last sweep that is known not to contain an offset, or 0.
 func (l *log) lastWithout(offset int64) int64 {
 	if i := l.searchSample(offset); i > 0 {
 		return l.samples[i-1].last
@@ -82,7 +82,7 @@ func (l *log) lastWithout(offset int64) int64 {
 	return 0
 }
 
-// covered returns the last round of which everything is known, or 0.
+// covered returns the last sweep of which everything is known, or 0.
 func (l *log) covered() int64 { return l.lastWithout(l.end) }
 
 func (l *log) streamOf(producer int64) *stream {

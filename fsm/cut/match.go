@@ -45,7 +45,7 @@ const (
 type run struct {
 	Run
 	log   *log
-	after int64 // the last round without its marker
+	after int64 // the last sweep without its marker
 
 	// The bounds only ever narrow. Pruning forgets the evidence for them, and a cut must not take back what an
 	// earlier one included.
@@ -65,7 +65,7 @@ func (r *run) matters() bool {
 type computation struct {
 	*Tracker
 	disabled  rule
-	readAt    int64  // the last round up to which all of __transaction_state has been read
+	readAt    int64  // the last sweep up to which all of __transaction_state has been read
 	runs      []*run // the closed runs that matter
 	ambiguous []messages.TopicPartition
 	groupEnds map[string]groupEnd
@@ -162,7 +162,7 @@ func (c *computation) match(s *stream) bool {
 		if r.hasData() && before.lo != earlier {
 			r.lo = max(r.lo, min(before.lo+1, n))
 		}
-		// A round after a Complete record has that decision's marker. If the round lacks the next run, this
+		// A sweep after a Complete record has that decision's marker. If the sweep lacks the next run, this
 		// one belongs to that decision or a later one.
 		withoutNext := s.log.covered()
 		if i+1 < len(s.runs) {
@@ -202,7 +202,7 @@ func (c *computation) narrow(s *stream, r *run) bool {
 }
 
 // isPossible reports whether a marker can belong to the decision with index i. A decision is written before
-// its markers, and they before its Complete record. So every round after one that contains the later
+// its markers, and they before its Complete record. So every sweep after one that contains the later
 // record contains the earlier one too. An empty marker may be a late repetition.
 func (c *computation) isPossible(s *stream, r *run, i int) bool {
 	p := c.producers[s.producer]
@@ -220,14 +220,14 @@ func (c *computation) isPossible(s *stream, r *run, i int) bool {
 }
 
 // mayBeEarlier reports whether a run's data can belong to a decision that the tracker never saw, given a
-// round without its marker.
+// sweep without its marker.
 func (c *computation) mayBeEarlier(s *stream, r *run, withoutMarker int64) bool {
 	p := c.producers[s.producer]
 	return r.First < s.log.unknownBelow && (p == nil || s.log.forgotten || withoutMarker <= p.log.firstWith(p.since))
 }
 
 // requireData marks the decisions whose data the log may lack. Proof that it has all of it is the decision's
-// marker, a later marker of the producer, or a round after the Complete record.
+// marker, a later marker of the producer, or a sweep after the Complete record.
 func (s *stream) requireData() {
 	proven := s.before.lo
 	if len(s.runs) > 0 {

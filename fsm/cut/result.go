@@ -201,7 +201,7 @@ func (c *computation) addOffsets(point Point) {
 }
 
 // prune forgets the transactions that are final: aborted or in the cut, and with all their markers known. It gives
-// up those that were read before the round overdue.
+// up those that were read before the sweep overdue.
 func (c *computation) prune(overdue int64) {
 	blocked := map[int64]bool{}
 	c.decisions = slices.DeleteFunc(c.decisions, func(d *decision) bool {
@@ -241,7 +241,7 @@ func (c *computation) prune(overdue int64) {
 			oldest = min(oldest, max(l.at, l.joinedAt))
 		}
 	}
-	c.pruneRounds(max(oldest, c.newest-unresolvedMillisMax))
+	c.pruneSweeps(max(oldest, c.newest-unresolvedMillisMax))
 	maps.DeleteFunc(c.producers, func(_ int64, p *producer) bool { return c.newest-p.seenAt > producerIdleMillis })
 	maps.DeleteFunc(c.unmirrored, func(_ int64, names lastUse) bool {
 		names.expire(c.newest)
@@ -320,8 +320,8 @@ func (s *stream) compact() {
 	s.decisions, s.pruned = slices.Delete(s.decisions, 0, s.pruned), 0
 }
 
-// pruneRounds drops the rounds before the given one, except the last of each log. That loses precision only.
-func (c *computation) pruneRounds(oldest int64) {
+// pruneSweeps drops the sweeps before the given one, except the last of each log. That loses precision only.
+func (c *computation) pruneSweeps(oldest int64) {
 	if len(c.decisions) > 0 {
 		oldest = min(oldest, c.decisions[0].after)
 	}

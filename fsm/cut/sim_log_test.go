@@ -32,8 +32,8 @@ type replica struct {
 	crashes    func() bool // called after each change of a rollback
 
 	stalledUntil, silentUntil int64
-	covered                   int   // the number of rounds up to the last one that it covers
-	coveredAt                 int64 // that round's time
+	covered                   int   // the number of sweeps up to the last one that it covers
+	coveredAt                 int64 // that sweep's time
 	holeAt                    int64 // when it last skipped offsets of the source
 }
 

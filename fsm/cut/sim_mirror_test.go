@@ -14,7 +14,7 @@ import (
 
 const stepMillis = 500
 
-type round struct {
+type sweep struct {
 	at   int64
 	ends map[messages.TopicPartition]int64
 }
@@ -31,12 +31,12 @@ type coordinator struct {
 	*cut.Tracker
 	startedAt int64
 	result    cut.Result
-	polled    map[*partition]bool // while it covered a round begun after the start
+	polled    map[*partition]bool // while it covered a sweep begun after the start
 	clean     map[*partition]cleanLog
 	syncedAt  int64 // the end of the first sync that was begun after the start and that the horizon has passed
 }
 
-// cleanLog says that a log had no transactional batch below end, and covered the round at the given time.
+// cleanLog says that a log had no transactional batch below end, and covered the sweep at the given time.
 type cleanLog struct{ at, end int64 }
 
 // mirror models the caller of the package: the leaders of the copies, and the coordinator.
@@ -51,7 +51,7 @@ type mirror struct {
 	actions     int // of the source in each step
 	troublePct  int // scales the rates of lag, crashes and lost responses
 	syncSteps   int
-	rounds      []round
+	sweeps      []sweep
 	snapshots   []snapshot
 	synced      map[*position]int64
 	released    int64
@@ -117,16 +117,16 @@ func (m *mirror) fetch(p *partition) {
 	}
 }
 
-// cover updates the rounds that the copies cover, and returns the horizon: the time up to which all are copied.
+// cover updates the sweeps that the copies cover, and returns the horizon: the time up to which all are copied.
 func (m *mirror) cover() int64 {
 	horizon := int64(math.MaxInt64)
 	for _, p := range m.copies {
 		r := p.replica
-		for i := r.covered; i < len(m.rounds); i++ {
-			if end, ok := m.rounds[i].ends[p.tp]; ok && end > r.end {
+		for i := r.covered; i < len(m.sweeps); i++ {
+			if end, ok := m.sweeps[i].ends[p.tp]; ok && end > r.end {
 				break
 			} else if ok {
-				r.covered, r.coveredAt = i+1, m.rounds[i].at
+				r.covered, r.coveredAt = i+1, m.sweeps[i].at
 			}
 		}
 		horizon = min(horizon, r.coveredAt)
@@ -201,9 +201,9 @@ func (m *mirror) coordinate() error {
 	ends := m.poll()
 	m.readOffsets()
 	for i := 0; i < 4 && len(c.result.Ambiguous) > 0; i++ {
-		m.round()
+		m.sweep()
 	}
-	m.round()
+	m.sweep()
 	m.readInternalLogs()
 	for tp := range c.Positions() {
 		for _, p := range m.copies {
@@ -332,10 +332,10 @@ func (r *replica) scan(from int64) (report cut.Report, complete bool) {
 	return s.Report()
 }
 
-// round samples each end offset at a different instant.
-func (m *mirror) round() {
+// sweep samples each end offset at a different instant.
+func (m *mirror) sweep() {
 	m.now++
-	next, logs := round{m.now, map[messages.TopicPartition]int64{}}, slices.Concat(m.txnLogs, m.offsets, m.copies)
+	next, logs := sweep{m.now, map[messages.TopicPartition]int64{}}, slices.Concat(m.txnLogs, m.offsets, m.copies)
 	for _, i := range m.rng.Perm(len(logs)) {
 		if m.chance(m.actions) {
 			m.elapse(1)
@@ -344,9 +344,9 @@ func (m *mirror) round() {
 			next.ends[logs[i].tp] = logs[i].end()
 		}
 	}
-	m.tracef("round %v", next)
-	m.rounds = append(m.rounds, next)
-	m.coordinator.AddRound(next.at, next.ends)
+	m.tracef("sweep %v", next)
+	m.sweeps = append(m.sweeps, next)
+	m.coordinator.AddSweep(next.at, next.ends)
 }
 
 func (m *mirror) readInternalLogs() {

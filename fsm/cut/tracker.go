@@ -47,7 +47,7 @@ type Tracker struct {
 	decisions []*decision // the unresolved ones, in the order in which they were read
 	groups    map[string]bool
 	plain     []plainCommit
-	newest    int64 // the latest round
+	newest    int64 // the latest sweep
 	patience  int64 // the milliseconds after which an unresolved transaction is given up
 
 	ignored    map[string]bool   // the topics that decisions have listed while they were not mirrored
@@ -75,13 +75,13 @@ type decision struct {
 	producer  txns.Producer
 	committed bool
 	log       *log
-	after     int64     // the last round without the record
-	readAt    int64     // the latest round when it was read
+	after     int64     // the last sweep without the record
+	readAt    int64     // the latest sweep when it was read
 	complete  int64     // the offset of its Complete record, or messages.NoOffset
 	streams   []*stream // one for each partition that it lists
 	previous  *decision // the previous commit of its transactional ID
 
-	completeIn int64 // the first round with its Complete record
+	completeIn int64 // the first sweep with its Complete record
 	missing    *log  // a partition that may lack some of its data
 	copied     bool  // an earlier cut had proof of all its data, which a log loses when it joins again
 	cause      *log  // why it is excluded, or nil
@@ -147,9 +147,9 @@ func (t *Tracker) Positions() map[messages.TopicPartition]int64 {
 	return out
 }
 
-// AddRound adds the source's high watermarks of any of the logs. They must have been requested at the
+// AddSweep adds the source's high watermarks of any of the logs. They must have been requested at the
 // given time, after everything that has been added so far was read. Times must increase.
-func (t *Tracker) AddRound(at int64, ends map[messages.TopicPartition]int64) {
+func (t *Tracker) AddSweep(at int64, ends map[messages.TopicPartition]int64) {
 	if at <= t.newest {
 		return
 	}
@@ -337,7 +337,7 @@ type Result struct {
 	Contradicted []messages.TopicPartition
 	// Stable is the offset of each partition below which no later cut changes anything.
 	Stable map[messages.TopicPartition]int64
-	// Ambiguous lists the partitions in which markers match several decisions. Only rounds that follow each
+	// Ambiguous lists the partitions in which markers match several decisions. Only sweeps that follow each
 	// other closely can tell them apart.
 	Ambiguous []messages.TopicPartition
 }

@@ -13,7 +13,7 @@ func TestSetWaitsUntilAllOfItHasPassedTheUnknownHistoryOfOnePartition(t *testing
 	fast, slow := messages.TopicPartition{Topic: "t"}, messages.TopicPartition{Topic: "t", Partition: 1}
 	tracker := NewTracker(nil, nil, func(messages.TopicPartition) bool { return true })
 	advance := func(at, end int64) Result {
-		tracker.AddRound(at, map[messages.TopicPartition]int64{fast: end, slow: end})
+		tracker.AddSweep(at, map[messages.TopicPartition]int64{fast: end, slow: end})
 		result, err := tracker.Advance()
 		require.NoError(t, err)
 		return result

@@ -13,7 +13,7 @@ func TestTransitions(t *testing.T) {
 	var accepted []string
 	for _, from := range []messages.HandbackPhase{"PREPARING", "COPYING", "VERIFYING", "DRAINING", "RELEASING", "ABORTING", "FINISHED", "ABORTED"} {
 		line := string(from) + ":"
-		for _, on := range []messages.HandbackEvent{Start, Prepared, Finish, Fence, Release, Restored, Abort, Abandon} {
+		for _, on := range []messages.HandbackEvent{Start, Prepared, Finish, FenceWrites, Release, Restored, Abort, Abandon} {
 			if to, err := Next(from, on); err == nil {
 				line += fmt.Sprintf(" %s>%s", on, to)
 			} else {

@@ -14,14 +14,14 @@ import (
 
 // The events of a handback. An operator raises Start, Finish, Abort and Abandon.
 const (
-	Start    messages.HandbackEvent = "start"
-	Prepared messages.HandbackEvent = "prepared"
-	Finish   messages.HandbackEvent = "finish"
-	Fence    messages.HandbackEvent = "fence"
-	Release  messages.HandbackEvent = "release"
-	Restored messages.HandbackEvent = "restored"
-	Abort    messages.HandbackEvent = "abort"
-	Abandon  messages.HandbackEvent = "abandon"
+	Start       messages.HandbackEvent = "start"
+	Prepared    messages.HandbackEvent = "prepared"
+	Finish      messages.HandbackEvent = "finish"
+	FenceWrites messages.HandbackEvent = "fence"
+	Release     messages.HandbackEvent = "release"
+	Restored    messages.HandbackEvent = "restored"
+	Abort       messages.HandbackEvent = "abort"
+	Abandon     messages.HandbackEvent = "abandon"
 )
 
 // ErrRefused means that an event is not valid in the current state.
@@ -42,7 +42,7 @@ func transitions() fsm.Events {
 	return fsm.Events{
 		transition(Prepared, messages.HandbackCopying, messages.HandbackPreparing),
 		transition(Finish, messages.HandbackVerifying, messages.HandbackCopying),
-		transition(Fence, messages.HandbackDraining, messages.HandbackVerifying),
+		transition(FenceWrites, messages.HandbackDraining, messages.HandbackVerifying),
 		transition(Release, messages.HandbackReleasing, messages.HandbackDraining),
 		transition(Restored, messages.HandbackFinished, messages.HandbackReleasing),
 		transition(Abort, messages.HandbackAborting, running...),

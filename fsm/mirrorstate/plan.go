@@ -65,7 +65,7 @@ func (p *planner) planWrite(w fsm.Write) Result {
 	cur := p.currentEntry(k, w.Created)
 	next, changed, drop, err := nextState(cur.state, w)
 	if err == nil && !isDuplicate(cur.state, w) {
-		err = p.base.checkFence(k, w)
+		err = p.base.checkBarrier(k, w)
 	}
 	if err != nil {
 		return Result{Err: fmt.Errorf("write state of %s: %w", w.Partition, err), Previous: cur.state.Previous, Attempt: cur.state.RetryAttempt}
@@ -154,9 +154,9 @@ type TopicLookup func(topic string) (created int64, ok bool)
 // to an earlier topic of the same name. The returned plan has the records that remove the topics'
 // last mirror epochs.
 func (s *Shard) PlanForget(lookup TopicLookup, cause string) Plan {
-	maps.DeleteFunc(s.fences, func(k partitionKey, f fence) bool {
+	maps.DeleteFunc(s.barriers, func(k partitionKey, b barrier) bool {
 		created, ok := lookup(k.tp.Topic)
-		return !ok || topicWasRecreated(f.created, created)
+		return !ok || topicWasRecreated(b.created, created)
 	})
 	var plan Plan
 	for _, mirror := range s.Mirrors() {

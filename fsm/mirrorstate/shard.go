@@ -97,42 +97,42 @@ type mirrorStates struct {
 // Shard is the in-memory state of one __mirror_state partition, built by applying its records in
 // order. It is not safe for concurrent use.
 //
-// When a mirror partition's leader reads its state, the shard sets a fence: it rejects writes with
+// When a mirror partition's leader reads its state, the shard sets a barrier: it rejects writes with
 // an older leader epoch or sequence number than the read. A delayed write thus cannot change what
-// the leader has read. Fences are lost when the coordinator restarts or moves, so each coordinator
+// the leader has read. Barriers are lost when the coordinator restarts or moves, so each coordinator
 // instance has a unique ID, its ticket. A write with another instance's ticket is rejected, which
-// makes the leader read again and set a new fence.
+// makes the leader read again and set a new barrier.
 type Shard struct {
-	mirrors map[string]*mirrorStates
-	ticket  int64
-	fences  map[partitionKey]fence
+	mirrors  map[string]*mirrorStates
+	ticket   int64
+	barriers map[partitionKey]barrier
 }
 
-// fence records a leader's latest read, so that writes sent before that read can be rejected.
+// barrier records a leader's latest read, so that writes sent before that read can be rejected.
 // readNumber is the read's sequence number, and later writes need a sequence number above
 // writeFloor.
-type fence struct {
+type barrier struct {
 	epoch                  int32
 	readNumber, writeFloor int64
 	// created is the topic's creation offset in the metadata log. If the topic is recreated, the
-	// offset differs, and this fence is ignored.
+	// offset differs, and this barrier is ignored.
 	created int64
 }
 
 // NewShard returns an empty shard. ticket must differ for each coordinator instance. A ticket of 0
 // disables the ticket check.
 func NewShard(ticket int64) *Shard {
-	return &Shard{mirrors: map[string]*mirrorStates{}, ticket: ticket, fences: map[partitionKey]fence{}}
+	return &Shard{mirrors: map[string]*mirrorStates{}, ticket: ticket, barriers: map[partitionKey]barrier{}}
 }
 
 // Ticket identifies this coordinator instance. Leaders receive it in read responses and send it
 // back with their writes.
 func (s *Shard) Ticket() int64 { return s.ticket }
 
-// fenceJump is how many sequence numbers the shard skips when a leader's read is numbered no higher
-// than an earlier request. Writes up to the highest known number plus fenceJump are then rejected.
+// barrierJump is how many sequence numbers the shard skips when a leader's read is numbered no higher
+// than an earlier request. Writes up to the highest known number plus barrierJump are then rejected.
 // The value exceeds the number of writes that an earlier leader can have in flight.
-const fenceJump = 1 << 12
+const barrierJump = 1 << 12
 
 // Read is like [Shard.Get], but also makes the shard reject writes that were sent before this read.
 // epoch and number are the reader's leader epoch and request sequence number. The reader's later
@@ -144,46 +144,46 @@ const fenceJump = 1 << 12
 func (s *Shard) Read(mirror string, tp messages.TopicPartition, created int64, epoch int32, number int64) messages.PartitionState {
 	out := s.Get(mirror, tp, created)
 	k := partitionKey{mirror, tp}
-	f, ok := s.fences[k]
-	ok = ok && !topicWasRecreated(f.created, created)
+	b, ok := s.barriers[k]
+	ok = ok && !topicWasRecreated(b.created, created)
 	switch {
-	case epoch == messages.NoEpoch || ok && epoch < f.epoch || epoch < out.LeaderEpoch:
+	case epoch == messages.NoEpoch || ok && epoch < b.epoch || epoch < out.LeaderEpoch:
 		// The reader is not the current partition leader, so its read must not cause the leader's
 		// writes to be rejected.
 		return out
-	case ok && epoch == f.epoch && number == f.readNumber:
-		// This read is a retry of the latest one, which has already fenced older writes.
+	case ok && epoch == b.epoch && number == b.readNumber:
+		// This read is a retry of the latest one, which has already blocked older writes.
 	default:
 		// Find the highest write sequence number that is known to be in use. The numbers continue
 		// across leaders, so start from that of the last stored write.
 		known := out.WriteNumber
 		if ok {
-			known = max(known, f.writeFloor)
+			known = max(known, b.writeFloor)
 		}
-		f = fence{epoch: epoch, readNumber: number, writeFloor: number, created: created}
+		b = barrier{epoch: epoch, readNumber: number, writeFloor: number, created: created}
 		if number <= known {
-			f.writeFloor = known + fenceJump
+			b.writeFloor = known + barrierJump
 		}
-		s.fences[k] = f
+		s.barriers[k] = b
 	}
-	out.WriteNumber = max(out.WriteNumber, f.writeFloor)
+	out.WriteNumber = max(out.WriteNumber, b.writeFloor)
 	return out
 }
 
-// checkFence rejects a write that was sent before the partition's latest read, or whose sender read
+// checkBarrier rejects a write that was sent before the partition's latest read, or whose sender read
 // the state from a different coordinator instance.
-func (s *Shard) checkFence(k partitionKey, w fsm.Write) error {
+func (s *Shard) checkBarrier(k partitionKey, w fsm.Write) error {
 	if w.Ticket != 0 && s.ticket != 0 && w.Ticket != s.ticket {
 		return fmt.Errorf("%w: the coordinator changed since the state was read", messages.ErrInvalidMirrorStates)
 	}
-	f, ok := s.fences[k]
+	b, ok := s.barriers[k]
 	switch {
-	case !ok || topicWasRecreated(f.created, w.Created) || w.LeaderEpoch == messages.NoEpoch || w.LeaderEpoch > f.epoch:
+	case !ok || topicWasRecreated(b.created, w.Created) || w.LeaderEpoch == messages.NoEpoch || w.LeaderEpoch > b.epoch:
 		return nil
-	case w.LeaderEpoch < f.epoch:
-		return fmt.Errorf("%w: write has leader epoch %d, but the state was read in epoch %d", messages.ErrFencedLeaderEpoch, w.LeaderEpoch, f.epoch)
-	case w.Number <= f.writeFloor:
-		return fmt.Errorf("%w: write %d was superseded by read %d", messages.ErrInvalidMirrorStates, w.Number, f.writeFloor)
+	case w.LeaderEpoch < b.epoch:
+		return fmt.Errorf("%w: write has leader epoch %d, but the state was read in epoch %d", messages.ErrFencedLeaderEpoch, w.LeaderEpoch, b.epoch)
+	case w.Number <= b.writeFloor:
+		return fmt.Errorf("%w: write %d was superseded by read %d", messages.ErrInvalidMirrorStates, w.Number, b.writeFloor)
 	}
 	return nil
 }

@@ -186,7 +186,7 @@ func TestStaleWritesAreRejectedAndDuplicatesIgnored(t *testing.T) {
 	})
 }
 
-func TestReadFencesEarlierWrites(t *testing.T) {
+func TestReadBlocksEarlierWrites(t *testing.T) {
 	by := func(w fsm.Write, epoch int32, number, ticket int64) fsm.Write {
 		w.LeaderEpoch, w.Number, w.Ticket = epoch, number, ticket
 		return w
@@ -202,9 +202,9 @@ func TestReadFencesEarlierWrites(t *testing.T) {
 	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 0)), "without a ticket nothing is compared")
 	require.Equal(t, stored.Results, s.Plan([]fsm.Write{by(write(0, stateStopped), 5, 1, 3)}).Results, "a duplicate gets its original result")
 	s.Read("m", tp(0), messages.NoOffset, 5, 200)
-	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 7)), "an older leader's read does not move the fence")
+	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 7)), "an older leader's read does not move the barrier")
 	behind := s.Read("m", tp(0), messages.NoOffset, 6, 3)
-	require.Equal(t, int64(100+fenceJump), behind.WriteNumber, "a clock that is behind")
+	require.Equal(t, int64(100+barrierJump), behind.WriteNumber, "a clock that is behind")
 	require.Equal(t, behind, s.Read("m", tp(0), messages.NoOffset, 6, 3), "the same read again")
 	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 101, 7)), messages.ErrInvalidMirrorStates)
 }

@@ -9,7 +9,7 @@
 //	compare.go     where a log of the target differs from the local one
 //	adopt.go       what the target keeps of a topic that it had before
 //	serve.go       how far the partitions are served
-//	rounds.go      group offsets, progress topics and log start offsets, none of which overtakes the records
+//	cycles.go      group offsets, progress topics and log start offsets, none of which overtakes the records
 //	originals.go   what a promotion needs if Kagami is lost
 //	access*.go     ACLs, quotas and group configs
 //	strays.go      partitions of other topics that the target has given to the guest

@@ -69,7 +69,7 @@ func (g Guest) String() string {
 type Decision struct {
 	// Actions may run at the same time as each other, and as those of earlier decisions.
 	Actions []Action
-	// Unfenced says whether the guest asks to be unfenced.
+	// Unfenced says whether the guest asks to be an unfenced broker.
 	Unfenced bool
 	// Serves means that a waiting Fetch request may get another response now.
 	Serves bool
@@ -97,7 +97,7 @@ type Feed struct {
 	strayedAt     time.Time                 // since when the guest has had strays
 	stalledAt     time.Time                 // since when every decision has had a problem or has waited
 
-	rounds    rounds
+	cycles    cycles
 	originals originals
 	access    accessSync
 	verifier  verifier
@@ -108,7 +108,7 @@ type Feed struct {
 func New() *Feed {
 	return &Feed{
 		logs: &Logs{}, partitions: map[partitionKey]*partition{}, unsupported: map[string]bool{}, unlocked: map[messages.TopicID]bool{},
-		rounds: rounds{onTarget: map[string]kafka.Group{}, cuts: map[messages.TopicPartition]int64{}},
+		cycles: cycles{onTarget: map[string]kafka.Group{}, cuts: map[messages.TopicPartition]int64{}},
 	}
 }
 
@@ -168,7 +168,7 @@ func (p *pass) decide() {
 	p.syncConfigs()
 	p.unlockTopics()
 	p.beginRelease()
-	p.stepRound()
+	p.stepCycle()
 	p.syncAccess()
 	p.verify()
 	p.end()

@@ -100,7 +100,7 @@ func TestTopicHasNoCompleteTimeDuringItsFirstCopy(t *testing.T) {
 	s.run(20 * time.Second)
 	require.Equal(t, int32(guestID), s.kafka.originals[input.Topic].Guest)
 	require.Zero(t, s.kafka.originals[input.Topic].CompleteAt)
-	require.Zero(t, s.decision.Status.RoundAt)
+	require.Zero(t, s.decision.Status.CycleAt)
 }
 
 func TestHandoverWaitsForMinInSyncReplicas(t *testing.T) {
@@ -183,7 +183,7 @@ func TestDifferenceOnAHostIsARisk(t *testing.T) {
 	require.Equal(t, []string{input.Topic}, s.awaitRisk(protection.KindTargetDiffers).Topics)
 }
 
-func TestOffsetsFollowATruncationWithoutARound(t *testing.T) {
+func TestOffsetsFollowATruncationWithoutACycle(t *testing.T) {
 	s := fed(t)
 	s.slowDown(results, hostIDs...)
 	s.work()
@@ -272,7 +272,7 @@ func TestRepeatedUnregistrationIsOnlyANote(t *testing.T) {
 			s.work()
 			s.run(5 * tick)
 			require.False(t, slices.ContainsFunc(s.decision.Status.Findings, func(f protection.Finding) bool { return f.Risk }), s.decision.Status.Findings)
-			require.WithinDuration(t, s.now, s.decision.Status.RoundAt, 5*time.Second)
+			require.WithinDuration(t, s.now, s.decision.Status.CycleAt, 5*time.Second)
 		}
 	}
 	_, noted := protection.Find(s.decision.Status.Findings, protection.KindTargetGuest)

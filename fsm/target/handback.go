@@ -83,12 +83,12 @@ func (p *pass) decideHandback() {
 	p.left = !p.Stored.Feeds() && p.hasLeftAll() && p.stopGuest()
 }
 
-// passLogStarts needs no round, because the target gets no group offsets until the end.
+// passLogStarts needs no sync cycle, because the target gets no group offsets until the end.
 func (p *pass) passLogStarts() {
 	for t := range p.topicsThat(topic.isFollowed) {
 		for tp := range t.partitions {
 			if part, log := p.partition(p.View.Partitions[tp]), p.logs.Of[tp]; part.isIntact(log) && log.Start > part.logStart {
-				part.logStart, p.rounds.raisedAt = log.Start, p.Now
+				part.logStart, p.cycles.raisedAt = log.Start, p.Now
 			}
 		}
 	}
@@ -133,7 +133,7 @@ func (p *pass) describeHandback() (s Status) {
 	if !p.blind {
 		s.Copies, s.Left = map[messages.TopicPartition]Copy{}, p.left
 		for _, t := range p.topics {
-			isSafe := t.isFollowed() && t.isLocked() && p.hasEnoughInSync(t) && p.Now.Sub(p.rounds.raisedAt) >= hostFetchTime
+			isSafe := t.isFollowed() && t.isLocked() && p.hasEnoughInSync(t) && p.Now.Sub(p.cycles.raisedAt) >= hostFetchTime
 			for tp := range t.partitions {
 				s.Copies[tp] = p.describeCopy(t, tp, isSafe)
 			}

@@ -13,7 +13,7 @@ import (
 const (
 	// originalsInterval is how often [messages.OriginalsGroup] is read back.
 	originalsInterval = 30 * time.Second
-	// Each timesInterval, up to timesAtOnce topics get the time of their last complete round. The others keep an earlier one.
+	// Each timesInterval, up to timesAtOnce topics get the time of their last complete sync cycle. The others keep an earlier one.
 	timesInterval, timesAtOnce = time.Second, 100
 	// originalsAtOnce limits the topics in one commit.
 	originalsAtOnce = 2000
@@ -36,10 +36,10 @@ func (f *Feed) completeAt(t topic) int64 {
 	at := int64(math.MaxInt64)
 	for tp := range t.partitions {
 		part := f.partitions[partitionKey{t.there.ID, tp.Partition}]
-		if part == nil || part.round == nil || !t.isOurs() {
+		if part == nil || part.cycle == nil || !t.isOurs() {
 			return 0
 		}
-		at = min(at, part.round.CompleteAt)
+		at = min(at, part.cycle.CompleteAt)
 	}
 	return at
 }

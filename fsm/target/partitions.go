@@ -64,8 +64,8 @@ type partition struct {
 	readErr     error // why the last read for a broker failed
 
 	committed mark // the target's high watermark, as it was last known
-	// The following advance only with a round.
-	round      *Log // what the last complete one has reached, or nil
+	// The following advance only with a sync cycle.
+	cycle      *Log // what the last complete one has reached, or nil
 	released   mark // how far a progress topic is served
 	logStart   int64
 	lostBelow  int64 // a host has deleted the records below it, which it should have kept
@@ -121,13 +121,13 @@ type requests struct {
 	follow   Follow
 	adopt    Adopt
 	lineages StoreLineages
-	// fence is set if the guest can only give up a leadership by being fenced for a moment, which affects all partitions.
-	fence       bool
+	// fenceGuest is set if the guest can only give up a leadership by becoming a fenced broker for a moment, which affects all partitions.
+	fenceGuest  bool
 	comparisons int // that are running
 }
 
 func (p *pass) send(r *requests) {
-	p.unfenced = !r.fence
+	p.unfenced = !r.fenceGuest
 	p.place(&r.place)
 	p.adopt(&r.adopt)
 	if len(r.steer.Reassign)+len(r.steer.Elect)+len(r.steer.ISR) > 0 && p.isFree(laneSteer) {
@@ -247,7 +247,7 @@ func (s step) leave() PartitionState {
 		a.Replicas = without(intended(s.now), s.guestID)
 		s.steer.Reassign = append(s.steer.Reassign, a)
 	case slices.Contains(s.now.ISR, s.guestID): // Kafka completes the reassignment only once all other replicas are in sync
-		s.fence = true
+		s.fenceGuest = true
 	default:
 		return PartitionLeft
 	}
@@ -264,7 +264,7 @@ func (s step) isAlone() bool { return len(without(s.now.ISR, s.guestID)) == 0 }
 // resign ends the guest's leader epoch.
 func (s step) resign() (PartitionState, error) {
 	if s.isAlone() {
-		s.fence = true
+		s.fenceGuest = true
 	} else {
 		s.leave()
 	}
@@ -374,12 +374,12 @@ func (s step) startServing(log Log) {
 			return
 		}
 		joinAt = log.Limit
-		s.part.released = mark{log.Limit, log.Generation} // no round could complete before a broker has joined
+		s.part.released = mark{log.Limit, log.Generation} // no sync cycle could complete before a broker has joined
 	}
 	s.part.leader, s.part.comparedIn, s.part.servedFrom = NewLeader(cut, joinAt, s.Now), messages.NoEpoch, cut
 	s.part.readBack.next = min(s.part.readBack.next, cut)
 	s.serves = true
-	s.rounds.noteCut(s.now.TopicPartition, cut)
+	s.cycles.noteCut(s.now.TopicPartition, cut)
 }
 
 // lead checks that the local log still begins with what the target has got, and maintains the ISR.

@@ -14,7 +14,7 @@ const (
 	// releasePatience is how long complete topics wait for the others of their stop, and then for the coordinators of their
 	// groups. An application that starts on some of its topics keeps its group from getting the offsets of the rest.
 	releasePatience = 20 * time.Second
-	// logStartPatience is how long complete topics wait for the round that passes on their last log start offsets.
+	// logStartPatience is how long complete topics wait for the sync cycle that passes on their last log start offsets.
 	logStartPatience = 5 * time.Second
 	// hostFetchTime exceeds the default of replica.fetch.wait.max.ms, so every host has had a response by then.
 	hostFetchTime = time.Second
@@ -24,7 +24,7 @@ const (
 // may accept writes there. From then on, removing the target no longer makes them writable here.
 func (p *pass) beginRelease() {
 	ready, incomplete := p.findComplete()
-	g := &p.rounds
+	g := &p.cycles
 	if r := g.current; r != nil && slices.ContainsFunc(r.final, func(name string) bool { return !ready[name] }) {
 		g.current = nil
 	}
@@ -42,8 +42,8 @@ func (p *pass) beginRelease() {
 	switch r := g.current; {
 	case (incomplete || copiesAccess) && waited < releasePatience, waited < logStartPatience && !p.hostsHaveLogStarts(names):
 	case r == nil || !slices.Equal(r.final, names):
-		g.current = &round{final: names}
-	case r.step != roundComplete:
+		g.current = &cycle{final: names}
+	case r.step != cycleComplete:
 	case r.err != nil && waited < 2*releasePatience:
 		g.current = nil
 	default:
@@ -106,7 +106,7 @@ func (p *pass) minISR(t topic, now kafka.Partition) int {
 
 // hostsHaveLogStarts reports whether the target has deleted what this cluster has. Once the guest has left, it never would.
 func (p *pass) hostsHaveLogStarts(topics []string) bool {
-	have := p.Now.Sub(p.rounds.raisedAt) >= hostFetchTime
+	have := p.Now.Sub(p.cycles.raisedAt) >= hostFetchTime
 	for _, name := range topics {
 		for tp := range p.topic(name).partitions {
 			have = have && p.partition(p.View.Partitions[tp]).logStart >= p.logs.Of[tp].Start

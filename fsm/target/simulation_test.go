@@ -473,7 +473,7 @@ func (s *simulation) fetchFromGuest(p kafka.Partition, host int32) {
 			break
 		}
 		value := s.logs[p.TopicPartition].values[l.end()]
-		if len(p.ISR) == 1 { // no round could complete before a host has joined
+		if len(p.ISR) == 1 { // no sync cycle could complete before a host has joined
 			clear(s.progressNeeds)
 		} else if s.topic(progress.Topic).Mirrored && !s.handback {
 			s.requireRecords(results, s.progressNeeds[value], "the progress topic")

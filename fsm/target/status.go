@@ -27,8 +27,8 @@ const (
 // Status is what a decision has found out about the target. It must not be modified.
 type Status struct {
 	Topics map[string]TopicStatus // lacks those that the target does not have
-	// RoundAt is when this cluster had what the target has, or zero until a round has included every partition.
-	RoundAt time.Time
+	// CycleAt is when this cluster had what the target has, or zero until a sync cycle has included every partition.
+	CycleAt time.Time
 	Problem string // why topics do not advance, even if that is not a risk yet
 	// Checked is false until the feed has run long enough for Findings to have what an earlier controller had found.
 	Checked bool
@@ -53,17 +53,17 @@ func (p *pass) describe() Status {
 	if p.handback {
 		return p.describeHandback()
 	}
-	s := Status{Topics: map[string]TopicStatus{}, RoundAt: p.rounds.completeAt}
+	s := Status{Topics: map[string]TopicStatus{}, CycleAt: p.cycles.completeAt}
 	if p.beganAt.IsZero() {
 		p.beganAt = p.Now
 	}
-	s.Checked = !p.access.syncedAt.IsZero() && (!s.RoundAt.IsZero() || p.Now.Sub(p.beganAt) > StalledAfter+problemAfter)
+	s.Checked = !p.access.syncedAt.IsZero() && (!s.CycleAt.IsZero() || p.Now.Sub(p.beganAt) > StalledAfter+problemAfter)
 	for _, t := range p.topics {
 		if t.isManaged() {
 			s.Topics[t.Name] = TopicStatus{CompleteAt: p.completeAt(t), Committed: p.lastCommitted(t)}
 		}
 		if (t.isFollowed() || t.state == TopicAwaited) && s.Topics[t.Name].CompleteAt == 0 { // the first copy of a topic may take long
-			s.RoundAt = time.Time{}
+			s.CycleAt = time.Time{}
 		}
 	}
 	s.Problem, s.Findings = p.describeProblems()
@@ -82,9 +82,9 @@ func (p *pass) describe() Status {
 	}
 	s.Findings = slices.Concat(s.Findings, p.describeDifferences(), p.access.findings)
 	if len(s.Topics) > 0 {
-		s.Findings = append(s.Findings, p.rounds.skipped.findings()...)
+		s.Findings = append(s.Findings, p.cycles.skipped.findings()...)
 	}
-	if p.rounds.outrun && p.Now.Sub(p.rounds.completeAt) >= StalledAfter {
+	if p.cycles.outrun && p.Now.Sub(p.cycles.completeAt) >= StalledAfter {
 		text := "records that the target lacks are no longer kept here, as happens when a disk is nearly full; until it has caught up, its groups could skip them after a promotion"
 		s.Findings = append(s.Findings, protection.Finding{Kind: protection.KindTargetStalled, Risk: true, Text: text})
 	}
@@ -106,7 +106,7 @@ func (p *pass) lastCommitted(t topic) []int64 {
 		if part.committed.generation == log.Generation { // the local log cannot have been truncated since
 			offsets[tp.Partition] = part.committed.offset
 		}
-		p.rounds.outrun = p.rounds.outrun || part.round != nil && part.round.Generation == log.Generation && log.Start > part.committed.offset
+		p.cycles.outrun = p.cycles.outrun || part.cycle != nil && part.cycle.Generation == log.Generation && log.Start > part.committed.offset
 	}
 	return offsets
 }
@@ -139,8 +139,8 @@ func (part *partition) addProgress(row *messages.TargetProgress) {
 	if part.leader != nil || part.committed.offset > 0 {
 		row.Copied = part.committed.offset
 	}
-	if part.round != nil {
-		row.CompleteAt = part.round.CompleteAt
+	if part.cycle != nil {
+		row.CompleteAt = part.cycle.CompleteAt
 	}
 	if problem := cmp.Or(part.difference, part.problem); problem != nil {
 		row.Problem = kafka.Explain(problem)

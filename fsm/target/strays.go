@@ -57,10 +57,10 @@ func (p *pass) giveBackStrays(r *requests) {
 			if len(change.Followers) > len(without(now.ISR, p.guestID)) {
 				r.steer.ISR = append(r.steer.ISR, change)
 			} else {
-				r.fence = r.fence || len(change.Followers) > 0
+				r.fenceGuest = r.fenceGuest || len(change.Followers) > 0
 			}
 		case len(without(now.ISR, p.guestID)) > 0: // the new host must copy from one that has the records
-			r.fence = true
+			r.fenceGuest = true
 		}
 	}
 }

@@ -414,7 +414,7 @@ func TestErrorCodesMapToNamesAndSentinels(t *testing.T) {
 }
 
 // FuzzRequest checks that decoders never panic, and that a decoded message encodes to the same
-// bytes again after another round of encoding and decoding.
+// bytes again after being encoded and decoded once more.
 func FuzzRequest(f *testing.F) {
 	all := messageNames()
 	for i, name := range all {

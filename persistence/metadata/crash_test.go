@@ -23,7 +23,7 @@ func TestImageSurvivesCrashDuringSnapshot(t *testing.T) {
 			fsys.CrashAt = base + crashAt
 			p := newFakePartition()
 			var want []byte
-			for round := range 4 {
+			for iteration := range 4 {
 				s, err := Open(t.Context(), Options{Journal: p, Source: p, Dir: "/d", FS: fsys, SnapshotRecords: 5, Now: func() int64 { return 1 }})
 				if err != nil {
 					if !fsys.Crashed() {
@@ -31,7 +31,7 @@ func TestImageSurvivesCrashDuringSnapshot(t *testing.T) {
 					}
 					break
 				}
-				mustAppend(t, s, append(topicRecords(string(rune('a'+round)), byte(round+1), 5), topicConfig(string(rune('a'+round)), "k", "v"))...)
+				mustAppend(t, s, append(topicRecords(string(rune('a'+iteration)), byte(iteration+1), 5), topicConfig(string(rune('a'+iteration)), "k", "v"))...)
 				want = encodeImage(t, s.Image())
 				closeAndAwaitSnapshot(t, s)
 			}

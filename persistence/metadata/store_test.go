@@ -273,12 +273,12 @@ func TestStoreTrimsLogAndFallsBackToOlderSnapshot(t *testing.T) {
 	p, dir := newFakePartition(), t.TempDir()
 	opt := func(o *Options) { o.Dir, o.SnapshotRecords = dir, 10 }
 	var want []byte
-	for round := range 5 { // each round opens a store and writes at least one snapshot
+	for iteration := range 5 { // each iteration opens a store and writes at least one snapshot
 		s := openStore(t, p, opt)
-		if round > 0 && !bytes.Equal(encodeImage(t, s.Image()), want) {
-			t.Fatalf("round %d: the replayed image differs", round)
+		if iteration > 0 && !bytes.Equal(encodeImage(t, s.Image()), want) {
+			t.Fatalf("iteration %d: the replayed image differs", iteration)
 		}
-		appendTopics(t, s, round*4, round*4+4)
+		appendTopics(t, s, iteration*4, iteration*4+4)
 		want = encodeImage(t, s.Image())
 		closeAndAwaitSnapshot(t, s)
 	}

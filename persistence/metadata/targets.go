@@ -93,8 +93,10 @@ func (t *Target) StartAfterReversal(local *Topic, id messages.TopicID) TopicStar
 // Moves reports whether a stop has made a topic read-only so that t gets it.
 func (t *Target) Moves(local *Topic) bool { return local.Move.TargetID == t.ID }
 
-// IsFenced reports whether a topic rejects writes even if it is not being mirrored.
-func (t *Topic) IsFenced() bool { return !t.Move.IsZero() || t.Configs[config.MirrorWriteFence] != "" }
+// IsWriteFenced reports whether a topic rejects writes even if it is not being mirrored.
+func (t *Topic) IsWriteFenced() bool {
+	return !t.Move.IsZero() || t.Configs[config.MirrorWriteFence] != ""
+}
 
 // TargetRecord returns the record that stores t.
 func TargetRecord(t messages.Target) *wire.TargetRecord {

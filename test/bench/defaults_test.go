@@ -206,13 +206,13 @@ func (b *targets) compareDefaults(t *testing.T) {
 	}
 	// compare returns each system's best run, and reports the ratio of their results. Even after the warm-up,
 	// some of Kafka's runs are half as fast as others, so the median would flatter Kagami.
-	compare := func(name string, measure func(s *system, round int) Run, result func(Run) float64, best func(x, y float64) float64) []Run {
+	compare := func(name string, measure func(s *system, iteration int) Run, result func(Run) float64, best func(x, y float64) float64) []Run {
 		runs, results := make([]Run, len(systems)), make([][]float64, len(systems))
-		for round := range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
+		for iteration := range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
 			for i, s := range systems {
-				run := measure(s, round)
+				run := measure(s, iteration)
 				results[i] = append(results[i], result(run))
-				if round == 0 || best(result(run), result(runs[i])) == result(run) {
+				if iteration == 0 || best(result(run), result(runs[i])) == result(run) {
 					runs[i] = run
 				}
 			}
@@ -231,8 +231,8 @@ func (b *targets) compareDefaults(t *testing.T) {
 		if !selected.MatchString(l.name) {
 			continue
 		}
-		runs := compare(l.name+": throughput", func(s *system, round int) Run {
-			return saturate(s, fmt.Sprintf("defaults-%d-%d", n, round), l, d)
+		runs := compare(l.name+": throughput", func(s *system, iteration int) Run {
+			return saturate(s, fmt.Sprintf("defaults-%d-%d", n, iteration), l, d)
 		}, Run.MBps, math.Max)
 		for i, run := range runs {
 			b.addRun(t, names[i]+": default producer, "+l.name, systems[i], run)

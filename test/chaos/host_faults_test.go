@@ -56,7 +56,7 @@ func TestMirrorRecoversFromFullDisk(t *testing.T) {
 	w.mirrorAll()
 	w.poll(settleWithin, "mirroring", w.checkAllMirroring)
 
-	for round := range 2 {
+	for iteration := range 2 {
 		require.NoError(t, w.topics["own-0"].startProducer(b.node.Bootstrap(), 5*time.Millisecond))
 		w.runFor(300, 300)
 		ballast := filepath.Join(data, "ballast")
@@ -78,7 +78,7 @@ func TestMirrorRecoversFromFullDisk(t *testing.T) {
 			}
 			return errors.Join(err, fmt.Errorf("%v", ps))
 		})
-		if round == 1 { // Also crash while the disk is full.
+		if iteration == 1 { // Also crash while the disk is full.
 			w.kill(b)
 			require.NoError(t, os.Remove(ballast))
 			w.ensureRunning(b)
@@ -142,7 +142,7 @@ func TestLiveCopyOfDataDirIsUsable(t *testing.T) {
 	a := startCluster(t, "A", nil)
 	w := newFixtureFor(t, a, a)
 	require.NoError(t, w.newTopic("t", 3))
-	for round := range 3 {
+	for iteration := range 3 {
 		tp := w.topics["t-0"]
 		w.startSourceProducer("t-0")
 		w.runFor(600, 1200)
@@ -152,7 +152,7 @@ func TestLiveCopyOfDataDirIsUsable(t *testing.T) {
 		dir := t.TempDir()
 		w.copyDir(a.node.DataDir(), filepath.Join(dir, "data"))
 		require.NoError(t, tp.stopProducer())
-		c := startClusterIn(t, fmt.Sprintf("copy %d", round), dir, nil)
+		c := startClusterIn(t, fmt.Sprintf("copy %d", iteration), dir, nil)
 		got, _, err := w.readPositions(c, "t-0")
 		require.NoError(t, err)
 		for v, at := range before {
@@ -201,7 +201,7 @@ func TestLargeStartAndStopCompleteAfterCrash(t *testing.T) {
 	}
 	w.poll(settleWithin, "mirror", w.createMirror)
 	names := w.topicNames("t")
-	for round := range 3 {
+	for iteration := range 3 {
 		done := make(chan error, 1)
 		go func() {
 			ctx, cancel := w.requestContext()
@@ -210,7 +210,7 @@ func TestLargeStartAndStopCompleteAfterCrash(t *testing.T) {
 		}()
 		w.runFor(0, 40*(1+topics/30))
 		w.kill(b)
-		w.tracef("round %d: start: %v", round, <-done)
+		w.tracef("iteration %d: start: %v", iteration, <-done)
 		w.ensureRunning(b)
 		w.poll(settleWithin, "started", func(ctx context.Context) error { return w.startMissing(ctx, names) })
 		w.poll(settleWithin, "mirroring", w.checkAllMirroring)

@@ -101,11 +101,11 @@ func startDamageFixture(t *testing.T, size int, scrubInterval string, topics []s
 	require.NoError(t, err)
 	defer cl.Close()
 	w.committed = map[string][]*kgo.Record{}
-	for round := range 13 {
-		commit := round%5 != 1
+	for iteration := range 13 {
+		commit := iteration%5 != 1
 		require.NoError(t, cl.BeginTransaction())
 		for i := range 10 * len(topics) {
-			r := &kgo.Record{Topic: topics[i/10], Key: numberedValue(11*round + i%10), Value: make([]byte, 600)}
+			r := &kgo.Record{Topic: topics[i/10], Key: numberedValue(11*iteration + i%10), Value: make([]byte, 600)}
 			cl.Produce(w.ctx, r, nil)
 			if commit {
 				w.committed[r.Topic] = append(w.committed[r.Topic], r)

@@ -71,8 +71,8 @@ func fillTransactions(w *fixture, topic string) {
 // fillCompacted writes repeated keys and waits until compaction has left offset gaps. It then
 // disables compaction, so that neither the source's nor the destination's log changes afterwards.
 func fillCompacted(w *fixture, topic string) {
-	for round := range 3 {
-		w.produceToSource(topic, Records{Count: 400, From: 400 * round, Keys: 30, NullValues: true})
+	for iteration := range 3 {
+		w.produceToSource(topic, Records{Count: 400, From: 400 * iteration, Keys: 30, NullValues: true})
 	}
 	detail, err := w.a.Topic(w.ctx, topic)
 	require.NoError(w.t, err)

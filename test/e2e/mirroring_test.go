@@ -92,12 +92,12 @@ func TestMirrorFollowsKafkaLeaderChanges(t *testing.T) {
 	w.start("m", "moving")
 	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: []string{"moving"}})
 	require.NoError(t, err)
-	for round := range 4 {
+	for iteration := range 4 {
 		before := load.Acked()
-		require.NoError(t, w.source.ElectLeader(w.ctx, "moving", int32(round%2), 1+(round/2+round)%2))
+		require.NoError(t, w.source.ElectLeader(w.ctx, "moving", int32(iteration%2), 1+(iteration/2+iteration)%2))
 		require.NoError(t, testkit.Poll(w.ctx, func() error {
 			if load.Acked() < before+200 {
-				return fmt.Errorf("the producer made no progress after election %d", round)
+				return fmt.Errorf("the producer made no progress after election %d", iteration)
 			}
 			return nil
 		}))

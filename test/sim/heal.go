@@ -17,9 +17,9 @@ func (s *simulation) runPendingActions(limit int) {
 	}
 }
 
-// runRound makes every node retry its coordinator requests, send its fetches and, if timers is
+// runPass makes every node retry its coordinator requests, send its fetches and, if timers is
 // set, fire its retry timers. It then runs the resulting actions without faults.
-func (s *simulation) runRound(timers bool) {
+func (s *simulation) runPass(timers bool) {
 	for _, c := range s.clusters {
 		if c.coord.shard == nil {
 			c.coord.load(c)
@@ -38,7 +38,7 @@ func (s *simulation) runRound(timers bool) {
 }
 
 const (
-	healRounds  = 150
+	healPasses  = 150
 	refreshEach = 4
 	recoverEach = 12
 )
@@ -78,10 +78,10 @@ func (c *cluster) isMirroring(p int) bool {
 	return d == messages.DesiredActive || d == messages.DesiredPaused
 }
 
-// runUntil runs rounds until done returns true, periodically recovering failed partitions. It
-// returns false if it runs out of rounds.
+// runUntil runs passes until done returns true, periodically recovering failed partitions. It
+// returns false if it runs out of passes.
 func (s *simulation) runUntil(done func() bool) bool {
-	for i := range healRounds {
+	for i := range healPasses {
 		if s.violation != "" {
 			return true
 		}
@@ -99,7 +99,7 @@ func (s *simulation) runUntil(done func() bool) bool {
 				}
 			}
 		}
-		s.runRound(true)
+		s.runPass(true)
 	}
 	return false
 }

@@ -230,7 +230,7 @@ func (n *node) onWriteResponse(p int, w fsm.Write, a mirrorstate.Result) {
 		pt.write = nil
 	}
 	if a.Err != nil {
-		n.stepPartition(p, fsm.WriteRefused{Number: w.Number, Fenced: errors.Is(a.Err, messages.ErrFencedLeaderEpoch), Text: a.Err.Error()})
+		n.stepPartition(p, fsm.WriteRefused{Number: w.Number, FencedEpoch: errors.Is(a.Err, messages.ErrFencedLeaderEpoch), Text: a.Err.Error()})
 		return
 	}
 	n.stepPartition(p, fsm.Written{Number: w.Number, Previous: a.Previous, Attempt: a.Attempt})

@@ -55,7 +55,7 @@ var scripted = map[string]func(w *simulation, arg string){
 	// "settle" runs all pending work, but does not fire the retry timers.
 	"settle": func(w *simulation, _ string) { w.settle(false) },
 	// "time" fires the retry timers once and then runs all pending work.
-	"time": func(w *simulation, _ string) { w.runRound(true); w.settle(false) },
+	"time": func(w *simulation, _ string) { w.runPass(true); w.settle(false) },
 	// "until NAME" runs pending actions, oldest first, and stops before the named one.
 	"until": func(w *simulation, name string) {
 		for range 2000 {
@@ -75,7 +75,7 @@ var scripted = map[string]func(w *simulation, arg string){
 func (s *simulation) settle(timers bool) {
 	for range 60 {
 		before := s.formatState()
-		s.runRound(timers)
+		s.runPass(timers)
 		if len(s.actions) == 0 && s.formatState() == before {
 			return
 		}

@@ -158,7 +158,7 @@ func (j *judgement) refusalFindings() (out []protection.Finding) {
 	return []protection.Finding{note}
 }
 
-// lockouts returns the risks that an ACL denies something to all applications. Operators fence the source in that way,
+// lockouts returns the risks that an ACL denies something to all applications. Operators stop writes on the source in that way,
 // so they block no switchover.
 func (j *judgement) lockouts() []protection.Finding {
 	if !j.authorizes() {

@@ -47,5 +47,5 @@ func TestOffsetSyncPauseBoundsTheLoad(t *testing.T) {
 	require.Less(t, offsetSyncPause(100, 5000, time.Millisecond), time.Second)
 	require.Equal(t, 5*time.Second, offsetSyncPause(10_000, 0, 0))
 	require.Equal(t, 50*time.Second, offsetSyncPause(1, 1_000_000, 0))
-	require.Equal(t, 5*time.Second, offsetSyncPause(1, 1, time.Minute), "a timeout does not postpone the next round for long")
+	require.Equal(t, 5*time.Second, offsetSyncPause(1, 1, time.Minute), "a timeout does not postpone the next sync for long")
 }

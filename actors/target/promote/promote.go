@@ -30,7 +30,7 @@ type Options struct {
 	Settings map[string]string // as for kagami target add
 	// Guest selects one of several feeds by its guest's broker ID. If it is negative, Settings or the target decide.
 	Guest int32
-	// AcceptDataLoss also unlocks the topics that have not had a complete round, and elects the longest log of a partition
+	// AcceptDataLoss also unlocks the topics that have not had a complete sync cycle, and elects the longest log of a partition
 	// that has none of the target's brokers in its ISR.
 	AcceptDataLoss bool
 	Confirm        func(question string) error // called before anything is changed
@@ -46,7 +46,7 @@ type Result struct {
 	AbortedTransactions int                `json:"abortedTransactions"` // counted once for each partition
 	// CompleteAt has the Unix time in milliseconds before which each topic has everything that the source committed, or 0.
 	CompleteAt map[string]int64 `json:"completeAtMs"`
-	// Of the topics that have not had a complete round, Incomplete lists those that were unlocked, and Locked the others.
+	// Of the topics that have not had a complete sync cycle, Incomplete lists those that were unlocked, and Locked the others.
 	Incomplete []string `json:"incompleteTopics,omitempty"`
 	Locked     []string `json:"lockedTopics,omitempty"`
 	// Unclean lists the partitions whose leader may lack records.

@@ -65,7 +65,7 @@ func (s *Shard) Isolated() bool {
 // A node is isolated after five intervals. With a higher value, one lost heartbeat would isolate it.
 const silentIntervals = 3
 
-// A message with entries that has returned proves as much as a heartbeat, which would cost a round of replication. It
+// A message with entries that has returned proves as much as a heartbeat, which would cost a replication round trip. It
 // replaces the heartbeat if it was sent within the interval divided by recentDivisor. The node thus has almost as long
 // to get through an election as after a heartbeat.
 const recentDivisor = 4

@@ -83,17 +83,17 @@ func TestIsolatedNodeStepsDown(t *testing.T) {
 			require.Zero(t, streams[0].resignations.Load(), "must not step down while a majority is alive")
 			require.NoError(t, set.clock.Sleep(t.Context(), time.Millisecond))
 		}
-		for round := int32(1); round <= 2; round++ {
+		for iteration := int32(1); iteration <= 2; iteration++ {
 			alive.Store(false)
 			for _, st := range streams {
-				testkit.Eventually(t, func() bool { return st.resignations.Load() == round })
+				testkit.Eventually(t, func() bool { return st.resignations.Load() == iteration })
 			}
 			for _, st := range streams {
 				st.connected.Store(true)
 			}
 			testkit.Eventually(t, func() bool { return !set.Shard(0).Isolated() && !set.Shard(journal.MetadataShard).Isolated() })
 			for _, st := range streams {
-				require.Equal(t, round, st.resignations.Load())
+				require.Equal(t, iteration, st.resignations.Load())
 				st.connected.Store(false)
 			}
 		}

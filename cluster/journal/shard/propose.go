@@ -172,7 +172,7 @@ const (
 )
 
 // gatherMirrored waits for as long as mirrored appends are being proposed and fit into one message. Those of one fetch
-// response arrive over a few milliseconds, and a second message would cost a second round of replication.
+// response arrive over a few milliseconds, and a second message would cost a second replication round trip.
 func (s *Shard) gatherMirrored(ctx context.Context) {
 	for steps := 0; s.mirroredQueued.Swap(false) && steps < mirroredGatherSteps; steps++ {
 		s.mu.Lock()
@@ -189,7 +189,7 @@ const yieldsMax = 8
 
 // yieldToProposers lets other goroutines run for as long as they add proposals. The partitions of one
 // request propose from separate goroutines, and the first wakes the publisher. If it were published
-// alone, the others would wait for its round of replication, and then for their own.
+// alone, the others would wait for its replication round trip, and then for their own.
 func (s *Shard) yieldToProposers() {
 	for yields, seen := 0, 0; yields < yieldsMax; yields++ {
 		s.mu.Lock()

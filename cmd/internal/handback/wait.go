@@ -127,10 +127,10 @@ func (r *Report) task() (task string, left int64, unit string) {
 }
 
 // caughtUp returns a step that ends the wait once the target has caught up. Applications keep
-// writing, so the step works in rounds: it notes Kagami's end offsets and waits until the target
-// reaches them. The target has caught up if a round takes at most caughtUpWithin.
+// writing, so the step makes repeated attempts: it notes Kagami's end offsets and waits until the target
+// reaches them. The target has caught up if an attempt takes at most caughtUpWithin.
 func (c Command) caughtUp() step {
-	goals, roundStart := map[messages.TopicPartition]int64{}, c.Clock.Now()
+	goals, attemptStart := map[messages.TopicPartition]int64{}, c.Clock.Now()
 	return func(r *Report, readAt time.Time) (*messages.HandbackRequest, error) {
 		if err := r.checkViable(); err != nil || r.Phase != messages.HandbackPreparing && r.Phase != messages.HandbackCopying {
 			return nil, err
@@ -143,12 +143,12 @@ func (c Command) caughtUp() step {
 			}
 			reached = reached && known && p.State == messages.PartitionServing && p.Copied >= goal
 		}
-		if reached && readAt.Sub(roundStart) <= caughtUpWithin {
+		if reached && readAt.Sub(attemptStart) <= caughtUpWithin {
 			return nil, nil //nolint:nilnil // nil ends the wait
 		}
 		if reached {
 			clear(goals)
-			roundStart = readAt
+			attemptStart = readAt
 		}
 		return statusRequest(), nil
 	}

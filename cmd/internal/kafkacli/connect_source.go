@@ -95,7 +95,7 @@ func (r relay) dial(ctx context.Context, _, address string) (net.Conn, error) {
 		address = ""
 	}
 	near, far := net.Pipe()
-	// The connection outlives the command's deadline, after which a switchover still lifts its fence.
+	// The connection outlives the command's deadline, after which a switchover still lifts its write fence.
 	ctx, end := context.WithCancelCause(context.WithoutCancel(ctx))
 	go func() {
 		end(r.serve(ctx, far, address))

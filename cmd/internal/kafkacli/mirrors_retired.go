@@ -37,7 +37,7 @@ func (t *mirrorsTool) skipRetired(ctx context.Context, topics, include, exclude 
 	return skipped, nil
 }
 
-// findRetiredWritable returns those of topics that are retired, and neither fenced nor in a handback.
+// findRetiredWritable returns those of topics that are retired, have no write fence and are in no handback.
 func (t *mirrorsTool) findRetiredWritable(ctx context.Context, topics []string) (map[string]bool, error) {
 	found := map[string]bool{}
 	if len(topics) == 0 {

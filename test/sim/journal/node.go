@@ -520,7 +520,7 @@ func (n *node) beginCheckpoint(shard int) {
 			r.syncOrFallBehind()
 			if r.pinsJournal() {
 				pinned = true
-				for range n.w.rng.IntN(2 * catchup.PinnedCheckpointsMin) { // A run is too short for that many real rounds.
+				for range n.w.rng.IntN(2 * catchup.PinnedCheckpointsMin) { // A run is too short for that many real checkpoints.
 					r.catchUp.CountCheckpoint()
 				}
 				continue

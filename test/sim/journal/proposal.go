@@ -214,7 +214,7 @@ func (n *node) proposeAppend(r *replica, then func(result)) {
 		class = messages.ClassInternal
 	}
 	op := journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: class, Base: s.LogEnd, End: s.LogEnd + 1 + rng.Int64N(3)}
-	// Send at most one batch directly to the replicas for each pair of generation (fencing token)
+	// Send at most one batch directly to the replicas for each pair of generation
 	// and base offset. A second batch would overwrite the first, which the journal may still
 	// commit. A retry therefore carries its batch inside the journal operation.
 	if class != messages.ClassInternal && rng.IntN(4) > 0 && (r.lastSent != r.nextSlot() || n.w.fault.stageTwice) {

@@ -23,7 +23,7 @@ type replica struct {
 	pending *proposal
 
 	stagedFor slot // The generation and base offset for which the uncommitted batch in log.staged was stored.
-	// lastSent is the generation (fencing token) and base offset of the last batch that this node
+	// lastSent is the generation and base offset of the last batch that this node
 	// has sent directly to its followers since it started.
 	lastSent slot
 
@@ -174,7 +174,7 @@ func (r *replica) apply(position int64, op journal.Operation, x *proposal) resul
 		return refused
 	}
 	if x == nil && r.pending != nil && r.state.Generation != before && r.pending.op.Kind != journal.OpClaim {
-		// The operation has changed the fencing token, so the pending proposal can never be
+		// The operation has changed the generation, so the pending proposal can never be
 		// accepted.
 		r.n.completeProposal(r.pending, refused)
 	}

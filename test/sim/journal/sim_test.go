@@ -145,12 +145,12 @@ func (sim *simulation) heal() {
 		}
 	}
 	why := ""
-	for round := range 60_000 {
+	for iteration := range 60_000 {
 		sim.step()
 		if sim.violation != "" {
 			return
 		}
-		if round%200 == 199 {
+		if iteration%200 == 199 {
 			if why = sim.describeUnsettled(); why == "" {
 				break
 			}

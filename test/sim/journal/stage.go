@@ -10,7 +10,7 @@ import (
 )
 
 // slot identifies the place in a partition's log for which the leader sent a batch directly to its
-// followers. It consists of the partition's generation (fencing token) at that time and the batch's
+// followers. It consists of the partition's generation at that time and the batch's
 // base offset.
 type slot struct{ generation, base int64 }
 
@@ -103,7 +103,7 @@ func (sim *simulation) releaseDelayed() {
 }
 
 // receiveTransfer stores and acknowledges a batch sent directly by the leader, if the batch's base
-// offset and generation (fencing token) equal the follower's log end and generation. Otherwise the
+// offset and generation equal the follower's log end and generation. Otherwise the
 // follower either waits for the journal and retries, or drops the batch.
 func (n *node) receiveTransfer(x *proposal) {
 	w, r, t := n.w, n.replicas[x.key], x.transfer

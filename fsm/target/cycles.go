@@ -1,6 +1,6 @@
 package target
 
-// Progress must not overtake the records that it stands for, or applications would skip work after a promotion. A round
+// Progress must not overtake the records that it stands for, or applications would skip work after a promotion. A sync cycle
 // therefore reads the groups and the progress topics, and then the other logs. Once the target has reached those, it gets the
 // progress topics, and then the offsets and the log start offsets.
 
@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	roundInterval = time.Second
+	cycleInterval = time.Second
 	// readBackInterval is how often the target's offsets are read, so that those which someone has changed there are repaired.
 	readBackInterval = 10 * time.Second
 	// recommitInterval is how often unchanged offsets are committed again, which keeps them from expiring on the target.
@@ -26,20 +26,20 @@ const (
 	commitsAtOnce = 256
 )
 
-type roundStep int
+type cycleStep int
 
 const (
-	roundReading roundStep = iota
-	roundSurveying
-	roundCopying
-	roundCommitting
-	roundComplete
+	cycleReading cycleStep = iota
+	cycleSurveying
+	cycleCopying
+	cycleCommitting
+	cycleComplete
 )
 
-// round is a state of this cluster that waits for the target.
-type round struct {
-	step roundStep
-	// final names the stopped topics that get their last offsets. It is nil in an ordinary round, which has all fed topics.
+// cycle is a state of this cluster that waits for the target.
+type cycle struct {
+	step cycleStep
+	// final names the stopped topics that get their last offsets. It is nil in an ordinary sync cycle, which has all fed topics.
 	final  []string
 	readAt time.Time // when groups had been read
 	groups []kafka.Group
@@ -47,7 +47,7 @@ type round struct {
 	unsynced map[string]bool
 	active   map[string]bool // the groups with members on the target
 
-	before *Logs // the first reading of the round, which has the progress topics
+	before *Logs // the first reading of the sync cycle, which has the progress topics
 	goal   *Logs // a later one for the other topics, or nil
 	queue  []kafka.Group
 
@@ -62,25 +62,25 @@ type skippedGroups struct {
 	failed []string // another attempt may succeed
 }
 
-type rounds struct {
-	current    *round
+type cycles struct {
+	current    *cycle
 	nextAt     time.Time
-	completeAt time.Time // when this cluster had what the last complete round has copied
-	raisedAt   time.Time // when a round last raised a log start
-	outrun     bool      // since the last complete round, a local log start has passed what the target has
+	completeAt time.Time // when this cluster had what the last complete sync cycle has copied
+	raisedAt   time.Time // when a sync cycle last raised a log start
+	outrun     bool      // since the last complete sync cycle, a local log start has passed what the target has
 
 	onTarget                map[string]kafka.Group // the offsets that the target is believed to have
 	readBackAt, recommitsAt time.Time
-	// cuts has the offsets at which leader epochs have begun since the last complete round. The target may have been truncated there.
+	// cuts has the offsets at which leader epochs have begun since the last complete sync cycle. The target may have been truncated there.
 	cuts map[messages.TopicPartition]int64
 	// mustLower is set if onTarget may have offsets beyond cuts.
 	mustLower bool
 
-	skipped skippedGroups // by the last round
-	err     error         // of the last round
+	skipped skippedGroups // by the last sync cycle
+	err     error         // of the last sync cycle
 }
 
-func (g *rounds) noteCut(tp messages.TopicPartition, offset int64) {
+func (g *cycles) noteCut(tp messages.TopicPartition, offset int64) {
 	if earlier, known := g.cuts[tp]; known {
 		offset = min(offset, earlier)
 	}
@@ -95,21 +95,21 @@ func (f *Feed) topic(name string) topic {
 	return topic{}
 }
 
-// includes reports whether the round may change something about a topic now.
-func (r *round) includes(t topic) bool {
+// includes reports whether the sync cycle may change something about a topic now.
+func (r *cycle) includes(t topic) bool {
 	_, isFinal := slices.BinarySearch(r.final, t.Name)
 	return t.isFollowed() && (r.final == nil || isFinal)
 }
 
-// stepRound takes the next step of the current round, or begins one.
-func (p *pass) stepRound() {
-	g := &p.rounds
+// stepCycle takes the next step of the current sync cycle, or begins one.
+func (p *pass) stepCycle() {
+	g := &p.cycles
 	if !p.live || len(namesOf(p.topicsThat(topic.isFollowed))) == 0 {
 		return
 	}
 	p.note("", g.err)
 	if g.current == nil && !p.Now.Before(g.nextAt) {
-		g.current, g.nextAt = &round{}, p.Now.Add(roundInterval)
+		g.current, g.nextAt = &cycle{}, p.Now.Add(cycleInterval)
 	}
 	if g.mustLower && p.isIdle(laneGroups) {
 		p.lowerTruncated()
@@ -121,32 +121,32 @@ func (p *pass) stepRound() {
 	if r.before == nil && p.covers(r) {
 		r.before = p.logs
 	}
-	if r.step == roundCopying {
+	if r.step == cycleCopying {
 		p.awaitCopy(r)
 	}
 	if g.current != r || !p.isIdle(laneGroups) {
 		return
 	}
 	switch r.step {
-	case roundReading:
+	case cycleReading:
 		p.readGroups(r)
-	case roundSurveying:
+	case cycleSurveying:
 		p.surveyGroups(r)
-	case roundCommitting:
+	case cycleCommitting:
 		p.commitGroups(r)
-	case roundCopying, roundComplete:
+	case cycleCopying, cycleComplete:
 	}
 }
 
-// abandon ends a round that has failed, unless another has replaced it.
-func (g *rounds) abandon(r *round, err error) {
+// abandon ends a sync cycle that has failed, unless another has replaced it.
+func (g *cycles) abandon(r *cycle, err error) {
 	if g.current == r {
 		g.current, g.err = nil, err
 	}
 }
 
-func (p *pass) readGroups(r *round) {
-	g, a := &p.rounds, &ReadGroups{Topics: namesOf(p.topicsThat(r.includes))}
+func (p *pass) readGroups(r *cycle) {
+	g, a := &p.cycles, &ReadGroups{Topics: namesOf(p.topicsThat(r.includes))}
 	r.unsynced = map[string]bool{}
 	for t := range p.topicsThat(r.includes) {
 		r.unsynced[t.Name] = t.OffsetsPending
@@ -162,20 +162,20 @@ func (p *pass) readGroups(r *round) {
 			r.unsynced[name] = r.unsynced[name] || a.AskSynced && !a.Synced
 		}
 		r.groups = slices.DeleteFunc(a.Groups, func(g kafka.Group) bool { return g.Share && !shareGroups || g.Name == messages.OriginalsGroup })
-		r.step, r.readAt = roundSurveying, now
+		r.step, r.readAt = cycleSurveying, now
 		if len(r.groups) == 0 {
-			r.step = roundCopying
+			r.step = cycleCopying
 		}
 	})
 }
 
-func (p *pass) surveyGroups(r *round) {
-	g, a := &p.rounds, &SurveyGroups{}
+func (p *pass) surveyGroups(r *cycle) {
+	g, a := &p.cycles, &SurveyGroups{}
 	if r.final != nil || p.Now.Sub(g.readBackAt) >= readBackInterval {
 		a.ReadBack = r.groups
 	}
 	p.start(laneGroups, a, func(now time.Time) {
-		r.step, r.active = roundCopying, a.Active
+		r.step, r.active = cycleCopying, a.Active
 		if a.Err != nil {
 			r.err = fmt.Errorf("list the target's groups: %w", a.Err)
 			g.err = r.err
@@ -193,9 +193,9 @@ func (p *pass) surveyGroups(r *round) {
 	})
 }
 
-// covers reports whether the current reading has current values for every partition of a round. Any group may have written to
-// a topic that the target lacks or no longer gets, so an ordinary round needs them all.
-func (p *pass) covers(r *round) bool {
+// covers reports whether the current reading has current values for every partition of a sync cycle. Any group may have written to
+// a topic that the target lacks or no longer gets, so an ordinary sync cycle needs them all.
+func (p *pass) covers(r *cycle) bool {
 	if r.final == nil && (p.promoted || p.count(TopicAwaited)+p.count(TopicBlocked) > 0) {
 		return false
 	}
@@ -209,8 +209,8 @@ func (p *pass) covers(r *round) bool {
 	return true
 }
 
-// awaitCopy sets the round's goal, and prepares its commits once the target has reached that.
-func (p *pass) awaitCopy(r *round) {
+// awaitCopy sets the sync cycle's goal, and prepares its commits once the target has reached that.
+func (p *pass) awaitCopy(r *cycle) {
 	switch {
 	case r.goal != nil:
 	case r.before == nil || !p.covers(r):
@@ -230,7 +230,7 @@ func (p *pass) awaitCopy(r *round) {
 		}
 	}
 	if !p.isValid(r) {
-		p.rounds.current = nil
+		p.cycles.current = nil
 		return
 	}
 	if !p.hasReached(r, false) {
@@ -253,7 +253,7 @@ func (f *Feed) release(part *partition, log Log) {
 	}
 }
 
-func (p *pass) eachGoal(r *round, visit func(messages.TopicPartition, Log)) {
+func (p *pass) eachGoal(r *cycle, visit func(messages.TopicPartition, Log)) {
 	for t := range p.topicsThat(r.includes) {
 		for tp := range t.partitions {
 			if goal, included := r.goal.Of[tp]; included {
@@ -263,8 +263,8 @@ func (p *pass) eachGoal(r *round, visit func(messages.TopicPartition, Log)) {
 	}
 }
 
-// isValid is false if a local log may have lost records since the round began.
-func (p *pass) isValid(r *round) bool {
+// isValid is false if a local log may have lost records since the sync cycle began.
+func (p *pass) isValid(r *cycle) bool {
 	valid := true
 	p.eachGoal(r, func(tp messages.TopicPartition, goal Log) {
 		earlier, read := r.before.Of[tp]
@@ -274,7 +274,7 @@ func (p *pass) isValid(r *round) bool {
 }
 
 // hasReached reports whether the target has the records of the goal, in the progress topics or in the others.
-func (p *pass) hasReached(r *round, progress bool) bool {
+func (p *pass) hasReached(r *cycle, progress bool) bool {
 	reached := true
 	p.eachGoal(r, func(tp messages.TopicPartition, goal Log) {
 		committed, known := p.committed(tp)
@@ -284,8 +284,8 @@ func (p *pass) hasReached(r *round, progress bool) bool {
 }
 
 // planCommits queues the groups whose offsets differ on the target.
-func (p *pass) planCommits(r *round) {
-	g := &p.rounds
+func (p *pass) planCommits(r *cycle) {
+	g := &p.cycles
 	all := !p.Now.Before(g.recommitsAt) || r.final != nil
 	if all && r.final == nil {
 		g.recommitsAt = p.Now.Add(recommitInterval)
@@ -302,14 +302,14 @@ func (p *pass) planCommits(r *round) {
 			r.queue = append(r.queue, wanted)
 		}
 	}
-	r.step = roundCommitting
+	r.step = cycleCommitting
 }
 
 // wantedOffsets returns what a group must have on the target, and whether it has something else. In a topic that it consumes, a
 // consumer group loses the offsets that only the target has.
-func (p *pass) wantedOffsets(r *round, local kafka.Group) (wanted kafka.Group, differs bool) {
+func (p *pass) wantedOffsets(r *cycle, local kafka.Group) (wanted kafka.Group, differs bool) {
 	there, consumed := map[messages.TopicPartition]kafka.GroupOffset{}, map[string]bool{}
-	for _, o := range p.rounds.onTarget[local.Name].Offsets {
+	for _, o := range p.cycles.onTarget[local.Name].Offsets {
 		there[o.TopicPartition] = o
 	}
 	wanted = kafka.Group{Name: local.Name, Share: local.Share}
@@ -330,8 +330,8 @@ func (p *pass) wantedOffsets(r *round, local kafka.Group) (wanted kafka.Group, d
 	return wanted, differs
 }
 
-func (p *pass) commitGroups(r *round) {
-	g := &p.rounds
+func (p *pass) commitGroups(r *cycle) {
+	g := &p.cycles
 	switch {
 	case !p.isValid(r):
 		g.current = nil
@@ -347,18 +347,18 @@ func (p *pass) commitGroups(r *round) {
 			}
 		})
 	case r.final != nil:
-		r.step, g.err = roundComplete, r.err
+		r.step, g.err = cycleComplete, r.err
 	default:
 		g.current, g.skipped, g.err = nil, r.skipped, r.err
 		if r.err == nil {
-			p.completeRound(r)
+			p.completeCycle(r)
 		}
 	}
 }
 
 // commit stores the offsets that groups have in the topics that are still fed.
 func (p *pass) commit(groups []kafka.Group, failed func(group string, err error)) {
-	g, a := &p.rounds, &Commit{}
+	g, a := &p.cycles, &Commit{}
 	for _, group := range groups {
 		var offsets []kafka.GroupOffset
 		for _, o := range group.Offsets {
@@ -388,7 +388,7 @@ func (p *pass) commit(groups []kafka.Group, failed func(group string, err error)
 	})
 }
 
-func (g *rounds) noteCommitted(group kafka.Group) {
+func (g *cycles) noteCommitted(group kafka.Group) {
 	offsets := map[messages.TopicPartition]kafka.GroupOffset{}
 	for _, o := range slices.Concat(g.onTarget[group.Name].Offsets, group.Offsets) {
 		offsets[o.TopicPartition] = o
@@ -397,8 +397,8 @@ func (g *rounds) noteCommitted(group kafka.Group) {
 	g.onTarget[group.Name], g.mustLower = group, len(g.cuts) > 0
 }
 
-func (p *pass) completeRound(r *round) {
-	g := &p.rounds
+func (p *pass) completeCycle(r *cycle) {
+	g := &p.cycles
 	p.eachGoal(r, func(tp messages.TopicPartition, goal Log) {
 		now, exists := p.View.Partitions[tp]
 		if !exists {
@@ -411,15 +411,15 @@ func (p *pass) completeRound(r *round) {
 		if unsynced, read := r.unsynced[tp.Topic]; unsynced || !read {
 			goal.CompleteAt = min(goal.CompleteAt, p.originals.known[now.TopicID].CompleteAt)
 		}
-		part.round, part.logStart = &goal, goal.Start
+		part.cycle, part.logStart = &goal, goal.Start
 	})
 	g.completeAt, g.outrun = r.goal.Began, false
 }
 
-// lowerTruncated moves the offsets on the target back that a truncation has left beyond the records. A round could take too
+// lowerTruncated moves the offsets on the target back that a truncation has left beyond the records. A sync cycle could take too
 // long for that, because it waits for all partitions.
 func (p *pass) lowerTruncated() {
-	g := &p.rounds
+	g := &p.cycles
 	var groups []kafka.Group
 	for _, name := range slices.Sorted(maps.Keys(g.onTarget)) {
 		lowered := kafka.Group{Name: name, Share: g.onTarget[name].Share}
@@ -435,6 +435,6 @@ func (p *pass) lowerTruncated() {
 	}
 	g.mustLower = len(groups) > 0
 	if g.mustLower {
-		p.commit(groups, func(string, error) {}) // the next round reports it
+		p.commit(groups, func(string, error) {}) // the next sync cycle reports it
 	}
 }

@@ -14,7 +14,7 @@ import (
 // fakeFence keeps only partition 0 of the topic "t".
 type fakeFence struct{ atomic.Bool }
 
-func (f *fakeFence) Fenced() bool { return f.Load() }
+func (f *fakeFence) NodeFenced() bool { return f.Load() }
 
 func (f *fakeFence) Resigned(tp messages.TopicPartition) bool {
 	return f.Load() && tp != messages.TopicPartition{Topic: "t"}
@@ -22,7 +22,7 @@ func (f *fakeFence) Resigned(tp messages.TopicPartition) bool {
 
 func TestFencedNodeServesOnlyWhatNoOtherNodeCan(t *testing.T) {
 	fence := new(fakeFence)
-	w := newFakeNode(t, func(_ *fakeNode, cfg *Config) { cfg.Fence = fence })
+	w := newFakeNode(t, func(_ *fakeNode, cfg *Config) { cfg.NodeFence = fence })
 	w.createTopic("t", 2, nil)
 	node := w.client().SeedBrokers()[0]
 	fence.Store(true)

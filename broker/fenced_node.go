@@ -19,33 +19,33 @@ import (
 //   - It tells a client that takes it for a leader or coordinator that it is not, unless no other node can be.
 //   - It resets the connection after a request that any node can serve.
 
-// Fence tells a server whether its node is fenced. Its methods must not block.
-type Fence interface {
-	Fenced() bool
+// NodeFence tells a server whether its node is fenced. Its methods must not block.
+type NodeFence interface {
+	NodeFenced() bool
 	// Resigned reports whether the node is fenced, and another node can lead the partition.
 	Resigned(messages.TopicPartition) bool
 }
 
-var errFenced = errors.New("this node is sick")
+var errNodeFenced = errors.New("this node is sick")
 
-func (s *Server) fenced() bool { return s.cfg.Fence != nil && s.cfg.Fence.Fenced() }
+func (s *Server) nodeFenced() bool { return s.cfg.NodeFence != nil && s.cfg.NodeFence.NodeFenced() }
 
 func (s *Server) resigned(tp messages.TopicPartition) bool {
-	return s.cfg.Fence != nil && s.cfg.Fence.Resigned(tp)
+	return s.cfg.NodeFence != nil && s.cfg.NodeFence.Resigned(tp)
 }
 
 // resignedCoordinator is like resigned for the partition of an internal topic that coordinates key.
 func (s *Server) resignedCoordinator(topic, key string) bool {
-	if !s.fenced() {
+	if !s.nodeFenced() {
 		return false
 	}
 	_, partition := s.image().Coordinator(topic, key)
 	return s.resigned(messages.TopicPartition{Topic: topic, Partition: partition})
 }
 
-// servedWhenFenced reports whether a request sets up a connection, finds the other nodes, or is meant for a
+// servedOnFencedNode reports whether a request sets up a connection, finds the other nodes, or is meant for a
 // particular leader, coordinator or node.
-func servedWhenFenced(req kmsg.Request) bool {
+func servedOnFencedNode(req kmsg.Request) bool {
 	switch req := req.(type) {
 	case *kmsg.InitProducerIDRequest:
 		return req.TransactionalID != nil
@@ -59,19 +59,19 @@ func servedWhenFenced(req kmsg.Request) bool {
 	return false
 }
 
-// handleFenced is the handler of all requests while the node is fenced.
-func (s *Server) handleFenced(ctx context.Context, r *request) reply {
-	if !servedWhenFenced(r.body) {
+// handleOnFencedNode is the handler of all requests while the node is fenced.
+func (s *Server) handleOnFencedNode(ctx context.Context, r *request) reply {
+	if !servedOnFencedNode(r.body) {
 		r.conn.reset()
-		return reply{drop: errFenced}
+		return reply{drop: errNodeFenced}
 	}
 	if r.api.key == keyMetadata {
-		return s.fencedMetadata(ctx, r)
+		return s.fencedNodeMetadata(ctx, r)
 	}
 	return r.api.handle(s, ctx, r)
 }
 
-func (s *Server) fencedMetadata(ctx context.Context, r *request) reply {
+func (s *Server) fencedNodeMetadata(ctx context.Context, r *request) reply {
 	rep := s.handleMetadata(ctx, r)
 	resp := rep.resp.(*kmsg.MetadataResponse)
 	if resp.ControllerID == int32(s.cfg.NodeID) && len(resp.Brokers) > 0 {
@@ -82,7 +82,7 @@ func (s *Server) fencedMetadata(ctx context.Context, r *request) reply {
 			resp.Topics[i].ErrorCode = kerr.LeaderNotAvailable.Code
 		}
 	}
-	rep.closeAfter = errFenced
+	rep.closeAfter = errNodeFenced
 	return rep
 }
 
