@@ -9,8 +9,8 @@ import (
 // docs/design/protection.md.
 type RoundEnd struct {
 	Round int64 // the Unix time in milliseconds at which the round began
-	// ValidAt is the Unix time in milliseconds up to which a copy that reaches Offset has all of the
-	// source's records. It is 0 if the round proves nothing of the kind.
+	// ValidAt is the Unix time in milliseconds up to which a copy that reaches Offset has all of the source's records.
+	// It is 0 if the round cannot prove that for any time.
 	ValidAt int64
 	Offset  int64 // the high watermark, or messages.NoOffset if the round could not read it
 	Epoch   int32 // the source leader epoch, or messages.NoEpoch
@@ -18,8 +18,8 @@ type RoundEnd struct {
 
 // coverage tracks which rounds a copy has reached.
 type coverage struct {
-	pending []RoundEnd // not reached yet, oldest first
-	reached RoundEnd   // the newest one that was reached
+	pending []RoundEnd // the rounds that are not reached yet, oldest first
+	reached RoundEnd   // the newest round that was reached
 	epoch   int32      // source leader epoch of the last response that was fully processed
 }
 
@@ -64,7 +64,8 @@ func (l *Lag) advanceCoverageLocked() bool {
 			break
 		}
 	}
-	// An offset does not show that the logs agree, so the fetcher must have found the copy complete too.
+	// Reaching an offset does not prove that the two logs agree, so CoveredAt never passes the time at which the
+	// fetcher last found the copy complete.
 	covered := min(c.reached.ValidAt, p.CompleteAt)
 	if covered <= p.CoveredAt {
 		return false

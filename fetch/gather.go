@@ -1,25 +1,29 @@
 package fetch
 
-// An append costs a replication round trip almost regardless of its size. So a busy worker pauses between requests,
-// and lets the source gather batches that are then fetched and appended together.
+// An append costs a replication round trip almost regardless of its size. A busy worker therefore pauses between Fetch
+// requests. Batches accumulate on the source during the pause, and are then fetched and appended together.
 
 import "time"
 
 const (
-	// gatherMax is the longest interval between two requests. A failover loses what has been gathered.
+	// gatherMax is the longest interval between two requests. It is short because a failover loses the batches that
+	// have accumulated on the source and were not fetched yet.
 	gatherMax = 110 * time.Millisecond
-	// gatherPerBatch is how much each batch of a response, other than the first, adds to the interval. Below one batch
-	// in that time, the interval shrinks to nothing. Above it, each interval gathers enough to lengthen the next.
+	// gatherPerBatch is how much each batch of a response, other than the first, adds to the interval before the next
+	// request. If the source receives less than one batch per gatherPerBatch, the interval shrinks to zero. At a higher
+	// rate, each interval collects enough batches to lengthen the next one, up to gatherMax.
 	gatherPerBatch = 10 * time.Millisecond
 )
 
-// gathering decides from a response how long after its request the next one is sent.
+// gathering counts the batches of one response, to compute the interval between that response's request and the next
+// request.
 type gathering struct {
 	batches int
-	backlog bool // the source has more
+	backlog bool // a partition has more records on the source, so the worker must not pause
 }
 
-// add notes one partition's part of the response.
+// add counts the batches of one partition in the response. It stops counting once more batches would not change the
+// interval.
 func (g *gathering) add(batches []byte, lagging bool) {
 	g.backlog = g.backlog || lagging
 	for g.interval() < gatherMax && !g.backlog {

@@ -1,7 +1,8 @@
 package fetch
 
-// This file finds out whether anything responds at an address. A failed request does not show that: the client
-// reports only its last attempt, and a timeout may also be the fault of a token endpoint or a KDC.
+// This file finds out whether anything responds at an address, by sending a greeting: an ApiVersions request on a new
+// connection. A failed kgo request cannot show that, because kgo reports only its last attempt, and a timeout may also
+// be the fault of a token endpoint or a KDC.
 
 import (
 	"context"
@@ -57,7 +58,7 @@ func isAny(err error, targets ...error) bool {
 	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
 }
 
-// greet returns nil if a Kafka listener responds at address. It does not log in.
+// greet returns nil if a Kafka listener responds at address. It does not authenticate with SASL.
 func (c Config) greet(ctx context.Context, address string) error {
 	ctx, cancel := context.WithTimeout(ctx, greetingTimeout)
 	defer cancel()
@@ -76,8 +77,8 @@ func (c Config) greet(ctx context.Context, address string) error {
 	return &ConnectionError{Address: address, Request: "ApiVersions", Err: err}
 }
 
-// speaksOtherProtocol reports whether address uses TLS although c does not, or the reverse. Such a listener closes
-// the connection just as a proxy does whose broker is down.
+// speaksOtherProtocol reports whether the listener at address uses TLS although c does not, or the reverse. Such a
+// listener closes the connection without a response, which otherwise looks like a proxy whose broker is down.
 func (c Config) speaksOtherProtocol(ctx context.Context, address string) bool {
 	if strings.HasSuffix(c.Auth.Protocol, "SSL") {
 		return exchangeVersions(ctx, auth.Config{}, address) == nil
@@ -87,7 +88,7 @@ func (c Config) speaksOtherProtocol(ctx context.Context, address string) bool {
 	return err == nil || auth.IsFailure(err)
 }
 
-// exchangeVersions sends ApiVersions v0, which brokers serve before the login, on a new connection.
+// exchangeVersions sends ApiVersions v0 on a new connection. Brokers serve that request before SASL authentication.
 func exchangeVersions(ctx context.Context, security auth.Config, address string) error {
 	conn, err := security.Dial(ctx, "tcp", address)
 	if err != nil {

@@ -21,7 +21,8 @@ type rateMeter struct {
 	epoch  int32
 }
 
-// observe returns the peak rate in offsets per minute after a response, given the one before it.
+// observe returns the new peak rate in offsets per minute, given the previous peak and the high watermark of a
+// response.
 func (m *rateMeter) observe(peak int64, e fetchTiming, sourceHW int64) int64 {
 	next := rateMeter{since: e.received, offset: sourceHW, epoch: e.epoch}
 	if m.since.IsZero() || e.epoch != m.epoch { // a new epoch can begin with the source's own offset jump

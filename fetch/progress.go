@@ -1,8 +1,8 @@
 package fetch
 
-// Two things that a fetch brings say that work is done: the records of a progress topic, and a log
-// start that an application raised. Both wait until the results of that work have been copied. See
-// docs/design/metadata-sync.md.
+// A Fetch response can carry two signs that an application has finished some work: the records of a progress topic, and
+// a log start offset that the application has raised (a purge). The worker holds both back until the results of that
+// work have been copied. See docs/design/metadata-sync.md.
 
 import (
 	"context"
@@ -14,11 +14,11 @@ import (
 
 // ProgressGate tells a worker when progress may take effect. Its methods must not block.
 type ProgressGate interface {
-	// PurgeHorizon returns a time, by this node's clock, such that a topic's purges which were read from the
-	// source until then may take effect. It is zero if none may.
+	// PurgeHorizon returns a time by this node's clock. A purge of the topic may take effect if it was read from the
+	// source at or before that time. The zero time allows no purge.
 	PurgeHorizon(topic string) time.Time
-	// RecordHorizon is the same for the records of progress topics. It does not wait for the consistent
-	// point, because they can be part of transactions.
+	// RecordHorizon is like PurgeHorizon, but for the records of progress topics. It does not wait for the consistent
+	// point, because that point may itself wait for these records, which can be part of transactions.
 	RecordHorizon() time.Time
 	// ProgressTopics selects the topics whose records are progress. It returns the same pointer for
 	// as long as the selection is unchanged.
@@ -39,7 +39,8 @@ type sighting struct {
 	offset int64
 }
 
-// heldOffset follows a growing offset of the source, delayed until the horizon has passed.
+// heldOffset follows a growing offset on the source with a delay. Each reported value is allowed only once the horizon
+// has reached the time of the report.
 type heldOffset struct {
 	allowed int64
 	waiting []sighting // oldest first, with increasing offsets above allowed
@@ -54,7 +55,8 @@ func (h *heldOffset) isNew(offset int64) bool {
 func (h *heldOffset) advance(s sighting, horizon time.Time) {
 	if h.isNew(s.offset) {
 		if len(h.waiting) == sightingsMax {
-			// Forget every second sighting. Its offset then waits for the next one, which is safe.
+			// Forget every second sighting. A forgotten offset is allowed together with the next sighting, which is
+			// later and therefore safe.
 			for i := range sightingsMax / 2 {
 				h.waiting[i] = h.waiting[2*i]
 			}
@@ -73,7 +75,7 @@ func (h *heldOffset) advance(s sighting, horizon time.Time) {
 // heldProgress is the progress of one partition that waits for the horizon.
 type heldProgress struct {
 	end, logStart heldOffset
-	patterns      *messages.Patterns // from which isProgress was computed
+	patterns      *messages.Patterns // the selection from which isProgress was computed
 	isProgress    bool
 }
 
@@ -131,8 +133,8 @@ func batchesBelow(batches []byte, end int64) []byte {
 	}
 }
 
-// holdPurge returns how far the local log start may follow the source's, which is sourceStart or
-// NoOffset. What the topic's retention explains does not wait.
+// holdPurge returns the offset up to which the local log start may be raised now. sourceStart is the source's log start
+// offset, or NoOffset. Records that have expired under the topic's retention are removed without waiting.
 func (pr *processor) holdPurge(p *partition, local LocalState, queued queuedResponse, sourceStart int64) int64 {
 	if sourceStart <= local.LogStart {
 		p.purgeWait.Store(nil)
@@ -164,8 +166,8 @@ func (pl *planner) recordsMustWait(p *partition, now time.Time) bool {
 	return false
 }
 
-// releasePurge handles a partition that an incremental response omitted. The source does not report
-// an unchanged log start again, so an empty response is queued once a purge may be followed.
+// releasePurge handles a partition that an incremental response omitted. The source does not report an unchanged log
+// start again. So once the horizon allows a held purge, releasePurge queues an empty response with that log start.
 func (l *fetchLoop) releasePurge(ctx context.Context, p *partition, requested fetchEntry, version int16, e fetchTiming) {
 	wait := p.purgeWait.Load()
 	if wait == nil || l.cfg.Progress == nil || requested.refetchLast || wait.at.After(l.cfg.Progress.PurgeHorizon(p.tp.Topic)) {

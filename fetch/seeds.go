@@ -19,7 +19,7 @@ import (
 const (
 	// learnedMax limits the addresses that are remembered for one source.
 	learnedMax = 64
-	// identifyTimeout limits a login and one request.
+	// identifyTimeout limits the time for authentication and one Metadata request.
 	identifyTimeout = 10 * time.Second
 )
 
@@ -39,8 +39,9 @@ func (c Config) Learn(brokers []Broker) (addresses []string) {
 	return addresses[:min(len(addresses), learnedMax)]
 }
 
-// Reachable returns c, with a learned broker as its bootstrap server if none of those responds and that broker
-// belongs to the source. It is for short-lived clients, and connects only if c has learned brokers.
+// Reachable returns c unchanged, unless no bootstrap server responds. It then replaces the bootstrap servers with a
+// learned broker that still belongs to the source, if there is one. It is for short-lived clients, and opens
+// connections only if c has learned brokers.
 func (c Config) Reachable(ctx context.Context) Config {
 	if broker, _ := c.findSubstitute(ctx, ""); broker != "" {
 		c.Bootstrap = []string{broker}
@@ -48,8 +49,9 @@ func (c Config) Reachable(ctx context.Context) Config {
 	return c
 }
 
-// findSubstitute returns the learned broker to use, if any, and why the bootstrap servers are silent. It tries
-// preferred first, unless that is empty.
+// findSubstitute returns the learned broker to use in place of the bootstrap servers, or "" if none is needed or
+// available. silence is the error of the bootstrap servers if none of them responds. The broker preferred is tried
+// first, unless it is empty.
 func (c Config) findSubstitute(ctx context.Context, preferred string) (broker string, silence error) {
 	if len(c.Learned) == 0 {
 		return "", nil
@@ -81,7 +83,7 @@ func (c Config) Diagnose(ctx context.Context) error {
 	return fmt.Errorf("%w; none of the %d other known broker(s) responds either", err, len(c.Learned))
 }
 
-// verifyLearned returns nil if a broker of the source accepts the login at address.
+// verifyLearned returns nil if the broker at address belongs to the source and authentication with it succeeds.
 func (c Config) verifyLearned(ctx context.Context, address string) error {
 	if err := c.greet(ctx, address); err != nil {
 		return err
@@ -93,7 +95,8 @@ func (c Config) verifyLearned(ctx context.Context, address string) error {
 	return err
 }
 
-// identify returns the cluster ID of a broker that has just responded, so its error never passes [IsSilence].
+// identify returns the cluster ID of the broker at address. The caller has just had a response from that broker, so
+// identify never returns an error that passes [IsSilence].
 func (c Config) identify(ctx context.Context, address string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, identifyTimeout)
 	defer cancel()
@@ -117,14 +120,15 @@ func (c Config) identify(ctx context.Context, address string) (string, error) {
 	return "", fmt.Errorf("%s responds, but a Metadata request fails: %s", address, err.Error())
 }
 
-// tryAll tries the addresses at once, and returns the first for which try succeeds. Otherwise it returns the error
-// that says the most: a failed login, then any other that is not silence, then that of the first address.
+// tryAll calls try for all addresses concurrently, and returns the first address that succeeds. If all fail, it returns
+// the most informative error: an authentication failure, or else any error that does not pass [IsSilence], or else the
+// error of the first address.
 func tryAll(ctx context.Context, addresses []string, try func(context.Context, string) error) (string, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	errs, done := make([]error, len(addresses)), make(chan int, len(addresses))
 	for i, address := range addresses {
-		go func() { // it ends with ctx
+		go func() { // the goroutine ends with ctx
 			errs[i] = try(ctx, address)
 			done <- i
 		}()
@@ -150,8 +154,8 @@ type Seeds struct {
 	silence    error
 }
 
-// NewSeeds returns Seeds that begin with the bootstrap servers. config returns the clients' settings, with the
-// brokers that have been learned by then.
+// NewSeeds returns Seeds that begin with the bootstrap servers. config returns the clients' current settings, including
+// the brokers learned so far.
 func NewSeeds(config func() Config) *Seeds { return &Seeds{config: config} }
 
 // Update tests the addresses, and moves the clients to a learned broker or back. It connects only if there are learned

@@ -1,7 +1,7 @@
 package fetch
 
-// On a thin link, the worker keeps each response short (see network.Pace), so that the lag stays known and
-// every topic is served often. This file has the rest of its handling of slow responses.
+// On a link with little bandwidth, the worker keeps each response small (see network.Pace), so that the lag stays known
+// and every topic is fetched often. This file handles the responses that are slow nevertheless.
 
 import (
 	"sync"
@@ -10,13 +10,14 @@ import (
 )
 
 const (
-	// slowResponse is the transfer time from which topics take turns.
+	// slowResponse is the transfer time at or above which lagging topics take turns in the requests (see
+	// withoutServedTopics).
 	slowResponse = network.PaceInterval / 2
-	// overlongResponse is the transfer time above which the window shrinks, because a second request in flight
-	// would double the wait of the other topics.
+	// overlongResponse is the transfer time above which the fetch window shrinks. A large window keeps two requests in
+	// flight, which would double the time that the other topics wait.
 	overlongResponse = network.PaceInterval * 3 / 2
-	// reserveTimeMax is how long a request holds its reservation in the Budget. A source that sends slowly must
-	// not stop the workers of other sources.
+	// reserveTimeMax is the longest time for which a request holds its reservation in the Budget. Without this limit, a
+	// source that sends slowly could block the workers of other sources.
 	reserveTimeMax = longPollMax + network.PaceInterval
 )
 
@@ -31,9 +32,10 @@ func (l *fetchLoop) holdReservation(n int64) (release func()) {
 	}
 }
 
-// withoutServedTopics removes the lagging partitions of the topics that had records in the last response, if that was
-// slow and another topic lags. The source rotates only partitions, so a topic would otherwise wait one slow response for each
-// partition of a backlog. A partition that returns to the fetch session joins the end of its order.
+// withoutServedTopics lets lagging topics take turns after a slow response. It removes from the plan the lagging
+// partitions of the topics that had records in that response, provided that another topic lags too. The source rotates
+// partitions and not topics, so a small topic would otherwise wait one slow response for every partition of a large
+// one. When a removed partition returns to the fetch session, the source serves it last.
 func (pl *planner) withoutServedTopics(plan fetchPlan) fetchPlan {
 	if len(pl.servedTopics) == 0 {
 		return plan

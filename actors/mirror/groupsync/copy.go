@@ -21,34 +21,36 @@ const (
 	shardEndsRetry = time.Minute
 	// shardEndsTimeout keeps a source broker that hangs from delaying a sync.
 	shardEndsTimeout = 2 * time.Second
-	// finalSyncScale multiplies the budgets of the sync before a stop.
+	// finalSyncScale multiplies the read budgets of the groupSchedule in the last sync before a stop.
 	finalSyncScale = 4
 	// heldGroupsShown limits the groups that a finding names.
 	heldGroupsShown = 1000
-	// firstOffsetsPatience is how long a group's first offsets may wait before that is a risk. Those of every new group
-	// wait for a round or two.
+	// firstOffsetsPatience is how long a group's first offsets may be held back before the status reports a risk. A
+	// short wait is normal, because the offsets of every new group wait for a round or two.
 	firstOffsetsPatience = time.Minute
 )
 
 // offsetReader is the state of the goroutine that reads group offsets over one source connection.
 type offsetReader struct {
-	epoch       int32 // as in offsetStore
+	epoch       int32 // see offsetStore.epoch
 	schedule    *groupSchedule
-	topics      topicSet  // of the previous sync
+	topics      topicSet  // the topics of the previous sync
 	shardEndsAt time.Time // when __consumer_offsets may be described again
 }
 
-// offsetStore is the state behind the offsets that are stored in this cluster. One goroutine at a
-// time holds it (see Sync.withStore), so that older offsets cannot overwrite newer ones.
+// offsetStore holds the offsets that wait for the horizon, and the outcome of storing the others in this cluster. Only
+// one goroutine uses it at a time (see Sync.withStore), so that older offsets cannot overwrite newer ones.
 type offsetStore struct {
-	epoch      int32 // of the coordinator, from before it read any of these offsets
+	// epoch is the leader epoch of the mirror's coordinator, noted before any of these offsets was read.
+	epoch      int32
 	held       heldOffsets
-	shortfalls map[string]shortfall // by group; only those that have one
-	live       map[string][]string  // the groups that had members here when they were last stored, with their topics
-	onBoth     map[string]bool      // those of them that also had members on the source at the last sync
+	shortfalls map[string]shortfall // by group; omits the groups whose offsets were stored as read
+	live       map[string][]string  // by group that had local members when last stored: its topics
+	onBoth     map[string]bool      // the groups in live that also had members on the source at the last sync
 	belowStart map[string]bool      // the groups that need records which only the source has
-	// unplaced has the groups with a waiting offset in a partition in which they have none here, and since when. placed
-	// has the others that have been checked, with their number of offsets at the time.
+	// unplaced lists the groups whose first offset in some partition is still held back, so that they have no local
+	// offset in that partition. The value is when this was noticed. placed lists the groups that were checked and have
+	// a local offset in every partition. The value is the group's number of offsets at the check.
 	unplaced map[string]time.Time
 	placed   map[string]int
 }
@@ -60,8 +62,9 @@ func newOffsetStore(epoch int32) *offsetStore {
 	}
 }
 
-// findUnplaced checks the consumer groups that have begun to commit in further partitions. Holding their offsets back is
-// not safe by itself, because a consumer without an offset starts at the log end by default.
+// findUnplaced finds the consumer groups that have a held offset in a partition without a local one. It checks a group
+// again whenever its number of offsets changes. Holding back such an offset is unsafe, because a consumer without an
+// offset starts at the log end by default.
 func (st *offsetStore) findUnplaced(ctx context.Context, s *syncer, waiting map[string]groupOffsets) {
 	var unchecked []string
 	for name, g := range waiting {
@@ -69,7 +72,7 @@ func (st *offsetStore) findUnplaced(ctx context.Context, s *syncer, waiting map[
 			unchecked = append(unchecked, name)
 		}
 	}
-	// A group that fails is checked again when its offsets change.
+	// If the query for a group fails, the group is checked again when its offsets change.
 	lacking, _ := forEachChunk(ctx, unchecked, func(names []string, errs *groupErrors) map[string]bool {
 		topics, out := map[string]bool{}, map[string]bool{}
 		for _, name := range names {
@@ -109,14 +112,16 @@ func (st *offsetStore) describeUnplaced(now time.Time) []protection.Finding {
 // sourceOffsets is what one sync has read.
 type sourceOffsets struct {
 	waiting offsetRead // the groups whose offsets must wait for the horizon
-	// ready has the groups whose offsets have not changed since the horizon. They are stored again, which
-	// repairs earlier failures and keeps them from expiring.
+	// ready holds the groups whose offsets have not changed since the horizon. Their offsets are stored again, which
+	// repairs earlier failures and keeps the offsets from expiring.
 	ready map[string]groupOffsets
-	// rereadGroups and rereadOffsets count what had been read before, which is the recurring load.
+	// rereadGroups and rereadOffsets count the groups and offsets that were not read for the first time. They measure
+	// the recurring load on the source.
 	rereadGroups, rereadOffsets int
 }
 
-// read reads the groups that are due from the source. scale multiplies the schedule's budgets.
+// read reads from the source the offsets of the groups that the schedule picks. scale multiplies the schedule's
+// budgets.
 func (r *offsetReader) read(ctx context.Context, s *syncer, o *Sync, topics topicSet, scale int) (out sourceOffsets) {
 	began, ok := o.clock.Now(), true
 	if !began.Before(r.schedule.relistAt) {
@@ -169,8 +174,9 @@ func (r *offsetReader) readShardEnds(ctx context.Context, s *syncer) []int64 {
 	return ends
 }
 
-// noteRestartedTopics schedules the groups of the topics that were not synced last time, or whose
-// offsets here may have changed since. A stop raises the leader epochs.
+// noteRestartedTopics makes the schedule read the groups of a topic again if the previous sync did not include the
+// topic, or if its local offsets may have changed since. The latter is true of a topic that was recreated or stopped,
+// and a stop shows as a higher leader epoch.
 func (r *offsetReader) noteRestartedTopics(topics topicSet) {
 	restarted := map[string]bool{}
 	for name, t := range topics {
@@ -261,7 +267,7 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 					st.shortfalls[name] = short
 				}
 			}
-			if err = errors.Join(patternErr, err); err != nil || len(st.shortfalls) == 0 { // a refused group has a shortfall
+			if err = errors.Join(patternErr, err); err != nil || len(st.shortfalls) == 0 { // a group that was refused has a shortfall
 				return s.RecordRefusal(task, err)
 			}
 			return nil
@@ -281,7 +287,8 @@ func (s *syncer) activeTopicSet() topicSet {
 	return out
 }
 
-// needsLeftOut reports whether a group has yet to consume records that the start position has left out.
+// needsLeftOut reports whether a group has yet to consume records that were never copied, because mirroring started at
+// a later offset.
 func (s *syncer) needsLeftOut(offsets committedOffsets) bool {
 	for tp, c := range offsets {
 		if c.Offset >= 0 && c.Offset < s.leftOut[tp] {

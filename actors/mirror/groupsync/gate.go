@@ -29,32 +29,34 @@ const (
 	heldNoteAfter = 5 * time.Second
 )
 
-// Gate publishes a mirror's horizon on one node. The coordinator computes it, and the other
-// nodes ask for it while something waits. Without an answer it stands still, which only repeats work.
-// It implements fetch.ProgressGate and is safe for concurrent use.
+// Gate publishes a mirror's horizon on one node. The mirror's coordinator computes the horizon, and the other nodes
+// request it while they hold progress back. If the coordinator does not respond, the horizon stops advancing. That is
+// safe, because applications then only repeat more work after a failover. Gate implements fetch.ProgressGate and is
+// safe for concurrent use.
 type Gate struct {
 	shared *syncrun.Shared
 	bus    *bus.Bus
 	rounds Rounds
 
-	// at is the horizon. released is the same, but never beyond the consistent point.
+	// at is the horizon. released is the horizon, capped at the time of the consistent point.
 	at, released atomic.Pointer[time.Time]
 	wanted       atomic.Bool // Horizon was called since the coordinator was last asked
 	patterns     atomic.Pointer[progressPatterns]
-	// overtaken has the topics that may roll back to a consistent point which no longer holds released back, in order.
+	// overtaken lists, sorted, the topics whose consistent point is so old that it no longer caps released. A failover
+	// may still roll these topics back to that point.
 	overtaken atomic.Pointer[[]string]
-	// heldGroups names groups with newer offsets than those in effect. The offset sync sets it.
+	// heldGroups names the groups whose newest offsets are held back. The offset sync sets it.
 	heldGroups atomic.Pointer[[]string]
-	// state has one element, which a goroutine takes while it uses it.
+	// state works as a lock. It holds one element, which a goroutine takes out while it uses the state.
 	state chan *gateState
 }
 
 type gateState struct {
 	horizon
-	from *source.Rounds // the last input
-	// limitMillis is the time of the consistent point. It is 0 until that is known.
+	from *source.Rounds // the rounds from which the horizon was last computed
+	// limitMillis is the Unix time of the consistent point in milliseconds, or 0 while that time is unknown.
 	limitMillis int64
-	// ahead has the groups whose offsets have changed here while a topic was overtaken.
+	// ahead holds the groups whose local offsets have changed while a topic was in Gate.overtaken.
 	ahead map[string]bool
 }
 
@@ -68,7 +70,8 @@ type progressPatterns struct {
 type Rounds interface {
 	// Latest returns nil if there has been no round.
 	Latest() *source.Rounds
-	// Await hurries the next round, and reports whether the source has answered one that began after the given time.
+	// Await starts the next round early, and reports whether the source has responded to a round that began after the
+	// given time.
 	Await(ctx context.Context, after time.Time) bool
 }
 
@@ -89,9 +92,11 @@ func (g *Gate) Horizon() time.Time {
 	return *g.released.Load()
 }
 
-// PurgeHorizon implements fetch.ProgressGate. A rollback needs the input of the results that it removes.
+// PurgeHorizon implements fetch.ProgressGate. It allows no purge of an overtaken topic, because applications must read
+// their input again if a rollback removes their results.
 func (g *Gate) PurgeHorizon(topic string) time.Time {
-	at := g.Horizon() // first, because it advances only after a topic is listed
+	// Read the horizon first. Limit lists a topic as overtaken before it lets the horizon advance.
+	at := g.Horizon()
 	if _, found := slices.BinarySearch(*g.overtaken.Load(), topic); found {
 		return time.Time{}
 	}
@@ -121,7 +126,7 @@ func (g *Gate) RecordHorizon() time.Time {
 	return *g.at.Load()
 }
 
-// release advances g.released. The caller holds the state.
+// release advances g.released. The caller must have taken state from g.state.
 func (g *Gate) release(state *gateState) {
 	if state.at.IsZero() {
 		return
@@ -130,13 +135,15 @@ func (g *Gate) release(state *gateState) {
 	if state.limitMillis < next.UnixMilli() {
 		next = time.UnixMilli(state.limitMillis)
 	}
-	if was := *g.released.Load(); state.limitMillis > 0 && next.After(was) || was.After(state.at) { // the latter if the clock was set back
+	// released moves back only if the clock was set back.
+	if was := *g.released.Load(); state.limitMillis > 0 && next.After(was) || was.After(state.at) {
 		g.released.Store(&next)
 	}
 }
 
-// Limit keeps a mirror's group offsets and purges from passing a Unix time in milliseconds. The purges of the
-// overtaken topics, which must be sorted, stand still. So does everything until a new coordinator has called it.
+// Limit keeps a mirror's group offsets and purges from advancing beyond limitMillis, a Unix time in milliseconds. The
+// purges of the overtaken topics, which must be sorted, do not advance at all. On a new coordinator, no offset or purge
+// advances until the first call of Limit.
 func (g *Gate) Limit(limitMillis int64, overtaken []string) {
 	state := <-g.state
 	defer func() { g.state <- state }()
@@ -151,9 +158,9 @@ func (g *Gate) Limit(limitMillis int64, overtaken []string) {
 // Released describes the progress that has taken effect. Its times are Unix milliseconds.
 type Released struct {
 	At int64
-	// Overdue is the time before which nothing may hold progress back any longer, or 0.
+	// Overdue is the time before which no partition may hold progress back any longer (see holdMax), or 0.
 	Overdue int64
-	// Ahead has up to 1,000 groups whose offsets have changed here while a topic was overtaken.
+	// Ahead lists up to 1,000 groups whose local offsets have changed while a topic was overtaken.
 	Ahead []string
 }
 
@@ -255,8 +262,8 @@ func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []str
 	return out
 }
 
-// askCoordinator takes over the coordinator's horizon. The age is counted from before the request,
-// so a slow response can only make the horizon earlier.
+// askCoordinator requests the horizon from the mirror's coordinator. The response gives the horizon's age, which is
+// subtracted from the time of the request. A slow response can therefore only make the horizon earlier.
 func (g *Gate) askCoordinator(ctx context.Context) {
 	t := g.shared.Host.Image().Topic(messages.MirrorStateTopic)
 	if t == nil {
@@ -276,11 +283,11 @@ func (g *Gate) askCoordinator(ctx context.Context) {
 	}
 }
 
-// catchUp takes a round that begins after the call, and updates the horizon. It does not wait for
-// partitions that lack that round.
+// catchUp waits for a round that begins after the call, and updates the horizon. It does not wait for the partitions to
+// cover that round.
 func (g *Gate) catchUp(ctx context.Context) {
 	called := g.shared.Clock.Now()
-	if g.shared.Clock.Sleep(ctx, time.Millisecond) != nil { // the start of a round is rounded down
+	if g.shared.Clock.Sleep(ctx, time.Millisecond) != nil { // a round's start time is truncated to milliseconds
 		return
 	}
 	if g.rounds.Await(ctx, called) {

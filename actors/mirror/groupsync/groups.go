@@ -110,12 +110,14 @@ func (s *syncer) readGroups(ctx context.Context, names []string) (map[string]com
 	})
 }
 
-// shortfall says why a group's offsets here are not those that were read. The zero value means that
-// they are.
+// shortfall says why a group's local offsets differ from those that were read from the source. The zero value means
+// that they are equal.
 type shortfall struct {
 	skipped []string // topics whose offsets could not be stored
-	behind  []string // topics whose offsets were lowered to the end of a log that is still catching up, or raised to a start that the source has not confirmed
-	live    []string // topics whose offsets were left alone, because the group has members here
+	// behind lists the topics whose offsets were lowered to the end of a log that is still catching up, or were raised
+	// to a log start that the source has not confirmed.
+	behind []string
+	live   []string // topics whose offsets were left alone, because the group has members here
 	// belowStart means that the group has yet to consume records that only the source has, as after a failback of a
 	// topic that was purged here.
 	belowStart bool
@@ -180,9 +182,9 @@ func (s *syncer) storeGroups(ctx context.Context, source map[string]committedOff
 	})
 }
 
-// noteLiveGroups replaces the findings about the groups whose offsets are not copied because they have members here. A
-// group that has moved here ahead of its topics is only a note. One that still runs on the source would continue
-// where the members here have stopped.
+// noteLiveGroups replaces the findings about the groups whose offsets are not copied because they have local members. A
+// group that has moved to this cluster ahead of its topics gets only a note. A group that also still runs on the source
+// is a risk, because after a failover its consumers would continue from the local members' offsets.
 func (s *syncer) noteLiveGroups(st *offsetStore) {
 	const (
 		kind   = protection.KindLiveGroup
@@ -269,8 +271,8 @@ func coordinatorEpoch(s *syncrun.Shared) int32 {
 	return messages.NoEpoch
 }
 
-// commitOffsets sends the planned offsets to this cluster's group coordinators, and returns the groups that are in use here
-// or have failed.
+// commitOffsets sends the planned offsets to this cluster's group coordinators. It returns the groups whose offsets
+// were not committed, because the group is in use on this cluster or the commit failed.
 func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, final bool, errs *groupErrors) (missed []string) {
 	byName := map[string]*pb.GroupOffsets{}
 	for _, g := range commits {

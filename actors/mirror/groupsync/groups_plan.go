@@ -44,9 +44,10 @@ type localGroup struct {
 // committing in this cluster. It returns nil if there are none, if the group is in use here, or if
 // its state here could not be read (local is nil).
 //
-// A partition that has an offset only here gets NoOffset, which removes a local client's commit, such
-// as a drill's. This applies only to topics in which the group has an offset on the source, because
-// a source omits the topics that the mirror may not describe, and the group may read others only here.
+// A partition that has only a local offset gets NoOffset, which removes the commit of a local client, such as a drill.
+// This applies only to topics in which the group has an offset on the source. Other topics are left alone, because the
+// source omits the topics that the mirror may not describe, and because the group may consume some topics only on this
+// cluster.
 func planGroupOffsets(group string, source committedOffsets, ranges map[messages.TopicPartition]logRange, local *localGroup) *pb.GroupOffsets {
 	if local == nil || local.live {
 		return nil

@@ -10,13 +10,13 @@ import (
 	"kagami/messages/groups"
 )
 
-// The budgets of a groupSchedule are per second of the sync interval. A group costs 1, or 1 for each
-// offsetsPerGroup offsets if that is more.
+// The budgets of a groupSchedule limit how many groups are read per second of the sync interval. A group costs 1, or 1
+// for every offsetsPerGroup offsets if that is more.
 const (
 	offsetsPerGroup = syncOffsetsPerSecond / syncGroupsPerSecond
-	// dueBudget is for the groups whose offsets here are missing or incomplete.
+	// dueBudget is for the groups whose local offsets are missing or incomplete.
 	dueBudget = 10_000
-	// suspectBudget is for the idle groups that may have committed, and sweepBudget for all others.
+	// suspectBudget is for the idle groups that may have committed. sweepBudget is for all other idle groups.
 	suspectBudget = 1000
 	sweepBudget   = 500
 	// listedPerSecond bounds the load of listing the source's groups.
@@ -24,7 +24,8 @@ const (
 
 	// activeFor is how long a group is read in every sync after it committed or had members.
 	activeFor = 5 * time.Minute
-	// newActiveFor is the same for a new group, unless more than newActiveMax appear at once.
+	// newActiveFor replaces activeFor for a new group. If more than newActiveMax groups appear at once, only those with
+	// members count as active.
 	newActiveFor = time.Minute
 	newActiveMax = 100
 )
@@ -44,7 +45,7 @@ type scheduledGroup struct {
 	name           string
 	share, members bool
 	activeUntil    time.Time
-	// unread is set until the group is first read, and again when one of its topics is started again.
+	// unread is set until the group is first read, and again when mirroring of one of its topics restarts.
 	unread bool
 	// retry is set if the last attempt to copy its offsets failed or was incomplete.
 	retry bool
@@ -60,8 +61,8 @@ func newGroupSchedule() *groupSchedule {
 	return &groupSchedule{byName: map[string]*scheduledGroup{}, seed: maphash.MakeSeed()}
 }
 
-// list records the selected groups among the total that the source has. Unless the listing is
-// complete, groups that it lacks are kept.
+// list records the result of listing the source's groups. selected holds the groups that the mirror selects, and total
+// counts all groups. Groups that are missing from selected are forgotten only if the listing is complete.
 func (s *groupSchedule) list(selected []fetch.SourceGroup, total int, complete bool, now time.Time) {
 	listed := make(map[string]*scheduledGroup, len(selected))
 	var added []*scheduledGroup
@@ -108,7 +109,8 @@ func (s *groupSchedule) restart(topics map[string]bool) {
 	}
 	for _, g := range s.order {
 		if slices.ContainsFunc(g.topics, func(topic string) bool { return topics[topic] }) {
-			// The horizon has advanced without these topics, so it says nothing about the results of earlier commits.
+			// The horizon has advanced without waiting for these topics, so it does not prove that the results of the
+			// group's earlier commits have been copied.
 			g.unread, g.seenAt = true, time.Time{}
 		}
 	}
@@ -136,9 +138,9 @@ func shardEnd(shardEnds []int64, group string) int64 {
 // pick returns the groups to read now, with the budgets multiplied by scale. complete is false if
 // unread groups were left out.
 //
-// A consumer that uses assign() commits without being a member, so its group looks abandoned.
-// shardEnds, the end offsets of the source's __consumer_offsets, narrow down where it may be. If they
-// are nil, any group is a suspect.
+// A consumer that uses assign() commits without being a member, so its group looks abandoned. shardEnds holds the end
+// offsets of the source's __consumer_offsets. An idle group is suspected of such a commit only if its partition of that
+// topic has grown. If shardEnds is nil, every idle group is suspected.
 func (s *groupSchedule) pick(now time.Time, shardEnds []int64, scale int) (picked []*scheduledGroup, complete bool) {
 	due, suspect, sweep := dueBudget*scale, suspectBudget*scale, sweepBudget*scale
 	isSuspect := func(g *scheduledGroup) bool {

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// heldReadsMax is the number of offset syncs that wait separately. Beyond heldOffsetsMax offsets,
-	// only two do, so that at most two copies of the source's offsets are in memory.
+	// heldReadsMax is the number of offset reads that are held separately. If they total more than heldOffsetsMax
+	// offsets, they are merged into two, so that at most two copies of the source's offsets are in memory.
 	heldReadsMax   = 16
 	heldOffsetsMax = 500_000
 )
@@ -33,7 +33,7 @@ type topicSet map[string]*metadata.Topic
 
 // offsetRead is the result of an offset sync, or of several consecutive ones.
 type offsetRead struct {
-	ended  time.Time // after the last response that groups depends on
+	ended  time.Time // when the last response that contributed to groups had arrived
 	groups map[string]groupOffsets
 	// whole describes the newest of these syncs that left nothing out. It is nil if there is none.
 	whole *wholeSync
@@ -45,7 +45,7 @@ type wholeSync struct {
 	topics topicSet
 }
 
-// absorb makes r stand for itself and the read that follows it.
+// absorb merges next, the read that follows r, into r.
 func (r *offsetRead) absorb(next offsetRead) {
 	if r.groups == nil {
 		r.groups = map[string]groupOffsets{}
@@ -57,7 +57,7 @@ func (r *offsetRead) absorb(next offsetRead) {
 	r.whole = cmp.Or(next.whole, r.whole)
 }
 
-// heldOffsets has the group offsets that wait for the horizon, oldest first. It does no I/O.
+// heldOffsets holds the reads of group offsets that wait for the horizon, oldest first. It does no I/O.
 type heldOffsets []offsetRead
 
 // add appends a read. If too many wait, it merges the two that are closest in time, so that the
@@ -111,7 +111,7 @@ func (h heldOffsets) due(horizon time.Time) (n int) {
 	return n
 }
 
-// forget drops what waits for a group, because newer offsets are taking effect.
+// forget drops a group's held offsets, because newer ones are taking effect.
 func (h heldOffsets) forget(group string) {
 	for _, r := range h {
 		delete(r.groups, group)

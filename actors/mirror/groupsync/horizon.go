@@ -17,22 +17,23 @@ const (
 	stopGrace = 10 * time.Second
 )
 
-// horizon computes up to which time progress that was read from the source may take effect: the
-// start of the newest round that the copies of all ordinary partitions cover. It does no I/O.
+// horizon computes the time up to which progress that was read from the source may take effect. That time is the start
+// of the newest round that all ordinary partitions cover. A partition is ordinary unless its topic is stopped or is a
+// progress topic. horizon does no I/O.
 type horizon struct {
 	at time.Time // zero until a round is covered; it never moves back
-	// holder is the partition that keeps at below the newest round, if roundsBehind is positive.
-	// heldSince is the start of the first round that it lacks.
+	// If roundsBehind is positive, holder is the partition that keeps the horizon behind the newest round. heldSince is
+	// the start of the first round that holder has not covered.
 	holder       messages.TopicPartition
 	heldSince    time.Time
 	roundsBehind int
-	// overtaken has the partitions that progress has moved on without, with the time at which that
-	// began. They stay until they cover at.
+	// overtaken holds the partitions for which the horizon has stopped waiting, with the time at which it stopped. A
+	// partition is removed once it has caught up with the horizon.
 	overtaken map[messages.TopicPartition]time.Time
 
-	// counted has the partitions that can hold progress back, with the round since which they can.
+	// counted holds the partitions that can hold progress back, with the start of the first round in which they could.
 	counted map[messages.TopicPartition]time.Time
-	// marks has the rounds of the last holdMax of reachable time, and one more.
+	// marks holds the rounds of the last holdMax, not counting outages of the source, and the round before them.
 	marks  []roundMark
 	outage bool // the source was unreachable after the last mark
 	// pausedUntil is the end of stopGrace.
@@ -98,7 +99,7 @@ func (h *horizon) isOverdue() bool {
 	return len(h.marks) > 0 && h.marks[len(h.marks)-1].reachable-h.marks[0].reachable >= holdMax
 }
 
-// mark records a round, unless it is known.
+// mark records the round that began at the given time, unless that round is already recorded.
 func (h *horizon) mark(began time.Time) {
 	mark := roundMark{began: began}
 	if len(h.marks) > 0 {

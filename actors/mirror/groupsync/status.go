@@ -10,10 +10,10 @@ import (
 
 // Progress describes the copying of a mirror's progress on its coordinator. The times are zero if unknown.
 type Progress struct {
-	Horizon time.Time // without regard to the consistent point
+	Horizon time.Time // the horizon, not capped at the consistent point
 	// SyncBegan and SyncEnded describe the latest read of all group offsets, which may not be in effect yet.
 	SyncBegan, SyncEnded time.Time
-	InEffect             time.Time // when the latest such read that has taken effect began
+	InEffect             time.Time // the start of the latest read of all group offsets that has taken effect
 }
 
 // Progress returns the state of a mirror that this node coordinates.

@@ -19,7 +19,7 @@ func (o *Sync) TakeNewer(ctx context.Context, newer messages.NewerOffsets) {
 	o.takeUntil(ctx, newer.Copied, o.gate.RecordHorizon())
 }
 
-// takeUntil stores the newest offsets of the topics that were read until the given time.
+// takeUntil stores, for the named topics, the newest offsets that were read from the source up to the given time.
 func (o *Sync) takeUntil(ctx context.Context, names []string, until time.Time) {
 	s := o.template.Load()
 	if s == nil || len(names) == 0 {
@@ -39,11 +39,11 @@ func (o *Sync) takeUntil(ctx context.Context, names []string, until time.Time) {
 	})
 }
 
-// RoundTrip returns how long the source took for the first request of the latest sync that it answered, or 0.
+// RoundTrip returns the latency of the first request of the latest sync that reached the source, or 0.
 func (o *Sync) RoundTrip() time.Duration { return time.Duration(o.roundTrip.Load()) }
 
-// SyncBeforeStop triggers an immediate sync, calls meanwhile, and waits until the sync finishes or ctx ends.
-// It does nothing if there is no source metadata yet, if the source refuses connections, or if it was
+// SyncBeforeStop triggers an immediate sync, calls the function meanwhile, and waits until the sync finishes or ctx
+// ends. It does nothing if there is no source metadata yet, if the source refuses connections, or if the source was
 // unreachable during the last sync and still is.
 func (o *Sync) SyncBeforeStop(ctx context.Context, meanwhile func(syncrun.Run)) {
 	s := o.template.Load()
@@ -62,9 +62,9 @@ func (o *Sync) SyncBeforeStop(ctx context.Context, meanwhile func(syncrun.Run)) 
 	}
 }
 
-// CommitFinal commits the group offsets of a consistent point, for topics that are being stopped. It
-// skips the groups that the mirror does not select, and returns those that are in use here or have failed. Only the
-// latter cause an error. It modifies its argument.
+// CommitFinal commits the group offsets of a consistent point, for topics that are being stopped. It skips the groups
+// that the mirror does not select. missed lists the groups that are in use on this cluster or whose commit failed, and
+// only a failed commit causes an error. CommitFinal modifies commits.
 func CommitFinal(ctx context.Context, run syncrun.Run, b *bus.Bus, commits []*pb.GroupOffsets) (missed []string, _ error) {
 	isSelected := run.Host.Image().Mirror(run.Mirror).SelectedGroups()
 	commits = slices.DeleteFunc(commits, func(g *pb.GroupOffsets) bool { return !isSelected(g.GetGroup()) })

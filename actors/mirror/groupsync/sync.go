@@ -29,8 +29,8 @@ const (
 	// offsetSyncTick is how often the offset sync checks whether offsets may take effect, its configured
 	// interval has changed, or this node has become the mirror's coordinator.
 	offsetSyncTick = 250 * time.Millisecond
-	// finalRoundTimeout limits the wait for the round that follows the sync before a stop.
-	// It grows by finalRoundTrips, for the round that is running, the next one and a fetch.
+	// finalRoundTimeout limits the wait for the round that follows the last sync before a stop. The limit grows by
+	// finalRoundTrips network round trips, which allow for the running round, the next round and a fetch.
 	finalRoundTimeout, finalRoundTrips = time.Second, 5
 	// startChunkSize is the maximum number of topics per command.
 	startChunkSize = 500
@@ -57,12 +57,12 @@ type Sync struct {
 	// the sync ends.
 	requests    chan chan struct{}
 	unreachable atomic.Bool  // set if the source did not respond during the latest offset sync
-	roundTrip   atomic.Int64 // how long the source last took to respond to that check, in nanoseconds
+	roundTrip   atomic.Int64 // the latency of the last successful reachability check, in nanoseconds
 	// freshness records when offsets were last synced. It is nil while this node does not
 	// coordinate the mirror.
 	freshness atomic.Pointer[offsetFreshness]
-	lastWhole atomic.Pointer[Progress] // without the horizon
-	cleared   *offsetFreshness         // what clearPending has last acted on; only Run uses it
+	lastWhole atomic.Pointer[Progress] // the times of the latest wholeSync; its Horizon is unset
+	cleared   *offsetFreshness         // the freshness that clearPending last processed; only Run uses it
 }
 
 // NewSync returns the offset sync of the gate's mirror.
@@ -75,8 +75,8 @@ func NewSync(gate *Gate) *Sync {
 	return o
 }
 
-// Refreshed supplies the result of a successful metadata refresh. leftOut has the start offsets below
-// which the source still has records.
+// Refreshed supplies the result of a successful metadata refresh. leftOut holds the offset at which mirroring started,
+// for each partition in which the source still has earlier records.
 func (o *Sync) Refreshed(run syncrun.Run, leftOut map[messages.TopicPartition]int64) {
 	o.template.Store(&syncer{Run: run, bus: o.gate.bus, leftOut: leftOut})
 }
@@ -89,7 +89,7 @@ type syncer struct {
 	syncrun.Run
 	bus     *bus.Bus
 	leftOut map[messages.TopicPartition]int64
-	// epoch is the coordinator's epoch in which the offsets that are being stored were read.
+	// epoch is the coordinator's leader epoch at the time when the offsets to be stored were read.
 	epoch int32
 }
 
@@ -106,7 +106,7 @@ func (o *Sync) withStore(ctx context.Context, f func(*offsetStore)) {
 	}
 }
 
-// forget starts over, without the offsets that were read so far.
+// forget resets the reader and the store, which discards all offsets that were read so far.
 func (o *Sync) forget(ctx context.Context, r *offsetReader) {
 	*r = offsetReader{epoch: coordinatorEpoch(o.gate.shared), schedule: newGroupSchedule()}
 	o.withStore(ctx, func(st *offsetStore) { *st = *newOffsetStore(r.epoch) })
@@ -280,7 +280,8 @@ func (o *Sync) release(ctx context.Context) {
 	o.clearPending(ctx, s)
 }
 
-// clearPending records which topics have offsets that have been synced since their start.
+// clearPending clears Start.OffsetsPending in the metadata of the topics whose group offsets have been synced since
+// mirroring of the topic started.
 func (o *Sync) clearPending(ctx context.Context, s *syncer) {
 	f := o.freshness.Load()
 	if f == o.cleared {
@@ -309,7 +310,7 @@ func offsetSyncPause(groups int, offsets int64, took time.Duration) time.Duratio
 	return max(time.Duration(groups)*time.Second/syncGroupsPerSecond, time.Duration(offsets)*time.Second/syncOffsetsPerSecond, min(took, reachabilityTimeout))
 }
 
-// recordSync records that the offsets of a sync have taken effect. mirror becomes offsetFreshness.mirror.
+// recordSync records that the offsets of a sync have taken effect. mirror is the new value of offsetFreshness.mirror.
 func (o *Sync) recordSync(mirror time.Time, sync *wholeSync, st *offsetStore) {
 	skipped, behind := map[string]bool{}, map[string]bool{}
 	for _, short := range st.shortfalls {
