@@ -18,46 +18,49 @@ type Grants struct {
 	Settings fetch.Settings
 }
 
-// AccessViews is what has been read about the access to both clusters.
+// AccessViews holds the ACLs, quotas, group configs and groups that were read from this cluster and from the target.
 type AccessViews struct {
-	Source Grants // as the mirror has copied them, without those that the source has revoked
+	Source Grants // the mirror's copies of the source's grants, without those that the source has revoked
 	There  Grants
 	// NoAuthorizer means that the target can store no ACLs.
 	NoAuthorizer bool
-	// Privileged has the names under which the target's brokers and the guest log in there.
+	// Privileged lists the user names with which the target's brokers and the guest authenticate to the target.
 	Privileged []string
-	// Mirrors has the names under which the mirror logs in to either cluster, and Guests those of the guest.
+	// Mirrors lists the user names with which the mirror authenticates to either cluster. Guests lists the guest's user
+	// names.
 	Mirrors, Guests []string
-	// Groups has this cluster's groups with their offsets in the mirror's topics, and OwnGroups those that only the target uses.
+	// Groups holds this cluster's groups with their offsets in the mirror's topics. OwnGroups names the groups that
+	// only the target uses.
 	Groups    []kafka.Group
 	OwnGroups []string
 	// Transactional lists the topics that have had transactions.
 	Transactional []string
 }
 
-// Access decides which ACLs, quotas and group configs the target has from this mirror.
+// Access decides which ACLs, quotas and group configs this mirror copies to the target.
 type Access struct {
 	AccessViews
 	messages.Target
 	Copies map[messages.TargetCopy]messages.CopyState
-	// Fed has the topics that are locked on the target and follow this cluster. Moved has those that may accept writes there.
-	// Both are sorted.
+	// Fed lists the topics that are locked on the target and follow this cluster. Moved lists the topics that may
+	// accept writes on the target. Both are sorted.
 	Fed, Moved []string
 	Adds       bool // copies may be created and repaired
 }
 
 // AccessPlan is the result of [Access.Plan]. States must be stored before the other changes are made.
 type AccessPlan struct {
-	States         []messages.CopyChange
-	Create, Delete []messages.ACL // in an order in which no intermediate state allows more than the first or the last
+	States []messages.CopyChange
+	// Create and Delete are ordered so that no intermediate state allows more than the initial or the final one.
+	Create, Delete []messages.ACL
 	Settings       map[messages.Setting]*messages.SettingValue
 	Findings       []protection.Finding
-	// Withheld has what the source has and the target does not get.
+	// Withheld lists the source's ACLs, quotas and group configs that are deliberately not copied.
 	Withheld []Withheld
 }
 
-// Plan returns the changes that give the target what its fed topics need. It changes and deletes only copies, and none that
-// serves a moved topic.
+// Plan returns the changes that give the target the access that its fed topics need. It changes and deletes only what
+// this mirror has copied, and no copy on which the applications of a moved topic depend.
 func (a Access) Plan() AccessPlan {
 	want, moved := a.selectCopies(), a.findMoved()
 	c := reconciliation{Access: a, plan: AccessPlan{Settings: map[messages.Setting]*messages.SettingValue{}}, want: want, moved: moved, present: a.There.copies(), source: a.Source.copies()}
@@ -95,20 +98,22 @@ type reconciliation struct {
 	want            *selection
 	moved           usage
 	present, source map[messages.TargetCopy]messages.SettingValue
-	// missing has the wanted grants that the target lacks and does not get, and revoked those that only moved applications keep.
+	// missing lists the wanted grants that the target lacks and that will not be created. revoked lists the grants that
+	// the source has revoked, but that stay on the target for the applications that have moved there.
 	missing, revoked []string
 }
 
 // reconcile plans the change of one copy, and returns its next state.
 func (c *reconciliation) reconcile(item messages.TargetCopy, state messages.CopyState) messages.CopyState {
 	value, wanted := c.want.copies[item]
-	if onSource, has := c.source[item]; has && state == messages.CopyAdopted { // it need not be one that would be copied
+	// An adopted item follows the source even if it would not be selected for copying.
+	if onSource, has := c.source[item]; has && state == messages.CopyAdopted {
 		value, wanted = onSource, true
 	}
 	now, exists := c.present[item]
 	isGrant := item.ACL.Permission == messages.ACLAllow
 	switch {
-	case state == "" && exists: // the target's own
+	case state == "" && exists: // the target's operator created it, not this mirror
 		return ""
 	case state == messages.CopyKept, c.moved.serves(item):
 		if isGrant && wanted && !exists && c.want.fed.serves(item) {
@@ -131,7 +136,7 @@ func (c *reconciliation) reconcile(item messages.TargetCopy, state messages.Copy
 		c.change(item, nil)
 	case exists && now.Equal(value):
 		return messages.CopyPresent
-	case isGrant && (state == messages.CopyPresent || state == messages.CopyAdopted): // whoever deleted it there may have had a reason
+	case isGrant && (state == messages.CopyPresent || state == messages.CopyAdopted): // whoever deleted the grant on the target may have had a reason
 		c.missing = append(c.missing, item.String())
 		return state
 	case !c.Adds:
@@ -190,11 +195,12 @@ func (c *reconciliation) describe() {
 	}
 }
 
-// isNeeded reports whether an application would be refused on the target for lack of a withheld ACL. The mirror does not know
-// which user runs which group or transactional ID, so it assumes that a user who may use none needs one.
+// isNeeded reports whether the target would refuse an application because an ACL is withheld. The mirror does not know
+// which user runs which group or transactional ID. It therefore assumes that a withheld ACL on groups or transactional
+// IDs is needed if its user is allowed to use no other.
 func (c *reconciliation) isNeeded(w Withheld) bool {
 	acl := w.ACL
-	// allowed returns what the target has, or gets, for the ACL's user.
+	// allowed returns the grants for the ACL's user that exist on the target or will be copied to it.
 	allowed := func(kind messages.ACLResourceType, op messages.ACLOperation) (grants []messages.ACL) {
 		for _, other := range slices.Concat(c.There.ACLs, c.want.acls) {
 			if isGrant(other, kind) && other.Includes(op) && (other.Principal == everyone || acl.Principal == everyone || other.Principal == acl.Principal) {
@@ -242,12 +248,12 @@ func contains(sorted []string, name string) bool {
 	return found
 }
 
-// usage says who uses some topics.
+// usage describes the users and groups of a set of topics.
 type usage struct {
 	topics []string        // sorted
-	users  map[string]bool // who may use them, where "*" stands for all
-	groups map[string]bool // for each known group, whether it has offsets in them
-	grants []messages.ACL  // those that a denial must go on limiting
+	users  map[string]bool // the users that may use the topics; "*" stands for all users
+	groups map[string]bool // for each known group, whether it has offsets in the topics
+	grants []messages.ACL  // the copied grants that stay, so the denials that limit them must stay too
 }
 
 func (a Access) usageOf(topics []string, acls []messages.ACL) usage {
@@ -282,7 +288,7 @@ func (u usage) includes(user string) bool {
 	return u.users[user] || u.users[messages.ACLWildcard] || user == messages.ACLWildcard && len(u.users) > 0
 }
 
-// serves reports whether the applications of the topics may depend on something.
+// serves reports whether the applications of the topics may depend on an ACL, quota or group config.
 func (u usage) serves(item messages.TargetCopy) bool {
 	acl, setting := item.ACL, item.Setting
 	switch consumes, known := u.groups[cmp.Or(acl.Name, setting.Name)]; {

@@ -20,8 +20,9 @@ func (a Access) adoptedNames() (names []string) {
 	return names
 }
 
-// Adopt returns the ACLs, quotas and group configs of the adopted topics that both clusters have, and that follow the source from
-// now on. It leaves out those on which the target's other topics depend, which are given in order.
+// Adopt returns the ACLs, quotas and group configs of the adopted topics that are equal on both clusters. These follow
+// the source from now on. On a shared target, it omits the items on which otherTopics, the sorted names of the target's
+// other topics, depend.
 func (a Access) Adopt(otherTopics []string) (adopted []messages.CopyChange) {
 	names := a.adoptedNames()
 	if len(names) == 0 {
@@ -39,7 +40,8 @@ func (a Access) Adopt(otherTopics []string) (adopted []messages.CopyChange) {
 	return adopted
 }
 
-// servesApplications is false for what administers the target, or applies to its brokers or to Kagami.
+// servesApplications reports whether an item concerns applications. It is false for an item that administers the
+// target, or that applies to the target's brokers or to Kagami.
 func (a Access) servesApplications(item messages.TargetCopy) bool {
 	isKagami := func(user string) bool { return slices.Contains(a.Privileged, user) || slices.Contains(a.Mirrors, user) }
 	switch acl, user := item.ACL, item.Setting.Entity.User; {

@@ -1,7 +1,8 @@
 package target
 
-// This file decides what the target gets of the source's access. On a shared target, that reaches nothing but the fed topics and
-// their applications. Nothing ever administers the target or its internal topics.
+// This file selects the source's ACLs, quotas and group configs that are copied to the target. On a shared target, the
+// copies affect only the fed topics and their applications. No copy ever allows administering the target or changing
+// its internal topics.
 
 import (
 	"maps"
@@ -10,10 +11,10 @@ import (
 	"kagami/messages"
 )
 
-// internalTopics are those of Apache Kafka.
+// internalTopics lists the internal topics of Apache Kafka.
 var internalTopics = []string{messages.ConsumerOffsetsTopic, messages.TransactionStateTopic, messages.ShareGroupStateTopic, "__remote_log_metadata"}
 
-// Withheld is something of the source that the target does not get.
+// Withheld is an ACL, quota or group config of the source that is not copied to the target.
 type Withheld struct {
 	messages.TargetCopy
 	Reason string // a clause
@@ -22,11 +23,11 @@ type Withheld struct {
 type selection struct {
 	Access
 	copies   map[messages.TargetCopy]messages.SettingValue
-	acls     []messages.ACL // those among copies
+	acls     []messages.ACL // the ACLs among copies
 	withheld []Withheld
 	fed      usage
-	denials  []messages.ACL // of the source
-	own      []messages.ACL // the target's grants that are no copies, except those of its brokers and the guest
+	denials  []messages.ACL // the source's DENY ACLs
+	own      []messages.ACL // the target's own grants, except those for its brokers and the guest
 }
 
 func (a Access) selectCopies() *selection {
@@ -59,8 +60,8 @@ func (a Access) selectCopies() *selection {
 	return s
 }
 
-// usersOfKagami returns the source's users that only Kagami needs. One that may produce, or join a group without being the
-// guest, is shared with an application.
+// usersOfKagami returns the source's users that only Kagami needs. A user counts as shared with an application, and is
+// omitted, if it may produce, or if it may join a group and is not the guest's user.
 func (a Access) usersOfKagami() []string {
 	return slices.DeleteFunc(slices.Concat(a.Mirrors, a.Guests), func(user string) bool {
 		return slices.ContainsFunc(a.Source.ACLs, func(acl messages.ACL) bool {
@@ -85,14 +86,15 @@ func (s *selection) withhold(item messages.TargetCopy, reason string) {
 		return
 	}
 	if _, exists := s.There.Settings[item.Setting]; item.IsACL() && slices.Contains(s.own, item.ACL) || exists && s.There.Settings[item.Setting].Equal(s.Source.Settings[item.Setting]) && s.Copies[item] == "" {
-		return // the operator has created it there
+		return // the operator has already created it on the target
 	}
 	s.withheld = append(s.withheld, Withheld{item, reason})
 }
 
-// narrow returns the ACLs that stand for one of the source on the target.
+// narrow returns the ACLs that replace one of the source's ACLs on the target. For example, a topic pattern becomes one
+// literal ACL for each fed topic, unless the target is dedicated.
 func (s *selection) narrow(acl messages.ACL) (parts []messages.ACL) {
-	// Once a topic has moved, a new pattern could reach it, or whatever the target has gained since.
+	// Once a topic has moved, a new pattern could match that topic, or topics that were created on the target since.
 	whole := s.Dedicated && (len(s.Moved) == 0 || s.Copies[messages.TargetCopy{ACL: acl}] != "")
 	switch {
 	case acl.Type == messages.ACLTopic && whole && !s.isPrivileged(acl) && !slices.Contains(internalTopics, acl.Name):
@@ -115,7 +117,8 @@ func (s *selection) narrow(acl messages.ACL) (parts []messages.ACL) {
 	return []messages.ACL{acl}
 }
 
-// whyShared says why a grant on groups or transactional IDs would reach those of the target's other users, or returns "".
+// whyShared returns why a grant on groups or transactional IDs would also cover those of the target's other users, or
+// "" if it would not.
 func (s *selection) whyShared(acl messages.ACL) string {
 	uses := messages.ACLWrite
 	if acl.Type == messages.ACLGroup {
@@ -134,12 +137,14 @@ func (s *selection) whyShared(acl messages.ACL) string {
 	return ""
 }
 
-// isHarmless reports whether a denial leaves the target's brokers and the guest alone. Those write no records.
+// isHarmless reports whether a denial cannot hinder the target's brokers and the guest. Neither produces records, so a
+// denial of WRITE on topics is always harmless.
 func (s *selection) isHarmless(denial messages.ACL) bool {
 	return denial.Principal != everyone && !s.isPrivileged(denial) || denial.Type == messages.ACLTopic && denial.Operation == messages.ACLWrite
 }
 
-// addGrant adds a grant with the denials that limit it, or neither.
+// addGrant selects a grant together with the denials that limit it. If one of those denials cannot be copied, the grant
+// is withheld.
 func (s *selection) addGrant(grant messages.ACL) {
 	var denials []messages.ACL
 	for _, denial := range s.denials {
@@ -207,7 +212,8 @@ func (s *selection) addSetting(setting messages.Setting) {
 	}
 }
 
-// isOwnUser reports whether a user has been on the target before the mirror, or may use one of its other topics.
+// isOwnUser reports whether a user existed on the target before the mirror fed it, or may use a topic of the target
+// that is not the mirror's.
 func (s *selection) isOwnUser(name string) bool {
 	return contains(s.OwnUsers, name) || slices.ContainsFunc(s.own, func(acl messages.ACL) bool {
 		return acl.Type == messages.ACLTopic && userOf(acl) == name && !contains(s.Fed, acl.Name) && !contains(s.Moved, acl.Name)

@@ -21,19 +21,21 @@ const (
 	copiesAtOnce = 2000
 )
 
-// accessSync reads the access of both clusters, stores which copies are about to change, and then changes them. Because of
-// that order, no copy is ever taken for something of the target's own.
+// accessSync is the state of the sync of ACLs, quotas and group configs. A sync reads both clusters, stores which
+// copies are about to change, and then changes them. Because of that order, a copy is never mistaken for an item that
+// the target's operator created.
 type accessSync struct {
 	views    *AccessViews // nil between two syncs
-	beganAt  time.Time    // of the current or last sync
-	syncedAt time.Time    // when the last sync began that has ended
+	beganAt  time.Time    // when the current or last sync began
+	syncedAt time.Time    // when the last finished sync began
 	nextAt   time.Time
-	scope    string // what the last sync was about; another one is due if that changes
+	scope    string // summarizes the inputs of the last sync; a change makes the next sync due
 	err      error
 	findings []protection.Finding
 }
 
-// syncedSince reports whether a sync has begun since t and ended, even with an error. If not, one is due at once.
+// syncedSince reports whether a sync that began at or after t has ended, even with an error. If no sync has begun since
+// t, it makes one due at once.
 func (s *accessSync) syncedSince(t time.Time) bool {
 	if s.beganAt.Before(t) {
 		s.nextAt = time.Time{}
@@ -55,7 +57,7 @@ func (p *pass) syncAccess() {
 	if !p.isIdle(laneAccess) {
 		return
 	}
-	// Just after a reversal, this cluster may still have the access of the former source.
+	// Just after a reversal, this cluster may still have the ACLs and quotas of the former source.
 	adopts := slices.ContainsFunc(p.topics, p.isBeingAdopted)
 	a := Access{
 		Target: p.Stored.Target, Copies: p.Stored.Copies, Adds: p.live && !p.promoted && !adopts && p.Stored.Feeds(),
@@ -94,7 +96,9 @@ func (p *pass) changeAccess(plan AccessPlan) {
 		a := &ChangeAccess{Create: plan.Create, Delete: plan.Delete, Settings: plan.Settings}
 		p.start(laneAccess, a, func(now time.Time) {
 			s.end(a.Err, plan.Findings)
-			if a.Err == nil { // soon, so that a later deletion there is told from a failed creation
+			// Sync again soon to confirm the copies. A later deletion on the target can then be told from a failed
+			// creation.
+			if a.Err == nil {
 				s.nextAt = now.Add(accessInterval / 10)
 			}
 		})

@@ -7,14 +7,15 @@ import (
 	"kagami/messages"
 )
 
-// Action is something that a feed wants done. It is a pointer to one of the types in this file, whose fields after the blank
-// line are its results. Its requests may fail, and may still take effect after they have.
+// Action is a piece of I/O that a feed asks its caller to perform. It is a pointer to one of the types in this file. In
+// each type, the fields after the blank line are the results. An action's requests may fail, and a failed request may
+// still take effect later.
 type Action interface{ Result() *Outcome }
 
 // Outcome is the result that every [Action] has.
 type Outcome struct {
-	Err     error            // of the whole action
-	ByTopic map[string]error // of its parts
+	Err     error            // the error of the whole action
+	ByTopic map[string]error // the errors of individual topics
 
 	lane lane
 	done func(now time.Time)
@@ -34,14 +35,15 @@ func (o *Outcome) Fail(topic string, err error) {
 	o.ByTopic[topic] = err
 }
 
-// Store changes the stored state, and waits until this node has applied that. Mirror and ID are not set.
+// Store changes the target's stored state, and waits until this node has applied the change. The feed leaves
+// Change.Mirror and Change.ID unset.
 type Store struct {
 	Change messages.ChangeTarget
 
 	Outcome
 }
 
-// StoreLineages stores the partitions with which the guest begins a leader epoch.
+// StoreLineages stores the lineages of the partitions in which the guest begins a leader epoch.
 type StoreLineages struct {
 	Partitions []Lineage
 
@@ -65,7 +67,8 @@ type StopGuest struct {
 	Outcome
 }
 
-// Place creates locked topics. It then makes the other changes, for which the guest must be uncordoned.
+// Place creates locked topics. It then adds partitions (Grow) and assigns replicas to the guest (Join), for which the
+// guest must be uncordoned.
 type Place struct {
 	Create []messages.PlannedTopic
 	Grow   []Growth
@@ -81,7 +84,8 @@ type Growth struct {
 	Replicas [][]int32
 }
 
-// Steer changes assignments without adding the guest, elects preferred leaders, and changes ISRs as their leader.
+// Steer reassigns partitions without adding the guest, elects preferred leaders, and changes the ISRs of partitions
+// that the guest leads.
 type Steer struct {
 	Reassign []kafka.Assignment
 	Elect    []messages.TopicPartition
@@ -107,8 +111,9 @@ type Compare struct {
 	Outcome
 }
 
-// Adopt calls [Adoption.With] for each partition, and quarantines the records from [Divergence].SaveFrom on that this cluster lacks. It
-// then commits the result of [Adopt.Lowered], unless KeepsOffsets is set. It may take hours.
+// Adopt calls [Adoption.With] for each partition, and quarantines the target's records from [Divergence].SaveFrom on
+// that this cluster lacks. Unless KeepsOffsets is set, it then commits the group offsets that [Adopt.Lowered] returns.
+// The action may take hours.
 type Adopt struct {
 	Partitions   []*Adoption
 	KeepsOffsets bool
@@ -125,7 +130,8 @@ type CheckPrefix struct {
 	Outcome
 }
 
-// Verify reads a host's batches from the offset From on, and passes them to [Verify.Check] with the local ones below End.
+// Verify reads a host's batches from the offset From on, and passes them to [Verify.Check] together with the local
+// batches below End.
 type Verify struct {
 	Comparison
 	Host      kafka.Replica
@@ -134,7 +140,7 @@ type Verify struct {
 	Patient bool
 
 	Next       int64 // the offset after the last batch that was compared, or the host's log start if that is above From
-	Difference error // nil if they are the same
+	Difference error // nil if the batches are equal
 	Outcome
 }
 
@@ -165,8 +171,8 @@ type Unlock struct {
 	Outcome
 }
 
-// ReadGroups reads this cluster's offsets in the topics, which are sorted. With AskSynced, it first finds out whether the mirror
-// has copied the source's offsets yet.
+// ReadGroups reads this cluster's group offsets in Topics, which is sorted. If AskSynced is set, it first sets Synced
+// to whether the mirror has copied the source's offsets yet.
 type ReadGroups struct {
 	Topics    []string
 	AskSynced bool
@@ -210,7 +216,8 @@ type StoreOriginals struct {
 // DeleteOriginals deletes [messages.OriginalsGroup], unless one of its topics is still locked.
 type DeleteOriginals struct{ Outcome }
 
-// ReadAccess reads the ACLs, quotas and group configs of both clusters. Topics has all of the mirror's topics, in order.
+// ReadAccess reads the ACLs, quotas and group configs of both clusters. Topics lists all of the mirror's topics,
+// sorted.
 type ReadAccess struct {
 	Topics []string
 
@@ -218,7 +225,8 @@ type ReadAccess struct {
 	Outcome
 }
 
-// ChangeAccess creates ACLs, deletes ACLs and changes settings on the target. It keeps the order, and ends at the first error.
+// ChangeAccess creates ACLs, deletes ACLs and changes settings on the target, in the given order. It stops at the first
+// error.
 type ChangeAccess struct {
 	Create, Delete []messages.ACL
 	Settings       map[messages.Setting]*messages.SettingValue // nil deletes one

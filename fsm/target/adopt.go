@@ -1,8 +1,9 @@
 package target
 
-// An adopted partition has a log of its own. Once the records that only it has are in the quarantine, its own leader epochs become
-// the first entries of its lineage. From then on it looks like one that has always been fed, and whose local log was truncated.
-// See docs/design/reversal.md.
+// An adopted partition already has a log on the target. The records that only the target has are first saved in the
+// quarantine. The leader epochs of the target's log then become the first entries of the partition's lineage. From then
+// on, the partition looks as if it had always been fed and its local log had been truncated. See
+// docs/design/reversal.md.
 
 import (
 	"cmp"
@@ -21,20 +22,21 @@ import (
 // adoptionsAtOnce limits the partitions of one [Adopt].
 const adoptionsAtOnce = 256
 
-// Adoption compares a log that the target had before with the local one.
+// Adoption compares the local log with a log that the target had before this mirror fed it.
 type Adoption struct {
 	Comparison
 	Host kafka.Replica
 	// FedEpoch is the partition's entry in [messages.AdoptedTopic].FedEpochs, or NoEpoch.
 	FedEpoch int32
-	// knowsFedEpoch means that no record after FedEpoch is a copy, even if that is NoEpoch.
+	// knowsFedEpoch means that no record with a leader epoch above FedEpoch is a copy, even if FedEpoch is NoEpoch.
 	knowsFedEpoch bool
-	// leftOutBelow is where a start position has let the source's log begin, or NoOffset if the source's history is unknown.
+	// leftOutBelow is the offset at which the source began to mirror this partition, because of a start position. It is
+	// NoOffset if the source's history is unknown.
 	leftOutBelow int64
 	rewound      bool // see [messages.AdoptedTopic]
 
 	Divergence
-	// Epochs has the host's leader epochs, unless it keeps nothing.
+	// Epochs holds the leader epochs of the host's log. It is empty if the host keeps none of its records.
 	Epochs    []messages.EpochStart
 	KeepBelow int64 // see [messages.TargetPartition]
 	Err       error
@@ -42,26 +44,29 @@ type Adoption struct {
 
 // Divergence says how a host's own log differs from the source's.
 type Divergence struct {
-	Start, End int64 // of the host's log
+	Start, End int64 // the offset range of the host's log
 	// At is the end of the last batch that is known to be a copy, or Start if Related is false.
 	At      int64
 	Related bool
-	// Replaced says why the host keeps nothing, as a clause. It is empty if the host keeps the records below At, or has none.
+	// Replaced is a clause that says why the host's whole log is replaced. It is empty if the host keeps the records
+	// below At, or if its log is empty.
 	Replaced string
-	// SaveFrom is At, or Start if the host would otherwise lose older records that only it has.
+	// SaveFrom is the offset from which the host's records are quarantined. It is At, or Start if the host would
+	// otherwise lose older records that only it has.
 	SaveFrom int64
-	// Behind means that the host has lost the end of what was once mirrored from it.
+	// Behind means that the host has lost records at the end of its log that were once mirrored from it.
 	Behind bool
-	limit  int64 // no record from there on is a copy
+	limit  int64 // no record at or above this offset is a copy
 	prefix Prefix
 }
 
-// Summary returns what is stored of d.
+// Summary returns the part of d that is stored in the metadata.
 func (d Divergence) Summary() messages.Divergence {
 	return messages.Divergence{TargetStart: d.Start, TargetEnd: d.End, DivergedAt: min(d.At, d.limit), SaveFrom: d.SaveFrom, CopyFrom: d.prefix.end}
 }
 
-// NewAdoption returns the comparison of a partition of t, which is as the target must have it. log is the source's, or its copy here.
+// NewAdoption returns the comparison for one partition of t. t describes the topic as the target must have it. log is
+// the source's log, or this cluster's copy of it.
 func NewAdoption(t LocalTopic, adopted messages.AdoptedTopic, host kafka.Replica, log Log, now time.Time) *Adoption {
 	stored := messages.TargetPartition{Topic: host.Topic, Partition: host.Partition, ProducerMask: messages.ProducerMask(t.SourceID, host.TopicID)}
 	a := &Adoption{Comparison: newComparison(t.Configs, stored, log, now), Host: host, FedEpoch: adopted.FedEpochs.At(host.Partition), leftOutBelow: messages.NoOffset, rewound: adopted.Rewound}
@@ -72,7 +77,7 @@ func NewAdoption(t LocalTopic, adopted messages.AdoptedTopic, host kafka.Replica
 	return a
 }
 
-// Diverge sets a.Divergence. groups has this cluster's offsets.
+// Diverge compares the logs and sets a.Divergence. groups holds this cluster's group offsets.
 func (a *Adoption) Diverge(local LocalReader, host HostLog, groups []kafka.Group) (err error) {
 	if err = a.findPrefix(local, host, groups); err == nil {
 		a.Behind, err = a.isBehind(local)
@@ -111,7 +116,7 @@ func (a *Adoption) findPrefix(local LocalReader, host HostLog, groups []kafka.Gr
 	return err
 }
 
-// With is like Diverge, and also sets the other results.
+// With is like Diverge, and also sets a.Epochs and a.KeepBelow.
 func (a *Adoption) With(local LocalReader, host HostLog, groups []kafka.Group) (err error) {
 	if err := a.Diverge(local, host, groups); err != nil || a.prefix.last == nil {
 		return err
@@ -123,12 +128,13 @@ func (a *Adoption) With(local LocalReader, host HostLog, groups []kafka.Group) (
 	return err
 }
 
-// BehindRisk precedes the names of the topics with [Divergence].Behind.
+// BehindRisk is the text that precedes the names of the topics in which [Divergence].Behind is set.
 const BehindRisk = "the target lacks records that were mirrored from it. That is harmless after a power failure or an unclean election. " +
 	"If it was restored from a backup, it will issue their producer IDs again and drop those producers' first batches as duplicates, " +
 	"so save what you need and delete these topics there first"
 
-// isBehind ignores the markers of the failover, which the host never had.
+// isBehind computes [Divergence].Behind. It ignores the markers and the offset jump that the failover appended, because
+// the host never had them.
 func (a *Adoption) isBehind(local LocalReader) (bool, error) {
 	next := max(a.End, a.Log.Start)
 	if !a.knowsFedEpoch || next >= a.Log.End || a.At < a.End && a.End > a.Log.Start {
@@ -139,16 +145,18 @@ func (a *Adoption) isBehind(local LocalReader) (bool, error) {
 	return len(b) > 0 && h.LeaderEpoch <= a.FedEpoch && !h.IsControl() && !h.BeginsJump(), err
 }
 
-// OlderEnd returns the offset below which the host may have records that the source has never had. It needs a.Divergence.
+// OlderEnd returns the offset below which the host may have records that the source has never had. a.Divergence must be
+// set.
 func (a *Adoption) OlderEnd() int64 {
-	if a.leftOutBelow != messages.NoOffset { // the source has had the later ones, and has deleted them
+	if a.leftOutBelow != messages.NoOffset { // the source once had the records from that offset on, and has deleted them
 		return min(a.End, a.Log.Start, a.leftOutBelow)
 	}
 	return min(a.End, a.Log.Start)
 }
 
-// searchLimit returns an offset from which no batch of the host is a copy. An application that repeats its work can write the same batch
-// at the same offset to both clusters, and a search that found it would keep the different ones before it.
+// searchLimit returns an offset at and above which no batch of the host is a copy. The search for the common prefix
+// must stay below it. An application that repeats its work can write the same batch at the same offset to both
+// clusters, and a search that found this batch would keep the differing batches before it.
 func (a *Adoption) searchLimit(local LocalReader, host HostLog) (int64, error) {
 	if a.Log.Start >= host.End { // a log that is being purged could lose an offset while it is searched
 		return host.End, nil
@@ -158,7 +166,8 @@ func (a *Adoption) searchLimit(local LocalReader, host HostLog) (int64, error) {
 		fed, err := ours.search(ours.End, func(h batch.Header) (bool, error) { return h.LeaderEpoch <= a.FedEpoch, nil })
 		return min(fed.end, host.End), err
 	}
-	// The source's own records begin with one of its leader epochs.
+	// The first record that was produced to the source, and not copied, is at the start of one of the source's leader
+	// epochs.
 	epochs, err := ours.epochs()
 	for _, e := range epochs {
 		if err != nil || e.Start <= max(host.Start, ours.Start) || e.Start >= host.End {
@@ -176,7 +185,8 @@ func (a *Adoption) searchLimit(local LocalReader, host HostLog) (int64, error) {
 	return min(ours.End, host.End), err
 }
 
-// isIdentical is stricter than [Comparison.has], because a batch that the local log lacks proves nothing.
+// isIdentical reports whether the local log has the host's batch. Unlike [Comparison.has], it returns false for a batch
+// that the local log may have removed, because such a batch does not prove that the logs are related.
 func (a *Adoption) isIdentical(local LocalReader, theirs batch.Header) (bool, error) {
 	if theirs.LastOffset() < a.Log.Start || theirs.LastOffset() >= a.Log.End {
 		return false, nil
@@ -217,7 +227,8 @@ func (host HostLog) epochs() (epochs []messages.EpochStart, _ error) {
 	return epochs, nil
 }
 
-// Lowered returns those offsets of the target's groups that refer to records which only the target has, moved back to the first of them.
+// Lowered returns the group offsets on the target that lie beyond the point of divergence, lowered to that point. It
+// omits the groups that have members.
 func (a *Adopt) Lowered(groups []kafka.Group) (lowered []kafka.Group) {
 	partitions := map[messages.TopicPartition]*Adoption{}
 	for _, p := range a.Partitions {
@@ -250,7 +261,7 @@ func (a *Adopt) Topics() []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// askToAdopt takes the place of a comparison until an adopted partition has a lineage.
+// askToAdopt requests the adoption of a partition. It replaces compare until the adopted partition has a lineage.
 func (s step) askToAdopt(log Log, host int32) (PartitionState, error) {
 	if log.CompleteAt == 0 || log.Err != nil || s.topic.ConfigsPending || s.topic.OffsetsPending { // the target may have the only other copy
 		return PartitionWaiting, errors.New("it keeps its earlier records until this cluster has a complete copy from the mirror's source")
@@ -305,12 +316,15 @@ func (p *pass) countLineages(t topic) (n int32) {
 	return n
 }
 
-// isBeingAdopted reports whether a topic may still have records that are neither here nor in the quarantine.
+// isBeingAdopted reports whether the target may still have records of a topic that are neither in the local log nor in
+// the quarantine.
 func (p *pass) isBeingAdopted(t topic) bool {
 	return t.adopted != nil && t.isFollowed() && p.countLineages(t) < t.there.Partitions
 }
 
-// isReturned reports whether the target is being removed, and gets a topic back as it was. Its applications must not have moved away.
+// isReturned reports whether an adopted topic is unlocked and left as it was, because the target is being removed
+// before the guest has led any of its partitions. That is allowed only if the topic's applications have not moved away
+// from the target.
 func (p *pass) isReturned(t topic) bool {
 	return t.adopted != nil && !t.adopted.HandedOver && !t.adopted.WasLocked && !p.handback && !p.Stored.Feeds() && t.stored.Stage == messages.TargetFed && p.countLineages(t) == 0
 }

@@ -20,12 +20,12 @@ const VerifyBytes = 1 << 20
 
 var errOwnRecords = errors.New("the target has records of its own")
 
-// Prefix identifies the beginning of a local log, so that its truncation is noticed.
+// Prefix identifies the part of a local log that the target also has, so that a truncation of the local log is noticed.
 type Prefix struct {
 	end        int64
-	last       *batch.Header // the batch before end as the target has it, or nil if it has none
-	generation int64         // of the local log, when it last had that batch
-	// refills is set if the brokers must also remove records that the local log has, and get them again.
+	last       *batch.Header // the last batch below end as the target stores it, or nil if there is none
+	generation int64         // the latest generation of the local log that is known to have that batch
+	// refills is set if the target's brokers must also remove records that the local log has, and fetch them again.
 	refills bool
 }
 
@@ -34,7 +34,7 @@ type Comparison struct {
 	Stored    messages.TargetPartition
 	Log       Log
 	compacted bool
-	// keptSince is the timestamp from which the target's retention deletes no record.
+	// keptSince is a timestamp in Unix milliseconds. The target's retention deletes no record at or after it.
 	keptSince int64
 }
 
@@ -56,8 +56,8 @@ func newComparison(configs map[string]string, stored messages.TargetPartition, l
 	return c
 }
 
-// LocalReader returns at least the header of the local batch at or after an offset, as the target stores it. It fails unless
-// the log still has the generation of the [Comparison].
+// LocalReader returns at least the header of the local batch at or after an offset, rewritten as the target stores it.
+// It fails if the log's generation is no longer that of the [Comparison].
 type LocalReader func(offset int64) ([]byte, error)
 
 // HostLog is the committed part of a partition on one of the target's brokers.
@@ -70,8 +70,9 @@ type HostLog struct {
 // Compared is the result of [Comparison.With].
 type Compared struct {
 	Prefix Prefix // what the broker keeps of its log
-	End    int64  // its high watermark
-	// LostBelow is its log start if it has deleted records that it should have kept, and otherwise 0.
+	End    int64  // the broker's high watermark
+	// LostBelow is the broker's log start offset if the broker has deleted records that it should have kept, and
+	// otherwise 0.
 	LostBelow int64
 	Err       error
 }
@@ -91,7 +92,8 @@ func (c Comparison) With(local LocalReader, host HostLog) Compared {
 	return found
 }
 
-// hasLost reports whether a host has deleted local records that retention would have kept. Its log must not start beyond the local one's end.
+// hasLost reports whether a host has deleted records that the local log has and that retention would have kept. The
+// host's log must not start beyond the end of the local log.
 func (c Comparison) hasLost(local LocalReader, host HostLog) (bool, error) {
 	if host.Start <= c.Log.Start {
 		return false, nil
@@ -101,7 +103,8 @@ func (c Comparison) hasLost(local LocalReader, host HostLog) (bool, error) {
 	return err == nil && len(b) > 0 && h.BaseOffset < host.Start && h.MaxTimestamp >= c.keptSince, err
 }
 
-// has reports whether the local log has a batch of the target, or has removed it by retention or compaction.
+// has reports whether the local log contains a given batch of the target, or may have removed it by retention or
+// compaction.
 func (c Comparison) has(local LocalReader, theirs batch.Header) (bool, error) {
 	if theirs.LastOffset() < c.Log.Start || theirs.LastOffset() >= c.Log.End {
 		return theirs.LastOffset() < c.Log.Start, nil
@@ -124,9 +127,9 @@ func (c Comparison) StillHas(local LocalReader, p Prefix) (bool, error) {
 	return c.has(local, *p.last)
 }
 
-// commonPrefix returns what a broker keeps of its records. It fails with errOwnRecords if a producer has written to that
-// broker. Transaction markers of the target's own coordinators do not count: the lock has kept the records of their
-// transactions out.
+// commonPrefix returns the part of a broker's log that the broker keeps. It fails with errOwnRecords if a producer has
+// written to that broker. Transaction markers from the target's own coordinators do not count as such writes, because
+// the lock has rejected the records of their transactions.
 func (c Comparison) commonPrefix(local LocalReader, host HostLog) (Prefix, error) {
 	copied, err := host.search(host.End, func(h batch.Header) (bool, error) { return !IsOwnEpoch(c.Stored.Lineage, h.LeaderEpoch), nil })
 	if err == nil {
@@ -135,7 +138,7 @@ func (c Comparison) commonPrefix(local LocalReader, host HostLog) (Prefix, error
 	if err != nil {
 		return Prefix{}, err
 	}
-	// A batch that the lineage has replaced is removed, even if the local log has it again.
+	// A batch whose offset the lineage has given to a later epoch is removed, even if the local log has an equal batch.
 	keeps := func(h batch.Header) (bool, error) {
 		if IsReplaced(c.Stored.Lineage, h.LeaderEpoch, h.BaseOffset) {
 			return false, nil
@@ -152,7 +155,8 @@ func (c Comparison) commonPrefix(local LocalReader, host HostLog) (Prefix, error
 			return Prefix{}, err
 		}
 	}
-	// The target's cleaner may have removed a record in favor of one that is truncated.
+	// A compacted log that has diverged is copied again in full, because the target's cleaner may have removed a record
+	// in favor of one that is now truncated.
 	if diverged := common.end < copied.end; diverged && (c.compacted || common.last == nil) || common.end > c.Log.End {
 		common = Prefix{refills: common.last != nil}
 	}
@@ -182,7 +186,7 @@ func (host HostLog) search(end int64, match func(batch.Header) (bool, error)) (P
 	return found, nil
 }
 
-// header returns that of the first batch which ends at or after an offset.
+// header returns the header of the first batch that ends at or after an offset.
 func (host HostLog) header(offset int64) (batch.Header, error) {
 	b, err := host.Read(offset, 1)
 	h, invalid := batch.ParseHeader(b)

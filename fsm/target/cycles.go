@@ -1,8 +1,9 @@
 package target
 
-// Progress must not overtake the records that it stands for, or applications would skip work after a promotion. A sync cycle
-// therefore reads the groups and the progress topics, and then the other logs. Once the target has reached those, it gets the
-// progress topics, and then the offsets and the log start offsets.
+// Progress must not reach the target before the records that it stands for, or applications would skip work after a
+// promotion. A sync cycle therefore first reads the group offsets and the ends of the progress topics, and then the
+// ends of the other logs. Once the target has reached the ends of those other logs, it gets the progress topics. After
+// those, it gets the group offsets and the log start offsets.
 
 import (
 	"cmp"
@@ -18,11 +19,13 @@ import (
 
 const (
 	cycleInterval = time.Second
-	// readBackInterval is how often the target's offsets are read, so that those which someone has changed there are repaired.
+	// readBackInterval is how often the target's group offsets are read, so that offsets which someone has changed on
+	// the target are repaired.
 	readBackInterval = 10 * time.Second
 	// recommitInterval is how often unchanged offsets are committed again, which keeps them from expiring on the target.
 	recommitInterval = time.Hour
-	// commitsAtOnce limits the groups that are committed on the strength of one view.
+	// commitsAtOnce limits the groups in one [Commit]. The next one needs a new decision, and so a fresh view of the
+	// target.
 	commitsAtOnce = 256
 )
 
@@ -36,19 +39,21 @@ const (
 	cycleComplete
 )
 
-// cycle is a state of this cluster that waits for the target.
+// cycle is one sync cycle. It holds the group offsets and log ends that were read on this cluster, until the target has
+// caught up with them.
 type cycle struct {
 	step cycleStep
-	// final names the stopped topics that get their last offsets. It is nil in an ordinary sync cycle, which has all fed topics.
+	// final names the stopped topics that get their last offsets. It is nil in an ordinary sync cycle, which includes
+	// all fed topics.
 	final  []string
-	readAt time.Time // when groups had been read
+	readAt time.Time // when the read of groups ended
 	groups []kafka.Group
-	// unsynced has the topics whose groups may lack offsets that they have on the source.
+	// unsynced is true for the topics whose group offsets may not have been copied from the source yet.
 	unsynced map[string]bool
 	active   map[string]bool // the groups with members on the target
 
-	before *Logs // the first reading of the sync cycle, which has the progress topics
-	goal   *Logs // a later one for the other topics, or nil
+	before *Logs // the cycle's first reading of the logs, which sets the goal of the progress topics
+	goal   *Logs // what the target must reach, from a later reading for the other topics; nil until then
 	queue  []kafka.Group
 
 	skipped skippedGroups
@@ -57,27 +62,29 @@ type cycle struct {
 
 // skippedGroups names the groups whose offsets were not stored on the target.
 type skippedGroups struct {
-	active []string // they have members there
-	denied []string // the user lacks READ on them
+	active []string // the groups have members on the target
+	denied []string // the guest's user lacks READ on the groups
 	failed []string // another attempt may succeed
 }
 
 type cycles struct {
 	current    *cycle
 	nextAt     time.Time
-	completeAt time.Time // when this cluster had what the last complete sync cycle has copied
+	completeAt time.Time // when the goal of the last complete sync cycle was read
 	raisedAt   time.Time // when a sync cycle last raised a log start
-	outrun     bool      // since the last complete sync cycle, a local log start has passed what the target has
+	// outrun is set if, since the last complete sync cycle, a local log start has passed the target's high watermark.
+	outrun bool
 
 	onTarget                map[string]kafka.Group // the offsets that the target is believed to have
 	readBackAt, recommitsAt time.Time
-	// cuts has the offsets at which leader epochs have begun since the last complete sync cycle. The target may have been truncated there.
+	// cuts holds the offsets at which the guest has begun leader epochs since the last complete sync cycle. The
+	// target's log may have been truncated at those offsets.
 	cuts map[messages.TopicPartition]int64
 	// mustLower is set if onTarget may have offsets beyond cuts.
 	mustLower bool
 
-	skipped skippedGroups // by the last sync cycle
-	err     error         // of the last sync cycle
+	skipped skippedGroups // the groups that the last sync cycle skipped
+	err     error         // the error of the last sync cycle
 }
 
 func (g *cycles) noteCut(tp messages.TopicPartition, offset int64) {
@@ -193,8 +200,9 @@ func (p *pass) surveyGroups(r *cycle) {
 	})
 }
 
-// covers reports whether the current reading has current values for every partition of a sync cycle. Any group may have written to
-// a topic that the target lacks or no longer gets, so an ordinary sync cycle needs them all.
+// covers reports whether the latest reading of the logs has current values for every partition of a sync cycle. An
+// ordinary sync cycle is also blocked while the target lacks a topic or has a promoted one, because any group may have
+// written its results to that topic.
 func (p *pass) covers(r *cycle) bool {
 	if r.final == nil && (p.promoted || p.count(TopicAwaited)+p.count(TopicBlocked) > 0) {
 		return false
@@ -209,7 +217,7 @@ func (p *pass) covers(r *cycle) bool {
 	return true
 }
 
-// awaitCopy sets the sync cycle's goal, and prepares its commits once the target has reached that.
+// awaitCopy sets the sync cycle's goal, and plans the cycle's commits once the target has reached the goal.
 func (p *pass) awaitCopy(r *cycle) {
 	switch {
 	case r.goal != nil:
@@ -246,7 +254,7 @@ func (p *pass) awaitCopy(r *cycle) {
 	}
 }
 
-// release lets a progress topic be served up to the limit of log.
+// release allows a partition of a progress topic to be served up to log.Limit.
 func (f *Feed) release(part *partition, log Log) {
 	if part.released.generation != log.Generation || part.released.offset < log.Limit {
 		part.released, f.serves = mark{log.Limit, log.Generation}, true
@@ -273,7 +281,8 @@ func (p *pass) isValid(r *cycle) bool {
 	return valid
 }
 
-// hasReached reports whether the target has the records of the goal, in the progress topics or in the others.
+// hasReached reports whether the target has all records of the goal. It checks the progress topics if progress is set,
+// and otherwise the other topics.
 func (p *pass) hasReached(r *cycle, progress bool) bool {
 	reached := true
 	p.eachGoal(r, func(tp messages.TopicPartition, goal Log) {
@@ -305,8 +314,8 @@ func (p *pass) planCommits(r *cycle) {
 	r.step = cycleCommitting
 }
 
-// wantedOffsets returns what a group must have on the target, and whether it has something else. In a topic that it consumes, a
-// consumer group loses the offsets that only the target has.
+// wantedOffsets returns the offsets that a group must have on the target, and whether its offsets on the target differ
+// from them. In the topics that a consumer group consumes, the offsets that exist only on the target are deleted.
 func (p *pass) wantedOffsets(r *cycle, local kafka.Group) (wanted kafka.Group, differs bool) {
 	there, consumed := map[messages.TopicPartition]kafka.GroupOffset{}, map[string]bool{}
 	for _, o := range p.cycles.onTarget[local.Name].Offsets {
@@ -356,7 +365,7 @@ func (p *pass) commitGroups(r *cycle) {
 	}
 }
 
-// commit stores the offsets that groups have in the topics that are still fed.
+// commit stores the groups' offsets on the target, but only for the topics that are still fed.
 func (p *pass) commit(groups []kafka.Group, failed func(group string, err error)) {
 	g, a := &p.cycles, &Commit{}
 	for _, group := range groups {
@@ -416,8 +425,8 @@ func (p *pass) completeCycle(r *cycle) {
 	g.completeAt, g.outrun = r.goal.Began, false
 }
 
-// lowerTruncated moves the offsets on the target back that a truncation has left beyond the records. A sync cycle could take too
-// long for that, because it waits for all partitions.
+// lowerTruncated lowers the group offsets on the target that lie beyond the offset at which a log was truncated. This
+// cannot wait for a sync cycle, because a cycle waits for all partitions.
 func (p *pass) lowerTruncated() {
 	g := &p.cycles
 	var groups []kafka.Group
@@ -435,6 +444,6 @@ func (p *pass) lowerTruncated() {
 	}
 	g.mustLower = len(groups) > 0
 	if g.mustLower {
-		p.commit(groups, func(string, error) {}) // the next sync cycle reports it
+		p.commit(groups, func(string, error) {}) // the next sync cycle reports a failure
 	}
 }

@@ -17,5 +17,5 @@
 //	verify.go      reading the copy back
 //	handback.go    the part of all this that a handback uses
 //
-// Only what package messages describes as stored survives a restart. A new feed finds out everything else again.
+// Only the state in metadata.Target survives a restart. A new feed derives everything else from the two clusters.
 package target

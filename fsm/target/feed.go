@@ -14,7 +14,8 @@ const (
 	// ViewAgeMax is how old the target's metadata may be when the feed changes something there. Unlocking the
 	// topics without this cluster takes longer, because the guest's session must expire first.
 	ViewAgeMax = 2 * time.Second
-	// An action of the same lane follows after repeatDelay, in which the views normally show its effect, or after retryDelay.
+	// After an action, the next one in the same lane waits for repeatDelay, within which the views normally show the
+	// first action's effect. After a failure it waits for retryDelay.
 	repeatDelay, retryDelay = 20 * time.Millisecond, 100 * time.Millisecond
 )
 
@@ -33,17 +34,19 @@ type Input struct {
 
 // LocalTopic is a topic of the mirror.
 type LocalTopic struct {
-	// PlannedTopic has the configs that the topic gets on the target once it is released, and MinISR its min.insync.replicas then.
+	// PlannedTopic holds the configs that the topic gets on the target once it is released. MinISR is the
+	// min.insync.replicas that then applies.
 	messages.PlannedTopic
 	MinISR       int
 	CreatedAt    int64 // see [metadata.Topic]
 	SourceID     messages.TopicID
 	StartOffsets messages.StartOffsets
 	Mirrored     bool // no stop has been requested
-	Moves        bool // a stop has made it read-only so that the target gets it
-	// Quarantined means that it is removed here as soon as the target has deleted it.
+	Moves        bool // a stop has made the topic read-only here, so that it is handed over to the target
+	// Quarantined means that the local topic is removed as soon as the topic has been deleted on the target.
 	Quarantined bool
-	// ConfigsPending and OffsetsPending mean that those have yet to be copied from the source.
+	// ConfigsPending and OffsetsPending mean that the topic's configs or group offsets have yet to be copied from the
+	// source.
 	ConfigsPending, OffsetsPending bool
 }
 
@@ -53,7 +56,7 @@ type Guest struct {
 	Address      string
 	Registration kafka.Registration
 	RemovedAt    []time.Time // when someone last removed the registration, oldest first
-	Problem      error       // of the last heartbeat
+	Problem      error       // the error of the last heartbeat
 	Rejection    error       // why the listener last rejected a connection
 }
 
@@ -80,28 +83,28 @@ type Decision struct {
 type Feed struct {
 	handback   bool // see [NewHandback]
 	logs       *Logs
-	view       *kafka.Snapshot   // of the last decision
+	view       *kafka.Snapshot   // the target's metadata at the last decision
 	assigned   []kafka.Partition // the partitions in view that have the guest among their replicas
 	partitions map[partitionKey]*partition
 	lanes      [laneCount]laneState
 
-	beganAt       time.Time // of the first decision
+	beganAt       time.Time // the time of the first decision
 	blind         bool      // the last decision had no fresh view
 	guestWantedAt time.Time
 	unfenced      bool
-	serves        bool                      // more than at the last decision
+	serves        bool                      // a Fetch may get a different response than at the last decision
 	unsupported   map[string]bool           // topic configs that the target does not know
 	createdAt     time.Time                 // when the last request to create topics ended
 	readyAt       time.Time                 // since when a stopped topic has been complete on the target, or zero
 	unlocked      map[messages.TopicID]bool // the topics whose leaders have confirmed that they accept writes
-	strayedAt     time.Time                 // since when the guest has had strays
+	strayedAt     time.Time                 // since when the guest has been a replica of other topics; see strays.go
 	stalledAt     time.Time                 // since when every decision has had a problem or has waited
 
 	cycles    cycles
 	originals originals
 	access    accessSync
 	verifier  verifier
-	topics    []topic // of the last decision on a fresh view
+	topics    []topic // the topics at the last decision that had a fresh view
 }
 
 // New returns a feed that knows nothing yet.
@@ -112,7 +115,8 @@ func New() *Feed {
 	}
 }
 
-// MayRegister reports whether a recent decision has needed the guest. The target may have been promoted otherwise.
+// MayRegister reports whether a recent decision has needed the guest. Without such a decision the guest must not
+// register, because the target may have been promoted meanwhile.
 func (f *Feed) MayRegister(now time.Time) bool { return now.Sub(f.guestWantedAt) < ViewAgeMax }
 
 // pass is one call of [Feed.Decide].
@@ -121,14 +125,15 @@ type pass struct {
 	Input
 	guestID    int32
 	registered bool // some incarnation of the guest is registered
-	live       bool // this one is, and it is unfenced
-	// promoted means that the target still has a topic that was promoted. It may then be in production, so nothing is added to it.
+	live       bool // this process's incarnation is registered and unfenced
+	// promoted means that the target still has a topic that was promoted. The target may then be in production, so the
+	// feed adds nothing to it.
 	promoted bool
 
 	actions  []Action
 	problems map[string]error // by topic, or under "" for the whole target
 	left     bool             // see [Status]
-	waiting  bool             // for something that normally happens by itself
+	waiting  bool             // the feed waits for something that normally happens by itself
 }
 
 // Decide compares the two clusters and returns the next changes.
@@ -184,8 +189,8 @@ func (p *pass) observeView() {
 	maps.DeleteFunc(p.partitions, func(key partitionKey, _ *partition) bool { return p.View.Names[key.topic] == "" })
 }
 
-// startGuest runs the guest while it is needed. The first request about a group creates the target's __consumer_offsets,
-// which must not be placed on the guest.
+// startGuest runs the guest while it is needed. A new guest starts only after [messages.OriginalsGroup] has been read.
+// That read makes the target create __consumer_offsets, whose replicas must not be placed on the guest.
 func (p *pass) startGuest() {
 	needed := p.needsGuest() && (p.registered || p.originals.known != nil || !p.Stored.Feeds() || p.handback)
 	if !needed && !(p.registered && p.count(TopicAwaited) > 0) {
@@ -223,15 +228,16 @@ const (
 	laneAccess
 	laneVerify
 	laneCount
-	// laneNone has the comparisons and a handback's verification, which are limited for each partition instead.
+	// laneNone is for comparisons and a handback's verification. These run concurrently, with at most one for each
+	// partition.
 	laneNone
 )
 
 type laneState struct {
 	busy      bool
 	notBefore time.Time
-	last      Outcome // of the last action, for as long as every decision wants another one
-	wanted    bool    // by the current decision
+	last      Outcome // the result of the last action, kept while every decision wants another one
+	wanted    bool    // the current decision wants an action in this lane
 }
 
 func (l *laneState) endPass() {
@@ -241,8 +247,8 @@ func (l *laneState) endPass() {
 	l.wanted = false
 }
 
-// isFree reports whether an action of the lane may start now. The errors of its last one count as problems, because that
-// has not had its effect.
+// isFree reports whether an action may start in the lane now. It also records the errors of the lane's last action as
+// problems, because the need for another action shows that the last one had no effect.
 func (p *pass) isFree(l lane) bool {
 	state := &p.lanes[l]
 	state.wanted = true
@@ -253,10 +259,10 @@ func (p *pass) isFree(l lane) bool {
 	return p.isIdle(l)
 }
 
-// isIdle is like isFree, for a lane whose user deals with the errors.
+// isIdle is like isFree, but leaves the errors of the last action to the caller.
 func (p *pass) isIdle(l lane) bool { return !p.lanes[l].busy && !p.Now.Before(p.lanes[l].notBefore) }
 
-// start adds an action. done, which may be nil, takes its results.
+// start adds an action to the decision. done, which may be nil, is called once the action's results are filled in.
 func (p *pass) start(l lane, a Action, done func(now time.Time)) {
 	a.Result().lane, a.Result().done = l, done
 	if l != laneNone {

@@ -1,8 +1,9 @@
 package target
 
-// A handback lets a feed take, serve, verify and leave its partitions, all of which are adopted. The handback itself creates and
-// unlocks the topics, and copies the group offsets. It shows the feed a target that is fed while the guest must lead, and that is being
-// removed afterwards. See docs/design/handback.md.
+// A handback uses a feed to take, serve, verify and leave its partitions, all of which are adopted. The handback itself
+// creates and unlocks the topics, and copies the group offsets. It presents itself to the feed as a target that is
+// being fed for as long as the guest must lead, and afterwards as a target that is being removed. See
+// docs/design/handback.md.
 
 import (
 	"cmp"
@@ -16,7 +17,8 @@ import (
 )
 
 const (
-	// verifiedWithin limits what is left to copy while writes are paused. See [Copy].IsClose.
+	// verifiedWithin is how quickly the verification must reach the local log end before writes are paused. It limits
+	// the work that is left for the pause. See [Copy].IsClose.
 	verifiedWithin = 3 * time.Second
 	// readsMax limits the partitions that are read back at once.
 	readsMax = 8
@@ -33,25 +35,27 @@ func NewHandback() *Feed {
 type Copy struct {
 	State                PartitionState
 	LocalStart, LocalEnd int64
-	// Every broker that can lead has the local records below Copied, and no others. Those below Verified have been read back.
+	// Every broker that can lead has the local records below Copied, and no other records. The records below Verified
+	// have also been read back and compared.
 	Copied, Verified int64
 	// IsSafe means that the partition could accept writes on the target with the records below Verified.
 	IsSafe bool
-	// IsClose means that it was fully copied and verified a moment ago, or that one read has been enough since.
+	// IsClose means that the verification keeps up: it reaches the local log end within verifiedWithin, or with a
+	// single read.
 	IsClose bool
-	// Problem says what it is waiting for, and Failure why the handback cannot finish.
+	// Problem says what the partition is waiting for. Failure says why the handback cannot finish.
 	Problem, Failure error
 }
 
-// pace follows how quickly the verification reaches a local log end.
+// pace measures how quickly the verification reaches the local log end.
 type pace struct {
 	reading   bool
 	notBefore time.Time
-	err       error // of the last read
+	err       error // the error of the last read
 
 	goal   int64 // the local log end at goalAt
 	goalAt time.Time
-	reads  int  // since then
+	reads  int  // the successful reads since goalAt
 	kept   bool // the previous goal was reached quickly
 }
 
@@ -64,7 +68,8 @@ func (c *pace) endRead(a *Verify, now time.Time) {
 	}
 }
 
-// isQuick reports whether little work has been needed for the goal. With many partitions on a slow link, that takes long nevertheless.
+// isQuick reports whether the goal has needed little time, or at most one read. The second condition is for many
+// partitions on a slow link, where even one read for each takes long.
 func (c *pace) isQuick(copied int64, now time.Time) bool {
 	return now.Sub(c.goalAt) <= verifiedWithin || c.reads <= 1 && copied >= c.goal
 }
@@ -83,7 +88,8 @@ func (p *pass) decideHandback() {
 	p.left = !p.Stored.Feeds() && p.hasLeftAll() && p.stopGuest()
 }
 
-// passLogStarts needs no sync cycle, because the target gets no group offsets until the end.
+// passLogStarts passes the local log start offsets on to the target. A handback needs no sync cycle for this, because
+// the target gets no group offsets until the end.
 func (p *pass) passLogStarts() {
 	for t := range p.topicsThat(topic.isFollowed) {
 		for tp := range t.partitions {
@@ -116,7 +122,8 @@ func (p *pass) verifyAll() {
 	}
 }
 
-// hasLeftAll also waits for the view to show the effect of earlier requests, which could add the guest or a lock.
+// hasLeftAll reports whether the guest has left all partitions. It is false until the view shows the effect of earlier
+// requests, which could still add the guest to a partition or set a lock.
 func (p *pass) hasLeftAll() bool {
 	for _, l := range []lane{lanePlace, laneConfigs} {
 		if p.lanes[l].busy || p.ViewAt.Before(p.lanes[l].notBefore) {

@@ -9,15 +9,16 @@ import (
 // replica.lag.time.max.ms.
 const LagMax = 30 * time.Second
 
-// Leader keeps the high watermark and the ISR of a target's partition, for one leader epoch of the guest. The
-// guest is no part of either: a broker is in sync if it keeps up with the others, however far the local log is ahead.
-// A Leader is not safe for concurrent use.
+// Leader keeps the high watermark and the ISR of a partition on the target, for one leader epoch of the guest. The
+// local log counts for neither. A broker is in sync if it keeps up with the target's other brokers, however far the
+// local log is ahead. A Leader is not safe for concurrent use.
 type Leader struct {
 	highWatermark int64
 	joinAt        int64 // the lowest offset at which a broker may join the ISR
 	began         time.Time
 	followers     map[int32]follower
-	// joining has the brokers that the controller may add at any moment, while the partition has the epoch joiningEpoch.
+	// joining lists the brokers whose addition to the ISR has been requested. The controller may add them at any
+	// moment, for as long as the partition epoch is joiningEpoch.
 	joining      []int32
 	joiningEpoch int32
 }
@@ -25,7 +26,8 @@ type Leader struct {
 type follower struct {
 	brokerEpoch int64
 	offset      int64
-	// goal is the highest offset that any broker had when this one last reached its goal, at caughtUpAt.
+	// goal is the offset that this broker must reach to count as caught up. It is the highest offset that any broker
+	// had at caughtUpAt, when this broker reached its previous goal.
 	goal       int64
 	caughtUpAt time.Time
 }
@@ -34,12 +36,12 @@ type follower struct {
 type ISR struct {
 	PartitionEpoch int32
 	Members        []int32
-	// Live has the broker epochs of the partition's replicas that may be in the ISR.
+	// Live holds the broker epoch of each replica that is eligible for the ISR, by broker ID.
 	Live map[int32]int64
 }
 
 // NewLeader returns the state at the start of a leader epoch. All members of the ISR have the records below
-// highWatermark. No broker joins before it has those below joinAt too.
+// highWatermark. A broker joins the ISR only once it also has the records below joinAt.
 func NewLeader(highWatermark, joinAt int64, now time.Time) *Leader {
 	return &Leader{highWatermark: highWatermark, joinAt: joinAt, began: now, followers: map[int32]follower{}}
 }

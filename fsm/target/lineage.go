@@ -35,7 +35,7 @@ func ExtendLineage(lineage []messages.EpochStart, epoch int32, cut, localStart i
 
 // IsOwnEpoch reports whether a batch with the given leader epoch was appended by one of the target's own brokers.
 func IsOwnEpoch(lineage []messages.EpochStart, epoch int32) bool {
-	if len(lineage) > 0 && epoch < lineage[0].Epoch { // ExtendLineage has left it out
+	if len(lineage) > 0 && epoch < lineage[0].Epoch { // ExtendLineage has dropped this old epoch
 		return false
 	}
 	return !slices.ContainsFunc(lineage, func(e messages.EpochStart) bool { return e.Epoch == epoch })

@@ -13,13 +13,15 @@ import (
 const (
 	// originalsInterval is how often [messages.OriginalsGroup] is read back.
 	originalsInterval = 30 * time.Second
-	// Each timesInterval, up to timesAtOnce topics get the time of their last complete sync cycle. The others keep an earlier one.
+	// In each timesInterval, the stored time of the last complete sync cycle is updated for up to timesAtOnce topics.
+	// The other topics keep an earlier time until their turn.
 	timesInterval, timesAtOnce = time.Second, 100
 	// originalsAtOnce limits the topics in one commit.
 	originalsAtOnce = 2000
 )
 
-// originals keeps on the target what kagami target promote needs.
+// originals tracks the values that kagami target promote needs, which are stored on the target in
+// [messages.OriginalsGroup].
 type originals struct {
 	known           map[messages.TopicID]original // nil until the group has been read
 	readAt, timesAt time.Time
@@ -28,10 +30,11 @@ type originals struct {
 
 type original struct {
 	kafka.Original
-	storedAt time.Time // by this feed, or zero
+	storedAt time.Time // when this feed last stored the value, or zero
 }
 
-// completeAt returns the time before which the target has all that the source committed to a topic, or 0.
+// completeAt returns a Unix time in milliseconds, or 0. The target has all records that the source committed to the
+// topic before that time.
 func (f *Feed) completeAt(t topic) int64 {
 	at := int64(math.MaxInt64)
 	for tp := range t.partitions {

@@ -18,15 +18,15 @@ const comparisonsMax = 16
 // PartitionState names the work in progress on a partition of the target.
 type PartitionState string
 
-// The states of a partition. The guest takes it in the first seven. To begin a new leader epoch after a local truncation, it
-// resigns and takes the partition again.
+// The states of a partition. The guest goes through the first seven to become its leader. To begin a new leader epoch
+// after a local truncation, the guest resigns and takes the partition again.
 const (
 	PartitionJoining   PartitionState = "JOINING"   // the guest becomes the first replica
 	PartitionComparing PartitionState = "COMPARING" // the hosts' logs are compared with the local one
-	PartitionAdopting  PartitionState = "ADOPTING"  // instead of that, the records that only the target has are quarantined
+	PartitionAdopting  PartitionState = "ADOPTING"  // replaces COMPARING: records that only the target has are quarantined
 	PartitionFollowing PartitionState = "FOLLOWING" // the guest follows the leader into the ISR
 	PartitionElecting  PartitionState = "ELECTING"
-	PartitionOpening   PartitionState = "OPENING" // its leader epoch is stored in the lineage
+	PartitionOpening   PartitionState = "OPENING" // the guest's leader epoch is being stored in the lineage
 	PartitionServing   PartitionState = "SERVING"
 	PartitionResigning PartitionState = "RESIGNING"
 	PartitionLeaving   PartitionState = "LEAVING"
@@ -46,31 +46,33 @@ type partition struct {
 
 	// prefix is the part of the local log that the target has or is getting. It is nil until the logs are compared.
 	prefix *Prefix
-	// comparedIn is the leader epoch in which prefix was found, while it waits to begin the guest's next one, or NoEpoch.
+	// comparedIn is the leader epoch in which prefix was found. It is NoEpoch before a comparison, and again once the
+	// guest has begun to serve from that prefix.
 	comparedIn    int32
 	hostEnd       int64 // the high watermark of the broker with which prefix was found
 	comparing     bool
 	compareErr    error
-	compareAt     time.Time // not before then
+	compareAt     time.Time // the earliest time of the next comparison
 	hasOwnRecords bool
-	// adopted has what was found together with prefix, until the lineage of an adopted partition has been stored.
+	// adopted holds the result of the adoption that found prefix. It is needed until the partition's lineage has been
+	// stored.
 	adopted *Adoption
 
 	leader      *Leader // nil unless the guest has stored leaderEpoch in the lineage
 	leaderEpoch int32   // the guest's last leader epoch, or the one that is being stored
-	servedFrom  int64   // where that epoch began
+	servedFrom  int64   // the offset at which leaderEpoch began
 	isr         ISR     // as of isrView
 	isrView     *kafka.Snapshot
 	readErr     error // why the last read for a broker failed
 
 	committed mark // the target's high watermark, as it was last known
-	// The following advance only with a sync cycle.
-	cycle      *Log // what the last complete one has reached, or nil
+	// cycle, released and logStart normally advance only with a sync cycle.
+	cycle      *Log // the goal of the last complete sync cycle, or nil
 	released   mark // how far a progress topic is served
 	logStart   int64
-	lostBelow  int64 // a host has deleted the records below it, which it should have kept
+	lostBelow  int64 // a host has deleted the records below this offset, which it should have kept
 	readBack   readBack
-	difference error // what the verification has found
+	difference error // the difference that the verification has found, or nil
 }
 
 // mark is an offset in a generation of the local log.
@@ -94,7 +96,7 @@ func (part *partition) isIntact(log Log) bool {
 	return part.prefix != nil && part.prefix.generation == log.Generation
 }
 
-// forget makes the logs be compared again.
+// forget discards the result of the last comparison, so that the logs are compared again.
 func (part *partition) forget() { part.prefix, part.comparedIn = nil, messages.NoEpoch }
 
 func without(brokers []int32, id int32) []int32 {
@@ -123,7 +125,7 @@ type requests struct {
 	lineages StoreLineages
 	// fenceGuest is set if the guest can only give up a leadership by becoming a fenced broker for a moment, which affects all partitions.
 	fenceGuest  bool
-	comparisons int // that are running
+	comparisons int // the number of comparisons that are running
 }
 
 func (p *pass) send(r *requests) {
@@ -184,7 +186,7 @@ func (p *pass) stepPartitions(r *requests) {
 					p.note(t.Name, fmt.Errorf("partition %d: %w", tp.Partition, s.part.problem))
 				}
 			case t.state == TopicPromoted && !p.dependsOnGuest(now):
-				step{pass: p, requests: r, now: now}.leave() // the end of the target reports what remains
+				step{pass: p, requests: r, now: now}.leave() // ending the target reports any replicas that remain
 			}
 		}
 	}
@@ -199,7 +201,8 @@ type step struct {
 	part  *partition
 }
 
-// run returns the partition's state, and a problem unless it advances by itself.
+// run takes the partition's next step. It returns the partition's state, and an error if the partition does not advance
+// by itself.
 func (s step) run() (PartitionState, error) {
 	log, known := s.logs.Of[s.now.TopicPartition]
 	switch {
@@ -221,7 +224,8 @@ func (s step) run() (PartitionState, error) {
 		return PartitionWaiting, errors.New("a reassignment on the target has not finished")
 	}
 	hosts := without(s.now.Replicas, s.guestID)
-	if len(s.stored().Lineage) == 0 && s.topic.adopted == nil { // a target that cannot cordon the guest may have chosen it instead of a host
+	// A target that cannot cordon the guest may have chosen it as a replica in place of a host.
+	if len(s.stored().Lineage) == 0 && s.topic.adopted == nil {
 		hosts = s.addHosts(hosts, int(s.Stored.ReplicationFactor), s.now.Partition)
 	}
 	s.requests.place.Join = append(s.requests.place.Join, kafka.Assignment{TopicPartition: s.now.TopicPartition, Replicas: slices.Concat([]int32{s.guestID}, hosts)})
@@ -301,7 +305,8 @@ func (part *partition) endComparison(err error, now time.Time) {
 	}
 }
 
-// compare finds the longest prefix that one of the hosts keeps. It leaves out those that keep failing.
+// compare compares the hosts' logs with the local one, and takes the longest prefix that any host keeps. It ignores the
+// hosts whose comparison fails once the feed has been stalled for LagMax.
 func (s step) compare(log Log, hosts []int32) (PartitionState, error) {
 	if len(hosts) == 0 {
 		return PartitionWaiting, errors.New("none of its brokers on the target is running")
@@ -335,7 +340,7 @@ func (s step) compare(log Log, hosts []int32) (PartitionState, error) {
 // open stores the guest's new leader epoch in the lineage, and then starts to serve.
 func (s step) open(log Log) (PartitionState, error) {
 	part, stored, epoch := s.part, s.stored(), s.now.LeaderEpoch
-	// Another leader in between could have made the comparison wrong.
+	// The comparison is valid only if no other leader epoch came between it and the guest's.
 	compared, isStored := part.comparedIn != messages.NoEpoch && part.comparedIn >= epoch-1, stored.Epoch() >= epoch
 	switch {
 	case compared && isStored && part.leaderEpoch == epoch:
@@ -365,8 +370,8 @@ func (s step) open(log Log) (PartitionState, error) {
 	return PartitionOpening, nil
 }
 
-// startServing begins the epoch where the prefix ends. If the guest is alone in the ISR, the previous high watermark is
-// unknown, so a broker joins only once it has everything that may have been served.
+// startServing begins the guest's leader epoch at the end of the common prefix. If the guest is alone in the ISR, the
+// previous high watermark is unknown, so a broker joins only once it has everything that may have been served.
 func (s step) startServing(log Log) {
 	cut, joinAt := s.part.prefix.end, s.part.prefix.end
 	if s.isAlone() {
@@ -382,7 +387,7 @@ func (s step) startServing(log Log) {
 	s.cycles.noteCut(s.now.TopicPartition, cut)
 }
 
-// lead checks that the local log still begins with what the target has got, and maintains the ISR.
+// lead checks that the local log still begins with the records that were served to the target, and maintains the ISR.
 func (s step) lead(log Log) (PartitionState, error) {
 	switch {
 	case s.part.prefix == nil:
@@ -405,7 +410,8 @@ func (s step) lead(log Log) (PartitionState, error) {
 	return PartitionServing, cmp.Or(s.part.readErr, log.Err)
 }
 
-// checkPrefix finds out whether a new generation of the local log has been truncated. Nothing is served meanwhile.
+// checkPrefix finds out, after the local log's generation has changed, whether records that were served have been
+// truncated. Nothing is served meanwhile.
 func (s step) checkPrefix(log Log) (PartitionState, error) {
 	if f, part, served := s.Feed, s.part, s.part.prefix; s.mayCompare() {
 		a := &CheckPrefix{Comparison: s.comparison(s.topic, s.stored(), log), Prefix: *served}
@@ -439,7 +445,7 @@ func (p *pass) committed(tp messages.TopicPartition) (offset int64, known bool) 
 	return part.leader.HighWatermark(), true
 }
 
-// copied is like committed, but also requires that none of those brokers has other records after them.
+// copied is like committed, but also requires that none of those brokers still has diverging records above the offset.
 func (p *pass) copied(tp messages.TopicPartition) (offset int64, known bool) {
 	offset, known = p.committed(tp)
 	if !known {

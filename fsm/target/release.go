@@ -11,17 +11,21 @@ import (
 )
 
 const (
-	// releasePatience is how long complete topics wait for the others of their stop, and then for the coordinators of their
-	// groups. An application that starts on some of its topics keeps its group from getting the offsets of the rest.
+	// releasePatience is how long the topics that are complete on the target wait for the other topics of the same
+	// stop. They then wait up to as long again for the coordinators of their groups. Topics are released together if
+	// possible, because an application that starts on some of its topics keeps its group from getting the offsets of
+	// the rest.
 	releasePatience = 20 * time.Second
 	// logStartPatience is how long complete topics wait for the sync cycle that passes on their last log start offsets.
 	logStartPatience = 5 * time.Second
-	// hostFetchTime exceeds the default of replica.fetch.wait.max.ms, so every host has had a response by then.
+	// hostFetchTime is the time within which every host has had a Fetch response. It exceeds the default of
+	// replica.fetch.wait.max.ms.
 	hostFetchTime = time.Second
 )
 
-// beginRelease copies the last group offsets of the stopped topics that the target has completely, and stores that they
-// may accept writes there. From then on, removing the target no longer makes them writable here.
+// beginRelease copies the last group offsets of the stopped topics that are complete on the target, and stores that
+// these topics may accept writes on the target. From then on, removing the target no longer makes them writable on this
+// cluster.
 func (p *pass) beginRelease() {
 	ready, incomplete := p.findComplete()
 	g := &p.cycles
@@ -37,7 +41,8 @@ func (p *pass) beginRelease() {
 	}
 	p.waiting = true
 	waited, names := p.Now.Sub(p.readyAt), slices.Sorted(maps.Keys(ready))
-	// The status reports the access that cannot be copied, which must not block a failover.
+	// The wait for ACLs and quotas is limited, because they must not block a failover. The status reports those that
+	// cannot be copied.
 	copiesAccess := !p.access.syncedSince(p.readyAt)
 	switch r := g.current; {
 	case (incomplete || copiesAccess) && waited < releasePatience, waited < logStartPatience && !p.hostsHaveLogStarts(names):
@@ -53,8 +58,9 @@ func (p *pass) beginRelease() {
 	}
 }
 
-// findComplete returns the stopped topics that could accept writes on the target without having lost anything, and whether
-// there are others. It lets their progress topics follow.
+// findComplete returns the stopped topics that could accept writes on the target without losing a record, and whether
+// other stopped topics are still incomplete. Once no topic with results is incomplete, or after releasePatience, it
+// also allows the rest of the stopped progress topics to be served.
 func (p *pass) findComplete() (ready map[string]bool, incomplete bool) {
 	ready, resultsMissing := map[string]bool{}, false
 	for t := range p.topicsThat(func(t topic) bool { return t.Moves }) {
@@ -104,7 +110,8 @@ func (p *pass) minISR(t topic, now kafka.Partition) int {
 	return max(1, min(t.MinISR, len(without(now.Replicas, p.guestID))))
 }
 
-// hostsHaveLogStarts reports whether the target has deleted what this cluster has. Once the guest has left, it never would.
+// hostsHaveLogStarts reports whether the hosts have received the topics' local log start offsets. After the guest has
+// left, they would never receive them, and would keep records that this cluster has deleted.
 func (p *pass) hostsHaveLogStarts(topics []string) bool {
 	have := p.Now.Sub(p.cycles.raisedAt) >= hostFetchTime
 	for _, name := range topics {
@@ -115,11 +122,13 @@ func (p *pass) hostsHaveLogStarts(topics []string) bool {
 	return have
 }
 
-// unlockTopics makes the topics writable that the guest has left, and stores that once their brokers accept writes.
+// unlockTopics removes the lock from the topics that the guest has left. Once their leaders accept writes, it stores
+// the topics as released.
 func (p *pass) unlockTopics() {
 	a := &Unlock{Changes: ConfigChanges{}}
 	var unlocked []string
-	// A topic that no longer moves has been reclaimed, and is writable here.
+	// A topic whose Moves is no longer set has been reclaimed and is writable on this cluster, so it stays locked on
+	// the target.
 	for t := range p.topicsThat(func(t topic) bool { return t.state == TopicReleasing && t.Moves && p.hasLeft(t) }) {
 		if p.unlocked[t.there.ID] {
 			unlocked = append(unlocked, t.Name)
@@ -162,7 +171,8 @@ func (p *pass) hasLeft(t topic) bool {
 	return true
 }
 
-// end unregisters the guest once no topic needs it, and then ends the target if it is being removed or has all topics.
+// end unregisters the guest once no topic needs it. It then ends the target, if the target is being removed or all
+// topics have been handed over.
 func (p *pass) end() {
 	unfinished := func(t topic) bool {
 		return t.state == TopicAwaited || p.isReturned(t) && t.isLocked() || t.isManaged() && (p.Stored.Feeds() || t.state == TopicReleasing && t.Moves || !p.hasLeft(t))
@@ -190,7 +200,7 @@ func (p *pass) end() {
 	}
 }
 
-// stopGuest reports whether the guest is neither running nor registered.
+// stopGuest stops and unregisters the guest, and reports whether that is complete.
 func (p *pass) stopGuest() bool {
 	if !p.registered && !p.Guest.Running {
 		return true

@@ -15,23 +15,23 @@ import (
 type LocalLog struct {
 	Start, End int64
 	Generation int64 // changes with the leader, and with a truncation
-	Writable   bool  `json:",omitempty"` // its stop is complete
-	// CompleteAt is the Unix time in milliseconds before which it has all of the source's records, or 0.
+	Writable   bool  `json:",omitempty"` // the partition's stop is complete
+	// CompleteAt is the Unix time in milliseconds before which the log has all of the source's records, or 0.
 	CompleteAt int64 `json:",omitempty"`
 }
 
 // Log is a local log, and how much of it the target may get.
 type Log struct {
 	LocalLog
-	Limit  int64 // the target gets the records below it
-	Frozen bool  // the limit is an earlier one, or the log start, because the current one is unknown
+	Limit  int64 // the target gets the records below this offset
+	Frozen bool  // the current limit is unknown, so Limit is an earlier one or the log start
 	Final  bool  // the limit is the end of a log that has moved to the target
 	// Progress marks a topic in mirror.progress.topics, whose records wait for those of the other topics.
 	Progress bool
-	// Verifies makes a handback read the copy back from Trusted on.
+	// Verifies makes a handback read the copy back, from the offset Trusted on.
 	Verifies bool
 	Trusted  int64
-	Err      error // why the rest is out of date
+	Err      error // if set, why the other fields are out of date
 }
 
 // Logs is one reading of the mirror's partitions. It must not be modified.
@@ -43,18 +43,18 @@ type Logs struct {
 // SetLogs replaces the local logs with a reading that began after the previous one had ended.
 func (f *Feed) SetLogs(logs *Logs) { f.logs = logs }
 
-// Limiter says how far the logs of one reading are served. The target trails at the consistent point, so that a failover takes
-// nothing back from it.
+// Limiter computes how far the logs of one reading are served. A log is served only up to the consistent point, so that
+// a failover never has to remove records from the target.
 type Limiter struct {
 	Earlier *Logs
 	// Stored must have been read after the logs, so that it has every stop and removal that they reflect.
 	Stored *metadata.Target
-	// Point was read before the logs, unless that failed with PointErr.
+	// Point is the consistent point, which was read before the logs. PointErr is set if that read failed.
 	Point    cut.Ends
 	PointErr error
 }
 
-// Limit returns the log of a partition of t, which is as recent as l.Stored.
+// Limit returns the local log of a partition of t together with its limit. t must be as recent as l.Stored.
 func (l Limiter) Limit(t *metadata.Topic, partition int32, local LocalLog) Log {
 	log := Log{LocalLog: local, Limit: local.End}
 	end, hasPoint := l.Point[t.Name].Partitions[partition]
@@ -105,7 +105,7 @@ type Response struct {
 type Read struct {
 	Stored                  messages.TargetPartition
 	Offset, End, Generation int64
-	Final                   bool // writes are paused until the target has them
+	Final                   bool // writes are paused until the target has these batches
 	part                    *partition
 }
 
@@ -130,7 +130,8 @@ func (f *Feed) Fetch(req messages.FollowerFetch, view *kafka.Snapshot, target *m
 	switch limit := part.limit(log); {
 	case !part.isIntact(log): // the next decision checks the local log
 	case req.Offset < stored.KeepBelow && part.logStart <= stored.KeepBelow && f.handback && len(without(part.isr.Members, req.Broker)) > 0:
-		// It has lost older records that only the other brokers have, and catches up from them after the handback.
+		// This broker has lost older records that only the other brokers have. It gets nothing now, and catches up from
+		// those brokers after the handback.
 	case req.Offset < log.Start:
 		r.OutOfRange = true
 	case req.Offset < limit && (req.MaxBytes > 0 || req.AtLeastOne):
@@ -139,8 +140,9 @@ func (f *Feed) Fetch(req messages.FollowerFetch, view *kafka.Snapshot, target *m
 	return r, nil
 }
 
-// Served takes the result of a read, of which last is the last batch as the target stores it, or nil. It returns false if the
-// batches must not be sent, because the prefix has been checked against a later log since they were read.
+// Served records the result of a [Read]. last is the last batch as the target stores it, or nil. Served returns false
+// if the batches must not be sent, because the read failed or the prefix has since been checked against a later
+// generation of the log.
 func (f *Feed) Served(r *Read, last *batch.Header, err error) bool {
 	part := r.part
 	part.readErr = err

@@ -16,21 +16,24 @@ import (
 const (
 	// problemAfter is how long a problem lasts before it is shown. Every change of a leader causes errors for a moment.
 	problemAfter = 5 * time.Second
-	// StalledAfter is how long a problem lasts before it is a risk. It exceeds the target's default session timeout, for
-	// which a guest on another node must wait. Until then, only the window shows the problem.
+	// StalledAfter is how long a problem must last to become a risk. It exceeds the target's default broker session
+	// timeout, for which the guest must wait after it moves to another node. Until then, only the window shows the
+	// problem.
 	StalledAfter = 15 * time.Second
-	// removalsMax lost registrations within removalsWindow get a note. Each pauses the copy for a moment, which the window shows.
+	// If the guest loses its registration removalsMax times within removalsWindow, the status gets a note. Each loss
+	// pauses the copy for a moment, which the window shows.
 	removalsMax, removalsWindow = 3, time.Hour
 	differencesShown            = 50
 )
 
 // Status is what a decision has found out about the target. It must not be modified.
 type Status struct {
-	Topics map[string]TopicStatus // lacks those that the target does not have
-	// CycleAt is when this cluster had what the target has, or zero until a sync cycle has included every partition.
+	Topics map[string]TopicStatus // omits the topics that the target does not have
+	// CycleAt is the time up to which the target has caught up with this cluster. It is zero until a sync cycle has
+	// included every partition.
 	CycleAt time.Time
 	Problem string // why topics do not advance, even if that is not a risk yet
-	// Checked is false until the feed has run long enough for Findings to have what an earlier controller had found.
+	// Checked is false until the feed has run long enough to rediscover the findings of an earlier controller.
 	Checked bool
 	// Stuck lists the topics whose handover could not finish at present, in order.
 	Stuck    []string
@@ -41,11 +44,12 @@ type Status struct {
 	Left   bool                             `json:"-"`
 }
 
-// TopicStatus is what the target has of a topic.
+// TopicStatus says how much of a topic the target has.
 type TopicStatus struct {
-	// CompleteAt is the Unix time in milliseconds before which it has everything that the source committed, or 0.
+	// CompleteAt is the Unix time in milliseconds before which the target has everything that the source committed, or
+	// 0.
 	CompleteAt int64
-	// Committed has the offsets below which it is known to have the records, by partition.
+	// Committed holds, for each partition, the offset below which the target is known to have the records.
 	Committed []int64
 }
 
@@ -91,7 +95,8 @@ func (p *pass) describe() Status {
 	return s
 }
 
-// lastCommitted returns [TopicStatus].Committed. A target that is down keeps what it had, so that retention goes on below that.
+// lastCommitted returns [TopicStatus].Committed. While the target is down, the last known offsets remain, so that local
+// retention can continue below them.
 func (p *pass) lastCommitted(t topic) []int64 {
 	offsets := make([]int64, t.Partitions)
 	for tp := range t.partitions {

@@ -1,7 +1,8 @@
 package target
 
-// The target can choose the guest for any new partition while the guest is uncordoned, and always before metadata.version 4.3.
-// The guest serves no such stray, so writes to it hang until it has been given back.
+// The target can choose the guest as a replica of any new partition while the guest is uncordoned, and at any time
+// before metadata.version 4.3. Such a partition is a stray. The guest does not serve strays, so writes to one hang
+// until the guest has been replaced with a host.
 
 import (
 	"fmt"
@@ -46,8 +47,8 @@ func (p *pass) giveBackStrays(r *requests) {
 			if len(hosts) > 0 {
 				r.steer.Reassign = append(r.steer.Reassign, kafka.Assignment{TopicPartition: now.TopicPartition, Replicas: hosts})
 			}
-		case now.Leader != p.guestID || !p.live: // its leader completes the reassignment
-		case now.LeaderEpoch == 0: // only the guest has led it, so it is empty, and every host is in sync
+		case now.Leader != p.guestID || !p.live: // the stray's leader completes the reassignment
+		case now.LeaderEpoch == 0: // only the guest has led the stray, so it is empty and every host is in sync
 			change := kafka.ISRChange{Current: now}
 			for _, id := range wanted {
 				if b := p.View.Brokers[id]; b.Live() {
@@ -59,14 +60,14 @@ func (p *pass) giveBackStrays(r *requests) {
 			} else {
 				r.fenceGuest = r.fenceGuest || len(change.Followers) > 0
 			}
-		case len(without(now.ISR, p.guestID)) > 0: // the new host must copy from one that has the records
+		case len(without(now.ISR, p.guestID)) > 0: // the new host must copy from a broker that has the records
 			r.fenceGuest = true
 		}
 	}
 }
 
-// addHosts adds running brokers to replicas until they are count, or none is left. It prefers the racks that they lack, and
-// spreads the partitions of a topic.
+// addHosts adds live brokers to replicas until there are count replicas or no broker is left. It prefers racks that
+// have no replica yet, and spreads the partitions of a topic over the brokers.
 func (p *pass) addHosts(replicas []int32, count int, partition int32) []int32 {
 	ids := slices.DeleteFunc(slices.Sorted(maps.Keys(p.View.Brokers)), func(id int32) bool {
 		b := p.View.Brokers[id]

@@ -22,28 +22,28 @@ type TopicState string
 
 // The states of a topic. A topic that moves goes through the first five in order.
 const (
-	TopicAwaited   TopicState = "AWAITED"   // it is about to be created on the target
-	TopicFed       TopicState = "FED"       // it is locked there, and follows this cluster
-	TopicDraining  TopicState = "DRAINING"  // it has been stopped, and the target gets the rest
-	TopicReleasing TopicState = "RELEASING" // the guest leaves it, and its lock is removed
+	TopicAwaited   TopicState = "AWAITED"   // the topic is about to be created on the target
+	TopicFed       TopicState = "FED"       // the topic is locked on the target, and follows this cluster
+	TopicDraining  TopicState = "DRAINING"  // the topic has been stopped, and the target gets its remaining records
+	TopicReleasing TopicState = "RELEASING" // the guest leaves the topic, and the lock is removed
 	TopicReleased  TopicState = "RELEASED"
-	TopicPromoted  TopicState = "PROMOTED" // it was unlocked without this cluster
+	TopicPromoted  TopicState = "PROMOTED" // the topic was unlocked without this cluster
 	TopicBlocked   TopicState = "BLOCKED"  // the target has another topic of that name
-	TopicLeaving   TopicState = "LEAVING"  // the target is being removed, and keeps it locked
-	TopicAbsent    TopicState = "ABSENT"   // the target neither has it nor gets it
+	TopicLeaving   TopicState = "LEAVING"  // the target is being removed, and keeps the topic locked
+	TopicAbsent    TopicState = "ABSENT"   // the topic is not on the target, and will not be created
 )
 
-// topic is a topic of the mirror with what the target has of it.
+// topic combines a topic of the mirror with its state on the target.
 type topic struct {
 	LocalTopic
 	state  TopicState
-	stored messages.TargetTopic // as it must be stored, or the zero value
+	stored messages.TargetTopic // what the metadata must store about the topic, or the zero value
 	there  kafka.Topic
-	// adopted is nil unless the target had the topic before it was added.
+	// adopted is nil unless the topic already existed on the target when the target was added.
 	adopted *messages.AdoptedTopic
 }
 
-// isFollowed reports whether the target must have what this cluster has.
+// isFollowed reports whether the topic on the target must be kept equal to the local one.
 func (t topic) isFollowed() bool { return t.state == TopicFed || t.state == TopicDraining }
 
 // isManaged reports whether the target has the topic, and the guest has yet to hand it over.
@@ -147,7 +147,8 @@ func (p *pass) classify(t *topic) TopicState {
 		t.stored.TargetID = t.there.ID
 		return TopicAwaited
 	case p.isQuarantined(*t):
-		if !p.promoted && !p.lanes[lanePlace].busy && !p.ViewAt.Before(p.createdAt) { // the target really lacks it
+		// No creation is in flight and the view is newer than the last one, so the target really lacks the topic.
+		if !p.promoted && !p.lanes[lanePlace].busy && !p.ViewAt.Before(p.createdAt) {
 			t.stored = messages.TargetTopic{}
 		}
 	case !wanted:
@@ -157,7 +158,8 @@ func (p *pass) classify(t *topic) TopicState {
 	case p.promoted:
 		p.note(t.Name, errors.New("no topic is created on a target that has been promoted"))
 	default:
-		if !t.Mirrored || !t.ConfigsPending { // with the default configs, the target could delete records that the source keeps
+		// Wait for the source's configs. With the defaults, the target could delete records that the source keeps.
+		if !t.Mirrored || !t.ConfigsPending {
 			t.stored = messages.TargetTopic{Name: t.Name, CreatedAt: t.CreatedAt}
 		}
 		return TopicAwaited
@@ -179,7 +181,7 @@ func (p *pass) classifyPresent(t topic) TopicState {
 
 func (p *pass) isQuarantined(t topic) bool { return t.Quarantined && t.Mirrored && p.Stored.Feeds() }
 
-// storedTopics returns the topics as they must be stored, and gives those in names a stage.
+// storedTopics returns the topics as they must be stored. The topics in names, which is sorted, get the given stage.
 func (p *pass) storedTopics(names []string, stage messages.TargetStage) []messages.TargetTopic {
 	stored := []messages.TargetTopic{}
 	for t := range p.topicsThat(func(t topic) bool { return t.stored.Name != "" }) {
@@ -197,7 +199,8 @@ func (p *pass) storeTopics() {
 	}
 }
 
-// store makes a change that depends on the stored state, unless another is under way.
+// store requests a change that applies only to the current revision of the stored state. It does nothing while another
+// change is in flight.
 func (p *pass) store(c messages.ChangeTarget) {
 	p.waiting = true
 	if p.isFree(laneStore) {
@@ -206,7 +209,7 @@ func (p *pass) store(c messages.ChangeTarget) {
 	}
 }
 
-// configs returns those that a topic has on the target once it is released. The caller must not modify them.
+// configs returns the configs that a topic has on the target once it is released. The caller must not modify them.
 func (f *Feed) configs(t topic) map[string]string {
 	if len(f.unsupported)+len(t.kept()) == 0 {
 		return t.Configs
@@ -217,7 +220,8 @@ func (f *Feed) configs(t topic) map[string]string {
 	return configs
 }
 
-// dropUnsupported returns err unless it names a topic config that the target does not know, which is left out from now on.
+// dropUnsupported returns nil if err names a topic config that the target does not know, and omits that config from now
+// on. It returns any other error unchanged.
 func (f *Feed) dropUnsupported(err error) error {
 	if key := kafka.UnknownConfig(err); key != "" && !f.unsupported[key] {
 		f.unsupported[key] = true
@@ -226,7 +230,8 @@ func (f *Feed) dropUnsupported(err error) error {
 	return err
 }
 
-// placeTopics creates the stored topics that the target lacks, and the partitions that their topics have gained.
+// placeTopics creates the stored topics that the target lacks, and adds the partitions that the local topics have
+// gained.
 func (p *pass) placeTopics(r *requests) {
 	for _, t := range p.topics {
 		switch {
@@ -246,8 +251,8 @@ func (p *pass) placeTopics(r *requests) {
 	}
 }
 
-// growth gives each new partition the replicas of an earlier one. Kafka would otherwise count the guest among the
-// replicas that it chooses from its own brokers.
+// growth gives each new partition the replicas of an existing partition. If Kafka chose the replicas, it would count
+// the guest toward the replication factor and place that many on its own brokers.
 func (p *pass) growth(t topic) Growth {
 	g, first := Growth{Topic: t.Name, Count: t.Partitions}, p.View.Partitions[messages.TopicPartition{Topic: t.Name}]
 	for n := t.there.Partitions; n < t.Partitions; n++ {
@@ -277,7 +282,7 @@ func (p *pass) place(a *Place) {
 	})
 }
 
-// deleteTopics deletes the quarantined topics on the target, unless applications may have begun to use it.
+// deleteTopics deletes the quarantined topics on the target, unless applications may have begun to use the target.
 func (p *pass) deleteTopics() {
 	a := &DeleteTopics{IDs: map[string]messages.TopicID{}}
 	for t := range p.topicsThat(topic.isFollowed) {
@@ -322,7 +327,8 @@ var targetLock = messages.TargetLock()
 
 func isLockKey(key string) bool { return targetLock[key] != "" }
 
-// isFollowedKey leaves out the throttles of the target's own reassignments.
+// isFollowedKey reports whether a topic config is copied to the target. It excludes the lock, and the throttles of the
+// target's own reassignments.
 func isFollowedKey(key string) bool {
 	return !isLockKey(key) && !strings.HasSuffix(key, ".replication.throttled.replicas")
 }

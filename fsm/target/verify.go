@@ -1,7 +1,8 @@
 package target
 
 // The hosts check each batch's CRC and offsets. Reading batches back also finds a fault in how they were served, or a
-// replica that has been changed. It runs beside the copy, so a target's handover never waits for it. A handback does.
+// replica that was changed later. The verification runs alongside the copy. A target's handover never waits for it, but
+// a handback does.
 
 import (
 	"bytes"
@@ -14,25 +15,26 @@ import (
 	"kagami/messages/batch"
 )
 
-// The partitions are visited in turn, at most once per verifyCycle. With one read per verifyInterval, that covers all new
-// records of a quiet mirror and a sample of a busy one.
-const verifyCycle, verifyInterval = time.Second, 100 * time.Millisecond
+// The partitions are visited in turn, each at most once per verifyPeriod. One read per verifyInterval covers all new
+// records of a quiet mirror, and a sample of a busy one.
+const verifyPeriod, verifyInterval = time.Second, 100 * time.Millisecond
 
 type verifier struct {
-	queue           []messages.TopicPartition
-	cycleAt, nextAt time.Time
+	queue            []messages.TopicPartition
+	queuedAt, nextAt time.Time
 }
 
 // readBack is the progress of a partition's verification.
 type readBack struct {
-	next  int64 // the offset at which it continues
+	next  int64 // the offset at which the verification continues
 	turns int   // selects the host
 	host  int32 // the broker of the last read
 	pace  pace
 }
 
-// chooseHost returns the broker to read from. After a difference that is the same one as before, for as long as it has a
-// replica, because a match on another broker proves nothing about it. ok is false while that broker is out of sync.
+// chooseHost returns the broker to read from. After a difference it returns the same broker as before, for as long as
+// that broker has a replica, because a match on another broker proves nothing about it. ok is false while the chosen
+// broker is out of sync.
 func (r *readBack) chooseHost(replicas, inSync []int32, differs bool) (host int32, ok bool) {
 	if len(inSync) > 0 && (!differs || !slices.Contains(replicas, r.host)) {
 		r.host = slices.Sorted(slices.Values(inSync))[r.turns%len(inSync)]
@@ -45,8 +47,8 @@ func (p *pass) verify() {
 	if !p.isIdle(laneVerify) || p.Now.Before(v.nextAt) {
 		return
 	}
-	if len(v.queue) == 0 && p.Now.Sub(v.cycleAt) >= verifyCycle {
-		v.cycleAt = p.Now
+	if len(v.queue) == 0 && p.Now.Sub(v.queuedAt) >= verifyPeriod {
+		v.queuedAt = p.Now
 		for t := range p.topicsThat(topic.isFollowed) {
 			v.queue = slices.AppendSeq(v.queue, t.partitions)
 		}
@@ -56,8 +58,9 @@ func (p *pass) verify() {
 	}
 }
 
-// verifyPartition compares the first batches that are new since its last visit, and reports whether there are any. After a
-// difference, it keeps reading the same batches, so that a repair is noticed. Only a handback continues after the last of them.
+// verifyPartition compares the first batches that are new since the partition's last visit, and reports whether there
+// are any. After a difference, it keeps reading the same batches, so that a repair is noticed. After a match, a
+// handback continues with the next batch, whereas a target skips to the high watermark.
 func (p *pass) verifyPartition(tp messages.TopicPartition, l lane) bool {
 	end, known := p.committed(tp)
 	if !known {
