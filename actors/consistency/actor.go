@@ -12,7 +12,8 @@ import (
 
 type (
 	tick struct{ number int64 }
-	// decideRequest asks for the decision about the stop at a time. done is closed after the step.
+	// decideRequest asks for the final point of the stop that was requested at the time at. done is closed after the
+	// step that serves the request.
 	decideRequest struct {
 		at   int64
 		done chan<- struct{}
@@ -32,7 +33,7 @@ type pointActor struct {
 
 	ticks     int64
 	interrupt context.CancelCauseFunc // ends the running step's reads; nil if no step is running
-	serving   []decideRequest         // by the running step
+	serving   []decideRequest         // the requests that the running step serves
 	waiting   []decideRequest
 }
 

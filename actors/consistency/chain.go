@@ -12,22 +12,24 @@ import (
 	"kagami/messages"
 )
 
-// A source that mirrors the topics itself has no decisions about their transactions. It has a consistent point
-// instead, which is also one here as soon as the copy has everything that the source had at the time.
+// A source that mirrors the topics itself has no transaction decisions for them. It has a consistent point instead.
+// That point is also valid on this cluster as soon as the copy has everything that the source had when it offered the
+// point.
 
 const (
-	// inheritPatience is how long the copy may take to reach a point of the source. Once the source has a later
-	// point, it can compact records of this one that have not been copied.
+	// inheritPatience is how long the copy may take to reach a point of the source. The wait is limited because the
+	// source, once it has a later point, can compact records of the earlier point that have not been copied yet.
 	inheritPatience = 15 * time.Second
 	// offerInterval is how often the source is asked while some of its sets have not been reached.
 	offerInterval = time.Second
-	// recheckInterval limits how often the source is asked early which topics it mirrors.
+	// recheckInterval is the shortest time between two unscheduled checks of which topics the source mirrors.
 	recheckInterval = 10 * time.Second
 	// hiddenName stands for a topic or group of a set that the asking cluster may not see.
 	hiddenName = "(hidden)"
 )
 
-// offer is a point that another cluster may inherit, and the time by the same clock.
+// offer is a point that another cluster may inherit. Now is the current time by the clock that the point's times come
+// from.
 type offer struct {
 	Point cut.Point
 	Now   int64
@@ -48,8 +50,8 @@ func (s *session) findChained() {
 	}
 }
 
-// recheckChain has the mirror find out soon which topics the source mirrors. The source changes that with a failover or
-// a start, which truncates its logs or withdraws its points.
+// recheckChain makes the mirror check soon which topics the source mirrors. It is called when the source has truncated
+// a log or withdrawn a point, which are signs of a failover or a start on the source.
 func (s *session) recheckChain() {
 	if now := s.Clock.Now(); now.Sub(s.recheckedAt) >= recheckInterval {
 		s.recheckedAt = now
@@ -57,7 +59,8 @@ func (s *session) recheckChain() {
 	}
 }
 
-// inherit returns the source's latest sets that the copy has reached. With ask, it also reads the next ones.
+// inherit returns the source's latest sets that the copy has reached. If ask is set, it also requests the source's
+// current point.
 func (s *session) inherit(ctx context.Context, ask bool) cut.Point {
 	in, now := &s.inherited, s.Clock.Now()
 	if len(s.chained) == 0 || in.reached == nil {
@@ -81,7 +84,8 @@ func (s *session) inherit(ctx context.Context, ask bool) cut.Point {
 	if ask && len(s.chained) > 0 && s.isReachable() && (advanced || len(in.pending) == 0 || now.Sub(in.askedAt) >= offerInterval) {
 		s.readOffer(ctx, in)
 	}
-	// The source has accepted a set whose transactions it has not seen because its own offset sync had caught up. So must this one.
+	// The source offers a set in which it has seen no transaction only after its own offset sync has caught up. This
+	// cluster's offset sync must catch up too before the set is used.
 	usable, syncedAt := maps.Clone(in.reached), s.Mirrors.Progress(s.mirror).InEffect.UnixMilli()
 	observed := usable.Sets(func(_ string, t cut.Topic) bool { return t.Observed })
 	usable.DeleteSets(usable.Sets(func(name string, t cut.Topic) bool {
@@ -90,7 +94,7 @@ func (s *session) inherit(ctx context.Context, ask bool) cut.Point {
 	return usable
 }
 
-// advance moves the sets that have no topic behind from pending to reached, and reports whether there were any.
+// advance moves each set in which no topic is behind from pending to reached, and reports whether it moved any.
 func (in *inheritance) advance(isBehind func(name string, t cut.Topic) bool) bool {
 	arrived := maps.Clone(in.pending)
 	arrived.DeleteSets(arrived.Sets(isBehind))
@@ -172,8 +176,8 @@ func (s *session) usablePart(u messages.Upstream, askedAt int64) cut.Point {
 	return point
 }
 
-// Export returns a mirror's point as JSON, for a cluster that mirrors its topics, and the time by the point's clock.
-// It returns nil if there is none, or the coordinator does not respond.
+// Export returns a mirror's point as JSON, for a cluster that mirrors the same topics from this one. now is the current
+// time by the coordinator's clock. The point is nil if there is none, or if the coordinator does not respond.
 func (m *Manager) Export(ctx context.Context, q messages.UpstreamQuery) (_ []byte, now int64) {
 	o, err := callCoordinator(ctx, m.config, readOffer, q.Mirror, q.Mirror)
 	visible := cut.Point{}

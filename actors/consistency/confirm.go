@@ -26,9 +26,10 @@ const readWitnesses bus.Method[partition.WitnessRequest, []partition.WitnessRepo
 const (
 	// confirmTimeout is below the default request timeouts of clients. Their retry continues the search.
 	confirmTimeout = 10 * time.Second
-	// lossCheckTimeout is for how long after its stop a switchover is expected to report that nothing was lost.
+	// lossCheckTimeout is how long after its stop a switchover may take to report that nothing was lost.
 	lossCheckTimeout = 30 * time.Second
-	// The search reads firstDepth batches of each partition, and depthFactor times as many for as long as it is undecided.
+	// The search first reads firstDepth batches of each partition. While the result is undecided, it repeats with
+	// depthFactor times as many.
 	firstDepth  = 256
 	depthFactor = 4
 )
@@ -75,8 +76,9 @@ func (m *Manager) ConfirmCommit(ctx context.Context, end txns.End) (bool, error)
 	}
 }
 
-// isDeniedBySource asks the source from which the producer's records were copied. With transaction version 1, the request
-// can mean a later transaction that has no records in the stopped topics, of which only the source knows.
+// isDeniedBySource reports whether the source from which the producer's records were copied has the transaction as open
+// or aborted. With transaction version 1, the request may refer to a later transaction that has no records in the
+// stopped topics, and only the source knows of that one.
 func (m *Manager) isDeniedBySource(ctx context.Context, sources map[string]string, bySource map[string][]partition.WitnessReport, end txns.End) bool {
 	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), sourceTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -98,7 +100,8 @@ func (m *Manager) isDeniedBySource(ctx context.Context, sources map[string]strin
 	return false
 }
 
-// stoppedSources returns, by mirror, the source clusters of which a topic has been stopped.
+// stoppedSources maps mirrors to their source clusters. It includes only the sources of which some topic has been
+// stopped.
 func stoppedSources(image *metadata.Image) map[string]string {
 	sources, stopped := map[string]string{}, map[string]bool{}
 	for _, mirror := range image.Mirrors() {
@@ -121,7 +124,7 @@ func (m *Manager) isSwitchingOver(stop messages.TopicStop) bool {
 // partitions respond.
 func (m *Manager) gatherWitnesses(ctx context.Context, image *metadata.Image, sources map[string]string, q partition.WitnessRequest) (map[string][]partition.WitnessReport, error) {
 	var topics []*metadata.Topic
-	leaders, lastStop := map[messages.NodeID]bool{}, map[string]int64{} // the latter by source
+	leaders, lastStop := map[messages.NodeID]bool{}, map[string]int64{} // lastStop is by source cluster
 	for _, mirror := range q.Mirrors {
 		for _, t := range image.TopicsOfMirror(mirror) {
 			if m.isSwitchingOver(t.Stop) {
@@ -157,8 +160,9 @@ func (m *Manager) gatherWitnesses(ctx context.Context, image *metadata.Image, so
 			if isStopped(t) && !r.Stopped {
 				return nil, errors.Join(errors.Join(errs...), fmt.Errorf("partition %s has no leader or has not finished its stop", tp))
 			}
-			// A topic that has left earlier is not expected to have the source's records. Retiring the topics of the last
-			// stop does not undo their loss.
+			// A topic that was retired at an earlier stop is not expected to have the source's later records, so it
+			// counts as complete. That does not apply to the topics of the last stop, because retiring them does not
+			// undo their loss.
 			if t.Stop.Retired && t.Stop.At < lastStop[sources[t.Mirror]] && r.Runs == 0 {
 				r.Complete = true
 			}

@@ -26,13 +26,13 @@ const (
 	awaitedMax  = 100_000
 )
 
-// tracking is one tracker, with what the session knows about the partitions that it does not have.
+// tracking combines a tracker with what the session knows about the partitions that the tracker does not follow.
 type tracking struct {
 	*cut.Tracker
 	cut.Warmup
 	began      int64
-	syncedAt   int64          // the end of the first offset sync since it began, or 0
-	counts     map[string]int // the partitions of the source's internal topics
+	syncedAt   int64          // when the first offset sync that began after the tracker ended, or 0
+	counts     map[string]int // the partition count of each of the source's internal topics
 	epochs     map[messages.TopicPartition]int32
 	partitions map[messages.TopicPartition]untracked
 	awaited    map[messages.TopicPartition]time.Time
@@ -40,9 +40,10 @@ type tracking struct {
 	unanswered bool      // the source did not answer the latest step
 }
 
-// warmUp finds out which points are usable. A transaction from before the tracker can have used any topic and any
-// group, so the first points wait until all partitions have been checked and copied, and the offsets synced. A topic
-// that is behind must not delay other sets for long, so they then make do with the transactions that they have seen.
+// warmUp updates t.Warmup, which decides which points are usable. A transaction from before the tracker began may have
+// used any topic and any group. The first points therefore wait until all partitions have been checked and copied, and
+// the group offsets have been synced. A topic that is behind must not delay other sets for long, so after
+// warmupPatience the sets rely on the transactions that the tracker has seen.
 func (t *tracking) warmUp(progress groupsync.Progress, checked bool, now time.Time) {
 	if t.syncedAt == 0 && progress.SyncBegan.UnixMilli() >= t.began {
 		t.syncedAt = progress.SyncEnded.UnixMilli() + 1
@@ -59,8 +60,10 @@ func (t *tracking) warmUp(progress groupsync.Progress, checked bool, now time.Ti
 
 // untracked describes a partition that has shown no transaction so far.
 type untracked struct {
-	since   int64 // from when the tracker has kept the decisions that list it
-	cleanAt int64 // a time after that, before which the source wrote no transaction to it; 0 if none is known
+	since int64 // the time since which the tracker has kept the decisions that list the partition
+	// cleanAt is a time, not before since, up to which the source wrote no transaction to the partition. It is 0 if no
+	// such time is known.
+	cleanAt int64
 }
 
 func (s *session) coverage(tp messages.TopicPartition) source.Coverage {
@@ -70,8 +73,8 @@ func (s *session) coverage(tp messages.TopicPartition) source.Coverage {
 	return s.rounds.Partitions[tp]
 }
 
-// isMirrored reports whether a transaction must be complete in a partition. That includes those that are about
-// to be created, but not those that the source has deleted.
+// isMirrored reports whether a transaction must be complete in a partition. That includes partitions that are about to
+// be created on this cluster, but not partitions that the source has deleted.
 func (s *session) isMirrored(tp messages.TopicPartition) bool {
 	t := s.image.Topic(tp.Topic)
 	switch {
@@ -96,7 +99,7 @@ type life struct {
 	start   int64 // the latest value of metadata.TopicStart.OffsetsPending
 }
 
-// findReplaced notices what no step could see, because it happened between two of them.
+// findReplaced finds the topics that were recreated or started again between the previous step and this one.
 func (s *session) findReplaced() {
 	lives := make(map[string]life, len(s.lives))
 	s.replaced = map[string]bool{}
@@ -141,8 +144,8 @@ func (s *session) isDeleted(topic string) bool {
 	return s.rounds != nil && (s.rounds.Gone[topic] || fetch.IsUnknownTopic(s.rounds.Topics[topic].Err))
 }
 
-// isOverrun reports whether a computed entry is old because the tracker cannot keep up with a log. The tracker then does
-// not know how much it would undo.
+// isOverrun reports whether a computed entry is old because the tracker cannot keep up with a log. Such an entry is
+// unusable, because the tracker does not know how much a rollback to it would undo.
 func (s *session) isOverrun(name string, t cut.Topic) bool {
 	return s.shortened[name] && s.askedAt-t.At > cut.UndoSpanMax.Milliseconds()
 }
@@ -236,7 +239,7 @@ func (s *session) addReport(r partition.TransactionsReport) {
 		s.recheckChain()
 	case tracked:
 	case s.coverage(r.TopicPartition).FirstCopy:
-		t.Track(r.TopicPartition) // its set waits, but its history is of no use
+		t.Track(r.TopicPartition) // the partition's set must wait, but its history is of no use
 		return
 	case r.Whole && p.cleanAt != 0:
 		r.CleanAt = p.cleanAt
@@ -245,8 +248,8 @@ func (s *session) addReport(r partition.TransactionsReport) {
 	t.AddReport(r.TopicPartition, r.Report)
 }
 
-// trackWholeTopics gives every partition of a transactional topic an entry in the point. One without an entry
-// would keep its first transaction, even if the other partitions rolled that back.
+// trackWholeTopics gives every partition of a transactional topic an entry in the point. A partition without an entry
+// would keep its first transaction, even if the other partitions rolled that transaction back.
 func (s *session) trackWholeTopics() {
 	seen := map[string]bool{}
 	for tp := range s.tracking.Positions() {
@@ -284,8 +287,8 @@ func (s *session) notePartitions() {
 	t.partitions = current
 }
 
-// checkUntracked notes the partitions that have reached a round without showing a transaction, and finds the
-// earliest time of a point.
+// checkUntracked notes the partitions that have covered a round without showing a transaction, and updates the earliest
+// time of a usable point.
 func (s *session) checkUntracked(answered map[messages.NodeID]bool) {
 	t, checked := s.tracking, true
 	for tp, p := range t.partitions {

@@ -31,7 +31,8 @@ func (s *session) decide(ctx context.Context, stops map[int64]bool) {
 			decided[t.Name] = s.decided[t.Name]
 		} else if stops[at] {
 			decided[t.Name] = outcome{At: at}
-			if entry, ok := s.stored[t.Name]; ok && t.Stop.RewindTo == 0 { // the groups of a kept topic return to a restore point instead
+			// In a rewind, the groups of a kept topic return to the restore point instead.
+			if entry, ok := s.stored[t.Name]; ok && t.Stop.RewindTo == 0 {
 				stopped[t.Name] = entry
 				addOffsets(groups, t.Name, entry, &removals)
 			}
@@ -72,7 +73,7 @@ func (s *session) decide(ctx context.Context, stops map[int64]bool) {
 func (s *session) findInexactSets(stopped cut.Point) map[string]bool {
 	inexact := map[string]bool{}
 	for _, t := range s.stored {
-		if t.StoppedAt == 0 { // the stop lacks this topic of the set
+		if t.StoppedAt == 0 { // this topic of the set is not part of the stop
 			inexact[t.Set] = true
 		}
 	}
@@ -82,8 +83,8 @@ func (s *session) findInexactSets(stopped cut.Point) map[string]bool {
 	return inexact
 }
 
-// addOffsets adds those of a topic's entry. If later offsets have taken effect, it also removes the offsets that a
-// group did not have at the point, for as long as the budget lasts.
+// addOffsets adds the group offsets of a topic's entry to groups. If later offsets have already taken effect, it also
+// adds removals of the offsets that a group did not have at the point, until budget is used up.
 func addOffsets(groups map[string]*pb.GroupOffsets, name string, t cut.Topic, budget *int) {
 	add := func(group string, partition int32, o cut.Offset) {
 		if groups[group] == nil {

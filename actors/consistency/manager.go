@@ -50,7 +50,8 @@ type Manager struct {
 type handle struct {
 	pid      *actor.PID
 	snapshot atomic.Pointer[snapshot] // nil unless this node coordinates the mirror and has read its point
-	// decision and pins each have one element: the coordinator's latest answer to this node.
+	// decision and pins cache the coordinator's latest responses to this node. Each holds one element, which a
+	// goroutine takes out while it uses it.
 	decision chan decision
 	pins     chan cachedPins
 }
@@ -127,7 +128,7 @@ type stop struct {
 	At            int64
 }
 
-// decision has the stops for which the point is final and its group offsets have been committed.
+// decision lists the stops for which the point is final and its group offsets have been committed.
 type decision struct {
 	Stops map[string]outcome // by topic
 	Point cut.Point          // only the topics that have a point
@@ -136,12 +137,12 @@ type decision struct {
 // outcome describes the stop of one topic.
 type outcome struct {
 	At int64
-	// Partial means that the rollback does not make the topic's applications exact, because a group's offsets
-	// could not be committed, or the mirror or the stop lacks something that they use.
+	// Partial means that the rollback does not make the topic's applications exact. Either a group's offsets could not
+	// be committed, or the applications use a topic or group that the mirror or the stop does not include.
 	Partial bool `json:",omitempty"`
 }
 
-// pins has, by topic and partition, the offset from which a rollback may still change the log.
+// pins holds, by topic and partition, the offset from which a rollback may still change the log.
 type pins map[string]map[int32]int64
 
 type cachedPins struct {
@@ -189,7 +190,8 @@ func (m *Manager) snapshot(mirror string) *snapshot {
 	return nil
 }
 
-// decide has the mirror's actor take a step for a stop.
+// decide returns the decision for a stop. If there is none yet, it makes the mirror's actor take a step and waits for
+// it.
 func (m *Manager) decide(ctx context.Context, q stop) (decision, error) {
 	h, done := m.handle(q.Mirror), make(chan struct{})
 	if h == nil {
@@ -206,7 +208,7 @@ func (m *Manager) decide(ctx context.Context, q stop) (decision, error) {
 	if s := m.snapshot(q.Mirror); s != nil && s.decision.Stops[q.Topic].At == q.At {
 		return s.decision, nil
 	}
-	return decision{}, notCoordinator(q.Mirror) // or its metadata does not have the stop yet
+	return decision{}, notCoordinator(q.Mirror) // or this node's metadata does not have the stop yet
 }
 
 const (
@@ -260,7 +262,8 @@ func (m *Manager) Decision(ctx context.Context, mirror, topic string, stoppedAt 
 				h.decision <- d
 				return d.Point, d.Stops[topic].Partial, nil
 			}
-			slept := m.config.Clock.Sleep(ctx, retryDelay) // before the next partition asks
+			// Sleep while holding the decision, so that the other partitions also wait before they ask.
+			slept := m.config.Clock.Sleep(ctx, retryDelay)
 			h.decision <- d
 			if slept == nil {
 				continue
@@ -272,7 +275,8 @@ func (m *Manager) Decision(ctx context.Context, mirror, topic string, stoppedAt 
 	}
 }
 
-// Current returns the point of a mirror that this node coordinates, without the stopped topics. It is nil until that has been read.
+// Current returns the point of a mirror that this node coordinates, without the stopped topics. It returns nil until
+// the stored point has been read.
 func (m *Manager) Current(mirror string) cut.Point {
 	if s := m.snapshot(mirror); s != nil {
 		return s.offered

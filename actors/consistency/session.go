@@ -43,7 +43,7 @@ const (
 	storeTimeout      = 10 * time.Second
 	// stopPatience is how long the partitions of a stopped topic may take to stop fetching.
 	stopPatience = 5 * time.Minute
-	// aheadMax limits the groups that are stored as ahead of a point.
+	// aheadMax limits the length of record.Ahead.
 	aheadMax = 1000
 	// offsetsTimeout is the longest that unavailable group coordinators delay a failover.
 	offsetsTimeout = 20 * time.Second
@@ -71,7 +71,7 @@ type session struct {
 // record is what a mirror stores in __mirror_state.
 type record struct {
 	Point cut.Point
-	// Ahead has the groups whose offsets have changed here since a set was overtaken, in order.
+	// Ahead lists, sorted, the groups whose local offsets have changed since a set was overtaken.
 	Ahead []string `json:",omitempty"`
 }
 
@@ -79,14 +79,14 @@ type record struct {
 type term struct {
 	loaded   bool
 	ticket   int64
-	stored   cut.Point // only its times can be later than those in __mirror_state
+	stored   cut.Point // equals the point in __mirror_state, except that its times may be later
 	ahead    []string  // see record
 	storedAt time.Time
 	size     int // of the encoded record, in bytes
 	decided  map[string]outcome
 	warnings []protection.Finding // about the groups whose offsets a stop has not set to the point
 
-	tracking    *tracking // nil while there are no transactions, or problem prevents it
+	tracking    *tracking // nil if there are no transactions, or if problem prevents tracking
 	inherited   inheritance
 	problem     error
 	reopenAt    time.Time
@@ -101,15 +101,16 @@ type term struct {
 	chained   map[string]bool // the topics that the source mirrors itself
 	replaced  map[string]bool // the topics that have been recreated or started again since the previous step
 	undecided map[int64]bool  // by the time of the stop
-	// copies has what the leaders have reported since askedAt, which is about the topics that have had transactions.
+	// copies holds what the leaders reported in response to the request at askedAt. They report only the topics that
+	// have had transactions.
 	copies    map[string]map[int32]cut.Copy
-	shortened map[string]bool // the topics with a report that ends before its log
+	shortened map[string]bool // the topics with a report that stops short of the log end
 	askedAt   int64
 	computed  cut.Point // the sets of result and inherited that may be stored
 }
 
-// step advances the point once, decides the stops with the given times, and returns the pause until the
-// next step. Once reading ends, it makes do with what it has read.
+// step advances the point once, decides the stops with the given times, and returns the pause until the next step. If
+// the context reading ends, the step stops reading and continues with what it has.
 func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.Duration {
 	began := s.Clock.Now()
 	s.image = s.Image()
@@ -150,8 +151,9 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	return max(roleInterval, min(max(stepIntervalMin, cost), stepIntervalMax)-s.Clock.Now().Sub(began))
 }
 
-// isFirstPointOfLostSource reports whether a topic would get its first point in a step that the source has not answered. An operator
-// may be deciding on a status which says that the failover keeps all copied records, so that must remain true.
+// isFirstPointOfLostSource reports whether a topic would get its first point in a step in which the source has not
+// responded. Such a point is not used. The status has said that a failover keeps all copied records, and an operator
+// may be acting on that.
 func (s *session) isFirstPointOfLostSource(name string, _ cut.Topic) bool {
 	_, stored := s.stored[name]
 	return !stored && (s.tracking.unanswered || !s.isReachable())
@@ -201,8 +203,9 @@ func (s *session) load(ctx context.Context) error {
 }
 
 // limitProgress keeps group offsets and purges from passing the stored point. They also wait briefly for the computed
-// point of a new or overtaken set, which takes effect only once it is as recent as they are. Without that wait, a set
-// with a progress topic would never catch up, because its records are copied late on purpose.
+// point of a new or overtaken set, because that point takes effect only once it is as recent as they are. Without this
+// wait, a set with a progress topic would never catch up, because the records of such a topic are copied late on
+// purpose.
 func (s *session) limitProgress() {
 	limit, ok := s.stored.Oldest()
 	if !ok {
@@ -216,7 +219,8 @@ func (s *session) limitProgress() {
 	}
 	var unpurged []string
 	for name, t := range s.stored {
-		// A partition fetches until it has learned of its stop, and then needs the input of what it rolls back.
+		// A partition keeps fetching until it learns of its stop. Its purges must wait meanwhile, because applications
+		// need the input of the results that are rolled back.
 		stopping := t.StoppedAt != 0 && s.Clock.Now().Sub(time.UnixMilli(t.StoppedAt)) < stopPatience
 		if stopping || t.Overtaken && t.StoppedAt == 0 {
 			unpurged = append(unpurged, name)
@@ -271,13 +275,13 @@ func (s *session) findUndecided() {
 	}
 }
 
-// awaitsDecision reports whether a topic is part of such a stop. That includes one without an entry, so that the last
-// step does not advance the rest of its set without it.
+// awaitsDecision reports whether a topic is part of a stop whose point is not final yet. That includes a topic without
+// an entry in the point, so that the last step does not advance the rest of the set without that topic.
 func (s *session) awaitsDecision(t *metadata.Topic) bool {
 	return len(s.undecided) > 0 && s.undecided[consistentStop(t)] && s.stored[t.Name].StoppedAt == 0
 }
 
-// consistentStop returns the time of the topic's stop if that uses the point, and otherwise 0.
+// consistentStop returns the time of the topic's stop if the stop uses the consistent point, and otherwise 0.
 func consistentStop(t *metadata.Topic) int64 {
 	if t.Stop.Consistent {
 		return t.Stop.At
@@ -322,15 +326,16 @@ func (s *session) abandon(err error) {
 	s.tracking, s.problem, s.reopenAt = nil, err, s.Clock.Now().Add(reopenDelay)
 }
 
-// track gives the tracker what has happened since the last step, and returns its result. off says why there must be
-// no point, if so.
+// track passes the tracker what has happened since the last step, and returns the tracker's result. If off is not nil,
+// it says why the mirror must have no point.
 func (s *session) track(ctx context.Context, off error, stopping bool) (result cut.Result) {
 	if errors.Is(off, errDisabled) {
 		s.copies = nil
 		return cut.Result{}
 	}
 	defer func() {
-		if reason := recover(); reason != nil { // the source's records must cost no more than the point
+		// A panic on the source's records must cost only the consistent point, not the process.
+		if reason := recover(); reason != nil {
 			s.abandon(fmt.Errorf("internal error: %v", reason))
 			result = cut.Result{}
 		}

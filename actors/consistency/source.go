@@ -25,8 +25,8 @@ const (
 	// While markers match several decisions, a step takes up to burstSweeps sweeps within burstDuration.
 	burstSweeps   = 40
 	burstDuration = 250 * time.Millisecond
-	// One batch of an internal topic may have batchBytesMax when it is decompressed, and a step reads at most
-	// stepRecordsMax records. A large record counts as several.
+	// One batch of an internal topic may be at most batchBytesMax when it is decompressed. A step reads at most
+	// stepRecordsMax records, and a large record counts as several.
 	batchBytesMax  = 16 << 20
 	stepRecordsMax = 500_000
 	// stepGroupsMax limits the groups whose offsets a step reads.
@@ -174,8 +174,8 @@ func (s *session) readSource(ctx context.Context) error {
 	return nil
 }
 
-// readOffsets gives the tracker the offsets of the groups that are new to it. It leaves the rest of the step enough
-// time, because a group's coordinator may be down.
+// readOffsets gives the tracker the offsets of the groups that are new to it. It uses at most half of sourceTimeout, so
+// that a group coordinator which is down leaves time for the rest of the step.
 func (s *session) readOffsets(ctx context.Context, c connection) {
 	if len(s.result.Unread) == 0 || s.Clock.Now().Before(s.tracking.rereadAt) {
 		return
@@ -222,7 +222,8 @@ func (s *session) takeSweep(ctx context.Context, c connection, partitions []mess
 	if s.Clock.Sleep(ctx, time.Millisecond) != nil { // sweeps need distinct times
 		return ends
 	}
-	// A leader that hangs must leave time to read the internal topics, or it would stop the sets of all other leaders too.
+	// Use at most half of sourceTimeout, so that a leader which hangs leaves time to read the internal topics. It would
+	// otherwise stop the sets of all other leaders too.
 	ctx, cancel := context.WithTimeoutCause(ctx, sourceTimeout/2, messages.ErrTimedOut)
 	defer cancel()
 	at := s.Clock.Now().UnixMilli()

@@ -19,13 +19,13 @@ import (
 	"kagami/messages"
 )
 
-// heldAfter is how far the point trails the source's rounds before the status says what holds it back.
+// heldAfter is how far the point may trail the newest round before the status says what holds the point back.
 const heldAfter = 5 * time.Second
 
 // snapshot is the outcome of a step. It is immutable.
 type snapshot struct {
 	sets     []set
-	findings []protection.Finding // all but those that state a point
+	findings []protection.Finding // all findings except those of the kind KindPoint
 	pins     pins
 	decision decision
 	offered  cut.Point
@@ -40,7 +40,7 @@ type set struct {
 	topics    []string
 	at        time.Time
 	rollsBack map[string]int64 // see protection.Point
-	holder    string           // what holds it back, if that is worth saying
+	holder    string           // what holds the point back; empty unless it trails by more than heldAfter
 }
 
 func (s *session) publish() {
@@ -65,7 +65,7 @@ func (s *session) publish() {
 		}
 		for _, name := range topics {
 			t := running[name]
-			if len(one.rollsBack) == 0 { // the point has everything that this cluster had then
+			if len(one.rollsBack) == 0 { // nothing is undone, so the point has everything that this cluster had at askedAt
 				t.At = max(t.At, s.askedAt)
 			}
 			out.offered[name] = t
@@ -118,13 +118,14 @@ func (s *session) findPins() pins {
 	return out
 }
 
-// countUndone returns what the leaders have counted for the topics of a set.
+// countUndone returns, by topic, the records that a rollback of a set would undo, as the leaders have counted them. The
+// count is -1 if it is unknown.
 func (s *session) countUndone(topics []string) (byTopic map[string]int64) {
 	for _, name := range topics {
 		var records int64
 		for index, p := range s.stored[name].Partitions {
 			c, reported := s.copies[name][index]
-			if reported && p.End >= c.End { // the count is against the previous point
+			if reported && p.End >= c.End { // nothing to undo; c.Undo may still refer to the previous point
 				continue
 			}
 			if c.Undo == nil {
@@ -170,8 +171,9 @@ func (s *session) describeAhead(one set) []protection.Finding {
 	}}
 }
 
-// describeOutgrown warns of a set that transactions have connected, since its point, with a topic that has none. Such an
-// input is not restored by the rollback, so it may have lost the records whose results are undone. sets is [cut.Result].Sets.
+// describeOutgrown warns about a set that later transactions have connected with a topic that has no point. If that
+// topic is an input, the rollback does not restore it, so it may have lost the records whose results are undone. sets
+// is [cut.Result].Sets.
 func describeOutgrown(one set, stored cut.Point, sets map[string]string) []protection.Finding {
 	if len(one.rollsBack) == 0 {
 		return nil
@@ -250,11 +252,11 @@ func (s *session) describeMissing() (findings []protection.Finding) {
 // cause says why a point is missing or old.
 type cause struct {
 	text      string
-	partition messages.TopicPartition // the mirrored partition that it waits for, if any
+	partition messages.TopicPartition // the mirrored partition that the point waits for, if any
 }
 
-// describePartition names the partition, if there is one, in a finding of its own. The reader of the
-// point's topics may not be allowed to see its name.
+// describePartition names the partition, if there is one, in a separate finding. A user who may see the point's topics
+// may not be allowed to see that partition's name.
 func (c cause) describePartition(topics []string) []protection.Finding {
 	if c.partition.Topic == "" {
 		return nil
@@ -294,7 +296,8 @@ func (s *session) explain(topic string) cause {
 	return cause{text: "it waits for a topic that has not been created here"}
 }
 
-// explainUncomputed says why the tracker's result does not decide a topic's point, or returns "" if it does.
+// explainUncomputed says why a topic's point is missing or old for a reason outside the tracker's result. It returns ""
+// if that result is the reason.
 func (s *session) explainUncomputed(topic string) string {
 	if denied, ok := errors.AsType[*fetch.InternalDeniedError](s.problem); ok && !s.chained[topic] {
 		return denied.Error() + ", and kagami check prints the ACL to grant"
@@ -384,8 +387,8 @@ func (m *Manager) AddToReport(r *protection.Report, mirror string, ageMax time.D
 	r.Findings = append(r.Findings, s.findings...)
 }
 
-// describe says what a failover does to a set. The text changes only if the outcome does, so it has no age, and no
-// time while the point follows the source.
+// describe says what a failover does to a set. The text must change only if the outcome does. It therefore never
+// includes the point's age, and includes the point's time only while the point is not advancing.
 func (s *snapshot) describe(one set) protection.Finding {
 	text := "a failover rolls back to the consistent point"
 	if !s.reachable || one.holder != "" {

@@ -31,7 +31,7 @@ import (
 const (
 	// A session takes a step every stepInterval. roleInterval is how often a node checks whether it has become the coordinator.
 	stepInterval, roleInterval = time.Second, 100 * time.Millisecond
-	// holdsInterval is how often a node asks what the window holds.
+	// holdsInterval is how often a node asks the coordinator which records the window needs.
 	holdsInterval = 5 * time.Second
 	// callTimeout limits one request to a node, and requestTimeout an operator's request.
 	callTimeout    = 5 * time.Second
@@ -57,23 +57,24 @@ type Config struct {
 type Manager struct {
 	config  Config
 	handles sync.Map      // mirror name -> *handle
-	changed chan struct{} // has an element if a mirror may lack its handle
+	changed chan struct{} // signals that a mirror may lack its handle
 	workers sync.WaitGroup
 	cancel  context.CancelFunc
 }
 
 // handle is one mirror on this node.
 type handle struct {
-	// session and stop each have one element, which a goroutine takes while it uses it.
+	// session and stop work as locks. Each holds one element, which a goroutine takes out while it uses it.
 	session chan *session
 	stop    chan *stopView
 
-	status  atomic.Pointer[status] // nil unless this node coordinates the mirror and has read its history
-	holds   atomic.Pointer[holds]  // the coordinator's latest response to this node; nil before the first
-	removed sync.Map               // has the topics in which a leader has seen an early removal that the session has not looked at
+	status atomic.Pointer[status] // nil unless this node coordinates the mirror and has read its history
+	holds  atomic.Pointer[holds]  // the coordinator's latest response to this node; nil before the first
+	// removed holds the topics in which a leader has seen an early removal that the session has not examined yet.
+	removed sync.Map
 }
 
-// holds is what the window needs. Version differs whenever that does.
+// holds says which records the window needs. Version changes whenever Topics does.
 type holds struct {
 	Version int64
 	Topics  rewind.Holds
@@ -120,7 +121,7 @@ func (m *Manager) ensure(ctx context.Context, name string) {
 		}
 		cancel()
 		m.handles.Delete(name)
-		m.Apply() // it may have been created again
+		m.Apply() // the mirror may have been recreated
 	})
 }
 
@@ -136,7 +137,8 @@ func (m *Manager) Close() {
 	m.workers.Wait()
 }
 
-// followHolds is a node's loop. It tells the coordinator about early removals, and applies what the window holds.
+// followHolds runs on every node. It tells the coordinator about early removals, and applies the coordinator's holds to
+// this node's logs.
 func (m *Manager) followHolds(ctx context.Context, name string, h *handle) {
 	var removed []string
 	var askedAt time.Time
@@ -189,7 +191,8 @@ const (
 	readDecision bus.Method[stop, decision]                                               = "rewind.decision"
 )
 
-// holdsRequest gets no topics if Version is current. Removed has the topics in which the node has seen an early removal.
+// holdsRequest asks for the holds. The response has no topics if Version is current. Removed lists the topics in which
+// the node has seen an early removal.
 type holdsRequest struct {
 	Mirror  string
 	Version int64
@@ -316,8 +319,8 @@ func (m *Manager) Plan(ctx context.Context, q messages.RewindRequest) (messages.
 	return callCoordinator(ctx, m.config, readPlan, q.Mirror, requestTimeout, q)
 }
 
-// Import replaces the history of a mirror that this node coordinates with a point of its source. The copy must have
-// the point's records, as that of a drill does.
+// Import replaces the history of a mirror that this node coordinates with one restore point of its source. The local
+// logs must have the point's records, as they do in a drill.
 func (m *Manager) Import(ctx context.Context, mirror string, p messages.RestorePoint) error {
 	_, err := inSession(ctx, m, mirror, func(s *session) (bool, error) { return true, s.replaceHistory(ctx, p) })
 	return err

@@ -44,7 +44,8 @@ func (s *session) plan(ctx context.Context, q messages.RewindRequest) (plan mess
 	return plan, err
 }
 
-// checkTopics sorts the topics of q. If they have been stopped for the point that it selects, it returns a plan that says so.
+// checkTopics validates and sorts the topics of q. If they have already been stopped for the point that q selects, it
+// returns a plan with Began set.
 func (s *session) checkTopics(image *metadata.Image, q *messages.RewindRequest) (none messages.RewindPlan, _ error) {
 	q.Topics, q.Keep = slices.Compact(slices.Sorted(slices.Values(q.Topics))), slices.Compact(slices.Sorted(slices.Values(q.Keep)))
 	var stopped []string
@@ -67,7 +68,7 @@ func (s *session) checkTopics(image *metadata.Image, q *messages.RewindRequest) 
 	switch began := len(stopped) == len(q.Topics) && len(times) == 1 && at != 0; {
 	case len(q.Topics) == 0 || slices.ContainsFunc(q.Keep, isUnselected):
 		return none, fmt.Errorf("%w: a rewind needs topics, and can keep only those among them", messages.ErrInvalidRequest)
-	case began && s.history.Find(cmp.Or(q.At, stop.At-q.AgoMillis)) == at: // a duration counts from the first command
+	case began && s.history.Find(cmp.Or(q.At, stop.At-q.AgoMillis)) == at: // a relative time counts from the first run of the command
 		return messages.RewindPlan{At: at, Began: true}, nil
 	case began:
 		return none, fmt.Errorf("%w: the topics have been rewound to %s already, which has ended their window; if that has not finished, repeat the command with that time", messages.ErrInvalidRequest, format(at))
@@ -99,7 +100,8 @@ func (s *session) planRewind(ctx context.Context, at int64, q messages.RewindReq
 	return plan, nil
 }
 
-// checkSpace says which disk has no room for the quarantine, or returns "". A replica frees what it has copied right afterwards.
+// checkSpace says which disk has no room for the quarantine, or returns "". A node needs room only for its largest
+// partition, because a replica frees the records right after copying them.
 func (s *session) checkSpace(counts map[messages.TopicPartition]rewind.Count) string {
 	image, needed := s.Image(), map[messages.NodeID]int64{}
 	for tp, c := range counts {

@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// A point is begun pointLead before each full pointInterval, so that it is complete by a time such as 14:05.
+	// Taking a point begins pointLead before each multiple of pointInterval, so that the point is complete by a round
+	// time such as 14:05.
 	pointInterval, pointLead = time.Minute, 2 * time.Second
 	// retryInterval is the pause after a leader has not responded, and between two steps by which the window shrinks.
 	retryInterval = 5 * time.Second
@@ -47,23 +48,24 @@ type term struct {
 	ticket  int64
 	epoch   int32
 	holds   holds
-	// published is the image of the handle's status, or nil if that status is out of date.
+	// published is the metadata image from which the handle's status was computed, or nil if that status is out of
+	// date.
 	published *metadata.Image
 
-	dueAt, triedAt time.Time // of the next point, and of the last attempt
+	dueAt, triedAt time.Time // when the next point is due, and when the last attempt began
 	awaited        int       // how many topics were waiting for their first point in the window after that attempt
 	problem        error     // why the last point could not be stored
 	imported       bool      // the history is that of the source, so no point is taken
 	leases         map[int64]time.Time
 	late           map[messages.TopicPartition]bool // new partitions of the source that could not be created here at once
 
-	remains   map[string]rewind.Remains // of the topics with a removal, summed up
+	remains   map[string]rewind.Remains // for each topic with a removal, the sum over its partitions
 	remainsAt time.Time
 	decided   map[int64]decision // by the time of the stop
 	warnings  []protection.Finding
 }
 
-// isLoaded reads the history if this node coordinates the mirror, and reports whether it has it.
+// isLoaded reports whether this node coordinates the mirror and has its history. It reads the history if necessary.
 func (s *session) isLoaded(ctx context.Context) bool {
 	image := s.Image()
 	epoch := actors.MirrorCoordinator(image, s.mirror).LeaderEpoch
@@ -91,7 +93,7 @@ func (s *session) isLoaded(ctx context.Context) bool {
 // clear deletes the stored history.
 func (s *session) clear(ctx context.Context, records map[int64][]byte) error {
 	var deletions []rewind.Record
-	for _, at := range slices.Backward(slices.Sorted(maps.Keys(records))) { // a point needs the older ones
+	for _, at := range slices.Backward(slices.Sorted(maps.Keys(records))) { // newest first, because a point needs the older ones
 		deletions = append(deletions, rewind.Record{At: at})
 	}
 	s.history, _ = rewind.Load(nil)
@@ -103,7 +105,8 @@ func (s *session) resign() {
 	s.term = term{}
 }
 
-// store resigns after an error, because the history has applied the records already.
+// store writes records to __mirror_state. After an error it calls resign, so that the history is read again, because
+// the history in memory already includes the records.
 func (s *session) store(ctx context.Context, records ...rewind.Record) error {
 	if len(records) == 0 {
 		return nil
@@ -190,7 +193,8 @@ func (s *session) space() rewind.Space {
 	return rewind.SpaceEnough
 }
 
-// takePoint adds a point, moves the window and thins out the history. It fails only if it has resigned.
+// takePoint adds a point, moves the window and thins out the history. It returns an error only if the session has
+// resigned.
 func (s *session) takePoint(ctx context.Context) error {
 	began := s.Clock.Now()
 	if s.dueAt.IsZero() {
@@ -198,7 +202,8 @@ func (s *session) takePoint(ctx context.Context) error {
 	}
 	s.triedAt = began
 	o, err := s.observe(ctx)
-	// A leader is usually replaced within seconds, so a point lacks its topics only once the next one has become due.
+	// If a leader does not respond, try again, because it is usually replaced within seconds. A point is taken without
+	// that leader's topics only once the following point is due.
 	if err == nil && (o.IsComplete() || began.Sub(s.dueAt) >= pointInterval) {
 		s.dueAt = began.Add(pointLead + pointInterval).Truncate(pointInterval).Add(-pointLead)
 		if err := s.add(ctx, o); err != nil {

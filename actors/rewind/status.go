@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// remainsInterval is how often the leaders are asked what the quarantine still has of a removal.
+	// remainsInterval is how often the leaders are asked how many of the removed records the quarantine still has.
 	remainsInterval = 10 * time.Second
 	// shorterMax limits the notes about topics with a shorter reach.
 	shorterMax = 5
@@ -35,7 +35,7 @@ type status struct {
 
 func format(millis int64) string { return timefmt.Time(time.UnixMilli(millis)) }
 
-// publish updates the status if that is out of date. It fails only if it has resigned.
+// publish updates the handle's status if it is out of date. It returns an error only if the session has resigned.
 func (s *session) publish() error {
 	image := s.Image()
 	if s.published == image {
@@ -62,7 +62,7 @@ func (s *session) publish() error {
 	return nil
 }
 
-// describeWindow also returns status.reachesTo.
+// describeWindow returns the findings about the rewind window, and the value of status.reachesTo.
 func (s *session) describeWindow(image *metadata.Image, mi *metadata.Mirror) (findings []protection.Finding, reachesTo int64) {
 	if image.HasFailedOver(s.mirror) {
 		return nil, 0
@@ -104,7 +104,8 @@ func (s *session) describeWindow(image *metadata.Image, mi *metadata.Mirror) (fi
 	return findings, reachesTo
 }
 
-// watchRemovals looks at the topics in which the leaders have seen early removals. It fails only if it has resigned.
+// watchRemovals examines the topics in which the leaders have seen early removals. It returns an error only if the
+// session has resigned.
 func (s *session) watchRemovals(ctx context.Context) error {
 	image, now := s.Image(), s.Clock.Now()
 	q := partition.RemainsRequest{Mirror: s.mirror, Topics: map[string]int64{}}
@@ -141,7 +142,8 @@ func (s *session) watchRemovals(ctx context.Context) error {
 	return nil
 }
 
-// readRemains reports whether the notes have changed.
+// readRemains asks the leaders about the early removals in the topics of q, records them, and reports whether the notes
+// have changed.
 func (s *session) readRemains(ctx context.Context, image *metadata.Image, q partition.RemainsRequest) (changed bool) {
 	reported := askLeaders(ctx, s.Config, readRemains, s.mirror, q)
 	s.remains, s.remainsAt, s.published = map[string]rewind.Remains{}, s.Clock.Now(), nil
@@ -154,7 +156,8 @@ func (s *session) readRemains(ctx context.Context, image *metadata.Image, q part
 				partitions, sum.Quarantined, sum.ExpireAt = append(partitions, r), sum.Quarantined+r.Quarantined, protection.Earliest(sum.ExpireAt, r.ExpireAt)
 			}
 		}
-		if len(partitions) < len(t.Partitions) { // what the missing ones still have may outweigh the rest
+		// Try again later. The partitions that did not respond may have more records left than the others have lost.
+		if len(partitions) < len(t.Partitions) {
 			s.handle.removed.Store(name, true)
 			continue
 		}

@@ -1,6 +1,7 @@
 package rewind
 
-// This file has what the partitions of a rewind wait for: their restore point, and each other.
+// This file provides the two things that a partition waits for during a rewind: its restore point, and the other
+// partitions of its set.
 
 import (
 	"context"
@@ -19,7 +20,7 @@ import (
 	pb "kagami/messages/proto"
 )
 
-// The pause between two questions of a partition grows from pollMin to pollMax.
+// The pause between two polls by a waiting partition grows from pollMin to pollMax.
 const pollMin, pollMax = 50 * time.Millisecond, 2 * time.Second
 
 // stop identifies the request that has stopped some topics of a mirror.
@@ -28,8 +29,8 @@ type stop struct {
 	At     int64
 }
 
-// decision is the restore point of a stop, without the group offsets, which have been committed. It has no topics if the point
-// cannot be read.
+// decision is the restore point of a stop. It omits the group offsets, which have already been committed. It has no
+// topics if the point cannot be read.
 type decision struct {
 	Topics map[string]messages.RestoreTopic
 	// Partial has the topics with a group whose offsets could not be set.
@@ -103,7 +104,8 @@ func commitsOf(moves map[string]map[string][]messages.PartitionOffset) (commits 
 type stopView struct {
 	at       int64
 	decision decision
-	// waiting has the sets with a log that had not reached the point at askedAt. A topic without a set is one of its own.
+	// waiting holds the sets with a log that had not reached the point at askedAt. A topic without a set counts as a
+	// set by itself.
 	waiting map[string]bool
 	askedAt time.Time
 }

@@ -23,11 +23,11 @@ type applications struct {
 	inputs     map[string]bool // see [Topic].Inputs
 }
 
-// baseline is what a group had committed in a topic when the tracker first saw it there. The logs show only the
-// partitions in which it has committed since.
+// baseline holds the offsets that a group had committed in a topic when the tracker first saw the group use that topic.
+// It is needed because __consumer_offsets shows the tracker only the partitions in which the group has committed since.
 type baseline struct {
 	state   baselineState
-	sweep   int64 // the latest sweep when it was read
+	sweep   int64 // the time of the latest sweep when the offsets were read
 	offsets map[int32]Offset
 }
 
@@ -35,12 +35,12 @@ type baselineState int8
 
 const (
 	baselineUnread baselineState = iota + 1
-	baselineAhead                // it may be newer than the cut
+	baselineAhead                // the offsets may be newer than the cut
 	baselineApplied
 	baselineDenied
 )
 
-// lastUse has topics, each with the latest sweep in which a transaction used it.
+// lastUse maps topics to the time of the latest sweep at which a transaction used them.
 type lastUse map[string]int64
 
 func (u lastUse) add(name string, sweep int64) lastUse {
@@ -61,7 +61,8 @@ func (t *Tracker) noteUnmirrored(producer int64, name string) {
 	t.unmirrored[producer] = t.unmirrored[producer].add(name, t.newest)
 }
 
-// noteTransaction records that a producer's transaction uses a topic. An idle topic keeps its unmirrored ones.
+// noteTransaction records that a producer's transaction uses a topic. The topic's list of unmirrored topics expires
+// only here, so an idle topic keeps its list.
 func (t *Tracker) noteTransaction(used *topic, producer int64) {
 	used.observed = true
 	used.unmirrored.expire(t.newest)
@@ -77,7 +78,8 @@ func (a *applications) addInput(name string) {
 	a.inputs[name] = true
 }
 
-// noteInputs records which topics a run of __consumer_offsets has consumed for those that its transaction has written.
+// noteInputs takes a run of __consumer_offsets, and records the topics in which it commits offsets as inputs of the
+// topics that the same transaction has written.
 func (c *computation) noteInputs(r *run) {
 	for input := range c.touched(r) {
 		for i := 0; input != r.log && i < len(r.owners); i++ {
@@ -100,8 +102,8 @@ func (t *Tracker) addGroup(input *topic, group string) {
 	}
 }
 
-// Resume tells the tracker the sets, groups and unmirrored topics of a stored point, so that it does not have to wait
-// for their next transactions. now is the current time. It ignores the topics that it has resumed already.
+// Resume tells the tracker the sets, groups and unmirrored topics of a stored point, so that the tracker does not have
+// to learn them from new transactions. now is the current time. Topics that were already resumed are ignored.
 func (t *Tracker) Resume(stored Point, now int64) {
 	sets := map[string]*topic{}
 	for name, entry := range stored {
@@ -161,8 +163,8 @@ func (b *baseline) add(partition int32, offset Offset) {
 	b.offsets[partition] = offset
 }
 
-// applyBaselines applies those that the cut has passed. It returns the groups that have not been read, and the sets
-// that lack a baseline or have no observed topic.
+// applyBaselines applies the baselines that were read before the time of their set's cut. It returns the groups whose
+// offsets must still be read, and the sets that lack a baseline or in which no transaction has been observed.
 func (c *computation) applyBaselines(setAt map[*topic]int64) (unread []string, unknown map[*topic]bool) {
 	observed, unknown := map[*topic]bool{}, map[*topic]bool{}
 	for _, t := range c.topics {
@@ -198,7 +200,8 @@ func (c *computation) applyBaseline(t *topic, group string, b *baseline) {
 	b.state, b.offsets = baselineApplied, nil
 }
 
-// describeApplications completes a topic's entry, which has its offsets already.
+// describeApplications adds the groups, inputs and unmirrored topics to a topic's entry. The entry must already have
+// its offsets.
 func (c *computation) describeApplications(name string, entry Topic) Topic {
 	t := c.topics[name]
 	entry.Observed, entry.Inputs = t.observed, slices.Sorted(maps.Keys(t.inputs))

@@ -14,7 +14,7 @@ type Witness struct {
 	AtPoint bool `json:",omitempty"`
 	// Transactional means that the partition is known to have had transactions.
 	Transactional bool `json:",omitempty"`
-	// Complete means that the source has confirmed, around the stop, that it had nothing more.
+	// Complete means that the source confirmed, at the time of the stop, that the copy lacked none of its records.
 	Complete bool `json:",omitempty"`
 	// CoveredAt is a time before which the copy has everything that the source wrote.
 	CoveredAt int64 `json:",omitempty"`
@@ -30,8 +30,8 @@ const (
 	Confirmed   Verdict = iota + 1
 	Undecided           // the logs must be searched further back
 	NotCopied           // no stopped partition has records of the transaction
-	Uncommitted         // a partition has records of it that are not committed
-	MaybePartly         // a partition may lack records of it
+	Uncommitted         // a partition has uncommitted records of the transaction
+	MaybePartly         // a partition may lack records of the transaction
 	MaybeLater          // the request may be for a later transaction of the same epoch, which the copy lacks
 )
 
@@ -69,7 +69,8 @@ func Judge(witnesses []Witness) Verdict {
 		if !w.Complete {
 			coveredAt = min(coveredAt, w.CoveredAt)
 		}
-		if w.Stopped && !w.Complete { // it may have lost all of its part of the transaction, or of a later one
+		// This partition may have lost all of its records of the transaction, or of a later one.
+		if w.Stopped && !w.Complete {
 			lossy = true
 			atomic, complete = atomic && (w.AtPoint || !w.Transactional), complete && !w.Transactional
 		}
@@ -102,7 +103,7 @@ func Judge(witnesses []Witness) Verdict {
 		return Confirmed
 	case several && !complete:
 		return MaybeLater
-	case unread: // the epoch's first batch, or the abort of a later transaction
+	case unread: // a deeper search may find the epoch's first batch, or the abort of a later transaction
 		return Undecided
 	default:
 		return Confirmed

@@ -10,8 +10,8 @@ import (
 type rule uint8
 
 const (
-	ruleDecided  rule = 1 << iota // its decision has not been read
-	ruleComplete                  // a partition may lack some of its data
+	ruleDecided  rule = 1 << iota // the transaction's decision has not been read
+	ruleComplete                  // a partition may lack some of the transaction's data
 	ruleLogEnd                    // some of its data lies beyond the end of the cut
 	ruleGroupEnd                  // one of its offset commits follows an excluded commit of the group
 	ruleInput                     // it commits an offset beyond the records that the cut makes readable
@@ -65,7 +65,8 @@ func (c *computation) exclude() error {
 	return fmt.Errorf("%w: they depend on each other in long chains", ErrTooLarge)
 }
 
-// blame excludes something for the given cause, unless that is nil or it is excluded already.
+// blame records cause as the reason to exclude a run or a decision. It does nothing if cause is nil or there is a
+// reason already.
 func (c *computation) blame(excluded **log, cause *log) {
 	if *excluded == nil && cause != nil {
 		*excluded, c.changed = cause, true
@@ -89,8 +90,9 @@ func (c *computation) checkRun(r *run) {
 	}
 }
 
-// excludeRun ends the run's log and groups at its marker. An ABORT after the marker would undo nothing, and
-// an end at its first record would also exclude the runs in between.
+// excludeRun ends the cut at the run's marker, both in the run's log and for the groups whose offsets the run commits.
+// A later end would keep the COMMIT marker, which an ABORT after it cannot undo. An end at the run's first record would
+// needlessly exclude the other runs in between.
 func (c *computation) excludeRun(r *run) {
 	for _, d := range r.owners {
 		c.blame(&d.cause, r.cause)
@@ -119,8 +121,8 @@ func (c *computation) touched(r *run) func(func(*log) bool) {
 	}
 }
 
-// date advances the time of each mirrored partition to the last sweep before which the cut has all of its
-// records, and every transaction that wrote to it or committed an offset on it.
+// date advances the time of each mirrored partition. The new time is that of the last sweep before which the cut has
+// all of the partition's records, and every transaction that wrote to the partition or committed an offset on it.
 func (c *computation) date() {
 	internalAt, limits := c.readAt, map[*log]int64{}
 	for _, l := range c.logs {
@@ -143,8 +145,8 @@ func (c *computation) date() {
 	}
 }
 
-// limitStream keeps the partitions that the stream touches before its first excluded decision, and marks
-// those that wait for a transaction from the unknown history.
+// limitStream keeps the time of each partition that the stream touches before the stream's first excluded decision. It
+// also marks the partitions that wait for a transaction from the unknown history.
 func (c *computation) limitStream(s *stream, limits map[*log]int64) {
 	first := slices.IndexFunc(s.decisions, func(d *decision) bool { return d.cause != nil })
 	limit := func(l *log) {

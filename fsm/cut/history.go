@@ -11,7 +11,7 @@ import (
 // because a marker has the next one with transaction version 2.
 type Trace struct {
 	Runs int `json:",omitempty"` // how many transactions have data here
-	// FromStart means that the epoch's first batch is among them, so there are no earlier ones.
+	// FromStart means that these transactions include the epoch's first batch, so there are no earlier ones.
 	FromStart bool `json:",omitempty"`
 	// Committed, EndedAt and Bumped describe the last transaction. EndedAt is the timestamp of the source's marker, and 0
 	// if the stop has written the marker. Bumped means that the marker has a higher epoch than the data.
@@ -20,8 +20,8 @@ type Trace struct {
 	Bumped    bool  `json:",omitempty"`
 }
 
-// abortedAt returns when the last transaction was aborted. If that was not its producer's doing, the epoch has no
-// later transaction, and the result is later than any commit.
+// abortedAt returns when the last transaction was aborted. If the abort bumped the epoch or was written by the stop,
+// the epoch can have no later transaction, so the result is later than any commit.
 func (t Trace) abortedAt() int64 {
 	if t.Bumped || t.EndedAt == 0 {
 		return math.MaxInt64
@@ -52,13 +52,14 @@ func EntryOf(h batch.Header, raw []byte) (Entry, bool) {
 // History collects the traces in a stopped partition, from the end of the copy backwards. The zero value is empty.
 type History struct {
 	traces map[txns.Producer]Trace
-	// next has, by producer ID, the marker that follows the entries that are added from now on.
+	// next holds, by producer ID, the earliest marker so far. It ends the transaction of the data that is prepended
+	// next.
 	next map[int64]*ending
 }
 
 type ending struct {
 	Entry
-	counted bool // as a run of epoch
+	counted bool // the transaction that this marker ends has been counted as a run of epoch
 	epoch   int16
 }
 

@@ -16,24 +16,25 @@ type log struct {
 	tp      messages.TopicPartition
 	topic   *topic // nil for an internal log
 	removed bool   // it is no longer mirrored
-	joined  bool   // a report has arrived
-	end     int64  // everything below is known
+	joined  bool   // a report about the log has arrived
+	end     int64  // the tracker knows every batch below this offset
 	samples []sample
 	streams map[int64]*stream // by producer ID
 
-	// The log's history before it joined is unknown. joinedAt is after every sweep until then, and
-	// unknownBelow is the log's end in the first sweep since. Both are 0 if it has no such history.
+	// The log's history before it joined is unknown. joinedAt is a time just after the last sweep before it joined.
+	// unknownBelow is the log's end in the first sweep after it joined. Both are 0 if the log has no unknown history.
 	joinedAt, unknownBelow int64
 	// forgotten means that the tracker has dropped decisions whose markers the log may still get.
 	forgotten bool
-	// since is after every sweep until the log first joined. The cut must pass waitFor, which is after every sweep
-	// until the tracker last gave up a transaction that touches the log.
+	// since is a time just after the last sweep before the log joined for the first time. waitFor is a time that the
+	// cut must pass before the log has a point. It is raised when the tracker gives up a transaction that touches the
+	// log, or finds a contradiction.
 	since, waitFor int64
 	// cleanAt is [Report.CleanAt]. It says nothing about the transactions that commit offsets on the log.
 	cleanAt int64
-	// at is a time before which everything that the source committed here is in the cut.
+	// at is a time before which everything that the source committed to this log is in the cut.
 	at int64
-	// resolved has runs whose outcome is final, for as long as their markers are beyond cutEnd.
+	// resolved holds the runs whose outcome is final, for as long as their markers are beyond cutEnd.
 	resolved []*run
 	offsets  map[string]Commit // the latest final commit of each transactional group on this partition
 
@@ -51,7 +52,7 @@ func (l *log) addSample(at, end int64) {
 	n := len(l.samples)
 	switch {
 	case end < l.end || n > 0 && end < l.samples[n-1].end:
-		return // the answer of a former leader
+		return // a stale response from a former leader
 	case n > 0 && end == l.samples[n-1].end:
 		l.samples[n-1].last = at
 	default:
@@ -82,7 +83,7 @@ func (l *log) lastWithout(offset int64) int64 {
 	return 0
 }
 
-// covered returns the last sweep of which everything is known, or 0.
+// covered returns the last sweep whose records the tracker knows completely, or 0.
 func (l *log) covered() int64 { return l.lastWithout(l.end) }
 
 func (l *log) streamOf(producer int64) *stream {

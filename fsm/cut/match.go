@@ -12,11 +12,11 @@ import (
 type stream struct {
 	log       *log
 	producer  int64
-	decisions []*decision // those that list the log
-	runs      []*run      // the closed ones
+	decisions []*decision // the decisions that list the log
+	runs      []*run      // the runs that have their marker
 	open      *run
-	before    bounds // of the last run that has been pruned
-	pruned    int    // the leading decisions that prune is about to remove
+	before    bounds // the bounds of the last run that has been pruned
+	pruned    int    // the number of leading decisions that prune is about to remove
 }
 
 // allRuns yields the closed runs and then the open one.
@@ -31,9 +31,9 @@ func (s *stream) allRuns(yield func(*run) bool) {
 	}
 }
 
-// bounds says that a marker belongs to one of the decisions lo to hi of its stream. The index earlier
-// stands for all decisions that the tracker has pruned or never saw, and len(decisions) for all that it has
-// not read yet.
+// bounds says that a marker belongs to one of the decisions with the indexes lo to hi in its stream. The special index
+// earlier (-1) stands for all decisions that the tracker has pruned or never saw. The index len(decisions) stands for
+// all decisions that it has not read yet.
 type bounds struct{ lo, hi int }
 
 const (
@@ -45,13 +45,13 @@ const (
 type run struct {
 	Run
 	log   *log
-	after int64 // the last sweep without its marker
+	after int64 // the last sweep that does not contain the run's marker
 
-	// The bounds only ever narrow. Pruning forgets the evidence for them, and a cut must not take back what an
-	// earlier one included.
+	// The bounds only ever narrow. They cannot be recomputed, because pruning forgets the evidence for them, and a cut
+	// must not exclude what an earlier cut included.
 	bounds
-	owners []*decision // the commits that it may belong to
-	cause  *log        // why it is excluded, or nil
+	owners []*decision // the commit decisions that the run may belong to
+	cause  *log        // the log whose missing records exclude the run, or nil
 }
 
 func (r *run) hasData() bool { return r.First < r.End }
@@ -137,9 +137,9 @@ func (c *computation) addRun(s *stream, r *run) {
 	c.runs = append(c.runs, r)
 }
 
-// match sets the bounds of the stream's runs, and returns false if one of them fits no decision. With
-// transaction version 2, the epoch identifies the decision. With version 1, the markers are counted: one
-// that closes data belongs to the next decision, and an empty one to the next or the same.
+// match sets the bounds of the stream's runs, and returns false if a run fits no decision. With transaction version 2,
+// the epoch identifies the decision. With version 1, the markers are counted. A marker that closes data belongs to the
+// decision after that of the previous marker. A marker without data may also repeat the previous marker's decision.
 func (c *computation) match(s *stream) bool {
 	n, before, complete := len(s.decisions), s.before, 0
 	// A last decision without a Complete record may be void. It then has no marker, and counting skips it.
@@ -162,8 +162,8 @@ func (c *computation) match(s *stream) bool {
 		if r.hasData() && before.lo != earlier {
 			r.lo = max(r.lo, min(before.lo+1, n))
 		}
-		// A sweep after a Complete record has that decision's marker. If the sweep lacks the next run, this
-		// one belongs to that decision or a later one.
+		// A sweep that is later than a Complete record contains that decision's marker. If such a sweep does not
+		// contain the next run's marker, the current run belongs to that decision or a later one.
 		withoutNext := s.log.covered()
 		if i+1 < len(s.runs) {
 			withoutNext = s.runs[i+1].after
@@ -201,9 +201,10 @@ func (c *computation) narrow(s *stream, r *run) bool {
 	return r.lo <= r.hi
 }
 
-// isPossible reports whether a marker can belong to the decision with index i. A decision is written before
-// its markers, and they before its Complete record. So every sweep after one that contains the later
-// record contains the earlier one too. An empty marker may be a late repetition.
+// isPossible reports whether a run's marker can belong to the decision with index i. A decision is written before its
+// markers, and the markers before its Complete record. So once a sweep contains the later of two such records, every
+// following sweep contains the earlier one too. A marker without data may be a late repetition, and so may follow the
+// Complete record.
 func (c *computation) isPossible(s *stream, r *run, i int) bool {
 	p := c.producers[s.producer]
 	switch {
@@ -219,15 +220,16 @@ func (c *computation) isPossible(s *stream, r *run, i int) bool {
 		d.after <= s.log.firstWith(r.Marker) && (!r.hasData() || r.after <= d.completeIn)
 }
 
-// mayBeEarlier reports whether a run's data can belong to a decision that the tracker never saw, given a
-// sweep without its marker.
+// mayBeEarlier reports whether a run's data can belong to a decision that the tracker never saw. withoutMarker is a
+// sweep that does not contain the run's marker.
 func (c *computation) mayBeEarlier(s *stream, r *run, withoutMarker int64) bool {
 	p := c.producers[s.producer]
 	return r.First < s.log.unknownBelow && (p == nil || s.log.forgotten || withoutMarker <= p.log.firstWith(p.since))
 }
 
-// requireData marks the decisions whose data the log may lack. Proof that it has all of it is the decision's
-// marker, a later marker of the producer, or a sweep after the Complete record.
+// requireData marks the decisions whose data the log may lack. The log is proven to have all data of a decision if it
+// has the decision's marker or a later marker of the producer, or if it has reached a sweep that is later than the
+// Complete record.
 func (s *stream) requireData() {
 	proven := s.before.lo
 	if len(s.runs) > 0 {

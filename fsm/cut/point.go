@@ -17,30 +17,31 @@ type Topic struct {
 	Set     string // the same for all topics that transactions connect
 	// At is a time before which everything that the source committed in the set is part of the point.
 	At int64
-	// AskedAt is set in a chain, where the source holds progress back for the same point. It is when the source
-	// still had this point.
+	// AskedAt is set only in a chain, where the point comes from the source's mirror. It is the time at which the
+	// source was known to have this point, and so was holding progress back for it.
 	AskedAt int64 `json:",omitempty"`
 	// Overtaken means that group offsets from after the point may have taken effect.
 	Overtaken bool `json:",omitempty"`
 	// Observed means that a tracker has seen a transaction that uses the topic, and so knows its application.
 	Observed bool `json:",omitempty"`
-	// Unsynced is set in a tracker's first points. Those lack the offsets of the groups that it does not know, and the
-	// ordinary offset sync cannot apply them while an older point is in force.
+	// Unsynced is set in a tracker's first points. These points lack the offsets of the groups that the tracker does
+	// not know yet. The ordinary offset sync cannot apply those offsets while an older point is in force.
 	Unsynced bool `json:",omitempty"`
 	// StoppedAt is the time of the stop that uses this entry, or 0. Such an entry never changes.
 	StoppedAt int64 `json:",omitempty"`
-	// Groups lists the groups of which Partitions has every offset in the topic, in order.
+	// Groups lists, sorted, the groups for which Partitions holds every offset in the topic.
 	Groups []string `json:",omitempty"`
 	// Denied lists the groups whose offsets the source does not let the mirror read, in order.
 	Denied []string `json:",omitempty"`
 	// Unmirrored lists some of the topics outside the mirror that the topic's transactional producers use, in order.
 	Unmirrored []string `json:",omitempty"`
-	// Inputs lists the topics in which the transactions that wrote this one have committed offsets, in order.
+	// Inputs lists, sorted, the topics in which offsets were committed by the transactions that wrote to this topic.
 	Inputs     []string `json:",omitempty"`
 	Partitions map[int32]Partition
 }
 
-// ProgressAt returns the time up to which group offsets and purges have all their results in the point.
+// ProgressAt returns the time up to which group offsets and purges may take effect, because the point contains all
+// results of the work that they stand for.
 func (t Topic) ProgressAt() int64 { return cmp.Or(t.AskedAt, t.At) }
 
 // AllGroups returns the groups of which the entry has some or all offsets, in order.
@@ -55,7 +56,7 @@ func (t Topic) AllGroups() []string {
 
 // Partition is one partition's part of a [Point].
 type Partition struct {
-	// No COMMIT marker at or above End counts.
+	// A COMMIT marker at or above End is not part of the point.
 	End int64
 	// Stable is the first offset of the earliest transaction that is open at End, or else End.
 	Stable int64
@@ -67,7 +68,8 @@ type Partition struct {
 	Offsets map[string]Offset `json:",omitempty"`
 }
 
-// needsRecordsBelow reports whether the log start has passed records that a group or a transaction would continue with.
+// needsRecordsBelow reports whether a log that begins at start has lost records that the point needs: those at a
+// group's offset, or those of an open transaction.
 func (p Partition) needsRecordsBelow(start int64) bool {
 	isGone := func(offset int64) bool { return p.Start <= offset && offset < min(start, p.End) }
 	for _, o := range p.Offsets {
@@ -82,7 +84,7 @@ func (p Partition) needsRecordsBelow(start int64) bool {
 type Copy struct {
 	// Start is the lowest offset that a rollback can keep or restore, and End is the log end.
 	Start, End int64
-	Undo       *Undo `json:",omitempty"` // by the stored point; nil if there is none, or it is not known yet
+	Undo       *Undo `json:",omitempty"` // what a rollback to the stored point undoes; nil if unknown or no point
 }
 
 // TopicFacts is the state of a mirror topic, for [Point.Next].
@@ -97,17 +99,18 @@ type TopicFacts struct {
 // Facts is what [Point.Next] needs to know besides the two points.
 type Facts struct {
 	Topics map[string]TopicFacts // all topics of the mirror that either point has
-	// Released is the time up to which group offsets and purges have taken effect. An older point would undo
-	// the results of that work.
+	// Released is the time up to which group offsets and purges have taken effect. A rollback to an older point would
+	// remove the results of work that they already count as done.
 	Released int64
-	// Overdue is the time before which a point may no longer hold them back.
+	// Overdue is the time before which a point may no longer hold back group offsets and purges.
 	Overdue int64
 }
 
-// Next returns the point to store, given that p is stored and computed has the usable results, if any.
+// Next returns the point to store. p is the stored point, and computed holds the newly computed sets that are usable,
+// if any.
 //
-// Each set is decided on its own. Its entries in different points do not fit together, so a stored set stays in
-// force until computed has all of its topics, or it expires.
+// Each set is decided on its own. A set's entries from different points do not fit together, so a stored set stays in
+// force until computed has all of its topics, or until the set expires.
 func (p Point) Next(computed Point, f Facts) Point {
 	stored := p.usable(f, func(name string, t Topic) bool { return t.Created == f.Topics[name].Created })
 	next := computed.usable(f, func(name string, t Topic) bool {
@@ -174,7 +177,8 @@ func (p Point) usable(f Facts, check func(name string, t Topic) bool) Point {
 	return out
 }
 
-// withStarts returns a computed entry with the current log starts, or with those of the stored one unless it is newer.
+// withStarts returns the computed entry t with its log starts filled in. They come from copies if t is newer than the
+// stored entry, and otherwise from the stored entry.
 func (t Topic) withStarts(stored Topic, copies map[int32]Copy) Topic {
 	partitions := make(map[int32]Partition, len(t.Partitions))
 	for index, p := range t.Partitions {
@@ -220,7 +224,8 @@ func (p Point) incomplete(f Facts, undo map[string]Undo) map[string]bool {
 	})
 }
 
-// keepUnreplaced adds the stored sets of which p lacks a topic, in place of the sets of p that overlap them.
+// keepUnreplaced adds to p each stored set of which p lacks a topic. The sets of p that overlap such a stored set are
+// removed.
 func (p Point) keepUnreplaced(stored Point) {
 	for {
 		kept := stored.Sets(func(name string, _ Topic) bool { return p[name].Partitions == nil })
@@ -258,7 +263,7 @@ func (p Point) SameState(other Point) bool {
 // Ends is the part of a [Point] that a target needs.
 type Ends map[string]TopicEnds
 
-// TopicEnds has [Topic].At, and [Partition].End of each partition.
+// TopicEnds holds a topic's [Topic].At, and the [Partition].End of each of its partitions.
 type TopicEnds struct {
 	At         int64
 	Partitions map[int32]int64

@@ -13,9 +13,9 @@ type Report struct {
 	// Joined means that the report does not continue an earlier one, because it is the first or because
 	// records have been removed in between. It then has a run for every transaction that is open.
 	Joined bool `json:",omitempty"`
-	// CleanAt is set in a first report that has every transactional batch that the log has ever had. It is
-	// a time up to which the log is known to have had none, and 0 otherwise. It must be 0 if the log may have
-	// skipped offsets of the source since the tracker started, because those may have held such batches.
+	// CleanAt is set only in a first report that includes every transactional batch that the log has ever had. It is a
+	// time up to which the log is known to have had no such batch. It must be 0 if the log may have skipped offsets of
+	// the source since the tracker started, because the skipped offsets may have held transactional batches.
 	CleanAt int64 `json:"-"`
 	End     int64
 	// Runs are in the order of their markers, and the open ones come last.

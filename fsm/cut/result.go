@@ -93,7 +93,8 @@ func (c *computation) findUnmatchedSets() map[*topic]bool {
 	return unmatched
 }
 
-// connectTopics puts the topics of each transaction into one set, together with the topic that it waits for.
+// connectTopics puts the topics of each transaction into one set. If the transaction is excluded, the set also gets the
+// topic whose missing records exclude it.
 func (c *computation) connectTopics() {
 	join := func(set *topic, l *log) *topic {
 		if l == nil || l.topic == nil {
@@ -200,8 +201,8 @@ func (c *computation) addOffsets(point Point) {
 	}
 }
 
-// prune forgets the transactions that are final: aborted or in the cut, and with all their markers known. It gives
-// up those that were read before the sweep overdue.
+// prune forgets the transactions that are final, which means aborted or in the cut, and with all their markers known.
+// It gives up the unresolved transactions whose decision was read before the time overdue.
 func (c *computation) prune(overdue int64) {
 	blocked := map[int64]bool{}
 	c.decisions = slices.DeleteFunc(c.decisions, func(d *decision) bool {
@@ -249,8 +250,8 @@ func (c *computation) prune(overdue int64) {
 	})
 }
 
-// giveUp makes a transaction part of the unknown history of the partitions that it touches. Their set waits until
-// the cut has passed it, and the other sets continue.
+// giveUp makes a transaction part of the unknown history of the partitions that it touches. The set of those partitions
+// has no new point until the cut has passed the transaction. Other sets continue.
 func (c *computation) giveUp(d *decision) {
 	for _, s := range d.streams {
 		if s.log.topic != nil || s.log == d.missing {
@@ -320,7 +321,8 @@ func (s *stream) compact() {
 	s.decisions, s.pruned = slices.Delete(s.decisions, 0, s.pruned), 0
 }
 
-// pruneSweeps drops the sweeps before the given one, except the last of each log. That loses precision only.
+// pruneSweeps drops the sweeps before the time oldest, except the last such sweep of each log. The tracker only loses
+// precision by that.
 func (c *computation) pruneSweeps(oldest int64) {
 	if len(c.decisions) > 0 {
 		oldest = min(oldest, c.decisions[0].after)

@@ -24,8 +24,9 @@ type Log interface {
 	// AppendMirrored appends batches with their offsets. Append gives them new ones, under the current epoch.
 	AppendMirrored(batches []byte) error
 	Append(batches []byte) error
-	// BeforeGap yields the log that was quarantined at a gap and reached at least up to end, beginning with
-	// the batch that contains from if it has that. It yields nothing if there is no such log.
+	// BeforeGap yields the earlier log that was quarantined at a gap, provided that it reached at least up to end. It
+	// begins with the batch that contains from, if that log has such a batch. It yields nothing if there is no such
+	// log.
 	BeforeGap(from, end int64) Batches
 	// RolledBack yields the batches that Truncate and RestartAt have removed during this stop.
 	RolledBack() Batches
@@ -78,8 +79,9 @@ func (r Rollback) Truncate() error {
 	return nil
 }
 
-// undoGap restores the log up to the point, and returns false if it is no longer available. It restores all of
-// it, because the point lacks the groups that have been idle, or whose first commit is not part of it.
+// undoGap restores the earlier log from the quarantine up to the point, and returns false if that log is no longer
+// available. It restores the log from its start, because the point has no offsets for the groups that have been idle,
+// or whose first commit is not part of the point.
 func (r Rollback) undoGap() (bool, error) {
 	start, mirrored, _ := r.Log.Bounds()
 	from, restart := int64(0), start > r.End
@@ -122,7 +124,7 @@ func (p Partition) isProcessed() bool {
 // nothing. Their producer IDs are retired, like those that precede MIRROR_PID_RESET.
 func (r Rollback) RestorePlain() error {
 	_, mirrored, end := r.Log.Bounds()
-	done := 0 // by an earlier attempt
+	done := 0 // the batches that an earlier attempt has already appended
 	for b, err := range r.Log.Read(mirrored, end) {
 		if err != nil {
 			return err

@@ -34,8 +34,8 @@ const (
 // Tracker computes the greatest consistent cut of one mirror. It keeps only the transactions that are
 // not in the cut yet. It is not safe for concurrent use.
 //
-// It needs no history. It begins anywhere in the logs, and returns a topic once the cut has passed
-// everything that it has not seen.
+// A tracker needs no history. It can begin anywhere in the logs, and returns a point for a topic once the cut has
+// passed all transactions that the tracker has not seen.
 type Tracker struct {
 	mirrored func(messages.TopicPartition) bool
 
@@ -47,7 +47,7 @@ type Tracker struct {
 	decisions []*decision // the unresolved ones, in the order in which they were read
 	groups    map[string]bool
 	plain     []plainCommit
-	newest    int64 // the latest sweep
+	newest    int64 // the time of the latest sweep
 	patience  int64 // the milliseconds after which an unresolved transaction is given up
 
 	ignored    map[string]bool   // the topics that decisions have listed while they were not mirrored
@@ -57,8 +57,8 @@ type Tracker struct {
 // producer is what __transaction_state has shown of a producer ID.
 type producer struct {
 	log *log
-	// All transactions of the producer that the tracker does not hold had written their markers before the
-	// record at offset since. Their epochs are at most sinceEpoch.
+	// All of the producer's transactions that the tracker does not hold had written their markers before the record at
+	// the offset since was written. Their epochs are at most sinceEpoch.
 	since      int64
 	sinceEpoch int16
 	// Decisions that have not been read yet have at least the epoch nextEpoch.
@@ -75,19 +75,22 @@ type decision struct {
 	producer  txns.Producer
 	committed bool
 	log       *log
-	after     int64     // the last sweep without the record
-	readAt    int64     // the latest sweep when it was read
+	after     int64     // the last sweep that does not contain the record
+	readAt    int64     // the latest sweep at the time when the record was read
 	complete  int64     // the offset of its Complete record, or messages.NoOffset
 	streams   []*stream // one for each partition that it lists
 	previous  *decision // the previous commit of its transactional ID
 
-	completeIn int64 // the first sweep with its Complete record
+	completeIn int64 // the first sweep that contains the Complete record
 	missing    *log  // a partition that may lack some of its data
-	copied     bool  // an earlier cut had proof of all its data, which a log loses when it joins again
-	cause      *log  // why it is excluded, or nil
+	// copied means that an earlier cut proved that the logs have all of the data. A log loses that proof when it joins
+	// again.
+	copied bool
+	cause  *log // the log whose missing records exclude the transaction, or nil
 }
 
-// plainCommit is an offset that a transactional group committed or lost outside a transaction.
+// plainCommit is a commit or a deletion of an offset outside a transaction, by a group that also commits in
+// transactions.
 type plainCommit struct {
 	Commit
 	log *log
@@ -126,9 +129,9 @@ func (t *Tracker) logOf(tp messages.TopicPartition) *log {
 	return l
 }
 
-// Track makes a mirrored partition part of the cut. Before each call of [Tracker.Advance], the caller must
-// track all partitions of the topics in [Tracker.Positions]. A partition that a stored point lacked would keep
-// its part of a later transaction, while the other partitions rolled theirs back.
+// Track makes a mirrored partition part of the cut. Before each call of [Tracker.Advance], the caller must track all
+// partitions of the topics in [Tracker.Positions]. If a stored point lacked a partition, that partition would keep its
+// records of a later transaction while the other partitions rolled theirs back.
 func (t *Tracker) Track(tp messages.TopicPartition) { t.logOf(tp) }
 
 // Positions returns the offset at which the next report or transaction record of each log must begin. It
@@ -194,8 +197,8 @@ func (t *Tracker) AddTransaction(partition int32, offset int64, r txns.Record) {
 	}
 }
 
-// discard drops a Prepare record that no Complete record follows. The coordinator saw its append fail and
-// went on, so it decided nothing.
+// discard drops a Prepare record that is not followed by its Complete record. The source's coordinator saw the append
+// of that record fail and continued without it, so the record decided nothing.
 func (t *Tracker) discard(id *txnID) {
 	d := id.pending
 	for _, s := range d.streams {
@@ -308,7 +311,7 @@ func (l *log) dropRuns() {
 	for _, s := range l.streams {
 		s.runs, s.open, s.before = nil, nil, bounds{earlier, earlier}
 		for i, d := range s.decisions {
-			if d.copied { // so later data cannot belong to it
+			if d.copied { // so data that arrives later cannot belong to this decision
 				s.before = bounds{i, i}
 			}
 		}
@@ -323,13 +326,13 @@ type Result struct {
 	Waiting []string
 	// Sets has the name of the set of each topic in Point or Waiting.
 	Sets map[string]string
-	// Holders has, for each set or waiting topic that is held back, the log whose records are missing.
+	// Holders names, for each set or waiting topic that is held back, the log whose records are missing.
 	Holders map[string]messages.TopicPartition
-	// Unmatched has the topics whose set excludes a transaction that cannot be told from its neighbors. Its exclusion
-	// then spreads to the earlier ones, however many records arrive.
+	// Unmatched holds the topics whose set excludes a transaction that cannot be told apart from its producer's
+	// adjacent transactions. The exclusion then spreads to the earlier transactions, however many records arrive.
 	Unmatched map[string]bool
-	// Unknown has the sets whose applications or offsets the tracker does not know completely, each with a time. An
-	// ordinary offset sync must have begun since then and taken effect before their point is usable.
+	// Unknown holds the sets whose applications or offsets the tracker does not know completely, each with a time. Such
+	// a set's point is usable only once an ordinary offset sync that began after that time has taken effect.
 	Unknown map[string]int64
 	// Unread lists the groups for which the tracker needs [Tracker.AddOffsets].
 	Unread []string
@@ -349,8 +352,8 @@ type Warmup struct {
 	Unsynced bool  // see [Topic.Unsynced]
 }
 
-// Usable returns the sets that may be stored. One that is stored already and has shown no transaction does not wait
-// for the offset sync, because it holds that back itself.
+// Usable returns the sets that may be stored. A set that is already stored and has shown no transaction does not wait
+// for the offset sync, because its own stored point holds that sync back.
 func (r Result) Usable(w Warmup, stored Point) Point {
 	observed := r.Point.Sets(func(_ string, t Topic) bool { return t.Observed })
 	continued := r.Point.Sets(func(name string, _ Topic) bool { return stored[name].Partitions != nil })

@@ -31,7 +31,8 @@ func (u Undo) Plus(other Undo) Undo {
 
 func (u Undo) isExcessive() bool { return u.LastCommit-u.FirstCommit > UndoSpanMax.Milliseconds() }
 
-// Tail follows the end of a log, and tells what a rollback would undo there. It reads only batch headers and markers.
+// Tail follows the end of a log, and computes what a rollback would undo in that log. It reads only batch headers and
+// markers.
 type Tail struct {
 	from, next int64
 	open       map[int64]int64 // the records of each producer's open transaction
@@ -69,7 +70,8 @@ func (t *Tail) Add(h batch.Header, raw []byte) {
 	delete(t.open, h.ProducerID)
 }
 
-// Undo returns what a rollback to p undoes of the batches so far. The tail then no longer serves earlier points.
+// Undo returns what a rollback to p undoes among the batches added so far. Afterwards, the tail no longer serves points
+// that are earlier than p.
 func (t *Tail) Undo(p Partition) (u Undo) {
 	t.commits = slices.DeleteFunc(t.commits, func(c tailCommit) bool { return c.marker < p.End })
 	t.from = max(t.from, p.Stable)

@@ -23,7 +23,7 @@ var (
 
 // Record is a change to the stored history. A nil Value deletes the record. The changes must be stored in order.
 type Record struct {
-	At    int64 // the time of a point, or notesAt
+	At    int64 // the record's key: the time of a point, or notesAt
 	Value []byte
 }
 
@@ -32,7 +32,7 @@ const notesAt = 0
 
 // delta is a stored point. It has only the topics that differ from the point before.
 type delta struct {
-	// CompleteAt applies to the entries that have none.
+	// CompleteAt applies to the entries whose own CompleteAt is 0.
 	CompleteAt int64
 	// Versions is the sum of [Entry].Taken over all mirrored topics of the point. It reveals a missing record.
 	Versions int64
@@ -66,8 +66,8 @@ func decodeDelta(value []byte) (d delta, err error) {
 	return d.flipped(), err
 }
 
-// flipped replaces the offsets near the end of each log with their distance from it, which is short and often 0. Doing
-// that twice restores them.
+// flipped replaces the offsets near the end of each log with their distance from that end, which is small and often 0,
+// and so compresses well. Applying it twice restores the offsets.
 func (d delta) flipped() delta {
 	topics := make(map[string]Entry, len(d.Topics))
 	for name, e := range d.Topics {

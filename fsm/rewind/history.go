@@ -11,18 +11,19 @@ import (
 const (
 	// Span is the least time that the history covers.
 	Span = 24 * time.Hour
-	// currentMillis is how far a topic's window may begin before its point for the topic to count as current. The current
-	// topics share one time, so that an idle one does not change.
+	// A topic counts as current if its CompleteAt is at most currentMillis before the point. All current topics share
+	// one CompleteAt, so that the entry of an idle topic does not change from point to point.
 	currentMillis = 30_000
 )
 
-// History is the restore points of one mirror. It keeps them encoded, apart from the newest. A method that returns records
-// has already applied them, so after a failure to store them the history must be loaded again. It is not safe for concurrent use.
+// History holds the restore points of one mirror. It keeps them encoded, except for the newest. A method that returns
+// records has already applied them to the history, so the history must be loaded again if storing them fails. A History
+// is not safe for concurrent use.
 type History struct {
 	Notes
-	times   []int64          // of the points, in order
+	times   []int64          // the times of the points, in order
 	encoded map[int64][]byte // each point's delta, by time
-	// versions has, by topic and in order, the times of the points whose delta has the topic.
+	// versions holds, for each topic, the sorted times of the points whose delta includes the topic.
 	versions map[string][]int64
 	latest   map[string]Entry
 	holds    Holds
@@ -102,7 +103,8 @@ func (h *History) firstFrom(at int64) int64 {
 	return 0
 }
 
-// Add adds the result of [History.Next]. It changes nothing if it fails with [ErrTooLarge].
+// Add adds p, a result of [History.Next], and returns the record to store. It changes nothing if it fails with
+// [ErrTooLarge].
 func (h *History) Add(p Point) (Record, error) {
 	d := delta{CompleteAt: p.At, Topics: map[string]Entry{}}
 	for name, e := range p.Topics {
@@ -178,7 +180,7 @@ func (h *History) read(wanted map[string]int64) (map[string]Entry, error) {
 	return out, nil
 }
 
-// spacing returns how far apart the points of an age are kept.
+// spacing returns the interval at which points of the given age are kept.
 func spacing(age time.Duration) time.Duration {
 	switch {
 	case age < 2*time.Hour:
@@ -222,7 +224,8 @@ func (h *History) Thin(now int64, window time.Duration, inUse []int64) (records 
 	return records, nil
 }
 
-// remove passes the versions that the next point still uses on to it.
+// remove deletes the point with index i. The topic versions that the next point still uses move into that point's
+// delta.
 func (h *History) remove(i int) (records []Record, _ error) {
 	at, next := h.times[i], h.times[i+1]
 	var passed []string
@@ -252,7 +255,8 @@ func (h *History) remove(i int) (records []Record, _ error) {
 	return append(records, Record{At: at}), nil
 }
 
-// merge adds topics of one point to the next. The oldest point need not say that a topic has ended.
+// merge copies the entries of topics from the delta at the time at into the delta at next, and returns the latter
+// encoded. If at is the oldest point, it drops the topics that have ended, because no earlier point has them.
 func (h *History) merge(at, next int64, topics []string, isOldest bool) ([]byte, error) {
 	from, err := decodeDelta(h.encoded[at])
 	if err != nil {

@@ -16,14 +16,14 @@ const producersShown = 10
 
 // Count is what the leader of a partition has found out about its rewind.
 type Count struct {
-	// Records and Writers are those of a [Tally], which has Uncounted offsets to go.
+	// Records and Writers come from a [Tally]. Uncounted is the number of offsets that the tally has not read yet.
 	Records, Uncounted int64   `json:",omitempty"`
 	Writers            []int64 `json:",omitempty"`
 	// Problem says why the log cannot reach the point, as a clause.
 	Problem string `json:",omitempty"`
 	// CopyBytes is how much of the log each replica's quarantine copies.
 	CopyBytes int64 `json:",omitempty"`
-	// HasGap means that the source has deleted records since the point before they were copied.
+	// HasGap means that, since the point, the source has deleted records that had not been copied yet.
 	HasGap bool `json:",omitempty"`
 	// Written and Producers are as in [messages.RewindTopic].
 	Written   bool    `json:",omitempty"`
@@ -32,7 +32,8 @@ type Count struct {
 
 // Planner decides what a rewind does. [History.Plan] returns one that lacks only the counts.
 type Planner struct {
-	// Point has the topics of the request that can return to it, with no partitions for those that the source has created since.
+	// Point holds the requested topics that can return to the restore point. A topic that the source has created since
+	// has no partitions in it.
 	Point messages.RestorePoint
 
 	request messages.RewindRequest
@@ -42,8 +43,8 @@ type Planner struct {
 	plan    messages.RewindPlan
 }
 
-// Resolve returns the time of the point that a request selects. windowed limits that to the window. The error wraps
-// messages.ErrInvalidRequest, and says which times are available.
+// Resolve returns the time of the point that a request selects. If windowed is set, the point must be in the rewind
+// window. The error wraps messages.ErrInvalidRequest, and says which times are available.
 func (h *History) Resolve(t messages.RewindTime, now int64, windowed bool) (int64, error) {
 	asked, oldest, name := cmp.Or(t.At, now-t.AgoMillis), h.Oldest(), "history"
 	if windowed {
@@ -137,7 +138,8 @@ func (h *History) Plan(at int64, request messages.RewindRequest, now Observation
 	return p, nil
 }
 
-// Stopped returns what the topics of a rewind that has begun return to. It omits the kept ones about which the point says nothing.
+// Stopped returns the restore point for the topics of a rewind that has begun. created holds each topic's creation
+// offset. The result omits the kept topics about which the point says nothing.
 func (h *History) Stopped(at int64, created map[string]int64) (messages.RestorePoint, error) {
 	point, err := h.Point(at)
 	out := messages.RestorePoint{At: at, Topics: map[string]messages.RestoreTopic{}}
@@ -244,7 +246,8 @@ func changedConfigs(now, then map[string]string) map[string]string {
 	return changes
 }
 
-// checkKept refuses to keep a part of a transaction. writers has each topic's [Count].Writers.
+// checkKept refuses to keep a topic if that would keep only a part of a transaction. writers holds each topic's
+// [Count].Writers.
 func (p *Planner) checkKept(writers map[string][]int64) {
 	type writer struct {
 		set      string
@@ -299,7 +302,8 @@ func (p *Planner) addGroups() {
 	}
 }
 
-// Moves returns the offsets that the groups get, by group and topic. One that a group did not have at the point is messages.NoOffset.
+// Moves returns the offsets that the groups get in a rewind, by group and topic. If a group had no offset in a
+// partition at the point, it gets messages.NoOffset there.
 func Moves(point messages.RestorePoint, now map[string]Group) map[string]map[string][]messages.PartitionOffset {
 	moves := map[string]map[string][]messages.PartitionOffset{}
 	add := func(group, topic string, offsets ...messages.PartitionOffset) {

@@ -27,14 +27,14 @@ type Entry struct {
 	Incomplete bool `json:"incomplete,omitempty"`
 	// Ended means that the topic is no longer mirrored.
 	Ended bool `json:"ended,omitempty"`
-	// ValidFrom is the time of the first point that no truncation has made void.
+	// ValidFrom is the time of the first point that no later truncation has invalidated.
 	ValidFrom int64 `json:"validFrom,omitempty"`
 	// HeldFrom is the time of the first point since which the window has applied without a break, or 0.
 	HeldFrom int64 `json:"heldFrom,omitempty"`
 	// Backfilled counts the leading partitions that the source may have had before they were mirrored. The others were
 	// mirrored from their creation.
 	Backfilled int32 `json:"backfilled,omitempty"`
-	// Lineages has [Log].Lineage of each partition.
+	// Lineages holds the [Log].Lineage of each partition.
 	Lineages []int64 `json:"lineages,omitempty"`
 }
 
@@ -46,7 +46,7 @@ type Log struct {
 	End      int64 `json:",omitempty"`
 	// Stable is at most the first offset of any transaction that is open at End.
 	Stable int64 `json:",omitempty"`
-	// Lineage changes with each truncation. Cuts has the latest ones, if this leader has made them.
+	// Lineage changes with each truncation. Cuts lists the latest truncations, if this leader has made them.
 	Lineage int64 `json:",omitempty"`
 	Cuts    []Cut `json:",omitempty"`
 	// CompleteAt is the start of the partition's window, or 0.
@@ -56,10 +56,10 @@ type Log struct {
 	Transactional bool `json:",omitempty"`
 }
 
-// Cut is a truncation to an offset, which has changed the lineage of a log.
+// Cut is a truncation to Offset, which changed the log's lineage from Before to After.
 type Cut struct{ Before, After, Offset int64 }
 
-// keeps reports whether the log still has what it had below an offset in an earlier lineage.
+// keeps reports whether the log still has the records that it had below the given offset when it had the given lineage.
 func (l Log) keeps(lineage, below int64) bool {
 	for _, c := range l.Cuts {
 		if c.Before == lineage && c.Offset >= below {
@@ -75,11 +75,13 @@ type Group struct {
 	Live    bool                                  `json:",omitempty"` // it has members
 }
 
-// Observation is a mirror at one moment. So that no progress is ahead of its results, the fields must be read in their order.
+// Observation is the state of a mirror at one moment. Its fields must be read in the order of their declaration, so
+// that no progress is ahead of its results.
 type Observation struct {
 	// Groups has the groups that the mirror selects.
 	Groups map[string]Group
-	// Earlier provides the log starts, and the ends of the progress topics. It and Logs omit the partitions whose leader did not respond.
+	// Earlier is the first reading of the logs. It provides the log starts, and the ends of the progress topics. Both
+	// Earlier and Logs omit the partitions whose leader did not respond.
 	Earlier    map[messages.TopicPartition]Log
 	Consistent cut.Point
 	Logs       map[messages.TopicPartition]Log
@@ -95,14 +97,14 @@ type Topic struct {
 	Configs, Deferred map[string]string
 	Progress          bool // it is a progress topic
 	Held              bool // the window applies to it
-	// Pending means that its group offsets or configs have not been copied since it was started.
+	// Pending means that the topic's group offsets or configs have not been copied since mirroring of it started.
 	Pending bool
 	// Unsynced means that this coordinator has not copied its group offsets yet.
 	Unsynced bool
 	// Overtaken means that it is so far behind the source that group offsets no longer wait for it.
 	Overtaken bool
-	// Appeared has an element for each partition: a time at which the source did not have it yet, if it has been mirrored since its
-	// creation, and otherwise 0.
+	// Appeared has an element for each partition. If the partition has been mirrored since its creation, the element is
+	// a time at which the source did not have the partition yet. Otherwise it is 0.
 	Appeared []int64
 }
 
@@ -138,7 +140,7 @@ func (h *History) Next(o Observation) Point {
 	return next
 }
 
-// reading makes one topic's entry.
+// reading holds the inputs from which one topic's entry is built.
 type reading struct {
 	Observation
 	name   string
@@ -214,7 +216,7 @@ func (r reading) addPartition(e *Entry, index int32, consistent cut.Topic) {
 	e.Partitions, e.CompleteAt, e.Incomplete = append(e.Partitions, p), min(e.CompleteAt, completeAt), e.Incomplete || completeAt == 0
 }
 
-// withOffsetsOf replaces the offsets that a failover takes from the consistent point.
+// withOffsetsOf returns offsets with those replaced that a failover would take from the consistent point.
 func withOffsetsOf(consistent cut.Topic, offsets map[string][]messages.PartitionOffset) map[string][]messages.PartitionOffset {
 	groups := consistent.AllGroups()
 	if len(groups) == 0 {
@@ -247,7 +249,8 @@ func (o Observation) IsComplete() bool {
 	return len(o.Earlier) >= partitions && len(o.Logs) >= partitions
 }
 
-// Imported returns a point of the source as one of the observed mirror. The topics that it lacks count as incomplete.
+// Imported converts a restore point of the source into a point of the observed mirror. Mirrored topics that the
+// source's point lacks count as incomplete.
 func Imported(source messages.RestorePoint, o Observation) Point {
 	p := Point{At: source.At, Topics: map[string]Entry{}}
 	for name, t := range o.Topics {

@@ -5,19 +5,22 @@ import (
 	"time"
 )
 
-// RemovalSpan is the time within which the source must remove more than half of a topic early for that to be a risk.
+// RemovalSpan is the period over which early removals are added up. It is a risk if the source removes more than half
+// of a topic within this period.
 const RemovalSpan = 10 * time.Minute
 
 // Removal records that the source has removed most of a topic before it had expired.
 type Removal struct {
 	Topic   string
 	Created int64 // as in [Entry]
-	// At is when it began, and Before a time before its cause, which may be a shorter retention.
+	// At is when the removal began. Before is a time before its cause, which may be an earlier change to a shorter
+	// retention.
 	At, Before int64
 	// Event is the same for the removals that one waiver acknowledges.
 	Event   int64
 	Offsets int64
-	// WaivedAt is when it was first seen to be waived, or 0. Only later removals count towards the next one.
+	// WaivedAt is when the removal was first seen to be waived, or 0. Only offsets that are removed after that count
+	// towards the topic's next Removal.
 	WaivedAt int64
 }
 
@@ -29,7 +32,8 @@ type Remains struct {
 	Early []Early `json:",omitempty"` // within the last RemovalSpan
 	// Left counts the offsets that the source still has.
 	Left int64
-	// Quarantined counts the removed offsets that the quarantine has gained since a time, and ExpireAt is when the first of them expire.
+	// Quarantined counts the removed offsets that the quarantine has gained since the time in the request. ExpireAt is
+	// when the first of them expire.
 	Quarantined, ExpireAt int64 `json:",omitempty"`
 }
 
@@ -49,7 +53,7 @@ func (n *Notes) NoteRemoval(now int64, topic string, created int64, partitions [
 			}
 		}
 	}
-	if i >= 0 && n.Removals[i].WaivedAt == 0 { // the other partitions follow
+	if i >= 0 && n.Removals[i].WaivedAt == 0 { // a removal is already open, and further partitions may add to it
 		open := &n.Removals[i]
 		grown := found.At <= open.At && found.Offsets > open.Offsets
 		if grown {

@@ -9,11 +9,11 @@ import (
 // Holds says, by topic, which records the window needs. It must not be modified.
 type Holds map[string]TopicHolds
 
-// TopicHolds has the holds of a topic's partitions. One that it lacks needs all of its records.
+// TopicHolds has the holds of a topic's partitions. A partition that is missing from it needs all of its records.
 type TopicHolds struct {
 	Created    int64 // as in [Entry]
 	Partitions []Hold
-	version    int64 // the time of the record that they come from
+	version    int64 // the time of the point that the holds come from
 }
 
 // Hold has the offsets at which the removal of a partition's records stops.
@@ -44,8 +44,8 @@ const (
 // shrinkShare is the part of its points that the window gives up in one step while space is tight.
 const shrinkShare = 4
 
-// Advance moves the start of the window, and reports whether the notes have changed. The points in use stay part of it,
-// unless space is short.
+// Advance moves the start of the window, and reports whether the notes have changed. The points in inUse stay in the
+// window, unless disk space is short.
 func (h *History) Advance(now int64, window time.Duration, inUse []int64, space Space) bool {
 	before := h.Notes
 	full := h.Find(now - window.Milliseconds())
@@ -76,8 +76,8 @@ func (h *History) reachOf(e Entry) int64 {
 	return h.firstFrom(max(h.HeldFrom, e.HeldFrom))
 }
 
-// Holds returns what the window needs, and whether that has changed since the last call. The notes and the points must have
-// been stored, because what the holds release is gone for good.
+// Holds returns which records the window needs, and whether that has changed since the last call. The notes and the
+// points must have been stored first, because records that the holds release are deleted for good.
 func (h *History) Holds() (_ Holds, changed bool, _ error) {
 	next, wanted := Holds{}, map[string]int64{}
 	for name, e := range h.latest {
@@ -115,7 +115,8 @@ func holdsOf(e Entry, version int64) TopicHolds {
 type Reach struct {
 	// Oldest is the time of the oldest point to which any topic can be rewound, or 0.
 	Oldest int64
-	// Shorter has the topics that reach less far, by the time of their oldest point. That is 0 for those without one.
+	// Shorter groups the topics that cannot be rewound as far as Oldest, by the time of their oldest point. That time
+	// is 0 for topics without a point.
 	Shorter map[int64][]string
 }
 
@@ -129,7 +130,7 @@ func (h *History) Reach() Reach {
 	}
 	for name, e := range h.latest {
 		from := h.reachOf(e)
-		isNew := e.Backfilled == 0 && e.ValidFrom == 0 && from != 0 && from == h.versions[name][0] // it was empty before
+		isNew := e.Backfilled == 0 && e.ValidFrom == 0 && from != 0 && from == h.versions[name][0] // the topic did not exist before its first point
 		if !e.Ended && from != r.Oldest && !isNew {
 			r.Shorter[from] = append(r.Shorter[from], name)
 		}

@@ -42,8 +42,8 @@ type Gate struct {
 	at, released atomic.Pointer[time.Time]
 	wanted       atomic.Bool // Horizon was called since the coordinator was last asked
 	patterns     atomic.Pointer[progressPatterns]
-	// overtaken lists, sorted, the topics whose consistent point is so old that it no longer caps released. A failover
-	// may still roll these topics back to that point.
+	// overtaken lists, sorted, the topics that may still roll back to a consistent point although that point no longer
+	// caps released.
 	overtaken atomic.Pointer[[]string]
 	// heldGroups names the groups whose newest offsets are held back. The offset sync sets it.
 	heldGroups atomic.Pointer[[]string]
