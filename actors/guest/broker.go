@@ -63,11 +63,12 @@ type State struct {
 	Address string // of its inter-broker listener
 	// Registration has the epoch -1, which the target rejects, while the guest is not registered.
 	Registration target.Registration
-	// OfflineAt is when it was last fenced or unregistered. The target's brokers cannot have fetched from it before then.
+	// OfflineAt is when the guest was last a fenced or unregistered broker. The target's brokers cannot have fetched
+	// from it before then.
 	OfflineAt time.Time
 	// RemovedAt has the times at which someone last removed the registration, oldest first. It must not be modified.
 	RemovedAt []time.Time
-	Problem   error // of the last heartbeat
+	Problem   error // the error of the last heartbeat
 	Rejection error // why the listener last rejected a connection
 }
 
@@ -112,7 +113,8 @@ func (b *Broker) update(change func(*State)) {
 	change(&b.state)
 }
 
-// SetUnfenced says whether the guest asks to be unfenced, so that it can join ISRs. It is also cordoned then.
+// SetUnfenced says whether the guest asks to be an unfenced broker, which it must be to join ISRs. An unfenced guest is
+// also cordoned.
 func (b *Broker) SetUnfenced(unfenced bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -182,12 +184,13 @@ func (b *Broker) keepAlive(ctx context.Context, a target.Applicant) {
 			}
 		})
 	}
-	// Without this request, the session timeout has the same effect later.
+	// Ask to be fenced now. If this request fails, the session timeout has the same effect later.
 	_ = b.heartbeat(context.WithoutCancel(ctx), true)
 }
 
-// register registers the guest, unless it is registered with the feature versions that the controller supports. By
-// advertising those, it never blocks an upgrade for long. a.Features has those that it last advertised.
+// register registers the guest, unless it is already registered with the feature versions that the controller supports.
+// Because the guest advertises those versions, it never blocks an upgrade for long. a.Features holds the versions that
+// it last advertised.
 func (b *Broker) register(ctx context.Context, a *target.Applicant) (err error) {
 	// Wait for the response even if ctx ends. An abandoned request could arrive after the guest has been
 	// unregistered, and register it again.
@@ -231,7 +234,8 @@ func (b *Broker) WhileUncordoned(ctx context.Context, assign func()) error {
 	return cmp.Or(err, announce(context.WithoutCancel(ctx), false))
 }
 
-// heartbeat sends one heartbeat if the guest is registered. With last, it asks to be fenced.
+// heartbeat sends one heartbeat if the guest is registered. If last is set, the heartbeat asks the target to fence the
+// guest.
 func (b *Broker) heartbeat(ctx context.Context, last bool) error {
 	b.heartbeats.Lock()
 	defer b.heartbeats.Unlock()

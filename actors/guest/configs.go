@@ -15,27 +15,27 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// This file has what the target's configs mean for the copied topics.
+// This file decides how the target's configs affect the copied topics.
 
 // SegmentBytesMin is the lowest segment.bytes since Kafka 4.0.
 const SegmentBytesMin = 1 << 20
 
-// The harm that the target's value of a config does, compared with this cluster's.
+// The results of [ConfigHarm], which say what harm the target's value of a config does compared with this cluster's.
 const (
 	DeletesRecords = "the target deletes records that Kagami keeps"
 	RejectsWrites  = "the target rejects writes that Kagami accepts"
 )
 
-// Policy holds the settings of the target's nodes that give its configs and ACLs their meaning.
+// Policy holds the settings of the target's nodes that decide how its topic configs and ACLs take effect.
 type Policy struct {
-	Defaults config.Values // of topic configs
+	Defaults config.Values // the target's defaults for topic configs
 	// Configs has the effective configs of one broker. It must not be modified.
 	Configs map[string]string
 	// MayAllowEveryone is set unless every node is known to deny access to a resource without ACLs.
 	MayAllowEveryone bool
 }
 
-// ReadPolicy asks the controller and the hosts. It fails unless a host responds.
+// ReadPolicy reads the policy from the target's controller and hosts. It fails unless at least one host responds.
 func ReadPolicy(ctx context.Context, cluster *target.Cluster, controller *target.Controller, hosts []target.Broker) (policy Policy, _ error) {
 	configs, err := controller.Configs(ctx)
 	policy.MayAllowEveryone = err != nil || mayAllowEveryone(configs)
@@ -120,7 +120,8 @@ func SourceMinISR(t *metadata.Topic) int {
 	return n
 }
 
-// PlanTopic returns the copy of a local topic for a cluster with the given defaults, and its min.insync.replicas there.
+// PlanTopic returns how a local topic is created on a target with the given defaults, and the min.insync.replicas that
+// it has on that target.
 func (s *Service) PlanTopic(t *metadata.Topic, replicas int16, defaults config.Values) (_ messages.PlannedTopic, minISR int) {
 	configs, local := map[string]string{}, s.TopicValues(t)
 	for key, value := range s.Overrides(t) {

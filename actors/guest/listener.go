@@ -86,7 +86,8 @@ func isPrivate(e target.Endpoint, host target.Broker) bool {
 	return e.Protocol == "PLAINTEXT" && slices.ContainsFunc(host.Endpoints, func(other target.Endpoint) bool { return other.Protocol != e.Protocol })
 }
 
-// listen opens the guest's listeners. Those for clients get the protocols that they have on hosts.
+// listen opens the guest's listeners. Each client listener gets the security protocol of the hosts' listener with the
+// same name.
 func (s *Service) listen(ctx context.Context, guest messages.Guest, settings target.ListenerSettings, hosts []target.Broker, b *Broker) (Listener, error) {
 	settings.Clients = slices.Clone(settings.Clients)
 	for i, client := range settings.Clients {

@@ -18,8 +18,9 @@ import (
 // FindingsMax limits each list of findings in a plan.
 const FindingsMax = 50
 
-// Plan checks whether a cluster can take a guest. It changes nothing on either cluster. Its user runs every check whose
-// inputs it has, so that the operator learns all refusals at once, and names the others.
+// Plan checks whether a guest can join a cluster. It changes nothing on either cluster. The caller should run every
+// check whose inputs are available, so that the operator learns all refusals at once, and name the remaining checks
+// with [Plan.Skip].
 type Plan struct {
 	*Service
 	Connection
@@ -75,8 +76,8 @@ func (p *Plan) Skip(checks, needs string) {
 	p.NotChecked = append(p.NotChecked, checks+", for lack of "+needs)
 }
 
-// Passed turns the error of a check into a refusal, and reports whether there was none. It does not repeat
-// the refusal of the user's permissions on the cluster.
+// Passed turns the error of a check into a refusal, and reports whether there was no error. If missing permissions on
+// the cluster have already been refused and caused the error, the check counts as skipped instead.
 func (p *Plan) Passed(check string, err error) bool {
 	switch {
 	case err == nil:
@@ -88,8 +89,9 @@ func (p *Plan) Passed(check string, err error) bool {
 	return err == nil
 }
 
-// Inspect checks the target's version and the user's permissions on it and on the topics. reachable means that a broker
-// has responded, and connected that the controllers have too. Only then are the other fields set.
+// Inspect checks the target's version, and the user's permissions on the cluster and on the topics. reachable means
+// that a broker has responded. connected means that the controllers have responded too, and only then are View, Policy
+// and Hosts set.
 func (p *Plan) Inspect(ctx context.Context, topics []string) (reachable, connected bool) {
 	if !p.Passed("the target", p.describeTarget(ctx)) {
 		p.Skip("everything else on the target", "a reachable Kafka cluster in KRaft mode")
@@ -253,7 +255,8 @@ func (p *Plan) CheckHostRules(acls []messages.ACL) {
 	}
 }
 
-// ReplicationFactor returns that of new topics. requested is the operator's choice, or 0.
+// ReplicationFactor returns the replication factor of new topics on the target. requested is the operator's choice, or
+// 0.
 func (p *Plan) ReplicationFactor(requested int16) int16 {
 	const usualReplicas = 3
 	return cmp.Or(requested, int16(max(p.Description.ReplicationFactor, min(usualReplicas, len(p.Hosts)))))

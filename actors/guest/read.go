@@ -80,7 +80,8 @@ func (s *Service) readLocal(req ReadRequest) (_ []byte, release func(), _ error)
 	return *buf, func() { readBuffers.Put(buf) }, nil
 }
 
-// completeJump adds the marker if a read has only the empty batch of an offset jump, whatever the limits of the read.
+// completeJump appends the marker of an offset jump if a read returned only the jump's empty first batch. The two must
+// be sent together, even if that exceeds the limits of the read.
 func completeJump(log persistence.Log, batches []byte) ([]byte, error) {
 	h, _ := batch.ParseHeader(batches)
 	if !h.BeginsJump() || len(batches) > h.Size() {

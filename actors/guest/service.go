@@ -84,7 +84,7 @@ type Shares interface {
 	DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error)
 }
 
-// Service is what the guests of all nodes need from this one. It is safe for concurrent use.
+// Service gives a guest on any node access to this node's logs and groups. It is safe for concurrent use.
 type Service struct {
 	Config
 	lingering sync.Map // the functions that close the listeners of guests that have left
@@ -135,8 +135,8 @@ func (s *Service) NodeSettings() config.Values { return config.BrokerValues(s.No
 // HasAuthorizer reports whether this cluster enforces ACLs.
 func (s *Service) HasAuthorizer() bool { return s.NodeSettings().String(config.AuthorizerClass) != "" }
 
-// OpenSettings combines the settings that an operator gave with the configs of a mirror. If given is nil, it uses
-// the stored ones.
+// OpenSettings combines the settings that an operator gave with the configs of a mirror. If given is nil, it uses the
+// settings that are stored with the mirror.
 func (s *Service) OpenSettings(mirror string, given map[string]string) (target.Settings, error) {
 	m := s.Store.Image().Mirror(mirror)
 	if m == nil {

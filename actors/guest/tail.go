@@ -39,7 +39,7 @@ type Tail struct {
 	// CompactedEpochs lists the leader epochs in which the target has received copies of local batches
 	// that compaction may have removed or rewritten since.
 	CompactedEpochs []int32
-	// ID is that of the mirror's handback or target, whose end cancels the work.
+	// ID identifies the mirror's handback or target. The work is cancelled when that handback or target ends.
 	Mirror, ID string
 	// Principal and Detail describe the quarantine entry.
 	Principal, Detail string
@@ -170,8 +170,9 @@ func (s *Service) isCancelled(req Tail) bool {
 	return t != nil && t.ID == req.ID && !t.Feeds()
 }
 
-// tailFilter finds the target's batches that the local log lacks. The target has others beyond the
-// divergence point if an aborted handback has copied them, and restoring those would duplicate records.
+// tailFilter finds the target's batches that the local log lacks. Beyond the point of divergence, the target can also
+// have batches that the local log has, if an aborted handback copied them. Those are not quarantined, because restoring
+// them would duplicate records.
 type tailFilter struct {
 	start, end      int64                              // of the local log
 	compactedEpochs []int32                            // see [Tail.CompactedEpochs]

@@ -8,7 +8,7 @@ import (
 // Throttle limits the bytes that a guest transfers. The zero value is unlimited. It is safe for concurrent use.
 type Throttle struct {
 	mu    sync.Mutex
-	rate  int64     // in bytes per second, for which until was computed
+	rate  int64     // the rate in bytes per second for which until was computed
 	until time.Time // no read is allowed before then
 }
 

@@ -24,7 +24,7 @@ type Checked struct {
 	Topics  []protection.Finding // about topics that are not being copied
 	Others  []protection.Finding
 	Pending []protection.Check // may have repetitions
-	// Earlier has the stored risks, while checks are pending that may find them again.
+	// Earlier holds the stored risks. It is set only while checks are pending that may find those risks again.
 	Earlier []protection.Finding
 	Source  protection.SourceKind
 }
@@ -64,7 +64,7 @@ func (h *mirrorHandle) checked(local source.Local) Checked {
 	return c
 }
 
-// passPoll is how often CheckNow looks whether its pass has ended.
+// passPoll is how often CheckNow polls for the end of the checks that it has started.
 const passPoll = 20 * time.Millisecond
 
 // CheckNow runs the checks of a mirror if this node coordinates it, and waits for their results. It returns nil at once if

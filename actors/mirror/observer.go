@@ -26,11 +26,12 @@ const (
 	roundTimeout = 15 * time.Second
 	// diagnosisDelay is how long a round waits for metadata before it begins to look for the reason.
 	diagnosisDelay = 4 * time.Second
-	// leaderPatience is how much longer than for the metadata a round waits for a leader of either
-	// cluster, so that one that hangs barely delays the other partitions.
+	// leaderPatience limits how long a round waits for a partition leader of either cluster, so that a leader which
+	// hangs barely delays the other partitions. For the source's leaders, a multiple of the metadata's response time is
+	// added.
 	leaderPatience = 2 * time.Second
-	// firstPollDivisor gives the share of the interval after which the coordinator asks again about the
-	// partitions that are behind. The pause then doubles.
+	// After a round, the coordinator waits for the interval divided by firstPollDivisor before it asks again about the
+	// partitions that are behind. The pause doubles with each further poll.
 	firstPollDivisor = 16
 	// coordinatorPoll is how often the other nodes check whether they have become the coordinator.
 	coordinatorPoll = 250 * time.Millisecond
@@ -53,7 +54,8 @@ type observer struct {
 	connErr error
 	view    *atomic.Pointer[SourceView]
 	results *syncrun.Results
-	// refresh requests a metadata refresh, which carries out a plan, so that the controller never delays a round.
+	// refresh requests a metadata refresh, which makes and carries out a plan. It does not block, so the controller
+	// never delays a round.
 	refresh func()
 
 	state source.State
@@ -186,9 +188,9 @@ func (o *observer) surveyOrDiagnose(ctx context.Context, names []string) (fetch.
 	return c, false, fmt.Errorf("a broker responds, but the source's topics cannot be read: %s", err.Error())
 }
 
-// explainUnlisted adds the source's errors for the mirrored topics that are missing from its whole list
-// to c. Only a request by name tells a deleted topic from one that the mirror's user may not describe. If
-// that request fails, the topics stay unlisted.
+// explainUnlisted asks the source about the mirrored topics that are missing from its list of all topics, and adds the
+// source's errors for them to c. Only a request by name tells a deleted topic from one that the mirror's user may not
+// describe. If that request fails, the topics stay unlisted.
 func (o *observer) explainUnlisted(ctx context.Context, image *metadata.Image, c fetch.Cluster, timeout time.Duration) {
 	var unlisted []string
 	for _, t := range image.TopicsOfMirror(o.mirror) {

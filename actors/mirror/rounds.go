@@ -56,7 +56,8 @@ func (s *roundState) Latest() *source.Rounds {
 	return nil
 }
 
-// Await hurries the next round, and reports whether the source has answered one that began after the given time.
+// Await starts the next round early, and reports whether the source has responded to a round that began after the given
+// time.
 func (s *roundState) Await(ctx context.Context, after time.Time) bool {
 	s.hurry()
 	for r := s.published.Load(); !r.Newest.After(after); {

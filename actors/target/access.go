@@ -26,11 +26,11 @@ type accessReader struct {
 	conn   guest.Connection
 	view   *kafka.Snapshot
 	target *metadata.Target
-	// source, if set, replaces what the mirror has copied.
+	// source, if set, is used in place of the grants that the mirror has copied.
 	source *feed.Grants
 }
 
-// read leaves out Transactional. topics has those of the mirror, in order.
+// read returns the views, except for their field Transactional. topics lists the mirror's topics, sorted.
 func (r accessReader) read(ctx context.Context, topics []string) (v feed.AccessViews, err error) {
 	v.Source, v.Privileged = copiedGrants(r.node.Store.Image(), r.target.Mirror), privilegedUsers(r.conn.Settings)
 	v.Mirrors, v.Guests = r.ownUsers()
@@ -57,18 +57,20 @@ func (r accessReader) read(ctx context.Context, topics []string) (v feed.AccessV
 	return v, err
 }
 
-// ownUsers returns the fields of [feed.AccessViews] with those names.
+// ownUsers returns the fields Mirrors and Guests of [feed.AccessViews].
 func (r accessReader) ownUsers() (mirrors, guests []string) {
 	m := r.node.Store.Image().Mirror(r.target.Mirror)
 	if m == nil {
 		return nil, nil
 	}
-	configs, _ := metadata.OpenConfigs(r.node.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs) // the connection has needed both
+	// Connecting to the target has already decrypted both sets of configs, so this does not fail.
+	configs, _ := metadata.OpenConfigs(r.node.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
 	stored, _ := metadata.OpenHandbackSettings(r.node.Secrets, m)
 	return loginNames(configs, kafka.Kept(stored, kafka.KeptSource)), loginNames(r.conn.Settings.Brokers, stored, kafka.Kept(stored, kafka.KeptTarget))
 }
 
-// ownGroups returns the target's groups that a grant of the source covers, although they use none of the mirror's topics.
+// ownGroups returns the target's own groups that a grant of the source would cover. A group is the target's own if it
+// has no offsets here, and on the target has offsets in other topics than the mirror's or cannot be read.
 func (r accessReader) ownGroups(ctx context.Context, v feed.AccessViews, topics []string) (own []string, _ error) {
 	grants := slices.DeleteFunc(slices.Clone(v.Source.ACLs), func(a messages.ACL) bool {
 		return a.Type != messages.ACLGroup || a.Permission != messages.ACLAllow || a.Name == messages.ACLWildcard
@@ -96,7 +98,8 @@ func (r accessReader) ownGroups(ctx context.Context, v feed.AccessViews, topics 
 	return own, err
 }
 
-// copiedGrants returns what a mirror has copied from its source, and the source still has.
+// copiedGrants returns the ACLs, quotas and group configs that a mirror has copied from its source, except those that
+// the source has since removed.
 func copiedGrants(image *metadata.Image, mirror string) feed.Grants {
 	g := feed.Grants{Settings: fetch.Settings{}}
 	for _, a := range image.ACLs() {
@@ -115,7 +118,8 @@ func copiedGrants(image *metadata.Image, mirror string) feed.Grants {
 	return g
 }
 
-// privilegedUsers returns the names under which the target's brokers and the guest log in there, as far as they are known.
+// privilegedUsers returns the known user names with which the target's brokers and the guest authenticate to the
+// target.
 func privilegedUsers(s kafka.Settings) (names []string) {
 	for _, principal := range s.Listener.Principals {
 		names = append(names, strings.TrimPrefix(principal, messages.ACLUserPrefix))
@@ -148,7 +152,8 @@ func summarizeACLs(v feed.AccessViews) *protection.Standby {
 	}
 }
 
-// updateStandby keeps the previous pointer unless something has changed.
+// updateStandby rebuilds o.standby from the latest ACLs and policy. It keeps the previous pointer and version if
+// nothing has changed.
 func (o *observations) updateStandby() {
 	if o.acls == nil || o.policy == nil {
 		return

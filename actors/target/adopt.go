@@ -21,7 +21,7 @@ import (
 // parallelAdoptions limits the partitions whose logs are compared or quarantined at once.
 const parallelAdoptions = 8
 
-// adopt carries out the action of that name.
+// adopt carries out a [feed.Adopt] action.
 func (r *run) adopt(ctx context.Context, a *feed.Adopt) error {
 	local, err := r.node.ReadGroups(ctx, a.Topics())
 	if err != nil {

@@ -28,7 +28,7 @@ const (
 
 // execute carries out an action and fills in its results.
 func (r *run) execute(ctx context.Context, action feed.Action) {
-	switch a := action.(type) { // these limit each of their steps
+	switch a := action.(type) { // Adopt and Verify can take long, so they set a timeout for each step
 	case *feed.Adopt:
 		a.Err = r.adopt(ctx, a)
 	case *feed.Verify:
@@ -98,7 +98,8 @@ func (r *run) executeBriefly(ctx context.Context, action feed.Action) {
 func (r *run) storeLineages(ctx context.Context, a *feed.StoreLineages) {
 	var partitions []messages.TargetPartition
 	for _, p := range a.Partitions {
-		// The reader may change only if the rest of the copy cannot miss a tombstone.
+		// The node that reads the partition may change only if the new node's log cleaner has not removed a tombstone
+		// that the rest of the copy needs.
 		local, err := r.node.Replicas.Get(p.TopicPartition())
 		if p.From == messages.NoOffset || err == nil && local.InSync() && local.Log().PurgedTo() <= p.From {
 			p.Reader = r.node.ReaderOf(p.TopicPartition())
@@ -153,7 +154,7 @@ func (r *run) steer(ctx context.Context, a *feed.Steer) {
 	})
 }
 
-// localReader reads single batches, which can come from any node.
+// localReader returns a reader for the headers of single local batches. It may read from any node's replica.
 func localReader(ctx context.Context, node *guest.Service, c feed.Comparison) feed.LocalReader {
 	return func(offset int64) ([]byte, error) {
 		read, err := readCopy(ctx, node, c.Stored, guest.ReadRequest{Offset: offset, End: c.Log.End, MaxBytes: 1, AtLeastOne: true, Reader: messages.NoNode, Generation: &c.Log.Generation})
@@ -237,7 +238,8 @@ func (r *run) readGroups(ctx context.Context, a *feed.ReadGroups) (err error) {
 	return err
 }
 
-// hasSyncedOffsets reports whether this node coordinates a mirror, and every group has offsets here that has them on the source.
+// hasSyncedOffsets reports whether this node coordinates a mirror, and every group that has offsets on the source also
+// has offsets on this cluster.
 func (s *Service) hasSyncedOffsets(_ context.Context, mirror string) (bool, error) {
 	report := s.config.Mirrors.Report(mirror)
 	if report == nil {
@@ -305,7 +307,8 @@ func (r *run) changeAccess(ctx context.Context, a *feed.ChangeAccess) (err error
 		}
 	}
 	for part := range slices.Chunk(a.Delete, requestItemsMax) {
-		if err == nil { // a resource without ACLs may be open to everyone
+		// Delete only if all creations have succeeded, because a resource without ACLs may be open to everyone.
+		if err == nil {
 			err = r.conn.Controller.DeleteACLs(ctx, part)
 		}
 	}

@@ -24,7 +24,7 @@ type mirrorJob struct {
 	run     *run
 	mirrors Mirrors
 
-	// topics has the local topics that were planned with policy.
+	// topics caches the plan of each local topic. The plans were made with policy.
 	topics map[*metadata.Topic]feed.LocalTopic
 	policy *guest.Policy
 	// progress is the compiled mirror.progress.topics of mirror.
@@ -90,7 +90,7 @@ func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
 	return out, nil
 }
 
-// localTopic leaves out what depends on the target.
+// localTopic returns the fields of a [feed.LocalTopic] that do not depend on the target.
 func localTopic(t *metadata.Topic) feed.LocalTopic {
 	return feed.LocalTopic{
 		PlannedTopic: messages.PlannedTopic{Name: t.Name}, CreatedAt: t.CreatedAt, SourceID: t.SourceID(), StartOffsets: t.StartOffsets(), Mirrored: t.IsMirrored(),

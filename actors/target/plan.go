@@ -25,8 +25,8 @@ type planner struct {
 	req     messages.TargetRequest
 	image   *metadata.Image
 	report  messages.TargetReport
-	copies  []messages.CopyChange // those that are adopted
-	// reversal is nil unless the mirror gets another source too.
+	copies  []messages.CopyChange // the target's ACLs, quotas and group configs that are adopted
+	// reversal is nil unless the plan also gives the mirror another source.
 	reversal *reversal
 }
 
@@ -74,11 +74,12 @@ func (p *planner) start(ctx context.Context, who messages.Requester, wrap func(m
 	return err
 }
 
-// withKept adds to a target's settings what the mirror has kept for its next reversal.
+// withKept returns a target's settings together with the settings that the mirror has kept for its next reversal.
 func (s *Service) withKept(mirror string, settings map[string]string) map[string]string {
 	var stored map[string]string
 	if m := s.node.Store.Image().Mirror(mirror); m != nil {
-		stored, _ = metadata.OpenHandbackSettings(s.node.Secrets, m) // without the key, the next reversal asks for them
+		// If the kept settings cannot be decrypted, the next reversal asks the operator for them.
+		stored, _ = metadata.OpenHandbackSettings(s.node.Secrets, m)
 	}
 	return kafka.WithKept(settings, kafka.Kept(stored, kafka.KeptSource), kafka.Kept(stored, kafka.KeptTarget))
 }
@@ -204,7 +205,7 @@ func (p *planner) checkGroups(ctx context.Context, topics []string) error {
 	return nil
 }
 
-// checkAccess names what the target would not get of the source's ACLs and quotas.
+// checkAccess reports which of the source's ACLs and quotas would not be copied to the target.
 func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 	users, _ := p.Cluster.ScramUsers(ctx) // the check of the users reports a failure
 	for u := range users {
@@ -222,7 +223,8 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 	if err != nil {
 		return err
 	}
-	point, _ := p.mirrors.PointEnds(ctx, p.req.Mirror) // the status has what a missing point hides
+	// If the point is unavailable, the status later reports the risks that this check misses.
+	point, _ := p.mirrors.PointEnds(ctx, p.req.Mirror)
 	views.Transactional = slices.Collect(maps.Keys(point))
 	p.CheckHostRules(views.There.ACLs)
 	access := feed.Access{AccessViews: views, Target: p.report.Target, Fed: topics, Adds: true, Copies: map[messages.TargetCopy]messages.CopyState{}}
@@ -273,7 +275,8 @@ func (s *Service) localOwnTopics(_ context.Context, mirror string) ([]string, er
 	return ownTopics(view, r.stored()), nil
 }
 
-// checkDedicated compares the operator's declaration with what the target has. copies means that the source has ACLs or quotas.
+// checkDedicated compares the operator's --dedicated with whether the target has topics of its own. copies means that
+// the source has ACLs or quotas to copy.
 func (p *planner) checkDedicated(view *kafka.Snapshot, copies bool) {
 	own := ownTopics(view, &metadata.Target{Target: p.report.Target})
 	switch {
@@ -288,8 +291,8 @@ func (p *planner) checkDedicated(view *kafka.Snapshot, copies bool) {
 	}
 }
 
-// replaceSettings handles a plan or an addition for a mirror that feeds a target already. Other settings replace the stored
-// ones if they lead to the same cluster and are accepted there. The guest then restarts.
+// replaceSettings handles a request to plan or add a target for a mirror that already feeds one. Different settings
+// replace the stored ones if they lead to the same cluster and that cluster accepts them. The guest then restarts.
 func (s *Service) replaceSettings(ctx context.Context, who messages.Requester, t *metadata.Target, req messages.TargetRequest) (none messages.TargetReport, _ error) {
 	change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID}
 	if req.Dedicated != nil && *req.Dedicated != t.Dedicated {
@@ -337,7 +340,8 @@ func (p *planner) checkSettings(ctx context.Context, t *metadata.Target, stored 
 	}
 }
 
-// withFreePorts returns settings that can be tried beside a running guest. Unless portTaken is set, they keep their main port.
+// withFreePorts returns listener settings that can be tried while another guest is running, because they use free
+// ports. The inter-broker listener keeps its port unless portTaken is set.
 func withFreePorts(free kafka.ListenerSettings, portTaken bool) kafka.ListenerSettings {
 	if portTaken {
 		free.Port = 0

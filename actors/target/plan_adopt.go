@@ -27,14 +27,15 @@ const quietPeriod = 3 * time.Second
 type candidate struct {
 	feed.LocalTopic
 	adopted messages.AdoptedTopic
-	own     map[string]string // its overrides on the target, without a lock
+	own     map[string]string // the topic's config overrides on the target, without those of a lock
 	leaders []kafka.Replica
-	// wasFed means that the mirror's previous target left it locked, so it has no records of its own.
+	// wasFed means that this mirror fed the topic before and left it locked, so the target has no records of its own in
+	// it.
 	wasFed bool
-	// One for each leader.
+	// found, newestAt and unused each have one element for each leader.
 	found    []*feed.Adoption
 	newestAt []int64
-	unused   []int64 // the size of an offset jump that follows what is kept
+	unused   []int64 // the size of the offset jump that follows the kept records, or 0
 }
 
 // planAdoptions works out what the target keeps of the topics that it has.
@@ -89,7 +90,8 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 	return nil
 }
 
-// readOriginals asks only if one of the topics is locked, because the first request about a group creates a topic on the target.
+// readOriginals reads what an earlier feed has stored on the target. It does so only if one of the topics is locked,
+// because the first request about a group makes the target create __consumer_offsets.
 func (p *planner) readOriginals(ctx context.Context, topics []*metadata.Topic) (originals map[string]kafka.Original, err error) {
 	isLocked := func(t *metadata.Topic) bool {
 		there, _ := p.View.Topic(t.Name)
@@ -115,7 +117,8 @@ func (p *planner) withCoordinator(ctx context.Context, request func() error) err
 	}
 }
 
-// newCandidate takes what an earlier feed has stored about the topic on the target, or the zero value.
+// newCandidate returns the candidate for t. original is what an earlier feed has stored about the topic on the target,
+// or the zero value.
 func (p *planner) newCandidate(t *metadata.Topic, original kafka.Original) *candidate {
 	there, _ := p.View.Topic(t.Name)
 	c := &candidate{LocalTopic: localTopic(t), own: maps.Collect(maps.All(there.Configs))}
@@ -176,7 +179,7 @@ func (p *planner) checkSuitable(c *candidate) error {
 	return nil
 }
 
-// compareAll sets the results of the candidates.
+// compareAll compares every partition of the candidates, and stores the results in them.
 func (p *planner) compareAll(ctx context.Context, candidates []*candidate) error {
 	var names []string
 	var requests []messages.TopicPartition
@@ -205,7 +208,8 @@ func (p *planner) compareAll(ctx context.Context, candidates []*candidate) error
 	return cmp.Or(errs...)
 }
 
-// despitePurges repeats a comparison during which a Kafka cluster has deleted records, as it does all the time for Kafka Streams.
+// despitePurges repeats a comparison that failed because a Kafka cluster deleted records meanwhile. That happens all
+// the time with Kafka Streams.
 func despitePurges(compare func() error) (err error) {
 	const attemptsMax = 10
 	for range attemptsMax {
@@ -216,7 +220,8 @@ func despitePurges(compare func() error) (err error) {
 	return err
 }
 
-// compare uses the new source's log in a reversal, and otherwise the local one.
+// compare compares one partition on the target with the new source's log in a reversal, and otherwise with the local
+// log.
 func (p *planner) compare(ctx context.Context, c *candidate, partition int32, local feed.LocalLog, groups []kafka.Group) error {
 	a := feed.NewAdoption(c.LocalTopic, c.adopted, c.leaders[partition], feed.Log{LocalLog: local}, p.Clock.Now())
 	c.found[partition] = a
@@ -233,7 +238,7 @@ func (p *planner) compare(ctx context.Context, c *candidate, partition int32, lo
 		err = a.Diverge(read, host, groups)
 	}
 	if err == nil && a.Log.Start <= a.At && a.At+1 < a.Log.End {
-		next, _ := read(a.At + 1) // it only improves a figure
+		next, _ := read(a.At + 1) // an error only makes the estimate ToSend less exact
 		marker, _ := batch.ParseHeader(next)
 		c.unused[partition] = marker.Hole()
 	}
@@ -256,7 +261,7 @@ func (p *planner) lose(format string, args ...any) {
 func (p *planner) judge(c *candidate, isWritten bool) {
 	sum := messages.PlannedAdoption{Name: c.Name, NewestAt: slices.Max(append(c.newestAt, 0))}
 	var related, hasRecords bool
-	var older, replacedOlder int64 // what only the target has, because the source's log starts later
+	var older, replacedOlder int64 // records that only the target has, because the source's log starts later
 	for i, a := range c.found {
 		related, hasRecords = related || a.Related, hasRecords || a.Start < a.End
 		sum.Quarantined += a.End - a.At
@@ -288,7 +293,8 @@ func (p *planner) judge(c *candidate, isWritten bool) {
 	p.report.Adoptions = append(p.report.Adoptions, sum)
 }
 
-// compareConfigs notes the configs that change on the target. It returns one with which the target deletes more, or "".
+// compareConfigs adds a note about the topic configs that change on the target. It returns the name of a changed config
+// that makes the target delete more records, or "".
 func (p *planner) compareConfigs(c *candidate) (deleting string) {
 	before, after := config.TopicValues(c.own, p.Policy.Configs), config.TopicValues(c.finalConfigs(), p.Policy.Configs)
 	var changes []string
@@ -313,8 +319,8 @@ func (c *candidate) finalConfigs() map[string]string {
 	return configs
 }
 
-// lockAdopted marks the adopted topics as incomplete on the target, and then locks them. The feed could not do that itself, because
-// it takes an unlocked topic for a promoted one.
+// lockAdopted marks the adopted topics as incomplete on the target, and then locks them. The feed cannot set the first
+// lock itself, because it treats an unlocked topic as promoted.
 func (p *planner) lockAdopted(ctx context.Context) error {
 	for topics := range slices.Chunk(p.report.Adopted, requestItemsMax) {
 		var originals []kafka.GroupOffset

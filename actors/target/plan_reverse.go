@@ -31,14 +31,16 @@ type reversal struct {
 	source   *kafka.Cluster
 	onSource map[string]fetch.SourceTopic
 	topics   []*metadata.Topic // as they are after the reversal
-	grants   feed.Grants       // of the new source
+	grants   feed.Grants       // the new source's ACLs, quotas and group configs
 	refusals []string
 }
 
-// isGivenUp reports whether an operator has retired a topic. A switchover does so too, but only to say that nothing is at risk.
+// isGivenUp reports whether an operator has retired a topic. A switchover also marks its topics as retired, but only so
+// that they do not count as a risk.
 func isGivenUp(t *metadata.Topic) bool { return t.Stop.Retired && !t.Stop.Switchover }
 
-// isReversed reports whether a mirror copies topics from its former target, and none has moved to its present one.
+// isReversed reports whether a mirror copies topics from its former target, and none of its topics has moved to its
+// present target.
 func isReversed(image *metadata.Image, mirror string) bool {
 	topics, target := image.TopicsOfMirror(mirror), image.Target(mirror)
 	return slices.ContainsFunc(topics, func(t *metadata.Topic) bool { return t.Start.Reversal != nil && t.IsMirrored() }) &&
@@ -47,8 +49,8 @@ func isReversed(image *metadata.Image, mirror string) bool {
 		}))
 }
 
-// isReversedSource reports whether the settings of a request lead to a cluster that a reversal has made the source. A
-// mirrors file still declares that as the target.
+// isReversedSource reports whether the settings of a request lead to a cluster that a reversal has made the source.
+// This happens when a mirrors file still declares that cluster as the target.
 func isReversedSource(image *metadata.Image, req messages.TargetRequest) bool {
 	named := &metadata.Mirror{Configs: map[string]string{config.BootstrapServers: req.Config[config.BootstrapServers]}}
 	return metadata.WasReversed(image.TopicsOfMirror(req.Mirror)) && image.Mirror(req.Mirror).SharesSourceWith(named)
@@ -163,7 +165,7 @@ func (r *reversal) refuse(format string, args ...any) {
 	}
 }
 
-// check finds the topics, and reads what the new source has of them.
+// check selects the topics to reverse, and reads their metadata from the new source.
 func (r *reversal) check(ctx context.Context, proceeds bool) {
 	ctx, cancel := context.WithTimeoutCause(ctx, guest.PlanTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -254,7 +256,7 @@ func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) err
 func (r *reversal) reversed(local *metadata.Topic, there fetch.SourceTopic, configs fetch.TopicConfigs) *metadata.Topic {
 	t := *local
 	t.Start, t.Partitions = r.former.StartAfterReversal(local, there.ID), make([]metadata.Partition, len(there.Partitions))
-	if !r.Rehearsal { // the topic is still locked there
+	if !r.Rehearsal { // in a rehearsal, the topic's configs on the new source still include the lock
 		t.Configs = maps.Collect(maps.All(configs.Overrides))
 		maps.DeleteFunc(t.Configs, func(key, _ string) bool {
 			return config.CopyExcluded(r.mirror.Configs, key) || config.Topic().Lookup(key) == nil
@@ -280,7 +282,8 @@ func (r *reversal) readGrants(ctx context.Context) (err error) {
 	return err
 }
 
-// openLog makes a compare with the new source's log.
+// openLog prepares a for a comparison with the new source's log in place of the local one, and returns a reader for
+// that log.
 func (r *reversal) openLog(ctx context.Context, a *feed.Adoption) (feed.LocalReader, error) {
 	there := r.onSource[a.Host.Topic]
 	leader := kafka.Replica{TopicPartition: a.Host.TopicPartition, TopicID: there.ID, Broker: int32(there.Partitions[a.Host.Partition].Leader.ID)}

@@ -24,7 +24,7 @@ const watchInterval = 500 * time.Millisecond
 type news struct {
 	ID string
 	feed.Status
-	// Standby changes whenever the result of standbyCall does. It is zero while there is none.
+	// Standby is the version of the result of standbyCall. It is zero while there is no result.
 	Standby standbyVersion
 }
 
@@ -62,15 +62,15 @@ type Targets struct {
 	byMirror sync.Map // of *heard
 }
 
-// heard is never modified.
+// heard is what a node has last heard about one target. It is never modified.
 type heard struct {
 	news
 	standby *protection.Standby // nil until it is known
-	at      time.Time           // of the news, or of the first attempt to get some
+	at      time.Time           // when the news arrived, or when the first attempt to get any began
 	err     error               // of the last attempt
 }
 
-// heardOf returns what is known about t. If that is nothing, its time is now.
+// heardOf returns what is known about t. If nothing is known, it returns an empty value whose time is now.
 func (ts *Targets) heardOf(t *metadata.Target, now time.Time) *heard {
 	stored, _ := ts.byMirror.Load(t.Mirror)
 	if h, ok := stored.(*heard); ok && h.ID == t.ID {
@@ -103,7 +103,7 @@ func (s *Service) ask(ctx context.Context, controller messages.NodeID, t *metada
 		var standby *protection.Standby
 		if standby, err = guest.CallNode(ctx, s.node, standbyCall, controller, t.Mirror); err == nil {
 			if h.standby == nil {
-				defer s.config.Mirrors.Resync(t.Mirror) // what the source must be asked depends on the standby
+				defer s.config.Mirrors.Resync(t.Mirror) // what the mirror must ask its source depends on the standby
 			}
 			h.standby = standby
 		}
@@ -114,7 +114,8 @@ func (s *Service) ask(ctx context.Context, controller messages.NodeID, t *metada
 	return &h
 }
 
-// Standby describes a mirror's target if its applications would start there, or have. standby is nil until that is known.
+// Standby describes a mirror's target. onTarget is true if the mirror's applications would start on the target after a
+// failover, or already have. standby is nil until the target has been read.
 func (ts *Targets) Standby(image *metadata.Image, mirror string) (standby *protection.Standby, onTarget bool) {
 	t := image.Target(mirror)
 	if !t.Feeds() {
@@ -150,8 +151,8 @@ func (ts *Targets) RetainFrom(image *metadata.Image, tp messages.TopicPartition,
 	return math.MaxInt64
 }
 
-// Copy returns what the mirror's target has of a partition of t, or false if its applications would start on this cluster.
-// ageMax is the limit of the window.
+// Copy returns how much of a partition of t the mirror's target has. It returns false if the topic's applications would
+// start on this cluster instead. ageMax is the largest window that counts as protected.
 func (ts *Targets) Copy(image *metadata.Image, t *metadata.Topic, partition int32, now time.Time, ageMax time.Duration) (protection.Copy, bool) {
 	target := image.Target(t.Mirror)
 	if !target.Feeds() || !t.IsMirrored() {
@@ -173,7 +174,8 @@ func (ts *Targets) Copy(image *metadata.Image, t *metadata.Topic, partition int3
 	return c, true
 }
 
-// findings returns those of the feed, and those that follow from their age. The caller must not modify them.
+// findings returns the feed's findings, and a risk if the news or the last sync cycle is too old. The caller must not
+// modify the result.
 func (h *heard) findings(now time.Time, ageMax time.Duration) []protection.Finding {
 	stalled := protection.Finding{Kind: protection.KindTargetStalled, Risk: true}
 	switch {

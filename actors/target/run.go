@@ -33,13 +33,14 @@ const (
 
 // Job is the target or the handback for which a feed runs.
 type Job interface {
-	// Stored returns the job's state in an image. If a newer job has replaced it, the result has ended. It is called concurrently.
+	// Stored returns the job's state in an image. If a newer job has replaced this one, the result is in an ended
+	// phase. Stored may be called concurrently.
 	Stored(*metadata.Image) *metadata.Target
 	// Topics returns [feed.Input].Topics. With an error, which says what is not known yet, only their names are used.
 	Topics(*metadata.Image) ([]feed.LocalTopic, error)
-	// ReadLogs returns the reading that follows an earlier one.
+	// ReadLogs reads the local logs. earlier is the previous reading.
 	ReadLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs
-	// Store changes the stored state, and waits until this node has applied that.
+	// Store changes the stored state, and waits until this node has applied the change.
 	Store(context.Context, messages.ChangeTarget) messages.Outcome
 }
 
@@ -48,7 +49,7 @@ type run struct {
 	node    *guest.Service
 	job     Job
 	log     *zap.Logger
-	first   *metadata.Target  // as it was at the start of the run
+	first   *metadata.Target  // the target as it was at the start of the run
 	sealed  map[string]string // the stored form of the settings
 	broken  error             // why the settings are unusable; only the fields above are set then
 	started time.Time
@@ -73,7 +74,7 @@ type observations struct {
 	partitions     int
 	transactional  []string
 	users          []protection.Finding
-	acls           *protection.Standby // only its ACLs; nil until they have been read
+	acls           *protection.Standby // only the fields about ACLs are set; nil until they have been read
 	standby        *protection.Standby
 	standbyVersion int // counts the changes of standby
 }
@@ -133,7 +134,7 @@ func pollInterval(partitions int) time.Duration {
 
 // Messages that the actor receives.
 type (
-	// decisionDue is a timer message. An outdated one has another time than the actor's dueAt.
+	// decisionDue is a timer message. It is outdated if its time differs from the actor's dueAt.
 	decisionDue struct{ at time.Time }
 	actionDone  struct{ action feed.Action }
 )
@@ -191,7 +192,7 @@ func (a *feedActor) decide(c actor.Context) {
 	}
 }
 
-// decide also returns the previous status.
+// decide makes one decision, and also returns the status before it.
 func (r *run) decide(in feed.Input) (d feed.Decision, before feed.Status) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -217,7 +218,7 @@ func (r *run) input() feed.Input {
 }
 
 func (s *Service) describeLog(_ context.Context, r *replica.Replica, _ *kafka.Cluster, req guest.PartitionRequest) (feed.LocalLog, error) {
-	completeAt := s.config.Mirrors.CompleteAt(req.TopicPartition) // before the log end, which therefore covers it
+	completeAt := s.config.Mirrors.CompleteAt(req.TopicPartition) // read before the log end, so that the log has everything up to this time
 	state := r.State()
 	return feed.LocalLog{Start: s.config.Mirrors.LogStart(req.TopicPartition, state), End: state.End, Generation: state.Generation, Writable: !state.ReadOnly, CompleteAt: completeAt}, nil
 }
@@ -248,7 +249,7 @@ func (r *run) pollLogs(ctx context.Context) {
 		r.feed.SetLogs(logs)
 		r.seen.partitions = len(logs.Of)
 		r.mu.Unlock()
-		// A throttled fetch waits for nothing else.
+		// Always wake the fetches while a throttle is set, because nothing else tells them that they may continue.
 		if r.stored().ThrottleBytes > 0 || !maps.EqualFunc(before.Of, logs.Of, func(a, b feed.Log) bool { return a.Limit == b.Limit }) {
 			r.broker.Notify()
 		}

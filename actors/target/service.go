@@ -130,7 +130,8 @@ func (s *Service) supervise(ctx context.Context) {
 	s.reconcile(ctx, nil, nil)
 }
 
-// reconcile also restarts the runs whose settings have been replaced.
+// reconcile starts and stops runs so that exactly the wanted targets run. It also restarts a run whose settings have
+// been replaced.
 func (s *Service) reconcile(ctx context.Context, image *metadata.Image, wanted []*metadata.Target) {
 	runs := map[string]*run{}
 	for _, t := range wanted {
@@ -167,8 +168,9 @@ func (s *Service) runOf(mirror string) (*run, error) {
 	return r, nil
 }
 
-// Handle carries out an operator's request. It returns once that is stored, and the work continues in the background. Errors
-// wrap messages.ErrUnknownMirror, ErrResourceNotFound if the mirror has no target, ErrInvalidRequest or ErrInvalidConfig.
+// Handle carries out an operator's request. It returns once the request is stored, and the work continues in the
+// background. Errors wrap messages.ErrUnknownMirror, ErrResourceNotFound if the mirror has no target, ErrInvalidRequest
+// or ErrInvalidConfig.
 func (s *Service) Handle(ctx context.Context, who messages.Requester, req messages.TargetRequest) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
 	t, plans := image.Target(req.Mirror), req.Action == messages.TargetPlan || req.Action == messages.TargetAdd

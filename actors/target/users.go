@@ -19,7 +19,7 @@ const usersPerNote = 100
 
 const missingUsersText = "the target lacks SCRAM users of the source, whose credentials Kafka cannot import; create them there"
 
-// userCheck finds the SCRAM users that could not log in to the target.
+// userCheck finds the source's SCRAM users that could not authenticate to the target.
 type userCheck struct {
 	onSource fetch.Settings // nil until the source has listed them
 }
@@ -38,11 +38,11 @@ func (c *userCheck) findings(ctx context.Context, node *guest.Service, cluster *
 	}}
 }
 
-// findNeeded returns the mechanisms of the source's SCRAM users, except for the mirror's own user and the excluded ones.
-// If the mirror has copied ACLs, only those count that they grant something.
+// findNeeded returns the mechanisms of the source's SCRAM users, except for the mirror's own user and the excluded
+// ones. If the mirror has copied ACLs that grant access to topics, it returns only the users of those ACLs.
 func (c *userCheck) findNeeded(ctx context.Context, node *guest.Service, mirror string) (map[string][]messages.ScramMechanism, error) {
 	image := node.Store.Image()
-	settings, err := node.OpenSettings(mirror, map[string]string{}) // those of the source
+	settings, err := node.OpenSettings(mirror, map[string]string{}) // no overrides, so these are the source's settings
 	if err != nil {
 		return nil, err
 	}

@@ -8,7 +8,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Poll asks the nodes that lead the copies how far they have followed the rounds.
+// Poll is one query to the nodes that lead the mirror's partitions, which asks how far each copy has followed the
+// rounds.
 type Poll struct {
 	ByLeader   map[messages.NodeID][]ObservedPartition
 	partitions map[messages.TopicPartition]Coverage

@@ -17,18 +17,18 @@ import (
 type Checks struct {
 	clusterID string
 	listed    bool     // the plan had a listing
-	deleted   []string // confirmed by a list of all topics
+	deleted   []string // the deleted topics, confirmed by a list of all source topics
 	recreated map[string]fetch.SourceTopic
 	denied    []string
 	unmatched []unmatched
-	// notStarted has the listed topics that the plan did not create, and tooSmall the partition counts
-	// that it did not reach.
+	// notStarted holds the listed topics that the plan failed to create. tooSmall holds the partition counts that the
+	// plan failed to reach.
 	notStarted map[string]bool
 	tooSmall   []messages.PartitionCount
 	outcome    Outcome
 }
 
-// Outcome is what came of carrying out a plan.
+// Outcome is the result of carrying out a plan.
 type Outcome struct {
 	// StartRefused and GrowRefused say why this cluster has refused new topics or partitions, if it has.
 	StartRefused, GrowRefused string
@@ -54,8 +54,8 @@ func (l Local) MayBeReversed(in Described, plan Plan) (names []string) {
 	return names
 }
 
-// Check returns the checks after a plan has been carried out. l is what the plan was made from, and after
-// is the metadata now. previous may be nil.
+// Check returns the [Checks] after a plan has been carried out. l is the metadata from which the plan was made, and
+// after is the current metadata. previous may be nil.
 func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.Image, previous *Checks) *Checks {
 	c := &Checks{clusterID: in.ClusterID, listed: in.Listing != nil, unmatched: l.findUnmatched(in), notStarted: map[string]bool{}, outcome: outcome}
 	c.recreated = map[string]fetch.SourceTopic{}
@@ -67,7 +67,9 @@ func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.I
 		}
 	}
 	if previous != nil && in.All == nil && l.LacksTopic(in) {
-		c.deleted = previous.deleted // the source may have just died, and a failover must still report them
+		// The deletions could not be confirmed again. The source may have just died, and a failover must still report
+		// them.
+		c.deleted = previous.deleted
 	}
 	for name, t := range in.Topics {
 		if in.Listing == nil || l.Image.Topic(name) != nil || after.Topic(name) != nil {
@@ -91,7 +93,8 @@ func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.I
 	return c
 }
 
-// isPending reports whether no plan has been carried out with a listing that the mirror needs.
+// isPending reports whether the mirror still waits for its first plan. If the mirror discovers topics, only a plan that
+// had a listing of the current source counts.
 func (l Local) isPending(listing *Listing, c *Checks) bool {
 	return c == nil || l.discovers && (!c.listed || listing == nil || listing.ClusterID != c.clusterID)
 }
@@ -102,9 +105,9 @@ func (l Local) isUnchecked(t fetch.SourceTopic, s standing, c *Checks) bool {
 	return s == startable && !c.notStarted[t.Name] || s == conflicting && !asked && l.mayBeOwnCopy(t)
 }
 
-// Findings describes the selected topics and partitions that are not being copied. pending means that some
-// may be missing, because the source's topics have not been compared with the mirror's yet. listing and c may
-// be nil. The caller may modify the result.
+// Findings describes the selected topics and partitions that are not being copied. pending means that findings may be
+// missing, because the source's topics have not been compared with the mirror's yet. listing and c may be nil. The
+// caller may modify the result.
 func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding, pending bool) {
 	pending = l.isPending(listing, c)
 	if c == nil || listing != nil && listing.ClusterID != c.clusterID {
@@ -164,8 +167,9 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 // removalPatience is how long the removal of a recreated topic may wait for the mirror's target before that is a risk.
 const removalPatience = 5 * time.Second
 
-// describeRecreated has one risk for the topics that need an operator, and one for those that wait for the target. The
-// commands are not part of the text, which a failover's report repeats when they no longer apply.
+// describeRecreated returns one risk for the recreated topics that need an operator, and one for those that wait for
+// the target. The command is in Fix and not in Text, because a failover's report repeats the text after the command no
+// longer applies.
 func (l Local) describeRecreated(names []string) []protection.Finding {
 	const problem = "deleted and created again on the source; the new topic is not mirrored, so groups that write to it may skip work after a failover"
 	isWaiting := func(name string) bool {
@@ -208,7 +212,7 @@ func filter(names []string, keep func(name string) bool) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !keep(name) })
 }
 
-// Texts that the findings of "kagami check" share with these.
+// These texts are shared with the findings of "kagami check".
 const (
 	DeniedText = "not mirrored, because the source denies access"
 	LoopText   = "the source mirrors it from this cluster, directly or through others; stop that, or exclude it here"

@@ -18,8 +18,8 @@ type Local struct {
 	selector messages.TopicSelector
 	// ephemeral is mirror.topics.ephemeral. It is nil in a preview.
 	ephemeral *messages.Patterns
-	// includes means that the mirror has include patterns. discovers is also set if a stop has removed them,
-	// because the topics that the mirror then skips must be reported.
+	// includes means that the mirror has include patterns. discovers means that it has or had them. A stop can remove
+	// the patterns, and the topics that the mirror then skips must still be reported.
 	includes, discovers bool
 }
 
@@ -68,8 +68,9 @@ func (l Local) follows(t *metadata.Topic) bool {
 	return t != nil && t.Mirror == l.Mirror && t.Desired != messages.DesiredStopped
 }
 
-// isEphemeral reports whether the copy t is removed once the source has deleted its topic. A cluster that has replaced
-// the source never had the earlier topics, so its word on them proves nothing.
+// isEphemeral reports whether the local topic t is removed once the source has deleted the original. That never applies
+// to a topic from before the mirror's source was replaced. The new source never had such a topic, so its absence proves
+// no deletion.
 func (l Local) isEphemeral(t *metadata.Topic) bool {
 	if t.Desired != messages.DesiredActive || !l.ephemeral.Match(t.Name) {
 		return false
@@ -77,8 +78,9 @@ func (l Local) isEphemeral(t *metadata.Topic) bool {
 	return t.CreatedAt >= l.Image.Mirror(l.Mirror).State.SourceSince && l.Image.Target(l.Mirror).Topic(t).Stage != messages.TargetPromoted
 }
 
-// isRecreated reports whether t is a new topic with the name of one of the mirror's, and still expected to be mirrored.
-// A topic that has failed over is not, because applications use it here.
+// isRecreated reports whether t is a new source topic with the name of one of the mirror's topics, and that name is
+// still expected to be mirrored. A topic that has failed over is not expected to be, because applications use it on
+// this cluster.
 func (l Local) isRecreated(t fetch.SourceTopic) bool {
 	local := l.Image.Topic(t.Name)
 	if local == nil || local.Mirror != l.Mirror || t.Err != nil || local.IsCopyOf(t.ID) {
@@ -124,7 +126,7 @@ const (
 	defaultExcluded                     // only the default exclude pattern matches it
 )
 
-// classify is the one rule for what a source topic means to the mirror.
+// classify returns the standing of a source topic. All plans and findings use this one rule.
 func (l Local) classify(t fetch.SourceTopic) standing {
 	local := l.Image.Topic(t.Name)
 	switch {

@@ -16,8 +16,8 @@ func (l Local) sharesSource(mirror string) bool {
 	return other != nil && mirror != l.Mirror && other.SharesSourceWith(l.Image.Mirror(l.Mirror))
 }
 
-// isCopyByOther reports whether another mirror has made local as a copy of t. The topic ID alone does not
-// tell, because all clusters of a chain share it.
+// isCopyByOther reports whether the topic local is a copy of t that another mirror has made. The topic ID alone does
+// not prove that, because all clusters of a chain share it.
 func (l Local) isCopyByOther(local *metadata.Topic, t fetch.SourceTopic) bool {
 	return l.sharesSource(local.Mirror) && local.IsCopyOf(t.ID)
 }
@@ -37,7 +37,7 @@ func (l Local) takenNames(listing *Listing, topics []string) (found []protection
 	return found
 }
 
-// takenName returns the finding about one such topic, without its name.
+// takenName returns the finding about one topic whose name is in use here. The caller sets the finding's Topics.
 func (l Local) takenName(t fetch.SourceTopic) protection.Finding {
 	local := l.Image.Topic(t.Name)
 	f := protection.Finding{Kind: protection.KindConflict, Risk: true}

@@ -11,9 +11,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Names returns the topics that the source must describe for a plan: the mirror's active topics, and those
-// that it may have to start. The listing only nominates the latter, because it may be a few seconds old.
-// It is nil on the nodes that do not coordinate the mirror. The result is never nil.
+// Names returns the topics that the source must describe for a plan: the mirror's active topics, and the topics that
+// the mirror may have to start. The latter come from listing and are described again, because the listing may be a few
+// seconds old. listing is nil on the nodes that do not coordinate the mirror. The result is never nil.
 func (l Local) Names(listing *Listing) []string {
 	names := []string{}
 	for _, t := range l.topics() {
@@ -51,7 +51,8 @@ type Described struct {
 	// All is a list of all source topics that was read after Topics, to confirm a deletion. If it is nil,
 	// no topic counts as deleted.
 	All map[string]fetch.SourceTopic
-	// Confirmed means that two brokers have described Topics, or the only one. No copy is removed otherwise.
+	// Confirmed means that two of the source's brokers have described Topics, or that the source has only one broker.
+	// Without that confirmation, no copy is removed.
 	Confirmed bool
 	// Listing is the argument of Names, or nil if it is from another cluster. Without it no topic is started.
 	Listing     *Listing
@@ -89,7 +90,7 @@ type Plan struct {
 	Discovered []messages.MirrorTopic
 	Identified []messages.StartUpdate // stores the ids that source topics report for the first time
 	Faults     []Fault
-	// Removed has the ephemeral topics that the source has deleted or recreated, which are no faults.
+	// Removed lists the ephemeral topics that the source has deleted or recreated. They do not count as faults.
 	Removed []messages.MirrorTopic
 	// Healthy lists the topics that still exist on the source, with the same topic id and at least
 	// as many partitions as the local topic.

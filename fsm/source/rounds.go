@@ -36,17 +36,17 @@ type Rounds struct {
 
 // Coverage says how far the copy of one partition has followed the rounds.
 type Coverage struct {
-	// Round is the start of the newest round whose end offset the copy has reached. It is zero if
-	// the copy has reached none of this coordinator's rounds. A partition that has appeared on the source
-	// begins with the last round that lacked it.
+	// Round is the start of the newest round whose end offset the copy has reached. It is zero if the copy has reached
+	// none of this coordinator's rounds. For a partition that has newly appeared on the source, it starts as the last
+	// round in which the source lacked the partition.
 	Round time.Time
-	// FirstCopy means that the partition's leader reports that it has never caught up with the source.
-	// It is false for a partition that has appeared on the source, because that has no backlog.
+	// FirstCopy means that the partition's leader reports that the copy has never caught up with the source. It is
+	// false for a partition that has newly appeared on the source, because such a partition has no backlog.
 	FirstCopy bool
 	// ISRShortfall is nil unless the source's ISR is below min.insync.replicas.
 	ISRShortfall *fetch.ISRShortfall
 
-	// Appeared means that a round of this coordinator lacked the partition.
+	// Appeared means that the source lacked the partition in an earlier round of this coordinator.
 	Appeared bool
 }
 
@@ -72,7 +72,8 @@ func (r *Rounds) Outage(stored messages.SourceOutage) messages.SourceOutage {
 	return stored
 }
 
-// causeOf calls the source down only on evidence, because that situation recommends a failover.
+// causeOf classifies the error of a round. It returns OutageDown only if the error shows that nothing responds, because
+// that cause makes the status recommend a failover.
 func causeOf(err error) messages.OutageCause {
 	switch {
 	case errors.Is(err, fetch.ErrWrongCluster), errors.Is(err, fetch.ErrOtherCluster), errors.Is(err, fetch.ErrMirrorLoop):
@@ -100,7 +101,7 @@ type ObservedPartition struct {
 	ISRShortfall *fetch.ISRShortfall `json:",omitempty"`
 }
 
-// CoveredPartition is a leader's account of its copy.
+// CoveredPartition is what a partition's leader reports about its copy.
 type CoveredPartition struct {
 	Round     int64 // the newest round that the copy has reached, or 0
 	SeenAt    int64 // when the source last responded to a fetch, in Unix milliseconds, or 0

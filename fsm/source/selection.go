@@ -23,7 +23,7 @@ const (
 // unmatched is an include pattern that matches no topic on either cluster.
 type unmatched struct {
 	pattern string
-	name    string // of the topic that the pattern spells out, if it does
+	name    string // the topic name, if the pattern is a literal name
 	similar string // an unselected source topic with a similar name, or a pattern that matches some
 }
 
@@ -89,7 +89,7 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 			})
 		}
 	}
-	describe := topicNote // the name cannot be a mistake for that of another topic
+	describe := topicNote // only a note, unless the name could be a typo for an unselected source topic
 	if len(names) > 0 && slices.ContainsFunc(slices.Collect(maps.Keys(listing.Topics)), l.overlooks) {
 		describe = topicFinding
 	}

@@ -18,7 +18,7 @@ const (
 	intervalMax = 10 * time.Second
 	costListed  = 100 * time.Microsecond
 	costRead    = 600 * time.Microsecond
-	// IntervalPerDelay is how many times the source's response time the interval is at least.
+	// The interval between rounds is at least IntervalPerDelay times the source's response time.
 	IntervalPerDelay = 3
 	// While the source is unreachable, the interval is a tenth of the outage, up to outageIntervalMax.
 	outageIntervalMax = 5 * time.Second
@@ -35,13 +35,15 @@ type State struct {
 	// Listing is nil if the mirror needs none or has none yet. It is kept while the source is unreachable.
 	Listing *Listing
 
-	since     time.Time                             // when the first round began
-	confirmed time.Time                             // when the newest confirmed round began
-	listedAll bool                                  // Topics is the source's whole list
-	appeared  map[messages.TopicPartition]time.Time // new in the newest round, with the confirmed round before
-	observed  map[messages.TopicPartition]ObservedPartition
-	epochs    map[messages.TopicPartition]highestEpoch
-	missing   map[string]missingTopic
+	since     time.Time // when the first round began
+	confirmed time.Time // when the newest confirmed round began
+	listedAll bool      // Topics is the source's whole list
+	// appeared holds the partitions that are new in the newest round, with the start of the last confirmed round before
+	// it.
+	appeared map[messages.TopicPartition]time.Time
+	observed map[messages.TopicPartition]ObservedPartition
+	epochs   map[messages.TopicPartition]highestEpoch
+	missing  map[string]missingTopic
 }
 
 // highestEpoch is the highest leader epoch that the source has recently reported for a partition.
@@ -53,7 +55,7 @@ type highestEpoch struct {
 
 // missingTopic is a selected source topic that does not exist here, or has fewer partitions.
 type missingTopic struct {
-	seen    time.Time // when a round first found that
+	seen    time.Time // when a round first found the topic or partitions missing
 	validAt time.Time // when the confirmed round before that one began; zero if there was none
 }
 
@@ -70,8 +72,8 @@ type Observation struct {
 	Confirmed bool // see [fetch.Source.Survey]
 }
 
-// Query returns the topics that a round asks about, or nil for all. A mirror that only reports the topics
-// that it skips lists them once per refresh interval.
+// Query returns the topics that a round asks about, or nil for all topics. A mirror without include patterns needs all
+// topics only to report those that it skips, so it lists them only once per refresh interval.
 func (s *State) Query(l Local, r Round) []string {
 	if l.includes || l.discovers && (s.Listing == nil || r.Began.Sub(s.Listing.At).Abs() >= r.Refresh) {
 		return nil
@@ -110,7 +112,8 @@ func (s *State) Observe(l Local, r Round, o Observation, checks *Checks) (read [
 			return local == nil || local.Mirror != l.Mirror
 		})
 	}
-	// The partitions need the leaders of a source that is back, and a deletion must be confirmed.
+	// Plan at once if the source is back after an outage, because the partitions need its leaders. Also plan if a topic
+	// seems deleted, because the plan confirms the deletion.
 	gone := l.findGone(topics)
 	act = s.Err != nil || s.hasLostTopic(l, gone, o.Confirmed) || l.isPending(s.Listing, checks)
 	s.Gone = gone
@@ -122,8 +125,8 @@ func (s *State) Observe(l Local, r Round, o Observation, checks *Checks) (read [
 	return s.currentTopics(l, r.Refresh), act || due || s.contradicts(checks)
 }
 
-// contradicts reports whether the source has a topic again that was deleted, or no longer lists one that could
-// not be started.
+// contradicts reports whether the newest round contradicts the last checks: a deleted topic exists again, or a topic
+// that could not be started is no longer listed.
 func (s *State) contradicts(c *Checks) bool {
 	for name := range c.notStarted {
 		if _, listed := s.Topics[name]; s.listedAll && !listed {
@@ -154,8 +157,8 @@ func (l Local) findGone(topics map[string]fetch.SourceTopic) map[string]bool {
 	return gone
 }
 
-// hasLostTopic reports whether the source has deleted a mirrored topic since the previous round, or an ephemeral
-// one whose removal has not been requested.
+// hasLostTopic reports whether the source has deleted a mirrored topic since the previous round. It is also true while
+// the removal of a deleted ephemeral topic has not been requested.
 func (s *State) hasLostTopic(l Local, gone map[string]bool, confirmed bool) bool {
 	for name := range gone {
 		t := l.Image.Topic(name)
@@ -205,10 +208,10 @@ func (s *State) findMissing(l Local, checks *Checks) (due bool) {
 	return due
 }
 
-// currentTopics returns the source's side of the mirror's topics. A partition whose leader epoch is
-// lower than one seen before is given no leader. If that lasts for a whole refresh interval, the
-// source was restored, and the lower epoch is accepted. Its rounds are covered only after a fetcher
-// has accepted it too and compared the logs.
+// currentTopics returns the source's metadata for the mirror's topics. A partition whose leader epoch is lower than one
+// seen before is returned without a leader. If that lasts for restoredAfter, the source counts as restored, and the
+// lower epoch is accepted. The partition then covers rounds again only after a fetcher has also accepted the epoch and
+// compared the logs.
 func (s *State) currentTopics(l Local, restoredAfter time.Duration) (topics []fetch.SourceTopic) {
 	epochs := make(map[messages.TopicPartition]highestEpoch, len(s.epochs))
 	for _, local := range l.topics() {
@@ -239,7 +242,8 @@ func (s *State) currentTopics(l Local, restoredAfter time.Duration) (topics []fe
 // Record ends a round with what it found about the topics that [State.Observe] returned. ends is nil
 // unless the round is confirmed.
 func (s *State) Record(image *metadata.Image, topics []fetch.SourceTopic, ends map[string][]int64, shortfalls map[messages.TopicPartition]fetch.ISRShortfall) {
-	// A round vouches for no later time than the last one before the source got something that is missing here.
+	// If the source has a selected topic or partition that does not exist here yet, the copy is complete only up to the
+	// last round before it appeared.
 	mirrorValidAt := s.Newest
 	for name, m := range s.missing {
 		if image.Topic(name) == nil && s.Newest.Sub(m.seen) < discoveryGrace && m.validAt.Before(mirrorValidAt) {
