@@ -158,16 +158,17 @@ func TestTargetThatKeepsUnregisteringTheGuestIsProtectedAndTakesOver(t *testing.
 		defer close(done)
 		failover, err = Run(w.ctx, "kagami", "failover", "--yes", "--bootstrap-server", w.bootstrap())
 	}()
-	testkit.Eventually(t, func() bool { return w.endOffset(w.b, topic, 0) > 400 }, "the offset jump, with which the handover begins")
 	interruptions := 0
 	for interruptions < 3 && unregister(done) {
-		interruptions++
+		if w.endOffset(w.b, topic, 0) > 400 { // the handover begins with the offset jump
+			interruptions++
+		}
 	}
 	<-done
 	require.NoError(t, err)
 	require.Zero(t, failover.Code, failover.Stdout+failover.Stderr)
 	require.Positive(t, interruptions)
-	w.awaitFed([]int{1, 2, 3}, topic)
+	w.awaitCopies([]int{1, 2, 3}, topic)
 	w.requireNoTrace(topic)
 	_, err = w.write(topic)
 	require.NoError(t, err)

@@ -107,10 +107,16 @@ func (w *fedTarget) awaitStatus(text string) {
 	})
 }
 
-// awaitFed waits until the segment files of the given brokers of the target have exactly Kagami's batches.
+// awaitFed waits until Kagami and then the given brokers of the target have the source's records.
 func (w *fedTarget) awaitFed(brokers []int, topics ...string) {
 	w.t.Helper()
 	testkit.Await(w.t, "mirrored records", func() error { return AwaitEnds(w.ctx, w.a, w.b, topics...) })
+	w.awaitCopies(brokers, topics...)
+}
+
+// awaitCopies waits until the segment files of the given brokers of the target have exactly Kagami's batches.
+func (w *fedTarget) awaitCopies(brokers []int, topics ...string) {
+	w.t.Helper()
 	for tp, want := range w.snapshotLogs(w.b, topics...) {
 		all := Ends{want.Start, 1 << 62}
 		for _, id := range brokers {

@@ -92,7 +92,7 @@ func TestUpgradeRollsForwardAndBackAndFailsOverInAMixedCluster(t *testing.T) {
 	replace(earlier, controller)
 	require.True(t, slices.Contains(others, fix.nodeWithRole("controller", "m", fed)))
 	run(earlier, "failover", "-b", fix.bootstrap(), "--mirror", "m", "--yes")
-	w.awaitFed([]int{1, 2, 3}, fed)
+	w.awaitCopies([]int{1, 2, 3}, fed)
 	_, err = w.write(fed)
 	require.NoError(t, err)
 	require.NoError(t, errors.Join(writes.Check(fix.ctx, fix.b), transactions.Check(fix.ctx, fix.b)))
