@@ -148,14 +148,14 @@ func addTargetCommandFlags(cmd *cobra.Command, timeout time.Duration, run func(c
 func targetPromoteCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "promote", Short: "Make the target writable when both the source and Kagami are lost", Args: noArgs,
-		Long: `Unregister the guest, abort the open transactions and unlock the topics that have had a complete round. The command
+		Long: `Unregister the guest, abort the open transactions and unlock the topics whose first copy has finished. The command
 connects only to the target, and can be repeated until all are unlocked. Its exit code is 1 if a topic stays locked, or
 if it finds no locked topic. Save its output. If Kagami is running, use kagami failover instead, which loses less.`,
 		Example: "  kagami target promote --target-config target.properties",
 	}
 	o := promote.Options{Clock: clock.Wall{}, Confirm: addConfirmation(cmd)}
 	file := cmd.Flags().String("target-config", "", "properties `FILE` with the settings for the target (required)")
-	cmd.Flags().BoolVar(&o.AcceptDataLoss, "accept-data-loss", false, "also unlock the topics without a complete round, and elect the longest log of each partition that has no replica in sync")
+	cmd.Flags().BoolVar(&o.AcceptDataLoss, "accept-data-loss", false, "also unlock the topics whose first copy has not finished, and elect the longest log of each partition that has no replica in sync")
 	cmd.Flags().Int32Var(&o.Guest, "guest", -1, "the broker `ID` of the lost guest, if the target is fed by several mirrors (default: the only one that is down)")
 	asJSON := addJSONFlag(cmd)
 	addTimeoutFlag(cmd, 5*time.Minute)

@@ -492,7 +492,7 @@ func TestTargetFaults(t *testing.T) {
 		w.awaitPartitions(late, "the guest as the leader", func(p kadm.PartitionDetail) bool { return !isHost(p.Leader) })
 		require.NoError(t, w.node.Kill9())
 
-		require.Regexp(t, "(?s)The last complete round has.*stay locked.*"+late, w.promote(1))
+		require.Regexp(t, "(?s)The target has the source's writes until.*stay locked.*"+late, w.promote(1))
 		_, err := w.write(topic)
 		require.NoError(t, err)
 		_, err = w.write(late)

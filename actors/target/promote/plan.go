@@ -155,7 +155,7 @@ func (p *promotion) plan(ctx context.Context, settings target.Settings) error {
 	}
 	question := fmt.Sprintf("Make %d topic(s) writable on %s (%s)? Kagami cannot feed them afterwards.", len(p.topics), escape.OneLine(p.result.Target), messages.ShortList(slices.Sorted(maps.Keys(p.topics))))
 	if len(p.result.Locked) > 0 {
-		question = fmt.Sprintf("%d topic(s) stay locked, because they have not had a complete round. %s", len(p.result.Locked), question)
+		question = fmt.Sprintf("%d topic(s) stay locked, because their first copy has not finished. %s", len(p.result.Locked), question)
 	}
 	return p.Confirm(question)
 }
@@ -197,6 +197,6 @@ func (p *promotion) lockedError() error {
 	if len(p.result.Locked) == 0 {
 		return nil
 	}
-	return fmt.Errorf("these topics have not had a complete round, so they may lack any records and group offsets: %s. "+
+	return fmt.Errorf("the first copy of these topics has not finished, so they may lack any records and group offsets: %s. "+
 		"Start Kagami if that is possible, or repeat the command with --accept-data-loss to unlock them as they are", messages.ListAtMost(p.result.Locked, shown))
 }

@@ -356,13 +356,13 @@ func DescribePromotion(r *promote.Result) string {
 	}
 	b.table("PARTITION END-OFFSET COMPLETE-UNTIL", rows, len(rows))
 	if at := slices.Min(slices.Collect(maps.Values(r.CompleteAt))); at > 0 {
-		b.paragraphf("The last complete round has the source's writes until %s. Later ones may be missing.", formatMillis(at))
+		b.paragraphf("The target has the source's writes until %s. Later ones may be missing.", formatMillis(at))
 	}
 	b.paragraphf("Consumer groups may repeat work. Transactions can be incomplete; %d open one(s) were aborted, counting each partition.", r.AbortedTransactions)
 	b.linef("New records continue at these offsets. An application that stores offsets outside Kafka skips records if it has read beyond them.")
-	b.list("These topics have not had a complete round, so they may lack any records and group offsets", r.Incomplete)
+	b.list("The first copy of these topics has not finished, so they may lack any records and group offsets", r.Incomplete)
 	b.list("These partitions may lack records that their groups have passed, so check the groups' offsets", r.Unclean)
 	b.list("These topics now have the target's defaults for the configs of the lock, so review them", r.WithoutOriginals)
-	b.list("These topics stay locked, because they have not had a complete round", r.Locked)
+	b.list("These topics stay locked, because their first copy has not finished", r.Locked)
 	return b.String()
 }
