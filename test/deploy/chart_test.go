@@ -166,8 +166,8 @@ type object struct {
 		Name        string
 		Annotations map[string]string
 	}
-	Data     map[string]string
-	Spec     struct {
+	Data map[string]string
+	Spec struct {
 		Ingress                  []ingressRule
 		Replicas                 int
 		ServiceName              string `yaml:"serviceName"`
