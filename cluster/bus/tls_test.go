@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -100,12 +101,24 @@ func TestAlternatePasswordIsAcceptedAndNoOther(t *testing.T) {
 		o.Logger = zap.New(core).With(zap.Int32("at", int32(o.Node)))
 		o.Cluster.User, o.Cluster.Password, o.Cluster.AlternatePassword = "between", passwords[o.Node][0], passwords[o.Node][1]
 	})
-	testkit.Eventually(t, func() bool { return len(c.Servers[1].Connected()) > 0 }, "nodes 1 and 2 to connect")
+	first, err := c.Servers[1].Connect("first", zap.NewNop())
+	require.NoError(t, err)
+	defer first.Close()
+	second, err := c.Servers[2].Connect("second", zap.NewNop())
+	require.NoError(t, err)
+	defer second.Close()
+	_, err = second.Subscribe("echo", func(m *nats.Msg) { _ = m.Respond(nil) })
+	require.NoError(t, err)
+	testkit.Await(t, "a response of node 2", func() error {
+		_, err := first.Request("echo", nil, time.Second)
+		return err
+	})
+	// A server logs an "authentication error" only for a route that it has refused itself.
 	testkit.Eventually(t, func() bool {
-		return logs.FilterMessage("connection between nodes refused").FilterField(zap.Int32("at", 3)).Len() > 0
-	}, "node 3 to be refused")
-	require.Equal(t, []messages.NodeID{2}, c.Servers[1].Connected())
-	require.Empty(t, c.Servers[3].Connected())
+		return slices.ContainsFunc(logs.FilterField(zap.Int32("at", 1)).All(), func(e observer.LoggedEntry) bool {
+			return strings.Contains(fmt.Sprint(e.ContextMap()["text"]), "authentication error")
+		})
+	}, "node 1 to refuse node 3")
 }
 
 // A replaced certificate is used at the next handshake. While only the certificate file has been

@@ -18,7 +18,7 @@ const (
 	intervalMax = 10 * time.Second
 	costListed  = 100 * time.Microsecond
 	costRead    = 600 * time.Microsecond
-	// The interval between rounds is at least IntervalPerDelay times the source's response time.
+	// IntervalPerDelay is the least interval between rounds, as a multiple of the source's response time.
 	IntervalPerDelay = 3
 	// While the source is unreachable, the interval is a tenth of the outage, up to outageIntervalMax.
 	outageIntervalMax = 5 * time.Second

@@ -346,6 +346,7 @@ func (p *pod) mount(t *testing.T, translateAddresses func(string) string) (args,
 
 // localAddresses returns a function that replaces the addresses of the pods in a text with their loopback addresses.
 func (p *pod) localAddresses(t *testing.T) func(string) string {
+	t.Helper()
 	return func(s string) string {
 		return regexp.MustCompile(`[\w.-]+:\d{4}\b`).ReplaceAllStringFunc(s, func(address string) string {
 			local := p.addresses[strings.Replace(address, "0.0.0.0", p.host, 1)]

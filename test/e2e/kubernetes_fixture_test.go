@@ -40,6 +40,7 @@ type kubernetes struct {
 }
 
 func newKubernetes(t *testing.T) *kubernetes {
+	t.Helper()
 	kafka.RequireJava(t)
 	k := &kubernetes{
 		t: t, own: os.Getenv("KAGAMI_KUBE_RUN") != "", dir: t.TempDir(), namespace: "kagami-test-" + strings.ToLower(rand.Text()[:6]),

@@ -122,6 +122,7 @@ func TestCreateDataDirectories(t *testing.T) {
 //   - The mirror fed has a target, and the topics payments and purged. The first 30 records of purged are in the quarantine.
 //   - The user shop may read orders, and no other topic.
 func fillDataDirectories(t *testing.T, nodes int) (dir string) {
+	t.Helper()
 	key, err := secrets.NewKey()
 	require.NoError(t, err)
 	facts := upgrade.Facts{Nodes: nodes, SecretsKey: key}

@@ -61,6 +61,7 @@ type opened struct {
 }
 
 func open(t *testing.T, archive string) (o opened) {
+	t.Helper()
 	files, err := zip.OpenReader(archive)
 	require.NoError(t, err)
 	defer files.Close()
@@ -100,7 +101,7 @@ type earlierClock struct {
 // Now changes only the wall-clock reading, which package time has no function for. Its seconds begin at bit 30 of the first word.
 func (c earlierClock) Now() time.Time {
 	now := time.Now()
-	*(*uint64)(unsafe.Pointer(&now)) -= uint64(c.by/time.Second) << 30 //nolint:gosec // open checks the result
+	*(*uint64)(unsafe.Pointer(&now)) -= uint64(c.by/time.Second) << 30 // open checks the result
 	return now
 }
 

@@ -30,7 +30,7 @@ func EnableGuards(ctx context.Context) context.Context {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		// Nobody is left to report an error to.
 		if len(os.Args) > 1 {
-			_ = os.RemoveAll(os.Args[1])
+			_ = os.RemoveAll(os.Args[1]) //nolint:gosec // the guard has no more privileges than the process that started it
 		} else {
 			_ = syscall.Kill(0, syscall.SIGKILL)
 		}

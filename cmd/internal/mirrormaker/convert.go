@@ -94,7 +94,7 @@ func flowsInto(all []*flow, destination string) ([]*flow, error) {
 type output struct{ strings.Builder }
 
 func (o *output) linef(depth int, format string, args ...any) {
-	o.WriteString(strings.Repeat("  ", depth) + fmt.Sprintf(format, args...) + "\n")
+	_, _ = o.WriteString(strings.Repeat("  ", depth) + fmt.Sprintf(format, args...) + "\n")
 }
 
 const commentWidth = 110
@@ -166,7 +166,7 @@ func (o *output) remaining(d *deployment) {
 		}
 	}
 	if len(byReason) > 0 || hidden > 0 {
-		o.WriteString("\n")
+		_, _ = o.WriteString("\n")
 		o.comment(0, "These settings of "+d.name+" were not converted.")
 	}
 	for _, reason := range slices.Sorted(maps.Keys(byReason)) {

@@ -14,7 +14,7 @@ import (
 const (
 	keyProtocol  = "security.protocol"
 	keyMechanism = "sasl.mechanism"
-	keyEndpoint  = "sasl.oauthbearer.token.endpoint.url" //nolint:gosec // This is a config key, not a credential.
+	keyEndpoint  = "sasl.oauthbearer.token.endpoint.url"
 	keyIdentify  = "ssl.endpoint.identification.algorithm"
 )
 
