@@ -41,7 +41,9 @@ func TestUpgradeRollsForwardAndBackAndFailsOverInAMixedCluster(t *testing.T) {
 	w := fix.addTarget(startTargetCluster(t, kafka.Latest), "fed-")
 	load, err := StartLoad(fix.source.Bootstrap(), LoadOptions{Topics: []string{fed, mirrored}, Pause: 20 * time.Millisecond})
 	require.NoError(t, err)
-	testkit.CreateTopic(t, fix.b.cl, written, 6, 3)
+	for _, topic := range []string{written, txnIn, txnOut, txnWide} {
+		testkit.CreateTopic(t, fix.b.cl, topic, 3, 3)
+	}
 	detail, err := fix.b.Topic(fix.ctx, written)
 	require.NoError(t, err)
 	writes, err := StartProduceHistory(fix.nodes, detail)
