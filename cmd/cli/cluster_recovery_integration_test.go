@@ -128,10 +128,20 @@ func TestRebuiltClusterGrowsBackAndRefusesOldNodes(t *testing.T) {
 func TestRebuiltNodeStartsTogetherWithEmptyNodes(t *testing.T) {
 	t.Parallel()
 	c, source := startMirroringCluster(t)
-	survivor := c.DataDir(3)
 	stopTogether(c, 1, 2, 3)
-	c.Dir = t.TempDir()
-	runClusterCommand(t, exitOK, "rebuild", "--from", survivor, "--to", c.DataDir(3), "--execute")
+	require.NoError(t, os.RemoveAll(c.DataDir(1)))
+	require.NoError(t, os.RemoveAll(c.DataDir(2)))
+	// The result of an attempt that was interrupted before the first rename is not used.
+	runClusterCommand(t, exitOK, "rebuild", "--from", c.DataDir(3), "--to", c.DataDir(3)+".rebuilt", "--execute", "--node-id", "7")
+	replace := []string{"rebuild", "--from", c.DataDir(3), "--replace", "--execute"}
+	runClusterCommand(t, exitOK, replace...)
+	// One that was interrupted between the renames is completed.
+	require.NoError(t, os.Rename(c.DataDir(3), c.DataDir(3)+".rebuilt"))
+	require.Contains(t, runClusterCommand(t, exitOK, replace...), "rebuilt already")
+	kept, err := filepath.Glob(c.DataDir(3) + ".*")
+	require.NoError(t, err)
+	require.Len(t, kept, 1)
+	require.DirExists(t, filepath.Join(kept[0], "t-0"))
 	c.Start(1, 2, 3)
 	require.FileExists(t, filepath.Join(c.DataDir(3), "rebuild-report.txt"))
 	produceToBoth(t, c.Nodes[1].Kafka(), source, "cd", "abcd", "abcd")

@@ -230,7 +230,9 @@ func (d *drillRun) finish(ctx context.Context, w io.Writer, c *drill.Copy, resul
 		printf(w, "Warning: the report may lack groups: %v\n", err)
 	}
 	printDrill(w, r)
-	d.storeResult(ctx, w, r.Standby.Name, r.Ended, r.Result)
+	if r.Result != drill.Ended || len(r.Command) == 0 { // an interrupted test says nothing about a failover
+		d.storeResult(ctx, w, r.Standby.Name, r.Ended, r.Result)
+	}
 	text, err := json.MarshalIndent(r, "", "  ")
 	if err := errors.Join(err, os.WriteFile(d.outFile, append(text, '\n'), 0o600)); err != nil {
 		return fmt.Errorf("write the report: %w", err)

@@ -101,6 +101,11 @@ func TestChartRestrictsTheNetworkUnlessDisabled(t *testing.T) {
 	require.NotRegexp(t, "SASL|authorizer", open.objects["ConfigMap/dr-kagami"].Data["node.properties"])
 }
 
+func TestChartKeepsItsSuperUsers(t *testing.T) {
+	settings := render(t, withTLS, `--set-json=config={"super.users": "User:boss"}`).objects["ConfigMap/dr-kagami"].Data["node.properties"]
+	require.Contains(t, settings, "super.users=User:boss;User:admin;User:kagami-pod")
+}
+
 func TestChartKeepsGeneratedSecretsOnUpgrade(t *testing.T) {
 	password := func(values ...string) string {
 		return render(t, append(values, withTLS)...).objects[generatedSecret].Data["password"]
@@ -137,9 +142,10 @@ func TestChartNeverStopsTwoPodsWhenItScales(t *testing.T) {
 		for id := range 4 {
 			objects[fmt.Sprint("/api/v1/namespaces/ns/pods/dr-kagami-", id)] = change(`{"apiVersion": "v1", "kind": "Pod", "status": {"conditions": [{"type": "Ready", "status": "True"}]}}`)
 		}
-		_, err := helm(t, append([]string{"template", "dr", chart, "--namespace=ns", withTLS, "--set=external.enabled=true," + tc.values}, upgradeOf(t, objects)...)...)
+		rendered, err := helm(t, append([]string{"template", "dr", chart, "--namespace=ns", withTLS, "--set=external.enabled=true," + tc.values}, upgradeOf(t, objects)...)...)
 		if tc.refusal == "" {
 			require.NoError(t, err, name)
+			require.Equal(t, name == "one less", strings.Contains(rendered, `[cluster, drain, "4"`), name)
 		} else {
 			require.ErrorContains(t, err, tc.refusal, name)
 		}
@@ -153,7 +159,7 @@ func upgradeOf(t *testing.T, responses map[string]string) []string {
 	responses["/version"] = `{"major": "1", "minor": "34", "gitVersion": "v1.34.0"}`
 	responses["/api"] = `{"kind": "APIVersions", "versions": ["v1"]}`
 	var groups []string
-	for group, kinds := range map[string]string{"": "Secret ConfigMap Service Pod", "apps": "StatefulSet", "policy": "PodDisruptionBudget", "networking.k8s.io": "NetworkPolicy"} {
+	for group, kinds := range map[string]string{"": "Secret ConfigMap Service Pod", "apps": "StatefulSet", "batch": "Job", "policy": "PodDisruptionBudget", "networking.k8s.io": "NetworkPolicy"} {
 		at, version := "/api/v1", path.Join(group, "v1")
 		if group != "" {
 			at = "/apis/" + version

@@ -283,6 +283,7 @@ func (r *release) createPods(t *testing.T) (pods []*pod) {
 		for _, port := range r.container.Ports {
 			r.addresses[fmt.Sprintf("%s:%d", p.host, port.Number)] = nodetest.FreeAddr(t)
 		}
+		r.addresses[r.set.Spec.ServiceName+".ns.svc.cluster.local:9093"] = r.addresses[p.host+":9093"]
 		// The pods run on loopback addresses, for which a node's config validation is less strict.
 		// So also validate the config with the addresses that it would have in Kubernetes.
 		t.Run("settings of "+p.name, func(t *testing.T) {

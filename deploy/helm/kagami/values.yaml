@@ -18,7 +18,8 @@ tls:
   # Secret for the Kafka listeners and the admin server. Its tls-combined.pem holds the key and the certificate chain.
   # The PodMonitor also needs its ca.crt. It is required unless cert-manager issues the certificate.
   serverSecretName: ""
-  # Secret for mutual TLS between nodes, with tls-combined.pem and ca.crt. Its CA must sign nothing else, because
+  # Secret for mutual TLS between nodes, with tls-combined.pem and ca.crt. The certificate must be valid for
+  # NAME-nodes.NAMESPACE.svc.cluster.local and the names below it. Its CA must sign nothing else, because
   # every certificate from it makes its holder an administrator. If this is empty, cert-manager or the chart creates one.
   # Without cert-manager, set it if you deploy with "helm template", which would create another one every time.
   clusterSecretName: ""
@@ -31,7 +32,8 @@ tls:
     dnsNames: []
 
 auth:
-  # Clients authenticate with SCRAM-SHA-512 and need ACLs. The user "admin" is a super user.
+  # Clients authenticate with SCRAM-SHA-512 and need ACLs. The users "admin" and "kagami-pod" are super users,
+  # besides those in config. The second name is reserved for the commands that run in the pods.
   # If false, every client that can connect is an administrator.
   enabled: true
   # Secret whose key "password" is admin's initial password, without commas or quotes. If empty, the chart generates one.
@@ -107,15 +109,13 @@ storage:
   size: 100Gi
   # Empty selects the default storage class.
   className: ""
-  # The data directory on each volume. Only a rebuild changes it.
-  directory: data
 
 # Stops all nodes and runs "kagami cluster rebuild" as a Job.
 rebuild:
   # The IDs of the nodes whose volumes have survived.
   nodes: []
-  # The directory on the first of those volumes to which the result is written. If this is empty, the Job only prints the plan.
-  to: ""
+  # If true, the result replaces the data directory on the first of those volumes. Otherwise the Job only prints the plan.
+  execute: false
 
 resources:
   requests: {cpu: "1", memory: 4Gi}

@@ -23,7 +23,7 @@
 {{ dict "app.kubernetes.io/name" "kagami" "app.kubernetes.io/instance" .Release.Name | toJson }}
 {{- end }}
 
-{{/* The labels that select the other pods of the release: the drill, the rebuild and the test. */}}
+{{/* The labels that select the other pods of the release: the drill, the drain, the rebuild and the test. */}}
 {{- define "kagami.jobSelector" -}}
 {{ dict "app.kubernetes.io/name" "kagami-job" "app.kubernetes.io/instance" .Release.Name | toJson }}
 {{- end }}
@@ -69,9 +69,13 @@
 {{ ternary "SASL_" "" .Values.auth.enabled }}{{ ternary "SSL" "PLAINTEXT" .Values.tls.enabled }}
 {{- end }}
 
-{{/* The addresses of the listener OPERATORS on the three pods that always exist. */}}
+{{/* The address of the listener OPERATORS on any pod. */}}
 {{- define "kagami.operatorBootstrap" -}}
-{{ range $id := until 3 }}{{ if $id }},{{ end }}{{ include "kagami.name" $ }}-{{ $id }}.{{ include "kagami.domain" $ }}:9093{{ end }}
+{{ include "kagami.domain" . }}:9093
+{{- end }}
+
+{{- define "kagami.rebuildJob" -}}
+{{ include "kagami.name" . | trunc 36 }}-{{ ternary "rebuild" "plan" .Values.rebuild.execute }}-{{ join "-" .Values.rebuild.nodes }}
 {{- end }}
 
 {{/* The fields that all pods of the release share. */}}
@@ -109,7 +113,7 @@ and so needs no password that could be changed or lost.
 {{- define "kagami.properties" -}}
 {{- $protocol := include "kagami.protocol" . }}
 {{- $settings := dict
-  "log.dirs" (printf "/var/lib/kagami/%s" .Values.storage.directory)
+  "log.dirs" "/var/lib/kagami/data"
   "listeners" (print "CLIENTS://0.0.0.0:9094,OPERATORS://0.0.0.0:9093" (ternary ",EXTERNAL://0.0.0.0:9099" "" .Values.external.enabled))
   "listener.security.protocol.map" (printf "CLIENTS:%s,OPERATORS:SSL,EXTERNAL:%s" $protocol $protocol)
   "listener.name.operators.ssl.keystore.type" "PEM"
@@ -139,12 +143,11 @@ and so needs no password that could be changed or lost.
 {{- if .Values.auth.enabled }}
 {{- $settings = merge $settings (dict
   "sasl.enabled.mechanisms" "SCRAM-SHA-512"
-  "authorizer.class.name" "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
-  "super.users" "User:admin") }}
+  "authorizer.class.name" "org.apache.kafka.metadata.authorizer.StandardAuthorizer") }}
 {{- end }}
 {{- $settings = mergeOverwrite $settings .Values.config }}
 {{- if get $settings "authorizer.class.name" }}
-{{- $settings = set $settings "super.users" (list (get $settings "super.users") "User:kagami-pod" | compact | join ";") }}
+{{- $settings = set $settings "super.users" (list (get $settings "super.users") (ternary "User:admin" "" .Values.auth.enabled) "User:kagami-pod" | compact | join ";") }}
 {{- end }}
 {{- range $key, $value := $settings }}
 {{- /* Helm would print a large number as 6.048e+08, and toJson does not. */}}

@@ -35,7 +35,8 @@
     secretKeyRef: {name: {{ include "kagami.authSecret" . | quote }}, key: password}
 - {name: KAGAMI_BOOTSTRAP_SCRAM, value: "SCRAM-SHA-512=[name=admin,password=$(SUPERUSER_PASSWORD)]"}
 {{- end }}
-- {name: KAGAMI_BOOTSTRAP_SERVER, value: "{{ $host }}:9093"}
+# The second address is for a pod whose own node has not joined the cluster yet.
+- {name: KAGAMI_BOOTSTRAP_SERVER, value: "{{ $host }}:9093,{{ include "kagami.operatorBootstrap" . }}"}
 - {name: KAGAMI_COMMAND_CONFIG, value: /etc/kagami/config/operator.properties}
 - {name: KAGAMI_ADMIN, value: "{{ $host }}:9644"}
 - {name: KAGAMI_ADMIN_USER, value: {{ include "kagami.adminUser" . | quote }}}

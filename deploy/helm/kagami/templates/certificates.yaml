@@ -1,10 +1,11 @@
 {{- $name := include "kagami.name" . }}
 {{- $pods := printf "*.%s" (include "kagami.domain" .) }}
+{{- $clusterNames := list $pods (include "kagami.domain" .) }}
 {{- if .Values.tls.certManager.enabled }}
 {{- /* The names of each certificate that cert-manager issues. */}}
 {{- $wanted := dict }}
 {{- if not .Values.tls.clusterSecretName }}
-{{- $wanted = set $wanted "cluster" (list $pods) }}
+{{- $wanted = set $wanted "cluster" $clusterNames }}
 {{- end }}
 {{- if and .Values.tls.enabled (not .Values.tls.serverSecretName) }}
 {{- $names := concat (list $pods (printf "%s.%s" $name (include "kagami.services" .)) "localhost") .Values.tls.certManager.dnsNames }}
@@ -69,7 +70,7 @@ spec:
 {{- $data := dig "data" dict (lookup "v1" "Secret" .Release.Namespace $secret) }}
 {{- if not $data }}
 {{- $ca := genCA (printf "%s-cluster-ca" $name) 3650 }}
-{{- $node := genSignedCert $name nil (list $pods) 3650 $ca }}
+{{- $node := genSignedCert $name nil $clusterNames 3650 $ca }}
 {{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls-combined.pem" (print $node.Key $node.Cert | b64enc) }}
 {{- end }}
 # The CA's key is not stored, so the CA signs nothing else. An upgrade keeps the certificate.

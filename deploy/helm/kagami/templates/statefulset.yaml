@@ -9,7 +9,7 @@
 {{- /* Kubernetes would stop all surplus pods at once, and would not hold back an update for them. */}}
 {{- if and (lt $replicas (int .spec.replicas)) (not $.Values.rebuild.nodes) }}
 {{- if gt (sub (max .spec.replicas .status.replicas) $replicas) 1 }}
-{{- fail "lower replicas by one at a time, and drain the last node first; see \"Scale\" in docs/how-to/kubernetes.md" }}
+{{- fail "lower replicas by one at a time; see \"Scale\" in docs/how-to/kubernetes.md" }}
 {{- else if ne (dig "metadata" "annotations" "checksum/pod" "" .) (sha256sum $pod) }}
 {{- fail "this upgrade would restart a pod while it removes another; lower replicas in an upgrade of its own" }}
 {{- else if and (eq $.Values.updateStrategy "RollingUpdate") (ne (dig "status" "currentRevision" "" .) (dig "status" "updateRevision" "" .)) }}
