@@ -10,11 +10,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/internal/security/secrets"
 	"kagami/messages"
@@ -59,6 +59,7 @@ func TestUpgradeRollsForwardAndBackAndFailsOverInAMixedCluster(t *testing.T) {
 		output, err := exec.CommandContext(fix.ctx, program, args...).CombinedOutput()
 		require.NoError(t, err, "%v: %s", args, output)
 	}
+	active := []string{"m", "dr"}
 	replace := func(program string, ids ...int) {
 		for _, id := range ids {
 			n, committed := fix.nodes.Node(id), transactions.Committed()
@@ -67,7 +68,9 @@ func TestUpgradeRollsForwardAndBackAndFailsOverInAMixedCluster(t *testing.T) {
 			restarted := time.Now()
 			for _, tool := range []string{earlier, current} {
 				run(tool, "cluster", "wait", "--admin", n.AdminAddr(), "--timeout", testkit.Timeout.String())
-				run(tool, "status", "-b", n.Bootstrap(), "--wait", testkit.Timeout.String())
+				for _, mirror := range active {
+					run(tool, "status", "-b", n.Bootstrap(), "--mirror", mirror, "--wait", testkit.Timeout.String())
+				}
 			}
 			testkit.Await(t, "writes", func() error { return writes.CheckProgress(restarted) })
 			testkit.Eventually(t, func() bool { return transactions.Committed() > committed }, "transactions")
@@ -78,7 +81,12 @@ func TestUpgradeRollsForwardAndBackAndFailsOverInAMixedCluster(t *testing.T) {
 	replace(earlier, 3, 2, 1)
 
 	// The controller has the earlier build in the first failover, and the current one in the second.
-	controller := fix.nodeWithRole("controller", "m", fed)
+	findController := func() int { // the client's metadata may be older than the last restart
+		resp, err := kmsg.NewPtrMetadataRequest().RequestWith(fix.ctx, fix.b.cl)
+		require.NoError(t, err)
+		return int(resp.ControllerID)
+	}
+	controller := findController()
 	others := fix.nodes.Others(controller)
 	replace(current, others...)
 	require.NoError(t, load.Stop())
@@ -90,9 +98,10 @@ func TestUpgradeRollsForwardAndBackAndFailsOverInAMixedCluster(t *testing.T) {
 		require.Equal(t, kept, rawBatches(log.batches, want[tp].Ends), tp)
 	}
 	require.NoError(t, Produce(fix.ctx, fix.bootstrap(), mirrored, Records{Count: 60}))
+	active = active[:1]
 
 	replace(earlier, controller)
-	require.True(t, slices.Contains(others, fix.nodeWithRole("controller", "m", fed)))
+	require.Contains(t, others, findController())
 	run(earlier, "failover", "-b", fix.bootstrap(), "--mirror", "m", "--yes")
 	w.awaitCopies([]int{1, 2, 3}, fed)
 	_, err = w.write(fed)
