@@ -110,7 +110,7 @@ type (
 	StepDone struct {
 		Work  uint32
 		Step  StopStep
-		Epoch int32 // For StepBump, the new local leader epoch.
+		Epoch int32 // For StepBump, the new local leader epoch, in which this node must still be the leader.
 	}
 
 	// RetryDue reports that the timer from SetTimer fired.

@@ -568,6 +568,20 @@ func TestStopDuringTruncationKeepsLastMirrorEpoch(t *testing.T) {
 	require.Equal(t, "STOPPED prev=16 attempt=0 lme=4", r.storedSummary())
 }
 
+// A later start compares the stored epoch with the source's. With the epoch from before the stop, it would take the records
+// that clients have written since for those that a failback may remove.
+func TestStoppedStateHasTheNewEpochEvenIfTheMetadataIsLate(t *testing.T) {
+	r := newMirroringFixture(t)
+	r.setDesired(messages.DesiredStopped)
+	r.sendInput(fsm.Sealed{Work: r.currentWork(), LastEpoch: 4, ResetEpoch: messages.NoEpoch})
+	r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepBump, Epoch: r.epoch + 1000})
+	r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepAbort})
+	r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepReset})
+	stored := r.shard.Get("m", testPartition, messages.NoOffset)
+	require.Equal(t, messages.StateStopped, stored.State)
+	require.Equal(t, r.epoch+1000, stored.LeaderEpoch)
+}
+
 // A failed stop is retried with backoff up to the attempt limit, and --recover resumes it. The
 // limit also applies to a stop from LOG_TRUNCATION, although the coordinator does not count the
 // attempts in that case.

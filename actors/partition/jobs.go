@@ -29,6 +29,7 @@ const (
 type worker struct {
 	manager  *Manager
 	replica  Replica
+	term     uint64 // the replica's LeadershipVersion when the actor started
 	key      messages.PartitionKey
 	tp       messages.TopicPartition
 	mirror   string

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"kagami/actors"
 	"kagami/fsm"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -112,9 +113,15 @@ func (w worker) bumpEpochForStop(ctx context.Context, o fsm.RunStep) fsm.Input {
 	for {
 		err := w.requestEpochBump(ctx, minEpoch)
 		if err == nil {
-			if err = w.awaitEpoch(ctx, minEpoch); err == nil {
-				return fsm.StepDone{Work: o.Work, Step: o.Step, Epoch: w.replica.State().LeaderEpoch}
+			err = w.awaitEpoch(ctx, minEpoch)
+		}
+		if err == nil {
+			epoch := w.replica.State().LeaderEpoch
+			if term, leads := actors.Leading(w.replica); !leads || term != w.term {
+				<-ctx.Done() // the epoch may be another leader's, and the supervisor is about to end this actor
+				return nil
 			}
+			return fsm.StepDone{Work: o.Work, Step: o.Step, Epoch: epoch}
 		}
 		if ctx.Err() != nil {
 			return nil

@@ -211,7 +211,7 @@ func (s *supervisor) spawn(c actor.Context, a assignment, replica Replica, term 
 	h.pid = c.SpawnPrefix(actors.Props(ps.config.Clock, ps.config.Log, func() actor.Actor {
 		w := &partitionActor{
 			manager: ps, handle: h,
-			worker: worker{manager: ps, lag: h.lag, transactions: &h.transactions, rewinds: &h.rewinds, replica: replica, key: a.key, tp: a.tp, mirror: a.mirror, replicas: a.replicas},
+			worker: worker{manager: ps, lag: h.lag, transactions: &h.transactions, rewinds: &h.rewinds, replica: replica, term: term, key: a.key, tp: a.tp, mirror: a.mirror, replicas: a.replicas},
 			log: ps.config.Log.Named("partition").With(zap.String(messages.FieldMirror, a.mirror),
 				zap.String(messages.FieldTopic, a.tp.Topic), zap.Int32(messages.FieldPartition, a.tp.Partition)),
 		}
