@@ -49,7 +49,7 @@ func TestKubernetesGuideRunsAsWritten(t *testing.T) {
 	k.requireRecords("on Kagami", "kagami-0 -- kagami topic consume local", acknowledged)
 
 	k.sh(`kubectl -n standby delete pvc data-kagami-0 data-kagami-1 --wait=false
-		kubectl -n standby delete pod kagami-0 kagami-1`)
+		kubectl -n standby delete pod kagami-0 kagami-1 --wait=false`)
 	k.follow("Rebuild the cluster")
 	k.requireRecords("after the rebuild", "kagami-0 -- kagami topic consume local", acknowledged)
 
