@@ -1,0 +1,215 @@
+package target
+
+// This file carries out the feed's actions in the simulation.
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	kafka "kagami/fetch/target"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// execute carries out an action that concerns this cluster, or passes it on to Kafka.
+func (s *simulation) execute(action Action) (err error) {
+	switch a := action.(type) {
+	case *Store:
+		return s.store(a.Change)
+	case *StoreLineages:
+		for _, p := range a.Partitions {
+			a.Fail(p.Topic, s.store(messages.ChangeTarget{Partitions: []messages.TargetPartition{p.TargetPartition}}))
+		}
+	case *StartGuest:
+		s.guest.Running = true
+	case *CheckPrefix:
+		a.Intact, err = a.StillHas(s.localReader(a.Comparison), a.Prefix)
+	case *ReadGroups:
+		a.Synced = true
+		if slices.Contains(a.Topics, input.Topic) {
+			a.Groups = []kafka.Group{{Name: group, Offsets: []kafka.GroupOffset{{TopicPartition: input, Offset: s.offset}}}}
+		}
+	default:
+		if s.cutOff {
+			return errUnreachable
+		}
+		return s.executeOnKafka(action)
+	}
+	return err
+}
+
+// store makes a change like the controller.
+func (s *simulation) store(c messages.ChangeTarget) error {
+	if s.stored.Phase.Ended() || c.IfRevision != nil && *c.IfRevision != s.stored.Revision {
+		return errRejected
+	}
+	next := &metadata.Target{Target: s.stored.Target, Partitions: maps.Clone(s.stored.Partitions), Copies: maps.Clone(s.stored.Copies)}
+	for _, p := range c.Partitions {
+		if p.Epoch() <= next.Partitions[p.TopicPartition()].Epoch() {
+			return errRejected
+		}
+		next.Partitions[p.TopicPartition()] = p
+	}
+	for _, change := range c.Copies {
+		next.Copies[change.TargetCopy] = change.State
+		if change.State == "" {
+			delete(next.Copies, change.TargetCopy)
+		}
+	}
+	if c.Topics != nil {
+		next.Topics = c.Topics
+	}
+	if c.Topics != nil || c.Phase != "" {
+		next.Phase, next.Revision = cmp.Or(c.Phase, next.Phase), next.Revision+1
+	}
+	maps.DeleteFunc(next.Partitions, func(tp messages.TopicPartition, _ messages.TargetPartition) bool {
+		return next.Named(tp.Topic).TargetID != s.stored.Named(tp.Topic).TargetID
+	})
+	next.Notes = slices.Concat(next.Notes, c.Notes)
+	s.stored = next
+	for _, t := range s.topics {
+		if !next.Feeds() && next.Named(t.Name).Stage == messages.TargetFed {
+			s.changeTopic(t.Name, func(t *LocalTopic) { t.Moves = false })
+		}
+	}
+	return nil
+}
+
+func (s *simulation) executeOnKafka(action Action) error {
+	k := s.kafka
+	switch a := action.(type) {
+	case *StopGuest:
+		s.guest = Guest{Registration: kafka.Registration{BrokerID: guestID, Epoch: -1}}
+		k.setFenced(guestID, true)
+		delete(k.brokers, guestID)
+	case *Place:
+		s.place(a)
+	case *Steer:
+		s.steer(a)
+	case *Follow:
+		for _, end := range a.Ends {
+			a.Errs = append(a.Errs, s.follow(end))
+		}
+	case *Compare:
+		for _, host := range a.Hosts {
+			found := Compared{Err: errUnreachable}
+			if k.brokers[host.Broker].Live() {
+				found = a.With(s.localReader(a.Comparison), k.log(host).committed())
+			}
+			a.Found = append(a.Found, found)
+		}
+	case *Adopt:
+		s.adopt(a)
+	case *Verify:
+		ours, err := s.readLocal(a.Stored, a.Log.Generation, a.From)
+		if l := k.log(a.Host); err == nil && a.From < l.highWatermark {
+			a.Check(ours, l.records[a.From].encode(a.From))
+		}
+		return err
+	case *DeleteTopics:
+		for name := range a.IDs {
+			s.touch(a, name)
+			k.deleteTopic(name)
+		}
+	case *SetConfigs:
+		for _, name := range slices.Concat(slices.Collect(maps.Keys(a.Locks)), slices.Collect(maps.Keys(a.Others))) {
+			s.touch(a, name)
+		}
+		k.setConfigs(a.Locks)
+		k.setConfigs(a.Others)
+	case *Unlock:
+		for name := range a.Changes {
+			if (s.stored.Named(name).Stage == messages.TargetFed || !s.topic(name).Moves) && !s.isUntouched(name) {
+				s.failf("topic %s becomes writable on both clusters", name)
+			}
+		}
+		k.setConfigs(a.Changes)
+	default:
+		s.executeOnGroups(action)
+	}
+	return nil
+}
+
+func (s *simulation) executeOnGroups(action Action) {
+	k := s.kafka
+	switch a := action.(type) {
+	case *SurveyGroups:
+		if offset, exists := k.offsets[input]; exists {
+			a.Offsets = map[string][]kafka.GroupOffset{group: {{TopicPartition: input, Offset: offset}}}
+		}
+	case *Commit:
+		a.Errs = make([]error, len(a.Groups))
+		for _, g := range a.Groups {
+			for _, o := range g.Offsets {
+				s.touch(a, o.Topic)
+				k.offsets[o.TopicPartition] = o.Offset
+			}
+		}
+	case *ReadOriginals:
+		a.Originals = maps.Clone(k.originals)
+	case *StoreOriginals:
+		maps.Copy(k.originals, a.Originals)
+	case *DeleteOriginals:
+		clear(k.originals)
+	case *ReadAccess:
+		a.Source.ACLs, a.There.ACLs = s.acls, slices.SortedFunc(maps.Keys(k.acls), messages.ACL.Compare)
+	case *ChangeAccess:
+		for _, acl := range a.Create {
+			k.acls[acl] = true
+			if s.stored.Copies[messages.TargetCopy{ACL: acl}] == "" {
+				s.failf("%s is created before it is stored", acl)
+			}
+		}
+		for _, acl := range a.Delete {
+			delete(k.acls, acl)
+		}
+	default:
+		s.failf("unknown action %T", action)
+	}
+}
+
+func (s *simulation) place(a *Place) {
+	k := s.kafka
+	for _, t := range a.Create {
+		configs := maps.Clone(t.Configs)
+		maps.Copy(configs, targetLock)
+		if slices.ContainsFunc(hostIDs, func(id int32) bool { return k.brokers[id].Live() }) {
+			a.Fail(t.Name, k.createTopic(t.Name, configs, slices.Repeat([][]int32{hostIDs}, int(t.Partitions))...))
+		}
+	}
+	for _, g := range a.Grow {
+		s.touch(a, g.Topic)
+		if k.topics[g.Topic].Partitions+int32(len(g.Replicas)) == g.Count {
+			k.addPartitions(g.Topic, g.Replicas)
+		}
+	}
+	for _, join := range a.Join {
+		s.touch(a, join.Topic)
+		a.Fail(join.Topic, k.reassign(join))
+	}
+}
+
+func (s *simulation) steer(a *Steer) {
+	for _, assignment := range a.Reassign {
+		a.Fail(assignment.Topic, s.kafka.reassign(assignment))
+	}
+	for _, tp := range a.Elect {
+		s.touch(a, tp.Topic)
+		a.Fail(tp.Topic, s.kafka.electPreferred(tp))
+	}
+	for _, change := range a.ISR {
+		a.Fail(change.Current.Topic, s.kafka.alterISR(s.guest.Registration, change))
+	}
+}
+
+func (s *simulation) follow(end kafka.LogEnd) error {
+	switch p := s.kafka.partitions[end.TopicPartition]; {
+	case p.LeaderReplica() != end.Replica || !s.kafka.brokers[guestID].IsLiveAs(s.guest.Registration):
+		return errRejected
+	case s.kafka.log(end.Replica).end() != end.Offset:
+		return kafka.ErrLogEndMoved
+	}
+	s.kafka.join(end.TopicPartition, guestID)
+	return nil
+}
