@@ -4,12 +4,12 @@ package e2e
 
 import (
 	"errors"
-	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -115,7 +115,7 @@ func TestTargetGetsMinInSyncReplicasAndProgressAfterRecords(t *testing.T) {
 	w.awaitOverride(strict, "min.insync.replicas", "")
 }
 
-// Strimzi's operator unregisters unknown brokers at every reconciliation. Here that also happens in the handover, three times.
+// Strimzi's operator unregisters unknown brokers at every reconciliation. Here that also happens during the handover.
 func TestTargetThatKeepsUnregisteringTheGuestIsProtectedAndTakesOver(t *testing.T) {
 	t.Parallel()
 	const topic = "unregistered-orders"
@@ -125,26 +125,18 @@ func TestTargetThatKeepsUnregisteringTheGuestIsProtectedAndTakesOver(t *testing.
 	w := fix.addTarget(startTargetCluster(t, kafka.Latest), "unregistered-")
 	report, err := w.adm.Target(w.ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: "m"})
 	require.NoError(t, err)
-	// unregister removes the guest as soon as it is live, unless done is closed first.
-	unregister := func(done <-chan struct{}) (removed bool) {
-		testkit.Await(t, "a live guest", func() error {
-			select {
-			case <-done:
-				return nil
-			default:
-			}
-			brokers, err := w.onTarget.a.Admin.ListBrokers(w.ctx)
-			if err != nil || !slices.Contains(brokers.NodeIDs(), report.Guest.BrokerID) {
-				return errors.Join(err, errors.New("the target does not list it"))
-			}
+	// unregister removes the guest as soon as it has registered. Kafka refuses the request until then.
+	unregister := func() {
+		testkit.Await(t, "a registered guest", func() error {
 			resp, err := (&kmsg.UnregisterBrokerRequest{BrokerID: report.Guest.BrokerID}).RequestWith(w.ctx, w.onTarget.a.cl)
-			removed = err == nil && resp.ErrorCode == 0
-			return err
+			if err != nil {
+				return err
+			}
+			return kerr.ErrorForCode(resp.ErrorCode)
 		})
-		return removed
 	}
 	for range 3 {
-		testkit.Eventually(t, func() bool { return unregister(nil) })
+		unregister()
 		fix.produceToSource(topic, Records{Count: 100})
 		w.awaitFed([]int{1, 2, 3}, topic)
 	}
@@ -152,22 +144,21 @@ func TestTargetThatKeepsUnregisteringTheGuestIsProtectedAndTakesOver(t *testing.
 
 	fix.produceToSource(topic, Records{Count: 100})
 	w.awaitEqual(topic)
+	unregister()
 	done := make(chan struct{})
 	var failover kafka.Result
 	go func() {
 		defer close(done)
 		failover, err = Run(w.ctx, "kagami", "failover", "--yes", "--bootstrap-server", w.bootstrap())
 	}()
-	interruptions := 0
-	for interruptions < 3 && unregister(done) {
-		if w.endOffset(w.b, topic, 0) > 400 { // the handover begins with the offset jump
-			interruptions++
-		}
+	// The handover begins with the offset jump. It cannot end meanwhile, because the guest never gets to lead again.
+	for w.endOffset(w.b, topic, 0) <= 400 {
+		unregister()
 	}
+	unregister()
 	<-done
 	require.NoError(t, err)
 	require.Zero(t, failover.Code, failover.Stdout+failover.Stderr)
-	require.Positive(t, interruptions)
 	w.awaitCopies([]int{1, 2, 3}, topic)
 	w.requireNoTrace(topic)
 	_, err = w.write(topic)
