@@ -9,6 +9,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"time"
 
 	"kagami/fetch/target"
 	"kagami/messages"
@@ -87,6 +88,27 @@ func (p *Plan) Passed(check string, err error) bool {
 		p.Refuse("%s", target.Explain(err))
 	}
 	return err == nil
+}
+
+// Retry repeats a request for up to 30 seconds while the target responds with a retriable error. Such errors are normal
+// after a restart or an election: a coordinator is still loading its groups, or a new leader's high watermark has not caught up.
+func (p *Plan) Retry(ctx context.Context, request func() error) error {
+	const patience = 30 * time.Second
+	for deadline := p.Clock.Now().Add(patience); ; {
+		err := request()
+		if !target.IsRetriable(err) || p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, time.Second) != nil {
+			return err
+		}
+	}
+}
+
+// Offsets is like [target.Cluster.Offsets], but waits for leaders that have just been elected.
+func (p *Plan) Offsets(ctx context.Context, leaders []target.Replica) (offsets map[messages.TopicPartition]target.Offsets, err error) {
+	err = p.Retry(ctx, func() (err error) {
+		offsets, err = p.Cluster.Offsets(ctx, leaders)
+		return err
+	})
+	return offsets, err
 }
 
 // Inspect checks the target's version, and the user's permissions on the cluster and on the topics. reachable means

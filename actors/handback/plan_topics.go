@@ -229,7 +229,7 @@ func (p *planner) planPartitions(ctx context.Context) error {
 			p.report.Partitions = append(p.report.Partitions, messages.HandbackProgress{HandbackPartition: part, Copied: messages.NoOffset})
 		}
 	}
-	before, err := p.Cluster.Offsets(ctx, leaders)
+	before, err := p.Offsets(ctx, leaders)
 	if err != nil {
 		return err
 	}
@@ -242,7 +242,7 @@ func (p *planner) planPartitions(ctx context.Context) error {
 	if err := p.Clock.Sleep(ctx, quietUntil.Sub(p.Clock.Now())); err != nil {
 		return err
 	}
-	after, err := p.Cluster.Offsets(ctx, leaders)
+	after, err := p.Offsets(ctx, leaders)
 	if err == nil {
 		p.checkIdle(before, after)
 	}

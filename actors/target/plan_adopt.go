@@ -63,14 +63,14 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 		return nil
 	}
 	quietUntil := p.Clock.Now().Add(quietPeriod)
-	before, err := p.Cluster.Offsets(ctx, leaders)
+	before, err := p.Offsets(ctx, leaders)
 	if err == nil {
 		err = cmp.Or(p.compareAll(ctx, candidates), p.Clock.Sleep(ctx, quietUntil.Sub(p.Clock.Now())))
 	}
 	if err != nil {
 		return err
 	}
-	after, err := p.Cluster.Offsets(ctx, leaders)
+	after, err := p.Offsets(ctx, leaders)
 	if err != nil {
 		return err
 	}
@@ -98,23 +98,12 @@ func (p *planner) readOriginals(ctx context.Context, topics []*metadata.Topic) (
 		return messages.IsWriteLock(there.Configs[messages.LockSize])
 	}
 	if slices.ContainsFunc(topics, isLocked) {
-		err = p.withCoordinator(ctx, func() (err error) {
+		err = p.Retry(ctx, func() (err error) {
 			originals, err = p.Cluster.Originals(ctx)
 			return err
 		})
 	}
 	return originals, err
-}
-
-// withCoordinator repeats a request about a group for a while, because a target that has just started may still be loading its groups.
-func (p *planner) withCoordinator(ctx context.Context, request func() error) error {
-	const patience = 30 * time.Second
-	for deadline := p.Clock.Now().Add(patience); ; {
-		err := request()
-		if !kafka.IsRetriable(err) || p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, time.Second) != nil {
-			return err
-		}
-	}
 }
 
 // newCandidate returns the candidate for t. original is what an earlier feed has stored about the topic on the target,
@@ -332,7 +321,7 @@ func (p *planner) lockAdopted(ctx context.Context) error {
 				locks[t.Name][key] = &value
 			}
 		}
-		if err := p.withCoordinator(ctx, func() error { return p.Cluster.Commit(ctx, messages.OriginalsGroup, originals) }); err != nil {
+		if err := p.Retry(ctx, func() error { return p.Cluster.Commit(ctx, messages.OriginalsGroup, originals) }); err != nil {
 			return fmt.Errorf("store the topics' own configs on the target: %w", err)
 		}
 		if err := p.Controller.SetConfigs(ctx, locks, false); err != nil {
