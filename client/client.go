@@ -21,11 +21,13 @@ import (
 )
 
 const (
-	// responseTimeout limits how long a node may take to handle an admin request.
-	responseTimeout = 30 * time.Second
-	// attemptsMax and retryBackoff control the retries while a coordinator or the controller is
-	// unavailable.
+	// responseTimeout limits how long a node may take to handle an admin request. It exceeds the 30 seconds
+	// for which a node waits for its controller, so that the caller gets REQUEST_TIMED_OUT instead of a broken connection.
+	responseTimeout = 35 * time.Second
+	// attemptsMax, retryTimeout and retryBackoff control the retries while a coordinator or the controller is
+	// unavailable. A node without a controller waits for one before it responds, so a few attempts can take minutes.
 	attemptsMax  = 20
+	retryTimeout = 20 * time.Second
 	retryBackoff = 250 * time.Millisecond
 )
 
@@ -77,8 +79,9 @@ func (c *Client) request(ctx context.Context, req kmsg.Request, extractError fun
 	return c.retry(ctx, req, func() (kmsg.Response, error) { return c.kgo.Request(ctx, req) }, extractError)
 }
 
-// retry calls send until the top-level error code is not retriable or the attempts are exhausted.
+// retry calls send until the top-level error code is not retriable, or the attempts or their time are exhausted.
 func (c *Client) retry(ctx context.Context, req kmsg.Request, send func() (kmsg.Response, error), extractError func(kmsg.Response) (int16, *string)) (kmsg.Response, error) {
+	deadline := c.clock.Now().Add(retryTimeout)
 	for attempt := 1; ; attempt++ {
 		resp, err := send()
 		if c.findOtherNodes(ctx, err) {
@@ -90,7 +93,7 @@ func (c *Client) retry(ctx context.Context, req kmsg.Request, send func() (kmsg.
 			return nil, fmt.Errorf("send %s: %w", wire.KeyName(req.Key()), err)
 		}
 		n, text := extractError(resp)
-		if !retriable(n) || attempt == attemptsMax {
+		if !retriable(n) || attempt == attemptsMax || c.clock.Now().After(deadline) {
 			return resp, topLevelError(n, text)
 		}
 		if err := c.clock.Sleep(ctx, retryBackoff); err != nil {

@@ -99,9 +99,12 @@ func TestTopicErrorsAreParsedFromTopLevelMessage(t *testing.T) {
 }
 
 // instantClock counts calls to Sleep and returns from them immediately.
-type instantClock struct{ pauses int }
+type instantClock struct {
+	pauses int
+	pause  time.Duration // how far each Sleep moves the clock
+}
 
-func (*instantClock) Now() time.Time                               { return time.Unix(0, 0) }
+func (c *instantClock) Now() time.Time                             { return time.Unix(0, 0).Add(time.Duration(c.pauses) * c.pause) }
 func (*instantClock) AfterFunc(time.Duration, func()) func() bool  { return func() bool { return true } }
 func (c *instantClock) Sleep(context.Context, time.Duration) error { c.pauses++; return nil }
 
@@ -110,13 +113,15 @@ func TestUnavailableCoordinatorIsRetried(t *testing.T) {
 		bad    int // The number of COORDINATOR_NOT_AVAILABLE responses.
 		pauses int
 		err    bool
+		takes  time.Duration // The duration of one attempt.
 	}{
-		"twice":  {2, 2, false},
-		"always": {1000, attemptsMax - 1, true},
+		"twice":             {2, 2, false, 0},
+		"always":            {1000, attemptsMax - 1, true, 0},
+		"always and slowly": {1000, 1, true, 30 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cluster, cl := newFakeClusterAndClient(t, 1)
-			clk := &instantClock{}
+			clk := &instantClock{pause: tc.takes}
 			cl.clock = clk
 			n := 0
 			cluster.Handle(wire.KeyDeleteClusterMirror, func(int32, kmsg.Request) kmsg.Response {

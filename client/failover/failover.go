@@ -358,8 +358,9 @@ func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, sto
 	op.Progress(Event{Blocked, "Requesting the stop", -1})
 	stop.Patterns, stop.LatestOffsets = op.Topics, op.Latest
 	results, err := op.dst.StopMirrorTopicsWith(ctx, op.Mirror, topicNames(m), stop)
-	// The request times out if the controller fails meanwhile. A stop can be repeated.
-	for errors.Is(errors.Join(err, results.Err()), kerr.RequestTimedOut) && op.clock.Sleep(ctx, pollInterval) == nil {
+	// A stop can be repeated.
+	for lacksController(errors.Join(err, results.Err())) && op.clock.Sleep(ctx, pollInterval) == nil {
+		m.NodeWarnings = op.announceNodes(ctx, m.NodeWarnings)
 		results, err = op.dst.StopMirrorTopicsWith(ctx, op.Mirror, topicNames(m), stop)
 	}
 	results = slices.DeleteFunc(results, func(r client.TopicResult) bool {
@@ -377,6 +378,26 @@ func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, sto
 		err = newError(ErrStopPending, warnings, "%w", err)
 	}
 	return results, err
+}
+
+// lacksController reports whether a request has failed because the controller failed meanwhile, or because there is none.
+func lacksController(err error) bool {
+	return errors.Is(err, kerr.RequestTimedOut) || errors.Is(err, kerr.NotController)
+}
+
+// announceNodes returns the current warnings about the cluster's nodes, and sends a notice for each that is not in
+// announced. It returns announced if it cannot read the status.
+func (op *operation) announceNodes(ctx context.Context, announced []string) []string {
+	m, err := op.readStatus(ctx)
+	if err != nil {
+		return announced
+	}
+	for _, warning := range m.NodeWarnings {
+		if !slices.Contains(announced, warning) {
+			op.logf("Warning: %s.", warning)
+		}
+	}
+	return m.NodeWarnings
 }
 
 // awaitWritable polls until all selected partitions are STOPPED, and returns their status. before is

@@ -98,10 +98,7 @@ func (m *Monitor) UpToDate(context.Context) error {
 	switch {
 	case m.Members.Leaving(m.Members.Self()):
 		return errors.New("this node is shutting down")
-	case m.Journal != nil && m.Journal.Isolated(journal.MetadataShard) && m.inMinority():
-		// This node has lost contact with the journal and also sees no majority of live nodes. Both
-		// conditions are required, because healthy nodes also lose contact with the journal while
-		// JetStream elects a stream leader.
+	case m.lacksQuorum():
 		return errors.New("this node cannot reach a majority of its cluster")
 	case sick:
 		return errors.New("this node is sick: " + fault.Text)
@@ -160,6 +157,12 @@ func (m *Monitor) Advertised(id messages.NodeID) bool {
 		return false
 	}
 	return m.Members.Running(id) || m.Journal.Isolated(journal.MetadataShard) || m.inMinority()
+}
+
+// lacksQuorum reports whether this node has lost contact with the journal and also sees no majority of live nodes. Both
+// conditions are required, because healthy nodes also lose contact with the journal while JetStream elects a stream leader.
+func (m *Monitor) lacksQuorum() bool {
+	return m.Journal != nil && m.Journal.Isolated(journal.MetadataShard) && m.inMinority()
 }
 
 // inMinority reports whether this node sees no majority of live nodes.

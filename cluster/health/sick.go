@@ -153,6 +153,7 @@ func (m *Monitor) Sick() map[messages.NodeID]membership.Fault {
 }
 
 // Warnings describes the nodes that are sick or down, apart from those that are down after they were drained.
+// It also says so if too few nodes are left.
 func (m *Monitor) Warnings() (warnings []string) {
 	img, sick := m.Image(), m.Sick()
 	for _, node := range img.Nodes() {
@@ -161,6 +162,10 @@ func (m *Monitor) Warnings() (warnings []string) {
 		} else if m.Journal != nil && !m.Members.Running(node.ID) && !img.Cordoned(node.ID) {
 			warnings = append(warnings, fmt.Sprintf("node %d is down or unreachable", node.ID))
 		}
+	}
+	if m.lacksQuorum() {
+		warnings = append(warnings, fmt.Sprintf("node %d cannot reach a majority of its cluster, so it can neither mirror nor fail over. "+
+			"Start the other nodes, or connect to one of them. If they are lost, see docs/how-to/recover-a-cluster.md", m.Members.Self()))
 	}
 	return warnings
 }
