@@ -160,7 +160,7 @@ func (p *planner) check(ctx context.Context) {
 
 func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) {
 	var existing []*metadata.Topic
-	var otherMinISR []string
+	var otherMinISR, withoutSpare []string
 	for _, t := range topics {
 		planned, minISR := p.PlanTopic(t, p.report.ReplicationFactor, p.Policy.Defaults)
 		if _, exists := p.View.Topic(t.Name); exists {
@@ -175,11 +175,18 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) {
 		if onSource := guest.SourceMinISR(t); onSource != 0 && onSource != minISR {
 			otherMinISR = append(otherMinISR, fmt.Sprintf("%s (%d instead of %d)", t.Name, minISR, onSource))
 		}
+		if minISR >= int(p.report.ReplicationFactor) && len(p.Hosts) > 1 {
+			withoutSpare = append(withoutSpare, t.Name)
+		}
 	}
 	p.Passed("the topics that the target has", p.planAdoptions(ctx, existing))
 	if len(otherMinISR) > 0 {
 		p.Note("these topics keep the target's default %s, because the source's is lower, or would not let %d replica(s) lose one: %s",
 			config.MinInsyncReplicas, p.report.ReplicationFactor, messages.ListAtMost(otherMinISR, guest.FindingsMax))
+	}
+	if len(withoutSpare) > 0 {
+		p.Note("these topics need all %d replica(s) on the target to reach their %s, so a failover waits while one of those brokers is down; "+
+			"use a higher --replication-factor or a lower minimum: %s", p.report.ReplicationFactor, config.MinInsyncReplicas, messages.ListAtMost(withoutSpare, guest.FindingsMax))
 	}
 }
 

@@ -85,8 +85,13 @@ func TestTargetGetsMinInSyncReplicasAndProgressAfterRecords(t *testing.T) {
 	w := fix.forTarget("m", kafka.Start(t, kafka.Options{Brokers: 3, ClusterID: kafka.OtherClusterID, Properties: settings("min.insync.replicas=1")}))
 	w.kagami(0, "mirror", "start", "--topics", "cdc-.*")
 	w.awaitProtected()
-	require.Contains(t, w.kagami(0, "target", "add", "--yes", w.settings), strict+" (1 instead of 3)")
+	const noSpare = "a failover waits while one of those brokers is down"
+	require.Contains(t, w.kagami(0, "target", "add", "--dry-run", "--replication-factor", "1", w.settings), noSpare)
+	plan := w.kagami(0, "target", "add", "--yes", w.settings)
+	require.Contains(t, plan, strict+" (1 instead of 3)")
+	require.NotContains(t, plan, noSpare)
 	w.awaitProtected()
+	w.awaitOutput("run kagami target status", 0, "mirror", "describe")
 
 	// The target cannot get the records of a topic whose name it uses itself.
 	w.onTarget.createTopic(late, 1, 3)

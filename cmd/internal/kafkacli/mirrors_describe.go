@@ -57,7 +57,11 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 	}
 	var rows []partitionRow
 	for _, name := range d.Names() {
-		for _, f := range cmp.Or(d.Mirrors[name].Report, &protection.Report{}).Findings {
+		report := cmp.Or(d.Mirrors[name].Report, &protection.Report{})
+		if report.Target.Fed() {
+			t.errf("Note: the offsets and the lag of mirror %s are those of this cluster's copy. For its target %s, run kagami target status.\n", name, escape.OneLine(report.Target.Address))
+		}
+		for _, f := range report.Findings {
 			if f.Kind == protection.KindConflict && len(f.Topics) > 0 {
 				t.errf("Warning: conflict in mirror %s: %d source topic(s) [%s] are %s.\n", name, len(f.Topics), strings.Join(f.Topics, ", "), f.Text)
 			}
