@@ -44,12 +44,13 @@ type Cluster struct {
 	client *kgo.Client
 	// Address lists the bootstrap servers.
 	Address string
-	// Guest is a broker that is not asked for its groups and transactions, or -1. Neither are those with a default guest ID.
+	// Guest is the broker ID of the guest, or -1. The client does not ask that broker, or one with a default guest ID, for
+	// its groups and transactions.
 	Guest int32
 }
 
-// NewCluster returns a client with the given Kafka client configs. Unless they have learned brokers, it does not
-// connect until the first request. The caller must close it.
+// NewCluster returns a client with the given Kafka client configs. It does not connect until the first request, unless the
+// configs list brokers that were learned earlier. The caller must close it.
 func NewCluster(ctx context.Context, configs map[string]string, log *zap.Logger) (*Cluster, error) {
 	cfg, err := fetch.ParseConfig(configs)
 	if err != nil {
@@ -156,8 +157,8 @@ type Description struct {
 	ControllerProtocol string
 	ReplicationFactor  int // default.replication.factor
 	MinISR             int // the default min.insync.replicas
-	// Denied lists the operations on the cluster that a handback needs and the user lacks. Kafka reveals them only
-	// to a user with DESCRIBE, so for any other it has at least ALTER and CLUSTER_ACTION, and Unsure is set.
+	// Denied lists the operations on the cluster that the guest needs and the user lacks. Kafka reveals a user's operations
+	// only if the user has DESCRIBE. Without it, Denied has at least ALTER and CLUSTER_ACTION, and Unsure is set.
 	Denied []Operation
 	Unsure bool
 }
@@ -207,7 +208,8 @@ func (c *Cluster) Describe(ctx context.Context) (Description, error) {
 	return d, codeError("DescribeCluster", resp.ErrorCode, resp.ErrorMessage)
 }
 
-// missingOperations returns the operations that the guest requires on a type of resource, and that a bit field of authorized ones lacks.
+// missingOperations returns the operations that the guest requires on a type of resource, and that are not in Kafka's bit
+// field of authorized operations.
 func missingOperations(authorized int32, kind messages.ACLResourceType) (missing []Operation) {
 	for _, op := range roles.Guest().Required(kind) {
 		if authorized&(1<<op) == 0 {

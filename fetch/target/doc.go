@@ -1,6 +1,6 @@
-// Package target is the client of the Apache Kafka cluster into which a handback copies topics. It
-// sends the requests of an administrator and those of a broker: registration, heartbeats, ISR changes
-// and replica fetches.
+// Package target is the client of an Apache Kafka cluster into which Kagami copies topics, as a mirror's target or in a
+// handback. It sends the requests of an administrator and those of a broker: registration, heartbeats, ISR changes and
+// replica fetches.
 //
 // Start with [Cluster], which talks to the brokers, and [Controller], which talks to the active KRaft
 // controller. [Metadata] follows the controller's log. The package makes no decisions and retries

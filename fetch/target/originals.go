@@ -13,7 +13,7 @@ import (
 	"kagami/messages"
 )
 
-// Original is what unlocking a topic of a target requires if Kagami is lost.
+// Original is what Kagami stores on the target about a locked topic, so that the topic can be unlocked if Kagami is lost.
 type Original struct {
 	// Guest and Mirror identify the feed, of which a cluster can have several.
 	Guest  int32  `json:"guest"`
@@ -73,8 +73,9 @@ func (c *Cluster) DeleteOriginals(ctx context.Context, view *Snapshot) error {
 	return err
 }
 
-// AbortTransactions writes an ABORT marker for each transaction that is open in a partition, and returns their number. leader must
-// be the partition's leader. Unless that is locked, the producer IDs that the target issues are spared, because they may be in use.
+// AbortTransactions writes an ABORT marker for each transaction that is open in a partition, and returns their number.
+// leader must be the partition's leader. If the topic is not locked, it skips the producer IDs that the target itself
+// issues, because the target's own producers may be using them.
 func (c *Cluster) AbortTransactions(ctx context.Context, leader Replica, locked bool) (int, error) {
 	describe := kmsg.NewPtrDescribeProducersRequest()
 	describe.Topics = []kmsg.DescribeProducersRequestTopic{{Topic: leader.Topic, Partitions: []int32{leader.Partition}}}

@@ -13,7 +13,7 @@ import (
 	"kagami/messages"
 )
 
-// Keys of a handback's settings, besides Kafka's client configs.
+// The keys that the settings of a target or a handback have besides Kafka's client configs.
 const (
 	// ControllerPrefix marks client configs that apply only to the controller listener.
 	ControllerPrefix = config.ControllerPrefix
@@ -50,7 +50,8 @@ func Kept(stored map[string]string, prefix string) map[string]string {
 	return settings
 }
 
-// WithKept returns the settings to store for a target, with those to keep under [KeptSource] and [KeptTarget] in place of earlier ones.
+// WithKept returns the settings to store for a target. It replaces whatever they have under [KeptSource] and [KeptTarget]
+// with the given values.
 func WithKept(given, source, target map[string]string) map[string]string {
 	stored := maps.Collect(maps.All(given))
 	maps.DeleteFunc(stored, func(key, _ string) bool { return strings.HasPrefix(key, keptPrefix) })
@@ -73,7 +74,7 @@ func DefaultGuestID(name string) int32 {
 // IsDefaultGuestID reports whether [DefaultGuestID] can return a broker ID.
 func IsDefaultGuestID(id int32) bool { return guestIDMin <= id && id < guestIDMin+guestIDs }
 
-// Settings are the parsed settings of a handback. They contain secrets and must not be logged.
+// Settings are the parsed settings of a target or a handback. They contain secrets and must not be logged.
 type Settings struct {
 	// Brokers and Controller hold Kafka client configs for the two kinds of listener.
 	Brokers, Controller map[string]string
@@ -149,8 +150,8 @@ func SameSettings(given, stored map[string]string) bool {
 	return maps.Equal(given, stored)
 }
 
-// Complete adds what the operator has not given about the controller listeners from a broker's description. It stores
-// the protocol in given too, for later calls of [ParseSettings].
+// Complete takes the controller listeners and their protocol from a broker's description, unless the operator has given
+// them. It also stores the protocol in given, for later calls of [ParseSettings].
 func (s *Settings) Complete(given map[string]string, d Description) error {
 	if len(s.Controllers) == 0 {
 		s.Controllers = d.Controllers

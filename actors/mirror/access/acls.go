@@ -30,12 +30,13 @@ const (
 	syncACLsShown = 20
 )
 
-// sourceAccess is what the source has said about its ACLs.
+// sourceAccess is the source's response to a request for its ACLs.
 type sourceAccess struct {
 	acls         []messages.ACL
 	noAuthorizer bool
 	unreadable   bool
-	// topics has the mirror's sorted topics at the time of the request. The ACLs of a later one may be missing from acls.
+	// topics has the mirror's sorted topics at the time of the request. acls may lack the ACLs of a topic that was added
+	// later.
 	topics []string
 }
 
@@ -79,8 +80,9 @@ func (s *Pass) SyncACLs(ctx context.Context) error {
 // isListed reports whether the source has returned its ACLs. a may be nil.
 func (a *sourceAccess) isListed() bool { return a != nil && !a.noAuthorizer && !a.unreadable }
 
-// isInconclusive reports whether a request must be repeated before its failure means anything. A managed service may
-// refuse a request in any way, so an unknown error is a result, unless the same request has succeeded before.
+// isInconclusive reports whether a request has failed in a way that a retry may overcome. Otherwise the failure means that
+// the source refuses the request. A managed service may refuse with any error, so an unknown error counts as a refusal
+// unless the same request has succeeded before.
 func isInconclusive(err error, succeededBefore bool) bool {
 	refused := fetch.IsDenied(err) || errors.Is(err, fetch.ErrUnsupported) || errors.Is(err, fetch.ErrSecurityDisabled)
 	return err != nil && !refused && (succeededBefore || fetch.IsTransient(err))
@@ -200,7 +202,8 @@ func sourceACLs(read []fetch.SourceACL) []messages.ACL {
 	return out
 }
 
-// splitEchoes separates the source's copies of ACLs that this cluster has deleted from its other ACLs. See [messages.Route].
+// splitEchoes separates the echoes from the source's other ACLs. An echo is an ACL that the source has copied from this
+// cluster, and that has since been deleted here. See [messages.Route].
 func splitEchoes(image *metadata.Image, read []fetch.SourceACL) (others, echoes []messages.ACL) {
 	for _, a := range read {
 		if a.Via.Has(image.ClusterID()) && image.ACL(a.ACL()) == nil {
@@ -215,8 +218,8 @@ func splitEchoes(image *metadata.Image, read []fetch.SourceACL) (others, echoes 
 // echoPatience is how long the source may take to follow the deletion of an ACL here.
 const echoPatience = 2 * time.Minute
 
-// reportEchoes reports the echoes that outlast echoPatience. The source's mirror then does not work, so it has not
-// decided whether the applications that have moved there need them.
+// reportEchoes reports the echoes that the source still has after echoPatience. The source's own mirror of this cluster is
+// then not working. That mirror would either delete them, or keep them for the applications that have moved there.
 func (s *Pass) reportEchoes(echoes []messages.ACL) {
 	now, before, since := s.Clock.Now(), s.state.seen.Load().echoedSince, map[messages.ACL]time.Time{}
 	var risks []protection.Finding

@@ -48,7 +48,8 @@ const (
 	unknown      // the settings are unreadable, or the authorizer is not one of Kafka's
 )
 
-// inspectedMax is the number of groups, and of transactional IDs, that one pass asks the source about. Larger sets take turns.
+// inspectedMax is the number of groups, and of transactional IDs, that one pass asks the source about. If there are more,
+// each pass asks about the next part.
 const inspectedMax = 1_000
 
 // sourceSettings is what the source has said about its brokers' settings, and the evidence that clients rely on them.
@@ -56,7 +57,8 @@ type sourceSettings struct {
 	readable bool
 	limits   map[string]int64
 	openness openness
-	// superUser means that the source's ACLs do not bind the mirror. It is found out only if the openness is in doubt.
+	// superUser means that the mirror's user is a super user on the source. It is determined only if it is unclear whether
+	// the source allows everyone to use resources without ACLs.
 	superUser bool
 	// The following are collected only if they can lead to a risk.
 	groups   map[string]bool  // whether each selected group consumes a mirrored topic
@@ -122,7 +124,8 @@ func parseLimits(values map[string]*string) map[string]int64 {
 	return out
 }
 
-// probeTopic is a topic that does not exist. A source that denies its description is not open.
+// probeTopic is a topic that does not exist, and so has no ACL of its own. A source that denies its description does not
+// allow everyone to use resources without ACLs.
 const probeTopic = "kagami-check-of-access-without-acls"
 
 func (s *Pass) findOpenness(ctx context.Context, values map[string]*string, access *sourceAccess) (openness, error) {
@@ -163,8 +166,8 @@ func (s *Pass) isSuperUser(ctx context.Context, o openness, access *sourceAccess
 // guardedTopicsMax limits the names that topicsOfOthers compares with all ACLs.
 const guardedTopicsMax = 50
 
-// topicsOfOthers returns names of topics that have ACLs, of which at least one is not granted to a user. If own is
-// empty, that holds for every user. The result is empty if there are no such names.
+// topicsOfOthers returns topics that have ACLs, and that the user own cannot all describe unless it is a super user. If own
+// is empty, the same holds for every user. The result is empty if there is no such set of topics.
 func topicsOfOthers(acls []messages.ACL, own string) (names []string) {
 	var candidates []string // the principals that are granted all names so far
 	if own != "" {
@@ -251,7 +254,8 @@ func inTurn(names []string, turn int) []string {
 	return parts[turn%len(parts)]
 }
 
-// transientOnly drops the errors that a retry does not overcome. What the source hides is no evidence.
+// transientOnly returns err if a retry may overcome it, and otherwise nil. If the source refuses a request for good, the
+// check continues without that information.
 func transientOnly(err error) error {
 	if fetch.IsTransient(err) {
 		return err

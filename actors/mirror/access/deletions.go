@@ -127,7 +127,7 @@ func addDeletions(mi *metadata.Mirror, h holders, now time.Time) *messages.Acces
 	if len(lost) < deletionsMany && (len(lost) < 2 || len(lost) <= len(h.after)) {
 		return &messages.AccessDeletions{Recent: append(others, lost...), Mass: stored.Mass}
 	}
-	// A waiver names the second, so two events must not share one.
+	// A waiver identifies a mass deletion by its time in seconds, so two of them must not have the same second.
 	mass := messages.MassDeletion{At: max(now.UnixMilli(), stored.Mass.At+time.Second.Milliseconds()), ACLs: !h.credential, Users: h.credential}
 	if len(massDeletion(mi)) > 0 {
 		mass.ACLs, mass.Users = mass.ACLs || stored.Mass.ACLs, mass.Users || stored.Mass.Users

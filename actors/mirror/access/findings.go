@@ -115,8 +115,9 @@ func (j *judgement) withheldGrants() []protection.Finding {
 		userFinding(protection.Finding{Kind: protection.KindACLWithheld, Fix: notNeededFix}, slices.Sorted(maps.Keys(onTopics)), onTopicsText, onTopicsAdvice))
 }
 
-// otherSources returns the notes about the mirror's grants that extend to what belongs to another source. On topics they
-// are withheld. Groups and transactional IDs have no recorded source, so there they apply.
+// otherSources returns the notes about the mirror's grants that also cover resources of another source. Such grants are
+// withheld on topics. They do apply to groups and transactional IDs, because Kagami does not record which source those came
+// from.
 func (j *judgement) otherSources() []protection.Finding {
 	if !slices.ContainsFunc(j.image.Mirrors(), func(m *metadata.Mirror) bool { return j.image.SourceOf(m.Name) != j.source }) {
 		return nil

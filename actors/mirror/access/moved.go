@@ -153,7 +153,7 @@ func (m *moved) protectACLs(mirror string, changes []messages.ACLChange) (keep, 
 		case c.Gone && !allows, !c.Gone && existing != nil:
 			rest = append(rest, c)
 		case m.inUseErr != nil && (c.Type == messages.ACLGroup || c.Type == messages.ACLTransactionalID) && (c.Gone || !allows || m.allowIfNone):
-			// The next sync decides.
+			// It is unknown which groups and transactional IDs are in use, so the change waits for the next sync.
 		case c.Gone && existing.Review == messages.ACLKept && m.mayNeed(c.ACL):
 			// A restart or a second instance must not find the grant gone or narrowed.
 		case c.Gone && c.Type == messages.ACLTransactionalID && c.Pattern == messages.ACLPrefixed && m.mayNeed(c.ACL):
@@ -186,8 +186,8 @@ func (m *moved) protectACLs(mirror string, changes []messages.ACLChange) (keep, 
 	return keep, rest, held
 }
 
-// stays reports whether an ACL exists and is the operator's or this mirror's, so that it is either left
-// alone or protected in its own right.
+// stays reports whether an ACL exists, and was created by the operator or by this mirror. The mirror leaves the former
+// alone, and protectACLs considers the latter separately.
 func (m *moved) stays(mirror string, a messages.ACL) bool {
 	existing := m.image.ACL(a)
 	return existing != nil && (len(existing.Mirrors) == 0 || slices.Contains(existing.Mirrors, mirror))

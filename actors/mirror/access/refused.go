@@ -45,9 +45,9 @@ func (j *judgement) leftOut(kind messages.ACLResourceType) (out []messages.ACL) 
 	return out
 }
 
-// isOpenOnSource reports whether applications may be using resources that have no ACLs on the source, as far as it
-// lists any. If its settings do not tell, a mirrored topic without ACLs does, because the mirror reads it.
-// What a super user can read says nothing.
+// isOpenOnSource reports whether applications may be using resources that have no ACLs on the source. If the source's
+// settings do not tell, it looks for a mirrored topic without ACLs: the mirror can read that one only if the source allows
+// everyone to, or if the mirror's user is a super user.
 func (j *judgement) isOpenOnSource() bool {
 	switch {
 	case !j.seen.acls.isListed():

@@ -41,15 +41,16 @@ type inspector struct {
 	syncrun.Run
 	local  source.Local
 	topics []string
-	// acls is empty if aclErr is set. Whoever may read them also gets complete lists of groups and logs.
+	// acls is empty if aclErr is set. Reading them needs DESCRIBE on the cluster, with which the source's lists of groups
+	// and logs are complete too.
 	acls   []fetch.SourceACL
 	aclErr error
 
 	previous, result *Result
 }
 
-// Source inspects the source for a mirror that copies, or would copy, the sorted topics. previous is the result that
-// stands after an error, or nil.
+// Source inspects the source for a mirror that copies, or would copy, the sorted topics. previous is the last result, which
+// the caller keeps if this inspection fails. It may be nil.
 func Source(ctx context.Context, run syncrun.Run, local source.Local, topics []string, previous *Result) (*Result, error) {
 	r := &Result{login: run.Login, configs: local.Image.Mirror(run.Mirror).Configs, at: run.Clock.Now(), included: local.Included().Items(), failed: map[string]bool{}}
 	in := &inspector{Run: run, local: local, topics: topics, previous: previous, result: r}
@@ -78,8 +79,9 @@ func Source(ctx context.Context, run syncrun.Run, local source.Local, topics []s
 	return r, nil
 }
 
-// optional returns the error of a request that mirroring does not need, if it is transient and the previous inspection got an
-// answer. A managed service may drop the connection on such a request every time.
+// optional decides whether the failure of a request that mirroring does not need fails the inspection. It returns err only
+// if that is transient and the same request succeeded in the previous inspection, because a managed service may drop the
+// connection on such a request every time.
 func (in *inspector) optional(request string, err error) error {
 	if !fetch.IsTransient(err) {
 		return nil
@@ -209,7 +211,8 @@ func (in *inspector) deniedTopics(ctx context.Context, names []string) (denied [
 	return denied, err
 }
 
-// inspectTransactions says if the source allows no consistent point. Mirroring works without one.
+// inspectTransactions returns a note if the source denies reading the internal topics that a consistent point needs.
+// Mirroring works without one.
 func (in *inspector) inspectTransactions(ctx context.Context) []protection.Finding {
 	mi := in.local.Image.Mirror(in.Mirror)
 	if !in.hasAuthorizer() || !config.MirrorValues(mi.Configs).Bool(config.MirrorConsistentPoint) {
@@ -234,7 +237,8 @@ func (r *Result) Covers(local source.Local) bool {
 	return slices.Equal(now, r.included) || !slices.ContainsFunc(now, func(pattern string) bool { return !slices.Contains(r.included, pattern) })
 }
 
-// Findings returns known, with the topics that the source denies and the mirror still wants. r may be nil.
+// Findings returns the known findings, plus those about the topics that the mirror still wants and whose description,
+// records or configs the source denies. r may be nil.
 func (r *Result) Findings(local source.Local, known []protection.Finding) []protection.Finding {
 	if r == nil {
 		return known

@@ -50,8 +50,8 @@ func Refusal(err error) string {
 	return err.Error()
 }
 
-// RecordRefusal reports a risk if this cluster refused what a task tried to copy, and returns err. Only
-// a success clears the risk, so that it outlasts a source outage.
+// RecordRefusal reports a risk if this cluster refused what a task tried to copy, and returns err. Only a success clears the
+// risk. Otherwise it would disappear whenever the task fails for another reason, such as an outage of the source.
 func (r *Run) RecordRefusal(task Task, err error) error {
 	key := "refusal of " + task.String()
 	if text := Refusal(err); text != "" {

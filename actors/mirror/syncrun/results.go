@@ -16,7 +16,8 @@ type checkedTask struct {
 	task  Task
 	check protection.Check
 	kind  protection.Kind // of the finding that the task keeps failing; a note if managed clusters may fail it for good
-	// awaited means that the task can find risks, so the check has not run until it succeeds or its failure is reported.
+	// awaited is set for a task that can find risks. Its check counts as pending until the task succeeds, or until the
+	// status reports that it keeps failing.
 	awaited bool
 }
 

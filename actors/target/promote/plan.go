@@ -22,7 +22,8 @@ const (
 	// sessionTimeout exceeds the default of broker.session.timeout.ms, after which the target notices that a guest is gone.
 	sessionTimeout = 10 * time.Second
 	guestPatience  = 2 * sessionTimeout
-	// unknownGuest stands for the feed of a locked topic that has neither a guest nor originals.
+	// unknownGuest is the key under which findFeeds lists a locked topic whose feed it cannot tell, because no guest is
+	// among the topic's replicas and the target stores no originals for it.
 	unknownGuest int32 = -1
 )
 
@@ -60,7 +61,8 @@ func lostGuests(view *target.Snapshot, feeds map[int32][]string, chosen int32) [
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(feeds)), func(id int32) bool { return view.Brokers[id].Live() || chosen >= 0 && id != chosen })
 }
 
-// awaitLoss waits until the target has noticed that a guest is gone. With several feeds, it waits long enough to notice each.
+// awaitLoss waits until the target has noticed that a guest is gone. If other guests still seem to run and none was
+// chosen, it waits for a whole session timeout, because those may be lost too.
 func (p *promotion) awaitLoss(ctx context.Context) (view *target.Snapshot, feeds map[int32][]string, _ error) {
 	for announced := false; ; announced = true {
 		if err := p.retry(ctx, func() error { return p.view.CatchUp(ctx) }); err != nil {
@@ -160,7 +162,7 @@ func (p *promotion) plan(ctx context.Context, settings target.Settings) error {
 	return p.Confirm(question)
 }
 
-// selectTopics chooses those of a feed's topics that are unlocked.
+// selectTopics chooses which of a feed's topics the promotion unlocks.
 func (p *promotion) selectTopics(view *target.Snapshot, topics []string) error {
 	var unclean []string
 	for _, name := range topics {

@@ -28,7 +28,8 @@ var errWaiting = errors.New("waiting for the target's controller")
 // Options configures [Run]. All fields but AcceptDataLoss are required.
 type Options struct {
 	Settings map[string]string // as for kagami target add
-	// Guest selects one of several feeds by its guest's broker ID. If it is negative, Settings or the target decide.
+	// Guest selects one of several feeds by its guest's broker ID. If it is negative, the ID in Settings applies, or else
+	// that of the only guest that is lost.
 	Guest int32
 	// AcceptDataLoss also unlocks the topics that have not had a complete sync cycle, and elects the longest log of a partition
 	// that has none of the target's brokers in its ISR.
@@ -46,7 +47,8 @@ type Result struct {
 	AbortedTransactions int                `json:"abortedTransactions"` // counted once for each partition
 	// CompleteAt has the Unix time in milliseconds before which each topic has everything that the source committed, or 0.
 	CompleteAt map[string]int64 `json:"completeAtMs"`
-	// Of the topics that have not had a complete sync cycle, Incomplete lists those that were unlocked, and Locked the others.
+	// Incomplete and Locked list the topics that have not had a complete sync cycle. The former were unlocked nevertheless,
+	// and the latter were not.
 	Incomplete []string `json:"incompleteTopics,omitempty"`
 	Locked     []string `json:"lockedTopics,omitempty"`
 	// Unclean lists the partitions whose leader may lack records.
