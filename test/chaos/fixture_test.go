@@ -159,6 +159,9 @@ type fixture struct {
 	// force makes start requests use --force. It is set if the mirror was deleted after a failover,
 	// because the failback then cannot tell where the logs diverge.
 	force bool
+	// writtenHere lists the topics that the destination has accepted writes to since they were last mirrored. Starting
+	// them needs --force too.
+	writtenHere []string
 
 	t       *testing.T
 	ctx     context.Context
@@ -274,11 +277,16 @@ func (fix *fixture) newTopic(prefix string, partitions int32) error {
 
 // start starts mirroring the given topics, and sets the include pattern for topic discovery.
 func (fix *fixture) start(ctx context.Context, topics []string) error {
+	isWrittenHere := func(name string) bool { return slices.Contains(fix.writtenHere, name) }
+	return fix.startWith(ctx, topics, fix.force || slices.ContainsFunc(topics, isWrittenHere))
+}
+
+func (fix *fixture) startWith(ctx context.Context, topics []string, force bool) error {
 	list, err := fix.source().side.Admin.ListTopics(ctx, topics...)
 	if err != nil {
 		return err
 	}
-	opts := client.StartOptions{Force: fix.force, IncludePatterns: []string{pattern}, TopicMetadata: map[string]client.TopicMetadata{}}
+	opts := client.StartOptions{Force: force, IncludePatterns: []string{pattern}, TopicMetadata: map[string]client.TopicMetadata{}}
 	for _, name := range topics {
 		d := list[name]
 		if d.Err != nil {

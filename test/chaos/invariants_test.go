@@ -92,6 +92,7 @@ func (fix *fixture) mirrorAll() {
 		}
 		return errors.Join(errs...)
 	})
+	fix.writtenHere = nil
 }
 
 func (fix *fixture) checkAllMirroring(ctx context.Context) error {

@@ -159,6 +159,14 @@ func (fix *fixture) stopRandomTopic() {
 	if err := fix.produceOnce(fix.dest(), name, -1); err != nil {
 		fix.t.Fatalf("%s is STOPPED but rejects writes: %v", name, err)
 	}
+	fix.writtenHere = append(fix.writtenHere, name)
+	if fix.source().usable() {
+		ctx, cancel := fix.requestContext()
+		defer cancel()
+		if fix.startWith(ctx, []string{name}, false) == nil {
+			fix.t.Fatalf("%s has started without --force, although it has a record that the source lacks", name)
+		}
+	}
 }
 
 // valueCounter makes the values written by produceOnce unique.
