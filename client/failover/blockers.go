@@ -114,7 +114,8 @@ func (s *switchover) findBlockers(ctx context.Context, m client.MirrorStatus, wa
 		switch _, wanted := slices.BinarySearch(state.topics, p.Topic); {
 		case !wanted:
 		case state.stable[tp] < end:
-			blockers = append(blockers, fmt.Sprintf("%s has an open transaction from offset %d", tp, state.stable[tp]))
+			blockers = append(blockers, fmt.Sprintf("%s has an open transaction from offset %d; "+
+				"if it does not end, run kagami transaction list %s on the source", tp, state.stable[tp], tp.Topic))
 		case p.State != messages.StateMirroring.String():
 			behind = append(behind, describeState(p))
 		case !onSource:

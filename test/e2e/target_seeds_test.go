@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -210,10 +211,39 @@ func (s *targetSeed) abortOpenTransactions() {
 		testkit.Await(s.t, "a new epoch of "+id, func() error {
 			cl := testkit.Client(s.t, s.sourceAddr, kgo.TransactionalID(id))
 			defer cl.Close()
-			_, _, err := cl.ProducerID(s.ctx)
-			return err
+			producer, _, err := cl.ProducerID(s.ctx)
+			if err != nil {
+				return err
+			}
+			return s.abortHanging(id, producer)
 		})
 	}
+}
+
+// abortHanging follows the troubleshooting guide for a transaction that the source's coordinator has lost track of in a crash.
+// It aborts only transactions of producer, so that one which Kagami has left open still fails the test.
+func (s *targetSeed) abortHanging(topic string, producer int64) error {
+	transaction := func(args ...string) (string, error) {
+		res, err := Run(s.ctx, "kagami", append([]string{"transaction", "--bootstrap-server", s.sourceAddr}, args...)...)
+		if err == nil && res.Code != 0 {
+			err = errors.New(res.Stderr)
+		}
+		return res.Stdout, err
+	}
+	listed, err := transaction("list", topic, "--json")
+	if err != nil {
+		return err
+	}
+	var open []struct{ Partition, StartOffset, ProducerID int64 }
+	err = json.Unmarshal([]byte(listed), &open)
+	for _, o := range open {
+		if o.ProducerID == producer {
+			s.t.Logf("abort a hanging transaction of the source in %s: %+v", topic, o)
+			_, failed := transaction("abort", topic, "--yes", "--partition", fmt.Sprint(o.Partition), "--start-offset", fmt.Sprint(o.StartOffset))
+			err = errors.Join(err, failed)
+		}
+	}
+	return err
 }
 
 // disturbSource, disturbKagami, disturbNode and disturbKafka each begin a fault, and return the function that ends it.
