@@ -320,6 +320,8 @@ type TargetReport struct {
 	GuestAddress string `json:"guestAddress,omitempty"`
 	// Problem says why topics do not advance. It is empty if nothing is wrong.
 	Problem string `json:"problem,omitempty"`
+	// Stuck lists the topics whose handover could not finish at present. It is set together with Partitions.
+	Stuck []string `json:"stuck,omitempty"`
 	// Leftovers describes the copied ACLs, quotas and group configs that a removal has not deleted from the target yet.
 	Leftovers []string `json:"leftovers,omitempty"`
 }

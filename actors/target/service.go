@@ -260,6 +260,7 @@ func (s *Service) localReport(ctx context.Context, mirror string) (messages.Targ
 	report := messages.TargetReport{Node: s.node.Node, GuestAddress: r.broker.State().Address}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	report.Problem, report.Partitions = r.status.Problem, r.feed.Progress(r.first.Guest.BrokerID)
+	report.Problem, report.Stuck = r.status.Problem, r.status.Stuck
+	report.Partitions = r.feed.Progress(r.first.Guest.BrokerID)
 	return report, nil
 }

@@ -64,9 +64,12 @@ func describeTarget(report messages.TargetReport, topics []string, rows []compar
 			continue
 		}
 		p, known := partitions[messages.TopicPartition{Topic: row.Topic, Partition: row.Partition}]
-		switch problem := cmp.Or(p.Problem, report.Problem); {
-		case problem != "":
-			row.Difference = "on the target: " + escape.OneLine(problem)
+		if !known || slices.Contains(report.Stuck, row.Topic) {
+			p.Problem = cmp.Or(p.Problem, report.Problem)
+		}
+		switch {
+		case p.Problem != "":
+			row.Difference = "on the target: " + escape.OneLine(p.Problem)
 		case !known || p.Copied < 0 || p.Limit < 0:
 			row.Difference = "the target is not known to have the partition"
 		case p.Copied < min(row.DestEnd, p.Limit):

@@ -39,3 +39,14 @@ func TestTargetDoesNotHideADifferenceFromTheSource(t *testing.T) {
 	rows, _ := describeTarget(report, []string{"orders"}, local)
 	require.Equal(t, local, rows)
 }
+
+func TestProblemOfOneTopicOnTheTargetLeavesTheOthersEqual(t *testing.T) {
+	local := []compare.Row{{Topic: "orders", DestEnd: 100}, {Topic: "taken", DestEnd: 100}}
+	report := messages.TargetReport{
+		Problem: "the name is taken", Stuck: []string{"taken"},
+		Partitions: []messages.TargetProgress{{Topic: "orders", Copied: 100, Limit: 100}, {Topic: "taken", Copied: 100, Limit: 100}},
+	}
+	rows, _ := describeTarget(report, []string{"orders", "taken"}, local)
+	require.Empty(t, rows[0].Difference)
+	require.Equal(t, "on the target: the name is taken", rows[1].Difference)
+}
