@@ -164,7 +164,7 @@ func partitionDetail(p protection.MirrorPartition) wire.DescribeClusterMirrorsRe
 	d.TargetLag, d.TargetDelayMs = p.Protection.TargetLag, p.Protection.TargetDelay.Milliseconds()
 	d.CompleteAtMs, d.Transactional = p.Protection.CompleteAt, p.Protection.Transactional
 	if stop := p.State.StopRecord(); stop != nil {
-		d.CompleteAtMs, d.RolledBack = stop.CompleteAt, stop.RolledBack
+		d.CompleteAtMs, d.NeverComplete, d.RolledBack = stop.CompleteAt, stop.NeverComplete, stop.RolledBack
 		d.StopLag, d.StopLagAgeMs, d.LocalWritesFrom = stop.Lag, stop.LagAgeMillis, stop.LocalWritesFrom
 		d.Consistent, d.Inconsistent, d.GroupsUnmoved = stop.Consistent, stop.Inconsistent, stop.GroupsUnmoved
 		d.MirroredEnd, d.CompleteEpoch = p.State.Progress.End, p.State.Progress.CompleteEpoch

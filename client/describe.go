@@ -263,6 +263,7 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 	if p.LocalWritesFrom >= 0 {
 		out.Stop = &messages.StopRecord{Lag: p.StopLag, LagAgeMillis: p.StopLagAgeMs, LocalWritesFrom: p.LocalWritesFrom, Consistent: p.Consistent, Inconsistent: p.Inconsistent}
 		out.Stop.CompleteAt, out.Stop.RolledBack, out.Stop.GroupsUnmoved = p.CompleteAtMs, p.RolledBack, p.GroupsUnmoved
+		out.Stop.NeverComplete = p.NeverComplete
 	} else {
 		out.Protection.CompleteAt, out.Protection.Transactional = p.CompleteAtMs, p.Transactional
 	}

@@ -82,6 +82,8 @@ type StopRecord struct {
 	LocalWritesFrom int64 `json:"localWritesFrom"`
 	// CompleteAt is the Unix time in milliseconds that lies LagAgeMillis before the stop, or 0.
 	CompleteAt int64 `json:"-"`
+	// NeverComplete means that the copy has never been known to be complete, so CompleteAt only says when Lag was measured.
+	NeverComplete bool `json:"-"`
 	// RolledBack is [Progress.RolledBack].
 	RolledBack int64 `json:"rolledBack,omitempty"`
 	// Consistent means that the partition was rolled back to the consistent point.
@@ -100,7 +102,7 @@ func (s PartitionState) StopRecord() *StopRecord {
 		return nil
 	}
 	r := &StopRecord{
-		Lag: p.Lag(), LagAgeMillis: -1, LocalWritesFrom: p.LocalWritesFrom,
+		Lag: p.Lag(), LagAgeMillis: -1, LocalWritesFrom: p.LocalWritesFrom, NeverComplete: p.CoveredAt == 0,
 		RolledBack: p.RolledBack, Consistent: p.PointAt > 0, Inconsistent: p.PointAt < 0, GroupsUnmoved: p.GroupsUnmoved,
 	}
 	if p.SeenAt != 0 {

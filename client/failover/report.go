@@ -131,7 +131,7 @@ func (t *TopicReport) addPartition(p client.DescribedPartition) {
 // newPreview returns the report that a failover would give if nothing changed in the meantime.
 func newPreview(m client.MirrorStatus, latest bool) *Report {
 	r, rollsBack := &Report{Mirror: m.Name, DryRun: true}, m.RollsBack()
-	copiedAt := map[string]int64{}
+	copiedAt, unbounded := map[string]int64{}, map[string]bool{}
 	for _, p := range m.Details {
 		copiedAt[p.Topic] = protection.Earliest(copiedAt[p.Topic], p.Protection.CompleteAt)
 	}
@@ -146,9 +146,10 @@ func newPreview(m client.MirrorStatus, latest bool) *Report {
 			expected.MissingAfter = time.UnixMilli(copiedAt[t.Name]).UTC()
 		}
 		r.Topics = append(r.Topics, expected)
+		unbounded[t.Name] = t.RPOMillis < 0
 	}
 	r.addJumps(m)
-	r.addUnknowns(m)
+	r.addUnknowns(m, unbounded)
 	r.addWarnings(m)
 	if latest {
 		return r
@@ -216,12 +217,27 @@ func (r *Report) addNotes(before, after client.MirrorStatus) {
 	}
 }
 
-// addUnknowns adds the losses that the status before the stop could not bound, and what follows for checkpoints.
-func (r *Report) addUnknowns(before client.MirrorStatus) {
+// findUnbounded returns the topics whose loss a failover has not bounded. It relies on what the stop has stored, and not on the
+// window before the stop, which is also unknown while a leader or a coordinator is being replaced.
+func findUnbounded(before, stopped client.MirrorStatus) map[string]bool {
 	unbounded := map[string]bool{}
-	for _, t := range before.Topics {
-		unbounded[t.Name] = t.Status != protection.FailedOver && t.RPOMillis < 0
+	for _, p := range stopped.Details {
+		if p.Stop != nil && p.Stop.NeverComplete {
+			unbounded[p.Topic] = true
+		}
 	}
+	for _, t := range before.Topics {
+		isNotCopied := func(f protection.Finding) bool { return f.Kind.NotCopied() && (f.Names(t.Name) || slices.Contains(f.For, t.Name)) }
+		if t.Status != protection.FailedOver && slices.ContainsFunc(before.Findings, isNotCopied) {
+			unbounded[t.Name] = true
+		}
+	}
+	return unbounded
+}
+
+// addUnknowns marks the losses of the unbounded topics. It adds what the status before the stop found not to be copied, and
+// what follows for checkpoints.
+func (r *Report) addUnknowns(before client.MirrorStatus, unbounded map[string]bool) {
 	for i := range r.Topics {
 		if t := &r.Topics[i]; unbounded[t.Name] {
 			t.Missing, t.MissingAfter = cmp.Or(t.Missing, -1), time.Time{}

@@ -2,6 +2,7 @@ package failover
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -28,4 +29,32 @@ func TestReportLeavesOutPromotedTopics(t *testing.T) {
 	require.Equal(t, []string{"b"}, promoted)
 	require.Len(t, newReport(without(m, promoted), nil).Topics, 1)
 	require.Empty(t, (&operation{Options: Options{ToKagami: true}}).findPromoted(m))
+}
+
+func TestLossIsBoundedByTheStopEvenIfTheWindowWasUnknown(t *testing.T) {
+	at := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	recreated := []protection.Finding{{Kind: protection.KindRecreated, Risk: true, Topics: []string{"t"}}}
+	for name, c := range map[string]struct {
+		coveredAt int64
+		findings  []protection.Finding
+		missing   int64
+		after     time.Time
+	}{
+		"its leader did not respond": {at.UnixMilli(), nil, 0, at},
+		"it was never complete":      {0, nil, -1, time.Time{}},
+		"it was not being copied":    {at.UnixMilli(), recreated, -1, time.Time{}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			unknown := client.Exposure{Status: protection.AtRisk, RPOMillis: -1}
+			before := client.MirrorStatus{Topics: []client.TopicStatus{{Name: "t", Exposure: unknown}}, Findings: c.findings}
+			progress := messages.Progress{SeenAt: at.UnixMilli(), CoveredAt: c.coveredAt, StoppedAt: at.UnixMilli() + 1}
+			stop := messages.PartitionState{State: messages.StateStopped, Progress: progress}.StopRecord()
+			stopped := client.MirrorStatus{Details: []client.DescribedPartition{{Topic: "t", Stop: stop}}}
+			r := newReport(stopped, nil)
+			r.addUnknowns(before, findUnbounded(before, stopped))
+			require.Equal(t, c.missing, r.Topics[0].Missing)
+			require.Equal(t, c.after, r.Topics[0].MissingAfter)
+			require.Equal(t, c.after.IsZero(), r.CheckpointsSafeBefore.IsZero())
+		})
+	}
 }

@@ -451,6 +451,8 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	JumpTo int64 `json:"jumpTo"`
 	// The stop could not move all caught-up groups past its marker. Tag 2232.
 	GroupsUnmoved bool `json:"groupsUnmoved"`
+	// The copy was stopped before it had been known to be complete. Tag 2235.
+	NeverComplete bool `json:"neverComplete"`
 	// Copied records that the mirror's target lacks, or -1 if unknown. Tag 2233.
 	TargetLag int64 `json:"targetLag"`
 	// The part of RpoMs by which the mirror's target trails this cluster. Tag 2234.
@@ -505,6 +507,7 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.JumpFrom = 0
 	m.JumpTo = 0
 	m.GroupsUnmoved = false
+	m.NeverComplete = false
 	m.TargetLag = 0
 	m.TargetDelayMs = 0
 	m.CompactionRisk = false
@@ -675,6 +678,10 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendInt64(t.buf, m.TargetDelayMs)
 		t.end(2234)
 	}
+	if m.NeverComplete {
+		t.buf = kbin.AppendBool(t.buf, m.NeverComplete)
+		t.end(2235)
+	}
 	if m.CompactionRisk {
 		t.buf = kbin.AppendBool(t.buf, m.CompactionRisk)
 		t.end(2249)
@@ -805,6 +812,9 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2234:
 			m.TargetDelayMs = t.int64()
+			it.done(r)
+		case 2235:
+			m.NeverComplete = t.bool()
 			it.done(r)
 		case 2249:
 			m.CompactionRisk = t.bool()
