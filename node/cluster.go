@@ -187,6 +187,7 @@ func (n *Node) openJournal(ctx context.Context) error {
 		n.runInBackground(ctx, checker.Run)
 		return nil
 	}
+	n.health.ConfiguredNodes = slices.Collect(maps.Keys(n.cfg.cluster.Peers))
 	var err error
 	holders := func(key messages.PartitionKey) []messages.NodeID {
 		return health.Peers(n.members, n.currentImage(), key)
@@ -215,7 +216,7 @@ func (n *Node) openJournal(ctx context.Context) error {
 		return n.journal.Finish()
 	})
 	n.health.Journal, n.health.Copying = n.journal, n.guard.CatchingUp
-	n.upkeep = &upkeep.Keeper{Monitor: n.health, Peers: n.cfg.cluster.Peers, Replicas: n.journalReplicas(), Log: n.log}
+	n.upkeep = &upkeep.Keeper{Monitor: n.health, Replicas: n.journalReplicas(), Log: n.log}
 	checker.Interval, checker.JetStream, checker.Journal = membership.CheckInterval(n.cfg.cluster.DeadAfter), n.tendJetStream, n.health.CheckJournal
 	checker.Dispensable, checker.GiveUp = n.health.Dispensable, n.fail
 	n.runInBackground(ctx, checker.Run)

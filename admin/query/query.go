@@ -324,16 +324,11 @@ func (r Row) fillProtection(s protection.Summary) {
 	}
 }
 
-// nodeIDs returns the sorted IDs of all registered nodes and of this node.
+// nodeIDs returns the sorted IDs of the cluster's nodes, including this one and those that have yet to join.
 func (q *Service) nodeIDs() []messages.NodeID {
-	out := []messages.NodeID{q.cfg.Members.Self()}
-	for _, n := range q.cfg.Store.Image().Nodes() {
-		if !slices.Contains(out, n.ID) {
-			out = append(out, n.ID)
-		}
-	}
+	out := append(q.cfg.ExpectedNodes(q.cfg.Store.Image()), q.cfg.Members.Self())
 	slices.Sort(out)
-	return out
+	return slices.Compact(out)
 }
 
 // nodeRows describes all nodes from local metadata and heartbeats, without contacting them.

@@ -41,12 +41,26 @@ type Monitor struct {
 	Image   func() *metadata.Image
 	Static  map[string]string // settings from the node's config file
 	Clock   clock.Clock
+	// ConfiguredNodes has the IDs in cluster.peers.
+	ConfiguredNodes []messages.NodeID
 	// DNSStaleUntil is when no cache has an earlier address for this node's host name any more.
 	DNSStaleUntil time.Time
 
 	caughtUp  atomic.Bool // this node has caught up with the journal since its start
 	lag       replicaLag
 	published atomic.Pointer[nodeFences]
+}
+
+// ExpectedNodes returns the sorted IDs of the nodes that are registered in img, and of the configured ones that have yet to register.
+func (m *Monitor) ExpectedNodes(img *metadata.Image) []messages.NodeID {
+	ids := slices.DeleteFunc(slices.Clone(m.ConfiguredNodes), func(id messages.NodeID) bool {
+		return slices.Contains(img.UnregisteredNodes(), id)
+	})
+	for _, node := range img.Nodes() {
+		ids = append(ids, node.ID)
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
 }
 
 // Heartbeat returns the state of this node's journal and disk for its next heartbeat.

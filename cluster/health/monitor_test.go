@@ -42,3 +42,13 @@ func TestReadinessWaitsOnlyForReplicasThatHavePeers(t *testing.T) {
 	require.NoError(t, check(messages.PartitionKey{TopicID: messages.TopicID{2}}), "a deleted topic")
 	require.ErrorContains(t, check(img.Topic("t").Key(1), messages.PartitionKey{TopicID: messages.MetadataTopicID}), "2 replica(s)")
 }
+
+// Otherwise kagami cluster wait would call a new cluster complete before its last node has joined.
+func TestConfiguredNodesAreExpectedUntilTheyAreUnregistered(t *testing.T) {
+	d, err := metadata.EmptyImage().Apply(0, []metadata.Record{
+		&wire.RegisterNodeRecord{NodeID: 1}, &wire.RegisterNodeRecord{NodeID: 2}, &wire.RegisterNodeRecord{NodeID: 4}, &wire.UnregisterNodeRecord{NodeID: 2},
+	})
+	require.NoError(t, err)
+	m := &Monitor{ConfiguredNodes: []messages.NodeID{3, 2, 1}}
+	require.Equal(t, []messages.NodeID{1, 3, 4}, m.ExpectedNodes(d.New))
+}

@@ -20,8 +20,6 @@ import (
 // Keeper maintains the journal of a multi-node cluster. All fields are required.
 type Keeper struct {
 	*health.Monitor
-	// Peers holds the configured nodes, which may not have registered yet.
-	Peers map[messages.NodeID]string
 	// Replicas is the replication factor of the journal's streams.
 	Replicas int
 	Log      *zap.Logger
@@ -32,7 +30,7 @@ type Keeper struct {
 func (k *Keeper) TrimView() shard.TrimView {
 	img := k.Image()
 	v := shard.TrimView{
-		IsController: img.Controller() == k.Members.Self(), SoleCopies: k.soleCopies,
+		IsController: img.Controller() == k.Members.Self(), Nodes: k.ExpectedNodes(img), SoleCopies: k.soleCopies,
 		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
 			b, _, ok := k.Members.LastHeartbeat(id)
 			return b.Shards, k.Members.IsLive(id), ok
@@ -41,14 +39,6 @@ func (k *Keeper) TrimView() shard.TrimView {
 	if len(k.Disks.Reached(disk.MirrorReserve)) > 0 {
 		// Messages that are kept for a dead node must not use up the reserves of the live ones.
 		v.BytesMax = k.Disks.Local().ProduceReserve / 2
-	}
-	for _, node := range img.Nodes() {
-		v.Nodes = append(v.Nodes, node.ID)
-	}
-	for id := range k.Peers { // include configured peers that have not registered yet
-		if !slices.Contains(v.Nodes, id) && !slices.Contains(img.UnregisteredNodes(), id) {
-			v.Nodes = append(v.Nodes, id)
-		}
 	}
 	return v
 }
