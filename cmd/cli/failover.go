@@ -515,6 +515,6 @@ func printTargetSteps(w io.Writer, r *failover.Report) {
 	address := escape.OneLine(r.Target)
 	printf(w, "\nNext steps:\n  1. Keep clients away from the old source. Records that it accepts from now on are not copied.\n")
 	printf(w, "  2. Start the applications with bootstrap.servers=%s; see docs/how-to/kafka-standby.md#applications.\n", address)
-	printf(w, "  3. Watch them catch up with kagami group lag -b %s.\n", address)
+	printf(w, "  3. Watch them catch up with kagami group lag -b %s, and a --command-config for that cluster if it needs one.\n", address)
 	printf(w, "  4. You have no standby for these topics. To get one, run kagami reverse; see docs/how-to/kafka-standby.md#after-a-failover.\n")
 }
