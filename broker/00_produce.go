@@ -342,7 +342,7 @@ func (s *Server) leadershipMoving(t *metadata.Topic, partition int32) bool {
 // readOnlyError returns the error for a client's attempt to modify a mirror partition.
 func (s *Server) readOnlyError(t *metadata.Topic, partition int32) error {
 	state := s.deps.Mirrors.State(messages.TopicPartition{Topic: t.Name, Partition: partition})
-	return fmt.Errorf("%w: topic %s partition %d belongs to mirror %s and is %s; it can be written when the mirror topic is stopped and its state is %s",
+	return fmt.Errorf("%w: topic %s partition %d belongs to mirror %s and is %s; write to the mirror's source, or fail over and wait until it is %s",
 		messages.ErrReadOnlyTopic, t.Name, partition, t.Mirror, state, messages.StateStopped)
 }
 

@@ -25,7 +25,7 @@ type ReadRequest struct {
 	Generation *int64
 }
 
-var errGenerationChanged = errors.New("the log has changed its leader or was truncated")
+var errGenerationChanged = errors.New("a read is being repeated, because the partition has changed, for example its leader epoch")
 
 // readBytesMax limits one read, so that its result fits into a bus message.
 const readBytesMax = 4 << 20

@@ -121,23 +121,41 @@ func (c aclComparison) harmOfTheirs(a messages.ACL) (harm string) {
 // KeepKagami if copying the ACL can take access from someone on the target.
 func (c aclComparison) harmOfOurs(a metadata.StoredACL, guarded resourceSet) (harm string, byName messages.HandbackSide) {
 	allowsAll := a.Principal == "User:*" && a.Host == messages.ACLWildcard && a.Operation == messages.ACLAll
-	writes := a.Type == messages.ACLTopic && (a.Operation == messages.ACLWrite || a.Operation == messages.ACLAll)
 	copied := len(a.Mirrors) > 0
 	switch {
 	case a.Permission == messages.ACLDeny:
 		return "copying it takes access away on the target, and leaving it out allows what Kagami denies", messages.KeepKagami
-	case !c.CopyACLs && (copied || !writes || !slices.ContainsFunc(c.Topics, func(t messages.HandbackTopic) bool { return a.Covers(t.Name) })):
+	case !c.CopyACLs && (copied || !c.servesApplications(a.ACL)):
 		return "", ""
 	case c.mayAllowEveryone && !allowsAll && !guarded.covers(a.ACL) && a.Type == messages.ACLCluster:
 		return "as the first ACL of the cluster, it can lock out the target's own brokers (allow.everyone.if.no.acl.found)", messages.KeepKagami
 	case c.mayAllowEveryone && !allowsAll && !guarded.covers(a.ACL):
 		return "as the first ACL of a resource, it can lock everyone else out (allow.everyone.if.no.acl.found)", messages.KeepKagami
 	case !c.CopyACLs:
-		return "without it, the target may reject writes that Kagami accepts", ""
+		return "without it, the target may reject an application that works on Kagami", ""
 	case slices.Contains(a.Mirrors, c.Mirror) && c.mirrored(a.ACL):
 		return "it was revoked on the target, and copying it restores the grant", ""
 	}
 	return "", ""
+}
+
+// servesApplications reports whether a producer or consumer of the handback's topics may depend on an ALLOW. The reads of
+// this cluster's administrators are not an application's.
+func (c aclComparison) servesApplications(a messages.ACL) bool {
+	isAdministrator := slices.ContainsFunc(c.ours, func(other metadata.StoredACL) bool {
+		return other.Principal == a.Principal && other.Permission == messages.ACLAllow && other.Type == messages.ACLCluster && grants(other.ACL, messages.ACLAlter)
+	})
+	if !grants(a, messages.ACLWrite) && (isAdministrator || !grants(a, messages.ACLRead)) {
+		return false
+	}
+	if a.Type == messages.ACLTopic {
+		return slices.ContainsFunc(c.Topics, func(t messages.HandbackTopic) bool { return a.Covers(t.Name) })
+	}
+	return a.Type == messages.ACLGroup || a.Type == messages.ACLTransactionalID
+}
+
+func grants(a messages.ACL, operation messages.ACLOperation) bool {
+	return a.Operation == operation || a.Operation == messages.ACLAll
 }
 
 // resourceSet holds the resource patterns of ACLs.

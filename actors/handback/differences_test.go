@@ -159,3 +159,25 @@ func TestRevokedGrantNeedsADecision(t *testing.T) {
 	c.Decisions = messages.HandbackDecisions{aclName(revokedHere): messages.KeepKagami}
 	require.Equal(t, []messages.ACL{revokedHere}, c.compare().delete)
 }
+
+func TestGrantToAnApplicationOnKagamiNeedsADecision(t *testing.T) {
+	acl := func(kind messages.ACLResourceType, name, user string, operation messages.ACLOperation) messages.ACL {
+		a := allow(name, user)
+		a.Type, a.Operation = kind, operation
+		return a
+	}
+	administrator := metadata.StoredACL{ACL: acl(messages.ACLCluster, messages.ACLClusterName, "oncall", messages.ACLAlter)}
+	for a, needed := range map[messages.ACL]bool{
+		acl(messages.ACLTopic, "t", "shop", messages.ACLRead):            true,
+		acl(messages.ACLTopic, "*", "shop", messages.ACLAll):             true,
+		acl(messages.ACLGroup, "g", "shop", messages.ACLRead):            true,
+		acl(messages.ACLTransactionalID, "x", "shop", messages.ACLWrite): true,
+		acl(messages.ACLTopic, "t", "oncall", messages.ACLWrite):         true,
+		acl(messages.ACLTopic, "*", "oncall", messages.ACLRead):          false,
+		acl(messages.ACLTopic, "other", "shop", messages.ACLRead):        false,
+		acl(messages.ACLGroup, "*", "exporter", messages.ACLDescribe):    false,
+	} {
+		c := aclComparison{Handback: messages.Handback{Topics: []messages.HandbackTopic{{Name: "t"}}}, ours: []metadata.StoredACL{administrator, {ACL: a}}}
+		require.Equal(t, needed, len(undecided(c.compare().differences)) == 1, a.String())
+	}
+}

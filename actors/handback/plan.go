@@ -170,7 +170,7 @@ func (p *planner) checkGroups(ctx context.Context) error {
 	}
 	commits = slices.DeleteFunc(commits, func(g target.Group) bool { return !slices.ContainsFunc(g.Offsets, p.hasFailedOver) })
 	if active := activeNames(commits); len(active) > 0 {
-		p.Risk("these groups have members on the target, which will see their partitions truncated; finish waits until they have stopped: %s", messages.ShortList(active))
+		p.Risk("these groups have members on the target, which will see their partitions truncated; finish waits until they have stopped and their sessions have expired: %s", messages.ShortList(active))
 	}
 	return nil
 }

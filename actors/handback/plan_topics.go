@@ -40,8 +40,12 @@ func (p *planner) checkLocalTopics(selected []*metadata.Topic) (suitable []*meta
 			leftOut = append(leftOut, t.Name)
 		}
 	}
+	report := p.Note
+	if len(p.req.Topics) == 0 { // the operator may not know that applications have created topics since the failover
+		report = p.Risk
+	}
 	if len(leftOut) > 0 {
-		p.Note("these topics belong to no mirror and stay on this cluster unless --topics selects them: %s", messages.ShortList(leftOut))
+		report("these topics belong to no mirror and stay on this cluster unless --topics selects them: %s", messages.ShortList(leftOut))
 	}
 	return suitable
 }

@@ -204,6 +204,16 @@ func (s *Service) planAndStart(ctx context.Context, who messages.Requester, req 
 	return s.status(ctx, req.Mirror)
 }
 
+// writableTopics returns the names of those topics that accept writes on this cluster.
+func writableTopics(image *metadata.Image, topics []messages.HandbackTopic) (names []string) {
+	for _, t := range topics {
+		if local := image.Topic(t.Name); local != nil && !local.IsMirrored() && !local.IsWriteFenced() {
+			names = append(names, t.Name)
+		}
+	}
+	return names
+}
+
 // status reports on a handback. Only the controller's node knows the progress of a running one.
 func (s *Service) status(ctx context.Context, mirror string) (messages.HandbackReport, error) {
 	image := s.Store.Image()
@@ -222,11 +232,15 @@ func (s *Service) status(ctx context.Context, mirror string) (messages.HandbackR
 }
 
 func (s *Service) localStatus(ctx context.Context, mirror string) (messages.HandbackReport, error) {
-	h := s.Store.Image().Handback(mirror)
+	image := s.Store.Image()
+	h := image.Handback(mirror)
 	if h == nil {
 		return messages.HandbackReport{}, fmt.Errorf("%w: mirror %s has no handback", messages.ErrResourceNotFound, mirror)
 	}
 	report := h.Report()
+	if again := writableTopics(image, h.Topics); h.Phase == messages.HandbackFinished && len(again) > 0 {
+		report.Problem = "these topics have become writable on Kagami again since it finished: " + messages.ShortList(again)
+	}
 	for deadline := s.Clock.Now().Add(time.Second); !h.Phase.Ended(); {
 		if r := (*s.runs.Load())[mirror]; r != nil && r.first.ID == h.ID {
 			r.addProgress(&report)

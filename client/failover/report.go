@@ -227,7 +227,9 @@ func findUnbounded(before, stopped client.MirrorStatus) map[string]bool {
 		}
 	}
 	for _, t := range before.Topics {
-		isNotCopied := func(f protection.Finding) bool { return f.Kind.NotCopied() && (f.Names(t.Name) || slices.Contains(f.For, t.Name)) }
+		isNotCopied := func(f protection.Finding) bool {
+			return f.Kind.NotCopied() && (f.Names(t.Name) || slices.Contains(f.For, t.Name))
+		}
 		if t.Status != protection.FailedOver && slices.ContainsFunc(before.Findings, isNotCopied) {
 			unbounded[t.Name] = true
 		}

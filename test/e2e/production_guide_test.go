@@ -75,15 +75,17 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 	steps := slices.Concat([]step{{commands: "cp " + dir + "/a-ca.pem ."}, guide[0], trust, {commands: prepare}}, guide[1:], []step{{commands: "lose-a"}})
 	steps = append(steps, readSteps(t, "how-to/failover.md", "Steps")...)
 	steps = append(steps, step{commands: "echo new | kagami topic produce orders --command-config shop.properties\nrestore-a"})
-	for _, s := range readSteps(t, "how-to/hand-back.md", "Hand back") { // The guest lacks the fixture's listener, which is a risk.
-		s.commands = strings.NewReplacer(" plan ", " plan --target-config handback.properties ", " start ", " start --accept-risks --target-config handback.properties ").Replace(s.commands)
+	for _, s := range readSteps(t, "how-to/hand-back.md", "Hand back") {
+		s.commands = strings.NewReplacer(" plan ", " plan --target-config handback.properties ", " start ", " start --target-config handback.properties ").Replace(s.commands)
 		steps = append(steps, s)
 	}
 	steps = append(steps, step{`echo "$(kagami topic consume orders -b a:9092 --group shop --command-config shop.properties | wc -l) records left."`, "61 records left."})
+	steps = append(steps, step{"kagami failover --yes\n! kagami handback finish --yes 2>&1", "have become writable on Kagami again since it finished: orders, rehearsal"})
 	shell{
 		replace: []string{
 			"/etc/kagami", "$PWD", "/var/lib/kagami", "$PWD", "DNS:$host,DNS:b", "IP:127.0.0.1", "a:9092", onA, "b:9094", proc.Addr(ports[0]), "b:9644", proc.Addr(ports[3]),
 			"b1:7094", proc.Addr(ports[6]), "b2:7094", proc.Addr(ports[7]), "b3:7094", proc.Addr(ports[8]), "guest.port=9095", fmt.Sprint("guest.port=", ports[10]), "24h", "3m",
+			"CLIENT:9096", "PLAINTEXT",
 			"1 topic(s)", "2 topic(s)", "3 partition(s)", "4 partition(s)",
 		},
 		programs: map[string]func([]string) (string, error){

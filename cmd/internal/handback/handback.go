@@ -194,6 +194,9 @@ func (c Command) Finish(ctx context.Context) (*Report, error) {
 	if err := r.checkViable(); err != nil {
 		return r, err
 	}
+	if r.Phase == messages.HandbackFinished && r.Problem != "" {
+		return nil, fmt.Errorf("no handback is running, so run kagami handback start first. The last one is outdated, because %s", r.Problem)
+	}
 	if r.Phase == messages.HandbackPreparing || r.Phase == messages.HandbackCopying {
 		c.logf("%s", r)
 		if err := c.Confirm(fmt.Sprintf("Reject writes to %d topic(s) on Kagami and make them writable on %s?", len(r.Topics), r.Target)); err != nil {

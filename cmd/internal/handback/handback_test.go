@@ -119,6 +119,7 @@ func TestCommandsSendRequestsUntilTheGoalIsReached(t *testing.T) {
 		"throttle":              {start(StartOptions{SetThrottle: true}), []response{copying}, "status throttle", ""},
 		"finish":                {Command.Finish, []response{preparing, preparing, copying, down, draining, finished}, "status finish status", ""},
 		"finish again":          {Command.Finish, []response{finished}, "status", ""},
+		"finish outdated":       {Command.Finish, []response{inPhase(messages.HandbackFinished, withProblem)}, "status", "run kagami handback start first"},
 		"finish stuck":          {Command.Finish, []response{draining}, "status", "Writes are paused on both clusters."},
 		"finish without Kagami": {Command.Finish, []response{copying, down}, "status finish", "writes may be paused"},
 		"finish forbidden":      {Command.Finish, []response{copying, failure(kerr.ClusterAuthorizationFailed)}, "status finish", "uthorization"},
