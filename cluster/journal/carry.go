@@ -109,9 +109,14 @@ func (c *Carried) earliest(key messages.PartitionKey) (sequence uint64) {
 // Complete records that all of a partition's operations in the sequences from first to last, if
 // there were any, have been added.
 func (c *Carried) Complete(key messages.PartitionKey, first, last uint64) {
-	if first <= c.earliest(key) {
-		first = 0 // the Mark itself will be trimmed
+	// The Mark itself will be trimmed. An earlier trim may have carried the sequences between it and first.
+	if earliest := c.earliest(key); earliest > 0 {
+		c.addRange(key, 0, earliest-1)
 	}
+	c.addRange(key, first, last)
+}
+
+func (c *Carried) addRange(key messages.PartitionKey, first, last uint64) {
 	p := c.partition(key)
 	if len(p.ranges) == 0 {
 		c.bytes += entryHeaderSize
