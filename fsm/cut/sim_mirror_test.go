@@ -50,7 +50,8 @@ type mirror struct {
 	lateUntil   int64
 	actions     int // of the source in each step
 	troublePct  int // scales the rates of lag, crashes and lost responses
-	syncSteps   int
+	syncSteps   int // the mean number of steps between two syncs
+	unsynced    int // the steps since the last one
 	sweeps      []sweep
 	snapshots   []snapshot
 	synced      map[*position]int64
@@ -152,7 +153,9 @@ func (m *mirror) step() error {
 			m.compactCopy(p)
 		}
 	}
-	if m.rng.IntN(m.syncSteps) == 0 {
+	m.unsynced++
+	if m.rng.IntN(m.syncSteps) == 0 || m.calm && m.unsynced > calmSteps/2 { // a first point needs a sync
+		m.unsynced = 0
 		m.sync()
 	}
 	m.release()

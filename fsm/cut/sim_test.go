@@ -3,6 +3,7 @@ package cut_test
 import (
 	"fmt"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -90,6 +91,12 @@ func (m *mirror) steps(count int) error {
 func (m *mirror) heal() error {
 	m.calm = true
 	begunAt := m.now
+	if m.patience != 0 { // a tracker that gives up healthy transactions need not catch up
+		m.patience = 0
+		if m.coordinator != nil {
+			m.coordinator.GiveUpAfter(math.MaxInt32)
+		}
+	}
 	if err := m.steps(calmSteps); err != nil {
 		return err
 	}
