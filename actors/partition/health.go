@@ -86,6 +86,9 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 		p.Reason = "mirroring is paused"
 	case h.Stalled, h.diskLow, h.isInterrupted(limits):
 		p.Reason = h.Cause
+		if h.shortfall != nil { // it holds the high watermark back, which can be what stalls the partition
+			p.Reason += "; " + h.shortfall.String()
+		}
 	case h.shortfall != nil:
 		p.Reason = h.shortfall.String()
 	case h.state != messages.StateMirroring && h.state != messages.StateEpochFencing, h.Lag < 0 && h.coveredAt == 0:
