@@ -154,8 +154,10 @@ func (r *promiseRun) cutOffController() (undo func()) {
 	testkit.Await(r.t, "broker 2 is fenced", func() error { r.tick(); return r.source.checkISRs(r.t.Context(), r.prefix, 1) })
 	fenced := time.Now()
 	testkit.Await(r.t, "the mirror follows the new leader and sees the small ISR", func() error {
-		m, covered := r.tick()
-		if covered.Before(fenced) || m.Status != protection.AtRisk || !strings.Contains(m.Reason, "min.insync.replicas") {
+		// Only the first topic's window must advance. Below the minimum, a new leader may be unable to tell its end offset.
+		m, _ := r.tick()
+		follows := slices.ContainsFunc(m.Topics, func(t client.TopicStatus) bool { return t.Name == r.topics[0] && t.MissingAfter.After(fenced) })
+		if !follows || m.Status != protection.AtRisk || !strings.Contains(m.Reason, "min.insync.replicas") {
 			return fmt.Errorf("the status is %+v", m.Exposure)
 		}
 		return nil

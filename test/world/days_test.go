@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/test/memnet"
 	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
@@ -70,7 +71,7 @@ func (w *world) runHour(hour int) {
 	case hour%6 == 3:
 		w.removeExtraTopics()
 	case hour%6 == 5:
-		m := &move{to: w.b, teams: w.teams, disaster: w.b.impairLink(untilRepaired, w.randomLink())}
+		m := &move{to: w.b, teams: w.teams, disaster: w.b.impairLink(untilRepaired, memnet.Link{Cut: true})}
 		w.wait(d)
 		m.failOver(nil)
 		w.wait(time.Minute)
