@@ -92,9 +92,9 @@ func (m *mirror) heal() error {
 	m.calm = true
 	begunAt := m.now
 	if m.patience != 0 { // a tracker that gives up healthy transactions need not catch up
-		m.patience = 0
+		m.patience = math.MaxInt32
 		if m.coordinator != nil {
-			m.coordinator.GiveUpAfter(math.MaxInt32)
+			m.coordinator.GiveUpAfter(m.patience)
 		}
 	}
 	if err := m.steps(calmSteps); err != nil {
