@@ -45,7 +45,8 @@ func TestPlanWaitsForTheOffsetsOfANewLeader(t *testing.T) {
 			kafka.ControlKey(kmsg.ListOffsets.Int16(), func(req kmsg.Request) (kmsg.Response, error, bool) {
 				kafka.KeepControl()
 				p := kmsg.ListOffsetsResponseTopicPartition{Offset: 7}
-				if tc.refusals--; tc.refusals >= 0 {
+				if tc.refusals > 0 {
+					tc.refusals--
 					p.ErrorCode = kerr.OffsetNotAvailable.Code
 				}
 				resp := req.ResponseKind().(*kmsg.ListOffsetsResponse)

@@ -30,6 +30,8 @@ type aclComparison struct {
 	// mirrored reports whether the mirror copies an ACL from the target.
 	mirrored         func(messages.ACL) bool
 	mayAllowEveryone bool // see [guest.Policy]
+	// administrators holds the principals that have ALTER on this cluster. compare fills it.
+	administrators map[string]bool
 }
 
 // aclChanges holds the ACLs that only one cluster has, and the resulting changes to the target.
@@ -54,8 +56,12 @@ func (s *Service) compareACLs(h messages.Handback, theirs []messages.ACL, policy
 
 func (c aclComparison) compare() (out aclChanges) {
 	here, there, dec := map[messages.ACL]bool{}, map[messages.ACL]bool{}, newDecider(c.Decisions)
+	c.administrators = map[string]bool{}
 	for _, a := range c.ours {
 		here[a.ACL] = true
+		if a.Type == messages.ACLCluster && a.Permission == messages.ACLAllow && grants(a.ACL, messages.ACLAlter) {
+			c.administrators[a.Principal] = true
+		}
 	}
 	guarded := resourceSet{} // by the ACLs that stay on the target
 	for _, a := range slices.SortedFunc(slices.Values(c.theirs), messages.ACL.Compare) {
@@ -142,10 +148,7 @@ func (c aclComparison) harmOfOurs(a metadata.StoredACL, guarded resourceSet) (ha
 // servesApplications reports whether a producer or consumer of the handback's topics may depend on an ALLOW. The reads of
 // this cluster's administrators are not an application's.
 func (c aclComparison) servesApplications(a messages.ACL) bool {
-	isAdministrator := slices.ContainsFunc(c.ours, func(other metadata.StoredACL) bool {
-		return other.Principal == a.Principal && other.Permission == messages.ACLAllow && other.Type == messages.ACLCluster && grants(other.ACL, messages.ACLAlter)
-	})
-	if !grants(a, messages.ACLWrite) && (isAdministrator || !grants(a, messages.ACLRead)) {
+	if !grants(a, messages.ACLWrite) && (c.administrators[a.Principal] || !grants(a, messages.ACLRead)) {
 		return false
 	}
 	if a.Type == messages.ACLTopic {

@@ -385,8 +385,8 @@ func lacksController(err error) bool {
 	return errors.Is(err, kerr.RequestTimedOut) || errors.Is(err, kerr.NotController)
 }
 
-// announceNodes returns the current warnings about the cluster's nodes, and sends a notice for each that is not in
-// announced. It returns announced if it cannot read the status.
+// announceNodes returns the current warnings about the cluster's nodes, and sends a notice for each warning that has
+// not been announced yet. If it cannot read the status, it returns the warnings that it was given.
 func (op *operation) announceNodes(ctx context.Context, announced []string) []string {
 	m, err := op.readStatus(ctx)
 	if err != nil {
