@@ -61,9 +61,12 @@ func (t *Tracker) noteUnmirrored(producer int64, name string) {
 	t.unmirrored[producer] = t.unmirrored[producer].add(name, t.newest)
 }
 
-// noteTransaction records that a producer's transaction uses a topic. The topic's list of unmirrored topics expires
-// only here, so an idle topic keeps its list.
+// noteTransaction records that a producer's transaction uses a topic, which joins the set of the producer's other topics.
+// The topic's list of unmirrored topics expires only here, so an idle topic keeps its list.
 func (t *Tracker) noteTransaction(used *topic, producer int64) {
+	if p := t.producers[producer]; p != nil {
+		p.set = p.set.connect(used)
+	}
 	used.observed = true
 	used.unmirrored.expire(t.newest)
 	for name, sweep := range t.unmirrored[producer] {

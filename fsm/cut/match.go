@@ -227,17 +227,22 @@ func (c *computation) mayBeEarlier(s *stream, r *run, withoutMarker int64) bool 
 	return r.First < s.log.unknownBelow && (p == nil || s.log.forgotten || withoutMarker <= p.log.firstWith(p.since))
 }
 
-// requireData marks the decisions whose data the log may lack. The log is proven to have all data of a decision if it
-// has the decision's marker or a later marker of the producer, or if it has reached a sweep that is later than the
-// Complete record.
+// requireData marks the decisions whose data the log may lack.
 func (s *stream) requireData() {
-	proven := s.before.lo
-	if len(s.runs) > 0 {
-		proven = s.runs[len(s.runs)-1].lo
-	}
 	for i, d := range s.decisions {
-		if i > proven && !d.copied && (!s.log.joined || s.log.covered() <= d.completeIn) {
+		if s.mayLack(i) {
 			d.missing = s.log
 		}
 	}
+}
+
+// mayLack reports whether the log may lack data of the decision with index i. The log is proven to have all of it if it
+// has the decision's marker or a later marker of the producer, or if it has reached a sweep that is later than the
+// Complete record.
+func (s *stream) mayLack(i int) bool {
+	proven, d := s.before.lo, s.decisions[i]
+	if len(s.runs) > 0 {
+		proven = s.runs[len(s.runs)-1].lo
+	}
+	return i > proven && !d.copied && (!s.log.joined || s.log.covered() <= d.completeIn)
 }

@@ -93,8 +93,9 @@ func (c *computation) findUnmatchedSets() map[*topic]bool {
 	return unmatched
 }
 
-// connectTopics puts the topics of each transaction into one set. If the transaction is excluded, the set also gets the
-// topic whose missing records exclude it.
+// connectTopics puts the topics of all transactions of a producer into one set. Each set has its own point, so a later
+// transaction in another set could survive a rollback that removes an earlier one. If a transaction is excluded, the set
+// also gets the topic whose missing records exclude it.
 func (c *computation) connectTopics() {
 	join := func(set *topic, l *log) *topic {
 		if l == nil || l.topic == nil {
@@ -254,11 +255,14 @@ func (c *computation) prune(overdue int64) {
 // has no new point until the cut has passed the transaction. Other sets continue.
 func (c *computation) giveUp(d *decision) {
 	for _, s := range d.streams {
-		if s.log.topic != nil || s.log == d.missing {
-			s.log.forgotten, s.log.unknownBelow, s.log.waitFor = true, never, c.newest+1
-		}
+		pending := s.mayLack(s.pruned) // the log may still get the marker
 		for len(s.runs) > 0 && s.runs[0].lo <= s.pruned {
 			r := s.runs[0]
+			// Without its run, a decision that has not been read yet would be matched to the producer's next marker.
+			if r.hi == len(s.decisions) {
+				pending = true
+				break
+			}
 			for l := range c.touched(r) {
 				l.waitFor = c.newest + 1
 			}
@@ -266,6 +270,9 @@ func (c *computation) giveUp(d *decision) {
 				c.storeCommit(r.Commits[i])
 			}
 			s.runs, s.before = s.runs[1:], r.bounds
+		}
+		if s.log.topic != nil || pending {
+			s.log.forgotten, s.log.unknownBelow, s.log.waitFor = true, never, c.newest+1
 		}
 	}
 	d.cause = nil

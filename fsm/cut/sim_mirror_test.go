@@ -216,15 +216,11 @@ func (m *mirror) coordinate() error {
 		}
 	}
 	result, err := c.AdvanceWithout(m.without)
-	if m.patience != 0 && errors.Is(err, cut.ErrContradiction) {
-		// A marker may belong to a transaction that was given up. The mirror then keeps its point and replaces the tracker.
-		m.coordinator = nil
-		return nil
-	} else if err != nil {
+	if err != nil {
 		return err
 	}
 	m.tracef("computed %+v", result)
-	if len(result.Contradicted) > 0 && m.patience == 0 {
+	if len(result.Contradicted) > 0 {
 		return fmt.Errorf("%w in %v", cut.ErrContradiction, result.Contradicted)
 	}
 	for _, p := range m.copies {

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"kagami/fsm/cut"
@@ -32,6 +33,13 @@ func newSimulation(seed uint64, without string, tracef func(string, ...any)) *mi
 		}
 	})
 	return newMirror(s, without)
+}
+
+// newImpatientSimulation returns a simulation whose trackers give up a transaction after three steps.
+func newImpatientSimulation(seed uint64, tracef func(string, ...any)) *mirror {
+	m := newSimulation(seed, "", tracef)
+	m.patience = 3 * stepMillis
+	return m
 }
 
 // run mirrors until the source dies, fails over and checks the result.
@@ -92,9 +100,9 @@ func (m *mirror) heal() error {
 	m.calm = true
 	begunAt := m.now
 	if m.patience != 0 { // a tracker that gives up healthy transactions need not catch up
-		m.patience = math.MaxInt32
+		m.patience = 0
 		if m.coordinator != nil {
-			m.coordinator.GiveUpAfter(m.patience)
+			m.coordinator.GiveUpAfter(math.MaxInt32)
 		}
 	}
 	if err := m.steps(calmSteps); err != nil {
@@ -130,16 +138,19 @@ func seedRange(t *testing.T, count uint64) (from, to uint64) {
 	return from, from + count
 }
 
-// TestFailoverIsConsistentUnderRandomFaults prints a trace if it runs a single seed.
+// tracer returns the function that prints a trace if the test runs a single seed, and otherwise nil.
+func tracer(t *testing.T, seeds uint64) func(string, ...any) {
+	if seeds == 1 {
+		return t.Logf
+	}
+	return nil
+}
+
 func TestFailoverIsConsistentUnderRandomFaults(t *testing.T) {
 	from, to := seedRange(t, 200)
-	var tracef func(string, ...any)
-	if to-from == 1 {
-		tracef = t.Logf
-	}
 	counts := map[string]int{}
 	for seed := from; seed < to; seed++ {
-		m := newSimulation(seed, "", tracef)
+		m := newSimulation(seed, "", tracer(t, to-from))
 		require.NoError(t, m.run(), "repeat: make sim SEED=%d", seed)
 		for name, n := range m.counts {
 			counts[name] += n
@@ -159,9 +170,7 @@ func TestFailoverIsConsistentUnderRandomFaults(t *testing.T) {
 func TestFailoverIsConsistentIfTransactionsAreGivenUp(t *testing.T) {
 	from, to := seedRange(t, 100)
 	for seed := from; seed < to; seed++ {
-		m := newSimulation(seed, "", nil)
-		m.patience = 3 * stepMillis
-		require.NoError(t, m.run(), "seed %d", seed)
+		assert.NoError(t, newImpatientSimulation(seed, tracer(t, to-from)).run(), "seed %d", seed)
 	}
 }
 
@@ -186,6 +195,13 @@ func TestSeedsThatFoundRareBugsPass(t *testing.T) {
 		"a clean input is dated before an excluded offset commit":    14535,
 	} {
 		require.NoError(t, newSimulation(seed, "", nil).run(), name)
+	}
+	for name, seed := range map[string]uint64{
+		"a producer's later transaction is in the same set":      614490683,
+		"every log that lacks a given-up marker expects it":      614497845,
+		"a marker that may belong to an unread decision is kept": 614490382,
+	} {
+		require.NoError(t, newImpatientSimulation(seed, nil).run(), name)
 	}
 }
 

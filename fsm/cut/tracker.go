@@ -64,6 +64,7 @@ type producer struct {
 	// Decisions that have not been read yet have at least the epoch nextEpoch.
 	nextEpoch int32
 	seenAt    int64
+	set       *topic // a topic of the set that its transactions use, or nil
 }
 
 // txnID has the last decisions of a transactional ID.
