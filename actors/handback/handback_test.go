@@ -8,6 +8,7 @@ import (
 	"kagami/actors/guest"
 	"kagami/fetch/target"
 	"kagami/messages"
+	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
 
@@ -106,4 +107,28 @@ func TestPlanWarnsBeforeForgettingLockedTopics(t *testing.T) {
 		p.checkLeftLocked(nil)
 		require.Equal(t, tc.wantRisk, len(p.Risks) > 0, tc.name)
 	}
+}
+
+func TestTopicsThatStayBehindAreARiskUnlessTheOperatorSelects(t *testing.T) {
+	var records []metadata.Record
+	for i, name := range []string{"orders", "created-since", messages.ConsumerOffsetsTopic} {
+		id := messages.TopicID{byte(i + 1), 1}
+		records = append(records, &wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}))
+	}
+	applied, err := metadata.EmptyImage().Apply(0, records)
+	require.NoError(t, err)
+	plan := func(req messages.HandbackRequest) *guest.Plan {
+		p := planner{Plan: &guest.Plan{}, req: req, image: applied.New}
+		p.checkLocalTopics([]*metadata.Topic{applied.New.Topic("orders")})
+		return p.Plan
+	}
+	want := []string{"these topics belong to no mirror and stay on this cluster unless --topics selects them: created-since"}
+
+	byDefault := plan(messages.HandbackRequest{})
+	require.Equal(t, want, byDefault.Risks)
+	require.Empty(t, byDefault.Notes)
+
+	selected := plan(messages.HandbackRequest{Topics: []string{"orders"}})
+	require.Empty(t, selected.Risks)
+	require.Equal(t, want, selected.Notes)
 }
