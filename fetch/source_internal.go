@@ -22,6 +22,10 @@ const (
 	readBytesMax          = 8 << 20
 )
 
+// ErrRecordsLost means that a partition no longer has records that have been read from it, as after an unclean leader
+// election or a restore from a backup.
+var ErrRecordsLost = errors.New("the partition has lost records that were read earlier")
+
 // LogChunk is the result of reading one partition.
 type LogChunk struct {
 	Batches []byte // whole batches with valid checksums; the first may begin above the requested offset
@@ -31,14 +35,17 @@ type LogChunk struct {
 
 // ReadLogs fetches partitions of the topics from their leaders, beginning at the given offsets. It does not wait
 // for new records. It returns the first leader's chunks that arrive, or none if there are none or ctx ends.
+// lastEpochs may have the leader epoch of the batch before each offset. If the leader no longer has that batch, the
+// chunk's error is [ErrRecordsLost]. Brokers before Kafka 2.8 do not check that.
 //
 // The other requests continue, and later calls use their responses. A response that takes longer than
 // the caller can wait therefore still arrives, and delays no other leader.
-func (s *Source) ReadLogs(ctx context.Context, topics []SourceTopic, from map[messages.TopicPartition]int64) map[messages.TopicPartition]LogChunk {
+func (s *Source) ReadLogs(ctx context.Context, topics []SourceTopic, from map[messages.TopicPartition]int64, lastEpochs map[messages.TopicPartition]int32) map[messages.TopicPartition]LogChunk {
 	requests := map[messages.NodeID]*kmsg.FetchRequest{}
 	for _, t := range topics {
 		for i, p := range t.Partitions {
-			offset, wanted := from[messages.TopicPartition{Topic: t.Name, Partition: int32(i)}]
+			tp := messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
+			offset, wanted := from[tp]
 			if !wanted || p.Err != nil || p.Leader.ID < 0 {
 				continue
 			}
@@ -52,6 +59,9 @@ func (s *Source) ReadLogs(ctx context.Context, topics []SourceTopic, from map[me
 			}
 			part, last := kmsg.NewFetchRequestTopicPartition(), &req.Topics[len(req.Topics)-1]
 			part.Partition, part.CurrentLeaderEpoch, part.FetchOffset, part.PartitionMaxBytes = int32(i), p.Leader.Epoch, offset, readPartitionBytesMax
+			if epoch, known := lastEpochs[tp]; known {
+				part.LastFetchedEpoch = epoch
+			}
 			last.Partitions = append(last.Partitions, part)
 		}
 	}
@@ -166,6 +176,8 @@ func toChunk(tp messages.TopicPartition, offset int64, p kmsg.FetchResponseTopic
 		return LogChunk{Err: err}
 	case err != nil:
 		return LogChunk{}
+	case p.DivergingEpoch.EndOffset >= 0:
+		return LogChunk{Err: ErrRecordsLost}
 	}
 	scanned := Scan(tp, p.RecordBatches, offset, frameBytesMax)
 	if scanned.Err != nil {

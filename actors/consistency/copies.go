@@ -31,9 +31,9 @@ type tracking struct {
 	*cut.Tracker
 	cut.Warmup
 	began      int64
-	syncedAt   int64          // when the first offset sync that began after the tracker ended, or 0
-	counts     map[string]int // the partition count of each of the source's internal topics
-	epochs     map[messages.TopicPartition]int32
+	syncedAt   int64                             // when the first offset sync that began after the tracker ended, or 0
+	counts     map[string]int                    // the partition count of each of the source's internal topics
+	epochs     map[messages.TopicPartition]int32 // the leader epoch of the batch before each of the tracker's positions
 	partitions map[messages.TopicPartition]untracked
 	awaited    map[messages.TopicPartition]time.Time
 	rereadAt   time.Time // when group offsets may be read again after a failure

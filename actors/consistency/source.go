@@ -156,12 +156,18 @@ func (s *session) readSource(ctx context.Context) error {
 		s.takeSweep(ctx, c, s.result.Ambiguous)
 	}
 	ends := s.takeSweep(ctx, c, slices.Collect(maps.Keys(t.Positions())))
+	for tp, position := range t.Positions() {
+		// The tracker would miss the records that the source writes at the lost offsets.
+		if end, known := ends[tp]; known && end < position && messages.IsInternalTopic(tp.Topic) {
+			return fmt.Errorf("read %s of the source: %w", tp, fetch.ErrRecordsLost)
+		}
+	}
 	for budget := stepRecordsMax; budget > 0 && ctx.Err() == nil; {
 		behind := t.Positions()
 		maps.DeleteFunc(behind, func(tp messages.TopicPartition, offset int64) bool {
 			return !messages.IsInternalTopic(tp.Topic) || offset >= ends[tp]
 		})
-		chunks := c.ReadLogs(ctx, c.internal, behind)
+		chunks := c.ReadLogs(ctx, c.internal, behind, t.epochs)
 		if len(chunks) == 0 {
 			break
 		}
@@ -250,6 +256,7 @@ func (s *session) addChunk(ctx context.Context, tp messages.TopicPartition, from
 		}
 		if err == nil {
 			err = scanner.Add(h, b, commits)
+			s.tracking.epochs[tp] = h.LeaderEpoch
 		}
 	}
 	report, complete := scanner.Report()

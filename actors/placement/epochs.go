@@ -36,15 +36,17 @@ type Restart struct {
 //
 // A power failure may have lost records that a destination cluster has already copied. Without a
 // new epoch, different records would get the same offsets and epoch, and the destination could not
-// detect the divergence. (Kafka bumps the epoch whenever a leader starts.) Partitions that are
-// being mirrored into this cluster need no bump, because they fetch the lost records again.
+// detect the divergence. (Kafka bumps the epoch whenever a leader starts.) That includes the two
+// internal topics from which a destination computes its consistent point. Partitions that are being
+// mirrored into this cluster need no bump, because they fetch the lost records again.
 func (c Restart) BumpEpochs(ctx context.Context) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, epochBumpTimeout, messages.ErrTimedOut)
 	defer cancel()
 	var bumps []messages.EpochBump
 	c.Replicas.Range(func(r *replica.Replica) bool {
 		tp, s := r.TopicPartition(), r.State()
-		if r.Leads() && s.Mode == messages.ModeWritable && !messages.IsInternalTopic(tp.Topic) && c.Recovered(tp) {
+		mayBeCopied := !messages.IsInternalTopic(tp.Topic) || tp.Topic == messages.TransactionStateTopic || tp.Topic == messages.ConsumerOffsetsTopic
+		if r.Leads() && s.Mode == messages.ModeWritable && mayBeCopied && c.Recovered(tp) {
 			bumps = append(bumps, messages.EpochBump{TopicID: r.Key().TopicID, Partition: tp.Partition, MinLeaderEpoch: messages.NoEpoch})
 		}
 		return true

@@ -8,7 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client/failover"
@@ -509,4 +511,38 @@ func TestFailoverNamesAGroupWhoseFirstOffsetsWait(t *testing.T) {
 		first, _ := protection.Find(m.report.Warnings, protection.KindFirstOffsets)
 		require.Equal(w.t, []string{red.group()}, first.Groups, "%s has offsets here", blue.group())
 	})
+}
+
+// The restored source writes the copier's next commits at offsets of __consumer_offsets that the mirror has already read.
+func TestPointHasTheCommitsThatFollowALossOfInternalRecords(t *testing.T) {
+	for name, regrows := range map[string]bool{"the log is still shorter": false, "the log has grown again": true} {
+		t.Run(name, func(t *testing.T) {
+			script(t, func(w *world) {
+				red := w.addTeam("red", copiesExactlyOnce)
+				w.protectAndSettle()
+				red.stop()
+				w.wait(3 * time.Second)
+				pad := func() {
+					for range 200 {
+						offsets := kadm.OffsetsList{{Topic: red.output(), LeaderEpoch: -1}}.Offsets()
+						assert.NoError(w.t, w.a.adm.CommitAllOffsets(w.t.Context(), red.group(), offsets))
+					}
+				}
+				time.AfterFunc(time.Second, pad)
+				time.AfterFunc(5*time.Second, func() { virtual.Network().SetLink(w.b.name, w.a.name, memnet.Link{Cut: true}) })
+				w.a.restoreAfter(6 * time.Second)
+				w.wait(10 * time.Second)
+				red.stop()
+				if regrows {
+					pad()
+				}
+				virtual.Network().SetLink(w.b.name, w.a.name, memnet.Link{})
+				w.repairAll()
+				w.wait(time.Minute)
+
+				m := w.failOverLater(w.b, busyTime)
+				require.True(w.t, m.calledExact(red))
+			})
+		})
+	}
 }

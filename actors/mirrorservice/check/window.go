@@ -68,7 +68,7 @@ func (c *checker) recentBytes(ctx context.Context, topics []fetch.SourceTopic) (
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
 	for len(samples) > 0 {
-		chunks := c.source.ReadLogs(ctx, topics, samples)
+		chunks := c.source.ReadLogs(ctx, topics, samples, nil)
 		if len(chunks) == 0 {
 			break
 		}
