@@ -180,7 +180,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	report := op.reviewACLs(ctx, newReport(own, results))
 	report.Promoted = promoted
 	report.addJumps(own)
-	report.addUnknowns(m, findUnbounded(m, own))
+	report.addUnknowns(m, findUnbounded(m, own, rewind))
 	report.addPoints(own)
 	report.addWarnings(m)
 	report.addRewind(rewind)

@@ -218,9 +218,9 @@ func (r *Report) addNotes(before, after client.MirrorStatus) {
 }
 
 // findUnbounded returns the topics whose loss a failover has not bounded. It relies on what the stop has stored, and not on the
-// window before the stop, which is also unknown while a leader or a coordinator is being replaced.
-func findUnbounded(before, stopped client.MirrorStatus) map[string]bool {
-	unbounded := map[string]bool{}
+// window before the stop, which is also unknown while a leader or a coordinator is being replaced. rewind may be nil.
+func findUnbounded(before, stopped client.MirrorStatus, rewind *messages.RewindPlan) map[string]bool {
+	unbounded, rewound := map[string]bool{}, rewoundTopics(rewind)
 	for _, p := range stopped.Details {
 		if p.Stop != nil && p.Stop.NeverComplete {
 			unbounded[p.Topic] = true
@@ -230,7 +230,8 @@ func findUnbounded(before, stopped client.MirrorStatus) map[string]bool {
 		isNotCopied := func(f protection.Finding) bool {
 			return f.Kind.NotCopied() && (f.Names(t.Name) || slices.Contains(f.For, t.Name))
 		}
-		if t.Status != protection.FailedOver && slices.ContainsFunc(before.Findings, isNotCopied) {
+		// What is not being copied now says nothing about an earlier restore point.
+		if _, ok := rewound[t.Name]; !ok && t.Status != protection.FailedOver && slices.ContainsFunc(before.Findings, isNotCopied) {
 			unbounded[t.Name] = true
 		}
 	}

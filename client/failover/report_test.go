@@ -37,12 +37,14 @@ func TestLossIsBoundedByTheStopEvenIfTheWindowWasUnknown(t *testing.T) {
 	for name, c := range map[string]struct {
 		coveredAt int64
 		findings  []protection.Finding
+		rewind    *messages.RewindPlan
 		missing   int64
 		after     time.Time
 	}{
-		"its leader did not respond": {at.UnixMilli(), nil, 0, at},
-		"it was never complete":      {0, nil, -1, time.Time{}},
-		"it was not being copied":    {at.UnixMilli(), recreated, -1, time.Time{}},
+		"its leader did not respond":    {at.UnixMilli(), nil, nil, 0, at},
+		"it was never complete":         {0, nil, nil, -1, time.Time{}},
+		"it was not being copied":       {at.UnixMilli(), recreated, nil, -1, time.Time{}},
+		"it was rewound to before that": {at.UnixMilli(), recreated, &messages.RewindPlan{Topics: []messages.RewindTopic{{Name: "t"}}}, 0, at},
 	} {
 		t.Run(name, func(t *testing.T) {
 			unknown := client.Exposure{Status: protection.AtRisk, RPOMillis: -1}
@@ -51,7 +53,7 @@ func TestLossIsBoundedByTheStopEvenIfTheWindowWasUnknown(t *testing.T) {
 			stop := messages.PartitionState{State: messages.StateStopped, Progress: progress}.StopRecord()
 			stopped := client.MirrorStatus{Details: []client.DescribedPartition{{Topic: "t", Stop: stop}}}
 			r := newReport(stopped, nil)
-			r.addUnknowns(before, findUnbounded(before, stopped))
+			r.addUnknowns(before, findUnbounded(before, stopped, c.rewind))
 			require.Equal(t, c.missing, r.Topics[0].Missing)
 			require.Equal(t, c.after, r.Topics[0].MissingAfter)
 			require.Equal(t, c.after.IsZero(), r.CheckpointsSafeBefore.IsZero())

@@ -113,12 +113,10 @@ func (op *operation) checkRewinding(m client.MirrorStatus, since *time.Time) err
 	return nil
 }
 
-// addRewind completes the report or the preview of a rewind, if plan is not nil. The plan describes the rewound topics, so it
-// replaces what the status before the stop has said about them.
-func (r *Report) addRewind(plan *messages.RewindPlan) {
-	r.Rewind = plan
+// rewoundTopics returns, by name, the topics whose logs return to the restore point. plan may be nil.
+func rewoundTopics(plan *messages.RewindPlan) map[string]messages.RewindTopic {
 	if plan == nil {
-		return
+		return nil
 	}
 	rewound := map[string]messages.RewindTopic{}
 	for _, t := range plan.Topics {
@@ -126,6 +124,17 @@ func (r *Report) addRewind(plan *messages.RewindPlan) {
 			rewound[t.Name] = t
 		}
 	}
+	return rewound
+}
+
+// addRewind completes the report or the preview of a rewind, if plan is not nil. The plan describes the rewound topics, so it
+// replaces what the status before the stop has said about them.
+func (r *Report) addRewind(plan *messages.RewindPlan) {
+	r.Rewind = plan
+	if plan == nil {
+		return
+	}
+	rewound := rewoundTopics(plan)
 	isAboutNow := func(f protection.Finding) bool {
 		topics := slices.Concat(f.Topics, f.For)
 		lasts := f.Kind == protection.KindLeftOut || f.Kind == protection.KindDamaged
