@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client/failover"
 	"kagami/messages"
@@ -37,7 +38,7 @@ func rewindSteps() []step {
 type rewind struct {
 	at   time.Time
 	keep []string
-	// mistaken is the team that has made mistakes since, or nil. The rewind must then succeed.
+	// mistaken is the team that has made mistakes since, or nil. The rewind must then succeed within the window.
 	mistaken *team
 	// These are by topic, and from the source before any mistake.
 	records map[string][]record
@@ -131,13 +132,14 @@ func (t *team) beginMistakes(at time.Time) *move {
 	return m
 }
 
-// configsOf returns the configs of a topic that a mistake can change.
+// configsOf returns the configs of a topic that a mistake can change. It leaves out a default of segment.ms, which
+// differs between the sites and is not mirrored.
 func (s *site) configsOf(topic string) map[string]string {
 	described, err := s.adm.DescribeTopicConfigs(s.t.Context(), topic)
 	require.NoError(s.t, err)
 	configs := map[string]string{}
 	for _, c := range described[0].Configs {
-		if slices.Contains([]string{"retention.ms", "segment.ms", "min.cleanable.dirty.ratio"}, c.Key) {
+		if c.Key == "retention.ms" || c.Key == "min.cleanable.dirty.ratio" || c.Key == "segment.ms" && c.Source == kmsg.ConfigSourceDynamicTopicConfig {
 			configs[c.Key] = c.MaybeValue()
 		}
 	}
@@ -150,7 +152,11 @@ func (t *team) misconfigure(topic string, changes map[string]string, then func()
 	set := func(values map[string]string) {
 		var alters []kadm.AlterConfig
 		for key := range changes {
-			alters = append(alters, kadm.AlterConfig{Name: key, Value: new(values[key])})
+			alter := kadm.AlterConfig{Name: key, Op: kadm.DeleteConfig}
+			if value, ok := values[key]; ok {
+				alter = kadm.AlterConfig{Name: key, Value: &value}
+			}
+			alters = append(alters, alter)
 		}
 		_, err := s.adm.AlterTopicConfigs(t.t.Context(), alters, topic) // the topic may have been deleted since
 		require.NoError(t.t, err)
@@ -244,7 +250,8 @@ func (m *move) checkRefusedRewind(r result) bool {
 			m.rewind.plan = cmp.Or(m.preview.Rewind, report.Rewind)
 		}
 	}
-	if r.ok() || m.rewind.mistaken != nil || !strings.Contains(r.err, "nothing was changed") {
+	mustSucceed := m.rewind.mistaken != nil && time.Since(m.rewind.at) < s.window
+	if r.ok() || mustSucceed || !strings.Contains(r.err, "nothing was changed") {
 		return false
 	}
 	s.checked(ruleRewind)

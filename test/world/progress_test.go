@@ -85,8 +85,10 @@ func lowerOffsets(a, b map[int32]int64) map[int32]int64 {
 
 func (l sighting) checkWindows(t *team) {
 	s := l.site
+	leftover, _ := protection.Find(l.status.Findings, protection.KindLeftover)
 	for _, topic := range s.source.knownTopics(t.prefix()) {
-		if window := windowOf(l.status, topic); window >= 0 {
+		// A leftover is discovered once it has taken writes, which can be just after the status has called it not mirrored.
+		if window := windowOf(l.status, topic); window >= 0 && !leftover.Names(topic) {
 			s.checkWindow(violation{rule: ruleWindow, site: s, team: t, topic: topic}, l.topics[topic], l.asked.Add(-window), 0, "the status")
 		}
 	}
