@@ -183,11 +183,16 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 	for _, key := range slices.Sorted(maps.Keys(source)) {
 		value := source[key]
 		current, has := t.Configs[key]
-		if has && current == value || config.CopyExcluded(mirror, key) {
+		// A value that the topic already has, as after a failback, is set once more. Only then does it count as copied, so that
+		// it is part of the restore points and follows a removal on the source.
+		copied := has && slices.Contains(t.Sync.Copied, key)
+		if copied && current == value || config.CopyExcluded(mirror, key) {
 			continue
 		}
 		err := checkCopiedConfig(key, value)
-		if err != nil && (config.Topic().Lookup(key) == nil || strings.HasPrefix(key, "remote.")) {
+		if err != nil && has && current == value {
+			continue
+		} else if err != nil && (config.Topic().Lookup(key) == nil || strings.HasPrefix(key, "remote.")) {
 			p.unsupported = append(p.unsupported, key)
 			continue
 		} else if err != nil {
@@ -199,7 +204,7 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 			if value = withoutRetentionReduction(key, current, value); value != source[key] {
 				p.notes = append(p.notes, topicNote{topic: t.Name, text: fmt.Sprintf("%s is %q here and %q on the source, because %s is false", key, value, source[key], config.MirrorLogStartFollow)})
 			}
-			if value == current {
+			if copied && value == current {
 				continue
 			}
 		}

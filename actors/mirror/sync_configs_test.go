@@ -35,7 +35,9 @@ func TestConfigPlanCopiesOnlyEligibleConfigs(t *testing.T) {
 		{name: "nothing"},
 		{name: "missing and different", local: map[string]string{"retention.ms": "1"},
 			source: fetch.TopicConfigs{Overrides: map[string]string{"retention.ms": "2", "cleanup.policy": "compact"}}, want: []string{"cleanup.policy=compact", "retention.ms=2"}},
-		{name: "equal", local: map[string]string{"retention.ms": "2"}, source: fetch.TopicConfigs{Overrides: map[string]string{"retention.ms": "2"}}},
+		{name: "equal", local: m{"retention.ms": "2"}, copied: []string{"retention.ms"}, source: fetch.TopicConfigs{Overrides: m{"retention.ms": "2"}}},
+		{name: "equal before it was copied", local: m{"retention.ms": "2", "segment.bytes": "14"},
+			source: fetch.TopicConfigs{Overrides: m{"retention.ms": "2", "segment.bytes": "14"}}, want: []string{"retention.ms=2"}},
 		{name: "excluded by default", local: map[string]string{"min.insync.replicas": "1"}, source: fetch.TopicConfigs{Overrides: map[string]string{
 			"min.insync.replicas": "3", "message.timestamp.type": "LogAppendTime", "message.timestamp.after.max.ms": "1", "unclean.leader.election.enable": "true"}},
 			deferred: m{"message.timestamp.type": "LogAppendTime", "message.timestamp.before.max.ms": unlimited, "message.timestamp.after.max.ms": "1", "min.insync.replicas": "3"}},
@@ -64,6 +66,7 @@ func TestConfigPlanCopiesOnlyEligibleConfigs(t *testing.T) {
 		{name: "pending while the source is", local: m{pending: "true"}, source: fetch.TopicConfigs{Overrides: m{pending: "true"}, Defaults: m{"retention.ms": "5"}}},
 		{name: "no fallback to local retention", local: m{"retention.ms": "-1"}, copied: []string{"retention.ms"}},
 		{name: "not following: reductions", mirror: keep, local: m{"retention.ms": "9", "retention.bytes": "-1", "cleanup.policy": "compact"},
+			copied: []string{"cleanup.policy", "retention.bytes", "retention.ms"},
 			source: fetch.TopicConfigs{Defaults: m{"retention.ms": "1", "retention.bytes": "5", "cleanup.policy": "compact,delete"}}, notes: []string{"cleanup.policy", "retention.bytes", "retention.ms"}},
 		{name: "not following: increases and first values", mirror: keep, local: m{"retention.ms": "9", "cleanup.policy": "compact,delete"},
 			source: fetch.TopicConfigs{Defaults: m{"retention.ms": "-1", "retention.bytes": "5", "cleanup.policy": "compact"}}, want: []string{"cleanup.policy=compact", "retention.bytes=5", "retention.ms=-1"}},
