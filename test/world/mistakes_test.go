@@ -38,7 +38,7 @@ func rewindSteps() []step {
 type rewind struct {
 	at   time.Time
 	keep []string
-	// mistaken is the team that has made mistakes since, or nil. The rewind must then succeed within the window.
+	// mistaken is the team that has made mistakes since, or nil. The rewind must then succeed.
 	mistaken *team
 	// These are by topic, and from the source before any mistake.
 	records map[string][]record
@@ -117,7 +117,9 @@ func (t *team) makeMistakesAndRewind() {
 		s.impairLink(t.between(time.Second, 10*time.Second), memnet.Link{Cut: true})
 	}
 	t.wait(t.between(time.Second, 70*time.Second))
-	m.loseSourceRandomly()
+	if t.window == day { // the outage can outlast a shorter window
+		m.loseSourceRandomly()
+	}
 	m.failOver(s.sometimesCrash(25))
 }
 
@@ -250,8 +252,7 @@ func (m *move) checkRefusedRewind(r result) bool {
 			m.rewind.plan = cmp.Or(m.preview.Rewind, report.Rewind)
 		}
 	}
-	mustSucceed := m.rewind.mistaken != nil && time.Since(m.rewind.at) < s.window
-	if r.ok() || mustSucceed || !strings.Contains(r.err, "nothing was changed") {
+	if r.ok() || m.rewind.mistaken != nil || !strings.Contains(r.err, "nothing was changed") {
 		return false
 	}
 	s.checked(ruleRewind)
