@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -41,10 +43,10 @@ type shareConsumers struct {
 // shareGroupsOf returns the groups of a topic's Java consumer and franz-go consumer.
 func shareGroupsOf(topic string) []string { return []string{topic + "-java", topic + "-franz"} }
 
-func (fix *fixture) newShareClient(bootstrap, group, topic string, opts ...kgo.Opt) *kgo.Client {
+func (fix *fixture) newShareClient(bootstrap, group, topic string) *kgo.Client {
 	fix.t.Helper()
-	return testkit.Client(fix.t, bootstrap, append(opts, kgo.ShareGroup(group), kgo.ConsumeTopics(topic),
-		kgo.FetchMaxWait(200*time.Millisecond), kgo.MetadataMinAge(200*time.Millisecond))...)
+	return testkit.Client(fix.t, bootstrap, kgo.ShareGroup(group), kgo.ConsumeTopics(topic),
+		kgo.FetchMaxWait(200*time.Millisecond), kgo.MetadataMinAge(200*time.Millisecond))
 }
 
 func (fix *fixture) startShareConsumers(bootstrap string, topics ...string) *shareConsumers {
@@ -221,6 +223,34 @@ func TestShareConsumersContinueAfterFailover(t *testing.T) {
 	})
 }
 
+// acquireOneRecord acquires the next record of partition 0 for a member that never acknowledges it, and returns its offset.
+// It sends the request itself, because a franz-go consumer can begin a second fetch before its poll returns.
+func (fix *fixture) acquireOneRecord(group, topic string) (offset int64) {
+	fix.t.Helper()
+	cl := testkit.Client(fix.t, fix.bootstrap())
+	testkit.Await(fix.t, "a record for "+group, func() error {
+		topics, err := kadm.NewClient(cl).ListTopics(fix.ctx, topic)
+		if err = cmp.Or(err, topics.Error()); err != nil {
+			return err
+		}
+		req := kmsg.NewPtrShareFetchRequest()
+		req.GroupID, req.MemberID = &group, new("AAAAAAAAAAAAAAAAAAAAAg")
+		req.MaxWaitMillis, req.MinBytes, req.MaxRecords, req.BatchSize = 200, 1, 1, 1
+		req.ShareAcquireMode = 1 // MaxRecords is strict
+		req.Topics = []kmsg.ShareFetchRequestTopic{{TopicID: topics[topic].ID, Partitions: []kmsg.ShareFetchRequestTopicPartition{{}}}}
+		resp, err := req.RequestWith(fix.ctx, cl.Broker(int(topics[topic].Partitions[0].Leader)))
+		if err != nil {
+			return err
+		}
+		if len(resp.Topics) == 0 || len(resp.Topics[0].Partitions[0].AcquiredRecords) == 0 {
+			return fmt.Errorf("the response has none: %+v", resp)
+		}
+		offset = resp.Topics[0].Partitions[0].AcquiredRecords[0].FirstOffset
+		return nil
+	})
+	return offset
+}
+
 // continueShares fails the topic over and consumes it. unconsumed lists the expected deliveries of the
 // records that nobody has consumed on Kafka.
 func (fix *fixture) continueShares(topic string, starts map[string]int64, unconsumed []shareDelivery, crashLeader func()) {
@@ -237,13 +267,8 @@ func (fix *fixture) continueShares(topic string, starts map[string]int64, uncons
 
 	// An idle member holds each group's first record. That keeps the start offset in place, so only the
 	// stored acknowledgements can prevent a second delivery of the other records after the crash.
-	var idlers []*kgo.Client
 	for group, start := range starts {
-		idle := fix.newShareClient(fix.bootstrap(), group, topic, kgo.ShareMaxRecords(1), kgo.ShareMaxRecordsStrict())
-		idlers = append(idlers, idle)
-		fetches := idle.PollFetches(fix.ctx)
-		require.NoError(t, fetches.Err())
-		require.Equal(t, start, fetches.Records()[0].Offset)
+		require.Equal(t, start, fix.acquireOneRecord(group, topic))
 	}
 	local := fix.enqueue(fix.b, topic, "accept") // follows the failover's control record
 	late := fix.enqueue(fix.b, slow, "hold,accept")
@@ -263,9 +288,6 @@ func (fix *fixture) continueShares(topic string, starts map[string]int64, uncons
 	}
 
 	crashLeader()
-	for _, idle := range idlers {
-		idle.Close() // the client may have reconnected and acquired a record again
-	}
 	last := fix.enqueue(fix.b, topic, "accept")
 	for group, start := range starts {
 		fix.awaitShareOffsets(group, map[string]int64{topic + "-0": last + 1})
