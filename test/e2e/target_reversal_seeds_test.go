@@ -125,6 +125,7 @@ func (s *reversalSeed) moveToC() (stop func()) {
 		w.kagami(0, "switchover", "--yes", "--quiet-period", "1s")
 	case 1:
 		w.t.Log("fail over")
+		w.awaitPoint(w.mirror, time.Time{}, w.pipeline.from, w.pipeline.to) // the first one takes some seconds
 		w.kagami(0, "failover", "--yes")
 	default:
 		w.t.Log("promote")
