@@ -52,11 +52,15 @@ type grant struct {
 	moves    int // of the team at that time
 	at       time.Time
 	copiedTo *site // where its present state has been seen, or nil
+	// mayReturn means that it was revoked while the team had no standby. A former standby can then still have it, and a mirror
+	// copies it back from there with the note acl-review.
+	mayReturn bool
 }
 
 func (t *team) changeGrant(g *grant, command, effect string) {
 	t.home.mustRun("acl %s --%s-principal User:%s --operation Read --topic %s", command, effect, g.guest, t.input())
 	g.allowed, g.at, g.copiedTo = command == "add" && effect == "allow", time.Now(), nil
+	g.mayReturn = command != "add" && t.standby == nil
 }
 
 // grantGuest lets a new user read the team's input.
@@ -120,7 +124,7 @@ func (s *site) checkGrants(t *team, until time.Time, disaster *fault) {
 
 func (s *site) checkGrant(t *team, g *grant, promise rule) {
 	allowed, ok := s.mayRead(g.guest, t.input())
-	if !ok {
+	if !ok || g.mayReturn {
 		return
 	}
 	s.checked(promise)

@@ -191,6 +191,9 @@ func (w *world) checkAccess() {
 			if _, moved := t.emptyAtMove[topic.Topic]; s == t.former && !moved {
 				continue // its mirror may have discovered the topic since
 			}
+			if s == t.home && t.former != nil && isConflicting(topic.Topic) {
+				continue // a start of another team's topics lifts the stop's pattern, so the mirror may have discovered it
+			}
 			want := s == t.home || s == t.former && !t.fenced
 			for _, p := range topic.Partitions {
 				if p.Leader >= 0 && !s.retired[topic.Topic] && s.acceptsWrites(topic, p.Partition) != want {
@@ -429,8 +432,13 @@ func (m *move) checkRollback(v violation) {
 	if plain := slices.DeleteFunc(slices.Clone(v.records), func(r record) bool { return r.transactional }); len(plain) > 0 && !m.rewinds(v.topic) {
 		s.violate(v, "%s has lost %s without a transaction", v.topic, describe(plain))
 	}
-	if report.RolledBack < int64(len(v.records)) {
-		s.violate(v, "the report counts %d for %s, which has lost %s", report.RolledBack, v.topic, describe(v.records))
+	// The ledger keeps a record that an earlier truncation has removed for as long as compaction can explain its absence.
+	removed := slices.DeleteFunc(slices.Clone(v.records), func(r record) bool {
+		_, was := m.before[v.topic].readable[r.value]
+		return isCompacted(v.topic) && !was
+	})
+	if report.RolledBack < int64(len(removed)) {
+		s.violate(v, "the report counts %d for %s, which has lost %s", report.RolledBack, v.topic, describe(removed))
 	}
 	var commits []time.Time
 	for _, r := range s.source.recordsOf(v.topic) {

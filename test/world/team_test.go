@@ -86,8 +86,9 @@ func (t *team) changelog() string { return t.name + "-changelog" }
 func (t *team) positions() string { return t.name + "-connect-offsets" }
 func (t *team) group() string     { return t.name + "-copier" }
 
-func isCompacted(topic string) bool { return strings.HasSuffix(topic, "-changelog") }
-func isExtra(topic string) bool     { return strings.Contains(topic, "-extra") }
+func isCompacted(topic string) bool   { return strings.HasSuffix(topic, "-changelog") }
+func isConflicting(topic string) bool { return strings.Contains(topic, "-local") }
+func isExtra(topic string) bool       { return strings.Contains(topic, "-extra") }
 
 // coreTopics returns the topics that the applications need.
 func (t *team) coreTopics() []string {
@@ -160,6 +161,9 @@ func (t *team) createTopic(name string) {
 		configs += " --config retention.ms=" + fmt.Sprint(cmp.Or(t.retention, 7*day).Milliseconds())
 	}
 	t.home.mustRun("topic create %s --partitions %d %s", name, 1+t.rand.IntN(2), configs)
+	if t.moves > 0 && !isExtra(name) {
+		t.grantAccess() // the runbook says to make a prefixed grant local if the applications create topics
+	}
 }
 
 // start runs the applications on the team's home.

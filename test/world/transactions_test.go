@@ -287,7 +287,7 @@ func (s *site) repeatCommit(txn transaction) (confirmed bool) {
 		if resp, err = req.RequestWith(s.t.Context(), s.cl); err != nil {
 			return err
 		}
-		if err = kerr.ErrorForCode(resp.ErrorCode); kerr.IsRetriable(err) {
+		if err = kerr.ErrorForCode(resp.ErrorCode); kerr.IsRetriable(err) || errors.Is(err, kerr.ConcurrentTransactions) { // as in Java
 			return err
 		}
 		return nil
