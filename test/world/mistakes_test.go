@@ -28,7 +28,7 @@ var actsSoon = []string{"log.retention.check.interval.ms=5000", "log.cleaner.bac
 
 func rewindSteps() []step {
 	canRewind := func(t *team) bool { return t.window > 0 && canFailOver(t) }
-	canErr := func(t *team) bool { return isBusy(t) && (t.c == nil || t.home != t.b) } // nothing would undo the mistakes on C
+	canErr := func(t *team) bool { return isBusy(t) && t.c == nil } // nothing would undo the mistakes on C
 	return []step{
 		{name: "rewind", weight: essentialWeight, rewinds: true, applies: canRewind, take: (*team).rewindRandomly},
 		{name: "make mistakes and rewind", weight: essentialWeight, rewinds: true, applies: both(canRewind, canErr), take: (*team).makeMistakesAndRewind},

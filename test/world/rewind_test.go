@@ -199,8 +199,8 @@ func TestOrdinaryRemovalsAreNoRisk(t *testing.T) {
 		}
 		red.purge(routine)
 		red.notePurge(partitionID{red.a.read(expiring).id, 0}, 10)
-		red.wait(time.Minute)
-		require.Less(red.t, len(red.a.read(expiring).readable), 5, "retention has not removed most of it")
+		red.wait(90 * time.Second) // an idle log is checked once in twelve intervals
+		require.Empty(red.t, red.a.read(expiring).readable)
 		require.Equal(red.t, protection.Protected, red.b.look().Status)
 		require.Len(red.t, red.b.read(routine).readable, 10, "the window keeps even those")
 	})
