@@ -174,7 +174,8 @@ func TestParseRejectsNewerMessageVersion(t *testing.T) {
 	require.ErrorContains(t, err, "update this node")
 }
 
-// FuzzMessage checks that Parse never panics and that parsed messages encode to the same bytes.
+// FuzzMessage checks that Parse never panics and that parsed messages encode to the same bytes. The version in the
+// first byte can differ, because a message is written with the lowest version that has its operations.
 func FuzzMessage(f *testing.F) {
 	m := testMessage()
 	f.Add(m.AppendTo(nil))
@@ -195,7 +196,7 @@ func FuzzMessage(f *testing.F) {
 			if err != nil {
 				continue
 			}
-			if again := m.AppendTo(nil); !bytes.Equal(b, again) {
+			if again := m.AppendTo(nil); !bytes.Equal(b[1:], again[1:]) {
 				t.Fatalf("parsed %x, written %x", b, again)
 			}
 		}
