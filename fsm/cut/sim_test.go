@@ -140,6 +140,7 @@ func seedRange(t *testing.T, count uint64) (from, to uint64) {
 
 // tracer returns the function that prints a trace if the test runs a single seed, and otherwise nil.
 func tracer(t *testing.T, seeds uint64) func(string, ...any) {
+	t.Helper()
 	if seeds == 1 {
 		return t.Logf
 	}
