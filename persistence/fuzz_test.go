@@ -3,6 +3,7 @@ package persistence_test
 import (
 	"bytes"
 	"encoding/binary"
+	"path"
 	"slices"
 	"testing"
 
@@ -49,14 +50,17 @@ func fuzzLog(t *testing.T, clean bool) (fsys *faultfs.FS, names []string, batche
 
 // FuzzStoreRecover corrupts the files of a log and opens it. Each read must return intact batches
 // in order, or ErrCorrupt. Flushed batches before the first corrupted segment must survive.
+// The exception is a lost manifest: the replica then sets its segments aside and starts empty, to copy the log from a peer.
 func FuzzStoreRecover(f *testing.F) {
 	f.Add([]byte{0, 0, 10, 1, 1, 1, 0, 200, 0x80, 0}, true)
 	f.Add([]byte{3, 0, 0, 1, 0, 7, 1, 0, 0, 1}, false)
 	f.Add([]byte{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}, false)
+	f.Add([]byte("\x00&9\x01\x01(0000"), false) // truncates the manifest
 	f.Fuzz(func(t *testing.T, script []byte, clean bool) {
 		fsys, names, batches, flushed := fuzzLog(t, clean)
 		slices.Sort(names)
 		damaged := int64(1) << 40 // lowest offset whose batch may be corrupted
+		manifestDamaged := false
 		for ; len(script) >= 5; script = script[5:] {
 			name := names[int(script[0])%len(names)]
 			st, err := fsys.Stat(name)
@@ -70,6 +74,7 @@ func FuzzStoreRecover(f *testing.F) {
 			if base, ok := parseSegmentBase(name); ok {
 				damaged = min(damaged, base)
 			}
+			manifestDamaged = manifestDamaged || path.Base(name) == "partition.manifest"
 		}
 		o := options(fsys)
 		m, err := persistence.Open(t.Context(), "/data", o)
@@ -78,7 +83,11 @@ func FuzzStoreRecover(f *testing.F) {
 		cfg.Replicated = true
 		l, err := m.Open(t.Context(), crashTP, cfg)
 		require.NoError(t, err)
-		checkReadableBatches(t, l, batches, min(damaged, flushed))
+		if manifestDamaged && l.End() == 0 {
+			requirePreserved(t, fsys, names)
+		} else {
+			checkReadableBatches(t, l, batches, min(damaged, flushed))
+		}
 		_, _ = l.AbortedTxns(l.LogStart(), l.End())
 		_, _, _ = l.OffsetForTimestamp(1010)
 		_, _, _ = l.MaxTimestamp()
@@ -86,6 +95,17 @@ func FuzzStoreRecover(f *testing.F) {
 		_, _ = l.Append(logtest.Build(logtest.Spec{Base: l.End() + 1, Count: 1}), persistence.AppendOptions{})
 		_ = m.Close()
 	})
+}
+
+// requirePreserved checks that the directory "damaged" has every segment among names.
+func requirePreserved(t *testing.T, fsys *faultfs.FS, names []string) {
+	t.Helper()
+	for _, name := range names {
+		if _, ok := parseSegmentBase(name); ok {
+			_, err := fsys.Stat(path.Join(path.Dir(name), "damaged", path.Base(name)))
+			require.NoError(t, err)
+		}
+	}
 }
 
 func checkReadableBatches(t *testing.T, l persistence.Log, batches [][]byte, must int64) {
