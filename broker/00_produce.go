@@ -285,6 +285,14 @@ func (s *Server) checkProduce(r *request, req *kmsg.ProduceRequest, t *metadata.
 		return kafkaError(kerr.UnsupportedForMessageFormat, "Produce version 3 or later with record batch magic 2 is required")
 	case messages.IsInternalTopic(t.Name):
 		return kafkaError(kerr.InvalidTopicException, "clients may not write to internal topic "+t.Name)
+	default:
+		return checkWriteFence(t)
+	}
+}
+
+// checkWriteFence returns an error if a switchover or a handback has fenced the topic, or it has moved to a target.
+func checkWriteFence(t *metadata.Topic) error {
+	switch {
 	case !t.Move.IsZero():
 		return fmt.Errorf("%w: topic %s has moved to the target cluster %s; write to it there", messages.ErrReadOnlyTopic, t.Name, t.Move.ClusterID)
 	case t.IsWriteFenced():

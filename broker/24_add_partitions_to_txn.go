@@ -6,7 +6,8 @@ package broker
 // (KIP-890) and require CLUSTER_ACTION.
 //
 // If one partition is rejected, the others return OPERATION_NOT_ATTEMPTED. Partitions of a mirror
-// topic are rejected until the topic is stopped.
+// topic are rejected until the topic is stopped. So are those of a fenced topic, whose log would
+// otherwise get a marker for every attempt of a producer.
 
 import (
 	"context"
@@ -141,5 +142,5 @@ func (s *Server) checkTxnPartition(r *request, img *metadata.Image, tp messages.
 	if t.Mirror != "" && t.Desired != messages.DesiredStopped {
 		return s.readOnlyError(t, tp.Partition)
 	}
-	return nil
+	return checkWriteFence(t)
 }

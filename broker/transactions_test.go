@@ -141,6 +141,17 @@ func TestMirrorTopicRejectsTransactions(t *testing.T) {
 	require.Empty(t, w.txns.joins)
 }
 
+// Every transaction that adds a partition ends with a marker there, so the log of a fenced topic would keep growing.
+func TestFencedTopicJoinsNoTransaction(t *testing.T) {
+	w := newFakeNode(t)
+	w.createTopic("t", 1, map[string]string{"mirror.write.fence": "switchover"})
+	p := &txnClient{t: t, c: w.dial(), id: "x"}
+	require.Zero(t, p.initProducerID(4))
+	require.Equal(t, []int16{kerr.PolicyViolation.Code}, p.addPartitions(3, "t"))
+	require.Equal(t, kerr.PolicyViolation.Code, p.produce(12, "t", 0, "v"))
+	require.Empty(t, w.txns.joins)
+}
+
 // The expected error codes are those that Kafka 4.4 returned in the comparison tests in test/diff.
 func TestTransactionErrorCodesMatchKafka(t *testing.T) {
 	w := newFakeNode(t)

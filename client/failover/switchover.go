@@ -487,38 +487,3 @@ func (s *switchover) findLateCommits(ctx context.Context, m client.MirrorStatus,
 	}
 	return c.groupsWhere(c.isLower), nil
 }
-
-// readMissing returns, for each topic that has failed over, how many offsets the source has beyond
-// the mirrored ones. It omits topics with none, and topics that the source now mirrors from this
-// cluster, because those grow with the writes made here.
-func (s *switchover) readMissing(ctx context.Context, m client.MirrorStatus) (map[string]int64, error) {
-	mirroredEnds := map[string]map[int32]int64{}
-	for _, p := range m.Details {
-		if p.State != messages.StateStopped.String() {
-			continue
-		}
-		if mirroredEnds[p.Topic] == nil {
-			mirroredEnds[p.Topic] = map[int32]int64{}
-		}
-		mirroredEnds[p.Topic][p.Partition] = max(0, p.MirroredEnd)
-	}
-	reversed, _, err := s.readReversed(ctx)
-	if err != nil {
-		return nil, err
-	}
-	maps.DeleteFunc(mirroredEnds, func(topic string, _ map[int32]int64) bool { return reversed[topic] })
-	missing := map[string]int64{}
-	if len(mirroredEnds) == 0 {
-		return missing, nil
-	}
-	ends, err := listOffsets(ctx, kadm.NewClient(s.src).ListEndOffsets, slices.Collect(maps.Keys(mirroredEnds)))
-	if err != nil {
-		return nil, fmt.Errorf("read the source's end offsets: %w", err)
-	}
-	for tp, end := range ends {
-		if n := end - mirroredEnds[tp.Topic][tp.Partition]; n > 0 {
-			missing[tp.Topic] += n
-		}
-	}
-	return missing, nil
-}

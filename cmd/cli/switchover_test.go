@@ -331,6 +331,70 @@ func TestSwitchoverReportsLateWritesAndCommits(t *testing.T) {
 	})
 }
 
+// beginEmptyTransaction adds t-0 to a transaction and writes nothing. The returned function ends the
+// transaction, and waits for its marker.
+func (s *site) beginEmptyTransaction() (end func(commit bool)) {
+	ctx, id := s.t.Context(), "app"
+	init := kmsg.NewPtrInitProducerIDRequest()
+	init.TransactionalID, init.TransactionTimeoutMillis = &id, 600_000
+	producer, err := init.RequestWith(ctx, s.cl)
+	require.NoError(s.t, err)
+	require.Zero(s.t, producer.ErrorCode)
+	add := kmsg.NewPtrAddPartitionsToTxnRequest()
+	add.TransactionalID, add.ProducerID, add.ProducerEpoch = id, producer.ProducerID, producer.ProducerEpoch
+	add.Topics = []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "t", Partitions: []int32{0}}}
+	added, err := add.RequestWith(ctx, s.cl)
+	require.NoError(s.t, err)
+	require.Zero(s.t, added.Topics[0].Partitions[0].ErrorCode)
+	logEnd := func() int64 {
+		ends, err := s.adm.ListEndOffsets(ctx, "t")
+		require.NoError(s.t, err)
+		return ends["t"][0].Offset
+	}
+	return func(commit bool) {
+		before := logEnd()
+		req := kmsg.NewPtrEndTxnRequest()
+		req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = id, producer.ProducerID, producer.ProducerEpoch, commit
+		ended, err := req.RequestWith(ctx, s.cl)
+		require.NoError(s.t, err)
+		require.Zero(s.t, ended.ErrorCode)
+		testkit.Await(s.t, "the marker is written", func() error {
+			if logEnd() == before {
+				return errors.New("the log has not grown")
+			}
+			return nil
+		})
+	}
+}
+
+// The write fence can catch a producer between adding a partition and its first write. Its transaction is not open
+// in the log, so the switchover does not wait for it, and its marker can arrive after the stop.
+func TestSwitchoverDoesNotCountLateAbortMarkers(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		end := a.beginEmptyTransaction()
+		code, out := b.switchoverUntil("The source is idle", func(func()) {
+			b.mustRunTool("--stop --topics t --wait")
+			end(false)
+		}, "--reverse")
+		require.Equal(t, exitOK, code, out)
+		b.produce(3)
+		a.awaitStatus(exitOK, "is protected")
+		a.kagami(exitOK, "", "verify")
+	})
+}
+
+// A COMMIT marker can decide records that the stop has aborted in the copy.
+func TestSwitchoverCountsLateCommitMarkers(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		end := a.beginEmptyTransaction()
+		b.kagami(exitOK, "", "failover --yes")
+		end(true)
+		b.kagami(exitFailed, "", switchover, "topic t lacks 1 record(s)")
+	})
+}
+
 func TestSwitchoverIncludesTopicsAndPartitionsNotYetDiscovered(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b := mirroredSites(t)
