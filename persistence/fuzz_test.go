@@ -56,6 +56,8 @@ func FuzzStoreRecover(f *testing.F) {
 	f.Add([]byte{3, 0, 0, 1, 0, 7, 1, 0, 0, 1}, false)
 	f.Add([]byte{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}, false)
 	f.Add([]byte("\x00&9\x01\x01(0000"), false) // truncates the manifest
+	f.Add([]byte("Y0000\xa60000"), true)        // and a segment
+	f.Add([]byte("00001\xc00000"), true)        // a batch header and the last producer snapshot
 	f.Fuzz(func(t *testing.T, script []byte, clean bool) {
 		fsys, names, batches, flushed := fuzzLog(t, clean)
 		slices.Sort(names)
@@ -76,13 +78,10 @@ func FuzzStoreRecover(f *testing.F) {
 			}
 			manifestDamaged = manifestDamaged || path.Base(name) == "partition.manifest"
 		}
-		o := options(fsys)
-		m, err := persistence.Open(t.Context(), "/data", o)
-		require.NoError(t, err)
-		cfg := crashConfig
-		cfg.Replicated = true
-		l, err := m.Open(t.Context(), crashTP, cfg)
-		require.NoError(t, err)
+		m, l := openReplicatedLog(t, fsys)
+		// A cleanly closed log is loaded on its first use. If damage prevents that, the replica renews it.
+		_, _ = l.Read(l.LogStart(), 1, l.End(), true)
+		require.NoError(t, l.Renew())
 		if manifestDamaged && l.End() == 0 {
 			requirePreserved(t, fsys, names)
 		} else {
@@ -95,6 +94,17 @@ func FuzzStoreRecover(f *testing.F) {
 		_, _ = l.Append(logtest.Build(logtest.Spec{Base: l.End() + 1, Count: 1}), persistence.AppendOptions{})
 		_ = m.Close()
 	})
+}
+
+func openReplicatedLog(t *testing.T, fsys *faultfs.FS) (*persistence.Manager, persistence.Log) {
+	t.Helper()
+	m, err := persistence.Open(t.Context(), "/data", options(fsys))
+	require.NoError(t, err)
+	cfg := crashConfig
+	cfg.Replicated = true
+	l, err := m.Open(t.Context(), crashTP, cfg)
+	require.NoError(t, err)
+	return m, l
 }
 
 // requirePreserved checks that the directory "damaged" has every segment among names.

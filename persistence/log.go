@@ -166,6 +166,7 @@ type Log interface {
 	// Renew recovers a log in place after a disk failure, so that it accepts writes again. It
 	// verifies, rewrites and syncs all batches above the recovery point, and completes a failed
 	// Truncate or RestartAt. The log is truncated at the first corrupt batch, so End may decrease.
+	// A replicated log also counts as failed if damage kept it from being loaded on its first use.
 	//
 	// Renew does nothing if the log has not failed, or if a truncation is waiting for disk space.
 	// It may be called concurrently with writes.

@@ -58,7 +58,7 @@ func (r *recovery) replaceLostManifest() error {
 		r.set.unfinished.kind = cleanupRestart
 		return r.files.preserve(r.found.bases())
 	case r.log.cfg.Replicated:
-		return fmt.Errorf("%w; restart the node to copy the log from another replica", r.found.lost)
+		return fmt.Errorf("%w; %s", r.found.lost, r.reader.remedy())
 	default:
 		return fmt.Errorf("%w, so lost segments cannot be detected; stop the node, and then either restore the whole directory from a backup, or create the file %s to continue with the intact records of the segments that are there",
 			r.found.lost, filepath.Join(r.files.dir, acceptLossFile))

@@ -19,7 +19,7 @@ func (l *segmentLog) Renew() error {
 	l.contents.mu.RLock()
 	failure, closed := l.contents.failure, l.contents.closed
 	l.contents.mu.RUnlock()
-	if failure == nil || closed {
+	if failure == nil && !l.unloadable.Load() || closed {
 		return nil
 	}
 	if !l.compactMu.TryLock() {
@@ -63,13 +63,15 @@ func (l *segmentLog) renewLocked() error {
 	}
 	fresh := &logContents{files: &l.files, cfg: l.contents.config()}
 	r := newRecovery(&logReader{files: &l.files, contents: fresh}, found)
-	r.renew, r.endMax = true, before
+	r.renew, r.endMax = l.loaded.Load(), before // a log that was never loaded gets the recovery of a start
 	if err := r.run(); err != nil {
 		l.files.dropFiles(fresh.segs...)
 		return err
 	}
 	l.flusher.set, l.flusher.checkpointPos = r.set, 0
 	l.contents.replaceWith(fresh)
+	l.loaded.Store(true)
+	l.unloadable.Store(false)
 	l.writer.markModified()
 	if err := l.flusher.flushLocked(flushAll, nil); err != nil {
 		return err

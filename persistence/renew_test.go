@@ -117,3 +117,23 @@ func TestRenewTruncatesCorruptUnsyncedBatch(t *testing.T) {
 	require.Less(t, l.SizeBytes(), size)
 	require.Equal(t, l.End(), l.RecoveryPoint())
 }
+
+// A cleanly closed log announces its end before it is loaded, so its first use must not truncate it.
+func TestRenewLoadsAReplicatedLogThatFailedOnItsFirstUse(t *testing.T) {
+	fsys, _, batches, _ := fuzzLog(t, true)
+	const lastSegment = 64
+	require.NoError(t, fsys.Flip("/data/t-0/00000000000000000064.log", 7, 1))
+	require.NoError(t, fsys.Shorten("/data/t-0/00000000000000000080.snapshot", 10))
+	m, l := openReplicatedLog(t, fsys)
+	defer m.Close()
+	_, err := l.Read(0, 1, l.End(), true)
+	require.ErrorIs(t, err, persistence.ErrCorrupt)
+	require.EqualValues(t, 80, l.End())
+
+	require.ErrorIs(t, m.Repair(crashTP, func(int64) ([]byte, error) { return nil, syscall.ENOTCONN }), syscall.ENOTCONN)
+	require.ErrorIs(t, m.Repair(crashTP, func(int64) ([]byte, error) { return batches[0], nil }), persistence.ErrDifferentBatches)
+	require.NoError(t, l.Renew())
+	require.EqualValues(t, lastSegment, l.End())
+	checkReadableBatches(t, l, batches, lastSegment)
+	requirePreserved(t, fsys, []string{"/data/t-0/00000000000000000064.log"})
+}

@@ -20,11 +20,16 @@ type BatchSource func(offset int64) ([]byte, error)
 // Repair restores the damaged segments of an open log to their original bytes, while reads and
 // appends continue. It requests only the damaged batches from source, and changes a segment only if
 // the result matches the segment's recorded digest (content checksum). Otherwise the error wraps
-// ErrDifferentBatches.
+// ErrDifferentBatches, as it does for a log that is too damaged to be loaded.
 func (m *Manager) Repair(tp messages.TopicPartition, source BatchSource) error {
 	l := m.openLog(tp)
 	if l == nil {
 		return ErrClosed
+	}
+	if l.unloadable.Load() {
+		// Ask source all the same, so that the caller learns whether another replica can take over.
+		_, err := source(l.LogStart())
+		return fmt.Errorf("%s cannot be loaded: %w", tp, cmp.Or(err, ErrDifferentBatches))
 	}
 	var errs []error
 	for _, s := range l.contents.segments() {

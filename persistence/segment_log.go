@@ -28,6 +28,9 @@ type segmentLog struct {
 	compactMu sync.Mutex // serializes compactions
 
 	loaded atomic.Bool
+	// unloadable is set while damage keeps a replicated log from being loaded. Recovery would have to drop
+	// batches whose offsets the log has already announced, which only Renew may do.
+	unloadable atomic.Bool
 	// summary is the encoded logSummary of a cleanly closed log, until the log is loaded. It is guarded
 	// by writer.mu.
 	summary []byte
@@ -67,6 +70,7 @@ func (l *segmentLog) ensureLoaded() error {
 		return err
 	}
 	err := l.load()
+	l.unloadable.Store(IsDamage(err) && l.contents.config().Replicated)
 	if IsDamage(err) || exists(l.files.fs, filepath.Join(l.files.dir, preservedDir)) {
 		l.files.scrub.suspects.Store(l.files.info.TopicPartition, nil)
 	}

@@ -267,6 +267,29 @@ func TestDamagedLeaderWithoutManifestKeepsItsLogStart(t *testing.T) {
 	w.awaitIntact(topics)
 }
 
+// A cleanly closed log is loaded on its first use. Damage to two of its files can make that fail, when it is too late
+// for recovery to truncate the log, because the replica has announced its end.
+func TestDamageThatIsFoundAfterACleanStartIsRepaired(t *testing.T) {
+	t.Parallel()
+	damages := map[string][]fileDamage{
+		"manifest": {{"*.log", 0, journalFaults["deleted"]}, {"partition.manifest", 0, journalFaults["deleted"]}},
+		"snapshot": {{"*.log", 2, flipByte(7)}, {"*.snapshot", 2, journalFaults["deleted"]}},
+	}
+	topics := strings.Fields("manifest-a manifest-b manifest-c snapshot-a snapshot-b snapshot-c")
+	w := startDamageFixture(t, 3, "200", topics)
+	require.NoError(t, w.whileNodeIs("stopped", 1, func(dir string) {
+		for _, topic := range topics {
+			kind, _, _ := strings.Cut(topic, "-")
+			for _, damage := range damages[kind] {
+				require.True(t, damage.apply(t, filepath.Join(dir, topic+"-0")))
+			}
+		}
+	}))
+	w.awaitCleanScrub(1)
+	w.awaitReplicas(3, topics...)
+	w.awaitIntact(topics)
+}
+
 // A node is killed after a compaction and before its next flush, and loses a compacted segment. The
 // missing offsets look like a gap that compaction left, and consumers once skipped them.
 func TestDamageRightAfterCompactionIsRepairedOrReported(t *testing.T) {
