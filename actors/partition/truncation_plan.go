@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"kagami/fetch"
 	"kagami/fsm"
@@ -129,24 +130,30 @@ func epochEndOffset(log persistence.Log, epoch int32) int64 {
 type logTail struct {
 	records, bytes int64 // totals for all batches, including control batches
 	dataRecords    int64
-	// onlyStopMarkers is set if the range has neither data records nor mirrored COMMIT markers. It can have
-	// other control records, such as the markers that a failover writes.
+	// onlyStopMarkers is set if the range has no data records, and no COMMIT markers other than those that a
+	// failover wrote. It can have other control records.
 	onlyStopMarkers bool
 }
 
 // scanTail summarizes the log from offset on. A COMMIT marker with a leader epoch above lastMirrorEpoch was not
-// mirrored. If no data precedes it in the range, a stop wrote it.
+// mirrored. If no data precedes it in the range, a stop wrote it, unless it commits records that clients wrote here.
 func scanTail(replica Replica, offset int64, lastMirrorEpoch int32) (logTail, error) {
 	tail, mirroredCommit, log := logTail{}, false, replica.Log()
+	committers := map[int64]bool{} // the producers with a COMMIT marker that was not mirrored
 	for at, end := max(offset, log.LogStart()), log.End(); at < end; {
 		next, err := visitHeaders(log, at, end, scanChunkBytes, func(h batch.Header, control []byte) error {
 			tail.records += int64(h.Records)
 			tail.bytes += int64(h.Size())
 			if !h.IsControl() {
 				tail.dataRecords += int64(h.Records)
-			} else if h.Records > 0 && (lastMirrorEpoch == messages.NoEpoch || h.LeaderEpoch <= lastMirrorEpoch) {
-				c, err := batch.ParseControl(control)
-				mirroredCommit = mirroredCommit || err != nil || c.Type == batch.ControlCommit
+				return nil
+			}
+			switch c, err := batch.ParseControl(control); {
+			case h.Records == 0 || err == nil && c.Type != batch.ControlCommit:
+			case lastMirrorEpoch == messages.NoEpoch || h.LeaderEpoch <= lastMirrorEpoch:
+				mirroredCommit = true
+			default:
+				committers[h.ProducerID] = true
 			}
 			return nil
 		})
@@ -159,6 +166,17 @@ func scanTail(replica Replica, offset int64, lastMirrorEpoch int32) (logTail, er
 		at = next
 	}
 	tail.onlyStopMarkers = tail.dataRecords == 0 && !mirroredCommit
+	if !tail.onlyStopMarkers || len(committers) == 0 || offset <= log.LogStart() {
+		return tail, nil
+	}
+	open, err := log.OpenTransactionsAt(offset)
+	if err != nil {
+		return tail, fmt.Errorf("find the open transactions at offset %d: %w", offset, err)
+	}
+	mirroredEnd := epochEndOffset(log, lastMirrorEpoch)
+	tail.onlyStopMarkers = !slices.ContainsFunc(open, func(t persistence.OpenTransaction) bool {
+		return committers[t.ProducerID] && t.FirstOffset >= mirroredEnd
+	})
 	return tail, nil
 }
 

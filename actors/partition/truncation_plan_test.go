@@ -87,3 +87,21 @@ func TestPlanTruncationClassifiesTheTail(t *testing.T) {
 		})
 	}
 }
+
+// Without its COMMIT marker, a transaction that a client wrote here is lost, although the source has its records.
+func TestPlanTruncationTellsALocalCommitFromThatOfAStop(t *testing.T) {
+	const mirrored, local = 5, 7 // leader epochs
+	for recordEpoch, want := range map[int32]messages.RemovalReason{mirrored: messages.RemovalStopMarkers, local: messages.RemovalLocalRecords} {
+		log := fillLog(t, diskLog(t), 0, [3]int64{0, 9, mirrored})
+		record := batch.Append(nil, batch.Props{ProducerID: 1, Attributes: batch.AttrTransactional}, batch.Record{Value: []byte("v")})
+		batch.SetOffsetAndEpoch(record, 10, recordEpoch)
+		commit := batch.CommitMarker(1, 0, 0, 0)
+		batch.SetOffsetAndEpoch(commit, 11, local)
+		_, err := log.Append(append(record, commit...), persistence.AppendOptions{})
+		require.NoError(t, err)
+		w := worker{manager: &Manager{config: Config{Source: &fakeSource{prefix: &fetch.Prefix{End: 11, Proven: true}}}}, replica: logReplica{log: log}}
+		plan, err := w.planTruncation(t.Context(), StartFacts{Lineage: fsm.Lineage{Source: messages.Epochs{-1}, Own: messages.Epochs{mirrored}}})
+		require.NoError(t, err)
+		require.Equal(t, want, plan.why.Reason)
+	}
+}

@@ -224,12 +224,14 @@ func TestMirroredAndDeletedPartitionsGetNoMarker(t *testing.T) {
 	gone := txns.Add{Txn: "x", Producer: p, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "gone"}}}
 	require.NoError(t, w.call(gone).(*txns.Added).Err)
 	w.coordinator.Apply(txnImage(t, 1, "m"))
-	require.NoError(t, w.call(txns.End{Txn: "x", Producer: p, Version: txns.V2, Commit: true}).(*txns.Ended).Err)
-	w.awaitStatus(txns.CompleteCommit)
+	commit := w.call(txns.End{Txn: "x", Producer: p, Version: txns.V2, Commit: true}).(*txns.Ended)
+	require.ErrorIs(t, commit.Err, messages.ErrTransactionAbortable, "the mirror topic no longer has the records")
+	require.NoError(t, w.call(txns.End{Txn: "x", Producer: p, Version: txns.V2}).(*txns.Ended).Err)
+	w.awaitStatus(txns.CompleteAbort)
 	require.Empty(t, w.markers)
 	last, ok := lastTxn(t, w.log)
 	require.True(t, ok)
-	require.Equal(t, txns.CompleteCommit, last.State.Status)
+	require.Equal(t, txns.CompleteAbort, last.State.Status)
 }
 
 func lastTxn(t *testing.T, log *actortest.StateLog) (out txns.Record, ok bool) {

@@ -55,7 +55,9 @@ func (s *txnShard) Receive(c actor.Context) {
 	if event == nil || s.Core == nil {
 		return
 	}
-	s.Core.SetConfig(s.owner.settings().Config)
+	config := s.owner.settings().Config
+	config.IsMirrored = s.isMirrored
+	s.Core.SetConfig(config)
 	switch m := event.(type) {
 	case lifecycle.Loaded:
 		s.owner.counts.recordLoad(m.Millis)
@@ -82,6 +84,8 @@ func (s *txnShard) Receive(c actor.Context) {
 		s.WakeAt(c, millis)
 	}
 }
+
+func (s *txnShard) isMirrored(topic string) bool { return s.Image().Topic(topic).IsMirrored() }
 
 func (s *txnShard) applyEffects(c actor.Context, e txn.Effects) {
 	s.owner.counts.timedOut.Add(int64(e.TimedOut))

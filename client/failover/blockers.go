@@ -114,8 +114,7 @@ func (s *switchover) findBlockers(ctx context.Context, m client.MirrorStatus, wa
 		switch _, wanted := slices.BinarySearch(state.topics, p.Topic); {
 		case !wanted:
 		case state.stable[tp] < end:
-			blockers = append(blockers, fmt.Sprintf("%s has an open transaction from offset %d; "+
-				"if it does not end, run kagami transaction list %s on the source", tp, state.stable[tp], tp.Topic))
+			blockers = append(blockers, describeOpenTransaction(tp, state.stable[tp]))
 		case p.State != messages.StateMirroring.String():
 			behind = append(behind, describeState(p))
 		case !onSource:
@@ -272,13 +271,8 @@ func (s *switchover) readSource(ctx context.Context, topics []string) (state sou
 		return state, nil
 	}
 	src := kadm.NewClient(s.src)
-	// Read the last stable offsets after the high watermarks. In the opposite order, a write
-	// between the two requests would look like an open transaction.
-	if state.ends, err = listOffsets(ctx, src.ListEndOffsets, topics); err == nil {
-		state.stable, err = listOffsets(ctx, src.ListCommittedOffsets, topics)
-	}
-	if err != nil {
-		return state, fmt.Errorf("read the source's end offsets: %w", err)
+	if state.ends, state.stable, err = s.readEnds(ctx, topics); err != nil {
+		return state, err
 	}
 	if state.groups, err = s.listMirroredGroups(ctx, src); err != nil {
 		return state, fmt.Errorf("list the source's groups: %w", err)
@@ -424,4 +418,22 @@ func isPermanent(err error) bool {
 		kerr.TopicAuthorizationFailed, kerr.GroupAuthorizationFailed, kerr.ClusterAuthorizationFailed,
 		messages.ErrTopicNotAuthorized, messages.ErrMirrorNotAuthorized,
 	}, func(target error) bool { return errors.Is(err, target) })
+}
+
+// readEnds returns the high watermarks and the last stable offsets of the topics on the source.
+func (s *switchover) readEnds(ctx context.Context, topics []string) (ends, stable offsets, err error) {
+	src := kadm.NewClient(s.src)
+	// Read the last stable offsets after the high watermarks. In the opposite order, a write
+	// between the two requests would look like an open transaction.
+	if ends, err = listOffsets(ctx, src.ListEndOffsets, topics); err == nil {
+		stable, err = listOffsets(ctx, src.ListCommittedOffsets, topics)
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("read the source's end offsets: %w", err)
+	}
+	return ends, stable, nil
+}
+
+func describeOpenTransaction(tp messages.TopicPartition, firstOffset int64) string {
+	return fmt.Sprintf("%s has an open transaction from offset %d; if it does not end, run kagami transaction list %s on the source", tp, firstOffset, tp.Topic)
 }

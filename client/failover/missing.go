@@ -18,8 +18,8 @@ import (
 	"kagami/messages/batch"
 )
 
-// markersBytesMax is how much of a partition's uncopied end is read. It holds some 800 transaction markers.
-const markersBytesMax = 64 << 10
+// uncopiedFetchBytes is how much of a partition's uncopied end is read at a time. The first batch usually decides.
+const uncopiedFetchBytes = 64 << 10
 
 // uncopied is the range of offsets [from, to) that a partition has only on the source.
 type uncopied struct {
@@ -28,17 +28,46 @@ type uncopied struct {
 }
 
 // readMissing returns, for each topic that has failed over, how many offsets the source has beyond
-// the mirrored ones. It omits topics that lack nothing or only ABORT markers.
-func (s *switchover) readMissing(ctx context.Context, m client.MirrorStatus) (map[string]int64, error) {
-	ranges, err := s.readUncopied(ctx, m)
-	if err != nil || len(ranges) == 0 {
-		return nil, err
+// the mirrored ones. It omits topics that lack nothing or only aborted transactions. undecided describes the
+// partitions of those topics in which a transaction is open on the source, because it may yet be committed.
+func (s *switchover) readMissing(ctx context.Context, m client.MirrorStatus) (missing map[string]int64, undecided []string, _ error) {
+	mirroredEnds, err := s.findMirroredEnds(ctx, m)
+	if err != nil || len(mirroredEnds) == 0 {
+		return nil, nil, err
+	}
+	names := slices.Collect(maps.Keys(mirroredEnds))
+	ends, stable, err := s.readEnds(ctx, names)
+	if err != nil {
+		return nil, nil, err
+	}
+	ranges := map[string][]uncopied{}
+	for tp, end := range ends {
+		if from := mirroredEnds[tp.Topic][tp.Partition]; from < end {
+			ranges[tp.Topic] = append(ranges[tp.Topic], uncopied{tp.Partition, from, end})
+		}
+	}
+	if missing, err = s.countMissing(ctx, ranges); err != nil {
+		return nil, nil, err
+	}
+	for tp, end := range ends {
+		if stable[tp] < end && missing[tp.Topic] == 0 {
+			undecided = append(undecided, describeOpenTransaction(tp, stable[tp]))
+		}
+	}
+	slices.Sort(undecided)
+	return missing, undecided, nil
+}
+
+// countMissing returns the number of offsets in each topic's ranges, unless they have only aborted transactions.
+func (s *switchover) countMissing(ctx context.Context, ranges map[string][]uncopied) (map[string]int64, error) {
+	missing := map[string]int64{}
+	if len(ranges) == 0 {
+		return missing, nil
 	}
 	topics, err := kadm.NewClient(s.src).ListTopics(ctx, slices.Collect(maps.Keys(ranges))...)
 	if err != nil {
 		return nil, fmt.Errorf("read the source's metadata: %w", err)
 	}
-	missing := map[string]int64{}
 	for topic, list := range ranges {
 		if slices.ContainsFunc(list, func(r uncopied) bool { return !s.hasOnlyAborts(ctx, topics[topic], r) }) {
 			for _, r := range list {
@@ -49,9 +78,9 @@ func (s *switchover) readMissing(ctx context.Context, m client.MirrorStatus) (ma
 	return missing, nil
 }
 
-// readUncopied returns the source's offsets beyond the mirrored ones, by topic, for the topics that have failed over. It
+// findMirroredEnds returns where the copied records end, by topic and partition, for the topics that have failed over. It
 // omits the topics that the source now mirrors from this cluster, because those grow with the writes made here.
-func (s *switchover) readUncopied(ctx context.Context, m client.MirrorStatus) (map[string][]uncopied, error) {
+func (s *switchover) findMirroredEnds(ctx context.Context, m client.MirrorStatus) (map[string]map[int32]int64, error) {
 	mirroredEnds := map[string]map[int32]int64{}
 	for _, p := range m.Details {
 		if p.State != messages.StateStopped.String() {
@@ -67,42 +96,39 @@ func (s *switchover) readUncopied(ctx context.Context, m client.MirrorStatus) (m
 		return nil, err
 	}
 	maps.DeleteFunc(mirroredEnds, func(topic string, _ map[int32]int64) bool { return reversed[topic] })
-	if len(mirroredEnds) == 0 {
-		return nil, nil
-	}
-	ends, err := listOffsets(ctx, kadm.NewClient(s.src).ListEndOffsets, slices.Collect(maps.Keys(mirroredEnds)))
-	if err != nil {
-		return nil, fmt.Errorf("read the source's end offsets: %w", err)
-	}
-	ranges := map[string][]uncopied{}
-	for tp, end := range ends {
-		if from := mirroredEnds[tp.Topic][tp.Partition]; from < end {
-			ranges[tp.Topic] = append(ranges[tp.Topic], uncopied{tp.Partition, from, end})
-		}
-	}
-	return ranges, nil
+	return mirroredEnds, nil
 }
 
-// hasOnlyAborts reports whether every offset of r is an ABORT marker, which the copy can do without. A transaction that
-// had added the partition but written nothing to it is not open in the log, so its marker can follow the stop.
-// A COMMIT marker is different, because it may commit records that the stop has aborted in the copy.
+// hasOnlyAborts reports whether r consists of aborted transactions and ABORT markers, which the copy can do without.
+// A marker can follow even an orderly stop, because a transaction that has added the partition but written nothing is
+// not open in the log. A lone COMMIT marker is different: it may commit records that the stop has aborted in the copy.
 func (s *switchover) hasOnlyAborts(ctx context.Context, topic kadm.TopicDetail, r uncopied) bool {
-	batches, err := s.readBatches(ctx, topic, r)
-	if err != nil {
-		s.logf("Warning: the uncopied offsets of topic %s count as records, because they cannot be read on the source: %s", topic.Topic, escape.OneLine(err.Error()))
-		return false
-	}
-	for offset := r.from; offset < r.to; offset++ {
+	open := map[int64]bool{} // the producers whose records in r have had no marker yet
+	var batches []byte
+	for r.from < r.to {
 		h, first, rest, err := batch.Next(batches)
-		if err != nil || h.BaseOffset != offset || h.LastOffset() != offset || !h.IsControl() {
+		if err != nil { // the response has no further complete batch
+			if batches, err = s.readBatches(ctx, topic, r); err == nil {
+				h, first, rest, err = batch.Next(batches)
+			}
+		}
+		if err != nil {
+			s.logf("Warning: the uncopied offsets of topic %s count as records, because they cannot be read on the source: %s", topic.Topic, escape.OneLine(err.Error()))
 			return false
 		}
-		if control, err := batch.ParseControl(first); err != nil || control.Type != batch.ControlAbort {
+		if h.BaseOffset > r.from || h.LastOffset() < r.from || !h.IsTransactional() {
 			return false
 		}
-		batches = rest
+		if !h.IsControl() {
+			open[h.ProducerID] = true
+		} else if control, err := batch.ParseControl(first); err == nil && control.Type == batch.ControlAbort {
+			delete(open, h.ProducerID)
+		} else {
+			return false
+		}
+		batches, r.from = rest, h.LastOffset()+1
 	}
-	return true
+	return len(open) == 0
 }
 
 // readBatches returns the first batches of r from the source. The last one may be incomplete.
@@ -112,9 +138,9 @@ func (s *switchover) readBatches(ctx context.Context, topic kadm.TopicDetail, r 
 		return nil, kerr.UnknownTopicOrPartition
 	}
 	partition := kmsg.NewFetchRequestTopicPartition()
-	partition.Partition, partition.FetchOffset, partition.PartitionMaxBytes = r.partition, r.from, markersBytesMax
+	partition.Partition, partition.FetchOffset, partition.PartitionMaxBytes = r.partition, r.from, uncopiedFetchBytes
 	req := kmsg.NewPtrFetchRequest()
-	req.ReplicaID, req.MaxBytes = -1, markersBytesMax
+	req.ReplicaID, req.MaxBytes = -1, uncopiedFetchBytes
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic.Topic, TopicID: topic.ID, Partitions: []kmsg.FetchRequestTopicPartition{partition}}}
 	resp, err := req.RequestWith(ctx, s.src.Broker(int(listed.Leader)))
 	if err != nil {

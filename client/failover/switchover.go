@@ -280,7 +280,7 @@ func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus) error
 	// records. Skip this check if all topics have failed over, because the finish method then
 	// reports the missing records.
 	if len(mirroredTopics(m)) > 0 {
-		missing, err := s.readMissing(ctx, m)
+		missing, _, err := s.readMissing(ctx, m)
 		if err != nil {
 			return err
 		}
@@ -431,7 +431,7 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 	// Pause so that all of the source's nodes learn of a new write fence, and so that the client's
 	// cached metadata expires.
 	_ = s.clock.Sleep(ctx, pollInterval) // if ctx has ended, the next request fails
-	missing, err := s.readMissing(ctx, m)
+	missing, undecided, err := s.readMissing(ctx, m)
 	if err != nil {
 		return fmt.Errorf("the topics are writable, but the check for late writes failed; repeat the command: %w", err)
 	}
@@ -439,7 +439,10 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 	for i := range report.Topics {
 		t := &report.Topics[i]
 		t.Missing, t.Final, t.MissingAfter = missing[t.Name], true, time.Time{}
-		if t.Missing > 0 {
+		switch {
+		case t.Missing > 0 && t.RolledBack > 0:
+			late = append(late, fmt.Sprintf("topic %s lacks %d record(s) that a failover has rolled back, or that were written to the source too late", t.Name, t.Missing))
+		case t.Missing > 0:
 			late = append(late, fmt.Sprintf("topic %s lacks %d record(s) that were written to the source too late", t.Name, t.Missing))
 		}
 	}
@@ -447,6 +450,7 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 	if len(late) > 0 {
 		producers = ". Otherwise restart the producers of those topics, because some, such as librdkafka's, fail for good if the log lacks one of their batches"
 	}
+	late = append(late, undecided...)
 	undiscovered, topicsErr := s.findUndiscovered(ctx, m)
 	for _, topic := range undiscovered {
 		late = append(late, fmt.Sprintf("topic %s was created on the source too late, and has not been copied", topic))
@@ -456,8 +460,11 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 		late = append(late, fmt.Sprintf("group %s committed offsets on the source too late, and will process records again", group))
 	}
 	if len(late) > 0 {
-		return newError(ErrSourceInUse, late, "the topics are writable, but a client is still using the source:%s\n"+
-			"Stop that client. To copy its writes, start the topics again before anything is written here, and repeat the switchover%s", bulletList(late), producers)
+		remedy := "To copy its writes, start the topics again before anything is written here, and repeat the switchover" + producers
+		if report.Target != "" {
+			remedy = "Its writes cannot be copied to the target any more. kagami reverse saves such records in the quarantine, and kagami retire accepts their loss"
+		}
+		return newError(ErrSourceInUse, late, "the topics are writable, but a client is still using the source:%s\nStop that client. %s", bulletList(late), remedy)
 	}
 	if err := cmp.Or(topicsErr, groupsErr); err != nil {
 		return fmt.Errorf("the topics are writable, but the check for late topics and offset commits failed; repeat the command: %w", err)

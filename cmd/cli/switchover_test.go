@@ -5,12 +5,14 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -392,6 +394,58 @@ func TestSwitchoverCountsLateCommitMarkers(t *testing.T) {
 		b.kagami(exitOK, "", "failover --yes")
 		end(true)
 		b.kagami(exitFailed, "", switchover, "topic t lacks 1 record(s)")
+	})
+}
+
+// beginTransaction writes size bytes to t-0 in a transaction that stays open.
+func (s *site) beginTransaction(size int) *kgo.Client {
+	cl := nodetest.Dial(s.t, s.address, kgo.TransactionalID("app"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	require.NoError(s.t, cl.BeginTransaction())
+	for range size / 1000 {
+		require.NoError(s.t, cl.ProduceSync(s.t.Context(), &kgo.Record{Topic: "t", Value: make([]byte, 1000)}).FirstErr())
+	}
+	return cl
+}
+
+// The copy has all offsets of the source, but the failover has aborted a transaction that the source can still commit.
+func TestSwitchoverAfterFailoverAwaitsTheSourcesOpenTransaction(t *testing.T) {
+	for end, want := range map[kgo.TransactionEndTry]int{kgo.TryCommit: exitFailed, kgo.TryAbort: exitOK} {
+		t.Run(fmt.Sprint("commit=", end), func(t *testing.T) {
+			virtual.Run(t, func(t *testing.T) {
+				a, b := mirroredSites(t)
+				app := a.beginTransaction(1000)
+				b.awaitCopyOf(a)
+				b.kagami(exitOK, "", "failover --yes")
+				b.kagami(exitFailed, "", switchover+" --reverse", "a client is still using the source")
+				a.kagami(exitInconclusive, "", "status", "has no mirror")
+				require.NoError(t, app.EndTransaction(t.Context(), end))
+				b.kagami(want, "", switchover+" --reverse")
+			})
+		})
+	}
+}
+
+func TestSwitchoverDoesNotCountLateRecordsOnceTheyAreAborted(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		b.kagami(exitOK, "", "failover --yes")
+		app := a.beginTransaction(200_000) // more than one fetch returns
+		b.kagami(exitFailed, "", switchover, "topic t lacks 200 record(s)")
+		require.NoError(t, app.EndTransaction(t.Context(), kgo.TryAbort))
+		b.kagami(exitOK, "", switchover)
+	})
+}
+
+func TestOldSourceRefusesACommitOnceItMirrorsTheTopic(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		app := a.beginTransaction(1000)
+		b.awaitCopyOf(a)
+		b.kagami(exitOK, "", "failover --yes")
+		a.createMirrorOf(b)
+		a.mustRunTool("--start --topics t")
+		a.awaitCopyOf(b)
+		require.ErrorIs(t, app.EndTransaction(t.Context(), kgo.TryCommit), kerr.TransactionAbortable)
 	})
 }
 

@@ -19,10 +19,12 @@ import (
 	"kagami/messages/txns"
 )
 
-// Config holds the coordinator's settings, in milliseconds.
+// Config holds the coordinator's settings. Durations are in milliseconds.
 type Config struct {
 	TimeoutMax int32 // transaction.max.timeout.ms
 	Expiration int64 // transactional.id.expiration.ms
+	// IsMirrored, if not nil, reports whether a topic is being mirrored, and so takes no markers.
+	IsMirrored func(topic string) bool
 }
 
 // Ticket correlates a request with its [Reply]. Ticket 0 gets no reply.

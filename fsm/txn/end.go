@@ -24,6 +24,9 @@ func (c *Core) handleEndTxn(now int64, ticket Ticket, r txns.End) {
 	default:
 		done, err = t.validateLegacyEnd(r)
 	}
+	if err == nil && !done && r.Commit {
+		err = c.checkCommittable(t)
+	}
 	switch {
 	case err != nil:
 		c.reply(ticket, txns.ErrorResponse(r, err))
@@ -38,6 +41,17 @@ func (c *Core) handleEndTxn(now int64, ticket Ticket, r txns.End) {
 			c.reply(ticket, &txns.Ended{Producer: p})
 		})
 	}
+}
+
+// checkCommittable refuses the commit of a transaction if mirroring has started for one of its topics. That
+// topic now follows its source, where the transaction's records are missing or aborted.
+func (c *Core) checkCommittable(t *txn) error {
+	for _, p := range t.Partitions {
+		if c.config.IsMirrored != nil && c.config.IsMirrored(p.Topic) {
+			return fmt.Errorf("%w: topic %s has become a read-only mirror topic", messages.ErrTransactionAbortable, p.Topic)
+		}
+	}
+	return nil
 }
 
 // validateEnd checks an EndTxn under transaction.version 2 (KIP-890). In that version every commit

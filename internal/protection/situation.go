@@ -275,7 +275,7 @@ func (a adviser) atRisk(s Situation, lead *Finding) Situation {
 	case lead.Kind == KindSkipped && named:
 		s.Next = a.step("Mirror the topics", "mirror start", "--topics", topics)
 	case lead.Kind == KindStopped && named && a.hasMoved(lead.Topics[0]):
-		s.Next = a.step("If the topics need no standby, or have another one, retire them", "retire", "--topics", topics)
+		s.Next, s.Otherwise = a.step("If the topics need no standby, or have another one, retire them", "retire", "--topics", topics), nil
 	case lead.Kind == KindStopped && named:
 		s.Next = cmp.Or(a.wayBack([]string{"--topics", topics}), s.Next)
 	}
