@@ -56,7 +56,7 @@ func (s *txnShard) Receive(c actor.Context) {
 		return
 	}
 	config := s.owner.settings().Config
-	config.IsMirrored = s.isMirrored
+	config.Mirroring = s.mirroring
 	s.Core.SetConfig(config)
 	switch m := event.(type) {
 	case lifecycle.Loaded:
@@ -85,7 +85,13 @@ func (s *txnShard) Receive(c actor.Context) {
 	}
 }
 
-func (s *txnShard) isMirrored(topic string) bool { return s.Image().Topic(topic).IsMirrored() }
+func (s *txnShard) mirroring(topic string) (mirrored bool, stoppedAt int64) {
+	t := s.Image().Topic(topic)
+	if t == nil {
+		return false, 0
+	}
+	return t.IsMirrored(), t.Stop.At
+}
 
 func (s *txnShard) applyEffects(c actor.Context, e txn.Effects) {
 	s.owner.counts.timedOut.Add(int64(e.TimedOut))

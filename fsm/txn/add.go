@@ -57,8 +57,9 @@ func (c *Core) addPartitions(now int64, ticket Ticket, t *txn, r txns.Add) {
 	if t.Status == txns.Ongoing {
 		next.Partitions = slices.Clone(t.Partitions)
 	} else {
-		next.Partitions, next.StartedMillis = nil, now
+		next.Partitions, next.StartedMillis, t.stoppedAt = nil, now, nil
 	}
+	c.noteStops(t, r.Partitions)
 	for _, p := range r.Partitions {
 		if i, ok := slices.BinarySearchFunc(next.Partitions, p, messages.TopicPartition.Compare); !ok {
 			next.Partitions = slices.Insert(next.Partitions, i, p)
@@ -73,6 +74,27 @@ func (c *Core) addPartitions(now int64, ticket Ticket, t *txn, r txns.Add) {
 		c.wakeBy(t.deadline())
 		c.reply(ticket, &txns.Added{})
 	})
+}
+
+// stopNotSeen is the value in txn.stoppedAt of a topic that seemed to be mirrored when it was added. The node that
+// added it had found it writable, so this node's metadata was behind a failover.
+const stopNotSeen = -1
+
+// noteStops adds the topics that are new to the transaction to t.stoppedAt.
+func (c *Core) noteStops(t *txn, partitions []messages.TopicPartition) {
+	if t.stoppedAt == nil {
+		t.stoppedAt = map[string]int64{}
+	}
+	for _, p := range partitions {
+		if _, known := t.stoppedAt[p.Topic]; known {
+			continue
+		}
+		mirrored, stoppedAt := c.mirroring(p.Topic)
+		if mirrored {
+			stoppedAt = stopNotSeen
+		}
+		t.stoppedAt[p.Topic] = stoppedAt
+	}
 }
 
 func idMappingError(id string, p txns.Producer) error {

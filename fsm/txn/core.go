@@ -23,8 +23,9 @@ import (
 type Config struct {
 	TimeoutMax int32 // transaction.max.timeout.ms
 	Expiration int64 // transactional.id.expiration.ms
-	// IsMirrored, if not nil, reports whether a topic is being mirrored, and so takes no markers.
-	IsMirrored func(topic string) bool
+	// Mirroring, if not nil, reports whether a topic is being mirrored, and otherwise the Unix time
+	// in milliseconds of its last stop, or 0.
+	Mirroring func(topic string) (mirrored bool, stoppedAt int64)
 }
 
 // Ticket correlates a request with its [Reply]. Ticket 0 gets no reply.
@@ -91,6 +92,9 @@ type txn struct {
 	// marking numbers the latest request to write this transaction's markers. Results of earlier
 	// requests are ignored.
 	marking int64
+	// stoppedAt has the time of each topic's last stop as of when the open transaction added the topic. It
+	// is not persisted.
+	stoppedAt map[string]int64
 }
 
 // busy reports whether a state record or the markers of this transactional ID are still being

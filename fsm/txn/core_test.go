@@ -250,3 +250,28 @@ func TestProducerRecoversFromCoordinatorAbort(t *testing.T) {
 		require.Equal(t, fenced, d.init(me).Producer, "after aborting its open transaction")
 	}
 }
+
+func TestCommitIsRefusedIfMirroringHasStartedSinceTheWrite(t *testing.T) {
+	type topic struct {
+		mirrored  bool
+		stoppedAt int64
+	}
+	for name, row := range map[string]struct {
+		atWrite, atCommit topic
+		want              error
+	}{
+		"started":                   {topic{}, topic{mirrored: true}, messages.ErrTransactionAbortable},
+		"started and stopped":       {topic{stoppedAt: 5}, topic{stoppedAt: 9}, messages.ErrTransactionAbortable},
+		"stopped throughout":        {topic{stoppedAt: 5}, topic{stoppedAt: 5}, nil},
+		"the mirror was deleted":    {topic{stoppedAt: 5}, topic{}, nil},
+		"the failover is seen late": {topic{mirrored: true}, topic{stoppedAt: 5}, nil},
+		"the failover is not seen":  {topic{mirrored: true}, topic{mirrored: true}, nil},
+	} {
+		f, now := newFixture(t), row.atWrite
+		f.c.SetConfig(Config{TimeoutMax: 1000, Mirroring: func(string) (bool, int64) { return now.mirrored, now.stoppedAt }})
+		p := f.init(txns.None()).Producer
+		require.NoError(t, f.request(txns.Add{Txn: "x", Producer: p, Partitions: []messages.TopicPartition{{Topic: "t"}}}).(*txns.Added).Err)
+		now = row.atCommit
+		require.ErrorIs(t, f.request(txns.End{Txn: "x", Producer: p, Commit: true}).(*txns.Ended).Err, row.want, name)
+	}
+}

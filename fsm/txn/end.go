@@ -44,14 +44,22 @@ func (c *Core) handleEndTxn(now int64, ticket Ticket, r txns.End) {
 }
 
 // checkCommittable refuses the commit of a transaction if mirroring has started for one of its topics. That
-// topic now follows its source, where the transaction's records are missing or aborted.
+// topic has then followed its source, where the transaction's records are missing or aborted. It may have been stopped again since.
 func (c *Core) checkCommittable(t *txn) error {
 	for _, p := range t.Partitions {
-		if c.config.IsMirrored != nil && c.config.IsMirrored(p.Topic) {
-			return fmt.Errorf("%w: topic %s has become a read-only mirror topic", messages.ErrTransactionAbortable, p.Topic)
+		mirrored, stoppedAt := c.mirroring(p.Topic)
+		if before, known := t.stoppedAt[p.Topic]; before != stopNotSeen && (mirrored || known && stoppedAt > before) {
+			return fmt.Errorf("%w: mirroring of topic %s has started since the transaction wrote to it", messages.ErrTransactionAbortable, p.Topic)
 		}
 	}
 	return nil
+}
+
+func (c *Core) mirroring(topic string) (mirrored bool, stoppedAt int64) {
+	if c.config.Mirroring == nil {
+		return false, 0
+	}
+	return c.config.Mirroring(topic)
 }
 
 // validateEnd checks an EndTxn under transaction.version 2 (KIP-890). In that version every commit
@@ -202,5 +210,6 @@ func (c *Core) completeTxn(now int64, t *txn) {
 		next.Producer, next.PreviousID = txns.Producer{ID: t.NextID}, t.ID
 	}
 	next.NextID, next.Partitions, next.UpdatedMillis = txns.NoProducer, nil, now
+	t.stoppedAt = nil
 	c.storeState(t, &next, nil)
 }
